@@ -10,35 +10,38 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const WEB: &str = "../console/web";
+const WEB_DIR: &str = "../console/web";
 const STYLES: &str = "../console/web/styles/all.css";
-/// Operators must be able to read the runbooks without access to the internet.
+/// The runbooks are embedded too, because operators must be able to read them without internet access.
 const RUNBOOKS: &str = "../docs/operators/runbooks.md";
 
 fn main() -> io::Result<()> {
-    println!("cargo::rerun-if-changed={WEB}");
+    println!("cargo::rerun-if-changed={WEB_DIR}");
     println!("cargo::rerun-if-changed={RUNBOOKS}");
-    let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
+    let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
     let mut files = vec![PathBuf::from(RUNBOOKS)];
-    collect(Path::new(WEB), &mut files)?;
+    collect_files(Path::new(WEB_DIR), &mut files)?;
     files.sort();
+
     let mut rows = String::new();
     for (index, file) in files.iter().enumerate() {
         let content = if file == Path::new(STYLES) { inline_imports(file)? } else { fs::read(file)? };
         let mut gzip = GzEncoder::new(Vec::new(), Compression::best());
         gzip.write_all(&content)?;
-        fs::write(out.join(format!("{index}.gz")), gzip.finish()?)?;
-        fs::write(out.join(format!("{index}.plain")), &content)?;
+        fs::write(out_dir.join(format!("{index}.gz")), gzip.finish()?)?;
+        fs::write(out_dir.join(format!("{index}.plain")), &content)?;
+
         let mut hasher = DefaultHasher::new();
         hasher.write(&content);
-        // The tag is weak because both encodings share it.
+        // Use a weak ETag, because the plain and the gzip response share it.
         let etag = format!("W/\"{:016x}\"", hasher.finish());
-        let path = file.strip_prefix(WEB).or_else(|_| file.strip_prefix("..")).expect("a web file or a document");
+        let path = file.strip_prefix(WEB_DIR).or_else(|_| file.strip_prefix("..")).expect("a web file or a document");
         let [plain, gzip] =
             ["plain", "gz"].map(|kind| format!(r#"include_bytes!(concat!(env!("OUT_DIR"), "/{index}.{kind}"))"#));
         rows += &format!("Asset {{ path: {path:?}, etag: {etag:?}, plain: {plain}, gzip: {gzip} }},\n");
     }
-    fs::write(out.join("assets.rs"), format!("&[\n{rows}]\n"))
+
+    fs::write(out_dir.join("assets.rs"), format!("&[\n{rows}]\n"))
 }
 
 fn inline_imports(file: &Path) -> io::Result<Vec<u8>> {
@@ -52,18 +55,20 @@ fn inline_imports(file: &Path) -> io::Result<Vec<u8>> {
     Ok(styles)
 }
 
-fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+fn collect_files(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if is_for_development(&entry.file_name().to_string_lossy()) {
             continue;
         }
+
         if entry.file_type()?.is_dir() {
-            collect(&entry.path(), files)?;
+            collect_files(&entry.path(), files)?;
         } else {
             files.push(entry.path());
         }
     }
+
     Ok(())
 }
 

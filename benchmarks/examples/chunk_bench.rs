@@ -1,5 +1,5 @@
-//! Measures one node's chunk store on a real disk: chunks and MiB per second, latency, and syncs per chunk, at several sizes and numbers
-//! of writers. Every put is on stable storage when it counts.
+//! Measures one node's chunk store on a real disk: chunks and MiB per second, latency, and syncs per chunk, at several
+//! sizes and numbers of writers. A put is counted only once it is on stable storage.
 //!
 //! `cargo run --example chunk_bench -- --dir /some/disk`
 
@@ -24,7 +24,7 @@ use std::{
 
 #[derive(Parser)]
 struct Arguments {
-    /// Where the extents go; what is found there is removed.
+    /// Directory for the extent files. Its existing contents are deleted.
     #[arg(long)]
     dir: PathBuf,
     /// How long each measurement takes.
@@ -46,105 +46,115 @@ async fn main() -> anyhow::Result<()> {
         "{:>9} {:>8} {:>9} {:>9} {:>9} {:>9} {:>11}",
         "chunk", "writers", "put/s", "MiB/s", "p50 ms", "p99 ms", "syncs/put"
     );
+
     for &kib in &arguments.sizes {
         for &writers in &arguments.writers {
             measure(&arguments, kib << 10, writers).await?;
         }
     }
+
     Ok(())
 }
 
-async fn measure(arguments: &Arguments, len: u32, writers: usize) -> anyhow::Result<()> {
+async fn measure(arguments: &Arguments, chunk_bytes: u32, writers: usize) -> anyhow::Result<()> {
     if arguments.dir.exists() {
         std::fs::remove_dir_all(&arguments.dir)?;
     }
+
     let env = Env::system();
-    let disk = Arc::new(Counting { disk: RealDisk::open(&arguments.dir)?, syncs: Arc::default() });
-    let config = LocalConfig { node: NodeId(1), extent_bytes: arguments.extent_bytes, chunk_bytes: len };
+    let disk = Arc::new(CountingDisk { disk: RealDisk::open(&arguments.dir)?, syncs: Arc::default() });
+    let config = LocalConfig { node: NodeId(1), extent_bytes: arguments.extent_bytes, chunk_bytes };
     let store = Arc::new(LocalStore::open(config, Arc::clone(&disk) as Arc<dyn Disk>, &env).await?);
-    // The extent is created before the clock starts.
-    put(&store, &env, u64::MAX, Bytes::from(vec![1; len as usize])).await?;
+
+    // A first put creates the extent file, so that its creation is not included in the measurement.
+    put(&store, &env, u64::MAX, Bytes::from(vec![1; chunk_bytes as usize])).await?;
     disk.syncs.store(0, Ordering::Relaxed);
-    let end = env.clock.now() + Duration::from_secs(arguments.seconds);
-    let begun = env.clock.now();
-    let mut noise = vec![0; len as usize];
-    env.rng.fill(&mut noise);
-    let noise = Bytes::from(noise);
-    let writing = (0..writers).map(|writer| {
+
+    let deadline = env.clock.now() + Duration::from_secs(arguments.seconds);
+    let started_at = env.clock.now();
+    let mut random_data = vec![0; chunk_bytes as usize];
+    env.rng.fill(&mut random_data);
+
+    let random_data = Bytes::from(random_data);
+    let writer_tasks = (0..writers).map(|writer| {
         let store = Arc::clone(&store);
         let env = env.clone();
-        let noise = noise.clone();
+        let random_data = random_data.clone();
         async move {
             let mut latencies = Vec::new();
-            while env.clock.now() < end {
-                let started = env.clock.now();
-                let number = ((writer as u64) << 32) | latencies.len() as u64;
-                put(&store, &env, number, noise.clone()).await?;
-                latencies.push(env.clock.now().duration_since(started));
+            while env.clock.now() < deadline {
+                let put_started_at = env.clock.now();
+                let blob_number = ((writer as u64) << 32) | latencies.len() as u64;
+                put(&store, &env, blob_number, random_data.clone()).await?;
+                latencies.push(env.clock.now().duration_since(put_started_at));
             }
             anyhow::Ok(latencies)
         }
     });
+
     let mut latencies = Vec::new();
-    for writer in futures::future::join_all(writing).await {
-        latencies.extend(writer?);
+    for writer_result in futures::future::join_all(writer_tasks).await {
+        latencies.extend(writer_result?);
     }
-    let seconds = env.clock.now().duration_since(begun).as_secs_f64();
-    report(len, writers, seconds, latencies, disk.syncs.load(Ordering::Relaxed));
+
+    let seconds = env.clock.now().duration_since(started_at).as_secs_f64();
+    report(chunk_bytes, writers, seconds, latencies, disk.syncs.load(Ordering::Relaxed));
     store.shutdown().await;
     std::fs::remove_dir_all(&arguments.dir)?;
     Ok(())
 }
 
-async fn put(store: &LocalStore, env: &Env, number: u64, data: Bytes) -> anyhow::Result<()> {
-    let id = ChunkId { blob: number.into(), index: 0 };
-    let chunk = Chunk { id, account: AccountId::new(AccountId::FIRST)?, payload: Payload::seal(data) };
+async fn put(store: &LocalStore, env: &Env, blob_number: u64, data: Bytes) -> anyhow::Result<()> {
+    let id = ChunkId { blob: blob_number.into(), index: 0 };
+    let chunk = Chunk { id, account: AccountId::new(AccountId::FIRST)?, payload: Payload::with_crcs(data) };
     Ok(store.put(chunk, env.clock.now() + Duration::from_secs(30)).await?)
 }
 
-fn report(len: u32, writers: usize, seconds: f64, mut latencies: Vec<Duration>, syncs: u64) {
+fn report(chunk_bytes: u32, writers: usize, seconds: f64, mut latencies: Vec<Duration>, syncs: u64) {
     latencies.sort_unstable();
-    let quantile =
-        |of: usize| latencies.get(latencies.len() * of / 100).map_or(0.0, |latency| latency.as_secs_f64() * 1e3);
-    let puts = latencies.len() as f64;
+    let percentile_ms = |percent: usize| {
+        latencies.get(latencies.len() * percent / 100).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
+    };
+    let put_count = latencies.len() as f64;
+
     println!(
         "{:>6}KiB {writers:>8} {:>9.0} {:>9.1} {:>9.2} {:>9.2} {:>11.3}",
-        len >> 10,
-        puts / seconds,
-        puts * f64::from(len) / seconds / f64::from(1 << 20),
-        quantile(50),
-        quantile(99),
-        syncs as f64 / puts,
+        chunk_bytes >> 10,
+        put_count / seconds,
+        put_count * f64::from(chunk_bytes) / seconds / f64::from(1 << 20),
+        percentile_ms(50),
+        percentile_ms(99),
+        syncs as f64 / put_count,
     );
 }
 
 /// A disk that counts the syncs of its files.
-struct Counting {
+struct CountingDisk {
     disk: RealDisk,
     syncs: Arc<AtomicU64>,
 }
 
-impl Counting {
-    fn file(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+impl CountingDisk {
+    fn wrap_file(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         Arc::new(CountingFile { file, syncs: Arc::clone(&self.syncs) })
     }
 }
 
-impl Disk for Counting {
+impl Disk for CountingDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         self.disk.list()
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.file(self.disk.create(name, len)?))
+        Ok(self.wrap_file(self.disk.create(name, len)?))
     }
 
     fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.file(self.disk.reuse(name, len)?))
+        Ok(self.wrap_file(self.disk.reuse(name, len)?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.file(self.disk.open(name)?))
+        Ok(self.wrap_file(self.disk.open(name)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -187,8 +197,8 @@ impl DiskFile for CountingFile {
         self.file.sync()
     }
 
-    fn forget_cached(&self, range: std::ops::Range<u64>) -> io::Result<()> {
-        self.file.forget_cached(range)
+    fn evict_cached(&self, range: std::ops::Range<u64>) -> io::Result<()> {
+        self.file.evict_cached(range)
     }
 
     fn allocate(&self, range: std::ops::Range<u64>) -> io::Result<()> {

@@ -16,10 +16,10 @@ use std::hint::black_box;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// More than the CPU's caches hold.
+/// The size of the input. It exceeds the CPU's caches, so that the measurement includes memory access.
 const DATA_BYTES: usize = 256 << 20;
 const PASSES: usize = 4;
-const ID: ChunkId = ChunkId { blob: 1, index: 0 };
+const CHUNK_ID: ChunkId = ChunkId { blob: 1, index: 0 };
 
 fn main() -> Result<()> {
     let mut data = vec![0_u8; DATA_BYTES];
@@ -28,33 +28,39 @@ fn main() -> Result<()> {
         "MB per second of CPU time\n{:<18}{:>10}{:>10}{:>24}",
         "scheme", "chunk KiB", "code", "decode without an AZ"
     );
+
     for scheme in Scheme::ALL {
-        for len in [512_u32 << 10, 4 << 20] {
-            let coding = rate(|| {
-                for chunk in data.chunks(len as usize) {
-                    black_box(encode_verified(ID, scheme, chunk)?);
+        for chunk_bytes in [512_u32 << 10, 4 << 20] {
+            let encode_rate = measure_rate(|| {
+                for chunk in data.chunks(chunk_bytes as usize) {
+                    black_box(encode_verified(CHUNK_ID, scheme, chunk)?);
                 }
                 Ok(())
             })?;
-            let stripes: Vec<_> = data.chunks(len as usize).map(|chunk| encode(ID, scheme, chunk)).collect();
-            let decoding = rate(|| {
+
+            let stripes: Vec<_> =
+                data.chunks(chunk_bytes as usize).map(|chunk| encode(CHUNK_ID, scheme, chunk)).collect();
+            let decode_rate = measure_rate(|| {
                 for shards in &stripes {
-                    let left = shards.iter().enumerate().filter(|(number, _)| !number.is_multiple_of(3));
-                    black_box(decode(ID, scheme, len, left.take(scheme.data()))?);
+                    let surviving_shards =
+                        shards.iter().enumerate().filter(|(shard_index, _)| !shard_index.is_multiple_of(3));
+                    black_box(decode(CHUNK_ID, scheme, chunk_bytes, surviving_shards.take(scheme.data_shards()))?);
                 }
                 Ok(())
             })?;
-            println!("{scheme:<18}{:>10}{coding:>10.0}{decoding:>24.0}", len >> 10);
+
+            println!("{scheme:<18}{:>10}{encode_rate:>10.0}{decode_rate:>24.0}", chunk_bytes >> 10);
         }
     }
+
     Ok(())
 }
 
-/// Megabytes per second of CPU time, if each pass processes all data.
-fn rate(pass: impl Fn() -> Result<()>) -> Result<f64> {
-    let before = cpu_nanoseconds()?;
+/// Returns the throughput in megabytes per second of CPU time. Each pass must process all of the data.
+fn measure_rate(pass: impl Fn() -> Result<()>) -> Result<f64> {
+    let cpu_before_ns = cpu_nanoseconds()?;
     (0..PASSES).try_for_each(|_| pass())?;
-    Ok((DATA_BYTES * PASSES) as f64 * 1e3 / (cpu_nanoseconds()? - before))
+    Ok((DATA_BYTES * PASSES) as f64 * 1e3 / (cpu_nanoseconds()? - cpu_before_ns))
 }
 
 fn cpu_nanoseconds() -> Result<f64> {

@@ -1,23 +1,23 @@
 //! Measures what a PUT, a GET and a page of a listing cost in the index, by number of objects. `make index` runs it.
 //!
-//! The index of one node, driven directly: store, options, batches and checkpoints are those of a node, but there is no network, no log and no other node.
-//! Every size gets the same requests, for random keys.
+//! The benchmark drives the index of one node directly. The store, options, batches and checkpoints are those of a real
+//! node, but there is no network, no log and no other node. Every size gets the same requests, for random keys.
 
 use anyhow::{Context as _, ensure};
 use bulkhead_cell_index::{
     apply::Index,
-    command::{Command, Condition, Done, Envelope, Outcome, PutObject},
+    command::{Command, CommandResponse, Condition, Envelope, Outcome, PutObject},
     feed::FeedCommand,
     format,
     list::ListQuery,
     record::{BlobId, BucketId, ContentHeaders, Etag, Layout, UploadEpoch},
     testing::{account, create_bucket, put_account},
-    version::Marks,
+    version::VersionAttributes,
     view::IndexView,
 };
-use bulkhead_cell_limits::{REPLAY_TICKS, REPLAYS_MAX};
+use bulkhead_cell_limits::{LEGACY_OUTCOMES_MAX, OUTCOME_RETENTION_TICKS};
 use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
-use bulkhead_replica::unreplicated::{BlocksRead, StoreMemory, Unreplicated};
+use bulkhead_raft_store::unreplicated::{BlocksRead, StoreMemory, UnreplicatedStore};
 use bulkhead_service::env::Rng;
 use bytes::Bytes;
 use clap::Parser;
@@ -29,10 +29,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Measures the index of a cell by number of objects.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Objects of the largest index; the smallest has 10,000
+    /// Number of objects in the largest index; the smallest has 10,000
     #[arg(long, default_value_t = 2_000_000)]
     objects: u64,
-    /// PUTs and GETs measured at each size; listed pages are a hundredth
+    /// Number of PUTs and GETs measured at each size; 1% as many listing pages are measured
     #[arg(long, default_value_t = 200_000)]
     requests: u64,
     /// Block cache of the store, MiB [default: that of the blueprint `dev`]
@@ -41,19 +41,20 @@ struct Arguments {
     /// Directory for the index, deleted afterwards [default: a temporary one]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Follow the account, to measure what its change feed and digest cost
+    /// Enable the account's change feed and digest, to measure their cost
     #[arg(long)]
     followed: bool,
 }
 
-const SMALLEST: u64 = 10_000;
+const SMALLEST_INDEX_OBJECTS: u64 = 10_000;
 const BUCKET: &str = "photos";
 const BODY_BYTES: usize = 1 << 10;
-const PAGE: usize = 1_000;
-/// Commands that a node applies at once when 64 clients write.
-const BATCH: u64 = 32;
-/// The highest rate that a small cell accepts: the index also has the outcomes of the last [`REPLAY_TICKS`].
-const PUTS_PER_TICK: u64 = REPLAYS_MAX / (REPLAY_TICKS + 2);
+const PAGE_KEYS: usize = 1_000;
+/// The number of commands that a node applies at once when 64 clients write.
+const BATCH_COMMANDS: u64 = 32;
+/// The number of PUTs per tick (one minute) at the highest rate that a small cell accepts. The index stores the outcome
+/// of each PUT for [`OUTCOME_RETENTION_TICKS`] ticks, so this rate affects its size.
+const PUTS_PER_TICK: u64 = LEGACY_OUTCOMES_MAX / (OUTCOME_RETENTION_TICKS + 2);
 
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
@@ -61,183 +62,209 @@ fn main() -> anyhow::Result<()> {
         Some(dir) => tempfile::tempdir_in(dir)?,
         None => tempfile::tempdir()?,
     };
+
     let mut cell = Cell::open(dir.path(), arguments.cache)?;
     if arguments.followed {
-        let follow = FeedCommand::Follow { account: account(0), follower: "bench".into() };
-        cell.run(vec![Command::Feed(follow), Command::Feed(FeedCommand::Sum { bucket: cell.bucket })])?;
+        let follow_command = FeedCommand::AddConsumer { account: account(0), consumer: "bench".into() };
+        cell.apply(vec![
+            Command::Feed(follow_command),
+            Command::Feed(FeedCommand::ExtendDigest { bucket: cell.bucket }),
+        ])?;
     }
+
     println!(
-        "objects  new µs  PUT µs  GET µs  page of {PAGE} µs  KiB read by a PUT  by a GET  MiB of memory: cache, memtables, files"
+        "objects  new µs  PUT µs  GET µs  page of {PAGE_KEYS} µs  KiB read by a PUT  by a GET  MiB of memory: cache, \
+         memtables, files"
     );
-    let sizes = [1, 10, 100].map(|times| SMALLEST * times).into_iter().filter(|size| *size < arguments.objects);
+
+    let sizes =
+        [1, 10, 100].map(|factor| SMALLEST_INDEX_OBJECTS * factor).into_iter().filter(|size| *size < arguments.objects);
     for objects in sizes.chain([arguments.objects]) {
-        let new = measured(objects - cell.objects, |_| cell.fill(objects))?;
-        let put = measured(arguments.requests, |requests| cell.overwrite(requests))?;
-        let get = measured(arguments.requests, |requests| cell.get(requests))?;
-        let page = measured(arguments.requests / 100, |pages| cell.list(pages))?;
-        let StoreMemory { cache, memtables, files } = cell.state.memory()?;
+        let insert_cost = measure_cost(objects - cell.object_count, |_| cell.fill(objects))?;
+        let put_cost = measure_cost(arguments.requests, |requests| cell.overwrite(requests))?;
+        let get_cost = measure_cost(arguments.requests, |requests| cell.get(requests))?;
+        let page_cost = measure_cost(arguments.requests / 100, |pages| cell.list(pages))?;
+        let StoreMemory { cache, memtables, files } = cell.state.memory_usage()?;
         let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+
         println!(
             "{objects:7}  {:6.1}  {:6.1}  {:6.1}  {:15.0}  {:17.2}  {:8.2}  {:28.1}  {:9.1}  {:5.1}",
-            new.micros,
-            put.micros,
-            get.micros,
-            page.micros,
-            put.kib,
-            get.kib,
+            insert_cost.cpu_micros,
+            put_cost.cpu_micros,
+            get_cost.cpu_micros,
+            page_cost.cpu_micros,
+            put_cost.read_kib,
+            get_cost.read_kib,
             mib(cache),
             mib(memtables),
             mib(files),
         );
     }
+
     Ok(())
 }
 
 /// The cost of one request.
 struct Cost {
     /// CPU time of all threads.
-    micros: f64,
-    /// Read from files because it was not in the cache, compressed.
-    kib: f64,
+    cpu_micros: f64,
+    /// Compressed KiB that were read from files because of cache misses.
+    read_kib: f64,
 }
 
-fn measured(requests: u64, run: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<Cost> {
-    let cpu = cpu_ms()?;
-    let read = BlocksRead::by_this_thread();
+fn measure_cost(requests: u64, run: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<Cost> {
+    let cpu_before_ms = cpu_ms()?;
+    let read_before = BlocksRead::by_this_thread();
     run(requests)?;
-    let each = |all: u64| all as f64 / requests.max(1) as f64;
+    let per_request = |total: u64| total as f64 / requests.max(1) as f64;
     Ok(Cost {
-        micros: each(cpu_ms()? - cpu) * 1_000.0,
-        kib: each(BlocksRead::by_this_thread().bytes - read.bytes) / 1_024.0,
+        cpu_micros: per_request(cpu_ms()? - cpu_before_ms) * 1_000.0,
+        read_kib: per_request(BlocksRead::by_this_thread().bytes - read_before.bytes) / 1_024.0,
     })
 }
 
 /// The CPU time of this process.
 fn cpu_ms() -> anyhow::Result<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let (_, behind_name) = stat.rsplit_once(')').context("the kernel shows the program's name in brackets")?;
-    let ticks = behind_name.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
-    // The kernel counts in hundredths of a second.
+    let (_, after_name) = stat.rsplit_once(')').context("the kernel shows the program's name in brackets")?;
+    let ticks = after_name.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
+    // The kernel reports CPU time in hundredths of a second.
     Ok(ticks.sum::<Result<u64, _>>()? * 10)
 }
 
 /// The index of one node, with one bucket.
 struct Cell {
-    state: Unreplicated,
+    state: UnreplicatedStore,
     rng: Rng,
     bucket: BucketId,
     epoch: UploadEpoch,
-    objects: u64,
-    puts: u64,
+    object_count: u64,
+    put_count: u64,
 }
 
 impl Cell {
     fn open(dir: &std::path::Path, cache_mib: Option<usize>) -> anyhow::Result<Self> {
-        let dev = Blueprint::parse(include_str!("../../blueprints/dev.toml"))?;
-        let cache = cache_mib.map_or(usize::try_from(dev.sizes.index_cache_bytes)?, |mib| mib << 20);
-        let capacity = bulkhead_model::blueprint::Capacity { bytes: u64::MAX, objects: u64::MAX, ..dev.capacity };
-        let machine = Arc::new(Index::new(capacity));
-        let state = Unreplicated::open(dir, machine, cache, Default::default(), dev.sizes.checkpoint_log_bytes)?;
+        let dev_blueprint = Blueprint::parse(include_str!("../../blueprints/dev.toml"))?;
+        let cache_bytes = cache_mib.map_or(usize::try_from(dev_blueprint.sizes.index_cache_bytes)?, |mib| mib << 20);
+        let capacity =
+            bulkhead_model::blueprint::Capacity { bytes: u64::MAX, objects: u64::MAX, ..dev_blueprint.capacity };
+        let state_machine = Arc::new(Index::new(capacity));
+
+        let state = UnreplicatedStore::open(
+            dir,
+            state_machine,
+            cache_bytes,
+            Default::default(),
+            dev_blueprint.sizes.checkpoint_log_bytes,
+        )?;
+
         let bucket = BucketId(0);
         let epoch = UploadEpoch(0);
-        let mut cell = Self { state, rng: Rng::from_seed(1), bucket, epoch, objects: 0, puts: 0 };
+        let mut cell = Self { state, rng: Rng::from_seed(1), bucket, epoch, object_count: 0, put_count: 0 };
         let commands = vec![put_account(0, 1), Command::OpenEpoch { node: NodeId(1) }, create_bucket(BUCKET, 0, 1)];
-        let done = cell.run(commands)?;
-        let [Done::Ok, Done::EpochOpened { epoch }, Done::BucketCreated { bucket }] = done.as_slice() else {
-            anyhow::bail!("account, epoch and bucket are made, not {done:?}")
+        let outcomes = cell.apply(commands)?;
+
+        let [CommandResponse::Ok, CommandResponse::EpochOpened { epoch }, CommandResponse::BucketCreated { bucket }] =
+            outcomes.as_slice()
+        else {
+            anyhow::bail!("account, epoch and bucket are made, not {outcomes:?}")
         };
+
         cell.epoch = *epoch;
         cell.bucket = *bucket;
         Ok(cell)
     }
 
-    /// Applies commands as one batch. An error if one is refused.
-    fn run(&mut self, commands: Vec<Command>) -> anyhow::Result<Vec<Done>> {
-        let envelope = |command| {
+    /// Applies commands as one batch. Fails if any command is rejected.
+    fn apply(&mut self, commands: Vec<Command>) -> anyhow::Result<Vec<CommandResponse>> {
+        let encode_command = |command| {
             let request = Some(RequestId(self.rng.u128()));
-            let time = Timestamp(1_750_000_000_000 + self.puts);
-            Bytes::from(format::encode(&Envelope { time, request, routed: None, cause: None, command }))
+            let time = Timestamp(1_750_000_000_000 + self.put_count);
+            Bytes::from(format::encode(&Envelope { time, request, routed_epoch: None, cause: None, command }))
         };
-        let commands: Vec<Bytes> = commands.into_iter().map(envelope).collect();
+
+        let commands: Vec<Bytes> = commands.into_iter().map(encode_command).collect();
         let outcomes = self.state.apply(commands)?;
-        let done = outcomes.iter().map(|outcome| anyhow::Ok(format::decode::<Outcome>(outcome)??));
-        done.collect()
+        let outcomes = outcomes.iter().map(|outcome| anyhow::Ok(format::decode::<Outcome>(outcome)??));
+        outcomes.collect()
     }
 
-    /// PUTs new objects until there are so many.
+    /// PUTs new objects until the bucket contains `objects` objects.
     fn fill(&mut self, objects: u64) -> anyhow::Result<()> {
-        while self.objects < objects {
-            let end = objects.min(self.objects + BATCH);
-            self.put(self.objects..end)?;
-            self.objects = end;
+        while self.object_count < objects {
+            let end = objects.min(self.object_count + BATCH_COMMANDS);
+            self.put(self.object_count..end)?;
+            self.object_count = end;
         }
-        Ok(self.state.settle()?)
+        Ok(self.state.flush_and_compact()?)
     }
 
     /// PUTs new versions of random objects. Includes the compactions that follow.
     fn overwrite(&mut self, requests: u64) -> anyhow::Result<()> {
-        for _ in 0..requests / BATCH {
-            let objects: Vec<u64> = (0..BATCH).map(|_| self.rng.below(self.objects)).collect();
-            self.put(objects)?;
+        for _ in 0..requests / BATCH_COMMANDS {
+            let object_numbers: Vec<u64> = (0..BATCH_COMMANDS).map(|_| self.rng.below(self.object_count)).collect();
+            self.put(object_numbers)?;
         }
-        Ok(self.state.settle()?)
+        Ok(self.state.flush_and_compact()?)
     }
 
-    fn put(&mut self, objects: impl IntoIterator<Item = u64>) -> anyhow::Result<()> {
-        let before = self.puts;
-        let put = |object| {
-            self.puts += 1;
+    fn put(&mut self, object_numbers: impl IntoIterator<Item = u64>) -> anyhow::Result<()> {
+        let puts_before = self.put_count;
+        let put = |object_number| {
+            self.put_count += 1;
             let mut body = vec![0; BODY_BYTES];
-            body[..8].copy_from_slice(&self.puts.to_le_bytes());
+            body[..8].copy_from_slice(&self.put_count.to_le_bytes());
             Command::PutObject(PutObject {
                 bucket: self.bucket,
-                key: key(object),
+                key: key(object_number),
                 condition: Condition::default(),
                 len: BODY_BYTES as u64,
                 etag: Etag { md5: self.rng.u128().to_le_bytes(), parts: None },
                 checksum: None,
                 headers: ContentHeaders { content_type: Some("binary/octet-stream".into()), ..Default::default() },
-                layout: Layout::Inline(BlobId { epoch: self.epoch, number: self.puts }),
+                layout: Layout::Inline(BlobId { epoch: self.epoch, number: self.put_count }),
                 body: Some(body.into()),
-                marks: Marks::default(),
+                attributes: VersionAttributes::default(),
                 encryption: None,
                 assumes_no_default_key: false,
             })
         };
-        let mut commands: Vec<Command> = objects.into_iter().map(put).collect();
-        if before / PUTS_PER_TICK < self.puts / PUTS_PER_TICK {
-            commands.push(Command::Tick { after: before / PUTS_PER_TICK });
+
+        let mut commands: Vec<Command> = object_numbers.into_iter().map(put).collect();
+        if puts_before / PUTS_PER_TICK < self.put_count / PUTS_PER_TICK {
+            commands.push(Command::Tick { after: puts_before / PUTS_PER_TICK });
         }
-        self.run(commands).map(drop)
+        self.apply(commands).map(drop)
     }
 
     /// GETs random objects.
     fn get(&mut self, requests: u64) -> anyhow::Result<()> {
         for _ in 0..requests {
             let view = IndexView::new(self.state.view());
-            let key = key(self.rng.below(self.objects));
+            let key = key(self.rng.below(self.object_count));
             let bucket = view.bucket(BUCKET)?.context("the bucket exists")?;
             let object = view.object(bucket.id, &key)?.with_context(|| format!("{key} was acknowledged"))?;
             let Layout::Inline(blob) = object.layout else { anyhow::bail!("{key} was written into the index") };
             ensure!(view.inline_body(blob)?.len() == BODY_BYTES, "the body of {key} was cut");
         }
+
         Ok(())
     }
 
-    /// Lists pages that begin anywhere.
+    /// Lists pages that start at random keys.
     fn list(&mut self, pages: u64) -> anyhow::Result<()> {
         for _ in 0..pages {
-            let after = key(self.rng.below(self.objects));
-            let query = ListQuery { after: Some(&after), max_keys: PAGE, ..ListQuery::default() };
+            let after = key(self.rng.below(self.object_count));
+            let query = ListQuery { after: Some(&after), max_keys: PAGE_KEYS, ..ListQuery::default() };
             IndexView::new(self.state.view()).list_objects(self.bucket, &query)?;
         }
         Ok(())
     }
 }
 
-/// An odd number without a pattern in its bits: its multiples are different, and in no order.
-const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
+/// An odd multiplier with irregular bits, so that its multiples are distinct and appear unordered.
+const HASH_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
-fn key(object: u64) -> String {
-    format!("photos/{:016x}.jpg", object.wrapping_mul(SCATTER))
+fn key(object_number: u64) -> String {
+    format!("photos/{:016x}.jpg", object_number.wrapping_mul(HASH_MULTIPLIER))
 }

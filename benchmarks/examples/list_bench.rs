@@ -1,6 +1,7 @@
-//! Measures listings over 100,000 objects in a store in memory: `cargo run --example list_bench`.
+//! Measures listings over 100,000 objects in an in-memory store: `cargo run --example list_bench`.
 //!
-//! It is the cost of the listing itself: cursor steps through a trait object, decoding of heads, building of pages.
+//! This is the cost of the listing alone: moving the cursor through a trait object, decoding object heads and building
+//! pages.
 
 use bulkhead_cell_index::{
     format, keys,
@@ -8,13 +9,13 @@ use bulkhead_cell_index::{
     record::{BlobId, BucketId, ContentHeaders, Etag, Layout, Object, UploadEpoch},
 };
 use bulkhead_model::Timestamp;
-use bulkhead_replica::{MemoryStore, Mutation, StoreError};
+use bulkhead_raft_store::{MemoryStore, Mutation, StoreError};
 use bulkhead_service::env::Clock;
 
 const OBJECTS: u64 = 100_000;
 const BUCKET: BucketId = BucketId(1);
 
-fn store() -> MemoryStore {
+fn populated_store() -> MemoryStore {
     let mut store = MemoryStore::default();
     for n in 0..OBJECTS {
         let object = Object {
@@ -26,40 +27,48 @@ fn store() -> MemoryStore {
             layout: Layout::Inline(BlobId { epoch: UploadEpoch(1), number: n }),
             parts: Vec::new(),
             version: None,
-            marks: Default::default(),
+            attributes: Default::default(),
             encryption: None,
             replication: None,
             manifest: None,
         };
+
         let row = keys::objects::row(BUCKET, &format!("prefix-{}/object-{n:06}", n % 10));
         store.write(vec![Mutation::Put { family: row.family, key: row.key, value: format::encode(&object) }]);
     }
+
     store
 }
 
 fn main() -> Result<(), StoreError> {
-    let store = store();
+    let store = populated_store();
     let clock = Clock::system();
     for delimiter in [None, Some("/")] {
-        let begun = clock.now();
+        let started_at = clock.now();
         let mut pages = 0;
-        let mut shown = 0;
-        let mut touched = 0;
+        let mut entry_count = 0;
+        let mut visited_entries = 0;
         let mut after = None::<String>;
+
         loop {
             let query = ListQuery { prefix: "", delimiter, after: after.as_deref(), max_keys: 1_000 };
             let page = list_objects(&store, BUCKET, &query)?;
             pages += 1;
-            shown += page.objects.len() + page.common_prefixes.len();
-            touched += page.touched;
+            entry_count += page.objects.len() + page.common_prefixes.len();
+            visited_entries += page.visited_entries;
             after = page.next;
             if after.is_none() {
                 break;
             }
         }
-        let seconds = begun.elapsed().as_secs_f64();
-        let per_second = f64::from(u32::try_from(shown).unwrap_or(u32::MAX)) / seconds;
-        println!("delimiter {delimiter:?}: {shown} shown on {pages} pages, {touched} touched, {per_second:.0}/s");
+
+        let seconds = started_at.elapsed().as_secs_f64();
+        let per_second = f64::from(u32::try_from(entry_count).unwrap_or(u32::MAX)) / seconds;
+        println!(
+            "delimiter {delimiter:?}: {entry_count} shown on {pages} pages, {visited_entries} touched, \
+             {per_second:.0}/s"
+        );
     }
+
     Ok(())
 }

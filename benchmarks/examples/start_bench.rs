@@ -1,11 +1,12 @@
-//! Measures the start time and memory of a node's chunk store with many chunks. `make start-time` runs it.
+//! Measures the startup time and memory of a node's chunk store with many chunks. `make start-time` runs it.
 //!
-//! The extents are sparse files with real headers and footers. They have no payloads, which a start does not read.
+//! The extents are sparse files with real headers and footers. Chunk payloads are omitted, because the store does not
+//! read them at startup.
 
 use anyhow::{Context as _, ensure};
 use bulkhead_cell_chunks::{
     ChunkId, Directories, LocalConfig, LocalStore, Opener,
-    disk::{Drive, RealDisk, SlowDisk, Speed},
+    disk::{IoSimulator, RealDisk, SlowDisk, Speed},
     extent::ExtentId,
     format::{ExtentHeader, FooterEntry, PAGE_BYTES, RecordHead, encode_footer, record_bytes},
 };
@@ -50,54 +51,57 @@ async fn main() -> anyhow::Result<()> {
     let env = Env::system();
     let mut dirs: Vec<PathBuf> = (0..disks).map(|disk| root.path().join(disk.to_string())).collect();
     dirs.iter().try_for_each(fs::create_dir)?;
+
     let extents = chunks.div_ceil(CHUNKS_PER_EXTENT);
     for (extent, dir) in (0..extents).zip(dirs.iter().cycle()) {
         write_extent(dir, extent)?;
     }
 
-    let directories = Directories { first: dirs.remove(0), further: dirs, chunks_on_first: true };
-    let opener = slowed(Speed { bytes_per_second, seek: Duration::from_millis(seek_ms) }, env.clone());
+    let directories = Directories { first: dirs.remove(0), additional: dirs, writes_to_first: true };
+    let opener = slow_disk_opener(Speed { bytes_per_second, seek_time: Duration::from_millis(seek_ms) }, env.clone());
     let memory_before = resident_bytes()?;
-    let began = env.clock.now();
+    let started_at = env.clock.now();
     let store = LocalStore::open_disks(CONFIG, directories, opener, &env).await?;
-    let took = env.clock.now() - began;
-    let memory = resident_bytes()?.saturating_sub(memory_before);
+    let elapsed = env.clock.now() - started_at;
+    let memory_bytes = resident_bytes()?.saturating_sub(memory_before);
 
     let chunks = u64::from(extents) * u64::from(CHUNKS_PER_EXTENT);
     ensure!(chunks > 0 && (0..chunks).all(|number| store.has(chunk_id(number))), "the store lacks some chunks");
     println!("{chunks} chunks in {extents} extents on {disks} disks");
-    println!("start: {took:.1?}, or {:.1?} for each extent of a disk", took / extents.div_ceil(disks));
-    println!("memory: {} MiB, or {} bytes for each chunk", memory >> 20, memory / chunks);
+    println!("start: {elapsed:.1?}, or {:.1?} for each extent of a disk", elapsed / extents.div_ceil(disks));
+    println!("memory: {} MiB, or {} bytes for each chunk", memory_bytes >> 20, memory_bytes / chunks);
     store.shutdown().await;
     Ok(())
 }
 
-/// Three nodes take uploads in turn, and each numbers its blobs in ascending order.
+/// Returns the id of the chunk with this number. The ids imitate three nodes that accept uploads in rotation, each
+/// numbering its blobs in ascending order.
 fn chunk_id(number: u64) -> ChunkId {
     ChunkId { blob: (u128::from(number % 3) << 64) | u128::from(number / 3), index: 0 }
 }
 
 fn write_extent(dir: &Path, extent: u32) -> anyhow::Result<()> {
     let account = AccountId::new(AccountId::FIRST)?;
-    let count = u64::from(CHUNKS_PER_EXTENT);
+    let chunk_count = u64::from(CHUNKS_PER_EXTENT);
     let offset = |position| PAGE_BYTES + position * record_bytes(CONFIG.chunk_bytes);
     let entry = |position| {
-        let id = chunk_id(u64::from(extent) * count + position);
+        let id = chunk_id(u64::from(extent) * chunk_count + position);
         let head = RecordHead { id, account, len: CONFIG.chunk_bytes, table_crc: 0 };
         FooterEntry { head, offset: offset(position) }
     };
-    let entries: Vec<_> = (0..count).map(entry).collect();
+
+    let entries: Vec<_> = (0..chunk_count).map(entry).collect();
     let nonce = u64::from(extent);
     let file = File::create(dir.join(ExtentId(extent).to_string()))?;
     file.write_all_at(&ExtentHeader { node: CONFIG.node, extent, nonce }.encode(), 0)?;
-    Ok(file.write_all_at(&encode_footer(&entries, nonce, offset(count)), offset(count))?)
+    Ok(file.write_all_at(&encode_footer(&entries, nonce, offset(chunk_count)), offset(chunk_count))?)
 }
 
-fn slowed(speed: Speed, env: Env) -> Opener {
+fn slow_disk_opener(speed: Speed, env: Env) -> Opener {
     Arc::new(move |dir| {
-        let drive = Drive::new(&env);
-        drive.set_speed(Some(speed));
-        Arc::new(SlowDisk::new(Arc::new(RealDisk::open(dir).expect("the directory was just created")), drive))
+        let io_simulator = IoSimulator::new(&env);
+        io_simulator.set_speed(Some(speed));
+        Arc::new(SlowDisk::new(Arc::new(RealDisk::open(dir).expect("the directory was just created")), io_simulator))
     })
 }
 

@@ -1,11 +1,13 @@
-//! Measures routing tables by size: memory, loading, saving, applying changes, looking up. `make table` runs it.
+//! Measures the memory use of routing tables of several sizes, and the time to load, save, change and search them.
+//! `make table` runs it.
 //!
-//! Names are 12 to 28 bytes. Every lookup is of a random entry, the worst case for processor caches.
+//! Bucket names are 12 to 28 bytes long. Every lookup is of a random entry, which is the worst case for processor
+//! caches.
 
 use anyhow::{Context as _, ensure};
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch, NodeId, RoutingTable,
-    routing::{Change, Home, NodeRoute, Versioned, binary},
+    routing::{AccountRoute, Change, NodeRoute, Versioned, binary},
 };
 use bulkhead_router::routing;
 use bulkhead_service::{Env, env::Rng};
@@ -15,10 +17,11 @@ use std::{hint::black_box, time::Duration};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measures routing tables of several sizes; the largest has a million accounts, five million buckets and two million keys.
+/// Measures routing tables of several sizes; the largest has a million accounts, five million buckets and two million
+/// keys.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Accounts of the largest table; each has five buckets and two keys.
+    /// Number of accounts in the largest table; each has five buckets and two keys.
     #[arg(long, default_value_t = 1_000_000)]
     accounts: u64,
     /// Lookups of each kind.
@@ -34,57 +37,66 @@ fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     let env = Env::system();
     println!(
-        "accounts  entries  table MiB  file MiB  save s  load s  refetch s  +1 change µs  +1000 changes ms  bucket ns  unknown ns  key ns  account ns"
+        "accounts  entries  table MiB  file MiB  save s  load s  refetch s  +1 change µs  +1000 changes ms  bucket ns  \
+         unknown ns  key ns  account ns"
     );
-    let sizes = [1_000, 100, 10, 1].map(|part| arguments.accounts / part);
+
+    let sizes = [1_000, 100, 10, 1].map(|divisor| arguments.accounts / divisor);
     for accounts in sizes.into_iter().filter(|accounts| *accounts > 0) {
-        row(&env, accounts, arguments.lookups)?;
+        print_row(&env, accounts, arguments.lookups)?;
     }
+
     println!("\nmost memory the process had: {} MiB (two tables, while the last was loaded)", peak_mib()?);
     Ok(())
 }
 
-fn row(env: &Env, accounts: u64, lookups: u64) -> anyhow::Result<()> {
-    let mut table = table(accounts)?;
+fn print_row(env: &Env, accounts: u64, lookups: u64) -> anyhow::Result<()> {
+    let mut table = build_table(accounts)?;
     let dir = std::env::temp_dir().join(format!("bulkhead-table-{}", std::process::id()));
-    let (save, saved) = timed(env, || routing::save(&dir, &table));
-    saved?;
-    let file = std::fs::metadata(dir.join("routing.table"))?.len();
-    let (load, loaded) = timed(env, || routing::load(&dir));
-    let same = loaded?.is_some_and(|loaded| loaded == table);
+    let (save_time, save_result) = timed(env, || routing::save(&dir, &table));
+    save_result?;
+
+    let file_bytes = std::fs::metadata(dir.join("routing.table"))?.len();
+    let (load_time, load_result) = timed(env, || routing::load(&dir));
+    let is_equal = load_result?.is_some_and(|loaded_table| loaded_table == table);
     std::fs::remove_dir_all(&dir)?;
-    ensure!(same, "the loaded table differs from the saved one");
-    let (refetch, fetched) = timed(env, || {
+    ensure!(is_equal, "the loaded table differs from the saved one");
+
+    let (refetch_time, fetch_result) = timed(env, || {
         let mut decoder = binary::Decoder::new(&table);
-        binary::pieces(&table).try_for_each(|piece| decoder.push(&piece))?;
+        binary::encode(&table).try_for_each(|bytes| decoder.push(&bytes))?;
         decoder.finish()
     });
-    ensure!(fetched? == table, "the fetched table differs from the published one");
-    let one = changes(env, &mut table, 1)?;
-    let thousand = changes(env, &mut table, 1_000)?;
-    let Looked { bucket, unknown, key, account } = look(env, &table, accounts, lookups)?;
+
+    ensure!(fetch_result? == table, "the fetched table differs from the published one");
+    let one_change_time = measure_changes(env, &mut table, 1)?;
+    let thousand_changes_time = measure_changes(env, &mut table, 1_000)?;
+    let LookupNanos { bucket, unknown_bucket, key, account } = measure_lookups(env, &table, accounts, lookups)?;
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+
     println!(
-        "{accounts:8}  {:7}  {:9.1}  {:8.1}  {:6.3}  {:6.3}  {:9.3}  {:12.1}  {:16.2}  {bucket:9.0}  {unknown:10.0}  {key:6.0}  {account:10.0}",
+        "{accounts:8}  {:7}  {:9.1}  {:8.1}  {:6.3}  {:6.3}  {:9.3}  {:12.1}  {:16.2}  {bucket:9.0}  \
+         {unknown_bucket:10.0}  {key:6.0}  {account:10.0}",
         table.len(),
-        mib(table.memory() as u64),
-        mib(file),
-        save.as_secs_f64(),
-        load.as_secs_f64(),
-        refetch.as_secs_f64(),
-        one.as_secs_f64() * 1e6,
-        thousand.as_secs_f64() * 1e3,
+        mib(table.memory_bytes() as u64),
+        mib(file_bytes),
+        save_time.as_secs_f64(),
+        load_time.as_secs_f64(),
+        refetch_time.as_secs_f64(),
+        one_change_time.as_secs_f64() * 1e6,
+        thousand_changes_time.as_secs_f64() * 1e3,
     );
+
     Ok(())
 }
 
 fn account(n: u64) -> anyhow::Result<AccountId> {
-    // Spread over the whole range, as random ids are.
+    // Spread the ids over the whole range, like random ids.
     Ok(AccountId::new(AccountId::FIRST + n.wrapping_mul(611_953) % (AccountId::END - AccountId::FIRST))?)
 }
 
 fn bucket(n: u64) -> String {
-    // 12 to 36 bytes.
+    // The names are 12 to 28 bytes long.
     let words = ["logs", "backups", "media-archive", "analytics-exports-eu"];
     format!("{}-{n:07x}", words[(n % 4) as usize])
 }
@@ -93,11 +105,12 @@ fn key(n: u64) -> anyhow::Result<AccessKeyId> {
     Ok(format!("AKIA{n:016}").parse()?)
 }
 
-fn table(accounts: u64) -> anyhow::Result<RoutingTable> {
-    let home = |n: u64| anyhow::Ok(Home { cell: format!("cell-{}", n % CELLS).parse()?, epoch: Epoch(1) });
+fn build_table(accounts: u64) -> anyhow::Result<RoutingTable> {
+    let account_route =
+        |n: u64| anyhow::Ok(AccountRoute { cell: format!("cell-{}", n % CELLS).parse()?, epoch: Epoch(1) });
     let mut table = RoutingTable {
         version: 1,
-        accounts: (0..accounts).map(|n| anyhow::Ok((account(n)?, home(n)?))).collect::<anyhow::Result<_>>()?,
+        accounts: (0..accounts).map(|n| anyhow::Ok((account(n)?, account_route(n)?))).collect::<anyhow::Result<_>>()?,
         buckets: (0..accounts * BUCKETS_PER_ACCOUNT)
             .map(|n| anyhow::Ok((bucket(n), account(n / BUCKETS_PER_ACCOUNT)?)))
             .collect::<anyhow::Result<_>>()?,
@@ -106,6 +119,7 @@ fn table(accounts: u64) -> anyhow::Result<RoutingTable> {
             .collect::<anyhow::Result<_>>()?,
         ..RoutingTable::default()
     };
+
     for n in 0..CELLS {
         let route = |node| {
             anyhow::Ok(NodeRoute {
@@ -114,68 +128,83 @@ fn table(accounts: u64) -> anyhow::Result<RoutingTable> {
                 s3: ([10, 0, 0, 1], 9000).into(),
             })
         };
+
         let nodes = (1..=9).map(route).collect::<anyhow::Result<_>>()?;
         table.cells.insert(format!("cell-{n}").parse()?, nodes);
     }
+
     Ok(table)
 }
 
-/// The time to publish `count` new buckets at once, as the router does: it changes a copy of the table. The median of eleven
-/// runs.
-fn changes(env: &Env, table: &mut RoutingTable, count: u64) -> anyhow::Result<Duration> {
-    let mut took = Vec::new();
+/// Returns the time to publish `count` new buckets at once by changing a copy of the table, as the router does. The
+/// result is the median of eleven runs.
+fn measure_changes(env: &Env, table: &mut RoutingTable, count: u64) -> anyhow::Result<Duration> {
+    let mut durations = Vec::new();
     for _ in 0..11 {
         let batch = (1..=count).map(|n| {
             let version = table.version + n;
             let bucket = format!("new-{version:09}");
             anyhow::Ok(Versioned { version, change: Change::Bucket { bucket, account: account(n)? } })
         });
+
         let batch = batch.collect::<anyhow::Result<Vec<_>>>()?;
-        let (one, changed) = timed(env, || {
-            let mut changed = table.clone();
-            changed.apply_all(batch);
-            changed
+        let (elapsed, updated_table) = timed(env, || {
+            let mut updated_table = table.clone();
+            updated_table.apply_all(batch);
+            updated_table
         });
-        *table = changed;
-        took.push(one);
+
+        *table = updated_table;
+        durations.push(elapsed);
     }
-    took.sort();
-    took.get(5).copied().context("eleven were made")
+
+    durations.sort();
+    durations.get(5).copied().context("eleven were made")
 }
 
-struct Looked {
+struct LookupNanos {
     bucket: f64,
-    unknown: f64,
+    unknown_bucket: f64,
     key: f64,
     account: f64,
 }
 
-/// Nanoseconds per lookup of random entries. The names are made beforehand.
-fn look(env: &Env, table: &RoutingTable, accounts: u64, lookups: u64) -> anyhow::Result<Looked> {
+/// Measures the nanoseconds per lookup of random entries. The names are generated before the timing starts.
+fn measure_lookups(env: &Env, table: &RoutingTable, accounts: u64, lookups: u64) -> anyhow::Result<LookupNanos> {
     let rng = Rng::from_seed(1);
-    let each = |took: Duration| took.as_nanos() as f64 / lookups as f64;
-    let some = |of: u64| (0..lookups).map(|_| rng.below(of)).collect::<Vec<_>>();
-    let names: Vec<_> = some(accounts * BUCKETS_PER_ACCOUNT).into_iter().map(bucket).collect();
-    let (bucket, found) =
+    let per_lookup = |elapsed: Duration| elapsed.as_nanos() as f64 / lookups as f64;
+    let random_indexes = |bound: u64| (0..lookups).map(|_| rng.below(bound)).collect::<Vec<_>>();
+    let names: Vec<_> = random_indexes(accounts * BUCKETS_PER_ACCOUNT).into_iter().map(bucket).collect();
+    let (bucket_time, hits) =
         timed(env, || names.iter().filter(|name| table.buckets.get(black_box(name.as_str())).is_some()).count());
-    ensure!(found as u64 == lookups, "{found} of {lookups} buckets were found");
+    ensure!(hits as u64 == lookups, "{hits} of {lookups} buckets were found");
+
     let names: Vec<_> = names.into_iter().map(|name| format!("{name}x")).collect();
-    let (unknown, found) =
+    let (unknown_bucket_time, hits) =
         timed(env, || names.iter().filter(|name| table.buckets.get(black_box(name.as_str())).is_some()).count());
-    ensure!(found == 0, "{found} buckets were found that do not exist");
-    let keys = some(accounts * KEYS_PER_ACCOUNT).into_iter().map(key).collect::<anyhow::Result<Vec<_>>>()?;
-    let (key, found) = timed(env, || keys.iter().filter(|key| table.keys.get(black_box(*key)).is_some()).count());
-    ensure!(found as u64 == lookups, "{found} of {lookups} keys were found");
-    let ids = some(accounts).into_iter().map(account).collect::<anyhow::Result<Vec<_>>>()?;
-    let (account, found) = timed(env, || ids.iter().filter(|id| table.accounts.get(black_box(*id)).is_some()).count());
-    ensure!(found as u64 == lookups, "{found} of {lookups} accounts were found");
-    Ok(Looked { bucket: each(bucket), unknown: each(unknown), key: each(key), account: each(account) })
+    ensure!(hits == 0, "{hits} buckets were found that do not exist");
+
+    let keys = random_indexes(accounts * KEYS_PER_ACCOUNT).into_iter().map(key).collect::<anyhow::Result<Vec<_>>>()?;
+    let (key_time, hits) =
+        timed(env, || keys.iter().filter(|key_time| table.keys.get(black_box(*key_time)).is_some()).count());
+    ensure!(hits as u64 == lookups, "{hits} of {lookups} keys were found");
+
+    let ids = random_indexes(accounts).into_iter().map(account).collect::<anyhow::Result<Vec<_>>>()?;
+    let (account_time, hits) =
+        timed(env, || ids.iter().filter(|id| table.accounts.get(black_box(*id)).is_some()).count());
+    ensure!(hits as u64 == lookups, "{hits} of {lookups} accounts were found");
+    Ok(LookupNanos {
+        bucket: per_lookup(bucket_time),
+        unknown_bucket: per_lookup(unknown_bucket_time),
+        key: per_lookup(key_time),
+        account: per_lookup(account_time),
+    })
 }
 
 fn timed<T>(env: &Env, run: impl FnOnce() -> T) -> (Duration, T) {
-    let began = env.clock.now();
+    let started_at = env.clock.now();
     let value = run();
-    (env.clock.now().saturating_duration_since(began), value)
+    (env.clock.now().saturating_duration_since(started_at), value)
 }
 
 fn peak_mib() -> anyhow::Result<u64> {

@@ -1,18 +1,18 @@
 //! Checks that the index accepts a sustained rate of PUTs. `make write-rate` runs it.
 //!
-//! Every PUT is applied to the RocksDB of one node, without log or network. Time is simulated, so the result shows that
-//! no limit refuses the rate, and not that this machine reaches it.
+//! Every PUT is applied to the RocksDB of one node, without a log or network. Time is simulated, so the result shows
+//! that no limit rejects the rate. It does not show that this machine reaches the rate.
 
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_cell_index::{
     apply::Index,
-    command::{Command, Done, Envelope, Outcome},
+    command::{Command, CommandResponse, Envelope, Outcome},
     format, keys,
-    testing::{START, World, create_bucket, put_account},
+    testing::{START, TestIndex, create_bucket, put_account},
 };
-use bulkhead_cell_limits::{REPLAY_TICKS, TICK, TICK_LOOK};
+use bulkhead_cell_limits::{OUTCOME_RETENTION_TICKS, TICK, TICK_POLL_INTERVAL};
 use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
-use bulkhead_replica::{Resources, unreplicated::Unreplicated};
+use bulkhead_raft_store::{Resources, unreplicated::UnreplicatedStore};
 use bulkhead_service::env::{Clock, Rng};
 use clap::Parser;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Applies PUTs to an index in simulated time, and fails if one is refused.
+/// Applies PUTs to an index in simulated time, and fails if one is rejected.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// PUTs per simulated second, which the blueprint also declares
@@ -31,25 +31,30 @@ struct Arguments {
     minutes: u64,
 }
 
-/// The PUTs overwrite this many small objects, so that most of the index consists of recorded outcomes.
+/// The PUTs repeatedly overwrite this many small objects. Most of the index therefore consists of the outcomes that it
+/// stores to answer retried writes, which is what the benchmark tests.
 const OBJECTS: u64 = 10_000;
-const BATCH: usize = 200;
+const BATCH_COMMANDS: usize = 200;
 const CACHE_BYTES: usize = 512 << 20;
 
 struct Node {
-    state: Unreplicated,
+    state: UnreplicatedStore,
     rng: Rng,
 }
 
 impl Node {
-    fn apply(&mut self, second: u64, commands: impl IntoIterator<Item = Command>) -> anyhow::Result<Vec<Done>> {
+    fn apply(
+        &mut self,
+        second: u64,
+        commands: impl IntoIterator<Item = Command>,
+    ) -> anyhow::Result<Vec<CommandResponse>> {
         let time = Timestamp(START.0 + second * 1_000);
         let outcomes = self.state.apply(commands.into_iter().map(|command| {
             let request = matches!(command, Command::PutObject(_)).then(|| RequestId(self.rng.u128()));
-            format::encode(&Envelope { time, request, routed: None, cause: None, command }).into()
+            format::encode(&Envelope { time, request, routed_epoch: None, cause: None, command }).into()
         }))?;
-        let refused = || format!("a write was refused after {second} simulated seconds");
-        outcomes.iter().map(|outcome| format::decode::<Outcome>(outcome)?.with_context(refused)).collect()
+        let rejection_message = || format!("a write was refused after {second} simulated seconds");
+        outcomes.iter().map(|outcome| format::decode::<Outcome>(outcome)?.with_context(rejection_message)).collect()
     }
 }
 
@@ -57,37 +62,53 @@ fn main() -> anyhow::Result<()> {
     let Arguments { rate, minutes } = Arguments::parse();
     let mut blueprint = Blueprint::parse(include_str!("../../blueprints/aws-small.toml"))?;
     blueprint.capacity.puts_per_second = rate;
+
     let dir = tempfile::tempdir()?;
-    let resources = Resources::of(&blueprint);
+    let resources = Resources::from_blueprint(&blueprint);
     let index = Arc::new(Index::new(blueprint.capacity));
     let mut state =
-        Unreplicated::open(dir.path(), index, CACHE_BYTES, resources, blueprint.sizes.checkpoint_log_bytes)?;
-    state.apply([Unreplicated::raise_version(format::NEWEST)])?;
-    let mut node = Node { state, rng: Rng::from_seed(1) };
-    let done = node.apply(0, [put_account(1, 1), Command::OpenEpoch { node: NodeId(1) }, create_bucket("b", 1, 1)])?;
-    let [_, Done::EpochOpened { epoch }, Done::BucketCreated { bucket }] = done[..] else {
-        bail!("unexpected outcomes of the setup: {done:?}")
-    };
-    let mut commands = World::new();
-    commands.epoch = epoch;
+        UnreplicatedStore::open(dir.path(), index, CACHE_BYTES, resources, blueprint.sizes.checkpoint_log_bytes)?;
+    state.apply([UnreplicatedStore::raise_version_command(format::NEWEST)])?;
 
-    let started = Clock::system().now();
-    let tick_seconds = (TICK + TICK_LOOK).as_secs();
+    let mut node = Node { state, rng: Rng::from_seed(1) };
+    let outcomes =
+        node.apply(0, [put_account(1, 1), Command::OpenEpoch { node: NodeId(1) }, create_bucket("b", 1, 1)])?;
+    let [_, CommandResponse::EpochOpened { epoch }, CommandResponse::BucketCreated { bucket }] = outcomes[..] else {
+        bail!("unexpected outcomes of the setup: {outcomes:?}")
+    };
+    let mut command_builder = TestIndex::new();
+    command_builder.epoch = epoch;
+
+    let started_at = Clock::system().now();
+    let tick_seconds = (TICK + TICK_POLL_INTERVAL).as_secs();
     println!("minute      PUTs  recorded outcomes  real seconds");
     for second in 1..=minutes * 60 {
-        for first in (0..rate).step_by(BATCH) {
-            let keys = (first..rate).take(BATCH).map(|number| (number % OBJECTS).to_string());
-            node.apply(second, keys.map(|key| Command::PutObject(commands.small(bucket, &key, 1, 16))))?;
+        for batch_start in (0..rate).step_by(BATCH_COMMANDS) {
+            let keys = (batch_start..rate).take(BATCH_COMMANDS).map(|number| (number % OBJECTS).to_string());
+            node.apply(second, keys.map(|key| Command::PutObject(command_builder.inline_put(bucket, &key, 1, 16))))?;
         }
+
         if second % tick_seconds == 0 {
             node.apply(second, [Command::Tick { after: second / tick_seconds - 1 }])?;
         }
+
         if second % 60 == 0 {
-            let recorded = keys::meta::cell().get(&node.state.view())?.context("the index is empty")?.replays;
-            println!("{:6}  {:8}  {recorded:17}  {:12}", second / 60, second * rate, started.elapsed().as_secs());
-            ensure!(recorded <= rate * tick_seconds * (REPLAY_TICKS + 1), "outcomes do not expire fast enough");
+            let recorded_outcomes =
+                keys::meta::cell().get(&node.state.view())?.context("the index is empty")?.recorded_outcomes;
+            println!(
+                "{:6}  {:8}  {recorded_outcomes:17}  {:12}",
+                second / 60,
+                second * rate,
+                started_at.elapsed().as_secs()
+            );
+
+            ensure!(
+                recorded_outcomes <= rate * tick_seconds * (OUTCOME_RETENTION_TICKS + 1),
+                "outcomes do not expire fast enough"
+            );
         }
     }
+
     println!("All PUTs were accepted.");
     Ok(())
 }

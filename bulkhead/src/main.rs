@@ -1,12 +1,13 @@
-//! The executable behind all programs of a fleet. The name that it is started with selects the command line, a cell node, a
-//! router, a DNS server, a control plane node, a transfer worker, the host agent or certification.
+//! The executable behind all programs of a fleet. The name that it is started with selects the command line, a cell
+//! node, a router, a DNS server, a control plane node, a transfer worker, the host agent or certification.
 //!
-//! The programs share most of their code, so one executable is smaller than eight, links faster and cannot be partially installed.
+//! The programs share most of their code, so one executable is smaller than eight, links faster and cannot be partially
+//! installed.
 
 mod pages;
 
 use bulkhead_console::{Asset, Console};
-use bulkhead_hosting::builds::About;
+use bulkhead_hosting::builds::BuildInfo;
 use clap::CommandFactory as _;
 use std::{
     convert::Infallible,
@@ -23,41 +24,42 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 static CONSOLE_ASSETS: &[Asset] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 
 fn main() -> ExitCode {
-    let started_as = std::env::args_os().next().map(|path| Path::new(&path).file_name().map(OsString::from));
+    let invoked_name = std::env::args_os().next().map(|path| Path::new(&path).file_name().map(OsString::from));
     let (name, program): (&CStr, fn() -> ExitCode) =
-        match started_as.flatten().as_deref().and_then(|name| name.to_str()) {
+        match invoked_name.flatten().as_deref().and_then(|name| name.to_str()) {
             Some("bulkhead-cell") => (c"bulkhead-cell", bulkhead_cell::command::main),
-            Some("bulkhead-router") => (c"bulkhead-router", router),
+            Some("bulkhead-router") => (c"bulkhead-router", run_router),
             Some("bulkhead-dns") => (c"bulkhead-dns", bulkhead_dns::command::main),
             Some("bulkhead-control-plane") => (c"bulkhead-control-plane", bulkhead_control_plane::program::main),
             Some("bulkhead-worker") => (c"bulkhead-worker", bulkhead_worker::program::main),
             Some("bulkhead-host") => (c"bulkhead-host", bulkhead_agent::program::main),
             Some("bulkhead-loadtest") => (c"bulkhead-loadtest", bulkhead_loadtest::program::main),
-            Some(_) | None => (c"bulkhead", command_line),
+            Some(_) | None => (c"bulkhead", run_cli),
         };
+
     // Set the name that `ps` and `pgrep` show. A failure is harmless.
     let _ = rustix::thread::set_name(name);
     program()
 }
 
-fn router() -> ExitCode {
+fn run_router() -> ExitCode {
     bulkhead_router::command::run(|env, config, backends| {
         Ok(Console::new(env, config, CONSOLE_ASSETS, backends)?.into_handler())
     })
 }
 
-fn command_line() -> ExitCode {
+fn run_cli() -> ExitCode {
     // Only packaging and rollouts use these two commands, so the help omits them.
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match arguments.as_slice() {
-        [command, share] if command == "pages" => {
-            let Err(error) = write_pages(Path::new(share));
+        [command, share_dir] if command == "pages" => {
+            let Err(error) = write_pages(Path::new(share_dir));
             eprintln!("bulkhead: cannot write the manual pages and shell completions: {error}");
             ExitCode::FAILURE
         }
         [command] if command == "about" => {
             let directory_format = bulkhead_control_plane::directory::format::NEWEST;
-            println!("{}", About::own(bulkhead_cell_index::format::NEWEST, directory_format));
+            println!("{}", BuildInfo::current(bulkhead_cell_index::format::NEWEST, directory_format));
             ExitCode::SUCCESS
         }
         _ => bulkhead_cli::main(),
@@ -65,7 +67,7 @@ fn command_line() -> ExitCode {
 }
 
 /// Writes the manual pages and shell completions of all programs. Returns only on failure.
-fn write_pages(share: &Path) -> io::Result<Infallible> {
+fn write_pages(share_dir: &Path) -> io::Result<Infallible> {
     let programs = [
         bulkhead_cli::Arguments::command(),
         bulkhead_cell::command::Arguments::command(),
@@ -75,10 +77,12 @@ fn write_pages(share: &Path) -> io::Result<Infallible> {
         bulkhead_agent::program::Arguments::command(),
         bulkhead_worker::program::Arguments::command(),
     ];
-    pages::write(&programs, share)?;
 
-    // Only the drills know all commands of `bulkhead-loadtest`.
-    let drills = bulkhead_loadtest::program::drills_path()?;
-    let error = Command::new(&drills).arg("pages").arg(share).exec();
-    Err(io::Error::other(format!("cannot start {}: {error}", drills.display())))
+    pages::write(&programs, share_dir)?;
+
+    // The pages of `bulkhead-loadtest` are written by `bulkhead-drills`, because only that executable contains all of
+    // its commands.
+    let drills_path = bulkhead_loadtest::program::drills_path()?;
+    let error = Command::new(&drills_path).arg("pages").arg(share_dir).exec();
+    Err(io::Error::other(format!("cannot start {}: {error}", drills_path.display())))
 }

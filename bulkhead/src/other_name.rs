@@ -5,15 +5,17 @@ use std::{
     process::{Command, ExitCode},
 };
 
-/// Replaces this process with `bulkhead` from the same directory, keeping its arguments and environment. Returns only on failure.
-pub fn start() -> ExitCode {
+/// Replaces this process with `bulkhead` from the same directory, keeping its arguments and environment. Returns only
+/// on failure.
+pub fn exec_bulkhead() -> ExitCode {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
-    let program = std::env::current_exe().map(|own| own.with_file_name("bulkhead"));
+    let program = std::env::current_exe().map(|own_path| own_path.with_file_name("bulkhead"));
     let error = match &program {
         Ok(program) => Command::new(program).arg0(&name).args(arguments).exec().to_string(),
         Err(error) => error.to_string(),
     };
+
     let program = program.unwrap_or_else(|_| "bulkhead".into());
     eprintln!("{}: cannot start {}: {error}", name.display(), program.display());
     ExitCode::FAILURE

@@ -1,67 +1,80 @@
-//! The time of the cell: what most of its nodes' clocks agree on, so that one clock that jumps changes nothing.
+//! The cell's time: the time on which most of its nodes' clocks agree, so that a jump of one clock has no effect.
 //!
-//! Between two comparisons with the other nodes' clocks, this node's time advances by its monotonic clock. It is used for timestamps and
-//! for the age of signed requests only. Must not know what is stored.
+//! Between comparisons with the other nodes' clocks, this node's time advances by its monotonic clock. The time is used
+//! only for timestamps and for the age of signed requests. This module must not depend on stored data.
 
-use bulkhead_cell_limits::CLOCKS_AGREE;
+use bulkhead_cell_limits::CLOCK_SKEW_MAX;
 use bulkhead_model::Timestamp;
-use bulkhead_replica::Replica;
+use bulkhead_raft_store::Replica;
 use bulkhead_service::Env;
 
-/// The time of the cell: the median of three or more clocks. With two clocks that differ, or one clock alone that jumped, the time
-/// continues from `until_now`. Pure.
-pub fn agree(until_now: Option<Timestamp>, own: Timestamp, others: &[Timestamp]) -> Timestamp {
-    let mut all: Vec<Timestamp> = others.iter().copied().chain([own]).collect();
-    all.sort_unstable();
-    if all.len() >= 3 {
-        return all[all.len() / 2];
+/// Returns the cell's time: the median, if there are three or more clocks. With fewer, returns `local_time`, unless it
+/// differs too much from the peer's clock or from `previous_time`. In that case the time continues from
+/// `previous_time`.
+pub fn agreed_time(previous_time: Option<Timestamp>, local_time: Timestamp, peer_times: &[Timestamp]) -> Timestamp {
+    let mut times: Vec<Timestamp> = peer_times.iter().copied().chain([local_time]).collect();
+    times.sort_unstable();
+    if times.len() >= 3 {
+        return times[times.len() / 2];
     }
-    let far = |other: Timestamp| own.0.abs_diff(other.0) > CLOCKS_AGREE.as_millis().try_into().unwrap_or(u64::MAX);
-    match until_now {
-        Some(until_now) if far(until_now) || others.iter().any(|other| far(*other)) => until_now,
-        Some(_) | None => own,
+
+    let is_skewed =
+        |other: Timestamp| local_time.0.abs_diff(other.0) > CLOCK_SKEW_MAX.as_millis().try_into().unwrap_or(u64::MAX);
+    match previous_time {
+        Some(previous_time) if is_skewed(previous_time) || peer_times.iter().any(|other| is_skewed(*other)) => {
+            previous_time
+        }
+        Some(_) | None => local_time,
     }
 }
 
-/// Whether a node that has no agreed time yet may trust the clocks it has seen: it is the only voter, another clock agrees with its
-/// own, or two others answered, so that the median counts. A node that knows of no group yet is about to join one. Pure.
-pub fn is_settled(own: Timestamp, others: &[Timestamp], voters: usize) -> bool {
-    let near = |other: &Timestamp| own.0.abs_diff(other.0) <= CLOCKS_AGREE.as_millis().try_into().unwrap_or(u64::MAX);
-    voters == 1 || others.len() >= 2 || others.iter().any(near)
+/// Whether a node that has no agreed time yet may trust the clocks that it has seen. It may if it is the only voter, if
+/// another clock agrees with its own, or if two other nodes have reported, so that there is a median. `voter_count` is
+/// zero for a node that has yet to join its Raft group, and such a node must wait for its peers.
+pub fn can_trust_clocks(local_time: Timestamp, peer_times: &[Timestamp], voter_count: usize) -> bool {
+    let is_within_skew_limit =
+        |other: &Timestamp| local_time.0.abs_diff(other.0) <= CLOCK_SKEW_MAX.as_millis().try_into().unwrap_or(u64::MAX);
+    voter_count == 1 || peer_times.len() >= 2 || peer_times.iter().any(is_within_skew_limit)
 }
 
-/// Keeps this node's time equal to the cell's, until the node stops. Until it knows that time, no request is refused for its age.
+/// Keeps this node's time equal to the cell's time until the node stops. Until the cell's time is known, the clock is
+/// marked as unconfirmed, so that clients are not told that their signatures have expired.
 pub async fn run(replica: Replica, env: Env) {
     let stopping = env.tasks.stopping();
     let mut clocks = replica.clocks();
-    let mut until_now = None;
+    let mut previous_time = None;
     let mut was_wrong = false;
     if replica.status().members.len() != 1 {
-        env.clock.doubt();
+        env.clock.mark_unconfirmed();
     }
-    // The nodes tell each other the time in their reports.
+
+    // The nodes exchange their clock readings in their status reports.
     while let Some(Ok(())) = stopping.run_until_cancelled(clocks.changed()).await {
-        let own = env.clock.machine();
-        let others = clocks.borrow_and_update().clone();
-        if until_now.is_none() && !is_settled(own, &others, replica.status().voters.len()) {
-            if !others.is_empty() {
+        let local_time = env.clock.machine_time();
+        let peer_times = clocks.borrow_and_update().clone();
+        if previous_time.is_none() && !can_trust_clocks(local_time, &peer_times, replica.status().voters.len()) {
+            if !peer_times.is_empty() {
                 tracing::warn!(
-                    ?own,
-                    ?others,
+                    own = ?local_time,
+                    others = ?peer_times,
                     "the clocks differ and no third one answers: this node does not know the time of the cell"
                 );
             }
-            env.clock.doubt();
+
+            env.clock.mark_unconfirmed();
             continue;
         }
-        let running = until_now.map(|_| env.clock.wall());
-        let agreed = agree(running, own, &others);
-        let is_wrong = agreed.0.abs_diff(own.0) > CLOCKS_AGREE.as_millis().try_into().unwrap_or(u64::MAX);
+
+        let current_time = previous_time.map(|_| env.clock.wall());
+        let cell_time = agreed_time(current_time, local_time, &peer_times);
+        let is_wrong = cell_time.0.abs_diff(local_time.0) > CLOCK_SKEW_MAX.as_millis().try_into().unwrap_or(u64::MAX);
         if is_wrong && !was_wrong {
-            tracing::warn!(?own, ?agreed, "this machine's clock is wrong: the time of the cell is used");
+            tracing::warn!(own = ?local_time, agreed = ?cell_time, "this machine's clock is wrong: the time of the \
+                cell is used");
         }
-        env.clock.agree(agreed);
-        until_now = Some(agreed);
+
+        env.clock.set_agreed_time(cell_time);
+        previous_time = Some(cell_time);
         was_wrong = is_wrong;
     }
 }
@@ -70,49 +83,83 @@ pub async fn run(replica: Replica, env: Env) {
 mod tests {
     use super::*;
 
-    const NOW: u64 = 1_750_000_000_000;
-    const HOUR: u64 = 3_600_000;
+    const NOW_MS: u64 = 1_750_000_000_000;
+    const HOUR_MS: u64 = 3_600_000;
 
-    fn at(offset: i64) -> Timestamp {
-        Timestamp(NOW.saturating_add_signed(offset))
+    fn now_plus_ms(offset_ms: i64) -> Timestamp {
+        Timestamp(NOW_MS.saturating_add_signed(offset_ms))
     }
 
     #[test]
-    fn one_clock_that_jumps_changes_nothing() {
-        let hour = i64::try_from(HOUR).expect("small");
-        for jump in [hour, -hour] {
-            for (what, until_now, own, others, expected) in [
-                ("ours jumps", Some(at(0)), at(jump), vec![at(5), at(-5)], at(if jump > 0 { 5 } else { -5 })),
-                ("another's does", Some(at(0)), at(1), vec![at(jump), at(2)], at(if jump > 0 { 2 } else { 1 })),
-                ("it is so at start", None, at(jump), vec![at(5), at(-5)], at(if jump > 0 { 5 } else { -5 })),
-                ("two are left, and ours jumps", Some(at(0)), at(jump), vec![at(5)], at(0)),
-                ("two are left, and the other's does", Some(at(0)), at(3), vec![at(jump)], at(0)),
-                ("ours is alone and jumps", Some(at(0)), at(jump), vec![], at(0)),
+    fn single_clock_jump_does_not_change_cell_time() {
+        let hour_ms = i64::try_from(HOUR_MS).expect("small");
+        for jump_ms in [hour_ms, -hour_ms] {
+            for (case, previous_time, local_time, peer_times, expected) in [
+                (
+                    "ours jumps",
+                    Some(now_plus_ms(0)),
+                    now_plus_ms(jump_ms),
+                    vec![now_plus_ms(5), now_plus_ms(-5)],
+                    now_plus_ms(if jump_ms > 0 { 5 } else { -5 }),
+                ),
+                (
+                    "another's does",
+                    Some(now_plus_ms(0)),
+                    now_plus_ms(1),
+                    vec![now_plus_ms(jump_ms), now_plus_ms(2)],
+                    now_plus_ms(if jump_ms > 0 { 2 } else { 1 }),
+                ),
+                (
+                    "it is so at start",
+                    None,
+                    now_plus_ms(jump_ms),
+                    vec![now_plus_ms(5), now_plus_ms(-5)],
+                    now_plus_ms(if jump_ms > 0 { 5 } else { -5 }),
+                ),
+                (
+                    "two are left, and ours jumps",
+                    Some(now_plus_ms(0)),
+                    now_plus_ms(jump_ms),
+                    vec![now_plus_ms(5)],
+                    now_plus_ms(0),
+                ),
+                (
+                    "two are left, and the other's does",
+                    Some(now_plus_ms(0)),
+                    now_plus_ms(3),
+                    vec![now_plus_ms(jump_ms)],
+                    now_plus_ms(0),
+                ),
+                ("ours is alone and jumps", Some(now_plus_ms(0)), now_plus_ms(jump_ms), vec![], now_plus_ms(0)),
             ] {
-                assert_eq!(agree(until_now, own, &others), expected, "{what}, by {jump}");
+                assert_eq!(agreed_time(previous_time, local_time, &peer_times), expected, "{case}, by {jump_ms}");
             }
         }
     }
 
     #[test]
-    fn a_node_that_starts_takes_its_clock_for_right_when_it_is_alone_or_others_were_heard() {
-        let hour = i64::try_from(HOUR).expect("small");
-        for (others, members, expected) in [
+    fn starting_node_trusts_clocks_if_alone_or_confirmed_by_peers() {
+        let hour_ms = i64::try_from(HOUR_MS).expect("small");
+        for (peer_times, voter_count, expected) in [
             (vec![], 1, true),
             (vec![], 0, false),
             (vec![], 3, false),
-            (vec![at(hour)], 3, false),
-            (vec![at(5)], 3, true),
-            (vec![at(hour), at(hour + 5)], 3, true),
+            (vec![now_plus_ms(hour_ms)], 3, false),
+            (vec![now_plus_ms(5)], 3, true),
+            (vec![now_plus_ms(hour_ms), now_plus_ms(hour_ms + 5)], 3, true),
         ] {
-            assert_eq!(is_settled(at(0), &others, members), expected, "{others:?} of {members}");
+            assert_eq!(
+                can_trust_clocks(now_plus_ms(0), &peer_times, voter_count),
+                expected,
+                "{peer_times:?} of {voter_count}"
+            );
         }
     }
 
     #[test]
-    fn a_clock_that_is_nearly_right_is_followed() {
-        assert_eq!(agree(Some(at(0)), at(900), &[]), at(900));
-        assert_eq!(agree(Some(at(0)), at(900), &[at(-900)]), at(900));
-        assert_eq!(agree(None, at(7), &[]), at(7));
+    fn local_clock_is_used_within_tolerance() {
+        assert_eq!(agreed_time(Some(now_plus_ms(0)), now_plus_ms(900), &[]), now_plus_ms(900));
+        assert_eq!(agreed_time(Some(now_plus_ms(0)), now_plus_ms(900), &[now_plus_ms(-900)]), now_plus_ms(900));
+        assert_eq!(agreed_time(None, now_plus_ms(7), &[]), now_plus_ms(7));
     }
 }

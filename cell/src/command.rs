@@ -1,4 +1,4 @@
-//! `bulkhead-cell --config FILE`: runs one node until it is told to stop.
+//! `bulkhead-cell --config FILE`: runs one node until it receives a shutdown signal.
 
 use crate::{
     config::{Config, File},
@@ -15,7 +15,7 @@ use std::{path::Path, process::ExitCode};
 
 /// Run one node of a Bulkhead cell.
 #[derive(Debug, Parser)]
-#[command(name = "bulkhead-cell", version = bulkhead_service::build::own())]
+#[command(name = "bulkhead-cell", version = bulkhead_service::build::current())]
 #[command(after_help = "Example: bulkhead-cell --config /etc/bulkhead/cell.toml")]
 pub struct Arguments {
     #[command(flatten)]
@@ -27,9 +27,9 @@ pub fn main() -> ExitCode {
     let arguments = Arguments::parse().config;
     match arguments.file::<File>() {
         Ok(file) => shutdown::exit_code("bulkhead-cell", start(file)),
-        Err(done) => match arguments.file_to_check().filter(|_| done == ExitCode::SUCCESS) {
+        Err(exit_code) => match arguments.file_to_check().filter(|_| exit_code == ExitCode::SUCCESS) {
             Some(file) => shutdown::exit_code("bulkhead-cell", check_endpoint_file(file)),
-            None => done,
+            None => exit_code,
         },
     }
 }
@@ -57,31 +57,35 @@ fn start(file: &Path) -> anyhow::Result<()> {
 
     let runtime =
         tokio::runtime::Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
-    let end = runtime.block_on(run(config));
-    // Dropping the runtime would wait for threads that are stuck on a hung disk.
+    let result = runtime.block_on(run(config));
+    // Use a timeout instead of dropping the runtime, which would wait forever for threads that are stuck on a hung
+    // disk.
     runtime.shutdown_timeout(DISK_CLOSE_TIMEOUT);
-    end
+    result
 }
 
 async fn run(mut config: Config) -> anyhow::Result<()> {
     let env = Env::system();
-    config.file.telemetry.unless_named(bulkhead_replica::LIBRARIES_LOG);
+    config.file.telemetry.add_default_directives(bulkhead_raft_store::LIBRARY_LOG_FILTER);
     let labels = vec![
         ("cell", config.file.cell.to_string()),
         ("az", config.file.az.to_string()),
         ("node", config.file.node.to_string()),
     ];
+
     let telemetry = telemetry::init(&env, &config.file.telemetry, &Identity { service: "bulkhead-cell", labels })?;
     open_files::raise()?;
     let node = Node::start(config, env.clone(), telemetry.metrics()).await.context("the node failed to start")?;
-    let end = tokio::select! {
-        requested = shutdown::requested() => requested.map_err(Into::into),
-        why = node.ended() => Err(anyhow::anyhow!("Raft consensus stopped: {why}")),
+    let result = tokio::select! {
+        requested = shutdown::wait_for_signal() => requested.map_err(Into::into),
+        reason = node.wait_for_failure() => Err(anyhow::anyhow!("Raft consensus stopped: {reason}")),
     };
-    if let Err(error) = &end {
+
+    if let Err(error) = &result {
         tracing::error!(%error, "the node is stopping");
     }
+
     node.stop(bulkhead_cell_limits::SHUTDOWN_TIMEOUT).await;
     telemetry.shutdown().await;
-    end
+    result
 }

@@ -1,6 +1,7 @@
-//! The configuration of a node: its cell and AZ, its listeners, its data directory.
+//! The configuration of a node: its cell and AZ, its listeners and its data directory.
 //!
-//! What makes cells alike (sizes, capacity) is in the blueprint, which all nodes of a cell share.
+//! Properties that define a type of cell, such as sizes and capacity, are in the blueprint, which all nodes of a cell
+//! share.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -10,7 +11,7 @@ use bulkhead_service::{
     auth::Token,
     config::{self, ConfigError, Documented, Validate},
     telemetry::TelemetryConfig,
-    tls::{TlsConfig, check_plain},
+    tls::{TlsConfig, check_plain_http_allowed},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -31,8 +32,8 @@ pub struct File {
     pub az: Az,
     /// Data directory.
     pub data: PathBuf,
-    /// Additional directories for chunks, one per disk. New chunks are spread by load and free space; the index stays in `data`. If one of
-    /// these disks fails, its chunks are repaired from other nodes.
+    /// Additional directories for chunks, one per disk. New chunks are spread by load and free space; the index stays
+    /// in `data`. If one of these disks fails, its chunks are repaired from other nodes.
     #[serde(default)]
     pub disks: Vec<PathBuf>,
     /// Listen address for S3 requests from routers.
@@ -45,13 +46,16 @@ pub struct File {
     pub blueprint: PathBuf,
     /// File containing the token required by the admin API.
     pub admin_token_file: PathBuf,
-    /// File containing the token that nodes use to authenticate to each other. Must be the same on all nodes in the cell.
+    /// File containing the token that nodes use to authenticate to each other. Must be the same on all nodes in the
+    /// cell.
     pub peer_token_file: PathBuf,
-    /// File containing the cell key (64 hex digits). Must be the same on all nodes in the cell. The key encrypts secret access keys, and is also
-    /// the root key unless `root_keys_file` lists another. Back it up separately from the data, which cannot be read without it.
+    /// File containing the cell key (64 hex digits). Must be the same on all nodes in the cell. The key encrypts secret
+    /// access keys, and is also the root key unless `root_keys_file` lists another. Back it up separately from the
+    /// data, which cannot be read without it.
     pub cell_key_file: PathBuf,
-    /// File that lists root keys stored in files or in Vault (see docs/operators/root-keys.md). The file is optional, and changes take effect
-    /// without a restart. Defaults to `root-keys.toml` in the same directory as `cell_key_file`.
+    /// File that lists root keys stored in files or in Vault (see docs/operators/root-keys.md). The file is optional,
+    /// and changes take effect without a restart. Defaults to `root-keys.toml` in the same directory as
+    /// `cell_key_file`.
     pub root_keys_file: Option<PathBuf>,
     /// API addresses of the control plane, which the node uses to reserve bucket names.
     pub control_plane: Vec<SocketAddr>,
@@ -64,12 +68,14 @@ pub struct File {
     pub domains: Vec<String>,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
-    /// Mutual TLS for all incoming and outgoing connections. If omitted, the node uses plain HTTP, which is intended for a single machine.
+    /// Mutual TLS for all incoming and outgoing connections. If omitted, the node uses plain HTTP, which is intended
+    /// for a single machine.
     pub tls: Option<TlsConfig>,
     /// Allow plain HTTP on non-loopback addresses when `[tls]` is omitted.
     #[serde(default)]
     pub plain_http: bool,
-    /// Allow fault injection even while the node serves tenants. By default, faults can be injected only to certify an empty cell.
+    /// Allow fault injection even while the node serves tenants. By default, faults can be injected only to certify an
+    /// empty cell.
     #[serde(default)]
     pub drills: bool,
     /// Public listeners through which clients reach this cell without a router. For `NAME.toml`, this table can also be
@@ -85,7 +91,7 @@ struct EndpointFile {
 }
 
 impl Validate for EndpointFile {
-    /// The table is validated against the main file.
+    /// Checks nothing, because [`File::load_endpoint`] validates the table together with the main file.
     fn validate(&self) -> Result<(), String> {
         Ok(())
     }
@@ -146,18 +152,21 @@ ca = "/etc/bulkhead/tls/ca.crt"
 }
 
 impl File {
-    /// Takes `[endpoint]` from the side file of `path`, unless the main file has that table.
+    /// Loads `[endpoint]` from `NAME.endpoint.toml` next to `path`, unless the main file has that table.
     ///
     /// # Errors
-    /// When the side file is unreadable or invalid.
+    /// Fails if that file is unreadable or invalid.
     pub fn load_endpoint(&mut self, path: &Path) -> Result<(), ConfigError> {
         let file = path.with_extension("endpoint.toml");
-        let unreadable = |why| ConfigError::Unreadable { file: file.clone(), why };
-        if self.endpoint.is_none() && file.try_exists().map_err(unreadable)? {
+        let unreadable_error = |reason| ConfigError::Unreadable { file: file.clone(), reason };
+        if self.endpoint.is_none() && file.try_exists().map_err(unreadable_error)? {
             let EndpointFile { endpoint } = config::load(&file)?;
-            endpoint.validate(&self.domains, &self.listeners()).map_err(|why| ConfigError::Malformed { file, why })?;
+            endpoint
+                .validate(&self.domains, &self.listeners())
+                .map_err(|reason| ConfigError::Malformed { file, reason })?;
             self.endpoint = Some(endpoint);
         }
+
         Ok(())
     }
 
@@ -179,13 +188,15 @@ impl Validate for File {
         if self.control_plane.is_empty() {
             return Err("control_plane is empty; specify at least one address".into());
         }
-        let ports = [self.s3, self.admin, self.peer];
-        for (at, address) in ports.iter().enumerate() {
-            if address.port() != 0 && ports[..at].contains(address) {
+
+        let addresses = [self.s3, self.admin, self.peer];
+        for (index, address) in addresses.iter().enumerate() {
+            if address.port() != 0 && addresses[..index].contains(address) {
                 return Err(format!("s3, admin and peer must be different addresses, but {address} is used twice"));
             }
         }
-        check_plain(self.tls.as_ref(), self.plain_http, &self.listeners())?;
+
+        check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &self.listeners())?;
         if let Some(endpoint) = &self.endpoint {
             endpoint.validate(&self.domains, &self.listeners())?;
         }
@@ -193,7 +204,7 @@ impl Validate for File {
     }
 }
 
-/// The configuration, with the contents of the files it names.
+/// The configuration file, together with the contents of the files that it refers to.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub file: File,
@@ -202,40 +213,42 @@ pub struct Config {
     pub peer_token: Token,
     pub control_plane_token: Token,
     pub cell_key: [u8; 32],
-    /// Why the endpoint's side file was rejected. The node then runs without an endpoint.
-    pub endpoint_problem: Option<String>,
+    /// The error from loading `NAME.endpoint.toml`, if any. The node then runs without an endpoint.
+    pub endpoint_error: Option<String>,
 }
 
 impl Config {
-    /// Whether the node may be marked for faults while it is in use.
+    /// Whether faults may be injected while the node is serving tenants.
     pub fn allows_faults(&self) -> bool {
         self.file.drills || self.blueprint.is_dev()
     }
 
-    /// Reads the configuration file and every file it names.
+    /// Reads the configuration file and every file that it refers to.
     ///
     /// # Errors
-    /// The first file that cannot be read or is not valid, and why.
+    /// Fails with the path and the cause for the first file that is unreadable or invalid.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let mut file: File = config::load(path)?;
-        let endpoint_problem = file.load_endpoint(path).err().map(|error| error.to_string());
-        let unreadable = |why| ConfigError::Unreadable { file: file.blueprint.clone(), why };
-        let malformed = |why: String| ConfigError::Malformed { file: file.blueprint.clone(), why };
-        let text = std::fs::read_to_string(&file.blueprint).map_err(unreadable)?;
-        // Terraform cannot read TOML, so it passes the canonical form.
+        let endpoint_error = file.load_endpoint(path).err().map(|error| error.to_string());
+        let unreadable_error = |reason| ConfigError::Unreadable { file: file.blueprint.clone(), reason };
+        let malformed_error = |reason: String| ConfigError::Malformed { file: file.blueprint.clone(), reason };
+        let text = std::fs::read_to_string(&file.blueprint).map_err(unreadable_error)?;
+
+        // Accept the blueprint as canonical JSON too. Terraform passes it in that form, because it cannot read TOML.
         let is_canonical = file.blueprint.extension().is_some_and(|extension| extension == "json");
         let parsed = if is_canonical { Blueprint::parse_canonical(&text) } else { Blueprint::parse(&text) };
-        let blueprint = parsed.map_err(|error| malformed(error.to_string()))?;
+        let blueprint = parsed.map_err(|error| malformed_error(error.to_string()))?;
         if !blueprint.topology.azs.contains(&file.az) {
-            return Err(malformed(format!("topology.azs does not include this node's AZ, {}", file.az)));
+            return Err(malformed_error(format!("topology.azs does not include this node's AZ, {}", file.az)));
         }
+
         Ok(Self {
             blueprint,
             admin_token: config::read_token(&file.admin_token_file)?,
             peer_token: config::read_token(&file.peer_token_file)?,
             control_plane_token: config::read_token(&file.control_plane_token_file)?,
             cell_key: config::read_key(&file.cell_key_file)?,
-            endpoint_problem,
+            endpoint_error,
             file,
         })
     }
@@ -246,9 +259,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_accepts_the_configuration_that_terraform_writes() {
-        let own = include_str!("../../terraform/modules/cell/config.toml.tftpl");
-        let mut text = [own, include_str!("../../terraform/modules/machine/tls.toml")].concat();
+    fn terraform_generated_config_is_valid() {
+        let template = include_str!("../../terraform/modules/cell/config.toml.tftpl");
+        let mut text = [template, include_str!("../../terraform/modules/machine/tls.toml")].concat();
         for (name, value) in [
             ("${cell}", "c1"),
             ("${node}", "4"),
@@ -264,13 +277,15 @@ mod tests {
             assert!(text.contains(name), "{name} is not in the template");
             text = text.replace(name, value);
         }
+
         let file: File = toml::from_str(&text).expect("every value is filled in");
         assert_eq!(file.validate(), Ok(()));
         assert_eq!((file.node, file.peer.to_string()), (NodeId(4), "10.64.0.7:9002".to_owned()));
         assert!(file.blueprint.extension().is_some_and(|extension| extension == "json"));
+
         let plain = File { tls: None, ..file };
-        let refused = plain.validate().expect_err("nodes are on several machines");
-        assert!(refused.contains("s3 is 10.64.0.7:9000, which other machines may reach"), "{refused}");
+        let error = plain.validate().expect_err("nodes are on several machines");
+        assert!(error.contains("s3 is 10.64.0.7:9000, which other machines may reach"), "{error}");
         assert_eq!(File { plain_http: true, ..plain }.validate(), Ok(()));
     }
 }

@@ -1,6 +1,6 @@
-//! One node of a cell: S3 API, Raft metadata index, chunk store, background jobs.
+//! One node of a cell: S3 API, Raft metadata index, chunk store and background jobs.
 //!
-//! Must not know other cells.
+//! A node must not depend on other cells.
 
 pub mod clock;
 pub mod command;

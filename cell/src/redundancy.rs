@@ -1,4 +1,5 @@
-//! Refuses to start a node whose blueprint has another `[redundancy]` section than the one its index was created with.
+//! Prevents a node from starting if its blueprint's `[redundancy]` section differs from the one with which its index
+//! was created.
 //!
 //! The index applies commands according to that section, so a change would make the replicas diverge.
 
@@ -9,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Only coded nodes have this file. An index without it is replicated.
+/// Only nodes of erasure-coded cells have this file. An index without it belongs to a replicated cell.
 const RECORD_FILE: &str = "erasure.json";
 
 /// Why the blueprint's redundancy was not accepted.
@@ -20,7 +21,7 @@ pub enum RedundancyError {
          with scheme = \"{}\", after_seconds = {} and blob_bytes_min = {}",
         .recorded.scheme, .recorded.after_seconds, .recorded.blob_bytes_min
     )]
-    WasCoded { recorded: Erasure },
+    WasErasureCoded { recorded: Erasure },
     #[error(
         "the redundancy of an existing cell cannot be changed; restore [redundancy.replicate] in this node's blueprint \
          or, if the cell was created with erasure coding, copy {} from another of its nodes",
@@ -31,17 +32,22 @@ pub enum RedundancyError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// Compares `wanted` with the record in `data`, which a new coded node writes first. Must run before `index` is opened.
-pub(crate) fn check_or_record(data: &Path, index: &Path, wanted: Option<Erasure>) -> Result<(), RedundancyError> {
-    let path = data.join(RECORD_FILE);
-    let failed = |source| RedundancyError::Io { path: path.clone(), source };
-    match (read(&path).map_err(failed)?, wanted) {
-        (Some(recorded), _) if Some(recorded) != wanted => Err(RedundancyError::WasCoded { recorded }),
+/// Compares `configured` with the record in `data_dir`. A new erasure-coded node writes the record first. Must run
+/// before the index is opened.
+pub(crate) fn check_or_record(
+    data_dir: &Path,
+    index_dir: &Path,
+    configured: Option<Erasure>,
+) -> Result<(), RedundancyError> {
+    let path = data_dir.join(RECORD_FILE);
+    let io_error = |source| RedundancyError::Io { path: path.clone(), source };
+    match (read(&path).map_err(io_error)?, configured) {
+        (Some(recorded), _) if Some(recorded) != configured => Err(RedundancyError::WasErasureCoded { recorded }),
         (None, Some(erasure)) => {
-            if has_files(index).map_err(failed)? {
+            if has_files(index_dir).map_err(io_error)? {
                 return Err(RedundancyError::WasReplicated { path });
             }
-            fs::create_dir_all(data).and_then(|()| write(&path, erasure)).map_err(failed)
+            fs::create_dir_all(data_dir).and_then(|()| write(&path, erasure)).map_err(io_error)
         }
         _ => Ok(()),
     }
@@ -55,7 +61,7 @@ fn read(path: &Path) -> io::Result<Option<Erasure>> {
 }
 
 fn write(path: &Path, erasure: Erasure) -> io::Result<()> {
-    durable::replace(path, durable::ORDINARY, &serde_json::to_vec(&erasure)?)
+    durable::replace(path, durable::DEFAULT_MODE, &serde_json::to_vec(&erasure)?)
 }
 
 fn has_files(dir: &Path) -> io::Result<bool> {
@@ -67,18 +73,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_redundancy_is_refused() {
+    fn changed_redundancy_is_rejected() {
         let erasure = Erasure::default();
         let choices = [None, Some(erasure), Some(Erasure { after_seconds: 1, ..erasure })];
-        for first in choices {
+        for initial in choices {
             let dir = tempfile::tempdir().expect("a directory");
-            let (data, index) = (dir.path().join("data"), dir.path().join("data/index"));
-            check_or_record(&data, &index, first).expect("a new node starts");
-            check_or_record(&data, &index, first).expect("an interrupted first start can be repeated");
-            assert_eq!(data.exists(), first.is_some(), "only coded nodes write a record");
-            fs::create_dir_all(index.join("state")).expect("writable");
+            let data_dir = dir.path().join("data");
+            let index_dir = dir.path().join("data/index");
+            check_or_record(&data_dir, &index_dir, initial).expect("a new node starts");
+            check_or_record(&data_dir, &index_dir, initial).expect("an interrupted first start can be repeated");
+            assert_eq!(data_dir.exists(), initial.is_some(), "only coded nodes write a record");
+            fs::create_dir_all(index_dir.join("state")).expect("writable");
+
             for next in choices {
-                assert_eq!(check_or_record(&data, &index, next).is_ok(), next == first, "{first:?} to {next:?}");
+                assert_eq!(
+                    check_or_record(&data_dir, &index_dir, next).is_ok(),
+                    next == initial,
+                    "{initial:?} to {next:?}"
+                );
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Serves the files of the `web` directory, which the `bulkhead` executable embeds and passes in.
 
-use crate::{error::Failure, headers};
+use crate::{error::ConsoleError, headers};
 use axum::{body::Body, response::Response};
 use bulkhead_router::console::Origin;
 use http::{Method, StatusCode, header, request::Parts};
@@ -14,32 +14,35 @@ pub struct Asset {
     pub gzip: &'static [u8],
 }
 
-pub fn serve(assets: &[Asset], path: &str, request: &Parts, s3: &Origin) -> Result<Response, Failure> {
+pub fn serve(assets: &[Asset], path: &str, request: &Parts, s3: &Origin) -> Result<Response, ConsoleError> {
     let asset = assets.iter().find(|asset| asset.path == path);
-    let asset = asset.ok_or_else(|| Failure::not_found("the console has no such file"))?;
+    let asset = asset.ok_or_else(|| ConsoleError::not_found("the console has no such file"))?;
     let response = Response::builder()
         .header(header::ETAG, asset.etag)
         // File names stay the same across upgrades, so browsers must revalidate.
         .header(header::CACHE_CONTROL, "no-cache")
         .header(header::VARY, "accept-encoding")
         .header(header::CONTENT_SECURITY_POLICY, headers::page_policy(s3));
+
     if headers::text(&request.headers, header::IF_NONE_MATCH).contains(asset.etag) {
-        return response.status(StatusCode::NOT_MODIFIED).body(Body::empty()).map_err(Failure::internal);
+        return response.status(StatusCode::NOT_MODIFIED).body(Body::empty()).map_err(ConsoleError::internal);
     }
+
     let (response, content) = if accepts_gzip(headers::text(&request.headers, header::ACCEPT_ENCODING)) {
         (response.header(header::CONTENT_ENCODING, "gzip"), asset.gzip)
     } else {
         (response, asset.plain)
     };
+
     response
         .header(header::CONTENT_TYPE, content_type(path))
         .header(header::CONTENT_LENGTH, content.len())
         .body(if request.method == Method::HEAD { Body::empty() } else { content.into() })
-        .map_err(Failure::internal)
+        .map_err(ConsoleError::internal)
 }
 
-fn accepts_gzip(accepted: &str) -> bool {
-    accepted.split(',').any(|item| {
+fn accepts_gzip(accept_encoding: &str) -> bool {
+    accept_encoding.split(',').any(|item| {
         let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
         coding.trim() == "gzip" && weight.trim().trim_start_matches("q=").parse().is_ok_and(|weight: f32| weight > 0.0)
     })

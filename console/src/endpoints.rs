@@ -2,7 +2,7 @@
 //!
 //! The request is a signed `GetCallerIdentity` call. The cell authenticates it and returns the account.
 
-use crate::{error::Failure, limits, peer, read_body, s3, slots::Slots};
+use crate::{concurrency::ConcurrencyLimiter, error::ConsoleError, limits, peer, read_body, s3};
 use axum::{
     Json,
     body::to_bytes,
@@ -31,37 +31,41 @@ struct Identity {
 
 pub struct Endpoints {
     lookup: EndpointLookup,
-    slots: Slots,
+    limiter: ConcurrencyLimiter,
     clock: Clock,
 }
 
 impl Endpoints {
     pub fn new(lookup: EndpointLookup, clock: Clock) -> Self {
-        let slots = Slots::new("lookups", limits::ENDPOINT_LOOKUPS_MAX, limits::ENDPOINT_LOOKUPS_PER_SOURCE_MAX);
-        Self { lookup, slots, clock }
+        let limiter =
+            ConcurrencyLimiter::new("lookups", limits::ENDPOINT_LOOKUPS_MAX, limits::ENDPOINT_LOOKUPS_PER_SOURCE_MAX);
+        Self { lookup, limiter, clock }
     }
 
-    pub async fn list(&self, s3: &S3Handler, head: Parts, body: RequestBody) -> Result<Response, Failure> {
+    pub async fn list(&self, s3: &S3Handler, head: Parts, body: RequestBody) -> Result<Response, ConsoleError> {
         let client = peer(&head);
         let body = read_body(body, limits::FORM_BYTES_MAX).await?;
-        // With any other call, a tenant could control the response and claim another account.
+        // Accept only this exact call. A tenant can control the response of other calls, such as GetObject, and could
+        // use that to pose as another account.
         if body != IDENTITY_CALL || s3::target(&head.headers)? != "/" {
-            return Err(Failure::invalid("the request must be a signed GetCallerIdentity call"));
+            return Err(ConsoleError::invalid("the request must be a signed GetCallerIdentity call"));
         }
-        let body = RequestBody::of_answer(Full::new(body), STALL_TIMEOUT, self.clock.clone());
+
+        let body = RequestBody::from_response(Full::new(body), STALL_TIMEOUT, self.clock.clone());
         let response = s3::forward(s3, head, body).await?;
         if !response.status().is_success() {
             return Ok(response);
         }
+
         let document =
-            to_bytes(response.into_body(), limits::S3_DOCUMENT_BYTES_MAX).await.map_err(Failure::internal)?;
+            to_bytes(response.into_body(), limits::S3_DOCUMENT_BYTES_MAX).await.map_err(ConsoleError::internal)?;
         let account = responses::parse::<IdentityResponse>(&document)
             .and_then(|identity| identity.get_caller_identity_result.account.parse().ok())
-            .ok_or_else(|| Failure::internal("the response to GetCallerIdentity is malformed"))?;
-        let _slot = self.slots.take(client)?;
+            .ok_or_else(|| ConsoleError::internal("the response to GetCallerIdentity is malformed"))?;
+        let _permit = self.limiter.acquire(client)?;
         let urls = (self.lookup)(account, limits::ENDPOINT_LOOKUP_TIMEOUT).await.map_err(|error| {
             tracing::debug!(%account, %error, "cannot look up the account's endpoint");
-            Failure::unavailable("the account's endpoint cannot be looked up now; use the router endpoint")
+            ConsoleError::unavailable("the account's endpoint cannot be looked up now; use the router endpoint")
         })?;
         Ok(Json(urls).into_response())
     }

@@ -9,13 +9,13 @@ use http::StatusCode;
 
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{message}")]
-pub struct Failure {
+pub struct ConsoleError {
     status: StatusCode,
     code: &'static str,
     message: String,
 }
 
-impl Failure {
+impl ConsoleError {
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
         Self { status, code, message: message.into() }
     }
@@ -51,7 +51,7 @@ impl Failure {
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for ConsoleError {
     fn into_response(self) -> Response {
         (self.status, Json(ApiError::new(self.code, self.message))).into_response()
     }

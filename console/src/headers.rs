@@ -1,10 +1,10 @@
-//! The response headers that restrict what a browser does with the console's origin.
+//! Response headers that restrict what a browser may do with content from the console's origin.
 
 use bulkhead_router::console::Origin;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 /// Set on every response.
-const ALWAYS: [(&str, &str); 4] = [
+const SECURITY_HEADERS: [(&str, &str); 4] = [
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "no-referrer"),
     ("cross-origin-opener-policy", "same-origin"),
@@ -14,23 +14,24 @@ const ALWAYS: [(&str, &str); 4] = [
 /// The content security policy of all responses except the console's own files.
 const DENY_ALL: &str = "default-src 'none'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
 
-/// Headers that tenants control and browsers act on.
-const RENAMED: [&str; 6] =
+/// Headers whose values a tenant can set and that change a browser's behaviour. They are forwarded with the prefix
+/// `x-console-`, so that only the console's scripts read them.
+const TENANT_CONTROLLED_HEADERS: [&str; 6] =
     ["content-type", "content-encoding", "content-disposition", "cache-control", "expires", "location"];
 
 /// The content security policy of the console's own files.
 pub fn page_policy(s3: &Origin) -> HeaderValue {
     let policy = format!(
-        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' {s3}; \
-         media-src {s3}; frame-src {s3}; form-action 'self'; frame-ancestors 'none'; base-uri 'none'; \
-         require-trusted-types-for 'script'; trusted-types 'none'"
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' {s3}; media-src \
+         {s3}; frame-src {s3}; form-action 'self'; frame-ancestors 'none'; base-uri 'none'; require-trusted-types-for \
+         'script'; trusted-types 'none'"
     );
     HeaderValue::try_from(policy).expect("an origin is visible ASCII")
 }
 
 /// Adds the headers that every response needs.
-pub fn protect(headers: &mut HeaderMap) {
-    for (name, value) in ALWAYS {
+pub fn add_security_headers(headers: &mut HeaderMap) {
+    for (name, value) in SECURITY_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
     headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(DENY_ALL));
@@ -38,17 +39,19 @@ pub fn protect(headers: &mut HeaderMap) {
 }
 
 /// Rewrites the headers of a forwarded response so that a browser does not render, decode, cache or follow it.
-pub fn inert(original: &HeaderMap) -> HeaderMap {
+pub fn neutralize(original: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in original {
-        if RENAMED.contains(&name.as_str()) {
-            let renamed = HeaderName::try_from(format!("x-console-{name}")).expect("both parts are valid in a name");
-            headers.append(renamed, value.clone());
+        if TENANT_CONTROLLED_HEADERS.contains(&name.as_str()) {
+            let prefixed_name =
+                HeaderName::try_from(format!("x-console-{name}")).expect("both parts are valid in a name");
+            headers.append(prefixed_name, value.clone());
         } else if !name.as_str().starts_with("access-control-") {
             // A bucket's CORS rules must not apply to the console's origin.
             headers.append(name, value.clone());
         }
     }
+
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(DENY_ALL));

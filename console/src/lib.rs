@@ -4,6 +4,7 @@
 //! credentials, and the cell or the control plane decides whether to allow it.
 
 mod assets;
+mod concurrency;
 mod endpoints;
 mod error;
 mod headers;
@@ -11,7 +12,6 @@ mod limits;
 mod operator;
 mod origin;
 mod s3;
-mod slots;
 mod sso;
 mod zip;
 
@@ -29,7 +29,7 @@ use bulkhead_service::{
     tls::TlsError,
 };
 use bytes::Bytes;
-use error::Failure;
+use error::ConsoleError;
 use http::{Method, StatusCode, request::Parts};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use serde::Serialize;
@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 type Request = http::Request<RequestBody>;
 
-/// Why the console could not start.
+/// The reasons that the console can fail to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -68,10 +68,11 @@ struct PublicConfig<'a> {
 }
 
 impl Console {
-    /// Does not contact the identity providers, so that the router can start while they are down.
+    /// Creates the console. It does not contact the identity providers, so that the router can start while they are
+    /// down.
     ///
     /// # Errors
-    /// When a client secret or the system's CA certificates cannot be read.
+    /// Fails if a client secret or the system's CA certificates cannot be read.
     pub fn new(
         env: &Env,
         config: &ConsoleConfig,
@@ -81,7 +82,7 @@ impl Console {
         Ok(Self {
             config: config.clone(),
             assets,
-            operator: operator::Forwarder::new(backends.control_plane, backends.wire),
+            operator: operator::Forwarder::new(backends.control_plane, backends.transport),
             providers: sso::Providers::new(&config.providers, env.clock.clone())?,
             downloads: zip::Downloads::new(env.clone(), backends.s3.clone()),
             endpoints: endpoints::Endpoints::new(backends.endpoints, env.clock.clone()),
@@ -97,15 +98,15 @@ impl Console {
             let console = Arc::clone(&console);
             Box::pin(async move {
                 let mut response = console.route(request).await.into_response();
-                headers::protect(response.headers_mut());
+                headers::add_security_headers(response.headers_mut());
                 response
             })
         })
     }
 
-    async fn route(&self, request: Request) -> Result<Response, Failure> {
+    async fn route(&self, request: Request) -> Result<Response, ConsoleError> {
         let (head, body) = request.into_parts();
-        let s3_origin = origin::of_s3(&origin::of_request(&head)?, self.config.s3_url.as_ref(), self.s3_ports)?;
+        let s3_origin = origin::s3_origin(&origin::from_request(&head)?, self.config.s3_url.as_ref(), self.s3_ports)?;
         let segments: Vec<&str> = head.uri.path().split('/').skip(1).collect();
         match (&head.method, segments.as_slice()) {
             (&Method::GET | &Method::HEAD, ["" | "callback"]) => {
@@ -118,16 +119,16 @@ impl Console {
             (_, ["api", "s3"]) => s3::forward(&self.s3, head, body).await,
             (&Method::POST, ["api", "endpoints"]) => self.endpoints.list(&self.s3, head, body).await,
             (&Method::POST, ["api", "zip"]) => {
-                Ok(self.downloads.start(head, body).await.unwrap_or_else(Failure::into_text))
+                Ok(self.downloads.start(head, body).await.unwrap_or_else(ConsoleError::into_text))
             }
-            (_, ["api", "operator", ..]) if !self.allows_operator(&head) => Err(Failure::forbidden(format!(
+            (_, ["api", "operator", ..]) if !self.allows_operator(&head) => Err(ConsoleError::forbidden(format!(
                 "operator access is not allowed from {}; connect from an address in console.operator_networks",
                 peer(&head).0.ip().to_canonical()
             ))),
             (_, ["api", "operator", ..]) => self.operator.forward(&head, body).await,
             (&Method::GET, ["api", "sso", name]) => self.providers.describe(name).await,
             (&Method::POST, ["api", "sso", name, "token"]) => self.providers.redeem(name, peer(&head), body).await,
-            _ => Err(Failure::not_found("there is no such resource; this port serves the web console, not S3")),
+            _ => Err(ConsoleError::not_found("there is no such resource; this port serves the web console, not S3")),
         }
     }
 
@@ -148,13 +149,13 @@ fn peer(head: &Parts) -> Peer {
     *head.extensions.get().expect("every listener records the client's address")
 }
 
-async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, Failure> {
+async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, ConsoleError> {
     match Limited::new(body, bytes_max).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
             let message = format!("the request body must not exceed {bytes_max} bytes");
-            Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", message))
+            Err(ConsoleError::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", message))
         }
-        Err(error) => Err(Failure::invalid(error.to_string())),
+        Err(error) => Err(ConsoleError::invalid(error.to_string())),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Connections use the router's certificate, but never its token. The control plane authenticates the caller.
 
-use crate::{error::Failure, headers, limits, peer, read_body, slots::Slots};
+use crate::{concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, peer, read_body};
 use axum::response::{IntoResponse as _, Response};
 use bulkhead_model::api::{
     control_plane::IDEMPOTENCY_KEY,
@@ -11,7 +11,7 @@ use bulkhead_model::api::{
 use bulkhead_service::{
     client::{Client, ClientError, full},
     http::RequestBody,
-    tls::Wire,
+    tls::TransportSecurity,
 };
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header, request::Parts};
@@ -21,41 +21,51 @@ use std::{
 };
 
 const PREFIX: &str = "/api/operator";
-const SIGN_IN: &str = "/v1/sessions";
-/// The control plane serves this path without checking the token.
-const UNAUTHENTICATED: &str = "/v1/openapi.json";
+const SIGN_IN_PATH: &str = "/v1/sessions";
+/// The control plane serves this path without checking the token, so the console does not forward it.
+const UNAUTHENTICATED_PATH: &str = "/v1/openapi.json";
 const SESSION_BEARER: &str = "Bearer session:";
 const JSON: &str = "application/json";
 
 const REQUEST_HEADERS: [&str; 4] = ["authorization", "content-type", "accept", IDEMPOTENCY_KEY];
 const RESPONSE_HEADERS: [&str; 4] = ["content-type", "location", "retry-after", "idempotent-replayed"];
 
-type Outcome = Result<http::Response<Bytes>, ClientError>;
+type ForwardResult = Result<http::Response<Bytes>, ClientError>;
 
 pub struct Forwarder {
     client: Client,
     nodes: Vec<SocketAddr>,
     /// Index of the node to try first.
-    preferred: AtomicUsize,
-    slots: Slots,
+    preferred_node: AtomicUsize,
+    limiter: ConcurrencyLimiter,
 }
 
 impl Forwarder {
-    pub fn new(nodes: &[SocketAddr], wire: &Wire) -> Self {
-        let slots = Slots::new("requests", limits::OPERATOR_REQUESTS_MAX, limits::OPERATOR_REQUESTS_PER_SOURCE_MAX);
-        Self { client: Client::new(None, wire.client()), nodes: nodes.to_vec(), preferred: AtomicUsize::new(0), slots }
+    pub fn new(nodes: &[SocketAddr], transport: &TransportSecurity) -> Self {
+        let limiter = ConcurrencyLimiter::new(
+            "requests",
+            limits::OPERATOR_REQUESTS_MAX,
+            limits::OPERATOR_REQUESTS_PER_SOURCE_MAX,
+        );
+
+        Self {
+            client: Client::new(None, transport.client()),
+            nodes: nodes.to_vec(),
+            preferred_node: AtomicUsize::new(0),
+            limiter,
+        }
     }
 
-    pub async fn forward(&self, head: &Parts, body: RequestBody) -> Result<Response, Failure> {
+    pub async fn forward(&self, head: &Parts, body: RequestBody) -> Result<Response, ConsoleError> {
         let target = permitted_target(head)?;
-        let _slot = self.slots.take(peer(head))?;
+        let _permit = self.limiter.acquire(peer(head))?;
         let body = read_body(body, limits::OPERATOR_REQUEST_BYTES_MAX).await?;
         match self.send(head, target, body).await {
             Ok(response) => Ok(for_browser(response)),
             Err(error) if head.method.is_safe() || error.certainly_not_sent() => {
-                Err(Failure::unavailable(format!("the control plane is unavailable: {error}")))
+                Err(ConsoleError::unavailable(format!("the control plane is unavailable: {error}")))
             }
-            Err(error) => Err(Failure::new(
+            Err(error) => Err(ConsoleError::new(
                 StatusCode::BAD_GATEWAY,
                 "outcome_unknown",
                 format!("the change may have been applied ({error}); check the result before you retry"),
@@ -63,11 +73,11 @@ impl Forwarder {
         }
     }
 
-    /// Tries each node at most once. A change goes to another node only if it was certainly not executed.
-    async fn send(&self, head: &Parts, target: &str, body: Bytes) -> Outcome {
-        let first = self.preferred.load(Ordering::Relaxed);
+    /// Tries each node at most once. A mutating request is sent to another node only if it was certainly not executed.
+    async fn send(&self, head: &Parts, target: &str, body: Bytes) -> ForwardResult {
+        let first_index = self.preferred_node.load(Ordering::Relaxed);
         let mut outcome = Err(ClientError::Unreachable("no address is configured".into()));
-        for index in (first..self.nodes.len()).chain(0..first) {
+        for index in (first_index..self.nodes.len()).chain(0..first_index) {
             let mut request =
                 self.client.request(head.method.clone(), self.nodes[index], target, full(body.clone()))?;
             *request.headers_mut() = headers::select(&head.headers, &REQUEST_HEADERS);
@@ -75,32 +85,38 @@ impl Forwarder {
             if outcome.as_ref().is_ok_and(|response| !response.status().is_server_error()) {
                 break;
             }
-            self.preferred.store((index + 1) % self.nodes.len(), Ordering::Relaxed);
+
+            self.preferred_node.store((index + 1) % self.nodes.len(), Ordering::Relaxed);
             if !head.method.is_safe() && may_have_executed(&outcome) {
                 break;
             }
         }
+
         outcome
     }
 }
 
 /// The path and query for the control plane, if the request may be forwarded.
-fn permitted_target(head: &Parts) -> Result<&str, Failure> {
+fn permitted_target(head: &Parts) -> Result<&str, ConsoleError> {
     let target = head.uri.path_and_query().and_then(|target| target.as_str().strip_prefix(PREFIX)).unwrap_or_default();
     let path = target.split_once('?').map_or(target, |(path, _)| path);
-    if !path.starts_with("/v1/") || path == UNAUTHENTICATED || path.split('/').any(|part| matches!(part, "." | "..")) {
-        return Err(Failure::not_found("this resource is not available through the console"));
+    if !path.starts_with("/v1/")
+        || path == UNAUTHENTICATED_PATH
+        || path.split('/').any(|part| matches!(part, "." | ".."))
+    {
+        return Err(ConsoleError::not_found("this resource is not available through the console"));
     }
-    let is_sign_in = head.method == Method::POST && path == SIGN_IN;
+
+    let is_sign_in = head.method == Method::POST && path == SIGN_IN_PATH;
     let has_session = head.headers.get_all(header::AUTHORIZATION).iter().count() == 1
         && headers::text(&head.headers, header::AUTHORIZATION).starts_with(SESSION_BEARER);
     if !is_sign_in && !has_session {
-        return Err(Failure::unauthorized("this request requires an operator session; sign in first"));
+        return Err(ConsoleError::unauthorized("this request requires an operator session; sign in first"));
     }
     Ok(target)
 }
 
-fn may_have_executed(outcome: &Outcome) -> bool {
+fn may_have_executed(outcome: &ForwardResult) -> bool {
     match outcome {
         Ok(response) => !serde_json::from_slice(response.body()).is_ok_and(|error: ApiError| error.code == UNAVAILABLE),
         Err(error) => !error.certainly_not_sent(),
@@ -109,9 +125,9 @@ fn may_have_executed(outcome: &Outcome) -> bool {
 
 fn for_browser(response: http::Response<Bytes>) -> Response {
     let (head, body) = response.into_parts();
-    let mut inert = headers::inert(&headers::select(&head.headers, &RESPONSE_HEADERS));
+    let mut safe_headers = headers::neutralize(&headers::select(&head.headers, &RESPONSE_HEADERS));
     if headers::text(&head.headers, header::CONTENT_TYPE) == JSON {
-        inert.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
+        safe_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     }
-    (head.status, inert, body).into_response()
+    (head.status, safe_headers, body).into_response()
 }

@@ -1,35 +1,39 @@
-//! The rule that the console never shares its origin with tenants' objects.
+//! Determines the origins of the console and of S3, and ensures that they differ. Otherwise a page that a tenant has
+//! uploaded could read the credentials of the console's users.
 
-use crate::{error::Failure, headers};
+use crate::{error::ConsoleError, headers};
 use bulkhead_router::console::{Origin, S3Ports};
 use bulkhead_service::http::TlsVersion;
 use http::{header, request::Parts};
 
 /// The origin that the browser used to reach the console.
-pub fn of_request(head: &Parts) -> Result<Origin, Failure> {
+pub fn from_request(head: &Parts) -> Result<Origin, ConsoleError> {
     Origin::new(head.extensions.get::<TlsVersion>().is_some(), headers::text(&head.headers, header::HOST))
-        .ok_or_else(|| Failure::invalid("the Host header must be a host name or IP address with an optional port"))
+        .ok_or_else(|| ConsoleError::invalid("the Host header must be a host name or IP address with an optional port"))
 }
 
 /// The origin from which a browser at `console` loads objects.
 ///
 /// This is checked for each request, because the configuration does not show the console's origin behind a proxy.
-pub fn of_s3(console: &Origin, configured: Option<&Origin>, ports: S3Ports) -> Result<Origin, Failure> {
+pub fn s3_origin(console: &Origin, configured: Option<&Origin>, ports: S3Ports) -> Result<Origin, ConsoleError> {
     let s3 = match (configured, ports.http, ports.https) {
         (Some(configured), _, _) => configured.clone(),
         (None, Some(port), _) if !console.is_https => console.with_port(false, port),
         (None, _, Some(port)) => console.with_port(true, port),
         (None, _, None) => {
-            return Err(Failure::internal("the HTTPS address of S3 is unknown; set console.s3_url on the router"));
+            return Err(ConsoleError::internal("the HTTPS address of S3 is unknown; set console.s3_url on the router"));
         }
     };
-    // Browsers omit default ports, so this also detects a proxy that terminates TLS without reporting it.
+
+    // Compare hosts and explicit ports, but not schemes. Browsers omit default ports, so this also catches a shared
+    // origin behind a proxy that terminates TLS without reporting it.
     if s3.host() == console.host() && s3.explicit_port() == console.explicit_port() {
-        return Err(Failure::internal(format!(
+        return Err(ConsoleError::internal(format!(
             "the console and S3 must not share the origin {s3}, because uploaded pages could read users' credentials; \
              give the console its own host name or port, and check console.s3_url"
         )));
     }
+
     Ok(s3)
 }
 
@@ -42,20 +46,20 @@ mod tests {
     }
 
     #[test]
-    fn s3_has_the_scheme_of_the_console_and_never_its_origin() {
-        let both = S3Ports { http: Some(9000), https: Some(443) };
+    fn s3_origin_matches_console_scheme_but_is_never_the_same() {
+        let both_ports = S3Ports { http: Some(9000), https: Some(443) };
         for (console, configured, ports, expected) in [
-            ("http://[::1]:9009", None, both, Some("http://[::1]:9000")),
-            ("https://A.test:9009", None, both, Some("https://a.test")),
-            ("http://a.test:9009", None, S3Ports { http: None, ..both }, Some("https://a.test")),
-            ("https://a.test", Some("https://s3.test/"), both, Some("https://s3.test")),
-            ("https://a.test:9009", None, S3Ports { https: None, ..both }, None),
-            ("https://a.test", None, both, None),
-            ("https://a.test", Some("https://A.test:443"), both, None),
-            ("http://a.test", Some("https://a.test"), both, None),
+            ("http://[::1]:9009", None, both_ports, Some("http://[::1]:9000")),
+            ("https://A.test:9009", None, both_ports, Some("https://a.test")),
+            ("http://a.test:9009", None, S3Ports { http: None, ..both_ports }, Some("https://a.test")),
+            ("https://a.test", Some("https://s3.test/"), both_ports, Some("https://s3.test")),
+            ("https://a.test:9009", None, S3Ports { https: None, ..both_ports }, None),
+            ("https://a.test", None, both_ports, None),
+            ("https://a.test", Some("https://A.test:443"), both_ports, None),
+            ("http://a.test", Some("https://a.test"), both_ports, None),
         ] {
-            let found = of_s3(&origin(console), configured.map(origin).as_ref(), ports);
-            assert_eq!(found.ok().map(|s3| s3.to_string()).as_deref(), expected, "{console} {configured:?}");
+            let result = s3_origin(&origin(console), configured.map(origin).as_ref(), ports);
+            assert_eq!(result.ok().map(|s3| s3.to_string()).as_deref(), expected, "{console} {configured:?}");
         }
     }
 }

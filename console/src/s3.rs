@@ -1,41 +1,46 @@
 //! `/api/s3`: passes a request that the browser has signed to the router's S3 handler.
 //!
-//! The path and query arrive in a header. Browsers would remove `..` from keys in a URL, and links, frames and script
-//! tags cannot send the header, so they cannot load an object from the console's origin.
+//! The path and query arrive in a header instead of the URL, for two reasons. Browsers would remove `..` from keys in a
+//! URL. Also, links, frames and script tags cannot send the header, so they cannot load an object from the console's
+//! origin.
 
-use crate::{Request, error::Failure, headers};
+use crate::{Request, error::ConsoleError, headers};
 use axum::response::Response;
 use bulkhead_router::console::S3Handler;
 use bulkhead_service::http::RequestBody;
 use http::{HeaderMap, HeaderValue, header, request::Parts, uri::PathAndQuery};
 
-/// The host in the signature. A fixed name is not affected by proxies, and is never that of a bucket or website.
+/// The host name that the browser signs. It is fixed, so that proxies cannot affect it and it is never mistaken for the
+/// host of a bucket or website.
 pub const HOST: &str = "console.invalid";
-const TARGET: &str = "x-console-target";
+const TARGET_HEADER: &str = "x-console-target";
 const ALWAYS_FORWARDED: [&str; 4] = ["authorization", "content-length", "content-type", "user-agent"];
 
-pub async fn forward(s3: &S3Handler, mut head: Parts, body: RequestBody) -> Result<Response, Failure> {
+pub async fn forward(s3: &S3Handler, mut head: Parts, body: RequestBody) -> Result<Response, ConsoleError> {
     head.uri = target(&head.headers)?.into();
     head.headers = forwarded_headers(&head.headers);
     let mut response = s3(Request::from_parts(head, body)).await;
-    *response.headers_mut() = headers::inert(response.headers());
+    *response.headers_mut() = headers::neutralize(response.headers());
     Ok(response)
 }
 
-pub fn target(sent: &HeaderMap) -> Result<PathAndQuery, Failure> {
-    // The parser would drop a fragment, and the request would then apply to a different key.
-    Some(headers::text(sent, TARGET))
+pub fn target(request_headers: &HeaderMap) -> Result<PathAndQuery, ConsoleError> {
+    // Reject `#`, because the parser would drop the rest as a fragment, and the request would then apply to a different
+    // key.
+    Some(headers::text(request_headers, TARGET_HEADER))
         .filter(|target| target.starts_with('/') && !target.contains('#'))
         .and_then(|target| target.parse().ok())
-        .ok_or_else(|| Failure::invalid(format!("{TARGET} must be a percent-encoded path such as /bucket/key?query")))
+        .ok_or_else(|| {
+            ConsoleError::invalid(format!("{TARGET_HEADER} must be a percent-encoded path such as /bucket/key?query"))
+        })
 }
 
 /// Drops the headers that the browser added. For example, S3 would store its `Cache-Control` with an uploaded object.
-fn forwarded_headers(sent: &HeaderMap) -> HeaderMap {
-    let mut fields = headers::text(sent, header::AUTHORIZATION).split([' ', ',']);
-    let signed = fields.find_map(|field| field.strip_prefix("SignedHeaders=")).unwrap_or_default();
-    let names: Vec<&str> = signed.split(';').chain(ALWAYS_FORWARDED).collect();
-    let mut forwarded = headers::select(sent, &names);
+fn forwarded_headers(request_headers: &HeaderMap) -> HeaderMap {
+    let mut fields = headers::text(request_headers, header::AUTHORIZATION).split([' ', ',']);
+    let signed_headers = fields.find_map(|field| field.strip_prefix("SignedHeaders=")).unwrap_or_default();
+    let names: Vec<&str> = signed_headers.split(';').chain(ALWAYS_FORWARDED).collect();
+    let mut forwarded = headers::select(request_headers, &names);
     forwarded.insert(header::HOST, HeaderValue::from_static(HOST));
     forwarded
 }

@@ -3,7 +3,7 @@
 use bulkhead_model::{Timestamp, api::control_plane::TlsPurpose};
 use bulkhead_service::{
     env::{Clock, Rng},
-    tls::{Authority, TlsError, expiry, x509},
+    tls::{CertificateAuthority, TlsError, expiry, x509},
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -18,10 +18,10 @@ use std::{
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// Name of the CA. Certificates refer to it, so it must never change.
-const NAME: &str = "Bulkhead fleet CA";
+const CA_NAME: &str = "Bulkhead fleet CA";
 
 /// A certificate and its key, in PEM.
-pub struct Pair {
+pub struct CertifiedKey {
     pub certificate: String,
     pub key: String,
 }
@@ -29,39 +29,41 @@ pub struct Pair {
 /// Creates a CA.
 ///
 /// # Errors
-/// When no key can be generated.
-pub fn found(days: u32, clock: &Clock) -> Result<Pair, Error> {
+/// Fails if a key cannot be generated.
+pub fn create_ca(days: u32, clock: &Clock) -> Result<CertifiedKey, Error> {
     let key = KeyPair::generate()?;
-    Ok(Pair { certificate: ca(days, clock)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    Ok(CertifiedKey { certificate: ca_params(days, clock)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
-/// Issues a certificate for a process that serves at these addresses or host names and also acts as a client. `authority` is the CA's key.
+/// Issues a certificate for a process that serves at these addresses or host names and also acts as a client. `ca_key`
+/// is the CA's private key in PEM.
 ///
 /// # Errors
-/// When `authority` is not a valid key.
-pub fn issue(authority: &str, name: &str, hosts: &[String], days: u32, clock: &Clock) -> Result<Pair, Error> {
+/// Fails if `ca_key` is not a valid key.
+pub fn issue(ca_key: &str, name: &str, hosts: &[String], days: u32, clock: &Clock) -> Result<CertifiedKey, Error> {
     let key = KeyPair::generate()?;
-    Ok(Pair { certificate: sign(authority, name, hosts, &key, days, clock)?, key: key.serialize_pem() })
+    Ok(CertifiedKey { certificate: sign(ca_key, name, hosts, &key, days, clock)?, key: key.serialize_pem() })
 }
 
-/// The same for a P-256 key that was made elsewhere, given as a point. Returns the certificate in PEM.
+/// Like [`issue`], but for a P-256 public key that was generated elsewhere and is given as a curve point. Returns the
+/// certificate in PEM.
 ///
 /// # Errors
-/// When `authority` is not a valid key.
-pub fn certify(
-    authority: &str,
+/// Fails if `ca_key` is not a valid key.
+pub fn issue_for_public_key(
+    ca_key: &str,
     name: &str,
     address: IpAddr,
     key: &[u8],
     days: u32,
     clock: &Clock,
 ) -> Result<String, Error> {
-    sign(authority, name, &[address.to_string()], &Point(key), days, clock)
+    sign(ca_key, name, &[address.to_string()], &EcPublicKey(key), days, clock)
 }
 
-struct Point<'a>(&'a [u8]);
+struct EcPublicKey<'a>(&'a [u8]);
 
-impl PublicKeyData for Point<'_> {
+impl PublicKeyData for EcPublicKey<'_> {
     fn der_bytes(&self) -> &[u8] {
         self.0
     }
@@ -72,25 +74,25 @@ impl PublicKeyData for Point<'_> {
 }
 
 fn sign(
-    authority: &str,
+    ca_key: &str,
     name: &str,
     hosts: &[String],
     key: &impl PublicKeyData,
     days: u32,
     clock: &Clock,
 ) -> Result<String, Error> {
-    let issuer = Issuer::new(ca(days, clock)?, KeyPair::from_pem(authority)?);
-    let mut leaf = params(hosts.to_vec(), name, days, clock)?;
+    let issuer = Issuer::new(ca_params(days, clock)?, KeyPair::from_pem(ca_key)?);
+    let mut leaf = certificate_params(hosts.to_vec(), name, days, clock)?;
     leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     Ok(leaf.signed_by(key, &issuer)?.pem())
 }
 
-/// Why certificates cannot be renewed.
+/// The reasons that certificates cannot be renewed.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
-    #[error("cannot read {} ({why}); create it with `bulkhead tls authority`", file.display())]
-    Key { file: PathBuf, why: io::Error },
+    #[error("cannot read {} ({reason}); create it with `bulkhead tls authority`", file.display())]
+    Key { file: PathBuf, reason: io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("cannot sign certificates: {0}")]
@@ -104,7 +106,7 @@ pub enum RenewalError {
 
 /// A CA that renews the certificates that it has issued.
 pub struct Signer {
-    authority: Authority,
+    authority: CertificateAuthority,
     key: KeyPair,
     dir: PathBuf,
 }
@@ -113,57 +115,60 @@ impl Signer {
     /// Reads `ca.crt` and `ca.key` in `dir`.
     ///
     /// # Errors
-    /// When one of them cannot be used, or the CA has expired.
+    /// Fails if either file cannot be used, or if the CA has expired.
     pub fn open(dir: &Path, clock: &Clock) -> Result<Self, RenewalError> {
         let file = dir.join("ca.key");
-        let key = fs::read_to_string(&file).map_err(|why| RenewalError::Key { file, why })?;
+        let key = fs::read_to_string(&file).map_err(|reason| RenewalError::Key { file, reason })?;
         let signer = Self {
-            authority: Authority::open(&dir.join("ca.crt"))?,
+            authority: CertificateAuthority::open(&dir.join("ca.crt"))?,
             key: KeyPair::from_pem(key.trim_start_matches('\u{feff}'))?,
             dir: dir.to_owned(),
         };
-        if signer.authority.expires_at <= clock.machine() { Err(signer.expires(clock)) } else { Ok(signer) }
+        if signer.authority.expires_at <= clock.machine_time() { Err(signer.expiry_error(clock)) } else { Ok(signer) }
     }
 
-    fn expires(&self, clock: &Clock) -> RenewalError {
+    fn expiry_error(&self, clock: &Clock) -> RenewalError {
         let file = self.dir.join("ca.crt");
         let expires_at = self.authority.expires_at;
         let file = file.display().to_string();
-        RenewalError::Expires(expiry::describe(TlsPurpose::Authority, &file, expires_at, clock.machine()))
+        RenewalError::Expires(expiry::describe(TlsPurpose::Authority, &file, expires_at, clock.machine_time()))
     }
 
     /// Checks that this CA has issued a certificate (`der`) to a process, whether it has expired or not.
     ///
     /// # Errors
-    /// Why processes that trust this CA refuse it.
-    pub fn has_issued(&self, der: &[u8], certificate: &x509::Certificate) -> Result<(), String> {
+    /// Fails with the reason why processes that trust this CA reject the certificate.
+    pub fn check_issued(&self, der: &[u8], certificate: &x509::Certificate) -> Result<(), String> {
         if certificate.is_self_signed() {
             return Err("it is self-signed".into());
         }
-        self.authority.accepts(der, certificate.expires_at)
+        self.authority.verify(der, certificate.expires_at)
     }
 
-    /// Issues a certificate again for `days`, but no longer than the CA is valid. Returns it in DER, and when it expires.
+    /// Reissues a certificate for `days`, but not beyond the CA's expiry. Returns the certificate in DER and its expiry
+    /// time.
     ///
     /// # Errors
-    /// When the CA expires no later than the present certificate, or does not accept the new one.
+    /// Fails if the CA expires no later than the current certificate, or does not accept the new one.
     pub fn renew(
         &self,
         certificate: &x509::Certificate,
         days: u32,
         clock: &Clock,
     ) -> Result<(Vec<u8>, Timestamp), RenewalError> {
-        let now = clock.machine();
+        let now = clock.machine_time();
         let expires_at = now.plus(DAY * days).min(self.authority.expires_at);
         if expires_at == self.authority.expires_at && expires_at <= certificate.expires_at {
-            return Err(self.expires(clock));
+            return Err(self.expiry_error(clock));
         }
+
         let serial = Rng::from_os().u128().to_be_bytes();
-        // The reader's clock may be slightly behind.
-        let renewed = certificate.reissue(serial, (now.minus(DAY), expires_at), |body| self.key.sign(body))?;
-        // The file is replaced only by what works.
-        match self.authority.accepts(&renewed, now) {
-            Ok(()) => Ok((renewed, expires_at)),
+        // Backdated, because the verifier's clock may be slightly behind.
+        let renewed_der = certificate.reissue(serial, (now.minus(DAY), expires_at), |body| self.key.sign(body))?;
+
+        // Verify the new certificate, so that the file is never replaced with an invalid one.
+        match self.authority.verify(&renewed_der, now) {
+            Ok(()) => Ok((renewed_der, expires_at)),
             Err(_) => {
                 Err(RenewalError::Mismatch { key: self.dir.join("ca.key"), certificate: self.dir.join("ca.crt") })
             }
@@ -171,18 +176,18 @@ impl Signer {
     }
 }
 
-fn ca(days: u32, clock: &Clock) -> Result<CertificateParams, Error> {
-    let mut ca = params(Vec::new(), NAME, days, clock)?;
+fn ca_params(days: u32, clock: &Clock) -> Result<CertificateParams, Error> {
+    let mut ca = certificate_params(Vec::new(), CA_NAME, days, clock)?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     Ok(ca)
 }
 
-fn params(hosts: Vec<String>, name: &str, days: u32, clock: &Clock) -> Result<CertificateParams, Error> {
-    let now = SystemTime::from(clock.machine());
+fn certificate_params(hosts: Vec<String>, name: &str, days: u32, clock: &Clock) -> Result<CertificateParams, Error> {
+    let now = SystemTime::from(clock.machine_time());
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name.push(DnType::CommonName, name);
-    // The reader's clock may be slightly behind.
+    // Backdated, because the verifier's clock may be slightly behind.
     params.not_before = (now - DAY).into();
     params.not_after = (now + DAY * days).into();
     Ok(params)

@@ -14,14 +14,14 @@ use crate::{
         PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX,
         sessions::{SESSION_MINUTES, SESSION_MINUTES_MAX},
     },
-    provision::Provision,
+    provision::ProvisionConfig,
 };
 use bulkhead_hosting::limits::RESTORE_DAYS;
 use bulkhead_model::{Az, NodeId, api::cell::Member, text};
 use bulkhead_service::{
     config::{Documented, Validate},
     telemetry::TelemetryConfig,
-    tls::{TlsConfig, check_plain},
+    tls::{TlsConfig, check_plain_http_allowed},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -56,11 +56,12 @@ pub struct Config {
     /// All control plane nodes, including this one. Leave empty for a single node.
     #[serde(default)]
     pub members: Vec<Member>,
-    /// API addresses of all control plane nodes, written to the configuration of new cells. Defaults to this node's address.
+    /// API addresses of all control plane nodes, written to the configuration of new cells. Defaults to this node's
+    /// address.
     #[serde(default)]
     pub apis: Vec<SocketAddr>,
     /// How cells are provisioned.
-    pub provision: Provision,
+    pub provision: ProvisionConfig,
     pub certification: CertificationConfig,
     /// Scheduled snapshots of the directory. Disabled if omitted.
     #[serde(default)]
@@ -72,14 +73,15 @@ pub struct Config {
     pub moves: MovesConfig,
     #[serde(default)]
     pub workers: WorkersConfig,
-    /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the same value on all nodes.
-    #[serde(default = "restore_days")]
+    /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the
+    /// same value on all nodes.
+    #[serde(default = "default_restore_days")]
     pub restore_days: u64,
     /// Seconds between probes of each cell through two routers' `s3` ports. The maximum is 30, and 0 disables probes.
-    #[serde(default = "probe_seconds")]
+    #[serde(default = "default_probe_seconds")]
     pub probe_seconds: u64,
     /// Lifetime of operator sessions in minutes. The maximum is 1440.
-    #[serde(default = "session_minutes")]
+    #[serde(default = "default_session_minutes")]
     pub session_minutes: u64,
     /// The URL to show as each account's endpoint, instead of its DNS name or its cell's addresses. `{account}` and
     /// `{cell}` are replaced with the account's id and cell.
@@ -94,8 +96,8 @@ pub struct Config {
     pub dns: Option<DnsConfig>,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
-    /// Mutual TLS for both listeners, outgoing requests and locally provisioned nodes. If omitted, they use plain HTTP, which is only suitable for a
-    /// single machine.
+    /// Mutual TLS for both listeners, outgoing requests and locally provisioned nodes. If omitted, they use plain HTTP,
+    /// which is only suitable for a single machine.
     #[serde(default)]
     pub tls: Option<TlsConfig>,
     /// Allows plain HTTP between machines when `[tls]` is omitted.
@@ -107,10 +109,11 @@ pub struct Config {
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersConfig {
-    /// File containing the token that workers authenticate with. Defaults to `worker.token` in the directory of `machine_token_file`.
+    /// File containing the token that workers authenticate with. Defaults to `worker.token` in the directory of
+    /// `machine_token_file`.
     pub token_file: Option<PathBuf>,
-    /// The region in which this node runs. If no worker is available, the node transfers the data of accounts that allow this region. Defaults to the
-    /// region in `[provision]`.
+    /// The region in which this node runs. If no worker is available, the node transfers the data of accounts that
+    /// allow this region. Defaults to the region in `[provision]`.
     pub region: Option<String>,
 }
 
@@ -119,7 +122,7 @@ fn default_az() -> Az {
 }
 
 impl Config {
-    /// The voters of the directory's group.
+    /// The voters of the directory's Raft group.
     pub fn voters(&self) -> Vec<Member> {
         if self.members.is_empty() {
             return vec![Member { node: self.node, az: self.az.clone(), peer: self.peer }];
@@ -133,11 +136,11 @@ impl Config {
     }
 
     /// Whether the control plane's nodes are on several machines, judging by their addresses.
-    pub fn is_spread(&self) -> bool {
+    pub fn spans_machines(&self) -> bool {
         self.members.iter().any(|member| member.peer.ip() != self.peer.ip())
     }
 
-    /// Whether this node forms the group: the one with the lowest id does.
+    /// Whether this node forms the Raft group, which is the job of the node with the lowest id.
     pub fn forms_group(&self) -> bool {
         self.voters().iter().map(|member| member.node).min() == Some(self.node)
     }
@@ -152,42 +155,50 @@ impl Config {
                 text::count(nodes.len(), "distinct node")
             ));
         }
+
         if !matches!(members.len(), 0 | 1 | 3) {
             let reason = "a single node needs no list, and two nodes cannot tolerate a failure";
             return Err(format!("members lists {} nodes, but must list 0, 1 or 3: {reason}", members.len()));
         }
+
         if !members.is_empty() && !members.iter().any(|member| member.node == self.node && member.peer == self.peer) {
             return Err(format!("node {} with peer address {} is not among the members", self.node, self.peer));
         }
+
         if members.len() > 1 && self.peer_token_file.is_none() {
             return Err(format!(
                 "peer_token_file is required with {} members, so that they can authenticate each other",
                 members.len()
             ));
         }
+
         let apis = self.apis();
-        let nodes = members.len().max(1);
-        // On hosts the members change, and are known only to the directory.
-        let nodes = if matches!(self.provision, Provision::Hosts(_)) { apis.len() } else { nodes };
-        if apis.len() != nodes || !(self.api.ip().is_unspecified() || apis.contains(&self.api)) {
+        let node_count = members.len().max(1);
+        // With the `hosts` provisioner, control plane nodes are added and removed at run time and recorded only in the
+        // directory. `members` may be out of date, so the number of addresses is not checked.
+        let node_count = if matches!(self.provision, ProvisionConfig::Hosts(_)) { apis.len() } else { node_count };
+
+        if apis.len() != node_count || !(self.api.ip().is_unspecified() || apis.contains(&self.api)) {
             return Err(format!(
-                "apis is {apis:?}, but must list one address per member ({nodes} in total), including {}, so that cells can reach every member",
+                "apis is {apis:?}, but must list one address per member ({node_count} in total), including {}, so that \
+                 cells can reach every member",
                 self.api
             ));
         }
+
         Ok(())
     }
 }
 
-fn restore_days() -> u64 {
+fn default_restore_days() -> u64 {
     RESTORE_DAYS
 }
 
-fn probe_seconds() -> u64 {
+fn default_probe_seconds() -> u64 {
     PROBE_SECONDS
 }
 
-fn session_minutes() -> u64 {
+fn default_session_minutes() -> u64 {
     SESSION_MINUTES
 }
 
@@ -326,28 +337,31 @@ ca = "/var/lib/bulkhead/host/tls/ca.crt"
 impl Validate for Config {
     fn validate(&self) -> Result<(), String> {
         self.validate_members()?;
-        // Addresses in `hosts` belong to network namespaces of this machine.
+        // The addresses in `local.hosts` belong to network namespaces of this machine, so they also count as one
+        // machine.
         let is_one_machine = match &self.provision {
-            Provision::Local(local) => {
+            ProvisionConfig::Local(local) => {
                 self.api.ip().is_loopback() || (!local.hosts.is_empty() && !self.api.ip().is_unspecified())
             }
-            Provision::Terraform(terraform) => {
+            ProvisionConfig::Terraform(terraform) => {
                 terraform.validate()?;
                 self.api.ip().is_loopback()
             }
-            Provision::Hosts(_) if self.tls.is_none() => {
+            ProvisionConfig::Hosts(_) if self.tls.is_none() => {
                 return Err(
                     "[provision.hosts] requires [tls], because secrets are sent to hosts over the network".into()
                 );
             }
-            Provision::Hosts(_) => false,
+            ProvisionConfig::Hosts(_) => false,
         };
+
         if self.certification.waived && !is_one_machine {
             return Err(format!(
                 "certification.waived is for tests on a single machine, and must be false when the API listens on {}",
                 self.api
             ));
         }
+
         self.moves.validate()?;
         if self.headroom.cells_max < 1 {
             return Err("headroom.cells_max is 0, but must be at least 1".into());
@@ -367,17 +381,20 @@ impl Validate for Config {
         if let Some(sso) = &self.sso {
             sso.validate()?;
         }
+
         if let Some(dns) = &self.dns {
             dns.validate(match &self.provision {
-                Provision::Local(local) => &local.domains,
-                Provision::Hosts(hosts) => &hosts.domains,
-                Provision::Terraform(_) => &[],
+                ProvisionConfig::Local(local) => &local.domains,
+                ProvisionConfig::Hosts(hosts) => &hosts.domains,
+                ProvisionConfig::Terraform(_) => &[],
             })?;
         }
+
         if let Some(backup) = &self.backup {
             backup.validate()?;
         }
-        check_plain(self.tls.as_ref(), self.plain_http, &[("api", self.api), ("peer", self.peer)])?;
+
+        check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("api", self.api), ("peer", self.peer)])?;
         self.telemetry.validate()
     }
 }
@@ -386,7 +403,7 @@ impl Validate for Config {
 mod tests {
     use super::*;
 
-    const ALONE: &str = r#"
+    const SINGLE_NODE_CONFIG: &str = r#"
         node = 1
         data = "/d"
         api = "127.0.0.1:9002"
@@ -410,45 +427,56 @@ mod tests {
     }
 
     #[test]
-    fn one_node_needs_no_members_and_forms_itself() {
-        let config = parse(ALONE).expect("valid");
+    fn single_node_needs_no_members_and_forms_its_own_group() {
+        let config = parse(SINGLE_NODE_CONFIG).expect("valid");
         assert_eq!(config.voters().len(), 1);
         assert!(config.forms_group());
     }
 
     #[test]
-    fn what_cannot_work_is_refused_with_the_reason() {
+    fn invalid_config_is_rejected_with_reason() {
         let member = |node, port| format!("[[members]]\nnode = {node}\naz = \"az-a\"\npeer = \"127.0.0.1:{port}\"\n");
-        let sso = |issuer| format!("{ALONE}\n[sso]\nissuer = '{issuer}'\nclient_id = 'console'\nroles = {{}}");
+        let sso =
+            |issuer| format!("{SINGLE_NODE_CONFIG}\n[sso]\nissuer = '{issuer}'\nclient_id = 'console'\nroles = {{}}");
         let cases = [
             (sso("http://id.example.org"), "must begin with https://"),
             (sso("https://id.example.org"), "sso.roles must not be empty"),
-            (format!("session_minutes = 0\n{ALONE}"), "must be 1 to 1440"),
-            (format!("{ALONE}\n{}{}", member(1, 9003), member(2, 9004)), "members lists 2 nodes"),
-            (format!("{ALONE}\n{}", member(2, 9003)), "node 1 with peer address"),
+            (format!("session_minutes = 0\n{SINGLE_NODE_CONFIG}"), "must be 1 to 1440"),
+            (format!("{SINGLE_NODE_CONFIG}\n{}{}", member(1, 9003), member(2, 9004)), "members lists 2 nodes"),
+            (format!("{SINGLE_NODE_CONFIG}\n{}", member(2, 9003)), "node 1 with peer address"),
             (
-                format!("{ALONE}\n{}{}{}", member(1, 9003), member(2, 9004), member(3, 9005)),
+                format!("{SINGLE_NODE_CONFIG}\n{}{}{}", member(1, 9003), member(2, 9004), member(3, 9005)),
                 "peer_token_file is required",
             ),
             (
                 format!(
-                    "peer_token_file = \"/d/t\"\n{ALONE}\n{}{}{}",
+                    "peer_token_file = \"/d/t\"\n{SINGLE_NODE_CONFIG}\n{}{}{}",
                     member(1, 9003),
                     member(2, 9004),
                     member(3, 9005)
                 ),
                 "one address per member (3 in total)",
             ),
-            (format!("apis = [\"127.0.0.1:9004\"]\n{ALONE}"), "including 127.0.0.1:9002"),
-            (ALONE.replace("9003", "9002"), "must use different ports"),
-            (format!("restore_days = 4000\n{ALONE}"), "restore_days is 4000, but must be at most 3650"),
-            (ALONE.replace("127.0.0.1:9003", "10.0.0.1:9003"), "peer is 10.0.0.1:9003, which other machines may reach"),
-            (format!("{ALONE}\nwaived = true\n").replace("127.0.0.1:9002", "10.0.0.1:9002"), "must be false when"),
-            (format!("{ALONE}\n[headroom]\ncells_max = 0\n"), "at least 1"),
-            (ALONE.replace("provision.local", "provision.cloud"), "expected one of `local`, `terraform`, `hosts`"),
-            (format!("colour = 1\n{ALONE}"), "unknown field `colour`"),
-            (format!("{ALONE}\n[tls]\ncertificate = \"c\"\nkey = \"k\"\n"), "missing field `ca`"),
+            (format!("apis = [\"127.0.0.1:9004\"]\n{SINGLE_NODE_CONFIG}"), "including 127.0.0.1:9002"),
+            (SINGLE_NODE_CONFIG.replace("9003", "9002"), "must use different ports"),
+            (format!("restore_days = 4000\n{SINGLE_NODE_CONFIG}"), "restore_days is 4000, but must be at most 3650"),
+            (
+                SINGLE_NODE_CONFIG.replace("127.0.0.1:9003", "10.0.0.1:9003"),
+                "peer is 10.0.0.1:9003, which other machines may reach",
+            ),
+            (
+                format!("{SINGLE_NODE_CONFIG}\nwaived = true\n").replace("127.0.0.1:9002", "10.0.0.1:9002"),
+                "must be false when",
+            ),
+            (format!("{SINGLE_NODE_CONFIG}\n[headroom]\ncells_max = 0\n"), "at least 1"),
+            (
+                SINGLE_NODE_CONFIG.replace("provision.local", "provision.cloud"),
+                "expected one of `local`, `terraform`, `hosts`",
+            ),
+            (format!("colour = 1\n{SINGLE_NODE_CONFIG}"), "unknown field `colour`"),
+            (format!("{SINGLE_NODE_CONFIG}\n[tls]\ncertificate = \"c\"\nkey = \"k\"\n"), "missing field `ca`"),
         ];
+
         for (text, reason) in cases {
             let error = parse(&text).expect_err(reason);
             assert!(error.contains(reason), "{error}");
@@ -456,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_accepts_the_configuration_that_terraform_writes() {
+    fn config_written_by_terraform_is_valid() {
         let common = include_str!("../../terraform/modules/control-plane/config.toml.tftpl");
         let members = (1..=3).map(|n| format!(r#"{{ node = {n}, az = "az-a", peer = "10.64.33.{n}:9003" }}"#));
         let members = format!("[{}]", members.collect::<Vec<_>>().join(", "));
@@ -465,10 +493,11 @@ mod tests {
             include_str!("../../terraform/modules/control-plane/stamping.toml.tftpl"),
         ] {
             let tls = include_str!("../../terraform/modules/machine/tls.toml");
-            // The module writes the first line.
+            // The Terraform module writes `restore_days` itself, in front of the templates.
             let mut text = ["restore_days = 7\n", common, provision, tls].concat();
             text = text.replace("${states.bucket}", "states").replace("${states.prefix}", "cells");
             text = text.replace("${headroom.floor_percent}", "50").replace("${headroom.cells_max}", "8");
+
             for (name, value) in [
                 ("${node}", "2"),
                 ("${az}", "az-b"),
@@ -482,9 +511,10 @@ mod tests {
                 assert!(text.contains(name), "{name} is not in the template");
                 text = text.replace(name, value);
             }
+
             let config = parse(&text).expect("every value is filled in");
-            assert_eq!((config.voters().len(), config.forms_group(), config.is_spread()), (3, false, true));
-            assert!(config.tls.is_some(), "its nodes are on several machines");
+            assert_eq!((config.voters().len(), config.forms_group(), config.spans_machines()), (3, false, true));
+            assert!(config.tls.is_some(), "TLS is required, because the nodes are on several machines");
             assert_eq!(config.restore_days, 7);
         }
     }

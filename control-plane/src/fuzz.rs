@@ -8,7 +8,7 @@ pub const TARGETS: [Target; 2] = [("directory_copies", snapshot::fuzz), ("direct
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_file_and_no_record_breaks_its_parser() {
+    fn fuzz_corpus_does_not_crash_parsers() {
         bulkhead_fuzzing::replay(&super::TARGETS);
     }
 }

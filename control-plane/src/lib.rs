@@ -1,7 +1,7 @@
-//! The control plane. Each subject, such as accounts or cells, has one folder; `ARCHITECTURE.md` describes the layout.
+//! The control plane. Each feature, such as accounts or cells, has one folder; `ARCHITECTURE.md` describes the layout.
 //!
-//! Tenants' reads and writes do not depend on the control plane. Workers transfer the data of moves, standbys, replication and backups
-//! without decrypting objects. The directory never stores a secret in the clear.
+//! Tenants' reads and writes do not depend on the control plane. Workers transfer the data of moves, standbys,
+//! replication and backups without decrypting objects. The directory never stores a secret in the clear.
 
 pub mod access;
 pub mod accounts;

@@ -5,7 +5,7 @@ use crate::{
     certification::CertificationConfig,
     config::Config,
     context::config::HeadroomConfig,
-    provision::{Provision, local::LocalConfig},
+    provision::{ProvisionConfig, local::LocalConfig},
 };
 use bulkhead_api::{Cell, CreatedSession, Operation, OperationState, StampCell, Status};
 use bulkhead_hosting::bootstrap::BootstrapMode;
@@ -25,7 +25,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-const ADMIN: &str = "admin-admin-admin-admin-admin-admin";
+const ADMIN_TOKEN: &str = "admin-admin-admin-admin-admin-admin";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A loopback address that no other test process uses, so that ports can be chosen beforehand.
@@ -45,41 +45,47 @@ fn members() -> Vec<Member> {
 }
 
 fn config(dir: &Path, node: u64) -> Config {
-    let data = dir.join(format!("node-{node}"));
-    let token = |name: &str, text: &str| {
+    let data_dir = dir.join(format!("node-{node}"));
+    let write_token = |name: &str, text: &str| {
         let file = dir.join(name);
         std::fs::write(&file, text).expect("writable");
         file
     };
+
     let local = LocalConfig {
-        dir: data.join("cells"),
-        run: data.join("run"),
+        dir: data_dir.join("cells"),
+        run: data_dir.join("run"),
         // No cell can be started here: these tests are about the directory.
-        binaries: data.join("nothing"),
+        binaries: data_dir.join("nothing"),
         port_base: 9100,
         hosts: Vec::new(),
         region: "us-east-1".into(),
         domains: Vec::new(),
         otlp_endpoint: None,
     };
+
     BootstrapMode::NewFleet
-        .state(&data)
+        .save(&data_dir)
         .unwrap_or_else(|error| assert!(error.to_string().contains("already"), "{error}"));
+
     Config {
         backup: None,
         node: NodeId(node),
         az: members()[usize::try_from(node - 1).expect("small")].az.clone(),
-        data,
+        data: data_dir,
         api: address(node, 9002),
         peer: address(node, 9003),
-        token_file: token("admin.token", ADMIN),
-        machine_token_file: token("machine.token", "machine-machine-machine-machine-machine"),
-        peer_token_file: Some(token("peer.token", "peer-peer-peer-peer-peer-peer-peer-peer")),
+        token_file: write_token("admin.token", ADMIN_TOKEN),
+        machine_token_file: write_token("machine.token", "machine-machine-machine-machine-machine"),
+        peer_token_file: Some(write_token("peer.token", "peer-peer-peer-peer-peer-peer-peer-peer")),
         blueprints: None,
         members: members(),
         apis: (1..=3).map(|node| address(node, 9002)).collect(),
-        provision: Provision::Local(local),
-        certification: CertificationConfig { key_file: token("certification.key", &"7".repeat(64)), waived: false },
+        provision: ProvisionConfig::Local(local),
+        certification: CertificationConfig {
+            key_file: write_token("certification.key", &"7".repeat(64)),
+            waived: false,
+        },
         headroom: HeadroomConfig::default(),
         moves: Default::default(),
         workers: Default::default(),
@@ -98,62 +104,63 @@ fn config(dir: &Path, node: u64) -> Config {
 async fn start(dir: &TempDir, node: u64) -> Node {
     let config = config(dir.path(), node);
     std::fs::create_dir_all(&config.data).expect("writable");
-    Node::start(config, Env::for_tests(node), Metrics::detached()).await.expect("it starts")
+    Node::start(config, Env::for_tests(node), Metrics::detached()).await.expect("the node starts")
 }
 
 fn api(nodes: &[u64]) -> Endpoints {
-    let token = Token::new(ADMIN).expect("long enough");
+    let token = Token::new(ADMIN_TOKEN).expect("long enough");
     let addresses: Vec<_> = nodes.iter().map(|node| address(*node, 9002)).collect();
     Endpoints::new(Client::new(Some(&token), None), &addresses)
 }
 
-/// Requests a cell, which the leader records and then fails to start.
-async fn stamp(node: u64, name: &str) {
-    let wanted =
+/// Requests a new cell through `node`, and waits until the leader has recorded the cell and failed to start it.
+async fn stamp_cell(node: u64, name: &str) {
+    let request =
         StampCell { name: name.parse().expect("a label"), blueprint: "dev".into(), region: None, blueprint_text: None };
-    let begun: Result<Operation, _> = api(&[node]).json(Method::POST, "/v1/cells", Some(&wanted), TIMEOUT).await;
-    let path = format!("/v1/operations/{}", begun.expect("taken up").id);
+    let operation: Result<Operation, _> = api(&[node]).json(Method::POST, "/v1/cells", Some(&request), TIMEOUT).await;
+    let path = format!("/v1/operations/{}", operation.expect("the request is accepted").id);
     let deadline = Clock::system().now() + TIMEOUT;
+
     loop {
         let operation: Operation =
             api(&[node]).json(Method::GET, &path, None::<&()>, TIMEOUT).await.expect("an operation");
         match operation.state {
-            OperationState::Failed { why } => break assert!(why.contains("cannot be started"), "{why}"),
+            OperationState::Failed { why: reason } => break assert!(reason.contains("cannot be started"), "{reason}"),
             OperationState::Running => assert!(Clock::system().now() < deadline, "{:?}", operation.steps),
-            OperationState::Succeeded => panic!("there is nothing to start"),
+            OperationState::Succeeded => panic!("the cell cannot start without binaries"),
         }
         tokio::task::yield_now().await;
     }
 }
 
-async fn cells(node: u64) -> Vec<CellId> {
-    let listed: Result<Vec<Cell>, _> = api(&[node]).json(Method::GET, "/v1/cells", None::<&()>, TIMEOUT).await;
-    let mut cells: Vec<_> = listed.expect("listed").into_iter().map(|cell| cell.cell).collect();
+async fn list_cells(node: u64) -> Vec<CellId> {
+    let response: Result<Vec<Cell>, _> = api(&[node]).json(Method::GET, "/v1/cells", None::<&()>, TIMEOUT).await;
+    let mut cells: Vec<_> = response.expect("listed").into_iter().map(|cell| cell.cell).collect();
     cells.sort();
     cells
 }
 
 /// Waits until `node` is not ready, and returns its reason.
-async fn unready(node: u64) -> String {
+async fn wait_until_unready(node: u64) -> String {
     let deadline = Clock::system().now() + TIMEOUT;
     loop {
         match api(&[node]).json::<(), serde_json::Value>(Method::GET, "/readyz", None, TIMEOUT).await {
             Err(error) => return error.to_string(),
-            Ok(_) => assert!(Clock::system().now() < deadline, "it passes for ready"),
+            Ok(_) => assert!(Clock::system().now() < deadline, "the node still reports that it is ready"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// The leader, once `node` knows it.
-async fn leader(node: u64) -> NodeId {
+/// Waits until `node` knows the leader, and returns the leader.
+async fn wait_for_leader(node: u64) -> NodeId {
     let deadline = Clock::system().now() + TIMEOUT;
     loop {
         let status: Status =
             api(&[node]).json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await.expect("a status");
         match status.leader {
             Some(leader) => return leader,
-            None => assert!(Clock::system().now() < deadline, "nobody leads"),
+            None => assert!(Clock::system().now() < deadline, "no leader was elected"),
         }
         tokio::task::yield_now().await;
     }
@@ -165,56 +172,62 @@ async fn sign_in(node: u64) -> Token {
     Token::new(&created.expect("signed in").token).expect("a token")
 }
 
-fn names(names: &[&str]) -> Vec<CellId> {
+fn cell_ids(names: &[&str]) -> Vec<CellId> {
     names.iter().map(|name| name.parse().expect("a label")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_are_one_control_plane_and_any_may_be_lost() {
+async fn three_node_control_plane_survives_loss_of_any_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     // The first node starts last, because it forms the group as soon as it runs.
     let mut nodes = Vec::new();
     for node in [2, 3, 1] {
         nodes.push((NodeId(node), start(&dir, node).await));
     }
-    leader(1).await;
-    stamp(2, "c1").await;
+
+    wait_for_leader(1).await;
+    stamp_cell(2, "c1").await;
     for node in 1..=3 {
-        assert_eq!(cells(node).await, names(&["c1"]), "as node {node} has it");
-        let data = dir.path().join(format!("node-{node}"));
+        assert_eq!(list_cells(node).await, cell_ids(&["c1"]), "cells listed by node {node}");
+        let data_dir = dir.path().join(format!("node-{node}"));
         let deadline = Clock::system().now() + TIMEOUT;
-        while BootstrapMode::of(&data).expect("readable").is_some() {
-            assert!(Clock::system().now() < deadline, "node {node} would begin another fleet without its directory");
+        while BootstrapMode::load(&data_dir).expect("readable").is_some() {
+            assert!(Clock::system().now() < deadline, "node {node} has not cleared its bootstrap mode");
             tokio::task::yield_now().await;
         }
     }
 
-    let lost = leader(1).await;
-    let at = nodes.iter().position(|(node, _)| *node == lost).expect("one of the three");
-    nodes.remove(at).1.stop().await;
+    let stopped_id = wait_for_leader(1).await;
+    let position = nodes.iter().position(|(node, _)| *node == stopped_id).expect("one of the three");
+    nodes.remove(position).1.stop().await;
     let survivors: Vec<u64> = nodes.iter().map(|(node, _)| node.0).collect();
-    stamp(survivors[0], "c2").await;
-    assert_eq!(cells(survivors[1]).await, names(&["c1", "c2"]));
+    stamp_cell(survivors[0], "c2").await;
+    assert_eq!(list_cells(survivors[1]).await, cell_ids(&["c1", "c2"]));
 
-    nodes.push((lost, start(&dir, lost.0).await));
-    assert_eq!(cells(lost.0).await, names(&["c1", "c2"]), "as the one that was away has it");
+    nodes.push((stopped_id, start(&dir, stopped_id.0).await));
+    assert_eq!(list_cells(stopped_id.0).await, cell_ids(&["c1", "c2"]), "the restarted node has caught up");
 
     let earlier_session = sign_in(survivors[0]).await;
-    let (last, cut_off) = nodes.pop().expect("three nodes");
+    let (isolated_id, isolated_node) = nodes.pop().expect("three nodes");
     for (_, node) in nodes {
         node.stop().await;
     }
+
     for path in ["/v1/routing", "/v1/routing/changes?after=0"] {
-        let answer: Result<serde_json::Value, _> = api(&[last.0]).json(Method::GET, path, None::<&()>, TIMEOUT).await;
-        let refused = answer.expect_err("its table may be old").status();
-        assert_eq!(refused, Some(http::StatusCode::SERVICE_UNAVAILABLE), "{path}");
+        let response: Result<serde_json::Value, _> =
+            api(&[isolated_id.0]).json(Method::GET, path, None::<&()>, TIMEOUT).await;
+        let status =
+            response.expect_err("an isolated node must not serve its routing table, which may be stale").status();
+        assert_eq!(status, Some(http::StatusCode::SERVICE_UNAVAILABLE), "{path}");
     }
-    let why = unready(last.0).await;
-    assert!(why.contains("a majority of nodes 1, 2, 3 to be reachable; start the nodes that are down"), "{why}");
-    for session in [earlier_session, sign_in(last.0).await] {
-        let api = Endpoints::new(Client::new(Some(&session), None), &[address(last.0, 9002)]);
+
+    let reason = wait_until_unready(isolated_id.0).await;
+    assert!(reason.contains("a majority of nodes 1, 2, 3 to be reachable; start the nodes that are down"), "{reason}");
+    for session in [earlier_session, sign_in(isolated_id.0).await] {
+        let api = Endpoints::new(Client::new(Some(&session), None), &[address(isolated_id.0, 9002)]);
         let status: Result<Status, _> = api.json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await;
         status.expect("sessions work on every node, without a quorum");
     }
-    cut_off.stop().await;
+
+    isolated_node.stop().await;
 }

@@ -18,11 +18,12 @@ use std::{path::Path, process::ExitCode};
 pub struct Arguments {
     #[command(flatten)]
     config: config::Arguments,
-    /// Create a new fleet. Pass this to every control plane node on its first start only. Without it, a node that has no data refuses to start, in
-    /// case its volume is not mounted.
+    /// Create a new fleet. Pass this to every control plane node on its first start only. Without it, a node that has
+    /// no data refuses to start, in case its volume is not mounted.
     #[arg(long)]
     new_fleet: bool,
-    /// Replace a lost node by copying the directory from the other nodes. For the first start only; see `bulkhead control-plane replace-node`.
+    /// Replace a lost node by copying the directory from the other nodes. For the first start only; see
+    /// `bulkhead control-plane replace-node`.
     #[arg(long, conflicts_with = "new_fleet")]
     join: bool,
 }
@@ -33,25 +34,27 @@ pub async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match arguments.config.file::<Config>() {
         Ok(file) => shutdown::exit_code("bulkhead-control-plane", run(file, &arguments).await),
-        Err(done) => done,
+        Err(exit_code) => exit_code,
     }
 }
 
 async fn run(file: &Path, arguments: &Arguments) -> anyhow::Result<()> {
     let mut config: Config = config::load(file)?;
-    config.telemetry.unless_named(bulkhead_replica::LIBRARIES_LOG);
+    config.telemetry.add_default_directives(bulkhead_raft_store::LIBRARY_LOG_FILTER);
     if arguments.new_fleet {
-        BootstrapMode::NewFleet.state(&config.data)?;
+        BootstrapMode::NewFleet.save(&config.data)?;
     }
     if arguments.join {
-        BootstrapMode::Join.state(&config.data)?;
+        BootstrapMode::Join.save(&config.data)?;
     }
+
     let env = Env::system();
     let labels = vec![("node", config.node.to_string()), ("az", config.az.to_string())];
     let identity = Identity { service: "bulkhead-control-plane", labels };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity).context("telemetry")?;
     open_files::raise()?;
     fail_point::arm(config.api.ip().is_loopback())?;
+
     let node = Node::start(config, env, telemetry.metrics()).await.inspect_err(|error| {
         tracing::error!(%error, "the node failed to start");
     })?;

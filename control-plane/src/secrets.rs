@@ -1,4 +1,5 @@
-//! Generation of access keys. A secret is handed to the cell and to the caller, and stored nowhere else in the control plane.
+//! Generation of access keys. A secret is handed to the cell and to the caller, and stored nowhere else in the control
+//! plane.
 
 use bulkhead_model::AccessKeyId;
 use bulkhead_service::env::Rng;
@@ -7,7 +8,7 @@ const PREFIX: &str = "BK";
 const ID_ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 /// Letters and digits only, so that a secret needs no quoting in shells, URLs and configuration files.
 const SECRET_ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
-/// The length of AWS secrets. 40 of 62 characters are 238 bits.
+/// The length of AWS secrets. 40 characters from an alphabet of 62 give 238 bits.
 const SECRET_CHARS: usize = 40;
 
 /// A random access key id: `BK` and 18 characters, 90 random bits.
@@ -38,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_has_the_shape_that_s3_tools_expect() {
+    fn key_has_format_that_s3_tools_expect() {
         let rng = Rng::from_seed(1);
         let id = access_key_id(&rng);
         let secret = secret(&rng);

@@ -1,4 +1,4 @@
-//! Finds the records for a question. Performs no I/O.
+//! Finds the records that answer a DNS query. Performs no I/O.
 
 use crate::{limits::ADDRESS_TTL_SECONDS, nodes::Nodes, zone::CurrentZone};
 use bulkhead_model::AccountId;
@@ -10,7 +10,7 @@ use hickory_proto::{
 };
 use std::{net::IpAddr, sync::Arc};
 
-pub enum Lookup {
+pub enum LookupResult {
     Records(Vec<Record>),
     /// The name exists, but has no record of the requested type.
     NoData {
@@ -19,9 +19,9 @@ pub enum Lookup {
     NoSuchName {
         soa: Record,
     },
-    /// This server cannot tell. The resolver should ask another one.
+    /// This server does not have the information. The resolver should try another server.
     Unknown,
-    Refused,
+    Rejected,
 }
 
 pub struct Authority {
@@ -32,51 +32,58 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Every name below an account resolves like the account, so that a client can also address a bucket that it is
-    /// about to create.
-    pub fn look_up(&self, query: &Query) -> Lookup {
-        let Some(zone) = self.zone.get() else { return Lookup::Unknown };
-        let is_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
-        if is_transfer || query.query_class != DNSClass::IN || !zone.origin.zone_of(&query.name) {
-            return Lookup::Refused;
+    /// Looks up the records for a query. Every name below an account resolves like the account, so that a client can
+    /// also address a bucket that it is about to create.
+    pub fn look_up(&self, query: &Query) -> LookupResult {
+        let Some(zone) = self.zone.get() else { return LookupResult::Unknown };
+        let is_zone_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
+        if is_zone_transfer || query.query_class != DNSClass::IN || !zone.origin.zone_of(&query.name) {
+            return LookupResult::Rejected;
         }
-        // Read in this order, so that an old table is never taken for a current one.
-        let is_current = self.table.is_whole();
+
+        // Read the flag before the table. In the opposite order, an old table could be paired with a newer flag and be
+        // mistaken for current.
+        let is_current = self.table.is_authoritative();
         let table = self.table.load();
         let soa = || zone.soa(table.version);
+
         let Some(label) = query.name.iter().rev().nth(zone.origin.iter().count()) else {
             return match query.query_type {
-                RecordType::SOA | RecordType::ANY => Lookup::Records(vec![soa()]),
-                RecordType::NS => Lookup::Records(zone.ns()),
-                _ => Lookup::NoData { soa: soa() },
+                RecordType::SOA | RecordType::ANY => LookupResult::Records(vec![soa()]),
+                RecordType::NS => LookupResult::Records(zone.ns()),
+                _ => LookupResult::NoData { soa: soa() },
             };
         };
+
         let Ok(account) = String::from_utf8_lossy(label).parse::<AccountId>() else {
-            return Lookup::NoSuchName { soa: soa() };
+            return LookupResult::NoSuchName { soa: soa() };
         };
-        let Some(home) = table.accounts.get(&account) else {
-            return if is_current { Lookup::NoSuchName { soa: soa() } } else { Lookup::Unknown };
+        let Some(placement) = table.accounts.get(&account) else {
+            return if is_current { LookupResult::NoSuchName { soa: soa() } } else { LookupResult::Unknown };
         };
         if !matches!(query.query_type, RecordType::A | RecordType::AAAA | RecordType::ANY) {
-            return Lookup::NoData { soa: soa() };
+            return LookupResult::NoData { soa: soa() };
         }
-        let Some(routes) = table.cells.get(&home.cell) else { return Lookup::Unknown };
-        let addresses = self.nodes.addresses(account, &home.cell, routes);
+
+        let Some(routes) = table.cells.get(&placement.cell) else { return LookupResult::Unknown };
+        let addresses = self.nodes.addresses(account, &placement.cell, routes);
         if addresses.is_empty() {
-            return Lookup::Unknown;
+            return LookupResult::Unknown;
         }
+
         let mut records = address_records(query, addresses);
         if records.is_empty() {
-            return Lookup::NoData { soa: soa() };
+            return LookupResult::NoData { soa: soa() };
         }
-        // Many clients use only the first address.
-        let first = self.rng.below(records.len() as u64);
-        records.rotate_left(first as usize);
-        Lookup::Records(records)
+
+        // Rotate the records randomly to spread the load, because many clients use only the first address.
+        let rotation = self.rng.below(records.len() as u64);
+        records.rotate_left(rotation as usize);
+        LookupResult::Records(records)
     }
 
     /// The conditions for readiness that are not met yet.
-    pub fn waits_for(&self) -> Vec<String> {
+    pub fn unmet_conditions(&self) -> Vec<String> {
         let conditions = [
             (self.zone.get().is_some(), "a zone ([dns] with name_servers in the control plane's configuration)"),
             (self.table.load().version > 0, "a routing table"),

@@ -11,7 +11,7 @@ use std::{path::Path, process::ExitCode};
 
 /// Run a DNS server, which resolves each account's name to the healthy nodes of its cell.
 #[derive(Parser)]
-#[command(name = "bulkhead-dns", version = bulkhead_service::build::own())]
+#[command(name = "bulkhead-dns", version = bulkhead_service::build::current())]
 pub struct Arguments {
     #[command(flatten)]
     config: config::Arguments,
@@ -22,7 +22,7 @@ pub struct Arguments {
 pub async fn main() -> ExitCode {
     match Arguments::parse().config.file::<Config>() {
         Ok(file) => shutdown::exit_code("bulkhead-dns", run(file).await),
-        Err(done) => done,
+        Err(exit_code) => exit_code,
     }
 }
 
@@ -32,8 +32,9 @@ async fn run(file: &Path) -> anyhow::Result<()> {
     let identity = Identity { service: "bulkhead-dns", labels: Vec::new() };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise()?;
+
     let admin = crate::start(&env, &config, telemetry.metrics()).await?;
-    shutdown::requested().await.context("waiting for a signal")?;
+    shutdown::wait_for_signal().await.context("waiting for a signal")?;
     shutdown::drain(&env, vec![admin], SHUTDOWN_TIMEOUT).await;
     telemetry.shutdown().await;
     Ok(())

@@ -5,7 +5,7 @@
 use bulkhead_service::{
     config::{Documented, Validate},
     telemetry::TelemetryConfig,
-    tls::{TlsConfig, check_plain},
+    tls::{TlsConfig, check_plain_http_allowed},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -66,10 +66,12 @@ impl Validate for Config {
                 return Err(format!("{name} is empty; specify at least one address"));
             }
         }
+
         if self.listen.contains(&self.admin) {
             return Err(format!("listen and admin ({}) must differ", self.admin));
         }
-        check_plain(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
+
+        check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
         self.telemetry.validate()
     }
 }

@@ -1,7 +1,7 @@
-//! An authoritative DNS server that resolves `ACCOUNT.zone` to the healthy endpoint nodes of the account's cell.
+//! An authoritative DNS server that resolves `ACCOUNT.zone` to the healthy nodes of the cell that serves the account.
 //!
-//! Queries are answered from memory. The zone and the routing table come from the control plane and are saved, and
-//! health comes from the nodes themselves, so the server needs neither routers nor the control plane to keep running.
+//! Queries are answered from memory. The zone and the routing table come from the control plane and are saved on disk,
+//! and the server probes the nodes itself. It therefore keeps working without routers and without the control plane.
 
 mod authority;
 pub mod command;
@@ -16,15 +16,15 @@ mod zone;
 
 use anyhow::Context as _;
 use authority::Authority;
-use bulkhead_router::routing::{self, OwnFleet, Table};
+use bulkhead_router::routing::{self, FleetMembership, Table};
 use bulkhead_service::{
     Env,
     client::{Client, Endpoints},
     config::read_token,
-    health::{self, Waits},
-    http::{Options, Running, serve},
+    health::{self, ReadinessCheck},
+    http::{Options, ServerHandle, serve},
     telemetry::Metrics,
-    tls::Wire,
+    tls::TransportSecurity,
 };
 use config::Config;
 use nodes::Nodes;
@@ -32,17 +32,18 @@ use std::sync::Arc;
 use zone::CurrentZone;
 
 /// Starts the server from its saved state, and returns the admin listener.
-async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<Running> {
-    let wire = Wire::open(config.tls.as_ref(), &[config.admin], env)?;
-    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), wire.client());
-    let fleet = Arc::new(OwnFleet::load(&config.data, client.clone())?);
+async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<ServerHandle> {
+    let transport_security = TransportSecurity::open(config.tls.as_ref(), &[config.admin], env)?;
+    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport_security.client());
+    let fleet = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = Endpoints::new(client.clone(), &config.control_plane);
 
-    let saved = routing::load(&config.data).unwrap_or_else(|error| {
+    let saved_table = routing::load(&config.data).unwrap_or_else(|error| {
         tracing::error!(%error, "starting without a routing table");
         None
     });
-    let table = Arc::new(Table::new(saved.unwrap_or_default(), Box::new(|_| {})));
+
+    let table = Arc::new(Table::new(saved_table.unwrap_or_default(), Box::new(|_| {})));
     let zone = CurrentZone::load(&config.data);
     let nodes = Nodes::start(env, Arc::clone(&table), nodes::http_probe(client));
     let authority = Arc::new(Authority { zone: zone.clone(), table: Arc::clone(&table), nodes, rng: env.rng.clone() });
@@ -50,13 +51,19 @@ async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<R
         listeners::start(env, address, &authority).await.with_context(|| format!("cannot listen on {address}"))?;
     }
 
-    let follow = zone.follow(env.clone(), control_plane.clone(), config.data.clone());
-    spawn_until_stopped(env, "zone", Arc::clone(&fleet).then(env.clone(), follow));
-    routing::Sync { env: env.clone(), table, control_plane, data: config.data.clone(), fleet }.start();
+    let zone_sync = zone.keep_updated(env.clone(), control_plane.clone(), config.data.clone());
+    spawn_until_stopped(env, "zone", Arc::clone(&fleet).run_when_allowed(env.clone(), zone_sync));
+    routing::TableSync { env: env.clone(), table, control_plane, data_dir: config.data.clone(), fleet }.start();
 
-    let waits: Waits = Arc::new(move || authority.waits_for());
-    spawn_until_stopped(env, "tell systemd", health::tell_systemd(Arc::clone(&waits)));
-    let admin = serve(env, config.admin, Options::new("admin").over(&wire), health::routes(metrics, waits));
+    let readiness_check: ReadinessCheck = Arc::new(move || authority.unmet_conditions());
+    spawn_until_stopped(env, "tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
+    let admin = serve(
+        env,
+        config.admin,
+        Options::new("admin").with_transport_security(&transport_security),
+        health::routes(metrics, readiness_check),
+    );
+
     admin.await.with_context(|| format!("cannot listen on {}", config.admin))
 }
 

@@ -1,31 +1,31 @@
-//! Every bound and interval of the DNS server.
+//! All limits, timeouts and intervals of the DNS server.
 
 use std::time::Duration;
 
 /// The pause between two scans of the routing table for new nodes.
-pub const NODE_SCAN_PAUSE: Duration = Duration::from_millis(500);
+pub const NODE_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between two probes of a node.
-pub const PROBE_PAUSE: Duration = Duration::from_secs(2);
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between the first probes of consecutive nodes, which spreads out the TLS handshakes of a large fleet.
 pub const PROBE_STAGGER: Duration = Duration::from_millis(1);
 
 pub const ADDRESS_TTL_SECONDS: u32 = 5;
-// A node that hangs just after a probe must have left the caches of resolvers within ten seconds.
-const _: () = assert!(PROBE_PAUSE.as_secs() + PROBE_TIMEOUT.as_secs() + (ADDRESS_TTL_SECONDS as u64) < 10);
-/// Also the time for which resolvers cache a negative answer.
+// Even if a node hangs just after a probe, its address must expire from resolver caches within ten seconds.
+const _: () = assert!(PROBE_INTERVAL.as_secs() + PROBE_TIMEOUT.as_secs() + (ADDRESS_TTL_SECONDS as u64) < 10);
+/// The TTL of the SOA record, which is also the time for which resolvers cache a negative answer.
 pub const SOA_TTL_SECONDS: u32 = 5;
 pub const NS_TTL_SECONDS: u32 = 3600;
 
 /// The pause between two requests for the zone.
-pub const ZONE_PAUSE: Duration = Duration::from_secs(10);
-/// The same pause while no zone is known.
-pub const ZONE_FIRST_PAUSE: Duration = Duration::from_secs(1);
+pub const ZONE_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause between two requests for the zone while no zone is known yet.
+pub const ZONE_INITIAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub const ZONE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest query, and the largest UDP response. A datagram of this size fits the minimum MTU of IPv6.
 pub const MESSAGE_BYTES_MAX: u16 = 1232;
-/// TCP connections for each listen address.
+/// The maximum number of TCP connections for each listen address.
 pub const CONNECTIONS_MAX: usize = 1024;
 pub const CONNECTIONS_PER_SOURCE_MAX: usize = 32;
 /// The time that a TCP client has to send its next query and accept the response.

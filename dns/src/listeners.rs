@@ -1,4 +1,4 @@
-//! The UDP and TCP listeners. Each query is answered before the next is read, so only the kernel queues anything.
+//! The UDP and TCP listeners. Each query is answered before the next is read, so queries are queued only in the kernel.
 
 use crate::{
     authority::Authority,
@@ -6,7 +6,7 @@ use crate::{
     message::{Transport, respond},
     spawn_until_stopped,
 };
-use bulkhead_service::{Env, http::sources::Sources};
+use bulkhead_service::{Env, http::sources::SourceLimiter};
 use std::{io, net::SocketAddr, sync::Arc};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -37,19 +37,22 @@ async fn serve_udp(socket: UdpSocket, authority: Arc<Authority>) {
 }
 
 async fn serve_tcp(env: Env, listener: TcpListener, authority: Arc<Authority>) {
-    let total = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let sources = Sources::new(CONNECTIONS_PER_SOURCE_MAX);
+    let connection_permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let source_limiter = SourceLimiter::new(CONNECTIONS_PER_SOURCE_MAX);
     loop {
         let Some((stream, client)) = pause_on_error(listener.accept().await).await else { continue };
-        let Some(slots) = Arc::clone(&total).try_acquire_owned().ok().zip(sources.enter(client.ip())) else {
+        let Some(permits) =
+            Arc::clone(&connection_permits).try_acquire_owned().ok().zip(source_limiter.try_acquire(client.ip()))
+        else {
             metrics::counter!("bulkhead_dns_connections_refused_total").increment(1);
             continue;
         };
+
         let authority = Arc::clone(&authority);
         spawn_until_stopped(&env, "dns connection", async move {
             let reason = serve_connection(stream, &authority).await;
             tracing::debug!(%reason, %client, "closed a DNS connection");
-            drop(slots);
+            drop(permits);
         });
     }
 }
@@ -78,6 +81,7 @@ async fn exchange(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), authority:
     if length > MESSAGE_BYTES_MAX {
         return Err(io::ErrorKind::InvalidData.into());
     }
+
     let mut request = vec![0; length.into()];
     stream.read_exact(&mut request).await?;
     let response = respond(authority, &request, Transport::Tcp).ok_or(io::ErrorKind::InvalidData)?;

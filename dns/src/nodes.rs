@@ -1,9 +1,9 @@
-//! The public address and health of every node, and the choice of nodes for an account.
+//! Tracks the public address and health of every node, and selects the nodes for an account.
 //!
-//! Each node has its own task, so hung nodes never delay the probes of others. The work does not depend on queries.
+//! Each node has its own probe task, so hung nodes never delay the probes of others. Probing is independent of queries.
 
 use crate::{
-    limits::{NODE_SCAN_PAUSE, PROBE_PAUSE, PROBE_STAGGER, PROBE_TIMEOUT},
+    limits::{NODE_SCAN_INTERVAL, PROBE_INTERVAL, PROBE_STAGGER, PROBE_TIMEOUT},
     spawn_until_stopped,
 };
 use anyhow::{Context as _, ensure};
@@ -39,9 +39,9 @@ pub fn http_probe(client: Client) -> Probe {
     })
 }
 
-/// The result of the latest probe, from best to worst.
+/// The result of the latest probe of a node. The variants are ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum State {
+enum ProbeState {
     Ready,
     NotReady,
     Unreachable,
@@ -50,7 +50,7 @@ enum State {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Health {
-    state: State,
+    state: ProbeState,
     /// The public address that the node last reported.
     address: Option<IpAddr>,
 }
@@ -69,30 +69,33 @@ impl Nodes {
     /// Starts to probe the nodes in `table`, including those that are added later.
     pub fn start(env: &Env, table: Arc<Table>, probe: Probe) -> Arc<Self> {
         let nodes = Arc::new(Self { env: env.clone(), table, probe, health: RwLock::default() });
-        spawn_until_stopped(env, "nodes", Arc::clone(&nodes).follow_table());
+        spawn_until_stopped(env, "nodes", Arc::clone(&nodes).watch_table());
         nodes
     }
 
-    /// The addresses for an account, at most one in each AZ. Empty if no node of the cell has reported an address.
+    /// Returns the addresses to which an account's name resolves, at most one in each AZ. The result is empty if no
+    /// node of the cell has reported an address.
     ///
-    /// If no node is ready, the best remaining nodes are used: the fault may be on this server's side, and an empty
-    /// answer would certainly fail.
+    /// If no node is ready, the nodes in the best state are used: the fault may be on this server's side, and with an
+    /// empty answer the client would certainly fail.
     pub fn addresses(&self, account: AccountId, cell: &CellId, routes: &[NodeRoute]) -> Vec<IpAddr> {
         let with_health = |route: &NodeRoute| {
             let Health { state, address } = *self.health.read().get(&(cell.clone(), route.node))?;
             Some((route.node, (state, address?)))
         };
         let mut candidates: HashMap<_, _> = routes.iter().filter_map(with_health).collect();
-        let best = candidates.values().map(|(state, _)| *state).min();
-        candidates.retain(|_, (state, _)| Some(*state) == best);
+        let best_state = candidates.values().map(|(state, _)| *state).min();
+        candidates.retain(|_, (state, _)| Some(*state) == best_state);
 
-        // Other nodes would only forward to the account's shard, so they are used only if the whole shard is down.
+        // An account's shard is the subset of nodes that serve it, one per AZ. Other nodes would only forward to the
+        // shard, so they are used only if the whole shard is down.
         let mut members: Vec<_> = routes.iter().map(|route| (route.az.clone(), route.node)).collect();
-        let mut shard = node_shards::nodes_of(account, &members);
+        let mut shard = node_shards::nodes_for_account(account, &members);
         if !shard.values().any(|node| candidates.contains_key(node)) {
             members.retain(|(_, node)| candidates.contains_key(node));
-            shard = node_shards::nodes_of(account, &members);
+            shard = node_shards::nodes_for_account(account, &members);
         }
+
         let mut addresses: Vec<_> =
             shard.values().filter_map(|node| candidates.get(node)).map(|(_, address)| *address).collect();
         // Nodes behind a load balancer may advertise the same address.
@@ -105,16 +108,16 @@ impl Nodes {
     pub fn have_been_probed(&self) -> bool {
         let health = self.health.read();
         self.table.load().cells.iter().all(|(cell, routes)| {
-            let mut known = routes.iter().filter_map(|route| health.get(&(cell.clone(), route.node)));
-            routes.is_empty() || known.any(|node| node.state != State::Unprobed)
+            let mut node_healths = routes.iter().filter_map(|route| health.get(&(cell.clone(), route.node)));
+            routes.is_empty() || node_healths.any(|node| node.state != ProbeState::Unprobed)
         })
     }
 
-    async fn follow_table(self: Arc<Self>) {
+    async fn watch_table(self: Arc<Self>) {
         loop {
             self.start_missing_probes();
             self.update_metrics();
-            self.env.clock.pause(NODE_SCAN_PAUSE).await;
+            self.env.clock.pause(NODE_SCAN_INTERVAL).await;
         }
     }
 
@@ -124,7 +127,7 @@ impl Nodes {
             for route in routes {
                 if let Entry::Vacant(entry) = self.health.write().entry((cell.clone(), route.node)) {
                     let key = entry.key().clone();
-                    entry.insert(Health { state: State::Unprobed, address: None });
+                    entry.insert(Health { state: ProbeState::Unprobed, address: None });
                     spawn_until_stopped(&self.env, "probe", Arc::clone(self).monitor(key, delay));
                     delay += PROBE_STAGGER;
                 }
@@ -136,21 +139,23 @@ impl Nodes {
     async fn monitor(self: Arc<Self>, key: NodeKey, delay: Duration) {
         sleep(delay).await;
         let mut address = None;
-        while let Some(internal) = self.internal_address(&key) {
-            let (state, problem) = match self.status(&key, internal).await {
+        while let Some(internal_address) = self.internal_address(&key) {
+            let (state, problem) = match self.status(&key, internal_address).await {
                 Ok(status) => {
                     address = status.http.or(status.https).map(|public| public.ip().to_canonical());
-                    (if status.ready { State::Ready } else { State::NotReady }, status.problem)
+                    (if status.ready { ProbeState::Ready } else { ProbeState::NotReady }, status.problem)
                 }
-                Err(error) => (State::Unreachable, Some(error.to_string())),
+                Err(error) => (ProbeState::Unreachable, Some(error.to_string())),
             };
+
             let health = Health { state, address };
             let previous = self.health.write().insert(key.clone(), health);
             if previous != Some(health) {
                 tracing::info!(cell = %key.0, node = %key.1, ?state, problem, "the health of a node changed");
             }
-            sleep(PROBE_PAUSE).await;
+            sleep(PROBE_INTERVAL).await;
         }
+
         self.health.write().remove(&key);
     }
 
@@ -158,21 +163,24 @@ impl Nodes {
         self.table.load().cells.get(cell)?.iter().find(|route| route.node == *node).map(|route| route.s3)
     }
 
-    async fn status(&self, (cell, node): &NodeKey, internal: SocketAddr) -> anyhow::Result<EndpointStatus> {
-        let status = timeout(PROBE_TIMEOUT, (self.probe)(internal)).await.context("the probe timed out")??;
+    async fn status(&self, (cell, node): &NodeKey, internal_address: SocketAddr) -> anyhow::Result<EndpointStatus> {
+        let status = timeout(PROBE_TIMEOUT, (self.probe)(internal_address)).await.context("the probe timed out")??;
         let is_expected = status.cell == *cell && status.node == *node;
-        ensure!(is_expected, "{internal} now belongs to node {} of cell {}", status.node, status.cell);
+        ensure!(is_expected, "{internal_address} now belongs to node {} of cell {}", status.node, status.cell);
         Ok(status)
     }
 
     fn update_metrics(&self) {
         let health = self.health.read();
-        for (state, label) in
-            [(State::Ready, "ready"), (State::NotReady, "not_ready"), (State::Unreachable, "unreachable")]
-        {
+        for (state, label) in [
+            (ProbeState::Ready, "ready"),
+            (ProbeState::NotReady, "not_ready"),
+            (ProbeState::Unreachable, "unreachable"),
+        ] {
             let count = health.values().filter(|node| node.state == state).count();
             metrics::gauge!("bulkhead_dns_nodes", "state" => label).set(count as f64);
         }
+
         metrics::gauge!("bulkhead_dns_table_current").set(u8::from(self.table.is_current()));
     }
 }

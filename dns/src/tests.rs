@@ -11,7 +11,7 @@ use bulkhead_model::{
     AccountId, CellId, Epoch, NodeId, RoutingTable,
     api::{control_plane::DnsZone, endpoint::EndpointStatus},
     node_shards,
-    routing::{Change, Home, NodeRoute, Versioned},
+    routing::{AccountRoute, Change, NodeRoute, Versioned},
 };
 use bulkhead_router::routing::Table;
 use bulkhead_service::{Env, client::ClientError};
@@ -29,7 +29,7 @@ use std::{
 };
 use tokio::{io::AsyncWriteExt as _, time::sleep};
 
-const NAME: &str = "123456789012.zone.test.";
+const ACCOUNT_HOST: &str = "123456789012.zone.test.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -40,25 +40,26 @@ enum Fault {
 }
 
 #[derive(Default)]
-struct Script {
+struct ProbeScript {
     faults: HashMap<SocketAddr, Fault>,
-    probes: usize,
+    probe_count: usize,
 }
 
-struct Fleet {
+struct TestFleet {
     authority: Authority,
-    script: Arc<Mutex<Script>>,
+    script: Arc<Mutex<ProbeScript>>,
 }
 
 fn account() -> AccountId {
-    NAME[..12].parse().expect("an account ID")
+    ACCOUNT_HOST[..12].parse().expect("an account ID")
 }
 
 fn cell_id(cell: u16) -> CellId {
     format!("c{cell}").parse().expect("a cell name")
 }
 
-/// The port identifies the cell, and the last part of the IP address identifies the node.
+/// Returns a node's address, in which the port identifies the cell and the last segment of the IP address identifies
+/// the node.
 fn address(cell: u16, node: u16) -> SocketAddr {
     SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, cell, node], cell))
 }
@@ -75,47 +76,51 @@ fn routes(cell: u16, nodes: u16) -> Vec<NodeRoute> {
 
 async fn status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointStatus, ClientError> {
     let cell = match fault {
-        Some(Fault::Dead) => return Err(ClientError::Lost("connection reset".into())),
+        Some(Fault::Dead) => return Err(ClientError::ConnectionLost("connection reset".into())),
         Some(Fault::Hung) => std::future::pending().await,
         Some(Fault::AddressReused) => cell_id(0),
         Some(Fault::NotReady) | None => cell_id(address.port()),
     };
+
     let node = node_at(address.ip());
     let ready = fault != Some(Fault::NotReady);
     let status = format!(r#"{{"cell": "{cell}", "node": {node}, "http": "{address}", "ready": {ready}}}"#);
     Ok(serde_json::from_str(&status).expect("a status"))
 }
 
-fn request(name: &str, kind: RecordType) -> Message {
+fn request(name: &str, record_type: RecordType) -> Message {
     let mut request = Message::query();
-    request.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
+    request.add_query(Query::query(Name::from_ascii(name).expect("a name"), record_type));
     request
 }
 
 /// Advances the paused clock until every node has been probed again.
-async fn settle() {
+async fn wait_for_probes() {
     sleep(Duration::from_secs(5)).await;
 }
 
-impl Fleet {
+impl TestFleet {
     /// A fleet whose only account is in cell 1.
     fn new(cells: u16, nodes: u16) -> Self {
         let env = Env::for_tests(1);
-        let script = Arc::<Mutex<Script>>::default();
+        let script = Arc::<Mutex<ProbeScript>>::default();
         let cells = (1..=cells).map(|cell| (cell_id(cell), routes(cell, nodes))).collect();
         let table = Arc::new(Table::new(RoutingTable { cells, ..RoutingTable::default() }, Box::new(|_| {})));
-        let shared = Arc::clone(&script);
+        let shared_script = Arc::clone(&script);
+
         let probe: Probe = Box::new(move |address| {
-            let mut script = shared.lock();
-            script.probes += 1;
+            let mut script = shared_script.lock();
+            script.probe_count += 1;
             Box::pin(status(address, script.faults.get(&address).copied()))
         });
+
         let nodes = Nodes::start(&env, Arc::clone(&table), probe);
         let zone = CurrentZone::default();
         let name_servers = (0..10).map(|n| format!("ns{n:060}.test")).collect();
         zone.set(Zone::new(&DnsZone { zone: "zone.test".into(), name_servers }).expect("a zone"));
+
         let fleet = Self { authority: Authority { zone, table, nodes, rng: env.rng }, script };
-        fleet.apply(Change::Account { account: account(), home: Home { cell: cell_id(1), epoch: Epoch(1) } });
+        fleet.apply(Change::Account { account: account(), home: AccountRoute { cell: cell_id(1), epoch: Epoch(1) } });
         fleet
     }
 
@@ -133,99 +138,101 @@ impl Fleet {
         Message::from_vec(&response.expect("a response")).expect("a valid response")
     }
 
-    fn ask(&self, name: &str, kind: RecordType) -> Message {
-        self.send(&request(name, kind), Transport::Udp)
+    fn query(&self, name: &str, record_type: RecordType) -> Message {
+        self.send(&request(name, record_type), Transport::Udp)
     }
 
     fn resolve(&self) -> BTreeSet<u16> {
-        let answers = self.ask(NAME, RecordType::AAAA).answers;
+        let answers = self.query(ACCOUNT_HOST, RecordType::AAAA).answers;
         answers.iter().map(|record| node_at(record.data.ip_addr().expect("an address"))).collect()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_node_leaves_cached_answers_within_ten_seconds_and_returns_when_it_recovers() {
+async fn failed_node_is_dropped_within_ten_seconds_and_returns_on_recovery() {
     for fault in [Fault::Dead, Fault::Hung, Fault::NotReady, Fault::AddressReused] {
-        for phase in (10..4000).step_by(250) {
-            let fleet = Fleet::new(1, 3);
-            sleep(Duration::from_millis(phase)).await;
-            let ttl = fleet.ask(NAME, RecordType::AAAA).answers[0].ttl;
+        for offset_ms in (10..4000).step_by(250) {
+            let fleet = TestFleet::new(1, 3);
+            sleep(Duration::from_millis(offset_ms)).await;
+            let ttl = fleet.query(ACCOUNT_HOST, RecordType::AAAA).answers[0].ttl;
             fleet.fail(1, 2, fault);
             sleep(Duration::from_secs((10 - ttl).into())).await;
-            assert_eq!(fleet.resolve(), [1, 3].into(), "{fault:?} after {phase} ms");
+            assert_eq!(fleet.resolve(), [1, 3].into(), "{fault:?} after {offset_ms} ms");
             fleet.script.lock().faults.clear();
-            settle().await;
+            wait_for_probes().await;
             assert_eq!(fleet.resolve(), [1, 2, 3].into());
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_hung_cells_do_not_delay_the_probes_of_another() {
-    let fleet = Fleet::new(1001, 3);
-    settle().await;
-    assert!(fleet.authority.waits_for().is_empty());
+async fn thousand_hung_cells_do_not_delay_the_probes_of_another() {
+    let fleet = TestFleet::new(1001, 3);
+    wait_for_probes().await;
+    assert!(fleet.authority.unmet_conditions().is_empty());
     (2..=1001).for_each(|cell| (1..=3).for_each(|node| fleet.fail(cell, node, Fault::Hung)));
     fleet.fail(1, 2, Fault::Hung);
-    settle().await;
+    wait_for_probes().await;
     assert_eq!(fleet.resolve(), [1, 3].into());
 }
 
 #[tokio::test(start_paused = true)]
 async fn probes_follow_the_members_of_a_cell() {
-    let fleet = Fleet::new(1, 3);
-    settle().await;
+    let fleet = TestFleet::new(1, 3);
+    wait_for_probes().await;
     fleet.apply(Change::Cell { cell: cell_id(1), nodes: routes(1, 4).split_off(1) });
     assert_eq!(fleet.resolve(), [2, 3].into());
-    settle().await;
+    wait_for_probes().await;
     assert_eq!(fleet.resolve(), [2, 3, 4].into());
     fleet.apply(Change::CellGone { cell: cell_id(1) });
-    fleet.script.lock().probes = 0;
-    settle().await;
-    assert_eq!(fleet.script.lock().probes, 0);
+    fleet.script.lock().probe_count = 0;
+    wait_for_probes().await;
+    assert_eq!(fleet.script.lock().probe_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_account_stays_on_its_shard_until_the_whole_shard_is_down() {
-    let fleet = Fleet::new(1, 9);
+async fn account_stays_on_its_shard_until_the_whole_shard_is_down() {
+    let fleet = TestFleet::new(1, 9);
     let members: Vec<_> = routes(1, 9).into_iter().map(|route| (route.az, route.node)).collect();
-    let shard: BTreeSet<_> = node_shards::nodes_of(account(), &members).values().map(|node| node.0 as u16).collect();
+    let shard: BTreeSet<_> =
+        node_shards::nodes_for_account(account(), &members).values().map(|node| node.0 as u16).collect();
     for &node in &shard {
-        settle().await;
+        wait_for_probes().await;
         assert_eq!(fleet.resolve(), shard.range(node..).copied().collect());
         fleet.fail(1, node, Fault::Dead);
     }
-    settle().await;
+
+    wait_for_probes().await;
     assert_eq!(fleet.resolve().difference(&shard).count(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cell_without_a_ready_node_resolves_to_its_best_nodes() {
-    let fleet = Fleet::new(1, 3);
-    assert_eq!(fleet.ask(NAME, RecordType::AAAA).metadata.response_code, ResponseCode::ServFail);
-    assert_eq!(fleet.authority.waits_for(), ["the first probe of each cell"]);
-    settle().await;
+async fn cell_without_a_ready_node_resolves_to_its_healthiest_nodes() {
+    let fleet = TestFleet::new(1, 3);
+    assert_eq!(fleet.query(ACCOUNT_HOST, RecordType::AAAA).metadata.response_code, ResponseCode::ServFail);
+    assert_eq!(fleet.authority.unmet_conditions(), ["the first probe of each cell"]);
+    wait_for_probes().await;
     (1..=3).for_each(|node| fleet.fail(1, node, Fault::Dead));
-    settle().await;
+    wait_for_probes().await;
     assert_eq!(fleet.resolve(), [1, 2, 3].into());
     fleet.fail(1, 3, Fault::NotReady);
-    settle().await;
+    wait_for_probes().await;
     assert_eq!(fleet.resolve(), [3].into());
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_current_table_proves_that_an_account_does_not_exist() {
-    let fleet = Fleet::new(1, 3);
+async fn unknown_account_gets_nxdomain_only_from_a_current_table() {
+    let fleet = TestFleet::new(1, 3);
     for (is_current, code) in [(true, ResponseCode::NXDomain), (false, ResponseCode::ServFail)] {
-        fleet.authority.table.heard(is_current);
-        assert_eq!(fleet.ask("210987654321.zone.test.", RecordType::A).metadata.response_code, code);
-        assert_eq!(fleet.ask("www.zone.test.", RecordType::A).metadata.response_code, ResponseCode::NXDomain);
+        fleet.authority.table.set_current(is_current);
+        assert_eq!(fleet.query("210987654321.zone.test.", RecordType::A).metadata.response_code, code);
+        assert_eq!(fleet.query("www.zone.test.", RecordType::A).metadata.response_code, ResponseCode::NXDomain);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_response_requires_edns_or_tcp() {
-    let fleet = Fleet::new(1, 3);
+async fn large_response_requires_edns_or_tcp() {
+    let fleet = TestFleet::new(1, 3);
     let mut request = request("zone.test.", RecordType::NS);
     assert!(fleet.send(&request, Transport::Udp).metadata.truncation);
     assert_eq!(fleet.send(&request, Transport::Tcp).answers.len(), 10);
@@ -235,33 +242,35 @@ async fn a_large_response_requires_edns_or_tcp() {
 
 #[tokio::test(start_paused = true)]
 async fn damaged_requests_get_a_valid_response_and_responses_get_none() {
-    let fleet = Fleet::new(1, 3);
-    let mut request = request(NAME, RecordType::AAAA);
-    settle().await;
+    let fleet = TestFleet::new(1, 3);
+    let mut request = request(ACCOUNT_HOST, RecordType::AAAA);
+    wait_for_probes().await;
+
     let intact = request.set_edns(Edns::new()).to_vec().expect("a request");
-    let code = |input: &[u8]| {
+    let response_code = |input: &[u8]| {
         let response = respond(&fleet.authority, input, Transport::Udp)?;
         Some(Message::from_vec(&response).expect("a valid response").metadata.response_code)
     };
-    for at in 0..intact.len() {
-        assert_eq!(code(&intact[..at]), (at >= 12).then_some(ResponseCode::FormErr));
+
+    for offset in 0..intact.len() {
+        assert_eq!(response_code(&intact[..offset]), (offset >= 12).then_some(ResponseCode::FormErr));
         for byte in 0..=u8::MAX {
             let mut damaged = intact.clone();
-            damaged[at] = byte;
+            damaged[offset] = byte;
             let is_response = damaged[2] & 0x80 != 0;
-            assert_eq!(code(&damaged).is_none(), is_response, "{damaged:?}");
+            assert_eq!(response_code(&damaged).is_none(), is_response, "{damaged:?}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_slow_and_oversized_tcp_requests_are_disconnected() {
-    let fleet = Fleet::new(1, 3);
-    for (sent, reason) in
+    let fleet = TestFleet::new(1, 3);
+    for (input, reason) in
         [(&[][..], ErrorKind::TimedOut), (&[0, 40, 1], ErrorKind::TimedOut), (&[0xff, 0xff], ErrorKind::InvalidData)]
     {
         let (mut client, server) = tokio::io::duplex(64);
-        client.write_all(sent).await.expect("connected");
+        client.write_all(input).await.expect("connected");
         assert_eq!(serve_connection(server, &fleet.authority).await.kind(), reason);
     }
 }

@@ -1,6 +1,6 @@
-//! The zone's name and name servers: fetched from the control plane, and saved for the next start.
+//! Fetches the DNS zone's name and name servers from the control plane, and saves them to disk for use after a restart.
 
-use crate::limits::{NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_FIRST_PAUSE, ZONE_PAUSE, ZONE_TIMEOUT};
+use crate::limits::{NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_INITIAL_POLL_INTERVAL, ZONE_POLL_INTERVAL, ZONE_TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_model::api::control_plane::DnsZone;
 use bulkhead_service::{Env, client::Endpoints, directory, durable};
@@ -16,9 +16,9 @@ use std::{
     sync::Arc,
 };
 
-const FILE: &str = "zone.json";
+const ZONE_FILE: &str = "zone.json";
 
-/// The records at the top of the zone.
+/// The records at the zone apex.
 #[derive(Debug)]
 pub struct Zone {
     pub origin: Name,
@@ -38,7 +38,8 @@ impl Zone {
 
     /// The SOA record. Its serial number is the low 32 bits of the routing table's version.
     pub fn soa(&self, version: u64) -> Record {
-        // Conventional values. Only secondary servers use them, and the zone cannot be transferred.
+        // These timers, in seconds, have conventional values. Only secondary servers use them, and this server does not
+        // support zone transfers.
         let refresh = 7200;
         let retry = 900;
         let expire = 1_209_600;
@@ -53,16 +54,16 @@ impl Zone {
     }
 }
 
-/// The latest known zone. An error from the control plane never removes it.
+/// The most recently fetched zone. It remains in use if a later request to the control plane fails.
 #[derive(Debug, Clone, Default)]
 pub struct CurrentZone(Arc<RwLock<Option<Arc<Zone>>>>);
 
 impl CurrentZone {
-    /// Starts with the zone saved in `data`, if there is a usable one.
-    pub fn load(data: &Path) -> Self {
+    /// Starts with the zone saved in `data_dir`, if there is a usable one.
+    pub fn load(data_dir: &Path) -> Self {
         let current = Self::default();
-        let file = data.join(FILE);
-        match read(&file) {
+        let file = data_dir.join(ZONE_FILE);
+        match read_saved_zone(&file) {
             Ok(Some(zone)) => current.set(zone),
             Ok(None) => {}
             Err(error) => tracing::error!(%error, file = %file.display(), "starting without a zone"),
@@ -79,14 +80,14 @@ impl CurrentZone {
     }
 
     /// Keeps the zone and its saved copy up to date.
-    pub async fn follow(self, env: Env, control_plane: Endpoints, data: PathBuf) {
-        let mut saved = None;
+    pub async fn keep_updated(self, env: Env, control_plane: Endpoints, data_dir: PathBuf) {
+        let mut saved_definition = None;
         loop {
-            match self.refresh(&env, &control_plane, &data, saved.as_ref()).await {
-                Ok(definition) => saved = Some(definition),
+            match self.refresh(&env, &control_plane, &data_dir, saved_definition.as_ref()).await {
+                Ok(definition) => saved_definition = Some(definition),
                 Err(error) => tracing::warn!(error = format!("{error:#}"), "could not update the zone"),
             }
-            env.clock.pause(if self.get().is_some() { ZONE_PAUSE } else { ZONE_FIRST_PAUSE }).await;
+            env.clock.pause(if self.get().is_some() { ZONE_POLL_INTERVAL } else { ZONE_INITIAL_POLL_INTERVAL }).await;
         }
     }
 
@@ -94,28 +95,33 @@ impl CurrentZone {
         &self,
         env: &Env,
         control_plane: &Endpoints,
-        data: &Path,
-        saved: Option<&DnsZone>,
+        data_dir: &Path,
+        saved_definition: Option<&DnsZone>,
     ) -> anyhow::Result<DnsZone> {
         let definition = control_plane.json(Method::GET, "/v1/dns/zone", None::<&()>, ZONE_TIMEOUT).await?;
         self.set(Zone::new(&definition)?);
-        if saved != Some(&definition) {
-            let dir = data.to_owned();
-            let text = serde_json::to_vec(&definition)?;
+        if saved_definition != Some(&definition) {
+            let dir = data_dir.to_owned();
+            let json = serde_json::to_vec(&definition)?;
             let save = move || {
-                directory::make(&dir)?;
-                durable::replace(&dir.join(FILE), durable::ORDINARY, &text)
+                directory::create_durably(&dir)?;
+                durable::replace(&dir.join(ZONE_FILE), durable::DEFAULT_MODE, &json)
             };
-            env.tasks.blocking(save).await?.with_context(|| format!("cannot save {}", data.join(FILE).display()))?;
+
+            env.tasks
+                .blocking(save)
+                .await?
+                .with_context(|| format!("cannot save {}", data_dir.join(ZONE_FILE).display()))?;
             tracing::info!(zone = definition.zone, "serving the zone");
         }
+
         Ok(definition)
     }
 }
 
-fn read(file: &Path) -> anyhow::Result<Option<Zone>> {
+fn read_saved_zone(file: &Path) -> anyhow::Result<Option<Zone>> {
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => Zone::new(&serde_json::from_slice(&text?)?).map(Some),
+        read_result => Zone::new(&serde_json::from_slice(&read_result?)?).map(Some),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     clock,
-    limits::{ADMIN_TIMEOUT, ANSWER_BYTES_MAX},
+    limits::{ADMIN_TIMEOUT, RESPONSE_BYTES_MAX},
     tls::{self, Tls},
 };
 use anyhow::Context as _;
@@ -11,7 +11,7 @@ use bulkhead_model::{
     api::{
         cell::{NodeLoad, NodeStatus, NodeStorage, PutAccount, PutKey, PutLimits},
         error::ApiError,
-        faults::{Ballast, Fault, FaultStatus, Left, Mark},
+        faults::{Ballast, Fault, FaultStatus, LeftoverBucket, Mark},
     },
 };
 use bytes::Bytes;
@@ -25,13 +25,13 @@ use tokio::{task::JoinSet, time::timeout};
 
 /// The admin API of one node.
 #[derive(Clone)]
-pub struct Admin {
+pub struct AdminClient {
     pub address: SocketAddr,
     token: Arc<str>,
     tls: Option<Tls>,
 }
 
-impl std::fmt::Debug for Admin {
+impl std::fmt::Debug for AdminClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Admin({})", self.address)
     }
@@ -41,96 +41,96 @@ impl std::fmt::Debug for Admin {
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("{0}")]
-    Refused(ApiError),
+    Rejected(ApiError),
     #[error("no answer: {0}")]
-    Lost(String),
+    NoResponse(String),
 }
 
-impl Admin {
+impl AdminClient {
     /// A client for `address`, over `tls` if the node uses it.
     pub fn new(address: SocketAddr, token: &str, tls: Option<Tls>) -> Self {
         Self { address, token: token.trim().into(), tls }
     }
 
-    /// The node's status.
+    /// Returns the node's status.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the node does not respond.
     pub async fn status(&self) -> Result<NodeStatus, CallError> {
         self.call(Method::GET, "/admin/v1/status", None::<&()>).await
     }
 
-    /// The state of the node's chunks and disk.
+    /// Returns the state of the node's chunks and disks.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the node does not respond.
     pub async fn storage(&self) -> Result<NodeStorage, CallError> {
         self.call(Method::GET, "/admin/v1/storage", None::<&()>).await
     }
 
-    /// The accounts whose requests wait or are refused.
+    /// Returns the accounts whose requests are queued or rejected.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the node does not respond.
     pub async fn load(&self) -> Result<NodeLoad, CallError> {
         self.call(Method::GET, "/admin/v1/load", None::<&()>).await
     }
 
-    /// Marks the node, which allows fault injection.
+    /// Gives the node a temporary permission to inject faults.
     ///
     /// # Errors
-    /// When the node must not be marked.
-    pub async fn mark(&self, mark: &Mark) -> Result<(), CallError> {
-        self.call(Method::PUT, "/admin/v1/drill", Some(mark)).await
+    /// Fails if the node does not allow fault injection.
+    pub async fn allow_faults(&self, permission: &Mark) -> Result<(), CallError> {
+        self.call(Method::PUT, "/admin/v1/drill", Some(permission)).await
     }
 
-    /// The node's mark and active faults.
+    /// Returns the node's fault injection permission and its active faults.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the node does not respond.
     pub async fn fault_status(&self) -> Result<FaultStatus, CallError> {
         self.call(Method::GET, "/admin/v1/drill", None::<&()>).await
     }
 
-    /// Removes the mark and all faults.
+    /// Revokes the fault injection permission and removes all faults.
     ///
     /// # Errors
-    /// When it does not answer.
-    pub async fn unmark(&self) -> Result<(), CallError> {
+    /// Fails if the node does not respond.
+    pub async fn disallow_faults(&self) -> Result<(), CallError> {
         self.call(Method::DELETE, "/admin/v1/drill", None::<&()>).await
     }
 
-    /// Buckets that interrupted certifications left behind, with their accounts.
+    /// Returns the buckets that interrupted certifications left behind, with their accounts.
     ///
     /// # Errors
-    /// When it does not answer.
-    pub async fn left(&self) -> Result<Vec<Left>, CallError> {
+    /// Fails if the node does not respond.
+    pub async fn leftover_buckets(&self) -> Result<Vec<LeftoverBucket>, CallError> {
         self.call(Method::GET, "/admin/v1/drill/left", None::<&()>).await
     }
 
     /// Injects one fault.
     ///
     /// # Errors
-    /// When the node is not marked. A killed node does not answer, which counts as success.
-    pub async fn fault(&self, fault: &Fault) -> Result<(), CallError> {
+    /// Fails if the node has no fault injection permission. A killed node does not respond, which counts as success.
+    pub async fn inject_fault(&self, fault: &Fault) -> Result<(), CallError> {
         match self.call(Method::POST, "/admin/v1/drill/fault", Some(fault)).await {
-            Err(CallError::Lost(_)) if *fault == Fault::Kill => Ok(()),
-            ended => ended,
+            Err(CallError::NoResponse(_)) if *fault == Fault::Kill => Ok(()),
+            result => result,
         }
     }
 
-    /// Sets the simulated usage of the cell.
+    /// Sets the ballast: simulated usage that makes the cell behave as if it were fuller than it is.
     ///
     /// # Errors
-    /// When the node is not marked for certification.
-    pub async fn ballast(&self, ballast: Ballast) -> Result<(), CallError> {
+    /// Fails if the node has no fault injection permission for certification.
+    pub async fn set_ballast(&self, ballast: Ballast) -> Result<(), CallError> {
         self.call(Method::PUT, "/admin/v1/drill/ballast", Some(&ballast)).await
     }
 
     /// Creates an account.
     ///
     /// # Errors
-    /// When the cell refuses it.
+    /// Fails if the cell rejects the request.
     pub async fn put_account(&self, account: AccountId, put: &PutAccount) -> Result<(), CallError> {
         self.call(Method::PUT, &format!("/admin/v1/accounts/{account}"), Some(put)).await
     }
@@ -138,7 +138,7 @@ impl Admin {
     /// Sets an account's limits.
     ///
     /// # Errors
-    /// When the cell refuses it.
+    /// Fails if the cell rejects the request.
     pub async fn put_limits(&self, account: AccountId, put: &PutLimits) -> Result<(), CallError> {
         self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/limits"), Some(put)).await
     }
@@ -146,7 +146,7 @@ impl Admin {
     /// Deletes an account without buckets.
     ///
     /// # Errors
-    /// When it has buckets.
+    /// Fails if the account has buckets.
     pub async fn delete_account(&self, account: AccountId) -> Result<(), CallError> {
         self.call(Method::DELETE, &format!("/admin/v1/accounts/{account}"), None::<&()>).await
     }
@@ -154,7 +154,7 @@ impl Admin {
     /// Creates an access key for an account.
     ///
     /// # Errors
-    /// When the cell refuses it.
+    /// Fails if the cell rejects the request.
     pub async fn put_key(&self, account: AccountId, key: &AccessKeyId, put: &PutKey) -> Result<(), CallError> {
         self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/keys/{key}"), Some(put)).await
     }
@@ -162,7 +162,7 @@ impl Admin {
     /// Deletes an access key.
     ///
     /// # Errors
-    /// When the cell does not answer.
+    /// Fails if the cell does not respond.
     pub async fn delete_key(&self, account: AccountId, key: &AccessKeyId) -> Result<(), CallError> {
         self.call(Method::DELETE, &format!("/admin/v1/accounts/{account}/keys/{key}"), None::<&()>).await
     }
@@ -170,23 +170,24 @@ impl Admin {
     /// Waits until the node is ready.
     ///
     /// # Errors
-    /// When it is not ready after `patience`. The error has the reasons.
-    pub async fn ready(&self, patience: Duration) -> anyhow::Result<()> {
-        let ready = clock::retry(patience, async || match self.status().await {
+    /// Fails if the node is not ready after `timeout`. The error lists the reasons.
+    pub async fn wait_until_ready(&self, timeout: Duration) -> anyhow::Result<()> {
+        let readiness = clock::retry(timeout, async || match self.status().await {
             Ok(status) if status.ready => Ok(()),
             Ok(status) => Err(status.waits_for.join(", ")),
             Err(error) => Err(error.to_string()),
         });
-        ready.await.map_err(|why| anyhow::anyhow!("{} is not ready after {patience:?}: {why}", self.address))
+        readiness.await.map_err(|reason| anyhow::anyhow!("{} is not ready after {timeout:?}: {reason}", self.address))
     }
 
-    /// The value of a counter with a single series. A counter that has never been incremented is not listed, and is 0.
+    /// Returns the value of a counter with a single series. A counter that has never been incremented is not listed,
+    /// and is 0.
     ///
     /// # Errors
-    /// When the node does not return its metrics.
+    /// Fails if the node does not return its metrics.
     pub async fn counter(&self, name: &str) -> anyhow::Result<u64> {
-        let exchanged = timeout(ADMIN_TIMEOUT, self.exchange(Method::GET, "/metrics", None::<&()>)).await;
-        let (status, body) = exchanged.with_context(|| format!("reading the metrics of {}", self.address))??;
+        let result = timeout(ADMIN_TIMEOUT, self.exchange(Method::GET, "/metrics", None::<&()>)).await;
+        let (status, body) = result.with_context(|| format!("reading the metrics of {}", self.address))??;
         anyhow::ensure!(status == 200, "{} returned status {status} for its metrics", self.address);
         let text = String::from_utf8_lossy(&body);
         let line = text.lines().find(|line| line.split([' ', '{']).next() == Some(name));
@@ -197,32 +198,34 @@ impl Admin {
         &self,
         method: Method,
         path: &str,
-        question: Option<&Q>,
+        request_body: Option<&Q>,
     ) -> Result<A, CallError> {
-        let lost = |error: &dyn std::fmt::Display| CallError::Lost(format!("{}: {error}", self.address));
-        let exchanged = timeout(ADMIN_TIMEOUT, self.exchange(method, path, question)).await;
+        let no_response = |error: &dyn std::fmt::Display| CallError::NoResponse(format!("{}: {error}", self.address));
+        let result = timeout(ADMIN_TIMEOUT, self.exchange(method, path, request_body)).await;
         let (status, body) =
-            exchanged.map_err(|_| lost(&"took too long"))?.map_err(|error| lost(&format!("{error:#}")))?;
+            result.map_err(|_| no_response(&"took too long"))?.map_err(|error| no_response(&format!("{error:#}")))?;
         if !(200..300).contains(&status) {
-            let said = String::from_utf8_lossy(&body).into_owned();
-            let unclear = || ApiError::new(status.to_string(), said);
-            return Err(CallError::Refused(serde_json::from_slice(&body).unwrap_or_else(|_| unclear())));
+            let body_text = String::from_utf8_lossy(&body).into_owned();
+            let fallback_error = || ApiError::new(status.to_string(), body_text);
+            return Err(CallError::Rejected(serde_json::from_slice(&body).unwrap_or_else(|_| fallback_error())));
         }
+
         let text: &[u8] = if body.is_empty() { b"null" } else { &body };
-        serde_json::from_slice(text).map_err(|error| lost(&error))
+        serde_json::from_slice(text).map_err(|error| no_response(&error))
     }
 
     async fn exchange<Q: Serialize>(
         &self,
         method: Method,
         path: &str,
-        question: Option<&Q>,
+        request_body: Option<&Q>,
     ) -> anyhow::Result<(u16, Bytes)> {
-        let body = question.map(serde_json::to_vec).transpose()?.unwrap_or_default();
+        let body = request_body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
         let stream = tls::connect(self.address, self.tls.as_ref()).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let mut driver = JoinSet::new();
         driver.spawn(connection);
+
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -231,10 +234,11 @@ impl Admin {
             .header("content-type", "application/json")
             .body(Full::new(Bytes::from(body)))
             .context("a path and a token make a request")?;
-        let answer = sender.send_request(request).await?;
-        let status = answer.status().as_u16();
-        let limited = Limited::new(answer.into_body(), ANSWER_BYTES_MAX);
-        let collected = limited.collect().await.map_err(|error| anyhow::anyhow!("{error}"))?;
-        Ok((status, collected.to_bytes()))
+
+        let response = sender.send_request(request).await?;
+        let status = response.status().as_u16();
+        let limited_body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX);
+        let collected_body = limited_body.collect().await.map_err(|error| anyhow::anyhow!("{error}"))?;
+        Ok((status, collected_body.to_bytes()))
     }
 }

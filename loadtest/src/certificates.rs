@@ -1,4 +1,5 @@
-//! `verify`, `diff` and `report`: commands that read existing certificates and results.
+//! `verify`, `diff` and `report`: commands that read existing results and certificates. A certificate is the signed
+//! result of a cell's load test; it is unrelated to TLS.
 
 use crate::{
     certify::{Trace, read_public},
@@ -6,13 +7,13 @@ use crate::{
     load::Report,
 };
 use anyhow::Context as _;
-use bulkhead_api::certificate::{self, BANDED, Certificate, Expectations, Reference, Refusal, Statement};
+use bulkhead_api::certificate::{self, BANDED_METRICS, Certificate, Expectations, Reference, Statement, VerifyError};
 use bulkhead_model::{Blueprint, CellId, Timestamp, certification::Profile};
 use clap::Args;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
-pub struct Verify {
+pub struct VerifyArgs {
     /// The certificate file
     certificate: PathBuf,
     /// The blueprint that the certificate must belong to
@@ -36,7 +37,7 @@ pub struct Verify {
 }
 
 #[derive(Debug, Args)]
-pub struct Diff {
+pub struct DiffArgs {
     /// The reference certificate
     reference: PathBuf,
     /// The certificate to compare
@@ -47,7 +48,7 @@ pub struct Diff {
 }
 
 #[derive(Debug, Args)]
-pub struct MakeReport {
+pub struct ReportArgs {
     /// Results file: trace.json from `certify`, or the JSON output of `load` or `overload`
     results: PathBuf,
     /// The HTML file to write
@@ -58,27 +59,29 @@ pub struct MakeReport {
 /// Verifies a certificate and prints a summary.
 ///
 /// # Errors
-/// The reason why the certificate is refused.
-pub fn verify(verify: &Verify) -> anyhow::Result<()> {
-    let found = read(&verify.certificate)?;
-    let text = std::fs::read_to_string(&verify.blueprint)
-        .with_context(|| format!("reading {}", verify.blueprint.display()))?;
+/// Fails with the reason why the certificate is rejected.
+pub fn verify(args: &VerifyArgs) -> anyhow::Result<()> {
+    let certificate = read(&args.certificate)?;
+    let text =
+        std::fs::read_to_string(&args.blueprint).with_context(|| format!("reading {}", args.blueprint.display()))?;
     let blueprint = Blueprint::parse(&text)?;
     let hash = blueprint.hash();
-    let key = read_public(&verify.key)?;
-    let reference = verify.reference.as_deref().map(read).transpose()?;
+    let key = read_public(&args.key)?;
+    let reference = args.reference.as_deref().map(read).transpose()?;
     let band_percent = blueprint.certification.band_percent;
+
     let expected = Expectations {
         blueprint_hash: &hash,
-        build: verify.build.as_ref().unwrap_or(&found.statement.build),
-        now: Timestamp(verify.at.unwrap_or_else(clock::stamp)),
+        build: args.build.as_ref().unwrap_or(&certificate.statement.build),
+        now: Timestamp(args.at.unwrap_or_else(clock::unix_millis)),
         key: &key,
-        cell: verify.cell.as_ref(),
+        cell: args.cell.as_ref(),
         profile: blueprint.certification.profile,
-        reference: reference.as_ref().map(|of| Reference { statement: &of.statement, band_percent }),
+        reference: reference.as_ref().map(|certificate| Reference { statement: &certificate.statement, band_percent }),
     };
-    certificate::verify(&found, &expected).context("the certificate is refused")?;
-    let Statement { cell, blueprint, build, profile, criteria, .. } = &found.statement;
+
+    certificate::verify(&certificate, &expected).context("the certificate is refused")?;
+    let Statement { cell, blueprint, build, profile, criteria, .. } = &certificate.statement;
     let criteria = criteria.len();
     println!("good: cell {cell} of blueprint {blueprint}, build {build}, profile {profile}, {criteria} criteria met");
     Ok(())
@@ -87,64 +90,73 @@ pub fn verify(verify: &Verify) -> anyhow::Result<()> {
 /// Compares two certificates.
 ///
 /// # Errors
-/// When a figure lies outside the band.
-pub fn diff(diff: &Diff) -> anyhow::Result<()> {
-    let reference = read(&diff.reference)?.statement;
-    let found = read(&diff.certificate)?.statement;
-    if reference.blueprint_hash != found.blueprint_hash {
+/// Fails if a measurement lies outside the band.
+pub fn diff(args: &DiffArgs) -> anyhow::Result<()> {
+    let reference = read(&args.reference)?.statement;
+    let candidate = read(&args.certificate)?.statement;
+    if reference.blueprint_hash != candidate.blueprint_hash {
         println!(
             "the certificates belong to different blueprints: {} and {}",
-            reference.blueprint_hash, found.blueprint_hash
+            reference.blueprint_hash, candidate.blueprint_hash
         );
     }
-    if reference.profile == Profile::Quick || found.profile == Profile::Quick {
+
+    if reference.profile == Profile::Quick || candidate.profile == Profile::Quick {
         println!("quick runs are inaccurate: their phases last a second or two");
     }
-    for line in changes(&reference, &found, diff.band) {
+    for line in format_changes(&reference, &candidate, args.band) {
         println!("{line}");
     }
-    let outside = certificate::outside_band(&found, &Reference { statement: &reference, band_percent: diff.band });
-    let said: Vec<String> = outside.iter().map(Refusal::to_string).collect();
-    anyhow::ensure!(said.is_empty(), "{}", said.join("\n"));
-    println!("every banded figure lies within {}%", diff.band);
+
+    let violations =
+        certificate::band_violations(&candidate, &Reference { statement: &reference, band_percent: args.band });
+    let messages: Vec<String> = violations.iter().map(VerifyError::to_string).collect();
+    anyhow::ensure!(messages.is_empty(), "{}", messages.join("\n"));
+    println!("every banded figure lies within {}%", args.band);
     Ok(())
 }
 
-/// One line for each figure that both certificates have, with its change.
-fn changes(reference: &Statement, found: &Statement, band: u64) -> Vec<String> {
+/// Returns one line for each measurement that both certificates contain, with its relative change.
+fn format_changes(reference: &Statement, candidate: &Statement, band_percent: u64) -> Vec<String> {
     let mut lines =
         vec![format!("{:<11} {:<28} {:>14} {:>14} {:>8}", "phase", "figure", "reference", "this", "change")];
     for phase in &reference.phases {
-        for (name, before) in &phase.figures {
-            let Some(after) = found.figure(phase.phase, name) else { continue };
+        for (name, before) in &phase.measurements {
+            let Some(after) = candidate.measurement(phase.phase, name) else { continue };
             let change = if *before == 0 { 0.0 } else { after as f64 / *before as f64 * 100.0 - 100.0 };
-            let banded = BANDED.contains(&(phase.phase, name.as_str()));
-            let mark = match (banded, change.abs() > band as f64) {
+            let has_band = BANDED_METRICS.contains(&(phase.phase, name.as_str()));
+            let annotation = match (has_band, change.abs() > band_percent as f64) {
                 (true, true) => "  outside the band",
                 (true, false) => "  within the band",
                 (false, _) => "",
             };
-            lines.push(format!("{:<11} {name:<28} {before:>14} {after:>14} {change:>7.1}%{mark}", phase.phase));
+
+            lines.push(format!("{:<11} {name:<28} {before:>14} {after:>14} {change:>7.1}%{annotation}", phase.phase));
         }
     }
+
     lines
 }
 
 /// Writes an HTML report.
 ///
 /// # Errors
-/// When the results cannot be read or the report cannot be written.
-pub fn report(make: &MakeReport) -> anyhow::Result<()> {
-    let bytes = std::fs::read(&make.results).with_context(|| format!("reading {}", make.results.display()))?;
+/// Fails if the results cannot be read or the report cannot be written.
+pub fn report(args: &ReportArgs) -> anyhow::Result<()> {
+    let bytes = std::fs::read(&args.results).with_context(|| format!("reading {}", args.results.display()))?;
     let page = match (serde_json::from_slice::<Trace>(&bytes), serde_json::from_slice::<Report>(&bytes)) {
-        (Ok(trace), _) => html::of_trace(&trace),
-        (Err(_), Ok(report)) => html::of_report(&report),
-        (Err(trace), Err(report)) => {
-            anyhow::bail!("{} is neither a trace ({trace}) nor a report of load ({report})", make.results.display())
+        (Ok(trace), _) => html::render_trace(&trace),
+        (Err(_), Ok(report)) => html::render_report(&report),
+        (Err(trace_error), Err(report_error)) => {
+            anyhow::bail!(
+                "{} is neither a trace ({trace_error}) nor a report of load ({report_error})",
+                args.results.display()
+            )
         }
     };
-    std::fs::write(&make.out, page).with_context(|| format!("writing {}", make.out.display()))?;
-    println!("{}", make.out.display());
+
+    std::fs::write(&args.out, page).with_context(|| format!("writing {}", args.out.display()))?;
+    println!("{}", args.out.display());
     Ok(())
 }
 

@@ -17,22 +17,22 @@ pub enum Command {
     /// Certify a cell against its blueprint
     ///
     /// Tests the declared capacity and objectives, then writes a signed certificate and a report.
-    Certify(Box<certify::Certify>),
+    Certify(Box<certify::CertifyArgs>),
     /// Verify a certificate
-    Verify(certificates::Verify),
+    Verify(certificates::VerifyArgs),
     /// Compare two certificates
     ///
     /// Fails if any result differs by more than --band percent.
-    Diff(certificates::Diff),
+    Diff(certificates::DiffArgs),
     /// Create an HTML report from saved results
-    Report(certificates::MakeReport),
+    Report(certificates::ReportArgs),
 }
 
 impl Command {
     /// Runs the command.
     ///
     /// # Errors
-    /// When it cannot run, or its test fails.
+    /// Fails if the command cannot run, or its test fails.
     pub fn run(self) -> LocalBoxFuture<'static, anyhow::Result<()>> {
         Box::pin(async move {
             match self {

@@ -1,7 +1,7 @@
-//! The closed loop: each worker sends its next request after the last answer.
+//! A closed-loop load generator: each worker sends its next request after it has received the previous response.
 //!
-//! Operations during ramp-up do not count. Latency is that of one client's request; a closed loop hides queueing that an open loop would
-//! show.
+//! Operations during ramp-up are not counted. Latency is measured from when a request is sent, so it omits the queueing
+//! delay that an open-loop load (requests on a fixed schedule) would show.
 
 use crate::{client::Outcome, clock, latency::Latencies, workload::content::Mismatch};
 use futures::future::BoxFuture;
@@ -13,14 +13,14 @@ use tokio::task::JoinSet;
 
 /// The length of a run.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct RunTiming {
     pub ramp_up: Duration,
     pub window: Duration,
 }
 
 /// The result of one operation.
 #[derive(Debug, Clone)]
-pub struct Done {
+pub struct StepResult {
     /// Transferred bytes of object data.
     pub bytes: u64,
     /// A short error text. Equal texts are counted together.
@@ -30,7 +30,7 @@ pub struct Done {
 /// The prefix of the error of a read that returned unexpected content.
 pub const WRONG_BYTES: &str = "wrong bytes";
 
-impl From<Outcome<Result<u64, Mismatch>>> for Done {
+impl From<Outcome<Result<u64, Mismatch>>> for StepResult {
     fn from(outcome: Outcome<Result<u64, Mismatch>>) -> Self {
         match outcome.into_result() {
             Ok(Ok(bytes)) => Self { bytes, error: None },
@@ -41,20 +41,20 @@ impl From<Outcome<Result<u64, Mismatch>>> for Done {
 }
 
 /// A client that performs one operation after the other. Each operation has a result of type `R`.
-pub trait Worker<R = Done>: Send + 'static {
+pub trait Worker<R = StepResult>: Send + 'static {
     /// Does the next operation.
     fn step(&mut self) -> impl Future<Output = R> + Send;
 }
 
 /// The result of an operation, and when the operation ran.
 #[derive(Debug, Clone)]
-pub struct Timed<R = Done> {
+pub struct TimedResult<R = StepResult> {
     pub started_at: Instant,
     pub ended_at: Instant,
     pub result: R,
 }
 
-impl<R> Timed<R> {
+impl<R> TimedResult<R> {
     pub fn latency(&self) -> Duration {
         self.ended_at - self.started_at
     }
@@ -82,12 +82,12 @@ impl Sample {
     }
 
     /// Adds the result of an operation.
-    pub fn record(&mut self, done: Done, latency: Duration) {
-        match done.error {
+    pub fn record(&mut self, step_result: StepResult, latency: Duration) {
+        match step_result.error {
             Some(error) => *self.errors.entry(error).or_default() += 1,
             None => {
                 self.operations += 1;
-                self.bytes += done.bytes;
+                self.bytes += step_result.bytes;
                 self.latency.record(latency);
             }
         }
@@ -104,24 +104,31 @@ impl Sample {
     }
 }
 
-/// Runs all `workers` concurrently. `at_window` is called at the start and at the end of the measuring window. Operations that end within
-/// the window count.
-pub async fn closed_loop<W: Worker>(workers: Vec<W>, pace: Pace, mut at_window: impl FnMut()) -> Sample {
-    let begin = clock::now() + pace.ramp_up;
-    let end = begin + pace.window;
+/// Runs all `workers` concurrently. `on_window_boundary` is called at the start and at the end of the measuring window.
+/// Only operations that finish within the window count.
+pub async fn closed_loop<W: Worker>(
+    workers: Vec<W>,
+    timing: RunTiming,
+    mut on_window_boundary: impl FnMut(),
+) -> Sample {
+    let window_start = clock::now() + timing.ramp_up;
+    let end = window_start + timing.window;
     let mut tasks = JoinSet::new();
     for worker in workers {
-        spawn(&mut tasks, Box::pin(run(worker, begin, end)));
+        spawn(&mut tasks, Box::pin(run(worker, window_start, end)));
     }
-    tokio::time::sleep_until(begin.into()).await;
-    at_window();
+
+    tokio::time::sleep_until(window_start.into()).await;
+    on_window_boundary();
     tokio::time::sleep_until(end.into()).await;
-    at_window();
+    on_window_boundary();
+
     let mut total = Sample::empty();
     while let Some(sample) = tasks.join_next().await {
         total.add(&sample.expect("a worker does not panic and is not aborted"));
     }
-    total.seconds = pace.window.as_secs_f64();
+
+    total.seconds = timing.window.as_secs_f64();
     total
 }
 
@@ -134,19 +141,21 @@ pub async fn join_tasks<T: 'static>(mut tasks: JoinSet<anyhow::Result<T>>) -> an
     Ok(results)
 }
 
-/// Not generic, so that the task's scheduling code is compiled in this crate.
+/// Spawns a worker. This function is not generic, so that Tokio's task code is compiled in this crate, which is
+/// optimised even in development builds.
 fn spawn(tasks: &mut JoinSet<Sample>, worker: BoxFuture<'static, Sample>) {
     tasks.spawn(worker);
 }
 
-async fn run<W: Worker>(worker: W, begin: Instant, end: Instant) -> Sample {
+async fn run<W: Worker>(worker: W, window_start: Instant, end: Instant) -> Sample {
     let mut sample = Sample::empty();
-    let record = |operation: Timed| {
-        if (begin..end).contains(&operation.ended_at) {
+    let record = |operation: TimedResult| {
+        if (window_start..end).contains(&operation.ended_at) {
             let latency = operation.latency();
             sample.record(operation.result, latency);
         }
     };
+
     run_worker(worker, None, |now| now >= end, record).await;
     sample
 }
@@ -158,7 +167,7 @@ pub async fn run_worker<R>(
     mut worker: impl Worker<R>,
     interval: Option<Duration>,
     is_finished: impl Fn(Instant) -> bool,
-    mut record: impl FnMut(Timed<R>),
+    mut record: impl FnMut(TimedResult<R>),
 ) {
     loop {
         let started_at = clock::now();
@@ -167,7 +176,7 @@ pub async fn run_worker<R>(
         }
 
         let result = worker.step().await;
-        record(Timed { started_at, ended_at: clock::now(), result });
+        record(TimedResult { started_at, ended_at: clock::now(), result });
 
         if let Some(interval) = interval {
             tokio::time::sleep_until((started_at + interval).into()).await;
@@ -179,23 +188,23 @@ pub async fn run_worker<R>(
 mod tests {
     use super::*;
 
-    struct Ticking {
-        failing: bool,
+    struct SleepingWorker {
+        should_fail: bool,
     }
 
-    impl Worker for Ticking {
-        async fn step(&mut self) -> Done {
+    impl Worker for SleepingWorker {
+        async fn step(&mut self) -> StepResult {
             tokio::time::sleep(Duration::from_millis(10)).await;
-            Done { bytes: 4, error: self.failing.then(|| "503 SlowDown".to_owned()) }
+            StepResult { bytes: 4, error: self.should_fail.then(|| "503 SlowDown".to_owned()) }
         }
     }
 
     #[tokio::test]
-    async fn operations_of_the_window_are_counted_and_errors_apart() {
-        let pace = Pace { ramp_up: Duration::from_millis(50), window: Duration::from_millis(200) };
+    async fn closed_loop_counts_window_operations_and_errors_separately() {
+        let timing = RunTiming { ramp_up: Duration::from_millis(50), window: Duration::from_millis(200) };
         let mut calls = 0;
-        let workers = vec![Ticking { failing: false }, Ticking { failing: true }];
-        let sample = closed_loop(workers, pace, || calls += 1).await;
+        let workers = vec![SleepingWorker { should_fail: false }, SleepingWorker { should_fail: true }];
+        let sample = closed_loop(workers, timing, || calls += 1).await;
         assert!((5..=21).contains(&sample.operations), "{} operations", sample.operations);
         assert_eq!(sample.bytes, sample.operations * 4);
         assert!(sample.errors["503 SlowDown"] > 0);

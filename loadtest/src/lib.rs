@@ -1,10 +1,12 @@
 //! Certification of cells, the load generators, and an S3 client that never reports an unknown outcome as success or
 //! failure.
 //!
-//! Uses only S3, the `bulkhead` command line and the processes' public endpoints. Must not depend on any server crate.
+//! This crate uses only S3, the `bulkhead` command line and the processes' public endpoints. It must not depend on any
+//! server crate.
 //!
-//! The drills build on this crate, and are not optimised in development builds. An `async fn` is compiled in the
-//! crate that polls it, so futures that do much work per request are boxed or spawned here.
+//! The crate of fault drills and benchmarks depends on this one, but unlike this one is not optimised in development
+//! builds. An `async fn` is compiled in the crate that polls it, so futures that do much work per request are boxed or
+//! spawned here.
 
 pub mod admin;
 pub mod certificates;
@@ -21,7 +23,7 @@ pub mod limits;
 pub mod load;
 pub mod machine;
 pub mod meter;
-pub mod null;
+pub mod null_server;
 pub mod oracle;
 pub mod populate;
 pub mod program;

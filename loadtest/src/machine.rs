@@ -1,5 +1,5 @@
-//! Figures of processes and disks from the kernel: CPU time, memory, device flushes. On other systems than Linux, and for remote processes,
-//! they are `None`.
+//! Reads process and disk statistics from the kernel: CPU time, memory, device flushes. They are `None` on systems
+//! other than Linux, and for remote processes.
 
 use rustix::{
     process::{Pid, Resource, Rlimit, getrlimit, setpriority_process, setrlimit},
@@ -11,22 +11,27 @@ use std::{fs, io, ops::Range, os::unix::fs::MetadataExt as _, path::Path, proces
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Process {
     /// Start time in clock ticks since boot; together with the pid it identifies the process.
-    pub started: u64,
-    /// User and system time of all threads. Milliseconds.
+    pub start_ticks: u64,
+    /// The user and system time of all threads, in milliseconds.
     pub cpu_millis: u64,
 }
 
 /// The process `pid`; `None` if it does not exist or is a zombie.
 pub fn process(pid: u32) -> Option<Process> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may contain anything, so fields are counted from the one after it: the state, field 3.
+    // The process name (field 2) is in parentheses and may contain any character. Parsing therefore starts after the
+    // last `)`, at field 3, the state.
     let fields: Vec<&str> = stat.get(stat.rfind(')')? + 2..)?.split_ascii_whitespace().collect();
-    let number = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<u64>().ok());
+    let numeric_field = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<u64>().ok());
     if matches!(fields.first(), Some(&"Z" | &"X")) {
         return None;
     }
+
     let ticks_per_second = rustix::param::clock_ticks_per_second();
-    Some(Process { started: number(22)?, cpu_millis: (number(14)? + number(15)?) * 1000 / ticks_per_second })
+    Some(Process {
+        start_ticks: numeric_field(22)?,
+        cpu_millis: (numeric_field(14)? + numeric_field(15)?) * 1000 / ticks_per_second,
+    })
 }
 
 /// The process's command line.
@@ -41,7 +46,7 @@ pub fn command_line(pid: u32) -> Option<Vec<String>> {
     )
 }
 
-/// Resident memory of process `pid`, bytes.
+/// Returns the resident memory of process `pid`, in bytes.
 pub fn resident_bytes(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -75,8 +80,8 @@ pub fn cores() -> usize {
 /// Restricts all threads of process `pid`, and those that they start, to these cores.
 ///
 /// # Errors
-/// When the process does not exist or this is not permitted.
-pub fn run_on(pid: u32, cores: Range<usize>) -> io::Result<()> {
+/// Fails if the process does not exist or permission is denied.
+pub fn pin_to_cores(pid: u32, cores: Range<usize>) -> io::Result<()> {
     let mut set = CpuSet::new();
     cores.for_each(|core| set.set(core));
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
@@ -84,49 +89,52 @@ pub fn run_on(pid: u32, cores: Range<usize>) -> io::Result<()> {
         match sched_setaffinity(thread, &set) {
             // The thread has ended.
             Err(rustix::io::Errno::SRCH) => {}
-            told => told?,
+            result => result?,
         }
     }
+
     Ok(())
 }
 
-/// Gives this thread idle scheduling. A thread that is merely niced still takes the processor for milliseconds after waiting.
+/// Switches this thread to the `SCHED_IDLE` policy. A high nice value is not enough, because such a thread still gets
+/// the processor for milliseconds after it has waited.
 ///
 /// # Errors
-/// When this is not permitted.
-pub fn give_way() -> io::Result<()> {
+/// Fails if permission is denied.
+pub fn set_idle_priority() -> io::Result<()> {
     let thread = gettid().as_raw_nonzero().to_string();
-    let told = Command::new("chrt").args(["--idle", "--pid", "0", &thread]).output()?;
-    if told.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&told.stderr).trim())) }
+    let result = Command::new("chrt").args(["--idle", "--pid", "0", &thread]).output()?;
+    if result.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&result.stderr).trim())) }
 }
 
 /// Raises this thread's priority until dropped, where the system permits it.
-pub struct First;
+pub struct HighPriorityGuard;
 
-impl First {
-    /// Raises the priority. Without permission nothing changes; the measurement then reports how late it was.
-    pub fn now() -> Self {
-        const KEENEST: i32 = -15;
-        let _allowed_or_not = setpriority_process(Some(gettid()), KEENEST);
+impl HighPriorityGuard {
+    /// Raises the priority. Without permission nothing changes, and the results then report how late requests were
+    /// sent.
+    pub fn raise() -> Self {
+        const NICE_LEVEL: i32 = -15;
+        let _ignored = setpriority_process(Some(gettid()), NICE_LEVEL);
         Self
     }
 }
 
-impl Drop for First {
+impl Drop for HighPriorityGuard {
     fn drop(&mut self) {
-        let _allowed_or_not = setpriority_process(Some(gettid()), 0);
+        let _ignored = setpriority_process(Some(gettid()), 0);
     }
 }
 
 /// Raises this process's limit of open files to the system's maximum.
 ///
 /// # Errors
-/// When the maximum is below `needed`.
+/// Fails if the maximum is below `needed`.
 pub fn raise_open_files(needed: usize) -> anyhow::Result<()> {
-    let found = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: found.maximum, maximum: found.maximum })?;
-    let allowed = found.maximum.unwrap_or(u64::MAX);
-    anyhow::ensure!(allowed >= needed as u64, "{needed} open files are needed, the limit is {allowed}");
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
+    let max_files = limit.maximum.unwrap_or(u64::MAX);
+    anyhow::ensure!(max_files >= needed as u64, "{needed} open files are needed, the limit is {max_files}");
     Ok(())
 }
 
@@ -138,38 +146,40 @@ pub fn free_bytes(path: &Path) -> Option<u64> {
 
 /// Disk space of all files below `path`, as `du` counts it. Files that vanish meanwhile do not count.
 pub fn disk_bytes(path: &Path) -> u64 {
-    let Ok(found) = fs::symlink_metadata(path) else { return 0 };
-    let own = found.blocks() * 512;
-    let Ok(entries) = fs::read_dir(path) else { return own };
-    own + entries.flatten().map(|entry| disk_bytes(&entry.path())).sum::<u64>()
+    let Ok(metadata) = fs::symlink_metadata(path) else { return 0 };
+    let own_bytes = metadata.blocks() * 512;
+    let Ok(entries) = fs::read_dir(path) else { return own_bytes };
+    own_bytes + entries.flatten().map(|entry| disk_bytes(&entry.path())).sum::<u64>()
 }
 
 /// Counters of a block device since boot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Device {
+pub struct DeviceCounters {
     pub flushes: u64,
     pub bytes_written: u64,
 }
 
 /// The counters of the block device that holds `path`.
-pub fn device(path: &Path) -> Option<Device> {
-    let number = rustix::fs::stat(path).ok()?.st_dev;
-    let major = rustix::fs::major(number);
-    let minor = rustix::fs::minor(number);
+pub fn device_counters(path: &Path) -> Option<DeviceCounters> {
+    let device_number = rustix::fs::stat(path).ok()?.st_dev;
+    let major = rustix::fs::major(device_number);
+    let minor = rustix::fs::minor(device_number);
     let link = format!("/sys/dev/block/{major}:{minor}");
-    // The kernel counts flushes for the whole disk only.
+
+    // The kernel counts flushes only for whole disks, so for a partition read the stats of its disk.
     let stat = if Path::new(&format!("{link}/partition")).exists() {
         format!("{link}/../stat")
     } else {
         format!("{link}/stat")
     };
+
     parse_device(&fs::read_to_string(stat).ok()?)
 }
 
-fn parse_device(stat: &str) -> Option<Device> {
+fn parse_device(stat: &str) -> Option<DeviceCounters> {
     const SECTOR: u64 = 512;
     let fields: Vec<u64> = stat.split_ascii_whitespace().filter_map(|text| text.parse().ok()).collect();
-    Some(Device { flushes: *fields.get(15)?, bytes_written: fields.get(6)? * SECTOR })
+    Some(DeviceCounters { flushes: *fields.get(15)?, bytes_written: fields.get(6)? * SECTOR })
 }
 
 #[cfg(test)]
@@ -177,48 +187,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_alive_and_has_used_memory() {
-        let me = std::process::id();
-        assert!(process(me).is_some());
-        assert!(resident_bytes(me).is_some_and(|bytes| bytes > 1 << 20));
-        assert!(command_line(me).is_some_and(|line| !line.is_empty()));
+    fn current_process_is_alive_and_uses_memory() {
+        let pid = std::process::id();
+        assert!(process(pid).is_some());
+        assert!(resident_bytes(pid).is_some_and(|bytes| bytes > 1 << 20));
+        assert!(command_line(pid).is_some_and(|line| !line.is_empty()));
     }
 
     #[test]
-    fn what_files_take_is_counted_and_a_hole_is_not() {
+    fn disk_bytes_counts_allocated_blocks_and_not_holes() {
         let directory = tempfile::tempdir().expect("a directory");
         let before = disk_bytes(directory.path());
-        fs::create_dir(directory.path().join("below")).expect("made");
+        fs::create_dir(directory.path().join("below")).expect("the directory is created");
         fs::write(directory.path().join("below/full"), vec![1; 1 << 20]).expect("written");
-        let hole = fs::File::create(directory.path().join("hole")).expect("made");
-        hole.set_len(1 << 30).expect("a hole");
-        let taken = disk_bytes(directory.path()) - before;
-        assert!((1 << 20..2 << 20).contains(&taken), "{taken}");
+
+        let hole = fs::File::create(directory.path().join("hole")).expect("the file is created");
+        hole.set_len(1 << 30).expect("the sparse file is extended");
+        let used_bytes = disk_bytes(directory.path()) - before;
+        assert!((1 << 20..2 << 20).contains(&used_bytes), "{used_bytes}");
         assert!(free_bytes(directory.path()).is_some());
     }
 
     #[test]
-    fn a_thread_that_gives_way_runs_only_when_nobody_else_wants_to() {
+    fn set_idle_priority_selects_sched_idle() {
         const SCHED_IDLE: &str = "5";
-        let gone = std::thread::spawn(|| {
-            give_way().expect("it may");
+        let thread = std::thread::spawn(|| {
+            set_idle_priority().expect("idle priority is permitted");
             fs::read_to_string("/proc/thread-self/stat").expect("readable")
         });
-        let stat = gone.join().expect("no panic");
-        // Field 41 of proc(5). The name, field 2, may contain blanks and ends with this bracket.
+
+        let stat = thread.join().expect("no panic");
+        // The policy is field 41 in proc(5). The name, field 2, may contain spaces and ends with the last parenthesis.
         let policy = stat.rsplit(')').next().and_then(|rest| rest.split_whitespace().nth(38));
         assert_eq!(policy, Some(SCHED_IDLE), "{stat}");
     }
 
     #[test]
-    fn a_pid_that_nobody_has_is_none() {
+    fn unused_pid_has_no_process() {
         assert_eq!(process(u32::MAX >> 1), None);
     }
 
     #[test]
-    fn a_disk_line_gives_flushes_and_bytes() {
+    fn disk_stat_line_yields_flushes_and_bytes() {
         let line = "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17";
-        assert_eq!(parse_device(line), Some(Device { flushes: 16, bytes_written: 7 * 512 }));
+        assert_eq!(parse_device(line), Some(DeviceCounters { flushes: 16, bytes_written: 7 * 512 }));
         assert_eq!(parse_device("1 2 3"), None);
     }
 }

@@ -1,10 +1,11 @@
-//! The cost of a window of load: CPU time of the load test and of the servers, and flushes of the servers' device.
+//! Measures the cost of a window of load: the CPU time of the load test and of the servers, and the flushes of the
+//! servers' device.
 
 use crate::{
     clock,
-    driver::{Pace, Sample, Worker, closed_loop},
-    fleet::ListedProcess,
-    machine::{self, Device},
+    driver::{RunTiming, Sample, Worker, closed_loop},
+    fleet::ProcessInfo,
+    machine::{self, DeviceCounters},
     report::Cost,
 };
 use std::{
@@ -14,56 +15,58 @@ use std::{
 
 /// The processes and the data directory to measure.
 pub struct Meter {
-    servers: Vec<u32>,
-    data: Option<PathBuf>,
+    server_pids: Vec<u32>,
+    data_dir: Option<PathBuf>,
 }
 
 /// All counters at one moment.
-pub struct Reading {
-    at: Instant,
+pub struct CounterSnapshot {
+    taken_at: Instant,
     client_cpu_millis: u64,
     server_cpu_millis: Option<u64>,
-    device: Option<Device>,
+    device: Option<DeviceCounters>,
 }
 
 impl Meter {
-    /// Measures `processes` and the device that holds `data`. Without processes no server is measured.
-    pub fn new(processes: &[ListedProcess], data: &Path) -> Self {
-        let servers = processes.iter().filter(|row| row.alive).filter_map(|row| row.pid).collect();
-        Self { servers, data: Some(data.to_owned()) }
+    /// Measures `processes` and the device that holds `data_dir`. Without processes no server is measured.
+    pub fn new(processes: &[ProcessInfo], data_dir: &Path) -> Self {
+        let server_pids = processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect();
+        Self { server_pids, data_dir: Some(data_dir.to_owned()) }
     }
 
-    /// Measures these processes, and the device that holds `data` if it is known.
-    pub fn of(servers: Vec<u32>, data: Option<&Path>) -> Self {
-        Self { servers, data: data.map(Path::to_owned) }
+    /// Measures these processes, and the device that holds `data_dir` if it is known.
+    pub fn for_pids(server_pids: Vec<u32>, data_dir: Option<&Path>) -> Self {
+        Self { server_pids, data_dir: data_dir.map(Path::to_owned) }
     }
 
     /// Runs a closed loop for `window`, after a ramp-up of a quarter of that time. Returns the results and their cost.
     pub async fn measure<W: Worker>(&self, workers: Vec<W>, window: Duration) -> (Sample, Cost) {
         let mut readings = Vec::with_capacity(2);
-        let sample = closed_loop(workers, Pace { ramp_up: window / 4, window }, || readings.push(self.read())).await;
-        let cost = readings[1].since(&readings[0], &sample);
+        let sample =
+            closed_loop(workers, RunTiming { ramp_up: window / 4, window }, || readings.push(self.read())).await;
+        let cost = readings[1].cost_since(&readings[0], &sample);
         (sample, cost)
     }
 
     /// Reads all counters.
-    pub fn read(&self) -> Reading {
-        let servers: Option<u64> = self.servers.iter().map(|pid| machine::process(*pid).map(|p| p.cpu_millis)).sum();
-        let local = !self.servers.is_empty();
-        Reading {
-            at: clock::now(),
+    pub fn read(&self) -> CounterSnapshot {
+        let server_cpu_millis: Option<u64> =
+            self.server_pids.iter().map(|pid| machine::process(*pid).map(|p| p.cpu_millis)).sum();
+        let has_local_servers = !self.server_pids.is_empty();
+        CounterSnapshot {
+            taken_at: clock::now(),
             client_cpu_millis: machine::process(std::process::id()).map_or(0, |process| process.cpu_millis),
-            server_cpu_millis: servers.filter(|_| local),
-            device: self.data.as_deref().and_then(machine::device).filter(|_| local),
+            server_cpu_millis: server_cpu_millis.filter(|_| has_local_servers),
+            device: self.data_dir.as_deref().and_then(machine::device_counters).filter(|_| has_local_servers),
         }
     }
 }
 
-impl Reading {
+impl CounterSnapshot {
     /// The cost of the operations in `sample`, which ran since `before`.
-    pub fn since(&self, before: &Self, sample: &Sample) -> Cost {
+    pub fn cost_since(&self, before: &Self, sample: &Sample) -> Cost {
         let per_operation = |difference: u64| difference as f64 / sample.operations.max(1) as f64;
-        let machine_millis = (self.at - before.at).as_secs_f64() * 1000.0 * machine::cores() as f64;
+        let machine_millis = (self.taken_at - before.taken_at).as_secs_f64() * 1000.0 * machine::cores() as f64;
         let device = self.device.zip(before.device);
         Cost {
             client_cpu_share: (self.client_cpu_millis - before.client_cpu_millis) as f64 / machine_millis,

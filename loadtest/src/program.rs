@@ -1,6 +1,7 @@
-//! The `bulkhead-loadtest` program: runs certification itself, and forwards everything else to `bulkhead-drills`.
+//! The `bulkhead-loadtest` program: runs the certification commands itself, and forwards all other commands (fault
+//! tests and benchmarks) to the separate `bulkhead-drills` executable.
 //!
-//! Rollouts and host agents copy only the `bulkhead` executable, so certification must work without the drills.
+//! Rollouts and host agents copy only the `bulkhead` executable, so certification must work without `bulkhead-drills`.
 
 use crate::command::{Arguments, Command};
 use anyhow::Context as _;
@@ -24,8 +25,8 @@ pub fn main() -> ExitCode {
         let Err(error) = exec_drills();
         eprintln!("bulkhead-loadtest: {error:#}");
         eprintln!(
-            "Only certify, verify, diff and report work without bulkhead-drills. For the other commands, copy it \
-             from the Bulkhead package to that path."
+            "Only certify, verify, diff and report work without bulkhead-drills. For the other commands, copy it from \
+             the Bulkhead package to that path."
         );
 
         // The help for the built-in commands is still available.
@@ -37,10 +38,10 @@ pub fn main() -> ExitCode {
     block_on(Arguments::parse().command.run())
 }
 
-/// The path of the `bulkhead-drills` executable of this build.
+/// Returns the path of the `bulkhead-drills` executable of this build.
 ///
 /// # Errors
-/// When the path of the running executable is not known.
+/// Fails if the path of the running executable is not known.
 pub fn drills_path() -> io::Result<PathBuf> {
     Ok(env::current_exe()?.with_file_name("bulkhead-drills"))
 }
@@ -60,7 +61,7 @@ fn exec_drills() -> anyhow::Result<Infallible> {
 pub async fn block_on(command: LocalBoxFuture<'static, anyhow::Result<()>>) -> ExitCode {
     match command.await {
         Ok(()) => ExitCode::SUCCESS,
-        // Without the backtrace that a returned error is printed with.
+        // Prints the error here, because a returned error would be printed with a backtrace.
         Err(error) => {
             eprintln!("bulkhead-loadtest: {error:#}");
             ExitCode::FAILURE

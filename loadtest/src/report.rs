@@ -1,14 +1,15 @@
-//! Results as a table and as JSON.
+//! Formats benchmark results as a table and as JSON, and parses and formats sizes.
 
-use crate::driver::{Done, Sample};
+use crate::driver::{Sample, StepResult};
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 /// One row of a benchmark.
 #[derive(Debug, Clone, Serialize)]
-pub struct Point {
+pub struct BenchmarkRow {
     pub operation: &'static str,
-    pub through: &'static str,
+    #[serde(rename = "through")]
+    pub via: &'static str,
     pub object_bytes: u64,
     pub clients: usize,
     pub operations: u64,
@@ -34,11 +35,11 @@ pub struct Cost {
     pub bytes_written_per_operation: Option<f64>,
 }
 
-impl Point {
+impl BenchmarkRow {
     /// Computes a row from a sample.
     pub fn new(
         operation: &'static str,
-        through: &'static str,
+        via: &'static str,
         object_bytes: u64,
         clients: usize,
         sample: &Sample,
@@ -46,7 +47,7 @@ impl Point {
     ) -> Self {
         Self {
             operation,
-            through,
+            via,
             object_bytes,
             clients,
             operations: sample.operations,
@@ -61,7 +62,7 @@ impl Point {
     }
 
     /// The table's header.
-    pub fn head() -> String {
+    pub fn header() -> String {
         format!(
             "{:<4} {:<7} {:>7} {:>7} {:>10} {:>9} {:>9} {:>9} {:>7} {:>9} {:>9} {:>9}",
             "op",
@@ -81,21 +82,21 @@ impl Point {
 
     /// The row as text.
     pub fn line(&self) -> String {
-        let optional = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2}"));
+        let format_optional = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2}"));
         let errors: u64 = self.errors.values().sum();
         format!(
             "{:<4} {:<7} {:>7} {:>7} {:>10.1} {:>9.1} {:>9.2} {:>9.2} {:>7} {:>9} {:>9} {:>8.0}%",
             self.operation,
-            self.through,
-            size(self.object_bytes),
+            self.via,
+            format_size(self.object_bytes),
             self.clients,
             self.per_second,
             self.mib_per_second,
             self.p50_ms,
             self.p99_ms,
             errors,
-            optional(self.cost.server_cpu_ms_per_operation),
-            optional(self.cost.flushes_per_operation),
+            format_optional(self.cost.server_cpu_ms_per_operation),
+            format_optional(self.cost.flushes_per_operation),
             self.cost.client_cpu_share * 100.0
         )
     }
@@ -116,7 +117,7 @@ pub struct Summary {
 
 impl Summary {
     /// Summarises requests from their results and latencies.
-    pub fn new<'a>(requests: impl IntoIterator<Item = (&'a Done, Duration)>) -> Self {
+    pub fn new<'a>(requests: impl IntoIterator<Item = (&'a StepResult, Duration)>) -> Self {
         let mut summary = Self::default();
         let mut latencies = Vec::new();
         for (result, latency) in requests {
@@ -164,7 +165,7 @@ pub fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// A size with its unit, such as `4KiB`.
-pub fn size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     const UNITS: [(u32, &str); 3] = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     for (shift, unit) in UNITS {
         if bytes >= 1 << shift && bytes.is_multiple_of(1 << shift) {
@@ -177,7 +178,7 @@ pub fn size(bytes: u64) -> String {
 /// Parses a size: `4KiB`, `1MiB`, `5GiB` or a number of bytes.
 ///
 /// # Errors
-/// The allowed forms.
+/// Fails if the size is malformed or too large.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let (digits, shift) = match text.trim().to_ascii_lowercase() {
         lower if lower.ends_with("kib") => (lower[..lower.len() - 3].to_owned(), 10),
@@ -185,6 +186,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         lower if lower.ends_with("gib") => (lower[..lower.len() - 3].to_owned(), 30),
         lower => (lower.trim_end_matches('b').to_owned(), 0),
     };
+
     let number: u64 =
         digits.trim().parse().map_err(|_| format!("{text:?} is not a size such as 4KiB, 1MiB or 4096"))?;
     number.checked_mul(1 << shift).ok_or_else(|| format!("{text:?} is too large"))
@@ -196,8 +198,8 @@ mod tests {
 
     #[test]
     fn summary_counts_failed_requests_but_not_their_latency() {
-        let success = Done { bytes: 10, error: None };
-        let failure = Done { bytes: 10, error: Some("500 InternalError".to_owned()) };
+        let success = StepResult { bytes: 10, error: None };
+        let failure = StepResult { bytes: 10, error: Some("500 InternalError".to_owned()) };
         let successes = (1..=100).rev().map(|millis| (&success, Duration::from_millis(millis)));
 
         let summary = Summary::new(successes.chain([(&failure, Duration::from_secs(5))]));
@@ -212,9 +214,9 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_written_and_read_alike() {
+    fn sizes_round_trip() {
         for bytes in [0, 1, 4096, 1 << 20, 16 << 20, 4 << 30, 1500] {
-            assert_eq!(parse_size(&size(bytes)), Ok(bytes));
+            assert_eq!(parse_size(&format_size(bytes)), Ok(bytes));
         }
         assert!(parse_size("4 Kib").is_ok());
         assert!(parse_size("4 furlongs").is_err());

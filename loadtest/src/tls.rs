@@ -1,6 +1,6 @@
 //! Mutual TLS for calls to a fleet's internal listeners. The router's S3 listener does not use it.
 
-use crate::{client::Line, limits::CONNECT_TIMEOUT};
+use crate::{client::ByteStream, limits::CONNECT_TIMEOUT};
 use anyhow::Context as _;
 use clap::Args;
 use rustls::{
@@ -61,39 +61,41 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// A connector that trusts the CA in `files` and presents their certificate.
+    /// Creates a connector that trusts the CA in `files` and presents their certificate.
     ///
     /// # Errors
-    /// Names the unusable file.
+    /// Fails if a file is unusable. The error names the file.
     pub fn open(files: &TlsFiles) -> anyhow::Result<Self> {
         let key = PrivateKeyDer::from_pem_slice(&read_pem(&files.key)?);
         let key = key.with_context(|| format!("reading a private key from {}", files.key.display()))?;
-        let config = trusting(&files.ca)?.with_client_auth_cert(certificates(&files.certificate)?, key);
+        let config = config_with_ca(&files.ca)?.with_client_auth_cert(certificates(&files.certificate)?, key);
         let config = config.with_context(|| format!("using the certificate in {}", files.certificate.display()))?;
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
 
-    /// A connector that trusts a CA and presents no certificate, for tests: every internal listener must reject it.
+    /// Creates a connector that trusts a CA and presents no certificate. This is for tests: every internal listener
+    /// must reject it.
     ///
     /// # Errors
-    /// When the file is unusable.
-    pub fn nobody(ca: &Path) -> anyhow::Result<Self> {
-        Ok(Self(TlsConnector::from(Arc::new(trusting(ca)?.with_no_client_auth()))))
+    /// Fails if the file is unusable.
+    pub fn without_client_certificate(ca: &Path) -> anyhow::Result<Self> {
+        Ok(Self(TlsConnector::from(Arc::new(config_with_ca(ca)?.with_no_client_auth()))))
     }
 
-    /// Performs the TLS handshake on a connection to `to`, within [`CONNECT_TIMEOUT`]. The server's certificate must contain that address.
+    /// Performs the TLS handshake on a connection to `address`, within [`CONNECT_TIMEOUT`]. The server's certificate
+    /// must contain that address.
     ///
     /// # Errors
-    /// When either side rejects the other's certificate. Nothing was sent then.
-    pub async fn over(&self, stream: TcpStream, to: SocketAddr) -> io::Result<TlsStream<TcpStream>> {
-        let shaken = timeout(CONNECT_TIMEOUT, self.0.connect(ServerName::from(to.ip()), stream)).await;
-        shaken.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")))
+    /// Fails if either side rejects the other's certificate. In that case nothing was sent.
+    pub async fn handshake(&self, stream: TcpStream, address: SocketAddr) -> io::Result<TlsStream<TcpStream>> {
+        let result = timeout(CONNECT_TIMEOUT, self.0.connect(ServerName::from(address.ip()), stream)).await;
+        result.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")))
     }
 }
 
 type Config = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
 
-fn trusting(ca: &Path) -> anyhow::Result<Config> {
+fn config_with_ca(ca: &Path) -> anyhow::Result<Config> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca)? {
         roots.add(certificate).with_context(|| format!("using the CA in {}", ca.display()))?;
@@ -108,20 +110,20 @@ fn read_pem(file: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 fn certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(file)?).collect();
-    let read = read.with_context(|| format!("reading certificates from {}", file.display()))?;
-    anyhow::ensure!(!read.is_empty(), "{} holds no certificate", file.display());
-    Ok(read)
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(file)?).collect();
+    let certificates = certificates.with_context(|| format!("reading certificates from {}", file.display()))?;
+    anyhow::ensure!(!certificates.is_empty(), "{} holds no certificate", file.display());
+    Ok(certificates)
 }
 
 /// Connects to an internal listener, over TLS if given.
 ///
 /// # Errors
-/// When no connection can be made. Nothing was sent then.
-pub async fn connect(to: SocketAddr, tls: Option<&Tls>) -> io::Result<Box<dyn Line>> {
-    let stream = TcpStream::connect(to).await?;
+/// Fails if no connection can be made. In that case nothing was sent.
+pub async fn connect(address: SocketAddr, tls: Option<&Tls>) -> io::Result<Box<dyn ByteStream>> {
+    let stream = TcpStream::connect(address).await?;
     match tls {
         None => Ok(Box::new(stream)),
-        Some(tls) => Ok(Box::new(tls.over(stream, to).await?)),
+        Some(tls) => Ok(Box::new(tls.handshake(stream, address).await?)),
     }
 }

@@ -1,33 +1,38 @@
-//! The router's admin listener: health, metrics, and the tallies of nodes that are compared.
+//! The router's admin listener: health checks, metrics, and the router's request statistics for each node of a cell
+//! (`/tallies/CELL`), which are used to compare the nodes with each other.
 
 use crate::{routing::Table, upstream::Upstreams};
 use axum::{Json, extract::Path, routing::get};
-use bulkhead_model::{CellId, NodeId, comparison::Tally};
+use bulkhead_model::{CellId, NodeId, comparison::RequestStats};
 use bulkhead_service::{
-    health::{self, Waits},
+    health::{self, ReadinessCheck},
     telemetry::Metrics,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// `/livez`, `/readyz`, `/metrics` and `/tallies/CELL`. Ready means that there is a routing table, of any age.
-pub fn routes(metrics: Metrics, waits: Waits, upstreams: Arc<Upstreams>) -> axum::Router {
-    health::routes(metrics, waits).merge(tally_route(upstreams))
+/// Returns the routes `/livez`, `/readyz`, `/metrics` and `/tallies/CELL`. The router is ready once it has a routing
+/// table, however old that table is.
+pub fn routes(metrics: Metrics, readiness_check: ReadinessCheck, upstreams: Arc<Upstreams>) -> axum::Router {
+    health::routes(metrics, readiness_check).merge(node_stats_route(upstreams))
 }
 
-pub(crate) fn tally_route(upstreams: Arc<Upstreams>) -> axum::Router {
-    let of_cell = async move |Path(cell): Path<CellId>| Json(tallies(&upstreams, &cell));
-    axum::Router::new().route("/tallies/{cell}", get(of_cell))
+pub(crate) fn node_stats_route(upstreams: Arc<Upstreams>) -> axum::Router {
+    let handler = async move |Path(cell): Path<CellId>| Json(node_stats(&upstreams, &cell));
+    axum::Router::new().route("/tallies/{cell}", get(handler))
 }
 
-fn tallies(upstreams: &Upstreams, cell: &CellId) -> BTreeMap<NodeId, Tally> {
+fn node_stats(upstreams: &Upstreams, cell: &CellId) -> BTreeMap<NodeId, RequestStats> {
     let cell = upstreams.cell(cell);
-    cell.iter().flat_map(|cell| &cell.nodes).map(|node| (node.route.node, node.tally.lock().clone())).collect()
+    cell.iter()
+        .flat_map(|cell| &cell.nodes)
+        .map(|node| (node.route.node, node.comparison_stats.lock().clone()))
+        .collect()
 }
 
-/// What the router needs before it can serve.
-pub fn waits(table: Arc<Table>) -> Waits {
+/// Returns a check that lists the prerequisites that the router is still missing before it can serve.
+pub fn readiness_check(table: Arc<Table>) -> ReadinessCheck {
     Arc::new(move || {
-        let empty = table.load().version == 0;
-        if empty { vec!["a routing table".to_owned()] } else { Vec::new() }
+        let is_empty = table.load().version == 0;
+        if is_empty { vec!["a routing table".to_owned()] } else { Vec::new() }
     })
 }

@@ -1,4 +1,5 @@
-//! `bulkhead-router --config FILE`: reads the configuration, serves until a signal, drains.
+//! `bulkhead-router --config FILE`: reads the configuration, serves requests until a signal arrives, and then drains
+//! the connections.
 
 use crate::{config::Config, console::ConsoleFactory};
 use anyhow::Context as _;
@@ -11,7 +12,7 @@ use std::{path::Path, process::ExitCode};
 
 /// Run a router, which forwards each S3 request to the cell that serves its account.
 #[derive(Parser)]
-#[command(name = "bulkhead-router", version = bulkhead_service::build::own())]
+#[command(name = "bulkhead-router", version = bulkhead_service::build::current())]
 pub struct Arguments {
     #[command(flatten)]
     config: config::Arguments,
@@ -22,7 +23,7 @@ pub struct Arguments {
 pub async fn run(create_console: ConsoleFactory) -> ExitCode {
     match Arguments::parse().config.file::<Config>() {
         Ok(file) => shutdown::exit_code("bulkhead-router", serve(file, create_console).await),
-        Err(done) => done,
+        Err(exit_code) => exit_code,
     }
 }
 
@@ -32,9 +33,10 @@ async fn serve(file: &Path, create_console: ConsoleFactory) -> anyhow::Result<()
     let identity = Identity { service: "bulkhead-router", labels: Vec::new() };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise()?;
-    let started = crate::start(env, &config, telemetry.metrics(), create_console).await?;
-    shutdown::requested().await.context("waiting for a signal")?;
-    started.stop().await;
+
+    let router = crate::start(env, &config, telemetry.metrics(), create_console).await?;
+    shutdown::wait_for_signal().await.context("waiting for a signal")?;
+    router.stop().await;
     telemetry.shutdown().await;
     Ok(())
 }

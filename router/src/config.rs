@@ -12,7 +12,7 @@ use bulkhead_service::{
     config::{ConfigError, Documented, Validate, load},
     http::Options,
     telemetry::TelemetryConfig,
-    tls::{TlsConfig, TlsFiles, check_plain},
+    tls::{TlsConfig, TlsFiles, check_plain_http_allowed},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -41,8 +41,8 @@ pub struct Config {
     /// Base domains for bucket websites (`bucket.<domain>`). These can be subdomains of `domains`.
     #[serde(default)]
     pub website_domains: Vec<String>,
-    /// Maximum number of connections from one IP address, up to the listener's total of 8,192. Clients behind the same NAT or HTTP proxy share this
-    /// limit.
+    /// Maximum number of connections from one IP address, up to the listener's total of 8,192. Clients behind the same
+    /// NAT or HTTP proxy share this limit.
     #[serde(default = "connections_per_source_max")]
     pub connections_per_source_max: usize,
     /// HTTPS listener for S3 clients.
@@ -54,8 +54,8 @@ pub struct Config {
     pub trusted_proxies: TrustedProxies,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
-    /// Mutual TLS for the admin listener and for connections to cells and the control plane. If omitted, these use plain HTTP, which is intended
-    /// for a single machine.
+    /// Mutual TLS for the admin listener and for connections to cells and the control plane. If omitted, these use
+    /// plain HTTP, which is intended for a single machine.
     pub tls: Option<TlsConfig>,
     /// Allow plain HTTP on non-loopback addresses when `[tls]` is omitted.
     #[serde(default)]
@@ -68,8 +68,8 @@ pub struct Config {
 pub struct S3Tls {
     /// Listen address for S3 requests over HTTPS.
     pub listen: SocketAddr,
-    /// Certificates and their keys. The router presents the first one that matches the requested host name, or the first in the list if none
-    /// matches. The ACME certificate is considered last.
+    /// Certificates and their keys. The router presents the first one that matches the requested host name, or the
+    /// first in the list if none matches. The ACME certificate is considered last.
     #[serde(default)]
     pub certificates: Vec<TlsFiles>,
     pub acme: Option<AcmeConfig>,
@@ -86,16 +86,18 @@ pub(crate) fn connections_per_source_max() -> usize {
 }
 
 pub(crate) fn check_connections_per_source(per_source: usize) -> Result<(), String> {
-    let most = limits::CONNECTIONS_MAX;
-    if (1..=most).contains(&per_source) {
+    let max_connections = limits::CONNECTIONS_MAX;
+    if (1..=max_connections).contains(&per_source) {
         return Ok(());
     }
     Err(format!(
-        "connections_per_source_max is {per_source}, but must be from 1 to {most} (the listener's connection limit)"
+        "connections_per_source_max is {per_source}, but must be from 1 to {max_connections} (the listener's \
+         connection limit)"
     ))
 }
 
-/// Checks that the list `name` contains only valid domains, and none that is in `s3_domains`.
+/// Checks that `domains` contains only valid domains, and none that is also in `s3_domains`. `name` is the
+/// configuration key, for error messages.
 pub(crate) fn check_domains(name: &str, domains: &[String], s3_domains: &[String]) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     for domain in domains {
@@ -108,6 +110,7 @@ pub(crate) fn check_domains(name: &str, domains: &[String], s3_domains: &[String
             return Err(format!("{domain:?} is in both domains and {name}; remove it from one of them"));
         }
     }
+
     Ok(())
 }
 
@@ -127,17 +130,18 @@ impl Validate for ConsoleFile {
 impl Config {
     /// Reads `NAME.toml`, and takes `[console]` from `NAME.console.toml` if only that file has it.
     ///
-    /// Builds without a console reject the table. Local fleets use the separate file so that they can roll back.
+    /// Older builds without a console reject a `[console]` table. Local fleets therefore put it in the separate file,
+    /// so that they can roll back to such a build.
     ///
     /// # Errors
-    /// When either file is unreadable or invalid.
+    /// Fails if either file is unreadable or invalid.
     pub fn load(file: &Path) -> Result<Self, ConfigError> {
         let mut config: Self = load(file)?;
         let file = file.with_extension("console.toml");
-        let unreadable = |why| ConfigError::Unreadable { file: file.clone(), why };
+        let unreadable = |reason| ConfigError::Unreadable { file: file.clone(), reason };
         if config.console.is_none() && file.try_exists().map_err(unreadable)? {
             config.console = Some(load::<ConsoleFile>(&file)?.console);
-            config.validate_console().map_err(|why| ConfigError::Malformed { file, why })?;
+            config.validate_console().map_err(|reason| ConfigError::Malformed { file, reason })?;
         }
         Ok(config)
     }
@@ -152,12 +156,14 @@ impl Config {
         if console.tls && self.s3_tls.is_none() {
             return Err("console.tls is set, but there are no certificates; add [s3_tls]".into());
         }
+
         let s3_tls = self.s3_tls.as_ref().map(|tls| ("s3_tls.listen", tls.listen));
         for (name, address) in [("s3", self.s3), ("admin", self.admin)].into_iter().chain(s3_tls) {
             if address.port() != 0 && address.port() == console.listen.port() {
                 return Err(format!("console.listen and {name} ({address}) must use different ports"));
             }
         }
+
         console.validate()
     }
 }
@@ -225,6 +231,7 @@ impl Validate for Config {
         if self.s3 == self.admin && self.s3.port() != 0 {
             return Err(format!("s3 ({}) and admin ({}) must differ", self.s3, self.admin));
         }
+
         if let Some(tls) = &self.s3_tls {
             if tls.certificates.is_empty() && tls.acme.is_none() {
                 return Err(
@@ -232,17 +239,19 @@ impl Validate for Config {
                         .into(),
                 );
             }
+
             tls.acme.as_ref().map(AcmeConfig::validate).transpose()?;
-            let taken = [("s3", self.s3), ("admin", self.admin)].into_iter().find(|(_, other)| *other == tls.listen);
-            if let Some((name, address)) = taken.filter(|(_, address)| address.port() != 0) {
+            let conflict = [("s3", self.s3), ("admin", self.admin)].into_iter().find(|(_, other)| *other == tls.listen);
+            if let Some((name, address)) = conflict.filter(|(_, address)| address.port() != 0) {
                 return Err(format!("s3_tls.listen and {name} ({address}) must differ"));
             }
         }
+
         check_domains("domains", &self.domains, &[])?;
         check_domains("website_domains", &self.website_domains, &self.domains)?;
         check_connections_per_source(self.connections_per_source_max)?;
         self.validate_console()?;
-        check_plain(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
+        check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
         self.telemetry.validate()
     }
 }
@@ -251,7 +260,7 @@ impl Validate for Config {
 mod tests {
     use super::*;
 
-    const GOOD: &str = r#"
+    const VALID_CONFIG: &str = r#"
         data = "/d/router"
         s3 = "127.0.0.1:9000"
         admin = "127.0.0.1:9001"
@@ -264,15 +273,15 @@ mod tests {
     }
 
     #[test]
-    fn what_one_source_may_have_is_configured_or_has_a_default() {
-        let of = |text: &str| toml::from_str::<Config>(text).map(|config| config.connections_per_source_max);
-        assert_eq!(of(GOOD), Ok(limits::CONNECTIONS_PER_SOURCE_MAX));
-        assert_eq!(of(&format!("connections_per_source_max = 8000\n{GOOD}")), Ok(8_000));
+    fn per_source_connection_limit_is_configurable_with_default() {
+        let parse_limit = |text: &str| toml::from_str::<Config>(text).map(|config| config.connections_per_source_max);
+        assert_eq!(parse_limit(VALID_CONFIG), Ok(limits::CONNECTIONS_PER_SOURCE_MAX));
+        assert_eq!(parse_limit(&format!("connections_per_source_max = 8000\n{VALID_CONFIG}")), Ok(8_000));
     }
 
     #[test]
-    fn a_configuration_that_cannot_work_is_refused_with_the_reason() {
-        assert_eq!(check(GOOD), Ok(()));
+    fn invalid_config_is_rejected_with_reason() {
+        assert_eq!(check(VALID_CONFIG), Ok(()));
         for (from, to, reason) in [
             ("[\"127.0.0.1:9002\"]", "[]", "control_plane is empty"),
             ("127.0.0.1:9001", "127.0.0.1:9000", "must differ"),
@@ -282,38 +291,40 @@ mod tests {
             ("control_plane_token_file", "connections_per_source_max = 8193\ncontrol_plane_token_file", "is 8193"),
             ("control_plane_token_file", "nonsense = 1\ncontrol_plane_token_file", "unknown field"),
         ] {
-            let error = check(&GOOD.replace(from, to)).expect_err(reason);
+            let error = check(&VALID_CONFIG.replace(from, to)).expect_err(reason);
             assert!(error.contains(reason), "{error}");
         }
     }
 
     #[test]
-    fn tls_for_clients_needs_a_port_of_its_own_and_a_certificate() {
+    fn s3_tls_requires_own_port_and_certificate() {
         let tls = |listen: &str, certificates: &str| {
-            check(&format!("{GOOD}\n[s3_tls]\nlisten = \"{listen}\"\ncertificates = [{certificates}]\n"))
+            check(&format!("{VALID_CONFIG}\n[s3_tls]\nlisten = \"{listen}\"\ncertificates = [{certificates}]\n"))
         };
-        let one = r#"{ certificate = "c", key = "k" }"#;
-        assert_eq!(tls("0.0.0.0:443", one), Ok(()));
+        let certificate = r#"{ certificate = "c", key = "k" }"#;
+        assert_eq!(tls("0.0.0.0:443", certificate), Ok(()));
         assert!(tls("0.0.0.0:443", "").is_err_and(|error| error.contains("certificates is empty")));
-        assert!(tls("127.0.0.1:9000", one).is_err_and(|error| error.contains("must differ")));
+        assert!(tls("127.0.0.1:9000", certificate).is_err_and(|error| error.contains("must differ")));
     }
 
     #[test]
-    fn mutual_tls_needs_all_of_its_files_and_nothing_else() {
-        let whole = format!("{GOOD}\n[tls]\ncertificate = \"c\"\nkey = \"k\"\nca = \"a\"\n");
-        assert_eq!(check(&whole), Ok(()));
+    fn mutual_tls_requires_all_files_and_rejects_unknown_keys() {
+        let complete = format!("{VALID_CONFIG}\n[tls]\ncertificate = \"c\"\nkey = \"k\"\nca = \"a\"\n");
+        assert_eq!(check(&complete), Ok(()));
         for (line, reason) in [("ca = \"a\"", "missing field `ca`"), ("key = \"k\"", "missing field `key`")] {
-            let error = check(&whole.replace(line, "")).expect_err(reason);
+            let error = check(&complete.replace(line, "")).expect_err(reason);
             assert!(error.contains(reason), "{error}");
         }
-        let error = check(&format!("{whole}verify = false\n")).expect_err("it cannot be switched off");
+
+        let error =
+            check(&format!("{complete}verify = false\n")).expect_err("certificate verification cannot be disabled");
         assert!(error.contains("unknown field `verify`"), "{error}");
     }
 
     #[test]
-    fn a_router_accepts_the_configuration_that_terraform_writes() {
-        let own = include_str!("../../terraform/modules/router/config.toml.tftpl");
-        let mut text = [own, include_str!("../../terraform/modules/machine/tls.toml")].concat();
+    fn terraform_config_template_is_valid() {
+        let template = include_str!("../../terraform/modules/router/config.toml.tftpl");
+        let mut text = [template, include_str!("../../terraform/modules/machine/tls.toml")].concat();
         for (name, value) in [
             ("${ports.s3}", "9000"),
             ("${ports.admin}", "9001"),
@@ -326,7 +337,11 @@ mod tests {
             assert!(text.contains(name), "{name} is not in the template");
             text = text.replace(name, value);
         }
+
         assert_eq!(check(&text), Ok(()));
-        assert!(toml::from_str::<Config>(&text).is_ok_and(|config| config.tls.is_some()), "it calls other machines");
+        assert!(
+            toml::from_str::<Config>(&text).is_ok_and(|config| config.tls.is_some()),
+            "the template must enable mutual TLS"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The fuzz targets for heads of requests, as the router reads them to choose a cell, and for the responses of an ACME server.
+//! Fuzz targets for the request headers that the router parses to choose a cell, and for the responses of an ACME
+//! server.
 
 use crate::{Domains, acme::responses, limits::ACME_RETRY_AFTER_MAX, phases::identify, proxies::TrustedProxies};
 use bulkhead_fuzzing::Target;
@@ -17,30 +18,36 @@ static PROXIES: LazyLock<TrustedProxies> = LazyLock::new(|| {
 });
 
 fn routed_requests(input: &[u8]) {
-    let Some((head, _)) = bulkhead_fuzzing::request(input) else { return };
-    let found = identify::identify(&head.method, &head.uri, Version::HTTP_11, &head.headers, &DOMAINS, true);
-    if let Ok(identity) = found {
+    let Some((head, _)) = bulkhead_fuzzing::parse_request(input) else { return };
+    let result = identify::identify(&head.method, &head.uri, Version::HTTP_11, &head.headers, &DOMAINS, true);
+    if let Ok(identity) = result {
         assert!(!identity.is_for_website || identity.bucket.is_some());
     }
+
     let _ = identify::credentials(&head.headers, &Query::parse(head.uri.query().unwrap_or_default()));
     let mut request = Request::from_parts(head, ());
     request.extensions_mut().insert(Peer(([10, 0, 0, 1], 5000).into()));
-    let client = PROXIES.name_client(request).extensions().get::<Peer>().copied();
-    assert_eq!(client.map(|Peer(client)| client.port()), Some(5000), "clients of one proxy cannot be told apart");
+
+    let client = PROXIES.set_client_address(request).extensions().get::<Peer>().copied();
+    assert_eq!(
+        client.map(|Peer(client)| client.port()),
+        Some(5000),
+        "the port must be kept, so that clients of one proxy can be distinguished"
+    );
 }
 
 fn acme_responses(input: &[u8]) {
     let _ = responses::suggested_time(input, "serial");
     let _ = x509::Certificate::parse(input).map(|certificate| certificate.authority_key_and_serial());
     let Ok(value) = HeaderValue::from_bytes(input) else { return };
-    let at = responses::retry_at(&HeaderMap::from_iter([(header::RETRY_AFTER, value)]), Timestamp(0));
-    assert!(at <= Some(Timestamp(0).plus(ACME_RETRY_AFTER_MAX)));
+    let retry_at = responses::retry_at(&HeaderMap::from_iter([(header::RETRY_AFTER, value)]), Timestamp(0));
+    assert!(retry_at <= Some(Timestamp(0).plus(ACME_RETRY_AFTER_MAX)));
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_head_of_a_request_breaks_the_choice_of_its_cell() {
+    fn fuzz_corpus_does_not_crash_parsers() {
         bulkhead_fuzzing::replay(&super::TARGETS);
     }
 }

@@ -1,6 +1,6 @@
-//! The router: finds the account's cell, streams bytes both ways, picks a healthy node.
+//! The router finds an account's cell, picks a healthy node, and streams bytes in both directions.
 //!
-//! Knows of S3 only how a request names its bucket and key, and nothing of storage.
+//! It parses S3 requests only to find their bucket and key, and knows nothing about storage.
 
 pub mod acme;
 pub mod admin;
@@ -27,24 +27,24 @@ use bulkhead_service::{
     client::{Client, Endpoints},
     config::{ConfigError, read_token},
     health,
-    http::{Handler, Options, RequestBody, Running, serve},
-    settings::Live,
+    http::{Handler, Options, RequestBody, ServerHandle, serve},
+    settings::LiveSettings,
     shutdown,
     telemetry::Metrics,
-    tls::{self, TlsError, Wire},
+    tls::{self, TlsError, TransportSecurity},
 };
 use config::{Config, S3Tls};
 use console::{ConsoleFactory, S3Ports};
 use futures::{FutureExt as _, future::BoxFuture};
 use http::Request;
-use listeners::Https;
-use phases::{answer::AnswerBody, shown::ProvedConnections, vouch::Vouchers};
-use routing::{FleetError, OwnFleet, SavedError, Sync, Table};
+use listeners::HttpsConfig;
+use phases::{proved_connections::ProvedConnections, response::ResponseBody, voucher::VoucherCache};
+use routing::{FleetError, FleetMembership, SavedTableError, Table, TableSync};
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
 use upstream::Upstreams;
 
-/// The domains below which host names name buckets.
+/// The base domains whose subdomains are bucket names.
 #[derive(Debug, Clone, Default)]
 pub struct Domains {
     /// For the S3 API.
@@ -62,53 +62,67 @@ pub struct Router {
     pub upstreams: Arc<Upstreams>,
     /// One permit for each request in flight.
     pub slots: Arc<Semaphore>,
-    /// One permit for each request that waits for messages.
-    pub waiting: Arc<Semaphore>,
+    /// One permit for each long poll, which waits for queue messages.
+    pub long_poll_slots: Arc<Semaphore>,
     /// Bytes of bodies that may be buffered for all cells together.
-    pub held_bytes: Arc<Semaphore>,
-    pub settings: Live,
-    /// Which client connections have proved that they hold an account's key.
-    pub shown: ProvedConnections,
-    pub vouchers: Vouchers,
-    /// One permit for each request that waits for an unknown key or bucket.
-    pub unknown: Semaphore,
-    /// One permit for each unsigned request to STS whose form is read.
-    pub unsigned: Semaphore,
-    /// Set in a cell endpoint, whose table stays empty.
-    endpoint: Option<Arc<endpoint::OwnCell>>,
+    pub buffered_bytes: Arc<Semaphore>,
+    pub settings: LiveSettings,
+    /// The client connections that have proved that they hold an account's key, because a cell accepted one of their
+    /// requests.
+    pub proved_connections: ProvedConnections,
+    pub vouchers: VoucherCache,
+    /// One permit for each request that waits for an unknown access key or bucket to appear in the routing table.
+    pub unknown_lookup_slots: Semaphore,
+    /// One permit for each unsigned STS request whose form body is being read.
+    pub unsigned_sts_slots: Semaphore,
+    /// Set if this router runs inside a cell's node as a cell endpoint. Its routing table then stays empty.
+    endpoint: Option<Arc<endpoint::LocalCell>>,
 }
 
 impl Router {
-    /// Creates a router with the table `saved` and starts to monitor the nodes of `upstreams`.
-    pub fn new(env: Env, domains: Domains, saved: RoutingTable, upstreams: Upstreams, settings: Live) -> Arc<Self> {
-        Arc::new(Self::build(env, domains, saved, upstreams, settings))
+    /// Creates a router with `saved_table` and starts to monitor the nodes of `upstreams`.
+    pub fn new(
+        env: Env,
+        domains: Domains,
+        saved_table: RoutingTable,
+        upstreams: Upstreams,
+        settings: LiveSettings,
+    ) -> Arc<Self> {
+        Arc::new(Self::build(env, domains, saved_table, upstreams, settings))
     }
 
-    fn build(env: Env, domains: Domains, saved: RoutingTable, upstreams: Upstreams, settings: Live) -> Self {
+    fn build(
+        env: Env,
+        domains: Domains,
+        saved_table: RoutingTable,
+        upstreams: Upstreams,
+        settings: LiveSettings,
+    ) -> Self {
         let upstreams = Arc::new(upstreams);
-        let reconciled = Arc::clone(&upstreams);
-        let on_publish = Box::new(move |table: &RoutingTable| reconciled.reconcile(table));
-        let table = Arc::new(Table::new(saved, on_publish));
-        Arc::clone(&upstreams).start_judging();
+        let upstreams_for_callback = Arc::clone(&upstreams);
+        let on_publish = Box::new(move |table: &RoutingTable| upstreams_for_callback.reconcile(table));
+        let table = Arc::new(Table::new(saved_table, on_publish));
+        Arc::clone(&upstreams).start_health_checks();
+
         Self {
             env,
             domains,
             table,
             upstreams,
             slots: Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX)),
-            waiting: Arc::new(Semaphore::new(limits::WAITING_MAX)),
-            held_bytes: Arc::new(Semaphore::new(limits::HELD_BYTES_MAX)),
+            long_poll_slots: Arc::new(Semaphore::new(limits::LONG_POLLS_MAX)),
+            buffered_bytes: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_MAX)),
             settings,
-            shown: ProvedConnections::default(),
-            vouchers: Vouchers::default(),
-            unknown: Semaphore::new(limits::UNKNOWN_WAITING_MAX),
-            unsigned: Semaphore::new(limits::UNSIGNED_READ_MAX),
+            proved_connections: ProvedConnections::default(),
+            vouchers: VoucherCache::default(),
+            unknown_lookup_slots: Semaphore::new(limits::UNKNOWN_LOOKUPS_MAX),
+            unsigned_sts_slots: Semaphore::new(limits::CONCURRENT_UNSIGNED_STS_MAX),
             endpoint: None,
         }
     }
 
     /// Handles the requests of clients.
-    pub fn handler(self: Arc<Self>) -> impl Handler<AnswerBody> {
+    pub fn handler(self: Arc<Self>) -> impl Handler<ResponseBody> {
         tower::service_fn(move |request: Request<RequestBody>| {
             let router = Arc::clone(&self);
             // Boxed: this future takes kilobytes, which would be copied at each step from here to the connection.
@@ -130,22 +144,22 @@ pub enum StartError {
     Console(anyhow::Error),
     #[error("s3_tls.acme cannot be used: {0:#}")]
     Acme(anyhow::Error),
-    #[error("cannot listen on {address}: {why}")]
-    Listen { address: SocketAddr, why: std::io::Error },
+    #[error("cannot listen on {address}: {error}")]
+    Listen { address: SocketAddr, error: std::io::Error },
 }
 
 /// A running router.
 #[derive(Debug)]
-pub struct Started {
+pub struct RunningRouter {
     env: Env,
-    s3: Running,
-    s3_tls: Option<Running>,
-    console: Option<Running>,
-    admin: Running,
+    s3: ServerHandle,
+    s3_tls: Option<ServerHandle>,
+    console: Option<ServerHandle>,
+    admin: ServerHandle,
     pub table: Arc<Table>,
 }
 
-impl Started {
+impl RunningRouter {
     /// The address for clients.
     pub fn s3(&self) -> SocketAddr {
         self.s3.address
@@ -153,7 +167,7 @@ impl Started {
 
     /// The address for clients that speak TLS.
     pub fn s3_tls(&self) -> Option<SocketAddr> {
-        self.s3_tls.as_ref().map(|running| running.address)
+        self.s3_tls.as_ref().map(|server| server.address)
     }
 
     /// The address for health, metrics and relayed requests.
@@ -161,7 +175,7 @@ impl Started {
         self.admin.address
     }
 
-    /// Lets the requests in flight end, then stops. Returns whether everything ended in time.
+    /// Lets the requests in flight finish, then stops. Returns whether everything finished in time.
     pub async fn stop(self) -> bool {
         shutdown::drain(
             &self.env,
@@ -175,94 +189,123 @@ impl Started {
 /// Starts a router with its last saved table, and keeps the table up to date.
 ///
 /// # Errors
-/// When a file it needs cannot be read or an address cannot be bound.
+/// Fails if a required file cannot be read or an address cannot be bound.
 pub fn start<'a>(
     env: Env,
     config: &'a Config,
     metrics: Metrics,
     create_console: ConsoleFactory,
-) -> BoxFuture<'a, Result<Started, StartError>> {
-    // Boxed, the future is compiled once here and not in every program that polls it.
-    begin(env, config, metrics, create_console).boxed()
+) -> BoxFuture<'a, Result<RunningRouter, StartError>> {
+    // Boxing compiles the future once here, and not in every program that polls it.
+    start_inner(env, config, metrics, create_console).boxed()
 }
 
-async fn begin(
+async fn start_inner(
     env: Env,
     config: &Config,
     metrics: Metrics,
     create_console: ConsoleFactory,
-) -> Result<Started, StartError> {
-    let wire = Wire::open(config.tls.as_ref(), &[config.admin], &env)?;
+) -> Result<RunningRouter, StartError> {
+    let transport = TransportSecurity::open(config.tls.as_ref(), &[config.admin], &env)?;
     let token = read_token(&config.control_plane_token_file)?;
-    let client = Client::new(Some(&token), wire.client());
-    let fleet = Arc::new(OwnFleet::load(&config.data, client.clone())?);
+    let client = Client::new(Some(&token), transport.client());
+    let fleet = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = Endpoints::new(client, &config.control_plane);
-    let upstreams = Upstreams::new(env.clone(), wire.client());
-    let settings = Live::open(&config.data, None);
-    let follow = settings.clone().follow(control_plane.clone(), env.clone());
-    env.tasks.spawn("settings", Arc::clone(&fleet).then(env.clone(), follow));
+    let upstreams = Upstreams::new(env.clone(), transport.client());
+    let settings = LiveSettings::open(&config.data, None);
+    let poll_settings = settings.clone().poll_until_stopped(control_plane.clone(), env.clone());
+    env.tasks.spawn("settings", Arc::clone(&fleet).run_when_allowed(env.clone(), poll_settings));
+
     let domains = Domains { s3: config.domains.clone(), websites: config.website_domains.clone() };
-    let router = Router::new(env.clone(), domains, saved_table(config), upstreams, settings);
+    let router = Router::new(env.clone(), domains, load_saved_table(config), upstreams, settings);
     let table = Arc::clone(&router.table);
     let upstreams = Arc::clone(&router.upstreams);
-    let sync = Sync {
+    let sync = TableSync {
         env: env.clone(),
         table: Arc::clone(&table),
         control_plane: control_plane.clone(),
-        data: config.data.clone(),
+        data_dir: config.data.clone(),
         fleet: Arc::clone(&fleet),
     };
+
     sync.start();
-    let public = match &config.s3_tls {
+    let certificates = match &config.s3_tls {
         None => None,
-        Some(s3_tls) => Some(public(s3_tls, &config.data, &control_plane, &fleet, &env).await?),
+        Some(s3_tls) => Some(public_tls(s3_tls, &config.data, &control_plane, &fleet, &env).await?),
     };
+
     let redirect = config.s3_tls.as_ref().is_some_and(|tls| tls.redirect);
-    let https = config.s3_tls.as_ref().zip(public.as_ref());
-    let https = https.map(|(tls, certificates)| Https { name: "s3-tls", listen: tls.listen, certificates, redirect });
+    let https = config.s3_tls.as_ref().zip(certificates.as_ref());
+    let https =
+        https.map(|(tls, certificates)| HttpsConfig { name: "s3-tls", listen: tls.listen, certificates, redirect });
     let options = config.listener_options("s3");
     let (s3, s3_tls) = listeners::start(&router, config.s3, options, &config.trusted_proxies, https).await?;
     let s3_ports = S3Ports {
         http: (!redirect).then_some(s3.address.port()),
-        https: s3_tls.as_ref().map(|running| running.address.port()),
+        https: s3_tls.as_ref().map(|server| server.address.port()),
     };
-    let console = console::start(Arc::clone(&router), config, create_console, s3_ports, public.as_ref(), &wire).await?;
-    let waits = admin::waits(Arc::clone(&table));
-    env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
-    let admin =
-        admin::routes(metrics, waits, upstreams).merge(routing::lookup::routes(Arc::clone(&table), token.clone()));
-    let admin = serve(&env, config.admin, relay::listener_options().over(&wire), relay::handler(router, &token, admin));
-    let admin = admin.await.map_err(|why| StartError::Listen { address: config.admin, why })?;
-    let in_use = move || wire.in_use().into_iter().chain(public.iter().flat_map(tls::Public::in_use)).collect();
-    let report =
-        tls::report(Process::Router { admin: admin.address }, Some(s3.address), in_use, control_plane, env.clone());
-    env.tasks.spawn("report certificates", fleet.then(env.clone(), report));
-    Ok(Started { env, s3, s3_tls, console, admin, table })
+
+    let console =
+        console::start(Arc::clone(&router), config, create_console, s3_ports, certificates.as_ref(), &transport)
+            .await?;
+    let readiness_check = admin::readiness_check(Arc::clone(&table));
+    env.tasks.spawn("tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
+
+    let admin = admin::routes(metrics, readiness_check, upstreams)
+        .merge(routing::lookup::routes(Arc::clone(&table), token.clone()));
+    let admin = serve(
+        &env,
+        config.admin,
+        relay::listener_options().with_transport_security(&transport),
+        relay::handler(router, &token, admin),
+    );
+
+    let admin = admin.await.map_err(|error| StartError::Listen { address: config.admin, error })?;
+    let certificates_in_use = move || {
+        transport
+            .active_certificates()
+            .into_iter()
+            .chain(certificates.iter().flat_map(tls::PublicTls::active_certificates))
+            .collect()
+    };
+
+    let report = tls::report(
+        Process::Router { admin: admin.address },
+        Some(s3.address),
+        certificates_in_use,
+        control_plane,
+        env.clone(),
+    );
+
+    env.tasks.spawn("report certificates", fleet.run_when_allowed(env.clone(), report));
+    Ok(RunningRouter { env, s3, s3_tls, console, admin, table })
 }
 
-/// TLS for clients, with the certificates of the configuration and that of a CA.
-async fn public(
+/// Sets up TLS for clients, with the configured certificates and the ACME certificate.
+async fn public_tls(
     config: &S3Tls,
     data: &Path,
     control_plane: &Endpoints,
-    fleet: &Arc<OwnFleet>,
+    fleet: &Arc<FleetMembership>,
     env: &Env,
-) -> Result<tls::Public, StartError> {
+) -> Result<tls::PublicTls, StartError> {
     let mut certificates = config.certificates.clone();
-    if let Some(wanted) = &config.acme {
-        let acme = Acme::open(wanted, data, control_plane.clone(), Arc::clone(fleet), env.clone());
+    if let Some(acme_config) = &config.acme {
+        let acme = Acme::open(acme_config, data, control_plane.clone(), Arc::clone(fleet), env.clone());
         let acme = acme.map_err(StartError::Acme)?;
-        let address = wanted.listen;
-        let challenges = serve(env, address, Options::new("acme"), acme.challenges());
-        challenges.await.map_err(|why| StartError::Listen { address, why })?;
+        let address = acme_config.listen;
+        let challenges = serve(env, address, Options::new("acme"), acme.challenge_routes());
+        challenges.await.map_err(|error| StartError::Listen { address, error })?;
         certificates.push(acme.files());
         env.tasks.spawn("acme", acme.run());
     }
-    Ok(tls::public(&certificates, config.http2, env)?)
+
+    Ok(tls::open_public_tls(&certificates, config.http2, env)?)
 }
 
-/// The saved table. If it is unusable, logs the error and starts with an empty one: the control plane will send a newer table.
-fn saved_table(config: &Config) -> RoutingTable {
-    let unusable = |error: &SavedError| tracing::error!(%error, "starting without a routing table");
-    routing::load(&config.data).inspect_err(unusable).ok().flatten().unwrap_or_default()
+/// The saved table. If it is unusable, logs the error and starts with an empty one: the control plane will send a newer
+/// table.
+fn load_saved_table(config: &Config) -> RoutingTable {
+    let log_unusable = |error: &SavedTableError| tracing::error!(%error, "starting without a routing table");
+    routing::load(&config.data).inspect_err(log_unusable).ok().flatten().unwrap_or_default()
 }

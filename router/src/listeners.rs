@@ -2,23 +2,23 @@
 
 use crate::{Router, StartError, limits, proxies::TrustedProxies, redirect};
 use bulkhead_service::{
-    http::{Options, Running, Spelling, serve},
-    tls::Public,
+    http::{HeaderCase, Options, ServerHandle, serve},
+    tls::PublicTls,
 };
 use futures::future::BoxFuture;
 use std::{net::SocketAddr, sync::Arc};
 use tower::ServiceExt as _;
 
-/// The listener with TLS.
-pub struct Https<'a> {
+/// The configuration of the HTTPS listener.
+pub struct HttpsConfig<'a> {
     pub name: &'static str,
     pub listen: SocketAddr,
-    pub certificates: &'a Public,
-    /// The plain listener redirects to this one.
+    pub certificates: &'a PublicTls,
+    /// Whether the plain HTTP listener redirects requests to this listener.
     pub redirect: bool,
 }
 
-/// The options of a listener that tenants connect to.
+/// Returns the options for a listener that tenants connect to.
 pub fn options(name: &'static str, connections_per_source_max: usize, proxies: &TrustedProxies) -> Options {
     Options {
         connections_max: limits::CONNECTIONS_MAX,
@@ -28,39 +28,49 @@ pub fn options(name: &'static str, connections_per_source_max: usize, proxies: &
     }
 }
 
-/// Starts the plain listener and the one with TLS, or neither. The future is boxed so that the request path is
-/// compiled once, in this crate.
+/// Starts the plain HTTP listener and, if configured, the HTTPS listener. If either fails to start, neither is left
+/// running. The future is boxed so that the request path is compiled once, in this crate.
 pub fn start<'a>(
     router: &'a Arc<Router>,
-    plain: SocketAddr,
+    plain_address: SocketAddr,
     options: Options,
     proxies: &TrustedProxies,
-    https: Option<Https<'a>>,
-) -> BoxFuture<'a, Result<(Running, Option<Running>), StartError>> {
-    // The handler is cloned for each request.
+    https: Option<HttpsConfig<'a>>,
+) -> BoxFuture<'a, Result<(ServerHandle, Option<ServerHandle>), StartError>> {
+    // The handler is cloned for each request, so its state is kept behind `Arc`s.
     let proxies = Arc::new(proxies.clone());
-    let spelling = Arc::new(Spelling::of_s3());
-    let name_client = move |request| proxies.name_client(request);
-    let handler = Arc::clone(router).handler().map_response(move |answer| spelling.apply(answer));
+    let header_case = Arc::new(HeaderCase::for_s3());
+    let set_client_address = move |request| proxies.set_client_address(request);
+    let handler = Arc::clone(router).handler().map_response(move |response| header_case.apply(response));
+
     Box::pin(async move {
-        let mut secure = None;
+        let mut tls_listener = None;
         let mut redirect_to = None;
-        if let Some(Https { name, listen, certificates, redirect }) = https {
+        if let Some(HttpsConfig { name, listen, certificates, redirect }) = https {
             let options = Options { name, tls: Some(Arc::clone(&certificates.server)), ..options.clone() };
-            let serving = serve(&router.env, listen, options, handler.clone().map_request(name_client.clone()));
-            let running = serving.await.map_err(|why| StartError::Listen { address: listen, why })?;
-            redirect_to = redirect.then_some(running.address.port());
-            secure = Some(running);
+            let start_future =
+                serve(&router.env, listen, options, handler.clone().map_request(set_client_address.clone()));
+            let listener = start_future.await.map_err(|error| StartError::Listen { address: listen, error })?;
+            redirect_to = redirect.then_some(listener.address.port());
+            tls_listener = Some(listener);
         }
-        let started = match redirect_to {
+
+        let plain_listener = match redirect_to {
             Some(port) => {
-                serve(&router.env, plain, options, redirect::to_port(port, handler).map_request(name_client)).await
+                serve(
+                    &router.env,
+                    plain_address,
+                    options,
+                    redirect::redirect_to_port(port, handler).map_request(set_client_address),
+                )
+                .await
             }
-            None => serve(&router.env, plain, options, handler.map_request(name_client)).await,
+            None => serve(&router.env, plain_address, options, handler.map_request(set_client_address)).await,
         };
-        if let Some(secure) = secure.take_if(|_| started.is_err()) {
-            secure.stop().await;
+
+        if let Some(tls_listener) = tls_listener.take_if(|_| plain_listener.is_err()) {
+            tls_listener.stop().await;
         }
-        Ok((started.map_err(|why| StartError::Listen { address: plain, why })?, secure))
+        Ok((plain_listener.map_err(|error| StartError::Listen { address: plain_address, error })?, tls_listener))
     })
 }

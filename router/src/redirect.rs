@@ -1,35 +1,37 @@
-//! Sends clients of the plain port to the port with TLS. Those that speak TLS with a trusted proxy are served: they would be
-//! sent back to the proxy forever. So are the probes of the control plane, which calls an address that no certificate names.
+//! Redirects clients from the plain HTTP port to the TLS port.
+//!
+//! Two kinds of request are served without a redirect. A client that uses TLS to a trusted proxy would otherwise be
+//! redirected to that proxy forever. The control plane's probes connect to an address that no certificate covers.
 
 use bulkhead_model::probe;
 use bulkhead_s3::address::without_port;
-use bulkhead_service::http::{Boxed, Handler, RequestBody, TlsVersion};
+use bulkhead_service::http::{BoxError, Handler, RequestBody, TlsVersion};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body::Body;
 use http_body_util::{Either, Full};
 use tower::ServiceExt as _;
 
-/// The port that `https` means when no other is named.
-const HTTPS: u16 = 443;
+/// The default port of `https`.
+const HTTPS_PORT: u16 = 443;
 
-/// Answers requests without TLS with a redirect to the same address on this port. `handler` gets the others.
-pub fn to_port<B>(port: u16, handler: impl Handler<B>) -> impl Handler<Either<Full<Bytes>, B>>
+/// Redirects requests without TLS to the same URL on `port`. All other requests go to `handler`.
+pub fn redirect_to_port<B>(port: u16, handler: impl Handler<B>) -> impl Handler<Either<Full<Bytes>, B>>
 where
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     tower::service_fn(move |request: Request<RequestBody>| {
         let handler = handler.clone();
         async move {
             if request.extensions().get::<TlsVersion>().is_some() || is_probe(request.headers()) {
-                return handler.oneshot(request).await.map(|answer| answer.map(Either::Right));
+                return handler.oneshot(request).await.map(|response| response.map(Either::Right));
             }
-            Ok(answer(location(request.headers(), request.uri(), port)).map(Either::Left))
+            Ok(redirect_response(redirect_location(request.headers(), request.uri(), port)).map(Either::Left))
         }
     })
 }
 
-/// The key of probes reaches no bucket but their own.
+/// Whether a request is signed with the probe key, which can access only the probes' own buckets.
 fn is_probe(headers: &HeaderMap) -> bool {
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     authorization
@@ -37,21 +39,22 @@ fn is_probe(headers: &HeaderMap) -> bool {
         .is_some_and(|key| key.starts_with(probe::KEY))
 }
 
-fn answer(location: Option<HeaderValue>) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::default());
+fn redirect_response(location: Option<HeaderValue>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::default());
     match location {
         Some(location) => {
-            *answer.status_mut() = StatusCode::PERMANENT_REDIRECT;
-            answer.headers_mut().insert(header::LOCATION, location);
+            *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
+            response.headers_mut().insert(header::LOCATION, location);
         }
-        None => *answer.status_mut() = StatusCode::BAD_REQUEST,
+        None => *response.status_mut() = StatusCode::BAD_REQUEST,
     }
-    answer
+
+    response
 }
 
-fn location(headers: &HeaderMap, uri: &Uri, port: u16) -> Option<HeaderValue> {
+fn redirect_location(headers: &HeaderMap, uri: &Uri, port: u16) -> Option<HeaderValue> {
     let host = without_port(headers.get(header::HOST)?.to_str().ok().filter(|host| !host.is_empty())?);
-    let port = if port == HTTPS { String::new() } else { format!(":{port}") };
+    let port = if port == HTTPS_PORT { String::new() } else { format!(":{port}") };
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
     HeaderValue::try_from(format!("https://{host}{port}{target}")).ok()
 }
@@ -63,19 +66,27 @@ mod tests {
     #[test]
     fn only_probes_are_served_without_tls() {
         for (key, expected) in [(probe::KEY, true), ("BKAAAAAAAAAAAAAAAAAA", false)] {
-            let signed = format!("AWS4-HMAC-SHA256 Credential={key}/20261201").parse().expect("a value");
-            assert_eq!(is_probe(&HeaderMap::from_iter([(header::AUTHORIZATION, signed)])), expected);
+            let authorization = format!("AWS4-HMAC-SHA256 Credential={key}/20261201").parse().expect("a value");
+            assert_eq!(is_probe(&HeaderMap::from_iter([(header::AUTHORIZATION, authorization)])), expected);
         }
     }
 
     #[test]
-    fn the_address_stays_and_only_the_port_changes() {
-        let to = |host: &'static str, port| {
+    fn redirect_keeps_host_and_target_and_changes_port() {
+        let redirect_url = |host: &'static str, port| {
             let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static(host))]);
-            location(&headers, &Uri::from_static("/b/k%20?versionId=1"), port)
+            redirect_location(&headers, &Uri::from_static("/b/k%20?versionId=1"), port)
         };
-        assert_eq!(to("photos.example:9000", 443).expect("a host"), "https://photos.example/b/k%20?versionId=1");
-        assert_eq!(to("photos.example", 9443).expect("a host"), "https://photos.example:9443/b/k%20?versionId=1");
-        assert_eq!(to("", 443), None);
+
+        assert_eq!(
+            redirect_url("photos.example:9000", 443).expect("a host"),
+            "https://photos.example/b/k%20?versionId=1"
+        );
+
+        assert_eq!(
+            redirect_url("photos.example", 9443).expect("a host"),
+            "https://photos.example:9443/b/k%20?versionId=1"
+        );
+        assert_eq!(redirect_url("", 443), None);
     }
 }

@@ -1,4 +1,5 @@
-//! Gives the fuzzer's inputs to the target that `FUZZ_TARGET` names. There is one program for all targets, because linking it takes most of the time.
+//! Passes the fuzzer's inputs to the target that `FUZZ_TARGET` selects. There is one program for all targets, because
+//! linking takes most of the build time.
 
 #![no_main]
 
@@ -6,7 +7,7 @@ use bulkhead_fuzzing::Target;
 use std::sync::LazyLock;
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
-    let all: [&[Target]; 16] = [
+    let targets: [&[Target]; 16] = [
         &bulkhead_archive::fuzz::TARGETS,
         &bulkhead_cell_chunks::fuzz::TARGETS,
         &bulkhead_cell_index::fuzz::TARGETS,
@@ -19,14 +20,16 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
         &bulkhead_oidc::fuzz::TARGETS,
         &bulkhead_pieces::fuzz::TARGETS,
         &bulkhead_policy::fuzz::TARGETS,
-        &bulkhead_replica::fuzz::TARGETS,
+        &bulkhead_raft_store::fuzz::TARGETS,
         &bulkhead_router::fuzz::TARGETS,
         &bulkhead_s3::fuzz::TARGETS,
         &bulkhead_service::http::fuzz::TARGETS,
     ];
-    let wanted = std::env::var("FUZZ_TARGET").expect("FUZZ_TARGET names a target, which is a directory of tests/fuzz/seeds");
-    let found = all.into_iter().flatten().find(|(name, _)| *name == wanted);
-    *found.unwrap_or_else(|| panic!("there is no target {wanted}"))
+
+    let requested_name =
+        std::env::var("FUZZ_TARGET").expect("FUZZ_TARGET must be set to the name of a directory in tests/fuzz/seeds");
+    let target = targets.into_iter().flatten().find(|(name, _)| *name == requested_name);
+    *target.unwrap_or_else(|| panic!("there is no target {requested_name}"))
 });
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| TARGET.1(input));

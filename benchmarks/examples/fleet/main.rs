@@ -1,7 +1,8 @@
-//! A year of a fleet: a million accounts of very different sizes arrive and grow, the real placement decides where each goes, and
-//! cells are stamped as headroom runs short. Prints figures and draws them. `make fleet` runs it.
+//! Simulates one year of a fleet. A million accounts of very different sizes arrive and grow, the real placement code
+//! chooses a cell for each, and new cells are stamped (created from a blueprint) when the fleet's free capacity runs
+//! low. Prints statistics and plots them. `make fleet` runs it.
 //!
-//! Everything follows from the seed but the time that decisions take.
+//! The seed determines all results except the time that the decisions take.
 
 mod simulate;
 
@@ -10,7 +11,7 @@ use bulkhead_loadtest::html::plot::{Plot, Series};
 use bulkhead_model::Blueprint;
 use bulkhead_service::Env;
 use clap::Parser;
-use simulate::{Fleet, Year};
+use simulate::{FleetParameters, YearStats};
 use std::path::{Path, PathBuf};
 
 /// Simulates a year of a fleet of `aws-small` cells.
@@ -19,13 +20,13 @@ struct Arguments {
     /// Accounts that arrive within the year, the same number each day.
     #[arg(long, default_value_t = 1_000_000)]
     accounts: u64,
-    /// What they hold on average once they have grown, bytes.
+    /// Mean final size of an account, in bytes.
     #[arg(long, default_value_t = 2_100_000_000)]
     mean_bytes: u64,
-    /// How unequal they are: the standard deviation of the logarithm of their sizes. At 2.5 the largest hundredth holds half of all.
+    /// Standard deviation of the logarithm of account sizes. At 2.5, the largest 1% of accounts hold half of all data.
     #[arg(long, default_value_t = 2.5)]
     sigma: f64,
-    /// Days after which an account has grown to two thirds.
+    /// Days after which an account has reached two thirds of its final size.
     #[arg(long, default_value_t = 90.0)]
     growth_days: f64,
     /// The blueprint of all cells.
@@ -33,7 +34,7 @@ struct Arguments {
     blueprint: PathBuf,
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Where the plots go; without it none are drawn.
+    /// Directory for the plots. If omitted, no plots are drawn.
     #[arg(long)]
     plots: Option<PathBuf>,
 }
@@ -43,7 +44,7 @@ fn main() -> anyhow::Result<()> {
     let text = std::fs::read_to_string(&arguments.blueprint)
         .with_context(|| format!("{} cannot be read", arguments.blueprint.display()))?;
     let blueprint = Blueprint::parse(&text)?;
-    let fleet = Fleet {
+    let parameters = FleetParameters {
         accounts: arguments.accounts,
         mean_bytes: arguments.mean_bytes as f64,
         sigma: arguments.sigma,
@@ -51,101 +52,124 @@ fn main() -> anyhow::Result<()> {
         seed: arguments.seed,
         capacity: blueprint.capacity,
     };
-    let year = simulate::run(&fleet, &Env::system())?;
-    report(&year);
+
+    let year_stats = simulate::run(&parameters, &Env::system())?;
+    report(&year_stats);
     if let Some(dir) = &arguments.plots {
-        draw(&year, dir)?;
+        draw_plots(&year_stats, dir)?;
     }
     Ok(())
 }
 
-fn report(year: &Year) {
-    let Some(last) = year.days.last() else { return };
+fn report(year_stats: &YearStats) {
+    let Some(last_day) = year_stats.days.last() else { return };
     let percent = |share: f64| format!("{:.1}%", share * 100.0);
-    println!("accounts placed                     {}", year.placed);
-    println!("refused for want of room            {}", year.refused);
-    println!("decisions per second                {:.0}", year.decisions_per_second);
-    println!("cells stamped                       {}", last.cells);
-    println!("cells an ideal packing needs        {}", last.ideal);
-    println!("cells closed at their soft limit    {}", last.closed);
+    println!("accounts placed                     {}", year_stats.placed_accounts);
+    println!("refused for want of room            {}", year_stats.rejected_accounts);
+    println!("decisions per second                {:.0}", year_stats.decisions_per_second);
+    println!("cells stamped                       {}", last_day.cells);
+    println!("cells an ideal packing needs        {}", last_day.ideal_cells);
+    println!("cells closed at their soft limit    {}", last_day.closed_cells);
+
     println!(
         "fill of closed cells, scarcest      p5 {}  median {}  p95 {}  fullest {}",
-        percent(last.fill.p5),
-        percent(last.fill.median),
-        percent(last.fill.p95),
-        percent(last.fill.max)
+        percent(last_day.closed_cell_usage.p5),
+        percent(last_day.closed_cell_usage.median),
+        percent(last_day.closed_cell_usage.p95),
+        percent(last_day.closed_cell_usage.max)
     );
+
     println!(
         "bytes of closed cells               p5 {}  median {}  p95 {}  fullest {}",
-        percent(last.bytes.p5),
-        percent(last.bytes.median),
-        percent(last.bytes.p95),
-        percent(last.bytes.max)
+        percent(last_day.closed_cell_byte_usage.p5),
+        percent(last_day.closed_cell_byte_usage.median),
+        percent(last_day.closed_cell_byte_usage.p95),
+        percent(last_day.closed_cell_byte_usage.max)
     );
+
     println!(
         "bytes once all have grown           p5 {}  median {}  p95 {}  fullest {}",
-        percent(year.grown.p5),
-        percent(year.grown.median),
-        percent(year.grown.p95),
-        percent(year.grown.max)
+        percent(year_stats.final_byte_usage.p5),
+        percent(year_stats.final_byte_usage.median),
+        percent(year_stats.final_byte_usage.p95),
+        percent(year_stats.final_byte_usage.max)
     );
-    println!("cells over 100% once all have grown {}", year.overfull);
+
+    println!("cells over 100% once all have grown {}", year_stats.overfull_cells);
     println!(
         "share of accounts, fullest cell     {:.3}% (an even share is {:.3}%)",
-        year.most_accounts * 100.0,
-        100.0 / last.cells as f64
+        year_stats.max_account_share * 100.0,
+        100.0 / last_day.cells as f64
     );
-    println!("share of bytes, fullest cell        {:.3}%", year.most_bytes * 100.0);
-    println!("share of a cell, largest account    {}", percent(year.largest_account));
+
+    println!("share of bytes, fullest cell        {:.3}%", year_stats.max_byte_share * 100.0);
+    println!("share of a cell, largest account    {}", percent(year_stats.largest_account_share));
 }
 
-fn draw(year: &Year, dir: &Path) -> anyhow::Result<()> {
+fn draw_plots(year_stats: &YearStats, dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir)?;
-    let daily = |name, class, value: fn(&simulate::Day) -> f64| {
-        line(name, class, year.days.iter().map(|day| (day.day as f64, value(day))).collect())
+    let daily_series = |name, css_class, value: fn(&simulate::DayStats) -> f64| {
+        line_series(name, css_class, year_stats.days.iter().map(|day| (day.day as f64, value(day))).collect())
     };
-    let cells = chart(
+    let cells_chart = chart(
         "Cells over the year",
         "day",
         vec![
-            daily("stamped", "a", |day| day.cells as f64),
-            daily("ideal packing", "b", |day| day.ideal as f64),
-            daily("closed at the soft limit", "c", |day| day.closed as f64),
+            daily_series("stamped", "a", |day| day.cells as f64),
+            daily_series("ideal packing", "b", |day| day.ideal_cells as f64),
+            daily_series("closed at the soft limit", "c", |day| day.closed_cells as f64),
         ],
     );
-    let fill = chart(
+
+    let usage_chart = chart(
         "Fill of all cells in their scarcest dimension, % of capacity",
         "day",
         vec![
-            daily("fullest", "d", |day| day.all.max * 100.0),
-            daily("95th", "b", |day| day.all.p95 * 100.0),
-            daily("median", "a", |day| day.all.median * 100.0),
-            daily("5th", "c", |day| day.all.p5 * 100.0),
+            daily_series("fullest", "d", |day| day.all_cell_usage.max * 100.0),
+            daily_series("95th", "b", |day| day.all_cell_usage.p95 * 100.0),
+            daily_series("median", "a", |day| day.all_cell_usage.median * 100.0),
+            daily_series("5th", "c", |day| day.all_cell_usage.p5 * 100.0),
         ],
     );
-    let sorted = |values: &[f64]| {
-        let of = values.len().max(1) as f64;
-        values.iter().enumerate().map(|(at, value)| (at as f64 * 100.0 / of, value * 100.0)).collect::<Vec<_>>()
+
+    let to_points = |values: &[f64]| {
+        let count = values.len().max(1) as f64;
+        values
+            .iter()
+            .enumerate()
+            .map(|(index, value)| (index as f64 * 100.0 / count, value * 100.0))
+            .collect::<Vec<_>>()
     };
-    let balance = chart(
+
+    let balance_chart = chart(
         "Bytes in each cell, % of capacity",
         "% of cells, emptiest first",
         vec![
-            line("after all accounts have grown", "b", sorted(&year.grown_sorted)),
-            line("at the end of the year", "a", sorted(&year.bytes_sorted)),
+            line_series("after all accounts have grown", "b", to_points(&year_stats.sorted_final_byte_usage)),
+            line_series("at the end of the year", "a", to_points(&year_stats.sorted_year_end_byte_usage)),
         ],
     );
-    for (name, chart) in [("cells", cells), ("fill", fill), ("balance", balance)] {
+
+    for (name, chart) in [("cells", cells_chart), ("fill", usage_chart), ("balance", balance_chart)] {
         let document = chart.document().with_context(|| format!("the plot of {name} has no points"))?;
         std::fs::write(dir.join(format!("fleet-{name}.svg")), document)?;
     }
     Ok(())
 }
 
-fn line(name: &'static str, class: &'static str, points: Vec<(f64, f64)>) -> Series<'static> {
-    Series { name, class, points, dots: false, gap: f64::INFINITY }
+fn line_series(name: &'static str, css_class: &'static str, points: Vec<(f64, f64)>) -> Series<'static> {
+    Series { name, class: css_class, points, dots: false, max_gap: f64::INFINITY }
 }
 
 fn chart(title: &'static str, x_unit: &'static str, series: Vec<Series<'static>>) -> Plot<'static> {
-    Plot { title, x_unit, height: 400.0, series, bands: Vec::new(), marks: Vec::new(), limit: None, logarithmic: false }
+    Plot {
+        title,
+        x_unit,
+        height: 400.0,
+        series,
+        bands: Vec::new(),
+        markers: Vec::new(),
+        limit: None,
+        logarithmic: false,
+    }
 }

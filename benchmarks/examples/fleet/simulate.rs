@@ -1,36 +1,39 @@
-//! The simulation: accounts arrive day by day, are placed as the control plane places them ([`bulkhead_control_plane::placement::rules::headroom`]),
-//! and grow.
+//! The simulation: accounts arrive day by day, are placed as the control plane places them
+//! ([`bulkhead_control_plane::placement::rules::headroom`]), and grow.
 //!
-//! An account of final size *s* holds *s*(1 − e^(−age/τ)). So what a whole cell has still to grow shrinks by the same share each day, and
-//! a day costs one step for each cell, however many accounts there are. Placement knows what cells hold, never what accounts will be.
+//! An account of final size *s* holds *s*(1 − e^(−age/τ)). The remaining growth of a whole cell therefore shrinks by
+//! the same fraction each day, so simulating a day costs one step per cell, regardless of the number of accounts.
+//! Placement sees the current usage of cells, but never the final size of an account.
 
 use bulkhead_control_plane::{
     directory::rules::load::{Load, SOFT_LIMITS},
     limits::SOFT_LIMIT_PERCENT,
     placement::rules::{
         Ring,
-        headroom::{self, CellHeadroom, Need},
+        headroom::{self, CellHeadroom, StampDecision},
     },
 };
-use bulkhead_model::{AccountId, CellId, api::control_plane::Figures, blueprint::Capacity};
+use bulkhead_model::{AccountId, CellId, api::control_plane::Stats, blueprint::Capacity};
 use bulkhead_service::{Env, env::Rng};
 use std::{collections::HashMap, f64::consts::TAU, time::Duration};
 
-/// Days of the year.
+/// The number of simulated days.
 const DAYS: u64 = 365;
-/// Headroom below which the next cell is stamped, in percent of a cell. The fleet is one region with one blueprint.
-const FLOOR_PERCENT: u64 = 400;
-/// Looks at the headroom in a day; a cell that is stamped is open at the next.
-const LOOKS: u64 = 24;
-/// Cells at the start: with fewer than candidates there would be nothing to choose.
-const CELLS_FIRST: usize = 4;
+/// A new cell is stamped (created from the blueprint) when the fleet's free capacity falls below this percentage of one
+/// cell. The simulated fleet has one region and one blueprint.
+const MIN_HEADROOM_PERCENT: u64 = 400;
+/// How often per day the headroom is checked. A newly stamped cell is open by the next check.
+const HEADROOM_CHECKS_PER_DAY: u64 = 24;
+/// The number of cells at the start. Placement chooses among several candidate cells for each account, so there must be
+/// at least that many.
+const INITIAL_CELLS: usize = 4;
 /// No account grows beyond this share of a cell.
 const ACCOUNT_SHARE_MAX: f64 = 0.1;
-/// What an account without a quota takes of a cell.
-const ACCOUNT: Figures = Figures { accounts: 1, bytes: 0, objects: 0, requests: 0 };
+/// The cell capacity that an account without a quota requires.
+const ACCOUNT_DEMAND: Stats = Stats { accounts: 1, bytes: 0, objects: 0, requests: 0 };
 
-/// What is simulated.
-pub struct Fleet {
+/// The parameters of the simulated fleet.
+pub struct FleetParameters {
     pub accounts: u64,
     pub mean_bytes: f64,
     pub sigma: f64,
@@ -39,67 +42,68 @@ pub struct Fleet {
     pub capacity: Capacity,
 }
 
-/// Some points of a distribution, as shares of a capacity.
+/// Percentiles of a distribution, as fractions of a capacity.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Spread {
+pub struct Percentiles {
     pub p5: f64,
     pub median: f64,
     pub p95: f64,
     pub max: f64,
 }
 
-/// How the fleet is at the end of a day.
-pub struct Day {
+/// The state of the fleet at the end of a day.
+pub struct DayStats {
     pub day: u64,
     pub cells: usize,
-    pub closed: usize,
-    /// Cells that would hold what is there, each filled exactly to its soft limit.
-    pub ideal: u64,
-    /// Of the scarcest dimension: of the cells that are closed, and of all.
-    pub fill: Spread,
-    pub all: Spread,
-    /// Of the cells that are closed.
-    pub bytes: Spread,
+    pub closed_cells: usize,
+    /// The number of cells that the current load would need if each were filled exactly to its soft limit.
+    pub ideal_cells: u64,
+    /// The usage of the cells that are closed to new accounts. Each cell is measured by the resource of which it has
+    /// the least free capacity.
+    pub closed_cell_usage: Percentiles,
+    pub all_cell_usage: Percentiles,
+    /// The fraction of the byte capacity that the closed cells use.
+    pub closed_cell_byte_usage: Percentiles,
 }
 
-/// The whole year.
-pub struct Year {
-    pub days: Vec<Day>,
-    pub placed: u64,
-    pub refused: u64,
+/// The results of the whole year.
+pub struct YearStats {
+    pub days: Vec<DayStats>,
+    pub placed_accounts: u64,
+    pub rejected_accounts: u64,
     pub decisions_per_second: f64,
-    /// Bytes of closed cells once all accounts have their final size.
-    pub grown: Spread,
-    pub grown_sorted: Vec<f64>,
-    pub bytes_sorted: Vec<f64>,
-    pub overfull: usize,
-    pub most_accounts: f64,
-    pub most_bytes: f64,
-    pub largest_account: f64,
+    /// The fraction of the byte capacity that the closed cells use once all accounts have reached their final size.
+    pub final_byte_usage: Percentiles,
+    pub sorted_final_byte_usage: Vec<f64>,
+    pub sorted_year_end_byte_usage: Vec<f64>,
+    pub overfull_cells: usize,
+    pub max_account_share: f64,
+    pub max_byte_share: f64,
+    pub largest_account_share: f64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Cell {
     accounts: u64,
     bytes: f64,
-    /// What its accounts will still grow by.
-    to_come: f64,
+    /// The number of bytes by which the cell's accounts will still grow.
+    future_bytes: f64,
 }
 
 struct State<'a> {
-    fleet: &'a Fleet,
+    parameters: &'a FleetParameters,
     cells: Vec<Cell>,
-    numbers: HashMap<CellId, usize>,
-    /// Of the cells that are open. Made anew when one opens or closes.
+    cell_indexes: HashMap<CellId, usize>,
+    /// The hash ring of the open cells. It is rebuilt when a cell opens or closes.
     ring: Option<Ring>,
 }
 
 impl State<'_> {
     fn load(&self, cell: &Cell) -> Load {
-        let Capacity { accounts, bytes, .. } = self.fleet.capacity;
-        let figures = |accounts, bytes| Figures { accounts, bytes, ..Figures::default() };
-        let used = figures(cell.accounts, cell.bytes as u64);
-        Load { used, capacity: figures(accounts, bytes), soft: SOFT_LIMITS }
+        let Capacity { accounts, bytes, .. } = self.parameters.capacity;
+        let resources = |accounts, bytes| Stats { accounts, bytes, ..Stats::default() };
+        let used = resources(cell.accounts, cell.bytes as u64);
+        Load { used, capacity: resources(accounts, bytes), soft_limits: SOFT_LIMITS }
     }
 
     fn is_open(&self, cell: &Cell) -> bool {
@@ -108,161 +112,183 @@ impl State<'_> {
 
     fn stamp(&mut self) -> anyhow::Result<()> {
         let id: CellId = format!("c{}", self.cells.len() + 1).parse()?;
-        self.numbers.insert(id, self.cells.len());
+        self.cell_indexes.insert(id, self.cells.len());
         self.cells.push(Cell::default());
         self.ring = None;
         Ok(())
     }
 
-    /// Stamps what is missing to the floor, and forgets the ring when a cell has closed.
-    fn look(&mut self) -> anyhow::Result<()> {
+    /// Stamps cells until the minimum headroom is reached, and rebuilds the ring if the set of open cells has changed.
+    fn check_headroom(&mut self) -> anyhow::Result<()> {
         let headroom = |cell| CellHeadroom::Open { percent: self.load(cell).scarcest().permille() / 10 };
         let mut cells: Vec<_> = self.cells.iter().map(headroom).collect();
-        while headroom::need(&cells, FLOOR_PERCENT, true) == Need::Stamp {
+        while headroom::stamp_decision(&cells, MIN_HEADROOM_PERCENT, true) == StampDecision::Stamp {
             self.stamp()?;
             cells.push(CellHeadroom::Open { percent: 100 });
         }
-        let mut eligible: Vec<_> =
-            self.numbers.iter().filter(|(_, at)| self.is_open(&self.cells[**at])).map(|(id, _)| id.clone()).collect();
-        eligible.sort();
-        if !self.ring.as_ref().is_some_and(|ring| ring.is_of(&eligible)) {
-            self.ring = Some(Ring::of(&eligible));
+
+        let mut open_cells: Vec<_> = self
+            .cell_indexes
+            .iter()
+            .filter(|(_, index)| self.is_open(&self.cells[**index]))
+            .map(|(id, _)| id.clone())
+            .collect();
+
+        open_cells.sort();
+        if !self.ring.as_ref().is_some_and(|ring| ring.is_built_from(&open_cells)) {
+            self.ring = Some(Ring::new(&open_cells));
         }
         Ok(())
     }
 
-    /// Where an account goes; `None` when none of its candidates has room.
+    /// Chooses a cell for an account. Returns `None` if none of its candidate cells has free capacity.
     fn place(&self, account: AccountId) -> Option<usize> {
         let candidates = self.ring.as_ref()?.candidates(account);
-        let numbers: Vec<usize> = candidates.iter().filter_map(|cell| self.numbers.get(cell).copied()).collect();
-        let loads: Vec<Load> = numbers.iter().map(|&at| self.load(&self.cells[at])).collect();
-        headroom::choose(&loads, ACCOUNT).map(|position| numbers[position])
+        let candidate_indexes: Vec<usize> =
+            candidates.iter().filter_map(|cell| self.cell_indexes.get(cell).copied()).collect();
+        let loads: Vec<Load> = candidate_indexes.iter().map(|&index| self.load(&self.cells[index])).collect();
+        headroom::choose(&loads, ACCOUNT_DEMAND).map(|position| candidate_indexes[position])
     }
 
-    fn ideal(&self) -> u64 {
-        let capacity = &self.fleet.capacity;
-        let soft = |capacity: u64| capacity as f64 * SOFT_LIMIT_PERCENT as f64 / 100.0;
+    fn ideal_cells(&self) -> u64 {
+        let capacity = &self.parameters.capacity;
+        let soft_limit = |capacity: u64| capacity as f64 * SOFT_LIMIT_PERCENT as f64 / 100.0;
         let bytes: f64 = self.cells.iter().map(|cell| cell.bytes).sum();
         let accounts: u64 = self.cells.iter().map(|cell| cell.accounts).sum();
-        (bytes / soft(capacity.bytes)).max(accounts as f64 / soft(capacity.accounts)).ceil() as u64
+        (bytes / soft_limit(capacity.bytes)).max(accounts as f64 / soft_limit(capacity.accounts)).ceil() as u64
     }
 
-    fn used(&self, cell: &Cell) -> f64 {
+    fn used_share(&self, cell: &Cell) -> f64 {
         let load = self.load(cell);
-        let scarcest = load.scarcest().dimension;
-        load.used.get(scarcest) as f64 / load.capacity.get(scarcest) as f64
+        let scarcest_dimension = load.scarcest().dimension;
+        load.used.get(scarcest_dimension) as f64 / load.capacity.get(scarcest_dimension) as f64
     }
 
-    fn day(&self, day: u64) -> Day {
-        let closed: Vec<&Cell> = self.cells.iter().filter(|cell| !self.is_open(cell)).collect();
-        let bytes = self.fleet.capacity.bytes as f64;
-        Day {
+    fn day_stats(&self, day: u64) -> DayStats {
+        let closed_cells: Vec<&Cell> = self.cells.iter().filter(|cell| !self.is_open(cell)).collect();
+        let capacity_bytes = self.parameters.capacity.bytes as f64;
+        DayStats {
             day,
             cells: self.cells.len(),
-            closed: closed.len(),
-            ideal: self.ideal(),
-            fill: spread(closed.iter().map(|cell| self.used(cell)).collect()),
-            all: spread(self.cells.iter().map(|cell| self.used(cell)).collect()),
-            bytes: spread(closed.iter().map(|cell| cell.bytes / bytes).collect()),
+            closed_cells: closed_cells.len(),
+            ideal_cells: self.ideal_cells(),
+            closed_cell_usage: percentiles(closed_cells.iter().map(|cell| self.used_share(cell)).collect()),
+            all_cell_usage: percentiles(self.cells.iter().map(|cell| self.used_share(cell)).collect()),
+            closed_cell_byte_usage: percentiles(closed_cells.iter().map(|cell| cell.bytes / capacity_bytes).collect()),
         }
     }
 }
 
-fn spread(mut values: Vec<f64>) -> Spread {
+fn percentiles(mut values: Vec<f64>) -> Percentiles {
     values.sort_by(f64::total_cmp);
-    let at = |part: f64| {
-        let position = (values.len().saturating_sub(1) as f64 * part).round() as usize;
+    let percentile = |fraction: f64| {
+        let position = (values.len().saturating_sub(1) as f64 * fraction).round() as usize;
         values.get(position).copied().unwrap_or_default()
     };
-    Spread { p5: at(0.05), median: at(0.5), p95: at(0.95), max: at(1.0) }
+    Percentiles { p5: percentile(0.05), median: percentile(0.5), p95: percentile(0.95), max: percentile(1.0) }
 }
 
-/// Runs the year.
+/// Simulates the year.
 ///
 /// # Errors
-/// When a name or an id is none, which would be a mistake here.
-pub fn run(fleet: &Fleet, env: &Env) -> anyhow::Result<Year> {
-    let mut state = State { fleet, cells: Vec::new(), numbers: HashMap::new(), ring: None };
-    for _ in 0..CELLS_FIRST {
+/// Fails if a generated name or id is invalid, which would be a bug in this file.
+pub fn run(parameters: &FleetParameters, env: &Env) -> anyhow::Result<YearStats> {
+    let mut state = State { parameters, cells: Vec::new(), cell_indexes: HashMap::new(), ring: None };
+    for _ in 0..INITIAL_CELLS {
         state.stamp()?;
     }
-    let chance = Chance(Rng::from_seed(fleet.seed));
-    let grows = 1.0 - (-1.0 / fleet.growth_days).exp();
+
+    let sampler = Sampler(Rng::from_seed(parameters.seed));
+    let daily_growth = 1.0 - (-1.0 / parameters.growth_days).exp();
     let mut days = Vec::new();
-    let mut placed = 0;
-    let mut refused = 0;
-    let mut deciding = Duration::ZERO;
-    let mut largest = 0.0_f64;
+    let mut placed_accounts = 0;
+    let mut rejected_accounts = 0;
+    let mut decision_time = Duration::ZERO;
+    let mut largest_account_bytes = 0.0_f64;
+
     for day in 0..DAYS {
-        for look in 0..LOOKS {
-            let slot = day * LOOKS + look;
-            let arriving = fleet.accounts * (slot + 1) / (DAYS * LOOKS) - fleet.accounts * slot / (DAYS * LOOKS);
-            let wanted: Vec<(AccountId, f64)> = (0..arriving)
-                .map(|_| anyhow::Ok((chance.account()?, chance.size(fleet))))
+        for check in 0..HEADROOM_CHECKS_PER_DAY {
+            let check_number = day * HEADROOM_CHECKS_PER_DAY + check;
+            let new_account_count = parameters.accounts * (check_number + 1) / (DAYS * HEADROOM_CHECKS_PER_DAY)
+                - parameters.accounts * check_number / (DAYS * HEADROOM_CHECKS_PER_DAY);
+            let new_accounts: Vec<(AccountId, f64)> = (0..new_account_count)
+                .map(|_| anyhow::Ok((sampler.account()?, sampler.size(parameters))))
                 .collect::<anyhow::Result<_>>()?;
-            let began = env.clock.now();
-            state.look()?;
-            for (account, size) in wanted {
-                let Some(at) = state.place(account) else {
-                    refused += 1;
+            let started_at = env.clock.now();
+            state.check_headroom()?;
+
+            for (account, size) in new_accounts {
+                let Some(index) = state.place(account) else {
+                    rejected_accounts += 1;
                     continue;
                 };
-                let size = size.min(ACCOUNT_SHARE_MAX * fleet.capacity.bytes as f64);
-                largest = largest.max(size);
-                let cell = &mut state.cells[at];
+
+                let size = size.min(ACCOUNT_SHARE_MAX * parameters.capacity.bytes as f64);
+                largest_account_bytes = largest_account_bytes.max(size);
+                let cell = &mut state.cells[index];
                 cell.accounts += 1;
-                cell.to_come += size;
-                placed += 1;
+                cell.future_bytes += size;
+                placed_accounts += 1;
             }
-            deciding += env.clock.now().saturating_duration_since(began);
+
+            decision_time += env.clock.now().saturating_duration_since(started_at);
         }
+
         for cell in &mut state.cells {
-            let more = cell.to_come * grows;
-            cell.bytes = cell.bytes + more;
-            cell.to_come = cell.to_come - more;
+            let growth = cell.future_bytes * daily_growth;
+            cell.bytes += growth;
+            cell.future_bytes -= growth;
         }
-        days.push(state.day(day + 1));
+
+        days.push(state.day_stats(day + 1));
     }
-    Ok(end(&state, days, (placed, refused, deciding), largest))
+
+    Ok(summarize(&state, days, (placed_accounts, rejected_accounts, decision_time), largest_account_bytes))
 }
 
-fn end(state: &State<'_>, days: Vec<Day>, (placed, refused, deciding): (u64, u64, Duration), largest: f64) -> Year {
-    let capacity = state.fleet.capacity.bytes as f64;
+fn summarize(
+    state: &State<'_>,
+    days: Vec<DayStats>,
+    (placed_accounts, rejected_accounts, decision_time): (u64, u64, Duration),
+    largest_account_bytes: f64,
+) -> YearStats {
+    let capacity = state.parameters.capacity.bytes as f64;
     let sorted = |value: &dyn Fn(&Cell) -> f64| {
         let mut values: Vec<f64> = state.cells.iter().map(value).collect();
         values.sort_by(f64::total_cmp);
         values
     };
-    let grown = |cell: &Cell| (cell.bytes + cell.to_come) / capacity;
-    let closed = state.cells.iter().filter(|cell| !state.is_open(cell));
+
+    let final_share = |cell: &Cell| (cell.bytes + cell.future_bytes) / capacity;
+    let closed_cells = state.cells.iter().filter(|cell| !state.is_open(cell));
     let bytes: f64 = state.cells.iter().map(|cell| cell.bytes).sum();
-    let most = |value: &dyn Fn(&Cell) -> f64| state.cells.iter().map(value).fold(0.0, f64::max);
-    Year {
+    let max_of = |value: &dyn Fn(&Cell) -> f64| state.cells.iter().map(value).fold(0.0, f64::max);
+    YearStats {
         days,
-        placed,
-        refused,
-        decisions_per_second: (placed + refused) as f64 / deciding.as_secs_f64(),
-        grown: spread(closed.map(grown).collect()),
-        overfull: state.cells.iter().filter(|cell| grown(cell) > 1.0).count(),
-        grown_sorted: sorted(&grown),
-        bytes_sorted: sorted(&|cell| cell.bytes / capacity),
-        most_accounts: most(&|cell| cell.accounts as f64) / placed.max(1) as f64,
-        most_bytes: most(&|cell| cell.bytes) / bytes.max(1.0),
-        largest_account: largest / capacity,
+        placed_accounts,
+        rejected_accounts,
+        decisions_per_second: (placed_accounts + rejected_accounts) as f64 / decision_time.as_secs_f64(),
+        final_byte_usage: percentiles(closed_cells.map(final_share).collect()),
+        overfull_cells: state.cells.iter().filter(|cell| final_share(cell) > 1.0).count(),
+        sorted_final_byte_usage: sorted(&final_share),
+        sorted_year_end_byte_usage: sorted(&|cell| cell.bytes / capacity),
+        max_account_share: max_of(&|cell| cell.accounts as f64) / placed_accounts.max(1) as f64,
+        max_byte_share: max_of(&|cell| cell.bytes) / bytes.max(1.0),
+        largest_account_share: largest_account_bytes / capacity,
     }
 }
 
-/// The environment's randomness for distributions.
-struct Chance(Rng);
+/// Samples random accounts and their sizes.
+struct Sampler(Rng);
 
-impl Chance {
-    /// Log-normal: the mean of that distribution is e^(µ + σ²/2).
-    fn size(&self, fleet: &Fleet) -> f64 {
-        let mu = fleet.mean_bytes.ln() - fleet.sigma * fleet.sigma / 2.0;
-        let even = || (self.0.u64() >> 11) as f64 / (1_u64 << 53) as f64;
-        // Box and Muller's way from two even numbers to a normal one; 1 - x is never 0.
-        let normal = (-2.0 * (1.0 - even()).ln()).sqrt() * (TAU * even()).cos();
-        (mu + fleet.sigma * normal).exp()
+impl Sampler {
+    /// Samples a final size from a log-normal distribution, whose mean is e^(µ + σ²/2).
+    fn size(&self, parameters: &FleetParameters) -> f64 {
+        let mu = parameters.mean_bytes.ln() - parameters.sigma * parameters.sigma / 2.0;
+        let uniform = || (self.0.u64() >> 11) as f64 / (1_u64 << 53) as f64;
+        // The Box-Muller transform turns two uniform numbers into a normally distributed one. 1 - x is never 0.
+        let normal = (-2.0 * (1.0 - uniform()).ln()).sqrt() * (TAU * uniform()).cos();
+        (mu + parameters.sigma * normal).exp()
     }
 
     fn account(&self) -> anyhow::Result<AccountId> {

@@ -1,4 +1,5 @@
-//! Stand-in cells: every node has a listener that answers the admin API and probes from memory.
+//! Mock ("stand-in") cells for the fleet benchmark. Every node has a listener that responds from memory to admin API
+//! calls and to probes, the control plane's synthetic S3 requests.
 
 use crate::{LOOPBACK, TOKEN, records};
 use anyhow::{Context as _, Result};
@@ -10,10 +11,10 @@ use bulkhead_model::{
     AccountId, Blueprint, CellId,
     api::{
         cell::{
-            ClaimSettled, HELD_ACCOUNTS_PER_ANSWER, HELD_BUCKETS_PER_ANSWER, HeldConfiguration, NodeSummary, PutKey,
-            SUMMARY_PATH,
+            ClaimSettled, HELD_ACCOUNTS_PER_RESPONSE, HELD_BUCKETS_PER_RESPONSE, HeldConfiguration, NodeSummary,
+            PutKey, SUMMARY_PATH,
         },
-        usage::AskUsage,
+        usage::UsageRequest,
     },
     headers,
     holdings::HoldingsSum,
@@ -37,122 +38,134 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// As in a real cell.
-const USED_ACCOUNTS_PER_ANSWER: usize = 100;
+/// The same page size as in a real cell.
+const USAGE_ACCOUNTS_PER_RESPONSE: usize = 100;
 
-pub struct StandIns {
+pub struct StandInFleet {
     pub env: Env,
     pub blueprint: String,
     pub blueprint_hash: String,
     pub cells: Vec<Cell>,
     /// The number of calls of each kind.
-    pub calls: Mutex<BTreeMap<String, u64>>,
+    pub call_counts: Mutex<BTreeMap<String, u64>>,
 }
 
 pub struct Cell {
     pub id: CellId,
-    /// In ascending order.
+    /// The cell's accounts, in ascending order.
     pub accounts: Vec<AccountId>,
-    holdings: HoldingsSum,
+    holdings_summary: HoldingsSum,
     nodes: OnceLock<Vec<NodeSummary>>,
     objects: Mutex<BTreeMap<String, Bytes>>,
-    /// The nodes accept connections, but never respond.
+    /// If set, the nodes accept connections but never respond.
     pub is_hung: AtomicBool,
-    pub observed: Mutex<Gaps>,
-    pub probed: Mutex<Gaps>,
+    pub summary_gaps: Mutex<GapTracker>,
+    pub probe_gaps: Mutex<GapTracker>,
 }
 
-/// The times between events.
+/// Tracks the longest time between events.
 #[derive(Default)]
-pub struct Gaps {
-    pub last: Option<Instant>,
+pub struct GapTracker {
+    pub last_event_at: Option<Instant>,
     longest: Duration,
 }
 
-impl Gaps {
-    fn note(&mut self, now: Instant) {
+impl GapTracker {
+    fn record(&mut self, now: Instant) {
         self.longest = self.take_longest(now);
-        self.last = Some(now);
+        self.last_event_at = Some(now);
     }
 
-    /// Includes the gap that is still open.
+    /// Returns and resets the longest gap, including the time since the last event.
     pub fn take_longest(&mut self, now: Instant) -> Duration {
-        std::mem::take(&mut self.longest).max(self.last.map_or(Duration::MAX, |last| now - last))
+        std::mem::take(&mut self.longest).max(self.last_event_at.map_or(Duration::MAX, |last| now - last))
     }
 }
 
-impl StandIns {
-    pub fn new(env: Env, cells: usize, accounts: usize) -> Result<Arc<Self>> {
-        anyhow::ensure!(cells >= 2 && accounts >= 1, "the benchmark needs at least two cells with one account each");
-        // Half full, so that the cells stay open.
-        let capacity = format!("accounts = {}", 2 * accounts);
+impl StandInFleet {
+    pub fn new(env: Env, cell_count: usize, accounts_per_cell: usize) -> Result<Arc<Self>> {
+        anyhow::ensure!(
+            cell_count >= 2 && accounts_per_cell >= 1,
+            "the benchmark needs at least two cells with one account each"
+        );
+
+        // Give each cell twice the account capacity that it uses, so that it stays open to new accounts.
+        let capacity = format!("accounts = {}", 2 * accounts_per_cell);
         let blueprint = include_str!("../../../blueprints/dev.toml").replace("accounts = 1000", &capacity);
-        let step = (AccountId::END - AccountId::FIRST) / (cells * accounts + 2) as u64;
-        let cell = |number: usize| {
-            let ids = (0..accounts).map(|n| AccountId::new(AccountId::FIRST + (n * cells + number) as u64 * step));
+        let id_spacing = (AccountId::END - AccountId::FIRST) / (cell_count * accounts_per_cell + 2) as u64;
+        let build_cell = |number: usize| {
+            let ids = (0..accounts_per_cell)
+                .map(|n| AccountId::new(AccountId::FIRST + (n * cell_count + number) as u64 * id_spacing));
             let accounts = ids.collect::<Result<Vec<_>, _>>()?;
-            let (nodes, objects, is_hung, observed, probed) = Default::default();
+            let (nodes, objects, is_hung, summary_gaps, probe_gaps) = Default::default();
             let id = format!("c{number}").parse()?;
-            let holdings = records::holdings(&accounts);
-            Ok(Cell { id, accounts, holdings, nodes, objects, is_hung, observed, probed })
+            let holdings_summary = records::holdings_summary(&accounts);
+            Ok(Cell { id, accounts, holdings_summary, nodes, objects, is_hung, summary_gaps, probe_gaps })
         };
-        let cells = (1..=cells).map(cell).collect::<Result<_>>()?;
+
+        let cells = (1..=cell_count).map(build_cell).collect::<Result<_>>()?;
         let blueprint_hash = Blueprint::parse(&blueprint)?.hash();
-        Ok(Arc::new(Self { env, blueprint, blueprint_hash, cells, calls: Mutex::default() }))
+        Ok(Arc::new(Self { env, blueprint, blueprint_hash, cells, call_counts: Mutex::default() }))
     }
 
-    pub fn count(&self, call: &str) {
-        *self.calls.lock().entry(call.into()).or_default() += 1;
+    pub fn count_call(&self, call: &str) {
+        *self.call_counts.lock().entry(call.into()).or_default() += 1;
     }
 
     /// Starts three nodes for each cell. Returns them as `--node` arguments.
     pub async fn serve_cells(self: &Arc<Self>) -> Result<Vec<String>> {
         let mut arguments = Vec::new();
-        for (position, cell) in self.cells.iter().enumerate() {
+        for (cell_index, cell) in self.cells.iter().enumerate() {
             let mut addresses = Vec::new();
             for node in 0..3 {
-                addresses.push(self.listen(Some((position, node))).await?);
+                addresses.push(self.listen(Some((cell_index, node))).await?);
             }
             arguments.extend(addresses.iter().map(|address| format!("--node={}={address}", cell.id)));
             cell.nodes.get_or_init(|| records::nodes(self, cell, &addresses));
         }
+
         Ok(arguments)
     }
 
     /// Listens as a node of a cell, or as a router if `node` is `None`.
     pub async fn listen(self: &Arc<Self>, node: Option<(usize, usize)>) -> Result<SocketAddr> {
-        let this = Arc::clone(self);
-        let handler = tower::service_fn(move |request| Arc::clone(&this).respond(node, request));
+        let fleet = Arc::clone(self);
+        let handler = tower::service_fn(move |request| Arc::clone(&fleet).respond(node, request));
         Ok(serve(&self.env, (LOOPBACK, 0).into(), Options::new("stand-in"), handler).await?.address)
     }
 
     async fn respond(self: Arc<Self>, node: Option<(usize, usize)>, request: Request<RequestBody>) -> Result<Response> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let probed =
+        let probe_target =
             head.uri.path().strip_prefix("/sthree-probe-c").map(|rest| rest.split_once('/').unwrap_or((rest, "")));
-        let position = node.map(|(cell, _)| cell).or_else(|| probed?.0.parse::<usize>().ok()?.checked_sub(1));
-        let cell = position.and_then(|position| self.cells.get(position)).context("no such cell")?;
+        let cell_index = node.map(|(cell, _)| cell).or_else(|| probe_target?.0.parse::<usize>().ok()?.checked_sub(1));
+        let cell = cell_index.and_then(|cell_index| self.cells.get(cell_index)).context("no such cell")?;
         if cell.is_hung.load(Relaxed) {
             self.env.tasks.stopping().cancelled().await;
         }
-        let Some((_, key)) = probed else { return self.admin(cell, node.context("not a node")?.1, &head, &body) };
+
+        let Some((_, key)) = probe_target else {
+            return self.handle_admin(cell, node.context("not a node")?.1, &head, &body);
+        };
         let is_routed = node.is_none() || head.headers.contains_key(headers::REQUEST_ID);
-        self.count(match (node, is_routed) {
+        self.count_call(match (node, is_routed) {
             (None, _) => "probe requests through stand-in routers",
             (Some(_), true) => "probe requests through the real router",
             (Some(_), false) => "probe requests through cell endpoints",
         });
+
         let mut objects = cell.objects.lock();
         Ok(match head.method {
             Method::PUT => {
                 objects.insert(key.into(), body.to_vec().into());
                 StatusCode::OK.into_response()
             }
-            // The control plane sends this request only if the other three have succeeded.
+            // Count the probe as successful here. The control plane sends its DELETE only after the probe's other three
+            // requests have succeeded.
             Method::DELETE => {
                 if objects.remove(key).is_some() && is_routed {
-                    cell.probed.lock().note(self.env.clock.now());
+                    cell.probe_gaps.lock().record(self.env.clock.now());
                 }
                 StatusCode::NO_CONTENT.into_response()
             }
@@ -163,16 +176,20 @@ impl StandIns {
         })
     }
 
-    fn admin(&self, cell: &Cell, node: usize, head: &Parts, body: &[u8]) -> Result<Response> {
+    fn handle_admin(&self, cell: &Cell, node: usize, head: &Parts, body: &[u8]) -> Result<Response> {
         let path = head.uri.path();
         let nodes = cell.nodes.get().context("the cell is starting")?;
-        self.count(path);
-        // Bucket names end with the id of their account.
+        self.count_call(path);
+
+        // The `after` parameter is an account id, or a bucket name that ends with one. In both cases, take the account
+        // id from the end of the query.
         let after: Option<AccountId> = head.uri.query().and_then(|query| query.rsplit(['=', '-']).next()?.parse().ok());
-        let rest = cell.accounts[cell.accounts.partition_point(|account| Some(*account) <= after)..].iter().copied();
+        let remaining_accounts =
+            cell.accounts[cell.accounts.partition_point(|account| Some(*account) <= after)..].iter().copied();
         if path == SUMMARY_PATH {
-            cell.observed.lock().note(self.env.clock.now());
+            cell.summary_gaps.lock().record(self.env.clock.now());
         }
+
         let now = self.env.clock.wall();
         Ok(match path.trim_start_matches("/admin/v1/") {
             "summary" => Json(records::summary(nodes, now)).into_response(),
@@ -184,20 +201,24 @@ impl StandIns {
             "probe" => Json(PutKey { secret_access_key: TOKEN.into() }).into_response(),
             "fleet" | "fleet/notes" => StatusCode::NO_CONTENT.into_response(),
             "claims/settle" => Json(ClaimSettled::Exists).into_response(),
-            "holdings" => Json(&cell.holdings).into_response(),
-            "holdings/accounts" => list(rest.take(HELD_ACCOUNTS_PER_ANSWER).map(records::account)),
-            "holdings/buckets" => list(rest.take(HELD_BUCKETS_PER_ANSWER).map(records::bucket)),
+            "holdings" => Json(&cell.holdings_summary).into_response(),
+            "holdings/accounts" => json_list(remaining_accounts.take(HELD_ACCOUNTS_PER_RESPONSE).map(records::account)),
+            "holdings/buckets" => json_list(remaining_accounts.take(HELD_BUCKETS_PER_RESPONSE).map(records::bucket)),
             "holdings/configuration" => Json(HeldConfiguration::default()).into_response(),
             "holdings/copies" | "holdings/tombstones" | "holdings/largest" | "lost-chunks" => "[]".into_response(),
             "usage" => {
-                let AskUsage { bounds } = serde_json::from_slice(body)?;
-                list(rest.take(USED_ACCOUNTS_PER_ANSWER).map(|account| records::usage(account, &bounds)))
+                let UsageRequest { bounds } = serde_json::from_slice(body)?;
+                json_list(
+                    remaining_accounts
+                        .take(USAGE_ACCOUNTS_PER_RESPONSE)
+                        .map(|account| records::usage(account, &bounds)),
+                )
             }
             _ => StatusCode::NOT_FOUND.into_response(),
         })
     }
 }
 
-fn list(items: impl Iterator<Item: serde::Serialize>) -> Response {
+fn json_list(items: impl Iterator<Item: serde::Serialize>) -> Response {
     Json(Vec::from_iter(items)).into_response()
 }

@@ -1,5 +1,5 @@
-//! Measures a real control plane and one real router against stand-in cells and routers. `make bench-fleet` runs it, and
-//! docs/internals/fleet-scale.md describes the method.
+//! Measures a real control plane and one real router against mock ("stand-in") cells and routers. `make bench-fleet`
+//! runs it, and docs/internals/fleet-scale.md describes the method.
 
 mod callers;
 mod cells;
@@ -9,14 +9,14 @@ mod records;
 use anyhow::{Result, ensure};
 use bulkhead_api::{
     Fleet, Recovery, Status,
-    health::{Health, Kind},
+    health::{Health, ProblemKind},
 };
 use bulkhead_model::api::{
     cell::SUMMARY_PATH,
-    control_plane::{ClaimBucket, Claimed},
+    control_plane::{ClaimBucket, ClaimResponse},
 };
 use bulkhead_service::{Env, client::full};
-use cells::StandIns;
+use cells::StandInFleet;
 use clap::Parser;
 use http::Method;
 use processes::Processes;
@@ -28,7 +28,7 @@ use std::{
 use tokio::{sync::watch, time::sleep};
 
 const TOKEN: &str = "the-token-of-cells-and-routers-in-a-benchmark";
-/// An address of its own keeps thousands of listeners out of the way of other programs.
+/// A separate loopback address keeps thousands of listeners from using up the ports of other programs.
 const LOOPBACK: [u8; 4] = [127, 77, 0, 1];
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Each latency is the worst of this many samples.
@@ -57,160 +57,201 @@ async fn main() -> Result<()> {
     for &cells in &arguments.cells {
         println!("\n{cells} cells, {} accounts, {} routers", cells * arguments.accounts, arguments.routers);
         let env = Env::system();
-        let fleet = StandIns::new(env.clone(), cells, arguments.accounts)?;
-        let nodes = fleet.serve_cells().await?;
-        let mut bench =
-            Bench { real: Processes::prepare(&arguments.bin, &fleet, &nodes).await?, fleet, versions: Vec::new() };
-        bench.run(&arguments).await.inspect_err(|_| eprintln!("The logs are in {}", bench.real.keep().display()))?;
-        bench.real.stop().await?;
+        let fleet = StandInFleet::new(env.clone(), cells, arguments.accounts)?;
+        let node_arguments = fleet.serve_cells().await?;
+        let mut bench = Bench {
+            processes: Processes::prepare(&arguments.bin, &fleet, &node_arguments).await?,
+            fleet,
+            router_versions: Vec::new(),
+        };
+
+        bench
+            .run(&arguments)
+            .await
+            .inspect_err(|_| eprintln!("The logs are in {}", bench.processes.keep_dir().display()))?;
+
+        bench.processes.stop().await?;
         env.tasks.shutdown(TIMEOUT).await;
     }
+
     Ok(())
 }
 
 struct Bench {
-    fleet: Arc<StandIns>,
-    real: Processes,
-    versions: Vec<watch::Receiver<u64>>,
+    fleet: Arc<StandInFleet>,
+    processes: Processes,
+    router_versions: Vec<watch::Receiver<u64>>,
 }
 
 impl Bench {
     async fn run(&mut self, arguments: &Arguments) -> Result<()> {
         let accounts = self.fleet.cells.len() * arguments.accounts;
-        self.real.start("control-plane")?;
-        let restored = self.wait(60 * TIMEOUT, async || {
-            let recovery: Recovery = self.real.get("/v1/recovery").await?;
-            ensure!(recovery.whole && recovery.conflicts.is_empty(), "{recovery:?}");
+        self.processes.start("control-plane")?;
+        let restore_time = self.retry_until_ok(60 * TIMEOUT, async || {
+            let recovery: Recovery = self.processes.get("/v1/recovery").await?;
+            ensure!(recovery.is_complete && recovery.conflicts.is_empty(), "{recovery:?}");
             Ok(())
         });
-        show("restore --from-cells", restored.await?);
-        let status: Status = self.real.get("/v1/status").await?;
-        ensure!(status.accounts == Some(accounts as u64), "{:?} accounts were restored", status.accounts);
-        println!("  {:<44}{} MiB", "peak memory of the restore", self.real.memory_mib("VmHWM:")?);
-        self.real.start("router")?;
-        self.wait(10 * TIMEOUT, async || self.real.router_version(&self.fleet).await.map(drop)).await?;
-        self.versions = callers::start(&self.fleet, &self.real, arguments.routers - 1).await?;
-        self.wait(4 * TIMEOUT, async || self.check_health().await).await?;
 
-        // A failed check is reported at the end, so that the other figures can help to explain it.
-        let idle = self.measure_idle(Duration::from_secs(arguments.seconds)).await.and(self.check_health().await);
+        print_duration("restore --from-cells", restore_time.await?);
+        let status: Status = self.processes.get("/v1/status").await?;
+        ensure!(status.accounts == Some(accounts as u64), "{:?} accounts were restored", status.accounts);
+        println!("  {:<44}{} MiB", "peak memory of the restore", self.processes.memory_mib("VmHWM:")?);
+        self.processes.start("router")?;
+        self.retry_until_ok(10 * TIMEOUT, async || self.processes.router_version(&self.fleet).await.map(drop)).await?;
+        self.router_versions = callers::start(&self.fleet, &self.processes, arguments.routers - 1).await?;
+        self.retry_until_ok(4 * TIMEOUT, async || self.check_health().await).await?;
+
+        // A failed check is reported at the end, so that the other measurements can help to explain it.
+        let idle_result =
+            self.measure_idle(Duration::from_secs(arguments.seconds)).await.and(self.check_health().await);
         self.measure_latencies("healthy").await?;
         if accounts <= 100_000 {
-            let began = self.fleet.env.clock.now();
-            let rows = self.real.command(&["usage", "--csv"]).await?.lines().count();
-            show("usage", self.fleet.env.clock.now() - began);
-            ensure!(rows == accounts + 1, "usage printed {rows} lines");
+            let started_at = self.fleet.env.clock.now();
+            let line_count = self.processes.run_cli(&["usage", "--csv"]).await?.lines().count();
+            print_duration("usage", self.fleet.env.clock.now() - started_at);
+            ensure!(line_count == accounts + 1, "usage printed {line_count} lines");
         }
 
         println!(" with one hung cell");
         self.fleet.cells[0].is_hung.store(true, Relaxed);
-        let noticed = self.wait(TIMEOUT, async || {
-            let health: Health = self.real.get("/v1/health").await?;
-            let down: Vec<_> = health.problems.iter().filter(|one| one.kind == Kind::CellDown).collect();
-            ensure!(matches!(down[..], [one] if one.subject == "cell c1"), "{} cells are down", down.len());
+        let detection_time = self.retry_until_ok(TIMEOUT, async || {
+            let health: Health = self.processes.get("/v1/health").await?;
+            let down_cells: Vec<_> =
+                health.problems.iter().filter(|problem| problem.kind == ProblemKind::CellDown).collect();
+            ensure!(
+                matches!(down_cells[..], [problem] if problem.subject == "cell c1"),
+                "{} cells are down",
+                down_cells.len()
+            );
+
             Ok(())
         });
-        show("until health reports the cell", noticed.await?);
-        let hung = self.measure_idle(Duration::from_secs(arguments.seconds.min(15))).await;
-        idle.and(hung).and(self.measure_latencies("hung").await)
+
+        print_duration("until health reports the cell", detection_time.await?);
+        let hung_result = self.measure_idle(Duration::from_secs(arguments.seconds.min(15))).await;
+        idle_result.and(hung_result).and(self.measure_latencies("hung").await)
     }
 
-    /// Repeats a check until it succeeds. Returns how long that took.
-    async fn wait(&self, most: Duration, check: impl AsyncFn() -> Result<()>) -> Result<Duration> {
+    /// Retries a check until it succeeds. Returns the elapsed time.
+    async fn retry_until_ok(&self, timeout: Duration, check: impl AsyncFn() -> Result<()>) -> Result<Duration> {
         let clock = &self.fleet.env.clock;
-        let began = self.fleet.env.clock.now();
+        let started_at = self.fleet.env.clock.now();
         loop {
             let result = check().await;
-            let took = clock.now() - began;
-            if result.is_ok() || took > most {
-                return result.map(|()| took);
+            let elapsed = clock.now() - started_at;
+            if result.is_ok() || elapsed > timeout {
+                return result.map(|()| elapsed);
             }
-            sleep((took / 10).min(Duration::from_millis(250))).await;
+            sleep((elapsed / 10).min(Duration::from_millis(250))).await;
         }
     }
 
     async fn check_health(&self) -> Result<()> {
-        let Health { problems, .. } = self.real.get("/v1/health").await?;
+        let Health { problems, .. } = self.processes.get("/v1/health").await?;
         ensure!(problems.is_empty(), "{} problems, including {:?}", problems.len(), problems[0]);
-        ensure!(self.fleet.cells.iter().all(|cell| cell.probed.lock().last.is_some()), "some cells were never probed");
+        ensure!(
+            self.fleet.cells.iter().all(|cell| cell.probe_gaps.lock().last_event_at.is_some()),
+            "some cells were never probed"
+        );
         Ok(())
     }
 
-    /// Fails if the leader has neglected a cell, because its CPU time would then be too low.
-    async fn measure_idle(&self, time: Duration) -> Result<()> {
+    /// Measures the CPU time and memory of the idle control plane. Fails if it did not poll and probe every cell on
+    /// schedule, because skipped work would make the CPU time look too low.
+    async fn measure_idle(&self, duration: Duration) -> Result<()> {
         let clock = &self.fleet.env.clock;
         let cells = &self.fleet.cells[1..];
-        let longest_gaps = || {
-            let observed = cells.iter().map(|cell| cell.observed.lock().take_longest(clock.now())).max();
-            let probed = cells.iter().map(|cell| cell.probed.lock().take_longest(clock.now())).max();
-            (observed.unwrap_or_default(), probed.unwrap_or_default())
+        let take_longest_gaps = || {
+            let summary_gap = cells.iter().map(|cell| cell.summary_gaps.lock().take_longest(clock.now())).max();
+            let probe_gap = cells.iter().map(|cell| cell.probe_gaps.lock().take_longest(clock.now())).max();
+            (summary_gap.unwrap_or_default(), probe_gap.unwrap_or_default())
         };
-        longest_gaps();
-        self.fleet.calls.lock().clear();
-        let before = self.real.cpu_time()?;
-        sleep(time).await;
-        println!("  {:<44}{:.3} cores", "idle leader", (self.real.cpu_time()? - before).div_duration_f64(time));
-        println!("  {:<44}{} MiB", "resident memory", self.real.memory_mib("VmRSS:")?);
-        let (observed, probed) = longest_gaps();
-        let calls = self.fleet.calls.lock().clone();
-        show("longest gap between summaries of a cell", observed);
-        show("longest gap between probes of a cell", probed);
+
+        take_longest_gaps();
+        self.fleet.call_counts.lock().clear();
+        let cpu_before = self.processes.cpu_time()?;
+        sleep(duration).await;
+        println!(
+            "  {:<44}{:.3} cores",
+            "idle leader",
+            (self.processes.cpu_time()? - cpu_before).div_duration_f64(duration)
+        );
+
+        println!("  {:<44}{} MiB", "resident memory", self.processes.memory_mib("VmRSS:")?);
+        let (summary_gap, probe_gap) = take_longest_gaps();
+        let calls = self.fleet.call_counts.lock().clone();
+        print_duration("longest gap between summaries of a cell", summary_gap);
+        print_duration("longest gap between probes of a cell", probe_gap);
         for (call, count) in &calls {
-            println!("    {call:<42}{:.1}/s", *count as f64 / time.as_secs_f64());
+            println!("    {call:<42}{:.1}/s", *count as f64 / duration.as_secs_f64());
         }
-        ensure!(calls.contains_key(SUMMARY_PATH) && observed.as_secs() < 4, "not all cells were observed in time");
-        ensure!(probed.as_secs() < 10, "not all cells were probed in time");
+
+        ensure!(calls.contains_key(SUMMARY_PATH) && summary_gap.as_secs() < 4, "not all cells were observed in time");
+        ensure!(probe_gap.as_secs() < 10, "not all cells were probed in time");
         ensure!(!calls.keys().any(|call| call.starts_with("failed")), "some calls to the control plane failed");
         Ok(())
     }
 
     async fn measure_latencies(&self, phase: &str) -> Result<()> {
-        let Self { fleet, real, versions } = self;
-        self.worst("health", async |_| {
-            serde_json::from_str::<Health>(&real.command(&["health", "--json"]).await?)?;
+        let Self { fleet, processes, router_versions } = self;
+        self.measure_worst_latency("health", async |_| {
+            serde_json::from_str::<Health>(&processes.run_cli(&["health", "--json"]).await?)?;
             Ok(())
         })
         .await?;
-        self.worst("fleet", async |_| {
-            let Fleet { cells, .. } = serde_json::from_str(&real.command(&["fleet", "--json"]).await?)?;
-            let running = fleet.cells.iter().filter(|cell| !cell.is_hung.load(Relaxed)).count();
-            ensure!(cells.iter().filter(|cell| cell.ready == 3).count() == running, "some cells are not ready");
+
+        self.measure_worst_latency("fleet", async |_| {
+            let Fleet { cells, .. } = serde_json::from_str(&processes.run_cli(&["fleet", "--json"]).await?)?;
+            let running_cells = fleet.cells.iter().filter(|cell| !cell.is_hung.load(Relaxed)).count();
+            ensure!(cells.iter().filter(|cell| cell.ready == 3).count() == running_cells, "some cells are not ready");
             Ok(())
         })
         .await?;
-        self.worst("/metrics", async |_| {
-            let request = real.admin.request(Method::GET, real.api, "/metrics", full(""))?;
-            ensure!(real.admin.call(request, TIMEOUT, usize::MAX).await?.status().is_success());
+
+        self.measure_worst_latency("/metrics", async |_| {
+            let request = processes.admin_client.request(Method::GET, processes.api_address, "/metrics", full(""))?;
+            ensure!(processes.admin_client.call(request, TIMEOUT, usize::MAX).await?.status().is_success());
             Ok(())
         })
         .await?;
-        self.worst("routing change at all routers", async |sample| {
-            let before = real.router_version(fleet).await?;
+
+        self.measure_worst_latency("routing change at all routers", async |sample| {
+            let version_before = processes.router_version(fleet).await?;
             let claim = ClaimBucket { bucket: format!("{phase}-{sample}"), account: fleet.cells[1].accounts[0] };
-            let _: Claimed = real.admin.json(Method::POST, real.api, "/v1/buckets", Some(&claim), TIMEOUT).await?;
-            let arrived = self.wait(TIMEOUT, async || {
-                ensure!(real.router_version(fleet).await? > before, "the router did not get the change");
-                ensure!(versions.iter().all(|one| *one.borrow() > before), "a stand-in router did not get the change");
+            let _: ClaimResponse = processes
+                .admin_client
+                .json(Method::POST, processes.api_address, "/v1/buckets", Some(&claim), TIMEOUT)
+                .await?;
+
+            let propagation = self.retry_until_ok(TIMEOUT, async || {
+                ensure!(processes.router_version(fleet).await? > version_before, "the router did not get the change");
+                ensure!(
+                    router_versions.iter().all(|version| *version.borrow() > version_before),
+                    "a stand-in router did not get the change"
+                );
                 Ok(())
             });
-            arrived.await.map(drop)
+
+            propagation.await.map(drop)
         })
         .await
     }
 
-    async fn worst(&self, name: &str, run: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
+    async fn measure_worst_latency(&self, name: &str, run: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
         let clock = &self.fleet.env.clock;
-        let mut worst = Duration::ZERO;
+        let mut worst_latency = Duration::ZERO;
         for sample in 0..SAMPLES {
-            let began = clock.now();
+            let started_at = clock.now();
             run(sample).await?;
-            worst = worst.max(clock.now() - began);
+            worst_latency = worst_latency.max(clock.now() - started_at);
         }
-        show(name, worst);
+
+        print_duration(name, worst_latency);
         Ok(())
     }
 }
 
-fn show(name: &str, time: Duration) {
-    println!("  {name:<44}{:.3} s", time.as_secs_f64());
+fn print_duration(name: &str, duration: Duration) {
+    println!("  {name:<44}{:.3} s", duration.as_secs_f64());
 }

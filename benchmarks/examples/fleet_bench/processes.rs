@@ -1,6 +1,6 @@
-//! The real programs: the control plane, one router and the CLI.
+//! Configures and runs the real programs of the fleet benchmark: the control plane, one router and the CLI.
 
-use crate::{LOOPBACK, TIMEOUT, TOKEN, cells::StandIns, records};
+use crate::{LOOPBACK, TIMEOUT, TOKEN, cells::StandInFleet, records};
 use anyhow::{Context as _, Result, ensure};
 use bulkhead_model::api::endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup};
 use bulkhead_service::{auth::Token, client::Client};
@@ -18,58 +18,65 @@ use tokio::process::{Child, Command};
 const ADMIN_TOKEN: &str = "the-token-of-the-operator-in-a-benchmark";
 
 pub struct Processes {
-    bin: PathBuf,
-    /// The control plane comes first.
+    bin_dir: PathBuf,
+    /// The running processes. The first is the control plane.
     children: Vec<Child>,
     pub dir: TempDir,
-    pub api: SocketAddr,
-    router: SocketAddr,
-    pub admin: Client,
-    machine: Client,
+    pub api_address: SocketAddr,
+    router_address: SocketAddr,
+    pub admin_client: Client,
+    machine_client: Client,
 }
 
 impl Processes {
-    /// Configures a control plane that recovers its directory from the stand-ins. `nodes` are the `--node` arguments.
-    pub async fn prepare(bin: &Path, fleet: &StandIns, nodes: &[String]) -> Result<Self> {
+    /// Writes the configuration files, and starts a recovery of the control plane's database from the mock cells.
+    /// `node_arguments` are the `--node` arguments that list their nodes.
+    pub async fn prepare(bin_dir: &Path, fleet: &StandInFleet, node_arguments: &[String]) -> Result<Self> {
         let dir = tempfile::tempdir()?;
-        let free = [(); 4].map(|()| TcpListener::bind(SocketAddr::from((LOOPBACK, 0))));
-        let [api, peer, s3, router] = free.map(|listener| listener?.local_addr());
-        let api = api?;
-        let peer = peer?;
-        let s3 = s3?;
-        let router = router?;
-        let home = dir.path().display();
-        // This provisioner leaves running nodes alone. Terraform itself is never started.
-        let control_plane = format!(
+        let port_reservations = [(); 4].map(|()| TcpListener::bind(SocketAddr::from((LOOPBACK, 0))));
+        let [api_address, peer_address, s3_address, router_address] =
+            port_reservations.map(|listener| listener?.local_addr());
+        let api_address = api_address?;
+        let peer_address = peer_address?;
+        let s3_address = s3_address?;
+        let router_address = router_address?;
+        let base_dir = dir.path().display();
+
+        // The Terraform provisioner is configured because it does not try to start or stop the mock nodes. Terraform
+        // itself is never run.
+        let control_plane_config = format!(
             "node = 1
-            data = '{home}/control-plane'
-            api = '{api}'
-            peer = '{peer}'
-            token_file = '{home}/admin.token'
-            machine_token_file = '{home}/machine.token'
-            blueprints = '{home}/blueprints'
-            certification.key_file = '{home}/certification.key'
+            data = '{base_dir}/control-plane'
+            api = '{api_address}'
+            peer = '{peer_address}'
+            token_file = '{base_dir}/admin.token'
+            machine_token_file = '{base_dir}/machine.token'
+            blueprints = '{base_dir}/blueprints'
+            certification.key_file = '{base_dir}/certification.key'
             [provision.terraform]
-            dir = '{home}/cells'
+            dir = '{base_dir}/cells'
             region = 'us-east-1'
             admin_token = ['echo', '{TOKEN}']
-            binaries = '{home}/none'
-            modules = '{home}/none'
-            program = '{home}/none'
-            supervisor_dir = '{home}/none'"
+            binaries = '{base_dir}/none'
+            modules = '{base_dir}/none'
+            program = '{base_dir}/none'
+            supervisor_dir = '{base_dir}/none'"
         );
+
         let router_config = format!(
-            "data = '{home}/router'
-            s3 = '{s3}'
-            admin = '{router}'
-            control_plane = ['{api}']
-            control_plane_token_file = '{home}/machine.token'"
+            "data = '{base_dir}/router'
+            s3 = '{s3_address}'
+            admin = '{router_address}'
+            control_plane = ['{api_address}']
+            control_plane_token_file = '{base_dir}/machine.token'"
         );
+
         let write = |name: &str, text: &str| {
             let file = dir.path().join(name);
             fs::create_dir_all(file.parent().unwrap_or(dir.path())).and_then(|()| fs::write(file, text))
         };
-        write("control-plane.toml", &control_plane)?;
+
+        write("control-plane.toml", &control_plane_config)?;
         write("router.toml", &router_config)?;
         write("admin.token", ADMIN_TOKEN)?;
         write("machine.token", TOKEN)?;
@@ -78,20 +85,30 @@ impl Processes {
         for cell in &fleet.cells {
             write(&format!("cells/{}/certification/1/certificate.json", cell.id), &records::certificate(fleet, cell))?;
         }
-        let config = format!("--config={home}/control-plane.toml");
+
+        let config_argument = format!("--config={base_dir}/control-plane.toml");
         let client = |token| Token::new(token).map(|token| Client::new(Some(&token), None));
-        let admin = client(ADMIN_TOKEN)?;
-        let machine = client(TOKEN)?;
-        let this = Self { bin: bin.into(), children: Vec::new(), dir, api, router, admin, machine };
-        let mut restore = vec!["control-plane", "restore", "--from-cells", &config];
-        restore.extend(nodes.iter().map(String::as_str));
-        this.command(&restore).await?;
-        Ok(this)
+        let admin_client = client(ADMIN_TOKEN)?;
+        let machine_client = client(TOKEN)?;
+        let processes = Self {
+            bin_dir: bin_dir.into(),
+            children: Vec::new(),
+            dir,
+            api_address,
+            router_address,
+            admin_client,
+            machine_client,
+        };
+
+        let mut restore_args = vec!["control-plane", "restore", "--from-cells", &config_argument];
+        restore_args.extend(node_arguments.iter().map(String::as_str));
+        processes.run_cli(&restore_args).await?;
+        Ok(processes)
     }
 
     pub fn start(&mut self, role: &str) -> Result<()> {
         let log = fs::File::create(self.dir.path().join(format!("{role}.log")))?;
-        let mut command = Command::new(self.bin.join(format!("bulkhead-{role}")));
+        let mut command = Command::new(self.bin_dir.join(format!("bulkhead-{role}")));
         command.arg("--config").arg(self.dir.path().join(format!("{role}.toml")));
         self.children.push(command.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?);
         Ok(())
@@ -104,30 +121,34 @@ impl Processes {
         Ok(())
     }
 
-    pub fn keep(&mut self) -> &Path {
+    pub fn keep_dir(&mut self) -> &Path {
         self.dir.disable_cleanup(true);
         self.dir.path()
     }
 
-    /// Runs the CLI and returns its output. The exit status of `health` is its result, and not an error.
-    pub async fn command(&self, words: &[&str]) -> Result<String> {
-        let mut command = Command::new(self.bin.join("bulkhead"));
-        command.env_clear().env("BULKHEAD_DATA", self.dir.path()).env("BULKHEAD_ENDPOINT", self.api.to_string());
-        let output = command.args(words).output().await?;
-        ensure!(output.status.success() || words[0] == "health", "{}", String::from_utf8_lossy(&output.stderr));
+    /// Runs the CLI and returns its output. A non-zero exit status is an error, except for `health`, which uses it to
+    /// report problems in the fleet.
+    pub async fn run_cli(&self, arguments: &[&str]) -> Result<String> {
+        let mut command = Command::new(self.bin_dir.join("bulkhead"));
+        command
+            .env_clear()
+            .env("BULKHEAD_DATA", self.dir.path())
+            .env("BULKHEAD_ENDPOINT", self.api_address.to_string());
+        let output = command.args(arguments).output().await?;
+        ensure!(output.status.success() || arguments[0] == "health", "{}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8(output.stdout)?)
     }
 
     pub async fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A> {
-        Ok(self.admin.json(Method::GET, self.api, path, None::<&()>, TIMEOUT).await?)
+        Ok(self.admin_client.json(Method::GET, self.api_address, path, None::<&()>, TIMEOUT).await?)
     }
 
-    /// The version of the real router's table, once that table is current.
-    pub async fn router_version(&self, fleet: &StandIns) -> Result<u64> {
+    /// Returns the version of the real router's table. Fails if that table is not current.
+    pub async fn router_version(&self, fleet: &StandInFleet) -> Result<u64> {
         let cell = fleet.cells.last().context("there are no cells")?;
         let lookup = RouteLookup { cell: cell.id.clone(), accounts: cell.accounts[..1].to_vec() };
         let routes: CellRoutes =
-            self.machine.json(Method::POST, self.router, LOOKUP_PATH, Some(&lookup), TIMEOUT).await?;
+            self.machine_client.json(Method::POST, self.router_address, LOOKUP_PATH, Some(&lookup), TIMEOUT).await?;
         ensure!(routes.is_current && routes.elsewhere.is_empty(), "the router's table is not current");
         Ok(routes.version)
     }

@@ -1,8 +1,9 @@
-//! The contents of a stand-in cell. Every account has one key and one bucket.
+//! Builds the records and status reports that the benchmark's mock cells return. Every account has one access key and
+//! one bucket.
 
-use crate::cells::{Cell, StandIns};
+use crate::cells::{Cell, StandInFleet};
 use bulkhead_api::certificate::{
-    BANDED, CERTIFICATE_VERSION, Criterion, Machine, PhaseFigures, SigningKey, Statement, Threshold,
+    BANDED_METRICS, CERTIFICATE_VERSION, Criterion, Machine, PhaseMeasurements, SigningKey, Statement, Threshold,
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
@@ -12,12 +13,12 @@ use bulkhead_model::{
             NodeDiskState, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary,
         },
         endpoint::EndpointStatus,
-        usage::{Traffic, UsedAccount, UsedBucket, UsedPeriod},
+        usage::{AccountUsageReport, BucketUsageReport, PeriodUsage, Traffic},
     },
     certification::{Phase, Profile},
-    holdings::{Adder, HoldingsSum},
+    holdings::{HoldingsHasher, HoldingsSum},
 };
-use bulkhead_moves::replication;
+use bulkhead_transfer::replication;
 use std::{net::SocketAddr, time::Duration};
 
 /// The seed of the key that signs certificates.
@@ -45,26 +46,27 @@ pub fn bucket(account: AccountId) -> HeldBucket {
     HeldBucket { bucket: format!("bucket-{account}"), account, claim: ClaimId(account.value()) }
 }
 
-pub fn holdings(accounts: &[AccountId]) -> HoldingsSum {
-    let mut adder = Adder::default();
+pub fn holdings_summary(accounts: &[AccountId]) -> HoldingsSum {
+    let mut hasher = HoldingsHasher::default();
     for &id in accounts {
         let account = account(id);
         let bucket = bucket(id);
-        adder.account(id, account.epoch, 0, 0);
-        adder.key(&account.keys[0], id);
-        adder.bucket(&bucket.bucket, id, bucket.claim);
+        hasher.add_account(id, account.epoch, 0, 0);
+        hasher.add_key(&account.keys[0], id);
+        hasher.add_bucket(&bucket.bucket, id, bucket.claim);
     }
-    adder.sum()
+
+    hasher.finish()
 }
 
-pub fn usage(id: AccountId, bounds: &[Timestamp]) -> UsedAccount {
+pub fn usage(id: AccountId, bounds: &[Timestamp]) -> AccountUsageReport {
     let bytes = id.value() % 1_000_003;
     let traffic = Traffic { reads: 100, writes: 10, ..Traffic::default() };
     let period =
-        |(&from, &to)| UsedPeriod { from, to, byte_hours: bytes, bytes, objects: 9, versions: 0, uploads: 0, traffic };
+        |(&from, &to)| PeriodUsage { from, to, byte_hours: bytes, bytes, objects: 9, versions: 0, uploads: 0, traffic };
     let periods = bounds.iter().zip(bounds.iter().skip(1)).map(period).collect();
-    let buckets = vec![UsedBucket { bucket: Some(bucket(id).bucket), periods, current: None }];
-    UsedAccount { account_id: id, display_name: format!("team-{id}"), buckets, queues: None, current: None }
+    let buckets = vec![BucketUsageReport { bucket: Some(bucket(id).bucket), periods, current: None }];
+    AccountUsageReport { account_id: id, display_name: format!("team-{id}"), buckets, queues: None, current: None }
 }
 
 pub fn summary(nodes: &[NodeSummary], now: Timestamp) -> CellSummary {
@@ -73,12 +75,13 @@ pub fn summary(nodes: &[NodeSummary], now: Timestamp) -> CellSummary {
     CellSummary { nodes }
 }
 
-pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<NodeSummary> {
+pub fn nodes(fleet: &StandInFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<NodeSummary> {
     let azs = ["az-a", "az-b", "az-c"].map(|az| az.parse().expect("a label"));
     let members: Vec<_> =
         (1..).map(NodeId).zip(azs).zip(addresses).map(|((node, az), &peer)| Member { node, az, peer }).collect();
     let accounts = cell.accounts.len() as u64;
     let replication_revision = Some(replication::revision(&replication::Sources::new()));
+
     let summary = |member: &Member| {
         let node = member.node;
         let address = Some(member.peer);
@@ -96,7 +99,10 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
             applied: 1,
             members: members.clone(),
             learners: Vec::new(),
-            roles: members.iter().map(|one| MemberRole { node: one.node, slot: one.node.0, votes: true }).collect(),
+            roles: members
+                .iter()
+                .map(|member| MemberRole { node: member.node, slot: member.node.0, votes: true })
+                .collect(),
             wiped: false,
             missing_copies: Some(0),
             usage: CellUsage { accounts, buckets: accounts, ..CellUsage::default() },
@@ -104,18 +110,20 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
             region: None,
             s3: address,
         };
+
         let load = NodeLoad {
             node,
             isolation: true,
             limit_units: 1,
-            held_units: 0,
+            used_units: 0,
             queued: 0,
             admitted: 0,
-            answered: 0,
+            completed: 0,
             failed: 0,
-            refused: Default::default(),
+            rejected: Default::default(),
             accounts: Vec::new(),
         };
+
         let endpoint = EndpointStatus {
             cell: cell.id.clone(),
             node,
@@ -126,6 +134,7 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
             problem: None,
             relay_problem: None,
         };
+
         let jobs = NodeJobs { node, now: Timestamp(0), jobs: Vec::new(), queues: None };
         NodeSummary {
             status,
@@ -140,6 +149,7 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
             pending: Default::default(),
         }
     };
+
     members.iter().map(summary).collect()
 }
 
@@ -173,11 +183,14 @@ fn storage(member: &Member) -> NodeStorage {
     }
 }
 
-/// A signed certificate with invented figures, so that the control plane has one to verify.
-pub fn certificate(fleet: &StandIns, cell: &Cell) -> String {
-    let figures = |phase| BANDED.iter().filter(|one| one.0 == phase).map(|one| (one.1.to_owned(), 1_000)).collect();
-    let issued = fleet.env.clock.wall();
+/// Returns a signed certificate with made-up measurements, so that the control plane has one to verify.
+pub fn certificate(fleet: &StandInFleet, cell: &Cell) -> String {
+    let stats = |phase| {
+        BANDED_METRICS.iter().filter(|metric| metric.0 == phase).map(|metric| (metric.1.to_owned(), 1_000)).collect()
+    };
+    let issued_at = fleet.env.clock.wall();
     let (cpu_model, kernel) = Default::default();
+
     let statement = Statement {
         version: CERTIFICATE_VERSION,
         blueprint: "dev".into(),
@@ -186,12 +199,13 @@ pub fn certificate(fleet: &StandIns, cell: &Cell) -> String {
         cell: cell.id.clone(),
         machine: Machine { cpus: 1, cpu_model, memory_bytes: 0, kernel, shared_with_load_test: true },
         profile: Profile::Quick,
-        issued,
-        expires: issued.plus(Duration::from_hours(30 * 24)),
+        issued: issued_at,
+        expires: issued_at.plus(Duration::from_hours(30 * 24)),
         phases: Phase::ALL
-            .map(|phase| PhaseFigures { phase, began_ms: 0, lasted_ms: 1, figures: figures(phase) })
+            .map(|phase| PhaseMeasurements { phase, started_ms: 0, duration_ms: 1, measurements: stats(phase) })
             .into(),
         criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).into(),
     };
+
     statement.sign(&SigningKey::from_seed(&SEED)).to_json()
 }

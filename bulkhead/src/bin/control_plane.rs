@@ -4,5 +4,5 @@
 mod other_name;
 
 fn main() -> std::process::ExitCode {
-    other_name::start()
+    other_name::exec_bulkhead()
 }

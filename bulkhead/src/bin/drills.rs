@@ -1,4 +1,5 @@
-//! `bulkhead-drills`: the fault drills and benchmarks of `bulkhead-loadtest`, which servers do not need.
+//! `bulkhead-drills`: the fault injection tests and benchmarks of `bulkhead-loadtest`. They are a separate executable
+//! because servers do not need them.
 
 #[path = "../pages.rs"]
 mod pages;
@@ -14,7 +15,8 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match arguments.as_slice() {
         // Only `bulkhead pages` uses this command, so the help omits it.
-        [command, share] if command == "pages" => match pages::write(&[Arguments::command()], Path::new(share)) {
+        [command, share_dir] if command == "pages" => match pages::write(&[Arguments::command()], Path::new(share_dir))
+        {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("bulkhead-drills: cannot write the manual pages and shell completions: {error}");

@@ -1,4 +1,5 @@
-//! Accounts and their access keys, which the control plane manages. It sends whole documents; the calls for single parts serve older control planes
+//! Admin calls with which the control plane manages accounts and their access keys. The control plane sends an
+//! account's complete desired state as one document. The calls that set individual parts exist for older control planes
 //! and the load test.
 
 use super::{Admin, error::AdminError};
@@ -9,7 +10,7 @@ use axum::{
 };
 use bulkhead_cell_index::{
     command::{Command, SetAccount},
-    format::{FORMAT_OF_DOCUMENTS, FORMAT_OF_RESERVATIONS},
+    format::{RESERVATIONS_MIN_FORMAT, SET_ACCOUNT_MIN_FORMAT},
     queue,
     record::{Account, Credential, LimitsRecord, Settings},
 };
@@ -30,25 +31,26 @@ pub(super) async fn put_document(
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    let account = id(&account)?;
-    let document: AccountDocument = json(&body)?;
-    admin.needs_format(FORMAT_OF_DOCUMENTS)?;
-    admin.execute(Command::SetAccount(Box::new(desired_state(&admin, account, document)?))).await?;
+    let account = parse_id(&account)?;
+    let document: AccountDocument = parse_json(&body)?;
+    admin.require_format(SET_ACCOUNT_MIN_FORMAT)?;
+    admin.execute(Command::SetAccount(Box::new(to_set_account_command(&admin, account, document)?))).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) fn desired_state(
+pub(super) fn to_set_account_command(
     admin: &Admin,
     account: AccountId,
     document: AccountDocument,
 ) -> Result<SetAccount, AdminError> {
-    let limits = limits(document.limits())?;
-    let settings = settings(admin, document.settings());
+    let limits = validate_limits(document.limits())?;
+    let settings = to_settings(admin, document.settings());
     let AccountDocument { state, display_name, email, epoch, new_key, deleted_keys, .. } = document;
-    let new_key = new_key.map(|key| sealed(admin, account, &key.id, &key.secret).map(|sealed| (key.id, sealed)));
-    let creates = state == AccountState::Creating;
+    let new_key =
+        new_key.map(|key| seal_credential(admin, account, &key.id, &key.secret).map(|sealed| (key.id, sealed)));
+    let may_create = state == AccountState::Creating;
     let record = Account { display_name, email, epoch };
-    Ok(SetAccount { account, creates, record, limits, settings, new_key: new_key.transpose()?, deleted_keys })
+    Ok(SetAccount { account, may_create, record, limits, settings, new_key: new_key.transpose()?, deleted_keys })
 }
 
 /// `PUT /admin/v1/accounts/{account}`
@@ -57,22 +59,23 @@ pub(super) async fn put(
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    let account = id(&account)?;
-    let PutAccount { display_name, email, epoch } = json(&body)?;
+    let account = parse_id(&account)?;
+    let PutAccount { display_name, email, epoch } = parse_json(&body)?;
     admin.execute(Command::PutAccount { account, record: Account { display_name, email, epoch } }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// `GET /admin/v1/accounts/{account}`
-pub(super) async fn show(
+pub(super) async fn get_usage(
     State(admin): State<Admin>,
     Path(account): Path<String>,
 ) -> Result<Json<AccountUsage>, AdminError> {
-    let account = id(&account)?;
+    let account = parse_id(&account)?;
     let view = admin.index.read(admin.deadline()).await?;
     let record = view.account(account)?.ok_or(AdminError::NotFound)?;
     let totals = view.account_totals(account)?;
     let LimitsRecord { limits, version } = view.account_limits(account)?;
+
     Ok(Json(AccountUsage {
         account,
         display_name: record.display_name,
@@ -80,9 +83,9 @@ pub(super) async fn show(
         buckets: totals.buckets,
         objects: totals.usage.objects,
         bytes: totals.usage.bytes,
-        limits: limits.over(&admin.account_limits),
+        limits: limits.with_defaults(&admin.account_limits),
         limits_version: version,
-        messages: queue::usage::waiting(view.reader(), account)?,
+        messages: queue::usage::queued_messages(view.reader(), account)?,
     }))
 }
 
@@ -92,8 +95,8 @@ pub(super) async fn put_limits(
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    let account = id(&account)?;
-    admin.execute(Command::PutLimits { account, limits: limits(json(&body)?)? }).await?;
+    let account = parse_id(&account)?;
+    admin.execute(Command::PutLimits { account, limits: validate_limits(parse_json(&body)?)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -103,15 +106,15 @@ pub(super) async fn put_settings(
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    let account = id(&account)?;
-    let settings = settings(&admin, json(&body)?);
+    let account = parse_id(&account)?;
+    let settings = to_settings(&admin, parse_json(&body)?);
     admin.execute(Command::PutSettings { account, settings }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// `DELETE /admin/v1/accounts/{account}`
 pub(super) async fn delete(State(admin): State<Admin>, Path(account): Path<String>) -> Result<StatusCode, AdminError> {
-    admin.execute(Command::DeleteAccount { account: id(&account)? }).await?;
+    admin.execute(Command::DeleteAccount { account: parse_id(&account)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -121,9 +124,9 @@ pub(super) async fn put_key(
     Path((account, key)): Path<(String, String)>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    let account: AccountId = id(&account)?;
-    let key: AccessKeyId = id(&key)?;
-    let credential = sealed(&admin, account, &key, &json(&body)?)?;
+    let account: AccountId = parse_id(&account)?;
+    let key: AccessKeyId = parse_id(&key)?;
+    let credential = seal_credential(&admin, account, &key, &parse_json(&body)?)?;
     admin.execute(Command::PutCredential { key, credential }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -133,48 +136,54 @@ pub(super) async fn delete_key(
     State(admin): State<Admin>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<StatusCode, AdminError> {
-    let account = id(&account)?;
-    let key = id(&key)?;
+    let account = parse_id(&account)?;
+    let key = parse_id(&key)?;
     admin.execute(Command::DeleteCredential { key, account }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn limits(PutLimits { limits, version }: PutLimits) -> Result<LimitsRecord, AdminError> {
+fn validate_limits(PutLimits { limits, version }: PutLimits) -> Result<LimitsRecord, AdminError> {
     limits.validate().map_err(|error| AdminError::Invalid(error.to_string()))?;
     Ok(LimitsRecord { limits, version })
 }
 
-fn settings(admin: &Admin, put: PutSettings) -> Settings {
-    let PutSettings { quota, suspended, purging, disabled_keys, reserved, version } = put;
+fn to_settings(admin: &Admin, request: PutSettings) -> Settings {
+    let PutSettings { quota, suspended, purging, disabled_keys, reserved, version } = request;
     let Quota { bytes, objects, buckets } = quota;
-    // A suspended account is open to the key of its purge.
+    // Suspend an account while it is being purged. The access key that the purge uses is exempt from the suspension.
     let suspended = suspended || purging;
-    // A suspension must not wait until the last node of the cell has this build.
-    let reserved = reserved.filter(|_| admin.index.replica().version() >= FORMAT_OF_RESERVATIONS);
+    // Omit the account's reserved capacity until all nodes support it. Otherwise the command, which may be an urgent
+    // suspension, could not be applied during an upgrade.
+    let reserved = reserved.filter(|_| admin.index.replica().version() >= RESERVATIONS_MIN_FORMAT);
     Settings { bytes, objects, buckets, suspended, disabled_keys, version, reserved }
 }
 
-fn sealed(admin: &Admin, account: AccountId, key: &AccessKeyId, put: &PutKey) -> Result<Credential, AdminError> {
-    if put.secret_access_key.is_empty() {
+fn seal_credential(
+    admin: &Admin,
+    account: AccountId,
+    key: &AccessKeyId,
+    request: &PutKey,
+) -> Result<Credential, AdminError> {
+    if request.secret_access_key.is_empty() {
         return Err(AdminError::Invalid("secret_access_key is empty".into()));
     }
-    Ok(admin.cell_key.seal(&admin.env.rng, account, key, &put.secret_access_key))
+    Ok(admin.cell_key.seal(&admin.env.rng, account, key, &request.secret_access_key))
 }
 
 /// Parses an identifier in a path.
-pub(super) fn id<T: FromStr<Err: ToString>>(text: &str) -> Result<T, AdminError> {
+pub(super) fn parse_id<T: FromStr<Err: ToString>>(text: &str) -> Result<T, AdminError> {
     text.parse().map_err(|error: T::Err| AdminError::Invalid(error.to_string()))
 }
 
 /// Parses a body. The error does not repeat its content, which may include a secret.
-pub(super) fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminError> {
+pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminError> {
     serde_json::from_slice(body).map_err(|error| {
         let line = error.line();
         let column = error.column();
-        let why = match error.classify() {
+        let problem = match error.classify() {
             serde_json::error::Category::Syntax | serde_json::error::Category::Eof => "is not JSON",
             serde_json::error::Category::Data | serde_json::error::Category::Io => "does not match the expected schema",
         };
-        AdminError::Invalid(format!("the body {why} at line {line}, column {column}"))
+        AdminError::Invalid(format!("the body {problem} at line {line}, column {column}"))
     })
 }

@@ -1,12 +1,12 @@
-//! `GET /admin/v1/lost-chunks`: the chunks that this node knows to be damaged on all nodes, with their objects. A shared chunk is listed once for
-//! each object.
+//! `GET /admin/v1/lost-chunks`: lists the chunks that this node knows to be damaged on all nodes, together with the
+//! objects that use them. A chunk that several objects share is listed once for each object.
 
 use super::{
     Admin,
     error::AdminError,
     moves::damage::{
-        holders::{Holder, Search},
-        names::{self, Owner},
+        holders::{Holder, HolderSearch},
+        names::{self, ChunkOwner},
     },
 };
 use axum::{Json, extract::State};
@@ -14,60 +14,76 @@ use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{keys, view::IndexView};
 use bulkhead_cell_limits::moves::LOST_CHUNKS_LISTED;
 use bulkhead_model::api::control_plane::DamagedObject;
-use bulkhead_moves::damage::LostChunk;
+use bulkhead_transfer::damage::LostChunk;
 use std::sync::Arc;
 
 pub(super) async fn list(State(admin): State<Admin>) -> Result<Json<Vec<LostChunk>>, AdminError> {
-    with_objects(&admin, admin.chunks.repairs().lost(), Arc::clone(&admin.moves.holders)).await
+    list_with_objects(&admin, admin.chunks.repair_queue().lost_chunks(), Arc::clone(&admin.moves.holder_search)).await
 }
 
-/// `GET /admin/v1/unavailable-chunks`: the same for chunks that cannot be read until a disk or node returns.
+/// `GET /admin/v1/unavailable-chunks`: lists, in the same form, the chunks that cannot be read until a disk or node
+/// returns.
 pub(super) async fn list_unavailable(State(admin): State<Admin>) -> Result<Json<Vec<LostChunk>>, AdminError> {
-    let repairs = admin.chunks.repairs();
-    // The node's scan follows one set of chunks at a time, and lost chunks take precedence.
-    let search = if repairs.lost().is_empty() { Arc::clone(&admin.moves.holders) } else { Arc::default() };
-    let chunks = repairs.unavailable().into_iter().map(|chunk| (chunk, false)).collect();
-    with_objects(&admin, chunks, search).await
+    let repair_queue = admin.chunks.repair_queue();
+    // The search for the objects that use a chunk keeps its progress for only one set of chunks. If lost chunks are
+    // using that state, start a separate, temporary search.
+    let search =
+        if repair_queue.lost_chunks().is_empty() { Arc::clone(&admin.moves.holder_search) } else { Arc::default() };
+    let chunks = repair_queue.unavailable_chunks().into_iter().map(|chunk| (chunk, false)).collect();
+    list_with_objects(&admin, chunks, search).await
 }
 
-async fn with_objects(
+async fn list_with_objects(
     admin: &Admin,
-    lost: Vec<(ChunkId, bool)>,
-    search: Arc<Search>,
+    lost_chunks: Vec<(ChunkId, bool)>,
+    search: Arc<HolderSearch>,
 ) -> Result<Json<Vec<LostChunk>>, AdminError> {
-    if lost.is_empty() {
+    if lost_chunks.is_empty() {
         return Ok(Json(Vec::new()));
     }
+
     let cell = admin.identity.cell.clone();
     let describe = move |view: &IndexView| {
-        let mut sorted = Vec::new();
-        for (chunk, is_unrecoverable) in lost {
-            let shares = keys::undo::shares(chunk.blob.into()).get(view.reader())?;
-            sorted.push((is_unrecoverable, shares.is_some_and(|shares| shares.rows == 0), chunk));
+        let mut sorted_chunks = Vec::new();
+        for (chunk, is_unrecoverable) in lost_chunks {
+            let ref_counts = keys::undo::ref_counts(chunk.blob.into()).get(view.reader())?;
+            sorted_chunks.push((is_unrecoverable, ref_counts.is_some_and(|ref_counts| ref_counts.rows == 0), chunk));
         }
-        // Chunks that have not been searched for come first, so that each gets its turn. Deleted objects come last.
-        sorted.sort_unstable();
 
-        let mut owned = Vec::new();
-        for (is_unrecoverable, is_deleted, chunk) in sorted {
-            owned.extend(names::of(view.reader(), chunk)?.map(|owner| (chunk, is_unrecoverable, is_deleted, owner)));
-            if owned.len() == LOST_CHUNKS_LISTED {
+        // Sort so that chunks not yet declared unrecoverable come first. The list is truncated, and every chunk must
+        // eventually be reported so that it can be looked for in other cells and backups. Within each group, chunks of
+        // deleted objects come last.
+        sorted_chunks.sort_unstable();
+
+        let mut chunks_with_owner = Vec::new();
+        for (is_unrecoverable, is_deleted, chunk) in sorted_chunks {
+            chunks_with_owner.extend(
+                names::find_owner(view.reader(), chunk)?.map(|owner| (chunk, is_unrecoverable, is_deleted, owner)),
+            );
+            if chunks_with_owner.len() == LOST_CHUNKS_LISTED {
                 break;
             }
         }
-        let mut holders = search.advance(view.reader(), &owned.iter().map(|(chunk, ..)| *chunk).collect())?;
-        let mut listed = Vec::new();
-        for (chunk, is_unrecoverable, is_deleted, Owner { account, bucket, key, version_id, name }) in owned {
-            let place = |Holder { bucket, key, version_id, .. }| (Some(bucket), key, version_id);
-            let places = holders.remove(&chunk).map(|holders| holders.into_iter().map(place).collect());
-            for (bucket, key, version_id) in places.unwrap_or_else(|| vec![(bucket, key, version_id)]) {
+
+        let mut references =
+            search.advance(view.reader(), &chunks_with_owner.iter().map(|(chunk, ..)| *chunk).collect())?;
+        let mut entries = Vec::new();
+        for (chunk, is_unrecoverable, is_deleted, ChunkOwner { account, bucket, key, version_id, name }) in
+            chunks_with_owner
+        {
+            let to_location = |Holder { bucket, key, version_id, .. }| (Some(bucket), key, version_id);
+            let locations =
+                references.remove(&chunk).map(|references| references.into_iter().map(to_location).collect());
+            for (bucket, key, version_id) in locations.unwrap_or_else(|| vec![(bucket, key, version_id)]) {
                 let cell = cell.clone();
                 let object =
                     DamagedObject { account_id: account, bucket, key, version_id, cell, is_unrecoverable, is_deleted };
-                listed.push(LostChunk { id: (chunk.blob, chunk.index), object, name: name.clone() });
+                entries.push(LostChunk { id: (chunk.blob, chunk.index), object, name: name.clone() });
             }
         }
-        Ok(listed)
+
+        Ok(entries)
     };
+
     Ok(Json(admin.query(describe).await?))
 }

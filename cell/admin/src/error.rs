@@ -1,29 +1,29 @@
-//! Errors of the admin API: one JSON body, and a status that says how to react.
+//! Errors of the admin API. All use the same JSON body format, and the HTTP status tells the caller how to react.
 
 use axum::{Json, response::IntoResponse};
-use bulkhead_cell_index::{command::Refusal, index::SubmitError, queue::command::QueueRefusal};
+use bulkhead_cell_index::{command::Rejection, index::SubmitError, queue::command::QueueRejection};
 use bulkhead_cell_ops::{OpError, faults::FaultError, identities::IdentityError};
 use bulkhead_model::{
     api::error::{ApiError, OTHER_FLEET},
     headers,
 };
-use bulkhead_replica::{FormError, MembershipError, ReadError, StoreError};
+use bulkhead_raft_store::{FormError, MembershipError, ReadError, StoreError};
 use http::StatusCode;
 
-/// Why an admin call failed.
+/// The reason that an admin call failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {
     #[error("{0}")]
     Invalid(String),
     #[error("no such account")]
     NotFound,
-    /// Something that the call names does not exist.
+    /// A resource that the call refers to does not exist.
     #[error("{0}")]
     Missing(String),
     #[error("this request shape is not quarantined on this node")]
     NoSuchShape,
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] Rejection),
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
@@ -54,10 +54,10 @@ pub(super) enum AdminError {
 impl From<OpError> for AdminError {
     fn from(error: OpError) -> Self {
         match error {
-            OpError::Refused(refusal) => Self::Refused(refusal),
+            OpError::Rejected(rejection) => Self::Rejected(rejection),
             OpError::Identity(error) => Self::Identity(error),
-            OpError::NotExecuted(why) => Self::Submit(SubmitError::NotExecuted(why)),
-            OpError::Unknown(why) => Self::Submit(SubmitError::Unknown(why)),
+            OpError::NotExecuted(reason) => Self::Submit(SubmitError::NotExecuted(reason)),
+            OpError::Unknown(reason) => Self::Submit(SubmitError::Unknown(reason)),
             other => Self::Internal(other),
         }
     }
@@ -68,15 +68,15 @@ impl AdminError {
         match self {
             Self::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid"),
             Self::NotFound | Self::Missing(_) | Self::NoSuchShape => (StatusCode::NOT_FOUND, "not_found"),
-            Self::Refused(refusal) => refused(refusal),
-            Self::Identity(error) => identity(error),
+            Self::Rejected(rejection) => rejection_status(rejection),
+            Self::Identity(error) => identity_status(error),
             Self::Submit(SubmitError::NotExecuted(_)) | Self::Read(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
             Self::Submit(SubmitError::Unknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
             Self::Submit(SubmitError::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, "invalid"),
             Self::Form(_) | Self::Membership(_) | Self::Disk(_) => (StatusCode::CONFLICT, "conflict"),
-            Self::Fault(error) => of_fault(error),
+            Self::Fault(error) => fault_status(error),
             Self::Unconfirmed => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
             Self::Store(_) | Self::SavedDisks(_) | Self::Unexpected | Self::Internal(_) => {
                 (StatusCode::INTERNAL_SERVER_ERROR, "internal")
@@ -92,7 +92,7 @@ impl AdminError {
             | Self::NotFound
             | Self::Missing(_)
             | Self::NoSuchShape
-            | Self::Refused(_)
+            | Self::Rejected(_)
             | Self::Identity(_)
             | Self::Submit(SubmitError::Unknown(_) | SubmitError::TooLarge { .. })
             | Self::Form(_)
@@ -108,7 +108,7 @@ impl AdminError {
     }
 }
 
-fn identity(error: &IdentityError) -> (StatusCode, &'static str) {
+fn identity_status(error: &IdentityError) -> (StatusCode, &'static str) {
     match error {
         IdentityError::NoSuchEntity(_) => (StatusCode::NOT_FOUND, "not_found"),
         IdentityError::AlreadyExists(_) | IdentityError::DeleteConflict(_) => (StatusCode::CONFLICT, "conflict"),
@@ -117,66 +117,66 @@ fn identity(error: &IdentityError) -> (StatusCode, &'static str) {
     }
 }
 
-fn of_fault(error: &FaultError) -> (StatusCode, &'static str) {
+fn fault_status(error: &FaultError) -> (StatusCode, &'static str) {
     match error {
         FaultError::NotMarked | FaultError::NotCertifying | FaultError::HasBuckets { .. } | FaultError::NotAllowed => {
             (StatusCode::CONFLICT, "conflict")
         }
-        FaultError::Seconds(_) | FaultError::NoSuchNode(_) | FaultError::NoSuchDisk(_) => {
+        FaultError::InvalidDuration(_) | FaultError::NoSuchNode(_) | FaultError::NoSuchDisk(_) => {
             (StatusCode::BAD_REQUEST, "invalid")
         }
         FaultError::Disk(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
     }
 }
 
-fn refused(refusal: &Refusal) -> (StatusCode, &'static str) {
-    match refusal {
-        Refusal::NoSuchAccount
-        | Refusal::NoSuchBucket
-        | Refusal::NoSuchKey
-        | Refusal::NoSuchVersion
-        | Refusal::NoSuchUpload => (StatusCode::NOT_FOUND, "not_found"),
-        Refusal::CellFull { .. } | Refusal::AccountFull { .. } => (StatusCode::INSUFFICIENT_STORAGE, "full"),
-        Refusal::Queue(QueueRefusal::AccountHasMessages) => (StatusCode::CONFLICT, "has_messages"),
-        Refusal::TooManyRecent { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
-        Refusal::Moved { .. }
-        | Refusal::AccountNotEmpty { .. }
-        | Refusal::KeyOfAnotherAccount
-        | Refusal::BucketAlreadyOwnedByYou
-        | Refusal::BucketAlreadyExists
-        | Refusal::ClaimFenced
-        | Refusal::BucketNotEmpty
-        | Refusal::PreconditionFailed
-        | Refusal::EpochClosed { .. }
-        | Refusal::NotShared
-        | Refusal::InvalidPart { .. }
-        | Refusal::InvalidPartOrder
-        | Refusal::EntityTooSmall { .. }
-        | Refusal::EntityTooLarge { .. }
-        | Refusal::BadDigest
-        | Refusal::TooManyBuckets { .. }
-        | Refusal::TooManyKeys { .. }
-        | Refusal::TooManyUploads { .. }
-        | Refusal::Locked { .. }
-        | Refusal::TooManyTags { .. }
-        | Refusal::NoObjectLock
-        | Refusal::BucketMode(_)
-        | Refusal::IsMarker { .. }
-        | Refusal::TooManyDeletes { .. }
-        | Refusal::IdentitiesChanged
-        | Refusal::KeysChanged
-        | Refusal::TooManyFeeds { .. }
-        | Refusal::TooManyFollowers { .. }
-        | Refusal::NotFollowed
-        | Refusal::ImportSkips { .. }
-        | Refusal::Presence(_)
-        | Refusal::ClockBehind
-        | Refusal::RewindRuns
-        | Refusal::OutsideUndoLog
-        | Refusal::MayBeLastCopy
-        | Refusal::Queue(_)
-        | Refusal::NotImported => (StatusCode::CONFLICT, "conflict"),
-        Refusal::OtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
+fn rejection_status(rejection: &Rejection) -> (StatusCode, &'static str) {
+    match rejection {
+        Rejection::NoSuchAccount
+        | Rejection::NoSuchBucket
+        | Rejection::NoSuchKey
+        | Rejection::NoSuchVersion
+        | Rejection::NoSuchUpload => (StatusCode::NOT_FOUND, "not_found"),
+        Rejection::CellFull { .. } | Rejection::AccountFull { .. } => (StatusCode::INSUFFICIENT_STORAGE, "full"),
+        Rejection::Queue(QueueRejection::AccountHasMessages) => (StatusCode::CONFLICT, "has_messages"),
+        Rejection::TooManyRecentRequests { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+        Rejection::Moved { .. }
+        | Rejection::AccountNotEmpty { .. }
+        | Rejection::KeyOfAnotherAccount
+        | Rejection::BucketAlreadyOwnedByYou
+        | Rejection::BucketAlreadyExists
+        | Rejection::ClaimFenced
+        | Rejection::BucketNotEmpty
+        | Rejection::PreconditionFailed
+        | Rejection::EpochClosed { .. }
+        | Rejection::NotShareable
+        | Rejection::InvalidPart { .. }
+        | Rejection::InvalidPartOrder
+        | Rejection::EntityTooSmall { .. }
+        | Rejection::EntityTooLarge { .. }
+        | Rejection::BadDigest
+        | Rejection::TooManyBuckets { .. }
+        | Rejection::TooManyKeys { .. }
+        | Rejection::TooManyUploads { .. }
+        | Rejection::Locked { .. }
+        | Rejection::TooManyTags { .. }
+        | Rejection::NoObjectLock
+        | Rejection::BucketMode(_)
+        | Rejection::IsMarker { .. }
+        | Rejection::TooManyDeletes { .. }
+        | Rejection::IdentitiesChanged
+        | Rejection::KeysChanged
+        | Rejection::TooManyFeeds { .. }
+        | Rejection::TooManyFeedConsumers { .. }
+        | Rejection::NoChangeFeed
+        | Rejection::ImportOutOfOrder { .. }
+        | Rejection::Presence(_)
+        | Rejection::ClockBehind
+        | Rejection::RewindInProgress
+        | Rejection::OutsideUndoLog
+        | Rejection::MayBeLastCopy
+        | Rejection::Queue(_)
+        | Rejection::InvalidImport => (StatusCode::CONFLICT, "conflict"),
+        Rejection::OtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
     }
 }
 
@@ -186,6 +186,7 @@ impl IntoResponse for AdminError {
         if status.is_server_error() {
             tracing::warn!(error = ?self, %status, "an admin call failed");
         }
+
         let body = Json(ApiError::new(code, self.to_string()));
         if self.is_not_executed() {
             return (status, [(headers::NOT_EXECUTED, "1")], body).into_response();

@@ -1,8 +1,9 @@
-//! The fleet that the cell belongs to, and what it holds for that fleet's directory.
+//! Admin calls that join the cell to a fleet and report the cell's holdings (its accounts, keys and bucket names) to
+//! the fleet's directory.
 
 use super::{
     Admin,
-    accounts::{id, json},
+    accounts::{parse_id, parse_json},
     error::AdminError,
 };
 use axum::{
@@ -14,117 +15,125 @@ use axum::{
 };
 use bulkhead_cell_index::{
     cell_recovery,
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     format, holdings, recovery,
 };
 use bulkhead_model::{
     AccountId,
     api::cell::{
-        HELD_ACCOUNTS_PER_ANSWER, HELD_BUCKETS_PER_ANSWER, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy,
+        HELD_ACCOUNTS_PER_RESPONSE, HELD_BUCKETS_PER_RESPONSE, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy,
         JoinFleet, LargeAccount,
     },
     headers,
     holdings::HoldingsSum,
     tombstone::Tombstone,
 };
-use bulkhead_replica::ReadError;
+use bulkhead_raft_store::ReadError;
 use http::StatusCode;
 use serde::Deserialize;
 
 /// `PUT /admin/v1/fleet`
 pub(super) async fn join(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let JoinFleet { fleet } = json(&body)?;
+    let JoinFleet { fleet } = parse_json(&body)?;
     admin.execute(Command::JoinFleet { fleet }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// `PUT /admin/v1/fleet/notes`
 pub(super) async fn put_notes(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    admin.needs_format(format::V14)?;
-    admin.execute(Command::PutFleetNotes(json(&body)?)).await?;
+    admin.require_format(format::V14)?;
+    admin.execute(Command::PutFleetNotes(parse_json(&body)?)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The page of a list: what comes after this account or name.
+/// Query parameters of a paged list. The page starts after this account or name.
 #[derive(Deserialize)]
-pub(super) struct After {
+pub(super) struct PageQuery {
     pub after: Option<String>,
 }
 
 /// `GET /admin/v1/holdings`
-pub(super) async fn sum(State(admin): State<Admin>) -> Result<Json<HoldingsSum>, AdminError> {
-    let read = admin.query(|view| Ok((holdings::sum(view.reader())?, cell_recovery::latest(view.reader())?)));
-    let (sum, recovery) = read.await?;
-    // The directory would take over keys and buckets whose deletion the index has lost.
+pub(super) async fn holdings_summary(State(admin): State<Admin>) -> Result<Json<HoldingsSum>, AdminError> {
+    let read_future =
+        admin.query(|view| Ok((holdings::sum(view.reader())?, cell_recovery::latest_recovery(view.reader())?)));
+    let (summary, recovery) = read_future.await?;
+
+    // Fail until the cell's recovery has finished. The recovered index may have lost deletions, and the directory would
+    // otherwise adopt the deleted keys and buckets.
     if recovery.is_some_and(|recovery| !recovery.is_finished) {
         return Err(ReadError("the cell's recovery has not finished".into()).into());
     }
-    Ok(Json(sum))
+    Ok(Json(summary))
 }
 
 /// `GET /admin/v1/holdings/accounts`
-pub(super) async fn accounts(
+pub(super) async fn list_accounts(
     State(admin): State<Admin>,
-    Query(After { after }): Query<After>,
+    Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<HeldAccount>>, AdminError> {
-    let after: Option<AccountId> = after.map(|after| id(&after)).transpose()?;
-    let default = admin.reserved.default;
-    let read = admin.query(move |view| holdings::accounts(view.reader(), &default, after, HELD_ACCOUNTS_PER_ANSWER));
-    Ok(Json(read.await?))
+    let after: Option<AccountId> = after.map(|after| parse_id(&after)).transpose()?;
+    let default_quota = admin.reserved_capacity.default_quota;
+    let read_future =
+        admin.query(move |view| holdings::accounts(view.reader(), &default_quota, after, HELD_ACCOUNTS_PER_RESPONSE));
+    Ok(Json(read_future.await?))
 }
 
 /// `GET /admin/v1/holdings/buckets`
-pub(super) async fn buckets(
+pub(super) async fn list_buckets(
     State(admin): State<Admin>,
-    Query(After { after }): Query<After>,
+    Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<HeldBucket>>, AdminError> {
     let after = after.unwrap_or_default();
-    let read = admin.query(move |view| holdings::buckets(view.reader(), &after, HELD_BUCKETS_PER_ANSWER));
-    Ok(Json(read.await?))
+    let read_future = admin.query(move |view| holdings::buckets(view.reader(), &after, HELD_BUCKETS_PER_RESPONSE));
+    Ok(Json(read_future.await?))
 }
 
 /// `GET /admin/v1/holdings/copies`
-pub(super) async fn copies(
+pub(super) async fn list_copies(
     State(admin): State<Admin>,
-    Query(After { after }): Query<After>,
+    Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<HeldCopy>>, AdminError> {
-    let after: Option<AccountId> = after.map(|after| id(&after)).transpose()?;
-    let default = admin.reserved.default;
-    let read = admin.query(move |view| recovery::copies(view.reader(), &default, after, HELD_ACCOUNTS_PER_ANSWER));
-    Ok(Json(read.await?))
+    let after: Option<AccountId> = after.map(|after| parse_id(&after)).transpose()?;
+    let default_quota = admin.reserved_capacity.default_quota;
+    let read_future =
+        admin.query(move |view| recovery::copies(view.reader(), &default_quota, after, HELD_ACCOUNTS_PER_RESPONSE));
+    Ok(Json(read_future.await?))
 }
 
 /// `GET /admin/v1/holdings/tombstones`
-pub(super) async fn tombstones(
+pub(super) async fn list_tombstones(
     State(admin): State<Admin>,
-    Query(After { after }): Query<After>,
+    Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<Tombstone>>, AdminError> {
     let after = after.unwrap_or_default();
-    Ok(Json(admin.query(move |view| recovery::tombstones(view.reader(), &after, HELD_BUCKETS_PER_ANSWER)).await?))
+    Ok(Json(admin.query(move |view| recovery::tombstones(view.reader(), &after, HELD_BUCKETS_PER_RESPONSE)).await?))
 }
 
 /// `GET /admin/v1/holdings/configuration`
-pub(super) async fn configuration(State(admin): State<Admin>) -> Result<Json<HeldConfiguration>, AdminError> {
+pub(super) async fn get_configuration(State(admin): State<Admin>) -> Result<Json<HeldConfiguration>, AdminError> {
     Ok(Json(admin.query(|view| recovery::configuration(view.reader())).await?))
 }
 
 /// `GET /admin/v1/holdings/largest`
-pub(super) async fn largest(State(admin): State<Admin>) -> Result<Json<Vec<LargeAccount>>, AdminError> {
-    Ok(Json(admin.query(|view| holdings::largest(view.reader(), bulkhead_cell_limits::moves::LARGEST_MAX)).await?))
+pub(super) async fn list_largest_accounts(State(admin): State<Admin>) -> Result<Json<Vec<LargeAccount>>, AdminError> {
+    Ok(Json(
+        admin.query(|view| holdings::largest(view.reader(), bulkhead_cell_limits::moves::LARGEST_ACCOUNTS_MAX)).await?,
+    ))
 }
 
-/// Middleware: refuses calls of another fleet's control plane, which would change or delete accounts that are not its own. A call that names no
-/// fleet comes from an operator, a load test or an older build.
-pub(super) async fn check(State(admin): State<Admin>, request: Request, next: Next) -> Response {
-    let named =
+/// Middleware that rejects calls from another fleet's control plane, which would change or delete accounts that it does
+/// not own. A call without a fleet header comes from an operator, a load test or an older build.
+pub(super) async fn reject_other_fleets(State(admin): State<Admin>, request: Request, next: Next) -> Response {
+    let caller_fleet =
         request.headers().get(headers::FLEET).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
-    let own = match admin.index.local().fleet() {
-        Ok(own) => own,
+    let own_fleet = match admin.index.local().fleet() {
+        Ok(own_fleet) => own_fleet,
         Err(error) => return AdminError::from(error).into_response(),
     };
-    match (named, own) {
-        (Some(named), Some(own)) if named != Some(own) => {
-            AdminError::from(Refusal::OtherFleet { fleet: own }).into_response()
+
+    match (caller_fleet, own_fleet) {
+        (Some(caller_fleet), Some(own_fleet)) if caller_fleet != Some(own_fleet) => {
+            AdminError::from(Rejection::OtherFleet { fleet: own_fleet }).into_response()
         }
         (Some(_) | None, _) => next.run(request).await,
     }

@@ -1,6 +1,8 @@
-//! The admin API for the control plane and operators (`bulkhead_model::api::cell`), and the node's health.
+//! A cell node's admin API for the control plane and operators (`bulkhead_model::api::cell`), and the node's health
+//! routes.
 //!
-//! A call that changes the index is answered after its commit. Must not know objects.
+//! A call that changes the index responds only after the change is committed. This crate must not implement object
+//! operations.
 
 mod access;
 mod accounts;
@@ -24,7 +26,7 @@ mod probe;
 mod purge;
 mod quarantine;
 mod recovery;
-mod reserved;
+mod reserved_capacity;
 mod restrictions;
 mod rewind;
 mod storage;
@@ -44,33 +46,33 @@ use axum::{
     middleware::from_fn_with_state,
     routing::{delete, get, post, put},
 };
-use bulkhead_cell_admission::{Admission, poison::Poison};
+use bulkhead_cell_admission::{Admission, poison::Quarantine};
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
-    command::{Command, Done},
-    index::{IndexHandle, Origin},
+    command::{Command, CommandResponse},
+    index::{IndexHandle, RequestOrigin},
     seal::CellKey,
     view::IndexView,
 };
-use bulkhead_cell_jobs::{Runner, figures::Figures, purge::Purges};
+use bulkhead_cell_jobs::{Runner, purge::PurgeRequests, stats::JobStats};
 use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT, FLEET_NOTES_BYTES_MAX};
 use bulkhead_cell_ops::{NodeContext, faults::FaultInjector};
 use bulkhead_model::{Az, CellId, Limits, NodeId, blueprint::Capacity};
-use bulkhead_replica::{MembershipError, StoreError};
+use bulkhead_raft_store::{MembershipError, StoreError};
 use bulkhead_service::{
     Env,
     auth::{self, Token},
-    health::{self, Waits},
+    health::{self, ReadinessCheck},
     telemetry::Metrics,
 };
 use error::AdminError;
 pub use gauges::with_gauges;
 use moves::Moves;
-pub use reserved::Reserved;
+pub use reserved_capacity::ReservedCapacity;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
 
-/// Identity of the node.
+/// The identity and fixed properties of this node.
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub cell: CellId,
@@ -79,65 +81,71 @@ pub struct Identity {
     pub blueprint_hash: String,
     /// The number of voters with which the cell is formed.
     pub voters: usize,
-    /// False if the blueprint declares its disks, which may hold too many extents for one storage report.
+    /// Whether the storage report lists every extent. False if the blueprint specifies data disks, because they may
+    /// hold too many extents for one report.
     pub lists_all_extents: bool,
-    /// The number of data disks that the node needs to keep the shards of a chunk apart.
-    pub disks_min: u32,
-    /// `None` in a replicated cell.
+    /// The number of data disks that the node needs to store the shards of a chunk on separate disks.
+    pub min_data_disks: u32,
+    /// The erasure coding scheme, or `None` if the cell only replicates chunks.
     pub scheme: Option<bulkhead_model::erasure::Scheme>,
     pub build: String,
     pub region: String,
-    pub s3: SocketAddr,
+    pub s3_address: SocketAddr,
 }
 
-/// What the admin API needs from its node.
+/// The parts of the node that the admin API uses.
 #[derive(Clone)]
 pub struct Admin {
     pub identity: Identity,
     pub index: IndexHandle,
     pub chunks: ChunkStore,
     pub disks: disks::DiskChanges,
-    /// Progress and results of the jobs.
-    pub figures: Arc<Figures>,
-    /// The jobs themselves.
+    /// Progress and results of the background jobs.
+    pub job_stats: Arc<JobStats>,
+    /// The runner of the background jobs.
     pub jobs: Runner,
-    /// Accounts whose data one of them deletes.
-    pub purges: Purges,
-    /// Admission control: running, waiting and refused requests.
+    /// The accounts whose data the purge job is deleting.
+    pub purge_requests: PurgeRequests,
+    /// Admission control, which tracks running, waiting and rejected requests.
     pub admission: Admission,
     pub cell_key: CellKey,
-    /// For what is done as S3 and IAM calls do it.
-    pub calls: NodeContext,
+    /// The context for operations that run the same code as S3 and IAM calls.
+    pub node_context: NodeContext,
     pub moves: Moves,
-    /// Limits of an account for which none are set.
+    /// The default limits, for accounts that have none set.
     pub account_limits: Limits,
     pub capacity: Capacity,
-    /// Capacity that accounts have reserved and do not hold yet.
-    pub reserved: Arc<Reserved>,
-    pub poison: Poison,
-    /// The guard of fault injection.
-    pub injector: FaultInjector,
+    /// Tracks the capacity that accounts have reserved but do not use yet.
+    pub reserved_capacity: Arc<ReservedCapacity>,
+    pub quarantine: Quarantine,
+    /// Controls whether faults may be injected, and injects them.
+    pub fault_injector: FaultInjector,
     pub env: Env,
-    /// What the node waits for before it is ready.
-    pub waits: Waits,
+    /// Returns the conditions that the node still waits for before it is ready.
+    pub readiness_check: ReadinessCheck,
 }
 
 impl Admin {
-    /// Deadline of a call that begins now.
+    /// Returns the deadline of a call that starts now.
     fn deadline(&self) -> Instant {
         self.env.clock.now() + ADMIN_TIMEOUT
     }
 
-    /// Waits for a change of the membership. When that takes longer than a call may, the change continues by itself.
-    async fn in_time(&self, change: impl Future<Output = Result<(), MembershipError>>) -> Result<(), AdminError> {
+    /// Waits for a membership change until the call's deadline. After a timeout, the change continues in the
+    /// background.
+    async fn await_membership_change(
+        &self,
+        change: impl Future<Output = Result<(), MembershipError>>,
+    ) -> Result<(), AdminError> {
         match tokio::time::timeout_at(self.deadline(), change).await {
-            Ok(changed) => Ok(changed?),
+            Ok(result) => Ok(result?),
             Err(_) => Err(AdminError::Unconfirmed),
         }
     }
 
-    /// Answers `404`, as an older node would, until all nodes of the cell read `format`.
-    fn needs_format(&self, format: u8) -> Result<(), AdminError> {
+    /// Fails unless all nodes of the cell support this storage format. The status is `404`, which is also what an older
+    /// node returns for a route that it does not have.
+    fn require_format(&self, format: u8) -> Result<(), AdminError> {
         if self.index.replica().version() < format {
             return Err(AdminError::Missing(
                 "a node in the cell runs an older build that does not support this request; finish the upgrade first"
@@ -147,11 +155,12 @@ impl Admin {
         Ok(())
     }
 
-    async fn execute(&self, command: Command) -> Result<Done, AdminError> {
-        Ok(self.index.execute(Origin::default(), command, self.deadline()).await??)
+    async fn execute(&self, command: Command) -> Result<CommandResponse, AdminError> {
+        Ok(self.index.execute(RequestOrigin::default(), command, self.deadline()).await??)
     }
 
-    /// Reads the current state of the index, on a thread where a long read does not delay requests.
+    /// Runs `read` on a linearizable view of the index. It runs on a blocking thread, so that a long read does not
+    /// delay other requests.
     async fn query<T: Send + 'static>(
         &self,
         read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
@@ -165,49 +174,54 @@ impl Admin {
         read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, AdminError> {
         match self.env.tasks.blocking(move || read(&view)).await {
-            Ok(found) => Ok(found?),
+            Ok(result) => Ok(result?),
             Err(error) => Err(StoreError::Store(format!("the read did not finish: {error}")).into()),
         }
     }
 }
 
-/// All routes of the admin listener: the API, which requires `token`, and health, which is open to anyone. Only the route of transfers
-/// also accepts tickets.
+/// Returns all routes of the admin listener: the API, which requires `token`, and the health routes, which are public.
+/// Only the transfer route also accepts tickets (temporary permissions of transfer workers).
 pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
-    let gate = moves::tickets::Gate::new(&admin.identity.cell, token.clone(), admin.env.clock.clone());
-    let transfers = admin.moves.clone().routes::<Admin>().route_layer(from_fn_with_state(admin.clone(), fleet::check));
-    let health = health::routes(metrics, Arc::clone(&admin.waits));
+    let auth_state = moves::tickets::AuthState::new(&admin.identity.cell, token.clone(), admin.env.clock.clone());
+    let transfer_routes = admin
+        .moves
+        .clone()
+        .routes::<Admin>()
+        .route_layer(from_fn_with_state(admin.clone(), fleet::reject_other_fleets));
+
+    let health_routes = health::routes(metrics, Arc::clone(&admin.readiness_check));
     recovery::routes()
         .merge(restrictions::routes())
         .route("/admin/v1/form", post(cell::form))
         .route("/admin/v1/status", get(cell::status))
         .route("/admin/v1/replica", get(cell::replica))
         .route("/admin/v1/fleet", put(fleet::join))
-        .route("/admin/v1/holdings", get(fleet::sum))
-        .route("/admin/v1/holdings/accounts", get(fleet::accounts))
-        .route("/admin/v1/holdings/buckets", get(fleet::buckets))
-        .route("/admin/v1/holdings/copies", get(fleet::copies))
-        .route("/admin/v1/holdings/tombstones", get(fleet::tombstones))
-        .route("/admin/v1/holdings/configuration", get(fleet::configuration))
+        .route("/admin/v1/holdings", get(fleet::holdings_summary))
+        .route("/admin/v1/holdings/accounts", get(fleet::list_accounts))
+        .route("/admin/v1/holdings/buckets", get(fleet::list_buckets))
+        .route("/admin/v1/holdings/copies", get(fleet::list_copies))
+        .route("/admin/v1/holdings/tombstones", get(fleet::list_tombstones))
+        .route("/admin/v1/holdings/configuration", get(fleet::get_configuration))
         .route("/admin/v1/fleet/notes", put(fleet::put_notes).layer(DefaultBodyLimit::max(FLEET_NOTES_BYTES_MAX)))
-        .route("/admin/v1/holdings/largest", get(fleet::largest))
-        .route("/admin/v1/storage", get(storage::show))
+        .route("/admin/v1/holdings/largest", get(fleet::list_largest_accounts))
+        .route("/admin/v1/storage", get(storage::get_report))
         .route("/admin/v1/disks", post(disks::add))
         .route("/admin/v1/disks/remove", post(disks::remove))
         .route("/admin/v1/disks/replace", post(disks::replace))
-        .route(bulkhead_moves::damage::LOST_CHUNKS_PATH, get(damage::list))
-        .route(bulkhead_moves::damage::UNAVAILABLE_CHUNKS_PATH, get(damage::list_unavailable))
-        .route("/admin/v1/load", get(load::show))
+        .route(bulkhead_transfer::damage::LOST_CHUNKS_PATH, get(damage::list))
+        .route(bulkhead_transfer::damage::UNAVAILABLE_CHUNKS_PATH, get(damage::list_unavailable))
+        .route("/admin/v1/load", get(load::get_load))
         .route("/admin/v1/jobs", get(jobs::list))
         .route("/admin/v1/changes", post(changes::find))
         .route("/admin/v1/probe", post(probe::prepare))
-        .route("/admin/v1/lifecycle", get(lifecycle::show))
+        .route("/admin/v1/lifecycle", get(lifecycle::get_reports))
         .route("/admin/v1/quarantine", get(quarantine::list))
         .route("/admin/v1/quarantine/{shape}", delete(quarantine::lift))
-        .route("/admin/v1/drill", put(faults::mark).get(faults::show).delete(faults::end))
-        .route("/admin/v1/drill/left", get(faults::left))
-        .route("/admin/v1/drill/fault", post(faults::fault))
-        .route("/admin/v1/drill/ballast", put(faults::ballast))
+        .route("/admin/v1/drill", put(faults::mark).get(faults::status).delete(faults::end_drill))
+        .route("/admin/v1/drill/left", get(faults::list_leftover_buckets))
+        .route("/admin/v1/drill/fault", post(faults::inject_fault))
+        .route("/admin/v1/drill/ballast", put(faults::set_ballast))
         .route("/admin/v1/claims/settle", post(cell::settle_claim))
         .route("/admin/v1/destinations/check", post(destinations::check))
         .route("/admin/v1/accounts/{account}/resend", post(destinations::resend))
@@ -215,28 +229,28 @@ pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
         .route("/admin/v1/members", post(members::add))
         .route("/admin/v1/scrub", post(members::scrub))
         .route("/admin/v1/voters", put(members::set_voters))
-        .route("/admin/v1/accounts/{account}", put(accounts::put).get(accounts::show).delete(accounts::delete))
+        .route("/admin/v1/accounts/{account}", put(accounts::put).get(accounts::get_usage).delete(accounts::delete))
         .route("/admin/v1/accounts/{account}/document", put(accounts::put_document))
         .route("/admin/v1/accounts/{account}/locks", post(locks::find))
-        .route("/admin/v1/accounts/{account}/usage", post(usage::of_account))
-        .route("/admin/v1/usage", post(usage::of_all))
+        .route("/admin/v1/accounts/{account}/usage", post(usage::for_account))
+        .route("/admin/v1/usage", post(usage::for_all_accounts))
         .route("/admin/v1/accounts/{account}/purge", post(purge::run))
-        .route("/admin/v1/accounts/{account}/undo-log", get(rewind::show).put(rewind::set_days))
-        .route("/admin/v1/accounts/{account}/restores", post(rewind::begin))
+        .route("/admin/v1/accounts/{account}/undo-log", get(rewind::get_undo_log).put(rewind::set_days))
+        .route("/admin/v1/accounts/{account}/restores", post(rewind::start))
         .route("/admin/v1/accounts/{account}/restores/plan", post(rewind::plan))
         .route("/admin/v1/accounts/{account}/restores/cancel", post(rewind::cancel))
-        .route("/admin/v1/accounts/{account}/timers", get(timers::show))
+        .route("/admin/v1/accounts/{account}/timers", get(timers::get_timers))
         .route("/admin/v1/accounts/{account}/timers/confirm", post(timers::confirm))
         .route("/admin/v1/accounts/{account}/users", get(users::list).post(users::change))
         .route("/admin/v1/accounts/{account}/access", post(access::explain))
         .route("/admin/v1/accounts/{account}/limits", put(accounts::put_limits))
         .route("/admin/v1/accounts/{account}/settings", put(accounts::put_settings))
         .route("/admin/v1/accounts/{account}/keys/{key}", put(accounts::put_key).delete(accounts::delete_key))
-        .route(bulkhead_moves::ticket::PUBLIC_KEY_PATH, post(moves::key_pair::public_key))
-        .route_layer(from_fn_with_state(admin.clone(), fleet::check))
-        .route_layer(from_fn_with_state(Arc::<[Token]>::from([token]), auth::require))
-        .merge(transfers.route_layer(from_fn_with_state(gate, moves::tickets::authenticate)))
+        .route(bulkhead_transfer::ticket::PUBLIC_KEY_PATH, post(moves::key_pair::public_key))
+        .route_layer(from_fn_with_state(admin.clone(), fleet::reject_other_fleets))
+        .route_layer(from_fn_with_state(Arc::<[Token]>::from([token]), auth::require_token))
+        .merge(transfer_routes.route_layer(from_fn_with_state(auth_state, moves::tickets::authenticate)))
         .layer(DefaultBodyLimit::max(ADMIN_BODY_BYTES_MAX))
         .with_state(admin)
-        .merge(health)
+        .merge(health_routes)
 }

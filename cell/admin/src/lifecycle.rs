@@ -1,4 +1,5 @@
-//! `GET /admin/v1/lifecycle`: what the last pass of lifecycle rules did in each bucket.
+//! `GET /admin/v1/lifecycle`: reports, for each bucket, the results of the last lifecycle pass (the cell's daily run of
+//! all lifecycle rules).
 
 use super::{Admin, error::AdminError};
 use axum::{Json, extract::State};
@@ -9,48 +10,60 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{
     NodeId, Timestamp,
-    api::cell::{self, BucketLifecycle, CellLifecycle, RULES_PER_ANSWER, RuleOutcome},
+    api::cell::{self, BucketLifecycle, CellLifecycle, RULES_PER_RESPONSE, RuleOutcome},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-pub(super) async fn show(State(admin): State<Admin>) -> Result<Json<CellLifecycle>, AdminError> {
-    Ok(Json(admin.query(|view| reports(view, RULES_PER_ANSWER)).await?))
+pub(super) async fn get_reports(State(admin): State<Admin>) -> Result<Json<CellLifecycle>, AdminError> {
+    Ok(Json(admin.query(|view| reports(view, RULES_PER_RESPONSE)).await?))
 }
 
-/// The last pass, and the buckets with rules up to `max` rules.
-fn reports<R: Reader>(view: &IndexView<R>, max: usize) -> Result<CellLifecycle, StoreError> {
-    let mut answer = CellLifecycle { pass: pass(&view.lifecycle_pass()?), ..CellLifecycle::default() };
-    let with_rules = view.buckets_with_lifecycle(BucketId(0))?;
-    let mut rules = 0;
-    for (at, id) in with_rules.iter().enumerate() {
+/// Returns the last pass and the buckets that have rules, with at most `max_rules` rules in total.
+fn reports<R: Reader>(view: &IndexView<R>, max_rules: usize) -> Result<CellLifecycle, StoreError> {
+    let mut lifecycle = CellLifecycle { pass: to_api_pass(&view.lifecycle_pass()?), ..CellLifecycle::default() };
+    let bucket_ids = view.buckets_with_lifecycle(BucketId(0))?;
+    let mut rule_count = 0;
+    for (index, id) in bucket_ids.iter().enumerate() {
         let Some(state) = view.bucket_state(*id)? else { continue };
         let report = view.lifecycle_report(*id)?;
-        rules += report.as_ref().map_or(1, |report| report.rules.len().max(1));
-        if rules > max {
-            answer.left_out = (with_rules.len() - at) as u64;
+        rule_count += report.as_ref().map_or(1, |report| report.rules.len().max(1));
+        if rule_count > max_rules {
+            lifecycle.omitted_buckets = (bucket_ids.len() - index) as u64;
             break;
         }
-        let times = report.as_ref().map(|report| (report.began, report.ended));
-        answer.buckets.push(BucketLifecycle {
+
+        let times = report.as_ref().map(|report| (report.started_at, report.finished_at));
+        lifecycle.buckets.push(BucketLifecycle {
             bucket: state.name,
             account: state.owner,
-            began: times.map(|(began, _)| began),
-            ended: times.map(|(_, ended)| ended),
-            rules: report.map(|LifecycleReport { rules, .. }| rules).into_iter().flatten().map(outcome).collect(),
+            started_at: times.map(|(started_at, _)| started_at),
+            finished_at: times.map(|(_, finished_at)| finished_at),
+            rules: report
+                .map(|LifecycleReport { rules, .. }| rules)
+                .into_iter()
+                .flatten()
+                .map(to_rule_outcome)
+                .collect(),
         });
     }
-    Ok(answer)
+
+    Ok(lifecycle)
 }
 
-/// `None` before the first pass.
-fn pass(last: &LifecyclePass) -> Option<cell::LifecyclePass> {
-    let LifecyclePass { began, node, reported, next } = *last;
-    (began > Timestamp(0)).then(|| cell::LifecyclePass { began, node: NodeId(node), running: next.is_some(), reported })
+/// Converts the stored lifecycle pass to its API type. Returns `None` if no pass has started yet.
+fn to_api_pass(last_pass: &LifecyclePass) -> Option<cell::LifecyclePass> {
+    let LifecyclePass { started_at, node, reported_at, next } = *last_pass;
+    (started_at > Timestamp(0)).then(|| cell::LifecyclePass {
+        started_at,
+        node: NodeId(node),
+        running: next.is_some(),
+        reported_at,
+    })
 }
 
-fn outcome(report: RuleReport) -> RuleOutcome {
-    let RuleReport { rule, examined, expired, freed_bytes, locked, left } = report;
-    RuleOutcome { rule, examined, expired, freed_bytes, locked, left }
+fn to_rule_outcome(report: RuleReport) -> RuleOutcome {
+    let RuleReport { rule, examined, expired, freed_bytes, locked, remaining } = report;
+    RuleOutcome { rule, examined, expired, freed_bytes, locked, remaining }
 }
 
 #[cfg(test)]
@@ -59,11 +72,11 @@ mod tests {
     use bulkhead_cell_index::{
         command::{BucketChange, Command},
         lifecycle::{Filter, Rule, TransitionMinimum},
-        testing::{World, account},
+        testing::{TestIndex, account},
     };
 
-    fn with_rules(world: &mut World, name: &str, owner: u64) -> BucketId {
-        let bucket = world.bucket(name, owner);
+    fn create_bucket_with_rules(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
+        let bucket = test_index.bucket(name, owner);
         let rule = Rule {
             id: "old".into(),
             is_enabled: true,
@@ -73,45 +86,52 @@ mod tests {
             abort_uploads_days: Some(1),
             transitions: Vec::new(),
         };
+
         let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::All128K };
-        world.must(Command::ChangeBucket { bucket, change });
+        test_index.run_ok(Command::ChangeBucket { bucket, change });
         bucket
     }
 
     #[test]
-    fn each_bucket_with_rules_is_shown_with_what_the_last_pass_did() {
-        let mut world = World::new();
-        assert_eq!(reports(&world.view(), 10).expect("memory"), CellLifecycle::default());
-        let done = with_rules(&mut world, "done", 1);
-        let next = with_rules(&mut world, "next", 2);
-        world.bucket("without", 1);
-        let rule = RuleReport { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 70, locked: 3, left: 2 };
-        let report = LifecycleReport { revision: 1, began: Timestamp(5), ended: Timestamp(8), rules: vec![rule] };
-        let pass = LifecyclePass { began: Timestamp(4), node: 3, reported: Timestamp(0), next: Some(next) };
-        world.must(Command::ReportLifecycle { pass, done: Some((done, report)) });
+    fn buckets_with_rules_report_results_of_last_pass() {
+        let mut test_index = TestIndex::new();
+        assert_eq!(reports(&test_index.view(), 10).expect("the in-memory index is readable"), CellLifecycle::default());
+        let finished_bucket = create_bucket_with_rules(&mut test_index, "done", 1);
+        let next_bucket = create_bucket_with_rules(&mut test_index, "next", 2);
+        test_index.bucket("without", 1);
 
-        let shown = reports(&world.view(), 10).expect("memory");
-        let pass = shown.pass.expect("one has begun");
-        assert_eq!((pass.began, pass.node, pass.running), (Timestamp(4), NodeId(3), true));
-        let rule = RuleOutcome { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 70, locked: 3, left: 2 };
+        let rule = RuleReport { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 70, locked: 3, remaining: 2 };
+        let report =
+            LifecycleReport { revision: 1, started_at: Timestamp(5), finished_at: Timestamp(8), rules: vec![rule] };
+        let pass =
+            LifecyclePass { started_at: Timestamp(4), node: 3, reported_at: Timestamp(0), next: Some(next_bucket) };
+        test_index.run_ok(Command::ReportLifecycle { pass, bucket_report: Some((finished_bucket, report)) });
+
+        let lifecycle = reports(&test_index.view(), 10).expect("the in-memory index is readable");
+        let pass = lifecycle.pass.expect("a pass has started");
+        assert_eq!((pass.started_at, pass.node, pass.running), (Timestamp(4), NodeId(3), true));
+
+        let rule =
+            RuleOutcome { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 70, locked: 3, remaining: 2 };
         let bucket = |name: &str, owner, times: Option<(u64, u64)>, rules| BucketLifecycle {
             bucket: name.into(),
             account: account(owner),
-            began: times.map(|(began, _)| Timestamp(began)),
-            ended: times.map(|(_, ended)| Timestamp(ended)),
+            started_at: times.map(|(started_at, _)| Timestamp(started_at)),
+            finished_at: times.map(|(_, finished_at)| Timestamp(finished_at)),
             rules,
         };
-        assert_eq!(shown.buckets, [bucket("done", 1, Some((5, 8)), vec![rule]), bucket("next", 2, None, vec![])]);
-        assert_eq!(shown.left_out, 0);
+
+        assert_eq!(lifecycle.buckets, [bucket("done", 1, Some((5, 8)), vec![rule]), bucket("next", 2, None, vec![])]);
+        assert_eq!(lifecycle.omitted_buckets, 0);
     }
 
     #[test]
-    fn an_answer_that_is_cut_says_how_many_buckets_are_left_out() {
-        let mut world = World::new();
+    fn truncated_response_reports_omitted_bucket_count() {
+        let mut test_index = TestIndex::new();
         for name in ["one", "two", "three"] {
-            with_rules(&mut world, name, 1);
+            create_bucket_with_rules(&mut test_index, name, 1);
         }
-        let shown = reports(&world.view(), 2).expect("memory");
-        assert_eq!((shown.buckets.len(), shown.left_out), (2, 1));
+        let lifecycle = reports(&test_index.view(), 2).expect("the in-memory index is readable");
+        assert_eq!((lifecycle.buckets.len(), lifecycle.omitted_buckets), (2, 1));
     }
 }

@@ -1,32 +1,32 @@
-//! `GET /admin/v1/load`: the load of this node, and which accounts wait or are refused.
+//! `GET /admin/v1/load`: the load of this node, and the accounts whose requests are queued or rejected.
 
 use super::Admin;
 use axum::{Json, extract::State};
-use bulkhead_cell_admission::{Load, Tally};
+use bulkhead_cell_admission::{AccountTally, Load};
 use bulkhead_model::{
     AccountId,
     api::cell::{AccountLoad, NodeLoad},
 };
 
-pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeLoad> {
-    let Load { enabled, limit, held, queued, admitted, answered, failed, refused, over, accounts } =
+pub(super) async fn get_load(State(admin): State<Admin>) -> Json<NodeLoad> {
+    let Load { enabled, limit, held_units, queued, admitted, completed, failed, rejected, over_limit_counts, accounts } =
         admin.admission.load();
-    let refused = refused.into_iter().map(|(why, count)| (why.name(), count)).chain(over);
+    let rejected = rejected.into_iter().map(|(reason, count)| (reason.name(), count)).chain(over_limit_counts);
     Json(NodeLoad {
         node: admin.identity.node,
         isolation: enabled,
         limit_units: limit,
-        held_units: held,
+        used_units: held_units,
         queued: queued as u64,
         admitted,
-        answered,
+        completed,
         failed,
-        refused: refused.map(|(why, count)| (why.to_owned(), count)).collect(),
-        accounts: accounts.into_iter().map(account).collect(),
+        rejected: rejected.map(|(reason, count)| (reason.to_owned(), count)).collect(),
+        accounts: accounts.into_iter().map(to_account_load).collect(),
     })
 }
 
-fn account((account, tally): (AccountId, Tally)) -> AccountLoad {
-    let Tally { units, waited, refused } = tally;
-    AccountLoad { account, units, waited_ms: u64::try_from(waited.as_millis()).unwrap_or(u64::MAX), refused }
+fn to_account_load((account, account_stats): (AccountId, AccountTally)) -> AccountLoad {
+    let AccountTally { units, wait_time, rejected_count: rejected } = account_stats;
+    AccountLoad { account, units, waited_ms: u64::try_from(wait_time.as_millis()).unwrap_or(u64::MAX), rejected }
 }

@@ -1,10 +1,12 @@
-//! `POST /admin/v1/accounts/{account}/locks`: finds out until when object lock protects data of an account.
+//! `POST /admin/v1/accounts/{account}/locks`: reports the latest retention dates and the number of legal holds in an
+//! account.
 //!
-//! Reads every version in the account's buckets with object lock, a limited number for each call.
+//! The search reads every version in the account's buckets that have Object Lock enabled. Each call reads a limited
+//! number of versions and returns a continuation token.
 
 use super::{
     Admin,
-    accounts::{id, json},
+    accounts::{parse_id, parse_json},
     error::AdminError,
 };
 use axum::{
@@ -13,10 +15,10 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_cell_index::{
-    list::lockable::{self, Place},
-    residence,
-    restrictions::{self, ItemKind},
-    version::{Marks, Retention, RetentionMode},
+    list::lockable::{self, ScanPosition},
+    move_state,
+    restrictions::{self, ConfigItemKind},
+    version::{Retention, RetentionMode, VersionAttributes},
     view::IndexView,
 };
 use bulkhead_cell_limits::LIFECYCLE_ROWS_PER_PAGE;
@@ -24,148 +26,182 @@ use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{AccountLocks, FindLocks},
 };
-use bulkhead_moves::Presence;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::Presence;
 
 pub(super) async fn find(
     State(admin): State<Admin>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<Json<AccountLocks>, AdminError> {
-    let account = id(&account)?;
-    let FindLocks { after } = json(&body)?;
-    let unknown = |after: &String| AdminError::Invalid(format!("{after:?} is not a valid continuation token"));
-    let after = after.map(|after| Place::parse(&after).ok_or_else(|| unknown(&after))).transpose()?;
+    let account = parse_id(&account)?;
+    let FindLocks { after } = parse_json(&body)?;
+    let invalid_token = |after: &String| AdminError::Invalid(format!("{after:?} is not a valid continuation token"));
+    let after = after.map(|after| ScanPosition::parse(&after).ok_or_else(|| invalid_token(&after))).transpose()?;
     Ok(Json(admin.query(move |view| search(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)).await?))
 }
 
-/// Looks at the `max` versions that follow `after`.
+/// Examines up to `max_versions` versions that follow `after`.
 fn search<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
-    after: Option<&Place>,
-    max: usize,
+    after: Option<&ScanPosition>,
+    max_versions: usize,
 ) -> Result<AccountLocks, StoreError> {
     let now = view.time()?;
-    let mut found = AccountLocks::default();
-    let next = lockable::walk(view, account, after, max, |object| add(&mut found, &object.marks, now))?;
+    let mut account_locks = AccountLocks::default();
+    let next = lockable::scan(view, account, after, max_versions, |object| {
+        add_version_locks(&mut account_locks, &object.attributes, now)
+    })?;
     if after.is_none() {
-        found.legal_holds = found.legal_holds.max(versions_with_unknown_locks(view, account)?);
+        account_locks.legal_holds = account_locks.legal_holds.max(versions_with_unknown_locks(view, account)?);
     }
-    Ok(AccountLocks { next: next.as_ref().map(Place::show), ..found })
+    Ok(AccountLocks { next: next.as_ref().map(ScanPosition::encode), ..account_locks })
 }
 
-/// Counts the versions that may have lost a lock in a recovery. Only the account's own cell can confirm them.
+/// Counts the versions whose locks may have been lost when the account was recovered from older data. Returns 0 unless
+/// this cell serves the account, because the locks can be confirmed only in the serving cell.
 fn versions_with_unknown_locks<R: Reader>(view: &IndexView<R>, account: AccountId) -> Result<u64, StoreError> {
-    if !matches!(residence::of(view.reader(), account)?.presence, Presence::Serving { .. }) {
+    if !matches!(move_state::load(view.reader(), account)?.presence, Presence::Serving { .. }) {
         return Ok(0);
     }
 
     let mut count = 0;
-    for item in restrictions::paused(view.reader(), account)? {
-        if item.kind == ItemKind::ObjectLocks
+    for item in restrictions::paused_items(view.reader(), account)? {
+        if item.kind == ConfigItemKind::ObjectLocks
             && let Some(bucket) = view.bucket(&String::from_utf8_lossy(&item.name))?
             && bucket.owner == account
         {
             count += view.bucket_state(bucket.id)?.map_or(0, |state| state.usage.objects);
         }
     }
+
     Ok(count)
 }
 
-fn add(found: &mut AccountLocks, marks: &Marks, now: Timestamp) {
-    found.legal_holds += u64::from(marks.legal_hold);
-    let Some(Retention { mode, until }) = marks.retention.filter(|retention| retention.until > now) else { return };
-    let last = match mode {
-        RetentionMode::Compliance => &mut found.compliance_until,
-        RetentionMode::Governance => &mut found.governance_until,
+fn add_version_locks(account_locks: &mut AccountLocks, attributes: &VersionAttributes, now: Timestamp) {
+    account_locks.legal_holds += u64::from(attributes.legal_hold);
+    let Some(Retention { mode, until }) = attributes.retention.filter(|retention| retention.until > now) else {
+        return;
     };
-    *last = (*last).max(Some(until));
+    let latest_expiry = match mode {
+        RetentionMode::Compliance => &mut account_locks.compliance_until,
+        RetentionMode::Governance => &mut account_locks.governance_until,
+    };
+    *latest_expiry = (*latest_expiry).max(Some(until));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use bulkhead_cell_index::{
-        command::{BucketChange, Command, DeleteObject, Done, PutObject, Refusal},
+        command::{BucketChange, Command, CommandResponse, DeleteObject, PutObject, Rejection},
         record::BucketId,
-        testing::{World, account},
-        version::{VersionId, VersionName},
+        testing::{TestIndex, account},
+        version::{ClientVersionId, VersionId},
     };
 
-    const DAY: u64 = 24 * 60 * 60 * 1000;
+    const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-    fn locked_bucket(world: &mut World, name: &str) -> BucketId {
-        let bucket = world.bucket(name, 1);
+    fn locked_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
+        let bucket = test_index.bucket(name, 1);
         for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
-            world.must(Command::ChangeBucket { bucket, change });
+            test_index.run_ok(Command::ChangeBucket { bucket, change });
         }
         bucket
     }
 
-    fn put(world: &mut World, bucket: BucketId, key: &str, marks: Marks) -> VersionId {
-        let put = world.small(bucket, key, 1, 5);
-        world.must(Command::PutObject(PutObject { marks, ..put })).and_version().1.expect("the bucket has versions")
+    fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, attributes: VersionAttributes) -> VersionId {
+        let put = test_index.inline_put(bucket, key, 1, 5);
+        test_index
+            .run_ok(Command::PutObject(PutObject { attributes, ..put }))
+            .split_version()
+            .1
+            .expect("the bucket has versions")
     }
 
-    fn retained(world: &World, mode: RetentionMode, days: u64) -> (Marks, Timestamp) {
-        let until = Timestamp(world.time.0 + days * DAY);
-        (Marks { retention: Some(Retention { mode, until }), ..Marks::default() }, until)
+    fn retention_attributes(test_index: &TestIndex, mode: RetentionMode, days: u64) -> (VersionAttributes, Timestamp) {
+        let until = Timestamp(test_index.time.0 + days * DAY_MS);
+        (VersionAttributes { retention: Some(Retention { mode, until }), ..VersionAttributes::default() }, until)
     }
 
-    /// All of a search, with so many versions in each answer.
-    fn locks(world: &World, max: usize) -> AccountLocks {
-        let mut found = AccountLocks::default();
+    /// Runs a complete search, with `max_versions` versions per page.
+    fn search_all_pages(test_index: &TestIndex, max_versions: usize) -> AccountLocks {
+        let mut account_locks = AccountLocks::default();
         loop {
-            let after = found.next.take().map(|next| Place::parse(&next).expect("its own place"));
-            found = found.and(search(&world.view(), account(1), after.as_ref(), max).expect("memory"));
-            if found.next.is_none() {
-                return found;
+            let after = account_locks
+                .next
+                .take()
+                .map(|next| ScanPosition::parse(&next).expect("the continuation token parses"));
+
+            account_locks = account_locks.merge(
+                search(&test_index.view(), account(1), after.as_ref(), max_versions)
+                    .expect("the in-memory index is readable"),
+            );
+
+            if account_locks.next.is_none() {
+                return account_locks;
             }
         }
     }
 
     #[test]
-    fn the_last_lock_is_found_whatever_the_size_of_an_answer() {
-        let mut world = World::new();
-        world.bucket("plain", 1);
-        let first = locked_bucket(&mut world, "first");
-        let second = locked_bucket(&mut world, "second");
-        let (long, compliance) = retained(&world, RetentionMode::Compliance, 9);
-        let (short, _) = retained(&world, RetentionMode::Compliance, 5);
-        let (bypassed, governance) = retained(&world, RetentionMode::Governance, 30);
-        for (bucket, marks) in [(first, long), (first, short), (second, bypassed)] {
-            put(&mut world, bucket, "a/b", marks);
+    fn latest_lock_is_found_with_any_page_size() {
+        let mut test_index = TestIndex::new();
+        test_index.bucket("plain", 1);
+        let first_bucket = locked_bucket(&mut test_index, "first");
+        let second_bucket = locked_bucket(&mut test_index, "second");
+        let (long_retention, compliance_until) = retention_attributes(&test_index, RetentionMode::Compliance, 9);
+        let (short_retention, _) = retention_attributes(&test_index, RetentionMode::Compliance, 5);
+        let (governance_retention, governance_until) = retention_attributes(&test_index, RetentionMode::Governance, 30);
+
+        for (bucket, attributes) in
+            [(first_bucket, long_retention), (first_bucket, short_retention), (second_bucket, governance_retention)]
+        {
+            put(&mut test_index, bucket, "a/b", attributes);
         }
-        put(&mut world, second, "held", Marks { legal_hold: true, ..Marks::default() });
-        put(&mut world, second, "free", Marks::default());
+
+        put(
+            &mut test_index,
+            second_bucket,
+            "held",
+            VersionAttributes { legal_hold: true, ..VersionAttributes::default() },
+        );
+
+        put(&mut test_index, second_bucket, "free", VersionAttributes::default());
         let expected = AccountLocks {
-            compliance_until: Some(compliance),
-            governance_until: Some(governance),
+            compliance_until: Some(compliance_until),
+            governance_until: Some(governance_until),
             legal_holds: 1,
             next: None,
         };
-        for max in [1, 2, 3, 100] {
-            assert_eq!(locks(&world, max), expected, "{max} versions at once");
+
+        for max_versions in [1, 2, 3, 100] {
+            assert_eq!(search_all_pages(&test_index, max_versions), expected, "{max_versions} versions per page");
         }
-        world.time = Timestamp(world.time.0 + 10 * DAY);
-        world.reopen();
-        assert_eq!(locks(&world, 2), AccountLocks { compliance_until: None, ..expected });
+
+        test_index.time = Timestamp(test_index.time.0 + 10 * DAY_MS);
+        test_index.open_new_epoch();
+        assert_eq!(search_all_pages(&test_index, 2), AccountLocks { compliance_until: None, ..expected });
     }
 
     #[test]
-    fn neither_a_locked_version_nor_its_bucket_nor_its_account_can_be_deleted() {
-        let mut world = World::new();
-        let bucket = locked_bucket(&mut world, "locked");
-        let (marks, until) = retained(&world, RetentionMode::Compliance, 9);
-        let version = put(&mut world, bucket, "k", marks);
-        let object = DeleteObject { key: "k".into(), version: Some(VersionName::Id(version)), ..Default::default() };
-        let delete_version = Command::DeleteObjects { bucket, objects: vec![object], bypass: true };
-        let Done::VersionsDeleted(outcomes) = world.must(delete_version) else { panic!("the bucket has versions") };
-        assert_eq!(outcomes, [Err(Refusal::Locked { until: Some(until) })]);
+    fn locked_version_blocks_deletion_of_itself_bucket_and_account() {
+        let mut test_index = TestIndex::new();
+        let bucket = locked_bucket(&mut test_index, "locked");
+        let (attributes, until) = retention_attributes(&test_index, RetentionMode::Compliance, 9);
+        let version = put(&mut test_index, bucket, "k", attributes);
+        let object =
+            DeleteObject { key: "k".into(), version: Some(ClientVersionId::Id(version)), ..Default::default() };
+        let delete_version = Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: true };
+        let CommandResponse::VersionsDeleted(outcomes) = test_index.run_ok(delete_version) else {
+            panic!("the bucket has versions")
+        };
+        assert_eq!(outcomes, [Err(Rejection::Locked { until: Some(until) })]);
+
         let delete_bucket = Command::DeleteBucket { bucket, name: "locked".into() };
-        assert_eq!(world.refused(delete_bucket), Refusal::BucketNotEmpty);
+        assert_eq!(test_index.run_rejected(delete_bucket), Rejection::BucketNotEmpty);
         let delete_account = Command::DeleteAccount { account: account(1) };
-        assert_eq!(world.refused(delete_account), Refusal::AccountNotEmpty { buckets: 1 });
+        assert_eq!(test_index.run_rejected(delete_account), Rejection::AccountNotEmpty { buckets: 1 });
     }
 }

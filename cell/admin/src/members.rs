@@ -1,6 +1,7 @@
-//! Membership of the cell's Raft group: adds nodes and replaces voters, on the leader. The control plane decides when.
+//! Admin calls that change the membership of the cell's Raft group by adding nodes and replacing voters. These calls
+//! run on the leader, and the control plane decides when to make them.
 
-use super::{Admin, accounts::json, error::AdminError};
+use super::{Admin, accounts::parse_json, error::AdminError};
 use axum::{Json, body::Bytes, extract::State};
 use bulkhead_model::api::cell::{Member, ScrubProgress, ScrubRequest, Voters};
 use http::StatusCode;
@@ -8,49 +9,57 @@ use std::collections::BTreeSet;
 
 /// `POST /admin/v1/members`
 pub(super) async fn add(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let member: Member = json(&body)?;
-    admin.in_time(admin.index.replica().add_learner(&member)).await?;
+    let member: Member = parse_json(&body)?;
+    admin.await_membership_change(admin.index.replica().add_learner(&member)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `POST /admin/v1/scrub`, on any node.
+/// `POST /admin/v1/scrub`: requests a full-speed scrub of this node before another node is replaced, and reports
+/// whether it has finished. Unlike the other calls in this file, it may be sent to any node.
 pub(super) async fn scrub(State(admin): State<Admin>, body: Bytes) -> Result<Json<ScrubProgress>, AdminError> {
-    let ScrubRequest { new_node } = json(&body)?;
-    Ok(Json(ScrubProgress { finished: admin.figures.request_scrub(new_node) }))
+    let ScrubRequest { new_node } = parse_json(&body)?;
+    Ok(Json(ScrubProgress { finished: admin.job_stats.request_scrub(new_node) }))
 }
 
 /// `PUT /admin/v1/voters`
 pub(super) async fn set_voters(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let Voters { voters } = json(&body)?;
+    let Voters { voters } = parse_json(&body)?;
     if admin.identity.scheme.is_some() {
-        let group = admin.index.replica().status();
-        let staying = group.members.iter().chain(&group.learners).filter(|member| voters.contains(&member.node));
-        let before: BTreeSet<_> = group.members.iter().map(|member| &member.az).collect();
-        let after: BTreeSet<_> = staying.map(|member| &member.az).collect();
-        if before != after {
-            let why = "cannot change the AZs of an erasure-coded cell, because they determine where its shards are; \
-                       replace each node with one in the same AZ";
-            return Err(AdminError::Invalid(why.into()));
+        let replica_status = admin.index.replica().status();
+        let remaining_members = replica_status
+            .members
+            .iter()
+            .chain(&replica_status.learners)
+            .filter(|member| voters.contains(&member.node));
+
+        let azs_before: BTreeSet<_> = replica_status.members.iter().map(|member| &member.az).collect();
+        let azs_after: BTreeSet<_> = remaining_members.map(|member| &member.az).collect();
+        if azs_before != azs_after {
+            let message = "cannot change the AZs of an erasure-coded cell, because they determine where its shards \
+                are; replace each node with one in the same AZ";
+            return Err(AdminError::Invalid(message.into()));
         }
     }
-    admin.in_time(admin.index.replica().set_voters(&voters)).await?;
+
+    admin.await_membership_change(admin.index.replica().set_voters(&voters)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::Node;
+    use crate::tests::TestNode;
     use bulkhead_model::erasure::Scheme;
 
     #[tokio::test]
-    async fn the_azs_of_a_coded_cell_cannot_change() {
-        let mut node = Node::formed().await;
+    async fn azs_of_erasure_coded_cell_cannot_change() {
+        let mut node = TestNode::formed().await;
         node.admin.identity.scheme = Some(Scheme::FivePlusFour);
-        let set = |voters: &str| set_voters(State(node.admin.clone()), format!(r#"{{"voters":{voters}}}"#).into());
-        // Node 1 is the only member in its AZ.
-        let refused = set("[2]").await;
-        assert!(matches!(refused, Err(AdminError::Invalid(_))), "{refused:?}");
-        set("[1]").await.expect("the same AZs");
+        let set_voters_to =
+            |voters: &str| set_voters(State(node.admin.clone()), format!(r#"{{"voters":{voters}}}"#).into());
+        // Replacing node 1 would remove its AZ from the cell, because it is the only member there.
+        let result = set_voters_to("[2]").await;
+        assert!(matches!(result, Err(AdminError::Invalid(_))), "{result:?}");
+        set_voters_to("[1]").await.expect("keeping the same AZs is allowed");
     }
 }

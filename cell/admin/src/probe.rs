@@ -1,52 +1,50 @@
-//! `POST /admin/v1/probe`: creates the account and the bucket for [`probe`]s, unless they exist, and returns the secret.
+//! `POST /admin/v1/probe`: creates the account and the bucket for [`probe`]s (synthetic requests that check
+//! availability) unless they exist, and returns the account's secret access key.
 
 use super::{Admin, error::AdminError};
 use axum::{Json, extract::State};
 use bulkhead_cell_index::{
-    command::{Command, Refusal, SetAccount},
-    format::FORMAT_OF_DOCUMENTS,
+    command::{Command, Rejection, SetAccount},
+    format::SET_ACCOUNT_MIN_FORMAT,
     record::{Account, LimitsRecord, Settings},
 };
 use bulkhead_cell_limits::{PROBE_BYTES_MAX, PROBE_OBJECTS_MAX};
 use bulkhead_cell_ops::create_bucket::UNCLAIMED;
 use bulkhead_model::{
     AccountId,
-    api::{cell::PutKey, control_plane::Figures},
+    api::{cell::PutKey, control_plane::Stats},
     probe,
 };
 
 pub(super) async fn prepare(State(admin): State<Admin>) -> Result<Json<PutKey>, AdminError> {
-    admin.needs_format(FORMAT_OF_DOCUMENTS)?;
+    admin.require_format(SET_ACCOUNT_MIN_FORMAT)?;
     let account = AccountId::PROBE;
     let key = probe::key();
     let name = probe::bucket(&admin.identity.cell);
-    let secret = admin.cell_key.secret_of(&key);
+    let secret = admin.cell_key.user_key_secret(&key);
+
     if admin.index.local().bucket(&name)?.is_none() {
         let credential = admin.cell_key.seal(&admin.env.rng, account, &key, &secret);
         let bytes = Some(PROBE_BYTES_MAX);
         let objects = Some(PROBE_OBJECTS_MAX);
-        let whole = SetAccount {
+        let desired_state = SetAccount {
             account,
-            creates: true,
+            may_create: true,
             record: Account { display_name: "probes".into(), email: String::new(), epoch: probe::EPOCH },
             limits: LimitsRecord::default(),
-            settings: Settings {
-                bytes,
-                objects,
-                reserved: Some(Figures::default()),
-                version: 1,
-                ..Settings::default()
-            },
+            settings: Settings { bytes, objects, reserved: Some(Stats::default()), version: 1, ..Settings::default() },
             new_key: Some((key, credential)),
             deleted_keys: Vec::new(),
         };
-        admin.execute(Command::SetAccount(Box::new(whole))).await?;
+
+        admin.execute(Command::SetAccount(Box::new(desired_state))).await?;
         let create =
             Command::CreateBucket { name, owner: account, claim: UNCLAIMED, location: None, changes: Vec::new() };
         match admin.execute(create).await {
-            Ok(_) | Err(AdminError::Refused(Refusal::BucketAlreadyOwnedByYou)) => {}
+            Ok(_) | Err(AdminError::Rejected(Rejection::BucketAlreadyOwnedByYou)) => {}
             Err(error) => return Err(error),
         }
     }
+
     Ok(Json(PutKey { secret_access_key: secret }))
 }

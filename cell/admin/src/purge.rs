@@ -1,74 +1,87 @@
-//! `POST /admin/v1/accounts/{account}/purge?epoch=N`: deletes everything that a suspended account holds.
+//! `POST /admin/v1/accounts/{account}/purge?epoch=N`: deletes all data of a suspended account.
 
-use super::{Admin, accounts::id, error::AdminError};
+use super::{Admin, accounts::parse_id, error::AdminError};
 use axum::{
     Json,
     extract::{Path, Query, State},
 };
-use bulkhead_cell_index::{command::Command, format::FORMAT_OF_VERSIONS, identity::IdentityChange, queue::read};
-use bulkhead_cell_jobs::purge::Purge;
+use bulkhead_cell_index::{command::Command, format::VERSIONING_MIN_FORMAT, identity::IdentityChange, queue::read};
+use bulkhead_cell_jobs::purge::PurgeProgress;
 use bulkhead_model::{Epoch, api::cell::AccountPurge};
 use serde::Deserialize;
 
-/// The directory's record of the deletion. A suspension alone is no reason to delete data.
+/// Query parameters with which the control plane confirms that the account was deleted. A suspension alone is not a
+/// reason to delete data.
 #[derive(Deserialize)]
-pub(super) struct Deletion {
-    /// The epoch at which the account was deleted. An account that was restored since has a higher one.
+pub(super) struct DeletionQuery {
+    /// The epoch at which the account was deleted. An account that has been restored since then has a higher epoch.
     epoch: Option<u64>,
 }
 
-/// Continues the purge, and tells how far it is. Whoever wants it to end calls again until then.
+/// Continues the purge and reports its progress. The caller repeats the call until the purge has finished.
 pub(super) async fn run(
     State(admin): State<Admin>,
     Path(account): Path<String>,
-    Query(Deletion { epoch }): Query<Deletion>,
+    Query(DeletionQuery { epoch }): Query<DeletionQuery>,
 ) -> Result<Json<AccountPurge>, AdminError> {
-    let account = id(&account)?;
+    let account = parse_id(&account)?;
     let view = admin.index.read(admin.deadline()).await?;
-    // Nodes of builds without versions cannot read the purge's commands: the caller does what it does with such builds.
-    let can_purge = admin.index.replica().version() >= FORMAT_OF_VERSIONS;
-    let served = view.account(account)?.filter(|_| can_purge).ok_or(AdminError::NotFound)?.epoch;
-    if epoch.map(Epoch) != Some(served) {
-        let why =
-            format!("cannot purge account {account}: the request includes no record of its deletion at epoch {served}");
-        return Err(AdminError::Invalid(why));
+    // Nodes whose build predates versioning cannot decode the purge commands. While the cell uses their storage format,
+    // respond with 404 as such a build would, so that the caller treats purging as unsupported.
+    let can_purge = admin.index.replica().version() >= VERSIONING_MIN_FORMAT;
+    let served_epoch = view.account(account)?.filter(|_| can_purge).ok_or(AdminError::NotFound)?.epoch;
+
+    if epoch.map(Epoch) != Some(served_epoch) {
+        let message = format!(
+            "cannot purge account {account}: the request includes no record of its deletion at epoch {served_epoch}"
+        );
+        return Err(AdminError::Invalid(message));
     }
+
     if !view.account_settings(account)?.suspended {
         return Err(AdminError::Invalid(format!("account {account} is not suspended, so its data cannot be purged")));
     }
-    let buckets = view.account_totals(account)?.buckets;
-    // Queues go last, so that a purge that object lock stops leaves them intact. Their messages are deleted with the account.
-    let queues = if buckets == 0 { read::queues(view.reader(), account)? } else { Vec::new() };
+
+    let bucket_count = view.account_totals(account)?.buckets;
+    // Queues are deleted last, so that they stay intact if object lock stops the purge. Their messages are deleted with
+    // the account.
+    let queues = if bucket_count == 0 { read::queues(view.reader(), account)? } else { Vec::new() };
     let revision = view.identities_revision(account)?;
     drop(view);
     if !queues.is_empty() {
         let changes = queues.into_iter().map(|queue| IdentityChange::Queue { name: queue.name, queue: None }).collect();
         admin.execute(Command::ChangeIdentities { account, revision, changes }).await?;
     }
-    let purge = admin.purges.ask(account, admin.env.clock.now());
-    let Purge { deleted, last_bucket, locked, has_ended, .. } = purge;
-    Ok(Json(AccountPurge { deleted, last_bucket, buckets, locked: if has_ended { locked } else { 0 } }))
+
+    let progress = admin.purge_requests.request(account, admin.env.clock.now());
+    let PurgeProgress { deleted_versions: deleted, last_bucket, locked_versions: locked, is_finished, .. } = progress;
+    Ok(Json(AccountPurge { deleted, last_bucket, buckets: bucket_count, locked: if is_finished { locked } else { 0 } }))
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::tests::{ACCOUNT, Node};
+    use crate::tests::{ACCOUNT_PATH, TestNode};
     use bulkhead_cell_index::{command::Command, record::Settings, testing::account};
     use http::{Method, StatusCode};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_suspended_account_is_purged_only_for_a_deletion_at_its_epoch() {
-        let node = Node::formed().await;
-        node.put_account(ACCOUNT, 2).await;
-        while node.admin.index.replica().version() < super::FORMAT_OF_VERSIONS {
+    async fn purge_requires_deletion_record_at_current_epoch() {
+        let node = TestNode::formed().await;
+        node.put_account(ACCOUNT_PATH, 2).await;
+        while node.admin.index.replica().version() < super::VERSIONING_MIN_FORMAT {
             tokio::task::yield_now().await;
         }
+
         let settings = Settings { suspended: true, version: 1, ..Settings::default() };
-        node.admin.execute(Command::PutSettings { account: account(1), settings }).await.expect("it exists");
+        node.admin.execute(Command::PutSettings { account: account(1), settings }).await.expect("the account exists");
         for (query, expected) in
             [("", StatusCode::BAD_REQUEST), ("?epoch=1", StatusCode::BAD_REQUEST), ("?epoch=2", StatusCode::OK)]
         {
-            assert_eq!(node.call(Method::POST, &format!("{ACCOUNT}/purge{query}"), None).await.0, expected, "{query}");
+            assert_eq!(
+                node.call(Method::POST, &format!("{ACCOUNT_PATH}/purge{query}"), None).await.0,
+                expected,
+                "{query}"
+            );
         }
     }
 }

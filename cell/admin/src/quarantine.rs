@@ -1,4 +1,5 @@
-//! Lists the requests that this node refuses because they crashed processes, and lifts their quarantine.
+//! Lists the quarantined request shapes, and lifts their quarantine. A shape is the fingerprint of a request. The node
+//! blocks the shapes of requests that were running when processes crashed.
 
 use super::{Admin, error::AdminError};
 use axum::{
@@ -6,31 +7,32 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_cell_admission::poison::{QuarantinedShape, Scope};
-use bulkhead_model::api::cell::{QuarantineScope, Quarantined};
+use bulkhead_model::api::cell::{QuarantineScope, QuarantinedRequest};
 use http::StatusCode;
 
 /// `GET /admin/v1/quarantine`
-pub(super) async fn list(State(admin): State<Admin>) -> Json<Vec<Quarantined>> {
-    Json(admin.poison.refused().into_iter().map(shown).collect())
+pub(super) async fn list(State(admin): State<Admin>) -> Json<Vec<QuarantinedRequest>> {
+    Json(admin.quarantine.quarantined_shapes().into_iter().map(to_api).collect())
 }
 
-/// `DELETE /admin/v1/quarantine/{shape}`: takes effect here at once, and on the other nodes within seconds.
+/// `DELETE /admin/v1/quarantine/{shape}`: lifts the quarantine on this node immediately, and on the other nodes within
+/// seconds.
 pub(super) async fn lift(State(admin): State<Admin>, Path(shape): Path<String>) -> Result<StatusCode, AdminError> {
     let hash = u64::from_str_radix(&shape, 16)
         .map_err(|_| AdminError::Invalid(format!("invalid request shape {shape:?}: expected 16 hex digits")))?;
-    if admin.poison.lift(hash) { Ok(StatusCode::NO_CONTENT) } else { Err(AdminError::NoSuchShape) }
+    if admin.quarantine.lift(hash) { Ok(StatusCode::NO_CONTENT) } else { Err(AdminError::NoSuchShape) }
 }
 
-fn shown(refused: QuarantinedShape) -> Quarantined {
-    Quarantined {
-        shape: format!("{:016x}", refused.hash),
-        account: refused.account,
-        operation: refused.operation,
-        crashes: refused.crashes,
-        until: refused.until,
-        scope: match refused.scope {
-            Scope::Here => QuarantineScope::Node,
-            Scope::Alone => QuarantineScope::Alone,
+fn to_api(shape: QuarantinedShape) -> QuarantinedRequest {
+    QuarantinedRequest {
+        shape: format!("{:016x}", shape.hash),
+        account: shape.account,
+        operation: shape.operation,
+        crashes: shape.crash_count,
+        until: shape.until,
+        scope: match shape.scope {
+            Scope::ThisNode => QuarantineScope::Node,
+            Scope::Serialized => QuarantineScope::Alone,
             Scope::Cell => QuarantineScope::Cell,
         },
     }

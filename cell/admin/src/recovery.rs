@@ -1,12 +1,14 @@
-//! `/admin/v1/recovery`: this node's part in [recovering its cell](bulkhead_cell_index::cell_recovery).
+//! `/admin/v1/recovery`: the calls with which the control plane [recovers a cell](bulkhead_cell_index::cell_recovery)
+//! from the index of a surviving node.
 //!
-//! The control plane chooses the surviving index and checks the accounts.
+//! The control plane chooses that node, expels the nodes whose index is abandoned, and then checks each account against
+//! its directory.
 
 use super::{
     Admin,
-    accounts::{desired_state, id, json},
+    accounts::{parse_id, parse_json, to_set_account_command},
     error::AdminError,
-    fleet::After,
+    fleet::PageQuery,
 };
 use axum::{
     Json, Router,
@@ -21,28 +23,28 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{
     Timestamp,
-    api::cell::{HELD_ACCOUNTS_PER_ANSWER, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
+    api::cell::{HELD_ACCOUNTS_PER_RESPONSE, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
 };
-use bulkhead_moves::{
-    rescue::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndex},
+use bulkhead_transfer::{
     ticket::PublicKey,
+    unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndex},
 };
 use http::StatusCode;
 
 pub(super) fn routes() -> Router<Admin> {
     Router::new()
-        .route("/admin/v1/recovery", post(begin).get(show))
-        .route("/admin/v1/recovery/index", get(index_copy))
+        .route("/admin/v1/recovery", post(start).get(get_latest))
+        .route("/admin/v1/recovery/index", get(get_index_status))
         .route("/admin/v1/recovery/expel", post(expel).delete(readmit))
-        .route(EXPELLED_INDEX_PATH, get(expelled_index))
-        .route(EXPELLED_KEY_PATH, get(expelled_key))
+        .route(EXPELLED_INDEX_PATH, get(get_expelled_index))
+        .route(EXPELLED_KEY_PATH, get(get_expelled_key))
         .route("/admin/v1/recovery/accounts/{account}", put(resume).delete(mark_checked))
         .route("/admin/v1/recovery/checkpoint", put(write_checkpoint))
         .route("/admin/v1/recovery/finish", post(finish))
-        .route("/admin/v1/holdings/unchecked", get(unchecked))
+        .route("/admin/v1/holdings/unchecked", get(list_unchecked))
 }
 
-async fn index_copy(State(admin): State<Admin>) -> Result<Json<IndexCopy>, AdminError> {
+async fn get_index_status(State(admin): State<Admin>) -> Result<Json<IndexCopy>, AdminError> {
     let replica = admin.index.replica();
     let log_end = replica.log_end().await?;
     Ok(Json(IndexCopy {
@@ -54,51 +56,57 @@ async fn index_copy(State(admin): State<Admin>) -> Result<Json<IndexCopy>, Admin
 }
 
 async fn expel(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    admin.in_time(admin.index.replica().expel(json(&body)?)).await?;
+    admin.await_membership_change(admin.index.replica().expel(parse_json(&body)?)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn readmit(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {
-    admin.in_time(admin.index.replica().readmit()).await?;
+    admin.await_membership_change(admin.index.replica().readmit()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn expelled_index(State(admin): State<Admin>) -> Result<Json<ExpelledIndex>, AdminError> {
-    let view = admin.index.of_expelled_node().await?.local();
-    let last_change = view.time()?;
-    let accounts = admin.query_view(view, |view| holdings::account_ids(view.reader())).await?;
+async fn get_expelled_index(State(admin): State<Admin>) -> Result<Json<ExpelledIndex>, AdminError> {
+    let local_view = admin.index.with_expelled_state().await?.local();
+    let last_change = local_view.time()?;
+    let accounts = admin.query_view(local_view, |view| holdings::account_ids(view.reader())).await?;
     Ok(Json(ExpelledIndex { accounts, last_change }))
 }
 
-async fn expelled_key(State(admin): State<Admin>) -> Json<PublicKey> {
+async fn get_expelled_key(State(admin): State<Admin>) -> Json<PublicKey> {
     Json(admin.moves.expelled_public_key())
 }
 
-async fn begin(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let RecoverIndex { term, members, expelled, at } = json(&body)?;
-    let command = Command::Recovery(RecoveryCommand::Begin { at, expelled });
-    // Without a time of its own, the command sees that of the last surviving change.
-    let envelope = Envelope { time: Timestamp::default(), request: None, routed: None, cause: None, command };
+async fn start(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
+    let RecoverIndex { term, members, expelled, at: recovered_at } = parse_json(&body)?;
+    let command = Command::Recovery(RecoveryCommand::Begin { at: recovered_at, expelled });
+    // The command carries no timestamp, so it is applied at the time of the last surviving change.
+    let envelope = Envelope { time: Timestamp::default(), request: None, routed_epoch: None, cause: None, command };
     tracing::warn!(term, "recovering the cell from this node's index");
-    admin.in_time(admin.index.replica().recover(term, members, format::encode(&envelope).into())).await?;
+    admin
+        .await_membership_change(admin.index.replica().recover(term, members, format::encode(&envelope).into()))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn write_checkpoint(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    admin.needs_format(format::V15)?;
-    execute(&admin, RecoveryCommand::Checkpoint(json(&body)?)).await
+    admin.require_format(format::V15)?;
+    execute(&admin, RecoveryCommand::Checkpoint(parse_json(&body)?)).await
 }
 
-async fn show(State(admin): State<Admin>) -> Result<Json<Option<IndexRecovery>>, AdminError> {
-    Ok(Json(admin.query(|view| cell_recovery::latest(view.reader())).await?))
+async fn get_latest(State(admin): State<Admin>) -> Result<Json<Option<IndexRecovery>>, AdminError> {
+    Ok(Json(admin.query(|view| cell_recovery::latest_recovery(view.reader())).await?))
 }
 
-async fn unchecked(
+async fn list_unchecked(
     State(admin): State<Admin>,
-    Query(After { after }): Query<After>,
+    Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<UncheckedAccount>>, AdminError> {
-    let after = after.map(|after| id(&after)).transpose()?;
-    Ok(Json(admin.query(move |view| cell_recovery::unchecked(view.reader(), after, HELD_ACCOUNTS_PER_ANSWER)).await?))
+    let after = after.map(|after| parse_id(&after)).transpose()?;
+    Ok(Json(
+        admin
+            .query(move |view| cell_recovery::unchecked_accounts(view.reader(), after, HELD_ACCOUNTS_PER_RESPONSE))
+            .await?,
+    ))
 }
 
 async fn resume(
@@ -106,12 +114,12 @@ async fn resume(
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    let account = Box::new(desired_state(&admin, id(&account)?, json(&body)?)?);
-    execute(&admin, RecoveryCommand::Resume { account, day_ms: admin.calls.days.day().millis() }).await
+    let account = Box::new(to_set_account_command(&admin, parse_id(&account)?, parse_json(&body)?)?);
+    execute(&admin, RecoveryCommand::Resume { account, day_ms: admin.node_context.day_length.day().millis() }).await
 }
 
 async fn mark_checked(State(admin): State<Admin>, Path(account): Path<String>) -> Result<StatusCode, AdminError> {
-    execute(&admin, RecoveryCommand::Checked { account: id(&account)? }).await
+    execute(&admin, RecoveryCommand::Checked { account: parse_id(&account)? }).await
 }
 
 async fn finish(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {

@@ -1,45 +1,53 @@
-//! `/admin/v1/accounts/{account}/undo-log` and `/rewinds`: how far an account can go back, and taking it back.
+//! `/admin/v1/accounts/{account}/undo-log` and `/restores`: reports how far back an account can be rewound, and rewinds
+//! it.
 
-use super::{Admin, accounts::id, error::AdminError};
+use super::{Admin, accounts::parse_id, error::AdminError};
 use axum::{
     Json,
     extract::{Path, State},
 };
 use bulkhead_cell_index::{
     command::Command,
-    format::{FORMAT_OF_UNDO, V14},
-    keys, residence,
-    rewind::{self, Counts, Planned, Position, Rewind, RewindCommand, Target, Work},
+    format::{UNDO_MIN_FORMAT, V14},
+    keys, move_state,
+    rewind::{self, PageWork, PlannedPage, Rewind, RewindCommand, RewindItemCounts, RewindPosition, RewindScope},
     undo::{self, UndoCommand},
     view::IndexView,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{
-        AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,
+        BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindPlanRequest, RewindStatus,
         RewindTarget, SetUndoDays, UNDO_DAYS_MAX, UndoLog,
     },
     names::KEY_BYTES_MAX,
 };
-use bulkhead_moves::Presence;
+use bulkhead_transfer::Presence;
 
-/// A view of an account that the cell serves.
-pub(super) async fn served(admin: &Admin, account: &str) -> Result<(AccountId, IndexView), AdminError> {
-    admin.needs_format(FORMAT_OF_UNDO)?;
-    let account = id(account)?;
+/// Parses the account id and returns a view of the index. Fails unless the cell has the account.
+pub(super) async fn served_account_view(admin: &Admin, account: &str) -> Result<(AccountId, IndexView), AdminError> {
+    admin.require_format(UNDO_MIN_FORMAT)?;
+    let account = parse_id(account)?;
     let view = admin.index.read(admin.deadline()).await?;
     view.epoch(account)?.ok_or(AdminError::NotFound)?;
     Ok((account, view))
 }
 
-pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>) -> Result<Json<UndoLog>, AdminError> {
-    admin.needs_format(FORMAT_OF_UNDO)?;
-    let account = id(&account)?;
+pub(super) async fn get_undo_log(
+    State(admin): State<Admin>,
+    Path(account): Path<String>,
+) -> Result<Json<UndoLog>, AdminError> {
+    admin.require_format(UNDO_MIN_FORMAT)?;
+    let account = parse_id(&account)?;
     let view = admin.index.read(admin.deadline()).await?;
-    // A move may fence the account for a moment while a command waits for its rewind.
-    if !matches!(residence::of(view.reader(), account)?.presence, Presence::Serving { .. } | Presence::Fenced { .. }) {
+
+    // Also accept a fenced account, because a move may fence it briefly while a client polls this endpoint for the
+    // progress of a rewind.
+    if !matches!(move_state::load(view.reader(), account)?.presence, Presence::Serving { .. } | Presence::Fenced { .. })
+    {
         return Err(AdminError::NotFound);
     }
+
     let reader = view.reader();
     let now = admin.env.clock.wall();
     let window = undo::window(reader, account)?;
@@ -47,23 +55,33 @@ pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>
     Ok(Json(UndoLog {
         days: window.map_or(0, |window| window.days),
         is_default: keys::accounts::undo_days(account).get(reader)?.is_none(),
-        earliest: undo::kept_window(reader, account)?.map(|window| window.earliest(now)),
-        shortened_at: log.shortened,
+        earliest: undo::retention_window(reader, account)?.map(|window| window.earliest(now)),
+        shortened_at: log.shortened_at,
         bytes: log.size.bytes,
         records: log.size.records,
-        rewind: keys::undo::rewind(account).get(reader)?.map(status),
+        rewind: keys::undo::rewind(account).get(reader)?.map(to_rewind_status),
     }))
 }
 
-fn status(rewind: Rewind) -> RewindStatus {
-    let Rewind { id, target: Target { at, bucket, prefix }, began, ended, counts, failures, is_cancelled, .. } = rewind;
-    let Counts { compared, restored, deleted, buckets, identities, failed } = counts;
+fn to_rewind_status(rewind: Rewind) -> RewindStatus {
+    let Rewind {
+        id,
+        target: RewindScope { at: target_time, bucket, prefix },
+        started_at,
+        ended_at,
+        counts,
+        failures,
+        is_cancelled,
+        ..
+    } = rewind;
+
+    let RewindItemCounts { compared, restored, deleted, buckets, identities, failed } = counts;
     let counts = RewindCounts { compared, restored, deleted, buckets, identities, failed };
     RewindStatus {
         id,
-        target: RewindTarget { at, bucket, prefix },
-        began,
-        ended,
+        target: RewindTarget { at: target_time, bucket, prefix },
+        started_at,
+        finished_at: ended_at,
         counts,
         failures,
         cancelled: is_cancelled,
@@ -72,98 +90,112 @@ fn status(rewind: Rewind) -> RewindStatus {
 
 pub(super) async fn set_days(
     State(admin): State<Admin>,
-    Path(given): Path<String>,
+    Path(account_param): Path<String>,
     Json(SetUndoDays { days }): Json<SetUndoDays>,
 ) -> Result<Json<UndoLog>, AdminError> {
     if let Some(days) = days.filter(|days| *days > UNDO_DAYS_MAX) {
         return Err(AdminError::Invalid(format!("undo log retention must be 0 to {UNDO_DAYS_MAX} days, not {days}")));
     }
-    let (account, _) = served(&admin, &given).await?;
+    let (account, _) = served_account_view(&admin, &account_param).await?;
     admin.execute(Command::Undo(UndoCommand::SetDays { account, days })).await?;
-    show(State(admin), Path(given)).await
+    get_undo_log(State(admin), Path(account_param)).await
 }
 
-/// Checks a target, and says what is allowed.
-fn checked(view: &IndexView, account: AccountId, target: RewindTarget, now: Timestamp) -> Result<Target, AdminError> {
-    let RewindTarget { at, bucket, prefix } = target;
-    let invalid = |why: String| Err(AdminError::Invalid(why));
-    if let Some(why) = undo::refuses(view.reader(), account, at, now)? {
-        return invalid(why);
+/// Validates a rewind target. An error describes the allowed values.
+fn validate_target(
+    view: &IndexView,
+    account: AccountId,
+    target: RewindTarget,
+    now: Timestamp,
+) -> Result<RewindScope, AdminError> {
+    let RewindTarget { at: target_time, bucket, prefix } = target;
+    let invalid = |reason: String| Err(AdminError::Invalid(reason));
+    if let Some(reason) = undo::rejection_reason(view.reader(), account, target_time, now)? {
+        return invalid(reason);
     }
     if prefix.as_ref().is_some_and(|prefix| bucket.is_none() || prefix.len() > KEY_BYTES_MAX) {
         return invalid(format!("a prefix requires a bucket and must not exceed {KEY_BYTES_MAX} bytes"));
     }
+
     if let Some(name) = &bucket
-        && (name.is_empty() || rewind::bucket(view.reader(), account, name, at)? == [None, None])
+        && (name.is_empty() || rewind::bucket_states(view.reader(), account, name, target_time)? == [None, None])
     {
         return Err(AdminError::Missing(format!(
             "account {account} has no bucket {name:?}, either now or at the requested time"
         )));
     }
-    Ok(Target { at, bucket, prefix })
+
+    Ok(RewindScope { at: target_time, bucket, prefix })
 }
 
-pub(super) async fn begin(
+pub(super) async fn start(
     State(admin): State<Admin>,
-    Path(given): Path<String>,
+    Path(account_param): Path<String>,
     Json(BeginRewind { target, id }): Json<BeginRewind>,
 ) -> Result<Json<UndoLog>, AdminError> {
-    let (account, view) = served(&admin, &given).await?;
-    let target = checked(&view, account, target, admin.env.clock.wall())?;
+    let (account, view) = served_account_view(&admin, &account_param).await?;
+    let target = validate_target(&view, account, target, admin.env.clock.wall())?;
     drop(view);
+
     let command = if admin.index.replica().version() >= V14 {
-        let day_ms = admin.calls.days.day().millis();
-        let managed_key = admin.calls.managed_key_id(account).await?;
+        let day_ms = admin.node_context.day_length.day().millis();
+        let managed_key = admin.node_context.managed_key_id(account).await?;
         Command::Rewind(RewindCommand::Begin { account, id, target, day_ms, managed_key })
     } else {
         Command::Undo(UndoCommand::BeginRewind { account, id, target })
     };
+
     admin.execute(command).await?;
-    show(State(admin), Path(given)).await
+    get_undo_log(State(admin), Path(account_param)).await
 }
 
-/// Stops a rewind. One that has already ended stays as it is, which the answer shows.
+/// Cancels a rewind. A rewind that has already finished is left unchanged, as the response shows.
 pub(super) async fn cancel(
     State(admin): State<Admin>,
-    Path(given): Path<String>,
+    Path(account_param): Path<String>,
     Json(CancelRewind { id }): Json<CancelRewind>,
 ) -> Result<Json<RewindStatus>, AdminError> {
-    let (account, _) = served(&admin, &given).await?;
-    admin.needs_format(V14)?;
+    let (account, _) = served_account_view(&admin, &account_param).await?;
+    admin.require_format(V14)?;
     admin.execute(Command::Rewind(RewindCommand::Cancel { account, id })).await?;
-    let last = admin.query(move |view| keys::undo::rewind(account).get(view.reader())).await?;
-    let missing = || AdminError::Missing(format!("{id} is not the most recent rewind of account {account}"));
-    Ok(Json(status(last.filter(|last| last.id == id).ok_or_else(missing)?)))
+    let last_rewind = admin.query(move |view| keys::undo::rewind(account).get(view.reader())).await?;
+    let not_found = || AdminError::Missing(format!("{id} is not the most recent rewind of account {account}"));
+    Ok(Json(to_rewind_status(last_rewind.filter(|last_rewind| last_rewind.id == id).ok_or_else(not_found)?)))
 }
 
 pub(super) async fn plan(
     State(admin): State<Admin>,
     Path(account): Path<String>,
-    Json(AskRewindPlan { target, from }): Json<AskRewindPlan>,
+    Json(RewindPlanRequest { target, from }): Json<RewindPlanRequest>,
 ) -> Result<Json<RewindPlan>, AdminError> {
-    let (account, view) = served(&admin, &account).await?;
-    let target = checked(&view, account, target, admin.env.clock.wall())?;
+    let (account, view) = served_account_view(&admin, &account).await?;
+    let target = validate_target(&view, account, target, admin.env.clock.wall())?;
     let from = from.map_or_else(|| Ok(target.start()), |from| serde_json::from_str(&from));
     let from = from.map_err(|_| AdminError::Invalid("`from` must be the `next` value of a previous page".into()))?;
-    let read = move |view: &IndexView| {
-        let planned = rewind::plan(view.reader(), account, &target, &from)?;
-        let Work::Bucket { name, .. } = &planned.page.work else { return Ok((planned, Vec::new())) };
-        let revived = rewind::rule_changes(view.reader(), account, name, target.at)?.revived;
-        let revived: Vec<_> = revived.into_iter().map(|id| format!("{name}/{id}")).collect();
-        Ok((planned, revived))
+    let read_plan = move |view: &IndexView| {
+        let planned_page = rewind::plan(view.reader(), account, &target, &from)?;
+        let PageWork::Bucket { name, .. } = &planned_page.page.work else { return Ok((planned_page, Vec::new())) };
+        let reactivated_rules = rewind::rule_changes(view.reader(), account, name, target.at)?.reactivated_rules;
+        let reactivated_rules: Vec<_> = reactivated_rules.into_iter().map(|id| format!("{name}/{id}")).collect();
+        Ok((planned_page, reactivated_rules))
     };
-    let (Planned { page, effects }, revived) = admin.query(read).await?;
+
+    let (PlannedPage { page, effects }, reactivated_rules) = admin.query(read_plan).await?;
     let items: Vec<_> = match page.work {
-        Work::Identities(items) => items.into_iter().map(|(kind, name)| (rewind::kind_name(kind), name)).collect(),
-        Work::Bucket { name, .. } => vec![("bucket", name)],
-        Work::Objects { bucket, keys } => keys.into_iter().map(|key| ("object", format!("{bucket}/{key}"))).collect(),
-        Work::Fail(_) | Work::Nothing => Vec::new(),
+        PageWork::Identities(items) => items.into_iter().map(|(kind, name)| (rewind::kind_name(kind), name)).collect(),
+        PageWork::Bucket { name, .. } => vec![("bucket", name)],
+        PageWork::Objects { bucket, keys } => {
+            keys.into_iter().map(|key| ("object", format!("{bucket}/{key}"))).collect()
+        }
+        PageWork::Fail(_) | PageWork::Nothing => Vec::new(),
     };
+
     let changes =
         items.into_iter().zip(effects).map(|((kind, name), effect)| PlannedChange { effect, kind: kind.into(), name });
-    let rule = |name| PlannedChange { effect: Effect::BringBack, kind: "paused lifecycle rule".into(), name };
-    let changes = changes.chain(revived.into_iter().map(rule));
-    let next = (page.next != Position::Done).then(|| serde_json::to_string(&page.next)).transpose();
+    let to_rule_change = |name| PlannedChange { effect: Effect::BringBack, kind: "paused lifecycle rule".into(), name };
+    let changes = changes.chain(reactivated_rules.into_iter().map(to_rule_change));
+    let next = (page.next != RewindPosition::Done).then(|| serde_json::to_string(&page.next)).transpose();
+
     Ok(Json(RewindPlan {
         changes: changes.collect(),
         compared: page.compared,

@@ -1,66 +1,69 @@
-//! `GET /admin/v1/storage`: the state of this node's chunks, without asking other nodes.
+//! `GET /admin/v1/storage`: the state of this node's chunks, without contacting other nodes.
 
 use super::{Admin, coding};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{DiskFigures, DiskStore, ExtentFigures, Outage, health::DiskState, latency::Latency};
-use bulkhead_cell_jobs::figures::{Census, Removed, Scrub, Snapshot};
-use bulkhead_cell_limits::EXTENTS_LISTED;
+use bulkhead_cell_chunks::{DiskStats, DiskStore, ExtentStats, Outage, health::DiskState, latency::Latency};
+use bulkhead_cell_jobs::stats::{CensusStats, JobStatsSnapshot, RemovalStats, ScrubStats};
+use bulkhead_cell_limits::EXTENTS_LISTED_MAX;
 use bulkhead_model::api::cell::{
     CensusStorage, DiskCondition, DiskLatency, DiskStorage, ExtentStorage, NodeDisk, NodeDiskState, NodeStorage,
     Redundancy, ScrubStorage, ShardDisks, TrashStorage,
 };
 
-pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
-    Json(report(&admin, |all| extents(all, admin.identity.lists_all_extents)))
+pub(super) async fn get_report(State(admin): State<Admin>) -> Json<NodeStorage> {
+    Json(report(&admin, |all_extents| summarize_extents(all_extents, admin.identity.lists_all_extents)))
 }
 
-pub(super) fn report(admin: &Admin, list: impl FnOnce(&[ExtentFigures]) -> Vec<ExtentStorage>) -> NodeStorage {
-    let disk = admin.chunks.local().figures();
-    let Snapshot { census, scrub, repair, freed, removed, queues: _ } = admin.figures.snapshot();
-    let repairs = admin.chunks.repairs();
+pub(super) fn report(admin: &Admin, list_extents: impl FnOnce(&[ExtentStats]) -> Vec<ExtentStorage>) -> NodeStorage {
+    let disk_stats = admin.chunks.local().stats();
+    let JobStatsSnapshot { census, scrub, repair, freed, removal_stats, queues: _ } = admin.job_stats.snapshot();
+    let repairs = admin.chunks.repair_queue();
     NodeStorage {
         node: admin.identity.node,
         az: admin.identity.az.clone(),
         now: admin.env.clock.wall(),
-        machine_clock: Some(admin.env.clock.machine()),
-        chunks: disk.chunks as u64,
-        extents: list(&disk.extents),
-        trash: trash_of(&disk, &removed),
-        missing: admin.figures.known_missing(&admin.chunks),
-        corrupt: disk.corrupt as u64,
+        machine_clock: Some(admin.env.clock.machine_time()),
+        chunks: disk_stats.chunks as u64,
+        extents: list_extents(&disk_stats.extents),
+        trash: trash_report(&disk_stats, &removal_stats),
+        missing: admin.job_stats.known_missing_count(&admin.chunks),
+        corrupt: disk_stats.corrupt_chunks as u64,
         repair_backlog: repairs.len() as u64,
         repaired_copies: repair.copies,
         repaired_bytes: repair.bytes,
         freed_chunks: freed.chunks,
         freed_bytes: freed.bytes,
-        open_epochs: admin.index.open_epochs() as u64,
-        census: census_of(&census),
-        scrub: scrub_of(&scrub),
+        open_epochs: admin.index.open_epoch_count() as u64,
+        census: census_report(&census),
+        scrub: scrub_report(&scrub),
         disks: node_disks(admin),
-        shard_disks: (admin.identity.disks_min > 1).then(|| shard_disks(admin)),
-        redundancy: redundancy(admin),
-        coding: coding::figures(admin),
-        disk: disk_of(disk),
-        // Read last, because a lost chunk stops counting as missing before its round of repair publishes the figure.
-        without_source: repair.without_source.max(repairs.lost().len() as u64),
+        shard_disks: (admin.identity.min_data_disks > 1).then(|| shard_disks(admin)),
+        redundancy: redundancy_estimate(admin),
+        coding: coding::stats(admin),
+        disk: disk_report(disk_stats),
+        // Read the lost chunks after `missing`. A lost chunk stops counting as missing before the repair job updates
+        // `chunks_without_source`, so it could otherwise appear in neither count.
+        without_source: repair.chunks_without_source.max(repairs.lost_chunks().len() as u64),
     }
 }
 
-/// `None` if the node is known to have all its chunks.
-pub(super) fn redundancy(admin: &Admin) -> Option<Redundancy> {
-    let outlook = admin.figures.repair_outlook(&admin.chunks, admin.env.clock.now());
-    (outlook.seconds_left != Some(0)).then_some(Redundancy {
-        missing_bytes: outlook.bytes_left.unwrap_or(0),
-        bytes_per_second: outlook.bytes_per_second.unwrap_or(0),
-        seconds_left: outlook.seconds_left,
+/// Returns an estimate of the data that remains to be repaired, or `None` if the node is known to have all its chunks.
+pub(super) fn redundancy_estimate(admin: &Admin) -> Option<Redundancy> {
+    let estimate = admin.job_stats.repair_estimate(&admin.chunks, admin.env.clock.now());
+    (estimate.seconds_left != Some(0)).then_some(Redundancy {
+        missing_bytes: estimate.bytes_left.unwrap_or(0),
+        bytes_per_second: estimate.bytes_per_second.unwrap_or(0),
+        seconds_left: estimate.seconds_left,
     })
 }
 
 fn shard_disks(admin: &Admin) -> ShardDisks {
-    // Counted first, because any later change of disks makes the number of missing copies unknown.
-    let disks = admin.chunks.local().shard_disks(admin.identity.disks_min);
-    let settled = super::cell::missing_copies(admin).is_some() && admin.chunks.repairs().here() == 0;
-    ShardDisks { settled, ..disks }
+    // Count the disks before checking for missing copies. If a disk changes in between, the number of missing copies
+    // becomes unknown and the result is not reported as settled.
+    let disks = admin.chunks.local().shard_disks(admin.identity.min_data_disks);
+    let is_settled =
+        super::cell::missing_copies(admin).is_some() && admin.chunks.repair_queue().missing_local_count() == 0;
+    ShardDisks { settled: is_settled, ..disks }
 }
 
 pub(super) fn node_disks(admin: &Admin) -> Vec<NodeDisk> {
@@ -68,56 +71,63 @@ pub(super) fn node_disks(admin: &Admin) -> Vec<NodeDisk> {
 }
 
 pub(super) fn node_disk(disk: &DiskStore, has_index: bool) -> NodeDisk {
-    let figures = disk.figures();
-    let (state, why) = match (disk.outage(), figures.state) {
+    let stats = disk.stats();
+    let (state, reason) = match (disk.outage(), stats.state) {
         (Some(Outage::Opening), _) => (NodeDiskState::Starting, None),
         (Some(Outage::Hung), _) => (NodeDiskState::Hung, None),
-        (Some(Outage::Missing(why)), _) => (NodeDiskState::Missing, Some(why)),
+        (Some(Outage::Missing(reason)), _) => (NodeDiskState::Missing, Some(reason)),
         (Some(offline @ Outage::Offline), _) => (NodeDiskState::Offline, Some(offline.to_string())),
-        (Some(Outage::Failed(why)), _) => (NodeDiskState::Failed, Some(why)),
-        (None, DiskState::Suspect { last, .. } | DiskState::Failed { last }) => (NodeDiskState::Suspect, Some(last)),
+        (Some(Outage::Failed(reason)), _) => (NodeDiskState::Failed, Some(reason)),
+        (None, DiskState::Suspect { last_error, .. } | DiskState::Failed { last_error }) => {
+            (NodeDiskState::Suspect, Some(last_error))
+        }
         (None, DiskState::Healthy) => {
-            let why = "receives no new chunks until it is added with `bulkhead disk add`";
-            (NodeDiskState::Healthy, (!has_index && !disk.takes_writes()).then(|| why.to_owned()))
+            let reason = "receives no new chunks until it is added with `bulkhead disk add`";
+            (NodeDiskState::Healthy, (!has_index && !disk.writes_enabled()).then(|| reason.to_owned()))
         }
     };
+
     NodeDisk {
         path: disk.path().display().to_string(),
         state,
-        why,
+        reason,
         has_index,
-        full: figures.full,
-        free_bytes: figures.free_bytes,
-        total_bytes: figures.total_bytes,
-        extents: figures.extents.len() as u64,
-        chunks: figures.chunks as u64,
-        live_bytes: figures.extents.iter().map(|extent| extent.live).sum(),
-        sync: latency(figures.sync),
-        read: latency(figures.read),
+        full: stats.is_full,
+        free_bytes: stats.free_bytes,
+        total_bytes: stats.total_bytes,
+        extents: stats.extents.len() as u64,
+        chunks: stats.chunks as u64,
+        live_bytes: stats.extents.iter().map(|extent| extent.live_bytes).sum(),
+        sync: latency_report(stats.sync_latency),
+        read: latency_report(stats.read_latency),
     }
 }
 
 /// Lists the extents with the most dead bytes, and sums up the others in one entry.
-fn extents(all: &[ExtentFigures], lists_all: bool) -> Vec<ExtentStorage> {
-    if lists_all || all.len() <= EXTENTS_LISTED {
-        return all.iter().map(extent).collect();
+fn summarize_extents(all_extents: &[ExtentStats], lists_all: bool) -> Vec<ExtentStorage> {
+    if lists_all || all_extents.len() <= EXTENTS_LISTED_MAX {
+        return all_extents.iter().map(extent_report).collect();
     }
-    let mut listed: Vec<_> = all.iter().collect();
-    listed.select_nth_unstable_by_key(EXTENTS_LISTED, |one| std::cmp::Reverse(one.dead));
-    let others = listed.split_off(EXTENTS_LISTED);
-    listed.sort_unstable_by_key(|one| one.id);
-    let sum = ExtentStorage {
-        extent: format!("{} others", others.len()),
+
+    let mut listed_extents: Vec<_> = all_extents.iter().collect();
+    listed_extents.select_nth_unstable_by_key(EXTENTS_LISTED_MAX, |extent| std::cmp::Reverse(extent.dead_bytes));
+    let other_extents = listed_extents.split_off(EXTENTS_LISTED_MAX);
+    listed_extents.sort_unstable_by_key(|extent| extent.id);
+
+    let others_total = ExtentStorage {
+        extent: format!("{} others", other_extents.len()),
         state: "mixed".into(),
-        live: others.iter().map(|one| one.live).sum(),
-        dead: others.iter().map(|one| one.dead).sum(),
-        corrupt: others.iter().map(|one| u64::from(one.corrupt)).sum(),
+        live: other_extents.iter().map(|extent| extent.live_bytes).sum(),
+        dead: other_extents.iter().map(|extent| extent.dead_bytes).sum(),
+        corrupt: other_extents.iter().map(|extent| u64::from(extent.corrupt_records)).sum(),
     };
-    listed.into_iter().map(extent).chain([sum]).collect()
+
+    listed_extents.into_iter().map(extent_report).chain([others_total]).collect()
 }
 
-fn trash_of(disk: &DiskFigures, removed: &Removed) -> TrashStorage {
-    let Removed { extents, bytes, dead, dead_bytes, moved, rescued } = *removed;
+fn trash_report(disk: &DiskStats, removal_stats: &RemovalStats) -> TrashStorage {
+    let RemovalStats { extents, bytes, dead_records: dead, dead_bytes, moved_records: moved, rescued_records: rescued } =
+        *removal_stats;
     TrashStorage {
         extents: disk.trash_extents as u64,
         bytes: disk.trash_bytes,
@@ -130,45 +140,48 @@ fn trash_of(disk: &DiskFigures, removed: &Removed) -> TrashStorage {
     }
 }
 
-fn disk_of(disk: DiskFigures) -> DiskStorage {
+fn disk_report(disk: DiskStats) -> DiskStorage {
     let condition = match disk.state {
         DiskState::Healthy => DiskCondition::Healthy,
-        DiskState::Suspect { last, .. } => DiskCondition::Suspect { why: last },
-        DiskState::Failed { last } => DiskCondition::Failed { why: last },
+        DiskState::Suspect { last_error, .. } => DiskCondition::Suspect { reason: last_error },
+        DiskState::Failed { last_error } => DiskCondition::Failed { reason: last_error },
     };
+
     DiskStorage {
         condition,
-        full: disk.full,
+        full: disk.is_full,
         free_bytes: disk.free_bytes,
         reserve_bytes: disk.reserve_bytes,
-        sync: latency(disk.sync),
-        read: latency(disk.read),
+        sync: latency_report(disk.sync_latency),
+        read: latency_report(disk.read_latency),
     }
 }
 
-fn latency(seen: Latency) -> DiskLatency {
-    let p99_microseconds = u64::try_from(seen.p99.as_micros()).unwrap_or(u64::MAX);
-    DiskLatency { samples: seen.samples, p99_microseconds }
+fn latency_report(measurement: Latency) -> DiskLatency {
+    let p99_microseconds = u64::try_from(measurement.p99.as_micros()).unwrap_or(u64::MAX);
+    DiskLatency { samples: measurement.samples, p99_microseconds }
 }
 
-fn extent(figures: &ExtentFigures) -> ExtentStorage {
+fn extent_report(stats: &ExtentStats) -> ExtentStorage {
     ExtentStorage {
-        extent: figures.id.to_string(),
-        state: format!("{:?}", figures.state).to_lowercase(),
-        live: figures.live,
-        dead: figures.dead,
-        corrupt: figures.corrupt.into(),
+        extent: stats.id.to_string(),
+        state: format!("{:?}", stats.state).to_lowercase(),
+        live: stats.live_bytes,
+        dead: stats.dead_bytes,
+        corrupt: stats.corrupt_records.into(),
     }
 }
 
-fn census_of(census: &Census) -> CensusStorage {
-    let Census { began, ended, chunks, freed, missing } = *census;
-    CensusStorage { began, ended, chunks, freed, missing }
+fn census_report(census: &CensusStats) -> CensusStorage {
+    let CensusStats { started_at, ended_at, chunks, freed, missing } = *census;
+    CensusStorage { started_at, finished_at: ended_at, chunks, freed, missing }
 }
 
-fn scrub_of(scrub: &Scrub) -> ScrubStorage {
-    let Scrub { whole_since, began, read, of, damaged, .. } = *scrub;
-    ScrubStorage { whole_since, began, read, of, damaged }
+fn scrub_report(scrub: &ScrubStats) -> ScrubStorage {
+    let ScrubStats {
+        verified_since, started_at, chunks_read: read, chunks_total: total, chunks_damaged: damaged, ..
+    } = *scrub;
+    ScrubStorage { verified_since, started_at, read, total, damaged }
 }
 
 #[cfg(test)]
@@ -177,13 +190,22 @@ mod tests {
     use bulkhead_cell_chunks::{extent::ExtentId, index::ExtentState};
 
     #[test]
-    fn a_shortened_list_keeps_the_totals_and_the_extents_with_most_dead_bytes() {
-        let figures =
-            |n| ExtentFigures { id: ExtentId(n), state: ExtentState::Sealed, live: 7, dead: n.into(), corrupt: 1 };
-        let all: Vec<_> = (1..).map(figures).take(EXTENTS_LISTED + 3).collect();
-        assert_eq!(extents(&all, true).len(), all.len());
-        let listed = extents(&all, false);
-        let [others] = &listed[EXTENTS_LISTED..] else { panic!("{} entries", listed.len()) };
-        assert_eq!((others.extent.as_str(), others.live, others.dead, others.corrupt), ("3 others", 21, 6, 3));
+    fn truncated_list_keeps_totals_and_extents_with_most_dead_bytes() {
+        let stats = |n| ExtentStats {
+            id: ExtentId(n),
+            state: ExtentState::Sealed,
+            live_bytes: 7,
+            dead_bytes: n.into(),
+            corrupt_records: 1,
+        };
+
+        let all_extents: Vec<_> = (1..).map(stats).take(EXTENTS_LISTED_MAX + 3).collect();
+        assert_eq!(summarize_extents(&all_extents, true).len(), all_extents.len());
+        let listed_extents = summarize_extents(&all_extents, false);
+        let [other_extents] = &listed_extents[EXTENTS_LISTED_MAX..] else { panic!("{} entries", listed_extents.len()) };
+        assert_eq!(
+            (other_extents.extent.as_str(), other_extents.live, other_extents.dead, other_extents.corrupt),
+            ("3 others", 21, 6, 3)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! `GET /admin/v1/summary`: this node collects the state of its peers, so that the control plane makes one call per cell.
+//! `GET /admin/v1/summary`: this node collects the state of its peers, so that the control plane makes one call per
+//! cell.
 
 use super::{Admin, cell, error::AdminError, fleet, jobs, load, storage};
 use axum::{Json, Router, extract::State, middleware::from_fn_with_state, routing::get};
@@ -17,33 +18,33 @@ use std::sync::Arc;
 
 const PEER_PATH: &str = "/summary";
 
-/// The sources of a summary.
-pub struct Summaries {
+/// The handles from which this node collects a summary.
+pub struct SummarySources {
     pub admin: Admin,
-    /// Presents the peer token.
+    /// The client for calls to peers, which presents the peer token.
     pub peers: Client,
-    pub endpoint: Box<dyn Fn() -> BoxFuture<'static, EndpointStatus> + Send + Sync>,
+    pub get_endpoint_status: Box<dyn Fn() -> BoxFuture<'static, EndpointStatus> + Send + Sync>,
 }
 
-impl Summaries {
+impl SummarySources {
     /// The routes for the admin listener and for the peer listener.
     pub fn routes(self, admin_token: Token, peer_token: Token) -> [Router; 2] {
         let admin = Router::new()
-            .route(SUMMARY_PATH, get(of_cell))
-            .route_layer(from_fn_with_state(self.admin.clone(), fleet::check));
-        let peer = Router::new().route(PEER_PATH, get(of_node));
+            .route(SUMMARY_PATH, get(cell_summary))
+            .route_layer(from_fn_with_state(self.admin.clone(), fleet::reject_other_fleets));
+        let peer = Router::new().route(PEER_PATH, get(node_summary));
         let state = Arc::new(self);
         [(admin, admin_token), (peer, peer_token)].map(|(routes, token)| {
             let tokens = Arc::<[Token]>::from([token]);
-            routes.route_layer(from_fn_with_state(tokens, auth::require)).with_state(Arc::clone(&state))
+            routes.route_layer(from_fn_with_state(tokens, auth::require_token)).with_state(Arc::clone(&state))
         })
     }
 }
 
-async fn of_cell(State(sources): State<Arc<Summaries>>) -> Result<Json<CellSummary>, AdminError> {
-    let group = sources.admin.index.replica().status();
+async fn cell_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json<CellSummary>, AdminError> {
+    let replica_status = sources.admin.index.replica().status();
     let mut calls = Vec::new();
-    for member in group.members.iter().chain(&group.learners) {
+    for member in replica_status.members.iter().chain(&replica_status.learners) {
         if member.node != sources.admin.identity.node {
             calls.push(sources.peers.json::<(), NodeSummary>(
                 Method::GET,
@@ -54,36 +55,42 @@ async fn of_cell(State(sources): State<Arc<Summaries>>) -> Result<Json<CellSumma
             ));
         }
     }
-    let (own, peers) = join(of_node(State(Arc::clone(&sources))), join_all(calls)).await;
-    // The control plane asks the missing nodes itself, and reports their errors.
-    Ok(Json(CellSummary { nodes: peers.into_iter().flatten().chain([own?.0]).collect() }))
+
+    let (own_summary, peer_summaries) = join(node_summary(State(Arc::clone(&sources))), join_all(calls)).await;
+    // Omit the peers that did not respond. The control plane queries them directly, and reports their errors.
+    Ok(Json(CellSummary { nodes: peer_summaries.into_iter().flatten().chain([own_summary?.0]).collect() }))
 }
 
-async fn of_node(State(sources): State<Arc<Summaries>>) -> Result<Json<NodeSummary>, AdminError> {
+async fn node_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json<NodeSummary>, AdminError> {
     let admin = &sources.admin;
-    let endpoint = (sources.endpoint)().await;
+    let endpoint = (sources.get_endpoint_status)().await;
     let Json(status) = cell::status(State(admin.clone())).await?;
-    let Json(mut load) = load::show(State(admin.clone())).await;
+    let Json(mut load) = load::get_load(State(admin.clone())).await;
     let Json(mut jobs) = jobs::list(State(admin.clone())).await;
     load.accounts.clear();
     jobs.jobs.retain(|job| job.failures > 0);
+
     let storage = storage::report(admin, |_| Vec::new());
     let view = admin.index.local();
-    let revision = admin.calls.env.tasks.blocking(move || crate::moves::sources::revision(&view)).await;
-    // Without a revision, the control plane asks for the list and gets the error there.
+    let revision = admin.node_context.env.tasks.blocking(move || crate::moves::sources::revision(&view)).await;
+
+    // An error can be ignored here. Without a revision, the control plane requests the full list of replication
+    // sources, and that call reports the error.
     let replication_revision = revision.ok().and_then(Result::ok);
     let index_damage = admin.index.replica().damage();
-    let recovery = bulkhead_cell_index::cell_recovery::latest(admin.index.local().reader())?;
-    let requests = admin.calls.outcomes.recent(admin.env.clock.wall());
+    let recovery = bulkhead_cell_index::cell_recovery::latest_recovery(admin.index.local().reader())?;
+    let requests = admin.node_context.outcomes.recent(admin.env.clock.wall());
     let view = admin.index.local();
-    let turn = admin.env.clock.wall().0 as usize;
-    let pending = admin.env.tasks.blocking(move || crate::restrictions::pending(&view, turn)).await;
-    // A node with a damaged index must still report that.
-    let failed = |error: String| PendingAccounts { error: Some(error), ..PendingAccounts::default() };
-    let pending = match pending {
-        Ok(read) => read.unwrap_or_else(|error| failed(error.to_string())),
-        Err(error) => failed(error.to_string()),
+    let rotation = admin.env.clock.wall().0 as usize;
+    let pending_result = admin.env.tasks.blocking(move || crate::restrictions::pending_accounts(&view, rotation)).await;
+
+    // The summary must not fail here, because a node with a damaged index must still be able to report the damage.
+    let with_error = |error: String| PendingAccounts { error: Some(error), ..PendingAccounts::default() };
+    let pending_accounts = match pending_result {
+        Ok(result) => result.unwrap_or_else(|error| with_error(error.to_string())),
+        Err(error) => with_error(error.to_string()),
     };
+
     Ok(Json(NodeSummary {
         status,
         load,
@@ -94,6 +101,6 @@ async fn of_node(State(sources): State<Arc<Summaries>>) -> Result<Json<NodeSumma
         index_damage,
         recovery,
         requests,
-        pending,
+        pending: pending_accounts,
     }))
 }

@@ -2,9 +2,9 @@
 
 use bulkhead_cell_chunks::{ChunkStore, LocalConfig, Topology, disk::FaultyDisk, remote::Loopback};
 use bulkhead_cell_index::{apply::Index, format::NEWEST, index::IndexHandle, testing::account};
-use bulkhead_cell_ops::{Caller, NodeContext, Requester, encryption::Keyring, get_object, names::Names};
+use bulkhead_cell_ops::{Caller, NodeContext, Requester, encryption::Keyring, get_object, names::NameClient};
 use bulkhead_model::{Blueprint, NodeId, RequestId, api::cell::Member};
-use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     client::{Client, Endpoints},
@@ -14,11 +14,11 @@ use futures::TryStreamExt as _;
 use std::{path::Path, sync::Arc, time::Duration};
 
 pub const BUCKET: &str = "bucket";
-/// Only a failing test waits this long.
+/// A generous timeout that only a failing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn blueprint() -> Blueprint {
-    Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid")
+    Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("the dev blueprint is valid")
 }
 
 fn members() -> Vec<Member> {
@@ -33,46 +33,52 @@ pub async fn chunk_stores(disks: &[FaultyDisk], extent_bytes: u64, chunk_bytes: 
     for (node, disk) in (1..).map(NodeId).zip(disks) {
         let config = LocalConfig { node, extent_bytes, chunk_bytes };
         let disk = Arc::new(disk.clone());
-        let store = ChunkStore::open(config, disk, loopback.clone(), env.clone()).await.expect("empty");
+        let store = ChunkStore::open(config, disk, loopback.clone(), env.clone())
+            .await
+            .expect("the chunk store opens on an empty disk");
         store.set_topology(Topology::new(members()));
         loopback.add(node, Arc::clone(store.local()));
         stores.push(store);
     }
+
     stores
 }
 
-/// Opens node 1, whose group is not formed yet.
+/// Opens node 1, whose Raft group is not formed yet.
 pub async fn open_node(dir: &Path, blueprint: Blueprint, chunks: ChunkStore, key: [u8; 32], env: Env) -> NodeContext {
     let Member { node, az, peer } = members().remove(0);
     let config = ReplicaConfig {
         dir: dir.to_owned(),
         node,
         az,
-        peer,
+        peer_address: peer,
         cache_bytes: 8 << 20,
         resources: Default::default(),
         checkpoint_log_bytes: 64 << 20,
         peer_token: None,
-        wire: Default::default(),
+        transport_security: Default::default(),
     };
-    let machine = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
-    let replica = Replica::open(config, Arc::new(machine), env.clone()).await.expect("fresh");
+
+    let state_machine = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+    let replica = Replica::open(config, Arc::new(state_machine), env.clone())
+        .await
+        .expect("the replica opens in a new directory");
     let index = IndexHandle::new(replica, env.clone(), node);
-    let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
-    NodeContext::new(index, chunks, names, Keyring::of_cell_key(key), env, &blueprint.sizes)
+    let name_client = NameClient::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
+    NodeContext::new(index, chunks, name_client, Keyring::from_cell_key(key), env, &blueprint.sizes)
 }
 
-/// Forms a group of node 1 alone, and waits until it uses the newest format.
-pub async fn form(cell: &NodeContext) {
-    let replica = cell.index.replica();
-    replica.form(&members()[..1]).await.expect("one node needs no other");
-    until(&cell.env, "the group", || replica.status().ready && replica.version() == NEWEST).await;
+/// Forms a Raft group that consists only of node 1, and waits until it uses the newest storage format.
+pub async fn form_group(node: &NodeContext) {
+    let replica = node.index.replica();
+    replica.form(&members()[..1]).await.expect("a single node can form a group");
+    wait_until(&node.env, "the group", || replica.status().ready && replica.version() == NEWEST).await;
 }
 
-pub async fn until(env: &Env, what: &str, condition: impl Fn() -> bool) {
+pub async fn wait_until(env: &Env, description: &str, condition: impl Fn() -> bool) {
     let deadline = env.clock.now() + TIMEOUT;
     while !condition() {
-        assert!(env.clock.now() < deadline, "timed out waiting for {what}");
+        assert!(env.clock.now() < deadline, "timed out waiting for {description}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -83,8 +89,8 @@ pub fn caller(NodeContext { env, .. }: &NodeContext) -> Caller {
 }
 
 /// Reads a whole object from [`BUCKET`].
-pub async fn get(cell: &NodeContext, key: &str) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+pub async fn get(node: &NodeContext, key: &str) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
     let request = get_object::Request { bucket: BUCKET.into(), key: key.into(), ..Default::default() };
-    let response = get_object::run(cell, &caller(cell), request).await?;
+    let response = get_object::run(node, &caller(node), request).await?;
     Ok(response.body.try_collect::<Vec<Bytes>>().await?.concat())
 }

@@ -1,8 +1,8 @@
-//! What accounts have used, by the hour.
+//! Reports the hourly usage of accounts.
 
 use super::{
     Admin,
-    accounts::{id, json},
+    accounts::{parse_id, parse_json},
     error::AdminError,
 };
 use axum::{
@@ -15,122 +15,156 @@ use bulkhead_cell_index::{
     metering::{self, HOUR_MS, Hour},
     queue,
 };
-use bulkhead_cell_limits::usage::{PERIODS_MAX, USED_ACCOUNTS_PER_ANSWER};
+use bulkhead_cell_limits::usage::{PERIODS_MAX, USAGE_ACCOUNTS_PER_RESPONSE};
 use bulkhead_model::{
     AccountId,
-    api::usage::{AskUsage, UsedAccount},
+    api::usage::{AccountUsageReport, UsageRequest},
 };
 use serde::Deserialize;
 
 /// `POST /admin/v1/accounts/{account}/usage`
-pub(super) async fn of_account(
+pub(super) async fn for_account(
     State(admin): State<Admin>,
     Path(account): Path<String>,
     body: Bytes,
-) -> Result<Json<UsedAccount>, AdminError> {
-    let account = id::<AccountId>(&account)?;
-    let bounds = bounds(&body)?;
+) -> Result<Json<AccountUsageReport>, AdminError> {
+    let account = parse_id::<AccountId>(&account)?;
+    let bounds = parse_bounds(&body)?;
     let capacity = admin.capacity.clone();
-    let read = admin.query(move |view| {
+    let report_query = admin.query(move |view| {
         let Some(record) = view.account(account)? else { return Ok(None) };
         let buckets = metering::usage(view.reader(), account, &bounds)?;
-        let queues = queue::usage::of(view.reader(), &capacity, account)?;
-        let current = metering::account_sizes(view.reader(), account)?;
-        Ok(Some(UsedAccount { account_id: account, display_name: record.display_name, buckets, queues, current }))
+        let queues = queue::usage::for_account(view.reader(), &capacity, account)?;
+        let current_sizes = metering::account_sizes(view.reader(), account)?;
+        Ok(Some(AccountUsageReport {
+            account_id: account,
+            display_name: record.display_name,
+            buckets,
+            queues,
+            current: current_sizes,
+        }))
     });
-    Ok(Json(read.await?.ok_or(AdminError::NotFound)?))
+
+    Ok(Json(report_query.await?.ok_or(AdminError::NotFound)?))
 }
 
 #[derive(Deserialize)]
-pub(super) struct After {
+pub(super) struct PageQuery {
     after: Option<AccountId>,
 }
 
-/// `POST /admin/v1/usage?after=ACCOUNT`: accounts in the order of their ids.
-pub(super) async fn of_all(
+/// `POST /admin/v1/usage?after=ACCOUNT`: returns the usage of the next page of accounts, ordered by id.
+pub(super) async fn for_all_accounts(
     State(admin): State<Admin>,
-    Query(After { after }): Query<After>,
+    Query(PageQuery { after }): Query<PageQuery>,
     body: Bytes,
-) -> Result<Json<Vec<UsedAccount>>, AdminError> {
-    let bounds = bounds(&body)?;
+) -> Result<Json<Vec<AccountUsageReport>>, AdminError> {
+    let bounds = parse_bounds(&body)?;
     let capacity = admin.capacity.clone();
-    let read = admin.query(move |view| {
-        let accounts = holdings::names(view.reader(), after, USED_ACCOUNTS_PER_ANSWER)?;
-        let used = |(account_id, display_name)| {
+    let reports_query = admin.query(move |view| {
+        let accounts = holdings::names(view.reader(), after, USAGE_ACCOUNTS_PER_RESPONSE)?;
+        let build_report = |(account_id, display_name)| {
             let buckets = metering::usage(view.reader(), account_id, &bounds)?;
-            let queues = queue::usage::of(view.reader(), &capacity, account_id)?;
-            let current = metering::account_sizes(view.reader(), account_id)?;
-            Ok(UsedAccount { account_id, display_name, buckets, queues, current })
+            let queues = queue::usage::for_account(view.reader(), &capacity, account_id)?;
+            let current_sizes = metering::account_sizes(view.reader(), account_id)?;
+            Ok(AccountUsageReport { account_id, display_name, buckets, queues, current: current_sizes })
         };
-        accounts.into_iter().map(used).collect()
+        accounts.into_iter().map(build_report).collect()
     });
-    Ok(Json(read.await?))
+
+    Ok(Json(reports_query.await?))
 }
 
-fn bounds(body: &[u8]) -> Result<Vec<Hour>, AdminError> {
-    let AskUsage { bounds } = json(body)?;
-    let periods = bounds.len().saturating_sub(1);
-    if !(1..=PERIODS_MAX).contains(&periods) {
-        return Err(AdminError::Invalid(format!("the number of periods must be 1 to {PERIODS_MAX}, not {periods}")));
+fn parse_bounds(body: &[u8]) -> Result<Vec<Hour>, AdminError> {
+    let UsageRequest { bounds } = parse_json(body)?;
+    let period_count = bounds.len().saturating_sub(1);
+    if !(1..=PERIODS_MAX).contains(&period_count) {
+        return Err(AdminError::Invalid(format!(
+            "the number of periods must be 1 to {PERIODS_MAX}, not {period_count}"
+        )));
     }
+
     if bounds.iter().any(|bound| bound.0 % HOUR_MS != 0) || !bounds.is_sorted_by(|a, b| a < b) {
         return Err(AdminError::Invalid("period boundaries must be whole hours in ascending order".into()));
     }
-    Ok(bounds.into_iter().map(Hour::of).collect())
+    Ok(bounds.into_iter().map(Hour::containing).collect())
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::{
-        super::tests::{ACCOUNT, Node},
+        super::tests::{ACCOUNT_PATH, TestNode},
         *,
     };
-    use bulkhead_cell_index::{command::Command, format::FORMAT_OF_USAGE, metering::Hour, traffic::Served};
-    use bulkhead_cell_jobs::{Job as _, usage::KeepUsage};
+    use bulkhead_cell_index::{command::Command, format::USAGE_MIN_FORMAT, metering::Hour, traffic::ServedRequest};
+    use bulkhead_cell_jobs::{Job as _, usage::UsageMetering};
     use bulkhead_model::ClaimId;
     use bulkhead_s3::Class;
     use http::{Method, StatusCode};
     use serde_json::json;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn requests_that_a_node_has_served_are_in_the_books_once() {
-        let node = Node::formed().await;
-        node.put_account(ACCOUNT, 1).await;
-        while node.admin.index.replica().version() < FORMAT_OF_USAGE {
+    async fn served_requests_are_metered_exactly_once() {
+        let node = TestNode::formed().await;
+        node.put_account(ACCOUNT_PATH, 1).await;
+        while node.admin.index.replica().version() < USAGE_MIN_FORMAT {
             tokio::task::yield_now().await;
         }
+
         let owner = AccountId::new(100_000_000_001).expect("twelve digits");
         let create =
             Command::CreateBucket { name: "b".into(), owner, claim: ClaimId(1), location: None, changes: Vec::new() };
-        node.admin.execute(create).await.expect("there is room");
-        let notes = node.admin.calls.traffic.clone();
+        node.admin.execute(create).await.expect("the cell has capacity for a bucket");
+
+        let traffic = node.admin.node_context.traffic.clone();
         let env = node.admin.env.clone();
-        let hour = Hour::of(env.clock.wall());
-        let served = Served { class: Class::Read, failed: false, is_fault: false, bytes_in: 0, bytes_out: 7 };
-        notes.note(hour, Some("b"), None, served);
-        notes.note(hour, Some("b"), None, Served { failed: true, is_fault: true, ..served });
-        notes.note(hour, Some("of nobody"), None, served);
-        notes.note(hour, None, Some(owner), Served { class: Class::List, ..served });
-        let mut job = KeepUsage::new(notes, node.admin.index.clone(), env);
+        let hour = Hour::containing(env.clock.wall());
+        let served_request =
+            ServedRequest { class: Class::Read, has_failed: false, is_server_error: false, bytes_in: 0, bytes_out: 7 };
+        traffic.record(hour, Some("b"), None, served_request);
+
+        traffic.record(
+            hour,
+            Some("b"),
+            None,
+            ServedRequest { has_failed: true, is_server_error: true, ..served_request },
+        );
+
+        traffic.record(hour, Some("of nobody"), None, served_request);
+        traffic.record(hour, None, Some(owner), ServedRequest { class: Class::List, ..served_request });
+        let mut job = UsageMetering::new(traffic, node.admin.index.clone(), env);
         for _ in 0..2 {
             job.step().await.expect("the cell is up");
         }
-        let bounds = [hour.begins(), Hour(hour.0 + 1).begins()];
-        let path = format!("{ACCOUNT}/usage");
-        let (status, body) = node.call(Method::POST, &path, Some(json!({ "bounds": bounds }))).await;
-        let used: UsedAccount = serde_json::from_slice(&body).expect("usage");
-        let shown: Vec<_> = used.buckets.iter().map(|one| (one.bucket.as_deref(), one.periods[0].traffic)).collect();
-        let counted =
-            |of| shown.iter().find(|(bucket, _)| *bucket == of).map(|(_, of)| (of.reads, of.lists, of.errors));
-        assert_eq!((status, counted(Some("b")), counted(None)), (StatusCode::OK, Some((2, 0, 1)), Some((0, 1, 0))));
-        assert_eq!(used.sum()[0].traffic.faults, 1);
-        let (_, all) = node.call(Method::POST, "/admin/v1/usage", Some(json!({ "bounds": bounds }))).await;
-        assert_eq!(serde_json::from_slice::<Vec<UsedAccount>>(&all).expect("a page"), [used]);
 
-        for wrong in [json!([]), json!([0]), json!([0, 1]), json!([3_600_000, 0])] {
-            let (status, _) = node.call(Method::POST, &path, Some(json!({ "bounds": wrong }))).await;
-            assert_eq!(status, StatusCode::BAD_REQUEST, "{wrong}");
+        let bounds = [hour.start_time(), Hour(hour.0 + 1).start_time()];
+        let path = format!("{ACCOUNT_PATH}/usage");
+        let (status, body) = node.call(Method::POST, &path, Some(json!({ "bounds": bounds }))).await;
+        let usage: AccountUsageReport = serde_json::from_slice(&body).expect("usage");
+        let traffic_by_bucket: Vec<_> =
+            usage.buckets.iter().map(|bucket| (bucket.bucket.as_deref(), bucket.periods[0].traffic)).collect();
+
+        let counts_for_bucket = |name| {
+            traffic_by_bucket
+                .iter()
+                .find(|(bucket, _)| *bucket == name)
+                .map(|(_, name)| (name.reads, name.lists, name.errors))
+        };
+
+        assert_eq!(
+            (status, counts_for_bucket(Some("b")), counts_for_bucket(None)),
+            (StatusCode::OK, Some((2, 0, 1)), Some((0, 1, 0)))
+        );
+
+        assert_eq!(usage.sum()[0].traffic.faults, 1);
+        let (_, all_accounts_body) =
+            node.call(Method::POST, "/admin/v1/usage", Some(json!({ "bounds": bounds }))).await;
+        assert_eq!(serde_json::from_slice::<Vec<AccountUsageReport>>(&all_accounts_body).expect("a page"), [usage]);
+
+        for invalid_bounds in [json!([]), json!([0]), json!([0, 1]), json!([3_600_000, 0])] {
+            let (status, _) = node.call(Method::POST, &path, Some(json!({ "bounds": invalid_bounds }))).await;
+            assert_eq!(status, StatusCode::BAD_REQUEST, "{invalid_bounds}");
         }
     }
 }

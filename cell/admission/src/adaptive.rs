@@ -1,40 +1,45 @@
-//! The adaptive concurrency limit: how many units may be executed at once. Finds the knee of the latency curve by itself. Pure:
-//! the caller passes the time.
+//! The adaptive concurrency limit: the number of cost units that may execute at once. One unit is the cost of a 4 KiB
+//! GET. The limit converges to the knee of the latency curve, where more concurrency only adds queueing. This module
+//! reads no clock; the caller passes the time.
 //!
-//! The limit measures the cell's own time for one stage (a view, a commit, a chunk), never time spent waiting for a client. A
-//! sample is slow if it takes several times the lowest recent latency of its kind. If most samples of any kind are slow, the
-//! limit shrinks, so many fast reads do not hide slow commits. Otherwise it grows while work waits for it. Under constant load
-//! the lowest latency would be forgotten, so a probe lowers the limit for a moment now and then to measure it again. A probe
-//! never goes below the smallest limit, so a knee below that is not found.
+//! The limit is based on the time that the cell spends on one stage of a request (an index read, a commit or a chunk
+//! transfer), and never on time spent waiting for a client. A sample is slow if it takes several times the lowest
+//! recent latency of its kind. If most samples of any one kind are slow, the limit shrinks, so many fast reads cannot
+//! hide slow commits. Otherwise the limit grows while work is queued behind it.
+//!
+//! The lowest latency expires after a while, and under constant load every new sample includes queueing time. A
+//! periodic *probe* therefore lowers the limit briefly to measure the lowest latency again. A probe never goes below
+//! the minimum limit, so a knee below the minimum is not found.
 
 use super::cost::Cost;
 use bulkhead_cell_limits::{
-    COST_CHUNK_SAMPLED_MIN, COST_COMMIT, COST_PIECE_READ, COST_SAMPLED_MAX, DEFAULT_LATENCY_OBJECTIVE, LATENCY_PROBE,
-    LATENCY_PROBE_EVERY, LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, LATENCY_TOLERANCE, LIMIT_FIRST, LIMIT_MAX, LIMIT_MIN,
-    LIMIT_SAMPLES, LIMIT_WINDOW,
+    COST_CHUNK_SAMPLED_MIN, COST_COMMIT, COST_SAMPLED_MAX, COST_SLICE_READ, DEFAULT_LATENCY_OBJECTIVE,
+    LATENCY_PROBE_DURATION, LATENCY_PROBE_INTERVAL, LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, LATENCY_TOLERANCE,
+    LIMIT_INITIAL, LIMIT_MAX, LIMIT_MIN, LIMIT_SAMPLES, LIMIT_WINDOW,
     moves::{BUSY_PERIOD, BUSY_SLOW_STAGES},
 };
 use bulkhead_s3::Class;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The kind of stage that is timed. Stages of one kind are alike, so their lowest latency is that of a stage that did not queue.
+/// The kind of stage that is timed. Stages of one kind are similar, so their lowest latency is the latency without
+/// queueing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Signal {
-    /// A view and the small reads in it.
+pub enum StageKind {
+    /// Obtaining a read view of the index, and the small reads in it.
     View,
-    /// A commit.
+    /// Committing a change to the index.
     Commit,
-    /// A full slice of an object, read.
+    /// Reading a full-size slice, the amount of an object that is read in one step.
     ChunkRead,
-    /// A chunk, or most of one, made durable.
+    /// Durably writing a full or nearly full chunk.
     ChunkWrite,
 }
 
-/// How many signals there are.
-const SIGNALS: usize = 4;
+/// The number of stage kinds.
+const STAGE_KINDS: usize = 4;
 
-impl Signal {
+impl StageKind {
     fn index(self) -> usize {
         match self {
             Self::View => 0,
@@ -44,8 +49,9 @@ impl Signal {
         }
     }
 
-    /// The signal that the duration of a whole request feeds, if all of that time was the cell's.
-    pub fn of_request(class: Class, cost: Cost) -> Option<Self> {
+    /// Returns the kind under which the duration of a whole request is sampled, provided that none of that time was
+    /// spent waiting for the client.
+    pub fn for_request(class: Class, cost: Cost) -> Option<Self> {
         if cost.units() > COST_SAMPLED_MAX {
             return None;
         }
@@ -56,183 +62,189 @@ impl Signal {
         }
     }
 
-    /// The signal that the duration of a stage feeds. Short reads of a write feed none: a copy reads in such slices.
-    pub fn of_piece(class: Class, cost: Cost) -> Option<Self> {
+    /// Returns the kind under which the duration of a stage is sampled. The read stages of a write request are not
+    /// sampled, because a CopyObject reads short slices whose latency is not comparable.
+    pub fn for_stage(class: Class, cost: Cost) -> Option<Self> {
         match class {
-            Class::Read if cost.units() == COST_PIECE_READ => Some(Self::ChunkRead),
+            Class::Read if cost.units() == COST_SLICE_READ => Some(Self::ChunkRead),
             Class::Write if cost.units() >= COST_CHUNK_SAMPLED_MIN => Some(Self::ChunkWrite),
             Class::Read | Class::Write | Class::List | Class::Delete => None,
         }
     }
 }
 
-/// The limit, in units.
+/// The adaptive concurrency limit, in cost units, and the latency statistics that drive it.
 #[derive(Debug)]
 pub struct ConcurrencyLimit {
     limit: u64,
-    least: [Least; SIGNALS],
-    window: Window,
-    /// When the next probe begins, and when the current one ends.
-    probe_at: Instant,
+    min_latency: [MinLatency; STAGE_KINDS],
+    window: SampleWindow,
+    /// When the next probe starts, and when the current probe ends.
+    next_probe_at: Instant,
     probing_until: Option<Instant>,
-    tail: Tail,
+    tail_latency: TailLatency,
 }
 
-/// Counts the slow samples that take over half the default latency objective. Tenants notice these long before most samples are slow.
+/// Detects high tail latency, by counting the slow samples that also exceed half the default latency objective. Tenants
+/// notice these long before most samples are slow.
 #[derive(Debug)]
-struct Tail {
-    began: Instant,
+struct TailLatency {
+    started_at: Instant,
     samples: u64,
-    slow: u64,
+    slow_samples: u64,
     slow_until: Instant,
 }
 
-impl Tail {
+impl TailLatency {
     fn sample(&mut self, now: Instant, is_slow: bool) {
-        if now >= self.began + BUSY_PERIOD {
-            self.began = now;
+        if now >= self.started_at + BUSY_PERIOD {
+            self.started_at = now;
             self.samples = 0;
-            self.slow = 0;
+            self.slow_samples = 0;
         }
+
         self.samples += 1;
-        self.slow += u64::from(is_slow);
-        if is_slow && self.slow >= BUSY_SLOW_STAGES && self.slow * 100 > self.samples {
+        self.slow_samples += u64::from(is_slow);
+        if is_slow && self.slow_samples >= BUSY_SLOW_STAGES && self.slow_samples * 100 > self.samples {
             self.slow_until = now + BUSY_PERIOD;
         }
     }
 }
 
-/// Samples since the last decision on the limit.
+/// The samples since the limit was last adjusted.
 #[derive(Debug)]
-struct Window {
-    began: Instant,
-    seen: [Seen; SIGNALS],
-    /// Work had to wait because of the limit.
-    limited: bool,
+struct SampleWindow {
+    started_at: Instant,
+    counts: [SampleCounts; STAGE_KINDS],
+    /// Whether work had to wait because of the limit.
+    was_limited: bool,
 }
 
-/// Samples of one signal.
+/// The sample counts of one stage kind.
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct SampleCounts {
     samples: u32,
-    slow: u32,
+    slow_samples: u32,
 }
 
-/// The lowest latency of the current period and the one before, so that old values are forgotten.
+/// The lowest latency in the current and the previous probe interval. Older values are discarded.
 #[derive(Debug, Clone, Copy)]
-struct Least {
-    before: Option<Duration>,
-    now: Option<Duration>,
+struct MinLatency {
+    previous: Option<Duration>,
+    current: Option<Duration>,
 }
 
-impl Window {
-    fn new(began: Instant) -> Self {
-        Self { began, seen: [Seen::default(); SIGNALS], limited: false }
+impl SampleWindow {
+    fn new(started_at: Instant) -> Self {
+        Self { started_at, counts: [SampleCounts::default(); STAGE_KINDS], was_limited: false }
     }
 
     fn samples(&self) -> u32 {
-        self.seen.iter().map(|seen| seen.samples).sum()
+        self.counts.iter().map(|counts| counts.samples).sum()
     }
 
-    /// Whether most samples of any signal were slow, and there were enough to tell.
-    fn slow(&self) -> bool {
-        self.seen.iter().any(|seen| seen.samples >= LIMIT_SAMPLES / 4 && seen.slow * 2 > seen.samples)
+    /// Whether most samples of any kind were slow, given enough samples to be significant.
+    fn is_slow(&self) -> bool {
+        self.counts.iter().any(|counts| counts.samples >= LIMIT_SAMPLES / 4 && counts.slow_samples * 2 > counts.samples)
     }
 }
 
-impl Least {
-    fn take(&mut self, seen: Duration) {
-        self.now = Some(self.now.map_or(seen, |least| least.min(seen)));
+impl MinLatency {
+    fn record(&mut self, latency: Duration) {
+        self.current = Some(self.current.map_or(latency, |min_latency| min_latency.min(latency)));
     }
 
     fn get(&self) -> Option<Duration> {
-        self.before.into_iter().chain(self.now).min()
+        self.previous.into_iter().chain(self.current).min()
     }
 
     /// The latency above which a sample is slow.
-    fn target(&self) -> Duration {
-        let least = self.get().unwrap_or_default();
-        (least * LATENCY_TOLERANCE).clamp(LATENCY_TARGET_MIN, LATENCY_TARGET_MAX)
+    fn slow_threshold(&self) -> Duration {
+        let min_latency = self.get().unwrap_or_default();
+        (min_latency * LATENCY_TOLERANCE).clamp(LATENCY_TARGET_MIN, LATENCY_TARGET_MAX)
     }
 }
 
 impl ConcurrencyLimit {
     pub fn new(now: Instant) -> Self {
         Self {
-            limit: LIMIT_FIRST,
-            least: [Least { before: None, now: None }; SIGNALS],
-            window: Window::new(now),
-            probe_at: now + LATENCY_PROBE_EVERY,
+            limit: LIMIT_INITIAL,
+            min_latency: [MinLatency { previous: None, current: None }; STAGE_KINDS],
+            window: SampleWindow::new(now),
+            next_probe_at: now + LATENCY_PROBE_INTERVAL,
             probing_until: None,
-            tail: Tail { began: now, samples: 0, slow: 0, slow_until: now },
+            tail_latency: TailLatency { started_at: now, samples: 0, slow_samples: 0, slow_until: now },
         }
     }
 
     /// Whether tenants' tail latency has recently been high.
     pub fn is_slow(&self, now: Instant) -> bool {
-        now < self.tail.slow_until
+        now < self.tail_latency.slow_until
     }
 
-    /// Units that may be executed at once now.
+    /// Returns the number of units that may currently execute at once.
     pub fn limit(&self, now: Instant) -> u64 {
-        // Time ends a probe too: without samples it would never end.
+        // Check the probe's end time here too. `update_probe` runs only when a sample arrives, so without samples the
+        // limit would stay lowered.
         let is_probing = self.probing_until.is_some_and(|until| now < until);
         if is_probing { (self.limit / 4).max(LIMIT_MIN) } else { self.limit }
     }
 
-    /// Whether there are no samples since the last decision.
+    /// Whether there have been no samples since the limit was last adjusted.
     #[cfg(test)]
-    pub fn is_untold(&self) -> bool {
+    pub fn has_no_samples(&self) -> bool {
         self.window.samples() == 0
     }
 
-    /// Records that work waits because of the limit.
-    pub fn held_back(&mut self) {
-        self.window.limited = true;
+    /// Records that work is waiting because of the limit.
+    pub fn record_limited(&mut self) {
+        self.window.was_limited = true;
     }
 
     /// Records how long a stage took.
-    pub fn sample(&mut self, now: Instant, signal: Signal, took: Duration) {
-        let least = &mut self.least[signal.index()];
-        let seen = &mut self.window.seen[signal.index()];
-        least.take(took);
-        seen.samples += 1;
-        seen.slow += u32::from(took > least.target());
-        self.tail.sample(now, took > least.target().max(DEFAULT_LATENCY_OBJECTIVE / 2));
-        self.probe(now);
-        if self.window.samples() >= LIMIT_SAMPLES && now >= self.window.began + LIMIT_WINDOW {
-            self.decide();
-            self.window = Window::new(now);
+    pub fn sample(&mut self, now: Instant, kind: StageKind, latency: Duration) {
+        let min_latency = &mut self.min_latency[kind.index()];
+        let counts = &mut self.window.counts[kind.index()];
+        min_latency.record(latency);
+        counts.samples += 1;
+        counts.slow_samples += u32::from(latency > min_latency.slow_threshold());
+        self.tail_latency.sample(now, latency > min_latency.slow_threshold().max(DEFAULT_LATENCY_OBJECTIVE / 2));
+        self.update_probe(now);
+        if self.window.samples() >= LIMIT_SAMPLES && now >= self.window.started_at + LIMIT_WINDOW {
+            self.adjust_limit();
+            self.window = SampleWindow::new(now);
         }
     }
 
-    fn decide(&mut self) {
+    fn adjust_limit(&mut self) {
         if self.probing_until.is_some() {
             return;
         }
-        if self.window.slow() {
+        if self.window.is_slow() {
             self.limit = (self.limit - self.limit / 8).max(LIMIT_MIN);
-        } else if self.window.limited {
+        } else if self.window.was_limited {
             self.limit = (self.limit + (self.limit / 16).max(COST_COMMIT)).min(LIMIT_MAX);
         }
     }
 
-    /// Begins a probe when one is due, or ends the current one. Latencies from before the previous period are forgotten.
-    fn probe(&mut self, now: Instant) {
+    /// Starts a probe if one is due, or ends the current one. Starting a probe discards the lowest latency of the older
+    /// of the two intervals.
+    fn update_probe(&mut self, now: Instant) {
         match self.probing_until {
             Some(until) if now >= until => {
                 self.probing_until = None;
-                self.window = Window::new(now);
+                self.window = SampleWindow::new(now);
             }
             Some(_) => {}
-            None if now >= self.probe_at => {
-                self.probe_at = now + LATENCY_PROBE_EVERY;
-                for least in &mut self.least {
-                    least.before = least.now;
-                    least.now = None;
+            None if now >= self.next_probe_at => {
+                self.next_probe_at = now + LATENCY_PROBE_INTERVAL;
+                for min_latency in &mut self.min_latency {
+                    min_latency.previous = min_latency.current;
+                    min_latency.current = None;
                 }
-                // Without a queue, the lowest latency is measured anyway.
-                self.probing_until = self.window.limited.then(|| now + LATENCY_PROBE);
+                // Lower the limit only if work has been queued. Otherwise the ordinary samples already show the latency
+                // without queueing.
+                self.probing_until = self.window.was_limited.then(|| now + LATENCY_PROBE_DURATION);
             }
             None => {}
         }
@@ -248,184 +260,212 @@ mod tests {
         collections::{BTreeSet, BinaryHeap},
     };
 
-    /// A server in virtual time: its workers take `each` for a stage; further work queues inside.
-    struct Server {
-        each: Duration,
-        /// When each worker is free.
-        free: BinaryHeap<Reverse<Instant>>,
-        /// When each stage in progress ends, its number, and when it was admitted.
-        busy: BTreeSet<(Instant, u64, Instant)>,
-        /// Stages admitted so far.
-        count: u64,
+    /// A simulated server in virtual time. A worker takes `stage_time` for each stage, and admitted stages queue inside
+    /// the server until a worker is free.
+    struct SimulatedServer {
+        stage_time: Duration,
+        /// The time at which each worker becomes free.
+        worker_free_times: BinaryHeap<Reverse<Instant>>,
+        /// For each stage in progress: its end time, its sequence number, and its admission time.
+        in_progress: BTreeSet<(Instant, u64, Instant)>,
+        /// The number of stages admitted so far.
+        admitted_count: u64,
         now: Instant,
-        adaptive: ConcurrencyLimit,
-        /// Latencies of the current run.
-        seen: Vec<Duration>,
+        concurrency_limit: ConcurrencyLimit,
+        /// The latencies measured by the current call to `run`.
+        latencies: Vec<Duration>,
     }
 
     #[test]
-    fn a_node_is_slow_only_while_its_tail_latency_is_unusually_high() {
+    fn node_is_slow_only_while_tail_latency_is_unusually_high() {
         for (usual_ms, slow_one_in, expected) in [(5, 20, true), (5, 200, false), (150, 20, false)] {
             let now = Env::system().clock.now();
-            let mut adaptive = ConcurrencyLimit::new(now);
+            let mut concurrency_limit = ConcurrencyLimit::new(now);
             for sample in 1..=4_000 {
-                let took = if sample % slow_one_in == 0 { 200 } else { usual_ms };
-                adaptive.sample(now, Signal::Commit, Duration::from_millis(took));
+                let latency = if sample % slow_one_in == 0 { 200 } else { usual_ms };
+                concurrency_limit.sample(now, StageKind::Commit, Duration::from_millis(latency));
             }
-            assert_eq!(adaptive.is_slow(now), expected, "usually {usual_ms} ms, one in {slow_one_in} slow");
-            assert!(!adaptive.is_slow(now + BUSY_PERIOD));
+            assert_eq!(concurrency_limit.is_slow(now), expected, "usually {usual_ms} ms, one in {slow_one_in} slow");
+            assert!(!concurrency_limit.is_slow(now + BUSY_PERIOD));
         }
     }
 
-    const COST: u64 = 4;
+    const STAGE_COST: u64 = 4;
 
-    impl Server {
-        fn new(workers: usize, each: Duration) -> Self {
+    impl SimulatedServer {
+        fn new(workers: usize, stage_time: Duration) -> Self {
             let now = Env::system().clock.now();
-            let adaptive = ConcurrencyLimit::new(now);
-            let free = vec![Reverse(now); workers].into();
-            Self { each, free, busy: BTreeSet::new(), count: 0, now, adaptive, seen: Vec::new() }
+            let concurrency_limit = ConcurrencyLimit::new(now);
+            let worker_free_times = vec![Reverse(now); workers].into();
+            Self {
+                stage_time,
+                worker_free_times,
+                in_progress: BTreeSet::new(),
+                admitted_count: 0,
+                now,
+                concurrency_limit,
+                latencies: Vec::new(),
+            }
         }
 
         fn set_workers(&mut self, workers: usize) {
-            self.free = vec![Reverse(self.now); workers].into();
+            self.worker_free_times = vec![Reverse(self.now); workers].into();
         }
 
-        /// Admits as much as the limit allows, from an endless backlog.
-        fn fill(&mut self) {
-            while (self.busy.len() as u64 + 1) * COST <= self.adaptive.limit(self.now) {
-                let Reverse(free) = self.free.pop().expect("there is a worker");
-                let ends = free.max(self.now) + self.each;
-                self.free.push(Reverse(ends));
-                self.busy.insert((ends, self.count, self.now));
-                self.count += 1;
+        /// Admits as many stages as the limit allows, from an endless backlog.
+        fn admit_up_to_limit(&mut self) {
+            while (self.in_progress.len() as u64 + 1) * STAGE_COST <= self.concurrency_limit.limit(self.now) {
+                let Reverse(free_at) = self.worker_free_times.pop().expect("there is a worker");
+                let ends_at = free_at.max(self.now) + self.stage_time;
+                self.worker_free_times.push(Reverse(ends_at));
+                self.in_progress.insert((ends_at, self.admitted_count, self.now));
+                self.admitted_count += 1;
             }
-            self.adaptive.held_back();
+            self.concurrency_limit.record_limited();
         }
 
-        fn run(&mut self, time: Duration) -> (f64, Duration) {
-            let until = self.now + time;
-            let mut done = 0_u32;
-            self.seen.clear();
+        fn run(&mut self, duration: Duration) -> (f64, Duration) {
+            let until = self.now + duration;
+            let mut completed_count = 0_u32;
+            self.latencies.clear();
             while self.now < until {
-                self.fill();
-                let (ends, _, began) = self.busy.pop_first().expect("filled");
-                self.now = ends;
-                done += 1;
-                self.seen.push(ends - began);
-                self.adaptive.sample(self.now, Signal::Commit, ends - began);
+                self.admit_up_to_limit();
+                let (ends_at, _, started_at) = self.in_progress.pop_first().expect("at least one stage is in progress");
+                self.now = ends_at;
+                completed_count += 1;
+                self.latencies.push(ends_at - started_at);
+                self.concurrency_limit.sample(self.now, StageKind::Commit, ends_at - started_at);
             }
-            self.seen.sort_unstable();
-            (f64::from(done) / time.as_secs_f64(), self.seen[self.seen.len() / 2])
+
+            self.latencies.sort_unstable();
+            (f64::from(completed_count) / duration.as_secs_f64(), self.latencies[self.latencies.len() / 2])
         }
     }
 
     #[test]
-    fn the_knee_is_found_from_below_and_from_above() {
-        for (workers, each) in [(400, 20), (16, 5), (100, 50), (64, 200)] {
-            let mut server = Server::new(workers, Duration::from_millis(each));
+    fn limit_converges_to_knee_from_below_and_above() {
+        for (workers, stage_time_ms) in [(400, 20), (16, 5), (100, 50), (64, 200)] {
+            let mut server = SimulatedServer::new(workers, Duration::from_millis(stage_time_ms));
             server.run(Duration::from_secs(20));
             let (rate, median) = server.run(Duration::from_secs(60));
-            let most = workers as f64 * 1_000.0 / each as f64;
-            assert!(rate > most * 0.9, "{workers} workers: {rate} of {most} a second");
-            // The lowest latency that can be measured is that under the smallest limit. A probe shorter than that latency does
-            // not measure it; then only the largest target bounds the latency.
-            let least = Duration::from_millis(each * (LIMIT_MIN / COST).div_ceil(workers as u64));
-            let bound = (least * LATENCY_TOLERANCE).max(LATENCY_TARGET_MIN);
-            let bound = if bound <= LATENCY_PROBE { bound } else { LATENCY_TARGET_MAX };
-            // Latency grows by whole rounds of all workers, and a slow round is seen late.
-            assert!(median <= bound * 3 / 2, "{workers} workers of {each} ms: {median:?}");
+            let max_rate = workers as f64 * 1_000.0 / stage_time_ms as f64;
+            assert!(rate > max_rate * 0.9, "{workers} workers: {rate} of {max_rate} a second");
+
+            // The lowest measurable latency is the latency at the minimum limit. A probe that is shorter than that
+            // latency cannot measure it, and then only `LATENCY_TARGET_MAX` bounds the latency.
+            let min_latency = Duration::from_millis(stage_time_ms * (LIMIT_MIN / STAGE_COST).div_ceil(workers as u64));
+            let bound = (min_latency * LATENCY_TOLERANCE).max(LATENCY_TARGET_MIN);
+            let bound = if bound <= LATENCY_PROBE_DURATION { bound } else { LATENCY_TARGET_MAX };
+
+            // Allow 50% over the bound, because latency grows in steps of one stage time and the limit reacts only
+            // after the slow stages have finished.
+            assert!(median <= bound * 3 / 2, "{workers} workers of {stage_time_ms} ms: {median:?}");
         }
     }
 
     #[test]
-    fn under_a_load_that_never_ends_the_limit_does_not_creep_up() {
-        let mut server = Server::new(32, Duration::from_millis(20));
+    fn limit_does_not_creep_up_under_sustained_load() {
+        let mut server = SimulatedServer::new(32, Duration::from_millis(20));
         server.run(Duration::from_secs(30));
-        let (_, early) = server.run(Duration::from_secs(30));
+        let (_, early_median) = server.run(Duration::from_secs(30));
         server.run(Duration::from_secs(900));
-        let (_, late) = server.run(Duration::from_secs(30));
-        assert!(late <= early * 3 / 2, "{early:?}, and a quarter of an hour later {late:?}");
+
+        let (_, late_median) = server.run(Duration::from_secs(30));
+        assert!(
+            late_median <= early_median * 3 / 2,
+            "{early_median:?}, and a quarter of an hour later {late_median:?}"
+        );
     }
 
     #[test]
-    fn a_server_that_becomes_slow_gets_less_and_one_that_recovers_more() {
-        let mut server = Server::new(200, Duration::from_millis(20));
+    fn limit_shrinks_when_server_slows_and_grows_when_it_recovers() {
+        let mut server = SimulatedServer::new(200, Duration::from_millis(20));
         server.run(Duration::from_secs(30));
-        let fast = server.adaptive.limit;
+        let fast_limit = server.concurrency_limit.limit;
         server.set_workers(20);
         server.run(Duration::from_secs(20));
-        let slow = server.adaptive.limit;
-        assert!(slow < fast / 2, "{fast}, then {slow}");
+
+        let slow_limit = server.concurrency_limit.limit;
+        assert!(slow_limit < fast_limit / 2, "{fast_limit}, then {slow_limit}");
         server.set_workers(200);
         server.run(Duration::from_secs(20));
-        assert!(server.adaptive.limit > slow * 2, "{slow}, then {}", server.adaptive.limit);
+        assert!(
+            server.concurrency_limit.limit > slow_limit * 2,
+            "{slow_limit}, then {}",
+            server.concurrency_limit.limit
+        );
     }
 
     #[test]
-    fn two_seconds_after_an_overload_there_is_room_for_twice_as_much() {
+    fn limit_doubles_within_two_seconds_after_overload() {
         let mut now = Env::system().clock.now();
-        let mut adaptive = ConcurrencyLimit::new(now);
-        adaptive.limit = LIMIT_MIN;
+        let mut concurrency_limit = ConcurrencyLimit::new(now);
+        concurrency_limit.limit = LIMIT_MIN;
         for _ in 0..400 {
             now += Duration::from_millis(5);
-            adaptive.held_back();
-            adaptive.sample(now, Signal::Commit, Duration::from_millis(5));
+            concurrency_limit.record_limited();
+            concurrency_limit.sample(now, StageKind::Commit, Duration::from_millis(5));
         }
-        assert!(adaptive.limit >= LIMIT_MIN * 2, "{}", adaptive.limit);
+
+        assert!(concurrency_limit.limit >= LIMIT_MIN * 2, "{}", concurrency_limit.limit);
     }
 
     #[test]
-    fn commits_that_are_slow_are_not_hidden_by_many_reads_that_are_fast() {
+    fn slow_commits_are_not_hidden_by_many_fast_reads() {
         let mut now = Env::system().clock.now();
-        let mut adaptive = ConcurrencyLimit::new(now);
-        adaptive.sample(now, Signal::Commit, LATENCY_TARGET_MIN / LATENCY_TOLERANCE);
-        for at in 0..1_000_u32 {
+        let mut concurrency_limit = ConcurrencyLimit::new(now);
+        concurrency_limit.sample(now, StageKind::Commit, LATENCY_TARGET_MIN / LATENCY_TOLERANCE);
+        for step in 0..1_000_u32 {
             now += Duration::from_millis(2);
-            adaptive.held_back();
-            if at % 10 == 0 {
-                adaptive.sample(now, Signal::Commit, LATENCY_TARGET_MIN * 2);
+            concurrency_limit.record_limited();
+            if step % 10 == 0 {
+                concurrency_limit.sample(now, StageKind::Commit, LATENCY_TARGET_MIN * 2);
             } else {
-                adaptive.sample(now, Signal::View, Duration::from_micros(100));
+                concurrency_limit.sample(now, StageKind::View, Duration::from_micros(100));
             }
         }
-        assert!(adaptive.limit < LIMIT_FIRST, "{}", adaptive.limit);
+
+        assert!(concurrency_limit.limit < LIMIT_INITIAL, "{}", concurrency_limit.limit);
     }
 
     #[test]
-    fn a_probe_ends_though_nothing_is_sampled() {
+    fn probe_ends_without_samples() {
         let mut now = Env::system().clock.now();
-        let mut adaptive = ConcurrencyLimit::new(now);
-        while adaptive.probing_until.is_none() {
+        let mut concurrency_limit = ConcurrencyLimit::new(now);
+        while concurrency_limit.probing_until.is_none() {
             now += Duration::from_millis(5);
-            adaptive.held_back();
-            adaptive.sample(now, Signal::View, Duration::from_millis(1));
+            concurrency_limit.record_limited();
+            concurrency_limit.sample(now, StageKind::View, Duration::from_millis(1));
         }
-        assert!(adaptive.limit(now) < adaptive.limit);
-        assert_eq!(adaptive.limit(now + LATENCY_PROBE), adaptive.limit);
+
+        assert!(concurrency_limit.limit(now) < concurrency_limit.limit);
+        assert_eq!(concurrency_limit.limit(now + LATENCY_PROBE_DURATION), concurrency_limit.limit);
     }
 
     #[test]
-    fn without_pressure_the_limit_stays_and_it_never_leaves_its_bounds() {
+    fn limit_is_stable_without_pressure_and_stays_within_bounds() {
         let mut now = Env::system().clock.now();
-        let mut adaptive = ConcurrencyLimit::new(now);
+        let mut concurrency_limit = ConcurrencyLimit::new(now);
         for _ in 0..10_000 {
             now += Duration::from_millis(5);
-            adaptive.sample(now, Signal::View, Duration::from_millis(1));
+            concurrency_limit.sample(now, StageKind::View, Duration::from_millis(1));
         }
-        assert_eq!(adaptive.limit(now), LIMIT_FIRST);
+
+        assert_eq!(concurrency_limit.limit(now), LIMIT_INITIAL);
         for _ in 0..100_000 {
             now += Duration::from_millis(5);
-            adaptive.held_back();
-            adaptive.sample(now, Signal::View, Duration::from_millis(1));
-            assert!(adaptive.limit(now) <= LIMIT_MAX);
+            concurrency_limit.record_limited();
+            concurrency_limit.sample(now, StageKind::View, Duration::from_millis(1));
+            assert!(concurrency_limit.limit(now) <= LIMIT_MAX);
         }
-        assert!(adaptive.limit > LIMIT_MAX / 2);
+
+        assert!(concurrency_limit.limit > LIMIT_MAX / 2);
         for _ in 0..100_000 {
             now += Duration::from_millis(5);
-            adaptive.sample(now, Signal::View, Duration::from_secs(9));
-            assert!(adaptive.limit(now) >= LIMIT_MIN);
+            concurrency_limit.sample(now, StageKind::View, Duration::from_secs(9));
+            assert!(concurrency_limit.limit(now) >= LIMIT_MIN);
         }
-        assert_eq!(adaptive.limit, LIMIT_MIN);
+
+        assert_eq!(concurrency_limit.limit, LIMIT_MIN);
     }
 }

@@ -1,9 +1,10 @@
-//! An admitted request: it holds units of the limit from its turn to its answer, but not while it waits for its client.
+//! Tracks a request from admission until its response. The request holds units of the node's concurrency limit, except
+//! while it waits for its client. Later steps of the request, called stages, are admitted separately.
 
 use super::admission::{Admission, AdmissionError, AdmissionRequest, HeldUnits};
 use super::cost::Cost;
 use super::queue::Priority;
-use bulkhead_cell_limits::{PARK_AFTER, STAGE_AGE_MAX, STAGED_EARLY_MAX};
+use bulkhead_cell_limits::{PARK_AFTER, PRIORITY_STAGE_UNITS_MAX, STAGE_AGE_MAX};
 use parking_lot::Mutex;
 use std::{
     pin::pin,
@@ -14,132 +15,143 @@ use std::{
 };
 use tokio::time::{Instant, timeout};
 
-/// An admitted request.
+/// A request that has been admitted, and the units that it currently holds.
 pub struct AdmittedRequest {
     gate: Admission,
-    ask: AdmissionRequest,
-    /// Units of all stages so far.
-    staged: AtomicU64,
-    state: Mutex<Executing>,
+    request: AdmissionRequest,
+    /// The total units of all stages so far.
+    staged_units: AtomicU64,
+    state: Mutex<ExecutionState>,
 }
 
-struct Executing {
-    held: Option<HeldUnits>,
-    /// Since when all time was the cell's own, and the cost of the work done since; `None` if some time was the client's.
-    since: Option<(Instant, Cost)>,
+struct ExecutionState {
+    held_units: Option<HeldUnits>,
+    /// The start of the current latency sample, and the cost of the work done since then. `None` if some of the time
+    /// was spent waiting for the client.
+    timing: Option<(Instant, Cost)>,
 }
 
 impl AdmittedRequest {
-    /// Waits for the request's turn.
+    /// Waits until the request is admitted.
     ///
     /// # Errors
-    /// [`AdmissionError`]: nothing of it was executed.
-    pub async fn enter(gate: &Admission, ask: AdmissionRequest) -> Result<Arc<Self>, AdmissionError> {
-        let held = gate.enter(ask).await?;
-        let state = Mutex::new(Executing { held: Some(held), since: Some((gate.now(), ask.cost)) });
-        Ok(Arc::new(Self { gate: gate.clone(), ask, staged: AtomicU64::new(0), state }))
+    /// Returns an [`AdmissionError`] if the request is rejected. No part of it was executed.
+    pub async fn enter(gate: &Admission, request: AdmissionRequest) -> Result<Arc<Self>, AdmissionError> {
+        let held_units = gate.enter(request).await?;
+        let state =
+            Mutex::new(ExecutionState { held_units: Some(held_units), timing: Some((gate.now(), request.cost)) });
+        Ok(Arc::new(Self { gate: gate.clone(), request, staged_units: AtomicU64::new(0), state }))
     }
 
-    /// Reads a request document, which comes before all of the request's work. If the client is slow, releases the held units
-    /// and waits for the request's turn again.
+    /// Waits for a request body (such as an XML document) that must be read before any of the request's work can start.
+    /// If the client is slow, releases the held units and then waits for admission again.
     ///
     /// # Errors
-    /// The error of `taking`, or [`AdmissionError`].
-    pub async fn intake<T, E: From<AdmissionError>>(&self, taking: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-        self.take_in(self.ask.cost, taking).await
+    /// Returns the error of `input`, or an [`AdmissionError`].
+    pub async fn read_document<T, E: From<AdmissionError>>(
+        &self,
+        input: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        self.await_input(self.request.cost, input).await
     }
 
-    /// Waits for a client's bytes or an answer from elsewhere, after which only a commit is left. If that takes over 20 ms,
-    /// releases the held units. Without units, the commit waits for a turn of its own.
+    /// Waits for a client's bytes or a response from another service, after which only a commit remains. If that takes
+    /// over 20 ms, releases the held units, and the commit must then be admitted separately.
     ///
     /// # Errors
-    /// The error of `taking`, or [`AdmissionError`].
+    /// Returns the error of `input`, or an [`AdmissionError`].
     pub async fn before_commit<T, E: From<AdmissionError>>(
         &self,
-        taking: impl Future<Output = Result<T, E>>,
+        input: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        self.take_in(Cost::of_commit(), taking).await
+        self.await_input(Cost::for_commit(), input).await
     }
 
-    async fn take_in<T, E: From<AdmissionError>>(
+    async fn await_input<T, E: From<AdmissionError>>(
         &self,
-        left: Cost,
-        taking: impl Future<Output = Result<T, E>>,
+        remaining_cost: Cost,
+        input: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let mut taking = pin!(taking);
-        let taken = if let Ok(taken) = timeout(PARK_AFTER, &mut taking).await {
-            taken?
+        let mut input = pin!(input);
+        let value = if let Ok(value) = timeout(PARK_AFTER, &mut input).await {
+            value?
         } else {
             self.park();
-            taking.await?
+            input.await?
         };
-        if !self.is_held() {
-            let held = self.gate.stage(self.next_piece(left)).await?;
-            *self.state.lock() = Executing { held: Some(held), since: Some((self.gate.now(), left)) };
+
+        if !self.restart_timing_if_holding() {
+            let held_units = self.gate.stage(self.next_stage_request(remaining_cost)).await?;
+            *self.state.lock() =
+                ExecutionState { held_units: Some(held_units), timing: Some((self.gate.now(), remaining_cost)) };
         }
-        Ok(taken)
+
+        Ok(value)
     }
 
-    /// Whether the request still holds units. Restarts the timing: from now on all time is the cell's own.
-    fn is_held(&self) -> bool {
+    /// Whether the request still holds units. Also restarts the latency sample, so that it excludes the preceding wait.
+    fn restart_timing_if_holding(&self) -> bool {
         let mut state = self.state.lock();
-        state.since = state.since.map(|(_, cost)| (self.gate.now(), cost));
-        state.held.is_some()
+        state.timing = state.timing.map(|(_, cost)| (self.gate.now(), cost));
+        state.held_units.is_some()
     }
 
-    /// Releases the held units, because the next step may wait for the client, another service, or memory that slow readers
-    /// hold.
+    /// Releases the held units. Call this before a step that may wait for the client, for another service, or for
+    /// buffer memory that slow clients are using.
     pub fn park(&self) {
-        drop(self.give());
+        drop(self.take_units());
     }
 
     /// Takes the held units from the request and stops the timing.
-    fn give(&self) -> Option<HeldUnits> {
+    fn take_units(&self) -> Option<HeldUnits> {
         let mut state = self.state.lock();
-        state.since = None;
-        state.held.take()
+        state.timing = None;
+        state.held_units.take()
     }
 
-    /// Waits for the turn of one stage of the request's work, which holds `cost` until it ends. The request itself holds
-    /// nothing meanwhile. The first stage of a body that arrives at once uses the units that the request already holds.
+    /// Waits until one stage of the request's work is admitted. The stage holds `cost` until it ends, and the request
+    /// itself holds no units meanwhile. If a body arrives promptly, its first stage uses the units that the request
+    /// already holds.
     ///
     /// # Errors
-    /// [`AdmissionError`]: the stage was not executed.
+    /// Returns an [`AdmissionError`] if the stage is rejected. The stage was not executed.
     pub async fn stage(&self, cost: Cost) -> Result<HeldUnits, AdmissionError> {
-        let held = self.give();
-        let ask = self.next_piece(cost);
-        match held.filter(|held| ask.priority == Priority::Prepaid && held.is_enough(cost)) {
-            Some(held) => Ok(self.gate.hand_over(held, ask.class, cost)),
-            None => self.gate.stage(ask).await,
+        let held_units = self.take_units();
+        let request = self.next_stage_request(cost);
+        match held_units.filter(|held_units| request.priority == Priority::Prepaid && held_units.is_enough(cost)) {
+            Some(held_units) => Ok(self.gate.start_stage(held_units, request.class, cost)),
+            None => self.gate.stage(request).await,
         }
     }
 
-    /// The admission request of the next stage. The first stage was paid for at admission, unless it costs more.
-    fn next_piece(&self, cost: Cost) -> AdmissionRequest {
-        let before = self.staged.fetch_add(cost.units(), Ordering::Relaxed);
-        let priority = match before {
-            0 if cost <= self.ask.cost => Priority::Prepaid,
-            0..STAGED_EARLY_MAX => Priority::Early,
+    /// Builds the admission request for the next stage. The account is not charged again for the first stage, unless
+    /// that stage costs more than was charged at admission.
+    fn next_stage_request(&self, cost: Cost) -> AdmissionRequest {
+        let previous_units = self.staged_units.fetch_add(cost.units(), Ordering::Relaxed);
+        let priority = match previous_units {
+            0 if cost <= self.request.cost => Priority::Prepaid,
+            0..PRIORITY_STAGE_UNITS_MAX => Priority::Early,
             _ => Priority::Later,
         };
-        AdmissionRequest { cost, priority, deadline: self.gate.now() + STAGE_AGE_MAX, ..self.ask }
+        AdmissionRequest { cost, priority, deadline: self.gate.now() + STAGE_AGE_MAX, ..self.request }
     }
 
-    /// Releases the units when the answer is ready. Only successes are timed: an error may come at once.
-    pub fn end(&self, succeeded: bool) {
+    /// Releases the units when the response is ready. The latency is sampled only on success, because a failed request
+    /// may return immediately and would distort the lowest latency.
+    pub fn finish(&self, succeeded: bool) {
         let mut state = self.state.lock();
-        let held = state.held.take();
-        let since = state.since.take();
+        let held_units = state.held_units.take();
+        let timing = state.timing.take();
         drop(state);
-        drop(held);
-        if let (Some((since, cost)), true) = (since, succeeded) {
-            self.gate.sample(self.ask.class, cost, self.gate.now() - since);
+        drop(held_units);
+        if let (Some((started_at, cost)), true) = (timing, succeeded) {
+            self.gate.sample(self.request.class, cost, self.gate.now() - started_at);
         }
     }
 }
 
 impl std::fmt::Debug for AdmittedRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pass").field("ask", &self.ask).finish_non_exhaustive()
+        f.debug_struct("Pass").field("ask", &self.request).finish_non_exhaustive()
     }
 }

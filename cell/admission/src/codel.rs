@@ -1,12 +1,14 @@
-//! Detects a standing queue (CoDel): if several accounts have waited for 400 ms although work kept ending, requests that waited
-//! over 50 ms are refused. Pure: the caller passes the time.
+//! Detects a standing queue, one that does not drain, in the style of CoDel. If several accounts have been waiting for
+//! 400 ms although work kept completing, requests that have waited over 50 ms are rejected. This module reads no clock;
+//! the caller passes the time.
 //!
-//! The queue of a single account never counts: it delays nobody else. Queues left by a burst or an election drain by
-//! themselves. Refusing empties the queue for a moment, so it counts as standing until several accounts have not waited for 100
-//! ms.
+//! A backlog of a single account is never treated as a standing queue, because it delays no other account. Neither is a
+//! backlog from a burst or a leader election, which drains by itself. Rejections empty the queue briefly, so it still
+//! counts as standing until 100 ms have passed without several accounts waiting.
 
 use bulkhead_cell_limits::{
-    QUEUE_AFTER_GAP_MAX, QUEUE_AGE_BUSY, QUEUE_GAP_EVERY, QUEUE_GAP_MAX, QUEUE_GONE_AFTER, QUEUE_STANDS_AFTER,
+    QUEUE_GAP_GRACE_INTERVAL, QUEUE_GAP_GRACE_MAX, QUEUE_GAP_MAX, QUEUE_STANDING_AFTER, QUEUE_STANDING_ENDS_AFTER,
+    STANDING_QUEUE_AGE_MAX,
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -14,47 +16,56 @@ use tokio::time::Instant;
 /// The recent history of the queue.
 #[derive(Debug, Default)]
 pub struct CoDel {
-    /// Since when several accounts have waited while work kept ending; after a gap, a later time. `None` while fewer wait.
-    since: Option<Instant>,
-    /// When work last ended.
-    last: Option<Instant>,
-    /// When a gap last gave the queue more time.
-    gap: Option<Instant>,
+    /// The time since which several accounts have been waiting while work kept completing. After a stall (a period
+    /// without completions), this is set to a time in the future so that the queue can drain. `None` while fewer than
+    /// two accounts are waiting.
+    contended_since: Option<Instant>,
+    /// When work last completed.
+    last_completion_at: Option<Instant>,
+    /// When the queue was last given extra time to drain after a stall.
+    last_grace_at: Option<Instant>,
     /// When several accounts last waited in a standing queue.
-    stood: Option<Instant>,
+    last_standing_at: Option<Instant>,
 }
 
 impl CoDel {
-    /// Records that work ended. If none had ended for over 200 ms (an election), the queue starts anew and gets as much extra
-    /// time to drain as the gap took, up to 1 s. At most once in 5 s.
-    pub fn ended(&mut self, now: Instant) {
-        let before = self.last.or(self.since);
-        let gap = before.map_or(Duration::ZERO, |before| now.saturating_duration_since(before));
-        let is_excused = gap > QUEUE_GAP_MAX && self.gap.is_none_or(|before| now >= before + QUEUE_GAP_EVERY);
-        if let (Some(since), true) = (&mut self.since, is_excused) {
-            *since = now + gap.min(QUEUE_AFTER_GAP_MAX);
-            self.gap = Some(now);
-            self.stood = None;
+    /// Records that work completed. If no work had completed for over 200 ms, as during an election, the detection
+    /// restarts and the queue gets as much extra time to drain as the stall lasted, up to 1 s. This happens at most
+    /// once in 5 s.
+    pub fn record_completion(&mut self, now: Instant) {
+        let last_progress_at = self.last_completion_at.or(self.contended_since);
+        let gap =
+            last_progress_at.map_or(Duration::ZERO, |last_progress_at| now.saturating_duration_since(last_progress_at));
+        let extends_grace = gap > QUEUE_GAP_MAX
+            && self.last_grace_at.is_none_or(|last_grace_at| now >= last_grace_at + QUEUE_GAP_GRACE_INTERVAL);
+
+        if let (Some(contended_since), true) = (&mut self.contended_since, extends_grace) {
+            *contended_since = now + gap.min(QUEUE_GAP_GRACE_MAX);
+            self.last_grace_at = Some(now);
+            self.last_standing_at = None;
         }
-        self.last = Some(now);
+
+        self.last_completion_at = Some(now);
     }
 
-    /// Records whether several accounts still wait after every request that could begin has begun.
-    pub fn waits(&mut self, now: Instant, several: bool) {
-        self.since = several.then(|| self.since.unwrap_or(now));
-        if several && self.stands(now) {
-            self.stood = Some(now);
+    /// Records whether several accounts are still waiting after every request that could start has started.
+    pub fn record_waiting(&mut self, now: Instant, has_multiple_accounts: bool) {
+        self.contended_since = has_multiple_accounts.then(|| self.contended_since.unwrap_or(now));
+        if has_multiple_accounts && self.is_standing(now) {
+            self.last_standing_at = Some(now);
         }
     }
 
-    fn stands(&self, now: Instant) -> bool {
-        let has_stood = self.stood.is_some_and(|stood| now < stood + QUEUE_GONE_AFTER);
-        has_stood || self.since.is_some_and(|since| now >= since + QUEUE_STANDS_AFTER)
+    fn is_standing(&self, now: Instant) -> bool {
+        let was_standing =
+            self.last_standing_at.is_some_and(|last_standing_at| now < last_standing_at + QUEUE_STANDING_ENDS_AFTER);
+        was_standing
+            || self.contended_since.is_some_and(|contended_since| now >= contended_since + QUEUE_STANDING_AFTER)
     }
 
-    /// How long a request may have waited and still be admitted.
-    pub fn patience(&self, now: Instant) -> Duration {
-        if self.stands(now) { QUEUE_AGE_BUSY } else { Duration::MAX }
+    /// Returns how long a request may have waited and still be admitted.
+    pub fn max_wait(&self, now: Instant) -> Duration {
+        if self.is_standing(now) { STANDING_QUEUE_AGE_MAX } else { Duration::MAX }
     }
 }
 
@@ -66,60 +77,65 @@ mod tests {
     const MILLISECOND: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_queue_stands_when_it_stays_while_work_goes_on_and_begins_anew_when_it_was_gone() {
-        let begun = Env::system().clock.now();
+    fn persistent_queue_becomes_standing_and_resets_after_draining() {
+        let started_at = Env::system().clock.now();
         let mut codel = CoDel::default();
-        let mut now = begun;
-        while now < begun + QUEUE_STANDS_AFTER {
-            codel.ended(now);
-            codel.waits(now, true);
-            assert_eq!(codel.patience(now), Duration::MAX);
+        let mut now = started_at;
+        while now < started_at + QUEUE_STANDING_AFTER {
+            codel.record_completion(now);
+            codel.record_waiting(now, true);
+            assert_eq!(codel.max_wait(now), Duration::MAX);
             now += QUEUE_GAP_MAX / 2;
         }
-        codel.ended(now);
-        assert_eq!(codel.patience(now), QUEUE_AGE_BUSY);
-        codel.waits(now, true);
-        for empty in [QUEUE_GONE_AFTER - MILLISECOND, QUEUE_GONE_AFTER] {
-            codel.waits(now, false);
-            now += empty;
-            codel.ended(now);
-            codel.waits(now, true);
-            let expected = if empty < QUEUE_GONE_AFTER { QUEUE_AGE_BUSY } else { Duration::MAX };
-            assert_eq!(codel.patience(now), expected, "empty for {empty:?}");
+
+        codel.record_completion(now);
+        assert_eq!(codel.max_wait(now), STANDING_QUEUE_AGE_MAX);
+        codel.record_waiting(now, true);
+        for empty_time in [QUEUE_STANDING_ENDS_AFTER - MILLISECOND, QUEUE_STANDING_ENDS_AFTER] {
+            codel.record_waiting(now, false);
+            now += empty_time;
+            codel.record_completion(now);
+            codel.record_waiting(now, true);
+            let expected = if empty_time < QUEUE_STANDING_ENDS_AFTER { STANDING_QUEUE_AGE_MAX } else { Duration::MAX };
+            assert_eq!(codel.max_wait(now), expected, "empty for {empty_time:?}");
         }
     }
 
     #[test]
-    fn a_time_in_which_nothing_ends_makes_no_queue_stand_and_what_it_left_has_as_long_to_go() {
-        for (gap, grace) in [(QUEUE_GAP_MAX * 2, QUEUE_GAP_MAX * 2), (Duration::from_secs(3), QUEUE_AFTER_GAP_MAX)] {
-            let begun = Env::system().clock.now();
+    fn stall_gives_queue_equal_extra_time_to_drain() {
+        for (gap, grace) in [(QUEUE_GAP_MAX * 2, QUEUE_GAP_MAX * 2), (Duration::from_secs(3), QUEUE_GAP_GRACE_MAX)] {
+            let started_at = Env::system().clock.now();
             let mut codel = CoDel::default();
-            codel.ended(begun);
-            codel.waits(begun, true);
-            let again = begun + gap;
-            codel.ended(again);
-            codel.waits(again, true);
-            let stands = again + grace + QUEUE_STANDS_AFTER;
-            assert_eq!(codel.patience(again), Duration::MAX);
-            assert_eq!(codel.patience(stands - MILLISECOND), Duration::MAX);
-            assert_eq!(codel.patience(stands), QUEUE_AGE_BUSY);
+            codel.record_completion(started_at);
+            codel.record_waiting(started_at, true);
+
+            let resumed_at = started_at + gap;
+            codel.record_completion(resumed_at);
+            codel.record_waiting(resumed_at, true);
+
+            let standing_at = resumed_at + grace + QUEUE_STANDING_AFTER;
+            assert_eq!(codel.max_wait(resumed_at), Duration::MAX);
+            assert_eq!(codel.max_wait(standing_at - MILLISECOND), Duration::MAX);
+            assert_eq!(codel.max_wait(standing_at), STANDING_QUEUE_AGE_MAX);
         }
     }
 
     #[test]
-    fn a_node_whose_work_stops_again_and_again_has_a_queue_that_stands() {
-        let begun = Env::system().clock.now();
+    fn repeated_stalls_cause_standing_queue() {
+        let started_at = Env::system().clock.now();
         let mut codel = CoDel::default();
-        codel.ended(begun);
-        codel.waits(begun, true);
-        let mut now = begun;
-        let mut stood = 0;
+        codel.record_completion(started_at);
+        codel.record_waiting(started_at, true);
+
+        let mut now = started_at;
+        let mut standing_count = 0;
         for _ in 0..20 {
             now += QUEUE_GAP_MAX + MILLISECOND;
-            codel.ended(now);
-            codel.waits(now, true);
-            stood += u32::from(codel.patience(now) == QUEUE_AGE_BUSY);
+            codel.record_completion(now);
+            codel.record_waiting(now, true);
+            standing_count += u32::from(codel.max_wait(now) == STANDING_QUEUE_AGE_MAX);
         }
-        assert!(stood >= 15, "{stood} of 20");
+
+        assert!(standing_count >= 15, "{standing_count} of 20");
     }
 }

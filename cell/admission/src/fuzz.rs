@@ -1,4 +1,4 @@
-//! The fuzz targets of this crate. Each is beside the parsers it is for.
+//! The fuzz targets of this crate. Each is defined next to the parsers that it tests.
 
 use crate::poison;
 
@@ -6,6 +6,6 @@ pub const TARGETS: [bulkhead_fuzzing::Target; 2] =
     [("crash_logs", poison::exchange::fuzz), ("noted_requests", poison::fuzz_slots)];
 
 #[test]
-fn no_bytes_from_outside_break_their_parser() {
+fn fuzz_corpus_does_not_crash_parsers() {
     bulkhead_fuzzing::replay(&TARGETS);
 }

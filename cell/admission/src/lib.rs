@@ -1,15 +1,13 @@
-//! Admission control: what a request costs, when its turn comes, and how much may be executed at once.
+//! Admission control: the cost of a request, the order in which requests are admitted, and how much work may execute at
+//! once.
 //!
-//! ```text
-//!  access ──► enter ────────► room within the limit? ──yes──► executed, holding its cost ──► answer: given back
-//!                                  │ no                              │    ▲
-//!                                  ▼                                 ▼    │
-//!                             FairQueue ──its turn──►          client slow, or next chunk:
-//!                                  │                            gives back, waits for a turn
-//!                                  └─too old, deadline, full──► 503 SlowDown
-//! ```
+//! - If a request fits within the concurrency limit, it executes, and its cost counts against the limit until it
+//!   responds.
+//! - Otherwise it waits in the `FairQueue`.
+//! - If its client is slow, or it continues with its next chunk, it releases its share of the limit and queues again.
+//! - If it waits too long, passes its deadline or finds the queue full, it is rejected with `503 SlowDown`.
 //!
-//! Knows no storage and no HTTP; of S3 only the list of calls.
+//! This crate must not know about storage or HTTP. Its only knowledge of S3 is the list of calls.
 
 mod adaptive;
 mod admission;
@@ -26,4 +24,4 @@ mod top;
 pub use admission::{Admission, AdmissionError, AdmissionRequest, HeldUnits, Load};
 pub use admitted::AdmittedRequest;
 pub use queue::Priority;
-pub use top::Tally;
+pub use top::AccountTally;

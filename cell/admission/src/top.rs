@@ -1,87 +1,105 @@
-//! The accounts that wait most and are refused most, over the last one to two minutes: a bounded sketch (space-saving). Pure.
+//! Tracks the accounts that waited longest and were rejected most often in the last one to two minutes, in a bounded
+//! sketch (the space-saving algorithm). This module reads no clock; the caller passes the time.
 //!
-//! A count is never too low. It is too high by at most the lowest count that was kept when the account was added.
+//! A count is never too low. It is too high by at most the lowest count in the sketch at the time when the account was
+//! added.
 
-use bulkhead_cell_limits::{TOP_ACCOUNTS, TOP_ACCOUNTS_SPAN};
+use bulkhead_cell_limits::{TOP_ACCOUNTS, TOP_ACCOUNTS_WINDOW};
 use bulkhead_model::AccountId;
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
-/// The figures of one account.
+/// The admission statistics of one account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tally {
-    /// Units charged.
+pub struct AccountTally {
+    /// The cost units charged to the account.
     pub units: u64,
-    pub waited: Duration,
-    pub refused: u64,
+    pub wait_time: Duration,
+    pub rejected_count: u64,
 }
 
-/// The sketch: the current period and the one before.
+/// The statistics of the most active accounts, for the current period and the previous one.
 #[derive(Debug)]
-pub struct Top {
-    began: Instant,
-    now: HashMap<AccountId, Entry>,
-    before: HashMap<AccountId, Entry>,
+pub struct TopAccounts {
+    period_started_at: Instant,
+    current: HashMap<AccountId, Entry>,
+    previous: HashMap<AccountId, Entry>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Entry {
-    tally: Tally,
-    /// Decides which accounts are kept: units charged plus refusals.
+    tally: AccountTally,
+    /// The cost units charged plus the number of rejections. When the map is full, the account with the lowest count is
+    /// evicted.
     count: u64,
 }
 
-impl Top {
+impl TopAccounts {
     pub fn new(now: Instant) -> Self {
-        Self { began: now, now: HashMap::new(), before: HashMap::new() }
+        Self { period_started_at: now, current: HashMap::new(), previous: HashMap::new() }
     }
 
-    pub fn charged(&mut self, now: Instant, account: AccountId, units: u64, waited: Duration) {
+    pub fn record_charge(&mut self, now: Instant, account: AccountId, units: u64, wait_time: Duration) {
         let entry = self.entry(now, account);
         entry.tally.units += units;
-        entry.tally.waited += waited;
+        entry.tally.wait_time += wait_time;
         entry.count += units;
     }
 
-    pub fn refused(&mut self, now: Instant, account: AccountId, requests: u64, waited: Duration) {
+    pub fn record_rejections(&mut self, now: Instant, account: AccountId, requests: u64, wait_time: Duration) {
         let entry = self.entry(now, account);
-        entry.tally.waited += waited;
-        entry.tally.refused += requests;
+        entry.tally.wait_time += wait_time;
+        entry.tally.rejected_count += requests;
         entry.count += requests;
     }
 
     fn entry(&mut self, now: Instant, account: AccountId) -> &mut Entry {
-        if now >= self.began + TOP_ACCOUNTS_SPAN {
-            let last = std::mem::take(&mut self.now);
-            self.before = if now < self.began + TOP_ACCOUNTS_SPAN * 2 { last } else { HashMap::new() };
-            self.began = now;
+        if now >= self.period_started_at + TOP_ACCOUNTS_WINDOW {
+            let ended_period = std::mem::take(&mut self.current);
+            self.previous =
+                if now < self.period_started_at + TOP_ACCOUNTS_WINDOW * 2 { ended_period } else { HashMap::new() };
+            self.period_started_at = now;
         }
-        let mut inherited = 0;
-        if !self.now.contains_key(&account) && self.now.len() >= TOP_ACCOUNTS {
-            let least =
-                self.now.iter().min_by_key(|(_, entry)| entry.count).map(|(account, entry)| (*account, entry.count));
-            if let Some((least, count)) = least {
-                self.now.remove(&least);
-                inherited = count;
+
+        let mut inherited_count = 0;
+        if !self.current.contains_key(&account) && self.current.len() >= TOP_ACCOUNTS {
+            let lowest_entry = self
+                .current
+                .iter()
+                .min_by_key(|(_, entry)| entry.count)
+                .map(|(account, entry)| (*account, entry.count));
+
+            if let Some((evicted_account, count)) = lowest_entry {
+                self.current.remove(&evicted_account);
+                inherited_count = count;
             }
         }
-        self.now.entry(account).or_insert(Entry { tally: Tally::default(), count: inherited })
+
+        self.current.entry(account).or_insert(Entry { tally: AccountTally::default(), count: inherited_count })
     }
 
-    /// The accounts kept, by time waited, then by refusals, highest first.
-    pub fn list(&self, now: Instant) -> Vec<(AccountId, Tally)> {
-        // Periods end only when requests come, so the age of both is checked here.
-        let spans = [(&self.now, TOP_ACCOUNTS_SPAN * 2), (&self.before, TOP_ACCOUNTS_SPAN)];
-        let recent = spans.into_iter().filter(|(_, until)| now < self.began + *until).flat_map(|(span, _)| span);
-        let mut sums: HashMap<AccountId, Tally> = HashMap::new();
-        for (account, entry) in recent {
+    /// Returns the tracked accounts, ordered by time waited and then by rejections, highest first.
+    pub fn list(&self, now: Instant) -> Vec<(AccountId, AccountTally)> {
+        // Periods are rotated only when a request is recorded, so the age of both periods is checked here.
+        let periods = [(&self.current, TOP_ACCOUNTS_WINDOW * 2), (&self.previous, TOP_ACCOUNTS_WINDOW)];
+        let recent_entries = periods
+            .into_iter()
+            .filter(|(_, max_age)| now < self.period_started_at + *max_age)
+            .flat_map(|(period, _)| period);
+
+        let mut sums: HashMap<AccountId, AccountTally> = HashMap::new();
+        for (account, entry) in recent_entries {
             let sum = sums.entry(*account).or_default();
             sum.units += entry.tally.units;
-            sum.waited += entry.tally.waited;
-            sum.refused += entry.tally.refused;
+            sum.wait_time += entry.tally.wait_time;
+            sum.rejected_count += entry.tally.rejected_count;
         }
+
         let mut list: Vec<_> = sums.into_iter().collect();
-        list.sort_by_key(|(account, tally)| std::cmp::Reverse((tally.waited, tally.refused, tally.units, *account)));
+        list.sort_by_key(|(account, tally)| {
+            std::cmp::Reverse((tally.wait_time, tally.rejected_count, tally.units, *account))
+        });
+
         list.truncate(TOP_ACCOUNTS);
         list
     }
@@ -97,31 +115,39 @@ mod tests {
     }
 
     #[test]
-    fn the_busy_are_kept_among_any_number_of_others() {
+    fn busy_accounts_are_kept_among_many_others() {
         let now = Env::system().clock.now();
-        let mut top = Top::new(now);
+        let mut top_accounts = TopAccounts::new(now);
         for n in 0..10_000 {
-            top.charged(now, account(n % 3), 10, Duration::from_millis(1));
-            top.refused(now, account(100 + n), 1, Duration::ZERO);
+            top_accounts.record_charge(now, account(n % 3), 10, Duration::from_millis(1));
+            top_accounts.record_rejections(now, account(100 + n), 1, Duration::ZERO);
         }
-        assert!(top.now.len() <= TOP_ACCOUNTS);
-        let list = top.list(now);
-        let busy: Vec<_> = list.iter().take(3).map(|(account, _)| *account).collect();
-        assert!((0..3).all(|n| busy.contains(&account(n))), "{busy:?}");
-        assert!(list[0].1.units >= 33_330 && list[0].1.waited >= Duration::from_millis(3_333));
+
+        assert!(top_accounts.current.len() <= TOP_ACCOUNTS);
+        let list = top_accounts.list(now);
+        let busy_accounts: Vec<_> = list.iter().take(3).map(|(account, _)| *account).collect();
+        assert!((0..3).all(|n| busy_accounts.contains(&account(n))), "{busy_accounts:?}");
+        assert!(list[0].1.units >= 33_330 && list[0].1.wait_time >= Duration::from_millis(3_333));
     }
 
     #[test]
-    fn what_is_long_ago_is_forgotten() {
+    fn old_periods_expire() {
         let now = Env::system().clock.now();
-        let mut top = Top::new(now);
-        top.refused(now, account(1), 1, Duration::ZERO);
-        top.refused(now + TOP_ACCOUNTS_SPAN, account(2), 1, Duration::ZERO);
-        assert_eq!(top.list(now + TOP_ACCOUNTS_SPAN).len(), 2);
-        top.refused(now + TOP_ACCOUNTS_SPAN * 2, account(3), 1, Duration::ZERO);
-        let list: Vec<_> = top.list(now + TOP_ACCOUNTS_SPAN * 2).into_iter().map(|(account, _)| account).collect();
+        let mut top_accounts = TopAccounts::new(now);
+        top_accounts.record_rejections(now, account(1), 1, Duration::ZERO);
+        top_accounts.record_rejections(now + TOP_ACCOUNTS_WINDOW, account(2), 1, Duration::ZERO);
+        assert_eq!(top_accounts.list(now + TOP_ACCOUNTS_WINDOW).len(), 2);
+        top_accounts.record_rejections(now + TOP_ACCOUNTS_WINDOW * 2, account(3), 1, Duration::ZERO);
+
+        let list: Vec<_> =
+            top_accounts.list(now + TOP_ACCOUNTS_WINDOW * 2).into_iter().map(|(account, _)| account).collect();
         assert_eq!(list, [account(3), account(2)]);
-        assert_eq!(top.list(now + TOP_ACCOUNTS_SPAN * 3).len(), 1, "also without requests");
-        assert!(top.list(now + TOP_ACCOUNTS_SPAN * 4).is_empty());
+        assert_eq!(
+            top_accounts.list(now + TOP_ACCOUNTS_WINDOW * 3).len(),
+            1,
+            "periods expire even if no request is recorded"
+        );
+
+        assert!(top_accounts.list(now + TOP_ACCOUNTS_WINDOW * 4).is_empty());
     }
 }

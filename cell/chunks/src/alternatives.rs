@@ -1,4 +1,5 @@
-//! Reads and repairs a chunk whose bytes have passed their checksums but failed decryption.
+//! Reads and repairs a chunk whose bytes passed their checksums but failed decryption. The caller reads every available
+//! version of the bytes until one decrypts, and then uses it to replace the wrong copies.
 
 use crate::{
     ChunkId, ChunkStore, LocalStore, NodeError, ReadError, RepairRequest,
@@ -6,7 +7,7 @@ use crate::{
     pace::Class,
     payload::{Chunk, Payload},
     reader,
-    writer::Stored,
+    writer::WriteOutcome,
 };
 use bulkhead_model::AccountId;
 use bytes::Bytes;
@@ -15,36 +16,44 @@ use std::{future::ready, ops::Range};
 use tokio::time::Instant;
 
 impl ChunkStore {
-    /// Bytes `range` of a chunk from each readable copy, and then from the shards with each one left out in turn.
-    pub fn alternatives(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> BoxStream<'_, Bytes> {
+    /// Returns each candidate for bytes `range` of a chunk: first from each readable copy, and then decoded from the
+    /// shards, leaving out one shard at a time.
+    pub fn read_alternatives(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> BoxStream<'_, Bytes> {
         let shared = &*self.shared;
         let layout = shared.local_layout(id);
         let mut reads = Vec::new();
         for member in shared.replicas(id).into_iter().filter(|_| layout.is_none_or(|layout| layout.has_copies)) {
             let range = range.clone();
             let read = async move {
-                shared.read_from(&member, id, range.clone(), Class::Foreground, deadline).await.ok()?.cut(&range)
+                shared
+                    .read_from(&member, id, range.clone(), Class::Foreground, deadline)
+                    .await
+                    .ok()?
+                    .slice_range(&range)
             };
+
             reads.push(read.boxed());
         }
+
         if let Some(layout) = layout.filter(|layout| range.end <= layout.len) {
-            for suspect in 0..layout.scheme.total() {
+            for excluded_shard in 0..layout.scheme.total_shards() {
                 let range = range.start as usize..range.end as usize;
                 let read = async move {
-                    let chunk = reconstruct_without(shared, layout.stripe(id), suspect, deadline).await?;
+                    let chunk = reconstruct_without(shared, layout.stripe(id), excluded_shard, deadline).await?;
                     Some(Bytes::copy_from_slice(&chunk[range]))
                 };
                 reads.push(read.boxed());
             }
         }
+
         stream::iter(reads).buffered(1).filter_map(ready).boxed()
     }
 
     /// Replaces the copies and shards that differ from `data`. The caller must have authenticated all of `data`.
     ///
     /// # Errors
-    /// When a node may still have wrong bytes. The other nodes are corrected regardless.
-    pub async fn correct(
+    /// Fails if a node may still have wrong bytes. The other nodes are corrected regardless.
+    pub async fn replace_wrong_copies(
         &self,
         id: ChunkId,
         account: AccountId,
@@ -54,25 +63,27 @@ impl ChunkStore {
         let layout = self.shared.local_layout(id);
         let mut records = Vec::new();
         if let Some(layout) = layout {
-            let wanted = RepairRequest { chunk: id, account, len: layout.len };
-            records = self.encode(wanted, layout.scheme, data.clone()).await.map_err(NodeError::Protocol)?;
+            let request = RepairRequest { chunk: id, account, len: layout.len };
+            records = self.encode(request, layout.scheme, data.clone()).await.map_err(NodeError::Protocol)?;
         }
+
         if layout.is_none_or(|layout| layout.has_copies) {
-            records.push(Chunk { id, account, payload: Payload::seal(data) });
+            records.push(Chunk { id, account, payload: Payload::with_crcs(data) });
         }
 
         let mut corrections = Vec::new();
         for record in &records {
-            for member in self.placed_on(record.id) {
+            for member in self.replicas_of(record.id) {
                 corrections.push(async move {
                     if member.node == self.node() {
-                        self.local().correct(record, deadline).await
+                        self.local().replace_wrong_copies(record, deadline).await
                     } else {
-                        self.shared.remote.correct(&member, record, deadline).await
+                        self.shared.remote.replace_wrong_copies(&member, record, deadline).await
                     }
                 });
             }
         }
+
         join_all(corrections).await.into_iter().collect()
     }
 }
@@ -82,23 +93,31 @@ impl LocalStore {
     /// until the new one is durable and verified.
     ///
     /// # Errors
-    /// When a record could not be compared or replaced.
-    pub async fn correct(&self, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+    /// Fails if a record cannot be compared or replaced.
+    pub async fn replace_wrong_copies(&self, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
         let id = chunk.id;
-        let unreadable = |error: ReadError| NodeError::Disk(error.to_string());
+        let to_disk_error = |error: ReadError| NodeError::Disk(error.to_string());
         for disk in self.disks().into_iter().filter(|disk| disk.is_in_service()) {
-            let Some(old) = disk.parts.index.get(id) else { continue };
-            let stored = disk.reading(deadline, move |parts| reader::read_at(parts, id, old)).await;
-            if stored.map_err(unreadable)?.data() == chunk.payload.data() {
+            let Some(old_location) = disk.components.index.get(id) else { continue };
+            let stored_payload =
+                disk.run_read(deadline, move |components| reader::read_at(components, id, old_location)).await;
+            if stored_payload.map_err(to_disk_error)?.data() == chunk.payload.data() {
                 continue;
             }
 
-            let Stored::At(new) = disk.store(chunk.clone(), Some(old), deadline).await? else { continue };
-            disk.reading(deadline, move |parts| reader::verify_at(&parts.index, id, new)).await.map_err(unreadable)?;
-            if disk.parts.index.switch(id, old, new) {
+            let WriteOutcome::WrittenAt(new_location) = disk.store(chunk.clone(), Some(old_location), deadline).await?
+            else {
+                continue;
+            };
+
+            disk.run_read(deadline, move |components| reader::verify_at(&components.index, id, new_location))
+                .await
+                .map_err(to_disk_error)?;
+            if disk.components.index.relocate(id, old_location, new_location) {
                 tracing::warn!(chunk = %id, disk = %disk.path().display(), "replaced wrong bytes that had valid checksums");
             }
         }
+
         Ok(())
     }
 }

@@ -1,10 +1,14 @@
-//! Compaction: copies the live chunks of an extent that is mostly dead elsewhere, then moves the extent to trash.
+//! Compaction copies the live chunks out of a mostly dead extent (an append-only file of chunks) and then moves the
+//! extent to the trash, where it is kept until none of its data can be needed.
 //!
-//! - A record is copied through the writer, which syncs it like any other, then read back from the medium and verified. Only then does the
-//!   chunk index point to the copy; until then the original is read. A chunk that is freed or replaced meanwhile is not switched.
-//! - An extent goes to trash only when the chunk index points to nothing in it, and it has no damaged record that was not replaced.
-//! - A crash at any step leaves each chunk at its old place, its new one, or both, with the same bytes.
-//! - Copies may use the disk's reserve, which ordinary writes may not: a full disk gets its space back without help.
+//! - A record is copied through the writer, which syncs it like any other record. It is then read back from the medium
+//!   and verified. Only then does the chunk index point to the copy. Until then, reads use the original. A chunk that
+//!   is freed or replaced in the meantime is not switched to the copy.
+//! - An extent goes to the trash only when the chunk index points to nothing in it and all its damaged records have
+//!   been replaced.
+//! - A crash at any step leaves each chunk at its old location, its new location or both, with the same bytes.
+//! - Copies may use the disk's reserved space, unlike ordinary writes, so a full disk can reclaim space without
+//!   intervention.
 
 use crate::{
     ChunkId, DiskStore, NodeError, ReadError,
@@ -14,8 +18,8 @@ use crate::{
     pace::Class,
     payload::Chunk,
     reader,
-    trash::records_of,
-    writer::Stored,
+    trash::extent_records,
+    writer::WriteOutcome,
 };
 use bulkhead_cell_limits::{
     COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_LIVE_PERCENT, COPY_TIMEOUT_MAX,
@@ -24,48 +28,49 @@ use bulkhead_cell_limits::{
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Bounds of one call.
+/// The limits on one compaction call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Budget {
-    /// Payload to copy. A chunk that was begun is finished, so that any budget makes progress.
+pub struct CompactionBudget {
+    /// The number of payload bytes to copy. A chunk is always copied completely, so any budget makes progress.
     pub bytes: u64,
-    /// Bounded by [`COMPACTION_BYTES_PER_SECOND_MAX`].
+    /// The maximum copy rate. It is capped at [`COMPACTION_BYTES_PER_SECOND_MAX`].
     pub bytes_per_second: u64,
 }
 
-/// Result of one call.
+/// The result of one compaction call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Compacted {
+pub struct CompactionReport {
     pub outcome: Outcome,
-    /// Chunks that were moved, and their payload.
-    pub chunks: usize,
-    pub bytes: u64,
-    /// Chunks whose copy here is damaged. They are not served any more, and need repair.
+    /// The number of chunks that were moved. `moved_bytes` is their total payload.
+    pub moved_chunks: usize,
+    pub moved_bytes: u64,
+    /// The chunks whose local copy was found to be damaged. They are no longer served, and need repair.
     pub damaged: Vec<ChunkId>,
 }
 
-/// How one call ended.
+/// How one compaction call ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// No extent is worth compacting.
-    Nothing,
+    NothingToCompact,
     /// An open extent was mostly dead and is sealed now.
     Sealed(ExtentId),
-    /// The budget ended. The next call continues.
-    Partly(ExtentId),
-    /// Nothing in the extent is needed any more, and it is in trash.
+    /// The budget was used up. The next call continues with this extent.
+    Partial(ExtentId),
+    /// The extent has no live chunks left and was moved to the trash.
     Trashed(ExtentId),
-    /// The trash has to be emptied first.
+    /// Compaction cannot continue until the trash is emptied.
     TrashFull,
-    /// Not even the reserve has room for copies.
+    /// The disk has no space for copies, even in its reserve.
     Full,
-    /// An error. Chunks that were not copied are where they were; a damaged chunk waits for repair.
-    Failed { why: String },
+    /// An error occurred. Chunks that were not copied remain at their old location, and a damaged chunk waits for
+    /// repair.
+    Failed { reason: String },
 }
 
-/// Why a chunk was not moved.
+/// The reason that a chunk was not moved.
 enum MoveError {
-    /// Its copy is damaged.
+    /// The local copy of the chunk is damaged.
     Damaged(String),
     /// Compaction stops with this outcome.
     Stopped(Outcome),
@@ -77,216 +82,261 @@ impl From<Outcome> for MoveError {
     }
 }
 
-/// The next step.
+/// The next compaction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    Rest,
+    Idle,
     Seal(ExtentId),
-    Empty(ExtentId),
+    Evacuate(ExtentId),
 }
 
-/// The extent with the smallest live share, when that is below the bound; else an open one that is mostly dead.
-fn plan(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent: u128) -> Step {
-    let mostly_dead =
-        |usage: &Usage| usage.corrupt == 0 && u128::from(usage.live) * 100 < u128::from(usage.used) * live_percent;
-    // Only a disk with shards has two. Its last copies are all freed, and no more may follow to reach the fraction.
-    let has_two_open = usages.iter().filter(|(_, usage)| usage.state == ExtentState::Open).count() > 1;
-    let disk_live: u64 = usages.iter().map(|(_, usage)| usage.live).sum();
-    let open_dead_max = disk_live.max(OPEN_EXTENT_DEAD_BYTES_MIN).min(extent_bytes / OPEN_EXTENT_DEAD_FRACTION);
+/// Selects the extent with the smallest live fraction, if that is below `live_percent`. Otherwise selects an open
+/// extent that is mostly dead for sealing.
+fn plan_next_step(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent: u128) -> Step {
+    let is_mostly_dead = |usage: &Usage| {
+        usage.corrupt_records == 0 && u128::from(usage.live_bytes) * 100 < u128::from(usage.used_bytes) * live_percent
+    };
 
-    let mut worth: Option<(u128, ExtentId)> = None;
-    let mut open = None;
-    for (id, usage) in usages.iter().filter(|(_, usage)| mostly_dead(usage)) {
+    // A disk that stores shards has two open extents: one for shards and one for full copies. The copies may all be
+    // freed, with no further writes to bring their extent to the dead-bytes threshold, so an open extent without live
+    // bytes is then sealed too.
+    let has_two_open = usages.iter().filter(|(_, usage)| usage.state == ExtentState::Open).count() > 1;
+    let disk_live_bytes: u64 = usages.iter().map(|(_, usage)| usage.live_bytes).sum();
+    let open_dead_bytes_max =
+        disk_live_bytes.max(OPEN_EXTENT_DEAD_BYTES_MIN).min(extent_bytes / OPEN_EXTENT_DEAD_FRACTION);
+
+    let mut best_candidate: Option<(u128, ExtentId)> = None;
+    let mut extent_to_seal = None;
+    for (id, usage) in usages.iter().filter(|(_, usage)| is_mostly_dead(usage)) {
         match usage.state {
             ExtentState::Sealed | ExtentState::Failed => {
-                let live = u128::from(usage.live) * 1_000_000 / u128::from(usage.used.max(1));
-                worth = Some(worth.map_or((live, *id), |best| best.min((live, *id))));
+                let live_ppm = u128::from(usage.live_bytes) * 1_000_000 / u128::from(usage.used_bytes.max(1));
+                best_candidate = Some(best_candidate.map_or((live_ppm, *id), |best| best.min((live_ppm, *id))));
             }
-            ExtentState::Open if usage.dead() >= open_dead_max => open = Some(*id),
-            ExtentState::Open if has_two_open && usage.live == 0 => open = Some(*id),
+            ExtentState::Open if usage.dead_bytes() >= open_dead_bytes_max => extent_to_seal = Some(*id),
+            ExtentState::Open if has_two_open && usage.live_bytes == 0 => extent_to_seal = Some(*id),
             ExtentState::Open | ExtentState::Kept => {}
         }
     }
-    match (worth, open) {
-        (Some((_, id)), _) => Step::Empty(id),
+
+    match (best_candidate, extent_to_seal) {
+        (Some((_, id)), _) => Step::Evacuate(id),
         (None, Some(id)) => Step::Seal(id),
-        (None, None) => Step::Rest,
+        (None, None) => Step::Idle,
     }
 }
 
 impl DiskStore {
     /// Does one step of compaction within `budget`. Concurrent calls run one after the other.
-    pub async fn compact_once(&self, budget: Budget) -> Compacted {
+    pub async fn compact_once(&self, budget: CompactionBudget) -> CompactionReport {
         self.compact_with(budget, Class::Background, COMPACTION_LIVE_PERCENT).await
     }
 
-    /// As [`DiskStore::compact_once`], for extents of which less than `live_percent` is live.
-    pub async fn compact_with(&self, budget: Budget, class: Class, live_percent: u128) -> Compacted {
-        let _one_at_a_time = self.compacting.lock().await;
-        let mut done = Compacted { outcome: Outcome::Nothing, chunks: 0, bytes: 0, damaged: Vec::new() };
-        done.outcome = match plan(&self.parts.index.usages(), self.config.extent_bytes, live_percent) {
-            Step::Rest => Outcome::Nothing,
-            Step::Seal(_) | Step::Empty(_) if self.parts.trash.len() >= TRASH_EXTENTS_MAX => Outcome::TrashFull,
-            Step::Seal(id) => self.seal(id).await.map_or_else(failure, |()| Outcome::Sealed(id)),
-            Step::Empty(id) => self.empty(id, budget, class, &mut done).await.unwrap_or_else(|outcome| outcome),
+    /// Like [`DiskStore::compact_once`], but with the given I/O priority `class`, and for extents of which less than
+    /// `live_percent` percent is live.
+    pub async fn compact_with(&self, budget: CompactionBudget, class: Class, live_percent: u128) -> CompactionReport {
+        let _guard = self.compaction_lock.lock().await;
+        let mut report = CompactionReport {
+            outcome: Outcome::NothingToCompact,
+            moved_chunks: 0,
+            moved_bytes: 0,
+            damaged: Vec::new(),
         };
-        metrics::counter!("bulkhead_chunk_compacted_bytes_total").increment(done.bytes);
-        done
+
+        report.outcome = match plan_next_step(&self.components.index.usages(), self.config.extent_bytes, live_percent) {
+            Step::Idle => Outcome::NothingToCompact,
+            Step::Seal(_) | Step::Evacuate(_) if self.components.trash.len() >= TRASH_EXTENTS_MAX => Outcome::TrashFull,
+            Step::Seal(id) => self.seal(id).await.map_or_else(failed_outcome, |()| Outcome::Sealed(id)),
+            Step::Evacuate(id) => self.evacuate(id, budget, class, &mut report).await.unwrap_or_else(|outcome| outcome),
+        };
+
+        metrics::counter!("bulkhead_chunk_compacted_bytes_total").increment(report.moved_bytes);
+        report
     }
 
     /// Copies the live chunks elsewhere, then moves the extent to trash.
-    async fn empty(
+    async fn evacuate(
         &self,
         id: ExtentId,
-        budget: Budget,
+        budget: CompactionBudget,
         class: Class,
-        done: &mut Compacted,
+        report: &mut CompactionReport,
     ) -> Result<Outcome, Outcome> {
-        let rate = budget.bytes_per_second.clamp(1, COMPACTION_BYTES_PER_SECOND_MAX);
-        let begun = self.clock.now();
-        let live = self.alive(id).await?;
-        let mut rest = &live[..];
-        while !rest.is_empty() {
-            if done.bytes >= budget.bytes {
-                return Ok(Outcome::Partly(id));
+        let bytes_per_second = budget.bytes_per_second.clamp(1, COMPACTION_BYTES_PER_SECOND_MAX);
+        let started_at = self.clock.now();
+        let live_records = self.live_records(id).await?;
+        let mut remaining_records = &live_records[..];
+        while !remaining_records.is_empty() {
+            if report.moved_bytes >= budget.bytes {
+                return Ok(Outcome::Partial(id));
             }
-            let (batch, behind) = rest.split_at(batch(rest, budget.bytes - done.bytes));
-            rest = behind;
+
+            let (batch, after_batch) =
+                remaining_records.split_at(batch_len(remaining_records, budget.bytes - report.moved_bytes));
+            remaining_records = after_batch;
+
             let bytes = batch.iter().map(|(entry, _)| u64::from(entry.head.len)).sum();
-            let turn = self.parts.health.while_in_service(self.pacer().turn(class, bytes)).await.map_err(failure)?;
-            self.move_all(batch, done).await?;
-            drop(turn);
-            sleep_until(begun + Duration::from_millis(done.bytes.saturating_mul(1_000) / rate)).await;
+            let permit = self
+                .components
+                .health
+                .while_in_service(self.pacer().acquire(class, bytes))
+                .await
+                .map_err(failed_outcome)?;
+
+            self.move_batch(batch, report).await?;
+            drop(permit);
+            sleep_until(
+                started_at + Duration::from_millis(report.moved_bytes.saturating_mul(1_000) / bytes_per_second),
+            )
+            .await;
         }
-        let taken = self.blocking(move |parts| parts.trash.take(id, parts)).await.map_err(failure)?;
-        if taken {
-            tracing::info!(extent = %id, chunks = done.chunks, bytes = done.bytes, "an extent was emptied");
+
+        let is_trashed =
+            self.run_blocking(move |components| components.trash.add(id, components)).await.map_err(failed_outcome)?;
+        if is_trashed {
+            tracing::info!(extent = %id, chunks = report.moved_chunks, bytes = report.moved_bytes, "an extent was emptied");
             return Ok(Outcome::Trashed(id));
         }
-        // A chunk found damaged meanwhile keeps the extent, which is skipped until the chunk is replaced or freed.
-        let known = self.parts.index.extent(id).is_some_and(|held| held.usage.corrupt > 0);
-        Err(failure(if known {
+
+        // If a chunk was found to be damaged meanwhile, the extent is kept, and is skipped until that chunk is replaced
+        // or freed.
+        let has_damaged_chunk = self.components.index.extent(id).is_some_and(|extent| extent.usage.corrupt_records > 0);
+        Err(failed_outcome(if has_damaged_chunk {
             "it holds a damaged chunk"
         } else {
             "the index lists chunks that are missing from the extent's footer"
         }))
     }
 
-    /// The records of an extent that the chunk index points to.
-    async fn alive(&self, id: ExtentId) -> Result<Vec<(FooterEntry, Location)>, Outcome> {
-        let read = self.blocking(move |parts| {
-            let Some(held) = parts.index.extent(id) else { return Ok(Vec::new()) };
-            if held.usage.live == 0 {
+    /// Returns the records of an extent that the chunk index points to.
+    async fn live_records(&self, id: ExtentId) -> Result<Vec<(FooterEntry, Location)>, Outcome> {
+        let read_task = self.run_blocking(move |components| {
+            let Some(extent) = components.index.extent(id) else { return Ok(Vec::new()) };
+            if extent.usage.live_bytes == 0 {
                 return Ok(Vec::new());
             }
-            let entries = records_of(&held).inspect_err(|error| {
-                parts.health.damaged(&format!("reading extent {id}: {error}"));
-                parts.index.set_extent(id, ExtentState::Kept, held.usage.used);
+
+            let entries = extent_records(&extent).inspect_err(|error| {
+                components.health.record_damage(&format!("reading extent {id}: {error}"));
+                components.index.update_extent(id, ExtentState::Kept, extent.usage.used_bytes);
             })?;
-            let placed = entries.into_iter().map(|entry| (entry, Location::new(id, &entry)));
-            Ok(placed.filter(|(entry, location)| parts.index.get(entry.head.id) == Some(*location)).collect())
+
+            let located_entries = entries.into_iter().map(|entry| (entry, Location::new(id, &entry)));
+            Ok(located_entries
+                .filter(|(entry, location)| components.index.get(entry.head.id) == Some(*location))
+                .collect())
         });
-        read.await.map_err(failure)
+
+        read_task.await.map_err(failed_outcome)
     }
 
-    /// Copies a batch of records under one sync.
-    async fn move_all(&self, batch: &[(FooterEntry, Location)], done: &mut Compacted) -> Result<(), Outcome> {
+    /// Copies a batch of records concurrently, so that they share one sync.
+    async fn move_batch(
+        &self,
+        batch: &[(FooterEntry, Location)],
+        report: &mut CompactionReport,
+    ) -> Result<(), Outcome> {
         let deadline = self.clock.now() + COPY_TIMEOUT_MAX;
-        let moves = batch.iter().map(|(entry, from)| self.move_one(*entry, *from, deadline));
-        let moves = futures::future::join_all(moves).await;
-        let mut stopped = Ok(());
-        for ((entry, _), moved) in batch.iter().zip(moves) {
-            match moved {
+        let moves = batch.iter().map(|(entry, from)| self.move_record(*entry, *from, deadline));
+        let move_results = futures::future::join_all(moves).await;
+        let mut result = Ok(());
+        for ((entry, _), move_result) in batch.iter().zip(move_results) {
+            match move_result {
                 Ok(bytes) => {
-                    done.chunks += usize::from(bytes > 0);
-                    done.bytes += u64::from(bytes);
+                    report.moved_chunks += usize::from(bytes > 0);
+                    report.moved_bytes += u64::from(bytes);
                 }
-                Err(MoveError::Damaged(why)) => {
-                    done.damaged.push(entry.head.id);
-                    stopped = stopped.and(Err(failure(why)));
+                Err(MoveError::Damaged(reason)) => {
+                    report.damaged.push(entry.head.id);
+                    result = result.and(Err(failed_outcome(reason)));
                 }
-                Err(MoveError::Stopped(outcome)) => stopped = stopped.and(Err(outcome)),
+                Err(MoveError::Stopped(outcome)) => result = result.and(Err(outcome)),
             }
         }
-        stopped
+
+        result
     }
 
-    /// Returns the payload bytes that were moved: 0 when the chunk was freed or replaced meanwhile.
-    async fn move_one(&self, entry: FooterEntry, from: Location, deadline: Instant) -> Result<u32, MoveError> {
+    /// Copies one record, verifies the copy and points the chunk index to it. Returns the number of payload bytes
+    /// moved, or 0 if the chunk was freed or replaced meanwhile.
+    async fn move_record(&self, entry: FooterEntry, from: Location, deadline: Instant) -> Result<u32, MoveError> {
         let id = entry.head.id;
-        let read = self.reading(deadline, move |parts| reader::read_at(parts, id, from)).await;
-        let payload = match read {
+        let read_result = self.run_read(deadline, move |components| reader::read_at(components, id, from)).await;
+        let payload = match read_result {
             Ok(payload) => payload,
             Err(ReadError::Missing) => return Ok(0),
-            Err(ReadError::Damaged(why)) => return Err(MoveError::Damaged(why)),
-            Err(error) => return Err(failure(error).into()),
+            Err(ReadError::Damaged(reason)) => return Err(MoveError::Damaged(reason)),
+            Err(error) => return Err(failed_outcome(error).into()),
         };
+
         let chunk = Chunk { id, account: entry.head.account, payload };
         let to = match self.store(chunk, Some(from), deadline).await {
-            Ok(Stored::At(to)) => to,
-            Ok(Stored::Unneeded) => return Ok(0),
+            Ok(WriteOutcome::WrittenAt(to)) => to,
+            Ok(WriteOutcome::Unneeded) => return Ok(0),
             Err(NodeError::Full) => return Err(Outcome::Full.into()),
-            Err(error) => return Err(failure(error).into()),
+            Err(error) => return Err(failed_outcome(error).into()),
         };
-        let verified = self.reading(deadline, move |parts| reader::verify_at(&parts.index, id, to)).await;
-        verified.map_err(|error| failure(format!("the copy of chunk {id}: {error}")))?;
-        Ok(if self.parts.index.switch(id, from, to) { entry.head.len } else { 0 })
+
+        let verify_result =
+            self.run_read(deadline, move |components| reader::verify_at(&components.index, id, to)).await;
+        verify_result.map_err(|error| failed_outcome(format!("the copy of chunk {id}: {error}")))?;
+        Ok(if self.components.index.relocate(id, from, to) { entry.head.len } else { 0 })
     }
 }
 
-/// How many of `rest`, from the first on, are copied together: at least one.
-fn batch(rest: &[(FooterEntry, Location)], budget: u64) -> usize {
+/// Returns how many records at the start of `remaining_records` are copied in one batch. The result is at least one.
+fn batch_len(remaining_records: &[(FooterEntry, Location)], budget_bytes: u64) -> usize {
     let mut bytes = 0;
-    let bound = budget.min(COMPACTION_BATCH_BYTES);
+    let max_bytes = budget_bytes.min(COMPACTION_BATCH_BYTES);
     let fits = |(entry, _): &&(FooterEntry, Location)| {
         bytes += u64::from(entry.head.len);
-        bytes <= bound
+        bytes <= max_bytes
     };
-    rest.iter().take_while(fits).count().max(1)
+    remaining_records.iter().take_while(fits).count().max(1)
 }
 
-fn failure(why: impl ToString) -> Outcome {
-    let why = why.to_string();
-    tracing::warn!(why, "compaction stopped");
-    Outcome::Failed { why }
+fn failed_outcome(reason: impl ToString) -> Outcome {
+    let reason = reason.to_string();
+    tracing::warn!(why = reason, "compaction stopped");
+    Outcome::Failed { reason }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn usage(state: ExtentState, live: u64, used: u64) -> Usage {
-        Usage { live, ..Usage::new(state, used) }
+    fn usage(state: ExtentState, live_bytes: u64, used_bytes: u64) -> Usage {
+        Usage { live_bytes, ..Usage::new(state, used_bytes) }
     }
 
-    fn planned(usages: &[Usage]) -> Step {
-        let numbered: Vec<_> = (0..).map(ExtentId).zip(usages.iter().copied()).collect();
-        plan(&numbered, 1_000, COMPACTION_LIVE_PERCENT)
+    fn plan_for(usages: &[Usage]) -> Step {
+        let usages_by_id: Vec<_> = (0..).map(ExtentId).zip(usages.iter().copied()).collect();
+        plan_next_step(&usages_by_id, 1_000, COMPACTION_LIVE_PERCENT)
     }
 
     #[test]
-    fn the_extent_with_the_smallest_share_alive_comes_first() {
+    fn extent_with_smallest_live_fraction_is_compacted_first() {
         use ExtentState::{Failed, Sealed};
-        assert_eq!(planned(&[usage(Sealed, 700, 1_000)]), Step::Rest, "70% is enough");
-        assert_eq!(planned(&[usage(Sealed, 699, 1_000)]), Step::Empty(ExtentId(0)));
-        let several = [usage(Sealed, 300, 1_000), usage(Failed, 20, 100), usage(Sealed, 699, 1_000)];
-        assert_eq!(planned(&several), Step::Empty(ExtentId(1)));
-        assert_eq!(planned(&[usage(Sealed, 0, 10), usage(Sealed, 0, 900)]), Step::Empty(ExtentId(0)));
+        assert_eq!(plan_for(&[usage(Sealed, 700, 1_000)]), Step::Idle, "an extent that is 70% live is not compacted");
+        assert_eq!(plan_for(&[usage(Sealed, 699, 1_000)]), Step::Evacuate(ExtentId(0)));
+        let usages = [usage(Sealed, 300, 1_000), usage(Failed, 20, 100), usage(Sealed, 699, 1_000)];
+        assert_eq!(plan_for(&usages), Step::Evacuate(ExtentId(1)));
+        assert_eq!(plan_for(&[usage(Sealed, 0, 10), usage(Sealed, 0, 900)]), Step::Evacuate(ExtentId(0)));
     }
 
     #[test]
-    fn an_extent_that_may_hold_more_than_is_known_is_passed_over() {
-        assert_eq!(planned(&[usage(ExtentState::Kept, 0, 1_000)]), Step::Rest);
-        let damaged = Usage { corrupt: 1, ..usage(ExtentState::Sealed, 0, 1_000) };
-        assert_eq!(planned(&[damaged]), Step::Rest);
+    fn extent_that_may_hold_unknown_chunks_is_skipped() {
+        assert_eq!(plan_for(&[usage(ExtentState::Kept, 0, 1_000)]), Step::Idle);
+        let damaged = Usage { corrupt_records: 1, ..usage(ExtentState::Sealed, 0, 1_000) };
+        assert_eq!(plan_for(&[damaged]), Step::Idle);
     }
 
     #[test]
-    fn the_open_extent_is_sealed_when_enough_of_it_is_dead_and_nothing_else_is_to_be_done() {
+    fn mostly_dead_open_extent_is_sealed_if_nothing_else_to_compact() {
         use ExtentState::{Open, Sealed};
-        assert_eq!(planned(&[usage(Open, 0, 124)]), Step::Rest, "too little to be worth it");
-        assert_eq!(planned(&[usage(Open, 0, 125)]), Step::Seal(ExtentId(0)));
-        assert_eq!(planned(&[usage(Open, 700, 1_000)]), Step::Rest);
-        assert_eq!(planned(&[usage(Open, 0, 900), usage(Sealed, 1, 1_000)]), Step::Empty(ExtentId(1)));
+        assert_eq!(plan_for(&[usage(Open, 0, 124)]), Step::Idle, "too few dead bytes to seal the extent");
+        assert_eq!(plan_for(&[usage(Open, 0, 125)]), Step::Seal(ExtentId(0)));
+        assert_eq!(plan_for(&[usage(Open, 700, 1_000)]), Step::Idle);
+        assert_eq!(plan_for(&[usage(Open, 0, 900), usage(Sealed, 1, 1_000)]), Step::Evacuate(ExtentId(1)));
     }
 }

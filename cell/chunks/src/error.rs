@@ -1,25 +1,25 @@
-//! Errors of the chunk store, for its users and its peers.
+//! The errors that the chunk store returns to its callers and to other nodes.
 //!
-//! A failed put may have stored bytes all the same. Nothing references them, so they are garbage.
+//! A failed put may still have stored some bytes. Nothing references them, so they are garbage.
 
 use crate::payload::BadBlock;
 use std::ops::Range;
 
-/// Why a chunk is not known to be durable on two nodes.
+/// The reason that a chunk could not be confirmed durable on two nodes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PutError {
-    /// Too few replicas stored it. A retry, with the same chunk id or another, may succeed.
-    #[error("only {durable} of {needed} required copies were stored: {why}")]
-    NotEnoughReplicas { durable: usize, needed: usize, why: String },
-    /// Every replica that refused has reached its disk reserve.
+    /// Too few replicas stored the chunk. A retry, with the same chunk id or another, may succeed.
+    #[error("only {durable} of {needed} required copies were stored: {reason}")]
+    NotEnoughReplicas { durable: usize, needed: usize, reason: String },
+    /// Every replica that rejected the write has only its reserved disk space left.
     #[error("the disks have reached their reserve")]
     DiskFull,
     #[error("the chunk was not durable on enough replicas before its deadline")]
     Deadline,
-    /// The caller's mistake: an empty chunk, or one larger than the cell's chunk size.
+    /// The caller passed an empty chunk, or one larger than the cell's chunk size.
     #[error("the chunk size must be 1 to {max} bytes, not {bytes}")]
     Size { bytes: usize, max: u32 },
-    /// The caller's mistake: the id already names other bytes.
+    /// The caller passed an id that already belongs to different bytes.
     #[error("a chunk with this id already exists with different content")]
     Conflict,
 }
@@ -27,15 +27,15 @@ pub enum PutError {
 /// Why a range of a chunk could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GetError {
-    /// Every replica answered, and none has it whole.
-    #[error("no replica has the chunk: {why}")]
-    Missing { why: String },
-    /// A replica that may have it did not answer.
-    #[error("no reachable replica has the chunk: {why}")]
-    Unavailable { why: String },
+    /// Every replica responded, and none has an intact copy.
+    #[error("no replica has the chunk: {reason}")]
+    Missing { reason: String },
+    /// A replica that may have the chunk did not respond.
+    #[error("no reachable replica has the chunk: {reason}")]
+    Unavailable { reason: String },
     #[error("the chunk was not read before the deadline")]
     Deadline,
-    /// The caller's mistake: an empty range, or one that ends behind the chunk.
+    /// The caller passed an empty range, or one that extends past the end of the chunk.
     #[error("the range {} to {} is outside the chunk ({len} bytes)", .range.start, .range.end)]
     Range { range: Range<u32>, len: u32 },
 }
@@ -43,11 +43,11 @@ pub enum GetError {
 /// Why the chunk store of a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("the chunk directory: {what}: {source}")]
-    Io { what: &'static str, source: std::io::Error },
+    #[error("the chunk directory: {operation}: {source}")]
+    Io { operation: &'static str, source: std::io::Error },
     #[error("the chunk directory belongs to node {found}, not to node {expected}")]
     OtherNode { expected: u64, found: u64 },
-    /// The blueprint's sizes do not fit together.
+    /// The blueprint's extent size is too small for its chunk size.
     #[error("the extent size is {extent} bytes, but must be at least {needed} to hold a chunk of {chunk} bytes")]
     ExtentTooSmall { extent: u64, needed: u64, chunk: u32 },
     #[error("extent {name} has format version {found}; this build reads up to {newest}")]
@@ -91,7 +91,7 @@ pub enum NodeError {
     /// The peer was not reached, or the connection was lost. The copy may be durable there.
     #[error("the peer did not answer: {0}")]
     Unreachable(String),
-    /// An invalid answer, or a refused token.
+    /// The peer sent an invalid response or rejected the token.
     #[error("the peer returned {0}")]
     Protocol(String),
 }
@@ -101,7 +101,7 @@ pub enum NodeError {
 pub enum ReadError {
     #[error("it does not have the chunk")]
     Missing,
-    /// The damaged copy no longer counts. Repair makes a new one.
+    /// The copy is damaged and is treated as missing from now on. The repair job makes a new one.
     #[error("its copy is damaged: {0}")]
     Damaged(String),
     #[error("the range {} to {} is outside the chunk ({len} bytes)", .range.start, .range.end)]
@@ -112,7 +112,7 @@ pub enum ReadError {
     Stopping,
     #[error("the peer did not answer: {0}")]
     Unreachable(String),
-    /// An invalid answer, or a refused token.
+    /// The peer sent an invalid response or rejected the token.
     #[error("the peer returned {0}")]
     Protocol(String),
 }

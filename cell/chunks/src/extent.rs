@@ -1,4 +1,4 @@
-//! An extent file: its name, its creation and its sealing.
+//! Names, creates and seals extents, the append-only files in which chunks are stored.
 
 use crate::{
     disk::{Disk, DiskFile},
@@ -18,7 +18,7 @@ const SUFFIX: &str = ".extent";
 const UNFINISHED_SUFFIX: &str = ".new";
 const TRASH_SUFFIX: &str = ".trash";
 
-/// Number of an extent. A new extent gets a larger number than every other extent of the node.
+/// The id of an extent. A new extent gets a larger id than every other extent of the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExtentId(pub u32);
 
@@ -28,7 +28,7 @@ impl fmt::Display for ExtentId {
     }
 }
 
-/// Numbers the new extents of all disks of a node.
+/// Allocates the ids of new extents on all disks of a node.
 #[derive(Debug, Default)]
 pub(crate) struct ExtentNumbers(AtomicU32);
 
@@ -37,55 +37,56 @@ impl ExtentNumbers {
         ExtentId(self.0.fetch_add(1, Relaxed))
     }
 
-    /// Makes all later numbers larger than `taken`.
-    pub fn skip(&self, taken: ExtentId) {
-        self.0.fetch_max(taken.0.saturating_add(1), Relaxed);
+    /// Makes all later ids larger than `used_id`.
+    pub fn advance_past(&self, used_id: ExtentId) {
+        self.0.fetch_max(used_id.0.saturating_add(1), Relaxed);
     }
 }
 
-/// The meaning of a file name in the chunk directory.
+/// The kind of a file in the chunk directory, according to its name.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FileName {
     Extent(ExtentId),
-    /// Emptied by compaction, but not removed yet.
+    /// An extent that compaction has emptied, but that has not been removed yet.
     Trash(ExtentId),
-    /// Created or removed in part, or kept for reuse: nothing in it is needed.
+    /// A file that was partly created or partly removed, or is kept for reuse. None of its contents are needed.
     Unfinished(ExtentId),
     Foreign,
 }
 
 impl FileName {
     pub fn parse(name: &str) -> Self {
-        let (name, meaning): (_, fn(ExtentId) -> Self) = if let Some(name) = name.strip_suffix(UNFINISHED_SUFFIX) {
+        let (name, kind): (_, fn(ExtentId) -> Self) = if let Some(name) = name.strip_suffix(UNFINISHED_SUFFIX) {
             (name, Self::Unfinished)
         } else if let Some(name) = name.strip_suffix(TRASH_SUFFIX) {
             (name, Self::Trash)
         } else {
             (name, Self::Extent)
         };
-        ExtentId::parse(name).map_or(Self::Foreign, meaning)
+        ExtentId::parse(name).map_or(Self::Foreign, kind)
     }
 }
 
 impl ExtentId {
     fn parse(name: &str) -> Option<Self> {
         let digits = name.strip_suffix(SUFFIX)?;
-        let hexadecimal = digits.len() == 8 && digits.bytes().all(|b| b.is_ascii_hexdigit());
-        u32::from_str_radix(digits, 16).ok().filter(|_| hexadecimal).map(Self)
+        let is_hexadecimal = digits.len() == 8 && digits.bytes().all(|b| b.is_ascii_hexdigit());
+        u32::from_str_radix(digits, 16).ok().filter(|_| is_hexadecimal).map(Self)
     }
 
-    /// File name while the extent is in trash.
-    pub fn in_trash(self) -> String {
+    /// Returns the file name that the extent has while it is in the trash.
+    pub fn trash_name(self) -> String {
         format!("{self}{TRASH_SUFFIX}")
     }
 
-    /// File name while the extent is created, removed or kept for reuse.
-    pub fn unfinished(self) -> String {
+    /// Returns the file name that the extent has while it is being created or removed, or is kept for reuse.
+    pub fn unfinished_name(self) -> String {
         format!("{self}{UNFINISHED_SUFFIX}")
     }
 }
 
-/// An extent that can be read.
+/// An open extent file. `nonce` is a random number that its records contain, so that stale bytes are never mistaken for
+/// records.
 pub struct Extent {
     pub id: ExtentId,
     pub nonce: u64,
@@ -93,32 +94,36 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// Creates an extent of `len` bytes, from the file `spare` if there is one. It gets its final name only after its header was synced and
-    /// read back: without the header, its records could not be recognised after a crash.
+    /// Creates an extent of `len` bytes, reusing the file `spare_file_name` if one is given. The file gets its final
+    /// name only after its header has been synced and read back, because without the header its records could not be
+    /// recognised after a crash.
     pub fn create(
         disk: &dyn Disk,
         node: NodeId,
         id: ExtentId,
         nonce: u64,
         len: u64,
-        spare: Option<String>,
+        spare_file_name: Option<String>,
     ) -> io::Result<Self> {
-        let is_reused = spare.is_some();
-        let unfinished = spare.unwrap_or_else(|| id.unfinished());
-        let file = if is_reused { disk.reuse(&unfinished, len) } else { disk.create(&unfinished, len) };
+        let is_reused = spare_file_name.is_some();
+        let temporary_name = spare_file_name.unwrap_or_else(|| id.unfinished_name());
+        let file = if is_reused { disk.reuse(&temporary_name, len) } else { disk.create(&temporary_name, len) };
         let header = ExtentHeader { node, extent: id.0, nonce }.encode();
-        let begun = file.and_then(|file| {
+        let result = file.and_then(|file| {
             file.write_at(&mut [IoSlice::new(&header)], 0)?;
             file.sync()?;
             check_header(&*file, &header)?;
-            disk.rename(&unfinished, &id.to_string())?;
+            disk.rename(&temporary_name, &id.to_string())?;
             Ok(Self { id, nonce, file })
         });
-        // Frees the space. If this fails too, the next open reuses the file.
-        begun.inspect_err(|_| drop(disk.remove(&unfinished)))
+
+        // On failure, remove the file to free its space. If that fails too, the file is reused when the store is next
+        // opened.
+        result.inspect_err(|_| drop(disk.remove(&temporary_name)))
     }
 
-    /// Fails if a restart would not find the file. A deleted file can be written and synced as long as it is open.
+    /// Fails if the file would not be found after a restart. This must be checked separately, because writes and syncs
+    /// still succeed on a deleted file while it is open.
     pub fn check_present(&self, disk: &dyn Disk) -> io::Result<()> {
         if self.file.is_deleted()? {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("the file of {} was deleted", self.id)));
@@ -126,22 +131,28 @@ impl Extent {
         disk.check()
     }
 
-    /// Writes the footer at `offset`, after the last record, and cuts the file off there. Afterwards the extent never changes.
+    /// Writes the footer at `offset`, after the last record, and truncates the file after the footer. The extent never
+    /// changes afterwards.
     pub fn seal(&self, entries: &[FooterEntry], offset: u64) -> io::Result<()> {
         let footer = encode_footer(entries, self.nonce, offset);
         self.file.write_at(&mut [IoSlice::new(&footer)], offset)?;
         self.file.sync()?;
-        // The trailer is found at the end of the file. After a crash before the cut, the extent is scanned and sealed again.
+        // Truncate the file, because readers look for the footer's trailer at its end. After a crash before the
+        // truncation, the extent is scanned and sealed again.
         self.file.set_len(offset + footer.len() as u64)?;
         self.file.sync()
     }
 }
 
 fn check_header(file: &dyn DiskFile, header: &[u8]) -> io::Result<()> {
-    file.forget_cached(0..PAGE_BYTES)?;
-    let mut read = Vec::new();
-    file.read_at(&mut read, header.len(), 0)?;
-    if read == header { Ok(()) } else { Err(io::Error::other("the header read back differs from what was written")) }
+    file.evict_cached(0..PAGE_BYTES)?;
+    let mut stored_header = Vec::new();
+    file.read_at(&mut stored_header, header.len(), 0)?;
+    if stored_header == header {
+        Ok(())
+    } else {
+        Err(io::Error::other("the header read back differs from what was written"))
+    }
 }
 
 impl fmt::Debug for Extent {
@@ -155,10 +166,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_what_it_is() {
+    fn file_names_are_formatted_and_parsed_by_kind() {
         assert_eq!(ExtentId(0x1f).to_string(), "0000001f.extent");
-        assert_eq!(ExtentId(0x1f).in_trash(), "0000001f.extent.trash");
-        for (name, meaning) in [
+        assert_eq!(ExtentId(0x1f).trash_name(), "0000001f.extent.trash");
+        for (name, kind) in [
             ("0000001f.extent", FileName::Extent(ExtentId(0x1f))),
             ("0000001f.extent.new", FileName::Unfinished(ExtentId(0x1f))),
             ("0000001f.extent.trash", FileName::Trash(ExtentId(0x1f))),
@@ -167,7 +178,7 @@ mod tests {
             ("+000001f.extent", FileName::Foreign),
             ("lost+found", FileName::Foreign),
         ] {
-            assert_eq!(FileName::parse(name), meaning, "{name}");
+            assert_eq!(FileName::parse(name), kind, "{name}");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The fuzz targets of this crate. Each is beside the parsers it is for.
+//! The fuzz targets of this crate. Each is defined next to the parsers that it tests.
 
 use crate::{format, peer};
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 2] =
-    [("chunk_messages", peer::fuzz_messages), ("extents", format::fuzz::extents)];
+    [("chunk_messages", peer::fuzz_messages), ("extents", format::fuzz::fuzz_extent_decoders)];
 
 #[test]
-fn no_bytes_from_outside_break_their_parser() {
+fn fuzz_corpus_does_not_crash_parsers() {
     bulkhead_fuzzing::replay(&TARGETS);
 }

@@ -1,6 +1,7 @@
-//! Health of a disk: an error makes it suspect, and too many errors stop its writes. For its latency see [`crate::latency`].
+//! Tracks the health of a disk. An error makes the disk suspect, and too many errors stop its writes. For its latency,
+//! see [`crate::latency`].
 
-use crate::{NodeError, ReadError, disk::is_shortage, latency::Window};
+use crate::{NodeError, ReadError, disk::is_resource_exhausted, latency::LatencyWindow};
 use bulkhead_cell_limits::EXTENT_FAILURES_MAX;
 use parking_lot::Mutex;
 use std::{
@@ -19,10 +20,10 @@ use tokio::{sync::watch, time::Instant};
 pub enum DiskState {
     #[default]
     Healthy,
-    /// Reads and writes continue.
-    Suspect { failures: u32, last: String },
-    /// Only reads continue.
-    Failed { last: String },
+    /// The disk has had errors, but is still read and written.
+    Suspect { failures: u32, last_error: String },
+    /// The disk has had too many errors. It rejects writes, but is still read.
+    Failed { last_error: String },
 }
 
 /// Why a disk is out of service.
@@ -39,13 +40,14 @@ pub enum Outage {
     Opening,
     #[error("it does not respond")]
     Hung,
-    /// Its chunks are still read if there is no other copy.
+    /// The disk has failed. Its chunks are still read if there is no other copy.
     #[error("{0}")]
     Failed(String),
-    /// Treated like a failed disk, but stays readable after its replacement or removal.
+    /// An operator took the disk out of service. It is treated like a failed disk, except that it stays readable after
+    /// it has been replaced or removed.
     #[error("an operator took it offline")]
     Offline,
-    /// It was emptied or unmounted.
+    /// The disk was emptied or unmounted.
     #[error("{0}")]
     Missing(String),
 }
@@ -62,16 +64,16 @@ impl From<Outage> for ReadError {
     }
 }
 
-/// Shared by the disk's writer and readers.
+/// The health of a disk, shared by its writer and readers.
 #[derive(Debug)]
 pub struct DiskHealth {
     dir: PathBuf,
     state: Mutex<DiskState>,
     outage: watch::Sender<Option<Outage>>,
-    /// Whether ordinary writes would use the reserve.
-    full: AtomicBool,
-    pub syncs: Window,
-    pub reads: Window,
+    /// Whether the disk's free space is down to its reserve, which ordinary writes may not use.
+    is_full: AtomicBool,
+    pub sync_latencies: LatencyWindow,
+    pub read_latencies: LatencyWindow,
 }
 
 impl DiskHealth {
@@ -80,9 +82,9 @@ impl DiskHealth {
             dir: dir.to_owned(),
             outage: watch::Sender::new(Some(Outage::Opening)),
             state: Mutex::default(),
-            full: AtomicBool::new(false),
-            syncs: Window::new(now),
-            reads: Window::new(now),
+            is_full: AtomicBool::new(false),
+            sync_latencies: LatencyWindow::new(now),
+            read_latencies: LatencyWindow::new(now),
         }
     }
 
@@ -98,47 +100,56 @@ impl DiskHealth {
         self.outage.borrow().is_none()
     }
 
-    /// Sets the outage if `applies` accepts the current one. Returns whether it changed.
-    pub(crate) fn set_outage(&self, applies: impl FnOnce(Option<&Outage>) -> bool, to: Option<Outage>) -> bool {
-        self.outage.send_if_modified(|now| {
-            let changes = *now != to && applies(now.as_ref());
-            if changes {
-                *now = to;
+    /// Sets the outage if `should_replace` returns true for the current one. Returns whether it changed.
+    pub(crate) fn set_outage(
+        &self,
+        should_replace: impl FnOnce(Option<&Outage>) -> bool,
+        new_outage: Option<Outage>,
+    ) -> bool {
+        self.outage.send_if_modified(|current| {
+            let is_changed = *current != new_outage && should_replace(current.as_ref());
+            if is_changed {
+                *current = new_outage;
             }
-            changes
+            is_changed
         })
     }
 
     /// Runs `work`, but stops waiting for it when the disk is out of service.
     pub(crate) fn while_in_service<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Outage>> {
-        self.until(|_| true, work)
+        self.run_until_outage(|_| true, work)
     }
 
-    /// As [`DiskHealth::while_in_service`], but also on a disk that has failed.
+    /// Like [`DiskHealth::while_in_service`], but also runs `work` on a disk that has failed.
     pub(crate) fn while_readable<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Outage>> {
-        self.until(|outage| !matches!(outage, Outage::Failed(_) | Outage::Offline), work)
+        self.run_until_outage(|outage| !matches!(outage, Outage::Failed(_) | Outage::Offline), work)
     }
 
-    async fn until<F: Future>(&self, stops: fn(&Outage) -> bool, work: F) -> Result<F::Output, Outage> {
-        let mut outages = self.outage.subscribe();
-        let stopped = async { outages.wait_for(|outage| outage.as_ref().is_some_and(stops)).await.ok()?.clone() };
+    async fn run_until_outage<F: Future>(
+        &self,
+        should_abort: fn(&Outage) -> bool,
+        work: F,
+    ) -> Result<F::Output, Outage> {
+        let mut outage_receiver = self.outage.subscribe();
+        let blocking_outage =
+            async { outage_receiver.wait_for(|outage| outage.as_ref().is_some_and(should_abort)).await.ok()?.clone() };
         tokio::select! {
             biased;
-            Some(outage) = stopped => Err(outage),
+            Some(outage) = blocking_outage => Err(outage),
             outcome = work => Ok(outcome),
         }
     }
 
-    /// Whether the disk was at its reserve when a write last looked for room.
+    /// Returns whether only the reserved space was left on the disk when a write last checked its free space.
     pub fn is_full(&self) -> bool {
-        self.full.load(Relaxed)
+        self.is_full.load(Relaxed)
     }
 
-    /// Sets whether ordinary writes have reached the reserve.
-    pub fn set_full(&self, full: bool) {
-        if self.full.swap(full, Relaxed) != full {
+    /// Sets whether only the reserved space is left on the disk, and logs any change.
+    pub fn set_full(&self, is_full: bool) {
+        if self.is_full.swap(is_full, Relaxed) != is_full {
             let dir = self.dir.display();
-            if full {
+            if is_full {
                 tracing::warn!(%dir, "the chunk disk has reached its reserve: it takes no more writes");
             } else {
                 tracing::info!(%dir, "the chunk disk has room again");
@@ -146,48 +157,55 @@ impl DiskHealth {
         }
     }
 
-    /// Counts an I/O error. A lack of space or of file descriptors never stops writes for good.
-    pub fn failed(&self, what: &'static str, error: &io::Error) {
-        tracing::error!(dir = %self.dir.display(), what, %error, "the chunk disk is suspect");
+    /// Records an I/O error. Running out of space or file descriptors makes the disk suspect, but does not count
+    /// towards the limit at which it rejects writes.
+    pub fn record_error(&self, operation: &'static str, error: &io::Error) {
+        tracing::error!(dir = %self.dir.display(), what = operation, %error, "the chunk disk is suspect");
         metrics::counter!("bulkhead_chunk_disk_errors_total").increment(1);
-        if is_shortage(error) {
-            return self.damaged(&format!("{what}: {error}"));
+        if is_resource_exhausted(error) {
+            return self.record_damage(&format!("{operation}: {error}"));
         }
         metrics::gauge!("bulkhead_chunk_disk_suspect").set(1.0);
         let mut state = self.state.lock();
-        *state = state.after(format!("{what}: {error}"));
+        *state = state.after_failure(format!("{operation}: {error}"));
     }
 
-    /// Notes a copy that could not be read or did not verify. Writes continue.
-    pub fn damaged(&self, why: &str) {
+    /// Marks the disk as suspect because a copy could not be read or failed verification. This does not count towards
+    /// the limit at which the disk rejects writes.
+    pub fn record_damage(&self, reason: &str) {
         metrics::gauge!("bulkhead_chunk_disk_suspect").set(1.0);
         let mut state = self.state.lock();
         if *state == DiskState::Healthy {
-            *state = DiskState::Suspect { failures: 0, last: why.to_owned() };
+            *state = DiskState::Suspect { failures: 0, last_error: reason.to_owned() };
         }
     }
 
+    /// Checks that the disk accepts writes.
+    ///
     /// # Errors
-    /// [`NodeError::Disk`] when the disk takes no more writes.
-    pub fn writable(&self) -> Result<(), NodeError> {
+    /// Returns [`NodeError::Disk`] if the disk has had too many errors.
+    pub fn check_writable(&self) -> Result<(), NodeError> {
         match &*self.state.lock() {
             DiskState::Healthy | DiskState::Suspect { .. } => Ok(()),
-            DiskState::Failed { last } => Err(NodeError::Disk(format!("too many disk errors, most recently: {last}"))),
+            DiskState::Failed { last_error } => {
+                Err(NodeError::Disk(format!("too many disk errors, most recently: {last_error}")))
+            }
         }
     }
 }
 
 impl DiskState {
-    fn after(&self, failure: String) -> Self {
+    fn after_failure(&self, error: String) -> Self {
         let failures = match self {
             Self::Healthy => 1,
             Self::Suspect { failures, .. } => failures + 1,
-            Self::Failed { .. } => return Self::Failed { last: failure },
+            Self::Failed { .. } => return Self::Failed { last_error: error },
         };
+
         if failures < EXTENT_FAILURES_MAX {
-            Self::Suspect { failures, last: failure }
+            Self::Suspect { failures, last_error: error }
         } else {
-            Self::Failed { last: failure }
+            Self::Failed { last_error: error }
         }
     }
 }
@@ -198,13 +216,13 @@ mod tests {
     use bulkhead_service::env::Clock;
 
     #[test]
-    fn a_disk_that_fails_too_often_takes_no_more_writes() {
+    fn disk_with_too_many_errors_rejects_writes() {
         let health = DiskHealth::new(Path::new("chunks"), Clock::system().now());
         for _ in 1..EXTENT_FAILURES_MAX {
-            health.failed("testing", &io::Error::other("EIO"));
-            assert_eq!(health.writable(), Ok(()));
+            health.record_error("testing", &io::Error::other("EIO"));
+            assert_eq!(health.check_writable(), Ok(()));
         }
-        health.failed("testing", &io::Error::other("EIO"));
-        assert!(matches!(health.writable(), Err(NodeError::Disk(_))));
+        health.record_error("testing", &io::Error::other("EIO"));
+        assert!(matches!(health.check_writable(), Err(NodeError::Disk(_))));
     }
 }

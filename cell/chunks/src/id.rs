@@ -1,4 +1,4 @@
-//! The ids of chunks and of their shards.
+//! The ids of chunks and of their erasure-coded shards.
 //!
 //! A shard is stored like a chunk, with the index `1 << 31 | scheme << 28 | chunk << 5 | shard`. This is part of the
 //! on-disk format.
@@ -10,9 +10,9 @@ const SHARD_FLAG: u32 = 1 << 31;
 const SCHEME_SHIFT: u32 = 28;
 const CHUNK_SHIFT: u32 = 5;
 const CHUNK_MASK: u32 = (1 << (SCHEME_SHIFT - CHUNK_SHIFT)) - 1;
-const NUMBER_MASK: u32 = (1 << CHUNK_SHIFT) - 1;
+const SHARD_NUMBER_MASK: u32 = (1 << CHUNK_SHIFT) - 1;
 
-/// Chunk `index` of a blob. The chunk store knows a blob only as 16 bytes that are never reused.
+/// Identifies chunk `index` of a blob. To the chunk store, a blob is only a 16-byte id that is never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChunkId {
     pub blob: u128,
@@ -30,37 +30,39 @@ pub struct Shard {
 }
 
 impl ChunkId {
-    /// The id of a shard of this chunk, or of the chunk that this shard belongs to.
+    /// Returns the id of shard `number` of this chunk. If `self` is itself a shard, the result is a shard of the same
+    /// chunk.
     ///
     /// # Panics
-    /// If the scheme has no such shard, or the chunk's index is 2^23 or more. No blob has that many chunks.
+    /// Panics if the scheme has no such shard, or if the chunk's index is 2^23 or more. No blob has that many chunks.
     pub fn shard(self, scheme: Scheme, number: usize) -> Self {
-        let chunk = self.whole().index;
-        assert!(chunk <= CHUNK_MASK && number < scheme.total(), "chunk {self} has no shard {number}");
-        let scheme = u32::from(scheme.number()) << SCHEME_SHIFT;
-        Self { blob: self.blob, index: SHARD_FLAG | scheme | (chunk << CHUNK_SHIFT) | number as u32 }
+        let chunk_index = self.whole_chunk().index;
+        assert!(chunk_index <= CHUNK_MASK && number < scheme.total_shards(), "chunk {self} has no shard {number}");
+        let scheme_bits = u32::from(scheme.number()) << SCHEME_SHIFT;
+        Self { blob: self.blob, index: SHARD_FLAG | scheme_bits | (chunk_index << CHUNK_SHIFT) | number as u32 }
     }
 
-    /// Whether this is a whole chunk whose index fits into the id of a shard.
+    /// Returns whether this id can have shards, which requires that it is not a shard itself and that its index fits
+    /// into a shard id.
     pub(crate) fn can_be_coded(self) -> bool {
         self.index <= CHUNK_MASK
     }
 
     /// The ids of all shards, in the order of their numbers.
     pub fn shards(self, scheme: Scheme) -> impl ExactSizeIterator<Item = Self> + Clone {
-        (0..scheme.total()).map(move |number| self.shard(scheme, number))
+        (0..scheme.total_shards()).map(move |number| self.shard(scheme, number))
     }
 
-    /// The parts of the id, if it belongs to a shard of a known scheme.
+    /// Decodes the id as a shard id. Returns `None` unless it identifies a shard of a known erasure coding scheme.
     pub fn as_shard(self) -> Option<Shard> {
         let scheme = Scheme::from_number((self.index.checked_sub(SHARD_FLAG)? >> SCHEME_SHIFT) as u8)?;
         let chunk = Self { blob: self.blob, index: (self.index >> CHUNK_SHIFT) & CHUNK_MASK };
-        let number = (self.index & NUMBER_MASK) as usize;
-        (number < scheme.total()).then_some(Shard { chunk, scheme, number })
+        let number = (self.index & SHARD_NUMBER_MASK) as usize;
+        (number < scheme.total_shards()).then_some(Shard { chunk, scheme, number })
     }
 
     /// The chunk that this shard belongs to. Any other id is returned unchanged.
-    pub fn whole(self) -> Self {
+    pub fn whole_chunk(self) -> Self {
         self.as_shard().map_or(self, |shard| shard.chunk)
     }
 }
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shard_ids_are_frozen_and_describe_themselves() {
+    fn shard_ids_are_stable_and_decode_to_their_parts() {
         let id = |index| ChunkId { blob: 7, index };
         for (scheme, chunk, number, index) in [
             (Scheme::FivePlusFour, 0, 0, 0x9000_0000),
@@ -87,8 +89,9 @@ mod tests {
             assert_eq!(id(index).as_shard(), Some(Shard { chunk: id(chunk), scheme, number }));
             assert!(id(index).shards(scheme).eq(id(chunk).shards(scheme)));
         }
+
         for index in [0, 0x1000_0000, 0x8000_0000, 0x9000_0009, u32::MAX] {
-            assert_eq!((id(index).as_shard(), id(index).whole()), (None, id(index)));
+            assert_eq!((id(index).as_shard(), id(index).whole_chunk()), (None, id(index)));
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The chunk index: where each chunk lies, and how much of each extent is live. Kept in memory only, and rebuilt from the extents at open.
+//! The chunk index of one disk. It records the location of each chunk, and how much of each extent (an append-only file
+//! of chunk records) is live. It is kept only in memory and is rebuilt from the extents when the disk is opened.
 //!
-//! - It has durable records only. Of several records of one chunk only one counts.
-//! - One lock guards it, held only for a lookup or a bounded batch. A lookup returns the extent with the location, so that a reader can
-//!   finish even if the extent is removed meanwhile.
-//! - A damaged record is remembered until another replaces it or the chunk is freed. Its extent is kept until then, since a later read may
-//!   succeed.
+//! - It contains only durable records. If a chunk has several records, the index points to only one.
+//! - One lock guards it, and is held only for a lookup or a bounded batch. A lookup returns the extent together with
+//!   the location, so that a reader can finish even if the extent is removed in the meantime.
+//! - A damaged record is remembered until another record replaces it or the chunk is freed. Its extent is kept until
+//!   then, since a later read may succeed.
 
 use crate::{
     ChunkId,
@@ -12,7 +13,7 @@ use crate::{
     extent::{Extent, ExtentId},
     format::{FooterEntry, PAGE_BYTES, record_bytes},
 };
-use bulkhead_cell_limits::FREED_AT_ONCE_MAX;
+use bulkhead_cell_limits::FREE_BATCH_CHUNKS_MAX;
 use parking_lot::RwLock;
 use std::{
     collections::BTreeMap,
@@ -20,14 +21,14 @@ use std::{
     sync::Arc,
 };
 
-/// Where a chunk's record lies. 16 bytes, since there may be many millions of them.
+/// The location of a chunk's record. It takes only 16 bytes, since there may be many millions of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
     pub extent: ExtentId,
-    /// Offset of the record's head, in pages.
-    page: u32,
+    /// The offset of the record's header in the extent, in pages.
+    offset_pages: u32,
     pub len: u32,
-    /// CRC32C of the CRC table: two chunks with equal length and table CRC are the same bytes.
+    /// The CRC32C of the CRC table. Two chunks with equal length and table CRC are treated as identical.
     pub table_crc: u32,
 }
 
@@ -36,16 +37,16 @@ impl Location {
     pub fn new(extent: ExtentId, entry: &FooterEntry) -> Self {
         let page =
             u32::try_from(entry.offset / PAGE_BYTES).expect("an extent of at most 4 GiB has at most a million pages");
-        Self { extent, page, len: entry.head.len, table_crc: entry.head.table_crc }
+        Self { extent, offset_pages: page, len: entry.head.len, table_crc: entry.head.table_crc }
     }
 
-    /// Offset of the record's head, in bytes.
+    /// Returns the offset of the record's header in the extent, in bytes.
     pub fn offset(&self) -> u64 {
-        u64::from(self.page) * PAGE_BYTES
+        u64::from(self.offset_pages) * PAGE_BYTES
     }
 }
 
-/// [`ChunkId`] without the padding that a 16-byte alignment costs. Sorts the same.
+/// A [`ChunkId`] without the padding of its 16-byte alignment. Both types have the same sort order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Key(u64, u64, u32);
 
@@ -63,51 +64,51 @@ impl From<Key> for ChunkId {
     }
 }
 
-/// State of an extent.
+/// The state of an extent.
 ///
-/// ```text
-///  Open ─► Sealed ─► trash
-///    └───► Failed ────┘ └─► Kept      to stay until the next open
-/// ```
+/// - An `Open` extent becomes `Sealed` or `Failed`. In either state, it is moved to the trash for deletion once it has
+///   no live or damaged records.
+/// - An extent that becomes `Kept` stays so until the disk is next opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExtentState {
-    /// The writer appends to it.
+    /// The writer appends to the extent.
     Open,
-    /// It never changes again.
+    /// The extent has a footer and never changes again.
     Sealed,
-    /// A write, a sync or the sealing failed. It has no footer, and nothing more is written to it.
+    /// A write, a sync or the sealing failed. The extent has no footer, and nothing more is written to it.
     Failed,
-    /// The extent could not be renamed, or not be read whole and so may hold unknown chunks. It stays unchanged until the next open.
+    /// The extent could not be renamed, or could not be read completely and so may hold unknown chunks. It stays
+    /// unchanged until the disk is next opened.
     Kept,
 }
 
-/// Usage of an extent. Bytes are those of whole records, heads and padding included.
+/// The usage of an extent. Byte counts cover whole records, including their headers and padding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
     pub state: ExtentState,
     /// Bytes of the records that the chunk index points to.
-    pub live: u64,
+    pub live_bytes: u64,
     /// Bytes used after the header: live and dead records, and space lost to a failure.
-    pub used: u64,
+    pub used_bytes: u64,
     /// Damaged records that were neither replaced nor freed.
-    pub corrupt: u32,
+    pub corrupt_records: u32,
 }
 
 impl Usage {
-    /// An extent that the chunk index does not point to yet.
-    pub fn new(state: ExtentState, used: u64) -> Self {
-        Self { state, live: 0, used, corrupt: 0 }
+    /// Creates the usage of an extent that the chunk index does not point to yet.
+    pub fn new(state: ExtentState, used_bytes: u64) -> Self {
+        Self { state, live_bytes: 0, used_bytes, corrupt_records: 0 }
     }
 
-    /// Bytes of records that nobody needs, or that are damaged.
-    pub fn dead(&self) -> u64 {
-        self.used.saturating_sub(self.live)
+    /// Returns the bytes of records that are no longer needed or are damaged.
+    pub fn dead_bytes(&self) -> u64 {
+        self.used_bytes.saturating_sub(self.live_bytes)
     }
 }
 
-/// Freed chunks, and the bytes of their records.
+/// The number of chunks that were freed, and the total size of their records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Freed {
+pub struct FreedStats {
     pub chunks: u64,
     pub bytes: u64,
 }
@@ -117,21 +118,21 @@ pub struct Freed {
 pub struct ExtentEntry {
     pub extent: Arc<Extent>,
     pub usage: Usage,
-    /// All acknowledged records, when no footer lists them.
-    pub entries: Option<Arc<[FooterEntry]>>,
+    /// The list of all acknowledged records. It is kept in memory only for an extent that has no footer to list them.
+    pub footerless_records: Option<Arc<[FooterEntry]>>,
 }
 
 impl ExtentEntry {
     pub fn new(extent: Arc<Extent>, usage: Usage) -> Self {
-        Self { extent, usage, entries: None }
+        Self { extent, usage, footerless_records: None }
     }
 
     fn is_empty(&self) -> bool {
-        let ended = match self.usage.state {
+        let is_closed = match self.usage.state {
             ExtentState::Sealed | ExtentState::Failed => true,
             ExtentState::Open | ExtentState::Kept => false,
         };
-        ended && self.usage.live == 0 && self.usage.corrupt == 0
+        is_closed && self.usage.live_bytes == 0 && self.usage.corrupt_records == 0
     }
 }
 
@@ -147,76 +148,80 @@ struct Tables {
     /// The damaged record of each chunk that has no intact one.
     corrupt: BTreeMap<Key, Location>,
     extents: BTreeMap<ExtentId, ExtentEntry>,
-    /// The live bytes of extents whose files were closed.
-    closed_live: u64,
-    /// Where [`ChunkIndex::next_corrupt`] continues.
+    /// The live bytes of the extents that [`ChunkIndex::close_extents`] has dropped.
+    closed_live_bytes: u64,
+    /// The last chunk that [`ChunkIndex::next_corrupt`] returned. The next call continues after it.
     corrupt_cursor: Option<Key>,
 }
 
 impl Tables {
-    fn usage(&mut self, extent: ExtentId, change: impl FnOnce(&mut Usage)) {
-        if let Some(held) = self.extents.get_mut(&extent) {
-            change(&mut held.usage);
+    fn update_usage(&mut self, extent: ExtentId, change: impl FnOnce(&mut Usage)) {
+        if let Some(entry) = self.extents.get_mut(&extent) {
+            change(&mut entry.usage);
         }
     }
 
-    fn dies(&mut self, dead: Location) {
-        self.usage(dead.extent, |usage| usage.live = usage.live.saturating_sub(record_bytes(dead.len)));
+    fn subtract_live_bytes(&mut self, location: Location) {
+        self.update_usage(location.extent, |usage| {
+            usage.live_bytes = usage.live_bytes.saturating_sub(record_bytes(location.len))
+        });
     }
 
-    /// Forgets the damaged record of the chunk, if there is one.
-    fn settle(&mut self, key: Key) {
-        if let Some(damaged) = self.corrupt.remove(&key) {
-            self.usage(damaged.extent, |usage| usage.corrupt = usage.corrupt.saturating_sub(1));
+    /// Removes the damaged record of the chunk from the index, if there is one.
+    fn clear_corrupt(&mut self, key: Key) {
+        if let Some(damaged_location) = self.corrupt.remove(&key) {
+            self.update_usage(damaged_location.extent, |usage| {
+                usage.corrupt_records = usage.corrupt_records.saturating_sub(1)
+            });
         }
     }
 
     fn insert(&mut self, key: Key, location: Location) {
-        self.settle(key);
-        if let Some(before) = self.chunks.insert(key, location) {
-            self.dies(before);
+        self.clear_corrupt(key);
+        if let Some(old_location) = self.chunks.insert(key, location) {
+            self.subtract_live_bytes(old_location);
         }
-        self.usage(location.extent, |usage| usage.live += record_bytes(location.len));
+        self.update_usage(location.extent, |usage| usage.live_bytes += record_bytes(location.len));
     }
 }
 
 impl ChunkIndex {
-    pub fn add_extent(&self, held: ExtentEntry) {
-        self.tables.write().extents.insert(held.extent.id, held);
+    pub fn add_extent(&self, entry: ExtentEntry) {
+        self.tables.write().extents.insert(entry.extent.id, entry);
     }
 
-    /// What is known of an extent.
+    /// Returns an extent and its usage.
     pub fn extent(&self, id: ExtentId) -> Option<ExtentEntry> {
         self.tables.read().extents.get(&id).cloned()
     }
 
-    /// The extent, if nothing in it is needed and nothing will be written to it.
-    pub fn emptied(&self, id: ExtentId) -> Option<ExtentEntry> {
+    /// Returns the extent if it has no live or damaged records and will not be written again.
+    pub fn empty_extent(&self, id: ExtentId) -> Option<ExtentEntry> {
         self.extent(id).filter(ExtentEntry::is_empty)
     }
 
-    /// Removes an extent that is in trash now.
+    /// Removes an extent that has been moved to the trash.
     pub fn remove_extent(&self, id: ExtentId) {
         self.tables.write().extents.remove(&id);
     }
 
-    /// Adds an extent that was in trash.
-    pub fn put_back(&self, held: ExtentEntry) {
-        let usage = Usage::new(held.usage.state, held.usage.used);
-        self.add_extent(ExtentEntry { usage, ..held });
+    /// Adds an extent that has been restored from the trash.
+    pub fn restore_extent(&self, entry: ExtentEntry) {
+        let usage = Usage::new(entry.usage.state, entry.usage.used_bytes);
+        self.add_extent(ExtentEntry { usage, ..entry });
     }
 
     /// Sets an extent's state and the bytes used after its header.
-    pub fn set_extent(&self, id: ExtentId, state: ExtentState, used: u64) {
-        self.tables.write().usage(id, |usage| (usage.state, usage.used) = (state, used));
+    pub fn update_extent(&self, id: ExtentId, state: ExtentState, used_bytes: u64) {
+        self.tables.write().update_usage(id, |usage| (usage.state, usage.used_bytes) = (state, used_bytes));
     }
 
     /// Marks an extent as failed: nothing more is written to it. It has no footer, so `entries` lists its records.
-    pub fn extent_failed(&self, id: ExtentId, used: u64, entries: &[FooterEntry]) {
+    pub fn mark_extent_failed(&self, id: ExtentId, used_bytes: u64, entries: &[FooterEntry]) {
         let mut tables = self.tables.write();
-        tables.usage(id, |usage| (usage.state, usage.used) = (ExtentState::Failed, used));
-        if let Some(held) = tables.extents.get_mut(&id) {
-            held.entries = Some(entries.into());
+        tables.update_usage(id, |usage| (usage.state, usage.used_bytes) = (ExtentState::Failed, used_bytes));
+        if let Some(entry) = tables.extents.get_mut(&id) {
+            entry.footerless_records = Some(entries.into());
         }
     }
 
@@ -228,7 +233,7 @@ impl ChunkIndex {
     pub fn find(&self, id: ChunkId) -> Option<(Location, Arc<Extent>)> {
         let tables = self.tables.read();
         let location = *tables.chunks.get(&id.into())?;
-        tables.extents.get(&location.extent).map(|held| (location, Arc::clone(&held.extent)))
+        tables.extents.get(&location.extent).map(|entry| (location, Arc::clone(&entry.extent)))
     }
 
     /// Points the chunk to `location`, which must be durable.
@@ -237,7 +242,7 @@ impl ChunkIndex {
     }
 
     /// Points the chunk to `location`, unless another record of it is known.
-    pub fn insert_absent(&self, id: ChunkId, location: Location) {
+    pub fn insert_if_absent(&self, id: ChunkId, location: Location) {
         let key = Key::from(id);
         let mut tables = self.tables.write();
         if !tables.chunks.contains_key(&key) {
@@ -245,54 +250,57 @@ impl ChunkIndex {
         }
     }
 
-    /// Switches the chunk from `from` to `to`, which must be durable. Returns false and does nothing when the chunk is no longer at `from`.
-    pub fn switch(&self, id: ChunkId, from: Location, to: Location) -> bool {
+    /// Points the chunk to `to`, which must be durable, if it is still at `from`. Returns whether the location was
+    /// changed.
+    pub fn relocate(&self, id: ChunkId, from: Location, to: Location) -> bool {
         let key = Key::from(id);
         let mut tables = self.tables.write();
-        let there = tables.chunks.get(&key) == Some(&from);
-        if there {
+        let is_at_source = tables.chunks.get(&key) == Some(&from);
+        if is_at_source {
             tables.insert(key, to);
         }
-        there
+        is_at_source
     }
 
-    /// Drops a damaged record, unless another has replaced it.
-    pub fn forget(&self, id: ChunkId, damaged: Location) {
+    /// Marks a chunk's record as damaged, so that the chunk counts as missing. Does nothing if another record has
+    /// already replaced the damaged one.
+    pub fn mark_corrupt(&self, id: ChunkId, damaged_location: Location) {
         let key = Key::from(id);
         let mut tables = self.tables.write();
-        if tables.chunks.get(&key) == Some(&damaged) {
+        if tables.chunks.get(&key) == Some(&damaged_location) {
             tables.chunks.remove(&key);
-            tables.dies(damaged);
-            tables.corrupt.insert(key, damaged);
-            tables.usage(damaged.extent, |usage| usage.corrupt += 1);
+            tables.subtract_live_bytes(damaged_location);
+            tables.corrupt.insert(key, damaged_location);
+            tables.update_usage(damaged_location.extent, |usage| usage.corrupt_records += 1);
         }
     }
 
-    /// Drops chunks that nobody needs any more.
-    pub fn free(&self, ids: &[ChunkId]) -> Freed {
-        let mut freed = Freed::default();
-        for batch in ids.chunks(FREED_AT_ONCE_MAX) {
+    /// Drops chunks that are no longer needed.
+    pub fn free(&self, ids: &[ChunkId]) -> FreedStats {
+        let mut freed = FreedStats::default();
+        for batch in ids.chunks(FREE_BATCH_CHUNKS_MAX) {
             let mut tables = self.tables.write();
             for key in batch.iter().copied().map(Key::from) {
-                tables.settle(key);
-                if let Some(dead) = tables.chunks.remove(&key) {
-                    tables.dies(dead);
+                tables.clear_corrupt(key);
+                if let Some(location) = tables.chunks.remove(&key) {
+                    tables.subtract_live_bytes(location);
                     freed.chunks += 1;
-                    freed.bytes += record_bytes(dead.len);
+                    freed.bytes += record_bytes(location.len);
                 }
             }
         }
+
         freed
     }
 
     /// The first `max` chunks after `after`, in the order of their ids.
-    pub fn page(&self, after: Option<ChunkId>, max: usize) -> Vec<ChunkId> {
+    pub fn list_page(&self, after: Option<ChunkId>, max: usize) -> Vec<ChunkId> {
         let from = after.map_or(Unbounded, |after| Excluded(Key::from(after)));
         self.tables.read().chunks.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect()
     }
 
-    /// The chunks from `first` to `last`, inclusive.
-    pub fn between(&self, first: ChunkId, last: ChunkId) -> Vec<ChunkId> {
+    /// Returns the chunks with ids from `first` to `last`, inclusive.
+    pub fn list_range(&self, first: ChunkId, last: ChunkId) -> Vec<ChunkId> {
         self.tables.read().chunks.range(Key::from(first)..=Key::from(last)).map(|(key, _)| (*key).into()).collect()
     }
 
@@ -311,87 +319,88 @@ impl ChunkIndex {
         self.tables.read().corrupt.keys().take(max).map(|key| (*key).into()).collect()
     }
 
-    /// Whether the copy or a shard of a chunk has only a damaged record.
+    /// Returns whether the full copy or any shard of `chunk` is damaged and has no intact record on this disk.
     pub fn is_corrupt(&self, chunk: ChunkId) -> bool {
-        let of_blob = Key::from(chunk)..=Key::from(ChunkId { index: u32::MAX, ..chunk });
-        self.tables.read().corrupt.range(of_blob).any(|(key, _)| ChunkId::from(*key).whole() == chunk)
+        let blob_range = Key::from(chunk)..=Key::from(ChunkId { index: u32::MAX, ..chunk });
+        self.tables.read().corrupt.range(blob_range).any(|(key, _)| ChunkId::from(*key).whole_chunk() == chunk)
     }
 
-    /// Forgets the damaged record of a chunk that has a copy on another disk.
-    pub fn settle(&self, id: ChunkId) {
-        self.tables.write().settle(id.into());
+    /// Removes the damaged record of a chunk that has a copy on another disk.
+    pub fn clear_corrupt(&self, id: ChunkId) {
+        self.tables.write().clear_corrupt(id.into());
     }
 
     /// The files of the first `max` extents after `after`.
     pub fn files(&self, after: Option<ExtentId>, max: usize) -> Vec<(ExtentId, Arc<dyn DiskFile>)> {
         let tables = self.tables.read();
         let extents = tables.extents.range((after.map_or(Unbounded, Excluded), Unbounded));
-        extents.take(max).map(|(id, held)| (*id, Arc::clone(&held.extent.file))).collect()
+        extents.take(max).map(|(id, entry)| (*id, Arc::clone(&entry.extent.file))).collect()
     }
 
-    /// Drops all extents. Their chunks stay listed, but cannot be read.
+    /// Drops all extents, which closes their files. Their chunks stay listed, but cannot be read.
     pub fn close_extents(&self) {
         let mut tables = self.tables.write();
         let extents = std::mem::take(&mut tables.extents);
-        tables.closed_live += extents.values().map(|held| held.usage.live).sum::<u64>();
-        // Closing a file can block.
+        tables.closed_live_bytes += extents.values().map(|entry| entry.usage.live_bytes).sum::<u64>();
+        // Release the lock first, because closing a file can block.
         drop(tables);
         drop(extents);
     }
 
-    /// Bytes of the records of all chunks.
+    /// Returns the total size in bytes of the records that the index points to.
     pub fn live_bytes(&self) -> u64 {
         let tables = self.tables.read();
-        tables.closed_live + tables.extents.values().map(|held| held.usage.live).sum::<u64>()
+        tables.closed_live_bytes + tables.extents.values().map(|entry| entry.usage.live_bytes).sum::<u64>()
     }
 
     /// The chunks in an extent, in the order of their records. Visits the whole index, in batches.
-    pub fn search(&self, extent: ExtentId) -> Vec<ChunkId> {
-        let mut found = Vec::new();
-        let mut next = Some(Unbounded);
-        while let Some(from) = next.take() {
-            for (key, location) in self.tables.read().chunks.range((from, Unbounded)).take(FREED_AT_ONCE_MAX) {
-                found.extend((location.extent == extent).then_some((location.page, *key)));
-                next = Some(Excluded(*key));
+    pub fn chunks_in_extent(&self, extent: ExtentId) -> Vec<ChunkId> {
+        let mut records = Vec::new();
+        let mut next_start = Some(Unbounded);
+        while let Some(from) = next_start.take() {
+            for (key, location) in self.tables.read().chunks.range((from, Unbounded)).take(FREE_BATCH_CHUNKS_MAX) {
+                records.extend((location.extent == extent).then_some((location.offset_pages, *key)));
+                next_start = Some(Excluded(*key));
             }
         }
-        found.sort_unstable();
-        found.into_iter().map(|(_, key)| key.into()).collect()
+
+        records.sort_unstable();
+        records.into_iter().map(|(_, key)| key.into()).collect()
     }
 
     /// Number of chunks.
-    pub fn chunks(&self) -> usize {
+    pub fn chunk_count(&self) -> usize {
         self.tables.read().chunks.len()
     }
 
     /// Number of chunks without an intact record.
-    pub fn corrupt(&self) -> usize {
+    pub fn corrupt_count(&self) -> usize {
         self.tables.read().corrupt.len()
     }
 
     /// Number of extents.
-    pub fn extents(&self) -> usize {
+    pub fn extent_count(&self) -> usize {
         self.tables.read().extents.len()
     }
 
     /// The usage of each extent, oldest first.
     pub fn usages(&self) -> Vec<(ExtentId, Usage)> {
-        self.tables.read().extents.iter().map(|(id, held)| (*id, held.usage)).collect()
+        self.tables.read().extents.iter().map(|(id, entry)| (*id, entry.usage)).collect()
     }
 }
 
 #[cfg(test)]
 impl ChunkIndex {
-    /// Live bytes and damaged records of each extent, counted anew from the chunks.
+    /// Returns the live bytes and damaged records of each extent, recomputed from the chunks.
     pub fn recount(&self) -> BTreeMap<ExtentId, (u64, u32)> {
         let tables = self.tables.read();
-        let mut counted: BTreeMap<_, _> = tables.extents.keys().map(|id| (*id, (0, 0))).collect();
+        let mut counts: BTreeMap<_, _> = tables.extents.keys().map(|id| (*id, (0, 0))).collect();
         for location in tables.chunks.values() {
-            counted.entry(location.extent).or_default().0 += record_bytes(location.len);
+            counts.entry(location.extent).or_default().0 += record_bytes(location.len);
         }
         for location in tables.corrupt.values() {
-            counted.entry(location.extent).or_default().1 += 1;
+            counts.entry(location.extent).or_default().1 += 1;
         }
-        counted
+        counts
     }
 }

@@ -1,9 +1,10 @@
-//! The chunk store: extents on local disks, replicated over the cell's AZs. Knows chunk ids only, no object names.
+//! The chunk store. It keeps chunks of object data in append-only files (extents) on local disks, and replicates them
+//! across the cell's AZs. It works only with chunk ids, not with object names.
 //!
 //! ```text
 //! ChunkStore (replicate) ─ put, get ─► LocalStore (local) ─► a DiskStore for each disk ─► writer ─► Disk
 //!        │                       │           └─ reader ─ index ◄─ recover ◄─ scan
-//!        │                       ├─ figures: page, free, verify
+//!        │                       ├─ stats: list, verify
 //!        │                       └─ compact ─► trash ─► removed
 //!        └─► Remote (other nodes)
 //! ```
@@ -12,11 +13,11 @@ mod alternatives;
 pub mod compact;
 mod contents;
 pub mod disk;
+pub mod disk_space;
 mod disk_store;
 pub mod erasure;
 pub mod error;
 pub mod extent;
-pub mod figures;
 pub mod format;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -37,27 +38,27 @@ mod reader;
 pub mod recover;
 pub mod remote;
 pub mod repair;
-pub mod repairs;
+pub mod repair_queue;
 pub mod replicate;
-pub mod room;
 mod scan;
 mod spares;
+pub mod stats;
 pub mod trash;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
-pub use compact::{Budget, Compacted, Outcome};
+pub use compact::{CompactionBudget, CompactionReport, Outcome};
 pub use disk_store::DiskStore;
 pub use error::{DiskChangeError, GetError, NodeError, OpenError, PutError, ReadError};
-pub use figures::{DiskFigures, ExtentFigures, Health};
 pub use health::Outage;
 pub use id::{ChunkId, Shard};
-pub use index::Freed;
+pub use index::FreedStats;
 pub use local::{Directories, LocalConfig, LocalStore, Opener};
 pub use placement::Topology;
 pub use replicate::ChunkStore;
-pub use trash::{Emptied, Inspect};
+pub use stats::{CopyHealth, DiskStats, ExtentStats};
+pub use trash::{ReferenceChecker, TrashReport};
 
 pub use repair::{ChunkRepairError, RepairRequest};

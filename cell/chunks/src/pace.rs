@@ -1,8 +1,9 @@
-//! Paces the background work of one disk by the latency that tenants see on it.
+//! Throttles the background work of one disk according to the latency of tenant requests on that disk.
 //!
-//! Background operations share a window. A window of one operation uses all the time that a spinning disk has to
-//! spare. The window grows beyond that while the disk responds quickly. When tenants' latency approaches their
-//! objective it shrinks to a fraction of an operation, and the disk rests between background operations.
+//! Background operations share a concurrency limit, called the window. A window of one operation uses all the spare
+//! time of a spinning disk. The window grows beyond that while the disk responds quickly. When tenant latency
+//! approaches the latency objective, the window shrinks to a fraction of an operation, which means that the disk pauses
+//! between background operations.
 
 use bulkhead_cell_limits::{
     BACKGROUND_BYTES_PER_SECOND_MIN, BACKGROUND_OPERATIONS_MAX, DEFAULT_LATENCY_OBJECTIVE, PACE_INTERVAL,
@@ -15,15 +16,16 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// A window of one operation. Windows are counted in fractions of it.
+/// The window size that allows one concurrent operation. Windows are fixed-point numbers in eighths of an operation, so
+/// that they can be smaller than one.
 const ONE_OPERATION: u32 = 8;
 
-/// Whose work an operation is.
+/// The priority class of a disk operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
-    /// A tenant waits for it. It starts at once, and its latency sets the pace.
+    /// A tenant request. It starts immediately, and its latency determines the pace of background work.
     Foreground,
-    /// Maintenance, which waits for its turn.
+    /// Maintenance work, which waits for a permit from the pacer.
     Background,
     /// Maintenance that must not wait, such as the repair of a chunk with one copy left.
     Urgent,
@@ -33,40 +35,43 @@ pub enum Class {
 pub struct Pacer {
     clock: Clock,
     state: Mutex<State>,
-    /// Held by the next background operation, so that operations start in the order of their arrival.
-    line: tokio::sync::Mutex<()>,
-    finished: Notify,
+    /// A fair lock that the next background operation holds while it waits, so that operations start in the order of
+    /// their arrival.
+    queue: tokio::sync::Mutex<()>,
+    operation_finished: Notify,
 }
 
 struct State {
-    objective: Duration,
+    latency_objective: Duration,
     window: u32,
-    running: u32,
-    rest_until: Instant,
-    adjusted: Instant,
-    observed: Observed,
+    running_count: u32,
+    pause_until: Instant,
+    adjusted_at: Instant,
+    interval_stats: IntervalStats,
 }
 
-/// The operations since the window was last adjusted.
+/// Statistics of the operations that have finished since the window was last adjusted.
 #[derive(Default)]
-struct Observed {
-    foreground: u64,
-    /// Foreground operations that took over half the objective. The other half is for the rest of the request.
-    slow: u64,
-    /// The longest operation of any class, which predicts the delay of a tenant who arrives at an unused disk.
-    longest: Duration,
-    filled_window: bool,
+struct IntervalStats {
+    foreground_count: u64,
+    /// The number of foreground operations that took more than half of the latency objective. The other half is left
+    /// for the rest of the tenant's request.
+    slow_count: u64,
+    /// The latency of the slowest operation of any class. Even without tenant traffic, it estimates how long a tenant
+    /// request would have to wait for the disk.
+    max_latency: Duration,
+    was_window_full: bool,
 }
 
-impl Observed {
-    fn next_window(&self, window: u32, objective: Duration) -> u32 {
-        if self.slow * 100 > self.foreground {
+impl IntervalStats {
+    fn next_window(&self, window: u32, latency_objective: Duration) -> u32 {
+        if self.slow_count * 100 > self.foreground_count {
             (window / 2).clamp(1, ONE_OPERATION)
         } else if window < ONE_OPERATION {
             window + 1
-        } else if self.longest > objective / 4 {
+        } else if self.max_latency > latency_objective / 4 {
             (window / 2).max(ONE_OPERATION)
-        } else if self.filled_window {
+        } else if self.was_window_full {
             (window + ONE_OPERATION).min(BACKGROUND_OPERATIONS_MAX * ONE_OPERATION)
         } else {
             window
@@ -75,81 +80,91 @@ impl Observed {
 }
 
 /// An operation in progress. Dropping it records its latency.
-pub struct Turn<'a> {
+pub struct PacerPermit<'a> {
     pacer: &'a Pacer,
     class: Class,
     bytes: u64,
-    began: Instant,
+    started_at: Instant,
 }
 
 impl Pacer {
     pub fn new(clock: Clock) -> Self {
         let now = clock.now();
         let state = State {
-            objective: DEFAULT_LATENCY_OBJECTIVE,
+            latency_objective: DEFAULT_LATENCY_OBJECTIVE,
             window: ONE_OPERATION,
-            running: 0,
-            rest_until: now,
-            adjusted: now,
-            observed: Observed::default(),
+            running_count: 0,
+            pause_until: now,
+            adjusted_at: now,
+            interval_stats: IntervalStats::default(),
         };
-        Self { clock, state: Mutex::new(state), line: tokio::sync::Mutex::default(), finished: Notify::new() }
+
+        Self {
+            clock,
+            state: Mutex::new(state),
+            queue: tokio::sync::Mutex::default(),
+            operation_finished: Notify::new(),
+        }
     }
 
     /// Sets the p99 latency that the cell promises to tenants.
-    pub fn set_objective(&self, objective: Duration) {
-        self.state.lock().objective = objective;
+    pub fn set_objective(&self, latency_objective: Duration) {
+        self.state.lock().latency_objective = latency_objective;
     }
 
-    /// Waits until an operation on `bytes` may start. Only background operations wait, and they must not hold another
-    /// turn of this disk. Cancel safe.
-    pub async fn turn(&self, class: Class, bytes: u64) -> Turn<'_> {
+    /// Waits until an operation that transfers `bytes` may start. Only background operations wait, and their callers
+    /// must not already hold a permit for this disk. This function is cancel safe.
+    pub async fn acquire(&self, class: Class, bytes: u64) -> PacerPermit<'_> {
         if class == Class::Background {
-            let _first = self.line.lock().await;
+            let _queue_guard = self.queue.lock().await;
             while self.state.lock().is_full() {
-                self.finished.notified().await;
+                self.operation_finished.notified().await;
             }
-            let rest_until = self.state.lock().rest_until;
-            if rest_until > self.clock.now() {
-                sleep_until(rest_until).await;
+
+            let pause_until = self.state.lock().pause_until;
+            if pause_until > self.clock.now() {
+                sleep_until(pause_until).await;
             }
+
             let mut state = self.state.lock();
-            state.running += 1;
-            state.observed.filled_window |= state.is_full();
+            state.running_count += 1;
+            state.interval_stats.was_window_full |= state.is_full();
         }
-        Turn { pacer: self, class, bytes, began: self.clock.now() }
+
+        PacerPermit { pacer: self, class, bytes, started_at: self.clock.now() }
     }
 }
 
 impl State {
     fn is_full(&self) -> bool {
-        self.running >= (self.window / ONE_OPERATION).max(1)
+        self.running_count >= (self.window / ONE_OPERATION).max(1)
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for PacerPermit<'_> {
     fn drop(&mut self) {
         let now = self.pacer.clock.now();
-        let took = now.saturating_duration_since(self.began);
+        let latency = now.saturating_duration_since(self.started_at);
         let state = &mut *self.pacer.state.lock();
-        state.observed.longest = state.observed.longest.max(took);
+        state.interval_stats.max_latency = state.interval_stats.max_latency.max(latency);
         match self.class {
             Class::Foreground => {
-                state.observed.foreground += 1;
-                state.observed.slow += u64::from(took > state.objective / 2);
+                state.interval_stats.foreground_count += 1;
+                state.interval_stats.slow_count += u64::from(latency > state.latency_objective / 2);
             }
             Class::Background => {
-                let rest = took * ONE_OPERATION.saturating_sub(state.window) / state.window;
-                let longest_rest = self.bytes.saturating_mul(1_000_000) / BACKGROUND_BYTES_PER_SECOND_MIN;
-                state.rest_until = now + rest.min(Duration::from_micros(longest_rest));
-                state.running -= 1;
-                self.pacer.finished.notify_one();
+                let pause = latency * ONE_OPERATION.saturating_sub(state.window) / state.window;
+                let max_pause_micros = self.bytes.saturating_mul(1_000_000) / BACKGROUND_BYTES_PER_SECOND_MIN;
+                state.pause_until = now + pause.min(Duration::from_micros(max_pause_micros));
+                state.running_count -= 1;
+                self.pacer.operation_finished.notify_one();
             }
             Class::Urgent => {}
         }
-        if now >= state.adjusted + PACE_INTERVAL {
-            state.window = std::mem::take(&mut state.observed).next_window(state.window, state.objective);
-            state.adjusted = now;
+
+        if now >= state.adjusted_at + PACE_INTERVAL {
+            state.window = std::mem::take(&mut state.interval_stats).next_window(state.window, state.latency_objective);
+            state.adjusted_at = now;
         }
     }
 }
@@ -160,30 +175,33 @@ mod tests {
     use std::cell::Cell;
     use tokio::time::{sleep, timeout};
 
-    /// Counts the operations of 10 ms that 32 workers finish in 20 seconds, while a tenant sees `tenant_ms`.
-    async fn finished(pacer: &Pacer, class: Class, tenant_ms: u64) -> u32 {
+    /// Returns how many 10 ms operations of `class` 32 workers finish in 20 seconds, while each tenant operation takes
+    /// `tenant_latency_ms`.
+    async fn count_finished(pacer: &Pacer, class: Class, tenant_latency_ms: u64) -> u32 {
         let count = Cell::new(0);
-        let repeat = async |class, milliseconds| loop {
-            let _turn = pacer.turn(class, 4 << 20).await;
-            sleep(Duration::from_millis(milliseconds)).await;
+        let run_operations = async |class, latency_ms| loop {
+            let _permit = pacer.acquire(class, 4 << 20).await;
+            sleep(Duration::from_millis(latency_ms)).await;
             count.set(count.get() + u32::from(class != Class::Foreground));
         };
-        let workers = (0..32).map(|_| repeat(class, 10)).chain([repeat(Class::Foreground, tenant_ms)]);
+
+        let workers =
+            (0..32).map(|_| run_operations(class, 10)).chain([run_operations(Class::Foreground, tenant_latency_ms)]);
         assert!(timeout(Duration::from_secs(20), futures::future::join_all(workers)).await.is_err());
         count.get()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn background_work_follows_the_latency_of_tenants_and_never_stops() {
+    async fn background_work_slows_with_tenant_latency_but_never_stops() {
         let pacer = Pacer::new(Clock::system());
-        for (class, tenant_ms, expected) in [
+        for (class, tenant_latency_ms, expected) in [
             (Class::Background, 100, 1_900..2_100),
             (Class::Background, 200, 200..400),
             (Class::Urgent, 200, 63_000..65_000),
             (Class::Background, 5, 24_000..32_000),
         ] {
-            let count = finished(&pacer, class, tenant_ms).await;
-            assert!(expected.contains(&count), "{class:?} at {tenant_ms} ms: {count}");
+            let count = count_finished(&pacer, class, tenant_latency_ms).await;
+            assert!(expected.contains(&count), "{class:?} at {tenant_latency_ms} ms: {count}");
         }
     }
 }

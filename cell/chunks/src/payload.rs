@@ -1,7 +1,8 @@
 //! A chunk's bytes with the CRC32C of each 64 KiB block.
 //!
-//! The CRCs are computed once, where the bytes enter the cell. They go with the chunk to every replica, which verifies them before it
-//! writes the chunk, are stored beside it, and are verified again before any of its bytes are returned. Bytes are shared, never copied.
+//! The CRCs are computed once, when the bytes enter the cell. They are sent with the chunk to every replica, which
+//! verifies them before it writes the chunk. They are stored next to the chunk and are verified again before any of its
+//! bytes are returned. The bytes are reference-counted and never copied.
 
 use bulkhead_model::AccountId;
 use bytes::Bytes;
@@ -27,33 +28,38 @@ pub struct Payload {
 }
 
 impl Payload {
-    /// Computes the CRCs of `data`. Only for bytes that enter the cell: afterwards CRCs are verified, never computed anew.
-    pub fn seal(data: Bytes) -> Self {
+    /// Computes the CRCs of `data`. Use this only for bytes that enter the cell. After that, CRCs are verified and
+    /// never recomputed.
+    pub fn with_crcs(data: Bytes) -> Self {
         let crcs = data.chunks(BLOCK_BYTES).map(crc_fast::crc32_iscsi).collect();
         Self { data, crcs }
     }
 
-    /// Like [`Self::seal`], but first appends a trailer that depends on the CRC32C of `data`. Reads `data` only once.
-    pub(crate) fn seal_with_trailer(mut data: Vec<u8>, trailer: impl FnOnce(u32) -> Vec<u8>) -> Self {
+    /// Like [`Self::with_crcs`], but first appends a trailer that depends on the CRC32C of `data`. Reads `data` only
+    /// once.
+    pub(crate) fn with_trailer_and_crcs(mut data: Vec<u8>, make_trailer: impl FnOnce(u32) -> Vec<u8>) -> Self {
         let (blocks, rest) = data.as_chunks::<BLOCK_BYTES>();
         let mut crcs: Vec<_> = blocks.iter().map(|block| crc_fast::crc32_iscsi(block)).collect();
         let crc = crc_of_blocks(&crcs, rest);
-        data.extend(trailer(crc));
-        let unsealed = &data[crcs.len() * BLOCK_BYTES..];
-        crcs.extend(unsealed.chunks(BLOCK_BYTES).map(crc_fast::crc32_iscsi));
+        data.extend(make_trailer(crc));
+        let tail = &data[crcs.len() * BLOCK_BYTES..];
+        crcs.extend(tail.chunks(BLOCK_BYTES).map(crc_fast::crc32_iscsi));
         Self { data: data.into(), crcs: crcs.into() }
     }
 
-    /// The CRC32C of the first `len` bytes, which must exist. Reads less than one block.
+    /// Returns the CRC32C of the first `len` bytes. `len` must not exceed the payload's length. The CRCs of whole
+    /// blocks are reused, so less than one block of data is read.
     pub(crate) fn prefix_crc(&self, len: usize) -> u32 {
-        let blocks = len / BLOCK_BYTES;
-        crc_of_blocks(&self.crcs[..blocks], &self.data[blocks * BLOCK_BYTES..len])
+        let block_count = len / BLOCK_BYTES;
+        crc_of_blocks(&self.crcs[..block_count], &self.data[block_count * BLOCK_BYTES..len])
     }
 
-    /// Verifies bytes and CRCs that came from elsewhere.
+    /// Creates a payload from bytes and CRCs that were received from a peer or read from a disk, after checking that
+    /// they match.
     ///
     /// # Errors
-    /// [`BadBlock`] names the first block that does not match. A missing or an additional CRC counts as a mismatch.
+    /// Returns [`BadBlock`] with the first block that does not match. A missing or an additional CRC counts as a
+    /// mismatch.
     pub fn verify(data: Bytes, crcs: impl Into<Arc<[u32]>>) -> Result<Self, BadBlock> {
         let crcs = crcs.into();
         check(&data, &crcs)?;
@@ -70,33 +76,37 @@ impl Payload {
     }
 }
 
-/// Whether `data` matches its CRCs.
+/// Checks that `data` matches its CRCs.
 ///
 /// # Errors
-/// [`BadBlock`] names the first block that does not.
+/// Returns [`BadBlock`] with the first block that does not match.
 pub fn check(data: &[u8], crcs: &[u32]) -> Result<(), BadBlock> {
-    let blocks = data.len().div_ceil(BLOCK_BYTES);
-    if blocks != crcs.len() {
-        return Err(BadBlock { block: blocks.min(crcs.len()) });
+    let block_count = data.len().div_ceil(BLOCK_BYTES);
+    if block_count != crcs.len() {
+        return Err(BadBlock { block: block_count.min(crcs.len()) });
     }
     let matches = |(block, crc): (&[u8], &u32)| crc_fast::crc32_iscsi(block) == *crc;
-    let bad = data.chunks(BLOCK_BYTES).zip(crcs).position(|pair| !matches(pair));
-    bad.map_or(Ok(()), |block| Err(BadBlock { block }))
+    let bad_block = data.chunks(BLOCK_BYTES).zip(crcs).position(|pair| !matches(pair));
+    bad_block.map_or(Ok(()), |block| Err(BadBlock { block }))
 }
 
-/// The CRC32C of whole blocks that have `crcs`, followed by `rest`.
+/// Returns the CRC32C of a byte string that consists of whole blocks with the CRCs `crcs`, followed by the bytes
+/// `rest`.
 fn crc_of_blocks(crcs: &[u32], rest: &[u8]) -> u32 {
-    let blocks = crcs.iter().fold(0, |front, crc| multiply(front, const { shift(BLOCK_BYTES) }) ^ crc);
-    append_crc(blocks, crc_fast::crc32_iscsi(rest), rest.len())
+    let blocks_crc =
+        crcs.iter().fold(0, |prefix_crc, crc| multiply(prefix_crc, const { shift_polynomial(BLOCK_BYTES) }) ^ crc);
+    append_crc(blocks_crc, crc_fast::crc32_iscsi(rest), rest.len())
 }
 
-/// The CRC32C of two consecutive byte strings. The library's equivalent squares matrices in every call.
-pub(crate) fn append_crc(front: u32, back: u32, back_len: usize) -> u32 {
-    multiply(front, shift(back_len)) ^ back
+/// Returns the CRC32C of two consecutive byte strings. The library's equivalent is slower, because it squares matrices
+/// in every call.
+pub(crate) fn append_crc(prefix_crc: u32, suffix_crc: u32, suffix_len: usize) -> u32 {
+    multiply(prefix_crc, shift_polynomial(suffix_len)) ^ suffix_crc
 }
 
-/// `x` to the power of `8 * bytes`, in the representation of [`multiply`].
-const fn shift(mut bytes: usize) -> u32 {
+/// Returns the polynomial `x^(8 * bytes)`, in the representation that [`multiply`] uses. Multiplying a CRC by it shifts
+/// the CRC past `bytes` bytes.
+const fn shift_polynomial(mut bytes: usize) -> u32 {
     let mut power = 1 << 31;
     let mut square = 1 << 23;
     while bytes != 0 {
@@ -106,6 +116,7 @@ const fn shift(mut bytes: usize) -> u32 {
         square = multiply(square, square);
         bytes >>= 1;
     }
+
     power
 }
 
@@ -128,17 +139,17 @@ pub struct Chunk {
     pub payload: Payload,
 }
 
-/// Whole blocks of a chunk that were read.
+/// The result of reading a byte range of a chunk: the whole blocks that cover the range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocks {
-    /// Offset of the first block in the chunk, bytes: a multiple of [`BLOCK_BYTES`].
+    /// The byte offset of the first block in the chunk, which is a multiple of [`BLOCK_BYTES`].
     pub start: u32,
     pub payload: Payload,
 }
 
 impl Blocks {
     /// The bytes `range` of the chunk, if these blocks cover it.
-    pub fn cut(&self, range: &Range<u32>) -> Option<Bytes> {
+    pub fn slice_range(&self, range: &Range<u32>) -> Option<Bytes> {
         let from = range.start.checked_sub(self.start)? as usize;
         let to = range.end.checked_sub(self.start)? as usize;
         (from <= to && to <= self.payload.data.len()).then(|| self.payload.data.slice(from..to))
@@ -146,7 +157,7 @@ impl Blocks {
 }
 
 /// Numbers of the blocks that cover bytes `range`.
-pub fn covering(range: &Range<u32>) -> Range<usize> {
+pub fn covering_blocks(range: &Range<u32>) -> Range<usize> {
     range.start as usize / BLOCK_BYTES..(range.end as usize).div_ceil(BLOCK_BYTES)
 }
 
@@ -155,38 +166,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flipped_bit_names_its_block() {
-        let good = Payload::seal(Bytes::from(vec![7; BLOCK_BYTES * 2 + 5]));
-        let mut bad = good.data().to_vec();
-        bad[BLOCK_BYTES * 2 + 1] ^= 4;
-        assert_eq!(Payload::verify(bad.into(), good.crcs()), Err(BadBlock { block: 2 }));
-        assert_eq!(Payload::verify(good.data().clone(), good.crcs()), Ok(good));
+    fn flipped_bit_is_reported_with_its_block() {
+        let intact = Payload::with_crcs(Bytes::from(vec![7; BLOCK_BYTES * 2 + 5]));
+        let mut corrupted = intact.data().to_vec();
+        corrupted[BLOCK_BYTES * 2 + 1] ^= 4;
+        assert_eq!(Payload::verify(corrupted.into(), intact.crcs()), Err(BadBlock { block: 2 }));
+        assert_eq!(Payload::verify(intact.data().clone(), intact.crcs()), Ok(intact));
     }
 
     #[test]
-    fn a_missing_or_additional_crc_does_not_match() {
-        let payload = Payload::seal(Bytes::from(vec![7; BLOCK_BYTES + 1]));
+    fn missing_or_additional_crc_is_a_mismatch() {
+        let payload = Payload::with_crcs(Bytes::from(vec![7; BLOCK_BYTES + 1]));
         assert!(Payload::verify(payload.data().clone(), &payload.crcs()[..1]).is_err());
         assert!(Payload::verify(payload.data().slice(..BLOCK_BYTES), payload.crcs()).is_err());
     }
 
     #[test]
-    fn derived_crcs_equal_computed_ones() {
-        let all = Payload::seal(crate::tests::bytes(1, 3 << 16));
+    fn combined_crcs_equal_directly_computed_crcs() {
+        let payload = Payload::with_crcs(crate::tests::bytes(1, 3 << 16));
         for len in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 77, 3 * BLOCK_BYTES] {
-            let data = &all.data()[..len];
+            let data = &payload.data()[..len];
             let crc = crc_fast::crc32_iscsi(data);
-            assert_eq!(all.prefix_crc(len), crc, "{len}");
-            let sealed = Payload::seal_with_trailer(data.to_vec(), |crc| crc.to_le_bytes().to_vec());
-            assert!(sealed == Payload::seal([data, crc.to_le_bytes().as_slice()].concat().into()), "{len}");
+            assert_eq!(payload.prefix_crc(len), crc, "{len}");
+            let payload_with_trailer = Payload::with_trailer_and_crcs(data.to_vec(), |crc| crc.to_le_bytes().to_vec());
+            assert!(
+                payload_with_trailer == Payload::with_crcs([data, crc.to_le_bytes().as_slice()].concat().into()),
+                "{len}"
+            );
         }
     }
 
     #[test]
-    fn a_range_is_covered_by_whole_blocks() {
+    fn range_is_covered_by_whole_blocks() {
         const BLOCK: u32 = 64 << 10;
         for (range, blocks) in [(0..1, 0..1), (0..BLOCK, 0..1), (0..BLOCK + 1, 0..2), (BLOCK..BLOCK * 2, 1..2)] {
-            assert_eq!(covering(&range), blocks, "{range:?}");
+            assert_eq!(covering_blocks(&range), blocks, "{range:?}");
         }
     }
 }

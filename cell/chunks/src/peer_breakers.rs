@@ -1,6 +1,7 @@
-//! A circuit breaker for each peer: one that failed recently is asked last, so that no request waits for a dead node without need.
+//! A circuit breaker for each peer. A peer that failed recently is tried last, so that requests do not needlessly wait
+//! for a dead node.
 
-use bulkhead_cell_limits::{PEER_BREAKER_OPEN, PEER_FAILURES_MAX};
+use bulkhead_cell_limits::{PEER_BREAKER_OPEN_DURATION, PEER_FAILURES_MAX};
 use bulkhead_model::NodeId;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -8,47 +9,56 @@ use tokio::time::Instant;
 
 #[derive(Debug, Clone, Copy)]
 struct Failures {
-    in_a_row: u32,
-    last: Instant,
+    consecutive_count: u32,
+    last_failure_at: Instant,
 }
 
 /// Recent failures of the peers. At most one entry per node.
 #[derive(Debug, Default)]
 pub struct PeerBreakers {
-    peers: Mutex<HashMap<NodeId, Failures>>,
-    last_answers: Mutex<HashMap<NodeId, Instant>>,
+    failures_by_peer: Mutex<HashMap<NodeId, Failures>>,
+    last_response_times: Mutex<HashMap<NodeId, Instant>>,
 }
 
 impl PeerBreakers {
-    /// Whether `peer` should be asked last. It is tried again some time after its last failure.
+    /// Returns whether `peer` should be tried last. It stops being suspect some time after its last failure.
     pub fn is_suspect(&self, peer: NodeId, now: Instant) -> bool {
-        self.peers.lock().get(&peer).is_some_and(|failures| {
-            failures.in_a_row >= PEER_FAILURES_MAX && now.saturating_duration_since(failures.last) < PEER_BREAKER_OPEN
+        self.failures_by_peer.lock().get(&peer).is_some_and(|failures| {
+            failures.consecutive_count >= PEER_FAILURES_MAX
+                && now.saturating_duration_since(failures.last_failure_at) < PEER_BREAKER_OPEN_DURATION
         })
     }
 
-    /// The peer has answered.
-    pub fn answered(&self, peer: NodeId, now: Instant) {
-        self.last_answers.lock().insert(peer, now);
-        if self.peers.lock().remove(&peer).is_some_and(|failures| failures.in_a_row >= PEER_FAILURES_MAX) {
+    /// Records that the peer has responded.
+    pub fn record_response(&self, peer: NodeId, now: Instant) {
+        self.last_response_times.lock().insert(peer, now);
+        if self
+            .failures_by_peer
+            .lock()
+            .remove(&peer)
+            .is_some_and(|failures| failures.consecutive_count >= PEER_FAILURES_MAX)
+        {
             tracing::info!(%peer, "a peer answers again");
         }
     }
 
-    /// A call has timed out. If the peer has answered other calls meanwhile, only one of its disks may be at fault.
-    pub fn timed_out(&self, peer: NodeId, now: Instant) {
-        let last_answer = self.last_answers.lock().get(&peer).copied();
-        if last_answer.is_none_or(|at| now.saturating_duration_since(at) >= PEER_BREAKER_OPEN) {
-            self.failed(peer, now);
+    /// Records that a call has timed out. The timeout is ignored if the peer has recently responded to other calls,
+    /// because only one of its disks may be at fault.
+    pub fn record_timeout(&self, peer: NodeId, now: Instant) {
+        let last_response_at = self.last_response_times.lock().get(&peer).copied();
+        if last_response_at
+            .is_none_or(|responded_at| now.saturating_duration_since(responded_at) >= PEER_BREAKER_OPEN_DURATION)
+        {
+            self.record_failure(peer, now);
         }
     }
 
-    /// The peer has not answered, or not in time.
-    pub fn failed(&self, peer: NodeId, now: Instant) {
-        let mut peers = self.peers.lock();
-        let failures = peers.entry(peer).or_insert(Failures { in_a_row: 0, last: now });
-        *failures = Failures { in_a_row: failures.in_a_row.saturating_add(1), last: now };
-        if failures.in_a_row == PEER_FAILURES_MAX {
+    /// Records that the peer did not respond, or did not respond in time.
+    pub fn record_failure(&self, peer: NodeId, now: Instant) {
+        let mut failures_by_peer = self.failures_by_peer.lock();
+        let failures = failures_by_peer.entry(peer).or_insert(Failures { consecutive_count: 0, last_failure_at: now });
+        *failures = Failures { consecutive_count: failures.consecutive_count.saturating_add(1), last_failure_at: now };
+        if failures.consecutive_count == PEER_FAILURES_MAX {
             tracing::warn!(%peer, "a peer is not responding; preferring other peers");
         }
     }
@@ -60,30 +70,31 @@ mod tests {
     use bulkhead_service::env::Clock;
 
     #[test]
-    fn a_peer_is_suspect_after_failures_in_a_row_and_for_a_while() {
+    fn peer_is_temporarily_suspect_after_consecutive_failures() {
         let breakers = PeerBreakers::default();
         let peer = NodeId(2);
         let now = Clock::system().now();
         for _ in 1..PEER_FAILURES_MAX {
-            breakers.failed(peer, now);
+            breakers.record_failure(peer, now);
         }
+
         assert!(!breakers.is_suspect(peer, now));
-        breakers.failed(peer, now);
+        breakers.record_failure(peer, now);
         assert!(breakers.is_suspect(peer, now));
-        assert!(!breakers.is_suspect(peer, now + PEER_BREAKER_OPEN));
-        breakers.answered(peer, now);
+        assert!(!breakers.is_suspect(peer, now + PEER_BREAKER_OPEN_DURATION));
+        breakers.record_response(peer, now);
         assert!(!breakers.is_suspect(peer, now));
     }
 
     #[test]
-    fn timeouts_count_only_while_the_peer_answers_nothing_else() {
+    fn timeouts_are_ignored_if_peer_responded_recently() {
         let breakers = PeerBreakers::default();
         let peer = NodeId(2);
         let now = Clock::system().now();
-        breakers.answered(peer, now);
-        for (at, is_suspect) in [(now, false), (now + PEER_BREAKER_OPEN, true)] {
-            (0..PEER_FAILURES_MAX).for_each(|_| breakers.timed_out(peer, at));
-            assert_eq!(breakers.is_suspect(peer, at), is_suspect);
+        breakers.record_response(peer, now);
+        for (time, is_suspect) in [(now, false), (now + PEER_BREAKER_OPEN_DURATION, true)] {
+            (0..PEER_FAILURES_MAX).for_each(|_| breakers.record_timeout(peer, time));
+            assert_eq!(breakers.is_suspect(peer, time), is_suspect);
         }
     }
 }

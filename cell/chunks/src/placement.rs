@@ -1,21 +1,23 @@
-//! Chooses the nodes that hold a chunk: one in each AZ. Pure, and the same on every node.
+//! Chooses the nodes that hold a chunk, one in each AZ. The choice is deterministic, so every node computes the same
+//! result.
 //!
-//! A chunk is placed on slots, so a node that inherits a slot gets exactly the chunks of its predecessor. Cells that
-//! were formed with slots use rendezvous hashing, which fills the nodes evenly. All other cells use a hash ring.
+//! A chunk is placed on slots (the positions of nodes in the cell), so a replacement node that inherits a slot gets
+//! exactly the chunks of its predecessor. Cells that were formed with slots use rendezvous hashing, which fills the
+//! nodes evenly. All other cells use a hash ring.
 //!
-//! The shards of a coded chunk are dealt to the AZs in turn, and within an AZ to its nodes in turn. Both orders depend
-//! on the chunk, so every node gets the same share of data shards. The order of the AZs must not depend on slots,
-//! because a replacement in a cell with one node per AZ has a new slot.
+//! The shards of an erasure-coded chunk are assigned round-robin to the AZs, and within an AZ round-robin to its nodes.
+//! Both orders depend on the chunk, so every node gets the same share of data shards. The order of the AZs must not
+//! depend on slots, because a replacement in a cell with one node per AZ has a new slot.
 //!
-//! Placement must never change by accident: the hash has fixed keys, and the tests have golden vectors.
+//! Placement must never change by accident. The hash therefore has fixed keys, and the tests have golden vectors.
 
 use crate::ChunkId;
 use bulkhead_model::{NodeId, api::cell::Member, erasure::Scheme};
-use bulkhead_replica::{Slot, Status};
+use bulkhead_raft_store::{Slot, Status};
 use consistent_hash::{DefaultHash, Node, StaticHashRing};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Points of each node on the hash ring. Another number would move chunks.
+/// The number of points of each node on the hash ring. Changing it would move chunks.
 const POINTS_PER_NODE: usize = 128;
 
 /// The cell's nodes, and the placement of chunks on them.
@@ -23,12 +25,12 @@ pub struct Topology {
     members: BTreeMap<NodeId, Member>,
     voters: Vec<NodeId>,
     /// The node of each slot, by the slot's number.
-    holders: BTreeMap<u64, NodeId>,
-    method: Method,
+    node_by_slot: BTreeMap<u64, NodeId>,
+    method: RankingMethod,
 }
 
 /// How the slots are ranked for a chunk.
-enum Method {
+enum RankingMethod {
     Ring(StaticHashRing<'static, u64, (), DefaultHash>),
     Rendezvous,
 }
@@ -40,82 +42,92 @@ impl Topology {
     }
 
     /// Whether a node votes in the cell's Raft group.
-    pub fn votes(&self, node: NodeId) -> bool {
+    pub fn is_voter(&self, node: NodeId) -> bool {
         self.voters.contains(&node)
     }
 
-    /// The topology of a cell that was formed without slots. The order of the nodes does not matter.
+    /// Creates the topology of a cell that was formed without slots, in which each node's id serves as its slot on the
+    /// hash ring. The order of the nodes does not matter.
     pub fn new(members: Vec<Member>) -> Self {
         let voters: Vec<_> = members.iter().map(|member| member.node).collect();
         let slots = voters.iter().map(|node| (*node, Slot::Ring(node.0))).collect();
-        Self::of(&Status { members, voters, slots, ..Status::default() })
+        Self::from_status(&Status { members, voters, slots, ..Status::default() })
     }
 
-    /// The topology of a Raft group. Of two nodes with the same slot, the one with the higher id is replacing the
-    /// other, and gets the chunks.
-    pub fn of(group: &Status) -> Self {
-        let mut holders = BTreeMap::new();
-        holders.extend(group.slots.iter().map(|(node, slot)| (slot.number(), *node)));
+    /// Creates the topology from the status of the cell's Raft group. If two nodes have the same slot, the one with the
+    /// higher id is replacing the other, and gets the chunks.
+    pub fn from_status(group: &Status) -> Self {
+        let mut node_by_slot = BTreeMap::new();
+        node_by_slot.extend(group.slots.iter().map(|(node, slot)| (slot.number(), *node)));
         let method = match group.slots.values().next() {
-            Some(Slot::Even(_)) => Method::Rendezvous,
+            Some(Slot::Even(_)) => RankingMethod::Rendezvous,
             Some(Slot::Ring(_)) | None => {
-                let points: Vec<_> = holders.keys().map(|slot| Node::new(*slot).quantity(POINTS_PER_NODE)).collect();
-                Method::Ring(StaticHashRing::new(DefaultHash, points.into_iter()))
+                let points: Vec<_> =
+                    node_by_slot.keys().map(|slot| Node::new(*slot).quantity(POINTS_PER_NODE)).collect();
+                RankingMethod::Ring(StaticHashRing::new(DefaultHash, points.into_iter()))
             }
         };
+
         let members = group.members.iter().map(|member| (member.node, member.clone())).collect();
-        Self { members, voters: group.voters.clone(), holders, method }
+        Self { members, voters: group.voters.clone(), node_by_slot, method }
     }
 
-    /// The nodes that hold this chunk: the first node of each AZ in the chunk's ranking of all slots. A shard is
-    /// held by one node.
+    /// Returns the nodes that should hold this chunk. All slots are ranked by the chunk's hash, and the highest-ranked
+    /// node of each AZ is chosen. For a shard, the result is a single node.
     pub fn replicas(&self, id: ChunkId) -> Vec<&Member> {
         if let Some(shard) = id.as_shard() {
             return Vec::from_iter(self.shard_holders(shard.chunk, shard.scheme).get(shard.number).copied());
         }
+
         match &self.method {
-            Method::Ring(ring) => {
+            RankingMethod::Ring(ring) => {
                 let key = (id.blob.to_le_bytes(), id.index);
                 self.first_of_each_az(ring.calc_candidates(&key).map(|candidate| candidate.key))
             }
-            Method::Rendezvous => self.first_of_each_az(self.ranked_slots(id)),
+            RankingMethod::Rendezvous => self.first_of_each_az(self.ranked_slots(id)),
         }
     }
 
-    /// The nodes that are not [replicas](Self::replicas) of a chunk, in an order that depends on the chunk.
+    /// Returns the nodes that can store a chunk while one of its [replicas](Self::replicas) is down. These are all
+    /// other nodes, in an order that depends on the chunk.
     pub fn substitutes(&self, id: ChunkId) -> Vec<&Member> {
         let replicas = self.replicas(id);
-        self.ranked_slots(id).filter_map(|slot| self.holder(slot)).filter(|member| !replicas.contains(member)).collect()
+        self.ranked_slots(id)
+            .filter_map(|slot| self.member_in_slot(slot))
+            .filter(|member| !replicas.contains(member))
+            .collect()
     }
 
     /// The node of each shard of a chunk, by the shard's number. Empty if the cell has no members.
     pub fn shard_holders(&self, chunk: ChunkId, scheme: Scheme) -> Vec<&Member> {
-        let mut by_az = BTreeMap::<_, Vec<&Member>>::new();
-        for member in self.ranked_slots(chunk.whole()).filter_map(|slot| self.holder(slot)) {
-            by_az.entry(&member.az).or_default().push(member);
+        let mut members_by_az = BTreeMap::<_, Vec<&Member>>::new();
+        for member in self.ranked_slots(chunk.whole_chunk()).filter_map(|slot| self.member_in_slot(slot)) {
+            members_by_az.entry(&member.az).or_default().push(member);
         }
-        let mut azs: Vec<_> = by_az.into_values().collect();
-        let first = hash(chunk.whole()).checked_rem(azs.len() as u64).unwrap_or(0);
-        azs.rotate_left(first as usize);
-        let turns = azs.iter().cycle().take(scheme.total()).enumerate();
-        turns.map(|(number, nodes)| nodes[number / azs.len() % nodes.len()]).collect()
+
+        let mut az_members: Vec<_> = members_by_az.into_values().collect();
+        let first_az = hash(chunk.whole_chunk()).checked_rem(az_members.len() as u64).unwrap_or(0);
+        az_members.rotate_left(first_az as usize);
+
+        let round_robin = az_members.iter().cycle().take(scheme.total_shards()).enumerate();
+        round_robin.map(|(number, nodes)| nodes[number / az_members.len() % nodes.len()]).collect()
     }
 
     fn ranked_slots(&self, id: ChunkId) -> impl Iterator<Item = u64> {
-        let chunk = hash(id);
-        let mut ranked: Vec<_> = self.holders.keys().map(|slot| (mix(chunk, *slot), *slot)).collect();
-        ranked.sort_unstable();
-        ranked.into_iter().map(|(_, slot)| slot)
+        let chunk_hash = hash(id);
+        let mut scored_slots: Vec<_> = self.node_by_slot.keys().map(|slot| (mix(chunk_hash, *slot), *slot)).collect();
+        scored_slots.sort_unstable();
+        scored_slots.into_iter().map(|(_, slot)| slot)
     }
 
-    fn holder(&self, slot: u64) -> Option<&Member> {
-        self.members.get(self.holders.get(&slot)?)
+    fn member_in_slot(&self, slot: u64) -> Option<&Member> {
+        self.members.get(self.node_by_slot.get(&slot)?)
     }
 
     fn first_of_each_az(&self, slots: impl Iterator<Item = u64>) -> Vec<&Member> {
-        let mut azs = BTreeSet::new();
-        let members = slots.filter_map(|slot| self.holder(slot));
-        members.filter(|member| azs.insert(&member.az)).collect()
+        let mut seen_azs = BTreeSet::new();
+        let members = slots.filter_map(|slot| self.member_in_slot(slot));
+        members.filter(|member| seen_azs.insert(&member.az)).collect()
     }
 }
 
@@ -145,74 +157,79 @@ mod tests {
         Topology::new((1..=nodes_per_az * 3).map(member).collect())
     }
 
-    /// Nodes of a cell of nine. Node 10 has the slot of node 1.
-    fn with_slots(slot: fn(u64) -> Slot, nodes: std::ops::RangeInclusive<u64>) -> Topology {
-        let slots = nodes.clone().map(|node| (NodeId(node), slot((node - 1) % 9 + 1))).collect();
-        Topology::of(&Status { members: nodes.map(member).collect(), slots, ..Status::default() })
+    /// Builds a topology with the given nodes of a nine-node cell. Node 10 has the slot of node 1.
+    fn with_slots(make_slot: fn(u64) -> Slot, nodes: std::ops::RangeInclusive<u64>) -> Topology {
+        let slots = nodes.clone().map(|node| (NodeId(node), make_slot((node - 1) % 9 + 1))).collect();
+        Topology::from_status(&Status { members: nodes.map(member).collect(), slots, ..Status::default() })
     }
 
-    fn placed(topology: &Topology, blob: u128, index: u32) -> Vec<u64> {
+    fn replica_nodes(topology: &Topology, blob: u128, index: u32) -> Vec<u64> {
         topology.replicas(ChunkId { blob, index }).iter().map(|member| member.node.0).collect()
     }
 
     #[test]
-    fn placement_is_frozen() {
-        let nine = cell(3);
+    fn placement_matches_golden_values() {
+        let topology = cell(3);
         let chunks = [(0, 0), (1 << 64, 0), (1 << 64, 1), ((7 << 64) | 99, 5), (u128::MAX, u32::MAX)];
         assert_eq!(
-            chunks.map(|(blob, index)| placed(&nine, blob, index)),
+            chunks.map(|(blob, index)| replica_nodes(&topology, blob, index)),
             [[6, 7, 2], [5, 1, 3], [7, 9, 5], [5, 6, 1], [3, 5, 1]]
         );
-        let even = with_slots(Slot::Even, 1..=9);
+
+        let even_topology = with_slots(Slot::Even, 1..=9);
         assert_eq!(
-            chunks.map(|(blob, index)| placed(&even, blob, index)),
+            chunks.map(|(blob, index)| replica_nodes(&even_topology, blob, index)),
             [[3, 5, 7], [4, 9, 2], [3, 4, 2], [8, 1, 3], [4, 6, 8]]
         );
     }
 
     #[test]
-    fn a_cell_of_three_holds_every_chunk_on_all_three() {
-        let mut nodes = placed(&cell(1), 5, 6);
+    fn three_node_cell_places_every_chunk_on_all_nodes() {
+        let mut nodes = replica_nodes(&cell(1), 5, 6);
         nodes.sort_unstable();
         assert_eq!(nodes, [1, 2, 3]);
     }
 
     #[test]
-    fn no_node_gets_much_more_than_its_share() {
-        let nine = cell(3);
+    fn hash_ring_spreads_chunks_roughly_evenly() {
+        let topology = cell(3);
         let mut counts = BTreeMap::<u64, u32>::new();
         for number in 0..3_000 {
-            for node in placed(&nine, number, 0) {
+            for node in replica_nodes(&topology, number, 0) {
                 *counts.entry(node).or_default() += 1;
             }
         }
+
         assert_eq!(counts.len(), 9);
         assert!(counts.values().all(|count| (700..1_300).contains(count)), "{counts:?}");
     }
 
     #[test]
-    fn a_cell_formed_with_slots_fills_its_nodes_evenly() {
-        let nine = with_slots(Slot::Even, 1..=9);
+    fn cell_formed_with_slots_fills_its_nodes_evenly() {
+        let topology = with_slots(Slot::Even, 1..=9);
         let mut counts = [0; 9];
         for number in 0..60_000_u32 {
             let blob = (u128::from(number / 1_000) << 64) | u128::from(number % 1_000 / 4);
-            placed(&nine, blob, number % 4).into_iter().for_each(|node| counts[node as usize - 1] += 1);
+            replica_nodes(&topology, blob, number % 4).into_iter().for_each(|node| counts[node as usize - 1] += 1);
         }
         assert!(counts.iter().all(|count| (19_600..20_400).contains(count)), "{counts:?}");
     }
 
     fn shard_nodes(topology: &Topology, blob: u128, scheme: Scheme) -> Vec<u64> {
-        ChunkId { blob, index: 0 }.shards(scheme).flat_map(|id| placed(topology, blob, id.index)).collect()
+        ChunkId { blob, index: 0 }.shards(scheme).flat_map(|id| replica_nodes(topology, blob, id.index)).collect()
     }
 
     #[test]
-    fn shard_placement_is_frozen_and_spreads_data_shards_evenly() {
-        let nine = with_slots(Slot::Even, 1..=9);
+    fn shard_placement_is_stable_and_spreads_data_shards_evenly() {
+        let topology = with_slots(Slot::Even, 1..=9);
         let mut counts = [0; 9];
-        assert_eq!(shard_nodes(&nine, 1 << 64, Scheme::FivePlusFour), [4, 2, 9, 1, 8, 3, 7, 5, 6]);
+        assert_eq!(shard_nodes(&topology, 1 << 64, Scheme::FivePlusFour), [4, 2, 9, 1, 8, 3, 7, 5, 6]);
         for blob in 0..1_800 {
-            shard_nodes(&nine, blob, Scheme::FivePlusFour)[..5].iter().for_each(|node| counts[*node as usize - 1] += 1);
+            shard_nodes(&topology, blob, Scheme::FivePlusFour)[..5]
+                .iter()
+                .for_each(|node| counts[*node as usize - 1] += 1);
         }
+
         assert!(counts.iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
     }
 
@@ -222,18 +239,18 @@ mod tests {
             let topology = cell(nodes_per_az as u64);
             for scheme in Scheme::ALL {
                 let nodes = shard_nodes(&topology, blob, scheme);
-                prop_assert_eq!(nodes.len(), scheme.total());
+                prop_assert_eq!(nodes.len(), scheme.total_shards());
                 for node in &nodes {
                     let in_az = nodes.iter().filter(|other| *other % 3 == node % 3).count();
                     let on_node = nodes.iter().filter(|other| *other == node).count();
-                    prop_assert_eq!(in_az, scheme.per_az());
-                    prop_assert!(on_node <= scheme.per_az().div_ceil(nodes_per_az));
+                    prop_assert_eq!(in_az, scheme.shards_per_az());
+                    prop_assert!(on_node <= scheme.shards_per_az().div_ceil(nodes_per_az));
                 }
             }
         }
 
         #[test]
-        fn a_replacement_gets_the_shards_of_its_predecessor(blob: u128) {
+        fn replacement_gets_the_shards_of_its_predecessor(blob: u128) {
             let holders = |nodes| shard_nodes(&with_slots(Slot::Even, nodes), blob, Scheme::NinePlusSix);
             let expected: Vec<_> = holders(1..=9).into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
             prop_assert_eq!(&holders(1..=10), &expected, "during the change");
@@ -251,12 +268,12 @@ mod tests {
         }
 
         #[test]
-        fn a_replacement_gets_the_chunks_of_its_predecessor_and_no_other_chunk_moves(blob: u128, index: u32) {
+        fn replacement_inherits_chunks_and_no_other_chunk_moves(blob: u128, index: u32) {
             for slot in [Slot::Ring, Slot::Even] {
-                let before = placed(&with_slots(slot, 1..=9), blob, index);
+                let before = replica_nodes(&with_slots(slot, 1..=9), blob, index);
                 let expected: Vec<_> = before.into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
-                prop_assert_eq!(&placed(&with_slots(slot, 1..=10), blob, index), &expected, "during the change");
-                prop_assert_eq!(&placed(&with_slots(slot, 2..=10), blob, index), &expected);
+                prop_assert_eq!(&replica_nodes(&with_slots(slot, 1..=10), blob, index), &expected, "during the change");
+                prop_assert_eq!(&replica_nodes(&with_slots(slot, 2..=10), blob, index), &expected);
             }
         }
 

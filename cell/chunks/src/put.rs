@@ -1,9 +1,11 @@
-//! Sends a chunk to all its replicas at once and acknowledges it when two copies are durable. The third copy continues in the background.
+//! Sends a chunk to all its replicas at once and acknowledges it when two copies are durable. The third copy continues
+//! in the background.
 //!
-//! A peer that recently did not answer is used only when the others cannot make two copies. Missing copies are noted for repair.
+//! A peer that recently failed to respond is used only if the others cannot make two copies. Missing copies are queued
+//! for repair.
 //!
-//! If two replicas are down, another node in one of their AZs stores the second copy. The census frees that copy once
-//! all replicas have the chunk.
+//! If two replicas are down, another node in one of their AZs stores the second copy as a substitute. The census, a job
+//! that compares a node's chunks with the index, frees that copy once all replicas have the chunk.
 
 use crate::{
     NodeError, PutError,
@@ -18,20 +20,20 @@ use std::{collections::VecDeque, sync::Arc};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
-/// The copies of one chunk that are being made.
-struct Round {
+/// The state of writing one chunk to several nodes.
+struct ReplicatedWrite {
     shared: Arc<Shared>,
     chunk: Chunk,
     deadline: Instant,
-    running: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), NodeError>)>>,
-    /// Nodes of the running copies.
-    pending: Vec<NodeId>,
-    /// Suspect replicas that were not asked yet.
-    waiting: VecDeque<Member>,
-    /// All nodes that were asked.
-    asked: Vec<Member>,
-    durable: usize,
-    failed: Vec<(NodeId, NodeError)>,
+    running_copies: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), NodeError>)>>,
+    /// The nodes to which copies are still being written.
+    running_nodes: Vec<NodeId>,
+    /// Replicas that were skipped so far because they recently failed to respond.
+    uncontacted_suspects: VecDeque<Member>,
+    /// All nodes to which a copy was sent.
+    contacted_members: Vec<Member>,
+    durable_count: usize,
+    failures: Vec<(NodeId, NodeError)>,
 }
 
 /// Stores a chunk on [`COPIES_NEEDED`] of its replicas.
@@ -40,10 +42,10 @@ struct Round {
 /// See [`PutError`].
 pub(super) fn put(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> BoxFuture<'_, Result<(), PutError>> {
     Box::pin(async move {
-        let mut round = Round::begin(shared, chunk, deadline);
-        match timeout_at(deadline, round.until_durable()).await {
+        let mut write = ReplicatedWrite::new(shared, chunk, deadline);
+        match timeout_at(deadline, write.wait_until_durable()).await {
             Ok(Ok(())) => {
-                round.leave().await;
+                write.continue_in_background().await;
                 Ok(())
             }
             Ok(Err(error)) => Err(error),
@@ -52,164 +54,179 @@ pub(super) fn put(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> BoxF
     })
 }
 
-impl Round {
-    fn begin(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> Self {
+impl ReplicatedWrite {
+    fn new(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> Self {
         let now = shared.env.clock.now();
         let replicas = shared.replicas(chunk.id);
-        let (suspect, trusted): (Vec<_>, Vec<_>) =
+        let (suspect_replicas, healthy_replicas): (Vec<_>, Vec<_>) =
             replicas.into_iter().partition(|member| shared.breakers.is_suspect(member.node, now));
-        let mut round = Self {
+        let mut write = Self {
             shared: Arc::clone(shared),
             chunk,
             deadline,
-            running: FuturesUnordered::new(),
-            pending: Vec::new(),
-            waiting: suspect.into(),
-            asked: Vec::new(),
-            durable: 0,
-            failed: Vec::new(),
+            running_copies: FuturesUnordered::new(),
+            running_nodes: Vec::new(),
+            uncontacted_suspects: suspect_replicas.into(),
+            contacted_members: Vec::new(),
+            durable_count: 0,
+            failures: Vec::new(),
         };
-        trusted.into_iter().for_each(|member| round.start(member));
-        round
+
+        healthy_replicas.into_iter().for_each(|member| write.start_copy(member));
+        write
     }
 
-    fn start(&mut self, member: Member) {
+    fn start_copy(&mut self, member: Member) {
         let shared = Arc::clone(&self.shared);
         let chunk = self.chunk.clone();
         let deadline = self.deadline;
         let span = tracing::info_span!("chunk_copy", chunk = %chunk.id, node = %member.node);
-        self.pending.push(member.node);
-        self.asked.push(member.clone());
+        self.running_nodes.push(member.node);
+        self.contacted_members.push(member.clone());
         let copy = async move { (member.node, shared.copy_to(&member, &chunk, Class::Foreground, deadline).await) };
-        self.running.push(copy.instrument(span).boxed());
+        self.running_copies.push(copy.instrument(span).boxed());
     }
 
-    /// Returns once enough copies are durable, or can no longer become so.
-    async fn until_durable(&mut self) -> Result<(), PutError> {
-        // Only a simulation has cells of one node, because they run faster.
-        let is_alone = self.shared.env.tasks.simulated().is_some() && self.shared.replicas(self.chunk.id).len() == 1;
-        let needed = if is_alone { 1 } else { COPIES_NEEDED };
-        while self.durable < needed {
-            while self.durable + self.running.len() < needed
+    /// Waits until enough copies are durable, or until that has become impossible.
+    async fn wait_until_durable(&mut self) -> Result<(), PutError> {
+        // A single-node cell needs only one copy. Such cells exist only in simulations, which use them for speed.
+        let is_single_node =
+            self.shared.env.tasks.simulated().is_some() && self.shared.replicas(self.chunk.id).len() == 1;
+        let required_count = if is_single_node { 1 } else { COPIES_NEEDED };
+        while self.durable_count < required_count {
+            while self.durable_count + self.running_copies.len() < required_count
                 && let Some(member) = self.next_target()
             {
-                self.start(member);
+                self.start_copy(member);
             }
-            if self.durable + self.running.len() < needed {
-                return Err(refusal(self.durable, &self.failed));
+
+            if self.durable_count + self.running_copies.len() < required_count {
+                return Err(put_error(self.durable_count, &self.failures));
             }
-            if let Some((node, outcome)) = self.running.next().await {
-                self.ended(node, outcome);
+            if let Some((node, outcome)) = self.running_copies.next().await {
+                self.on_copy_finished(node, outcome);
             }
         }
+
         Ok(())
     }
 
     /// Chooses a node in an AZ that has no durable or running copy. Nodes that recently failed come last.
     fn next_target(&mut self) -> Option<Member> {
-        // A full node is not substituted, because repair could not bring the chunk to it later.
-        let is_down = |asked: &Member| {
-            self.failed.iter().any(|(node, error)| {
-                *node == asked.node && !matches!(error, NodeError::Full | NodeError::Conflict | NodeError::Size { .. })
+        // Use a substitute only for a node that is down. If a node rejected the chunk, for example because it is full,
+        // repair could not copy the chunk to it later either.
+        let is_down = |contacted_member: &Member| {
+            self.failures.iter().any(|(node, error)| {
+                *node == contacted_member.node
+                    && !matches!(error, NodeError::Full | NodeError::Conflict | NodeError::Size { .. })
             })
         };
+
         let is_eligible = |member: &Member| {
-            self.asked.iter().filter(|asked| asked.az == member.az).all(|asked| asked != member && is_down(asked))
+            self.contacted_members
+                .iter()
+                .filter(|contacted_member| contacted_member.az == member.az)
+                .all(|contacted_member| contacted_member != member && is_down(contacted_member))
         };
 
         let now = self.shared.env.clock.now();
-        let candidates = self.waiting.iter().cloned().chain(self.shared.substitutes(self.chunk.id));
+        let candidates = self.uncontacted_suspects.iter().cloned().chain(self.shared.substitutes(self.chunk.id));
         let target =
             candidates.filter(is_eligible).min_by_key(|member| self.shared.breakers.is_suspect(member.node, now))?;
-        self.waiting.retain(|member| *member != target);
+        self.uncontacted_suspects.retain(|member| *member != target);
         Some(target)
     }
 
-    fn ended(&mut self, node: NodeId, outcome: Result<(), NodeError>) {
-        self.pending.retain(|pending| *pending != node);
+    fn on_copy_finished(&mut self, node: NodeId, outcome: Result<(), NodeError>) {
+        self.running_nodes.retain(|running_node| *running_node != node);
         match outcome {
-            Ok(()) => self.durable += 1,
+            Ok(()) => self.durable_count += 1,
             Err(error) => {
                 metrics::counter!("bulkhead_chunk_copies_failed_total").increment(1);
                 tracing::debug!(chunk = %self.chunk.id, %node, %error, "a copy failed");
-                self.failed.push((node, error));
+                self.failures.push((node, error));
             }
         }
     }
 
-    /// After the chunk is durable: notes missing copies for repair, and lets a copy that is still running continue.
-    async fn leave(mut self) {
-        for (node, _) in &self.failed {
-            self.shared.lacks(self.chunk.id, *node);
+    /// Called once the chunk is durable. Queues missing copies for repair, and lets a copy that is still running
+    /// continue in the background.
+    async fn continue_in_background(mut self) {
+        for (node, _) in &self.failures {
+            self.shared.report_missing(self.chunk.id, *node);
         }
-        for member in &self.waiting {
-            self.shared.lacks(self.chunk.id, member.node);
+        for member in &self.uncontacted_suspects {
+            self.shared.report_missing(self.chunk.id, member.node);
         }
-        self.failed.clear();
-        if self.running.is_empty() {
+
+        self.failures.clear();
+        if self.running_copies.is_empty() {
             return;
         }
+
         let bytes = u32::try_from(self.chunk.payload.data().len()).expect("the store checked the chunk's size");
-        let room = Arc::clone(&self.shared.third_copies).acquire_many_owned(bytes);
+        let permit = Arc::clone(&self.shared.third_copy_budget).acquire_many_owned(bytes);
         tokio::select! {
             biased;
-            Some((node, outcome)) = self.running.next() => self.settle(node, outcome),
-            room = timeout(THIRD_COPY_TIMEOUT, room) => match room {
-                Ok(Ok(room)) => {
+            Some((node, outcome)) = self.running_copies.next() => self.on_late_copy_finished(node, outcome),
+            permit = timeout(THIRD_COPY_TIMEOUT, permit) => match permit {
+                Ok(Ok(permit)) => {
                     let tasks = self.shared.env.tasks.clone();
                     let span = tracing::Span::current();
-                    let rest = async move {
+                    let remaining_copies = async move {
                         self.finish().await;
-                        drop(room);
+                        drop(permit);
                     };
-                    tasks.spawn("third-copy", rest.instrument(span));
+                    tasks.spawn("third-copy", remaining_copies.instrument(span));
                 }
-                Ok(Err(_)) | Err(_) => self.give_up(),
+                Ok(Err(_)) | Err(_) => self.abandon_third_copy(),
             },
         }
     }
 
     async fn finish(&mut self) {
-        while let Some((node, outcome)) = self.running.next().await {
-            self.settle(node, outcome);
+        while let Some((node, outcome)) = self.running_copies.next().await {
+            self.on_late_copy_finished(node, outcome);
         }
     }
 
-    fn settle(&mut self, node: NodeId, outcome: Result<(), NodeError>) {
-        let failed = outcome.is_err();
-        self.ended(node, outcome);
-        if failed {
-            self.shared.lacks(self.chunk.id, node);
+    fn on_late_copy_finished(&mut self, node: NodeId, outcome: Result<(), NodeError>) {
+        let has_failed = outcome.is_err();
+        self.on_copy_finished(node, outcome);
+        if has_failed {
+            self.shared.report_missing(self.chunk.id, node);
         }
     }
 
-    /// The third copy found no room to continue, so its node is too slow. Dropping its future cancels it.
-    fn give_up(&self) {
+    /// Abandons a third copy because the memory budget for background copies stayed exhausted, which means that its
+    /// node is too slow. The copy is queued for repair, and is cancelled when `self` is dropped.
+    fn abandon_third_copy(&self) {
         metrics::counter!("bulkhead_chunk_third_copies_given_up_total").increment(1);
-        for node in &self.pending {
+        for node in &self.running_nodes {
             tracing::debug!(chunk = %self.chunk.id, %node, "a third copy was too slow");
-            self.shared.breakers.failed(*node, self.shared.env.clock.now());
-            self.shared.lacks(self.chunk.id, *node);
+            self.shared.breakers.record_failure(*node, self.shared.env.clock.now());
+            self.shared.report_missing(self.chunk.id, *node);
         }
     }
 }
 
-/// The error for a chunk with too few copies.
-fn refusal(durable: usize, failed: &[(NodeId, NodeError)]) -> PutError {
-    let any = |wanted: fn(&NodeError) -> bool| failed.iter().any(|(_, error)| wanted(error));
-    let all = |wanted: fn(&NodeError) -> bool| failed.iter().all(|(_, error)| wanted(error));
-    if any(|error| matches!(error, NodeError::Conflict)) {
+/// Returns the error for a put that could not store enough copies.
+fn put_error(durable_count: usize, failures: &[(NodeId, NodeError)]) -> PutError {
+    let any_error = |predicate: fn(&NodeError) -> bool| failures.iter().any(|(_, error)| predicate(error));
+    let all_errors = |predicate: fn(&NodeError) -> bool| failures.iter().all(|(_, error)| predicate(error));
+    if any_error(|error| matches!(error, NodeError::Conflict)) {
         return PutError::Conflict;
     }
-    if !failed.is_empty() && all(|error| matches!(error, NodeError::Full)) {
+    if !failures.is_empty() && all_errors(|error| matches!(error, NodeError::Full)) {
         return PutError::DiskFull;
     }
-    if !failed.is_empty() && all(|error| matches!(error, NodeError::Deadline)) {
+    if !failures.is_empty() && all_errors(|error| matches!(error, NodeError::Deadline)) {
         return PutError::Deadline;
     }
-    let why = failed.iter().map(|(node, error)| format!("node {node}: {error}")).collect::<Vec<_>>().join("; ");
-    let why = if why.is_empty() { "the cell has too few nodes".to_owned() } else { why };
-    PutError::NotEnoughReplicas { durable, needed: COPIES_NEEDED, why }
+
+    let reason = failures.iter().map(|(node, error)| format!("node {node}: {error}")).collect::<Vec<_>>().join("; ");
+    let reason = if reason.is_empty() { "the cell has too few nodes".to_owned() } else { reason };
+    PutError::NotEnoughReplicas { durable: durable_count, needed: COPIES_NEEDED, reason }
 }
 
 #[cfg(test)]
@@ -217,17 +234,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_what_the_caller_can_do_about_it() {
+    fn put_error_reflects_the_cause_of_replica_failures() {
         let unreachable = NodeError::Unreachable("refused".into());
         let full = NodeError::Full;
-        let disk_full = |failed: &[NodeError]| {
-            let failed: Vec<_> = failed.iter().cloned().map(|error| (NodeId(1), error)).collect();
-            refusal(0, &failed)
+        let error_for = |errors: &[NodeError]| {
+            let failures: Vec<_> = errors.iter().cloned().map(|error| (NodeId(1), error)).collect();
+            put_error(0, &failures)
         };
-        assert_eq!(disk_full(&[full.clone(), full.clone()]), PutError::DiskFull);
-        assert!(matches!(disk_full(&[full, unreachable]), PutError::NotEnoughReplicas { .. }));
-        assert_eq!(disk_full(&[NodeError::Deadline, NodeError::Deadline]), PutError::Deadline);
-        assert_eq!(disk_full(&[NodeError::Conflict]), PutError::Conflict);
-        assert!(matches!(disk_full(&[]), PutError::NotEnoughReplicas { .. }));
+
+        assert_eq!(error_for(&[full.clone(), full.clone()]), PutError::DiskFull);
+        assert!(matches!(error_for(&[full, unreachable]), PutError::NotEnoughReplicas { .. }));
+        assert_eq!(error_for(&[NodeError::Deadline, NodeError::Deadline]), PutError::Deadline);
+        assert_eq!(error_for(&[NodeError::Conflict]), PutError::Conflict);
+        assert!(matches!(error_for(&[]), PutError::NotEnoughReplicas { .. }));
     }
 }

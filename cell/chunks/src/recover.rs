@@ -1,90 +1,98 @@
-//! Opens a directory of extents: rebuilds the chunk index, and seals every extent.
+//! Opens a directory of extents (append-only files of chunks). Rebuilds the in-memory chunk index, and seals every
+//! extent by writing a footer that lists its records.
 //!
-//! Records are never added to the extents of an earlier process. An extent without a footer is first synced and dropped from the page
-//! cache, so that the scan finds what is on the medium: after a failed sync, the cache may hold records that the medium lacks.
+//! Records are never added to the extents of an earlier process. An extent without a footer is first synced and dropped
+//! from the page cache, so that the scan finds only records that are really on disk. After a failed sync, the cache may
+//! hold records that never reached the disk.
 
 use crate::{
     OpenError, contents,
-    disk::{Disk, is_out_of_files},
+    disk::{Disk, is_out_of_file_descriptors},
     extent::{Extent, ExtentId, FileName},
     format::{ExtentHeader, FORMAT_VERSION, FooterEntry, FormatError, PAGE_BYTES},
     index::{ChunkIndex, ExtentEntry, ExtentState, Location, Usage},
     reader,
-    scan::Scanned,
+    scan::ScanResult,
     spares::Spares,
 };
 use bulkhead_model::NodeId;
 use std::sync::Arc;
 
-/// What was found, for the log and the metrics.
+/// The results of recovery, for the log and the metrics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveryReport {
     /// Number of the next extent.
-    pub next: u32,
+    pub next_extent_id: u32,
     pub chunks: usize,
-    /// Extents that had to be scanned.
-    pub scanned: usize,
-    /// Records with a valid head and a damaged payload, as far as payloads were read.
+    /// The number of extents that had no valid footer, so that their records had to be found by a scan.
+    pub scanned_extents: usize,
+    /// Records with a valid header and a damaged payload. Only the payloads that recovery reads are checked.
     pub damaged_records: usize,
-    /// Extents that cannot be read at all. They are left alone; repair fetches their chunks from other nodes.
+    /// Extents that cannot be read at all. They are not modified, and repair fetches their chunks from other nodes.
     pub damaged_extents: usize,
     /// Whether the disk failed to sync, seal, rename or remove an extent.
-    pub suspect: bool,
+    pub is_disk_suspect: bool,
 }
 
-/// Adds every chunk of the directory to `index`, and files without any to `spares`.
+/// Adds every chunk of the directory to `index`. Unfinished extent files, which hold no chunks, are added to `spares`
+/// for reuse.
 ///
 /// # Errors
-/// When the directory cannot be listed, belongs to another node, or was written by a newer build. A damaged extent is not an error.
+/// Fails if the directory cannot be listed, belongs to another node, or was written by a newer build. A damaged extent
+/// is not an error.
 pub(super) fn recover(
     disk: &dyn Disk,
     node: NodeId,
     index: &ChunkIndex,
     spares: &Spares,
-) -> Result<Recovered, OpenError> {
-    let mut names = disk.list().map_err(|source| OpenError::Io { what: "listing the extents", source })?;
+) -> Result<RecoveryReport, OpenError> {
+    let mut names = disk.list().map_err(|source| OpenError::Io { operation: "listing the extents", source })?;
     names.sort();
-    let mut found = Recovered::default();
+    let mut report = RecoveryReport::default();
     for name in &names {
         match FileName::parse(name) {
             FileName::Extent(id) => {
-                found.next = found.next.max(id.0.saturating_add(1));
-                recover_extent(disk, node, id, index, &mut found)?;
+                report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
+                recover_extent(disk, node, id, index, &mut report)?;
             }
             FileName::Trash(id) => {
-                found.next = found.next.max(id.0.saturating_add(1));
-                if take_back(disk, id, &names, &mut found) {
-                    recover_extent(disk, node, id, index, &mut found)?;
+                report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
+                if restore_from_trash(disk, id, &names, &mut report) {
+                    recover_extent(disk, node, id, index, &mut report)?;
                 }
             }
             FileName::Unfinished(id) => {
-                found.next = found.next.max(id.0.saturating_add(1));
+                report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
                 if let Err(error) = spares.keep(name.clone(), disk) {
                     tracing::error!(name, %error, "an unfinished extent could neither be kept for reuse nor removed");
-                    found.suspect = true;
+                    report.is_disk_suspect = true;
                 }
             }
             FileName::Foreign => tracing::warn!(name, "unexpected file in the chunk directory"),
         }
     }
-    found.chunks = index.chunks();
-    Ok(found)
+
+    report.chunks = index.chunk_count();
+    Ok(report)
 }
 
-/// Puts an extent from the trash back in use. That its records were garbage is forgotten.
-/// Chunks that were moved then have two records: see [`add`].
-fn take_back(disk: &dyn Disk, id: ExtentId, names: &[String], found: &mut Recovered) -> bool {
+/// Puts an extent from the trash (extents that compaction has emptied) back in use, because a restarted node no longer
+/// knows that its records were garbage. Chunks that were moved out of it then have two records; see [`index_extent`].
+fn restore_from_trash(disk: &dyn Disk, id: ExtentId, names: &[String], report: &mut RecoveryReport) -> bool {
     if names.binary_search(&id.to_string()).is_ok() {
         tracing::error!(extent = %id, "an extent exists both in use and in trash: the one in trash is left alone");
         return false;
     }
-    let renamed = disk.rename(&id.in_trash(), &id.to_string());
-    if let Err(error) = &renamed {
-        // All needed chunks were moved before it came to trash, so it can wait for the next open.
+
+    let rename_result = disk.rename(&id.trash_name(), &id.to_string());
+    if let Err(error) = &rename_result {
+        // The extent can stay in the trash until the disk is next opened, because all needed chunks were moved out of
+        // it before it was trashed.
         tracing::error!(extent = %id, %error, "an extent could not be taken out of trash");
-        found.suspect = true;
+        report.is_disk_suspect = true;
     }
-    renamed.is_ok()
+
+    rename_result.is_ok()
 }
 
 fn recover_extent(
@@ -92,19 +100,20 @@ fn recover_extent(
     node: NodeId,
     id: ExtentId,
     index: &ChunkIndex,
-    found: &mut Recovered,
+    report: &mut RecoveryReport,
 ) -> Result<(), OpenError> {
-    let opened = disk.open(&id.to_string()).and_then(|file| file.len().map(|len| (file, len)));
-    let (file, len) = match opened {
-        Ok(opened) => opened,
-        Err(source) if is_out_of_files(&source) => {
-            return Err(OpenError::Io { what: "each extent needs an open file; raise LimitNOFILE", source });
+    let open_result = disk.open(&id.to_string()).and_then(|file| file.len().map(|len| (file, len)));
+    let (file, len) = match open_result {
+        Ok(file_and_len) => file_and_len,
+        Err(source) if is_out_of_file_descriptors(&source) => {
+            return Err(OpenError::Io { operation: "each extent needs an open file; raise LimitNOFILE", source });
         }
         Err(error) => {
-            damaged(id, &error, found);
+            record_damaged_extent(id, &error, report);
             return Ok(());
         }
     };
+
     let header = contents::read(&*file, 0, PAGE_BYTES.min(len)).map(|page| ExtentHeader::decode(&page));
     let header = match header {
         Ok(Ok(header)) if header.node != node => {
@@ -116,52 +125,62 @@ fn recover_extent(
         Ok(Ok(header)) => Some(header),
         Ok(Err(_)) | Err(_) => None,
     };
-    if let Some((trailer, entries)) = contents::footer(&*file, len) {
-        let used = trailer.entries_offset.saturating_sub(PAGE_BYTES);
+
+    if let Some((trailer, entries)) = contents::read_footer(&*file, len) {
+        let used_bytes = trailer.entries_offset.saturating_sub(PAGE_BYTES);
         let extent = Arc::new(Extent { id, nonce: trailer.nonce, file });
-        add(index, ExtentEntry::new(extent, Usage::new(ExtentState::Sealed, used)), &entries, found);
+        index_extent(index, ExtentEntry::new(extent, Usage::new(ExtentState::Sealed, used_bytes)), &entries, report);
     } else if let Some(header) = header {
-        recover_unsealed(disk, Extent { id, nonce: header.nonce, file }, index, found);
+        recover_unsealed(disk, Extent { id, nonce: header.nonce, file }, index, report);
     } else {
-        damaged(id, &"neither header nor footer is readable", found);
+        record_damaged_extent(id, &"neither header nor footer is readable", report);
     }
+
     Ok(())
 }
 
-fn recover_unsealed(disk: &dyn Disk, extent: Extent, index: &ChunkIndex, found: &mut Recovered) {
-    found.scanned += 1;
-    // An error here hides nothing: the scan does not find what was not written.
+fn recover_unsealed(disk: &dyn Disk, extent: Extent, index: &ChunkIndex, report: &mut RecoveryReport) {
+    report.scanned_extents += 1;
+    // Recovery can continue after an error here, because the scan bypasses the page cache and so finds only records
+    // that reached the disk.
     if let Err(error) = extent.file.sync() {
         tracing::error!(extent = ?extent, %error, "an extent could not be synced");
-        found.suspect = true;
+        report.is_disk_suspect = true;
     }
-    let scanned = match contents::scan_medium(&extent) {
-        Ok(scanned) => scanned,
-        Err(error) => return damaged(extent.id, &error, found),
+
+    let scan_result = match contents::scan_medium(&extent) {
+        Ok(scan_result) => scan_result,
+        Err(error) => return record_damaged_extent(extent.id, &error, report),
     };
-    found.damaged_records += scanned.damaged;
-    tracing::info!(extent = ?extent, records = scanned.entries.len(), damaged = scanned.damaged, "an extent without a footer was scanned");
-    if scanned.end == PAGE_BYTES {
-        return remove(disk, &extent.id.to_string(), found);
+
+    report.damaged_records += scan_result.damaged_records;
+    tracing::info!(extent = ?extent, records = scan_result.entries.len(), damaged = scan_result.damaged_records, "an extent without a footer was scanned");
+    if scan_result.end == PAGE_BYTES {
+        return remove_empty_extent(disk, &extent.id.to_string(), report);
     }
-    let state = seal(&extent, &scanned);
-    found.suspect |= state != ExtentState::Sealed;
-    let used = if state == ExtentState::Sealed { scanned.end } else { scanned.len }.saturating_sub(PAGE_BYTES);
-    let entries = (state != ExtentState::Sealed).then(|| scanned.entries[..].into());
-    add(
+
+    let state = seal(&extent, &scan_result);
+    report.is_disk_suspect |= state != ExtentState::Sealed;
+    let used_bytes =
+        if state == ExtentState::Sealed { scan_result.end } else { scan_result.len }.saturating_sub(PAGE_BYTES);
+    let entries = (state != ExtentState::Sealed).then(|| scan_result.entries[..].into());
+
+    index_extent(
         index,
-        ExtentEntry { extent: Arc::new(extent), usage: Usage::new(state, used), entries },
-        &scanned.entries,
-        found,
+        ExtentEntry { extent: Arc::new(extent), usage: Usage::new(state, used_bytes), footerless_records: entries },
+        &scan_result.entries,
+        report,
     );
 }
 
-fn seal(extent: &Extent, scanned: &Scanned) -> ExtentState {
-    if scanned.unreadable > 0 {
-        tracing::error!(extent = ?extent, unreadable = scanned.unreadable, "parts of an extent cannot be read: it stays unsealed");
+fn seal(extent: &Extent, scan_result: &ScanResult) -> ExtentState {
+    if scan_result.unreadable_count > 0 {
+        tracing::error!(extent = ?extent, unreadable = scan_result.unreadable_count, "parts of an extent cannot be \
+            read: it stays unsealed");
         return ExtentState::Kept;
     }
-    match extent.seal(&scanned.entries, scanned.end) {
+
+    match extent.seal(&scan_result.entries, scan_result.end) {
         Ok(()) => ExtentState::Sealed,
         Err(error) => {
             tracing::error!(extent = ?extent, %error, "an extent could not be sealed");
@@ -171,33 +190,36 @@ fn seal(extent: &Extent, scanned: &Scanned) -> ExtentState {
 }
 
 /// Adds an extent's records to the index. If a chunk has two records, the one in the newer extent is used unless it is
-/// damaged. On a nearly full disk, compaction may have moved the chunk to an older extent that was still open. The
-/// original record is then used, and compaction moves the chunk again. If the new record had corrected wrong bytes, the
-/// next read repeats that correction.
-fn add(index: &ChunkIndex, held: ExtentEntry, entries: &[FooterEntry], found: &mut Recovered) {
-    let id = held.extent.id;
-    index.add_extent(held);
+/// damaged.
+///
+/// The newer extent does not always hold the later write. On a nearly full disk, compaction may have moved the chunk to
+/// an older extent that was still open. The original record is then used, and compaction moves the chunk again.
+/// Likewise, if the later write had replaced wrong bytes, the next read of the chunk detects and replaces them again.
+fn index_extent(index: &ChunkIndex, extent_entry: ExtentEntry, entries: &[FooterEntry], report: &mut RecoveryReport) {
+    let id = extent_entry.extent.id;
+    index.add_extent(extent_entry);
     for entry in entries {
         let chunk = entry.head.id;
         let location = Location::new(id, entry);
         match index.get(chunk).map(|_| reader::verify_at(index, chunk, location)) {
             None | Some(Ok(())) => index.insert(chunk, location),
-            Some(Err(why)) => {
-                tracing::error!(%chunk, extent = %id, %why, "the newer record of a chunk is damaged; using the older one");
-                found.damaged_records += 1;
+            Some(Err(reason)) => {
+                tracing::error!(%chunk, extent = %id, why = %reason, "the newer record of a chunk is damaged; using \
+                    the older one");
+                report.damaged_records += 1;
             }
         }
     }
 }
 
-fn remove(disk: &dyn Disk, name: &str, found: &mut Recovered) {
+fn remove_empty_extent(disk: &dyn Disk, name: &str, report: &mut RecoveryReport) {
     if let Err(error) = disk.remove(name) {
         tracing::error!(name, %error, "an empty extent could not be removed");
-        found.suspect = true;
+        report.is_disk_suspect = true;
     }
 }
 
-fn damaged(id: ExtentId, why: &dyn std::fmt::Display, found: &mut Recovered) {
-    tracing::error!(extent = %id, %why, "an extent is unreadable; its chunks will be read from other nodes");
-    found.damaged_extents += 1;
+fn record_damaged_extent(id: ExtentId, reason: &dyn std::fmt::Display, report: &mut RecoveryReport) {
+    tracing::error!(extent = %id, why = %reason, "an extent is unreadable; its chunks will be read from other nodes");
+    report.damaged_extents += 1;
 }

@@ -1,6 +1,7 @@
-//! The operations of the chunk store on other nodes. Knows no HTTP.
+//! The interface through which the chunk store calls other nodes, independent of the transport.
 //!
-//! Two implementations: [`crate::peer::PeerClient`], and [`Loopback`] for cells inside one process.
+//! It has two implementations: [`crate::peer::PeerClient`] over HTTP, and [`Loopback`] for cells that run inside one
+//! process.
 
 use crate::{
     ChunkId, NodeError, ReadError,
@@ -20,19 +21,19 @@ pub trait Remote: Send + Sync {
     /// Stores a chunk on `peer`. It is durable there on return.
     ///
     /// # Errors
-    /// [`NodeError`]; the chunk may be durable there all the same.
+    /// Returns a [`NodeError`] if the peer did not confirm the write. The chunk may still be durable there.
     async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError>;
 
-    /// Runs [`LocalStore::correct`] on `peer`.
+    /// Runs [`LocalStore::replace_wrong_copies`] on `peer`.
     ///
     /// # Errors
-    /// [`NodeError`]; the record may have been replaced all the same.
-    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError>;
+    /// Returns a [`NodeError`] if the peer did not confirm the call. The record may still have been replaced.
+    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError>;
 
-    /// The verified blocks of a chunk of `peer` that cover bytes `range`.
+    /// Reads from `peer` the verified blocks that cover bytes `range` of a chunk.
     ///
     /// # Errors
-    /// [`ReadError`] says whether the peer has the chunk.
+    /// Returns a [`ReadError`], whose variant shows whether the peer has the chunk.
     async fn get(
         &self,
         peer: &Member,
@@ -42,20 +43,22 @@ pub trait Remote: Send + Sync {
         deadline: Instant,
     ) -> Result<Blocks, ReadError>;
 
-    /// Makes `peer` read a chunk from the medium and check every CRC.
+    /// Makes `peer` read a chunk from its disk, bypassing the page cache, and check every CRC.
     ///
     /// # Errors
-    /// [`ReadError`] unless the chunk is intact on a disk in service.
+    /// Fails unless the chunk is intact on a disk in service.
     async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError>;
 
-    /// Which of these chunks, at most [`bulkhead_cell_limits::HELD_IDS_MAX`], `peer` has according to its chunk index.
+    /// Returns which of these chunks `peer` has according to its chunk index. Takes at most
+    /// [`bulkhead_cell_limits::CHUNK_QUERY_IDS_MAX`] ids.
     ///
     /// # Errors
-    /// [`ReadError`] when it does not answer.
-    async fn held(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError>;
+    /// Fails if the peer does not respond.
+    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError>;
 }
 
-/// Nodes in the same process. A node that was not added, or was removed, does not answer.
+/// A [`Remote`] that calls the stores of nodes in the same process directly. A node that was not added, or was removed,
+/// is unreachable.
 #[derive(Default)]
 pub struct Loopback {
     nodes: RwLock<HashMap<NodeId, Arc<LocalStore>>>,
@@ -66,26 +69,26 @@ impl Loopback {
         self.nodes.write().insert(node, store);
     }
 
-    /// From now on the node does not answer.
+    /// Removes a node, so that it no longer responds.
     pub fn remove(&self, node: NodeId) {
         self.nodes.write().remove(&node);
     }
 
-    fn node(&self, node: NodeId) -> Option<Arc<LocalStore>> {
-        self.nodes.read().get(&node).cloned()
+    fn store_of(&self, store_of: NodeId) -> Option<Arc<LocalStore>> {
+        self.nodes.read().get(&store_of).cloned()
     }
 }
 
 #[async_trait]
 impl Remote for Loopback {
-    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
-        let store = self.node(peer.node).ok_or_else(|| NodeError::Unreachable("it is gone".to_owned()))?;
-        store.correct(chunk, deadline).await
+    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+        let store = self.store_of(peer.node).ok_or_else(|| NodeError::Unreachable("it is gone".to_owned()))?;
+        store.replace_wrong_copies(chunk, deadline).await
     }
 
     async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
-        match self.node(peer.node) {
-            Some(store) => store.put_as(class, chunk.clone(), deadline).await,
+        match self.store_of(peer.node) {
+            Some(store) => store.put_with_class(class, chunk.clone(), deadline).await,
             None => Err(NodeError::Unreachable("it is gone".to_owned())),
         }
     }
@@ -98,10 +101,10 @@ impl Remote for Loopback {
         class: Class,
         deadline: Instant,
     ) -> Result<Blocks, ReadError> {
-        match self.node(peer.node) {
-            Some(store) => match store.read_as(class, id, range, deadline).await {
-                // As over HTTP: the node has answered, although one of its disks does not.
-                Err(ReadError::Unreachable(why)) => Err(ReadError::Protocol(why)),
+        match self.store_of(peer.node) {
+            Some(store) => match store.read_with_class(class, id, range, deadline).await {
+                // Match the HTTP client, which does not report the node as unreachable if only one of its disks is.
+                Err(ReadError::Unreachable(reason)) => Err(ReadError::Protocol(reason)),
                 outcome => outcome,
             },
             None => Err(ReadError::Unreachable("it is gone".to_owned())),
@@ -109,14 +112,14 @@ impl Remote for Loopback {
     }
 
     async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
-        match self.node(peer.node) {
+        match self.store_of(peer.node) {
             Some(store) => store.read_back(class, id, deadline).await,
             None => Err(ReadError::Unreachable("it is gone".to_owned())),
         }
     }
 
-    async fn held(&self, peer: &Member, ids: &[ChunkId], _deadline: Instant) -> Result<Vec<bool>, ReadError> {
-        match self.node(peer.node) {
+    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], _deadline: Instant) -> Result<Vec<bool>, ReadError> {
+        match self.store_of(peer.node) {
             Some(store) => Ok(ids.iter().map(|id| store.has(*id)).collect()),
             None => Err(ReadError::Unreachable("it is gone".to_owned())),
         }

@@ -1,13 +1,13 @@
-//! Makes a missing copy from an intact one, with the bytes and CRCs that entered the cell.
+//! Restores a missing copy of a chunk from an intact one, with the original bytes and CRCs.
 //!
-//! The caller knows from the index whether the chunk is needed and which account it belongs to.
+//! The caller must look up in the cell's index whether the chunk is needed and which account it belongs to.
 
 use crate::{
     ChunkId, ChunkStore, NodeError, ReadError, Topology,
     erasure::reconstruct,
     pace::Class,
     payload::{Blocks, Chunk, Payload},
-    repairs::MissingChunk,
+    repair_queue::MissingChunk,
 };
 use bulkhead_model::{AccountId, NodeId, api::cell::Member};
 use parking_lot::Mutex;
@@ -22,17 +22,17 @@ use tokio::time::Instant;
 pub struct RepairRequest {
     pub chunk: ChunkId,
     pub account: AccountId,
-    /// The length of the whole chunk, bytes, even if `chunk` is one of its shards.
+    /// The length of the whole chunk in bytes, even if `chunk` is one of its shards.
     pub len: u32,
 }
 
 /// Why a copy was not made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChunkRepairError {
-    /// Every other replica answered, and none has an intact copy.
+    /// Every other replica responded, and none has an intact copy.
     #[error("no node has an intact copy of the chunk: {0}")]
     NoSource(String),
-    /// A replica that may have it did not answer.
+    /// A replica that may have the chunk did not respond.
     #[error("no reachable node has an intact copy of the chunk: {0}")]
     Unavailable(String),
     /// The target node did not store the copy.
@@ -40,17 +40,18 @@ pub enum ChunkRepairError {
     Target(#[from] NodeError),
 }
 
-/// Counts the reads for repair that each node is serving, so that the next read goes to the least loaded source.
+/// Counts the repair reads in progress on each node, so that the next read goes to the least loaded source. Each read
+/// holds a clone of its node's `Arc`.
 #[derive(Default)]
 pub(super) struct SourceLoads(Mutex<BTreeMap<NodeId, Arc<()>>>);
 
 impl SourceLoads {
-    /// Counts a read until the result is dropped.
-    pub(super) fn begin(&self, node: NodeId) -> Arc<()> {
+    /// Counts a read from `node` as in progress until the returned guard is dropped.
+    pub(super) fn start_read(&self, node: NodeId) -> Arc<()> {
         Arc::clone(self.0.lock().entry(node).or_default())
     }
 
-    fn reads(&self, node: NodeId) -> usize {
+    fn read_count(&self, node: NodeId) -> usize {
         self.0.lock().get(&node).map_or(0, |reads| Arc::strong_count(reads) - 1)
     }
 }
@@ -62,7 +63,7 @@ impl ChunkStore {
     }
 
     /// The nodes that should hold this chunk.
-    pub fn placed_on(&self, id: ChunkId) -> Vec<Member> {
+    pub fn replicas_of(&self, id: ChunkId) -> Vec<Member> {
         self.topology().map(|topology| topology.replicas(id).into_iter().cloned().collect()).unwrap_or_default()
     }
 
@@ -72,168 +73,197 @@ impl ChunkStore {
         topology.is_some_and(|topology| topology.replicas(id).iter().any(|member| member.node == self.shared.node))
     }
 
-    /// This node.
+    /// Returns the id of this node.
     pub fn node(&self) -> NodeId {
         self.shared.node
     }
 
-    /// Which of these chunks a node has, according to its chunk index.
+    /// Returns which of these chunks a node has, according to its chunk index.
     ///
     /// # Errors
-    /// When it does not answer.
-    pub async fn held_by(&self, member: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
+    /// Fails if the node does not respond.
+    pub async fn chunk_presence_on(
+        &self,
+        member: &Member,
+        ids: &[ChunkId],
+        deadline: Instant,
+    ) -> Result<Vec<bool>, ReadError> {
         if member.node == self.shared.node {
             return Ok(ids.iter().map(|id| self.shared.local.has(*id)).collect());
         }
-        self.shared.remote.held(member, ids, deadline).await
+        self.shared.remote.chunk_presence(member, ids, deadline).await
     }
 
-    /// Removes a copy from the repair queue, unless it belongs here and its disk has been lost since it was seen.
-    pub fn settle(&self, copy: &MissingChunk) {
+    /// Removes a copy from the repair queue. The copy stays queued if it belongs on this node and is missing here,
+    /// which happens if its disk was lost after the caller checked it.
+    pub fn resolve_repair(&self, copy: &MissingChunk) {
         if copy.node != self.node() || self.local().has(copy.chunk) || !self.is_placed_here(copy.chunk) {
-            self.repairs().settle(copy);
+            self.repair_queue().resolve(copy);
         }
     }
 
-    /// Notes that no node has this chunk, and queues its copies or shards for repair.
-    pub fn note_lost(&self, id: ChunkId, is_unrecoverable: bool) {
-        let id = id.whole();
+    /// Records that no node has this chunk, and queues its copies or shards for repair.
+    pub fn record_lost(&self, id: ChunkId, is_unrecoverable: bool) {
+        let id = id.whole_chunk();
         let layout = self.shared.local_layout(id);
         if layout.is_none_or(|layout| layout.has_copies) {
             self.queue_for_repair(id);
         }
+
         if let Some(layout) = layout {
             id.shards(layout.scheme)
                 .filter(|shard| !self.local().has(*shard))
                 .for_each(|shard| self.queue_for_repair(shard));
         }
-        self.shared.repairs.note_lost(id, is_unrecoverable);
+
+        self.shared.repair_queue.record_lost(id, is_unrecoverable);
     }
 
     pub(crate) fn queue_for_repair(&self, id: ChunkId) {
-        self.placed_on(id).iter().for_each(|member| self.shared.lacks(id, member.node));
+        self.replicas_of(id).iter().for_each(|member| self.shared.report_missing(id, member.node));
     }
 
-    /// Copies `wanted` to `to`, which lacks it, from another node. Notes the chunk as lost if every node answers that it has no intact copy.
-    /// A shard is [rebuilt](Self::rebuild) on the node where it is placed.
+    /// Copies the requested chunk from another node to `target`, which is missing it. Records the chunk as lost if
+    /// every node responds that it has no intact copy. A shard is [rebuilt](Self::rebuild) on the node where it is
+    /// placed.
     ///
     /// # Errors
-    /// [`ChunkRepairError`] says whether there is an intact copy.
+    /// Returns a [`ChunkRepairError`], whose variant shows whether an intact copy exists.
     pub async fn repair(
         &self,
-        wanted: RepairRequest,
-        to: &Member,
+        request: RepairRequest,
+        target: &Member,
         class: Class,
         deadline: Instant,
     ) -> Result<(), ChunkRepairError> {
-        if let Some(shard) = wanted.chunk.as_shard() {
-            let stored = self.rebuild(wanted, shard.scheme, &[shard.number], class, deadline).await?;
-            return Ok(stored.into_iter().collect::<Result<(), NodeError>>()?);
+        if let Some(shard) = request.chunk.as_shard() {
+            let results = self.rebuild(request, shard.scheme, &[shard.number], class, deadline).await?;
+            return Ok(results.into_iter().collect::<Result<(), NodeError>>()?);
         }
-        let found = match self.find_copy(wanted, Some(to), class, deadline).await {
+
+        let search_result = match self.find_copy(request, Some(target), class, deadline).await {
             Ok((_, chunk)) => Ok(chunk),
-            Err(of_copies) => match self.shared.confirmed_layout(wanted.chunk, deadline).await {
-                Err(why) => Err(ChunkRepairError::Unavailable(why)),
-                Ok(None) => Err(of_copies),
-                // The copies were freed after the repair was planned.
+            Err(copy_error) => match self.shared.confirmed_layout(request.chunk, deadline).await {
+                Err(reason) => Err(ChunkRepairError::Unavailable(reason)),
+                Ok(None) => Err(copy_error),
+                // The chunk was erasure-coded and its full copies were freed after the repair was planned, so no repair
+                // is needed.
                 Ok(Some(layout)) if !layout.has_copies => return Ok(()),
-                Ok(Some(layout)) => match reconstruct(&self.shared, layout.stripe(wanted.chunk), &[], class, deadline)
-                    .await
-                {
-                    Ok(data) => Ok(Chunk { id: wanted.chunk, account: wanted.account, payload: Payload::seal(data) }),
-                    Err(ChunkRepairError::NoSource(_)) => Err(of_copies),
-                    Err(error) => Err(error),
-                },
+                Ok(Some(layout)) => {
+                    match reconstruct(&self.shared, layout.stripe(request.chunk), &[], class, deadline).await {
+                        Ok(data) => {
+                            Ok(Chunk { id: request.chunk, account: request.account, payload: Payload::with_crcs(data) })
+                        }
+                        Err(ChunkRepairError::NoSource(_)) => Err(copy_error),
+                        Err(error) => Err(error),
+                    }
+                }
             },
         };
-        let chunk = self.note_search(wanted, found)?;
-        Ok(self.shared.copy_to(to, &chunk, class, deadline).await?)
+
+        let chunk = self.record_search_result(request, search_result)?;
+        Ok(self.shared.copy_to(target, &chunk, class, deadline).await?)
     }
 
-    /// Reads a whole copy from any node, and returns that node too.
+    /// Reads a full copy of the chunk from any node that has one. Returns that node and the chunk.
     pub(crate) async fn find_copy(
         &self,
-        wanted: RepairRequest,
+        request: RepairRequest,
         target: Option<&Member>,
         class: Class,
         deadline: Instant,
     ) -> Result<(Member, Chunk), ChunkRepairError> {
-        let mut why = Vec::new();
-        let mut is_certain = true;
-        let mut replicas = self.shared.replicas(wanted.chunk);
+        let mut failures = Vec::new();
+        let mut is_confirmed_missing = true;
+        let mut replicas = self.shared.replicas(request.chunk);
         let now = self.shared.env.clock.now();
         replicas.sort_by_cached_key(|member| {
-            // Without a target the bytes are needed on this node, whose own copy saves a transfer.
-            let is_sent = target.is_some() || member.node != self.shared.node;
-            (self.shared.breakers.is_suspect(member.node, now), is_sent, self.shared.sources.reads(member.node))
+            // Without a target, the caller needs the bytes on this node. Prefer the local copy then, because it saves a
+            // network transfer.
+            let needs_transfer = target.is_some() || member.node != self.shared.node;
+            (
+                self.shared.breakers.is_suspect(member.node, now),
+                needs_transfer,
+                self.shared.source_loads.read_count(member.node),
+            )
         });
-        // After a change of the cell's nodes, the only copy left may be on a node that should no longer hold the chunk.
-        let others: Vec<_> = self.topology().map(|topology| topology.members().cloned().collect()).unwrap_or_default();
-        let others = others.into_iter().filter(|member| !replicas.contains(member));
-        let mut sources: Vec<_> = replicas.iter().cloned().chain(others).collect();
-        // The target comes last: its copy may still be readable on a failed disk.
+
+        // Also try the nodes that are not replicas. After the cell's membership has changed, one of them may have the
+        // only remaining copy.
+        let members: Vec<_> = self.topology().map(|topology| topology.members().cloned().collect()).unwrap_or_default();
+        let non_replicas = members.into_iter().filter(|member| !replicas.contains(member));
+        let mut sources: Vec<_> = replicas.iter().cloned().chain(non_replicas).collect();
+
+        // Try the target last. It counts its copy as missing, but the copy may still be readable on a failed disk.
         sources.retain(|source| target.is_none_or(|target| target.node != source.node));
         sources.extend(target.cloned());
         if sources.is_empty() {
             return Err(ChunkRepairError::Unavailable("the cell's nodes are not known yet".to_owned()));
         }
+
         for source in sources {
-            let reading = self.shared.sources.begin(source.node);
-            let read = self.shared.read_from(&source, wanted.chunk, 0..wanted.len, class, deadline).await;
-            drop(reading);
-            match read.and_then(|blocks| whole(blocks, wanted)) {
+            let read_guard = self.shared.source_loads.start_read(source.node);
+            let read_result = self.shared.read_from(&source, request.chunk, 0..request.len, class, deadline).await;
+            drop(read_guard);
+            match read_result.and_then(|blocks| into_whole_chunk(blocks, request)) {
                 Ok(chunk) => return Ok((source, chunk)),
                 Err(error) => {
                     if let ReadError::Missing | ReadError::Damaged(_) = error {
                         if replicas.contains(&source) {
-                            self.shared.lacks(wanted.chunk, source.node);
+                            self.shared.report_missing(request.chunk, source.node);
                         }
                     } else {
-                        is_certain = false;
+                        is_confirmed_missing = false;
                     }
-                    why.push(format!("node {}: {error}", source.node));
+                    failures.push(format!("node {}: {error}", source.node));
                 }
             }
         }
-        let why = why.join("; ");
-        Err(if is_certain { ChunkRepairError::NoSource(why) } else { ChunkRepairError::Unavailable(why) })
+
+        let reason = failures.join("; ");
+        Err(if is_confirmed_missing {
+            ChunkRepairError::NoSource(reason)
+        } else {
+            ChunkRepairError::Unavailable(reason)
+        })
     }
 
-    /// Notes a chunk as found or lost, according to a search of all its copies and shards.
-    pub(crate) fn note_search<T>(
+    /// Records a chunk as found or lost, according to a search of all its copies and shards.
+    pub(crate) fn record_search_result<T>(
         &self,
-        wanted: RepairRequest,
-        found: Result<T, ChunkRepairError>,
+        request: RepairRequest,
+        search_result: Result<T, ChunkRepairError>,
     ) -> Result<T, ChunkRepairError> {
-        match &found {
-            Ok(_) => self.shared.repairs.note_found(wanted.chunk),
-            Err(ChunkRepairError::NoSource(why)) => {
-                let RepairRequest { chunk, account, .. } = wanted;
-                if !self.shared.repairs.is_lost(chunk) {
-                    tracing::error!(%chunk, %account, why, "no node has an intact copy of a chunk");
+        match &search_result {
+            Ok(_) => self.shared.repair_queue.record_found(request.chunk),
+            Err(ChunkRepairError::NoSource(reason)) => {
+                let RepairRequest { chunk, account, .. } = request;
+                if !self.shared.repair_queue.is_lost(chunk) {
+                    tracing::error!(%chunk, %account, why = reason, "no node has an intact copy of a chunk");
                 }
-                self.note_lost(chunk, false);
+                self.record_lost(chunk, false);
             }
             Err(ChunkRepairError::Unavailable(_) | ChunkRepairError::Target(_)) => {}
         }
-        found
+
+        search_result
     }
 
-    /// Number of tenants' reads and writes that this node took part in. Never decreases.
-    pub fn operations(&self) -> u64 {
-        self.shared.operations.load(Ordering::Relaxed)
+    /// Returns the number of tenant reads and writes that this node took part in. The count never decreases.
+    pub fn operation_count(&self) -> u64 {
+        self.shared.operation_count.load(Ordering::Relaxed)
     }
 
     /// Counts a tenant's read or write.
     pub fn count_operation(&self) {
-        self.shared.operations.fetch_add(1, Ordering::Relaxed);
+        self.shared.operation_count.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// The chunk, if these blocks are all of it.
-fn whole(blocks: Blocks, wanted: RepairRequest) -> Result<Chunk, ReadError> {
-    if blocks.start == 0 && blocks.payload.data().len() == wanted.len as usize {
-        return Ok(Chunk { id: wanted.chunk, account: wanted.account, payload: blocks.payload });
+/// Converts the blocks into a chunk. Fails unless they cover the whole chunk.
+fn into_whole_chunk(blocks: Blocks, request: RepairRequest) -> Result<Chunk, ReadError> {
+    if blocks.start == 0 && blocks.payload.data().len() == request.len as usize {
+        return Ok(Chunk { id: request.chunk, account: request.account, payload: blocks.payload });
     }
-    Err(ReadError::Protocol(format!("{} bytes of a chunk of {}", blocks.payload.data().len(), wanted.len)))
+    Err(ReadError::Protocol(format!("{} bytes of a chunk of {}", blocks.payload.data().len(), request.len)))
 }

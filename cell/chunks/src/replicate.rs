@@ -1,11 +1,13 @@
-//! A node's handle to the cell's chunk store: puts and gets chunks, replicated over the AZs. Cheap to clone.
+//! A node's handle to the cell's chunk store, which writes and reads chunks that are replicated across the AZs. The
+//! handle is cheap to clone.
 //!
-//! A put succeeds only when two copies in different AZs are durable. A failed put may leave copies, which nothing references: they are
-//! garbage.
+//! A put succeeds only when two copies in different AZs are durable. A failed put may leave unreferenced copies, which
+//! are garbage.
 
 use crate::{
     ChunkId, GetError, NodeError, OpenError, PutError, ReadError, Topology,
     disk::Disk,
+    disk_space::DiskSpaceWatch,
     erasure::{self, Layout, Layouts, Reconstructions},
     get::HedgeDelay,
     local::{LocalConfig, LocalStore},
@@ -14,8 +16,7 @@ use crate::{
     peer_breakers::PeerBreakers,
     remote::Remote,
     repair::SourceLoads,
-    repairs::{MissingChunk, Repairs},
-    room::DiskSpaceWatch,
+    repair_queue::{MissingChunk, RepairQueue},
 };
 use arc_swap::ArcSwapOption;
 use bulkhead_cell_limits::{COPY_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
@@ -33,7 +34,7 @@ use std::{
 };
 use tokio::{sync::Semaphore, time::Instant};
 
-/// Durable copies, each in another AZ, that are needed to acknowledge a chunk.
+/// The number of durable copies, each in a different AZ, that are needed to acknowledge a chunk.
 pub const COPIES_NEEDED: usize = 2;
 
 /// The cell's chunk store, as one node uses it.
@@ -48,27 +49,27 @@ pub(super) struct Shared {
     pub remote: Arc<dyn Remote>,
     pub topology: ArcSwapOption<Topology>,
     pub breakers: PeerBreakers,
-    pub rooms: DiskSpaceWatch,
-    pub repairs: Repairs,
+    pub disk_space: DiskSpaceWatch,
+    pub repair_queue: RepairQueue,
     /// Bounds the bytes of third copies that continue in the background.
-    pub third_copies: Arc<Semaphore>,
-    /// The size of that bound, and of the bound on bodies from peers.
+    pub third_copy_budget: Arc<Semaphore>,
+    /// The size of `third_copy_budget` in bytes. The same limit applies to request bodies from peers.
     buffer_bytes: AtomicUsize,
     pub hedge_delay: HedgeDelay,
-    pub sources: SourceLoads,
-    /// Set only in cells that code chunks.
+    pub source_loads: SourceLoads,
+    /// Looks up whether and how a chunk is erasure-coded. Set only in cells that use erasure coding.
     layouts: OnceLock<Arc<dyn Layouts>>,
     pub reconstructions: Reconstructions,
-    /// Reads and writes of tenants. Background jobs tell from it whether the disk is idle.
-    pub operations: AtomicU64,
+    /// The number of tenant reads and writes so far. Background jobs use it to detect whether the disk is idle.
+    pub operation_count: AtomicU64,
     pub env: Env,
 }
 
 impl ChunkStore {
-    /// Opens the extents on `disk`. `remote` reaches the other nodes.
+    /// Opens a store with the single local disk `disk`. Other nodes are called through `remote`.
     ///
     /// # Errors
-    /// When the disk cannot be read, or holds another node's extents.
+    /// Fails if the disk cannot be read or holds another node's extents.
     pub async fn open(
         config: LocalConfig,
         disk: Arc<dyn Disk>,
@@ -78,7 +79,7 @@ impl ChunkStore {
         Ok(Self::new(LocalStore::open(config, disk, &env).await?, remote, env))
     }
 
-    /// Replicates the chunks of `local`. `remote` reaches the other nodes.
+    /// Creates a store that keeps this node's chunks in `local` and calls other nodes through `remote`.
     pub fn new(local: LocalStore, remote: Arc<dyn Remote>, env: Env) -> Self {
         let node = local.node();
         let shared = Shared {
@@ -87,35 +88,37 @@ impl ChunkStore {
             remote,
             topology: ArcSwapOption::empty(),
             breakers: PeerBreakers::default(),
-            rooms: DiskSpaceWatch::default(),
-            repairs: Repairs::new(node),
-            third_copies: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
+            disk_space: DiskSpaceWatch::default(),
+            repair_queue: RepairQueue::new(node),
+            third_copy_budget: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
             buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),
             hedge_delay: HedgeDelay::default(),
-            sources: SourceLoads::default(),
+            source_loads: SourceLoads::default(),
             layouts: OnceLock::new(),
             reconstructions: Reconstructions::default(),
-            operations: AtomicU64::new(0),
+            operation_count: AtomicU64::new(0),
             env,
         };
+
         Self { shared: Arc::new(shared) }
     }
 
     /// Applies a blueprint's buffer sizes and latency objectives. Call it once, before [`crate::peer::routes`].
     pub fn configure(&self, blueprint: &Blueprint) {
-        let Shared { local, third_copies, buffer_bytes, .. } = &*self.shared;
+        let Shared { local, third_copy_budget, buffer_bytes, .. } = &*self.shared;
         let bytes = usize::try_from(blueprint.peer_buffer_bytes()).expect("at most 2 GiB");
-        third_copies.add_permits(bytes.saturating_sub(buffer_bytes.fetch_max(bytes, Ordering::Relaxed)));
+        third_copy_budget.add_permits(bytes.saturating_sub(buffer_bytes.fetch_max(bytes, Ordering::Relaxed)));
         if let Some(budget) = blueprint.raw_budget() {
-            local.reserve_for_shards(blueprint.node_share(budget.coder_room() / 3));
+            local.reserve_for_shards(blueprint.node_share(budget.coder_reserve() / 3));
         }
-        let milliseconds = blueprint.slo.get_p99_ms.min(blueprint.slo.put_p99_ms);
-        if milliseconds > 0 {
-            local.set_objective(Duration::from_millis(milliseconds));
+
+        let objective_ms = blueprint.slo.get_p99_ms.min(blueprint.slo.put_p99_ms);
+        if objective_ms > 0 {
+            local.set_latency_objective(Duration::from_millis(objective_ms));
         }
     }
 
-    /// Bytes of tenants' chunks that peers may be sending at once.
+    /// Returns the limit on the total bytes of foreground request bodies that this node buffers for its peers.
     pub(crate) fn buffer_bytes(&self) -> usize {
         self.shared.buffer_bytes.load(Ordering::Relaxed)
     }
@@ -125,43 +128,47 @@ impl ChunkStore {
         self.shared.topology.store(Some(Arc::new(topology)));
     }
 
-    /// Enables reads of coded chunks. Call it before the first read; later calls have no effect.
+    /// Enables reads of erasure-coded chunks. Call it before the first read; later calls have no effect.
     pub fn set_layouts(&self, layouts: Arc<dyn Layouts>) {
         self.shared.layouts.get_or_init(|| layouts);
     }
 
-    /// Stores a chunk. On return it is durable on two nodes in different AZs; the third copy continues in the background.
+    /// Stores a chunk. On return it is durable on two nodes in different AZs, and the third copy continues in the
+    /// background.
     ///
-    /// Repeating a put with the same id and bytes is harmless.
+    /// Retrying a put with the same id and bytes is harmless.
     ///
     /// # Errors
-    /// [`PutError`] says what was missing. The bytes may be durable somewhere all the same.
+    /// Returns a [`PutError`] with the cause. The bytes may still be durable on some node.
     pub async fn put(&self, id: ChunkId, account: AccountId, data: Bytes, deadline: Instant) -> Result<(), PutError> {
         self.count_operation();
         let local = &self.shared.local;
-        // After a rollback, an older build could neither repair nor compact a chunk above the cell's own size.
-        let allows_larger = data.len() > local.chunk_bytes() as usize && !build::is_on_trial();
-        let max = if allows_larger { local.chunk_bytes_max() } else { local.chunk_bytes() };
-        if data.is_empty() || data.len() > max as usize {
-            return Err(PutError::Size { bytes: data.len(), max });
+        // Reject chunks above this cell's chunk size while the build can still be rolled back, because an older build
+        // could neither repair nor compact them.
+        let allows_oversized_chunk = data.len() > local.chunk_bytes() as usize && !build::is_on_trial();
+        let max_bytes = if allows_oversized_chunk { local.chunk_bytes_max() } else { local.chunk_bytes() };
+        if data.is_empty() || data.len() > max_bytes as usize {
+            return Err(PutError::Size { bytes: data.len(), max: max_bytes });
         }
-        let chunk = Chunk { id, account, payload: Payload::seal(data) };
+
+        let chunk = Chunk { id, account, payload: Payload::with_crcs(data) };
         super::put::put(&self.shared, chunk, deadline).await
     }
 
-    /// Reads and verifies bytes `range` of a chunk: from this node when its copy is intact, else from another.
-    /// A coded chunk is read from its shards.
+    /// Reads and verifies bytes `range` of a chunk, from this node if its copy is intact and otherwise from another. An
+    /// erasure-coded chunk is read from its shards.
     ///
     /// # Errors
-    /// [`GetError`] says whether the chunk is gone or only out of reach.
+    /// Returns a [`GetError`], whose variant shows whether the chunk is missing or only unreachable.
     pub async fn get(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Bytes, GetError> {
         self.get_parts(id, range, deadline).await.map(|parts| erasure::join(&parts))
     }
 
-    /// Like [`Self::get`], but returns the bytes of each shard separately, which saves a copy.
+    /// Like [`Self::get`], but returns the bytes of each shard as a separate buffer, which avoids copying them into
+    /// one.
     ///
     /// # Errors
-    /// As [`Self::get`].
+    /// Fails in the same cases as [`Self::get`].
     pub fn get_parts(
         &self,
         id: ChunkId,
@@ -173,7 +180,7 @@ impl ChunkStore {
             let Some(layouts) = self.shared.layouts.get() else {
                 return super::get::get(&self.shared, id, range, deadline).await.map(|bytes| vec![bytes]);
             };
-            // Boxed, so that the future stays small in cells that do not code.
+            // Boxed, so that the future stays small in cells without erasure coding.
             let read = erasure::get(&self.shared, &**layouts, id, range, deadline).boxed();
             tokio::time::timeout_at(deadline, read).await.unwrap_or(Err(GetError::Deadline))
         })
@@ -185,26 +192,27 @@ impl ChunkStore {
     }
 
     /// The queue of missing copies.
-    pub fn repairs(&self) -> &Repairs {
-        &self.shared.repairs
+    pub fn repair_queue(&self) -> &RepairQueue {
+        &self.shared.repair_queue
     }
 
-    /// Notes that this node lacks a chunk. Repair finds out whether the chunk is needed.
-    pub fn lacks_here(&self, id: ChunkId) {
-        // The search for a lost chunk asks every node repeatedly, so the others would never count as complete.
+    /// Queues a chunk that is missing on this node for repair. The repair job finds out whether the chunk is needed.
+    pub fn report_missing_locally(&self, id: ChunkId) {
+        // Queue only chunks that belong on this node. The search for a lost chunk queries every node repeatedly, so
+        // nodes that should not hold the chunk would otherwise keep reporting it as missing.
         if self.topology().is_none() || self.is_placed_here(id) {
-            self.shared.lacks(id, self.shared.node);
+            self.shared.report_missing(id, self.shared.node);
         }
     }
 
-    /// Writes what is queued and seals the open extent.
+    /// Writes the queued chunks and seals the open extent.
     pub async fn shutdown(&self) {
         self.shared.local.shutdown().await;
     }
 }
 
 impl Shared {
-    /// The nodes that hold `id`: this one first, and those that recently did not answer last.
+    /// Returns the nodes that hold `id`. This node comes first, and nodes that recently failed to respond come last.
     pub fn replicas(&self, id: ChunkId) -> Vec<Member> {
         let Some(topology) = self.topology.load_full() else { return Vec::new() };
         let now = self.env.clock.now();
@@ -222,7 +230,8 @@ impl Shared {
         substitutes
     }
 
-    /// A hint at the layout of a chunk. `None` does not prove that the chunk is not coded.
+    /// Returns the layout of a chunk according to this node's index, which may be stale. `None` does not prove that the
+    /// chunk is not erasure-coded.
     pub fn local_layout(&self, id: ChunkId) -> Option<Layout> {
         self.layouts.get()?.local(id).unwrap_or_else(|error| {
             tracing::warn!(chunk = %id, error, "the layout of a chunk could not be looked up");
@@ -230,7 +239,7 @@ impl Shared {
         })
     }
 
-    /// The current layout of a chunk, or `None` if it is not coded.
+    /// Returns the up-to-date erasure coding layout of a chunk, or `None` if the chunk is not erasure-coded.
     pub async fn confirmed_layout(&self, id: ChunkId, deadline: Instant) -> Result<Option<Layout>, String> {
         let Some(layouts) = self.layouts.get() else { return Ok(None) };
         layouts.confirmed(id, deadline).await
@@ -245,14 +254,15 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         if member.node == self.node {
-            return self.local.put_as(class, chunk.clone(), deadline).await;
+            return self.local.put_with_class(class, chunk.clone(), deadline).await;
         }
+
         let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
         let outcome = self.remote.put(member, chunk, class, deadline).await;
         match &outcome {
-            Err(NodeError::Deadline) => self.breakers.timed_out(member.node, self.env.clock.now()),
+            Err(NodeError::Deadline) => self.breakers.record_timeout(member.node, self.env.clock.now()),
             Err(NodeError::Unreachable(_) | NodeError::Stopping) => {
-                self.breakers.failed(member.node, self.env.clock.now());
+                self.breakers.record_failure(member.node, self.env.clock.now());
             }
             Ok(())
             | Err(
@@ -262,8 +272,9 @@ impl Shared {
                 | NodeError::Size { .. }
                 | NodeError::Damaged(_)
                 | NodeError::Protocol(_),
-            ) => self.breakers.answered(member.node, self.env.clock.now()),
+            ) => self.breakers.record_response(member.node, self.env.clock.now()),
         }
+
         outcome
     }
 
@@ -277,25 +288,27 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Blocks, ReadError> {
         if member.node == self.node {
-            return self.local.read_as(class, id, range, deadline).await;
+            return self.local.read_with_class(class, id, range, deadline).await;
         }
+
         let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
         let outcome = self.remote.get(member, id, range, class, deadline).await;
         match &outcome {
-            Err(ReadError::Deadline) => self.breakers.timed_out(member.node, self.env.clock.now()),
+            Err(ReadError::Deadline) => self.breakers.record_timeout(member.node, self.env.clock.now()),
             Err(ReadError::Unreachable(_) | ReadError::Stopping) => {
-                self.breakers.failed(member.node, self.env.clock.now());
+                self.breakers.record_failure(member.node, self.env.clock.now());
             }
             Ok(_)
             | Err(ReadError::Missing | ReadError::Damaged(_) | ReadError::Range { .. } | ReadError::Protocol(_)) => {
-                self.breakers.answered(member.node, self.env.clock.now());
+                self.breakers.record_response(member.node, self.env.clock.now());
             }
         }
+
         outcome
     }
 
-    /// Notes that `node` lacks a copy it should have.
-    pub fn lacks(&self, chunk: ChunkId, node: NodeId) {
-        self.repairs.add(MissingChunk { chunk, node });
+    /// Queues for repair a copy that `node` should have but is missing.
+    pub fn report_missing(&self, chunk: ChunkId, node: NodeId) {
+        self.repair_queue.add(MissingChunk { chunk, node });
     }
 }

@@ -1,7 +1,9 @@
-//! Finds the intact records of an extent without a valid footer: its process died while writing it, or the footer is damaged.
+//! Finds the intact records of an extent (an append-only file of chunks) by reading it page by page. This is needed if
+//! the footer that lists the records is damaged, or is missing because the process died while writing the extent.
 //!
-//! Every payload is verified. A page that begins no record is skipped and not taken for the end, so that a damaged record does not hide
-//! those after it. What follows the last intact record was never acknowledged, or is damaged.
+//! Every payload is verified. A page that does not start a record is skipped rather than treated as the end, so that a
+//! damaged record does not hide those after it. Any data after the last intact record was never acknowledged or is
+//! damaged.
 
 use crate::{
     disk::DiskFile,
@@ -15,16 +17,17 @@ use std::io;
 /// Bytes read at a time.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// What an extent without a footer holds.
+/// The contents of an extent without a footer.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Scanned {
-    /// Intact records, in their order.
+pub struct ScanResult {
+    /// The intact records, in file order.
     pub entries: Vec<FooterEntry>,
-    /// Records whose payload does not match its CRCs.
-    pub damaged: usize,
-    /// Pages and records that the disk failed to read. They may be intact, and a footer without them would lose them.
-    pub unreadable: usize,
-    /// End of everything that is not zero. A footer written here overwrites nothing.
+    /// The number of records whose payload does not match its CRCs.
+    pub damaged_records: usize,
+    /// The number of pages and records that the disk failed to read. They may be intact, so writing a footer that omits
+    /// them would lose them permanently.
+    pub unreadable_count: usize,
+    /// The offset at which all non-zero data ends. A footer written here overwrites nothing.
     pub end: u64,
     /// Length of the file.
     pub len: u64,
@@ -33,77 +36,81 @@ pub struct Scanned {
 /// Reads the records of an extent with this `nonce`.
 ///
 /// # Errors
-/// When the file's length cannot be read.
-pub fn scan(file: &dyn DiskFile, nonce: u64) -> io::Result<Scanned> {
+/// Fails if the file's length cannot be read.
+pub fn scan(file: &dyn DiskFile, nonce: u64) -> io::Result<ScanResult> {
     let len = file.len()?;
-    // Most of an open extent was never written. When the disk does not say how much was, the whole file is read.
-    let written = file.written_end().map_or(len, |end| end.next_multiple_of(PAGE_BYTES).min(len));
-    let mut window = Window { file, len, start: 0, bytes: Vec::new() };
-    let mut found = Scanned { end: PAGE_BYTES, len, ..Scanned::default() };
+    // Most of an open extent has usually not been written. If the disk does not report how much was written, the whole
+    // file is read.
+    let written_end = file.written_end().map_or(len, |end| end.next_multiple_of(PAGE_BYTES).min(len));
+    let mut window = ReadWindow { file, file_len: len, start: 0, bytes: Vec::new() };
+    let mut result = ScanResult { end: PAGE_BYTES, len, ..ScanResult::default() };
     let mut offset = PAGE_BYTES;
-    while offset + PAGE_BYTES <= written {
-        let (taken, blank) = match window.at(offset, PAGE_BYTES) {
+
+    while offset + PAGE_BYTES <= written_end {
+        let (step_bytes, is_blank) = match window.read_at(offset, PAGE_BYTES) {
             Err(_) => {
-                found.unreadable += 1;
+                result.unreadable_count += 1;
                 (PAGE_BYTES, false)
             }
             Ok(page) => match RecordHead::decode(page, nonce, offset) {
                 Ok(head) => {
-                    let record = window.at(offset, record_bytes(head.len).min(len - offset));
-                    found.note(FooterEntry { head, offset }, record);
+                    let record = window.read_at(offset, record_bytes(head.len).min(len - offset));
+                    result.add_record(FooterEntry { head, offset }, record);
                     (record_bytes(head.len), false)
                 }
                 Err(_) => (PAGE_BYTES, page.iter().all(|byte| *byte == 0)),
             },
         };
-        offset += taken;
-        found.end = if blank { found.end } else { offset };
+
+        offset += step_bytes;
+        result.end = if is_blank { result.end } else { offset };
     }
-    Ok(found)
+
+    Ok(result)
 }
 
-impl Scanned {
-    fn note(&mut self, entry: FooterEntry, record: io::Result<&[u8]>) {
+impl ScanResult {
+    fn add_record(&mut self, entry: FooterEntry, record: io::Result<&[u8]>) {
         match record {
-            Ok(record) if is_whole(record, &entry.head) => self.entries.push(entry),
-            Ok(_) => self.damaged += 1,
-            Err(_) => self.unreadable += 1,
+            Ok(record) if is_intact(record, &entry.head) => self.entries.push(entry),
+            Ok(_) => self.damaged_records += 1,
+            Err(_) => self.unreadable_count += 1,
         }
     }
 }
 
-fn is_whole(record: &[u8], head: &RecordHead) -> bool {
-    let payload_at = head_and_table_bytes(head.len);
-    let Some(payload) = record.get(payload_at..payload_at + head.len as usize) else { return false };
-    let crcs = decode_table(&record[RECORD_HEAD_BYTES..payload_at], head.table_crc);
+fn is_intact(record: &[u8], head: &RecordHead) -> bool {
+    let payload_offset = head_and_table_bytes(head.len);
+    let Some(payload) = record.get(payload_offset..payload_offset + head.len as usize) else { return false };
+    let crcs = decode_table(&record[RECORD_HEAD_BYTES..payload_offset], head.table_crc);
     crcs.is_ok_and(|crcs| check(payload, &crcs).is_ok())
 }
 
-struct Window<'a> {
+struct ReadWindow<'a> {
     file: &'a dyn DiskFile,
-    len: u64,
+    file_len: u64,
     start: u64,
     bytes: Vec<u8>,
 }
 
-impl Window<'_> {
-    /// `len` bytes at `offset`, which lie within the file.
-    fn at(&mut self, offset: u64, len: u64) -> io::Result<&[u8]> {
+impl ReadWindow<'_> {
+    /// Returns the `len` bytes at `offset`. The range must lie within the file.
+    fn read_at(&mut self, offset: u64, len: u64) -> io::Result<&[u8]> {
         if offset < self.start || offset + len > self.start + self.bytes.len() as u64 {
-            // Perhaps only a part of the window is unreadable that was not asked for.
-            self.fill(offset, len.max(WINDOW_BYTES).min(self.len - offset)).or_else(|_| self.fill(offset, len))?;
+            // If the full window cannot be read, retry with only the requested range, which may be readable.
+            self.fill(offset, len.max(WINDOW_BYTES).min(self.file_len - offset)).or_else(|_| self.fill(offset, len))?;
         }
-        let from = length(offset - self.start)?;
-        Ok(&self.bytes[from..from + length(len)?])
+        let from = to_usize(offset - self.start)?;
+        Ok(&self.bytes[from..from + to_usize(len)?])
     }
 
     fn fill(&mut self, offset: u64, len: u64) -> io::Result<()> {
         self.bytes.clear();
         self.start = offset;
-        self.file.read_at(&mut self.bytes, length(len)?, offset).inspect_err(|_| self.bytes.clear())
+        self.file.read_at(&mut self.bytes, to_usize(len)?, offset).inspect_err(|_| self.bytes.clear())
     }
 }
 
-fn length(bytes: u64) -> io::Result<usize> {
+fn to_usize(bytes: u64) -> io::Result<usize> {
     usize::try_from(bytes).map_err(|_| io::ErrorKind::InvalidInput.into())
 }

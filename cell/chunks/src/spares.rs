@@ -1,12 +1,15 @@
-//! Files with written blocks, kept to become new extents: removed extents, and one that is filled with zeros after a burst. See [ADR 30](../../../docs/internals/adr/0030-reuse-emptied-extent-files.md).
+//! Manages spares, the files that are kept for reuse as new extents. Their blocks have already been written once, which
+//! makes syncs faster. A spare is either the file of a removed extent, or a new file that is prefilled with zeros after
+//! a burst of writes. See [ADR 30](../../../docs/internals/adr/0030-reuse-emptied-extent-files.md).
 //!
-//! - A spare has the name of an unfinished extent. A restart keeps such files, and older builds remove them.
-//! - Old records in it are never taken for new ones: see [`crate::format`].
-//! - Spares take a small part of the free space, and none of the reserve.
-//! - Only the writer's thread takes and prefills spares, so zeros never reach a file that has become an extent.
+//! - A spare is named like an unfinished extent. A restart keeps such files, and older builds remove them.
+//! - Old records in a reused file are never mistaken for new ones; see [`crate::format`].
+//! - Spares use only a small fraction of the free space, and none of the disk's reserve.
+//! - Only the disk's writer thread takes and prefills spares, so zeros are never written to a file that has become an
+//!   extent.
 
 use crate::disk::{Disk, DiskFile};
-use bulkhead_cell_limits::{FREED_AT_ONCE_BYTES, PREFILL_STEP_BYTES, SPARES_FRACTION};
+use bulkhead_cell_limits::{EXTENT_RELEASE_STEP_BYTES, PREFILL_STEP_BYTES, SPARES_FRACTION};
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -16,7 +19,7 @@ use std::{
 
 /// The spares of one disk.
 pub(super) struct Spares {
-    held: Mutex<VecDeque<Spare>>,
+    spares: Mutex<VecDeque<Spare>>,
     extent_bytes: u64,
     reserve_bytes: u64,
 }
@@ -24,100 +27,110 @@ pub(super) struct Spares {
 struct Spare {
     name: String,
     bytes: u64,
-    /// The file and the offset from which it is still to be prefilled.
-    unfilled: Option<(Arc<dyn DiskFile>, u64)>,
+    /// The open file and the offset at which prefilling continues. `None` if the spare needs no more prefilling.
+    prefill_position: Option<(Arc<dyn DiskFile>, u64)>,
 }
 
 impl Spares {
-    /// Spares of extents of `extent_bytes`, on a disk with this reserve.
+    /// Creates an empty list of spares for extents of `extent_bytes`. Spares never use the last `reserve_bytes` of the
+    /// disk.
     pub(super) fn new(extent_bytes: u64, reserve_bytes: u64) -> Self {
-        Self { held: Mutex::default(), extent_bytes, reserve_bytes }
+        Self { spares: Mutex::default(), extent_bytes, reserve_bytes }
     }
 
     /// Bytes that the spares take on the disk.
     pub(super) fn bytes(&self) -> u64 {
-        sum(&self.held.lock())
+        total_bytes(&self.spares.lock())
     }
 
-    /// Closes the spares and leaves their files alone.
-    pub(super) fn forget(&self) {
-        let held = std::mem::take(&mut *self.held.lock());
-        drop(held);
+    /// Closes the spares without removing their files.
+    pub(super) fn close_all(&self) {
+        let spares = std::mem::take(&mut *self.spares.lock());
+        drop(spares);
     }
 
-    /// Keeps a file that nobody reads any more, or removes it. A short one would give a new extent few written blocks.
+    /// Keeps a file as a spare. The file must have no readers. A file of less than half an extent is removed instead,
+    /// because too few of its blocks have been written to make reuse worthwhile.
     pub(super) fn keep(&self, name: String, disk: &dyn Disk) -> io::Result<()> {
         let bytes = disk.open(&name)?.len()?;
         if bytes < self.extent_bytes / 2 {
-            return remove(&name, disk);
+            return remove_in_steps(&name, disk);
         }
-        self.held.lock().push_back(Spare { name, bytes, unfilled: None });
+        self.spares.lock().push_back(Spare { name, bytes, prefill_position: None });
         Ok(())
     }
 
     /// Creates a spare that is to be prefilled, unless there is a spare already, or too little free space for one.
     pub(super) fn create(&self, name: String, disk: &dyn Disk) -> io::Result<()> {
         let bytes = self.extent_bytes;
-        let free = disk.free_bytes()?;
-        if self.bytes() == 0 && bytes <= self.allowed(free.saturating_sub(bytes)) {
-            let unfilled = Some((disk.create(&name, bytes)?, 0));
-            self.held.lock().push_back(Spare { name, bytes, unfilled });
+        let free_bytes = disk.free_bytes()?;
+        if self.bytes() == 0 && bytes <= self.allowed_bytes(free_bytes.saturating_sub(bytes)) {
+            let prefill_position = Some((disk.create(&name, bytes)?, 0));
+            self.spares.lock().push_back(Spare { name, bytes, prefill_position });
         }
         Ok(())
     }
 
-    /// Writes the next zeros into a new spare. Returns whether there was one. After an error it is removed.
+    /// Writes the next batch of zeros into a new spare. Returns whether there was a spare to fill. After an error the
+    /// spare is removed.
     pub(super) fn prefill(&self, disk: &dyn Disk) -> io::Result<bool> {
-        let next = self.held.lock().front_mut().and_then(|spare| spare.unfilled.take().zip(Some(spare.name.clone())));
-        let Some(((file, at), name)) = next else { return Ok(false) };
-        let end = self.extent_bytes.min(at + PREFILL_STEP_BYTES);
-        let zeros = vec![0; usize::try_from(end - at).expect("at most a step")];
-        if let Err(error) = file.write_at(&mut [IoSlice::new(&zeros)], at).and_then(|()| file.sync()) {
-            self.held.lock().retain(|spare| spare.name != name);
+        let next_prefill = self
+            .spares
+            .lock()
+            .front_mut()
+            .and_then(|spare| spare.prefill_position.take().zip(Some(spare.name.clone())));
+
+        let Some(((file, offset), name)) = next_prefill else { return Ok(false) };
+        let end = self.extent_bytes.min(offset + PREFILL_STEP_BYTES);
+        let zeros = vec![0; usize::try_from(end - offset).expect("at most a step")];
+        if let Err(error) = file.write_at(&mut [IoSlice::new(&zeros)], offset).and_then(|()| file.sync()) {
+            self.spares.lock().retain(|spare| spare.name != name);
             return disk.remove(&name).and(Err(error));
         }
-        if let Some(spare) = self.held.lock().front_mut().filter(|spare| spare.name == name) {
-            spare.unfilled = (end < spare.bytes).then_some((file, end));
+
+        if let Some(spare) = self.spares.lock().front_mut().filter(|spare| spare.name == name) {
+            spare.prefill_position = (end < spare.bytes).then_some((file, end));
         }
         Ok(true)
     }
 
-    /// The name of a spare, which now belongs to the caller.
+    /// Removes a spare from the list and returns its file name. The caller now owns the file.
     pub(super) fn take(&self) -> Option<String> {
-        self.held.lock().pop_front().map(|spare| spare.name)
+        self.spares.lock().pop_front().map(|spare| spare.name)
     }
 
     /// Removes spares that take too much of the free space.
     pub(super) fn trim(&self, disk: &dyn Disk) -> io::Result<()> {
-        while let Some(Spare { name, .. }) = self.surplus(disk) {
-            remove(&name, disk)?;
+        while let Some(Spare { name, .. }) = self.pop_surplus(disk) {
+            remove_in_steps(&name, disk)?;
         }
         Ok(())
     }
 
-    fn surplus(&self, disk: &dyn Disk) -> Option<Spare> {
-        let allowed = self.allowed(disk.free_bytes().unwrap_or(0));
-        let mut held = self.held.lock();
-        if sum(&held) <= allowed { None } else { held.pop_front() }
+    fn pop_surplus(&self, disk: &dyn Disk) -> Option<Spare> {
+        let allowed_bytes = self.allowed_bytes(disk.free_bytes().unwrap_or(0));
+        let mut spares = self.spares.lock();
+        if total_bytes(&spares) <= allowed_bytes { None } else { spares.pop_front() }
     }
 
-    /// Bytes that spares may take of a disk with so many free ones.
-    fn allowed(&self, free: u64) -> u64 {
-        free.saturating_sub(self.reserve_bytes) / SPARES_FRACTION
+    /// Returns the bytes that spares may use on a disk with `free_bytes` of free space.
+    fn allowed_bytes(&self, free_bytes: u64) -> u64 {
+        free_bytes.saturating_sub(self.reserve_bytes) / SPARES_FRACTION
     }
 }
 
-fn sum(spares: &VecDeque<Spare>) -> u64 {
+fn total_bytes(spares: &VecDeque<Spare>) -> u64 {
     spares.iter().map(|spare| spare.bytes).sum()
 }
 
-/// Removes a file and frees its space in steps. A file system that discards freed blocks (ext4 with `discard`) does so in its next commit,
-/// and all syncs wait for that: some 300 ms for 1 GiB at once, less than 20 ms for a step.
-fn remove(name: &str, disk: &dyn Disk) -> io::Result<()> {
+/// Removes a file, after truncating it in small steps. A file system that discards freed blocks (ext4 with `discard`)
+/// does so in its next journal commit, and all syncs wait for that commit. The wait is about 300 ms for 1 GiB, but less
+/// than 20 ms for one step.
+fn remove_in_steps(name: &str, disk: &dyn Disk) -> io::Result<()> {
     let file = disk.open(name)?;
     let mut len = file.len()?;
     while len > 0 {
-        len = len.saturating_sub(FREED_AT_ONCE_BYTES);
+        len = len.saturating_sub(EXTENT_RELEASE_STEP_BYTES);
         file.set_len(len)?;
         file.sync()?;
     }

@@ -1,26 +1,28 @@
-//! The trash: extents emptied by compaction, which are removed once every record in them is proven dead or moved. Their files may then become
-//! new extents: see [`super::spares`].
+//! The trash holds extents that compaction has emptied. An extent is removed once every record in it is confirmed to be
+//! unreferenced (dead) or moved. Its file may then be kept as a spare, for reuse as a new extent; see
+//! [`super::spares`].
 //!
 //! ```text
 //!  emptied ─ rename, durable ─► trash ─ every record dead or moved ─► removed, or a spare
-//!     ▲                           └──── one is needed ──────────────► back in use, and an error is raised
+//!     ▲                           └──── a record is needed ─────────► back in use, and an error is logged
 //!     └─ a restart ───────────────┘
 //! ```
-//! - The proof does not depend on compaction: the records are read from the file, and [`Inspect`] is asked about each chunk that is not
-//!   elsewhere on this node.
-//! - A crash at any step leaves the extent in use, in trash, or gone. A restart puts extents from the trash back in use. Their records then
-//!   count as older copies of the chunks that were moved, or as garbage that has to be freed again.
+//! - The check does not trust compaction's bookkeeping. The records are read from the file, and each chunk that is not
+//!   stored elsewhere on this node is checked with the [`ReferenceChecker`].
+//! - A crash at any step leaves the extent in use, in the trash, or deleted. A restart puts extents from the trash back
+//!   in use. Their records then count as older copies of the chunks that were moved, or as garbage that has to be freed
+//!   again.
 
 use crate::{
     ChunkId, DiskStore, contents,
     disk::Disk as _,
-    disk_store::Parts,
+    disk_store::DiskComponents,
     extent::ExtentId,
     format::{FooterEntry, record_bytes},
     index::{ExtentEntry, ExtentState, Location},
 };
 use async_trait::async_trait;
-use bulkhead_cell_limits::INSPECTED_AT_ONCE_MAX;
+use bulkhead_cell_limits::TRASH_CHECK_BATCH_MAX;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashSet},
@@ -28,192 +30,222 @@ use std::{
     sync::Arc,
 };
 
-/// Knows which chunks are needed. Asked before an extent is removed for good.
+/// Determines which chunks are needed. It is consulted before an extent is removed permanently.
 #[async_trait]
-pub trait Inspect: Send + Sync {
-    /// Those of `ids` that must not be removed: they are referenced, or still may be.
+pub trait ReferenceChecker: Send + Sync {
+    /// Returns the chunks among `ids` that must not be removed, because they are or may still be referenced.
     ///
     /// # Errors
-    /// Why this is not known now. Nothing is removed then.
-    async fn needed(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String>;
+    /// Fails with the reason if this cannot be determined now. Nothing is removed in that case.
+    async fn needed_chunks(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String>;
 }
 
-/// What [`DiskStore::empty_trash`] did.
+/// The result of [`DiskStore::empty_trash`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Emptied {
-    /// Extents removed, and the bytes that this gave back.
+pub struct TrashReport {
+    /// The number of extents removed. `bytes` is the space that this reclaimed.
     pub extents: usize,
     pub bytes: u64,
-    /// Records of the removed extents that nobody needs, and their bytes.
-    pub dead: usize,
+    /// The number of unneeded records in the removed extents. `dead_bytes` is their size.
+    pub dead_records: usize,
     pub dead_bytes: u64,
-    /// Records of the removed extents that lie elsewhere on this node.
-    pub moved: usize,
-    /// Records that were needed after all. Their extents are in use again. Always 0, unless something is wrong.
-    pub rescued: usize,
-    /// Why an extent stays in trash.
-    pub left: Option<String>,
+    /// The number of records in the removed extents whose chunks are stored elsewhere on this node.
+    pub moved_records: usize,
+    /// The number of records that turned out to be still referenced, so that their extents were put back in use. A
+    /// value other than 0 means that a needed chunk had been dropped from the chunk index.
+    pub restored_records: usize,
+    /// The reason why an extent stays in the trash, if one does.
+    pub blocked_reason: Option<String>,
 }
 
 /// The trash of one disk.
 #[derive(Default)]
 pub(super) struct Trash {
-    held: Mutex<BTreeMap<ExtentId, Trashed>>,
+    extents: Mutex<BTreeMap<ExtentId, TrashedExtent>>,
 }
 
 #[derive(Clone)]
-struct Trashed {
-    held: ExtentEntry,
+struct TrashedExtent {
+    extent_entry: ExtentEntry,
     bytes: u64,
 }
 
 impl Trash {
     /// Number of extents.
     pub(super) fn len(&self) -> usize {
-        self.held.lock().len()
+        self.extents.lock().len()
     }
 
     /// Bytes that the extents take on the disk.
     pub(super) fn bytes(&self) -> u64 {
-        self.held.lock().values().map(|trashed| trashed.bytes).sum()
+        self.extents.lock().values().map(|trashed_extent| trashed_extent.bytes).sum()
     }
 
-    /// Closes the extents and leaves their files alone.
-    pub(super) fn forget(&self) {
-        let held = std::mem::take(&mut *self.held.lock());
-        drop(held);
+    /// Closes the extents without removing their files.
+    pub(super) fn close_all(&self) {
+        let extents = std::mem::take(&mut *self.extents.lock());
+        drop(extents);
     }
 
-    /// Moves an extent to trash if nothing in it is needed. Returns false when it is needed again since it was chosen.
+    /// Moves an extent to the trash if nothing in it is needed. Returns false if it has become needed again since it
+    /// was chosen.
     ///
     /// # Errors
-    /// When it cannot be renamed. The extent is then kept, since its name on the disk is unknown.
-    pub(super) fn take(&self, id: ExtentId, parts: &Parts) -> io::Result<bool> {
-        let Some(held) = parts.index.emptied(id) else { return Ok(false) };
-        let bytes = held.extent.file.len()?;
-        if let Err(error) = parts.disk.rename(&id.to_string(), &id.in_trash()) {
-            parts.health.failed("moving an extent to trash", &error);
-            parts.index.set_extent(id, ExtentState::Kept, held.usage.used);
+    /// Fails if the extent cannot be renamed. The extent is then retained, since its name on the disk is unknown.
+    pub(super) fn add(&self, id: ExtentId, disk_components: &DiskComponents) -> io::Result<bool> {
+        let Some(extent_entry) = disk_components.index.empty_extent(id) else { return Ok(false) };
+        let bytes = extent_entry.extent.file.len()?;
+        if let Err(error) = disk_components.disk.rename(&id.to_string(), &id.trash_name()) {
+            disk_components.health.record_error("moving an extent to trash", &error);
+            disk_components.index.update_extent(id, ExtentState::Kept, extent_entry.usage.used_bytes);
             return Err(error);
         }
-        parts.index.remove_extent(id);
-        self.held.lock().insert(id, Trashed { held, bytes });
+
+        disk_components.index.remove_extent(id);
+        self.extents.lock().insert(id, TrashedExtent { extent_entry, bytes });
         Ok(true)
     }
 
-    fn oldest_after(&self, after: Option<ExtentId>) -> Option<(ExtentId, Trashed)> {
-        let trash = self.held.lock();
+    fn oldest_after(&self, after: Option<ExtentId>) -> Option<(ExtentId, TrashedExtent)> {
+        let trash = self.extents.lock();
         let next = trash.iter().find(|(id, _)| after.is_none_or(|after| **id > after));
-        next.map(|(id, trashed)| (*id, trashed.clone()))
+        next.map(|(id, trashed_extent)| (*id, trashed_extent.clone()))
     }
 
-    fn remove(&self, id: ExtentId, parts: &Parts) -> io::Result<()> {
-        let failed = |error: &io::Error| parts.health.failed("removing an extent in trash", error);
-        let name = id.unfinished();
-        parts.disk.rename(&id.in_trash(), &name).inspect_err(failed)?;
-        let removed = self.held.lock().remove(&id);
-        // A read of a moved chunk's old record may still run. The file is then left to it, and its space is free when the read ends.
-        let is_unread = removed.is_some_and(|trashed| Arc::into_inner(trashed.held.extent).is_some());
-        let done = if is_unread { parts.spares.keep(name, &*parts.disk) } else { parts.disk.remove(&name) };
-        done.inspect_err(failed)?;
-        // The next write finds out whether the space suffices.
-        parts.health.set_full(false);
+    fn remove(&self, id: ExtentId, disk_components: &DiskComponents) -> io::Result<()> {
+        let record_error =
+            |error: &io::Error| disk_components.health.record_error("removing an extent in trash", error);
+        let name = id.unfinished_name();
+        disk_components.disk.rename(&id.trash_name(), &name).inspect_err(record_error)?;
+
+        let removed_extent = self.extents.lock().remove(&id);
+        // A read of a moved chunk's old record may still be running. In that case the file is removed instead of
+        // reused, and its space is freed when the read finishes.
+        let has_no_readers =
+            removed_extent.is_some_and(|trashed_extent| Arc::into_inner(trashed_extent.extent_entry.extent).is_some());
+
+        let result = if has_no_readers {
+            disk_components.spares.keep(name, &*disk_components.disk)
+        } else {
+            disk_components.disk.remove(&name)
+        };
+
+        result.inspect_err(record_error)?;
+        // Clear the full flag, because space was just freed. The next write sets it again if there is still too little.
+        disk_components.health.set_full(false);
         Ok(())
     }
 
-    /// Puts an extent back in use, because the chunks `needed` are in it.
-    fn give_back(&self, id: ExtentId, needed: &[FooterEntry], parts: &Parts) -> io::Result<()> {
-        let renamed = parts.disk.rename(&id.in_trash(), &id.to_string());
-        renamed.inspect_err(|error| parts.health.failed("taking an extent out of trash", error))?;
-        if let Some(Trashed { held, .. }) = self.held.lock().remove(&id) {
-            parts.index.put_back(held);
-            for entry in needed {
-                parts.index.insert_absent(entry.head.id, Location::new(id, entry));
+    /// Puts an extent back in use, because it contains `needed_records`.
+    fn restore(
+        &self,
+        id: ExtentId,
+        needed_records: &[FooterEntry],
+        disk_components: &DiskComponents,
+    ) -> io::Result<()> {
+        let rename_result = disk_components.disk.rename(&id.trash_name(), &id.to_string());
+        rename_result
+            .inspect_err(|error| disk_components.health.record_error("taking an extent out of trash", error))?;
+        if let Some(TrashedExtent { extent_entry, .. }) = self.extents.lock().remove(&id) {
+            disk_components.index.restore_extent(extent_entry);
+            for entry in needed_records {
+                disk_components.index.insert_if_absent(entry.head.id, Location::new(id, entry));
             }
         }
+
         Ok(())
     }
 }
 
 impl DiskStore {
-    /// Removes the extents in trash whose records are all proven dead or moved.
-    pub async fn empty_trash(&self, inspect: &dyn Inspect) -> Emptied {
-        let mut emptied = Emptied::default();
-        self.empty_trash_into(inspect, &mut emptied).await;
-        emptied
+    /// Removes the trashed extents whose records are all confirmed to be unreferenced or stored elsewhere. Restores any
+    /// extent that holds a needed chunk.
+    pub async fn empty_trash(&self, references: &dyn ReferenceChecker) -> TrashReport {
+        let mut report = TrashReport::default();
+        self.empty_trash_into(references, &mut report).await;
+        report
     }
 
-    pub(super) async fn empty_trash_into(&self, inspect: &dyn Inspect, emptied: &mut Emptied) {
-        let _one_at_a_time = self.compacting.lock().await;
-        let mut last = None;
-        while let Some((id, trashed)) = self.parts.trash.oldest_after(last) {
-            last = Some(id);
-            if let Err(why) = self.settle(id, trashed, inspect, emptied).await {
-                tracing::warn!(extent = %id, why, "an extent stays in trash");
-                emptied.left = Some(why);
+    pub(super) async fn empty_trash_into(&self, references: &dyn ReferenceChecker, report: &mut TrashReport) {
+        let _guard = self.compaction_lock.lock().await;
+        let mut cursor = None;
+        while let Some((id, trashed_extent)) = self.components.trash.oldest_after(cursor) {
+            cursor = Some(id);
+            if let Err(reason) = self.remove_or_restore(id, trashed_extent, references, report).await {
+                tracing::warn!(extent = %id, why = reason, "an extent stays in trash");
+                report.blocked_reason = Some(reason);
             }
         }
-        let trimmed = self.blocking(|parts| Ok(parts.spares.trim(&*parts.disk))).await;
-        if let Err(error) = trimmed.map_err(io::Error::other).flatten()
+
+        let trim_result =
+            self.run_blocking(|disk_components| Ok(disk_components.spares.trim(&*disk_components.disk))).await;
+        if let Err(error) = trim_result.map_err(io::Error::other).flatten()
             && self.is_in_service()
         {
-            self.parts.health.failed("removing a spare extent", &error);
+            self.components.health.record_error("removing a spare extent", &error);
         }
     }
 
-    async fn settle(
+    async fn remove_or_restore(
         &self,
         id: ExtentId,
-        trashed: Trashed,
-        inspect: &dyn Inspect,
-        emptied: &mut Emptied,
+        trashed_extent: TrashedExtent,
+        references: &dyn ReferenceChecker,
+        report: &mut TrashReport,
     ) -> Result<(), String> {
-        let Trashed { held, bytes } = trashed;
-        let entries = self.blocking(move |_| records_of(&held)).await?;
-        let elsewhere = |entry: &FooterEntry| self.has(entry.head.id) || self.is_held_by_node(entry.head.id);
-        let (moved, unknown): (Vec<_>, Vec<_>) = entries.into_iter().partition(elsewhere);
-        let mut needed = Vec::new();
-        for batch in unknown.chunks(INSPECTED_AT_ONCE_MAX) {
+        let TrashedExtent { extent_entry, bytes } = trashed_extent;
+        let entries = self.run_blocking(move |_| extent_records(&extent_entry)).await?;
+        let is_stored_elsewhere =
+            |entry: &FooterEntry| self.has(entry.head.id) || self.is_stored_on_node(entry.head.id);
+        let (moved_records, unmoved_records): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_stored_elsewhere);
+        let mut needed_records = Vec::new();
+
+        for batch in unmoved_records.chunks(TRASH_CHECK_BATCH_MAX) {
             let ids: Vec<_> = batch.iter().map(|entry| entry.head.id).collect();
-            let wanted: HashSet<_> = inspect.needed(&ids).await?.into_iter().collect();
-            needed.extend(batch.iter().filter(|entry| wanted.contains(&entry.head.id)).copied());
+            let needed_ids: HashSet<_> = references.needed_chunks(&ids).await?.into_iter().collect();
+            needed_records.extend(batch.iter().filter(|entry| needed_ids.contains(&entry.head.id)).copied());
         }
-        if needed.is_empty() {
-            self.blocking(move |parts| parts.trash.remove(id, parts)).await?;
+
+        if needed_records.is_empty() {
+            self.run_blocking(move |disk_components| disk_components.trash.remove(id, disk_components)).await?;
             metrics::counter!("bulkhead_chunk_trash_removed_bytes_total").increment(bytes);
-            tracing::info!(extent = %id, bytes, dead = unknown.len(), moved = moved.len(), "an extent was removed");
-            emptied.extents += 1;
-            emptied.bytes += bytes;
-            emptied.dead += unknown.len();
-            emptied.dead_bytes += unknown.iter().map(|entry| record_bytes(entry.head.len)).sum::<u64>();
-            emptied.moved += moved.len();
+            tracing::info!(extent = %id, bytes, dead = unmoved_records.len(), moved = moved_records.len(), "an extent was removed");
+            report.extents += 1;
+            report.bytes += bytes;
+            report.dead_records += unmoved_records.len();
+            report.dead_bytes += unmoved_records.iter().map(|entry| record_bytes(entry.head.len)).sum::<u64>();
+            report.moved_records += moved_records.len();
             return Ok(());
         }
-        let first = needed[0].head.id;
-        tracing::error!(extent = %id, records = needed.len(), first = %first, "an extent in trash holds chunks that are needed: it is put back in use");
-        metrics::counter!("bulkhead_chunk_trash_rescued_total").increment(needed.len() as u64);
-        emptied.rescued += needed.len();
-        self.blocking(move |parts| parts.trash.give_back(id, &needed, parts)).await
+
+        let first_chunk = needed_records[0].head.id;
+        tracing::error!(extent = %id, records = needed_records.len(), first = %first_chunk, "an extent in trash holds \
+            chunks that are needed: it is put back in use");
+        metrics::counter!("bulkhead_chunk_trash_rescued_total").increment(needed_records.len() as u64);
+        report.restored_records += needed_records.len();
+        self.run_blocking(move |disk_components| disk_components.trash.restore(id, &needed_records, disk_components))
+            .await
     }
 
-    /// Runs blocking work to its end, even if the caller has left. Stops waiting if the disk goes out of service.
-    pub(super) async fn blocking<T: Send + 'static>(
+    /// Runs blocking work to completion, even if the caller has stopped waiting. Stops waiting if the disk goes out of
+    /// service.
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Parts) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&DiskComponents) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let parts = self.parts.clone();
-        let done = self.parts.health.while_in_service(self.tasks.blocking(move || work(&parts))).await;
-        let done = done
+        let disk_components = self.components.clone();
+        let result = self.components.health.while_in_service(self.tasks.blocking(move || work(&disk_components))).await;
+        let result = result
             .map_err(|outage| format!("the disk is out of service: {outage}"))?
             .map_err(|error| error.to_string())?;
-        done.map_err(|error| error.to_string())
+        result.map_err(|error| error.to_string())
     }
 }
 
-/// Every record of an extent that is no longer written to.
-pub(super) fn records_of(held: &ExtentEntry) -> io::Result<Vec<FooterEntry>> {
-    match &held.entries {
+/// Lists all records of an extent that is no longer written to.
+pub(super) fn extent_records(extent_entry: &ExtentEntry) -> io::Result<Vec<FooterEntry>> {
+    match &extent_entry.footerless_records {
         Some(entries) => Ok(entries.to_vec()),
-        None => contents::sealed(&held.extent),
+        None => contents::sealed_records(&extent_entry.extent),
     }
 }

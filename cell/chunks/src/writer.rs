@@ -1,16 +1,22 @@
-//! The one thread that writes to a disk. It takes everything queued, writes it, and acknowledges it after a single fdatasync (group
-//! commit).
+//! The single thread that writes chunks to a disk's extents (append-only files). It takes all queued chunks, writes
+//! them, and acknowledges them after a single fdatasync (group commit). A finished extent is sealed by writing a footer
+//! that lists its records.
 //!
-//! - Chunks that compaction moves have a sync of their own, after tenants' chunks: when nothing else is queued, or when they have waited
-//!   for [`BACKGROUND_WRITE_AGE_MAX`], so that space comes back whatever tenants do.
+//! - Chunks that compaction moves are written after tenants' chunks, with a sync of their own. They are written when
+//!   nothing else is queued or when they have waited for [`BACKGROUND_WRITE_AGE_MAX`], so that space is reclaimed
+//!   regardless of tenant load.
 //! - A chunk is acknowledged, and enters the chunk index, only after the sync that covers it has succeeded.
-//! - An error of a write or a sync fails the batch and ends the extent: the next batch goes to another. A sync is never repeated.
+//! - A write or sync error fails the batch and closes the extent. The next batch goes to another extent. A sync is
+//!   never retried.
 //! - Space for records and their footer is allocated before they are written, so neither a write nor sealing runs out
 //!   of space. A disk with little data allocates an extent in steps.
-//! - Ordinary writes allocate nothing in the disk's reserve. An extent that cannot grow is sealed early.
-//! - Only compaction may use a part of the reserve. An extent created there accepts no other chunks until the disk has room again.
-//! - Shards and whole copies have an open extent each, because the copies of coded chunks are freed much sooner. They
-//!   share one while the disk has no room for another, so the reserve needs only one extent.
+//! - Ordinary writes never allocate from the disk's reserve, the last free space that is kept for the metadata index
+//!   and for compaction. An extent that cannot grow is sealed early.
+//! - Only compaction may use a part of the reserve. An extent created there accepts no other chunks until the disk has
+//!   space again.
+//! - Shards and full copies go to separate open extents, because the full copies of erasure-coded chunks are freed much
+//!   sooner than their shards. Both kinds share one extent while the disk has no space for a second, so the reserve
+//!   needs only one extent.
 
 use crate::{
     NodeError,
@@ -47,30 +53,33 @@ use tokio::{
 pub struct WriteRequest {
     pub chunk: Chunk,
     pub deadline: Instant,
-    /// Current location of a chunk that compaction moves. Compaction points the chunk index to the copy after verifying it.
+    /// Current location of a chunk that compaction moves. Compaction points the chunk index to the copy after verifying
+    /// it.
     pub moved_from: Option<Location>,
-    /// Receives the outcome. When its receiver is gone, the chunk is not written.
-    pub done: oneshot::Sender<Result<Stored, NodeError>>,
-    /// Permits for the chunk's bytes in the queue.
+    /// Receives the outcome. If the receiver has been dropped, the chunk is not written.
+    pub reply: oneshot::Sender<Result<WriteOutcome, NodeError>>,
+    /// The permits that count the chunk's bytes against the queue's memory limit.
     pub budget: OwnedSemaphorePermit,
     pub(super) pending: PendingWrite,
 }
 
 /// Outcome of a successful write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stored {
-    At(Location),
-    /// Not written: the chunk is here already, or one that was to be moved is no longer at its old location.
+pub enum WriteOutcome {
+    WrittenAt(Location),
+    /// The chunk was not written, because it is already stored or because a chunk that was to be moved is no longer at
+    /// its old location.
     Unneeded,
 }
 
 pub enum Message {
     Write(WriteRequest),
-    /// Write what came before, then seal this extent if it is open.
+    /// Write the earlier requests, then seal this extent if it is open.
     Seal(ExtentId, oneshot::Sender<()>),
-    /// Write what came before, then prefill a part of a spare. The answer says whether there was one.
+    /// Write the earlier requests, then write the next batch of zeros into a spare (a file that is prepared to become
+    /// an extent). The reply reports whether there was a spare to fill.
     Prefill(oneshot::Sender<bool>),
-    /// Write what came before, seal the open extents, and end.
+    /// Write the earlier requests, seal the open extents, and stop.
     Stop,
 }
 
@@ -82,23 +91,26 @@ pub struct Writer {
     pub(super) spares: Arc<Spares>,
     pub node: NodeId,
     pub extent_bytes: u64,
-    /// No extent is created for ordinary writes that would leave fewer free bytes.
+    /// Ordinary writes create no extent that would leave fewer than this many bytes free.
     pub reserve_bytes: u64,
-    /// Whether the node's index is on this disk.
-    pub has_index: bool,
+    /// Whether the node's metadata index is on this disk.
+    pub has_metadata_index: bool,
     pub clock: Clock,
     pub rng: Rng,
     pub queue: mpsc::Receiver<Message>,
-    /// Chunks of compaction taken from the queue, and since when the first of them waits.
-    pub behind: Vec<WriteRequest>,
-    pub behind_since: Option<Instant>,
-    /// The extent for the kind of record that is being written: shards if `writes_shards`, or else whole copies.
-    pub open: Option<OpenExtent>,
-    /// The open extent for the other kind.
-    pub parked: Option<OpenExtent>,
-    pub writes_shards: bool,
-    pub(super) numbers: Arc<ExtentNumbers>,
-    /// Tenants have filled an extent quickly, and no spare was made for the next such burst yet.
+    /// Compaction writes that were taken from the queue and deferred. `deferred_since` is the time when the first of
+    /// them was deferred.
+    pub deferred_writes: Vec<WriteRequest>,
+    pub deferred_since: Option<Instant>,
+    /// The open extent for the kind of record that is being written: shards if `is_writing_shards`, and otherwise full
+    /// copies.
+    pub active_extent: Option<OpenExtent>,
+    /// The open extent for the other kind of record.
+    pub inactive_extent: Option<OpenExtent>,
+    pub is_writing_shards: bool,
+    pub(super) extent_numbers: Arc<ExtentNumbers>,
+    /// Whether tenant writes have filled an extent in a short time, and no spare file has been prepared for the next
+    /// such burst yet.
     pub had_burst: bool,
 }
 
@@ -110,32 +122,32 @@ pub struct OpenExtent {
     /// Offset of the next record.
     tail: u64,
     entries: Vec<FooterEntry>,
-    /// It was created in the disk's reserve.
-    reserved: bool,
-    begun: Instant,
+    /// Whether the extent was created in the disk's reserve.
+    is_in_reserve: bool,
+    created_at: Instant,
 }
 
 impl OpenExtent {
-    fn has_room(&self, records: usize, bytes: u64) -> bool {
-        self.len_with(records, bytes) <= self.len
+    fn has_space(&self, record_count: usize, bytes: u64) -> bool {
+        self.required_len(record_count, bytes) <= self.len
     }
 
-    /// The size that the file needs for further records with a total of `bytes`.
-    fn len_with(&self, records: usize, bytes: u64) -> u64 {
-        self.tail + bytes + footer_bytes(self.entries.len() + records)
+    /// Returns the file size that is needed to add `record_count` records with a total size of `bytes`.
+    fn required_len(&self, record_count: usize, bytes: u64) -> u64 {
+        self.tail + bytes + footer_bytes(self.entries.len() + record_count)
     }
 }
 
-/// A job, with the head and the CRC table of its record.
+/// A write request, with the header and the CRC table of its record.
 struct Record {
-    job: WriteRequest,
+    request: WriteRequest,
     head: RecordHead,
     table: Vec<u8>,
 }
 
 impl Record {
-    fn is_moved(&self) -> bool {
-        self.job.moved_from.is_some()
+    fn is_compaction_write(&self) -> bool {
+        self.request.moved_from.is_some()
     }
 
     fn is_shard(&self) -> bool {
@@ -144,10 +156,10 @@ impl Record {
 }
 
 impl Writer {
-    /// Runs until it is told to stop, or until every sender is gone.
+    /// Runs until it receives [`Message::Stop`] or all senders are dropped.
     pub fn run(mut self) {
         while let Some(first) = self.queue.blocking_recv() {
-            if !self.serve(first) {
+            if !self.process_batch(first) {
                 break;
             }
         }
@@ -155,27 +167,29 @@ impl Writer {
         self.seal_where(|_| true);
     }
 
-    /// Processes what is queued, from `first` on. Returns whether to go on.
-    fn serve(&mut self, first: Message) -> bool {
-        let (jobs, command) = self.gather(first);
-        self.commit(jobs);
-        let is_late = self.behind_since.is_some_and(|since| self.clock.now() >= since + BACKGROUND_WRITE_AGE_MAX);
-        if command.is_some() || is_late || self.queue.is_empty() {
-            self.behind_since = None;
-            let behind = std::mem::take(&mut self.behind);
-            self.commit(behind);
+    /// Processes the queued messages, starting with `first`. Returns whether to continue.
+    fn process_batch(&mut self, first: Message) -> bool {
+        let (requests, control_message) = self.collect_batch(first);
+        self.commit(requests);
+        let is_deferral_over =
+            self.deferred_since.is_some_and(|since| self.clock.now() >= since + BACKGROUND_WRITE_AGE_MAX);
+        if control_message.is_some() || is_deferral_over || self.queue.is_empty() {
+            self.deferred_since = None;
+            let deferred_writes = std::mem::take(&mut self.deferred_writes);
+            self.commit(deferred_writes);
         }
-        match command {
-            Some(Message::Seal(extent, done)) => {
-                self.seal_where(|open| open.extent.id == extent);
-                if done.send(()).is_err() {
+
+        match control_message {
+            Some(Message::Seal(extent, reply)) => {
+                self.seal_where(|open_extent| open_extent.extent.id == extent);
+                if reply.send(()).is_err() {
                     tracing::debug!(%extent, "the caller that asked to seal the extent has left");
                 }
                 true
             }
-            Some(Message::Prefill(done)) => {
-                let prefilled = self.prefill().inspect_err(|error| self.report("prefilling a spare", error));
-                if done.send(prefilled.unwrap_or(false)).is_err() {
+            Some(Message::Prefill(reply)) => {
+                let prefill_result = self.prefill().inspect_err(|error| self.report_error("prefilling a spare", error));
+                if reply.send(prefill_result.unwrap_or(false)).is_err() {
                     tracing::debug!("the caller that asked to prefill a spare has left");
                 }
                 true
@@ -185,328 +199,372 @@ impl Writer {
         }
     }
 
-    /// [`Writer::run`] as a task, for simulations.
+    /// Like [`Writer::run`], but as an async task. Used in simulations.
     pub async fn run_as_task(mut self, tasks: Tasks) {
         while let Some(first) = self.queue.recv().await {
-            let done = tasks.blocking(move || (self.serve(first), self));
-            let Ok((goes_on, writer)) = done.await else { return };
+            let batch = tasks.blocking(move || (self.process_batch(first), self));
+            let Ok((should_continue, writer)) = batch.await else { return };
             self = writer;
-            if !goes_on {
+            if !should_continue {
                 break;
             }
         }
+
         self.queue.close();
         self.seal_where(|_| true);
     }
 
-    /// Takes what is queued, up to the size of a batch or to a message that is not a write. Puts compaction's chunks into `behind`.
-    fn gather(&mut self, first: Message) -> (Vec<WriteRequest>, Option<Message>) {
-        let mut jobs = Vec::new();
+    /// Takes queued writes until the batch is full or a message is not a write. Puts the writes of compaction into
+    /// `deferred_writes`.
+    fn collect_batch(&mut self, first: Message) -> (Vec<WriteRequest>, Option<Message>) {
+        let mut requests = Vec::new();
         let mut bytes = 0;
         let mut next = Some(first);
         while let Some(message) = next {
-            let Message::Write(job) = message else { return (jobs, Some(message)) };
-            bytes += job.chunk.payload.data().len();
-            if job.moved_from.is_some() {
-                self.behind_since = self.behind_since.or_else(|| Some(self.clock.now()));
-                self.behind.push(job);
+            let Message::Write(request) = message else { return (requests, Some(message)) };
+            bytes += request.chunk.payload.data().len();
+            if request.moved_from.is_some() {
+                self.deferred_since = self.deferred_since.or_else(|| Some(self.clock.now()));
+                self.deferred_writes.push(request);
             } else {
-                jobs.push(job);
+                requests.push(request);
             }
+
             next = if bytes < CHUNK_BATCH_BYTES_MAX { self.queue.try_recv().ok() } else { None };
         }
-        (jobs, None)
+
+        (requests, None)
     }
 
-    fn commit(&mut self, mut jobs: Vec<WriteRequest>) {
-        while !jobs.is_empty() {
-            let (records, repeated) = self.admit(jobs);
+    fn commit(&mut self, mut requests: Vec<WriteRequest>) {
+        while !requests.is_empty() {
+            let (records, duplicates) = self.prepare_records(requests);
             let (shards, copies) = records.into_iter().partition(Record::is_shard);
             self.store(copies);
             self.store(shards);
-            jobs = repeated;
+            requests = duplicates;
         }
     }
 
-    /// Writes records of one kind to as many extents as they need. Either all come from compaction or none, since only
-    /// compaction may use the reserve.
+    /// Writes records of one kind (shards or full copies) to as many extents as they need. The records must be either
+    /// all compaction writes or all ordinary writes, since only compaction may use the reserve.
     fn store(&mut self, mut records: Vec<Record>) {
         while let Some(first) = records.first() {
-            if let Err(error) = self.make_room(first) {
-                return fail(records, &error);
+            if let Err(error) = self.ensure_space(first) {
+                return fail_all(records, &error);
             }
-            let taken = self.open.as_ref().map_or(0, |open| open.fitting(&records));
-            let rest = records.split_off(taken);
+            let fitting_count =
+                self.active_extent.as_ref().map_or(0, |open_extent| open_extent.count_fitting(&records));
+            let rest = records.split_off(fitting_count);
             self.write(std::mem::replace(&mut records, rest));
         }
     }
 
-    /// Answers jobs that need no write, and prepares the others. A second put of an id in one batch waits for the outcome of the first.
-    fn admit(&self, jobs: Vec<WriteRequest>) -> (Vec<Record>, Vec<WriteRequest>) {
+    /// Responds to requests that need no write, and prepares the records of the others. Also returns the requests that
+    /// repeat a chunk id of this batch, so that they can be handled once the first write of that id has finished.
+    fn prepare_records(&self, requests: Vec<WriteRequest>) -> (Vec<Record>, Vec<WriteRequest>) {
         let now = self.clock.now();
-        let mut records = Vec::with_capacity(jobs.len());
-        let mut repeated = Vec::new();
+        let mut records = Vec::with_capacity(requests.len());
+        let mut duplicates = Vec::new();
         let mut ids = HashSet::new();
-        for job in jobs {
-            let table = encode_table(job.chunk.payload.crcs());
-            let Chunk { id, account, ref payload } = job.chunk;
+        for request in requests {
+            let table = encode_table(request.chunk.payload.crcs());
+            let Chunk { id, account, ref payload } = request.chunk;
             let len = u32::try_from(payload.data().len()).expect("the store checked the chunk's size");
             let head = RecordHead { id, account, len, table_crc: crc_fast::crc32_iscsi(&table) };
-            if job.done.is_closed() {
+            if request.reply.is_closed() {
                 metrics::counter!("bulkhead_chunk_writes_abandoned_total").increment(1);
-            } else if job.deadline <= now {
-                answer(job, Err(NodeError::Deadline));
-            } else if job.moved_from.is_some() && self.index.get(id) != job.moved_from {
-                answer(job, Ok(Stored::Unneeded));
-            } else if let (None, Some((present, extent))) = (job.moved_from, self.index.find(id)) {
-                let same = (present.len, present.table_crc) == (len, head.table_crc);
-                let kept = extent.check_present(&*self.disk).map_err(|error| copy_error(&error));
-                answer(job, if same { kept.map(|()| Stored::Unneeded) } else { Err(NodeError::Conflict) });
+            } else if request.deadline <= now {
+                respond(request, Err(NodeError::Deadline));
+            } else if request.moved_from.is_some() && self.index.get(id) != request.moved_from {
+                respond(request, Ok(WriteOutcome::Unneeded));
+            } else if let (None, Some((existing, extent))) = (request.moved_from, self.index.find(id)) {
+                let has_same_content = (existing.len, existing.table_crc) == (len, head.table_crc);
+                let presence_check = extent.check_present(&*self.disk).map_err(|error| to_node_error(&error));
+                respond(
+                    request,
+                    if has_same_content {
+                        presence_check.map(|()| WriteOutcome::Unneeded)
+                    } else {
+                        Err(NodeError::Conflict)
+                    },
+                );
             } else if ids.insert(id) {
-                records.push(Record { job, head, table });
+                records.push(Record { request, head, table });
             } else {
-                repeated.push(job);
+                duplicates.push(request);
             }
         }
-        (records, repeated)
+
+        (records, duplicates)
     }
 
-    /// Makes sure that the open extent has room for the record. An empty one always has.
-    fn make_room(&mut self, record: &Record) -> Result<(), NodeError> {
-        if self.writes_shards != record.is_shard() {
-            self.switch_kind();
+    /// Ensures that the open extent has space for the record. An empty extent always has enough.
+    fn ensure_space(&mut self, record: &Record) -> Result<(), NodeError> {
+        if self.is_writing_shards != record.is_shard() {
+            self.swap_open_extents();
         }
+
         self.grow_or_seal(record);
-        let may_share = self.open.is_none() && self.parked.is_some();
-        if may_share && self.disk.free_bytes().is_ok_and(|free| self.needs_reserve(free)) {
-            self.open = self.parked.take();
+        let may_use_inactive_extent = self.active_extent.is_none() && self.inactive_extent.is_some();
+        if may_use_inactive_extent && self.disk.free_bytes().is_ok_and(|free_bytes| self.needs_reserve(free_bytes)) {
+            self.active_extent = self.inactive_extent.take();
             self.grow_or_seal(record);
         }
-        if self.open.is_none() {
-            self.open = Some(self.begin(record)?);
+
+        if self.active_extent.is_none() {
+            self.active_extent = Some(self.create_extent(record)?);
         }
-        self.leave_reserve();
-        let reserved = self.open.as_ref().is_some_and(|open| open.reserved);
-        if reserved && !record.is_moved() { Err(NodeError::Full) } else { Ok(()) }
+
+        self.update_reserve_status();
+        let is_in_reserve = self.active_extent.as_ref().is_some_and(|open_extent| open_extent.is_in_reserve);
+        if is_in_reserve && !record.is_compaction_write() { Err(NodeError::Full) } else { Ok(()) }
     }
 
-    /// An extent created in the reserve accepts all writes once the disk has room again.
-    fn leave_reserve(&mut self) {
-        if let Some(open) = self.open.as_mut().filter(|open| open.reserved) {
-            open.reserved = !self.disk.free_bytes().is_ok_and(|free| free >= self.reserve_bytes);
-            self.health.set_full(open.reserved);
+    /// Lets an extent that was created in the reserve accept all writes, once the disk has free space again.
+    fn update_reserve_status(&mut self) {
+        if let Some(open_extent) = self.active_extent.as_mut().filter(|open_extent| open_extent.is_in_reserve) {
+            open_extent.is_in_reserve =
+                !self.disk.free_bytes().is_ok_and(|free_bytes| free_bytes >= self.reserve_bytes);
+            self.health.set_full(open_extent.is_in_reserve);
         }
     }
 
-    fn switch_kind(&mut self) {
-        std::mem::swap(&mut self.open, &mut self.parked);
-        self.writes_shards = !self.writes_shards;
+    fn swap_open_extents(&mut self) {
+        std::mem::swap(&mut self.active_extent, &mut self.inactive_extent);
+        self.is_writing_shards = !self.is_writing_shards;
     }
 
     /// Grows the open extent if the record does not fit, and seals it if that does not help.
     fn grow_or_seal(&mut self, record: &Record) {
         self.grow(record);
-        if let Some(full) = self.open.as_ref().filter(|open| !open.has_room(1, record_bytes(record.head.len))) {
-            let is_from_tenant = !record.is_moved() && !record.is_shard();
-            let has_full_size = full.len == self.extent_bytes;
+        if let Some(full_extent) =
+            self.active_extent.as_ref().filter(|open_extent| !open_extent.has_space(1, record_bytes(record.head.len)))
+        {
+            let is_from_tenant = !record.is_compaction_write() && !record.is_shard();
+            let has_full_size = full_extent.len == self.extent_bytes;
             self.had_burst |=
-                is_from_tenant && has_full_size && self.clock.now() <= full.begun + PREFILL_AFTER_BURST_MAX;
+                is_from_tenant && has_full_size && self.clock.now() <= full_extent.created_at + PREFILL_AFTER_BURST_MAX;
             self.seal();
         }
     }
 
     fn grow(&mut self, record: &Record) {
-        let Some(open) = &self.open else { return };
-        let needed = open.len_with(1, record_bytes(record.head.len));
-        if needed <= open.len || needed > self.extent_bytes {
+        let Some(open_extent) = &self.active_extent else { return };
+        let required_bytes = open_extent.required_len(1, record_bytes(record.head.len));
+        if required_bytes <= open_extent.len || required_bytes > self.extent_bytes {
             return;
         }
 
-        let len = self.with_preallocation(needed);
-        if !self.disk.free_bytes().is_ok_and(|free| free >= self.reserve_bytes + (len - open.len)) {
+        let len = self.with_preallocation(required_bytes);
+        if !self.disk.free_bytes().is_ok_and(|free_bytes| free_bytes >= self.reserve_bytes + (len - open_extent.len)) {
             return;
         }
-        if let Err(error) = open.extent.file.allocate(open.len..len) {
-            return self.report("growing an extent", &error);
+        if let Err(error) = open_extent.extent.file.allocate(open_extent.len..len) {
+            return self.report_error("growing an extent", &error);
         }
 
-        // After a crash, the file must not end inside a record: recovery looks for a footer in the last page.
-        let Some(mut open) = self.open.take() else { return };
-        open.len = len;
-        match open.extent.file.sync() {
-            Ok(()) => self.open = Some(open),
+        // Make the new length durable before writing records. Recovery looks for a footer in the last page, so after a
+        // crash the file must not end inside a record's payload, which a tenant controls.
+        let Some(mut open_extent) = self.active_extent.take() else { return };
+        open_extent.len = len;
+        match open_extent.extent.file.sync() {
+            Ok(()) => self.active_extent = Some(open_extent),
             Err(error) => {
-                self.report("growing an extent", &error);
-                self.fails(&open);
+                self.report_error("growing an extent", &error);
+                self.mark_failed(&open_extent);
             }
         }
     }
 
-    /// The size to allocate for an extent that needs `needed` bytes now.
-    fn with_preallocation(&self, needed: u64) -> u64 {
-        let ahead = (self.index.live_bytes() / EXTENT_GROWTH_FRACTION).max(EXTENT_GROWTH_BYTES_MIN);
-        (needed + ahead).next_multiple_of(PAGE_BYTES).min(self.extent_bytes)
+    /// Returns the size to allocate for an extent that needs `required_bytes` now.
+    fn with_preallocation(&self, required_bytes: u64) -> u64 {
+        let extra_bytes = (self.index.live_bytes() / EXTENT_GROWTH_FRACTION).max(EXTENT_GROWTH_BYTES_MIN);
+        (required_bytes + extra_bytes).next_multiple_of(PAGE_BYTES).min(self.extent_bytes)
     }
 
-    /// Whether a new extent would use the reserve of a disk with `free` bytes.
-    fn needs_reserve(&self, free: u64) -> bool {
-        free < self.extent_bytes.saturating_add(self.reserve_bytes)
+    /// Returns whether a new extent would use the reserve of a disk that has `free_bytes` of free space.
+    fn needs_reserve(&self, free_bytes: u64) -> bool {
+        free_bytes < self.extent_bytes.saturating_add(self.reserve_bytes)
     }
 
-    fn begin(&mut self, first: &Record) -> Result<OpenExtent, NodeError> {
-        self.health.writable()?;
-        let begun = self.try_begin(first);
-        if let Err(error) = &begun {
-            self.report("creating an extent", error);
+    fn create_extent(&mut self, first: &Record) -> Result<OpenExtent, NodeError> {
+        self.health.check_writable()?;
+        let result = self.try_create_extent(first);
+        if let Err(error) = &result {
+            self.report_error("creating an extent", error);
         }
-        begun.map_err(|error| copy_error(&error))
+        result.map_err(|error| to_node_error(&error))
     }
 
-    fn try_begin(&mut self, first: &Record) -> io::Result<OpenExtent> {
-        let free = self.disk.free_bytes()?;
-        let reserved = self.needs_reserve(free);
-        self.health.set_full(reserved);
-        let len = match (reserved, first.is_moved()) {
+    fn try_create_extent(&mut self, first: &Record) -> io::Result<OpenExtent> {
+        let free_bytes = self.disk.free_bytes()?;
+        let is_in_reserve = self.needs_reserve(free_bytes);
+        self.health.set_full(is_in_reserve);
+
+        let len = match (is_in_reserve, first.is_compaction_write()) {
             (false, _) => self.extent_bytes,
-            (true, true) => self.bytes_for_compaction(free),
+            (true, true) => self.bytes_for_compaction(free_bytes),
             (true, false) => 0,
         };
-        let needed = PAGE_BYTES + record_bytes(first.head.len) + footer_bytes(1);
-        if len < needed {
+
+        let required_bytes = PAGE_BYTES + record_bytes(first.head.len) + footer_bytes(1);
+        if len < required_bytes {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let id = self.numbers.next();
-        // Spares make syncs faster, so they are left to the writes that tenants wait for.
+
+        let id = self.extent_numbers.next();
+        // Use spare files only for full copies. Spares make syncs faster, which matters for the writes that tenants
+        // wait for but not for shards.
         let spare = if first.is_shard() { None } else { self.spares.take() };
-        // An extent in the reserve cannot grow, and a shortened spare would lose its written blocks.
-        let len = if reserved || spare.is_some() { len } else { self.with_preallocation(needed) };
+
+        // Allocate the whole length now if the extent is in the reserve, because it cannot grow later. Do the same for
+        // a spare, because truncating it would discard the already written blocks that make it fast.
+        let len = if is_in_reserve || spare.is_some() { len } else { self.with_preallocation(required_bytes) };
         let nonce = self.rng.u64();
         let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, len, spare)?);
         self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), Usage::new(ExtentState::Open, 0)));
-        Ok(OpenExtent { extent, len, tail: PAGE_BYTES, entries: Vec::new(), reserved, begun: self.clock.now() })
+
+        Ok(OpenExtent {
+            extent,
+            len,
+            tail: PAGE_BYTES,
+            entries: Vec::new(),
+            is_in_reserve,
+            created_at: self.clock.now(),
+        })
     }
 
-    /// The size of the extent that compaction may create in the reserve.
-    fn bytes_for_compaction(&self, free: u64) -> u64 {
-        if self.has_index {
-            return if free >= self.extent_bytes + COMPACTION_RESERVE_BYTES { self.extent_bytes } else { 0 };
+    /// Returns the size in bytes of the extent that compaction may create in the reserve, or 0 if there is too little
+    /// space.
+    fn bytes_for_compaction(&self, free_bytes: u64) -> u64 {
+        if self.has_metadata_index {
+            return if free_bytes >= self.extent_bytes + COMPACTION_RESERVE_BYTES { self.extent_bytes } else { 0 };
         }
-        // Older builds shared one reserve between the disks, and may have left less than an extent on this one.
-        let usable = free.saturating_sub(self.extent_bytes / 64);
-        (usable / PAGE_BYTES * PAGE_BYTES).min(self.extent_bytes)
+        // Allow a smaller extent. Older builds shared one reserve between all disks, and may have left less than a full
+        // extent free on this one.
+        let usable_bytes = free_bytes.saturating_sub(self.extent_bytes / 64);
+        (usable_bytes / PAGE_BYTES * PAGE_BYTES).min(self.extent_bytes)
     }
 
     fn prefill(&mut self) -> io::Result<bool> {
-        if std::mem::take(&mut self.had_burst) && self.health.writable().is_ok() {
-            self.spares.create(self.numbers.next().unfinished(), &*self.disk)?;
+        if std::mem::take(&mut self.had_burst) && self.health.check_writable().is_ok() {
+            self.spares.create(self.extent_numbers.next().unfinished_name(), &*self.disk)?;
         }
         self.spares.prefill(&*self.disk)
     }
 
-    /// Writes records that fit the open extent, syncs once, and answers them.
+    /// Writes records that fit the open extent, syncs once, and responds to their requests.
     fn write(&mut self, records: Vec<Record>) {
-        let Some(mut open) = self.open.take() else { return fail(records, &NodeError::Stopping) };
+        let Some(mut open_extent) = self.active_extent.take() else { return fail_all(records, &NodeError::Stopping) };
         let bytes = records.iter().map(|record| u64::from(record.head.len)).sum::<u64>();
-        let entries = open.place(&records);
-        let written = self.timed("bulkhead_chunk_write_seconds", || write_records(&open.extent, &entries, &records));
-        FailPoint::ChunkWritten.pass();
-        let synced = written.and_then(|()| self.sync(&open.extent));
-        if let Err(error) = synced {
-            // The extent is not used again: what it holds after the last acknowledged record is unknown.
-            self.report("writing chunks", &error);
-            self.fails(&open);
-            return fail(records, &copy_error(&error));
+        let entries = open_extent.assign_offsets(&records);
+        let write_result =
+            self.timed("bulkhead_chunk_write_seconds", || write_records(&open_extent.extent, &entries, &records));
+        FailPoint::ChunkWritten.hit();
+
+        let sync_result = write_result.and_then(|()| self.sync(&open_extent.extent));
+        if let Err(error) = sync_result {
+            // The extent is not used again, because its contents after the last acknowledged record are unknown.
+            self.report_error("writing chunks", &error);
+            self.mark_failed(&open_extent);
+            return fail_all(records, &to_node_error(&error));
         }
-        FailPoint::ChunkSynced.pass();
+
+        FailPoint::ChunkSynced.hit();
         metrics::counter!("bulkhead_chunk_syncs_total").increment(1);
         metrics::counter!("bulkhead_chunk_bytes_written_total").increment(bytes);
         metrics::histogram!("bulkhead_chunk_batch_chunks").record(u32::try_from(records.len()).unwrap_or(u32::MAX));
         if let Some(last) = entries.last() {
-            open.tail = last.offset + record_bytes(last.head.len);
-            self.index.set_extent(open.extent.id, ExtentState::Open, open.tail - PAGE_BYTES);
+            open_extent.tail = last.offset + record_bytes(last.head.len);
+            self.index.update_extent(open_extent.extent.id, ExtentState::Open, open_extent.tail - PAGE_BYTES);
         }
-        let id = open.extent.id;
-        for (record, entry) in records.iter().zip(&entries).filter(|(record, _)| !record.is_moved()) {
+
+        let id = open_extent.extent.id;
+        for (record, entry) in records.iter().zip(&entries).filter(|(record, _)| !record.is_compaction_write()) {
             self.index.insert(record.head.id, Location::new(id, entry));
         }
-        open.entries.extend(&entries);
-        self.open = Some(open);
+
+        open_extent.entries.extend(&entries);
+        self.active_extent = Some(open_extent);
         for (record, entry) in records.into_iter().zip(&entries) {
-            answer(record.job, Ok(Stored::At(Location::new(id, entry))));
+            respond(record.request, Ok(WriteOutcome::WrittenAt(Location::new(id, entry))));
         }
     }
 
-    /// Seals the chosen open extents of both kinds.
-    fn seal_where(&mut self, is_chosen: impl Fn(&OpenExtent) -> bool) {
+    /// Seals the open extents, of either kind, for which `should_seal` returns true.
+    fn seal_where(&mut self, should_seal: impl Fn(&OpenExtent) -> bool) {
         for _ in 0..2 {
-            if self.open.as_ref().is_some_and(&is_chosen) {
+            if self.active_extent.as_ref().is_some_and(&should_seal) {
                 self.seal();
             }
-            self.switch_kind();
+            self.swap_open_extents();
         }
     }
 
     /// Seals the open extent. Its records are durable even if this fails.
     fn seal(&mut self) {
-        let Some(open) = self.open.take() else { return };
-        match open.extent.seal(&open.entries, open.tail) {
-            Ok(()) => self.index.set_extent(open.extent.id, ExtentState::Sealed, open.tail - PAGE_BYTES),
+        let Some(open_extent) = self.active_extent.take() else { return };
+        match open_extent.extent.seal(&open_extent.entries, open_extent.tail) {
+            Ok(()) => {
+                self.index.update_extent(open_extent.extent.id, ExtentState::Sealed, open_extent.tail - PAGE_BYTES)
+            }
             Err(error) => {
-                self.report("sealing an extent", &error);
-                self.fails(&open);
+                self.report_error("sealing an extent", &error);
+                self.mark_failed(&open_extent);
             }
         }
     }
 
     /// Marks an extent as failed. The rest of its preallocated space counts as used.
-    fn fails(&self, open: &OpenExtent) {
-        self.index.extent_failed(open.extent.id, open.len - PAGE_BYTES, &open.entries);
+    fn mark_failed(&self, open_extent: &OpenExtent) {
+        self.index.mark_extent_failed(open_extent.extent.id, open_extent.len - PAGE_BYTES, &open_extent.entries);
     }
 
-    fn report(&self, what: &'static str, error: &io::Error) {
+    fn report_error(&self, operation: &'static str, error: &io::Error) {
         if error.kind() == io::ErrorKind::StorageFull {
-            tracing::debug!(what, "the disk has no room");
+            tracing::debug!(what = operation, "the disk has no room");
         } else {
-            self.health.failed(what, error);
+            self.health.record_error(operation, error);
         }
     }
 
     fn sync(&self, extent: &Extent) -> io::Result<()> {
-        let begun = self.clock.now();
+        let started_at = self.clock.now();
         let outcome = self.timed("bulkhead_chunk_sync_seconds", || extent.file.sync());
         let now = self.clock.now();
-        self.health.syncs.record(now, now.duration_since(begun));
+        self.health.sync_latencies.record(now, now.duration_since(started_at));
         outcome.and_then(|()| extent.check_present(&*self.disk))
     }
 
     fn timed<T>(&self, histogram: &'static str, work: impl FnOnce() -> T) -> T {
-        let begun = self.clock.now();
+        let started_at = self.clock.now();
         let outcome = work();
-        metrics::histogram!(histogram).record(self.clock.now().duration_since(begun));
+        metrics::histogram!(histogram).record(self.clock.now().duration_since(started_at));
         outcome
     }
 }
 
 impl OpenExtent {
-    /// How many of `records`, from the first on, fit into the extent.
-    fn fitting(&self, records: &[Record]) -> usize {
+    /// Returns how many records from the start of `records` fit into the extent.
+    fn count_fitting(&self, records: &[Record]) -> usize {
         let mut bytes = 0;
-        let fits = |(before, record): &(usize, &Record)| {
+        let fits = |(index, record): &(usize, &Record)| {
             bytes += record_bytes(record.head.len);
-            self.has_room(before + 1, bytes)
+            self.has_space(index + 1, bytes)
         };
         records.iter().enumerate().take_while(fits).count()
     }
 
     /// Assigns each record its offset.
-    fn place(&self, records: &[Record]) -> Vec<FooterEntry> {
+    fn assign_offsets(&self, records: &[Record]) -> Vec<FooterEntry> {
         let mut offset = self.tail;
-        let next = |record: &Record| {
+        let next_entry = |record: &Record| {
             let entry = FooterEntry { head: record.head, offset };
             offset += record_bytes(record.head.len);
             entry
         };
-        records.iter().map(next).collect()
+        records.iter().map(next_entry).collect()
     }
 }
 
@@ -516,33 +574,34 @@ fn write_records(extent: &Extent, entries: &[FooterEntry], records: &[Record]) -
     let heads: Vec<_> = entries.iter().map(|entry| entry.head.encode(extent.nonce, entry.offset)).collect();
     let mut buffers = Vec::with_capacity(records.len() * 4);
     for (record, head) in records.iter().zip(&heads) {
-        let payload = record.job.chunk.payload.data();
-        let used = head_and_table_bytes(record.head.len) + payload.len();
-        let padding = used.next_multiple_of(ZEROS.len()) - used;
+        let payload = record.request.chunk.payload.data();
+        let used_bytes = head_and_table_bytes(record.head.len) + payload.len();
+        let padding = used_bytes.next_multiple_of(ZEROS.len()) - used_bytes;
         buffers.extend([&head[..], &record.table, payload, &ZEROS[..padding]].map(IoSlice::new));
     }
+
     extent.file.write_at(&mut buffers, first.offset)
 }
 
-fn copy_error(error: &io::Error) -> NodeError {
+fn to_node_error(error: &io::Error) -> NodeError {
     match error.kind() {
         io::ErrorKind::StorageFull => NodeError::Full,
         _ => NodeError::Disk(error.to_string()),
     }
 }
 
-fn fail(records: Vec<Record>, error: &NodeError) {
+fn fail_all(records: Vec<Record>, error: &NodeError) {
     for record in records {
-        answer(record.job, Err(error.clone()));
+        respond(record.request, Err(error.clone()));
     }
 }
 
-fn answer(job: WriteRequest, outcome: Result<Stored, NodeError>) {
-    let WriteRequest { done, budget, pending, .. } = job;
-    stall::then(move || {
+fn respond(request: WriteRequest, outcome: Result<WriteOutcome, NodeError>) {
+    let WriteRequest { reply, budget, pending, .. } = request;
+    stall::defer(move || {
         drop(pending);
-        // The receiver may be gone.
-        drop(done.send(outcome));
+        // Ignore a send error, because the caller may have stopped waiting.
+        drop(reply.send(outcome));
         drop(budget);
     });
 }

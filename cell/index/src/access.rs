@@ -3,38 +3,42 @@
 use bulkhead_policy::Caller;
 use serde::{Deserialize, Serialize};
 
-/// The policy of a bucket, and the limits of what policies can allow.
+/// The access settings of a bucket: its policy, its ACL, and the settings that limit their effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketAccess {
-    /// The document as the client sent it, but with unique ids ([`bulkhead_policy::with_ids`]). It was valid then.
+    /// The policy document as the client sent it, except that the ARNs of users and roles are paired with their unique
+    /// ids ([`bulkhead_policy::with_ids`]). It was validated when it was set.
     pub policy: Option<String>,
-    /// `None` if the client has deleted the setting, which blocks nothing.
+    /// The public access block settings. `None` if the client has deleted them, in which case public access is not
+    /// blocked.
     pub block: Option<PublicAccessBlock>,
-    /// Whether the bucket has ownership controls. Its owner owns all objects in any case, but clients wait until they see what they have deleted gone.
+    /// Whether the bucket has ownership controls. This does not affect ownership, because the bucket owner always owns
+    /// all objects. It is stored because clients that delete the controls poll until they are reported as absent.
     pub has_ownership_controls: bool,
     pub ownership: Ownership,
-    /// The grants of its ACL.
+    /// The grants of the bucket's ACL.
     pub grants: Grants,
-    /// Whether a client has suspended transfer acceleration. No bucket is accelerated, but Terraform expects to read the status that it has set.
+    /// Whether a client has suspended transfer acceleration. No bucket is accelerated, but Terraform expects to read
+    /// the status that it has set.
     pub is_acceleration_suspended: bool,
 }
 
-/// The ownership controls of a bucket. Its owner owns all objects with each of them.
+/// The ownership controls of a bucket. With either setting, the bucket owner owns all objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ownership {
-    /// ACLs are switched off: those that were set have no effect.
+    /// ACLs are disabled. Existing ACLs have no effect.
     #[default]
     Enforced,
-    /// ACLs count.
+    /// ACLs are in effect.
     Preferred,
 }
 
-/// The grants of an ACL. The owner's full control is not among them.
+/// The grants of an ACL. The owner's full control is implicit and is not listed.
 pub type Grants = Vec<Grant>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    pub to: Grantee,
+    pub grantee: Grantee,
     pub permission: Permission,
 }
 
@@ -43,7 +47,7 @@ pub enum Grantee {
     Everyone,
     /// Everyone who signs requests with a key of any account.
     AnyAccount,
-    /// By its canonical id.
+    /// One account, identified by its canonical id.
     Account(String),
 }
 
@@ -57,16 +61,16 @@ pub enum Permission {
 }
 
 impl Grantee {
-    /// Whether the caller is meant.
-    pub fn is(&self, caller: &Caller) -> bool {
+    /// Returns whether the grantee includes the caller.
+    pub fn matches(&self, caller: &Caller) -> bool {
         match (self, caller) {
-            (Self::Everyone, _) | (Self::AnyAccount, Caller::Known(_)) => true,
-            (Self::Account(id), Caller::Known(identity)) => identity.account().canonical_id() == *id,
+            (Self::Everyone, _) | (Self::AnyAccount, Caller::Authenticated(_)) => true,
+            (Self::Account(id), Caller::Authenticated(identity)) => identity.account().canonical_id() == *id,
             (Self::AnyAccount | Self::Account(_), Caller::Anonymous | Caller::Web(_) | Caller::Service(_)) => false,
         }
     }
 
-    /// Whether more than one account is meant.
+    /// Returns whether the grantee includes more than one account.
     pub fn is_public(&self) -> bool {
         match self {
             Self::Everyone | Self::AnyAccount => true,
@@ -89,39 +93,44 @@ impl Default for BucketAccess {
     }
 }
 
-/// What is blocked of access by everyone.
+/// The settings that block public access to a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublicAccessBlock {
-    /// No ACL that allows it can be set.
-    pub new_acls: bool,
-    /// ACLs that allow it do not count.
-    pub acls: bool,
-    /// No policy that allows it can be set.
-    pub new_policies: bool,
-    /// A bucket whose policy allows it is open to the owner's account only.
-    pub policies: bool,
+    /// Rejects new ACLs that allow public access.
+    pub block_public_acls: bool,
+    /// Ignores existing ACLs that allow public access.
+    pub ignore_public_acls: bool,
+    /// Rejects new policies that allow public access.
+    pub block_public_policy: bool,
+    /// Restricts a bucket whose policy allows public access to the owner's account.
+    pub restrict_public_buckets: bool,
 }
 
 impl PublicAccessBlock {
-    pub const ALL: Self = Self { new_acls: true, acls: true, new_policies: true, policies: true };
+    pub const ALL: Self = Self {
+        block_public_acls: true,
+        ignore_public_acls: true,
+        block_public_policy: true,
+        restrict_public_buckets: true,
+    };
 }
 
 /// Lets web pages of other origins use the bucket (CORS).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CorsRule {
     pub id: Option<String>,
-    /// Such as `https://*.example.com`, with at most one `*`.
+    /// The allowed origins, such as `https://*.example.com`. Each has at most one `*`.
     pub origins: Vec<String>,
     pub methods: Vec<String>,
     /// Headers that a page may send, with at most one `*` each.
     pub headers: Vec<String>,
-    /// Headers of the answer that a page may read.
-    pub exposed: Vec<String>,
-    /// How many seconds a browser may remember the rule.
+    /// The response headers that a page may read.
+    pub exposed_headers: Vec<String>,
+    /// The number of seconds for which a browser may cache the preflight response.
     pub max_age: Option<u32>,
 }
 
-/// The rules of a bucket, in their order.
+/// The CORS rules of a bucket, in the order in which they are evaluated.
 pub type CorsRules = Vec<CorsRule>;
 
 /// The CORS configuration of a bucket.

@@ -1,4 +1,5 @@
-//! Records that the index keeps for itself: totals, fences, blob states, recorded outcomes, the outbox.
+//! Internal records of the index: usage totals, bucket name fences, blob states, recorded outcomes of requests, and the
+//! outbox of messages to the control plane.
 //!
 //! Every record is written through [`crate::format`].
 
@@ -15,7 +16,8 @@ use bulkhead_cell_limits::LIFECYCLE_LEASE;
 use bulkhead_model::{AccountId, ClaimId, FleetId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The cell's totals, its time, and the last ids given out. One row, written by every command.
+/// The cell's totals, its time, and the last ids that it has assigned. This is a single row, which every command
+/// writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellState {
     /// Time of the last applied command. Never decreases.
@@ -27,26 +29,29 @@ pub struct CellState {
     pub last_epoch: u64,
     pub last_message: u64,
     /// Number of [`DeletedBucket`] rows.
-    pub dropped: u64,
-    /// Ticks so far. At least [`bulkhead_cell_limits::TICK`] of real time lies between two ticks, whatever the clocks say.
+    pub deleted_buckets: u64,
+    /// The number of ticks so far. At least [`bulkhead_cell_limits::TICK`] of real time passes between two ticks,
+    /// regardless of the wall clocks.
     pub ticks: u64,
     /// Number of recorded outcomes.
-    pub replays: u64,
-    /// The last outcome that expired. The next scan for expired outcomes starts here, to skip their tombstones.
-    pub expired_to: Option<(u64, RequestId)>,
+    pub recorded_outcomes: u64,
+    /// The tick and request id of the last outcome that expired. The next scan for expired outcomes starts here, to
+    /// skip the storage engine's tombstones of earlier ones.
+    pub last_expired_outcome: Option<(u64, RequestId)>,
     /// No recorded outcome expires before this tick.
-    pub expire_at: u64,
+    pub next_expiry_tick: u64,
     /// Number of change feeds.
     pub feeds: u64,
-    /// Since when the cell counts what buckets hold over time; 0 before that.
-    pub metering: Timestamp,
-    /// Number of accounts that are fenced or copies.
-    pub withheld: u64,
+    /// When the cell started to meter the storage that buckets use over time, or 0 if it has not started.
+    pub metering_started_at: Timestamp,
+    /// The number of accounts that the cell stores but does not serve, because they are fenced for a move or are
+    /// copies.
+    pub withheld_accounts: u64,
     pub undo: CellUndo,
-    /// Some follower was pinned. From then on every account may have a feed.
+    /// Whether a change feed has ever had a pinned consumer, which never expires. If so, every account may have a feed.
     pub has_pins: bool,
-    /// Some version has waited for its replication.
-    pub replicates: bool,
+    /// Whether any version has ever been queued for replication.
+    pub has_replicated: bool,
     pub queues: CellQueues,
     pub sharing: CellSharing,
 }
@@ -60,7 +65,7 @@ impl CellState {
 
 /// The fleet that the cell belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OwnFleet(pub FleetId);
+pub struct StoredFleetId(pub FleetId);
 
 /// Totals of an account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,41 +81,42 @@ pub struct AccountTotals {
 pub struct BucketState {
     pub owner: AccountId,
     pub name: String,
-    /// Every version counts as an object, also a delete marker.
+    /// Every version counts as an object, including delete markers.
     pub usage: Usage,
     pub uploads: u64,
     pub mode: BucketMode,
-    /// The number of the last version: see [`crate::version::VersionId`].
+    /// The counter from which the bucket's last [`crate::version::VersionId`] was generated.
     pub last_version: u64,
     /// The revision of the last lifecycle configuration.
     pub last_lifecycle: u64,
-    /// What the bucket has held over time.
+    /// The storage that the bucket has used over time.
     pub metered: Meter,
-    /// The bucket's encryption configuration names a key for new objects.
+    /// Whether the bucket's encryption configuration specifies a KMS key for new objects.
     pub has_default_key: bool,
-    /// The id under which the account's usage knows the bucket, if it came from another cell: its id in the cell where it was created.
+    /// If the bucket came from another cell, its id in the cell where it was created. The account's usage is metered
+    /// under that id.
     pub metered_as: Option<BucketId>,
 }
 
-/// The progress of lifecycle rules through the cell, of which there is one pass a day.
+/// The progress of the cell's daily lifecycle pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifecyclePass {
-    pub began: Timestamp,
-    /// The node that makes it. Another takes over when it has not reported for a while.
+    pub started_at: Timestamp,
+    /// The node that runs the pass. Another node takes over if this one has not reported for a while.
     pub node: u64,
-    pub reported: Timestamp,
+    pub reported_at: Timestamp,
     /// The bucket that comes next; `None` when the pass is complete.
     pub next: Option<BucketId>,
 }
 
 impl LifecyclePass {
-    /// Whether another node than this one makes a pass at `now`.
-    pub fn is_held(&self, node: u64, now: Timestamp) -> bool {
-        self.next.is_some() && self.node != node && self.reported.plus(LIFECYCLE_LEASE) > now
+    /// Whether a node other than `node` is running a pass at `now`.
+    pub fn is_leased_to_other_node(&self, node: u64, now: Timestamp) -> bool {
+        self.next.is_some() && self.node != node && self.reported_at.plus(LIFECYCLE_LEASE) > now
     }
 }
 
-/// What the last pass did by one lifecycle rule.
+/// The results of one lifecycle rule in the last pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleReport {
     pub rule: String,
@@ -118,23 +124,24 @@ pub struct RuleReport {
     pub examined: u64,
     pub expired: u64,
     pub freed_bytes: u64,
-    /// Kept by retention or a legal hold.
+    /// Versions that were not expired because of retention or a legal hold.
     pub locked: u64,
-    /// Due, but not expired when the pass ended.
-    pub left: u64,
+    /// Items that were due, but had not been expired when the pass finished.
+    pub remaining: u64,
 }
 
-/// What the last pass did in a bucket.
+/// The results of the last pass in one bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifecycleReport {
     /// Revision of the rules that were applied.
     pub revision: u64,
-    pub began: Timestamp,
-    pub ended: Timestamp,
+    pub started_at: Timestamp,
+    pub finished_at: Timestamp,
     pub rules: Vec<RuleReport>,
 }
 
-/// No bucket of this name can be created with a claim up to and including this one.
+/// Blocks stale requests to create a bucket. A claim is a numbered reservation of the bucket name, and claims up to and
+/// including this one are rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     pub claim: ClaimId,
@@ -143,36 +150,39 @@ pub struct Fence {
 /// State of a blob in the chunk store, from its first reference until its bytes may be freed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlobState {
-    /// Referenced by the object with this key, or by a part of an upload to this key. Completing an upload does not change the row. `len`
-    /// and `chunk_bytes` are those in the chunk store, with the tags of encryption. A shared blob can outlive this key and this bucket.
-    Named { bucket: BucketId, key: String, len: u64, chunk_bytes: u32 },
+    /// Referenced by the object with this key, or by a part of an upload to this key. Completing an upload does not
+    /// change the row. `len` and `chunk_bytes` are the sizes in the chunk store, including the encryption tags. A
+    /// shared blob can outlive this key and this bucket.
+    Referenced { bucket: BucketId, key: String, len: u64, chunk_bytes: u32 },
     /// No longer referenced. It is never referenced again.
     Released { at: Timestamp },
 }
 
-/// The recorded outcome of a request, returned when the request is repeated.
+/// The recorded outcome of a request, which is returned if the request is retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedOutcome {
     /// The tick in which the request was applied.
-    pub applied: u64,
+    pub applied_tick: u64,
     pub outcome: Outcome,
 }
 
-/// A message to the control plane. The leader sends it, possibly more than once, until the control plane acknowledges it.
+/// A message to the control plane. The leader sends it, possibly more than once, until the control plane acknowledges
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutboxMessage {
-    /// The bucket was deleted: its name may be given to another.
+    /// The bucket was deleted, so its name can be reused.
     ReleaseName { name: String, claim: ClaimId },
 }
 
-/// A deleted bucket of which rows are left to delete: uploads, and also objects if it was a copy.
+/// A deleted bucket whose rows are still being removed: its uploads and, if the bucket belonged to a copy of an
+/// account, its objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedBucket {
-    /// The last deleted rows of the families `parts` and `uploads`. The next scan starts after them.
-    pub parts_to: Option<Vec<u8>>,
-    pub uploads_to: Option<Vec<u8>>,
+    /// The keys of the last deleted rows in the column families `parts` and `uploads`. The next scan starts after them.
+    pub last_deleted_part: Option<Vec<u8>>,
+    pub last_deleted_upload: Option<Vec<u8>>,
     pub has_objects: bool,
-    /// The same for the families `objects` and `versions`.
-    pub objects_to: Option<Vec<u8>>,
-    pub versions_to: Option<Vec<u8>>,
+    /// The keys of the last deleted rows in the column families `objects` and `versions`.
+    pub last_deleted_object: Option<Vec<u8>>,
+    pub last_deleted_version: Option<Vec<u8>>,
 }

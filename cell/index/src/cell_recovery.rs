@@ -1,20 +1,23 @@
-//! The records and commands of a cell that was formed again from one node's index, which may lack recent changes.
+//! The records and commands for recovering a cell from one node's index, which may lack recent changes. Each account
+//! passes through these states:
 //!
 //! ```text
 //!  Begin ─► fenced and unchecked ─► Resume ─► served and unchecked ─► Checked
 //! ```
-//! An unchecked account takes no part in transfers, so it cannot overwrite a copy that is newer.
+//!
+//! A *fenced* account is not served. An account is *unchecked* until the control plane has checked whether another copy
+//! of it is newer. It takes no part in transfers until then, so it cannot overwrite such a copy.
 
 use crate::{
     command::SetAccount,
     format,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
 };
 use bulkhead_model::{
     AccountId, NodeId, Timestamp,
     api::cell::{Checkpoint, IndexRecovery, UncheckedAccount},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -25,7 +28,8 @@ pub enum RecoveryCommand {
         at: Timestamp,
         expelled: Vec<NodeId>,
     },
-    /// Serves an account with the directory's settings and keys. Creates it if the index lacks it.
+    /// Starts to serve an account again, with the settings and keys from the control plane's directory. Creates the
+    /// account if the index does not have it.
     Resume {
         account: Box<SetAccount>,
         day_ms: u64,
@@ -33,7 +37,7 @@ pub enum RecoveryCommand {
     Checked {
         account: AccountId,
     },
-    /// Does nothing while an account is unchecked.
+    /// Finishes the recovery. Does nothing while any account is unchecked.
     Finish,
     Checkpoint(Checkpoint),
 }
@@ -44,7 +48,8 @@ pub struct RecoveryRecord(pub IndexRecovery);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncheckedRecord(pub UncheckedAccount);
 
-/// The upload epochs in which the lost changes may have stored blobs. Their unreferenced chunks are kept.
+/// The upload epochs in which writes that the recovery lost may have stored blobs. Their unreferenced chunks are not
+/// garbage collected before `until`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptEpochs {
     pub epochs: Range<u64>,
@@ -54,31 +59,39 @@ pub struct KeptEpochs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LastCheckpoint {
     At(Timestamp),
-    /// A recovery has begun since, which accounts for any checkpoints that are missing.
+    /// A recovery has started since the last checkpoint. The index is then expected to be behind, and is not reported
+    /// as outdated.
     Recovered,
 }
 
-/// The time of the index's last checkpoint, if that is before `expected`.
+/// Returns the time of the index's last checkpoint, if it is earlier than `expected`.
 pub fn outdated_checkpoint(view: &dyn Reader, expected: Timestamp) -> Result<Option<Timestamp>, StoreError> {
     Ok(match keys::meta::checkpoint().get(view)?.unwrap_or(LastCheckpoint::At(Timestamp::default())) {
-        LastCheckpoint::At(own) => (own < expected).then_some(own),
+        LastCheckpoint::At(checkpoint_time) => (checkpoint_time < expected).then_some(checkpoint_time),
         LastCheckpoint::Recovered => None,
     })
 }
 
-pub fn latest(view: &dyn Reader) -> Result<Option<IndexRecovery>, StoreError> {
+pub fn latest_recovery(view: &dyn Reader) -> Result<Option<IndexRecovery>, StoreError> {
     Ok(keys::meta::recovery().get(view)?.map(|record| record.0))
 }
 
 /// Up to `max` unchecked accounts with an id above `after`.
-pub fn unchecked(view: &dyn Reader, after: Option<AccountId>, max: usize) -> Result<Vec<UncheckedAccount>, StoreError> {
-    let first =
-        after.map_or(keys::meta::UNCHECKED.into(), |after| [keys::meta::unchecked(after).key, vec![0]].concat());
+pub fn unchecked_accounts(
+    view: &dyn Reader,
+    after: Option<AccountId>,
+    max: usize,
+) -> Result<Vec<UncheckedAccount>, StoreError> {
+    let start_key = after.map_or(keys::meta::UNCHECKED_ACCOUNT_PREFIX.into(), |after| {
+        [keys::meta::unchecked_account(after).key, vec![0]].concat()
+    });
     let mut cursor = view.cursor(keys::meta::FAMILY);
-    cursor.seek(&first)?;
+    cursor.seek(&start_key)?;
 
     let mut accounts = Vec::new();
-    while let Some((_, value)) = within(&*cursor, &keys::meta::UNCHECKED).filter(|_| accounts.len() < max) {
+    while let Some((_, value)) =
+        entry_with_prefix(&*cursor, &keys::meta::UNCHECKED_ACCOUNT_PREFIX).filter(|_| accounts.len() < max)
+    {
         accounts.push(format::decode::<UncheckedRecord>(value)?.0);
         cursor.advance()?;
     }

@@ -1,35 +1,36 @@
-//! Records which blobs are erasure coded. A replicated cell has none of these rows.
+//! Records which blobs are erasure coded. A cell that uses only replication has none of these rows.
 //!
 //! ```text
 //!  copies only ──MarkCoded──► Phase::Coded ──DropCopies──► Phase::ShardsOnly
 //!  Queue::Waiting             Queue::Coded                 Queue::Dropped, until Dequeue
 //! ```
 //!
-//! A blob only moves to the right, and only while it is referenced.
+//! A blob only advances through these phases, and only while it is referenced.
 
 use crate::{
     format,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
     record::{BlobId, Segment, Usage},
 };
 use bulkhead_model::{Timestamp, erasure::Scheme};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 
 /// The number of copies of a replicated chunk.
 const COPIES: u64 = 3;
 
-/// A blob that has shards. The row outlives the blob's release until its garbage expires, for reads in flight.
+/// A blob that has erasure-coded shards. After the blob is released, this row is kept until the blob is garbage
+/// collected, because running reads may still need it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CodedBlob {
     #[serde(with = "numbered")]
     pub scheme: Scheme,
-    /// The length in the chunk store. Like `chunk_bytes`, it includes the tags of encryption.
+    /// The length in the chunk store. Like `chunk_bytes`, it includes the encryption tags.
     pub len: u64,
     pub chunk_bytes: u32,
     pub phase: Phase,
-    /// When the phase began.
-    pub since: Timestamp,
+    /// When the phase started.
+    pub phase_started_at: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,14 +43,15 @@ pub enum Phase {
 
 /// The time at which a waiting blob is to be coded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Due(pub Timestamp);
+pub struct CodingDueTime(pub Timestamp);
 
-/// Each command skips the blobs that are released or in another phase, so it can be retried.
+/// Advances blobs to their next phase. Each command skips the blobs that are released or in another phase, so it can be
+/// retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CodingCommand {
     /// The proposer has stored every shard of these blobs durably and read it back.
     MarkCoded(Vec<BlobId>),
-    /// The grace period of these blobs has passed, and the proposer has then found every shard.
+    /// The grace period of these blobs has passed, and the proposer has since verified that every shard exists.
     DropCopies(Vec<BlobId>),
     /// Deletes entries of [`Queue::Dropped`] that every running node has had time to see.
     Dequeue(Vec<Position>),
@@ -62,25 +64,26 @@ pub enum Queue {
     Waiting = 1,
     /// Blobs with both copies and shards, by the time at which they were coded.
     Coded = 2,
-    /// Blobs whose copies each node frees, by the time at which that was allowed.
+    /// Blobs whose copies each node must free, ordered by the time at which freeing was allowed.
     Dropped = 3,
 }
 
-/// The sort key of a queue.
+/// The position of an entry in a queue. Entries are sorted by it.
 pub type Position = (Timestamp, BlobId);
 
 impl Queue {
-    /// Up to `max` entries from `from` on. The segments have the lengths of the chunk store.
+    /// Returns up to `max` entries starting at `from`. The segments have the lengths used in the chunk store.
     pub fn page(self, view: &dyn Reader, from: Position, max: usize) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
         let mut cursor = view.cursor(keys::replays::FAMILY);
         cursor.seek(&keys::coding::entry(self, from).key)?;
         let mut entries = Vec::new();
         while entries.len() < max
-            && let Some((rest, value)) = within(&*cursor, &keys::coding::entries(self))
+            && let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::coding::entry_prefix(self))
         {
-            entries.push((keys::coding::time(rest)?, format::decode(value)?));
+            entries.push((keys::coding::parse_time(rest)?, format::decode(value)?));
             cursor.advance()?;
         }
+
         Ok(entries)
     }
 
@@ -90,7 +93,7 @@ impl Queue {
     }
 }
 
-/// The referenced blobs by phase. Each [`Usage`] has their number and the stored bytes of one copy.
+/// The referenced blobs by phase. Each [`Usage`] contains the number of blobs and the stored size of one copy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CodingUsage {
     /// Blobs that stay replicated.
@@ -99,7 +102,7 @@ pub struct CodingUsage {
     /// Blobs with both copies and shards.
     pub coded: Usage,
     pub shards_only: Usage,
-    /// The copies and shards of released blobs, until their garbage rows expire.
+    /// The size of the copies and shards of released blobs that have not been garbage collected yet.
     pub garbage_raw_bytes: u64,
 }
 
@@ -136,11 +139,12 @@ mod numbered {
     use bulkhead_model::erasure::Scheme;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
-    pub fn serialize<S: Serializer>(scheme: &Scheme, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u8(scheme.number())
+    pub fn serialize<S: Serializer>(scheme: &Scheme, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u8(scheme.number())
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Scheme, D::Error> {
-        Scheme::from_number(u8::deserialize(from)?).ok_or_else(|| D::Error::custom("unknown erasure coding scheme"))
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Scheme, D::Error> {
+        Scheme::from_number(u8::deserialize(deserializer)?)
+            .ok_or_else(|| D::Error::custom("unknown erasure coding scheme"))
     }
 }

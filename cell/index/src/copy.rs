@@ -1,56 +1,59 @@
-//! Reads an account as a whole: every row that it has, in the form of its change feed. Together they make a copy of the account: see [`super::feed`].
+//! Reads all rows of an account, in the same form as the entries of its change feed. Another cell builds a copy of the
+//! account by importing these rows and then applying the feed: see [`super::feed`].
 
 use super::{
     feed::RowChange,
     format,
     keys::{
-        accounts, after_prefix, buckets, credentials, objects, parts,
-        subject::{Subject, subject},
-        tags::{AccountTag, Belongs},
+        accounts, buckets, credentials, entry_with_prefix, objects, parts, prefix_end,
+        subject::{RowSubject, subject},
+        tags::{AccountTag, RowOwner},
         uploads,
         versions::{self, Kind},
-        within,
     },
     record::{Bucket, BucketId, Layout, Object, Part},
 };
 use bulkhead_model::{AccessKeyId, AccountId};
-use bulkhead_replica::{Family, Reader, StoreError};
+use bulkhead_raft_store::{Family, Reader, StoreError};
 use bytes::Bytes;
 
-/// Up to `max` of an account's rows of these kinds in the family `accounts`, after the key `after`.
+/// Returns up to `max` of an account's rows in the column family `accounts`, starting after the key `after`. Only rows
+/// whose [`RowOwner`] is in `owners` are included.
 pub fn account(
     view: &dyn Reader,
     account: AccountId,
-    kinds: &[Belongs],
+    owners: &[RowOwner],
     after: &[u8],
     max: usize,
 ) -> Result<Vec<RowChange>, StoreError> {
-    account_page(view, account, kinds, after, (max, usize::MAX))
+    account_page(view, account, owners, after, (max, usize::MAX))
 }
 
-/// Like [`account`], but takes no further row once the values have `max_bytes`.
+/// Like [`account`], but stops once the values add up to `max_bytes`.
 pub fn account_page(
     view: &dyn Reader,
     account: AccountId,
-    kinds: &[Belongs],
+    owners: &[RowOwner],
     after: &[u8],
     (max, max_bytes): (usize, usize),
 ) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
     let mut bytes = 0;
-    for kind in AccountTag::ALL.iter().filter(|kind| kinds.contains(&kind.belongs())) {
+    for row_type in AccountTag::ALL.iter().filter(|row_type| owners.contains(&row_type.belongs())) {
         if rows.len() >= max || bytes >= max_bytes {
             break;
         }
-        let prefix = accounts::of_kind(*kind, account);
-        each(view, accounts::FAMILY, after.max(&prefix), &prefix, |key, value| {
+
+        let prefix = accounts::kind_prefix(*row_type, account);
+        for_each_row(view, accounts::FAMILY, after.max(&prefix), &prefix, |key, value| {
             if key != after {
-                rows.push(row(accounts::FAMILY, key, value));
+                rows.push(row_change(accounts::FAMILY, key, value));
                 bytes += value.len();
             }
             Ok(rows.len() < max && bytes < max_bytes)
         })?;
     }
+
     Ok(rows)
 }
 
@@ -61,10 +64,10 @@ pub fn access_keys(
     after: &[u8],
     max: usize,
 ) -> Result<Vec<AccessKeyId>, StoreError> {
-    let prefix = credentials::of_account(account);
+    let prefix = credentials::account_prefix(account);
     let mut keys = Vec::new();
-    each(view, credentials::FAMILY, &[&prefix, after, &[0]].concat(), &prefix, |key, _| {
-        keys.push(credentials::access_key(key.get(prefix.len()..).unwrap_or_default())?);
+    for_each_row(view, credentials::FAMILY, &[&prefix, after, &[0]].concat(), &prefix, |key, _| {
+        keys.push(credentials::parse_access_key(key.get(prefix.len()..).unwrap_or_default())?);
         Ok(keys.len() < max)
     })?;
     Ok(keys)
@@ -74,10 +77,13 @@ pub fn access_keys(
 pub fn credentials(view: &dyn Reader, account: AccountId) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
     for id in access_keys(view, account, &[], usize::MAX)? {
-        for key in credentials::rows_of(&id) {
-            rows.extend(view.get(credentials::FAMILY, &key)?.map(|value| row(credentials::FAMILY, &key, &value)));
+        for key in credentials::row_keys(&id) {
+            rows.extend(
+                view.get(credentials::FAMILY, &key)?.map(|value| row_change(credentials::FAMILY, &key, &value)),
+            );
         }
     }
+
     Ok(rows)
 }
 
@@ -91,7 +97,7 @@ pub fn is_object(family: Family, key: &[u8]) -> Result<bool, StoreError> {
     Ok(family == objects::FAMILY || family == versions::FAMILY && matches!(versions::parse(key)?.1, Kind::Object(_)))
 }
 
-/// Where the bytes of a row are, if it is an object or a part.
+/// Returns the layout of a row that is an object or a part.
 pub fn layout(family: Family, key: &[u8], value: &[u8]) -> Result<Option<Layout>, StoreError> {
     Ok(match family {
         parts::FAMILY => Some(Layout::Segments(format::decode::<Part>(value)?.segments)),
@@ -102,30 +108,33 @@ pub fn layout(family: Family, key: &[u8], value: &[u8]) -> Result<Option<Layout>
 
 /// The buckets of an account, by name.
 pub fn buckets(view: &dyn Reader, account: AccountId) -> Result<Vec<(String, Bucket)>, StoreError> {
-    let of_owner = buckets::of_owner(account);
+    let owner_prefix = buckets::owner_prefix(account);
     let mut cursor = view.cursor(buckets::FAMILY);
-    cursor.seek(&of_owner)?;
-    let mut found = Vec::new();
-    while let Some((name, _)) = within(&*cursor, &of_owner) {
-        let name = buckets::name(name)?;
+    cursor.seek(&owner_prefix)?;
+
+    let mut owned_buckets = Vec::new();
+    while let Some((name, _)) = entry_with_prefix(&*cursor, &owner_prefix) {
+        let name = buckets::parse_name(name)?;
         if let Some(bucket) = buckets::by_name(&name).get(view)? {
-            found.push((name, bucket));
+            owned_buckets.push((name, bucket));
         }
         cursor.advance()?;
     }
-    Ok(found)
+
+    Ok(owned_buckets)
 }
 
-/// The bucket itself and its settings.
+/// Returns the rows of the bucket itself and of its settings.
 pub fn settings(view: &dyn Reader, bucket: BucketId, name: &str) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
-    for key in buckets::settings_of(bucket, name) {
-        rows.extend(view.get(buckets::FAMILY, &key)?.map(|value| row(buckets::FAMILY, &key, &value)));
+    for key in buckets::setting_keys(bucket, name) {
+        rows.extend(view.get(buckets::FAMILY, &key)?.map(|value| row_change(buckets::FAMILY, &key, &value)));
     }
     Ok(rows)
 }
 
-/// Up to `max` rows of objects, versions, uploads and parts in a bucket that come after this family and key.
+/// Returns up to `max` rows of objects, versions, uploads and parts in a bucket. `after` is the column family and key
+/// of the last row that was already read.
 pub fn contents(
     view: &dyn Reader,
     bucket: BucketId,
@@ -135,61 +144,68 @@ pub fn contents(
     Ok(contents_page(view, bucket, after, (max, usize::MAX))?.0)
 }
 
-/// Like [`contents`], but takes no further row once the values have `max_bytes`. Also returns whether it has reached the end of the bucket.
+/// Like [`contents`], but stops once the values add up to `max_bytes`. Also returns whether it has reached the end of
+/// the bucket.
 pub fn contents_page(
     view: &dyn Reader,
     bucket: BucketId,
     after: Option<(u8, &[u8])>,
     (max, max_bytes): (usize, usize),
 ) -> Result<(Vec<RowChange>, bool), StoreError> {
-    let of_bucket = bucket.0.to_be_bytes();
-    let (first, last) = after.unwrap_or((0, &of_bucket));
+    let bucket_prefix = bucket.0.to_be_bytes();
+    let (start_family, start_key) = after.unwrap_or((0, &bucket_prefix));
     let mut rows = Vec::new();
     let mut bytes = 0;
     for family in [objects::FAMILY, versions::FAMILY, uploads::FAMILY, parts::FAMILY] {
-        if family.index < first {
+        if family.index < start_family {
             continue;
         }
-        let from = if family.index == first { last } else { &of_bucket };
-        each(view, family, from, &of_bucket, |key, value| {
-            let is_new = family.index != first || key != last;
-            if is_new && subject(family, key)? != Subject::Cell {
-                rows.push(row(family, key, value));
+
+        let from = if family.index == start_family { start_key } else { &bucket_prefix };
+        for_each_row(view, family, from, &bucket_prefix, |key, value| {
+            let is_after_start = family.index != start_family || key != start_key;
+            if is_after_start && subject(family, key)? != RowSubject::Cell {
+                rows.push(row_change(family, key, value));
                 bytes += value.len();
             }
             Ok(rows.len() < max && bytes < max_bytes)
         })?;
+
         if rows.len() >= max || bytes >= max_bytes {
             return Ok((rows, false));
         }
     }
+
     Ok((rows, true))
 }
 
-fn row(family: Family, key: &[u8], value: &[u8]) -> RowChange {
+fn row_change(family: Family, key: &[u8], value: &[u8]) -> RowChange {
     RowChange { family: family.index, key: Bytes::copy_from_slice(key), value: Some(Bytes::copy_from_slice(value)) }
 }
 
-/// Calls `see` for each row from `from` on whose key begins with `prefix`, until it returns false.
-fn each(
+/// Calls `visit` for each row at or after `from` whose key starts with `prefix`, until it returns false.
+fn for_each_row(
     view: &dyn Reader,
     family: Family,
     from: &[u8],
     prefix: &[u8],
-    mut see: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreError>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreError>,
 ) -> Result<(), StoreError> {
-    // Without a bound, the cursor would step over all tombstones after the prefix, such as those of another account's messages.
-    let mut cursor = match after_prefix(prefix) {
+    // Give the cursor an upper bound. Otherwise it would scan all the storage engine's tombstones after the prefix,
+    // such as those of another account's deleted messages.
+    let mut cursor = match prefix_end(prefix) {
         Some(end) if from >= end.as_slice() => return Ok(()),
         Some(end) => view.cursor_before(family, &end),
         None => view.cursor(family),
     };
+
     cursor.seek(from)?;
     while let Some((key, value)) = cursor.entry().filter(|(key, _)| key.starts_with(prefix)) {
-        if !see(key, value)? {
+        if !visit(key, value)? {
             break;
         }
         cursor.advance()?;
     }
+
     Ok(())
 }

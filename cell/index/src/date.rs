@@ -8,51 +8,52 @@ use time::{
     macros::format_description,
 };
 
-const BASIC: &[BorrowedFormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
+const BASIC_FORMAT: &[BorrowedFormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
 
-/// The last second that the formats can express: a rule or a retention may state a later date.
-const LAST: Timestamp = Timestamp(253_402_300_799_000);
+/// The last second that the formats can express. A rule or a retention may specify a later date.
+const MAX_TIME: Timestamp = Timestamp(253_402_300_799_000);
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 
 /// The format of HTTP headers, in whole seconds.
 pub fn http_date(time: Timestamp) -> String {
-    httpdate::fmt_http_date(time.min(LAST).into())
+    httpdate::fmt_http_date(time.min(MAX_TIME).into())
 }
 
 /// The format of signatures: `20130524T000000Z`.
 pub fn basic_date(time: Timestamp) -> String {
-    write(time, BASIC)
+    format_time(time, BASIC_FORMAT)
 }
 
-/// The format of XML bodies. In whole seconds like that of headers, since clients compare the two.
+/// The format of XML bodies. It uses whole seconds like the header format, because clients compare the two.
 pub fn document_date(time: Timestamp) -> String {
-    const DOCUMENT: &[BorrowedFormatItem<'_>] =
+    const DOCUMENT_FORMAT: &[BorrowedFormatItem<'_>] =
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].000Z");
-    write(time, DOCUMENT)
+    format_time(time, DOCUMENT_FORMAT)
 }
 
 /// The format of XML bodies, with milliseconds.
 pub fn exact_date(time: Timestamp) -> String {
-    write(time, format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"))
+    format_time(time, format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"))
 }
 
 /// The format of access logs: `24/May/2013:00:00:00 +0000`.
 pub fn log_date(time: Timestamp) -> String {
-    write(time, format_description!("[day]/[month repr:short]/[year]:[hour]:[minute]:[second] +0000"))
+    format_time(time, format_description!("[day]/[month repr:short]/[year]:[hour]:[minute]:[second] +0000"))
 }
 
 /// The formats in the keys of log objects: `2013/05/24` and `2013-05-24-00-00-00`.
 pub fn log_key_dates(time: Timestamp) -> (String, String) {
-    let day = write(time, format_description!("[year]/[month]/[day]"));
-    (day, write(time, format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]")))
+    let day = format_time(time, format_description!("[year]/[month]/[day]"));
+    (day, format_time(time, format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]")))
 }
 
-fn write(time: Timestamp, format: &[BorrowedFormatItem<'_>]) -> String {
-    OffsetDateTime::from(SystemTime::from(time.min(LAST))).format(format).unwrap_or_default()
+fn format_time(time: Timestamp, format: &[BorrowedFormatItem<'_>]) -> String {
+    OffsetDateTime::from(SystemTime::from(time.min(MAX_TIME))).format(format).unwrap_or_default()
 }
 
-/// Reads a date of a document or of an object lock header: `2026-12-21T00:00:00Z`, also with fractions and other zones. Without a zone it is UTC.
+/// Parses a date in an XML body or an object lock header, such as `2026-12-21T00:00:00Z`. Fractions and other time
+/// zones are accepted. A date without a zone is in UTC.
 pub fn parse_document(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     let time = OffsetDateTime::parse(text, &Rfc3339).or_else(|_| OffsetDateTime::parse(&format!("{text}Z"), &Rfc3339));
@@ -60,44 +61,46 @@ pub fn parse_document(text: &str) -> Option<Timestamp> {
     u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok().map(Timestamp)
 }
 
-/// Reads `20130524T000000Z`.
+/// Parses a date such as `20130524T000000Z`.
 pub fn parse_basic(text: &str) -> Option<Timestamp> {
-    let number = |from: usize, to: usize| text.get(from..to).and_then(digits);
+    let number = |from: usize, to: usize| text.get(from..to).and_then(parse_digits);
     if text.len() != 16 || text.get(8..9) != Some("T") || text.get(15..) != Some("Z") {
         return None;
     }
-    at([number(0, 4)?, number(4, 6)?, number(6, 8)?], [number(9, 11)?, number(11, 13)?, number(13, 15)?])
+    to_timestamp([number(0, 4)?, number(4, 6)?, number(6, 8)?], [number(9, 11)?, number(11, 13)?, number(13, 15)?])
 }
 
-/// Reads `20130524T000000123Z`, which has milliseconds.
+/// Parses a date with milliseconds, such as `20130524T000000123Z`.
 pub fn parse_basic_exact(text: &str) -> Option<Timestamp> {
     let (second, fraction) = text.strip_suffix('Z').filter(|text| text.len() == 18)?.split_at_checked(15)?;
-    Some(Timestamp(parse_basic(&format!("{second}Z"))?.0 + u64::from(digits(fraction)?)))
+    Some(Timestamp(parse_basic(&format!("{second}Z"))?.0 + u64::from(parse_digits(fraction)?)))
 }
 
-/// Reads an HTTP date in any of the three formats. Also accepts what some clients send: a day of one digit, and `UTC` or `+0000` instead of `GMT`.
-/// `None` for everything else, which RFC 9110 says to ignore.
+/// Parses an HTTP date in any of the three formats. Also accepts the variations that some clients send: a one-digit
+/// day, and `UTC` or `+0000` instead of `GMT`. Returns `None` for any other text, which RFC 9110 requires servers to
+/// ignore.
 pub fn parse_http(text: &str) -> Option<Timestamp> {
     let mut month = None;
-    let mut clock = None;
+    let mut time_of_day = None;
     let mut numbers = Vec::new();
     for word in text.split([' ', ',', '-']).filter(|word| !word.is_empty()) {
-        let front = word.get(..3).unwrap_or_default().to_ascii_lowercase();
+        let abbreviation = word.get(..3).unwrap_or_default().to_ascii_lowercase();
         if let Some((hour, rest)) = word.split_once(':') {
             let (minute, second) = rest.split_once(':')?;
-            clock = Some([digits(hour)?, digits(minute)?, digits(second)?]);
-        } else if let Some(at) = MONTHS.iter().position(|name| *name == front) {
-            month = u32::try_from(at + 1).ok();
-        } else if let Some(number) = digits(word) {
+            time_of_day = Some([parse_digits(hour)?, parse_digits(minute)?, parse_digits(second)?]);
+        } else if let Some(month_index) = MONTHS.iter().position(|name| *name == abbreviation) {
+            month = u32::try_from(month_index + 1).ok();
+        } else if let Some(number) = parse_digits(word) {
             numbers.push(number);
         } else {
-            let is_day = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"].contains(&front.as_str());
+            let is_day = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"].contains(&abbreviation.as_str());
             let is_zone = ["GMT", "UTC", "UT", "Z", "+0000"].contains(&word);
             (is_day || is_zone).then_some(())?;
         }
     }
+
     let [day, year] = numbers[..] else { return None };
-    // A year of two digits is one from 1970 to 2069.
+    // A two-digit year is between 1970 and 2069.
     let year = if year < 70 {
         year + 2000
     } else if year < 100 {
@@ -105,19 +108,20 @@ pub fn parse_http(text: &str) -> Option<Timestamp> {
     } else {
         year
     };
-    at([year, month?, day], clock?)
+
+    to_timestamp([year, month?, day], time_of_day?)
 }
 
-fn digits(text: &str) -> Option<u32> {
+fn parse_digits(text: &str) -> Option<u32> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
-fn at([year, month, day]: [u32; 3], clock: [u32; 3]) -> Option<Timestamp> {
-    let small = |number: u32| u8::try_from(number).ok();
-    let month = Month::try_from(small(month)?).ok()?;
-    let date = Date::from_calendar_date(i32::try_from(year).ok()?, month, small(day)?).ok()?;
-    let time = Time::from_hms(small(clock[0])?, small(clock[1])?, small(clock[2])?).ok()?;
-    // Before 1970 counts as 1970.
+fn to_timestamp([year, month, day]: [u32; 3], time_of_day: [u32; 3]) -> Option<Timestamp> {
+    let to_u8 = |number: u32| u8::try_from(number).ok();
+    let month = Month::try_from(to_u8(month)?).ok()?;
+    let date = Date::from_calendar_date(i32::try_from(year).ok()?, month, to_u8(day)?).ok()?;
+    let time = Time::from_hms(to_u8(time_of_day[0])?, to_u8(time_of_day[1])?, to_u8(time_of_day[2])?).ok()?;
+    // Dates before 1970 are clamped to 1970.
     let seconds = u64::try_from(OffsetDateTime::new_utc(date, time).unix_timestamp()).unwrap_or_default();
     Some(Timestamp(seconds * 1_000))
 }
@@ -129,16 +133,16 @@ mod tests {
     const TIME: Timestamp = Timestamp(784_111_777_000);
 
     #[test]
-    fn a_time_is_written_as_each_reader_expects_it() {
-        let late = Timestamp(TIME.0 + 999);
-        assert_eq!(http_date(late), "Sun, 06 Nov 1994 08:49:37 GMT");
-        assert_eq!(document_date(late), "1994-11-06T08:49:37.000Z");
-        assert_eq!(basic_date(late), "19941106T084937Z");
-        assert_eq!(parse_basic(&basic_date(late)), Some(TIME));
+    fn dates_are_formatted_in_whole_seconds() {
+        let time_with_millis = Timestamp(TIME.0 + 999);
+        assert_eq!(http_date(time_with_millis), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(document_date(time_with_millis), "1994-11-06T08:49:37.000Z");
+        assert_eq!(basic_date(time_with_millis), "19941106T084937Z");
+        assert_eq!(parse_basic(&basic_date(time_with_millis)), Some(TIME));
     }
 
     #[test]
-    fn a_date_of_a_document_is_read_in_any_zone() {
+    fn document_dates_are_parsed_in_any_time_zone() {
         for text in [
             "1994-11-06T08:49:37Z",
             "1994-11-06T08:49:37.000Z",
@@ -148,13 +152,14 @@ mod tests {
         ] {
             assert_eq!(parse_document(text), Some(TIME), "{text}");
         }
+
         for text in ["", "Z", "1994-11-06", "1994-11-06T08:49", "1994-11-06T08:49:37ZZ", "06 Nov 1994 08:49:37"] {
             assert_eq!(parse_document(text), None, "{text}");
         }
     }
 
     #[test]
-    fn every_form_of_a_date_is_read_and_nonsense_is_none() {
+    fn http_date_formats_parse_and_invalid_dates_return_none() {
         for text in [
             "Sun, 06 Nov 1994 08:49:37 GMT",
             "Sun, 6 Nov 1994 08:49:37 UTC",
@@ -164,6 +169,7 @@ mod tests {
         ] {
             assert_eq!(parse_http(text), Some(TIME), "{text}");
         }
+
         for text in [
             "",
             "0",
@@ -174,6 +180,7 @@ mod tests {
         ] {
             assert_eq!(parse_http(text), None, "{text}");
         }
+
         for text in ["", "20130524T000000", "20130532T000000Z", "2013-5-4T000000Z", "20130524T250000Z"] {
             assert_eq!(parse_basic(text), None, "{text}");
         }

@@ -1,22 +1,23 @@
-//! The length of a day for lifecycle rules and for the periods of named keys: 24 hours, or shorter in cells for tests.
+//! The length of a day for lifecycle rules and for the waiting and rotation periods of KMS keys. It is 24 hours, but
+//! can be shorter in test cells.
 
 use crate::lifecycle::Day;
 use bulkhead_model::settings::LIFECYCLE_DAY;
-use bulkhead_service::settings::Live;
+use bulkhead_service::settings::LiveSettings;
 use std::time::Duration;
 
-/// Follows the setting `cell.lifecycle-day-seconds`, if the cell is for tests.
+/// Provides the length of a day. In a test cell, the length comes from the setting `cell.lifecycle-day-seconds`.
 #[derive(Clone, Default)]
-pub struct Days(Option<Live>);
+pub struct DayLength(Option<LiveSettings>);
 
-impl Days {
-    /// `None` for a cell with tenants, whose days nothing shortens.
-    pub fn new(settings: Option<Live>) -> Self {
+impl DayLength {
+    /// Pass `None` for a production cell, so that its days cannot be shortened.
+    pub fn new(settings: Option<LiveSettings>) -> Self {
         Self(settings)
     }
 
     pub fn day(&self) -> Day {
         let length = self.0.as_ref().map(|settings| Duration::from_secs(settings.number(&LIFECYCLE_DAY, None)));
-        length.map_or_else(Day::default, Day::lasting)
+        length.map_or_else(Day::default, Day::with_length)
     }
 }

@@ -1,7 +1,9 @@
-//! Digests that prove two copies of a bucket equal, without reading them: the sum of a hash of each row.
+//! Digests that prove that two copies of a bucket are equal without reading them. A digest is the sum of the hashes of
+//! all rows.
 //!
-//! A sum does not depend on the order of its rows, and `apply` keeps it: the hash of a new row is added, that of the old one subtracted. So it is exact at
-//! every position of the log. What differs between cells is left out: ids of buckets and blobs.
+//! The sum does not depend on the order of the rows. `apply` maintains it by adding the hash of each new row and
+//! subtracting the hash of the old one, so it is exact at every position of the log. Bucket ids and blob ids are
+//! omitted, because they differ between cells.
 
 use super::{
     encryption::Encryption,
@@ -9,27 +11,27 @@ use super::{
     keys::{buckets, objects, parts, uploads, versions},
     record::{Bucket, BucketId, Layout, Object, Part, Upload},
 };
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// A sum of hashes, modulo 2²⁵⁶. The lowest digit comes first.
+/// A sum of hashes, modulo 2²⁵⁶, as four 64-bit digits with the least significant first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sum(pub [u64; 4]);
+pub struct HashSum(pub [u64; 4]);
 
-impl Sum {
+impl HashSum {
     pub fn add(&mut self, hash: Self) {
         let mut carry = false;
         for (digit, other) in self.0.iter_mut().zip(hash.0) {
-            let (sum, first) = digit.overflowing_add(other);
-            let (sum, second) = sum.overflowing_add(u64::from(carry));
+            let (sum, digit_carry) = digit.overflowing_add(other);
+            let (sum, carry_overflow) = sum.overflowing_add(u64::from(carry));
             *digit = sum;
-            carry = first || second;
+            carry = digit_carry || carry_overflow;
         }
     }
 
     pub fn subtract(&mut self, hash: Self) {
-        // The complement of the hash, and one.
+        // Adds the two's complement of the hash.
         self.add(Self(hash.0.map(|digit| !digit)));
         self.add(Self([1, 0, 0, 0]));
     }
@@ -38,67 +40,73 @@ impl Sum {
 /// The digest of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketDigest {
-    pub sum: Sum,
+    pub sum: HashSum,
     /// Number of rows in the sum.
     pub rows: u64,
-    /// The last row that is in the sum, by its family and key; `None` when all are.
-    pub to: Option<(u8, Vec<u8>)>,
+    /// The family and key of the last row that the sum includes. `None` if it includes all rows.
+    pub last_row: Option<(u8, Vec<u8>)>,
 }
 
 impl BucketDigest {
     /// Whether a row is in the sum, or will be once it exists.
-    pub fn has(&self, family: Family, key: &[u8]) -> bool {
-        self.to.as_ref().is_none_or(|(last, to)| (family.index, key) <= (*last, to))
+    pub fn covers(&self, family: Family, key: &[u8]) -> bool {
+        self.last_row.as_ref().is_none_or(|(last_family, last_key)| (family.index, key) <= (*last_family, last_key))
     }
 
-    /// Takes account of a row whose value changes.
+    /// Updates the digest for a row whose value changes.
     ///
     /// # Errors
-    /// When a value does not decode.
+    /// Fails if a value cannot be decoded.
     pub fn change(
         &mut self,
         family: Family,
         key: &[u8],
-        before: Option<&[u8]>,
-        after: Option<&[u8]>,
+        old_value: Option<&[u8]>,
+        new_value: Option<&[u8]>,
     ) -> Result<(), StoreError> {
-        if let Some(before) = before {
-            self.sum.subtract(hash(family, key, before)?);
+        if let Some(old_value) = old_value {
+            self.sum.subtract(hash(family, key, old_value)?);
             self.rows = self.rows.saturating_sub(1);
         }
-        if let Some(after) = after {
-            self.sum.add(hash(family, key, after)?);
+
+        if let Some(new_value) = new_value {
+            self.sum.add(hash(family, key, new_value)?);
             self.rows += 1;
         }
         Ok(())
     }
 }
 
-/// The hash of a row of a bucket, without what differs between cells.
-fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<Sum, StoreError> {
-    let is_named = family == buckets::FAMILY && buckets::is_by_name(key);
+/// Hashes a row of a bucket, omitting the fields that differ between cells.
+fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<HashSum, StoreError> {
+    let is_by_name_row = family == buckets::FAMILY && buckets::is_by_name(key);
     let key = match family {
-        buckets::FAMILY if is_named => key.to_vec(),
-        // The tag in front of the bucket's id.
+        buckets::FAMILY if is_by_name_row => key.to_vec(),
+        // Keys in `buckets` start with a one-byte row type, followed by the bucket id. Hash only the row type.
         buckets::FAMILY => key.iter().take(1).copied().collect(),
         _ => key.get(8..).unwrap_or_default().to_vec(),
     };
+
     let value = match family {
-        buckets::FAMILY if is_named => same::<Bucket>(value, |bucket| bucket.id = BucketId(0))?,
-        objects::FAMILY => same(value, without_blobs)?,
-        versions::FAMILY if !versions::is_marker(&key) => same(value, without_blobs)?,
-        uploads::FAMILY => same::<Upload>(value, |upload| without_origins(&mut upload.encryption))?,
-        parts::FAMILY => same::<Part>(value, |part| (part.segments, part.origins) = Default::default())?,
+        buckets::FAMILY if is_by_name_row => normalize::<Bucket>(value, |bucket| bucket.id = BucketId(0))?,
+        objects::FAMILY => normalize(value, clear_blobs)?,
+        versions::FAMILY if !versions::is_marker(&key) => normalize(value, clear_blobs)?,
+        uploads::FAMILY => normalize::<Upload>(value, |upload| clear_origins(&mut upload.encryption))?,
+        parts::FAMILY => normalize::<Part>(value, |part| (part.segments, part.origins) = Default::default())?,
         buckets::FAMILY | versions::FAMILY => value.to_vec(),
         Family { name, .. } => {
-            return Err(StoreError::Corrupt { what: "a row of a bucket", why: format!("family {name} has none") });
+            return Err(StoreError::Corrupt {
+                subject: "a row of a bucket",
+                reason: format!("family {name} has none"),
+            });
         }
     };
-    Ok(leaf(family, &key, &value))
+
+    Ok(hash_raw_row(family, &key, &value))
 }
 
-/// The hash of a row as it is.
-pub fn leaf(family: Family, key: &[u8], value: &[u8]) -> Sum {
+/// Hashes a row without modifying it.
+pub fn hash_raw_row(family: Family, key: &[u8], value: &[u8]) -> HashSum {
     let lengths = [key.len() as u64, value.len() as u64].map(u64::to_be_bytes);
     let hash: [u8; 32] = Sha256::new()
         .chain_update([family.index])
@@ -107,29 +115,30 @@ pub fn leaf(family: Family, key: &[u8], value: &[u8]) -> Sum {
         .chain_update(value)
         .finalize()
         .into();
+
     let (digits, _) = hash.as_chunks::<8>();
-    let mut sum = Sum::default();
-    for (to, digit) in sum.0.iter_mut().zip(digits) {
-        *to = u64::from_be_bytes(*digit);
+    let mut sum = HashSum::default();
+    for (target, digit) in sum.0.iter_mut().zip(digits) {
+        *target = u64::from_be_bytes(*digit);
     }
     sum
 }
 
-fn without_blobs(object: &mut Object) {
+fn clear_blobs(object: &mut Object) {
     object.layout = Layout::Segments(Vec::new());
-    without_origins(&mut object.encryption);
+    clear_origins(&mut object.encryption);
 }
 
-fn without_origins(encryption: &mut Option<Encryption>) {
+fn clear_origins(encryption: &mut Option<Encryption>) {
     if let Some(encryption) = encryption {
         encryption.origins.clear();
     }
 }
 
-/// The value with the fields that differ between cells set to the same.
-fn same<T: Record>(value: &[u8], set: impl FnOnce(&mut T)) -> Result<Vec<u8>, StoreError> {
+/// Re-encodes a value after resetting the fields that differ between cells.
+fn normalize<T: Record>(value: &[u8], clear_local_fields: impl FnOnce(&mut T)) -> Result<Vec<u8>, StoreError> {
     let mut record = format::decode(value)?;
-    set(&mut record);
+    clear_local_fields(&mut record);
     Ok(format::encode(&record))
 }
 
@@ -139,11 +148,11 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn a_sum_forgets_what_is_subtracted(a: [u64; 4], b: [u64; 4]) {
-            let mut sum = Sum(a);
-            sum.add(Sum(b));
-            sum.subtract(Sum(b));
-            proptest::prop_assert_eq!(sum, Sum(a));
+        fn subtracting_a_hash_undoes_adding_it(a: [u64; 4], b: [u64; 4]) {
+            let mut sum = HashSum(a);
+            sum.add(HashSum(b));
+            sum.subtract(HashSum(b));
+            proptest::prop_assert_eq!(sum, HashSum(a));
         }
     }
 }

@@ -1,37 +1,41 @@
-//! The index's records of encryption at rest: wrapped keys, and which key an object needs. No key is stored in the clear.
+//! The index's records of encryption at rest: wrapped keys, and which key an object needs. No key is stored in the
+//! clear. A *named key* is a KMS key that a tenant manages.
 //!
 //! ```text
 //!  root key ─wraps─► account key ─┬───────────────────────┬─derives─► key of a blob
 //!                                 ├─wraps─► named key ────┤
-//!                                 └─with the customer's ──┘
+//!                                 └─with an SSE-C key ────┘
 //! ```
 
 use super::{
     record::{BlobId, BucketId, Layout, Segment},
-    version::VersionName,
+    version::ClientVersionId,
 };
 use bulkhead_model::AccountId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
-/// Plain bytes that are encrypted and authenticated together. Part of the stored format.
+/// The number of plaintext bytes that are encrypted and authenticated together. This is part of the stored format.
 pub const BLOCK_BYTES: u32 = 64 << 10;
-/// The authentication tag behind each block.
+/// The size of the authentication tag that follows each block.
 pub const TAG_BYTES: u32 = 16;
 
-/// The size of a chunk or an inline body of `plain` bytes, once it is encrypted.
-pub const fn stored_bytes(plain: u32) -> u32 {
-    plain.saturating_add(plain.div_ceil(BLOCK_BYTES) * TAG_BYTES)
+/// Returns the encrypted size of a chunk or an inline body with `plain_bytes` of plaintext.
+pub const fn stored_bytes(plain_bytes: u32) -> u32 {
+    plain_bytes.saturating_add(plain_bytes.div_ceil(BLOCK_BYTES) * TAG_BYTES)
 }
 
 impl Segment {
     /// The sizes that this segment has in the chunk store if it is encrypted. The number of chunks is the same.
     pub fn encrypted(self) -> Self {
-        let plain = u64::from(self.chunk_bytes.max(1));
-        let rest = u32::try_from(self.len % plain).expect("less than a chunk");
+        let plain_chunk_bytes = u64::from(self.chunk_bytes.max(1));
+        let last_chunk_bytes =
+            u32::try_from(self.len % plain_chunk_bytes).expect("the remainder is smaller than a chunk");
         let chunk_bytes = stored_bytes(self.chunk_bytes);
-        let len = (self.len / plain).saturating_mul(chunk_bytes.into()).saturating_add(stored_bytes(rest).into());
+        let len = (self.len / plain_chunk_bytes)
+            .saturating_mul(chunk_bytes.into())
+            .saturating_add(stored_bytes(last_chunk_bytes).into());
         Self { blob: self.blob, len, chunk_bytes }
     }
 }
@@ -41,15 +45,17 @@ impl Segment {
 pub struct Encryption {
     pub account_key: AccountKeyId,
     pub kind: KeyKind,
-    /// Kept for multipart uploads only, whose later calls policies judge by it.
-    pub stated: Stated,
-    /// For blobs that came from another cell: the id under which each was encrypted, by its id in this cell.
+    /// The encryption headers of the request. Stored only for multipart uploads, because the policies for the upload's
+    /// later calls are evaluated against them.
+    pub requested: UploadEncryptionHeaders,
+    /// For blobs that were copied from another cell, maps each blob's id in this cell to the id under which it was
+    /// encrypted.
     pub origins: BTreeMap<BlobId, BlobId>,
 }
 
 impl Encryption {
     pub fn new(account_key: AccountKeyId, kind: KeyKind) -> Self {
-        Self { account_key, kind, stated: Stated::Nothing, origins: BTreeMap::new() }
+        Self { account_key, kind, requested: UploadEncryptionHeaders::Unspecified, origins: BTreeMap::new() }
     }
 
     /// The id from which the key of a blob is derived.
@@ -65,11 +71,12 @@ pub enum KeyKind {
     Account,
     /// SSE-KMS.
     Named(Box<NamedKeyUse>),
-    /// SSE-C: a key that the client sends with each call. `check` is derived from it, and tells a wrong key from the right one.
+    /// SSE-C: a key that the client sends with each call. `check` is derived from the key, and is used to detect a
+    /// wrong key.
     Customer { check: [u8; 16] },
 }
 
-/// The encryption context of SSE-KMS: names and values that are bound to the ciphertext, and that policies can ask for.
+/// The encryption context of SSE-KMS: names and values that are bound to the ciphertext, and that policies can test.
 pub type EncryptionContext = BTreeMap<String, String>;
 
 /// A version of a named key, as one object uses it.
@@ -78,18 +85,18 @@ pub struct NamedKeyUse {
     pub key: NamedKeyId,
     /// Counted from 0. Each rotation adds one.
     pub version: u32,
-    /// As the client stated it, without the ARN that S3 adds.
+    /// The context as the client sent it, without the ARN that S3 adds.
     pub context: EncryptionContext,
-    /// The ARN in the context is that of the bucket, not that of the object.
+    /// Whether the context contains the bucket's ARN instead of the object's.
     pub bucket_key: bool,
 }
 
-/// What the headers of the request that began an upload said about its encryption.
+/// The encryption headers of the request that created an upload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stated {
-    Nothing,
+pub enum UploadEncryptionHeaders {
+    Unspecified,
     Algorithm,
-    /// The algorithm, and this name of a key.
+    /// The request specified the algorithm and this key name.
     Key(String),
 }
 
@@ -125,11 +132,13 @@ impl FromStr for NamedKeyId {
     }
 }
 
-/// Id of an account's key. It is derived from the key, so it shows whether unwrapping gave the right one.
+/// The id of an account's key. It is derived from the key, so it can be used to verify that the key was unwrapped
+/// correctly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AccountKeyId(pub [u8; 8]);
 
-/// The key of an account, wrapped by a root key. Made at the account's first write, and deleted with the account.
+/// The key of an account, wrapped by a root key. It is created at the account's first write, and deleted with the
+/// account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountKey {
     pub id: AccountKeyId,
@@ -137,7 +146,7 @@ pub struct AccountKey {
     pub wrapped: Bytes,
 }
 
-/// Names a root key in the index and in messages. It says nothing about the key's bytes.
+/// Identifies a root key in the index and in messages. It reveals nothing about the key's bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootKeyName(pub String);
 
@@ -152,14 +161,14 @@ impl fmt::Display for RootKeyName {
 pub struct RootKeys {
     /// Wraps every account key that is stored from now on.
     pub current: RootKeyName,
-    /// Earlier root keys, which may still wrap some.
+    /// Earlier root keys, which may still wrap some account keys.
     pub retiring: Vec<RootKeyName>,
     /// Counts the changes of `current`.
     pub revision: u64,
 }
 
 impl RootKeys {
-    pub fn needed(&self) -> impl Iterator<Item = &RootKeyName> {
+    pub fn required_keys(&self) -> impl Iterator<Item = &RootKeyName> {
         std::iter::once(&self.current).chain(&self.retiring)
     }
 }
@@ -173,13 +182,13 @@ pub struct BucketEncryption {
 }
 
 impl BucketEncryption {
-    /// Whether new objects get SSE-KMS unless their requests say otherwise.
+    /// Whether new objects use SSE-KMS unless their requests specify otherwise.
     pub fn has_default_key(&self) -> bool {
         self.default.key != DefaultKey::Account
     }
 }
 
-/// The encryption of new objects whose requests name none.
+/// The encryption of new objects whose requests specify none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefaultEncryption {
     pub key: DefaultKey,
@@ -191,7 +200,7 @@ pub struct DefaultEncryption {
 pub enum DefaultKey {
     #[default]
     Account,
-    /// By id, ARN or alias; `None` is the account's managed key.
+    /// A KMS key, identified by id, ARN or alias. `None` selects the account's managed key.
     Named(Option<String>),
 }
 
@@ -202,19 +211,21 @@ pub enum KeyCommand {
     Create { account: AccountId, key: AccountKey },
     /// Makes this the current root key.
     UseRoot(RootKeyName),
-    /// Replaces keys by the same ones, wrapped by the current root key.
+    /// Replaces account keys with the same keys wrapped by the current root key.
     Rewrap(Vec<(AccountId, AccountKey)>),
-    /// The current root key of this revision wraps all account keys: the earlier ones are not needed any more.
+    /// Records that the current root key of this revision wraps all account keys, so the earlier root keys are no
+    /// longer needed.
     Retire { revision: u64 },
 }
 
-/// Replaces the bytes of an unencrypted version by the same bytes, encrypted. Nothing else of the version changes.
+/// Replaces the bytes of an unencrypted version with their encrypted form. The version is otherwise unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptObject {
     pub bucket: BucketId,
     pub key: String,
-    pub version: VersionName,
-    /// The first blob of the version that was read: see [`Layout::first_blob`]. A version that has another one was replaced meanwhile.
+    pub version: ClientVersionId,
+    /// The first blob of the version that was read: see [`Layout::first_blob`]. If the version now has a different
+    /// first blob, it was replaced in the meantime.
     pub replaces: Option<BlobId>,
     pub layout: Layout,
     pub body: Option<Bytes>,
@@ -234,11 +245,11 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{bytes::chunk_count, record::UploadEpoch};
+    use crate::{liveness::chunk_count, record::UploadEpoch};
 
     proptest::proptest! {
         #[test]
-        fn an_encrypted_segment_has_the_same_chunks_with_a_tag_for_each_block(len in 0_u64..3_000_000, chunk_bytes in 65_536_u32..600_000) {
+        fn encrypted_segment_keeps_chunk_count_and_adds_tag_per_block(len in 0_u64..3_000_000, chunk_bytes in 65_536_u32..600_000) {
             let plain = Segment { blob: BlobId { epoch: UploadEpoch(1), number: 1 }, len, chunk_bytes };
             let stored = plain.encrypted();
             proptest::prop_assert_eq!(chunk_count(stored.len, stored.chunk_bytes), chunk_count(len, chunk_bytes));
@@ -248,12 +259,12 @@ mod tests {
     }
 
     #[test]
-    fn the_id_of_a_named_key_is_a_uuid() {
+    fn named_key_id_is_formatted_and_parsed_as_uuid() {
         let id = NamedKeyId([0xab; 16]);
         let text = "abababab-abab-abab-abab-abababababab";
         assert_eq!((id.to_string().as_str(), text.parse()), (text, Ok(id)));
-        for wrong in ["", "alias/a", &text.replace('-', ""), &text.to_uppercase()] {
-            assert_eq!(wrong.parse::<NamedKeyId>(), Err(InvalidKeyId), "{wrong}");
+        for invalid_id in ["", "alias/a", &text.replace('-', ""), &text.to_uppercase()] {
+            assert_eq!(invalid_id.parse::<NamedKeyId>(), Err(InvalidKeyId), "{invalid_id}");
         }
     }
 }

@@ -1,57 +1,61 @@
-//! The upload epochs of this process, and the blob ids taken from them.
+//! Allocates blob ids from this process's upload epochs. An upload epoch is a period in which one node writes blobs.
+//! Its unreferenced blobs can be freed only after it is closed.
 //!
 //! ```text
-//!  current ─► older, while uploads still write under it ─► closed, by the command that opens a later one
-//!      └──────────┴─► given up, when it has been open too long
+//!  current ─► older, while uploads still use it ─► closed by the command that opens a later epoch
+//!      └──────────┴─► abandoned, if it has been open for too long
 //! ```
 //!
-//! Invariants: an epoch is used by one process only, which numbers its blobs upwards, so no blob id is used twice. An epoch stays open while
-//! an upload holds a [`BlobLease`] of it, but no longer than [`EPOCH_LIFE`]: then `apply` refuses what that upload wrote.
+//! Invariants: only one process uses an epoch, and it numbers its blobs in ascending order, so no blob id is used
+//! twice. An epoch stays open while an upload holds a [`BlobLease`] on it, but no longer than [`EPOCH_LIFETIME`]. After
+//! that, `apply` rejects the upload's blobs.
 //!
-//! The key of a blob is derived from its id, so the id must not recur in another cell either, or in a cell that was restored from a copy and opens the same
-//! epochs again. That is why each process begins its numbers at a random one.
+//! A blob's encryption key is derived from its id. The id must therefore not recur in another cell, or in a cell that
+//! was restored from a copy and opens the same epochs again. For this reason, each process starts at a random blob
+//! number.
 
 use super::record::{BlobId, UploadEpoch};
-use bulkhead_cell_limits::{EPOCH_LIFE, EPOCHS_PER_NODE_MAX};
+use bulkhead_cell_limits::{EPOCH_LIFETIME, EPOCHS_PER_NODE_MAX};
 use bulkhead_service::env::Rng;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, future::Future, sync::Arc};
 use tokio::time::Instant;
 
-/// How this process opens its next epoch.
+/// The request with which this process opens its next epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Opening {
-    /// The process has had no epoch. Epochs that are open for its node belong to an earlier process and are closed.
+pub enum OpenRequest {
+    /// Opens the process's first epoch. Any epochs that are still open for this node belong to an earlier process, and
+    /// are closed.
     First,
-    /// Closes the process's epochs up to `to`, except those in `keep`, which uploads still write under.
+    /// Closes the process's epochs up to `to`, except those in `keep`, which uploads still use.
     Next { to: UploadEpoch, keep: Vec<UploadEpoch> },
 }
 
 /// An epoch that was opened and is not known to be closed.
 #[derive(Debug)]
-struct Slot {
-    opened: Instant,
-    next: u64,
+struct EpochState {
+    opened_at: Instant,
+    next_number: u64,
     leases: usize,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    slots: BTreeMap<UploadEpoch, Slot>,
+struct AllocatorState {
+    open_epochs: BTreeMap<UploadEpoch, EpochState>,
     /// The epoch that new blob ids are taken from.
     current: Option<UploadEpoch>,
-    /// The last epoch that was opened, closed or not.
+    /// The most recently opened epoch, even if it has since been closed.
     newest: Option<UploadEpoch>,
     /// The number of the first blob in each epoch.
-    first: u64,
+    first_number: u64,
 }
 
 /// The upload epochs of this process.
 #[derive(Debug, Default)]
 pub struct UploadEpochs {
-    state: Mutex<State>,
+    state: Mutex<AllocatorState>,
     /// Held while an epoch is opened, so that concurrent callers open only one.
-    opening: tokio::sync::Mutex<()>,
+    open_lock: tokio::sync::Mutex<()>,
 }
 
 /// A blob id whose epoch is kept open. Hold it until the blob is referenced or abandoned.
@@ -69,8 +73,8 @@ impl BlobLease {
 
 impl Drop for BlobLease {
     fn drop(&mut self) {
-        if let Some(slot) = self.epochs.state.lock().slots.get_mut(&self.blob.epoch) {
-            slot.leases -= 1;
+        if let Some(epoch_state) = self.epochs.state.lock().open_epochs.get_mut(&self.blob.epoch) {
+            epoch_state.leases -= 1;
         }
     }
 }
@@ -78,63 +82,63 @@ impl Drop for BlobLease {
 impl UploadEpochs {
     pub fn new(rng: &Rng) -> Self {
         // 63 bits, so that counting up from it never overflows.
-        let state = State { first: rng.u64() >> 1, ..State::default() };
+        let state = AllocatorState { first_number: rng.u64() >> 1, ..AllocatorState::default() };
         Self { state: Mutex::new(state), ..Self::default() }
     }
 
-    /// The next blob id. Calls `open` when there is no current epoch.
+    /// Allocates the next blob id. Calls `open` if there is no current epoch.
     ///
     /// # Errors
-    /// Those of `open`.
+    /// Fails if `open` fails.
     pub async fn lease<E, F: Future<Output = Result<UploadEpoch, E>>>(
         self: &Arc<Self>,
         now: Instant,
-        open: impl Fn(Opening) -> F,
+        open: impl Fn(OpenRequest) -> F,
     ) -> Result<BlobLease, E> {
         loop {
             if let Some(lease) = self.lease_current() {
                 return Ok(lease);
             }
-            let _one_opens = self.opening.lock().await;
+            let _open_guard = self.open_lock.lock().await;
             if self.state.lock().current.is_none() {
                 self.open(now, &open).await?;
             }
         }
     }
 
-    /// Opens another epoch, and closes those without uploads.
+    /// Opens another epoch, and closes the epochs without uploads.
     ///
     /// # Errors
-    /// Those of `open`.
+    /// Fails if `open` fails.
     pub async fn rotate<E, F: Future<Output = Result<UploadEpoch, E>>>(
         &self,
         now: Instant,
-        open: impl Fn(Opening) -> F,
+        open: impl Fn(OpenRequest) -> F,
     ) -> Result<(), E> {
-        let _one_opens = self.opening.lock().await;
+        let _open_guard = self.open_lock.lock().await;
         self.open(now, &open).await
     }
 
     /// Stops using `epoch`, which the index has closed.
     pub fn close(&self, epoch: UploadEpoch) {
         let mut state = self.state.lock();
-        state.slots.remove(&epoch);
+        state.open_epochs.remove(&epoch);
         state.current = state.current.filter(|current| *current != epoch);
     }
 
-    /// Epochs of this process that are not known to be closed.
+    /// Returns the number of this process's epochs that are not known to be closed.
     pub fn open_count(&self) -> usize {
-        self.state.lock().slots.len()
+        self.state.lock().open_epochs.len()
     }
 
     async fn open<E, F: Future<Output = Result<UploadEpoch, E>>>(
         &self,
         now: Instant,
-        open: &impl Fn(Opening) -> F,
+        open: &impl Fn(OpenRequest) -> F,
     ) -> Result<(), E> {
-        let opening = self.state.lock().plan(now);
-        let epoch = open(opening.clone()).await?;
-        self.state.lock().opened(epoch, &opening, now);
+        let open_request = self.state.lock().plan(now);
+        let epoch = open(open_request.clone()).await?;
+        self.state.lock().record_opened(epoch, &open_request, now);
         Ok(())
     }
 
@@ -144,34 +148,40 @@ impl UploadEpochs {
     }
 }
 
-impl State {
+impl AllocatorState {
     fn next_blob(&mut self) -> Option<BlobId> {
         let epoch = self.current?;
-        let slot = self.slots.get_mut(&epoch)?;
-        let number = slot.next;
-        slot.next += 1;
-        slot.leases += 1;
+        let epoch_state = self.open_epochs.get_mut(&epoch)?;
+        let number = epoch_state.next_number;
+        epoch_state.next_number += 1;
+        epoch_state.leases += 1;
         Some(BlobId { epoch, number })
     }
 
-    /// Pure. Keeps the current epoch even without uploads, since one may start before the next epoch is open.
-    fn plan(&self, now: Instant) -> Opening {
-        let Some(to) = self.newest else { return Opening::First };
-        let written = |(epoch, slot): &(&UploadEpoch, &Slot)| slot.leases > 0 || self.current == Some(**epoch);
-        let young = |(_, slot): &(&UploadEpoch, &Slot)| now.saturating_duration_since(slot.opened) < EPOCH_LIFE;
-        let kept = self.slots.iter().rev().filter(written).filter(young).map(|(epoch, _)| *epoch);
-        let mut keep: Vec<_> = kept.take(EPOCHS_PER_NODE_MAX - 1).collect();
+    /// Decides which epochs the next request closes, without changing any state. Keeps the current epoch even if it has
+    /// no uploads, because one may start before the next epoch is open.
+    fn plan(&self, now: Instant) -> OpenRequest {
+        let Some(to) = self.newest else { return OpenRequest::First };
+        let is_in_use = |(epoch, epoch_state): &(&UploadEpoch, &EpochState)| {
+            epoch_state.leases > 0 || self.current == Some(**epoch)
+        };
+        let is_within_lifetime = |(_, epoch_state): &(&UploadEpoch, &EpochState)| {
+            now.saturating_duration_since(epoch_state.opened_at) < EPOCH_LIFETIME
+        };
+        let kept_epochs =
+            self.open_epochs.iter().rev().filter(is_in_use).filter(is_within_lifetime).map(|(epoch, _)| *epoch);
+        let mut keep: Vec<_> = kept_epochs.take(EPOCHS_PER_NODE_MAX - 1).collect();
         keep.reverse();
-        Opening::Next { to, keep }
+        OpenRequest::Next { to, keep }
     }
 
-    fn opened(&mut self, epoch: UploadEpoch, opening: &Opening, now: Instant) {
-        let kept = |slot: &UploadEpoch| match opening {
-            Opening::First => false,
-            Opening::Next { keep, .. } => keep.contains(slot),
+    fn record_opened(&mut self, epoch: UploadEpoch, open_request: &OpenRequest, now: Instant) {
+        let is_kept = |epoch: &UploadEpoch| match open_request {
+            OpenRequest::First => false,
+            OpenRequest::Next { keep, .. } => keep.contains(epoch),
         };
-        self.slots.retain(|slot, _| kept(slot));
-        self.slots.insert(epoch, Slot { opened: now, next: self.first, leases: 0 });
+        self.open_epochs.retain(|epoch, _| is_kept(epoch));
+        self.open_epochs.insert(epoch, EpochState { opened_at: now, next_number: self.first_number, leases: 0 });
         self.current = Some(epoch);
         self.newest = Some(epoch);
     }
@@ -185,26 +195,26 @@ mod tests {
 
     /// Opens epochs 1, 2, 3, … and records each request.
     #[derive(Default)]
-    struct Cell {
-        asked: RefCell<Vec<Opening>>,
+    struct FakeCell {
+        requests: RefCell<Vec<OpenRequest>>,
     }
 
-    impl Cell {
-        async fn open(&self, opening: Opening) -> Result<UploadEpoch, Infallible> {
-            self.asked.borrow_mut().push(opening);
-            Ok(UploadEpoch(self.asked.borrow().len() as u64))
+    impl FakeCell {
+        async fn open(&self, open_request: OpenRequest) -> Result<UploadEpoch, Infallible> {
+            self.requests.borrow_mut().push(open_request);
+            Ok(UploadEpoch(self.requests.borrow().len() as u64))
         }
 
         async fn lease(&self, epochs: &Arc<UploadEpochs>) -> BlobLease {
-            match epochs.lease(now(), |opening| self.open(opening)).await {
+            match epochs.lease(now(), |open_request| self.open(open_request)).await {
                 Ok(lease) => lease,
                 Err(never) => match never {},
             }
         }
 
-        async fn rotate(&self, epochs: &UploadEpochs, now: Instant) -> Opening {
-            match epochs.rotate(now, |opening| self.open(opening)).await {
-                Ok(()) => self.asked.borrow().last().expect("it was asked").clone(),
+        async fn rotate(&self, epochs: &UploadEpochs, now: Instant) -> OpenRequest {
+            match epochs.rotate(now, |open_request| self.open(open_request)).await {
+                Ok(()) => self.requests.borrow().last().expect("the rotation made a request").clone(),
                 Err(never) => match never {},
             }
         }
@@ -218,69 +228,83 @@ mod tests {
         BlobId { epoch: UploadEpoch(epoch), number }
     }
 
-    fn next(to: u64, keep: &[u64]) -> Opening {
-        Opening::Next { to: UploadEpoch(to), keep: keep.iter().map(|epoch| UploadEpoch(*epoch)).collect() }
+    fn next_request(to: u64, keep: &[u64]) -> OpenRequest {
+        OpenRequest::Next { to: UploadEpoch(to), keep: keep.iter().map(|epoch| UploadEpoch(*epoch)).collect() }
     }
 
     #[tokio::test]
-    async fn an_epoch_stays_open_while_an_upload_writes_under_it() {
+    async fn epoch_stays_open_while_an_upload_uses_it() {
         let epochs = Arc::new(UploadEpochs::default());
-        let cell = Cell::default();
-        let slow = cell.lease(&epochs).await;
-        assert_eq!((slow.blob(), cell.asked.borrow().as_slice()), (blob(1, 0), &[Opening::First][..]));
-        assert_eq!(cell.rotate(&epochs, now()).await, next(1, &[1]));
-        let quick = cell.lease(&epochs).await;
-        assert_eq!(quick.blob(), blob(2, 0));
-        drop(quick);
-        assert_eq!(cell.rotate(&epochs, now()).await, next(2, &[1, 2]), "the current one is kept");
-        assert_eq!(cell.rotate(&epochs, now()).await, next(3, &[1, 3]), "drained");
-        drop(slow);
-        assert_eq!(cell.rotate(&epochs, now()).await, next(4, &[4]));
+        let cell = FakeCell::default();
+        let slow_lease = cell.lease(&epochs).await;
+        assert_eq!((slow_lease.blob(), cell.requests.borrow().as_slice()), (blob(1, 0), &[OpenRequest::First][..]));
+        assert_eq!(cell.rotate(&epochs, now()).await, next_request(1, &[1]));
+
+        let quick_lease = cell.lease(&epochs).await;
+        assert_eq!(quick_lease.blob(), blob(2, 0));
+        drop(quick_lease);
+        assert_eq!(cell.rotate(&epochs, now()).await, next_request(2, &[1, 2]), "the current epoch stays open");
+        assert_eq!(cell.rotate(&epochs, now()).await, next_request(3, &[1, 3]), "epoch 2 has no uploads and is closed");
+        drop(slow_lease);
+        assert_eq!(cell.rotate(&epochs, now()).await, next_request(4, &[4]));
         assert_eq!(epochs.open_count(), 2);
     }
 
     #[tokio::test]
-    async fn two_processes_that_open_the_same_epoch_give_out_different_ids() {
-        let first =
-            async |seed| Cell::default().lease(&Arc::new(UploadEpochs::new(&Rng::from_seed(seed)))).await.blob();
-        let one = first(1).await;
-        let other = first(2).await;
-        assert!(one.epoch == other.epoch && one.number.abs_diff(other.number) > 1 << 40, "{one:?} {other:?}");
+    async fn processes_with_same_epoch_allocate_different_ids() {
+        let allocate_first_blob =
+            async |seed| FakeCell::default().lease(&Arc::new(UploadEpochs::new(&Rng::from_seed(seed)))).await.blob();
+        let first_blob = allocate_first_blob(1).await;
+        let second_blob = allocate_first_blob(2).await;
+        assert!(
+            first_blob.epoch == second_blob.epoch && first_blob.number.abs_diff(second_blob.number) > 1 << 40,
+            "{first_blob:?} {second_blob:?}"
+        );
     }
 
     #[tokio::test]
-    async fn an_upload_that_takes_too_long_does_not_hold_its_epoch() {
+    async fn stalled_upload_does_not_keep_its_epoch_open() {
         let epochs = Arc::new(UploadEpochs::default());
-        let cell = Cell::default();
-        let stalled = cell.lease(&epochs).await;
-        let before = now() + EPOCH_LIFE - Duration::from_secs(60);
-        assert_eq!(cell.rotate(&epochs, before).await, next(1, &[1]));
-        assert_eq!(cell.rotate(&epochs, now() + EPOCH_LIFE).await, next(2, &[2]));
-        drop(stalled);
+        let cell = FakeCell::default();
+        let stalled_lease = cell.lease(&epochs).await;
+        let before_expiry = now() + EPOCH_LIFETIME - Duration::from_secs(60);
+        assert_eq!(cell.rotate(&epochs, before_expiry).await, next_request(1, &[1]));
+        assert_eq!(cell.rotate(&epochs, now() + EPOCH_LIFETIME).await, next_request(2, &[2]));
+        drop(stalled_lease);
         assert_eq!(epochs.open_count(), 2);
     }
 
     #[tokio::test]
-    async fn a_closed_epoch_is_followed_by_a_new_one_and_holds_no_other() {
+    async fn closing_current_epoch_opens_new_one_and_keeps_leased_ones() {
         let epochs = Arc::new(UploadEpochs::default());
-        let cell = Cell::default();
-        let other = cell.lease(&epochs).await;
+        let cell = FakeCell::default();
+        let older_lease = cell.lease(&epochs).await;
         cell.rotate(&epochs, now()).await;
-        let refused = cell.lease(&epochs).await;
-        epochs.close(refused.blob().epoch);
+
+        let rejected_lease = cell.lease(&epochs).await;
+        epochs.close(rejected_lease.blob().epoch);
         assert_eq!(cell.lease(&epochs).await.blob(), blob(3, 0));
-        assert_eq!(cell.asked.borrow().last(), Some(&next(2, &[1])), "{other:?} is still written");
-        epochs.close(refused.blob().epoch);
-        assert_eq!(cell.lease(&epochs).await.blob(), blob(3, 1), "a late word of an old epoch closes no new one");
+        assert_eq!(
+            cell.requests.borrow().last(),
+            Some(&next_request(2, &[1])),
+            "the epoch of {older_lease:?} stays open"
+        );
+
+        epochs.close(rejected_lease.blob().epoch);
+        assert_eq!(
+            cell.lease(&epochs).await.blob(),
+            blob(3, 1),
+            "closing an old epoch again does not affect the current one"
+        );
     }
 
     #[tokio::test]
-    async fn an_epoch_that_was_not_opened_leaves_things_as_they_were() {
+    async fn failed_rotation_keeps_current_epoch() {
         let epochs = Arc::new(UploadEpochs::default());
-        let cell = Cell::default();
+        let cell = FakeCell::default();
         let lease = cell.lease(&epochs).await;
-        let failed = epochs.rotate(now(), async |_| Err::<UploadEpoch, _>("no leader")).await;
-        assert_eq!(failed, Err("no leader"));
+        let result = epochs.rotate(now(), async |_| Err::<UploadEpoch, _>("no leader")).await;
+        assert_eq!(result, Err("no leader"));
         assert_eq!(cell.lease(&epochs).await.blob(), blob(1, 1));
         assert_eq!(lease.blob(), blob(1, 0));
     }

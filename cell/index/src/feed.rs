@@ -1,135 +1,147 @@
-//! The change feed of an account: the rows that each command changed, in the order of the log.
+//! The change feed of an account: the rows that each command changed, in log order.
 //!
-//! The feed is written while somebody follows the account, and costs nothing otherwise. A follower first calls [`FeedCommand::Follow`], then copies the account
-//! ([`super::copy`]), and reads the entries from [`next`] of its first view on, in their order.
+//! The feed is written only while the account has a consumer, such as a move, standby or backup, and costs nothing
+//! otherwise. A consumer first submits [`FeedCommand::AddConsumer`], then copies the account ([`super::copy`]), and
+//! then reads the entries in order. It starts at the entry that [`next_entry_number`] returns for the first view from
+//! which it copied rows.
 
 use super::{
     digest::BucketDigest,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
     record::BucketId,
 };
 use crate::format;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// How far an account's feed goes, and who follows it.
+/// The range of entries in an account's feed, and its consumers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Feed {
     /// Number of the oldest entry that is kept.
     pub first: u64,
-    /// Number of the next entry. Each has the number after that of the one before.
+    /// The number of the next entry. Entries are numbered consecutively.
     pub next: u64,
     /// Size of the entries that are kept.
     pub bytes: u64,
-    pub followers: Vec<Follower>,
+    pub consumers: Vec<FeedConsumer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Follower {
+pub struct FeedConsumer {
     pub name: String,
-    /// Number of the entry that it reads next.
+    /// The number of the next entry that the consumer will read.
     pub next: u64,
-    /// When it last said so. One that is silent for [`bulkhead_cell_limits::feeds::FEED_KEPT`] is forgotten, unless this is [`PINNED`].
-    pub seen: Timestamp,
+    /// When the consumer last reported its position. A consumer that does not report for
+    /// [`bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT`] is removed, unless this is [`PINNED`].
+    pub last_reported_at: Timestamp,
 }
 
-/// The end of time.
+/// The value of `last_reported_at` for a consumer that never expires.
 pub const PINNED: Timestamp = Timestamp(u64::MAX);
 
-/// What one command changed.
+/// The rows that one command changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedEntry {
     pub time: Timestamp,
-    /// In the order of their families and keys. A message is cut short after its [`Place`](crate::queue::Place).
+    /// Ordered by column family and key. The value of a queue message is truncated after its
+    /// [`MessagePlacement`](crate::queue::MessagePlacement).
     pub rows: Vec<RowChange>,
-    /// The command only [relocated](crate::relocation) bytes or applied lifecycle transitions. Copies need the rows,
-    /// but a failover that loses them loses no write.
+    /// Whether the command only [relocated](crate::relocation) bytes or applied lifecycle transitions. Copies of the
+    /// account must apply such an entry, but losing it in a failover loses no tenant write.
     pub is_relocation: bool,
 }
 
-/// A row of the index as it is after a change. [`keys::subject::subject`] says whom it belongs to.
+/// A row of the index after a change. [`keys::subject::subject`] determines which account or bucket it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowChange {
-    /// Index of the row's family.
+    /// The index of the row's column family.
     pub family: u8,
     pub key: Bytes,
     /// `None` when the row was deleted.
     pub value: Option<Bytes>,
 }
 
-/// What a follower does to a feed.
+/// A command that a consumer submits for a feed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FeedCommand {
-    /// Follows the account from now on. A follower of this name begins anew.
-    Follow {
+    /// Adds a consumer to the account's feed. An existing consumer of this name is reset.
+    AddConsumer {
         account: AccountId,
-        follower: String,
+        consumer: String,
     },
-    /// The follower has read all entries before this number.
-    Read {
+    /// Reports that the consumer has read all entries before `next`.
+    Acknowledge {
         account: AccountId,
-        follower: String,
+        consumer: String,
         next: u64,
     },
-    Unfollow {
+    RemoveConsumer {
         account: AccountId,
-        follower: String,
+        consumer: String,
     },
-    /// Adds some more rows of a bucket to its digest. Needs a feed of the account.
-    Sum {
+    /// Adds the next batch of a bucket's rows to its digest. The account must have a feed.
+    ExtendDigest {
         bucket: BucketId,
     },
 }
 
-/// Entries for a follower.
+/// The result of reading a feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FeedPage {
-    /// Each with its number. None when there is nothing new.
+    /// The entries with their numbers. Empty if there are no new entries.
     Entries(Vec<(u64, FeedEntry)>),
-    /// Entries that the follower has not read are gone. It must follow anew and copy the account again.
+    /// Entries that the consumer has not read were deleted. The consumer must start again and make a new copy of the
+    /// account.
     Behind,
 }
 
-/// The number of the first entry that a view does not have yet; `None` when nobody follows the account.
-pub fn next(view: &dyn Reader, account: AccountId) -> Result<Option<u64>, StoreError> {
+/// Returns the number of the first entry that a view does not have yet, or `None` if the account has no feed.
+pub fn next_entry_number(view: &dyn Reader, account: AccountId) -> Result<Option<u64>, StoreError> {
     Ok(keys::feeds::feed(account).get(view)?.map(|feed| feed.next))
 }
 
-/// The entries of an account's feed from `next` on: as many as have `max_bytes`, but at least one.
+/// Reads an account's feed starting at entry `next`, until the entries add up to `max_bytes`. Returns at least one
+/// entry if there is any.
 pub fn read(view: &dyn Reader, account: AccountId, next: u64, max_bytes: usize) -> Result<FeedPage, StoreError> {
     let feed = keys::feeds::feed(account).get(view)?;
     if feed.is_none_or(|feed| next < feed.first || next > feed.next) {
         return Ok(FeedPage::Behind);
     }
-    let prefix = keys::feeds::entries(account);
+
+    let prefix = keys::feeds::entry_prefix(account);
     let mut cursor = view.cursor(keys::replays::FAMILY);
     cursor.seek(&keys::feeds::entry(account, next).key)?;
+
     let mut entries = Vec::new();
     let mut bytes = 0;
-    while let Some((rest, value)) = within(&*cursor, &prefix).filter(|_| entries.is_empty() || bytes < max_bytes) {
+    while let Some((rest, value)) =
+        entry_with_prefix(&*cursor, &prefix).filter(|_| entries.is_empty() || bytes < max_bytes)
+    {
         bytes += value.len();
-        entries.push((keys::feeds::number(rest)?, format::decode(value)?));
+        entries.push((keys::feeds::parse_number(rest)?, format::decode(value)?));
         cursor.advance()?;
     }
+
     Ok(FeedPage::Entries(entries))
 }
 
-/// Whether some feed has entries that no follower needs.
-pub fn has_leftovers(view: &dyn Reader) -> Result<bool, StoreError> {
+/// Returns whether any feed has entries that all its consumers have read.
+pub fn has_unneeded_entries(view: &dyn Reader) -> Result<bool, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    cursor.seek(&keys::feeds::FEEDS)?;
+    cursor.seek(&keys::feeds::FEED_PREFIX)?;
     while let Some((_, feed)) = keys::feeds::feed_at(&*cursor)? {
-        if feed.followers.iter().all(|follower| follower.next > feed.first) {
+        if feed.consumers.iter().all(|consumer| consumer.next > feed.first) {
             return Ok(true);
         }
         cursor.advance()?;
     }
+
     Ok(false)
 }
 
-/// The digest of a bucket, if its account is followed and the digest was asked for.
+/// Returns the digest of a bucket, if its account has a feed and the digest was requested.
 pub fn digest(view: &dyn Reader, bucket: BucketId) -> Result<Option<BucketDigest>, StoreError> {
     keys::buckets::digest(bucket).get(view)
 }

@@ -4,84 +4,99 @@ use super::{
     access::{BucketAccess, Cors},
     bookkeeping::{
         AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
-        OutboxMessage, OwnFleet, RecordedOutcome,
+        OutboxMessage, RecordedOutcome, StoredFleetId,
     },
-    coding::{CodedBlob, CodingUsage, Due},
+    coding::{CodedBlob, CodingDueTime, CodingUsage},
     command::{Envelope, Outcome},
     digest::BucketDigest,
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
-    format::{Record, class_of, decode, encode, version_of},
+    format::{Record, decode, decode_class, decode_version, encode},
     identity::{Identity, KeyUse, ManagedPolicy, Revision, UserKey},
-    keys::{buckets, credentials, garbage, objects, of_key, parts, replays, uploads, versions},
+    keys::{buckets, credentials, escaped_key_prefix, garbage, objects, parts, replays, uploads, versions},
     lifecycle::Lifecycle,
     logging::Logging,
+    move_state::{AccountSecret, KeyRegion, MoveState},
     named_key::{Alias, NamedKey},
     record::{
         Account, Bucket, BucketId, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part, Segment, Settings,
         Upload, Usage,
     },
     replication::Replication,
-    residence::{AccountSecret, KeyRegion, Residence},
-    undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
-    version::{BucketTags, Marker, VersionId},
+    undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::LogPosition},
+    version::{BucketTags, DeleteMarker, VersionId},
     website::Website,
 };
 use crate::rewind::Rewind;
 
 macro_rules! try_each {
-    ($input:ident: $($record:ty),+ $(,)?) => { $(comes_back::<$record>($input);)+ };
+    ($input:ident: $($record:ty),+ $(,)?) => { $(check_round_trip::<$record>($input);)+ };
 }
 
-/// Tries each kind of record.
+/// Decodes the input as each kind of record.
 pub fn records(input: &[u8]) {
     try_each! { input:
-        Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, Cors, Credential, DeletedBucket, Envelope, Fence, OwnFleet,
-        Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
+        Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, Cors, Credential, DeletedBucket, Envelope, Fence, StoredFleetId,
+        Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, Logging, Upload, Usage, UserKey, VersionId, Website,
-        Alias, NamedKey, CodedBlob, CodingUsage, Due,
-        AccountKey, RootKeys, Residence, AccountSecret, Before, Rewind, Shares, UndoDays, UndoLog, LogPosition, Replication, KeyRegion,
+        Alias, NamedKey, CodedBlob, CodingUsage, CodingDueTime,
+        AccountKey, RootKeys, MoveState, AccountSecret, PreviousValue, Rewind, BlobRefCounts, UndoDays, UndoLog, LogPosition, Replication, KeyRegion,
     }
+
     if let Ok(object) = decode::<Object>(input) {
-        let head = decode::<ObjectHead>(input).expect("an object has a head");
-        assert!(version_of(input, &head).is_ok());
-        // Both functions trust the format number, which only `encode` sets correctly.
+        let head = decode::<ObjectHead>(input).expect("an encoded object starts with a valid `ObjectHead`");
+        assert!(decode_version(input, &head).is_ok());
+        // Re-encode the object first. Both functions rely on the format number, which may be wrong in the fuzzer's
+        // input.
         let stored = encode(&object);
-        assert_eq!(version_of(&stored, &head), Ok(object.version()));
-        assert_eq!(class_of(&stored), Ok(object.headers.class()));
+        assert_eq!(decode_version(&stored, &head), Ok(object.version()));
+        assert_eq!(decode_class(&stored), Ok(object.headers.class()));
     }
 }
 
-/// A value that was decoded is encoded to bytes that decode to the same.
-fn comes_back<T: Record>(input: &[u8]) {
+/// Checks that a successfully decoded value survives another round of encoding and decoding.
+fn check_round_trip<T: Record>(input: &[u8]) {
     let Ok(record) = decode::<T>(input) else { return };
     let bytes = encode(&record);
-    let again = decode::<T>(&bytes).unwrap_or_else(|error| panic!("{error}: {}", bytes.escape_ascii()));
-    assert_eq!(encode(&again), bytes, "{}", T::WHAT);
+    let decoded_again = decode::<T>(&bytes).unwrap_or_else(|error| panic!("{error}: {}", bytes.escape_ascii()));
+    assert_eq!(encode(&decoded_again), bytes, "{}", T::TYPE_NAME);
 }
 
-/// Tries each kind of key. Those that contain an object's key are built again.
+/// Parses the input as each kind of key. Keys that contain an object key are rebuilt and compared with the input.
 pub fn keys(input: &[u8]) {
     let bucket = BucketId(input.first_chunk().map_or(0, |id| u64::from_be_bytes(*id)));
     if let Ok((key, kind)) = versions::parse(input) {
-        let again = match kind {
+        let rebuilt = match kind {
             versions::Kind::Null => versions::null(bucket, &key).key,
             versions::Kind::Object(version) => versions::object(bucket, &key, version).key,
             versions::Kind::Marker(version) => versions::marker(bucket, &key, version).key,
         };
-        assert_eq!(again, input);
+        assert_eq!(rebuilt, input);
     }
+
     if let Ok((key, upload)) = uploads::parse(input) {
         assert_eq!(uploads::row(bucket, &key, upload).key, input);
-        assert!(input.starts_with(&of_key(bucket, &key)));
+        assert!(input.starts_with(&escaped_key_prefix(bucket, &key)));
     }
-    let _ = (buckets::owned(input), buckets::name(input), buckets::id(input), credentials::access_key(input));
-    let _ = (garbage::released(input), objects::key(input), parts::number(input), replays::age(input));
+
+    let _ = (
+        buckets::parse_owner_key(input),
+        buckets::parse_name(input),
+        buckets::parse_id(input),
+        credentials::parse_access_key(input),
+    );
+
+    let _ = (
+        garbage::parse_key(input),
+        objects::parse_key(input),
+        parts::parse_number(input),
+        replays::parse_age_key(input),
+    );
 }
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 2] = [("index_keys", keys), ("index_records", records)];
 
 #[test]
-fn no_bytes_from_outside_break_their_parser() {
+fn fuzz_corpus_does_not_crash_parsers() {
     bulkhead_fuzzing::replay(&TARGETS);
 }

@@ -1,28 +1,31 @@
-//! Decides whether the cell may act on an account. The cell endpoint asks, and so does every job that deletes,
-//! expires or sends a tenant's data.
+//! Decides whether the cell may act on an account. The cell's S3 endpoint checks this, and so does every job that
+//! deletes, expires or sends a tenant's data.
 //!
-//! The index alone cannot tell, because a forced failover or a write-off takes an account without the cell's consent.
+//! The index alone cannot decide this, because the control plane reassigns an account without involving the cell when
+//! it forces a failover or writes the cell off as lost.
 
-use crate::{keys, residence};
+use crate::{keys, move_state};
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::Presence;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::Presence;
 use std::sync::Arc;
 
 /// A node's view of the fleet's routing.
 pub trait Routing: Send + Sync {
-    /// False from the node's start until it has checked the routes of its accounts.
+    /// Whether the node has checked the routes of its accounts since it started.
     fn is_confirmed(&self) -> bool;
 
-    /// Whether the node's index is older than the checkpoint that the control plane reported when the node started.
-    /// Either the node is still catching up, or the cell was started from older disks and awaits its recovery.
+    /// Whether the node's index is behind the last state that the control plane had recorded for the cell when the node
+    /// started. Either the node is still catching up, or the cell was started from older disks and must be recovered.
     fn is_outdated(&self) -> bool;
 
-    /// Whether the fleet has taken away an account that the index serves at `epoch`.
+    /// Whether the control plane has assigned the account to another cell, although this cell's index still shows it as
+    /// served at `epoch`.
     fn is_revoked(&self, account: AccountId, epoch: Epoch) -> bool;
 }
 
-/// The default gate is that of a cell without a fleet.
+/// Combines the index with the fleet's routing to decide whether the cell may act on an account. The default value is
+/// for a cell that belongs to no fleet.
 #[derive(Clone, Default)]
 pub struct Gate(Option<Arc<dyn Routing>>);
 
@@ -41,7 +44,7 @@ impl Gate {
 
     /// Whether the cell owns the account, and the account is neither suspended nor deleted.
     pub fn may_act(&self, view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-        let Presence::Serving { epoch } = residence::of(view, account)?.presence else { return Ok(false) };
+        let Presence::Serving { epoch } = move_state::load(view, account)?.presence else { return Ok(false) };
         let is_routed =
             self.0.as_ref().is_none_or(|routing| routing.is_confirmed() && !routing.is_revoked(account, epoch));
         let is_suspended = keys::accounts::settings(account).get(view)?.is_some_and(|settings| settings.suspended);

@@ -21,7 +21,7 @@ pub enum Hasher {
 }
 
 impl Hasher {
-    /// Starts with no bytes.
+    /// Creates a hasher that has not processed any bytes.
     pub fn new(algorithm: ChecksumAlgorithm) -> Self {
         match algorithm {
             ChecksumAlgorithm::Crc32 => Self::Crc(crc_fast::Digest::new(CrcAlgorithm::Crc32IsoHdlc), 4),

@@ -1,21 +1,21 @@
-//! Finds the versions of a key.
+//! Looks up the current and noncurrent versions of an object key by version id.
 
 use super::{
     format::Record,
     keys::{Row, objects, versions},
     record::{BucketId, Object},
-    version::{Marker, Version, VersionId, VersionName},
+    version::{ClientVersionId, DeleteMarker, Version, VersionId},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-/// Reads rows of a stored state, or of one with the changes of a command.
-pub trait Rows {
+/// Reads rows from a stored state, or from a state that includes the pending changes of a command.
+pub trait RowReader {
     /// # Errors
-    /// When the store cannot be read.
+    /// Fails if the store cannot be read.
     fn row<T: Record>(&self, row: &Row<T>) -> Result<Option<T>, StoreError>;
 }
 
-impl<R: Reader> Rows for R {
+impl<R: Reader> RowReader for R {
     fn row<T: Record>(&self, row: &Row<T>) -> Result<Option<T>, StoreError> {
         row.get(self)
     }
@@ -23,44 +23,57 @@ impl<R: Reader> Rows for R {
 
 /// A version, and where it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
+pub enum StoredVersion {
     /// The key's current object.
     Current(Object),
     /// An object that is not the current one.
-    Old(Object),
+    Noncurrent(Object),
     Marker(Version),
 }
 
-/// The version that a client names.
-pub fn find(rows: &impl Rows, bucket: BucketId, key: &str, name: VersionName) -> Result<Option<Found>, StoreError> {
-    if let Some(current) =
-        rows.row(&objects::row(bucket, key))?.filter(|object: &Object| object.version().name() == name)
+/// Finds the version with the id that a client has specified.
+pub fn find(
+    rows: &impl RowReader,
+    bucket: BucketId,
+    key: &str,
+    version_id: ClientVersionId,
+) -> Result<Option<StoredVersion>, StoreError> {
+    if let Some(current) = rows
+        .row(&objects::row(bucket, key))?
+        .filter(|object: &Object| object.version().client_version_id() == version_id)
     {
-        return Ok(Some(Found::Current(current)));
+        return Ok(Some(StoredVersion::Current(current)));
     }
-    let id = match name {
-        VersionName::Id(id) => Some(id),
-        VersionName::Null => rows.row(&versions::null(bucket, key))?,
+
+    let id = match version_id {
+        ClientVersionId::Id(id) => Some(id),
+        ClientVersionId::Null => rows.row(&versions::null(bucket, key))?,
     };
+
     let Some(id) = id else { return Ok(None) };
-    let found = old(rows, bucket, key, id)?;
-    let is_it = |found: &Found| found.version().name() == name;
-    Ok(found.filter(is_it))
+    let stored_version = find_noncurrent(rows, bucket, key, id)?;
+    let has_version_id = |stored_version: &StoredVersion| stored_version.version().client_version_id() == version_id;
+    Ok(stored_version.filter(has_version_id))
 }
 
-/// The version of this id, unless it is the current object.
-pub fn old(rows: &impl Rows, bucket: BucketId, key: &str, id: VersionId) -> Result<Option<Found>, StoreError> {
+/// Finds the version with this id, unless it is the current object.
+pub fn find_noncurrent(
+    rows: &impl RowReader,
+    bucket: BucketId,
+    key: &str,
+    id: VersionId,
+) -> Result<Option<StoredVersion>, StoreError> {
     if let Some(object) = rows.row(&versions::object(bucket, key, id))? {
-        return Ok(Some(Found::Old(object)));
+        return Ok(Some(StoredVersion::Noncurrent(object)));
     }
     let marker = rows.row(&versions::marker(bucket, key, id))?;
-    Ok(marker.map(|Marker { is_null, .. }| Found::Marker(Version { id, is_null })))
+    Ok(marker.map(|DeleteMarker { is_null, .. }| StoredVersion::Marker(Version { id, is_null })))
 }
 
-impl Found {
+impl StoredVersion {
     pub fn version(&self) -> Version {
         match self {
-            Self::Current(object) | Self::Old(object) => object.version(),
+            Self::Current(object) | Self::Noncurrent(object) => object.version(),
             Self::Marker(version) => *version,
         }
     }
@@ -68,7 +81,7 @@ impl Found {
     /// The object; `None` for a delete marker.
     pub fn object(self) -> Option<Object> {
         match self {
-            Self::Current(object) | Self::Old(object) => Some(object),
+            Self::Current(object) | Self::Noncurrent(object) => Some(object),
             Self::Marker(_) => None,
         }
     }

@@ -1,13 +1,15 @@
-//! What the cell holds that the control plane's directory also knows: accounts, the keys of their root users, and bucket names.
+//! Lists the cell's *holdings*: the accounts, root access keys and bucket names that it contains. The control plane
+//! compares them with its directory, which records the same items.
 //!
-//! Leaves out accounts of certifications and the keys of users, of which the directory has never heard, hidden buckets, and copies of accounts that other cells serve.
+//! The accounts of certification load tests and the keys of IAM users are omitted, because the directory does not
+//! record them. Hidden buckets and copies of accounts that other cells serve are omitted too.
 
 use super::{
     bookkeeping::Fence,
     format,
-    keys::{self, tags::AccountTag, within},
+    keys::{self, entry_with_prefix, tags::AccountTag},
+    move_state::{self, NOT_SERVED},
     record::{Account, Bucket, LimitsRecord, Settings},
-    residence::{self, NOT_SERVED},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
@@ -15,42 +17,48 @@ use bulkhead_model::{
         cell::{HeldAccount, HeldBucket, LargeAccount},
         control_plane::Quota,
     },
-    holdings::{Adder, HoldingsSum},
+    holdings::{HoldingsHasher, HoldingsSum},
 };
-use bulkhead_moves::Presence;
-use bulkhead_replica::{Cursor, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, Reader, StoreError};
+use bulkhead_transfer::Presence;
 use std::{cmp::Reverse, collections::HashMap};
 
-/// Up to `max` accounts with an id above `after`, in the order of their ids. `default` is the quota that every new account gets.
+/// Returns up to `max` accounts with an id above `after`, in the order of their ids. `default_quota` is the quota that
+/// every new account gets.
 pub fn accounts(
     view: &dyn Reader,
-    default: &Quota,
+    default_quota: &Quota,
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<HeldAccount>, StoreError> {
-    let mut held = Vec::new();
-    each_account(view, after, |account, record| {
-        held.push(one(view, default, account, record)?);
-        Ok(held.len() < max)
+    let mut listed_accounts = Vec::new();
+    for_each_account(view, after, |account, record| {
+        listed_accounts.push(describe_account(view, default_quota, account, record)?);
+        Ok(listed_accounts.len() < max)
     })?;
-    Ok(held)
+    Ok(listed_accounts)
 }
 
 /// The ids of all accounts that [`accounts`] lists, in ascending order.
 pub fn account_ids(view: &dyn Reader) -> Result<Vec<AccountId>, StoreError> {
     let mut ids = Vec::new();
-    each_account(view, None, |account, _| {
+    for_each_account(view, None, |account, _| {
         ids.push(account);
         Ok(true)
     })?;
     Ok(ids)
 }
 
-/// The account that has this record, even if it is a copy.
-pub fn one(view: &dyn Reader, default: &Quota, account: AccountId, record: Account) -> Result<HeldAccount, StoreError> {
+/// Collects the keys, limits and settings of an account. Unlike [`accounts`], this also works for a copy of an account.
+pub fn describe_account(
+    view: &dyn Reader,
+    default_quota: &Quota,
+    account: AccountId,
+    record: Account,
+) -> Result<HeldAccount, StoreError> {
     let LimitsRecord { limits, version } = keys::accounts::limits(account).get(view)?.unwrap_or_default();
     let settings: Settings = keys::accounts::settings(account).get(view)?.unwrap_or_default();
-    let reserved = settings.reservation(default);
+    let reserved = settings.reservation(default_quota);
     let Settings { bytes, objects, buckets, suspended, disabled_keys, version: settings_version, .. } = settings;
     Ok(HeldAccount {
         account,
@@ -70,157 +78,179 @@ pub fn one(view: &dyn Reader, default: &Quota, account: AccountId, record: Accou
 
 /// Up to `max` accounts with an id above `after`, with their names.
 pub fn names(view: &dyn Reader, after: Option<AccountId>, max: usize) -> Result<Vec<(AccountId, String)>, StoreError> {
-    let mut found = Vec::new();
-    each_account(view, after, |account, record| {
-        found.push((account, record.display_name));
-        Ok(found.len() < max)
+    let mut account_names = Vec::new();
+    for_each_account(view, after, |account, record| {
+        account_names.push((account, record.display_name));
+        Ok(account_names.len() < max)
     })?;
-    Ok(found)
+    Ok(account_names)
 }
 
 /// Up to `max` buckets with a name above `after`, in the order of their names.
 pub fn buckets(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<HeldBucket>, StoreError> {
-    let mut held = Vec::new();
-    each_bucket(view, after, |bucket, record| {
-        held.push(HeldBucket { bucket, account: record.owner, claim: record.claim });
-        held.len() < max
+    let mut listed_buckets = Vec::new();
+    for_each_bucket(view, after, |bucket, record| {
+        listed_buckets.push(HeldBucket { bucket, account: record.owner, claim: record.claim });
+        listed_buckets.len() < max
     })?;
-    Ok(held)
+    Ok(listed_buckets)
 }
 
-/// Counts and digest of everything.
+/// Returns the counts and the digest of all holdings.
 pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
-    let mut adder = Adder::default();
-    // One cursor for all keys: making one for each account takes seconds in a cell with 50,000.
-    let mut credentials = view.cursor(keys::credentials::FAMILY);
-    credentials.seek(&keys::credentials::OF_ACCOUNTS)?;
-    let mut limits = view.cursor(keys::accounts::FAMILY);
-    limits.seek(&[AccountTag::Limits as u8])?;
-    let mut settings = view.cursor(keys::accounts::FAMILY);
-    settings.seek(&keys::accounts::first_settings())?;
-    each_account(view, None, |account, record| {
-        let limits = keys::accounts::limits(account).find(&mut *limits)?.map_or(0, |limits| limits.version);
-        let settings = keys::accounts::settings(account).find(&mut *settings)?.map_or(0, |settings| settings.version);
-        adder.account(account, record.epoch, limits, settings);
-        let prefix = keys::credentials::of_account(account);
-        while credentials.entry().is_some_and(|(key, _)| key < prefix.as_slice()) {
-            credentials.advance()?;
+    let mut hasher = HoldingsHasher::default();
+    // All keys are read with one cursor, because creating one per account takes seconds in a cell with 50,000 accounts.
+    let mut credentials_cursor = view.cursor(keys::credentials::FAMILY);
+    credentials_cursor.seek(&keys::credentials::BY_ACCOUNT_PREFIX)?;
+
+    let mut limits_cursor = view.cursor(keys::accounts::FAMILY);
+    limits_cursor.seek(&[AccountTag::Limits as u8])?;
+    let mut settings_cursor = view.cursor(keys::accounts::FAMILY);
+    settings_cursor.seek(&keys::accounts::settings_prefix())?;
+    for_each_account(view, None, |account, record| {
+        let limits_version = keys::accounts::limits(account)
+            .find(&mut *limits_cursor)?
+            .map_or(0, |limits_version| limits_version.version);
+        let settings_version = keys::accounts::settings(account)
+            .find(&mut *settings_cursor)?
+            .map_or(0, |settings_version| settings_version.version);
+        hasher.add_account(account, record.epoch, limits_version, settings_version);
+
+        let prefix = keys::credentials::account_prefix(account);
+        while credentials_cursor.entry().is_some_and(|(key, _)| key < prefix.as_slice()) {
+            credentials_cursor.advance()?;
         }
-        root_keys_at(&mut *credentials, &prefix)?.iter().for_each(|key| adder.key(key, account));
+
+        root_keys_at(&mut *credentials_cursor, &prefix)?.iter().for_each(|key| hasher.add_key(key, account));
         Ok(true)
     })?;
-    each_bucket(view, "", |bucket, record| {
-        adder.bucket(&bucket, record.owner, record.claim);
+
+    for_each_bucket(view, "", |bucket, record| {
+        hasher.add_bucket(&bucket, record.owner, record.claim);
         true
     })?;
-    let mut fences = view.cursor(keys::buckets::FAMILY);
-    fences.seek(&keys::buckets::FENCES)?;
-    while let Some((_, value)) = within(&*fences, &keys::buckets::FENCES) {
-        adder.claim(format::decode::<Fence>(value)?.claim);
-        fences.advance()?;
+
+    let mut fence_cursor = view.cursor(keys::buckets::FAMILY);
+    fence_cursor.seek(&keys::buckets::FENCE_PREFIX)?;
+    while let Some((_, value)) = entry_with_prefix(&*fence_cursor, &keys::buckets::FENCE_PREFIX) {
+        hasher.record_claim(format::decode::<Fence>(value)?.claim);
+        fence_cursor.advance()?;
     }
-    // A cell that is lost may have seen later claims than this one, and its accounts refuse all earlier ones.
-    super::recovery::each_residence(view, |_, residence| {
-        adder.claim(residence.claims);
+
+    // Include the last bucket name claim (a numbered reservation) that each moved account has fenced. An account that
+    // came from a lost cell may reject higher claim numbers than this cell has seen.
+    super::recovery::for_each_move_state(view, |_, move_state| {
+        hasher.record_claim(move_state.fenced_claims);
         Ok(true)
     })?;
-    Ok(adder.sum())
+    Ok(hasher.finish())
 }
 
 /// The `max` accounts with the most bytes, and the `max` with the most objects.
 pub fn largest(view: &dyn Reader, max: usize) -> Result<Vec<LargeAccount>, StoreError> {
     let mut cursor = view.cursor(keys::accounts::FAMILY);
-    let mut all = Vec::new();
+    let mut large_accounts = Vec::new();
     cursor.seek(&[AccountTag::Totals as u8])?;
     while let Some((account, totals)) = keys::accounts::totals_at(&*cursor)? {
         if !account.is_reserved() && totals.usage.objects > 0 {
-            all.push(LargeAccount { account, bytes: totals.usage.bytes, objects: totals.usage.objects });
+            large_accounts.push(LargeAccount { account, bytes: totals.usage.bytes, objects: totals.usage.objects });
         }
         cursor.advance()?;
     }
-    all.sort_unstable_by_key(|one| Reverse(one.bytes));
-    let mut rest = all.split_off(max.min(all.len()));
-    rest.sort_unstable_by_key(|one| Reverse(one.objects));
-    all.extend(rest.into_iter().take(max));
-    Ok(all)
+
+    large_accounts.sort_unstable_by_key(|account| Reverse(account.bytes));
+    let mut other_accounts = large_accounts.split_off(max.min(large_accounts.len()));
+    other_accounts.sort_unstable_by_key(|account| Reverse(account.objects));
+    large_accounts.extend(other_accounts.into_iter().take(max));
+    Ok(large_accounts)
 }
 
 /// All accounts by their canonical ids.
 pub fn canonical_ids(view: &dyn Reader) -> Result<HashMap<String, AccountId>, StoreError> {
     let mut accounts = HashMap::new();
-    each_account(view, None, |account, _| {
+    for_each_account(view, None, |account, _| {
         accounts.insert(account.canonical_id(), account);
         Ok(true)
     })?;
     Ok(accounts)
 }
 
-/// Calls `see` for each account until it returns false.
-fn each_account(
+/// Calls `visit` for each account until it returns false.
+fn for_each_account(
     view: &dyn Reader,
     after: Option<AccountId>,
-    mut see: impl FnMut(AccountId, Account) -> Result<bool, StoreError>,
+    mut visit: impl FnMut(AccountId, Account) -> Result<bool, StoreError>,
 ) -> Result<(), StoreError> {
     let mut cursor = view.cursor(keys::accounts::FAMILY);
-    let first = after.map_or(AccountId::FIRST, |after| after.value() + 1);
-    cursor.seek(&keys::accounts::record_from(first))?;
+    let first_id = after.map_or(AccountId::FIRST, |after| after.value() + 1);
+    cursor.seek(&keys::accounts::first_record_key(first_id))?;
     while let Some((account, mut record)) = keys::accounts::record_at(&*cursor)? {
         if account.is_reserved() {
             break;
         }
-        let epoch = if record.epoch == NOT_SERVED { held_at(view, account)? } else { Some(record.epoch) };
+
+        let epoch = if record.epoch == NOT_SERVED { owning_epoch(view, account)? } else { Some(record.epoch) };
         if let Some(epoch) = epoch {
             record.epoch = epoch;
-            if !see(account, record)? {
+            if !visit(account, record)? {
                 break;
             }
         }
+
         cursor.advance()?;
     }
+
     Ok(())
 }
 
-/// The epoch at which the cell holds an account; `None` for a copy. A fenced account is the cell's until it is told otherwise.
-fn held_at(view: &dyn Reader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
-    Ok(match residence::of(view, account)?.presence {
+/// Returns the epoch at which the cell owns an account, or `None` for a copy. An account that is fenced for a move
+/// still belongs to the cell until a later step of the move changes that.
+fn owning_epoch(view: &dyn Reader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
+    Ok(match move_state::load(view, account)?.presence {
         Presence::Serving { epoch } | Presence::Fenced { epoch } => Some(epoch),
         Presence::Copy { .. } | Presence::Absent { .. } => None,
     })
 }
 
-fn each_bucket(view: &dyn Reader, after: &str, mut see: impl FnMut(String, Bucket) -> bool) -> Result<(), StoreError> {
-    let has_copies = keys::meta::cell().get(view)?.is_some_and(|cell| cell.withheld > 0);
+fn for_each_bucket(
+    view: &dyn Reader,
+    after: &str,
+    mut visit: impl FnMut(String, Bucket) -> bool,
+) -> Result<(), StoreError> {
+    let has_copies = keys::meta::cell().get(view)?.is_some_and(|cell| cell.withheld_accounts > 0);
     let mut cursor = view.cursor(keys::buckets::FAMILY);
-    // No name contains a zero byte, so this is the first key behind `after`.
+    // No name contains a zero byte, so this is the first key that follows `after`.
     cursor.seek(&keys::buckets::by_name(&format!("{after}\0")).key)?;
-    while let Some((name, value)) = within(&*cursor, &keys::buckets::NAMES) {
-        let name: String = keys::buckets::name(name)?;
+    while let Some((name, value)) = entry_with_prefix(&*cursor, &keys::buckets::NAME_PREFIX) {
+        let name: String = keys::buckets::parse_name(name)?;
         let record: Bucket = format::decode(value)?;
-        let is_held = !record.owner.is_reserved() && (!has_copies || held_at(view, record.owner)?.is_some());
-        if is_held && !super::unsent::is_hidden(&name) && !see(name, record) {
+        let is_owned = !record.owner.is_reserved() && (!has_copies || owning_epoch(view, record.owner)?.is_some());
+        if is_owned && !super::unsent::is_hidden(&name) && !visit(name, record) {
             break;
         }
         cursor.advance()?;
     }
+
     Ok(())
 }
 
 fn root_keys(view: &dyn Reader, account: AccountId) -> Result<Vec<AccessKeyId>, StoreError> {
-    let prefix = keys::credentials::of_account(account);
+    let prefix = keys::credentials::account_prefix(account);
     let mut cursor = view.cursor(keys::credentials::FAMILY);
     cursor.seek(&prefix)?;
     root_keys_at(&mut *cursor, &prefix)
 }
 
-/// The keys of the root user among those with this prefix, from `cursor` on.
+/// Returns the root user's keys among the rows with this prefix, starting at `cursor`.
 fn root_keys_at(cursor: &mut dyn Cursor, prefix: &[u8]) -> Result<Vec<AccessKeyId>, StoreError> {
-    let mut found = Vec::new();
-    while let Some((rest, _)) = within(&*cursor, prefix) {
-        let key = keys::credentials::access_key(rest)?;
+    let mut root_key_ids = Vec::new();
+    while let Some((rest, _)) = entry_with_prefix(&*cursor, prefix) {
+        let key = keys::credentials::parse_access_key(rest)?;
         if key.account().is_none() {
-            found.push(key);
+            root_key_ids.push(key);
         }
         cursor.advance()?;
     }
-    Ok(found)
+
+    Ok(root_key_ids)
 }

@@ -1,4 +1,5 @@
-//! Users, groups, roles and managed policies of an account, and the access keys of users. All of it needs format 5.
+//! Users, groups, roles and managed policies of an account, and the access keys of users. All of these records need
+//! format 5.
 
 use super::{
     encryption::NamedKeyId,
@@ -7,27 +8,27 @@ use super::{
     version::Tags,
 };
 use crate::queue::{Queue, topic::Topic};
-use bulkhead_model::{AccessKeyId, Timestamp, restrictions::Subject};
+use bulkhead_model::{AccessKeyId, Timestamp, restrictions::Restriction};
 use serde::{Deserialize, Serialize};
 
-/// The number of changes of an account's identities. A change names the revision that it was made for.
+/// The number of changes to an account's identities. Each change includes the revision that it is based on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision(pub u64);
 
 /// A user, a group or a role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// As it was created. Names are found in any case.
+    /// The name as it was created. Lookups are case-insensitive.
     pub name: String,
-    /// Never given to another.
+    /// A unique id that is never reused.
     pub id: String,
     /// Begins and ends with `/`.
     pub path: String,
     pub created: Timestamp,
     pub tags: Tags,
-    /// Its own policies.
+    /// The inline policies.
     pub policies: Vec<NamedPolicy>,
-    /// The names of its managed policies.
+    /// The names of the attached managed policies.
     pub attached: Vec<String>,
     /// The names of a user's groups.
     pub groups: Vec<String>,
@@ -38,7 +39,8 @@ pub struct Identity {
 /// The fields that only roles have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// The policy that says who may assume the role, as the client sent it, but with unique ids ([`bulkhead_policy::with_ids`]). It was valid then.
+    /// The policy that determines who may assume the role, as the client sent it, but with unique ids
+    /// ([`bulkhead_policy::with_ids`]). It was valid when it was stored.
     pub trust: String,
     pub description: Option<String>,
     /// How long a session may last.
@@ -48,7 +50,7 @@ pub struct Role {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedPolicy {
     pub name: String,
-    /// As the client sent it. It was valid then.
+    /// The policy as the client sent it. It was valid when it was stored.
     pub document: String,
 }
 
@@ -64,10 +66,10 @@ pub struct ManagedPolicy {
     pub updated: Timestamp,
     /// In the order of their numbers.
     pub versions: Vec<PolicyVersion>,
-    /// The number of the version that counts.
-    pub default: u32,
-    /// The greatest number so far.
-    pub last: u32,
+    /// The number of the version that is in effect.
+    pub default_version: u32,
+    /// The highest version number so far.
+    pub last_version: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,9 +84,9 @@ pub struct PolicyVersion {
 pub struct UserKey {
     pub user: String,
     pub created: Timestamp,
-    /// Requests signed with an inactive key are refused.
+    /// Requests signed with an inactive key are rejected.
     pub is_active: bool,
-    /// From then on requests are refused too.
+    /// Requests signed with the key are also rejected from this time on.
     pub expires: Option<Timestamp>,
 }
 
@@ -97,14 +99,14 @@ pub struct KeyUse {
     pub service: String,
 }
 
-/// An identity provider (OpenID Connect) whose tokens count in an account. Needs format 8.
+/// An identity provider (OpenID Connect) whose tokens an account accepts. Needs format 8.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentityProvider {
-    /// Its URL, as its tokens name it.
+    /// The provider's URL, as it appears in its tokens.
     pub issuer: String,
-    /// The audiences of tokens that count.
+    /// The audiences of the tokens that are accepted.
     pub clients: Vec<String>,
-    /// Kept for clients only: certificates of issuers are checked with the CAs of the machine.
+    /// Stored only to be returned to clients. The certificates of issuers are verified against the machine's CAs.
     pub thumbprints: Vec<String>,
     pub tags: Tags,
     pub created: Timestamp,
@@ -118,7 +120,7 @@ pub enum IdentityKind {
     Role,
 }
 
-/// One of the changes that are made together. `None` deletes.
+/// One of several changes that are applied atomically. `None` deletes the item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IdentityChange {
     Identity {
@@ -163,6 +165,6 @@ pub enum IdentityChange {
     RevokeSession(AccessKeyId),
     /// Also revokes the share links that the session has created.
     RevokeSessionAndLinks(AccessKeyId),
-    /// Imposes restrictions that the changed rows do not show.
-    Restrict(Vec<Subject>),
+    /// Imposes restrictions that cannot be derived from the changed rows.
+    Restrict(Vec<Restriction>),
 }

@@ -1,10 +1,11 @@
-//! A node's handle to the index: submits commands, reads views, gives out blob ids. Cheap to clone.
+//! A node's handle to the index, which submits commands, reads views and allocates blob ids. It is cheap to clone.
 //!
-//! Sets the time of commands and decides nothing else. Errors say whether a command may have been executed.
+//! The handle only adds a timestamp to each command. All decisions are made when the command is applied. Its errors
+//! indicate whether a command may have been executed.
 
 use super::{
-    command::{Command, Done, Envelope, Outcome},
-    epochs::{BlobLease, Opening, UploadEpochs},
+    command::{Command, CommandResponse, Envelope, Outcome},
+    epochs::{BlobLease, OpenRequest, UploadEpochs},
     format,
     notification::Cause,
     record::{UploadEpoch, UploadId},
@@ -12,7 +13,7 @@ use super::{
 };
 use crate::gate::Gate;
 use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
-use bulkhead_replica::{ProposeError, ReadError, Replica, SharedState};
+use bulkhead_raft_store::{ProposeError, ReadError, Replica, SharedState};
 use bulkhead_service::Env;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use tokio::time::Instant;
 /// Why a command has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
-    /// Not executed, and never will be: it may be submitted again, here or on another node.
+    /// The command was not executed and never will be. It may be submitted again, on this or another node.
     #[error("not executed: {0}")]
     NotExecuted(String),
-    /// May have been executed, or may still be.
+    /// The command may have been executed, or may still be executed later.
     #[error("outcome unknown: {0}")]
     Unknown(String),
     #[error("the command is {bytes} bytes, which exceeds the log entry limit of {max} bytes")]
@@ -34,8 +35,8 @@ pub enum SubmitError {
 impl From<ProposeError> for SubmitError {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::NotExecuted(why) => Self::NotExecuted(why),
-            ProposeError::Unknown(why) => Self::Unknown(why),
+            ProposeError::NotExecuted(reason) => Self::NotExecuted(reason),
+            ProposeError::Unknown(reason) => Self::Unknown(reason),
             ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
         }
     }
@@ -43,11 +44,11 @@ impl From<ProposeError> for SubmitError {
 
 /// Fields of a client's request that its command carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Origin {
-    /// A repeated request returns the recorded outcome.
+pub struct RequestOrigin {
+    /// The request's id. A retried request returns the recorded outcome.
     pub request: Option<RequestId>,
     /// The account's epoch as the router knows it.
-    pub routed: Option<(AccountId, Epoch)>,
+    pub routed_epoch: Option<(AccountId, Epoch)>,
 }
 
 /// A node's handle to the index.
@@ -58,12 +59,12 @@ pub struct IndexHandle {
     node: NodeId,
     epochs: Arc<UploadEpochs>,
     gate: Gate,
-    /// If set, all reads return this state.
+    /// The last state of a node that was expelled from its Raft group. If set, all reads return this state.
     expelled_state: Option<SharedState>,
 }
 
 impl IndexHandle {
-    /// A handle for `node` on its replica.
+    /// Creates a handle for `node` that uses the node's replica.
     pub fn new(replica: Replica, env: Env, node: NodeId) -> Self {
         let epochs = Arc::new(UploadEpochs::new(&env.rng));
         Self { replica, env, node, epochs, gate: Gate::default(), expelled_state: None }
@@ -74,12 +75,12 @@ impl IndexHandle {
         Self { gate, ..self }
     }
 
-    /// A handle that reads [the last state](Replica::expelled_state) of this expelled node. Nothing that serves tenants
-    /// or deletes data may use it.
+    /// Returns a handle that reads [the last state](Replica::expelled_state) of this node, which was expelled from its
+    /// Raft group. Code that serves tenants or deletes data must not use this handle.
     ///
     /// # Errors
-    /// When this node is not expelled, or cannot read its index.
-    pub async fn of_expelled_node(&self) -> Result<Self, ReadError> {
+    /// Fails if this node is not expelled, or cannot read its index.
+    pub async fn with_expelled_state(&self) -> Result<Self, ReadError> {
         Ok(Self { expelled_state: Some(self.replica.expelled_state().await?), ..self.clone() })
     }
 
@@ -87,38 +88,46 @@ impl IndexHandle {
         &self.gate
     }
 
-    /// Adds the time to `command` and submits it. While this node does not know the cell's time, it sends time 0, which changes nothing:
-    /// time never goes back.
+    /// Adds a timestamp to `command` and submits it. Until this node has confirmed its clock, it uses time 0, so the
+    /// command is applied at the index's current time, which never decreases.
     ///
     /// # Errors
-    /// As [`IndexHandle::submit`].
-    pub async fn execute(&self, origin: Origin, command: Command, deadline: Instant) -> Result<Outcome, SubmitError> {
-        self.execute_for(origin, None, command, deadline).await
+    /// Fails in the same cases as [`IndexHandle::submit`].
+    pub async fn execute(
+        &self,
+        origin: RequestOrigin,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Outcome, SubmitError> {
+        self.execute_with_cause(origin, None, command, deadline).await
     }
 
-    /// The same with a cause for the command's events. Pass one only if the cell has format 14.
+    /// Like [`IndexHandle::execute`], but adds the details of the client's request for the command's event
+    /// notifications. Pass a `cause` only if the cell's format is 14 or later.
     ///
     /// # Errors
-    /// As [`IndexHandle::submit`].
-    pub async fn execute_for(
+    /// Fails in the same cases as [`IndexHandle::submit`].
+    pub async fn execute_with_cause(
         &self,
-        origin: Origin,
+        origin: RequestOrigin,
         cause: Option<Cause>,
         command: Command,
         deadline: Instant,
     ) -> Result<Outcome, SubmitError> {
-        let Origin { request, routed } = origin;
-        self.submit(Envelope { time: self.time()?, request, routed, cause, command }, deadline).await
+        let RequestOrigin { request, routed_epoch } = origin;
+        self.submit(Envelope { time: self.time()?, request, routed_epoch, cause, command }, deadline).await
     }
 
-    /// The time for a command. An error while neither this node nor the index knows the time, since nothing's age could be told.
+    /// Returns the timestamp for a command. Fails if this node's clock is unconfirmed and the index has no time yet,
+    /// because the age of new records could not be determined.
     fn time(&self) -> Result<Timestamp, SubmitError> {
         let clock = &self.env.clock;
-        if !clock.is_doubted() {
+        if !clock.is_unconfirmed() {
             return Ok(clock.wall());
         }
+
         match self.local().time() {
-            Ok(known) if known > Timestamp::default() => Ok(Timestamp::default()),
+            Ok(index_time) if index_time > Timestamp::default() => Ok(Timestamp::default()),
             Ok(_) => Err(SubmitError::NotExecuted("the time of the cell is not known yet".into())),
             Err(error) => Err(SubmitError::NotExecuted(error.to_string())),
         }
@@ -127,13 +136,14 @@ impl IndexHandle {
     /// Proposes a command and waits until it is applied. The outcome is durable on a majority when it is returned.
     ///
     /// # Errors
-    /// [`SubmitError`] says whether the command may have been executed.
+    /// The [`SubmitError`] indicates whether the command may have been executed.
     pub async fn submit(&self, envelope: Envelope, deadline: Instant) -> Result<Outcome, SubmitError> {
         let outcome = self.replica.propose(Self::encode(&envelope), deadline).await?;
         Self::decode(&outcome)
     }
 
-    // Inside the `async fn`, the code for all commands and outcomes would be compiled in every crate that awaits it.
+    // `encode` and `decode` are separate functions to reduce compile time. Inside the `async fn`, the serialization
+    // code for all commands and outcomes would be compiled in every crate that awaits it.
     fn encode(envelope: &Envelope) -> Bytes {
         format::encode(envelope).into()
     }
@@ -142,10 +152,10 @@ impl IndexHandle {
         format::decode(outcome).map_err(|error| SubmitError::Unknown(error.to_string()))
     }
 
-    /// A view that includes everything acknowledged before this call, on any node.
+    /// Returns a view that includes every write that any node acknowledged before this call.
     ///
     /// # Errors
-    /// When no leader confirms it before `deadline`.
+    /// Fails if no leader confirms the view before `deadline`.
     pub async fn read(&self, deadline: Instant) -> Result<IndexView, ReadError> {
         if self.expelled_state.is_some() {
             return Ok(self.local());
@@ -153,57 +163,58 @@ impl IndexHandle {
         Ok(IndexView::new(self.replica.view(deadline).await?))
     }
 
-    /// This node's own state, which may lag behind: for credentials and metrics.
+    /// Returns this node's own state, which may be stale. Used for credentials and metrics.
     pub fn local(&self) -> IndexView {
         IndexView::new(self.expelled_state.clone().map_or_else(|| self.replica.local_view(), Into::into))
     }
 
-    /// Opens another upload epoch for this node, and closes its epochs without uploads. The first call closes all epochs of earlier
-    /// processes. Called at start and every few minutes.
+    /// Opens another upload epoch for this node, and closes its epochs without uploads. The first call closes all
+    /// epochs of earlier processes. Called at startup and every few minutes.
     ///
     /// # Errors
-    /// As [`IndexHandle::submit`].
+    /// Fails in the same cases as [`IndexHandle::submit`].
     pub async fn rotate_epoch(&self, deadline: Instant) -> Result<(), SubmitError> {
-        self.epochs.rotate(self.env.clock.now(), |opening| self.propose_epoch(opening, deadline)).await
+        self.epochs.rotate(self.env.clock.now(), |open_request| self.propose_epoch(open_request, deadline)).await
     }
 
-    /// A blob id that is never used again. Its epoch stays open while the lease is held, for at most [`bulkhead_cell_limits::EPOCH_LIFE`]. Opens
-    /// an upload epoch when there is none.
+    /// Allocates a blob id that is never reused. Its epoch stays open while the lease is held, for at most
+    /// [`bulkhead_cell_limits::EPOCH_LIFETIME`]. Opens an upload epoch if there is none.
     ///
     /// # Errors
-    /// As [`IndexHandle::submit`], when an epoch had to be opened and could not be.
+    /// Fails like [`IndexHandle::submit`] if an epoch must be opened and cannot be.
     pub async fn lease_blob(&self, deadline: Instant) -> Result<BlobLease, SubmitError> {
-        self.epochs.lease(self.env.clock.now(), |opening| self.propose_epoch(opening, deadline)).await
+        self.epochs.lease(self.env.clock.now(), |open_request| self.propose_epoch(open_request, deadline)).await
     }
 
-    /// Reports that a command was refused because this epoch is closed: the next blob id comes from a new one.
-    pub fn epoch_closed(&self, epoch: UploadEpoch) {
+    /// Reports that a command was rejected because this epoch is closed. The next blob id will come from a new epoch.
+    pub fn on_epoch_closed(&self, epoch: UploadEpoch) {
         self.epochs.close(epoch);
     }
 
-    /// Upload epochs of this node that are not known to be closed.
-    pub fn open_epochs(&self) -> usize {
+    /// Returns the number of this node's upload epochs that are not known to be closed.
+    pub fn open_epoch_count(&self) -> usize {
         self.epochs.open_count()
     }
 
-    /// A fresh id for a multipart upload initiated now.
+    /// Generates an id for a multipart upload that starts now.
     pub fn upload_id(&self) -> UploadId {
-        UploadId::mint(self.env.clock.wall(), self.env.rng.u64())
+        UploadId::generate(self.env.clock.wall(), self.env.rng.u64())
     }
 
-    /// The replica underneath, to form the Raft group and to read its status.
+    /// The underlying replica, which is used to form the Raft group and to read its status.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    async fn propose_epoch(&self, opening: Opening, deadline: Instant) -> Result<UploadEpoch, SubmitError> {
+    async fn propose_epoch(&self, open_request: OpenRequest, deadline: Instant) -> Result<UploadEpoch, SubmitError> {
         let node = self.node;
-        let command = match opening {
-            Opening::First => Command::OpenEpoch { node },
-            Opening::Next { to, keep } => Command::RotateEpoch { node, to, keep },
+        let command = match open_request {
+            OpenRequest::First => Command::OpenEpoch { node },
+            OpenRequest::Next { to, keep } => Command::RotateEpoch { node, to, keep },
         };
-        match self.execute(Origin::default(), command, deadline).await? {
-            Ok(Done::EpochOpened { epoch }) => Ok(epoch),
+
+        match self.execute(RequestOrigin::default(), command, deadline).await? {
+            Ok(CommandResponse::EpochOpened { epoch }) => Ok(epoch),
             other => Err(SubmitError::Unknown(format!("opening an upload epoch had the unexpected outcome {other:?}"))),
         }
     }

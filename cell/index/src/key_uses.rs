@@ -1,56 +1,61 @@
 //! Records when access keys were last used.
 //!
-//! Each node keeps which keys have signed its requests, and records them every few seconds. A use is recorded only if it is much later than the last
-//! recorded one, so a busy key costs a command an hour.
+//! Each node collects the keys that have signed its requests, and writes them to the index every few seconds. A use is
+//! written only if it is much later than the last stored one, so a busy key costs one command per hour.
 
 use super::{
     command::Command,
     identity::KeyUse,
-    index::{IndexHandle, Origin},
+    index::{IndexHandle, RequestOrigin},
 };
-use bulkhead_cell_limits::{COMMIT_TIMEOUT, KEY_USE_EVERY, KEY_USES_MAX};
+use bulkhead_cell_limits::{COMMIT_TIMEOUT, KEY_USE_RESOLUTION, KEY_USES_MAX};
 use bulkhead_model::AccessKeyId;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 
-/// Uses that are not recorded yet. Cheap to clone.
+/// Buffers the uses of access keys that have not been written to the index yet. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct KeyUses(Arc<Mutex<HashMap<AccessKeyId, KeyUse>>>);
+pub struct KeyUseBuffer(Arc<Mutex<HashMap<AccessKeyId, KeyUse>>>);
 
-impl KeyUses {
-    /// Notes that a key has signed a valid request. Without room for another key, it is noted with a later request.
-    pub fn note(&self, key: &AccessKeyId, last: KeyUse) {
+impl KeyUseBuffer {
+    /// Records in memory that a key has signed a valid request. If the buffer is full, a new key is ignored until a
+    /// later request.
+    pub fn record_use(&self, key: &AccessKeyId, last_use: KeyUse) {
         let mut uses = self.0.lock();
         if uses.len() < KEY_USES_MAX || uses.contains_key(key) {
-            uses.insert(key.clone(), last);
+            uses.insert(key.clone(), last_use);
         }
     }
 
-    /// The command that records these uses, unless those in `index` are recent enough. Forgets them.
-    fn take(&self, index: &IndexHandle) -> Result<Option<Command>, StoreError> {
+    /// Empties the buffer, and returns the command that stores its uses. Omits the keys whose last use in `index` is
+    /// recent enough.
+    fn take_command(&self, index: &IndexHandle) -> Result<Option<Command>, StoreError> {
         let view = index.local();
         let mut uses = Vec::new();
-        for (key, last) in std::mem::take(&mut *self.0.lock()) {
-            let recorded = view.key_use(&key)?;
-            if recorded.is_none_or(|recorded| last.time >= recorded.time.plus(KEY_USE_EVERY)) {
-                uses.push((key, last));
+        for (key, last_use) in std::mem::take(&mut *self.0.lock()) {
+            let stored_use = view.key_use(&key)?;
+            if stored_use.is_none_or(|stored_use| last_use.time >= stored_use.time.plus(KEY_USE_RESOLUTION)) {
+                uses.push((key, last_use));
             }
         }
-        Ok((!uses.is_empty()).then_some(Command::NoteKeyUses { uses }))
+
+        Ok((!uses.is_empty()).then_some(Command::RecordKeyUses { uses }))
     }
 
-    /// Records the uses so far. Those that cannot be recorded are lost: the next request with the key is as good.
-    pub async fn record(&self, index: &IndexHandle, env: &Env) {
-        let command = match self.take(index) {
+    /// Writes the buffered uses to the index. If that fails, they are discarded, because the key's next request records
+    /// a use again.
+    pub async fn flush(&self, index: &IndexHandle, env: &Env) {
+        let command = match self.take_command(index) {
             Ok(Some(command)) => command,
             Ok(None) => return,
             Err(error) => return tracing::error!(%error, "the last uses of access keys cannot be read"),
         };
-        match index.execute(Origin::default(), command, env.clock.now() + COMMIT_TIMEOUT).await {
+
+        match index.execute(RequestOrigin::default(), command, env.clock.now() + COMMIT_TIMEOUT).await {
             Ok(Ok(_)) => {}
-            Ok(Err(refusal)) => tracing::warn!(%refusal, "the last uses of access keys were refused"),
+            Ok(Err(rejection)) => tracing::warn!(refusal = %rejection, "the last uses of access keys were refused"),
             Err(error) => tracing::info!(%error, "the last uses of access keys were not recorded"),
         }
     }

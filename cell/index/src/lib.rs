@@ -1,9 +1,9 @@
-//! The index: the cell's metadata, as a state machine on `bulkhead-replica`. Must not know HTTP or chunks.
+//! The index: the metadata database of a cell. It is a state machine that `bulkhead-raft-store` replicates with Raft.
+//! This crate must not depend on HTTP or on the chunk store.
 
 pub mod access;
 pub mod apply;
 pub mod bookkeeping;
-pub mod bytes;
 pub mod cell_recovery;
 pub mod coding;
 pub mod command;
@@ -27,9 +27,11 @@ pub mod key_uses;
 pub mod keys;
 pub mod lifecycle;
 pub mod list;
+pub mod liveness;
 pub mod logging;
 pub mod manifest;
 pub mod metering;
+pub mod move_state;
 pub mod named_key;
 pub mod notification;
 pub mod past;
@@ -40,7 +42,6 @@ pub mod recovery;
 pub mod relocation;
 pub mod replication;
 pub mod resend;
-pub mod residence;
 pub mod restrictions;
 pub mod rewind;
 pub mod seal;

@@ -1,4 +1,4 @@
-//! Lifecycle rules of a bucket, and what they say of an object: pure functions with S3's rules for days.
+//! The lifecycle rules of a bucket, and pure functions that evaluate them for an object. Days are counted as in S3.
 
 use super::{transition::Transition, version::Tags};
 use bulkhead_model::Timestamp;
@@ -8,11 +8,12 @@ use std::{collections::BTreeSet, time::Duration};
 /// The lifecycle configuration of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lifecycle {
-    /// Set by `apply`: differs between any two configurations of a bucket.
+    /// Assigned by the state machine when the configuration is stored. No two configurations of a bucket have the same
+    /// revision.
     pub revision: u64,
     pub rules: Vec<Rule>,
-    pub minimum: TransitionMinimum,
-    /// The ids of the rules that a restore or failover has brought back. They delete nothing until they are confirmed.
+    pub transition_minimum: TransitionMinimum,
+    /// The ids of the rules that a restore or failover has reactivated. They delete nothing until they are confirmed.
     pub paused: BTreeSet<String>,
 }
 
@@ -32,24 +33,24 @@ pub struct Rule {
     pub filter: Filter,
     pub expiration: Option<Expiration>,
     pub noncurrent: Option<NoncurrentExpiration>,
-    /// Aborts uploads so many days after they were initiated.
+    /// Aborts uploads this many days after they were initiated.
     pub abort_uploads_days: Option<u32>,
-    /// Need format 14.
+    /// Storage class transitions. A rule that has any requires data format 14.
     pub transitions: Vec<Transition>,
 }
 
-/// The objects that a rule is for. An empty filter selects all.
+/// Selects the objects to which a rule applies. An empty filter selects all objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
     pub form: FilterForm,
     pub prefix: Option<String>,
     pub tags: Tags,
-    /// Both exclusive.
+    /// Size bounds in bytes. Both are exclusive.
     pub larger_than: Option<u64>,
     pub smaller_than: Option<u64>,
 }
 
-/// The XML in which the client stated the filter, so that it gets the same back.
+/// The XML form in which the client sent the filter, so that the same form can be returned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilterForm {
     /// `<Filter>` with at most one condition.
@@ -63,13 +64,13 @@ pub enum FilterForm {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiration {
-    /// So many days after the object was written.
+    /// Expires the object this many days after it was written.
     Days(u32),
-    /// From this time on.
+    /// Expires the object at this time, or immediately if the time has passed.
     Date(Timestamp),
     /// Removes delete markers without older versions, and nothing else.
-    LoneMarkers,
-    /// Nothing: `ExpiredObjectDeleteMarker` is false, as Terraform states it.
+    ExpiredDeleteMarkers,
+    /// Expires nothing. Represents `ExpiredObjectDeleteMarker` set to false, which Terraform sends.
     Never,
 }
 
@@ -78,32 +79,32 @@ pub enum Expiration {
 pub struct NoncurrentExpiration {
     /// Days after a newer version was written.
     pub days: u32,
-    /// So many of the newest noncurrent objects stay. Delete markers do not count.
+    /// The number of newest noncurrent objects to retain. Delete markers are not counted.
     pub keep: Option<u32>,
 }
 
-/// What a filter looks at. Tags are read only if a rule needs them.
+/// The properties of an object that a filter tests. Tags are read only if a rule needs them.
 #[derive(Debug, Clone, Copy)]
-pub struct Subject<'o> {
+pub struct FilterInput<'o> {
     pub key: &'o str,
     pub len: u64,
     pub tags: &'o [(String, String)],
 }
 
 impl Filter {
-    pub fn selects(&self, subject: &Subject<'_>) -> bool {
-        self.selects_key(subject.key)
-            && self.larger_than.is_none_or(|bound| subject.len > bound)
-            && self.smaller_than.is_none_or(|bound| subject.len < bound)
-            && self.tags.iter().all(|tag| subject.tags.contains(tag))
+    pub fn selects(&self, input: &FilterInput<'_>) -> bool {
+        self.selects_key(input.key)
+            && self.larger_than.is_none_or(|bound| input.len > bound)
+            && self.smaller_than.is_none_or(|bound| input.len < bound)
+            && self.tags.iter().all(|tag| input.tags.contains(tag))
     }
 
     pub fn selects_key(&self, key: &str) -> bool {
         self.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix))
     }
 
-    /// Whether it looks at sizes or tags, which delete markers and uploads do not have.
-    pub fn needs_object(&self) -> bool {
+    /// Whether the filter tests sizes or tags, which delete markers and uploads do not have.
+    pub fn tests_size_or_tags(&self) -> bool {
         !self.tags.is_empty() || self.larger_than.is_some() || self.smaller_than.is_some()
     }
 }
@@ -119,8 +120,8 @@ impl Default for Day {
 }
 
 impl Day {
-    /// A day of at least a second.
-    pub fn lasting(length: Duration) -> Self {
+    /// Creates a day of the given length, but at least one second.
+    pub fn with_length(length: Duration) -> Self {
         Self(length.max(Duration::from_secs(1)))
     }
 
@@ -128,7 +129,7 @@ impl Day {
         self.0
     }
 
-    /// The beginning of the day of `time`.
+    /// Returns the start of the day that contains `time`.
     pub fn start(self, time: Timestamp) -> Timestamp {
         Timestamp(time.0 - time.0 % self.millis())
     }
@@ -137,91 +138,110 @@ impl Day {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX).max(1)
     }
 
-    /// The end of the day that is `days` after `since`: S3 adds the days and rounds up to midnight UTC.
-    pub fn after(self, since: Timestamp, days: u32) -> Timestamp {
-        let day = self.millis();
-        let at = since.0.saturating_add(day.saturating_mul(days.into()));
-        Timestamp(at.div_ceil(day).saturating_mul(day))
+    /// Returns the end of the day that is `days` after `start_time`. S3 adds the days and rounds up to midnight UTC.
+    pub fn end_after_days(self, start_time: Timestamp, days: u32) -> Timestamp {
+        let day_ms = self.millis();
+        let deadline_ms = start_time.0.saturating_add(day_ms.saturating_mul(days.into()));
+        Timestamp(deadline_ms.div_ceil(day_ms).saturating_mul(day_ms))
     }
 }
 
 impl Lifecycle {
-    pub(crate) fn is_in_force(&self, rule: &Rule) -> bool {
+    pub(crate) fn is_active(&self, rule: &Rule) -> bool {
         rule.is_enabled && !self.paused.contains(&rule.id)
     }
 
-    fn enabled(&self) -> impl Iterator<Item = &Rule> {
-        self.rules.iter().filter(|rule| self.is_in_force(rule))
+    fn active_rules(&self) -> impl Iterator<Item = &Rule> {
+        self.rules.iter().filter(|rule| self.is_active(rule))
     }
 
-    /// The ids of the enabled rules that are not in force in `present`: missing, different, disabled or paused.
-    pub fn revived(&self, present: Option<&Self>) -> BTreeSet<String> {
-        let is_in_force = |rule: &Rule| present.is_some_and(|present| present.enabled().any(|other| other == rule));
-        self.rules.iter().filter(|rule| rule.is_enabled && !is_in_force(rule)).map(|rule| rule.id.clone()).collect()
+    /// Returns the ids of the rules that replacing `current` with this configuration would activate: those that are
+    /// enabled here, but are missing, different, disabled or paused in `current`.
+    pub fn newly_active_rules(&self, current: Option<&Self>) -> BTreeSet<String> {
+        let is_active = |rule: &Rule| current.is_some_and(|current| current.active_rules().any(|other| other == rule));
+        self.rules.iter().filter(|rule| rule.is_enabled && !is_active(rule)).map(|rule| rule.id.clone()).collect()
     }
 
-    /// When the current object expires, and by which rule. The earliest date wins.
-    pub fn expiry(&self, subject: &Subject<'_>, written: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
-        let at = |rule: &Rule| match rule.expiration? {
-            Expiration::Days(days) => Some(day.after(written, days)),
+    /// Returns when a current object expires, and the rule that expires it. If several rules match, the earliest expiry
+    /// applies.
+    pub fn expiry(&self, input: &FilterInput<'_>, written_at: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
+        let expires_at = |rule: &Rule| match rule.expiration? {
+            Expiration::Days(days) => Some(day.end_after_days(written_at, days)),
             Expiration::Date(date) => Some(date),
-            Expiration::LoneMarkers | Expiration::Never => None,
+            Expiration::ExpiredDeleteMarkers | Expiration::Never => None,
         };
-        let dated =
-            self.enabled().filter(|rule| rule.filter.selects(subject)).filter_map(|rule| Some((at(rule)?, rule)));
-        dated.min_by_key(|(at, _)| *at)
+
+        let expirations = self
+            .active_rules()
+            .filter(|rule| rule.filter.selects(input))
+            .filter_map(|rule| Some((expires_at(rule)?, rule)));
+        expirations.min_by_key(|(expires_at, _)| *expires_at)
     }
 
-    /// When a noncurrent version expires, and by which rule. `newer` objects are noncurrent too and newer than it; `None` for a delete marker, which
-    /// no rule keeps. `replaced` is when the next newer version was written.
+    /// Returns when a noncurrent version expires, and by which rule. `newer_count` is the number of newer noncurrent
+    /// objects. It is `None` for a delete marker, which no rule retains. `replaced_at` is when the next newer version
+    /// was written.
     pub fn noncurrent_expiry(
         &self,
-        subject: &Subject<'_>,
-        newer: Option<u32>,
-        replaced: Timestamp,
+        input: &FilterInput<'_>,
+        newer_count: Option<u32>,
+        replaced_at: Timestamp,
         day: Day,
     ) -> Option<(Timestamp, &Rule)> {
-        let at = |rule: &Rule| {
-            let is_kept = |keep| newer.is_some_and(|newer| newer < keep);
+        let expires_at = |rule: &Rule| {
+            let is_kept = |keep_count| newer_count.is_some_and(|newer_count| newer_count < keep_count);
             let expiration = rule.noncurrent.filter(|expiration| !expiration.keep.is_some_and(is_kept))?;
-            Some(day.after(replaced, expiration.days))
+            Some(day.end_after_days(replaced_at, expiration.days))
         };
-        let dated =
-            self.enabled().filter(|rule| rule.filter.selects(subject)).filter_map(|rule| Some((at(rule)?, rule)));
-        dated.min_by_key(|(at, _)| *at)
+
+        let expirations = self
+            .active_rules()
+            .filter(|rule| rule.filter.selects(input))
+            .filter_map(|rule| Some((expires_at(rule)?, rule)));
+        expirations.min_by_key(|(expires_at, _)| *expires_at)
     }
 
-    /// When a delete marker without older versions is removed, and by which rule: at once, or when an object of its age would expire.
-    pub fn marker_expiry(&self, key: &str, written: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
-        let at = |rule: &Rule| match rule.expiration? {
-            Expiration::Days(days) => Some(day.after(written, days)),
+    /// Returns when a delete marker without older versions is removed, and the rule that removes it.
+    /// `ExpiredDeleteMarkers` removes it immediately. Other rules remove it when an object of the same age would
+    /// expire.
+    pub fn marker_expiry(&self, key: &str, written_at: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
+        let expires_at = |rule: &Rule| match rule.expiration? {
+            Expiration::Days(days) => Some(day.end_after_days(written_at, days)),
             Expiration::Date(date) => Some(date),
-            Expiration::LoneMarkers => Some(written),
+            Expiration::ExpiredDeleteMarkers => Some(written_at),
             Expiration::Never => None,
         };
-        let fits = |rule: &&Rule| !rule.filter.needs_object() && rule.filter.selects_key(key);
-        self.enabled().filter(fits).filter_map(|rule| Some((at(rule)?, rule))).min_by_key(|(at, _)| *at)
+
+        let matches_key = |rule: &&Rule| !rule.filter.tests_size_or_tags() && rule.filter.selects_key(key);
+        self.active_rules()
+            .filter(matches_key)
+            .filter_map(|rule| Some((expires_at(rule)?, rule)))
+            .min_by_key(|(expires_at, _)| *expires_at)
     }
 
-    /// When an upload is aborted, and by which rule.
-    pub fn upload_expiry(&self, key: &str, initiated: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
-        let fits = |rule: &&Rule| !rule.filter.needs_object() && rule.filter.selects_key(key);
-        let at = |rule: &Rule| Some(day.after(initiated, rule.abort_uploads_days?));
-        self.enabled().filter(fits).filter_map(|rule| Some((at(rule)?, rule))).min_by_key(|(at, _)| *at)
+    /// Returns when an incomplete multipart upload is aborted, and the rule that aborts it.
+    pub fn upload_expiry(&self, key: &str, initiated_at: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
+        let matches_key = |rule: &&Rule| !rule.filter.tests_size_or_tags() && rule.filter.selects_key(key);
+        let expires_at = |rule: &Rule| Some(day.end_after_days(initiated_at, rule.abort_uploads_days?));
+        self.active_rules()
+            .filter(matches_key)
+            .filter_map(|rule| Some((expires_at(rule)?, rule)))
+            .min_by_key(|(expires_at, _)| *expires_at)
     }
 
-    /// Whether a rule that deletes current objects, or noncurrent ones, still selects this one.
-    pub fn still_selects(&self, subject: &Subject<'_>, is_current: bool) -> bool {
-        let deletes = |rule: &Rule| match is_current {
+    /// Whether any active expiration rule matches the object. `is_current` selects between the rules for current and
+    /// for noncurrent versions.
+    pub fn has_matching_expiration(&self, input: &FilterInput<'_>, is_current: bool) -> bool {
+        let has_expiration = |rule: &Rule| match is_current {
             true => matches!(rule.expiration, Some(Expiration::Days(_) | Expiration::Date(_))),
             false => rule.noncurrent.is_some(),
         };
-        self.enabled().any(|rule| deletes(rule) && rule.filter.selects(subject))
+        self.active_rules().any(|rule| has_expiration(rule) && rule.filter.selects(input))
     }
 
-    /// Whether any rule looks at tags.
+    /// Whether any active rule tests tags.
     pub fn needs_tags(&self) -> bool {
-        self.enabled().any(|rule| !rule.filter.tags.is_empty())
+        self.active_rules().any(|rule| !rule.filter.tags.is_empty())
     }
 }
 
@@ -229,8 +249,8 @@ impl Lifecycle {
 mod tests {
     use super::*;
 
-    const HOUR: u64 = 60 * 60 * 1000;
-    const DAY: u64 = 24 * HOUR;
+    const HOUR_MS: u64 = 60 * 60 * 1000;
+    const DAY_MS: u64 = 24 * HOUR_MS;
 
     fn rule(id: &str, prefix: &str, expiration: Option<Expiration>) -> Rule {
         let filter = Filter { prefix: Some(prefix.into()), ..Filter::default() };
@@ -245,72 +265,85 @@ mod tests {
         }
     }
 
-    fn of(rules: Vec<Rule>) -> Lifecycle {
-        Lifecycle { revision: 1, rules, minimum: TransitionMinimum::default(), paused: BTreeSet::new() }
+    fn lifecycle_with(rules: Vec<Rule>) -> Lifecycle {
+        Lifecycle { revision: 1, rules, transition_minimum: TransitionMinimum::default(), paused: BTreeSet::new() }
     }
 
-    fn subject(key: &str) -> Subject<'_> {
-        Subject { key, len: 10, tags: &[] }
+    fn input(key: &str) -> FilterInput<'_> {
+        FilterInput { key, len: 10, tags: &[] }
     }
 
     #[test]
-    fn days_end_at_midnight_after_they_are_over() {
+    fn expiry_days_round_up_to_midnight() {
         let day = Day::default();
-        for (written, days, expected) in
-            [(10 * HOUR, 3, 4 * DAY), (0, 3, 3 * DAY), (DAY - 1, 0, DAY), (DAY + 1, 1, 3 * DAY)]
+        for (written_at, days, expected) in
+            [(10 * HOUR_MS, 3, 4 * DAY_MS), (0, 3, 3 * DAY_MS), (DAY_MS - 1, 0, DAY_MS), (DAY_MS + 1, 1, 3 * DAY_MS)]
         {
-            assert_eq!(day.after(Timestamp(written), days), Timestamp(expected), "{written} and {days} days");
+            assert_eq!(
+                day.end_after_days(Timestamp(written_at), days),
+                Timestamp(expected),
+                "{written_at} and {days} days"
+            );
         }
-        assert_eq!(Day::lasting(Duration::from_secs(2)).after(Timestamp(3_000), 2), Timestamp(8_000));
+
+        assert_eq!(Day::with_length(Duration::from_secs(2)).end_after_days(Timestamp(3_000), 2), Timestamp(8_000));
     }
 
     #[test]
-    fn the_earliest_rule_wins_and_one_that_is_disabled_or_elsewhere_does_not_count() {
-        let off = Rule { is_enabled: false, ..rule("off", "", Some(Expiration::Days(0))) };
-        let date = Expiration::Date(Timestamp(5 * DAY));
-        let rules = of(vec![
+    fn earliest_enabled_matching_rule_determines_expiry() {
+        let disabled_rule = Rule { is_enabled: false, ..rule("off", "", Some(Expiration::Days(0))) };
+        let date = Expiration::Date(Timestamp(5 * DAY_MS));
+        let rules = lifecycle_with(vec![
             rule("ten", "", Some(Expiration::Days(10))),
             rule("date", "logs/", Some(date)),
-            off,
+            disabled_rule,
             rule("other", "other/", Some(Expiration::Days(1))),
         ]);
+
         let expiry = |key| {
             rules
-                .expiry(&subject(key), Timestamp(HOUR), Day::default())
-                .map(|(at, rule)| (at.0 / DAY, rule.id.as_str()))
+                .expiry(&input(key), Timestamp(HOUR_MS), Day::default())
+                .map(|(expires_at, rule)| (expires_at.0 / DAY_MS, rule.id.as_str()))
         };
+
         assert_eq!(expiry("a"), Some((11, "ten")));
         assert_eq!(expiry("logs/a"), Some((5, "date")));
     }
 
     #[test]
-    fn a_filter_wants_all_of_its_tags_and_a_size_between_its_bounds() {
+    fn filter_requires_all_tags_and_size_within_bounds() {
         let tag = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let tags = vec![tag("a", "1"), tag("b", "2")];
         let filter = Filter { tags: tags.clone(), larger_than: Some(5), smaller_than: Some(10), ..Filter::default() };
-        let selects = |len, tags: &[(String, String)]| filter.selects(&Subject { key: "k", len, tags });
+        let selects = |len, tags: &[(String, String)]| filter.selects(&FilterInput { key: "k", len, tags });
         assert!(selects(6, &tags) && selects(9, &tags));
         assert!(!selects(5, &tags) && !selects(10, &tags) && !selects(6, &tags[..1]));
     }
 
     #[test]
-    fn noncurrent_versions_expire_by_when_they_were_replaced_and_the_newest_are_kept() {
+    fn noncurrent_expiry_counts_from_replacement_and_keeps_newest() {
         let noncurrent = Some(NoncurrentExpiration { days: 2, keep: Some(1) });
-        let rules = of(vec![Rule { noncurrent, ..rule("r", "", None) }]);
-        let expiry = |newer| rules.noncurrent_expiry(&subject("k"), newer, Timestamp(DAY), Day::default());
+        let rules = lifecycle_with(vec![Rule { noncurrent, ..rule("r", "", None) }]);
+        let expiry = |newer_count| rules.noncurrent_expiry(&input("k"), newer_count, Timestamp(DAY_MS), Day::default());
         assert!(expiry(Some(0)).is_none());
-        for newer in [Some(1), None] {
-            assert_eq!(expiry(newer).map(|(at, _)| at), Some(Timestamp(3 * DAY)), "{newer:?}");
+        for newer_count in [Some(1), None] {
+            assert_eq!(
+                expiry(newer_count).map(|(expires_at, _)| expires_at),
+                Some(Timestamp(3 * DAY_MS)),
+                "{newer_count:?}"
+            );
         }
     }
 
     #[test]
-    fn a_lone_marker_goes_at_once_or_with_the_age_of_objects() {
-        let written = Timestamp(HOUR);
-        let at = |expiration| {
-            of(vec![rule("r", "", Some(expiration))]).marker_expiry("k", written, Day::default()).map(|(at, _)| at)
+    fn expired_delete_marker_is_removed_immediately_or_by_age() {
+        let written_at = Timestamp(HOUR_MS);
+        let expires_at = |expiration| {
+            lifecycle_with(vec![rule("r", "", Some(expiration))])
+                .marker_expiry("k", written_at, Day::default())
+                .map(|(expires_at, _)| expires_at)
         };
-        assert_eq!(at(Expiration::LoneMarkers), Some(written));
-        assert_eq!(at(Expiration::Days(1)), Some(Timestamp(2 * DAY)));
+        assert_eq!(expires_at(Expiration::ExpiredDeleteMarkers), Some(written_at));
+        assert_eq!(expires_at(Expiration::Days(1)), Some(Timestamp(2 * DAY_MS)));
     }
 }

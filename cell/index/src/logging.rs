@@ -1,17 +1,17 @@
-//! Where the access logs of a bucket go.
+//! The server access logging configuration of a bucket, which specifies where its access logs are delivered.
 
-use super::keys::{self, within};
-use bulkhead_replica::{Reader, StoreError};
+use super::keys::{self, entry_with_prefix};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 
 /// The logging configuration of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Logging {
-    /// A bucket of the same account.
+    /// The bucket that receives the logs. It belongs to the same account.
     pub target: String,
     pub prefix: String,
-    /// `None` if the client has named none, which means [`KeyFormat::Simple`].
+    /// `None` if the client has not specified a format, which means [`KeyFormat::Simple`].
     pub key_format: Option<KeyFormat>,
 }
 
@@ -19,9 +19,9 @@ pub struct Logging {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KeyFormat {
     Simple,
-    /// Below account, region, bucket and the day of the requests.
+    /// Keys are partitioned by account, region, bucket and the day of the requests.
     ByEventTime,
-    /// The same with the time of the delivery.
+    /// Like `ByEventTime`, but with the time of delivery.
     ByDeliveryTime,
 }
 
@@ -29,9 +29,9 @@ pub enum KeyFormat {
 pub fn logged_buckets(view: &dyn Reader) -> Result<HashSet<String>, StoreError> {
     let mut names = HashSet::new();
     let mut cursor = view.cursor(keys::buckets::FAMILY);
-    cursor.seek(&keys::buckets::LOGGINGS)?;
-    while let Some((rest, _)) = within(&*cursor, &keys::buckets::LOGGINGS) {
-        names.extend(keys::buckets::state(keys::buckets::id(rest)?).get(view)?.map(|state| state.name));
+    cursor.seek(&keys::buckets::LOGGING_PREFIX)?;
+    while let Some((rest, _)) = entry_with_prefix(&*cursor, &keys::buckets::LOGGING_PREFIX) {
+        names.extend(keys::buckets::state(keys::buckets::parse_id(rest)?).get(view)?.map(|state| state.name));
         cursor.advance()?;
     }
     Ok(names)

@@ -1,33 +1,38 @@
-//! Describes an object or part whose bytes are not simply its segments, one after the other. Pure.
+//! A manifest lists the byte ranges of blobs (runs) that form an object or part. A blob is the data of one upload, and
+//! a segment is a record's reference to a blob. A manifest is needed only if the bytes are not simply the concatenation
+//! of the record's segments, as with deduplicated or copied data. All functions are pure.
 //!
-//! The segments of such a record still list every blob that it references, with the blob's full length. Reference counting, repair and moves therefore need
-//! not read the manifest. Runs refer to segments by position, so a manifest is the same in every cell.
+//! The segments of such a record still list every blob that it references, with the blob's full length. Reference
+//! counting, repair and moves therefore need not read the manifest. Runs refer to segments by position, so a manifest
+//! is the same in every cell.
 
 use super::record::{BlobId, Layout, Object, Part, Segment};
 use bulkhead_cell_limits::dedup::{RUN_WEIGHT, SEGMENT_WEIGHT};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Range};
 
-/// See [`Encryption::origins`](crate::encryption::Encryption::origins).
+/// Maps a blob's id to its origin: the id under which the blob was encrypted, if that differs. See
+/// [`Encryption::origins`](crate::encryption::Encryption::origins).
 pub type Origins = BTreeMap<BlobId, BlobId>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// For each segment, the number of pieces in its table. 0 if the blob is not a pack.
+    /// For each segment, the number of deduplicated pieces that its blob contains, or 0 if the blob is not a pack (a
+    /// blob of deduplicated pieces).
     pub pieces: Vec<u32>,
     pub runs: Vec<Run<u32>>,
 }
 
-/// Consecutive plain bytes of a blob. A stored run identifies the blob by the position of its segment.
+/// Consecutive plaintext bytes of a blob. A stored run identifies the blob by the position of its segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run<S = Source> {
-    /// `None` for zeros.
+    /// `None` if the run consists only of zeros, which are not stored.
     pub source: Option<S>,
     pub offset: u64,
     pub len: u64,
 }
 
-/// A blob, with everything but the key that is needed to read it.
+/// A blob, with all information needed to read it except the encryption key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub segment: Segment,
@@ -47,48 +52,55 @@ impl<S: PartialEq> Run<S> {
     }
 }
 
-/// Whether the segments and the manifest describe exactly `len` bytes. `apply` checks this for every new record, and readers rely on it.
+/// Whether the segments and the manifest describe exactly `len` bytes. The state machine checks this for every new
+/// record, and readers rely on it.
 pub fn is_valid(segments: &[Segment], manifest: Option<&Manifest>, len: u64) -> bool {
     let Some(Manifest { pieces, runs }) = manifest else {
         return segments.iter().try_fold(0u64, |sum, segment| sum.checked_add(segment.len)) == Some(len);
     };
-    let is_inside = |run: &Run<u32>| {
+    let is_within_segment = |run: &Run<u32>| {
         let end = run.offset.saturating_add(run.len);
-        run.source.is_none_or(|at| segments.get(at as usize).is_some_and(|segment| end <= segment.len))
+        run.source.is_none_or(|index| segments.get(index as usize).is_some_and(|segment| end <= segment.len))
     };
+
     pieces.len() == segments.len()
-        && runs.iter().all(is_inside)
+        && runs.iter().all(is_within_segment)
         && runs.iter().try_fold(0u64, |sum, run| sum.checked_add(run.len)) == Some(len)
 }
 
-/// The runs that hold bytes `range` of a [valid](is_valid) record.
+/// Returns the runs that make up the byte range `range` of a [valid](is_valid) record.
 pub fn runs(segments: &[Segment], manifest: Option<&Manifest>, origins: &Origins, range: Range<u64>) -> Vec<Run> {
-    let whole = (0..).zip(segments).map(|(at, segment)| Run { source: Some(at), offset: 0, len: segment.len });
-    let stored = manifest.into_iter().flat_map(|manifest| manifest.runs.iter().copied());
-    let resolve = |at: u32| {
-        let segment = segments[at as usize];
-        let pieces = manifest.map_or(0, |manifest| manifest.pieces[at as usize]);
+    let whole_segments =
+        (0..).zip(segments).map(|(index, segment)| Run { source: Some(index), offset: 0, len: segment.len });
+    let manifest_runs = manifest.into_iter().flat_map(|manifest| manifest.runs.iter().copied());
+    let resolve = |index: u32| {
+        let segment = segments[index as usize];
+        let pieces = manifest.map_or(0, |manifest| manifest.pieces[index as usize]);
         Source { segment, origin: origins.get(&segment.blob).copied().unwrap_or(segment.blob), pieces }
     };
-    let mut found = Vec::new();
+
+    let mut selected_runs = Vec::new();
     let mut position = 0;
-    for run in stored.chain(whole.take_while(|_| manifest.is_none())) {
+    for run in manifest_runs.chain(whole_segments.take_while(|_| manifest.is_none())) {
         let start = range.start.max(position);
         let end = range.end.min(position + run.len);
         if start < end {
             let offset = run.source.map_or(0, |_| run.offset + start - position);
-            found.push(Run { source: run.source.map(resolve), offset, len: end - start });
+            selected_runs.push(Run { source: run.source.map(resolve), offset, len: end - start });
         }
+
         position += run.len;
         if position >= range.end {
             break;
         }
     }
-    found
+
+    selected_runs
 }
 
 impl Object {
-    /// The runs that hold bytes `range`. An inline object has none.
+    /// Returns the runs that make up the byte range `range` of the object. An object whose body is stored in the index
+    /// has no runs.
     pub fn runs(&self, range: Range<u64>) -> Vec<Run> {
         let Layout::Segments(segments) = &self.layout else { return Vec::new() };
         let origins = self.encryption.as_ref().map(|encryption| &encryption.origins);
@@ -97,53 +109,61 @@ impl Object {
 }
 
 impl Part {
-    /// See [`weight`].
+    /// Estimates how many bytes the part's segments and runs add to its record: see [`weight`].
     pub fn weight(&self) -> u32 {
         weight(self.segments.len(), self.manifest.as_ref().map_or(self.segments.len(), |manifest| manifest.runs.len()))
     }
 }
 
-/// Estimates by how many bytes a record with so many segments and runs is larger than one with a single blob.
+/// Estimates how many bytes larger a record with this many segments and runs is than a record with a single blob.
 pub fn weight(segments: usize, runs: usize) -> u32 {
     let bytes = segments.saturating_sub(1) * SEGMENT_WEIGHT as usize + runs.saturating_sub(1) * RUN_WEIGHT as usize;
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-/// The fields of a record that consists of some runs.
+/// The segments, manifest and origins of a record that is assembled from runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assembly {
-    /// Each blob once.
+pub struct AssembledLayout {
+    /// Lists each blob once.
     pub segments: Vec<Segment>,
     /// `None` if the segments alone describe the bytes.
     pub manifest: Option<Box<Manifest>>,
     pub origins: Origins,
 }
 
-impl FromIterator<Run> for Assembly {
-    fn from_iter<I: IntoIterator<Item = Run>>(all: I) -> Self {
-        let mut made = Self::default();
+impl FromIterator<Run> for AssembledLayout {
+    fn from_iter<I: IntoIterator<Item = Run>>(input_runs: I) -> Self {
+        let mut layout = Self::default();
         let mut positions = BTreeMap::new();
         let mut pieces = Vec::new();
         let mut runs = Vec::new();
-        for Run { source, offset, len } in all {
-            let source = source.map(|Source { segment, origin, pieces: count }| {
+        for Run { source, offset, len } in input_runs {
+            let source = source.map(|Source { segment, origin, pieces: piece_count }| {
                 *positions.entry(segment.blob).or_insert_with(|| {
-                    made.origins.extend((origin != segment.blob).then_some((segment.blob, origin)));
-                    made.segments.push(segment);
-                    pieces.push(count);
-                    u32::try_from(pieces.len() - 1).expect("the weight of a record is bounded")
+                    layout.origins.extend((origin != segment.blob).then_some((segment.blob, origin)));
+                    layout.segments.push(segment);
+                    pieces.push(piece_count);
+                    u32::try_from(pieces.len() - 1)
+                        .expect("the size limit of a record keeps its segment count within u32")
                 })
             });
+
             Run { source, offset, len }.append_to(&mut runs);
         }
-        let whole = (0..).zip(&made.segments).map(|(at, one)| Run { source: Some(at), offset: 0, len: one.len });
-        let manifest = whole.ne(runs.iter().copied()).then(|| Box::new(Manifest { pieces, runs }));
-        Self { manifest, ..made }
+
+        let whole_segments = (0..).zip(&layout.segments).map(|(index, segment)| Run {
+            source: Some(index),
+            offset: 0,
+            len: segment.len,
+        });
+
+        let manifest = whole_segments.ne(runs.iter().copied()).then(|| Box::new(Manifest { pieces, runs }));
+        Self { manifest, ..layout }
     }
 }
 
-impl Assembly {
-    /// See [`weight`].
+impl AssembledLayout {
+    /// Estimates how many bytes the segments and runs add to the record: see [`weight`].
     pub fn weight(&self) -> u32 {
         weight(self.segments.len(), self.manifest.as_ref().map_or(self.segments.len(), |manifest| manifest.runs.len()))
     }

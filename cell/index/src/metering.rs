@@ -1,67 +1,71 @@
-//! What accounts use, by the hour: bytes over time and requests.
+//! Meters the usage of accounts by the hour: stored bytes over time, and requests.
 //!
-//! Every change of a bucket adds what it has held since the change before: bytes times milliseconds, exactly. The first change in an hour also writes down how the
-//! bucket was when that hour began. So a quiet bucket costs nothing, and what it held in any hour follows from the next row, or from the bucket as it is now.
+//! Every change to a bucket adds the exact storage used since the previous change, in bytes times milliseconds. The
+//! first change in an hour also records the bucket's state at the start of that hour. An idle bucket therefore costs
+//! nothing, and its usage in any hour can be derived from the next row or from the bucket's current state.
 
 use super::{
     bookkeeping::BucketState,
     copy,
-    keys::{self, metering, within},
+    keys::{self, entry_with_prefix, metering},
+    move_state,
     record::{BucketId, Usage},
-    residence, sharing,
+    sharing,
 };
 use crate::format;
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::usage::{Sizes, Traffic, UsedBucket, UsedPeriod},
+    api::usage::{BucketUsageReport, PeriodUsage, Sizes, Traffic},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 pub const HOUR_MS: u64 = 3_600_000;
 
-/// A whole hour since 1970.
+/// An hour, counted from the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Hour(pub u32);
 
 impl Hour {
-    pub fn of(time: Timestamp) -> Self {
+    pub fn containing(time: Timestamp) -> Self {
         Self(u32::try_from(time.0 / HOUR_MS).unwrap_or(u32::MAX))
     }
 
-    pub fn begins(self) -> Timestamp {
+    pub fn start_time(self) -> Timestamp {
         Timestamp(u64::from(self.0) * HOUR_MS)
     }
 }
 
-/// What a bucket has held so far.
+/// The cumulative storage usage of a bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meter {
     /// Bytes times milliseconds.
     pub byte_ms: u128,
-    /// The last change.
-    pub to: Timestamp,
-    /// Old versions and delete markers, as far as [`VersionsCounted`] says.
+    /// The time of the last change.
+    pub last_change: Timestamp,
+    /// The number of noncurrent versions and delete markers among the rows that [`VersionsCounted`] covers.
     pub versions: u64,
 }
 
 impl Meter {
-    /// The sum at `time`, if the bucket has held `bytes` since its last change. Nothing counts before `began`.
-    pub fn at(&self, time: Timestamp, bytes: u64, began: Timestamp) -> u128 {
-        let held_ms = time.0.saturating_sub(self.to.max(began).0);
-        self.byte_ms.saturating_add(u128::from(bytes) * u128::from(held_ms))
+    /// Returns the cumulative byte-milliseconds at `time`, given that the bucket has stored `bytes` since its last
+    /// change. Time before `metering_started_at` is not counted.
+    pub fn byte_ms_at(&self, time: Timestamp, bytes: u64, metering_started_at: Timestamp) -> u128 {
+        let elapsed_ms = time.0.saturating_sub(self.last_change.max(metering_started_at).0);
+        self.byte_ms.saturating_add(u128::from(bytes) * u128::from(elapsed_ms))
     }
 }
 
-/// Which rows of the family `versions` are counted in their buckets.
+/// The progress of the initial count of noncurrent versions: either the rows of the family `versions` before a key have
+/// been counted, or all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VersionsCounted {
     Before(Vec<u8>),
     All,
 }
 
-/// A bucket as an hour began in which it changed.
+/// The state of a bucket at the start of an hour in which it changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeteredHour {
     pub byte_ms: u128,
@@ -70,14 +74,14 @@ pub struct MeteredHour {
     pub versions: u64,
 }
 
-/// The name of a bucket that has rows here, which may be deleted since.
+/// The name of a bucket that has metering rows. The bucket may have been deleted since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeteredBucket(pub String);
 
-/// Requests and bytes of one hour.
+/// The number of requests and the bytes transferred in one hour.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeteredTraffic {
-    /// By [`bulkhead_s3::Class::index`].
+    /// The number of requests of each class, indexed by [`bulkhead_s3::Class::index`].
     pub requests: [u64; 4],
     pub errors: u64,
     pub faults: u64,
@@ -87,27 +91,28 @@ pub struct MeteredTraffic {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MeterCommand {
-    /// What buckets hold counts from now on.
+    /// Starts to meter the storage of buckets.
     Start,
-    /// Adds requests that a node has served. Bucket 0 stands for none.
+    /// Adds requests that a node has served. Bucket id 0 is used for requests without a bucket.
     Traffic { hour: Hour, rows: Vec<(AccountId, BucketId, MeteredTraffic)> },
-    /// Deletes some rows of hours before this one, from this key on.
+    /// Deletes a batch of rows for hours before `before`, starting at the key `from`.
     Expire { before: Hour, from: Vec<u8> },
-    /// Counts some more of the old versions that the cell held before it counted any.
+    /// Counts another batch of the noncurrent versions that existed before the cell started to count them.
     CountVersions,
 }
 
-/// What a bucket held, at a time.
+/// The usage of a bucket at one point in time.
 #[derive(Clone, Copy, Default)]
-struct Held {
+struct UsageSample {
     byte_ms: u128,
     usage: Usage,
     uploads: u64,
     versions: u64,
 }
 
-/// What an account has used in the periods between these hours, bucket by bucket. Deleted buckets are included.
-pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<Vec<UsedBucket>, StoreError> {
+/// Returns the usage of each bucket of an account in each period between two consecutive `bounds`. Deleted buckets are
+/// included.
+pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<Vec<BucketUsageReport>, StoreError> {
     Ok(usage_page(view, account, bounds, BucketId(0), usize::MAX)?.0)
 }
 
@@ -118,16 +123,17 @@ pub fn usage_page(
     bounds: &[Hour],
     from: BucketId,
     max: usize,
-) -> Result<(Vec<UsedBucket>, Option<BucketId>), StoreError> {
+) -> Result<(Vec<BucketUsageReport>, Option<BucketId>), StoreError> {
     let cell = keys::meta::cell().get(view)?.unwrap_or_default();
     let mut names: BTreeMap<BucketId, String> = BTreeMap::new();
-    let prefix = metering::of_account(metering::NAME, account);
+    let prefix = metering::account_prefix(metering::BUCKET_NAME, account);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
-    cursor.seek(&metering::name(account, from).key)?;
-    while let Some((rest, value)) = within(&*cursor, &prefix).filter(|_| names.len() <= max) {
-        names.insert(metering::bucket(rest)?, format::decode::<MeteredBucket>(value)?.0);
+    cursor.seek(&metering::bucket_name(account, from).key)?;
+    while let Some((rest, value)) = entry_with_prefix(&*cursor, &prefix).filter(|_| names.len() <= max) {
+        names.insert(metering::parse_bucket(rest)?, format::decode::<MeteredBucket>(value)?.0);
         cursor.advance()?;
     }
+
     let mut states = BTreeMap::new();
     let mut sizes = BTreeMap::new();
     for (name, bucket) in copy::buckets(view, account)? {
@@ -137,99 +143,115 @@ pub fn usage_page(
         sizes.insert(id, bucket_sizes(view, bucket.id, state.usage)?);
         states.insert(id, state);
     }
-    let began = residence::of(view, account)?.metered_since.unwrap_or(cell.metering);
+
+    let metering_started_at = move_state::load(view, account)?.metered_since.unwrap_or(cell.metering_started_at);
     names.insert(BucketId(0), String::new());
-    let mut used = Vec::new();
+    let mut used_buckets = Vec::new();
     let mut names = names.split_off(&from).into_iter();
     for (bucket, name) in names.by_ref().take(max) {
-        let held = held(view, account, (bucket, states.get(&bucket)), bounds, began, cell.time)?;
+        let samples =
+            usage_samples(view, account, (bucket, states.get(&bucket)), bounds, metering_started_at, cell.time)?;
         let traffic = traffic(view, account, bucket, bounds)?;
-        let periods = bounds.windows(2).zip(held.windows(2)).zip(traffic).map(|((bounds, held), traffic)| {
-            let byte_ms = held[1].byte_ms.saturating_sub(held[0].byte_ms);
-            UsedPeriod {
-                from: bounds[0].begins(),
-                to: bounds[1].begins(),
+        let periods = bounds.windows(2).zip(samples.windows(2)).zip(traffic).map(|((bounds, samples), traffic)| {
+            let byte_ms = samples[1].byte_ms.saturating_sub(samples[0].byte_ms);
+            PeriodUsage {
+                from: bounds[0].start_time(),
+                to: bounds[1].start_time(),
                 byte_hours: u64::try_from(byte_ms / u128::from(HOUR_MS)).unwrap_or(u64::MAX),
-                bytes: held[1].usage.bytes,
-                objects: held[1].usage.objects,
-                uploads: held[1].uploads,
-                versions: held[1].versions,
+                bytes: samples[1].usage.bytes,
+                objects: samples[1].usage.objects,
+                uploads: samples[1].uploads,
+                versions: samples[1].versions,
                 traffic,
             }
         });
+
         let periods: Vec<_> = periods.collect();
         if periods.iter().any(|period| !period.is_empty()) {
-            used.push(UsedBucket {
+            used_buckets.push(BucketUsageReport {
                 bucket: (!name.is_empty()).then_some(name),
                 periods,
                 current: sizes.remove(&bucket),
             });
         }
     }
-    Ok((used, names.next().map(|(bucket, _)| bucket)))
+
+    Ok((used_buckets, names.next().map(|(bucket, _)| bucket)))
 }
 
-/// The sizes of a bucket whose state in `view` has this usage.
+/// Returns the logical size of a bucket with this `usage`, and its stored size after deduplication.
 pub fn bucket_sizes(view: &dyn Reader, bucket: BucketId, usage: Usage) -> Result<Sizes, StoreError> {
     let savings = keys::sharing::bucket_savings(bucket).get(view)?;
     Ok(Sizes { logical_bytes: usage.bytes, stored_bytes: sharing::stored_size(usage.bytes, savings) })
 }
 
-/// `None` if the cell does not have the account.
+/// Returns the logical size of an account, and its stored size after deduplication. Returns `None` if the cell does not
+/// have the account.
 pub fn account_sizes(view: &dyn Reader, account: AccountId) -> Result<Option<Sizes>, StoreError> {
     let savings = keys::sharing::account_savings(account).get(view)?;
     let bytes = keys::accounts::totals(account).get(view)?.map(|totals| totals.usage.bytes);
     Ok(bytes.map(|bytes| Sizes { logical_bytes: bytes, stored_bytes: sharing::stored_size(bytes, savings) }))
 }
 
-/// What a bucket held when each of these hours began, but not later than `now`.
-fn held(
+/// Returns a bucket's usage at the start of each of these hours, or at `now` if that is earlier.
+fn usage_samples(
     view: &dyn Reader,
     account: AccountId,
     (bucket, state): (BucketId, Option<&BucketState>),
     hours: &[Hour],
-    began: Timestamp,
+    metering_started_at: Timestamp,
     now: Timestamp,
-) -> Result<Vec<Held>, StoreError> {
-    let Some(first) = hours.first() else { return Ok(Vec::new()) };
-    let prefix = metering::of_bucket(metering::HOUR, account, bucket);
+) -> Result<Vec<UsageSample>, StoreError> {
+    let Some(first_hour) = hours.first() else { return Ok(Vec::new()) };
+    let prefix = metering::bucket_prefix(metering::HOUR, account, bucket);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
-    cursor.seek(&metering::hour(account, bucket, *first).key)?;
-    let mut held = Vec::new();
-    let mut last = Held::default();
+    cursor.seek(&metering::hour(account, bucket, *first_hour).key)?;
+
+    let mut samples = Vec::new();
+    let mut last_sample = UsageSample::default();
     for hour in hours {
-        let time = hour.begins().min(now);
-        if time <= began || began == Timestamp::default() {
-            held.push(Held::default());
+        let time = hour.start_time().min(now);
+        if time <= metering_started_at || metering_started_at == Timestamp::default() {
+            samples.push(UsageSample::default());
             continue;
         }
-        while let Some((_, value)) =
-            within(&*cursor, &prefix).filter(|(rest, _)| metering::number(rest).is_ok_and(|row| row < *hour))
+
+        while let Some((_, value)) = entry_with_prefix(&*cursor, &prefix)
+            .filter(|(rest, _)| metering::parse_hour(rest).is_ok_and(|row_hour| row_hour < *hour))
         {
-            last.byte_ms = format::decode::<MeteredHour>(value)?.byte_ms;
+            last_sample.byte_ms = format::decode::<MeteredHour>(value)?.byte_ms;
             cursor.advance()?;
         }
-        last = match (within(&*cursor, &prefix), state) {
-            // Nothing has changed between `time` and the hour of the next row.
+
+        last_sample = match (entry_with_prefix(&*cursor, &prefix), state) {
+            // The bucket did not change between `time` and the hour of the next row, so calculate backwards from that
+            // row.
             (Some((rest, value)), _) => {
-                let next: MeteredHour = format::decode(value)?;
-                let since_ms = metering::number(rest)?.begins().0.saturating_sub(time.0);
-                let byte_ms = next.byte_ms.saturating_sub(u128::from(next.usage.bytes) * u128::from(since_ms));
-                Held { byte_ms, usage: next.usage, uploads: next.uploads, versions: next.versions }
+                let next_hour: MeteredHour = format::decode(value)?;
+                let gap_ms = metering::parse_hour(rest)?.start_time().0.saturating_sub(time.0);
+                let byte_ms = next_hour.byte_ms.saturating_sub(u128::from(next_hour.usage.bytes) * u128::from(gap_ms));
+                UsageSample {
+                    byte_ms,
+                    usage: next_hour.usage,
+                    uploads: next_hour.uploads,
+                    versions: next_hour.versions,
+                }
             }
             (None, Some(state)) => {
-                let byte_ms = state.metered.at(time, state.usage.bytes, began);
-                Held { byte_ms, usage: state.usage, uploads: state.uploads, versions: state.metered.versions }
+                let byte_ms = state.metered.byte_ms_at(time, state.usage.bytes, metering_started_at);
+                UsageSample { byte_ms, usage: state.usage, uploads: state.uploads, versions: state.metered.versions }
             }
-            // The bucket is deleted, and its last row has the whole sum.
-            (None, None) => Held { usage: Usage::default(), uploads: 0, versions: 0, ..last },
+            // The bucket was deleted, and its last row contains the final total.
+            (None, None) => UsageSample { usage: Usage::default(), uploads: 0, versions: 0, ..last_sample },
         };
-        held.push(last);
+
+        samples.push(last_sample);
     }
-    Ok(held)
+
+    Ok(samples)
 }
 
-/// Requests in the periods between these hours.
+/// Returns the bucket's request totals for each period between two consecutive `bounds`.
 fn traffic(
     view: &dyn Reader,
     account: AccountId,
@@ -237,21 +259,25 @@ fn traffic(
     bounds: &[Hour],
 ) -> Result<Vec<Traffic>, StoreError> {
     let mut sums = vec![Traffic::default(); bounds.len().saturating_sub(1)];
-    let Some(first) = bounds.first() else { return Ok(sums) };
-    let prefix = metering::of_bucket(metering::TRAFFIC, account, bucket);
+    let Some(first_hour) = bounds.first() else { return Ok(sums) };
+    let prefix = metering::bucket_prefix(metering::TRAFFIC, account, bucket);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
-    cursor.seek(&metering::traffic(account, bucket, *first).key)?;
-    while let Some((rest, value)) = within(&*cursor, &prefix) {
-        let hour = metering::number(rest)?;
-        // The period that begins last among those that begin before the end of this hour.
-        let Some(sum) = bounds.partition_point(|bound| *bound <= hour).checked_sub(1).and_then(|at| sums.get_mut(at))
+    cursor.seek(&metering::traffic(account, bucket, *first_hour).key)?;
+
+    while let Some((rest, value)) = entry_with_prefix(&*cursor, &prefix) {
+        let hour = metering::parse_hour(rest)?;
+        // Select the last period that starts before the end of this hour.
+        let Some(sum) =
+            bounds.partition_point(|bound| *bound <= hour).checked_sub(1).and_then(|index| sums.get_mut(index))
         else {
             break;
         };
+
         let MeteredTraffic { requests: [reads, writes, lists, deletes], errors, faults, bytes_in, bytes_out } =
             format::decode(value)?;
         sum.add(&Traffic { reads, writes, lists, deletes, errors, faults, bytes_in, bytes_out });
         cursor.advance()?;
     }
+
     Ok(sums)
 }

@@ -1,9 +1,9 @@
-//! Bucket notifications: rules, listeners and events. All of these records need format 14.
+//! Bucket notifications: rules, listeners and events. All of these records require data format 14.
 
 use crate::{
     queue::{Destination, QueueId},
     record::{BucketId, Etag, Object, UploadId},
-    version::{Tags, Version, VersionName},
+    version::{ClientVersionId, Tags, Version},
 };
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -57,8 +57,8 @@ pub struct Filter {
 }
 
 impl Filter {
-    pub fn selects(&self, change: &ObjectEvent) -> bool {
-        self.kinds.contains(&change.kind) && change.key.starts_with(&self.prefix) && change.key.ends_with(&self.suffix)
+    pub fn selects(&self, event: &ObjectEvent) -> bool {
+        self.kinds.contains(&event.kind) && event.key.starts_with(&self.prefix) && event.key.ends_with(&self.suffix)
     }
 
     /// Whether both filters could select the same event.
@@ -78,12 +78,13 @@ pub struct Rule {
     pub id: String,
     pub destination: Destination,
     pub filter: Filter,
-    pub stated: StatedRule,
+    pub original: OriginalRule,
 }
 
-/// The destination and filter as the client wrote them. `apply` does not interpret these fields.
+/// The destination and filter as the client wrote them. The state machine stores these fields without interpreting
+/// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StatedRule {
+pub struct OriginalRule {
     pub arn: String,
     pub events: Vec<String>,
     pub filter: Tags,
@@ -93,7 +94,8 @@ pub struct StatedRule {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listeners(pub Vec<Listener>);
 
-/// A running ListenBucketNotification request. Its events wait in a hidden queue.
+/// A running ListenBucketNotification request. Its events are buffered in an internal queue that SQS clients cannot
+/// see.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
     pub id: QueueId,
@@ -106,11 +108,12 @@ pub fn listener_queue(id: QueueId) -> String {
     format!("listener/{:016x}", id.0)
 }
 
-/// Each of these commands is safe to repeat.
+/// Commands that open, renew and close a listener. Each of them is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListenCommand {
     Open(BucketId, Filter),
-    /// Refused after the listener was removed, since it may have missed events.
+    /// Extends the listener's expiry time. Rejected if the listener has already been removed, because it may have
+    /// missed events.
     Renew,
     Close,
 }
@@ -122,11 +125,13 @@ pub struct Cause {
     /// The value of `aws:userid`.
     pub principal: String,
     pub address: Option<IpAddr>,
-    /// The id that the client sees, in big-endian order. The commands of one request can have other ids.
+    /// The request id that the client sees, in big-endian order. It can differ from the ids of the commands that the
+    /// request submits.
     pub request: [u8; 16],
 }
 
-/// Distinguishes the calls that submit the same command.
+/// Distinguishes the S3 calls that submit the same command but produce different event types, such as PutObject,
+/// PostObject and CopyObject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verb {
     Plain,
@@ -143,7 +148,7 @@ pub struct Event {
     pub rule: String,
     /// `None` if the cell made the change itself.
     pub cause: Option<Cause>,
-    /// `None` in the test event.
+    /// `None` in the test event that is sent when a notification rule is configured.
     pub object: Option<ObjectEvent>,
 }
 
@@ -152,7 +157,7 @@ pub struct Event {
 pub struct ObjectEvent {
     pub kind: Kind,
     pub key: String,
-    pub version: Option<VersionName>,
+    pub version: Option<ClientVersionId>,
     /// The size and ETag of the object or part.
     pub content: Option<(u64, Etag)>,
     pub upload: Option<UploadId>,
@@ -160,18 +165,18 @@ pub struct ObjectEvent {
 }
 
 impl ObjectEvent {
-    pub fn of_version(kind: Kind, key: &str, version: Option<VersionName>) -> Self {
+    pub fn for_version(kind: Kind, key: &str, version: Option<ClientVersionId>) -> Self {
         Self { kind, key: key.to_owned(), version, content: None, upload: None, part: None }
     }
 
-    pub fn of_object(kind: Kind, key: &str, object: &Object) -> Self {
+    pub fn for_object(kind: Kind, key: &str, object: &Object) -> Self {
         Self {
             content: Some((object.len, object.etag)),
-            ..Self::of_version(kind, key, object.version.map(Version::name))
+            ..Self::for_version(kind, key, object.version.map(Version::client_version_id))
         }
     }
 
-    pub fn of_upload(kind: Kind, key: &str, upload: UploadId) -> Self {
-        Self { upload: Some(upload), ..Self::of_version(kind, key, None) }
+    pub fn for_upload(kind: Kind, key: &str, upload: UploadId) -> Self {
+        Self { upload: Some(upload), ..Self::for_version(kind, key, None) }
     }
 }

@@ -1,183 +1,206 @@
-//! A bucket's objects as they were at a moment: the present ones, with the [undo log](super::undo) laid over them.
+//! Reads a bucket's objects as they were at an earlier time, by overlaying the [undo log](super::undo) on the current
+//! objects. The undo log stores the previous values of recently changed objects.
 
 use super::{
     format,
-    history::{self, Found},
-    keys::{self, objects, within},
+    history::{self, StoredVersion},
+    keys::{self, entry_with_prefix, objects},
     record::{Bucket, BucketId, Object},
     restrictions,
-    undo::{self, Before, Item, OBJECT},
+    undo::{self, OBJECT_KIND, PreviousValue, UndoItem},
     version::{Tags, Versioning},
 };
 use bulkhead_cell_limits::undo::TAG_RECORDS_MAX;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::{Cursor, Family, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, Family, Reader, StoreError};
 use bytes::Bytes;
 
-/// A bucket at a moment within its account's window.
+/// A bucket at a point in time that its account's undo log covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PastBucket {
     pub account: AccountId,
     pub name: String,
-    /// The account's bucket of this name today.
+    /// The id of the account's current bucket of this name.
     pub id: Option<BucketId>,
-    pub at: Timestamp,
+    pub time: Timestamp,
 }
 
 impl PastBucket {
-    /// The tags that an object of this moment has today, or had when it was deleted. `None` if they cannot be determined.
+    /// Returns the most recent tags of `past_object`: those that it has now, or those that it had when it was deleted.
+    /// Returns `None` if they cannot be determined.
     pub fn latest_tags(
         &self,
         view: &impl Reader,
         bucket: &Bucket,
         key: &str,
-        then: &Object,
+        past_object: &Object,
     ) -> Result<Option<Tags>, StoreError> {
-        let is_same = |other: &Object| (other.version(), other.etag) == (then.version(), then.etag);
-        let today = history::find(view, bucket.id, key, then.version().name())?.and_then(Found::object);
-        if let Some(today) = today.filter(is_same) {
-            return Ok(Some(today.marks.tags));
+        let is_same = |other: &Object| (other.version(), other.etag) == (past_object.version(), past_object.etag);
+        let current_object = history::find(view, bucket.id, key, past_object.version().client_version_id())?
+            .and_then(StoredVersion::object);
+        if let Some(current_object) = current_object.filter(is_same) {
+            return Ok(Some(current_object.attributes.tags));
         }
-        // The log does not record changes to noncurrent versions, which an earlier bucket of this name may have had too.
-        if bucket.mode.versioning != Versioning::Never || bucket.created > self.at {
-            return Ok(None);
-        }
-        // After a recovery, the tenant could repeat a lost change of tags only for the objects that still existed.
-        if restrictions::had_outdated_tags(view, self.account, &self.name, self.at)? {
+
+        // The undo log does not record changes to noncurrent versions, so it cannot provide the tags in a versioned
+        // bucket. If the bucket was created later, its predecessor of the same name may have been versioned.
+        if bucket.mode.versioning != Versioning::Never || bucket.created > self.time {
             return Ok(None);
         }
 
-        let item = Item { bucket: &self.name, kind: OBJECT, key };
+        // A recovery may have lost changes to tags. The tenant could repeat those changes only for objects that still
+        // existed, so the logged tags of a deleted object may be outdated.
+        if restrictions::had_outdated_tags(view, self.account, &self.name, self.time)? {
+            return Ok(None);
+        }
+
+        let item = UndoItem { bucket: &self.name, kind: OBJECT_KIND, key };
         let mut records = view.cursor(keys::replays::FAMILY);
-        let of_item = keys::undo::of_item(self.account, item);
-        records.seek(&keys::undo::before(self.account, item, Timestamp(self.at.0.saturating_add(1))).key)?;
+        let item_prefix = keys::undo::item_prefix(self.account, item);
+        records.seek(&keys::undo::previous_value(self.account, item, Timestamp(self.time.0.saturating_add(1))).key)?;
+
         let mut tags = None;
         for _ in 0..TAG_RECORDS_MAX {
-            let Some((_, record)) = within(&*records, &of_item) else { return Ok(tags) };
-            let object = format::decode::<Before>(record)?.0.as_deref().map(format::decode::<Object>).transpose()?;
+            let Some((_, record)) = entry_with_prefix(&*records, &item_prefix) else { return Ok(tags) };
+            let object =
+                format::decode::<PreviousValue>(record)?.0.as_deref().map(format::decode::<Object>).transpose()?;
             let Some(object) = object.filter(is_same) else { return Ok(tags) };
-            tags = Some(object.marks.tags);
+            tags = Some(object.attributes.tags);
             records.advance()?;
         }
+
         Ok(None)
     }
 }
 
-/// A key with its encoded objects.
+/// A key with its encoded past and current objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Compared {
+pub struct KeyComparison {
     pub key: String,
-    pub then: Option<Bytes>,
-    pub now: Option<Bytes>,
+    pub past_value: Option<Bytes>,
+    pub current_value: Option<Bytes>,
 }
 
-/// Walks over all keys that have an object or a record, in their order.
-pub struct Walk<'w> {
+/// Iterates in key order over all keys that have a current object or an undo record.
+pub struct ComparisonCursor<'w> {
     bucket: &'w PastBucket,
-    present: Box<dyn Cursor + 'w>,
+    current_objects: Box<dyn Cursor + 'w>,
     records: Box<dyn Cursor + 'w>,
-    /// The prefixes of the bucket's rows under these two cursors.
-    of_present: Option<Vec<u8>>,
-    of_records: Vec<u8>,
-    /// The key of the record under the cursor.
-    recorded: Option<String>,
+    /// The key prefixes of the bucket's rows for `current_objects` and for `records`.
+    objects_prefix: Option<Vec<u8>>,
+    records_prefix: Vec<u8>,
+    /// The object key of the undo record at the `records` cursor.
+    record_key: Option<String>,
 }
 
-impl<'w> Walk<'w> {
-    /// Yields nothing until [`Walk::seek`].
+impl<'w> ComparisonCursor<'w> {
+    /// Creates a cursor that yields nothing until [`ComparisonCursor::seek`] is called.
     pub fn new(view: &'w dyn Reader, bucket: &'w PastBucket) -> Self {
         Self {
             bucket,
-            present: view.cursor(objects::FAMILY),
+            current_objects: view.cursor(objects::FAMILY),
             records: view.cursor(keys::replays::FAMILY),
-            of_present: bucket.id.map(|id| objects::at(id, &[])),
-            of_records: keys::undo::of_kind(bucket.account, &bucket.name, OBJECT),
-            recorded: None,
+            objects_prefix: bucket.id.map(|id| objects::key_prefix(id, &[])),
+            records_prefix: keys::undo::kind_prefix(bucket.account, &bucket.name, OBJECT_KIND),
+            record_key: None,
         }
     }
 
-    /// Goes on with the first key that is not before `from`.
+    /// Continues at the first key that is not before `from`.
     pub fn seek(&mut self, from: &[u8]) -> Result<(), StoreError> {
         if let Some(id) = self.bucket.id {
-            self.present.seek(&objects::at(id, from))?;
+            self.current_objects.seek(&objects::key_prefix(id, from))?;
         }
         self.seek_records(from)
     }
 
     fn seek_records(&mut self, from: &[u8]) -> Result<(), StoreError> {
-        self.records.seek(&keys::undo::from(&self.of_records, from))?;
-        self.recorded = within(&*self.records, &self.of_records).map(|(rest, _)| keys::undo::name(rest)).transpose()?;
+        self.records.seek(&keys::undo::seek_key(&self.records_prefix, from))?;
+        self.record_key = entry_with_prefix(&*self.records, &self.records_prefix)
+            .map(|(rest, _)| keys::undo::parse_name(rest))
+            .transpose()?;
         Ok(())
     }
 
-    /// The next key; `None` after the last.
-    pub fn step(&mut self) -> Result<Option<Compared>, StoreError> {
-        let present = self.of_present.as_ref().and_then(|prefix| within(&*self.present, prefix));
-        let present = present.filter(|(key, _)| self.recorded.as_ref().is_none_or(|other| *key <= other.as_bytes()));
-        let (key, now) = match (present, &self.recorded) {
-            (Some((key, value)), _) => (objects::key(key)?, Some(Bytes::copy_from_slice(value))),
+    /// Returns the comparison for the next key, or `None` after the last key.
+    pub fn next_comparison(&mut self) -> Result<Option<KeyComparison>, StoreError> {
+        let current_entry =
+            self.objects_prefix.as_ref().and_then(|prefix| entry_with_prefix(&*self.current_objects, prefix));
+        let current_entry = current_entry
+            .filter(|(key, _)| self.record_key.as_ref().is_none_or(|record_key| *key <= record_key.as_bytes()));
+        let (key, current_value) = match (current_entry, &self.record_key) {
+            (Some((key, value)), _) => (objects::parse_key(key)?, Some(Bytes::copy_from_slice(value))),
             (None, Some(key)) => (key.clone(), None),
             (None, None) => return Ok(None),
         };
-        let PastBucket { account, name, at, .. } = self.bucket;
-        let then = match &now {
-            Some(now) if self.recorded.as_ref() != Some(&key) => undo::existed_at(now, *at)?.then(|| now.clone()),
+
+        let PastBucket { account, name, time: at, .. } = self.bucket;
+        let past_value = match &current_value {
+            Some(current_value) if self.record_key.as_ref() != Some(&key) => {
+                undo::existed_at(current_value, *at)?.then(|| current_value.clone())
+            }
             Some(_) | None => {
-                let item = Item { bucket: name, kind: OBJECT, key: &key };
-                let then = undo::value_at(&mut *self.records, (*account, item), *at, now.as_deref())?;
+                let item = UndoItem { bucket: name, kind: OBJECT_KIND, key: &key };
+                let past_value = undo::value_at(&mut *self.records, (*account, item), *at, current_value.as_deref())?;
                 self.seek_records(&[key.as_bytes(), &[0]].concat())?;
-                then
+                past_value
             }
         };
-        if now.is_some() {
-            self.present.advance()?;
+
+        if current_value.is_some() {
+            self.current_objects.advance()?;
         }
-        Ok(Some(Compared { key, then, now }))
+        Ok(Some(KeyComparison { key, past_value, current_value }))
     }
 }
 
-/// A state of the index in which one bucket has the objects that it had at a moment. Cursors of objects see no other bucket.
-pub struct Past<'p> {
+/// A view of the index in which one bucket has the objects that it had at an earlier time. Cursors over objects see no
+/// other bucket.
+pub struct PastView<'p> {
     pub view: &'p dyn Reader,
     pub bucket: &'p PastBucket,
 }
 
-impl Past<'_> {
-    /// The object's key in the key of a row, if that is an object of the bucket.
-    fn key<'k>(&self, family: Family, row: &'k [u8]) -> Option<&'k [u8]> {
+impl PastView<'_> {
+    /// Extracts the object key from a row key, if the row is an object of this bucket.
+    fn object_key<'k>(&self, family: Family, row: &'k [u8]) -> Option<&'k [u8]> {
         row.strip_prefix(&self.bucket.id.filter(|_| family == objects::FAMILY)?.0.to_be_bytes())
     }
 }
 
-impl Reader for Past<'_> {
+impl Reader for PastView<'_> {
     fn get(&self, family: Family, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let now = self.view.get(family, row)?;
-        let Some(key) = self.key(family, row) else { return Ok(now) };
-        let PastBucket { account, name, at, .. } = self.bucket;
-        let key = objects::key(key)?;
-        let item = Item { bucket: name, kind: OBJECT, key: &key };
-        undo::value_at(&mut *self.view.cursor(keys::replays::FAMILY), (*account, item), *at, now.as_deref())
+        let current_value = self.view.get(family, row)?;
+        let Some(key) = self.object_key(family, row) else { return Ok(current_value) };
+        let PastBucket { account, name, time: at, .. } = self.bucket;
+        let key = objects::parse_key(key)?;
+        let item = UndoItem { bucket: name, kind: OBJECT_KIND, key: &key };
+        undo::value_at(&mut *self.view.cursor(keys::replays::FAMILY), (*account, item), *at, current_value.as_deref())
     }
 
     fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
         if family != objects::FAMILY {
             return self.view.cursor(family);
         }
-        Box::new(PastObjects { past: self, walk: Walk::new(self.view, self.bucket), entry: None })
+        Box::new(PastObjectCursor {
+            past_view: self,
+            comparisons: ComparisonCursor::new(self.view, self.bucket),
+            entry: None,
+        })
     }
 }
 
-struct PastObjects<'p> {
-    past: &'p Past<'p>,
-    walk: Walk<'p>,
+struct PastObjectCursor<'p> {
+    past_view: &'p PastView<'p>,
+    comparisons: ComparisonCursor<'p>,
     entry: Option<(Vec<u8>, Bytes)>,
 }
 
-impl Cursor for PastObjects<'_> {
+impl Cursor for PastObjectCursor<'_> {
     fn seek(&mut self, row: &[u8]) -> Result<(), StoreError> {
         self.entry = None;
-        let Some(key) = self.past.key(objects::FAMILY, row) else { return Ok(()) };
-        self.walk.seek(key)?;
+        let Some(key) = self.past_view.object_key(objects::FAMILY, row) else { return Ok(()) };
+        self.comparisons.seek(key)?;
         self.advance()
     }
 
@@ -185,13 +208,13 @@ impl Cursor for PastObjects<'_> {
         self.entry.as_ref().map(|(key, value)| (&key[..], &value[..]))
     }
 
-    /// Passes over the keys that had no object then.
+    /// Advances to the next key that had an object at the past time.
     fn advance(&mut self) -> Result<(), StoreError> {
         self.entry = None;
         while self.entry.is_none()
-            && let Some(Compared { key, then, .. }) = self.walk.step()?
+            && let Some(KeyComparison { key, past_value, .. }) = self.comparisons.next_comparison()?
         {
-            self.entry = self.past.bucket.id.map(|id| objects::at(id, key.as_bytes())).zip(then);
+            self.entry = self.past_view.bucket.id.map(|id| objects::key_prefix(id, key.as_bytes())).zip(past_value);
         }
         Ok(())
     }

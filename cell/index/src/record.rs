@@ -5,11 +5,11 @@
 use super::{
     encryption::{BucketEncryption, Encryption},
     manifest::{Manifest, Origins},
-    version::{BucketMode, Marks, Version},
+    version::{BucketMode, Version, VersionAttributes},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::{Figures, Quota},
+    api::control_plane::{Quota, Stats},
 };
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
@@ -18,15 +18,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub u64);
 
-/// A period in which one node writes blobs. A blob can be referenced for the first time only while its epoch is open.
+/// An upload epoch: a period in which one node writes blobs. A blob can get its first reference only while its epoch is
+/// open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UploadEpoch(pub u64);
 
-/// Id of the bytes written by one request: an object's body, or a part's. Never reused.
+/// Identifies a blob: the data that one request has written, which is the body of an object or of a part. Ids are never
+/// reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlobId {
     pub epoch: UploadEpoch,
-    /// Number of the blob within its epoch. Each process begins at a random one: see [`super::epochs`].
+    /// The number of the blob within its epoch. Each process starts at a random number: see [`super::epochs`].
     pub number: u64,
 }
 
@@ -44,23 +46,25 @@ impl From<u128> for BlobId {
     }
 }
 
-/// A multipart upload. Unique within the cell; shown to clients as 32 hex digits.
+/// Identifies a multipart upload. It is unique within the cell, and clients see it as 32 hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UploadId(pub u128);
 
 impl UploadId {
-    /// A new id: first the time, so that uploads of a key sort by when they were initiated, then 64 random bits.
-    pub fn mint(initiated: Timestamp, random: u64) -> Self {
-        Self((u128::from(initiated.0) << 64) | u128::from(random))
+    /// Generates an id from the time, followed by 64 random bits, so that the uploads of a key sort by when they were
+    /// initiated.
+    pub fn generate(initiated_at: Timestamp, random: u64) -> Self {
+        Self((u128::from(initiated_at.0) << 64) | u128::from(random))
     }
 
-    /// When it was initiated.
-    pub fn initiated(self) -> Timestamp {
+    /// Returns the time at which the upload was initiated.
+    pub fn initiated_at(self) -> Timestamp {
         Timestamp(u64::try_from(self.0 >> 64).unwrap_or(u64::MAX))
     }
 }
 
-/// `len` bytes of blob `blob`, cut into chunks of `chunk_bytes` (the last may be shorter): chunk *i* is `(blob, i)`.
+/// A reference to a blob of `len` bytes in the chunk store. The blob is split into chunks of `chunk_bytes`, of which
+/// the last may be shorter. Chunk *i* has the id `(blob, i)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
     pub blob: BlobId,
@@ -71,15 +75,15 @@ pub struct Segment {
 /// Where an object's bytes are.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Layout {
-    /// In the index: family `inline`, under this id.
+    /// The body is stored in the index, in the column family `inline`, under this id.
     Inline(BlobId),
-    /// In the chunk store, one segment after the other, unless the record has a [`Manifest`].
+    /// The body is in the chunk store. It is the concatenation of the segments, unless the record has a [`Manifest`].
     Segments(Vec<Segment>),
 }
 
 impl Layout {
-    /// The number of its blobs.
-    pub fn blobs(&self) -> usize {
+    /// Returns the number of blobs that the layout references.
+    pub fn blob_count(&self) -> usize {
         match self {
             Self::Inline(_) => 1,
             Self::Segments(segments) => segments.len(),
@@ -87,7 +91,7 @@ impl Layout {
     }
 }
 
-/// An MD5, and for an object completed from parts the number of them: printed `"<md5>"` or `"<md5>-<parts>"`.
+/// An MD5 and, for a multipart object, the number of parts. It is formatted as `"<md5>"` or `"<md5>-<parts>"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Etag {
     pub md5: [u8; 16],
@@ -96,10 +100,10 @@ pub struct Etag {
 
 impl Etag {
     /// The ETag of an object made of parts with these MD5s, in their order.
-    pub fn of_parts(parts: impl ExactSizeIterator<Item = [u8; 16]>) -> Self {
+    pub fn from_parts(parts: impl ExactSizeIterator<Item = [u8; 16]>) -> Self {
         let count = u32::try_from(parts.len()).ok();
-        let all = parts.fold(Md5::new(), |all, part| all.chain_update(part));
-        Self { md5: all.finalize().into(), parts: count }
+        let hasher = parts.fold(Md5::new(), |hasher, part| hasher.chain_update(part));
+        Self { md5: hasher.finalize().into(), parts: count }
     }
 }
 
@@ -110,7 +114,7 @@ pub enum ChecksumAlgorithm {
     Crc64Nvme,
     Sha1,
     Sha256,
-    // These need format 3: see `is_of_format_3`.
+    // The following algorithms require data format 3: see `needs_format_3`.
     Sha512,
     Md5,
     XxHash64,
@@ -120,7 +124,7 @@ pub enum ChecksumAlgorithm {
 
 impl ChecksumAlgorithm {
     /// Whether the algorithm needs format 3, which older builds cannot read.
-    pub fn is_of_format_3(self) -> bool {
+    pub fn needs_format_3(self) -> bool {
         match self {
             Self::Crc32 | Self::Crc32c | Self::Crc64Nvme | Self::Sha1 | Self::Sha256 => false,
             Self::Sha512 | Self::Md5 | Self::XxHash64 | Self::XxHash3 | Self::XxHash128 => true,
@@ -153,12 +157,12 @@ pub struct ContentHeaders {
     pub content_language: Option<String>,
     pub content_disposition: Option<String>,
     pub cache_control: Option<String>,
-    /// Not parsed: as the client sent it.
+    /// The unparsed value, as the client sent it.
     pub expires: Option<String>,
     pub website_redirect_location: Option<String>,
-    /// `x-amz-meta-` names (lower case, without the prefix) and values, in the order of their names. The [storage class](crate::storage_class) may follow
-    /// them, so read them with [`ContentHeaders::user_metadata`].
-    pub user: Vec<(String, String)>,
+    /// `x-amz-meta-` names (lower case, without the prefix) and values, in the order of their names. The [storage
+    /// class](crate::storage_class) may follow them, so read them with [`ContentHeaders::user_metadata`].
+    pub user_entries: Vec<(String, String)>,
 }
 
 /// One part of a completed multipart object, for `partNumber` reads.
@@ -191,10 +195,11 @@ pub struct Object {
     pub parts: Vec<PartSummary>,
     /// `None` for an object written before its bucket had versioning. It is the `null` version.
     pub version: Option<Version>,
-    pub marks: Marks,
-    /// `None` for an object from before encryption. All lengths in this record are those of the plain bytes.
+    pub attributes: VersionAttributes,
+    /// `None` for an object that was written before encryption was introduced. All lengths in this record refer to the
+    /// plaintext.
     pub encryption: Option<Encryption>,
-    /// `None` unless a rule of replication has selected it, or it is a replica.
+    /// `None` unless a replication rule has selected the version, or it is a replica.
     pub replication: Option<super::replication::Status>,
     pub manifest: Option<Box<Manifest>>,
 }
@@ -206,39 +211,39 @@ pub struct Account {
     pub epoch: Epoch,
 }
 
-/// Rate limits set for an account. Those not set are the cell's defaults.
+/// The rate limits of an account. Limits that are not set use the cell's defaults.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsRecord {
     pub limits: AccountLimits,
-    /// Increased by the control plane with each change; 0 when nothing was set.
+    /// The control plane increments this with each change. It is 0 if no limits have been set.
     pub version: u64,
 }
 
 /// An account's quota, reservation, suspension and disabled keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Of objects and parts together.
+    /// The quota for the total size of objects and parts.
     pub bytes: Option<u64>,
     pub objects: Option<u64>,
     pub buckets: Option<u64>,
-    /// All requests of the account are refused.
+    /// Whether all requests of the account are rejected.
     pub suspended: bool,
-    /// Requests signed with these are refused.
+    /// Requests signed with these keys are rejected.
     pub disabled_keys: Vec<AccessKeyId>,
-    /// Increased by the control plane with each change; 0 when nothing was set.
+    /// The control plane increments this with each change. It is 0 if no settings have been stored.
     pub version: u64,
-    /// What the cell keeps for the account; see [`Settings::reservation`].
-    pub reserved: Option<Figures>,
+    /// The capacity that the cell reserves for the account. See [`Settings::reservation`].
+    pub reserved: Option<Stats>,
 }
 
 impl Settings {
-    /// What the cell keeps for the account. As long as the control plane has not said that, it is the quota, unless that equals `default`, which every new
-    /// account gets.
-    pub fn reservation(&self, default: &Quota) -> Figures {
-        let unless = |quota: Option<u64>, default| quota.filter(|_| quota != default).unwrap_or(0);
-        let bytes = unless(self.bytes, default.bytes);
-        let objects = unless(self.objects, default.objects);
-        self.reserved.unwrap_or(Figures { bytes, objects, ..Figures::default() })
+    /// Returns the capacity that the cell reserves for the account. If the control plane has not set a reservation, a
+    /// custom quota serves as one. A quota that equals `default_quota`, which every new account gets, reserves nothing.
+    pub fn reservation(&self, default_quota: &Quota) -> Stats {
+        let custom_quota = |quota: Option<u64>, default| quota.filter(|_| quota != default).unwrap_or(0);
+        let bytes = custom_quota(self.bytes, default_quota.bytes);
+        let objects = custom_quota(self.objects, default_quota.objects);
+        self.reserved.unwrap_or(Stats { bytes, objects, ..Stats::default() })
     }
 }
 
@@ -261,13 +266,13 @@ pub struct Bucket {
     pub owner: AccountId,
     pub created: Timestamp,
     pub claim: ClaimId,
-    /// As the client asked for it in `CreateBucketConfiguration`; `None` is `us-east-1`.
+    /// The location that the client requested in `CreateBucketConfiguration`. `None` means `us-east-1`.
     pub location: Option<String>,
     pub mode: BucketMode,
     pub encryption: BucketEncryption,
 }
 
-/// Exact: counted inside `apply`.
+/// A number of bytes and objects. The counts are exact, because the state machine updates them with every change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub bytes: u64,
@@ -279,31 +284,33 @@ pub struct Upload {
     pub initiated: Timestamp,
     pub headers: ContentHeaders,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    /// Those of the object that the upload becomes.
-    pub marks: Marks,
-    /// The encryption of all its parts. `None` for an upload that began before encryption.
+    /// The attributes that the completed object will have.
+    pub attributes: VersionAttributes,
+    /// The encryption of all parts. `None` for an upload that started before encryption was introduced.
     pub encryption: Option<Encryption>,
-    /// The total [weight](super::manifest::weight) of the parts that were written by reference, including replaced ones.
+    /// The total [weight](super::manifest::weight) (estimated metadata size) of the parts that reference existing
+    /// blobs, including parts that were later replaced.
     pub weight: u32,
 }
 
-/// An uploaded part. Its bytes are always in the chunk store, however few, so that completing an upload only concatenates segments.
+/// An uploaded part. Even a small part is stored in the chunk store and never in the index, so that completing an
+/// upload only has to concatenate segments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     pub len: u64,
     pub etag: Etag,
-    /// Set by `apply`; the proposer's value is ignored.
+    /// Set by the state machine, which ignores the value in the command.
     pub modified: Timestamp,
-    /// Has the upload's algorithm, if the upload has one.
+    /// If the upload specifies a checksum algorithm, this checksum uses it.
     pub checksum: Option<Checksum>,
     /// Empty when `len` is 0.
     pub segments: Vec<Segment>,
     pub manifest: Option<Box<Manifest>>,
-    /// The origins of the part's blobs, in addition to those that its upload records.
+    /// The ids under which the part's blobs were encrypted, in addition to those that its upload records.
     pub origins: Origins,
 }
 
-/// The node that writes blobs under an upload epoch, and since when.
+/// An open upload epoch: the node that writes blobs in it, and the time at which it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenEpoch {
     pub node: NodeId,

@@ -1,10 +1,11 @@
-//! What the cell keeps so that a lost directory can be rebuilt: the control plane's notes, and tombstones. Also lists the copies of accounts.
+//! The records that a cell keeps so that the control plane can rebuild its database (the directory) after losing it:
+//! text that the control plane has stored, and tombstones of deleted items. Also lists the cell's copies of accounts.
 
 use super::{
     feed::PINNED,
     format, holdings,
-    keys::{self, within},
-    residence::{Residence, Scan},
+    keys::{self, entry_with_prefix},
+    move_state::{MoveState, ScanProgress},
 };
 use bulkhead_model::{
     AccountId,
@@ -14,105 +15,124 @@ use bulkhead_model::{
     },
     tombstone::Tombstone,
 };
-use bulkhead_moves::{Presence, backup, call};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{Presence, backup, call};
 use serde::{Deserialize, Serialize};
 
-/// Text of the control plane. The cell writes tombstones only once it has this row, which proves that all of its nodes read format 14.
+/// Text that the control plane stores in the cell. The control plane does so only when all nodes can read data format
+/// 14, so the cell starts to write tombstones once this row exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetNotes(pub String);
 
-/// Kept for good, also after its account is deleted.
+/// A tombstone is kept permanently, even after its account is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredTombstone(pub Tombstone);
 
 /// Up to `max` tombstones whose paths come after `after`, in the order of their paths.
 pub fn tombstones(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<Tombstone>, StoreError> {
     let mut cursor = view.cursor(keys::meta::FAMILY);
-    let mut found = Vec::new();
+    let mut listed_tombstones = Vec::new();
     cursor.seek(&keys::meta::tombstone(&format!("{after}\0")).key)?;
-    while let Some((_, value)) = within(&*cursor, &keys::meta::TOMBSTONES).filter(|_| found.len() < max) {
-        found.push(format::decode::<StoredTombstone>(value)?.0);
+    while let Some((_, value)) =
+        entry_with_prefix(&*cursor, &keys::meta::TOMBSTONE_PREFIX).filter(|_| listed_tombstones.len() < max)
+    {
+        listed_tombstones.push(format::decode::<StoredTombstone>(value)?.0);
         cursor.advance()?;
     }
-    Ok(found)
+
+    Ok(listed_tombstones)
 }
 
-/// Up to `max` copies and fenced accounts with an id above `after`, in the order of their ids.
+/// Returns up to `max` accounts that the cell stores but does not serve, in id order after `after`. Each is either a
+/// copy, or was fenced when it started to move away.
 pub fn copies(
     view: &dyn Reader,
-    default: &Quota,
+    default_quota: &Quota,
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<HeldCopy>, StoreError> {
-    let mut found = Vec::new();
-    each_residence(view, |account, residence| {
+    let mut listed_copies = Vec::new();
+    for_each_move_state(view, |account, move_state| {
         if Some(account) > after {
-            found.extend(copy(view, default, account, &residence)?);
+            listed_copies.extend(describe_copy(view, default_quota, account, &move_state)?);
         }
-        Ok(found.len() < max)
+        Ok(listed_copies.len() < max)
     })?;
-    Ok(found)
+    Ok(listed_copies)
 }
 
-fn copy(
+fn describe_copy(
     view: &dyn Reader,
-    default: &Quota,
+    default_quota: &Quota,
     account: AccountId,
-    residence: &Residence,
+    move_state: &MoveState,
 ) -> Result<Option<HeldCopy>, StoreError> {
-    let (epoch, is_fenced) = match residence.presence {
-        Presence::Copy { began } => (began, false),
+    let (epoch, is_fenced) = match move_state.presence {
+        Presence::Copy { start_epoch: first_epoch } => (first_epoch, false),
         Presence::Fenced { epoch } => (epoch, true),
         Presence::Absent { .. } | Presence::Serving { .. } => return Ok(None),
     };
+
     let Some(mut record) = keys::accounts::record(account).get(view)? else { return Ok(None) };
     record.epoch = epoch;
-    // A copy keeps a feed for its source, so that the account can go back there.
-    let followers = keys::feeds::feed(account).get(view)?.map(|feed| feed.followers).unwrap_or_default();
-    let source = followers.iter().find_map(|follower| Some((call::cell_of(&follower.name)?, follower.seen == PINNED)));
-    let (kind, follows) = match source {
+    // A copy's change feed has its source cell as a consumer, so that the account can move back there. That consumer
+    // identifies the source.
+    let consumers = keys::feeds::feed(account).get(view)?.map(|feed| feed.consumers).unwrap_or_default();
+    let source = consumers
+        .iter()
+        .find_map(|consumer| Some((call::feed_consumer_cell(&consumer.name)?, consumer.last_reported_at == PINNED)));
+
+    let (kind, source_cell) = match source {
         _ if is_fenced => (CopyKind::Fenced, None),
         Some((cell, true)) => (CopyKind::Standby, Some(cell)),
         Some((cell, false)) => (CopyKind::Move, Some(cell)),
-        None if followers.is_empty() => (CopyKind::Move, None),
+        None if consumers.is_empty() => (CopyKind::Move, None),
         None => (CopyKind::Restore, None),
     };
-    let is_complete = is_fenced || residence.position.scan == Scan::Done;
-    Ok(Some(HeldCopy { account: holdings::one(view, default, account, record)?, kind, follows, is_complete }))
+
+    let is_complete = is_fenced || move_state.position.scan == ScanProgress::Done;
+    Ok(Some(HeldCopy {
+        account: holdings::describe_account(view, default_quota, account, record)?,
+        kind,
+        source_cell,
+        is_complete,
+    }))
 }
 
-/// Calls `see` for each account that has taken part in a move, until it returns false.
-pub(super) fn each_residence(
+/// Calls `visit` for each account that has taken part in a move. Stops early if `visit` returns false.
+pub(super) fn for_each_move_state(
     view: &dyn Reader,
-    mut see: impl FnMut(AccountId, Residence) -> Result<bool, StoreError>,
+    mut visit: impl FnMut(AccountId, MoveState) -> Result<bool, StoreError>,
 ) -> Result<(), StoreError> {
     let mut cursor = view.cursor(keys::meta::FAMILY);
-    cursor.seek(&keys::meta::RESIDENCES)?;
-    while let Some((rest, value)) = within(&*cursor, &keys::meta::RESIDENCES) {
-        let account = AccountId::new(keys::meta::number(rest)?);
-        let account = account.map_err(|error| StoreError::Corrupt { what: "a residence", why: error.to_string() })?;
-        if !see(account, format::decode(value)?)? {
+    cursor.seek(&keys::meta::MOVE_STATE_PREFIX)?;
+    while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::MOVE_STATE_PREFIX) {
+        let account = AccountId::new(keys::meta::parse_number(rest)?);
+        let account =
+            account.map_err(|error| StoreError::Corrupt { subject: "a residence", reason: error.to_string() })?;
+        if !visit(account, format::decode(value)?)? {
             break;
         }
         cursor.advance()?;
     }
+
     Ok(())
 }
 
 pub fn configuration(view: &dyn Reader) -> Result<HeldConfiguration, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    let mut backed_up = Vec::new();
-    cursor.seek(&keys::feeds::FEEDS)?;
+    let mut backed_up_accounts = Vec::new();
+    cursor.seek(&keys::feeds::FEED_PREFIX)?;
     while let Some((account, feed)) = keys::feeds::feed_at(&*cursor)? {
-        if feed.followers.iter().any(|follower| follower.name.starts_with(backup::FOLLOWER)) {
-            backed_up.push(account);
+        if feed.consumers.iter().any(|consumer| consumer.name.starts_with(backup::FEED_CONSUMER_PREFIX)) {
+            backed_up_accounts.push(account);
         }
         cursor.advance()?;
     }
+
     Ok(HeldConfiguration {
-        notes: keys::meta::notes().get(view)?.map(|FleetNotes(text)| text),
+        fleet_config_text: keys::meta::fleet_notes().get(view)?.map(|FleetNotes(text)| text),
         undo_days: keys::meta::cell().get(view)?.unwrap_or_default().undo.days,
-        backed_up,
+        backed_up: backed_up_accounts,
     })
 }

@@ -1,14 +1,16 @@
-//! Replication by bucket: the rules, the status of a version, and the commands that store replicas. Pure.
+//! Bucket replication: the rules, the status of a version, and the commands that store replicas. All functions are
+//! pure.
 //!
-//! A version's status is in its own record, so it goes wherever its account goes. [`super::keys::queues`] is an index of those that wait.
+//! A version's status is stored in its own record, so it moves with its account. [`super::keys::replication`] indexes
+//! the versions that await replication.
 
 use super::{
-    format::FORMAT_OF_REPLICAS,
-    lifecycle::{Filter, Subject},
+    format::REPLICAS_MIN_FORMAT,
+    lifecycle::{Filter, FilterInput},
     record::BucketId,
     sharing::References,
     storage_class::StorageClass,
-    version::{Marks, Tags, VersionId},
+    version::{Tags, VersionAttributes, VersionId},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bytes::Bytes;
@@ -18,45 +20,48 @@ use std::collections::BTreeMap;
 /// The replication configuration of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replication {
-    /// The ARN of the role whose permissions count.
+    /// The ARN of the role whose permissions are used for replication.
     pub role: String,
     pub rules: Vec<Rule>,
 }
 
-/// Options are `None` if the client has left them out, so that it gets back what it stated.
+/// A replication rule. Options that the client omitted are `None`, so that the rule can be returned as it was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     pub id: String,
     pub priority: Option<u32>,
     pub is_enabled: bool,
     pub filter: Filter,
-    /// Whether delete markers are replicated. Rules of the first version say nothing, and replicate them.
-    pub markers: Option<bool>,
+    /// Whether delete markers are replicated. Rules in version 1 of S3's replication schema do not specify this, and
+    /// always replicate them.
+    pub replicates_markers: Option<bool>,
     /// Whether objects with SSE-KMS are replicated.
-    pub named_keys: Option<bool>,
-    /// The rule says that changes of replicas, and existing objects, are not replicated.
-    pub disables: (bool, bool),
+    pub replicates_kms_objects: Option<bool>,
+    /// Whether the rule explicitly disables two options: first the replication of changes to replicas, and second the
+    /// replication of existing objects.
+    pub disabled_options: (bool, bool),
     pub destination: Destination,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Destination {
     pub bucket: String,
-    /// The owner that the bucket must have.
+    /// The account that must own the destination bucket.
     pub account: Option<AccountId>,
-    /// The named key for replicas of objects with SSE-KMS.
+    /// The KMS key that encrypts the replicas of SSE-KMS objects.
     pub key: Option<String>,
     /// The storage class of replicas. `None` keeps the class of the source.
     #[serde(with = "crate::storage_class::numbered")]
     pub class: Option<StorageClass>,
-    /// The rule gives replicas to the destination's owner, who gets them anyway.
-    pub names_owner: bool,
+    /// Whether the rule has `AccessControlTranslation`. This has no effect, because the destination's owner always owns
+    /// the replicas.
+    pub overrides_owner: bool,
 }
 
 impl Destination {
-    /// The oldest format that can express the destination.
-    pub fn format(&self) -> u8 {
-        self.class.unwrap_or_default().format().max(FORMAT_OF_REPLICAS)
+    /// Returns the oldest data format in which this destination can be stored.
+    pub fn min_format(&self) -> u8 {
+        self.class.unwrap_or_default().min_format().max(REPLICAS_MIN_FORMAT)
     }
 }
 
@@ -65,13 +70,15 @@ impl Destination {
 pub enum Status {
     Pending,
     Completed,
-    /// A destination has refused the version. It is tried again.
+    /// A destination has rejected the version. Replication will be retried.
     Failed,
     Replica,
-    /// A replica whose legal hold was placed by its source, which may therefore remove it. Needs format 14.
+    /// A replica whose legal hold was copied from its source, so the source may also remove the hold. Requires data
+    /// format 14.
     HeldReplica,
-    /// A replica whose owner has changed its tags. They stay until the source has other tags than those with the digest
-    /// `source_tags`, because a source also sends unchanged versions again. Needs format 15.
+    /// A replica whose owner has changed its tags. `source_tags` is a digest of the source's tags at that time. A
+    /// source may resend an unchanged version, so the owner's tags are overwritten only if the source's tags no longer
+    /// match the digest. Requires data format 15.
     RetaggedReplica {
         source_tags: u64,
         is_held_by_source: bool,
@@ -79,8 +86,8 @@ pub enum Status {
 }
 
 impl Status {
-    pub fn of_replica(is_held_by_source: bool, source_tags: Option<u64>) -> Self {
-        match source_tags {
+    pub fn for_replica(is_held_by_source: bool, source_tags_digest: Option<u64>) -> Self {
+        match source_tags_digest {
             Some(source_tags) => Self::RetaggedReplica { source_tags, is_held_by_source },
             None if is_held_by_source => Self::HeldReplica,
             None => Self::Replica,
@@ -92,7 +99,7 @@ impl Status {
     }
 
     /// The digest of the source's tags, if the replica's owner has replaced them.
-    pub fn source_tags(self) -> Option<u64> {
+    pub fn source_tags_digest(self) -> Option<u64> {
         let Self::RetaggedReplica { source_tags, .. } = self else { return None };
         Some(source_tags)
     }
@@ -110,98 +117,111 @@ impl Status {
         matches!(self, Self::Replica | Self::HeldReplica | Self::RetaggedReplica { .. })
     }
 
-    /// Whether some destination still lacks the version.
-    pub fn waits(self) -> bool {
+    /// Whether any destination is still missing the version.
+    pub fn awaits_replication(self) -> bool {
         matches!(self, Self::Pending | Self::Failed)
     }
 }
 
-/// A version as rules see it.
+/// The properties of a version that replication rules test.
 #[derive(Debug, Clone, Copy)]
-pub enum Selected<'s> {
-    Object { subject: Subject<'s>, has_named_key: bool },
+pub enum ReplicationCandidate<'s> {
+    Object { filter_input: FilterInput<'s>, has_named_key: bool },
     Marker { key: &'s str },
 }
 
-impl<'s> Selected<'s> {
+impl<'s> ReplicationCandidate<'s> {
     pub fn object(key: &'s str, object: &'s super::record::Object) -> Self {
         let kind = object.encryption.as_ref().map(|encryption| &encryption.kind);
-        let subject = Subject { key, len: object.len, tags: &object.marks.tags };
-        Self::Object { subject, has_named_key: matches!(kind, Some(super::encryption::KeyKind::Named(_))) }
+        let filter_input = FilterInput { key, len: object.len, tags: &object.attributes.tags };
+        Self::Object { filter_input, has_named_key: matches!(kind, Some(super::encryption::KeyKind::Named(_))) }
     }
 }
 
 impl Replication {
-    /// Where a version goes. For each bucket the matching rule with the highest priority decides.
-    pub fn destinations(&self, version: Selected<'_>) -> Vec<&Destination> {
-        let matches = |rule: &&Rule| match &version {
-            Selected::Object { subject, .. } => rule.filter.selects(subject),
-            Selected::Marker { key } => !rule.filter.needs_object() && rule.filter.selects_key(key),
+    /// Returns the destinations of a version. For each destination bucket, the matching rule with the highest priority
+    /// applies.
+    pub fn destinations(&self, candidate: ReplicationCandidate<'_>) -> Vec<&Destination> {
+        let matches = |rule: &&Rule| match &candidate {
+            ReplicationCandidate::Object { filter_input, .. } => rule.filter.selects(filter_input),
+            ReplicationCandidate::Marker { key } => !rule.filter.tests_size_or_tags() && rule.filter.selects_key(key),
         };
-        let mut deciding = BTreeMap::<&str, &Rule>::new();
+
+        let mut rule_by_bucket = BTreeMap::<&str, &Rule>::new();
         for rule in self.rules.iter().filter(|rule| rule.is_enabled).filter(matches) {
-            let known = deciding.entry(&rule.destination.bucket).or_insert(rule);
-            if rule.priority > known.priority {
-                *known = rule;
+            let best_rule = rule_by_bucket.entry(&rule.destination.bucket).or_insert(rule);
+            if rule.priority > best_rule.priority {
+                *best_rule = rule;
             }
         }
-        let replicates = |rule: &&Rule| match version {
-            Selected::Object { has_named_key, .. } => !has_named_key || rule.named_keys == Some(true),
-            Selected::Marker { .. } => rule.markers != Some(false),
+
+        let replicates = |rule: &&Rule| match candidate {
+            ReplicationCandidate::Object { has_named_key, .. } => {
+                !has_named_key || rule.replicates_kms_objects == Some(true)
+            }
+            ReplicationCandidate::Marker { .. } => rule.replicates_markers != Some(false),
         };
-        deciding.into_values().filter(replicates).map(|rule| &rule.destination).collect()
+
+        rule_by_bucket.into_values().filter(replicates).map(|rule| &rule.destination).collect()
     }
 }
 
 pub fn tags_digest(tags: &Tags) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(tags).expect("plain data"))
+    xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(tags).expect("tags can always be serialized"))
 }
 
-/// Tells a version from the same one with other tags or locks.
-pub fn revision(marks: &Marks) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(marks).expect("plain data"))
+/// Returns a hash of a version's mutable attributes, which changes when its tags or locks change.
+pub fn revision(attributes: &VersionAttributes) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(attributes).expect("attributes can always be serialized"))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicationCommand {
-    /// Stores a version that was made elsewhere.
-    Receive { bucket: BucketId, key: String, version: Received },
-    /// Sets the status of versions, unless their revision is another by now.
-    Settle { bucket: BucketId, versions: Vec<Settlement> },
-    // From here on: format 14.
-    /// Creates the account's hidden bucket ([`super::unsent`]), unless it has one.
-    OpenUnsent { account: bulkhead_model::AccountId },
-    /// Moves a version from that hidden bucket into its own. Does nothing if it is not kept any more.
+    /// Stores a version that was created in another bucket or cell.
+    Receive { bucket: BucketId, key: String, version: IncomingVersion },
+    /// Sets the status of versions, unless their revision has changed in the meantime.
+    UpdateStatus { bucket: BucketId, versions: Vec<StatusUpdate> },
+    // The following commands require format 14 or later.
+    /// Creates the account's hidden bucket, unless it already exists. The bucket holds writes that had not reached the
+    /// standby before a failover: see [`super::unsent`].
+    CreateUnsentBucket { account: bulkhead_model::AccountId },
+    /// Moves a version from the hidden bucket into its original bucket. Does nothing if the hidden bucket no longer has
+    /// it.
     MergeUnsent { bucket: BucketId, id: String },
-    /// Increments the account's [`LatestJob`].
-    BeginJob { account: AccountId },
+    /// Increments the account's [`LatestReplicationJob`], which invalidates the credentials of earlier jobs.
+    StartJob { account: AccountId },
 }
 
-/// The number of an account's latest replication job in this cell. Tickets with a lower number are refused.
+/// The number of an account's latest replication job in this cell. A worker whose ticket (temporary credential) has a
+/// lower number is rejected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LatestJob(pub u64);
+pub struct LatestReplicationJob(pub u64);
 
-/// Objects are in their stored format, with this cell's ids of blobs.
+/// A version that is received from another bucket, another cell or a backup. `object` is an encoded object record,
+/// which already uses this cell's blob ids.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Received {
-    /// Keeps its id and date, and takes its place in the key's history by them. If it is there already, only its tags and locks change.
+pub enum IncomingVersion {
+    /// A replica. It keeps its version id and date, which determine its position in the key's history. If the version
+    /// already exists, only its tags and locks are updated.
     Replica {
         object: Bytes,
         body: Option<Bytes>,
     },
     Marker(VersionId),
-    /// From a backup. Becomes a new version, unless the key was written at `began` or later.
+    /// An object from a backup. It becomes a new version, unless the key has been written since the restore started at
+    /// `started_at`.
     Restored {
         object: Bytes,
         body: Option<Bytes>,
-        began: Timestamp,
+        started_at: Timestamp,
     },
     /// Like `Replica`, but keeps a legal hold that the bucket's owner has placed. Needs format 14.
-    Version {
+    ReplicaKeepingHold {
         object: Bytes,
         body: Option<Bytes>,
     },
-    /// From a deposed cell, for a hidden bucket. If it is there already, only its locks are added. Needs format 14.
+    /// A version that the account's former cell had not copied to the standby before a failover. It is stored in a
+    /// hidden bucket. If it already exists, only its locks are added. Needs format 14.
     Unsent {
         object: Bytes,
         body: Option<Bytes>,
@@ -210,20 +230,20 @@ pub enum Received {
     RestoredShared {
         object: Bytes,
         references: References,
-        began: Timestamp,
+        started_at: Timestamp,
     },
-    /// Like `Restored`, or like `RestoredShared` if it has `references`. Keeps the object's legal hold, and its retention
-    /// unless that has ended. Needs format 15.
+    /// Like `Restored`, or like `RestoredShared` if it has `references`. Keeps the object's legal hold, and its
+    /// retention unless that has ended. Needs format 15.
     RestoredWithLocks {
         object: Bytes,
         body: Option<Bytes>,
         references: Option<References>,
-        began: Timestamp,
+        started_at: Timestamp,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settlement {
+pub struct StatusUpdate {
     pub key: String,
     pub version: VersionId,
     pub revision: u64,

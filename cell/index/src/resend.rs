@@ -1,29 +1,31 @@
-//! Finds the versions that must be replicated again after a destination has gone back in time.
+//! Finds the versions that must be replicated again after a destination bucket has lost replicas, for example in a
+//! failover or restore.
 //!
-//! Sending all versions would bring back every replica that the destination's owner has ever deleted. The source
-//! therefore keeps a summary of its deliveries.
+//! Resending all versions would bring back every replica that the destination's owner has ever deleted. The source
+//! therefore keeps a summary of when it delivered versions, and resends only those that may have been delivered during
+//! the lost period.
 
 use crate::{
     copy, keys,
-    list::lockable::{self, Place},
+    list::lockable::{self, ScanPosition},
     record::BucketId,
-    replication::{Selected, Status},
-    restrictions::{self, replication_history::History},
+    replication::{ReplicationCandidate, Status},
+    restrictions::{self, replication_history::ReplicationHistory},
     version::VersionId,
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{CLOCK_MARGIN, DELIVERY_PERIODS_MAX, RESEND_VERSIONS_PER_CALL};
 use bulkhead_model::{AccountId, Timestamp, api::cell::ResendReplicas};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The deliveries of one account to one destination bucket.
+/// A summary of when one account has replicated versions to one destination bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deliveries {
-    /// The time of the latest loss whose versions have all been queued.
+pub struct DeliverySummary {
+    /// The time of the destination's latest data loss for which all affected versions have been queued again.
     pub resent_until: Timestamp,
-    /// Ascending in both fields.
+    /// Sorted so that both fields of [`Period`] ascend.
     periods: Vec<Period>,
 }
 
@@ -31,94 +33,105 @@ pub struct Deliveries {
 struct Period {
     end: Timestamp,
     /// No version that was delivered in this period or later was written before this time.
-    oldest: Timestamp,
+    #[serde(rename = "oldest")]
+    oldest_written_at: Timestamp,
 }
 
-impl Deliveries {
-    pub fn add(&mut self, written: Timestamp, now: Timestamp) {
-        self.periods.retain(|period| period.oldest < written);
+impl DeliverySummary {
+    pub fn add(&mut self, written_at: Timestamp, now: Timestamp) {
+        self.periods.retain(|period| period.oldest_written_at < written_at);
         if self.periods.last().is_none_or(|last| last.end < now) {
-            self.periods.push(Period { end: now, oldest: written });
+            self.periods.push(Period { end: now, oldest_written_at: written_at });
         }
 
-        // Joins the two periods that are closest for their age, so that recent ones stay short.
-        let age_per_length = |at: &usize| {
-            let start = at.checked_sub(2).map_or(self.periods[0].oldest, |before| self.periods[before].end).0;
-            now.0.saturating_sub(start) * 100 / self.periods[*at].end.0.saturating_sub(start).max(1)
+        // If there are too many periods, merge the two adjacent ones that are shortest relative to their age. This
+        // keeps the summary most precise for recent deliveries.
+        let age_per_length = |index: &usize| {
+            let start = index
+                .checked_sub(2)
+                .map_or(self.periods[0].oldest_written_at, |earlier_index| self.periods[earlier_index].end)
+                .0;
+            now.0.saturating_sub(start) * 100 / self.periods[*index].end.0.saturating_sub(start).max(1)
         };
+
         if self.periods.len() > DELIVERY_PERIODS_MAX
-            && let Some(at) = (1..self.periods.len()).max_by_key(age_per_length)
+            && let Some(index) = (1..self.periods.len()).max_by_key(age_per_length)
         {
-            self.periods[at - 1].end = self.periods.remove(at).end;
+            self.periods[index - 1].end = self.periods.remove(index).end;
         }
     }
 
     fn oldest_delivered_since(&self, time: Timestamp) -> Option<Timestamp> {
-        self.periods.iter().find(|period| period.end >= time).map(|period| period.oldest)
+        self.periods.iter().find(|period| period.end >= time).map(|period| period.oldest_written_at)
     }
 }
 
-/// Makes completed versions pending again.
+/// A command that marks replicated versions as pending, so that they are replicated again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resend {
     pub destination: String,
     pub versions: Vec<(BucketId, String, VersionId)>,
-    /// Set with the last page.
+    /// The new value for the summary's `resent_until`. Only the last page of a scan sets it.
     pub resent_until: Option<Timestamp>,
 }
 
-/// Returns the next command, and where to continue. `None` if all of the losses were handled before.
+/// Returns the next command and the position at which to continue, or `None` if all losses have already been handled.
 pub fn plan<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
     ResendReplicas { destination, mut losses, after }: ResendReplicas,
-) -> Result<Option<(Resend, Option<Place>)>, StoreError> {
+) -> Result<Option<(Resend, Option<ScanPosition>)>, StoreError> {
     let deliveries = keys::restrictions::deliveries(account, &destination).get(view.reader())?.unwrap_or_default();
     losses.retain(|loss| loss.at > deliveries.resent_until);
     let Some(since) = losses.iter().map(|loss| loss.since).min() else { return Ok(None) };
     let since = since.minus(CLOCK_MARGIN);
-    // The summary lacks the deliveries from before format 15.
-    let oldest = deliveries.oldest_delivered_since(since).map_or(since, |oldest| oldest.min(since));
+    // Deliveries before data format 15 are not in the summary, so always resend at least the versions that were written
+    // during the lost period.
+    let oldest_written_at =
+        deliveries.oldest_delivered_since(since).map_or(since, |oldest_written_at| oldest_written_at.min(since));
 
-    let record = restrictions::of(view.reader(), account)?;
+    let account_restrictions = restrictions::load(view.reader(), account)?;
     let mut sources = BTreeMap::new();
     for (name, bucket) in copy::buckets(view.reader(), account)? {
         if let Some(replication) = keys::buckets::replication(bucket.id).get(view.reader())?
             && replication.rules.iter().any(|rule| rule.destination.bucket == destination)
         {
-            sources.insert(bucket.id, History::new(&record, &name, replication));
+            sources.insert(bucket.id, ReplicationHistory::new(&account_restrictions, &name, replication));
         }
     }
 
     let mut versions = Vec::new();
-    let next = lockable::walk_buckets(
+    let next_position = lockable::scan_buckets(
         view,
         account,
         |bucket| sources.contains_key(&bucket.id),
-        after.as_deref().and_then(Place::parse).as_ref(),
+        after.as_deref().and_then(ScanPosition::parse).as_ref(),
         RESEND_VERSIONS_PER_CALL,
         |bucket, key, version, object| {
-            let (status, selected) = match object {
-                Some(object) => (object.replication, Selected::object(key, object)),
+            let (status, replication_candidate) = match object {
+                Some(object) => (object.replication, ReplicationCandidate::object(key, object)),
                 None => {
                     let marker = keys::versions::marker(bucket, key, version).get(view.reader())?;
-                    (marker.and_then(|marker| marker.replication), Selected::Marker { key })
+                    (marker.and_then(|marker| marker.replication), ReplicationCandidate::Marker { key })
                 }
             };
+
             if status == Some(Status::Completed)
-                && version.written() >= oldest
+                && version.written_at() >= oldest_written_at
                 && sources[&bucket]
-                    .original_destinations(selected, version.written())
+                    .original_destinations(replication_candidate, version.written_at())
                     .iter()
-                    .any(|to| to.bucket == destination)
+                    .any(|target| target.bucket == destination)
             {
                 versions.push((bucket, key.to_owned(), version));
             }
+
             Ok(())
         },
     )?;
-    let resent_until = losses.iter().map(|loss| loss.at).max().filter(|_| next.is_none());
-    Ok(Some((Resend { destination, versions, resent_until }, next)))
+
+    let resent_until = losses.iter().map(|loss| loss.at).max().filter(|_| next_position.is_none());
+    Ok(Some((Resend { destination, versions, resent_until }, next_position)))
 }
 
 #[cfg(test)]
@@ -126,19 +139,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn summary_covers_every_delivery_and_at_most_twice_the_lost_period() {
+    fn summary_covers_lost_period_and_at_most_twice_as_much() {
         let now = 100_000;
-        let mut deliveries = Deliveries::default();
-        (1..=now).for_each(|at| deliveries.add(Timestamp(at), Timestamp(at)));
+        let mut deliveries = DeliverySummary::default();
+        (1..=now).for_each(|time_ms| deliveries.add(Timestamp(time_ms), Timestamp(time_ms)));
 
         assert_eq!(deliveries.periods.len(), DELIVERY_PERIODS_MAX);
         for age in [10, 100, 1_000, 10_000] {
-            let oldest = deliveries.oldest_delivered_since(Timestamp(now - age)).expect("deliveries");
-            assert!((age..=2 * age).contains(&(now - oldest.0)), "{age}: {oldest:?}");
+            let oldest_written_at =
+                deliveries.oldest_delivered_since(Timestamp(now - age)).expect("the summary must cover this time");
+            assert!((age..=2 * age).contains(&(now - oldest_written_at.0)), "{age}: {oldest_written_at:?}");
         }
         assert_eq!(deliveries.oldest_delivered_since(Timestamp(now + 1)), None);
 
         deliveries.add(Timestamp(1), Timestamp(now + 1));
-        assert_eq!(deliveries.oldest_delivered_since(Timestamp(now)), Some(Timestamp(1)), "a late delivery");
+        assert_eq!(
+            deliveries.oldest_delivered_since(Timestamp(now)),
+            Some(Timestamp(1)),
+            "the late delivery of an old version must be included"
+        );
     }
 }

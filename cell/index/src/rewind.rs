@@ -1,73 +1,80 @@
-//! A rewind to a moment: its record, and the pages of what it has to change. Pure.
+//! The record of a rewind, which returns an account, bucket or prefix to an earlier time, and the planning of its
+//! changes in pages. The earlier values come from the account's undo log. Nothing here writes to the index.
 //!
-//! Pages are planned from one node's state, and only name items. `apply` compares each of them again.
+//! A page is planned from one node's possibly outdated state, so it only lists the items to rewind. The state machine
+//! compares each item again when it applies the page.
 
 use super::{
     encryption::NamedKeyId,
     format,
     keys::{
-        self, accounts, buckets,
+        self, accounts, buckets, entry_with_prefix,
         tags::{AccountTag, BucketTag},
-        within,
     },
     lifecycle::Lifecycle,
-    past::{Compared, PastBucket, Walk},
+    past::{ComparisonCursor, KeyComparison, PastBucket},
     record::{Bucket, Object},
     relocation,
-    undo::{self, IDENTITIES, Item},
+    undo::{self, IDENTITY_KINDS, UndoItem},
 };
 use bulkhead_cell_limits::undo::{COMPARED_PER_PAGE, IDENTITIES_PER_PAGE, REWOUND_PER_PAGE};
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::cell::Effect};
-use bulkhead_moves::call::Terms;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::call::OrderParams;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The moment to go back to, and the part of the account that does.
+/// The time to rewind to, and the part of the account that is rewound.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
+pub struct RewindScope {
     pub at: Timestamp,
-    /// `None` is the whole account.
+    /// `None` selects the whole account.
     pub bucket: Option<String>,
-    /// With one, settings stay as they are.
+    /// If a prefix is set, bucket settings are not rewound.
     pub prefix: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewind {
     pub id: u32,
-    pub target: Target,
-    /// All its changes have later times. An item that changes after this is left alone.
-    pub began: Timestamp,
-    pub ended: Option<Timestamp>,
+    pub target: RewindScope,
+    /// The start time. All changes that the rewind makes have later times. An item that is changed after this time is
+    /// skipped.
+    pub started_at: Timestamp,
+    pub ended_at: Option<Timestamp>,
     pub step: u64,
-    pub position: Position,
-    pub counts: Counts,
+    pub position: RewindPosition,
+    pub counts: RewindItemCounts,
     pub failures: Vec<String>,
-    /// Set by [`RewindCommand::Begin`]. A rewind of format 12 does not pause the lifecycle rules that it brings back, replicate its deletions, or keep
-    /// replication rules.
-    pub is_guarded: bool,
+    /// Whether the rewind pauses the lifecycle rules that it restores, replicates its deletions, and keeps the current
+    /// replication rules. [`RewindCommand::Begin`] sets this. Rewinds that were started with data format 12 do none of
+    /// these things.
+    pub has_safeguards: bool,
     pub is_cancelled: bool,
-    /// The account's managed KMS key, which has no row. An object with any other key that has no row is skipped, because that key is destroyed.
+    /// The account's managed KMS key, which exists without a row in the index. Any other key without a row has been
+    /// destroyed, so the objects that it encrypted are skipped.
     pub managed_key: Option<NamedKeyId>,
 }
 
-/// Commands that return an account to an earlier state. All need format 14. `day_ms` is the length of a day for the waiting periods of named keys.
+/// Commands that return an account to an earlier state. All require data format 14. `day_ms` is the length of a day,
+/// which is used for the waiting periods before KMS keys are deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindCommand {
-    /// Begins a rewind to a moment, and restarts pending key deletions. Does nothing if the last rewind has this id.
-    Begin { account: AccountId, id: u32, target: Target, day_ms: u64, managed_key: Option<NamedKeyId> },
-    /// Stops the rewind with this id, if it is running. Its changes so far stay.
+    /// Starts a rewind, and restarts the waiting periods of KMS keys that are pending deletion. Does nothing if the
+    /// last rewind has this id.
+    Begin { account: AccountId, id: u32, target: RewindScope, day_ms: u64, managed_key: Option<NamedKeyId> },
+    /// Stops the rewind with this id, if it is running. Changes that were already made are kept.
     Cancel { account: AccountId, id: u32 },
-    /// The order `Activate` for a copy that may lack changes. Also pauses its lifecycle rules and restarts its pending key deletions.
-    Activate { account: AccountId, began: Epoch, epoch: Epoch, terms: Terms, day_ms: u64 },
+    /// Activates a copy that may be missing changes, as the `Activate` step of a move does. Also pauses the copy's
+    /// lifecycle rules and restarts its pending key deletions.
+    Activate { account: AccountId, first_epoch: Epoch, epoch: Epoch, parameters: OrderParams, day_ms: u64 },
     /// Resumes the paused lifecycle rules of the account, or of one bucket.
     ConfirmRules { account: AccountId, bucket: Option<String> },
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
+pub struct RewindItemCounts {
     pub compared: u64,
     pub restored: u64,
     pub deleted: u64,
@@ -76,14 +83,14 @@ pub struct Counts {
     pub failed: u64,
 }
 
-/// The first thing that a rewind has not compared yet.
+/// The next item that a rewind will compare.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Position {
+pub enum RewindPosition {
     Identities {
         kind: u8,
         from: String,
     },
-    /// The first bucket whose name is not before this.
+    /// The first bucket whose name is equal to or greater than `from`.
     Bucket {
         from: String,
     },
@@ -95,17 +102,18 @@ pub enum Position {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page {
-    pub work: Work,
+pub struct RewindPage {
+    pub work: PageWork,
     pub compared: u64,
-    pub next: Position,
+    pub next: RewindPosition,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Work {
-    /// Each by its kind and name.
+pub enum PageWork {
+    /// The identities to rewind, each given by its kind and name.
     Identities(Vec<(u8, String)>),
-    /// Rewinds a bucket's settings. With a claim it makes the bucket again first.
+    /// Rewinds a bucket's settings. If `claim` holds a reservation of the bucket's name, the deleted bucket is
+    /// recreated first.
     Bucket {
         name: String,
         claim: Option<ClaimId>,
@@ -114,112 +122,125 @@ pub enum Work {
         bucket: String,
         keys: Vec<String>,
     },
-    /// Records why something cannot be restored.
+    /// Records the reason why an item cannot be restored.
     Fail(String),
     Nothing,
 }
 
-/// A page, and what it would do to each of its items.
-pub struct Planned {
-    pub page: Page,
+/// A page, and the effect that it would have on each of its items.
+pub struct PlannedPage {
+    pub page: RewindPage,
     pub effects: Vec<Effect>,
 }
 
-impl Target {
-    pub fn start(&self) -> Position {
+impl RewindScope {
+    pub fn start(&self) -> RewindPosition {
         match &self.bucket {
-            Some(name) => Position::Bucket { from: name.clone() },
-            None => Position::Identities { kind: 0, from: String::new() },
+            Some(name) => RewindPosition::Bucket { from: name.clone() },
+            None => RewindPosition::Identities { kind: 0, from: String::new() },
         }
     }
 }
 
-impl Position {
-    /// No name contains a zero byte, so this is before the next bucket.
+impl RewindPosition {
+    /// Returns the position that follows the bucket `name`. Appending a zero byte gives a string that sorts after
+    /// `name`, but before every later bucket name.
     pub fn after_bucket(name: &str) -> Self {
         Self::Bucket { from: format!("{name}\0") }
     }
 }
 
-fn effect<T>(then: Option<T>, now: Option<T>, is_same: impl FnOnce(T, T) -> bool) -> Option<Effect> {
-    match (then, now) {
-        (Some(then), Some(now)) => (!is_same(then, now)).then_some(Effect::Revert),
+fn rewind_effect<T>(earlier: Option<T>, current: Option<T>, is_same: impl FnOnce(T, T) -> bool) -> Option<Effect> {
+    match (earlier, current) {
+        (Some(earlier), Some(current)) => (!is_same(earlier, current)).then_some(Effect::Revert),
         (Some(_), None) => Some(Effect::BringBack),
         (None, Some(_)) => Some(Effect::Delete),
         (None, None) => None,
     }
 }
 
-/// The change that gives a key its earlier object. Dates, version ids and locks are never restored, so they do not count.
-pub fn object_effect(then: Option<&Object>, now: Option<&Object>) -> Option<Effect> {
-    effect(then, now, |then, now| {
-        relocation::has_same_bytes(then, now)
-            && then.etag == now.etag
-            && now.has_headers_of(then)
-            && (&then.marks.tags, &then.marks.acl) == (&now.marks.tags, &now.marks.acl)
+/// Returns the change that restores a key's earlier object. Dates, version ids and locks are never restored, so they
+/// are not compared.
+pub fn object_effect(earlier: Option<&Object>, current: Option<&Object>) -> Option<Effect> {
+    rewind_effect(earlier, current, |earlier, current| {
+        relocation::has_same_bytes(earlier, current)
+            && earlier.etag == current.etag
+            && current.has_same_headers_as(earlier)
+            && (&earlier.attributes.tags, &earlier.attributes.acl)
+                == (&current.attributes.tags, &current.attributes.acl)
     })
 }
 
-/// An identity then and now.
+/// Returns an identity's value at `time`, and its current value.
 ///
 /// # Errors
-/// When the store cannot be read. The same holds below.
-pub fn identity(
+/// Fails if the store cannot be read, as do the functions below.
+pub fn identity_values(
     view: &dyn Reader,
     account: AccountId,
     (kind, name): (u8, &str),
-    at: Timestamp,
+    time: Timestamp,
 ) -> Result<[Option<Bytes>; 2], StoreError> {
-    let now = view.get(accounts::FAMILY, &accounts::named(kind, account, name))?;
-    let item = Item { bucket: "", kind, key: name };
-    Ok([undo::value_at(&mut *view.cursor(keys::replays::FAMILY), (account, item), at, now.as_deref())?, now])
+    let current = view.get(accounts::FAMILY, &accounts::key_with_name(kind, account, name))?;
+    let item = UndoItem { bucket: "", kind, key: name };
+    Ok([undo::value_at(&mut *view.cursor(keys::replays::FAMILY), (account, item), time, current.as_deref())?, current])
 }
 
-/// The account's bucket of this name then and now.
-pub fn bucket(
+/// Returns the account's bucket `name` as it was at `time`, and as it is now.
+pub fn bucket_states(
     view: &dyn Reader,
     account: AccountId,
     name: &str,
-    at: Timestamp,
+    time: Timestamp,
 ) -> Result<[Option<Bucket>; 2], StoreError> {
-    let now = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account);
-    let item = Item { bucket: name, kind: BucketTag::ByName as u8, key: "" };
-    let encoded = now.as_ref().map(format::encode);
-    let then = undo::value_at(&mut *view.cursor(keys::replays::FAMILY), (account, item), at, encoded.as_deref())?;
-    Ok([then.map(|then| format::decode(&then)).transpose()?, now])
+    let current = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account);
+    let item = UndoItem { bucket: name, kind: BucketTag::ByName as u8, key: "" };
+    let encoded = current.as_ref().map(format::encode);
+    let earlier = undo::value_at(&mut *view.cursor(keys::replays::FAMILY), (account, item), time, encoded.as_deref())?;
+    Ok([earlier.map(|earlier| format::decode(&earlier)).transpose()?, current])
 }
 
-/// The settings of a bucket that differ, each with its value then. Versioning and object lock are never taken back.
-pub fn settings(view: &dyn Reader, of: &PastBucket) -> Result<Vec<(BucketTag, Option<Bytes>)>, StoreError> {
+/// Returns the bucket settings that have changed, each with its earlier value. Versioning and object lock are never
+/// rewound.
+pub fn changed_settings(
+    view: &dyn Reader,
+    past_bucket: &PastBucket,
+) -> Result<Vec<(BucketTag, Option<Bytes>)>, StoreError> {
     let mut records = view.cursor(keys::replays::FAMILY);
-    let mut differing = Vec::new();
-    for kind in buckets::settings() {
-        let now =
-            of.id.map(|id| view.get(buckets::FAMILY, &buckets::setting(kind, id, &of.name))).transpose()?.flatten();
-        let item = Item { bucket: &of.name, kind: kind as u8, key: "" };
-        let then = undo::value_at(&mut *records, (of.account, item), of.at, now.as_deref())?;
-        let is_same = match (kind, &then, &now) {
-            (BucketTag::ByName, Some(then), Some(now)) => {
-                format::decode::<Bucket>(then)?.encryption == format::decode::<Bucket>(now)?.encryption
+    let mut differences = Vec::new();
+    for kind in buckets::setting_kinds() {
+        let current = past_bucket
+            .id
+            .map(|id| view.get(buckets::FAMILY, &buckets::setting_key(kind, id, &past_bucket.name)))
+            .transpose()?
+            .flatten();
+
+        let item = UndoItem { bucket: &past_bucket.name, kind: kind as u8, key: "" };
+        let earlier = undo::value_at(&mut *records, (past_bucket.account, item), past_bucket.time, current.as_deref())?;
+        let is_same = match (kind, &earlier, &current) {
+            (BucketTag::ByName, Some(earlier), Some(current)) => {
+                format::decode::<Bucket>(earlier)?.encryption == format::decode::<Bucket>(current)?.encryption
             }
-            (BucketTag::Lifecycle, Some(then), Some(now)) => {
-                let then: Lifecycle = format::decode(then)?;
-                let now: Lifecycle = format::decode(now)?;
-                (then.rules, then.minimum) == (now.rules, now.minimum)
+            (BucketTag::Lifecycle, Some(earlier), Some(current)) => {
+                let earlier: Lifecycle = format::decode(earlier)?;
+                let current: Lifecycle = format::decode(current)?;
+                (earlier.rules, earlier.transition_minimum) == (current.rules, current.transition_minimum)
             }
-            _ => then == now,
+            _ => earlier == current,
         };
-        differing.extend((!is_same).then_some((kind, then)));
+
+        differences.extend((!is_same).then_some((kind, earlier)));
     }
-    Ok(differing)
+
+    Ok(differences)
 }
 
-/// What a rewind of a bucket's settings would bring back or change.
+/// The rules that a rewind of a bucket's settings would restore or change.
 #[derive(Debug, Default)]
 pub struct RuleChanges {
     /// The ids of the lifecycle rules that are not in force now.
-    pub revived: BTreeSet<String>,
-    /// The bucket exists, and its replication rules were different.
+    pub reactivated_rules: BTreeSet<String>,
+    /// Whether the bucket still exists, and had different replication rules at the target time.
     pub replication_differs: bool,
 }
 
@@ -227,138 +248,176 @@ pub fn rule_changes(
     view: &dyn Reader,
     account: AccountId,
     name: &str,
-    at: Timestamp,
+    time: Timestamp,
 ) -> Result<RuleChanges, StoreError> {
     let id = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account).map(|bucket| bucket.id);
     let mut changes = RuleChanges::default();
-    for (kind, then) in settings(view, &PastBucket { account, name: name.into(), id, at })? {
+    for (kind, earlier) in changed_settings(view, &PastBucket { account, name: name.into(), id, time })? {
         changes.replication_differs |= kind == BucketTag::Replication && id.is_some();
-        if let (BucketTag::Lifecycle, Some(then)) = (kind, then) {
-            let present = id.map(|id| buckets::lifecycle(id).get(view)).transpose()?.flatten();
-            changes.revived = format::decode::<Lifecycle>(&then)?.revived(present.as_ref());
+        if let (BucketTag::Lifecycle, Some(earlier)) = (kind, earlier) {
+            let current = id.map(|id| buckets::lifecycle(id).get(view)).transpose()?.flatten();
+            changes.reactivated_rules = format::decode::<Lifecycle>(&earlier)?.newly_active_rules(current.as_ref());
         }
     }
+
     Ok(changes)
 }
 
-/// The page that begins at `from`.
-pub fn plan(view: &dyn Reader, account: AccountId, target: &Target, from: &Position) -> Result<Planned, StoreError> {
-    let nothing = |next| Planned { page: Page { work: Work::Nothing, compared: 0, next }, effects: Vec::new() };
+/// Plans the page that starts at `from`.
+pub fn plan(
+    view: &dyn Reader,
+    account: AccountId,
+    target: &RewindScope,
+    from: &RewindPosition,
+) -> Result<PlannedPage, StoreError> {
+    let empty_page =
+        |next| PlannedPage { page: RewindPage { work: PageWork::Nothing, compared: 0, next }, effects: Vec::new() };
     match from {
-        Position::Identities { kind, from } => plan_identities(view, account, target.at, (*kind, from)),
-        Position::Bucket { from } => {
+        RewindPosition::Identities { kind, from } => plan_identities(view, account, target.at, (*kind, from)),
+        RewindPosition::Bucket { from } => {
             let name = next_bucket(view, account, from)?;
-            let Some(name) = name.filter(|name| target.bucket.as_ref().is_none_or(|only| only == name)) else {
-                return Ok(nothing(Position::Done));
+            let Some(name) =
+                name.filter(|name| target.bucket.as_ref().is_none_or(|target_bucket| target_bucket == name))
+            else {
+                return Ok(empty_page(RewindPosition::Done));
             };
-            let next = Position::Objects { bucket: name.clone(), from: target.prefix.clone().unwrap_or_default() };
-            let effect = match bucket(view, account, &name, target.at)? {
-                [None, None] => return Ok(nothing(Position::after_bucket(&name))),
+
+            let next =
+                RewindPosition::Objects { bucket: name.clone(), from: target.prefix.clone().unwrap_or_default() };
+            let effect = match bucket_states(view, account, &name, target.at)? {
+                [None, None] => return Ok(empty_page(RewindPosition::after_bucket(&name))),
                 [Some(_), None] => Effect::BringBack,
-                [Some(_), Some(now)] if target.prefix.is_none() => {
-                    let past = PastBucket { account, name: name.clone(), id: Some(now.id), at: target.at };
-                    if settings(view, &past)?
+                [Some(_), Some(current)] if target.prefix.is_none() => {
+                    let past_bucket = PastBucket { account, name: name.clone(), id: Some(current.id), time: target.at };
+                    if changed_settings(view, &past_bucket)?
                         .iter()
                         .all(|(kind, _)| matches!(kind, BucketTag::Replication | BucketTag::Notifications))
                     {
-                        return Ok(nothing(next));
+                        return Ok(empty_page(next));
                     }
                     Effect::Revert
                 }
-                [_, Some(_)] => return Ok(nothing(next)),
+                [_, Some(_)] => return Ok(empty_page(next)),
             };
-            Ok(Planned {
-                page: Page { work: Work::Bucket { name, claim: None }, compared: 0, next },
+
+            Ok(PlannedPage {
+                page: RewindPage { work: PageWork::Bucket { name, claim: None }, compared: 0, next },
                 effects: vec![effect],
             })
         }
-        Position::Objects { bucket: name, from } => {
-            let [_, now] = bucket(view, account, name, target.at)?;
-            let past = PastBucket { account, name: name.clone(), id: now.map(|now| now.id), at: target.at };
-            plan_objects(view, &past, target.prefix.as_deref().unwrap_or_default(), from)
+        RewindPosition::Objects { bucket: name, from } => {
+            let [_, current] = bucket_states(view, account, name, target.at)?;
+            let past_bucket =
+                PastBucket { account, name: name.clone(), id: current.map(|current| current.id), time: target.at };
+            plan_objects(view, &past_bucket, target.prefix.as_deref().unwrap_or_default(), from)
         }
-        Position::Done => Ok(nothing(Position::Done)),
+        RewindPosition::Done => Ok(empty_page(RewindPosition::Done)),
     }
 }
 
-/// The first bucket from this name on that the account has, or has records of.
+/// Returns the first bucket, starting at the name `from`, that the account owns or has undo records for.
 pub fn next_bucket(view: &dyn Reader, account: AccountId, from: &str) -> Result<Option<String>, StoreError> {
-    // Versions that a failover left behind do not go back in time.
-    let from = from.max(super::unsent::AFTER_HIDDEN);
-    let mut owned = view.cursor(buckets::FAMILY);
-    let of_owner = buckets::of_owner(account);
-    owned.seek(&buckets::by_owner(account, from).key)?;
-    let owned = within(&*owned, &of_owner).map(|(name, _)| buckets::name(name)).transpose()?;
+    // Skip the hidden bucket of unsent writes from a failover, which is not rewound.
+    let from = from.max(super::unsent::NAME_AFTER_HIDDEN_BUCKETS);
+    let mut bucket_cursor = view.cursor(buckets::FAMILY);
+    let owner_prefix = buckets::owner_prefix(account);
+    bucket_cursor.seek(&buckets::by_owner(account, from).key)?;
+
+    let next_owned =
+        entry_with_prefix(&*bucket_cursor, &owner_prefix).map(|(name, _)| buckets::parse_name(name)).transpose()?;
     let mut records = view.cursor(keys::replays::FAMILY);
-    let of_account = keys::undo::of_account(account);
-    // The empty name is that of identities.
-    records.seek(&keys::undo::from(&of_account, from.max("\0").as_bytes()))?;
-    let recorded = within(&*records, &of_account).map(|(rest, _)| keys::undo::name(rest)).transpose()?;
-    Ok(owned.into_iter().chain(recorded).min())
+    let account_prefix = keys::undo::account_prefix(account);
+
+    // Skip the empty bucket name, under which identities are recorded.
+    records.seek(&keys::undo::seek_key(&account_prefix, from.max("\0").as_bytes()))?;
+    let next_recorded =
+        entry_with_prefix(&*records, &account_prefix).map(|(rest, _)| keys::undo::parse_name(rest)).transpose()?;
+    Ok(next_owned.into_iter().chain(next_recorded).min())
 }
 
 fn plan_identities(
     view: &dyn Reader,
     account: AccountId,
-    at: Timestamp,
-    (first, from): (u8, &str),
-) -> Result<Planned, StoreError> {
+    time: Timestamp,
+    (first_kind, from): (u8, &str),
+) -> Result<PlannedPage, StoreError> {
     let mut records = view.cursor(keys::replays::FAMILY);
     let mut items = Vec::new();
     let mut effects = Vec::new();
-    let mut next = Position::Bucket { from: String::new() };
-    let mut left = COMPARED_PER_PAGE;
-    'kinds: for kind in IDENTITIES.map(|tag| tag as u8).into_iter().filter(|kind| *kind >= first) {
-        let of_kind = keys::undo::of_kind(account, "", kind);
-        records.seek(&keys::undo::from(&of_kind, if kind == first { from.as_bytes() } else { b"" }))?;
-        while let Some((rest, _)) = within(&*records, &of_kind) {
-            let name = keys::undo::name(rest)?;
-            if left == 0 || items.len() == IDENTITIES_PER_PAGE {
-                next = Position::Identities { kind, from: name };
+    let mut next = RewindPosition::Bucket { from: String::new() };
+    let mut remaining_comparisons = COMPARED_PER_PAGE;
+
+    'kinds: for kind in IDENTITY_KINDS.map(|tag| tag as u8).into_iter().filter(|kind| *kind >= first_kind) {
+        let kind_prefix = keys::undo::kind_prefix(account, "", kind);
+        records.seek(&keys::undo::seek_key(&kind_prefix, if kind == first_kind { from.as_bytes() } else { b"" }))?;
+        while let Some((rest, _)) = entry_with_prefix(&*records, &kind_prefix) {
+            let name = keys::undo::parse_name(rest)?;
+            if remaining_comparisons == 0 || items.len() == IDENTITIES_PER_PAGE {
+                next = RewindPosition::Identities { kind, from: name };
                 break 'kinds;
             }
-            left -= 1;
-            records.seek(&keys::undo::from(&of_kind, format!("{name}\0").as_bytes()))?;
-            let [then, now] = identity(view, account, (kind, &name), at)?;
-            if let Some(effect) = effect(then, now, |then, now| then == now) {
+
+            remaining_comparisons -= 1;
+            records.seek(&keys::undo::seek_key(&kind_prefix, format!("{name}\0").as_bytes()))?;
+            let [earlier, current] = identity_values(view, account, (kind, &name), time)?;
+            if let Some(effect) = rewind_effect(earlier, current, |earlier, current| earlier == current) {
                 items.push((kind, name));
                 effects.push(effect);
             }
         }
     }
-    Ok(Planned { page: Page { work: Work::Identities(items), compared: 0, next }, effects })
+
+    Ok(PlannedPage { page: RewindPage { work: PageWork::Identities(items), compared: 0, next }, effects })
 }
 
-fn plan_objects(view: &dyn Reader, past: &PastBucket, prefix: &str, from: &str) -> Result<Planned, StoreError> {
-    let mut walk = Walk::new(view, past);
+fn plan_objects(
+    view: &dyn Reader,
+    past_bucket: &PastBucket,
+    prefix: &str,
+    from: &str,
+) -> Result<PlannedPage, StoreError> {
+    let mut comparison_cursor = ComparisonCursor::new(view, past_bucket);
     let mut keys = Vec::new();
     let mut effects = Vec::new();
-    let mut next = Position::after_bucket(&past.name);
-    let mut compared = 0;
-    let mut weight = 0;
-    walk.seek(from.as_bytes())?;
-    while let Some(Compared { key, then, now }) = walk.step()?.filter(|found| found.key.starts_with(prefix)) {
-        if compared == COMPARED_PER_PAGE || weight >= REWOUND_PER_PAGE {
-            next = Position::Objects { bucket: past.name.clone(), from: key };
+    let mut next = RewindPosition::after_bucket(&past_bucket.name);
+    let mut compared_count = 0;
+    let mut page_cost = 0;
+    comparison_cursor.seek(from.as_bytes())?;
+
+    while let Some(KeyComparison { key, past_value: earlier, current_value: current }) =
+        comparison_cursor.next_comparison()?.filter(|comparison| comparison.key.starts_with(prefix))
+    {
+        if compared_count == COMPARED_PER_PAGE || page_cost >= REWOUND_PER_PAGE {
+            next = RewindPosition::Objects { bucket: past_bucket.name.clone(), from: key };
             break;
         }
-        compared += 1;
-        if then == now {
+
+        compared_count += 1;
+        if earlier == current {
             continue;
         }
-        let decoded = |value: Option<Bytes>| value.map(|value| format::decode::<Object>(&value)).transpose();
-        let then = decoded(then)?;
-        let now = decoded(now)?;
-        if let Some(effect) = object_effect(then.as_ref(), now.as_ref()) {
-            weight += then.iter().chain(&now).map(|object| object.layout.blobs()).fold(1, usize::max);
+
+        let decode = |value: Option<Bytes>| value.map(|value| format::decode::<Object>(&value)).transpose();
+        let earlier = decode(earlier)?;
+        let current = decode(current)?;
+        if let Some(effect) = object_effect(earlier.as_ref(), current.as_ref()) {
+            page_cost += earlier.iter().chain(&current).map(|object| object.layout.blob_count()).fold(1, usize::max);
             keys.push(key);
             effects.push(effect);
         }
     }
-    Ok(Planned { page: Page { work: Work::Objects { bucket: past.name.clone(), keys }, compared, next }, effects })
+
+    Ok(PlannedPage {
+        page: RewindPage {
+            work: PageWork::Objects { bucket: past_bucket.name.clone(), keys },
+            compared: compared_count,
+            next,
+        },
+        effects,
+    })
 }
 
-/// The word for an identity of this kind.
+/// Returns the display name of an identity kind.
 pub fn kind_name(kind: u8) -> &'static str {
     match AccountTag::of(&[kind]) {
         Some(AccountTag::User) => "user",

@@ -1,6 +1,8 @@
-//! Records and commands for blobs that several objects of an account can share: packs, and the sources of copies.
+//! Records and commands for blobs that several objects of an account can share: packs (blobs of deduplicated pieces),
+//! and the sources of copied objects.
 //!
-//! Only [`Shares`](crate::undo::Shares) decides when a blob is released. The records here find blobs and measure the space that sharing saves.
+//! Only [`BlobRefCounts`](crate::undo::BlobRefCounts) decides when a blob is released. The records here are used to
+//! find blobs and to measure the space that sharing saves.
 
 use super::{
     bookkeeping::BlobState,
@@ -10,7 +12,7 @@ use super::{
     record::{BlobId, BucketId, Etag, Part, Segment, UploadId},
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -24,15 +26,16 @@ pub struct SharedBlob {
     pub account: AccountId,
     /// The id under which the blob was encrypted.
     pub origin: BlobId,
-    /// Plain sizes, as in a [`Segment`]. An inline body has `chunk_bytes` 0.
+    /// The plaintext sizes, as in a [`Segment`]. An inline body has `chunk_bytes` 0.
     pub len: u64,
     pub chunk_bytes: u32,
     /// See [`Manifest::pieces`].
     pub pieces: u32,
-    /// The fingerprint prefixes under which the pack was indexed. Empty if that has not happened in this cell.
-    pub hints: Vec<u64>,
-    /// The references of each bucket's versions and parts.
-    pub holders: BTreeMap<BucketId, u64>,
+    /// The fingerprint prefixes under which the pack is listed in this cell's fingerprint index. Empty if it has not
+    /// been indexed here.
+    pub fingerprint_prefixes: Vec<u64>,
+    /// The number of references from each bucket's versions and parts.
+    pub ref_counts_by_bucket: BTreeMap<BucketId, u64>,
 }
 
 impl SharedBlob {
@@ -42,39 +45,44 @@ impl SharedBlob {
     }
 }
 
-/// The logical size of a bucket or account, less the size of the distinct blobs that it references.
+/// The space that sharing saves in a bucket or account: its logical size, minus the size of the distinct blobs that it
+/// references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Savings {
     pub account: AccountId,
     /// Negative if the unused bytes of packs outweigh the sharing.
     pub bytes: i64,
-    /// The versions and parts that have a manifest.
+    /// The number of versions and parts that have a manifest.
     pub manifests: u64,
 }
 
 /// The stored size of a bucket or account with this logical size.
-pub fn stored_size(logical: u64, savings: Option<Savings>) -> u64 {
-    logical.saturating_add_signed(-savings.map_or(0, |savings| savings.bytes))
+pub fn stored_size(logical_bytes: u64, savings: Option<Savings>) -> u64 {
+    logical_bytes.saturating_add_signed(-savings.map_or(0, |savings| savings.bytes))
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellSharing {
-    /// The cell has had a [`SharedBlob`] or a manifest.
+    /// Whether the cell has ever had a [`SharedBlob`] or a manifest.
     pub is_used: bool,
-    /// The sum of all accounts' savings.
+    /// The sum of all accounts' savings, in bytes.
     pub saved: i64,
 }
 
-/// Says where the blobs of a new record come from. Every blob that is not new must already be referenced by the same account.
+/// Describes where the blobs of a new record come from. Every blob that is not new must already be referenced by the
+/// same account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct References {
-    /// The blobs that the proposer has written, each with its [hints](SharedBlob::hints).
+    /// The blobs that were newly written for this record, each with the [fingerprint
+    /// prefixes](SharedBlob::fingerprint_prefixes) under which to index it.
     pub new: BTreeMap<BlobId, Vec<u64>>,
-    /// The bucket of a copy's source. An inline body does not record its bucket.
+    /// For a copy, the bucket of the source object. It is needed because a body that is stored in the index does not
+    /// record its bucket.
     pub source: Option<BucketId>,
 }
 
-/// Writes that can reference existing blobs. Each is refused with `NotShared` if such a blob has been released meanwhile.
+/// Writes that can reference existing blobs. Each is rejected with `NotShareable` if such a blob has been released in
+/// the meantime.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShareCommand {
     PutObject { put: Box<PutObject>, manifest: Option<Box<Manifest>>, references: References },
@@ -91,19 +99,23 @@ pub struct ObjectCopy {
     pub modified: Timestamp,
 }
 
-/// The record of a blob that the account can still reference.
-pub fn live(view: &dyn Reader, account: AccountId, blob: BlobId) -> Result<Option<SharedBlob>, StoreError> {
-    let shared = keys::sharing::blob(blob).get(view)?.filter(|shared| shared.account == account);
-    let is_live = match &shared {
+/// Returns the record of a blob, if the account can still reference the blob.
+pub fn live_shared_blob(view: &dyn Reader, account: AccountId, blob: BlobId) -> Result<Option<SharedBlob>, StoreError> {
+    let shared_blob = keys::sharing::blob(blob).get(view)?.filter(|shared_blob| shared_blob.account == account);
+    let is_live = match &shared_blob {
         Some(SharedBlob { chunk_bytes: 0, .. }) => view.get(inline::FAMILY, &inline::key(blob))?.is_some(),
-        Some(_) => matches!(keys::blobs::row(blob).get(view)?, Some(BlobState::Named { .. })),
+        Some(_) => matches!(keys::blobs::row(blob).get(view)?, Some(BlobState::Referenced { .. })),
         None => false,
     };
-    Ok(shared.filter(|_| is_live))
+    Ok(shared_blob.filter(|_| is_live))
 }
 
-/// A live pack that probably has a piece with this fingerprint prefix.
-pub fn hinted(view: &dyn Reader, account: AccountId, prefix: u64) -> Result<Option<Source>, StoreError> {
-    let Some(blob) = keys::sharing::hint(account, prefix).get(view)? else { return Ok(None) };
-    Ok(live(view, account, blob)?.map(|shared| shared.source(blob)))
+/// Returns a live pack that probably has a piece with this fingerprint prefix.
+pub fn find_pack_by_fingerprint(
+    view: &dyn Reader,
+    account: AccountId,
+    prefix: u64,
+) -> Result<Option<Source>, StoreError> {
+    let Some(blob) = keys::sharing::pack_by_fingerprint(account, prefix).get(view)? else { return Ok(None) };
+    Ok(live_shared_blob(view, account, blob)?.map(|shared_blob| shared_blob.source(blob)))
 }

@@ -1,19 +1,22 @@
-//! S3's storage classes. A class affects only how soon an object is erasure-coded. All objects are online.
+//! S3's storage classes. A class affects only how soon an object is erasure-coded. Objects of every class can be read
+//! immediately.
 //!
-//! The class belongs to an object's [`ContentHeaders`], so it is copied and compared wherever they are. The headers are in the middle of released records and
-//! cannot get another field, so a class other than `STANDARD` is stored as a reserved entry of the user metadata. Such a record needs format 14.
+//! The class is part of an object's [`ContentHeaders`], so it is copied and compared together with them. No field can
+//! be added to the headers without breaking the encoding of existing records, so a class other than `STANDARD` is
+//! stored as a reserved entry of the user metadata. Such a record requires data format 14.
 
 use crate::{
     format::V14,
     record::{ContentHeaders, Object},
 };
-use bulkhead_replica::record::V1;
+use bulkhead_raft_store::record::V1;
 use serde::{Deserialize, Serialize};
 
 /// The name of the reserved entry. A header name cannot contain a colon, so no client can send it.
-const ENTRY: &str = ":class";
+const CLASS_ENTRY: &str = ":class";
 
-/// The classes of general-purpose buckets. Replication rules store the numbers, and transitions the positions.
+/// The classes of general-purpose buckets. Replication rules store a class's discriminant, and transitions store its
+/// position in this enum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageClass {
     #[default]
@@ -52,8 +55,9 @@ impl StorageClass {
         }
     }
 
-    /// Names are case-sensitive. Otherwise a client could evade a policy that denies a class.
-    pub fn named(name: &str) -> Option<Self> {
+    /// Parses the name of a class. Names are case-sensitive, because a client could otherwise evade a policy that
+    /// denies a class.
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|class| class.name() == name)
     }
 
@@ -71,7 +75,7 @@ impl StorageClass {
     }
 
     /// Whether the class is for infrequent access, so that erasure coding does not wait for its objects to age.
-    pub fn is_coded_at_once(self) -> bool {
+    pub fn is_coded_immediately(self) -> bool {
         match self {
             Self::Standard | Self::ReducedRedundancy | Self::IntelligentTiering => false,
             Self::StandardIa | Self::OnezoneIa | Self::GlacierIr | Self::Glacier | Self::DeepArchive => true,
@@ -83,53 +87,55 @@ impl StorageClass {
         matches!(self, Self::Glacier | Self::DeepArchive)
     }
 
-    /// The oldest format that can express the class.
-    pub fn format(self) -> u8 {
+    /// Returns the oldest data format in which the class can be stored.
+    pub fn min_format(self) -> u8 {
         if self == Self::Standard { V1 } else { V14 }
     }
 }
 
 impl ContentHeaders {
     pub fn class(&self) -> StorageClass {
-        let entry = self.user.last().filter(|(name, _)| name == ENTRY);
-        entry.and_then(|(_, class)| StorageClass::named(class)).unwrap_or_default()
+        let entry = self.user_entries.last().filter(|(name, _)| name == CLASS_ENTRY);
+        entry.and_then(|(_, class)| StorageClass::from_name(class)).unwrap_or_default()
     }
 
     #[must_use]
     pub fn with_class(mut self, class: StorageClass) -> Self {
-        self.user.retain(|(name, _)| name != ENTRY);
+        self.user_entries.retain(|(name, _)| name != CLASS_ENTRY);
         if class != StorageClass::Standard {
-            self.user.push((ENTRY.to_owned(), class.name().to_owned()));
+            self.user_entries.push((CLASS_ENTRY.to_owned(), class.name().to_owned()));
         }
         self
     }
 
     /// The `x-amz-meta-` entries that the client has sent.
     pub fn user_metadata(&self) -> impl Iterator<Item = &(String, String)> {
-        self.user.iter().filter(|(name, _)| name != ENTRY)
+        self.user_entries.iter().filter(|(name, _)| name != CLASS_ENTRY)
     }
 }
 
 impl Object {
-    /// Whether the object has the headers of `earlier`, apart from a lifecycle transition of that same version.
-    pub fn has_headers_of(&self, earlier: &Self) -> bool {
+    /// Whether the object has the same headers as `earlier`. If both are the same version, the storage class is
+    /// ignored, because a lifecycle transition may have changed it.
+    pub fn has_same_headers_as(&self, earlier: &Self) -> bool {
         self.headers == earlier.headers
             || (self.version() == earlier.version()
                 && self.headers.clone().with_class(earlier.headers.class()) == earlier.headers)
     }
 }
 
-/// Encodes an optional class as its number, or 0. This extends the boolean with which format 13 says that a rule specifies `STANDARD`.
+/// Encodes an optional class as its number, or as 0 for `None`. This is compatible with data format 13, which stores a
+/// boolean here that is true for `STANDARD`.
 pub(crate) mod numbered {
     use super::StorageClass;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
-    pub fn serialize<S: Serializer>(class: &Option<StorageClass>, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u8(class.map_or(0, |class| class as u8))
+    pub fn serialize<S: Serializer>(class: &Option<StorageClass>, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u8(class.map_or(0, |class| class as u8))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<StorageClass>, D::Error> {
-        let number = u8::deserialize(from)?;
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<StorageClass>, D::Error> {
+        let number = u8::deserialize(deserializer)?;
         match StorageClass::ALL.into_iter().find(|class| *class as u8 == number) {
             None if number != 0 => Err(D::Error::custom("unknown storage class")),
             class => Ok(class),

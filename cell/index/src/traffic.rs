@@ -1,20 +1,20 @@
-//! Notes the requests that this node has served, by bucket and hour, and reports them to the index.
+//! Counts the requests that this node has served, by bucket and hour, and reports them to the index for usage metering.
 //!
-//! A report has a request id, so it counts once however often it is sent.
+//! Each report has a request id, so the index counts it only once even if it is retried.
 
 use super::{
     command::Command,
-    index::{IndexHandle, Origin, SubmitError},
+    index::{IndexHandle, RequestOrigin, SubmitError},
     metering::{Hour, MeterCommand, MeteredTraffic},
     record::BucketId,
     view::IndexView,
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    usage::{TRAFFIC_NOTED_MAX, TRAFFIC_REPORTS_MAX, TRAFFIC_ROWS_PER_COMMAND},
+    usage::{TRAFFIC_REPORTS_MAX, TRAFFIC_ROWS_PER_COMMAND, TRAFFIC_TRACKED_MAX},
 };
 use bulkhead_model::{AccountId, RequestId};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_s3::Class;
 use bulkhead_service::Env;
 use parking_lot::Mutex;
@@ -23,102 +23,105 @@ use std::{
     sync::Arc,
 };
 
-/// One request.
+/// The properties of a served request that are metered.
 #[derive(Debug, Clone, Copy)]
-pub struct Served {
+pub struct ServedRequest {
     pub class: Class,
-    pub failed: bool,
-    /// The failure is the cell's own.
-    pub is_fault: bool,
+    pub has_failed: bool,
+    /// Whether the failure was caused by the cell.
+    pub is_server_error: bool,
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
 
-/// Requests that are not reported yet. Cheap to clone.
+/// Counts the requests that have not been reported yet. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct TrafficNotes {
-    notes: Arc<Mutex<Notes>>,
-    reports: Arc<tokio::sync::Mutex<Reports>>,
+pub struct TrafficRecorder {
+    pending: Arc<Mutex<PendingTraffic>>,
+    reports: Arc<tokio::sync::Mutex<UnconfirmedReports>>,
 }
 
 #[derive(Debug, Default)]
-struct Notes {
+struct PendingTraffic {
     hour: Option<Hour>,
-    now: OfHour,
-    /// Earlier hours.
-    before: Vec<(Hour, OfHour)>,
+    current_hour: HourlyTraffic,
+    earlier_hours: Vec<(Hour, HourlyTraffic)>,
 }
 
 #[derive(Debug, Default)]
-struct OfHour {
+struct HourlyTraffic {
     buckets: HashMap<String, MeteredTraffic>,
-    /// Requests that name no bucket.
+    /// Requests that are not addressed to a bucket.
     accounts: HashMap<AccountId, MeteredTraffic>,
 }
 
-impl TrafficNotes {
-    /// Notes a request to a bucket, or of an account that names none.
-    pub fn note(&self, hour: Hour, bucket: Option<&str>, account: Option<AccountId>, served: Served) {
-        let mut notes = self.notes.lock();
-        if notes.hour != Some(hour) {
-            notes.turn(hour);
+impl TrafficRecorder {
+    /// Counts a request for its bucket, or for its account if it has no bucket.
+    pub fn record(&self, hour: Hour, bucket: Option<&str>, account: Option<AccountId>, request: ServedRequest) {
+        let mut pending = self.pending.lock();
+        if pending.hour != Some(hour) {
+            pending.rotate(hour);
         }
-        let OfHour { buckets, accounts } = &mut notes.now;
-        // Anybody can make up names of buckets. Such requests fail, and must leave room for those that are paid for.
-        let room =
-            buckets.len() + accounts.len() < if served.failed { TRAFFIC_NOTED_MAX / 2 } else { TRAFFIC_NOTED_MAX };
-        let sum = match (bucket, account) {
+
+        let HourlyTraffic { buckets, accounts } = &mut pending.current_hour;
+        // Any client can send requests for nonexistent buckets. Failed requests may therefore fill only half of the
+        // table, which leaves space for billable requests.
+        let has_capacity = buckets.len() + accounts.len()
+            < if request.has_failed { TRAFFIC_TRACKED_MAX / 2 } else { TRAFFIC_TRACKED_MAX };
+
+        let traffic_sum = match (bucket, account) {
             (Some(bucket), _) if buckets.contains_key(bucket) => buckets.get_mut(bucket),
-            (Some(bucket), _) if room => Some(buckets.entry(bucket.to_owned()).or_default()),
-            (None, Some(account)) if room || accounts.contains_key(&account) => {
+            (Some(bucket), _) if has_capacity => Some(buckets.entry(bucket.to_owned()).or_default()),
+            (None, Some(account)) if has_capacity || accounts.contains_key(&account) => {
                 Some(accounts.entry(account).or_default())
             }
             (Some(_) | None, _) => None,
         };
-        match sum {
-            Some(sum) => sum.add(&served),
+
+        match traffic_sum {
+            Some(traffic_sum) => traffic_sum.add(&request),
             None => metrics::counter!("bulkhead_usage_uncounted_requests_total").increment(1),
         }
     }
 
-    /// Reports the noted requests. A report that is not confirmed is sent again by the next call. Cancel-safe.
+    /// Reports the counted requests. A report that is not confirmed is sent again by the next call. Cancel-safe.
     ///
     /// # Errors
-    /// When a report is not confirmed.
+    /// Fails if a report is not confirmed.
     pub async fn report(&self, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
         self.reports.lock().await.send(self, index, env).await
     }
 
-    pub async fn unconfirmed_reports(&self) -> usize {
+    pub async fn unconfirmed_report_count(&self) -> usize {
         self.reports.lock().await.0.len()
     }
 
-    fn take(&self) -> Vec<(Hour, OfHour)> {
-        let mut notes = self.notes.lock();
-        let hour = notes.hour.unwrap_or(Hour(0));
-        notes.turn(hour);
-        std::mem::take(&mut notes.before)
+    fn take(&self) -> Vec<(Hour, HourlyTraffic)> {
+        let mut pending = self.pending.lock();
+        let hour = pending.hour.unwrap_or(Hour(0));
+        pending.rotate(hour);
+        std::mem::take(&mut pending.earlier_hours)
     }
 }
 
-impl Notes {
-    fn turn(&mut self, hour: Hour) {
-        let noted = std::mem::take(&mut self.now);
-        if let Some(of) = self.hour.filter(|_| !noted.buckets.is_empty() || !noted.accounts.is_empty()) {
-            if self.before.len() >= TRAFFIC_REPORTS_MAX {
-                self.before.remove(0);
+impl PendingTraffic {
+    fn rotate(&mut self, hour: Hour) {
+        let traffic = std::mem::take(&mut self.current_hour);
+        if let Some(previous_hour) = self.hour.filter(|_| !traffic.buckets.is_empty() || !traffic.accounts.is_empty()) {
+            if self.earlier_hours.len() >= TRAFFIC_REPORTS_MAX {
+                self.earlier_hours.remove(0);
             }
-            self.before.push((of, noted));
+            self.earlier_hours.push((previous_hour, traffic));
         }
         self.hour = Some(hour);
     }
 }
 
 impl MeteredTraffic {
-    fn add(&mut self, served: &Served) {
-        let Served { class, failed, is_fault, bytes_in, bytes_out } = served;
+    fn add(&mut self, request: &ServedRequest) {
+        let ServedRequest { class, has_failed, is_server_error: is_fault, bytes_in, bytes_out } = request;
         self.requests[class.index()] += 1;
-        self.errors += u64::from(*failed);
+        self.errors += u64::from(*has_failed);
         self.faults += u64::from(*is_fault);
         self.bytes_in = self.bytes_in.saturating_add(*bytes_in);
         self.bytes_out = self.bytes_out.saturating_add(*bytes_out);
@@ -127,47 +130,53 @@ impl MeteredTraffic {
 
 /// Reports that the index has not confirmed.
 #[derive(Debug, Default)]
-struct Reports(VecDeque<(RequestId, Command)>);
+struct UnconfirmedReports(VecDeque<(RequestId, Command)>);
 
-impl Reports {
-    async fn send(&mut self, notes: &TrafficNotes, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
-        for (hour, noted) in notes.take() {
-            let rows = resolve(&index.local(), noted);
+impl UnconfirmedReports {
+    async fn send(&mut self, recorder: &TrafficRecorder, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
+        for (hour, traffic) in recorder.take() {
+            let rows = attribute_to_owners(&index.local(), traffic);
             let rows: Vec<_> = rows.map_err(|error| SubmitError::NotExecuted(error.to_string()))?.into_iter().collect();
             for rows in rows.chunks(TRAFFIC_ROWS_PER_COMMAND) {
-                let rows = rows.iter().map(|((account, bucket), sum)| (*account, *bucket, *sum)).collect();
+                let rows =
+                    rows.iter().map(|((account, bucket), traffic_sum)| (*account, *bucket, *traffic_sum)).collect();
                 let command = Command::Meter(MeterCommand::Traffic { hour, rows });
                 self.0.push_back((RequestId(env.rng.u128()), command));
             }
         }
+
         while self.0.len() > TRAFFIC_REPORTS_MAX {
             tracing::warn!("dropping request usage data because recent usage reports were not confirmed");
             self.0.pop_front();
         }
+
         while let Some((request, command)) = self.0.front() {
-            let origin = Origin { request: Some(*request), routed: None };
+            let origin = RequestOrigin { request: Some(*request), routed_epoch: None };
             let outcome = index.execute(origin, command.clone(), env.clock.now() + COMMIT_TIMEOUT).await?;
-            if let Err(refusal) = outcome {
-                tracing::warn!(%refusal, "a report of usage was refused");
+            if let Err(rejection) = outcome {
+                tracing::warn!(refusal = %rejection, "a report of usage was refused");
             }
             self.0.pop_front();
         }
+
         Ok(())
     }
 }
 
-/// Requests count for the owner of their bucket. Those for a bucket that does not exist count for nobody.
-fn resolve(
+/// Attributes requests to the owners of their buckets. Requests for a bucket that does not exist are dropped.
+fn attribute_to_owners(
     view: &IndexView,
-    OfHour { buckets, accounts }: OfHour,
+    HourlyTraffic { buckets, accounts }: HourlyTraffic,
 ) -> Result<BTreeMap<(AccountId, BucketId), MeteredTraffic>, StoreError> {
-    let mut rows: BTreeMap<_, _> = accounts.into_iter().map(|(account, sum)| ((account, BucketId(0)), sum)).collect();
-    for (name, sum) in buckets {
+    let mut rows: BTreeMap<_, _> =
+        accounts.into_iter().map(|(account, traffic_sum)| ((account, BucketId(0)), traffic_sum)).collect();
+    for (name, traffic_sum) in buckets {
         if let Some(bucket) = view.bucket(&name)? {
             let metered_as = view.bucket_state(bucket.id)?.and_then(|state| state.metered_as);
-            rows.insert((bucket.owner, metered_as.unwrap_or(bucket.id)), sum);
+            rows.insert((bucket.owner, metered_as.unwrap_or(bucket.id)), traffic_sum);
         }
     }
+
     Ok(rows)
 }
 
@@ -176,12 +185,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_for_made_up_buckets_keep_no_others_from_being_counted() {
-        let notes = TrafficNotes::default();
-        let failed = Served { class: Class::Read, failed: true, is_fault: false, bytes_in: 0, bytes_out: 0 };
-        (0..100_000).for_each(|n| notes.note(Hour(1), Some(&n.to_string()), None, failed));
-        notes.note(Hour(1), Some("real"), None, Served { failed: false, ..failed });
-        let buckets = &notes.take()[0].1.buckets;
-        assert!(buckets.contains_key("real") && buckets.len() <= TRAFFIC_NOTED_MAX);
+    fn requests_for_nonexistent_buckets_do_not_displace_real_ones() {
+        let recorder = TrafficRecorder::default();
+        let failed_request =
+            ServedRequest { class: Class::Read, has_failed: true, is_server_error: false, bytes_in: 0, bytes_out: 0 };
+        (0..100_000).for_each(|n| recorder.record(Hour(1), Some(&n.to_string()), None, failed_request));
+        recorder.record(Hour(1), Some("real"), None, ServedRequest { has_failed: false, ..failed_request });
+        let buckets = &recorder.take()[0].1.buckets;
+        assert!(buckets.contains_key("real") && buckets.len() <= TRAFFIC_TRACKED_MAX);
     }
 }

@@ -1,7 +1,7 @@
-//! Lifecycle transitions: which storage class the rules give a version, and when. Pure.
+//! Pure functions for lifecycle transitions, which determine the storage class that the rules give a version, and when.
 
 use crate::{
-    lifecycle::{Day, Lifecycle, Rule, Subject, TransitionMinimum},
+    lifecycle::{Day, FilterInput, Lifecycle, Rule, TransitionMinimum},
     storage_class::StorageClass,
     version::VersionId,
 };
@@ -26,16 +26,16 @@ pub enum Schedule {
     Noncurrent { days: u32, keep: Option<u32> },
 }
 
-/// The time from which the days of a version are counted.
+/// The time from which a version's age in days is counted.
 #[derive(Debug, Clone, Copy)]
 pub enum Age {
     Current {
-        written: Timestamp,
+        written_at: Timestamp,
     },
-    /// `newer` counts the key's noncurrent objects that are newer than this one.
+    /// `newer_count` is the number of the key's noncurrent objects that are newer than this one.
     Noncurrent {
-        replaced: Timestamp,
-        newer: u32,
+        replaced_at: Timestamp,
+        newer_count: u32,
     },
 }
 
@@ -55,13 +55,13 @@ impl Schedule {
         !matches!(self, Self::Noncurrent { .. })
     }
 
-    /// When a version is due. `None` if the schedule does not apply to the version.
-    pub fn due(self, age: Age, day: Day) -> Option<Timestamp> {
+    /// Returns the time at which a version is due, or `None` if the schedule does not apply to the version.
+    pub fn due_at(self, age: Age, day: Day) -> Option<Timestamp> {
         match (self, age) {
-            (Self::Days(days), Age::Current { written }) => Some(day.after(written, days)),
+            (Self::Days(days), Age::Current { written_at }) => Some(day.end_after_days(written_at, days)),
             (Self::Date(date), Age::Current { .. }) => Some(date),
-            (Self::Noncurrent { days, keep }, Age::Noncurrent { replaced, newer }) => {
-                keep.is_none_or(|keep| newer >= keep).then(|| day.after(replaced, days))
+            (Self::Noncurrent { days, keep }, Age::Noncurrent { replaced_at, newer_count }) => {
+                keep.is_none_or(|keep| newer_count >= keep).then(|| day.end_after_days(replaced_at, days))
             }
             (Self::Days(_) | Self::Date(_), Age::Noncurrent { .. })
             | (Self::Noncurrent { .. }, Age::Current { .. }) => None,
@@ -70,26 +70,29 @@ impl Schedule {
 }
 
 impl Lifecycle {
-    /// The transitions that an object of class `from` is eligible for, due or not, each with the position of its rule.
-    pub fn transitions(&self, subject: &Subject<'_>, from: StorageClass) -> Vec<(usize, Transition)> {
-        let mut eligible = Vec::new();
+    /// Returns the transitions that apply to an object of class `from`, whether or not they are due yet. Each is paired
+    /// with the index of its rule.
+    pub fn transitions(&self, filter_input: &FilterInput<'_>, from: StorageClass) -> Vec<(usize, Transition)> {
+        let mut eligible_transitions = Vec::new();
         for (position, rule) in self.rules.iter().enumerate() {
-            if rule.transitions.is_empty() || !self.is_in_force(rule) || !rule.filter.selects(subject) {
+            if rule.transitions.is_empty() || !self.is_active(rule) || !rule.filter.selects(filter_input) {
                 continue;
             }
+
             for transition in &rule.transitions {
                 let to = transition.class;
-                if to.coldness() > from.coldness() && subject.len >= self.bytes_min(rule, to) {
-                    eligible.push((position, *transition));
+                if to.coldness() > from.coldness() && filter_input.len >= self.min_object_bytes(rule, to) {
+                    eligible_transitions.push((position, *transition));
                 }
             }
         }
-        eligible
+
+        eligible_transitions
     }
 
-    fn bytes_min(&self, rule: &Rule, to: StorageClass) -> u64 {
+    fn min_object_bytes(&self, rule: &Rule, to: StorageClass) -> u64 {
         let filters_by_size = rule.filter.larger_than.is_some() || rule.filter.smaller_than.is_some();
-        let is_exempt = self.minimum == TransitionMinimum::VariesByClass && to.is_archival();
+        let is_exempt = self.transition_minimum == TransitionMinimum::VariesByClass && to.is_archival();
         if filters_by_size || is_exempt { 0 } else { TRANSITION_BYTES_MIN }
     }
 }

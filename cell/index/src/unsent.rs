@@ -1,82 +1,90 @@
-//! Versions that a failover left behind. They are kept in a hidden bucket of their account, in the cell that serves it.
+//! Unsent writes: versions that a cell acknowledged but had not copied to the standby before a failover. They are kept
+//! in a hidden bucket of their account, in the cell that now serves the account.
 //!
-//! That bucket is an ordinary one, so it moves, fails over, is backed up and is purged with the account, and a lifecycle rule deletes what is not locked.
-//! Its name is not valid in S3 and is not claimed in the directory. It has no versioning: the key of each object says which version it is.
+//! The hidden bucket is an ordinary bucket, so it moves, fails over, is backed up and is purged with the account, and a
+//! lifecycle rule deletes its unlocked objects. Its name is not valid in S3 and is not reserved in the control plane.
+//! It has no versioning. Instead, the key of each object encodes the original bucket, key and version id.
 
 use super::{
     format::{self, Record},
-    history::{self, Found, Rows},
-    keys::{buckets, named_keys, objects, within},
+    history::{self, RowReader, StoredVersion},
+    keys::{buckets, entry_with_prefix, named_keys, objects},
     named_key::NamedKey,
     record::{Bucket, BucketId, Object},
     replication::Status,
     restrictions::{self, grants},
-    version::{Marks, Retention, RetentionMode, Version, VersionId},
+    version::{Retention, RetentionMode, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 
-const PREFIX: &str = ".unsent-";
-/// Sorts after the names of hidden buckets, and before all valid names.
-pub const AFTER_HIDDEN: &str = "/";
+const HIDDEN_BUCKET_PREFIX: &str = ".unsent-";
+/// A string that sorts after the names of hidden buckets, and before all valid bucket names.
+pub const NAME_AFTER_HIDDEN_BUCKETS: &str = "/";
 
 pub fn is_hidden(bucket: &str) -> bool {
-    bucket.starts_with(PREFIX)
+    bucket.starts_with(HIDDEN_BUCKET_PREFIX)
 }
 
-/// The name of a new hidden bucket. Copies tell a bucket from an earlier one of its name by the claim, which this one lacks, so no name is used twice.
+/// Returns a unique name for a new hidden bucket. Copies of an account tell a recreated bucket from its predecessor by
+/// the id of its name reservation. A hidden bucket has no reservation, so its name must never be reused.
 pub fn bucket_name(account: AccountId, created: Timestamp, number: u64) -> String {
-    format!("{PREFIX}{account}-{}-{number}", created.0)
+    format!("{HIDDEN_BUCKET_PREFIX}{account}-{}-{number}", created.0)
 }
 
 /// The account's hidden bucket. It exists only while it has versions.
-pub fn bucket(view: &dyn Reader, account: AccountId) -> Result<Option<Bucket>, StoreError> {
+pub fn hidden_bucket(view: &dyn Reader, account: AccountId) -> Result<Option<Bucket>, StoreError> {
     let mut cursor = view.cursor(buckets::FAMILY);
-    cursor.seek(&buckets::by_owner(account, PREFIX).key)?;
-    let name = within(&*cursor, &buckets::of_owner(account)).map(|(name, _)| buckets::name(name)).transpose()?;
+    cursor.seek(&buckets::by_owner(account, HIDDEN_BUCKET_PREFIX).key)?;
+    let name = entry_with_prefix(&*cursor, &buckets::owner_prefix(account))
+        .map(|(name, _)| buckets::parse_name(name))
+        .transpose()?;
     name.filter(|name| is_hidden(name)).map_or(Ok(None), |name| buckets::by_name(&name).get(view))
 }
 
-/// Where a kept version belongs.
+/// The bucket and key to which an unsent version belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct UnsentVersion {
     pub bucket: String,
     pub key: String,
-    pub origin: Origin,
+    pub origin: UnsentOrigin,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct UnsentOrigin {
     pub version: Version,
     pub modified: Timestamp,
-    /// Objects from this time on may have been written after the failover, so a merge never replaces them. `None` if the time is unknown.
-    pub failed_over: Option<Timestamp>,
-    /// The account lacked the version's KMS key, so the version is kept with SSE-S3.
+    /// The time of the failover, or `None` if it is unknown. Merging the version into its bucket never replaces an
+    /// object that was written at or after this time.
+    pub failed_over_at: Option<Timestamp>,
+    /// Whether the version was stored with SSE-S3, because its KMS key was missing from the account.
     pub has_lost_key: bool,
-    /// The status of a version that is a replica.
+    /// The replication status, if the version is a replica.
     pub replica: Option<Status>,
 }
 
-impl Origin {
-    /// Whether the owner of this replica had set the legal hold that the `present` one has only from its source.
-    pub fn takes_over_hold(&self, has_hold: bool, present: &Object) -> bool {
+impl UnsentOrigin {
+    /// Whether the unsent version has a legal hold that the bucket's owner placed, while the hold on `current` was only
+    /// copied from its replication source. The owner's hold then takes precedence.
+    pub fn takes_over_hold(&self, has_hold: bool, current: &Object) -> bool {
         let is_held_by_source = |status: Option<Status>| status.is_some_and(|status| status.is_held_by_source());
-        has_hold && !is_held_by_source(self.replica) && is_held_by_source(present.replication)
+        has_hold && !is_held_by_source(self.replica) && is_held_by_source(current.replication)
     }
 }
 
-impl Record for Origin {
-    const WHAT: &'static str = "the origin of a kept version";
-    const NEWEST: u8 = format::V15;
+impl Record for UnsentOrigin {
+    const TYPE_NAME: &'static str = "the origin of a kept version";
+    const NEWEST_FORMAT: u8 = format::V15;
 
     fn version(&self) -> u8 {
         if let Some(Status::RetaggedReplica { .. }) = self.replica { format::V15 } else { format::V14 }
     }
 }
 
-impl Kept {
-    /// The version's key in the hidden bucket: `bucket/key/`, the version id and the origin, both in hex.
+impl UnsentVersion {
+    /// Returns the version's key in the hidden bucket: `bucket/key/`, followed by the version id and the encoded
+    /// [`UnsentOrigin`], both in hex.
     pub fn id(&self) -> String {
         self.prefix() + &hex::encode(format::encode(&self.origin))
     }
@@ -85,7 +93,7 @@ impl Kept {
         let (bucket, rest) = id.split_once('/')?;
         let (key, digits) = rest.rsplit_once('/')?;
         let origin = format::decode(&hex::decode(digits.get(32..)?).ok()?).ok()?;
-        Some(Self { bucket: bucket.to_owned(), key: key.to_owned(), origin }).filter(|kept| kept.id() == id)
+        Some(Self { bucket: bucket.to_owned(), key: key.to_owned(), origin }).filter(|unsent| unsent.id() == id)
     }
 
     /// The part of [`Self::id`] that does not depend on the failover.
@@ -94,37 +102,53 @@ impl Kept {
     }
 }
 
-/// The object that has this version id, whether or not clients know it as `null`.
-pub fn version(rows: &impl Rows, bucket: BucketId, key: &str, id: VersionId) -> Result<Option<Object>, StoreError> {
+/// Returns the object with this internal version id, even if clients see it as the `null` version.
+pub fn find_version(
+    rows: &impl RowReader,
+    bucket: BucketId,
+    key: &str,
+    id: VersionId,
+) -> Result<Option<Object>, StoreError> {
     match rows.row(&objects::row(bucket, key))?.filter(|current| current.version().id == id) {
         Some(current) => Ok(Some(current)),
-        None => Ok(history::old(rows, bucket, key, id)?.and_then(Found::object)),
+        None => Ok(history::find_noncurrent(rows, bucket, key, id)?.and_then(StoredVersion::object)),
     }
 }
 
-/// The objects that may be this version: the one in its own bucket, and those that are kept already.
-pub fn instances(view: &impl Reader, account: AccountId, kept: &Kept) -> Result<Vec<Object>, StoreError> {
-    let mut found = Vec::new();
-    if let Some(own) = buckets::by_name(&kept.bucket).get(view)?.filter(|own| own.owner == account) {
-        found.extend(version(view, own.id, &kept.key, kept.origin.version.id)?);
+/// Returns the objects that may be this version: the one in its original bucket, and those already in the hidden
+/// bucket.
+pub fn find_candidates(
+    view: &impl Reader,
+    account: AccountId,
+    unsent: &UnsentVersion,
+) -> Result<Vec<Object>, StoreError> {
+    let mut candidates = Vec::new();
+    if let Some(original_bucket) =
+        buckets::by_name(&unsent.bucket).get(view)?.filter(|original_bucket| original_bucket.owner == account)
+    {
+        candidates.extend(find_version(view, original_bucket.id, &unsent.key, unsent.origin.version.id)?);
     }
-    if let Some(hidden) = bucket(view, account)? {
+
+    if let Some(hidden_bucket_record) = hidden_bucket(view, account)? {
         let mut cursor = view.cursor(objects::FAMILY);
-        let prefix = objects::at(hidden.id, kept.prefix().as_bytes());
+        let prefix = objects::key_prefix(hidden_bucket_record.id, unsent.prefix().as_bytes());
         cursor.seek(&prefix)?;
-        // With a further slash, the row belongs to a longer key.
-        while let Some((rest, value)) = within(&*cursor, &prefix) {
+
+        // Skip rows with a further slash. They belong to a longer object key that happens to start with this prefix.
+        while let Some((rest, value)) = entry_with_prefix(&*cursor, &prefix) {
             if !rest.contains(&b'/') {
-                found.push(format::decode(value)?);
+                candidates.push(format::decode(value)?);
             }
             cursor.advance()?;
         }
     }
-    Ok(found)
+
+    Ok(candidates)
 }
 
-/// Whether the account lacks a KMS key that another cell has. A key that was destroyed counts only if its deletion had been cancelled.
-pub fn lacks_key(view: &dyn Reader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
+/// Whether a KMS key from another cell is missing from the account and should be saved. A key that was deliberately
+/// deleted does not count as missing, unless its deletion had been cancelled.
+pub fn is_key_missing(view: &dyn Reader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
     let deletion = restrictions::entry(view, account, &grants::key_deletion(key))?;
     Ok(deletion.is_none_or(|entry| entry.is_lifted) && named_keys::key(account, key.id).get(view)?.is_none())
 }
@@ -132,14 +156,17 @@ pub fn lacks_key(view: &dyn Reader, account: AccountId, key: &NamedKey) -> Resul
 /// The retention and the legal hold of a version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Locks {
-    /// `None` once it has ended.
+    /// `None` once the retention period has ended.
     pub retention: Option<Retention>,
     pub legal_hold: bool,
 }
 
 impl Locks {
-    pub fn of(marks: &Marks, now: Timestamp) -> Self {
-        Self { retention: marks.retention.filter(|retention| retention.until > now), legal_hold: marks.legal_hold }
+    pub fn from_attributes(attributes: &VersionAttributes, now: Timestamp) -> Self {
+        Self {
+            retention: attributes.retention.filter(|retention| retention.until > now),
+            legal_hold: attributes.legal_hold,
+        }
     }
 
     pub fn is_locked(self) -> bool {
@@ -151,15 +178,18 @@ impl Locks {
         (self.legal_hold || !other.legal_hold) && outlasts(self.retention, other.retention)
     }
 
-    /// The weakest locks that cover both. `None` if one retention is longer and the other one stricter.
+    /// Returns the weakest locks that cover both, or `None` if one retention is longer and the other has a stricter
+    /// mode.
     pub fn union(self, other: Self) -> Option<Self> {
         let legal_hold = self.legal_hold || other.legal_hold;
-        let both = [self.retention, other.retention].map(|retention| Self { retention, legal_hold });
-        both.into_iter().find(|locks| locks.covers(self) && locks.covers(other))
+        let candidates = [self.retention, other.retention].map(|retention| Self { retention, legal_hold });
+        candidates.into_iter().find(|locks| locks.covers(self) && locks.covers(other))
     }
 }
 
-fn outlasts(own: Option<Retention>, other: Option<Retention>) -> bool {
+fn outlasts(retention: Option<Retention>, other: Option<Retention>) -> bool {
     let Some(other) = other else { return true };
-    own.is_some_and(|own| own.until >= other.until && (own.mode == other.mode || own.mode == RetentionMode::Compliance))
+    retention.is_some_and(|retention| {
+        retention.until >= other.until && (retention.mode == other.mode || retention.mode == RetentionMode::Compliance)
+    })
 }

@@ -4,19 +4,20 @@ use super::{access::Grants, record::Object};
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Tags in their order. Keys are distinct.
+/// A list of tags as key-value pairs. The order is preserved, and the keys are distinct.
 pub type Tags = Vec<(String, String)>;
 
 /// The tags of a bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketTags(pub Tags);
 
-/// Identifies a version of a key, and gives its place in the key's history: a later version has a greater id. Clients see 32 hex digits.
+/// Identifies a version of a key, and orders the key's history: a later version has a greater id. Clients see 32 hex
+/// digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct VersionId(pub u128);
 
 impl VersionId {
-    /// The version written at `time` as the bucket's `number`th.
+    /// Creates the id of a version that is written at `time` and has the sequence number `number` in its bucket.
     pub fn new(time: Timestamp, number: u64) -> Self {
         Self((u128::from(time.0) << 64) | u128::from(number))
     }
@@ -26,8 +27,8 @@ impl VersionId {
         u64::try_from(self.0 & u128::from(u64::MAX)).unwrap_or(u64::MAX)
     }
 
-    /// When it was written.
-    pub fn written(self) -> Timestamp {
+    /// The time at which the version was written.
+    pub fn written_at(self) -> Timestamp {
         Timestamp(u64::try_from(self.0 >> 64).unwrap_or(u64::MAX))
     }
 }
@@ -36,24 +37,26 @@ impl VersionId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
     pub id: VersionId,
-    /// Written while versioning was suspended: clients know it as `null`. A key has at most one such version.
+    /// Whether the version was written while versioning was not enabled. Clients see its id as `null`. A key has at
+    /// most one such version.
     pub is_null: bool,
 }
 
 impl Version {
-    /// The version of an object written before its bucket had versioning: the oldest of its key.
-    pub fn before_versioning(written: Timestamp) -> Self {
-        Self { id: VersionId::new(written, 0), is_null: true }
+    /// Returns the version of an object that was written before its bucket had versioning. It sorts before all other
+    /// versions of its key.
+    pub fn before_versioning(written_at: Timestamp) -> Self {
+        Self { id: VersionId::new(written_at, 0), is_null: true }
     }
 
-    pub fn name(self) -> VersionName {
-        if self.is_null { VersionName::Null } else { VersionName::Id(self.id) }
+    pub fn client_version_id(self) -> ClientVersionId {
+        if self.is_null { ClientVersionId::Null } else { ClientVersionId::Id(self.id) }
     }
 }
 
-/// How clients name a version.
+/// A version id as clients specify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum VersionName {
+pub enum ClientVersionId {
     /// `null`: the version written without versioning.
     Null,
     Id(VersionId),
@@ -61,7 +64,7 @@ pub enum VersionName {
 
 /// Tags, retention, legal hold and ACL of a version. Clients can change them without a new version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marks {
+pub struct VersionAttributes {
     pub tags: Tags,
     pub retention: Option<Retention>,
     pub legal_hold: bool,
@@ -78,7 +81,7 @@ pub struct Retention {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetentionMode {
-    /// May be shortened and removed by those with the permission to bypass it.
+    /// May be shortened or removed by principals with the permission to bypass it.
     Governance,
     /// Can only be extended.
     Compliance,
@@ -90,12 +93,13 @@ impl Object {
     }
 }
 
-/// The properties of a bucket that decide what writes and reads do. Stored with the bucket's name and with its totals.
+/// The properties of a bucket that determine how writes and reads behave. They are stored in both the bucket's by-name
+/// row and its state row.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketMode {
     pub versioning: Versioning,
     pub object_lock: Option<ObjectLock>,
-    /// The bucket has lifecycle rules.
+    /// Whether the bucket has lifecycle rules.
     pub has_lifecycle: bool,
 }
 
@@ -108,10 +112,11 @@ pub enum Versioning {
     Suspended,
 }
 
-/// Object lock is on: versions may have retention and legal holds. It cannot be switched off.
+/// The object lock configuration of a bucket, which allows versions to have retention periods and legal holds. Once
+/// enabled, it cannot be disabled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectLock {
-    /// For new objects that state none.
+    /// The retention for new objects that do not specify one.
     pub default: Option<DefaultRetention>,
 }
 
@@ -132,7 +137,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl DefaultRetention {
     /// The retention of an object written at `time`, in whole seconds.
-    pub fn from(self, time: Timestamp) -> Retention {
+    pub fn starting_at(self, time: Timestamp) -> Retention {
         let days = match self.period {
             Period::Days(days) => u64::from(days),
             Period::Years(years) => u64::from(years) * 365,
@@ -142,7 +147,8 @@ impl DefaultRetention {
 }
 
 impl Retention {
-    /// Retention until a date, rounded up to the whole second that clients see.
+    /// Creates a retention that lasts until `until`, rounded up to a whole second, which is the precision that clients
+    /// see.
     pub fn new(mode: RetentionMode, until: Timestamp) -> Self {
         Self { mode, until: Timestamp(until.0.div_ceil(1_000).saturating_mul(1_000)) }
     }
@@ -150,8 +156,8 @@ impl Retention {
 
 /// A delete marker: the key has no object, although older versions exist.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marker {
+pub struct DeleteMarker {
     pub is_null: bool,
-    /// Before format 15, a marker that has been replicated has no status.
+    /// The replication status. Before data format 15, this is `None` once the marker has been replicated.
     pub replication: Option<super::replication::Status>,
 }

@@ -1,64 +1,64 @@
-//! The read side: typed queries on one consistent state of the index.
+//! Typed queries on one consistent snapshot of the index, the cell's metadata database.
 //!
-//! Returns what is stored. Access control is the business of `ops`.
+//! The queries return stored values without checking permissions. The `ops` crate enforces access control.
 
 use super::{
     access::{BucketAccess, CorsRules},
-    bookkeeping::{AccountTotals, BucketState, LifecyclePass, LifecycleReport, OutboxMessage, OwnFleet},
+    bookkeeping::{AccountTotals, BucketState, LifecyclePass, LifecycleReport, OutboxMessage, StoredFleetId},
     encryption::{AccountKey, NamedKeyId, RootKeys},
     format,
-    history::{self, Found},
+    history::{self, StoredVersion},
     identity::{Identity, IdentityKind, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey},
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
     lifecycle::Lifecycle,
     list::{
-        BucketsPage, BucketsQuery, From, Histories, ListPage, ListQuery, PartsPage, PartsQuery, Stored, UploadsPage,
-        UploadsQuery, VersionsPage, VersionsQuery, list_buckets, list_objects, list_parts, list_uploads, list_versions,
+        BucketsPage, BucketsQuery, EncodedVersion, ListPage, ListQuery, PartsPage, PartsQuery, StartPosition,
+        UploadsPage, UploadsQuery, VersionCursor, VersionsPage, VersionsQuery, list_buckets, list_objects, list_parts,
+        list_uploads, list_versions,
     },
     logging::Logging,
     named_key::{Alias, NamedKey},
-    past::{Past, PastBucket},
+    past::{PastBucket, PastView},
     record::{
         Account, BlobId, Bucket, BucketId, Credential, LimitsRecord, Object, OpenEpoch, Part, Settings, Upload,
         UploadEpoch, UploadId, Usage,
     },
-    version::{Tags, VersionName, Versioning},
+    version::{ClientVersionId, Tags, Versioning},
     website::Website,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch, FleetId, Timestamp,
     api::{
         cell::{CellUsage, StorageAmount},
-        control_plane::{Figures, Quota},
+        control_plane::{Quota, Stats},
     },
 };
-use bulkhead_replica::{Reader, StoreError, View};
+use bulkhead_raft_store::{Reader, StoreError, View};
 use bytes::Bytes;
 
 /// A consistent snapshot of the index.
 pub struct IndexView<R = View> {
     reader: R,
-    /// The bucket whose objects are shown as they once were.
-    past: Option<Box<PastBucket>>,
+    /// The bucket whose objects are shown as they were at a past time.
+    past_bucket: Option<Box<PastBucket>>,
 }
 
 impl<R: Reader> IndexView<R> {
-    /// Reads from `reader`.
     pub fn new(reader: R) -> Self {
-        Self { reader, past: None }
+        Self { reader, past_bucket: None }
     }
 
-    /// The same, but objects and listings of this bucket are those of its moment.
+    /// Returns a view that shows this bucket's objects and listings as they were at the bucket's past time.
     pub fn with_past(self, bucket: PastBucket) -> Self {
-        Self { past: Some(Box::new(bucket)), ..self }
+        Self { past_bucket: Some(Box::new(bucket)), ..self }
     }
 
-    /// The moment at which this view shows a bucket; `None` for the present.
-    pub fn past(&self, bucket: BucketId) -> Option<&PastBucket> {
-        self.past.as_deref().filter(|past| past.id == Some(bucket))
+    /// Returns the past state in which this view shows a bucket, or `None` if it shows the current state.
+    pub fn past_bucket(&self, bucket: BucketId) -> Option<&PastBucket> {
+        self.past_bucket.as_deref().filter(|past_bucket| past_bucket.id == Some(bucket))
     }
 
-    /// For queries that this type does not offer.
+    /// Returns the underlying reader, for queries that this type does not offer.
     pub fn reader(&self) -> &R {
         &self.reader
     }
@@ -68,17 +68,19 @@ impl<R: Reader> IndexView<R> {
         keys::accounts::record(account).get(&self.reader)
     }
 
-    /// The epoch under which this cell serves the account; `None` when it does not. To be compared with what the router sent.
+    /// Returns the account's epoch, a counter that increases when the account changes cells, or `None` if this cell
+    /// does not serve the account. The caller compares it with the epoch that the router sent.
     pub fn epoch(&self, account: AccountId) -> Result<Option<Epoch>, StoreError> {
-        Ok(self.account(account)?.map(|record| record.epoch).filter(|epoch| *epoch != super::residence::NOT_SERVED))
+        Ok(self.account(account)?.map(|record| record.epoch).filter(|epoch| *epoch != super::move_state::NOT_SERVED))
     }
 
-    /// Whether the cell has rows of the account that it must not serve: it is fenced, or a copy.
+    /// Whether the cell has rows of the account that it must not serve, because they are a copy or because a move has
+    /// fenced (blocked) the account here.
     pub fn is_withheld(&self, account: AccountId) -> Result<bool, StoreError> {
-        super::residence::is_withheld(&self.reader, account)
+        super::move_state::is_withheld(&self.reader, account)
     }
 
-    /// The rate limits set for an account; none when there is no such account.
+    /// Returns the rate limits of an account. The record is empty if none are set or the account does not exist.
     pub fn account_limits(&self, account: AccountId) -> Result<LimitsRecord, StoreError> {
         Ok(keys::accounts::limits(account).get(&self.reader)?.unwrap_or_default())
     }
@@ -88,7 +90,7 @@ impl<R: Reader> IndexView<R> {
         Ok(keys::accounts::settings(account).get(&self.reader)?.unwrap_or_default())
     }
 
-    /// An account's totals; zeros when there is no such account.
+    /// Returns an account's totals, which are zero if the account does not exist.
     pub fn account_totals(&self, account: AccountId) -> Result<AccountTotals, StoreError> {
         Ok(keys::accounts::totals(account).get(&self.reader)?.unwrap_or_default())
     }
@@ -101,13 +103,16 @@ impl<R: Reader> IndexView<R> {
     /// The first `max` credentials of the cell.
     pub fn credentials(&self, max: usize) -> Result<Vec<(AccessKeyId, Credential)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::credentials::FAMILY);
-        let mut found = Vec::new();
+        let mut credentials = Vec::new();
         cursor.seek(&[keys::credentials::BY_KEY])?;
-        while let Some((key, value)) = within(&*cursor, &[keys::credentials::BY_KEY]).filter(|_| found.len() < max) {
-            found.push((keys::credentials::access_key(key)?, format::decode(value)?));
+        while let Some((key, value)) =
+            entry_with_prefix(&*cursor, &[keys::credentials::BY_KEY]).filter(|_| credentials.len() < max)
+        {
+            credentials.push((keys::credentials::parse_access_key(key)?, format::decode(value)?));
             cursor.advance()?;
         }
-        Ok(found)
+
+        Ok(credentials)
     }
 
     /// The wrapped key that encrypts an account's objects.
@@ -115,7 +120,7 @@ impl<R: Reader> IndexView<R> {
         keys::encryption::account_key(account).get(&self.reader)
     }
 
-    /// The root keys that the keys of accounts need.
+    /// The root keys that are needed to unwrap the account keys.
     pub fn root_keys(&self) -> Result<Option<RootKeys>, StoreError> {
         keys::meta::root_keys().get(&self.reader)
     }
@@ -125,12 +130,13 @@ impl<R: Reader> IndexView<R> {
         keys::identities::key_use(key).get(&self.reader)
     }
 
-    /// The bucket of this name.
+    /// Returns the bucket with this name. The internal buckets that hold writes recovered after a failover are never
+    /// returned.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
         Ok(keys::buckets::by_name(name).get(&self.reader)?.filter(|_| !super::unsent::is_hidden(name)))
     }
 
-    /// Where the access logs of a bucket go.
+    /// A bucket's access logging configuration.
     pub fn logging(&self, bucket: BucketId) -> Result<Option<Logging>, StoreError> {
         keys::buckets::logging(bucket).get(&self.reader)
     }
@@ -142,23 +148,32 @@ impl<R: Reader> IndexView<R> {
 
     /// The current object of this key.
     pub fn object(&self, bucket: BucketId, key: &str) -> Result<Option<Object>, StoreError> {
-        self.of_bucket(bucket, |reader| keys::objects::row(bucket, key).get(reader))
+        self.read_bucket(bucket, |reader| keys::objects::row(bucket, key).get(reader))
     }
 
-    /// A version of this key; `None` is the newest one. `None` when it does not exist.
-    pub fn version(&self, bucket: &Bucket, key: &str, name: Option<VersionName>) -> Result<Option<Found>, StoreError> {
-        if let Some(name) = name {
-            return history::find(&self.reader, bucket.id, key, name);
+    /// Returns the given version of a key, or the newest version if `version_id` is `None`. Returns `None` if the
+    /// version does not exist.
+    pub fn version(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version_id: Option<ClientVersionId>,
+    ) -> Result<Option<StoredVersion>, StoreError> {
+        if let Some(version_id) = version_id {
+            return history::find(&self.reader, bucket.id, key, version_id);
         }
         if let Some(object) = self.object(bucket.id, key)? {
-            return Ok(Some(Found::Current(object)));
+            return Ok(Some(StoredVersion::Current(object)));
         }
-        if bucket.mode.versioning == Versioning::Never || self.past.is_some() {
+        if bucket.mode.versioning == Versioning::Never || self.past_bucket.is_some() {
             return Ok(None);
         }
-        let walk = Histories::new(&self.reader, bucket.id, From::Prefix(key))?;
-        match walk.entry() {
-            Some((found, true, Stored::Marker(version))) if found == key => Ok(Some(Found::Marker(version))),
+
+        let version_cursor = VersionCursor::new(&self.reader, bucket.id, StartPosition::Prefix(key))?;
+        match version_cursor.entry() {
+            Some((entry_key, true, EncodedVersion::Marker(version))) if entry_key == key => {
+                Ok(Some(StoredVersion::Marker(version)))
+            }
             Some(_) | None => Ok(None),
         }
     }
@@ -188,19 +203,19 @@ impl<R: Reader> IndexView<R> {
         keys::buckets::website(bucket).get(&self.reader)
     }
 
-    /// The number of changes of an account's users, groups and policies.
+    /// Returns a counter that increases with each change to an account's users, groups and policies.
     pub fn identities_revision(&self, account: AccountId) -> Result<Revision, StoreError> {
         Ok(keys::identities::revision(account).get(&self.reader)?.unwrap_or_default())
     }
 
-    /// A user or a group.
+    /// Returns a user, group or role.
     pub fn identity(&self, account: AccountId, kind: IdentityKind, name: &str) -> Result<Option<Identity>, StoreError> {
         keys::identities::identity(account, kind, name).get(&self.reader)
     }
 
-    /// All users or groups of an account, in the order of their names.
+    /// Returns all users, groups or roles of an account, in the order of their names.
     pub fn identities(&self, account: AccountId, kind: IdentityKind) -> Result<Vec<Identity>, StoreError> {
-        self.all_within(&keys::identities::of_kind(account, kind))
+        self.values_with_prefix(&keys::identities::kind_prefix(account, kind))
     }
 
     /// A managed policy.
@@ -210,7 +225,7 @@ impl<R: Reader> IndexView<R> {
 
     /// All managed policies of an account, in the order of their names.
     pub fn managed_policies(&self, account: AccountId) -> Result<Vec<ManagedPolicy>, StoreError> {
-        self.all_within(&keys::identities::policies(account))
+        self.values_with_prefix(&keys::identities::policy_prefix(account))
     }
 
     /// An identity provider of an account, by its URL without `https://`.
@@ -220,34 +235,34 @@ impl<R: Reader> IndexView<R> {
 
     /// All identity providers of an account.
     pub fn identity_providers(&self, account: AccountId) -> Result<Vec<IdentityProvider>, StoreError> {
-        self.all_within(&keys::identities::providers(account))
+        self.values_with_prefix(&keys::identities::provider_prefix(account))
     }
 
-    /// A named key of an account.
+    /// Returns one of an account's KMS keys.
     pub fn named_key(&self, account: AccountId, id: NamedKeyId) -> Result<Option<NamedKey>, StoreError> {
         keys::named_keys::key(account, id).get(&self.reader)
     }
 
-    /// An alias of a named key.
+    /// Returns an alias of a KMS key.
     pub fn alias(&self, account: AccountId, name: &str) -> Result<Option<Alias>, StoreError> {
         keys::named_keys::alias(account, name).get(&self.reader)
     }
 
     /// All aliases of an account, in the order of their names.
     pub fn aliases(&self, account: AccountId) -> Result<Vec<Alias>, StoreError> {
-        self.all_within(&keys::named_keys::aliases(account))
+        self.values_with_prefix(&keys::named_keys::alias_prefix(account))
     }
 
-    /// The values of all rows of accounts with this prefix.
-    fn all_within<T: format::Record>(&self, prefix: &[u8]) -> Result<Vec<T>, StoreError> {
+    /// The values of all rows in the accounts family that have this prefix.
+    fn values_with_prefix<T: format::Record>(&self, prefix: &[u8]) -> Result<Vec<T>, StoreError> {
         let mut cursor = self.reader.cursor(keys::accounts::FAMILY);
         cursor.seek(prefix)?;
-        let mut all = Vec::new();
-        while let Some((_, value)) = within(&*cursor, prefix) {
-            all.push(format::decode(value)?);
+        let mut values = Vec::new();
+        while let Some((_, value)) = entry_with_prefix(&*cursor, prefix) {
+            values.push(format::decode(value)?);
             cursor.advance()?;
         }
-        Ok(all)
+        Ok(values)
     }
 
     /// The user of an access key; `None` for a key of the root user.
@@ -257,32 +272,34 @@ impl<R: Reader> IndexView<R> {
 
     /// The access keys of all users of an account.
     pub fn user_keys(&self, account: AccountId) -> Result<Vec<(AccessKeyId, UserKey)>, StoreError> {
-        let prefix = keys::credentials::of_account(account);
+        let prefix = keys::credentials::account_prefix(account);
         let mut cursor = self.reader.cursor(keys::credentials::FAMILY);
         cursor.seek(&prefix)?;
-        let mut all = Vec::new();
-        while let Some((rest, _)) = within(&*cursor, &prefix) {
-            let key = keys::credentials::access_key(rest)?;
+
+        let mut user_keys = Vec::new();
+        while let Some((rest, _)) = entry_with_prefix(&*cursor, &prefix) {
+            let key = keys::credentials::parse_access_key(rest)?;
             if let Some(user_key) = self.user_key(&key)? {
-                all.push((key, user_key));
+                user_keys.push((key, user_key));
             }
             cursor.advance()?;
         }
-        Ok(all)
+
+        Ok(user_keys)
     }
 
-    /// The running or last pass of lifecycle rules.
+    /// Returns the progress of the current or most recent lifecycle pass.
     pub fn lifecycle_pass(&self) -> Result<LifecyclePass, StoreError> {
-        Ok(keys::meta::lifecycle().get(&self.reader)?.unwrap_or_default())
+        Ok(keys::meta::lifecycle_pass().get(&self.reader)?.unwrap_or_default())
     }
 
-    /// The buckets that have lifecycle rules, from `from` on.
+    /// The buckets that have lifecycle rules, starting at `from`.
     pub fn buckets_with_lifecycle(&self, from: BucketId) -> Result<Vec<BucketId>, StoreError> {
         let mut cursor = self.reader.cursor(keys::buckets::FAMILY);
         cursor.seek(&keys::buckets::lifecycle(from).key)?;
         let mut buckets = Vec::new();
-        while let Some((rest, _)) = within(&*cursor, &keys::buckets::LIFECYCLES) {
-            buckets.push(keys::buckets::id(rest)?);
+        while let Some((rest, _)) = entry_with_prefix(&*cursor, &keys::buckets::LIFECYCLE_PREFIX) {
+            buckets.push(keys::buckets::parse_id(rest)?);
             cursor.advance()?;
         }
         Ok(buckets)
@@ -290,10 +307,10 @@ impl<R: Reader> IndexView<R> {
 
     /// Report of the last lifecycle pass in a bucket.
     pub fn lifecycle_report(&self, bucket: BucketId) -> Result<Option<LifecycleReport>, StoreError> {
-        keys::buckets::report(bucket).get(&self.reader)
+        keys::buckets::lifecycle_report(bucket).get(&self.reader)
     }
 
-    /// The owner and name of a bucket.
+    /// Returns the owner, name and totals of a bucket.
     pub fn bucket_state(&self, bucket: BucketId) -> Result<Option<BucketState>, StoreError> {
         keys::buckets::state(bucket).get(&self.reader)
     }
@@ -301,11 +318,14 @@ impl<R: Reader> IndexView<R> {
     /// The body of an object whose layout is [`crate::record::Layout::Inline`]. The bytes are shared, not copied.
     ///
     /// # Errors
-    /// When the store cannot be read, or the body is missing: every view that has an object has its body.
+    /// Fails if the store cannot be read, or if the body is missing. Every view that contains an object also contains
+    /// its body.
     pub fn inline_body(&self, blob: BlobId) -> Result<Bytes, StoreError> {
         match self.reader.get(keys::inline::FAMILY, &keys::inline::key(blob))? {
-            Some(bytes) => Ok(format::decode_body(&bytes)?),
-            None => Err(StoreError::Corrupt { what: "an inline body", why: format!("{blob:?} is named but absent") }),
+            Some(encoded) => Ok(format::decode_body(&encoded)?),
+            None => {
+                Err(StoreError::Corrupt { subject: "an inline body", reason: format!("{blob:?} is named but absent") })
+            }
         }
     }
 
@@ -324,18 +344,19 @@ impl<R: Reader> IndexView<R> {
         keys::parts::row(bucket, key, upload, number).get(&self.reader)
     }
 
-    /// Whether blobs of this epoch may still be referenced.
-    pub fn epoch_is_open(&self, epoch: UploadEpoch) -> Result<bool, StoreError> {
+    /// Whether this upload epoch, a period in which one node writes blobs, is open. A blob can get its first reference
+    /// only while its epoch is open.
+    pub fn is_epoch_open(&self, epoch: UploadEpoch) -> Result<bool, StoreError> {
         Ok(keys::meta::epoch(epoch).get(&self.reader)?.is_some())
     }
 
     /// All open upload epochs, oldest first: at most a few hundred per node.
     pub fn open_epochs(&self) -> Result<Vec<(UploadEpoch, OpenEpoch)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::meta::FAMILY);
-        cursor.seek(&keys::meta::EPOCHS)?;
+        cursor.seek(&keys::meta::EPOCH_PREFIX)?;
         let mut epochs = Vec::new();
-        while let Some((rest, value)) = within(&*cursor, &keys::meta::EPOCHS) {
-            epochs.push((UploadEpoch(keys::meta::number(rest)?), format::decode(value)?));
+        while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::EPOCH_PREFIX) {
+            epochs.push((UploadEpoch(keys::meta::parse_number(rest)?), format::decode(value)?));
             cursor.advance()?;
         }
         Ok(epochs)
@@ -343,14 +364,14 @@ impl<R: Reader> IndexView<R> {
 
     /// The fleet that the cell belongs to; `None` until it has joined one.
     pub fn fleet(&self) -> Result<Option<FleetId>, StoreError> {
-        Ok(keys::meta::fleet().get(&self.reader)?.map(|OwnFleet(fleet)| fleet))
+        Ok(keys::meta::fleet().get(&self.reader)?.map(|StoredFleetId(fleet)| fleet))
     }
 
     /// The cell's usage.
     pub fn cell_usage(&self) -> Result<CellUsage, StoreError> {
         let cell = keys::meta::cell().get(&self.reader)?.unwrap_or_default();
         let Usage { bytes, objects } = cell.usage;
-        let stored_bytes = Some(cell.stored_bytes()).filter(|stored| *stored != bytes);
+        let stored_bytes = Some(cell.stored_bytes()).filter(|stored_size| *stored_size != bytes);
         Ok(CellUsage {
             bytes,
             stored_bytes,
@@ -361,79 +382,83 @@ impl<R: Reader> IndexView<R> {
         })
     }
 
-    /// Sum of what accounts have reserved and do not hold yet. `default` is the quota that every new account gets. Reads every account.
-    pub fn reserved_unused(&self, default: &Quota) -> Result<StorageAmount, StoreError> {
+    /// The total capacity that accounts have reserved but do not use yet. `default_quota` is the quota that every new
+    /// account gets. Reads every account.
+    pub fn reserved_unused(&self, default_quota: &Quota) -> Result<StorageAmount, StoreError> {
         let mut cursor = self.reader.cursor(keys::accounts::FAMILY);
-        cursor.seek(&keys::accounts::first_settings())?;
+        cursor.seek(&keys::accounts::settings_prefix())?;
         let mut sum = StorageAmount::default();
         while let Some((account, settings)) = keys::accounts::settings_at(&*cursor)? {
-            let Figures { bytes, objects, .. } = settings.reservation(default);
+            let Stats { bytes, objects, .. } = settings.reservation(default_quota);
             if bytes > 0 || objects > 0 {
-                let held = self.account_totals(account)?.usage;
-                sum.bytes = sum.bytes.saturating_add(bytes.saturating_sub(held.bytes));
-                sum.objects = sum.objects.saturating_add(objects.saturating_sub(held.objects));
+                let usage = self.account_totals(account)?.usage;
+                sum.bytes = sum.bytes.saturating_add(bytes.saturating_sub(usage.bytes));
+                sum.objects = sum.objects.saturating_add(objects.saturating_sub(usage.objects));
             }
             cursor.advance()?;
         }
+
         Ok(sum)
     }
 
-    /// Buckets of reserved accounts, which are used to test the cell before it takes tenants.
+    /// Returns the buckets of the internal accounts that test the cell before it accepts tenants.
     pub fn reserved_buckets(&self) -> Result<Vec<(AccountId, String)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::buckets::FAMILY);
-        cursor.seek(&keys::buckets::of_reserved())?;
-        let mut found = Vec::new();
+        cursor.seek(&keys::buckets::first_reserved_owner_key())?;
+        let mut buckets = Vec::new();
         while let Some((key, _)) = cursor.entry()
-            && let Some((owner, name)) = keys::buckets::owned(key)?
+            && let Some((owner, name)) = keys::buckets::parse_owner_key(key)?
             && owner != AccountId::PROBE
         {
-            found.push((owner, name));
+            buckets.push((owner, name));
             cursor.advance()?;
         }
-        Ok(found)
+
+        Ok(buckets)
     }
 
-    /// The ballast: usage without data.
+    /// Returns the ballast: artificial usage that simulates a full cell in load tests.
     ///
     /// # Errors
-    /// When the state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn ballast(&self) -> Result<Usage, StoreError> {
         Ok(keys::meta::ballast().get(&self.reader)?.unwrap_or_default())
     }
 
-    /// Time of the newest command; 0 when there was none.
+    /// Returns the time of the most recent command, or 0 if none has been applied.
     pub fn time(&self) -> Result<Timestamp, StoreError> {
         Ok(keys::meta::cell().get(&self.reader)?.unwrap_or_default().time)
     }
 
-    /// The cell's ticks so far: see `bulkhead_cell_jobs::ticks`.
+    /// Returns the number of ticks so far. A tick is a replicated unit of time: see `bulkhead_cell_jobs::ticks`.
     pub fn ticks(&self) -> Result<u64, StoreError> {
         Ok(keys::meta::cell().get(&self.reader)?.unwrap_or_default().ticks)
     }
 
-    /// The oldest outbox entries, at most `max`, each with its number.
-    pub fn messages(&self, max: usize) -> Result<Vec<(u64, OutboxMessage)>, StoreError> {
+    /// Returns up to `max` of the oldest undelivered messages to the control plane, each with its sequence number.
+    pub fn outbox_messages(&self, max: usize) -> Result<Vec<(u64, OutboxMessage)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::outbox::FAMILY);
         cursor.seek(&[])?;
         let mut messages = Vec::new();
-        while let Some((key, value)) = within(&*cursor, &[]) {
+        while let Some((key, value)) = entry_with_prefix(&*cursor, &[]) {
             if messages.len() == max {
                 break;
             }
-            messages.push((keys::outbox::sequence(key)?, format::decode(value)?));
+            messages.push((keys::outbox::parse_sequence(key)?, format::decode(value)?));
             cursor.advance()?;
         }
+
         Ok(messages)
     }
 
     /// A page of a bucket's objects: see [`list_objects`].
     pub fn list_objects(&self, bucket: BucketId, query: &ListQuery<'_>) -> Result<ListPage, StoreError> {
-        self.of_bucket(bucket, |reader| list_objects(reader, bucket, query))
+        self.read_bucket(bucket, |reader| list_objects(reader, bucket, query))
     }
 
-    fn of_bucket<T>(&self, id: BucketId, read: impl FnOnce(&dyn Reader) -> T) -> T {
-        match self.past(id) {
-            Some(bucket) => read(&Past { view: &self.reader, bucket }),
+    fn read_bucket<T>(&self, id: BucketId, read: impl FnOnce(&dyn Reader) -> T) -> T {
+        match self.past_bucket(id) {
+            Some(bucket) => read(&PastView { view: &self.reader, bucket }),
             None => read(&self.reader),
         }
     }

@@ -1,21 +1,21 @@
-//! The website configuration of a bucket. It needs format 5.
+//! The website configuration of a bucket. Storing it requires data format 5.
 
 use serde::{Deserialize, Serialize};
 
-/// How requests to the bucket's website are answered.
+/// How the bucket's website responds to requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Website {
-    Pages(Pages),
+    Pages(WebsitePages),
     /// Every request is redirected to another host.
-    Elsewhere {
+    RedirectAll {
         host: String,
         protocol: Option<Protocol>,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pages {
-    /// The name of the object that answers for a directory, such as `index.html`.
+pub struct WebsitePages {
+    /// The name of the object that is served for a directory, such as `index.html`.
     pub index: String,
     /// The key of the page for errors.
     pub error: Option<String>,
@@ -26,25 +26,25 @@ pub struct Pages {
 /// Redirects requests that meet all its conditions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutingRule {
-    /// The beginning of the key.
+    /// Matches requests whose object key starts with this prefix.
     pub prefix: Option<String>,
-    /// The status that the request would get otherwise.
+    /// Matches requests that would get this HTTP status without the redirect.
     pub status: Option<u16>,
     pub redirect: Redirect,
 }
 
-/// Where a rule redirects to. What is not set stays as in the request.
+/// The target of a rule's redirect. Fields that are not set are taken from the request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redirect {
     pub protocol: Option<Protocol>,
     pub host: Option<String>,
-    /// The status of the answer; 301 if not set.
+    /// The status of the response; 301 if not set.
     pub status: Option<u16>,
-    pub key: Option<NewKey>,
+    pub key: Option<KeyReplacement>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NewKey {
+pub enum KeyReplacement {
     /// Replaces the whole key.
     Whole(String),
     /// Replaces the prefix in the rule's condition.

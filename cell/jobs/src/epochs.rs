@@ -1,5 +1,6 @@
-//! Rotates this node's upload epoch. A new one is opened at start and every few minutes, so that the old ones drain and are closed. Blobs
-//! of a closed epoch that were never referenced are certainly garbage.
+//! Rotates this node's upload epoch, the period to which each new blob belongs. A new epoch is opened at startup and
+//! every few minutes, so that the old ones drain and are closed. A blob that is unreferenced when its epoch closes can
+//! never be referenced, so it is garbage.
 
 use super::{Job, Progress};
 use bulkhead_cell_index::index::{IndexHandle, SubmitError};
@@ -7,17 +8,18 @@ use bulkhead_cell_limits::{EPOCH_ROTATION, EPOCH_TIMEOUT};
 use bulkhead_service::Env;
 use std::time::Duration;
 
-pub struct Epochs {
+pub struct EpochRotation {
     pub index: IndexHandle,
     pub env: Env,
 }
 
-impl Job for Epochs {
+impl Job for EpochRotation {
     const NAME: &'static str = "epochs";
     type Error = SubmitError;
 
     async fn step(&mut self) -> Result<Duration, SubmitError> {
-        // Before the index is ready, nothing is uploaded. The error says that consensus has ended, and with it the node.
+        // Wait until the index is ready, because no upload needs an epoch before then. The wait fails only if Raft has
+        // stopped, in which case the node is shutting down.
         let mut status = self.index.replica().watch();
         if status.wait_for(|status| status.ready).await.is_ok() {
             self.index.rotate_epoch(self.env.clock.now() + EPOCH_TIMEOUT).await?;
@@ -26,6 +28,6 @@ impl Job for Epochs {
     }
 
     fn progress(&self) -> Progress {
-        [("open", self.index.open_epochs() as u64)].into()
+        [("open", self.index.open_epoch_count() as u64)].into()
     }
 }

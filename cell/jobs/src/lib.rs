@@ -1,10 +1,9 @@
-//! Background jobs of a node: one file each. The [`Runner`] runs them, and `bulkhead cell jobs` lists them.
+//! The background jobs of a node, one per module. The [`Runner`] runs them, and `bulkhead cell jobs` lists them.
 
 pub mod census;
 pub mod coding;
 pub mod compact;
 pub mod epochs;
-pub mod figures;
 pub mod garbage;
 pub mod journals;
 pub mod key_uses;
@@ -25,7 +24,8 @@ pub mod root_keys;
 pub mod scrub;
 #[cfg(test)]
 mod slow_cell;
-pub mod start_room;
+pub mod startup_reserve;
+pub mod stats;
 mod survey;
 mod sweep;
 pub mod ticks;
@@ -36,31 +36,31 @@ pub mod webhooks;
 use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
-    command::{Command, Done, Refusal},
-    day::Days,
-    index::{IndexHandle, Origin, SubmitError},
+    command::{Command, CommandResponse, Rejection},
+    day::DayLength,
+    index::{IndexHandle, RequestOrigin, SubmitError},
 };
 use bulkhead_cell_limits::USED_PERCENT_MAX;
 use bulkhead_cell_ops::{NodeContext, journal::Journals};
 use bulkhead_model::{NodeId, blueprint::Capacity, raw_space::RawBudget};
-use bulkhead_replica::{ReadError, StoreError};
+use bulkhead_raft_store::{ReadError, StoreError};
 pub use bulkhead_service::jobs::{Job, Progress, Runner};
-use bulkhead_service::{Env, env::Tasks, settings::Live};
-use figures::Figures;
-use pace::Tenants;
+use bulkhead_service::{Env, env::Tasks, settings::LiveSettings};
+use pace::TenantLoad;
+use stats::JobStats;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// What the jobs that maintain a node's data work with. Cheap to clone.
+/// The shared handles of the jobs that maintain a node's data. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
     pub index: IndexHandle,
     pub chunks: ChunkStore,
-    pub figures: Arc<Figures>,
-    pub tenants: Tenants,
-    pub settings: Live,
+    pub stats: Arc<JobStats>,
+    pub tenant_load: TenantLoad,
+    pub settings: LiveSettings,
     pub env: Env,
-    /// How long released bytes are kept.
+    /// The grace period: how long unreferenced chunks are kept so that running reads can finish.
     pub grace: Duration,
 }
 
@@ -69,67 +69,93 @@ pub struct Jobs {
     pub cx: Context,
     pub node: NodeId,
     /// The length of a day for lifecycle rules.
-    pub days: Days,
-    /// Every byte is read within this period.
-    pub scrub: Duration,
-    /// Where older builds save the progress of scrub. Each disk's progress and the damage found are saved next to it.
+    pub day_length: DayLength,
+    /// The scrub job reads and verifies every stored byte within this period.
+    pub scrub_period: Duration,
+    /// The file in which older builds save the progress of scrub. Each disk's progress and the list of damaged chunks
+    /// are saved next to it.
     pub scrub_file: PathBuf,
     /// Pause between two censuses.
-    pub census: Duration,
+    pub census_interval: Duration,
     /// Accounts whose data are to be deleted.
-    pub purges: purge::Purges,
+    pub purge_requests: purge::PurgeRequests,
     pub capacity: Capacity,
     /// `None` in a replicated cell.
     pub raw_budget: Option<RawBudget>,
 }
 
 impl Jobs {
-    /// Starts all of them.
+    /// Starts all the jobs.
     pub fn start(self, runner: &Runner) {
-        let Self { cx, node, days, scrub, scrub_file, census, purges, capacity, raw_budget } = self;
+        let Self {
+            cx,
+            node,
+            day_length,
+            scrub_period,
+            scrub_file,
+            census_interval,
+            purge_requests,
+            capacity,
+            raw_budget,
+        } = self;
+
         let index = cx.index.clone();
         let env = cx.env.clone();
-        runner.start(ticks::Ticks::new(index.clone(), env.clone()));
+        runner.start(ticks::TickJob::new(index.clone(), env.clone()));
         runner.start(sweep::Sweep::new(index.clone(), env.clone()));
-        runner.start(epochs::Epochs { index, env });
-        runner.start(garbage::Garbage::new(cx.clone()));
-        runner.start(census::Census::new(cx.clone(), census));
+        runner.start(epochs::EpochRotation { index, env });
+        runner.start(garbage::GarbageCollector::new(cx.clone()));
+        runner.start(census::Census::new(cx.clone(), census_interval));
+
         let damage_file = scrub_file.with_file_name("damaged.json");
-        runner.start(scrub::Scrub::new(cx.clone(), scrub, scrub_file));
+        runner.start(scrub::Scrub::new(cx.clone(), scrub_period, scrub_file));
         runner.start(repair::Repair::new(cx.clone(), Some(damage_file)));
         runner.start(compact::Compaction::new(cx.clone()));
-        runner.start(purge::PurgeAccounts::new(cx.clone(), purges));
-        runner.start(queues::KeepQueues::new(cx.clone(), capacity.clone()));
-        runner.start(undo::KeepUndoLogs::new(cx.clone(), capacity, raw_budget));
-        runner.start(lifecycle::Passes::new(cx, days, node));
+        runner.start(purge::PurgeJob::new(cx.clone(), purge_requests));
+        runner.start(queues::QueueMaintenance::new(cx.clone(), capacity.clone()));
+        runner.start(undo::UndoLogMaintenance::new(cx.clone(), capacity, raw_budget));
+        runner.start(lifecycle::LifecycleJob::new(cx, day_length, node));
     }
 }
 
-/// Starts the jobs that finish the work of requests and maintain encryption keys.
+/// Starts the jobs that do follow-up work for client requests, and those that maintain encryption keys.
 ///
-/// `key_source` is the file of root keys and the cell key. `census` is the pause between two censuses.
-pub fn start_request_jobs(cell: &NodeContext, key_source: (PathBuf, [u8; 32]), census: Duration, runner: &Runner) {
-    let NodeContext { index, names, keyring, env, .. } = cell.clone();
-    runner.start(usage::KeepUsage::new(cell.traffic.clone(), index.clone(), env.clone()));
-    runner.start(key_uses::RecordKeyUses { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
-    runner.start(rewind::Rewinds::new(index.clone(), names.clone(), env.clone()));
-    runner.start(outbox::Outbox::new(index.clone(), names, env.clone()));
-    runner.start(named_keys::KeepNamedKeys::new(index.clone(), keyring.clone(), cell.days.clone(), env.clone()));
-    runner.start(root_keys::KeepRootKeys::new(keyring, key_source, index, env));
-    runner.start(old_objects::EncryptOldObjects::new(cell.clone()));
-    runner.start(packs::RewritePacks::new(cell.clone(), census));
-    runner.start(webhooks::Webhooks::new(cell.clone()));
+/// `key_source` holds the path of the root key file and the cell key. `census_interval` is the pause between two
+/// censuses (comparisons of a node's chunks with the index).
+pub fn start_request_jobs(
+    cell: &NodeContext,
+    key_source: (PathBuf, [u8; 32]),
+    census_interval: Duration,
+    runner: &Runner,
+) {
+    let NodeContext { index, name_client, keyring, env, .. } = cell.clone();
+    runner.start(usage::UsageMetering::new(cell.traffic.clone(), index.clone(), env.clone()));
+    runner.start(key_uses::KeyUseRecorder { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
+    runner.start(rewind::RewindJob::new(index.clone(), name_client.clone(), env.clone()));
+    runner.start(outbox::Outbox::new(index.clone(), name_client, env.clone()));
+
+    runner.start(named_keys::NamedKeyMaintenance::new(
+        index.clone(),
+        keyring.clone(),
+        cell.day_length.clone(),
+        env.clone(),
+    ));
+
+    runner.start(root_keys::RootKeyMaintenance::new(keyring, key_source, index, env));
+    runner.start(old_objects::OldObjectEncryption::new(cell.clone()));
+    runner.start(packs::PackRewriteJob::new(cell.clone(), census_interval));
+    runner.start(webhooks::WebhookDispatcher::new(cell.clone()));
 }
 
 /// Starts the jobs that maintain the node's request journals and deliver access logs.
 pub fn start_journal_jobs(cell: &NodeContext, journals: &Arc<Journals>, region: &str, runner: &Runner) {
     let NodeContext { index, settings, env, .. } = cell.clone();
-    runner.start(journals::KeepJournals { journals: Arc::clone(journals), index, settings, tasks: env.tasks });
+    runner.start(journals::JournalMaintenance { journals: Arc::clone(journals), index, settings, tasks: env.tasks });
     runner.start(log_delivery::LogDelivery::new(cell.clone(), Arc::clone(journals), region.to_owned()));
 }
 
-/// A runner whose yielding jobs slow down while tenants use most of the node.
-pub fn runner(admission: Admission, env: Env) -> Runner {
+/// Creates a job runner. Jobs that set `YIELDS` slow down while tenant requests use most of the node's capacity.
+pub fn create_runner(admission: Admission, env: Env) -> Runner {
     Runner::new(env).yielding_while(move || admission.utilisation() > USED_PERCENT_MAX)
 }
 
@@ -143,16 +169,16 @@ pub enum IndexError {
     #[error("a command was not committed: {0}")]
     Submit(#[from] SubmitError),
     #[error("a command was refused: {0}")]
-    Refused(#[from] Refusal),
+    Rejected(#[from] Rejection),
 }
 
-/// Changes the index.
-async fn execute(index: &IndexHandle, command: Command, deadline: Instant) -> Result<Done, IndexError> {
-    Ok(index.execute(Origin::default(), command, deadline).await??)
+/// Executes a command on the index.
+async fn execute(index: &IndexHandle, command: Command, deadline: Instant) -> Result<CommandResponse, IndexError> {
+    Ok(index.execute(RequestOrigin::default(), command, deadline).await??)
 }
 
 /// Runs a longer read of the index on a thread where it does not delay requests.
-async fn blocking<T: Send + 'static>(
+async fn read_blocking<T: Send + 'static>(
     tasks: &Tasks,
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {

@@ -1,10 +1,12 @@
-//! The job that delivers access logs from the node's journal to tenants' buckets, at least once. Unlike those in [`crate`], it makes S3 calls.
+//! Delivers access logs from the node's journal to tenants' buckets, at least once. Unlike the maintenance jobs, this
+//! job makes S3 calls.
 //!
-//! A file of the journal is deleted when all its objects are stored. Their keys follow from the file alone, so a repetition after a crash adds nothing.
+//! A journal file is deleted when all its objects are stored. Their keys depend only on the file, so a retry after a
+//! crash creates no duplicates.
 
 use crate::{Job, Progress};
-use bulkhead_cell_index::{command::Refusal, date::log_key_dates, logging::KeyFormat, residence};
-use bulkhead_cell_limits::journals::DELIVERY_LOOK;
+use bulkhead_cell_index::{command::Rejection, date::log_key_dates, logging::KeyFormat, move_state};
+use bulkhead_cell_limits::journals::DELIVERY_POLL_INTERVAL;
 use bulkhead_cell_ops::{
     NodeContext, OpError,
     journal::{
@@ -15,7 +17,7 @@ use bulkhead_cell_ops::{
     logging::{LogObject, deliver},
 };
 use bulkhead_model::{AccountId, Timestamp, settings::ACCESS_LOG_SECONDS};
-use bulkhead_moves::Presence;
+use bulkhead_transfer::Presence;
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
@@ -30,13 +32,13 @@ pub struct LogDelivery {
     cell: NodeContext,
     journals: Arc<Journals>,
     region: String,
-    /// When the journal was last sealed.
-    sealed: Option<Instant>,
+    /// When the journal was last sealed, which closes its current file so that it can be delivered.
+    sealed_at: Option<Instant>,
     files: VecDeque<JournalFile>,
     /// The objects of the first file that are not stored yet; `None` until it is read.
     objects: Option<Vec<LogObject>>,
-    delivered: u64,
-    refused: u64,
+    delivered_objects: u64,
+    rejected_objects: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -49,108 +51,134 @@ pub enum DeliveryError {
 
 impl LogDelivery {
     pub fn new(cell: NodeContext, journals: Arc<Journals>, region: String) -> Self {
-        Self { cell, journals, region, sealed: None, files: VecDeque::new(), objects: None, delivered: 0, refused: 0 }
+        Self {
+            cell,
+            journals,
+            region,
+            sealed_at: None,
+            files: VecDeque::new(),
+            objects: None,
+            delivered_objects: 0,
+            rejected_objects: 0,
+        }
     }
 
-    async fn on_disk<T: Send + 'static>(
+    async fn with_journal<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Journal) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let journals = Arc::clone(&self.journals);
-        self.cell.env.tasks.blocking(move || work(&journals.access.journal)).await.map_err(io::Error::other)?
+        self.cell.env.tasks.blocking(move || work(&journals.access_logs.journal)).await.map_err(io::Error::other)?
     }
 
-    /// Stores an object. If its tenant refuses it, it is dropped as in S3: the logs of others must not wait.
+    /// Stores a log object. If the target bucket rejects the object, it is dropped as in S3, so that other tenants'
+    /// logs are not delayed.
     async fn store(&mut self, object: LogObject) -> Result<(), OpError> {
         let account = object.owner;
         let bucket = object.target.clone();
         let bytes = object.lines.len();
         match Box::pin(deliver(&self.cell, object)).await {
-            Ok(()) => self.delivered += 1,
+            Ok(()) => self.delivered_objects += 1,
             Err(
                 error @ (OpError::AccessDenied(_)
-                | OpError::Refused(Refusal::NoSuchBucket | Refusal::NoSuchAccount | Refusal::AccountFull { .. })),
+                | OpError::Rejected(
+                    Rejection::NoSuchBucket | Rejection::NoSuchAccount | Rejection::AccountFull { .. },
+                )),
             ) => {
                 tracing::warn!(%account, bucket, %error, "dropping access logs because the target bucket rejects them");
-                self.refused += 1;
-                self.journals.access.journal.count_lost(bytes as u64);
+                self.rejected_objects += 1;
+                self.journals.access_logs.journal.count_lost(bytes as u64);
             }
-            Err(OpError::Refused(Refusal::Moved { .. })) if self.has_left(account)? => {
+            Err(OpError::Rejected(Rejection::Moved { .. })) if self.has_moved_away(account)? => {
                 tracing::warn!(%account, bucket, "access logs are dropped: their account has moved to another cell");
-                self.refused += 1;
-                self.journals.access.journal.count_lost(bytes as u64);
+                self.rejected_objects += 1;
+                self.journals.access_logs.journal.count_lost(bytes as u64);
             }
             Err(error) => return Err(error),
         }
+
         Ok(())
     }
 
-    /// Whether another cell serves the account now. One that is fenced may be served here again.
-    fn has_left(&self, account: AccountId) -> Result<bool, OpError> {
-        let presence = residence::of(self.cell.index.local().reader(), account)?.presence;
+    /// Returns whether another cell serves the account now. An account that is only fenced (blocked during a move) does
+    /// not count, because this cell may serve it again.
+    fn has_moved_away(&self, account: AccountId) -> Result<bool, OpError> {
+        let presence = move_state::load(self.cell.index.local().reader(), account)?.presence;
         Ok(matches!(presence, Presence::Copy { .. } | Presence::Absent { .. }))
     }
 }
 
 impl Job for LogDelivery {
     const NAME: &'static str = "access logs";
-    const YIELDS: bool = true;
+    const YIELDS_TO_TRAFFIC: bool = true;
     type Error = DeliveryError;
 
     async fn step(&mut self) -> Result<Duration, DeliveryError> {
         let Some(file) = self.files.front().cloned() else {
             let now = self.cell.env.clock.now();
-            let every = self.cell.settings.number(&ACCESS_LOG_SECONDS, None);
-            if self.sealed.is_some_and(|sealed| now < sealed + Duration::from_secs(every)) {
-                return Ok(DELIVERY_LOOK);
+            let interval_seconds = self.cell.settings.number(&ACCESS_LOG_SECONDS, None);
+            if self.sealed_at.is_some_and(|sealed_at| now < sealed_at + Duration::from_secs(interval_seconds)) {
+                return Ok(DELIVERY_POLL_INTERVAL);
             }
-            (self.files, self.sealed) = (self.on_disk(Journal::seal).await?.into(), Some(now));
-            self.journals.access.renew_shares();
+            (self.files, self.sealed_at) = (self.with_journal(Journal::seal).await?.into(), Some(now));
+            self.journals.access_logs.reset_quotas();
             return Ok(Duration::ZERO);
         };
+
         match self.objects.as_ref().map(|objects| objects.last().cloned()) {
             None => {
                 let region = self.region.clone();
-                self.objects = Some(self.on_disk(move |journal| Ok(objects(journal, &file.read()?, &region))).await?);
+                self.objects = Some(
+                    self.with_journal(move |journal| Ok(build_log_objects(journal, &file.read()?, &region))).await?,
+                );
             }
             Some(Some(object)) => {
                 self.store(object).await?;
                 self.objects.as_mut().and_then(Vec::pop);
             }
             Some(None) => {
-                self.on_disk(move |_| file.remove()).await?;
+                self.with_journal(move |_| file.remove()).await?;
                 self.files.pop_front();
                 self.objects = None;
             }
         }
+
         Ok(Duration::ZERO)
     }
 
     fn progress(&self) -> Progress {
-        [("files_waiting", self.files.len() as u64), ("delivered", self.delivered), ("refused", self.refused)].into()
+        [
+            ("files_waiting", self.files.len() as u64),
+            ("delivered", self.delivered_objects),
+            ("refused", self.rejected_objects),
+        ]
+        .into()
     }
 }
 
-/// The objects of a file of the journal: one for each bucket, configuration and day.
-fn objects(journal: &Journal, text: &str, region: &str) -> Vec<LogObject> {
+/// Builds the log objects for a journal file: one for each bucket, logging configuration and day.
+fn build_log_objects(journal: &Journal, text: &str, region: &str) -> Vec<LogObject> {
     let mut groups: BTreeMap<_, (Timestamp, String)> = BTreeMap::new();
     for entry in text.lines() {
         let Ok(AccessEntry { at, owner, bucket, logging, line }) = serde_json::from_str(entry) else {
             journal.count_lost(entry.len() as u64);
             continue;
         };
-        let (last, lines) = groups.entry((owner, bucket, logging, at.0 / DAY_MS)).or_default();
-        *last = at.max(*last);
+        let (last_entry_at, lines) = groups.entry((owner, bucket, logging, at.0 / DAY_MS)).or_default();
+        *last_entry_at = at.max(*last_entry_at);
         lines.extend([&line, "\n"]);
     }
-    let objects = groups.into_iter().map(|((owner, source, logging, day), (last, lines))| {
+
+    let objects = groups.into_iter().map(|((owner, source, logging, day), (last_entry_at, lines))| {
         let format = logging.key_format.unwrap_or(KeyFormat::Simple);
-        let (day, time) = log_key_dates(if format == KeyFormat::ByEventTime { Timestamp(day * DAY_MS) } else { last });
+        let (day, time) =
+            log_key_dates(if format == KeyFormat::ByEventTime { Timestamp(day * DAY_MS) } else { last_entry_at });
         let partition =
             if format == KeyFormat::Simple { String::new() } else { format!("{owner}/{region}/{source}/{day}/") };
-        let unique = hex::encode_upper(&blake3::hash(lines.as_bytes()).as_bytes()[..8]);
-        let key = format!("{}{partition}{time}-{unique}", logging.prefix);
+        let content_hash = hex::encode_upper(&blake3::hash(lines.as_bytes()).as_bytes()[..8]);
+        let key = format!("{}{partition}{time}-{content_hash}", logging.prefix);
         LogObject { owner, source, target: logging.target, key, lines: lines.into() }
     });
+
     objects.collect()
 }

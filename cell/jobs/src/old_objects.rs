@@ -1,156 +1,173 @@
-//! The job that encrypts objects from before encryption, while the setting `cell.encrypt-old-objects` is on. Unlike those in [`crate`], it reads and
-//! writes objects as calls do.
+//! Encrypts objects that were written before encryption was enabled, while the setting
+//! `cell.encrypt-old-objects` is on. Unlike the maintenance jobs, this job reads and writes objects as S3 calls do.
 //!
-//! The leader goes through all versions, bucket by bucket. Nothing is stored about the progress: a new leader begins again, and skips what is encrypted.
+//! The leader scans all versions, bucket by bucket. The progress is not stored: a new leader starts again, and skips
+//! the versions that are already encrypted.
 
-use crate::{Job, Progress, pace::at_rate};
+use crate::{Job, Progress, pace::duration_at_rate};
 use bulkhead_cell_index::{
     format,
-    keys::{buckets, within},
-    list::{From, Histories, Stored},
+    keys::{buckets, entry_with_prefix},
+    list::{EncodedVersion, StartPosition, VersionCursor},
     record::{Bucket, Object},
     version::{Version, VersionId},
     view::IndexView,
 };
 use bulkhead_cell_limits::encryption::{
-    OLD_BYTES_PER_SECOND, OLD_OBJECT_TRIES, OLD_OBJECTS_LOOK, OLD_OBJECTS_LOOKED_AT_MAX, OLD_OBJECTS_PAUSE,
+    OLD_OBJECT_ATTEMPTS, OLD_OBJECT_BYTES_PER_SECOND, OLD_OBJECTS_PAUSE, OLD_OBJECTS_PER_STEP_MAX,
+    OLD_OBJECTS_POLL_INTERVAL,
 };
 use bulkhead_cell_ops::{NodeContext, OpError, encrypt_object};
 use bulkhead_model::{settings::ENCRYPT_OLD_OBJECTS, text::count};
-use bulkhead_replica::{Reader as _, StoreError};
+use bulkhead_raft_store::{Reader as _, StoreError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub struct EncryptOldObjects {
+pub struct OldObjectEncryption {
     cell: NodeContext,
     pass: Pass,
     /// When the last pass ended, and how many versions it left unencrypted.
-    ended: Option<(Instant, u64)>,
-    encrypted: u64,
-    bytes: u64,
+    last_pass: Option<(Instant, u64)>,
+    encrypted_versions: u64,
+    encrypted_bytes: u64,
 }
 
-/// How far a pass is.
+/// The progress of a pass.
 #[derive(Debug, Default)]
 struct Pass {
-    /// The name of the bucket whose turn it is, or of one before it.
+    /// The name of the current bucket, or a name that sorts before it.
     bucket: Vec<u8>,
-    /// The last version of that bucket that was looked at.
-    passed: Option<(String, VersionId)>,
-    /// A version that is to be tried again, and its tries so far.
-    again: Option<(Next, u32)>,
-    failed: u64,
+    /// The last version of the current bucket that was examined.
+    last_examined: Option<(String, VersionId)>,
+    /// A version to retry, and the number of attempts so far.
+    retry: Option<(ScanResult, u32)>,
+    failed_versions: u64,
 }
 
-/// What a step has found.
+/// The result of one step of the scan.
 #[derive(Debug)]
-enum Next {
+enum ScanResult {
     Unencrypted(Box<Bucket>, String, Version),
-    NothingYet,
+    NoneInThisStep,
     End,
 }
 
 impl Pass {
-    /// Goes on to the next unencrypted version, or for [`OLD_OBJECTS_LOOKED_AT_MAX`] versions.
-    fn next(&mut self, view: &IndexView) -> Result<Next, StoreError> {
+    /// Advances to the next unencrypted version, examining at most [`OLD_OBJECTS_PER_STEP_MAX`] versions.
+    fn scan_next(&mut self, view: &IndexView) -> Result<ScanResult, StoreError> {
         let mut cursor = view.reader().cursor(buckets::FAMILY);
-        cursor.seek(&[&buckets::NAMES[..], &self.bucket].concat())?;
-        let Some((name, bucket)) = within(&*cursor, &buckets::NAMES) else { return Ok(Next::End) };
+        cursor.seek(&[&buckets::NAME_PREFIX[..], &self.bucket].concat())?;
+        let Some((name, bucket)) = entry_with_prefix(&*cursor, &buckets::NAME_PREFIX) else {
+            return Ok(ScanResult::End);
+        };
         if name != self.bucket {
             self.bucket = name.to_vec();
-            self.passed = None;
+            self.last_examined = None;
         }
+
         let bucket: Bucket = format::decode(bucket)?;
-        // The cell that serves the account encrypts its objects.
+        // Skip the buckets of an account that this cell does not serve. The cell that serves the account encrypts them.
         if view.is_withheld(bucket.owner)? {
             self.bucket.push(0);
-            return Ok(Next::NothingYet);
+            return Ok(ScanResult::NoneInThisStep);
         }
-        let from = self.passed.as_ref().map_or(From::Prefix(""), |(key, version)| From::AfterVersion(key, *version));
-        let mut versions = Histories::new(view.reader(), bucket.id, from)?;
-        for _ in 0..OLD_OBJECTS_LOOKED_AT_MAX {
-            let Some((key, _, stored)) = versions.entry() else {
-                // The next name after this one.
+
+        let start_position = self
+            .last_examined
+            .as_ref()
+            .map_or(StartPosition::Prefix(""), |(key, version)| StartPosition::AfterVersion(key, *version));
+
+        let mut versions = VersionCursor::new(view.reader(), bucket.id, start_position)?;
+        for _ in 0..OLD_OBJECTS_PER_STEP_MAX {
+            let Some((key, _, encoded_version)) = versions.entry() else {
+                // Appending a zero byte gives the first name after this one.
                 self.bucket.push(0);
                 break;
             };
-            let (version, is_unencrypted) = match stored {
-                Stored::Current(object) | Stored::Old(_, object) => {
+
+            let (version, is_unencrypted) = match encoded_version {
+                EncodedVersion::Current(object) | EncodedVersion::Noncurrent(_, object) => {
                     let object: Object = format::decode(object)?;
                     (object.version(), object.encryption.is_none())
                 }
-                Stored::Marker(version) => (version, false),
+                EncodedVersion::Marker(version) => (version, false),
             };
-            self.passed = Some((key.to_owned(), version.id));
+
+            self.last_examined = Some((key.to_owned(), version.id));
             if is_unencrypted {
-                return Ok(Next::Unencrypted(Box::new(bucket), key.to_owned(), version));
+                return Ok(ScanResult::Unencrypted(Box::new(bucket), key.to_owned(), version));
             }
             versions.advance()?;
         }
-        Ok(Next::NothingYet)
+
+        Ok(ScanResult::NoneInThisStep)
     }
 }
 
-impl EncryptOldObjects {
+impl OldObjectEncryption {
     pub fn new(cell: NodeContext) -> Self {
-        Self { cell, pass: Pass::default(), ended: None, encrypted: 0, bytes: 0 }
+        Self { cell, pass: Pass::default(), last_pass: None, encrypted_versions: 0, encrypted_bytes: 0 }
     }
 
-    fn is_on(&self) -> bool {
-        self.cell.settings.is_on(&ENCRYPT_OLD_OBJECTS, None, None) && self.cell.encrypts()
+    fn is_enabled(&self) -> bool {
+        self.cell.settings.is_on(&ENCRYPT_OLD_OBJECTS, None, None) && self.cell.supports_encryption()
     }
 
-    /// One step of a pass. Returns the pause after it; `None` when the pass has ended.
+    /// Runs one step of a pass. Returns the pause after it, or `None` when the pass has finished.
     ///
     /// # Errors
-    /// When a version was not encrypted. After some tries the pass goes on behind it.
+    /// Fails if a version could not be encrypted. After several attempts, the pass skips that version.
     pub async fn advance(&mut self) -> Result<Option<Duration>, OpError> {
-        let (next, tries) = match self.pass.again.take() {
-            Some(again) => again,
-            None => (self.pass.next(&self.cell.index.local())?, 0),
+        let (scan_result, attempts) = match self.pass.retry.take() {
+            Some(retry) => retry,
+            None => (self.pass.scan_next(&self.cell.index.local())?, 0),
         };
-        match next {
-            Next::Unencrypted(bucket, key, version) => {
-                let done = Box::pin(encrypt_object::run(&self.cell, &bucket, &key, version.name())).await;
-                if done.is_err() && tries + 1 < OLD_OBJECT_TRIES {
-                    self.pass.again = Some((Next::Unencrypted(bucket, key, version), tries + 1));
-                } else if done.is_err() {
-                    self.pass.failed += 1;
+
+        match scan_result {
+            ScanResult::Unencrypted(bucket, key, version) => {
+                let result =
+                    Box::pin(encrypt_object::run(&self.cell, &bucket, &key, version.client_version_id())).await;
+                if result.is_err() && attempts + 1 < OLD_OBJECT_ATTEMPTS {
+                    self.pass.retry = Some((ScanResult::Unencrypted(bucket, key, version), attempts + 1));
+                } else if result.is_err() {
+                    self.pass.failed_versions += 1;
                 }
-                let Some(bytes) = done? else { return Ok(Some(Duration::ZERO)) };
-                self.encrypted = self.encrypted + 1;
-                self.bytes = self.bytes + bytes;
-                Ok(Some(at_rate(bytes, OLD_BYTES_PER_SECOND)))
+
+                let Some(bytes) = result? else { return Ok(Some(Duration::ZERO)) };
+                self.encrypted_versions += 1;
+                self.encrypted_bytes += bytes;
+                Ok(Some(duration_at_rate(bytes, OLD_OBJECT_BYTES_PER_SECOND)))
             }
-            Next::NothingYet => Ok(Some(Duration::ZERO)),
-            Next::End => {
-                self.ended = Some((self.cell.env.clock.now(), std::mem::take(&mut self.pass).failed));
+            ScanResult::NoneInThisStep => Ok(Some(Duration::ZERO)),
+            ScanResult::End => {
+                self.last_pass = Some((self.cell.env.clock.now(), std::mem::take(&mut self.pass).failed_versions));
                 Ok(None)
             }
         }
     }
 }
 
-impl Job for EncryptOldObjects {
+impl Job for OldObjectEncryption {
     const NAME: &'static str = "old objects";
-    const YIELDS: bool = true;
+    const YIELDS_TO_TRAFFIC: bool = true;
     type Error = OpError;
 
     async fn step(&mut self) -> Result<Duration, OpError> {
-        if !self.is_on() || !self.cell.index.replica().is_leader() {
+        if !self.is_enabled() || !self.cell.index.replica().is_leader() {
             self.pass = Pass::default();
-            self.ended = None;
-            return Ok(OLD_OBJECTS_LOOK);
+            self.last_pass = None;
+            return Ok(OLD_OBJECTS_POLL_INTERVAL);
         }
-        if self.ended.is_some_and(|(at, _)| self.cell.env.clock.now() < at + OLD_OBJECTS_PAUSE) {
-            return Ok(OLD_OBJECTS_LOOK);
+
+        if self.last_pass.is_some_and(|(ended_at, _)| self.cell.env.clock.now() < ended_at + OLD_OBJECTS_PAUSE) {
+            return Ok(OLD_OBJECTS_POLL_INTERVAL);
         }
-        Ok(self.advance().await?.unwrap_or(OLD_OBJECTS_LOOK))
+        Ok(self.advance().await?.unwrap_or(OLD_OBJECTS_POLL_INTERVAL))
     }
 
     fn progress(&self) -> Progress {
-        let doing = match self.ended {
-            _ if !self.is_on() => {
+        let activity = match self.last_pass {
+            _ if !self.is_enabled() => {
                 format!("off; enable with `bulkhead setting set {} true`", ENCRYPT_OLD_OBJECTS.name)
             }
             _ if !self.pass.bucket.is_empty() => {
@@ -160,6 +177,7 @@ impl Job for EncryptOldObjects {
             Some((_, failed)) => format!("the last pass could not encrypt {}", count(failed, "version")),
             None => String::new(),
         };
-        Progress { doing, counts: vec![("encrypted", self.encrypted), ("bytes", self.bytes)] }
+
+        Progress { activity, counts: vec![("encrypted", self.encrypted_versions), ("bytes", self.encrypted_bytes)] }
     }
 }

@@ -1,11 +1,13 @@
-//! Delivers the messages of the outbox to the control plane: on the leader, in order, until each is acknowledged.
+//! Delivers the messages in the cell's outbox, a queue in the index, to the control plane. The leader sends them in
+//! order, and retries each until it is acknowledged.
 //!
-//! A message may be sent twice, by an old leader and a new one: all are idempotent. No request of a tenant waits for this.
+//! A message may be sent twice, by an old leader and a new one, so all messages are idempotent. No tenant request waits
+//! for the delivery.
 
 use super::{IndexError, Job, Progress, execute};
 use bulkhead_cell_index::{bookkeeping::OutboxMessage, command::Command, index::IndexHandle};
-use bulkhead_cell_limits::{MESSAGE_TIMEOUT, OUTBOX_BATCH, OUTBOX_INTERVAL};
-use bulkhead_cell_ops::names::{Names, ReleaseError};
+use bulkhead_cell_limits::{OUTBOX_BATCH, OUTBOX_INTERVAL, OUTBOX_MESSAGE_TIMEOUT};
+use bulkhead_cell_ops::names::{NameClient, ReleaseError};
 use bulkhead_service::Env;
 use std::time::Duration;
 
@@ -20,14 +22,14 @@ pub enum OutboxError {
 
 pub struct Outbox {
     index: IndexHandle,
-    names: Names,
+    name_client: NameClient,
     env: Env,
     delivered: u64,
 }
 
 impl Outbox {
-    pub fn new(index: IndexHandle, names: Names, env: Env) -> Self {
-        Self { index, names, env, delivered: 0 }
+    pub fn new(index: IndexHandle, name_client: NameClient, env: Env) -> Self {
+        Self { index, name_client, env, delivered: 0 }
     }
 }
 
@@ -35,19 +37,22 @@ impl Job for Outbox {
     const NAME: &'static str = "outbox";
     type Error = OutboxError;
 
-    /// Delivers the oldest messages, if this node leads. Stops at the first that fails, so that they stay in order.
+    /// Delivers the oldest messages, if this node is the leader. Stops at the first failure, so that the messages stay
+    /// in order.
     async fn step(&mut self) -> Result<Duration, OutboxError> {
         if !self.index.replica().is_leader() {
             return Ok(OUTBOX_INTERVAL);
         }
-        for (sequence, message) in self.index.local().messages(OUTBOX_BATCH).map_err(IndexError::from)? {
-            let deadline = self.env.clock.now() + MESSAGE_TIMEOUT;
+
+        for (sequence, message) in self.index.local().outbox_messages(OUTBOX_BATCH).map_err(IndexError::from)? {
+            let deadline = self.env.clock.now() + OUTBOX_MESSAGE_TIMEOUT;
             match message {
-                OutboxMessage::ReleaseName { name, claim } => self.names.release(&name, claim, deadline).await?,
+                OutboxMessage::ReleaseName { name, claim } => self.name_client.release(&name, claim, deadline).await?,
             }
-            execute(&self.index, Command::OutboxDone { sequence }, deadline).await?;
+            execute(&self.index, Command::AcknowledgeOutbox { sequence }, deadline).await?;
             self.delivered += 1;
         }
+
         Ok(OUTBOX_INTERVAL)
     }
 

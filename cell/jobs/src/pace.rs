@@ -1,10 +1,10 @@
-//! Rate limits of background work, and tenants' load on the node as a whole.
+//! Measures the load that tenants put on this node, and limits the rate of background work.
 //!
-//! Each disk is paced separately, by [`bulkhead_cell_chunks::pace`].
+//! Each disk also has a rate limiter of its own, in [`bulkhead_cell_chunks::pace`].
 
 use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::ChunkStore;
-use bulkhead_cell_limits::{BUSY_LOOK, BUSY_OPERATIONS_PER_SECOND, USED_PERCENT_MAX};
+use bulkhead_cell_limits::{BUSY_OPERATIONS_PER_SECOND, BUSY_SAMPLE_INTERVAL, USED_PERCENT_MAX};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -12,57 +12,61 @@ use tokio::time::Instant;
 
 /// How much tenants use this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Tenants {
+pub struct TenantLoad {
     admission: Admission,
     chunks: ChunkStore,
     clock: Clock,
-    activity: Arc<Mutex<Activity>>,
+    activity: Arc<Mutex<DiskActivity>>,
 }
 
-impl Tenants {
+impl TenantLoad {
     pub fn new(admission: Admission, chunks: ChunkStore, clock: Clock) -> Self {
-        let activity = Arc::new(Mutex::new(Activity::new(clock.now(), chunks.operations())));
+        let activity = Arc::new(Mutex::new(DiskActivity::new(clock.now(), chunks.operation_count())));
         Self { admission, chunks, clock, activity }
     }
 
-    /// Whether they use the disk of this node.
-    fn use_disk(&self) -> bool {
-        self.activity.lock().is_busy(self.clock.now(), self.chunks.operations())
+    /// Returns whether tenant requests are keeping this node's disks busy.
+    fn is_disk_busy(&self) -> bool {
+        self.activity.lock().is_busy(self.clock.now(), self.chunks.operation_count())
     }
 
-    /// Whether they use the disk, or much of the node.
-    pub fn use_node(&self) -> bool {
-        self.use_disk() || self.admission.utilisation() > USED_PERCENT_MAX
+    /// Returns whether tenant requests are keeping the disks busy, or are using much of the node's admission capacity.
+    pub fn is_node_busy(&self) -> bool {
+        self.is_disk_busy() || self.admission.utilisation() > USED_PERCENT_MAX
     }
 
-    /// Whether their requests queue for admission. The cause may be the CPU or the network, which no disk notices.
-    pub fn saturate_node(&self) -> bool {
+    /// Whether tenants' requests queue for admission. The cause may be the CPU or the network, which disk pacing does
+    /// not detect.
+    pub fn is_node_saturated(&self) -> bool {
         self.admission.utilisation() >= 100
     }
 }
 
-/// Whether tenants use a disk, by the rate of their operations.
+/// Detects whether tenants use a disk, from the rate of their operations.
 #[derive(Debug)]
-struct Activity {
-    at: Instant,
-    operations: u64,
+struct DiskActivity {
+    sampled_at: Instant,
+    operation_count: u64,
     is_busy: bool,
 }
 
-impl Activity {
-    fn new(now: Instant, operations: u64) -> Self {
-        Self { at: now, operations, is_busy: true }
+impl DiskActivity {
+    fn new(now: Instant, operation_count: u64) -> Self {
+        Self { sampled_at: now, operation_count, is_busy: true }
     }
 
-    /// Whether the disk was busy when it was last looked at, which is now if [`BUSY_LOOK`] has passed. `operations` never decreases.
-    fn is_busy(&mut self, now: Instant, operations: u64) -> bool {
-        let elapsed = now.saturating_duration_since(self.at);
-        if elapsed >= BUSY_LOOK {
-            let since = operations.saturating_sub(self.operations);
-            self.is_busy = u128::from(since) * 1_000 > u128::from(BUSY_OPERATIONS_PER_SECOND) * elapsed.as_millis();
-            self.at = now;
-            self.operations = operations;
+    /// Whether the disk was busy at the last sample. Takes a new sample if [`BUSY_SAMPLE_INTERVAL`] has passed.
+    /// `operation_count` never decreases.
+    fn is_busy(&mut self, now: Instant, operation_count: u64) -> bool {
+        let elapsed = now.saturating_duration_since(self.sampled_at);
+        if elapsed >= BUSY_SAMPLE_INTERVAL {
+            let new_operations = operation_count.saturating_sub(self.operation_count);
+            self.is_busy =
+                u128::from(new_operations) * 1_000 > u128::from(BUSY_OPERATIONS_PER_SECOND) * elapsed.as_millis();
+            self.sampled_at = now;
+            self.operation_count = operation_count;
         }
+
         self.is_busy
     }
 }
@@ -70,24 +74,25 @@ impl Activity {
 /// Spaces operations so that a rate is kept on average.
 #[derive(Debug)]
 pub struct Throttle {
-    next: Instant,
+    next_slot_at: Instant,
 }
 
 impl Throttle {
     pub fn new(now: Instant) -> Self {
-        Self { next: now }
+        Self { next_slot_at: now }
     }
 
-    /// When the next operation may begin. The one after it begins at least `pause` later. Unused time is not caught up.
-    pub fn slot(&mut self, now: Instant, pause: Duration) -> Instant {
-        let at = self.next.max(now);
-        self.next = at + pause;
-        at
+    /// Returns the time at which the next operation may start. The operation after it starts at least `pause` later.
+    /// Unused time does not accumulate.
+    pub fn reserve_slot(&mut self, now: Instant, pause: Duration) -> Instant {
+        let start_at = self.next_slot_at.max(now);
+        self.next_slot_at = start_at + pause;
+        start_at
     }
 }
 
-/// How long `bytes` take at a rate.
-pub fn at_rate(bytes: u64, bytes_per_second: u64) -> Duration {
+/// Returns the time that `bytes` take at the given rate.
+pub fn duration_at_rate(bytes: u64, bytes_per_second: u64) -> Duration {
     Duration::from_nanos(
         (u128::from(bytes) * 1_000_000_000 / u128::from(bytes_per_second.max(1))).min(u128::from(u64::MAX)) as u64,
     )
@@ -99,27 +104,32 @@ mod tests {
     use bulkhead_service::Env;
 
     #[test]
-    fn a_disk_is_busy_from_a_rate_on_and_not_before_it_is_looked_at() {
+    fn disk_is_busy_above_a_rate_and_is_sampled_once_per_interval() {
         let now = Env::system().clock.now();
-        let mut activity = Activity::new(now, 100);
-        assert!(activity.is_busy(now, 100), "not known yet");
-        assert!(!activity.is_busy(now + BUSY_LOOK, 100));
-        assert!(!activity.is_busy(now + BUSY_LOOK, 1_000), "too early to look again");
-        let many = 100 + BUSY_OPERATIONS_PER_SECOND * BUSY_LOOK.as_secs() + 1;
-        assert!(activity.is_busy(now + BUSY_LOOK * 2, many));
-        assert!(!activity.is_busy(now + BUSY_LOOK * 3, many + 1));
+        let mut activity = DiskActivity::new(now, 100);
+        assert!(activity.is_busy(now, 100), "a disk counts as busy until the first sample");
+        assert!(!activity.is_busy(now + BUSY_SAMPLE_INTERVAL, 100));
+        assert!(
+            !activity.is_busy(now + BUSY_SAMPLE_INTERVAL, 1_000),
+            "the previous sample is used until the interval has passed"
+        );
+
+        let busy_operations = 100 + BUSY_OPERATIONS_PER_SECOND * BUSY_SAMPLE_INTERVAL.as_secs() + 1;
+        assert!(activity.is_busy(now + BUSY_SAMPLE_INTERVAL * 2, busy_operations));
+        assert!(!activity.is_busy(now + BUSY_SAMPLE_INTERVAL * 3, busy_operations + 1));
     }
 
     #[test]
-    fn a_rate_is_kept_and_what_was_missed_is_not_made_up_for() {
+    fn throttle_keeps_the_rate_and_does_not_catch_up() {
         let now = Env::system().clock.now();
         let mut throttle = Throttle::new(now);
-        let second = at_rate(4 << 20, 4 << 20);
+        let second = duration_at_rate(4 << 20, 4 << 20);
         assert_eq!(second, Duration::from_secs(1));
-        assert_eq!(throttle.slot(now, second), now);
-        assert_eq!(throttle.slot(now, second), now + second);
+        assert_eq!(throttle.reserve_slot(now, second), now);
+        assert_eq!(throttle.reserve_slot(now, second), now + second);
+
         let late = now + second * 10;
-        assert_eq!(throttle.slot(late, second), late);
-        assert_eq!(throttle.slot(late, second), late + second);
+        assert_eq!(throttle.reserve_slot(late, second), late);
+        assert_eq!(throttle.reserve_slot(late, second), late + second);
     }
 }

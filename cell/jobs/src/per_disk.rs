@@ -9,11 +9,12 @@ use tokio::time::{Instant, timeout_at};
 
 /// The part of a job that works on one disk.
 pub trait DiskJob: Send + 'static {
-    /// Does the next piece of work. Returns the pause before the one after it.
+    /// Does the next piece of work. Returns the pause before the following step.
     fn step(&mut self) -> impl Future<Output = Result<Duration, String>> + Send;
 
-    /// Whether to end the current pause early. Checked at least every [`DISK_JOBS_INTERVAL`].
-    fn is_woken(&self) -> bool {
+    /// Returns whether the next step should start before the current pause has ended. Checked at least every
+    /// [`DISK_JOBS_INTERVAL`].
+    fn should_wake(&self) -> bool {
         false
     }
 }
@@ -29,42 +30,47 @@ enum State<J> {
     Working(BoxFuture<'static, (J, Result<Duration, String>)>),
 }
 
-/// A worker for each disk in service. Workers run only during [`Self::step`], so the job must retry without a pause.
+/// A worker for each disk in service. Workers run only during [`Self::step`], so the job must call it again without a
+/// pause, even after an error.
 pub struct PerDisk<J> {
-    local: Arc<LocalStore>,
+    local_store: Arc<LocalStore>,
     clock: Clock,
     workers: Vec<Worker<J>>,
 }
 
 impl<J: DiskJob> PerDisk<J> {
-    pub fn new(local: Arc<LocalStore>, clock: Clock) -> Self {
-        Self { local, clock, workers: Vec::new() }
+    pub fn new(local_store: Arc<LocalStore>, clock: Clock) -> Self {
+        Self { local_store, clock, workers: Vec::new() }
     }
 
     /// Runs the workers until one finishes a step. `create` makes the worker for a new disk.
     ///
-    /// While a disk is failing only errors end the call, so that other disks do not reset the job's failure count.
+    /// While any disk is failing, this returns only errors. Otherwise a successful step on another disk would reset the
+    /// job's failure count.
     pub async fn step(&mut self, create: impl Fn(Arc<DiskStore>) -> J) -> Result<Duration, String> {
         loop {
-            self.follow_disks(&create);
+            self.sync_workers_with_disks(&create);
             let now = self.clock.now();
             self.workers = self.workers.drain(..).map(|worker| worker.start_if_due(now)).collect();
             if self.is_working() || self.is_failing() {
-                timeout_at(self.next_due(), self.finish_one()).await.unwrap_or(Ok(()))?;
+                timeout_at(self.next_due_at(), self.wait_for_next_step()).await.unwrap_or(Ok(()))?;
             }
+
             if !self.is_failing() {
-                let pause = self.next_due().saturating_duration_since(self.clock.now());
+                let pause = self.next_due_at().saturating_duration_since(self.clock.now());
                 return Ok(if self.is_working() { Duration::ZERO } else { pause });
             }
         }
     }
 
-    fn follow_disks(&mut self, create: impl Fn(Arc<DiskStore>) -> J) {
-        let mut disks = self.local.disks();
+    fn sync_workers_with_disks(&mut self, create: impl Fn(Arc<DiskStore>) -> J) {
+        let mut disks = self.local_store.disks();
         disks.retain(|disk| disk.is_in_service());
-        // A step is never cancelled. It returns by itself when its disk leaves service.
+        // Remove the workers of disks that have left service, but never in the middle of a step. A running step returns
+        // by itself when its disk leaves service.
         self.workers
-            .retain(|worker| worker.due().is_none() || disks.iter().any(|disk| Arc::ptr_eq(disk, &worker.disk)));
+            .retain(|worker| worker.due_at().is_none() || disks.iter().any(|disk| Arc::ptr_eq(disk, &worker.disk)));
+
         for disk in disks {
             if !self.workers.iter().any(|worker| Arc::ptr_eq(&disk, &worker.disk)) {
                 let state = State::Pausing(create(Arc::clone(&disk)), self.clock.now());
@@ -73,28 +79,29 @@ impl<J: DiskJob> PerDisk<J> {
         }
     }
 
-    async fn finish_one(&mut self) -> Result<(), String> {
+    async fn wait_for_next_step(&mut self) -> Result<(), String> {
         poll_fn(|cx| {
-            let mut finished = Poll::Pending;
+            let mut poll_result = Poll::Pending;
             for worker in &mut self.workers {
                 let State::Working(step) = &mut worker.state else { continue };
                 let Poll::Ready((job, outcome)) = step.poll_unpin(cx) else { continue };
                 worker.is_failing = outcome.is_err();
                 worker.state = State::Pausing(job, self.clock.now() + *outcome.as_ref().unwrap_or(&DISK_JOBS_INTERVAL));
-                outcome.map_err(|why| format!("{}: {why}", worker.disk.path().display()))?;
-                finished = Poll::Ready(Ok(()));
+                outcome.map_err(|error| format!("{}: {error}", worker.disk.path().display()))?;
+                poll_result = Poll::Ready(Ok(()));
             }
-            finished
+
+            poll_result
         })
         .await
     }
 
-    fn next_due(&self) -> Instant {
-        self.workers.iter().filter_map(Worker::due).fold(self.clock.now() + DISK_JOBS_INTERVAL, Instant::min)
+    fn next_due_at(&self) -> Instant {
+        self.workers.iter().filter_map(Worker::due_at).fold(self.clock.now() + DISK_JOBS_INTERVAL, Instant::min)
     }
 
     fn is_working(&self) -> bool {
-        self.workers.iter().any(|worker| worker.due().is_none())
+        self.workers.iter().any(|worker| worker.due_at().is_none())
     }
 
     fn is_failing(&self) -> bool {
@@ -104,16 +111,16 @@ impl<J: DiskJob> PerDisk<J> {
 
 impl<J: DiskJob> Worker<J> {
     /// When the next step starts, or `None` during a step.
-    fn due(&self) -> Option<Instant> {
+    fn due_at(&self) -> Option<Instant> {
         match self.state {
-            State::Pausing(_, due) => Some(due),
+            State::Pausing(_, due_at) => Some(due_at),
             State::Working(_) => None,
         }
     }
 
     fn start_if_due(self, now: Instant) -> Self {
         let state = match self.state {
-            State::Pausing(mut job, due) if due <= now || job.is_woken() => {
+            State::Pausing(mut job, due_at) if due_at <= now || job.should_wake() => {
                 let step = async move {
                     let outcome = job.step().await;
                     (job, outcome)
@@ -122,6 +129,7 @@ impl<J: DiskJob> Worker<J> {
             }
             state @ (State::Pausing(..) | State::Working(_)) => state,
         };
+
         Self { state, ..self }
     }
 }

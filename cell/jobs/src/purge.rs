@@ -1,206 +1,235 @@
-//! Deletes everything that purged accounts hold.
+//! Deletes all data of purged accounts.
 //!
-//! The control plane asks one node for it, again and again until nothing is left ([`Purges::ask`]). If that node dies, the control plane
-//! asks another, which continues with what is left: nothing is stored about a purge. Locked versions stay, and all others go.
+//! The control plane requests the purge from one node, repeatedly until nothing is left ([`PurgeRequests::request`]).
+//! If that node fails, the control plane uses another, which continues with the remaining data. No progress is stored.
+//! Locked versions are kept, and all others are deleted.
 
-use super::{Context, IndexError, Job, Progress, blocking, execute};
+use super::{Context, IndexError, Job, Progress, execute, read_blocking};
 use bulkhead_cell_index::{
-    command::{Command, DeleteObject, Done, Outcome, Refusal},
+    command::{Command, CommandResponse, DeleteObject, Outcome, Rejection},
     format,
-    list::{BucketsQuery, From, Histories, Stored},
+    list::{BucketsQuery, EncodedVersion, StartPosition, VersionCursor},
     record::{BucketId, Object},
     version::VersionId,
     view::IndexView,
 };
-use bulkhead_cell_limits::{COMMIT_TIMEOUT, DELETE_COMMAND_KEYS_MAX, PURGE_ASKED_AGAIN, PURGE_LOOK};
+use bulkhead_cell_limits::{COMMIT_TIMEOUT, DELETE_COMMAND_KEYS_MAX, PURGE_POLL_INTERVAL, PURGE_REQUEST_TTL};
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// The accounts whose data this node deletes. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Purges(Arc<Mutex<BTreeMap<AccountId, Asked>>>);
+pub struct PurgeRequests(Arc<Mutex<BTreeMap<AccountId, PurgeRequest>>>);
 
 #[derive(Debug, Clone)]
-struct Asked {
-    last: Instant,
-    purge: Purge,
+struct PurgeRequest {
+    requested_at: Instant,
+    progress: PurgeProgress,
 }
 
-impl Purges {
-    /// Deletes the data of an account from now on, until nobody has asked for that for [`PURGE_ASKED_AGAIN`]. Returns how far this is.
-    pub fn ask(&self, account: AccountId, now: Instant) -> Purge {
-        let mut all = self.0.lock();
-        all.retain(|_, asked| now < asked.last + PURGE_ASKED_AGAIN);
-        let asked = all.entry(account).or_insert_with(|| Asked { last: now, purge: Purge::default() });
-        asked.last = now;
-        let purge = asked.purge.clone();
-        if purge.has_ended {
-            // Asked for again, for example after a lock has ended, the purge begins anew.
-            all.remove(&account);
+impl PurgeRequests {
+    /// Requests the deletion of an account's data. The purge continues until no request has arrived for
+    /// [`PURGE_REQUEST_TTL`]. Returns its progress.
+    pub fn request(&self, account: AccountId, now: Instant) -> PurgeProgress {
+        let mut requests = self.0.lock();
+        requests.retain(|_, request| now < request.requested_at + PURGE_REQUEST_TTL);
+        let request = requests
+            .entry(account)
+            .or_insert_with(|| PurgeRequest { requested_at: now, progress: PurgeProgress::default() });
+        request.requested_at = now;
+
+        let progress = request.progress.clone();
+        if progress.is_finished {
+            // Forget the finished purge, so that a later request, for example after a lock has expired, starts a new
+            // one.
+            requests.remove(&account);
         }
-        purge
+
+        progress
     }
 
-    /// The next account in turn whose purge is to go on.
-    fn after(&self, last: Option<AccountId>, now: Instant) -> Option<(AccountId, Purge)> {
-        let all = self.0.lock();
-        let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        let in_turn = all.range((from, Bound::Unbounded)).chain(all.iter());
-        let mut wanted = in_turn.filter(|(_, asked)| !asked.purge.has_ended && now < asked.last + PURGE_ASKED_AGAIN);
-        wanted.next().map(|(account, asked)| (*account, asked.purge.clone()))
+    /// Returns the next account, in round-robin order, whose purge should continue.
+    fn next_after(&self, last_account: Option<AccountId>, now: Instant) -> Option<(AccountId, PurgeProgress)> {
+        let requests = self.0.lock();
+        let from = last_account.map_or(Bound::Unbounded, Bound::Excluded);
+        let round_robin = requests.range((from, Bound::Unbounded)).chain(requests.iter());
+        let mut active_requests = round_robin
+            .filter(|(_, request)| !request.progress.is_finished && now < request.requested_at + PURGE_REQUEST_TTL);
+        active_requests.next().map(|(account, request)| (*account, request.progress.clone()))
     }
 
-    fn keep(&self, account: AccountId, purge: Purge) {
-        if let Some(asked) = self.0.lock().get_mut(&account) {
-            asked.purge = purge;
+    fn save_progress(&self, account: AccountId, progress: PurgeProgress) {
+        if let Some(request) = self.0.lock().get_mut(&account) {
+            request.progress = progress;
         }
     }
 }
 
-/// How far the purge of an account is.
+/// The progress of an account's purge.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Purge {
+pub struct PurgeProgress {
     /// Objects, old versions and delete markers deleted so far.
-    pub deleted: u64,
+    pub deleted_versions: u64,
     /// The bucket that was deleted last.
     pub last_bucket: Option<String>,
     /// Versions that object lock protects.
-    pub locked: u64,
-    /// Nothing is left, or only locked versions and their buckets.
-    pub has_ended: bool,
-    /// The bucket whose turn it is, or the next one if it does not exist any more.
+    pub locked_versions: u64,
+    /// Whether nothing is left, or only locked versions and their buckets.
+    pub is_finished: bool,
+    /// The name of the current bucket. If that bucket no longer exists, the purge continues with the next one.
     bucket: String,
-    /// The last version that was passed since a locked one was found in this bucket. Without locked versions each page begins at the first.
-    passed: Option<(String, VersionId)>,
+    /// Where the next page starts, once a locked version has been found in this bucket. Until then this is `None` and
+    /// each page starts at the first version, because all earlier versions have been deleted.
+    resume_after: Option<(String, VersionId)>,
     /// The last version of the page that is being deleted.
     page_end: Option<(String, VersionId)>,
 }
 
-impl Purge {
-    /// The next command: deletes a page of versions, or the bucket once it is empty. `None` at the end. Only a suspended account is purged,
-    /// since nobody writes to it.
-    fn next<R: Reader>(&mut self, view: &IndexView<R>, account: AccountId) -> Result<Option<Command>, StoreError> {
+impl PurgeProgress {
+    /// Returns the next command, which deletes a page of versions, or the bucket once it is empty. Returns `None` at
+    /// the end. Only a suspended account is purged, since it receives no writes.
+    fn next_command<R: Reader>(
+        &mut self,
+        view: &IndexView<R>,
+        account: AccountId,
+    ) -> Result<Option<Command>, StoreError> {
         let query = BucketsQuery { max_buckets: usize::MAX, ..BucketsQuery::default() };
         let buckets = if view.account_settings(account)?.suspended {
             view.list_buckets(account, &query)?.buckets
         } else {
             vec![]
         };
+
         for (name, bucket) in buckets {
             if name < self.bucket {
                 continue;
             }
+
             if name != self.bucket {
                 self.bucket = name.clone();
-                self.passed = None;
+                self.resume_after = None;
             }
-            let from = match &self.passed {
-                Some((key, version)) => From::AfterVersion(key, *version),
-                None => From::Prefix(""),
+
+            let start_position = match &self.resume_after {
+                Some((key, version)) => StartPosition::AfterVersion(key, *version),
+                None => StartPosition::Prefix(""),
             };
-            let objects = page(view, bucket.id, from)?;
+
+            let objects = read_page(view, bucket.id, start_position)?;
             self.page_end = objects.last().map(|(object, version)| (object.key.clone(), *version));
             if !objects.is_empty() {
                 let objects = objects.into_iter().map(|(object, _)| object).collect();
-                return Ok(Some(Command::DeleteObjects { bucket: bucket.id, objects, bypass: false }));
+                return Ok(Some(Command::DeleteObjects { bucket: bucket.id, objects, bypass_governance: false }));
             }
-            if self.passed.is_none() {
+
+            if self.resume_after.is_none() {
                 return Ok(Some(Command::DeleteBucket { bucket: bucket.id, name }));
             }
         }
-        self.has_ended = true;
+
+        self.is_finished = true;
         Ok(None)
     }
 
     /// Processes the outcome of the last command.
-    fn applied(&mut self, outcome: Outcome) -> Result<(), Refusal> {
-        let deleted: Vec<Result<(), Refusal>> = match outcome {
-            Ok(Done::ObjectsDeleted(deleted)) => deleted,
-            Ok(Done::VersionsDeleted(deleted)) => deleted.into_iter().map(|one| one.map(drop)).collect(),
+    fn record_outcome(&mut self, outcome: Outcome) -> Result<(), Rejection> {
+        let results: Vec<Result<(), Rejection>> = match outcome {
+            Ok(CommandResponse::ObjectsDeleted(results)) => results,
+            Ok(CommandResponse::VersionsDeleted(results)) => {
+                results.into_iter().map(|result| result.map(drop)).collect()
+            }
             Ok(_) => {
                 self.last_bucket = Some(self.bucket.clone());
                 return Ok(());
             }
-            // Something was written before the account was suspended, or another node purges it too. The next page shows it.
-            Err(Refusal::BucketNotEmpty | Refusal::NoSuchBucket) => return Ok(()),
-            Err(refusal) => return Err(refusal),
+            // An object was written just before the account was suspended, or another node is purging the account too.
+            // Ignore the rejection, because the next page is read from the current state.
+            Err(Rejection::BucketNotEmpty | Rejection::NoSuchBucket) => return Ok(()),
+            Err(rejection) => return Err(rejection),
         };
-        let locked = deleted.iter().filter(|one| matches!(one, Err(Refusal::Locked { .. }))).count() as u64;
-        self.deleted += deleted.iter().filter(|one| one.is_ok()).count() as u64;
-        self.locked += locked;
-        if locked > 0 || self.passed.is_some() {
-            self.passed = self.page_end.take();
+
+        let locked = results.iter().filter(|result| matches!(result, Err(Rejection::Locked { .. }))).count() as u64;
+        self.deleted_versions += results.iter().filter(|result| result.is_ok()).count() as u64;
+        self.locked_versions += locked;
+        if locked > 0 || self.resume_after.is_some() {
+            self.resume_after = self.page_end.take();
         }
         Ok(())
     }
 }
 
 /// Versions of a bucket to delete with one command, each with its id.
-fn page<R: Reader>(
+fn read_page<R: Reader>(
     view: &IndexView<R>,
     bucket: BucketId,
-    from: From<'_>,
+    start_position: StartPosition<'_>,
 ) -> Result<Vec<(DeleteObject, VersionId)>, StoreError> {
-    let mut walk = Histories::new(view.reader(), bucket, from)?;
+    let mut cursor = VersionCursor::new(view.reader(), bucket, start_position)?;
     let mut page = Vec::new();
-    while let Some((key, _, stored)) = walk.entry().filter(|_| page.len() < DELETE_COMMAND_KEYS_MAX) {
-        let version = match stored {
-            Stored::Current(value) => format::decode::<Object>(value)?.version(),
-            Stored::Old(version, _) | Stored::Marker(version) => version,
+    while let Some((key, _, encoded_version)) = cursor.entry().filter(|_| page.len() < DELETE_COMMAND_KEYS_MAX) {
+        let version = match encoded_version {
+            EncodedVersion::Current(value) => format::decode::<Object>(value)?.version(),
+            EncodedVersion::Noncurrent(version, _) | EncodedVersion::Marker(version) => version,
         };
-        let object = DeleteObject { key: key.to_owned(), version: Some(version.name()), ..DeleteObject::default() };
+        let object =
+            DeleteObject { key: key.to_owned(), version: Some(version.client_version_id()), ..DeleteObject::default() };
         page.push((object, version.id));
-        walk.advance()?;
+        cursor.advance()?;
     }
+
     Ok(page)
 }
 
-/// Purges accounts, a page in each step, and all accounts in turn.
-pub struct PurgeAccounts {
+/// Purges accounts in round-robin order, one page per step.
+pub struct PurgeJob {
     cx: Context,
-    purges: Purges,
-    last: Option<AccountId>,
+    purge_requests: PurgeRequests,
+    last_account: Option<AccountId>,
 }
 
-impl PurgeAccounts {
-    pub fn new(cx: Context, purges: Purges) -> Self {
-        Self { cx, purges, last: None }
+impl PurgeJob {
+    pub fn new(cx: Context, purge_requests: PurgeRequests) -> Self {
+        Self { cx, purge_requests, last_account: None }
     }
 }
 
-impl Job for PurgeAccounts {
+impl Job for PurgeJob {
     const NAME: &'static str = "purge";
-    const YIELDS: bool = true;
+    const YIELDS_TO_TRAFFIC: bool = true;
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let index = &self.cx.index;
         let clock = &self.cx.env.clock;
-        let Some((account, mut purge)) = self.purges.after(self.last, clock.now()) else { return Ok(PURGE_LOOK) };
-        self.last = Some(account);
+        let Some((account, mut progress)) = self.purge_requests.next_after(self.last_account, clock.now()) else {
+            return Ok(PURGE_POLL_INTERVAL);
+        };
+        self.last_account = Some(account);
+
         let view = index.read(clock.now() + COMMIT_TIMEOUT).await?;
-        let read = blocking(&self.cx.env.tasks, move || Ok((purge.next(&view, account)?, purge)));
-        let (command, mut purge) = read.await?;
+        let read = read_blocking(&self.cx.env.tasks, move || Ok((progress.next_command(&view, account)?, progress)));
+        let (command, mut progress) = read.await?;
         if let Some(command) = command {
             let outcome = match execute(index, command, clock.now() + COMMIT_TIMEOUT).await {
-                Err(IndexError::Refused(refusal)) => Err(refusal),
+                Err(IndexError::Rejected(rejection)) => Err(rejection),
                 outcome => Ok(outcome?),
             };
-            purge.applied(outcome)?;
+            progress.record_outcome(outcome)?;
         }
-        self.purges.keep(account, purge);
+
+        self.purge_requests.save_progress(account, progress);
         Ok(Duration::ZERO)
     }
 
     fn progress(&self) -> Progress {
-        let all = self.purges.0.lock();
-        let sum = |of: fn(&Purge) -> u64| all.values().map(|asked| of(&asked.purge)).sum();
-        let deleted = sum(|purge| purge.deleted);
-        let locked = sum(|purge| purge.locked);
-        [("accounts", all.len() as u64), ("deleted", deleted), ("locked", locked)].into()
+        let requests = self.purge_requests.0.lock();
+        let sum = |field: fn(&PurgeProgress) -> u64| requests.values().map(|request| field(&request.progress)).sum();
+        let deleted = sum(|progress| progress.deleted_versions);
+        let locked = sum(|progress| progress.locked_versions);
+        [("accounts", requests.len() as u64), ("deleted", deleted), ("locked", locked)].into()
     }
 }
 
@@ -210,98 +239,111 @@ mod tests {
     use bulkhead_cell_index::{
         command::{BucketChange, PutObject},
         record::Settings,
-        testing::{World, account, create_upload, delete, upload},
-        version::{Marks, Retention, RetentionMode},
+        testing::{TestIndex, account, create_upload, delete, upload},
+        version::{Retention, RetentionMode, VersionAttributes},
     };
     use bulkhead_model::Timestamp;
     use bulkhead_service::env::Clock;
 
-    fn suspend(world: &mut World, suspended: bool, version: u64) {
+    fn suspend(test_index: &mut TestIndex, suspended: bool, version: u64) {
         let settings = Settings { suspended, version, ..Settings::default() };
-        world.must(Command::PutSettings { account: account(1), settings });
+        test_index.run_ok(Command::PutSettings { account: account(1), settings });
     }
 
-    /// Purges the first account to the end.
-    fn purge(world: &mut World) -> Purge {
-        let mut purge = Purge::default();
+    /// Runs a complete purge of account 1.
+    fn purge(test_index: &mut TestIndex) -> PurgeProgress {
+        let mut progress = PurgeProgress::default();
         for _ in 0..100 {
-            let Some(command) = purge.next(&world.view(), account(1)).expect("memory") else { return purge };
-            let outcome = world.run(command);
-            purge.applied(outcome).expect("nothing else is refused");
+            let Some(command) = progress.next_command(&test_index.view(), account(1)).expect("in-memory read") else {
+                return progress;
+            };
+            let outcome = test_index.run(command);
+            progress.record_outcome(outcome).expect("no other rejection occurs");
         }
-        panic!("the purge does not end: {purge:?}");
+
+        panic!("the purge did not finish: {progress:?}");
     }
 
-    fn versioned(world: &mut World, name: &str) -> BucketId {
-        let bucket = world.bucket(name, 1);
+    fn versioned_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
+        let bucket = test_index.bucket(name, 1);
         for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
-            world.must(Command::ChangeBucket { bucket, change });
+            test_index.run_ok(Command::ChangeBucket { bucket, change });
         }
         bucket
     }
 
-    fn put(world: &mut World, bucket: BucketId, key: &str, marks: Marks) {
-        let put = world.small(bucket, key, 1, 5);
-        world.must(Command::PutObject(PutObject { marks, ..put }));
+    fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, attributes: VersionAttributes) {
+        let put = test_index.inline_put(bucket, key, 1, 5);
+        test_index.run_ok(Command::PutObject(PutObject { attributes, ..put }));
     }
 
     #[test]
-    fn a_purge_leaves_nothing_of_the_account_and_all_of_the_others() {
-        let mut world = World::new();
-        let plain = world.bucket("plain", 1);
-        let history = versioned(&mut world, "history");
-        let other = world.bucket("o", 2);
+    fn purge_empties_the_account_and_leaves_other_accounts_intact() {
+        let mut test_index = TestIndex::new();
+        let unversioned_bucket = test_index.bucket("plain", 1);
+        let history_bucket = versioned_bucket(&mut test_index, "history");
+        let other_account_bucket = test_index.bucket("o", 2);
         for n in 0..2 * DELETE_COMMAND_KEYS_MAX + 10 {
-            put(&mut world, plain, &format!("{n}"), Marks::default());
-            put(&mut world, history, &format!("{}", n / 3), Marks::default());
+            put(&mut test_index, unversioned_bucket, &format!("{n}"), VersionAttributes::default());
+            put(&mut test_index, history_bucket, &format!("{}", n / 3), VersionAttributes::default());
         }
-        world.must(delete(history, &["7"]));
-        world.must(create_upload(plain, "up", upload(1)));
-        put(&mut world, other, "k", Marks::default());
 
-        let untouched = purge(&mut world);
-        assert_eq!((untouched.deleted, untouched.has_ended), (0, true), "the account is not suspended");
-        suspend(&mut world, true, 1);
+        test_index.run_ok(delete(history_bucket, &["7"]));
+        test_index.run_ok(create_upload(unversioned_bucket, "up", upload(1)));
+        put(&mut test_index, other_account_bucket, "k", VersionAttributes::default());
+
+        let progress_while_active = purge(&mut test_index);
+        assert_eq!(
+            (progress_while_active.deleted_versions, progress_while_active.is_finished),
+            (0, true),
+            "the account is not suspended"
+        );
+
+        suspend(&mut test_index, true, 1);
         let versions = 2 * (2 * DELETE_COMMAND_KEYS_MAX as u64 + 10) + 1;
-        let ended = purge(&mut world);
-        assert_eq!((ended.deleted, ended.locked), (versions, 0));
-        assert_eq!(world.view().account_totals(account(1)).expect("memory").buckets, 0);
-        assert_eq!(world.view().account_totals(account(2)).expect("memory").usage.objects, 1);
+        let final_progress = purge(&mut test_index);
+        assert_eq!((final_progress.deleted_versions, final_progress.locked_versions), (versions, 0));
+        assert_eq!(test_index.view().account_totals(account(1)).expect("in-memory read").buckets, 0);
+        assert_eq!(test_index.view().account_totals(account(2)).expect("in-memory read").usage.objects, 1);
     }
 
     #[test]
-    fn a_purge_deletes_all_but_locked_versions_and_ends() {
-        let mut world = World::new();
-        let locked = versioned(&mut world, "a-locked");
-        let free = versioned(&mut world, "b-free");
-        let until = Timestamp(world.time.0 + 1_000_000);
+    fn purge_deletes_all_but_locked_versions_and_finishes() {
+        let mut test_index = TestIndex::new();
+        let locked_bucket = versioned_bucket(&mut test_index, "a-locked");
+        let unlocked_bucket = versioned_bucket(&mut test_index, "b-free");
+        let until = Timestamp(test_index.time.0 + 1_000_000);
         let retention = Some(Retention { mode: RetentionMode::Governance, until });
+
         for n in 0..DELETE_COMMAND_KEYS_MAX + 10 {
-            let marks = Marks { retention: retention.filter(|_| n % 100 == 0), ..Marks::default() };
-            put(&mut world, locked, &format!("{n}"), marks);
-            put(&mut world, free, &format!("{n}"), Marks::default());
+            let attributes =
+                VersionAttributes { retention: retention.filter(|_| n % 100 == 0), ..VersionAttributes::default() };
+            put(&mut test_index, locked_bucket, &format!("{n}"), attributes);
+            put(&mut test_index, unlocked_bucket, &format!("{n}"), VersionAttributes::default());
         }
-        suspend(&mut world, true, 1);
-        assert_eq!(purge(&mut world).locked, 3);
-        let totals = world.view().account_totals(account(1)).expect("memory");
+
+        suspend(&mut test_index, true, 1);
+        assert_eq!(purge(&mut test_index).locked_versions, 3);
+        let totals = test_index.view().account_totals(account(1)).expect("in-memory read");
         assert_eq!((totals.buckets, totals.usage.objects), (1, 3));
-        world.time = Timestamp(until.0 + 1);
-        assert_eq!(purge(&mut world).locked, 0);
-        assert_eq!(world.view().account_totals(account(1)).expect("memory").buckets, 0);
+        test_index.time = Timestamp(until.0 + 1);
+        assert_eq!(purge(&mut test_index).locked_versions, 0);
+        assert_eq!(test_index.view().account_totals(account(1)).expect("in-memory read").buckets, 0);
     }
 
     #[test]
-    fn accounts_are_purged_in_turn_and_only_while_somebody_asks_for_it() {
-        let purges = Purges::default();
+    fn accounts_are_purged_round_robin_and_only_while_requested() {
+        let purge_requests = PurgeRequests::default();
         let now = Clock::system().now();
-        assert_eq!(purges.after(None, now), None);
-        purges.ask(account(1), now);
-        purges.ask(account(2), now + PURGE_ASKED_AGAIN / 2);
-        let next = |last, now| purges.after(last, now).map(|(account, _)| account);
+        assert_eq!(purge_requests.next_after(None, now), None);
+        purge_requests.request(account(1), now);
+        purge_requests.request(account(2), now + PURGE_REQUEST_TTL / 2);
+
+        let next = |last_account, now| purge_requests.next_after(last_account, now).map(|(account, _)| account);
         assert_eq!([next(None, now), next(Some(account(1)), now)], [Some(account(1)), Some(account(2))]);
         assert_eq!(next(Some(account(2)), now), Some(account(1)));
-        assert_eq!(next(Some(account(2)), now + PURGE_ASKED_AGAIN), Some(account(2)));
-        purges.keep(account(2), Purge { has_ended: true, ..Purge::default() });
-        assert_eq!(next(None, now + PURGE_ASKED_AGAIN), None);
+        assert_eq!(next(Some(account(2)), now + PURGE_REQUEST_TTL), Some(account(2)));
+        purge_requests.save_progress(account(2), PurgeProgress { is_finished: true, ..PurgeProgress::default() });
+        assert_eq!(next(None, now + PURGE_REQUEST_TTL), None);
     }
 }

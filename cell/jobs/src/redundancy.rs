@@ -1,6 +1,8 @@
-//! How far this node is from holding all its copies and shards. An unknown figure is `None`, never zero.
+//! Tracks how many of its chunk copies and shards this node is missing. An unknown value is `None`, never zero.
+//!
+//! Missing copies are found by the census, the job that compares this node's chunks with the index.
 
-use crate::figures::Figures;
+use crate::stats::JobStats;
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
 use bulkhead_cell_limits::REPAIR_RATE_WINDOW;
 use std::{collections::VecDeque, time::Duration};
@@ -8,127 +10,136 @@ use tokio::time::Instant;
 
 /// Estimates for the repair of this node's copies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RepairOutlook {
+pub struct RepairEstimate {
     pub bytes_left: Option<u64>,
     /// `None` if nothing was repaired recently.
     pub bytes_per_second: Option<u64>,
-    /// `None` also while shards wait for a disk.
+    /// Also `None` while shards wait for a disk.
     pub seconds_left: Option<u64>,
-    /// Queued chunks that had exactly one reachable copy, or no shard to spare, when the current round began.
+    /// Queued chunks that had exactly one reachable copy, or no redundant shard, when the current round started.
     pub single_copy_chunks: u64,
 }
 
-/// Counts of the events after which copies may be missing without being queued.
+/// Counts the events that can leave copies missing without an entry in the repair queue. When a counter changes, a new
+/// census is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Losses {
+pub(crate) struct LossCounters {
     pub disk_changes: u64,
     dropped_repairs: u64,
 }
 
-impl Losses {
-    pub fn of(chunks: &ChunkStore) -> Self {
-        Self { disk_changes: chunks.local().losses(), dropped_repairs: chunks.repairs().dropped_here() }
+impl LossCounters {
+    pub fn from_store(chunks: &ChunkStore) -> Self {
+        Self {
+            disk_changes: chunks.local().loss_event_count(),
+            dropped_repairs: chunks.repair_queue().dropped_local_count(),
+        }
     }
 }
 
-/// Missing shards that this node cannot store, because each usable disk has another shard of the same chunk. They are
-/// counted instead of queued, since they would fill the queue until a disk is replaced.
+/// Missing shards that this node cannot store, because each usable disk already has another shard of the same chunk.
+/// They are counted instead of queued, since they would fill the repair queue until a disk is replaced.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Blocked {
+pub(crate) struct BlockedShards {
     pub shards: u64,
     pub bytes: u64,
-    /// One of the shards. A census is due as soon as there is a disk for it.
+    /// One of the blocked shards. A new census is started as soon as a disk can accept it.
     pub example: ChunkId,
 }
 
 /// The findings of the census and of repair.
 #[derive(Debug, Default)]
-pub(crate) struct Redundancy {
-    /// The losses for which the census has queued every missing copy.
-    pub queued: Option<Losses>,
-    /// Missing bytes that the running census has counted but not queued yet, and the losses that they include.
-    pub unqueued: Option<(Losses, u64)>,
+pub(crate) struct RedundancyState {
+    /// The values of the loss counters at the last census that queued every missing copy.
+    pub queued_as_of: Option<LossCounters>,
+    /// The missing bytes that the running census has counted but not queued yet, with the loss counters that they
+    /// reflect.
+    pub unqueued: Option<(LossCounters, u64)>,
     /// The blocked shards according to the last complete census.
-    pub blocked: Option<Blocked>,
+    pub blocked: Option<BlockedShards>,
     /// The blocked shards that the running census has found so far.
-    pub blocked_so_far: Option<Blocked>,
+    pub blocked_so_far: Option<BlockedShards>,
     /// The mean length of the queued chunks in the current round.
     pub mean_chunk_bytes: Option<u64>,
     pub single_copy_chunks: u64,
     /// Repaired bytes, in intervals of one second.
-    recent: VecDeque<(Instant, u64)>,
+    recent_repairs: VecDeque<(Instant, u64)>,
 }
 
-impl Redundancy {
+impl RedundancyState {
     /// Counts a blocked shard that the running census has found.
     pub fn count_blocked(&mut self, shard: ChunkId, bytes: u64) {
-        let blocked = self.blocked_so_far.get_or_insert(Blocked { shards: 0, bytes: 0, example: shard });
+        let blocked = self.blocked_so_far.get_or_insert(BlockedShards { shards: 0, bytes: 0, example: shard });
         blocked.shards += 1;
         blocked.bytes += bytes;
     }
 
-    /// Keeps the node from counting as complete until a new census has examined this shard.
-    pub fn note_blocked(&mut self, shard: ChunkId, bytes: u64) {
-        let blocked = Blocked { shards: 1, bytes, example: shard };
+    /// Records that a shard is blocked, so that the node does not report full redundancy until a new census has
+    /// examined the shard.
+    pub fn mark_blocked(&mut self, shard: ChunkId, bytes: u64) {
+        let blocked = BlockedShards { shards: 1, bytes, example: shard };
         self.blocked.get_or_insert(blocked);
         self.blocked_so_far.get_or_insert(blocked);
     }
 
-    pub fn repaired(&mut self, bytes: u32, now: Instant) {
+    pub fn record_repair(&mut self, bytes: u32, now: Instant) {
         self.expire(now);
-        match self.recent.back_mut() {
-            Some((began, sum)) if now < *began + Duration::from_secs(1) => *sum += u64::from(bytes),
-            Some(_) | None => self.recent.push_back((now, bytes.into())),
+        match self.recent_repairs.back_mut() {
+            Some((started_at, sum)) if now < *started_at + Duration::from_secs(1) => *sum += u64::from(bytes),
+            Some(_) | None => self.recent_repairs.push_back((now, bytes.into())),
         }
     }
 
     fn expire(&mut self, now: Instant) {
-        self.recent.retain(|(began, _)| now < *began + REPAIR_RATE_WINDOW);
+        self.recent_repairs.retain(|(started_at, _)| now < *started_at + REPAIR_RATE_WINDOW);
     }
 
     fn bytes_per_second(&mut self, now: Instant) -> Option<u64> {
         self.expire(now);
-        let milliseconds = now.saturating_duration_since(self.recent.front()?.0).as_millis().max(1_000);
-        let bytes: u128 = self.recent.iter().map(|(_, bytes)| u128::from(*bytes)).sum();
+        let milliseconds = now.saturating_duration_since(self.recent_repairs.front()?.0).as_millis().max(1_000);
+        let bytes: u128 = self.recent_repairs.iter().map(|(_, bytes)| u128::from(*bytes)).sum();
         u64::try_from(bytes * 1_000 / milliseconds).ok().filter(|rate| *rate > 0)
     }
 }
 
-impl Figures {
-    /// The number of copies and shards that this node lacks. `None` from a change of nodes or disks until a census has
-    /// found all of them.
+impl JobStats {
+    /// Returns the number of copies and shards that this node is missing. After a change of nodes or disks, returns
+    /// `None` until a census has found all of them.
     pub fn missing_copies(&self, chunks: &ChunkStore) -> Option<u64> {
-        let is_queued = self.redundancy.lock().queued == Some(Losses::of(chunks));
-        (is_queued && self.covers(chunks.topology().as_ref())).then(|| self.known_missing(chunks))
+        let are_all_queued = self.redundancy.lock().queued_as_of == Some(LossCounters::from_store(chunks));
+        (are_all_queued && self.has_census_for(chunks.topology().as_ref())).then(|| self.known_missing_count(chunks))
     }
 
-    /// The number of copies and shards that this node is known to lack so far.
-    pub fn known_missing(&self, chunks: &ChunkStore) -> u64 {
-        // Locked during both reads, because shards move between the queue and the count.
-        let known = self.redundancy.lock();
-        chunks.repairs().here() as u64 + known.blocked.map_or(0, |blocked| blocked.shards)
+    /// Returns the number of missing copies and shards that have been found so far.
+    pub fn known_missing_count(&self, chunks: &ChunkStore) -> u64 {
+        // Hold the lock during both reads, because shards move between the queue and the count.
+        let redundancy = self.redundancy.lock();
+        chunks.repair_queue().missing_local_count() as u64 + redundancy.blocked.map_or(0, |blocked| blocked.shards)
     }
 
     /// Estimates when this node will hold all its copies.
-    pub fn repair_outlook(&self, chunks: &ChunkStore, now: Instant) -> RepairOutlook {
-        let missing = self.missing_copies(chunks);
-        let losses = Losses::of(chunks);
-        let mut known = self.redundancy.lock();
-        let queued = chunks.repairs().here() as u64;
-        let blocked = if missing.is_some() { known.blocked } else { known.blocked_so_far };
-        let queued_bytes = queued * known.mean_chunk_bytes.unwrap_or(chunks.local().chunk_bytes().into());
+    pub fn repair_estimate(&self, chunks: &ChunkStore, now: Instant) -> RepairEstimate {
+        let missing_count = self.missing_copies(chunks);
+        let loss_counters = LossCounters::from_store(chunks);
+        let mut redundancy = self.redundancy.lock();
+        let queued_count = chunks.repair_queue().missing_local_count() as u64;
+        let blocked = if missing_count.is_some() { redundancy.blocked } else { redundancy.blocked_so_far };
+        let queued_bytes = queued_count * redundancy.mean_chunk_bytes.unwrap_or(chunks.local().chunk_bytes().into());
         let found_bytes = queued_bytes + blocked.map_or(0, |blocked| blocked.bytes);
-        let bytes_left = if missing.is_some() {
+
+        let bytes_left = if missing_count.is_some() {
             Some(found_bytes)
         } else {
-            let unqueued = known.unqueued.filter(|(counted, _)| counted.disk_changes == losses.disk_changes);
+            let unqueued =
+                redundancy.unqueued.filter(|(counters, _)| counters.disk_changes == loss_counters.disk_changes);
             unqueued.map(|(_, bytes)| bytes + found_bytes).filter(|bytes| *bytes > 0)
         };
-        let bytes_per_second = known.bytes_per_second(now);
+
+        let bytes_per_second = redundancy.bytes_per_second(now);
         let seconds_left = bytes_left
             .filter(|_| blocked.is_none())
-            .and_then(|left| if left == 0 { Some(0) } else { Some(left.div_ceil(bytes_per_second?)) });
-        let single_copy_chunks = known.single_copy_chunks.min(queued);
-        RepairOutlook { bytes_left, bytes_per_second, seconds_left, single_copy_chunks }
+            .and_then(|bytes| if bytes == 0 { Some(0) } else { Some(bytes.div_ceil(bytes_per_second?)) });
+        let single_copy_chunks = redundancy.single_copy_chunks.min(queued_count);
+        RepairEstimate { bytes_left, bytes_per_second, seconds_left, single_copy_chunks }
     }
 }

@@ -1,25 +1,26 @@
-//! Advances the rewinds of accounts, a page in each step and all accounts in turn. On the leader only; the index has how far each is.
+//! Advances running rewinds, which return an account's data to an earlier time. Accounts are served in round-robin
+//! order, one page per step. Runs only on the leader; the index stores the progress of each rewind.
 
-use super::{IndexError, Job, blocking, execute};
+use super::{IndexError, Job, execute, read_blocking};
 use bulkhead_cell_index::{
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     index::IndexHandle,
-    keys::{self, within},
-    rewind::{self, Page, Planned, Position, Rewind, Work},
+    keys::{self, entry_with_prefix},
+    rewind::{self, PageWork, PlannedPage, Rewind, RewindPage, RewindPosition},
     undo::UndoCommand,
 };
-use bulkhead_cell_limits::{COMMIT_TIMEOUT, undo::REWIND_LOOK};
-use bulkhead_cell_ops::names::{ClaimError, Names};
+use bulkhead_cell_limits::{COMMIT_TIMEOUT, undo::REWIND_POLL_INTERVAL};
+use bulkhead_cell_ops::names::{ClaimError, NameClient};
 use bulkhead_model::{AccountId, Timestamp, api::cell::Effect};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use bulkhead_service::Env;
 use std::time::Duration;
 
-pub struct Rewinds {
+pub struct RewindJob {
     index: IndexHandle,
-    names: Names,
+    name_client: NameClient,
     env: Env,
-    last: Option<AccountId>,
+    last_account: Option<AccountId>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -32,94 +33,128 @@ pub enum RewindError {
     Claim(ClaimError),
 }
 
-/// The next account after `last` with a running rewind, or else the first.
-fn next(view: &dyn Reader, last: Option<AccountId>) -> Result<Option<(AccountId, Rewind)>, StoreError> {
+/// The next account after `last_account` with a running rewind, or else the first.
+fn next_running_rewind(
+    view: &dyn Reader,
+    last_account: Option<AccountId>,
+) -> Result<Option<(AccountId, Rewind)>, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    let after = last.map(|last| [keys::undo::rewinding(last).key, vec![0]].concat());
-    for from in after.into_iter().chain([keys::undo::REWINDINGS.into()]) {
+    let after = last_account.map(|last_account| [keys::undo::rewinding(last_account).key, vec![0]].concat());
+    for from in after.into_iter().chain([keys::undo::REWINDING_PREFIX.into()]) {
         cursor.seek(&from)?;
-        if let Some((rest, _)) = within(&*cursor, &keys::undo::REWINDINGS) {
-            let account = keys::undo::account(rest)?;
+        if let Some((rest, _)) = entry_with_prefix(&*cursor, &keys::undo::REWINDING_PREFIX) {
+            let account = keys::undo::parse_account(rest)?;
             return Ok(keys::undo::rewind(account).get(view)?.map(|rewind| (account, rewind)));
         }
     }
+
     Ok(None)
 }
 
-/// A rewind of format 12 cannot pause lifecycle rules or keep replication rules. It skips the settings of an existing bucket where that matters.
+/// Guards rewinds that were started in index format 12, which cannot pause lifecycle rules or preserve replication
+/// rules. If the page would revert the settings of an existing bucket whose rules have changed, it is replaced with a
+/// page that reports a failure.
 fn without_rule_changes(
     view: &dyn Reader,
     account: AccountId,
-    at: Timestamp,
-    planned: Planned,
-) -> Result<Planned, StoreError> {
-    let (Work::Bucket { name, .. }, [Effect::Revert]) = (&planned.page.work, &planned.effects[..]) else {
-        return Ok(planned);
+    target_time: Timestamp,
+    planned_page: PlannedPage,
+) -> Result<PlannedPage, StoreError> {
+    let (PageWork::Bucket { name, .. }, [Effect::Revert]) = (&planned_page.page.work, &planned_page.effects[..]) else {
+        return Ok(planned_page);
     };
-    let changes = rewind::rule_changes(view, account, name, at)?;
-    if changes.revived.is_empty() && !changes.replication_differs {
-        return Ok(planned);
+    let changes = rewind::rule_changes(view, account, name, target_time)?;
+    if changes.reactivated_rules.is_empty() && !changes.replication_differs {
+        return Ok(planned_page);
     }
-    let work = Work::Fail(format!(
-        "the settings of bucket {name}: its lifecycle or replication rules have changed; retry the rewind \
-         after all nodes in the cell are upgraded"
+
+    let work = PageWork::Fail(format!(
+        "the settings of bucket {name}: its lifecycle or replication rules have changed; retry the rewind after all \
+         nodes in the cell are upgraded"
     ));
-    Ok(Planned { page: Page { work, ..planned.page }, effects: Vec::new() })
+    Ok(PlannedPage { page: RewindPage { work, ..planned_page.page }, effects: Vec::new() })
 }
 
-impl Rewinds {
-    pub fn new(index: IndexHandle, names: Names, env: Env) -> Self {
-        Self { index, names, env, last: None }
+impl RewindJob {
+    pub fn new(index: IndexHandle, name_client: NameClient, env: Env) -> Self {
+        Self { index, name_client, env, last_account: None }
     }
 
-    /// Adds the claim to a page that brings a bucket back. The control plane settles a claim that makes no bucket.
-    async fn claimed(&self, account: AccountId, Planned { page, effects }: Planned) -> Result<Page, RewindError> {
-        let (Work::Bucket { name, .. }, [Effect::BringBack]) = (&page.work, &effects[..]) else { return Ok(page) };
-        let why = match self.names.claim(name, account, self.env.clock.now() + COMMIT_TIMEOUT).await {
-            Ok(claim) => return Ok(Page { work: Work::Bucket { name: name.clone(), claim: Some(claim) }, ..page }),
+    /// If the page recreates a deleted bucket, reserves (claims) the bucket's name with the control plane. The control
+    /// plane later removes a claim for which no bucket was created.
+    async fn add_claim(
+        &self,
+        account: AccountId,
+        PlannedPage { page, effects }: PlannedPage,
+    ) -> Result<RewindPage, RewindError> {
+        let (PageWork::Bucket { name, .. }, [Effect::BringBack]) = (&page.work, &effects[..]) else { return Ok(page) };
+        let reason = match self.name_client.claim(name, account, self.env.clock.now() + COMMIT_TIMEOUT).await {
+            Ok(claim) => {
+                return Ok(RewindPage { work: PageWork::Bucket { name: name.clone(), claim: Some(claim) }, ..page });
+            }
             Err(ClaimError::Taken) => "the name now belongs to another account, or this account is suspended".into(),
-            Err(ClaimError::Invalid(why)) => why,
+            Err(ClaimError::Invalid(reason)) => reason,
             Err(error @ ClaimError::Unavailable(_)) => return Err(RewindError::Claim(error)),
         };
-        Ok(Page { work: Work::Fail(format!("bucket {name}: {why}")), next: Position::after_bucket(name), ..page })
+
+        Ok(RewindPage {
+            work: PageWork::Fail(format!("bucket {name}: {reason}")),
+            next: RewindPosition::after_bucket(name),
+            ..page
+        })
     }
 }
 
-impl Job for Rewinds {
+impl Job for RewindJob {
     const NAME: &'static str = "restore";
     type Error = RewindError;
 
     async fn step(&mut self) -> Result<Duration, RewindError> {
         let view = self.index.local();
-        let found = if self.index.replica().is_leader() { next(view.reader(), self.last)? } else { None };
-        let Some((account, Rewind { id, step, target, position, is_guarded, .. })) = found else {
-            return Ok(REWIND_LOOK);
+        let running_rewind = if self.index.replica().is_leader() {
+            next_running_rewind(view.reader(), self.last_account)?
+        } else {
+            None
         };
-        self.last = Some(account);
-        let began = self.env.clock.now();
-        let planned = blocking(&self.env.tasks, move || {
-            let planned = rewind::plan(view.reader(), account, &target, &position)?;
-            if is_guarded { Ok(planned) } else { without_rule_changes(view.reader(), account, target.at, planned) }
+
+        let Some((account, Rewind { id, step, target, position, has_safeguards: is_guarded, .. })) = running_rewind
+        else {
+            return Ok(REWIND_POLL_INTERVAL);
+        };
+
+        self.last_account = Some(account);
+        let started_at = self.env.clock.now();
+        let planned_page = read_blocking(&self.env.tasks, move || {
+            let planned_page = rewind::plan(view.reader(), account, &target, &position)?;
+            if is_guarded {
+                Ok(planned_page)
+            } else {
+                without_rule_changes(view.reader(), account, target.at, planned_page)
+            }
         });
-        let page = self.claimed(account, planned.await?).await?;
-        let run = |page| {
+
+        let page = self.add_claim(account, planned_page.await?).await?;
+        let execute_page = |page| {
             let command = Command::Undo(UndoCommand::Rewind { account, id, step, page });
             execute(&self.index, command, self.env.clock.now() + COMMIT_TIMEOUT)
         };
-        match run(page).await {
+
+        match execute_page(page).await {
             // The bucket was deleted since the page was planned.
-            Ok(_) | Err(IndexError::Refused(Refusal::NoSuchBucket)) => {}
-            Err(IndexError::Refused(refusal)) if refusal.is_final() => {
-                run(Page {
-                    work: Work::Fail(format!("all remaining changes: {refusal}")),
+            Ok(_) | Err(IndexError::Rejected(Rejection::NoSuchBucket)) => {}
+            Err(IndexError::Rejected(rejection)) if rejection.is_final() => {
+                execute_page(RewindPage {
+                    work: PageWork::Fail(format!("all remaining changes: {rejection}")),
                     compared: 0,
-                    next: Position::Done,
+                    next: RewindPosition::Done,
                 })
                 .await?;
             }
             Err(error) => return Err(error.into()),
         }
-        // Pause for as long as the step took, because other accounts use the same log. A stalled step must not double the delay.
-        Ok(REWIND_LOOK.min(self.env.clock.now() - began))
+
+        // Pause for as long as the step took, so that a rewind leaves half of the Raft log's time to other accounts.
+        // Cap the pause, so that a stalled step does not double the delay.
+        Ok(REWIND_POLL_INTERVAL.min(self.env.clock.now() - started_at))
     }
 }

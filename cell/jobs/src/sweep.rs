@@ -1,14 +1,15 @@
-//! Deletes what is left of discarded copies, and entries of change feeds that nobody needs.
+//! Deletes the remaining index rows of discarded account copies, and change feed entries that are no longer needed.
 //!
-//! Every command deletes a few such rows. This job proposes commands for that alone, so that a quiet cell gets its space back too.
+//! Every index command deletes a few such rows as a side effect. This job proposes commands that do nothing else, so
+//! that an idle cell reclaims its space too.
 
 use super::{IndexError, Job, Progress, execute};
 use bulkhead_cell_index::{
-    command::Command, feed, format::FORMAT_OF_MOVES, index::IndexHandle, keys, residence::MoveCommand,
+    command::Command, feed, format::MOVES_MIN_FORMAT, index::IndexHandle, keys, move_state::MoveCommand,
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    moves::{SWEEP_LOOK, SWEEP_PAUSE},
+    moves::{SWEEP_PAUSE, SWEEP_POLL_INTERVAL},
 };
 use bulkhead_service::Env;
 use std::time::Duration;
@@ -16,37 +17,39 @@ use std::time::Duration;
 pub struct Sweep {
     index: IndexHandle,
     env: Env,
-    /// Deleted buckets of which rows are left.
-    buckets: u64,
+    /// The number of deleted buckets that still have rows.
+    deleted_buckets: u64,
 }
 
 impl Sweep {
     pub fn new(index: IndexHandle, env: Env) -> Self {
-        Self { index, env, buckets: 0 }
+        Self { index, env, deleted_buckets: 0 }
     }
 }
 
 impl Job for Sweep {
     const NAME: &'static str = "sweep";
-    const YIELDS: bool = true;
+    const YIELDS_TO_TRAFFIC: bool = true;
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let has_work = {
             let view = self.index.local();
             let cell = keys::meta::cell().get(view.reader())?.unwrap_or_default();
-            self.buckets = cell.dropped;
-            cell.dropped > 0 || cell.feeds > 0 && feed::has_leftovers(view.reader())?
+            self.deleted_buckets = cell.deleted_buckets;
+            cell.deleted_buckets > 0 || cell.feeds > 0 && feed::has_unneeded_entries(view.reader())?
         };
+
         let replica = self.index.replica();
-        if !has_work || !replica.is_leader() || replica.version() < FORMAT_OF_MOVES {
-            return Ok(SWEEP_LOOK);
+        if !has_work || !replica.is_leader() || replica.version() < MOVES_MIN_FORMAT {
+            return Ok(SWEEP_POLL_INTERVAL);
         }
+
         execute(&self.index, Command::Move(MoveCommand::Sweep), self.env.clock.now() + COMMIT_TIMEOUT).await?;
         Ok(SWEEP_PAUSE)
     }
 
     fn progress(&self) -> Progress {
-        [("buckets_left", self.buckets)].into()
+        [("buckets_left", self.deleted_buckets)].into()
     }
 }

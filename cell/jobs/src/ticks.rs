@@ -1,49 +1,49 @@
 //! Counts time in ticks that all nodes share, so that expiry does not depend on any node's wall clock.
 //!
-//! Invariant: at least [`TICK`] of real time lies between two ticks. A node proposes the next tick only after it has seen the last one
-//! applied and has then waited that long by its monotonic clock. A tick proposed twice counts once. Frequent leader changes delay ticks and
-//! never hasten them.
+//! Invariant: at least [`TICK`] of real time lies between two ticks. A node proposes the next tick only after it has
+//! seen the last one applied and has then waited that long by its monotonic clock. A tick proposed twice counts once.
+//! Frequent leader changes delay ticks and never hasten them.
 
 use super::{IndexError, Job, Progress, execute};
 use bulkhead_cell_index::{command::Command, index::IndexHandle};
-use bulkhead_cell_limits::{COMMIT_TIMEOUT, TICK, TICK_LOOK};
+use bulkhead_cell_limits::{COMMIT_TIMEOUT, TICK, TICK_POLL_INTERVAL};
 use bulkhead_service::Env;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The last tick this node saw, and since when.
+/// The last tick that this node saw, and when it first saw that tick.
 #[derive(Debug, Default)]
 struct TickTimer {
-    last: Option<(u64, Instant)>,
+    last_tick: Option<(u64, Instant)>,
 }
 
 impl TickTimer {
-    /// Whether the next tick is due at `now`, when `ticks` have been applied here.
+    /// Returns whether the next tick is due at `now`. `ticks` is the number of ticks that this node has applied.
     fn is_due(&mut self, ticks: u64, now: Instant) -> bool {
-        match self.last {
-            Some((seen, since)) if seen == ticks => now.saturating_duration_since(since) >= TICK,
+        match self.last_tick {
+            Some((last_ticks, seen_at)) if last_ticks == ticks => now.saturating_duration_since(seen_at) >= TICK,
             Some(_) | None => {
-                self.last = Some((ticks, now));
+                self.last_tick = Some((ticks, now));
                 false
             }
         }
     }
 }
 
-/// Proposes ticks while this node leads.
-pub struct Ticks {
+/// Proposes ticks while this node is the leader.
+pub struct TickJob {
     index: IndexHandle,
     env: Env,
     timer: TickTimer,
 }
 
-impl Ticks {
+impl TickJob {
     pub fn new(index: IndexHandle, env: Env) -> Self {
         Self { index, env, timer: TickTimer::default() }
     }
 }
 
-impl Job for Ticks {
+impl Job for TickJob {
     const NAME: &'static str = "ticks";
     type Error = IndexError;
 
@@ -53,11 +53,11 @@ impl Job for Ticks {
             let deadline = self.env.clock.now() + COMMIT_TIMEOUT;
             execute(&self.index, Command::Tick { after: ticks }, deadline).await?;
         }
-        Ok(TICK_LOOK)
+        Ok(TICK_POLL_INTERVAL)
     }
 
     fn progress(&self) -> Progress {
-        self.timer.last.map_or_else(Progress::default, |(ticks, _)| [("ticks", ticks)].into())
+        self.timer.last_tick.map_or_else(Progress::default, |(ticks, _)| [("ticks", ticks)].into())
     }
 }
 
@@ -68,15 +68,15 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn the_next_tick_is_due_a_whole_interval_after_the_last_was_seen() {
-        let mut pace = TickTimer::default();
+    fn next_tick_is_due_a_full_interval_after_the_last_was_seen() {
+        let mut timer = TickTimer::default();
         let start = Clock::system().now();
         let just_before = TICK - Duration::from_millis(1);
-        assert!(!pace.is_due(4, start), "it may just have come");
-        assert!(!pace.is_due(4, start + just_before));
-        assert!(pace.is_due(4, start + TICK));
-        assert!(!pace.is_due(5, start + TICK), "another node was first");
-        assert!(!pace.is_due(5, start + TICK + just_before));
-        assert!(pace.is_due(5, start + TICK + TICK));
+        assert!(!timer.is_due(4, start), "the tick may have been applied only just now");
+        assert!(!timer.is_due(4, start + just_before));
+        assert!(timer.is_due(4, start + TICK));
+        assert!(!timer.is_due(5, start + TICK), "a tick from another node restarts the timer");
+        assert!(!timer.is_due(5, start + TICK + just_before));
+        assert!(timer.is_due(5, start + TICK + TICK));
     }
 }

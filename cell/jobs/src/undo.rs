@@ -1,17 +1,18 @@
-//! Keeps the undo logs within their days, and within the room that tenants leave unused. On the leader only.
+//! Limits the undo logs, which keep the previous values of recently changed data, to their configured number of days
+//! and to the capacity that tenants leave unused. Runs only on the leader.
 
-use super::{Context, IndexError, Job, Progress, blocking, execute};
+use super::{Context, IndexError, Job, Progress, execute, read_blocking};
 use bulkhead_cell_index::{
     command::Command,
-    format::FORMAT_OF_UNDO,
+    format::UNDO_MIN_FORMAT,
     keys,
     undo::{self, DiskShortage, UndoCommand, UndoSize},
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
     undo::{
-        FORGETTING_COMMANDS_MAX, PUTS_PER_FORGETTING_COMMAND, SHORTAGE_MARGIN_FRACTION, SPACE_RETURNS_AFTER_GRACE,
-        UNDO_LOOK, UNDO_SCAN_EVERY,
+        EXPIRY_COMMANDS_MAX, PUTS_PER_EXPIRY_COMMAND, RECLAIM_DELAY_AFTER_GRACE, SHORTAGE_MARGIN_FRACTION,
+        UNDO_POLL_INTERVAL, UNDO_SCAN_INTERVAL,
     },
 };
 use bulkhead_model::{
@@ -23,28 +24,28 @@ use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub struct KeepUndoLogs {
+pub struct UndoLogMaintenance {
     cx: Context,
     capacity: Capacity,
     raw_budget: Option<RawBudget>,
     size: UndoSize,
-    /// When to look at all logs again, unless the cell is full before.
-    due: Instant,
+    /// When to scan all logs again, unless the cell fills up first.
+    next_scan_at: Instant,
     /// The bytes that the logs may keep, while they are being shortened because the disks are full.
     disk_limit: Option<u64>,
 }
 
-impl KeepUndoLogs {
+impl UndoLogMaintenance {
     pub fn new(cx: Context, capacity: Capacity, raw_budget: Option<RawBudget>) -> Self {
-        Self { due: cx.env.clock.now(), cx, capacity, raw_budget, size: UndoSize::default(), disk_limit: None }
+        Self { next_scan_at: cx.env.clock.now(), cx, capacity, raw_budget, size: UndoSize::default(), disk_limit: None }
     }
 
-    async fn run(&self, command: UndoCommand) -> Result<(), IndexError> {
+    async fn execute_command(&self, command: UndoCommand) -> Result<(), IndexError> {
         execute(&self.cx.index, Command::Undo(command), self.cx.env.clock.now() + COMMIT_TIMEOUT).await.map(drop)
     }
 }
 
-impl Job for KeepUndoLogs {
+impl Job for UndoLogMaintenance {
     const NAME: &'static str = "undo logs";
     type Error = IndexError;
 
@@ -54,37 +55,47 @@ impl Job for KeepUndoLogs {
         let cell = keys::meta::cell().get(index.local().reader())?.unwrap_or_default();
         self.size = cell.undo.size;
         metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.size.bytes as f64);
-        if !index.replica().is_leader() || index.replica().version() < FORMAT_OF_UNDO {
-            return Ok(UNDO_LOOK);
+        if !index.replica().is_leader() || index.replica().version() < UNDO_MIN_FORMAT {
+            return Ok(UNDO_POLL_INTERVAL);
         }
-        // The version first: the value is then at least as new.
+
+        // Read the version first, so that the value is at least as new as the version.
         let version = settings.version();
         let days = u16::try_from(settings.number(&UNDO_DAYS, None)).unwrap_or(u16::MAX);
-        // A setting that is missing may have been lost with the directory, and must not delete any undo log.
-        if settings.is_set(&UNDO_DAYS) && days != cell.undo.days && version > cell.undo.settings {
-            self.run(UndoCommand::SetDefault { days, settings: version }).await?;
-            self.due = env.clock.now();
+
+        // Update the default only if the setting is explicitly set. A missing setting may have been lost in a recovery
+        // of the control plane's directory, and falling back to the built-in default could delete undo logs.
+        if settings.is_set(&UNDO_DAYS) && days != cell.undo.days && version > cell.undo.settings_version {
+            self.execute_command(UndoCommand::SetDefault { days, settings_version: version }).await?;
+            self.next_scan_at = env.clock.now();
         }
+
         let overhead = index.local().replication_overhead(self.raw_budget)?.unwrap_or(0);
         let mut limit = UndoSize {
             bytes: self.capacity.bytes.saturating_sub(cell.stored_bytes() + overhead),
             records: self.capacity.objects.saturating_sub(cell.usage.objects),
         };
-        let missing = match chunks.missing_bytes() {
-            Some(missing) if self.raw_budget.is_some() => lasting_shortage(missing, index.local().raw_usage()?),
-            missing => missing,
+
+        let shortage_bytes = match chunks.bytes_to_free() {
+            Some(shortage_bytes) if self.raw_budget.is_some() => {
+                shortage_after_dropping_copies(shortage_bytes, index.local().raw_usage()?)
+            }
+            shortage_bytes => shortage_bytes,
         };
-        let shortage = missing.map(|missing| DiskShortage {
-            bytes: missing.saturating_add(chunks.local().extent_bytes() / SHORTAGE_MARGIN_FRACTION),
-            delay: *grace + SPACE_RETURNS_AFTER_GRACE,
+
+        let shortage = shortage_bytes.map(|shortage_bytes| DiskShortage {
+            bytes: shortage_bytes.saturating_add(chunks.local().extent_bytes() / SHORTAGE_MARGIN_FRACTION),
+            delay: *grace + RECLAIM_DELAY_AFTER_GRACE,
         });
-        let is_short = shortage.is_some() || self.size.above(limit) != UndoSize::default();
-        if cell.undo == undo::CellUndo::default() || !is_short && env.clock.now() < self.due {
-            return Ok(UNDO_LOOK);
+
+        let is_over_limit = shortage.is_some() || self.size.excess_over(limit) != UndoSize::default();
+        if cell.undo == undo::CellUndo::default() || !is_over_limit && env.clock.now() < self.next_scan_at {
+            return Ok(UNDO_POLL_INTERVAL);
         }
+
         let view = index.read(env.clock.now() + COMMIT_TIMEOUT).await?;
-        let repeats = (self.capacity.puts_per_second / PUTS_PER_FORGETTING_COMMAND).clamp(1, FORGETTING_COMMANDS_MAX);
-        let planned = blocking(&env.tasks, move || {
+        let concurrency = (self.capacity.puts_per_second / PUTS_PER_EXPIRY_COMMAND).clamp(1, EXPIRY_COMMANDS_MAX);
+        let plan_task = read_blocking(&env.tasks, move || {
             let reader = view.reader();
             let now = view.time()?;
             let disk_limit = match shortage {
@@ -92,20 +103,23 @@ impl Job for KeepUndoLogs {
                 None => None,
             };
             limit.bytes = limit.bytes.min(disk_limit.unwrap_or(u64::MAX));
-            Ok((undo::due(reader, now, Some(limit), repeats)?, disk_limit))
+            Ok((undo::due_commands(reader, now, Some(limit), concurrency)?, disk_limit))
         });
-        let (commands, disk_limit) = planned.await?;
+
+        let (commands, disk_limit) = plan_task.await?;
         self.disk_limit = disk_limit;
         if commands.is_empty() {
-            self.due = env.clock.now() + UNDO_SCAN_EVERY;
-            return Ok(UNDO_LOOK);
+            self.next_scan_at = env.clock.now() + UNDO_SCAN_INTERVAL;
+            return Ok(UNDO_POLL_INTERVAL);
         }
+
         for command in commands {
-            if let UndoCommand::Forget { is_early: true, .. } = command {
+            if let UndoCommand::ExpireRecords { is_early: true, .. } = command {
                 metrics::counter!("bulkhead_cell_undo_log_shortenings_total").increment(1);
             }
-            try_join_all((0..repeats).map(|_| self.run(command.clone()))).await?;
+            try_join_all((0..concurrency).map(|_| self.execute_command(command.clone()))).await?;
         }
+
         Ok(Duration::ZERO)
     }
 
@@ -114,10 +128,10 @@ impl Job for KeepUndoLogs {
     }
 }
 
-/// The bytes still missing once coded blobs have dropped their copies, which frees space as soon as shortening a log
-/// would. `missing` and `usage` both count one copy of each blob.
-fn lasting_shortage(missing: u64, usage: RawUsage) -> Option<u64> {
-    missing.checked_sub(usage.coded).filter(|rest| *rest > 0)
+/// Returns the shortage that remains once erasure-coded blobs have dropped their full copies. Dropping them frees space
+/// as quickly as shortening a log would. `shortage_bytes` and `usage` both count one copy of each blob.
+fn shortage_after_dropping_copies(shortage_bytes: u64, usage: RawUsage) -> Option<u64> {
+    shortage_bytes.checked_sub(usage.coded).filter(|rest| *rest > 0)
 }
 
 #[cfg(test)]
@@ -126,7 +140,10 @@ mod tests {
 
     #[test]
     fn copies_that_will_be_dropped_do_not_shorten_undo_logs() {
-        let usage = RawUsage { coded: 100, waiting: 500, shards_only: 900, ..RawUsage::default() };
-        assert_eq!([60, 100, 130].map(|missing| lasting_shortage(missing, usage)), [None, None, Some(30)]);
+        let usage = RawUsage { coded: 100, awaiting_coding: 500, shards_only: 900, ..RawUsage::default() };
+        assert_eq!(
+            [60, 100, 130].map(|shortage_bytes| shortage_after_dropping_copies(shortage_bytes, usage)),
+            [None, None, Some(30)]
+        );
     }
 }

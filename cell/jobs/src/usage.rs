@@ -1,86 +1,95 @@
-//! Keeps the books of what accounts use: starts them, reports the requests that this node has served, and deletes what is old.
+//! Meters the usage of accounts: starts metering, reports the requests that this node has served, and deletes old usage
+//! data.
 
 use super::{IndexError, Job, Progress, execute};
 use bulkhead_cell_index::{
-    command::{Command, Done},
-    format::FORMAT_OF_USAGE,
+    command::{Command, CommandResponse},
+    format::USAGE_MIN_FORMAT,
     index::IndexHandle,
     keys,
     metering::{Hour, MeterCommand, VersionsCounted},
-    traffic::TrafficNotes,
+    traffic::TrafficRecorder,
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    usage::{COUNT_PAUSE, FORMAT_LOOK, METERED_EXPIRE_EVERY, METERED_KEPT, TRAFFIC_EVERY},
+    usage::{
+        FORMAT_POLL_INTERVAL, TRAFFIC_REPORT_INTERVAL, USAGE_EXPIRY_INTERVAL, USAGE_RETENTION, VERSION_COUNT_PAUSE,
+    },
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::Env;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub struct KeepUsage {
-    notes: TrafficNotes,
+pub struct UsageMetering {
+    traffic: TrafficRecorder,
     unconfirmed_reports: usize,
-    /// When old hours were last looked for.
-    expired: Option<Instant>,
+    /// When expired hourly usage records were last deleted.
+    last_expiry_at: Option<Instant>,
     index: IndexHandle,
     env: Env,
 }
 
-impl KeepUsage {
-    pub fn new(notes: TrafficNotes, index: IndexHandle, env: Env) -> Self {
-        Self { notes, unconfirmed_reports: 0, expired: None, index, env }
+impl UsageMetering {
+    pub fn new(traffic: TrafficRecorder, index: IndexHandle, env: Env) -> Self {
+        Self { traffic, unconfirmed_reports: 0, last_expiry_at: None, index, env }
     }
 
-    async fn run(&self, command: MeterCommand) -> Result<Done, IndexError> {
+    async fn execute_command(&self, command: MeterCommand) -> Result<CommandResponse, IndexError> {
         execute(&self.index, Command::Meter(command), self.env.clock.now() + COMMIT_TIMEOUT).await
     }
 
-    /// Deletes hours that are no longer kept.
+    /// Deletes the hourly usage records that are older than the retention period.
     async fn expire(&self, now: Timestamp) -> Result<(), IndexError> {
-        let kept_ms = u64::try_from(METERED_KEPT.as_millis()).unwrap_or(u64::MAX);
-        let before = Hour::of(Timestamp(now.0.saturating_sub(kept_ms)));
+        let retention_ms = u64::try_from(USAGE_RETENTION.as_millis()).unwrap_or(u64::MAX);
+        let before = Hour::containing(Timestamp(now.0.saturating_sub(retention_ms)));
         let mut next = Some(Vec::new());
         while let Some(from) = next {
-            next = match self.run(MeterCommand::Expire { before, from }).await? {
-                Done::Expiring { from } => from,
+            next = match self.execute_command(MeterCommand::Expire { before, from }).await? {
+                CommandResponse::ExpiryProgress { from } => from,
                 _ => None,
             };
         }
+
         Ok(())
     }
 }
 
-impl Job for KeepUsage {
+impl Job for UsageMetering {
     const NAME: &'static str = "usage";
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        // Until all nodes read the format, requests stay in the notes.
-        if self.index.replica().version() < FORMAT_OF_USAGE {
-            return Ok(FORMAT_LOOK);
+        // Keep the request counts in memory until all nodes can read the format of usage records.
+        if self.index.replica().version() < USAGE_MIN_FORMAT {
+            return Ok(FORMAT_POLL_INTERVAL);
         }
+
         let cell = keys::meta::cell().get(self.index.local().reader())?.unwrap_or_default();
-        let counted = keys::meta::versions_counted().get(self.index.local().reader())?;
-        let mut pause = TRAFFIC_EVERY;
+        let count_state = keys::meta::versions_counted().get(self.index.local().reader())?;
+        let mut pause = TRAFFIC_REPORT_INTERVAL;
         if self.index.replica().is_leader() {
-            if cell.metering == Timestamp::default() {
-                self.run(MeterCommand::Start).await?;
+            if cell.metering_started_at == Timestamp::default() {
+                self.execute_command(MeterCommand::Start).await?;
             }
-            if counted != Some(VersionsCounted::All)
-                && self.run(MeterCommand::CountVersions).await? == (Done::Summed { is_complete: false })
+
+            if count_state != Some(VersionsCounted::All)
+                && self.execute_command(MeterCommand::CountVersions).await?
+                    == (CommandResponse::DigestProgress { is_complete: false })
             {
-                pause = COUNT_PAUSE;
+                pause = VERSION_COUNT_PAUSE;
             }
+
             let now = self.env.clock.now();
-            if self.expired.is_none_or(|last| now.saturating_duration_since(last) >= METERED_EXPIRE_EVERY) {
+            if self.last_expiry_at.is_none_or(|last| now.saturating_duration_since(last) >= USAGE_EXPIRY_INTERVAL) {
                 self.expire(cell.time).await?;
-                self.expired = Some(now);
+                self.last_expiry_at = Some(now);
             }
         }
-        let reported = self.notes.report(&self.index, &self.env).await;
-        self.unconfirmed_reports = self.notes.unconfirmed_reports().await;
-        reported?;
+
+        let report_result = self.traffic.report(&self.index, &self.env).await;
+        self.unconfirmed_reports = self.traffic.unconfirmed_report_count().await;
+        report_result?;
         Ok(pause)
     }
 

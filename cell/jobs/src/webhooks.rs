@@ -1,17 +1,20 @@
-//! Starts a worker for each webhook that has due messages, on the leader.
+//! Starts a worker for each webhook that has due messages. Runs only on the leader.
 //!
-//! The job never waits for a worker, so a slow endpoint occupies only its own. Keeps no durable state; the next leader continues from the queues.
+//! The job never waits for a worker, so a slow endpoint occupies only its own worker. Keeps no durable state; the next
+//! leader continues from the queues.
 
-use super::{Job, Progress, blocking};
+use super::{Job, Progress, read_blocking};
 use bulkhead_cell_index::{
-    command::Refusal,
-    queue::{QueueId, command::QueueRefusal, read},
-    restrictions::{ItemKind, is_paused},
+    command::Rejection,
+    queue::{QueueId, command::QueueRejection, read},
+    restrictions::{ConfigItemKind, is_paused},
 };
-use bulkhead_cell_limits::sns::{SCAN_INTERVAL, SCANNED_QUEUES_MAX, WORKER_TURN, WORKERS_MAX, WORKERS_PER_ACCOUNT_MAX};
+use bulkhead_cell_limits::sns::{
+    SCAN_INTERVAL, SCANNED_QUEUES_MAX, WORKER_TIME_SLICE, WORKERS_MAX, WORKERS_PER_ACCOUNT_MAX,
+};
 use bulkhead_cell_ops::{
     NodeContext, OpError,
-    sns::webhook::{self, Attempts, Sender},
+    sns::webhook::{self, DeliveryStats, Sender},
 };
 use bulkhead_model::AccountId;
 use std::{collections::BTreeMap, time::Duration};
@@ -20,35 +23,37 @@ use tokio::{
     time::Instant,
 };
 
-/// An account, and the name of the hidden queue.
+/// Identifies a webhook by its account and the name of its internal delivery queue, which is hidden from the tenant.
 type Webhook = (AccountId, String);
 
-pub struct Webhooks {
+pub struct WebhookDispatcher {
     cell: NodeContext,
     sender: Sender,
     /// The last queue of the previous scan, if more follow.
-    scanned: Option<(AccountId, QueueId)>,
-    /// Webhooks that need a worker, and the time from which they may have one. The earliest is served first.
+    last_scanned: Option<(AccountId, QueueId)>,
+    /// The webhooks that need a worker, each with the earliest time at which its worker may start. They are served in
+    /// the order of these times.
     waiting: BTreeMap<Webhook, Instant>,
-    workers: BTreeMap<Webhook, oneshot::Receiver<Result<Attempts, OpError>>>,
-    attempts: Attempts,
+    workers: BTreeMap<Webhook, oneshot::Receiver<Result<DeliveryStats, OpError>>>,
+    delivery_stats: DeliveryStats,
 }
 
-impl Webhooks {
+impl WebhookDispatcher {
     pub fn new(cell: NodeContext) -> Self {
         let sender = Sender::new(cell.clone());
         Self {
             cell,
             sender,
-            scanned: None,
+            last_scanned: None,
             waiting: BTreeMap::new(),
             workers: BTreeMap::new(),
-            attempts: Attempts::default(),
+            delivery_stats: DeliveryStats::default(),
         }
     }
 
-    /// Collects the results of finished workers, and returns the last error. A webhook whose worker failed waits for one turn.
-    fn collect(&mut self) -> Result<(), OpError> {
+    /// Collects the results of finished workers, and returns the last error. A webhook whose worker failed waits for
+    /// `WORKER_TIME_SLICE` before it gets another.
+    fn collect_results(&mut self) -> Result<(), OpError> {
         let mut outcome = Ok(());
         self.workers.retain(|webhook, worker| {
             let result = match worker.try_recv() {
@@ -56,51 +61,58 @@ impl Webhooks {
                 Err(TryRecvError::Empty) => return true,
                 Err(TryRecvError::Closed) => Err(OpError::Internal("a webhook's worker stopped unexpectedly".into())),
             };
+
             match result {
-                Ok(Attempts { delivered, failed, last_failure }) => {
-                    self.attempts.delivered += delivered;
-                    self.attempts.failed += failed;
-                    self.attempts.last_failure = last_failure.or(self.attempts.last_failure.take());
+                Ok(DeliveryStats { delivered, failed, last_failure }) => {
+                    self.delivery_stats.delivered += delivered;
+                    self.delivery_stats.failed += failed;
+                    self.delivery_stats.last_failure = last_failure.or(self.delivery_stats.last_failure.take());
                 }
-                // The account has left, or the subscription was confirmed or deleted.
-                Err(OpError::Refused(Refusal::Moved { .. } | Refusal::Queue(QueueRefusal::NoSuchQueue))) => {}
+                // The account has moved to another cell, or the subscription was confirmed or deleted.
+                Err(OpError::Rejected(Rejection::Moved { .. } | Rejection::Queue(QueueRejection::NoSuchQueue))) => {}
                 Err(error) => {
-                    self.waiting.insert(webhook.clone(), self.cell.env.clock.now() + WORKER_TURN);
+                    self.waiting.insert(webhook.clone(), self.cell.env.clock.now() + WORKER_TIME_SLICE);
                     outcome = Err(error);
                 }
             }
+
             false
         });
+
         outcome
     }
 
     async fn scan(&mut self) -> Result<(), OpError> {
         let index = self.cell.index.clone();
-        let after = self.scanned.take();
+        let after = self.last_scanned.take();
         let now = self.cell.env.clock.wall();
         if read::backlogs(index.local().reader(), after, 1)?.is_empty() {
             return Ok(());
         }
-        let (due, last) = blocking(&self.cell.env.tasks, move || {
+
+        let (due_webhooks, last_queue) = read_blocking(&self.cell.env.tasks, move || {
             let view = index.local();
-            let mut due = Vec::new();
+            let mut due_webhooks = Vec::new();
             let page = read::backlogs(view.reader(), after, SCANNED_QUEUES_MAX)?;
             let now = now.max(view.time()?);
-            let last = page.get(SCANNED_QUEUES_MAX - 1).map(|(account, id, _)| (*account, *id));
+            let last_queue = page.get(SCANNED_QUEUES_MAX - 1).map(|(account, id, _)| (*account, *id));
+
             for (account, id, backlog) in page {
-                if let Some(name) = backlog.name.filter(|name| backlog.messages > 0 && webhook::is_queue(name))
+                if let Some(name) = backlog.name.filter(|name| backlog.messages > 0 && webhook::is_webhook_queue(name))
                     && index.gate().may_act(view.reader(), account)?
-                    && !is_paused(view.reader(), account, ItemKind::Queue, &name)?
+                    && !is_paused(view.reader(), account, ConfigItemKind::Queue, &name)?
                     && read::has_visible(view.reader(), (account, id), backlog.head.0, now)?
                 {
-                    due.push((account, name));
+                    due_webhooks.push((account, name));
                 }
             }
-            Ok((due, last))
+
+            Ok((due_webhooks, last_queue))
         })
         .await?;
-        self.scanned = last;
-        for webhook in due.into_iter().filter(|webhook| !self.workers.contains_key(webhook)) {
+
+        self.last_scanned = last_queue;
+        for webhook in due_webhooks.into_iter().filter(|webhook| !self.workers.contains_key(webhook)) {
             self.waiting.entry(webhook).or_insert(self.cell.env.clock.now());
         }
         Ok(())
@@ -110,38 +122,43 @@ impl Webhooks {
         let now = self.cell.env.clock.now();
         let tasks = &self.cell.env.tasks;
         let mut waiting = Vec::from_iter(std::mem::take(&mut self.waiting));
-        waiting.sort_by_key(|(_, from)| *from);
-        for ((account, queue), from) in waiting {
-            let own = self.workers.keys().filter(|(other, _)| *other == account).count();
-            if from > now || !has_room(own, self.workers.len()) {
-                self.waiting.insert((account, queue), from);
+        waiting.sort_by_key(|(_, ready_at)| *ready_at);
+        for ((account, queue), ready_at) in waiting {
+            let account_workers = self.workers.keys().filter(|(other, _)| *other == account).count();
+            if ready_at > now || !can_start_worker(account_workers, self.workers.len()) {
+                self.waiting.insert((account, queue), ready_at);
                 continue;
             }
+
             let sender = self.sender.clone();
             let stopping = tasks.stopping();
-            let (done, worker) = oneshot::channel();
+            let (result_sender, worker) = oneshot::channel();
             self.workers.insert((account, queue.clone()), worker);
             tasks.spawn("webhook", async move {
-                // The receiver is gone only when the process stops.
-                stopping.run_until_cancelled(async { drop(done.send(sender.deliver(account, &queue).await)) }).await;
+                // The receiver is dropped only when the process stops.
+                stopping
+                    .run_until_cancelled(async { drop(result_sender.send(sender.deliver(account, &queue).await)) })
+                    .await;
             });
         }
     }
 }
 
-/// Whether an account that has `own` of `all` workers may start another.
-fn has_room(own: usize, all: usize) -> bool {
-    own < WORKERS_PER_ACCOUNT_MAX && all < if own == 0 { WORKERS_MAX } else { WORKERS_MAX / 2 }
+/// Returns whether an account that has `account_workers` of the `total_workers` may start another. Half of all workers
+/// are reserved for accounts that have none.
+fn can_start_worker(account_workers: usize, total_workers: usize) -> bool {
+    account_workers < WORKERS_PER_ACCOUNT_MAX
+        && total_workers < if account_workers == 0 { WORKERS_MAX } else { WORKERS_MAX / 2 }
 }
 
-impl Job for Webhooks {
+impl Job for WebhookDispatcher {
     const NAME: &'static str = "webhooks";
     /// The failure of one worker must not delay the others.
     const RETRY_MAX: Duration = SCAN_INTERVAL;
     type Error = OpError;
 
     async fn step(&mut self) -> Result<Duration, OpError> {
-        let outcome = self.collect();
+        let outcome = self.collect_results();
         if self.cell.index.replica().is_leader() {
             self.scan().await?;
             self.start_workers();
@@ -152,11 +169,14 @@ impl Job for Webhooks {
     }
 
     fn progress(&self) -> Progress {
-        let Attempts { delivered, failed, last_failure } = &self.attempts;
+        let DeliveryStats { delivered, failed, last_failure } = &self.delivery_stats;
         let active = self.workers.len() as u64;
         let waiting = self.waiting.len() as u64;
         Progress {
-            doing: last_failure.as_ref().map(|failure| format!("last failed attempt: {failure}")).unwrap_or_default(),
+            activity: last_failure
+                .as_ref()
+                .map(|failure| format!("last failed attempt: {failure}"))
+                .unwrap_or_default(),
             counts: vec![("delivered", *delivered), ("failed", *failed), ("active", active), ("waiting", waiting)],
         }
     }
@@ -164,12 +184,12 @@ impl Job for Webhooks {
 
 #[cfg(test)]
 mod tests {
-    use super::has_room;
+    use super::can_start_worker;
 
     #[test]
     fn busy_accounts_leave_half_of_the_workers_to_accounts_that_have_none() {
-        assert!(has_room(15, 15) && !has_room(16, 16));
-        assert!(has_room(1, 63) && !has_room(1, 64));
-        assert!(has_room(0, 127) && !has_room(0, 128));
+        assert!(can_start_worker(15, 15) && !can_start_worker(16, 16));
+        assert!(can_start_worker(1, 63) && !can_start_worker(1, 64));
+        assert!(can_start_worker(0, 127) && !can_start_worker(0, 128));
     }
 }

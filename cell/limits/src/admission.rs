@@ -1,146 +1,176 @@
-//! Bounds of admission and accounts' limits.
+//! Limits of admission control and of accounts' rate limits.
+//!
+//! Work is measured in units: one unit is the cost of a 4 KiB GET. A stage is a step of a request that is admitted
+//! separately, such as a chunk write.
 
 use super::{CHUNK_BYTES_MAX, FILL_TIMEOUT, READ_SLICE_BYTES};
-use bulkhead_replica::limits::{REPORT_EVERY, REPORT_TIMEOUT};
+use bulkhead_raft_store::limits::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use std::time::Duration;
 
 /// Keys of one DeleteObjects request, as in S3.
 pub const DELETE_KEYS_MAX: usize = 1_000;
-/// Of the requests that would be refused before their signature is verified, one in this many is verified all the same and counts for all
-/// of them.
+/// A request that exceeds a limit is rejected before its signature is verified. One in this many such requests is
+/// verified anyway, and is counted this many times in its account's statistics.
 pub const EARLY_REJECTION_SAMPLE: u64 = 8;
-/// Costs are in units of a 4 KiB GET. This is a view and a lookup.
+/// The cost of opening a view of the index and making one lookup. Costs are in units of a 4 KiB GET.
 pub const COST_VIEW: u64 = 1;
-/// A commit. A 4 KiB PUT takes 0.30 ms of CPU, and its share of an fdatasync on three nodes.
+/// The cost of a commit. A 4 KiB PUT takes 0.30 ms of CPU, and its share of an fdatasync on three nodes.
 pub const COST_COMMIT: u64 = 4;
-/// A GET of 1 MiB takes 0.89 ms: 8 units.
+/// The number of bytes read that cost one unit. A GET of 1 MiB takes 0.89 ms, which is 8 units.
 pub const BYTES_READ_PER_UNIT: u64 = 128 << 10;
-/// A PUT of 1 MiB takes 5.5 ms: it is hashed once, sent twice and written three times.
+/// The number of bytes written that cost one unit. A PUT of 1 MiB takes 5.5 ms, because it is hashed once, sent twice
+/// and written three times.
 pub const BYTES_WRITTEN_PER_UNIT: u64 = 32 << 10;
-/// One client that waits for each page lists 127,000 keys a second.
+/// The number of listed keys that cost one unit. A client that fetches one page at a time lists 127,000 keys a second.
 pub const KEYS_LISTED_PER_UNIT: u64 = 20;
-/// Deleting a key changes a few rows on three nodes.
+/// The number of deleted keys that cost one unit. Deleting a key changes a few rows on three nodes.
 pub const KEYS_DELETED_PER_UNIT: u64 = 2;
-/// Parts listed by CompleteMultipartUpload: each is one row read and one deleted.
-pub const PARTS_NAMED_PER_UNIT: u64 = 4;
-/// Bytes of a document for each key to delete. The number of keys is estimated from it before the document is read.
+/// The number of parts in a CompleteMultipartUpload that cost one unit. Each part reads one row and deletes one.
+pub const PARTS_COMPLETED_PER_UNIT: u64 = 4;
+/// The assumed size of each key's entry in a DeleteObjects document. It is used to estimate the number of keys before
+/// the document is read.
 pub const DOCUMENT_BYTES_PER_DELETED_KEY: u64 = 64;
-/// The same for each part of an upload.
+/// The assumed size of each part's entry in a CompleteMultipartUpload document.
 pub const DOCUMENT_BYTES_PER_PART: u64 = 100;
-/// The most units that one piece of work holds of the concurrency limit: 480 KiB being written. A chunk of 4 MiB holds no more, so that the
-/// smallest limit has room beside it.
+/// The maximum number of units of the concurrency limit that one stage holds, which equals the cost of writing 480 KiB.
+/// Larger stages, such as a chunk of 4 MiB, are capped at this, so that other work still fits under the smallest limit.
 pub const COST_HELD_MAX: u64 = 15;
-/// Admission queues: see `admit::queue`.
+/// The number of admission queues: see `admit::queue`.
 pub const QUEUES: usize = 128;
-/// Queues of one account (shuffle sharding).
+/// The number of admission queues that are assigned to each account (shuffle sharding).
 pub const QUEUES_PER_ACCOUNT: usize = 8;
-/// Accounts whose queues are kept in memory. Those of others are computed again.
-pub const SHARDS_KEPT_MAX: usize = 4_096;
-/// Requests in one queue. Pieces of requests that have begun are counted apart: twice as many fit.
+/// The number of accounts whose queue assignments are cached. Those of other accounts are recomputed.
+pub const SHUFFLE_SHARDS_CACHED_MAX: usize = 4_096;
+/// The maximum number of new requests in one queue. Stages of requests that have already started are counted
+/// separately, with twice this limit.
 pub const QUEUE_LENGTH_MAX: usize = 64;
-/// Requests in all queues. As many pieces of requests that have begun fit besides.
+/// The maximum number of new requests in all queues. Stages of requests that have already started have a separate limit
+/// of the same size.
 pub const QUEUED_MAX: usize = 2_048;
 const _: () = assert!(QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX * 4 <= QUEUED_MAX, "one account fills at most a quarter");
-/// Units that a queue may spend in one round: four small writes.
+/// The units that are admitted from a queue in one round of the round robin: four small writes.
 pub const QUEUE_QUANTUM: u64 = 16;
-/// The weight of an account without a plan. Twice the weight gives twice the share.
+/// The scheduling weight of an account that has no service plan. Twice the weight gives twice the share.
 pub const WEIGHT_NORMAL: u32 = 100;
-/// The concurrency limit of a node at first, in units. It then adapts between the two bounds that follow.
-pub const LIMIT_FIRST: u64 = 256;
-/// At least 5 commits. Where three nodes share a core, more of them would only wait for each other.
+/// The initial concurrency limit of a node, in units. It then adapts between [`LIMIT_MIN`] and [`LIMIT_MAX`].
+pub const LIMIT_INITIAL: u64 = 256;
+/// The lowest concurrency limit, which allows 5 commits. Where three nodes share a core, more commits would only wait
+/// for each other.
 pub const LIMIT_MIN: u64 = 20;
 pub const LIMIT_MAX: u64 = 16_384;
-const _: () =
-    assert!(COST_HELD_MAX * 100 <= LIMIT_MIN * ACCOUNT_SHARE_PERCENT, "any piece of work fits any account's share");
-/// The most that one account holds of the concurrency limit, so that other accounts find room at once.
+const _: () = assert!(
+    COST_HELD_MAX * 100 <= LIMIT_MIN * ACCOUNT_SHARE_PERCENT,
+    "any single stage must fit within an account's share"
+);
+/// The largest share of the concurrency limit that one account may hold, so that other accounts are admitted
+/// immediately.
 pub const ACCOUNT_SHARE_PERCENT: u64 = 75;
 /// Interval between adjustments of the concurrency limit.
 pub const LIMIT_WINDOW: Duration = Duration::from_millis(200);
-/// Samples that an adjustment needs. A kind of work with a quarter as many is taken into account.
+/// The number of latency samples that an adjustment needs. A kind of work is taken into account if it has at least a
+/// quarter of this number.
 pub const LIMIT_SAMPLES: u32 = 20;
 /// A latency is slow when it exceeds the lowest recent one by this factor.
 pub const LATENCY_TOLERANCE: u32 = 3;
-/// A latency below this is never slow: a commit that shares its fdatasync with many takes longer than one alone, and that does no harm.
+/// A latency below this is never slow: a commit that shares its fdatasync with many others takes longer than a single
+/// commit, which is harmless.
 pub const LATENCY_TARGET_MIN: Duration = Duration::from_millis(25);
 /// A latency above this is always slow.
 pub const LATENCY_TARGET_MAX: Duration = Duration::from_secs(1);
-/// Under load, how often fewer requests are let in to measure the lowest latency anew.
-pub const LATENCY_PROBE_EVERY: Duration = Duration::from_secs(20);
-/// How long such a measurement takes.
-pub const LATENCY_PROBE: Duration = Duration::from_millis(250);
-/// Requests up to this cost are samples of the latency of views and commits.
+/// Under load, how often concurrency is reduced to measure the lowest latency again.
+pub const LATENCY_PROBE_INTERVAL: Duration = Duration::from_secs(20);
+/// The duration of one latency probe.
+pub const LATENCY_PROBE_DURATION: Duration = Duration::from_millis(250);
+/// Requests up to this cost are used as latency samples for views and commits.
 pub const COST_SAMPLED_MAX: u64 = 8;
-/// Cost of the pieces of downloads that are samples of the latency of reads.
-pub const COST_PIECE_READ: u64 = READ_SLICE_BYTES as u64 / BYTES_READ_PER_UNIT;
-/// Least cost of the chunks that are samples of the latency of writes: half of a chunk of 4 MiB. Smaller chunks are no samples, since
-/// several are written at once.
+/// The cost of the download slices that are used as latency samples for reads.
+pub const COST_SLICE_READ: u64 = READ_SLICE_BYTES as u64 / BYTES_READ_PER_UNIT;
+/// The minimum cost of the chunks that are used as latency samples for writes: half of a 4 MiB chunk. Smaller chunks
+/// are not sampled, since several are written at once.
 pub const COST_CHUNK_SAMPLED_MIN: u64 = 64;
-const _: () = assert!(COST_CHUNK_SAMPLED_MIN > COST_PIECE_READ, "a copy's read is not taken for a written chunk");
+const _: () = assert!(COST_CHUNK_SAMPLED_MIN > COST_SLICE_READ, "a slice read must not be sampled as a chunk write");
 const _: () = assert!(
     (4 << 20) / BYTES_WRITTEN_PER_UNIT < COST_CHUNK_SAMPLED_MIN * LATENCY_TOLERANCE as u64,
-    "a chunk of 4 MiB is not slow because a smaller one was fast"
+    "a 4 MiB chunk must not count as slow compared with a smaller one"
 );
-/// The first pieces of a request, up to this sum of units, go before all requests that have not begun: a chunk of 4 MiB and its commit.
-pub const STAGED_EARLY_MAX: u64 = 160;
-const _: () = assert!((4 << 20) / BYTES_WRITTEN_PER_UNIT < STAGED_EARLY_MAX, "an object of one chunk waits once");
-/// How long a request may wait for its turn before it is refused. Requests that wait for a leader hold their units: an election begins 1.7
-/// to 2.2 s after the leader was last heard, and writes resume within 3 s of its crash.
+/// The first stages of a request, up to this total cost, have priority over all requests that have not started. This
+/// covers a chunk of 4 MiB and its commit.
+pub const PRIORITY_STAGE_UNITS_MAX: u64 = 160;
+const _: () = assert!(
+    (4 << 20) / BYTES_WRITTEN_PER_UNIT < PRIORITY_STAGE_UNITS_MAX,
+    "a single-chunk object must queue only once"
+);
+/// How long a request may wait for admission before it is rejected. This must outlast an election, because requests
+/// that wait for a leader keep their units and block the queue. An election starts 1.7 to 2.2 s after the leader's last
+/// message, and writes resume within 3 s of its crash.
 pub const QUEUE_AGE_MAX: Duration = Duration::from_secs(4);
-/// The same for a request of which some was executed.
+/// The maximum wait for a later stage of a request that has already been partly executed.
 pub const STAGE_AGE_MAX: Duration = Duration::from_secs(10);
-const _: () = assert!(QUEUE_AGE_MAX.as_millis() > 3_000, "an election refuses nobody");
-/// While only one account waits, its requests may wait until this long before their deadlines. That leaves time for the work itself.
-pub const QUEUE_ALONE_LEFT: Duration = Duration::from_secs(2);
-const _: () = assert!(QUEUE_AGE_MAX.as_millis() < STAGE_AGE_MAX.as_millis(), "a begun request may wait longer");
-/// Requests that have waited for [`QUEUE_AGE_BUSY`] are refused once several accounts have been waiting for this long without a break,
-/// although work kept ending (CoDel). The queue is then called standing.
-pub const QUEUE_STANDS_AFTER: Duration = Duration::from_millis(400);
-/// A longer time in which no work ends is a gap, for example an election. After a gap, the queue gets as much time again to drain.
+const _: () = assert!(QUEUE_AGE_MAX.as_millis() > 3_000, "queued requests must outlast an election");
+/// While only one account waits, its requests may wait until this long before their deadlines. That leaves time for the
+/// work itself.
+pub const SOLE_WAITER_DEADLINE_MARGIN: Duration = Duration::from_secs(2);
+const _: () =
+    assert!(QUEUE_AGE_MAX.as_millis() < STAGE_AGE_MAX.as_millis(), "a started request may wait longer than a new one");
+/// The queue counts as a standing queue, as in CoDel, once several accounts have been waiting continuously for this
+/// long although work kept completing. Requests that have waited for [`STANDING_QUEUE_AGE_MAX`] are then rejected.
+pub const QUEUE_STANDING_AFTER: Duration = Duration::from_millis(400);
+/// If no work completes for longer than this, for example during an election, the period counts as a gap. After a gap,
+/// the queue gets a grace period of the same length to drain.
 pub const QUEUE_GAP_MAX: Duration = Duration::from_millis(200);
-/// The most time that it gets.
-pub const QUEUE_AFTER_GAP_MAX: Duration = Duration::from_secs(1);
-/// A gap is excused only once in this time: a node with more of them is overloaded.
-pub const QUEUE_GAP_EVERY: Duration = Duration::from_secs(5);
+/// The maximum grace period after a gap.
+pub const QUEUE_GAP_GRACE_MAX: Duration = Duration::from_secs(1);
+/// A grace period is granted only once in this time, because a node with more gaps is overloaded.
+pub const QUEUE_GAP_GRACE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest wait in a standing queue.
-pub const QUEUE_AGE_BUSY: Duration = Duration::from_millis(50);
-const _: () = assert!(QUEUE_AGE_BUSY.as_millis() < QUEUE_STANDS_AFTER.as_millis());
-/// The queue is standing until no accounts have waited for this long: refusing all late requests at once empties it for a moment only.
-pub const QUEUE_GONE_AFTER: Duration = Duration::from_millis(100);
-/// The last requests in a standing queue, which are not refused. They are served soon, and most of their clients wait for an answer before
-/// they send more.
-pub const QUEUE_SPARED: usize = 8;
-/// How long a request waits for its client before it gives back the units that it holds.
+pub const STANDING_QUEUE_AGE_MAX: Duration = Duration::from_millis(50);
+const _: () = assert!(STANDING_QUEUE_AGE_MAX.as_millis() < QUEUE_STANDING_AFTER.as_millis());
+/// The queue stops counting as standing only after no account has waited for this long. The delay is needed because
+/// rejecting all late requests at once empties the queue only for a moment.
+pub const QUEUE_STANDING_ENDS_AFTER: Duration = Duration::from_millis(100);
+/// The number of requests that are left in a standing queue instead of being rejected. They are served soon, and most
+/// of their clients wait for a response before they send more.
+pub const STANDING_QUEUE_EXEMPT_REQUESTS: usize = 8;
+/// How long a request waits for its client before it releases the units that it holds.
 pub const PARK_AFTER: Duration = Duration::from_millis(20);
-/// Accounts in the figures of waiting and refused requests.
+/// The number of accounts in the statistics of waiting and rejected requests.
 pub const TOP_ACCOUNTS: usize = 64;
-/// The time over which they are counted.
-pub const TOP_ACCOUNTS_SPAN: Duration = Duration::from_secs(60);
-/// Accounts whose limits a node tracks at once. Idle ones are dropped; when all are busy, further accounts are told to slow down.
+/// The period that those statistics cover.
+pub const TOP_ACCOUNTS_WINDOW: Duration = Duration::from_secs(60);
+/// Accounts whose limits a node tracks at once. Idle accounts are dropped; when all are busy, requests of further
+/// accounts are throttled.
 pub const ACCOUNTS_ACTIVE_MAX: usize = 65_536;
-/// Burst of the rate limits: an account that was idle may use this much time's worth of each rate at once.
+/// The burst size of the rate limits. An account that was idle may at once use as much as its rates allow in this time.
 pub const LIMIT_BURST: Duration = Duration::from_secs(1);
-/// A large body is read no faster than its account's bytes per second. This much of each body is exempt.
+/// A large body is read no faster than its account's limit in bytes per second. This many bytes of each body are
+/// exempt.
 pub const PACE_FREE_BYTES: u64 = 256 << 10;
-/// The least rate at which a body is read, in bytes per second. It fills a chunk in time.
-pub const PACE_LEAST: u64 = 2 << 20;
-const _: () = assert!(PACE_LEAST * FILL_TIMEOUT.as_secs() > CHUNK_BYTES_MAX as u64);
-/// Shorter delays are skipped: they are not worth a timer.
-pub const PACE_STEP: Duration = Duration::from_millis(5);
-/// The part of its equal share of a limit that a node never lends: one in this many.
-pub const LIMIT_FLOOR_PARTS: u32 = 10;
-/// How often an active account's limits are read from the index. A change takes effect after at most this time on a node that has it.
-pub const LIMITS_LOOK: Duration = Duration::from_millis(500);
-/// How long a borrowed share may be used, from when it was requested.
-pub const LOAN_BORROWED: Duration = Duration::from_secs(2);
-/// How long the lender goes without it.
-pub const LOAN_LENT: Duration = Duration::from_millis(2_500);
-const _: () = assert!(LOAN_BORROWED.as_millis() < LOAN_LENT.as_millis(), "a share is never used twice");
-const _: () = assert!(REPORT_EVERY.as_millis() + REPORT_TIMEOUT.as_millis() < LOAN_BORROWED.as_millis());
-/// Loans to one peer that have not ended.
+/// The minimum rate at which a body is read, in bytes per second. At this rate a chunk fills before its timeout.
+pub const PACE_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
+const _: () = assert!(PACE_BYTES_PER_SECOND_MIN * FILL_TIMEOUT.as_secs() > CHUNK_BYTES_MAX as u64);
+/// The shortest pause between two reads of a rate-limited body. Shorter pauses are skipped, because they are not worth
+/// a timer.
+pub const PACE_DELAY_MIN: Duration = Duration::from_millis(5);
+/// Each node has an equal share of an account's rate limit, and lends unused parts of it to its peers. It always keeps
+/// its share divided by this number.
+pub const LIMIT_FLOOR_DIVISOR: u32 = 10;
+/// How often an active account's limits are read from the index. A change takes effect within this time on a node that
+/// has applied it.
+pub const LIMITS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node may use a part of a rate limit that it has borrowed from a peer, counted from its request.
+pub const LOAN_BORROWER_DURATION: Duration = Duration::from_secs(2);
+/// How long the lender cannot use a share that it has lent.
+pub const LOAN_LENDER_DURATION: Duration = Duration::from_millis(2_500);
+const _: () = assert!(
+    LOAN_BORROWER_DURATION.as_millis() < LOAN_LENDER_DURATION.as_millis(),
+    "a loan must expire at the borrower before it does at the lender"
+);
+const _: () = assert!(REPORT_INTERVAL.as_millis() + REPORT_TIMEOUT.as_millis() < LOAN_BORROWER_DURATION.as_millis());
+/// Outstanding loans to one peer.
 pub const LOANS_PER_PEER_MAX: usize = 4;
-/// Accounts whose demand one node reports to another: those closest to a limit.
+/// The maximum number of accounts whose demand one node reports to another. The accounts closest to a limit are chosen.
 pub const DEMANDS_PER_REPORT: usize = 256;
-/// Size of such a report.
+/// The maximum size of a report of demands.
 pub const REPORT_BYTES_MAX: usize = 32 << 10;
 /// Bytes per second that count as one unit of demand.
 pub const DEMAND_BYTES: u64 = 1 << 10;

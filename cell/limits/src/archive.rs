@@ -1,13 +1,17 @@
-//! Bounds of the work for the archive protocol. Those that clients must know are in the crate `bulkhead-pieces`.
+//! Server-side limits of the archive protocol, which `bulkhead archive` uses to transfer directories. The limits that
+//! clients must know are in the crate `bulkhead-pieces`.
 
 use std::time::Duration;
 
 /// Objects of a batch that are read or written at a time.
 pub const ITEMS_IN_FLIGHT_MAX: usize = 16;
-/// No object of a PutObjects is started after this time, so that the client gets its response.
+/// A PutObjects request starts no further object after this time, so that its response arrives before the client times
+/// out.
 pub const BATCH_TIME_MAX: Duration = Duration::from_secs(15);
-/// Pack tables that one ListPieces or FindPieces reads.
+/// The maximum number of pack tables (lists of the deduplicated pieces in a blob) that one ListPieces or FindPieces
+/// request reads.
 pub const TABLES_READ_MAX: usize = 32;
-/// Hints that are read in one turn of admission, and for one unit of cost.
+/// The number of hints (entries of the deduplication index) that are read in one admission stage, and the number that
+/// cost one admission unit.
 pub const HINTS_PER_PAGE: usize = 16_384;
 pub const HINTS_PER_UNIT: u64 = 256;

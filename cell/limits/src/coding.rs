@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 /// Pause between two passes over a queue.
-pub const INTERVAL: Duration = Duration::from_secs(2);
+pub const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// Queue entries that are read at once, and blobs in one command.
 pub const PAGE_ENTRIES: usize = 512;
 /// Blobs that a node codes before it records them in the index.
 pub const BATCH_BLOBS: usize = 32;
-/// Their total length. A larger blob is a batch of its own.
+/// The total length of a batch. A larger blob is a batch of its own.
 pub const BATCH_BYTES: u64 = 256 << 20;
 /// Memory for the chunks that a node is coding. Each takes three times its length.
 pub const MEMORY_BYTES: usize = 256 << 20;
@@ -18,9 +18,11 @@ pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 pub const BYTES_PER_SECOND_BUSY: u64 = 4 << 20;
 /// Pause before a blob that could not be coded is retried.
 pub const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// Unreadable blobs that a node remembers. Others are retried in every pass.
+/// The maximum number of unreadable blobs that a node remembers in order to delay their retries. Further ones are
+/// retried in every pass.
 pub const FAILURES_MAX: usize = 4_096;
-/// A node starts no new blob while it cannot store the shards of this many. The index does not count their shards.
+/// A node starts coding no new blob while this many blobs have failed to store their shards. This bounds the partial
+/// shards, which the index does not count.
 pub const UNSTORED_BLOBS_MAX: usize = 32;
-/// Chunks whose shards are surveyed at once. A larger blob is surveyed alone.
+/// The maximum number of chunks whose shards are looked up on the nodes at once. A larger blob is looked up on its own.
 pub const SURVEY_CHUNKS: u64 = 2_048;

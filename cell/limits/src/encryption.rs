@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Opened account keys that a node keeps in memory. Each takes about 400 bytes.
-pub const OPEN_KEYS_MAX: usize = 200_000;
+/// Unwrapped account keys that a node keeps in memory. Each takes about 400 bytes.
+pub const UNWRAPPED_KEYS_MAX: usize = 200_000;
 /// Root keys in a node's file, and root keys that a cell has not finished replacing.
 pub const ROOT_KEYS_MAX: usize = 8;
 /// The longest name of a mount or a key in Vault.
@@ -13,10 +13,10 @@ pub const VAULT_CALLS_MAX: usize = 16;
 /// How long a request waits for Vault.
 pub const VAULT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests of one call to Vault, including redirects and retries. All of them share [`VAULT_TIMEOUT`].
-pub const VAULT_TRIES: u32 = 4;
+pub const VAULT_ATTEMPTS: u32 = 4;
 /// The pause before the first retry. It doubles with each further one.
 pub const VAULT_RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The most that one call waits between its requests, even if Vault asks for more with `Retry-After`.
+/// The maximum total time that one call pauses between its requests, even if Vault asks for more with `Retry-After`.
 pub const VAULT_PAUSES_MAX: Duration = Duration::from_millis(1_250);
 const _: () = assert!(VAULT_PAUSES_MAX.as_millis() < VAULT_TIMEOUT.as_millis());
 /// How often a node checks that a root key in Vault works, and which version of it is the newest.
@@ -25,27 +25,29 @@ pub const VAULT_PROBE_INTERVAL: Duration = Duration::from_secs(4);
 pub const VAULT_RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// How long one step rewraps keys after a rotation in Vault, before the node probes the key and renews its token again.
 pub const REWRAP_STEP: Duration = Duration::from_secs(2);
-/// The largest head, and the largest body, of an answer of Vault.
-pub const VAULT_ANSWER_BYTES_MAX: usize = 16 << 10;
+/// The maximum size of the header, and of the body, of a response from Vault.
+pub const VAULT_RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// How often a node reads its file of root keys.
-pub const ROOT_KEYS_LOOK: Duration = Duration::from_secs(2);
-/// Account keys that one step reads, to wrap them anew or to see whether they still exist.
-pub const KEYS_LOOKED_AT_MAX: usize = 256;
-/// How often a first write looks for its account's key, and makes one if there is none. More than twice only while the root key changes.
-pub const KEY_CREATION_TRIES: usize = 4;
-/// The longest id, ARN or alias by which a request names a key, as in KMS.
+pub const ROOT_KEYS_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Account keys that one step reads, to rewrap them or to check whether they still exist.
+pub const ACCOUNT_KEYS_PER_STEP_MAX: usize = 256;
+/// How many times a first write looks up its account's key, and creates one if there is none. More than two attempts
+/// are needed only while the root key changes.
+pub const KEY_CREATION_ATTEMPTS: usize = 4;
+/// The longest id, ARN or alias by which a request identifies a key, as in KMS.
 pub const KEY_NAME_BYTES_MAX: usize = 2_048;
 /// The largest encryption context, as JSON. It is stored with the object.
 pub const CONTEXT_BYTES_MAX: usize = 2_048;
 /// Versions that one step reads while it looks for an unencrypted one.
-pub const OLD_OBJECTS_LOOKED_AT_MAX: usize = 1_000;
-/// The rate at which old objects are encrypted.
-pub const OLD_BYTES_PER_SECOND: u64 = 32 << 20;
-/// How often the job for old objects asks whether it is switched on, and whether its node leads.
-pub const OLD_OBJECTS_LOOK: Duration = Duration::from_secs(2);
-/// Tries for one old version in a pass.
-pub const OLD_OBJECT_TRIES: u32 = 5;
-/// Pause between two passes over all objects. An upload that began before encryption may end at any time.
+pub const OLD_OBJECTS_PER_STEP_MAX: usize = 1_000;
+/// The rate at which a background job encrypts objects that were written before encryption was enabled.
+pub const OLD_OBJECT_BYTES_PER_SECOND: u64 = 32 << 20;
+/// How often the job for old objects checks whether it is enabled, and whether its node is the leader.
+pub const OLD_OBJECTS_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Attempts to encrypt one old version in a pass.
+pub const OLD_OBJECT_ATTEMPTS: u32 = 5;
+/// Pause between two passes over all objects. An upload that started before encryption was enabled may complete at any
+/// time.
 pub const OLD_OBJECTS_PAUSE: Duration = Duration::from_secs(60 * 60);
-/// Secrets of access keys on which a node tries the cell's key at its start. One that decrypts is enough.
-pub const CREDENTIALS_TRIED: usize = 8;
+/// The number of secret access keys that a node tries to decrypt with the cell's key at startup. One success is enough.
+pub const CELL_KEY_CHECK_CREDENTIALS: usize = 8;

@@ -1,58 +1,68 @@
-//! Bounds of background jobs.
+//! Limits of background jobs.
+//!
+//! The census compares a node's chunks with the index, and scrub reads and verifies every chunk. An upload epoch is a
+//! period to which a node's new blobs belong. A disk's pace is the rate of background I/O that it currently allows.
 
 use super::{DELETE_COMMAND_KEYS_MAX, REPAIRS_QUEUED_MAX};
 use std::time::Duration;
 
-/// Background jobs that can wait do so while more than this percentage of the node is in use.
+/// Background jobs that can be deferred wait while tenants use more than this percentage of the node's concurrency
+/// limit.
 pub const USED_PERCENT_MAX: u64 = 25;
-/// How long a node deletes the data of an account after it was asked to, and how often it looks whether it was asked.
-pub const PURGE_ASKED_AGAIN: Duration = Duration::from_secs(60);
-pub const PURGE_LOOK: Duration = Duration::from_millis(500);
-/// Interval between looks into the outbox.
+/// How long a node keeps purging an account after the last request for it. It checks for requests every
+/// [`PURGE_POLL_INTERVAL`].
+pub const PURGE_REQUEST_TTL: Duration = Duration::from_secs(60);
+pub const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between polls of the outbox.
 pub const OUTBOX_INTERVAL: Duration = Duration::from_millis(250);
-/// Outbox messages sent in one go.
+/// Outbox messages that are sent in one step.
 pub const OUTBOX_BATCH: usize = 32;
-/// Timeout for one outbox message: the control plane's answer, and the commit of its acknowledgement.
-pub const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between two upload epochs of a node. Bytes that were never referenced can be freed only after their epoch is closed.
+/// Timeout for one outbox message: the control plane's response, and the commit of its acknowledgement.
+pub const OUTBOX_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between two upload epochs of a node. Bytes that were never referenced can be freed only after their epoch
+/// is closed.
 pub const EPOCH_ROTATION: Duration = Duration::from_secs(5 * 60);
 /// Timeout for opening an epoch.
 pub const EPOCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the leader waits beyond [`super::EPOCH_LIFE`] before it closes an epoch of a node. For a node that has left, it waits only this long.
+/// How long the leader waits beyond [`super::EPOCH_LIFETIME`] before it closes an epoch that its node has not closed.
+/// If the node has left the cell, the leader waits only this long after the epoch was opened.
 pub const EPOCH_ABSENT_MAX: Duration = Duration::from_secs(60 * 60);
 /// Interval between passes over the garbage.
 pub const GARBAGE_INTERVAL: Duration = Duration::from_secs(10);
 /// Garbage rows that are read at once.
 pub const GARBAGE_PAGE_ROWS: usize = 1_024;
 /// How long garbage rows are kept after their grace period, so that every running node can free their chunks first.
-pub const GARBAGE_LINGER: Duration = Duration::from_secs(10 * 60);
+pub const GARBAGE_ROW_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// Timeout for one command of the garbage job.
 pub const GARBAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Local chunks that the census compares with the index at once.
-pub const CENSUS_PAGE: usize = 1_024;
-/// Blobs of the index that it compares at once.
+pub const CENSUS_LOCAL_CHUNKS: usize = 1_024;
+/// Blobs of the index that the census compares at once.
 pub const CENSUS_BLOBS: usize = 1_024;
-/// Chunks of these blobs that it compares at once.
+/// The maximum number of chunks, of the blobs that were read from the index, that the census compares at once.
 pub const CENSUS_CHUNKS: u64 = 4_096;
 /// Timeout for a linearizable view for the census.
 pub const CENSUS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after each part of the census.
+/// Pause after each page of the census.
 pub const CENSUS_PAUSE: Duration = Duration::from_millis(5);
-/// Interval between checks whether a census is due, or can go on.
-pub const CENSUS_LOOK: Duration = Duration::from_secs(1);
-/// The census pauses while this node lacks so many copies. The rest of the repair queue is for copies that readers miss.
+/// Interval between checks whether a census is due, or can continue.
+pub const CENSUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The census pauses while this node lacks this many copies. The rest of the repair queue is for copies that readers
+/// find missing.
 pub const REPAIRS_CENSUS_MAX: usize = REPAIRS_QUEUED_MAX / 2;
-/// Chunks without a reachable copy that stay queued. More of them would keep the census from queueing any others.
+/// The maximum number of chunks without a reachable copy that stay in the repair queue. More of them would keep the
+/// census from queueing repairable chunks.
 pub const REPAIRS_WITHOUT_SOURCE_MAX: usize = REPAIRS_CENSUS_MAX / 8 * 7;
-/// While the census pauses, chunks with one copy left are queued until this node lacks so many copies.
+/// While the census pauses, chunks with one copy left are queued until this node lacks this many copies.
 pub const REPAIRS_URGENT_MAX: usize = REPAIRS_QUEUED_MAX / 4 * 3;
 /// Interval between adjustments of a disk's pace.
 pub const PACE_INTERVAL: Duration = Duration::from_millis(250);
-/// The p99 latency that a disk's pace protects until the blueprint's objective is set.
+/// The p99 latency of tenant requests that background I/O must not push a disk beyond, until the blueprint's own
+/// objective is known.
 pub const DEFAULT_LATENCY_OBJECTIVE: Duration = Duration::from_millis(250);
 /// Concurrent background operations on one disk.
 pub const BACKGROUND_OPERATIONS_MAX: u32 = 16;
-/// A disk rests after a background operation for no longer than its bytes take at this rate.
+/// The pause after a background operation on a disk is no longer than the operation's bytes take at this rate.
 pub const BACKGROUND_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// Longest time until a job notices a new disk.
 pub const DISK_JOBS_INTERVAL: Duration = Duration::from_secs(5);
@@ -70,26 +80,26 @@ pub const TIGHT_LIVE_PERCENT: u128 = 95;
 /// Below this percentage of free space, compaction does not yield to tenants.
 pub const URGENT_FREE_PERCENT: u64 = 7;
 /// Interval between checks whether tenants use the disk.
-pub const BUSY_LOOK: Duration = Duration::from_secs(2);
+pub const BUSY_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Rate of tenants' operations above which the disk counts as busy.
 pub const BUSY_OPERATIONS_PER_SECOND: u64 = 2;
 /// The highest rate of scrub on one disk.
 pub const SCRUB_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
-/// The least rate of scrub while tenants do not use the disk.
+/// The minimum rate of scrub while tenants do not use the disk.
 pub const SCRUB_IDLE_BYTES_PER_SECOND: u64 = 32 << 20;
 /// Timeout for reading one chunk.
 pub const SCRUB_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between saves of scrub's progress.
 pub const SCRUB_SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval between looks for missing copies.
+/// Interval between checks for missing copies.
 pub const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
-/// Length of a repair round. Afterwards the copies are put into a new order, the most endangered chunks first.
-pub const REPAIR_ROUND: Duration = Duration::from_secs(30);
+/// Length of a repair round. Afterwards the copies are sorted again, with the chunks most at risk first.
+pub const REPAIR_ROUND_DURATION: Duration = Duration::from_secs(30);
 /// Rate of repair for each disk while tenants' requests queue for admission to the node.
 pub const REPAIR_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// Timeout for making one copy.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for one question to a peer or the index.
+/// Timeout for one query to a peer or the index.
 pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Payload that one step of compaction copies.
 pub const COMPACTION_STEP_BYTES: u64 = 64 << 20;
@@ -98,26 +108,27 @@ pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
 /// Rate of compaction on each disk at the pace `gentle`, or while tenants' requests queue for admission to the node.
 pub const COMPACTION_BYTES_PER_SECOND_BUSY: u64 = 16 << 20;
 /// Timeout for asking the index whether the records of an extent in trash are needed.
-pub const INSPECTION_TIMEOUT: Duration = Duration::from_secs(10);
+pub const TRASH_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks whether a pass of lifecycle rules is due.
-pub const LIFECYCLE_LOOK: Duration = Duration::from_secs(60);
-/// How long a leader waits for a follower to begin a pass, so that tenants' writes have the leader for themselves.
+pub const LIFECYCLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a leader waits for a follower to start a pass, so that the leader is free for tenants' writes.
 pub const LIFECYCLE_LEADER_WAIT: Duration = Duration::from_secs(15 * 60);
-/// Due versions of such a page: as many as one command deletes.
+/// Due versions in one page of a lifecycle pass: as many as one command deletes.
 pub const EXPIRED_PER_PAGE: usize = DELETE_COMMAND_KEYS_MAX;
 /// A page also ends once its transitions rewrite this many bytes of records. One object can have ten thousand parts.
 pub const TRANSITIONED_BYTES_PER_PAGE: usize = 256 << 10;
 /// Timeout for one command of a pass.
 pub const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a command of a pass is tried.
-pub const LIFECYCLE_TRIES: usize = 10;
+/// Attempts for each command of a lifecycle pass.
+pub const LIFECYCLE_ATTEMPTS: usize = 10;
 /// The damaged copies and shards that a node remembers across a restart. Scrub finds any others again.
 pub const DAMAGE_SAVED_MAX: usize = 32_768;
-/// How many of them are read again before each round of repair.
+/// How many of the saved damaged records are read again before each round of repair.
 pub const DAMAGE_RECHECKS_PER_ROUND: usize = 256;
 /// How often a node looks for data disks that have no label yet.
 pub const DISK_LABEL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a recovered cell keeps the chunks that its index does not know.
-pub const RECOVERY_CHUNKS_KEPT: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// More upload epochs than the changes that a recovery loses can have opened.
+/// How long a cell whose index was recovered from an older state keeps the chunks that the index has no record of.
+pub const RECOVERY_CHUNK_RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// The number of upload epochs that are skipped when a cell's index is recovered. It exceeds the number that the lost
+/// changes can have opened, so that no blob id is reused.
 pub const RECOVERY_EPOCHS_SKIPPED: u64 = 1 << 24;

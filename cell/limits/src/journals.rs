@@ -1,20 +1,23 @@
-//! Bounds of a node's journals of requests.
+//! Limits of a node's journals, the local files in which it records requests for auditing and access logs.
 
 use std::time::Duration;
 
-/// The size at which a journal begins its next file. A file is read into memory as a whole.
+/// The size at which a journal starts its next file. A file is read into memory as a whole.
 pub const JOURNAL_FILE_BYTES: u64 = 8 << 20;
-/// Pause between two syncs of the journals, and between two looks at which buckets are logged.
-pub const JOURNAL_SYNC_EVERY: Duration = Duration::from_secs(2);
-/// Access logs that wait for their delivery. Beyond this the oldest are lost.
+/// Pause between two syncs of the journals, and between two checks of which buckets are logged.
+pub const JOURNAL_SYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum size of the access logs that wait for delivery. Beyond this, the oldest are dropped.
 pub const UNDELIVERED_BYTES_MAX: u64 = 1 << 30;
-/// How often a node looks whether access logs are due.
-pub const DELIVERY_LOOK: Duration = Duration::from_secs(1);
-/// The prefix of log objects. It leaves room in a key for account, region, bucket and time.
+/// How often a node checks whether access logs are due.
+pub const DELIVERY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum length of the key prefix of log objects. The rest of the key is needed for the account, region, bucket
+/// and time.
 pub const LOG_PREFIX_BYTES_MAX: usize = 512;
-/// Characters of a text in a journal that the client has chosen, such as its user agent. A percent-encoded key fits.
+/// The maximum length in characters of a client-supplied text in a journal, such as the user agent. A percent-encoded
+/// key fits.
 pub const LOGGED_TEXT_MAX: usize = 4_096;
 /// How long a node searches its journal for one call.
-pub const SEARCH_TIME: Duration = Duration::from_secs(2);
-/// Access logs of one account between two deliveries. Further ones are lost, so that they push out nobody else's.
+pub const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
+/// Access logs of one account between two deliveries. Further logs are dropped, so that they do not displace those of
+/// other accounts.
 pub const ACCOUNT_LOG_BYTES_MAX: u64 = UNDELIVERED_BYTES_MAX / 8;

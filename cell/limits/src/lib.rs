@@ -1,5 +1,5 @@
-//! Every bound in the cell. A number that bounds something lives here or nowhere: here if several parts of the cell need it, otherwise in the file of
-//! its part.
+//! Defines all numeric limits of a cell. A limit is in this file if several parts of the cell need it, and otherwise in
+//! the module for its part.
 
 mod admission;
 pub mod archive;
@@ -18,8 +18,8 @@ pub mod named_keys;
 pub mod notifications;
 pub mod packs;
 mod poison;
+pub mod queue_maintenance;
 pub mod queue_requests;
-pub mod queue_upkeep;
 pub mod queues;
 mod s3;
 pub mod sns;
@@ -39,61 +39,69 @@ pub const PART_NUMBER_MAX: u16 = 10_000;
 pub const LIST_KEYS_MAX: usize = 1_000;
 /// Tags of a bucket, as in S3.
 pub const BUCKET_TAGS_MAX: usize = 50;
-/// Clocks that differ by more disagree.
-pub const CLOCKS_AGREE: Duration = Duration::from_secs(60);
+/// The largest difference at which two clocks still count as agreeing.
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// The largest command. A CompleteUpload of 10,000 parts fits.
 pub const RAFT_ENTRY_BYTES_MAX: usize = 1 << 20;
 /// The largest body that a blueprint may store in the index. Many must fit one Raft entry, so that entries batch.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 const _: () = assert!(INLINE_BYTES_MAX * 16 <= RAFT_ENTRY_BYTES_MAX);
-/// Timeout for the commit of a request with a body. Counted from the end of the body, since the client decides how long that takes.
+/// Timeout for the commit of a request with a body. Counted from the end of the body, since the client decides how long
+/// that takes.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Keys that one command deletes. So many fit one Raft entry, however long they are.
+/// Keys that one command deletes. This many fit in one Raft entry, however long they are.
 pub const DELETE_COMMAND_KEYS_MAX: usize = 250;
 const _: () = assert!(DELETE_COMMAND_KEYS_MAX * (1_024 + 256) <= RAFT_ENTRY_BYTES_MAX);
-/// How long a router may stall in reading an answer or sending a body, and how far it may fall behind the least rate. Much longer than the
-/// router's own limits for slow clients: otherwise the cell would end such requests first, and look broken to the router.
+/// How long a router may stall while reading a response or sending a body, and how far it may fall behind the minimum
+/// rate. Much longer than the router's own limits for slow clients: otherwise the cell would abort such requests first,
+/// and appear broken to the router.
 pub const ROUTER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// Size of the file that reserves space for a start, taken from the disk's reserve of 1 GiB. A node that cannot start for lack of space
-/// deletes it: opening the index flushes up to 128 MiB of its write-ahead log and begins new files.
-pub const START_ROOM_BYTES: u64 = 256 << 20;
-/// Interval between checks whether there is space to create that file again.
-pub const START_ROOM_LOOK: Duration = Duration::from_secs(60);
-/// A development node scales that file with its write-ahead log while this much is free beyond the disk's reserve.
-pub const START_ROOM_AMPLE_BYTES: u64 = 2 << 30;
+/// Size of the file that reserves space for startup, taken from the disk's reserve of 1 GiB. A node that cannot start
+/// for lack of space deletes the file, because opening the index flushes up to 128 MiB of its write-ahead log and
+/// creates new files.
+pub const STARTUP_RESERVE_BYTES: u64 = 256 << 20;
+/// Interval between checks whether there is space to recreate the startup reserve file.
+pub const STARTUP_RESERVE_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// A development node scales the startup reserve file with its write-ahead log while this much is free beyond the
+/// disk's reserve.
+pub const STARTUP_RESERVE_AMPLE_BYTES: u64 = 2 << 30;
 /// The size of a scaled file while the write-ahead log is shorter than one step.
-pub const START_ROOM_BYTES_MIN: u64 = 4 << 20;
-pub const START_ROOM_STEP_BYTES: u64 = 1 << 20;
+pub const STARTUP_RESERVE_BYTES_MIN: u64 = 4 << 20;
+pub const STARTUP_RESERVE_STEP_BYTES: u64 = 1 << 20;
 /// Interval between adjustments of a scaled file.
-pub const START_ROOM_SCALED_LOOK: Duration = Duration::from_secs(2);
+pub const STARTUP_RESERVE_RESIZE_INTERVAL: Duration = Duration::from_secs(2);
 /// A write-ahead log is idle if it grows by at most this many bytes during this many adjustments.
 pub const IDLE_WAL_GROWTH_BYTES: u64 = 256 << 10;
-pub const IDLE_WAL_LOOKS: u32 = 10;
+pub const IDLE_WAL_SAMPLES: u32 = 10;
 /// Size of a request body of the admin API.
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 << 10;
-/// The same for the control plane's recovery notes, which list the cells of the fleet.
+/// The maximum size of the request with which the control plane stores its recovery notes in a cell. The notes list the
+/// cells of the fleet.
 pub const FLEET_NOTES_BYTES_MAX: usize = 896 << 10;
-/// The restrictions of one account, as JSON.
+/// The maximum size of one account's restrictions, as JSON.
 pub const RESTRICTIONS_BODY_BYTES_MAX: usize = 2 << 20;
-/// A list of restrictions ends with the account that reaches this size.
+/// A page of restrictions includes no further account once it has reached this size.
 pub const RESTRICTIONS_PAGE_BYTES: usize = 32 << 10;
-/// The accounts of each kind that a node's summary lists.
+/// The number of accounts in each category of pending work that a node's summary lists.
 pub const PENDING_ACCOUNTS_MAX: usize = 64;
-/// The sessions and share links that an account can revoke in eight days. Signing out can use half of them.
+/// The number of sessions and share links that an account can revoke within eight days. Sign-outs may use at most half
+/// of this limit.
 pub const REVOKED_SESSIONS_MAX: usize = 4_096;
-/// How long a node waits for a peer's part of the cell's summary. The control plane waits twice as long for the whole.
+/// How long a node waits for a peer's part of the cell's summary. The control plane waits twice as long for the whole
+/// summary.
 pub const PEER_SUMMARY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout of a call of the admin API.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Extents that a storage report lists individually. The control plane fetches the report every few seconds.
-pub const EXTENTS_LISTED: usize = 2_048;
+pub const EXTENTS_LISTED_MAX: usize = 2_048;
 /// How long the sum of the accounts' reservations is cached: counting it reads every account.
-pub const RESERVED_FRESH: Duration = Duration::from_secs(10);
-/// Versions to which rules are applied at once.
+pub const RESERVATIONS_CACHE_TTL: Duration = Duration::from_secs(10);
+/// Versions to which lifecycle rules are applied at once.
 pub const LIFECYCLE_ROWS_PER_PAGE: usize = 10_000;
-/// Timeout for background work to end when the process is told to stop.
+/// Timeout for background work to finish when the process shuts down.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The quota of the account for probes, which has one small object for each router at a time.
+/// The object quota of the account that is used for probes (synthetic requests). It holds one small object per router
+/// at a time.
 pub const PROBE_OBJECTS_MAX: u64 = 10_000;
-/// The same in bytes.
+/// The byte quota of the account for probes.
 pub const PROBE_BYTES_MAX: u64 = 16 << 20;

@@ -1,25 +1,28 @@
-//! Bounds of named keys and their aliases.
+//! Bounds of named keys (the KMS keys that tenants manage) and their aliases.
 
 use super::RAFT_ENTRY_BYTES_MAX;
 use std::{ops::RangeInclusive, time::Duration};
 
-/// Named keys of an account, those that wait for their deletion included. Deleting an account deletes all of them in one command.
+/// Named keys of an account, including those that are pending deletion. Deleting an account deletes all of them in one
+/// command.
 pub const NAMED_KEYS_MAX: usize = 1_000;
 /// Aliases of an account.
 pub const ALIASES_MAX: usize = 1_000;
 /// Aliases of one key, as in KMS.
-pub const ALIASES_OF_KEY_MAX: usize = 50;
+pub const ALIASES_PER_KEY_MAX: usize = 50;
 /// Length of an alias with its `alias/`, as in KMS.
 pub const ALIAS_BYTES_MAX: usize = 256;
 /// Size of a key's policy, as in KMS.
 pub const KEY_POLICY_BYTES_MAX: usize = 32 << 10;
 /// Length of a key's description, as in KMS.
 pub const DESCRIPTION_CHARACTERS_MAX: usize = 8_192;
-/// Versions of a key: all rotations on demand, and more than 50 years of the shortest period.
+/// The maximum number of versions of a key. This allows all on-demand rotations, plus more than 50 years of automatic
+/// rotation at the shortest period.
 pub const KEY_VERSIONS_MAX: usize = 256;
 /// Rotations on demand of one key.
 pub const ROTATIONS_ON_DEMAND_MAX: usize = 25;
-// A key is one row and one command. Unique ids make a stored policy up to three times as long; tags take less than 80 KiB.
+// A key is stored in one row and written by one command, so it must fit into a Raft entry. A stored policy can be up to
+// three times as long as its text, because principals are stored with their unique ids. Tags take less than 80 KiB.
 const _: () = assert!(
     3 * KEY_POLICY_BYTES_MAX + 4 * DESCRIPTION_CHARACTERS_MAX + 64 * KEY_VERSIONS_MAX + (80 << 10)
         <= RAFT_ENTRY_BYTES_MAX / 4
@@ -33,7 +36,7 @@ pub const WAITING_DAYS_DEFAULT: u32 = 30;
 /// Entries of a page of keys, aliases or tags, and their default.
 pub const PAGE_ENTRIES: RangeInclusive<u32> = 1..=1_000;
 pub const PAGE_ENTRIES_DEFAULT: u32 = 100;
-/// Keys that one step of the job reads.
+/// The number of keys that one step of the rotation and deletion job reads.
 pub const KEYS_PER_STEP: usize = 100;
 /// Versions that one step reads while it looks for those that are locked and need a key.
 pub const VERSIONS_PER_STEP: usize = 10_000;
@@ -41,5 +44,5 @@ pub const VERSIONS_PER_STEP: usize = 10_000;
 pub const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// Pause between two passes over all keys.
 pub const PASS_PAUSE: Duration = Duration::from_secs(10 * 60);
-/// How often the job asks whether its node leads and a pass is due.
-pub const PASS_LOOK: Duration = Duration::from_secs(2);
+/// How often the job checks whether its node is the leader and a pass is due.
+pub const PASS_POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,4 +1,5 @@
-//! Bounds of the job that rewrites mostly unused packs.
+//! Limits of the job that rewrites mostly unused packs, the blobs that hold deduplicated data. The job first scans an
+//! account's versions to find them, which is called a survey.
 
 use super::RAFT_ENTRY_BYTES_MAX;
 use bulkhead_model::names::KEY_BYTES_MAX;
@@ -9,23 +10,25 @@ pub const UNUSED_BYTES_MIN: u64 = 16 << 10;
 /// The rate at which used bytes are copied.
 pub const COPIED_BYTES_PER_SECOND: u64 = 16 << 20;
 /// Pause after each page of a survey, and after each command.
-pub const PAUSE: Duration = Duration::from_millis(20);
+pub const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// Size of the records that one page reads or one command changes. The last record may exceed it.
 pub const RECORD_BYTES: usize = 256 << 10;
 /// Memory of a survey. An account that needs more is surveyed in several rounds, each for a range of blob ids.
 pub const SURVEY_BYTES_MAX: usize = 32 << 20;
 /// Estimated memory of a surveyed blob, and of a version without its key.
 pub const SURVEY_ENTRY_BYTES: usize = 128;
-/// The same for the first version of a blob, which allocates a whole tree node.
+/// The estimated memory for the first version that references a blob, which allocates a whole B-tree node.
 pub const SURVEY_CANDIDATE_BYTES: usize = 896;
-/// A batch takes no further blob once it has so many blobs, used bytes or ranges. A blob with more ranges is not rewritten.
+/// A batch accepts no further blob once it has this many blobs, used bytes or ranges. A blob with more ranges is not
+/// rewritten.
 pub const BATCH_BLOBS: usize = 64;
 pub const BATCH_USED_BYTES: u64 = 128 << 20;
 pub const BATCH_RANGES: usize = 10_000;
 /// Versions that one command relocates.
 pub const HOLDERS_PER_COMMAND: usize = 64;
-// The last blob can double the ranges of a batch, and the tables of packs can double them again.
+// A command must fit into a Raft entry. The last blob can double the number of ranges in a batch, and the packs' tables
+// of contents can double it again.
 const _: () = assert!(BATCH_RANGES * 4 * 16 + HOLDERS_PER_COMMAND * (KEY_BYTES_MAX + 256) <= RAFT_ENTRY_BYTES_MAX);
 /// Attempts to commit a command, and the pause between them. They outlast an election.
-pub const COMMIT_TRIES: u32 = 10;
+pub const COMMIT_ATTEMPTS: u32 = 10;
 pub const COMMIT_RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 /// The body and attributes of a message, and of all messages in a batch.
 pub const MESSAGE_BYTES_MAX: usize = 256 << 10;
-const _: () = assert!(PAGE_BYTES_MAX + 2 * MESSAGE_BYTES_MAX <= RAFT_ENTRY_BYTES_MAX, "a message must be able to move");
+const _: () =
+    assert!(PAGE_BYTES_MAX + 2 * MESSAGE_BYTES_MAX <= RAFT_ENTRY_BYTES_MAX, "a message must fit in a transfer page");
 /// Messages in one request, as in SQS.
 pub const BATCH_MAX: usize = 10;
-/// Queues and topics of one account. The hidden queues of webhooks and listeners count too.
+/// The maximum numbers of queues and topics of one account. The internal queues of webhooks and of event listeners
+/// count too.
 pub const QUEUES_PER_ACCOUNT_MAX: usize = 1_000;
 pub const TOPICS_PER_ACCOUNT_MAX: usize = 100;
 /// Subscriptions of one topic. One command copies a message to all of them.
@@ -16,26 +18,30 @@ pub const SUBSCRIPTIONS_MAX: usize = 32;
 
 /// The bytes of a message's two keys and of RocksDB's overhead. They count against the quota together with its record.
 pub const MESSAGE_OVERHEAD_BYTES: u64 = 80;
-/// Messages may use this fraction of an account's byte quota and of the cell's capacity, in addition to the objects.
+/// Messages may use up to an account's byte quota, and up to the cell's capacity, divided by this number. This is in
+/// addition to the space for objects.
 pub const QUOTA_DIVISOR: u64 = 10;
-/// The upper limit of that share for a cell. Every node stores every message.
+/// The maximum size of all messages in a cell. Every node stores every message.
 pub const CELL_BYTES_MAX: u64 = 16 << 30;
-/// An account's quota for messages is at most this fraction of the cell's.
+/// An account's message quota is at most the cell's message quota divided by this number.
 pub const ACCOUNT_SHARE_DIVISOR: u64 = 4;
-/// Events cannot be refused, so they are stored up to this multiple of both quotas.
+/// Bucket events cannot be rejected, so they are stored until the account or the cell reaches this multiple of its
+/// message quota.
 pub const EVENT_QUOTA_FACTOR: u64 = 2;
 
-/// Messages that one command examines, and their size after which it examines no more.
+/// A command stops once it has examined this many messages, or this many bytes of messages.
 pub const EXAMINED_MAX: usize = 256;
 pub const EXAMINED_BYTES: usize = 1 << 20;
-/// Hidden messages that are counted for a queue's attributes.
+/// The maximum number of invisible (delayed or in-flight) messages that are counted for a queue's attributes.
 pub const HIDDEN_COUNTED_MAX: u64 = 120_000;
 
 /// The longest wait of a receive, as in SQS.
 pub const WAIT_MAX: Duration = Duration::from_secs(20);
-/// Requests that wait for messages on one node, and those of one account among them. Each holds a connection, and half of those are left for S3.
+/// The maximum number of requests that wait for messages on one node, in total and per account. Each occupies a
+/// connection, and the limit leaves half of the node's connections for S3 requests.
 pub const WAITERS_MAX: usize = 2_048;
 pub const WAITERS_PER_ACCOUNT_MAX: usize = 256;
-/// The interval at which a node checks a queue that has waiters. With many such queues, the second value for each of them applies instead.
+/// The interval at which a node checks a queue that has waiters. With many such queues, the interval is
+/// [`POLL_INTERVAL_PER_QUEUE`] times their number instead.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);

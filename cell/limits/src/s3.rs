@@ -5,7 +5,8 @@ use std::time::Duration;
 
 /// User metadata of one object, names and values together, as in S3.
 pub const USER_METADATA_BYTES_MAX: usize = 2 << 10;
-/// Entries of one object's user metadata. Each becomes a response header, and HTTP clients accept some hundred headers in all.
+/// Entries of one object's user metadata. Each becomes a response header, and HTTP clients accept only about a hundred
+/// headers in total.
 pub const USER_METADATA_ENTRIES_MAX: usize = 64;
 /// Grants of an ACL, as in S3.
 pub const ACL_GRANTS_MAX: usize = 100;
@@ -23,41 +24,44 @@ pub const RETENTION_YEARS_MAX: u32 = 100;
 pub const LIFECYCLE_RULES_MAX: usize = 1_000;
 /// Size of a bucket's policy, as in S3.
 pub const BUCKET_POLICY_BYTES_MAX: usize = 20 * 1024;
-/// Text of the policies that a node keeps parsed. Parsed, they need about sixteen times the memory.
+/// The total text size of the policies that a node caches in parsed form. The parsed form needs about sixteen times as
+/// much memory.
 pub const PARSED_POLICY_BYTES_MAX: usize = 4 << 20;
 /// Users of one account. Deleting an account deletes all of its users, groups and policies in one command.
 pub const USERS_MAX: usize = 1_000;
 pub const GROUPS_MAX: usize = 300;
 pub const MANAGED_POLICIES_MAX: usize = 300;
-/// As in IAM.
-pub const GROUPS_OF_USER_MAX: usize = 10;
-/// As in IAM.
-pub const KEYS_OF_USER_MAX: usize = 2;
+/// Groups of one user, as in IAM.
+pub const GROUPS_PER_USER_MAX: usize = 10;
+/// Access keys of one user, as in IAM.
+pub const KEYS_PER_USER_MAX: usize = 2;
 /// Managed policies of a user or group, as in IAM.
 pub const ATTACHED_POLICIES_MAX: usize = 10;
 /// Versions of a managed policy, as in IAM.
 pub const POLICY_VERSIONS_MAX: usize = 5;
 /// Size of a managed policy without white space. IAM allows 6,144.
 pub const MANAGED_POLICY_CHARACTERS_MAX: usize = 10 * 1024;
-/// Size of all policies that are a user's, a group's or a role's own, without white space. IAM allows that to roles, and less to others.
-pub const OWN_POLICIES_CHARACTERS_MAX: usize = 10 * 1024;
-/// How often a change of identities is decided when others come between.
-pub const IDENTITY_CHANGE_TRIES: usize = 5;
+/// Size of all inline policies of a user, group or role, without white space. IAM allows this much for roles, and less
+/// for users and groups.
+pub const INLINE_POLICIES_CHARACTERS_MAX: usize = 10 * 1024;
+/// Attempts to apply a change of identities when concurrent changes conflict with it.
+pub const IDENTITY_CHANGE_ATTEMPTS: usize = 5;
 /// Size of a request to IAM or STS.
 pub const QUERY_BYTES_MAX: usize = 64 * 1024;
-/// Bytes and fields of a form in front of its file.
+/// Bytes and fields of a POST form that precede its file.
 pub const FORM_BYTES_MAX: usize = 64 * 1024;
 pub const FORM_FIELDS_MAX: usize = 200;
-/// Time for the fields of a form, and for a request to IAM or STS.
+/// Timeout for reading the fields of a form, or a request to IAM or STS.
 pub const FORM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests to IAM or STS and forms that are read at a time, since their signatures are verified only after that.
-pub const QUERIES_READ_MAX: usize = 64;
+/// Requests to IAM or STS and forms that are read concurrently. They need a limit because their signatures are verified
+/// only after they have been read.
+pub const CONCURRENT_QUERY_READS_MAX: usize = 64;
 /// Roles of an account.
 pub const ROLES_MAX: usize = 1_000;
-/// Size of the policy that says who may assume a role, without white space, as in IAM.
+/// Size of a role's trust policy, without white space, as in IAM.
 pub const TRUST_POLICY_CHARACTERS_MAX: usize = 2_048;
-/// How long the credentials of a session may be valid, in seconds, as in STS: of a role, of a role that another one assumes, of a user and of the root
-/// user.
+/// How long the credentials of a session may be valid, in seconds, as in STS. The maximums apply to a role, a role that
+/// another role assumes, a user and the root user, in that order.
 pub const SESSION_SECONDS_MIN: u32 = 900;
 pub const SESSION_SECONDS_MAX: u32 = 43_200;
 pub const CHAINED_SESSION_SECONDS_MAX: u32 = 3_600;
@@ -65,15 +69,16 @@ pub const USER_SESSION_SECONDS_MAX: u32 = 129_600;
 pub const ROOT_SESSION_SECONDS_MAX: u32 = 3_600;
 /// The default duration of a sign-in session.
 pub const SIGN_IN_SECONDS_DEFAULT: u32 = 28_800;
-/// The duration of share credentials. The maximum equals that of a presigned URL.
+/// The duration of the credentials of a share link. The maximum equals that of a presigned URL.
 pub const SHARE_SECONDS_MIN: u32 = 60;
 pub const SHARE_SECONDS_DEFAULT: u32 = 3_600;
 pub const SHARE_SECONDS_MAX: u32 = 604_800;
-/// The least that a role can allow as the longest session, and the default.
+/// The lowest value of a role's maximum session duration, which is also the default.
 pub const ROLE_SESSION_SECONDS_MIN: u32 = 3_600;
 /// Size of the policy that limits a session, as in STS.
 pub const SESSION_POLICY_BYTES_MAX: usize = 2_048;
-/// Characters of a session token, which has such a policy in it, and claims of an identity provider. Clients send it in a header.
+/// Characters of a session token, which contains the session policy and the claims of an identity provider. Clients
+/// send it in a header.
 pub const SESSION_TOKEN_CHARACTERS_MAX: usize = 6_144;
 /// Routing rules of a bucket's website, as in S3.
 pub const ROUTING_RULES_MAX: usize = 50;
@@ -81,7 +86,7 @@ pub const ROUTING_RULES_MAX: usize = 50;
 pub const CORS_RULES_MAX: usize = 100;
 /// Size of a document of CORS rules, as in S3.
 pub const CORS_BYTES_MAX: usize = 64 * 1024;
-/// Size of a document of lifecycle rules. What it states fits one Raft entry.
+/// Size of a document of lifecycle rules. The parsed rules fit in one Raft entry.
 pub const LIFECYCLE_BYTES_MAX: usize = RAFT_ENTRY_BYTES_MAX / 2;
 /// As in S3, lifecycle transitions skip smaller objects unless their rule filters by size.
 pub const TRANSITION_BYTES_MIN: u64 = 128 << 10;
@@ -93,20 +98,23 @@ pub const NEWER_VERSIONS_MAX: u32 = 100;
 pub const CHUNKS_IN_FLIGHT_MAX: usize = 3;
 /// Timeout for writing or reading a chunk.
 pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a request body waits for memory before the client is told to slow down. Less than the 3 s (`CONTINUE_TIMEOUT`) after which the
-/// router gives up a node that does not ask for the body, so that this node answers first.
+/// How long a request body waits for memory before the client is told to slow down. This is less than the 3 s
+/// (`CONTINUE_TIMEOUT`) after which the router gives up on a node that does not ask for the body, so that this node
+/// responds first.
 pub const BUDGET_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for a piece of a response body. It is longer, because a response that has begun would be cut off.
-pub const BUDGET_PIECE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The part of a memory budget that is kept for small bodies: one in this many.
+/// How long a slice of a response body waits for memory. This is longer, because a response that has already started
+/// would be cut off.
+pub const BUDGET_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The part of a memory budget that is reserved for small bodies is the budget divided by this number.
 pub const BUDGET_SMALL_FRACTION: u64 = 8;
-/// How long a client may take to fill one chunk while others wait for memory. Without others it may take longer.
+/// How long a client may take to fill one chunk while other requests wait for memory. If none wait, it may take longer.
 pub const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest piece that is hashed on an async thread: about 100 µs of MD5.
 pub const HASH_INLINE_BYTES_MAX: usize = 64 << 10;
 /// Bytes that a thread hashes before it yields to others: about 400 µs.
 pub const HASH_STEP_BYTES: usize = 256 << 10;
-/// Cores for each thread that computes MD5. The others are needed to receive, encrypt and store the same bytes.
+/// One thread computes MD5 for every this many cores. The other cores are needed to receive, encrypt and store the same
+/// bytes.
 pub const CORES_PER_MD5_THREAD: usize = 2;
 /// Bytes of an object that one read returns.
 pub const READ_SLICE_BYTES: u32 = 1 << 20;
@@ -114,14 +122,15 @@ pub const READ_SLICE_BYTES: u32 = 1 << 20;
 pub const CACHED_READ_BYTES_MAX: usize = 129 << 10;
 /// Slices of a response body that are read ahead, including the one that the client waits for.
 pub const READ_AHEAD_SLICES: usize = 2;
-/// For bodies of at least this size, preconditions are checked before the body is read. For smaller ones the extra read of the index is not
-/// worth it.
+/// For bodies of at least this size, preconditions are checked before the body is read. For smaller ones the extra read
+/// of the index is not worth it.
 pub const EARLY_CHECK_BYTES_MIN: u64 = 1 << 20;
-/// Size of an XML document in a request: 10,000 parts with their checksums, or 1,000 keys of 1,024 bytes with every byte escaped.
+/// Size of an XML document in a request: 10,000 parts with their checksums, or 1,000 keys of 1,024 bytes with every
+/// byte escaped.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
-/// Elements of such a document: more than 10,000 parts with number, ETag and checksum need.
+/// Elements of an XML document. This is more than 10,000 parts with number, ETag and checksum need.
 pub const DOCUMENT_ELEMENTS_MAX: usize = 64 << 10;
-/// Nesting depth of such a document.
+/// Nesting depth of an XML document.
 pub const DOCUMENT_DEPTH_MAX: usize = 16;
 /// How long a client may take to send a document, which is held in memory meanwhile.
 pub const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -133,29 +142,33 @@ pub const TRAILER_BYTES_MAX: usize = 4 << 10;
 pub const CLOCK_SKEW_SECONDS_MAX: u32 = 15 * 60;
 /// How long a presigned request may be valid, as in S3.
 pub const PRESIGN_SECONDS_MAX: i64 = 7 * 24 * 60 * 60;
-/// Timeout of a request whose sender does not state one.
+/// Timeout of a request whose sender does not specify one.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a copy may take before its response begins without the result, and the interval between the spaces that follow.
-pub const ANSWER_SILENCE_MAX: Duration = Duration::from_secs(20);
-pub const ANSWER_SPACE_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout of a request, whatever its sender states.
+/// How long a copy may run before the response is started without its result. After that, a space character is sent
+/// every [`RESPONSE_KEEPALIVE_INTERVAL`] to keep the connection open.
+pub const RESPONSE_DELAY_MAX: Duration = Duration::from_secs(20);
+pub const RESPONSE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum timeout of a request, regardless of the timeout that its sender specifies.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// How often a node looks through all accounts of the cell at most, to find those that ACLs name by a hash of their ids.
-pub const CANONICAL_IDS_LOOK: Duration = Duration::from_secs(60);
+/// The minimum interval between scans of all accounts of the cell. The scan resolves canonical user ids, the hashes by
+/// which ACLs identify accounts.
+pub const CANONICAL_IDS_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a valid credential is cached. Disabling a key or suspending its account takes effect that much later.
-pub const CREDENTIAL_LOOK: Duration = Duration::from_millis(500);
+pub const CREDENTIAL_CACHE_TTL: Duration = Duration::from_millis(500);
 /// Cached credentials, of some 200 bytes each.
-pub const CREDENTIALS_KEPT_MAX: usize = 16_384;
-/// How long another cell accepts what the signer's own cell says about an access key. A router asks again sooner, but goes on with what it has while
-/// the signer's cell does not answer.
-pub const VOUCHER_VALID: Duration = Duration::from_secs(5 * 60);
-/// The longest region whose signing key is kept beside a credential. A request names it before its signature is verified.
-pub const REGION_BYTES_KEPT_MAX: usize = 64;
+pub const CREDENTIALS_CACHED_MAX: usize = 16_384;
+/// How long a voucher is valid. A voucher is a statement with which the cell that holds an access key attests to that
+/// key for another cell. A router requests a new voucher sooner, but continues to use the old one while the issuing
+/// cell does not respond.
+pub const VOUCHER_LIFETIME: Duration = Duration::from_secs(5 * 60);
+/// The longest region name whose signing key is cached with a credential. A request supplies the region before its
+/// signature is verified.
+pub const CACHED_REGION_BYTES_MAX: usize = 64;
 /// One in this many successful requests is logged at level info.
 pub const REQUEST_EVENT_SAMPLE: u128 = 64;
-/// The body of a refused request is read and discarded up to this size, so that its connection can be used again.
+/// The body of a rejected request is read and discarded up to this size, so that its connection can be reused.
 pub const DISCARDED_BODY_BYTES_MAX: u64 = 64 << 10;
-/// Timeout for discarding it.
+/// Timeout for discarding the body of a rejected request.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Length of the explanation of a denial. A statement's `Sid` can be too long for a header.

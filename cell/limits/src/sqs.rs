@@ -7,10 +7,10 @@ use std::ops::RangeInclusive;
 pub const PARAMETERS_MAX: usize = 2_000;
 pub const PARAMETER_DEPTH_MAX: usize = 12;
 
-/// The name of a queue, and the id of an entry in a batch.
+/// The maximum length of a queue name, and of the id of an entry in a batch.
 pub const NAME_BYTES_MAX: usize = 80;
 pub const MESSAGE_ATTRIBUTES_MAX: usize = 10;
-/// The name and the data type of a message attribute.
+/// The maximum length of the name and of the data type of a message attribute.
 pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 256;
 pub const NUMBER_DIGITS_MAX: usize = 38;
 /// Our own bound on `AWSTraceHeader`, which does not count towards the size of a message.
@@ -26,11 +26,11 @@ pub const RECEIVED_MESSAGES: RangeInclusive<u32> = 1..=BATCH_MAX as u32;
 pub const LISTED_QUEUES: RangeInclusive<u32> = 1..=1_000;
 
 /// `maxReceiveCount` in a redrive policy.
-pub const RECEIVES: RangeInclusive<u32> = 1..=1_000;
-pub const RECEIVES_DEFAULT: u32 = 10;
+pub const MAX_RECEIVE_COUNT_RANGE: RangeInclusive<u32> = 1..=1_000;
+pub const MAX_RECEIVE_COUNT_DEFAULT: u32 = 10;
 /// Source queues in a redrive allow policy.
 pub const REDRIVE_SOURCES_MAX: usize = 10;
-/// Our own bound on the text of both policies.
+/// Our own bound on the text of a redrive policy or a redrive allow policy.
 pub const REDRIVE_POLICY_BYTES_MAX: usize = 4 << 10;
 pub const MOVES_PER_SECOND: RangeInclusive<u32> = 1..=500;
 pub const LISTED_MOVE_TASKS: RangeInclusive<u32> = 1..=10;

@@ -1,8 +1,8 @@
 //! AbortMultipartUpload: deletes an upload and frees its parts.
 
-use super::{Caller, NodeContext, OpError, bucket, context::unexpected, uploads};
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected_result, uploads};
 use bulkhead_cell_index::{
-    command::{Command, Done},
+    command::{Command, CommandResponse},
     record::UploadId,
 };
 use bulkhead_s3::Call;
@@ -15,14 +15,14 @@ pub struct Request {
 }
 
 /// # Errors
-/// `NoSuchUpload`.
+/// Fails with `NoSuchUpload` if the upload does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let Request { bucket, key, upload } = request;
-    let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
-    let target = bucket::for_write(cell, caller, Call::AbortMultipartUpload, on).await?;
+    let resource = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
+    let target = bucket::for_write(cell, caller, Call::AbortMultipartUpload, resource).await?;
     let command = |bucket| Command::AbortUpload { bucket, key: key.clone(), upload };
-    match target.execute(cell, caller, caller.request, caller.deadline, command).await? {
-        Done::Ok => Ok(()),
-        other => Err(unexpected(&other)),
+    match target.execute(cell, caller, caller.request_id, caller.deadline, command).await? {
+        CommandResponse::Ok => Ok(()),
+        other => Err(unexpected_result(&other)),
     }
 }

@@ -1,7 +1,7 @@
-//! Decides whether a caller may make a call on a bucket or an object. Nothing else decides that.
+//! Decides whether a caller may make a call on a bucket or an object. No other module makes that decision.
 //!
-//! The root user of the bucket's owner may do everything that the bucket's policy does not deny. Everybody else needs a policy that allows the
-//! call: users one of their own, others one of the bucket or its ACL.
+//! The root user of the bucket's owner may do everything that the bucket's policy does not deny. All other callers need
+//! a policy that allows the call: users need an identity policy, and others need the bucket's policy or an ACL.
 
 use super::{
     Caller, OpError, acls,
@@ -10,31 +10,33 @@ use super::{
 };
 use bulkhead_cell_index::{
     access::{BucketAccess, Grants, Ownership},
-    command::Refusal,
-    encryption::{Encryption, KeyKind, Stated},
-    history::Found,
+    command::Rejection,
+    encryption::{Encryption, KeyKind, UploadEncryptionHeaders},
+    history::StoredVersion,
     record::{Bucket, UploadId},
-    restrictions::{ItemKind, is_paused_in},
-    version::{Marks, Tags, VersionName},
+    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    version::{ClientVersionId, Tags, VersionAttributes},
     view::IndexView,
 };
 use bulkhead_model::AccountId;
-use bulkhead_policy::{Decision, Key, Place, Policies, Policy, Reason, TagOf, ValueList, Values, decide, may_assume};
-use bulkhead_replica::Reader;
+use bulkhead_policy::{
+    Decision, Key, Policies, Policy, Reason, StatementRef, TagOwner, ValueList, Values, decide, may_assume,
+};
+use bulkhead_raft_store::Reader;
 use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
 
-/// What a call is made on.
+/// The bucket or object on which a call is made.
 #[derive(Debug, Clone, Copy)]
 pub struct Resource<'r> {
     pub bucket: &'r str,
     /// `None` for a call on the bucket.
     pub key: Option<&'r str>,
-    /// The version that the request names.
-    pub version: Option<VersionName>,
+    /// The version that the request specifies.
+    pub version: Option<ClientVersionId>,
     /// The multipart upload that the call adds a part to, or completes.
     pub upload: Option<UploadId>,
-    /// The call is on a multipart upload that the caller has begun.
+    /// Whether the call is on a multipart upload that the caller initiated.
     pub is_own_upload: bool,
 }
 
@@ -50,8 +52,8 @@ impl<'r> From<(&'r String, &'r String)> for Resource<'r> {
     }
 }
 
-impl<'r> From<(&'r String, &'r String, Option<VersionName>)> for Resource<'r> {
-    fn from((bucket, key, version): (&'r String, &'r String, Option<VersionName>)) -> Self {
+impl<'r> From<(&'r String, &'r String, Option<ClientVersionId>)> for Resource<'r> {
+    fn from((bucket, key, version): (&'r String, &'r String, Option<ClientVersionId>)) -> Self {
         Self { bucket, key: Some(key), version, upload: None, is_own_upload: false }
     }
 }
@@ -67,247 +69,297 @@ impl Resource<'_> {
 
 /// The decision about a request, with its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    /// Allowed: the caller is the root user of the bucket's owner or delivers its logs, and no policy counts for this request.
+pub enum AccessVerdict {
+    /// Allowed: the caller is the root user of the bucket's owner or delivers its logs, and no policy applies to this
+    /// request.
     Root,
-    /// Refused: only the bucket's owner and its users may read and change the bucket's policy.
-    OwnersPolicy,
-    /// Refused: the bucket is closed to other accounts and to requests without a signature. See [`is_open`].
+    /// Denied: only the bucket's owner and its users may read and change the bucket's policy.
+    OwnerOnly,
+    /// Denied: the bucket is closed to other accounts and to unsigned requests. See [`is_open_to_caller`].
     Closed,
     /// Allowed by an ACL.
     Acl,
     Policies(Decision),
 }
 
-impl Verdict {
+impl AccessVerdict {
     pub fn is_allowed(&self) -> bool {
         match self {
             Self::Root | Self::Acl => true,
-            Self::OwnersPolicy | Self::Closed => false,
+            Self::OwnerOnly | Self::Closed => false,
             Self::Policies(decision) => decision.allowed,
         }
     }
 }
 
-/// Whether `caller` may make `call` on `on`, which is `bucket` or in it.
+/// Checks that `caller` may make `call` on `resource`, which is `bucket` or an object in it.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`].
+/// Returns [`OpError::AccessDenied`] if the call is not allowed.
 pub fn authorise(
     view: &IndexView,
     caller: &Caller,
     call: Call,
     bucket: &Bucket,
-    on: Resource<'_>,
+    resource: Resource<'_>,
 ) -> Result<(), OpError> {
-    // DeleteObjects has one decision for each object.
-    if call == Call::DeleteObjects && on.key.is_none() {
-        refuse_if_closed(view, caller, bucket)?;
-        return if is_open(&view.bucket_access(bucket.id)?, caller, bucket, on.bucket) {
+    // DeleteObjects is authorised separately for each object. For the request as a whole, check only that the bucket is
+    // accessible to the caller at all.
+    if call == Call::DeleteObjects && resource.key.is_none() {
+        reject_if_not_served(view, caller, bucket)?;
+        return if is_open_to_caller(&view.bucket_access(bucket.id)?, caller, bucket, resource.bucket) {
             Ok(())
         } else {
-            Err(denied(None))
+            Err(access_denied(None))
         };
     }
-    // A read of the past is a read of a version, although the request names none.
-    if on.key.is_some() && view.past(bucket.id).is_some() {
-        refuse_if_denied(view, caller, call.permission_for_version(), bucket, on)?;
+
+    // A point-in-time read is a read of a version, although the request does not specify one.
+    if resource.key.is_some() && view.past_bucket(bucket.id).is_some() {
+        reject_if_denied(view, caller, call.permission_for_version(), bucket, resource)?;
     }
-    let action = if on.version.is_some() { call.permission_for_version() } else { call.permission() };
-    authorise_action(view, caller, action, bucket, on)
+
+    let action = if resource.version.is_some() { call.permission_for_version() } else { call.permission() };
+    authorise_action(view, caller, action, bucket, resource)
 }
 
-/// The same for an action that is no call of its own.
+/// Like [`authorise`], for an action that is not a call of its own.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`].
+/// Returns [`OpError::AccessDenied`] if the action is not allowed.
 pub fn authorise_action(
     view: &IndexView,
     caller: &Caller,
     action: &'static str,
     bucket: &Bucket,
-    on: Resource<'_>,
+    resource: Resource<'_>,
 ) -> Result<(), OpError> {
-    refuse_if_closed(view, caller, bucket)?;
-    match judge(view, &view.bucket_access(bucket.id)?, caller, action, bucket, on)? {
-        Verdict::Root | Verdict::Acl => Ok(()),
-        // The caller who began an upload needs no permission for it. Only a denial counts.
-        Verdict::Policies(decision) if on.is_own_upload && !decision.is_explicit_deny() => Ok(()),
-        Verdict::Policies(decision) => permit_in_bucket(view, &decision, caller, action, bucket, on),
-        verdict @ (Verdict::OwnersPolicy | Verdict::Closed) => {
+    reject_if_not_served(view, caller, bucket)?;
+    match evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)? {
+        AccessVerdict::Root | AccessVerdict::Acl => Ok(()),
+        // The caller who initiated an upload needs no permission for it. Only an explicit Deny applies.
+        AccessVerdict::Policies(decision) if resource.is_own_upload && !decision.is_explicit_deny() => Ok(()),
+        AccessVerdict::Policies(decision) => {
+            bucket_decision_to_result(view, &decision, caller, action, bucket, resource)
+        }
+        verdict @ (AccessVerdict::OwnerOnly | AccessVerdict::Closed) => {
             let identity = &caller.requester.identity;
             tracing::debug!(caller = ?identity, owner = %bucket.owner, action, ?verdict, "denied");
-            Err(denied(None))
+            Err(access_denied(None))
         }
     }
 }
 
-/// Checks an action that another permission includes, so that only an explicit Deny counts.
-pub(super) fn refuse_if_denied(
+/// Fails only if a policy explicitly denies the action. Used for an action that is implied by another permission, and
+/// so needs no Allow of its own.
+pub(super) fn reject_if_denied(
     view: &IndexView,
     caller: &Caller,
     action: &str,
     bucket: &Bucket,
-    on: Resource<'_>,
+    resource: Resource<'_>,
 ) -> Result<(), OpError> {
-    match judge(view, &view.bucket_access(bucket.id)?, caller, action, bucket, on)? {
-        Verdict::Policies(decision) if decision.is_explicit_deny() => {
-            permit_in_bucket(view, &decision, caller, action, bucket, on)
+    match evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)? {
+        AccessVerdict::Policies(decision) if decision.is_explicit_deny() => {
+            bucket_decision_to_result(view, &decision, caller, action, bucket, resource)
         }
-        Verdict::Root | Verdict::Acl | Verdict::Policies(_) => Ok(()),
-        Verdict::OwnersPolicy | Verdict::Closed => Err(denied(None)),
+        AccessVerdict::Root | AccessVerdict::Acl | AccessVerdict::Policies(_) => Ok(()),
+        AccessVerdict::OwnerOnly | AccessVerdict::Closed => Err(access_denied(None)),
     }
 }
 
-/// A suspended account is closed to others too. Its own users are refused with their signature.
+/// Rejects requests from other accounts to a suspended account's bucket. The account's own users are rejected when
+/// their signature is verified.
 ///
-/// So is a copy. The view has checked the epoch of the account that the request was sent to, but the bucket may be another one's.
-fn refuse_if_closed(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
-    let checked = caller.routed.map_or(caller.account, |(account, _)| account);
-    if bucket.owner != checked && view.is_withheld(bucket.owner)? {
-        return Err(OpError::Overloaded(bulkhead_model::refusal::Reason::AccountMoves));
+/// Also rejects requests to a bucket of an account that this cell stores only as a copy. The view has checked the epoch
+/// of the account that the request was sent to, but the bucket may belong to another account.
+fn reject_if_not_served(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
+    let checked_account = caller.routed_epoch.map_or(caller.account, |(account, _)| account);
+    if bucket.owner != checked_account && view.is_withheld(bucket.owner)? {
+        return Err(OpError::Overloaded(bulkhead_model::rejection::Reason::AccountMoves));
     }
-    if !caller.is_of(bucket.owner) && view.account_settings(bucket.owner)?.suspended {
-        return Err(denied(None));
+    if !caller.belongs_to(bucket.owner) && view.account_settings(bucket.owner)?.suspended {
+        return Err(access_denied(None));
     }
     Ok(())
 }
 
-/// Decides about a request on a bucket with these access settings, and says what decided.
+/// Evaluates a request on a bucket with these access settings, and returns the decision with its reason.
 ///
 /// # Errors
-/// When the index or a policy cannot be read.
-pub fn judge<R: Reader>(
+/// Fails if the index or a policy cannot be read.
+pub fn evaluate<R: Reader>(
     view: &IndexView<R>,
     access: &BucketAccess,
     caller: &Caller,
     action: &str,
     bucket: &Bucket,
-    on: Resource<'_>,
-) -> Result<Verdict, OpError> {
-    // The root user can always replace a policy that locks everybody out.
-    let is_about_policy = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"].contains(&action);
-    if caller.is_root_of(bucket.owner) && (access.policy.is_none() || is_about_policy) {
-        return Ok(Verdict::Root);
+    resource: Resource<'_>,
+) -> Result<AccessVerdict, OpError> {
+    // The owner's root user may always read and change the bucket policy, so that it can replace one that denies access
+    // to everyone.
+    let is_policy_action = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"].contains(&action);
+    if caller.is_root_of(bucket.owner) && (access.policy.is_none() || is_policy_action) {
+        return Ok(AccessVerdict::Root);
     }
-    // Nobody can give the bucket's policy away.
-    if is_about_policy && !caller.is_of(bucket.owner) {
-        return Ok(Verdict::OwnersPolicy);
+
+    // Access to the bucket's policy cannot be granted to another account.
+    if is_policy_action && !caller.belongs_to(bucket.owner) {
+        return Ok(AccessVerdict::OwnerOnly);
     }
-    if !is_open(access, caller, bucket, on.bucket) {
-        return Ok(Verdict::Closed);
+    if !is_open_to_caller(access, caller, bucket, resource.bucket) {
+        return Ok(AccessVerdict::Closed);
     }
-    let policy = access.policy.as_deref().map(|text| caller.requester.policies.of_bucket(text, on.bucket));
+
+    let policy =
+        access.policy.as_deref().map(|text| caller.requester.policy_cache.bucket_policy(text, resource.bucket));
     let policy = policy.transpose()?;
-    let own: Vec<&Policy> = caller.requester.own.identity.iter().map(Arc::as_ref).collect();
-    let policies = caller.requester.own.with(&own, policy.as_deref());
-    let all = own.iter().copied().chain(policies.session).chain(policies.resource);
-    let needs_tags = all.into_iter().any(Policy::needs_object_tags);
-    let tags = if needs_tags { object_tags(view, bucket, on)? } else { None };
-    let version = version_of(view, bucket, on)?;
-    let upload = encryption_of_upload(view, bucket, on)?;
+    let identity_policies: Vec<&Policy> = caller.requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
+    let policies = caller.requester.caller_policies.with_resource(&identity_policies, policy.as_deref());
+    let applicable_policies = identity_policies.iter().copied().chain(policies.session).chain(policies.resource);
+    let needs_tags = applicable_policies.into_iter().any(Policy::needs_object_tags);
+    let tags = if needs_tags { object_tags(view, bucket, resource)? } else { None };
+    let version = selected_version(view, bucket, resource)?;
+    let upload = encryption_of_upload(view, bucket, resource)?;
     let caller = &*with_bucket_tags(view, caller, bucket, policies.resource)?;
-    let arn = on.arn();
-    let facts = Facts { owner: bucket.owner, tags: tags.as_deref(), version, upload: upload.as_ref() };
+    let arn = resource.arn();
+    let facts = ResourceFacts { owner: bucket.owner, tags: tags.as_deref(), version, upload: upload.as_ref() };
     let decision = decide_for(caller, action, &arn, bucket.owner, facts, policies);
-    // PutBucketLogging has checked the permission to write here, so only a denial stops the delivery.
+
+    // The caller is the service that delivers access logs. PutBucketLogging has already checked the permission to write
+    // to this bucket, so only an explicit Deny stops the delivery.
     if decision.reason == Reason::NotAllowedByResource
         && matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_))
     {
-        return Ok(Verdict::Root);
+        return Ok(AccessVerdict::Root);
     }
-    if decision.reason != Reason::NotAllowedByResource || !acls::allow(view, access, caller, action, bucket, on)? {
-        return Ok(Verdict::Policies(decision));
+
+    if decision.reason != Reason::NotAllowedByResource || !acls::allows(view, access, caller, action, bucket, resource)?
+    {
+        return Ok(AccessVerdict::Policies(decision));
     }
-    let bulkhead_policy::Caller::Known(identity) = &caller.requester.identity else { return Ok(Verdict::Acl) };
-    // Users of another account need a policy of their own too, as for what belongs to their account.
-    let own = decide_for(caller, action, &arn, identity.account(), facts, caller.requester.own.with(&own, None));
-    Ok(if own.allowed { Verdict::Acl } else { Verdict::Policies(own) })
+
+    let bulkhead_policy::Caller::Authenticated(identity) = &caller.requester.identity else {
+        return Ok(AccessVerdict::Acl);
+    };
+
+    // Users of another account also need an identity policy that allows the action, as they would for a resource of
+    // their own account.
+    let identity_decision = decide_for(
+        caller,
+        action,
+        &arn,
+        identity.account(),
+        facts,
+        caller.requester.caller_policies.with_resource(&identity_policies, None),
+    );
+
+    Ok(if identity_decision.allowed { AccessVerdict::Acl } else { AccessVerdict::Policies(identity_decision) })
 }
 
-/// Whether `caller` may do something in its own account that concerns no bucket of it.
+/// Checks that `caller` may perform an action in its own account that does not concern one of its buckets.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`].
+/// Returns [`OpError::AccessDenied`] if the action is not allowed.
 pub fn authorise_in_account(caller: &Caller, action: &str, arn: &str) -> Result<(), OpError> {
-    match judge_in_account(caller, action, arn) {
-        Verdict::Policies(decision) => permit(&decision, caller, action, caller.account, || arn.to_owned()),
-        Verdict::Root | Verdict::Acl => Ok(()),
-        Verdict::OwnersPolicy | Verdict::Closed => Err(denied(None)),
+    match evaluate_in_account(caller, action, arn) {
+        AccessVerdict::Policies(decision) => {
+            decision_to_result(&decision, caller, action, caller.account, || arn.to_owned())
+        }
+        AccessVerdict::Root | AccessVerdict::Acl => Ok(()),
+        AccessVerdict::OwnerOnly | AccessVerdict::Closed => Err(access_denied(None)),
     }
 }
 
-/// The same decision, with what decided.
-pub fn judge_in_account(caller: &Caller, action: &str, arn: &str) -> Verdict {
+/// Like [`authorise_in_account`], but returns the decision with its reason.
+pub fn evaluate_in_account(caller: &Caller, action: &str, arn: &str) -> AccessVerdict {
     if caller.is_root_of(caller.account) {
-        return Verdict::Root;
+        return AccessVerdict::Root;
     }
-    let own: Vec<&Policy> = caller.requester.own.identity.iter().map(Arc::as_ref).collect();
-    let facts = Facts { owner: caller.account, tags: Some(&[]), version: None, upload: None };
-    Verdict::Policies(decide_for(caller, action, arn, caller.account, facts, caller.requester.own.with(&own, None)))
+
+    let identity_policies: Vec<&Policy> = caller.requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
+    let facts = ResourceFacts { owner: caller.account, tags: Some(&[]), version: None, upload: None };
+    AccessVerdict::Policies(decide_for(
+        caller,
+        action,
+        arn,
+        caller.account,
+        facts,
+        caller.requester.caller_policies.with_resource(&identity_policies, None),
+    ))
 }
 
-/// Whether `caller` may assume the role of this ARN in its own account by `action`. `trust` is the role's policy that says who may; `None` if there is no such
-/// role.
+/// Checks that `caller` may assume the role `arn` in its own account through `action`. `trust` is the role's trust
+/// policy, or `None` if there is no such role.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`].
+/// Returns [`OpError::AccessDenied`] if the caller may not assume the role.
 pub fn authorise_role(caller: &Caller, action: &str, arn: &str, trust: Option<&str>) -> Result<(), OpError> {
-    let wrong = |error: bulkhead_policy::InvalidPolicy| OpError::Internal(format!("the policy of {arn}: {error}"));
-    let trust = trust.map(Policy::of_trust).transpose().map_err(wrong)?;
-    let own: Vec<&Policy> = caller.requester.own.identity.iter().map(Arc::as_ref).collect();
+    let invalid_policy =
+        |error: bulkhead_policy::InvalidPolicy| OpError::Internal(format!("the policy of {arn}: {error}"));
+    let trust = trust.map(Policy::for_trust).transpose().map_err(invalid_policy)?;
+    let identity_policies: Vec<&Policy> = caller.requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
     let identity = &caller.requester.identity;
     let owner = caller.account;
-    let values = RequestValues { caller, facts: Facts { owner, tags: Some(&[]), version: None, upload: None } };
+    let values = RequestValues { caller, facts: ResourceFacts { owner, tags: Some(&[]), version: None, upload: None } };
     let request = bulkhead_policy::Request { caller: identity, action, resource: arn, owner, values: &values };
-    if may_assume(&request, caller.requester.own.with(&own, trust.as_ref())) {
+    if may_assume(&request, caller.requester.caller_policies.with_resource(&identity_policies, trust.as_ref())) {
         return Ok(());
     }
-    let bulkhead_policy::Caller::Known(identity) = identity else {
-        return Err(denied(Some(format!("Not authorized to perform {action}").into())));
+
+    let bulkhead_policy::Caller::Authenticated(identity) = identity else {
+        return Err(access_denied(Some(format!("Not authorized to perform {action}").into())));
     };
-    let who = identity.arn();
-    let message = format!("User: {who} is not authorized to perform: {action} on resource: {arn}");
-    let own = decide(&request, caller.requester.own.with(&own, None));
-    let explanation = if own.is_explicit_deny() || own.reason == Reason::NotAllowedBySession {
-        denial::explain(caller, action, arn, owner, &own.reason)
+    let principal_arn = identity.arn();
+    let message = format!("User: {principal_arn} is not authorized to perform: {action} on resource: {arn}");
+    let identity_decision = decide(&request, caller.requester.caller_policies.with_resource(&identity_policies, None));
+
+    let explanation = if identity_decision.is_explicit_deny() || identity_decision.reason == Reason::NotAllowedBySession
+    {
+        denial::explain(caller, action, arn, owner, &identity_decision.reason)
     } else {
         denial::explain_trust(caller, action)
     };
-    Err(denied(Some(Denial { message, explanation })))
+
+    Err(access_denied(Some(Denial { message, explanation })))
 }
 
-/// What is known of a resource.
+/// The attributes of a resource that policies can test.
 #[derive(Clone, Copy)]
-struct Facts<'f> {
+struct ResourceFacts<'f> {
     owner: AccountId,
     /// `None` if the object's tags are unknown.
     tags: Option<&'f [(String, String)]>,
-    version: Option<VersionName>,
+    version: Option<ClientVersionId>,
     /// The encryption of the upload that the call continues.
     upload: Option<&'f Encryption>,
 }
 
-impl Facts<'_> {
-    /// The value of the header that `key` asks for, in the request that began the upload. Its later calls do not repeat the header.
-    fn stated(&self, key: &Key) -> Option<&str> {
-        let Encryption { kind, stated, .. } = self.upload?;
-        match (key, stated, kind) {
-            (Key::Encryption, Stated::Algorithm, KeyKind::Account) => Some("AES256"),
-            (Key::Encryption, Stated::Algorithm | Stated::Key(_), KeyKind::Named(_)) => Some("aws:kms"),
-            (Key::KmsKeyId, Stated::Key(name), _) => Some(name),
+impl ResourceFacts<'_> {
+    /// Returns the value that the header for `key` had in the request that initiated the upload. The upload's later
+    /// calls do not repeat the header.
+    fn declared_value(&self, key: &Key) -> Option<&str> {
+        let Encryption { kind, requested: declared_headers, .. } = self.upload?;
+        match (key, declared_headers, kind) {
+            (Key::Encryption, UploadEncryptionHeaders::Algorithm, KeyKind::Account) => Some("AES256"),
+            (
+                Key::Encryption,
+                UploadEncryptionHeaders::Algorithm | UploadEncryptionHeaders::Key(_),
+                KeyKind::Named(_),
+            ) => Some("aws:kms"),
+            (Key::KmsKeyId, UploadEncryptionHeaders::Key(name), _) => Some(name),
             _ => None,
         }
     }
 }
 
-/// Decides by policies as for a resource of `owner`.
+/// Evaluates the policies for a resource of `owner`.
 fn decide_for(
     caller: &Caller,
     action: &str,
     arn: &str,
     owner: AccountId,
-    facts: Facts<'_>,
+    facts: ResourceFacts<'_>,
     policies: Policies<'_>,
 ) -> Decision {
     let identity = &caller.requester.identity;
@@ -316,8 +368,8 @@ fn decide_for(
     decide(&request, policies)
 }
 
-/// The answer to a request by what policies have decided.
-fn permit(
+/// Converts a policy decision into the result of a request.
+fn decision_to_result(
     decision: &Decision,
     caller: &Caller,
     action: &str,
@@ -327,13 +379,16 @@ fn permit(
     if decision.allowed {
         return Ok(());
     }
+
     let identity = &caller.requester.identity;
     tracing::debug!(caller = ?identity, %owner, action, reason = ?decision.reason, "denied");
-    // Others than the account's own users do not learn what its policies say.
-    let bulkhead_policy::Caller::Known(identity) = identity else { return Err(denied(None)) };
-    let why = match decision.reason {
-        _ if identity.account() != owner => return Err(denied(None)),
-        Reason::Statement(Place { policy: None, .. }) => "with an explicit deny in a resource-based policy".to_owned(),
+    // Only the account's own users may learn the contents of its policies.
+    let bulkhead_policy::Caller::Authenticated(identity) = identity else { return Err(access_denied(None)) };
+    let reason = match decision.reason {
+        _ if identity.account() != owner => return Err(access_denied(None)),
+        Reason::Statement(StatementRef { policy: None, .. }) => {
+            "with an explicit deny in a resource-based policy".to_owned()
+        }
         Reason::Statement(_) => "with an explicit deny in an identity-based policy".to_owned(),
         Reason::DeniedBySession => "with an explicit deny in a session policy".to_owned(),
         Reason::NotAllowedBySession => format!("because no session policy allows the {action} action"),
@@ -341,104 +396,122 @@ fn permit(
             format!("because no identity-based policy allows the {action} action")
         }
     };
-    let who = identity.arn();
+
+    let principal_arn = identity.arn();
     let arn = arn();
-    let message = format!("User: {who} is not authorized to perform: {action} on resource: \"{arn}\" {why}");
+    let message =
+        format!("User: {principal_arn} is not authorized to perform: {action} on resource: \"{arn}\" {reason}");
     let explanation = denial::explain(caller, action, &arn, owner, &decision.reason);
-    Err(denied(Some(Denial { message, explanation })))
+    Err(access_denied(Some(Denial { message, explanation })))
 }
 
-/// Like [`permit`]. If the policies test the stored object, only callers who may list the bucket get the exact reason.
-fn permit_in_bucket(
+/// Like [`decision_to_result`]. If the policies test the stored object, only callers who may list the bucket get the
+/// exact reason.
+fn bucket_decision_to_result(
     view: &IndexView,
     decision: &Decision,
     caller: &Caller,
     action: &str,
     bucket: &Bucket,
-    on: Resource<'_>,
+    resource: Resource<'_>,
 ) -> Result<(), OpError> {
-    let outcome = permit(decision, caller, action, bucket.owner, || on.arn());
+    let outcome = decision_to_result(decision, caller, action, bucket.owner, || resource.arn());
     let has_details = matches!(outcome, Err(OpError::AccessDenied(Some(_))));
-    if !has_details || on.key.is_none() || !policies_test_object(view, caller, bucket, on)? {
+    if !has_details || resource.key.is_none() || !policies_test_object(view, caller, bucket, resource)? {
         return outcome;
     }
-    let list = Call::ListObjectsV2.permission();
-    let whole = Resource { key: None, version: None, ..on };
-    if judge(view, &view.bucket_access(bucket.id)?, caller, list, bucket, whole)?.is_allowed() {
+
+    let list_action = Call::ListObjectsV2.permission();
+    let bucket_resource = Resource { key: None, version: None, ..resource };
+    if evaluate(view, &view.bucket_access(bucket.id)?, caller, list_action, bucket, bucket_resource)?.is_allowed() {
         return outcome;
     }
-    Err(denial::of_hidden_object())
+    Err(denial::hidden_object_error())
 }
 
 /// Whether a decision can depend on the stored object or upload, so that its reason could reveal that one exists.
-fn policies_test_object(view: &IndexView, caller: &Caller, bucket: &Bucket, on: Resource<'_>) -> Result<bool, OpError> {
+fn policies_test_object(
+    view: &IndexView,
+    caller: &Caller,
+    bucket: &Bucket,
+    resource: Resource<'_>,
+) -> Result<bool, OpError> {
     let access = view.bucket_access(bucket.id)?;
     let requester = &caller.requester;
-    let policy = access.policy.as_deref().map(|text| requester.policies.of_bucket(text, on.bucket)).transpose()?;
-    let refer_to = |is_wanted: fn(&Key) -> bool| requester.own.refer_to(policy.as_deref(), is_wanted);
-    Ok(refer_to(|key| matches!(key, Key::ExistingObjectTag(_)))
-        || (on.upload.is_some() && refer_to(|key| matches!(key, Key::Encryption | Key::KmsKeyId))))
+    let policy =
+        access.policy.as_deref().map(|text| requester.policy_cache.bucket_policy(text, resource.bucket)).transpose()?;
+    let any_policy_refers_to =
+        |predicate: fn(&Key) -> bool| requester.caller_policies.any_refers_to(policy.as_deref(), predicate);
+    Ok(any_policy_refers_to(|key| matches!(key, Key::ExistingObjectTag(_)))
+        || (resource.upload.is_some() && any_policy_refers_to(|key| matches!(key, Key::Encryption | Key::KmsKeyId))))
 }
 
-/// Whether a caller may be allowed anything in a bucket, by its policy or by ACLs. A bucket whose policy allows something to everyone is closed to
-/// other accounts while its block of public access says so.
-pub fn is_open(access: &BucketAccess, caller: &Caller, bucket: &Bucket, name: &str) -> bool {
+/// Returns whether a bucket's policy or ACLs could allow the caller any action. A bucket with a public policy is closed
+/// to other accounts while its public access block restricts public policies.
+pub fn is_open_to_caller(access: &BucketAccess, caller: &Caller, bucket: &Bucket, name: &str) -> bool {
     if let bulkhead_policy::Caller::Service(account) = caller.requester.identity {
         return account == bucket.owner;
     }
-    if caller.is_of(bucket.owner) {
+    if caller.belongs_to(bucket.owner) {
         return true;
     }
+
     let Some(text) = &access.policy else { return access.ownership != Ownership::Enforced };
-    let is_restricted = access.block.is_some_and(|block| block.policies);
-    !is_restricted || caller.requester.policies.of_bucket(text, name).is_ok_and(|policy| !policy.is_public())
+    let is_restricted = access.block.is_some_and(|block| block.restrict_public_buckets);
+    !is_restricted || caller.requester.policy_cache.bucket_policy(text, name).is_ok_and(|policy| !policy.is_public())
 }
 
-/// Whether `caller` may put objects with these tags, locks and grants.
+/// Checks that `caller` may put objects with these tags, locks and grants.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`], [`OpError::AclsOff`].
-pub fn authorise_marks(
+/// Returns [`OpError::AccessDenied`] if a permission is missing, or [`OpError::AclsDisabled`] if ACLs are disabled.
+pub fn authorise_attributes(
     view: &IndexView,
     caller: &Caller,
-    marks: &Marks,
+    attributes: &VersionAttributes,
     bucket: &Bucket,
-    on: Resource<'_>,
+    resource: Resource<'_>,
 ) -> Result<(), OpError> {
-    for (is_asked, call) in [
-        (!marks.tags.is_empty(), Call::PutObjectTagging),
-        (marks.retention.is_some(), Call::PutObjectRetention),
-        (marks.legal_hold, Call::PutObjectLegalHold),
-        (!marks.acl.is_empty(), Call::PutObjectAcl),
+    for (is_requested, call) in [
+        (!attributes.tags.is_empty(), Call::PutObjectTagging),
+        (attributes.retention.is_some(), Call::PutObjectRetention),
+        (attributes.legal_hold, Call::PutObjectLegalHold),
+        (!attributes.acl.is_empty(), Call::PutObjectAcl),
     ] {
-        if is_asked {
-            authorise(view, caller, call, bucket, on)?;
+        if is_requested {
+            authorise(view, caller, call, bucket, resource)?;
         }
     }
-    authorise_acl(view, &marks.acl, bucket)
+
+    authorise_acl(view, &attributes.acl, bucket)
 }
 
-/// Whether ACLs with these grants may be set in a bucket.
+/// Checks that an ACL with these grants may be set in a bucket.
 ///
 /// # Errors
-/// [`OpError::AclsOff`], [`OpError::AccessDenied`].
+/// Returns [`OpError::AclsDisabled`] if ACLs are disabled, or [`OpError::AccessDenied`] if a public grant is blocked.
 pub fn authorise_acl(view: &IndexView, grants: &Grants, bucket: &Bucket) -> Result<(), OpError> {
-    if grants.is_empty() { Ok(()) } else { acls::check(&view.bucket_access(bucket.id)?, grants) }
+    if grants.is_empty() { Ok(()) } else { acls::check_grants(&view.bucket_access(bucket.id)?, grants) }
 }
 
-/// Hides from callers who may not list a bucket that it lacks an object.
+/// Replaces a not-found error with `AccessDenied` if the caller may not list the bucket, so that the caller cannot
+/// learn which objects exist.
 pub fn hide_absence(view: &IndexView, caller: &Caller, bucket: &Bucket, name: &String, error: OpError) -> OpError {
-    let tells =
-        matches!(error, OpError::Refused(Refusal::NoSuchKey | Refusal::NoSuchVersion | Refusal::IsMarker { .. }));
-    if !tells {
+    let reveals_absence = matches!(
+        error,
+        OpError::Rejected(Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsMarker { .. })
+    );
+
+    if !reveals_absence {
         return error;
     }
+
     match authorise(view, caller, Call::ListObjectsV2, bucket, name.into()) {
         Ok(()) => error,
-        Err(refusal @ OpError::AccessDenied(Some(_))) => {
+        Err(rejection @ OpError::AccessDenied(Some(_))) => {
             match policies_test_object(view, caller, bucket, name.into()) {
-                Ok(true) => denial::of_hidden_object(),
-                Ok(false) => denial::hide_object(refusal),
+                Ok(true) => denial::hidden_object_error(),
+                Ok(false) => denial::hide_object_existence(rejection),
                 Err(failure) => failure,
             }
         }
@@ -446,29 +519,38 @@ pub fn hide_absence(view: &IndexView, caller: &Caller, bucket: &Bucket, name: &S
     }
 }
 
-fn denied(why: Option<Denial>) -> OpError {
-    OpError::AccessDenied(why)
+fn access_denied(reason: Option<Denial>) -> OpError {
+    OpError::AccessDenied(reason)
 }
 
-/// The latest tags of the object, even in a view of the past. `None` if they are unknown.
-fn object_tags<R: Reader>(view: &IndexView<R>, bucket: &Bucket, on: Resource<'_>) -> Result<Option<Tags>, OpError> {
-    let Some(key) = on.key else { return Ok(Some(Tags::new())) };
-    Ok(match (view.version(bucket, key, on.version)?.and_then(Found::object), view.past(bucket.id)) {
-        (Some(_), _) if is_paused_in(view.reader(), bucket.id, ItemKind::ObjectTags)? => None,
-        (Some(then), Some(past)) => past.latest_tags(view.reader(), bucket, key, &then)?,
-        (Some(object), None) => Some(object.marks.tags),
-        (None, _) => Some(Tags::new()),
-    })
-}
-
-/// The version that a request selects, by its id or by a moment.
-fn version_of<R: Reader>(
+/// The latest tags of the object, even in a point-in-time view. `None` if they are unknown.
+fn object_tags<R: Reader>(
     view: &IndexView<R>,
     bucket: &Bucket,
-    on: Resource<'_>,
-) -> Result<Option<VersionName>, OpError> {
-    let Some(key) = on.key.filter(|_| view.past(bucket.id).is_some()) else { return Ok(on.version) };
-    Ok(view.object(bucket.id, key)?.map(|then| then.version().name()))
+    resource: Resource<'_>,
+) -> Result<Option<Tags>, OpError> {
+    let Some(key) = resource.key else { return Ok(Some(Tags::new())) };
+    Ok(
+        match (
+            view.version(bucket, key, resource.version)?.and_then(StoredVersion::object),
+            view.past_bucket(bucket.id),
+        ) {
+            (Some(_), _) if is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::ObjectTags)? => None,
+            (Some(past_object), Some(past)) => past.latest_tags(view.reader(), bucket, key, &past_object)?,
+            (Some(object), None) => Some(object.attributes.tags),
+            (None, _) => Some(Tags::new()),
+        },
+    )
+}
+
+/// The version that a request selects, by its id or by a past time.
+fn selected_version<R: Reader>(
+    view: &IndexView<R>,
+    bucket: &Bucket,
+    resource: Resource<'_>,
+) -> Result<Option<ClientVersionId>, OpError> {
+    let Some(key) = resource.key.filter(|_| view.past_bucket(bucket.id).is_some()) else { return Ok(resource.version) };
+    Ok(view.object(bucket.id, key)?.map(|past_object| past_object.version().client_version_id()))
 }
 
 /// The caller, with the tags of the bucket if a policy refers to them.
@@ -478,29 +560,34 @@ fn with_bucket_tags<'c, R: Reader>(
     bucket: &Bucket,
     policy: Option<&Policy>,
 ) -> Result<Cow<'c, Caller>, OpError> {
-    if !caller.requester.own.refer_to(policy, |key| matches!(key, Key::Tag(TagOf::Resource | TagOf::Bucket, _))) {
+    if !caller
+        .requester
+        .caller_policies
+        .any_refers_to(policy, |key| matches!(key, Key::Tag(TagOwner::Resource | TagOwner::Bucket, _)))
+    {
         return Ok(Cow::Borrowed(caller));
     }
-    Ok(Cow::Owned(caller.with_values(ValueList::default().with_tags(TagOf::Bucket, &view.bucket_tags(bucket.id)?))))
+    Ok(Cow::Owned(caller.with_values(ValueList::default().with_tags(TagOwner::Bucket, &view.bucket_tags(bucket.id)?))))
 }
 
-/// The encryption of the upload that a call continues. A repeated CompleteMultipartUpload finds it in the object.
+/// Returns the encryption of the multipart upload that a call continues. If the upload no longer exists, as for a
+/// retried CompleteMultipartUpload, returns that of the object.
 fn encryption_of_upload<R: Reader>(
     view: &IndexView<R>,
     bucket: &Bucket,
-    on: Resource<'_>,
+    resource: Resource<'_>,
 ) -> Result<Option<Encryption>, OpError> {
-    let (Some(key), Some(upload)) = (on.key, on.upload) else { return Ok(None) };
+    let (Some(key), Some(upload)) = (resource.key, resource.upload) else { return Ok(None) };
     Ok(match view.upload(bucket.id, key, upload)? {
         Some(upload) => upload.encryption,
         None => view.object(bucket.id, key)?.and_then(|object| object.encryption),
     })
 }
 
-/// What conditions may ask about: the request, who makes it, and the object.
+/// The values that policy conditions can test: those of the request, the requester and the object.
 struct RequestValues<'v> {
     caller: &'v Caller,
-    facts: Facts<'v>,
+    facts: ResourceFacts<'v>,
 }
 
 impl Values for RequestValues<'_> {
@@ -509,17 +596,20 @@ impl Values for RequestValues<'_> {
     }
 
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        if let Some(stated) = self.facts.stated(key) {
-            return vec![stated.into()];
+        if let Some(declared_value) = self.facts.declared_value(key) {
+            return vec![declared_value.into()];
         }
+
         match key {
             Key::ExistingObjectTag(tag) => {
-                let found = self.facts.tags.unwrap_or_default().iter().find(|(known, _)| known == tag);
-                found.map(|(_, value)| value.as_str().into()).into_iter().collect()
+                let entry = self.facts.tags.unwrap_or_default().iter().find(|(tag_key, _)| tag_key == tag);
+                entry.map(|(_, value)| value.as_str().into()).into_iter().collect()
             }
             Key::ResourceAccount | Key::GlobalResourceAccount => vec![self.facts.owner.to_string().into()],
-            // DeleteObjects and copies name versions elsewhere than in the query.
-            Key::VersionId => self.facts.version.map(|version| version_id::show(version).into()).into_iter().collect(),
+            // DeleteObjects and copies specify versions outside the query string.
+            Key::VersionId => {
+                self.facts.version.map(|version| version_id::format(version).into()).into_iter().collect()
+            }
             other => self.caller.requester.get(other),
         }
     }
@@ -528,7 +618,7 @@ impl Values for RequestValues<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{caller::Requester, policies::ParsedPolicies};
+    use crate::{caller::Requester, policies::PolicyCache};
     use bulkhead_cell_index::{access::PublicAccessBlock, record::BucketId, version::BucketMode};
     use bulkhead_model::{ClaimId, RequestId, Timestamp};
     use bulkhead_policy::{Identity, NoValues};
@@ -540,22 +630,31 @@ mod tests {
     fn caller(identity: bulkhead_policy::Caller) -> Caller {
         let requester = Requester {
             identity,
-            own: Default::default(),
+            caller_policies: Default::default(),
             values: Box::new(NoValues),
-            policies: ParsedPolicies::default(),
+            policy_cache: PolicyCache::default(),
         };
+
         let deadline = bulkhead_service::env::Clock::system().now();
         let account = account(0);
-        let request = RequestId(1);
-        Caller { account, requester: Arc::new(requester), request, routed: None, deadline, admitted: None, call: None }
+        let request_id = RequestId(1);
+        Caller {
+            account,
+            requester: Arc::new(requester),
+            request_id,
+            routed_epoch: None,
+            deadline,
+            admission: None,
+            call: None,
+        }
     }
 
     fn root(n: u64) -> bulkhead_policy::Caller {
-        bulkhead_policy::Caller::Known(Identity::Root(account(n)))
+        bulkhead_policy::Caller::Authenticated(Identity::Root(account(n)))
     }
 
     #[test]
-    fn a_public_policy_opens_a_bucket_only_when_its_block_is_lifted() {
+    fn public_policy_opens_a_bucket_only_when_its_block_is_lifted() {
         let bucket = Bucket {
             id: BucketId(1),
             owner: account(0),
@@ -565,26 +664,32 @@ mod tests {
             mode: BucketMode::default(),
             encryption: Default::default(),
         };
+
         let policy = |principal: &str| {
             Some(format!(
                 r#"{{"Statement":{{"Effect":"Allow","Principal":{principal},"Action":"s3:GetObject","Resource":"arn:aws:s3:::b/*"}}}}"#
             ))
         };
-        let lifted = Some(PublicAccessBlock { policies: false, ..PublicAccessBlock::ALL });
-        let public = policy("\"*\"");
-        let named = policy(r#"{"AWS":"100000000001"}"#);
+
+        let unrestricted = Some(PublicAccessBlock { restrict_public_buckets: false, ..PublicAccessBlock::ALL });
+        let public_policy = policy("\"*\"");
+        let single_account_policy = policy(r#"{"AWS":"100000000001"}"#);
         let blocked = Some(PublicAccessBlock::ALL);
-        for (policy, block, strangers) in [
+        for (policy, block, is_open_to_others) in [
             (None, None, false),
-            (public.clone(), blocked, false),
-            (public.clone(), lifted, true),
-            (public, None, true),
-            (named, blocked, true),
+            (public_policy.clone(), blocked, false),
+            (public_policy.clone(), unrestricted, true),
+            (public_policy, None, true),
+            (single_account_policy, blocked, true),
         ] {
             let access = BucketAccess { policy, block, ..BucketAccess::default() };
-            assert!(is_open(&access, &caller(root(0)), &bucket, "b"), "the owner: {access:?}");
-            for stranger in [root(1), bulkhead_policy::Caller::Anonymous] {
-                assert_eq!(is_open(&access, &caller(stranger), &bucket, "b"), strangers, "{access:?}");
+            assert!(is_open_to_caller(&access, &caller(root(0)), &bucket, "b"), "the owner: {access:?}");
+            for outsider in [root(1), bulkhead_policy::Caller::Anonymous] {
+                assert_eq!(
+                    is_open_to_caller(&access, &caller(outsider), &bucket, "b"),
+                    is_open_to_others,
+                    "{access:?}"
+                );
             }
         }
     }

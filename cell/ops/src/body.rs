@@ -1,7 +1,7 @@
-//! Request bodies: a stream of bytes, with the length and digests that the client states.
+//! Request bodies: a stream of bytes, with the length and digests that the client declares.
 
 use bulkhead_cell_index::record::ChecksumAlgorithm;
-use bulkhead_model::refusal::Reason;
+use bulkhead_model::rejection::Reason;
 use bytes::Bytes;
 use futures::Stream;
 use std::pin::Pin;
@@ -24,57 +24,58 @@ pub enum BodyError {
     /// The file of a form has more bytes than its policy allows.
     #[error("the body has more than {max} bytes")]
     TooLarge { max: u64 },
-    /// The file of a form has fewer bytes than its policy demands.
+    /// The file of a form has fewer bytes than its policy requires.
     #[error("the body has fewer than {min} bytes")]
     TooSmall { min: u64 },
     /// The body is that of a copy, whose source cannot be read.
     #[error("the copy source cannot be read: {0}")]
     Unreadable(String),
-    /// The body is that of a copy, and admission refused to read more of its source.
+    /// The body belongs to a copy, and admission control rejected a further read of its source.
     #[error("the copy source is temporarily unavailable: {0}")]
-    Refused(Reason),
+    Rejected(Reason),
 }
 
-/// A request's body and what the client states about it.
+/// A request's body, with the length and digests that the client declares.
 pub struct Body {
     pub stream: BodyStream,
     /// Bytes after decoding (`x-amz-decoded-content-length`, else `Content-Length`).
     pub len: Option<u64>,
-    pub stated: Stated,
+    pub declared: DeclaredDigests,
 }
 
-/// The digests that the client states. All are verified before the object or part is committed.
+/// The digests that the client declares. All are verified before the object or part is committed.
 #[derive(Default)]
-pub struct Stated {
+pub struct DeclaredDigests {
     /// `Content-MD5`, decoded.
     pub md5: Option<[u8; 16]>,
     /// `x-amz-content-sha256`, if it is a digest.
     pub sha256: Option<[u8; 32]>,
-    pub checksum: Option<StatedChecksum>,
+    pub checksum: Option<DeclaredChecksum>,
 }
 
 /// A checksum to compute, store and return, and the value to compare it with.
-pub struct StatedChecksum {
+pub struct DeclaredChecksum {
     pub algorithm: ChecksumAlgorithm,
     pub value: ChecksumValue,
 }
 
-/// Reads the trailer's checksum, raw bytes. Called once, after the stream has ended; `None` when the trailer lacks it.
+/// Returns the trailer's checksum as raw bytes, or `None` if the trailer has none. Called once, after the stream has
+/// ended.
 pub type Trailer = Box<dyn FnOnce() -> Option<Vec<u8>> + Send>;
 
-/// Where the client states a checksum.
+/// Where the client supplies a checksum's value.
 pub enum ChecksumValue {
-    /// The client states the algorithm at most: the checksum is computed and stored, but not compared.
-    Unstated,
+    /// The client specifies at most the algorithm. The checksum is computed and stored, but not compared.
+    Undeclared,
     /// In a header, raw bytes.
     Header(Vec<u8>),
     Trailer(Trailer),
 }
 
-impl StatedChecksum {
+impl DeclaredChecksum {
     /// A checksum to compute and store, without a value to compare it with.
-    pub fn unstated(algorithm: ChecksumAlgorithm) -> Self {
-        Self { algorithm, value: ChecksumValue::Unstated }
+    pub fn undeclared(algorithm: ChecksumAlgorithm) -> Self {
+        Self { algorithm, value: ChecksumValue::Undeclared }
     }
 }
 
@@ -84,7 +85,7 @@ impl Body {
         Self {
             len: Some(bytes.len() as u64),
             stream: Box::pin(futures::stream::iter([Ok(bytes)])),
-            stated: Stated::default(),
+            declared: DeclaredDigests::default(),
         }
     }
 }

@@ -1,147 +1,159 @@
 //! Looks up the bucket of a call.
 //!
-//! A read uses its linearizable view. A write first uses the node's own view, which may be stale but saves a round to the leader. That is safe:
-//! the command carries the bucket's id, which is never reused, so `apply` refuses it if the bucket is gone, and the name is then looked up in a
-//! linearizable view. The same happens if the stale view has no such bucket or one of another account.
+//! A read uses its linearizable view. A write first uses the node's local view, which may be stale but saves a round
+//! trip to the leader. That is safe: the command carries the bucket's id, which is never reused, so the state machine
+//! (`apply`) rejects the command if the bucket was deleted, and the name is then looked up in a linearizable view. The
+//! same happens if the stale view has no such bucket, or one of another account.
 
 use super::{
     Caller, NodeContext, OpError,
-    authorise::{Resource, Verdict, authorise, authorise_acl, authorise_action, authorise_marks, judge},
-    data_keys::Place,
+    authorise::{AccessVerdict, Resource, authorise, authorise_acl, authorise_action, authorise_attributes, evaluate},
+    data_keys::ObjectLocation,
 };
 use bulkhead_cell_index::{
     access::Grants,
-    command::{Command, Condition, Done, EtagMatch, Refusal},
-    history::Found,
+    command::{Command, CommandResponse, Condition, EtagMatch, Rejection},
+    history::StoredVersion,
     record::{Bucket, BucketId, UploadId},
-    version::{Marks, VersionName, Versioning},
+    version::{ClientVersionId, VersionAttributes, Versioning},
     view::IndexView,
 };
 use bulkhead_model::RequestId;
 use bulkhead_s3::Call;
 use tokio::time::Instant;
 
-/// Changes the request id of a command that is submitted again because its bucket id was stale: the same id would return the recorded refusal.
-pub(super) const AGAIN: u128 = 1 << 127;
+/// This bit is flipped in the request id when a command is submitted again because its bucket id was stale. With the
+/// same id, the index would return the recorded rejection of the first attempt.
+pub(super) const RESUBMIT_BIT: u128 = 1 << 127;
 
-/// The bucket that `on` names, if the caller may make this call on it.
+/// Returns the bucket of `resource`, if the caller may make this call on it.
 ///
 /// # Errors
-/// `NoSuchBucket`, [`OpError::AccessDenied`].
-pub fn in_view<'r>(
+/// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
+pub fn find_authorised<'r>(
     view: &IndexView,
     caller: &Caller,
     call: Call,
-    on: impl Into<Resource<'r>>,
+    resource: impl Into<Resource<'r>>,
 ) -> Result<Bucket, OpError> {
-    let on = on.into();
-    let bucket = view.bucket(on.bucket)?.ok_or(Refusal::NoSuchBucket)?;
-    authorise(view, caller, call, &bucket, on)?;
+    let resource = resource.into();
+    let bucket = view.bucket(resource.bucket)?.ok_or(Rejection::NoSuchBucket)?;
+    authorise(view, caller, call, &bucket, resource)?;
     Ok(bucket)
 }
 
 /// A bucket to write into.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct WriteTarget {
     pub bucket: Bucket,
     name: String,
     key: Option<String>,
-    version: Option<VersionName>,
+    version: Option<ClientVersionId>,
     upload: Option<UploadId>,
     is_own_upload: bool,
     call: Call,
     /// Whether `bucket` comes from a linearizable view.
-    fresh: bool,
-    /// See [`adds_only`].
-    pub(super) adds_only: bool,
+    is_fresh: bool,
+    /// Whether the caller may only create objects, not replace them. See [`may_only_create`].
+    pub(super) may_only_create: bool,
 }
 
-/// Whether the caller may add objects, but not replace any. A bucket's ACL allows others than the owner no more than that.
-fn adds_only(
+/// Returns whether the caller may create objects, but not replace any. This is the case for another account whose write
+/// access comes only from the bucket's ACL.
+fn may_only_create(
     view: &IndexView,
     caller: &Caller,
     call: Call,
     bucket: &Bucket,
-    on: Resource<'_>,
+    resource: Resource<'_>,
 ) -> Result<bool, OpError> {
     let action = call.permission();
-    if action != "s3:PutObject" || caller.is_of(bucket.owner) {
+    if action != "s3:PutObject" || caller.belongs_to(bucket.owner) {
         return Ok(false);
     }
-    Ok(judge(view, &view.bucket_access(bucket.id)?, caller, action, bucket, on)? == Verdict::Acl)
+    Ok(evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)? == AccessVerdict::Acl)
 }
 
-/// Whether a new object would replace an older version below a delete marker. The conditions of writes look at current objects only.
-fn replaces_hidden(view: &IndexView, bucket: &Bucket, key: Option<&str>) -> Result<bool, OpError> {
+/// Returns whether a new object would replace a noncurrent null version, such as one below a delete marker. This needs
+/// a separate check, because write conditions only examine the current object.
+fn replaces_hidden_version(view: &IndexView, bucket: &Bucket, key: Option<&str>) -> Result<bool, OpError> {
     let Some(key) = key.filter(|_| bucket.mode.versioning == Versioning::Suspended) else { return Ok(false) };
-    Ok(matches!(view.version(bucket, key, Some(VersionName::Null))?, Some(Found::Old(_))))
+    Ok(matches!(view.version(bucket, key, Some(ClientVersionId::Null))?, Some(StoredVersion::Noncurrent(_))))
 }
 
-/// The bucket that `on` names, for a write. Its record may be stale.
+/// Returns the bucket of `resource` for a write. Its record may be stale.
 ///
 /// # Errors
-/// `NoSuchBucket`, [`OpError::AccessDenied`].
+/// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
 pub async fn for_write<'r>(
     cell: &NodeContext,
     caller: &Caller,
     call: Call,
-    on: impl Into<Resource<'r>>,
-) -> Result<Target, OpError> {
-    let on = on.into();
-    let Resource { bucket: name, key, version, upload, is_own_upload } = on;
-    let target = |bucket, fresh, adds_only| {
+    resource: impl Into<Resource<'r>>,
+) -> Result<WriteTarget, OpError> {
+    let resource = resource.into();
+    let Resource { bucket: name, key, version, upload, is_own_upload } = resource;
+    let target = |bucket, is_fresh, may_only_create| {
         let name = name.to_owned();
         let key = key.map(str::to_owned);
-        Target { bucket, name, key, version, upload, is_own_upload, call, fresh, adds_only }
+        WriteTarget { bucket, name, key, version, upload, is_own_upload, call, is_fresh, may_only_create }
     };
-    let found = {
+
+    let locally_authorised_bucket = {
         let view = cell.index.local();
-        // The objects of DeleteObjects are checked one by one, but only once.
-        let may_be_stale = |bucket: &Bucket| call != Call::DeleteObjects || caller.is_root_of(bucket.owner);
+        // The objects of DeleteObjects are authorised individually and only once, so only the root user may use a stale
+        // view.
+        let accepts_stale_view = |bucket: &Bucket| call != Call::DeleteObjects || caller.is_root_of(bucket.owner);
         let is_allowed = |bucket: &Bucket| {
-            authorise(&view, caller, call, bucket, on).is_ok()
-                && adds_only(&view, caller, call, bucket, on).is_ok_and(|adds_only| !adds_only)
+            authorise(&view, caller, call, bucket, resource).is_ok()
+                && may_only_create(&view, caller, call, bucket, resource).is_ok_and(|may_only_create| !may_only_create)
         };
-        view.bucket(name)?.filter(|bucket| may_be_stale(bucket) && is_allowed(bucket))
+        view.bucket(name)?.filter(|bucket| accepts_stale_view(bucket) && is_allowed(bucket))
     };
-    if let Some(bucket) = found {
+
+    if let Some(bucket) = locally_authorised_bucket {
         return Ok(target(bucket, false, false));
     }
+
     let view = cell.view(caller).await?;
-    let bucket = in_view(&view, caller, call, on)?;
-    let adds_only = adds_only(&view, caller, call, &bucket, on)?;
-    if adds_only && replaces_hidden(&view, &bucket, key)? {
+    let bucket = find_authorised(&view, caller, call, resource)?;
+    let may_only_create = may_only_create(&view, caller, call, &bucket, resource)?;
+    if may_only_create && replaces_hidden_version(&view, &bucket, key)? {
         return Err(OpError::AccessDenied(None));
     }
-    Ok(target(bucket, true, adds_only))
+    Ok(target(bucket, true, may_only_create))
 }
 
-impl Target {
-    /// Submits the command that `command` builds for the bucket's id, and once more if that id was stale.
+impl WriteTarget {
+    /// Submits the command that `command` builds for the bucket's id, and submits it once more if that id was stale.
     ///
     /// # Errors
-    /// The command's refusal; [`OpError::Unknown`] when it may have been executed.
+    /// Returns the command's rejection, or [`OpError::Unknown`] if it may have been executed.
     pub async fn execute(
         &self,
         cell: &NodeContext,
         caller: &Caller,
-        request: RequestId,
+        request_id: RequestId,
         deadline: Instant,
         command: impl Fn(BucketId) -> Command,
-    ) -> Result<Done, OpError> {
-        let first = cell.execute(caller, request, command(self.bucket.id), deadline).await;
-        let first = first.map_err(|error| self.explained(error));
-        if self.fresh || !matches!(first, Err(OpError::Refused(Refusal::NoSuchBucket))) {
-            return first;
+    ) -> Result<CommandResponse, OpError> {
+        let first_result = cell.execute(caller, request_id, command(self.bucket.id), deadline).await;
+        let first_result = first_result.map_err(|error| self.translate_error(error));
+        if self.is_fresh || !matches!(first_result, Err(OpError::Rejected(Rejection::NoSuchBucket))) {
+            return first_result;
         }
+
         let caller = Caller { deadline, ..caller.clone() };
         let view = cell.view(&caller).await?;
-        let current = self.in_view(&view, &caller)?;
-        // A new bucket of another account, or one that allows less, is not the one that was asked for.
-        if current.owner != self.bucket.owner || adds_only(&view, &caller, self.call, &current, self.resource())? {
-            return first;
+        let current = self.find_authorised(&view, &caller)?;
+
+        // The bucket was recreated. Do not write to it if it now belongs to another account, or if the caller may now
+        // only create objects in it.
+        if current.owner != self.bucket.owner || may_only_create(&view, &caller, self.call, &current, self.resource())?
+        {
+            return first_result;
         }
-        cell.execute(&caller, RequestId(request.0 ^ AGAIN), command(current.id), deadline).await
+        cell.execute(&caller, RequestId(request_id.0 ^ RESUBMIT_BIT), command(current.id), deadline).await
     }
 
     /// The bucket, object or version that the call is made on.
@@ -151,61 +163,70 @@ impl Target {
     }
 
     /// The object that the call writes.
-    pub(super) fn place(&self) -> Place<'_> {
-        Place { owner: self.bucket.owner, bucket: &self.name, key: self.key.as_deref().unwrap_or_default() }
+    pub(super) fn location(&self) -> ObjectLocation<'_> {
+        ObjectLocation { owner: self.bucket.owner, bucket: &self.name, key: self.key.as_deref().unwrap_or_default() }
     }
 
-    /// The condition under which the caller may write an object: its own, and that there is none yet if it may only add objects. `apply` decides it,
-    /// so nobody's object can come between.
-    pub fn condition(&self, own: &Condition) -> Condition {
-        let if_none_match = if self.adds_only { Some(EtagMatch::Any) } else { own.if_none_match.clone() };
-        Condition { if_none_match, if_match: own.if_match.clone() }
+    /// Returns the condition under which the caller may write an object: the `requested` condition, plus the
+    /// requirement that the object does not exist if the caller may only create objects. The state machine evaluates it
+    /// together with the write, so no concurrent write can intervene.
+    pub fn condition(&self, requested: &Condition) -> Condition {
+        let if_none_match = if self.may_only_create { Some(EtagMatch::Any) } else { requested.if_none_match.clone() };
+        Condition { if_none_match, if_match: requested.if_match.clone() }
     }
 
-    /// The error for a command with that condition.
-    pub fn explained(&self, error: OpError) -> OpError {
+    /// Translates the error of a command that used [`Self::condition`].
+    pub fn translate_error(&self, error: OpError) -> OpError {
         match error {
-            OpError::Refused(Refusal::PreconditionFailed) if self.adds_only => OpError::AccessDenied(None),
+            OpError::Rejected(Rejection::PreconditionFailed) if self.may_only_create => OpError::AccessDenied(None),
             other => other,
         }
     }
 
-    /// Whether the caller may give the object these tags, locks and grants.
+    /// Checks that the caller may give the object these tags, locks and grants.
     ///
     /// # Errors
-    /// [`OpError::AccessDenied`], [`OpError::AclsOff`].
-    pub async fn check_marks(&self, cell: &NodeContext, caller: &Caller, marks: &Marks) -> Result<(), OpError> {
-        if *marks == Marks::default() {
+    /// Fails with [`OpError::AccessDenied`] or [`OpError::AclsDisabled`].
+    pub async fn check_attributes(
+        &self,
+        cell: &NodeContext,
+        caller: &Caller,
+        attributes: &VersionAttributes,
+    ) -> Result<(), OpError> {
+        if *attributes == VersionAttributes::default() {
             return Ok(());
         }
-        // Callers to whom an ACL grants writing may also set the new object's ACL.
-        let acl = if self.adds_only { Grants::new() } else { marks.acl.clone() };
-        let to_allow = Marks { acl, ..marks.clone() };
+
+        // A caller that may write because of the bucket's ACL may also set the new object's ACL, without the
+        // PutObjectAcl permission.
+        let acl = if self.may_only_create { Grants::new() } else { attributes.acl.clone() };
+        let attributes_to_authorise = VersionAttributes { acl, ..attributes.clone() };
         self.check(cell, caller, |view| {
-            authorise_marks(view, caller, &to_allow, &self.bucket, self.resource())?;
-            authorise_acl(view, &marks.acl, &self.bucket)
+            authorise_attributes(view, caller, &attributes_to_authorise, &self.bucket, self.resource())?;
+            authorise_acl(view, &attributes.acl, &self.bucket)
         })
         .await
     }
 
-    /// Whether ACLs with these grants may be set in the bucket.
+    /// Checks that an ACL with these grants may be set in the bucket.
     ///
     /// # Errors
-    /// [`OpError::AccessDenied`], [`OpError::AclsOff`].
+    /// Fails with [`OpError::AccessDenied`] or [`OpError::AclsDisabled`].
     pub async fn check_acl(&self, cell: &NodeContext, caller: &Caller, grants: &Grants) -> Result<(), OpError> {
         self.check(cell, caller, |view| authorise_acl(view, grants, &self.bucket)).await
     }
 
-    /// Whether governance retention does not count for the caller.
+    /// Checks that the caller may bypass governance retention.
     ///
     /// # Errors
-    /// [`OpError::AccessDenied`].
+    /// Returns [`OpError::AccessDenied`] if the caller lacks that permission.
     pub async fn check_bypass(&self, cell: &NodeContext, caller: &Caller) -> Result<(), OpError> {
         let action = "s3:BypassGovernanceRetention";
         self.check(cell, caller, |view| authorise_action(view, caller, action, &self.bucket, self.resource())).await
     }
 
-    /// The node's own view may be stale, so a denial by it is checked again.
+    /// Runs `check` on the node's local view. That view may be stale, so a denial is checked again in a linearizable
+    /// view.
     async fn check(
         &self,
         cell: &NodeContext,
@@ -215,11 +236,11 @@ impl Target {
         if check(&cell.index.local()).is_ok() { Ok(()) } else { check(&cell.view(caller).await?) }
     }
 
-    /// The bucket of the same name in `view`.
+    /// Returns the bucket of the same name in `view`.
     ///
     /// # Errors
-    /// As [`for_write`].
-    pub fn in_view(&self, view: &IndexView, caller: &Caller) -> Result<Bucket, OpError> {
-        in_view(view, caller, self.call, self.resource())
+    /// Fails in the same cases as [`for_write`].
+    pub fn find_authorised(&self, view: &IndexView, caller: &Caller) -> Result<Bucket, OpError> {
+        find_authorised(view, caller, self.call, self.resource())
     }
 }

@@ -33,10 +33,10 @@ pub struct Response {
 }
 
 /// # Errors
-/// `NoSuchBucket`.
+/// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, call: Call, bucket: &String) -> Result<Response, OpError> {
     let view = cell.view(caller).await?;
-    let bucket = bucket::in_view(&view, caller, call, bucket)?;
+    let bucket = bucket::find_authorised(&view, caller, call, bucket)?;
     Ok(Response {
         owner: bucket.owner,
         mode: bucket.mode,

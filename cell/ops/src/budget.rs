@@ -1,15 +1,18 @@
-//! Limits the memory for request and response bodies on this node: one budget in bytes for each direction, granted in order of arrival.
+//! Limits the memory for request and response bodies on this node: one budget in bytes for each direction, granted in
+//! order of arrival.
 //!
-//! A buffer owns its share of the budget and returns it when its last reference is dropped, for example by a background copy or a socket's queue.
-//! The share for a whole chunk is taken before its first byte arrives, so requests cannot deadlock on half-filled chunks. Part of the budget is
-//! reserved for small bodies, so that large, slow ones do not block them. A client that fills its share slowly loses it once other requests
-//! wait for memory ([`Budget::reclaim_requested`]).
+//! A buffer owns its share of the budget and returns it when its last reference is dropped, for example by a background
+//! copy or a socket's queue. The share for a whole chunk is taken before its first byte arrives, so requests cannot
+//! deadlock on half-filled chunks. Part of the budget is reserved for small bodies, so that large, slow ones do not
+//! block them. A client that fills its share slowly loses it once other requests wait for memory
+//! ([`Budget::wait_for_reclaim`]).
 
 use super::OpError;
 use bulkhead_cell_limits::{
-    ACCOUNT_SHARE_PERCENT, BUDGET_PIECE_TIMEOUT, BUDGET_SMALL_FRACTION, BUDGET_TIMEOUT, FILL_TIMEOUT, INLINE_BYTES_MAX,
+    ACCOUNT_SHARE_PERCENT, BUDGET_RESPONSE_TIMEOUT, BUDGET_SMALL_FRACTION, BUDGET_TIMEOUT, FILL_TIMEOUT,
+    INLINE_BYTES_MAX,
 };
-use bulkhead_model::{AccountId, refusal::Reason};
+use bulkhead_model::{AccountId, rejection::Reason};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::{
@@ -26,7 +29,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Both budgets. Cheap to clone.
+/// The memory budgets for request bodies and for response bodies. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Budgets {
     pub incoming: Budget,
@@ -37,7 +40,7 @@ impl Budgets {
     /// Divides `bytes` between incoming and outgoing bodies.
     pub fn new(bytes: u64) -> Self {
         let half = bytes / 2;
-        let outgoing = Budget { patience: BUDGET_PIECE_TIMEOUT, ..Budget::new(half) };
+        let outgoing = Budget { timeout: BUDGET_RESPONSE_TIMEOUT, ..Budget::new(half) };
         Self { incoming: Budget::new(half), outgoing }
     }
 }
@@ -45,72 +48,73 @@ impl Budgets {
 /// A limit on bytes held at once.
 #[derive(Debug, Clone)]
 pub struct Budget {
-    all: Arc<Pool>,
-    /// Reserved for bodies up to [`INLINE_BYTES_MAX`]. When it is used up they take from `all`.
-    small: Arc<Semaphore>,
-    /// What the account may hold of `all`; `None` if this is not the budget of one account.
-    own: Option<Arc<Pool>>,
-    accounts: Accounts,
+    shared: Arc<Pool>,
+    /// Reserved for bodies up to [`INLINE_BYTES_MAX`]. When it is used up, they take from `shared`.
+    small_reserve: Arc<Semaphore>,
+    /// Limits how much of `shared` the account may hold; `None` if this is not the budget of one account.
+    account_pool: Option<Arc<Pool>>,
+    accounts: AccountPools,
     /// Bytes that one account may hold.
-    own_bytes: usize,
-    patience: Duration,
+    account_bytes_max: usize,
+    timeout: Duration,
 }
 
-/// The pools of accounts that hold memory. Those of others are removed when the next account is added.
-type Accounts = Arc<Mutex<HashMap<AccountId, Weak<Pool>>>>;
+/// The pools of the accounts that hold memory. Entries of accounts that no longer hold any are removed when an account
+/// is added.
+type AccountPools = Arc<Mutex<HashMap<AccountId, Weak<Pool>>>>;
 
 /// A semaphore of bytes that counts its waiters.
 #[derive(Debug)]
 struct Pool {
     free: Arc<Semaphore>,
-    waiting: AtomicUsize,
+    waiter_count: AtomicUsize,
     /// Signals a new waiter.
-    begun: Notify,
+    new_waiter: Notify,
 }
 
 /// A share of a budget.
 #[derive(Debug)]
-pub struct Share {
+pub struct BudgetShare {
     _permit: OwnedSemaphorePermit,
-    /// The part of the account's pool, which exists as long as any of it is held.
-    _own: Option<(OwnedSemaphorePermit, Arc<Pool>)>,
+    /// The permit from the account's pool. The pool exists as long as any of its permits is held.
+    _account_permit: Option<(OwnedSemaphorePermit, Arc<Pool>)>,
 }
 
-/// Counts as waiting until it is dropped.
+/// A guard that counts as a waiter until it is dropped.
 struct Waiter<'p>(&'p Pool);
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
+        self.0.waiter_count.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 impl Pool {
     fn new(bytes: usize) -> Self {
         let free = Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS)));
-        Self { free, waiting: AtomicUsize::new(0), begun: Notify::new() }
+        Self { free, waiter_count: AtomicUsize::new(0), new_waiter: Notify::new() }
     }
 
     async fn take(&self, bytes: u32) -> OwnedSemaphorePermit {
         if let Ok(permit) = self.free.clone().try_acquire_many_owned(bytes) {
             return permit;
         }
-        self.waiting.fetch_add(1, Ordering::SeqCst);
-        self.begun.notify_waiters();
+        self.waiter_count.fetch_add(1, Ordering::SeqCst);
+        self.new_waiter.notify_waiters();
         let _waiter = Waiter(self);
         self.free.clone().acquire_many_owned(bytes).await.expect("the semaphore is never closed")
     }
 
     /// Returns once a request waits for bytes.
-    async fn pressed(&self) {
+    async fn wait_for_contention(&self) {
         loop {
             // Registered before the check, so that a waiter that comes in between is not missed.
-            let mut begun = pin!(self.begun.notified());
-            begun.as_mut().enable();
-            if self.waiting.load(Ordering::SeqCst) > 0 {
+            let mut new_waiter = pin!(self.new_waiter.notified());
+            new_waiter.as_mut().enable();
+            if self.waiter_count.load(Ordering::SeqCst) > 0 {
                 return;
             }
-            begun.await;
+            new_waiter.await;
         }
     }
 }
@@ -118,100 +122,105 @@ impl Pool {
 impl Budget {
     /// A budget of `bytes`, part of it reserved for small bodies.
     pub fn new(bytes: u64) -> Self {
-        let small = bytes / BUDGET_SMALL_FRACTION;
-        Self::divided(bytes - small, small)
+        let reserve_bytes = bytes / BUDGET_SMALL_FRACTION;
+        Self::with_reserve(bytes - reserve_bytes, reserve_bytes)
     }
 
     /// A budget of `bytes` without a reserve for small bodies.
-    pub fn undivided(bytes: u64) -> Self {
-        Self::divided(bytes, 0)
+    pub fn without_reserve(bytes: u64) -> Self {
+        Self::with_reserve(bytes, 0)
     }
 
-    fn divided(bytes: u64, small: u64) -> Self {
-        let [bytes, small] = [bytes, small].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    fn with_reserve(bytes: u64, reserve_bytes: u64) -> Self {
+        let [bytes, reserve_bytes] = [bytes, reserve_bytes].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         Self {
-            all: Arc::new(Pool::new(bytes)),
-            small: Arc::new(Semaphore::new(small.min(Semaphore::MAX_PERMITS))),
-            own: None,
-            accounts: Accounts::default(),
-            own_bytes: bytes.saturating_mul(ACCOUNT_SHARE_PERCENT as usize) / 100,
-            patience: BUDGET_TIMEOUT,
+            shared: Arc::new(Pool::new(bytes)),
+            small_reserve: Arc::new(Semaphore::new(reserve_bytes.min(Semaphore::MAX_PERMITS))),
+            account_pool: None,
+            accounts: AccountPools::default(),
+            account_bytes_max: bytes.saturating_mul(ACCOUNT_SHARE_PERCENT as usize) / 100,
+            timeout: BUDGET_TIMEOUT,
         }
     }
 
     /// The same budget for one account, which may hold [`ACCOUNT_SHARE_PERCENT`] of it.
-    pub fn of(&self, account: AccountId) -> Self {
+    pub fn for_account(&self, account: AccountId) -> Self {
         let mut accounts = self.accounts.lock();
-        let known = accounts.get(&account).and_then(Weak::upgrade);
-        let own = known.unwrap_or_else(|| {
+        let existing = accounts.get(&account).and_then(Weak::upgrade);
+        let account_pool = existing.unwrap_or_else(|| {
             accounts.retain(|_, pool| pool.strong_count() > 0);
-            let own = Arc::new(Pool::new(self.own_bytes));
-            accounts.insert(account, Arc::downgrade(&own));
-            own
+            let account_pool = Arc::new(Pool::new(self.account_bytes_max));
+            accounts.insert(account, Arc::downgrade(&account_pool));
+            account_pool
         });
-        Self { own: Some(own), ..self.clone() }
+
+        Self { account_pool: Some(account_pool), ..self.clone() }
     }
 
     /// Waits for a share of `bytes`, behind earlier requests.
     ///
     /// # Errors
-    /// [`OpError::SlowDown`] when there is none within [`BUDGET_TIMEOUT`], or [`BUDGET_PIECE_TIMEOUT`] for a response body.
-    pub async fn take(&self, bytes: u32) -> Result<Share, OpError> {
+    /// Returns [`OpError::SlowDown`] if no share is available within [`BUDGET_TIMEOUT`], or within
+    /// [`BUDGET_RESPONSE_TIMEOUT`] for a response body.
+    pub async fn take(&self, bytes: u32) -> Result<BudgetShare, OpError> {
         if bytes as usize <= INLINE_BYTES_MAX
-            && let Ok(permit) = self.small.clone().try_acquire_many_owned(bytes)
+            && let Ok(permit) = self.small_reserve.clone().try_acquire_many_owned(bytes)
         {
-            return Ok(Share { _permit: permit, _own: None });
+            return Ok(BudgetShare { _permit: permit, _account_permit: None });
         }
-        let taking = async {
-            let own = match &self.own {
-                Some(own) => Some((own.take(bytes).await, Arc::clone(own))),
+
+        let acquire = async {
+            let account_permit = match &self.account_pool {
+                Some(account_pool) => Some((account_pool.take(bytes).await, Arc::clone(account_pool))),
                 None => None,
             };
-            Share { _permit: self.all.take(bytes).await, _own: own }
+            BudgetShare { _permit: self.shared.take(bytes).await, _account_permit: account_permit }
         };
-        timeout(self.patience, taking).await.map_err(|_| OpError::SlowDown(Reason::BodyMemory))
+
+        timeout(self.timeout, acquire).await.map_err(|_| OpError::SlowDown(Reason::BodyMemory))
     }
 
     /// Like [`Budget::take`], but takes no more than one account can ever get.
-    pub async fn take_up_to(&self, bytes: u64) -> Result<Share, OpError> {
-        self.take(u32::try_from(bytes.min(self.own_bytes as u64)).unwrap_or(u32::MAX)).await
+    pub async fn take_up_to(&self, bytes: u64) -> Result<BudgetShare, OpError> {
+        self.take(u32::try_from(bytes.min(self.account_bytes_max as u64)).unwrap_or(u32::MAX)).await
     }
 
     /// Free bytes.
-    pub fn free(&self) -> usize {
-        self.all.free.available_permits() + self.small.available_permits()
+    pub fn free_bytes(&self) -> usize {
+        self.shared.free.available_permits() + self.small_reserve.available_permits()
     }
 
-    /// Returns when a share taken at the time of this call must be given up: after [`FILL_TIMEOUT`], once a request waits for the node's memory or
-    /// for the part of the same account.
-    pub async fn reclaim_requested(&self) {
+    /// Returns when a share taken at the time of this call must be given up: after [`FILL_TIMEOUT`], once a request
+    /// waits for the node's memory or for the same account's pool.
+    pub async fn wait_for_reclaim(&self) {
         sleep(FILL_TIMEOUT).await;
-        match &self.own {
-            Some(own) => tokio::select! {
-                () = own.pressed() => {}
-                () = self.all.pressed() => {}
+        match &self.account_pool {
+            Some(account_pool) => tokio::select! {
+                () = account_pool.wait_for_contention() => {}
+                () = self.shared.wait_for_contention() => {}
             },
-            None => self.all.pressed().await,
+            None => self.shared.wait_for_contention().await,
         }
     }
 }
 
-impl Share {
-    /// Ties the share to `bytes`: it returns to the budget when the last clone of the result is dropped.
+impl BudgetShare {
+    /// Ties the share to `bytes`. The share returns to the budget when the last clone of the result is dropped.
     pub fn hold<T: AsRef<[u8]> + Send + 'static>(self, bytes: T) -> Bytes {
         Bytes::from_owner(HeldBytes { bytes, _share: self })
     }
 
-    /// Ties the share to the parts of a slice: it returns when all are dropped.
+    /// Ties the share to the parts of a slice. The share returns to the budget when all parts are dropped.
     pub fn hold_parts(self, parts: Vec<Bytes>) -> Vec<Bytes> {
         let share = Arc::new(self);
         parts.into_iter().map(|bytes| Bytes::from_owner(HeldBytes { bytes, _share: Arc::clone(&share) })).collect()
     }
 
-    /// Ties the share to two forms of the same bytes: it returns when both are dropped. Each frees its own memory.
-    pub fn hold_both(self, forms: [Vec<u8>; 2]) -> [Bytes; 2] {
+    /// Ties the share to two buffers with different forms of the same data. The share returns to the budget when both
+    /// are dropped, but each buffer frees its own memory when it is dropped.
+    pub fn hold_both(self, buffers: [Vec<u8>; 2]) -> [Bytes; 2] {
         let share = Arc::new(self);
-        forms.map(|bytes| Bytes::from_owner(HeldBytes { bytes, _share: Arc::clone(&share) }))
+        buffers.map(|bytes| Bytes::from_owner(HeldBytes { bytes, _share: Arc::clone(&share) }))
     }
 }
 
@@ -231,72 +240,80 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_share_returns_with_the_last_clone_of_its_bytes() {
+    async fn share_is_released_with_the_last_clone_of_its_bytes() {
         let budget = Budget::new(10);
         let bytes = budget.take(7).await.expect("free").hold(vec![1, 2, 3]);
         let slice = bytes.slice(1..);
         drop(bytes);
-        assert_eq!(budget.free(), 3);
+        assert_eq!(budget.free_bytes(), 3);
         assert_eq!(&slice[..], [2, 3]);
         drop(slice);
-        assert_eq!(budget.free(), 10);
+        assert_eq!(budget.free_bytes(), 10);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_small_body_finds_room_though_large_ones_hold_all_there_is_for_them() {
-        let chunk = 4 << 20;
-        let mut held = Vec::new();
+    async fn small_body_gets_memory_when_large_bodies_exhaust_their_pool() {
+        let chunk_bytes = 4 << 20;
+        let mut shares = Vec::new();
         let budget = Budget::new(64 << 20);
-        while let Ok(share) = budget.take(chunk).await {
-            held.push(share);
+        while let Ok(share) = budget.take(chunk_bytes).await {
+            shares.push(share);
         }
-        assert!(held.len() >= 13);
+
+        assert!(shares.len() >= 13);
         for _ in 0..100 {
-            held.push(budget.take(INLINE_BYTES_MAX as u32).await.expect("kept for small ones"));
+            shares
+                .push(budget.take(INLINE_BYTES_MAX as u32).await.expect("the reserve for small bodies is still free"));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_account_leaves_memory_to_others_and_its_own_pressure_is_its_own() {
+    async fn busy_account_leaves_memory_to_others_and_does_not_reclaim_theirs() {
         let account = |n| AccountId::new(AccountId::FIRST + n).expect("in range");
-        let chunk = 4 << 20;
-        let mut held = Vec::new();
+        let chunk_bytes = 4 << 20;
+        let mut shares = Vec::new();
         let budget = Budget::new(64 << 20);
-        let busy = budget.of(account(1));
-        let quiet = budget.of(account(2));
-        while let Ok(share) = budget.of(account(1)).take(chunk).await {
-            held.push(share);
+        let busy_account_budget = budget.for_account(account(1));
+        let quiet_account_budget = budget.for_account(account(2));
+        while let Ok(share) = budget.for_account(account(1)).take(chunk_bytes).await {
+            shares.push(share);
         }
-        drop(busy);
-        held.push(quiet.take(chunk).await.expect("left to others"));
-        let mut wanted = pin!(quiet.reclaim_requested());
-        let again = async { while budget.of(account(1)).take(chunk).await.is_err() {} };
+
+        drop(busy_account_budget);
+        shares.push(quiet_account_budget.take(chunk_bytes).await.expect("memory remains for other accounts"));
+        let mut reclaim = pin!(quiet_account_budget.wait_for_reclaim());
+        let keep_taking = async { while budget.for_account(account(1)).take(chunk_bytes).await.is_err() {} };
         tokio::select! {
-            () = &mut wanted => panic!("its share is wanted, though there is memory for all but one account"),
-            () = again => panic!("more than its part was given to an account"),
+            () = &mut reclaim => panic!("a share was reclaimed although only another account is at its limit"),
+            () = keep_taking => panic!("an account got more than its limit"),
             () = sleep(FILL_TIMEOUT * 10) => {}
         }
-        drop(held);
-        assert_eq!(budget.free(), 64 << 20);
+
+        drop(shares);
+        assert_eq!(budget.free_bytes(), 64 << 20);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_share_that_is_filled_slowly_is_wanted_back_once_others_wait() {
+    async fn slowly_filled_share_is_reclaimed_once_others_wait() {
         let budget = Budget::new(10);
-        let _held = budget.take(9).await.expect("free");
-        let mut wanted = pin!(budget.reclaim_requested());
-        assert!(timeout(FILL_TIMEOUT * 10, &mut wanted).await.is_err(), "nobody waits");
-        let (_, taken) = tokio::join!(wanted, budget.take(4));
-        assert!(taken.is_err(), "nothing was given back here");
-        let mut early = pin!(budget.reclaim_requested());
-        let (early, _) = tokio::join!(timeout(BUDGET_TIMEOUT, &mut early), budget.take(4));
-        assert!(early.is_err(), "a share that was just taken");
+        let _share = budget.take(9).await.expect("free");
+        let mut reclaim = pin!(budget.wait_for_reclaim());
+        assert!(
+            timeout(FILL_TIMEOUT * 10, &mut reclaim).await.is_err(),
+            "no reclaim is requested while no request waits"
+        );
+
+        let (_, result) = tokio::join!(reclaim, budget.take(4));
+        assert!(result.is_err(), "the share is still held, so the waiter times out");
+        let mut early_reclaim = pin!(budget.wait_for_reclaim());
+        let (early_result, _) = tokio::join!(timeout(BUDGET_TIMEOUT, &mut early_reclaim), budget.take(4));
+        assert!(early_result.is_err(), "a new share is not reclaimed before the fill timeout");
     }
 
     #[tokio::test]
-    async fn whoever_waits_too_long_is_told_to_slow_down() {
-        let budget = Budget { patience: Duration::from_millis(1), ..Budget::new(10) };
-        let _held = budget.take(7).await.expect("free");
+    async fn waiting_too_long_returns_slow_down() {
+        let budget = Budget { timeout: Duration::from_millis(1), ..Budget::new(10) };
+        let _share = budget.take(7).await.expect("free");
         assert!(matches!(budget.take(4).await, Err(OpError::SlowDown(_))));
     }
 }

@@ -1,6 +1,7 @@
-//! The caller of a call, and its deadline. The S3 layer creates it after verifying the signature; the calls trust it.
+//! The caller of an API call, and the call's deadline. The S3 layer creates a [`Caller`] after verifying the signature,
+//! and the operations in this crate trust it.
 
-use super::{OpError, denial::PolicySource, identities::attributes::Attributes, policies::ParsedPolicies};
+use super::{OpError, denial::PolicySource, identities::attributes::Attributes, policies::PolicyCache};
 use bulkhead_cell_admission::{AdmittedRequest, HeldUnits, cost::Cost};
 use bulkhead_model::{AccountId, Epoch, RequestId};
 use bulkhead_policy::{Identity, Key, NoValues, Policies, Policy, ValueList, Values};
@@ -10,8 +11,8 @@ use tokio::time::Instant;
 
 /// The policies of a caller, and its attributes that policies can test.
 #[derive(Debug, Clone, Default)]
-pub struct OwnPolicies {
-    /// Those of a user and of its groups, or of a role.
+pub struct CallerPolicies {
+    /// The policies of a user and its groups, or of a role.
     pub identity: Arc<[Arc<Policy>]>,
     /// The policy that limits a session of a role.
     pub session: Option<Arc<Policy>>,
@@ -22,47 +23,60 @@ pub struct OwnPolicies {
     pub explains_denials: bool,
 }
 
-impl OwnPolicies {
-    /// Whether one of these policies, or that of the resource, refers to a key that `is_wanted` accepts.
-    pub(super) fn refer_to(&self, resource: Option<&Policy>, is_wanted: fn(&Key) -> bool) -> bool {
-        self.identity.iter().chain(&self.session).map(Arc::as_ref).chain(resource).flat_map(Policy::keys).any(is_wanted)
+impl CallerPolicies {
+    /// Returns whether one of these policies, or the resource's policy, refers to a condition key that `predicate`
+    /// accepts.
+    pub(super) fn any_refers_to(&self, resource: Option<&Policy>, predicate: fn(&Key) -> bool) -> bool {
+        self.identity.iter().chain(&self.session).map(Arc::as_ref).chain(resource).flat_map(Policy::keys).any(predicate)
     }
 
-    /// All policies that count for a request, with that of the resource.
-    pub(super) fn with<'p>(&'p self, identity: &'p [&'p Policy], resource: Option<&'p Policy>) -> Policies<'p> {
+    /// Returns all policies that apply to a request, including the resource's policy.
+    pub(super) fn with_resource<'p>(
+        &'p self,
+        identity: &'p [&'p Policy],
+        resource: Option<&'p Policy>,
+    ) -> Policies<'p> {
         Policies { identity, session: self.session.as_deref(), resource }
     }
 }
 
-/// Who makes a request, and what policies may ask about it.
+/// The identity that makes a request, and the values that policies can test.
 pub struct Requester {
     pub identity: bulkhead_policy::Caller,
-    pub own: OwnPolicies,
-    /// The values of the request itself.
+    pub caller_policies: CallerPolicies,
+    /// The values of the policy condition keys that come from the request itself.
     pub values: Box<dyn Values + Send + Sync>,
-    pub policies: ParsedPolicies,
+    pub policy_cache: PolicyCache,
 }
 
 impl Requester {
-    /// The root user of an account, with a request of which nothing is known.
+    /// The root user of an account, with a request that has no condition values.
     pub fn root(account: AccountId) -> Self {
-        let identity = bulkhead_policy::Caller::Known(Identity::Root(account));
-        Self { identity, own: OwnPolicies::default(), values: Box::new(NoValues), policies: ParsedPolicies::default() }
+        let identity = bulkhead_policy::Caller::Authenticated(Identity::Root(account));
+        Self {
+            identity,
+            caller_policies: CallerPolicies::default(),
+            values: Box::new(NoValues),
+            policy_cache: PolicyCache::default(),
+        }
     }
 }
 
 impl Values for Requester {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        let own = self.identity.value(key).map_or_else(|| self.own.attributes.get(key), |value| vec![value.into()]);
-        if own.is_empty() { self.values.get(key) } else { own }
+        let caller_values = self
+            .identity
+            .value(key)
+            .map_or_else(|| self.caller_policies.attributes.get(key), |value| vec![value.into()]);
+        if caller_values.is_empty() { self.values.get(key) } else { caller_values }
     }
 
     fn is_unknown(&self, key: &Key) -> bool {
-        self.own.attributes.is_unknown(key)
+        self.caller_policies.attributes.is_unknown(key)
     }
 }
 
-/// The values of a request, with additional ones for one decision.
+/// The condition key values of a request, with additional values that override them for one decision.
 struct AddedValues(ValueList, Arc<Requester>);
 
 impl Values for AddedValues {
@@ -81,82 +95,98 @@ impl std::fmt::Debug for Requester {
 /// The caller of one call.
 #[derive(Debug, Clone)]
 pub struct Caller {
-    /// The account whose limits and budgets the call uses: that of the requester, or the bucket's owner if the request is not signed.
+    /// The account whose limits and budgets the call uses: that of the requester, or the bucket's owner if the request
+    /// is not signed.
     pub account: AccountId,
     pub requester: Arc<Requester>,
-    /// The client's call; `None` inside the cell.
+    /// The API call that the client made; `None` for a call that originates inside the cell.
     pub call: Option<Call>,
     /// Makes writes idempotent: a retry under the same id gets the recorded outcome.
-    pub request: RequestId,
-    /// The account and its epoch according to the router; the call fails with `Moved` if the cell has another epoch.
-    pub routed: Option<(AccountId, Epoch)>,
-    /// Deadline for reads and writes of the index. After a streamed body the commit gets a new one ([`bulkhead_cell_limits::COMMIT_TIMEOUT`]), because
-    /// the client decides how long the body takes.
+    pub request_id: RequestId,
+    /// The account and its epoch (a counter that increases when the account changes cells) according to the router. The
+    /// call fails with `Moved` if the cell has another epoch.
+    pub routed_epoch: Option<(AccountId, Epoch)>,
+    /// Deadline for reads and writes of the index. After a streamed body the commit gets a new one
+    /// ([`bulkhead_cell_limits::COMMIT_TIMEOUT`]), because the client decides how long the body takes.
     pub deadline: Instant,
     /// The call's share of the node's concurrency limit; `None` if it is not subject to admission.
-    pub admitted: Option<Arc<AdmittedRequest>>,
+    pub admission: Option<Arc<AdmittedRequest>>,
 }
 
 impl Caller {
     /// A caller inside the cell. Its call was not routed and is not subject to admission.
-    pub fn internal(account: AccountId, requester: Requester, request: RequestId, deadline: Instant) -> Self {
-        Self { account, requester: Arc::new(requester), request, routed: None, deadline, admitted: None, call: None }
+    pub fn internal(account: AccountId, requester: Requester, request_id: RequestId, deadline: Instant) -> Self {
+        Self {
+            account,
+            requester: Arc::new(requester),
+            request_id,
+            routed_epoch: None,
+            deadline,
+            admission: None,
+            call: None,
+        }
     }
 
     /// The same caller, with additional values for condition keys.
     #[must_use]
     pub fn with_values(&self, added: ValueList) -> Self {
-        let Requester { identity, own, policies, .. } = &*self.requester;
+        let Requester { identity, caller_policies, policy_cache, .. } = &*self.requester;
         let values = Box::new(AddedValues(added, Arc::clone(&self.requester)));
-        let requester = Requester { identity: identity.clone(), own: own.clone(), values, policies: policies.clone() };
+        let requester = Requester {
+            identity: identity.clone(),
+            caller_policies: caller_policies.clone(),
+            values,
+            policy_cache: policy_cache.clone(),
+        };
+
         Self { requester: Arc::new(requester), ..self.clone() }
     }
 
     /// Whether `owner` itself or one of its users makes the call.
-    pub(super) fn is_of(&self, owner: AccountId) -> bool {
-        matches!(&self.requester.identity, bulkhead_policy::Caller::Known(identity) if identity.account() == owner)
+    pub(super) fn belongs_to(&self, owner: AccountId) -> bool {
+        matches!(&self.requester.identity, bulkhead_policy::Caller::Authenticated(identity) if identity.account() == owner)
     }
 
     /// Whether the root user of `owner` makes the call.
     pub(super) fn is_root_of(&self, owner: AccountId) -> bool {
-        self.requester.identity == bulkhead_policy::Caller::Known(Identity::Root(owner))
+        self.requester.identity == bulkhead_policy::Caller::Authenticated(Identity::Root(owner))
     }
 
-    /// Waits until the concurrency limit has room for a piece of work that costs `cost`. Dropping the result frees it.
+    /// Waits until the node's concurrency limit has capacity for the next stage (separately admitted step) of the call.
+    /// Dropping the result releases the capacity.
     ///
     /// # Errors
-    /// [`OpError::Overloaded`] when admission refuses the piece.
+    /// Returns [`OpError::Overloaded`] if admission control rejects the stage.
     pub(super) async fn stage(&self, cost: Cost) -> Result<Option<HeldUnits>, OpError> {
-        match &self.admitted {
+        match &self.admission {
             Some(admitted) => Ok(Some(admitted.stage(cost).await?)),
             None => Ok(None),
         }
     }
 
-    /// Frees the call's share of the concurrency limit until its next piece of work.
+    /// Releases the call's share of the concurrency limit until its next stage.
     pub(super) fn park(&self) {
-        if let Some(admitted) = &self.admitted {
+        if let Some(admitted) = &self.admission {
             admitted.park();
         }
     }
 
-    /// Awaits the client's body or another server's answer, then admits the commit that follows. If `taking` lasts longer than
-    /// [`PARK_AFTER`](bulkhead_cell_limits::PARK_AFTER), the call frees its share of the concurrency limit meanwhile.
+    /// Awaits the client's body or another server's response, then admits the commit that follows. If `work` lasts
+    /// longer than [`PARK_AFTER`](bulkhead_cell_limits::PARK_AFTER), the call releases its share of the concurrency
+    /// limit meanwhile.
     ///
     /// # Errors
-    /// Those of `taking`; [`OpError::Overloaded`] when admission refuses the commit.
-    pub(super) async fn before_commit<T>(
-        &self,
-        taking: impl Future<Output = Result<T, OpError>>,
-    ) -> Result<T, OpError> {
-        match &self.admitted {
-            Some(admitted) => admitted.before_commit(taking).await,
-            None => taking.await,
+    /// Returns the error of `work`, or [`OpError::Overloaded`] if admission control rejects the commit.
+    pub(super) async fn before_commit<T>(&self, work: impl Future<Output = Result<T, OpError>>) -> Result<T, OpError> {
+        match &self.admission {
+            Some(admitted) => admitted.before_commit(work).await,
+            None => work.await,
         }
     }
 
-    /// The request id of the `n`th command of a call that needs several. Ids are random 128-bit numbers, so the following ones are free.
-    pub fn nth_request(&self, n: usize) -> RequestId {
-        RequestId(self.request.0.wrapping_add(n as u128))
+    /// Returns the request id of the `n`th command of a call that needs several. Request ids are random 128-bit
+    /// numbers, so adding `n` does not collide with another request.
+    pub fn nth_request_id(&self, n: usize) -> RequestId {
+        RequestId(self.request_id.0.wrapping_add(n as u128))
     }
 }

@@ -1,8 +1,10 @@
-//! Changes a setting of a bucket: PutBucketVersioning and its like.
+//! Changes a setting of a bucket: PutBucketVersioning and similar calls.
 
-use super::{Caller, NodeContext, OpError, bucket, context::unexpected, logging, notifications, replication, upgrade};
+use super::{
+    Caller, NodeContext, OpError, bucket, context::unexpected_result, logging, notifications, replication, upgrade,
+};
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Done},
+    command::{BucketChange, Command, CommandResponse},
     format::V14,
 };
 use bulkhead_s3::Call;
@@ -15,7 +17,7 @@ pub struct Request {
 }
 
 /// # Errors
-/// `NoSuchBucket`, `BucketMode`, [`OpError::AclsOff`].
+/// Fails with `NoSuchBucket`, `BucketMode` or [`OpError::AclsDisabled`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let Request { call, bucket, change } = request;
     let target = bucket::for_write(cell, caller, call, &bucket).await?;
@@ -28,19 +30,22 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     if !replication::check_change(cell, caller, &bucket, &change).await? {
         return Ok(());
     }
+
     if matches!(change, BucketChange::Encryption { .. }) {
-        upgrade::require(cell, caller, change.format(), "Server-side encryption").await?;
+        upgrade::require_format(cell, caller, change.format(), "Server-side encryption").await?;
     } else if matches!(change, BucketChange::Deduplication { .. }) {
-        upgrade::require(cell, caller, change.format(), "Deduplication").await?;
+        upgrade::require_format(cell, caller, change.format(), "Deduplication").await?;
     } else if change.format() >= V14 {
-        upgrade::require(cell, caller, change.format(), "This bucket configuration").await?;
+        upgrade::require_format(cell, caller, change.format(), "This bucket configuration").await?;
     }
+
     if let BucketChange::Notifications { rules, sends_test } = &change {
         notifications::check_destinations(cell, caller, (target.bucket.owner, &bucket), &rules.0, *sends_test).await?;
     }
+
     let command = |bucket| Command::ChangeBucket { bucket, change: change.clone() };
-    match target.execute(cell, caller, caller.request, caller.deadline, command).await? {
-        Done::Ok => Ok(()),
-        other => Err(unexpected(&other)),
+    match target.execute(cell, caller, caller.request_id, caller.deadline, command).await? {
+        CommandResponse::Ok => Ok(()),
+        other => Err(unexpected_result(&other)),
     }
 }

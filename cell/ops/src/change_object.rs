@@ -1,11 +1,11 @@
-//! Changes the tags, locks or ACL of an object's version: PutObjectTagging, PutObjectRetention, PutObjectLegalHold, PutObjectAcl.
-//! RestoreObject takes the same path to produce its events.
+//! Changes the tags, locks or ACL of an object's version: PutObjectTagging, PutObjectRetention, PutObjectLegalHold and
+//! PutObjectAcl. RestoreObject is also handled here, so that it produces its event notifications.
 
-use super::{Caller, NodeContext, OpError, bucket, context::unexpected, retention, upgrade};
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected_result, retention, upgrade};
 use bulkhead_cell_index::{
-    command::{Command, Done, ObjectChange},
+    command::{Command, CommandResponse, ObjectChange},
     format::V14,
-    version::{VersionId, VersionName},
+    version::{ClientVersionId, VersionId},
 };
 use bulkhead_s3::Call;
 
@@ -15,32 +15,35 @@ pub struct Request {
     pub bucket: String,
     pub key: String,
     /// `None` is the current version.
-    pub version: Option<VersionName>,
+    pub version: Option<ClientVersionId>,
     pub change: ObjectChange,
 }
 
 /// Returns the id of the changed version, if the bucket has versioning.
 ///
 /// # Errors
-/// [`OpError::InvalidArgument`] if retention would end in the past; `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `IsMarker`, `NoObjectLock`, `Locked`.
+/// Returns [`OpError::InvalidArgument`] if retention would end in the past. Can also fail with `NoSuchBucket`,
+/// `NoSuchKey`, `NoSuchVersion`, `IsMarker`, `NoObjectLock` or `Locked`.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Option<VersionId>, OpError> {
     let Request { call, bucket, key, version, change } = request;
     let target = bucket::for_write(cell, caller, call, (&bucket, &key, version)).await?;
-    if let ObjectChange::Retention { retention, bypass } = &change {
+    if let ObjectChange::Retention { retention, bypass_governance: bypass } = &change {
         if *bypass {
             target.check_bypass(cell, caller).await?;
         }
         retention::check(cell, caller, *retention).await?;
     }
+
     if let ObjectChange::Acl(grants) = &change {
         target.check_acl(cell, caller, grants).await?;
     }
     if change == ObjectChange::Restore {
-        upgrade::require(cell, caller, V14, "RestoreObject").await?;
+        upgrade::require_format(cell, caller, V14, "RestoreObject").await?;
     }
+
     let command = |bucket| Command::ChangeObject { bucket, key: key.clone(), version, change: change.clone() };
-    match target.execute(cell, caller, caller.request, caller.deadline, command).await?.and_version() {
-        (Done::Ok, version) => Ok(version),
-        (other, _) => Err(unexpected(&other)),
+    match target.execute(cell, caller, caller.request_id, caller.deadline, command).await?.split_version() {
+        (CommandResponse::Ok, version) => Ok(version),
+        (other, _) => Err(unexpected_result(&other)),
     }
 }

@@ -43,14 +43,14 @@ pub fn value_len(algorithm: ChecksumAlgorithm) -> usize {
     }
 }
 
-/// The kind of a multipart upload's checksum if the client names none.
+/// The kind of a multipart upload's checksum if the client does not specify one.
 pub fn default_kind(algorithm: ChecksumAlgorithm) -> ChecksumKind {
     if algorithm == ChecksumAlgorithm::Crc64Nvme { ChecksumKind::FullObject } else { ChecksumKind::Composite }
 }
 
-/// Whether a multipart object's checksum of this algorithm can be of this kind. A full-object checksum must be a CRC, since only CRCs can be
-/// combined from those of the parts. CRC64NVME is never composite.
-pub fn allows(algorithm: ChecksumAlgorithm, kind: ChecksumKind) -> bool {
+/// Whether a multipart object's checksum of this algorithm can be of this kind. A full-object checksum must be a CRC,
+/// since only CRCs can be combined from those of the parts. CRC64NVME is never composite.
+pub fn supports_kind(algorithm: ChecksumAlgorithm, kind: ChecksumKind) -> bool {
     match kind {
         ChecksumKind::Composite => algorithm != ChecksumAlgorithm::Crc64Nvme,
         ChecksumKind::FullObject => {
@@ -64,9 +64,10 @@ mod tests {
     use super::*;
     use bulkhead_cell_index::hasher::Hasher;
 
-    /// Check values from the catalogue of CRC algorithms, the FIPS and RFC that define the hashes, and xxHash's documentation.
+    /// Check values from the catalogue of CRC algorithms, the FIPS and RFC that define the hashes, and xxHash's
+    /// documentation.
     #[test]
-    fn published_check_values() {
+    fn checksums_match_published_check_values() {
         for (algorithm, text, expected) in [
             (ChecksumAlgorithm::Crc32, "123456789", "cbf43926"),
             (ChecksumAlgorithm::Crc32c, "123456789", "e3069283"),
@@ -87,9 +88,9 @@ mod tests {
     }
 
     #[test]
-    fn every_algorithm_has_a_default_kind_and_the_length_that_it_says() {
+    fn every_algorithm_has_a_default_kind_and_its_declared_length() {
         for algorithm in ALL {
-            assert!(allows(algorithm, default_kind(algorithm)));
+            assert!(supports_kind(algorithm, default_kind(algorithm)));
             assert_eq!(Hasher::new(algorithm).finish().len(), value_len(algorithm), "{}", name(algorithm));
         }
     }

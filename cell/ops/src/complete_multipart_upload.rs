@@ -1,21 +1,22 @@
-//! CompleteMultipartUpload: the listed parts become the object, and the others are freed. `apply` decides.
+//! CompleteMultipartUpload: the listed parts become the object, and the others are freed. The index's state machine
+//! (`apply`) makes the final decision.
 
 use super::{
     Caller, NodeContext, OpError,
-    bucket::{self, Target},
-    context::unexpected,
-    data_keys::{RequestedEncryption, Shown, check_customer_key, check_repeated},
+    bucket::{self, WriteTarget},
+    context::unexpected_result,
+    data_keys::{RequestedEncryption, ResponseEncryption, check_customer_key, check_matches_upload},
     error::Digest,
     read::Expiry,
     uploads,
 };
 use bulkhead_cell_index::{
-    command::{Command, CompleteUpload, Condition, Done, ListedPart, Refusal},
-    lifecycle::Subject,
+    command::{Command, CommandResponse, CompleteUpload, Condition, ListedPart, Rejection},
+    lifecycle::FilterInput,
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag, Object, UploadId},
-    version::{Tags, VersionId, VersionName},
+    version::{ClientVersionId, Tags, VersionId},
 };
-use bulkhead_cell_limits::{CLOCKS_AGREE, PART_NUMBER_MAX};
+use bulkhead_cell_limits::{CLOCK_SKEW_MAX, PART_NUMBER_MAX};
 use bulkhead_s3::Call;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,12 +24,12 @@ pub struct Request {
     pub bucket: String,
     pub key: String,
     pub upload: UploadId,
-    /// As listed by the client, in its order.
-    pub parts: Vec<Listed>,
+    /// The parts in the order in which the client listed them.
+    pub parts: Vec<RequestedPart>,
     pub condition: Condition,
     /// The client's checksum of the whole object: raw bytes, without the `-<parts>` of a composite one.
     pub checksum: Option<(ChecksumAlgorithm, Vec<u8>)>,
-    /// `x-amz-checksum-type`. If stated, it must be the upload's.
+    /// `x-amz-checksum-type`. If present, it must match the upload's type.
     pub kind: Option<ChecksumKind>,
     /// `x-amz-mp-object-size`.
     pub len: Option<u64>,
@@ -37,7 +38,7 @@ pub struct Request {
 
 /// A part as the client lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct RequestedPart {
     pub number: u16,
     /// `None` if the client's text cannot be the ETag of a part, which makes the part invalid.
     pub etag: Option<Etag>,
@@ -52,67 +53,79 @@ pub struct Response {
     /// Set if the bucket has versioning enabled.
     pub version: Option<VersionId>,
     pub expiry: Option<Expiry>,
-    pub encryption: Option<Shown>,
+    pub encryption: Option<ResponseEncryption>,
 }
 
 /// # Errors
-/// `NoSuchUpload`, `InvalidPart`, `InvalidPartOrder`, `EntityTooSmall`, `EntityTooLarge`, `BadDigest`, `PreconditionFailed`;
-/// [`OpError::MalformedXml`] when no part is listed.
+/// Fails with `NoSuchUpload`, `InvalidPart`, `InvalidPartOrder`, `EntityTooSmall`, `EntityTooLarge`, `BadDigest` or
+/// `PreconditionFailed`, or with [`OpError::MalformedXml`] if no part is listed.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     if request.parts.is_empty() || request.parts.len() > usize::from(PART_NUMBER_MAX) {
         return Err(OpError::MalformedXml("the list must have 1 to 10,000 parts"));
     }
-    let on = uploads::continued((&request.bucket, &request.key), request.upload);
-    let target = bucket::for_write(cell, caller, Call::CompleteMultipartUpload, on).await?;
-    let (agreed, encryption) = match uploads::find(cell, caller, &target, &request.key, request.upload).await {
+
+    let resource = uploads::resource_for_write((&request.bucket, &request.key), request.upload);
+    let target = bucket::for_write(cell, caller, Call::CompleteMultipartUpload, resource).await?;
+    let (checked_parts, encryption) = match uploads::find(cell, caller, &target, &request.key, request.upload).await {
         Ok(upload) => {
             let view = cell.index.local();
-            let stored = upload.encryption.as_ref();
-            check_repeated(&request.encryption, stored)?;
+            let stored_encryption = upload.encryption.as_ref();
+            check_matches_upload(&request.encryption, stored_encryption)?;
+
             // As in S3, only an upload with checksums needs the customer's key here. rclone sends none.
             let key = request.encryption.customer_key();
             if key.is_some() || upload.checksum.is_some() {
-                check_customer_key(cell, caller, &view, (target.bucket.owner, stored), key).await?;
+                check_customer_key(cell, caller, &view, (target.bucket.owner, stored_encryption), key).await?;
             }
-            (CheckedParts { tags: upload.marks.tags, ..check_parts(&request, upload.checksum)? }, upload.encryption)
+
+            (
+                CheckedParts { tags: upload.attributes.tags, ..check_parts(&request, upload.checksum)? },
+                upload.encryption,
+            )
         }
-        // A retry of the request that completed the upload, or an unknown upload: `apply` tells them apart.
-        Err(OpError::Refused(Refusal::NoSuchUpload)) => {
-            let made = cell.index.local().object(target.bucket.id, &request.key)?;
-            let listed = list(&request.parts, None)?;
-            (CheckedParts { listed, checksum: None, tags: Tags::new() }, made.and_then(|made| made.encryption))
+        // Either the upload is unknown, or this is a retry of the request that completed it. Submit the command anyway,
+        // because the state machine returns the recorded outcome for a retry.
+        Err(OpError::Rejected(Rejection::NoSuchUpload)) => {
+            let existing = cell.index.local().object(target.bucket.id, &request.key)?;
+            let listed_parts = convert_parts(&request.parts, None)?;
+            (
+                CheckedParts { listed_parts, checksum: None, tags: Tags::new() },
+                existing.and_then(|existing| existing.encryption),
+            )
         }
         Err(error) => return Err(error),
     };
+
     let command = |bucket| {
         Command::CompleteUpload(CompleteUpload {
             bucket,
             key: request.key.clone(),
             upload: request.upload,
             condition: target.condition(&request.condition),
-            listed: agreed.listed.clone(),
-            checksum: agreed.checksum.clone(),
+            listed_parts: checked_parts.listed_parts.clone(),
+            checksum: checked_parts.checksum.clone(),
             len: request.len,
         })
     };
-    let done = target.execute(cell, caller, caller.request, caller.deadline, command).await;
-    match done.map(Done::and_version) {
-        // No checksum was stated, so only the stated size can be wrong.
-        Err(OpError::Refused(Refusal::BadDigest)) if agreed.checksum.is_none() => {
+
+    let result = target.execute(cell, caller, caller.request_id, caller.deadline, command).await;
+    match result.map(CommandResponse::split_version) {
+        // The client declared no checksum, so only the declared size can be wrong.
+        Err(OpError::Rejected(Rejection::BadDigest)) if checked_parts.checksum.is_none() => {
             Err(OpError::InvalidRequest(WRONG_SIZE))
         }
-        Ok((Done::UploadCompleted { etag, checksum, len, .. }, version)) => {
-            let subject = Subject { key: &request.key, len, tags: &agreed.tags };
+        Ok((CommandResponse::UploadCompleted { etag, checksum, len, .. }, version)) => {
+            let filter_input = FilterInput { key: &request.key, len, tags: &checked_parts.tags };
             let view = cell.index.local();
             let now = cell.env.clock.wall();
-            let expiry = Expiry::of(&view, &target.bucket, &subject, now, cell.days.day())?;
-            let encryption = Shown::of(cell, target.bucket.owner, encryption.as_ref());
+            let expiry = Expiry::for_object(&view, &target.bucket, &filter_input, now, cell.day_length.day())?;
+            let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption.as_ref());
             Ok(Response { etag, len, checksum, version, expiry, encryption })
         }
-        Ok((other, _)) => Err(unexpected(&other)),
-        Err(OpError::Refused(Refusal::NoSuchUpload)) => {
-            let found = completed(cell, caller, &target, &request, &agreed.listed).await?;
-            found.ok_or_else(|| Refusal::NoSuchUpload.into())
+        Ok((other, _)) => Err(unexpected_result(&other)),
+        Err(OpError::Rejected(Rejection::NoSuchUpload)) => {
+            let response = find_completed_object(cell, caller, &target, &request, &checked_parts.listed_parts).await?;
+            response.ok_or_else(|| Rejection::NoSuchUpload.into())
         }
         Err(error) => Err(error),
     }
@@ -120,93 +133,104 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 
 const WRONG_SIZE: &str = "The provided 'x-amz-mp-object-size' header does not match what was computed";
 
-/// The existing object, if it consists of the listed parts and is no older than the upload. A client that lost the answer sends the request
-/// again, but its upload no longer exists because it was completed.
-async fn completed(
+/// Returns the existing object, if it consists of the listed parts and is no older than the upload. A client that lost
+/// the response retries the request, but its upload no longer exists because it was completed.
+async fn find_completed_object(
     cell: &NodeContext,
     caller: &Caller,
-    target: &Target,
+    target: &WriteTarget,
     request: &Request,
-    listed: &[ListedPart],
+    listed_parts: &[ListedPart],
 ) -> Result<Option<Response>, OpError> {
     let view = cell.view(caller).await?;
-    let bucket = target.in_view(&view, caller)?;
+    let bucket = target.find_authorised(&view, caller)?;
     let object = view.object(bucket.id, &request.key)?;
-    let made = Etag::of_parts(listed.iter().map(|part| part.md5));
-    let is_it = |object: &Object| {
-        let is_as_stated = |(algorithm, value): &(ChecksumAlgorithm, Vec<u8>)| {
-            object.checksum.as_ref().is_none_or(|own| own.algorithm != *algorithm || own.value == *value)
+    let expected_etag = Etag::from_parts(listed_parts.iter().map(|part| part.md5));
+    let is_same_object = |object: &Object| {
+        let matches_checksum = |(algorithm, value): &(ChecksumAlgorithm, Vec<u8>)| {
+            object.checksum.as_ref().is_none_or(|stored| stored.algorithm != *algorithm || stored.value == *value)
         };
-        object.etag == made
-            && object.modified.plus(CLOCKS_AGREE) >= request.upload.initiated()
+        object.etag == expected_etag
+            && object.modified.plus(CLOCK_SKEW_MAX) >= request.upload.initiated_at()
             && request.len.is_none_or(|len| len == object.len)
-            && request.checksum.as_ref().is_none_or(is_as_stated)
+            && request.checksum.as_ref().is_none_or(matches_checksum)
     };
-    Ok(object.filter(is_it).map(|object| {
-        let version = match object.version().name() {
-            VersionName::Id(version) => Some(version),
-            VersionName::Null => None,
+
+    Ok(object.filter(is_same_object).map(|object| {
+        let version = match object.version().client_version_id() {
+            ClientVersionId::Id(version) => Some(version),
+            ClientVersionId::Null => None,
         };
-        let encryption = Shown::of(cell, bucket.owner, object.encryption.as_ref());
+        let encryption = ResponseEncryption::from_stored(cell, bucket.owner, object.encryption.as_ref());
         let Object { etag, len, checksum, .. } = object;
         Response { etag, len, checksum, version, expiry: None, encryption }
     }))
 }
 
-/// The listed parts and the object's checksum for the command, as raw values of the upload's algorithm. If the upload has none, the checksums
-/// of the listed parts are dropped: they were verified when the parts were uploaded.
+/// The listed parts and the object's checksum for the command, as raw values of the upload's algorithm. If the upload
+/// has none, the checksums of the listed parts are dropped: they were verified when the parts were uploaded.
 #[derive(Debug)]
 struct CheckedParts {
-    listed: Vec<ListedPart>,
+    listed_parts: Vec<ListedPart>,
     checksum: Option<Vec<u8>>,
     /// The tags of the object.
     tags: Tags,
 }
 
-/// Checks the request's algorithms, kind and parts against the upload's. Pure.
-fn check_parts(request: &Request, upload: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Result<CheckedParts, OpError> {
-    let (algorithm, kind) = upload.unzip();
+/// Checks that the request's checksum algorithms, checksum type and parts are consistent with the upload's.
+fn check_parts(
+    request: &Request,
+    upload_checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
+) -> Result<CheckedParts, OpError> {
+    let (algorithm, kind) = upload_checksum.unzip();
     if request.kind.is_some() && request.kind != kind {
         return Err(OpError::InvalidRequest(match kind {
             None => {
-                "The upload was created using the null checksum mode. The complete request must use the same checksum mode."
+                "The upload was created using the null checksum mode. The complete request must use the same checksum \
+                 mode."
             }
             Some(ChecksumKind::FullObject) => {
-                "The upload was created using the FULL_OBJECT checksum mode. The complete request must use the same checksum mode."
+                "The upload was created using the FULL_OBJECT checksum mode. The complete request must use the same \
+                 checksum mode."
             }
             Some(ChecksumKind::Composite) => {
-                "The upload was created using the COMPOSITE checksum mode. The complete request must use the same checksum mode."
+                "The upload was created using the COMPOSITE checksum mode. The complete request must use the same \
+                 checksum mode."
             }
         }));
     }
+
     let checksum = match (&request.checksum, algorithm) {
         (None, _) => None,
-        (Some((stated, value)), Some(algorithm)) if *stated == algorithm => Some(value.clone()),
+        (Some((declared, value)), Some(algorithm)) if *declared == algorithm => Some(value.clone()),
         (Some(_), Some(algorithm)) => return Err(OpError::BadDigest(Digest::Checksum(algorithm))),
-        // The parts have no checksums with which the object's could be verified, and ignoring it could hide damage.
+        // Reject the checksum instead of ignoring it, which could hide corruption. It cannot be verified, because the
+        // parts have no checksums.
         (Some(_), None) => return Err(OpError::InvalidRequest("The upload was created without a checksum algorithm.")),
     };
-    let listed = list(&request.parts, algorithm)?;
-    let is_consecutive = || (1..).zip(&listed).all(|(number, part)| number == part.number);
+
+    let listed_parts = convert_parts(&request.parts, algorithm)?;
+    let is_consecutive = || (1..).zip(&listed_parts).all(|(number, part)| number == part.number);
     if kind == Some(ChecksumKind::Composite) && !is_consecutive() {
-        return Err(Refusal::InvalidPartOrder.into());
+        return Err(Rejection::InvalidPartOrder.into());
     }
-    Ok(CheckedParts { listed, checksum, tags: Tags::new() })
+    Ok(CheckedParts { listed_parts, checksum, tags: Tags::new() })
 }
 
-fn list(parts: &[Listed], algorithm: Option<ChecksumAlgorithm>) -> Result<Vec<ListedPart>, OpError> {
-    parts.iter().map(|part| listed(part, algorithm)).collect()
+fn convert_parts(parts: &[RequestedPart], algorithm: Option<ChecksumAlgorithm>) -> Result<Vec<ListedPart>, OpError> {
+    parts.iter().map(|part| convert_part(part, algorithm)).collect()
 }
 
-fn listed(part: &Listed, algorithm: Option<ChecksumAlgorithm>) -> Result<ListedPart, OpError> {
+fn convert_part(part: &RequestedPart, algorithm: Option<ChecksumAlgorithm>) -> Result<ListedPart, OpError> {
     let number = part.number;
-    let invalid = || OpError::from(Refusal::InvalidPart { number });
+    let invalid = || OpError::from(Rejection::InvalidPart { number });
     let etag = part.etag.filter(|etag| etag.parts.is_none()).ok_or_else(invalid)?;
     let checksum = match (&part.checksum, algorithm) {
-        (Some((stated, value)), Some(algorithm)) if *stated == algorithm => Some(value.clone()),
+        (Some((declared, value)), Some(algorithm)) if *declared == algorithm => Some(value.clone()),
         (Some(_), Some(_)) => return Err(invalid()),
         (Some(_), None) | (None, _) => None,
     };
+
     Ok(ListedPart { number, md5: etag.md5, checksum })
 }
 
@@ -216,7 +240,7 @@ mod tests {
 
     const CRC32: ChecksumAlgorithm = ChecksumAlgorithm::Crc32;
 
-    fn request(part: Listed) -> Request {
+    fn request(part: RequestedPart) -> Request {
         Request {
             bucket: "b".into(),
             key: "k".into(),
@@ -230,52 +254,59 @@ mod tests {
         }
     }
 
-    fn part(checksum: Option<(ChecksumAlgorithm, Vec<u8>)>) -> Listed {
-        Listed { number: 1, etag: Some(Etag { md5: [1; 16], parts: None }), checksum }
+    fn part(checksum: Option<(ChecksumAlgorithm, Vec<u8>)>) -> RequestedPart {
+        RequestedPart { number: 1, etag: Some(Etag { md5: [1; 16], parts: None }), checksum }
     }
 
     #[test]
-    fn a_part_of_the_uploads_algorithm_is_listed_with_its_value() {
-        let agreed = check_parts(&request(part(Some((CRC32, vec![9])))), Some((CRC32, ChecksumKind::Composite)))
-            .expect("agrees");
-        assert_eq!(agreed.listed, [ListedPart { number: 1, md5: [1; 16], checksum: Some(vec![9]) }]);
+    fn part_with_the_upload_algorithm_keeps_its_checksum() {
+        let checked = check_parts(&request(part(Some((CRC32, vec![9])))), Some((CRC32, ChecksumKind::Composite)))
+            .expect("the checksums match the upload");
+        assert_eq!(checked.listed_parts, [ListedPart { number: 1, md5: [1; 16], checksum: Some(vec![9]) }]);
     }
 
     #[test]
-    fn a_part_of_another_algorithm_or_without_an_etag_is_invalid() {
-        let other = request(part(Some((ChecksumAlgorithm::Sha1, vec![9]))));
-        let no_etag = request(Listed { etag: None, ..part(None) });
-        for request in [other, no_etag] {
-            let refused = check_parts(&request, Some((CRC32, ChecksumKind::Composite)));
-            assert!(matches!(refused, Err(OpError::Refused(Refusal::InvalidPart { number: 1 }))), "{refused:?}");
+    fn part_with_another_algorithm_or_no_etag_is_invalid() {
+        let other_algorithm = request(part(Some((ChecksumAlgorithm::Sha1, vec![9]))));
+        let no_etag = request(RequestedPart { etag: None, ..part(None) });
+        for request in [other_algorithm, no_etag] {
+            let result = check_parts(&request, Some((CRC32, ChecksumKind::Composite)));
+            assert!(matches!(result, Err(OpError::Rejected(Rejection::InvalidPart { number: 1 }))), "{result:?}");
         }
     }
 
     #[test]
-    fn what_is_stated_of_the_whole_is_compared_or_refused() {
-        let stated = |algorithm, kind, upload| {
+    fn object_checksum_must_match_the_upload_algorithm_and_kind() {
+        let check = |algorithm, kind, upload| {
             let checksum = Some((algorithm, vec![8]));
             check_parts(&Request { checksum, kind, ..request(part(Some((CRC32, vec![9])))) }, upload)
         };
-        let whole = Some((CRC32, ChecksumKind::FullObject));
-        let agreed = stated(CRC32, Some(ChecksumKind::FullObject), whole).expect("agrees");
-        assert_eq!(agreed.checksum, Some(vec![8]));
-        let other = stated(ChecksumAlgorithm::Sha1, None, whole);
-        assert!(matches!(other, Err(OpError::BadDigest(Digest::Checksum(CRC32)))), "{other:?}");
-        for upload in [whole, None] {
-            let refused = stated(CRC32, Some(ChecksumKind::Composite), upload);
-            assert!(matches!(refused, Err(OpError::InvalidRequest(_))), "{refused:?}");
+
+        let full_object = Some((CRC32, ChecksumKind::FullObject));
+        let checked =
+            check(CRC32, Some(ChecksumKind::FullObject), full_object).expect("the checksums match the upload");
+        assert_eq!(checked.checksum, Some(vec![8]));
+
+        let other_algorithm_result = check(ChecksumAlgorithm::Sha1, None, full_object);
+        assert!(
+            matches!(other_algorithm_result, Err(OpError::BadDigest(Digest::Checksum(CRC32)))),
+            "{other_algorithm_result:?}"
+        );
+
+        for upload in [full_object, None] {
+            let result = check(CRC32, Some(ChecksumKind::Composite), upload);
+            assert!(matches!(result, Err(OpError::InvalidRequest(_))), "{result:?}");
         }
-        assert!(matches!(stated(CRC32, None, None), Err(OpError::InvalidRequest(_))));
+        assert!(matches!(check(CRC32, None, None), Err(OpError::InvalidRequest(_))));
     }
 
     #[test]
-    fn a_composite_checksum_needs_the_parts_from_one_on() {
-        let gap = request(Listed { number: 3, ..part(None) });
-        let refused = check_parts(&gap, Some((CRC32, ChecksumKind::Composite)));
-        assert!(matches!(refused, Err(OpError::Refused(Refusal::InvalidPartOrder))), "{refused:?}");
+    fn composite_checksum_requires_consecutive_parts_from_one() {
+        let request_with_gap = request(RequestedPart { number: 3, ..part(None) });
+        let result = check_parts(&request_with_gap, Some((CRC32, ChecksumKind::Composite)));
+        assert!(matches!(result, Err(OpError::Rejected(Rejection::InvalidPartOrder))), "{result:?}");
         for upload in [None, Some((CRC32, ChecksumKind::FullObject))] {
-            assert!(check_parts(&gap, upload).is_ok());
+            assert!(check_parts(&request_with_gap, upload).is_ok());
         }
     }
 }

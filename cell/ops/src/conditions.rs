@@ -1,7 +1,8 @@
-//! Conditional reads, and conditions on a copy's source: a pure function with the precedence of RFC 9110 §13.2.2.
+//! Evaluates the conditions of a read or of a copy's source, with the precedence of RFC 9110 §13.2.2.
 //!
-//! `If-Match` overrides `If-Unmodified-Since`, `If-None-Match` overrides `If-Modified-Since`; a failure of the first pair is
-//! `412`, of the second `304`. Conditions on writes are decided inside `apply`, not here.
+//! `If-Match` overrides `If-Unmodified-Since`, and `If-None-Match` overrides `If-Modified-Since`. A failure of the
+//! first pair returns `412`, and a failure of the second returns `304`. Conditions on writes are evaluated by the
+//! index's state machine, not here.
 
 use bulkhead_cell_index::{command::EtagMatch, record::Etag};
 use bulkhead_model::Timestamp;
@@ -24,17 +25,18 @@ pub enum IfRange {
 }
 
 impl ReadConditions {
-    /// Whether to honour the requested range. Not if `If-Range` shows that the client holds part of another version.
-    pub fn allow_range(&self, etag: &Etag, modified: Timestamp) -> bool {
+    /// Whether to honour the requested range. Returns false if `If-Range` shows that the client holds part of another
+    /// version.
+    pub fn allows_range(&self, etag: &Etag, modified: Timestamp) -> bool {
         match &self.if_range {
             None => true,
-            Some(IfRange::Etag(wanted)) => matches(wanted, etag),
+            Some(IfRange::Etag(etag_match)) => matches(etag_match, etag),
             Some(IfRange::Unmodified(since)) => modified.seconds() == since.seconds(),
         }
     }
 }
 
-/// One condition, to name it in the error.
+/// Identifies one condition, so that an error can report it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadCondition {
     IfMatch,
@@ -56,41 +58,43 @@ impl std::fmt::Display for ReadCondition {
 
 /// The result of evaluating the conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ConditionResult {
     Proceed,
     NotModified(ReadCondition),
     Failed(ReadCondition),
 }
 
-/// Evaluates the conditions against an object's ETag and modification time. An `If-Modified-Since` later than both `now` and the modification
-/// time is ignored, since the object may still change before that date.
-pub fn evaluate(conditions: &ReadConditions, etag: &Etag, modified: Timestamp, now: Timestamp) -> Verdict {
+/// Evaluates the conditions against an object's ETag and modification time. An `If-Modified-Since` later than both
+/// `now` and the modification time is ignored, since the object may still change before that date.
+pub fn evaluate(conditions: &ReadConditions, etag: &Etag, modified: Timestamp, now: Timestamp) -> ConditionResult {
     let modified = modified.seconds();
-    if let Some(wanted) = &conditions.if_match {
-        if !matches(wanted, etag) {
-            return Verdict::Failed(ReadCondition::IfMatch);
+    if let Some(etag_match) = &conditions.if_match {
+        if !matches(etag_match, etag) {
+            return ConditionResult::Failed(ReadCondition::IfMatch);
         }
     } else if let Some(since) = conditions.if_unmodified_since
         && modified > since.seconds()
     {
-        return Verdict::Failed(ReadCondition::IfUnmodifiedSince);
+        return ConditionResult::Failed(ReadCondition::IfUnmodifiedSince);
     }
-    if let Some(unwanted) = &conditions.if_none_match {
-        if matches(unwanted, etag) {
-            return Verdict::NotModified(ReadCondition::IfNoneMatch);
+
+    if let Some(excluded) = &conditions.if_none_match {
+        if matches(excluded, etag) {
+            return ConditionResult::NotModified(ReadCondition::IfNoneMatch);
         }
     } else if let Some(since) = conditions.if_modified_since
         && modified <= since.seconds()
         && since.seconds() <= modified.max(now.seconds())
     {
-        return Verdict::NotModified(ReadCondition::IfModifiedSince);
+        return ConditionResult::NotModified(ReadCondition::IfModifiedSince);
     }
-    Verdict::Proceed
+
+    ConditionResult::Proceed
 }
 
-/// Whether an object's ETag is one of those named.
-pub fn matches(named: &EtagMatch, etag: &Etag) -> bool {
-    match named {
+/// Whether an object's ETag matches the condition.
+pub fn matches(etag_match: &EtagMatch, etag: &Etag) -> bool {
+    match etag_match {
         EtagMatch::Any => true,
         EtagMatch::OneOf(etags) => etags.contains(etag),
     }
@@ -103,11 +107,11 @@ mod tests {
     const MODIFIED: Timestamp = Timestamp(100_900);
     const ETAG: Etag = Etag { md5: [1; 16], parts: None };
 
-    fn same() -> Option<EtagMatch> {
+    fn same_etag() -> Option<EtagMatch> {
         Some(EtagMatch::OneOf(vec![ETAG]))
     }
 
-    fn other() -> Option<EtagMatch> {
+    fn other_etag() -> Option<EtagMatch> {
         Some(EtagMatch::OneOf(vec![Etag { md5: [1; 16], parts: Some(1) }]))
     }
 
@@ -116,40 +120,41 @@ mod tests {
     }
 
     #[test]
-    fn a_range_of_another_version_does_not_count() {
-        let allows = |if_range| ReadConditions { if_range, ..ReadConditions::default() }.allow_range(&ETAG, MODIFIED);
-        let etag = |wanted: Option<EtagMatch>| wanted.map(IfRange::Etag);
-        assert!(allows(None) && allows(etag(same())) && !allows(etag(other())));
+    fn if_range_of_another_version_ignores_the_range() {
+        let allows = |if_range| ReadConditions { if_range, ..ReadConditions::default() }.allows_range(&ETAG, MODIFIED);
+        let etag = |etag_match: Option<EtagMatch>| etag_match.map(IfRange::Etag);
+        assert!(allows(None) && allows(etag(same_etag())) && !allows(etag(other_etag())));
         let since = |seconds: u64| Some(IfRange::Unmodified(Timestamp(seconds * 1000)));
         assert!(allows(since(100)) && !allows(since(99)) && !allows(since(101)));
     }
 
     #[test]
-    fn each_condition_alone_and_each_precedence() {
+    fn conditions_and_their_precedence_follow_rfc_9110() {
+        use ConditionResult::{Failed, NotModified, Proceed};
         use ReadCondition::{IfMatch, IfModifiedSince, IfNoneMatch, IfUnmodifiedSince};
-        use Verdict::{Failed, NotModified, Proceed};
         let any = || Some(EtagMatch::Any);
+
         // If-Match, If-None-Match, If-Modified-Since, If-Unmodified-Since
         for (if_match, if_none_match, modified, unmodified, expected) in [
             (None, None, None, None, Proceed),
-            (same(), None, None, None, Proceed),
+            (same_etag(), None, None, None, Proceed),
             (any(), None, None, None, Proceed),
-            (other(), None, None, None, Failed(IfMatch)),
-            (None, same(), None, None, NotModified(IfNoneMatch)),
+            (other_etag(), None, None, None, Failed(IfMatch)),
+            (None, same_etag(), None, None, NotModified(IfNoneMatch)),
             (None, any(), None, None, NotModified(IfNoneMatch)),
-            (None, other(), None, None, Proceed),
+            (None, other_etag(), None, None, Proceed),
             (None, None, seconds(99), None, Proceed),
             (None, None, seconds(100), None, NotModified(IfModifiedSince)),
             (None, None, seconds(101), None, NotModified(IfModifiedSince)),
             (None, None, seconds(102), None, Proceed),
             (None, None, None, seconds(99), Failed(IfUnmodifiedSince)),
             (None, None, None, seconds(100), Proceed),
-            (same(), None, None, seconds(99), Proceed),
-            (None, other(), seconds(100), None, Proceed),
-            (None, same(), seconds(99), None, NotModified(IfNoneMatch)),
-            (other(), same(), None, None, Failed(IfMatch)),
-            (same(), same(), None, None, NotModified(IfNoneMatch)),
-            (None, same(), None, seconds(99), Failed(IfUnmodifiedSince)),
+            (same_etag(), None, None, seconds(99), Proceed),
+            (None, other_etag(), seconds(100), None, Proceed),
+            (None, same_etag(), seconds(99), None, NotModified(IfNoneMatch)),
+            (other_etag(), same_etag(), None, None, Failed(IfMatch)),
+            (same_etag(), same_etag(), None, None, NotModified(IfNoneMatch)),
+            (None, same_etag(), None, seconds(99), Failed(IfUnmodifiedSince)),
         ] {
             let conditions = ReadConditions {
                 if_match,

@@ -1,23 +1,24 @@
-//! The parts of a node that the calls use, and how a call submits a command and takes a view of the index.
+//! The parts of a node that the calls use, and the helpers with which a call submits a command and takes a view of the
+//! index.
 
 use super::{
-    Caller, OpError, bucket::AGAIN, budget::Budgets, encryption::Keyring, faults::FaultInjector,
-    grantees::CanonicalIds, initiator::Initiators, journal::Journals, md5_pool::Md5Pool, names::Names,
+    Caller, OpError, bucket::RESUBMIT_BIT, budget::Budgets, encryption::Keyring, faults::FaultInjector,
+    grantees::CanonicalIds, initiator::InitiatorTagger, journal::Journals, md5_pool::Md5Pool, names::NameClient,
     outcomes::RequestOutcomes, queues::Waiters, streamed::StreamedUploads, upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
-    command::{Command, Done, Refusal},
-    day::Days,
-    format::{FORMAT_OF_MOVES, V14},
-    index::{IndexHandle, Origin},
-    key_uses::KeyUses,
+    command::{Command, CommandResponse, Rejection},
+    day::DayLength,
+    format::{MOVES_MIN_FORMAT, V14},
+    index::{IndexHandle, RequestOrigin},
+    key_uses::KeyUseBuffer,
     keys::replays,
+    move_state::NOT_SERVED,
     record::UploadId,
-    residence::NOT_SERVED,
     seal::CellKey,
-    traffic::TrafficNotes,
+    traffic::TrafficRecorder,
     view::IndexView,
 };
 use bulkhead_cell_limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT};
@@ -26,20 +27,21 @@ use bulkhead_model::{
     blueprint::{Capacity, Sizes},
     raw_space::RawBudget,
 };
-use bulkhead_service::{Env, settings::Live};
+use bulkhead_service::{Env, settings::LiveSettings};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The node as the calls see it. Cheap to clone.
+/// The components of a node that API calls use. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeContext {
     pub index: IndexHandle,
     pub chunks: ChunkStore,
-    pub names: Names,
+    pub name_client: NameClient,
     pub keyring: Keyring,
     /// The cell's region.
     pub region: Arc<str>,
-    /// For the limit of inline bodies, and for showing quotas to tenants. `apply` enforces the quotas.
+    /// The cell's capacity, which is used here to limit inline bodies and to show quotas to tenants. The index's state
+    /// machine enforces the quotas.
     pub capacity: Capacity,
     /// `None` in a replicated cell.
     pub raw_budget: Option<RawBudget>,
@@ -49,25 +51,27 @@ pub struct NodeContext {
     /// Admission queue and concurrency limit.
     pub admission: Admission,
     /// Inline and chunk sizes of object bodies.
-    pub cut: ChunkingPolicy,
-    /// The cell's certification state; `None` on a node that cannot be certified.
+    pub chunking: ChunkingPolicy,
+    /// Tracks whether the cell is being certified (load tested), and injects faults during the test. `None` on a node
+    /// that cannot be certified.
     pub injector: Option<FaultInjector>,
     /// The length of a day for lifecycle rules.
-    pub days: Days,
-    pub settings: Live,
-    /// Which access keys were used.
-    pub key_uses: KeyUses,
-    /// Which requests were served.
-    pub traffic: TrafficNotes,
+    pub day_length: DayLength,
+    pub settings: LiveSettings,
+    /// Records which access keys were used.
+    pub key_uses: KeyUseBuffer,
+    /// Counts the requests that were served.
+    pub traffic: TrafficRecorder,
     pub outcomes: RequestOutcomes,
     /// `None` on a simulated node, which has no files.
     pub journals: Option<Arc<Journals>>,
     pub cell_key: CellKey,
-    /// Recognises who began a multipart upload before accounts could move.
-    pub initiators: Initiators,
-    pub streamed: StreamedUploads,
+    /// Identifies the initiators of multipart uploads that were started before the cell supported account moves. Newer
+    /// uploads use a per-account tagger.
+    pub initiator_tagger: InitiatorTagger,
+    pub streamed_uploads: StreamedUploads,
     pub waiters: Waiters,
-    /// Finds the accounts that ACLs name.
+    /// Finds the accounts that ACLs refer to.
     pub canonical_ids: CanonicalIds,
 }
 
@@ -75,43 +79,44 @@ impl NodeContext {
     pub fn new(
         index: IndexHandle,
         chunks: ChunkStore,
-        names: Names,
+        name_client: NameClient,
         keyring: Keyring,
         env: Env,
         sizes: &Sizes,
     ) -> Self {
-        let cut = ChunkingPolicy { inline_bytes_max: Some(sizes.inline_bytes_max), chunk_bytes: sizes.chunk_bytes };
+        let chunking =
+            ChunkingPolicy { inline_bytes_max: Some(sizes.inline_bytes_max), chunk_bytes: sizes.chunk_bytes };
         let budgets = Budgets::new(sizes.body_budget_bytes);
         let admission = Admission::new(env.clock.clone(), true);
         Self {
             index,
             chunks,
-            names,
+            name_client,
             keyring,
             region: "us-east-1".into(),
-            capacity: Capacity::holding(0, 0, 0),
+            capacity: Capacity::storage_only(0, 0, 0),
             raw_budget: None,
             md5_pool: if env.tasks.simulated().is_some() { Md5Pool::for_simulation() } else { Md5Pool::default() },
             env,
             budgets,
             admission,
-            cut,
+            chunking,
             injector: None,
-            days: Days::default(),
-            settings: Live::default(),
-            key_uses: KeyUses::default(),
-            traffic: TrafficNotes::default(),
+            day_length: DayLength::default(),
+            settings: LiveSettings::default(),
+            key_uses: KeyUseBuffer::default(),
+            traffic: TrafficRecorder::default(),
             outcomes: RequestOutcomes::default(),
             journals: None,
             cell_key: CellKey::new([0; 32]),
-            initiators: Initiators::default(),
-            streamed: StreamedUploads::default(),
+            initiator_tagger: InitiatorTagger::default(),
+            streamed_uploads: StreamedUploads::default(),
             waiters: Waiters::default(),
             canonical_ids: CanonicalIds::default(),
         }
     }
 
-    pub fn in_region(self, region: &str) -> Self {
+    pub fn with_region(self, region: &str) -> Self {
         Self { region: region.into(), ..self }
     }
 
@@ -123,57 +128,64 @@ impl NodeContext {
         Self { raw_budget, ..self }
     }
 
-    /// Whether the index takes further bodies. Writes in progress are not counted, and may exceed the limit.
+    /// Whether the index accepts further inline bodies. Writes in progress are not counted, and may exceed the limit.
     ///
     /// # Errors
-    /// When the index cannot be read.
-    pub fn has_inline_room(&self) -> Result<bool, OpError> {
+    /// Fails if the index cannot be read.
+    pub fn has_inline_capacity(&self) -> Result<bool, OpError> {
         let Some(limit) = self.capacity.inline_bytes else { return Ok(true) };
         Ok(self.index.local().inline_bytes()? < limit)
     }
 
     /// Replaces the admission control.
-    pub fn behind(self, admission: Admission) -> Self {
+    pub fn with_admission(self, admission: Admission) -> Self {
         Self { admission, ..self }
     }
 
-    /// Replaces the settings, and the length of a day that they state.
-    pub fn with_settings(self, settings: Live, days: Days) -> Self {
-        Self { settings, days, ..self }
+    /// Replaces the settings, and the length of a day that they specify.
+    pub fn with_settings(self, settings: LiveSettings, day_length: DayLength) -> Self {
+        Self { settings, day_length, ..self }
     }
 
     /// Sets the cell's key, from which the secrets of accounts are derived.
     pub fn with_key(self, cell_key: &[u8; 32]) -> Self {
-        Self { cell_key: CellKey::new(*cell_key), initiators: Initiators::new(cell_key), ..self }
+        Self { cell_key: CellKey::new(*cell_key), initiator_tagger: InitiatorTagger::new(cell_key), ..self }
     }
 
-    /// Whether all nodes of the cell know the secrets of accounts, as far as this node knows.
-    pub(super) fn moves_accounts(&self) -> bool {
-        self.index.replica().version() >= FORMAT_OF_MOVES
+    /// Returns whether all nodes of the cell support account moves, and therefore per-account secrets, as far as this
+    /// node knows.
+    pub(super) fn supports_moves(&self) -> bool {
+        self.index.replica().version() >= MOVES_MIN_FORMAT
     }
 
-    /// A new id for an upload that `caller` begins in a bucket of `owner`.
-    pub(super) fn new_upload(&self, owner: AccountId, caller: &bulkhead_policy::Caller) -> Result<UploadId, OpError> {
-        let initiators = if self.moves_accounts() { &self.initiators_of(owner)? } else { &self.initiators };
-        Ok(initiators.mark(self.index.upload_id(), caller))
+    /// A new id for an upload that `caller` initiates in a bucket of `owner`.
+    pub(super) fn new_upload_id(
+        &self,
+        owner: AccountId,
+        caller: &bulkhead_policy::Caller,
+    ) -> Result<UploadId, OpError> {
+        let initiator_tagger =
+            if self.supports_moves() { &self.initiator_tagger_for(owner)? } else { &self.initiator_tagger };
+        Ok(initiator_tagger.tag(self.index.upload_id(), caller))
     }
 
-    /// Whether `caller` began an upload in a bucket of `owner`.
-    pub(super) fn began(
+    /// Whether `caller` initiated an upload in a bucket of `owner`.
+    pub(super) fn is_initiator(
         &self,
         owner: AccountId,
         upload: UploadId,
         caller: &bulkhead_policy::Caller,
     ) -> Result<bool, OpError> {
-        Ok(self.initiators_of(owner)?.is_by(upload, caller) || self.initiators.is_by(upload, caller))
+        Ok(self.initiator_tagger_for(owner)?.is_initiated_by(upload, caller)
+            || self.initiator_tagger.is_initiated_by(upload, caller))
     }
 
-    fn initiators_of(&self, owner: AccountId) -> Result<Initiators, OpError> {
-        Ok(Initiators::new(&self.cell_key.of_account(self.index.local().reader(), owner)?))
+    fn initiator_tagger_for(&self, owner: AccountId) -> Result<InitiatorTagger, OpError> {
+        Ok(InitiatorTagger::new(&self.cell_key.account_secret(self.index.local().reader(), owner)?))
     }
 
-    /// Adds the certification state.
-    pub fn marked(self, injector: FaultInjector) -> Self {
+    /// Adds the fault injector, which also tracks the certification state.
+    pub fn with_injector(self, injector: FaultInjector) -> Self {
         Self { injector: Some(injector), ..self }
     }
 
@@ -196,51 +208,55 @@ impl NodeContext {
     pub(super) async fn execute(
         &self,
         caller: &Caller,
-        request: RequestId,
+        request_id: RequestId,
         command: Command,
         deadline: Instant,
-    ) -> Result<Done, OpError> {
-        let origin = Origin { request: Some(request), routed: caller.routed };
-        // Also for a bucket without notification rules, since the node's own view of them may be stale.
-        let takes_cause = command.takes_cause() && self.index.replica().version() >= V14;
-        let cause = if takes_cause { super::notifications::cause(caller) } else { None };
-        let refusal = match self.index.execute_for(origin, cause, command, deadline).await? {
-            Ok(done) => return Ok(done),
-            Err(refusal) => refusal,
+    ) -> Result<CommandResponse, OpError> {
+        let origin = RequestOrigin { request: Some(request_id), routed_epoch: caller.routed_epoch };
+        // Attach the details of the request for event notifications even if the bucket seems to have no notification
+        // rules, since the node's local view of the rules may be stale.
+        let needs_cause = command.can_produce_events() && self.index.replica().version() >= V14;
+        let cause = if needs_cause { super::notifications::event_cause(caller) } else { None };
+        let rejection = match self.index.execute_with_cause(origin, cause, command, deadline).await? {
+            Ok(result) => return Ok(result),
+            Err(rejection) => rejection,
         };
-        if let Refusal::EpochClosed { blob } = &refusal {
-            self.index.epoch_closed(blob.epoch);
+
+        if let Rejection::EpochClosed { blob } = &rejection {
+            self.index.on_epoch_closed(blob.epoch);
         }
-        Err(refusal.into())
+        Err(rejection.into())
     }
 
     /// A linearizable view of the index. Fails with `Moved` if the account's epoch is not the one that the router sent.
     pub(super) async fn view(&self, caller: &Caller) -> Result<IndexView, OpError> {
-        if let Some(route) = caller.routed {
-            return self.view_as_routed(route, caller.request, caller.deadline).await;
+        if let Some(route) = caller.routed_epoch {
+            return self.view_as_routed(route, caller.request_id, caller.deadline).await;
         }
         let view = self.index.read(caller.deadline).await?;
-        if view.is_withheld(caller.account)? { Err(Refusal::Moved { current: NOT_SERVED }.into()) } else { Ok(view) }
+        if view.is_withheld(caller.account)? { Err(Rejection::Moved { current: NOT_SERVED }.into()) } else { Ok(view) }
     }
 
-    /// The same for a request that a router has sent to an account at an epoch.
+    /// Like [`Self::view`], for a request that a router has sent to an account at an epoch.
     ///
     /// # Errors
-    /// `Moved`, but never for a request that was executed here: it gets its recorded outcome, since the next cell would execute it again.
+    /// Fails with `Moved` if the epoch differs, unless the request has already been executed here. Such a request must
+    /// get its recorded outcome, because after `Moved` the account's new cell would execute it again.
     pub async fn view_as_routed(
         &self,
         (account, epoch): (AccountId, Epoch),
-        request: RequestId,
+        request_id: RequestId,
         deadline: Instant,
     ) -> Result<IndexView, OpError> {
         let view = self.index.read(deadline).await?;
         let record = view.account(account)?;
-        let current = record.as_ref().map_or(NOT_SERVED, |record| record.epoch);
-        if current == epoch {
+        let current_epoch = record.as_ref().map_or(NOT_SERVED, |record| record.epoch);
+        if current_epoch == epoch {
             return Ok(view);
         }
-        match (replays::by_request(request).get(view.reader())?, record) {
-            (None, _) => Err(Refusal::Moved { current }.into()),
+
+        match (replays::by_request(request_id).get(view.reader())?, record) {
+            (None, _) => Err(Rejection::Moved { current: current_epoch }.into()),
             (Some(_), Some(_)) => Ok(view),
             (Some(_), None) => {
                 Err(OpError::Unknown("the account has left the cell since the request was executed".into()))
@@ -249,24 +265,28 @@ impl NodeContext {
     }
 }
 
-/// The recorded outcome of this request id, if it was executed before. A retry must get that outcome, not an error caused by the first try's effect.
-pub(super) fn replayed(view: &IndexView, caller: &Caller) -> Result<Option<Result<Done, Refusal>>, OpError> {
-    let recorded = |request| replays::by_request(request).get(view.reader());
-    let first = recorded(caller.request)?.map(|replay| replay.outcome);
-    let again = match &first {
-        Some(Err(Refusal::NoSuchBucket)) => recorded(RequestId(caller.request.0 ^ AGAIN))?,
+/// The recorded outcome of this request id, if it was executed before. A retry must get that outcome, not an error
+/// caused by the first attempt's effect.
+pub(super) fn recorded_outcome(
+    view: &IndexView,
+    caller: &Caller,
+) -> Result<Option<Result<CommandResponse, Rejection>>, OpError> {
+    let read_recorded = |request_id| replays::by_request(request_id).get(view.reader());
+    let first_outcome = read_recorded(caller.request_id)?.map(|record| record.outcome);
+    let resubmitted_record = match &first_outcome {
+        Some(Err(Rejection::NoSuchBucket)) => read_recorded(RequestId(caller.request_id.0 ^ RESUBMIT_BIT))?,
         Some(_) | None => None,
     };
-    Ok(again.map(|replay| replay.outcome).or(first))
+    Ok(resubmitted_record.map(|record| record.outcome).or(first_outcome))
 }
 
 /// The error for a command that returned another command's result.
-pub(super) fn unexpected(done: &Done) -> OpError {
-    OpError::Unknown(format!("unexpected result from the index: {done:?}"))
+pub(super) fn unexpected_result(result: &CommandResponse) -> OpError {
+    OpError::Unknown(format!("unexpected result from the index: {result:?}"))
 }
 
 /// Runs a possibly slow read of the index on the blocking pool.
-pub(super) async fn off_thread<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     cell: &NodeContext,
     work: impl FnOnce() -> Result<T, OpError> + Send + 'static,
 ) -> Result<T, OpError> {

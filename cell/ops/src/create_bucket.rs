@@ -1,42 +1,45 @@
-//! CreateBucket: claims the name at the control plane, then commits the bucket to the index.
+//! CreateBucket: claims (reserves) the name at the control plane, then commits the bucket to the index.
 //!
-//! A crash between the two leaves a claim without a bucket. The control plane settles it later by asking the cell, whose answer fences the claim:
-//! a late commit under it is refused. While the call waits for the control plane it holds no share of the node's concurrency limit.
+//! A crash between the two steps leaves a claim without a bucket. The control plane later settles such a claim by
+//! asking the cell whether the bucket exists. That query also fences the claim, which means that the cell rejects any
+//! later commit that uses it. While the call waits for the control plane, it does not count against the node's
+//! concurrency limit.
 //!
-//! While the cell is being certified, only accounts reserved for certification get buckets. The control plane does not know these accounts, so
-//! their bucket names are not claimed.
+//! While the cell is being certified (load-tested before it accepts tenants), only accounts reserved for certification
+//! can create buckets. The control plane does not know these accounts, so their bucket names are not claimed.
 
 use super::{
     Caller, NodeContext, OpError, acls,
     authorise::authorise_in_account,
-    context::unexpected,
+    context::unexpected_result,
     names::{ClaimError, ReleaseError},
 };
 use bulkhead_cell_index::{
     access::{BucketAccess, Ownership},
-    command::{BucketChange, Command, Done, Refusal},
-    index::Origin,
-    residence,
+    command::{BucketChange, Command, CommandResponse, Rejection},
+    index::RequestOrigin,
+    move_state,
 };
 use bulkhead_model::{ClaimId, names, settings::BUCKETS_WITH_ACLS};
-use bulkhead_moves::Presence;
 use bulkhead_s3::Call;
+use bulkhead_transfer::Presence;
 
-/// The claim id of a name that was not claimed. The control plane's ids begin at 1.
+/// The claim id for a bucket whose name was not claimed at the control plane. Real claim ids begin at 1.
 pub const UNCLAIMED: ClaimId = ClaimId(0);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub bucket: String,
-    /// As the client requested it; `None` is `us-east-1`.
+    /// The location that the client requested. `None` means `us-east-1`.
     pub location: Option<String>,
     /// Settings of the new bucket.
     pub changes: Vec<BucketChange>,
 }
 
 /// # Errors
-/// `BucketAlreadyExists` when the name is another account's, `BucketAlreadyOwnedByYou` when it is the caller's,
-/// [`OpError::NamesUnavailable`] when the control plane cannot be asked, [`OpError::AclsOff`] for an ACL in a bucket without them.
+/// Returns `BucketAlreadyExists` if another account owns the name, `BucketAlreadyOwnedByYou` if the caller owns it,
+/// [`OpError::NamesUnavailable`] if the control plane is unreachable, and [`OpError::AclsDisabled`] if an ACL is
+/// requested for a bucket with ACLs disabled.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let Request { bucket: name, location, mut changes } = request;
     names::check_bucket_name(&name).map_err(|error| OpError::InvalidBucketName(error.to_string()))?;
@@ -47,67 +50,81 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     if cell.settings.is_on(&BUCKETS_WITH_ACLS, None, None) {
         changes.splice(..0, [BucketChange::Ownership(Ownership::Preferred), BucketChange::PublicAccessBlock(None)]);
     }
+
     check_acl(&changes)?;
     let owner = caller.account;
-    let mut request = caller.request;
+    let mut request_id = caller.request_id;
     if cell.is_certifying() != owner.is_reserved() || owner == bulkhead_model::AccountId::PROBE {
         return Err(OpError::NamesUnavailable(
             "the cell is being certified, or the account is reserved for certification".into(),
         ));
     }
+
     if owner.is_reserved() {
         let command = Command::CreateBucket { name, owner, claim: UNCLAIMED, location, changes };
-        return match cell.execute(caller, request, command, caller.deadline).await? {
-            Done::BucketCreated { .. } => Ok(()),
-            other => Err(unexpected(&other)),
+        return match cell.execute(caller, request_id, command, caller.deadline).await? {
+            CommandResponse::BucketCreated { .. } => Ok(()),
+            other => Err(unexpected_result(&other)),
         };
     }
-    for last in [false, true] {
-        let claim = async { cell.names.claim(&name, owner, caller.deadline).await.map_err(OpError::from) };
+
+    for is_last_attempt in [false, true] {
+        let claim_future = async { cell.name_client.claim(&name, owner, caller.deadline).await.map_err(OpError::from) };
         caller.park();
-        let claim = caller.before_commit(claim).await?;
+        let claim = caller.before_commit(claim_future).await?;
         let location = location.clone();
         let changes = changes.clone();
         let command = Command::CreateBucket { name: name.clone(), owner, claim, location, changes };
-        let created = async {
-            check_eviction(cell, caller, &name).await?;
-            cell.execute(caller, request, command, caller.deadline).await
+        let create_future = async {
+            check_may_replace_bucket(cell, caller, &name).await?;
+            cell.execute(caller, request_id, command, caller.deadline).await
         };
-        match created.await {
-            Ok(Done::BucketCreated { .. }) => return Ok(()),
-            Ok(other) => return Err(unexpected(&other)),
-            // The control plane settled the claim meanwhile: release it, and try once more with a new one.
-            Err(OpError::Refused(Refusal::ClaimFenced)) if !last => {
-                let released = async { cell.names.release(&name, claim, caller.deadline).await.map_err(OpError::from) };
+
+        match create_future.await {
+            Ok(CommandResponse::BucketCreated { .. }) => return Ok(()),
+            Ok(other) => return Err(unexpected_result(&other)),
+            // The control plane fenced the claim before the commit arrived. Release the claim, and retry once with a
+            // new one.
+            Err(OpError::Rejected(Rejection::ClaimFenced)) if !is_last_attempt => {
+                let release_future =
+                    async { cell.name_client.release(&name, claim, caller.deadline).await.map_err(OpError::from) };
                 caller.park();
-                caller.before_commit(released).await?;
-                request = caller.nth_request(1);
+                caller.before_commit(release_future).await?;
+                request_id = caller.nth_request_id(1);
             }
-            Err(OpError::Refused(refusal)) => {
-                if frees_the_name(&refusal) {
+            Err(OpError::Rejected(rejection)) => {
+                if should_release_name(&rejection) {
                     caller.park();
-                    if let Err(error) = give_back(cell, caller, &name, claim).await {
-                        tracing::info!(name, %error, "cannot release the name of a refused bucket; the control plane will");
+                    if let Err(error) = release_unused_name(cell, caller, &name, claim).await {
+                        tracing::info!(name, %error, "cannot release the name of a refused bucket; the control plane \
+                            will");
                     }
                 }
-                return Err(refusal.into());
+                return Err(rejection.into());
             }
             Err(error) => return Err(error),
         }
     }
-    Err(Refusal::ClaimFenced.into())
+
+    Err(Rejection::ClaimFenced.into())
 }
 
-/// A new bucket may replace another account's bucket only in a copy. An account that is fenced after a failover may have versions that no other cell has.
-async fn check_eviction(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
-    // Such a bucket is old enough to be in this node's own state.
-    if cell.index.local().bucket(name)?.is_none_or(|known| known.owner == caller.account) {
+/// Checks whether the new bucket may replace another account's bucket of the same name in this cell. That is allowed
+/// only if the cell holds just a copy of the other account, or the account is absent. An account that was fenced here
+/// by a failover may have object versions that no other cell has, so its bucket must be kept.
+async fn check_may_replace_bucket(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
+    // Check the local state first, to avoid a linearizable read. It may be stale, but any conflicting bucket is old
+    // enough to appear in it.
+    if cell.index.local().bucket(name)?.is_none_or(|existing| existing.owner == caller.account) {
         return Ok(());
     }
+
     let view = cell.view(caller).await?;
-    let Some(other) = view.bucket(name)?.filter(|known| known.owner != caller.account) else { return Ok(()) };
-    match residence::of(view.reader(), other.owner)?.presence {
-        Presence::Serving { .. } => Err(Refusal::BucketAlreadyExists.into()),
+    let Some(existing_bucket) = view.bucket(name)?.filter(|existing| existing.owner != caller.account) else {
+        return Ok(());
+    };
+    match move_state::load(view.reader(), existing_bucket.owner)?.presence {
+        Presence::Serving { .. } => Err(Rejection::BucketAlreadyExists.into()),
         Presence::Fenced { .. } => {
             Err(OpError::NamesUnavailable("an earlier bucket of this name is still being removed".into()))
         }
@@ -115,44 +132,54 @@ async fn check_eviction(cell: &NodeContext, caller: &Caller, name: &str) -> Resu
     }
 }
 
-/// Whether the new bucket may have the ACL that is asked for.
+/// Checks that the new bucket's settings allow the requested ACL.
 fn check_acl(changes: &[BucketChange]) -> Result<(), OpError> {
     let mut access = BucketAccess::default();
     for change in changes {
         match change {
             BucketChange::Ownership(ownership) => access.ownership = *ownership,
             BucketChange::PublicAccessBlock(block) => access.block = *block,
-            BucketChange::Acl(grants) => acls::check(&access, grants)?,
+            BucketChange::Acl(grants) => acls::check_grants(&access, grants)?,
             _ => {}
         }
     }
+
     Ok(())
 }
 
-/// Whether to release the name after this refusal. Not if the bucket exists, the account has moved to another cell, or the claim is fenced already.
-fn frees_the_name(refusal: &Refusal) -> bool {
-    !matches!(refusal, Refusal::BucketAlreadyOwnedByYou | Refusal::Moved { .. } | Refusal::ClaimFenced)
+/// Whether to release the name after this rejection. The name is not released if the bucket exists, the account has
+/// moved to another cell, or the claim is already fenced.
+fn should_release_name(rejection: &Rejection) -> bool {
+    !matches!(rejection, Rejection::BucketAlreadyOwnedByYou | Rejection::Moved { .. } | Rejection::ClaimFenced)
 }
 
-/// Releases a name for which no bucket was created. Fences the claim first, since a concurrent call of the account may hold the same claim and
-/// still create one.
-async fn give_back(cell: &NodeContext, caller: &Caller, name: &str, claim: ClaimId) -> Result<(), OpError> {
-    let settle = Command::SettleClaim { name: name.to_owned(), claim };
-    // No request id: a retry of the call has another claim, and must not get the recorded outcome of this one.
-    match cell.index.execute(Origin { request: None, routed: caller.routed }, settle, caller.deadline).await?? {
-        Done::ClaimSettled { exists: true } => Ok(()),
-        Done::ClaimSettled { exists: false } => Ok(cell.names.release(name, claim, caller.deadline).await?),
-        other => Err(unexpected(&other)),
+/// Releases a name for which no bucket was created. The claim is fenced first, because a concurrent CreateBucket of the
+/// same account may hold the same claim and could otherwise still create the bucket.
+async fn release_unused_name(cell: &NodeContext, caller: &Caller, name: &str, claim: ClaimId) -> Result<(), OpError> {
+    let settle_command = Command::SettleClaim { name: name.to_owned(), claim };
+    // The command has no request id, because a retry of the call uses another claim and must not receive this command's
+    // recorded outcome.
+    match cell
+        .index
+        .execute(RequestOrigin { request: None, routed_epoch: caller.routed_epoch }, settle_command, caller.deadline)
+        .await??
+    {
+        CommandResponse::ClaimSettled { exists: true } => Ok(()),
+        CommandResponse::ClaimSettled { exists: false } => {
+            Ok(cell.name_client.release(name, claim, caller.deadline).await?)
+        }
+        other => Err(unexpected_result(&other)),
     }
 }
 
 impl From<ClaimError> for OpError {
     fn from(error: ClaimError) -> Self {
         match error {
-            ClaimError::Taken => Refusal::BucketAlreadyExists.into(),
-            ClaimError::Invalid(why) => Self::InvalidBucketName(why),
-            // If the name was claimed all the same, the control plane settles the claim, since no bucket was created.
-            ClaimError::Unavailable(why) => Self::NamesUnavailable(why),
+            ClaimError::Taken => Rejection::BucketAlreadyExists.into(),
+            ClaimError::Invalid(reason) => Self::InvalidBucketName(reason),
+            // If the claim succeeded despite the error, the control plane settles it later, because no bucket was
+            // created.
+            ClaimError::Unavailable(reason) => Self::NamesUnavailable(reason),
         }
     }
 }

@@ -2,16 +2,16 @@
 
 use super::{
     Caller, NodeContext, OpError, bucket, checksum,
-    context::unexpected,
-    data_keys::{self, RequestedEncryption, Shown},
+    context::unexpected_result,
+    data_keys::{self, RequestedEncryption, ResponseEncryption},
     read::Expiry,
     retention, upgrade, validate,
 };
 use bulkhead_cell_index::{
-    command::{Command, Done},
+    command::{Command, CommandResponse},
     encryption::Encryption,
     record::{ChecksumAlgorithm, ChecksumKind, ContentHeaders, UploadId},
-    version::Marks,
+    version::VersionAttributes,
 };
 use bulkhead_s3::Call;
 
@@ -21,10 +21,10 @@ pub struct Request {
     pub key: String,
     pub headers: ContentHeaders,
     pub algorithm: Option<ChecksumAlgorithm>,
-    /// Only together with `algorithm`.
+    /// The checksum type (`x-amz-checksum-type`). Valid only together with `algorithm`.
     pub kind: Option<ChecksumKind>,
-    /// Tags, retention and legal hold of the object that the upload becomes.
-    pub marks: Marks,
+    /// The tags, retention and legal hold of the completed object.
+    pub attributes: VersionAttributes,
     pub encryption: RequestedEncryption,
 }
 
@@ -34,47 +34,54 @@ pub struct Response {
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// When a lifecycle rule aborts the upload.
     pub expiry: Option<Expiry>,
-    pub encryption: Option<Shown>,
+    pub encryption: Option<ResponseEncryption>,
 }
 
 /// # Errors
-/// `NoSuchBucket`; [`OpError::InvalidRequest`] when the algorithm does not allow that kind.
+/// Returns `NoSuchBucket` if the bucket does not exist, and [`OpError::InvalidRequest`] if the algorithm does not
+/// support the checksum kind.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, headers, algorithm, kind, marks, encryption: wanted } = request;
+    let Request { bucket, key, headers, algorithm, kind, attributes, encryption: requested_encryption } = request;
     validate::key(&key)?;
     validate::headers(&headers)?;
-    upgrade::require_class(cell, caller, headers.class()).await?;
-    let checksum = checksum_of_parts(algorithm, kind)?;
+    upgrade::require_storage_class(cell, caller, headers.class()).await?;
+
+    let checksum = resolve_checksum_type(algorithm, kind)?;
     let target = bucket::for_write(cell, caller, Call::CreateMultipartUpload, (&bucket, &key)).await?;
-    target.check_marks(cell, caller, &marks).await?;
-    retention::check(cell, caller, marks.retention).await?;
-    let chosen = data_keys::choose(cell, caller, &target, &wanted, true).await?;
-    let encryption = chosen.key.map(|key| Encryption { stated: wanted.stated(), ..key.encryption });
-    let upload = cell.new_upload(target.bucket.owner, &caller.requester.identity)?;
-    let command = |bucket| {
+    target.check_attributes(cell, caller, &attributes).await?;
+    retention::check(cell, caller, attributes.retention).await?;
+
+    let selected_key = data_keys::select(cell, caller, &target, &requested_encryption, true).await?;
+    let encryption =
+        selected_key.key.map(|key| Encryption { requested: requested_encryption.declared_headers(), ..key.encryption });
+    let upload = cell.new_upload_id(target.bucket.owner, &caller.requester.identity)?;
+    let build_command = |bucket| {
         let key = key.clone();
         let headers = headers.clone();
-        let marks = marks.clone();
-        Command::CreateUpload { bucket, key, upload, headers, checksum, marks, encryption: encryption.clone() }
+        let attributes = attributes.clone();
+        Command::CreateUpload { bucket, key, upload, headers, checksum, attributes, encryption: encryption.clone() }
     };
-    match target.execute(cell, caller, caller.request, caller.deadline, command).await? {
-        Done::UploadCreated { upload } => {
+
+    match target.execute(cell, caller, caller.request_id, caller.deadline, build_command).await? {
+        CommandResponse::UploadCreated { upload } => {
             let rules = match target.bucket.mode.has_lifecycle {
                 true => cell.index.local().lifecycle(target.bucket.id)?,
                 false => None,
             };
-            let expiry =
-                rules.as_ref().and_then(|rules| rules.upload_expiry(&key, upload.initiated(), cell.days.day()));
-            let expiry = expiry.map(|(at, rule)| Expiry { at, rule: rule.id.clone() });
-            let encryption = Shown::of(cell, target.bucket.owner, encryption.as_ref());
+
+            let expiry = rules
+                .as_ref()
+                .and_then(|rules| rules.upload_expiry(&key, upload.initiated_at(), cell.day_length.day()));
+            let expiry = expiry.map(|(expires_at, rule)| Expiry { expires_at, rule: rule.id.clone() });
+            let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption.as_ref());
             Ok(Response { upload, checksum, expiry, encryption })
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
-/// The algorithm and kind of the object's checksum. Pure.
-fn checksum_of_parts(
+/// Returns the algorithm and kind of the object's checksum.
+fn resolve_checksum_type(
     algorithm: Option<ChecksumAlgorithm>,
     kind: Option<ChecksumKind>,
 ) -> Result<Option<(ChecksumAlgorithm, ChecksumKind)>, OpError> {
@@ -84,7 +91,7 @@ fn checksum_of_parts(
             "The x-amz-checksum-type header can only be used with the x-amz-checksum-algorithm header.",
         )),
         (Some(algorithm), None) => Ok(Some((algorithm, checksum::default_kind(algorithm)))),
-        (Some(algorithm), Some(kind)) if checksum::allows(algorithm, kind) => Ok(Some((algorithm, kind))),
+        (Some(algorithm), Some(kind)) if checksum::supports_kind(algorithm, kind) => Ok(Some((algorithm, kind))),
         (Some(_), Some(ChecksumKind::FullObject)) => Err(OpError::InvalidRequest(
             "The FULL_OBJECT checksum type can be used with the CRC checksum algorithms only.",
         )),

@@ -1,15 +1,18 @@
 //! Finds the key with which a call encrypts or decrypts an object: SSE-S3, SSE-KMS or SSE-C.
 //!
-//! Every new object is encrypted, once all nodes of the cell can read that. Until then a request that asks for encryption is refused.
+//! Every new object is encrypted once all nodes of the cell can read encrypted objects. Until then, a request for
+//! encryption is rejected.
 
 use super::{
     Caller, NodeContext, OpError,
-    bucket::Target,
-    encryption::{OpenKey, Secret, blocks::BlobCipher},
-    kms::usage::{self, MANAGED_ALIAS, Purpose, Use},
+    bucket::WriteTarget,
+    encryption::{Secret, UnwrappedKey, blocks::BlobCipher},
+    kms::usage::{self, MANAGED_ALIAS, Purpose, UsageContext},
 };
 use bulkhead_cell_index::{
-    encryption::{BucketEncryption, DefaultKey, Encryption, EncryptionContext, KeyKind, NamedKeyUse, Stated},
+    encryption::{
+        BucketEncryption, DefaultKey, Encryption, EncryptionContext, KeyKind, NamedKeyUse, UploadEncryptionHeaders,
+    },
     record::{BlobId, Etag},
     view::IndexView,
 };
@@ -19,19 +22,19 @@ use std::fmt;
 /// The entry that S3 adds to every encryption context.
 pub const CONTEXT_ARN: &str = "aws:s3:arn";
 
-/// The encryption that a request for a new object asks for.
+/// The encryption that a client requests for a new object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestedEncryption {
-    /// `None` is the bucket's default.
-    pub method: Option<Method>,
-    /// See [`NamedKeyUse::bucket_key`]. `None` is the bucket's default.
+    /// `None` selects the bucket's default.
+    pub method: Option<EncryptionMethod>,
+    /// Whether to use an S3 Bucket Key; see [`NamedKeyUse::bucket_key`]. `None` selects the bucket's default.
     pub bucket_key: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Method {
+pub enum EncryptionMethod {
     Account,
-    /// `key` is an id, an alias or an ARN; `None` is the account's managed key.
+    /// SSE-KMS. `key` is an id, an alias or an ARN; `None` selects the account's managed key.
     Named {
         key: Option<String>,
         context: EncryptionContext,
@@ -43,22 +46,24 @@ impl RequestedEncryption {
     /// The customer's key, if the request has one.
     pub fn customer_key(&self) -> Option<&CustomerKey> {
         match &self.method {
-            Some(Method::Customer(key)) => Some(key),
-            Some(Method::Account | Method::Named { .. }) | None => None,
+            Some(EncryptionMethod::Customer(key)) => Some(key),
+            Some(EncryptionMethod::Account | EncryptionMethod::Named { .. }) | None => None,
         }
     }
 
-    /// The headers that an upload keeps for policies.
-    pub(super) fn stated(&self) -> Stated {
+    /// Returns the encryption headers that a multipart upload stores for policy evaluation.
+    pub(super) fn declared_headers(&self) -> UploadEncryptionHeaders {
         match &self.method {
-            Some(Method::Named { key: Some(key), .. }) => Stated::Key(key.clone()),
-            Some(Method::Account | Method::Named { key: None, .. }) => Stated::Algorithm,
-            Some(Method::Customer(_)) | None => Stated::Nothing,
+            Some(EncryptionMethod::Named { key: Some(key), .. }) => UploadEncryptionHeaders::Key(key.clone()),
+            Some(EncryptionMethod::Account | EncryptionMethod::Named { key: None, .. }) => {
+                UploadEncryptionHeaders::Algorithm
+            }
+            Some(EncryptionMethod::Customer(_)) | None => UploadEncryptionHeaders::Unspecified,
         }
     }
 }
 
-/// The key of SSE-C. It is never stored or logged.
+/// The key that a client supplies for SSE-C. It is never stored or logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CustomerKey(pub [u8; 32]);
 
@@ -68,30 +73,31 @@ impl fmt::Debug for CustomerKey {
     }
 }
 
-/// The encryption of an object, as a response states it.
+/// The encryption of an object, as reported in a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Shown {
+pub enum ResponseEncryption {
     Account,
     Named { arn: String, context: EncryptionContext, bucket_key: bool },
     Customer,
 }
 
-impl Shown {
-    /// `None` for an object that is not encrypted.
-    pub(super) fn of(cell: &NodeContext, owner: AccountId, encryption: Option<&Encryption>) -> Option<Self> {
+impl ResponseEncryption {
+    /// Returns `None` for an object that is not encrypted.
+    pub(super) fn from_stored(cell: &NodeContext, owner: AccountId, encryption: Option<&Encryption>) -> Option<Self> {
         Some(match &encryption?.kind {
             KeyKind::Account => Self::Account,
-            KeyKind::Named(named) => Self::Named {
-                arn: named.key.arn(&cell.key_region(owner), owner),
-                context: named.context.clone(),
-                bucket_key: named.bucket_key,
+            KeyKind::Named(key_use) => Self::Named {
+                arn: key_use.key.arn(&cell.key_region(owner), owner),
+                context: key_use.context.clone(),
+                bucket_key: key_use.bucket_key,
             },
             KeyKind::Customer { .. } => Self::Customer,
         })
     }
 }
 
-/// The key from which the keys of an object's blobs are derived, with what the index stores about it.
+/// The secret from which the keys of an object's blobs are derived, together with the encryption metadata that the
+/// index stores for the object.
 #[derive(Debug, Clone)]
 pub struct DataKey {
     pub encryption: Encryption,
@@ -99,15 +105,15 @@ pub struct DataKey {
 }
 
 impl DataKey {
-    /// SSE-S3.
-    pub(super) fn of_account(key: OpenKey) -> Self {
+    /// Returns the data key for SSE-S3.
+    pub(super) fn from_account_key(key: UnwrappedKey) -> Self {
         Self { encryption: Encryption::new(key.id, KeyKind::Account), secret: key.secret }
     }
 
-    fn of_customer(account: &OpenKey, key: &CustomerKey) -> Self {
-        let secret = account.secret.derive("customer key", &key.0);
+    fn from_customer_key(account_key: &UnwrappedKey, key: &CustomerKey) -> Self {
+        let secret = account_key.secret.derive("customer key", &key.0);
         let kind = KeyKind::Customer { check: secret.derive_bytes("check", &[]) };
-        Self { encryption: Encryption::new(account.id, kind), secret }
+        Self { encryption: Encryption::new(account_key.id, kind), secret }
     }
 
     pub fn secret(&self) -> &Secret {
@@ -115,7 +121,7 @@ impl DataKey {
     }
 
     /// Whether either key decrypts the blobs of the other.
-    pub(super) fn has_secret_of(&self, other: &Self) -> bool {
+    pub(super) fn has_same_secret(&self, other: &Self) -> bool {
         self.secret.derive_bytes::<32>("comparison", &[]) == other.secret.derive_bytes::<32>("comparison", &[])
     }
 
@@ -123,8 +129,8 @@ impl DataKey {
         BlobCipher::new(&self.secret, self.encryption.origin(blob))
     }
 
-    /// The ETag of a body with this MD5. As in S3, only that of SSE-S3 is the MD5 itself: a listing must not tell the content of an object whose key the
-    /// caller lacks.
+    /// Returns the ETag of a body with this MD5. As in S3, the ETag equals the MD5 only with SSE-S3, because a listing
+    /// must not reveal the content of an object whose key the caller lacks.
     pub(super) fn etag(&self, md5: Etag) -> Etag {
         match self.encryption.kind {
             KeyKind::Account => md5,
@@ -135,15 +141,15 @@ impl DataKey {
     }
 }
 
-/// An object, or the upload that becomes it.
+/// Identifies an object, or the multipart upload that will create it.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'p> {
+pub struct ObjectLocation<'p> {
     pub owner: AccountId,
     pub bucket: &'p str,
     pub key: &'p str,
 }
 
-impl Place<'_> {
+impl ObjectLocation<'_> {
     /// The value of [`CONTEXT_ARN`]: the ARN of the object, or that of the bucket for a bucket key.
     pub(super) fn arn(self, bucket_key: bool) -> String {
         let Self { bucket, key, .. } = self;
@@ -152,219 +158,291 @@ impl Place<'_> {
 }
 
 /// The key for a new object.
-pub(super) struct Chosen {
+pub(super) struct SelectedKey {
     /// `None` until all nodes of the cell can read encrypted objects.
     pub key: Option<DataKey>,
-    /// The choice rests on a view that may be stale, in which the bucket has no default key. `apply` must confirm that.
-    pub is_unconfirmed: bool,
+    /// Whether SSE-S3 was selected because a possibly stale view showed no default KMS key for the bucket. The index
+    /// must then confirm at commit time that the bucket still has none.
+    pub assumes_no_default_key: bool,
 }
 
-/// Chooses the key for a new object. SSE-S3 needs no round to the leader, unless `is_costly` says that the request must not fail at its end.
+/// Selects the key for a new object.
+///
+/// If the request specifies no encryption and this node sees no default KMS key for the bucket, SSE-S3 is selected
+/// without a round trip to the leader. The commit fails if that information was stale. Set `is_costly_to_retry` to read
+/// the bucket's current settings instead.
 ///
 /// # Errors
-/// [`OpError::NotUpgraded`], [`OpError::Kms`], [`OpError::AccessDenied`], [`OpError::KeyUnavailable`].
-pub(super) async fn choose(
+/// Fails with [`OpError::NotUpgraded`], [`OpError::Kms`], [`OpError::AccessDenied`] or [`OpError::KeyUnavailable`].
+pub(super) async fn select(
     cell: &NodeContext,
     caller: &Caller,
-    target: &Target,
-    wanted: &RequestedEncryption,
-    is_costly: bool,
-) -> Result<Chosen, OpError> {
-    // As in S3, access logs have SSE-S3 whatever their bucket says.
-    let is_log = matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_));
-    let is_account = match wanted.method {
-        Some(Method::Account) => true,
-        None => is_log || !(target.bucket.encryption.has_default_key() || is_costly),
-        Some(Method::Named { .. } | Method::Customer(_)) => false,
+    target: &WriteTarget,
+    requested: &RequestedEncryption,
+    is_costly_to_retry: bool,
+) -> Result<SelectedKey, OpError> {
+    // As in S3, access logs use SSE-S3 regardless of the bucket's default.
+    let is_access_log = matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_));
+    let uses_account_key = match requested.method {
+        Some(EncryptionMethod::Account) => true,
+        None => is_access_log || !(target.bucket.encryption.has_default_key() || is_costly_to_retry),
+        Some(EncryptionMethod::Named { .. } | EncryptionMethod::Customer(_)) => false,
     };
-    if is_account && cell.encrypts() {
-        let key = DataKey::of_account(cell.account_key(caller, target.bucket.owner).await?);
-        return Ok(Chosen { key: Some(key), is_unconfirmed: wanted.method.is_none() && !is_log });
+
+    if uses_account_key && cell.supports_encryption() {
+        let key = DataKey::from_account_key(cell.account_key(caller, target.bucket.owner).await?);
+        return Ok(SelectedKey {
+            key: Some(key),
+            assumes_no_default_key: requested.method.is_none() && !is_access_log,
+        });
     }
-    // A node that lags behind learns here that the cell encrypts.
+
+    // Obtain a linearizable view before checking again, so that a lagging node catches up and sees whether the cell has
+    // enabled encryption.
     let view = cell.view(caller).await?;
-    if !cell.encrypts() {
-        return match wanted.method {
+    if !cell.supports_encryption() {
+        return match requested.method {
             Some(_) => Err(OpError::NotUpgraded("Server-side encryption")),
-            None => Ok(Chosen { key: None, is_unconfirmed: false }),
+            None => Ok(SelectedKey { key: None, assumes_no_default_key: false }),
         };
     }
-    let configured = target.in_view(&view, caller)?.encryption;
-    let account = cell.account_key(caller, target.bucket.owner).await?;
-    let key = match method(wanted, &configured) {
-        Method::Account => DataKey::of_account(account),
-        Method::Customer(key) if configured.allows_customer_keys => DataKey::of_customer(&account, &key),
-        Method::Customer(_) => return Err(OpError::AccessDenied(Some(BLOCKED.into()))),
-        Method::Named { key, context } => {
-            let bucket_key = wanted.bucket_key.unwrap_or(configured.default.bucket_key);
+
+    let bucket_encryption = target.find_authorised(&view, caller)?.encryption;
+    let account_key = cell.account_key(caller, target.bucket.owner).await?;
+    let key = match effective_method(requested, &bucket_encryption) {
+        EncryptionMethod::Account => DataKey::from_account_key(account_key),
+        EncryptionMethod::Customer(key) if bucket_encryption.allows_customer_keys => {
+            DataKey::from_customer_key(&account_key, &key)
+        }
+        EncryptionMethod::Customer(_) => return Err(OpError::AccessDenied(Some(SSE_C_BLOCKED_MESSAGE.into()))),
+        EncryptionMethod::Named { key, context } => {
+            let bucket_key = requested.bucket_key.unwrap_or(bucket_encryption.default.bucket_key);
             let key = key.as_deref().unwrap_or(MANAGED_ALIAS);
-            named(cell, caller, (&view, &account), (target.place(), Purpose::Object), (key, context, bucket_key))?
+            for_named_key(
+                cell,
+                caller,
+                (&view, &account_key),
+                (target.location(), Purpose::Object),
+                (key, context, bucket_key),
+            )?
         }
     };
-    Ok(Chosen { key: Some(key), is_unconfirmed: false })
+
+    Ok(SelectedKey { key: Some(key), assumes_no_default_key: false })
 }
 
-/// SSE-KMS with the newest version of the key of this name.
-pub(super) fn named(
+/// Returns an SSE-KMS data key that uses the newest version of the named key.
+pub(super) fn for_named_key(
     cell: &NodeContext,
     caller: &Caller,
-    (view, account): (&IndexView, &OpenKey),
-    (place, purpose): (Place<'_>, Purpose),
+    (view, account_key): (&IndexView, &UnwrappedKey),
+    (location, purpose): (ObjectLocation<'_>, Purpose),
     (name, context, bucket_key): (&str, EncryptionContext, bool),
 ) -> Result<DataKey, OpError> {
     if let Some(arn) =
-        context.get(CONTEXT_ARN).filter(|arn| **arn != place.arn(false) && **arn != place.arn(bucket_key))
+        context.get(CONTEXT_ARN).filter(|arn| **arn != location.arn(false) && **arn != location.arn(bucket_key))
     {
-        let why = "the value in the encryption context must be the ARN of the object; correct it or leave it out";
-        return Err(OpError::InvalidArgument { name: CONTEXT_ARN, value: arn.clone(), why });
+        let reason = "the value in the encryption context must be the ARN of the object; correct it or leave it out";
+        return Err(OpError::InvalidArgument { name: CONTEXT_ARN, value: arn.clone(), reason });
     }
-    let using = using(cell, caller, view, account, with_arn(&context, place, bucket_key))?;
-    let found = usage::to_encrypt(&using, name, purpose)?;
-    let secret = in_context(&found.secret, &context);
-    let named = NamedKeyUse { key: found.key, version: found.version, context, bucket_key };
-    Ok(DataKey { encryption: Encryption::new(account.id, KeyKind::Named(Box::new(named))), secret })
+
+    let usage_context =
+        usage_context(cell, caller, view, account_key, context_with_arn(&context, location, bucket_key))?;
+    let key_version = usage::key_for_encryption(&usage_context, name, purpose)?;
+    let secret = bind_to_context(&key_version.secret, &context);
+    let key_use = NamedKeyUse { key: key_version.key, version: key_version.version, context, bucket_key };
+    Ok(DataKey { encryption: Encryption::new(account_key.id, KeyKind::Named(Box::new(key_use))), secret })
 }
 
-/// The secret of a stored object for its backup, whatever policies say. `None` if only its client has it, or its named key is destroyed.
+/// Returns the secret of a stored object for a backup, without checking policies. Returns `None` if only the client has
+/// the key, or if the named key was destroyed.
 ///
 /// # Errors
-/// When the index cannot be read.
-pub fn for_backup(view: &IndexView, account: &OpenKey, kind: &KeyKind) -> Result<Option<Secret>, OpError> {
-    let named = match kind {
-        KeyKind::Account => return Ok(Some(account.secret.clone())),
+/// Fails if the index cannot be read.
+pub fn secret_for_backup(
+    view: &IndexView,
+    account_key: &UnwrappedKey,
+    kind: &KeyKind,
+) -> Result<Option<Secret>, OpError> {
+    let key_use = match kind {
+        KeyKind::Account => return Ok(Some(account_key.secret.clone())),
         KeyKind::Customer { .. } => return Ok(None),
-        KeyKind::Named(named) => named,
+        KeyKind::Named(key_use) => key_use,
     };
-    let managed = usage::managed(account);
-    let secret = match view.named_key(account.account, named.key)? {
-        Some(key) => account.open_version(&key, named.version).ok(),
-        None => (managed.key == named.key).then_some(managed.secret),
+
+    let managed_key = usage::managed_key(account_key);
+    let secret = match view.named_key(account_key.account, key_use.key)? {
+        Some(key) => account_key.open_version(&key, key_use.version).ok(),
+        None => (managed_key.key == key_use.key).then_some(managed_key.secret),
     };
-    Ok(secret.map(|secret| in_context(&secret, &named.context)))
+    Ok(secret.map(|secret| bind_to_context(&secret, &key_use.context)))
 }
 
-/// The key for an object that was encrypted under `theirs`, the account's key in a deposed cell, with a secret that this cell lacks: the newest version of
-/// the same KMS key if the account has that, and else SSE-S3.
+/// Returns a key with which to re-encrypt an object whose secret this cell lacks. The object was encrypted under
+/// `deposed_key`, the account key in the cell that lost the account in a failover. The new key is the newest version of
+/// the same KMS key if the account has that key, and SSE-S3 otherwise.
 ///
 /// # Errors
-/// When the index cannot be read.
-pub fn successor(view: &IndexView, (theirs, own): (&OpenKey, &OpenKey), kind: &KeyKind) -> Result<DataKey, OpError> {
-    let KeyKind::Named(named) = kind else { return Ok(DataKey::of_account(own.clone())) };
-    let key = if named.key == usage::managed(theirs).key { usage::managed(own).key } else { named.key };
-    let versions = view.named_key(own.account, key)?.map_or(1, |known| known.versions.len());
-    let version = u32::try_from(versions.saturating_sub(1)).unwrap_or(u32::MAX);
-    let kind = KeyKind::Named(Box::new(NamedKeyUse { key, version, ..NamedKeyUse::clone(named) }));
-    Ok(match for_backup(view, own, &kind)? {
-        Some(secret) => DataKey { encryption: Encryption::new(own.id, kind), secret },
-        None => DataKey::of_account(own.clone()),
+/// Fails if the index cannot be read.
+pub fn replacement_key(
+    view: &IndexView,
+    (deposed_key, current_key): (&UnwrappedKey, &UnwrappedKey),
+    kind: &KeyKind,
+) -> Result<DataKey, OpError> {
+    let KeyKind::Named(key_use) = kind else { return Ok(DataKey::from_account_key(current_key.clone())) };
+    let key_id = if key_use.key == usage::managed_key(deposed_key).key {
+        usage::managed_key(current_key).key
+    } else {
+        key_use.key
+    };
+
+    let version_count = view.named_key(current_key.account, key_id)?.map_or(1, |named_key| named_key.versions.len());
+    let version = u32::try_from(version_count.saturating_sub(1)).unwrap_or(u32::MAX);
+    let kind = KeyKind::Named(Box::new(NamedKeyUse { key: key_id, version, ..NamedKeyUse::clone(key_use) }));
+    Ok(match secret_for_backup(view, current_key, &kind)? {
+        Some(secret) => DataKey { encryption: Encryption::new(current_key.id, kind), secret },
+        None => DataKey::from_account_key(current_key.clone()),
     })
 }
 
-const BLOCKED: &str = "This bucket has blocked upload requests that specify Server Side Encryption with Customer provided keys \
- (SSE-C). Use another encryption type, or call PutBucketEncryption with BlockedEncryptionTypes set to NONE.";
+const SSE_C_BLOCKED_MESSAGE: &str = "This bucket has blocked upload requests that specify Server Side Encryption with \
+    Customer provided keys (SSE-C). Use another encryption type, or call PutBucketEncryption with \
+    BlockedEncryptionTypes set to NONE.";
 
-fn method(wanted: &RequestedEncryption, configured: &BucketEncryption) -> Method {
-    wanted.method.clone().unwrap_or_else(|| match &configured.default.key {
-        DefaultKey::Account => Method::Account,
-        DefaultKey::Named(key) => Method::Named { key: key.clone(), context: EncryptionContext::new() },
+fn effective_method(requested: &RequestedEncryption, bucket_encryption: &BucketEncryption) -> EncryptionMethod {
+    requested.method.clone().unwrap_or_else(|| match &bucket_encryption.default.key {
+        DefaultKey::Account => EncryptionMethod::Account,
+        DefaultKey::Named(key) => EncryptionMethod::Named { key: key.clone(), context: EncryptionContext::new() },
     })
 }
 
-/// The key of a stored object or upload; `None` if it is not encrypted. `view` is linearizable.
+/// Returns the key of a stored object or upload, or `None` if it is not encrypted. `view` must be linearizable.
 ///
 /// # Errors
-/// As [`check_customer_key`]; [`OpError::Kms`], [`OpError::AccessDenied`].
-pub(super) async fn open(
+/// Fails like [`check_customer_key`], or with [`OpError::Kms`] or [`OpError::AccessDenied`].
+pub(super) async fn load_for_object(
     cell: &NodeContext,
     caller: &Caller,
     view: &IndexView,
-    (place, encryption): (Place<'_>, Option<&Encryption>),
-    customer: Option<&CustomerKey>,
+    (location, encryption): (ObjectLocation<'_>, Option<&Encryption>),
+    customer_key: Option<&CustomerKey>,
 ) -> Result<Option<DataKey>, OpError> {
-    let of_customer = check_customer_key(cell, caller, view, (place.owner, encryption), customer).await?;
+    let customer_secret = check_customer_key(cell, caller, view, (location.owner, encryption), customer_key).await?;
     let Some(encryption) = encryption else { return Ok(None) };
-    let account = cell.stored_key(caller, view, place.owner, encryption.account_key).await?;
-    let secret = match (&encryption.kind, of_customer) {
-        (KeyKind::Named(named), _) => {
-            let using = using(cell, caller, view, &account, with_arn(&named.context, place, named.bucket_key))?;
-            in_context(&usage::to_decrypt(&using, named.key, named.version)?, &named.context)
+    let account_key = cell.stored_key(caller, view, location.owner, encryption.account_key).await?;
+    let secret = match (&encryption.kind, customer_secret) {
+        (KeyKind::Named(key_use), _) => {
+            let usage_context = usage_context(
+                cell,
+                caller,
+                view,
+                &account_key,
+                context_with_arn(&key_use.context, location, key_use.bucket_key),
+            )?;
+
+            bind_to_context(
+                &usage::secret_for_decryption(&usage_context, key_use.key, key_use.version)?,
+                &key_use.context,
+            )
         }
-        (KeyKind::Account | KeyKind::Customer { .. }, Some(of_customer)) => of_customer,
-        (KeyKind::Account | KeyKind::Customer { .. }, None) => account.secret,
+        (KeyKind::Account | KeyKind::Customer { .. }, Some(customer_secret)) => customer_secret,
+        (KeyKind::Account | KeyKind::Customer { .. }, None) => account_key.secret,
     };
+
     Ok(Some(DataKey { encryption: encryption.clone(), secret }))
 }
 
-/// Checks that a request has a customer's key exactly if the object has SSE-C, and that it is the right one. Returns the object's key then.
+/// Checks that the request has a customer key if and only if the object uses SSE-C, and that the key is correct.
+/// Returns the object's secret for SSE-C.
 ///
 /// # Errors
-/// [`OpError::InvalidRequest`], [`OpError::KeyUnavailable`].
+/// Fails with [`OpError::InvalidRequest`] or [`OpError::KeyUnavailable`].
 pub(super) async fn check_customer_key(
     cell: &NodeContext,
     caller: &Caller,
     view: &IndexView,
     (owner, encryption): (AccountId, Option<&Encryption>),
-    customer: Option<&CustomerKey>,
+    customer_key: Option<&CustomerKey>,
 ) -> Result<Option<Secret>, OpError> {
-    let needing = encryption.filter(|encryption| matches!(encryption.kind, KeyKind::Customer { .. }));
-    let (encryption, customer) = match (needing, customer) {
+    let customer_encryption = encryption.filter(|encryption| matches!(encryption.kind, KeyKind::Customer { .. }));
+    let (encryption, customer_key) = match (customer_encryption, customer_key) {
         (None, None) => return Ok(None),
-        (None, Some(_)) => return Err(OpError::InvalidRequest(NOT_APPLICABLE)),
-        (Some(_), None) => return Err(OpError::InvalidRequest(KEY_MISSING)),
-        (Some(encryption), Some(customer)) => (encryption, customer),
+        (None, Some(_)) => return Err(OpError::InvalidRequest(NOT_APPLICABLE_MESSAGE)),
+        (Some(_), None) => return Err(OpError::InvalidRequest(KEY_MISSING_MESSAGE)),
+        (Some(encryption), Some(customer_key)) => (encryption, customer_key),
     };
-    let key = DataKey::of_customer(&cell.stored_key(caller, view, owner, encryption.account_key).await?, customer);
-    if key.encryption.kind == encryption.kind { Ok(Some(key.secret)) } else { Err(OpError::InvalidRequest(WRONG_KEY)) }
+
+    let key =
+        DataKey::from_customer_key(&cell.stored_key(caller, view, owner, encryption.account_key).await?, customer_key);
+    if key.encryption.kind == encryption.kind {
+        Ok(Some(key.secret))
+    } else {
+        Err(OpError::InvalidRequest(WRONG_KEY_MESSAGE))
+    }
 }
 
-const NOT_APPLICABLE: &str = "The encryption parameters are not applicable to this object.";
-const KEY_MISSING: &str = "The object was stored using a form of Server Side Encryption. The correct parameters must be \
-                           provided to retrieve the object.";
-const WRONG_KEY: &str = "The provided encryption parameters did not match the ones used originally.";
+const NOT_APPLICABLE_MESSAGE: &str = "The encryption parameters are not applicable to this object.";
+const KEY_MISSING_MESSAGE: &str = "The object was stored using a form of Server Side Encryption. The correct \
+    parameters must be provided to retrieve the object.";
+const WRONG_KEY_MESSAGE: &str = "The provided encryption parameters did not match the ones used originally.";
 
-/// Checks what a later call of an upload says about its encryption. It need say nothing but a customer's key, and cannot change anything.
+/// Checks the encryption parameters of a later call in a multipart upload. Only a customer key has to be repeated, and
+/// the call cannot change the encryption.
 ///
 /// # Errors
-/// [`OpError::InvalidRequest`] when it names another method than the upload has.
-pub(super) fn check_repeated(wanted: &RequestedEncryption, upload: Option<&Encryption>) -> Result<(), OpError> {
-    match (&wanted.method, upload.map(|upload| &upload.kind)) {
-        (None | Some(Method::Customer(_)), _) | (Some(Method::Account), Some(KeyKind::Account)) => Ok(()),
-        (Some(Method::Named { key, context }), Some(KeyKind::Named(named)))
-            if (context.is_empty() || *context == named.context)
+/// Returns [`OpError::InvalidRequest`] if the call specifies a different method than the upload uses.
+pub(super) fn check_matches_upload(
+    requested: &RequestedEncryption,
+    upload: Option<&Encryption>,
+) -> Result<(), OpError> {
+    match (&requested.method, upload.map(|upload| &upload.kind)) {
+        (None | Some(EncryptionMethod::Customer(_)), _) | (Some(EncryptionMethod::Account), Some(KeyKind::Account)) => {
+            Ok(())
+        }
+        (Some(EncryptionMethod::Named { key, context }), Some(KeyKind::Named(key_use)))
+            if (context.is_empty() || *context == key_use.context)
                 && key.as_ref().is_none_or(|key| {
-                    key.ends_with(&named.key.to_string())
-                        || upload.is_some_and(|upload| upload.stated == wanted.stated())
+                    key.ends_with(&key_use.key.to_string())
+                        || upload.is_some_and(|upload| upload.requested == requested.declared_headers())
                 }) =>
         {
             Ok(())
         }
-        (Some(Method::Account | Method::Named { .. }), _) => Err(OpError::InvalidRequest(WRONG_KEY)),
+        (Some(EncryptionMethod::Account | EncryptionMethod::Named { .. }), _) => {
+            Err(OpError::InvalidRequest(WRONG_KEY_MESSAGE))
+        }
     }
 }
 
-fn using<'u>(
+fn usage_context<'u>(
     cell: &'u NodeContext,
     caller: &'u Caller,
     view: &'u IndexView,
-    account_key: &'u OpenKey,
+    account_key: &'u UnwrappedKey,
     context: EncryptionContext,
-) -> Result<Use<'u>, OpError> {
+) -> Result<UsageContext<'u>, OpError> {
     if caller.requester.identity == bulkhead_policy::Caller::Anonymous {
         return Err(OpError::InvalidRequest(
             "Requests specifying Server Side Encryption with AWS KMS managed keys require AWS Signature Version 4.",
         ));
     }
-    Ok(Use { view, caller, region: cell.key_region(account_key.account), account_key, context })
+    Ok(UsageContext { view, caller, region: cell.key_region(account_key.account), account_key, context })
 }
 
-/// The context as policies see it: the real ARN replaces one that the client has stated.
-fn with_arn(stated: &EncryptionContext, place: Place<'_>, bucket_key: bool) -> EncryptionContext {
-    let mut context = stated.clone();
-    context.insert(CONTEXT_ARN.to_owned(), place.arn(bucket_key));
+/// Returns the encryption context for policy evaluation. The object's actual ARN replaces any ARN that the client
+/// supplied.
+fn context_with_arn(
+    client_context: &EncryptionContext,
+    location: ObjectLocation<'_>,
+    bucket_key: bool,
+) -> EncryptionContext {
+    let mut context = client_context.clone();
+    context.insert(CONTEXT_ARN.to_owned(), location.arn(bucket_key));
     context
 }
 
-/// Binds the stated context to the ciphertext. The ARN is not added, so that an object can get another name without being decrypted.
-fn in_context(secret: &Secret, context: &EncryptionContext) -> Secret {
-    secret.derive("context", &postcard::to_stdvec(context).expect("plain data"))
+/// Derives a secret that depends on the client's encryption context, so that decryption requires the same context. The
+/// ARN is not added to the context, so that an object can be copied to another name without being re-encrypted.
+fn bind_to_context(secret: &Secret, context: &EncryptionContext) -> Secret {
+    secret.derive("context", &postcard::to_stdvec(context).expect("an encryption context is serializable"))
 }

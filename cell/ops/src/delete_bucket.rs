@@ -1,10 +1,11 @@
-//! DeleteBucket: deletes a bucket without objects, and its uploads in progress. A background job releases the name at the control plane.
+//! DeleteBucket: deletes an empty bucket together with its incomplete multipart uploads. A background job later
+//! releases the name at the control plane.
 
 use super::{
     Caller, NodeContext, OpError, bucket,
-    context::{replayed, unexpected},
+    context::{recorded_outcome, unexpected_result},
 };
-use bulkhead_cell_index::command::{Command, Done};
+use bulkhead_cell_index::command::{Command, CommandResponse};
 use bulkhead_s3::Call;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,16 +14,17 @@ pub struct Request {
 }
 
 /// # Errors
-/// `NoSuchBucket`, `BucketNotEmpty`.
+/// Fails with `NoSuchBucket` or `BucketNotEmpty`.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let view = cell.view(caller).await?;
-    if let Some(outcome) = replayed(&view, caller)? {
+    if let Some(outcome) = recorded_outcome(&view, caller)? {
         return Ok(outcome.map(drop)?);
     }
-    let bucket = bucket::in_view(&view, caller, Call::DeleteBucket, &request.bucket)?.id;
+
+    let bucket = bucket::find_authorised(&view, caller, Call::DeleteBucket, &request.bucket)?.id;
     let command = Command::DeleteBucket { bucket, name: request.bucket };
-    match cell.execute(caller, caller.request, command, caller.deadline).await? {
-        Done::BucketDeleted => Ok(()),
-        other => Err(unexpected(&other)),
+    match cell.execute(caller, caller.request_id, command, caller.deadline).await? {
+        CommandResponse::BucketDeleted => Ok(()),
+        other => Err(unexpected_result(&other)),
     }
 }

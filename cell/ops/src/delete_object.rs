@@ -1,23 +1,23 @@
 //! DeleteObject: removes an object or one of its versions, or puts a delete marker in a bucket with versioning.
 
 use super::{Caller, NodeContext, OpError, delete_objects};
-use bulkhead_cell_index::command::{DeleteObject, Deleted};
+use bulkhead_cell_index::command::{DeleteObject, DeleteResult};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub bucket: String,
     pub object: DeleteObject,
-    /// Governance retention does not count.
-    pub bypass: bool,
+    /// Whether to bypass governance retention.
+    pub bypass_governance: bool,
 }
 
-/// Succeeds if there is no such object.
+/// Deletes the object. Succeeds if it does not exist.
 ///
 /// # Errors
-/// `NoSuchBucket`, `PreconditionFailed`, `Locked`.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Deleted, OpError> {
-    let Request { bucket, object, bypass } = request;
-    let request = delete_objects::Request { bucket, objects: vec![object], bypass };
+/// Fails with `NoSuchBucket`, `PreconditionFailed` or `Locked`.
+pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<DeleteResult, OpError> {
+    let Request { bucket, object, bypass_governance } = request;
+    let request = delete_objects::Request { bucket, objects: vec![object], bypass_governance };
     let outcomes = delete_objects::delete(cell, caller, request).await?;
-    outcomes.into_iter().next().unwrap_or(Ok(Deleted::default()))
+    outcomes.into_iter().next().unwrap_or(Ok(DeleteResult::default()))
 }

@@ -1,45 +1,46 @@
-//! DeleteObjects: up to 1,000 keys, each with its own outcome.
+//! DeleteObjects: deletes up to 1,000 keys, and reports a separate outcome for each.
 
 use super::{
     Caller, NodeContext, OpError,
     authorise::{Resource, authorise, authorise_action},
-    bucket::{self, Target},
-    context::unexpected,
+    bucket::{self, WriteTarget},
+    context::unexpected_result,
     validate,
 };
 use bulkhead_cell_index::{
-    command::{Command, DeleteObject, Deleted, Done, Refusal},
-    format::FORMAT_OF_VERSIONS,
+    command::{Command, CommandResponse, DeleteObject, DeleteResult, Rejection},
+    format::VERSIONING_MIN_FORMAT,
     record::Bucket,
-    restrictions::{ItemKind, is_paused_in},
-    version::VersionName,
+    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    version::ClientVersionId,
     view::IndexView,
 };
 use bulkhead_cell_limits::{DELETE_COMMAND_KEYS_MAX, DELETE_KEYS_MAX};
-use bulkhead_model::refusal::Reason;
+use bulkhead_model::rejection::Reason;
 use bulkhead_s3::Call;
 use std::collections::BTreeMap;
 
-const LOCKS_LOST: &str = "Versions in this bucket cannot be deleted, because a recovery may have lost some of their \
-    locks. Set the locks again, and ask your operator to confirm the recovery.";
+const LOCKS_LOST_MESSAGE: &str = "Versions in this bucket cannot be deleted, because a recovery may have lost some of \
+    their locks. Set the locks again, and ask your operator to confirm the recovery.";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub bucket: String,
     pub objects: Vec<DeleteObject>,
-    /// Governance retention does not count.
-    pub bypass: bool,
+    /// Whether to bypass governance retention.
+    pub bypass_governance: bool,
 }
 
-/// One outcome for each object of the request, in its order.
+/// Returns one outcome for each object, in request order.
 ///
 /// # Errors
-/// `NoSuchBucket`, [`OpError::MalformedXml`] when there are no objects or too many.
+/// Returns `NoSuchBucket` if the bucket does not exist, and [`OpError::MalformedXml`] if there are no objects or too
+/// many.
 pub async fn run(
     cell: &NodeContext,
     caller: &Caller,
     request: Request,
-) -> Result<Vec<Result<Deleted, OpError>>, OpError> {
+) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
     if request.objects.is_empty() || request.objects.len() > DELETE_KEYS_MAX {
         return Err(OpError::MalformedXml("the list must have 1 to 1,000 objects"));
     }
@@ -51,24 +52,27 @@ pub(super) async fn delete(
     cell: &NodeContext,
     caller: &Caller,
     request: Request,
-) -> Result<Vec<Result<Deleted, OpError>>, OpError> {
+) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
     for object in &request.objects {
         validate::key(&object.key)?;
     }
+
     let target = bucket::for_write(cell, caller, Call::DeleteObjects, &request.bucket).await?;
-    let mut denied = denials(cell, caller, &target.bucket, &request).await?;
-    if denied.is_empty() {
-        return execute(cell, caller, &target, &request.objects, request.bypass).await;
+    let mut denial_errors = find_denials(cell, caller, &target.bucket, &request).await?;
+    if denial_errors.is_empty() {
+        return execute(cell, caller, &target, &request.objects, request.bypass_governance).await;
     }
-    let objects = request.objects.iter().enumerate().filter(|(at, _)| !denied.contains_key(at));
+
+    let objects = request.objects.iter().enumerate().filter(|(index, _)| !denial_errors.contains_key(index));
     let objects: Vec<DeleteObject> = objects.map(|(_, object)| object.clone()).collect();
-    let mut deleted = execute(cell, caller, &target, &objects, request.bypass).await?.into_iter();
-    let outcome = |at| denied.remove(&at).map(Err).or_else(|| deleted.next());
-    Ok((0..request.objects.len()).filter_map(outcome).collect())
+    let mut delete_results = execute(cell, caller, &target, &objects, request.bypass_governance).await?.into_iter();
+    let outcome_at = |index| denial_errors.remove(&index).map(Err).or_else(|| delete_results.next());
+    Ok((0..request.objects.len()).filter_map(outcome_at).collect())
 }
 
-/// The objects that the caller may not delete, by their places. The node's own view may be stale, so its denials are checked again.
-async fn denials(
+/// Returns the errors for objects that the caller may not delete, keyed by position in the request. The node's local
+/// view may be stale, so denials are confirmed with a current view.
+async fn find_denials(
     cell: &NodeContext,
     caller: &Caller,
     bucket: &Bucket,
@@ -76,72 +80,86 @@ async fn denials(
 ) -> Result<BTreeMap<usize, OpError>, OpError> {
     let check = |view: &IndexView| {
         let may_delete = |object: &DeleteObject| {
-            let on = Resource::from((&request.bucket, &object.key, object.version));
-            authorise(view, caller, Call::DeleteObject, bucket, on)?;
-            // The index refuses this too, but without an explanation.
+            let resource = Resource::from((&request.bucket, &object.key, object.version));
+            authorise(view, caller, Call::DeleteObject, bucket, resource)?;
+            // A recovery may have lost some of the bucket's object locks, so versions must not be deleted until an
+            // operator confirms it. The index would reject the deletion too, but without telling the client why.
             if object.version.is_some()
                 && bucket.mode.object_lock.is_some()
-                && is_paused_in(view.reader(), bucket.id, ItemKind::ObjectLocks)?
+                && is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::ObjectLocks)?
             {
-                return Err(OpError::AccessDenied(Some(LOCKS_LOST.into())));
+                return Err(OpError::AccessDenied(Some(LOCKS_LOST_MESSAGE.into())));
             }
-            match request.bypass {
-                true => authorise_action(view, caller, "s3:BypassGovernanceRetention", bucket, on),
+
+            match request.bypass_governance {
+                true => authorise_action(view, caller, "s3:BypassGovernanceRetention", bucket, resource),
                 false => Ok(()),
             }
         };
-        let each = request.objects.iter().enumerate();
-        each.filter_map(|(at, object)| Some((at, may_delete(object).err()?))).collect::<BTreeMap<_, _>>()
+
+        let indexed_objects = request.objects.iter().enumerate();
+        indexed_objects
+            .filter_map(|(index, object)| Some((index, may_delete(object).err()?)))
+            .collect::<BTreeMap<_, _>>()
     };
-    let denied = check(&cell.index.local());
-    if denied.is_empty() { Ok(denied) } else { Ok(check(&cell.view(caller).await?)) }
+
+    let denial_errors = check(&cell.index.local());
+    if denial_errors.is_empty() { Ok(denial_errors) } else { Ok(check(&cell.view(caller).await?)) }
 }
 
-/// Deletes in commands of [`DELETE_COMMAND_KEYS_MAX`] keys, so that the longest keys fit a Raft entry. If a command after the first fails, its
-/// keys get the error and the others keep their outcomes.
+/// Deletes the objects in batches of [`DELETE_COMMAND_KEYS_MAX`], so that a command fits in a Raft entry even with the
+/// longest keys. If the first batch fails, the whole call fails. If a later batch fails, only its keys get the error.
 async fn execute(
     cell: &NodeContext,
     caller: &Caller,
-    target: &Target,
+    target: &WriteTarget,
     objects: &[DeleteObject],
-    bypass: bool,
-) -> Result<Vec<Result<Deleted, OpError>>, OpError> {
-    // Before the cell has format 4 no bucket has versions, so a deletion of the `null` version is a plain one, which nodes of older builds can read.
-    let is_old = cell.index.replica().version() < FORMAT_OF_VERSIONS;
-    let as_then = |mut object: DeleteObject| {
-        object.version = object.version.filter(|version| !is_old || *version != VersionName::Null);
+    bypass_governance: bool,
+) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
+    // Before the cell's data format reaches version 4, no bucket has versioning. A deletion of the `null` version is
+    // then sent without a version, so that nodes of older builds can decode the command.
+    let predates_versioning = cell.index.replica().version() < VERSIONING_MIN_FORMAT;
+    let to_compatible_form = |mut object: DeleteObject| {
+        object.version = object.version.filter(|version| !predates_versioning || *version != ClientVersionId::Null);
         object
     };
+
     let mut outcomes = Vec::with_capacity(objects.len());
-    for (n, batch) in objects.chunks(DELETE_COMMAND_KEYS_MAX).enumerate() {
-        let objects: Vec<_> = batch.iter().cloned().map(as_then).collect();
-        let command = |bucket| Command::DeleteObjects { bucket, objects: objects.clone(), bypass };
-        match target.execute(cell, caller, caller.nth_request(n), caller.deadline, command).await {
-            Ok(Done::ObjectsDeleted(deleted)) => {
-                let deleted = deleted.into_iter().map(|one| one.map(|()| Deleted::default()));
-                outcomes.extend(batch.iter().zip(deleted).map(|(object, one)| outcome(object, one)));
+    for (batch_index, batch) in objects.chunks(DELETE_COMMAND_KEYS_MAX).enumerate() {
+        let objects: Vec<_> = batch.iter().cloned().map(to_compatible_form).collect();
+        let build_command = |bucket| Command::DeleteObjects { bucket, objects: objects.clone(), bypass_governance };
+        match target.execute(cell, caller, caller.nth_request_id(batch_index), caller.deadline, build_command).await {
+            Ok(CommandResponse::ObjectsDeleted(delete_results)) => {
+                let delete_results = delete_results.into_iter().map(|result| result.map(|()| DeleteResult::default()));
+                outcomes
+                    .extend(batch.iter().zip(delete_results).map(|(object, result)| client_outcome(object, result)));
             }
-            Ok(Done::VersionsDeleted(deleted)) => {
-                outcomes.extend(batch.iter().zip(deleted).map(|(object, one)| outcome(object, one)));
+            Ok(CommandResponse::VersionsDeleted(delete_results)) => {
+                outcomes
+                    .extend(batch.iter().zip(delete_results).map(|(object, result)| client_outcome(object, result)));
             }
-            Ok(other) => return Err(unexpected(&other)),
-            Err(error) if n == 0 => return Err(error),
-            // The router sends only whole requests to the next cell. Clients repeat these keys.
-            Err(OpError::Refused(Refusal::Moved { .. })) => {
+            Ok(other) => return Err(unexpected_result(&other)),
+            Err(error) if batch_index == 0 => return Err(error),
+            // The account moved to another cell after earlier batches were executed. The router can redirect only a
+            // whole request, so these keys get a retryable error.
+            Err(OpError::Rejected(Rejection::Moved { .. })) => {
                 outcomes.extend(batch.iter().map(|_| Err(OpError::Overloaded(Reason::AccountMoves))));
             }
             Err(error) => outcomes.extend(batch.iter().map(|_| Err(error.clone()))),
         }
     }
+
     Ok(outcomes)
 }
 
-/// The outcome for a client: a missing key fails `If-Match`, but satisfies conditions on size and time, as S3 documents. Neither adds a delete marker.
-fn outcome(object: &DeleteObject, applied: Result<Deleted, Refusal>) -> Result<Deleted, OpError> {
-    match applied {
-        // Of a named version, this also says that it is a delete marker, which stays.
-        Err(Refusal::NoSuchKey) if object.version.is_none() && object.condition.if_match.is_none() => {
-            Ok(Deleted::default())
+/// Converts an outcome for the client. As S3 documents, a missing key fails `If-Match` but satisfies conditions on size
+/// and time. Neither case adds a delete marker.
+fn client_outcome(object: &DeleteObject, result: Result<DeleteResult, Rejection>) -> Result<DeleteResult, OpError> {
+    match result {
+        // If the request specified a version, `NoSuchKey` can also mean that the version is a delete marker, which is
+        // not deleted.
+        Err(Rejection::NoSuchKey) if object.version.is_none() && object.condition.if_match.is_none() => {
+            Ok(DeleteResult::default())
         }
         other => other.map_err(OpError::from),
     }

@@ -1,8 +1,9 @@
-//! Hashes a body as it arrives: always MD5 (the ETag), and what else the client asks for. Compares the results once the body has ended.
+//! Hashes a body as it arrives: always with MD5 (for the ETag), and with any other algorithms that the client requests.
+//! Compares the results when the body is complete.
 
 use super::{
     OpError,
-    body::{BodyError, ChecksumValue, Stated, StatedChecksum},
+    body::{BodyError, ChecksumValue, DeclaredChecksum, DeclaredDigests},
     error::Digest,
     md5_pool::Md5Pool,
 };
@@ -21,32 +22,35 @@ use tokio::{
 
 /// The final hashes of one body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Digested {
+pub struct BodyDigests {
     pub etag: Etag,
     pub sha256: Option<[u8; 32]>,
     pub checksum: Option<Checksum>,
 }
 
-/// The running hashes of one body. Large pieces are hashed in the background, because a megabyte takes more than a millisecond of MD5.
-pub struct Hashing<'a> {
+/// The running hashes of one body. Large buffers are hashed in the background, because MD5 takes more than a
+/// millisecond per megabyte and would block the async thread.
+pub struct BodyHasher<'a> {
     pool: &'a Md5Pool,
     state: State,
-    /// The requested checksum, if it is a CRC. A CRC costs about as much as a copy, so it needs no other thread.
+    /// The requested checksum, if it is a CRC. A CRC is about as fast as copying the bytes, so it is computed on the
+    /// calling thread.
     crc: Option<Box<(ChecksumAlgorithm, Hasher)>>,
 }
 
 enum State {
-    Idle(Md5, Option<Box<Requested>>),
-    Busy(oneshot::Receiver<Md5>, Option<JoinHandle<Box<Requested>>>),
+    Idle(Md5, Option<Box<ExtraHashers>>),
+    Busy(oneshot::Receiver<Md5>, Option<JoinHandle<Box<ExtraHashers>>>),
 }
 
-/// The other requested hashes. Some are slow, so they stay out of the pool, where other bodies would wait for them.
-struct Requested {
+/// The requested hashes other than MD5 and CRCs. Some are slow, so they run outside the MD5 thread pool, where they
+/// would delay other bodies.
+struct ExtraHashers {
     sha256: Option<sha2::Sha256>,
     checksum: Option<(ChecksumAlgorithm, Hasher)>,
 }
 
-impl Requested {
+impl ExtraHashers {
     fn update(&mut self, bytes: &[u8]) {
         if let Some(sha256) = &mut self.sha256 {
             sha256.update(bytes);
@@ -58,7 +62,8 @@ impl Requested {
 
     fn update_in_background(mut self: Box<Self>, bytes: Bytes) -> JoinHandle<Box<Self>> {
         spawn_blocking(move || {
-            // Yields between steps, so that on busy cores a small request does not wait for a whole chunk.
+            // Yield the CPU between steps, so that on busy cores a small request does not have to wait until a whole
+            // chunk is hashed.
             for step in bytes.chunks(HASH_STEP_BYTES) {
                 self.update(step);
                 std::thread::yield_now();
@@ -68,43 +73,46 @@ impl Requested {
     }
 }
 
-impl<'a> Hashing<'a> {
-    /// Starts MD5, the checksum `algorithm` and, if `sha256` is set, SHA-256.
-    pub fn new(pool: &'a Md5Pool, algorithm: Option<ChecksumAlgorithm>, sha256: bool) -> Self {
+impl<'a> BodyHasher<'a> {
+    /// Starts MD5, the checksum `algorithm` and, if `needs_sha256` is set, SHA-256.
+    pub fn new(pool: &'a Md5Pool, algorithm: Option<ChecksumAlgorithm>, needs_sha256: bool) -> Self {
         let mut checksum = algorithm.map(|algorithm| (algorithm, Hasher::new(algorithm)));
         let crc = checksum.take_if(|(_, hasher)| matches!(hasher, Hasher::Crc(..))).map(Box::new);
-        let requested = (sha256 || checksum.is_some())
-            .then(|| Box::new(Requested { sha256: sha256.then(sha2::Sha256::new), checksum }));
-        Self { pool, state: State::Idle(Md5::default(), requested), crc }
+        let extra_hashers = (needs_sha256 || checksum.is_some())
+            .then(|| Box::new(ExtraHashers { sha256: needs_sha256.then(sha2::Sha256::new), checksum }));
+        Self { pool, state: State::Idle(Md5::default(), extra_hashers), crc }
     }
 
-    /// Adds bytes, once the previous ones are hashed.
+    /// Adds bytes after waiting for the previous bytes to be hashed.
     ///
     /// # Errors
-    /// When the process is shutting down.
+    /// Fails if the process is shutting down.
     pub async fn add(self, bytes: Bytes) -> Result<Self, OpError> {
         let Self { pool, state, mut crc } = self;
         if let Some((_, hasher)) = crc.as_deref_mut() {
             hasher.update(&bytes);
         }
-        let (mut md5, mut requested) = state.idle().await?;
+
+        let (mut md5, mut extra_hashers) = state.wait_until_idle().await?;
         if bytes.len() <= pool.inline_bytes_max {
             md5.update(&bytes);
-            requested.iter_mut().for_each(|requested| requested.update(&bytes));
-            return Ok(Self { pool, state: State::Idle(md5, requested), crc });
+            extra_hashers.iter_mut().for_each(|extra_hashers| extra_hashers.update(&bytes));
+            return Ok(Self { pool, state: State::Idle(md5, extra_hashers), crc });
         }
-        let requested = requested.map(|requested| requested.update_in_background(bytes.clone()));
-        Ok(Self { pool, state: State::Busy(pool.add(md5, bytes), requested), crc })
+
+        let extra_hashers = extra_hashers.map(|extra_hashers| extra_hashers.update_in_background(bytes.clone()));
+        Ok(Self { pool, state: State::Busy(pool.add(md5, bytes), extra_hashers), crc })
     }
 
-    /// The hashes of all bytes added.
+    /// Returns the hashes of all added bytes.
     ///
     /// # Errors
-    /// When the process is shutting down.
-    pub async fn finish(self) -> Result<Digested, OpError> {
-        let (md5, requested) = self.state.idle().await?;
-        let (sha256, checksum) = requested.map_or((None, None), |requested| (requested.sha256, requested.checksum));
-        Ok(Digested {
+    /// Fails if the process is shutting down.
+    pub async fn finish(self) -> Result<BodyDigests, OpError> {
+        let (md5, extra_hashers) = self.state.wait_until_idle().await?;
+        let (sha256, checksum) =
+            extra_hashers.map_or((None, None), |extra_hashers| (extra_hashers.sha256, extra_hashers.checksum));
+        Ok(BodyDigests {
             etag: Etag { md5: md5.finish(), parts: None },
             sha256: sha256.map(|sha256| sha256.finalize().into()),
             checksum: checksum.or(self.crc.map(|crc| *crc)).map(|(algorithm, hasher)| Checksum {
@@ -117,41 +125,43 @@ impl<'a> Hashing<'a> {
 }
 
 impl State {
-    async fn idle(self) -> Result<(Md5, Option<Box<Requested>>), OpError> {
+    async fn wait_until_idle(self) -> Result<(Md5, Option<Box<ExtraHashers>>), OpError> {
         match self {
-            Self::Idle(md5, requested) => Ok((md5, requested)),
-            Self::Busy(md5, None) => Ok((md5.await.map_err(not_hashed)?, None)),
-            Self::Busy(md5, Some(requested)) => {
-                Ok((md5.await.map_err(not_hashed)?, Some(requested.await.map_err(not_hashed)?)))
+            Self::Idle(md5, extra_hashers) => Ok((md5, extra_hashers)),
+            Self::Busy(md5, None) => Ok((md5.await.map_err(hashing_error)?, None)),
+            Self::Busy(md5, Some(extra_hashers)) => {
+                Ok((md5.await.map_err(hashing_error)?, Some(extra_hashers.await.map_err(hashing_error)?)))
             }
         }
     }
 }
 
-fn not_hashed(why: impl std::fmt::Display) -> OpError {
-    OpError::NotExecuted(format!("the body was not hashed: {why}"))
+fn hashing_error(reason: impl std::fmt::Display) -> OpError {
+    OpError::NotExecuted(format!("the body was not hashed: {reason}"))
 }
 
-/// Compares the digests that the client stated with those of the bytes received.
+/// Compares the digests that the client declared with those of the received bytes.
 ///
 /// # Errors
-/// [`OpError::BadDigest`] names the first that differs; [`BodyError::Malformed`] when a trailer lacks the checksum it announced.
-pub fn compare(stated: Stated, digested: &Digested) -> Result<(), OpError> {
-    if stated.md5.is_some_and(|md5| md5 != digested.etag.md5) {
+/// Returns [`OpError::BadDigest`] for the first digest that differs, and [`BodyError::Malformed`] if a declared
+/// checksum is missing from the trailer.
+pub fn compare(declared: DeclaredDigests, digests: &BodyDigests) -> Result<(), OpError> {
+    if declared.md5.is_some_and(|md5| md5 != digests.etag.md5) {
         return Err(OpError::BadDigest(Digest::ContentMd5));
     }
-    if stated.sha256.is_some() && stated.sha256 != digested.sha256 {
+    if declared.sha256.is_some() && declared.sha256 != digests.sha256 {
         return Err(OpError::BadDigest(Digest::ContentSha256));
     }
-    let Some(StatedChecksum { algorithm, value }) = stated.checksum else { return Ok(()) };
+
+    let Some(DeclaredChecksum { algorithm, value }) = declared.checksum else { return Ok(()) };
     let value = match value {
-        ChecksumValue::Unstated => return Ok(()),
+        ChecksumValue::Undeclared => return Ok(()),
         ChecksumValue::Header(value) => value,
-        ChecksumValue::Trailer(read) => {
-            read().ok_or_else(|| BodyError::Malformed("the declared checksum is missing from the trailer".into()))?
-        }
+        ChecksumValue::Trailer(read_trailer) => read_trailer()
+            .ok_or_else(|| BodyError::Malformed("the declared checksum is missing from the trailer".into()))?,
     };
-    let computed = digested.checksum.as_ref();
+
+    let computed = digests.checksum.as_ref();
     if computed.is_some_and(|computed| computed.algorithm == algorithm && computed.value == value) {
         Ok(())
     } else {

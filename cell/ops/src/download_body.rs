@@ -1,8 +1,9 @@
-//! Response bodies: verified slices of an object, with a bounded read-ahead.
+//! Streams a response body as a series of verified slices of an object, with bounded read-ahead.
 //!
-//! Slices are read in tasks of their own. A stream makes progress only while the client reads, and a client that stops reading must not keep a
-//! slice's share of the concurrency limit. The first slice is read before the response begins, so an unreadable object gives an error
-//! response. A later failure aborts the connection, since nothing else can tell the client.
+//! Each read counts against the node's concurrency limit until it finishes. Reads therefore run in separate tasks:
+//! inside the stream they would make progress only while the client reads, so a stalled client would use up the limit.
+//! The first slice is read before the response starts, so an unreadable object produces an error response. A later
+//! failure aborts the connection, which is the only remaining way to notify the client.
 
 use super::{OpError, budget::Budget};
 use bulkhead_service::env::Tasks;
@@ -17,54 +18,62 @@ use std::{
 /// Verified bytes of an object, in order.
 pub type ReadStream = Pin<Box<dyn Stream<Item = Result<Bytes, ReadFault>> + Send>>;
 
-/// The rest of a response body cannot be read. The connection must be aborted: ended normally, the body might pass for complete.
+/// The rest of a response body cannot be read. The connection must be aborted, because the client could mistake a
+/// normally closed body for a complete one.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the object's bytes cannot be read: {0}")]
 pub struct ReadFault(pub OpError);
 
-/// A body that is in memory.
-pub fn of_bytes(bytes: Bytes) -> ReadStream {
+/// Returns a stream over a body that is already in memory.
+pub fn from_bytes(bytes: Bytes) -> ReadStream {
     if bytes.is_empty() { Box::pin(stream::empty()) } else { Box::pin(stream::iter([Ok(bytes)])) }
 }
 
-/// A body of `slices`, each with its length and its read. Up to `ahead` reads run in tasks. Returns once the first is read.
+/// Opens a body made of `slices`, each given as its length and a future that reads it. Up to `read_ahead` reads run in
+/// tasks. Returns once the first slice has been read.
 ///
 /// # Errors
-/// When the first slice cannot be read.
-pub async fn open<P, F>(slices: P, ahead: usize, budget: Budget, tasks: &Tasks) -> Result<ReadStream, OpError>
+/// Fails if the first slice cannot be read.
+pub async fn open<P, F>(slices: P, read_ahead: usize, budget: Budget, tasks: &Tasks) -> Result<ReadStream, OpError>
 where
     P: Iterator<Item = (u32, F)> + Send + 'static,
     F: Future<Output = Result<Vec<Bytes>, OpError>> + Send + 'static,
 {
     let tasks = tasks.clone();
-    let fetch = move |(number, (wanted, read)): (usize, (u32, F))| {
+    let fetch = move |(slice_index, (len, read)): (usize, (u32, F))| {
         let tasks = tasks.clone();
         let budget = budget.clone();
         async move {
-            // Memory is taken here, in the order of the slices, and not in their tasks: a later slice could take the last of it and block an earlier one.
-            let share = budget.take(wanted).await?;
+            // Memory is reserved here, in slice order, and not in the tasks. Otherwise a later slice could reserve the
+            // remaining memory and block an earlier one.
+            let memory_share = budget.take(len).await?;
             let mut read = Box::pin(read);
-            // The first slice is often the only one, and needs no task if it is cached.
-            if number == 0
+
+            // The first slice is often the only one. Poll its read once here, to avoid spawning a task if the data is
+            // cached.
+            if slice_index == 0
                 && let Poll::Ready(bytes) = futures::poll!(&mut read)
             {
-                return Ok(share.hold_parts(bytes?));
+                return Ok(memory_share.hold_parts(bytes?));
             }
-            let bytes = tasks.driven(read).await.unwrap_or_else(|error| Err(OpError::Internal(error.to_string())))?;
-            Ok(share.hold_parts(bytes))
+
+            let bytes =
+                tasks.run_in_task(read).await.unwrap_or_else(|error| Err(OpError::Internal(error.to_string())))?;
+            Ok(memory_share.hold_parts(bytes))
         }
     };
-    let mut read = Box::pin(stream::iter(slices.enumerate()).map(fetch).buffered(ahead));
-    let Some(first) = read.next().await.transpose()? else { return Ok(Box::pin(stream::empty())) };
-    let rest = read.map(|slice: Result<Vec<Bytes>, OpError>| slice.map_err(ReadFault));
+
+    let mut reads = Box::pin(stream::iter(slices.enumerate()).map(fetch).buffered(read_ahead));
+    let Some(first_slice) = reads.next().await.transpose()? else { return Ok(Box::pin(stream::empty())) };
+    let rest = reads.map(|slice: Result<Vec<Bytes>, OpError>| slice.map_err(ReadFault));
     let parts = |slice: Vec<Bytes>| stream::iter(slice.into_iter().map(Ok::<Bytes, ReadFault>));
-    Ok(Box::pin(stream::once(ready(Ok(first))).chain(rest).map_ok(parts).try_flatten()))
+    Ok(Box::pin(stream::once(ready(Ok(first_slice))).chain(rest).map_ok(parts).try_flatten()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{encryption::blocks::ChunkPlace, range::Slice};
+    use crate::{encryption::blocks::ChunkPosition, range::Slice};
     use bulkhead_cell_admission::{Admission, AdmissionRequest, AdmittedRequest, Priority, cost::Cost};
     use bulkhead_cell_limits::{READ_AHEAD_SLICES, WEIGHT_NORMAL};
     use bulkhead_model::AccountId;
@@ -91,120 +100,135 @@ mod tests {
         super::open(reads, READ_AHEAD_SLICES, budget, tasks).await
     }
 
-    fn slices(n: u32) -> impl Iterator<Item = Slice> {
-        (0..n).map(|index| Slice { blob: 1.into(), chunk: ChunkPlace { index, len: 10, is_last: false }, range: 0..10 })
+    fn slices(count: u32) -> impl Iterator<Item = Slice> {
+        (0..count).map(|index| Slice {
+            blob: 1.into(),
+            chunk: ChunkPosition { index, len: 10, is_last: false },
+            range: 0..10,
+        })
     }
 
-    /// Ten bytes, each the index of the slice.
+    /// Returns the test content of a slice: ten bytes that each equal the slice's index.
     fn bytes(slice: &Slice) -> Bytes {
-        vec![u8::try_from(slice.chunk.index).expect("few slices"); 10].into()
+        vec![u8::try_from(slice.chunk.index).expect("the slice index fits in a byte"); 10].into()
     }
 
     #[tokio::test]
-    async fn slices_come_in_order_and_no_more_than_a_few_ahead() {
-        let fetched = Arc::new(AtomicU32::new(0));
-        let counter = fetched.clone();
+    async fn slices_arrive_in_order_with_bounded_read_ahead() {
+        let fetch_count = Arc::new(AtomicU32::new(0));
+        let counter = fetch_count.clone();
         let fetch = move |slice: Slice| {
             counter.fetch_add(1, Ordering::SeqCst);
             async move { Ok(bytes(&slice)) }
         };
+
         let budget = Budget::new(1_000);
         let mut body = open(slices(20), budget.clone(), &Tasks::default(), fetch).await.expect("readable");
-        for taken in 1..=20 {
+        for read_count in 1..=20 {
             let slice = body.next().await.expect("twenty slices").expect("readable");
-            assert_eq!(u32::from(slice[0]), taken - 1);
-            assert!(fetched.load(Ordering::SeqCst) <= taken + READ_AHEAD_SLICES as u32);
+            assert_eq!(u32::from(slice[0]), read_count - 1);
+            assert!(fetch_count.load(Ordering::SeqCst) <= read_count + READ_AHEAD_SLICES as u32);
         }
+
         assert!(body.next().await.is_none());
         drop(body);
-        assert_eq!(budget.free(), 1_000);
+        assert_eq!(budget.free_bytes(), 1_000);
     }
 
     #[tokio::test]
-    async fn a_slice_keeps_its_memory_until_all_of_its_parts_are_dropped() {
+    async fn slice_holds_memory_until_all_its_parts_are_dropped() {
         let parts = vec![Bytes::from("ab"), Bytes::from("c")];
-        let budget = Budget::undivided(100);
+        let budget = Budget::without_reserve(100);
         let reads = std::iter::once((3, ready(Ok(parts.clone()))));
         let body = super::open(reads, 1, budget.clone(), &Tasks::default()).await.expect("readable");
-        let mut read: Vec<Bytes> = body.try_collect().await.expect("readable");
-        assert_eq!(read, parts);
-        for free in [97, 100] {
-            read.pop();
-            assert_eq!(budget.free(), free);
+        let mut received_parts: Vec<Bytes> = body.try_collect().await.expect("readable");
+        assert_eq!(received_parts, parts);
+        for free_bytes in [97, 100] {
+            received_parts.pop();
+            assert_eq!(budget.free_bytes(), free_bytes);
         }
     }
 
     #[tokio::test]
-    async fn an_unreadable_first_slice_is_an_error_and_a_later_one_a_fault() {
-        let unreadable = |bad: u32| {
+    async fn unreadable_first_slice_fails_open_and_later_slice_fails_stream() {
+        let fetch_failing_at = |bad_index: u32| {
             move |slice: Slice| {
-                let good = slice.chunk.index != bad;
-                ready(if good { Ok(bytes(&slice)) } else { Err(OpError::Internal("no copy".into())) })
+                let is_readable = slice.chunk.index != bad_index;
+                ready(if is_readable { Ok(bytes(&slice)) } else { Err(OpError::Internal("no copy".into())) })
             }
         };
+
         let tasks = Tasks::default();
         let budget = Budget::new(100);
-        assert!(matches!(open(slices(3), budget.clone(), &tasks, unreadable(0)).await, Err(OpError::Internal(_))));
-        let body = open(slices(3), budget, &tasks, unreadable(1)).await.expect("the first is readable");
+        assert!(matches!(
+            open(slices(3), budget.clone(), &tasks, fetch_failing_at(0)).await,
+            Err(OpError::Internal(_))
+        ));
+
+        let body = open(slices(3), budget, &tasks, fetch_failing_at(1)).await.expect("the first is readable");
         assert!(body.try_collect::<Vec<_>>().await.is_err());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_reader_that_keeps_a_slice_until_it_has_the_next_is_served_to_the_end() {
+    async fn reader_holding_previous_slice_does_not_deadlock() {
         let fetch = |slice: Slice| async move {
             yield_now().await;
             Ok::<Bytes, OpError>(bytes(&slice))
         };
+
         for _ in 0..20 {
-            let budget = Budget::undivided(READ_AHEAD_SLICES as u64 * 10);
+            let budget = Budget::without_reserve(READ_AHEAD_SLICES as u64 * 10);
             let mut body = open(slices(200), budget, &Tasks::default(), fetch).await.expect("readable");
-            let mut kept = None;
+            let mut previous_slice = None;
             while let Some(slice) = body.next().await {
-                kept = Some(slice.expect("a later slice does not take the memory before it"));
+                previous_slice = Some(slice.expect("every slice obtains its memory in order"));
             }
-            assert!(kept.is_some());
+            assert!(previous_slice.is_some());
         }
     }
 
     #[tokio::test]
-    async fn a_client_that_does_not_read_holds_nothing_of_the_limit() {
-        let gate = Admission::new(Env::for_tests(1).clock, true);
-        let ask = AdmissionRequest {
+    async fn stalled_client_holds_no_share_of_concurrency_limit() {
+        let admission = Admission::new(Env::for_tests(1).clock, true);
+        let request = AdmissionRequest {
             account: AccountId::new(AccountId::FIRST).expect("in range"),
             weight: WEIGHT_NORMAL,
             class: Class::Read,
-            cost: Cost::units_of(1),
+            cost: Cost::from_units(1),
             priority: Priority::New,
-            deadline: gate.now() + Duration::from_secs(60),
+            deadline: admission.now() + Duration::from_secs(60),
         };
-        let admitted = AdmittedRequest::enter(&gate, ask).await.expect("room");
+
+        let admitted = AdmittedRequest::enter(&admission, request).await.expect("the request is admitted");
         let fetch = move |slice: Slice| {
             let admitted = Arc::clone(&admitted);
             async move {
-                let _held = admitted.stage(Cost::units_of(8)).await?;
+                let _permit = admitted.stage(Cost::from_units(8)).await?;
                 for _ in 0..10 * slice.chunk.index {
                     yield_now().await;
                 }
                 Ok::<Bytes, OpError>(bytes(&slice))
             }
         };
+
         let body = open(slices(3), Budget::new(100), &Tasks::default(), fetch).await.expect("readable");
-        let given_back = async {
-            while gate.load().held > 0 {
+        let wait_for_release = async {
+            while admission.load().held_units > 0 {
                 yield_now().await;
             }
         };
-        timeout(Duration::from_secs(10), given_back)
+
+        timeout(Duration::from_secs(10), wait_for_release)
             .await
-            .expect("the slice that was read ahead goes on holding its cost");
+            .expect("reads that run ahead release their units even though the client is not reading");
         drop(body);
     }
 
     #[tokio::test]
-    async fn no_bytes_are_an_empty_body() {
+    async fn empty_input_yields_empty_body() {
         let fetch = |slice: Slice| ready(Ok(bytes(&slice)));
-        let body = open(slices(0), Budget::new(100), &Tasks::default(), fetch).await.expect("nothing to read");
+        let body = open(slices(0), Budget::new(100), &Tasks::default(), fetch).await.expect("an empty body opens");
         assert_eq!(body.count().await, 0);
-        assert_eq!(of_bytes(Bytes::new()).count().await, 0);
+        assert_eq!(from_bytes(Bytes::new()).count().await, 0);
     }
 }

@@ -1,63 +1,73 @@
-//! Writes a version from before encryption again, encrypted. No client calls this, and none notices it but by the header that the version has then.
+//! Rewrites an unencrypted object version in encrypted form. Clients cannot call this, and the only visible effect is
+//! the version's encryption header.
 //!
-//! The old bytes are released only after the new ones were read back and found to be the same.
+//! The old bytes are released only after the new bytes have been read back and verified.
 
 use super::{
     Caller, NodeContext, OpError, Requester,
-    body::{Body, Stated},
+    body::{Body, DeclaredDigests},
     data_keys::DataKey,
     store::{self, Content, StoredBody},
     upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_index::{
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     encryption::EncryptObject,
-    history::Found,
+    history::StoredVersion,
     record::{Bucket, Layout, Segment},
-    version::VersionName,
+    version::ClientVersionId,
 };
 use bulkhead_model::{AccountId, RequestId};
 use futures::TryStreamExt as _;
 use md5::{Digest as _, Md5};
 
-/// Returns the bytes that it has encrypted; `None` if the version is gone or encrypted already.
+/// Returns the number of bytes encrypted, or `None` if the version no longer exists or is already encrypted.
 ///
 /// # Errors
-/// As GET and PUT. The version is unchanged or encrypted.
-pub async fn run(cell: &NodeContext, bucket: &Bucket, key: &str, version: VersionName) -> Result<Option<u64>, OpError> {
-    let caller = caller(cell, bucket.owner);
+/// Fails like GET and PUT. After a failure, the version is either unchanged or fully encrypted.
+pub async fn run(
+    cell: &NodeContext,
+    bucket: &Bucket,
+    key: &str,
+    version: ClientVersionId,
+) -> Result<Option<u64>, OpError> {
+    let caller = internal_caller(cell, bucket.owner);
     let view = cell.view(&caller).await?;
-    let found = view.version(bucket, key, Some(version))?.and_then(Found::object);
-    let Some(old) = found.filter(|object| object.encryption.is_none()) else { return Ok(None) };
-    let data_key = DataKey::of_account(cell.account_key(&caller, bucket.owner).await?);
-    // Held until the command has its outcome.
-    let (stored, layout) = match &old.layout {
+    let existing = view.version(bucket, key, Some(version))?.and_then(StoredVersion::object);
+    let Some(old_object) = existing.filter(|object| object.encryption.is_none()) else { return Ok(None) };
+    let data_key = DataKey::from_account_key(cell.account_key(&caller, bucket.owner).await?);
+
+    // `stored_bodies` holds the leases that protect the new blobs from garbage collection, so it must live until the
+    // command's outcome is known.
+    let (stored_bodies, layout) = match &old_object.layout {
         Layout::Inline(blob) => {
             let body = view.inline_body(*blob)?;
             drop(view);
-            let stored = store_inline(cell, &caller, &data_key, body).await?;
-            let layout = stored.layout();
-            (vec![stored], layout)
+            let stored_body = store_inline(cell, &caller, &data_key, body).await?;
+            let layout = stored_body.layout();
+            (vec![stored_body], layout)
         }
         Layout::Segments(segments) => {
             drop(view);
-            let stored = store_segments(cell, bucket.owner, &data_key, segments).await?;
-            let layout = Layout::Segments(stored.iter().map(StoredBody::segment).collect());
-            (stored, layout)
+            let stored_bodies = store_segments(cell, bucket.owner, &data_key, segments).await?;
+            let layout = Layout::Segments(stored_bodies.iter().map(StoredBody::segment).collect());
+            (stored_bodies, layout)
         }
     };
+
     let command = Command::EncryptObject(Box::new(EncryptObject {
         bucket: bucket.id,
         key: key.to_owned(),
         version,
-        replaces: old.layout.first_blob(),
+        replaces: old_object.layout.first_blob(),
         layout,
-        body: stored.first().and_then(|stored| stored.body.inline.clone()),
+        body: stored_bodies.first().and_then(|stored_body| stored_body.body.inline.clone()),
         encryption: data_key.encryption,
     }));
-    match cell.execute(&caller, caller.request, command, cell.commit_deadline()).await {
-        Ok(_) => Ok(Some(old.len)),
-        Err(OpError::Refused(Refusal::NoSuchVersion | Refusal::NoSuchBucket)) => Ok(None),
+
+    match cell.execute(&caller, caller.request_id, command, cell.commit_deadline()).await {
+        Ok(_) => Ok(Some(old_object.len)),
+        Err(OpError::Rejected(Rejection::NoSuchVersion | Rejection::NoSuchBucket)) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -66,46 +76,51 @@ async fn store_inline(
     cell: &NodeContext,
     caller: &Caller,
     key: &DataKey,
-    plain: bytes::Bytes,
+    plaintext: bytes::Bytes,
 ) -> Result<StoredBody, OpError> {
-    let len = u32::try_from(plain.len()).unwrap_or(u32::MAX);
-    let cut = ChunkingPolicy { inline_bytes_max: Some(len), ..cell.cut };
-    let stored = store::take(cell, caller, caller.account, cut, Some(key), Body::from_bytes(plain.clone())).await?;
-    let encrypted = stored.body.inline.clone().unwrap_or_default();
-    check_same(store::decrypt_inline(key, stored.lease.blob(), len.into(), encrypted)? == plain)?;
-    Ok(stored)
+    let len = u32::try_from(plaintext.len()).unwrap_or(u32::MAX);
+    let chunking = ChunkingPolicy { inline_bytes_max: Some(len), ..cell.chunking };
+    let stored_body =
+        store::store_body(cell, caller, caller.account, chunking, Some(key), Body::from_bytes(plaintext.clone()))
+            .await?;
+    let encrypted = stored_body.body.inline.clone().unwrap_or_default();
+    require_copy_matches(store::decrypt_inline(key, stored_body.lease.blob(), len.into(), encrypted)? == plaintext)?;
+    Ok(stored_body)
 }
 
-/// One blob for each of the old ones, since a blob has at most the size of a part.
+/// Encrypts each segment into a separate new blob. The segments cannot be merged, because a blob cannot be larger than
+/// the maximum size of an upload part.
 async fn store_segments(
     cell: &NodeContext,
     owner: AccountId,
     key: &DataKey,
     segments: &[Segment],
 ) -> Result<Vec<StoredBody>, OpError> {
-    let cut = ChunkingPolicy { inline_bytes_max: None, ..cell.cut };
-    let mut all = Vec::new();
+    let chunking = ChunkingPolicy { inline_bytes_max: None, ..cell.chunking };
+    let mut stored_bodies = Vec::new();
     for segment in segments.iter().filter(|segment| segment.len > 0) {
-        let caller = caller(cell, owner);
+        let caller = internal_caller(cell, owner);
         let len = segment.len;
         let read = |segment, key| {
             let content = Content { layout: Layout::Segments(vec![segment]), manifest: None, len, key };
-            store::copy(cell, &caller, cell.index.local(), content, 0..len)
+            store::read_for_copy(cell, &caller, cell.index.local(), content, 0..len)
         };
-        let body = Body { stream: read(*segment, None).await?, len: Some(len), stated: Stated::default() };
-        let stored = store::take(cell, &caller, owner, cut, Some(key), body).await?;
-        let again = read(stored.segment(), Some(key.clone())).await?;
-        let md5 = again.try_fold(Md5::new(), async |md5, piece| Ok(md5.chain_update(piece))).await?.finalize();
-        check_same(md5[..] == stored.body.etag.md5)?;
-        all.push(stored);
+
+        let body = Body { stream: read(*segment, None).await?, len: Some(len), declared: DeclaredDigests::default() };
+        let stored_body = store::store_body(cell, &caller, owner, chunking, Some(key), body).await?;
+        let read_back = read(stored_body.segment(), Some(key.clone())).await?;
+        let md5 = read_back.try_fold(Md5::new(), async |md5, piece| Ok(md5.chain_update(piece))).await?.finalize();
+        require_copy_matches(md5[..] == stored_body.body.etag.md5)?;
+        stored_bodies.push(stored_body);
     }
-    Ok(all)
+
+    Ok(stored_bodies)
 }
 
-fn check_same(is_same: bool) -> Result<(), OpError> {
+fn require_copy_matches(is_same: bool) -> Result<(), OpError> {
     if is_same { Ok(()) } else { Err(OpError::Internal("the encrypted copy does not match the original".into())) }
 }
 
-fn caller(cell: &NodeContext, account: AccountId) -> Caller {
+fn internal_caller(cell: &NodeContext, account: AccountId) -> Caller {
     Caller::internal(account, Requester::root(account), RequestId(cell.env.rng.u128()), cell.commit_deadline())
 }

@@ -1,4 +1,5 @@
-//! Errors of the calls. Each variant states whether the call may have taken effect; the S3 layer maps each to one S3 error.
+//! The errors of API operations. Each variant states whether the call may have taken effect; the S3 layer maps each to
+//! one S3 error.
 //!
 //! An error whose outcome is unknown is never reported as "not executed".
 
@@ -7,39 +8,40 @@ use super::{
     read::ObjectHead,
 };
 use bulkhead_cell_admission::AdmissionError;
-use bulkhead_cell_index::{command::Refusal, index::SubmitError, record::ChecksumAlgorithm};
-use bulkhead_model::refusal::Reason;
-use bulkhead_replica::{ReadError, StoreError};
+use bulkhead_cell_index::{command::Rejection, index::SubmitError, record::ChecksumAlgorithm};
+use bulkhead_model::rejection::Reason;
+use bulkhead_raft_store::{ReadError, StoreError};
 
 /// Why a call failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OpError {
-    /// The index refused the command, or the call found out beforehand that it would. (`EpochClosed` and `KeysChanged` become [`OpError::NotExecuted`],
-    /// `TooManyRecent` becomes [`OpError::SlowDown`].)
+    /// The index rejected the command, or the call determined beforehand that it would. `EpochClosed` and `KeysChanged`
+    /// are reported as [`OpError::NotExecuted`] instead, and `TooManyRecentRequests` as [`OpError::SlowDown`].
     #[error(transparent)]
-    Refused(Refusal),
-    /// With the reason, if the caller may know it.
+    Rejected(Rejection),
+    /// Access was denied. Includes the reason if the caller is allowed to see it.
     #[error("access denied: {:?}", .0.as_ref().map(|denial| &denial.message))]
     AccessDenied(Option<Denial>),
-    /// The request asks for an ACL that grants something, and the bucket has ACLs switched off.
+    /// The request has an ACL with grants, but ACLs are disabled for the bucket.
     #[error("the bucket does not allow ACLs")]
-    AclsOff,
-    /// A call on users, groups or policies.
+    AclsDisabled,
+    /// A call on users, groups or policies failed.
     #[error(transparent)]
     Identity(IdentityError),
-    /// A named key cannot be used.
+    /// A KMS key cannot be used.
     #[error(transparent)]
     Kms(KmsError),
-    /// A client's error, with its name in SQS or SNS.
+    /// A client error, with its SQS or SNS error code.
     #[error("{message}")]
     Messaging { code: &'static str, message: String },
-    /// Vault does not unwrap the account's key. Not executed. The router must not try another node, which would ask the same Vault.
+    /// Vault cannot unwrap the account's key. Not executed. The router must not try another node, which would use the
+    /// same Vault.
     #[error("the account's key cannot be unwrapped")]
     KeyUnavailable,
-    /// Names something that works only once all nodes of the cell run a build that has it.
+    /// The given feature is available only once all nodes of the cell run a build that supports it.
     #[error("{0} is not available until all nodes of the cell are upgraded.")]
     NotUpgraded(&'static str),
-    /// The client's copy is current: `304` with these headers.
+    /// The client's cached copy is current. The response is `304` with these headers.
     #[error("not modified")]
     NotModified(Box<ObjectHead>),
     /// A condition of a read, or on a copy's source, does not hold.
@@ -47,7 +49,7 @@ pub enum OpError {
     ReadConditionFailed(ReadCondition),
     #[error("the range begins at or after the end of the {len} bytes")]
     InvalidRange { len: u64 },
-    /// `?partNumber=` names a part that the object does not have.
+    /// `?partNumber=` refers to a part that the object does not have.
     #[error("the object has no part {number}, only {parts} parts")]
     InvalidPartNumber { number: u16, parts: u32 },
     #[error("{0} does not match the bytes received")]
@@ -64,40 +66,42 @@ pub enum OpError {
     MetadataTooLarge { len: usize, max: usize },
     #[error("bucket name: {0}")]
     InvalidBucketName(String),
-    #[error("{name}: {why}")]
-    InvalidArgument { name: &'static str, value: String, why: &'static str },
+    #[error("{name}: {reason}")]
+    InvalidArgument { name: &'static str, value: String, reason: &'static str },
     /// `x-amz-website-redirect-location` is neither a path nor a URL.
     #[error("the website redirect location {0:?} must begin with /, http:// or https://")]
     InvalidRedirect(String),
-    /// The bucket that is to take access logs cannot.
+    /// The target bucket cannot receive access logs.
     #[error("{0}")]
     InvalidLogTarget(&'static str),
-    /// Well-formed, but not allowed in this combination.
+    /// The request is well-formed, but its combination of parameters is not allowed.
     #[error("{0}")]
     InvalidRequest(&'static str),
-    /// The name of a bucket has a moment that the undo log does not have.
+    /// The bucket name is a point-in-time alias for a time that the undo log does not cover.
     #[error("{0}")]
     NoSuchMoment(String),
     /// A list in the request is empty or longer than the schema allows.
     #[error("{0}")]
     MalformedXml(&'static str),
-    /// The control plane, which hands out bucket names, cannot be reached. Nothing was done.
+    /// The control plane, which assigns bucket names, cannot be reached. Not executed.
     #[error("bucket names cannot be claimed now: {0}")]
     NamesUnavailable(String),
-    /// The control plane or the cell of a replication destination cannot be reached. Nothing was done.
+    /// The control plane or the cell of a replication destination cannot be reached. Not executed.
     #[error("a replication destination cannot be checked now: {0}")]
     DestinationUnavailable(String),
-    /// The node has no memory for the body now, or the index cannot record another request id. Not executed; the router may try another node.
+    /// The node has no memory for the body now, or the index cannot record another request id. Not executed; the router
+    /// may try another node.
     #[error("too busy: {0}")]
     SlowDown(Reason),
-    /// Admission refused the request: the account's queues are full, or the request waited too long. Not executed. The router must not try another
-    /// node, since the retries of one busy account would overload all of them.
+    /// Admission control rejected the request: the account's queues are full, or the request waited too long. Not
+    /// executed. The router must not try another node, since the retries of one busy account would overload all of
+    /// them.
     #[error("overloaded: {0}")]
     Overloaded(Reason),
     /// Too few nodes have disk space above their reserve. Not executed; reads and deletes still work.
     #[error("the cell's disks are full")]
     DiskFull,
-    /// Certainly not executed: the request may be repeated here or on another node.
+    /// Certainly not executed: the request may be retried here or on another node.
     #[error("not executed: {0}")]
     NotExecuted(String),
     /// This node cannot reach a majority of the cell, so it can neither read nor write. Certainly not executed.
@@ -111,7 +115,7 @@ pub enum OpError {
     Internal(String),
 }
 
-/// A digest that the client stated for its body.
+/// A digest that the client declared for its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Digest {
     ContentMd5,
@@ -129,20 +133,21 @@ impl std::fmt::Display for Digest {
     }
 }
 
-impl From<Refusal> for OpError {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            // The upload epoch was closed (by a restart of the node, or because it was open too long), or the bytes have the wrong key: the index took nothing.
-            Refusal::EpochClosed { .. } | Refusal::KeysChanged => Self::NotExecuted(refusal.to_string()),
-            Refusal::TooManyRecent { .. } => Self::SlowDown(Reason::RecordedOutcomes),
-            other => Self::Refused(other),
+impl From<Rejection> for OpError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            // The upload epoch was closed (because the node restarted or the epoch was open too long), or the data was
+            // encrypted with the wrong key. In both cases the index committed nothing.
+            Rejection::EpochClosed { .. } | Rejection::KeysChanged => Self::NotExecuted(rejection.to_string()),
+            Rejection::TooManyRecentRequests { .. } => Self::SlowDown(Reason::RecordedOutcomes),
+            other => Self::Rejected(other),
         }
     }
 }
 
 impl From<AdmissionError> for OpError {
-    fn from(refused: AdmissionError) -> Self {
-        Self::Overloaded(match refused {
+    fn from(error: AdmissionError) -> Self {
+        Self::Overloaded(match error {
             AdmissionError::QueueFull => Reason::QueueFull,
             AdmissionError::TooOld => Reason::QueueTime,
             AdmissionError::Deadline => Reason::Deadline,
@@ -153,7 +158,7 @@ impl From<AdmissionError> for OpError {
 impl From<BodyError> for OpError {
     fn from(error: BodyError) -> Self {
         match error {
-            BodyError::Refused(reason) => Self::Overloaded(reason),
+            BodyError::Rejected(reason) => Self::Overloaded(reason),
             error => Self::Body(error),
         }
     }
@@ -166,7 +171,8 @@ impl From<StoreError> for OpError {
 }
 
 impl From<ReadError> for OpError {
-    /// A call takes its view before it changes anything, so another node may try.
+    /// Maps to `NotExecuted`, because a call reads the index before it changes anything. Another node may therefore
+    /// retry the call.
     fn from(error: ReadError) -> Self {
         Self::NotExecuted(error.to_string())
     }
@@ -175,8 +181,8 @@ impl From<ReadError> for OpError {
 impl From<SubmitError> for OpError {
     fn from(error: SubmitError) -> Self {
         match error {
-            SubmitError::NotExecuted(why) => Self::NotExecuted(why),
-            SubmitError::Unknown(why) => Self::Unknown(why),
+            SubmitError::NotExecuted(reason) => Self::NotExecuted(reason),
+            SubmitError::Unknown(reason) => Self::Unknown(reason),
             SubmitError::TooLarge { .. } => Self::Internal(error.to_string()),
         }
     }

@@ -2,8 +2,8 @@
 
 use bulkhead_cell_index::record::Etag;
 
-/// The ETag without quotes.
-pub fn show(etag: &Etag) -> String {
+/// Formats an ETag without quotes.
+pub fn format(etag: &Etag) -> String {
     let md5 = u128::from_be_bytes(etag.md5);
     match etag.parts {
         None => format!("{md5:032x}"),
@@ -11,7 +11,8 @@ pub fn show(etag: &Etag) -> String {
     }
 }
 
-/// Reads an ETag, quoted or not. `None` for a tag that no object of Bulkhead can have, which therefore matches nothing.
+/// Parses an ETag, with or without quotes. Returns `None` if the text is not in a form that Bulkhead generates, in
+/// which case it matches no object.
 pub fn parse(text: &str) -> Option<Etag> {
     let text = text.trim();
     let text = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text);
@@ -19,6 +20,7 @@ pub fn parse(text: &str) -> Option<Etag> {
         None => (text, None),
         Some((digits, parts)) => (digits, Some(parts.parse().ok()?)),
     };
+
     let mut md5 = [0; 16];
     hex::decode_to_slice(digits, &mut md5).ok()?;
     Some(Etag { md5, parts })
@@ -29,16 +31,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_etag_survives_its_text_quoted_or_not() {
+    fn etag_round_trips_with_and_without_quotes() {
         for parts in [None, Some(1), Some(10_000)] {
             let etag = Etag { md5: [0xab; 16], parts };
-            assert_eq!(parse(&show(&etag)), Some(etag));
-            assert_eq!(parse(&format!("\"{}\"", show(&etag))), Some(etag));
+            assert_eq!(parse(&format(&etag)), Some(etag));
+            assert_eq!(parse(&format!("\"{}\"", format(&etag))), Some(etag));
         }
     }
 
     #[test]
-    fn what_no_object_can_have_is_none() {
+    fn impossible_etags_parse_as_none() {
         for text in
             ["", "*", "xyz", "\"\"", "abababababababababababababababab-x", "abababababababababababababababababab"]
         {

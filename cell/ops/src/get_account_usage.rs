@@ -1,8 +1,9 @@
-//! GetAccountUsage: the caller's account against its quotas, and a page of its buckets' metered history.
+//! GetAccountUsage: returns the usage and quotas of the caller's account, and one page of the usage history of its
+//! buckets.
 
-use super::{Caller, NodeContext, OpError, Owner, authorise::authorise_in_account, context::off_thread};
+use super::{Caller, NodeContext, OpError, Owner, authorise::authorise_in_account, context::run_blocking};
 use bulkhead_cell_index::{
-    command::Refusal,
+    command::Rejection,
     metering::{self, Hour},
     queue,
     record::BucketId,
@@ -14,16 +15,16 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{
     AccountId, Limits, Timestamp,
-    api::usage::{QueueUsage, UsedBucket},
+    api::usage::{BucketUsageReport, QueueUsage},
 };
 use bulkhead_s3::Call;
 use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request {
-    /// The length of a period: 1 or 24.
+    /// The length of one history period in hours: 1 or 24.
     pub period_hours: u32,
-    /// The last period is the current one. With 0, the response has no history.
+    /// The number of periods to return, ending with the current one. With 0, the response has no history.
     pub periods: u32,
     /// The first bucket of the page.
     pub from: BucketId,
@@ -42,9 +43,9 @@ pub struct Response {
     pub stored_bytes: u64,
     pub queues: Option<QueueUsage>,
     pub limits: Limits,
-    /// The start of each period, and the end of the last.
+    /// The start time of each period, followed by the end time of the last period.
     pub bounds: Vec<Timestamp>,
-    pub history: Vec<UsedBucket>,
+    pub history: Vec<BucketUsageReport>,
     pub next_continuation_token: Option<String>,
 }
 
@@ -54,55 +55,61 @@ pub struct QuotaUsage {
     pub quota: Option<u64>,
 }
 
-/// `limits` are the account's rate limits.
+/// Returns the account's usage. `limits` are the account's rate limits.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`].
+/// Fails with [`OpError::AccessDenied`] if the caller lacks permission.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request, limits: Limits) -> Result<Response, OpError> {
     authorise_in_account(caller, Call::GetAccountUsage.permission(), "arn:aws:s3:::*")?;
     if request.page_size() > 0 {
-        // The history contains the names of buckets, which `s3:Get*` must not reveal.
+        // The history contains bucket names, so also require the permission to list buckets. `s3:Get*` alone must not
+        // reveal the names.
         authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
     }
+
     let view = cell.view(caller).await?;
     let account = caller.account;
-    let queues = queue::usage::of(view.reader(), &cell.capacity, account)?;
-    let bounds = request.bounds(Hour::of(cell.env.clock.wall()));
-    off_thread(cell, move || {
+    let queues = queue::usage::for_account(view.reader(), &cell.capacity, account)?;
+    let period_bounds = request.period_bounds(Hour::containing(cell.env.clock.wall()));
+    run_blocking(cell, move || {
         let totals = view.account_totals(account)?;
         let quota = view.account_settings(account)?;
         let buckets_max = quota.buckets.unwrap_or(BUCKETS_PER_ACCOUNT_MAX).min(BUCKETS_PER_ACCOUNT_MAX);
-        let (mut history, next) = match request.page_size() {
+        let (mut history, next_bucket) = match request.page_size() {
             0 => (Vec::new(), None),
-            max => metering::usage_page(view.reader(), account, &bounds, request.from, max)?,
+            max => metering::usage_page(view.reader(), account, &period_bounds, request.from, max)?,
         };
-        history.retain(|used| !used.bucket.as_deref().is_some_and(unsent::is_hidden));
+
+        history.retain(|bucket_usage| !bucket_usage.bucket.as_deref().is_some_and(unsent::is_hidden));
         Ok(Response {
             account_id: account,
-            display_name: Owner::of(&view, account)?.display_name,
+            display_name: Owner::load(&view, account)?.display_name,
             bytes: QuotaUsage { used: totals.usage.bytes, quota: quota.bytes },
             objects: QuotaUsage { used: totals.usage.objects, quota: quota.objects },
             buckets: QuotaUsage { used: totals.buckets, quota: Some(buckets_max) },
-            stored_bytes: metering::account_sizes(view.reader(), account)?.ok_or(Refusal::NoSuchAccount)?.stored_bytes,
+            stored_bytes: metering::account_sizes(view.reader(), account)?
+                .ok_or(Rejection::NoSuchAccount)?
+                .stored_bytes,
             queues,
             limits,
-            bounds: bounds.into_iter().map(Hour::begins).collect(),
+            bounds: period_bounds.into_iter().map(Hour::start_time).collect(),
             history,
-            next_continuation_token: next.map(|bucket| bucket.0.to_string()),
+            next_continuation_token: next_bucket.map(|bucket| bucket.0.to_string()),
         })
     })
     .await
 }
 
 impl Request {
-    fn bounds(self, now: Hour) -> Vec<Hour> {
+    fn period_bounds(self, now: Hour) -> Vec<Hour> {
         let end = (now.0 + 1).next_multiple_of(self.period_hours);
-        (0..=self.periods).rev().map(|back| Hour(end.saturating_sub(back * self.period_hours))).collect()
+        (0..=self.periods).rev().map(|periods_ago| Hour(end.saturating_sub(periods_ago * self.period_hours))).collect()
     }
 
-    /// A longer history has fewer buckets on a page, so that the work stays bounded.
+    /// Returns the number of buckets on a page. The longer the history, the fewer buckets a page has, so that the work
+    /// for one request stays bounded.
     fn page_size(self) -> usize {
-        let affordable = TENANT_BUCKET_HOURS_MAX.checked_div(self.periods * self.period_hours).unwrap_or(0);
-        self.max_buckets.min(TENANT_BUCKETS_MAX).min(affordable as usize)
+        let budgeted_buckets = TENANT_BUCKET_HOURS_MAX.checked_div(self.periods * self.period_hours).unwrap_or(0);
+        self.max_buckets.min(TENANT_BUCKETS_MAX).min(budgeted_buckets as usize)
     }
 }

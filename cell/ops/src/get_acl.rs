@@ -1,4 +1,4 @@
-//! GetBucketAcl and GetObjectAcl: the owner, and the grants to others that have an effect.
+//! GetBucketAcl and GetObjectAcl: return the owner and the effective grants to others.
 
 use super::{
     Caller, NodeContext, OpError, Owner,
@@ -7,8 +7,8 @@ use super::{
 };
 use bulkhead_cell_index::{
     access::{Grants, Ownership},
-    command::Refusal,
-    version::VersionName,
+    command::Rejection,
+    version::ClientVersionId,
 };
 use bulkhead_s3::Call;
 use std::collections::HashMap;
@@ -16,44 +16,47 @@ use std::collections::HashMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub bucket: String,
-    /// The object and its version (`None`: the current one), unless the bucket's own ACL is asked for.
-    pub object: Option<(String, Option<VersionName>)>,
+    /// The object's key and version (`None` for the current version). Absent when the bucket's ACL is requested.
+    pub object: Option<(String, Option<ClientVersionId>)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     /// Owns the bucket and all objects in it.
     pub owner: Owner,
-    /// Empty where ACLs are switched off, whatever was granted before.
+    /// Empty if ACLs are disabled, regardless of earlier grants.
     pub grants: Grants,
-    /// The display names of the accounts in the grants, by canonical id, as far as they are known here.
-    pub names: HashMap<String, String>,
+    /// The display names of the grantee accounts that this cell knows, by canonical id.
+    pub display_names: HashMap<String, String>,
 }
 
 /// # Errors
-/// `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `IsMarker`.
+/// Fails with `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion` or `IsMarker`.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket: name, object } = request;
     let view = cell.view(caller).await?;
-    let (call, on) = match &object {
+    let (call, resource) = match &object {
         None => (Call::GetBucketAcl, Resource::from(&name)),
         Some((key, version)) => (Call::GetObjectAcl, Resource::from((&name, key, *version))),
     };
-    let bucket = bucket::in_view(&view, caller, call, on)?;
-    let owner = Owner::of(&view, bucket.owner)?;
+
+    let bucket = bucket::find_authorised(&view, caller, call, resource)?;
+    let owner = Owner::load(&view, bucket.owner)?;
     let access = view.bucket_access(bucket.id)?;
     let grants = match &object {
         None => access.grants,
         Some((key, version)) => match read::find(&view, &bucket, key, *version) {
-            Ok(found) => found.object.marks.acl,
-            // A delete marker has no ACL, also if it is not named.
-            Err(OpError::Refused(Refusal::IsMarker { version, .. })) => {
-                return Err(Refusal::IsMarker { version, is_current: false }.into());
+            Ok(stored_object) => stored_object.object.attributes.acl,
+            // A delete marker has no ACL. Return the error for a request that specifies the marker's version, even if
+            // this request did not.
+            Err(OpError::Rejected(Rejection::IsMarker { version, .. })) => {
+                return Err(Rejection::IsMarker { version, is_current: false }.into());
             }
             Err(error) => return Err(hide_absence(&view, caller, &bucket, &name, error)),
         },
     };
+
     let grants = if access.ownership == Ownership::Enforced { Grants::new() } else { grants };
-    let names = grantees::names(cell, &grants).await?;
-    Ok(Response { owner, grants, names })
+    let display_names = grantees::display_names(cell, &grants).await?;
+    Ok(Response { owner, grants, display_names })
 }

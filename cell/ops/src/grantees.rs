@@ -1,25 +1,25 @@
-//! Finds the names of accounts that ACLs grant something, by their canonical ids. Such an id is a hash of the account's own.
+//! Resolves the canonical ids in ACL grants to account names. A canonical id is a hash of the account id.
 
-use super::{NodeContext, OpError, context::off_thread};
+use super::{NodeContext, OpError, context::run_blocking};
 use bulkhead_cell_index::{
     access::{Grantee, Grants},
     holdings,
 };
-use bulkhead_cell_limits::CANONICAL_IDS_LOOK;
+use bulkhead_cell_limits::CANONICAL_IDS_SCAN_INTERVAL;
 use bulkhead_model::AccountId;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 use tokio::time::Instant;
 
-/// The accounts of the cell by canonical id. Cheap to clone.
+/// A cache that maps canonical ids to the accounts of this cell. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct CanonicalIds(Arc<Mutex<Seen>>);
+pub struct CanonicalIds(Arc<Mutex<Cache>>);
 
 #[derive(Default)]
-struct Seen {
+struct Cache {
     accounts: HashMap<String, AccountId>,
-    /// When all accounts were last looked through.
-    at: Option<Instant>,
+    /// When all accounts were last scanned.
+    last_scan_at: Option<Instant>,
 }
 
 impl CanonicalIds {
@@ -27,40 +27,45 @@ impl CanonicalIds {
         self.0.lock().accounts.get(id).copied()
     }
 
-    /// Whether to look through all accounts now. No more often than every [`CANONICAL_IDS_LOOK`], whatever the requests.
-    fn begin_look(&self, now: Instant) -> bool {
-        let mut seen = self.0.lock();
-        let is_due = seen.at.is_none_or(|at| now >= at + CANONICAL_IDS_LOOK);
+    /// Whether to scan all accounts now. Allows at most one scan per [`CANONICAL_IDS_SCAN_INTERVAL`], regardless of the
+    /// number of requests.
+    fn try_start_scan(&self, now: Instant) -> bool {
+        let mut cache = self.0.lock();
+        let is_due = cache.last_scan_at.is_none_or(|last_scan_at| now >= last_scan_at + CANONICAL_IDS_SCAN_INTERVAL);
         if is_due {
-            seen.at = Some(now);
+            cache.last_scan_at = Some(now);
         }
         is_due
     }
 }
 
-/// The display names of the accounts in these grants, by canonical id. Without those that another cell serves, and perhaps without the newest.
+/// Returns the display names of the accounts in these grants, by canonical id. Accounts that another cell serves are
+/// omitted. An account that was created after the last scan may be missing too.
 ///
 /// # Errors
-/// When the index cannot be read.
-pub(super) async fn names(cell: &NodeContext, grants: &Grants) -> Result<HashMap<String, String>, OpError> {
-    let ids = grants.iter().filter_map(|grant| match &grant.to {
+/// Fails if the index cannot be read.
+pub(super) async fn display_names(cell: &NodeContext, grants: &Grants) -> Result<HashMap<String, String>, OpError> {
+    let ids = grants.iter().filter_map(|grant| match &grant.grantee {
         Grantee::Account(id) => Some(id.clone()),
         Grantee::Everyone | Grantee::AnyAccount => None,
     });
+
     let ids: Vec<String> = ids.collect();
-    let known = &cell.canonical_ids;
-    if ids.iter().any(|id| known.find(id).is_none()) && known.begin_look(cell.env.clock.now()) {
+    let canonical_ids = &cell.canonical_ids;
+    if ids.iter().any(|id| canonical_ids.find(id).is_none()) && canonical_ids.try_start_scan(cell.env.clock.now()) {
         let view = cell.index.local();
-        let accounts = off_thread(cell, move || Ok(holdings::canonical_ids(view.reader())?)).await?;
-        known.0.lock().accounts = accounts;
+        let accounts = run_blocking(cell, move || Ok(holdings::canonical_ids(view.reader())?)).await?;
+        canonical_ids.0.lock().accounts = accounts;
     }
+
     let mut names = HashMap::new();
     for id in ids {
-        let Some(account) = known.find(&id) else { continue };
+        let Some(account) = canonical_ids.find(&id) else { continue };
         if let Some(record) = cell.index.local().account(account)? {
             names.insert(id, record.display_name);
         }
     }
+
     Ok(names)
 }
 
@@ -69,10 +74,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_accounts_are_looked_through_once_in_a_while_whatever_is_asked_for() {
+    fn account_scans_are_rate_limited() {
         let ids = CanonicalIds::default();
         let now = bulkhead_service::env::Clock::system().now();
-        assert!(ids.begin_look(now) && !ids.begin_look(now));
-        assert!(!ids.begin_look(now + CANONICAL_IDS_LOOK / 2) && ids.begin_look(now + CANONICAL_IDS_LOOK));
+        assert!(ids.try_start_scan(now) && !ids.try_start_scan(now));
+        assert!(
+            !ids.try_start_scan(now + CANONICAL_IDS_SCAN_INTERVAL / 2)
+                && ids.try_start_scan(now + CANONICAL_IDS_SCAN_INTERVAL)
+        );
     }
 }

@@ -1,6 +1,7 @@
-//! Checks that a bucket exists, and returns what its name leads to: HeadBucket, GetBucketLocation, and calls for settings that no bucket has.
+//! Checks that a bucket exists and returns its basic properties. Serves HeadBucket and GetBucketLocation, and also the
+//! calls that read unsupported bucket settings, whose response is the same for every bucket.
 
-use super::{Caller, NodeContext, OpError, bucket, past};
+use super::{Caller, NodeContext, OpError, bucket, point_in_time};
 use bulkhead_cell_index::{metering, record::Usage};
 use bulkhead_model::{AccountId, api::usage::Sizes};
 use bulkhead_s3::Call;
@@ -14,19 +15,20 @@ pub struct Request {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    /// As requested at creation; `None` is `us-east-1`.
+    /// The location that was requested at creation. `None` means `us-east-1`.
     pub location: Option<String>,
     pub owner: AccountId,
-    /// The bucket's bytes and objects. Only its owner's account is told.
+    /// The bucket's bytes and objects. Returned only to the account that owns the bucket.
     pub usage: Option<(Usage, Sizes)>,
 }
 
 /// # Errors
-/// `NoSuchBucket`, or [`OpError::AccessDenied`] when the caller may not make the call.
+/// Returns `NoSuchBucket` if the bucket does not exist, and [`OpError::AccessDenied`] if the caller may not make the
+/// call.
 pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
-    let view = past::resolve(cell, cell.view(caller).await?, caller, &mut request.bucket, None)?;
-    let bucket = bucket::in_view(&view, caller, request.call, &request.bucket)?;
-    let usage = view.bucket_usage(bucket.id)?.filter(|_| caller.is_of(bucket.owner));
+    let view = point_in_time::resolve(cell, cell.view(caller).await?, caller, &mut request.bucket, None)?;
+    let bucket = bucket::find_authorised(&view, caller, request.call, &request.bucket)?;
+    let usage = view.bucket_usage(bucket.id)?.filter(|_| caller.belongs_to(bucket.owner));
     let sizes = usage.map(|usage| metering::bucket_sizes(view.reader(), bucket.id, usage)).transpose()?;
     Ok(Response { location: bucket.location, owner: bucket.owner, usage: usage.zip(sizes) })
 }

@@ -6,7 +6,7 @@ use super::{
     bucket,
     data_keys::check_customer_key,
     get_object::Request,
-    past,
+    point_in_time,
     read::{self, ObjectHead, Selection},
 };
 use bulkhead_cell_index::record::Bucket;
@@ -16,39 +16,43 @@ use std::ops::Range;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub head: ObjectHead,
-    /// The bytes that a GET would send; `None` for all of them if neither a range nor a part was requested.
+    /// The byte range that a GET would send. `None` if neither a range nor a part was requested.
     pub range: Option<Range<u64>>,
-    /// Bytes a GET would send.
+    /// The number of bytes that a GET would send.
     pub len: u64,
     pub bucket: Bucket,
 }
 
 /// # Errors
-/// As [`super::get_object::run`], except those of reading the bytes.
+/// Fails like [`super::get_object::run`], except that the data is never read.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    look(cell, caller, Call::HeadObject, request).await
+    run_as(cell, caller, Call::HeadObject, request).await
 }
 
-/// The same for another call that reads a setting of the object.
+/// Like [`run`], but checks the permission for `call`, an operation that reads one attribute of the object, such as its
+/// tags.
 ///
 /// # Errors
-/// As [`run`].
-pub async fn look(cell: &NodeContext, caller: &Caller, call: Call, request: Request) -> Result<Response, OpError> {
+/// Fails like [`run`].
+pub async fn run_as(cell: &NodeContext, caller: &Caller, call: Call, request: Request) -> Result<Response, OpError> {
     let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
-    let view = past::resolve(cell, cell.view(caller).await?, caller, &mut bucket, Some((&key, version)))?;
-    let record = bucket::in_view(&view, caller, call, (&bucket, &key, version))?;
-    let found = read::find(&view, &record, &key, version)
-        .map_err(|error| hide_absence(&view, caller, &record, &bucket, error))?;
+    let view = point_in_time::resolve(cell, cell.view(caller).await?, caller, &mut bucket, Some((&key, version)))?;
+    let bucket_record = bucket::find_authorised(&view, caller, call, (&bucket, &key, version))?;
+    let stored_object = read::find(&view, &bucket_record, &key, version)
+        .map_err(|error| hide_absence(&view, caller, &bucket_record, &bucket, error))?;
     if call == Call::HeadObject {
-        let stored = (record.owner, found.object.encryption.as_ref());
-        check_customer_key(cell, caller, &view, stored, customer_key.as_ref()).await?;
+        let owner_and_encryption = (bucket_record.owner, stored_object.object.encryption.as_ref());
+        check_customer_key(cell, caller, &view, owner_and_encryption, customer_key.as_ref()).await?;
     }
+
     let Selection { mut head, range, bytes } =
-        read::select(&found.object, &conditions, range, part_number, cell.env.clock.wall())?;
-    head.add_bucket(cell, &view, &record, &found)?;
-    // Other calls are for one of the marks, and were allowed.
+        read::select(&stored_object.object, &conditions, range, part_number, cell.env.clock.wall())?;
+    head.fill_from_bucket(cell, &view, &bucket_record, &stored_object)?;
+
+    // Only HeadObject needs its attributes filtered. Every other call reads one specific attribute and has already been
+    // authorised for it.
     if call == Call::HeadObject {
-        head.hide_marks(&view, caller, &record, (&bucket, &key, version).into())?;
+        head.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
     }
-    Ok(Response { head, range, len: bytes.end - bytes.start, bucket: record })
+    Ok(Response { head, range, len: bytes.end - bytes.start, bucket: bucket_record })
 }

@@ -1,45 +1,49 @@
-//! Recognises who began a multipart upload, by the upload's id.
+//! Identifies the initiator of a multipart upload from the upload id.
 //!
-//! The last 32 bits of an id are a mark of the caller that only the account's cell can make. So an upload's record need not name the initiator.
+//! The last 32 bits of an id are an authentication tag: a MAC of the caller's identity that only the account's cell can
+//! compute. The upload's record therefore does not need to store the initiator.
 
 use bulkhead_cell_index::record::UploadId;
 use bulkhead_policy::{Caller, Key};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
-/// The bits of an id that are the mark.
-const MARK: u128 = 0xffff_ffff;
+/// The bits of an id that hold the tag.
+const TAG_MASK: u128 = 0xffff_ffff;
 
-/// Makes and compares marks. All nodes of a cell have the same key.
+/// Computes and verifies initiator tags. All nodes of a cell have the same key.
 #[derive(Clone, Default)]
-pub struct Initiators([u8; 32]);
+pub struct InitiatorTagger([u8; 32]);
 
-impl Initiators {
-    /// Derives the key of the marks from an account's secret. Uploads from before accounts could move were marked with the cell's key.
+impl InitiatorTagger {
+    /// Derives the tagging key from `secret`. This is the account's secret, or the cell key for uploads that were
+    /// started by builds without account moves.
     pub fn new(secret: &[u8; 32]) -> Self {
         Self(mac(secret, &[b"initiators of uploads"]))
     }
 
-    /// A fresh id, marked as an upload that `caller` begins.
-    pub fn mark(&self, fresh: UploadId, caller: &Caller) -> UploadId {
-        UploadId(fresh.0 & !MARK | self.mark_of(fresh, caller))
+    /// Tags a new id as an upload that `caller` initiated.
+    pub fn tag(&self, untagged_id: UploadId, caller: &Caller) -> UploadId {
+        UploadId(untagged_id.0 & !TAG_MASK | self.compute_tag(untagged_id, caller))
     }
 
-    /// Whether `caller` began the upload. Callers without a signature are one caller.
-    pub fn is_by(&self, upload: UploadId, caller: &Caller) -> bool {
-        upload.0 & MARK == self.mark_of(upload, caller)
+    /// Whether `caller` initiated the upload. All anonymous callers count as the same caller.
+    pub fn is_initiated_by(&self, upload: UploadId, caller: &Caller) -> bool {
+        upload.0 & TAG_MASK == self.compute_tag(upload, caller)
     }
 
-    fn mark_of(&self, upload: UploadId, caller: &Caller) -> u128 {
-        let who = match caller {
+    fn compute_tag(&self, upload: UploadId, caller: &Caller) -> u128 {
+        let caller_id = match caller {
             Caller::Anonymous => "anonymous".to_owned(),
             Caller::Service(_) => bulkhead_policy::LOG_DELIVERY.to_owned(),
-            // They assume roles, and begin no uploads.
+            // Web identities only assume roles and never start uploads.
             Caller::Web(web) => web.provider.clone(),
-            // Another user of the same name has another id.
-            Caller::Known(identity) => caller.value(&Key::UserId).unwrap_or_else(|| identity.arn()),
+            // Use the unique user id and not the name, so that a new user with the same name does not count as the
+            // initiator.
+            Caller::Authenticated(identity) => caller.value(&Key::UserId).unwrap_or_else(|| identity.arn()),
         };
-        let [a, b, c, d, ..] = mac(&self.0, &[&(upload.0 & !MARK).to_be_bytes(), who.as_bytes()]);
+
+        let [a, b, c, d, ..] = mac(&self.0, &[&(upload.0 & !TAG_MASK).to_be_bytes(), caller_id.as_bytes()]);
         u32::from_be_bytes([a, b, c, d]).into()
     }
 }
@@ -56,20 +60,23 @@ mod tests {
     use bulkhead_policy::Identity;
 
     #[test]
-    fn an_upload_is_known_to_be_of_whoever_began_it() {
+    fn upload_id_identifies_its_initiator() {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let user =
-            |id: &str| Caller::Known(Identity::User { account, path: "/".into(), name: "bob".into(), id: id.into() });
-        let callers = [Caller::Anonymous, Caller::Known(Identity::Root(account)), user("AIDA1"), user("AIDA2")];
-        let cell = Initiators::new(&[1; 32]);
-        let other = Initiators::new(&[2; 32]);
-        let fresh = UploadId::mint(Timestamp(9), u64::MAX / 3);
+        let user = |id: &str| {
+            Caller::Authenticated(Identity::User { account, path: "/".into(), name: "bob".into(), id: id.into() })
+        };
+        let callers = [Caller::Anonymous, Caller::Authenticated(Identity::Root(account)), user("AIDA1"), user("AIDA2")];
+        let tagger = InitiatorTagger::new(&[1; 32]);
+        let other_tagger = InitiatorTagger::new(&[2; 32]);
+        let untagged_id = UploadId::generate(Timestamp(9), u64::MAX / 3);
+
         for caller in &callers {
-            let upload = cell.mark(fresh, caller);
-            assert_eq!(upload.initiated(), Timestamp(9));
-            let known: Vec<&Caller> = callers.iter().filter(|caller| cell.is_by(upload, caller)).collect();
-            assert_eq!(known, [caller]);
-            assert!(!other.is_by(upload, caller), "the mark can be made without the cell's key");
+            let upload = tagger.tag(untagged_id, caller);
+            assert_eq!(upload.initiated_at(), Timestamp(9));
+            let matching_callers: Vec<&Caller> =
+                callers.iter().filter(|caller| tagger.is_initiated_by(upload, caller)).collect();
+            assert_eq!(matching_callers, [caller]);
+            assert!(!other_tagger.is_initiated_by(upload, caller), "a tagger with another key must not accept the tag");
         }
     }
 }

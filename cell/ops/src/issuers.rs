@@ -1,6 +1,7 @@
-//! Verifies the tokens of tenants' identity providers, with keys from only those hosts that the operator allows.
+//! Verifies OpenID Connect tokens from tenants' identity providers. Signing keys are fetched only from hosts that the
+//! operator allows.
 
-pub use bulkhead_oidc::{Claims, Token, TokenError, host_among};
+pub use bulkhead_oidc::{Claims, Token, TokenError, check_host_allowed};
 
 use crate::identities::attributes::SessionTags;
 use bulkhead_cell_limits::{QUERY_BYTES_MAX, REQUEST_TIMEOUT};
@@ -9,46 +10,49 @@ use bulkhead_oidc::{
     AllowedHosts, Verifier,
     limits::{IDENTITY_TOKEN_BYTES_MAX, ISSUER_FETCH_TIMEOUT},
 };
-use bulkhead_service::{Env, settings::Live};
+use bulkhead_service::{Env, settings::LiveSettings};
 use tokio::time::Instant;
 
-const _: () = assert!(IDENTITY_TOKEN_BYTES_MAX * 2 < QUERY_BYTES_MAX, "a token fits a request, with its policy");
+const _: () = assert!(
+    IDENTITY_TOKEN_BYTES_MAX * 2 < QUERY_BYTES_MAX,
+    "an identity token and a session policy must fit in one request"
+);
 const _: () = assert!(ISSUER_FETCH_TIMEOUT.as_secs() * 2 <= REQUEST_TIMEOUT.as_secs());
 
-/// A [`Verifier`] that follows the setting [`IDENTITY_PROVIDERS`].
+/// A [`Verifier`] that contacts only the hosts that are currently listed in the setting [`IDENTITY_PROVIDERS`].
 pub struct Issuers {
     verifier: Verifier,
-    settings: Live,
+    settings: LiveSettings,
 }
 
 impl Issuers {
-    pub fn new(env: Env, settings: Live) -> Self {
+    pub fn new(env: Env, settings: LiveSettings) -> Self {
         Self { verifier: Verifier::new(env), settings }
     }
 
     /// Verifies the signature of a token whose issuer the account trusts.
     ///
     /// # Errors
-    /// As [`Verifier::verify`].
+    /// Fails like [`Verifier::verify`].
     pub async fn verify(&self, account: AccountId, token: &Token, deadline: Instant) -> Result<(), TokenError> {
         let hosts = AllowedHosts::Listed(self.settings.hosts(&IDENTITY_PROVIDERS));
         self.verifier.verify(Some(account), &hosts, token, deadline).await
     }
 }
 
-/// The session tags and the source identity in a token.
+/// Returns the session tags and the source identity in a token.
 ///
 /// # Errors
-/// When one of their claims is malformed.
+/// Fails if one of their claims is malformed.
 pub fn session_tags(claims: &Claims) -> Result<SessionTags, TokenError> {
-    let why = "The session tags or the source identity in the ID token are malformed. \
-               Each must have exactly one string value.";
-    SessionTags::of_claims(claims.all()).ok_or_else(|| TokenError::Invalid(why.into()))
+    let reason = "The session tags or the source identity in the ID token are malformed. Each must have exactly one \
+        string value.";
+    SessionTags::from_claims(claims.raw()).ok_or_else(|| TokenError::Invalid(reason.into()))
 }
 
 /// Fuzz target: takes the claims of a token as JSON.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     let Ok(claims) = serde_json::from_slice(input) else { return };
-    let _ = SessionTags::of_claims(&claims).map(|tags| tags.inherit(&Default::default()).is_ok());
+    let _ = SessionTags::from_claims(&claims).map(|tags| tags.inherit(&Default::default()).is_ok());
 }

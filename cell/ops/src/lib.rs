@@ -1,7 +1,7 @@
 //! The calls of the S3 API as typed functions: one file per call with its `Request`, its `Response` and `run`.
 //!
-//! Knows no HTTP and no XML. A write stores its bytes, then commits the index entry that refers to them, and is answered once that is applied.
-//! A read takes one linearizable view of the index and uses it to the end.
+//! This crate does not depend on HTTP or XML. A write stores its bytes, commits the index entry that refers to them,
+//! and responds once that entry is applied. A read obtains one linearizable view of the index and uses it throughout.
 
 pub mod abort_multipart_upload;
 pub mod archive;
@@ -80,12 +80,12 @@ pub mod version_id;
 mod account_key;
 mod acls;
 mod context;
-mod past;
-mod raw_room;
+mod point_in_time;
+mod raw_space;
 mod retention;
 pub mod sns;
+mod staged_data;
 mod upgrade;
-mod written;
 
 pub use caller::{Caller, Requester};
 pub use context::NodeContext;

@@ -29,22 +29,23 @@ pub struct Response {
 pub struct Entry {
     pub name: String,
     pub created: Timestamp,
-    /// `None` is `us-east-1`.
+    /// `None` means `us-east-1`.
     pub location: Option<String>,
 }
 
 /// # Errors
-/// When the index cannot be read in time.
+/// Fails if the index cannot be read in time.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
     let view = cell.view(caller).await?;
-    let owner = Owner::of(&view, caller.account)?;
+    let owner = Owner::load(&view, caller.account)?;
     let Request { prefix, after, max } = request;
     let query = BucketsQuery {
         prefix: prefix.as_deref().unwrap_or_default(),
-        after: after.as_deref().max(Some(bulkhead_cell_index::unsent::AFTER_HIDDEN)),
+        after: after.as_deref().max(Some(bulkhead_cell_index::unsent::NAME_AFTER_HIDDEN_BUCKETS)),
         max_buckets: max.unwrap_or(usize::MAX),
     };
+
     let BucketsPage { buckets, next } = view.list_buckets(caller.account, &query)?;
     let entry = |(name, bucket): (String, Bucket)| Entry { name, created: bucket.created, location: bucket.location };
     Ok(Response { owner, buckets: buckets.into_iter().map(entry).collect(), next })

@@ -1,10 +1,11 @@
-//! ListDeletedObjects: the period that time aliases can read, and a page of the objects deleted in that period.
+//! ListDeletedObjects: returns the period for which point-in-time aliases (bucket names that include a past time) can
+//! be read, and a page of the objects deleted in that period.
 
 use super::{
     Caller, NodeContext, OpError, bucket,
-    context::off_thread,
+    context::run_blocking,
     list_objects::{self, Request},
-    past,
+    point_in_time,
 };
 use bulkhead_cell_index::{
     list::{
@@ -28,7 +29,7 @@ pub struct Response {
     pub next: Option<String>,
 }
 
-/// The moments that time aliases can read. Both bounds are included.
+/// The period that point-in-time aliases can read. Both bounds are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
     pub days: u16,
@@ -39,40 +40,43 @@ pub struct Window {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub object: list_objects::Entry,
-    pub deleted: Timestamp,
-    /// The moment of `alias`.
-    pub readable: Timestamp,
-    /// A time alias that contains the object.
+    pub deleted_at: Timestamp,
+    /// The point in time that `alias` refers to.
+    pub readable_at: Timestamp,
+    /// A point-in-time alias of the bucket that contains the object.
     pub alias: String,
 }
 
-/// Requires the same permissions as listing a time alias.
+/// Requires the same permissions as listing a point-in-time alias.
 ///
 /// # Errors
-/// `NoSuchBucket`, [`OpError::AccessDenied`].
+/// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let view = cell.view(caller).await?;
     let Request { bucket: name, prefix, delimiter, after, max } = request;
-    bucket::in_view(&view, caller, Call::ListDeletedObjects, &name)?;
-    let found = bucket::in_view(&view, caller, Call::ListObjectsV2, &name)?;
-    if !caller.is_of(found.owner) {
+    bucket::find_authorised(&view, caller, Call::ListDeletedObjects, &name)?;
+
+    let live_bucket = bucket::find_authorised(&view, caller, Call::ListObjectsV2, &name)?;
+    if !caller.belongs_to(live_bucket.owner) {
         return Err(OpError::AccessDenied(Some("Only the account that owns a bucket can read its undo log.".into())));
     }
-    let Some(log) = undo::window(view.reader(), found.owner)? else { return Ok(Response::default()) };
+
+    let Some(undo_window) = undo::window(view.reader(), live_bucket.owner)? else { return Ok(Response::default()) };
     let latest = cell.env.clock.wall();
-    let window = Window { days: log.days, earliest: log.earliest(latest), latest };
-    let bucket = PastBucket { account: found.owner, name, id: Some(found.id), at: window.earliest };
-    off_thread(cell, move || {
+    let window = Window { days: undo_window.days, earliest: undo_window.earliest(latest), latest };
+    let bucket = PastBucket { account: live_bucket.owner, name, id: Some(live_bucket.id), time: window.earliest };
+    run_blocking(cell, move || {
         let delimiter = delimiter.as_deref();
         let after = after.as_deref();
         let query = ListQuery { prefix: &prefix, delimiter, after, max_keys: max.min(LIST_KEYS_MAX) };
         let page = list_deleted(view.reader(), &bucket, &query)?;
-        let entry = |DeletedObject { object, deleted, readable }| Entry {
+        let entry = |DeletedObject { object, deleted_at, last_readable_at: readable_at }| Entry {
             object: list_objects::entry(object),
-            deleted,
-            readable,
-            alias: past::alias(&bucket.name, readable),
+            deleted_at,
+            readable_at,
+            alias: point_in_time::alias(&bucket.name, readable_at),
         };
+
         let objects = page.objects.into_iter().map(entry).collect();
         Ok(Response { window: Some(window), objects, prefixes: page.common_prefixes, next: page.next })
     })

@@ -1,6 +1,6 @@
 //! ListMultipartUploads: the uploads of a bucket in the order of their keys, then of their ids.
 
-use super::{Caller, NodeContext, OpError, Owner, bucket, context::off_thread};
+use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking};
 use bulkhead_cell_index::{
     list::{ListedUpload, UploadMarker, UploadsPage, UploadsQuery},
     record::{ChecksumAlgorithm, ChecksumKind, UploadId},
@@ -17,9 +17,10 @@ pub struct Request {
     pub prefix: String,
     /// Never `Some("")`.
     pub delimiter: Option<String>,
-    /// `key-marker` and `upload-id-marker`: list only what comes after that upload or, without an id, after all uploads of the key.
+    /// `key-marker` and `upload-id-marker`. The listing starts after that upload or, without an id, after all uploads
+    /// of the key.
     pub after: Option<(String, Option<UploadId>)>,
-    /// Uploads and common prefixes together, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
+    /// The maximum number of uploads and common prefixes combined, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
     pub max: usize,
 }
 
@@ -27,7 +28,8 @@ pub struct Request {
 pub struct Response {
     pub uploads: Vec<Entry>,
     pub prefixes: Vec<String>,
-    /// Marker for the next page: the last upload of this one with its key, or a common prefix alone.
+    /// The marker for the next page: the key and id of this page's last upload, or its last common prefix without an
+    /// id.
     pub next: Option<(String, Option<UploadId>)>,
     pub owner: Owner,
 }
@@ -42,12 +44,12 @@ pub struct Entry {
 }
 
 /// # Errors
-/// `NoSuchBucket`.
+/// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let view = cell.view(caller).await?;
-    let bucket = bucket::in_view(&view, caller, Call::ListMultipartUploads, &request.bucket)?;
-    let owner = Owner::of(&view, bucket.owner)?;
-    let page = off_thread(cell, move || {
+    let bucket = bucket::find_authorised(&view, caller, Call::ListMultipartUploads, &request.bucket)?;
+    let owner = Owner::load(&view, bucket.owner)?;
+    let page = run_blocking(cell, move || {
         let query = UploadsQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),
@@ -57,8 +59,9 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         };
         Ok(view.list_uploads(bucket.id, &query)?)
     });
-    let UploadsPage { uploads, common_prefixes, next, touched } = page.await?;
-    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(touched);
+
+    let UploadsPage { uploads, common_prefixes, next, visited_entries } = page.await?;
+    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
     let next = next.map(|UploadMarker { key, upload }| (key, upload));
     Ok(Response { uploads: uploads.into_iter().map(entry).collect(), prefixes: common_prefixes, next, owner })
 }

@@ -1,9 +1,9 @@
 //! ListObjectVersions: one page of a bucket's versions and delete markers, by key and then the newest first.
 
-use super::{Caller, NodeContext, OpError, Owner, bucket, context::off_thread};
+use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking};
 use bulkhead_cell_index::{
     list::{VersionsPage, VersionsQuery},
-    version::VersionName,
+    version::ClientVersionId,
 };
 use bulkhead_cell_limits::LIST_KEYS_MAX;
 use bulkhead_s3::Call;
@@ -15,11 +15,11 @@ pub struct Request {
     pub prefix: String,
     /// Never `Some("")`.
     pub delimiter: Option<String>,
-    /// List only what follows this key or common prefix.
+    /// The listing starts after this key or common prefix.
     pub key_marker: Option<String>,
-    /// With a key marker: list what follows this version of the key.
-    pub version_marker: Option<VersionName>,
-    /// Versions and common prefixes together, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
+    /// Together with a key marker, starts the listing after this version of the key.
+    pub version_marker: Option<ClientVersionId>,
+    /// The maximum number of versions and common prefixes combined, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
     pub max: usize,
 }
 
@@ -30,13 +30,14 @@ pub struct Response {
 }
 
 /// # Errors
-/// `NoSuchBucket`.
+/// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let view = cell.view(caller).await?;
-    let bucket = bucket::in_view(&view, caller, Call::ListObjectVersions, &request.bucket)?;
-    let owner = Owner::of(&view, bucket.owner)?;
-    // Reads from disk key by key, which would block an async thread.
-    let page = off_thread(cell, move || {
+    let bucket = bucket::find_authorised(&view, caller, Call::ListObjectVersions, &request.bucket)?;
+    let owner = Owner::load(&view, bucket.owner)?;
+
+    // Run the listing on a blocking thread, because it reads from disk for each key.
+    let page = run_blocking(cell, move || {
         let query = VersionsQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),
@@ -46,7 +47,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         };
         Ok(view.list_versions(bucket.id, &query)?)
     });
+
     let page = page.await?;
-    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(page.touched);
+    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(page.visited_entries);
     Ok(Response { page, owner })
 }

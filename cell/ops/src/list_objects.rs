@@ -1,6 +1,6 @@
 //! ListObjects and ListObjectsV2: one page of a bucket's objects in byte order of their keys, grouped by a delimiter.
 
-use super::{Caller, NodeContext, OpError, Owner, bucket, context::off_thread, past};
+use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking, point_in_time};
 use bulkhead_cell_index::{
     list::{ListPage, ListQuery, ListedObject},
     record::{ChecksumAlgorithm, ChecksumKind, Etag, ObjectHead},
@@ -17,10 +17,10 @@ pub struct Request {
     pub prefix: String,
     /// Never `Some("")`.
     pub delimiter: Option<String>,
-    /// List only keys after this one: `marker`, `start-after`, or [`Response::next`] of the previous page. A common prefix skips all keys that
-    /// begin with it.
+    /// The listing starts after this key, which comes from `marker`, `start-after`, or [`Response::next`] of the
+    /// previous page. If the value is a common prefix, all keys that begin with it are skipped.
     pub after: Option<String>,
-    /// Keys and common prefixes together, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
+    /// The maximum number of keys and common prefixes combined, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
     pub max: usize,
 }
 
@@ -44,7 +44,7 @@ pub struct Entry {
 }
 
 /// # Errors
-/// `NoSuchBucket`.
+/// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     list(cell, caller, Call::ListObjects, request).await
 }
@@ -56,11 +56,12 @@ pub(super) async fn list(
     call: Call,
     mut request: Request,
 ) -> Result<Response, OpError> {
-    let view = past::resolve(cell, cell.view(caller).await?, caller, &mut request.bucket, None)?;
-    let bucket = bucket::in_view(&view, caller, call, &request.bucket)?;
-    let owner = Owner::of(&view, bucket.owner)?;
-    // Reads from disk key by key, which would block an async thread.
-    let page = off_thread(cell, move || {
+    let view = point_in_time::resolve(cell, cell.view(caller).await?, caller, &mut request.bucket, None)?;
+    let bucket = bucket::find_authorised(&view, caller, call, &request.bucket)?;
+    let owner = Owner::load(&view, bucket.owner)?;
+
+    // Run the listing on a blocking thread, because it reads from disk for each key.
+    let page = run_blocking(cell, move || {
         let query = ListQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),
@@ -69,9 +70,10 @@ pub(super) async fn list(
         };
         Ok(view.list_objects(bucket.id, &query)?)
     });
-    let ListPage { objects, common_prefixes, next, touched } = page.await?;
-    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(touched);
-    tracing::debug!(touched, objects = objects.len(), prefixes = common_prefixes.len(), "listed");
+
+    let ListPage { objects, common_prefixes, next, visited_entries } = page.await?;
+    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
+    tracing::debug!(touched = visited_entries, objects = objects.len(), prefixes = common_prefixes.len(), "listed");
     Ok(Response { objects: objects.into_iter().map(entry).collect(), prefixes: common_prefixes, next, owner })
 }
 

@@ -2,12 +2,12 @@
 
 use super::{
     Caller, NodeContext, OpError, Owner, bucket,
-    context::off_thread,
+    context::run_blocking,
     data_keys::{CustomerKey, check_customer_key},
     uploads,
 };
 use bulkhead_cell_index::{
-    command::Refusal,
+    command::Rejection,
     list::{PartsPage, PartsQuery},
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag, Part, UploadId},
     storage_class::StorageClass,
@@ -21,18 +21,18 @@ pub struct Request {
     pub bucket: String,
     pub key: String,
     pub upload: UploadId,
-    /// Only parts with a greater number; 0 for all.
+    /// Only parts with a greater number are listed. Use 0 to list all parts.
     pub after: u16,
     /// Capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
     pub max: usize,
-    /// Not needed, but checked if the request has one.
+    /// The SSE-C key. It is optional, but is verified if present.
     pub customer_key: Option<CustomerKey>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub parts: Vec<Entry>,
-    /// The last part of this page, if more pages follow.
+    /// The number of the last part on this page, if more pages follow.
     pub next: Option<u16>,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     pub class: StorageClass,
@@ -49,21 +49,23 @@ pub struct Entry {
 }
 
 /// # Errors
-/// `NoSuchUpload`.
+/// Fails with `NoSuchUpload` if the upload does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket, key, upload, after, max, customer_key } = request;
     let view = cell.view(caller).await?;
-    let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
-    let bucket = bucket::in_view(&view, caller, Call::ListParts, on)?;
-    let owner = Owner::of(&view, bucket.owner)?;
-    let record = view.upload(bucket.id, &key, upload)?.ok_or(Refusal::NoSuchUpload)?;
+    let resource = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
+    let bucket = bucket::find_authorised(&view, caller, Call::ListParts, resource)?;
+    let owner = Owner::load(&view, bucket.owner)?;
+    let record = view.upload(bucket.id, &key, upload)?.ok_or(Rejection::NoSuchUpload)?;
     if let Some(key) = &customer_key {
         check_customer_key(cell, caller, &view, (bucket.owner, record.encryption.as_ref()), Some(key)).await?;
     }
-    let page = off_thread(cell, move || {
+
+    let page = run_blocking(cell, move || {
         let query = PartsQuery { key: &key, upload, after, max_parts: max.min(LIST_KEYS_MAX) };
         Ok(view.list_parts(bucket.id, &query)?)
     });
+
     let PartsPage { parts, next } = page.await?;
     let checksum = record.checksum;
     let class = record.headers.class();

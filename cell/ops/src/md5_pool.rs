@@ -1,6 +1,8 @@
-//! The threads that compute the MD5 of large bodies. While there are cores to spare, each body has a thread. Beyond that, bodies share the lanes of one.
+//! A pool of threads that compute the MD5 of large bodies. While threads are available, each body gets its own. Beyond
+//! that, one thread hashes several bodies in parallel, each in its own SIMD lane.
 //!
-//! Nobody waits for lanes to fill. The queue is bounded by the node's memory budget: a body has one piece in it, which holds a share.
+//! A thread starts hashing immediately, even if some of its lanes are empty. The queue is bounded by the node's memory
+//! budget, because each body has at most one buffer queued, and that buffer counts against the budget.
 
 use bulkhead_cell_limits::{CORES_PER_MD5_THREAD, HASH_INLINE_BYTES_MAX, HASH_STEP_BYTES};
 use bulkhead_md5::{LANES, Md5, update_all};
@@ -14,24 +16,24 @@ use std::{
 };
 use tokio::{sync::oneshot, task::spawn_blocking};
 
-/// Cheap to clone; clones share the threads.
+/// A handle to the pool. Cheap to clone; clones share the threads.
 #[derive(Clone)]
 pub struct Md5Pool {
     state: Arc<Mutex<State>>,
-    /// Callers hash up to this many bytes at a time themselves.
+    /// Callers hash buffers of up to this size themselves, without the pool.
     pub(crate) inline_bytes_max: usize,
 }
 
 struct State {
-    /// Threads that may still be started. One ends when it has nothing to do.
+    /// The number of threads that may still be started. A thread exits when it is idle.
     unused_threads: usize,
-    waiting: VecDeque<Job>,
+    waiting_jobs: VecDeque<Job>,
 }
 
 struct Job {
     md5: Md5,
-    rest: Bytes,
-    done: oneshot::Sender<Md5>,
+    remaining_bytes: Bytes,
+    result_sender: oneshot::Sender<Md5>,
 }
 
 impl Default for Md5Pool {
@@ -43,7 +45,7 @@ impl Default for Md5Pool {
 
 impl Md5Pool {
     fn new(threads: usize) -> Self {
-        let state = Arc::new(Mutex::new(State { unused_threads: threads, waiting: VecDeque::new() }));
+        let state = Arc::new(Mutex::new(State { unused_threads: threads, waiting_jobs: VecDeque::new() }));
         Self { state, inline_bytes_max: HASH_INLINE_BYTES_MAX }
     }
 
@@ -54,54 +56,59 @@ impl Md5Pool {
 
     /// Adds `bytes` to `md5` in the background.
     pub fn add(&self, md5: Md5, bytes: Bytes) -> oneshot::Receiver<Md5> {
-        let (done, hashed) = oneshot::channel();
-        let job = Job { md5, rest: bytes, done };
+        let (result_sender, result_receiver) = oneshot::channel();
+        let job = Job { md5, remaining_bytes: bytes, result_sender };
         let mut state = self.state.lock();
         if state.unused_threads == 0 {
-            state.waiting.push_back(job);
+            state.waiting_jobs.push_back(job);
         } else {
             state.unused_threads -= 1;
             drop(state);
             let pool = self.clone();
-            spawn_blocking(move || pool.work(vec![job], step));
+            spawn_blocking(move || pool.run_worker(vec![job], hash_step));
         }
-        hashed
+
+        result_receiver
     }
 
-    fn work(&self, mut lanes: Vec<Job>, mut step: impl FnMut(&mut Vec<Job>)) {
+    fn run_worker(&self, mut lanes: Vec<Job>, mut step: impl FnMut(&mut Vec<Job>)) {
         while self.refill(&mut lanes) {
-            // A panic is logged, and fails the uploads in the lanes. The thread must go on: nobody else would serve those that wait.
+            // If a step panics, drop its jobs, which fails their uploads. The thread must continue, because no other
+            // thread would serve the waiting jobs.
             if catch_unwind(AssertUnwindSafe(|| step(&mut lanes))).is_err() {
                 lanes.clear();
             }
-            // On busy cores a small request does not wait for a whole chunk.
+            // Yield the CPU, so that on busy cores a small request does not have to wait until a whole chunk is hashed.
             std::thread::yield_now();
         }
     }
 
-    /// Gives the lanes to the jobs that have waited longest, so that large chunks hold up nobody. Returns `false` if the thread is to end.
+    /// Moves the jobs in the lanes to the back of the queue, and refills the lanes from the front. This round robin
+    /// keeps large chunks from delaying other jobs. Returns `false` if there are no jobs and the thread should exit.
     fn refill(&self, lanes: &mut Vec<Job>) -> bool {
         let mut state = self.state.lock();
-        state.waiting.extend(lanes.drain(..));
-        let taken = state.waiting.len().min(LANES);
-        lanes.extend(state.waiting.drain(..taken));
-        state.unused_threads += usize::from(taken == 0);
-        taken > 0
+        state.waiting_jobs.extend(lanes.drain(..));
+        let job_count = state.waiting_jobs.len().min(LANES);
+        lanes.extend(state.waiting_jobs.drain(..job_count));
+        state.unused_threads += usize::from(job_count == 0);
+        job_count > 0
     }
 }
 
-/// Hashes a part of each job, and answers those that have ended.
-fn step(lanes: &mut Vec<Job>) {
-    let part = |rest: &Bytes| rest.len().min(HASH_STEP_BYTES);
-    update_all(lanes.iter_mut().map(|Job { md5, rest, .. }| (md5, &rest[..part(rest)])));
-    for Job { rest, .. } in lanes.iter_mut() {
-        rest.advance(part(rest));
+/// Hashes a part of each job, and sends the results of the finished jobs.
+fn hash_step(lanes: &mut Vec<Job>) {
+    let step_len = |remaining_bytes: &Bytes| remaining_bytes.len().min(HASH_STEP_BYTES);
+    update_all(lanes.iter_mut().map(|Job { md5, remaining_bytes: rest, .. }| (md5, &rest[..step_len(rest)])));
+    for Job { remaining_bytes: rest, .. } in lanes.iter_mut() {
+        rest.advance(step_len(rest));
     }
-    for Job { md5, rest, done } in lanes.extract_if(.., |job| job.rest.is_empty()) {
-        // The memory returns to the budget before the body goes on.
+
+    for Job { md5, remaining_bytes: rest, result_sender } in lanes.extract_if(.., |job| job.remaining_bytes.is_empty())
+    {
+        // Return the memory to the budget before the upload continues.
         drop(rest);
-        // The upload may have been given up.
-        drop(done.send(md5));
+        // Ignore a send error, which only means that the upload was cancelled.
+        drop(result_sender.send(md5));
     }
 }
 
@@ -111,11 +118,11 @@ mod tests {
     use md5::Digest as _;
 
     fn content(number: usize) -> Bytes {
-        (0..number * HASH_STEP_BYTES / 3 + number).map(|at| (at * number % 251) as u8).collect()
+        (0..number * HASH_STEP_BYTES / 3 + number).map(|offset| (offset * number % 251) as u8).collect()
     }
 
     #[tokio::test]
-    async fn more_bodies_than_lanes_each_get_their_own_hash() {
+    async fn hashes_are_correct_with_more_bodies_than_lanes() {
         for threads in [1, 3] {
             let pool = Md5Pool::new(threads);
             let bodies = Vec::from_iter((0..3 * LANES).map(content));
@@ -126,26 +133,28 @@ mod tests {
                 }
                 assert_eq!(md5.finish()[..], md5::Md5::digest(body)[..], "{} bytes", body.len());
             };
+
             futures::future::join_all(bodies.iter().map(hash)).await;
         }
     }
 
     #[test]
-    fn a_panic_fails_only_the_bodies_in_the_lanes() {
+    fn panic_fails_only_the_bodies_in_the_lanes() {
         let pool = Md5Pool::new(0);
         let mut is_first = true;
-        let mut bodies: Vec<_> = (0..=LANES).map(|_| pool.add(Md5::default(), content(1))).collect();
-        pool.work(Vec::new(), |lanes| {
-            assert!(!std::mem::take(&mut is_first), "on purpose");
-            step(lanes);
+        let mut receivers: Vec<_> = (0..=LANES).map(|_| pool.add(Md5::default(), content(1))).collect();
+        pool.run_worker(Vec::new(), |lanes| {
+            assert!(!std::mem::take(&mut is_first), "the first step panics deliberately");
+            hash_step(lanes);
         });
-        let hashed: Vec<bool> = bodies.iter_mut().map(|body| body.try_recv().is_ok()).collect();
-        assert_eq!(hashed, Vec::from_iter((0..=LANES).map(|body| body == LANES)));
+
+        let succeeded: Vec<bool> = receivers.iter_mut().map(|receiver| receiver.try_recv().is_ok()).collect();
+        assert_eq!(succeeded, Vec::from_iter((0..=LANES).map(|body| body == LANES)));
         assert_eq!(pool.state.lock().unused_threads, 1);
     }
 
     #[test]
-    fn a_small_body_does_not_wait_for_large_ones_that_fill_the_lanes() {
+    fn small_body_does_not_wait_for_large_bodies() {
         let pool = Md5Pool::new(0);
         let mut lanes = Vec::new();
         let mut large: Vec<_> = (0..LANES).map(|_| pool.add(Md5::default(), content(10))).collect();
@@ -153,8 +162,9 @@ mod tests {
         for _ in 0..2 {
             assert!(pool.refill(&mut lanes));
             assert_eq!(lanes.len(), LANES);
-            step(&mut lanes);
+            hash_step(&mut lanes);
         }
+
         assert!(small.try_recv().is_ok() && large.iter_mut().all(|large| large.try_recv().is_err()));
     }
 }

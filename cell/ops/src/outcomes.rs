@@ -1,4 +1,4 @@
-//! Counts how many recent tenant requests this node has refused or failed, for `bulkhead health`.
+//! Counts how many recent tenant requests this node has rejected or failed, for `bulkhead health`.
 
 use bulkhead_cell_limits::{OUTCOME_INTERVAL_MS, OUTCOME_INTERVALS};
 use bulkhead_model::{
@@ -8,23 +8,23 @@ use bulkhead_model::{
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Clones share the counts.
+/// The request counts of recent time intervals. Clones share the counts.
 #[derive(Clone, Default)]
 pub struct RequestOutcomes(Arc<Mutex<Vec<RequestCounts>>>);
 
 impl RequestOutcomes {
-    /// Counts a request. `error` is `None` unless the cell is responsible for a failure.
+    /// Counts a request. `error` is set only for a failure that is the cell's fault, and not for client errors.
     pub fn record(&self, now: Timestamp, group: RequestGroup, error: Option<&str>) {
         let interval = now.0 / OUTCOME_INTERVAL_MS;
-        let mut all = self.0.lock();
-        let position = all.iter().rposition(|counts| counts.interval == interval && counts.group == group);
+        let mut intervals = self.0.lock();
+        let position = intervals.iter().rposition(|counts| counts.interval == interval && counts.group == group);
         let position = position.unwrap_or_else(|| {
-            all.retain(|counts| is_recent(counts, now));
-            all.push(RequestCounts { group, interval, total: 0, failed: 0, error: None });
-            all.len() - 1
+            intervals.retain(|counts| is_recent(counts, now));
+            intervals.push(RequestCounts { group, interval, total: 0, failed: 0, error: None });
+            intervals.len() - 1
         });
 
-        let counts = &mut all[position];
+        let counts = &mut intervals[position];
         counts.total += 1;
         if let Some(error) = error {
             counts.failed += 1;

@@ -1,4 +1,4 @@
-//! The owner that listings show.
+//! The account that listings and ACL responses report as the owner of a bucket or object.
 
 use super::OpError;
 use bulkhead_cell_index::view::IndexView;
@@ -12,7 +12,7 @@ pub struct Owner {
 
 impl Owner {
     /// Looks up the display name, which is empty if the view does not have the account.
-    pub(super) fn of(view: &IndexView, account: AccountId) -> Result<Self, OpError> {
+    pub(super) fn load(view: &IndexView, account: AccountId) -> Result<Self, OpError> {
         let display_name = view.account(account)?.map(|record| record.display_name).unwrap_or_default();
         Ok(Self { account, display_name })
     }

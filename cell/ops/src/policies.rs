@@ -1,4 +1,4 @@
-//! Policies that were read lately, by their text, so that not every request reads them again.
+//! A cache of recently parsed policies, keyed by their text, so that requests do not have to parse them again.
 
 use super::OpError;
 use bulkhead_cell_limits::PARSED_POLICY_BYTES_MAX;
@@ -9,17 +9,18 @@ use std::{collections::HashMap, sync::Arc};
 
 /// A cache of policies. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct ParsedPolicies(Arc<Mutex<Kept>>);
+pub struct PolicyCache(Arc<Mutex<CacheState>>);
 
-/// Refuses a policy that the nodes of a cell at this format cannot all read. They would refuse all whom it is for.
+/// Rejects a policy that uses features newer than the cell's data format version, `format`. Some nodes might be unable
+/// to parse such a policy, and would reject every caller that it applies to.
 ///
 /// # Errors
-/// [`OpError::NotUpgraded`].
+/// Fails with [`OpError::NotUpgraded`].
 pub fn check_readable(policy: &Policy, format: u8) -> Result<(), OpError> {
-    if policy.names_kms() && format < bulkhead_cell_index::format::FORMAT_OF_ENCRYPTION {
+    if policy.uses_kms() && format < bulkhead_cell_index::format::ENCRYPTION_MIN_FORMAT {
         return Err(OpError::NotUpgraded("A policy that refers to KMS"));
     }
-    if policy.names_replication() && format < bulkhead_cell_index::format::FORMAT_OF_REPLICAS {
+    if policy.uses_replication() && format < bulkhead_cell_index::format::REPLICAS_MIN_FORMAT {
         return Err(OpError::NotUpgraded("A policy that refers to replication"));
     }
     if policy.needs_format_15() && format < bulkhead_cell_index::format::V15 {
@@ -35,68 +36,68 @@ pub fn check_readable(policy: &Policy, format: u8) -> Result<(), OpError> {
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct CacheState {
     by_text: HashMap<String, Arc<Policy>>,
-    bytes: usize,
+    text_bytes: usize,
 }
 
-impl ParsedPolicies {
-    /// The policy of a bucket, as it was stored.
+impl PolicyCache {
+    /// Parses a stored bucket policy.
     ///
     /// # Errors
-    /// When the text is no policy.
-    pub fn of_bucket(&self, text: &str, bucket: &str) -> Result<Arc<Policy>, OpError> {
-        self.read(text, |text| Policy::of_bucket(text, bucket))
+    /// Fails if the text is not a valid policy.
+    pub fn bucket_policy(&self, text: &str, bucket: &str) -> Result<Arc<Policy>, OpError> {
+        self.get_or_parse(text, |text| Policy::for_bucket(text, bucket))
     }
 
-    /// The policy of a user or a group, as it was stored.
+    /// Parses a stored policy of a user or a group.
     ///
     /// # Errors
-    /// When the text is no policy.
-    pub fn of_identity(&self, text: &str) -> Result<Arc<Policy>, OpError> {
-        self.read(text, Policy::of_identity)
+    /// Fails if the text is not a valid policy.
+    pub fn identity_policy(&self, text: &str) -> Result<Arc<Policy>, OpError> {
+        self.get_or_parse(text, Policy::for_identity)
     }
 
-    /// The policy of a named key, as it was stored.
+    /// Parses the stored policy of a named key.
     ///
     /// # Errors
-    /// When the text is no policy.
-    pub fn of_key(&self, text: &str) -> Result<Arc<Policy>, OpError> {
-        self.read(text, Policy::of_key)
+    /// Fails if the text is not a valid policy.
+    pub fn key_policy(&self, text: &str) -> Result<Arc<Policy>, OpError> {
+        self.get_or_parse(text, Policy::for_key)
     }
 
-    /// The policy of a queue or a topic, as it was stored.
+    /// Parses the stored policy of a queue or a topic.
     ///
     /// # Errors
-    /// When the text is no policy.
-    pub fn of_messaging(&self, text: &str, service: Service) -> Result<Arc<Policy>, OpError> {
-        self.read(text, |text| Policy::of_messaging(text, service))
+    /// Fails if the text is not a valid policy.
+    pub fn messaging_policy(&self, text: &str, service: Service) -> Result<Arc<Policy>, OpError> {
+        self.get_or_parse(text, |text| Policy::for_messaging(text, service))
     }
 
-    fn read(
+    fn get_or_parse(
         &self,
         text: &str,
-        read: impl FnOnce(&str) -> Result<Policy, InvalidPolicy>,
+        parse: impl FnOnce(&str) -> Result<Policy, InvalidPolicy>,
     ) -> Result<Arc<Policy>, OpError> {
         if let Some(policy) = self.0.lock().by_text.get(text) {
             return Ok(Arc::clone(policy));
         }
         let policy =
-            read(text).map_err(|error| OpError::Internal(format!("a stored policy cannot be read: {error}")))?;
+            parse(text).map_err(|error| OpError::Internal(format!("a stored policy cannot be read: {error}")))?;
         let policy = Arc::new(policy);
-        self.0.lock().keep(text, Arc::clone(&policy));
+        self.0.lock().insert(text, Arc::clone(&policy));
         Ok(policy)
     }
 }
 
-impl Kept {
-    /// Makes room by forgetting all.
-    fn keep(&mut self, text: &str, policy: Arc<Policy>) {
-        if self.bytes + text.len() > PARSED_POLICY_BYTES_MAX {
+impl CacheState {
+    /// Inserts a policy. Clears the whole cache first if it is full.
+    fn insert(&mut self, text: &str, policy: Arc<Policy>) {
+        if self.text_bytes + text.len() > PARSED_POLICY_BYTES_MAX {
             *self = Self::default();
         }
         if self.by_text.insert(text.to_owned(), policy).is_none() {
-            self.bytes += text.len();
+            self.text_bytes += text.len();
         }
     }
 }
@@ -106,29 +107,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn actions_for_deduplication_wait_for_the_upgrade() {
-        for (action, is_old) in [("s3:PutBucketDeduplication", false), ("s3:*Dedup*", false), ("s3:PutBucket*", true)] {
+    fn deduplication_actions_require_upgrade() {
+        for (action, is_readable_before_v14) in
+            [("s3:PutBucketDeduplication", false), ("s3:*Dedup*", false), ("s3:PutBucket*", true)]
+        {
             let text = format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
-            let policy = Policy::of_identity(&text).expect("valid");
-            assert_eq!([13, 14].map(|format| check_readable(&policy, format).is_ok()), [is_old, true], "{action}");
+            let policy = Policy::for_identity(&text).expect("valid");
+            assert_eq!(
+                [13, 14].map(|format| check_readable(&policy, format).is_ok()),
+                [is_readable_before_v14, true],
+                "{action}"
+            );
         }
     }
 
     #[test]
-    fn a_policy_is_read_once_and_the_cache_is_bounded() {
-        let policies = ParsedPolicies::default();
+    fn policy_is_parsed_once_and_cache_is_bounded() {
+        let policies = PolicyCache::default();
         let text = |sid: &str| {
             format!(
                 r#"{{"Statement":{{"Sid":"{sid}","Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::b/*"}}}}"#
             )
         };
-        let first = policies.of_bucket(&text("a"), "b").expect("valid");
-        assert!(Arc::ptr_eq(&first, &policies.of_bucket(&text("a"), "b").expect("valid")));
-        let long = "x".repeat(PARSED_POLICY_BYTES_MAX / 3);
+
+        let first = policies.bucket_policy(&text("a"), "b").expect("valid");
+        assert!(Arc::ptr_eq(&first, &policies.bucket_policy(&text("a"), "b").expect("valid")));
+        let padding = "x".repeat(PARSED_POLICY_BYTES_MAX / 3);
         for n in 0..6 {
-            policies.of_bucket(&text(&format!("{n}{long}")), "b").expect("valid");
-            assert!(policies.0.lock().bytes <= PARSED_POLICY_BYTES_MAX);
+            policies.bucket_policy(&text(&format!("{n}{padding}")), "b").expect("valid");
+            assert!(policies.0.lock().text_bytes <= PARSED_POLICY_BYTES_MAX);
         }
-        assert!(policies.of_bucket("{}", "b").is_err());
+        assert!(policies.bucket_policy("{}", "b").is_err());
     }
 }

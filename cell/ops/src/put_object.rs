@@ -3,23 +3,24 @@
 use super::{
     Caller, NodeContext, OpError,
     body::Body,
-    bucket::{self, Target},
-    context::{replayed, unexpected},
-    data_keys::{self, Chosen, RequestedEncryption, Shown},
+    bucket::{self, WriteTarget},
+    context::{recorded_outcome, unexpected_result},
+    data_keys::{self, RequestedEncryption, ResponseEncryption, SelectedKey},
     read::Expiry,
-    retention, upgrade,
-    upload_body::Ingested,
+    retention,
+    staged_data::{Destination, SharedData, StagedData},
+    upgrade,
+    upload_body::VerifiedBody,
     validate,
-    written::{Destination, Shared, Written},
 };
 use bulkhead_cell_index::{
     apply::condition,
-    command::{self, Command, Condition, Done},
+    command::{self, Command, CommandResponse, Condition},
     encryption::Encryption,
-    lifecycle::Subject,
+    lifecycle::FilterInput,
     record::{Checksum, ContentHeaders, Etag},
     sharing::ShareCommand,
-    version::{Marks, VersionId},
+    version::{VersionAttributes, VersionId},
 };
 use bulkhead_cell_limits::EARLY_CHECK_BYTES_MIN;
 use bulkhead_model::Timestamp;
@@ -30,7 +31,7 @@ pub struct Request {
     pub key: String,
     pub headers: ContentHeaders,
     pub condition: Condition,
-    pub marks: Marks,
+    pub attributes: VersionAttributes,
     pub encryption: RequestedEncryption,
     pub body: Body,
 }
@@ -38,8 +39,8 @@ pub struct Request {
 impl Request {
     /// An unconditional PUT without optional headers.
     pub fn new(bucket: String, key: String, body: Body) -> Self {
-        let (headers, condition, marks, encryption) = Default::default();
-        Self { bucket, key, headers, condition, marks, encryption, body }
+        let (headers, condition, attributes, encryption) = Default::default();
+        Self { bucket, key, headers, condition, attributes, encryption, body }
     }
 }
 
@@ -52,99 +53,116 @@ pub struct Response {
     /// Set if the bucket has versioning enabled.
     pub version: Option<VersionId>,
     pub expiry: Option<Expiry>,
-    pub encryption: Option<Shown>,
+    pub encryption: Option<ResponseEncryption>,
 }
 
 /// # Errors
-/// The object was not stored, unless the error is [`OpError::Unknown`].
+/// After an error the object has not been stored, unless the error is [`OpError::Unknown`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, headers, condition, marks, encryption, body } = request;
+    let Request { bucket, key, headers, condition, attributes, encryption, body } = request;
     validate::key(&key)?;
     validate::headers(&headers)?;
-    upgrade::require_class(cell, caller, headers.class()).await?;
+    upgrade::require_storage_class(cell, caller, headers.class()).await?;
+
     let target = bucket::for_write(cell, caller, Call::PutObject, (&bucket, &key)).await?;
-    target.check_marks(cell, caller, &marks).await?;
-    retention::check(cell, caller, marks.retention).await?;
+    target.check_attributes(cell, caller, &attributes).await?;
+    retention::check(cell, caller, attributes.retention).await?;
+
     let is_large = body.len.is_none_or(|len| len >= EARLY_CHECK_BYTES_MIN);
     if is_large {
-        check_early(cell, caller, &target, &condition).await?;
+        check_condition_early(cell, caller, &target, &condition).await?;
     }
-    let chosen = data_keys::choose(cell, caller, &target, &encryption, is_large).await?;
-    let taken = Destination { cell, caller, target: &target, key: chosen.key.as_ref(), part: None }.store(body).await?;
-    let new = New { key, headers, condition, marks, chosen };
-    name(cell, caller, &target, taken, new).await
+
+    let selected_key = data_keys::select(cell, caller, &target, &encryption, is_large).await?;
+    let stored_body =
+        Destination { cell, caller, target: &target, key: selected_key.key.as_ref(), part: None }.store(body).await?;
+    let new_object = NewObject { key, headers, condition, attributes, selected_key };
+    commit_object(cell, caller, &target, stored_body, new_object).await
 }
 
-/// A new object without its bytes.
-pub(super) struct New {
+/// The metadata of a new object.
+pub(super) struct NewObject {
     pub key: String,
     pub headers: ContentHeaders,
     pub condition: Condition,
-    pub marks: Marks,
-    /// The key that has encrypted the bytes.
-    pub chosen: Chosen,
+    pub attributes: VersionAttributes,
+    /// The key that encrypted the object's data.
+    pub selected_key: SelectedKey,
 }
 
 /// Commits the stored bytes as an object. Shared with CopyObject.
-pub(super) async fn name(
+pub(super) async fn commit_object(
     cell: &NodeContext,
     caller: &Caller,
-    target: &Target,
-    taken: Written,
-    new: New,
+    target: &WriteTarget,
+    stored_body: StagedData,
+    new_object: NewObject,
 ) -> Result<Response, OpError> {
-    let encryption = new.chosen.key.as_ref().map(|key| &key.encryption);
-    let Ingested { len, etag, checksum, .. } = taken.body.clone();
-    let command = |Written { body, layout, shared, .. }: &Written, bucket| {
+    let encryption = new_object.selected_key.key.as_ref().map(|key| &key.encryption);
+    let VerifiedBody { len, etag, checksum, .. } = stored_body.body.clone();
+    let build_command = |StagedData { body, layout, shared, .. }: &StagedData, bucket| {
         let put = command::PutObject {
             bucket,
-            key: new.key.clone(),
-            condition: target.condition(&new.condition),
+            key: new_object.key.clone(),
+            condition: target.condition(&new_object.condition),
             len,
             etag,
             checksum: checksum.clone(),
-            headers: new.headers.clone(),
+            headers: new_object.headers.clone(),
             layout: layout.clone(),
             body: body.inline.clone(),
-            marks: new.marks.clone(),
+            attributes: new_object.attributes.clone(),
             encryption: encryption.cloned(),
-            assumes_no_default_key: new.chosen.is_unconfirmed,
+            assumes_no_default_key: new_object.selected_key.assumes_no_default_key,
         };
-        let Some(Shared { manifest, origins, references }) = shared.clone() else { return Command::PutObject(put) };
+
+        let Some(SharedData { manifest, origins, references }) = shared.clone() else { return Command::PutObject(put) };
         let encryption = put.encryption.map(|encryption| Encryption { origins, ..encryption });
         let put = Box::new(command::PutObject { body: None, encryption, ..put });
         Command::Share(ShareCommand::PutObject { put, manifest, references })
     };
-    let destination = Destination { cell, caller, target, key: new.chosen.key.as_ref(), part: None };
-    match destination.commit(taken, command).await?.and_version() {
-        (Done::ObjectPut { etag, modified }, version) => {
-            let subject = Subject { key: &new.key, len, tags: &new.marks.tags };
-            let expiry = Expiry::of(&cell.index.local(), &target.bucket, &subject, modified, cell.days.day())?;
-            let encryption = Shown::of(cell, target.bucket.owner, encryption);
+
+    let destination = Destination { cell, caller, target, key: new_object.selected_key.key.as_ref(), part: None };
+    match destination.commit(stored_body, build_command).await?.split_version() {
+        (CommandResponse::ObjectPut { etag, modified }, version) => {
+            let filter_input = FilterInput { key: &new_object.key, len, tags: &new_object.attributes.tags };
+            let expiry = Expiry::for_object(
+                &cell.index.local(),
+                &target.bucket,
+                &filter_input,
+                modified,
+                cell.day_length.day(),
+            )?;
+
+            let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption);
             Ok(Response { etag, modified, len, checksum, version, expiry, encryption })
         }
-        (other, _) => Err(unexpected(&other)),
+        (other, _) => Err(unexpected_result(&other)),
     }
 }
 
-/// Refuses a large body before it is read if its write condition already fails. The view is linearizable, so the refusal is as good as one by
-/// `apply`. Small bodies are not worth the extra round. A retry of an executed request goes on to `apply`, which returns the recorded outcome.
-async fn check_early(
+/// Checks the write condition before a large body is read, to avoid storing a body that would be rejected. The view is
+/// linearizable, so a failure here is equivalent to a rejection at commit time. For small bodies the check is not worth
+/// the extra round trip. A retry of an executed request skips the check, so that the commit can return the recorded
+/// outcome.
+async fn check_condition_early(
     cell: &NodeContext,
     caller: &Caller,
-    target: &Target,
+    target: &WriteTarget,
     condition: &Condition,
 ) -> Result<(), OpError> {
     let condition = target.condition(condition);
     if condition == Condition::default() {
         return Ok(());
     }
+
     let view = cell.view(caller).await?;
-    if replayed(&view, caller)?.is_some() {
+    if recorded_outcome(&view, caller)?.is_some() {
         return Ok(());
     }
-    let bucket = target.in_view(&view, caller)?;
+
+    let bucket = target.find_authorised(&view, caller)?;
     let current = view.object(bucket.id, target.resource().key.unwrap_or_default())?;
-    let checked = condition::check(&condition, current.map(|object| object.etag));
-    checked.map_err(|refusal| target.explained(refusal.into()))
+    let result = condition::check(&condition, current.map(|object| object.etag));
+    result.map_err(|rejection| target.translate_error(rejection.into()))
 }

@@ -1,11 +1,11 @@
-//! Resolves a requested byte range, and finds the slices of chunks that hold it. Pure.
+//! Resolves a requested byte range, and finds the slices of chunks that hold it. Performs no I/O.
 
-use super::{encryption::blocks::ChunkPlace, error::OpError};
+use super::{encryption::blocks::ChunkPosition, error::OpError};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::record::{BlobId, Segment};
 use std::ops::Range;
 
-/// A requested range. There is only ever one: a request for several gets the whole object.
+/// A single requested range. A request for several ranges gets the whole object instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RangeSpec {
     /// `bytes=first-`
@@ -16,16 +16,17 @@ pub enum RangeSpec {
     Suffix { len: u64 },
 }
 
-/// The bytes that `spec` covers of an object of `len` bytes. Empty only for a suffix of an empty object, as in S3.
+/// Returns the bytes that `spec` covers in an object of `len` bytes. As in S3, the result is empty only for a suffix
+/// range on an empty object.
 ///
 /// # Errors
-/// [`OpError::InvalidRange`] when it covers none.
+/// Fails with [`OpError::InvalidRange`] if the range is not satisfiable.
 pub fn resolve(spec: RangeSpec, len: u64) -> Result<Range<u64>, OpError> {
     let range = match spec {
         RangeSpec::From { first } => first..len,
         RangeSpec::Span { first, last } => first..last.saturating_add(1).min(len),
-        RangeSpec::Suffix { len: wanted } if wanted > 0 && len == 0 => return Ok(0..0),
-        RangeSpec::Suffix { len: wanted } => len.saturating_sub(wanted)..len,
+        RangeSpec::Suffix { len: suffix_len } if suffix_len > 0 && len == 0 => return Ok(0..0),
+        RangeSpec::Suffix { len: suffix_len } => len.saturating_sub(suffix_len)..len,
     };
     if range.start < range.end { Ok(range) } else { Err(OpError::InvalidRange { len }) }
 }
@@ -34,8 +35,8 @@ pub fn resolve(spec: RangeSpec, len: u64) -> Result<Range<u64>, OpError> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slice {
     pub blob: BlobId,
-    pub chunk: ChunkPlace,
-    /// Plain bytes of the chunk; never empty.
+    pub chunk: ChunkPosition,
+    /// The plaintext range within the chunk. Never empty.
     pub range: Range<u32>,
 }
 
@@ -43,21 +44,22 @@ pub fn chunk_id(blob: BlobId, index: u32) -> ChunkId {
     ChunkId { blob: blob.into(), index }
 }
 
-/// The slices of a range that spans consecutive segments, in order. An iterator, because the largest object has more than a million chunks.
+/// Iterates in order over the slices of a range that spans consecutive segments (the blobs of an object). The slices
+/// are computed lazily, because the largest object has more than a million chunks.
 #[derive(Debug, Clone)]
 pub struct Slices {
     segments: std::vec::IntoIter<Segment>,
     current: Option<Segment>,
     /// Position in the current segment.
     offset: u64,
-    /// Bytes still to come.
-    left: u64,
+    /// The number of bytes not yet returned.
+    remaining_bytes: u64,
     slice_bytes_max: u32,
 }
 
 impl Slices {
-    /// The slices of `range`, each at most `slice_bytes_max` (at least 1) and within one chunk. Bytes beyond the segments are
-    /// left out.
+    /// Returns the slices of `range`. Each lies within one chunk and is at most `slice_bytes_max` bytes long, which
+    /// must be at least 1. Any part of `range` beyond the last segment is ignored.
     pub fn new(segments: Vec<Segment>, range: Range<u64>, slice_bytes_max: u32) -> Self {
         let mut segments = segments.into_iter();
         let mut offset = range.start;
@@ -68,7 +70,8 @@ impl Slices {
             offset -= segment.len;
             current = segments.next();
         }
-        Self { segments, current, offset, left: range.end.saturating_sub(range.start), slice_bytes_max }
+
+        Self { segments, current, offset, remaining_bytes: range.end.saturating_sub(range.start), slice_bytes_max }
     }
 }
 
@@ -76,29 +79,35 @@ impl Iterator for Slices {
     type Item = Slice;
 
     fn next(&mut self) -> Option<Slice> {
-        let segment = self.current.filter(|_| self.left > 0)?;
+        let segment = self.current.filter(|_| self.remaining_bytes > 0)?;
         let chunk_bytes = u64::from(segment.chunk_bytes);
         let index = self.offset / chunk_bytes;
         let start = self.offset % chunk_bytes;
-        let len = (chunk_bytes - start).min(segment.len - self.offset).min(self.left).min(self.slice_bytes_max.into());
+        let len = (chunk_bytes - start)
+            .min(segment.len - self.offset)
+            .min(self.remaining_bytes)
+            .min(self.slice_bytes_max.into());
+
         self.offset += len;
-        self.left -= len;
+        self.remaining_bytes -= len;
         if self.offset >= segment.len {
-            // Skips empty segments, which would never end.
+            // Skip empty segments, which would cause an endless loop.
             self.current = self.segments.find(|next| next.len > 0);
             self.offset = 0;
         }
-        let rest = segment.len - index * chunk_bytes;
-        let chunk = ChunkPlace {
-            index: u32::try_from(index).expect("an object of 5 TiB in chunks of 64 KiB has fewer"),
-            len: narrow(rest.min(chunk_bytes)),
-            is_last: rest <= chunk_bytes,
+
+        let bytes_from_chunk_start = segment.len - index * chunk_bytes;
+        let chunk = ChunkPosition {
+            index: u32::try_from(index).expect("a 5 TiB object in 64 KiB chunks has fewer than 2^32 chunks"),
+            len: to_u32(bytes_from_chunk_start.min(chunk_bytes)),
+            is_last: bytes_from_chunk_start <= chunk_bytes,
         };
-        Some(Slice { blob: segment.blob, chunk, range: narrow(start)..narrow(start + len) })
+
+        Some(Slice { blob: segment.blob, chunk, range: to_u32(start)..to_u32(start + len) })
     }
 }
 
-fn narrow(offset: u64) -> u32 {
+fn to_u32(offset: u64) -> u32 {
     u32::try_from(offset).expect("offsets within a chunk are at most its size, which is a u32")
 }
 
@@ -109,7 +118,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_is_asked_for_and_what_there_is() {
+    fn ranges_resolve_against_object_length() {
         let from = |first| RangeSpec::From { first };
         let span = |first, last| RangeSpec::Span { first, last };
         let suffix = |len| RangeSpec::Suffix { len };
@@ -135,12 +144,12 @@ mod tests {
 
     /// Every byte of the object, as (blob, chunk, offset in the chunk).
     fn all_bytes(segments: &[Segment]) -> Vec<(u64, u32, u32)> {
-        let of_segment = |segment: &Segment| {
+        let segment_bytes = |segment: &Segment| {
             let blob = segment.blob.number;
-            let chunk = u64::from(segment.chunk_bytes);
-            (0..segment.len).map(move |at| (blob, narrow(at / chunk), narrow(at % chunk)))
+            let chunk_bytes = u64::from(segment.chunk_bytes);
+            (0..segment.len).map(move |offset| (blob, to_u32(offset / chunk_bytes), to_u32(offset % chunk_bytes)))
         };
-        segments.iter().flat_map(of_segment).collect()
+        segments.iter().flat_map(segment_bytes).collect()
     }
 
     proptest! {
@@ -155,17 +164,17 @@ mod tests {
                 Segment { blob: BlobId { epoch: UploadEpoch(0), number: number as u64 }, len, chunk_bytes }
             };
             let segments: Vec<_> = lens.iter().enumerate().map(segment).collect();
-            let all = all_bytes(&segments);
-            let end = (start + len).min(all.len() as u64);
+            let object_bytes = all_bytes(&segments);
+            let end = (start + len).min(object_bytes.len() as u64);
             let start = start.min(end);
-            let expected = &all[start as usize..end as usize];
-            let mut found = vec![];
+            let expected = &object_bytes[start as usize..end as usize];
+            let mut actual = vec![];
             for slice in Slices::new(segments, start..end, slice_bytes_max) {
                 prop_assert!(!slice.range.is_empty() && slice.range.len() <= slice_bytes_max as usize);
                 prop_assert!(slice.range.end <= chunk_bytes);
-                found.extend(slice.range.map(|at| (slice.blob.number, slice.chunk.index, at)));
+                actual.extend(slice.range.map(|offset| (slice.blob.number, slice.chunk.index, offset)));
             }
-            prop_assert_eq!(found.as_slice(), expected);
+            prop_assert_eq!(actual.as_slice(), expected);
         }
     }
 }

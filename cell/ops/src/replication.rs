@@ -1,41 +1,43 @@
-//! Decides who may replicate what. The cell acts as the role that the rules name: at the source to read a version, at the destination to store it.
+//! Authorises S3 bucket replication. The cell assumes the IAM role in the bucket's replication configuration, both to
+//! read a version at the source and to store it at the destination.
 
 use super::{
     Caller, NodeContext, OpError, Requester,
-    authorise::{authorise_action, authorise_in_account, authorise_role, refuse_if_denied},
-    caller::OwnPolicies,
-    data_keys::{self, DataKey, Place},
+    authorise::{authorise_action, authorise_in_account, authorise_role, reject_if_denied},
+    caller::CallerPolicies,
+    data_keys::{self, DataKey, ObjectLocation},
     identities::{
         self,
-        attributes::{Attributes, Unknown},
+        attributes::{Attributes, UnknownAttributes},
     },
     kms::usage::Purpose,
-    logging::service_values,
-    policies::ParsedPolicies,
+    logging::service_condition_values,
+    policies::PolicyCache,
     replication_locks,
 };
 use bulkhead_cell_index::{
-    command::{BucketChange, Refusal},
+    command::{BucketChange, Rejection},
     encryption::KeyKind,
-    format::FORMAT_OF_REPLICAS,
-    history::Found,
+    format::REPLICAS_MIN_FORMAT,
+    history::StoredVersion,
     identity::IdentityKind,
     keys,
     record::{Bucket, Object},
     replication::Destination,
     restrictions,
-    version::{VersionName, Versioning},
+    version::{ClientVersionId, Versioning},
     view::IndexView,
 };
 use bulkhead_model::{AccountId, RequestId, api::control_plane::CheckDestination};
-use bulkhead_policy::{Identity, Key, REPLICATION, TagOf, ValueList};
+use bulkhead_policy::{Identity, Key, REPLICATION, TagOwner, ValueList};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The name of the role's sessions, as in S3.
-const SESSION: &str = "s3-replication";
+const SESSION_NAME: &str = "s3-replication";
 
-/// Checks a change of a bucket's settings that concerns replication. Returns false if there is nothing to change.
+/// Validates a change to a bucket's settings against its replication configuration. Returns false if the change would
+/// have no effect and can be skipped.
 pub(super) async fn check_change(
     cell: &NodeContext,
     caller: &Caller,
@@ -45,57 +47,68 @@ pub(super) async fn check_change(
     let rules = match change {
         BucketChange::Replication(rules) => rules.as_ref(),
         BucketChange::Versioning { enabled: false } => None,
-        BucketChange::ObjectLock { .. } => return check_new_lock(cell, caller, name).await.map(|()| true),
+        BucketChange::ObjectLock { .. } => return check_enabling_object_lock(cell, caller, name).await.map(|()| true),
         _ => return Ok(true),
     };
+
     let view = cell.view(caller).await?;
-    let bucket = view.bucket(name)?.ok_or(Refusal::NoSuchBucket)?;
+    let bucket = view.bucket(name)?.ok_or(Rejection::NoSuchBucket)?;
     let Some(rules) = rules else {
         return match (change, keys::buckets::replication(bucket.id).get(view.reader())?.is_some()) {
             (BucketChange::Replication(_), has_rules) => {
-                Ok(has_rules || restrictions::lacks_changes(view.reader(), bucket.owner)?)
+                Ok(has_rules || restrictions::has_missing_changes(view.reader(), bucket.owner)?)
             }
             (_, false) => Ok(true),
             (_, true) => Err(OpError::InvalidRequest("Versioning cannot be suspended while the bucket is replicated.")),
         };
     };
-    if cell.index.replica().version() < FORMAT_OF_REPLICAS {
+
+    if cell.index.replica().version() < REPLICAS_MIN_FORMAT {
         return Err(OpError::NotUpgraded("Replication"));
     }
+
     if bucket.mode.versioning != Versioning::Enabled {
         return Err(OpError::InvalidRequest(
             "Versioning must be 'Enabled' on the bucket to apply a replication configuration",
         ));
     }
-    if !caller.is_of(bucket.owner) {
+
+    if !caller.belongs_to(bucket.owner) {
         return Err(OpError::AccessDenied(None));
     }
+
     let role = view.identity(bucket.owner, IdentityKind::Role, rules.role.rsplit('/').next().unwrap_or_default())?;
-    let passed = ValueList::default()
+    let pass_role_values = ValueList::default()
         .with(&Key::PassedToService, [REPLICATION])
         .with(&Key::AssociatedResourceArn, [format!("arn:aws:s3:::{name}")])
-        .with_tags(TagOf::Identity, &role.map(|role| role.tags).unwrap_or_default());
-    authorise_in_account(&caller.with_values(passed), "iam:PassRole", &rules.role)?;
+        .with_tags(TagOwner::Identity, &role.map(|role| role.tags).unwrap_or_default());
+
+    authorise_in_account(&caller.with_values(pass_role_values), "iam:PassRole", &rules.role)?;
     Role::assume(cell, &view, (name, &bucket), &rules.role)?;
-    for Destination { bucket: to, .. } in rules.rules.iter().map(|rule| &rule.destination) {
-        if to == name {
+    for Destination { bucket: destination, .. } in rules.rules.iter().map(|rule| &rule.destination) {
+        if destination == name {
             return Err(OpError::InvalidRequest("Destination bucket cannot be the same as the source bucket."));
         }
-        // Buckets of others are not looked at: they may be in any cell, and their settings are not the caller's to know.
-        if view.bucket(to)?.is_some_and(|to| to.owner == bucket.owner && to.mode.versioning != Versioning::Enabled) {
+
+        // Buckets of other accounts are not checked, because they may be in any cell and the caller may not see their
+        // settings.
+        if view.bucket(destination)?.is_some_and(|destination| {
+            destination.owner == bucket.owner && destination.mode.versioning != Versioning::Enabled
+        }) {
             return Err(OpError::InvalidRequest("Destination bucket must have versioning enabled."));
         }
     }
+
     if bucket.mode.object_lock.is_some() {
         replication_locks::check(cell, caller, &view, (name, bucket.owner), rules).await?;
     }
     Ok(true)
 }
 
-/// Checks the destinations of a bucket on which Object Lock is about to be enabled.
-async fn check_new_lock(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
+/// Checks that all replication destinations have Object Lock, before Object Lock is enabled on the source bucket.
+async fn check_enabling_object_lock(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
     let view = cell.view(caller).await?;
-    let bucket = view.bucket(name)?.ok_or(Refusal::NoSuchBucket)?;
+    let bucket = view.bucket(name)?.ok_or(Rejection::NoSuchBucket)?;
     match keys::buckets::replication(bucket.id).get(view.reader())? {
         Some(rules) if bucket.mode.object_lock.is_none() => {
             replication_locks::check(cell, caller, &view, (name, bucket.owner), &rules).await
@@ -104,7 +117,7 @@ async fn check_new_lock(cell: &NodeContext, caller: &Caller, name: &str) -> Resu
     }
 }
 
-/// The role of a replication, as it goes to the destination's cell.
+/// The replication role, in the form that is sent to the destination's cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
     pub account: AccountId,
@@ -117,172 +130,226 @@ pub struct Role {
 }
 
 impl Role {
-    /// The role of this ARN in the bucket's account, if it trusts S3.
+    /// Loads the role with this ARN from the bucket's account.
     ///
     /// # Errors
-    /// [`OpError::InvalidRequest`].
+    /// Fails with [`OpError::InvalidRequest`] if the role does not exist or does not trust S3.
     pub fn assume(
         cell: &NodeContext,
         view: &IndexView,
         (source, bucket): (&str, &Bucket),
         arn: &str,
     ) -> Result<Self, OpError> {
-        const UNFIT: &str = "The Role must be a role of the bucket's account whose trust policy allows sts:AssumeRole to the service s3.amazonaws.com.";
+        const INVALID_ROLE_MESSAGE: &str = "The Role must be a role of the bucket's account whose trust policy allows \
+            sts:AssumeRole to the service s3.amazonaws.com.";
         let account = bucket.owner;
         let role = view.identity(account, IdentityKind::Role, arn.rsplit('/').next().unwrap_or_default())?;
         let role = role.filter(|role| arn == format!("arn:aws:iam::{account}:role{}{}", role.path, role.name));
-        let role = role.ok_or(OpError::InvalidRequest(UNFIT))?;
-        let service = caller(cell, account, source, bulkhead_policy::Caller::Service(account), OwnPolicies::default());
-        let values = ValueList::default().with_tags(TagOf::Identity, &role.tags).with(&Key::RoleSessionName, [SESSION]);
-        let service = service.with_values(values);
-        match authorise_role(&service, "sts:AssumeRole", arn, role.role.as_ref().map(|role| role.trust.as_str())) {
-            Err(OpError::AccessDenied(_)) => return Err(OpError::InvalidRequest(UNFIT)),
-            trusted => trusted?,
+        let role = role.ok_or(OpError::InvalidRequest(INVALID_ROLE_MESSAGE))?;
+        let service_caller =
+            build_caller(cell, account, source, bulkhead_policy::Caller::Service(account), CallerPolicies::default());
+        let values =
+            ValueList::default().with_tags(TagOwner::Identity, &role.tags).with(&Key::RoleSessionName, [SESSION_NAME]);
+        let service_caller = service_caller.with_values(values);
+
+        match authorise_role(&service_caller, "sts:AssumeRole", arn, role.role.as_ref().map(|role| role.trust.as_str()))
+        {
+            Err(OpError::AccessDenied(_)) => return Err(OpError::InvalidRequest(INVALID_ROLE_MESSAGE)),
+            result => result?,
         }
+
         let policies =
-            identities::policies_of(view, account, &role)?.into_iter().map(|policy| policy.document).collect();
+            identities::effective_policies(view, account, &role)?.into_iter().map(|policy| policy.document).collect();
         Ok(Self { account, path: role.path, name: role.name, id: role.id, policies, source: source.to_owned() })
     }
 
-    /// The role of a question, with a policy that allows everything, so that only the destination's policy decides.
-    pub(super) fn unrestricted(question: &CheckDestination) -> Self {
-        const ALL: &str = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"s3:*","Resource":"*"}}"#;
-        let CheckDestination { account, source, role_path: path, role_name: name, role_id: id, .. } = question.clone();
-        Self { account, path, name, id, policies: vec![ALL.to_owned()], source }
+    /// Returns the role in `request` with a policy that allows everything, so that only the destination's policy
+    /// decides.
+    pub(super) fn unrestricted(request: &CheckDestination) -> Self {
+        const ALLOW_ALL_POLICY: &str =
+            r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"s3:*","Resource":"*"}}"#;
+        let CheckDestination { account, source, role_path: path, role_name: name, role_id: id, .. } = request.clone();
+        Self { account, path, name, id, policies: vec![ALLOW_ALL_POLICY.to_owned()], source }
     }
 
-    /// The role as a caller on buckets of `owner`.
+    /// Returns the role as a caller on buckets of `owner`.
     ///
     /// # Errors
-    /// When a policy cannot be read.
+    /// Fails if a policy cannot be read.
     pub fn caller(&self, cell: &NodeContext, owner: AccountId) -> Result<Caller, OpError> {
-        let parsed = ParsedPolicies::default();
-        let identity = self.policies.iter().map(|policy| parsed.of_identity(policy)).collect::<Result<_, _>>()?;
+        let parsed_policies = PolicyCache::default();
+        let identity =
+            self.policies.iter().map(|policy| parsed_policies.identity_policy(policy)).collect::<Result<_, _>>()?;
         let account = self.account;
         let path = self.path.clone();
         let role = self.name.clone();
         let id = Some(self.id.clone());
-        let session =
-            bulkhead_policy::Caller::Known(Identity::Session { account, path, role, id, session: SESSION.into() });
+
+        let session = bulkhead_policy::Caller::Authenticated(Identity::Session {
+            account,
+            path,
+            role,
+            id,
+            session: SESSION_NAME.into(),
+        });
+
         let attributes = Arc::new(self.attributes(cell)?);
-        Ok(caller(cell, owner, &self.source, session, OwnPolicies { identity, attributes, ..OwnPolicies::default() }))
+        Ok(build_caller(
+            cell,
+            owner,
+            &self.source,
+            session,
+            CallerPolicies { identity, attributes, ..CallerPolicies::default() },
+        ))
     }
 
-    /// The tags of the role are known only in the cell that serves its account.
+    /// Returns the attributes of the role's session. The role's tags are available only in the cell that serves its
+    /// account, and are marked as unknown in any other cell.
     fn attributes(&self, cell: &NodeContext) -> Result<Attributes, OpError> {
         let view = cell.index.local();
         let session = Attributes { issued: Some(cell.env.clock.wall()), ..Attributes::default() };
         Ok(match view.identity(self.account, IdentityKind::Role, &self.name)?.filter(|role| role.id == self.id) {
             Some(role) if !view.is_withheld(self.account)? => Attributes { tags: role.tags, ..session },
-            Some(_) | None => Attributes { unknown: Unknown::Tags, ..session },
+            Some(_) | None => Attributes { unknown: UnknownAttributes::Tags, ..session },
         })
     }
 }
 
-fn caller(
+fn build_caller(
     cell: &NodeContext,
     account: AccountId,
     source: &str,
     identity: bulkhead_policy::Caller,
-    own: OwnPolicies,
+    caller_policies: CallerPolicies,
 ) -> Caller {
     let service = matches!(identity, bulkhead_policy::Caller::Service(_)).then_some(REPLICATION);
-    let values = Box::new(service_values(cell, source, service));
-    let requester = Arc::new(Requester { identity, own, values, policies: ParsedPolicies::default() });
-    let request = RequestId(cell.env.rng.u128());
+    let values = Box::new(service_condition_values(cell, source, service));
+    let requester = Arc::new(Requester { identity, caller_policies, values, policy_cache: PolicyCache::default() });
+    let request_id = RequestId(cell.env.rng.u128());
     let deadline = cell.commit_deadline();
-    Caller { account, requester, request, routed: None, deadline, admitted: None, call: None }
+    Caller { account, requester, request_id, routed_epoch: None, deadline, admission: None, call: None }
 }
 
-/// The key of an object, if the role may read it. `None` if the object is not encrypted, or only its client has the key.
+/// Checks that the role may read an object, and returns the object's encryption key. Returns `None` if the object is
+/// not encrypted or uses SSE-C.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`], [`OpError::Kms`].
-pub async fn read(
+/// Fails with [`OpError::AccessDenied`] or [`OpError::Kms`].
+pub async fn authorise_source_read(
     cell: &NodeContext,
     role: &Caller,
     (view, bucket): (&IndexView, &Bucket),
-    (name, key): (&String, &String),
+    (bucket_name, key): (&String, &String),
     object: &Object,
 ) -> Result<Option<DataKey>, OpError> {
-    let on = (name, key, Some(object.version().name())).into();
-    // As in S3, the older permission is sufficient, but it does not override a Deny of the newer one.
-    match authorise_action(view, role, "s3:GetObjectVersion", bucket, on) {
-        Ok(()) => refuse_if_denied(view, role, "s3:GetObjectVersionForReplication", bucket, on)?,
-        Err(OpError::AccessDenied(_)) => authorise_action(view, role, "s3:GetObjectVersionForReplication", bucket, on)?,
+    let resource = (bucket_name, key, Some(object.version().client_version_id())).into();
+    // As in S3, s3:GetObjectVersion is sufficient, but it does not override a Deny of
+    // s3:GetObjectVersionForReplication.
+    match authorise_action(view, role, "s3:GetObjectVersion", bucket, resource) {
+        Ok(()) => reject_if_denied(view, role, "s3:GetObjectVersionForReplication", bucket, resource)?,
+        Err(OpError::AccessDenied(_)) => {
+            authorise_action(view, role, "s3:GetObjectVersionForReplication", bucket, resource)?
+        }
         Err(error) => return Err(error),
     }
-    // A Deny stops the whole version, because a replica without its tags or locks could be less protected than its source.
-    for (is_read, action) in [
-        (!object.marks.tags.is_empty(), "s3:GetObjectVersionTagging"),
-        (object.marks.retention.is_some(), "s3:GetObjectRetention"),
-        (object.marks.legal_hold, "s3:GetObjectLegalHold"),
+
+    // An explicit Deny blocks replication of the entire version, because a replica without its tags or locks could be
+    // less protected than its source.
+    for (is_present, action) in [
+        (!object.attributes.tags.is_empty(), "s3:GetObjectVersionTagging"),
+        (object.attributes.retention.is_some(), "s3:GetObjectRetention"),
+        (object.attributes.legal_hold, "s3:GetObjectLegalHold"),
     ] {
-        if is_read {
-            refuse_if_denied(view, role, action, bucket, on)?;
+        if is_present {
+            reject_if_denied(view, role, action, bucket, resource)?;
         }
     }
-    let encryption = object.encryption.as_ref().filter(|of| !matches!(of.kind, KeyKind::Customer { .. }));
-    data_keys::open(cell, role, view, (Place { owner: bucket.owner, bucket: name, key }, encryption), None).await
+
+    let encryption =
+        object.encryption.as_ref().filter(|encryption| !matches!(encryption.kind, KeyKind::Customer { .. }));
+    data_keys::load_for_object(
+        cell,
+        role,
+        view,
+        (ObjectLocation { owner: bucket.owner, bucket: bucket_name, key }, encryption),
+        None,
+    )
+    .await
 }
 
-/// The destination's bucket, if the role may store this object there, or else a delete marker.
+/// Checks that the role may store `object` in the destination, or a delete marker if `object` is `None`. Returns the
+/// destination bucket.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`], [`OpError::InvalidRequest`], `NoSuchBucket`.
-pub fn admit(
+/// Fails with [`OpError::AccessDenied`], [`OpError::InvalidRequest`] or `NoSuchBucket`.
+pub fn authorise_destination_write(
     (view, role): (&IndexView, &Caller),
-    (to, key): (&Destination, &String),
+    (destination, key): (&Destination, &String),
     object: Option<&Object>,
 ) -> Result<Bucket, OpError> {
-    let bucket = view.bucket(&to.bucket)?.filter(|bucket| bucket.owner == role.account).ok_or(Refusal::NoSuchBucket)?;
-    if to.account.is_some_and(|expected| expected != bucket.owner) {
+    let bucket = view
+        .bucket(&destination.bucket)?
+        .filter(|bucket| bucket.owner == role.account)
+        .ok_or(Rejection::NoSuchBucket)?;
+
+    if destination.account.is_some_and(|expected| expected != bucket.owner) {
         return Err(OpError::InvalidRequest(
             "The destination bucket is not owned by the account specified in the rule.",
         ));
     }
+
     let action = if object.is_some() { "s3:ReplicateObject" } else { "s3:ReplicateDelete" };
-    let on = (&to.bucket, key, None::<VersionName>).into();
-    authorise_action(view, role, action, &bucket, on)?;
+    let resource = (&destination.bucket, key, None::<ClientVersionId>).into();
+    authorise_action(view, role, action, &bucket, resource)?;
     if let Some(object) = object {
-        let replica = view.version(&bucket, key, Some(object.version().name()))?.and_then(Found::object);
-        if object.marks.tags != replica.map(|replica| replica.marks.tags).unwrap_or_default() {
-            refuse_if_denied(view, role, "s3:ReplicateTags", &bucket, on)?;
+        let replica =
+            view.version(&bucket, key, Some(object.version().client_version_id()))?.and_then(StoredVersion::object);
+        if object.attributes.tags != replica.map(|replica| replica.attributes.tags).unwrap_or_default() {
+            reject_if_denied(view, role, "s3:ReplicateTags", &bucket, resource)?;
         }
-        if to.names_owner {
-            refuse_if_denied(view, role, "s3:ObjectOwnerOverrideToBucketOwner", &bucket, on)?;
+        if destination.overrides_owner {
+            reject_if_denied(view, role, "s3:ObjectOwnerOverrideToBucketOwner", &bucket, resource)?;
         }
     }
+
     if bucket.mode.versioning != Versioning::Enabled {
         return Err(OpError::InvalidRequest("Destination bucket must have versioning enabled."));
     }
     Ok(bucket)
 }
 
-/// The key that encrypts a replica. `None` if its bytes stay as they are: it is not encrypted, or its key is the destination's too.
+/// Returns the key that encrypts a replica. Returns `None` if the bytes can be copied unchanged, because the object is
+/// not encrypted or the destination uses the same key.
 ///
 /// # Errors
-/// [`OpError::AccessDenied`], [`OpError::Kms`], [`OpError::InvalidRequest`].
-pub async fn key_of_replica(
+/// Fails with [`OpError::AccessDenied`], [`OpError::Kms`] or [`OpError::InvalidRequest`].
+pub async fn replica_key(
     cell: &NodeContext,
     (view, role): (&IndexView, &Caller),
-    (bucket, to, key): (&Bucket, &Destination, &str),
+    (bucket, destination, key): (&Bucket, &Destination, &str),
     object: &Object,
 ) -> Result<Option<DataKey>, OpError> {
     let Some(encryption) = &object.encryption else { return Ok(None) };
-    let account = cell.account_key(role, bucket.owner).await?;
-    let is_own = account.id == encryption.account_key;
-    match (&encryption.kind, &to.key) {
-        (KeyKind::Account, _) => Ok((!is_own).then(|| DataKey::of_account(account))),
-        (KeyKind::Customer { .. }, _) if is_own && bucket.encryption.allows_customer_keys => Ok(None),
-        (KeyKind::Named(named), Some(name)) => {
-            let place = Place { owner: bucket.owner, bucket: &to.bucket, key };
-            let mut context = named.context.clone();
+    let account_key = cell.account_key(role, bucket.owner).await?;
+    let is_same_account_key = account_key.id == encryption.account_key;
+    match (&encryption.kind, &destination.key) {
+        (KeyKind::Account, _) => Ok((!is_same_account_key).then(|| DataKey::from_account_key(account_key))),
+        (KeyKind::Customer { .. }, _) if is_same_account_key && bucket.encryption.allows_customer_keys => Ok(None),
+        (KeyKind::Named(key_use), Some(key_name)) => {
+            let location = ObjectLocation { owner: bucket.owner, bucket: &destination.bucket, key };
+            let mut context = key_use.context.clone();
             if let Some(arn) = context.get_mut(data_keys::CONTEXT_ARN) {
-                *arn = place.arn(named.bucket_key);
+                *arn = location.arn(key_use.bucket_key);
             }
-            data_keys::named(cell, role, (view, &account), (place, Purpose::Replica), (name, context, named.bucket_key))
-                .map(Some)
+
+            data_keys::for_named_key(
+                cell,
+                role,
+                (view, &account_key),
+                (location, Purpose::Replica),
+                (key_name, context, key_use.bucket_key),
+            )
+            .map(Some)
         }
         (KeyKind::Customer { .. } | KeyKind::Named(_), _) => Err(OpError::InvalidRequest(
             "SSE-C objects can be replicated only to a bucket in the same account that allows SSE-C.",

@@ -1,12 +1,12 @@
-//! Refuses to replicate a bucket with Object Lock to a bucket without it.
+//! Rejects replication from a bucket with Object Lock to a bucket without it.
 //!
-//! A bucket of another account may be in any cell, so the control plane forwards the question. That cell reveals the setting only to a role that the
-//! bucket's policy allows to replicate.
+//! A bucket of another account may be in any cell, so the control plane forwards the check to that cell. The cell
+//! reveals the setting only to a role that the bucket's policy allows to replicate.
 
 use super::{Caller, NodeContext, OpError, authorise::authorise_action, replication::Role};
 use bulkhead_cell_index::{
-    command::Refusal, identity::IdentityKind, replication::Replication, residence::NOT_SERVED, version::VersionName,
-    view::IndexView,
+    command::Rejection, identity::IdentityKind, move_state::NOT_SERVED, replication::Replication,
+    version::ClientVersionId, view::IndexView,
 };
 use bulkhead_model::{AccountId, api::control_plane::CheckDestination};
 use std::collections::BTreeMap;
@@ -20,13 +20,14 @@ pub(super) async fn check(
     rules: &Replication,
 ) -> Result<(), OpError> {
     let role = view.identity(account, IdentityKind::Role, rules.role.rsplit('/').next().unwrap_or_default())?;
-    let enabled = rules.rules.iter().filter(|rule| rule.is_enabled);
-    let destinations: BTreeMap<_, _> = enabled.map(|rule| (&rule.destination.bucket, &rule.filter.prefix)).collect();
+    let enabled_rules = rules.rules.iter().filter(|rule| rule.is_enabled);
+    let destinations: BTreeMap<_, _> =
+        enabled_rules.map(|rule| (&rule.destination.bucket, &rule.filter.prefix)).collect();
     for (bucket, prefix) in destinations {
-        let lacks_lock = match (view.bucket(bucket)?.filter(|to| to.owner == account), &role) {
-            (Some(own), _) => own.mode.object_lock.is_none(),
+        let lacks_lock = match (view.bucket(bucket)?.filter(|destination| destination.owner == account), &role) {
+            (Some(local_bucket), _) => local_bucket.mode.object_lock.is_none(),
             (None, Some(role)) => {
-                let question = CheckDestination {
+                let request = CheckDestination {
                     bucket: bucket.clone(),
                     prefix: prefix.clone().unwrap_or_default(),
                     source: source.to_owned(),
@@ -35,35 +36,45 @@ pub(super) async fn check(
                     role_name: role.name.clone(),
                     role_id: role.id.clone(),
                 };
-                cell.names
-                    .lacks_object_lock(&question, caller.deadline)
+
+                cell.name_client
+                    .lacks_object_lock(&request, caller.deadline)
                     .await
                     .map_err(OpError::DestinationUnavailable)?
             }
-            // The role was deleted, so nothing is replicated.
+            // The replication role was deleted, so nothing will be replicated and the destination does not need to be
+            // checked.
             (None, None) => false,
         };
+
         if lacks_lock {
             return Err(OpError::InvalidRequest(
-                "A bucket with Object Lock cannot be replicated to a bucket without it. Enable Object Lock on every destination bucket first.",
+                "A bucket with Object Lock cannot be replicated to a bucket without it. Enable Object Lock on every \
+                 destination bucket first.",
             ));
         }
     }
+
     Ok(())
 }
 
-/// Answers the question in the destination's cell.
+/// Runs in the destination's cell, and returns whether the destination bucket lacks Object Lock.
 ///
 /// # Errors
-/// When the index cannot be read, or the bucket's account is moving.
-pub fn lacks_lock(cell: &NodeContext, view: &IndexView, question: &CheckDestination) -> Result<bool, OpError> {
-    let Some(bucket) = view.bucket(&question.bucket)? else { return Ok(false) };
+/// Fails if the index cannot be read or the bucket's account is moving.
+pub fn is_missing_object_lock(
+    cell: &NodeContext,
+    view: &IndexView,
+    request: &CheckDestination,
+) -> Result<bool, OpError> {
+    let Some(bucket) = view.bucket(&request.bucket)? else { return Ok(false) };
     if view.is_withheld(bucket.owner)? {
-        return Err(Refusal::Moved { current: NOT_SERVED }.into());
+        return Err(Rejection::Moved { current: NOT_SERVED }.into());
     }
-    let role = Role::unrestricted(question).caller(cell, bucket.owner)?;
-    let on = (&question.bucket, &question.prefix, None::<VersionName>).into();
-    match authorise_action(view, &role, "s3:ReplicateObject", &bucket, on) {
+
+    let role = Role::unrestricted(request).caller(cell, bucket.owner)?;
+    let resource = (&request.bucket, &request.prefix, None::<ClientVersionId>).into();
+    match authorise_action(view, &role, "s3:ReplicateObject", &bucket, resource) {
         Ok(()) => Ok(bucket.mode.object_lock.is_none()),
         Err(OpError::AccessDenied(_)) => Ok(false),
         Err(error) => Err(error),

@@ -1,22 +1,24 @@
-//! Checks that the date of a retention is in the future.
+//! Checks that a retain-until date is in the future.
 
-use super::{Caller, NodeContext, OpError, context::replayed};
+use super::{Caller, NodeContext, OpError, context::recorded_outcome};
 use bulkhead_cell_index::version::Retention;
 
-/// Accepts a date that is past by this node's clock if it is not by the cell's time, or if the request is a retry of one that was executed
-/// before the date.
+/// Checks that the retain-until date is in the future. A date that has passed by this node's clock is still accepted if
+/// it has not passed by the time recorded in the index, or if the request is a retry of one that was already executed.
 ///
 /// # Errors
-/// [`OpError::InvalidArgument`].
+/// Fails with [`OpError::InvalidArgument`] if the date is in the past.
 pub(super) async fn check(cell: &NodeContext, caller: &Caller, retention: Option<Retention>) -> Result<(), OpError> {
     let Some(Retention { until, .. }) = retention else { return Ok(()) };
     if until > cell.env.clock.wall() {
         return Ok(());
     }
+
     let view = cell.view(caller).await?;
-    if until > view.time()? || replayed(&view, caller)?.is_some() {
+    if until > view.time()? || recorded_outcome(&view, caller)?.is_some() {
         return Ok(());
     }
-    let why = "The retain until date must be in the future!";
-    Err(OpError::InvalidArgument { name: "retention", value: until.0.to_string(), why })
+
+    let reason = "The retain until date must be in the future!";
+    Err(OpError::InvalidArgument { name: "retention", value: until.0.to_string(), reason })
 }

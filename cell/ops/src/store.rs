@@ -1,5 +1,5 @@
-//! Connects the calls to the chunk store: stores request bodies as blobs, and reads blobs as response bodies. Bytes are encrypted on their way in, before
-//! they reach a chunk or the Raft log, and decrypted on their way out.
+//! Connects S3 operations to the chunk store: stores request bodies as blobs, and reads blobs as response bodies. Data
+//! is encrypted before it reaches a chunk or the Raft log, and decrypted when it is read.
 
 use super::{
     Caller, NodeContext, OpError,
@@ -8,11 +8,11 @@ use super::{
     data_keys::DataKey,
     download_body::{self, ReadStream},
     encryption::{
-        NotAuthentic, Secret,
-        blocks::{BlobCipher, ChunkPlace},
+        DecryptionError, Secret,
+        blocks::{BlobCipher, ChunkPosition},
     },
     range::{Slice, Slices, chunk_id},
-    upload_body::{ChunkingPolicy, Ingested, ingest},
+    upload_body::{ChunkingPolicy, VerifiedBody, ingest},
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_chunks::{ChunkId, GetError, PutError};
@@ -33,19 +33,19 @@ use std::{ops::Range, sync::Arc};
 
 /// A request body that is durable in chunks, or small enough to be part of the command that commits it.
 pub struct StoredBody {
-    /// Keeps the chunks from being freed. Hold it until the command that refers to them has its outcome.
+    /// Keeps the chunks from being freed. Must be held until the outcome of the command that refers to them is known.
     pub lease: BlobLease,
-    pub body: Ingested,
+    pub body: VerifiedBody,
     chunk_bytes: u32,
 }
 
 impl StoredBody {
-    /// Where the body's bytes are.
+    /// Returns the location of the body's bytes.
     pub fn segment(&self) -> Segment {
         Segment { blob: self.lease.blob(), len: self.body.len, chunk_bytes: self.chunk_bytes }
     }
 
-    /// The same for a body that is a whole object.
+    /// Returns the layout of an object that consists of this body alone.
     pub fn layout(&self) -> Layout {
         match &self.body.inline {
             Some(_) => Layout::Inline(self.lease.blob()),
@@ -54,17 +54,17 @@ impl StoredBody {
     }
 }
 
-/// The bytes of an object: where they are, and their key.
+/// The location and the encryption key of an object's data.
 pub(super) struct Content {
     pub layout: Layout,
     pub manifest: Option<Box<Manifest>>,
     pub len: u64,
-    /// `None` if they are not encrypted.
+    /// `None` if the data is not encrypted.
     pub key: Option<DataKey>,
 }
 
 impl Content {
-    pub fn of(object: Object, key: Option<DataKey>) -> Self {
+    pub fn from_object(object: Object, key: Option<DataKey>) -> Self {
         Self { layout: object.layout, manifest: object.manifest, len: object.len, key }
     }
 }
@@ -84,25 +84,26 @@ impl Blobs {
         Self { cell: cell.clone(), caller: caller.clone(), account, secret: secret.clone() }
     }
 
-    /// Reads plain bytes of a blob into memory. The caller bounds `range`.
+    /// Reads plaintext bytes of a blob into memory. The caller must limit the size of `range`.
     ///
     /// # Errors
-    /// When the range is outside the blob, or a chunk cannot be read or decrypted.
+    /// Fails if the range is outside the blob, or a chunk cannot be read or decrypted.
     pub async fn read(&self, source: Source, range: Range<u64>) -> Result<Vec<Bytes>, OpError> {
         if range.end > source.segment.len {
             return Err(OpError::Internal(format!("bytes {range:?} are outside {:?}", source.segment)));
         }
-        let mut read = Vec::new();
+        let mut buffers = Vec::new();
         for slice in Slices::new(vec![source.segment], range, READ_SLICE_BYTES) {
-            read.extend(read_slice(&self.cell, &self.caller, Some((&self.secret, source.origin)), &slice).await?);
+            buffers.extend(read_slice(&self.cell, &self.caller, Some((&self.secret, source.origin)), &slice).await?);
         }
-        Ok(read)
+        Ok(buffers)
     }
 }
 
-/// Every write grows the index on all nodes, and must not use up the disk reserve that index and log need.
-pub(super) fn check_room(cell: &NodeContext) -> Result<(), OpError> {
-    if cell.chunks.is_room_scarce() { Err(OpError::DiskFull) } else { Ok(()) }
+/// Rejects a write if disk space is low. Even a write without chunks grows the index on all nodes, and could otherwise
+/// use up the space that is reserved for the index and the Raft log.
+pub(super) fn check_disk_space(cell: &NodeContext) -> Result<(), OpError> {
+    if cell.chunks.is_space_scarce() { Err(OpError::DiskFull) } else { Ok(()) }
 }
 
 pub(super) fn put_chunk<'a>(
@@ -113,46 +114,47 @@ pub(super) fn put_chunk<'a>(
     bytes: Bytes,
 ) -> BoxFuture<'a, Result<(), OpError>> {
     Box::pin(async move {
-        let blob_bytes = u64::from(id.index) * u64::from(cell.cut.chunk_bytes) + bytes.len() as u64;
-        cell.admit_raw(caller, WriteKind::InProgress, blob_bytes)?;
-        let _held = caller.stage(Cost::of_written(bytes.len() as u64)).await?;
+        let blob_bytes = u64::from(id.index) * u64::from(cell.chunking.chunk_bytes) + bytes.len() as u64;
+        cell.check_raw_space_for_request(caller, WriteKind::InProgress, blob_bytes)?;
+        let _permit = caller.stage(Cost::for_write(bytes.len() as u64)).await?;
         tokio::select! {
             biased;
             put = cell.chunks.put(id, account, bytes, cell.chunk_deadline()) => Ok(put?),
-            // Without a quorum nothing can be committed.
+            // Fail early, because the object could not be committed without a quorum.
             () = cell.index.replica().quorum_lost() => Err(OpError::NoQuorum),
         }
     })
 }
 
-/// Stores `body` under a new blob id. Its chunks are garbage until a command refers to them.
-pub(super) fn take<'a>(
+/// Stores `body` under a new blob id. The chunks are eventually freed unless a committed command refers to the blob.
+pub(super) fn store_body<'a>(
     cell: &'a NodeContext,
     caller: &'a Caller,
     account: AccountId,
-    cut: ChunkingPolicy,
+    chunking: ChunkingPolicy,
     key: Option<&'a DataKey>,
     body: Body,
 ) -> BoxFuture<'a, Result<StoredBody, OpError>> {
     Box::pin(async move {
-        check_room(cell)?;
-        let len = body.len.unwrap_or(cut.chunk_bytes.into());
-        if cut.inline_bytes_max.is_none_or(|max| len > u64::from(max)) {
-            cell.admit_raw(caller, WriteKind::New, len)?;
+        check_disk_space(cell)?;
+        let len = body.len.unwrap_or(chunking.chunk_bytes.into());
+        if chunking.inline_bytes_max.is_none_or(|max| len > u64::from(max)) {
+            cell.check_raw_space_for_request(caller, WriteKind::New, len)?;
         }
+
         let lease = cell.index.lease_blob(caller.deadline).await?;
         let blob = lease.blob();
         let store = |index, bytes| put_chunk(cell, caller, account, chunk_id(blob, index), bytes);
-        let budget = cell.budgets.incoming.of(caller.account);
+        let budget = cell.budgets.incoming.for_account(caller.account);
         let cipher = key.map(|key| Box::new(key.cipher(blob)));
         let mut body =
-            caller.before_commit(ingest(body, cut, cipher.as_deref(), &budget, &cell.md5_pool, store)).await?;
+            caller.before_commit(ingest(body, chunking, cipher.as_deref(), &budget, &cell.md5_pool, store)).await?;
         body.etag = key.map_or(body.etag, |key| key.etag(body.etag));
-        Ok(StoredBody { lease, body, chunk_bytes: cut.chunk_bytes })
+        Ok(StoredBody { lease, body, chunk_bytes: chunking.chunk_bytes })
     })
 }
 
-/// Bytes `range` of an object, as a response body. Returns once the first slice is read.
+/// Reads `range` of an object as a response body. Returns once the first slice has been read.
 pub(super) async fn read(
     cell: &NodeContext,
     caller: &Caller,
@@ -160,29 +162,29 @@ pub(super) async fn read(
     content: Content,
     range: Range<u64>,
 ) -> Result<ReadStream, OpError> {
-    read_within(cell, caller, view, content, range, cell.budgets.outgoing.of(caller.account)).await
+    read_with_budget(cell, caller, view, content, range, cell.budgets.outgoing.for_account(caller.account)).await
 }
 
-/// Bytes `range` of an object, as the body of a copy. Reads ahead within a budget of its own: copies that shared one could use it up and wait for
-/// each other. The view is dropped here, so a long copy does not keep it open.
-pub(super) async fn copy(
+/// Reads `range` of an object as the body of a copy. Each copy has its own read-ahead budget, because copies that
+/// shared a budget could exhaust it and deadlock. The view is dropped here, so that a long copy does not keep it open.
+pub(super) async fn read_for_copy(
     cell: &NodeContext,
     caller: &Caller,
     view: IndexView,
     content: Content,
     range: Range<u64>,
 ) -> Result<BodyStream, OpError> {
-    let budget = Budget::undivided(u64::from(READ_SLICE_BYTES) * READ_AHEAD_SLICES as u64);
-    let stream = read_within(cell, caller, &view, content, range, budget).await?;
+    let budget = Budget::without_reserve(u64::from(READ_SLICE_BYTES) * READ_AHEAD_SLICES as u64);
+    let stream = read_with_budget(cell, caller, &view, content, range, budget).await?;
     Ok(stream
         .map_err(|fault| match fault.0 {
-            OpError::Overloaded(reason) | OpError::SlowDown(reason) => BodyError::Refused(reason),
+            OpError::Overloaded(reason) | OpError::SlowDown(reason) => BodyError::Rejected(reason),
             error => BodyError::Unreadable(error.to_string()),
         })
         .boxed())
 }
 
-fn read_within<'a>(
+fn read_with_budget<'a>(
     cell: &'a NodeContext,
     caller: &'a Caller,
     view: &'a IndexView,
@@ -198,49 +200,59 @@ fn read_within<'a>(
                 if let Some(key) = key {
                     body = decrypt_inline(&key, blob, len, body)?;
                 }
-                let slice = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(body.len());
-                return Ok(download_body::of_bytes(body.slice(slice(range.start)..slice(range.end))));
+                let clamp_offset = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
+                return Ok(download_body::from_bytes(body.slice(clamp_offset(range.start)..clamp_offset(range.end))));
             }
             Layout::Segments(segments) => segments,
         };
-        // The first slice may have to wait for memory.
+
+        // Release the request's admission units, because the first slice may have to wait for memory.
         caller.park();
         let (secret, origins) = key.map(|key| (key.secret().clone(), key.encryption.origins)).unzip();
         let runs = manifest::runs(&segments, manifest.as_deref(), &origins.unwrap_or_default(), range.clone());
-        let are_short =
+        let has_short_runs =
             manifest.is_some() && (range.end - range.start) / u64::from(READ_SLICE_BYTES / 2) < runs.len() as u64;
-        let (slice_bytes, ahead) =
-            if are_short { (SHORT_SLICE_BYTES, SHORT_SLICES_AHEAD) } else { (READ_SLICE_BYTES, READ_AHEAD_SLICES) };
+
+        let (slice_bytes, read_ahead) = if has_short_runs {
+            (SHORT_SLICE_BYTES, SHORT_SLICES_AHEAD)
+        } else {
+            (READ_SLICE_BYTES, READ_AHEAD_SLICES)
+        };
+
         let slices = runs.into_iter().flat_map(move |Run { source, offset, len }| {
-            // Zeros are sliced like a blob, but never read.
+            // A run without a source consists of zeros. It is sliced like a blob, but never read.
             let zeros = Segment { blob: 0.into(), len, chunk_bytes: slice_bytes };
             let slices =
                 Slices::new(vec![source.map_or(zeros, |source| source.segment)], offset..offset + len, slice_bytes);
             slices.map(move |slice| (slice, source.map(|source| source.origin)))
         });
-        let reader = Arc::new((cell.clone(), caller.clone(), secret));
+
+        let read_context = Arc::new((cell.clone(), caller.clone(), secret));
         let reads = slices.map(move |(slice, origin)| {
-            let reader = Arc::clone(&reader);
+            let read_context = Arc::clone(&read_context);
             let len = slice.range.end - slice.range.start;
             let read = async move {
-                let (cell, caller, secret) = &*reader;
+                let (cell, caller, secret) = &*read_context;
                 match origin {
                     Some(origin) => {
                         read_slice(cell, caller, secret.as_ref().map(|secret| (secret, origin)), &slice).await
                     }
                     None => caller
-                        .stage(Cost::of_read(len.into()))
+                        .stage(Cost::for_read(len.into()))
                         .await
-                        .map(|_held| vec![Bytes::from(vec![0_u8; len as usize])]),
+                        .map(|_permit| vec![Bytes::from(vec![0_u8; len as usize])]),
                 }
             };
+
             (len, read.boxed())
         });
-        download_body::open(reads, ahead, budget, &cell.env.tasks).boxed().await
+
+        download_body::open(reads, read_ahead, budget, &cell.env.tasks).boxed().await
     })
 }
 
-/// `key` is the secret and the origin of an encrypted blob.
+/// Reads one slice of a chunk. For an encrypted blob, `key` holds the secret and the blob id under which the data was
+/// encrypted.
 async fn read_slice(
     cell: &NodeContext,
     caller: &Caller,
@@ -248,25 +260,25 @@ async fn read_slice(
     slice: &Slice,
 ) -> Result<Vec<Bytes>, OpError> {
     let Slice { blob, chunk, range } = slice;
-    let _held = caller.stage(Cost::of_read(u64::from(range.end - range.start))).await?;
+    let _permit = caller.stage(Cost::for_read(u64::from(range.end - range.start))).await?;
     let id = chunk_id(*blob, chunk.index);
-    let get = |stored| cell.chunks.get_parts(id, stored, cell.chunk_deadline());
+    let get = |stored_range| cell.chunks.get_parts(id, stored_range, cell.chunk_deadline());
     let Some((secret, origin)) = key else { return Ok(get(range.clone()).await?) };
 
-    let stored = get(chunk.stored_range(range)).await?;
-    let decrypted = BlobCipher::new(secret, origin).decrypt_parts(*chunk, range, stored);
-    let error = match decrypted {
-        Ok(plain) => return Ok(plain),
-        Err(error) => altered(*blob, *chunk, error),
+    let ciphertext = get(chunk.stored_range(range)).await?;
+    let decrypt_result = BlobCipher::new(secret, origin).decrypt_parts(*chunk, range, ciphertext);
+    let error = match decrypt_result {
+        Ok(plaintext) => return Ok(plaintext),
+        Err(error) => decryption_error(*blob, *chunk, error),
     };
 
-    let owner = caller.routed.map_or(caller.account, |(account, _)| account);
-    let plain = decrypt_alternative(cell, owner, (secret, origin), slice).boxed().await;
-    Ok(vec![plain.ok_or(error)?])
+    let owner = caller.routed_epoch.map_or(caller.account, |(account, _)| account);
+    let plaintext = decrypt_from_other_copies(cell, owner, (secret, origin), slice).boxed().await;
+    Ok(vec![plaintext.ok_or(error)?])
 }
 
-/// Reads a slice that has failed decryption from the other copies or shards, and replaces the wrong ones.
-pub async fn decrypt_alternative(
+/// Reads a slice that failed decryption from the other copies or shards, and replaces the corrupt ones.
+pub async fn decrypt_from_other_copies(
     cell: &NodeContext,
     owner: AccountId,
     (secret, origin): (&Secret, BlobId),
@@ -276,26 +288,26 @@ pub async fn decrypt_alternative(
     let id = chunk_id(*blob, chunk.index);
     let cipher = BlobCipher::new(secret, origin);
 
-    let mut others = cell.chunks.alternatives(id, chunk.stored_range(range), cell.chunk_deadline());
-    while let Some(stored) = others.next().await {
-        if let Ok(plain) = cipher.decrypt(*chunk, range, stored) {
-            correct(cell, owner, &cipher, slice).await;
-            return Some(plain);
+    let mut alternatives = cell.chunks.read_alternatives(id, chunk.stored_range(range), cell.chunk_deadline());
+    while let Some(ciphertext) = alternatives.next().await {
+        if let Ok(plaintext) = cipher.decrypt(*chunk, range, ciphertext) {
+            repair_chunk(cell, owner, &cipher, slice).await;
+            return Some(plaintext);
         }
     }
     None
 }
 
-/// Repairs the chunk of `slice` from a version of it that decrypts completely. After a failure, the next read tries again.
-async fn correct(cell: &NodeContext, owner: AccountId, cipher: &BlobCipher, slice: &Slice) {
+/// Repairs the chunk of `slice` from a copy that decrypts completely. If the repair fails, the next read tries again.
+async fn repair_chunk(cell: &NodeContext, owner: AccountId, cipher: &BlobCipher, slice: &Slice) {
     let id = chunk_id(slice.blob, slice.chunk.index);
-    let whole = 0..slice.chunk.len;
+    let full_range = 0..slice.chunk.len;
     let deadline = cell.chunk_deadline();
 
-    let mut versions = cell.chunks.alternatives(id, slice.chunk.stored_range(&whole), deadline);
-    while let Some(stored) = versions.next().await {
-        if cipher.decrypt(slice.chunk, &whole, stored.clone()).is_ok() {
-            if let Err(error) = cell.chunks.correct(id, owner, stored, deadline).await {
+    let mut alternatives = cell.chunks.read_alternatives(id, slice.chunk.stored_range(&full_range), deadline);
+    while let Some(ciphertext) = alternatives.next().await {
+        if cipher.decrypt(slice.chunk, &full_range, ciphertext.clone()).is_ok() {
+            if let Err(error) = cell.chunks.replace_wrong_copies(id, owner, ciphertext, deadline).await {
                 tracing::warn!(chunk = %id, %error, "could not correct every copy or shard of a chunk");
             }
             return;
@@ -303,14 +315,15 @@ async fn correct(cell: &NodeContext, owner: AccountId, cipher: &BlobCipher, slic
     }
 }
 
-/// The `len` plain bytes of an inline body.
-pub(super) fn decrypt_inline(key: &DataKey, blob: BlobId, len: u64, stored: Bytes) -> Result<Bytes, OpError> {
-    let chunk = ChunkPlace::only(u32::try_from(len).unwrap_or(u32::MAX).min(CHUNK_BYTES_MAX));
-    key.cipher(blob).decrypt(chunk, &(0..chunk.len), stored).map_err(|error| altered(blob, chunk, error))
+/// Decrypts an inline body whose plaintext has `len` bytes.
+pub(super) fn decrypt_inline(key: &DataKey, blob: BlobId, len: u64, ciphertext: Bytes) -> Result<Bytes, OpError> {
+    let chunk = ChunkPosition::single(u32::try_from(len).unwrap_or(u32::MAX).min(CHUNK_BYTES_MAX));
+    key.cipher(blob).decrypt(chunk, &(0..chunk.len), ciphertext).map_err(|error| decryption_error(blob, chunk, error))
 }
 
-/// The CRCs were right, so the cause is faulty memory, a collision, or tampering with the bytes or the index.
-fn altered(blob: BlobId, chunk: ChunkPlace, error: NotAuthentic) -> OpError {
+/// Reports a decryption failure. The CRCs were correct, so the cause is faulty memory, a CRC collision, or tampering
+/// with the data or the index.
+fn decryption_error(blob: BlobId, chunk: ChunkPosition, error: DecryptionError) -> OpError {
     let chunk = chunk_id(blob, chunk.index);
     metrics::counter!("bulkhead_decryption_failures_total").increment(1);
     tracing::error!(%chunk, "stored data passed its CRC check but cannot be decrypted");
@@ -341,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_disks_are_told_from_other_reasons_to_slow_down() {
+    fn disk_full_maps_to_its_own_error() {
         assert!(matches!(OpError::from(PutError::DiskFull), OpError::DiskFull));
     }
 }

@@ -1,12 +1,13 @@
-//! Counts the uploads whose bodies a router streams to this node, so that a fence can wait for them.
+//! Counts the uploads whose bodies are being streamed to this node, so that they can finish before the account is
+//! fenced (blocked in this cell for a move).
 //!
-//! A router cannot send such a request again once its body has begun. So before a fence new ones are held back, and those that have begun get a moment to end.
-//! This only spares clients a retry: the fence holds without it.
+//! A router cannot resend such a request once its body has started. Before a fence, new uploads are therefore blocked,
+//! and running uploads get a short time to finish. This only saves clients a retry; the fence is correct without it.
 
-use bulkhead_cell_limits::moves::UPLOADS_LOOK;
+use bulkhead_cell_limits::moves::UPLOADS_POLL_INTERVAL;
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::limits::{UPLOADS_AWAITED, UPLOADS_HELD};
 use bulkhead_service::env::Clock;
+use bulkhead_transfer::limits::{UPLOAD_BLOCK_TIMEOUT, UPLOAD_DRAIN_TIMEOUT};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -14,52 +15,70 @@ use std::{
 };
 use tokio::time::Instant;
 
-type Route = (AccountId, Epoch);
+type AccountEpoch = (AccountId, Epoch);
 
-/// Where the client sent an upload.
+/// Whether the client sent an upload to a router or directly to the cell's endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Via {
+pub enum EntryPoint {
     Router,
     Endpoint,
 }
 
-/// Cheap to clone; clones share it.
+/// The streamed uploads of one node. Cheap to clone; clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct StreamedUploads(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    running: BTreeMap<(Route, Via), u64>,
-    held_until: BTreeMap<(Route, Via), Instant>,
+    running_counts: BTreeMap<(AccountEpoch, EntryPoint), u64>,
+    blocked_until: BTreeMap<(AccountEpoch, EntryPoint), Instant>,
 }
 
-/// An upload that runs, until this is dropped.
+/// A guard that counts an upload as running until the guard is dropped.
 #[derive(Debug)]
-pub struct StreamedUpload(StreamedUploads, (Route, Via));
+pub struct StreamedUpload(StreamedUploads, (AccountEpoch, EntryPoint));
 
 impl StreamedUploads {
-    /// Counts an upload; `None` if it is held back.
-    pub fn begin(&self, route: Route, via: Via, now: Instant) -> Option<StreamedUpload> {
+    /// Registers an upload. Returns `None` if new uploads are blocked.
+    pub fn try_start(
+        &self,
+        account_epoch: AccountEpoch,
+        entry_point: EntryPoint,
+        now: Instant,
+    ) -> Option<StreamedUpload> {
         let mut state = self.0.lock();
-        if state.held_until.get(&(route, via)).is_some_and(|until| now < *until) {
+        if state.blocked_until.get(&(account_epoch, entry_point)).is_some_and(|until| now < *until) {
             return None;
         }
-        *state.running.entry((route, via)).or_default() += 1;
-        Some(StreamedUpload(self.clone(), (route, via)))
+        *state.running_counts.entry((account_epoch, entry_point)).or_default() += 1;
+        Some(StreamedUpload(self.clone(), (account_epoch, entry_point)))
     }
 
-    /// Holds back new uploads for [`UPLOADS_HELD`], and waits up to [`UPLOADS_AWAITED`] for the others. Returns whether any
-    /// are still running.
-    pub async fn hold(&self, route: Route, ways: &[Via], clock: &Clock) -> bool {
+    /// Blocks new uploads for [`UPLOAD_BLOCK_TIMEOUT`], and waits up to [`UPLOAD_DRAIN_TIMEOUT`] for the running ones.
+    /// Returns whether any are still running.
+    pub async fn block_and_drain(
+        &self,
+        account_epoch: AccountEpoch,
+        entry_points: &[EntryPoint],
+        clock: &Clock,
+    ) -> bool {
         let now = clock.now();
         {
-            let held = &mut self.0.lock().held_until;
-            held.retain(|_, until| now < *until);
-            held.extend(ways.iter().map(|via| ((route, *via), now + UPLOADS_HELD)));
+            let blocked = &mut self.0.lock().blocked_until;
+            blocked.retain(|_, until| now < *until);
+            blocked.extend(
+                entry_points.iter().map(|entry_point| ((account_epoch, *entry_point), now + UPLOAD_BLOCK_TIMEOUT)),
+            );
         }
-        let is_running = || ways.iter().any(|via| self.0.lock().running.contains_key(&(route, *via)));
-        while is_running() && clock.now() < now + UPLOADS_AWAITED {
-            tokio::time::sleep(UPLOADS_LOOK).await;
+
+        let is_running = || {
+            entry_points
+                .iter()
+                .any(|entry_point| self.0.lock().running_counts.contains_key(&(account_epoch, *entry_point)))
+        };
+
+        while is_running() && clock.now() < now + UPLOAD_DRAIN_TIMEOUT {
+            tokio::time::sleep(UPLOADS_POLL_INTERVAL).await;
         }
         is_running()
     }
@@ -67,10 +86,10 @@ impl StreamedUploads {
 
 impl Drop for StreamedUpload {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut running) = self.0.0.lock().running.entry(self.1) {
-            *running.get_mut() -= 1;
-            if *running.get() == 0 {
-                running.remove();
+        if let Entry::Occupied(mut count_entry) = self.0.0.lock().running_counts.entry(self.1) {
+            *count_entry.get_mut() -= 1;
+            if *count_entry.get() == 0 {
+                count_entry.remove();
             }
         }
     }
@@ -81,23 +100,28 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_fence_waits_for_uploads_within_a_bound_and_holds_back_only_those_of_its_epoch() {
+    async fn drain_wait_is_bounded_and_blocks_only_its_own_epoch() {
         let uploads = StreamedUploads::default();
         let clock = Clock::system();
-        let route = |epoch| (AccountId::new(AccountId::FIRST).expect("in range"), Epoch(epoch));
-        let began = clock.now();
-        let running = uploads.begin(route(1), Via::Endpoint, clock.now());
-        assert!(uploads.hold(route(1), &[Via::Endpoint], &clock).await);
-        assert!(uploads.begin(route(1), Via::Router, clock.now()).is_some());
-        assert!(clock.now() >= began + UPLOADS_AWAITED);
+        let account_epoch = |epoch| (AccountId::new(AccountId::FIRST).expect("in range"), Epoch(epoch));
+        let started_at = clock.now();
+        let upload_guard = uploads.try_start(account_epoch(1), EntryPoint::Endpoint, clock.now());
+        assert!(uploads.block_and_drain(account_epoch(1), &[EntryPoint::Endpoint], &clock).await);
+        assert!(uploads.try_start(account_epoch(1), EntryPoint::Router, clock.now()).is_some());
+        assert!(clock.now() >= started_at + UPLOAD_DRAIN_TIMEOUT);
         assert!(
-            uploads.begin(route(1), Via::Endpoint, clock.now()).is_none()
-                && uploads.begin(route(3), Via::Endpoint, clock.now()).is_some()
+            uploads.try_start(account_epoch(1), EntryPoint::Endpoint, clock.now()).is_none()
+                && uploads.try_start(account_epoch(3), EntryPoint::Endpoint, clock.now()).is_some()
         );
-        assert!(uploads.begin(route(1), Via::Endpoint, began + UPLOADS_HELD).is_some(), "the fence never came");
-        drop(running);
-        let began = clock.now();
-        assert!(!uploads.hold(route(1), &[Via::Endpoint], &clock).await);
-        assert_eq!(clock.now(), began);
+
+        assert!(
+            uploads.try_start(account_epoch(1), EntryPoint::Endpoint, started_at + UPLOAD_BLOCK_TIMEOUT).is_some(),
+            "the block expires if no fence follows"
+        );
+
+        drop(upload_guard);
+        let started_at = clock.now();
+        assert!(!uploads.block_and_drain(account_epoch(1), &[EntryPoint::Endpoint], &clock).await);
+        assert_eq!(clock.now(), started_at);
     }
 }

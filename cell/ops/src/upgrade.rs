@@ -1,9 +1,10 @@
-//! Refuses a feature until all nodes of the cell can read its format.
+//! Rejects requests for a feature until all nodes of the cell have been upgraded to read the data format that the
+//! feature needs.
 
 use super::{Caller, NodeContext, OpError};
 use bulkhead_cell_index::storage_class::StorageClass;
 
-pub(super) async fn require(
+pub(super) async fn require_format(
     cell: &NodeContext,
     caller: &Caller,
     format: u8,
@@ -11,15 +12,20 @@ pub(super) async fn require(
 ) -> Result<(), OpError> {
     let is_upgraded = || cell.index.replica().version() >= format;
     if !is_upgraded() {
-        // This node may only lag behind.
+        // This node's replica may be behind. Taking a linearizable view makes it catch up before the version is checked
+        // again.
         cell.view(caller).await?;
     }
     if is_upgraded() { Ok(()) } else { Err(OpError::NotUpgraded(feature)) }
 }
 
-pub(super) async fn require_class(cell: &NodeContext, caller: &Caller, class: StorageClass) -> Result<(), OpError> {
+pub(super) async fn require_storage_class(
+    cell: &NodeContext,
+    caller: &Caller,
+    class: StorageClass,
+) -> Result<(), OpError> {
     if class == StorageClass::Standard {
         return Ok(());
     }
-    require(cell, caller, class.format(), "A storage class other than STANDARD").await
+    require_format(cell, caller, class.min_format(), "A storage class other than STANDARD").await
 }

@@ -2,16 +2,16 @@
 
 use super::{
     Caller, NodeContext, OpError,
-    body::{Body, StatedChecksum},
-    bucket::{self, Target},
-    context::unexpected,
-    data_keys::{DataKey, RequestedEncryption, Shown},
-    upload_body::Ingested,
+    body::{Body, DeclaredChecksum},
+    bucket::{self, WriteTarget},
+    context::unexpected_result,
+    data_keys::{DataKey, RequestedEncryption, ResponseEncryption},
+    staged_data::{Destination, SharedData, StagedData},
+    upload_body::VerifiedBody,
     uploads, validate,
-    written::{Destination, Shared, Written},
 };
 use bulkhead_cell_index::{
-    command::{Command, Done},
+    command::{Command, CommandResponse},
     record::{self, Checksum, Etag, Layout, Upload, UploadId},
     sharing::ShareCommand,
 };
@@ -33,25 +33,29 @@ pub struct Response {
     pub etag: Etag,
     pub modified: Timestamp,
     pub checksum: Option<Checksum>,
-    pub encryption: Option<Shown>,
+    pub encryption: Option<ResponseEncryption>,
 }
 
 /// # Errors
-/// `NoSuchUpload`; [`OpError::InvalidRequest`] when the checksum algorithm differs from the upload's.
+/// Fails with `NoSuchUpload` if the upload does not exist, and with [`OpError::InvalidRequest`] if the checksum
+/// algorithm differs from the upload's.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket, key, upload, number, encryption, mut body } = request;
     validate::key(&key)?;
     validate::part_number(number)?;
-    let target = bucket::for_write(cell, caller, Call::UploadPart, uploads::continued((&bucket, &key), upload)).await?;
+
+    let target =
+        bucket::for_write(cell, caller, Call::UploadPart, uploads::resource_for_write((&bucket, &key), upload)).await?;
     let record = uploads::find(cell, caller, &target, &key, upload).await?;
-    body.stated.checksum = checksum_of_part(&record, body.stated.checksum)?;
-    let data_key = uploads::key(cell, caller, &target, &record, &encryption).await?;
+    body.declared.checksum = part_checksum(&record, body.declared.checksum)?;
+
+    let data_key = uploads::data_key(cell, caller, &target, &record, &encryption).await?;
     let part = Part { key, upload, number, record, data_key };
     let destination = part.destination(cell, caller, &target);
     commit(destination, &part, destination.store(body).await?).await
 }
 
-/// Number, key and upload of a part to be stored.
+/// Identifies a part to be stored, and holds its upload's record and data key.
 pub(super) struct Part {
     pub key: String,
     pub upload: UploadId,
@@ -61,46 +65,59 @@ pub(super) struct Part {
 }
 
 impl Part {
-    pub fn destination<'d>(&'d self, cell: &'d NodeContext, caller: &'d Caller, target: &'d Target) -> Destination<'d> {
+    pub fn destination<'d>(
+        &'d self,
+        cell: &'d NodeContext,
+        caller: &'d Caller,
+        target: &'d WriteTarget,
+    ) -> Destination<'d> {
         Destination { cell, caller, target, key: self.data_key.as_ref(), part: Some((self.number, self.record.weight)) }
     }
 }
 
-/// Commits the bytes as the part. Shared with UploadPartCopy.
-pub(super) async fn commit(to: Destination<'_>, part: &Part, written: Written) -> Result<Response, OpError> {
-    let Ingested { len, etag, checksum, .. } = written.body.clone();
+/// Commits `staged_data` to the index as the content of `part`. UploadPartCopy also uses this function.
+pub(super) async fn commit(
+    destination: Destination<'_>,
+    part: &Part,
+    staged_data: StagedData,
+) -> Result<Response, OpError> {
+    let VerifiedBody { len, etag, checksum, .. } = staged_data.body.clone();
     let &Part { ref key, upload, number, ref record, .. } = part;
-    let encryption = Shown::of(to.cell, to.target.bucket.owner, record.encryption.as_ref());
-    let command = |Written { layout, shared, .. }: &Written, bucket| {
+    let encryption =
+        ResponseEncryption::from_stored(destination.cell, destination.target.bucket.owner, record.encryption.as_ref());
+    let build_command = |StagedData { layout, shared, .. }: &StagedData, bucket| {
         let segments = match layout {
             Layout::Segments(segments) => segments.clone(),
             // Only an empty part is inline.
             Layout::Inline(_) => Vec::new(),
         };
+
         let key = key.clone();
         let checksum = checksum.clone().filter(|_| record.checksum.is_some());
         let (modified, manifest, origins) = Default::default();
         let part = record::Part { len, etag, modified, checksum, segments, manifest, origins };
-        let Some(Shared { manifest, origins, references }) = shared.clone() else {
+        let Some(SharedData { manifest, origins, references }) = shared.clone() else {
             return Command::PutPart { bucket, key, upload, number, part };
         };
         let part = Box::new(record::Part { manifest, origins, ..part });
         Command::Share(ShareCommand::PutPart { bucket, key, upload, number, part, references })
     };
-    match to.commit(written, command).await? {
-        Done::PartPut { modified } => Ok(Response { etag, modified, checksum, encryption }),
-        other => Err(unexpected(&other)),
+
+    match destination.commit(staged_data, build_command).await? {
+        CommandResponse::PartPut { modified } => Ok(Response { etag, modified, checksum, encryption }),
+        other => Err(unexpected_result(&other)),
     }
 }
 
-/// The checksum to compute for a part: the upload's algorithm, which the client may not contradict. If the upload has none, the part's
-/// checksum is verified and returned, but not stored.
-fn checksum_of_part(upload: &Upload, stated: Option<StatedChecksum>) -> Result<Option<StatedChecksum>, OpError> {
-    match (upload.checksum, stated) {
-        (Some((algorithm, _)), Some(stated)) if stated.algorithm != algorithm => {
+/// Returns the checksum to compute for a part. If the upload has a checksum algorithm, the part uses it, and a
+/// different declared algorithm is rejected. Otherwise a declared checksum is verified and returned to the client, but
+/// not stored.
+fn part_checksum(upload: &Upload, declared: Option<DeclaredChecksum>) -> Result<Option<DeclaredChecksum>, OpError> {
+    match (upload.checksum, declared) {
+        (Some((algorithm, _)), Some(declared)) if declared.algorithm != algorithm => {
             Err(OpError::InvalidRequest("The part's checksum algorithm differs from the upload's."))
         }
-        (Some((algorithm, _)), None) => Ok(Some(StatedChecksum::unstated(algorithm))),
-        (Some(_) | None, stated) => Ok(stated),
+        (Some((algorithm, _)), None) => Ok(Some(DeclaredChecksum::undeclared(algorithm))),
+        (Some(_) | None, declared) => Ok(declared),
     }
 }

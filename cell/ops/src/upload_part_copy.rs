@@ -1,17 +1,17 @@
-//! UploadPartCopy: a part whose bytes are those of an object, or a range of them.
+//! UploadPartCopy: creates a part from an existing object or a range of it.
 
 use super::{
     Caller, NodeContext, OpError, bucket,
-    context::replayed,
-    copy_object::{Source, TOO_LARGE, find, record_copy},
-    data_keys::{RequestedEncryption, Shown},
+    context::recorded_outcome,
+    copy_object::{SOURCE_TOO_LARGE_MESSAGE, Source, open_source, record_copy},
+    data_keys::{RequestedEncryption, ResponseEncryption},
     upload_part::{Part, Response, commit},
     uploads, validate,
 };
 use bulkhead_cell_index::{
-    command::Done,
+    command::CommandResponse,
     record::{self, Bucket, UploadId},
-    version::VersionName,
+    version::ClientVersionId,
     view::IndexView,
 };
 use bulkhead_cell_limits::PART_BYTES_MAX;
@@ -30,61 +30,81 @@ pub struct Request {
     pub encryption: RequestedEncryption,
 }
 
-/// Also returns the version that was copied, if its bucket has versioning.
+/// Copies the part. Also returns the id of the version that was copied, if the source bucket has versioning.
 ///
 /// # Errors
-/// As GET for the source (its conditions fail with `412` only) and as UploadPart for the part.
+/// Returns the errors of an UploadPart and those of a GET of the source, except that a failed condition always results
+/// in `412`.
 pub async fn run(
     cell: &NodeContext,
     caller: &Caller,
     request: Request,
-) -> Result<(Response, Option<VersionName>), OpError> {
+) -> Result<(Response, Option<ClientVersionId>), OpError> {
     let Request { mut source, range, bucket, key, upload, number, encryption } = request;
     validate::key(&key)?;
     validate::part_number(number)?;
-    let target = bucket::for_write(cell, caller, Call::UploadPart, uploads::continued((&bucket, &key), upload)).await?;
+
+    let target =
+        bucket::for_write(cell, caller, Call::UploadPart, uploads::resource_for_write((&bucket, &key), upload)).await?;
     let record = uploads::find(cell, caller, &target, &key, upload).await?;
-    let data_key = uploads::key(cell, caller, &target, &record, &encryption).await?;
+    let data_key = uploads::data_key(cell, caller, &target, &record, &encryption).await?;
     let view = cell.view(caller).await?;
     let part = Part { key, upload, number, record, data_key };
-    if let Some(Ok(Done::PartPut { modified })) = replayed(&view, caller)?
-        && let Some(done) = copied(cell, &view, &target.in_view(&view, caller)?, &part)?
-        && done.modified == modified
+
+    if let Some(Ok(CommandResponse::PartPut { modified })) = recorded_outcome(&view, caller)?
+        && let Some(response) = replay_response(cell, &view, &target.find_authorised(&view, caller)?, &part)?
+        && response.modified == modified
     {
-        return Ok((done, None));
+        return Ok((response, None));
     }
-    let view = super::past::resolve(cell, view, caller, &mut source.bucket, Some((&source.key, source.version)))?;
-    let (original, copied_version) = find(cell, &view, caller, &source).await?;
+
+    let view =
+        super::point_in_time::resolve(cell, view, caller, &mut source.bucket, Some((&source.key, source.version)))?;
+    let (copy_source, copied_version) = open_source(cell, &view, caller, &source).await?;
     record_copy(cell, caller, &view, &source, &target).await?;
-    let range = within(range, original.object.len)?;
+
+    let range = resolve_copy_range(range, copy_source.object.len)?;
     let len = range.end - range.start;
     if len > PART_BYTES_MAX {
-        return Err(OpError::InvalidRequest(TOO_LARGE));
+        return Err(OpError::InvalidRequest(SOURCE_TOO_LARGE_MESSAGE));
     }
+
     let destination = part.destination(cell, caller, &target);
     let algorithm = part.record.checksum.unzip().0;
-    let written = destination.copy(view, original, range, algorithm).await?;
-    Ok((commit(destination, &part, written).await?, copied_version))
+    let staged_data = destination.copy(view, copy_source, range, algorithm).await?;
+    Ok((commit(destination, &part, staged_data).await?, copied_version))
 }
 
-/// The part as it is stored now. Answers a retry of a copy that was already made, since the source may have changed meanwhile.
-fn copied(cell: &NodeContext, view: &IndexView, bucket: &Bucket, part: &Part) -> Result<Option<Response>, OpError> {
-    let there = view.part(bucket.id, &part.key, part.upload, part.number)?;
-    let encryption = Shown::of(cell, bucket.owner, part.record.encryption.as_ref());
-    Ok(there.map(|record::Part { etag, modified, checksum, .. }| Response { etag, modified, checksum, encryption }))
+/// Builds the response to a retry of a completed copy from the stored part, because the source may have changed since
+/// then.
+fn replay_response(
+    cell: &NodeContext,
+    view: &IndexView,
+    bucket: &Bucket,
+    part: &Part,
+) -> Result<Option<Response>, OpError> {
+    let stored_part = view.part(bucket.id, &part.key, part.upload, part.number)?;
+    let encryption = ResponseEncryption::from_stored(cell, bucket.owner, part.record.encryption.as_ref());
+    Ok(stored_part.map(|record::Part { etag, modified, checksum, .. }| Response {
+        etag,
+        modified,
+        checksum,
+        encryption,
+    }))
 }
 
-/// The bytes to copy. Unlike a GET's range, a copy's must lie within the source. Pure.
-fn within(range: Option<(u64, u64)>, len: u64) -> Result<Range<u64>, OpError> {
+/// Returns the byte range to copy. Unlike the range of a GET, it must lie entirely within the source.
+fn resolve_copy_range(range: Option<(u64, u64)>, len: u64) -> Result<Range<u64>, OpError> {
     let Some((first, last)) = range else { return Ok(0..len) };
     if first <= last && last < len {
         return Ok(first..last + 1);
     }
+
     let value = format!("bytes={first}-{last}");
     Err(OpError::InvalidArgument {
         name: "x-amz-copy-source-range",
         value,
-        why: "The range is not within the source object.",
+        reason: "The range is not within the source object.",
     })
 }
 
@@ -93,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copied_range_lies_within_its_source() {
+    fn copy_range_must_lie_within_source() {
         for (range, len, expected) in [
             (None, 0, Some(0..0)),
             (None, 10, Some(0..10)),
@@ -103,7 +123,7 @@ mod tests {
             (Some((4, 3)), 10, None),
             (Some((0, 0)), 0, None),
         ] {
-            assert_eq!(within(range, len).ok(), expected, "{range:?} of {len}");
+            assert_eq!(resolve_copy_range(range, len).ok(), expected, "{range:?} of {len}");
         }
     }
 }

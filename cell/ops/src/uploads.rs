@@ -1,77 +1,94 @@
 //! Looks up a multipart upload.
 //!
-//! An upload's record changes only in its weight, so one in the node's own, possibly stale, view is good: `apply` refuses the command if the upload is gone.
-//! Only if that view has none is a linearizable one needed.
+//! The record can be read from the node's local, possibly stale, view of the index. This is safe because the state
+//! machine rejects the command if the upload no longer exists, and because only one field of the record ever changes:
+//! its weight, an estimate of the index bytes that its parts need for references to shared data. A linearizable view is
+//! needed only if the local view has no record.
 
 use super::{
     Caller, NodeContext, OpError,
     authorise::Resource,
-    bucket::Target,
+    bucket::WriteTarget,
     data_keys::{self, DataKey, RequestedEncryption},
 };
 use bulkhead_cell_index::{
-    command::Refusal,
+    command::Rejection,
     encryption::KeyKind,
     record::{Upload, UploadId},
 };
 
-/// What a call on an upload is made on. The caller who began the upload may abort it and list its parts, unless the upload began without a signature.
+/// Returns the resource against which a call on an upload is authorised. The initiator of an upload may abort it and
+/// list its parts, unless the upload was started anonymously.
 ///
 /// # Errors
-/// When the index cannot be read.
+/// Fails if the index cannot be read.
 pub fn resource<'r>(
     cell: &NodeContext,
     caller: &bulkhead_policy::Caller,
     (bucket, key): (&'r String, &'r String),
     upload: UploadId,
 ) -> Result<Resource<'r>, OpError> {
-    let known = cell.index.local().bucket(bucket)?.filter(|_| *caller != bulkhead_policy::Caller::Anonymous);
-    let is_own_upload = known.map_or(Ok(false), |known| cell.began(known.owner, upload, caller))?;
+    let bucket_record = cell.index.local().bucket(bucket)?.filter(|_| *caller != bulkhead_policy::Caller::Anonymous);
+    let is_own_upload =
+        bucket_record.map_or(Ok(false), |bucket_record| cell.is_initiator(bucket_record.owner, upload, caller))?;
     Ok(Resource { is_own_upload, ..Resource::from((bucket, key)) })
 }
 
-/// The resource of a call that adds a part to an upload, or completes it.
-pub fn continued<'r>((bucket, key): (&'r String, &'r String), upload: UploadId) -> Resource<'r> {
+/// Returns the resource against which a call that adds a part or completes the upload is authorised.
+pub fn resource_for_write<'r>((bucket, key): (&'r String, &'r String), upload: UploadId) -> Resource<'r> {
     Resource { upload: Some(upload), ..Resource::from((bucket, key)) }
 }
 
-/// The key of an upload's parts; `None` if the upload began before encryption.
+/// Returns the data key of an upload's parts, or `None` if the upload started before encryption was enabled.
 ///
 /// # Errors
-/// As [`super::data_keys::open`], and when `wanted` contradicts the upload.
-pub(super) async fn key(
+/// Fails like [`super::data_keys::load_for_object`], or if `requested_encryption` conflicts with the upload's
+/// encryption.
+pub(super) async fn data_key(
     cell: &NodeContext,
     caller: &Caller,
-    target: &Target,
+    target: &WriteTarget,
     upload: &Upload,
-    wanted: &RequestedEncryption,
+    requested_encryption: &RequestedEncryption,
 ) -> Result<Option<DataKey>, OpError> {
-    let stored = upload.encryption.as_ref();
-    data_keys::check_repeated(wanted, stored)?;
-    // A named key may have been disabled. An account's key never changes.
-    let is_named = stored.is_some_and(|stored| matches!(stored.kind, KeyKind::Named(_)));
-    let view = if is_named { cell.view(caller).await? } else { cell.index.local() };
-    data_keys::open(cell, caller, &view, (target.place(), stored), wanted.customer_key()).await
+    let stored_encryption = upload.encryption.as_ref();
+    data_keys::check_matches_upload(requested_encryption, stored_encryption)?;
+    // Read a tenant-managed KMS key from a linearizable view, because it may just have been disabled. The account key
+    // never changes, so the local view is sufficient for it.
+    let uses_named_key =
+        stored_encryption.is_some_and(|stored_encryption| matches!(stored_encryption.kind, KeyKind::Named(_)));
+    let view = if uses_named_key { cell.view(caller).await? } else { cell.index.local() };
+
+    data_keys::load_for_object(
+        cell,
+        caller,
+        &view,
+        (target.location(), stored_encryption),
+        requested_encryption.customer_key(),
+    )
+    .await
 }
 
-/// The record of an upload into `target`.
+/// Returns the record of an upload into `target`.
 ///
 /// # Errors
-/// `NoSuchUpload`, and [`OpError::AccessDenied`] if the caller may only add objects, and somebody else has begun the upload.
+/// Fails with `NoSuchUpload` if there is none, and with [`OpError::AccessDenied`] if the caller may only add objects
+/// and did not start the upload.
 pub(super) async fn find(
     cell: &NodeContext,
     caller: &Caller,
-    target: &Target,
+    target: &WriteTarget,
     key: &str,
     upload: UploadId,
 ) -> Result<Upload, OpError> {
-    if target.adds_only && !cell.began(target.bucket.owner, upload, &caller.requester.identity)? {
+    if target.may_only_create && !cell.is_initiator(target.bucket.owner, upload, &caller.requester.identity)? {
         return Err(OpError::AccessDenied(None));
     }
     if let Some(record) = cell.index.local().upload(target.bucket.id, key, upload)? {
         return Ok(record);
     }
+
     let view = cell.view(caller).await?;
-    let bucket = target.in_view(&view, caller)?;
-    Ok(view.upload(bucket.id, key, upload)?.ok_or(Refusal::NoSuchUpload)?)
+    let bucket = target.find_authorised(&view, caller)?;
+    Ok(view.upload(bucket.id, key, upload)?.ok_or(Rejection::NoSuchUpload)?)
 }

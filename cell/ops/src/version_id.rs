@@ -1,21 +1,21 @@
 //! Version ids as text: 32 hex digits, or `null`.
 
-use bulkhead_cell_index::version::{VersionId, VersionName};
+use bulkhead_cell_index::version::{ClientVersionId, VersionId};
 
-pub fn show(version: VersionName) -> String {
+pub fn format(version: ClientVersionId) -> String {
     match version {
-        VersionName::Null => "null".to_owned(),
-        VersionName::Id(VersionId(id)) => format!("{id:032x}"),
+        ClientVersionId::Null => "null".to_owned(),
+        ClientVersionId::Id(VersionId(id)) => format!("{id:032x}"),
     }
 }
 
-/// Reads an id; `None` for a text that [`show`] never returns.
-pub fn parse(text: &str) -> Option<VersionName> {
+/// Parses a version id. Returns `None` for any text that [`format()`] cannot produce.
+pub fn parse(text: &str) -> Option<ClientVersionId> {
     if text == "null" {
-        return Some(VersionName::Null);
+        return Some(ClientVersionId::Null);
     }
-    let id = u128::from_str_radix(text, 16).ok().map(|id| VersionName::Id(VersionId(id)));
-    id.filter(|id| show(*id) == text)
+    let id = u128::from_str_radix(text, 16).ok().map(|id| ClientVersionId::Id(VersionId(id)));
+    id.filter(|id| format(*id) == text)
 }
 
 #[cfg(test)]
@@ -23,9 +23,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_read_as_it_is_shown() {
-        for version in [VersionName::Null, VersionName::Id(VersionId(0)), VersionName::Id(VersionId(u128::MAX))] {
-            assert_eq!(parse(&show(version)), Some(version));
+    fn version_id_round_trips_through_text() {
+        for version in
+            [ClientVersionId::Null, ClientVersionId::Id(VersionId(0)), ClientVersionId::Id(VersionId(u128::MAX))]
+        {
+            assert_eq!(parse(&format(version)), Some(version));
         }
         for text in ["", "NULL", "1", "0123456789ABCDEF0123456789ABCDEF", "+123456789abcdef0123456789abcdef"] {
             assert_eq!(parse(text), None, "{text}");

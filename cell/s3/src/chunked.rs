@@ -1,7 +1,8 @@
-//! Decodes the `aws-chunked` content encoding in bounded memory: chunk sizes, chunk signatures, trailers. Pure.
+//! Decodes the `aws-chunked` content encoding (chunk sizes, chunk signatures and trailers) in bounded memory. The
+//! decoder performs no I/O.
 //!
-//! A chunk's payload is passed on before its signature is verified, so chunks may have any size. The body is valid only if
-//! [`Decoder::finish`] succeeds, and nothing is committed before that.
+//! A chunk's payload is passed on before its signature is verified, so chunks may have any size. The body is valid only
+//! if [`Decoder::finish`] succeeds, and nothing is committed before that.
 //!
 //! ```text
 //!  Size ─► Payload ─► PayloadEnd ─► Size …          <hex>[;chunk-signature=<64 hex>] CRLF payload CRLF
@@ -14,60 +15,62 @@ use bulkhead_cell_ops::body::BodyError;
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
 
-/// The chain of chunk signatures of one body. Each signature covers the one before it; the first is the request's own.
-pub struct Chain {
+/// The chain of chunk signatures of one body. Each signature covers the previous one, starting with the signature of
+/// the request.
+pub struct SignatureChain {
     pub key: SigningKey,
-    pub previous: String,
+    pub previous_signature: String,
 }
 
-impl Chain {
-    fn verify(&mut self, what: &str, hashes: &str, signature: &str) -> bool {
-        let is_right = self.key.verify(what, &format!("{}\n{hashes}", self.previous), signature);
-        signature.clone_into(&mut self.previous);
-        is_right
+impl SignatureChain {
+    fn verify(&mut self, algorithm: &str, hashes: &str, signature: &str) -> bool {
+        let is_valid = self.key.verify(algorithm, &format!("{}\n{hashes}", self.previous_signature), signature);
+        signature.clone_into(&mut self.previous_signature);
+        is_valid
     }
 
-    fn verify_chunk(&mut self, chunk: Sha256, signature: &str) -> bool {
-        let hashes = format!("{}\n{}", hex::encode(Sha256::digest(b"")), hex::encode(chunk.finalize()));
+    fn verify_chunk(&mut self, chunk_hasher: Sha256, signature: &str) -> bool {
+        let hashes = format!("{}\n{}", hex::encode(Sha256::digest(b"")), hex::encode(chunk_hasher.finalize()));
         self.verify("AWS4-HMAC-SHA256-PAYLOAD", &hashes, signature)
     }
 
-    /// `canonical` is `name:value\n` for each trailer, in the order of their names.
-    fn verify_trailer(&mut self, canonical: &str, signature: &str) -> bool {
-        self.verify("AWS4-HMAC-SHA256-TRAILER", &hex::encode(Sha256::digest(canonical)), signature)
+    /// Verifies the signature of the trailers. `canonical_trailers` consists of `name:value\n` for each trailer, sorted
+    /// by name.
+    fn verify_trailer(&mut self, canonical_trailers: &str, signature: &str) -> bool {
+        self.verify("AWS4-HMAC-SHA256-TRAILER", &hex::encode(Sha256::digest(canonical_trailers)), signature)
     }
 }
 
 /// Decodes one body.
 pub struct Decoder {
     state: State,
-    /// The line being collected; bounded.
+    /// The partial line read so far. Its length is bounded.
     line: Vec<u8>,
-    signing: Option<Signing>,
+    signing: Option<SigningState>,
     trailers: Vec<(String, String)>,
     trailer_bytes: usize,
 }
 
-/// The state to verify a signed body at the end of each chunk.
-struct Signing {
-    chain: Chain,
-    hash: Sha256,
+/// The state needed to verify the signature at the end of each chunk.
+struct SigningState {
+    chain: SignatureChain,
+    chunk_hasher: Sha256,
     /// The signature in the current chunk's header.
-    stated: String,
+    chunk_signature: String,
     /// Whether the trailer is signed too.
-    trailer: bool,
+    is_trailer_signed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Size,
-    Payload { left: u64 },
+    Payload { remaining: u64 },
     PayloadEnd,
     Trailer,
     Done,
 }
 
-/// The body's trailers: names in lower case, in the order of their names.
+/// The trailers of a body as name and value pairs, sorted by name. The names are in lower case.
 pub type Trailers = Vec<(String, String)>;
 
 impl Decoder {
@@ -76,26 +79,27 @@ impl Decoder {
         Self { state: State::Size, line: Vec::new(), signing: None, trailers: Vec::new(), trailer_bytes: 0 }
     }
 
-    /// For `STREAMING-AWS4-HMAC-SHA256-PAYLOAD`, and with `trailer` for its `-TRAILER` variant.
-    pub fn signed(chain: Chain, trailer: bool) -> Self {
-        let signing = Signing { chain, hash: Sha256::new(), stated: String::new(), trailer };
+    /// For `STREAMING-AWS4-HMAC-SHA256-PAYLOAD`, or for its `-TRAILER` variant if `is_trailer_signed` is set.
+    pub fn signed(chain: SignatureChain, is_trailer_signed: bool) -> Self {
+        let signing =
+            SigningState { chain, chunk_hasher: Sha256::new(), chunk_signature: String::new(), is_trailer_signed };
         Self { signing: Some(signing), ..Self::unsigned() }
     }
 
-    /// Reads `input` up to the next payload (`Some`, never empty) or to its end (`None`).
+    /// Consumes `input` and returns the next non-empty piece of payload, or `None` when the input is exhausted.
     ///
     /// # Errors
-    /// When the framing is malformed or a signature is wrong.
+    /// Fails if the framing is malformed or a signature does not match.
     pub fn next(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, BodyError> {
         while !input.is_empty() {
             match self.state {
-                State::Payload { left } => {
-                    let take = usize::try_from(left).unwrap_or(usize::MAX).min(input.len());
-                    let payload = input.split_to(take);
-                    let left = left - payload.len() as u64;
-                    self.state = if left == 0 { State::PayloadEnd } else { State::Payload { left } };
+                State::Payload { remaining } => {
+                    let payload_len = usize::try_from(remaining).unwrap_or(usize::MAX).min(input.len());
+                    let payload = input.split_to(payload_len);
+                    let remaining = remaining - payload.len() as u64;
+                    self.state = if remaining == 0 { State::PayloadEnd } else { State::Payload { remaining } };
                     if let Some(signing) = &mut self.signing {
-                        signing.hash.update(&payload);
+                        signing.chunk_hasher.update(&payload);
                     }
                     return Ok(Some(payload));
                 }
@@ -113,51 +117,59 @@ impl Decoder {
                 }
             }
         }
+
         Ok(None)
     }
 
-    /// To be called at the end of the input. Returns the trailers.
+    /// Finishes decoding at the end of the input and returns the trailers.
     ///
     /// # Errors
-    /// When the body is incomplete, or the trailer's signature is missing or wrong.
+    /// Fails if the body is incomplete, or if the trailer's signature is missing or does not match.
     pub fn finish(mut self) -> Result<Trailers, BodyError> {
-        let complete = match self.state {
+        let is_complete = match self.state {
             State::Done => true,
             // The empty line after the last chunk is often left out.
             State::Trailer => self.line.is_empty(),
             State::Size | State::Payload { .. } | State::PayloadEnd => false,
         };
-        if !complete {
+
+        if !is_complete {
             return Err(BodyError::Incomplete("the last chunk is missing".to_owned()));
         }
+
         self.trailers.sort();
-        // One of them would be ignored, or hide the other.
-        if let Some(twice) = self.trailers.windows(2).find(|two| two[0].0 == two[1].0) {
-            return Err(malformed(&format!("the trailer {} is repeated", twice[0].0)));
+        // Reject duplicate trailers, because only one of the values would be verified.
+        if let Some(duplicate) = self.trailers.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+            return Err(malformed(&format!("the trailer {} is repeated", duplicate[0].0)));
         }
-        let signature = self.trailers.iter().position(|(name, _)| name == "x-amz-trailer-signature");
-        let signature = signature.map(|at| self.trailers.remove(at).1);
-        if let Some(Signing { chain, trailer: true, .. }) = &mut self.signing {
-            let canonical: String = self.trailers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+
+        let signature_index = self.trailers.iter().position(|(name, _)| name == "x-amz-trailer-signature");
+        let signature = signature_index.map(|index| self.trailers.remove(index).1);
+        if let Some(SigningState { chain, is_trailer_signed: true, .. }) = &mut self.signing {
+            let canonical_trailers: String =
+                self.trailers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
             let Some(signature) = signature else { return Err(malformed("the trailer has no signature")) };
-            if !chain.verify_trailer(&canonical, &signature) {
+            if !chain.verify_trailer(&canonical_trailers, &signature) {
                 return Err(BodyError::SignatureMismatch);
             }
         }
+
         Ok(self.trailers)
     }
 
-    /// A whole line without its end, or `None` when the input stops before the end.
+    /// Returns the next complete line without its line ending, or `None` if the input ends first.
     fn take_line(&mut self, input: &mut Bytes) -> Result<Option<Vec<u8>>, BodyError> {
         let end = input.iter().position(|&byte| byte == b'\n');
-        let part = input.split_to(end.map_or(input.len(), |at| at + 1));
+        let part = input.split_to(end.map_or(input.len(), |index| index + 1));
         if self.line.len() + part.len() > CHUNK_HEADER_BYTES_MAX {
             return Err(malformed("a line is too long"));
         }
+
         self.line.extend_from_slice(&part);
         if end.is_none() {
             return Ok(None);
         }
+
         let mut line = std::mem::take(&mut self.line);
         line.pop();
         if line.last() == Some(&b'\r') {
@@ -175,7 +187,7 @@ impl Decoder {
                     self.end_chunk()?;
                     self.state = State::Trailer;
                 } else {
-                    self.state = State::Payload { left: size };
+                    self.state = State::Payload { remaining: size };
                 }
             }
             State::PayloadEnd if text.is_empty() => {
@@ -196,12 +208,13 @@ impl Decoder {
             }
             State::Payload { .. } | State::Done => {}
         }
+
         Ok(())
     }
 
     /// Whether the trailer's signature is still to come. A body that ends without one fails in [`Decoder::finish`].
     fn awaits_signature(&self) -> bool {
-        let is_signed = self.signing.as_ref().is_some_and(|signing| signing.trailer);
+        let is_signed = self.signing.as_ref().is_some_and(|signing| signing.is_trailer_signed);
         is_signed && !self.trailers.iter().any(|(name, _)| name == "x-amz-trailer-signature")
     }
 
@@ -210,18 +223,19 @@ impl Decoder {
         if size.is_empty() || !size.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(malformed("a chunk's size is not hexadecimal"));
         }
+
         let size = u64::from_str_radix(size, 16).map_err(|_| malformed("a chunk's size is too large"))?;
         if let Some(signing) = &mut self.signing {
             let signature = extension.and_then(|extension| extension.trim().strip_prefix("chunk-signature="));
-            signing.stated = signature.ok_or_else(|| malformed("a chunk has no signature"))?.to_owned();
+            signing.chunk_signature = signature.ok_or_else(|| malformed("a chunk has no signature"))?.to_owned();
         }
         Ok(size)
     }
 
     fn end_chunk(&mut self) -> Result<(), BodyError> {
         if let Some(signing) = &mut self.signing {
-            let hash = std::mem::take(&mut signing.hash);
-            if !signing.chain.verify_chunk(hash, &signing.stated) {
+            let chunk_hasher = std::mem::take(&mut signing.chunk_hasher);
+            if !signing.chain.verify_chunk(chunk_hasher, &signing.chunk_signature) {
                 return Err(BodyError::SignatureMismatch);
             }
         }
@@ -229,21 +243,21 @@ impl Decoder {
     }
 }
 
-fn malformed(why: &str) -> BodyError {
-    BodyError::Malformed(why.to_owned())
+fn malformed(reason: &str) -> BodyError {
+    BodyError::Malformed(reason.to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::signature::{DerivedKey, Scope};
+    use crate::signature::{Scope, SigningKeyCache};
     use bulkhead_cell_index::date::parse_basic;
     use proptest::prelude::*;
 
-    /// Feeds `wire` in pieces of `step` bytes.
-    fn decode(mut decoder: Decoder, wire: &[u8], step: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
+    /// Feeds `encoded` to the decoder in pieces of `piece_bytes` bytes.
+    fn decode(mut decoder: Decoder, encoded: &[u8], piece_bytes: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
         let mut payload = Vec::new();
-        for piece in wire.chunks(step) {
+        for piece in encoded.chunks(piece_bytes) {
             let mut input = Bytes::copy_from_slice(piece);
             while let Some(bytes) = decoder.next(&mut input)? {
                 payload.extend_from_slice(&bytes);
@@ -252,36 +266,40 @@ mod tests {
         Ok((payload, decoder.finish()?))
     }
 
-    fn unsigned(wire: &[u8]) -> Result<(Vec<u8>, Trailers), BodyError> {
-        decode(Decoder::unsigned(), wire, 3)
+    fn decode_unsigned(encoded: &[u8]) -> Result<(Vec<u8>, Trailers), BodyError> {
+        decode(Decoder::unsigned(), encoded, 3)
     }
 
     #[test]
-    fn payload_and_trailers_come_out() {
-        let wire = b"5\r\nhello\r\n6\r\n world\r\n0\r\nX-Amz-Checksum-Crc32: AAAA== \r\n\r\n";
+    fn decodes_payload_and_trailers() {
+        let encoded = b"5\r\nhello\r\n6\r\n world\r\n0\r\nX-Amz-Checksum-Crc32: AAAA== \r\n\r\n";
         let trailers = vec![("x-amz-checksum-crc32".to_owned(), "AAAA==".to_owned())];
-        assert_eq!(unsigned(wire), Ok((b"hello world".to_vec(), trailers)));
+        assert_eq!(decode_unsigned(encoded), Ok((b"hello world".to_vec(), trailers)));
     }
 
     #[test]
-    fn an_empty_body_and_a_missing_last_line_are_complete() {
-        assert_eq!(unsigned(b"0\r\n\r\n"), Ok((Vec::new(), Vec::new())));
-        assert_eq!(unsigned(b"1\r\na\r\n0\r\n"), Ok((b"a".to_vec(), Vec::new())));
+    fn empty_body_and_missing_final_line_are_accepted() {
+        assert_eq!(decode_unsigned(b"0\r\n\r\n"), Ok((Vec::new(), Vec::new())));
+        assert_eq!(decode_unsigned(b"1\r\na\r\n0\r\n"), Ok((b"a".to_vec(), Vec::new())));
     }
 
     #[test]
-    fn a_body_that_stops_short_is_incomplete() {
-        for wire in
+    fn truncated_body_is_incomplete() {
+        for encoded in
             [&b""[..], b"5", b"5\r\nhel", b"5\r\nhello", b"5\r\nhello\r\n", b"5\r\nhello\r\n0\r\nx-amz-checksum"]
         {
-            assert!(matches!(unsigned(wire), Err(BodyError::Incomplete(_))), "{}", String::from_utf8_lossy(wire));
+            assert!(
+                matches!(decode_unsigned(encoded), Err(BodyError::Incomplete(_))),
+                "{}",
+                String::from_utf8_lossy(encoded)
+            );
         }
     }
 
     #[test]
-    fn malformed_framing_is_refused() {
+    fn malformed_framing_is_rejected() {
         let long_line = [b'0'; CHUNK_HEADER_BYTES_MAX + 1];
-        for wire in [
+        for encoded in [
             &b"x\r\n"[..],
             b"\r\n",
             b"+5\r\nhello\r\n",
@@ -294,74 +312,85 @@ mod tests {
             b"0\r\n\r\nmore",
             &long_line,
         ] {
-            assert!(matches!(unsigned(wire), Err(BodyError::Malformed(_))), "{}", String::from_utf8_lossy(wire));
+            assert!(
+                matches!(decode_unsigned(encoded), Err(BodyError::Malformed(_))),
+                "{}",
+                String::from_utf8_lossy(encoded)
+            );
         }
     }
 
-    /// The example of S3's documentation, "Signature calculations for the Authorization header: multiple chunks".
-    fn documented_chain() -> Chain {
+    /// Returns the signature chain of the example in S3's documentation, "Signature calculations for the Authorization
+    /// header: multiple chunks".
+    fn documented_chain() -> SignatureChain {
         let scope = Scope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
         let date = parse_basic("20130524T000000Z").expect("a date");
         let key = SigningKey::new(
-            DerivedKey::default().get("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", &scope),
+            SigningKeyCache::default().get("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", &scope),
             &scope,
             date,
         );
-        Chain { key, previous: "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9".to_owned() }
+
+        SignatureChain {
+            key,
+            previous_signature: "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9".to_owned(),
+        }
     }
 
-    fn documented_wire() -> Vec<u8> {
-        let mut wire = Vec::new();
+    fn documented_body() -> Vec<u8> {
+        let mut encoded = Vec::new();
         for (len, signature) in [
             (65536, "ad80c730a21e5b8d04586a2213dd63b9a0e99e0e2307b0ade35a65485a288648"),
             (1024, "0055627c9e194cb4542bae2aa5492e3c1575bbb81b612b7d234b86a503ef5497"),
             (0, "b6c6ea8a5354eaf15b3cb7646744f4275b71ea724fed81ceb9323e279d449df9"),
         ] {
-            wire.extend_from_slice(format!("{len:x};chunk-signature={signature}\r\n").as_bytes());
-            wire.extend_from_slice(&vec![b'a'; len]);
-            wire.extend_from_slice(b"\r\n");
+            encoded.extend_from_slice(format!("{len:x};chunk-signature={signature}\r\n").as_bytes());
+            encoded.extend_from_slice(&vec![b'a'; len]);
+            encoded.extend_from_slice(b"\r\n");
         }
-        wire
+
+        encoded
     }
 
     #[test]
-    fn the_documented_signed_body_is_accepted_and_a_flipped_byte_is_not() {
-        let mut wire = documented_wire();
-        let (payload, _) = decode(Decoder::signed(documented_chain(), false), &wire, 1000).expect("signed");
+    fn documented_signed_body_verifies_unless_modified() {
+        let mut encoded = documented_body();
+        let (payload, _) =
+            decode(Decoder::signed(documented_chain(), false), &encoded, 1000).expect("the signatures are valid");
         assert_eq!(payload, vec![b'a'; 66560]);
-        wire[100] ^= 1;
-        let flipped = decode(Decoder::signed(documented_chain(), false), &wire, 1000);
-        assert_eq!(flipped, Err(BodyError::SignatureMismatch));
+        encoded[100] ^= 1;
+        let corrupted_result = decode(Decoder::signed(documented_chain(), false), &encoded, 1000);
+        assert_eq!(corrupted_result, Err(BodyError::SignatureMismatch));
     }
 
     #[test]
-    fn a_signed_body_needs_a_signature_on_every_chunk_and_on_its_trailer() {
-        let bare = decode(Decoder::signed(documented_chain(), false), b"1\r\na\r\n0\r\n\r\n", 5);
-        assert!(matches!(bare, Err(BodyError::Malformed(_))));
-        let unsigned_trailer = decode(Decoder::signed(documented_chain(), true), &documented_wire(), 5);
+    fn signed_body_requires_chunk_and_trailer_signatures() {
+        let unsigned_chunk = decode(Decoder::signed(documented_chain(), false), b"1\r\na\r\n0\r\n\r\n", 5);
+        assert!(matches!(unsigned_chunk, Err(BodyError::Malformed(_))));
+        let unsigned_trailer = decode(Decoder::signed(documented_chain(), true), &documented_body(), 5);
         assert!(matches!(unsigned_trailer, Err(BodyError::Malformed(_))));
     }
 
     proptest! {
         /// On any input, the decoder neither panics nor returns more than it was given.
         #[test]
-        fn any_bytes_are_survived(wire in proptest::collection::vec(any::<u8>(), 0..400), step in 1_usize..50) {
-            if let Ok((payload, _)) = decode(Decoder::unsigned(), &wire, step) {
-                prop_assert!(payload.len() < wire.len());
+        fn arbitrary_input_does_not_panic(encoded in proptest::collection::vec(any::<u8>(), 0..400), step in 1_usize..50) {
+            if let Ok((payload, _)) = decode(Decoder::unsigned(), &encoded, step) {
+                prop_assert!(payload.len() < encoded.len());
             }
         }
 
-        /// The pieces in which the bytes arrive make no difference.
+        /// The result does not depend on how the input is split into pieces.
         #[test]
-        fn the_cut_makes_no_difference(body in proptest::collection::vec(any::<u8>(), 1..300), chunk in 1_usize..100, step in 1_usize..50) {
-            let mut wire = Vec::new();
+        fn result_is_independent_of_input_splits(body in proptest::collection::vec(any::<u8>(), 1..300), chunk in 1_usize..100, step in 1_usize..50) {
+            let mut encoded = Vec::new();
             for piece in body.chunks(chunk) {
-                wire.extend_from_slice(format!("{:x}\r\n", piece.len()).as_bytes());
-                wire.extend_from_slice(piece);
-                wire.extend_from_slice(b"\r\n");
+                encoded.extend_from_slice(format!("{:x}\r\n", piece.len()).as_bytes());
+                encoded.extend_from_slice(piece);
+                encoded.extend_from_slice(b"\r\n");
             }
-            wire.extend_from_slice(b"0\r\n\r\n");
-            prop_assert_eq!(decode(Decoder::unsigned(), &wire, step), Ok((body, Vec::new())));
+            encoded.extend_from_slice(b"0\r\n\r\n");
+            prop_assert_eq!(decode(Decoder::unsigned(), &encoded, step), Ok((body, Vec::new())));
         }
     }
 }

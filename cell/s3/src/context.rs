@@ -1,29 +1,30 @@
-//! The state of one request, kept until the last byte of its response. Dropping it records the request: one structured event, counters and a latency.
+//! The state of one request, kept until the last byte of its response has been sent. Dropping it records the request in
+//! the log, the metrics and the node's journals.
 //!
-//! Events never contain secrets, object keys or object data.
+//! Log events never contain secrets, object keys or object data.
 
 use super::{
     S3Api, access_log,
-    body::{Incoming, Meter, object_bytes},
+    body::{Incoming, Meter, object_body},
+    body_declaration::BodyDeclaration,
     changes::{self, Subject},
-    copies::Half,
+    copies::CopyHalf,
     error::{Code, Error},
     form::Form,
     head::Head,
     signature::SigningKey,
-    stated::Stated,
     values::RequestValues,
 };
-use bulkhead_cell_admission::{AdmittedRequest, poison::InFlightRecord};
-use bulkhead_cell_index::{command::Refusal, metering::Hour, traffic::Served};
+use bulkhead_cell_admission::{AdmittedRequest, poison::InFlightGuard};
+use bulkhead_cell_index::{command::Rejection, metering::Hour, traffic::ServedRequest};
 use bulkhead_cell_limits::{PART_BYTES_MAX, REQUEST_EVENT_SAMPLE, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX};
 use bulkhead_cell_ops::{
     Caller, NodeContext, OpError, Requester,
     body::Body,
-    caller::OwnPolicies,
+    caller::CallerPolicies,
     identities::{attributes::SessionTags, sessions::Session},
 };
-use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, api::cell::RequestGroup, headers, refusal::Reason};
+use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, api::cell::RequestGroup, headers, rejection::Reason};
 use bulkhead_policy::WebIdentity;
 use bulkhead_s3::Call;
 use bulkhead_service::telemetry::trace_context;
@@ -38,214 +39,239 @@ use tokio::time::Instant;
 use tracing::Span;
 
 pub struct Context {
-    pub front: Arc<S3Api>,
-    /// Shared with the values that policies ask for.
+    pub api: Arc<S3Api>,
+    /// Shared with the [`RequestValues`] that supply condition keys to policies.
     pub head: Arc<Head>,
     pub id: RequestId,
-    pub started: Instant,
-    /// The part of a long poll that earlier tries have used.
+    pub started_at: Instant,
+    /// The time that earlier attempts of this long poll have already waited.
     pub waited: Duration,
     pub deadline: Instant,
-    /// The account and its epoch according to the router; absent without a router.
-    pub routed: Option<(AccountId, Epoch)>,
-    /// Whether the router says that an earlier try of this write may have been executed.
+    /// The account and its epoch (a counter that increases when the account changes cells) according to the router.
+    /// `None` without a router.
+    pub route: Option<(AccountId, Epoch)>,
+    /// Whether the router reports that an earlier attempt of this write may have been executed.
     pub is_retry: bool,
-    /// The account of the access key according to the router. Another cell may serve it.
+    /// The account that owns the access key, according to the router. That account may be served by another cell.
     pub key_account: Option<AccountId>,
-    /// Which half of a copy between cells the request is.
-    pub half: Option<Half>,
+    /// Set if the request is the source half or the target half of a copy between cells.
+    pub copy_half: Option<CopyHalf>,
     pub span: Span,
-    /// The call, and when authentication ended.
-    pub called: Option<(Call, Instant)>,
+    /// The call, and the time at which authentication finished.
+    pub identified_call: Option<(Call, Instant)>,
     /// The access key that signed the request; `None` for temporary credentials.
-    pub signed_by: Option<AccessKeyId>,
+    pub access_key_id: Option<AccessKeyId>,
     /// The user, account or anonymous client that makes the request.
     pub identity: bulkhead_policy::Caller,
-    pub policies: OwnPolicies,
-    /// Whether the caller asked for the reasons of denials and may see them.
+    pub policies: CallerPolicies,
+    /// Whether to tell the caller why access was denied. Set if the caller asked for this and is allowed to see it.
     pub explains_denials: bool,
-    /// What an identity provider says about the caller.
-    pub web: Option<Arc<WebIdentity>>,
+    /// The caller's claims from an identity provider.
+    pub web_identity: Option<Arc<WebIdentity>>,
     /// The session whose credentials signed the request, if this cell serves its account.
     pub session: Option<Arc<Session>>,
-    /// The [`Session::person`] of the credentials, which may also come from a voucher.
+    /// The person who uses the credentials, for audit records (see [`Session::person`]). If another cell serves the
+    /// signer's account, the value comes from that cell's attestation of the signer.
     pub person: Option<String>,
     /// The session tags in the identity token of the request.
     pub token_tags: Option<SessionTags>,
-    /// The same with what policies may ask about the request; set by the first call for [`Context::caller`].
+    /// The caller's identity and policies together with the request's condition values. Set by the first call to
+    /// [`Context::caller`].
     requester: OnceLock<Arc<Requester>>,
-    /// The account that the request counts against: that whose key signed it, or the bucket's owner.
+    /// The account that the request counts against: the account whose key signed it, or the bucket's owner.
     pub account: Option<AccountId>,
-    /// Signing key and signature (version 4 only), from which the signatures of the body's chunks continue.
-    pub signed: Option<(SigningKey, String)>,
-    /// How many requests of the account this one counts for if it is refused: see [`super::protection`].
-    pub counts_for: u64,
-    /// Counts the request's bytes; set once the account's limits have let it through.
+    /// The signing key and the request's signature, which start the chain of chunk signatures in the body. Set only for
+    /// Signature Version 4.
+    pub chunk_signing: Option<(SigningKey, String)>,
+    /// How many of the account's requests a rejection of this request is counted as. It exceeds 1 if this request is a
+    /// sample of requests that were rejected early. See [`super::protection`].
+    pub sample_weight: u64,
+    /// Counts the request's bytes. Set once the request has passed the account's limits.
     pub meter: Option<Arc<Meter>>,
     /// The request's share of the node's concurrency limit.
-    pub admitted: Option<Arc<AdmittedRequest>>,
-    /// Marks the request as in flight, in case it crashes the node.
-    pub in_flight: Option<InFlightRecord>,
-    /// Counts the request as an upload that a fence waits for.
-    pub streamed: Option<bulkhead_cell_ops::streamed::StreamedUpload>,
+    pub admission: Option<Arc<AdmittedRequest>>,
+    /// Marks the request as in flight, so that it can be identified and quarantined if it crashes the node.
+    pub in_flight: Option<InFlightGuard>,
+    /// Counts the request as a running upload, which a move waits for before it blocks the account in this cell.
+    pub streamed_upload: Option<bulkhead_cell_ops::streamed::StreamedUpload>,
     /// The body, until it is read.
     pub body: Option<Incoming>,
-    /// The fields of an upload by form.
+    /// The form fields of a PostObject request.
     pub form: Option<Form>,
     /// The XML body of a call that takes one.
     pub document: Bytes,
-    pub answered: Answered,
+    pub response_state: ResponseState,
     /// The objects or identities that the request changes, for the journals.
     pub subject: Subject,
 }
 
-/// The response, as far as it was sent.
-pub struct Answered {
+/// The state of the response so far.
+pub struct ResponseState {
     pub status: StatusCode,
     pub code: Option<Code>,
     pub reason: Option<Reason>,
     /// When the head of the response was ready.
-    pub at: Instant,
-    /// Bytes of the body that the connection has taken.
-    pub sent: u64,
-    pub end: End,
-    /// The size of the whole object, if the response states it.
+    pub ready_at: Instant,
+    /// The number of body bytes that have been passed to the connection.
+    pub bytes_sent: u64,
+    pub end: ResponseEnd,
+    /// The size of the whole object, if the response reports it.
     pub object_len: Option<u64>,
-    /// The request has no answer or failed in the cell, and may have been executed.
-    pub uncertain: bool,
+    /// Set if the request may have been executed although it got no response or failed inside the cell.
+    pub is_uncertain: bool,
 }
 
 /// How a response ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
-    Whole,
+pub enum ResponseEnd {
+    Complete,
     /// The client disconnected.
-    Dropped,
+    Disconnected,
     /// The rest of the body could not be read.
     Failed,
 }
 
-/// The status recorded for a request whose client disconnected before the response. Never sent.
-const NO_ANSWER: u16 = 499;
+/// The status that is logged for a request whose client disconnected before the response. It is never sent to a client.
+const STATUS_CLIENT_DISCONNECTED: u16 = 499;
 
 impl Context {
-    /// Reads the headers that the router adds.
-    pub fn new(front: Arc<S3Api>, parts: Parts, body: Option<Incoming>) -> Self {
-        let env = &front.cell.env;
-        let started = env.clock.now();
-        let sent = &parts.headers;
-        let id = read(sent, headers::REQUEST_ID).unwrap_or_else(|| RequestId(env.rng.u128()));
+    /// Creates the context of a request, using the request id, deadline and routing headers that the router adds.
+    pub fn new(api: Arc<S3Api>, parts: Parts, body: Option<Incoming>) -> Self {
+        let env = &api.cell.env;
+        let started_at = env.clock.now();
+        let request_headers = &parts.headers;
+        let id = parse_header(request_headers, headers::REQUEST_ID).unwrap_or_else(|| RequestId(env.rng.u128()));
         let span = tracing::info_span!("s3", request_id = %id);
-        trace_context::set_parent(&span, sent);
-        let patience = read(sent, headers::DEADLINE).map_or(REQUEST_TIMEOUT, Duration::from_millis);
-        let status = StatusCode::from_u16(NO_ANSWER).expect("three digits");
+        trace_context::set_parent(&span, request_headers);
+
+        let timeout = parse_header(request_headers, headers::DEADLINE).map_or(REQUEST_TIMEOUT, Duration::from_millis);
+        let status = StatusCode::from_u16(STATUS_CLIENT_DISCONNECTED).expect("three digits");
         Self {
             id,
-            started,
-            waited: Duration::from_millis(read(sent, headers::WAITED).unwrap_or_default()),
-            deadline: started + patience.min(REQUEST_TIMEOUT_MAX),
-            routed: read(sent, headers::ACCOUNT).zip(read(sent, headers::EPOCH)),
-            is_retry: sent.contains_key(headers::UNSETTLED),
-            key_account: read(sent, headers::SIGNER),
+            started_at,
+            waited: Duration::from_millis(parse_header(request_headers, headers::WAITED).unwrap_or_default()),
+            deadline: started_at + timeout.min(REQUEST_TIMEOUT_MAX),
+            route: parse_header(request_headers, headers::ACCOUNT).zip(parse_header(request_headers, headers::EPOCH)),
+            is_retry: request_headers.contains_key(headers::INDETERMINATE),
+            key_account: parse_header(request_headers, headers::SIGNER),
             span,
-            half: None,
-            called: None,
-            signed_by: None,
+            copy_half: None,
+            identified_call: None,
+            access_key_id: None,
             identity: bulkhead_policy::Caller::Anonymous,
-            policies: OwnPolicies::default(),
+            policies: CallerPolicies::default(),
             explains_denials: false,
-            web: None,
+            web_identity: None,
             session: None,
             person: None,
             token_tags: None,
             requester: OnceLock::new(),
             account: None,
-            signed: None,
-            counts_for: 1,
+            chunk_signing: None,
+            sample_weight: 1,
             meter: None,
-            admitted: None,
+            admission: None,
             in_flight: None,
-            streamed: None,
+            streamed_upload: None,
             body,
             form: None,
             subject: Subject::Address,
             document: Bytes::new(),
-            answered: Answered {
+            response_state: ResponseState {
                 status,
                 code: None,
                 reason: None,
-                at: started,
-                sent: 0,
-                end: End::Dropped,
+                ready_at: started_at,
+                bytes_sent: 0,
+                end: ResponseEnd::Disconnected,
                 object_len: None,
-                uncertain: true,
+                is_uncertain: true,
             },
             head: Arc::new(Head::new(parts)),
-            front,
+            api,
         }
     }
 
-    /// The account that the request counts against.
+    /// Returns the account that the request counts against.
     ///
     /// # Errors
-    /// `AccessDenied` if nobody has let the request in.
+    /// Fails with `AccessDenied` if the request has not been assigned to an account yet.
     pub fn account(&self) -> Result<AccountId, Error> {
         Ok(self.account.ok_or(Code::AccessDenied)?)
     }
 
     /// # Errors
-    /// `InternalError` if the account's limits have not let the request through yet.
+    /// Fails with `InternalError` if the request has not passed the account's limits yet.
     pub fn meter(&self) -> Result<Arc<Meter>, Error> {
         Ok(Arc::clone(self.meter.as_ref().ok_or(Code::InternalError)?))
     }
 
-    /// The caller, for [`bulkhead_cell_ops`]. Not before the request's document is read, because policies may ask for what is in it.
+    /// Returns the caller for [`bulkhead_cell_ops`]. Must not be called before the request's XML body has been read,
+    /// because policy conditions may refer to its content.
     ///
     /// # Errors
-    /// `AccessDenied` if nobody has let the request in.
+    /// Fails with `AccessDenied` if the request has not been assigned to an account yet.
     pub fn caller(&self) -> Result<Caller, Error> {
-        let requester = self.requester.get_or_init(|| Arc::new(self.requester()));
-        Ok(self.caller_as(Arc::clone(requester), self.account()?))
+        let requester = self.requester.get_or_init(|| Arc::new(self.build_requester()));
+        Ok(self.build_caller(Arc::clone(requester), self.account()?))
     }
 
-    /// The caller of a request that counts against `account` and is not let in yet.
-    pub fn caller_of(&self, account: AccountId) -> Caller {
-        self.caller_as(Arc::new(self.requester()), account)
+    /// Like [`Self::caller`], but for a request that has not been assigned to an account yet. The returned caller
+    /// counts against `account`.
+    pub fn caller_for_account(&self, account: AccountId) -> Caller {
+        self.build_caller(Arc::new(self.build_requester()), account)
     }
 
-    fn caller_as(&self, requester: Arc<Requester>, account: AccountId) -> Caller {
-        let Self { id, deadline, routed, .. } = *self;
-        let call = self.called.map(|(call, _)| call);
-        Caller { account, requester, call, request: id, routed, deadline, admitted: self.admitted.clone() }
-    }
-
-    fn requester(&self) -> Requester {
-        let head = Arc::clone(&self.head);
-        let document = self.document.clone();
-        let form = self.form.as_ref().and_then(Form::algorithm);
-        let time = self.cell().env.clock.wall();
-        let web = self.web.clone();
-        let values = RequestValues { head, document, time, form, web, region: Arc::clone(&self.cell().region) };
-        Requester {
-            identity: self.identity.clone(),
-            own: OwnPolicies { explains_denials: self.explains_denials, ..self.policies.clone() },
-            values: Box::new(values),
-            policies: self.front.policies.clone(),
+    fn build_caller(&self, requester: Arc<Requester>, account: AccountId) -> Caller {
+        let Self { id, deadline, route, .. } = *self;
+        let call = self.identified_call.map(|(call, _)| call);
+        Caller {
+            account,
+            requester,
+            call,
+            request_id: id,
+            routed_epoch: route,
+            deadline,
+            admission: self.admission.clone(),
         }
     }
 
-    /// The call that the request makes.
-    ///
-    /// # Errors
-    /// `InternalError` before it is known.
-    pub fn call(&self) -> Result<Call, Error> {
-        Ok(self.called.ok_or(Code::InternalError)?.0)
+    fn build_requester(&self) -> Requester {
+        let head = Arc::clone(&self.head);
+        let document = self.document.clone();
+        let form_algorithm = self.form.as_ref().and_then(Form::algorithm);
+        let time = self.cell().env.clock.wall();
+        let web_identity = self.web_identity.clone();
+
+        let values = RequestValues {
+            head,
+            document,
+            time,
+            form_algorithm,
+            web_identity,
+            region: Arc::clone(&self.cell().region),
+        };
+
+        Requester {
+            identity: self.identity.clone(),
+            caller_policies: CallerPolicies { explains_denials: self.explains_denials, ..self.policies.clone() },
+            values: Box::new(values),
+            policy_cache: self.api.policies.clone(),
+        }
     }
 
-    /// The head, to complete it.
+    /// Returns the call that the request makes.
     ///
     /// # Errors
-    /// `InternalError` once others use it.
+    /// Fails with `InternalError` if the call has not been identified yet.
+    pub fn call(&self) -> Result<Call, Error> {
+        Ok(self.identified_call.ok_or(Code::InternalError)?.0)
+    }
+
+    /// Returns the request head for modification.
+    ///
+    /// # Errors
+    /// Fails with `InternalError` once the head is shared.
     pub fn head_mut(&mut self) -> Result<&mut Head, Error> {
         Ok(Arc::get_mut(&mut self.head).ok_or(Code::InternalError)?)
     }
@@ -253,14 +279,14 @@ impl Context {
     /// The ARN of the caller, or of its identity provider; `None` if it is anonymous.
     pub fn caller_arn(&self) -> Option<String> {
         match &self.identity {
-            bulkhead_policy::Caller::Known(identity) => Some(identity.arn()),
-            bulkhead_policy::Caller::Web(web) => Some(web.provider.clone()),
+            bulkhead_policy::Caller::Authenticated(identity) => Some(identity.arn()),
+            bulkhead_policy::Caller::Web(web_identity) => Some(web_identity.provider.clone()),
             bulkhead_policy::Caller::Anonymous | bulkhead_policy::Caller::Service(_) => None,
         }
     }
 
     pub fn cell(&self) -> &NodeContext {
-        &self.front.cell
+        &self.api.cell
     }
 
     /// The bucket in the request's address; empty for calls on the account.
@@ -273,22 +299,24 @@ impl Context {
         self.head.address.key.clone().unwrap_or_default()
     }
 
-    /// The request's body as object data, with what its headers state about it. Reads nothing yet.
+    /// Wraps the request body as object data, with the length and digests that the headers declare. Does not read the
+    /// body yet.
     ///
     /// # Errors
-    /// When no length is stated, or one that is too large.
-    pub fn object_bytes(&mut self, mut stated: Stated) -> Result<Body, Error> {
-        let len = stated.len.or(self.body.is_none().then_some(0)).ok_or(Code::MissingContentLength)?;
+    /// Fails if the declared length is missing or too large.
+    pub fn object_body(&mut self, mut declaration: BodyDeclaration) -> Result<Body, Error> {
+        let len = declaration.len.or(self.body.is_none().then_some(0)).ok_or(Code::MissingContentLength)?;
         if len > PART_BYTES_MAX {
-            return Err(OpError::Refused(Refusal::EntityTooLarge { len, max: PART_BYTES_MAX }).into());
+            return Err(OpError::Rejected(Rejection::EntityTooLarge { len, max: PART_BYTES_MAX }).into());
         }
-        stated.len = Some(len);
+        declaration.len = Some(len);
         let meter = self.meter()?;
-        object_bytes(self.body.take(), meter, stated, self.signed.take())
+        object_body(self.body.take(), meter, declaration, self.chunk_signing.take())
     }
 
-    /// The answer to a request that panicked. The panic hook has logged the message and the place.
-    pub fn panicked(&self) -> Error {
+    /// Records that the request panicked and returns the error for the client. The panic hook has already logged the
+    /// message and location.
+    pub fn record_panic(&self) -> Error {
         metrics::counter!("bulkhead_s3_panics_total").increment(1);
         tracing::error!(
             request_id = %self.id,
@@ -299,70 +327,79 @@ impl Context {
         Code::InternalError.into()
     }
 
-    /// The name of the call, or `unknown` when the request was refused before it was known.
+    /// Returns the name of the call, or `unknown` if the request was rejected before the call was identified.
     fn operation(&self) -> &'static str {
-        self.called.map_or("unknown", |(call, _)| call.name())
+        self.identified_call.map_or("unknown", |(call, _)| call.name())
     }
 
-    /// Counts a request for `bulkhead health`, unless its outcome says nothing about the service that tenants get.
+    /// Counts the request's outcome for `bulkhead health`. Probes, unauthenticated requests and expected errors, such
+    /// as an exceeded account limit, are left out.
     fn count_outcome(&self) {
-        let Answered { status, code, reason, end, .. } = self.answered;
+        let ResponseState { status, code, reason, end, .. } = self.response_state;
         let is_expected = matches!(reason, Some(Reason::AccountLimit | Reason::AccountMoves))
-            || matches!(status.as_u16(), NO_ANSWER | 501);
+            || matches!(status.as_u16(), STATUS_CLIENT_DISCONNECTED | 501);
         if is_expected || self.account.is_none_or(|account| account == AccountId::PROBE) {
             return;
         }
 
         let cell = self.cell();
-        let has_failed = status.is_server_error() || reason.is_some() || end == End::Failed;
-        // Certification overloads and fills the cell on purpose.
+        let has_failed = status.is_server_error() || reason.is_some() || end == ResponseEnd::Failed;
+        // Ignore failures while the cell is being certified, because that load test overloads and fills the cell on
+        // purpose.
         if has_failed && cell.injector.as_ref().is_some_and(|injector| injector.is_certifying()) {
             return;
         }
-        let error = reason.map(Reason::name).or(code.map(Code::name)).unwrap_or("an incomplete response");
+
+        let error_name = reason.map(Reason::name).or(code.map(Code::name)).unwrap_or("an incomplete response");
         let group = match self.head.method {
             Method::GET | Method::HEAD => RequestGroup::Reads,
             Method::PUT => RequestGroup::Uploads,
             _ => RequestGroup::Others,
         };
-        cell.outcomes.record(cell.env.clock.wall(), group, has_failed.then_some(error));
+
+        cell.outcomes.record(cell.env.clock.wall(), group, has_failed.then_some(error_name));
     }
 
     fn record(&mut self) {
         let _entered = self.span.enter();
-        let Answered { status, code, reason, at, sent, end, .. } = self.answered;
+        let ResponseState { status, code, reason, ready_at, bytes_sent, end, .. } = self.response_state;
         let operation = self.operation();
-        let now = self.front.cell.env.clock.now();
-        let total = now - self.started;
-        let called = self.called.map_or(self.started, |(_, at)| at);
-        trace_context::describe(&self.span, "operation", operation);
+        let now = self.api.cell.env.clock.now();
+        let total = now - self.started_at;
+        let authenticated_at = self.identified_call.map_or(self.started_at, |(_, identified_at)| identified_at);
+        trace_context::set_attribute(&self.span, "operation", operation);
         metrics::counter!("bulkhead_s3_requests_total", "operation" => operation, "status" => status.as_str().to_owned())
             .increment(1);
         metrics::histogram!("bulkhead_s3_request_seconds", "operation" => operation).record(total.as_secs_f64());
-        let received = self.meter.as_ref().map_or(0, |meter| meter.received());
-        for (direction, bytes) in [("in", received), ("out", sent)] {
+
+        let received = self.meter.as_ref().map_or(0, |meter| meter.received_bytes());
+        for (direction, bytes) in [("in", received), ("out", bytes_sent)] {
             if bytes > 0 {
                 metrics::counter!("bulkhead_s3_bytes_total", "direction" => direction).increment(bytes);
             }
         }
-        let went_well = status.as_u16() < 400 && end == End::Whole;
-        if let Some((call, _)) = self.called {
-            let is_fault = code.is_some_and(super::answer::is_our_fault) || end == End::Failed;
-            let served = Served {
+
+        let succeeded = status.as_u16() < 400 && end == ResponseEnd::Complete;
+        if let Some((call, _)) = self.identified_call {
+            let is_fault = code.is_some_and(super::reply::is_cell_failure) || end == ResponseEnd::Failed;
+            let served_request = ServedRequest {
                 class: call.class(),
-                failed: is_fault || status.as_u16() >= 400,
-                is_fault,
+                has_failed: is_fault || status.as_u16() >= 400,
+                is_server_error: is_fault,
                 bytes_in: received,
-                bytes_out: sent,
+                bytes_out: bytes_sent,
             };
-            let cell = &self.front.cell;
+
+            let cell = &self.api.cell;
             let bucket = self.head.address.bucket.as_deref();
-            cell.traffic.note(Hour::of(cell.env.clock.wall()), bucket, self.account, served);
+            cell.traffic.record(Hour::containing(cell.env.clock.wall()), bucket, self.account, served_request);
         }
-        if let Some(in_flight) = self.in_flight.take().filter(|_| went_well) {
-            in_flight.executed();
+
+        if let Some(in_flight) = self.in_flight.take().filter(|_| succeeded) {
+            in_flight.mark_executed();
         }
-        macro_rules! tell {
+
+        macro_rules! log_request {
             ($level:ident) => {
                 tracing::$level!(
                     event = "request",
@@ -376,24 +413,26 @@ impl Context {
                     reason = reason.map(Reason::name),
                     end = ?end,
                     bytes_in = received,
-                    bytes_out = sent,
-                    verify_us = micros(called.saturating_duration_since(self.started)),
-                    call_us = micros(at.saturating_duration_since(called)),
-                    send_us = micros(now.saturating_duration_since(at)),
+                    bytes_out = bytes_sent,
+                    verify_us = micros(authenticated_at.saturating_duration_since(self.started_at)),
+                    call_us = micros(ready_at.saturating_duration_since(authenticated_at)),
+                    send_us = micros(now.saturating_duration_since(ready_at)),
                     total_us = micros(total),
                 )
             };
         }
-        // Successes and load shedding are sampled: metrics count them all, and logging each refusal would cost more than the refusal.
-        let is_common = went_well || code == Some(Code::SlowDown);
+
+        // Only a sample of the successful and the throttled requests is logged at info level. Metrics count all of
+        // them, and logging each rejection would cost more than the rejection itself.
+        let is_subject_to_sampling = succeeded || code == Some(Code::SlowDown);
         match (
-            status.is_server_error() || end == End::Failed,
-            is_common,
+            status.is_server_error() || end == ResponseEnd::Failed,
+            is_subject_to_sampling,
             self.id.0.is_multiple_of(REQUEST_EVENT_SAMPLE),
         ) {
-            (true, false, _) => tell!(warn),
-            (false, false, _) | (_, true, true) => tell!(info),
-            (_, true, false) => tell!(debug),
+            (true, false, _) => log_request!(warn),
+            (false, false, _) | (_, true, true) => log_request!(info),
+            (_, true, false) => log_request!(debug),
         }
     }
 }
@@ -403,16 +442,16 @@ impl Drop for Context {
         self.record();
         self.count_outcome();
         if let Some(journals) = &self.cell().journals {
-            changes::record(self, &journals.changes);
-            if let Err(error) = access_log::record(self, &journals.access) {
+            changes::record(self, &journals.change_journal);
+            if let Err(error) = access_log::record(self, &journals.access_logs) {
                 tracing::error!(request_id = %self.id, %error, "the request is missing in its bucket's access log");
             }
         }
     }
 }
 
-/// A header that holds one `T`; anything else counts as absent.
-fn read<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
+/// Parses a header as a `T`. A malformed value counts as absent.
+fn parse_header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 

@@ -1,16 +1,17 @@
 //! Copies from a bucket that another cell serves.
 //!
-//! The router sends the client's request to both cells. The source's cell answers with the object, and the router passes that on as the body of the
-//! request to the target's cell. Both cells verify the client's signature, and decide for themselves what it may do.
+//! The router sends the client's request to both cells. The source cell responds with the object, and the router
+//! forwards the object as the body of the request to the target cell. Each cell verifies the client's signature and
+//! authorizes the request independently.
 
 use super::{
-    answer::Answer,
-    calls::{self, source_name},
+    body_declaration::BodyDeclaration,
+    calls::{self, parse_source_name},
     context::Context,
-    encryption::{CUSTOMER, OF_NEW_OBJECTS, SOURCE_CUSTOMER},
+    encryption::{CUSTOMER_KEY_HEADERS, SOURCE_CUSTOMER_KEY_HEADERS, WRITE_ONLY_HEADERS},
     error::{Code, Error},
-    head::{Head, invalid},
-    stated::Stated,
+    head::{Head, invalid_header},
+    reply::Reply,
 };
 use bulkhead_cell_ops::{body::Body, version_id};
 use bulkhead_model::headers::{COPY, SOURCE_PREFIX};
@@ -18,90 +19,96 @@ use bulkhead_s3::{Address, Call, Query};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// Which half of such a copy a request is.
+/// The half of a copy between cells that a request performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Half {
+pub enum CopyHalf {
     Source,
-    /// The request's body has this length. The client has signed a request without a body.
+    /// `len` is the length of the body that the router added. The client signed a request without a body.
     Target {
         len: u64,
     },
 }
 
-impl Half {
-    /// Reads what the router says, and makes the length of the body what the client has sent.
+impl CopyHalf {
+    /// Parses the router's copy header. For the target half, resets `Content-Length` to the zero that the client sent.
     ///
     /// # Errors
-    /// When the router says something else.
+    /// Fails if the header has an unknown value.
     pub fn read(head: &mut Head) -> Result<Option<Self>, Error> {
         match head.text(COPY)? {
             None => Ok(None),
             Some("source") => Ok(Some(Self::Source)),
             Some("target") => {
-                let len = head.parsed("content-length")?.unwrap_or(0);
+                let len = head.parse_header("content-length")?.unwrap_or(0);
                 head.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
                 Ok(Some(Self::Target { len }))
             }
-            Some(_) => Err(invalid(COPY)),
+            Some(_) => Err(invalid_header(COPY)),
         }
     }
 }
 
-/// What the headers of a copy say about its source, and how a request for the source alone says it.
-const OF_SOURCE: [(&str, &str); 9] = [
+/// Maps each copy header that describes the source to the equivalent header of a plain read.
+const SOURCE_HEADER_MAP: [(&str, &str); 9] = [
     ("x-amz-copy-source-if-match", "if-match"),
     ("x-amz-copy-source-if-none-match", "if-none-match"),
     ("x-amz-copy-source-if-modified-since", "if-modified-since"),
     ("x-amz-copy-source-if-unmodified-since", "if-unmodified-since"),
     ("x-amz-copy-source-range", "range"),
     ("x-amz-source-expected-bucket-owner", "x-amz-expected-bucket-owner"),
-    (SOURCE_CUSTOMER.algorithm, CUSTOMER.algorithm),
-    (SOURCE_CUSTOMER.key, CUSTOMER.key),
-    (SOURCE_CUSTOMER.md5, CUSTOMER.md5),
+    (SOURCE_CUSTOMER_KEY_HEADERS.algorithm, CUSTOMER_KEY_HEADERS.algorithm),
+    (SOURCE_CUSTOMER_KEY_HEADERS.key, CUSTOMER_KEY_HEADERS.key),
+    (SOURCE_CUSTOMER_KEY_HEADERS.md5, CUSTOMER_KEY_HEADERS.md5),
 ];
 
-/// Turns the head of a copy into that of a request for its source.
-pub fn turn_to_source(head: &mut Head) -> Result<(), Error> {
-    let (bucket, key, version) = source_name(head.text("x-amz-copy-source")?.unwrap_or_default())?;
+/// Rewrites the head of a copy request into a GET request for the source object.
+pub fn rewrite_as_source_read(head: &mut Head) -> Result<(), Error> {
+    let (bucket, key, version) = parse_source_name(head.text("x-amz-copy-source")?.unwrap_or_default())?;
     head.method = Method::GET;
     head.address = Address { bucket: Some(bucket), key: Some(key) };
-    let query = version.map(|version| format!("versionId={}", version_id::show(version)));
+
+    let query = version.map(|version| format!("versionId={}", version_id::format(version)));
     head.query = Query::parse(&query.unwrap_or_default());
-    for of_target in OF_NEW_OBJECTS {
-        head.headers.remove(of_target);
+    for target_header in WRITE_ONLY_HEADERS {
+        head.headers.remove(target_header);
     }
-    for (of_copy, own) in OF_SOURCE {
-        match head.headers.remove(of_copy) {
-            Some(value) => drop(head.headers.insert(own, value)),
-            None => drop(head.headers.remove(own)),
+
+    for (copy_header, read_header) in SOURCE_HEADER_MAP {
+        match head.headers.remove(copy_header) {
+            Some(value) => drop(head.headers.insert(read_header, value)),
+            None => drop(head.headers.remove(read_header)),
         }
     }
+
     Ok(())
 }
 
-/// Answers with the object to copy, and its tags if they are copied too.
-pub async fn source(cx: &mut Context) -> Result<Answer, Error> {
-    let answer = calls::answer(Call::GetObject, cx).await.map_err(|error| match error.code {
+/// Responds with the source object, and with its tags if they are copied too.
+pub async fn serve_source(cx: &mut Context) -> Result<Reply, Error> {
+    let reply = calls::dispatch(Call::GetObject, cx).await.map_err(|error| match error.code {
         Code::NotModified => Code::PreconditionFailed.into(),
         _ => error,
     })?;
-    let says_replace =
+
+    let replaces_tags =
         cx.head.text("x-amz-tagging-directive")?.is_some_and(|text| text.eq_ignore_ascii_case("REPLACE"));
-    // The answer does not tell of tags that the caller may not read. Such an object cannot be copied with its tags.
-    if says_replace || calls::object_for(cx, Call::GetObject).await?.head.marks.tags.is_empty() {
-        return Ok(answer);
+    // If the object has tags to copy, look them up as GetObjectTagging, so that the copy fails if the caller may not
+    // read them. The GetObject response would silently omit them.
+    if replaces_tags || calls::head_object_for_call(cx, Call::GetObject).await?.head.attributes.tags.is_empty() {
+        return Ok(reply);
     }
-    let tags = calls::object_for(cx, Call::GetObjectTagging).await?.head.marks.tags;
+
+    let tags = calls::head_object_for_call(cx, Call::GetObjectTagging).await?.head.attributes.tags;
     let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
     let pairs: Vec<_> = tags.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value))).collect();
-    Ok(answer.with(HeaderName::from_static("x-amz-tagging"), pairs.join("&")))
+    Ok(reply.with_header(HeaderName::from_static("x-amz-tagging"), pairs.join("&")))
 }
 
-/// The head of the source's answer, which the router has put into that of the request.
-pub fn brought(head: &Head) -> Head {
-    let own = |name: &HeaderName| name.as_str().strip_prefix(SOURCE_PREFIX).and_then(|name| name.parse().ok());
+/// Extracts the source cell's response headers, which the router has added to the request with a prefix.
+pub fn source_response_head(head: &Head) -> Head {
+    let strip_prefix = |name: &HeaderName| name.as_str().strip_prefix(SOURCE_PREFIX).and_then(|name| name.parse().ok());
     let headers: HeaderMap =
-        head.headers.iter().filter_map(|(name, value)| Some((own(name)?, value.clone()))).collect();
+        head.headers.iter().filter_map(|(name, value)| Some((strip_prefix(name)?, value.clone()))).collect();
     Head {
         method: head.method.clone(),
         uri: head.uri.clone(),
@@ -112,12 +119,12 @@ pub fn brought(head: &Head) -> Head {
     }
 }
 
-/// The bytes of the source, as the body of a request.
-pub fn body(cx: &mut Context, len: u64) -> Result<Body, Error> {
-    let mut plain = brought(&cx.head);
-    plain.headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, HeaderValue::from(len))]);
-    cx.signed = None;
-    cx.object_bytes(Stated::read(&plain)?.with_default_checksum())
+/// Returns the source object's data, which arrives as the request body.
+pub fn source_body(cx: &mut Context, len: u64) -> Result<Body, Error> {
+    let mut body_head = source_response_head(&cx.head);
+    body_head.headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, HeaderValue::from(len))]);
+    cx.chunk_signing = None;
+    cx.object_body(BodyDeclaration::read(&body_head)?.with_default_checksum())
 }
 
 #[cfg(test)]
@@ -126,8 +133,8 @@ mod tests {
     use crate::head::tests::head;
 
     #[test]
-    fn the_head_of_a_copy_becomes_that_of_a_read() {
-        let mut copy = head(
+    fn copy_request_is_rewritten_as_source_read() {
+        let mut copy_head = head(
             "PUT",
             "/to/k?partNumber=1&uploadId=2",
             &[
@@ -137,10 +144,12 @@ mod tests {
                 ("if-none-match", "*"),
             ],
         );
-        turn_to_source(&mut copy).expect("valid");
-        assert_eq!(copy.address, Address { bucket: Some("from".into()), key: Some("a b".into()) });
-        assert_eq!((copy.query.get("versionId"), copy.query.get("partNumber")), (Some("null"), None));
-        let text = |name| copy.text(name).expect("text");
+
+        rewrite_as_source_read(&mut copy_head).expect("valid");
+        assert_eq!(copy_head.address, Address { bucket: Some("from".into()), key: Some("a b".into()) });
+        assert_eq!((copy_head.query.get("versionId"), copy_head.query.get("partNumber")), (Some("null"), None));
+
+        let text = |name| copy_head.text(name).expect("the header is valid text");
         assert_eq!(
             (text("range"), text("x-amz-expected-bucket-owner"), text("if-none-match")),
             (Some("bytes=0-9"), None, None)
@@ -148,12 +157,12 @@ mod tests {
     }
 
     #[test]
-    fn the_client_has_signed_a_copy_without_a_body() {
-        let mut copy =
+    fn target_half_restores_signed_content_length_of_zero() {
+        let mut copy_head =
             head("PUT", "/to/k", &[(COPY, "target"), ("content-length", "7"), ("x-bulkhead-source-etag", "e")]);
-        assert_eq!(Half::read(&mut copy).expect("valid"), Some(Half::Target { len: 7 }));
-        assert_eq!(copy.text("content-length").expect("text"), Some("0"));
-        assert_eq!(brought(&copy).text("etag").expect("text"), Some("e"));
-        assert!(Half::read(&mut head("PUT", "/to/k", &[(COPY, "both")])).is_err());
+        assert_eq!(CopyHalf::read(&mut copy_head).expect("valid"), Some(CopyHalf::Target { len: 7 }));
+        assert_eq!(copy_head.text("content-length").expect("text"), Some("0"));
+        assert_eq!(source_response_head(&copy_head).text("etag").expect("text"), Some("e"));
+        assert!(CopyHalf::read(&mut head("PUT", "/to/k", &[(COPY, "both")])).is_err());
     }
 }

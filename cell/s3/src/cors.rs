@@ -1,12 +1,13 @@
-//! Cross-origin requests (CORS): answers preflight requests by the bucket's rules, and adds the headers by which a browser shows an answer to the
-//! page that asked for it. Errors have them too, or the page could not read why it was refused.
+//! Cross-origin requests (CORS). Responds to preflight requests according to the bucket's rules, and adds the headers
+//! that let a browser expose a response to the requesting page. Error responses get these headers too, so that the page
+//! can read why its request was rejected.
 
 use super::{
     S3Api,
-    answer::Answer,
     context::Context,
     error::{Code, Error},
     head::Head,
+    reply::Reply,
 };
 use bulkhead_cell_index::{
     access::{CorsRule, CorsRules},
@@ -19,101 +20,116 @@ const REQUESTED_METHOD: &str = "access-control-request-method";
 const REQUESTED_HEADERS: &str = "access-control-request-headers";
 
 impl S3Api {
-    /// Answers a preflight request. It is never signed.
+    /// Responds to a preflight request. Such requests are never signed.
     ///
     /// # Errors
-    /// `AccessForbidden` when no rule allows the request.
-    pub(super) async fn preflight(&self, cx: &Context) -> Result<Answer, Error> {
+    /// Fails with `AccessForbidden` if no rule allows the request.
+    pub(super) async fn preflight(&self, cx: &Context) -> Result<Reply, Error> {
         let head = &cx.head;
         if head.address.bucket.is_none() {
-            return preflight(head, &[]);
+            return preflight_reply(head, &[]);
         }
-        // The local index may not yet have a change that the bucket's owner has seen acknowledged.
+        // Use a linearizable read, because the local index may not yet have a rule change that has already been
+        // acknowledged to the bucket's owner.
         let view = self.cell.index.read(cx.deadline).await.map_err(OpError::from)?;
-        preflight(head, &rules(&view, head)?)
+        preflight_reply(head, &bucket_rules(&view, head)?)
     }
 
-    /// The headers for the answer to a page of another origin; none if no rule matches.
+    /// Returns the CORS headers for the response to a cross-origin request. The result is empty if no rule matches.
     pub(super) fn cors_headers(&self, head: &Head) -> HeaderMap {
-        let Some(origin) = text(head, header::ORIGIN.as_str()) else { return HeaderMap::new() };
-        let rules = rules(&self.cell.index.local(), head).unwrap_or_else(|error| {
+        let Some(origin) = header_text(head, header::ORIGIN.as_str()) else { return HeaderMap::new() };
+        let rules = bucket_rules(&self.cell.index.local(), head).unwrap_or_else(|error| {
             tracing::warn!(%error, "CORS rules cannot be read");
             CorsRules::new()
         });
-        let rule = rules.iter().find(|rule| matches(rule, origin, head.method.as_str()));
-        rule.map(|rule| answer_headers(rule, origin)).unwrap_or_default()
+        let rule = rules.iter().find(|rule| rule_matches(rule, origin, head.method.as_str()));
+        rule.map(|rule| response_headers(rule, origin)).unwrap_or_default()
     }
 }
 
 /// The rules of the request's bucket.
-fn rules(view: &IndexView, head: &Head) -> Result<CorsRules, OpError> {
+fn bucket_rules(view: &IndexView, head: &Head) -> Result<CorsRules, OpError> {
     let bucket = head.address.bucket.as_deref().map(|name| view.bucket(name)).transpose()?.flatten();
     Ok(bucket.map(|bucket| view.cors(bucket.id)).transpose()?.unwrap_or_default())
 }
 
-fn preflight(head: &Head, rules: &[CorsRule]) -> Result<Answer, Error> {
-    let Some(origin) = text(head, header::ORIGIN.as_str()) else { return Err(Code::BadRequest.into()) };
+fn preflight_reply(head: &Head, rules: &[CorsRule]) -> Result<Reply, Error> {
+    let Some(origin) = header_text(head, header::ORIGIN.as_str()) else { return Err(Code::BadRequest.into()) };
     if rules.is_empty() {
         return Err(Code::AccessForbidden.into());
     }
-    let Some(method) = text(head, REQUESTED_METHOD) else {
+
+    let Some(method) = header_text(head, REQUESTED_METHOD) else {
         return Err(Error::new(Code::BadRequest, "Invalid Access-Control-Request-Method: null"));
     };
-    let names = text(head, REQUESTED_HEADERS).unwrap_or_default().split(',');
+    let names = header_text(head, REQUESTED_HEADERS).unwrap_or_default().split(',');
     let names = names.map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
-    let wanted: Vec<String> = names.collect();
+    let requested_headers: Vec<String> = names.collect();
+
     let rule = rules.iter().find(|rule| {
-        let allows = |name: &String| rule.headers.iter().any(|allowed| fits(&allowed.to_ascii_lowercase(), name));
-        matches(rule, origin, method) && wanted.iter().all(allows)
+        let allows =
+            |name: &String| rule.headers.iter().any(|allowed| matches_pattern(&allowed.to_ascii_lowercase(), name));
+        rule_matches(rule, origin, method) && requested_headers.iter().all(allows)
     });
+
     let rule = rule.ok_or_else(|| {
-        let message = "CORSResponse: This CORS request is not allowed. This is usually because the evaluation of Origin, request method / \
-                       Access-Control-Request-Method or Access-Control-Request-Headers are not whitelisted by the resource's CORS spec.";
+        let message = "CORSResponse: This CORS request is not allowed. This is usually because the evaluation of \
+            Origin, request method / Access-Control-Request-Method or Access-Control-Request-Headers are not \
+            whitelisted by the resource's CORS spec.";
         Error::new(Code::AccessForbidden, message)
     })?;
-    let mut answer = Answer::empty(StatusCode::OK);
-    answer.headers = answer_headers(rule, origin);
-    Ok(if wanted.is_empty() { answer } else { answer.with(header::ACCESS_CONTROL_ALLOW_HEADERS, wanted.join(", ")) })
+
+    let mut reply = Reply::empty(StatusCode::OK);
+    reply.headers = response_headers(rule, origin);
+    Ok(if requested_headers.is_empty() {
+        reply
+    } else {
+        reply.with_header(header::ACCESS_CONTROL_ALLOW_HEADERS, requested_headers.join(", "))
+    })
 }
 
-fn text<'h>(head: &'h Head, name: &str) -> Option<&'h str> {
+fn header_text<'h>(head: &'h Head, name: &str) -> Option<&'h str> {
     head.headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// Whether `text` is what `pattern` allows, in which one `*` stands for any text.
-fn fits(pattern: &str, text: &str) -> bool {
+/// Whether `text` matches `pattern`, in which a single `*` matches any text.
+fn matches_pattern(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
-        Some((front, back)) => {
-            text.len() >= front.len() + back.len() && text.starts_with(front) && text.ends_with(back)
+        Some((prefix, suffix)) => {
+            text.len() >= prefix.len() + suffix.len() && text.starts_with(prefix) && text.ends_with(suffix)
         }
     }
 }
 
-fn matches(rule: &CorsRule, origin: &str, method: &str) -> bool {
-    rule.origins.iter().any(|allowed| fits(allowed, origin)) && rule.methods.iter().any(|allowed| allowed == method)
+fn rule_matches(rule: &CorsRule, origin: &str, method: &str) -> bool {
+    rule.origins.iter().any(|allowed| matches_pattern(allowed, origin))
+        && rule.methods.iter().any(|allowed| allowed == method)
 }
 
-/// A rule for any origin says so and allows no credentials.
-fn answer_headers(rule: &CorsRule, origin: &str) -> HeaderMap {
-    let is_open = rule.origins.iter().any(|allowed| allowed == "*");
+/// Returns the response headers for a matching rule. A rule that allows any origin returns `*` and does not allow
+/// credentials.
+fn response_headers(rule: &CorsRule, origin: &str) -> HeaderMap {
+    let allows_any_origin = rule.origins.iter().any(|allowed| allowed == "*");
     let mut headers = HeaderMap::new();
     let mut put = |name: HeaderName, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {
             headers.insert(name, value);
         }
     };
-    put(header::ACCESS_CONTROL_ALLOW_ORIGIN, if is_open { "*" } else { origin }.to_owned());
+
+    put(header::ACCESS_CONTROL_ALLOW_ORIGIN, if allows_any_origin { "*" } else { origin }.to_owned());
     put(header::ACCESS_CONTROL_ALLOW_METHODS, rule.methods.join(", "));
-    if !is_open {
+    if !allows_any_origin {
         put(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true".to_owned());
     }
-    if !rule.exposed.is_empty() {
-        put(header::ACCESS_CONTROL_EXPOSE_HEADERS, rule.exposed.join(", "));
+    if !rule.exposed_headers.is_empty() {
+        put(header::ACCESS_CONTROL_EXPOSE_HEADERS, rule.exposed_headers.join(", "));
     }
     if let Some(seconds) = rule.max_age {
         put(header::ACCESS_CONTROL_MAX_AGE, seconds.to_string());
     }
+
     put(header::VARY, format!("Origin, {REQUESTED_HEADERS}, {REQUESTED_METHOD}"));
     headers
 }
@@ -127,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_matches_with_one_wildcard() {
+    fn origin_pattern_supports_one_wildcard() {
         for (allowed, origin, expected) in [
             ("https://a.example", "https://a.example", true),
             ("https://a.example", "https://a.example.org", false),
@@ -137,18 +153,18 @@ mod tests {
             ("*", "null", true),
             ("ab*ba", "aba", false),
         ] {
-            assert_eq!(matches(&rule(allowed), origin, "GET"), expected, "{allowed} {origin}");
-            assert!(!matches(&rule(allowed), origin, "PUT"));
+            assert_eq!(rule_matches(&rule(allowed), origin, "GET"), expected, "{allowed} {origin}");
+            assert!(!rule_matches(&rule(allowed), origin, "PUT"));
         }
     }
 
     #[test]
-    fn only_a_named_origin_gets_credentials() {
-        let named = answer_headers(&rule("https://*.example"), "https://a.example");
-        let open = answer_headers(&rule("*"), "x");
-        assert_eq!(named[header::ACCESS_CONTROL_ALLOW_ORIGIN], "https://a.example");
-        assert_eq!(named[header::ACCESS_CONTROL_ALLOW_CREDENTIALS], "true");
-        assert_eq!(open[header::ACCESS_CONTROL_ALLOW_ORIGIN], "*");
-        assert!(!open.contains_key(header::ACCESS_CONTROL_ALLOW_CREDENTIALS));
+    fn wildcard_only_origin_does_not_allow_credentials() {
+        let specific_origin_headers = response_headers(&rule("https://*.example"), "https://a.example");
+        let any_origin_headers = response_headers(&rule("*"), "x");
+        assert_eq!(specific_origin_headers[header::ACCESS_CONTROL_ALLOW_ORIGIN], "https://a.example");
+        assert_eq!(specific_origin_headers[header::ACCESS_CONTROL_ALLOW_CREDENTIALS], "true");
+        assert_eq!(any_origin_headers[header::ACCESS_CONTROL_ALLOW_ORIGIN], "*");
+        assert!(!any_origin_headers.contains_key(header::ACCESS_CONTROL_ALLOW_CREDENTIALS));
     }
 }

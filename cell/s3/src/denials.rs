@@ -7,39 +7,42 @@ use super::{
     signature::RequestSignature,
 };
 use bulkhead_cell_limits::DENIAL_REASON_BYTES_MAX;
-use bulkhead_cell_ops::denial::{Denial, OTHER_ACCOUNT};
+use bulkhead_cell_ops::denial::{Denial, OTHER_ACCOUNT_EXPLANATION};
 use http::HeaderName;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-const EXPLAIN: &str = "x-explain-denial";
-const REASON: &str = "x-denial-reason";
-/// Spaces and punctuation stay readable.
-const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
+const EXPLAIN_HEADER: &str = "x-explain-denial";
+const REASON_HEADER: &str = "x-denial-reason";
+/// The characters to percent-encode in the reason. Spaces and punctuation stay readable.
+const REASON_ENCODE_SET: &AsciiSet = &CONTROLS.add(b'%');
 
-/// The header must be signed, so that the holder of a presigned URL cannot read about the signer's policies.
-pub fn are_requested(verified: &RequestSignature, head: &Head) -> bool {
-    verified.covers(EXPLAIN)
-        && head.headers.get(EXPLAIN).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
+/// Whether the client requested an explanation. The header must be signed, so that the holder of a presigned URL cannot
+/// learn about the signer's policies.
+pub fn is_explanation_requested(signature: &RequestSignature, head: &Head) -> bool {
+    signature.covers(EXPLAIN_HEADER)
+        && head.headers.get(EXPLAIN_HEADER).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
-/// The error for a denial. Only callers outside the resource's account get a denial without details.
-pub fn error(denial: Option<Denial>) -> Error {
+/// Builds the `AccessDenied` error. `denial` is `None` if the caller is outside the resource's account and must not see
+/// the details.
+pub fn denial_error(denial: Option<Denial>) -> Error {
     match denial {
         Some(Denial { message, explanation }) => {
             Error { explanation: explanation.map(Box::from), ..Error::new(Code::AccessDenied, message) }
         }
-        None => Error { explanation: Some(OTHER_ACCOUNT.into()), ..Error::from(Code::AccessDenied) },
+        None => Error { explanation: Some(OTHER_ACCOUNT_EXPLANATION.into()), ..Error::from(Code::AccessDenied) },
     }
 }
 
-/// Adds `x-denial-reason`. A denial that no policy decided repeats its message, because responses to HEAD have no body.
+/// Adds `x-denial-reason`. If the denial did not come from a policy, the header repeats the error message, because
+/// responses to HEAD have no body.
 pub fn explain_in_header(cx: &Context, error: Error) -> Error {
     if !cx.explains_denials || error.code != Code::AccessDenied {
         return error;
     }
     let reason = truncate(error.explanation.as_deref().unwrap_or(&error.message));
-    let encoded = utf8_percent_encode(reason, ENCODED).to_string();
-    error.with(HeaderName::from_static(REASON), encoded)
+    let encoded_reason = utf8_percent_encode(reason, REASON_ENCODE_SET).to_string();
+    error.with_header(HeaderName::from_static(REASON_HEADER), encoded_reason)
 }
 
 /// Appends the reason to the message, for an error that concerns one item of a batch.

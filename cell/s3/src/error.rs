@@ -1,23 +1,25 @@
 //! S3's error responses: code, status and message, and the headers that tell clients and routers whether to retry.
 //!
-//! The errors of [`bulkhead_cell_ops`] are mapped without a `_` arm, so a new one does not compile until it is mapped here.
+//! The errors of [`bulkhead_cell_ops`] are matched without a `_` arm, so that adding an error there fails to compile
+//! until it is mapped here.
 
 use super::headers::{DELETE_MARKER, VERSION_ID};
 use bulkhead_cell_index::{
-    command::{CapacityDimension, ModeConflict, Refusal},
+    command::{CapacityDimension, ModeConflict, Rejection},
     date::http_date,
-    queue::command::QueueRefusal,
+    queue::command::QueueRejection,
     version::Version,
 };
 use bulkhead_cell_ops::{
     OpError, body::BodyError, checksum, error::Digest, etag, identities::IdentityError, issuers::TokenError,
     kms::KmsError, read::ObjectHead, version_id,
 };
-use bulkhead_model::{Timestamp, headers, refusal::Reason, text};
+use bulkhead_model::{Timestamp, headers, rejection::Reason, text};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use std::borrow::Cow;
 
-/// S3's error codes, each with its status and default message. `as` gives a name that is no identifier.
+/// Defines S3's error codes, each with its status and default message. `as` supplies a wire name that is not a valid
+/// Rust identifier.
 macro_rules! codes {
     ($($code:ident $(as $name:literal)? $status:literal $message:literal;)+) => {
         #[allow(clippy::upper_case_acronyms)]
@@ -31,7 +33,7 @@ macro_rules! codes {
 
             pub fn status(self) -> StatusCode {
                 let status = match self { $(Self::$code => $status),+ };
-                StatusCode::from_u16(status).expect("the table has statuses alone")
+                StatusCode::from_u16(status).expect("the table contains only valid status codes")
             }
 
             pub fn message(self) -> &'static str {
@@ -50,7 +52,8 @@ codes! {
     BadDigest 400 "The Content-MD5 you specified did not match what we received.";
     BadRequest 400 "Insufficient information. Origin request header needed.";
     BatchTooLarge 400 "The objects do not fit in one batch. Use smaller batches, or a single call.";
-    BucketAlreadyExists 409 "The requested bucket name is not available. The bucket namespace is shared by all users of the system. Please select a different name and try again.";
+    BucketAlreadyExists 409 "The requested bucket name is not available. The bucket namespace is shared by all users \
+        of the system. Please select a different name and try again.";
     BucketAlreadyOwnedByYou 409 "Your previous request to create the named bucket succeeded and you already own it.";
     BucketNotEmpty 409 "The bucket you tried to delete is not empty";
     DamagedPiece 409 "A referenced piece is damaged.";
@@ -68,7 +71,8 @@ codes! {
     InvalidAction 400 "The action is not implemented.";
     InvalidAliasNameException 400 "The alias is not valid.";
     InvalidArgument 400 "Invalid Argument";
-    InvalidBucketAclWithObjectOwnership 400 "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting";
+    InvalidBucketAclWithObjectOwnership 400 "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced \
+        setting";
     InvalidBucketName 400 "The specified bucket is not valid.";
     InvalidBucketState 409 "The request is not valid for the current state of the bucket.";
     InvalidDigest 400 "The Content-MD5 you specified was invalid.";
@@ -76,7 +80,8 @@ codes! {
     InvalidIdentityToken 400 "The web identity token that was passed could not be validated.";
     InvalidLocationConstraint 400 "The specified location-constraint is not valid";
     InvalidMarkerException 400 "The marker is not valid.";
-    InvalidPart 400 "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag.";
+    InvalidPart 400 "One or more of the specified parts could not be found. The part may not have been uploaded, or \
+        the specified entity tag may not match the part's entity tag.";
     InvalidPartNumber 416 "The requested partnumber is not satisfiable";
     InvalidPartOrder 400 "The list of parts was not in ascending order. Parts must be ordered by part number.";
     InvalidPiece 400 "A referenced piece does not exist.";
@@ -84,7 +89,8 @@ codes! {
     InvalidRange 416 "The requested range is not satisfiable";
     InvalidRedirectLocation 400 "The website redirect location must begin with '/', 'http://' or 'https://'.";
     InvalidRequest 400 "Invalid Request";
-    InvalidTag 400 "The tag provided was not a valid tag. This error can occur if the tag did not pass input validation.";
+    InvalidTag 400 "The tag provided was not a valid tag. This error can occur if the tag did not pass input \
+        validation.";
     InvalidStorageClass 400 "The storage class you specified is not valid.";
     InvalidTargetBucketForLogging 400 "The target bucket for logging is not valid.";
     InvalidToken 400 "The provided token is malformed or otherwise invalid.";
@@ -113,7 +119,8 @@ codes! {
     NoSuchObjectLockConfiguration 404 "The specified object does not have a ObjectLock configuration";
     NoSuchPublicAccessBlockConfiguration 404 "The public access block configuration was not found";
     NoSuchTagSet 404 "The TagSet does not exist";
-    NoSuchUpload 404 "The specified upload does not exist. The upload ID may be invalid, or the upload may have been aborted or completed.";
+    NoSuchUpload 404 "The specified upload does not exist. The upload ID may be invalid, or the upload may have been \
+        aborted or completed.";
     NoSuchVersion 404 "The specified version does not exist.";
     MissingSecurityHeader 400 "Your request was missing a required header";
     NoSuchWebsiteConfiguration 404 "The specified bucket does not have a website configuration";
@@ -121,18 +128,21 @@ codes! {
     NotModified 304 "Not Modified";
     NotShareable 409 "The object cannot be copied by reference.";
     ObjectLockConfigurationNotFoundError 404 "Object Lock configuration does not exist for this bucket";
-    OperationAborted 409 "A conflicting conditional operation is currently in progress against this resource. Please try again.";
+    OperationAborted 409 "A conflicting conditional operation is currently in progress against this resource. Please \
+        try again.";
     OwnershipControlsNotFoundError 404 "The bucket ownership controls were not found";
     PreconditionFailed 412 "At least one of the pre-conditions you specified did not hold";
     QuotaExceeded 403 "The account has reached its storage quota.";
     ReplicationConfigurationNotFoundError 404 "The replication configuration was not found";
     RequestQuarantined 403 "Similar requests have crashed servers and are temporarily quarantined.";
-    RequestTimeout 400 "Your socket connection to the server was not read from or written to within the timeout period.";
+    RequestTimeout 400 "Your socket connection to the server was not read from or written to within the timeout \
+        period.";
     RequestTimeTooSkewed 403 "The difference between the request time and the current time is too large.";
     SerializationException 400 "The request is not valid JSON.";
     ServerSideEncryptionConfigurationNotFoundError 404 "The server side encryption configuration was not found";
     ServiceUnavailable 503 "Service is unable to handle request.";
-    SignatureDoesNotMatch 403 "The request signature we calculated does not match the signature you provided. Check your key and signing method.";
+    SignatureDoesNotMatch 403 "The request signature we calculated does not match the signature you provided. Check \
+        your key and signing method.";
     SlowDown 503 "Please reduce your request rate.";
     TooManyBuckets 400 "You have attempted to create more buckets than allowed";
     UnknownOperationException 400 "There is no such action.";
@@ -146,13 +156,14 @@ codes! {
 #[derive(Debug, Clone)]
 pub struct Error {
     pub code: Code,
-    /// The name in SQS or SNS, if the error has one of its own. Otherwise [`bulkhead_s3::messaging::Service::error_name`] translates `code`.
+    /// The SQS or SNS name of the error, if it has a specific one. Otherwise
+    /// [`bulkhead_s3::messaging::Service::error_name`] translates `code`.
     pub name: Option<&'static str>,
     pub message: Cow<'static, str>,
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// Set if the request is refused for load or for want of room.
+    /// Set if the request is rejected because of load or a lack of space.
     pub reason: Option<Reason>,
-    /// The cause of a denial. Only [`super::denials`] sends it to clients.
+    /// The reason why access was denied. [`super::denials`] sends it only to clients that ask for it and may see it.
     pub explanation: Option<Box<str>>,
 }
 
@@ -161,25 +172,25 @@ impl Error {
         Self { code, name: None, message: message.into(), headers: Vec::new(), reason: None, explanation: None }
     }
 
-    /// Adds a header, or omits it if its value is not valid: clients can do without.
+    /// Adds a header. An invalid value is omitted, because clients do not depend on these headers.
     #[must_use]
-    pub fn with(mut self, name: HeaderName, value: impl TryInto<HeaderValue>) -> Self {
+    pub fn with_header(mut self, name: HeaderName, value: impl TryInto<HeaderValue>) -> Self {
         if let Ok(value) = value.try_into() {
             self.headers.push((name, value));
         }
         self
     }
 
-    /// Names the reason of a refusal, also in the message.
+    /// Sets the reason for a rejection and appends it to the message.
     #[must_use]
-    pub fn because(self, reason: Reason) -> Self {
+    pub fn with_reason(self, reason: Reason) -> Self {
         Self { message: format!("{} (reason: {reason})", self.message).into(), reason: Some(reason), ..self }
     }
 
     /// Marks the request as not executed, so that the router may try another node.
     #[must_use]
     pub fn not_executed(self) -> Self {
-        self.with(HeaderName::from_static(headers::NOT_EXECUTED), "1")
+        self.with_header(HeaderName::from_static(headers::NOT_EXECUTED), "1")
     }
 
     /// Whether the router may try another node.
@@ -190,13 +201,14 @@ impl Error {
     /// Tells the client after how many seconds to retry.
     #[must_use]
     pub fn retry_after(self, seconds: u64) -> Self {
-        self.with(header::RETRY_AFTER, HeaderValue::from(seconds))
+        self.with_header(header::RETRY_AFTER, HeaderValue::from(seconds))
     }
 
-    /// States how many refused requests of the account this one counts for ([`headers::REFUSED`]).
+    /// Sets [`headers::REJECTED`], which tells the router to count this rejection as `request_count` rejected requests
+    /// of the account.
     #[must_use]
-    pub fn counts_for(self, requests: u64) -> Self {
-        self.with(HeaderName::from_static(headers::REFUSED), HeaderValue::from(requests))
+    pub fn with_rejection_count(self, request_count: u64) -> Self {
+        self.with_header(HeaderName::from_static(headers::REJECTED), HeaderValue::from(request_count))
     }
 }
 
@@ -207,8 +219,8 @@ impl From<Code> for Error {
 }
 
 impl From<bulkhead_cell_admission::AdmissionError> for Error {
-    fn from(refused: bulkhead_cell_admission::AdmissionError) -> Self {
-        OpError::from(refused).into()
+    fn from(error: bulkhead_cell_admission::AdmissionError) -> Self {
+        OpError::from(error).into()
     }
 }
 
@@ -224,25 +236,25 @@ impl From<TokenError> for Error {
 }
 
 impl From<BodyError> for Error {
-    fn from(fault: BodyError) -> Self {
-        OpError::from(fault).into()
+    fn from(error: BodyError) -> Self {
+        OpError::from(error).into()
     }
 }
 
 impl From<OpError> for Error {
     fn from(error: OpError) -> Self {
         match &error {
-            OpError::Refused(refusal) => refused(refusal),
-            OpError::AccessDenied(denial) => super::denials::error(denial.clone()),
-            OpError::AclsOff => acls_off(),
-            OpError::Identity(error) => identity(error),
-            OpError::Kms(error) => kms(error),
+            OpError::Rejected(rejection) => from_rejection(rejection),
+            OpError::AccessDenied(denial) => super::denials::denial_error(denial.clone()),
+            OpError::AclsDisabled => acls_disabled(),
+            OpError::Identity(error) => from_identity_error(error),
+            OpError::Kms(error) => from_kms_error(error),
             OpError::Messaging { code, message } => {
                 Self { name: Some(code), ..Self::new(Code::InvalidArgument, message.clone()) }
             }
             OpError::KeyUnavailable => {
                 let message = "The account's encryption key cannot be used at the moment. Please try again.";
-                Self::new(Code::SlowDown, message).because(Reason::KeyUnavailable).retry_after(5)
+                Self::new(Code::SlowDown, message).with_reason(Reason::KeyUnavailable).retry_after(5)
             }
             OpError::NotUpgraded(_) => Self::new(Code::NotImplemented, error.to_string()),
             OpError::NotModified(head) => not_modified(head),
@@ -250,7 +262,7 @@ impl From<OpError> for Error {
                 Self::new(Code::PreconditionFailed, format!("{}: {condition}", Code::PreconditionFailed.message()))
             }
             OpError::InvalidRange { len } => {
-                Self::from(Code::InvalidRange).with(header::CONTENT_RANGE, format!("bytes */{len}"))
+                Self::from(Code::InvalidRange).with_header(header::CONTENT_RANGE, format!("bytes */{len}"))
             }
             OpError::InvalidPartNumber { .. } => Code::InvalidPartNumber.into(),
             OpError::BadDigest(digest) => bad_digest(*digest),
@@ -259,20 +271,20 @@ impl From<OpError> for Error {
                 Code::IncompleteBody,
                 "You provided more bytes than specified by the Content-Length HTTP header.",
             ),
-            OpError::Body(fault) => body_fault(fault),
+            OpError::Body(error) => from_body_error(error),
             OpError::KeyTooLong { .. } => Code::KeyTooLongError.into(),
             OpError::MetadataTooLarge { .. } => Code::MetadataTooLarge.into(),
-            OpError::InvalidBucketName(why) => {
-                Self::new(Code::InvalidBucketName, format!("The specified bucket is not valid: {why}."))
+            OpError::InvalidBucketName(reason) => {
+                Self::new(Code::InvalidBucketName, format!("The specified bucket is not valid: {reason}."))
             }
             OpError::InvalidArgument { .. } => Self::new(Code::InvalidArgument, error.to_string()),
-            OpError::InvalidLogTarget(why) => Self::new(Code::InvalidTargetBucketForLogging, *why),
+            OpError::InvalidLogTarget(reason) => Self::new(Code::InvalidTargetBucketForLogging, *reason),
             OpError::InvalidRedirect(_) => Code::InvalidRedirectLocation.into(),
-            OpError::InvalidRequest(why) => Self::new(Code::InvalidRequest, *why),
-            OpError::NoSuchMoment(why) => {
-                Self::new(Code::InvalidRequest, format!("The bucket cannot be viewed at the requested time: {why}."))
+            OpError::InvalidRequest(reason) => Self::new(Code::InvalidRequest, *reason),
+            OpError::NoSuchMoment(reason) => {
+                Self::new(Code::InvalidRequest, format!("The bucket cannot be viewed at the requested time: {reason}."))
             }
-            OpError::MalformedXml(why) => super::xml::malformed(why),
+            OpError::MalformedXml(reason) => super::xml::malformed(reason),
             OpError::DestinationUnavailable(_) => {
                 let message = "The replication destination cannot be checked at the moment. Please try again.";
                 Self::new(Code::ServiceUnavailable, message).retry_after(1)
@@ -281,20 +293,21 @@ impl From<OpError> for Error {
                 let message = "Buckets cannot be created at the moment. Please try again.";
                 Self::new(Code::ServiceUnavailable, message).retry_after(1)
             }
-            OpError::SlowDown(reason) => Self::from(Code::SlowDown).because(*reason).retry_after(1).not_executed(),
-            // Without `not_executed`: the router's retries for one account would use up the retry budget of its neighbours.
+            OpError::SlowDown(reason) => Self::from(Code::SlowDown).with_reason(*reason).retry_after(1).not_executed(),
+            // Do not set `not_executed`, which would make the router retry. Retries for a moving account would use up
+            // the retry budget that all accounts share.
             OpError::Overloaded(reason @ Reason::AccountMoves) => {
-                let moving = HeaderName::from_static(headers::MOVING);
-                Self::from(Code::SlowDown).because(*reason).retry_after(1).with(moving, "1")
+                let header_name = HeaderName::from_static(headers::MOVING);
+                Self::from(Code::SlowDown).with_reason(*reason).retry_after(1).with_header(header_name, "1")
             }
-            OpError::Overloaded(reason) => Self::from(Code::SlowDown).because(*reason).retry_after(1),
+            OpError::Overloaded(reason) => Self::from(Code::SlowDown).with_reason(*reason).retry_after(1),
             OpError::DiskFull => disk_full(),
             OpError::NotExecuted(_) => Self::from(Code::ServiceUnavailable).retry_after(1).not_executed(),
             OpError::NoQuorum => no_quorum(),
             OpError::Unknown(_) => {
                 let message = "The outcome of the request is not known. It may have succeeded.";
-                let unknown = HeaderName::from_static(headers::OUTCOME_UNKNOWN);
-                Self::new(Code::ServiceUnavailable, message).retry_after(1).with(unknown, "1")
+                let header_name = HeaderName::from_static(headers::OUTCOME_UNKNOWN);
+                Self::new(Code::ServiceUnavailable, message).retry_after(1).with_header(header_name, "1")
             }
             OpError::Internal(_) => Code::InternalError.into(),
         }
@@ -303,34 +316,35 @@ impl From<OpError> for Error {
 
 /// The error while this node cannot reach a majority of its cell.
 pub fn no_quorum() -> Error {
-    let message = "Most nodes of the cell that holds this account do not answer. The request was not executed. Reads and \
-     writes will fail until the nodes recover. Please try again.";
-    let lacks = HeaderName::from_static(headers::NO_QUORUM);
+    let message = "Most nodes of the cell that holds this account do not answer. The request was not executed. Reads \
+        and writes will fail until the nodes recover. Please try again.";
+    let header_name = HeaderName::from_static(headers::NO_QUORUM);
     Error::new(Code::ServiceUnavailable, message)
-        .because(Reason::NoQuorum)
+        .with_reason(Reason::NoQuorum)
         .retry_after(1)
-        .with(lacks, "1")
+        .with_header(header_name, "1")
         .not_executed()
 }
 
-/// Without `not_executed`: the whole cell is full, so other nodes would refuse the request too.
+/// Returns the error for full disks. `not_executed` is not set, because the whole cell is full and other nodes would
+/// reject the request too.
 fn disk_full() -> Error {
     Error::new(
         Code::SlowDown,
-        "The disks of the cell that holds this bucket are full. Writes will fail until space is \
-         freed. You can still read, list and delete objects.",
+        "The disks of the cell that holds this bucket are full. Writes will fail until space is freed. You can still \
+         read, list and delete objects.",
     )
-    .because(Reason::DiskFull)
+    .with_reason(Reason::DiskFull)
     .retry_after(30)
 }
 
-fn acls_off() -> Error {
+fn acls_disabled() -> Error {
     let code = Code::AccessControlListNotSupported;
     let advice = "Use a bucket policy instead, or enable ACLs with PutBucketOwnershipControls.";
     Error::new(code, format!("{}. {advice}", code.message()))
 }
 
-fn identity(error: &IdentityError) -> Error {
+fn from_identity_error(error: &IdentityError) -> Error {
     let code = match error {
         IdentityError::NoSuchEntity(_) => Code::NoSuchEntity,
         IdentityError::AlreadyExists(_) => Code::EntityAlreadyExists,
@@ -339,10 +353,11 @@ fn identity(error: &IdentityError) -> Error {
         IdentityError::MalformedPolicy(_) => Code::MalformedPolicyDocument,
         IdentityError::Invalid(_) => Code::ValidationError,
     };
+
     Error::new(code, error.to_string())
 }
 
-fn kms(error: &KmsError) -> Error {
+fn from_kms_error(error: &KmsError) -> Error {
     let code = match error {
         KmsError::NotFound(_) => Code::KmsNotFound,
         KmsError::Disabled(_) => Code::KmsDisabled,
@@ -352,114 +367,120 @@ fn kms(error: &KmsError) -> Error {
         KmsError::InvalidTag(_) => Code::InvalidTag,
         KmsError::Unsupported(_) => Code::UnsupportedOperationException,
     };
+
     Error::new(code, error.to_string())
 }
 
-/// `304`, with the headers that a cache needs to keep its copy.
+/// Builds the `304 Not Modified` response, with the headers that a cache needs to revalidate its copy.
 fn not_modified(head: &ObjectHead) -> Error {
     let error = Error::from(Code::NotModified)
-        .with(header::ETAG, format!("\"{}\"", etag::show(&head.etag)))
-        .with(header::LAST_MODIFIED, http_date(head.modified));
-    let stored = [(header::CACHE_CONTROL, &head.headers.cache_control), (header::EXPIRES, &head.headers.expires)];
-    let stored = stored.into_iter().filter_map(|(name, value)| Some((name, value.clone()?)));
-    stored.fold(error, |error, (name, value)| error.with(name, value))
+        .with_header(header::ETAG, format!("\"{}\"", etag::format(&head.etag)))
+        .with_header(header::LAST_MODIFIED, http_date(head.modified));
+    let cache_headers =
+        [(header::CACHE_CONTROL, &head.headers.cache_control), (header::EXPIRES, &head.headers.expires)];
+    let cache_headers = cache_headers.into_iter().filter_map(|(name, value)| Some((name, value.clone()?)));
+    cache_headers.fold(error, |error, (name, value)| error.with_header(name, value))
 }
 
-fn refused(refusal: &Refusal) -> Error {
-    let code = match refusal {
-        Refusal::Moved { current } => {
-            return Error::from(Code::Moved).with(HeaderName::from_static(headers::MOVED), current.to_string());
+fn from_rejection(rejection: &Rejection) -> Error {
+    let code = match rejection {
+        Rejection::Moved { current } => {
+            return Error::from(Code::Moved).with_header(HeaderName::from_static(headers::MOVED), current.to_string());
         }
-        Refusal::NoSuchAccount => Code::AccessDenied,
-        // Only commands of the admin API get these.
-        Refusal::AccountNotEmpty { .. }
-        | Refusal::KeyOfAnotherAccount
-        | Refusal::TooManyKeys { .. }
-        | Refusal::OtherFleet { .. }
-        | Refusal::TooManyFeeds { .. }
-        | Refusal::TooManyFollowers { .. }
-        | Refusal::NotFollowed
-        | Refusal::ImportSkips { .. }
-        | Refusal::Presence(_)
-        | Refusal::ClockBehind
-        | Refusal::RewindRuns
-        | Refusal::OutsideUndoLog
-        | Refusal::MayBeLastCopy
-        | Refusal::NotImported => Code::InternalError,
-        Refusal::BucketAlreadyOwnedByYou => Code::BucketAlreadyOwnedByYou,
-        Refusal::BucketAlreadyExists => Code::BucketAlreadyExists,
-        Refusal::Queue(refusal) => return queue(*refusal),
-        Refusal::ClaimFenced => Code::OperationAborted,
-        Refusal::NoSuchBucket => Code::NoSuchBucket,
-        Refusal::BucketNotEmpty => Code::BucketNotEmpty,
-        Refusal::NoSuchKey => Code::NoSuchKey,
-        Refusal::PreconditionFailed => Code::PreconditionFailed,
-        Refusal::EpochClosed { .. }
-        | Refusal::NotShared
-        | Refusal::TooManyRecent { .. }
-        | Refusal::IdentitiesChanged
-        | Refusal::KeysChanged => {
+        Rejection::NoSuchAccount => Code::AccessDenied,
+        // Only admin API commands produce these rejections.
+        Rejection::AccountNotEmpty { .. }
+        | Rejection::KeyOfAnotherAccount
+        | Rejection::TooManyKeys { .. }
+        | Rejection::OtherFleet { .. }
+        | Rejection::TooManyFeeds { .. }
+        | Rejection::TooManyFeedConsumers { .. }
+        | Rejection::NoChangeFeed
+        | Rejection::ImportOutOfOrder { .. }
+        | Rejection::Presence(_)
+        | Rejection::ClockBehind
+        | Rejection::RewindInProgress
+        | Rejection::OutsideUndoLog
+        | Rejection::MayBeLastCopy
+        | Rejection::InvalidImport => Code::InternalError,
+        Rejection::BucketAlreadyOwnedByYou => Code::BucketAlreadyOwnedByYou,
+        Rejection::BucketAlreadyExists => Code::BucketAlreadyExists,
+        Rejection::Queue(rejection) => return from_queue_rejection(*rejection),
+        Rejection::ClaimFenced => Code::OperationAborted,
+        Rejection::NoSuchBucket => Code::NoSuchBucket,
+        Rejection::BucketNotEmpty => Code::BucketNotEmpty,
+        Rejection::NoSuchKey => Code::NoSuchKey,
+        Rejection::PreconditionFailed => Code::PreconditionFailed,
+        Rejection::EpochClosed { .. }
+        | Rejection::NotShareable
+        | Rejection::TooManyRecentRequests { .. }
+        | Rejection::IdentitiesChanged
+        | Rejection::KeysChanged => {
             return Error::from(Code::ServiceUnavailable).retry_after(1).not_executed();
         }
-        Refusal::NoSuchUpload => Code::NoSuchUpload,
-        Refusal::InvalidPart { number } => {
+        Rejection::NoSuchUpload => Code::NoSuchUpload,
+        Rejection::InvalidPart { number } => {
             return Error::new(Code::InvalidPart, format!("{} (part {number})", Code::InvalidPart.message()));
         }
-        Refusal::InvalidPartOrder => Code::InvalidPartOrder,
-        Refusal::EntityTooSmall { .. } => return explained(Code::EntityTooSmall, refusal),
-        Refusal::EntityTooLarge { .. } => return explained(Code::EntityTooLarge, refusal),
-        Refusal::BadDigest => {
+        Rejection::InvalidPartOrder => Code::InvalidPartOrder,
+        Rejection::EntityTooSmall { .. } => return with_details(Code::EntityTooSmall, rejection),
+        Rejection::EntityTooLarge { .. } => return with_details(Code::EntityTooLarge, rejection),
+        Rejection::BadDigest => {
             return Error::new(Code::BadDigest, "The checksum you specified does not match that of the whole object.");
         }
-        // Clients do not retry this status, and a retry could not help.
-        Refusal::CellFull { what, used, max } => return cell_full(*what, *used, *max),
-        // The code that other S3 stores with quotas use.
-        Refusal::AccountFull { what, used, max } => return over_quota(*what, *used, *max),
-        Refusal::TooManyBuckets { .. } => return explained(Code::TooManyBuckets, refusal),
-        Refusal::TooManyDeletes { .. } => return explained(Code::MalformedXML, refusal),
-        Refusal::Locked { until } => return locked(*until),
-        Refusal::NoSuchVersion => Code::NoSuchVersion,
-        Refusal::TooManyTags { .. } => return Error::new(Code::BadRequest, refusal.to_string()),
-        Refusal::NoObjectLock => {
+        // Return 507, which clients do not retry, because a retry could not succeed.
+        Rejection::CellFull { dimension, used, max } => return cell_full(*dimension, *used, *max),
+        // Return `QuotaExceeded`, as other S3-compatible stores do.
+        Rejection::AccountFull { dimension, used, max } => return over_quota(*dimension, *used, *max),
+        Rejection::TooManyBuckets { .. } => return with_details(Code::TooManyBuckets, rejection),
+        Rejection::TooManyDeletes { .. } => return with_details(Code::MalformedXML, rejection),
+        Rejection::Locked { until } => return object_locked(*until),
+        Rejection::NoSuchVersion => Code::NoSuchVersion,
+        Rejection::TooManyTags { .. } => return Error::new(Code::BadRequest, rejection.to_string()),
+        Rejection::NoObjectLock => {
             return Error::new(Code::InvalidRequest, "Bucket is missing Object Lock Configuration");
         }
-        Refusal::BucketMode(conflict) => return Error::new(Code::InvalidBucketState, conflict_message(*conflict)),
-        Refusal::IsMarker { version, is_current } => return delete_marker(*version, *is_current),
-        Refusal::TooManyUploads { .. } => {
-            return Error::new(Code::InvalidRequest, format!("There are too many uploads in progress: {refusal}"));
+        Rejection::BucketMode(conflict) => return Error::new(Code::InvalidBucketState, conflict_message(*conflict)),
+        Rejection::IsMarker { version, is_current } => return delete_marker(*version, *is_current),
+        Rejection::TooManyUploads { .. } => {
+            return Error::new(Code::InvalidRequest, format!("There are too many uploads in progress: {rejection}"));
         }
     };
+
     code.into()
 }
 
-fn queue(refusal: QueueRefusal) -> Error {
-    let (name, message) = match refusal {
-        QueueRefusal::NoSuchQueue => ("QueueDoesNotExist", "The specified queue does not exist."),
-        QueueRefusal::NoSuchTopic => ("NotFound", "Topic does not exist"),
-        QueueRefusal::StaleReceipt => {
+fn from_queue_rejection(rejection: QueueRejection) -> Error {
+    let (name, message) = match rejection {
+        QueueRejection::NoSuchQueue => ("QueueDoesNotExist", "The specified queue does not exist."),
+        QueueRejection::NoSuchTopic => ("NotFound", "Topic does not exist"),
+        QueueRejection::StaleReceipt => {
             ("ReceiptHandleIsInvalid", "The receipt handle has expired: the message was deleted or received again.")
         }
-        QueueRefusal::NotInFlight => ("MessageNotInflight", "The message is not in flight."),
-        QueueRefusal::RedriveRuns => ("UnsupportedOperation", "The queue already has a running message move task."),
-        QueueRefusal::NoSuchRedrive => ("ResourceNotFoundException", "The message move task is not running."),
-        QueueRefusal::AccountHasMessages => ("UnsupportedOperation", "The account still has queued messages."),
-        QueueRefusal::CellFull => {
+        QueueRejection::NotInFlight => ("MessageNotInflight", "The message is not in flight."),
+        QueueRejection::RedriveInProgress => {
+            ("UnsupportedOperation", "The queue already has a running message move task.")
+        }
+        QueueRejection::NoSuchRedrive => ("ResourceNotFoundException", "The message move task is not running."),
+        QueueRejection::AccountHasMessages => ("UnsupportedOperation", "The account still has queued messages."),
+        QueueRejection::CellFull => {
             return Error::new(
                 Code::InsufficientStorage,
                 "The cell has no room for more messages. Contact your operator.",
             );
         }
-        QueueRefusal::AccountFull { used, max } => {
-            let usage = usage(CapacityDimension::Bytes, used, max);
+        QueueRejection::AccountFull { used, max } => {
+            let usage = format_usage(CapacityDimension::Bytes, used, max);
             let message =
                 format!("The account's queues have reached their quota ({usage}). Delete messages or purge a queue.");
             return Error { name: Some("OverLimit"), ..Error::new(Code::QuotaExceeded, message) };
         }
     };
+
     Error { name: Some(name), ..Error::new(Code::InvalidArgument, message) }
 }
 
-fn locked(until: Option<Timestamp>) -> Error {
+fn object_locked(until: Option<Timestamp>) -> Error {
     let until =
         until.map_or_else(|| "while it has a legal hold".to_owned(), |until| format!("until {}", http_date(until)));
     Error::new(
@@ -479,19 +500,20 @@ fn conflict_message(conflict: ModeConflict) -> &'static str {
     }
 }
 
-/// `404` if a plain read meets a delete marker, `405` if the client names it as the version.
+/// Returns `404` if a read without a version id finds a delete marker, and `405` if the request specifies the marker's
+/// version id.
 fn delete_marker(version: Version, is_current: bool) -> Error {
     let error = if is_current {
         Error::from(Code::NoSuchKey)
     } else {
-        let error = Error::from(Code::MethodNotAllowed).with(header::ALLOW, "DELETE");
-        error.with(header::LAST_MODIFIED, http_date(version.id.written()))
+        let error = Error::from(Code::MethodNotAllowed).with_header(header::ALLOW, "DELETE");
+        error.with_header(header::LAST_MODIFIED, http_date(version.id.written_at()))
     };
-    error.with(DELETE_MARKER, "true").with(VERSION_ID, version_id::show(version.name()))
+    error.with_header(DELETE_MARKER, "true").with_header(VERSION_ID, version_id::format(version.client_version_id()))
 }
 
-fn explained(code: Code, refusal: &Refusal) -> Error {
-    Error::new(code, format!("{}: {refusal}", code.message()))
+fn with_details(code: Code, rejection: &Rejection) -> Error {
+    Error::new(code, format!("{}: {rejection}", code.message()))
 }
 
 fn bad_digest(digest: Digest) -> Error {
@@ -505,45 +527,45 @@ fn bad_digest(digest: Digest) -> Error {
     }
 }
 
-fn body_fault(fault: &BodyError) -> Error {
-    match fault {
+fn from_body_error(error: &BodyError) -> Error {
+    match error {
         BodyError::Incomplete(_) => Error::new(Code::IncompleteBody, "The request body terminated unexpectedly"),
         BodyError::SignatureMismatch => Error::new(
             Code::SignatureDoesNotMatch,
             "The chunk or trailer signature we calculated does not match the signature you provided.",
         ),
-        BodyError::Malformed(why) => {
-            Error::new(Code::InvalidRequest, format!("The aws-chunked body is malformed: {why}."))
+        BodyError::Malformed(reason) => {
+            Error::new(Code::InvalidRequest, format!("The aws-chunked body is malformed: {reason}."))
         }
-        // The source of a copy.
+        // The source of a copy could not be read.
         BodyError::Unreadable(_) => Code::InternalError.into(),
-        BodyError::Refused(reason) => OpError::Overloaded(*reason).into(),
+        BodyError::Rejected(reason) => OpError::Overloaded(*reason).into(),
         BodyError::TooSlow => Code::RequestTimeout.into(),
         BodyError::TooLarge { .. } => {
-            Error::new(Code::EntityTooLarge, format!("{}: {fault}", Code::EntityTooLarge.message()))
+            Error::new(Code::EntityTooLarge, format!("{}: {error}", Code::EntityTooLarge.message()))
         }
         BodyError::TooSmall { .. } => {
-            Error::new(Code::EntityTooSmall, format!("{}: {fault}", Code::EntityTooSmall.message()))
+            Error::new(Code::EntityTooSmall, format!("{}: {error}", Code::EntityTooSmall.message()))
         }
     }
 }
 
-fn cell_full(what: CapacityDimension, used: u64, max: u64) -> Error {
-    let usage = usage(what, used, max);
+fn cell_full(dimension: CapacityDimension, used: u64, max: u64) -> Error {
+    let usage = format_usage(dimension, used, max);
     let message = format!("The request would exceed the cell's capacity ({usage}). Contact your operator.");
     Error::new(Code::InsufficientStorage, message)
 }
 
-fn over_quota(what: CapacityDimension, used: u64, max: u64) -> Error {
-    let usage = usage(what, used, max);
+fn over_quota(dimension: CapacityDimension, used: u64, max: u64) -> Error {
+    let usage = format_usage(dimension, used, max);
     let advice = "Delete objects or ask your operator to raise the quota.";
     Error::new(Code::QuotaExceeded, format!("The request would exceed the account's quota ({usage}). {advice}"))
 }
 
-fn usage(what: CapacityDimension, used: u64, max: u64) -> String {
-    match what {
+fn format_usage(dimension: CapacityDimension, used: u64, max: u64) -> String {
+    match dimension {
         CapacityDimension::Bytes => format!("{} of {} used", text::bytes(used), text::bytes(max)),
-        CapacityDimension::Objects | CapacityDimension::Accounts => format!("{used} of {max} {what} used"),
+        CapacityDimension::Objects | CapacityDimension::Accounts => format!("{used} of {max} {dimension} used"),
     }
 }
 
@@ -555,43 +577,46 @@ mod tests {
 
     #[test]
     fn usage_is_shown_with_units() {
-        assert_eq!(usage(CapacityDimension::Bytes, 1_536, 1 << 30), "1.5 KiB of 1.0 GiB used");
-        assert_eq!(usage(CapacityDimension::Objects, 5, 5), "5 of 5 objects used");
+        assert_eq!(format_usage(CapacityDimension::Bytes, 1_536, 1 << 30), "1.5 KiB of 1.0 GiB used");
+        assert_eq!(format_usage(CapacityDimension::Objects, 5, 5), "5 of 5 objects used");
     }
 
     #[test]
-    fn errors_say_what_a_client_or_its_router_may_do() {
-        let says = |error: OpError, header: &str| Error::from(error).headers.iter().any(|(name, _)| name == header);
-        for (error, not_executed, unknown) in [
+    fn errors_carry_retry_headers_for_routers() {
+        let has_header =
+            |error: OpError, header: &str| Error::from(error).headers.iter().any(|(name, _)| name == header);
+        for (error, is_not_executed, is_outcome_unknown) in [
             (OpError::SlowDown(Reason::BodyMemory), true, false),
             (OpError::NotExecuted(String::new()), true, false),
             (OpError::NoQuorum, true, false),
-            // Retries would use up the neighbours' retry budget, or reach a cell that is full.
+            // These two are not marked for a retry by the router. Retrying an overload would use up the retry budget
+            // that all accounts share, and full disks affect every node of the cell.
             (OpError::Overloaded(Reason::QueueFull), false, false),
             (OpError::DiskFull, false, false),
             (OpError::Unknown(String::new()), false, true),
             (OpError::Internal(String::new()), false, false),
         ] {
-            assert_eq!(says(error.clone(), headers::NOT_EXECUTED), not_executed, "{error}");
-            assert_eq!(says(error.clone(), headers::OUTCOME_UNKNOWN), unknown, "{error}");
+            assert_eq!(has_header(error.clone(), headers::NOT_EXECUTED), is_not_executed, "{error}");
+            assert_eq!(has_header(error.clone(), headers::OUTCOME_UNKNOWN), is_outcome_unknown, "{error}");
         }
-        let moved = Error::from(OpError::from(Refusal::Moved { current: Epoch(3) }));
-        assert_eq!(moved.code.status().as_u16(), 421);
-        assert_eq!(moved.headers, [(HeaderName::from_static(headers::MOVED), HeaderValue::from_static("3"))]);
+
+        let moved_error = Error::from(OpError::from(Rejection::Moved { current: Epoch(3) }));
+        assert_eq!(moved_error.code.status().as_u16(), 421);
+        assert_eq!(moved_error.headers, [(HeaderName::from_static(headers::MOVED), HeaderValue::from_static("3"))]);
     }
 
     #[test]
-    fn a_wrong_checksum_is_named() {
+    fn checksum_mismatch_reports_algorithm() {
         let error = Error::from(OpError::BadDigest(Digest::Checksum(ChecksumAlgorithm::Crc32)));
         assert_eq!((error.code.name(), error.code.status().as_u16()), ("BadDigest", 400));
         assert!(error.message.starts_with("The CRC32 you specified"));
     }
 
     #[test]
-    fn a_full_disk_is_told_as_such_and_what_still_works() {
+    fn disk_full_message_lists_operations_that_still_work() {
         let message = Error::from(OpError::DiskFull).message;
-        for said in ["disks", "full", "Writes will fail", "still read", "delete"] {
-            assert!(message.contains(said), "{said:?} is not in {message:?}");
+        for expected_text in ["disks", "full", "Writes will fail", "still read", "delete"] {
+            assert!(message.contains(expected_text), "{expected_text:?} is not in {message:?}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Fuzz targets: heads of requests with their signatures, and chunked bodies. Those for documents and forms are beside their parsers.
+//! Fuzz targets for request heads with their signatures, and for chunked bodies. The targets for documents and forms
+//! are next to their parsers.
 
 pub use super::{
     calls::fuzz::{documents, header_values},
@@ -9,12 +10,12 @@ pub use super::{
 };
 
 use super::{
+    body_declaration::BodyDeclaration,
     calls::{locks, tags},
-    chunked::{Chain, Decoder, Trailers},
+    chunked::{Decoder, SignatureChain, Trailers},
     head::Head,
     headers::content_headers,
-    signature::{DerivedKey, RequestSignature, Scope, SigningKey},
-    stated::Stated,
+    signature::{RequestSignature, Scope, SigningKey, SigningKeyCache},
     values::RequestValues,
 };
 use bulkhead_cell_index::date::parse_basic;
@@ -25,65 +26,70 @@ use bytes::Bytes;
 use http::Method;
 use std::sync::Arc;
 
-/// The secret key of S3's documentation, with which the seeds are signed.
+/// The example secret key from S3's documentation. The seed inputs are signed with it.
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 
-/// Takes a request without its body.
+/// The input is an HTTP request. Its head is parsed and its signature is checked.
 pub fn heads(input: &[u8]) {
-    let Some((parts, document)) = bulkhead_fuzzing::request(input) else { return };
+    let Some((parts, document)) = bulkhead_fuzzing::parse_request(input) else { return };
     let mut head = Head::new(parts);
-    if head.read(&["s3.test".to_owned()]).is_err() {
+    if head.parse_address(&["s3.test".to_owned()]).is_err() {
         return;
     }
+
     let signature = RequestSignature::read(&head.headers, &head.query);
-    if head.add_headers_of_query().is_err() {
+    if head.add_headers_from_query().is_err() {
         return;
     }
     if let Ok(Some(signature)) = signature {
         check_signature(&signature, &mut head);
     }
-    let _ = (head.call(), Stated::read(&head), content_headers(&head), tags::in_header(&head));
-    let _ = (locks::in_headers(&head), locks::bypass(&head));
+
+    let _ = (head.call(), BodyDeclaration::read(&head), content_headers(&head), tags::from_header(&head));
+    let _ = (locks::from_headers(&head), locks::bypass_governance(&head));
     let document = Bytes::copy_from_slice(document);
     let head = Arc::new(head);
     let time = Timestamp(1_369_353_600_000);
-    let values = RequestValues { head, document, time, form: None, web: None, region: "us-east-1".into() };
+    let values =
+        RequestValues { head, document, time, form_algorithm: None, web_identity: None, region: "us-east-1".into() };
     Key::names().filter_map(|name| Key::parse(&name)).for_each(|key| drop(values.get(&key)));
 }
 
-/// A valid signature must cover the method, and depend on the secret.
+/// Asserts that a valid signature becomes invalid if the secret or the HTTP method changes.
 fn check_signature(signature: &RequestSignature, head: &mut Head) {
     let _ = signature.check_time(Timestamp(1_369_353_600_000));
-    let is_valid = |secret, head: &Head| signature.verify(secret, &DerivedKey::default(), head).is_ok();
+    let is_valid = |secret, head: &Head| signature.verify(secret, &SigningKeyCache::default(), head).is_ok();
     if is_valid(SECRET, head) {
-        assert!(!is_valid("another", head), "any secret will do");
+        assert!(!is_valid("another", head), "the signature is valid with a different secret");
         let method = std::mem::replace(&mut head.method, Method::PATCH);
-        assert!(!is_valid(SECRET, head), "any method will do");
+        assert!(!is_valid(SECRET, head), "the signature is valid for a different method");
         head.method = method;
     }
 }
 
-/// The pieces in which a body arrives make no difference, and a signed body has the same content as without its signatures.
+/// Checks that the result does not depend on how the body is split into pieces, and that a signed body decodes to the
+/// same content with and without signature verification.
 pub fn chunked_bodies(input: &[u8]) {
-    let whole = decode(Decoder::unsigned(), input, input.len());
-    assert_eq!(whole, decode(Decoder::unsigned(), input, 1));
+    let unsigned_result = decode(Decoder::unsigned(), input, input.len());
+    assert_eq!(unsigned_result, decode(Decoder::unsigned(), input, 1));
     for has_signed_trailer in [false, true] {
-        let signed = decode(Decoder::signed(chain(), has_signed_trailer), input, input.len());
-        assert!(signed.is_err() || signed == whole, "{signed:?}");
+        let signed_result = decode(Decoder::signed(signature_chain(), has_signed_trailer), input, input.len());
+        assert!(signed_result.is_err() || signed_result == unsigned_result, "{signed_result:?}");
     }
-    let Ok((payload, trailers)) = whole else { return };
+
+    let Ok((payload, trailers)) = unsigned_result else { return };
     assert!(payload.len() < input.len());
-    let mut again = if payload.is_empty() { Vec::new() } else { format!("{:x}\r\n", payload.len()).into_bytes() };
-    again.extend_from_slice(&payload);
-    again.extend_from_slice(if payload.is_empty() { b"0\r\n" } else { b"\r\n0\r\n" });
-    trailers.iter().for_each(|(name, value)| again.extend_from_slice(format!("{name}:{value}\r\n").as_bytes()));
-    again.extend_from_slice(b"\r\n");
-    assert_eq!(decode(Decoder::unsigned(), &again, 7), Ok((payload, trailers)));
+    let mut reencoded = if payload.is_empty() { Vec::new() } else { format!("{:x}\r\n", payload.len()).into_bytes() };
+    reencoded.extend_from_slice(&payload);
+    reencoded.extend_from_slice(if payload.is_empty() { b"0\r\n" } else { b"\r\n0\r\n" });
+    trailers.iter().for_each(|(name, value)| reencoded.extend_from_slice(format!("{name}:{value}\r\n").as_bytes()));
+    reencoded.extend_from_slice(b"\r\n");
+    assert_eq!(decode(Decoder::unsigned(), &reencoded, 7), Ok((payload, trailers)));
 }
 
-fn decode(mut decoder: Decoder, wire: &[u8], step: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
+fn decode(mut decoder: Decoder, encoded: &[u8], piece_bytes: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
     let mut payload = Vec::new();
-    for piece in wire.chunks(step.max(1)) {
+    for piece in encoded.chunks(piece_bytes.max(1)) {
         let mut input = Bytes::copy_from_slice(piece);
         while let Some(bytes) = decoder.next(&mut input)? {
             payload.extend_from_slice(&bytes);
@@ -92,11 +98,11 @@ fn decode(mut decoder: Decoder, wire: &[u8], step: usize) -> Result<(Vec<u8>, Tr
     Ok((payload, decoder.finish()?))
 }
 
-/// The seeds' own.
-fn chain() -> Chain {
+/// Returns the signature chain with which the seed inputs are signed.
+fn signature_chain() -> SignatureChain {
     let scope = Scope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
     let date = parse_basic("20130524T000000Z").expect("a date");
-    Chain { key: SigningKey::new([0; 32], &scope, date), previous: "0".repeat(64) }
+    SignatureChain { key: SigningKey::new([0; 32], &scope, date), previous_signature: "0".repeat(64) }
 }
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 11] = [
@@ -114,6 +120,6 @@ pub const TARGETS: [bulkhead_fuzzing::Target; 11] = [
 ];
 
 #[test]
-fn no_bytes_from_outside_break_their_parser() {
+fn fuzz_corpus_does_not_crash_parsers() {
     bulkhead_fuzzing::replay(&TARGETS);
 }

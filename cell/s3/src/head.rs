@@ -3,14 +3,15 @@
 use super::error::{Code, Error};
 use bulkhead_model::headers;
 use bulkhead_s3::{
-    Address, Call, On, Query,
+    Address, Call, Query, ResourceKind,
     address::{bucket_in_api_host, bucket_in_host, without_port},
     call::UnknownCall,
     messaging,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header, request::Parts};
 
-/// The head of a request. [`Head::read`] fills in the address, [`Head::add_headers_of_query`] the headers in the query.
+/// The head of a request. [`Head::parse_address`] fills in the address, and [`Head::add_headers_from_query`] adds the
+/// headers that were sent as query parameters.
 #[derive(Debug)]
 pub struct Head {
     pub method: Method,
@@ -21,8 +22,8 @@ pub struct Head {
     pub headers: HeaderMap,
 }
 
-/// Query parameters that belong to the signature and do not stand for headers.
-const SIGNING: &[&str] =
+/// The `x-amz-` query parameters that belong to the signature and are not converted into headers.
+const SIGNATURE_PARAMETERS: &[&str] =
     &["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-expires", "x-amz-signedheaders", "x-amz-signature"];
 
 impl Head {
@@ -38,65 +39,73 @@ impl Head {
         self.headers.contains_key(headers::WEBSITE)
     }
 
-    /// Parses the address, which is empty for SQS and SNS. The bucket may be in the host name, below one of `domains`, or the router names it.
+    /// Parses the address, which is empty for SQS and SNS. The bucket may come from the path, from a host name below
+    /// one of `domains`, or from a header that the router adds.
     ///
     /// # Errors
-    /// `InvalidURI`, `InvalidBucketName`
-    pub fn read(&mut self, domains: &[String]) -> Result<(), Error> {
+    /// Fails with `InvalidURI` or `InvalidBucketName`.
+    pub fn parse_address(&mut self, domains: &[String]) -> Result<(), Error> {
         if self.messaging_call().is_some() {
             return Ok(());
         }
+
         let host = self.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        let website = self.headers.get(headers::WEBSITE).and_then(|bucket| bucket.to_str().ok());
-        let in_host = if self.headers.contains_key(headers::ACCOUNT_HOST) {
+        let website_bucket = self.headers.get(headers::WEBSITE).and_then(|bucket| bucket.to_str().ok());
+        let host_bucket = if self.headers.contains_key(headers::ACCOUNT_HOST) {
             let target =
-                self.uri.path_and_query().and_then(|to| to.as_str().strip_prefix(headers::ACCOUNT_HOST_PREFIX));
+                self.uri.path_and_query().and_then(|path| path.as_str().strip_prefix(headers::ACCOUNT_HOST_PREFIX));
             self.uri = target.and_then(|target| target.parse().ok()).ok_or(Code::InvalidURI)?;
             bucket_in_api_host(without_port(host), domains)
         } else {
-            website.or_else(|| bucket_in_host(without_port(host), domains))
+            website_bucket.or_else(|| bucket_in_host(without_port(host), domains))
         };
-        self.bucket_is_in_host = in_host.is_some();
-        self.address = Address::parse(in_host, self.uri.path()).map_err(|_| Code::InvalidURI)?;
+
+        self.bucket_is_in_host = host_bucket.is_some();
+        self.address = Address::parse(host_bucket, self.uri.path()).map_err(|_| Code::InvalidURI)?;
         if self.address.key.is_some() && self.address.bucket.is_none() {
             return Err(Code::InvalidBucketName.into());
         }
         Ok(())
     }
 
-    /// Adds the headers that a presigned URL has in its query. Checksums there are ignored, as in S3: signers put in the checksum of an empty body, since
-    /// they do not know the real one.
+    /// Adds the headers that a presigned URL carries in its query. As in S3, checksums in the query are ignored:
+    /// signers do not know the real body and insert the checksum of an empty one.
     ///
     /// # Errors
-    /// `InvalidArgument` when one is not a valid header.
-    pub fn add_headers_of_query(&mut self) -> Result<(), Error> {
+    /// Fails with `InvalidArgument` if a parameter is not a valid header.
+    pub fn add_headers_from_query(&mut self) -> Result<(), Error> {
         for (name, value) in self.query.iter() {
             let name = name.to_ascii_lowercase();
-            let is_header = name.starts_with("x-amz-") && !SIGNING.contains(&name.as_str());
+            let is_header = name.starts_with("x-amz-") && !SIGNATURE_PARAMETERS.contains(&name.as_str());
             if !is_header || name.starts_with("x-amz-checksum-") || name == "x-amz-sdk-checksum-algorithm" {
                 continue;
             }
+
             let invalid =
                 || Error::new(Code::InvalidArgument, format!("The query parameter {name} is not a valid header."));
             let header = HeaderName::try_from(&name).map_err(|_| invalid())?;
             let value = HeaderValue::try_from(value).map_err(|_| invalid())?;
-            // A header of the same name takes precedence: it is signed too.
+
+            // If the request also has a header of this name, keep the header. The signature covers it too.
             self.headers.entry(header).or_insert(value);
         }
+
         Ok(())
     }
 
-    /// The call that the request makes.
+    /// Returns the call that the request makes.
     ///
     /// # Errors
-    /// The S3 error for a request that matches no call.
+    /// Fails with the appropriate S3 error if the request matches no call.
     pub fn call(&self) -> Result<Call, Error> {
         if let Some(call) = self.messaging_call() {
             return Ok(call);
         }
-        let found =
-            Call::find(&self.method, On::of(&self.address), &self.query, |name| self.headers.contains_key(name));
-        found.map_err(|why| match why {
+
+        let result = Call::find(&self.method, ResourceKind::from_address(&self.address), &self.query, |name| {
+            self.headers.contains_key(name)
+        });
+        result.map_err(|error| match error {
             UnknownCall::Method => Code::MethodNotAllowed.into(),
             UnknownCall::Conflict(names) => {
                 let message = format!("Conflicting query string parameters: {}", names.join(", "));
@@ -121,33 +130,33 @@ impl Head {
         messaging::find(&self.method, &self.uri, &self.headers, &self.query).filter(|_| !self.is_for_website())
     }
 
-    /// A header's value; `None` when it is absent or empty.
+    /// Returns a header's value, or `None` if it is absent or empty.
     ///
     /// # Errors
-    /// `InvalidRequest` when it is repeated or not visible ASCII.
+    /// Fails with `InvalidRequest` if the header is repeated or is not visible ASCII.
     pub fn text(&self, name: &'static str) -> Result<Option<&str>, Error> {
         let mut values = self.headers.get_all(name).iter();
         match (values.next(), values.next()) {
             (None, _) => Ok(None),
             (Some(value), None) => {
-                let text = value.to_str().map_err(|_| invalid(name))?;
+                let text = value.to_str().map_err(|_| invalid_header(name))?;
                 Ok(Some(text).filter(|text| !text.is_empty()))
             }
             (Some(_), Some(_)) => Err(Error::new(Code::InvalidRequest, format!("The header {name} is repeated."))),
         }
     }
 
-    /// A header that holds one `T`.
+    /// Parses a header's value as a `T`.
     ///
     /// # Errors
-    /// `InvalidRequest` when it does not.
-    pub fn parsed<T: std::str::FromStr>(&self, name: &'static str) -> Result<Option<T>, Error> {
-        self.text(name)?.map(|text| text.parse().map_err(|_| invalid(name))).transpose()
+    /// Fails with `InvalidRequest` if the value cannot be parsed.
+    pub fn parse_header<T: std::str::FromStr>(&self, name: &'static str) -> Result<Option<T>, Error> {
+        self.text(name)?.map(|text| text.parse().map_err(|_| invalid_header(name))).transpose()
     }
 }
 
 /// S3's error for an invalid header value.
-pub fn invalid(name: &str) -> Error {
+pub fn invalid_header(name: &str) -> Error {
     Error::new(Code::InvalidRequest, format!("Value for {name} header is invalid."))
 }
 
@@ -156,28 +165,28 @@ pub mod tests {
     use super::*;
     use http::Request;
 
-    /// The head of a request as its client would send it.
+    /// Builds a request head for tests, and parses its address.
     pub fn head(method: &str, target: &str, headers: &[(&str, &str)]) -> Head {
         let request = Request::builder().method(method).uri(target).header("host", "photos.s3.test:9000");
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
         let mut head = Head::new(request.body(()).expect("a request").into_parts().0);
-        head.read(&[]).expect("well formed");
+        head.parse_address(&[]).expect("well formed");
         head
     }
 
     #[test]
-    fn the_query_says_what_headers_say_but_no_checksum_and_nothing_that_signs() {
+    fn query_parameters_become_headers_except_checksum_and_signature() {
         let query = "/b/k?x-amz-meta-a=1&X-Amz-Acl=private&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32\
                      &X-Amz-Date=1&partNumber=1";
         let mut head = head("GET", query, &[("x-amz-meta-a", "2")]);
-        head.add_headers_of_query().expect("valid");
+        head.add_headers_from_query().expect("valid");
         let text = |name| head.text(name).expect("valid");
         assert_eq!((text("x-amz-meta-a"), text("x-amz-acl")), (Some("2"), Some("private")));
         assert_eq!(head.headers.len(), 3);
     }
 
     #[test]
-    fn a_request_that_is_no_call_has_s3s_error() {
+    fn unknown_call_returns_s3_error_code() {
         for (method, target, code) in [
             ("PATCH", "/b/k", Code::MethodNotAllowed),
             ("GET", "/b?acl&cors", Code::InvalidArgument),

@@ -1,19 +1,19 @@
 //! The headers that clients store with an object, and those that describe an object in a response.
 
 use super::{
-    answer::Answer,
+    body_declaration::CHECKSUM_HEADER_PREFIX,
     calls::locks::mode_name,
     encryption,
     error::{Code, Error},
     head::Head,
-    stated::CHECKSUM,
+    reply::Reply,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{
     date::{document_date, http_date},
     record::{Checksum, ChecksumKind, ContentHeaders},
     storage_class::StorageClass,
-    version::{Marks, VersionId, VersionName},
+    version::{ClientVersionId, VersionAttributes, VersionId},
 };
 use bulkhead_cell_ops::{
     checksum, etag,
@@ -24,12 +24,13 @@ use bulkhead_model::Timestamp;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::borrow::Cow;
 
-const USER: &str = "x-amz-meta-";
+const USER_METADATA_PREFIX: &str = "x-amz-meta-";
 /// S3's content type for an object that was stored without one.
-const DEFAULT_TYPE: &str = "binary/octet-stream";
+const DEFAULT_CONTENT_TYPE: &str = "binary/octet-stream";
 pub const WEBSITE_REDIRECT: &str = "x-amz-website-redirect-location";
 const STORAGE_CLASS: &str = "x-amz-storage-class";
-/// Objects of archival classes appear as restored until 2100. Clients expect a date, although nothing expires.
+/// The restore expiry date that is reported for objects in archival storage classes (the year 2100). Such objects are
+/// always readable, but clients expect a date.
 pub const RESTORED_UNTIL: Timestamp = Timestamp(4_102_444_800_000);
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 pub const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
@@ -37,8 +38,9 @@ pub const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-mark
 const EXPIRATION: HeaderName = HeaderName::from_static("x-amz-expiration");
 const PARTS_COUNT: HeaderName = HeaderName::from_static("x-amz-mp-parts-count");
 
-/// Query parameters of a GET or HEAD that replace a header of the response. S3 allows them in signed requests, which all are here.
-const OVERRIDES: [(&str, HeaderName); 6] = [
+/// Query parameters of a GET or HEAD that replace a response header. As in S3, they are allowed only in signed
+/// requests.
+const RESPONSE_OVERRIDES: [(&str, HeaderName); 6] = [
     ("response-cache-control", header::CACHE_CONTROL),
     ("response-content-disposition", header::CONTENT_DISPOSITION),
     ("response-content-encoding", header::CONTENT_ENCODING),
@@ -47,232 +49,258 @@ const OVERRIDES: [(&str, HeaderName); 6] = [
     ("response-expires", header::EXPIRES),
 ];
 
-/// The headers to store with an object.
+/// Returns the headers to store with an object.
 ///
 /// # Errors
-/// When a header is repeated or is not text, or the storage class is unknown.
+/// Fails if a header is repeated or is not text, or if the storage class is unknown.
 pub fn content_headers(head: &Head) -> Result<ContentHeaders, Error> {
-    let owned = |name: &'static str| head.text(name).map(|value| value.map(str::to_owned));
-    // These may hold any UTF-8, such as a file name.
-    let utf8 = |name: &'static str| {
+    let ascii_header = |name: &'static str| head.text(name).map(|value| value.map(str::to_owned));
+    // Some headers may hold any UTF-8, such as a file name.
+    let utf8_header = |name: &'static str| {
         let text = head.headers.get(name).map(|value| std::str::from_utf8(value.as_bytes()));
-        text.map(|text| text.map(str::to_owned).map_err(|_| not_text(name))).transpose()
+        text.map(|text| text.map(str::to_owned).map_err(|_| not_utf8_error(name))).transpose()
     };
+
     let headers = ContentHeaders {
-        content_type: owned("content-type")?,
+        content_type: ascii_header("content-type")?,
         content_encoding: stored_encoding(&head.headers)?,
-        content_language: owned("content-language")?,
-        content_disposition: utf8("content-disposition")?,
-        cache_control: owned("cache-control")?,
-        expires: utf8("expires")?,
-        website_redirect_location: owned(WEBSITE_REDIRECT)?,
-        user: user_metadata(&head.headers)?,
+        content_language: ascii_header("content-language")?,
+        content_disposition: utf8_header("content-disposition")?,
+        cache_control: ascii_header("cache-control")?,
+        expires: utf8_header("expires")?,
+        website_redirect_location: ascii_header(WEBSITE_REDIRECT)?,
+        user_entries: user_metadata(&head.headers)?,
     };
+
     Ok(headers.with_class(storage_class(head)?))
 }
 
-/// The storage class of a request. `STANDARD` is the default, and is accepted in lower case too.
+/// Returns the storage class of a request. `STANDARD` is the default, and is accepted in lower case too.
 ///
 /// # Errors
-/// `InvalidStorageClass`.
+/// Fails with `InvalidStorageClass` if the class is unknown.
 pub fn storage_class(head: &Head) -> Result<StorageClass, Error> {
     let name = head.text(STORAGE_CLASS)?.filter(|name| !name.eq_ignore_ascii_case("STANDARD"));
-    name.map_or(Ok(StorageClass::Standard), class_named)
+    name.map_or(Ok(StorageClass::Standard), parse_storage_class)
 }
 
 /// # Errors
-/// `InvalidStorageClass`.
-pub fn class_named(name: &str) -> Result<StorageClass, Error> {
-    StorageClass::named(name).ok_or_else(|| {
-        let known = StorageClass::ALL.map(StorageClass::name).join(", ");
-        Error::new(Code::InvalidStorageClass, format!("The storage class is not valid. Use one of {known}."))
+/// Fails with `InvalidStorageClass` if the class is unknown.
+pub fn parse_storage_class(name: &str) -> Result<StorageClass, Error> {
+    StorageClass::from_name(name).ok_or_else(|| {
+        let valid_names = StorageClass::ALL.map(StorageClass::name).join(", ");
+        Error::new(Code::InvalidStorageClass, format!("The storage class is not valid. Use one of {valid_names}."))
     })
 }
 
-/// The encoding without `aws-chunked`, which concerns only the transfer. The SDKs for Java and Go send that in a header line of its own.
+/// Returns the content encoding without `aws-chunked`, which applies only to the transfer. All header lines are read,
+/// because the Java and Go SDKs send `aws-chunked` in a separate one.
 fn stored_encoding(headers: &HeaderMap) -> Result<Option<String>, Error> {
-    let mut kept = Vec::new();
+    let mut encodings = Vec::new();
     for value in headers.get_all(header::CONTENT_ENCODING) {
-        let codings = value.to_str().map_err(|_| not_text("content-encoding"))?.split(',').map(str::trim);
-        kept.extend(codings.filter(|coding| !coding.is_empty() && !coding.eq_ignore_ascii_case("aws-chunked")));
+        let codings = value.to_str().map_err(|_| not_utf8_error("content-encoding"))?.split(',').map(str::trim);
+        encodings.extend(codings.filter(|coding| !coding.is_empty() && !coding.eq_ignore_ascii_case("aws-chunked")));
     }
-    Ok((!kept.is_empty()).then(|| kept.join(",")))
+    Ok((!encodings.is_empty()).then(|| encodings.join(",")))
 }
 
 fn user_metadata(headers: &HeaderMap) -> Result<Vec<(String, String)>, Error> {
-    let mut user = Vec::new();
+    let mut metadata = Vec::new();
     for name in headers.keys() {
-        let Some(key) = name.as_str().strip_prefix(USER).filter(|key| !key.is_empty()) else { continue };
+        let Some(key) = name.as_str().strip_prefix(USER_METADATA_PREFIX).filter(|key| !key.is_empty()) else {
+            continue;
+        };
         let values: Result<Vec<&str>, _> =
             headers.get_all(name).iter().map(|value| std::str::from_utf8(value.as_bytes())).collect();
-        let values = values.map_err(|_| not_text(name.as_str()))?;
-        user.push((key.to_owned(), values.join(",")));
+        let values = values.map_err(|_| not_utf8_error(name.as_str()))?;
+        metadata.push((key.to_owned(), values.join(",")));
     }
-    user.sort_unstable();
-    Ok(user)
+
+    metadata.sort_unstable();
+    Ok(metadata)
 }
 
-fn not_text(name: &str) -> Error {
+fn not_utf8_error(name: &str) -> Error {
     Error::new(Code::InvalidArgument, format!("The header {name} is not UTF-8."))
 }
 
-/// Encodes metadata that is not ASCII like mail headers (RFC 2047), as S3 does.
-fn mail_safe(value: &str) -> Cow<'_, str> {
+/// Encodes a non-ASCII metadata value as specified by RFC 2047 for mail headers, as S3 does.
+fn encode_rfc2047(value: &str) -> Cow<'_, str> {
     if value.is_ascii() { value.into() } else { format!("=?UTF-8?B?{}?=", BASE64.encode(value)).into() }
 }
 
 /// The optional headers that a request asks for.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OptionalHeaders {
-    /// `x-amz-checksum-mode: ENABLED`, and the body is exactly what the checksum covers.
-    pub checksum: bool,
-    /// `?partNumber=`
-    pub part: bool,
+    /// Set if the request has `x-amz-checksum-mode: ENABLED` and the checksum covers exactly the response body.
+    pub include_checksum: bool,
+    /// Set if the request has a `partNumber` parameter.
+    pub is_part_request: bool,
 }
 
-/// The headers of a response to GET or HEAD, except its length and range.
+/// Returns the headers of a response to GET or HEAD, except its length and range.
 ///
 /// # Errors
-/// When an override in the query is not a valid header value.
-pub fn object_headers(object: &ObjectHead, wanted: OptionalHeaders, request: &Head) -> Result<HeaderMap, Error> {
-    let mut map = HeaderMap::with_capacity(16);
-    map.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    put(&mut map, header::ETAG, &format!("\"{}\"", etag::show(&object.etag)))?;
-    put(&mut map, header::LAST_MODIFIED, &http_date(object.modified))?;
-    let stored = &object.headers;
-    put(&mut map, header::CONTENT_TYPE, stored.content_type.as_deref().unwrap_or(DEFAULT_TYPE))?;
+/// Fails if an override in the query is not a valid header value.
+pub fn object_headers(
+    object: &ObjectHead,
+    optional_headers: OptionalHeaders,
+    request: &Head,
+) -> Result<HeaderMap, Error> {
+    let mut headers = HeaderMap::with_capacity(16);
+    headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    insert_header(&mut headers, header::ETAG, &format!("\"{}\"", etag::format(&object.etag)))?;
+    insert_header(&mut headers, header::LAST_MODIFIED, &http_date(object.modified))?;
+
+    let stored_headers = &object.headers;
+    insert_header(
+        &mut headers,
+        header::CONTENT_TYPE,
+        stored_headers.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE),
+    )?;
+
     for (name, value) in [
-        (header::CONTENT_ENCODING, &stored.content_encoding),
-        (header::CONTENT_LANGUAGE, &stored.content_language),
-        (header::CONTENT_DISPOSITION, &stored.content_disposition),
-        (header::CACHE_CONTROL, &stored.cache_control),
-        (header::EXPIRES, &stored.expires),
-        (HeaderName::from_static(WEBSITE_REDIRECT), &stored.website_redirect_location),
+        (header::CONTENT_ENCODING, &stored_headers.content_encoding),
+        (header::CONTENT_LANGUAGE, &stored_headers.content_language),
+        (header::CONTENT_DISPOSITION, &stored_headers.content_disposition),
+        (header::CACHE_CONTROL, &stored_headers.cache_control),
+        (header::EXPIRES, &stored_headers.expires),
+        (HeaderName::from_static(WEBSITE_REDIRECT), &stored_headers.website_redirect_location),
     ] {
         if let Some(value) = value {
-            put(&mut map, name, value)?;
+            insert_header(&mut headers, name, value)?;
         }
     }
-    if stored.class() != StorageClass::Standard {
-        put(&mut map, HeaderName::from_static(STORAGE_CLASS), stored.class().name())?;
+
+    if stored_headers.class() != StorageClass::Standard {
+        insert_header(&mut headers, HeaderName::from_static(STORAGE_CLASS), stored_headers.class().name())?;
     }
-    if stored.class().is_archival() {
+
+    if stored_headers.class().is_archival() {
         let status = format!(r#"ongoing-request="false", expiry-date="{}""#, http_date(RESTORED_UNTIL));
-        put(&mut map, HeaderName::from_static("x-amz-restore"), &status)?;
+        insert_header(&mut headers, HeaderName::from_static("x-amz-restore"), &status)?;
     }
-    for (key, value) in stored.user_metadata() {
-        let name = HeaderName::try_from(format!("{USER}{key}")).map_err(|_| not_text(key))?;
-        put(&mut map, name, &mail_safe(value))?;
+
+    for (key, value) in stored_headers.user_metadata() {
+        let name = HeaderName::try_from(format!("{USER_METADATA_PREFIX}{key}")).map_err(|_| not_utf8_error(key))?;
+        insert_header(&mut headers, name, &encode_rfc2047(value))?;
     }
-    if let Some(parts) = object.parts.filter(|_| wanted.part) {
-        map.insert(PARTS_COUNT, parts.into());
+
+    if let Some(parts) = object.parts.filter(|_| optional_headers.is_part_request) {
+        headers.insert(PARTS_COUNT, parts.into());
     }
-    if let Some(checksum) = object.checksum.as_ref().filter(|_| wanted.checksum) {
-        put_checksum(&mut map, checksum, object.parts.filter(|_| !wanted.part))?;
-        map.insert(CHECKSUM_TYPE, HeaderValue::from_static(kind_name(checksum.kind)));
+
+    if let Some(checksum) = object.checksum.as_ref().filter(|_| optional_headers.include_checksum) {
+        insert_checksum_header(&mut headers, checksum, object.parts.filter(|_| !optional_headers.is_part_request))?;
+        headers.insert(CHECKSUM_TYPE, HeaderValue::from_static(checksum_type_name(checksum.kind)));
     }
-    put_marks(&mut map, &object.marks)?;
-    encryption::put(&mut map, object.encryption.as_ref(), request);
+
+    insert_attribute_headers(&mut headers, &object.attributes)?;
+    encryption::insert_headers(&mut headers, object.encryption.as_ref(), request);
     if let Some(version) = object.version {
-        put(&mut map, VERSION_ID, &version_id::show(version))?;
+        insert_header(&mut headers, VERSION_ID, &version_id::format(version))?;
     }
     if let Some(status) = object.replication {
-        put(&mut map, HeaderName::from_static("x-amz-replication-status"), status.name())?;
+        insert_header(&mut headers, HeaderName::from_static("x-amz-replication-status"), status.name())?;
     }
     if let Some(expiry) = &object.expiry {
-        put(&mut map, EXPIRATION, &expiration(expiry))?;
+        insert_header(&mut headers, EXPIRATION, &expiration_header_value(expiry))?;
     }
-    for (parameter, header) in OVERRIDES {
+
+    for (parameter, header) in RESPONSE_OVERRIDES {
         if let Some(value) = request.query.get(parameter) {
-            put(&mut map, header, value)?;
+            insert_header(&mut headers, header, value)?;
         }
     }
-    Ok(map)
+
+    Ok(headers)
 }
 
 /// Adds the headers for tags and locks.
-fn put_marks(map: &mut HeaderMap, marks: &Marks) -> Result<(), Error> {
-    if !marks.tags.is_empty() {
-        map.insert(HeaderName::from_static("x-amz-tagging-count"), marks.tags.len().into());
+fn insert_attribute_headers(headers: &mut HeaderMap, attributes: &VersionAttributes) -> Result<(), Error> {
+    if !attributes.tags.is_empty() {
+        headers.insert(HeaderName::from_static("x-amz-tagging-count"), attributes.tags.len().into());
     }
-    if let Some(retention) = marks.retention {
-        put(map, HeaderName::from_static("x-amz-object-lock-mode"), mode_name(retention.mode))?;
+
+    if let Some(retention) = attributes.retention {
+        insert_header(headers, HeaderName::from_static("x-amz-object-lock-mode"), mode_name(retention.mode))?;
         let until = document_date(retention.until);
-        put(map, HeaderName::from_static("x-amz-object-lock-retain-until-date"), &until)?;
+        insert_header(headers, HeaderName::from_static("x-amz-object-lock-retain-until-date"), &until)?;
     }
-    if marks.legal_hold {
-        put(map, HeaderName::from_static("x-amz-object-lock-legal-hold"), "ON")?;
+
+    if attributes.legal_hold {
+        insert_header(headers, HeaderName::from_static("x-amz-object-lock-legal-hold"), "ON")?;
     }
     Ok(())
 }
 
-/// The headers of a write's response that name the new version and when it expires.
-pub fn written(mut answer: Answer, version: Option<VersionId>, expiry: Option<&Expiry>) -> Answer {
+/// Adds the new version's id and expiry to the response to a write.
+pub fn with_version_headers(mut reply: Reply, version: Option<VersionId>, expiry: Option<&Expiry>) -> Reply {
     if let Some(version) = version {
-        answer = answer.with(VERSION_ID, version_id::show(VersionName::Id(version)));
+        reply = reply.with_header(VERSION_ID, version_id::format(ClientVersionId::Id(version)));
     }
     match expiry {
-        Some(expiry) => answer.with(EXPIRATION, expiration(expiry)),
-        None => answer,
+        Some(expiry) => reply.with_header(EXPIRATION, expiration_header_value(expiry)),
+        None => reply,
     }
 }
 
-fn expiration(expiry: &Expiry) -> String {
+fn expiration_header_value(expiry: &Expiry) -> String {
     format!(
         "expiry-date=\"{}\", rule-id=\"{}\"",
-        http_date(expiry.at),
-        percent_encoding::utf8_percent_encode(&expiry.rule, RULE_ID)
+        http_date(expiry.expires_at),
+        percent_encoding::utf8_percent_encode(&expiry.rule, RULE_ID_ENCODE_SET)
     )
 }
 
-/// Rule ids may have any characters, but a header only some.
-const RULE_ID: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b'"').add(b'%');
+/// The characters to escape in a rule id. Rule ids may contain characters that headers do not allow.
+const RULE_ID_ENCODE_SET: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b'"').add(b'%');
 
 /// Adds the header for a checksum, but not `x-amz-checksum-type`.
 ///
 /// # Errors
-/// Never: base64 is a header value.
-pub fn put_checksum(map: &mut HeaderMap, checksum: &Checksum, parts: Option<u32>) -> Result<(), Error> {
-    let name = format!("{CHECKSUM}{}", checksum::name(checksum.algorithm).to_ascii_lowercase());
+/// Does not fail in practice, because base64 text is always a valid header value.
+pub fn insert_checksum_header(headers: &mut HeaderMap, checksum: &Checksum, parts: Option<u32>) -> Result<(), Error> {
+    let name = format!("{CHECKSUM_HEADER_PREFIX}{}", checksum::name(checksum.algorithm).to_ascii_lowercase());
     let name = HeaderName::try_from(name).map_err(|_| Code::InternalError)?;
-    put(map, name, &checksum_text(checksum, parts))
+    insert_header(headers, name, &checksum_text(checksum, parts))
 }
 
-/// A checksum in base64. `parts` is appended to a composite one, as `-<parts>`.
-pub fn checksum_text(value: &Checksum, parts: Option<u32>) -> String {
-    let text = BASE64.encode(&value.value);
-    match (value.kind, parts) {
+/// Formats a checksum in base64. A composite checksum gets the suffix `-<parts>`.
+pub fn checksum_text(checksum: &Checksum, parts: Option<u32>) -> String {
+    let text = BASE64.encode(&checksum.value);
+    match (checksum.kind, parts) {
         (ChecksumKind::Composite, Some(parts)) => format!("{text}-{parts}"),
         (ChecksumKind::Composite | ChecksumKind::FullObject, _) => text,
     }
 }
 
-/// A kind's name in headers and documents.
-pub fn kind_name(kind: ChecksumKind) -> &'static str {
+/// Returns the name of a checksum type in headers and documents.
+pub fn checksum_type_name(kind: ChecksumKind) -> &'static str {
     match kind {
         ChecksumKind::FullObject => "FULL_OBJECT",
         ChecksumKind::Composite => "COMPOSITE",
     }
 }
 
-fn put(map: &mut HeaderMap, name: HeaderName, value: &str) -> Result<(), Error> {
+fn insert_header(headers: &mut HeaderMap, name: HeaderName, value: &str) -> Result<(), Error> {
     let value = HeaderValue::from_bytes(value.as_bytes())
         .map_err(|_| Error::new(Code::InvalidArgument, format!("The value for {name} is not a valid header.")))?;
-    map.insert(name, value);
+    headers.insert(name, value);
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head as request;
+    use crate::head::tests::head as request_head;
     use bulkhead_cell_index::record::{ChecksumAlgorithm, Etag};
 
     fn value(text: &'static str) -> HeaderValue {
         HeaderValue::from_static(text)
     }
 
-    fn head(headers: ContentHeaders) -> ObjectHead {
+    fn object_head(headers: ContentHeaders) -> ObjectHead {
         let checksum =
             Checksum { algorithm: ChecksumAlgorithm::Crc32, kind: ChecksumKind::Composite, value: vec![0, 0, 0, 1] };
         let etag = Etag { md5: [0xab; 16], parts: Some(2) };
@@ -285,19 +313,19 @@ mod tests {
             headers,
             parts: Some(2),
             version: None,
-            marks: Marks::default(),
+            attributes: VersionAttributes::default(),
             expiry: None,
             encryption: None,
         }
     }
 
-    fn answer(head: &ObjectHead, wanted: OptionalHeaders, uri: &'static str) -> HeaderMap {
-        object_headers(head, wanted, &request("GET", uri, &[])).expect("valid")
+    fn response_headers(object: &ObjectHead, optional_headers: OptionalHeaders, uri: &'static str) -> HeaderMap {
+        object_headers(object, optional_headers, &request_head("GET", uri, &[])).expect("valid")
     }
 
     #[test]
-    fn what_is_stored_comes_back() {
-        let sent = request(
+    fn stored_headers_round_trip() {
+        let put_request = request_head(
             "PUT",
             "/b/k",
             &[
@@ -312,68 +340,92 @@ mod tests {
                 ("x-amz-meta-a", "1"),
             ],
         );
-        let stored = content_headers(&sent).expect("text");
-        assert_eq!(stored.content_encoding.as_deref(), Some("gzip"));
-        assert_eq!(stored.user, [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
-        let answer = answer(&head(stored), OptionalHeaders::default(), "/b/k");
-        for name in sent.headers.keys().filter(|name| ![header::CONTENT_ENCODING, header::HOST].contains(name)) {
-            assert_eq!(answer.get(name), sent.headers.get(name), "{name}");
+
+        let stored_headers = content_headers(&put_request).expect("the headers are valid");
+        assert_eq!(stored_headers.content_encoding.as_deref(), Some("gzip"));
+        assert_eq!(stored_headers.user_entries, [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
+
+        let returned_headers = response_headers(&object_head(stored_headers), OptionalHeaders::default(), "/b/k");
+        for name in put_request.headers.keys().filter(|name| ![header::CONTENT_ENCODING, header::HOST].contains(name)) {
+            assert_eq!(returned_headers.get(name), put_request.headers.get(name), "{name}");
         }
-        assert_eq!(answer[header::LAST_MODIFIED], "Sun, 06 Nov 1994 08:49:37 GMT");
-        assert!(!answer.contains_key("x-amz-checksum-crc32") && !answer.contains_key(PARTS_COUNT));
+
+        assert_eq!(returned_headers[header::LAST_MODIFIED], "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert!(!returned_headers.contains_key("x-amz-checksum-crc32") && !returned_headers.contains_key(PARTS_COUNT));
     }
 
     #[test]
-    fn aws_chunked_may_have_a_header_line_of_its_own() {
-        let mut head = request("PUT", "/b/k", &[("content-encoding", "gzip")]);
+    fn aws_chunked_is_removed_from_separate_header_line() {
+        let mut head = request_head("PUT", "/b/k", &[("content-encoding", "gzip")]);
         head.headers.append("content-encoding", HeaderValue::from_static("aws-chunked"));
-        assert_eq!(content_headers(&head).expect("text").content_encoding.as_deref(), Some("gzip"));
+        assert_eq!(content_headers(&head).expect("the headers are valid").content_encoding.as_deref(), Some("gzip"));
     }
 
     #[test]
-    fn aws_chunked_alone_is_no_encoding() {
+    fn aws_chunked_alone_stores_no_encoding() {
         assert_eq!(
-            content_headers(&request("PUT", "/b/k", &[("content-encoding", "aws-chunked")]))
-                .expect("text")
+            content_headers(&request_head("PUT", "/b/k", &[("content-encoding", "aws-chunked")]))
+                .expect("the headers are valid")
                 .content_encoding,
             None
         );
     }
 
     #[test]
-    fn metadata_beyond_ascii_comes_back_as_in_a_mail() {
-        let stored =
-            content_headers(&request("PUT", "/b/k", &[("x-amz-meta-name", "Müller"), ("x-amz-meta-a", "b c")]));
-        let answer = answer(&head(stored.expect("text")), OptionalHeaders::default(), "/b/k");
-        assert_eq!(answer["x-amz-meta-name"], "=?UTF-8?B?TcO8bGxlcg==?=");
-        assert_eq!(answer["x-amz-meta-a"], "b c");
+    fn non_ascii_metadata_is_rfc2047_encoded() {
+        let stored_headers =
+            content_headers(&request_head("PUT", "/b/k", &[("x-amz-meta-name", "Müller"), ("x-amz-meta-a", "b c")]));
+        let returned_headers = response_headers(
+            &object_head(stored_headers.expect("the headers are valid")),
+            OptionalHeaders::default(),
+            "/b/k",
+        );
+
+        assert_eq!(returned_headers["x-amz-meta-name"], "=?UTF-8?B?TcO8bGxlcg==?=");
+        assert_eq!(returned_headers["x-amz-meta-a"], "b c");
     }
 
     #[test]
-    fn a_checksum_and_the_number_of_parts_are_told_when_asked_for() {
-        let head = head(ContentHeaders::default());
-        let whole = answer(&head, OptionalHeaders { checksum: true, part: false }, "/b/k");
+    fn checksum_and_part_count_are_returned_on_request() {
+        let object = object_head(ContentHeaders::default());
+        let full_headers =
+            response_headers(&object, OptionalHeaders { include_checksum: true, is_part_request: false }, "/b/k");
         assert_eq!(
-            (&whole["x-amz-checksum-crc32"], &whole[CHECKSUM_TYPE]),
+            (&full_headers["x-amz-checksum-crc32"], &full_headers[CHECKSUM_TYPE]),
             (&value("AAAAAQ==-2"), &value("COMPOSITE"))
         );
-        let part = answer(&head, OptionalHeaders { checksum: true, part: true }, "/b/k?partNumber=1");
-        assert_eq!((&part["x-amz-checksum-crc32"], &part[PARTS_COUNT]), (&value("AAAAAQ=="), &value("2")));
+
+        let part_headers = response_headers(
+            &object,
+            OptionalHeaders { include_checksum: true, is_part_request: true },
+            "/b/k?partNumber=1",
+        );
+
+        assert_eq!(
+            (&part_headers["x-amz-checksum-crc32"], &part_headers[PARTS_COUNT]),
+            (&value("AAAAAQ=="), &value("2"))
+        );
     }
 
     #[test]
-    fn the_query_overrides_headers_of_the_answer() {
-        let answer = answer(
-            &head(ContentHeaders::default()),
+    fn query_overrides_response_headers() {
+        let returned_headers = response_headers(
+            &object_head(ContentHeaders::default()),
             OptionalHeaders::default(),
             "/b/k?response-content-type=text%2Fhtml&response-expires=never",
         );
-        assert_eq!((&answer[header::CONTENT_TYPE], &answer[header::EXPIRES]), (&value("text/html"), &value("never")));
-        let bad = object_headers(
-            &head(ContentHeaders::default()),
-            OptionalHeaders::default(),
-            &request("GET", "/b/k?response-content-type=a%0Ab", &[]),
+
+        assert_eq!(
+            (&returned_headers[header::CONTENT_TYPE], &returned_headers[header::EXPIRES]),
+            (&value("text/html"), &value("never"))
         );
-        assert!(bad.is_err());
+
+        let result = object_headers(
+            &object_head(ContentHeaders::default()),
+            OptionalHeaders::default(),
+            &request_head("GET", "/b/k?response-content-type=a%0Ab", &[]),
+        );
+
+        assert!(result.is_err());
     }
 }

@@ -1,16 +1,17 @@
-//! S3 over HTTP. [`S3Api::run`] handles a request: it reads the head, finds the call, authenticates, applies limits and admission, reads an XML body,
-//! and has the call answer.
+//! S3 over HTTP. [`S3Api::run`] handles a request: it parses the head, identifies the call, authenticates, applies
+//! limits and admission control, reads any XML body, and dispatches to the call's handler.
 //!
-//! One rule decides how tolerant this is. **A header or parameter that would change what is stored, returned or permitted is implemented or refused
-//! by name; everything else is accepted as in S3.** So enumerated values match in any case, a header that asks for the default is no error, and an
-//! unreadable date or range is ignored where HTTP says so.
+//! One rule determines how tolerant the API is. **A header or parameter that would change what is stored, returned or
+//! permitted is either implemented or rejected by name. Everything else is accepted as in S3.** So enumerated values
+//! are case-insensitive, a header that requests the default is not an error, and a malformed date or range is ignored
+//! where HTTP requires that.
 //!
-//! The table in [`bulkhead_s3`] lists the calls. [`calls`] has a file for each implemented one, which translates between HTTP and [`bulkhead_cell_ops`].
-//! Knows no storage.
+//! The table in [`bulkhead_s3`] lists the calls. [`calls`] has a file for each implemented call, which translates
+//! between HTTP and [`bulkhead_cell_ops`]. This crate does not access storage directly.
 
 mod access_log;
-mod answer;
 mod body;
+mod body_declaration;
 mod calls;
 mod changes;
 mod chunked;
@@ -26,18 +27,18 @@ pub mod fuzz;
 mod guests;
 mod head;
 mod headers;
+mod keepalive;
 mod kms;
-mod late;
 mod messaging;
 mod moved;
 mod parameters;
 mod protection;
 mod query;
+mod reply;
 mod shares;
 mod signature;
 mod sns;
 mod sqs;
-mod stated;
 mod unsupported_headers;
 mod values;
 mod vouchers;
@@ -45,33 +46,33 @@ mod web_identity;
 mod website;
 mod xml;
 
-pub use answer::ResponseBody;
 pub use protection::Protection;
-pub use vouchers::FleetKey;
+pub use reply::ResponseBody;
+pub use vouchers::VoucherKey;
 
-use answer::{Answer, NodeHeaders};
 use body::{Incoming, discard, is_discardable, read_document};
+use body_declaration::BodyDeclaration;
 use bulkhead_cell_index::{identity::KeyUse, seal::CellKey};
-use bulkhead_cell_limits::{QUERIES_READ_MAX, REGION_BYTES_KEPT_MAX, queue_requests::UNVERIFIED_BYTES_MAX};
-use bulkhead_cell_ops::{NodeContext, budget::Budget, issuers::Issuers, policies::ParsedPolicies};
-use bulkhead_model::{AccountId, CellId, NodeId, headers::VOUCH};
+use bulkhead_cell_limits::{CACHED_REGION_BYTES_MAX, CONCURRENT_QUERY_READS_MAX, queue_requests::UNVERIFIED_BYTES_MAX};
+use bulkhead_cell_ops::{NodeContext, budget::Budget, issuers::Issuers, policies::PolicyCache};
+use bulkhead_model::{AccountId, CellId, NodeId, headers::VOUCHER_REQUEST};
 use bulkhead_s3::{Body, Call};
 #[cfg(debug_assertions)]
-use bulkhead_service::flaw::{self, Strike};
-use bulkhead_service::http::Boxed;
+use bulkhead_service::flaw::{self, InjectedError};
+use bulkhead_service::http::BoxError;
 use bytes::Bytes;
 use context::Context;
-use copies::Half;
+use copies::CopyHalf;
 use error::{Code, Error};
 use futures::{FutureExt, future::BoxFuture};
 use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
+use reply::{NodeHeaders, Reply};
 use shares::Share;
 use signature::{
     RequestSignature,
-    keys::{Keys, Named, Signer},
+    keys::{Keys, RequestCredentials, Signer},
 };
-use stated::Stated;
 use std::{
     convert::Infallible,
     panic::AssertUnwindSafe,
@@ -81,12 +82,12 @@ use std::{
 use tokio::sync::Semaphore;
 use tracing::Instrument as _;
 
-/// Has the session token of temporary credentials.
+/// The header that carries the session token of temporary credentials.
 const SECURITY_TOKEN: &str = "x-amz-security-token";
 
-/// What a node says about itself to S3 clients.
+/// The identity that a node reports to S3 clients.
 #[derive(Debug, Clone)]
-pub struct Identity {
+pub struct NodeIdentity {
     pub cell: CellId,
     pub node: NodeId,
     pub region: String,
@@ -102,52 +103,54 @@ pub struct Service(Arc<S3Api>);
 struct S3Api {
     cell: NodeContext,
     keys: Keys,
-    gates: Protection,
+    protection: Protection,
     /// The region that this cell reports.
     region: String,
     domains: Vec<String>,
-    names: NodeHeaders,
-    policies: ParsedPolicies,
-    fleet_key: FleetKey,
+    node_headers: NodeHeaders,
+    policies: PolicyCache,
+    fleet_key: VoucherKey,
     issuers: Issuers,
-    /// One permit for each request to IAM, STS or KMS whose body is read.
-    queries: Arc<Semaphore>,
-    /// One permit for each form whose fields are read.
-    forms: Arc<Semaphore>,
-    /// Memory for the bodies of requests to SQS and SNS until they are admitted.
-    unverified: Budget,
+    /// Limits how many bodies of IAM, STS and KMS requests are read concurrently.
+    query_permits: Arc<Semaphore>,
+    /// Limits how many forms have their fields read concurrently.
+    form_permits: Arc<Semaphore>,
+    /// The memory budget for the bodies of SQS and SNS requests, which must be read before their signatures can be
+    /// verified.
+    unverified_budget: Budget,
 }
 
-/// Builds the S3 API of a node. `key` decrypts the secrets of access keys, and `fleet_key` the vouchers of other cells.
+/// Builds the S3 API of a node. `cell_key` decrypts the secrets of access keys. `fleet_key` decrypts vouchers, in which
+/// other cells attest to the identity of a signer.
 pub fn service(
     cell: NodeContext,
-    key: CellKey,
-    fleet_key: FleetKey,
-    gates: Protection,
-    identity: &Identity,
+    cell_key: CellKey,
+    fleet_key: VoucherKey,
+    protection: Protection,
+    identity: &NodeIdentity,
 ) -> Service {
     let domains = identity.domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect();
-    let policies = ParsedPolicies::default();
+    let policies = PolicyCache::default();
     Service(Arc::new(S3Api {
-        keys: Keys::new(cell.index.clone(), key, policies.clone()),
-        names: NodeHeaders::new(&identity.cell, identity.node),
+        keys: Keys::new(cell.index.clone(), cell_key, policies.clone()),
+        node_headers: NodeHeaders::new(&identity.cell, identity.node),
         region: identity.region.clone(),
         issuers: Issuers::new(cell.env.clone(), cell.settings.clone()),
         cell,
-        gates,
+        protection,
         domains,
         policies,
         fleet_key,
-        queries: Arc::new(Semaphore::new(QUERIES_READ_MAX)),
-        forms: Arc::new(Semaphore::new(QUERIES_READ_MAX)),
-        unverified: Budget::new(UNVERIFIED_BYTES_MAX),
+        query_permits: Arc::new(Semaphore::new(CONCURRENT_QUERY_READS_MAX)),
+        form_permits: Arc::new(Semaphore::new(CONCURRENT_QUERY_READS_MAX)),
+        unverified_budget: Budget::new(UNVERIFIED_BYTES_MAX),
     }))
 }
 
 impl<B> tower::Service<Request<B>> for Service
 where
     B: http_body::Body<Data = Bytes> + Send + Sync + 'static,
-    B::Error: Into<Boxed>,
+    B::Error: Into<BoxError>,
 {
     type Response = Response<ResponseBody>;
     type Error = Infallible;
@@ -165,7 +168,8 @@ where
 }
 
 impl Service {
-    /// Not generic, so that the request path is compiled in this crate and not in each caller.
+    /// Starts handling a request. This function is not generic over the body type, so that the request handling code is
+    /// compiled once in this crate and not in each caller.
     fn respond(
         &self,
         head: http::request::Parts,
@@ -180,187 +184,229 @@ impl S3Api {
     async fn serve(self: Arc<Self>, head: http::request::Parts, body: Option<Incoming>) -> Response<ResponseBody> {
         let mut cx = Box::new(Context::new(Arc::clone(&self), head, body));
         let span = cx.span.clone();
-        // A panic ends only its own request.
+        // A panic fails only its own request.
         let outcome = AssertUnwindSafe(self.run(&mut cx).instrument(span)).catch_unwind().await;
         let outcome = match outcome {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) => Err(Box::pin(self.unless_moved(&mut cx, error)).await),
-            Err(_panic) => Err(cx.panicked()),
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(error)) => Err(Box::pin(self.replace_error_if_moved(&mut cx, error)).await),
+            Err(_panic) => Err(cx.record_panic()),
         };
-        cx.streamed = None;
+
+        cx.streamed_upload = None;
         // Frees the request's share of the concurrency limit before waiting for the client again.
-        if let Some(admitted) = &cx.admitted {
-            // Many requests to SQS and SNS commit nothing. Their latency would make writes seem slow.
-            let is_timed = cx.called.is_some_and(|(call, _)| call.messaging().is_none() && !call.waits());
-            admitted.end(outcome.is_ok() && is_timed);
+        if let Some(admitted) = &cx.admission {
+            // Do not report the latency of SQS and SNS requests to admission control. Many of them commit nothing, and
+            // their short latency would make writes seem slow by comparison.
+            let is_timed =
+                cx.identified_call.is_some_and(|(call, _)| call.messaging_service().is_none() && !call.is_long_poll());
+            admitted.finish(outcome.is_ok() && is_timed);
         }
-        let unread = cx.body.take().filter(|_| outcome.is_err() && is_discardable(&cx.head.headers));
-        if let Some(body) = unread {
+
+        let unread_body = cx.body.take().filter(|_| outcome.is_err() && is_discardable(&cx.head.headers));
+        if let Some(body) = unread_body {
             discard(body).await;
         }
-        answer::complete(cx, outcome)
+        reply::build_response(cx, outcome)
     }
 
-    /// Handles a request. The only place that knows the order of the steps.
-    async fn run(&self, cx: &mut Context) -> Result<Answer, Error> {
-        self.has_quorum()?;
+    /// Handles a request. The order of all the steps is defined here.
+    async fn run(&self, cx: &mut Context) -> Result<Reply, Error> {
+        self.require_quorum()?;
         if self.cell.index.gate().is_outdated() {
             return Err(Error::from(Code::ServiceUnavailable).retry_after(1).not_executed());
         }
+
         #[cfg(debug_assertions)]
-        match flaw::strikes(&cx.head.method).await {
-            Some(Strike::Failure) => return Err(Code::InternalError.into()),
-            Some(Strike::NotFound) => return Err(Code::NoSuchKey.into()),
+        match flaw::inject(&cx.head.method).await {
+            Some(InjectedError::Failure) => return Err(Code::InternalError.into()),
+            Some(InjectedError::NotFound) => return Err(Code::NoSuchKey.into()),
             None => {}
         }
-        if cx.head.headers.contains_key(VOUCH) {
-            return self.vouch(cx).await;
+
+        if cx.head.headers.contains_key(VOUCHER_REQUEST) {
+            return self.issue_voucher(cx).await;
         }
-        self.before_body(cx).await?;
-        cx.head_mut()?.read(&self.domains)?;
-        cx.half = Half::read(cx.head_mut()?)?;
+
+        self.check_route_before_body(cx).await?;
+        cx.head_mut()?.parse_address(&self.domains)?;
+        cx.copy_half = CopyHalf::read(cx.head_mut()?)?;
         if cx.head.method == Method::OPTIONS {
             return self.preflight(cx).await;
         }
         if cx.head.is_for_website() {
-            return self.page(cx).await;
+            return self.serve_website(cx).await;
         }
-        let mut claim = RequestSignature::read(&cx.head.headers, &cx.head.query)?;
-        cx.head_mut()?.add_headers_of_query()?;
+
+        let mut signature = RequestSignature::read(&cx.head.headers, &cx.head.query)?;
+        cx.head_mut()?.add_headers_from_query()?;
         let mut call = cx.head.call()?;
-        if call == Call::PostObject && claim.is_none() {
-            claim = form::read(cx).await?;
+        if call == Call::PostObject && signature.is_none() {
+            signature = form::read(cx).await?;
         }
-        if let Some(claim) = &claim {
-            call = self.before_signature(cx, call, claim).await?;
+        if let Some(signature) = &signature {
+            call = self.prepare_verification(cx, call, signature).await?;
         }
-        if !call.is_built() {
+        if !call.is_implemented() {
             return Err(Error::new(Code::NotImplemented, format!("{} is not implemented.", call.name())));
         }
-        let call = match claim {
-            Some(claim) => self.authenticate(cx, call, claim).await?,
+
+        let call = match signature {
+            Some(signature) => self.authenticate(cx, call, signature).await?,
             None if call.is_identity_query() => {
-                self.enter_with_token(cx).await?;
+                self.authenticate_web_identity(cx).await?;
                 call
             }
-            None if call == Call::Sns => Box::pin(self.enter_to_confirm(cx)).await.map(|()| call)?,
+            None if call == Call::Sns => Box::pin(self.accept_subscription_confirmation(cx)).await.map(|()| call)?,
             None => {
-                let call = turn(cx, call)?;
-                self.enter_anonymous(cx, call).await?;
+                let call = rewrite_if_copy_source(cx, call)?;
+                self.accept_anonymous(cx, call).await?;
                 call
             }
         };
-        cx.called = Some((call, self.cell.env.clock.now()));
-        self.limit(cx, call)?;
-        unsupported_headers::check(call, &cx.head, |bucket| self.owner_of(bucket))?;
+
+        cx.identified_call = Some((call, self.cell.env.clock.now()));
+        self.apply_limits(cx, call)?;
+        unsupported_headers::check(call, &cx.head, |bucket| self.bucket_owner(bucket))?;
         self.admit(cx, call).await?;
-        self.note(cx, call)?;
+        self.record_in_flight(cx, call)?;
         if call.body() == Body::Document {
-            self.take_document(cx, call).await?;
+            self.receive_document(cx, call).await?;
         }
-        let answer = match cx.half {
-            Some(Half::Source) => copies::source(cx).await,
-            None if call.waits() => messaging::answer_waiting(call, cx).await,
-            Some(Half::Target { .. }) | None => calls::answer(call, cx).await,
+
+        let reply = match cx.copy_half {
+            Some(CopyHalf::Source) => copies::serve_source(cx).await,
+            None if call.is_long_poll() => messaging::handle_long_poll(call, cx).await,
+            Some(CopyHalf::Target { .. }) | None => calls::dispatch(call, cx).await,
         };
-        // If the quorum was lost during the request, and it was not executed, the error says so.
-        answer.or_else(|error| if error.is_not_executed() { self.has_quorum().and(Err(error)) } else { Err(error) })
+
+        // If the quorum was lost during the request and the request was not executed, report the lost quorum instead.
+        reply.or_else(|error| if error.is_not_executed() { self.require_quorum().and(Err(error)) } else { Err(error) })
     }
 
-    /// Checks the service in the signature, and reads the body if verifying the signature needs it. Returns the call to make.
-    async fn before_signature(&self, cx: &mut Context, call: Call, claim: &RequestSignature) -> Result<Call, Error> {
-        if !call.is_of_service(claim.service()) {
+    /// Checks the service in the signature, and reads the body if verifying the signature needs it. Returns the call to
+    /// make.
+    async fn prepare_verification(
+        &self,
+        cx: &mut Context,
+        call: Call,
+        signature: &RequestSignature,
+    ) -> Result<Call, Error> {
+        if !call.belongs_to_service(signature.service()) {
             let message = format!(
                 "The request is signed for the service {}, which does not support this operation.",
-                claim.service()
+                signature.service()
             );
             return Err(Error::new(Code::AuthorizationHeaderMalformed, message));
         }
-        if claim.service() != "s3" {
-            // A stranger's body is not read.
-            let (signer, _) = self.signer(cx, &claim.access_key).await?;
-            if call.messaging().is_some() {
-                return self.take_message_request(cx, call, signer.credential.account).await;
+
+        if signature.service() != "s3" {
+            // Look up the access key first, so that no body is read for an unknown key.
+            let (signer, _) = self.signer(cx, &signature.access_key).await?;
+            if call.messaging_service().is_some() {
+                return self.read_messaging_request(cx, call, signer.credential.account).await;
             }
-            query::take_form(cx).await?;
+            query::read_form(cx).await?;
         }
+
         Ok(call)
     }
 
-    /// Every call needs the index, which needs a majority of nodes. Without one, requests fail at once.
-    fn has_quorum(&self) -> Result<(), Error> {
-        if self.cell.index.replica().lacks_quorum() { Err(error::no_quorum()) } else { Ok(()) }
+    /// Fails immediately if the node cannot reach a quorum. Every call needs the index, which needs a majority of the
+    /// nodes.
+    fn require_quorum(&self) -> Result<(), Error> {
+        if self.cell.index.replica().is_quorum_lost() { Err(error::no_quorum()) } else { Ok(()) }
     }
 
-    /// Verifies the signature. Returns the call to make: for the first half of a copy between cells it is GetObject.
-    async fn authenticate(&self, cx: &mut Context, call: Call, claim: RequestSignature) -> Result<Call, Error> {
+    /// Verifies the signature and records the signer in `cx`. Returns the call to make, which is GetObject for the
+    /// source half of a copy between cells.
+    async fn authenticate(&self, cx: &mut Context, call: Call, signature: RequestSignature) -> Result<Call, Error> {
         let clock = &self.cell.env.clock;
-        claim.check_time(clock.wall()).map_err(|error| {
-            // A node that is not sure of its clock cannot judge the request's date, so the router is to try another.
-            if clock.is_doubted() { Error::from(Code::ServiceUnavailable).retry_after(1).not_executed() } else { error }
+        signature.check_time(clock.wall()).map_err(|error| {
+            // A node whose clock may be wrong cannot validate the request's date, so the router should try another
+            // node.
+            if clock.is_unconfirmed() {
+                Error::from(Code::ServiceUnavailable).retry_after(1).not_executed()
+            } else {
+                error
+            }
         })?;
-        cx.signed_by = claim.access_key.parse().ok().filter(|_| !cx.head.headers.contains_key(SECURITY_TOKEN));
-        if let Some(voucher) = self.voucher(cx, &claim)? {
-            return self.enter_vouched(cx, call, &claim, voucher).await;
+
+        cx.access_key_id = signature.access_key.parse().ok().filter(|_| !cx.head.headers.contains_key(SECURITY_TOKEN));
+        if let Some(voucher) = self.voucher(cx, &signature)? {
+            return self.accept_with_voucher(cx, call, &signature, voucher).await;
         }
-        self.reject_early(cx, call, &claim.access_key)?;
-        let (signer, secret) = self.signer(cx, &claim.access_key).await?;
-        let verified = claim.verify(&secret, &signer.derived, &cx.head)?;
-        let share = signer.session.as_deref().and_then(Share::of);
-        cx.explains_denials = share.is_none() && denials::are_requested(&claim, &cx.head);
+
+        self.reject_early(cx, call, &signature.access_key)?;
+        let (signer, secret) = self.signer(cx, &signature.access_key).await?;
+        let signing_key = signature.verify(&secret, &signer.derived_key, &cx.head)?;
+        let share = signer.session.as_deref().and_then(Share::from_session);
+        cx.explains_denials = share.is_none() && denials::is_explanation_requested(&signature, &cx.head);
         self.check_signer(cx, signer.credential.account)?;
-        // Once for each time that the key is looked up, which is often enough.
-        if let Some(key) = cx.signed_by.as_ref().filter(|_| !signer.is_noted.load(Ordering::Relaxed)) {
-            signer.is_noted.store(true, Ordering::Relaxed);
-            let region = claim.scope().map_or(self.region.as_str(), |scope| &scope.region);
-            let region = region.chars().take(REGION_BYTES_KEPT_MAX).collect();
-            self.cell.key_uses.note(key, KeyUse { time: clock.wall(), region, service: claim.service().to_owned() });
+
+        // Update the access key's last-used time only once per cached lookup of the key, which is precise enough.
+        if let Some(key) = cx.access_key_id.as_ref().filter(|_| !signer.is_use_recorded.load(Ordering::Relaxed)) {
+            signer.is_use_recorded.store(true, Ordering::Relaxed);
+            let region = signature.scope().map_or(self.region.as_str(), |scope| &scope.region);
+            let region = region.chars().take(CACHED_REGION_BYTES_MAX).collect();
+            self.cell
+                .key_uses
+                .record_use(key, KeyUse { time: clock.wall(), region, service: signature.service().to_owned() });
         }
-        cx.signed = verified.map(|key| (key, claim.signature));
+
+        cx.chunk_signing = signing_key.map(|key| (key, signature.signature));
         cx.account = Some(signer.credential.account);
         cx.identity = signer.identity.clone();
         cx.policies = signer.policies.clone();
-        cx.web = signer.web.clone();
+        cx.web_identity = signer.web_identity.clone();
         cx.session = signer.session.clone();
         cx.person = signer.session.as_ref().and_then(|session| session.person.clone());
         share.map_or(Ok(()), |share| share.check(cx, call))?;
-        turn(cx, call)
+        rewrite_if_copy_source(cx, call)
     }
 
-    /// The holder and the secret of the credentials that the request names.
-    async fn signer(&self, cx: &Context, key: &str) -> Result<(Arc<Signer>, String), Error> {
-        let named = Named { key, token: cx.head.text(SECURITY_TOKEN)?, account: cx.key_account };
-        self.keys.find(named, self.cell.env.clock.wall(), cx.started, cx.deadline).await
+    /// Looks up the signer and the secret key of the request's credentials.
+    async fn signer(&self, cx: &Context, access_key: &str) -> Result<(Arc<Signer>, String), Error> {
+        let credentials =
+            RequestCredentials { key: access_key, token: cx.head.text(SECURITY_TOKEN)?, account: cx.key_account };
+        self.keys.find(credentials, self.cell.env.clock.wall(), cx.started_at, cx.deadline).await
     }
 
-    /// The owner of a bucket, as far as this node knows.
-    fn owner_of(&self, bucket: &str) -> Option<AccountId> {
+    /// The owner of a bucket according to this node's local view, which may be stale.
+    fn bucket_owner(&self, bucket: &str) -> Option<AccountId> {
         self.cell.index.local().bucket(bucket).ok()?.map(|bucket| bucket.owner)
     }
 
-    /// Reads the request's XML body. If the client sends it slowly, the request gives up its share of the concurrency limit and is admitted again.
-    async fn take_document(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
-        let read = if call == Call::CompleteMultipartUpload { Stated::read_but_checksums } else { Stated::read };
-        let stated = read(&cx.head)?;
-        if call == Call::DeleteObjects && !stated.has_digest() {
+    /// Reads the request's XML body. If the client sends it slowly, the request gives up its share of the concurrency
+    /// limit and is admitted again.
+    async fn receive_document(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
+        let read_declaration = if call == Call::CompleteMultipartUpload {
+            BodyDeclaration::read_without_checksum
+        } else {
+            BodyDeclaration::read
+        };
+
+        let declaration = read_declaration(&cx.head)?;
+        if call == Call::DeleteObjects && !declaration.has_digest() {
             let message = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*";
             return Err(Error::new(Code::InvalidRequest, message));
         }
-        let budget = self.cell.budgets.incoming.of(cx.account()?);
-        let reading = read_document(cx.body.take(), cx.meter()?, &stated, &budget);
-        cx.document = match &cx.admitted {
-            Some(admitted) => admitted.intake(reading).await?,
-            None => reading.await?,
+
+        let budget = self.cell.budgets.incoming.for_account(cx.account()?);
+        let read_future = read_document(cx.body.take(), cx.meter()?, &declaration, &budget);
+        cx.document = match &cx.admission {
+            Some(admitted) => admitted.read_document(read_future).await?,
+            None => read_future.await?,
         };
         Ok(())
     }
 }
 
-/// Makes the first half of a copy between cells a request for the source. The client's own head was needed to verify the signature.
-fn turn(cx: &mut Context, call: Call) -> Result<Call, Error> {
-    if cx.half != Some(Half::Source) {
+/// Rewrites the source half of a copy between cells into a read of the source. This must follow authentication, because
+/// the signature covers the client's original head.
+fn rewrite_if_copy_source(cx: &mut Context, call: Call) -> Result<Call, Error> {
+    if cx.copy_half != Some(CopyHalf::Source) {
         return Ok(call);
     }
-    copies::turn_to_source(cx.head_mut()?)?;
+    copies::rewrite_as_source_read(cx.head_mut()?)?;
     Ok(Call::GetObject)
 }

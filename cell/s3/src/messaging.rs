@@ -1,26 +1,26 @@
-//! The steps before dispatch in which requests to SQS and SNS, and requests that wait for messages, differ from others.
+//! The steps before dispatch that are specific to SQS and SNS requests and to long polls.
 
 use super::{
-    S3Api,
-    answer::Answer,
-    calls,
+    S3Api, calls,
     context::Context,
     error::{Code, Error},
     query,
+    reply::Reply,
 };
-use bulkhead_cell_limits::queue_requests::WAITER_SUSPECTED_FOR;
+use bulkhead_cell_limits::queue_requests::WAITER_SUSPICION_DURATION;
 use bulkhead_cell_ops::{OpError, sns::Topics};
 use bulkhead_model::AccountId;
 use bulkhead_s3::{
     Call,
-    messaging::{BODY_BYTES_MAX, account_in_arn, confirmed_topic, is_receive},
+    messaging::{BODY_BYTES_MAX, account_in_arn, is_receive, topic_to_confirm},
 };
 use tokio::time::timeout;
 
 impl S3Api {
-    /// Reads the body, which the signature covers, and returns the exact call. Anybody can name a key of `account`, so the memory does not come from
-    /// the budget for uploads.
-    pub(super) async fn take_message_request(
+    /// Reads the body, which is needed to verify the signature. Returns the call, refined to `SqsReceive` if the body
+    /// holds a ReceiveMessage action. The memory comes from a separate budget for unverified requests, because anyone
+    /// can send an access key id of `account` and could otherwise exhaust its upload budget.
+    pub(super) async fn read_messaging_request(
         &self,
         cx: &mut Context,
         call: Call,
@@ -28,44 +28,51 @@ impl S3Api {
     ) -> Result<Call, Error> {
         let len = cx
             .head
-            .parsed::<u32>("content-length")?
+            .parse_header::<u32>("content-length")?
             .or(cx.body.is_none().then_some(0))
             .ok_or(Code::MissingContentLength)?;
+
         if len as usize > BODY_BYTES_MAX {
             let message =
                 format!("The request has {len} bytes, and must not exceed {BODY_BYTES_MAX}. Send smaller messages.");
             return Err(Error::new(Code::MaxMessageLengthExceeded, message));
         }
-        let share = self.unverified.of(account).take(len).await?;
-        let body = query::take_body(cx, len as usize, |bytes| share.hold(bytes)).await?;
+
+        let reservation = self.unverified_budget.for_account(account).take(len).await?;
+        let body = query::read_body(cx, len as usize, |bytes| reservation.hold(bytes)).await?;
         Ok(if call == Call::Sqs && is_receive(&cx.head.uri, &cx.head.headers, &body) { Call::SqsReceive } else { call })
     }
 
-    /// Lets an unsigned request in if it is a `SubscribeURL`. A body is refused, because it could name another action.
-    pub(super) async fn enter_to_confirm(&self, cx: &mut Context) -> Result<(), Error> {
-        let topic = confirmed_topic(&cx.head.query).filter(|_| cx.body.is_none()).ok_or(Code::AccessDenied)?;
-        let is_routed = |account: &AccountId| cx.routed.is_none_or(|(routed, _)| routed == *account);
-        let account = account_in_arn(topic).filter(is_routed).ok_or(Code::AccessDenied)?;
+    /// Accepts an unsigned SNS request if it confirms a subscription through its `SubscribeURL`. A request with a body
+    /// is rejected, because the body could specify another action.
+    pub(super) async fn accept_subscription_confirmation(&self, cx: &mut Context) -> Result<(), Error> {
+        let topic = topic_to_confirm(&cx.head.query).filter(|_| cx.body.is_none()).ok_or(Code::AccessDenied)?;
+        let matches_route = |account: &AccountId| cx.route.is_none_or(|(routed_account, _)| routed_account == *account);
+        let account = account_in_arn(topic).filter(matches_route).ok_or(Code::AccessDenied)?;
         if self.cell.index.local().account_settings(account).map_err(OpError::from)?.suspended {
             return Err(Code::AccessDenied.into());
         }
-        // Otherwise a stranger could use up the account's rate limits.
-        let topics = Topics { cell: &self.cell, caller: &cx.caller_of(account) };
+
+        // The token is checked here, because otherwise an unauthenticated client could use up the account's rate
+        // limits.
+        let topics = Topics { cell: &self.cell, caller: &cx.caller_for_account(account) };
         topics.check_token(topic, cx.head.query.get("Token").unwrap_or_default()).await?;
         cx.account = Some(account);
         Ok(())
     }
 }
 
-/// Answers a call that [waits](Call::waits). An idle consumer does not count as a concurrent request, and is no suspect if the node crashes.
-pub async fn answer_waiting(call: Call, cx: &mut Context) -> Result<Answer, Error> {
+/// Handles a [long poll](Call::is_long_poll). The request does not count towards the account's concurrency limit while
+/// it waits. After a short time it is also no longer marked as in flight, so that it is not quarantined as a possible
+/// cause if the node crashes.
+pub async fn handle_long_poll(call: Call, cx: &mut Context) -> Result<Reply, Error> {
     cx.meter()?.park();
     let in_flight = cx.in_flight.take();
-    let mut answering = calls::answer(call, cx);
-    let early = timeout(WAITER_SUSPECTED_FOR, &mut answering).await.ok().transpose()?;
-    in_flight.into_iter().for_each(|record| record.executed());
-    match early {
-        Some(answer) => Ok(answer),
-        None => answering.await,
+    let mut handler_future = calls::dispatch(call, cx);
+    let early_reply = timeout(WAITER_SUSPICION_DURATION, &mut handler_future).await.ok().transpose()?;
+    in_flight.into_iter().for_each(|record| record.mark_executed());
+    match early_reply {
+        Some(reply) => Ok(reply),
+        None => handler_future.await,
     }
 }

@@ -1,57 +1,69 @@
-//! Tells routers early that an account is not served here, and keeps a copy of it from answering.
+//! Tells routers early that this cell does not serve an account, and prevents an inactive copy of the account (such as
+//! a standby) from serving requests.
 //!
-//! The index refuses writes and reads of the wrong epoch by itself. But a request may end before it asks the index, with an error that only holds for the copy.
+//! The index itself rejects reads and writes with the wrong epoch, the counter that increases when an account changes
+//! cells. But a request may fail before it reaches the index, with an error that is based on the outdated data of the
+//! inactive copy. The checks here return `Moved` instead, so that the router finds the right cell.
 
 use super::{
     S3Api,
     context::Context,
     error::{Code, Error},
 };
-use bulkhead_cell_index::{command::Refusal, keys, residence::NOT_SERVED};
-use bulkhead_cell_ops::{OpError, streamed::Via};
-use bulkhead_model::{AccountId, headers, refusal::Reason};
+use bulkhead_cell_index::{command::Rejection, keys, move_state::NOT_SERVED};
+use bulkhead_cell_ops::{OpError, streamed::EntryPoint};
+use bulkhead_model::{AccountId, headers, rejection::Reason};
 use http::header;
 
 impl S3Api {
-    /// Before anything else: refuses an upload that the router cannot send again, while its body is still with the client.
-    pub(super) async fn before_body(&self, cx: &mut Context) -> Result<(), Error> {
-        // A copy must not authenticate a request, because its activation may revoke the credentials.
+    /// Checks the route, and registers a streamed upload, before the body is read. The router cannot resend an upload
+    /// once its body has started, so the upload must be rejected before that.
+    pub(super) async fn check_route_before_body(&self, cx: &mut Context) -> Result<(), Error> {
+        // An inactive copy of the account must not authenticate a request, because activating the copy may revoke the
+        // credentials.
         self.check_route(cx).await?;
-        let Some(route) = cx.routed.filter(|_| cx.head.headers.contains_key(header::EXPECT)) else { return Ok(()) };
-        let via = if cx.head.headers.contains_key(headers::VIA_ENDPOINT) { Via::Endpoint } else { Via::Router };
-        cx.streamed = self.cell.streamed.begin(route, via, cx.started);
-        // `Moved` also says that no earlier try was executed, and only the index knows that.
-        if cx.streamed.is_none() && !cx.is_retry {
-            return Err(OpError::from(Refusal::Moved { current: NOT_SERVED }).into());
+
+        let Some(route) = cx.route.filter(|_| cx.head.headers.contains_key(header::EXPECT)) else { return Ok(()) };
+        let entry_point =
+            if cx.head.headers.contains_key(headers::VIA_ENDPOINT) { EntryPoint::Endpoint } else { EntryPoint::Router };
+        cx.streamed_upload = self.cell.streamed_uploads.try_start(route, entry_point, cx.started_at);
+
+        // New uploads are blocked because the account is about to move. `Moved` also tells the router that no earlier
+        // attempt was executed. Only the index can determine that for a retry, so retries continue.
+        if cx.streamed_upload.is_none() && !cx.is_retry {
+            return Err(OpError::from(Rejection::Moved { current: NOT_SERVED }).into());
         }
         Ok(())
     }
 
-    /// The error for the router: `Moved` instead of one that blames the client, if the account is not served here.
-    pub(super) async fn unless_moved(&self, cx: &mut Context, error: Error) -> Error {
+    /// Replaces a client error with `Moved` if this cell does not serve the account.
+    pub(super) async fn replace_error_if_moved(&self, cx: &mut Context, error: Error) -> Error {
         if error.code == Code::Moved || !error.code.status().is_client_error() {
             return error;
         }
         self.check_route(cx).await.err().unwrap_or(error)
     }
 
-    /// Asks the leader only if the account has taken part in a move, and this node knows another epoch than the router.
+    /// Fails if the request's route is stale. Queries the leader only if the account has taken part in a move and this
+    /// node's epoch differs from the router's.
     pub(super) async fn check_route(&self, cx: &mut Context) -> Result<(), Error> {
-        let Some((account, epoch)) = cx.routed else { return Ok(()) };
-        let seems_served = || {
+        let Some((account, epoch)) = cx.route else { return Ok(()) };
+        let is_served_locally = || {
             let view = self.cell.index.local();
-            let has_moved = keys::meta::residence(account).get(view.reader())?.is_some();
+            let has_moved = keys::meta::move_state(account).get(view.reader())?.is_some();
             Ok::<_, OpError>(!has_moved || view.epoch(account)? == Some(epoch))
         };
-        if !seems_served()? {
+
+        if !is_served_locally()? {
             self.cell.view_as_routed((account, epoch), cx.id, cx.deadline).await?;
         }
         Ok(())
     }
 
-    /// Refuses a signer of another account that has left this cell. Its keys here may be old, and the client's next try gets a voucher.
+    /// Rejects a signer from another account if that account has left this cell. Its keys here may be out of date. The
+    /// client's next attempt gets a voucher, in which the signer's current cell attests to its identity.
     pub(super) fn check_signer(&self, cx: &Context, signer: AccountId) -> Result<(), Error> {
-        let is_guest = cx.routed.is_some_and(|(account, _)| account != signer);
+        let is_guest = cx.route.is_some_and(|(account, _)| account != signer);
         if is_guest && self.cell.index.local().is_withheld(signer).map_err(OpError::from)? {
             return Err(OpError::Overloaded(Reason::AccountMoves).into());
         }

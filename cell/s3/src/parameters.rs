@@ -1,7 +1,8 @@
-//! The parameters of a request to SQS or SNS, as a tree that is the same for a form and for JSON.
+//! The parameters of an SQS or SNS request, as a tree that is the same for form encoding and for JSON.
 //!
-//! A form describes the tree with dotted names, such as `Tags.member.1.Key`. An action removes each parameter that it reads, and
-//! [`Parameters::finish`] refuses the rest, so that none is ignored. Errors have the names of SQS, and never quote a value.
+//! A form describes the tree with dotted names, such as `Tags.member.1.Key`. An action removes each parameter that it
+//! reads, and [`Parameters::finish`] rejects the rest, so that none is ignored. Errors use the SQS error names and
+//! never quote a value.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::version::Tags;
@@ -12,7 +13,7 @@ use bulkhead_cell_limits::{
 use bulkhead_cell_ops::{
     OpError,
     queues::{
-        attributes::{invalid, is_name},
+        attributes::{invalid_parameter, is_valid_name},
         content::Attribute,
     },
 };
@@ -21,190 +22,226 @@ use http::Uri;
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-/// A request, or a structure in it. Methods take a name or a dotted path, such as `Tags.member`.
+/// A node of the parameter tree: the whole request, or a value nested in it. Methods take a name or a dotted path, such
+/// as `Tags.member`.
 #[derive(Default)]
 pub struct Parameters {
     text: Option<String>,
-    /// The members of a list are named by their positions.
+    /// The child nodes. The members of a list have their positions as names.
     fields: Vec<(String, Parameters)>,
     is_json: bool,
 }
 
 impl Parameters {
-    /// Parses the parameters in the URL and in the body. Omits `Version` and those of a presigned URL.
+    /// Parses the parameters in the URL and in the body. Skips `Version` and the `X-Amz-` parameters of a presigned
+    /// URL.
     pub fn from_form(uri: &Uri, body: &[u8]) -> Result<Self, OpError> {
-        let malformed = |why: &str| error("MalformedQueryString", format!("The request cannot be parsed: {why}."));
-        let in_url = uri.query().unwrap_or_default();
-        if !query::is_utf8(in_url, body) {
+        let malformed =
+            |reason: &str| messaging_error("MalformedQueryString", format!("The request cannot be parsed: {reason}."));
+        let url_query = uri.query().unwrap_or_default();
+        if !query::is_utf8(url_query, body) {
             return Err(malformed("a parameter is not UTF-8"));
         }
 
         let mut root = Self::default();
-        for (count, (name, value)) in query::parameters(in_url, body).enumerate() {
+        for (count, (name, value)) in query::parameters(url_query, body).enumerate() {
             if count >= PARAMETERS_MAX || name.split('.').count() > PARAMETER_DEPTH_MAX {
                 return Err(malformed("it has too many parameters, or they are nested too deeply"));
             }
-            let is_common =
+
+            let is_skipped =
                 name == "Version" || name.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("X-Amz-"));
-            if !is_common && name.split('.').fold(&mut root, Self::field).text.replace(value.into_owned()).is_some() {
+            if !is_skipped
+                && name.split('.').fold(&mut root, Self::field_or_insert).text.replace(value.into_owned()).is_some()
+            {
                 return Err(malformed(&format!("the parameter {name} is repeated")));
             }
         }
+
         Ok(root)
     }
 
     pub fn from_json(body: &[u8]) -> Result<Self, OpError> {
         let mut json = serde_json::Deserializer::from_slice(if body.is_empty() { b"{}" } else { body });
-        let mut left = PARAMETERS_MAX;
-        let why = match Json(&mut left).deserialize(&mut json).and_then(|root| json.end().map(|()| root)) {
-            Ok(root) if body.trim_ascii_start().first().is_none_or(|first| *first == b'{') => return Ok(root),
-            Ok(_) => "expected an object".to_owned(),
-            Err(why) => why.to_string(),
-        };
-        Err(error("SerializationException", format!("The request is not valid JSON: {why}.")))
+        let mut remaining_values = PARAMETERS_MAX;
+        let reason =
+            match JsonSeed(&mut remaining_values).deserialize(&mut json).and_then(|root| json.end().map(|()| root)) {
+                Ok(root) if body.trim_ascii_start().first().is_none_or(|first| *first == b'{') => return Ok(root),
+                Ok(_) => "expected an object".to_owned(),
+                Err(reason) => reason.to_string(),
+            };
+
+        Err(messaging_error("SerializationException", format!("The request is not valid JSON: {reason}.")))
     }
 
-    /// Chooses the name of a list or map, which differs between the two protocols of SQS.
-    pub fn name(&self, json: &'static str, form: &'static str) -> &'static str {
-        if self.is_json { json } else { form }
+    /// Returns `json_name` or `form_name`, depending on the request's encoding. Some SQS lists and maps have different
+    /// names in the two encodings.
+    pub fn protocol_name(&self, json_name: &'static str, form_name: &'static str) -> &'static str {
+        if self.is_json { json_name } else { form_name }
     }
 
-    /// Reads a text without removing it.
+    /// Returns a string parameter without removing it.
     pub fn peek(&self, name: &str) -> Option<&str> {
-        self.fields.iter().find(|(found, _)| found == name)?.1.text.as_deref()
+        self.fields.iter().find(|(field_name, _)| field_name == name)?.1.text.as_deref()
     }
 
-    /// An empty text counts as absent.
+    /// Removes and returns a string parameter. An empty string counts as absent.
     pub fn text(&mut self, name: &str) -> Result<Option<String>, OpError> {
         Ok(Some(self.take(name).into_text(name)?).filter(|text| !text.is_empty()))
     }
 
-    pub fn need(&mut self, name: &str) -> Result<String, OpError> {
-        self.text(name)?.ok_or_else(|| missing(name))
+    pub fn required(&mut self, name: &str) -> Result<String, OpError> {
+        self.text(name)?.ok_or_else(|| missing_parameter(name))
     }
 
     pub fn number(&mut self, name: &str, allowed: RangeInclusive<u32>) -> Result<Option<u32>, OpError> {
-        let wrong = || {
-            invalid(format!("The parameter {name} must be an integer from {} to {}.", allowed.start(), allowed.end()))
+        let invalid_error = || {
+            invalid_parameter(format!(
+                "The parameter {name} must be an integer from {} to {}.",
+                allowed.start(),
+                allowed.end()
+            ))
         };
+
         self.text(name)?
-            .map(|text| text.parse().ok().filter(|number| allowed.contains(number)).ok_or_else(wrong))
+            .map(|text| text.parse().ok().filter(|number| allowed.contains(number)).ok_or_else(invalid_error))
             .transpose()
     }
 
-    /// A list of texts, as in `TagKeys.member.1`.
+    /// Removes and returns a list of strings, as in `TagKeys.member.1`.
     pub fn list(&mut self, name: &str) -> Result<Vec<String>, OpError> {
         self.members(name).into_iter().map(|member| member.into_text(name)).collect()
     }
 
-    /// A map of texts in the order of its keys. `fields` names the key and the value in a form, as in `Attributes.entry.1.key`.
-    pub fn map(&mut self, name: &str, fields: [&str; 2]) -> Result<Tags, OpError> {
-        self.entries(name, fields)?.into_iter().map(|(key, value)| Ok((key, value.into_text(name)?))).collect()
+    /// Removes and returns a map of strings, sorted by key. `entry_field_names` are the names of an entry's key and
+    /// value in form encoding, as in `Attributes.entry.1.key`.
+    pub fn map(&mut self, name: &str, entry_field_names: [&str; 2]) -> Result<Tags, OpError> {
+        self.entries(name, entry_field_names)?
+            .into_iter()
+            .map(|(key, value)| Ok((key, value.into_text(name)?)))
+            .collect()
     }
 
-    /// The attributes of a message, as in `MessageAttributes.entry.1.Value.DataType`. They are not validated yet.
+    /// Removes and returns the attributes of a message, as in `MessageAttributes.entry.1.Value.DataType`. The caller
+    /// must validate them.
     pub fn message_attributes(&mut self, name: &str) -> Result<BTreeMap<String, Attribute>, OpError> {
-        let read = |(name, mut fields): (String, Self)| {
-            let wrong = |why| invalid(format!("The message attribute {name} {why}."));
-            let empty =
+        let parse_attribute = |(name, mut fields): (String, Self)| {
+            let invalid_error = |reason| invalid_parameter(format!("The message attribute {name} {reason}."));
+            let attribute =
                 Attribute { data_type: fields.text("DataType")?.unwrap_or_default(), value: Default::default() };
-            let value = match (empty.is_binary(), fields.text("StringValue")?, fields.text("BinaryValue")?) {
+            let value = match (attribute.is_binary(), fields.text("StringValue")?, fields.text("BinaryValue")?) {
                 (false, text, None) => text.unwrap_or_default().into_bytes(),
                 (true, None, text) => {
-                    STANDARD.decode(text.unwrap_or_default()).map_err(|_| wrong("is not valid Base64"))?
+                    STANDARD.decode(text.unwrap_or_default()).map_err(|_| invalid_error("is not valid Base64"))?
                 }
-                _ => return Err(wrong("must have a BinaryValue if its type is Binary, and otherwise a StringValue")),
+                _ => {
+                    return Err(invalid_error(
+                        "must have a BinaryValue if its type is Binary, and otherwise a StringValue",
+                    ));
+                }
             };
+
             fields.finish()?;
-            Ok((name, Attribute { value: value.into(), ..empty }))
+            Ok((name, Attribute { value: value.into(), ..attribute }))
         };
-        self.entries(name, ["Name", "Value"])?.into_iter().map(read).collect()
+
+        self.entries(name, ["Name", "Value"])?.into_iter().map(parse_attribute).collect()
     }
 
-    /// The entries of a batch with their ids. The caller finishes each entry. SQS and SNS have the same names for these errors.
+    /// Removes and returns the entries of a batch with their ids. The caller must call `finish` on each entry. The
+    /// error names for an invalid batch are the same in SQS and SNS.
     pub fn batch(&mut self, name: &str) -> Result<Vec<(String, Self)>, OpError> {
         let members = self.members(name);
         let mut entries = Vec::<(String, Self)>::new();
         if !(1..=BATCH_MAX).contains(&members.len()) {
             let code = if members.is_empty() { "EmptyBatchRequest" } else { "TooManyEntriesInBatchRequest" };
-            return Err(error(
+            return Err(messaging_error(
                 code,
                 format!("The batch has {} entries and must have 1 to {BATCH_MAX}.", members.len()),
             ));
         }
+
         for mut member in members {
-            let Some(id) = member.text("Id")?.filter(|id| is_name(id)) else {
+            let Some(id) = member.text("Id")?.filter(|id| is_valid_name(id)) else {
                 let message = format!(
                     "The Id of a batch entry must be 1 to {NAME_BYTES_MAX} letters, digits, hyphens or underscores."
                 );
-                return Err(error("InvalidBatchEntryId", message));
+                return Err(messaging_error("InvalidBatchEntryId", message));
             };
+
             if entries.iter().any(|(other, _)| *other == id) {
-                return Err(error("BatchEntryIdsNotDistinct", format!("Two entries of the batch have the Id {id}.")));
+                return Err(messaging_error(
+                    "BatchEntryIdsNotDistinct",
+                    format!("Two entries of the batch have the Id {id}."),
+                ));
             }
+
             entries.push((id, member));
         }
+
         Ok(entries)
     }
 
-    /// Refuses the parameters that nobody has read, unless they are empty.
+    /// Rejects any non-empty parameter that has not been read.
     pub fn finish(&self) -> Result<(), OpError> {
         match self.fields.iter().find(|(_, value)| !value.is_empty()) {
             Some((name, _)) => {
-                Err(invalid(format!("The parameter {name} is not supported by this action, or is repeated.")))
+                Err(invalid_parameter(format!("The parameter {name} is not supported by this action, or is repeated.")))
             }
             None => Ok(()),
         }
     }
 
-    /// The members of a list in the order of their positions. A single member needs no position.
+    /// Removes and returns the members of a list, ordered by position. A value without a position is treated as a list
+    /// of one member.
     fn members(&mut self, name: &str) -> Vec<Self> {
         let mut list = self.take(name);
         if list.text.as_ref().is_some_and(|text| !text.is_empty())
-            || list.fields.iter().any(|(at, _)| at.parse::<u32>().is_err())
+            || list.fields.iter().any(|(position, _)| position.parse::<u32>().is_err())
         {
             return vec![list];
         }
-        list.fields.sort_by_key(|(at, _)| at.parse::<u32>().ok());
+        list.fields.sort_by_key(|(position, _)| position.parse::<u32>().ok());
         list.fields.into_iter().map(|(_, member)| member).collect()
     }
 
-    fn entries(&mut self, name: &str, [key, value]: [&str; 2]) -> Result<BTreeMap<String, Self>, OpError> {
-        let wrong = || invalid(format!("The parameter {name} must be a map with distinct keys."));
+    fn entries(&mut self, name: &str, [key_field, value_field]: [&str; 2]) -> Result<BTreeMap<String, Self>, OpError> {
+        let invalid_error = || invalid_parameter(format!("The parameter {name} must be a map with distinct keys."));
         let entries: Vec<_> = if self.is_json {
-            Some(self.take(name)).filter(|map| map.text.is_none()).ok_or_else(wrong)?.fields
+            Some(self.take(name)).filter(|map| map.text.is_none()).ok_or_else(invalid_error)?.fields
         } else {
-            let read = |mut member: Self| {
-                let entry = (member.take(key).into_text(name)?, member.take(value));
+            let parse_entry = |mut member: Self| {
+                let entry = (member.take(key_field).into_text(name)?, member.take(value_field));
                 member.finish().map(|()| entry)
             };
-            self.members(name).into_iter().map(read).collect::<Result<_, _>>()?
+            self.members(name).into_iter().map(parse_entry).collect::<Result<_, _>>()?
         };
+
         let count = entries.len();
-        Some(BTreeMap::from_iter(entries)).filter(|map| map.len() == count).ok_or_else(wrong)
+        Some(BTreeMap::from_iter(entries)).filter(|map| map.len() == count).ok_or_else(invalid_error)
     }
 
     fn take(&mut self, path: &str) -> Self {
-        let found = path.split('.').try_fold(self, |node, name| {
-            node.fields.iter_mut().find(|(found, _)| found == name).map(|(_, field)| field)
+        let field = path.split('.').try_fold(self, |node, name| {
+            node.fields.iter_mut().find(|(field_name, _)| field_name == name).map(|(_, field)| field)
         });
-        found.map(std::mem::take).unwrap_or_default()
+        field.map(std::mem::take).unwrap_or_default()
     }
 
     /// Finds or adds a field.
-    fn field(&mut self, name: &str) -> &mut Self {
-        let at = self.fields.iter().rposition(|(found, _)| found == name).unwrap_or(self.fields.len());
-        if at == self.fields.len() {
+    fn field_or_insert(&mut self, name: &str) -> &mut Self {
+        let position = self.fields.iter().rposition(|(field_name, _)| field_name == name).unwrap_or(self.fields.len());
+        if position == self.fields.len() {
             self.fields.push((name.to_owned(), Self::default()));
         }
-        &mut self.fields[at].1
+        &mut self.fields[position].1
     }
 
     fn into_text(self, name: &str) -> Result<String, OpError> {
         if self.fields.is_empty() {
             Ok(self.text.unwrap_or_default())
         } else {
-            Err(invalid(format!("The parameter {name} has the wrong type.")))
+            Err(invalid_parameter(format!("The parameter {name} has the wrong type.")))
         }
     }
 
@@ -213,18 +250,19 @@ impl Parameters {
     }
 }
 
-pub fn missing(name: &str) -> OpError {
-    error("MissingParameter", format!("The request must contain the parameter {name}."))
+pub fn missing_parameter(name: &str) -> OpError {
+    messaging_error("MissingParameter", format!("The request must contain the parameter {name}."))
 }
 
-fn error(code: &'static str, message: String) -> OpError {
+fn messaging_error(code: &'static str, message: String) -> OpError {
     OpError::Messaging { code, message }
 }
 
-/// Builds the tree from at most so many JSON values. Numbers and booleans become text, as in a form.
-struct Json<'l>(&'l mut usize);
+/// Builds the parameter tree from JSON. The field counts down the number of values that may still be parsed. Numbers
+/// and booleans become strings, as in form encoding.
+struct JsonSeed<'l>(&'l mut usize);
 
-impl<'de> DeserializeSeed<'de> for Json<'_> {
+impl<'de> DeserializeSeed<'de> for JsonSeed<'_> {
     type Value = Parameters;
 
     fn deserialize<D: de::Deserializer<'de>>(self, json: D) -> Result<Parameters, D::Error> {
@@ -241,7 +279,7 @@ macro_rules! visit_as_text {
     };
 }
 
-impl<'de> Visitor<'de> for Json<'_> {
+impl<'de> Visitor<'de> for JsonSeed<'_> {
     type Value = Parameters;
 
     visit_as_text!(visit_str: &str, visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f64: f64);
@@ -256,7 +294,7 @@ impl<'de> Visitor<'de> for Json<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Parameters, A::Error> {
         let mut node = Parameters::default();
-        while let Some(member) = list.next_element_seed(Json(self.0))? {
+        while let Some(member) = list.next_element_seed(JsonSeed(self.0))? {
             node.fields.push((node.fields.len().to_string(), member));
         }
         Ok(node)
@@ -265,7 +303,7 @@ impl<'de> Visitor<'de> for Json<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Parameters, A::Error> {
         let mut node = Parameters::default();
         while let Some(name) = map.next_key()? {
-            node.fields.push((name, map.next_value_seed(Json(self.0))?));
+            node.fields.push((name, map.next_value_seed(JsonSeed(self.0))?));
         }
         Ok(node)
     }

@@ -1,10 +1,14 @@
-//! The checks before a request is executed and its body is read: the account's limits, admission, and the quarantine of requests that crash nodes.
+//! The checks that run before a request's body is read and the request is executed: the account's limits, admission
+//! control, and the quarantine of requests that crash nodes.
 //!
-//! One account may send a hundred times its limit, and `loadtest refusal` allows a refusal a tenth of what it costs to serve the request. With the
-//! signature verified first, a refusal costs a fifth more, and misses that. So if the account of the named access key is over its limits or has full
-//! admission queues, the request is refused before its signature is verified ([`S3Api::reject_early`]). Only verified requests count against an account: a
-//! stranger who knows a key's id can learn that its account is over a limit, but cannot push it over. One in [`EARLY_REJECTION_SAMPLE`] of the requests to
-//! refuse is verified all the same, and counts for all of them.
+//! An account may send a hundred times its limit, and `loadtest refusal` requires a rejection to cost at most a tenth
+//! as much as serving the request. Verifying the signature first makes a rejection a fifth more expensive, which misses
+//! that target. So if the access key's account is over its limits or has full admission queues, the request is rejected
+//! before its signature is verified ([`S3Api::reject_early`]).
+//!
+//! Only verified requests count against an account. Someone who knows only a key's id can learn that the account is
+//! over a limit, but cannot push it over. One in [`EARLY_REJECTION_SAMPLE`] of the requests that would be rejected is
+//! verified anyway, and is counted on behalf of all of them.
 
 use super::{
     S3Api,
@@ -14,14 +18,14 @@ use super::{
 };
 use bulkhead_cell_admission::{
     AdmissionRequest, AdmittedRequest, Priority,
-    cost::{Cost, Declared},
-    poison::{self, Poison, Scope, Shape},
-    rates::{Dimension, LimitError, Limiter, Over},
+    cost::{Cost, DeclaredSize},
+    poison::{self, Quarantine, Scope, Shape},
+    rates::{Dimension, LimitError, LimitExceeded, Limiter},
 };
 use bulkhead_cell_index::date::http_date;
 use bulkhead_cell_limits::{DOCUMENT_BYTES_MAX, EARLY_REJECTION_SAMPLE, PART_BYTES_MAX};
 use bulkhead_cell_ops::OpError;
-use bulkhead_model::{AccountId, refusal::Reason};
+use bulkhead_model::{AccountId, rejection::Reason};
 use bulkhead_s3::{Body, Call, Work};
 use bulkhead_service::fail_point::FailPoint;
 use std::{sync::Arc, time::Duration};
@@ -30,157 +34,187 @@ use std::{sync::Arc, time::Duration};
 #[derive(Clone)]
 pub struct Protection {
     pub limiter: Limiter,
-    pub poison: Poison,
+    pub quarantine: Quarantine,
 }
 
-/// A request with this header crashes a process in which the fail point `poison-request` is armed. Otherwise the header has no effect.
-const POISON: &str = "x-amz-meta-bulkhead-poison";
+/// A request with this header crashes a process in which the fail point `poison-request` is armed. Otherwise the header
+/// has no effect.
+const POISON_HEADER: &str = "x-amz-meta-bulkhead-poison";
 
 impl S3Api {
-    /// Refuses a request, before its signature is verified, that the limits or queues of the named account would refuse anyway.
+    /// Rejects a request before its signature is verified if the limits or queues of the key's account would reject it
+    /// anyway.
     pub(super) fn reject_early(&self, cx: &mut Context, call: Call, access_key: &str) -> Result<(), Error> {
-        // An earlier try may have been executed, and the client must learn its outcome.
+        // Never reject a retry here. An earlier attempt may have been executed, and the client must learn its outcome.
         if cx.is_retry {
             return Ok(());
         }
-        let Some(account) = self.keys.recent_account(access_key, cx.started) else { return Ok(()) };
-        let over = self.gates.limiter.reject_early(account, call.class().into()).map_err(slow_down);
-        let busy = || self.cell.admission.reject_early(account, cx.deadline).map_err(Error::from);
-        let Err(refused) = over.and_then(|()| busy()) else { return Ok(()) };
+
+        let Some(account) = self.keys.cached_account(access_key, cx.started_at) else { return Ok(()) };
+        let limit_result = self.protection.limiter.reject_early(account, call.class().into()).map_err(slow_down_error);
+        let check_admission = || self.cell.admission.reject_early(account, cx.deadline).map_err(Error::from);
+        let Err(error) = limit_result.and_then(|()| check_admission()) else { return Ok(()) };
+
         // Request ids are random, so this is a random sample.
         if cx.id.0.is_multiple_of(EARLY_REJECTION_SAMPLE.into()) {
-            cx.counts_for = EARLY_REJECTION_SAMPLE;
+            cx.sample_weight = EARLY_REJECTION_SAMPLE;
             return Ok(());
         }
-        cx.called = Some((call, cx.started));
-        Err(refused.counts_for(0))
+
+        cx.identified_call = Some((call, cx.started_at));
+        Err(error.with_rejection_count(0))
     }
 
-    /// Counts the request against its account's limits, or refuses it.
-    pub(super) fn limit(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
+    /// Counts the request against its account's limits, or rejects it.
+    pub(super) fn apply_limits(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
         let account = cx.account()?;
         let class = Dimension::from(call.class());
-        let length = |name| cx.head.parsed::<u64>(name).ok().flatten();
-        // Longer bodies are refused.
-        let body = length("content-length").unwrap_or_default().min(PART_BYTES_MAX);
-        let limiter = &self.gates.limiter;
-        let entered =
-            if cx.is_retry { limiter.admit_retry(account, class, body) } else { limiter.enter(account, class, body) };
-        let permit = entered.map_err(|refused| self.over_limit(account, class, refused, cx.counts_for))?;
+        let header_length = |name| cx.head.parse_header::<u64>(name).ok().flatten();
+
+        // Cap the size that the account is charged for. A longer body is rejected later without being read.
+        let body_bytes = header_length("content-length").unwrap_or_default().min(PART_BYTES_MAX);
+        let limiter = &self.protection.limiter;
+        let result = if cx.is_retry {
+            limiter.admit_retry(account, class, body_bytes)
+        } else {
+            limiter.enter(account, class, body_bytes)
+        };
+
+        let permit = result.map_err(|error| self.reject_over_limit(account, class, error, cx.sample_weight))?;
         cx.meter = Some(Arc::new(Meter::new(permit)));
         Ok(())
     }
 
-    /// Counts each item of a batch as a request, or refuses the batch. [`Self::limit`] has counted the first.
-    pub(super) fn limit_batch(&self, cx: &Context, items: u64) -> Result<(), Error> {
+    /// Counts each item of a batch as a request, or rejects the batch. [`Self::apply_limits`] has already counted the
+    /// first item.
+    pub(super) fn limit_batch(&self, cx: &Context, item_count: u64) -> Result<(), Error> {
         let account = cx.account()?;
         let class = Dimension::from(cx.call()?.class());
-        let added = self.gates.limiter.add_items(account, class, items.saturating_sub(1), cx.is_retry);
-        added.map_err(|refused| self.over_limit(account, class, refused, 1))
+        let result =
+            self.protection.limiter.charge_batch_items(account, class, item_count.saturating_sub(1), cx.is_retry);
+        result.map_err(|error| self.reject_over_limit(account, class, error, 1))
     }
 
-    /// Records a refusal that stands for so many `requests`.
-    fn over_limit(&self, account: AccountId, class: Dimension, refused: LimitError, requests: u64) -> Error {
-        let why = match refused {
-            LimitError::Over(Over { dimension, .. }) => dimension.limit().name(),
+    /// Records `request_count` rejections and returns the error. The count is more than one if this request was sampled
+    /// to stand for requests that were rejected early.
+    fn reject_over_limit(&self, account: AccountId, class: Dimension, error: LimitError, request_count: u64) -> Error {
+        let limit_name = match error {
+            LimitError::LimitExceeded(LimitExceeded { dimension, .. }) => dimension.limit().name(),
             LimitError::TooManyAccounts => "accounts_active",
         };
-        metrics::counter!("bulkhead_limit_refusals_total", "limit" => why, "class" => class.limit().name())
-            .increment(requests);
-        self.cell.admission.over_limit(account, why, requests);
-        // This request is counted already.
-        self.gates.limiter.count_early_rejections(account, class, requests - 1);
-        slow_down(refused).counts_for(requests)
+
+        metrics::counter!("bulkhead_limit_refusals_total", "limit" => limit_name, "class" => class.limit().name())
+            .increment(request_count);
+        self.cell.admission.record_over_limit(account, limit_name, request_count);
+
+        // Subtract one, because the limiter has already counted this request.
+        self.protection.limiter.count_early_rejections(account, class, request_count - 1);
+        slow_down_error(error).with_rejection_count(request_count)
     }
 
-    /// Waits for admission. Its body is not read yet, so a refusal is cheap.
+    /// Waits for admission. The request's body has not been read yet, so a rejection is cheap.
     pub(super) async fn admit(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
         let account = cx.account()?;
         let class = call.class();
-        let requests = cx.counts_for;
-        let cost = Cost::of(call.work(), &declared(cx, call, self.cell.cut.chunk_bytes.into()));
+        let request_count = cx.sample_weight;
+        let cost = Cost::for_request(call.work(), &declared_size(cx, call, self.cell.chunking.chunk_bytes.into()));
         let priority = if cx.is_retry { Priority::Early } else { Priority::New };
-        let ask =
+        let request =
             AdmissionRequest { account, weight: cx.meter()?.weight(), class, cost, priority, deadline: cx.deadline };
-        let admitted = AdmittedRequest::enter(&self.cell.admission, ask).await.map_err(|why| {
-            self.cell.admission.count_early_rejections(account, class, why, requests - 1);
-            Error::from(OpError::from(why)).counts_for(requests)
+        let admitted = AdmittedRequest::enter(&self.cell.admission, request).await.map_err(|error| {
+            self.cell.admission.count_early_rejections(account, class, error, request_count - 1);
+            Error::from(OpError::from(error)).with_rejection_count(request_count)
         })?;
-        cx.admitted = Some(admitted);
+
+        cx.admission = Some(admitted);
         Ok(())
     }
 
-    /// Records the request as in flight, or refuses it because such requests have crashed nodes. The last check, since a request that is refused for
-    /// another reason does no harm and need not be recorded.
-    pub(super) fn note(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
-        let shape = Shape::of(cx.account()?, call.name(), &cx.head.uri, &cx.head.headers);
-        let in_flight = self.gates.poison.enter(&shape).map_err(|refused| {
-            let scope = match refused.scope {
-                Scope::Here => "node",
-                Scope::Alone => "alone",
+    /// Records the request as in flight, or rejects it because similar requests have crashed nodes. This is the last
+    /// check, because a request that is rejected for another reason is harmless and need not be recorded.
+    pub(super) fn record_in_flight(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
+        let shape = Shape::for_request(cx.account()?, call.name(), &cx.head.uri, &cx.head.headers);
+        let in_flight = self.protection.quarantine.enter(&shape).map_err(|shape_record| {
+            let scope = match shape_record.scope {
+                Scope::ThisNode => "node",
+                Scope::Serialized => "alone",
                 Scope::Cell => "cell",
             };
             metrics::counter!("bulkhead_quarantine_refusals_total", "scope" => scope).increment(1);
-            quarantined(&refused)
+            quarantine_error(&shape_record)
         })?;
+
         cx.in_flight = Some(in_flight);
-        if cx.head.headers.contains_key(POISON) {
-            FailPoint::PoisonRequest.pass();
+        if cx.head.headers.contains_key(POISON_HEADER) {
+            FailPoint::PoisonRequest.hit();
         }
         Ok(())
     }
 }
 
-/// The size of a request according to its head, never less than what will be read. An object's data counts up to the first chunk, since each later
-/// chunk is admitted by itself. Malformed values count as absent here and are refused later.
-fn declared(cx: &Context, call: Call, chunk_bytes: u64) -> Declared {
-    let length = |name| cx.head.parsed::<u64>(name).ok().flatten();
-    let body = match call.body() {
+/// Returns an upper bound of the request's size, based on its headers and query. Object data is counted only up to one
+/// chunk, because each later chunk is admitted separately. Malformed values are treated as absent here and are rejected
+/// later.
+fn declared_size(cx: &Context, call: Call, chunk_bytes: u64) -> DeclaredSize {
+    let header_length = |name| cx.head.parse_header::<u64>(name).ok().flatten();
+    let body_bytes = match call.body() {
         Body::Nothing => None,
-        Body::Document => Some(length("content-length").unwrap_or(DOCUMENT_BYTES_MAX as u64)),
-        Body::Bytes => length("x-amz-decoded-content-length").or_else(|| length("content-length")),
+        Body::Document => Some(header_length("content-length").unwrap_or(DOCUMENT_BYTES_MAX as u64)),
+        Body::Bytes => header_length("x-amz-decoded-content-length").or_else(|| header_length("content-length")),
     };
-    let keys = match call.work() {
-        // These calls can scan as much for a short page as for a full one.
-        Work::Page(_) if matches!(call, Call::ListDeletedObjects | Call::GetAccountUsage) => None,
-        Work::Page(parameter) => cx.head.query.get(parameter).and_then(|keys| keys.parse().ok()),
-        Work::Look | Work::Commit | Work::Store | Work::Assemble | Work::DeleteEach => None,
-    };
-    Declared { body: body.map(|len| if call.body() == Body::Bytes { len.min(chunk_bytes) } else { len }), keys }
-}
 
-/// The error for a request over its account's limits. Another node would refuse it too, so the router is not told to try one.
-fn slow_down(refused: LimitError) -> Error {
-    match refused {
-        LimitError::Over(Over { dimension, retry_after }) => {
-            let limit = dimension.limit();
-            let message =
-                format!("{} The account is over its limit {limit} ({}).", Code::SlowDown.message(), limit.unit());
-            Error::new(Code::SlowDown, message).because(Reason::AccountLimit).retry_after(seconds(retry_after))
-        }
-        LimitError::TooManyAccounts => Error::from(Code::SlowDown).because(Reason::ActiveAccounts).retry_after(1),
+    let page_size = match call.work() {
+        // Ignore the requested page size, because these calls can scan as much for a short page as for a full one.
+        Work::Page(_) if matches!(call, Call::ListDeletedObjects | Call::GetAccountUsage) => None,
+        Work::Page(parameter) => cx.head.query.get(parameter).and_then(|page_size| page_size.parse().ok()),
+        Work::Lookup | Work::Commit | Work::Store | Work::Assemble | Work::DeleteEach => None,
+    };
+
+    DeclaredSize {
+        body_bytes: body_bytes.map(|len| if call.body() == Body::Bytes { len.min(chunk_bytes) } else { len }),
+        max_keys: page_size,
     }
 }
 
-fn seconds(wait: Duration) -> u64 {
+/// Returns the error for a request over its account's limits. Another node would reject it too, so the router is not
+/// told to retry.
+fn slow_down_error(error: LimitError) -> Error {
+    match error {
+        LimitError::LimitExceeded(LimitExceeded { dimension, retry_after }) => {
+            let limit = dimension.limit();
+            let message =
+                format!("{} The account is over its limit {limit} ({}).", Code::SlowDown.message(), limit.unit());
+            Error::new(Code::SlowDown, message)
+                .with_reason(Reason::AccountLimit)
+                .retry_after(seconds_rounded_up(retry_after))
+        }
+        LimitError::TooManyAccounts => Error::from(Code::SlowDown).with_reason(Reason::ActiveAccounts).retry_after(1),
+    }
+}
+
+fn seconds_rounded_up(wait: Duration) -> u64 {
     wait.as_secs() + u64::from(wait.subsec_nanos() > 0 || wait.is_zero())
 }
 
-/// The error for a quarantined request. Refused on this node only (which it may have crashed, or which is executing another suspect): `503`, and the
-/// router tries another node. Refused in the whole cell: `403`, which clients and routers do not retry.
-fn quarantined(refused: &poison::QuarantinedShape) -> Error {
-    match refused.scope {
-        Scope::Here | Scope::Alone => Error::from(Code::ServiceUnavailable).because(Reason::Quarantined).not_executed(),
+/// Returns the error for a quarantined request. If only this node rejects it (because it may have crashed the node, or
+/// because the node is executing another request that is suspected of causing crashes), the status is `503` and the
+/// router tries another node. If the whole cell rejects it, the status is `403`, which clients and routers do not
+/// retry.
+fn quarantine_error(quarantined_shape: &poison::QuarantinedShape) -> Error {
+    match quarantined_shape.scope {
+        Scope::ThisNode | Scope::Serialized => {
+            Error::from(Code::ServiceUnavailable).with_reason(Reason::Quarantined).not_executed()
+        }
         Scope::Cell => Error::new(
             Code::RequestQuarantined,
             format!(
                 "{} The quarantine expires at {} (shape {:016x}).",
                 Code::RequestQuarantined.message(),
-                http_date(refused.until),
-                refused.hash
+                http_date(quarantined_shape.until),
+                quarantined_shape.hash
             ),
         )
-        .because(Reason::Quarantined),
+        .with_reason(Reason::Quarantined),
     }
 }
 
@@ -190,28 +224,31 @@ mod tests {
     use bulkhead_model::Timestamp;
 
     #[test]
-    fn a_refusal_says_when_to_come_back_and_is_not_tried_on_another_node() {
-        let over = Over { dimension: Dimension::Writes, retry_after: Duration::from_millis(1_200) };
-        let error = slow_down(LimitError::Over(over));
+    fn limit_rejection_has_retry_after_and_is_not_rerouted() {
+        let limit_exceeded = LimitExceeded { dimension: Dimension::Writes, retry_after: Duration::from_millis(1_200) };
+        let error = slow_down_error(LimitError::LimitExceeded(limit_exceeded));
         assert_eq!((error.code, error.is_not_executed()), (Code::SlowDown, false));
         assert_eq!(error.headers, Error::from(Code::SlowDown).retry_after(2).headers);
         assert!(error.message.contains("write_requests"), "{}", error.message);
     }
 
     #[test]
-    fn a_suspect_is_sent_to_another_node_and_a_quarantined_request_is_not_repeated() {
-        let refused = |scope| poison::QuarantinedShape {
+    fn node_quarantine_is_rerouted_and_cell_quarantine_is_final() {
+        let quarantined_shape = |scope| poison::QuarantinedShape {
             hash: 0xAB,
             account: AccountId::new(AccountId::FIRST).expect("in range"),
             operation: "PutObject".into(),
-            crashes: 2,
+            crash_count: 2,
             until: Timestamp(1_750_000_000_000),
             scope,
         };
-        for here in [Scope::Here, Scope::Alone].map(|scope| quarantined(&refused(scope))) {
-            assert_eq!((here.code, here.is_not_executed()), (Code::ServiceUnavailable, true));
+
+        for node_error in [Scope::ThisNode, Scope::Serialized].map(|scope| quarantine_error(&quarantined_shape(scope)))
+        {
+            assert_eq!((node_error.code, node_error.is_not_executed()), (Code::ServiceUnavailable, true));
         }
-        let cell = quarantined(&refused(Scope::Cell));
-        assert_eq!((cell.code, cell.is_not_executed()), (Code::RequestQuarantined, false));
+
+        let cell_error = quarantine_error(&quarantined_shape(Scope::Cell));
+        assert_eq!((cell_error.code, cell_error.is_not_executed()), (Code::RequestQuarantined, false));
     }
 }

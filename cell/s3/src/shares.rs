@@ -1,8 +1,9 @@
-//! Confines share credentials to their object.
+//! Confines share credentials (temporary credentials from GetShareCredentials) to the one object for which they were
+//! issued.
 //!
-//! The check compares the request's address literally and runs before any policy. A session policy would not be
-//! enough: a key can contain wildcards, `s3:GetObject` also permits copies and batch reads, and a bucket policy can
-//! grant a session more than its session policy does.
+//! The check compares the request's bucket, key and version id literally, and runs before any policy. A session policy
+//! would not be enough: an object key can contain wildcards, `s3:GetObject` also permits copies and batch reads, and a
+//! bucket policy can grant a session more than its session policy does.
 
 use super::{
     context::Context,
@@ -16,7 +17,10 @@ use bulkhead_model::Timestamp;
 use bulkhead_s3::Call;
 use serde::{Deserialize, Serialize};
 
-/// The restrictions of share credentials. Vouchers contain this type, so its encoding is fixed.
+/// The object and the expiry time to which share credentials are limited.
+///
+/// The encoding must not change, because this type is part of a voucher: the signed statement with which one cell
+/// confirms a caller's identity to another cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     pub object: SharedObject,
@@ -25,27 +29,29 @@ pub struct Share {
 }
 
 impl Share {
-    /// `None` unless the session comes from GetShareCredentials.
-    pub fn of(session: &Session) -> Option<Self> {
+    /// Returns the limits of a session from GetShareCredentials, or `None` for any other session.
+    pub fn from_session(session: &Session) -> Option<Self> {
         match &session.purpose {
             Purpose::Share(object) => Some(Self { object: object.clone(), expires: session.expires }),
             Purpose::General | Purpose::SignIn => None,
         }
     }
 
-    /// Checks the call that the client has signed. A copy between cells must not have been turned into a read yet.
+    /// Checks that the request only reads the shared object. `call` must be the call that the client signed, not the
+    /// internal read into which a cross-cell copy is converted.
     ///
     /// # Errors
-    /// `ExpiredToken`, or `AccessDenied` for anything but a read of the shared object.
+    /// Fails with `ExpiredToken`, or with `AccessDenied` for anything but a read of the shared object.
     pub fn check(&self, cx: &Context, call: Call) -> Result<(), Error> {
         if self.expires <= cx.cell().env.clock.wall() {
             return Err(Code::ExpiredToken.into());
         }
-        let is_read = matches!(call, Call::GetObject | Call::HeadObject) && cx.half.is_none();
-        let is_shared = cx.bucket() == self.object.bucket
+
+        let is_read = matches!(call, Call::GetObject | Call::HeadObject) && cx.copy_half.is_none();
+        let is_shared_object = cx.bucket() == self.object.bucket
             && cx.key() == self.object.key
             && cx.head.query.get("versionId") == self.object.version.as_deref();
-        if is_read && is_shared {
+        if is_read && is_shared_object {
             return Ok(());
         }
         Err(Error::new(Code::AccessDenied, "Credentials from GetShareCredentials can only read the shared object."))

@@ -1,7 +1,7 @@
-//! Refuses headers that are not implemented and would change what is stored, returned or permitted. Pure.
+//! Rejects headers that are not implemented and would change what is stored, returned or permitted.
 
 use super::{
-    calls::source_name,
+    calls::parse_source_name,
     encryption,
     error::{Code, Error},
     head::Head,
@@ -10,8 +10,8 @@ use super::{
 use bulkhead_model::AccountId;
 use bulkhead_s3::Call;
 
-/// Refused with any value. A name that ends in `-` is a prefix.
-const NEVER: &[&str] = &[
+/// Headers that are rejected with any value. A name that ends in `-` is a prefix.
+const UNSUPPORTED_HEADERS: &[&str] = &[
     "x-amz-object-lock-event-hold",
     "x-amz-object-lock-event-hold-",
     "x-amz-write-offset-bytes",
@@ -19,22 +19,24 @@ const NEVER: &[&str] = &[
     "x-amz-if-match-initiated-time",
 ];
 
-/// Implemented for these calls only, and refused with others that write.
-const OF_CALLS: &[(&str, &[Call])] = &[
-    ("x-amz-tagging", NEW_OBJECTS),
-    ("x-amz-object-lock-mode", NEW_OBJECTS),
-    ("x-amz-object-lock-retain-until-date", NEW_OBJECTS),
-    ("x-amz-object-lock-legal-hold", NEW_OBJECTS),
+/// Headers that are implemented only for the listed calls, and are rejected on other writes.
+const CALL_SPECIFIC_HEADERS: &[(&str, &[Call])] = &[
+    ("x-amz-tagging", OBJECT_CREATING_CALLS),
+    ("x-amz-object-lock-mode", OBJECT_CREATING_CALLS),
+    ("x-amz-object-lock-retain-until-date", OBJECT_CREATING_CALLS),
+    ("x-amz-object-lock-legal-hold", OBJECT_CREATING_CALLS),
     ("x-amz-bucket-object-lock-enabled", &[Call::CreateBucket]),
     ("x-amz-object-ownership", &[Call::CreateBucket]),
     ("x-amz-if-match-last-modified-time", &[Call::DeleteObject]),
     ("x-amz-if-match-size", &[Call::DeleteObject]),
 ];
 
-const NEW_OBJECTS: &[Call] = &[Call::PutObject, Call::PostObject, Call::CopyObject, Call::CreateMultipartUpload];
+const OBJECT_CREATING_CALLS: &[Call] =
+    &[Call::PutObject, Call::PostObject, Call::CopyObject, Call::CreateMultipartUpload];
 
-/// Accepted with these values only, in any case: they ask for what Bulkhead does anyway.
-const ONLY: &[(&str, &[&str])] = &[
+/// Headers that are accepted only with the listed values, ignoring case. These values request behaviour that Bulkhead
+/// already has.
+const RESTRICTED_VALUES: &[(&str, &[&str])] = &[
     ("x-amz-bucket-namespace", &["global"]),
     ("x-amz-bucket-object-lock-enabled", &["true", "false"]),
     ("x-amz-tagging-directive", &["COPY", "REPLACE"]),
@@ -42,34 +44,40 @@ const ONLY: &[(&str, &[&str])] = &[
 ];
 
 /// Headers that nearly every request has, and that need no check.
-const ORDINARY: &[&str] = &["x-amz-checksum-mode", "x-amz-content-sha256", "x-amz-date", "x-amz-security-token"];
+const COMMON_HEADERS: &[&str] = &["x-amz-checksum-mode", "x-amz-content-sha256", "x-amz-date", "x-amz-security-token"];
 
-/// Checks the headers of a call. `owner_of` finds the owner of a bucket.
+/// Checks the headers of a call. `owner_of` returns the owner of a bucket.
 ///
 /// # Errors
-/// The S3 error that names the header.
+/// Fails with an S3 error that identifies the header.
 pub fn check(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
-    if head.headers.keys().any(|name| name.as_str().starts_with("x-amz-") && !ORDINARY.contains(&name.as_str())) {
+    if head.headers.keys().any(|name| name.as_str().starts_with("x-amz-") && !COMMON_HEADERS.contains(&name.as_str())) {
         check_amz(call, head, owner_of)?;
     }
-    conditions(call, head)
+    check_conditions(call, head)
 }
 
 /// Checks the headers whose names begin with `x-amz-`.
 fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
-    let is_never =
-        |name: &str| NEVER.iter().any(|never| name == *never || (never.ends_with('-') && name.starts_with(never)));
-    if let Some(name) = head.headers.keys().map(|name| name.as_str()).find(|name| is_never(name)) {
+    let is_unsupported = |name: &str| {
+        UNSUPPORTED_HEADERS
+            .iter()
+            .any(|pattern| name == *pattern || (pattern.ends_with('-') && name.starts_with(pattern)))
+    };
+
+    if let Some(name) = head.headers.keys().map(|name| name.as_str()).find(|name| is_unsupported(name)) {
         return Err(Error::new(Code::NotImplemented, format!("The header {name} is not implemented.")));
     }
-    encryption::check_names(call, head)?;
-    for (name, calls) in OF_CALLS {
-        if call.class().writes() && !calls.contains(&call) && head.headers.contains_key(*name) {
+
+    encryption::check_header_names(call, head)?;
+    for (name, calls) in CALL_SPECIFIC_HEADERS {
+        if call.class().is_mutation() && !calls.contains(&call) && head.headers.contains_key(*name) {
             let message = format!("The header {name} is not implemented for {}.", call.name());
             return Err(Error::new(Code::NotImplemented, message));
         }
     }
-    for (name, allowed) in ONLY {
+
+    for (name, allowed) in RESTRICTED_VALUES {
         if let Some(value) = head.text(name)?
             && !allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(value))
         {
@@ -77,11 +85,16 @@ fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountI
             return Err(Error::new(Code::NotImplemented, message));
         }
     }
+
     storage_class(head)?;
-    let source = head.text("x-amz-copy-source")?.and_then(|source| source_name(source).ok()).map(|(bucket, ..)| bucket);
+    let source_bucket = head
+        .text("x-amz-copy-source")?
+        .and_then(|source_bucket| parse_source_name(source_bucket).ok())
+        .map(|(bucket, ..)| bucket);
+
     for (name, bucket) in [
         ("x-amz-expected-bucket-owner", head.address.bucket.as_ref()),
-        ("x-amz-source-expected-bucket-owner", source.as_ref()),
+        ("x-amz-source-expected-bucket-owner", source_bucket.as_ref()),
     ] {
         if let (Some(expected), Some(bucket)) = (head.text(name)?, bucket)
             && owner_of(bucket).is_some_and(|owner| owner.to_string() != expected)
@@ -89,32 +102,37 @@ fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountI
             return Err(Code::AccessDenied.into());
         }
     }
+
     Ok(())
 }
 
-/// A condition on a write that the call does not evaluate must not be ignored.
-fn conditions(call: Call, head: &Head) -> Result<(), Error> {
-    if !call.class().writes() {
+/// Rejects conditional headers that a write would not evaluate, so that they are never silently ignored.
+fn check_conditions(call: Call, head: &Head) -> Result<(), Error> {
+    if !call.class().is_mutation() {
         return Ok(());
     }
-    let evaluated: &[&str] = match call {
+
+    let evaluated_headers: &[&str] = match call {
         Call::PutObject | Call::CompleteMultipartUpload | Call::CopyObject => &["if-match", "if-none-match"],
         Call::PutObjects | Call::CopyObjects => &["if-none-match"],
         Call::DeleteObject => &["if-match"],
         _ => &[],
     };
-    let implies = |what: String| {
-        let message = format!("A header you provided implies functionality that is not implemented: {what}");
+
+    let not_implemented = |feature: String| {
+        let message = format!("A header you provided implies functionality that is not implemented: {feature}");
         Err(Error::new(Code::NotImplemented, message))
     };
+
     for name in ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since"] {
-        if head.headers.contains_key(name) && !evaluated.contains(&name) {
-            return implies(format!("{name} on {}.", call.name()));
+        if head.headers.contains_key(name) && !evaluated_headers.contains(&name) {
+            return not_implemented(format!("{name} on {}.", call.name()));
         }
     }
+
     match head.text("if-none-match")? {
         None | Some("*") => Ok(()),
-        Some(_) => implies("If-None-Match supports only the value * on writes.".into()),
+        Some(_) => not_implemented("If-None-Match supports only the value * on writes.".into()),
     }
 }
 
@@ -123,13 +141,13 @@ mod tests {
     use super::*;
     use crate::head::tests::head;
 
-    fn code(call: Call, name: &str, value: &str) -> Option<Code> {
+    fn error_code(call: Call, name: &str, value: &str) -> Option<Code> {
         let owner = AccountId::new(AccountId::FIRST).ok();
         check(call, &head("PUT", "/b/k", &[(name, value)]), |_| owner).err().map(|error| error.code)
     }
 
     #[test]
-    fn a_header_that_asks_for_what_is_not_built_is_refused_by_name() {
+    fn unimplemented_header_is_rejected() {
         for (name, value, expected) in [
             ("x-amz-server-side-encryption-other", "a", Code::NotImplemented),
             ("x-amz-copy-source-server-side-encryption-customer-key", "a", Code::InvalidArgument),
@@ -145,12 +163,12 @@ mod tests {
             ("if-none-match", "\"abc\"", Code::NotImplemented),
             ("if-unmodified-since", "Wed, 21 Oct 2015 07:28:00 GMT", Code::NotImplemented),
         ] {
-            assert_eq!(code(Call::PutObject, name, value), Some(expected), "{name}");
+            assert_eq!(error_code(Call::PutObject, name, value), Some(expected), "{name}");
         }
     }
 
     #[test]
-    fn a_header_that_asks_for_what_is_the_case_passes_whatever_its_case() {
+    fn supported_header_values_are_accepted_in_any_case() {
         for (name, value) in [
             ("x-amz-storage-class", "standard"),
             ("x-amz-metadata-directive", "copy"),
@@ -161,18 +179,18 @@ mod tests {
             ("if-none-match", "*"),
             ("if-match", "\"abc\""),
         ] {
-            assert_eq!(code(Call::PutObject, name, value), None, "{name}");
+            assert_eq!(error_code(Call::PutObject, name, value), None, "{name}");
         }
     }
 
     #[test]
-    fn a_condition_that_a_write_does_not_evaluate_is_refused() {
+    fn unevaluated_write_condition_is_rejected() {
         for call in [Call::UploadPart, Call::CreateMultipartUpload, Call::DeleteObjects, Call::CreateBucket] {
-            assert_eq!(code(call, "if-match", "\"a\""), Some(Code::NotImplemented), "{}", call.name());
+            assert_eq!(error_code(call, "if-match", "\"a\""), Some(Code::NotImplemented), "{}", call.name());
         }
-        assert_eq!(code(Call::DeleteObject, "if-none-match", "*"), Some(Code::NotImplemented));
-        assert_eq!(code(Call::UploadPart, "x-amz-tagging", "a=b"), Some(Code::NotImplemented));
-        assert_eq!(code(Call::DeleteObject, "x-amz-if-match-size", "5"), None);
-        assert_eq!(code(Call::GetObject, "if-modified-since", "x"), None);
+        assert_eq!(error_code(Call::DeleteObject, "if-none-match", "*"), Some(Code::NotImplemented));
+        assert_eq!(error_code(Call::UploadPart, "x-amz-tagging", "a=b"), Some(Code::NotImplemented));
+        assert_eq!(error_code(Call::DeleteObject, "x-amz-if-match-size", "5"), None);
+        assert_eq!(error_code(Call::GetObject, "if-modified-since", "x"), None);
     }
 }

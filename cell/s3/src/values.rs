@@ -1,4 +1,4 @@
-//! Values of a request that conditions in policies compare, by condition key.
+//! Provides a request's values for the condition keys of policies.
 
 use super::{
     calls::{locks, tags},
@@ -7,11 +7,11 @@ use super::{
 };
 use bulkhead_cell_index::{
     date::{document_date, parse_basic},
-    version::{Marks, Tags},
+    version::{Tags, VersionAttributes},
 };
 use bulkhead_cell_limits::LIST_KEYS_MAX;
 use bulkhead_model::{Timestamp, headers};
-use bulkhead_policy::{Key, TagOf, ValueList, Values, WebIdentity};
+use bulkhead_policy::{Key, TagOwner, ValueList, Values, WebIdentity};
 use bulkhead_s3::Call;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
@@ -19,16 +19,16 @@ use std::{borrow::Cow, sync::Arc};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// A request whose document was read.
+/// Supplies the condition values of a request. `document` is the request's XML body, which has already been read.
 pub struct RequestValues {
     pub head: Arc<Head>,
     pub document: Bytes,
     pub time: Timestamp,
-    /// The algorithm that signed the policy of a form.
-    pub form: Option<&'static str>,
-    /// What an identity provider says about the caller.
-    pub web: Option<Arc<WebIdentity>>,
-    /// The cell's region. The region in a signature is the client's choice.
+    /// The signature algorithm, if the request is a browser POST upload.
+    pub form_algorithm: Option<&'static str>,
+    /// The caller's claims from an identity provider.
+    pub web_identity: Option<Arc<WebIdentity>>,
+    /// The cell's region. The region in the signature is not used, because the client can choose it freely.
     pub region: Arc<str>,
 }
 
@@ -41,10 +41,11 @@ impl RequestValues {
         self.head.query.get(name).map(Cow::Borrowed)
     }
 
-    /// The tags that the request gives an object. Malformed ones are refused by the call itself.
+    /// Returns the tags that the request sets on an object. Malformed tags are treated as absent here, and the
+    /// request's handler rejects them later.
     fn tags(&self) -> Tags {
-        let in_document = || tags::read(&self.document, tags::Tagged::Object).unwrap_or_default();
-        // A copy has the source's tags unless it says otherwise.
+        let document_tags = || tags::read(&self.document, tags::TagTarget::Object).unwrap_or_default();
+        // A copy keeps the source's tags unless the tagging directive is `REPLACE`.
         let directive = self.header("x-amz-tagging-directive");
         let is_copy = || self.head.call().is_ok_and(|call| call == Call::CopyObject);
         if self.head.headers.contains_key("x-amz-copy-source")
@@ -53,48 +54,58 @@ impl RequestValues {
         {
             return Tags::new();
         }
+
         if self.head.headers.contains_key("x-amz-tagging") {
-            tags::in_header(&self.head).unwrap_or_default()
+            tags::from_header(&self.head).unwrap_or_default()
         } else {
-            in_document()
+            document_tags()
         }
     }
 
-    /// The tags that the request gives a bucket or removes from it. The call itself refuses a malformed document.
+    /// Returns the tags that the request sets on a bucket or removes from it. Returns `None` for a malformed document,
+    /// which the request's handler rejects later.
     fn bucket_tags(&self) -> Option<ValueList> {
-        // Only CreateBucket uses more than the first list.
-        let (root, list, lists) = match self.head.call().ok()? {
+        // Read the same tag lists as the handler does: all of them for CreateBucket, and only the first for other
+        // calls.
+        let (root, list, max_lists) = match self.head.call().ok()? {
             Call::CreateBucket => ("CreateBucketConfiguration", "Tags", usize::MAX),
             Call::TagResource => ("TagResourceRequest", "Tags", 1),
             Call::PutBucketTagging => ("Tagging", "TagSet", 1),
             Call::UntagResource => {
-                let removed = self.head.query.iter().filter(|(name, _)| *name == "tagKeys").map(|(_, key)| key);
-                return Some(ValueList::default().with(&Key::TagKeys, removed));
+                let removed_keys = self.head.query.iter().filter(|(name, _)| *name == "tagKeys").map(|(_, key)| key);
+                return Some(ValueList::default().with(&Key::TagKeys, removed_keys));
             }
             _ => return None,
         };
+
         let document = Element::parse(&self.document, root).ok()?;
-        let tags: Result<Tags, _> =
-            document.all(list).take(lists).flat_map(|list| list.all("Tag")).map(tags::tag).collect();
-        Some(ValueList::default().with_tags(TagOf::Request, &tags.ok()?))
+        let tags: Result<Tags, _> = document
+            .children_named(list)
+            .take(max_lists)
+            .flat_map(|list| list.children_named("Tag"))
+            .map(tags::parse_tag)
+            .collect();
+
+        Some(ValueList::default().with_tags(TagOwner::Request, &tags.ok()?))
     }
 
     /// The retention and legal hold that the request gives an object.
-    fn locks(&self) -> Marks {
-        let stated = locks::in_headers(&self.head).unwrap_or_default();
-        if stated != Marks::default() {
-            return stated;
+    fn locks(&self) -> VersionAttributes {
+        let header_locks = locks::from_headers(&self.head).unwrap_or_default();
+        if header_locks != VersionAttributes::default() {
+            return header_locks;
         }
-        Marks {
-            retention: locks::retention(&self.document).ok().flatten(),
-            legal_hold: locks::legal_hold(&self.document).unwrap_or(false),
-            ..Marks::default()
+
+        VersionAttributes {
+            retention: locks::parse_retention(&self.document).ok().flatten(),
+            legal_hold: locks::parse_legal_hold(&self.document).unwrap_or(false),
+            ..VersionAttributes::default()
         }
     }
 
-    /// How the request is signed: the name of the place and of the algorithm.
+    /// Returns the authentication type and the signature algorithm of the request.
     fn signature(&self) -> Option<(&'static str, &'static str)> {
-        if let Some(algorithm) = self.form {
+        if let Some(algorithm) = self.form_algorithm {
             Some(("POST", algorithm))
         } else if self.head.headers.contains_key("authorization") {
             Some(("REST-HEADER", "AWS4-HMAC-SHA256"))
@@ -105,18 +116,18 @@ impl RequestValues {
         }
     }
 
-    fn one(&self, key: &Key) -> Option<Cow<'_, str>> {
+    fn single_value(&self, key: &Key) -> Option<Cow<'_, str>> {
         let text = |text: &str| Some(Cow::Owned(text.to_owned()));
         let number = |number: u64| Some(Cow::Owned(number.to_string()));
         match key {
             Key::SourceIp => self.header(headers::CLIENT),
             Key::SecureTransport => text(if self.head.headers.contains_key(headers::TLS) { "true" } else { "false" }),
-            // Without a number, a proxy has not told the version.
+            // A value that is not a number means that a proxy did not report the TLS version.
             Key::TlsVersion => self.header(headers::TLS).filter(|version| version.parse::<f64>().is_ok()),
             Key::CurrentTime => text(&document_date(self.time)),
             Key::EpochTime => number(self.time.seconds()),
             Key::RequestedRegion => text(&self.region),
-            Key::FederatedProvider => text(&self.web.as_ref()?.provider),
+            Key::FederatedProvider => text(&self.web_identity.as_ref()?.provider),
             Key::ObjectCreationOperation => match self.head.call().ok()? {
                 Call::PutObject | Call::PostObject | Call::CopyObject | Call::CompleteMultipartUpload => text("true"),
                 Call::PutObjects | Call::CopyObjects => text("true"),
@@ -144,16 +155,16 @@ impl RequestValues {
             Key::LockUntil => text(&document_date(self.locks().retention?.until)),
             Key::LockDays => number(self.locks().retention?.until.0.saturating_sub(self.time.0).div_ceil(DAY_MS)),
             Key::LegalHold => self.header("x-amz-object-lock-legal-hold").or_else(|| {
-                let is_on = locks::legal_hold(&self.document).ok()?;
+                let is_on = locks::parse_legal_hold(&self.document).ok()?;
                 text(if is_on { "ON" } else { "OFF" })
             }),
             Key::AuthType => text(self.signature()?.0),
             Key::SignatureVersion => text(self.signature()?.1),
             Key::SignatureAge => {
-                let signed = self.header("x-amz-date").or_else(|| self.parameter("X-Amz-Date"))?;
-                number(self.time.0.saturating_sub(parse_basic(&signed)?.0))
+                let signing_date = self.header("x-amz-date").or_else(|| self.parameter("X-Amz-Date"))?;
+                number(self.time.0.saturating_sub(parse_basic(&signing_date)?.0))
             }
-            // Policies name the source without the slash in front that clients may send.
+            // Policies specify the source without the leading slash that clients may send.
             Key::CopySource => {
                 let source = self.header("x-amz-copy-source")?;
                 text(&percent_decode_str(source.trim_start_matches('/')).decode_utf8_lossy())
@@ -168,18 +179,20 @@ impl Values for RequestValues {
         match key {
             Key::RequestObjectTagKeys => self.tags().into_iter().map(|(key, _)| key.into()).collect(),
             Key::RequestObjectTag(tag) => {
-                let found = self.tags().into_iter().find(|(key, _)| key == tag);
-                found.map(|(_, value)| value.into()).into_iter().collect()
+                let matching_tag = self.tags().into_iter().find(|(key, _)| key == tag);
+                matching_tag.map(|(_, value)| value.into()).into_iter().collect()
             }
-            Key::TagKeys | Key::Tag(TagOf::Request, _) => self
+            Key::TagKeys | Key::Tag(TagOwner::Request, _) => self
                 .bucket_tags()
                 .unwrap_or_default()
                 .get(key)
                 .into_iter()
                 .map(|value| value.into_owned().into())
                 .collect(),
-            Key::Claim { .. } => self.web.as_ref().map(|web| web.get(key)).unwrap_or_default(),
-            other => self.one(other).into_iter().collect(),
+            Key::Claim { .. } => {
+                self.web_identity.as_ref().map(|web_identity| web_identity.get(key)).unwrap_or_default()
+            }
+            other => self.single_value(other).into_iter().collect(),
         }
     }
 }
@@ -190,8 +203,8 @@ mod tests {
     use crate::head::tests::head;
 
     #[test]
-    fn conditions_find_what_the_request_says() {
-        let sent = [
+    fn condition_keys_resolve_to_request_values() {
+        let request_headers = [
             ("x-bulkhead-client", "192.0.2.7"),
             ("x-bulkhead-tls", "1.3"),
             ("user-agent", "curl"),
@@ -204,14 +217,16 @@ mod tests {
             ("x-amz-object-lock-retain-until-date", "2026-01-03T00:00:00Z"),
             ("authorization", "x"),
         ];
+
         let values = RequestValues {
-            head: Arc::new(head("PUT", "/b/k?prefix=a%2Fb&versionId=1", &sent)),
+            head: Arc::new(head("PUT", "/b/k?prefix=a%2Fb&versionId=1", &request_headers)),
             document: Bytes::new(),
             time: parse_basic("20260101T000002Z").expect("a date"),
-            form: None,
-            web: None,
+            form_algorithm: None,
+            web_identity: None,
             region: "r".into(),
         };
+
         for (name, expected) in [
             ("aws:SourceIp", "192.0.2.7"),
             ("aws:SecureTransport", "true"),
@@ -228,11 +243,13 @@ mod tests {
         ] {
             assert_eq!(values.get(&Key::parse(name).expect(name)), [expected], "{name}");
         }
+
         assert_eq!(values.get(&Key::RequestObjectTagKeys), ["team", "a"]);
         let values = RequestValues { head: Arc::new(head("GET", "/b/k", &[("x-bulkhead-tls", "unknown")])), ..values };
         assert_eq!(values.get(&Key::SecureTransport), ["true"]);
-        assert!(values.get(&Key::TlsVersion).is_empty(), "a proxy has not told it");
+        assert!(values.get(&Key::TlsVersion).is_empty(), "the proxy did not report the TLS version");
         assert!(values.get(&Key::Referer).is_empty() && values.get(&Key::LegalHold).is_empty());
+
         for (target, expected) in [
             ("/b", &["1000"][..]),
             ("/b?list-type=2", &["1000"]),
@@ -244,7 +261,7 @@ mod tests {
             let values = RequestValues {
                 head: Arc::new(head("GET", target, &[])),
                 document: Bytes::new(),
-                web: None,
+                web_identity: None,
                 region: "r".into(),
                 ..values
             };

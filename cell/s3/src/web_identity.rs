@@ -1,6 +1,7 @@
-//! Requests to STS that have the token of an identity provider in place of a signature.
+//! Authenticates STS requests that carry an identity provider's token instead of a signature.
 //!
-//! The token is checked before the request gets a share of the concurrency limit, because that may take as long as the provider's answer.
+//! The token is verified before the request passes admission control, so that a request does not count against the
+//! concurrency limit while it waits for the provider.
 
 use super::{
     S3Api,
@@ -20,61 +21,71 @@ use bulkhead_s3::Action;
 use std::sync::Arc;
 
 impl S3Api {
-    /// Lets a request in if an identity provider of the role's account vouches for its caller.
+    /// Accepts a request if its token was issued by an identity provider of the role's account.
     ///
     /// # Errors
-    /// `AccessDenied` for all other actions, and what is wrong with the token.
-    pub(super) async fn enter_with_token(&self, cx: &mut Context) -> Result<(), Error> {
-        let document = query::take_form(cx).await?;
+    /// Fails with `AccessDenied` for actions that require a signature, and with a specific error if the token is not
+    /// valid.
+    pub(super) async fn authenticate_web_identity(&self, cx: &mut Context) -> Result<(), Error> {
+        let document = query::read_form(cx).await?;
         let form = Form::parse(&cx.head.uri, &document, Caller::Anonymous, None)?;
-        let action = Action::find(form.action()).filter(|action| action.is_built && !action.needs_signature());
+        let action = Action::find(form.action()).filter(|action| action.is_implemented && !action.needs_signature());
         let action = action.ok_or(Code::AccessDenied)?;
-        let token = Token::parse(form.need("WebIdentityToken")?)?;
-        let account = action.account_in(|name| form.get(name)).and_then(|account| account.parse::<AccountId>().ok());
+        let token = Token::parse(form.required("WebIdentityToken")?)?;
+        let account =
+            action.account_from_parameters(|name| form.get(name)).and_then(|account| account.parse::<AccountId>().ok());
         let account = account.ok_or(Code::AccessDenied)?;
         let provider = self.provider(cx, account, &token.claims.issuer).await?;
-        let audience = token.claims.audience_among(&provider.clients)?.to_owned();
+        let audience = token.claims.matching_audience(&provider.clients)?.to_owned();
         let clock = &self.cell.env.clock;
+
         token.claims.check_time(clock.wall()).map_err(|error| {
-            // As for signatures: a node that is not sure of its clock leaves this to another one.
-            if clock.is_doubted() {
+            // As with signatures, a node whose clock may be wrong tells the router to try another node.
+            if clock.is_unconfirmed() {
                 Error::from(Code::ServiceUnavailable).retry_after(1).not_executed()
             } else {
                 error.into()
             }
         })?;
+
         self.issuers.verify(account, &token, cx.deadline).await?;
         cx.token_tags = Some(session_tags(&token.claims)?);
 
-        let mut claims: Vec<_> = token.claims.texts().map(|(name, values)| (name.to_owned(), values)).collect();
-        // As in STS: `aud` is for whom the token was issued, and `oaud` what it calls `aud`.
+        let mut claims: Vec<_> = token.claims.string_claims().map(|(name, values)| (name.to_owned(), values)).collect();
+        // As in STS, `aud` becomes the client for which the token was issued, and `oaud` holds the token's original
+        // `aud` claim.
         if let Some((name, _)) = claims.iter_mut().find(|(name, _)| name == "aud") {
             *name = "oaud".to_owned();
         }
+
         claims.push(("aud".to_owned(), vec![audience]));
-        let web = Arc::new(WebIdentity { provider: provider_arn(account, provider_name(&provider.issuer)), claims });
-        cx.identity = Caller::Web(Arc::clone(&web));
+        let web_identity =
+            Arc::new(WebIdentity { provider: provider_arn(account, provider_name(&provider.issuer)), claims });
+        cx.identity = Caller::Web(Arc::clone(&web_identity));
         cx.account = Some(account);
-        cx.web = Some(web);
+        cx.web_identity = Some(web_identity);
         Ok(())
     }
 
-    /// The identity provider of an account with this URL.
+    /// Returns the account's identity provider whose URL is `issuer`.
     async fn provider(&self, cx: &Context, account: AccountId, issuer: &str) -> Result<IdentityProvider, Error> {
-        let local = self.cell.index.local();
+        let local_view = self.cell.index.local();
         let name = provider_name(issuer);
-        let found = match local.identity_provider(account, name).map_err(OpError::from)? {
-            // The node's own view may lack a provider that was just made.
+        let candidate = match local_view.identity_provider(account, name).map_err(OpError::from)? {
+            // The node's local view may not yet have a provider that was just created.
             None => {
                 let view = self.cell.index.read(cx.deadline).await.map_err(OpError::from)?;
                 view.identity_provider(account, name).map_err(OpError::from)?
             }
-            found => found,
+            candidate => candidate,
         };
-        if local.account_settings(account).map_err(OpError::from)?.suspended {
+
+        if local_view.account_settings(account).map_err(OpError::from)?.suspended {
             return Err(Error::new(Code::AccessDenied, "The account is suspended"));
         }
-        let missing = || TokenError::Invalid(format!("No OpenIDConnect provider found in your account for {issuer}"));
-        Ok(found.filter(|provider| provider.issuer == issuer).ok_or_else(missing)?)
+
+        let missing_error =
+            || TokenError::Invalid(format!("No OpenIDConnect provider found in your account for {issuer}"));
+        Ok(candidate.filter(|provider| provider.issuer == issuer).ok_or_else(missing_error)?)
     }
 }

@@ -1,6 +1,8 @@
-//! Keeps a starting node out of service until its index has the last checkpoint that the control plane knows.
+//! Keeps a starting node out of service until its index contains the last checkpoint that the control plane knows of. A
+//! node without that checkpoint may have outdated data, for example from an old disk snapshot.
 //!
-//! The node serves requests while the control plane does not reply, so that an outage of that stops no cell.
+//! The node serves requests as long as the control plane has not replied, so that a control plane outage does not stop
+//! the cell.
 
 use crate::config::Config;
 use bulkhead_cell_index::{cell_recovery, index::IndexHandle};
@@ -20,24 +22,24 @@ use std::{
 pub struct AwaitedCheckpoint {
     index: IndexHandle,
     lookup: CheckpointLookup,
-    /// Zero until the control plane has replied.
-    at: AtomicU64,
+    /// The time of the checkpoint that the index must contain. Zero until the control plane has replied.
+    checkpoint_time: AtomicU64,
     is_reached: AtomicBool,
 }
 
 impl AwaitedCheckpoint {
     pub fn new(config: &Config, index: IndexHandle) -> Self {
         let lookup = CheckpointLookup { cell: config.file.cell.clone(), node: config.file.node };
-        Self { index, lookup, at: AtomicU64::new(0), is_reached: AtomicBool::new(false) }
+        Self { index, lookup, checkpoint_time: AtomicU64::new(0), is_reached: AtomicBool::new(false) }
     }
 
     pub fn is_missing(&self) -> bool {
-        let at = self.at.load(Relaxed);
-        if at == 0 || self.is_reached.load(Relaxed) {
+        let checkpoint_time = self.checkpoint_time.load(Relaxed);
+        if checkpoint_time == 0 || self.is_reached.load(Relaxed) {
             return false;
         }
 
-        match cell_recovery::outdated_checkpoint(self.index.local().reader(), Timestamp(at)) {
+        match cell_recovery::outdated_checkpoint(self.index.local().reader(), Timestamp(checkpoint_time)) {
             Ok(None) => self.is_reached.store(true, Relaxed),
             Ok(Some(_)) => {}
             Err(error) => tracing::error!(%error, "cannot read the last checkpoint"),
@@ -45,7 +47,8 @@ impl AwaitedCheckpoint {
         !self.is_reached.load(Relaxed)
     }
 
-    /// Asks again until the checkpoint is reached, because the node may be expelled or written off meanwhile.
+    /// Asks the control plane for the required checkpoint, unless the index already contains it. The query is repeated
+    /// because the requirement is dropped if the node is expelled or the cell is written off in the meantime.
     pub async fn refresh(&self, client: &Client, control_plane: &[SocketAddr]) {
         if !self.is_missing() && self.is_reached.load(Relaxed) {
             return;
@@ -54,12 +57,12 @@ impl AwaitedCheckpoint {
             client.join_fleet(fleet);
         }
 
-        let ask = |server| client.json(Method::POST, server, CHECKPOINT_PATH, Some(&self.lookup), LOOKUP_TIMEOUT);
-        let mut replies: FuturesUnordered<_> = control_plane.iter().copied().map(ask).collect();
+        let request = |server| client.json(Method::POST, server, CHECKPOINT_PATH, Some(&self.lookup), LOOKUP_TIMEOUT);
+        let mut replies: FuturesUnordered<_> = control_plane.iter().copied().map(request).collect();
         while let Some(reply) = replies.next().await {
             match reply {
                 Ok(Timestamp(0)) => return self.is_reached.store(true, Relaxed),
-                Ok(Timestamp(at)) => return self.at.store(at, Relaxed),
+                Ok(Timestamp(checkpoint_time)) => return self.checkpoint_time.store(checkpoint_time, Relaxed),
                 Err(error) => tracing::debug!(%error, "cannot get the cell's last checkpoint"),
             }
         }

@@ -1,13 +1,14 @@
-//! Makes sure that an account is served directly only after a recent check.
+//! Ensures that the cell endpoint serves an account directly, without a router, only after a recent check that the
+//! account is still routed to this cell.
 //!
-//! A check tries to look up the account's route, and brings the local index up to date so that a new standby is seen.
-//! Its age counts from its start, so one rule covers a restart, a paused process and an idle account. Only accounts in
-//! use are checked, all in one call.
+//! A check tries to look up the account's route, and brings the local index up to date so that a new standby is
+//! noticed. A check's age is measured from its start, so the same rule covers a restart, a paused process and an idle
+//! account. Only accounts in use are checked, all in one call.
 
-use super::routes::{Reply, Routes};
+use super::routes::{LookupFreshness, Routes};
 use bulkhead_cell_index::index::IndexHandle;
 use bulkhead_cell_limits::endpoint::{
-    CHECK_INTERVAL, CHECK_VALID, CHECK_WAIT_MAX, IN_USE_FOR, INDEX_TIMEOUT, LOOKUP_TIMEOUT,
+    ACCOUNT_IDLE_TIMEOUT, CHECK_INTERVAL, CHECK_TTL, CHECK_WAIT_MAX, INDEX_TIMEOUT, LOOKUP_TIMEOUT,
 };
 use bulkhead_model::AccountId;
 use bulkhead_service::env::Clock;
@@ -17,47 +18,49 @@ use tokio::{sync::Notify, time::Instant};
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy)]
-pub struct Check {
-    started: Instant,
-    pub reply: Reply,
+pub struct RouteCheck {
+    started_at: Instant,
+    pub reply: LookupFreshness,
     pub is_index_current: bool,
 }
 
-impl Check {
+impl RouteCheck {
     /// Whether the result applies to a request that arrived at this time.
     fn covers(self, arrival: Instant) -> bool {
-        // With neither an index nor a router the request would fail, so another check is worth the wait.
-        let is_useful = self.is_index_current || self.reply != Reply::None;
-        arrival <= if is_useful { self.started + CHECK_VALID } else { self.started }
+        // A check that got no reply and could not update the index would fail the request. Do not reuse such a check
+        // for later requests, which wait for a new one instead.
+        let is_useful = self.is_index_current || self.reply != LookupFreshness::None;
+        arrival <= if is_useful { self.started_at + CHECK_TTL } else { self.started_at }
     }
 }
 
-struct InUse {
+struct ActiveAccount {
     last_request: Instant,
-    check: Option<Check>,
+    check: Option<RouteCheck>,
 }
 
 #[derive(Default)]
 struct State {
-    accounts: BTreeMap<AccountId, InUse>,
-    /// The last check, if no server replied. Other accounts would have had the same result, so they need not wait.
-    unanswered: Option<Check>,
+    accounts: BTreeMap<AccountId, ActiveAccount>,
+    /// The last check, if no server replied to it. A newly active account starts with this result instead of waiting
+    /// for a check, which would get no reply either.
+    last_without_reply: Option<RouteCheck>,
 }
 
-/// The checks of the accounts in use.
-pub struct Checks {
+/// The latest route check of each account that is in use.
+pub struct RouteChecks {
     clock: Clock,
     state: Mutex<State>,
-    requested: Notify,
-    finished: Notify,
+    check_requested: Notify,
+    check_finished: Notify,
 }
 
-impl Checks {
+impl RouteChecks {
     pub fn new(clock: Clock) -> Self {
-        Self { clock, state: Mutex::default(), requested: Notify::new(), finished: Notify::new() }
+        Self { clock, state: Mutex::default(), check_requested: Notify::new(), check_finished: Notify::new() }
     }
 
-    pub fn last(&self, account: AccountId) -> Option<Check> {
+    pub fn last(&self, account: AccountId) -> Option<RouteCheck> {
         self.state.lock().accounts.get(&account)?.check
     }
 
@@ -68,24 +71,28 @@ impl Checks {
     }
 
     fn is_checked(&self, account: AccountId, arrival: Instant) -> bool {
-        let State { accounts, unanswered } = &mut *self.state.lock();
-        let entry = accounts.entry(account).or_insert(InUse { last_request: arrival, check: *unanswered });
+        let State { accounts, last_without_reply } = &mut *self.state.lock();
+        let entry =
+            accounts.entry(account).or_insert(ActiveAccount { last_request: arrival, check: *last_without_reply });
         entry.last_request = entry.last_request.max(arrival);
         entry.check.is_some_and(|check| check.covers(arrival))
     }
 
     async fn wait(&self, account: AccountId, arrival: Instant) {
         loop {
-            let finished = self.finished.notified();
+            let finished = self.check_finished.notified();
             if self.is_checked(account, arrival) {
                 return;
             }
+
             if self.clock.now() >= arrival + CHECK_WAIT_MAX {
-                // Without its outdated check, the account is relayed.
+                // The wait has timed out. Discard the outdated check, so that the account's requests are relayed to a
+                // router.
                 self.state.lock().accounts.entry(account).and_modify(|entry| entry.check = None);
                 return;
             }
-            self.requested.notify_one();
+
+            self.check_requested.notify_one();
             tokio::time::timeout_at(arrival + CHECK_WAIT_MAX, finished).await.ok();
         }
     }
@@ -93,36 +100,38 @@ impl Checks {
     /// Runs the checks. Does nothing while no account is in use.
     pub async fn run(self: Arc<Self>, routes: Arc<Routes>, index: IndexHandle) {
         loop {
-            let started = self.clock.now();
-            let accounts = self.in_use(started);
+            let started_at = self.clock.now();
+            let accounts = self.active_accounts(started_at);
             if accounts.is_empty() {
-                self.requested.notified().await;
+                self.check_requested.notified().await;
                 continue;
             }
+
             let catch_up = async |timeout| index.read(self.clock.now() + timeout).await.is_ok();
             let (reply, mut is_index_current) =
                 futures::future::join(routes.look_up(accounts.clone()), catch_up(LOOKUP_TIMEOUT)).await;
-            if !is_index_current && reply == Reply::None {
+            if !is_index_current && reply == LookupFreshness::None {
                 is_index_current = catch_up(INDEX_TIMEOUT).await;
             }
-            self.record(&accounts, Check { started, reply, is_index_current });
-            tokio::time::timeout_at(started + CHECK_INTERVAL, self.requested.notified()).await.ok();
+
+            self.record(&accounts, RouteCheck { started_at, reply, is_index_current });
+            tokio::time::timeout_at(started_at + CHECK_INTERVAL, self.check_requested.notified()).await.ok();
         }
     }
 
-    fn in_use(&self, now: Instant) -> Vec<AccountId> {
+    fn active_accounts(&self, now: Instant) -> Vec<AccountId> {
         let accounts = &mut self.state.lock().accounts;
-        accounts.retain(|_, entry| now < entry.last_request + IN_USE_FOR);
+        accounts.retain(|_, entry| now < entry.last_request + ACCOUNT_IDLE_TIMEOUT);
         accounts.keys().copied().collect()
     }
 
-    fn record(&self, accounts: &[AccountId], check: Check) {
+    fn record(&self, accounts: &[AccountId], check: RouteCheck) {
         let mut state = self.state.lock();
-        state.unanswered = (check.reply == Reply::None).then_some(check);
+        state.last_without_reply = (check.reply == LookupFreshness::None).then_some(check);
         for account in accounts {
             state.accounts.entry(*account).and_modify(|entry| entry.check = Some(check));
         }
-        self.finished.notify_waiters();
+        self.check_finished.notify_waiters();
     }
 }
 
@@ -132,20 +141,22 @@ mod tests {
     use futures::FutureExt as _;
 
     #[tokio::test(start_paused = true)]
-    async fn a_check_that_started_before_a_pause_does_not_cover_later_requests() {
-        let checks = Checks::new(Clock::system());
+    async fn check_started_before_pause_does_not_cover_later_requests() {
+        let checks = RouteChecks::new(Clock::system());
         let account = AccountId::PROBE;
-        let start = || Check { started: checks.clock.now(), reply: Reply::Current, is_index_current: true };
-        let interrupted = start();
-        tokio::time::advance(CHECK_VALID * 2).await;
+        let start_check =
+            || RouteCheck { started_at: checks.clock.now(), reply: LookupFreshness::Current, is_index_current: true };
+        let check_before_pause = start_check();
+        tokio::time::advance(CHECK_TTL * 2).await;
+
         let mut request = checks.require(account).expect("never checked").boxed();
-        checks.record(&[account], interrupted);
+        checks.record(&[account], check_before_pause);
         assert!((&mut request).now_or_never().is_none());
-        checks.record(&[account], start());
+        checks.record(&[account], start_check());
         assert!(request.now_or_never().is_some());
         assert!(checks.require(account).is_none());
 
-        tokio::time::advance(CHECK_VALID * 2).await;
+        tokio::time::advance(CHECK_TTL * 2).await;
         checks.require(account).expect("the check is outdated").await;
         assert!(checks.last(account).is_none(), "a request that timed out must be relayed");
     }

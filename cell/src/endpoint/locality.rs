@@ -1,16 +1,16 @@
 //! Decides from the local index which requests the endpoint serves without a router.
 
 use super::{
-    checks::Checks,
-    routes::{Reply, Routes},
+    checks::RouteChecks,
+    routes::{LookupFreshness, Routes},
 };
 use bulkhead_cell_index::{feed::PINNED, gate::Routing as _, index::IndexHandle, keys, view::IndexView};
 use bulkhead_cell_limits::endpoint::CACHE_ENTRIES_MAX;
 use bulkhead_model::{AccessKeyId, AccountId, Epoch};
-use bulkhead_moves::call::cell_of;
-use bulkhead_replica::{Status, StoreError};
+use bulkhead_raft_store::{Status, StoreError};
 use bulkhead_router::endpoint::Locality;
 use bulkhead_service::env::Clock;
+use bulkhead_transfer::call::feed_consumer_cell;
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::RwLock;
 use std::{collections::BTreeMap, sync::Arc};
@@ -23,20 +23,20 @@ pub struct LocalAccounts {
     index: IndexHandle,
     clock: Clock,
     routes: Arc<Routes>,
-    checks: Arc<Checks>,
+    checks: Arc<RouteChecks>,
     status: watch::Receiver<Status>,
-    applied: watch::Receiver<u64>,
+    applied_position: watch::Receiver<u64>,
     buckets: Cache<String, AccountId>,
     keys: Cache<AccessKeyId, AccountId>,
     epochs: Cache<AccountId, Epoch>,
 }
 
 impl LocalAccounts {
-    pub fn new(index: IndexHandle, clock: Clock, routes: Arc<Routes>, checks: Arc<Checks>) -> Self {
+    pub fn new(index: IndexHandle, clock: Clock, routes: Arc<Routes>, checks: Arc<RouteChecks>) -> Self {
         let status = index.replica().watch();
-        let applied = index.replica().watch_applied();
+        let applied_position = index.replica().watch_applied();
         let (buckets, keys, epochs) = Default::default();
-        Self { index, clock, routes, checks, status, applied, buckets, keys, epochs }
+        Self { index, clock, routes, checks, status, applied_position, buckets, keys, epochs }
     }
 
     fn cached<Q: Ord + ToOwned<Owned = K> + ?Sized, K: Ord + std::borrow::Borrow<Q>, V: Copy>(
@@ -45,34 +45,40 @@ impl LocalAccounts {
         key: &Q,
         read: impl FnOnce(&IndexView) -> Result<Option<V>, StoreError>,
     ) -> Option<V> {
-        let applied = *self.applied.borrow();
-        if let Some((_, value)) = cache.read().get(key).filter(|(position, _)| *position == applied) {
+        let applied_position = *self.applied_position.borrow();
+        if let Some((_, value)) = cache.read().get(key).filter(|(position, _)| *position == applied_position) {
             return Some(*value);
         }
+
         let value = read(&self.index.local()).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the index; relaying the request");
             None
         })?;
+
         let mut cache = cache.write();
         if cache.len() >= CACHE_ENTRIES_MAX {
             cache.clear();
         }
-        cache.insert(key.to_owned(), (applied, value));
+
+        cache.insert(key.to_owned(), (applied_position, value));
         Some(value)
     }
 
     fn local_epoch(&self, account: AccountId) -> Option<Epoch> {
         self.cached(&self.epochs, &account, |view| {
-            // Reserved accounts certify the cell, and must not be reachable from outside.
+            // Reserved accounts are internal, for the cell's certification load test, and must not be reachable by
+            // clients.
             if account.is_reserved() || has_standby(view, account)? { Ok(None) } else { view.epoch(account) }
         })
     }
 }
 
-/// A standby is a pinned follower in another cell. Pins never expire, and survive an overflow of the feed.
+/// Whether the account has a standby. A standby appears as a consumer of the account's change feed that is in another
+/// cell and is pinned. A pinned consumer never expires, and is kept even if the feed overflows.
 fn has_standby(view: &IndexView, account: AccountId) -> Result<bool, StoreError> {
-    let mut followers = keys::feeds::feed(account).get(view.reader())?.into_iter().flat_map(|feed| feed.followers);
-    Ok(followers.any(|follower| follower.seen == PINNED && cell_of(&follower.name).is_some()))
+    let mut feed_consumers = keys::feeds::feed(account).get(view.reader())?.into_iter().flat_map(|feed| feed.consumers);
+    Ok(feed_consumers
+        .any(|consumer| consumer.last_reported_at == PINNED && feed_consumer_cell(&consumer.name).is_some()))
 }
 
 impl Locality for LocalAccounts {
@@ -88,18 +94,18 @@ impl Locality for LocalAccounts {
         let check = self.checks.last(account).filter(|check| check.is_index_current)?;
         let epoch = self.local_epoch(account)?;
         let is_confirmed = match check.reply {
-            Reply::Current => true,
-            Reply::Stale | Reply::None if self.routes.known.borrow().is_incomplete => false,
-            Reply::Stale | Reply::None => self.routes.is_confirmed(),
+            LookupFreshness::Current => true,
+            LookupFreshness::Stale | LookupFreshness::None if self.routes.known_routes.borrow().is_incomplete => false,
+            LookupFreshness::Stale | LookupFreshness::None => self.routes.is_confirmed(),
         };
         (is_confirmed && !self.routes.is_revoked(account, epoch)).then_some(epoch)
     }
 
     fn is_ready(&self) -> bool {
-        self.status.borrow().ready && !self.index.replica().lacks_quorum() && !self.clock.is_doubted()
+        self.status.borrow().ready && !self.index.replica().is_quorum_lost() && !self.clock.is_unconfirmed()
     }
 
-    fn settling(&self, account: AccountId) -> Option<BoxFuture<'_, ()>> {
+    fn pending_wait(&self, account: AccountId) -> Option<BoxFuture<'_, ()>> {
         self.local_epoch(account)?;
         Some(self.checks.require(account)?.boxed())
     }

@@ -2,7 +2,7 @@
 
 use super::{PublicEndpoint, routes::Routes};
 use axum::{Json, middleware::from_fn_with_state, response::IntoResponse as _, routing::get};
-use bulkhead_cell_limits::endpoint::{LOOKUP_HEDGE, RELAY_TEST_INTERVAL};
+use bulkhead_cell_limits::endpoint::{LOOKUP_HEDGE_DELAY, RELAY_TEST_INTERVAL};
 use bulkhead_model::api::endpoint::{EndpointStatus, STATUS_PATH};
 use bulkhead_service::{
     auth::{self, Token},
@@ -20,34 +20,36 @@ impl PublicEndpoint {
     pub(super) fn admin_routes(self: &Arc<Self>, token: Token) -> axum::Router {
         let endpoint = Arc::clone(self);
         let tokens = Arc::<[Token]>::from([token]);
-        let show = get(async move || Json(endpoint.admin_status().await));
-        axum::Router::new().route(STATUS_PATH, show).route_layer(from_fn_with_state(tokens, auth::require))
+        let handler = get(async move || Json(endpoint.admin_status().await));
+        axum::Router::new().route(STATUS_PATH, handler).route_layer(from_fn_with_state(tokens, auth::require_token))
     }
 
     /// The status, including the connection to the routers.
     pub async fn admin_status(self: Arc<Self>) -> EndpointStatus {
-        let relay_problem = self.relay_problem().await;
-        EndpointStatus { relay_problem, ..self.status() }
+        let relay_error = self.relay_error().await;
+        EndpointStatus { relay_problem: relay_error, ..self.status() }
     }
 
-    /// Retests briefly before reporting a problem, so that a router that has just returned causes no warning.
-    async fn relay_problem(&self) -> Option<String> {
+    /// Returns the error of the last test of the connection to the routers, if it failed. A failed test is first
+    /// repeated with a short timeout, so that a router that has just recovered causes no warning.
+    async fn relay_error(&self) -> Option<String> {
         self.relay_test_requested.notify_one();
-        let known = self.state.lock().relay_problem.clone()?;
-        tokio::time::timeout(LOOKUP_HEDGE, self.routes.test_routers()).await.unwrap_or(Some(known))
+        let last_error = self.state.lock().relay_error.clone()?;
+        tokio::time::timeout(LOOKUP_HEDGE_DELAY, self.routes.test_routers()).await.unwrap_or(Some(last_error))
     }
 
     /// Tests the connection to the routers while the admin status is being polled, so that idle nodes report it too.
     pub(super) async fn test_relay(self: Arc<Self>, routes: Arc<Routes>, clock: Clock) {
         loop {
             self.relay_test_requested.notified().await;
-            let problem = routes.test_routers().await;
-            self.state.lock().relay_problem = problem;
+            let error = routes.test_routers().await;
+            self.state.lock().relay_error = error;
             clock.pause(RELAY_TEST_INTERVAL).await;
         }
     }
 
-    /// Adds the status call to the internal S3 listener, whose address is the only one in the routing table.
+    /// Adds the status call to the internal S3 listener, because the routing table contains only that listener's
+    /// address.
     pub fn with_status(
         self: &Arc<Self>,
         mut s3: bulkhead_cell_s3::Service,

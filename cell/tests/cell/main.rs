@@ -1,4 +1,5 @@
-//! Tests of a cell in one process: its index, its calls, and its answers to bad input. One program, since each links all of RocksDB.
+//! In-process tests of a cell: its index, its operations, and its responses to bad input. They form one test binary,
+//! because each binary links all of RocksDB.
 
 pub mod apply;
 mod bad_input;

@@ -4,7 +4,7 @@
 
 mod provider;
 
-use crate::{StartError, error::Failure, limits, read_body, slots::Slots};
+use crate::{StartError, concurrency::ConcurrencyLimiter, error::ConsoleError, limits, read_body};
 use axum::{
     Json,
     response::{IntoResponse as _, Response},
@@ -20,7 +20,7 @@ use serde::Serialize;
 
 pub struct Providers {
     providers: Vec<Provider>,
-    slots: Slots,
+    limiter: ConcurrencyLimiter,
 }
 
 /// The public settings of a provider.
@@ -35,7 +35,7 @@ pub struct Summary<'a> {
 
 /// The values that a client needs to start the code flow.
 #[derive(Serialize)]
-struct Description<'a> {
+struct CodeFlowParameters<'a> {
     issuer: &'a str,
     client_id: &'a str,
     authorization_endpoint: String,
@@ -46,7 +46,11 @@ impl Providers {
     pub fn new(configs: &[ProviderConfig], clock: Clock) -> Result<Self, StartError> {
         Ok(Self {
             providers: configs.iter().map(|config| Provider::new(config, clock.clone())).collect::<Result<_, _>>()?,
-            slots: Slots::new("sign-ins", limits::TOKEN_REQUESTS_MAX, limits::TOKEN_REQUESTS_PER_SOURCE_MAX),
+            limiter: ConcurrencyLimiter::new(
+                "sign-ins",
+                limits::TOKEN_REQUESTS_MAX,
+                limits::TOKEN_REQUESTS_PER_SOURCE_MAX,
+            ),
         })
     }
 
@@ -57,26 +61,28 @@ impl Providers {
             .collect()
     }
 
-    pub async fn describe(&self, encoded_name: &str) -> Result<Response, Failure> {
+    pub async fn describe(&self, encoded_name: &str) -> Result<Response, ConsoleError> {
         let provider = self.find(encoded_name)?;
         let authorization_endpoint = provider.metadata().await?.authorization_endpoint;
         let ProviderConfig { issuer, client_id, scopes, .. } = &provider.config;
-        Ok(Json(Description { issuer, client_id, authorization_endpoint, scopes }).into_response())
+        Ok(Json(CodeFlowParameters { issuer, client_id, authorization_endpoint, scopes }).into_response())
     }
 
     /// Exchanges an authorization code or a refresh token for an ID token.
-    pub async fn redeem(&self, encoded_name: &str, peer: Peer, body: RequestBody) -> Result<Response, Failure> {
+    pub async fn redeem(&self, encoded_name: &str, peer: Peer, body: RequestBody) -> Result<Response, ConsoleError> {
         let provider = self.find(encoded_name)?;
         let grant = serde_json::from_slice(&read_body(body, limits::FORM_BYTES_MAX).await?).map_err(|_| {
-            Failure::invalid("the body must be JSON with code, code_verifier and redirect_uri, or with refresh_token")
+            ConsoleError::invalid(
+                "the body must be JSON with code, code_verifier and redirect_uri, or with refresh_token",
+            )
         })?;
-        let _slot = self.slots.take(peer)?;
+        let _permit = self.limiter.acquire(peer)?;
         Ok(Json(provider.redeem(&grant).await?).into_response())
     }
 
-    fn find(&self, encoded_name: &str) -> Result<&Provider, Failure> {
+    fn find(&self, encoded_name: &str) -> Result<&Provider, ConsoleError> {
         let name = percent_decode_str(encoded_name).decode_utf8_lossy();
-        let found = self.providers.iter().find(|provider| provider.config.name == name);
-        found.ok_or_else(|| Failure::not_found(format!("identity provider {name:?} is not configured")))
+        let provider = self.providers.iter().find(|provider| provider.config.name == name);
+        provider.ok_or_else(|| ConsoleError::not_found(format!("identity provider {name:?} is not configured")))
     }
 }

@@ -1,11 +1,11 @@
 //! A client for the discovery document and the token endpoint of one OpenID Connect provider.
 
-use crate::{StartError, error::Failure, limits};
+use crate::{StartError, error::ConsoleError, limits};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bulkhead_model::text::without_bom;
 use bulkhead_router::console::{Origin, ProviderConfig};
 use bulkhead_s3_client::RESERVED;
-use bulkhead_service::{client::OutsideClient, config::ConfigError, env::Clock, tls};
+use bulkhead_service::{client::ExternalClient, config::ConfigError, env::Clock, tls};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use percent_encoding::utf8_percent_encode;
@@ -16,15 +16,15 @@ use tokio::{sync::Mutex, time::Instant};
 pub struct Provider {
     pub config: ProviderConfig,
     secret: Option<String>,
-    client: OutsideClient,
+    client: ExternalClient,
     clock: Clock,
     /// Stays locked during discovery, so that concurrent requests share the result.
-    cache: Mutex<Option<Cached>>,
+    cache: Mutex<Option<CachedMetadata>>,
 }
 
-struct Cached {
-    expires: Instant,
-    result: Result<Metadata, Failure>,
+struct CachedMetadata {
+    expires_at: Instant,
+    result: Result<Metadata, ConsoleError>,
 }
 
 /// The discovery document.
@@ -44,7 +44,8 @@ pub enum Grant {
     Refresh { refresh_token: String },
 }
 
-/// The access token is omitted, because clients do not need it and other services may accept it.
+/// The tokens that are returned to the browser. The access token is omitted, because the browser does not need it and
+/// other services might accept it as a credential.
 #[derive(Deserialize, Serialize)]
 pub struct Tokens {
     id_token: String,
@@ -53,7 +54,7 @@ pub struct Tokens {
 }
 
 #[derive(Deserialize)]
-struct Rejection {
+struct TokenErrorResponse {
     error: String,
     error_description: Option<String>,
 }
@@ -63,60 +64,66 @@ impl Provider {
         Ok(Self {
             config: config.clone(),
             secret: config.client_secret_file.as_deref().map(read_secret).transpose()?,
-            client: OutsideClient::new(is_https(&config.issuer).then(tls::with_system_roots).transpose()?),
+            client: ExternalClient::new(is_https(&config.issuer).then(tls::with_system_roots).transpose()?),
             clock,
             cache: Mutex::default(),
         })
     }
 
-    pub async fn metadata(&self) -> Result<Metadata, Failure> {
+    pub async fn metadata(&self) -> Result<Metadata, ConsoleError> {
         let mut cache = self.cache.lock().await;
-        if let Some(cached) = cache.as_ref().filter(|cached| self.clock.now() < cached.expires) {
+        if let Some(cached) = cache.as_ref().filter(|cached| self.clock.now() < cached.expires_at) {
             return cached.result.clone();
         }
         let result = self.discover().await.inspect_err(|error| tracing::warn!(%error, "OpenID discovery failed"));
         let lifetime = if result.is_ok() { limits::DISCOVERY_LIFETIME } else { limits::DISCOVERY_FAILURE_LIFETIME };
-        *cache = Some(Cached { expires: self.clock.now() + lifetime, result: result.clone() });
+        *cache = Some(CachedMetadata { expires_at: self.clock.now() + lifetime, result: result.clone() });
         result
     }
 
-    async fn discover(&self) -> Result<Metadata, Failure> {
+    async fn discover(&self) -> Result<Metadata, ConsoleError> {
         let issuer = &self.config.issuer;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let response = self.send(Request::get(&url).body(Bytes::new())).await?;
         if response.status() != StatusCode::OK {
             return Err(self.failure(format!("{url} returned {}", response.status())));
         }
+
         let metadata: Metadata = serde_json::from_slice(response.body())
             .map_err(|error| self.failure(format!("{url} is not a discovery document: {error}")))?;
         if metadata.issuer != *issuer {
             return Err(self.failure(format!("it reports issuer {:?}, but {issuer:?} is configured", metadata.issuer)));
         }
+
         for endpoint in [&metadata.authorization_endpoint, &metadata.token_endpoint] {
-            let is_local = !is_https(issuer) && Origin::of_url(endpoint).is_some_and(|origin| origin.is_loopback());
+            let is_local = !is_https(issuer) && Origin::from_url(endpoint).is_some_and(|origin| origin.is_loopback());
             if !is_https(endpoint) && !is_local {
                 return Err(self.failure(format!("its endpoint {endpoint:?} is not an HTTPS URL")));
             }
         }
+
         Ok(metadata)
     }
 
-    /// Never retries, because an authorization code can be used only once.
-    pub async fn redeem(&self, grant: &Grant) -> Result<Tokens, Failure> {
+    /// Exchanges `grant` for tokens at the token endpoint. Never retries, because an authorization code can be used
+    /// only once.
+    pub async fn redeem(&self, grant: &Grant) -> Result<Tokens, ConsoleError> {
         let metadata = self.metadata().await?;
         let response = self.send(self.token_request(&metadata, grant)).await?;
         if response.status() == StatusCode::OK {
-            // The parser's message could quote a token.
+            // Do not report the parser's error, because it could quote a token.
             return serde_json::from_slice(response.body()).map_err(|_| self.failure("it returned no ID token"));
         }
-        let Ok(Rejection { error, error_description }) = serde_json::from_slice(response.body()) else {
+
+        let Ok(TokenErrorResponse { error, error_description }) = serde_json::from_slice(response.body()) else {
             return Err(self.failure(format!("its token endpoint returned {}", response.status())));
         };
         let reason = error_description.map_or_else(|| error.clone(), |description| format!("{error}: {description}"));
         Err(match error.as_str() {
-            "invalid_grant" => {
-                Failure::unauthorized(format!("{} rejected the request ({reason}); sign in again", self.config.name))
-            }
+            "invalid_grant" => ConsoleError::unauthorized(format!(
+                "{} rejected the request ({reason}); sign in again",
+                self.config.name
+            )),
             _ => self.failure(reason),
         })
     }
@@ -134,6 +141,7 @@ impl Provider {
             ],
             Grant::Refresh { refresh_token } => vec![("grant_type", "refresh_token"), ("refresh_token", refresh_token)],
         };
+
         let client_id = self.config.client_id.as_str();
         let methods = &metadata.token_endpoint_auth_methods_supported;
         match self.secret.as_deref() {
@@ -145,29 +153,31 @@ impl Provider {
             Some(secret) => fields.extend([("client_id", client_id), ("client_secret", secret)]),
             None => fields.push(("client_id", client_id)),
         }
+
         request.body(form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish().into())
     }
 
-    async fn send(&self, request: http::Result<Request<Bytes>>) -> Result<Response<Bytes>, Failure> {
+    async fn send(&self, request: http::Result<Request<Bytes>>) -> Result<Response<Bytes>, ConsoleError> {
         let request = request.map_err(|error| self.failure(error))?;
         let response = self.client.call(request, limits::PROVIDER_TIMEOUT, limits::PROVIDER_RESPONSE_BYTES_MAX).await;
         response.map_err(|error| self.failure(error))
     }
 
-    fn failure(&self, reason: impl Display) -> Failure {
+    fn failure(&self, reason: impl Display) -> ConsoleError {
         let message = format!("identity provider {} cannot be used: {reason}", self.config.name);
-        Failure::new(StatusCode::BAD_GATEWAY, "provider_error", message)
+        ConsoleError::new(StatusCode::BAD_GATEWAY, "provider_error", message)
     }
 }
 
 fn is_https(url: &str) -> bool {
-    Origin::of_url(url).is_some_and(|origin| origin.is_https)
+    Origin::from_url(url).is_some_and(|origin| origin.is_https)
 }
 
 fn read_secret(file: &Path) -> Result<String, ConfigError> {
-    let text = fs::read_to_string(file).map_err(|why| ConfigError::Unreadable { file: file.into(), why })?;
+    let text =
+        fs::read_to_string(file).map_err(|error| ConfigError::Unreadable { file: file.into(), reason: error })?;
     match without_bom(&text).trim() {
-        "" => Err(ConfigError::Malformed { file: file.into(), why: "the client secret is empty".into() }),
+        "" => Err(ConfigError::Malformed { file: file.into(), reason: "the client secret is empty".into() }),
         secret => Ok(secret.to_owned()),
     }
 }

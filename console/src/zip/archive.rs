@@ -1,7 +1,7 @@
 //! Writes an uncompressed zip file, one object at a time and no faster than the client reads it.
 
 use super::{bucket::Bucket, names::Entry};
-use crate::{error::Failure, limits, slots::Slot};
+use crate::{concurrency::Permit, error::ConsoleError, limits};
 use bytes::Bytes;
 use futures::{
     SinkExt as _, StreamExt as _,
@@ -22,12 +22,12 @@ const DIRECTORY_MODE: u32 = 0o040_755;
 struct Buffer(Mutex<Vec<u8>>);
 
 impl Buffer {
-    async fn send_if_at_least(&self, bytes_min: usize, sender: &mut mpsc::Sender<Bytes>) -> Result<(), Failure> {
+    async fn send_if_at_least(&self, bytes_min: usize, sender: &mut mpsc::Sender<Bytes>) -> Result<(), ConsoleError> {
         if self.0.lock().len() < bytes_min {
             return Ok(());
         }
         let chunk = std::mem::take(&mut *self.0.lock());
-        sender.send(chunk.into()).await.map_err(Failure::internal)
+        sender.send(chunk.into()).await.map_err(ConsoleError::internal)
     }
 }
 
@@ -41,17 +41,18 @@ impl Write for &Buffer {
     }
 }
 
-/// The bytes of the zip file. The stream drives the writer, so dropping it stops the work and releases `slot`.
-pub fn stream(bucket: Bucket, entries: Vec<Entry>, slot: Slot) -> BoxStream<'static, Result<Bytes, Failure>> {
+/// Returns the bytes of the zip file. The stream drives the writer, so dropping it stops the work and releases
+/// `permit`.
+pub fn stream(bucket: Bucket, entries: Vec<Entry>, permit: Permit) -> BoxStream<'static, Result<Bytes, ConsoleError>> {
     let (sender, chunks) = mpsc::channel(0);
     let writer = stream::once(async move {
-        let _slot = slot;
+        let _permit = permit;
         write(&bucket, entries, sender).await
     });
     stream::select(chunks.map(Ok), writer.filter_map(|result| ready(result.err().map(Err)))).boxed()
 }
 
-async fn write(bucket: &Bucket, entries: Vec<Entry>, mut sender: mpsc::Sender<Bytes>) -> Result<(), Failure> {
+async fn write(bucket: &Bucket, entries: Vec<Entry>, mut sender: mpsc::Sender<Bytes>) -> Result<(), ConsoleError> {
     let buffer = Buffer::default();
     let mut zip = ZipArchiveWriter::new(&buffer);
     for Entry { name, object } in entries {
@@ -59,21 +60,24 @@ async fn write(bucket: &Bucket, entries: Vec<Entry>, mut sender: mpsc::Sender<By
         let modified = UtcDateTime::from_unix(object.modified.unix_timestamp());
         if name.ends_with('/') {
             let directory = zip.new_dir(name.as_str()).last_modified(modified).unix_permissions(DIRECTORY_MODE);
-            directory.create().map_err(Failure::internal)?;
+            directory.create().map_err(ConsoleError::internal)?;
             continue;
         }
+
         let mut content = bucket.read(&object.key).await?.into_data_stream();
         let file = zip.new_file(name.as_str()).last_modified(modified).unix_permissions(FILE_MODE);
-        let (file, checksum) = file.start().map_err(Failure::internal)?;
+        let (file, checksum) = file.start().map_err(ConsoleError::internal)?;
         let mut writer = checksum.wrap(file);
         while let Some(bytes) = content.next().await {
             let bytes =
-                bytes.map_err(|error| Failure::unavailable(format!("cannot read {:?}: {error}", object.key)))?;
-            writer.write_all(&bytes).map_err(Failure::internal)?;
+                bytes.map_err(|error| ConsoleError::unavailable(format!("cannot read {:?}: {error}", object.key)))?;
+            writer.write_all(&bytes).map_err(ConsoleError::internal)?;
             buffer.send_if_at_least(limits::ZIP_CHUNK_BYTES, &mut sender).await?;
         }
-        writer.finish().and_then(|(file, descriptor)| file.finish(descriptor)).map_err(Failure::internal)?;
+
+        writer.finish().and_then(|(file, descriptor)| file.finish(descriptor)).map_err(ConsoleError::internal)?;
     }
-    zip.finish().map_err(Failure::internal)?;
+
+    zip.finish().map_err(ConsoleError::internal)?;
     buffer.send_if_at_least(1, &mut sender).await
 }

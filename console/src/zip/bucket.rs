@@ -1,7 +1,7 @@
 //! Lists and reads objects through the S3 API, so that the caller's policies and rate limits apply.
 
 use super::Form;
-use crate::{Request, S3Handler, error::Failure, headers, limits, s3::HOST};
+use crate::{Request, S3Handler, error::ConsoleError, headers, limits, s3::HOST};
 use axum::body::{Body, to_bytes};
 use bulkhead_model::text;
 use bulkhead_s3_client::{
@@ -44,45 +44,49 @@ impl Bucket {
     }
 
     /// All objects below `prefix`. Fails if they exceed the limits of a zip file.
-    pub async fn list(&self, prefix: &str) -> Result<Vec<Object>, Failure> {
-        let malformed = || Failure::internal("the listing of the folder is malformed");
+    pub async fn list(&self, prefix: &str) -> Result<Vec<Object>, ConsoleError> {
+        let malformed_error = || ConsoleError::internal("the listing of the folder is malformed");
         let mut request = S3Request::new(Method::GET, &self.name, "")
             .query("encoding-type", "url")
             .query("list-type", "2")
             .query("prefix", prefix);
+
         let mut objects = Vec::new();
         let mut key_bytes = 0;
         for _ in 0..limits::ZIP_PAGES_MAX {
             let document = read_document(self.get(&request, "list the folder").await?).await?;
-            let page = Listing::parse(&document).ok_or_else(malformed)?;
-            for listed in page.files {
-                let key = responses::decode_key(&listed.key).ok_or_else(malformed)?;
-                let modified = OffsetDateTime::parse(&listed.last_modified, &Rfc3339).map_err(|_| malformed())?;
+            let page = Listing::parse(&document).ok_or_else(malformed_error)?;
+            for entry in page.entries {
+                let key = responses::decode_key(&entry.key).ok_or_else(malformed_error)?;
+                let modified = OffsetDateTime::parse(&entry.last_modified, &Rfc3339).map_err(|_| malformed_error())?;
                 key_bytes += key.len();
-                objects.push(Object { key, size: listed.size, modified });
+                objects.push(Object { key, size: entry.size, modified });
             }
+
             if objects.len() > limits::ZIP_OBJECTS_MAX || key_bytes > limits::ZIP_KEY_BYTES_MAX {
                 break;
             }
             if !page.is_truncated {
                 return Ok(objects);
             }
-            let token = page.next.ok_or_else(malformed)?;
+
+            let token = page.next_token.ok_or_else(malformed_error)?;
             request = request.query("continuation-token", &token);
         }
-        Err(Failure::invalid(format!(
+
+        Err(ConsoleError::invalid(format!(
             "a zip file is limited to {} objects and {} of names; download a smaller folder, or use an S3 client",
             limits::ZIP_OBJECTS_MAX,
             text::bytes(limits::ZIP_KEY_BYTES_MAX as u64)
         )))
     }
 
-    pub async fn read(&self, key: &str) -> Result<Body, Failure> {
+    pub async fn read(&self, key: &str) -> Result<Body, ConsoleError> {
         self.get(&S3Request::new(Method::GET, &self.name, key), &format!("read {key:?}")).await
     }
 
     /// Retries temporary errors such as `SlowDown`. `action` describes the request in error messages.
-    async fn get(&self, unsigned: &S3Request, action: &str) -> Result<Body, Failure> {
+    async fn get(&self, unsigned: &S3Request, action: &str) -> Result<Body, ConsoleError> {
         let mut backoffs = (0..limits::S3_RETRIES_MAX).map(|retry| limits::S3_FIRST_BACKOFF * 2_u32.pow(retry));
         loop {
             let request = self.request(unsigned)?;
@@ -90,29 +94,32 @@ impl Bucket {
             if head.status == StatusCode::OK {
                 return Ok(body);
             }
+
             let document = read_document(body).await?;
             let Some(backoff) = backoffs.next().filter(|_| responses::is_retryable(head.status, &document)) else {
-                let S3Error { code, message, .. } = responses::error(&document);
-                return Err(Failure::new(head.status, "s3_error", format!("cannot {action}: {message} ({code})")));
+                let S3Error { code, message, .. } = responses::parse_error(&document);
+                return Err(ConsoleError::new(head.status, "s3_error", format!("cannot {action}: {message} ({code})")));
             };
             tokio::time::sleep(backoff + self.env.rng.jitter(backoff)).await;
         }
     }
 
-    fn request(&self, unsigned: &S3Request) -> Result<Request, Failure> {
+    fn request(&self, unsigned: &S3Request) -> Result<Request, ConsoleError> {
         let unsigned = unsigned.clone().session_token(Some(self.session_token.clone()));
-        let signed = unsigned.signed_headers(&self.signer, HOST, self.env.clock.wall());
+        let signed_headers = unsigned.signed_headers(&self.signer, HOST, self.env.clock.wall());
         let target = unsigned.target();
-        let mut request = Request::new(RequestBody::of_answer(Empty::new(), STALL_TIMEOUT, self.env.clock.clone()));
-        *request.uri_mut() = target.parse().map_err(|_| Failure::invalid("the bucket name or prefix is too long"))?;
-        *request.headers_mut() = signed.map_err(|_| Failure::invalid("the credentials contain invalid characters"))?;
+        let mut request = Request::new(RequestBody::from_response(Empty::new(), STALL_TIMEOUT, self.env.clock.clone()));
+        *request.uri_mut() =
+            target.parse().map_err(|_| ConsoleError::invalid("the bucket name or prefix is too long"))?;
+        *request.headers_mut() =
+            signed_headers.map_err(|_| ConsoleError::invalid("the credentials contain invalid characters"))?;
         request.headers_mut().extend(headers::select(&self.caller.headers, &["user-agent"]));
         *request.extensions_mut() = self.caller.extensions.clone();
         Ok(request)
     }
 }
 
-async fn read_document(body: Body) -> Result<Bytes, Failure> {
+async fn read_document(body: Body) -> Result<Bytes, ConsoleError> {
     let document = to_bytes(body, limits::S3_DOCUMENT_BYTES_MAX).await;
-    document.map_err(|error| Failure::unavailable(format!("cannot read a response from S3: {error}")))
+    document.map_err(|error| ConsoleError::unavailable(format!("cannot read a response from S3: {error}")))
 }

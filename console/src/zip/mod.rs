@@ -9,7 +9,7 @@ mod names;
 #[cfg(test)]
 mod tests;
 
-use crate::{S3Handler, error::Failure, headers, limits, peer, read_body, slots::Slots};
+use crate::{S3Handler, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, peer, read_body};
 use axum::{body::Body, response::Response};
 use bucket::Bucket;
 use bulkhead_s3_client::RESERVED;
@@ -21,7 +21,7 @@ use percent_encoding::utf8_percent_encode;
 pub struct Downloads {
     env: Env,
     s3: S3Handler,
-    slots: Slots,
+    limiter: ConcurrencyLimiter,
 }
 
 struct Form {
@@ -34,44 +34,58 @@ struct Form {
 
 impl Downloads {
     pub fn new(env: Env, s3: S3Handler) -> Self {
-        Self { env, s3, slots: Slots::new("zip downloads", limits::ZIPS_MAX, limits::ZIPS_PER_SOURCE_MAX) }
+        Self {
+            env,
+            s3,
+            limiter: ConcurrencyLimiter::new("zip downloads", limits::ZIPS_MAX, limits::ZIPS_PER_SOURCE_MAX),
+        }
     }
 
-    pub async fn start(&self, head: Parts, body: RequestBody) -> Result<Response, Failure> {
+    pub async fn start(&self, head: Parts, body: RequestBody) -> Result<Response, ConsoleError> {
         if matches!(headers::text(&head.headers, "sec-fetch-site"), "cross-site" | "same-site") {
-            return Err(Failure::forbidden("the request came from another site; start the download in the console"));
+            return Err(ConsoleError::forbidden(
+                "the request came from another site; start the download in the console",
+            ));
         }
-        // Without chunked encoding, an aborted response looks the same as a complete one.
+
+        // Reject HTTP/1.0, which has no chunked encoding, so that an aborted response cannot look like a complete one.
         if head.version < Version::HTTP_11 {
-            return Err(Failure::invalid("zip downloads require HTTP/1.1 or later; check the proxy's configuration"));
+            return Err(ConsoleError::invalid(
+                "zip downloads require HTTP/1.1 or later; check the proxy's configuration",
+            ));
         }
+
         let form = Form::parse(&read_body(body, limits::FORM_BYTES_MAX).await?)?;
-        let slot = self.slots.take(peer(&head))?;
+        let permit = self.limiter.acquire(peer(&head))?;
         let bucket = Bucket::new(self.env.clone(), self.s3.clone(), &form, head);
         let objects = bucket.list(&form.prefix).await?;
         if objects.is_empty() {
-            return Err(Failure::not_found("the folder contains no objects"));
+            return Err(ConsoleError::not_found("the folder contains no objects"));
         }
+
         let folder = form.folder().to_owned();
         let entries = self.env.tasks.blocking(move || names::assign(&folder, objects));
-        let mut chunks = archive::stream(bucket, entries.await.map_err(Failure::internal)?, slot);
-        let first = chunks.try_next().await?;
-        let rest = chunks.inspect_err(|error| tracing::info!(%error, "aborted a zip download"));
+        let mut chunks = archive::stream(bucket, entries.await.map_err(ConsoleError::internal)?, permit);
+        let first_chunk = chunks.try_next().await?;
+        let remaining_chunks = chunks.inspect_err(|error| tracing::info!(%error, "aborted a zip download"));
+
         Response::builder()
             .header(header::CONTENT_TYPE, "application/zip")
             .header(header::CONTENT_DISPOSITION, form.content_disposition())
-            .body(Body::from_stream(stream::iter(first.map(Ok)).chain(rest)))
-            .map_err(Failure::internal)
+            .body(Body::from_stream(stream::iter(first_chunk.map(Ok)).chain(remaining_chunks)))
+            .map_err(ConsoleError::internal)
     }
 }
 
 impl Form {
-    fn parse(body: &[u8]) -> Result<Self, Failure> {
+    fn parse(body: &[u8]) -> Result<Self, ConsoleError> {
         let optional = |name: &str| {
             let field = form_urlencoded::parse(body).find(|(key, value)| key == name && !value.is_empty());
             field.map(|(_, value)| value.into_owned())
         };
-        let required = |name| optional(name).ok_or_else(|| Failure::invalid(format!("the field {name} is required")));
+
+        let required =
+            |name| optional(name).ok_or_else(|| ConsoleError::invalid(format!("the field {name} is required")));
         Ok(Self {
             access_key_id: required("access_key_id")?,
             secret_access_key: required("secret_access_key")?,

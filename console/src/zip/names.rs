@@ -9,7 +9,8 @@ pub struct Entry {
     pub object: Object,
 }
 
-/// Names the objects relative to `folder`. A safe key keeps its name, unless a directory needs the same name.
+/// Assigns each object an entry name relative to `folder`. A key that needs no sanitizing keeps its name, unless a
+/// directory has the same name.
 pub fn assign(folder: &str, objects: Vec<Object>) -> Vec<Entry> {
     let mut names = Names::default();
     let mut entries = Vec::with_capacity(objects.len());
@@ -21,15 +22,18 @@ pub fn assign(folder: &str, objects: Vec<Object>) -> Vec<Entry> {
             Some(directory) if object.size == 0 => safe_path(directory) + "/",
             Some(_) | None => safe_path(relative),
         };
-        *names.uses.entry(name.clone()).or_default() += 1;
+
+        *names.use_counts.entry(name.clone()).or_default() += 1;
         entries.push(Entry { name, object });
     }
+
     for Entry { name, object } in &mut entries {
         let was_changed = object.key.strip_prefix(folder) != Some(name.as_str());
-        if names.is_directory(name) || (was_changed && names.uses[name.as_str()] > 1) {
-            *name = names.numbered(name);
+        if names.is_directory(name) || (was_changed && names.use_counts[name.as_str()] > 1) {
+            *name = names.reserve_numbered(name);
         }
     }
+
     entries
 }
 
@@ -47,7 +51,7 @@ pub fn safe_segment(segment: &str) -> String {
 
 #[derive(Default)]
 struct Names {
-    uses: BTreeMap<String, usize>,
+    use_counts: BTreeMap<String, usize>,
     /// One counter serves all names, so that many collisions do not take quadratic time.
     last_number: usize,
 }
@@ -55,19 +59,19 @@ struct Names {
 impl Names {
     fn is_directory(&self, name: &str) -> bool {
         let prefix = format!("{name}/");
-        self.uses.range::<String, _>(&prefix..).next().is_some_and(|(next, _)| next.starts_with(&prefix))
+        self.use_counts.range::<String, _>(&prefix..).next().is_some_and(|(next, _)| next.starts_with(&prefix))
     }
 
     /// Reserves an unused name of the form `report (1).txt`.
-    fn numbered(&mut self, name: &str) -> String {
+    fn reserve_numbered(&mut self, name: &str) -> String {
         let (path, slash) = name.split_at(name.trim_end_matches('/').len());
         let dot = path.rfind('.').filter(|dot| !path[*dot..].contains('/'));
         let (stem, extension) = path.split_at(dot.unwrap_or(path.len()));
         loop {
             self.last_number += 1;
             let candidate = format!("{stem} ({}){extension}", self.last_number);
-            if !self.uses.contains_key(&candidate) && !self.is_directory(&candidate) {
-                self.uses.insert(candidate.clone(), 1);
+            if !self.use_counts.contains_key(&candidate) && !self.is_directory(&candidate) {
+                self.use_counts.insert(candidate.clone(), 1);
                 return candidate + slash;
             }
         }

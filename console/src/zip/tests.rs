@@ -1,7 +1,8 @@
-//! Zip downloads from a scripted S3 handler, for failures and sizes that are expensive to produce in a fleet.
+//! Tests zip downloads against a scripted S3 handler, to cover failures and sizes that are expensive to produce in a
+//! real fleet.
 
 use super::Downloads;
-use crate::{S3Handler, error::Failure, limits};
+use crate::{S3Handler, error::ConsoleError, limits};
 use axum::{
     body::{Body, to_bytes},
     response::{IntoResponse as _, Response},
@@ -23,10 +24,10 @@ fn downloads(responses: impl IntoIterator<Item = Response, IntoIter: Send + 'sta
     Downloads::new(Env::for_tests(1), s3)
 }
 
-async fn start(downloads: &Downloads) -> Result<Response, Failure> {
+async fn start(downloads: &Downloads) -> Result<Response, ConsoleError> {
     let request = Request::post("/api/zip").extension(Peer(([127, 0, 0, 1], 1).into())).body(()).expect("valid");
     let form = Full::from("access_key_id=a&secret_access_key=b&session_token=c&bucket=photos");
-    let body = RequestBody::of_answer(form, STALL_TIMEOUT, downloads.env.clock.clone());
+    let body = RequestBody::from_response(form, STALL_TIMEOUT, downloads.env.clock.clone());
     downloads.start(request.into_parts().0, body).await
 }
 
@@ -37,8 +38,8 @@ fn page(keys: Range<usize>, is_truncated: bool) -> Response {
     format!("<ListBucketResult>{entries}{next}</ListBucketResult>").into_response()
 }
 
-fn pages(keys: usize) -> impl Iterator<Item = Response> {
-    (0..keys).step_by(1000).map(move |first| page(first..keys.min(first + 1000), first + 1000 < keys))
+fn pages(key_count: usize) -> impl Iterator<Item = Response> {
+    (0..key_count).step_by(1000).map(move |first| page(first..key_count.min(first + 1000), first + 1000 < key_count))
 }
 
 fn slow_down() -> Response {
@@ -59,30 +60,31 @@ async fn throttled_requests_are_retried_for_a_limited_time() {
 }
 
 #[tokio::test]
-async fn an_interrupted_object_aborts_the_download() {
+async fn interrupted_object_aborts_download() {
     let interrupted = Body::from_stream(stream::iter([Ok(vec![0; limits::ZIP_CHUNK_BYTES]), Err("connection lost")]));
     let response = start(&downloads([page(0..1, false), interrupted.into_response()])).await.expect("accepted");
     assert!(to_bytes(response.into_body(), usize::MAX).await.is_err());
 }
 
 #[tokio::test]
-async fn a_folder_is_complete_up_to_the_limit_and_rejected_above_it() {
+async fn folder_is_complete_at_limit_and_rejected_above_it() {
     let folder = |keys| downloads(pages(keys).chain(repeat_with(Response::default)));
-    // This count only fits in the zip64 format.
+    // This many entries require the zip64 format.
     assert_eq!(count_entries(&folder(limits::ZIP_OBJECTS_MAX)).await, 100_000);
     let error = start(&folder(limits::ZIP_OBJECTS_MAX + 1)).await.expect_err("too many objects");
     assert!(error.to_string().contains("limited to 100000 objects"), "{error}");
 }
 
 #[tokio::test]
-async fn a_download_holds_its_slot_until_the_client_disconnects() {
+async fn download_holds_permit_until_client_disconnects() {
     let script = || [page(0..1, false), vec![0_u8; limits::ZIP_CHUNK_BYTES].into_response()];
     let downloads = downloads(repeat_with(script).flatten());
-    let mut running = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..limits::ZIPS_PER_SOURCE_MAX {
-        running.push(start(&downloads).await.expect("a free slot"));
+        responses.push(start(&downloads).await.expect("a free permit"));
     }
+
     assert!(start(&downloads).await.is_err());
-    running.pop();
+    responses.pop();
     assert!(start(&downloads).await.is_ok());
 }

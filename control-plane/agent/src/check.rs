@@ -1,12 +1,15 @@
 //! Checks whether a machine can be a host. Each failed check reports the finding, why it matters and how to fix it.
 
 use super::machine;
-use crate::limits::{DISK_BYTES_MIN, MEMORY_BYTES_ADVISED, MEMORY_BYTES_MIN, REACH_TIMEOUT, SYNCS_ADVISED, SYNCS_MIN};
+use crate::limits::{
+    DISK_BYTES_MIN, MEMORY_BYTES_ADVISED, MEMORY_BYTES_MIN, REACHABILITY_TIMEOUT, SYNCS_PER_SECOND_ADVISED,
+    SYNCS_PER_SECOND_MIN,
+};
 use bulkhead_hosting::{
     error::HostError,
-    home::Home,
-    limits::CLOCK_APART,
-    wire::{Machine, Roles, Terms, ports},
+    host_dir::HostDir,
+    limits::CLOCK_SKEW_MAX,
+    protocol::{JoinRequirements, Machine, Roles, ports},
 };
 use bulkhead_model::text::{self, bytes};
 use bulkhead_service::{build, env::Clock};
@@ -27,55 +30,62 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Clone, Serialize)]
-pub struct Line {
+pub struct CheckResult {
     pub check: &'static str,
     pub verdict: Verdict,
-    pub found: String,
-    pub why: &'static str,
-    pub mend: String,
+    #[serde(rename = "found")]
+    pub finding: String,
+    #[serde(rename = "why")]
+    pub reason: &'static str,
+    #[serde(rename = "mend")]
+    pub remedy: String,
 }
 
-impl Line {
-    fn ok(check: &'static str, found: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Ok, found: found.into(), why: "", mend: String::new() }
+impl CheckResult {
+    fn ok(check: &'static str, finding: impl Into<String>) -> Self {
+        Self { check, verdict: Verdict::Ok, finding: finding.into(), reason: "", remedy: String::new() }
     }
 
-    /// The first verdict that applies counts.
-    fn or(self, applies: bool, verdict: Verdict, why: &'static str, mend: impl Into<String>) -> Self {
-        if applies && self.verdict == Verdict::Ok { Self { verdict, why, mend: mend.into(), ..self } } else { self }
+    /// Sets the verdict if `applies` is true and no earlier verdict has been set.
+    fn with_verdict_if(self, applies: bool, verdict: Verdict, reason: &'static str, remedy: impl Into<String>) -> Self {
+        if applies && self.verdict == Verdict::Ok {
+            Self { verdict, reason, remedy: remedy.into(), ..self }
+        } else {
+            self
+        }
     }
 
-    fn fails(self, applies: bool, why: &'static str, mend: impl Into<String>) -> Self {
-        self.or(applies, Verdict::Failed, why, mend)
+    fn fail_if(self, applies: bool, reason: &'static str, remedy: impl Into<String>) -> Self {
+        self.with_verdict_if(applies, Verdict::Failed, reason, remedy)
     }
 
-    fn warns(self, applies: bool, why: &'static str, mend: impl Into<String>) -> Self {
-        self.or(applies, Verdict::Warning, why, mend)
+    fn warn_if(self, applies: bool, reason: &'static str, remedy: impl Into<String>) -> Self {
+        self.with_verdict_if(applies, Verdict::Warning, reason, remedy)
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for CheckResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verdict = match self.verdict {
-            Verdict::Ok => return writeln!(f, "ok       {:12} {}", self.check, self.found),
+            Verdict::Ok => return writeln!(f, "ok       {:12} {}", self.check, self.finding),
             Verdict::Warning => "warning",
             Verdict::Failed => "FAILED",
         };
-        writeln!(f, "{verdict:8} {:12} {}", self.check, self.found)?;
-        writeln!(f, "{:21} why: {}\n{:21} do:  {}", "", self.why, "", self.mend)
+        writeln!(f, "{verdict:8} {:12} {}", self.check, self.finding)?;
+        writeln!(f, "{:21} why: {}\n{:21} do:  {}", "", self.reason, "", self.remedy)
     }
 }
 
-/// The lines of a check, and what was measured.
+/// The results of all checks, and the measurements of the machine.
 #[derive(Debug, Clone, Serialize)]
-pub struct Checked {
-    pub lines: Vec<Line>,
+pub struct CheckReport {
+    pub lines: Vec<CheckResult>,
     pub machine: Machine,
 }
 
-impl Checked {
+impl CheckReport {
     pub fn has_failed(&self) -> bool {
-        self.lines.iter().any(|line| line.verdict == Verdict::Failed)
+        self.lines.iter().any(|check_result| check_result.verdict == Verdict::Failed)
     }
 
     pub fn text(&self) -> String {
@@ -83,191 +93,231 @@ impl Checked {
     }
 }
 
-/// What is known of the machine's place in a fleet.
+/// The address and roles that the machine would have in the fleet, as far as they are known.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
-    /// The address, and the text that it was found by.
+pub struct HostPlacement<'a> {
+    /// The address, and the host name or text from which it was resolved.
     pub address: Option<(IpAddr, &'a str)>,
     pub roles: Roles,
-    /// The control plane's terms, and how many milliseconds its clock is ahead.
-    pub terms: Option<(&'a Terms, i64)>,
+    /// The control plane's requirements for joining, and by how many milliseconds the control plane's clock is ahead of
+    /// this machine's.
+    pub requirements: Option<(&'a JoinRequirements, i64)>,
 }
 
 /// Runs all checks. Blocks for about two seconds for each disk.
 ///
 /// # Errors
-/// When the directories cannot be listed.
-pub fn run(home: &Home, place: Place<'_>, clock: &Clock) -> Result<Checked, HostError> {
+/// Fails if the directories cannot be listed.
+pub fn run(host_dir: &HostDir, placement: HostPlacement<'_>, clock: &Clock) -> Result<CheckReport, HostError> {
     let id = machine::id();
     let cores = machine::cores();
     let memory_bytes = machine::memory_bytes();
     let mut machine = Machine { id, cores, memory_bytes, syncs_per_second: u64::MAX, write_bytes_per_second: u64::MAX };
-    let mut lines = vec![memory(&machine)];
-    lines.extend(place.address.map(address));
-    // The ports of a host are taken by its own processes.
-    if !Home::is_at(&home.dir) {
-        lines.push(free_ports(place.roles));
+    let mut results = vec![check_memory(&machine)];
+    results.extend(placement.address.map(check_address));
+
+    // Skip the port check on a machine that is already a host, because its own processes use the ports.
+    if !HostDir::exists_at(&host_dir.dir) {
+        results.push(check_ports(placement.roles));
     }
+
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let first = home.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&home.dir);
-    lines.extend(disk(first, &mounts, &mut machine, clock));
-    let mounted = if home.dir.exists() { home.disks()? } else { Vec::new() };
-    for dir in home.mount_points()? {
-        match mounted.contains(&dir) {
-            true => lines.extend(disk(&dir, &mounts, &mut machine, clock)),
-            false => lines.push(Line::ok("mount", format!("nothing is mounted on {}", dir.display())).warns(
-                true,
-                "only mounted disks are used",
-                format!("sudo mount {}", dir.display()),
-            )),
+    let existing_ancestor = host_dir.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&host_dir.dir);
+    results.extend(check_disk(existing_ancestor, &mounts, &mut machine, clock));
+
+    let mounted_disks = if host_dir.dir.exists() { host_dir.disks()? } else { Vec::new() };
+    for dir in host_dir.mount_points()? {
+        match mounted_disks.contains(&dir) {
+            true => results.extend(check_disk(&dir, &mounts, &mut machine, clock)),
+            false => {
+                results.push(CheckResult::ok("mount", format!("nothing is mounted on {}", dir.display())).warn_if(
+                    true,
+                    "only mounted disks are used",
+                    format!("sudo mount {}", dir.display()),
+                ))
+            }
         }
     }
-    if let Some((terms, ahead_ms)) = place.terms {
-        lines.extend([clocks(ahead_ms), same_build(&terms.build)]);
-        lines.extend(terms.others.iter().map(|(az, other)| reach(az.as_str(), *other)));
+
+    if let Some((requirements, ahead_ms)) = placement.requirements {
+        results.extend([check_clock(ahead_ms), check_build(&requirements.build)]);
+        results.extend(
+            requirements.other_hosts.iter().map(|(az, host_address)| check_reachable(az.as_str(), *host_address)),
+        );
     }
-    Ok(Checked { lines, machine })
+
+    Ok(CheckReport { lines: results, machine })
 }
 
-fn memory(machine: &Machine) -> Line {
-    let has = machine.memory_bytes;
-    Line::ok("memory", format!("{}, {}", bytes(has), text::count(machine.cores, "core")))
-        .fails(
-            has < MEMORY_BYTES_MIN,
+fn check_memory(machine: &Machine) -> CheckResult {
+    let total_bytes = machine.memory_bytes;
+    CheckResult::ok("memory", format!("{}, {}", bytes(total_bytes), text::count(machine.cores, "core")))
+        .fail_if(
+            total_bytes < MEMORY_BYTES_MIN,
             "nodes would run out of memory",
             format!("provide at least {} of memory", bytes(MEMORY_BYTES_MIN)),
         )
-        .warns(
-            has < MEMORY_BYTES_ADVISED,
+        .warn_if(
+            total_bytes < MEMORY_BYTES_ADVISED,
             "the `small` blueprint requires more memory",
             "provide 16 GiB, or create a smaller blueprint: bulkhead blueprint fit",
         )
 }
 
-fn address((address, given): (IpAddr, &str)) -> Line {
-    let found = if given == address.to_string() { given.to_owned() } else { format!("{given} is {address}") };
-    let name = "use --address with an address that `ip -brief address` lists";
-    Line::ok("address", found)
-        .fails(
-            address.is_loopback() || address.is_unspecified(),
-            "other machines cannot reach this machine at that address; Debian maps the host name to 127.0.1.1 in /etc/hosts",
-            name,
+fn check_address((ip, specified_address): (IpAddr, &str)) -> CheckResult {
+    let finding = if specified_address == ip.to_string() {
+        specified_address.to_owned()
+    } else {
+        format!("{specified_address} is {ip}")
+    };
+
+    let remedy = "use --address with an address that `ip -brief address` lists";
+    CheckResult::ok("address", finding)
+        .fail_if(
+            ip.is_loopback() || ip.is_unspecified(),
+            "other machines cannot reach this machine at that address; Debian maps the host name to 127.0.1.1 in \
+             /etc/hosts",
+            remedy,
         )
-        .fails(TcpListener::bind((address, 0)).is_err(), "this machine does not have that address", name)
+        .fail_if(TcpListener::bind((ip, 0)).is_err(), "this machine does not have that address", remedy)
 }
 
-fn free_ports(roles: Roles) -> Line {
-    let mut needed = ports::NODES.concat();
-    needed.extend([ports::ENDPOINT, ports::ENDPOINT_TLS]);
-    needed.extend([ports::S3, ports::ROUTER_ADMIN].into_iter().filter(|_| roles.router));
-    needed.extend(
+fn check_ports(roles: Roles) -> CheckResult {
+    let mut required_ports = ports::NODES.concat();
+    required_ports.extend([ports::ENDPOINT, ports::ENDPOINT_TLS]);
+    required_ports.extend([ports::S3, ports::ROUTER_ADMIN].into_iter().filter(|_| roles.router));
+    required_ports.extend(
         [ports::API, ports::PEER, ports::ENROLMENT, ports::WORKER_ADMIN].into_iter().filter(|_| roles.control_plane),
     );
-    needed.sort_unstable();
+
+    required_ports.sort_unstable();
     let is_taken = |port: &u16| {
-        let is_in_use =
-            |any: IpAddr| TcpListener::bind((any, *port)).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+        let is_in_use = |wildcard_address: IpAddr| {
+            TcpListener::bind((wildcard_address, *port)).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+        };
         is_in_use([0_u8; 4].into()) || is_in_use([0_u8; 16].into())
     };
-    let listed = |ports: &[u16]| ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    match needed.iter().copied().filter(is_taken).collect::<Vec<_>>().as_slice() {
-        [] => Line::ok("ports", format!("{} are free", listed(&needed))),
-        taken @ [first, ..] => Line::ok("ports", format!("another program uses {}", listed(taken))).fails(
-            true,
-            "Bulkhead's processes listen on the same ports on every host",
-            format!("stop that program; find it with sudo ss -tlnp 'sport = :{first}'"),
-        ),
+
+    let format_ports = |ports: &[u16]| ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    match required_ports.iter().copied().filter(is_taken).collect::<Vec<_>>().as_slice() {
+        [] => CheckResult::ok("ports", format!("{} are free", format_ports(&required_ports))),
+        used_ports @ [first_port, ..] => {
+            CheckResult::ok("ports", format!("another program uses {}", format_ports(used_ports))).fail_if(
+                true,
+                "Bulkhead's processes listen on the same ports on every host",
+                format!("stop that program; find it with sudo ss -tlnp 'sport = :{first_port}'"),
+            )
+        }
     }
 }
 
-fn disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) -> Vec<Line> {
-    let shown = dir.display();
-    let real = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    let (point, kind) = machine::file_system(mounts, &real).unwrap_or(("/", "unknown"));
-    let mount = "sudo mkfs.ext4 DEVICE, add it to /etc/fstab, and mount it";
-    let mut lines = vec![
-        Line::ok("mount", format!("{shown} is on {point}")).warns(
-            point == "/",
+fn check_disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) -> Vec<CheckResult> {
+    let dir_name = dir.display();
+    let canonical = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    let (mount_point, fs_type) = machine::file_system(mounts, &canonical).unwrap_or(("/", "unknown"));
+    let mount_advice = "sudo mkfs.ext4 DEVICE, add it to /etc/fstab, and mount it";
+    let mut results = vec![
+        CheckResult::ok("mount", format!("{dir_name} is on {mount_point}")).warn_if(
+            mount_point == "/",
             "the operating system shares this disk, so filling it stops both the system and Bulkhead",
-            format!("{mount} on {shown}"),
+            format!("{mount_advice} on {dir_name}"),
         ),
-        Line::ok("file system", format!("{shown} has {kind}"))
-            .fails(
-                matches!(kind, "tmpfs" | "ramfs"),
+        CheckResult::ok("file system", format!("{dir_name} has {fs_type}"))
+            .fail_if(
+                matches!(fs_type, "tmpfs" | "ramfs"),
                 "this file system loses all data when the power fails",
-                format!("{mount} on {shown}"),
+                format!("{mount_advice} on {dir_name}"),
             )
-            .warns(
-                !matches!(kind, "ext4" | "xfs"),
+            .warn_if(
+                !matches!(fs_type, "ext4" | "xfs"),
                 "durability depends on how ext4 and XFS implement fdatasync, fallocate and locks",
-                format!("{mount} on {shown}"),
+                format!("{mount_advice} on {dir_name}"),
             ),
     ];
-    let free = machine::free_bytes(dir).unwrap_or(0);
-    lines.push(Line::ok("disk", format!("{shown} has {} free", bytes(free))).fails(
-        free < DISK_BYTES_MIN,
+
+    let free_bytes = machine::free_bytes(dir).unwrap_or(0);
+    results.push(CheckResult::ok("disk", format!("{dir_name} has {} free", bytes(free_bytes))).fail_if(
+        free_bytes < DISK_BYTES_MIN,
         "a node needs 8 GiB for its data files, log and reserve, even when it is nearly empty",
-        format!("free some space, or {mount} on {shown}"),
+        format!("free some space, or {mount_advice} on {dir_name}"),
     ));
-    if free < DISK_BYTES_MIN {
-        return lines;
+
+    if free_bytes < DISK_BYTES_MIN {
+        return results;
     }
-    lines.push(match machine::measure(dir, clock) {
-        Ok((syncs, written)) => {
-            machine.syncs_per_second = machine.syncs_per_second.min(syncs);
-            machine.write_bytes_per_second = machine.write_bytes_per_second.min(written);
-            let why = "every client write waits for two disk syncs";
-            Line::ok("fdatasync", format!("{shown} sustains {syncs} syncs/s and writes {}/s", bytes(written)))
-                .fails(syncs < SYNCS_MIN, why, "stop other users of the disk (sudo iotop), or use an SSD")
-                .warns(syncs < SYNCS_ADVISED, why, "use an SSD with power-loss protection")
+
+    results.push(match machine::measure(dir, clock) {
+        Ok((syncs_per_second, write_bytes_per_second)) => {
+            machine.syncs_per_second = machine.syncs_per_second.min(syncs_per_second);
+            machine.write_bytes_per_second = machine.write_bytes_per_second.min(write_bytes_per_second);
+            let reason = "every client write waits for two disk syncs";
+            CheckResult::ok(
+                "fdatasync",
+                format!(
+                    "{dir_name} sustains {syncs_per_second} syncs/s and writes {}/s",
+                    bytes(write_bytes_per_second)
+                ),
+            )
+            .fail_if(
+                syncs_per_second < SYNCS_PER_SECOND_MIN,
+                reason,
+                "stop other users of the disk (sudo iotop), or use an SSD",
+            )
+            .warn_if(
+                syncs_per_second < SYNCS_PER_SECOND_ADVISED,
+                reason,
+                "use an SSD with power-loss protection",
+            )
         }
-        Err(error) => Line::ok("owner", error.to_string()).fails(
+        Err(error) => CheckResult::ok("owner", error.to_string()).fail_if(
             true,
             "the agent and its nodes need write access, and run as the owner of the host's data directory",
-            format!("run this with sudo; if you did: sudo chown bulkhead: {shown}"),
+            format!("run this with sudo; if you did: sudo chown bulkhead: {dir_name}"),
         ),
     });
-    lines
+
+    results
 }
 
-fn clocks(ahead_ms: i64) -> Line {
-    let side = if ahead_ms > 0 { "behind" } else { "ahead of" };
-    Line::ok(
+fn check_clock(ahead_ms: i64) -> CheckResult {
+    let direction = if ahead_ms > 0 { "behind" } else { "ahead of" };
+    CheckResult::ok(
         "clock",
         format!(
-            "{} {side} the control plane's clock",
+            "{} {direction} the control plane's clock",
             text::duration(std::time::Duration::from_millis(ahead_ms.unsigned_abs()))
         ),
     )
-    .fails(
-        u128::from(ahead_ms.unsigned_abs()) > CLOCK_APART.as_millis(),
+    .fail_if(
+        u128::from(ahead_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis(),
         "signatures, certificates and object locks depend on the time",
         "sudo timedatectl set-ntp true, on the machine whose clock is wrong",
     )
 }
 
-fn same_build(fleet: &str) -> Line {
-    let own = build::own();
-    if own == fleet {
-        return Line::ok("build", own);
+fn check_build(fleet_build: &str) -> CheckResult {
+    let own_build = build::current();
+    if own_build == fleet_build {
+        return CheckResult::ok("build", own_build);
     }
-    Line::ok("build", format!("this machine has {own}, but the control plane runs {fleet}")).fails(
+
+    CheckResult::ok("build", format!("this machine has {own_build}, but the control plane runs {fleet_build}")).fail_if(
         true,
         "a cell is certified for one build",
         "install the package that the control plane runs: sudo apt install --allow-downgrades ./bulkhead_*.deb",
     )
 }
 
-/// A refused connection has come back from the other machine too.
-fn reach(az: &str, other: IpAddr) -> Line {
-    match TcpStream::connect_timeout(&SocketAddr::new(other, ports::NODES[0][2]), REACH_TIMEOUT) {
+/// Checks that another host is reachable. A refused connection also proves that the host responded.
+fn check_reachable(az: &str, host_address: IpAddr) -> CheckResult {
+    match TcpStream::connect_timeout(&SocketAddr::new(host_address, ports::NODES[0][2]), REACHABILITY_TIMEOUT) {
         Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => {
-            Line::ok("network", format!("{other} in {az} cannot be reached: {error}")).fails(
+            CheckResult::ok("network", format!("{host_address} in {az} cannot be reached: {error}")).fail_if(
                 true,
                 "every write is replicated to the other AZs",
-                format!("check `ip route get {other}`, and allow TCP ports 9000 to 9015 between all hosts"),
+                format!("check `ip route get {host_address}`, and allow TCP ports 9000 to 9015 between all hosts"),
             )
         }
-        Ok(_) | Err(_) => Line::ok("network", format!("{other} in {az} is reachable")),
+        Ok(_) | Err(_) => CheckResult::ok("network", format!("{host_address} in {az} is reachable")),
     }
 }

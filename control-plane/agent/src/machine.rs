@@ -1,7 +1,7 @@
 //! Facts about this machine, and a short measurement of a disk.
 
-use crate::limits::{MEASURED_BYTES, MEASURED_FOR};
-use bulkhead_hosting::error::{HostError, at};
+use crate::limits::{DISK_TEST_BYTES, DISK_TEST_DURATION};
+use bulkhead_hosting::error::{HostError, with_path};
 use bulkhead_service::env::{Clock, Rng};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -17,12 +17,12 @@ pub fn name() -> String {
     name.trim().split('.').next().unwrap_or_default().to_ascii_lowercase()
 }
 
-/// Changes each time the machine starts.
-pub fn boot() -> String {
+/// Returns the kernel's boot id, which changes each time the machine starts.
+pub fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
-/// A digest of the machine's id, which systemd asks programs not to show.
+/// Returns a digest of the machine's id, because systemd advises against exposing the id itself.
 pub fn id() -> Option<String> {
     let id = fs::read_to_string("/etc/machine-id").ok().filter(|id| id.trim().len() == 32)?;
     Some(hex::encode(Sha256::digest(format!("bulkhead host {}", id.trim()))))
@@ -32,64 +32,76 @@ pub fn cores() -> u64 {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
 }
 
-/// 0 if the kernel does not say.
+/// Returns the total memory, or 0 if the kernel does not report it.
 pub fn memory_bytes() -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse().ok());
     total.map_or(0, |kib: u64| kib << 10)
 }
 
-/// The address from which this machine would call `other`. Nothing is sent.
+/// Returns the source address that this machine would use to reach `destination`. Nothing is sent.
 ///
 /// # Errors
-/// When there is no route.
-pub fn address_towards(other: IpAddr) -> io::Result<IpAddr> {
-    let any: IpAddr = if other.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
-    let socket = UdpSocket::bind(SocketAddr::new(any, 0))?;
-    socket.connect(SocketAddr::new(other, 1))?;
+/// Fails if there is no route.
+pub fn address_towards(destination: IpAddr) -> io::Result<IpAddr> {
+    let wildcard_address: IpAddr = if destination.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
+    let socket = UdpSocket::bind(SocketAddr::new(wildcard_address, 0))?;
+    socket.connect(SocketAddr::new(destination, 1))?;
     Ok(socket.local_addr()?.ip())
 }
 
+/// Returns the available space on the file system that contains `dir`.
+///
 /// # Errors
-/// When the directory is not there.
+/// Fails if the directory does not exist.
 pub fn free_bytes(dir: &Path) -> Result<u64, HostError> {
-    let stat = rustix::fs::statvfs(dir).map_err(io::Error::from).map_err(at(dir))?;
+    let stat = rustix::fs::statvfs(dir).map_err(io::Error::from).map_err(with_path(dir))?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// The mount point and the type of the file system that has `dir`, by a text like `/proc/self/mounts`.
+/// Returns the mount point and type of the file system that contains `dir`. `mounts` has the format of
+/// `/proc/self/mounts`.
 pub fn file_system<'m>(mounts: &'m str, dir: &Path) -> Option<(&'m str, &'m str)> {
-    let all = mounts.lines().filter_map(|line| {
+    let entries = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
         fields.next().zip(fields.next())
     });
-    // The last file system on a mount point hides the earlier ones.
-    all.filter(|(point, _)| dir.starts_with(point.replace("\\040", " "))).max_by_key(|(point, _)| point.len())
+
+    // Choose the longest matching mount point. Among equal ones `max_by_key` returns the last, which is the mount that
+    // hides the others.
+    entries
+        .filter(|(mount_point, _)| dir.starts_with(mount_point.replace("\\040", " ")))
+        .max_by_key(|(mount_point, _)| mount_point.len())
 }
 
-/// Measures how many small writes a disk syncs in a second, and how many bytes of large ones.
+/// Measures a disk's synced small writes per second, and its bytes per second for large writes.
 ///
 /// # Errors
-/// When a file cannot be written there.
+/// Fails if a file cannot be written in `dir`.
 pub fn measure(dir: &Path, clock: &Clock) -> Result<(u64, u64), HostError> {
     let path = dir.join("measurement");
-    let measured = || -> io::Result<(u64, u64)> {
+    let run_measurement = || -> io::Result<(u64, u64)> {
         let file = fs::File::create(&path)?;
         fs::remove_file(&path)?;
-        let rate = |piece: &[u8]| -> io::Result<u64> {
-            let began = clock.now();
+        let syncs_per_second = |block: &[u8]| -> io::Result<u64> {
+            let started_at = clock.now();
             let mut count = 0;
-            while count == 0 || (clock.now() - began < MEASURED_FOR && count * piece.len() as u64 <= MEASURED_BYTES) {
-                file.write_all_at(piece, count * piece.len() as u64)?;
+            while count == 0
+                || (clock.now() - started_at < DISK_TEST_DURATION && count * block.len() as u64 <= DISK_TEST_BYTES)
+            {
+                file.write_all_at(block, count * block.len() as u64)?;
                 file.sync_data()?;
                 count += 1;
             }
-            Ok(count * 1_000_000 / u64::try_from((clock.now() - began).as_micros()).unwrap_or(u64::MAX).max(1))
+
+            Ok(count * 1_000_000 / u64::try_from((clock.now() - started_at).as_micros()).unwrap_or(u64::MAX).max(1))
         };
+
         let mut bytes = vec![0; 4 << 20];
         Rng::from_os().fill(&mut bytes);
-        let large = rate(&bytes)? * bytes.len() as u64;
-        Ok((rate(&bytes[..4 << 10])?, large))
+        let write_bytes_per_second = syncs_per_second(&bytes)? * bytes.len() as u64;
+        Ok((syncs_per_second(&bytes[..4 << 10])?, write_bytes_per_second))
     };
-    measured().map_err(at(dir))
+
+    run_measurement().map_err(with_path(dir))
 }

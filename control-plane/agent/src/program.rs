@@ -1,19 +1,20 @@
-//! `bulkhead-host`, the host agent. Three loops run concurrently, so that a slow shutdown or download does not delay status reports.
+//! `bulkhead-host`, the host agent. It applies its orders (the desired state from the control plane), sends reports and
+//! downloads builds in three concurrent loops, so that a slow shutdown or download does not delay the reports.
 
-use super::{link::Link, runner::Agent, supervisor};
+use super::{client::ControlPlaneClient, runner::Agent, supervisor};
 use anyhow::Context as _;
 use bulkhead_hosting::{
-    files::private_dir,
-    home::{self, Home},
+    files::create_private_dir,
+    host_dir::{self, HostDir},
     limits::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL},
-    wire::{Answer, Measured as _, Orders, Report},
+    protocol::{HasMeasurements as _, HostReport, Orders, ReportResponse},
 };
 use bulkhead_service::{
     Env,
     client::Client,
     config, health, open_files, shutdown,
     telemetry::{self, Format, Identity, TelemetryConfig},
-    tls::Wire,
+    tls::TransportSecurity,
 };
 use clap::Parser;
 use parking_lot::Mutex;
@@ -27,14 +28,14 @@ use tokio::time::sleep;
 #[command(name = "bulkhead-host", version)]
 pub struct Arguments {
     /// The host's data directory.
-    #[arg(long, default_value = home::DEFAULT)]
+    #[arg(long, default_value = host_dir::DEFAULT_DIR)]
     data: PathBuf,
     /// Directory containing configuration overrides: `router.toml`, `cell.toml`, `endpoint.toml`, `worker.toml` and
     /// `control-plane.toml`.
     #[arg(long, default_value = "/etc/bulkhead/host.d")]
     overrides: PathBuf,
-    /// Supervise only the server that this file configures, and upgrade it during rollouts. Used on machines created by Terraform. Builds are stored
-    /// in --data.
+    /// Supervise only the server that this file configures, and upgrade it during rollouts. Used on machines created by
+    /// Terraform. Builds are stored in --data.
     #[arg(long, value_name = "CONFIG", conflicts_with = "overrides", requires = "data")]
     supervise: Option<PathBuf>,
 }
@@ -47,122 +48,142 @@ pub async fn main() -> ExitCode {
 
 /// State shared between the loops.
 #[derive(Default)]
-struct Shared {
+struct SharedState {
     orders: Option<Orders>,
-    /// `None` before the first pass.
-    report: Option<Report>,
-    fetch_trouble: Option<String>,
+    /// The latest report, or `None` until the agent has run its first reconciliation pass.
+    report: Option<HostReport>,
+    fetch_error: Option<String>,
 }
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let home = Home::new(&arguments.data)?;
+    let host_dir = HostDir::new(&arguments.data)?;
     let env = Env::system();
     let logging = TelemetryConfig { format: Format::Text, ..TelemetryConfig::default() };
     if let Some(config) = arguments.supervise {
-        let _lock = private_dir(&home.dir).map_err(anyhow::Error::from).and_then(|()| lock(&home))?;
+        let _lock = create_private_dir(&host_dir.dir).map_err(anyhow::Error::from).and_then(|()| lock(&host_dir))?;
         let _telemetry = telemetry::init(&env, &logging, &Identity { service: "bulkhead-host", labels: Vec::new() })?;
-        return supervisor::run(home, config, env).await;
+        return supervisor::run(host_dir, config, env).await;
     }
-    let identity = home.identity()?.with_context(|| {
+
+    let identity = host_dir.identity()?.with_context(|| {
         format!(
-            "{} is not a host's data directory. Check that its disk is mounted. To set up a new machine, run \
-             `bulkhead init` or the command that `bulkhead host invite` prints",
-            home.dir.display()
+            "{} is not a host's data directory. Check that its disk is mounted. To set up a new machine, run `bulkhead \
+             init` or the command that `bulkhead host invite` prints",
+            host_dir.dir.display()
         )
     })?;
-    let _lock = lock(&home)?;
+
+    let _lock = lock(&host_dir)?;
     let labels = vec![("host", identity.name.to_string())];
     let _telemetry = telemetry::init(&env, &logging, &Identity { service: "bulkhead-host", labels })?;
     open_files::raise()?;
-    let wire = Wire::open(Some(&home.tls()), &[], &env)?;
-    let link =
-        Link { client: Client::new(Some(&config::read_token(&home.token())?), wire.client()), home: home.clone() };
-    let shared = Mutex::new(Shared { orders: home.orders()?, ..Shared::default() });
-    let first = identity.control_plane.clone();
-    let agent = Agent::new(home, identity, arguments.overrides, env.clone());
-    health::tell_systemd(Arc::new(Vec::new)).await;
+
+    let transport = TransportSecurity::open(Some(&host_dir.tls()), &[], &env)?;
+    let control_plane_client = ControlPlaneClient {
+        client: Client::new(Some(&config::read_token(&host_dir.token_file())?), transport.client()),
+        host_dir: host_dir.clone(),
+    };
+
+    let shared = Mutex::new(SharedState { orders: host_dir.orders()?, ..SharedState::default() });
+    let initial_nodes = identity.control_plane.clone();
+    let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
+    health::notify_systemd(Arc::new(Vec::new)).await;
     tokio::select! {
-        () = carry_out(agent, Client::new(None, wire.client()), &shared) => Ok(()),
-        () = report(&link, &first, &shared) => Ok(()),
-        () = fetch(&link, &shared) => Ok(()),
-        requested = shutdown::requested() => Ok(requested?),
+        () = apply_loop(agent, Client::new(None, transport.client()), &shared) => Ok(()),
+        () = report_loop(&control_plane_client, &initial_nodes, &shared) => Ok(()),
+        () = fetch_loop(&control_plane_client, &shared) => Ok(()),
+        requested = shutdown::wait_for_signal() => Ok(requested?),
     }
 }
 
-fn lock(home: &Home) -> anyhow::Result<File> {
-    let dir = home.dir.display();
-    let lock = File::create(home.file("agent.lock")).with_context(|| format!("cannot write to {dir}"))?;
+fn lock(host_dir: &HostDir) -> anyhow::Result<File> {
+    let dir = host_dir.dir.display();
+    let lock = File::create(host_dir.file("agent.lock")).with_context(|| format!("cannot write to {dir}"))?;
     lock.try_lock().with_context(|| format!("another agent is already running in {dir}"))?;
     Ok(lock)
 }
 
-async fn carry_out(mut agent: Agent, client: Client, shared: &Mutex<Shared>) {
+async fn apply_loop(mut agent: Agent, client: Client, shared: &Mutex<SharedState>) {
     loop {
         let orders = shared.lock().orders.clone();
-        let mut pass = agent.pass(orders.as_ref()).await;
-        let ready = Link::ready(&client, &pass.admins).await;
-        pass.report
-            .processes
-            .iter_mut()
-            .for_each(|process| process.is_ready = process.running.is_some() && ready.contains(&process.name));
-        let before = shared.lock().report.replace(pass.report.clone()).unwrap_or_default();
-        for trouble in pass.report.troubles.iter().filter(|trouble| !before.troubles.contains(trouble)) {
-            tracing::warn!("{trouble}");
+        let mut pass = agent.reconcile(orders.as_ref()).await;
+        let ready_processes = ControlPlaneClient::ready_processes(&client, &pass.admin_addresses).await;
+        pass.report.processes.iter_mut().for_each(|process| {
+            process.is_ready = process.running.is_some() && ready_processes.contains(&process.name)
+        });
+
+        let previous_report = shared.lock().report.replace(pass.report.clone()).unwrap_or_default();
+        for error in pass.report.errors.iter().filter(|error| !previous_report.errors.contains(error)) {
+            tracing::warn!("{error}");
         }
         sleep(AGENT_INTERVAL).await;
     }
 }
 
-async fn report(link: &Link, first: &[IpAddr], shared: &Mutex<Shared>) {
-    let mut failure = None;
-    let mut tag = None;
-    let current = || {
+async fn report_loop(control_plane_client: &ControlPlaneClient, initial_nodes: &[IpAddr], shared: &Mutex<SharedState>) {
+    let mut last_error = None;
+    let mut orders_tag = None;
+    let current_report = || {
         let shared = shared.lock();
         let mut report = shared.report.clone()?;
-        report.troubles.extend(shared.fetch_trouble.clone());
+        report.errors.extend(shared.fetch_error.clone());
         Some(report)
     };
+
     loop {
-        let known = shared.lock().orders.clone();
-        let Some(report) = current() else {
+        let current_orders = shared.lock().orders.clone();
+        let Some(report) = current_report() else {
             sleep(REPORT_INTERVAL).await;
             continue;
         };
-        let sent =
-            Report { certificate_expires_at: link.certificate_expires_at(), known_tag: tag.clone(), ..report.clone() };
-        let is_outdated = || current().is_some_and(|now| now.differs_from(&report));
-        let take = |answer: Answer| match link.save(&answer, known.as_ref()) {
-            Ok(()) => (shared.lock().orders, tag) = (Some(answer.orders), answer.tag),
+
+        let outgoing_report = HostReport {
+            certificate_expires_at: control_plane_client.certificate_expires_at(),
+            known_tag: orders_tag.clone(),
+            ..report.clone()
+        };
+
+        let is_outdated = || current_report().is_some_and(|latest| latest.differs_from(&report));
+        let on_response = |response: ReportResponse| match control_plane_client.save(&response, current_orders.as_ref())
+        {
+            Ok(()) => (shared.lock().orders, orders_tag) = (Some(response.orders), response.tag),
             Err(error) => tracing::error!(%error, "cannot save the new desired state, so it was not applied"),
         };
-        let to = known.as_ref().map_or(first, |orders| &orders.control_plane);
-        let Some(result) = link.report(to, &sent, is_outdated, take).await else { continue };
-        match (result, failure.take()) {
+
+        let nodes = current_orders.as_ref().map_or(initial_nodes, |orders| &orders.control_plane);
+        let Some(result) = control_plane_client.report(nodes, &outgoing_report, is_outdated, on_response).await else {
+            continue;
+        };
+        match (result, last_error.take()) {
             (Ok(()), Some(_)) => tracing::info!("the control plane is reachable again"),
             (Ok(()), None) => {}
-            (Err(why), before) => {
-                if before.as_ref() != Some(&why) {
+            (Err(reason), previous_error) => {
+                if previous_error.as_ref() != Some(&reason) {
                     tracing::warn!(
-                        why,
+                        why = reason,
                         "cannot get the desired state from the control plane; using the last known state"
                     );
                 }
-                failure = Some(why);
+                last_error = Some(reason);
             }
         }
+
         sleep(REPORT_INTERVAL).await;
     }
 }
 
-async fn fetch(link: &Link, shared: &Mutex<Shared>) {
+async fn fetch_loop(control_plane_client: &ControlPlaneClient, shared: &Mutex<SharedState>) {
     loop {
         let orders = shared.lock().orders.clone();
-        let trouble = match orders {
-            Some(orders) => link.fetch_ordered(&orders).await.err().map(|error| error.to_string()),
+        let error = match orders {
+            Some(orders) => {
+                control_plane_client.fetch_ordered_builds(&orders).await.err().map(|error| error.to_string())
+            }
             None => None,
         };
-        let pause = if trouble.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL };
-        shared.lock().fetch_trouble = trouble;
+
+        let pause = if error.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL };
+        shared.lock().fetch_error = error;
         sleep(pause).await;
     }
 }

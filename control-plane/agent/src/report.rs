@@ -1,58 +1,63 @@
-//! Sends a machine's report to every node of the control plane, and waits for orders.
+//! Sends a machine's report to every node of the control plane, and waits for its orders (its desired state).
 
-use bulkhead_hosting::limits::{CALL_TIMEOUT, HEARTBEAT, REPORT_INTERVAL, REPORT_RETRY};
+use bulkhead_hosting::limits::{CALL_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_INTERVAL, REPORT_RETRY_PAUSE};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// The timeout of a call whose answer the control plane may delay.
-pub const TIMEOUT: Duration = HEARTBEAT.saturating_add(CALL_TIMEOUT);
+/// The timeout of a long-polling call, whose response the control plane may delay.
+pub const TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_add(CALL_TIMEOUT);
 
-/// Calls all nodes and passes the first answer to `take`. Answers are read linearizably, so none is older than that of an earlier round.
+/// Calls all nodes and passes the first response to `on_response`. Any node's response will do: it comes from a
+/// linearizable read, so it is never older than a response from an earlier call of this function.
 ///
-/// Retries nodes that fail, so that a restarted node soon has the report. Returns an error once all have failed. Returns `None` as soon as the report is
-/// outdated.
-pub async fn round<A, E, F: Future<Output = Result<A, E>>>(
+/// Retries nodes that fail, so that a restarted node soon has the report. Returns an error once all have failed.
+/// Returns `None` as soon as the report is outdated.
+pub async fn send_to_all<A, E, F: Future<Output = Result<A, E>>>(
     nodes: &[SocketAddr],
     call: impl Fn(SocketAddr) -> F,
     is_outdated: impl Fn() -> bool,
-    take: impl FnOnce(A),
+    on_response: impl FnOnce(A),
 ) -> Option<Result<(), E>> {
     let call_after = async |pause: Duration, node: SocketAddr| {
         sleep(pause).await;
         (node, call(node).await)
     };
-    let answered = async {
+
+    let response_received = async {
         let mut calls: FuturesUnordered<_> = nodes.iter().map(|node| call_after(Duration::ZERO, *node)).collect();
-        let mut not_failed: BTreeSet<_> = nodes.iter().copied().collect();
-        take(loop {
+        let mut remaining_nodes: BTreeSet<_> = nodes.iter().copied().collect();
+        on_response(loop {
             // Without any node, there is nothing to do until the report changes.
-            let Some(ended) = calls.next().await else { return std::future::pending().await };
-            match ended {
-                (_, Ok(answer)) => break answer,
+            let Some(result) = calls.next().await else { return std::future::pending().await };
+            match result {
+                (_, Ok(response)) => break response,
                 (node, Err(error)) => {
-                    not_failed.remove(&node);
-                    if not_failed.is_empty() {
+                    remaining_nodes.remove(&node);
+                    if remaining_nodes.is_empty() {
                         return Some(Err(error));
                     }
-                    calls.push(call_after(REPORT_RETRY, node));
+                    calls.push(call_after(REPORT_RETRY_PAUSE, node));
                 }
             }
         });
-        // Slower nodes must receive the report too. Their answers are not needed.
+
+        // Wait for the remaining calls, so that slower nodes receive the report too. Their responses are ignored.
         let _ = timeout(CALL_TIMEOUT, calls.count()).await;
         Some(Ok(()))
     };
-    let outdated = async {
+
+    let wait_until_outdated = async {
         sleep(REPORT_INTERVAL).await;
         while !is_outdated() {
             sleep(REPORT_INTERVAL).await;
         }
     };
+
     tokio::select! {
         biased;
-        result = answered => result,
-        () = outdated => None,
+        result = response_received => result,
+        () = wait_until_outdated => None,
     }
 }
 
@@ -62,7 +67,7 @@ mod tests {
     use std::cell::Cell;
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_retries_a_failed_node_and_ends_when_the_report_changes() {
+    async fn failed_node_is_retried_until_report_changes() {
         let nodes = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let failures = &Cell::new(0);
         let call = move |node: SocketAddr| async move {
@@ -70,14 +75,15 @@ mod tests {
                 failures.set(failures.get() + 1);
                 return Err(());
             }
-            sleep(HEARTBEAT).await;
+            sleep(HEARTBEAT_INTERVAL).await;
             Ok(7)
         };
-        let mut taken = None;
-        assert_eq!(round(&nodes, call, || failures.get() >= 3, |answer| taken = Some(answer)).await, None);
-        assert_eq!(taken, None);
-        assert_eq!(round(&nodes, call, || false, |answer| taken = Some(answer)).await, Some(Ok(())));
-        assert_eq!(taken, Some(7));
-        assert_eq!(round(&nodes[..1], call, || false, drop).await, Some(Err(())));
+
+        let mut received = None;
+        assert_eq!(send_to_all(&nodes, call, || failures.get() >= 3, |response| received = Some(response)).await, None);
+        assert_eq!(received, None);
+        assert_eq!(send_to_all(&nodes, call, || false, |response| received = Some(response)).await, Some(Ok(())));
+        assert_eq!(received, Some(7));
+        assert_eq!(send_to_all(&nodes[..1], call, || false, drop).await, Some(Err(())));
     }
 }

@@ -1,8 +1,9 @@
-//! Applies a host's orders (its desired state) and reports which processes are running. Each pass inspects the machine, so it can resume after a
-//! crash.
+//! Applies a host's orders (its desired state) and reports which processes are running. Each pass inspects the machine,
+//! so the agent can resume after a crash.
 //!
-//! A running process is restarted only during the host's turn ([`Duty::Restart`]) or when a rollout reaches it. A node that is missing from the
-//! orders keeps running, because the directory may have been recovered from an older snapshot.
+//! A running process is restarted only when the control plane permits the host to restart ([`Duty::Restart`]) or when a
+//! rollout reaches the process. A node that is missing from the orders keeps running, because the directory may have
+//! been recovered from an older snapshot.
 
 use super::{
     configs::{Configs, Service},
@@ -14,16 +15,17 @@ use crate::limits::LOG_BYTES_MAX;
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapMode},
     builds, endpoint_file,
-    error::{HostError, at},
-    files::{private_dir, replace, write_once},
-    home::{self, Home, Identity},
+    error::{HostError, with_path},
+    files::{create_private_dir, replace, write_if_missing},
+    host_dir::{self, HostDir, HostIdentity},
     limits::CONFIG_CHECK_TIMEOUT,
-    process::{End, Hold, Processes, log_tail},
-    restarts::Restarts,
-    run_file::{Role, RunFile},
-    wire::{
-        Action, CONTROL_PLANE, Duty, NodeRef, NodeSetup, Orders, ProcessReport, ROUTER, Report, WORKER, WorkerSetup,
+    process::{HoldPolicy, Processes, StopMode, log_tail},
+    protocol::{
+        CONTROL_PLANE, Duty, HostReport, NodeAction, NodeRef, NodeSetup, Orders, ProcessReport, ROUTER, WORKER,
+        WorkerSetup,
     },
+    restarts::RestartBackoff,
+    run_file::{Role, RunFile},
 };
 use bulkhead_service::{Env, build};
 use std::{
@@ -36,14 +38,14 @@ use std::{
 use tokio::time::Instant;
 
 pub struct Agent {
-    home: Home,
-    identity: Identity,
+    host_dir: HostDir,
+    identity: HostIdentity,
     overrides: PathBuf,
     processes: Processes,
-    restarts: Restarts,
-    /// By the name of the process and the file of overrides.
-    checked: BTreeMap<(String, PathBuf), CheckedConfig>,
-    version: u64,
+    restart_backoff: RestartBackoff,
+    /// The latest configuration checks, by process name and override file.
+    config_checks: BTreeMap<(String, PathBuf), CheckedConfig>,
+    applied_version: u64,
     env: Env,
 }
 
@@ -51,8 +53,8 @@ pub struct Agent {
 struct CheckedConfig {
     program: String,
     config: String,
-    /// The faults of the configuration, and when to look again: a file that was missing may be there then.
-    faults: Option<(String, Instant)>,
+    /// The errors in the configuration, and when to check again, since a missing file may have appeared by then.
+    errors: Option<(String, Instant)>,
 }
 
 /// A change to a node's endpoint file, which is applied when the node starts.
@@ -64,121 +66,139 @@ struct EndpointChange {
 
 /// The result of a pass.
 #[derive(Debug, Default)]
-pub struct Pass {
-    /// Without what only the processes know: whether they are ready.
-    pub report: Report,
-    /// Where to ask each process that runs.
-    pub admins: BTreeMap<String, SocketAddr>,
+pub struct PassResult {
+    /// The report, without the readiness of the processes, which must be queried from each of them.
+    pub report: HostReport,
+    /// The admin address of each running process.
+    pub admin_addresses: BTreeMap<String, SocketAddr>,
 }
 
 impl Agent {
-    pub fn new(home: Home, identity: Identity, overrides: PathBuf, env: Env) -> Self {
-        let processes = home.processes();
-        let restarts = Restarts::default();
-        let checked = BTreeMap::new();
-        Self { home, identity, overrides, processes, restarts, checked, version: 0, env }
+    pub fn new(host_dir: HostDir, identity: HostIdentity, overrides: PathBuf, env: Env) -> Self {
+        let processes = host_dir.processes();
+        let restart_backoff = RestartBackoff::default();
+        let config_checks = BTreeMap::new();
+        Self { host_dir, identity, overrides, processes, restart_backoff, config_checks, applied_version: 0, env }
     }
 
-    /// Brings the machine one step closer to its orders. What fails is in the report, and keeps nothing else from being done.
-    pub async fn pass(&mut self, orders: Option<&Orders>) -> Pass {
-        let mut pass = Pass::default();
+    /// Brings the machine one step closer to its orders. Failures are added to the report and do not block the other
+    /// steps.
+    pub async fn reconcile(&mut self, orders: Option<&Orders>) -> PassResult {
+        let mut pass = PassResult::default();
         pass.report.control_plane = orders.map(|orders| orders.control_plane.clone()).unwrap_or_default();
         if let Some(orders) = orders
-            && let Err(error) = self.carry_out(orders, &mut pass).await
+            && let Err(error) = self.apply_orders(orders, &mut pass).await
         {
-            pass.report.troubles.push(error.to_string());
+            pass.report.errors.push(error.to_string());
         }
-        if let Err(error) = self.describe(&mut pass.report) {
-            pass.report.troubles.push(error.to_string());
+
+        if let Err(error) = self.fill_report(&mut pass.report) {
+            pass.report.errors.push(error.to_string());
         }
         pass
     }
 
-    async fn carry_out(&mut self, orders: &Orders, pass: &mut Pass) -> Result<(), HostError> {
-        let rests = matches!(&orders.duty, Duty::Rest { boot } if *boot == machine::boot());
-        if rests || orders.duty == Duty::Leave {
-            // Nobody could tell the host to go on without it.
-            let stays = |name: &str| rests && name == CONTROL_PLANE && orders.control_plane == [self.identity.address];
-            let (staying, leaving): (Vec<_>, Vec<_>) =
-                self.processes.list()?.into_iter().partition(|run| stays(&run.name));
-            let stops = leaving.iter().map(|run| self.stop(&run.name));
+    async fn apply_orders(&mut self, orders: &Orders, pass: &mut PassResult) -> Result<(), HostError> {
+        let is_drained = matches!(&orders.duty, Duty::StopUntilReboot { boot } if *boot == machine::boot_id());
+        if is_drained || orders.duty == Duty::Leave {
+            // If this host runs the fleet's only control-plane node, keep that node running during a drain, because
+            // nothing else could order the host to resume.
+            let keeps_running =
+                |name: &str| is_drained && name == CONTROL_PLANE && orders.control_plane == [self.identity.address];
+            let (processes_to_keep, processes_to_stop): (Vec<_>, Vec<_>) =
+                self.processes.list()?.into_iter().partition(|run_file| keeps_running(&run_file.name));
+            let stops = processes_to_stop.iter().map(|run_file| self.stop(&run_file.name));
             futures::future::try_join_all(stops).await?;
-            staying.into_iter().try_for_each(|run| self.revive(run))?;
-            self.version = orders.version;
+            processes_to_keep.into_iter().try_for_each(|run_file| self.restart_if_exited(run_file))?;
+            self.applied_version = orders.version;
             return Ok(());
         }
-        builds::set_on_trial(&self.home, orders.builds.on_trial.as_deref())?;
+
+        builds::set_on_trial(&self.host_dir, orders.builds.on_trial.as_deref())?;
         let orders = &self.with_running_builds(orders)?;
-        let home = self.home.clone();
+        let host_dir = self.host_dir.clone();
         let identity = self.identity.clone();
         let overrides = self.overrides.clone();
-        let configs = Configs { home: &home, identity: &identity, orders, overrides: &overrides };
+        let configs = Configs { host_dir: &host_dir, identity: &identity, orders, overrides: &overrides };
         let mut services = Vec::new();
-        let mut is_done = true;
+        let mut are_nodes_stopped = true;
+
         if let Some(node) = orders.control_plane_node {
             services.push((
                 CONTROL_PLANE.to_owned(),
                 self.prepare_control_plane().and_then(|()| configs.control_plane(node)),
             ));
         }
+
         services.extend(orders.router.then(|| (ROUTER.to_owned(), configs.router())));
         if let Some(setup) = &orders.worker {
             services.push((WORKER.to_owned(), self.prepare_worker(orders, setup).and_then(|()| configs.worker(setup))));
         }
+
         for order in &orders.nodes {
             let node = &order.node;
-            let ended = match &order.action {
-                Action::Run(setup) => {
+            let result = match &order.action {
+                NodeAction::Run(setup) => {
                     services
                         .push((node.name(), self.prepare_node(node, setup).and_then(|()| configs.node(node, setup))));
                     continue;
                 }
-                Action::Stop => self.end_node(node, false).await,
-                Action::Remove => self.end_node(node, true).await,
+                NodeAction::Stop => self.stop_node(node, false).await,
+                NodeAction::Remove => self.stop_node(node, true).await,
             };
-            is_done &= ended.is_ok();
-            pass.report.troubles.extend(ended.err().map(|error| format!("{}: {error}", node.name())));
+
+            are_nodes_stopped &= result.is_ok();
+            pass.report.errors.extend(result.err().map(|error| format!("{}: {error}", node.name())));
         }
-        let mut kept = Vec::new();
+
+        let mut managed_names = Vec::new();
         for (name, service) in services {
-            let may_restart = orders.duty == Duty::Restart || orders.builds.restarts.as_ref() == Some(&name);
+            let may_restart = orders.duty == Duty::Restart || orders.builds.restartable_process.as_ref() == Some(&name);
             let result = match service {
-                Ok(service) => self.keep(&configs, &service, may_restart, pass).await,
+                Ok(service) => self.ensure_running(&configs, &service, may_restart, pass).await,
                 Err(error) => Err(error),
             };
+
             match result {
-                Ok(()) => kept.push(name),
-                Err(error) => pass.report.troubles.push(format!("{name}: {error}")),
+                Ok(()) => managed_names.push(name),
+                Err(error) => pass.report.errors.push(format!("{name}: {error}")),
             }
         }
-        // Not ordered, or without a valid new configuration: these go on as they were started.
-        for run in self.processes.list()?.into_iter().filter(|run| !kept.contains(&run.name)) {
-            let admin = run.addresses.get("admin").or(run.addresses.get("api"));
-            pass.admins.extend(admin.map(|admin| (run.name.clone(), *admin)));
-            self.revive(run)?;
+
+        // Processes that are not in the orders, or have no valid new configuration, continue as they were started.
+        for run_file in self.processes.list()?.into_iter().filter(|run_file| !managed_names.contains(&run_file.name)) {
+            let admin = run_file.addresses.get("admin").or(run_file.addresses.get("api"));
+            pass.admin_addresses.extend(admin.map(|admin| (run_file.name.clone(), *admin)));
+            self.restart_if_exited(run_file)?;
         }
-        self.version = if is_done { orders.version } else { self.version };
+
+        self.applied_version = if are_nodes_stopped { orders.version } else { self.applied_version };
         Ok(())
     }
 
-    /// Only a rollout changes the build of a process that runs. A directory that was recovered from an older snapshot may name older builds.
+    /// Returns a copy of the orders in which each running process keeps its current build, unless a rollout has reached
+    /// that process. Otherwise a directory that was recovered from an older snapshot could downgrade processes.
     fn with_running_builds(&self, orders: &Orders) -> Result<Orders, HostError> {
         let mut orders = orders.clone();
-        for run in self.processes.list()?.into_iter().filter(RunFile::is_alive) {
-            if let Some(build) = run.started_with().filter(|_| orders.builds.restarts.as_ref() != Some(&run.name)) {
-                orders.builds.of.insert(run.name.clone(), build.into());
+        for run_file in self.processes.list()?.into_iter().filter(RunFile::is_alive) {
+            if let Some(build) = run_file
+                .program_dir_name()
+                .filter(|_| orders.builds.restartable_process.as_ref() != Some(&run_file.name))
+            {
+                orders.builds.by_process.insert(run_file.name.clone(), build.into());
             }
         }
+
         Ok(orders)
     }
 
-    /// Starts a service that does not run, and restarts an outdated one if that is allowed.
-    async fn keep(
+    /// Starts a service that is not running, or restarts an outdated service if that is allowed.
+    async fn ensure_running(
         &mut self,
         configs: &Configs<'_>,
         service: &Service,
         may_restart: bool,
-        pass: &mut Pass,
+        pass: &mut PassResult,
     ) -> Result<(), HostError> {
         let name = &service.spec.name;
         let now = self.env.clock.now();
@@ -186,28 +206,33 @@ impl Agent {
         if !program.exists() {
             return Err(HostError::Invalid {
                 file: program.into(),
-                why: "its build has not been downloaded yet".into(),
+                reason: "its build has not been downloaded yet".into(),
             });
         }
+
         if let Some(file) = &service.overrides {
-            self.check(service, None, file).await?;
+            self.check_config(service, None, file).await?;
         }
+
         // A problem with the endpoint must not keep the node from starting.
         let endpoint = self.endpoint_change(configs, service).await.unwrap_or_else(|error| {
-            pass.report.troubles.push(format!("{name}: the cell endpoint was not changed: {error}"));
+            pass.report.errors.push(format!("{name}: the cell endpoint was not changed: {error}"));
             None
         });
-        pass.admins.insert(name.clone(), service.admin);
+
+        pass.admin_addresses.insert(name.clone(), service.admin);
         match self.processes.find(name)? {
-            Some(run) if run.is_alive() => {
-                self.restarts.alive(name, now);
-                if run.argv == service.spec.argv
-                    && home::text(&service.config_file)?
-                        .is_some_and(|running| disks::is_same_config(&self.home, &running, &service.config))
+            Some(run_file) if run_file.is_alive() => {
+                self.restart_backoff.record_alive(name, now);
+                if run_file.argv == service.spec.argv
+                    && host_dir::read_text(&service.config_file)?.is_some_and(|running_config| {
+                        disks::is_same_config(&self.host_dir, &running_config, &service.config)
+                    })
                     && !endpoint.as_ref().is_some_and(|change| change.needs_restart)
                 {
                     return Ok(());
                 }
+
                 if !may_restart {
                     pass.report.processes.push(ProcessReport {
                         name: name.clone(),
@@ -216,28 +241,31 @@ impl Agent {
                     });
                     return Ok(());
                 }
+
                 tracing::info!(name, "restarting the process with a new build or configuration");
                 self.stop(name).await?;
             }
-            Some(run) if run.held => {
+            Some(run_file) if run_file.held => {
                 pass.report
-                    .troubles
+                    .errors
                     .push(format!("{name} was stopped manually; run `bulkhead node start {name}` on the host"));
                 return Ok(());
             }
-            Some(run) if run.argv == service.spec.argv && !self.restarts.may_start(name, now) => {
-                if self.restarts.is_looping(name) {
-                    pass.report.troubles.push(format!("{name} keeps exiting; last output: {}", log_tail(&run.log)));
+            Some(run_file) if run_file.argv == service.spec.argv && !self.restart_backoff.may_start(name, now) => {
+                if self.restart_backoff.is_crash_looping(name) {
+                    pass.report.errors.push(format!("{name} keeps exiting; last output: {}", log_tail(&run_file.log)));
                 }
                 return Ok(());
             }
             Some(_) | None => {}
         }
+
         replace(&service.config_file, &service.config)?;
         if let Some(change) = endpoint {
             endpoint_file::write(&service.config_file, change.config.as_deref())?;
         }
-        self.processes.start(&service.spec, Hold::Respect)?;
+
+        self.processes.start(&service.spec, HoldPolicy::Respect)?;
         tracing::info!(name, "started the process");
         Ok(())
     }
@@ -251,175 +279,198 @@ impl Agent {
         if service.spec.role != Role::Cell {
             return Ok(None);
         }
+
         let config = match configs.endpoint()? {
             DesiredEndpoint::On(config) => Some(config),
             DesiredEndpoint::Off => None,
             DesiredEndpoint::Unchanged => return Ok(None),
         };
+
         let current = endpoint_file::read(&service.config_file)?;
         if config == current {
             return Ok(None);
         }
-        let file = self.overrides.join(endpoint::OVERRIDES);
-        let is_overridden = file.try_exists().map_err(at(&file))?;
+
+        let file = self.overrides.join(endpoint::OVERRIDES_FILE);
+        let is_overridden = file.try_exists().map_err(with_path(&file))?;
         if is_overridden {
-            self.check(service, config.as_deref(), &file).await?;
+            self.check_config(service, config.as_deref(), &file).await?;
         }
-        // An upgrade adds the endpoint when the rollout restarts the node. A second restart would disturb the rollout.
+
+        // Do not restart the node just to add its first endpoint during an upgrade. The rollout restarts the node
+        // anyway, and a second restart would disturb the rollout.
         let orders = configs.orders;
-        let is_upgrading = orders.builds.on_trial.is_some() || orders.build_of(&service.spec.name) != build::own();
+        let is_upgrading = orders.builds.on_trial.is_some() || orders.build_of(&service.spec.name) != build::current();
         Ok(Some(EndpointChange { config, needs_restart: current.is_some() || is_overridden || !is_upgrading }))
     }
 
-    /// Has the program itself check a configuration with the overrides from `file`.
-    async fn check(&mut self, service: &Service, endpoint: Option<&str>, file: &Path) -> Result<(), HostError> {
+    /// Runs the program with `--check` to validate a configuration with the overrides from `file`.
+    async fn check_config(&mut self, service: &Service, endpoint: Option<&str>, file: &Path) -> Result<(), HostError> {
         let key = (service.spec.name.clone(), file.to_owned());
         let argv = &service.spec.argv;
         let config = [service.config.as_str(), endpoint.unwrap_or_default()].concat();
         let now = self.env.clock.now();
-        let holds = |known: &CheckedConfig| {
-            let is_recent = known.faults.as_ref().is_none_or(|(_, again)| now < *again);
-            known.program == argv[0] && known.config == config && is_recent
+        let is_still_valid = |previous: &CheckedConfig| {
+            let is_recent = previous.errors.as_ref().is_none_or(|(_, retry_at)| now < *retry_at);
+            previous.program == argv[0] && previous.config == config && is_recent
         };
-        if !self.checked.get(&key).is_some_and(holds) {
-            let proposed = service.config_file.with_extension("proposed.toml");
-            endpoint_file::write(&proposed, endpoint)?;
-            replace(&proposed, &service.config)?;
+
+        if !self.config_checks.get(&key).is_some_and(is_still_valid) {
+            let proposed_file = service.config_file.with_extension("proposed.toml");
+            endpoint_file::write(&proposed_file, endpoint)?;
+            replace(&proposed_file, &service.config)?;
+
             let mut command = tokio::process::Command::new(&argv[0]);
-            command.arg("--config").arg(&proposed).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
-            let said = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
-            let said = said.map_err(std::io::Error::other).flatten().map_err(at(Path::new(&argv[0])))?;
-            let faults = String::from_utf8_lossy(&said.stderr);
-            let has_heading = faults.trim().contains('\n');
-            let faults = faults.lines().skip(has_heading.into()).map(str::trim).collect::<Vec<_>>().join("; ");
-            let faults = (!said.status.success()).then_some((faults, now + CONFIG_CHECK_TIMEOUT));
-            self.checked.insert(key.clone(), CheckedConfig { program: argv[0].clone(), config, faults });
+            command.arg("--config").arg(&proposed_file).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
+            let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
+            let output = output.map_err(std::io::Error::other).flatten().map_err(with_path(Path::new(&argv[0])))?;
+            let errors = String::from_utf8_lossy(&output.stderr);
+            let has_heading = errors.trim().contains('\n');
+            let errors = errors.lines().skip(has_heading.into()).map(str::trim).collect::<Vec<_>>().join("; ");
+            let errors = (!output.status.success()).then_some((errors, now + CONFIG_CHECK_TIMEOUT));
+            self.config_checks.insert(key.clone(), CheckedConfig { program: argv[0].clone(), config, errors });
         }
-        let faults = self.checked.get(&key).and_then(|known| known.faults.clone());
-        faults.map_or(Ok(()), |(why, _)| Err(HostError::Invalid { file: file.into(), why }))
+
+        let errors = self.config_checks.get(&key).and_then(|previous| previous.errors.clone());
+        errors.map_or(Ok(()), |(reason, _)| Err(HostError::Invalid { file: file.into(), reason }))
     }
 
-    fn revive(&mut self, run: RunFile) -> Result<(), HostError> {
+    fn restart_if_exited(&mut self, run_file: RunFile) -> Result<(), HostError> {
         let now = self.env.clock.now();
-        if run.is_alive() {
-            self.restarts.alive(&run.name, now);
-        } else if !run.held && self.restarts.may_start(&run.name, now) {
-            self.processes.revive(run)?;
+        if run_file.is_alive() {
+            self.restart_backoff.record_alive(&run_file.name, now);
+        } else if !run_file.held && self.restart_backoff.may_start(&run_file.name, now) {
+            self.processes.restart_unless_held(run_file)?;
         }
         Ok(())
     }
 
-    /// Stops a process, and forgets it.
+    /// Stops a process and removes its run file, which records how the process was started.
     async fn stop(&self, name: &str) -> Result<(), HostError> {
-        if let Some(run) = self.processes.find(name)? {
-            run.end(End::Stop, &self.env.clock).await?;
+        if let Some(run_file) = self.processes.find(name)? {
+            run_file.stop_mode(StopMode::Graceful, &self.env.clock).await?;
             self.processes.forget(name)?;
         }
         Ok(())
     }
 
-    /// A node of the control plane without a directory gets it from the others, unless something else was stated.
+    /// Sets a control-plane node that has no data yet to join the other nodes and copy their database, unless another
+    /// bootstrap mode was set.
     fn prepare_control_plane(&self) -> Result<(), HostError> {
-        let data = self.home.file(CONTROL_PLANE);
-        let invalid =
-            |error: bootstrap::BootstrapError| HostError::Invalid { file: data.clone(), why: error.to_string() };
-        match BootstrapMode::check(&data) {
-            Err(bootstrap::BootstrapError::NoData { .. }) => BootstrapMode::Join.state(&data).map_err(invalid),
-            checked => checked.map_err(invalid),
+        let data_dir = self.host_dir.file(CONTROL_PLANE);
+        let to_host_error =
+            |error: bootstrap::BootstrapError| HostError::Invalid { file: data_dir.clone(), reason: error.to_string() };
+        match BootstrapMode::check(&data_dir) {
+            Err(bootstrap::BootstrapError::NoData { .. }) => BootstrapMode::Join.save(&data_dir).map_err(to_host_error),
+            result => result.map_err(to_host_error),
         }
     }
 
     fn prepare_worker(&self, orders: &Orders, setup: &WorkerSetup) -> Result<(), HostError> {
-        if home::text(&self.home.worker_token())?.as_ref() != Some(&setup.token.0) {
-            replace(&self.home.worker_token(), &setup.token.0)?;
+        if host_dir::read_text(&self.host_dir.worker_token_file())?.as_ref() != Some(&setup.token.0) {
+            replace(&self.host_dir.worker_token_file(), &setup.token.0)?;
         }
-        let programs = builds::dir(&self.home, orders.build_of(WORKER))?;
-        if programs.is_dir() { builds::add_names(&programs) } else { Ok(()) }
+        let build_dir = builds::dir(&self.host_dir, orders.build_of(WORKER))?;
+        if build_dir.is_dir() { builds::link_program_names(&build_dir) } else { Ok(()) }
     }
 
-    /// Whether the node has a directory. One of the same name may be of another cell.
-    fn has(&self, node: &NodeRef) -> Result<bool, HostError> {
-        let file = self.home.node(node).join("node.json");
-        match home::read::<NodeRef>(&file)? {
-            Some(known) if known.requested != node.requested => Err(HostError::Invalid {
+    /// Whether the node has a directory on this host. Fails if the directory belongs to another cell with the same
+    /// name.
+    fn has_node_dir(&self, node: &NodeRef) -> Result<bool, HostError> {
+        let file = self.host_dir.node_dir(node).join("node.json");
+        match host_dir::read_json::<NodeRef>(&file)? {
+            Some(existing) if existing.cell_created != node.cell_created => Err(HostError::Invalid {
                 file,
-                why: "the data belongs to another cell with the same name and was not changed".into(),
+                reason: "the data belongs to another cell with the same name and was not changed".into(),
             }),
-            known => Ok(known.is_some()),
+            existing => Ok(existing.is_some()),
         }
     }
 
     fn prepare_node(&mut self, node: &NodeRef, setup: &NodeSetup) -> Result<(), HostError> {
-        let dir = self.home.node(node);
-        if !self.has(node)? {
-            private_dir(&dir)?;
-            home::write(&dir.join("node.json"), node)?;
+        let dir = self.host_dir.node_dir(node);
+        if !self.has_node_dir(node)? {
+            create_private_dir(&dir)?;
+            host_dir::write_json(&dir.join("node.json"), node)?;
         }
-        write_once(&dir.join("blueprint.toml"), || setup.blueprint.clone())?;
+
+        write_if_missing(&dir.join("blueprint.toml"), || setup.blueprint.clone())?;
         for (name, secret) in
             [("admin.token", &setup.admin_token), ("peer.token", &setup.peer_token), ("cell.key", &setup.key)]
         {
-            write_once(&dir.join(name), || secret.0.clone())?;
+            write_if_missing(&dir.join(name), || secret.0.clone())?;
         }
-        if setup.is_certified_now && self.processes.find(&node.name())?.is_some_and(|run| run.is_alive()) {
-            self.restarts.forgive(&node.name());
+
+        if setup.is_certifying && self.processes.find(&node.name())?.is_some_and(|run_file| run_file.is_alive()) {
+            self.restart_backoff.reset(&node.name());
         }
         Ok(())
     }
 
-    async fn end_node(&self, node: &NodeRef, removes: bool) -> Result<(), HostError> {
-        if !self.has(node)? {
+    async fn stop_node(&self, node: &NodeRef, remove_data: bool) -> Result<(), HostError> {
+        if !self.has_node_dir(node)? {
             return Ok(());
         }
+
         self.stop(&node.name()).await?;
-        if removes {
-            // The node's own directory last: as long as it is there, the removal is repeated.
-            let own = self.home.node(node);
-            let disks = self.home.disks()?.into_iter().map(|disk| disk.join(node.name()));
-            let dirs: Vec<_> = disks.chain([own.join("data"), own.clone()]).collect();
+        if remove_data {
+            // Remove the node's own directory last. The removal is retried only as long as that directory exists, so an
+            // interruption leaves no data behind.
+            let node_dir = self.host_dir.node_dir(node);
+            let disks = self.host_dir.disks()?.into_iter().map(|disk| disk.join(node.name()));
+            let dirs: Vec<_> = disks.chain([node_dir.join("data"), node_dir.clone()]).collect();
+
             let remove = move || {
-                dirs.iter().try_for_each(|dir| home::absent_is_none(fs::remove_dir_all(dir)).map(drop).map_err(at(dir)))
+                dirs.iter().try_for_each(|dir| {
+                    host_dir::not_found_as_none(fs::remove_dir_all(dir)).map(drop).map_err(with_path(dir))
+                })
             };
-            self.env.tasks.blocking(remove).await.map_err(std::io::Error::other).map_err(at(&own))??;
+
+            self.env.tasks.blocking(remove).await.map_err(std::io::Error::other).map_err(with_path(&node_dir))??;
             tracing::info!(name = node.name(), "removed the node and its data");
         }
+
         Ok(())
     }
 
-    fn describe(&self, report: &mut Report) -> Result<(), HostError> {
-        let outdated = std::mem::take(&mut report.processes);
-        report.boot = machine::boot();
-        report.router_is_unrestricted = endpoint::router_is_unrestricted(&self.home);
-        report.nodes = self.home.nodes()?;
-        for run in self.processes.list()? {
-            let is_outdated = outdated.iter().any(|process| process.name == run.name);
+    fn fill_report(&self, report: &mut HostReport) -> Result<(), HostError> {
+        let outdated_processes = std::mem::take(&mut report.processes);
+        report.boot = machine::boot_id();
+        report.router_is_unrestricted = endpoint::router_is_unrestricted(&self.host_dir);
+        report.nodes = self.host_dir.nodes()?;
+        for run_file in self.processes.list()? {
+            let is_outdated = outdated_processes.iter().any(|process| process.name == run_file.name);
             report.processes.push(ProcessReport {
-                running: run.running(),
-                started_with: run.started_with().map(str::to_owned),
-                is_held: run.held,
+                running: run_file.inspect_running(),
+                started_with: run_file.program_dir_name().map(str::to_owned),
+                is_held: run_file.held,
                 is_ready: false,
                 is_outdated,
-                name: run.name,
+                name: run_file.name,
             });
-            report.troubles.extend(rotate(&run.log).err().map(|error| error.to_string()));
+
+            report.errors.extend(rotate_log(&run_file.log).err().map(|error| error.to_string()));
         }
-        // Only now: with this version, what the report lacks counts as gone.
-        report.version = self.version;
-        report.builds = builds::list(&self.home)?;
-        report.disks = disks::report(&self.home)?;
+
+        // The version is set only after the nodes and processes are listed, because the control plane treats anything
+        // that is missing from a report with this version as removed.
+        report.version = self.applied_version;
+        report.builds = builds::list(&self.host_dir)?;
+        report.disks = disks::report(&self.host_dir)?;
         report.free_bytes = report.disks.iter().map(|disk| disk.free_bytes).sum();
         Ok(())
     }
 }
 
-/// Keeps a log within twice [`LOG_BYTES_MAX`]. Its process appends, so it goes on at the new end.
-fn rotate(log: &Path) -> Result<(), HostError> {
-    let rotated = || {
-        if home::absent_is_none(log.metadata())?.is_some_and(|found| found.len() > LOG_BYTES_MAX) {
+/// Copies a log that exceeds [`LOG_BYTES_MAX`] to `NAME.1` and truncates it. The process has the file open for
+/// appending, so it continues to write at the new end.
+fn rotate_log(log: &Path) -> Result<(), HostError> {
+    let rotate = || {
+        if host_dir::not_found_as_none(log.metadata())?.is_some_and(|metadata| metadata.len() > LOG_BYTES_MAX) {
             fs::copy(log, log.with_added_extension("1"))?;
             fs::OpenOptions::new().write(true).open(log)?.set_len(0)?;
         }
         Ok(())
     };
-    rotated().map_err(at(log))
+    rotate().map_err(with_path(log))
 }

@@ -1,18 +1,20 @@
-//! Supervises the single server on a machine created by Terraform, and switches its build during rollouts.
+//! Supervises the single server on a machine created by Terraform, and switches its build during rollouts. The control
+//! plane selects the build through *orders*, the server's desired state.
 //!
-//! Unlike the host agent, the supervisor gets no configuration from the control plane, and the server stops when the supervisor does.
+//! Unlike the host agent, the supervisor gets no configuration from the control plane, and the server stops when the
+//! supervisor does.
 
-use super::{link::Link, report};
+use super::{client::ControlPlaneClient, report};
 use anyhow::Context as _;
 use bulkhead_hosting::{
     builds,
     error::HostError,
-    home::{self, Home},
+    host_dir::{self, HostDir},
     limits::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL},
-    process::{End, Hold, Processes, Spec},
-    restarts::Restarts,
+    process::{HoldPolicy, ProcessSpec, Processes, StopMode},
+    protocol::{HasMeasurements as _, Server, ServerOrders, ServerReport},
+    restarts::RestartBackoff,
     run_file::Role,
-    wire::{Measured as _, Server, ServerOrders, ServerReport},
 };
 use bulkhead_model::{CellId, HostName, NodeId};
 use bulkhead_service::{
@@ -20,7 +22,7 @@ use bulkhead_service::{
     client::Client,
     config::{self, Validate},
     shutdown,
-    tls::{TlsConfig, Wire},
+    tls::{TlsConfig, TransportSecurity},
 };
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
@@ -32,12 +34,13 @@ use std::{
 };
 use tokio::time::sleep;
 
-const SERVER: &str = "server";
-const ORDERS: &str = "orders.json";
+const PROCESS_NAME: &str = "server";
+const ORDERS_FILE: &str = "orders.json";
 
-/// The keys of a server's configuration that say who it is, and how to reach the control plane. The server checks the others.
+/// The keys of a server's configuration that identify the server and its control plane. The server validates the other
+/// keys itself.
 #[derive(Deserialize)]
-struct Configured {
+struct ServerConfig {
     name: Option<HostName>,
     cell: Option<CellId>,
     node: Option<NodeId>,
@@ -48,12 +51,13 @@ struct Configured {
     control_plane: Vec<SocketAddr>,
     #[serde(alias = "machine_token_file")]
     control_plane_token_file: Option<PathBuf>,
-    /// Used only for a worker. For the control plane, this is the admin token.
+    /// A worker's token for the control plane. It is ignored for other servers, because in a control-plane node's file
+    /// this key holds the admin token.
     token_file: Option<PathBuf>,
     tls: Option<TlsConfig>,
 }
 
-impl Configured {
+impl ServerConfig {
     fn server(&self) -> Option<Server> {
         if let Some(name) = self.name.clone() {
             return Some(Server::Worker { name, admin: self.admin? });
@@ -66,7 +70,7 @@ impl Configured {
     }
 }
 
-impl Validate for Configured {
+impl Validate for ServerConfig {
     fn validate(&self) -> Result<(), String> {
         self.server()
             .map(drop)
@@ -76,119 +80,139 @@ impl Validate for Configured {
 
 struct Supervisor {
     server: Server,
-    config: PathBuf,
+    config_file: PathBuf,
     control_plane: Vec<SocketAddr>,
-    link: Link,
+    control_plane_client: ControlPlaneClient,
     processes: Processes,
-    /// `None` until the control plane has answered for the first time.
+    /// `None` until the control plane has responded for the first time.
     orders: Mutex<Option<ServerOrders>>,
     env: Env,
 }
 
-/// Runs the server of a configuration until this process is told to stop.
+/// Runs the server that `config_file` describes until this process receives a shutdown signal.
 ///
 /// # Errors
-/// When the configuration, the token or the directory cannot be used.
-pub async fn run(home: Home, config: PathBuf, env: Env) -> anyhow::Result<()> {
-    let configured: Configured = config::load(&config)?;
-    let server = configured.server().context("the configuration does not specify a server")?;
+/// Fails if the configuration, the token or the data directory cannot be used.
+pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::Result<()> {
+    let server_config: ServerConfig = config::load(&config_file)?;
+    let server = server_config.server().context("the configuration does not specify a server")?;
     let token_file =
-        if configured.name.is_some() { &configured.token_file } else { &configured.control_plane_token_file };
+        if server_config.name.is_some() { &server_config.token_file } else { &server_config.control_plane_token_file };
     let token_file = token_file.as_ref().context("the configuration has no token for the control plane")?;
     let token = config::read_token(token_file)?;
-    let wire = Wire::open(configured.tls.as_ref(), &[], &env)?;
-    let control_plane =
-        if configured.control_plane.is_empty() { Vec::from_iter(configured.api) } else { configured.control_plane };
+    let transport = TransportSecurity::open(server_config.tls.as_ref(), &[], &env)?;
+
+    let control_plane = if server_config.control_plane.is_empty() {
+        Vec::from_iter(server_config.api)
+    } else {
+        server_config.control_plane
+    };
+
     anyhow::ensure!(!control_plane.is_empty(), "no control plane address is configured");
-    builds::install_own(&home, builds::own_program()?)?;
+    builds::install_own(&host_dir, builds::open_own_program()?)?;
     let supervisor = Supervisor {
-        orders: Mutex::new(home::read(&home.file(ORDERS))?),
-        processes: Processes::supervised(home.file("run")),
-        link: Link { client: Client::new(Some(&token), wire.client()), home },
+        orders: Mutex::new(host_dir::read_json(&host_dir.file(ORDERS_FILE))?),
+        processes: Processes::supervised(host_dir.file("run")),
+        control_plane_client: ControlPlaneClient { client: Client::new(Some(&token), transport.client()), host_dir },
         server,
-        config,
+        config_file,
         control_plane,
         env,
     };
+
     tokio::select! {
         () = supervisor.keep_running() => {}
         () = supervisor.keep_reporting() => {}
         () = supervisor.keep_fetching() => {}
-        requested = shutdown::requested() => requested?,
+        requested = shutdown::wait_for_signal() => requested?,
     }
-    if supervisor.processes.find(SERVER)?.is_some() {
-        supervisor.processes.end(SERVER, End::Stop, &supervisor.env.clock).await?;
+
+    if supervisor.processes.find(PROCESS_NAME)?.is_some() {
+        supervisor.processes.stop_mode(PROCESS_NAME, StopMode::Graceful, &supervisor.env.clock).await?;
     }
     Ok(())
 }
 
-/// A directory that has gone back in time may have no record of a rollout. The server then keeps its build, because the supervisor's own may be too old for
-/// its data.
-fn with_known_build(orders: ServerOrders, known: Option<&ServerOrders>) -> ServerOrders {
-    known.filter(|_| orders.build.is_none()).map_or(orders, |known| ServerOrders {
-        build: known.build.clone(),
-        on_trial: known.on_trial.clone(),
+/// Keeps the previous build if the new orders specify none, which happens if the control plane's directory was restored
+/// from before a rollout. Falling back to the supervisor's own build is unsafe, because it may be too old for the
+/// server's data.
+fn with_previous_build(orders: ServerOrders, previous: Option<&ServerOrders>) -> ServerOrders {
+    previous.filter(|_| orders.build.is_none()).map_or(orders, |previous| ServerOrders {
+        build: previous.build.clone(),
+        on_trial: previous.on_trial.clone(),
         ..ServerOrders::default()
     })
 }
 
-/// Logs a trouble when it begins or changes.
-fn warn_once(last: &mut Option<String>, now: Option<String>) {
-    if let Some(trouble) = now.as_ref().filter(|_| now != *last) {
-        tracing::warn!("{trouble}");
+/// Logs a problem when it first appears or changes.
+fn warn_once(last_problem: &mut Option<String>, current_problem: Option<String>) {
+    if let Some(problem) = current_problem.as_ref().filter(|_| current_problem != *last_problem) {
+        tracing::warn!("{problem}");
     }
-    *last = now;
+    *last_problem = current_problem;
 }
 
 impl Supervisor {
     async fn keep_running(&self) {
-        let mut restarts = Restarts::default();
-        let mut trouble = None;
+        let mut restart_backoff = RestartBackoff::default();
+        let mut last_error = None;
         loop {
-            warn_once(&mut trouble, self.pass(&mut restarts).await.err().map(|error| error.to_string()));
+            warn_once(&mut last_error, self.reconcile(&mut restart_backoff).await.err().map(|error| error.to_string()));
             sleep(AGENT_INTERVAL).await;
         }
     }
 
-    /// Starts the server if it does not run, and restarts it in its turn of a rollout.
-    async fn pass(&self, restarts: &mut Restarts) -> Result<(), HostError> {
-        // A new machine waits to be told: the fleet may write formats that this build does not read.
+    /// Starts the server if it is not running, and restarts it when a rollout reaches it.
+    async fn reconcile(&self, restart_backoff: &mut RestartBackoff) -> Result<(), HostError> {
+        // A new machine does not start its server until it has orders, because the fleet may already write formats that
+        // the machine's initial build cannot read.
         let Some(orders) = self.orders.lock().clone() else { return Ok(()) };
-        let home = &self.link.home;
+        let host_dir = &self.control_plane_client.host_dir;
         let now = self.env.clock.now();
-        let build = orders.build.as_deref().unwrap_or(build::own());
-        let dir = builds::dir(home, build)?;
+        let build = orders.build.as_deref().unwrap_or(build::current());
+        let dir = builds::dir(host_dir, build)?;
+
         if !dir.is_dir() {
-            return Err(HostError::Build { build: build.into(), why: "the build has not been downloaded yet".into() });
+            return Err(HostError::Build {
+                build: build.into(),
+                reason: "the build has not been downloaded yet".into(),
+            });
         }
-        builds::set_on_trial(home, orders.on_trial.as_deref())?;
-        match self.processes.find(SERVER)? {
-            Some(run) if run.is_alive() => {
-                restarts.alive(SERVER, now);
-                if !orders.restarts || run.started_with() == Some(build) {
+
+        builds::set_on_trial(host_dir, orders.on_trial.as_deref())?;
+        match self.processes.find(PROCESS_NAME)? {
+            Some(run_file) if run_file.is_alive() => {
+                restart_backoff.record_alive(PROCESS_NAME, now);
+                if !orders.may_restart || run_file.program_dir_name() == Some(build) {
                     return Ok(());
                 }
                 tracing::info!(build, "restarting the server with a different build");
-                run.end(End::Stop, &self.env.clock).await?;
+                run_file.stop_mode(StopMode::Graceful, &self.env.clock).await?;
             }
-            Some(run) if run.started_with() == Some(build) && !run.held && !restarts.may_start(SERVER, now) => {
+            Some(run_file)
+                if run_file.program_dir_name() == Some(build)
+                    && !run_file.held
+                    && !restart_backoff.may_start(PROCESS_NAME, now) =>
+            {
                 return Ok(());
             }
             Some(_) | None => {}
         }
-        Ok(self.processes.start(&self.spec(&dir), Hold::Lift).map(drop)?)
+
+        Ok(self.processes.start(&self.spec(&dir), HoldPolicy::Override).map(drop)?)
     }
 
-    fn spec(&self, programs: &Path) -> Spec {
+    fn spec(&self, build_dir: &Path) -> ProcessSpec {
         let (role, program) = match self.server {
             Server::Node { .. } => (Role::Cell, "bulkhead-cell"),
             Server::Router { .. } => (Role::Router, "bulkhead-router"),
             Server::Worker { .. } => (Role::Worker, "bulkhead-worker"),
             Server::ControlPlane { .. } => (Role::ControlPlane, "bulkhead-control-plane"),
         };
-        let argv = [&programs.join(program), Path::new("--config"), &self.config];
-        Spec {
-            name: SERVER.into(),
+
+        let argv = [&build_dir.join(program), Path::new("--config"), &self.config_file];
+        ProcessSpec {
+            name: PROCESS_NAME.into(),
             role,
             cell: None,
             az: None,
@@ -200,73 +224,91 @@ impl Supervisor {
     }
 
     async fn keep_reporting(&self) {
-        let mut trouble = None;
+        let mut last_error = None;
         let mut tag = None;
         loop {
-            let failed = self.report(&mut tag).await.err();
+            let error = self.report(&mut tag).await.err();
             warn_once(
-                &mut trouble,
-                failed.map(|why| format!("cannot get the desired state from the control plane: {why:#}")),
+                &mut last_error,
+                error.map(|reason| format!("cannot get the desired state from the control plane: {reason:#}")),
             );
             sleep(REPORT_INTERVAL).await;
         }
     }
 
-    fn describe(&self) -> Result<ServerReport, HostError> {
-        let home = &self.link.home;
-        let run = self.processes.find(SERVER)?;
+    fn build_report(&self) -> Result<ServerReport, HostError> {
+        let host_dir = &self.control_plane_client.host_dir;
+        let run_file = self.processes.find(PROCESS_NAME)?;
         Ok(ServerReport {
             server: self.server.clone(),
-            running: run.as_ref().and_then(|run| run.running()),
-            started_with: run.as_ref().and_then(|run| run.started_with()).map(str::to_owned),
-            stopped: run.and_then(|run| run.stopped),
-            builds: builds::list(home)?,
+            running: run_file.as_ref().and_then(|run_file| run_file.inspect_running()),
+            started_with: run_file.as_ref().and_then(|run_file| run_file.program_dir_name()).map(str::to_owned),
+            stopped: run_file.and_then(|run_file| run_file.stopped),
+            builds: builds::list(host_dir)?,
             known_tag: None,
         })
     }
 
-    /// Reports to every node of the control plane, and takes the orders of one. `tag` identifies the last orders that were saved.
+    /// Reports to every control-plane node, and saves the orders from the first response. `tag` identifies the last
+    /// orders that were saved.
     async fn report(&self, tag: &mut Option<String>) -> anyhow::Result<()> {
-        let report = self.describe()?;
-        let sent = ServerReport { known_tag: tag.clone(), ..report.clone() };
-        let call = |to| self.link.client.json(Method::POST, to, "/v1/servers/report", Some(&sent), report::TIMEOUT);
-        let is_outdated = || self.describe().map_or(true, |now| now.differs_from(&report));
-        let mut saved = Ok(());
-        let take = |mut orders: ServerOrders| {
-            let new = orders.tag.take();
-            saved = self.save(orders).map(|()| *tag = new);
+        let report = self.build_report()?;
+        let outgoing_report = ServerReport { known_tag: tag.clone(), ..report.clone() };
+        let call = |address| {
+            self.control_plane_client.client.json(
+                Method::POST,
+                address,
+                "/v1/servers/report",
+                Some(&outgoing_report),
+                report::TIMEOUT,
+            )
         };
-        if let Some(Err(error)) = report::round(&self.control_plane, call, is_outdated, take).await {
-            // An older control plane has no orders, and the first one has nobody to ask.
-            let starts_alone =
+
+        let is_outdated = || self.build_report().map_or(true, |latest| latest.differs_from(&report));
+        let mut save_result = Ok(());
+        let on_response = |mut orders: ServerOrders| {
+            let new_tag = orders.tag.take();
+            save_result = self.save(orders).map(|()| *tag = new_tag);
+        };
+
+        if let Some(Err(error)) = report::send_to_all(&self.control_plane, call, is_outdated, on_response).await {
+            // Start without orders in two cases: the control plane is too old to send any (404), or this is a
+            // control-plane node, which may be the first and have no other node to ask.
+            let may_start_without_orders =
                 matches!(self.server, Server::ControlPlane { .. }) || error.status() == Some(StatusCode::NOT_FOUND);
-            if !starts_alone || self.orders.lock().is_some() {
+            if !may_start_without_orders || self.orders.lock().is_some() {
                 return Err(error.into());
             }
-            saved = self.save(ServerOrders::default());
+            save_result = self.save(ServerOrders::default());
         }
-        Ok(saved?)
+
+        Ok(save_result?)
     }
 
     fn save(&self, orders: ServerOrders) -> Result<(), HostError> {
-        let home = &self.link.home;
-        let known = self.orders.lock().clone();
-        let orders = with_known_build(orders, known.as_ref());
-        if known.as_ref() != Some(&orders) {
-            home::write(&home.file(ORDERS), &orders)?;
+        let host_dir = &self.control_plane_client.host_dir;
+        let previous = self.orders.lock().clone();
+        let orders = with_previous_build(orders, previous.as_ref());
+        if previous.as_ref() != Some(&orders) {
+            host_dir::write_json(&host_dir.file(ORDERS_FILE), &orders)?;
             *self.orders.lock() = Some(orders);
         }
         Ok(())
     }
 
     async fn keep_fetching(&self) {
-        let mut trouble = None;
+        let mut last_error = None;
         loop {
-            let ServerOrders { build, next, .. } = self.orders.lock().clone().unwrap_or_default();
-            let needed: Vec<&str> = [build::own()].into_iter().chain(build.as_deref()).chain(next.as_deref()).collect();
-            let fetched = self.link.fetch_builds(&needed, &self.control_plane, "/v1/servers/builds").await;
-            warn_once(&mut trouble, fetched.err().map(|error| error.to_string()));
-            sleep(if trouble.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL }).await;
+            let ServerOrders { build, next_build: next, .. } = self.orders.lock().clone().unwrap_or_default();
+            let required_builds: Vec<&str> =
+                [build::current()].into_iter().chain(build.as_deref()).chain(next.as_deref()).collect();
+            let result = self
+                .control_plane_client
+                .fetch_builds(&required_builds, &self.control_plane, "/v1/servers/builds")
+                .await;
+
+            warn_once(&mut last_error, result.err().map(|error| error.to_string()));
+            sleep(if last_error.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL }).await;
         }
     }
 }
@@ -276,11 +318,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_keeps_its_build_when_the_directory_has_no_record_of_a_rollout() {
-        let of = |build: &str| ServerOrders { build: Some(build.into()), ..ServerOrders::default() };
-        let known = ServerOrders { restarts: true, ..of("2") };
-        assert_eq!(with_known_build(ServerOrders::default(), Some(&known)), of("2"));
-        assert_eq!(with_known_build(of("3"), Some(&known)), of("3"));
-        assert_eq!(with_known_build(ServerOrders::default(), None), ServerOrders::default());
+    fn server_keeps_its_build_if_directory_has_no_rollout_record() {
+        let orders_for = |build: &str| ServerOrders { build: Some(build.into()), ..ServerOrders::default() };
+        let previous = ServerOrders { may_restart: true, ..orders_for("2") };
+        assert_eq!(with_previous_build(ServerOrders::default(), Some(&previous)), orders_for("2"));
+        assert_eq!(with_previous_build(orders_for("3"), Some(&previous)), orders_for("3"));
+        assert_eq!(with_previous_build(ServerOrders::default(), None), ServerOrders::default());
     }
 }

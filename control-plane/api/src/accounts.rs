@@ -20,18 +20,21 @@ pub struct CreateAccount {
     /// Bytes and objects that are not set take the cell's defaults, which are not reserved.
     #[serde(default)]
     pub quota: Quota,
-    /// Capacity that the cell keeps for the account. Bytes and objects that are not set here are reserved as far as `quota` sets them.
+    /// The capacity that the cell reserves for the account. If bytes or objects are not set here, the value from
+    /// `quota` is reserved, if there is one.
     #[serde(default, skip_serializing_if = "Reservation::is_default")]
     pub reserve: Reservation,
     /// Bytes or objects listed here have no quota, not even the cell's default.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlimited: Vec<Dimension>,
-    /// The regions where its data may be. Empty means the fleet's own; in a fleet without cells there, the only one that has cells.
+    /// The regions in which the account's data may be stored. If empty, the fleet's home region is used. If the fleet
+    /// has no cells there, the only region that has cells is used.
     #[serde(default)]
     pub regions: Vec<String>,
     /// Anti-affinity group: accounts of one group are never placed in the same cell.
     #[serde(default)]
-    pub apart: Option<String>,
+    #[serde(rename = "apart")]
+    pub anti_affinity_group: Option<String>,
 }
 
 /// A new account with its first key.
@@ -44,7 +47,7 @@ pub struct CreatedAccount {
     pub cell: CellId,
     pub access_key_id: AccessKeyId,
     pub secret_access_key: String,
-    /// The quota in force: what was set, and the cell's defaults for the rest.
+    /// The effective quota: the values that were set, and the cell's defaults for the others.
     #[serde(default)]
     pub quota: Quota,
     /// The URLs of the account's cell endpoint, the preferred one first. Absent if none is known.
@@ -65,21 +68,22 @@ pub struct Account {
     /// The limits that were set; the rest are the cell's defaults.
     #[serde(default)]
     pub limits: AccountLimits,
-    /// The cell has applied the limits.
+    /// Whether the cell has applied the limits.
     #[serde(default)]
     pub limits_in_force: bool,
     #[serde(default)]
     pub quota: Quota,
-    /// What its cell keeps for it.
+    /// The capacity that the cell reserves for the account.
     #[serde(default)]
     pub reserved: Reservation,
     #[serde(default)]
     pub regions: Vec<String>,
     #[serde(default)]
-    pub apart: Option<String>,
+    #[serde(rename = "apart")]
+    pub anti_affinity_group: Option<String>,
     #[serde(default)]
     pub buckets: u64,
-    /// A deleted account can be undeleted until then, and afterwards for as long as its purge has not begun.
+    /// A deleted account can be undeleted until this time, and afterwards as long as its purge has not started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<Timestamp>,
     /// The URLs of the account's cell endpoint, the preferred one first. Absent in lists, and if none is known.
@@ -90,14 +94,14 @@ pub struct Account {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateUser {
-    /// 1 to 64 of A-Z, a-z, 0-9 and `+=,.@_-`. No two users of an account have the same name, in any case.
+    /// 1 to 64 characters from A-Z, a-z, 0-9 and `+=,.@_-`. Names are unique within an account, ignoring case.
     pub name: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateUserKey {
-    /// How long the key can be used. Without it the key does not expire.
+    /// How long the key is valid. If omitted, the key does not expire.
     pub valid_seconds: Option<u32>,
 }
 
@@ -106,21 +110,23 @@ pub struct CreatedKey {
     pub account_id: AccountId,
     pub access_key_id: AccessKeyId,
     pub secret_access_key: String,
-    /// When the key replaces another: why the old key may still be enabled. `None` if it is disabled.
+    /// If this key replaces another key, the reason that the old key may still be enabled. Absent if the old key was
+    /// disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub not_disabled: Option<String>,
+    #[serde(rename = "not_disabled")]
+    pub old_key_error: Option<String>,
 }
 
-/// Whose an access key is.
+/// The owner of an access key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeyOwner {
     pub access_key_id: AccessKeyId,
     pub account_id: AccountId,
     pub display_name: String,
     pub email: String,
-    /// The user whose key it is; `null` for a key of the account itself.
+    /// The user who owns the key, or `null` for a key of the account itself.
     pub user: Option<String>,
-    /// Requests signed with it are refused.
+    /// Whether requests signed with this key are rejected.
     pub disabled: bool,
 }
 
@@ -129,7 +135,7 @@ pub struct Key {
     pub access_key_id: AccessKeyId,
     pub account_id: AccountId,
     pub created_at: Timestamp,
-    /// Requests signed with it are refused.
+    /// Whether requests signed with this key are rejected.
     #[serde(default)]
     pub disabled: bool,
 }
@@ -139,6 +145,6 @@ pub struct Bucket {
     pub bucket: String,
     pub account: AccountId,
     pub claim: ClaimId,
-    /// The cell has confirmed that the bucket exists.
+    /// Whether the cell has confirmed that the bucket exists.
     pub committed: bool,
 }

@@ -1,98 +1,104 @@
-//! Backups of accounts in another store, restores from them, and drills.
+//! API types for backups of accounts to an external store, restores from backups, and drills (test restores).
 //!
-//! The directory stores these types, and backups some of them: their formats are frozen.
+//! These types are stored in the directory, and some of them in backups, so their formats must not change.
 
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Where backups go, and how often. Files are named as the control plane's machines have them.
+/// The destination and schedule of backups. File paths refer to the control plane's machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupTarget {
     /// A directory, `https://HOST/BUCKET[/PREFIX]` or `https://BUCKET.HOST[/PREFIX]?style=virtual`.
     pub to: String,
-    /// Has the key that encrypts all backups: 64 hex digits.
+    /// File containing the backup encryption key, as 64 hex digits.
     pub key_file: String,
-    /// File that contains the store's access key, or names a role.
+    /// File that contains the store's access key or specifies a role.
     pub credentials_file: Option<String>,
     /// The CA of the store's certificate, if the system does not trust it.
     pub ca_file: Option<String>,
-    /// The region for signatures.
+    /// The region used to sign requests to the store.
     pub signing_region: String,
-    /// The region of the fleet that the target counts as. An account that names its regions is backed up only if this is one of them.
+    /// The fleet region in which the target is considered to be. An account that is restricted to certain regions is
+    /// backed up only if this region is one of them.
     pub region: Option<String>,
-    /// Compliance instead of governance mode, if the bucket has object lock.
+    /// Whether to use compliance mode instead of governance mode, if the bucket has Object Lock.
     pub compliance: bool,
-    pub every_hours: u32,
-    /// Days after which a new chain begins, with a full backup.
+    #[serde(rename = "every_hours")]
+    pub interval_hours: u32,
+    /// The number of days after which a new chain is started with a full backup.
     pub full_days: u32,
-    /// Days for which each backup is kept at least.
+    /// The minimum number of days for which each backup is kept.
     pub keep_days: u32,
-    /// Days between two drills; 0 makes none.
+    /// The number of days between drills. 0 disables drills.
     pub drill_days: u32,
-    /// The cell for drills. Left out: the one with the most room.
+    /// The cell in which drills run. If omitted, the cell with the most free capacity is used.
     pub drill_cell: Option<CellId>,
 }
 
-/// Some accounts.
+/// A set of accounts to back up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupScope {
     Account(AccountId),
-    /// Those in the cell, today and later.
+    /// All current and future accounts of the cell.
     Cell(CellId),
     All,
 }
 
-/// A moment to which an account can be restored.
+/// A point in time to which an account can be restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupPoint {
     pub at: Timestamp,
     pub chain: String,
-    /// The last index of the chain that it needs.
+    /// The number of the last index in the chain that is needed to restore this point.
     pub index: u32,
     pub cell: CellId,
     pub objects: u64,
     pub bytes: u64,
-    /// The bytes that this backup has added to the target.
-    pub written: u64,
+    /// The number of bytes that this backup added to the target.
+    #[serde(rename = "written")]
+    pub written_bytes: u64,
 }
 
-/// The backups of one account, as the directory knows them.
+/// The backup status of one account, as recorded in the directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccountBackup {
     pub account_id: AccountId,
     pub last: Option<BackupPoint>,
     pub due: Timestamp,
-    /// Why the last try has failed.
-    pub why: Option<String>,
+    /// The reason that the last attempt failed.
+    #[serde(rename = "why")]
+    pub last_error: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Backups {
     pub target: Option<BackupTarget>,
-    /// Whose new accounts are backed up too.
+    /// The scopes in which new accounts are also backed up.
     pub scopes: Vec<BackupScope>,
     pub accounts: Vec<AccountBackup>,
     pub last_good_drill: Option<BackupRestore>,
-    /// Only in the response to setting the target: why this fleet can restore from the target, but not write to it.
+    /// The reason that this fleet can restore from the target but not write to it. Present only in the response to
+    /// setting the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub read_only: Option<String>,
+    #[serde(rename = "read_only")]
+    pub read_only_reason: Option<String>,
 }
 
-/// What the target has of an account.
+/// The backups of an account that are stored in the target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredBackups {
     pub account_id: AccountId,
-    /// The oldest first.
+    /// The restore points, oldest first.
     pub points: Vec<BackupPoint>,
     /// Files that cannot be read.
     pub damaged: Vec<String>,
     /// The account's name, if this fleet or a backup has it.
     #[serde(default)]
     pub display_name: Option<String>,
-    /// The account was purged after its newest backup.
+    /// Whether the account was purged after its newest backup.
     #[serde(default)]
     pub purged: bool,
     /// The account's cell, if this fleet has the account.
@@ -102,12 +108,15 @@ pub struct StoredBackups {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct BeginBackupRestore {
-    /// The last backup up to this time; left out, the last of all.
+#[schemars(rename = "BeginBackupRestore")]
+pub struct BackupRestoreRequest {
+    /// Restore the last backup made at or before this time. If omitted, the newest backup is restored.
     #[serde(default)]
     pub at: Option<Timestamp>,
-    pub what: Restored,
-    /// Leaves out what cannot be read, and names it. Otherwise the restore of an account fails, and leaves nothing.
+    #[serde(rename = "what")]
+    pub kind: RestoreKind,
+    /// Skips and reports items that cannot be read. Otherwise, such an item makes the restore of an account fail, and
+    /// nothing is restored.
     #[serde(default)]
     pub skip_damaged: bool,
     /// Restores objects with their legal holds and unexpired retention. The destination bucket must have Object Lock.
@@ -117,12 +126,14 @@ pub struct BeginBackupRestore {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Restored {
-    /// An account that the fleet does not have. Without a cell, into the one with the most room.
+#[schemars(rename = "Restored")]
+pub enum RestoreKind {
+    /// Restores an account that does not exist in the fleet. If no cell is given, the cell with the most free capacity
+    /// is used.
     Account { to: Option<CellId> },
-    /// The current objects of a bucket, into a bucket that the account has today.
+    /// Restores the current objects of a bucket into an existing bucket of the account.
     Objects { bucket: String, prefix: String, is_one_key: bool, into: String },
-    /// A copy that is compared, read and deleted again.
+    /// Restores a temporary copy, which is compared, read and then deleted.
     Drill { to: Option<CellId> },
 }
 
@@ -131,25 +142,32 @@ pub enum Restored {
 pub struct BackupRestore {
     pub account_id: AccountId,
     pub point: BackupPoint,
-    pub what: Restored,
+    #[serde(rename = "what")]
+    pub kind: RestoreKind,
     pub skip_damaged: bool,
-    pub began: Timestamp,
-    pub ended: Option<Timestamp>,
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
+    #[serde(rename = "ended")]
+    pub finished_at: Option<Timestamp>,
     pub outcome: RestoreOutcome,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreOutcome {
-    /// The objects that are restored so far.
+    /// The number of objects restored so far.
     pub objects: u64,
     pub bytes: u64,
-    /// Why it has failed, once that is certain.
-    pub failed: Option<String>,
-    /// Why the restore cannot go on at the moment.
-    pub trouble: Option<String>,
-    /// The number of things that are left out, and the first of them.
-    pub left_out: u64,
-    pub named: Vec<String>,
+    /// The reason for the failure, once the restore has definitely failed.
+    #[serde(rename = "failed")]
+    pub failure_reason: Option<String>,
+    /// The reason that the restore cannot continue at the moment.
+    #[serde(rename = "trouble")]
+    pub last_error: Option<String>,
+    /// The number of skipped items. The first of them are listed in `skipped_examples`.
+    #[serde(rename = "left_out")]
+    pub skipped_count: u64,
+    #[serde(rename = "named")]
+    pub skipped_examples: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

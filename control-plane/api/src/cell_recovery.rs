@@ -1,4 +1,4 @@
-//! The recovery of a cell that has lost most of its voters.
+//! Recovery of a cell that has lost a majority of its voters.
 
 use bulkhead_model::{AccountId, NodeId, Timestamp};
 use schemars::JsonSchema;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct CellRecoveryPlan {
     /// The node with the newest surviving index.
     pub source: NodeId,
-    /// Later changes may be missing.
+    /// The time of the last change in that index. Later changes may be missing.
     pub last_change: Timestamp,
     /// The nodes that do not respond or have lost their index. They can never rejoin the cell.
     pub expelled: Vec<NodeId>,
@@ -21,18 +21,19 @@ pub struct CellRecovery {
     pub at: Timestamp,
     /// Changes between this time and `at` may be missing.
     pub last_change: Timestamp,
-    /// All accounts were checked.
+    /// Whether all accounts have been checked.
     pub is_finished: bool,
     /// The expelled nodes that have not been replaced yet.
     pub nodes_to_replace: Vec<NodeId>,
-    /// Up to 32 accounts that stay out of service until an operator acts. Empty while the checks progress.
+    /// Up to 32 accounts that stay out of service until an operator acts. Empty while the checks are making progress.
     pub blocked: Vec<BlockedAccount>,
-    /// The accounts whose last backup may have changes that the cell lacks, with the time of that backup.
+    /// The accounts whose last backup may contain changes that the cell is missing, each with the time of that backup.
     pub newer_backups: Vec<(AccountId, Timestamp)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BlockedAccount {
     pub account_id: AccountId,
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }

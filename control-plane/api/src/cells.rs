@@ -4,8 +4,8 @@ use crate::CellCertificate;
 use bulkhead_model::{
     Az, CellId, NodeId, Timestamp,
     api::{
-        cell::{NodeJobs, NodeLoad, NodeStorage, Quarantined},
-        control_plane::Figures,
+        cell::{NodeJobs, NodeLoad, NodeStorage, QuarantinedRequest},
+        control_plane::Stats,
     },
 };
 use schemars::JsonSchema;
@@ -16,9 +16,9 @@ use std::{fmt, net::SocketAddr};
 #[serde(deny_unknown_fields)]
 pub struct StampCell {
     pub name: CellId,
-    /// A blueprint the control plane knows by name, for example `dev`.
+    /// The name of a blueprint that the control plane knows, for example `dev`.
     pub blueprint: String,
-    /// The control plane's own region by default.
+    /// The cell's region. Default: the control plane's region.
     #[serde(default)]
     pub region: Option<String>,
     /// The blueprint itself (TOML), if the control plane does not have it. Later cells need only its name.
@@ -33,7 +33,7 @@ pub struct Cell {
     pub blueprint_hash: String,
     pub state: CellState,
     pub nodes: Vec<CellNode>,
-    /// The slots and votes of the nodes, as the cell last reported them. Empty if it has not.
+    /// The slots and votes of the nodes, as the cell last reported them. Empty if the cell has not reported yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<bulkhead_model::api::cell::MemberRole>,
     pub replacement: Option<Replacement>,
@@ -46,15 +46,17 @@ pub struct Cell {
     pub region: String,
     /// The capacity that its blueprint declares.
     #[serde(default)]
-    pub capacity: Figures,
+    pub capacity: Stats,
     #[serde(default)]
     pub certificate: CellCertificate,
-    /// When the cell is down: why, and what to do.
+    /// If the cell is down, the reason and the recommended action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub down: Option<String>,
-    /// Why the cell takes no new accounts; `None` when it does.
+    #[serde(rename = "down")]
+    pub down_reason: Option<String>,
+    /// The reason that the cell accepts no new accounts. `None` if it accepts them.
     #[serde(default)]
-    pub refuses: Option<String>,
+    #[serde(rename = "refuses")]
+    pub closed_reason: Option<String>,
     /// The last operation on the cell.
     #[serde(default)]
     pub operation: Option<u64>,
@@ -72,6 +74,8 @@ pub struct Replacement {
     pub since: Timestamp,
 }
 
+/// The current step of a node replacement.
+///
 /// ```text
 ///  Joining ─► Swapping ─► Repairing ─► (done)
 /// ```
@@ -82,7 +86,7 @@ pub enum ReplaceStep {
     Joining,
     /// The old node is stopped, and the new one takes over its slot and its vote.
     Swapping,
-    /// The new node serves; the chunks it should hold are copied to it.
+    /// The new node serves requests while its chunks are copied to it.
     Repairing,
 }
 
@@ -102,42 +106,44 @@ pub enum ReplaceStep {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CellState {
-    /// Its processes are being planned and started.
+    /// The cell's processes are being planned and started.
     Provisioning,
-    /// Its nodes form a Raft group.
+    /// The cell's nodes are forming a Raft group.
     Forming,
-    /// It serves its accounts, and takes new ones while its certificate is good.
+    /// The cell serves its accounts, and accepts new ones while its certificate is valid.
     Active,
-    /// Stamping failed, and its processes are stopped. An operator can resume it or tear it down.
+    /// Stamping failed, and the cell's processes are stopped. An operator can resume the stamping or tear the cell
+    /// down.
     Failed { why: String },
-    /// Recorded; nothing has been done yet.
+    /// The request is recorded, but no work has started.
     Requested,
-    /// The load test measures it against its blueprint.
+    /// The load test is measuring the cell against its blueprint.
     Certifying,
-    /// It serves its accounts and takes no new ones.
+    /// The cell serves its accounts but accepts no new ones.
     Closed { by: ClosedBy },
-    /// It has no accounts and takes none.
+    /// The cell has no accounts and accepts none.
     Draining,
-    /// Its processes are being ended and its directories removed.
+    /// The cell's processes are being stopped and its directories removed.
     Dismantling {
         /// The cell was never active, so its name may be used again.
         forget: bool,
     },
-    /// It is gone, and its name is not used again.
+    /// The cell no longer exists, and its name is never reused.
     Retired,
-    /// An operator wrote it off because its data is lost. Its accounts are being removed, and the names that they held freed.
+    /// An operator wrote the cell off because its data is lost. Its accounts are being removed, and the names that they
+    /// held are being released.
     Lost,
 }
 
-/// What closed a cell to new accounts, and so what opens it again.
+/// The reason that a cell was closed to new accounts, which determines how it reopens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClosedBy {
-    /// A command, and a command opens it.
+    /// An operator closed the cell, and only an operator can reopen it.
     Operator,
-    /// Usage reached a soft limit. The cell opens by itself once usage is well below.
+    /// Usage reached a soft limit. The cell reopens automatically once usage is well below the limit.
     SoftLimit { why: String },
-    /// Its certificate is missing or no longer valid. The cell opens by itself once it has a valid one.
+    /// The cell's certificate is missing or no longer valid. The cell reopens automatically once it has a valid one.
     Certificate { why: String },
 }
 
@@ -157,21 +163,22 @@ pub struct CellStorage {
     pub nodes: Vec<CellNodeStorage>,
 }
 
-/// The poison requests that one node refuses, or why the node did not answer.
+/// The requests that one node has quarantined, or the reason that the node did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeQuarantine {
     pub node: NodeId,
-    pub refused: Vec<Quarantined>,
+    #[serde(rename = "refused")]
+    pub quarantined: Vec<QuarantinedRequest>,
     pub unreachable: Option<String>,
 }
 
-/// One node's answer, or why there is none.
+/// One node's storage report, or the reason that the node did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellNodeStorage {
     pub node: NodeId,
     pub storage: Option<NodeStorage>,
     pub unreachable: Option<String>,
-    /// Operations for which its disk is much slower than those of most nodes in the cell.
+    /// The operations for which this node's disk is much slower than the disks of most nodes in the cell.
     pub slow: Vec<String>,
 }
 
@@ -181,7 +188,7 @@ pub struct CellLoad {
     pub nodes: Vec<CellNodeLoad>,
 }
 
-/// One node's answer, or why there is none.
+/// One node's load report, or the reason that the node did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellNodeLoad {
     pub node: NodeId,
@@ -189,7 +196,7 @@ pub struct CellNodeLoad {
     pub unreachable: Option<String>,
 }
 
-/// The background jobs of one node, or why there is no answer.
+/// The background jobs of one node, or the reason that the node did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellNodeJobs {
     pub node: NodeId,
@@ -201,7 +208,7 @@ impl fmt::Display for ClosedBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Operator => f.write_str("an operator closed it"),
-            Self::SoftLimit { why } | Self::Certificate { why } => f.write_str(why),
+            Self::SoftLimit { why: reason } | Self::Certificate { why: reason } => f.write_str(reason),
         }
     }
 }

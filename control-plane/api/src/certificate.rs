@@ -1,7 +1,9 @@
-//! A certificate: the signed results of a cell's certification run.
+//! Cell certificates: the signed results of the load test that certifies a cell. They are unrelated to TLS
+//! certificates.
 //!
-//! All figures are whole numbers with the unit in their name, so that every machine signs the same bytes. [`verify`] does not trust the
-//! recorded verdicts: it compares each figure with its threshold again. Pure: the caller supplies the key and the time.
+//! All measurements are integers with the unit in their name, so that every machine signs the same bytes. [`verify`]
+//! does not trust the recorded verdicts: it compares each measurement with its threshold again. This module is pure:
+//! the caller supplies the key and the time.
 
 use bulkhead_model::{
     CellId, Timestamp,
@@ -18,9 +20,10 @@ pub const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 /// How far the clocks of signer and verifier may differ.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
-/// The figures that must lie within the band around the reference: throughput, and median latency at the declared capacity. Tail latency is
-/// not among them: it has an objective, and two runs on one machine differ by more than any band.
-pub const BANDED: [(Phase, &str); 4] = [
+/// The metrics that must stay within a tolerance band around those of the blueprint's reference certificate:
+/// throughput, and median latency at the declared capacity. Tail latency is not included, because it has its own
+/// objective, and because two runs on one machine differ by more than any useful band.
+pub const BANDED_METRICS: [(Phase, &str); 4] = [
     (Phase::Ramp, "knee_per_second"),
     (Phase::Hold, "done_per_second"),
     (Phase::Hold, "put_p50_us"),
@@ -39,7 +42,7 @@ pub struct Certificate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Statement {
-    /// [`CERTIFICATE_VERSION`].
+    /// The format version. This build writes [`CERTIFICATE_VERSION`].
     pub version: u32,
     pub blueprint: String,
     pub blueprint_hash: String,
@@ -50,11 +53,11 @@ pub struct Statement {
     pub profile: Profile,
     pub issued: Timestamp,
     pub expires: Timestamp,
-    pub phases: Vec<PhaseFigures>,
+    pub phases: Vec<PhaseMeasurements>,
     pub criteria: Vec<Criterion>,
 }
 
-/// The machine that the cell ran on, as the load test saw it.
+/// The machine that the cell ran on, as reported by the load test.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Machine {
@@ -62,36 +65,41 @@ pub struct Machine {
     pub cpu_model: String,
     pub memory_bytes: u64,
     pub kernel: String,
-    /// The load test ran on the same machine and used a part of it.
+    /// Whether the load test ran on the same machine and used some of its resources.
     pub shared_with_load_test: bool,
 }
 
 /// The measurements of a phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct PhaseFigures {
+pub struct PhaseMeasurements {
     pub phase: Phase,
-    /// Since the certification began.
-    pub began_ms: u64,
-    pub lasted_ms: u64,
-    /// By name, which ends in the unit.
-    pub figures: BTreeMap<String, u64>,
+    /// The start of the phase, relative to the start of the certification.
+    #[serde(rename = "began_ms")]
+    pub started_ms: u64,
+    #[serde(rename = "lasted_ms")]
+    pub duration_ms: u64,
+    /// The measurements by name. Each name ends with its unit.
+    #[serde(rename = "figures")]
+    pub measurements: BTreeMap<String, u64>,
 }
 
-/// A requirement of a phase, and the value that was found.
+/// A requirement of a phase, and the measured value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Criterion {
     pub phase: Phase,
     /// The measured quantity, with its unit.
-    pub what: String,
-    pub found: u64,
+    #[serde(rename = "what")]
+    pub quantity: String,
+    #[serde(rename = "found")]
+    pub measured: u64,
     pub threshold: Threshold,
     /// The verdict of the load test; [`verify`] ignores it.
     pub passed: bool,
 }
 
-/// The bound of a figure.
+/// The bound that a measurement must satisfy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Threshold {
@@ -125,12 +133,12 @@ pub struct KeyError;
 #[derive(Debug, thiserror::Error)]
 pub enum ParseError {
     #[error("a certificate must not exceed {CERTIFICATE_BYTES_MAX} bytes, but this one has {0}")]
-    Large(usize),
+    TooLarge(usize),
     #[error("this is not a certificate: {0}")]
     Syntax(#[from] serde_json::Error),
 }
 
-/// What a certificate must match to be valid.
+/// The values that a certificate must match to be valid.
 #[derive(Debug, Clone, Copy)]
 pub struct Expectations<'a> {
     pub blueprint_hash: &'a str,
@@ -138,11 +146,11 @@ pub struct Expectations<'a> {
     pub now: Timestamp,
     /// The trusted key.
     pub key: &'a VerifyingKey,
-    /// The cell that it must be for; `None` accepts any.
+    /// The cell that the certificate must be for. `None` accepts any cell.
     pub cell: Option<&'a CellId>,
     /// The least thorough profile that is accepted.
     pub profile: Profile,
-    /// The certificate to compare its figures with; `None` for a blueprint's first cell.
+    /// The certificate to compare the measurements with. `None` for a blueprint's first cell.
     pub reference: Option<Reference<'a>>,
 }
 
@@ -150,62 +158,65 @@ pub struct Expectations<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct Reference<'a> {
     pub statement: &'a Statement,
-    /// Percent, to either side.
+    /// The permitted deviation in either direction, in percent.
     pub band_percent: u64,
 }
 
-/// Why a certificate is not valid.
+/// The reason that a certificate is not valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    #[error("it has format version {found}, but only version {CERTIFICATE_VERSION} is supported")]
-    Version { found: u32 },
-    #[error("it is signed with the key {found}, but the trusted key is {expected}")]
-    OtherKey { found: VerifyingKey, expected: VerifyingKey },
+pub enum VerifyError {
+    #[error("it has format version {actual}, but only version {CERTIFICATE_VERSION} is supported")]
+    Version { actual: u32 },
+    #[error("it is signed with the key {actual}, but the trusted key is {expected}")]
+    OtherKey { actual: VerifyingKey, expected: VerifyingKey },
     #[error("it was tampered with: the signature does not match the contents")]
     Tampered,
     #[error("its issue time is {} in the future; check the clocks", bulkhead_model::text::duration(Duration::from_millis(*ahead_ms)))]
     NotYetIssued { ahead_ms: u64 },
     #[error("it expired {} ago", bulkhead_model::text::duration(Duration::from_millis(*ago_ms)))]
     Expired { ago_ms: u64 },
-    #[error("it was issued for another blueprint, {found_name} ({found}); expected {expected}")]
-    OtherBlueprint { found_name: String, found: String, expected: String },
-    #[error("it was issued for another build, {found}; expected {expected}")]
-    OtherBuild { found: String, expected: String },
-    #[error("it was issued for another cell, {found}; expected {expected}")]
-    OtherCell { found: CellId, expected: CellId },
-    #[error("its profile is {found}, but {expected} is required")]
-    OtherProfile { found: Profile, expected: Profile },
+    #[error("it was issued for another blueprint, {actual_name} ({actual}); expected {expected}")]
+    OtherBlueprint { actual_name: String, actual: String, expected: String },
+    #[error("it was issued for another build, {actual}; expected {expected}")]
+    OtherBuild { actual: String, expected: String },
+    #[error("it was issued for another cell, {actual}; expected {expected}")]
+    OtherCell { actual: CellId, expected: CellId },
+    #[error("its profile is {actual}, but {expected} is required")]
+    OtherProfile { actual: Profile, expected: Profile },
     #[error("no checks ran in phase {phase}")]
     Incomplete { phase: Phase },
-    #[error("it failed in phase {phase}: {what} is {found}, but must be {threshold}")]
-    Failed { phase: Phase, what: String, found: u64, threshold: Threshold },
+    #[error("it failed in phase {phase}: {quantity} is {actual}, but must be {threshold}")]
+    Failed { phase: Phase, quantity: String, actual: u64, threshold: Threshold },
     #[error(
-        "a result is outside the band: {figure} in phase {phase} is {found}, but must be {least} to {most} \
-         (within {band_percent}% of the reference)"
+        "a result is outside the band: {metric} in phase {phase} is {actual}, but must be {min} to {max} (within \
+         {band_percent}% of the reference)"
     )]
-    OutsideBand { phase: Phase, figure: String, found: u64, band_percent: u64, least: u64, most: u64 },
+    OutsideBand { phase: Phase, metric: String, actual: u64, band_percent: u64, min: u64, max: u64 },
 }
 
 /// Checks whether a certificate is valid.
 ///
 /// # Errors
-/// The first reason why it is not. The signature is checked before the content, because nothing in a forged document can be trusted.
-pub fn verify(certificate: &Certificate, expected: &Expectations<'_>) -> Result<(), Refusal> {
+/// Returns the first check that fails. The signature is checked before the content, because nothing in a forged
+/// document can be trusted.
+pub fn verify(certificate: &Certificate, expected: &Expectations<'_>) -> Result<(), VerifyError> {
     let Certificate { statement, signature } = certificate;
     if statement.version != CERTIFICATE_VERSION {
-        return Err(Refusal::Version { found: statement.version });
+        return Err(VerifyError::Version { actual: statement.version });
     }
     if signature.key != *expected.key {
-        return Err(Refusal::OtherKey { found: signature.key, expected: *expected.key });
+        return Err(VerifyError::OtherKey { actual: signature.key, expected: *expected.key });
     }
-    let bytes = hex::decode(&signature.ed25519).map_err(|_| Refusal::Tampered)?;
+
+    let bytes = hex::decode(&signature.ed25519).map_err(|_| VerifyError::Tampered)?;
     let key = UnparsedPublicKey::new(&ED25519, expected.key.0);
-    key.verify(&statement.canonical(), &bytes).map_err(|_| Refusal::Tampered)?;
-    for_what(statement, expected)?;
-    statement.judge()?;
+    key.verify(&statement.canonical_bytes(), &bytes).map_err(|_| VerifyError::Tampered)?;
+    check_applicability(statement, expected)?;
+    statement.check_criteria()?;
+
     match &expected.reference {
-        Some(reference) => match outside_band(statement, reference).into_iter().next() {
-            Some(refusal) => Err(refusal),
+        Some(reference) => match band_violations(statement, reference).into_iter().next() {
+            Some(violation) => Err(violation),
             None => Ok(()),
         },
         None => Ok(()),
@@ -213,79 +224,92 @@ pub fn verify(certificate: &Certificate, expected: &Expectations<'_>) -> Result<
 }
 
 /// Checks time, blueprint, build, cell and profile.
-fn for_what(statement: &Statement, expected: &Expectations<'_>) -> Result<(), Refusal> {
-    let issued = statement.issued;
-    let expires = statement.expires;
+fn check_applicability(statement: &Statement, expected: &Expectations<'_>) -> Result<(), VerifyError> {
+    let issued_at = statement.issued;
+    let expires_at = statement.expires;
     let now = expected.now;
-    if issued > now.plus(CLOCK_SKEW) {
-        return Err(Refusal::NotYetIssued { ahead_ms: issued.0 - now.0 });
+    if issued_at > now.plus(CLOCK_SKEW) {
+        return Err(VerifyError::NotYetIssued { ahead_ms: issued_at.0 - now.0 });
     }
-    if expires <= now {
-        return Err(Refusal::Expired { ago_ms: now.0 - expires.0 });
+    if expires_at <= now {
+        return Err(VerifyError::Expired { ago_ms: now.0 - expires_at.0 });
     }
+
     if statement.blueprint_hash != expected.blueprint_hash {
-        return Err(Refusal::OtherBlueprint {
-            found_name: statement.blueprint.clone(),
-            found: statement.blueprint_hash.clone(),
+        return Err(VerifyError::OtherBlueprint {
+            actual_name: statement.blueprint.clone(),
+            actual: statement.blueprint_hash.clone(),
             expected: expected.blueprint_hash.into(),
         });
     }
+
     if statement.build != expected.build {
-        return Err(Refusal::OtherBuild { found: statement.build.clone(), expected: expected.build.into() });
+        return Err(VerifyError::OtherBuild { actual: statement.build.clone(), expected: expected.build.into() });
     }
     if let Some(cell) = expected.cell.filter(|cell| **cell != statement.cell) {
-        return Err(Refusal::OtherCell { found: statement.cell.clone(), expected: cell.clone() });
+        return Err(VerifyError::OtherCell { actual: statement.cell.clone(), expected: cell.clone() });
     }
     if statement.profile < expected.profile {
-        return Err(Refusal::OtherProfile { found: statement.profile, expected: expected.profile });
+        return Err(VerifyError::OtherProfile { actual: statement.profile, expected: expected.profile });
     }
     Ok(())
 }
 
-/// Every figure of [`BANDED`] that is missing or lies outside the band around the reference. Figures that the reference lacks are skipped.
-pub fn outside_band(statement: &Statement, reference: &Reference<'_>) -> Vec<Refusal> {
+/// Returns an error for each metric of [`BANDED_METRICS`] that is missing or lies outside the band around the
+/// reference. Metrics that are missing from the reference are skipped.
+pub fn band_violations(statement: &Statement, reference: &Reference<'_>) -> Vec<VerifyError> {
     let band_percent = reference.band_percent;
-    let judged = BANDED.into_iter().filter_map(|(phase, figure)| {
-        let found = statement.figure(phase, figure);
-        let of = reference.statement.figure(phase, figure)?;
-        let by = of.saturating_mul(band_percent) / 100;
-        let least = of.saturating_sub(by);
-        let most = of.saturating_add(by);
-        let found = found.unwrap_or(0);
-        let inside = (least..=most).contains(&found);
-        (!inside).then(|| Refusal::OutsideBand { phase, figure: figure.into(), found, band_percent, least, most })
+    let violations = BANDED_METRICS.into_iter().filter_map(|(phase, metric)| {
+        let measured = statement.measurement(phase, metric);
+        let reference_value = reference.statement.measurement(phase, metric)?;
+        let tolerance = reference_value.saturating_mul(band_percent) / 100;
+        let min = reference_value.saturating_sub(tolerance);
+        let max = reference_value.saturating_add(tolerance);
+        let measured = measured.unwrap_or(0);
+        let is_within_band = (min..=max).contains(&measured);
+
+        (!is_within_band).then(|| VerifyError::OutsideBand {
+            phase,
+            metric: metric.into(),
+            actual: measured,
+            band_percent,
+            min,
+            max,
+        })
     });
-    judged.collect()
+
+    violations.collect()
 }
 
 impl Statement {
     /// The bytes that are signed.
-    fn canonical(&self) -> Vec<u8> {
+    fn canonical_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a statement has only string keys and plain values")
     }
 
-    /// A figure of a phase, if it was measured.
-    pub fn figure(&self, phase: Phase, name: &str) -> Option<u64> {
-        self.phases.iter().find(|figures| figures.phase == phase).and_then(|figures| figures.figures.get(name).copied())
+    /// Returns a measurement of a phase, if it was recorded.
+    pub fn measurement(&self, phase: Phase, name: &str) -> Option<u64> {
+        self.phases.iter().find(|entry| entry.phase == phase).and_then(|entry| entry.measurements.get(name).copied())
     }
 
     /// Checks that every phase was run and every criterion is met.
     ///
     /// # Errors
-    /// The first phase that was not run, or else the first criterion that is not met.
-    pub fn judge(&self) -> Result<(), Refusal> {
+    /// Returns the first phase that was not run, or else the first criterion that is not met.
+    pub fn check_criteria(&self) -> Result<(), VerifyError> {
         for phase in Phase::ALL {
             if !self.criteria.iter().any(|criterion| criterion.phase == phase) {
-                return Err(Refusal::Incomplete { phase });
+                return Err(VerifyError::Incomplete { phase });
             }
         }
-        let failed = self.criteria.iter().find(|criterion| !criterion.threshold.admits(criterion.found));
-        failed.map_or(Ok(()), |criterion| Err(criterion.refusal()))
+        let failed_criterion =
+            self.criteria.iter().find(|criterion| !criterion.threshold.is_met_by(criterion.measured));
+        failed_criterion.map_or(Ok(()), |criterion| Err(criterion.to_error()))
     }
 
     pub fn sign(self, key: &SigningKey) -> Certificate {
-        let ed25519 = hex::encode(key.0.sign(&self.canonical()));
-        Certificate { statement: self, signature: Signature { ed25519, key: key.verifying() } }
+        let ed25519 = hex::encode(key.0.sign(&self.canonical_bytes()));
+        Certificate { statement: self, signature: Signature { ed25519, key: key.verifying_key() } }
     }
 }
 
@@ -293,10 +317,10 @@ impl Certificate {
     /// Parses a document. Does not check whether it is valid: see [`verify`].
     ///
     /// # Errors
-    /// Too many bytes, invalid JSON, or a field that is missing or unknown.
+    /// Fails if the document is too large, is not valid JSON, or has a missing or unknown field.
     pub fn parse(bytes: &[u8]) -> Result<Self, ParseError> {
         if bytes.len() > CERTIFICATE_BYTES_MAX {
-            return Err(ParseError::Large(bytes.len()));
+            return Err(ParseError::TooLarge(bytes.len()));
         }
         Ok(serde_json::from_slice(bytes)?)
     }
@@ -310,24 +334,24 @@ impl Certificate {
 }
 
 impl Criterion {
-    /// Compares `found` with `threshold`, and records the verdict.
-    pub fn new(phase: Phase, what: impl Into<String>, found: u64, threshold: Threshold) -> Self {
-        Self { phase, what: what.into(), found, threshold, passed: threshold.admits(found) }
+    /// Compares `measured` with `threshold`, and records the verdict.
+    pub fn new(phase: Phase, quantity: impl Into<String>, measured: u64, threshold: Threshold) -> Self {
+        Self { phase, quantity: quantity.into(), measured, threshold, passed: threshold.is_met_by(measured) }
     }
 
-    fn refusal(&self) -> Refusal {
-        let what = self.what.clone();
+    fn to_error(&self) -> VerifyError {
+        let quantity = self.quantity.clone();
         let threshold = self.threshold;
-        Refusal::Failed { phase: self.phase, what, found: self.found, threshold }
+        VerifyError::Failed { phase: self.phase, quantity, actual: self.measured, threshold }
     }
 }
 
 impl Threshold {
-    /// Whether `found` is within the bound.
-    pub fn admits(self, found: u64) -> bool {
+    /// Returns whether `measured` is within the bound.
+    pub fn is_met_by(self, measured: u64) -> bool {
         match self {
-            Self::AtLeast(least) => found >= least,
-            Self::AtMost(most) => found <= most,
+            Self::AtLeast(min) => measured >= min,
+            Self::AtMost(max) => measured <= max,
         }
     }
 }
@@ -335,28 +359,28 @@ impl Threshold {
 impl fmt::Display for Threshold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AtLeast(least) => write!(f, "at least {least}"),
-            Self::AtMost(most) => write!(f, "at most {most}"),
+            Self::AtLeast(min) => write!(f, "at least {min}"),
+            Self::AtMost(max) => write!(f, "at most {max}"),
         }
     }
 }
 
 impl SigningKey {
-    /// The key for 32 random bytes, which are all that needs to be stored.
+    /// Derives the key from 32 random bytes. Only these bytes need to be stored.
     pub fn from_seed(seed: &[u8; 32]) -> Self {
         Self(Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a seed"))
     }
 
-    /// As [`Self::from_seed`], from 64 hex digits.
+    /// Like [`Self::from_seed`], but takes the seed as 64 hex digits.
     ///
     /// # Errors
-    /// When the text is not 64 hex digits.
+    /// Fails if the text is not 64 hex digits.
     pub fn from_hex(text: &str) -> Result<Self, KeyError> {
         parse_hex(text).map(|seed| Self::from_seed(&seed))
     }
 
     /// The public key.
-    pub fn verifying(&self) -> VerifyingKey {
+    pub fn verifying_key(&self) -> VerifyingKey {
         let bytes = self.0.public_key().as_ref().try_into().expect("a public key has 32 bytes");
         VerifyingKey(bytes)
     }
@@ -364,7 +388,7 @@ impl SigningKey {
 
 impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SigningKey(of {})", self.verifying())
+        write!(f, "SigningKey(of {})", self.verifying_key())
     }
 }
 

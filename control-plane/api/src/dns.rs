@@ -9,7 +9,7 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DnsPage {
     pub zone: String,
-    /// For how long a resolver may keep an answer.
+    /// How long a resolver may cache a response.
     pub ttl_seconds: u32,
     pub names: Vec<DnsName>,
     /// Pass this as `after` for the next page. `None` on the last page.
@@ -21,6 +21,6 @@ pub struct DnsPage {
 pub struct DnsName {
     pub account: AccountId,
     pub name: String,
-    /// The preferred one first.
+    /// The addresses, with the preferred one first.
     pub addresses: Vec<IpAddr>,
 }

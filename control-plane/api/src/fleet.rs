@@ -1,4 +1,4 @@
-//! Usage and capacity of cells, the placement of accounts, and the next step of the fleet.
+//! Usage and capacity of cells, placement of accounts, and the control plane's next planned action.
 
 use crate::CellState;
 use bulkhead_model::{AccountId, CellId, Timestamp, api::control_plane::Dimension};
@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CellCertificate {
-    /// No certificate: the cell takes no accounts.
+    /// The cell has no certificate and accepts no accounts.
     #[default]
     None,
-    /// No certificate, and the control plane's configuration demands none. For tests, and only with cells of the blueprint `dev`.
+    /// The cell has no certificate, and the control plane's configuration does not require one. This is for tests, and
+    /// applies only to cells of the blueprint `dev`.
     Waived,
     Held {
         build: String,
-        /// Hex SHA-256 of the document, which `GET /v1/cells/{cell}/certificate` gives.
+        /// The hex SHA-256 of the document that `GET /v1/cells/{cell}/certificate` returns.
         digest: String,
         issued_at: Timestamp,
         expires_at: Timestamp,
@@ -25,47 +26,58 @@ pub enum CellCertificate {
 
 /// A cell that was compared when an account was placed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Considered {
+#[schemars(rename = "Considered")]
+pub struct PlacementCandidate {
     pub cell: CellId,
     /// The dimension with the least headroom, and that headroom in thousandths of the soft limit.
     pub scarcest: Dimension,
     pub free_permille: u64,
     /// Why the cell was ruled out, if it was.
-    pub refused: Option<String>,
+    #[serde(rename = "refused")]
+    pub rejection_reason: Option<String>,
 }
 
 /// How the cell of an account was chosen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Placed {
+#[schemars(rename = "Placed")]
+pub struct PlacementDecision {
     pub at: Timestamp,
-    /// In ring order; the first cell with the most headroom was chosen.
-    pub considered: Vec<Considered>,
-    /// Cells that were not candidates, and why: closed, without a certificate, in another region, or not near on the ring.
-    pub left_out: Vec<(CellId, String)>,
+    /// The candidate cells, in hash ring order. The first cell with the most headroom was chosen.
+    #[serde(rename = "considered")]
+    pub candidates: Vec<PlacementCandidate>,
+    /// Cells that were not candidates, each with the reason: closed, not certified, in another region, or too far away
+    /// on the hash ring.
+    #[serde(rename = "left_out")]
+    pub excluded: Vec<(CellId, String)>,
 }
 
 /// The cell of an account, and why it was chosen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Explained {
+#[schemars(rename = "Explained")]
+pub struct PlacementExplanation {
     pub account_id: AccountId,
     pub cell: CellId,
     pub regions: Vec<String>,
-    pub apart: Option<String>,
-    /// `None` for accounts that are older than this record.
-    pub placed: Option<Placed>,
+    #[serde(rename = "apart")]
+    pub anti_affinity_group: Option<String>,
+    /// `None` for accounts that were created before placement decisions were recorded.
+    #[serde(rename = "placed")]
+    pub placement: Option<PlacementDecision>,
 }
 
 /// An overview of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Fleet {
     pub cells: Vec<FleetCell>,
-    /// The headroom of the region that has the least.
+    /// The lowest headroom of any region.
     pub headroom_percent: u64,
-    /// The headroom below which a region gets its next cell; `None` when the control plane does not stamp cells by itself.
+    /// The headroom below which a new cell is stamped in a region. `None` if the control plane does not stamp cells
+    /// automatically.
     pub floor_percent: Option<u64>,
-    /// What the control plane will do next in that region, or waits for.
-    pub next: String,
-    /// The headroom of each region and blueprint. Empty from older builds.
+    /// The control plane's next action in the region with the lowest headroom, or the condition that it is waiting for.
+    #[serde(rename = "next")]
+    pub next_action: String,
+    /// The headroom of each region and blueprint. Empty if the control plane runs an older build.
     #[serde(default)]
     pub headroom: Vec<BlueprintHeadroom>,
 }
@@ -75,10 +87,12 @@ pub struct Fleet {
 pub struct BlueprintHeadroom {
     pub region: String,
     pub blueprint: String,
-    /// Free capacity of its open cells together, in percent of one of them. A cell that is being stamped counts as 100.
+    /// The total free capacity of the open cells, as a percentage of one cell. A cell that is being stamped counts
+    /// as 100.
     pub percent: u64,
-    /// What the control plane will do next, or waits for.
-    pub next: String,
+    /// The control plane's next action, or the condition that it is waiting for.
+    #[serde(rename = "next")]
+    pub next_action: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -87,30 +101,32 @@ pub struct FleetCell {
     pub region: String,
     pub blueprint: String,
     pub state: CellState,
-    /// When the cell is down: why, and what to do.
+    /// If the cell is down, the reason and the recommended action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub down: Option<String>,
+    #[serde(rename = "down")]
+    pub down_reason: Option<String>,
     pub certificate: CellCertificate,
-    /// The build that its nodes run; `None` when no node answered lately.
+    /// The build that the cell's nodes run. `None` if no node has responded recently.
     pub build: Option<String>,
     /// Ready nodes, out of `nodes`.
     pub ready: u64,
     pub nodes: u64,
     pub dimensions: Vec<FleetDimension>,
-    /// A drain is moving the cell's accounts to other cells.
+    /// Whether a drain is moving the cell's accounts to other cells.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drain_running: bool,
-    /// What it will do next, or waits for.
-    pub next: String,
+    /// The next action for this cell, or the condition that it is waiting for.
+    #[serde(rename = "next")]
+    pub next_action: String,
 }
 
-/// One dimension of one cell.
+/// The usage and capacity of one cell in one dimension, such as bytes or objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FleetDimension {
     pub dimension: Dimension,
     /// Reservations plus the usage outside them. For requests, the larger of the reserved and the measured rate.
     pub used: u64,
     pub capacity: u64,
-    /// Above it the cell takes no new accounts.
+    /// The usage above which the cell accepts no new accounts.
     pub soft_limit: u64,
 }

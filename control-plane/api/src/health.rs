@@ -1,25 +1,27 @@
-//! What is wrong with the fleet, for operators.
+//! The fleet's health report for operators.
 
 use bulkhead_model::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Every problem that the control plane knows of, the worst first.
+/// All problems that the control plane has detected, the most severe first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Health {
-    /// When everything was last asked.
+    /// The time of the last health check.
     pub at: Timestamp,
-    /// What was asked, such as `6 nodes of 2 cells`.
-    pub asked: String,
+    /// A summary of the checked components, such as `6 nodes of 2 cells`.
+    #[serde(rename = "asked")]
+    pub checked: String,
     pub problems: Vec<Problem>,
-    /// How many accounts have a backup, such as `3 of 4 accounts are backed up`. Empty if the control plane runs an older build.
+    /// How many accounts have a backup, such as `3 of 4 accounts are backed up`. Empty if the control plane runs an
+    /// older build.
     #[serde(default)]
     pub backups: String,
 }
 
 impl Health {
     /// The worst severity; `None` when there is no problem.
-    pub fn worst(&self) -> Option<Severity> {
+    pub fn worst_severity(&self) -> Option<Severity> {
         self.problems.iter().map(|problem| problem.severity).max()
     }
 }
@@ -27,25 +29,27 @@ impl Health {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
     pub severity: Severity,
-    /// Names the section of docs/operators/runbooks.md that helps.
-    pub kind: Kind,
-    /// What has the problem, such as `node c1-2`, `cell c1` and `router 10.0.0.7:9001`.
+    /// Identifies the relevant section of docs/operators/runbooks.md.
+    pub kind: ProblemKind,
+    /// The affected component, such as `node c1-2`, `cell c1` or `router 10.0.0.7:9001`.
     pub subject: String,
-    pub what: String,
-    /// What tenants notice.
-    pub tenants: String,
-    /// When it was first seen.
+    #[serde(rename = "what")]
+    pub description: String,
+    /// The effect on tenants.
+    #[serde(rename = "tenants")]
+    pub tenant_impact: String,
+    /// When the problem was first detected.
     pub since: Timestamp,
-    /// The command that helps, or what else to do.
+    /// The recommended command or other action.
     pub help: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Tenants notice nothing yet, or little.
+    /// There is little or no effect on tenants yet.
     Warning,
-    /// Requests of tenants fail.
+    /// Tenants' requests are failing.
     Outage,
 }
 
@@ -58,10 +62,11 @@ impl Severity {
     }
 }
 
-/// What sort of problem it is. Metrics, alerts and runbooks use the same names.
+/// The type of a problem. Metrics, alerts and runbooks use the same names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+#[schemars(rename = "Kind")]
+pub enum ProblemKind {
     AccountBackupMissing,
     AccountBackupOld,
     BackupOld,
@@ -100,7 +105,7 @@ pub enum Kind {
     WorkerDown,
 }
 
-impl Kind {
+impl ProblemKind {
     pub const ALL: [(Self, &'static str); 36] = [
         (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),

@@ -3,8 +3,9 @@
 //! Routers and cells must not depend on this crate. Their part of the API is in [`bulkhead_model::api::control_plane`].
 //!
 //! `GET /v1/openapi.json` describes every call; it is generated from the table of routes and these types. A write may
-//! carry an [idempotency key](bulkhead_model::api::control_plane::IDEMPOTENCY_KEY): retried with the same key, it is
-//! executed once. Long work is answered with `202` and an [`Operation`] to poll at `GET /v1/operations/{operation}`.
+//! carry an [idempotency key](bulkhead_model::api::control_plane::IDEMPOTENCY_KEY). If it is retried with the same key,
+//! it is executed only once. A long-running call returns `202` and an [`Operation`] to poll at
+//! `GET /v1/operations/{operation}`.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -31,8 +32,8 @@ pub use accounts::{
     Account, Bucket, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Key, KeyOwner,
 };
 pub use backups::{
-    AccountBackup, BackupPoint, BackupProgress, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore,
-    RestoreOutcome, Restored, StoredBackups,
+    AccountBackup, BackupPoint, BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget,
+    Backups, RestoreKind, RestoreOutcome, StoredBackups,
 };
 pub use cell_recovery::{BlockedAccount, CellRecovery, CellRecoveryPlan};
 pub use cells::{
@@ -40,15 +41,23 @@ pub use cells::{
     NodeQuarantine, ReplaceStep, Replacement, StampCell,
 };
 pub use dns::{DnsName, DnsPage};
-pub use fleet::{BlueprintHeadroom, CellCertificate, Considered, Explained, Fleet, FleetCell, FleetDimension, Placed};
-pub use moves::{AccountMove, BeginMove, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove};
+pub use fleet::{
+    BlueprintHeadroom, CellCertificate, Fleet, FleetCell, FleetDimension, PlacementCandidate, PlacementDecision,
+    PlacementExplanation,
+};
+pub use moves::{AccountMove, KeptCopy, MoveProgress, MoveRequest, MoveState, Moves, ProposedMove};
 pub use operations::{
     AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Operation, OperationKind, OperationState,
     OperationStep, Recovery, Role, Token,
 };
-pub use settings::{ConfiguredValues, PastValues, RollBackSetting, Rollout, SetSetting, Setting, Target, UpdatedCell};
-pub use standbys::{AddStandby, BeginFailover, Failover, InSync, SetRegions, Standby, StandbyState};
+pub use settings::{
+    ConfiguredValues, PastValues, RollBackSetting, Rollout, SetSetting, Setting, SettingTarget, UpdatedCell,
+};
+pub use standbys::{AddStandby, Failover, FailoverRequest, SetRegions, Standby, StandbyState, SyncPoint};
 pub use status::{MetricsTarget, Status};
 pub use tls::{ExpiringTlsCertificate, TlsStatus};
-pub use unsent::{Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept};
-pub use write_off::{AccountAtStake, AtStake, CopyAtStake, WrittenOffAccount};
+pub use unsent::{
+    AbandonedVersions, AwaitedCell, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
+    UnsentMergeResult, UnsentVersions,
+};
+pub use write_off::{AffectedAccount, AffectedCopy, WriteOffImpact, WrittenOffAccount};

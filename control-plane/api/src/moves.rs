@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct BeginMove {
-    /// Left out: the cell with the most room among those that may take the account.
+#[schemars(rename = "BeginMove")]
+pub struct MoveRequest {
+    /// The target cell. If omitted, the eligible cell with the most free capacity is used.
     #[serde(default)]
     pub to: Option<CellId>,
     /// Checks the move and changes nothing.
@@ -18,18 +19,18 @@ pub struct BeginMove {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveState {
-    /// The answer to a dry run.
+    /// Returned by a dry run if the move is possible.
     Possible,
-    /// The source serves the account.
+    /// The account is being copied, and the source still serves it.
     Copying,
-    /// The account's requests wait, for a moment.
+    /// The account's requests are paused briefly for the cutover.
     Fencing,
     /// The account belongs to the target. The move cannot be cancelled any more.
     Switched,
-    /// The source is to serve the account again.
+    /// The source is about to serve the account again.
     Resuming,
     Done,
-    /// Also when it was cancelled. The source serves the account as before.
+    /// The move failed or was cancelled. The source serves the account as before.
     Failed,
 }
 
@@ -38,27 +39,30 @@ pub enum MoveState {
 pub struct AccountMove {
     pub account_id: AccountId,
     pub from: CellId,
-    /// `null` if no cell would take the account.
+    /// The target cell, or `null` if no cell can accept the account.
     pub to: Option<CellId>,
     pub state: MoveState,
-    /// Why it has failed, or what holds it up.
-    pub why: Option<String>,
-    pub began_at: Timestamp,
+    /// The reason that the move failed or is delayed.
+    #[serde(rename = "why")]
+    pub reason: Option<String>,
+    #[serde(rename = "began_at")]
+    pub started_at: Timestamp,
     /// When `state` was entered.
     pub since: Timestamp,
-    pub by: String,
-    /// `null` once it has ended, and when a cell does not answer.
+    #[serde(rename = "by")]
+    pub requested_by: String,
+    /// `null` after the move has finished, or if a cell does not respond.
     pub progress: Option<MoveProgress>,
-    /// How long requests will wait, judging by the last round of catching up.
+    /// How long requests are expected to pause, estimated from the last catch-up round.
     pub expected_pause_ms: Option<u64>,
     /// How long the account was not served.
     pub pause_ms: Option<u64>,
-    /// The source was not asked, and may have changes that the target lacks.
+    /// Whether the move is a failover. The source was not contacted, and may have changes that the target is missing.
     #[serde(default)]
     pub is_failover: bool,
 }
 
-/// Counted by both cells.
+/// The progress of a move, from counts reported by both cells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MoveProgress {
     pub objects: u64,
@@ -67,8 +71,9 @@ pub struct MoveProgress {
     pub bytes_copied: u64,
     /// Changes at the source that the target has not seen yet.
     pub lag: u64,
-    /// The least time for the bytes that are left, at the configured rate.
-    pub seconds_left: u64,
+    /// The minimum time needed to copy the remaining bytes at the configured rate.
+    #[serde(rename = "seconds_left")]
+    pub remaining_seconds: u64,
 }
 
 /// A copy of an account in a cell that does not serve it.
@@ -76,26 +81,28 @@ pub struct MoveProgress {
 pub struct KeptCopy {
     pub account_id: AccountId,
     pub cell: CellId,
-    /// From then on the account is inspected and the copy is deleted.
+    /// After this time, the account is inspected and the copy is deleted.
     pub until: Timestamp,
-    /// The copy follows the account, so the move can be undone.
+    /// Whether the copy still receives the account's changes, so that the move can be undone.
     pub follows: bool,
-    /// Why it does not follow, or is not deleted.
-    pub why: Option<String>,
+    /// The reason that the copy no longer receives changes, or has not been deleted.
+    #[serde(rename = "why")]
+    pub reason: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Moves {
-    /// All that are under way, and the latest that have ended.
+    /// All moves in progress, and the most recently finished ones.
     pub moves: Vec<AccountMove>,
     pub copies: Vec<KeptCopy>,
 }
 
-/// A move that would relieve a cell.
+/// A move that would reduce the load on a cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProposedMove {
     pub account_id: AccountId,
     pub from: CellId,
     pub to: CellId,
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }

@@ -9,14 +9,16 @@ use serde::{Deserialize, Serialize};
 pub struct Operation {
     pub id: u64,
     pub kind: OperationKind,
-    /// The cell or account it is about.
+    /// The cell or account that the operation applies to.
     pub target: String,
     pub state: OperationState,
-    /// What was done so far, oldest first.
+    /// The steps completed so far, oldest first.
     pub steps: Vec<OperationStep>,
-    pub began_at: Timestamp,
-    /// Who asked for it.
-    pub by: String,
+    #[serde(rename = "began_at")]
+    pub started_at: Timestamp,
+    /// The caller that requested the operation.
+    #[serde(rename = "by")]
+    pub requested_by: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,7 +29,7 @@ pub enum OperationKind {
     DismantleCell,
     ReplaceNode,
     PurgeAccount,
-    /// Brings a build to the fleet, or takes it back.
+    /// Rolls a build out to the fleet, or rolls it back.
     RollOut,
 }
 
@@ -42,14 +44,15 @@ pub enum OperationState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OperationStep {
     pub at: Timestamp,
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
 }
 
-/// The rights of a token. Each role includes those before it.
+/// The permissions of a token. Each role includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Reads, and changes nothing.
+    /// Can read but not change anything.
     ReadOnly,
     /// Changes accounts, keys and cells.
     Operator,
@@ -71,9 +74,9 @@ impl std::str::FromStr for Role {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let all = [Self::ReadOnly, Self::Operator, Self::Admin];
-        let found = all.into_iter().find(|role| role.to_string() == text);
-        found.ok_or_else(|| format!("{text:?} is not a role; use read-only, operator or admin"))
+        let roles = [Self::ReadOnly, Self::Operator, Self::Admin];
+        let role = roles.into_iter().find(|role| role.to_string() == text);
+        role.ok_or_else(|| format!("{text:?} is not a role; use read-only, operator or admin"))
     }
 }
 
@@ -125,34 +128,42 @@ pub struct CreatedSession {
 pub struct AuditEntry {
     pub sequence: u64,
     pub at: Timestamp,
-    /// A token's name, `sso:` and a person's name, or `control-plane` when it acted by itself.
-    pub who: String,
-    /// The name of the change, for programs.
-    pub what: String,
-    /// The command of `bulkhead` that makes it, such as `account quota`.
+    /// A token's name, `sso:` followed by a person's name, or `control-plane` for automatic changes.
+    #[serde(rename = "who")]
+    pub author: String,
+    /// The machine-readable name of the change.
+    #[serde(rename = "what")]
+    pub action: String,
+    /// The `bulkhead` command that makes this change, such as `account quota`.
     #[serde(default)]
     pub command: String,
-    /// `account 123456789012`, `cell c1`, `key BK...`, `token ci`.
+    /// The changed resource, such as `account 123456789012`, `cell c1`, `key BK...` or `token ci`.
     pub target: String,
-    /// The record before and after, in JSON; `None` when there was or is none.
+    /// The record before and after the change, as JSON. `None` if the record did not exist at that point.
     pub before: Option<String>,
     pub after: Option<String>,
 }
 
-/// How far the directory of the control plane agrees with the cells.
+/// The progress of recovering the control plane's directory from the cells.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Recovery {
     pub fleet: Option<FleetId>,
-    /// Whether it has everything that the cells hold. Until then no bucket, account or cell is created.
-    pub whole: bool,
-    /// What it waits for.
+    /// Whether the directory has all the data that the cells hold. Until then, no bucket, account or cell can be
+    /// created.
+    #[serde(rename = "whole")]
+    pub is_complete: bool,
+    /// The conditions that the recovery is waiting for.
     pub waits_for: Vec<String>,
-    /// Names, keys and addresses that two accounts claim. Somebody has to settle them.
+    /// Names, keys and addresses that two accounts claim. An operator must resolve these conflicts.
     pub conflicts: Vec<String>,
-    /// The cells that have neither answered nor been written off. While there are any, nothing is deleted and no name is given away.
+    /// The cells that have neither responded nor been written off. While there are any, nothing is deleted and no name
+    /// is assigned.
     #[serde(default)]
-    pub unheard: Vec<CellId>,
-    /// Whether routers get the routing table, and accounts can fail over. True after `--finish`, even if cells are unheard.
+    #[serde(rename = "unheard")]
+    pub unresponsive_cells: Vec<CellId>,
+    /// Whether routers receive the routing table and accounts can fail over. True after `--finish`, even if some cells
+    /// have not responded.
     #[serde(default)]
-    pub publishes: bool,
+    #[serde(rename = "publishes")]
+    pub publishes_routes: bool,
 }

@@ -1,4 +1,4 @@
-//! Wire types to show and change the settings of routers and cells.
+//! API types for showing and changing the settings of routers and cells.
 
 use bulkhead_model::{
     CellId, Timestamp,
@@ -8,11 +8,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The cells that a value is for. A cell's own value overrides that of its wave, which overrides the fleet's.
-/// The order of the variants is part of a stored format.
+/// The cells that a value applies to. A cell's own value overrides that of its wave, which overrides the fleet's. The
+/// order of the variants is part of a stored format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Target {
+#[schemars(rename = "Target")]
+pub enum SettingTarget {
     /// Every cell, in the order of their names.
     #[default]
     Fleet,
@@ -27,15 +28,16 @@ pub struct SetSetting {
     /// `None` removes the target's value.
     #[serde(default)]
     pub value: Option<Value>,
-    /// Shares of the accounts that have another value.
+    /// Fractions of the accounts that get a different value.
     #[serde(default)]
     pub shares: Vec<Share>,
     #[serde(default)]
-    pub target: Target,
+    pub target: SettingTarget,
     /// The version of the setting that this change is based on. Critical settings require it.
     #[serde(default)]
     pub expected_version: Option<u64>,
-    /// How long each cell is watched before the next one gets the change: 10 to 86,400, 60 by default. 0 changes all cells at once.
+    /// How long each cell is watched before the next one gets the change: 10 to 86,400, 60 by default. 0 changes all
+    /// cells at once.
     #[serde(default)]
     pub bake_seconds: Option<u64>,
 }
@@ -51,22 +53,24 @@ pub struct RollBackSetting {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Setting {
     pub name: String,
-    pub about: String,
+    #[serde(rename = "about")]
+    pub description: String,
     /// The allowed values.
     pub allowed: String,
     pub default: Value,
     pub critical: bool,
-    /// The version of its last change; 0 when there was none.
+    /// The version of the last change, or 0 if the setting has never been changed.
     pub version: u64,
     #[serde(flatten)]
-    pub said: ConfiguredValues,
+    pub values: ConfiguredValues,
     pub rollout: Option<Rollout>,
-    /// Earlier values, oldest first. A rollback returns to the last.
+    /// Earlier values, oldest first. A rollback restores the last entry.
     pub history: Vec<PastValues>,
-    /// How it got its current values.
+    /// A description of how the setting got its current values.
     pub note: String,
-    /// What will be done next.
-    pub next: String,
+    /// A description of the next step.
+    #[serde(rename = "next")]
+    pub next_step: String,
 }
 
 /// The values of a setting, by target. Cells without a value use the default.
@@ -81,32 +85,37 @@ pub struct ConfiguredValues {
 /// A change that is being rolled out in waves of cells.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rollout {
-    pub target: Target,
+    pub target: SettingTarget,
     /// `None` removes the target's value.
     pub to: Option<SettingValue>,
-    /// Cells that have it, in the order in which they got it.
-    pub reached: Vec<UpdatedCell>,
-    /// Cells that do not have it yet, in their order.
-    pub left: Vec<CellId>,
+    /// The cells that have the change, in the order in which they received it.
+    #[serde(rename = "reached")]
+    pub updated_cells: Vec<UpdatedCell>,
+    /// The cells that do not have the change yet, in the order in which they will receive it.
+    #[serde(rename = "left")]
+    pub remaining: Vec<CellId>,
     pub bake_seconds: u64,
     /// When the last step was taken.
     pub since: Timestamp,
-    pub by: String,
+    #[serde(rename = "by")]
+    pub author: String,
 }
 
 /// A cell that has the change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UpdatedCell {
     pub cell: CellId,
-    /// Nodes that were ready when the cell got it.
+    /// The number of nodes that were ready when the cell received the change.
     pub ready: u64,
 }
 
 /// The values of a setting before a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PastValues {
-    pub said: ConfiguredValues,
+    #[serde(rename = "said")]
+    pub values: ConfiguredValues,
     pub until: Timestamp,
-    /// Who changed it.
-    pub by: String,
+    /// The author of the change.
+    #[serde(rename = "by")]
+    pub author: String,
 }

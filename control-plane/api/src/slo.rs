@@ -1,4 +1,4 @@
-//! Service level objectives: how much of its error budgets a cell or an account has left, and what used them.
+//! Service level objectives: the remaining error budgets of a cell or an account, and the breaches that consumed them.
 
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use schemars::JsonSchema;
@@ -9,25 +9,25 @@ pub struct SloReport {
     pub from: Timestamp,
     pub to: Timestamp,
     pub cells: Vec<CellSlo>,
-    /// Set if an account was asked for. `cells` has its cell then.
+    /// Set if the report was requested for an account. In that case, `cells` contains the account's cell.
     pub account: Option<AccountSlo>,
 }
 
-/// What the probes of a cell have found.
+/// The probe results of a cell.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CellSlo {
     pub cell: CellId,
     /// The last recorded probe; `null` if there was none.
     pub probed_at: Option<Timestamp>,
-    /// Requests that failed.
+    /// The budget for failed requests.
     pub availability: Budget,
-    /// Successful requests that took longer than the blueprint's p99.
+    /// The budget for successful requests that took longer than the blueprint's p99.
     pub latency: Budget,
-    /// The oldest first.
+    /// The breaches, oldest first.
     pub breaches: Vec<Breach>,
 }
 
-/// The account's own requests, as far as they reached its cell.
+/// The availability of an account's own requests. Only requests that reached its cell are counted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AccountSlo {
     pub account_id: AccountId,
@@ -38,29 +38,36 @@ pub struct AccountSlo {
 /// The error budget of one objective.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Budget {
-    /// The share of requests that may be bad.
+    /// The fraction of requests that may miss the objective by failing or being too slow.
     pub allowed: f64,
     pub requests: u64,
     pub bad: u64,
-    /// 1 if none of it is used, negative if it is overdrawn; `null` without requests.
-    pub left: Option<f64>,
+    /// The remaining fraction of the budget: 1 if it is unused, negative if it is exceeded, and `null` if there were no
+    /// requests.
+    #[serde(rename = "left")]
+    pub remaining: Option<f64>,
 }
 
 impl Budget {
     pub fn new(allowed_per_million: u64, requests: u64, bad: u64) -> Self {
         let allowed = allowed_per_million as f64 / 1e6;
-        Self { allowed, requests, bad, left: (requests > 0).then(|| 1.0 - bad as f64 / (allowed * requests as f64)) }
+        Self {
+            allowed,
+            requests,
+            bad,
+            remaining: (requests > 0).then(|| 1.0 - bad as f64 / (allowed * requests as f64)),
+        }
     }
 }
 
-/// A time in which every round of probes had a failed or slow request. The directory stores it in this form.
+/// A period in which every round of probes had a failed or slow request. The directory stores this type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Breach {
     pub from: Timestamp,
     pub to: Timestamp,
     pub failed: u64,
     pub slow: u64,
-    /// A probe's error, or the time of a slow request.
+    /// A probe's error, or the duration of a slow request.
     pub symptom: String,
     /// The worst problem that `bulkhead health` showed for the cell or a router.
     pub cause: Option<String>,

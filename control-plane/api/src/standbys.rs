@@ -1,10 +1,10 @@
-//! Standbys of accounts in other regions, and failovers to them.
+//! API types for standbys (continuously updated copies of accounts in other regions), and for failovers to them.
 
 use bulkhead_model::{AccountId, CellId, Timestamp, api::control_plane::UnsentChange};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Names a region, a cell, or both.
+/// Specifies where to add a standby: a region, a cell, or both.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddStandby {
@@ -24,7 +24,7 @@ pub struct SetRegions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StandbyState {
-    /// The cell served the account until a failover, and has not answered since.
+    /// The cell served the account until a failover, and has not responded since.
     Deposed,
     /// The first copy is being made. No failover is possible yet.
     Copying,
@@ -36,52 +36,58 @@ pub enum StandbyState {
 pub struct Standby {
     pub account_id: AccountId,
     /// The cell that serves the account.
-    pub home: Option<CellId>,
+    #[serde(rename = "home")]
+    pub serving_cell: Option<CellId>,
     pub cell: CellId,
     pub region: String,
     pub state: StandbyState,
-    /// Changes that the standby lacks; `null` when a cell does not answer.
+    /// The number of changes that the standby is missing. `null` if a cell does not respond.
     pub lag_changes: Option<u64>,
-    /// The age of the oldest of them.
+    /// The age of the oldest missing change.
     pub lag_ms: Option<u64>,
-    pub in_sync: Option<InSync>,
-    /// Why it does not follow.
-    pub why: Option<String>,
+    pub in_sync: Option<SyncPoint>,
+    /// The reason that the standby is not receiving changes.
+    #[serde(rename = "why")]
+    pub stalled_reason: Option<String>,
 }
 
-/// The last time that the digests of an account and its standby were equal. Stored by the directory: the format is frozen.
+/// The last time that the digests of an account and its standby were equal. The directory stores this type, so its
+/// format must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct InSync {
-    /// The first entry of the account's change feed that neither had then.
+#[schemars(rename = "InSync")]
+pub struct SyncPoint {
+    /// The position of the next entry in the account's change feed at that time. Both sides had all earlier entries.
     pub position: u64,
     pub at: Timestamp,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct BeginFailover {
-    /// Left out: the standby that is furthest.
+#[schemars(rename = "BeginFailover")]
+pub struct FailoverRequest {
+    /// The cell to fail over to. If omitted, the most up-to-date standby is used.
     #[serde(default)]
     pub to: Option<CellId>,
-    /// Switches at once, even if the account's cell answers. What was not copied yet is lost.
+    /// Switches immediately, even if the account's cell responds. Changes that have not been copied yet are lost.
     #[serde(default)]
     pub force: bool,
 }
 
-/// The latest failover of an account that did not wait for its cell.
+/// The latest failover of an account that was made without waiting for the account's cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Failover {
     pub account_id: AccountId,
     pub from: CellId,
     pub to: CellId,
     pub at: Timestamp,
-    /// Nothing from before this was lost.
-    pub in_sync: Option<InSync>,
-    /// The number of changes that were not copied; `null` until the first cell is back.
+    /// No change made before this point was lost.
+    pub in_sync: Option<SyncPoint>,
+    /// The number of changes that were not copied. `null` until the deposed cell is back online.
     pub unsent: Option<u64>,
-    /// Why the list is not complete.
-    pub why: Option<String>,
-    /// One page of them, the oldest first.
+    /// The reason that the list of changes is incomplete.
+    #[serde(rename = "why")]
+    pub incomplete_reason: Option<String>,
+    /// One page of the unsent changes, oldest first.
     pub changes: Vec<UnsentChange>,
     pub pages: u32,
 }

@@ -21,21 +21,23 @@ pub struct Status {
     /// All nodes of the control plane.
     #[serde(default)]
     pub nodes: Vec<NodeId>,
-    /// `None`, like the next three, when the node does not know: it has lost its data, or reaches no majority.
+    /// This and the next three fields are `None` if the node has lost its data or cannot reach a majority.
     pub accounts: Option<u64>,
     pub buckets: Option<u64>,
     pub cells: Option<u64>,
     pub routing_version: Option<u64>,
-    /// Why the node does not know.
+    /// The reason that the node cannot report these values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unknown: Option<String>,
-    /// Cells of the blueprint `dev` take accounts without a certificate: a configuration for tests.
+    #[serde(rename = "unknown")]
+    pub unavailable_reason: Option<String>,
+    /// Whether cells of the blueprint `dev` accept accounts without a certificate. This configuration is for tests.
     #[serde(default)]
     pub uncertified: bool,
-    /// The TLS certificates of the fleet's processes. `None` if none are used, and from older builds.
+    /// The TLS certificates of the fleet's processes. `None` if none are used, or if the node runs an older build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
-    /// Days for which an account that is deleted with its data can be undeleted; 0 if it cannot.
+    /// The number of days for which an account that was deleted with its data can be undeleted. 0 if undeleting is
+    /// disabled.
     #[serde(default)]
     pub restore_days: u64,
 }

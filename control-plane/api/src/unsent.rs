@@ -1,28 +1,32 @@
-//! Versions that a failover left behind, and that are kept with their account until they are merged or expire.
+//! API types for unsent versions, which a cell acknowledged but had not copied to the standby before a failover. They
+//! are kept with their account until they are merged or expire.
 
 use bulkhead_model::{CellId, api::control_plane::KeptVersion};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct KeptVersions {
+#[schemars(rename = "KeptVersions")]
+pub struct UnsentVersions {
     pub versions: Vec<KeptVersion>,
     /// Whether more versions follow the last one.
     pub has_more: bool,
-    /// Deposed cells that may have further versions.
+    /// Cells that lost the account in a failover and may still have unsent versions that are not listed here.
     pub awaited: Vec<AwaitedCell>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AwaitedCell {
     pub cell: CellId,
-    /// Why its versions have not been copied yet.
-    pub why: Option<String>,
+    /// The reason that the cell's versions have not been copied yet.
+    #[serde(rename = "why")]
+    pub reason: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ListKept {
+#[schemars(rename = "ListKept")]
+pub struct ListUnsentRequest {
     /// The id of the last version of the previous page.
     #[serde(default)]
     pub after: String,
@@ -30,7 +34,8 @@ pub struct ListKept {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct MergeKept {
+#[schemars(rename = "MergeKept")]
+pub struct MergeUnsentRequest {
     pub id: String,
     /// Merges a version with SSE-S3 if the account no longer has its KMS key.
     #[serde(default)]
@@ -39,9 +44,11 @@ pub struct MergeKept {
 
 /// The outcome of a merge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct KeptMerged {
+#[schemars(rename = "KeptMerged")]
+pub struct UnsentMergeResult {
     /// Why the version was not merged and is still kept; `null` if it was merged.
-    pub skipped: Option<String>,
+    #[serde(rename = "skipped")]
+    pub skip_reason: Option<String>,
     /// Whether the version was merged without its public grants, because its bucket blocks them.
     #[serde(default)]
     pub has_lost_grants: bool,
@@ -49,7 +56,8 @@ pub struct KeptMerged {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ReadKept {
+#[schemars(rename = "ReadKept")]
+pub struct ReadUnsentRequest {
     pub id: String,
     /// The number of bytes that earlier calls have returned.
     pub offset: u64,
@@ -59,15 +67,17 @@ pub struct ReadKept {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct KeptBytes {
+#[schemars(rename = "KeptBytes")]
+pub struct UnsentBytes {
     pub base64: String,
 }
 
-/// The versions that were given up in deposed cells.
+/// The unsent versions that were abandoned in the cells that lost the account in a failover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Abandoned {
+#[schemars(rename = "Abandoned")]
+pub struct AbandonedVersions {
     pub versions: Vec<String>,
-    /// The number of further versions.
+    /// The number of additional versions that are not listed.
     #[serde(default)]
     pub unlisted: usize,
 }

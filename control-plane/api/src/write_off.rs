@@ -1,37 +1,44 @@
-//! Writing off a cell whose data is lost.
+//! API types for writing off a cell, which declares its data permanently lost.
 
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::StorageAmount};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What is given up when a cell is written off.
+/// The accounts and data that are lost if a cell is written off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AtStake {
+#[schemars(rename = "AtStake")]
+pub struct WriteOffImpact {
     pub cell: CellId,
-    /// Why the cell is not lost, and so cannot be written off.
-    pub not_lost: Option<String>,
+    /// The reason that the cell is not considered lost, and therefore cannot be written off.
+    #[serde(rename = "not_lost")]
+    pub rejection_reason: Option<String>,
     pub accounts: u64,
-    /// Bucket names that the accounts hold.
+    /// The number of bucket names that the accounts hold.
     pub buckets: u64,
-    /// What the cell held when it was last heard from. `None` if that was before this node of the control plane started.
-    pub held: Option<StorageAmount>,
+    /// The amount of data that the cell last reported. `None` if the cell has not reported since this control-plane
+    /// node started.
+    #[serde(rename = "held")]
+    pub last_reported_storage: Option<StorageAmount>,
     /// The accounts with the most buckets. There may be more than are listed here.
-    pub largest: Vec<AccountAtStake>,
-    /// Copies of its accounts in other cells. They outlive the write-off, and a failover can serve those that are complete.
+    pub largest: Vec<AffectedAccount>,
+    /// Copies of the cell's accounts in other cells. They survive the write-off, and an account can fail over to a
+    /// complete copy.
     #[serde(default)]
-    pub copies: Vec<CopyAtStake>,
+    pub copies: Vec<AffectedCopy>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct CopyAtStake {
+#[schemars(rename = "CopyAtStake")]
+pub struct AffectedCopy {
     pub account_id: AccountId,
     pub cell: CellId,
-    /// False for a copy that had stopped following its account, or never became complete.
+    /// Whether the copy is complete and was still receiving its account's changes.
     pub follows: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AccountAtStake {
+#[schemars(rename = "AccountAtStake")]
+pub struct AffectedAccount {
     pub account_id: AccountId,
     pub display_name: String,
     pub email: String,
@@ -45,6 +52,6 @@ pub struct WrittenOffAccount {
     pub display_name: String,
     pub email: String,
     pub written_off_at: Timestamp,
-    /// The names of its buckets, which are free again. Complete once the cell is retired.
+    /// The names of the account's buckets, which are available again. The list is complete once the cell is retired.
     pub buckets: Vec<String>,
 }

@@ -1,8 +1,8 @@
 //! `bulkhead access`: explains authorization decisions.
 
-use super::{CliError, Connection, Output, who::Who};
+use super::{CliError, Connection, Output, account_ref::AccountRef};
 use crate::endpoints::accounts;
-use bulkhead_model::api::cell::{AccessBlock, AccessExplained, ExplainAccess, Requester};
+use bulkhead_model::api::cell::{AccessBlock, AccessExplanation, ExplainAccess, Requester};
 use clap::{Args, Subcommand};
 use std::str::FromStr;
 
@@ -12,7 +12,8 @@ pub enum Command {
     ///
     /// Reports the policy statement that allows or denies the request. The request is not executed.
     #[command(
-        after_help = "Example: bulkhead access explain --account team-a --user backup --action s3:GetObject --resource backups/db/1"
+        after_help = "Example: bulkhead access explain --account team-a --user backup --action s3:GetObject --resource \
+            backups/db/1"
     )]
     Explain(Explain),
 }
@@ -21,7 +22,7 @@ pub enum Command {
 pub struct Explain {
     /// Account that makes the request. With --anonymous, the account that owns the bucket.
     #[arg(long)]
-    account: Who,
+    account: AccountRef,
     /// The user who makes the request. Default: the account's root user.
     #[arg(long, conflicts_with = "anonymous")]
     user: Option<String>,
@@ -36,14 +37,14 @@ pub struct Explain {
     resource: Option<String>,
     /// Value of a policy condition key, such as aws:SourceIp=192.0.2.1. May be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
-    with: Vec<Value>,
+    with: Vec<ConditionValue>,
 }
 
 /// A condition key and its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Value(String, String);
+struct ConditionValue(String, String);
 
-impl FromStr for Value {
+impl FromStr for ConditionValue {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -55,48 +56,58 @@ impl FromStr for Value {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let Self::Explain(asked) = self;
-        let explained = api.send(accounts::EXPLAIN_ACCESS.of(&asked.account), &asked.question()).await?;
-        Ok(Output::new(api.with_names(&text(&explained)).await, &explained))
+        let Self::Explain(arguments) = self;
+        let explanation =
+            api.send(accounts::EXPLAIN_ACCESS.with_ids(&arguments.account), &arguments.into_request()).await?;
+        Ok(Output::new(api.with_names(&format_explanation(&explanation)).await, &explanation))
     }
 }
 
 impl Explain {
-    fn question(self) -> ExplainAccess {
+    fn into_request(self) -> ExplainAccess {
         let requester = match self.user {
             _ if self.anonymous => Requester::Anonymous,
             Some(user) => Requester::User(user),
             None => Requester::Root,
         };
-        let mut question =
-            ExplainAccess { requester, action: self.action, resource: self.resource, with: Default::default() };
-        for Value(key, value) in self.with {
-            question.with.entry(key).or_default().push(value);
+
+        let mut request = ExplainAccess {
+            requester,
+            action: self.action,
+            resource: self.resource,
+            condition_values: Default::default(),
+        };
+
+        for ConditionValue(key, value) in self.with {
+            request.condition_values.entry(key).or_default().push(value);
         }
-        question
+        request
     }
 }
 
-fn text(explained: &AccessExplained) -> String {
-    let AccessExplained { allowed, decided_by: reason, blocked_by, not_given } = explained;
-    let answer = if *allowed { "yes" } else { "no" };
+fn format_explanation(explanation: &AccessExplanation) -> String {
+    let AccessExplanation { allowed, decided_by: reason, blocked_by, missing_condition_keys: missing_keys } =
+        explanation;
+    let verdict = if *allowed { "yes" } else { "no" };
     let mut text = if blocked_by.is_empty() {
-        format!("{answer}: {reason}\n")
+        format!("{verdict}: {reason}\n")
     } else {
-        let blocks: Vec<_> = blocked_by.iter().map(block).collect();
-        format!("{answer}: {}\nBased on the policies alone: {reason}\n", blocks.join(", and "))
+        let blocks: Vec<_> = blocked_by.iter().map(describe_block).collect();
+        format!("{verdict}: {}\nBased on the policies alone: {reason}\n", blocks.join(", and "))
     };
-    if !not_given.is_empty() {
-        let options: Vec<_> = not_given.iter().map(|key| format!("--with {key}=VALUE")).collect();
+
+    if !missing_keys.is_empty() {
+        let suggested_flags: Vec<_> = missing_keys.iter().map(|key| format!("--with {key}=VALUE")).collect();
         text.push_str(&format!(
             "The policies use condition keys that you did not specify; add {}.\n",
-            options.join(" ")
+            suggested_flags.join(" ")
         ));
     }
+
     text
 }
 
-fn block(block: &AccessBlock) -> String {
+fn describe_block(block: &AccessBlock) -> String {
     match block {
         AccessBlock::SuspendedAccount(account) => format!("account {account} is suspended"),
         AccessBlock::RestrictPublicBuckets(bucket) => {
@@ -117,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_names_the_statement_and_its_policy() {
+    fn explanation_identifies_statement_and_policy() {
         let bucket = || PolicyHolder::Bucket("site".into());
         for (allowed, decided_by, expected) in [
             (true, AccessReason::RootUser, "yes: the root user is allowed by default\n"),
@@ -137,22 +148,24 @@ mod tests {
                 "no: no statement allows it; add one to the policy of bucket site\n",
             ),
         ] {
-            let explained = AccessExplained { allowed, decided_by, blocked_by: Vec::new(), not_given: Vec::new() };
-            assert_eq!(text(&explained), expected);
+            let explanation =
+                AccessExplanation { allowed, decided_by, blocked_by: Vec::new(), missing_condition_keys: Vec::new() };
+            assert_eq!(format_explanation(&explanation), expected);
         }
     }
 
     #[test]
-    fn what_overrules_the_policies_comes_first_and_missing_values_last() {
+    fn explanation_lists_blocks_first_and_missing_values_last() {
         let account = bulkhead_model::AccountId::new(123_456_789_012).expect("twelve digits");
-        let explained = AccessExplained {
+        let explanation = AccessExplanation {
             allowed: false,
             decided_by: AccessReason::RootUser,
             blocked_by: vec![AccessBlock::SuspendedAccount(account)],
-            not_given: vec!["aws:SourceIp".into()],
+            missing_condition_keys: vec!["aws:SourceIp".into()],
         };
+
         assert_eq!(
-            text(&explained),
+            format_explanation(&explanation),
             "no: account 123456789012 is suspended\n\
              Based on the policies alone: the root user is allowed by default\n\
              The policies use condition keys that you did not specify; add --with aws:SourceIp=VALUE.\n"
@@ -160,8 +173,8 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_value_may_contain_the_separator() {
-        assert_eq!("s3:prefix=a=b".parse(), Ok(Value("s3:prefix".into(), "a=b".into())));
-        assert!("aws:SourceIp".parse::<Value>().is_err_and(|why| why.contains("KEY=VALUE")));
+    fn condition_value_may_contain_separator() {
+        assert_eq!("s3:prefix=a=b".parse(), Ok(ConditionValue("s3:prefix".into(), "a=b".into())));
+        assert!("aws:SourceIp".parse::<ConditionValue>().is_err_and(|error| error.contains("KEY=VALUE")));
     }
 }

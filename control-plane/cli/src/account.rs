@@ -1,20 +1,21 @@
 //! `bulkhead account`: creates, inspects, changes and deletes accounts.
 
 use super::{
-    CliError, Connection, Output, amount, moves,
+    CliError, Connection, Output,
+    account_ref::AccountRef,
+    amount, moves,
     operation::{self, Wait},
-    output::{facts, table, time},
-    question::Yes,
+    output::{key_value_lines, table, time},
+    prompt::Confirmation,
     standby, timers,
-    who::Who,
 };
 use crate::{
-    account_limits::{self, Stored},
+    account_limits::{self, StorageUsage},
     endpoints::{accounts, membership},
     names::label,
     rewind,
 };
-use bulkhead_api::{Account, BeginMove, CreateAccount, CreatedAccount, Explained};
+use bulkhead_api::{Account, CreateAccount, CreatedAccount, MoveRequest, PlacementExplanation};
 use bulkhead_model::{
     AccountLimits, CellId,
     api::{
@@ -29,8 +30,8 @@ use clap::{ArgGroup, Subcommand};
 pub enum Command {
     /// Create an account and its first access key.
     ///
-    /// The secret access key is shown only once. Unless you specify --bytes and --objects, the account gets its cell's default
-    /// quotas.
+    /// The secret access key is shown only once. Unless you specify --bytes and --objects, the account gets its cell's
+    /// default quotas.
     #[command(after_help = "Example: bulkhead account create --name team-a --email team-a@example.org --json")]
     Create {
         /// Display name, shown as the owner of the account's buckets; up to 64 characters.
@@ -42,9 +43,9 @@ pub enum Command {
         #[command(flatten)]
         limits: account_limits::LimitOptions,
         #[command(flatten)]
-        quota: account_limits::WantedQuota,
+        quota: account_limits::QuotaOptions,
         #[command(flatten)]
-        reserve: account_limits::WantedReservation,
+        reserve: account_limits::ReservationOptions,
         /// Region that may store the account's data. Repeat to allow several. Default: the fleet's region.
         #[arg(long = "region", value_name = "REGION")]
         regions: Vec<String>,
@@ -59,16 +60,16 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account show team-a")]
     Show {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
     },
     /// Change an account's rate, bandwidth and concurrency limits.
     ///
-    /// Limits that you do not specify are unchanged. Use the value `default` to return to the cell's default. A limit does not
-    /// guarantee capacity; use `bulkhead account reserve` for that.
+    /// Limits that you do not specify are unchanged. Use the value `default` to return to the cell's default. A limit
+    /// does not guarantee capacity; use `bulkhead account reserve` for that.
     #[command(after_help = "Example: bulkhead account limits team-a --write-requests 100 --bytes-out default")]
     Limits {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         #[command(flatten)]
         limits: account_limits::LimitOptions,
     },
@@ -76,7 +77,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account explain team-a")]
     Explain {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
     },
     /// Change an account's storage quotas.
     ///
@@ -84,18 +85,18 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account quota team-a --bytes 500GiB --objects none")]
     Quota {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         #[command(flatten)]
-        quota: account_limits::WantedQuota,
+        quota: account_limits::QuotaOptions,
     },
     /// Reserve capacity for an account in its cell.
     ///
-    /// The command fails if the cell does not have enough capacity. Reservations that you do not specify are unchanged. Use 0 to
-    /// release a reservation.
+    /// The command fails if the cell does not have enough capacity. Reservations that you do not specify are unchanged.
+    /// Use 0 to release a reservation.
     #[command(after_help = "Example: bulkhead account reserve team-a --bytes 500GiB --requests 0")]
     Reserve {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Requests per second to reserve.
         #[arg(long, value_name = "N", value_parser = amount::parse, allow_negative_numbers = true)]
         requests: Option<u64>,
@@ -108,11 +109,12 @@ pub enum Command {
     },
     /// Move an account to another cell.
     ///
-    /// The account stays online and keeps its id, keys, buckets and history. Its requests pause briefly during the cutover.
+    /// The account stays online and keeps its id, keys, buckets and history. Its requests pause briefly during the
+    /// cutover.
     #[command(after_help = "Example: bulkhead account move team-a --to c3")]
     Move {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Destination cell. Default: the eligible cell with the most free capacity.
         #[arg(long, value_name = "CELL")]
         to: Option<CellId>,
@@ -136,7 +138,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account regions team-a eu-west eu-north")]
     Regions {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Allowed regions. Replaces the current list.
         #[arg(required = true)]
         regions: Vec<String>,
@@ -151,36 +153,36 @@ pub enum Command {
     },
     /// Switch accounts over to their standbys.
     ///
-    /// No data is lost if the account's current cell is reachable. Otherwise, the standby may be missing the most recent writes.
-    /// Requires the admin role.
+    /// No data is lost if the account's current cell is reachable. Otherwise, the standby may be missing the most
+    /// recent writes. Requires the admin role.
     #[command(after_help = "Example: bulkhead account failover --region eu-west")]
     Failover(standby::FailOver),
     /// List, download or merge writes left behind by a failover.
     ///
-    /// Unsent writes are those that had not reached the standby at the time of a forced failover. They become available when the
-    /// original cell is back online. Requires the admin role.
+    /// Unsent writes are those that had not reached the standby at the time of a forced failover. They become available
+    /// when the original cell is back online. Requires the admin role.
     #[command(after_help = "Example: bulkhead account unsent team-a --merge")]
     Unsent(super::unsent::Unsent),
     /// Block all requests from an account, but keep its data.
     #[command(after_help = "Example: bulkhead account suspend team-a")]
     Suspend {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
     },
     /// Resume a suspended account.
     #[command(after_help = "Example: bulkhead account resume team-a")]
     Resume {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
     },
     /// Delete an account and its access keys.
     ///
-    /// The account must have no buckets or queued messages unless you specify --purge. After --purge, you can undelete the account for the
-    /// number of days set by `restore_days` in the control plane's configuration.
+    /// The account must have no buckets or queued messages unless you specify --purge. After --purge, you can undelete
+    /// the account for the number of days set by `restore_days` in the control plane's configuration.
     #[command(after_help = "Example: bulkhead account delete team-a --purge")]
     Delete {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Also delete all buckets, objects and queued messages.
         ///
         /// Fails if any object is protected by object lock. Requires the admin role.
@@ -190,7 +192,7 @@ pub enum Command {
         #[arg(long, requires = "purge")]
         now: bool,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
         #[command(flatten)]
         wait: Wait,
     },
@@ -198,16 +200,17 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account undelete team-a")]
     Undelete {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
     },
     /// Return an account to an earlier point in time.
     ///
-    /// Rewinds objects, buckets, users and policies without copying any data. You can undo a rewind with another rewind.
+    /// Rewinds objects, buckets, users and policies without copying any data. You can undo a rewind with another
+    /// rewind.
     #[command(after_help = "Example: bulkhead account rewind team-a --at 14:05 --bucket photos --show")]
     #[command(group = ArgGroup::new("action").args(["at", "cancel"]).required(true))]
     Rewind {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         #[command(flatten)]
         options: rewind::RewindOptions,
     },
@@ -215,14 +218,14 @@ pub enum Command {
     #[command(hide = true, after_help = "Example: bulkhead account restore team-a")]
     Restore {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         #[command(flatten)]
         options: rewind::RewindOptions,
     },
     /// Review paused rules, withdrawn access and pending KMS key deletions.
     ///
-    /// A rewind, a restore or a forced failover pauses lifecycle rules so that they do not delete data unexpectedly. A restore
-    /// also pauses replication and webhooks. Review the rules, then resume them with --confirm.
+    /// A rewind, a restore or a forced failover pauses lifecycle rules so that they do not delete data unexpectedly. A
+    /// restore also pauses replication and webhooks. Review the rules, then resume them with --confirm.
     #[command(after_help = "Example: bulkhead account timers team-a --confirm")]
     Timers(timers::Command),
     /// Show or change how far back an account can be rewound.
@@ -231,12 +234,12 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account undo-log team-a --days 30")]
     UndoLog {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Days of history to keep: 0 to 90, or `default` to use the cell.undo-days setting.
-        #[arg(long, value_parser = rewind::days)]
+        #[arg(long, value_parser = rewind::parse_days)]
         days: Option<SetUndoDays>,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
 }
 
@@ -244,168 +247,209 @@ impl Command {
     pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
         match self {
             Self::Create { name, email, limits, quota, reserve, regions, apart } => {
-                let limits = limits.over(AccountLimits::default());
-                let unlimited = quota.unlimited();
-                let quota = quota.over(Quota::default());
+                let limits = limits.apply_to(AccountLimits::default());
+                let unlimited_dimensions = quota.unlimited_dimensions();
+                let quota = quota.apply_to(Quota::default());
                 let reserve = reserve.into();
-                let wanted = CreateAccount { name, email, limits, quota, reserve, unlimited, regions, apart };
-                let created = api.send(accounts::CREATE, &wanted).await?;
-                let warning = account_limits::quota_warning(api, &created.cell, &wanted.quota).await;
-                Ok(Output::of(created_text, &created).and(&namesake(api, &created).await).and(&warning))
+                let request = CreateAccount {
+                    name,
+                    email,
+                    limits,
+                    quota,
+                    reserve,
+                    unlimited: unlimited_dimensions,
+                    regions,
+                    anti_affinity_group: apart,
+                };
+
+                let new_account = api.send(accounts::CREATE, &request).await?;
+                let warning = account_limits::quota_warning(api, &new_account.cell, &request.quota).await;
+                Ok(Output::formatted(created_text, &new_account)
+                    .append_text(&duplicate_name_warning(api, &new_account).await)
+                    .append_text(&warning))
             }
-            Self::List => Ok(Output::of(list_text, &api.accounts().await?)),
-            Self::Show { account } => show(api, &api.call(accounts::SHOW.of(&account)).await?, json).await,
+            Self::List => Ok(Output::formatted(list_text, &api.accounts().await?)),
+            Self::Show { account } => show(api, &api.call(accounts::SHOW.with_ids(&account)).await?, json).await,
             Self::Limits { account, limits } => {
-                let now = api.call(accounts::SHOW.of(&account)).await?;
-                let account = api.send(accounts::SET_LIMITS.of(&account), &limits.over(now.limits)).await?;
-                Ok(Output::of(show_text, &account))
+                let current = api.call(accounts::SHOW.with_ids(&account)).await?;
+                let account =
+                    api.send(accounts::SET_LIMITS.with_ids(&account), &limits.apply_to(current.limits)).await?;
+                Ok(Output::formatted(show_text, &account))
             }
             Self::Explain { account } => {
-                let explained = api.call(accounts::EXPLAIN.of(&account)).await?;
-                let name = api.names([explained.account_id]).await.of(explained.account_id);
-                Ok(Output::new(explain_text(name, &explained), &explained))
+                let explanation = api.call(accounts::EXPLAIN.with_ids(&account)).await?;
+                let name = api.names([explanation.account_id]).await.label_for(explanation.account_id);
+                Ok(Output::new(explain_text(name, &explanation), &explanation))
             }
             Self::Quota { account, quota } => {
-                let now = api.call(accounts::SHOW.of(&account)).await?;
-                let account = api.send(accounts::SET_QUOTA.of(&account), &quota.over(now.quota)).await?;
+                let current = api.call(accounts::SHOW.with_ids(&account)).await?;
+                let account = api.send(accounts::SET_QUOTA.with_ids(&account), &quota.apply_to(current.quota)).await?;
                 let warning = account_limits::quota_warning(api, &account.cell, &account.quota).await;
-                Ok(show(api, &account, json).await?.and(&warning))
+                Ok(show(api, &account, json).await?.append_text(&warning))
             }
             Self::Reserve { account, requests, bytes, objects } => {
-                let now = api.call(accounts::SHOW.of(&account)).await?.reserved;
-                let wanted = Reservation {
-                    requests: requests.or(now.requests),
-                    bytes: bytes.or(now.bytes),
-                    objects: objects.or(now.objects),
+                let current = api.call(accounts::SHOW.with_ids(&account)).await?.reserved;
+                let reservation = Reservation {
+                    requests: requests.or(current.requests),
+                    bytes: bytes.or(current.bytes),
+                    objects: objects.or(current.objects),
                 };
-                shown(api.send(accounts::SET_RESERVATION.of(&account), &wanted).await.map_err(with_reserve_flag)?)
+
+                account_output(
+                    api.send(accounts::SET_RESERVATION.with_ids(&account), &reservation)
+                        .await
+                        .map_err(strip_reserve_flag_prefix)?,
+                )
             }
             Self::Move { account, to, dry_run, wait } => {
-                moves::begin(api, &account, &BeginMove { to, dry_run }, wait).await
+                moves::start(api, &account, &MoveRequest { to, dry_run }, wait).await
             }
             Self::Moves { command } => moves::run(api, command).await,
-            Self::Regions { account, regions } => standby::regions(api, &account, regions).await,
+            Self::Regions { account, regions } => standby::set_regions(api, &account, regions).await,
             Self::Standby { command } => standby::run(api, command).await,
             Self::Failover(failover) => failover.run(api).await,
             Self::Unsent(unsent) => unsent.run(api).await,
-            Self::Suspend { account } => shown(api.call(accounts::SUSPEND.of(&account)).await?),
-            Self::Resume { account } => shown(api.call(accounts::RESUME.of(&account)).await?),
-            Self::Delete { account, purge: false, yes, .. } => {
-                yes.ask(&format!("This permanently deletes account {account} and its access keys."))?;
-                api.call(accounts::DELETE.of(&account)).await?;
+            Self::Suspend { account } => account_output(api.call(accounts::SUSPEND.with_ids(&account)).await?),
+            Self::Resume { account } => account_output(api.call(accounts::RESUME.with_ids(&account)).await?),
+            Self::Delete { account, purge: false, yes: confirmation, .. } => {
+                confirmation.confirm(&format!("This permanently deletes account {account} and its access keys."))?;
+                api.call(accounts::DELETE.with_ids(&account)).await?;
                 Ok(Output::done(format!("Deleted account {account}.")))
             }
-            Self::Undelete { account } => shown(api.call(accounts::UNDELETE.of(&account)).await?),
+            Self::Undelete { account } => account_output(api.call(accounts::UNDELETE.with_ids(&account)).await?),
             Self::Rewind { account, options } | Self::Restore { account, options } => {
                 match options.run(api, &account).await? {
                     Some(output) => Ok(output),
-                    None => shown(api.call(accounts::UNDELETE.of(&account)).await?),
+                    None => account_output(api.call(accounts::UNDELETE.with_ids(&account)).await?),
                 }
             }
             Self::Timers(command) => command.run(api).await,
-            Self::UndoLog { account, days, yes } => rewind::undo_log(api, &account, days, yes).await,
-            Self::Delete { account, purge: true, now, yes, wait } => purge(api, &account, now, (yes, wait)).await,
+            Self::UndoLog { account, days, yes: confirmation } => {
+                rewind::undo_log(api, &account, days, confirmation).await
+            }
+            Self::Delete { account, purge: true, now, yes: confirmation, wait } => {
+                purge(api, &account, now, (confirmation, wait)).await
+            }
         }
     }
 }
 
-/// Shows an account. Only the text includes usage, so `--json` never waits for the cell.
+/// Shows an account. Storage usage is fetched from the cell only for text output, so `--json` never has to wait for the
+/// cell.
 async fn show(api: &Connection, account: &Account, json: bool) -> Result<Output, CliError> {
-    let stored = if json { Stored::NotRequested } else { Stored::fetch(api, account.account_id).await };
-    Ok(Output::new(details(account, stored), account))
+    let storage_usage =
+        if json { StorageUsage::NotRequested } else { StorageUsage::fetch(api, account.account_id).await };
+    Ok(Output::new(format_details(account, storage_usage), account))
 }
 
-/// The reservation flags are `--reserve-bytes` and so on in `account create`, but have no prefix in `account reserve`.
-fn with_reserve_flag(error: CliError) -> CliError {
-    if let CliError::Refused(why) = &error {
-        return CliError::Refused(why.replace("--reserve-", "--"));
+/// Rewrites flag names in an error message for `account reserve`. The message uses the flags of `account create`, such
+/// as `--reserve-bytes`, but `account reserve` calls the same flag `--bytes`.
+fn strip_reserve_flag_prefix(error: CliError) -> CliError {
+    if let CliError::Failed(reason) = &error {
+        return CliError::Failed(reason.replace("--reserve-", "--"));
     }
     error
 }
 
-async fn purge(api: &Connection, account: &Who, now: bool, (yes, wait): (Yes, Wait)) -> Result<Output, CliError> {
-    if yes.asks() {
-        yes.ask(&deleted_text(api, account, now).await?)?;
+async fn purge(
+    api: &Connection,
+    account: &AccountRef,
+    skip_undelete_period: bool,
+    (confirmation, wait): (Confirmation, Wait),
+) -> Result<Output, CliError> {
+    if confirmation.will_prompt() {
+        confirmation.confirm(&purge_confirmation_text(api, account, skip_undelete_period).await?)?;
     }
-    let begun = api.call(accounts::PURGE.of(account).with("now", now.then_some(true))).await?;
-    let ended = operation::watch(api, begun, wait, "").await?;
-    Ok(Output::new(api.with_names(&operation::watched_text(&ended)).await, &ended))
+    let operation =
+        api.call(accounts::PURGE.with_ids(account).with_query("now", skip_undelete_period.then_some(true))).await?;
+    let result = operation::watch(api, operation, wait, "").await?;
+    Ok(Output::new(api.with_names(&operation::format_after_watch(&result)).await, &result))
 }
 
-/// What is deleted, and whether it can be undeleted.
-async fn deleted_text(api: &Connection, account: &Who, now: bool) -> Result<String, CliError> {
-    let known = api.call(accounts::SHOW.of(&account)).await?;
+/// Returns the confirmation prompt for a purge, which describes the account and states whether it can be undeleted.
+async fn purge_confirmation_text(
+    api: &Connection,
+    account: &AccountRef,
+    skip_undelete_period: bool,
+) -> Result<String, CliError> {
+    let details = api.call(accounts::SHOW.with_ids(&account)).await?;
     let status = api.call(membership::STATUS).await?;
-    let restore = match status.restore_days {
+    let undelete_note = match status.restore_days {
         0 => "It cannot be undeleted.".to_owned(),
-        _ if now => "Because of --now, it cannot be undeleted.".to_owned(),
+        _ if skip_undelete_period => "Because of --now, it cannot be undeleted.".to_owned(),
         days => format!(
             "You have {} to undo this with `bulkhead account undelete {}`.",
             count(days, "day"),
-            known.account_id
+            details.account_id
         ),
     };
-    Ok(format!("{}\nThis deletes the account with everything in its buckets. {restore}", show_text(&known)))
+
+    Ok(format!("{}\nThis deletes the account with everything in its buckets. {undelete_note}", show_text(&details)))
 }
 
-fn shown(account: Account) -> Result<Output, CliError> {
-    Ok(Output::of(show_text, &account))
+fn account_output(account: Account) -> Result<Output, CliError> {
+    Ok(Output::formatted(show_text, &account))
 }
 
-fn explain_text(account: String, explained: &Explained) -> String {
+fn explain_text(account_label: String, explanation: &PlacementExplanation) -> String {
     let regions =
-        if explained.regions.is_empty() { "that of its cell".to_owned() } else { explained.regions.join(", ") };
-    let apart = explained.apart.clone().unwrap_or_else(|| "none".into());
-    let head = facts(&[
-        ("account", account),
-        ("cell", explained.cell.to_string()),
+        if explanation.regions.is_empty() { "that of its cell".to_owned() } else { explanation.regions.join(", ") };
+    let anti_affinity_group = explanation.anti_affinity_group.clone().unwrap_or_else(|| "none".into());
+    let summary = key_value_lines(&[
+        ("account", account_label),
+        ("cell", explanation.cell.to_string()),
         ("regions", regions),
-        ("anti-affinity group", apart),
+        ("anti-affinity group", anti_affinity_group),
     ]);
-    let Some(placed) = &explained.placed else {
-        return format!("{head}\nNo placement details were recorded for this account.\n");
+
+    let Some(placement) = &explanation.placement else {
+        return format!("{summary}\nNo placement details were recorded for this account.\n");
     };
-    let row = |one: &bulkhead_api::Considered| {
-        let left = format!("{}.{}% of {}", one.free_permille / 10, one.free_permille % 10, one.scarcest);
-        let verdict = match &one.refused {
-            Some(why) => why.clone(),
-            None if one.cell == explained.cell => "chosen: most free capacity".into(),
+    let format_row = |candidate: &bulkhead_api::PlacementCandidate| {
+        let headroom =
+            format!("{}.{}% of {}", candidate.free_permille / 10, candidate.free_permille % 10, candidate.scarcest);
+        let verdict = match &candidate.rejection_reason {
+            Some(reason) => reason.clone(),
+            None if candidate.cell == explanation.cell => "chosen: most free capacity".into(),
             None => "less free capacity, or lost a tie".into(),
         };
-        [one.cell.to_string(), left, verdict]
+        [candidate.cell.to_string(), headroom, verdict]
     };
-    let rows = placed.considered.iter().map(row);
-    let mut text = format!("{head}\nPlaced at {}. Candidate cells:\n", time(placed.at));
+
+    let rows = placement.candidates.iter().map(format_row);
+    let mut text = format!("{summary}\nPlaced at {}. Candidate cells:\n", time(placement.at));
     text.push_str(&table(["cell", "free (scarcest resource)", "result"], rows, "None."));
-    for (cell, why) in &placed.left_out {
-        text.push_str(&format!("{cell} was excluded: {why}\n"));
+    for (cell, reason) in &placement.excluded {
+        text.push_str(&format!("{cell} was excluded: {reason}\n"));
     }
     text
 }
 
-/// Warns if a new account's name is ambiguous. Never fails, because an error would hide the new secret.
-async fn namesake(api: &Connection, created: &CreatedAccount) -> String {
-    let name = &created.display_name;
-    match api.call(accounts::SHOW.of(name)).await {
-        Err(CliError::Refused(_)) => {
+/// Returns a warning if another account has the same name as the new one, or else an empty string. Lookup errors are
+/// ignored, because failing here would keep the new secret access key from being printed.
+async fn duplicate_name_warning(api: &Connection, new_account: &CreatedAccount) -> String {
+    let name = &new_account.display_name;
+    match api.call(accounts::SHOW.with_ids(name)).await {
+        Err(CliError::Failed(_)) => {
             format!("Warning: the name {name:?} is ambiguous. Refer to this account by its id or email address.\n")
         }
         Ok(_) | Err(_) => String::new(),
     }
 }
 
-fn created_text(created: &CreatedAccount) -> String {
-    let shown = facts(&[
-        ("account", label(&created.display_name, created.account_id)),
-        ("email", created.email.clone()),
-        ("cell", created.cell.to_string()),
-        ("endpoint", endpoint_text(&created.endpoints)),
-        ("quota", account_limits::quota_text(&created.quota)),
-        ("canonical id", created.canonical_id.clone()),
-        ("access key id", created.access_key_id.to_string()),
-        ("secret access key", created.secret_access_key.clone()),
+fn created_text(new_account: &CreatedAccount) -> String {
+    let summary = key_value_lines(&[
+        ("account", label(&new_account.display_name, new_account.account_id)),
+        ("email", new_account.email.clone()),
+        ("cell", new_account.cell.to_string()),
+        ("endpoint", endpoint_text(&new_account.endpoints)),
+        ("quota", account_limits::quota_text(&new_account.quota)),
+        ("canonical id", new_account.canonical_id.clone()),
+        ("access key id", new_account.access_key_id.to_string()),
+        ("secret access key", new_account.secret_access_key.clone()),
     ]);
-    format!("{shown}\nSave the secret access key now. It cannot be shown again.\n")
+
+    format!("{summary}\nSave the secret access key now. It cannot be shown again.\n")
 }
 
 fn endpoint_text(urls: &[String]) -> String {
@@ -413,35 +457,37 @@ fn endpoint_text(urls: &[String]) -> String {
 }
 
 fn list_text(accounts: &[Account]) -> String {
-    let row = |account: &Account| {
+    let format_row = |account: &Account| {
         [
             account.account_id.to_string(),
             account.display_name.clone(),
             account.email.clone(),
             account.cell.to_string(),
-            state(account),
+            state_text(account),
             time(account.created_at),
         ]
     };
-    let hint = "There are no accounts yet; create one with `bulkhead account create --name NAME --email EMAIL`.";
-    table(["id", "name", "email", "cell", "state", "created"], accounts.iter().map(row), hint)
+
+    let empty_message =
+        "There are no accounts yet; create one with `bulkhead account create --name NAME --email EMAIL`.";
+    table(["id", "name", "email", "cell", "state", "created"], accounts.iter().map(format_row), empty_message)
 }
 
 fn show_text(account: &Account) -> String {
-    details(account, Stored::NotRequested)
+    format_details(account, StorageUsage::NotRequested)
 }
 
-fn details(account: &Account, stored: Stored) -> String {
-    let [storage, objects, buckets] = stored.beside_quota(account);
-    facts(&[
+fn format_details(account: &Account, storage_usage: StorageUsage) -> String {
+    let [storage, objects, buckets] = storage_usage.format_with_quota(account);
+    key_value_lines(&[
         ("account", label(&account.display_name, account.account_id)),
         ("email", account.email.clone()),
         ("cell", format!("{} (epoch {})", account.cell, account.epoch)),
         ("endpoint", endpoint_text(&account.endpoints)),
-        ("state", state(account)),
+        ("state", state_text(account)),
         ("canonical id", account.canonical_id.clone()),
         ("created", time(account.created_at)),
-        ("limits", account_limits::text(account)),
+        ("limits", account_limits::limits_text(account)),
         ("storage", storage),
         ("objects", objects),
         ("buckets", buckets),
@@ -449,7 +495,7 @@ fn details(account: &Account, stored: Stored) -> String {
     ])
 }
 
-fn state(account: &Account) -> String {
+fn state_text(account: &Account) -> String {
     let state = match account.state {
         AccountState::Creating => "creating",
         AccountState::Active => "active",
@@ -458,6 +504,8 @@ fn state(account: &Account) -> String {
         AccountState::Purging => "purging",
         AccountState::Deleted => "deleted",
     };
-    let until = account.restorable_until.map(|until| format!(", can be undeleted until {}", time(until)));
-    state.to_owned() + &until.unwrap_or_default()
+
+    let undelete_note =
+        account.restorable_until.map(|undelete_note| format!(", can be undeleted until {}", time(undelete_note)));
+    state.to_owned() + &undelete_note.unwrap_or_default()
 }

@@ -14,7 +14,7 @@ use clap::Args;
 use std::{str::FromStr, time::Duration};
 use tokio::time::timeout;
 
-/// How long a command waits for details that it can do without.
+/// How long a command waits for information that it can do without, such as storage usage or cell capacity.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The limits to set. An option that is not given changes nothing.
@@ -22,57 +22,57 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct LimitOptions {
     /// Maximum read requests per second.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
-    read_requests: Option<Setting>,
+    read_requests: Option<LimitValue>,
     /// Maximum write requests per second.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
-    write_requests: Option<Setting>,
+    write_requests: Option<LimitValue>,
     /// Maximum list requests per second.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
-    list_requests: Option<Setting>,
+    list_requests: Option<LimitValue>,
     /// Maximum delete requests per second.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
-    delete_requests: Option<Setting>,
+    delete_requests: Option<LimitValue>,
     /// Maximum upload bandwidth per second, such as 100MiB.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
-    bytes_in: Option<Setting>,
+    bytes_in: Option<LimitValue>,
     /// Maximum download bandwidth per second, such as 100MiB.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
-    bytes_out: Option<Setting>,
+    bytes_out: Option<LimitValue>,
     /// Maximum number of concurrent requests.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
-    concurrent_requests: Option<Setting>,
+    concurrent_requests: Option<LimitValue>,
     /// The account's share of a busy cell, relative to the weights of other accounts.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
-    weight: Option<Setting>,
+    weight: Option<LimitValue>,
 }
 
 /// A number, or `None` for the cell's default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Setting(Option<u64>);
+struct LimitValue(Option<u64>);
 
-impl FromStr for Setting {
+impl FromStr for LimitValue {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "default" {
             return Ok(Self(None));
         }
-        amount::parse(text).map(|figure| Self(Some(figure))).map_err(|allowed| format!("{allowed}, or `default`"))
+        amount::parse(text).map(|value| Self(Some(value))).map_err(|error| format!("{error}, or `default`"))
     }
 }
 
 impl LimitOptions {
-    /// `limits` with the given options applied.
-    pub fn over(&self, mut limits: AccountLimits) -> AccountLimits {
+    /// Returns `limits` with the specified options applied.
+    pub fn apply_to(&self, mut limits: AccountLimits) -> AccountLimits {
         for limit in Limit::ALL {
-            if let Some(Setting(to)) = self.of(limit) {
-                limits.set(limit, to);
+            if let Some(LimitValue(value)) = self.get(limit) {
+                limits.set(limit, value);
             }
         }
         limits
     }
 
-    fn of(&self, limit: Limit) -> Option<Setting> {
+    fn get(&self, limit: Limit) -> Option<LimitValue> {
         match limit {
             Limit::ReadRequests => self.read_requests,
             Limit::WriteRequests => self.write_requests,
@@ -88,54 +88,59 @@ impl LimitOptions {
 
 /// The quotas to set. An option that is not given changes nothing.
 #[derive(Debug, Clone, Default, Args)]
-pub struct WantedQuota {
+pub struct QuotaOptions {
     /// Storage quota, such as 500GiB, or `none` for no quota.
     #[arg(long, value_name = "N|none", allow_negative_numbers = true)]
-    bytes: Option<Bound>,
+    bytes: Option<QuotaValue>,
     /// Maximum number of objects, or `none` for no quota.
     #[arg(long, value_name = "N|none", allow_negative_numbers = true)]
-    objects: Option<Bound>,
+    objects: Option<QuotaValue>,
     /// Maximum number of buckets, or `none` to apply only the cell's limit.
     #[arg(long, value_name = "N|none", allow_negative_numbers = true)]
-    buckets: Option<Bound>,
+    buckets: Option<QuotaValue>,
 }
 
 /// A number, or `None` for no quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Bound(Option<u64>);
+struct QuotaValue(Option<u64>);
 
-impl FromStr for Bound {
+impl FromStr for QuotaValue {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "none" {
             return Ok(Self(None));
         }
-        amount::parse(text).map(|figure| Self(Some(figure))).map_err(|allowed| format!("{allowed}, or `none`"))
+        amount::parse(text).map(|value| Self(Some(value))).map_err(|error| format!("{error}, or `none`"))
     }
 }
 
-impl WantedQuota {
-    /// The dimensions with `none`: a new account has no quota for them, not even its cell's default.
-    pub fn unlimited(&self) -> Vec<Dimension> {
-        let said = [(Dimension::Bytes, self.bytes), (Dimension::Objects, self.objects)];
-        said.into_iter().filter(|(_, said)| *said == Some(Bound(None))).map(|(dimension, _)| dimension).collect()
+impl QuotaOptions {
+    /// Returns the dimensions for which the user specified `none`. A new account has no quota for them, not even its
+    /// cell's default.
+    pub fn unlimited_dimensions(&self) -> Vec<Dimension> {
+        let options = [(Dimension::Bytes, self.bytes), (Dimension::Objects, self.objects)];
+        options
+            .into_iter()
+            .filter(|(_, option)| *option == Some(QuotaValue(None)))
+            .map(|(dimension, _)| dimension)
+            .collect()
     }
 
-    /// `quota` with the given options applied.
-    pub fn over(&self, quota: Quota) -> Quota {
-        let over = |wanted: Option<Bound>, now| wanted.map_or(now, |Bound(to)| to);
+    /// Returns `quota` with the specified options applied.
+    pub fn apply_to(&self, quota: Quota) -> Quota {
+        let apply = |option: Option<QuotaValue>, current| option.map_or(current, |QuotaValue(value)| value);
         Quota {
-            bytes: over(self.bytes, quota.bytes),
-            objects: over(self.objects, quota.objects),
-            buckets: over(self.buckets, quota.buckets),
+            bytes: apply(self.bytes, quota.bytes),
+            objects: apply(self.objects, quota.objects),
+            buckets: apply(self.buckets, quota.buckets),
         }
     }
 }
 
 /// The capacity to reserve for a new account.
 #[derive(Debug, Clone, Default, Args)]
-pub struct WantedReservation {
+pub struct ReservationOptions {
     /// Requests per second to reserve in the cell. Default: none.
     #[arg(long, value_name = "N", value_parser = amount::parse, allow_negative_numbers = true)]
     reserve_requests: Option<u64>,
@@ -147,39 +152,42 @@ pub struct WantedReservation {
     reserve_objects: Option<u64>,
 }
 
-impl From<WantedReservation> for Reservation {
-    fn from(wanted: WantedReservation) -> Self {
-        let WantedReservation { reserve_requests: requests, reserve_bytes: bytes, reserve_objects: objects } = wanted;
+impl From<ReservationOptions> for Reservation {
+    fn from(options: ReservationOptions) -> Self {
+        let ReservationOptions { reserve_requests: requests, reserve_bytes: bytes, reserve_objects: objects } = options;
         Self { requests, bytes, objects }
     }
 }
 
 /// How much an account currently stores.
 #[derive(Debug, Clone, Copy)]
-pub enum Stored {
+pub enum StorageUsage {
     NotRequested,
     Unavailable,
     Known { size: u64, objects: u64 },
 }
 
-impl Stored {
-    /// Never fails, so that an account can still be shown while its cell is down.
+impl StorageUsage {
+    /// Fetches the account's latest usage. Returns `Unavailable` on an error or a timeout, so that an account can still
+    /// be shown while its cell is down.
     pub async fn fetch(api: &Connection, account: AccountId) -> Self {
-        let Ok(Ok(report)) = timeout(DETAILS_TIMEOUT, api.call(monitoring::ACCOUNT_USAGE.of(&account))).await else {
+        let Ok(Ok(report)) = timeout(DETAILS_TIMEOUT, api.call(monitoring::ACCOUNT_USAGE.with_ids(&account))).await
+        else {
             return Self::Unavailable;
         };
-        let latest = report.accounts.first().and_then(|used| used.sum().pop());
+        let latest = report.accounts.first().and_then(|usage| usage.sum().pop());
         let (size, objects) = latest.map_or((0, 0), |period| (period.bytes, period.objects));
         Self::Known { size, objects }
     }
 
-    /// Storage, objects and buckets, each in the form `1.0 GiB used, quota 5.0 GiB`.
-    pub fn beside_quota(self, account: &Account) -> [String; 3] {
+    /// Formats the storage, object and bucket usage, each in the form `1.0 GiB used, quota 5.0 GiB`.
+    pub fn format_with_quota(self, account: &Account) -> [String; 3] {
         let [size, objects] = match self {
             Self::NotRequested => [String::new(), String::new()],
             Self::Unavailable => ["usage unavailable, "; 2].map(str::to_owned),
             Self::Known { size, objects } => [format!("{} used, ", bytes(size)), format!("{objects} used, ")],
         };
+
         [
             (size, account.quota.bytes.map(bytes)),
             (objects, account.quota.objects.map(|quota| quota.to_string())),
@@ -189,26 +197,32 @@ impl Stored {
     }
 }
 
-/// Warns if `quota` exceeds the capacity of `cell`. Never fails, because the quota has already been set.
+/// Returns a warning if `quota` exceeds the capacity of `cell`, or else an empty string. Errors are ignored, because
+/// the quota has already been set.
 pub async fn quota_warning(api: &Connection, cell: &CellId, quota: &Quota) -> String {
     if quota.bytes.or(quota.objects).is_none() {
         return String::new();
     }
-    let Ok(Ok(found)) = timeout(DETAILS_TIMEOUT, api.call(cells::SHOW.of(cell))).await else { return String::new() };
-    let warning = |quota: Option<u64>, capacity: u64, show: fn(u64) -> String| {
+
+    let Ok(Ok(cell_details)) = timeout(DETAILS_TIMEOUT, api.call(cells::SHOW.with_ids(cell))).await else {
+        return String::new();
+    };
+    let warning = |quota: Option<u64>, capacity: u64, format_value: fn(u64) -> String| {
         // A capacity of 0 means that the blueprint declares none.
         let Some(quota) = quota.filter(|quota| capacity > 0 && *quota > capacity) else { return String::new() };
-        let quota = show(quota);
-        let capacity = show(capacity);
+        let quota = format_value(quota);
+        let capacity = format_value(capacity);
         format!(
-            "Warning: the quota of {quota} exceeds the capacity of cell {cell} ({capacity}). An account cannot span cells.\n"
+            "Warning: the quota of {quota} exceeds the capacity of cell {cell} ({capacity}). An account cannot span \
+             cells.\n"
         )
     };
-    warning(quota.bytes, found.capacity.bytes, bytes)
-        + &warning(quota.objects, found.capacity.objects, |objects| count(objects, "object"))
+
+    warning(quota.bytes, cell_details.capacity.bytes, bytes)
+        + &warning(quota.objects, cell_details.capacity.objects, |objects| count(objects, "object"))
 }
 
-/// `100 requests/s, 1.0 GiB`
+/// Formats a reservation, such as `100 requests/s, 1.0 GiB`.
 pub fn reserved_text(reserved: &Reservation) -> String {
     let [requests, size, objects] =
         [reserved.requests, reserved.bytes, reserved.objects].map(|amount| amount.filter(|amount| *amount > 0));
@@ -219,7 +233,7 @@ pub fn reserved_text(reserved: &Reservation) -> String {
     ])
 }
 
-/// `1.0 GiB, 2 buckets`
+/// Formats a quota, such as `1.0 GiB, 2 buckets`.
 pub fn quota_text(quota: &Quota) -> String {
     list_or_none([
         quota.bytes.map(bytes),
@@ -233,9 +247,9 @@ fn list_or_none(parts: [Option<String>; 3]) -> String {
     if parts.is_empty() { "none".into() } else { parts.join(", ") }
 }
 
-/// `write-requests 50/s, otherwise cell defaults`
-pub fn text(account: &Account) -> String {
-    let set = |limit: Limit| {
+/// Formats an account's limits, such as `write-requests 50/s, otherwise cell defaults`.
+pub fn limits_text(account: &Account) -> String {
+    let format_limit = |limit: Limit| {
         let value = account.limits.get(limit)?;
         let value = match limit {
             Limit::ReadRequests | Limit::WriteRequests | Limit::ListRequests | Limit::DeleteRequests => {
@@ -244,9 +258,11 @@ pub fn text(account: &Account) -> String {
             Limit::BytesIn | Limit::BytesOut => format!("{}/s", bytes(value)),
             Limit::ConcurrentRequests | Limit::Weight => value.to_string(),
         };
+
         Some(format!("{} {value}", limit.to_string().replace('_', "-")))
     };
-    let mut parts: Vec<String> = Limit::ALL.into_iter().filter_map(set).collect();
+
+    let mut parts: Vec<String> = Limit::ALL.into_iter().filter_map(format_limit).collect();
     parts.push(if parts.is_empty() { "cell defaults" } else { "otherwise cell defaults" }.to_owned());
     parts.join(", ") + if account.limits_in_force { "" } else { " (the cell has not confirmed them yet)" }
 }
@@ -256,30 +272,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_account_is_without_a_quota_only_where_that_is_said() {
-        let bound = |text: &str| Some(text.parse().expect("a bound"));
-        let said = |bytes, objects| WantedQuota { bytes, objects, buckets: bound("none") };
-        assert_eq!(said(None, bound("7")).unlimited(), []);
-        assert_eq!(said(bound("none"), bound("none")).unlimited(), [Dimension::Bytes, Dimension::Objects]);
+    fn quota_is_unlimited_only_if_none_is_specified() {
+        let quota_value = |text: &str| Some(text.parse().expect("a valid quota"));
+        let options = |bytes, objects| QuotaOptions { bytes, objects, buckets: quota_value("none") };
+        assert_eq!(options(None, quota_value("7")).unlimited_dimensions(), []);
+        assert_eq!(
+            options(quota_value("none"), quota_value("none")).unlimited_dimensions(),
+            [Dimension::Bytes, Dimension::Objects]
+        );
     }
 
     #[test]
-    fn a_reservation_names_what_is_kept_for_the_account() {
+    fn reservation_text_lists_nonzero_amounts() {
         let reserved = Reservation { requests: Some(100), bytes: Some(0), objects: Some(7) };
         assert_eq!(reserved_text(&reserved), "100 requests/s, 7 objects");
         assert_eq!(reserved_text(&Reservation::default()), "none");
     }
 
     #[test]
-    fn what_is_named_is_set_or_given_back_and_the_rest_stays() {
-        let wanted = LimitOptions {
+    fn limit_options_set_or_reset_only_specified_limits() {
+        let options = LimitOptions {
             write_requests: Some("50".parse().expect("a number")),
-            bytes_in: Some("default".parse().expect("a word")),
+            bytes_in: Some("default".parse().expect("`default` is a valid limit")),
             ..LimitOptions::default()
         };
+
         let before = AccountLimits { bytes_in: Some(1 << 20), list_requests: Some(3), ..AccountLimits::default() };
         let after = AccountLimits { write_requests: Some(50), list_requests: Some(3), ..AccountLimits::default() };
-        assert_eq!(wanted.over(before), after);
-        assert!("many".parse::<Setting>().is_err() && "-1".parse::<Setting>().is_err());
+        assert_eq!(options.apply_to(before), after);
+        assert!("many".parse::<LimitValue>().is_err() && "-1".parse::<LimitValue>().is_err());
     }
 }

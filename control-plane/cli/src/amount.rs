@@ -5,14 +5,18 @@ use bytesize::ByteSize;
 /// Parses a number with an optional decimal or binary unit, in any letter case.
 ///
 /// # Errors
-/// When the number is malformed, negative or too large.
+/// Fails if the number is malformed, negative or too large.
 pub fn parse(text: &str) -> Result<u64, String> {
     let text = text.trim().replace(char::is_whitespace, " ");
-    // `ByteSize` would round `0.5` down to 0, and saturates on overflow.
+    // `ByteSize` rounds a fraction of a byte down and saturates on overflow. Reject both cases: a fraction without a
+    // multiplier, and a result of `u64::MAX`.
     let has_multiplier = text.trim_end_matches(['b', 'B']).ends_with(char::is_alphabetic);
     let is_valid = |amount: &u64| *amount < u64::MAX && (has_multiplier || !text.contains('.'));
-    let scaled = text.parse::<ByteSize>().ok().map(|size| size.0).filter(is_valid);
-    text.parse::<u64>().ok().or(scaled).ok_or_else(|| "expected an amount such as 500GiB, 10k or 1000000".to_owned())
+    let amount_with_unit = text.parse::<ByteSize>().ok().map(|size| size.0).filter(is_valid);
+    text.parse::<u64>()
+        .ok()
+        .or(amount_with_unit)
+        .ok_or_else(|| "expected an amount such as 500GiB, 10k or 1000000".to_owned())
 }
 
 #[cfg(test)]
@@ -27,7 +31,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_the_units_that_people_write() {
+    fn common_units_are_accepted_and_malformed_amounts_rejected() {
         for (text, amount) in
             [("0", 0), ("7", 7), ("10k", 10_000), ("1GiB", 1 << 30), ("2 TB", 2_000_000_000_000), ("5mib", 5 << 20)]
         {

@@ -1,10 +1,10 @@
-//! `bulkhead archive`: copies of directories in a tenant's bucket.
+//! `bulkhead archive`: stores copies of local directories in a tenant's bucket, and restores them.
 
 use crate::{
     CliError, Output,
     output::{table, time},
-    question::Yes,
-    tenant::{S3Options, Session, stream},
+    prompt::Confirmation,
+    tenant::{S3Options, Session, print_rows},
 };
 use bulkhead_archive::{
     self as archive, Archive, Change, Error, Scope, Url,
@@ -22,8 +22,8 @@ use std::path::{Path, PathBuf};
 pub enum Command {
     /// Archive a directory, uploading only new data.
     ///
-    /// Each file becomes the object NAME/PATH. If the command is interrupted, run it again to continue. If a file changes while it
-    /// is read or cannot be read, the archive is still finished, but the exit status is 1.
+    /// Each file becomes the object NAME/PATH. If the command is interrupted, run it again to continue. If a file
+    /// changes while it is read or cannot be read, the archive is still finished, but the exit status is 1.
     #[command(after_help = "Example: bulkhead archive create /srv/site s3://backups/site/monday")]
     Create {
         /// The directory to archive.
@@ -85,7 +85,7 @@ pub enum Command {
         #[arg(long, conflicts_with = "unfinished")]
         force: bool,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
 }
 
@@ -112,14 +112,16 @@ impl Command {
                 s3.run(url, None, move |session| diff(session, &other, json)).await
             }
             Self::Verify(Target { url, s3 }) => s3.run(url, Some("Verifying"), verify).await,
-            Self::Delete { target: Target { url, s3 }, unfinished, force, yes } => {
+            Self::Delete { target: Target { url, s3 }, unfinished, force, yes: confirmation } => {
                 let scope = match (unfinished, force) {
                     (_, true) => Scope::Forced,
                     (true, false) => Scope::Unfinished,
                     (false, false) => Scope::Listed,
                 };
-                let objects = if scope == Scope::Listed { "its files" } else { "every object under its prefix" };
-                yes.ask(&format!("This deletes the archive {url} and {objects}."))?;
+
+                let deleted_objects_text =
+                    if scope == Scope::Listed { "its files" } else { "every object under its prefix" };
+                confirmation.confirm(&format!("This deletes the archive {url} and {deleted_objects_text}."))?;
                 s3.run(url, Some("Deleting"), move |session| delete(session, scope)).await
             }
         }
@@ -130,7 +132,7 @@ fn open(session: &Session) -> Result<Archive<'_>, Error> {
     Archive::open(&session.bucket, &session.url.path)
 }
 
-fn amount(totals: Totals) -> String {
+fn format_totals(totals: Totals) -> String {
     format!("{} ({})", count(totals.files, "file"), bytes(totals.bytes))
 }
 
@@ -139,12 +141,13 @@ fn create(session: &Session, directory: &Path, previous: Option<&Url>) -> Result
     if previous.is_some_and(|previous| previous.bucket != url.bucket) {
         return Err(Error::Usage(format!("--previous must be an archive in the bucket {}", url.bucket)));
     }
-    let created = archive::create(bucket, directory, &url.path, previous.map(|previous| &*previous.path))?;
-    let mut text = format!("Created {url} with {}. Sent {}.\n", amount(created.totals), bytes(created.sent_bytes));
-    if let Some(previous) = &created.previous {
-        text += &format!("{} had not changed since {previous}.\n", count(created.unchanged_files, "file"));
+
+    let result = archive::create(bucket, directory, &url.path, previous.map(|previous| &*previous.path))?;
+    let mut text = format!("Created {url} with {}. Sent {}.\n", format_totals(result.totals), bytes(result.sent_bytes));
+    if let Some(previous) = &result.previous {
+        text += &format!("{} had not changed since {previous}.\n", count(result.unchanged_files, "file"));
     }
-    Ok(session.output(text, created))
+    Ok(session.output(text, result))
 }
 
 fn list(session: &Session) -> Result<Output, Error> {
@@ -157,6 +160,7 @@ fn list(session: &Session) -> Result<Output, Error> {
         #[serde(flatten)]
         totals: Option<Totals>,
     }
+
     let rows = archive::list(&session.bucket, &session.url.path)?.into_iter().map(|(url, header, is_damaged)| Row {
         url,
         state: match &header.summary {
@@ -169,61 +173,63 @@ fn list(session: &Session) -> Result<Output, Error> {
         directory: header.directory.to_string(),
         totals: header.summary.map(|summary| summary.totals),
     });
+
     let rows: Vec<_> = rows.collect();
-    let cells = rows.iter().map(|row| {
+    let table_rows = rows.iter().map(|row| {
         [
             row.url.clone(),
             row.started.clone(),
             row.state.into(),
-            row.totals.map_or("-".into(), amount),
+            row.totals.map_or("-".into(), format_totals),
             row.directory.clone(),
         ]
     });
-    let none = format!("There are no archives in {}.", session.url);
-    Ok(Output::new(table(["archive", "started", "state", "contents", "directory"], cells, &none), &rows))
+
+    let empty_message = format!("There are no archives in {}.", session.url);
+    Ok(Output::new(table(["archive", "started", "state", "contents", "directory"], table_rows, &empty_message), &rows))
 }
 
 fn list_files(session: &Session, json: bool) -> Result<Output, Error> {
-    let line = |entry: &Entry| {
+    let format_entry = |entry: &Entry| {
         let modified = time(Timestamp(u64::try_from(entry.mtime.0).unwrap_or(0).saturating_mul(1_000)));
         let target = entry.target.as_ref().map(|target| format!(" -> {target}")).unwrap_or_default();
         format!("{:04o}  {:>10}  {modified}  {}{target}", entry.mode, bytes(entry.size), entry.path)
     };
     let archive = open(session)?;
-    let mut entries = archive.entries()?.filter(|entry| !entry.as_ref().is_ok_and(|top| top.path.0.is_empty()));
-    stream(json, line, |print| entries.try_for_each(|entry| print(entry?)))
+    let mut entries = archive.entries()?.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.path.0.is_empty()));
+    print_rows(json, format_entry, |print| entries.try_for_each(|entry| print(entry?)))
 }
 
 fn restore(session: &Session, directory: &Path, paths: &[PathBuf], overwrite: bool) -> Result<Output, Error> {
     let totals = archive::restore(&open(session)?, directory, paths, overwrite)?;
-    Ok(session.output(format!("Restored {} to {}.\n", amount(totals), directory.display()), totals))
+    Ok(session.output(format!("Restored {} to {}.\n", format_totals(totals), directory.display()), totals))
 }
 
 fn diff(session: &Session, other: &Path, json: bool) -> Result<Output, Error> {
     let old = open(session)?;
-    let line = |change: &Change| format!("{:8}  {}", change.change, change.path);
+    let format_change = |change: &Change| format!("{:8}  {}", change.change, change.path);
     let Some(url) = other.to_str().filter(|other| other.starts_with("s3://")) else {
-        return stream(json, line, |print| archive::diff_directory(&old, other, print));
+        return print_rows(json, format_change, |print| archive::diff_directory(&old, other, print));
     };
-    let url: Url = url.parse().map_err(|why| Error::Usage(format!("{url}: {why}")))?;
-    let bucket = session.bucket.sibling(&url.bucket);
+    let url: Url = url.parse().map_err(|error| Error::Usage(format!("{url}: {error}")))?;
+    let bucket = session.bucket.with_bucket_name(&url.bucket);
     let new = Archive::open(&bucket, &url.path)?;
-    stream(json, line, |print| archive::diff_archives(&old, &new, print))
+    print_rows(json, format_change, |print| archive::diff_archives(&old, &new, print))
 }
 
 fn verify(session: &Session) -> Result<Output, Error> {
     let totals = open(session)?.verify()?;
-    Ok(session.output(format!("Verified {} in {}.\n", amount(totals), session.url), totals))
+    Ok(session.output(format!("Verified {} in {}.\n", format_totals(totals), session.url), totals))
 }
 
 fn delete(session: &Session, scope: Scope) -> Result<Output, Error> {
-    let deleted = archive::delete(&session.bucket, &session.url.path, scope)?;
+    let result = archive::delete(&session.bucket, &session.url.path, scope)?;
     let mut text = format!("Deleted {}.\n", session.url);
-    if deleted.versions_remain {
+    if result.versions_remain {
         text += "The bucket has versioning, so the files remain as old versions until a lifecycle rule expires them.\n";
     }
-    if deleted.other_objects_remain {
+    if result.other_objects_remain {
         text += "Kept other objects under this prefix, which were not part of the archive or had been replaced.\n";
     }
-    Ok(session.output(text, deleted))
+    Ok(session.output(text, result))
 }

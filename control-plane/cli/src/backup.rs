@@ -1,23 +1,26 @@
 //! `bulkhead backup`: configures, starts, lists and restores backups of accounts.
+//!
+//! The backup target is the directory or bucket that stores the backups. A drill tests a backup by restoring it into
+//! another cell.
 
 use super::{
     CliError, Connection, Output,
-    backup_selection::{self, all_stored},
+    account_ref::AccountRef,
+    backup_selection::{self, list_stored_backups},
     operation::Wait,
-    output::{facts, table, time},
-    question::{TypedName, Yes},
-    restore_report::{ended, sentence, watch},
-    who::Who,
+    output::{key_value_lines, table, time},
+    prompt::{Confirmation, TypedConfirmation},
+    restore_report::{describe_restore, wait_and_report, watch},
 };
 use crate::{
     endpoints::{accounts, backups},
     names::Names,
-    progress::{Amount, Progress},
+    progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{
-    AccountBackup, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, Restored, StoredBackups,
+    AccountBackup, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, Backups, RestoreKind, StoredBackups,
 };
-use bulkhead_control_plane::{http::periods::past_moment, limits::RECONCILE_INTERVAL};
+use bulkhead_control_plane::{http::periods::parse_past_time, limits::RECONCILE_INTERVAL};
 use bulkhead_model::{
     AccountId, CellId,
     text::{bytes, count},
@@ -34,11 +37,10 @@ use std::{
 pub enum Command {
     /// Set the backup target and schedule.
     ///
-    /// This replaces the whole configuration: options that you omit return to their defaults. The key, credentials and CA
-    /// files must exist on every control plane machine. Requires an admin token.
-    #[command(
-        after_help = "Example: bulkhead backup target https://s3.example.org/backups --key-file backup.key --credentials-file backup.credentials"
-    )]
+    /// This replaces the whole configuration: options that you omit return to their defaults. The key, credentials and
+    /// CA files must exist on every control plane machine. Requires an admin token.
+    #[command(after_help = "Example: bulkhead backup target https://s3.example.org/backups --key-file backup.key \
+        --credentials-file backup.credentials")]
     Target(Target),
     /// Make this fleet the owner of the backup target.
     ///
@@ -46,7 +48,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead backup take-over --yes")]
     TakeOver {
         #[command(flatten)]
-        yes: TypedName,
+        yes: TypedConfirmation,
     },
     /// Back up accounts now and schedule regular backups.
     ///
@@ -73,7 +75,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead backup list team-a")]
     List {
         /// Account name, email address or id.
-        account: Option<Who>,
+        account: Option<AccountRef>,
         /// List the backups of all accounts, including accounts that are not in this fleet.
         #[arg(long, conflicts_with = "account")]
         stored: bool,
@@ -91,7 +93,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead backup drill team-a")]
     Drill {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Cell for the test copy. Default: the target's --drill-cell, or the cell with the most free capacity.
         #[arg(long, value_name = "CELL")]
         to: Option<CellId>,
@@ -104,7 +106,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead backup cancel team-a")]
     Cancel {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         #[command(flatten)]
         wait: Wait,
     },
@@ -116,7 +118,7 @@ pub enum Command {
         /// Account id, as shown by `bulkhead backup list --stored`.
         account: AccountId,
         #[command(flatten)]
-        yes: TypedName,
+        yes: TypedConfirmation,
     },
 }
 
@@ -170,7 +172,7 @@ pub struct Target {
 #[group(required = true, multiple = false)]
 pub struct Scope {
     /// Account name, email address or id.
-    account: Option<Who>,
+    account: Option<AccountRef>,
     /// Select all current and future accounts of this cell.
     #[arg(long)]
     cell: Option<CellId>,
@@ -183,7 +185,7 @@ pub struct Scope {
 pub struct Restore {
     /// Account id. An account that still exists can also be specified by name or email address.
     #[arg(required_unless_present_any = ["cell", "all"])]
-    account: Option<Who>,
+    account: Option<AccountRef>,
     /// Restore the accounts that were written off with this cell.
     ///
     /// In a new fleet, restores the accounts whose latest backup was taken in a cell of this name.
@@ -219,7 +221,7 @@ pub struct Restore {
     #[arg(long, requires = "bucket")]
     keep_locks: bool,
     #[command(flatten)]
-    yes: Yes,
+    yes: Confirmation,
     #[command(flatten)]
     wait: Wait,
 }
@@ -227,58 +229,67 @@ pub struct Restore {
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
-            Self::Target(target) => Ok(shown(api, api.send(backups::SET_TARGET, &target.wanted()?).await?).await),
-            Self::TakeOver { yes } => {
-                let what =
-                    "This fleet will own the backup target. The previous owner will no longer be able to write to it.";
-                let outdated = backup_selection::outdated(api).await;
-                let outdated = outdated.unwrap_or_else(|error| format!("Could not check for newer backups: {error}\n"));
-                yes.demand(&format!("{outdated}{what}"), "take-over")?;
-                let all = api.call(backups::TAKE_OVER).await?;
-                let done = "This fleet now owns the target. Start backups with `bulkhead backup start --all`.\n";
-                Ok(Output::new(outdated + done, &all))
+            Self::Target(target) => {
+                Ok(backups_output(api, api.send(backups::SET_TARGET, &target.into_backup_target()?).await?).await)
             }
-            Self::Start { scope, wait } => start(api, &scope.find(api).await?, wait).await,
-            Self::Stop { scope } => Ok(shown(api, api.send(backups::STOP, &scope.find(api).await?).await?).await),
-            Self::List { account: None, stored: false } => Ok(shown(api, api.call(backups::LIST).await?).await),
+            Self::TakeOver { yes } => {
+                let warning =
+                    "This fleet will own the backup target. The previous owner will no longer be able to write to it.";
+                let outdated_warnings = backup_selection::outdated_account_warnings(api).await;
+                let outdated_warnings =
+                    outdated_warnings.unwrap_or_else(|error| format!("Could not check for newer backups: {error}\n"));
+                yes.confirm(&format!("{outdated_warnings}{warning}"), "take-over")?;
+
+                let overview = api.call(backups::TAKE_OVER).await?;
+                let message = "This fleet now owns the target. Start backups with `bulkhead backup start --all`.\n";
+                Ok(Output::new(outdated_warnings + message, &overview))
+            }
+            Self::Start { scope, wait } => start(api, &scope.resolve(api).await?, wait).await,
+            Self::Stop { scope } => {
+                Ok(backups_output(api, api.send(backups::STOP, &scope.resolve(api).await?).await?).await)
+            }
+            Self::List { account: None, stored: false } => {
+                Ok(backups_output(api, api.call(backups::LIST).await?).await)
+            }
             Self::List { account, .. } => {
-                let all = match account {
-                    Some(account) => vec![api.call(backups::STORED.of(&account)).await?],
-                    None => all_stored(api).await?,
+                let stored_backups = match account {
+                    Some(account) => vec![api.call(backups::LIST_STORED_FOR_ACCOUNT.with_ids(&account)).await?],
+                    None => list_stored_backups(api).await?,
                 };
-                Ok(Output::of(stored_text, &all))
+                Ok(Output::formatted(stored_text, &stored_backups))
             }
             Self::Restore(restore) => restore.run(api).await,
             Self::Drill { account, to, wait } => {
-                let wanted = BeginBackupRestore {
+                let request = BackupRestoreRequest {
                     at: None,
-                    what: Restored::Drill { to },
+                    kind: RestoreKind::Drill { to },
                     skip_damaged: false,
                     keep_locks: false,
                 };
-                let begun = api.send(backups::BEGIN_RESTORE.of(&account), &wanted).await?;
-                ended(api, vec![begun], String::new(), wait).await
+                let restore = api.send(backups::START_RESTORE.with_ids(&account), &request).await?;
+                wait_and_report(api, vec![restore], String::new(), wait).await
             }
             Self::Cancel { account, wait } => cancel(api, &account, wait).await,
             Self::Remove { account, yes } => {
-                let name = api.names([account]).await.of(account);
-                yes.demand(&format!("This permanently deletes all backups of account {name}."), &account.to_string())?;
-                api.call(backups::FORGET.of(&account)).await?;
+                let name = api.names([account]).await.label_for(account);
+                yes.confirm(&format!("This permanently deletes all backups of account {name}."), &account.to_string())?;
+                api.call(backups::DELETE_ALL.with_ids(&account)).await?;
                 Ok(Output::done(format!("Deleted all backups of account {name}.")))
             }
         }
     }
 }
 
-async fn shown(api: &Connection, all: Backups) -> Output {
-    let mut ids: Vec<_> = all.accounts.iter().map(|one| one.account_id).collect();
-    ids.extend(all.last_good_drill.as_ref().map(|drill| drill.account_id));
+async fn backups_output(api: &Connection, overview: Backups) -> Output {
+    let mut ids: Vec<_> = overview.accounts.iter().map(|backup| backup.account_id).collect();
+    ids.extend(overview.last_good_drill.as_ref().map(|drill| drill.account_id));
     let names = api.names(ids).await;
-    Output::new(list_text(&all, &names), &all)
+    Output::new(list_text(&overview, &names), &overview)
 }
 
-/// The URL of a target, or `None` for a directory. A server on this machine needs no scheme.
-fn url(to: &str) -> Option<String> {
+/// Returns the URL of a backup target, or `None` if `to` is a directory. `http://` is assumed for a localhost address
+/// without a scheme.
+fn target_url(to: &str) -> Option<String> {
     if to.starts_with("localhost:") || to.starts_with("127.0.0.1:") {
         return Some(format!("http://{to}"));
     }
@@ -286,20 +297,21 @@ fn url(to: &str) -> Option<String> {
 }
 
 impl Target {
-    fn wanted(self) -> Result<BackupTarget, CliError> {
-        let absolute = |file: String| match std::path::absolute(Path::new(&file)) {
+    fn into_backup_target(self) -> Result<BackupTarget, CliError> {
+        let to_absolute_path = |file: String| match std::path::absolute(Path::new(&file)) {
             Ok(path) => Ok(path.to_string_lossy().into_owned()),
-            Err(why) => Err(CliError::Refused(format!("invalid path {file:?}: {why}"))),
+            Err(error) => Err(CliError::Failed(format!("invalid path {file:?}: {error}"))),
         };
+
         Ok(BackupTarget {
-            to: url(&self.to).map_or_else(|| absolute(self.to), Ok)?,
-            key_file: absolute(self.key_file)?,
-            credentials_file: self.credentials_file.map(absolute).transpose()?,
-            ca_file: self.ca_file.map(absolute).transpose()?,
+            to: target_url(&self.to).map_or_else(|| to_absolute_path(self.to), Ok)?,
+            key_file: to_absolute_path(self.key_file)?,
+            credentials_file: self.credentials_file.map(to_absolute_path).transpose()?,
+            ca_file: self.ca_file.map(to_absolute_path).transpose()?,
             signing_region: self.signing_region,
             region: self.region,
             compliance: self.compliance,
-            every_hours: self.every_hours,
+            interval_hours: self.every_hours,
             full_days: self.full_days,
             keep_days: self.keep_days,
             drill_days: self.drill_days,
@@ -309,9 +321,9 @@ impl Target {
 }
 
 impl Scope {
-    async fn find(self, api: &Connection) -> Result<BackupScope, CliError> {
+    async fn resolve(self, api: &Connection) -> Result<BackupScope, CliError> {
         Ok(match (self.account, self.cell) {
-            (Some(account), _) => BackupScope::Account(api.call(accounts::SHOW.of(&account)).await?.account_id),
+            (Some(account), _) => BackupScope::Account(api.call(accounts::SHOW.with_ids(&account)).await?.account_id),
             (None, Some(cell)) => BackupScope::Cell(cell),
             (None, None) => BackupScope::All,
         })
@@ -321,187 +333,239 @@ impl Scope {
 /// Starts backups and waits until each one has failed or includes all changes made before the command.
 async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Output, CliError> {
     let clock = Clock::system();
-    let mut all: Backups = api.send(backups::START, scope).await?;
+    let mut overview: Backups = api.send(backups::START, scope).await?;
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let asked: BTreeMap<_, _> = all.accounts.iter().map(|one| (one.account_id, one.due)).collect();
-    let is_running = |one: &AccountBackup| {
-        one.why.is_none()
-            && asked.get(&one.account_id).is_some_and(|due| one.last.as_ref().is_none_or(|last| last.at < *due))
+    let due_by_account: BTreeMap<_, _> =
+        overview.accounts.iter().map(|backup| (backup.account_id, backup.due)).collect();
+
+    let is_running = |backup: &AccountBackup| {
+        backup.last_error.is_none()
+            && due_by_account
+                .get(&backup.account_id)
+                .is_some_and(|due| backup.last.as_ref().is_none_or(|last| last.at < *due))
     };
+
     let mut progress = Progress::start();
-    let total = asked.len() as u64;
-    while all.accounts.iter().any(is_running) && clock.now() < deadline {
-        let running = all.accounts.iter().map(|one| u64::from(is_running(one))).sum::<u64>();
-        let amount = match all.accounts.as_slice() {
-            [one] => copied(api, one.account_id).await,
-            _ => Amount::Accounts { done: total.saturating_sub(running), total },
+    let total = due_by_account.len() as u64;
+    while overview.accounts.iter().any(is_running) && clock.now() < deadline {
+        let running_count = overview.accounts.iter().map(|backup| u64::from(is_running(backup))).sum::<u64>();
+        let progress_amount = match overview.accounts.as_slice() {
+            [backup] => fetch_progress(api, backup.account_id).await,
+            _ => ProgressAmount::Accounts { done: total.saturating_sub(running_count), total },
         };
-        progress.update("Backing up", amount);
+
+        progress.update("Backing up", progress_amount);
         tokio::time::sleep(RECONCILE_INTERVAL).await;
-        all = api.call(backups::LIST).await?;
-        all.accounts.retain(|one| asked.contains_key(&one.account_id));
+        overview = api.call(backups::LIST).await?;
+        overview.accounts.retain(|backup| due_by_account.contains_key(&backup.account_id));
     }
+
     drop(progress);
-    let ids: Vec<_> = asked.keys().copied().collect();
+    let ids: Vec<_> = due_by_account.keys().copied().collect();
     let names = api.names(ids.clone()).await;
-    let listed: BTreeSet<_> = all.accounts.iter().map(|one| one.account_id).collect();
-    for account in asked.keys().filter(|account| !listed.contains(account)) {
-        let name = names.of(*account);
+    let listed_accounts: BTreeSet<_> = overview.accounts.iter().map(|backup| backup.account_id).collect();
+    for account in due_by_account.keys().filter(|account| !listed_accounts.contains(account)) {
+        let name = names.label_for(*account);
         eprintln!("Could not confirm the backup of account {name}: its backups were stopped, or it was purged.");
     }
-    let has_failed = listed.len() < asked.len()
-        || all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
-    let output = Output::new(accounts_text(&all.accounts, &names), &all.accounts).ending_with(has_failed.into());
+
+    let has_failed = listed_accounts.len() < due_by_account.len()
+        || overview.accounts.iter().any(|backup| backup.last_error.is_some() || wait.wait > 0 && is_running(backup));
+    let output =
+        Output::new(accounts_text(&overview.accounts, &names), &overview.accounts).with_exit_status(has_failed.into());
     super::damage::check(api, &ids, output).await
 }
 
-/// The progress of a running backup. Every node is asked, because only the leader has it.
-async fn copied(api: &Connection, account: AccountId) -> Amount {
+/// Returns the progress of a running backup. All nodes are queried, because only the leader knows the progress.
+async fn fetch_progress(api: &Connection, account: AccountId) -> ProgressAmount {
     let calls: Vec<_> = api
         .each_node()
-        .map(|(_, node)| Box::pin(async move { node.call(backups::PROGRESS.of(&account)).await }))
+        .map(|(_, node)| Box::pin(async move { node.call(backups::PROGRESS.with_ids(&account)).await }))
         .collect();
     match tokio::time::timeout(RECONCILE_INTERVAL, futures::future::select_ok(calls)).await {
-        Ok(Ok((progress, _))) => Amount::Bytes { done: progress.copied_bytes, total: progress.total_bytes },
-        Ok(Err(_)) | Err(_) => Amount::Unknown,
+        Ok(Ok((progress, _))) => ProgressAmount::Bytes { done: progress.copied_bytes, total: progress.total_bytes },
+        Ok(Err(_)) | Err(_) => ProgressAmount::Unknown,
     }
 }
 
 /// Cancels a restore. Fails if the restore completed first.
-async fn cancel(api: &Connection, account: &Who, wait: Wait) -> Result<Output, CliError> {
-    let mut all = [api.call(backups::CANCEL_RESTORE.of(account)).await?];
-    let names = watch(api, &mut all, wait).await?;
-    let [one] = &all;
-    let (more, has_failed) = match (one.ended, &one.outcome.failed) {
+async fn cancel(api: &Connection, account: &AccountRef, wait: Wait) -> Result<Output, CliError> {
+    let mut restores = [api.call(backups::CANCEL_RESTORE.with_ids(account)).await?];
+    let names = watch(api, &mut restores, wait).await?;
+    let [restore] = &restores;
+    let (note, has_failed) = match (restore.finished_at, &restore.outcome.failure_reason) {
         (Some(_), Some(_)) => ("", false),
         (Some(_), None) => ("It was too late to cancel.\n", true),
         (None, _) => ("The cancellation will finish when the cell responds or is written off.\n", wait.wait > 0),
     };
-    Ok(Output::new(sentence(one, &names) + more, &all).ending_with(has_failed.into()))
+
+    Ok(Output::new(describe_restore(restore, &names) + note, &restores).with_exit_status(has_failed.into()))
 }
 
 impl Restore {
     async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let at = self
+        let backup_time = self
             .at
-            .map(|at| past_moment("--at", &at, Clock::system().wall()))
+            .map(|text| parse_past_time("--at", &text, Clock::system().wall()))
             .transpose()
-            .map_err(CliError::Refused)?;
-        let what = match self.bucket {
-            None => Restored::Account { to: self.to },
+            .map_err(CliError::Failed)?;
+
+        let kind = match self.bucket {
+            None => RestoreKind::Account { to: self.to },
             Some(bucket) => {
-                let into = self.into.unwrap_or_else(|| bucket.clone());
-                let is_one_key = self.key.is_some();
-                let locks = if self.keep_locks {
+                let destination_bucket = self.into.unwrap_or_else(|| bucket.clone());
+                let is_single_key = self.key.is_some();
+                let lock_note = if self.keep_locks {
                     "Nobody can shorten a compliance retention that is restored."
                 } else {
                     "Retention and legal holds are restored only with --keep-locks."
                 };
-                self.yes.ask(&format!(
-                    "This overwrites objects in bucket {into} that have the same keys as restored objects. {locks}"
+
+                self.yes.confirm(&format!(
+                    "This overwrites objects in bucket {destination_bucket} that have the same keys as restored \
+                     objects. {lock_note}"
                 ))?;
-                Restored::Objects { bucket, prefix: self.key.or(self.prefix).unwrap_or_default(), is_one_key, into }
+
+                RestoreKind::Objects {
+                    bucket,
+                    prefix: self.key.or(self.prefix).unwrap_or_default(),
+                    is_one_key: is_single_key,
+                    into: destination_bucket,
+                }
             }
         };
-        let wanted = BeginBackupRestore { at, what, skip_damaged: self.skip_damaged, keep_locks: self.keep_locks };
+
+        let request = BackupRestoreRequest {
+            at: backup_time,
+            kind,
+            skip_damaged: self.skip_damaged,
+            keep_locks: self.keep_locks,
+        };
+
         if let Some(account) = &self.account {
-            let begun = api.send(backups::BEGIN_RESTORE.of(account), &wanted).await?;
-            return ended(api, vec![begun], String::new(), self.wait).await;
+            let restore = api.send(backups::START_RESTORE.with_ids(account), &request).await?;
+            return wait_and_report(api, vec![restore], String::new(), self.wait).await;
         }
-        let selected = backup_selection::select(api, self.cell.as_ref()).await?;
-        let mut begun = Vec::new();
-        let mut refusals = selected.failures;
-        for account in selected.accounts {
-            match begin(api, account, &wanted).await {
-                Ok(one) => begun.push(one),
-                Err(error) => refusals.push_str(&format!("Could not restore account {account}: {error}\n")),
+
+        let selection = backup_selection::select(api, self.cell.as_ref()).await?;
+        let mut restores = Vec::new();
+        let mut errors = selection.failures;
+        for account in selection.accounts {
+            match start_restore(api, account, &request).await {
+                Ok(restore) => restores.push(restore),
+                Err(error) => errors.push_str(&format!("Could not restore account {account}: {error}\n")),
             }
         }
-        if begun.is_empty() && refusals.is_empty() {
-            return Err(CliError::Refused(format!(
+
+        if restores.is_empty() && errors.is_empty() {
+            return Err(CliError::Failed(format!(
                 "there is no account to restore; list the available backups with `bulkhead backup list --stored`\n{}",
-                selected.notes
+                selection.notes
             )));
         }
-        let refusals = api.with_names(&refusals).await;
-        Ok(ended(api, begun, refusals, self.wait).await?.and(&selected.notes))
+
+        let start_errors = api.with_names(&errors).await;
+        Ok(wait_and_report(api, restores, start_errors, self.wait).await?.append_text(&selection.notes))
     }
 }
 
-/// Starts a restore, or returns the matching restore that an interrupted command started.
-async fn begin(api: &Connection, account: AccountId, wanted: &BeginBackupRestore) -> Result<BackupRestore, CliError> {
-    let refusal = match api.send(backups::BEGIN_RESTORE.of(&account), wanted).await {
-        Ok(begun) => return Ok(begun),
-        Err(refusal) => refusal,
+/// Starts a restore. If the request is rejected because an interrupted run of this command already started the same
+/// restore, returns that restore instead.
+async fn start_restore(
+    api: &Connection,
+    account: AccountId,
+    request: &BackupRestoreRequest,
+) -> Result<BackupRestore, CliError> {
+    let error = match api.send(backups::START_RESTORE.with_ids(&account), request).await {
+        Ok(restore) => return Ok(restore),
+        Err(error) => error,
     };
-    let is_same = |one: &BackupRestore| {
-        let is_running = one.ended.is_none() && one.outcome.failed.is_none();
-        is_running && matches!(one.what, Restored::Account { .. }) && wanted.at.is_none()
+
+    let is_matching_restore = |restore: &BackupRestore| {
+        let is_running = restore.finished_at.is_none() && restore.outcome.failure_reason.is_none();
+        is_running && matches!(restore.kind, RestoreKind::Account { .. }) && request.at.is_none()
     };
-    api.call(backups::LAST_RESTORE.of(&account)).await.ok().filter(is_same).ok_or(refusal)
+    api.call(backups::LAST_RESTORE.with_ids(&account)).await.ok().filter(is_matching_restore).ok_or(error)
 }
 
-fn list_text(all: &Backups, names: &Names) -> String {
-    let Some(target) = &all.target else {
+fn list_text(overview: &Backups, names: &Names) -> String {
+    let Some(target) = &overview.target else {
         return "No backup target is set. Set one with `bulkhead backup target`.\n".into();
     };
-    let BackupTarget { to, every_hours, full_days, keep_days, .. } = target;
-    let scope = |scope: &BackupScope| {
-        if let BackupScope::Cell(cell) = scope { format!("in cell {cell}") } else { "all".into() }
+    let BackupTarget { to, interval_hours, full_days, keep_days, .. } = target;
+    let format_scope = |format_scope: &BackupScope| {
+        if let BackupScope::Cell(cell) = format_scope { format!("in cell {cell}") } else { "all".into() }
     };
-    let scopes: Vec<_> = all.scopes.iter().map(scope).collect();
-    let drill = all
+    let scopes: Vec<_> = overview.scopes.iter().map(format_scope).collect();
+    let drill = overview
         .last_good_drill
         .as_ref()
-        .map(|drill| format!("{}  {}", time(drill.began), sentence(drill, names).trim_end()));
-    let every = count(every_hours, "hour");
-    let full = count(full_days, "day");
-    let keep = count(keep_days, "day");
-    let head = facts(&[
+        .map(|drill| format!("{}  {}", time(drill.started_at), describe_restore(drill, names).trim_end()));
+
+    let interval = count(interval_hours, "hour");
+    let full_interval = count(full_days, "day");
+    let retention = count(keep_days, "day");
+    let summary = key_value_lines(&[
         ("target", to.clone()),
-        ("schedule", format!("every {every}, full backup every {full}, kept for {keep}")),
+        ("schedule", format!("every {interval}, full backup every {full_interval}, kept for {retention}")),
         ("new accounts included", if scopes.is_empty() { "none".into() } else { scopes.join(", ") }),
         ("last successful drill", drill.unwrap_or_else(|| "none".into())),
     ]);
-    match &all.read_only {
-        Some(why) => format!("{head}\nThe target is read-only: {why}.\n"),
-        None => format!("{head}\n{}", accounts_text(&all.accounts, names)),
+
+    match &overview.read_only_reason {
+        Some(reason) => format!("{summary}\nThe target is read-only: {reason}.\n"),
+        None => format!("{summary}\n{}", accounts_text(&overview.accounts, names)),
     }
 }
 
 fn accounts_text(accounts: &[AccountBackup], names: &Names) -> String {
-    let row = |one: &AccountBackup| {
-        let [at, objects, size, written] = one.last.as_ref().map_or_else(
+    let format_row = |backup: &AccountBackup| {
+        let [backup_time, objects, size, written] = backup.last.as_ref().map_or_else(
             || ["none", "", "", ""].map(str::to_owned),
-            |last| [time(last.at), last.objects.to_string(), bytes(last.bytes), bytes(last.written)],
+            |last| [time(last.at), last.objects.to_string(), bytes(last.bytes), bytes(last.written_bytes)],
         );
-        [names.of(one.account_id), at, objects, size, written, time(one.due), one.why.clone().unwrap_or_default()]
+
+        [
+            names.label_for(backup.account_id),
+            backup_time,
+            objects,
+            size,
+            written,
+            time(backup.due),
+            backup.last_error.clone().unwrap_or_default(),
+        ]
     };
-    let rows: Vec<_> = accounts.iter().map(row).collect();
-    let hint = "No accounts are backed up. Run `bulkhead backup start --all`.";
-    table(["account", "last backup", "objects", "size", "written", "next", "error"], rows, hint)
+
+    let rows: Vec<_> = accounts.iter().map(format_row).collect();
+    let empty_message = "No accounts are backed up. Run `bulkhead backup start --all`.";
+    table(["account", "last backup", "objects", "size", "written", "next", "error"], rows, empty_message)
 }
 
-fn stored_text(all: &[StoredBackups]) -> String {
-    let points = all.iter().flat_map(|one| one.points.iter().map(move |point| (one, point)));
-    let rows = points.map(|(one, of)| {
+fn stored_text(stored_backups: &[StoredBackups]) -> String {
+    let points = stored_backups
+        .iter()
+        .flat_map(|account_backups| account_backups.points.iter().map(move |point| (account_backups, point)));
+    let rows = points.map(|(account_backups, point)| {
         [
-            backup_selection::label(one) + if one.purged { " (purged)" } else { "" },
-            time(of.at),
-            of.cell.to_string(),
-            of.objects.to_string(),
-            bytes(of.bytes),
-            bytes(of.written),
-            of.chain.clone(),
+            backup_selection::label(account_backups) + if account_backups.purged { " (purged)" } else { "" },
+            time(point.at),
+            point.cell.to_string(),
+            point.objects.to_string(),
+            bytes(point.bytes),
+            bytes(point.written_bytes),
+            point.chain.clone(),
         ]
     });
+
     let text = table(
         ["account", "backup", "cell", "objects", "size", "written", "chain"],
         rows,
         "No backups found in the target.",
     );
-    all.iter()
-        .flat_map(|one| &one.damaged)
+
+    stored_backups
+        .iter()
+        .flat_map(|account_backups| &account_backups.damaged)
         .fold(text, |text, damage| format!("{text}{damage}; later backups in the same chain cannot be restored.\n"))
 }
 
@@ -510,9 +574,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_on_this_machine_needs_no_scheme() {
-        assert_eq!(url("localhost:9000/backups").as_deref(), Some("http://localhost:9000/backups"));
-        assert_eq!(url("https://s3.example.org/b").as_deref(), Some("https://s3.example.org/b"));
-        assert_eq!(url("localhost/backups"), None);
+    fn local_target_needs_no_scheme() {
+        assert_eq!(target_url("localhost:9000/backups").as_deref(), Some("http://localhost:9000/backups"));
+        assert_eq!(target_url("https://s3.example.org/b").as_deref(), Some("https://s3.example.org/b"));
+        assert_eq!(target_url("localhost/backups"), None);
     }
 }

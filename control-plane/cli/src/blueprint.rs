@@ -1,8 +1,9 @@
-//! `bulkhead blueprint`: validates, prints and generates blueprints. Only `fit` needs the control plane.
+//! `bulkhead blueprint`: validates, prints and generates blueprints, the files that define a cell's topology and
+//! capacity. Only `fit` needs the control plane.
 
 use super::{
     CliError, Output, Settings,
-    output::{facts, table},
+    output::{key_value_lines, table},
 };
 use crate::endpoints::hosts;
 use bulkhead_control_plane::{
@@ -61,24 +62,24 @@ pub enum Command {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_PER_AZ_MAX)))]
         nodes_per_az: Option<u32>,
         /// Use erasure coding with this scheme: 5+4, 9+6 or 4+2-no-az-margin [default: three copies].
-        #[arg(long, value_name = "SCHEME", value_parser = scheme)]
+        #[arg(long, value_name = "SCHEME", value_parser = parse_scheme)]
         erasure: Option<Scheme>,
     },
 }
 
-fn scheme(name: &str) -> Result<Scheme, String> {
-    let found = Scheme::ALL.into_iter().find(|scheme| scheme.name() == name);
-    found.ok_or_else(|| format!("expected one of {}", Scheme::ALL.map(Scheme::name).join(", ")))
+fn parse_scheme(name: &str) -> Result<Scheme, String> {
+    let scheme = Scheme::ALL.into_iter().find(|scheme| scheme.name() == name);
+    scheme.ok_or_else(|| format!("expected one of {}", Scheme::ALL.map(Scheme::name).join(", ")))
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct BlueprintSummary<'a> {
     hash: String,
     blueprint: &'a Blueprint,
     sizing: Sizing,
 }
 
-/// Estimates for a full cell.
+/// Estimated resource needs and repair times of a cell that is filled to capacity.
 #[derive(Serialize)]
 struct Sizing {
     raw_per_usable: f64,
@@ -88,145 +89,166 @@ struct Sizing {
     node_repair_seconds: u64,
 }
 
-impl<'a> Shown<'a> {
-    fn of(blueprint: &'a Blueprint) -> Self {
-        let repair = blueprint.repair_times();
+impl<'a> BlueprintSummary<'a> {
+    fn new(blueprint: &'a Blueprint) -> Self {
+        let repair_times = blueprint.repair_times();
         let sizing = Sizing {
             raw_per_usable: blueprint.raw_per_usable(),
             node_disk_bytes: blueprint.disk_space(),
             node_memory_bytes: blueprint.memory_bytes(),
-            disk_repair_seconds: repair.disk.as_secs(),
-            node_repair_seconds: repair.node.as_secs(),
+            disk_repair_seconds: repair_times.disk.as_secs(),
+            node_repair_seconds: repair_times.node.as_secs(),
         };
+
         Self { hash: blueprint.hash(), blueprint, sizing }
     }
 }
 
 impl Command {
     /// # Errors
-    /// When the file cannot be read, or is not a valid blueprint.
+    /// Fails if the file cannot be read or is not a valid blueprint.
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
             Self::Fit { name, nodes_per_az, erasure } => {
                 let hosts = settings.connect()?.call(hosts::LIST).await?;
                 let blueprint =
-                    fit::propose_with(name.as_str(), &hosts, nodes_per_az, erasure).map_err(CliError::Refused)?;
+                    fit::propose_with(name.as_str(), &hosts, nodes_per_az, erasure).map_err(CliError::Failed)?;
                 let text =
                     format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));
-                Ok(Output::new(text, &Shown::of(&blueprint)))
+                Ok(Output::new(text, &BlueprintSummary::new(&blueprint)))
             }
             Self::List => {
-                let all: Vec<_> = BUILT_IN.iter().map(|(name, _)| read(Path::new(name))).collect::<Result<_, _>>()?;
-                let row = |one: &Blueprint| {
-                    let capacity = &one.capacity;
-                    [one.name.clone(), nodes(one), bytes(capacity.bytes), capacity.accounts.to_string()]
+                let blueprints: Vec<_> =
+                    BUILT_IN.iter().map(|(name, _)| read(Path::new(name))).collect::<Result<_, _>>()?;
+                let format_row = |blueprint: &Blueprint| {
+                    let capacity = &blueprint.capacity;
+                    [
+                        blueprint.name.clone(),
+                        nodes_text(blueprint),
+                        bytes(capacity.bytes),
+                        capacity.accounts.to_string(),
+                    ]
                 };
-                Ok(Output::new(table(["name", "nodes", "storage", "accounts"], all.iter().map(row), ""), &all))
+
+                Ok(Output::new(
+                    table(["name", "nodes", "storage", "accounts"], blueprints.iter().map(format_row), ""),
+                    &blueprints,
+                ))
             }
             Self::Show { file } => {
                 let blueprint = read(&file)?;
-                blueprint.check_feasible().map_err(|error| CliError::Blueprint { file, why: error.to_string() })?;
-                Ok(Output::new(text(&blueprint), &Shown::of(&blueprint)))
+                blueprint.check_feasible().map_err(|error| CliError::Blueprint { file, reason: error.to_string() })?;
+                Ok(Output::new(format_blueprint(&blueprint), &BlueprintSummary::new(&blueprint)))
             }
             Self::Canonical { file } => {
                 let blueprint = read(&file)?;
                 let canonical = format!("{}\n", blueprint.canonical());
-                Ok(Output::new(canonical, &Shown::of(&blueprint)))
+                Ok(Output::new(canonical, &BlueprintSummary::new(&blueprint)))
             }
             Self::Print { file } => {
-                let text = text_of(&file)?;
+                let text = read_source(&file)?;
                 let blueprint = read(&file)?;
-                Ok(Output::new(text, &Shown::of(&blueprint)))
+                Ok(Output::new(text, &BlueprintSummary::new(&blueprint)))
             }
         }
     }
 }
 
 /// Resolves a name or path to the blueprint's name and, for a path, the contents of the file.
-pub fn named(given: &str) -> Result<(String, Option<String>), CliError> {
-    let file = Path::new(given);
+pub fn resolve(name_or_path: &str) -> Result<(String, Option<String>), CliError> {
+    let file = Path::new(name_or_path);
     if file.extension().is_none_or(|extension| extension != "toml") {
-        return Ok((given.into(), None));
+        return Ok((name_or_path.into(), None));
     }
-    Ok((read(file)?.name, Some(text_of(file)?)))
+    Ok((read(file)?.name, Some(read_source(file)?)))
 }
 
 pub fn read(file: &Path) -> Result<Blueprint, CliError> {
-    let refused = |why: String| CliError::Blueprint { file: file.to_owned(), why };
-    let blueprint = Blueprint::parse(&text_of(file)?).map_err(|error| refused(error.to_string()))?;
+    let blueprint_error = |reason: String| CliError::Blueprint { file: file.to_owned(), reason };
+    let blueprint = Blueprint::parse(&read_source(file)?).map_err(|error| blueprint_error(error.to_string()))?;
     let name = &blueprint.name;
-    // The control plane finds a blueprint as NAME.toml.
+
+    // The control plane stores a blueprint as NAME.toml, so the name must be valid as a file name.
     if name.trim().is_empty() || name.len() > 250 || name.contains(|letter: char| letter == '/' || letter.is_control())
     {
-        return Err(refused(format!(
+        return Err(blueprint_error(format!(
             "invalid name {name:?}: a blueprint must have the name of its file without .toml, such as \"small\""
         )));
     }
+
     Ok(blueprint)
 }
 
 /// Reads a blueprint file, falling back to the built-in blueprint of that name.
-fn text_of(file: &Path) -> Result<String, CliError> {
+fn read_source(file: &Path) -> Result<String, CliError> {
     match std::fs::read_to_string(file) {
         Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-        Err(why) => match file.to_str().and_then(built_in) {
+        Err(error) => match file.to_str().and_then(built_in) {
             Some(text) => Ok(text.into()),
-            None => Err(CliError::Blueprint { file: file.to_owned(), why: why.to_string() }),
+            None => Err(CliError::Blueprint { file: file.to_owned(), reason: error.to_string() }),
         },
     }
 }
 
-fn nodes(blueprint: &Blueprint) -> String {
-    format!("{} in {}", blueprint.nodes(), count(blueprint.topology.azs.len(), "AZ"))
+fn nodes_text(blueprint: &Blueprint) -> String {
+    format!("{} in {}", blueprint.node_count(), count(blueprint.topology.azs.len(), "AZ"))
 }
 
-fn rounded_up(time: Duration) -> String {
+fn format_rounded_up(time: Duration) -> String {
     match time.as_secs().div_ceil(60) {
         minutes @ ..180 => count(minutes, "minute"),
         minutes => count(minutes.div_ceil(60), "hour"),
     }
 }
 
-fn machine(blueprint: &Blueprint) -> String {
+fn machine_text(blueprint: &Blueprint) -> String {
     match (&blueprint.machine, blueprint.hardware.disks) {
         (Some(machine), _) => {
             format!("{} with {}, {} IOPS", machine.instance_type, bytes(machine.volume.bytes), machine.volume.iops)
         }
         (None, Some(disks)) => {
-            let index =
+            let index_disk_text =
                 blueprint.hardware.index_disk_bytes.map(|size| format!(" and an index disk of {}", bytes(size)));
-            format!("hosts with {} of {}{}", count(disks.count, "disk"), bytes(disks.bytes), index.unwrap_or_default())
+            format!(
+                "hosts with {} of {}{}",
+                count(disks.count, "disk"),
+                bytes(disks.bytes),
+                index_disk_text.unwrap_or_default()
+            )
         }
         (None, None) if blueprint.data_disks() > 1 => {
-            let disks = u64::from(blueprint.data_disks());
-            format!("local processes, or hosts with {disks} disks of {}", bytes(blueprint.disk_space() / disks))
+            let disk_count = u64::from(blueprint.data_disks());
+            format!(
+                "local processes, or hosts with {disk_count} disks of {}",
+                bytes(blueprint.disk_space() / disk_count)
+            )
         }
         (None, None) => format!("local processes, or hosts with {} of free disk space", bytes(blueprint.disk_space())),
     }
 }
 
-fn redundancy(blueprint: &Blueprint) -> (&'static str, String) {
+fn redundancy_row(blueprint: &Blueprint) -> (&'static str, String) {
     match blueprint.redundancy {
         Redundancy::Replicate { copies } => ("copies", copies.to_string()),
         Redundancy::Erasure(Erasure { scheme, after_seconds, blob_bytes_min }) => {
             let size = bytes(blob_bytes_min);
-            let age = rounded_up(Duration::from_secs(after_seconds));
+            let age = format_rounded_up(Duration::from_secs(after_seconds));
             ("coding", format!("{scheme} for objects of {size} or more, after {age}; otherwise 3 copies"))
         }
     }
 }
 
-pub fn text(blueprint: &Blueprint) -> String {
+pub fn format_blueprint(blueprint: &Blueprint) -> String {
     let capacity = &blueprint.capacity;
-    let repair = blueprint.repair_times();
-    let disk_rate = bytes(repair.disk_bytes_per_second);
-    let network = bytes(repair.network_bytes_per_second);
-    facts(&[
+    let repair_times = blueprint.repair_times();
+    let disk_rate = bytes(repair_times.disk_bytes_per_second);
+    let network_rate = bytes(repair_times.network_bytes_per_second);
+    key_value_lines(&[
         ("name", blueprint.name.clone()),
         ("hash", blueprint.hash()),
-        ("nodes", nodes(blueprint)),
+        ("nodes", nodes_text(blueprint)),
         ("voters", blueprint.voters().to_string()),
-        redundancy(blueprint),
+        redundancy_row(blueprint),
         ("storage", bytes(capacity.bytes)),
         ("objects", capacity.objects.to_string()),
         ("accounts", capacity.accounts.to_string()),
@@ -239,11 +261,20 @@ pub fn text(blueprint: &Blueprint) -> String {
                 bytes(capacity.bytes_per_second)
             ),
         ),
-        ("machine", machine(blueprint)),
+        ("machine", machine_text(blueprint)),
         ("raw disk", format!("{:.1} TB per usable TB", blueprint.raw_per_usable())),
         ("memory", format!("{} per node", bytes(blueprint.memory_bytes()))),
-        ("disk repair", format!("about {} at half load, assuming {disk_rate}/s per disk", rounded_up(repair.disk))),
-        ("node repair", format!("about {} at half load, assuming a network of {network}/s", rounded_up(repair.node))),
+        (
+            "disk repair",
+            format!("about {} at half load, assuming {disk_rate}/s per disk", format_rounded_up(repair_times.disk)),
+        ),
+        (
+            "node repair",
+            format!(
+                "about {} at half load, assuming a network of {network_rate}/s",
+                format_rounded_up(repair_times.node)
+            ),
+        ),
     ])
 }
 
@@ -256,37 +287,47 @@ mod tests {
         crate::Arguments::parse_from(["bulkhead", "status"]).settings
     }
 
-    fn file(name: &str) -> PathBuf {
+    fn blueprint_path(name: &str) -> PathBuf {
         Path::new("../../blueprints").join(name)
     }
 
     #[tokio::test]
-    async fn a_blueprint_is_shown_with_its_hash_and_printed_in_the_form_the_hash_is_of() {
-        let blueprint = read(&file("aws-small.toml")).expect("valid");
-        let shown = Command::Show { file: file("aws-small.toml") }.run(&settings()).await.expect("valid");
-        assert!(shown.render(false).contains(&blueprint.hash()) && shown.render(true).contains(&blueprint.hash()));
-        let printed =
-            Command::Canonical { file: file("aws-small.toml") }.run(&settings()).await.expect("valid").render(false);
-        assert_eq!(Blueprint::parse_canonical(&printed).expect("canonical").hash(), blueprint.hash());
-        let own = Command::Print { file: "aws-small".into() }
+    async fn show_canonical_and_print_agree_on_blueprint_hash() {
+        let blueprint = read(&blueprint_path("aws-small.toml")).expect("valid");
+        let output = Command::Show { file: blueprint_path("aws-small.toml") }.run(&settings()).await.expect("valid");
+        assert!(output.render(false).contains(&blueprint.hash()) && output.render(true).contains(&blueprint.hash()));
+
+        let canonical_json = Command::Canonical { file: blueprint_path("aws-small.toml") }
             .run(&settings())
             .await
-            .expect("it comes with the program")
+            .expect("valid")
             .render(false);
-        assert_eq!(Blueprint::parse(&own).expect("valid").hash(), blueprint.hash());
+
+        assert_eq!(Blueprint::parse_canonical(&canonical_json).expect("canonical").hash(), blueprint.hash());
+        let source = Command::Print { file: "aws-small".into() }
+            .run(&settings())
+            .await
+            .expect("the blueprint is built in")
+            .render(false);
+
+        assert_eq!(Blueprint::parse(&source).expect("valid").hash(), blueprint.hash());
     }
 
     #[test]
-    fn a_byte_order_mark_is_ignored() {
+    fn byte_order_mark_is_ignored() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let text = built_in("dev").expect("built in");
         std::fs::write(file.path(), format!("\u{feff}{text}")).expect("writable");
-        assert_eq!(text_of(file.path()).expect("readable"), text);
+        assert_eq!(read_source(file.path()).expect("readable"), text);
     }
 
     #[tokio::test]
-    async fn a_file_that_is_no_blueprint_is_named() {
-        let error = Command::Show { file: file("none.toml") }.run(&settings()).await.expect_err("absent").to_string();
+    async fn error_for_missing_blueprint_includes_file_name() {
+        let error = Command::Show { file: blueprint_path("none.toml") }
+            .run(&settings())
+            .await
+            .expect_err("the file does not exist")
+            .to_string();
         assert!(error.contains("none.toml"), "{error}");
     }
 }

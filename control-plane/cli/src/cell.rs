@@ -1,17 +1,16 @@
-//! `bulkhead cell`: creates, inspects and removes cells.
+//! `bulkhead cell`: creates, inspects and removes cells. Creating a cell from a blueprint is called stamping.
 
 use super::{
     CliError, Connection, Output, cell_recovery, damage, fleet, jobs, lifecycle, load, moves,
     operation::{self, Wait},
-    output::{facts, table, time},
-    quarantine,
-    question::{TypedName, Yes},
-    replace, storage, write_off,
+    output::{key_value_lines, table, time},
+    prompt::{Confirmation, TypedConfirmation},
+    quarantine, replace, storage, write_off,
 };
 use crate::endpoints::cells;
 use bulkhead_api::{Cell, CellState, CellStorage, Operation, StampCell};
 use bulkhead_control_plane::http::endpoint::Endpoint;
-use bulkhead_hosting::wire::node_name;
+use bulkhead_hosting::protocol::node_name;
 use bulkhead_model::{AccountId, CellId};
 use clap::Subcommand;
 use serde::Serialize;
@@ -53,7 +52,7 @@ pub enum Command {
         /// Name of the cell.
         cell: CellId,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
         #[command(flatten)]
         wait: Wait,
     },
@@ -114,7 +113,7 @@ pub enum Command {
         /// Name of the cell.
         cell: CellId,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
         #[command(flatten)]
         wait: Wait,
     },
@@ -126,7 +125,7 @@ pub enum Command {
         /// Name of the cell.
         cell: CellId,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
         #[command(flatten)]
         wait: Wait,
     },
@@ -145,7 +144,7 @@ pub enum Command {
         #[arg(long)]
         discard_writes: bool,
         #[command(flatten)]
-        name: TypedName,
+        name: TypedConfirmation,
         #[command(flatten)]
         wait: Wait,
     },
@@ -161,7 +160,7 @@ pub enum Command {
         #[arg(long, value_name = "ACCOUNT_ID")]
         accept_incomplete: Vec<AccountId>,
         #[command(flatten)]
-        name: TypedName,
+        name: TypedConfirmation,
         #[command(flatten)]
         wait: Wait,
     },
@@ -212,9 +211,9 @@ pub enum Command {
     },
 }
 
-/// The JSON of `cell show`.
+/// The JSON output of `cell show`.
 #[derive(Debug, Serialize)]
-struct Shown {
+struct CellWithStorage {
     #[serde(flatten)]
     cell: Cell,
     storage: CellStorage,
@@ -224,22 +223,26 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Stamp { name, blueprint, region, wait } => {
-                let (blueprint, blueprint_text) = super::blueprint::named(&blueprint)?;
-                let begun = api
+                let (blueprint, blueprint_text) = super::blueprint::resolve(&blueprint)?;
+                let started_operation = api
                     .send(cells::STAMP, &StampCell { name: name.clone(), blueprint, region, blueprint_text })
                     .await?;
-                stamped(api, &name, begun, wait).await
+                wait_until_stamped(api, &name, started_operation, wait).await
             }
             Self::Resume { cell, wait } => {
-                let begun = api.call(cells::RESUME.of(&cell)).await?;
-                stamped(api, &cell, begun, wait).await
+                let started_operation = api.call(cells::RESUME.with_ids(&cell)).await?;
+                wait_until_stamped(api, &cell, started_operation, wait).await
             }
-            Self::Teardown { cell, yes, wait } => removed(api, &cell, cells::TEAR_DOWN, yes, wait).await,
-            Self::Retire { cell, yes, wait } => removed(api, &cell, cells::RETIRE, yes, wait).await,
+            Self::Teardown { cell, yes: confirmation, wait } => {
+                remove_cell(api, &cell, cells::TEAR_DOWN, confirmation, wait).await
+            }
+            Self::Retire { cell, yes: confirmation, wait } => {
+                remove_cell(api, &cell, cells::RETIRE, confirmation, wait).await
+            }
             Self::WriteOff { cell, name, discard_writes: true, .. } => {
                 write_off::discard_writes(api, &cell, name).await
             }
-            Self::WriteOff { cell, name, wait, .. } => write_off::begin(api, &cell, name, wait).await,
+            Self::WriteOff { cell, name, wait, .. } => write_off::start(api, &cell, name, wait).await,
             Self::Recover { cell, accept_incomplete, name, wait } => {
                 cell_recovery::run(api, &cell, &accept_incomplete, name, wait).await
             }
@@ -247,125 +250,143 @@ impl Command {
             Self::Show { cell } => show(api, &cell).await,
             Self::Damaged { cell } => damage::list(api, cell).await,
             Self::Certificate { cell } => {
-                let document = api.text(cells::CERTIFICATE.of(&cell)).await?;
-                let programs: serde_json::Value = serde_json::from_str(&document).unwrap_or_default();
-                Ok(Output::new(document, &programs))
+                let document = api.text(cells::CERTIFICATE.with_ids(&cell)).await?;
+                let json: serde_json::Value = serde_json::from_str(&document).unwrap_or_default();
+                Ok(Output::new(document, &json))
             }
             Self::Certify { cell, certificate } => {
                 let document = std::fs::read_to_string(&certificate)
-                    .map_err(|why| CliError::Refused(format!("{} cannot be read: {why}", certificate.display())))?;
+                    .map_err(|error| CliError::Failed(format!("{} cannot be read: {error}", certificate.display())))?;
                 let document = document.trim_start_matches('\u{feff}').to_owned();
-                one(api.send_text(cells::SET_CERTIFICATE.of(&cell), document).await?)
+                cell_output(api.send_text(cells::SET_CERTIFICATE.with_ids(&cell), document).await?)
             }
-            Self::Close { cell } => one(api.call(cells::CLOSE.of(&cell)).await?),
-            Self::Open { cell } => one(api.call(cells::OPEN.of(&cell)).await?),
-            Self::Drain { cell, yes, wait } => {
-                yes.ask(&format!("This moves all accounts out of cell {cell} and closes it permanently."))?;
-                damage::check_drain(api, &cell, one(moves::drain(api, &cell, wait).await?)?).await
+            Self::Close { cell } => cell_output(api.call(cells::CLOSE.with_ids(&cell)).await?),
+            Self::Open { cell } => cell_output(api.call(cells::OPEN.with_ids(&cell)).await?),
+            Self::Drain { cell, yes: confirmation, wait } => {
+                confirmation
+                    .confirm(&format!("This moves all accounts out of cell {cell} and closes it permanently."))?;
+                damage::check_drain(api, &cell, cell_output(moves::drain(api, &cell, wait).await?)?).await
             }
             Self::ReplaceNode(replace) => replace.run(api).await,
             Self::Load { cell } => load::show(api, &cell).await,
             Self::Jobs { cell } => {
-                let nodes = api.call(cells::JOBS.of(&cell)).await?;
-                Ok(Output::new(jobs::text(cell.as_str(), &nodes), &nodes))
+                let nodes = api.call(cells::JOBS.with_ids(&cell)).await?;
+                Ok(Output::new(jobs::format_cell_jobs(cell.as_str(), &nodes), &nodes))
             }
             Self::Lifecycle { cell } => lifecycle::show(api, &cell).await,
             Self::Quarantine { cell } => quarantine::list(api, &cell).await,
             Self::Lift { cell, shape } => quarantine::lift(api, &cell, &shape).await,
-            Self::List => Ok(Output::of(list_text, &api.call(cells::LIST).await?)),
+            Self::List => Ok(Output::formatted(list_text, &api.call(cells::LIST).await?)),
         }
     }
 }
 
-fn one(cell: Cell) -> Result<Output, CliError> {
-    Ok(Output::of(show_text, &cell))
+fn cell_output(cell: Cell) -> Result<Output, CliError> {
+    Ok(Output::formatted(show_text, &cell))
 }
 
 async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let one = api.call(cells::SHOW.of(&cell)).await?;
-    let storage = api.call(cells::STORAGE.of(&cell)).await?;
-    let text = format!("{}\n{}", show_text(&one), storage::text(cell, &storage));
-    Ok(Output::new(text, &Shown { cell: one, storage }))
+    let details = api.call(cells::SHOW.with_ids(&cell)).await?;
+    let storage = api.call(cells::STORAGE.with_ids(&cell)).await?;
+    let text = format!("{}\n{}", show_text(&details), storage::format_storage(cell, &storage));
+    Ok(Output::new(text, &CellWithStorage { cell: details, storage }))
 }
 
 /// Waits for the operation that creates a cell, then shows the cell.
-pub async fn stamped(api: &Connection, cell: &CellId, begun: Operation, wait: Wait) -> Result<Output, CliError> {
+pub async fn wait_until_stamped(
+    api: &Connection,
+    cell: &CellId,
+    started_operation: Operation,
+    wait: Wait,
+) -> Result<Output, CliError> {
     let hint = format!(
         "\nResume with `bulkhead cell resume {cell}`, or remove the cell with `bulkhead cell teardown {cell}`."
     );
-    operation::watch(api, begun, wait, &hint).await?;
-    one(api.call(cells::SHOW.of(&cell)).await?)
+    operation::watch(api, started_operation, wait, &hint).await?;
+    cell_output(api.call(cells::SHOW.with_ids(&cell)).await?)
 }
 
-async fn removed(
+async fn remove_cell(
     api: &Connection,
     cell: &CellId,
-    how: Endpoint<(), Operation, 1>,
-    yes: Yes,
+    endpoint: Endpoint<(), Operation, 1>,
+    confirmation: Confirmation,
     wait: Wait,
 ) -> Result<Output, CliError> {
-    if yes.asks() {
-        let one = api.call(cells::SHOW.of(&cell)).await?;
-        yes.ask(&format!("{}\nThis removes the cell, including its machines and files.", show_text(&one)))?;
+    if confirmation.will_prompt() {
+        let details = api.call(cells::SHOW.with_ids(&cell)).await?;
+        confirmation
+            .confirm(&format!("{}\nThis removes the cell, including its machines and files.", show_text(&details)))?;
     }
-    let begun = api.call(how.of(cell)).await?;
-    let ended = operation::watch(api, begun, wait, "").await?;
-    Ok(Output::of(operation::watched_text, &ended))
+    let started_operation = api.call(endpoint.with_ids(cell)).await?;
+    let finished_operation = operation::watch(api, started_operation, wait, "").await?;
+    Ok(Output::formatted(operation::format_after_watch, &finished_operation))
 }
 
 fn list_text(cells: &[Cell]) -> String {
-    let row = |one: &Cell| {
+    let format_row = |cell: &Cell| {
         [
-            one.cell.to_string(),
-            fleet::state(&one.state, one.down.as_ref()),
-            one.blueprint.clone(),
-            one.region.clone(),
-            fleet::certificate(&one.certificate),
-            one.nodes.len().to_string(),
-            one.accounts.to_string(),
-            time(one.created_at),
+            cell.cell.to_string(),
+            fleet::format_state(&cell.state, cell.down_reason.as_ref()),
+            cell.blueprint.clone(),
+            cell.region.clone(),
+            fleet::format_certificate(&cell.certificate),
+            cell.nodes.len().to_string(),
+            cell.accounts.to_string(),
+            time(cell.created_at),
         ]
     };
-    let rows = cells.iter().map(row);
-    let hint = "There are no cells yet; stamp one with `bulkhead cell stamp --blueprint dev --name c1`.";
-    table(["cell", "state", "blueprint", "region", "certificate", "nodes", "accounts", "created"], rows, hint)
+
+    let rows = cells.iter().map(format_row);
+    let empty_message = "There are no cells yet; stamp one with `bulkhead cell stamp --blueprint dev --name c1`.";
+    table(["cell", "state", "blueprint", "region", "certificate", "nodes", "accounts", "created"], rows, empty_message)
 }
 
-/// One cell and its nodes.
-pub fn show_text(one: &Cell) -> String {
-    let mut shown = vec![
-        ("cell", one.cell.to_string()),
-        ("state", fleet::state(&one.state, one.down.as_ref())),
-        ("blueprint", format!("{} ({})", one.blueprint, one.blueprint_hash)),
-        ("region", one.region.clone()),
-        ("certificate", fleet::certificate(&one.certificate)),
-        ("accounts", one.accounts.to_string()),
-        ("accepts accounts", one.refuses.clone().map_or_else(|| "yes".into(), |why| format!("no: {why}"))),
-        ("created", time(one.created_at)),
+/// Formats one cell and its nodes.
+pub fn show_text(cell: &Cell) -> String {
+    let mut rows = vec![
+        ("cell", cell.cell.to_string()),
+        ("state", fleet::format_state(&cell.state, cell.down_reason.as_ref())),
+        ("blueprint", format!("{} ({})", cell.blueprint, cell.blueprint_hash)),
+        ("region", cell.region.clone()),
+        ("certificate", fleet::format_certificate(&cell.certificate)),
+        ("accounts", cell.accounts.to_string()),
+        ("accepts accounts", cell.closed_reason.clone().map_or_else(|| "yes".into(), |reason| format!("no: {reason}"))),
+        ("created", time(cell.created_at)),
     ];
-    if let CellState::Failed { why } = &one.state {
-        shown.push(("cause", why.clone()));
+
+    if let CellState::Failed { why: reason } = &cell.state {
+        rows.push(("cause", reason.clone()));
     }
-    if let Some(replacement) = &one.replacement {
-        shown.push(("replacement", replace::progress(&one.cell, replacement).trim_end().into()));
+    if let Some(replacement) = &cell.replacement {
+        rows.push(("replacement", replace::describe_progress(&cell.cell, replacement).trim_end().into()));
     }
-    format!("{}\n{}", facts(&shown), nodes_text(one))
+    format!("{}\n{}", key_value_lines(&rows), nodes_text(cell))
 }
 
-/// Slots and roles matter only where an AZ has several nodes.
-fn nodes_text(one: &Cell) -> String {
-    let rows = one.nodes.iter().map(|n| {
-        [node_name(&one.cell, n.node), n.az.to_string(), n.s3.to_string(), n.admin.to_string(), n.peer.to_string()]
+/// Formats the table of nodes. Slots and roles are shown only if an AZ has several nodes.
+fn nodes_text(cell: &Cell) -> String {
+    let rows = cell.nodes.iter().map(|node| {
+        [
+            node_name(&cell.cell, node.node),
+            node.az.to_string(),
+            node.s3.to_string(),
+            node.admin.to_string(),
+            node.peer.to_string(),
+        ]
     });
-    if one.roles.is_empty() || one.nodes.iter().skip(1).all(|node| node.az != one.nodes[0].az) {
+
+    if cell.roles.is_empty() || cell.nodes.iter().skip(1).all(|node| node.az != cell.nodes[0].az) {
         return table(["node", "az", "s3", "admin", "peer"], rows, "The cell has no nodes.");
     }
-    let rows = rows.zip(&one.nodes).map(|([name, az, s3, admin, peer], node)| {
-        let (slot, role) = match one.roles.iter().find(|role| role.node == node.node) {
+
+    let rows = rows.zip(&cell.nodes).map(|([name, az, s3, admin, peer], node)| {
+        let (slot, role) = match cell.roles.iter().find(|role| role.node == node.node) {
             Some(role) => (role.slot.to_string(), if role.votes { "voter" } else { "learner" }),
             None => ("-".into(), "-"),
         };
         [name, az, s3, admin, peer, slot, role.into()]
     });
+
     table(["node", "az", "s3", "admin", "peer", "slot", "role"], rows, "")
 }

@@ -1,6 +1,7 @@
-//! `bulkhead cell recover`: forms a cell again from its newest surviving index.
+//! `bulkhead cell recover`: rebuilds the Raft group of a cell that has lost its majority, from the newest surviving
+//! copy of its index (the metadata database).
 
-use super::{CliError, Connection, Output, operation::Wait, output::time, question::TypedName};
+use super::{CliError, Connection, Output, operation::Wait, output::time, prompt::TypedConfirmation};
 use crate::endpoints::{self, cell_recovery};
 use bulkhead_api::{CellRecovery, CellRecoveryPlan};
 use bulkhead_control_plane::limits::RECONCILE_INTERVAL;
@@ -8,24 +9,25 @@ use bulkhead_model::{AccountId, CellId, NodeId};
 use bulkhead_service::env::Clock;
 use std::time::Duration;
 
-const DIRECTORY_ON_HOLD: &str = "The directory is still being recovered. Accounts that it had lost track of stay out of \
-    service until it has heard from every cell; see `bulkhead control-plane recovery`.\n\
-    Revocations that only a backup has apply once the target can be read; see `bulkhead control-plane jobs`.\n";
+const DIRECTORY_ON_HOLD_NOTE: &str = "The directory is still being recovered. Accounts that it had lost track of stay \
+    out of service until it has heard from every cell; see `bulkhead control-plane recovery`.\nRevocations that only a \
+    backup has apply once the target can be read; see `bulkhead control-plane jobs`.\n";
 
 /// Starts a recovery if the cell needs one, and waits for the cell's latest recovery.
 pub async fn run(
     api: &Connection,
     cell: &CellId,
-    accepted: &[AccountId],
-    name: TypedName,
+    accepted_accounts: &[AccountId],
+    confirmation: TypedConfirmation,
     wait: Wait,
 ) -> Result<Output, CliError> {
-    for account in accepted {
-        api.send(cell_recovery::ACCEPT.of(&cell), account).await?;
+    for account in accepted_accounts {
+        api.send(cell_recovery::ACCEPT.with_ids(&cell), account).await?;
     }
+
     if let Some(plan) = find_plan(api, cell, Duration::from_secs(wait.wait)).await? {
-        name.demand(&warning(cell, &plan), cell.as_str())?;
-        let plan = api.send(cell_recovery::BEGIN.of(&cell), &plan).await?;
+        confirmation.confirm(&confirmation_text(cell, &plan), cell.as_str())?;
+        let plan = api.send(cell_recovery::START.with_ids(&cell), &plan).await?;
         if wait.wait == 0 {
             return Ok(Output::new(
                 format!("Started the recovery of cell {cell}. Repeat the command for its result.\n"),
@@ -37,39 +39,42 @@ pub async fn run(
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     loop {
-        let timeout = match api.call(cell_recovery::SHOW.of(&cell)).await {
+        let timeout_error = match api.call(cell_recovery::SHOW.with_ids(&cell)).await {
             Ok(None) => {
-                let why = format!("cell {cell} needs no recovery, because a majority of its voters have their data");
-                return Err(CliError::Refused(why));
+                let message =
+                    format!("cell {cell} needs no recovery, because a majority of its voters have their data");
+                return Err(CliError::Failed(message));
             }
             Ok(Some(recovery)) if recovery.is_finished || !recovery.blocked.is_empty() => {
                 let mut text = summary(cell, &recovery);
-                if !api.call(endpoints::recovery::SHOW).await?.whole {
-                    text += DIRECTORY_ON_HOLD;
+                if !api.call(endpoints::recovery::SHOW).await?.is_complete {
+                    text += DIRECTORY_ON_HOLD_NOTE;
                 }
-                return Ok(Output::new(text, &recovery).ending_with(u8::from(!recovery.is_finished)));
+                return Ok(Output::new(text, &recovery).with_exit_status(u8::from(!recovery.is_finished)));
             }
             Ok(Some(_)) => wait.timed_out("the recovery", "`bulkhead control-plane jobs`"),
             // The cell cannot respond until it has elected a leader.
             Err(error) => error,
         };
+
         if clock.now() >= deadline {
-            return Err(timeout);
+            return Err(timeout_error);
         }
         clock.pause(RECONCILE_INTERVAL).await;
     }
 }
 
-/// `None` if the cell works. A survivor needs a few seconds to notice that it has lost its majority.
+/// Returns the recovery plan, or `None` if the cell is working. Retries, because a surviving node takes a few seconds
+/// to notice that it has lost its majority.
 async fn find_plan(api: &Connection, cell: &CellId, timeout: Duration) -> Result<Option<CellRecoveryPlan>, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + timeout;
     loop {
-        if let Some(plan) = api.call(cell_recovery::PLAN.of(&cell)).await? {
+        if let Some(plan) = api.call(cell_recovery::PLAN.with_ids(&cell)).await? {
             return Ok(Some(plan));
         }
 
-        match api.call(cell_recovery::SHOW.of(&cell)).await {
+        match api.call(cell_recovery::SHOW.with_ids(&cell)).await {
             Ok(_) => return Ok(None),
             Err(error) if clock.now() >= deadline => return Err(error),
             Err(_) => clock.pause(RECONCILE_INTERVAL).await,
@@ -77,11 +82,11 @@ async fn find_plan(api: &Connection, cell: &CellId, timeout: Duration) -> Result
     }
 }
 
-fn names(cell: &CellId, nodes: &[NodeId]) -> String {
+fn node_names(cell: &CellId, nodes: &[NodeId]) -> String {
     nodes.iter().map(|node| format!("{cell}-{node}")).collect::<Vec<_>>().join(" ")
 }
 
-fn warning(cell: &CellId, plan: &CellRecoveryPlan) -> String {
+fn confirmation_text(cell: &CellId, plan: &CellRecoveryPlan) -> String {
     format!(
         "This recovers cell {cell} from the index of node {cell}-{}.\n\
          Changes after {} may be lost, including deletions and changes to tenants' users and policies.\n\
@@ -90,7 +95,7 @@ fn warning(cell: &CellId, plan: &CellRecoveryPlan) -> String {
          serving clients.",
         plan.source,
         time(plan.last_change),
-        names(cell, &plan.expelled)
+        node_names(cell, &plan.expelled)
     )
 }
 
@@ -103,16 +108,23 @@ fn summary(cell: &CellId, recovery: &CellRecovery) -> String {
         ),
         "The recovery has paused lifecycle rules; see `bulkhead account timers`.".to_owned(),
     ];
-    for (account, at) in &recovery.newer_backups {
-        lines.push(format!("Account {account} has a backup from {}, which may contain missing objects.", time(*at)));
+
+    for (account, backup_time) in &recovery.newer_backups {
+        lines.push(format!(
+            "Account {account} has a backup from {}, which may contain missing objects.",
+            time(*backup_time)
+        ));
     }
+
     for blocked in &recovery.blocked {
-        lines.push(format!("Account {} is out of service, because {}.", blocked.account_id, blocked.why));
+        lines.push(format!("Account {} is out of service, because {}.", blocked.account_id, blocked.reason));
     }
+
     if !recovery.nodes_to_replace.is_empty() {
-        let nodes = names(cell, &recovery.nodes_to_replace);
+        let nodes = node_names(cell, &recovery.nodes_to_replace);
         lines.push("If an expelled node still has its index, start it first, so that its writes are saved.".into());
         lines.push(format!("To restore redundancy, run `bulkhead node replace {nodes} --lost`."));
     }
+
     lines.join("\n") + "\n"
 }

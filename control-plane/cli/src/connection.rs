@@ -3,7 +3,7 @@
 use super::{CliError, GLOBAL_OPTIONS};
 use crate::{
     endpoints::accounts,
-    limits::{API_ANSWER_BYTES_MAX, DEFAULT_API_PORT},
+    limits::{API_RESPONSE_BYTES_MAX, DEFAULT_API_PORT},
     local_fleet::certificates,
     login::operator::OperatorSession,
 };
@@ -17,10 +17,10 @@ use bulkhead_control_plane::{
     provision::local::plan::loopback,
 };
 use bulkhead_hosting::{
-    home::{self, Home},
+    host_dir::{self, HostDir},
     process::Processes,
+    protocol::ports,
     run_file::Role,
-    wire::ports,
 };
 use bulkhead_model::{
     AccountId,
@@ -30,10 +30,10 @@ use bulkhead_model::{
     },
 };
 use bulkhead_service::{
-    client::{Client, ClientError, full, may_ask_another},
+    client::{Client, ClientError, full, may_try_next_address},
     config,
     env::{Clock, Rng},
-    tls::{Mutual, TlsConfig},
+    tls::{MutualTls, TlsConfig},
 };
 use bytes::Bytes;
 use clap::Args;
@@ -50,7 +50,7 @@ use std::{
     },
 };
 
-const DATA: &str = ".bulkhead";
+const DEFAULT_DATA_DIR: &str = ".bulkhead";
 
 /// Options that every command takes.
 #[derive(Debug, Clone, Args)]
@@ -58,11 +58,12 @@ pub struct Settings {
     /// Data directory of the fleet on this machine.
     ///
     /// On a host, /var/lib/bulkhead/host is used if the default directory does not exist.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_DATA", value_name = "DIR", default_value = DATA)]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_DATA", value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
     pub data: PathBuf,
     /// Address of the control plane API, such as localhost:9002.
     ///
-    /// Separate multiple addresses with commas; they are tried in order. Default: the addresses recorded in the data directory.
+    /// Separate multiple addresses with commas; they are tried in order. Default: the addresses recorded in the data
+    /// directory.
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_ENDPOINT", value_name = "URL[,URL...]")]
     pub endpoint: Option<String>,
     /// File containing the API token.
@@ -89,11 +90,12 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Defaults to the host data directory if this machine is a host or `becomes` one.
-    pub fn on_host(self, becomes: bool) -> Self {
-        let is_host = || !self.data.exists() && Home::is_at(Path::new(home::DEFAULT));
-        if self.data == Path::new(DATA) && (becomes || is_host()) {
-            Self { data: home::DEFAULT.into(), ..self }
+    /// Replaces the default data directory with the host agent's directory if this machine has joined a fleet as a
+    /// host, or is about to (`becomes_host`).
+    pub fn with_host_defaults(self, becomes_host: bool) -> Self {
+        let is_host = || !self.data.exists() && HostDir::exists_at(Path::new(host_dir::DEFAULT_DIR));
+        if self.data == Path::new(DEFAULT_DATA_DIR) && (becomes_host || is_host()) {
+            Self { data: host_dir::DEFAULT_DIR.into(), ..self }
         } else {
             self
         }
@@ -104,49 +106,55 @@ impl Settings {
         Processes::new(self.data.join("run"))
     }
 
-    /// Whether an option or a local data directory selects a fleet. A saved session may belong to another fleet, so it
-    /// is not used in that case, even if the selected fleet has no token.
+    /// Returns whether an option or a local data directory selects a fleet. If so, a session saved by `bulkhead login`
+    /// is never used, even if the selected fleet has no token, because the session may belong to another fleet.
     pub(crate) fn selects_fleet(&self) -> bool {
-        let has_data = self.data != Path::new(DATA) || !matches!(self.data.try_exists(), Ok(false));
+        let has_data = self.data != Path::new(DEFAULT_DATA_DIR) || !matches!(self.data.try_exists(), Ok(false));
         has_data || self.endpoint.is_some() || self.token_file.is_some() || self.tls_cert.is_some()
     }
 
-    /// A connection to the control plane. Nothing is sent yet.
+    /// Creates a connection to the control plane. Nothing is sent yet.
     ///
     /// # Errors
-    /// When there is no token, or the endpoint is not an address.
+    /// Fails if there is no token, or the endpoint is not a valid address.
     pub fn connect(&self) -> Result<Connection, CliError> {
         if !self.selects_fleet()
             && let Some(session) = OperatorSession::load()?
         {
-            // The console chooses the control plane node.
-            let any_node = vec![(Ipv4Addr::UNSPECIFIED, 0).into()];
-            let connection = Connection::new(session.client.clone(), any_node, &session.file);
+            // With a login session, requests go through the web console, which chooses the control plane node. This
+            // address is only a placeholder.
+            let placeholder_addresses = vec![(Ipv4Addr::UNSPECIFIED, 0).into()];
+            let connection = Connection::new(session.client.clone(), placeholder_addresses, &session.file);
             let idempotency_key = self.idempotency_key.clone();
             let session = Some(Arc::new(session));
             return Ok(Connection { idempotency_key, session, ..connection });
         }
+
         let token_file = self.token_file.clone().unwrap_or_else(|| self.data.join("admin.token"));
         let token = config::read_token(&token_file).map_err(CliError::NoToken)?;
         let addresses = match &self.endpoint {
-            Some(given) => addresses(given).ok_or_else(|| CliError::Endpoint { given: given.clone() })?,
+            Some(endpoint) => {
+                resolve_addresses(endpoint).ok_or_else(|| CliError::InvalidEndpoint { endpoint: endpoint.clone() })?
+            }
             None => self.local_control_planes()?,
         };
-        let tls = self.mutual()?;
-        let client = Client::new(Some(&token), tls.as_ref().map(Mutual::client));
+
+        let tls = self.mutual_tls()?;
+        let client = Client::new(Some(&token), tls.as_ref().map(MutualTls::client));
         let connection = Connection::new(client, addresses, &token_file);
-        let in_use = tls.iter().flat_map(Mutual::in_use).collect();
-        Ok(Connection { idempotency_key: self.idempotency_key.clone(), in_use, ..connection })
+        let certificates_in_use = tls.iter().flat_map(MutualTls::active_certificates).collect();
+        Ok(Connection { idempotency_key: self.idempotency_key.clone(), certificates_in_use, ..connection })
     }
 
-    /// The certificate of this command; `None` if the connection does not use TLS.
-    pub fn mutual(&self) -> Result<Option<Mutual>, CliError> {
-        Ok(self.tls()?.map(|files| Mutual::open(&files, &[], &Clock::system())).transpose()?)
+    /// Returns the CLI's client certificate for mutual TLS, or `None` if the connection does not use TLS.
+    pub fn mutual_tls(&self) -> Result<Option<MutualTls>, CliError> {
+        Ok(self.tls_config()?.map(|files| MutualTls::open(&files, &[], &Clock::system())).transpose()?)
     }
 
-    /// The files for mutual TLS: those given as options, else those in the data directory. `None` if the connection does not use TLS.
-    fn tls(&self) -> Result<Option<TlsConfig>, CliError> {
-        let named = match (&self.tls_ca, &self.tls_cert, &self.tls_key) {
+    /// Returns the files for mutual TLS from the options or, if none are specified, from the data directory. Returns
+    /// `None` if the connection does not use TLS.
+    fn tls_config(&self) -> Result<Option<TlsConfig>, CliError> {
+        let explicit_files = match (&self.tls_ca, &self.tls_cert, &self.tls_key) {
             (None, None, None) => None,
             (Some(ca), Some(certificate), Some(key)) => {
                 Some(TlsConfig { ca: ca.clone(), certificate: certificate.clone(), key: key.clone() })
@@ -155,99 +163,116 @@ impl Settings {
             (_, None, _) => return Err(CliError::TlsIncomplete { missing: "--tls-cert" }),
             (_, _, None) => return Err(CliError::TlsIncomplete { missing: "--tls-key" }),
         };
-        let given = self.endpoint.clone().unwrap_or_default();
-        if given.starts_with("http://") {
-            return if named.is_some() { Err(CliError::TlsUnused { given }) } else { Ok(None) };
+
+        let endpoint = self.endpoint.clone().unwrap_or_default();
+        if endpoint.starts_with("http://") {
+            return if explicit_files.is_some() { Err(CliError::TlsUnused { endpoint }) } else { Ok(None) };
         }
-        let files = named.or_else(|| certificates::of(&self.data));
-        if files.is_none() && given.starts_with("https://") {
-            return Err(CliError::TlsMissing { given });
+
+        let files = explicit_files.or_else(|| certificates::find(&self.data));
+        if files.is_none() && endpoint.starts_with("https://") {
+            return Err(CliError::TlsMissing { endpoint });
         }
         Ok(files)
     }
 
-    /// API addresses of the control planes on this machine, running ones first. On a host, those that it knows.
+    /// Returns the API addresses of the control plane nodes on this machine, running ones first. On a host, returns the
+    /// addresses that the host has recorded.
     fn local_control_planes(&self) -> Result<Vec<SocketAddr>, CliError> {
-        let home = Home::new(&self.data)?;
-        if let Some(identity) = home.identity()? {
-            return Ok(home
+        let host_dir = HostDir::new(&self.data)?;
+        if let Some(identity) = host_dir.identity()? {
+            return Ok(host_dir
                 .control_plane(&identity)?
                 .into_iter()
                 .map(|address| (address, ports::API).into())
                 .collect());
         }
-        let mut runs = self.processes().list()?;
-        runs.retain(|run| run.role == Role::ControlPlane);
-        runs.sort_by_key(|run| !run.is_alive());
-        let known: Vec<_> = runs.iter().filter_map(|run| run.addresses.get("api").copied()).collect();
-        Ok(if known.is_empty() { vec![loopback(DEFAULT_API_PORT)] } else { known })
+
+        let mut run_files = self.processes().list()?;
+        run_files.retain(|run| run.role == Role::ControlPlane);
+        run_files.sort_by_key(|run| !run.is_alive());
+
+        let api_addresses: Vec<_> = run_files.iter().filter_map(|run| run.addresses.get("api").copied()).collect();
+        Ok(if api_addresses.is_empty() { vec![loopback(DEFAULT_API_PORT)] } else { api_addresses })
     }
 }
 
-/// Resolves a comma-separated list of `HOST:PORT` addresses that share one scheme, or have none. Returns `None` if any is invalid.
-fn addresses(given: &str) -> Option<Vec<SocketAddr>> {
-    let scheme = ["http://", "https://"].into_iter().find(|scheme| given.starts_with(scheme)).unwrap_or("");
-    let mut all = Vec::new();
-    for one in given.split(',') {
-        let address = one.trim().strip_prefix(scheme)?.trim_end_matches('/');
+/// Resolves a comma-separated list of `HOST:PORT` addresses that share one scheme, or have none. Returns `None` if any
+/// is invalid.
+fn resolve_addresses(endpoint: &str) -> Option<Vec<SocketAddr>> {
+    let scheme = ["http://", "https://"].into_iter().find(|scheme| endpoint.starts_with(scheme)).unwrap_or("");
+    let mut all_addresses = Vec::new();
+    for entry in endpoint.split(',') {
+        let address = entry.trim().strip_prefix(scheme)?.trim_end_matches('/');
         if address.contains('/') {
             return None;
         }
+
         let mut resolved: Vec<SocketAddr> = address.to_socket_addrs().ok()?.collect();
         // `localhost` often resolves to `::1` first, but a local fleet listens on IPv4.
         resolved.sort_by_key(SocketAddr::is_ipv6);
         resolved.dedup();
-        all.extend(resolved);
+        all_addresses.extend(resolved);
     }
-    Some(all)
+
+    Some(all_addresses)
 }
 
-/// The control plane's API as the CLI calls it.
+/// A client for the control plane's API.
 #[derive(Debug, Clone)]
 pub struct Connection {
     client: Client,
-    /// At least one.
+    /// The addresses of the control plane nodes. Never empty.
     addresses: Vec<SocketAddr>,
-    /// Index in `addresses` of the one that answered last.
-    preferred: Arc<AtomicUsize>,
+    /// The index in `addresses` of the node that responded last.
+    preferred_index: Arc<AtomicUsize>,
     token_file: PathBuf,
-    /// Set if the requests go through a console.
+    /// The session from `bulkhead login`. If it is set, requests are sent through the web console.
     session: Option<Arc<OperatorSession>>,
     idempotency_key: Option<String>,
-    /// The certificates that the command itself uses.
-    pub in_use: Vec<TlsCertificate>,
+    /// The TLS certificates that the CLI itself uses.
+    pub certificates_in_use: Vec<TlsCertificate>,
 }
 
 impl Connection {
-    /// A connection to whichever of these addresses answers.
+    /// Creates a connection that uses whichever of these addresses responds.
     pub fn new(client: Client, addresses: Vec<SocketAddr>, token_file: &Path) -> Self {
         let token_file = token_file.to_owned();
-        let preferred = Arc::default();
-        Self { client, addresses, preferred, token_file, session: None, idempotency_key: None, in_use: Vec::new() }
+        let preferred_index = Arc::default();
+        Self {
+            client,
+            addresses,
+            preferred_index,
+            token_file,
+            session: None,
+            idempotency_key: None,
+            certificates_in_use: Vec::new(),
+        }
     }
 
-    /// A connection to each single address.
+    /// Returns a separate connection for each address.
     pub fn each_node(&self) -> impl Iterator<Item = (SocketAddr, Self)> {
-        let only = |address| Self { addresses: vec![address], preferred: Arc::default(), ..self.clone() };
-        self.addresses.iter().map(move |address| (*address, only(*address)))
+        let for_address = |address| Self { addresses: vec![address], preferred_index: Arc::default(), ..self.clone() };
+        self.addresses.iter().map(move |address| (*address, for_address(*address)))
     }
 
     /// Calls an endpoint that takes no body.
     ///
     /// # Errors
-    /// [`CliError`] with the API's own reason, as for all calls below.
+    /// Fails with a [`CliError`] that contains the API's error message. The same applies to all calls below.
     pub async fn call<A: DeserializeOwned>(&self, target: impl Into<Target<(), A>>) -> Result<A, CliError> {
         let target = target.into();
-        // The body is part of what an idempotency key identifies, and earlier builds send `null`.
+        // Send `null` for a POST, as earlier builds do. The server compares the bodies of requests that have the same
+        // idempotency key, so a retry from either build must match.
         let body = if target.method == Method::POST { "null" } else { "" };
         self.send_text(target, body.into()).await
     }
 
-    /// Reads a resource. Returns `None` only if the control plane says that it does not exist.
+    /// Reads a resource. Returns `None` only if the control plane reports that it does not exist.
     pub async fn find<A: DeserializeOwned>(&self, target: Target<(), A>) -> Result<Option<A>, CliError> {
-        match self.exchange(target.method, &target.path, Bytes::new()).await {
-            Err(ClientError::Refused { status: http::StatusCode::NOT_FOUND, .. }) => Ok(None),
-            response => response.and_then(|body| read(&body)).map(Some).map_err(|error| self.failure(error)),
+        match self.send_with_failover(target.method, &target.path, Bytes::new()).await {
+            Err(ClientError::Rejected { status: http::StatusCode::NOT_FOUND, .. }) => Ok(None),
+            response => response.and_then(|body| parse_body(&body)).map(Some).map_err(|error| self.to_cli_error(error)),
         }
     }
 
@@ -262,23 +287,23 @@ impl Connection {
 
     /// Sends a JSON document unchanged.
     pub async fn send_text<Q, A: DeserializeOwned>(&self, target: Target<Q, A>, body: String) -> Result<A, CliError> {
-        let answer = self.exchange(target.method, &target.path, body.into()).await;
-        answer.and_then(|answer| read(&answer)).map_err(|error| self.failure(error))
+        let response = self.send_with_failover(target.method, &target.path, body.into()).await;
+        response.and_then(|response| parse_body(&response)).map_err(|error| self.to_cli_error(error))
     }
 
-    /// The body of the response, unparsed.
+    /// Calls an endpoint and returns the response body without parsing it.
     pub async fn text<A>(&self, target: Target<(), A>) -> Result<String, CliError> {
-        let answer = self.exchange(target.method, &target.path, Bytes::new()).await;
-        Ok(String::from_utf8_lossy(&answer.map_err(|error| self.failure(error))?).into_owned())
+        let response = self.send_with_failover(target.method, &target.path, Bytes::new()).await;
+        Ok(String::from_utf8_lossy(&response.map_err(|error| self.to_cli_error(error))?).into_owned())
     }
 
-    /// Whether the control plane's build has this call.
-    pub async fn offers(&self, call: &Call) -> Result<bool, CliError> {
+    /// Returns whether the control plane's version implements this API call, according to its OpenAPI document.
+    pub async fn supports(&self, call: &Call) -> Result<bool, CliError> {
         let document = self.call(openapi::DOCUMENT).await?;
         Ok(document.get("paths").is_some_and(|paths| paths.get(call.path).is_some()))
     }
 
-    /// All accounts, in the order of their ids.
+    /// Lists all accounts, ordered by id.
     pub async fn accounts(&self) -> Result<Vec<Account>, CliError> {
         self.all_pages(|| accounts::LIST.target(), |account| account.account_id).await
     }
@@ -286,75 +311,81 @@ impl Connection {
     /// Reads a list that is paged by account id, until a page is empty.
     pub async fn all_pages<T: DeserializeOwned>(
         &self,
-        list: impl Fn() -> Target<(), Vec<T>>,
-        id: fn(&T) -> AccountId,
+        list_target: impl Fn() -> Target<(), Vec<T>>,
+        account_id_of: fn(&T) -> AccountId,
     ) -> Result<Vec<T>, CliError> {
-        let mut all = Vec::new();
+        let mut items = Vec::new();
         loop {
-            let after = all.last().map(id);
-            let more = self.call(list().with("after", after)).await?;
-            if more.is_empty() {
-                return Ok(all);
+            let after = items.last().map(account_id_of);
+            let page = self.call(list_target().with_query("after", after)).await?;
+            if page.is_empty() {
+                return Ok(items);
             }
-            all.extend(more);
+            items.extend(page);
         }
     }
 
-    /// Writes the body of an answer to a file as it arrives, however long it is.
+    /// Streams a response body of any length to a file.
     pub async fn download(&self, target: Target<(), ()>, file: &Path) -> Result<(), CliError> {
-        let failed = |why: std::io::Error| CliError::Refused(format!("{}: {why}", file.display()));
-        let mut last = ClientError::Unusable("no address is configured".into());
+        let file_error = |error: std::io::Error| CliError::Failed(format!("{}: {error}", file.display()));
+        let mut last_error = ClientError::InvalidRequest("no address is configured".into());
         for address in &self.addresses {
             let request = self.client.request(target.method.clone(), *address, &target.path, full(""));
-            match self.client.open(request.map_err(|error| self.failure(error))?, API_TIMEOUT).await {
-                Ok(answer) => {
-                    let mut body = answer.into_body();
-                    let mut to = std::fs::File::create(file).map_err(failed)?;
+            match self.client.open(request.map_err(|error| self.to_cli_error(error))?, API_TIMEOUT).await {
+                Ok(response) => {
+                    let mut body = response.into_body();
+                    let mut output_file = std::fs::File::create(file).map_err(file_error)?;
                     while let Some(frame) = body.frame().await {
-                        let frame = frame.map_err(|error| self.failure(ClientError::Lost(error.to_string())))?;
+                        let frame =
+                            frame.map_err(|error| self.to_cli_error(ClientError::ConnectionLost(error.to_string())))?;
                         if let Ok(data) = frame.into_data() {
-                            to.write_all(&data).map_err(failed)?;
+                            output_file.write_all(&data).map_err(file_error)?;
                         }
                     }
-                    return to.sync_all().map_err(failed);
+
+                    return output_file.sync_all().map_err(file_error);
                 }
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(self.failure(last))
+
+        Err(self.to_cli_error(last_error))
     }
 
-    fn failure(&self, error: ClientError) -> CliError {
+    fn to_cli_error(&self, error: ClientError) -> CliError {
         match &self.session {
-            Some(session) => session.failure(error),
+            Some(session) => session.to_cli_error(error),
             None => CliError::from_call(&self.addresses, &self.token_file, error),
         }
     }
 
-    /// Tries the addresses in turn, beginning with the one that answered last. A change goes to the next address only if the previous
-    /// one has certainly not made it, and under the same idempotency key.
-    async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
-        let key = self.idempotency_key.clone().unwrap_or_else(|| format!("{:032x}", Rng::from_os().u128()));
-        let key = HeaderValue::try_from(key).map_err(|error| ClientError::Unusable(error.to_string()))?;
-        let first = self.preferred.load(Ordering::Relaxed);
-        let mut last = ClientError::Unreachable("no address is configured".into());
-        for step in 0..self.addresses.len() {
-            let index = (first + step) % self.addresses.len();
-            match self.send_to(self.addresses[index], &method, path, body.clone(), &key).await {
-                Ok(answer) => {
-                    self.preferred.store(index, Ordering::Relaxed);
-                    return Ok(answer);
+    /// Tries the addresses in order, starting with the one that responded last. A change is sent to the next address
+    /// only if the previous node certainly did not execute it, and it keeps the same idempotency key.
+    async fn send_with_failover(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
+        let idempotency_key = self.idempotency_key.clone().unwrap_or_else(|| format!("{:032x}", Rng::from_os().u128()));
+        let idempotency_key =
+            HeaderValue::try_from(idempotency_key).map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
+        let start_index = self.preferred_index.load(Ordering::Relaxed);
+        let mut last_error = ClientError::Unreachable("no address is configured".into());
+
+        for offset in 0..self.addresses.len() {
+            let index = (start_index + offset) % self.addresses.len();
+            match self.send_to(self.addresses[index], &method, path, body.clone(), &idempotency_key).await {
+                Ok(response) => {
+                    self.preferred_index.store(index, Ordering::Relaxed);
+                    return Ok(response);
                 }
-                Err(error) if may_ask_another(method == Method::GET, &error) || was_not_done(&error) => {
-                    // A refusal says more about the cause than a missing answer.
-                    if !matches!(last, ClientError::Refused { .. }) {
-                        last = error;
+                Err(error) if may_try_next_address(method == Method::GET, &error) || was_not_executed(&error) => {
+                    // Keep an error response in preference to a connection error, because it explains the cause better.
+                    if !matches!(last_error, ClientError::Rejected { .. }) {
+                        last_error = error;
                     }
                 }
                 Err(error) => return Err(error),
             }
         }
-        Err(last)
+
+        Err(last_error)
     }
 
     async fn send_to(
@@ -363,7 +394,7 @@ impl Connection {
         method: &Method,
         path: &str,
         body: Bytes,
-        key: &HeaderValue,
+        idempotency_key: &HeaderValue,
     ) -> Result<Bytes, ClientError> {
         let has_body = !body.is_empty();
         let mut request = self.client.request(method.clone(), address, path, full(body))?;
@@ -372,28 +403,31 @@ impl Connection {
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
         if *method != Method::GET {
-            headers.insert(IDEMPOTENCY_KEY, key.clone());
+            headers.insert(IDEMPOTENCY_KEY, idempotency_key.clone());
         }
-        let answer = self.client.call(request, API_TIMEOUT, API_ANSWER_BYTES_MAX).await?;
-        let status = answer.status();
-        let body = answer.into_body();
+
+        let response = self.client.call(request, API_TIMEOUT, API_RESPONSE_BYTES_MAX).await?;
+        let status = response.status();
+        let body = response.into_body();
         if status.is_success() {
             return Ok(body);
         }
+
         let error = serde_json::from_slice(&body).unwrap_or_else(|_| {
-            let said = String::from_utf8_lossy(&body[..body.len().min(200)]);
-            ApiError::new("unknown", format!("{status}: {said}"))
+            let body_start = String::from_utf8_lossy(&body[..body.len().min(200)]);
+            ApiError::new("unknown", format!("{status}: {body_start}"))
         });
-        Err(ClientError::Refused { status, error })
+        Err(ClientError::Rejected { status, error })
     }
 }
 
-/// Whether the control plane reports that it has not executed the request, as a node does that is cut off from the others.
-fn was_not_done(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { error, .. } if error.code == UNAVAILABLE)
+/// Returns whether the control plane reports that it did not execute the request, as a node does when it is partitioned
+/// from the others.
+fn was_not_executed(error: &ClientError) -> bool {
+    matches!(error, ClientError::Rejected { error, .. } if error.code == UNAVAILABLE)
 }
 
-fn read<A: DeserializeOwned>(body: &[u8]) -> Result<A, ClientError> {
+fn parse_body<A: DeserializeOwned>(body: &[u8]) -> Result<A, ClientError> {
     let text = if body.is_empty() { b"null" } else { body };
     serde_json::from_slice(text).map_err(|error| ClientError::Malformed(error.to_string()))
 }
@@ -405,51 +439,59 @@ mod tests {
     use bulkhead_control_plane::http::endpoint::Endpoint;
     use bulkhead_service::{
         Env,
-        http::{self as serving, Options},
+        http::{self as http_server, Options},
     };
     use http::StatusCode;
 
     #[test]
-    fn an_endpoint_is_one_or_more_addresses_with_or_without_a_scheme() {
+    fn endpoint_accepts_address_list_with_optional_scheme() {
         let expected = Some(vec![loopback(9002)]);
-        for given in ["http://127.0.0.1:9002", "http://127.0.0.1:9002/", "127.0.0.1:9002", "https://127.0.0.1:9002"] {
-            assert_eq!(addresses(given), expected, "{given}");
+        for endpoint in ["http://127.0.0.1:9002", "http://127.0.0.1:9002/", "127.0.0.1:9002", "https://127.0.0.1:9002"]
+        {
+            assert_eq!(resolve_addresses(endpoint), expected, "{endpoint}");
         }
-        let two = addresses("https://127.0.0.1:9002,https://127.0.0.1:9004/");
-        assert_eq!(two, Some(vec![loopback(9002), loopback(9004)]));
-        for refused in ["https://example.com", "http://127.0.0.1:9002,https://127.0.0.1:9004", ""] {
-            assert_eq!(addresses(refused), None, "{refused}");
+
+        let two_addresses = resolve_addresses("https://127.0.0.1:9002,https://127.0.0.1:9004/");
+        assert_eq!(two_addresses, Some(vec![loopback(9002), loopback(9004)]));
+        for invalid in ["https://example.com", "http://127.0.0.1:9002,https://127.0.0.1:9004", ""] {
+            assert_eq!(resolve_addresses(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn an_endpoint_may_have_a_host_name() {
-        for given in ["localhost:9000", "http://localhost:9000/"] {
-            assert_eq!(addresses(given).expect(given)[0], loopback(9000));
+    fn endpoint_accepts_host_name() {
+        for endpoint in ["localhost:9000", "http://localhost:9000/"] {
+            assert_eq!(resolve_addresses(endpoint).expect(endpoint)[0], loopback(9000));
         }
     }
 
     #[tokio::test]
-    async fn a_change_goes_to_another_node_only_when_the_first_has_certainly_not_made_it() {
+    async fn change_is_retried_on_next_node_only_if_not_executed() {
         let env = Env::for_tests(1);
-        let answers = |status: StatusCode, code: &str| {
+        let responding_with = |status: StatusCode, code: &str| {
             let error = ApiError::new(code, code);
             Router::new().route("/", post(async move || (status, Json(error))))
         };
+
         let serve = async |routes| {
-            serving::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port").address
+            http_server::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port").address
         };
-        let cut_off = serve(answers(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE)).await;
-        let unsure = serve(answers(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown")).await;
-        let whole = serve(Router::new().route("/", post(async || Json(7)))).await;
-        let change = async |addresses: [SocketAddr; 2]| {
+        let partitioned = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE)).await;
+        let indeterminate = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown")).await;
+        let healthy = serve(Router::new().route("/", post(async || Json(7)))).await;
+        let send_change = async |addresses: [SocketAddr; 2]| {
             let connection = Connection::new(Client::new(None, None), addresses.to_vec(), Path::new("token"));
             connection.call(Endpoint::<(), u64>::post("/", "")).await.map_err(|error| error.to_string())
         };
-        assert_eq!(change([cut_off, whole]).await, Ok(7));
-        assert_eq!(change([loopback(1), whole]).await, Ok(7));
-        assert_eq!(change([unsure, whole]).await, Err("outcome_unknown".into()));
-        assert_eq!(change([cut_off, loopback(1)]).await, Err(UNAVAILABLE.into()), "one answers, and says why not");
+
+        assert_eq!(send_change([partitioned, healthy]).await, Ok(7));
+        assert_eq!(send_change([loopback(1), healthy]).await, Ok(7));
+        assert_eq!(send_change([indeterminate, healthy]).await, Err("outcome_unknown".into()));
+        assert_eq!(
+            send_change([partitioned, loopback(1)]).await,
+            Err(UNAVAILABLE.into()),
+            "an error response must take precedence over a connection error"
+        );
     }
 
     #[tokio::test]
@@ -457,17 +499,17 @@ mod tests {
         let env = Env::for_tests(1);
         for (status, expected) in [(StatusCode::NOT_FOUND, Some(None)), (StatusCode::SERVICE_UNAVAILABLE, None)] {
             let routes = Router::new().fallback(async move || status);
-            let server = serving::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port");
+            let server = http_server::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port");
             let connection = Connection::new(Client::new(None, None), vec![server.address], Path::new("token"));
 
-            let found = connection.find(Endpoint::<(), u64>::get("/", "").into()).await;
+            let result = connection.find(Endpoint::<(), u64>::get("/", "").into()).await;
 
-            assert_eq!(found.ok(), expected, "{status}");
+            assert_eq!(result.ok(), expected, "{status}");
         }
     }
 
     #[test]
-    fn mutual_tls_is_spoken_when_it_was_asked_for_or_the_data_directory_has_it() {
+    fn mutual_tls_is_used_if_set_by_options_or_data_directory() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let data = dir.path().to_owned();
         let settings = |endpoint: &str, files: [Option<&str>; 3]| {
@@ -476,27 +518,34 @@ mod tests {
             let data = data.clone();
             Settings { data, endpoint, token_file: None, tls_ca, tls_cert, tls_key, idempotency_key: None }
         };
-        let all = [Some("ca"), Some("cert"), Some("key")];
-        let said = |endpoint, files| {
-            let found = settings(endpoint, files).tls();
-            found.map(|tls| tls.map(|tls| tls.ca)).map_err(|error| error.to_string())
+
+        let all_files = [Some("ca"), Some("cert"), Some("key")];
+        let selected_ca = |endpoint, files| {
+            let result = settings(endpoint, files).tls_config();
+            result.map(|tls| tls.map(|tls| tls.ca)).map_err(|error| error.to_string())
         };
-        assert_eq!(said("", [None; 3]), Ok(None));
-        assert_eq!(said("", all), Ok(Some("ca".into())));
+
+        assert_eq!(selected_ca("", [None; 3]), Ok(None));
+        assert_eq!(selected_ca("", all_files), Ok(Some("ca".into())));
         for (endpoint, files, reason) in [
             ("https://127.0.0.1:1", [None; 3], "requires a client certificate"),
-            ("http://127.0.0.1:1", all, "does not use TLS"),
+            ("http://127.0.0.1:1", all_files, "does not use TLS"),
             ("", [None, Some("cert"), Some("key")], "--tls-ca is missing"),
             ("", [Some("ca"), None, Some("key")], "--tls-cert is missing"),
             ("", [Some("ca"), Some("cert"), None], "--tls-key is missing"),
         ] {
-            let error = said(endpoint, files).expect_err(reason);
+            let error = selected_ca(endpoint, files).expect_err(reason);
             assert!(error.contains(reason), "{error}");
         }
-        let own = home::tls_files(&data);
-        std::fs::create_dir_all(own.ca.parent().expect("a directory")).expect("writable");
-        std::fs::write(&own.ca, "").expect("writable");
-        assert_eq!(said("", [None; 3]), Ok(Some(own.ca.clone())));
-        assert_eq!(said("http://127.0.0.1:1", [None; 3]), Ok(None), "another fleet, and a plain one");
+
+        let default_files = host_dir::tls_files(&data);
+        std::fs::create_dir_all(default_files.ca.parent().expect("a directory")).expect("writable");
+        std::fs::write(&default_files.ca, "").expect("writable");
+        assert_eq!(selected_ca("", [None; 3]), Ok(Some(default_files.ca.clone())));
+        assert_eq!(
+            selected_ca("http://127.0.0.1:1", [None; 3]),
+            Ok(None),
+            "an http:// endpoint must ignore the TLS files in the data directory"
+        );
     }
 }

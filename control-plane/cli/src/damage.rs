@@ -1,4 +1,5 @@
-//! `bulkhead cell damaged`, and the list of damaged objects that transfers print.
+//! `bulkhead cell damaged`, and the list of damaged objects that is printed after a data transfer such as a move or a
+//! backup.
 
 use super::{CliError, Connection, Output};
 use crate::endpoints::{backups, moves};
@@ -6,49 +7,54 @@ use bulkhead_api::MoveState;
 use bulkhead_model::{AccountId, CellId, api::control_plane::DamagedObject};
 
 pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliError> {
-    let mut all = api.call(backups::DAMAGED_OBJECTS).await?;
-    all.retain(|object| cell.as_ref().is_none_or(|cell| object.cell == *cell));
-    let text = if all.is_empty() { "No damaged objects reported.\n".to_owned() } else { text(&all) };
+    let mut damaged = api.call(backups::DAMAGED_OBJECTS).await?;
+    damaged.retain(|object| cell.as_ref().is_none_or(|cell| object.cell == *cell));
+    let text = if damaged.is_empty() { "No damaged objects reported.\n".to_owned() } else { format_objects(&damaged) };
     let text = api.with_names(&text).await;
-    Ok(Output::new(text, &all))
+    Ok(Output::new(text, &damaged))
 }
 
-/// The damaged objects that `is_wanted` selects, except deleted ones.
-pub async fn objects(
+/// Returns the damaged objects that `is_selected` accepts, except deleted ones.
+pub async fn fetch_objects(
     api: &Connection,
-    is_wanted: impl Fn(&DamagedObject) -> bool,
+    is_selected: impl Fn(&DamagedObject) -> bool,
 ) -> Result<Vec<DamagedObject>, CliError> {
     match api.call(backups::DAMAGED_OBJECTS).await {
-        // A control plane without the route skips no objects.
-        Err(CliError::Refused(_)) if !api.offers(&backups::DAMAGED_OBJECTS.call).await? => Ok(Vec::new()),
-        all => Ok(all?.into_iter().filter(|object| !object.is_deleted && is_wanted(object)).collect()),
+        // An older control plane does not have this route. Its transfers never skip damaged objects, so there is
+        // nothing to report.
+        Err(CliError::Failed(_)) if !api.supports(&backups::DAMAGED_OBJECTS.call).await? => Ok(Vec::new()),
+        result => Ok(result?.into_iter().filter(|object| !object.is_deleted && is_selected(object)).collect()),
     }
 }
 
-/// Lists the objects. Returns an empty string if there are none.
-pub fn text(objects: &[DamagedObject]) -> String {
-    let line = |object: &DamagedObject| {
+/// Formats the objects as a list. Returns an empty string if there are none.
+pub fn format_objects(objects: &[DamagedObject]) -> String {
+    let format_line = |object: &DamagedObject| {
         let state = if object.is_unrecoverable { "no intact copy exists" } else { "searching for an intact copy" };
         format!("  {object}, in cell {}: {state}\n", object.cell)
     };
-    let head = if objects.is_empty() { "" } else { "These objects are damaged on all nodes and cannot be read:\n" };
-    objects.iter().map(line).fold(head.to_owned(), |text, line| text + &line)
+    let heading = if objects.is_empty() { "" } else { "These objects are damaged on all nodes and cannot be read:\n" };
+    objects.iter().map(format_line).fold(heading.to_owned(), |text, line| text + &line)
 }
 
-/// Fails the transfer of these accounts if one has damaged objects, and lists them on standard error.
+/// Makes the command fail if any of these transferred accounts has damaged objects, and lists the objects on standard
+/// error.
 pub async fn check(api: &Connection, accounts: &[AccountId], output: Output) -> Result<Output, CliError> {
-    let damaged = objects(api, |object| accounts.contains(&object.account_id)).await?;
+    let damaged = fetch_objects(api, |object| accounts.contains(&object.account_id)).await?;
     if damaged.is_empty() {
         return Ok(output);
     }
-    let listed = api.with_names(&text(&damaged)).await;
-    eprintln!("{listed}The damaged data cannot be copied; see docs/operators/runbooks.md#data-unreadable.");
-    Ok(output.ending_with(1))
+    let listing = api.with_names(&format_objects(&damaged)).await;
+    eprintln!("{listing}The damaged data cannot be copied; see docs/operators/runbooks.md#data-unreadable.");
+    Ok(output.with_exit_status(1))
 }
 
 /// Runs [`check`] for the accounts that moved out of a drained cell.
 pub async fn check_drain(api: &Connection, cell: &CellId, output: Output) -> Result<Output, CliError> {
-    let all = api.call(moves::LIST).await?;
-    let moved = all.moves.iter().filter(|one| one.from == *cell && one.state == MoveState::Done);
-    check(api, &moved.map(|one| one.account_id).collect::<Vec<_>>(), output).await
+    let overview = api.call(moves::LIST).await?;
+    let completed_moves = overview
+        .moves
+        .iter()
+        .filter(|account_move| account_move.from == *cell && account_move.state == MoveState::Done);
+    check(api, &completed_moves.map(|account_move| account_move.account_id).collect::<Vec<_>>(), output).await
 }

@@ -1,8 +1,8 @@
-//! `bulkhead dedup`: a bucket's deduplication setting and its saving.
+//! `bulkhead dedup`: manages a bucket's deduplication setting and shows the space that it saves.
 
 use crate::{
     CliError, Output,
-    output::facts,
+    output::key_value_lines,
     tenant::{S3Options, Session},
 };
 use bulkhead_archive::{Error, Url, dedup};
@@ -22,7 +22,8 @@ pub enum Command {
     Status(Target),
     /// Estimate how much space deduplication would save.
     ///
-    /// Downloads the current version of each object and changes nothing. Specify a prefix to examine part of a large bucket.
+    /// Downloads the current version of each object and changes nothing. Specify a prefix to examine part of a large
+    /// bucket.
     #[command(after_help = "Example: bulkhead dedup estimate s3://backups/dumps/")]
     Estimate {
         /// The objects to examine, as `s3://BUCKET[/PREFIX]`.
@@ -35,13 +36,13 @@ pub enum Command {
 #[derive(Debug, Args)]
 pub struct Target {
     /// The bucket, as `s3://BUCKET`.
-    #[arg(value_parser = whole_bucket)]
+    #[arg(value_parser = parse_bucket_url)]
     url: Url,
     #[command(flatten)]
     s3: S3Options,
 }
 
-fn whole_bucket(text: &str) -> Result<Url, &'static str> {
+fn parse_bucket_url(text: &str) -> Result<Url, &'static str> {
     Some(text.parse::<Url>()?)
         .filter(|url| url.path.is_empty())
         .ok_or("the setting applies to a whole bucket; remove the path")
@@ -50,48 +51,53 @@ fn whole_bucket(text: &str) -> Result<Url, &'static str> {
 impl Command {
     pub async fn run(self) -> Result<Output, CliError> {
         match self {
-            Self::Enable(Target { url, s3 }) => s3.run(url, None, |session| set(session, true)).await,
-            Self::Disable(Target { url, s3 }) => s3.run(url, None, |session| set(session, false)).await,
+            Self::Enable(Target { url, s3 }) => s3.run(url, None, |session| set_enabled(session, true)).await,
+            Self::Disable(Target { url, s3 }) => s3.run(url, None, |session| set_enabled(session, false)).await,
             Self::Status(Target { url, s3 }) => s3.run(url, None, status).await,
             Self::Estimate { url, s3 } => s3.run(url, Some("Reading"), estimate).await,
         }
     }
 }
 
-fn state(enabled: bool) -> &'static str {
+fn state_label(enabled: bool) -> &'static str {
     if enabled { "enabled" } else { "disabled" }
 }
 
-fn set(session: &Session, enabled: bool) -> Result<Output, Error> {
-    dedup::set(&session.bucket, enabled)?;
+fn set_enabled(session: &Session, enabled: bool) -> Result<Output, Error> {
+    dedup::set_enabled(&session.bucket, enabled)?;
     Ok(Output::done(format!(
         "Deduplication is {} for new objects in {}. Existing objects are unchanged.",
-        state(enabled),
+        state_label(enabled),
         session.url
     )))
 }
 
 fn status(session: &Session) -> Result<Output, Error> {
     let status = dedup::status(&session.bucket)?;
-    let mut rows = vec![("deduplication", state(status.enabled).to_owned())];
-    if let Some((logical, stored)) = status.logical_bytes.zip(status.stored_bytes) {
-        rows.extend([("logical", bytes(logical)), ("stored", bytes(stored)), ("saving", saving(logical, stored))]);
+    let mut rows = vec![("deduplication", state_label(status.enabled).to_owned())];
+    if let Some((logical_size, stored_size)) = status.logical_bytes.zip(status.stored_bytes) {
+        rows.extend([
+            ("logical", bytes(logical_size)),
+            ("stored", bytes(stored_size)),
+            ("saving", format_saving(logical_size, stored_size)),
+        ]);
     }
-    Ok(Output::new(facts(&rows), &status))
+
+    Ok(Output::new(key_value_lines(&rows), &status))
 }
 
 fn estimate(session: &Session) -> Result<Output, Error> {
     let estimate = dedup::estimate(&session.bucket, &session.url.path)?;
-    let text = facts(&[
+    let text = key_value_lines(&[
         ("objects", estimate.objects.to_string()),
         ("logical", bytes(estimate.logical_bytes)),
         ("estimated stored", bytes(estimate.estimated_stored_bytes)),
-        ("estimated saving", saving(estimate.logical_bytes, estimate.estimated_stored_bytes)),
+        ("estimated saving", format_saving(estimate.logical_bytes, estimate.estimated_stored_bytes)),
     ]);
     Ok(session.output(text, estimate))
 }
 
-fn saving(logical: u64, stored: u64) -> String {
-    let saved = logical.saturating_sub(stored);
-    format!("{} ({}%)", bytes(saved), u128::from(saved) * 100 / u128::from(logical.max(1)))
+fn format_saving(logical_size: u64, stored_size: u64) -> String {
+    let saved_bytes = logical_size.saturating_sub(stored_size);
+    format!("{} ({}%)", bytes(saved_bytes), u128::from(saved_bytes) * 100 / u128::from(logical_size.max(1)))
 }

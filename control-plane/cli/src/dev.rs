@@ -1,4 +1,4 @@
-//! `bulkhead dev`: a whole fleet on this machine.
+//! `bulkhead dev`: runs a complete development fleet on this machine.
 
 use super::{CliError, Output, Settings};
 use crate::local_fleet;
@@ -9,13 +9,15 @@ use clap::Subcommand;
 pub enum Command {
     /// Start a development fleet on this machine.
     ///
-    /// Starts a control plane, a router and two cells, creates an account, and prints the S3 endpoint, credentials and a
-    /// console link. Run the command again to restart stopped processes, or to upgrade the fleet after installing a new build.
+    /// Starts a control plane, a router and two cells, creates an account, and prints the S3 endpoint, credentials and
+    /// a console link. Run the command again to restart stopped processes, or to upgrade the fleet after installing a
+    /// new build.
     #[command(after_help = "Example: bulkhead dev up --data .bulkhead --port 9000")]
     Up(local_fleet::UpOptions),
     /// Print a link that opens the development fleet's web console.
     ///
-    /// The link signs in as the `dev` account and as an operator. Anyone who has it can use these sessions until they expire.
+    /// The link signs in as the `dev` account and as an operator. Anyone who has it can use these sessions until they
+    /// expire.
     #[command(after_help = "Example: bulkhead dev console --data .bulkhead")]
     Console,
     /// Stop the development fleet and keep its data.
@@ -26,21 +28,24 @@ pub enum Command {
 impl Command {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
-            Self::Up(wanted) if !wanted.foreground => local_fleet::up(&settings.data, wanted).await,
-            Self::Up(wanted) => {
-                // An interrupt during startup stops the processes that have already started.
-                let data = &settings.data;
-                let requested = shutdown::requested();
-                let up = async {
-                    println!("{}", local_fleet::up(data, wanted).await?.render(false));
+            Self::Up(options) if !options.foreground => local_fleet::up(&settings.data, options).await,
+            Self::Up(options) => {
+                // Listen for signals before starting the fleet, so that an interrupt during startup also stops the
+                // processes that have already started.
+                let data_dir = &settings.data;
+                let shutdown_signal = shutdown::wait_for_signal();
+                let run_fleet = async {
+                    println!("{}", local_fleet::up(data_dir, options).await?.render(false));
                     std::future::pending::<Result<(), CliError>>().await
                 };
-                let ended = tokio::select! {
-                    failed = up => failed,
-                    signal = requested => signal.map_err(|why| CliError::Refused(why.to_string())),
+
+                let result = tokio::select! {
+                    failure = run_fleet => failure,
+                    signal = shutdown_signal => signal.map_err(|error| CliError::Failed(error.to_string())),
                 };
-                let stopped = local_fleet::down(data).await;
-                ended.and(stopped)
+
+                let stop_result = local_fleet::down(data_dir).await;
+                result.and(stop_result)
             }
             Self::Console => local_fleet::console(settings).await,
             Self::Down => local_fleet::down(&settings.data).await,

@@ -1,6 +1,6 @@
 //! `bulkhead disk`: lists, adds, replaces and removes the disks of running nodes.
 
-use super::{CliError, Connection, Output, output::table, question::Yes};
+use super::{CliError, Connection, Output, output::table, prompt::Confirmation};
 use crate::endpoints::cells;
 use bulkhead_api::CellNodeStorage;
 use bulkhead_control_plane::monitoring::rules::disks::{repair_progress, shard_disk_shortage};
@@ -27,7 +27,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead disk add c1-2 /var/lib/bulkhead/host/disks/3")]
     Add {
         /// Name of the node, such as c1-2.
-        #[arg(value_parser = node)]
+        #[arg(value_parser = parse_node_name)]
         node: (CellId, NodeId),
         /// Mount point of the disk on the node's machine.
         path: String,
@@ -45,7 +45,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead disk replace c1-2 /var/lib/bulkhead/host/disks/3")]
     Replace {
         /// Name of the node, such as c1-2.
-        #[arg(value_parser = node)]
+        #[arg(value_parser = parse_node_name)]
         node: (CellId, NodeId),
         /// The old disk: its mount point, or its path in `disk list`.
         disk: String,
@@ -59,7 +59,7 @@ pub enum Command {
         #[arg(long)]
         lost: bool,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
     /// Remove a disk from a node without replacing it.
     ///
@@ -68,7 +68,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead disk remove c1-2 /var/lib/bulkhead/host/disks/3")]
     Remove {
         /// Name of the node, such as c1-2.
-        #[arg(value_parser = node)]
+        #[arg(value_parser = parse_node_name)]
         node: (CellId, NodeId),
         /// The disk's mount point, or its path in `disk list`.
         disk: String,
@@ -76,49 +76,60 @@ pub enum Command {
         #[arg(long)]
         lost: bool,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
 }
 
-fn node(name: &str) -> Result<(CellId, NodeId), &'static str> {
+fn parse_node_name(name: &str) -> Result<(CellId, NodeId), &'static str> {
     let parsed = name.rsplit_once('-').and_then(|(cell, id)| Some((cell.parse().ok()?, NodeId(id.parse().ok()?))));
     parsed.ok_or("expected a node name such as c1-2")
 }
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        if !matches!(self, Self::List { .. }) && !api.offers(&cells::ADD_DISK.call).await? {
-            return Err(CliError::Refused("the control plane's build cannot change disks; upgrade it first".into()));
+        if !matches!(self, Self::List { .. }) && !api.supports(&cells::ADD_DISK.call).await? {
+            return Err(CliError::Failed("the control plane's build cannot change disks; upgrade it first".into()));
         }
+
         match self {
             Self::List { name } => list(api, name.as_deref()).await,
             Self::Add { node: (cell, node), path, shared_device, reuse } => {
-                let disk = api.send(cells::ADD_DISK.of(&cell, &node), &AddDisk { path, shared_device, reuse }).await?;
+                let disk =
+                    api.send(cells::ADD_DISK.with_ids(&cell, &node), &AddDisk { path, shared_device, reuse }).await?;
                 Ok(Output::new(format!("Added disk {} to node {cell}-{node}.\n", disk.path), &disk))
             }
-            Self::Replace { node: (cell, node), disk, with, shared_device, lost, yes } => {
-                let loss = if lost { " Data that exists only on this disk will be lost." } else { "" };
-                yes.ask(&format!("This replaces disk {disk} of node {cell}-{node} with an empty disk.{loss}"))?;
-                let call = if lost { cells::REPLACE_LOST_DISK } else { cells::REPLACE_DISK };
-                let new = api.send(call.of(&cell, &node), &ReplaceDisk { disk, with, shared_device }).await?;
+            Self::Replace { node: (cell, node), disk, with, shared_device, lost, yes: confirmation } => {
+                let data_loss_warning = if lost { " Data that exists only on this disk will be lost." } else { "" };
+                confirmation.confirm(&format!(
+                    "This replaces disk {disk} of node {cell}-{node} with an empty disk.{data_loss_warning}"
+                ))?;
+
+                let endpoint = if lost { cells::REPLACE_LOST_DISK } else { cells::REPLACE_DISK };
+                let new_disk = api
+                    .send(endpoint.with_ids(&cell, &node), &ReplaceDisk { disk, new_mount_point: with, shared_device })
+                    .await?;
                 let text = format!(
                     "Replaced the disk. Node {cell}-{node} now uses {}.\n\
                      Keep the old disk until `bulkhead health` reports no missing copies.\n",
-                    new.path
+                    new_disk.path
                 );
-                Ok(Output::new(text, &new))
+
+                Ok(Output::new(text, &new_disk))
             }
-            Self::Remove { node: (cell, node), disk, lost, yes } => {
-                let loss = if lost { " Data that exists only on this disk will be lost." } else { "" };
-                yes.ask(&format!("This removes disk {disk} from node {cell}-{node}.{loss}"))?;
-                let call = if lost { cells::REMOVE_LOST_DISK } else { cells::REMOVE_DISK };
-                let removed = api.send(call.of(&cell, &node), &RemoveDisk { disk }).await?;
+            Self::Remove { node: (cell, node), disk, lost, yes: confirmation } => {
+                let data_loss_warning = if lost { " Data that exists only on this disk will be lost." } else { "" };
+                confirmation
+                    .confirm(&format!("This removes disk {disk} from node {cell}-{node}.{data_loss_warning}"))?;
+
+                let endpoint = if lost { cells::REMOVE_LOST_DISK } else { cells::REMOVE_DISK };
+                let removed_disk = api.send(endpoint.with_ids(&cell, &node), &RemoveDisk { disk }).await?;
                 let text = format!(
                     "Removed disk {} from node {cell}-{node}.\n\
                      Keep the disk until `bulkhead health` reports no missing copies.\n",
-                    removed.path
+                    removed_disk.path
                 );
-                Ok(Output::new(text, &removed))
+
+                Ok(Output::new(text, &removed_disk))
             }
         }
     }
@@ -131,69 +142,80 @@ struct NodeDisks {
     redundancy: Option<Redundancy>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shard_disks: Option<ShardDisks>,
-    /// The reason why the node's disks are not listed.
+    /// The reason that the node's disks are not listed.
     unreachable: Option<String>,
 }
 
 impl NodeDisks {
-    fn of(cell: &CellId, answer: CellNodeStorage) -> Self {
+    fn from_report(cell: &CellId, report: CellNodeStorage) -> Self {
         let (disks, redundancy, shard_disks) =
-            answer.storage.map(|one| (one.disks, one.redundancy, one.shard_disks)).unwrap_or_default();
-        let older = || format!("the node or the control plane runs an older build; use `bulkhead cell show {cell}`");
-        let unreachable = answer.unreachable.or_else(|| disks.is_empty().then(older));
-        Self { node: format!("{cell}-{}", answer.node), disks, redundancy, shard_disks, unreachable }
+            report.storage.map(|storage| (storage.disks, storage.redundancy, storage.shard_disks)).unwrap_or_default();
+        let older_build_message =
+            || format!("the node or the control plane runs an older build; use `bulkhead cell show {cell}`");
+        let unreachable = report.unreachable.or_else(|| disks.is_empty().then(older_build_message));
+        Self { node: format!("{cell}-{}", report.node), disks, redundancy, shard_disks, unreachable }
     }
 }
 
 async fn list(api: &Connection, name: Option<&str>) -> Result<Output, CliError> {
     let mut nodes = Vec::new();
     for cell in api.call(cells::LIST).await? {
-        let id = &cell.cell;
-        let is_wanted = |node: NodeId| name.is_none_or(|name| name == id.as_str() || name == format!("{id}-{node}"));
-        if cell.nodes.iter().any(|node| is_wanted(node.node)) {
-            let answers = api.call(cells::STORAGE.of(id)).await?.nodes;
-            nodes.extend(answers.into_iter().filter(|one| is_wanted(one.node)).map(|one| NodeDisks::of(id, one)));
+        let cell_id = &cell.cell;
+        let is_selected =
+            |node: NodeId| name.is_none_or(|name| name == cell_id.as_str() || name == format!("{cell_id}-{node}"));
+        if cell.nodes.iter().any(|node| is_selected(node.node)) {
+            let reports = api.call(cells::STORAGE.with_ids(cell_id)).await?.nodes;
+            nodes.extend(
+                reports
+                    .into_iter()
+                    .filter(|storage| is_selected(storage.node))
+                    .map(|storage| NodeDisks::from_report(cell_id, storage)),
+            );
         }
     }
+
     if let Some(name) = name.filter(|_| nodes.is_empty()) {
-        return Err(CliError::Refused(format!("no running cell or node is named {name}; run `bulkhead cell list`")));
+        return Err(CliError::Failed(format!("no running cell or node is named {name}; run `bulkhead cell list`")));
     }
+
     let is_incomplete = nodes.iter().any(|node| node.unreachable.is_some());
-    Ok(Output::of(text, nodes.as_slice()).ending_with(is_incomplete.into()))
+    Ok(Output::formatted(format_disks, nodes.as_slice()).with_exit_status(is_incomplete.into()))
 }
 
-fn text(nodes: &[NodeDisks]) -> String {
+fn format_disks(nodes: &[NodeDisks]) -> String {
     let mut rows = Vec::new();
     let mut notes = String::new();
     for NodeDisks { node, disks, redundancy, shard_disks, unreachable } in nodes {
         for disk in disks {
-            rows.push(row(node, disk));
-            notes.extend(disk.why.iter().map(|why| format!("{node}: {}: {why}\n", disk.path)));
+            rows.push(disk_row(node, disk));
+            notes.extend(disk.reason.iter().map(|reason| format!("{node}: {}: {reason}\n", disk.path)));
         }
-        notes.extend(redundancy.map(|left| format!("{node}: {}\n", repair_progress(left))));
-        notes.extend(shard_disks.and_then(shard_disk_shortage).map(|why| format!("{node} {why}\n")));
-        notes.extend(unreachable.iter().map(|why| format!("{node} did not report its disks: {why}\n")));
+        notes.extend(redundancy.map(|redundancy| format!("{node}: {}\n", repair_progress(redundancy))));
+        notes.extend(shard_disks.and_then(shard_disk_shortage).map(|reason| format!("{node} {reason}\n")));
+        notes.extend(unreachable.iter().map(|reason| format!("{node} did not report its disks: {reason}\n")));
     }
-    let head = ["node", "disk", "state", "size", "free", "live", "chunks", "read p99", "sync p99"];
-    let disks = table(head, rows, "No disks were reported.");
-    if notes.is_empty() { disks } else { format!("{disks}\n{notes}") }
+
+    let headings = ["node", "disk", "state", "size", "free", "live", "chunks", "read p99", "sync p99"];
+    let disk_table = table(headings, rows, "No disks were reported.");
+    if notes.is_empty() { disk_table } else { format!("{disk_table}\n{notes}") }
 }
 
-fn row(node: &str, disk: &NodeDisk) -> [String; 9] {
-    let size = |size: Option<u64>| size.map_or_else(|| "?".to_owned(), bytes);
-    let p99 = |latency: DiskLatency| match latency.samples {
+fn disk_row(node: &str, disk: &NodeDisk) -> [String; 9] {
+    let format_size = |format_size: Option<u64>| format_size.map_or_else(|| "?".to_owned(), bytes);
+    let format_p99 = |latency: DiskLatency| match latency.samples {
         0 => "-".to_owned(),
         _ => format!("{:.1} ms", latency.p99_microseconds as f64 / 1e3),
     };
+
     [
         node.to_owned(),
         format!("{}{}", disk.path, if disk.has_index { " (index)" } else { "" }),
         if disk.full && disk.state == NodeDiskState::Healthy { "full" } else { disk.state.name() }.to_owned(),
-        size(disk.total_bytes),
-        size(disk.free_bytes),
+        format_size(disk.total_bytes),
+        format_size(disk.free_bytes),
         bytes(disk.live_bytes),
         disk.chunks.to_string(),
-        p99(disk.read),
-        p99(disk.sync),
+        format_p99(disk.read),
+        format_p99(disk.sync),
     ]
 }

@@ -1,4 +1,4 @@
-//! `bulkhead dns`: a DNS zone file with each account's name and the addresses of its routers.
+//! `bulkhead dns`: prints a DNS zone file that maps each account's host name to the addresses of its routers.
 
 use super::{CliError, Connection, Output};
 use crate::endpoints::routing;
@@ -9,18 +9,18 @@ pub async fn zone(api: &Connection) -> Result<Output, CliError> {
     let mut page = api.call(routing::DNS).await?;
     let mut names = std::mem::take(&mut page.names);
     while let Some(after) = page.next {
-        page = api.call(routing::DNS.target().with("after", Some(after))).await?;
+        page = api.call(routing::DNS.target().with_query("after", Some(after))).await?;
         names.append(&mut page.names);
     }
-    Ok(Output::new(text(&page, &names), &names))
+    Ok(Output::new(format_zone_file(&page, &names), &names))
 }
 
-fn text(page: &DnsPage, names: &[DnsName]) -> String {
+fn format_zone_file(page: &DnsPage, names: &[DnsName]) -> String {
     let mut text = format!("$ORIGIN {}.\n$TTL {}\n", page.zone, page.ttl_seconds);
     for DnsName { account, addresses, .. } in names {
         for address in addresses {
-            let kind = if address.is_ipv4() { "A" } else { "AAAA" };
-            let _infallible = writeln!(text, "{account} IN {kind} {address}");
+            let record_type = if address.is_ipv4() { "A" } else { "AAAA" };
+            let _infallible = writeln!(text, "{account} IN {record_type} {address}");
         }
     }
     text
@@ -31,12 +31,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_a_line_for_each_of_its_routers() {
+    fn zone_file_has_one_record_per_router_address() {
         let account = "123456789012".parse().expect("an id");
         let addresses = ["192.0.2.7", "2001:db8::1"].map(|address| address.parse().expect("an address")).to_vec();
         let names = [DnsName { account, name: "123456789012.a.example.org".into(), addresses }];
         let page = DnsPage { zone: "a.example.org".into(), ttl_seconds: 60, names: Vec::new(), next: None };
-        let lines = "$ORIGIN a.example.org.\n$TTL 60\n123456789012 IN A 192.0.2.7\n123456789012 IN AAAA 2001:db8::1\n";
-        assert_eq!(text(&page, &names), lines);
+        let expected =
+            "$ORIGIN a.example.org.\n$TTL 60\n123456789012 IN A 192.0.2.7\n123456789012 IN AAAA 2001:db8::1\n";
+        assert_eq!(format_zone_file(&page, &names), expected);
     }
 }

@@ -7,48 +7,53 @@ use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};
 use serde_json::Value;
 use std::path::PathBuf;
 
-/// Why a command failed.
+/// The reasons that a command can fail.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     #[error(
-        "the control plane at {addresses} cannot be reached ({why}).\nStart a local fleet with `bulkhead dev up`, or specify --endpoint."
+        "the control plane at {addresses} cannot be reached ({reason}).\nStart a local fleet with `bulkhead dev up`, \
+         or specify --endpoint."
     )]
-    Unreachable { addresses: String, why: String },
-    #[error("cannot establish a trusted connection to the control plane at {addresses}: {why}")]
-    Untrusted { addresses: String, why: String },
+    Unreachable { addresses: String, reason: String },
+    #[error("cannot establish a trusted connection to the control plane at {addresses}: {reason}")]
+    Untrusted { addresses: String, reason: String },
     #[error(
-        "the control plane at {addresses} did not answer ({why}).\nThe change may have been made. Check before you retry."
+        "the control plane at {addresses} did not answer ({reason}).\nThe change may have been made. Check before you \
+         retry."
     )]
-    Unknown { addresses: String, why: String },
+    OutcomeUnknown { addresses: String, reason: String },
     #[error("the control plane at {addresses} rejected the token in {file}.\nSpecify a valid token with --token-file.")]
     Unauthorized { addresses: String, file: String },
-    #[error("{why}.\nTo sign in, run: {command}")]
-    LoginNeeded { why: String, command: String },
-    #[error("the console at {console} cannot be reached ({why}).\nTo bypass it, specify --endpoint and --token-file.")]
-    ConsoleUnreachable { console: String, why: String },
+    #[error("{reason}.\nTo sign in, run: {command}")]
+    LoginNeeded { reason: String, command: String },
+    #[error(
+        "the console at {console} cannot be reached ({reason}).\nTo bypass it, specify --endpoint and --token-file."
+    )]
+    ConsoleUnreachable { console: String, reason: String },
     #[error("{0}")]
-    Refused(String),
+    Failed(String),
     #[error("cannot load the API token: {0}.\nStart a local fleet with `bulkhead dev up`, or specify --token-file.")]
     NoToken(ConfigError),
     #[error(
-        "--endpoint {given:?} is invalid, or its host name could not be resolved.\nSpecify a host and port, such as localhost:9002 or \
-         https://192.0.2.1:9002. Separate multiple addresses with commas, and use the same scheme for all of them."
+        "--endpoint {endpoint:?} is invalid, or its host name could not be resolved.\nSpecify a host and port, such as \
+         localhost:9002 or https://192.0.2.1:9002. Separate multiple addresses with commas, and use the same scheme \
+         for all of them."
     )]
-    Endpoint { given: String },
+    InvalidEndpoint { endpoint: String },
     #[error("--tls-ca, --tls-cert and --tls-key must be given together: {missing} is missing")]
     TlsIncomplete { missing: &'static str },
-    #[error("--endpoint {given} requires a client certificate; specify --tls-ca, --tls-cert and --tls-key")]
-    TlsMissing { given: String },
-    #[error("--endpoint {given} does not use TLS, but --tls-cert is set; use https:// or remove the TLS options")]
-    TlsUnused { given: String },
+    #[error("--endpoint {endpoint} requires a client certificate; specify --tls-ca, --tls-cert and --tls-key")]
+    TlsMissing { endpoint: String },
+    #[error("--endpoint {endpoint} does not use TLS, but --tls-cert is set; use https:// or remove the TLS options")]
+    TlsUnused { endpoint: String },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
     Renewal(#[from] RenewalError),
     #[error("cannot create TLS certificates: {0}")]
     Certificates(#[from] rcgen::Error),
-    #[error("{}: {why}", file.display())]
-    Blueprint { file: PathBuf, why: String },
+    #[error("{}: {reason}", file.display())]
+    Blueprint { file: PathBuf, reason: String },
     #[error(transparent)]
     Process(#[from] ProcessError),
     #[error(transparent)]
@@ -58,14 +63,14 @@ pub enum CliError {
     #[error(transparent)]
     Dev(#[from] DevError),
     #[error(transparent)]
-    Copy(#[from] SnapshotError),
+    Snapshot(#[from] SnapshotError),
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
     Archive(#[from] bulkhead_archive::Error),
 }
 
-/// An error as one line of JSON.
+/// Formats an error as one line of JSON.
 pub fn json(code: &str, message: &str) -> String {
     let error = Value::from_iter([("code", code), ("message", message)]);
     Value::from_iter([("error", error)]).to_string()
@@ -76,43 +81,46 @@ impl CliError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Unreachable { .. } | Self::ConsoleUnreachable { .. } => "unreachable",
-            Self::Unknown { .. } => "no_response",
+            Self::OutcomeUnknown { .. } => "no_response",
             Self::Unauthorized { .. } | Self::NoToken(_) | Self::LoginNeeded { .. } => "unauthorized",
-            Self::Endpoint { .. } | Self::TlsIncomplete { .. } | Self::TlsMissing { .. } | Self::TlsUnused { .. } => {
-                "usage"
-            }
+            Self::InvalidEndpoint { .. }
+            | Self::TlsIncomplete { .. }
+            | Self::TlsMissing { .. }
+            | Self::TlsUnused { .. } => "usage",
             Self::Untrusted { .. } | Self::Tls(_) | Self::Renewal(_) | Self::Certificates(_) => "tls",
             Self::Archive(error) => error.code(),
-            Self::Refused(_)
+            Self::Failed(_)
             | Self::Blueprint { .. }
             | Self::Process(_)
             | Self::Provision(_)
             | Self::Host(_)
             | Self::Dev(_)
-            | Self::Copy(_)
+            | Self::Snapshot(_)
             | Self::Bootstrap(_) => "other",
         }
     }
 
-    /// Converts the error of an API call to `addresses` that was made with the token in `file`.
-    pub fn from_call(addresses: &[impl ToString], file: &std::path::Path, error: ClientError) -> Self {
+    /// Converts the error of an API call to `addresses` that was made with the token in `token_file`.
+    pub fn from_call(addresses: &[impl ToString], token_file: &std::path::Path, error: ClientError) -> Self {
         let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         match error {
-            ClientError::Unusable(why) | ClientError::Unreachable(why) => Self::Unreachable { addresses, why },
-            ClientError::Untrusted(why) => Self::Untrusted { addresses, why },
-            ClientError::Lost(_) | ClientError::TimedOut(_) | ClientError::Malformed(_) => {
-                Self::Unknown { addresses, why: error.to_string() }
+            ClientError::InvalidRequest(reason) | ClientError::Unreachable(reason) => {
+                Self::Unreachable { addresses, reason }
             }
-            ClientError::Refused { status: http::StatusCode::UNAUTHORIZED, .. } => {
-                Self::Unauthorized { addresses, file: file.display().to_string() }
+            ClientError::Untrusted(reason) => Self::Untrusted { addresses, reason },
+            ClientError::ConnectionLost(_) | ClientError::TimedOut(_) | ClientError::Malformed(_) => {
+                Self::OutcomeUnknown { addresses, reason: error.to_string() }
             }
-            ClientError::Refused { error, .. } => Self::Refused(with_flag(error.message)),
+            ClientError::Rejected { status: http::StatusCode::UNAUTHORIZED, .. } => {
+                Self::Unauthorized { addresses, file: token_file.display().to_string() }
+            }
+            ClientError::Rejected { error, .. } => Self::Failed(replace_field_with_flag(error.message)),
         }
     }
 }
 
 /// If `message` starts with an API field, replaces the field with the flag that sets it.
-fn with_flag(message: String) -> String {
+fn replace_field_with_flag(message: String) -> String {
     let Some((field, rest)) = bulkhead_model::error_text::invalid_field(&message) else {
         return message;
     };

@@ -3,6 +3,6 @@
 pub const TARGETS: [bulkhead_fuzzing::Target; 1] = [("certificates", crate::tls::fuzz)];
 
 #[test]
-fn no_bytes_from_outside_break_their_parser() {
+fn fuzz_corpus_does_not_crash_parsers() {
     bulkhead_fuzzing::replay(&TARGETS);
 }

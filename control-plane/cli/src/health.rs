@@ -5,50 +5,55 @@ use crate::endpoints::monitoring;
 use bulkhead_api::health::{Health, Problem, Severity};
 use bulkhead_model::text::count;
 
-/// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as "critical".
+/// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as
+/// "critical".
 pub const CRITICAL: u8 = 2;
 
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
     let health = api.call(monitoring::HEALTH).await?;
-    let status = match health.worst() {
+    let exit_status = match health.worst_severity() {
         None => 0,
         Some(Severity::Warning) => 1,
         Some(Severity::Outage) => CRITICAL,
     };
-    Ok(Output::new(api.with_names(&text(&health)).await, &health).ending_with(status))
+    Ok(Output::new(api.with_names(&format_health(&health)).await, &health).with_exit_status(exit_status))
 }
 
-fn text(health: &Health) -> String {
-    let mut summary = format!("Checked at {}: {}.\n", time(health.at), health.asked);
+fn format_health(health: &Health) -> String {
+    let mut summary = format!("Checked at {}: {}.\n", time(health.at), health.checked);
     if !health.backups.is_empty() {
         summary = format!("{summary}Backups: {}.\n", health.backups);
     }
     if health.problems.is_empty() {
         return format!("No problems found. {summary}");
     }
-    let one = |Problem { severity, subject, what, tenants, since, help, kind }: &Problem| {
+
+    let format_problem = |Problem { severity, subject, description, tenant_impact, since, help, kind }: &Problem| {
         let severity = severity.name().to_uppercase();
         format!(
-            "{severity}  {subject}: {what}\n  since    {}\n  impact   {tenants}\n  action   {help}\n  runbook  docs/operators/runbooks.md#{}\n\n",
+            "{severity}  {subject}: {description}\n  since    {}\n  impact   {tenant_impact}\n  action   {help}\n  \
+             runbook  docs/operators/runbooks.md#{}\n\n",
             time(*since),
             kind.name()
         )
     };
-    let shown: String = health.problems.iter().map(one).collect();
-    shown + &summary
+
+    let problems_text: String = health.problems.iter().map(format_problem).collect();
+    problems_text + &summary
 }
 
-/// One line for each of the most severe problems, to append to the output of other commands.
-pub async fn worst(api: &Connection) -> String {
-    const SHOWN: usize = 3;
+/// Returns one line for each of the most severe problems, to append to the output of other commands.
+pub async fn worst_problems_text(api: &Connection) -> String {
+    const PROBLEMS_MAX: usize = 3;
     let health: Health = match api.call(monitoring::HEALTH).await {
         Ok(health) => health,
         Err(error) => return format!("\nCould not check the fleet's health: {error}\n"),
     };
-    let one = |problem: &Problem| {
-        format!("{}  {}: {}\n", problem.severity.name().to_uppercase(), problem.subject, problem.what)
+
+    let format_problem = |problem: &Problem| {
+        format!("{}  {}: {}\n", problem.severity.name().to_uppercase(), problem.subject, problem.description)
     };
-    let mut text: String = health.problems.iter().take(SHOWN).map(one).collect();
+    let mut text: String = health.problems.iter().take(PROBLEMS_MAX).map(format_problem).collect();
     if !text.is_empty() {
         text =
             format!("\n{text}{} found. Run `bulkhead health` for details.\n", count(health.problems.len(), "problem"));

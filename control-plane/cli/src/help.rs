@@ -21,7 +21,8 @@ const COMMAND_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all-arg
 
 /// Groups the commands of `root`, lists its global options only once, and puts each option beside its description.
 pub fn compact(root: Command) -> Command {
-    // clap copies a global option into each subcommand, unless the subcommand already has one with that ID.
+    // clap copies each global option into every subcommand that has no option with the same ID. Adding hidden copies
+    // first keeps the global options out of the subcommands' help.
     let global_options = root.get_arguments().filter(|option| option.is_global_set());
     let hidden_options: Vec<Arg> = global_options.map(|option| option.clone().hide(true)).collect();
     let template = overview_template(&root);
@@ -35,27 +36,28 @@ pub fn compact(root: Command) -> Command {
 
 /// The template of `bulkhead --help`. clap cannot group subcommands, so the list is part of the template.
 fn overview_template(root: &Command) -> String {
-    let header = root.get_styles().get_header();
-    let literal = root.get_styles().get_literal();
+    let header_style = root.get_styles().get_header();
+    let literal_style = root.get_styles().get_literal();
     let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
 
-    // As in clap's own list, every line is indented, and exactly the names of commands follow two spaces.
-    let mut commands = format!("{header}Commands:{header:#}\n");
+    // Follow the format of clap's own command list: every line is indented, and only the lines that hold a command name
+    // are indented by two spaces.
+    let mut commands = format!("{header_style}Commands:{header_style:#}\n");
     for (task, names) in GROUPS {
-        commands.push_str(&format!(" {header}{task}:{header:#}\n"));
+        commands.push_str(&format!(" {header_style}{task}:{header_style:#}\n"));
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let name = command.get_name();
             let summary = command.get_about().map(ToString::to_string).unwrap_or_default();
-            commands.push_str(&format!("  {literal}{name:width$}{literal:#}  {summary}\n"));
+            commands.push_str(&format!("  {literal_style}{name:width$}{literal_style:#}  {summary}\n"));
         }
     }
 
-    let options = format!("{header}Global options:{header:#}\n{{options}}");
+    let options = format!("{header_style}Global options:{header_style:#}\n{{options}}");
     format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{commands}\n{options}{{after-help}}")
 }
 
-/// clap spreads each option over three or more lines if a command has any long text. Moving the long texts to the
-/// fields for short ones keeps every word, and selects the layout with two columns.
+/// Switches a subcommand's help to the two-column layout. clap spreads each option over three or more lines if a
+/// command has any long help text, so the long texts are moved into the fields for short help. No text is lost.
 fn compact_subcommand(command: Command) -> Command {
     let description = command.get_long_about().or(command.get_about()).cloned().unwrap_or_default();
     let example = command.get_after_help().map(|example| format!("{example}\n\n")).unwrap_or_default();

@@ -1,6 +1,7 @@
-//! `bulkhead cell jobs` and `bulkhead control-plane jobs`: a row for each job of each node, followed by recent errors.
+//! `bulkhead cell jobs` and `bulkhead control-plane jobs`: list the background jobs of each node, followed by their
+//! recent errors.
 
-use super::{output::table, storage::age};
+use super::{output::table, storage::format_age};
 use crate::{CliError, Connection, Output, endpoints::membership};
 use bulkhead_api::CellNodeJobs;
 use bulkhead_model::{
@@ -20,86 +21,97 @@ struct ControlPlaneJobs {
     unreachable: Option<String>,
 }
 
-/// Queries every control plane address. Controllers run only on the leader.
-pub async fn of_control_plane(api: &Connection) -> Result<Output, CliError> {
-    let ask = async |(address, node): (SocketAddr, Connection)| (address, node.call(membership::JOBS).await);
+/// Lists the jobs of every control plane node. Each node is queried directly, because some jobs run on every node and
+/// others only on the leader.
+pub async fn list_control_plane_jobs(api: &Connection) -> Result<Output, CliError> {
+    let fetch_jobs = async |(address, node): (SocketAddr, Connection)| (address, node.call(membership::JOBS).await);
     let mut nodes = Vec::new();
-    for (address, answer) in join_all(api.each_node().map(ask)).await {
-        let unreachable = answer.as_ref().err().map(ToString::to_string);
-        nodes.push(ControlPlaneJobs { address, jobs: answer.ok(), unreachable });
+    for (address, response) in join_all(api.each_node().map(fetch_jobs)).await {
+        let unreachable = response.as_ref().err().map(ToString::to_string);
+        nodes.push(ControlPlaneJobs { address, jobs: response.ok(), unreachable });
     }
-    let known: Vec<_> = nodes.iter().filter_map(|node| node.jobs.as_ref()).collect();
-    let silent = nodes.iter().filter_map(|node| Some(format!("{}: {}", node.address, node.unreachable.as_ref()?)));
-    if known.is_empty() {
-        return Err(CliError::Refused(silent.collect::<Vec<_>>().join("\n")));
+
+    let responsive_nodes: Vec<_> = nodes.iter().filter_map(|node| node.jobs.as_ref()).collect();
+    let unreachable_nodes =
+        nodes.iter().filter_map(|node| Some(format!("{}: {}", node.address, node.unreachable.as_ref()?)));
+    if responsive_nodes.is_empty() {
+        return Err(CliError::Failed(unreachable_nodes.collect::<Vec<_>>().join("\n")));
     }
-    Ok(Output::new(listing("control-plane", &known, silent), &nodes))
+    Ok(Output::new(format_jobs("control-plane", &responsive_nodes, unreachable_nodes), &nodes))
 }
 
-/// The text of `cell jobs`.
-pub fn text(cell: &str, nodes: &[CellNodeJobs]) -> String {
-    let known: Vec<_> = nodes.iter().filter_map(|node| node.jobs.as_ref()).collect();
-    listing(
+/// Formats the output of `cell jobs`.
+pub fn format_cell_jobs(cell: &str, nodes: &[CellNodeJobs]) -> String {
+    let responsive_nodes: Vec<_> = nodes.iter().filter_map(|node| node.jobs.as_ref()).collect();
+    format_jobs(
         cell,
-        &known,
+        &responsive_nodes,
         nodes.iter().filter_map(|node| Some(format!("{cell}-{}: {}", node.node, node.unreachable.as_ref()?))),
     )
 }
 
-/// `group` is the first part of each node's name: the cell, or `control-plane`.
-fn listing(group: &str, nodes: &[&NodeJobs], silent: impl Iterator<Item = String>) -> String {
-    let rows = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| row(group, node, job)));
+/// Formats the job table and the errors. `group` is the first part of each node's name: the cell, or `control-plane`.
+fn format_jobs(group: &str, nodes: &[&NodeJobs], unreachable_nodes: impl Iterator<Item = String>) -> String {
+    let rows = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| job_row(group, node, job)));
     let mut text = table(["node", "job", "state", "last step", "took", "next", "progress"], rows, "No node responded.");
-    let failures = nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| failure(group, node, job)));
-    let notes: Vec<_> = failures.chain(silent).collect();
+    let failures = nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| describe_failure(group, node, job)));
+    let notes: Vec<_> = failures.chain(unreachable_nodes).collect();
     if !notes.is_empty() {
         text.push_str(&format!("\n{}\n", notes.join("\n")));
     }
     text
 }
 
-fn row(group: &str, node: &NodeJobs, job: &JobStatus) -> [String; 7] {
+fn job_row(group: &str, node: &NodeJobs, job: &JobStatus) -> [String; 7] {
     let state = match job.state {
         _ if job.failures > 0 => "FAILING",
         JobState::Working => "running",
         JobState::Waiting => "waiting",
         JobState::Ended => "finished",
     };
-    let next = job.next_step.map_or_else(|| "-".to_owned(), |next| until(node.now, next));
-    let took = job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| duration(Duration::from_millis(ms)));
+
+    let next_step_text =
+        job.next_step.map_or_else(|| "-".to_owned(), |next_step_text| time_until(node.now, next_step_text));
+    let step_duration = job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| duration(Duration::from_millis(ms)));
     [
         format!("{group}-{}", node.node),
         job.job.clone(),
         state.to_owned(),
-        age(node.now, job.last_step),
-        took,
-        next,
-        progress(job),
+        format_age(node.now, job.last_step),
+        step_duration,
+        next_step_text,
+        format_progress(job),
     ]
 }
 
-fn until(now: Timestamp, next: Timestamp) -> String {
+fn time_until(now: Timestamp, next: Timestamp) -> String {
     match next.0.saturating_sub(now.0) / 1_000 {
         0 => "now".to_owned(),
         seconds => format!("in {}", duration(Duration::from_secs(seconds))),
     }
 }
 
-fn progress(job: &JobStatus) -> String {
-    let doing = Some(job.doing.clone()).filter(|doing| !doing.is_empty());
-    let counts = job.progress.iter().map(|(of, count)| format!("{of} {count}"));
-    doing.into_iter().chain(counts).collect::<Vec<_>>().join(", ")
+fn format_progress(job: &JobStatus) -> String {
+    let activity = Some(job.activity.clone()).filter(|activity| !activity.is_empty());
+    let counts = job.progress.iter().map(|(name, count)| format!("{name} {count}"));
+    activity.into_iter().chain(counts).collect::<Vec<_>>().join(", ")
 }
 
-/// The last error of a job, with whether it still fails.
-fn failure(group: &str, node: &NodeJobs, job: &JobStatus) -> Option<String> {
-    let JobFailure { at, why } = job.last_error.as_ref()?;
-    let since = match job.failures {
+/// Describes the last error of a job, and whether the job is still failing.
+fn describe_failure(group: &str, node: &NodeJobs, job: &JobStatus) -> Option<String> {
+    let JobFailure { at, reason } = job.last_error.as_ref()?;
+    let status = match job.failures {
         0 => "has recovered".to_owned(),
         1 => "has failed".to_owned(),
         failures => format!("has failed {failures} times in a row"),
     };
-    Some(format!("{group}-{}: {} {since}; last error {}: {why}", node.node, job.job, age(node.now, Some(*at))))
+
+    Some(format!(
+        "{group}-{}: {} {status}; last error {}: {reason}",
+        node.node,
+        job.job,
+        format_age(node.now, Some(*at))
+    ))
 }
 
 #[cfg(test)]
@@ -108,13 +120,13 @@ mod tests {
     use bulkhead_model::NodeId;
 
     #[test]
-    fn a_job_that_fails_stands_out_with_its_error_and_so_does_a_silent_node() {
+    fn output_reports_failing_job_and_unreachable_node() {
         let now = Timestamp(1_800_000_000_000);
         let ago = |seconds: u64| Timestamp(now.0 - seconds * 1_000);
         let job = |job: &str, failures, last_error| JobStatus {
             job: job.into(),
             state: JobState::Waiting,
-            doing: String::new(),
+            activity: String::new(),
             progress: [("copies".to_owned(), 7)].into(),
             last_step: Some(ago(5)),
             last_step_ms: Some(12),
@@ -122,21 +134,24 @@ mod tests {
             failures,
             last_error,
         };
-        let error = Some(JobFailure { at: ago(5), why: "the disk is full".into() });
+
+        let error = Some(JobFailure { at: ago(5), reason: "the disk is full".into() });
         let jobs = vec![job("census", 0, None), job("repair", 3, error)];
-        let known = CellNodeJobs {
+        let responsive_node = CellNodeJobs {
             node: NodeId(1),
             jobs: Some(NodeJobs { node: NodeId(1), now, jobs, queues: None }),
             unreachable: None,
         };
-        let silent = CellNodeJobs { node: NodeId(2), jobs: None, unreachable: Some("refused".into()) };
-        let shown = text("c1", &[known, silent]);
-        let lines: Vec<_> = shown.lines().collect();
+
+        let unreachable_node = CellNodeJobs { node: NodeId(2), jobs: None, unreachable: Some("refused".into()) };
+        let output = format_cell_jobs("c1", &[responsive_node, unreachable_node]);
+        let lines: Vec<_> = output.lines().collect();
         assert_eq!(
             lines[1].split_whitespace().collect::<Vec<_>>().join(" "),
             "c1-1 census waiting 5s ago 12ms in 3s copies 7"
         );
-        assert!(lines[2].contains("repair") && lines[2].contains("FAILING"), "{shown}");
+
+        assert!(lines[2].contains("repair") && lines[2].contains("FAILING"), "{output}");
         assert_eq!(lines[4], "c1-1: repair has failed 3 times in a row; last error 5s ago: the disk is full");
         assert_eq!(lines[5], "c1-2: refused");
     }

@@ -2,9 +2,9 @@
 
 use super::{
     CliError, Connection, Output,
-    output::{facts, table, time},
-    question::Yes,
-    who::Who,
+    account_ref::AccountRef,
+    output::{key_value_lines, table, time},
+    prompt::Confirmation,
 };
 use crate::{endpoints::accounts, names::label};
 use bulkhead_api::{CreatedKey, Key, KeyOwner};
@@ -19,13 +19,13 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead key create team-a")]
     Create {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
     },
     /// List an account's access keys.
     #[command(after_help = "Example: bulkhead key list team-a")]
     List {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
     },
     /// Find the owner of an access key.
     ///
@@ -38,7 +38,7 @@ pub enum Command {
         #[arg(long)]
         stop: bool,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
     /// Disable an access key.
     ///
@@ -46,7 +46,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead key disable team-a BKAAAAAAAAAAAAAAAAAA")]
     Disable {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Access key id.
         key: AccessKeyId,
     },
@@ -54,7 +54,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead key enable team-a BKAAAAAAAAAAAAAAAAAA")]
     Enable {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Access key id.
         key: AccessKeyId,
     },
@@ -64,7 +64,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead key rotate team-a BKAAAAAAAAAAAAAAAAAA")]
     Rotate {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Access key id.
         key: AccessKeyId,
     },
@@ -74,11 +74,11 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead key delete team-a BKAAAAAAAAAAAAAAAAAA")]
     Delete {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Access key id.
         key: AccessKeyId,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
 }
 
@@ -86,46 +86,50 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account } => {
-                let created = api.call(accounts::CREATE_KEY.of(&account)).await?;
-                Ok(Output::new(created_text(api, &created).await, &created))
+                let created_key = api.call(accounts::CREATE_KEY.with_ids(&account)).await?;
+                Ok(Output::new(created_key_text(api, &created_key).await, &created_key))
             }
-            Self::Find { key, stop, yes } => {
-                let mut owner = api.call(accounts::FIND_KEY.of(&key)).await?;
+            Self::Find { key, stop, yes: confirmation } => {
+                let mut owner = api.call(accounts::FIND_KEY.with_ids(&key)).await?;
                 if stop {
                     match &owner.user {
                         Some(user) => {
-                            yes.ask(&format!("This permanently deletes key {key} of user {user}."))?;
-                            api.call(accounts::DELETE_USER_KEY.of(&owner.account_id, user, &key)).await?;
+                            confirmation.confirm(&format!("This permanently deletes key {key} of user {user}."))?;
+                            api.call(accounts::DELETE_USER_KEY.with_ids(&owner.account_id, user, &key)).await?;
                         }
-                        None => drop(api.call(accounts::DISABLE_KEY.of(&owner.account_id, &key)).await?),
+                        None => drop(api.call(accounts::DISABLE_KEY.with_ids(&owner.account_id, &key)).await?),
                     }
                     owner.disabled = true;
                 }
-                Ok(Output::of(owner_text, &owner))
+
+                Ok(Output::formatted(owner_text, &owner))
             }
             Self::Rotate { account, key } => {
-                let created = api.call(accounts::ROTATE_KEY.of(&account, &key)).await?;
-                let disabled =
+                let created_key = api.call(accounts::ROTATE_KEY.with_ids(&account, &key)).await?;
+                let disabled_message =
                     format!("Disabled the old key. To enable it again, run `bulkhead key enable {account} {key}`");
-                let of_the_other = created.not_disabled.clone().unwrap_or(disabled);
-                let text = created_text(api, &created).await + &format!("\n{of_the_other}.\n");
-                Ok(Output::new(text, &created))
+                let old_key_status = created_key.old_key_error.clone().unwrap_or(disabled_message);
+                let text = created_key_text(api, &created_key).await + &format!("\n{old_key_status}.\n");
+                Ok(Output::new(text, &created_key))
             }
             Self::Disable { account, key } => {
-                let keys = api.call(accounts::DISABLE_KEY.of(&account, &key)).await?;
+                let keys = api.call(accounts::DISABLE_KEY.with_ids(&account, &key)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::Enable { account, key } => {
-                let keys = api.call(accounts::ENABLE_KEY.of(&account, &key)).await?;
+                let keys = api.call(accounts::ENABLE_KEY.with_ids(&account, &key)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::List { account } => {
-                let keys = api.call(accounts::LIST_KEYS.of(&account)).await?;
+                let keys = api.call(accounts::LIST_KEYS.with_ids(&account)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
-            Self::Delete { account, key, yes } => {
-                yes.ask(&format!("This permanently deletes key {key} of account {account}. To block it temporarily, use `bulkhead key disable`."))?;
-                api.call(accounts::DELETE_KEY.of(&account, &key)).await?;
+            Self::Delete { account, key, yes: confirmation } => {
+                confirmation.confirm(&format!(
+                    "This permanently deletes key {key} of account {account}. To block it temporarily, use `bulkhead \
+                     key disable`."
+                ))?;
+                api.call(accounts::DELETE_KEY.with_ids(&account, &key)).await?;
                 Ok(Output::done(format!("Deleted key {key}.")))
             }
         }
@@ -136,7 +140,7 @@ fn owner_text(owner: &KeyOwner) -> String {
     let KeyOwner { access_key_id: key, account_id: account, display_name, email, user, disabled } = owner;
     let state =
         if *disabled { "stopped".to_owned() } else { format!("active; stop it with `bulkhead key find {key} --stop`") };
-    facts(&[
+    key_value_lines(&[
         ("access key id", key.to_string()),
         ("account", label(display_name, *account)),
         ("email", email.clone()),
@@ -146,19 +150,19 @@ fn owner_text(owner: &KeyOwner) -> String {
     ])
 }
 
-async fn created_text(api: &Connection, created: &CreatedKey) -> String {
-    let names = api.names([created.account_id]).await;
-    let shown = facts(&[
-        ("account", names.of(created.account_id)),
-        ("access key id", created.access_key_id.to_string()),
-        ("secret access key", created.secret_access_key.clone()),
+async fn created_key_text(api: &Connection, created_key: &CreatedKey) -> String {
+    let names = api.names([created_key.account_id]).await;
+    let summary = key_value_lines(&[
+        ("account", names.label_for(created_key.account_id)),
+        ("access key id", created_key.access_key_id.to_string()),
+        ("secret access key", created_key.secret_access_key.clone()),
     ]);
-    format!("{shown}\nSave the secret access key now. It cannot be shown again.\n")
+    format!("{summary}\nSave the secret access key now. It cannot be shown again.\n")
 }
 
-fn list_text(account: &Who, keys: &[Key]) -> String {
-    let state = |key: &Key| if key.disabled { "disabled" } else { "active" }.to_owned();
-    let rows = keys.iter().map(|key| [key.access_key_id.to_string(), state(key), time(key.created_at)]);
-    let hint = format!("Account {account} has no keys; create one with `bulkhead key create {account}`.");
-    table(["access key id", "state", "created"], rows, &hint)
+fn list_text(account: &AccountRef, keys: &[Key]) -> String {
+    let format_state = |key: &Key| if key.disabled { "disabled" } else { "active" }.to_owned();
+    let rows = keys.iter().map(|key| [key.access_key_id.to_string(), format_state(key), time(key.created_at)]);
+    let empty_message = format!("Account {account} has no keys; create one with `bulkhead key create {account}`.");
+    table(["access key id", "state", "created"], rows, &empty_message)
 }

@@ -1,10 +1,12 @@
-//! The commands of `bulkhead`. Each calls the control plane's API or S3, or works on this machine's run files, and returns an [`Output`].
+//! The commands of `bulkhead`. Each calls the control plane's API or S3, or manages this machine's processes, and
+//! returns an [`Output`].
 //!
 //! Commands never read the directory (the control plane's database) directly. They only use the API.
 
 mod access;
 mod account;
 pub mod account_limits;
+mod account_ref;
 mod amount;
 mod archive;
 mod audit;
@@ -41,8 +43,8 @@ mod node;
 mod operation;
 mod output;
 mod progress;
+mod prompt;
 mod quarantine;
-mod question;
 mod replace;
 mod restore_report;
 pub mod rewind;
@@ -59,7 +61,6 @@ mod token;
 mod unsent;
 mod usage;
 mod user;
-mod who;
 mod worker;
 mod write_off;
 
@@ -68,7 +69,7 @@ mod tests;
 
 pub use connection::{Connection, Settings};
 pub use error::CliError;
-pub use fleet::certificate;
+pub use fleet::format_certificate;
 pub use operation::{Wait, watch};
 pub use output::Output;
 
@@ -80,7 +81,7 @@ use std::{ffi::OsString, process::ExitCode};
 /// The help heading of the options that every command accepts.
 const GLOBAL_OPTIONS: &str = "Global options";
 /// The exit status for invalid arguments, as in clap.
-const USAGE_STATUS: u8 = 2;
+const USAGE_EXIT_STATUS: u8 = 2;
 
 /// Manage Bulkhead, an S3-compatible object store made of independent cells.
 ///
@@ -97,7 +98,8 @@ pub struct Arguments {
     settings: Settings,
     /// Print JSON instead of text.
     ///
-    /// If the command fails, the last line on standard error is a JSON object with the fields `error.code` and `error.message`.
+    /// If the command fails, the last line on standard error is a JSON object with the fields `error.code` and
+    /// `error.message`.
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS)]
     pub json: bool,
     #[command(subcommand)]
@@ -133,8 +135,8 @@ enum Command {
     Cell(cell::Command),
     /// Set up a fleet on your own servers.
     ///
-    /// Run this command on the first host. It shows a plan, then sets up the control plane, the routers and a certified cell. If it
-    /// is interrupted, run it again to continue.
+    /// Run this command on the first host. It shows a plan, then sets up the control plane, the routers and a certified
+    /// cell. If it is interrupted, run it again to continue.
     #[command(after_help = "Example: bulkhead init --hosts 3 --domain s3.example.org")]
     Init(Box<host::init::Init>),
     /// Add, check, drain and remove hosts.
@@ -155,14 +157,14 @@ enum Command {
     ///
     /// Lists the most severe problems first, each with its start time, its impact on tenants and a suggested action.
     ///
-    /// The exit status is 0 if there are no problems, 1 if there are warnings, and 2 if tenant requests are failing or the control
-    /// plane cannot be reached.
+    /// The exit status is 0 if there are no problems, 1 if there are warnings, and 2 if tenant requests are failing or
+    /// the control plane cannot be reached.
     #[command(after_help = "Example: bulkhead health --json")]
     Health,
     /// Show the state and usage of every cell.
     ///
-    /// Also shows the next automatic step for each cell, and the headroom: the free capacity, as a percentage of one cell. The
-    /// control plane creates another cell when the headroom falls below the configured floor.
+    /// Also shows the next automatic step for each cell, and the headroom: the free capacity, as a percentage of one
+    /// cell. The control plane creates another cell when the headroom falls below the configured floor.
     #[command(after_help = "Example: bulkhead fleet")]
     Fleet,
     /// Print a DNS zone file that maps each account to its routers.
@@ -177,14 +179,14 @@ enum Command {
     ///
     /// By default, shows the changes made by operators, oldest first, up to 500 at a time.
     ///
-    /// With --requests, --bucket or --object, shows the most recent changes made by tenants instead. The exit status is 1 if some
-    /// nodes or cells could not be searched.
+    /// With --requests, --bucket or --object, shows the most recent changes made by tenants instead. The exit status is
+    /// 1 if some nodes or cells could not be searched.
     #[command(after_help = "Example: bulkhead audit --bucket photos --object 2026/a.jpg --what delete")]
     Audit(audit::Audit),
     /// Report storage, requests and traffic by account.
     ///
-    /// Byte-hours measure storage over time: 1 GiB stored for 2 hours is 2 GiB-hours. Stored bytes, objects, old versions and
-    /// unfinished uploads are counted at the end of each period.
+    /// Byte-hours measure storage over time: 1 GiB stored for 2 hours is 2 GiB-hours. Stored bytes, objects, old
+    /// versions and unfinished uploads are counted at the end of each period.
     #[command(after_help = "Example: bulkhead usage --from 2026-12-01 --top bytes-out")]
     Usage(usage::Usage),
     /// Show service level objectives and error budgets.
@@ -193,7 +195,7 @@ enum Command {
     #[command(after_help = "Example: bulkhead slo team-a@example.org")]
     Slo {
         /// Report on this account and its cell (name, email address or id).
-        account: Option<who::Who>,
+        account: Option<account_ref::AccountRef>,
     },
     /// Show and change settings of running routers and cells.
     #[command(subcommand, after_help = "Example: bulkhead setting list")]
@@ -234,7 +236,8 @@ enum Command {
     Tls(tls::Command),
     /// Show the status of the control plane.
     ///
-    /// Shows the build, the leader, the number of cells, accounts and buckets, and any TLS certificates that expire soon.
+    /// Shows the build, the leader, the number of cells, accounts and buckets, and any TLS certificates that expire
+    /// soon.
     #[command(after_help = "Example: bulkhead status")]
     Status,
     /// Archive directories in a bucket, and restore them.
@@ -255,65 +258,72 @@ enum Command {
 /// Parses the process's arguments, runs the command and prints the result.
 #[tokio::main]
 pub async fn main() -> ExitCode {
-    let words: Vec<OsString> = std::env::args_os().collect();
-    let version: &'static str = version(build::own()).leak();
-    let matches = help::compact(Arguments::command()).version(version).try_get_matches_from(&words);
+    let args: Vec<OsString> = std::env::args_os().collect();
+    let version: &'static str = format_version(build::current()).leak();
+    let matches = help::compact(Arguments::command()).version(version).try_get_matches_from(&args);
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {
-            let Some(json) = usage_error_json(&words, &error) else { error.exit() };
+            let Some(json) = usage_error_json(&args, &error) else { error.exit() };
             eprintln!("{json}");
-            return ExitCode::from(USAGE_STATUS);
+            return ExitCode::from(USAGE_EXIT_STATUS);
         }
     };
+
     let json = arguments.json;
     let failure_status = arguments.failure_status();
     let settings = arguments.settings.clone();
-    // The accounts in the errors of `login` may belong to another fleet than the one that `settings` select.
+
+    // `settings` is used to look up the names of account ids in an error message. Skip that for `login`, whose errors
+    // may refer to a different fleet.
     let settings = (!matches!(arguments.command, Command::Login(_))).then_some(settings);
     let error = match run(arguments).await {
         Ok(output) => match output.print(json, &mut std::io::stdout()) {
             Ok(()) => return ExitCode::from(output.status),
-            Err(error) => CliError::Refused(format!("cannot print the result: {error}")),
+            Err(error) => CliError::Failed(format!("cannot print the result: {error}")),
         },
         Err(error) => error,
     };
+
     eprintln!("{}", error_report(&error, settings, json).await);
     ExitCode::from(failure_status)
 }
 
-/// `0.1.0 (build 078f2ff431dd)`. Packaging scripts rely on the version being a separate word.
-fn version(build: &str) -> String {
+/// Formats a build as `0.1.0 (build 078f2ff431dd)`. Packaging scripts rely on the version being a separate word.
+fn format_version(build: &str) -> String {
     build.split_once('+').map_or_else(|| build.to_owned(), |(version, id)| format!("{version} (build {id})"))
 }
 
-/// An argument error as JSON, if `words` contain `--json`. Requested help is always text.
-fn usage_error_json(words: &[OsString], error: &clap::Error) -> Option<String> {
-    let wants_json = words.iter().take_while(|word| *word != "--").any(|word| word == "--json");
+/// Formats an argument error as JSON if `args` contains `--json`. Returns `None` otherwise, and for `--help` and
+/// `--version`, which clap also reports as errors.
+fn usage_error_json(args: &[OsString], error: &clap::Error) -> Option<String> {
+    let wants_json = args.iter().take_while(|word| *word != "--").any(|word| word == "--json");
     let message = error.to_string();
     (wants_json && error.use_stderr()).then(|| error::json("usage", message.trim_start_matches("error: ").trim_end()))
 }
 
-/// The text that a failed command prints on standard error.
+/// Returns the text that a failed command prints on standard error.
 async fn error_report(error: &CliError, settings: Option<Settings>, json: bool) -> String {
     let mut message = error.to_string();
     if json {
         return error::json(error.code(), &message);
     }
-    if matches!(error, CliError::Refused(_))
-        && !names::mentioned(&message).is_empty()
+
+    if matches!(error, CliError::Failed(_))
+        && !names::mentioned_accounts(&message).is_empty()
         && let Some(settings) = settings
-        && let Ok(api) = settings.on_host(false).connect()
+        && let Ok(api) = settings.with_host_defaults(false).connect()
     {
         message = api.with_names(&message).await;
     }
+
     format!("bulkhead: {message}")
 }
 
 /// Runs one command.
 ///
 /// # Errors
-/// [`CliError`] gives the cause and what to do next.
+/// Fails with a [`CliError`] that gives the cause and the next step.
 pub fn run(arguments: Arguments) -> BoxFuture<'static, Result<Output, CliError>> {
     execute(arguments).boxed()
 }
@@ -321,10 +331,11 @@ pub fn run(arguments: Arguments) -> BoxFuture<'static, Result<Output, CliError>>
 async fn execute(arguments: Arguments) -> Result<Output, CliError> {
     let settings = &match &arguments.command {
         Command::Dev(_) => arguments.settings,
-        Command::Init(_) => arguments.settings.on_host(true),
-        Command::Host(command) => arguments.settings.on_host(command.is_for_new_machines()),
-        _ => arguments.settings.on_host(false),
+        Command::Init(_) => arguments.settings.with_host_defaults(true),
+        Command::Host(command) => arguments.settings.with_host_defaults(command.is_for_new_machines()),
+        _ => arguments.settings.with_host_defaults(false),
     };
+
     match arguments.command {
         Command::Init(init) => init.run(settings).await,
         Command::Host(command) => command.run(settings).await,

@@ -1,4 +1,5 @@
-//! `bulkhead cell lifecycle`: a row for each lifecycle rule of the cell's buckets.
+//! `bulkhead cell lifecycle`: shows the result of each lifecycle rule of the cell's buckets. A pass is one run of all
+//! rules.
 
 use super::{
     CliError, Connection, Output,
@@ -12,52 +13,67 @@ use bulkhead_model::{
 };
 
 pub async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let shown = api.call(cells::LIFECYCLE.of(&cell)).await?;
-    let ids: Vec<_> = shown.buckets.iter().map(|bucket| bucket.account).collect();
+    let lifecycle = api.call(cells::LIFECYCLE.with_ids(&cell)).await?;
+    let ids: Vec<_> = lifecycle.buckets.iter().map(|bucket| bucket.account).collect();
     let names = api.names(ids).await;
-    Ok(Output::new(text(cell.as_str(), &shown, &names), &shown))
+    Ok(Output::new(format_lifecycle(cell.as_str(), &lifecycle, &names), &lifecycle))
 }
 
-fn text(cell: &str, shown: &CellLifecycle, names: &Names) -> String {
-    let rows = shown.buckets.iter().flat_map(|bucket| rows(bucket, names));
-    let head =
+fn format_lifecycle(cell: &str, lifecycle: &CellLifecycle, names: &Names) -> String {
+    let rows = lifecycle.buckets.iter().flat_map(|bucket| bucket_rows(bucket, names));
+    let headings =
         ["bucket", "account", "started", "finished", "rule", "examined", "expired", "freed", "locked", "pending"];
-    let mut text = table(head, rows, "No bucket of this cell has lifecycle rules.");
-    if shown.left_out > 0 {
-        text.push_str(&format!("Not shown: {} with rules.\n", count(shown.left_out, "more bucket")));
+    let mut text = table(headings, rows, "No bucket of this cell has lifecycle rules.");
+    if lifecycle.omitted_buckets > 0 {
+        text.push_str(&format!("Not shown: {} with rules.\n", count(lifecycle.omitted_buckets, "more bucket")));
     }
-    let pass = shown.pass.as_ref().map(|one| pass(cell, one)).unwrap_or_default();
-    format!("{text}{pass}")
+
+    let pass_summary = lifecycle.pass.as_ref().map(|last_pass| describe_pass(cell, last_pass)).unwrap_or_default();
+    format!("{text}{pass_summary}")
 }
 
-fn pass(cell: &str, pass: &LifecyclePass) -> String {
-    let LifecyclePass { began, node, running, reported } = pass;
-    let began = time(*began);
-    let reported = time(*reported);
+fn describe_pass(cell: &str, describe_pass: &LifecyclePass) -> String {
+    let LifecyclePass { started_at, node, running, reported_at } = describe_pass;
+    let started_at = time(*started_at);
+    let reported_at = time(*reported_at);
     if *running {
-        format!("\nA pass has been running on {cell}-{node} since {began} (last update: {reported}).\n")
+        format!("\nA pass has been running on {cell}-{node} since {started_at} (last update: {reported_at}).\n")
     } else {
-        format!("\nThe last pass started at {began} and finished on {cell}-{node} at {reported}.\n")
+        format!("\nThe last pass started at {started_at} and finished on {cell}-{node} at {reported_at}.\n")
     }
 }
 
-fn rows(bucket: &BucketLifecycle, names: &Names) -> Vec<[String; 10]> {
-    let at = |time_of: Option<Timestamp>| time_of.map_or_else(|| "not yet".to_owned(), time);
-    let row = |figures: [String; 6]| {
-        let [rule, examined, expired, freed, locked, left] = figures;
+fn bucket_rows(bucket: &BucketLifecycle, names: &Names) -> Vec<[String; 10]> {
+    let format_time = |timestamp: Option<Timestamp>| timestamp.map_or_else(|| "not yet".to_owned(), time);
+    let full_row = |columns: [String; 6]| {
+        let [rule, examined, expired, freed, locked, pending] = columns;
         let name = bucket.bucket.clone();
-        let account = names.of(bucket.account);
-        [name, account, at(bucket.began), at(bucket.ended), rule, examined, expired, freed, locked, left]
+        let account = names.label_for(bucket.account);
+        [
+            name,
+            account,
+            format_time(bucket.started_at),
+            format_time(bucket.finished_at),
+            rule,
+            examined,
+            expired,
+            freed,
+            locked,
+            pending,
+        ]
     };
+
     if bucket.rules.is_empty() {
-        return vec![row(["-"; 6].map(str::to_owned))];
+        return vec![full_row(["-"; 6].map(str::to_owned))];
     }
-    let figures = |one: &RuleOutcome| {
-        let RuleOutcome { rule, examined, expired, freed_bytes, locked, left } = one;
-        let [examined, expired, locked, left] = [examined, expired, locked, left].map(ToString::to_string);
-        [rule.clone(), examined, expired, bytes(*freed_bytes), locked, left]
+
+    let rule_columns = |outcome: &RuleOutcome| {
+        let RuleOutcome { rule, examined, expired, freed_bytes, locked, remaining: pending } = outcome;
+        let [examined, expired, locked, pending] = [examined, expired, locked, pending].map(ToString::to_string);
+        [rule.clone(), examined, expired, bytes(*freed_bytes), locked, pending]
     };
-    bucket.rules.iter().map(figures).map(row).collect()
+
+    bucket.rules.iter().map(rule_columns).map(full_row).collect()
 }
 
 #[cfg(test)]
@@ -65,19 +81,32 @@ mod tests {
     use super::*;
     use bulkhead_model::{AccountId, NodeId};
 
-    const BEGAN: Timestamp = Timestamp(1_800_000_000_000);
+    const STARTED_AT: Timestamp = Timestamp(1_800_000_000_000);
 
     #[test]
-    fn each_rule_has_a_row_and_a_bucket_that_waits_for_its_first_pass_too() {
+    fn table_has_row_per_rule_and_per_bucket_awaiting_first_pass() {
         let account = AccountId::new(123_456_789_012).expect("twelve digits");
-        let rule = RuleOutcome { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 1_536, locked: 3, left: 2 };
-        let ended = Some(Timestamp(BEGAN.0 + 60_000));
-        let done = BucketLifecycle { bucket: "a".into(), account, began: Some(BEGAN), ended, rules: vec![rule] };
-        let next = BucketLifecycle { bucket: "b".into(), account, began: None, ended: None, rules: Vec::new() };
-        let pass = LifecyclePass { began: BEGAN, node: NodeId(2), running: true, reported: BEGAN };
-        let shown =
-            text("c1", &CellLifecycle { pass: Some(pass), buckets: vec![done, next], left_out: 7 }, &Names::default());
-        let lines: Vec<_> = shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+        let rule =
+            RuleOutcome { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 1_536, locked: 3, remaining: 2 };
+        let finished_at = Some(Timestamp(STARTED_AT.0 + 60_000));
+        let finished_bucket = BucketLifecycle {
+            bucket: "a".into(),
+            account,
+            started_at: Some(STARTED_AT),
+            finished_at,
+            rules: vec![rule],
+        };
+
+        let waiting_bucket =
+            BucketLifecycle { bucket: "b".into(), account, started_at: None, finished_at: None, rules: Vec::new() };
+        let pass = LifecyclePass { started_at: STARTED_AT, node: NodeId(2), running: true, reported_at: STARTED_AT };
+        let output = format_lifecycle(
+            "c1",
+            &CellLifecycle { pass: Some(pass), buckets: vec![finished_bucket, waiting_bucket], omitted_buckets: 7 },
+            &Names::default(),
+        );
+
+        let lines: Vec<_> = output.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(
             lines,
             [
@@ -92,9 +121,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_without_rules_says_so() {
+    fn cell_without_rules_prints_empty_message() {
         assert_eq!(
-            text("c1", &CellLifecycle::default(), &Names::default()),
+            format_lifecycle("c1", &CellLifecycle::default(), &Names::default()),
             "No bucket of this cell has lifecycle rules.\n"
         );
     }

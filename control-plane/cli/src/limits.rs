@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 /// Number of example names that a rewind preview shows for each kind of change.
-pub const CHANGES_SHOWN: u64 = 3;
+pub const EXAMPLE_CHANGES_MAX: u64 = 3;
 /// How often the CLI polls a running rewind.
-pub const REWIND_WATCH_PAUSE: Duration = Duration::from_millis(250);
+pub const REWIND_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the CLI waits by default for a recovery, or for the replacement of a control plane node.
 pub const RECOVER_WAIT_SECONDS: u64 = 300;
 /// Maximum size of an API response.
-pub const API_ANSWER_BYTES_MAX: usize = 64 << 20;
+pub const API_RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// How long the CLI watches an operation by default.
 pub const WATCH_SECONDS: u64 = 3_600;
-/// How long the CLI waits for a replacement by default.
+/// How long the CLI waits by default for a node to be replaced.
 pub const REPLACE_WAIT_SECONDS: u64 = 3_600;
-/// How long `dev up` waits for its cells to be stamped: two certifications in a row on a busy machine.
-pub const DEV_STAMP_WAIT: Duration = Duration::from_secs(300);
+/// How long `dev up` waits for its cells to be created. This allows for two consecutive load tests (certifications) on
+/// a busy machine.
+pub const DEV_STAMP_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long `dev up` waits for each process to become ready.
-pub const DEV_TIMEOUT: Duration = Duration::from_secs(120);
+pub const DEV_READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Validity of the certificates of a development fleet, which are never renewed.
 pub const DEV_CERTIFICATE_DAYS: u32 = 3_650;
 /// Default validity of a CA that an operator creates, and of the certificates that it issues.
@@ -26,26 +27,27 @@ pub const CERTIFICATE_DAYS: u32 = 90;
 /// Port at which the CLI looks for a control plane by default.
 pub const DEFAULT_API_PORT: u16 = 9002;
 /// How long `dev up` waits for another `dev up` in the same data directory.
-pub const OTHER_START_WAIT: Duration = Duration::from_secs(300);
-/// How long `dev up` waits for a data directory to be unlocked. A killed process holds the lock until its last write
-/// finishes.
-pub const ELSEWHERE_WAIT: Duration = Duration::from_secs(10);
+pub const DEV_UP_LOCK_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long `dev up` waits for the lock on a control plane node's database to be released. A killed process holds the
+/// lock until its last write finishes.
+pub const DIRECTORY_UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times a node may exit and be restarted while `dev up` waits for it.
-pub const NODE_ENDS_MAX: usize = 2;
-/// Free space that the disk of a new fleet on one machine must have. Cells refuse writes when less than about 1 GiB is free.
+pub const NODE_EXITS_MAX: usize = 2;
+/// The free disk space that a new local fleet requires. Cells reject writes when less than about 1 GiB is free.
 pub const NEW_FLEET_FREE_BYTES_MIN: u64 = 2 << 30;
 /// How often progress is printed when standard error is not a terminal.
 pub const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
-/// Default validity of an invitation.
+/// Default validity of an invitation, the token that lets a host join the fleet.
 pub const INVITATION_SECONDS: u64 = 15 * 60;
 /// How long `host join` retries if the control plane is unreachable.
-pub const ENROLMENT_PATIENCE: Duration = Duration::from_secs(15);
+pub const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Validity of the CA that `init` creates.
 pub const CA_DAYS: u32 = 20 * 365;
-/// Default monitoring time of a rollout wave, and the number of requests of each kind that it must serve.
+/// Defaults for each wave (stage) of a rollout: how long the updated processes are monitored, and how many requests of
+/// each kind they must serve.
 pub const WAVE_SECONDS: u64 = 600;
 pub const WAVE_REQUESTS: u64 = 1_000;
-/// Smaller values for `dev up`, which is interactive.
+/// `dev up` uses shorter rollout waves, because a user is waiting for the command.
 pub const DEV_WAVE_SECONDS: u64 = 2;
 pub const DEV_WAVE_REQUESTS: u64 = 100;
 /// How long `login` waits for the user to sign in, and then for the browser to receive the last page.
@@ -53,20 +55,24 @@ pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
 pub const LOGIN_PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of each request that `login` sends to the console.
 pub const CONSOLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a command waits for the lock on the saved logins, and how often it tries. A renewal takes two requests.
+/// How long a command waits for the lock on the saved logins, and the interval between attempts. The lock's holder may
+/// be renewing a login, which takes two requests.
 pub const LOGIN_LOCK_TIMEOUT: Duration = CONSOLE_TIMEOUT.saturating_mul(3);
-pub const LOGIN_LOCK_PAUSE: Duration = Duration::from_millis(20);
-/// Duration of a role session that can be renewed. Every role allows at least this much.
+pub const LOGIN_LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The duration requested for a role session that can be renewed. Every IAM role allows sessions of at least this
+/// length.
 pub const RENEWABLE_SESSION_SECONDS: u32 = 3_600;
-/// Credentials are renewed this long before they expire. At that point botocore starts asking before every request.
+/// Credentials are renewed this long before they expire. botocore uses the same margin, and would otherwise request new
+/// credentials before every request.
 pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(15 * 60);
-/// If renewal fails, the old credentials are used while they remain valid for this long.
+/// If renewal fails, the old credentials are used as long as they have at least this much validity left.
 pub const CREDENTIALS_VALIDITY_MIN: Duration = Duration::from_secs(60);
 /// Minimum and maximum length of the name of a role session.
-pub const SESSION_NAME_LENGTH: (usize, usize) = (2, 64);
-/// Kept versions that the command line merges at once.
-pub const MERGES_AT_ONCE: usize = 8;
-/// Characters of an object's key in the name of its downloaded file.
+pub const SESSION_NAME_LENGTH_BOUNDS: (usize, usize) = (2, 64);
+/// The number of unsent versions (writes that had not reached the standby before a failover) that the CLI merges
+/// concurrently.
+pub const CONCURRENT_MERGES_MAX: usize = 8;
+/// The maximum number of characters of an object's key that are used in the name of its downloaded file.
 pub const FILE_KEY_CHARS_MAX: usize = 180;
-/// Cells whose usage is fetched at the same time.
-pub const USAGE_CELLS_AT_ONCE: usize = 16;
+/// The number of cells whose usage is fetched concurrently.
+pub const CONCURRENT_USAGE_FETCHES_MAX: usize = 16;

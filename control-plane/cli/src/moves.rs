@@ -1,18 +1,20 @@
-//! `bulkhead account move`, `bulkhead account moves` and `bulkhead cell drain`.
+//! `bulkhead account move`, `bulkhead account moves` and `bulkhead cell drain`: move accounts between cells.
+//!
+//! After a move, the source cell retains a *kept copy* of the account for some days, so that the move can be undone.
 
 use super::{
     CliError, Connection, Output,
+    account_ref::AccountRef,
     operation::Wait,
     output::{table, time},
-    question::Yes,
-    who::Who,
+    prompt::Confirmation,
 };
 use crate::{
     endpoints::{cells, moves},
     names::Names,
-    progress::{Amount, Progress},
+    progress::{Progress, ProgressAmount},
 };
-use bulkhead_api::{AccountMove, BeginMove, Cell, CellState, KeptCopy, MoveState, Moves, ProposedMove};
+use bulkhead_api::{AccountMove, Cell, CellState, KeptCopy, MoveRequest, MoveState, Moves, ProposedMove};
 use bulkhead_control_plane::limits::{POLL_PAUSE, RECONCILE_INTERVAL};
 use bulkhead_model::{
     CellId, Timestamp,
@@ -30,7 +32,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account moves cancel team-a")]
     Cancel {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         #[command(flatten)]
         wait: Wait,
     },
@@ -40,7 +42,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account moves undo team-a")]
     Undo {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         #[command(flatten)]
         wait: Wait,
     },
@@ -50,14 +52,14 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account moves release team-a")]
     Release {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Delete the copies immediately, even if they hold the only readable data.
         ///
         /// Also deletes standbys that are waiting to be removed. The last copy of a locked version cannot be deleted.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
         #[command(flatten)]
         wait: Wait,
     },
@@ -66,72 +68,87 @@ pub enum Command {
 pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, CliError> {
     match command {
         None => {
-            let all = api.call(moves::LIST).await?;
-            let mut ids: Vec<_> = all.moves.iter().map(|one| one.account_id).collect();
-            ids.extend(all.copies.iter().map(|one| one.account_id));
+            let listing = api.call(moves::LIST).await?;
+            let mut ids: Vec<_> = listing.moves.iter().map(|entry| entry.account_id).collect();
+            ids.extend(listing.copies.iter().map(|entry| entry.account_id));
             let names = api.names(ids).await;
-            Ok(Output::new(list_text(&all, &names), &all))
+            Ok(Output::new(list_text(&listing, &names), &listing))
         }
         Some(Command::Cancel { account, wait }) => {
-            let cancelled = api.call(moves::CANCEL.of(&account)).await?;
-            let names = api.names([cancelled.account_id]).await;
-            let ended = watch(api, cancelled, wait, &names, Progress::start()).await?;
-            Ok(Output::new(sentence(&ended, &names), &ended))
+            let cancelled_move = api.call(moves::CANCEL.with_ids(&account)).await?;
+            let names = api.names([cancelled_move.account_id]).await;
+            let final_state = watch(api, cancelled_move, wait, &names, Progress::start()).await?;
+            Ok(Output::new(describe_move(&final_state, &names), &final_state))
         }
-        Some(Command::Undo { account, wait }) => moved(api, api.call(moves::UNDO.of(&account)).await?, wait).await,
-        Some(Command::Release { account, force, yes, wait }) => {
-            let loss = if force {
+        Some(Command::Undo { account, wait }) => {
+            wait_and_report(api, api.call(moves::UNDO.with_ids(&account)).await?, wait).await
+        }
+        Some(Command::Release { account, force, yes: confirmation, wait }) => {
+            let consequence = if force {
                 "Data that exists only in them will be lost"
             } else {
                 "You will not be able to undo the move"
             };
-            yes.ask(&format!("This deletes the kept copies of account {account}. {loss}."))?;
+            confirmation.confirm(&format!("This deletes the kept copies of account {account}. {consequence}."))?;
             release(api, &account, force, wait).await
         }
     }
 }
 
-/// Releases an account's kept copies and waits until they are deleted or a deletion is blocked.
-async fn release(api: &Connection, account: &Who, force: bool, wait: Wait) -> Result<Output, CliError> {
-    let copies: Vec<KeptCopy> = api.call(moves::RELEASE.of(account).with("force", force.then_some(true))).await?;
+/// Requests the deletion of an account's kept copies, and waits until they are deleted or a deletion is blocked.
+async fn release(api: &Connection, account: &AccountRef, force: bool, wait: Wait) -> Result<Output, CliError> {
+    let copies: Vec<KeptCopy> =
+        api.call(moves::RELEASE.with_ids(account).with_query("force", force.then_some(true))).await?;
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let is_released = |one: &KeptCopy| {
-        one.until == Timestamp::default()
-            && copies.iter().any(|copy| (copy.account_id, &copy.cell) == (one.account_id, &one.cell))
+    let is_pending_deletion = |kept_copy: &KeptCopy| {
+        kept_copy.until == Timestamp::default()
+            && copies.iter().any(|copy| (copy.account_id, &copy.cell) == (kept_copy.account_id, &kept_copy.cell))
     };
+
     let mut is_deleted = force;
     while !is_deleted && wait.wait > 0 {
         tokio::time::sleep(POLL_PAUSE).await;
-        let left = api.call(moves::LIST).await?.copies.into_iter().find(is_released);
-        is_deleted = left.is_none();
-        if let Some(KeptCopy { cell, why, .. }) = left.filter(|left| left.why.is_some() || clock.now() >= deadline) {
-            let why = why.unwrap_or_else(|| "the account's data is still being verified".into());
-            return Err(CliError::Refused(format!(
-                "the copy of account {account} in cell {cell} is not deleted yet: {why}; the deletion will be retried (see `bulkhead account moves`)"
+        let remaining_copy = api.call(moves::LIST).await?.copies.into_iter().find(is_pending_deletion);
+        is_deleted = remaining_copy.is_none();
+        if let Some(KeptCopy { cell, reason, .. }) =
+            remaining_copy.filter(|remaining_copy| remaining_copy.reason.is_some() || clock.now() >= deadline)
+        {
+            let reason = reason.unwrap_or_else(|| "the account's data is still being verified".into());
+            return Err(CliError::Failed(format!(
+                "the copy of account {account} in cell {cell} is not deleted yet: {reason}; the deletion will be \
+                 retried (see `bulkhead account moves`)"
             )));
         }
     }
+
     let state = if is_deleted { "was deleted" } else { "is being deleted" };
-    let line = |copy: &KeptCopy| format!("The copy of account {} in cell {} {state}.\n", copy.account_id, copy.cell);
-    let text: String = copies.iter().map(line).collect();
+    let format_line =
+        |copy: &KeptCopy| format!("The copy of account {} in cell {} {state}.\n", copy.account_id, copy.cell);
+    let text: String = copies.iter().map(format_line).collect();
     let text = api.with_names(&text).await;
     Ok(Output::new(text, &copies))
 }
 
-pub async fn begin(api: &Connection, account: &Who, wanted: &BeginMove, wait: Wait) -> Result<Output, CliError> {
-    moved(api, api.send(moves::BEGIN.of(&account), wanted).await?, wait).await
+pub async fn start(
+    api: &Connection,
+    account: &AccountRef,
+    request: &MoveRequest,
+    wait: Wait,
+) -> Result<Output, CliError> {
+    wait_and_report(api, api.send(moves::START.with_ids(&account), request).await?, wait).await
 }
 
-async fn moved(api: &Connection, begun: AccountMove, wait: Wait) -> Result<Output, CliError> {
-    let names = api.names([begun.account_id]).await;
-    let ended = watch(api, begun, wait, &names, Progress::start()).await?;
-    if ended.state == MoveState::Failed {
-        return Err(CliError::Refused(sentence(&ended, &names).trim_end().to_owned()));
+async fn wait_and_report(api: &Connection, account_move: AccountMove, wait: Wait) -> Result<Output, CliError> {
+    let names = api.names([account_move.account_id]).await;
+    let final_state = watch(api, account_move, wait, &names, Progress::start()).await?;
+    if final_state.state == MoveState::Failed {
+        return Err(CliError::Failed(describe_move(&final_state, &names).trim_end().to_owned()));
     }
-    let output = Output::new(sentence(&ended, &names), &ended);
-    if ended.state == MoveState::Done {
-        super::damage::check(api, &[ended.account_id], output).await
+
+    let output = Output::new(describe_move(&final_state, &names), &final_state);
+    if final_state.state == MoveState::Done {
+        super::damage::check(api, &[final_state.account_id], output).await
     } else {
         Ok(output)
     }
@@ -140,50 +157,55 @@ async fn moved(api: &Connection, begun: AccountMove, wait: Wait) -> Result<Outpu
 /// Waits for a move to finish and shows its progress.
 pub(super) async fn watch(
     api: &Connection,
-    mut one: AccountMove,
+    mut account_move: AccountMove,
     wait: Wait,
     names: &Names,
     mut progress: Progress,
 ) -> Result<AccountMove, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    while !matches!(one.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0 {
+    while !matches!(account_move.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0 {
         if clock.now() >= deadline {
-            let what = format!("the move of account {}", one.account_id);
-            return Err(wait.timed_out(&what, "`bulkhead account moves`"));
+            let description = format!("the move of account {}", account_move.account_id);
+            return Err(wait.timed_out(&description, "`bulkhead account moves`"));
         }
-        show_progress(&mut progress, &one, names);
+        show_progress(&mut progress, &account_move, names);
         tokio::time::sleep(POLL_PAUSE).await;
-        let latest = api.call(moves::SHOW.of(&one.account_id)).await?;
-        one = updated(one, latest)?;
+        let latest = api.call(moves::SHOW.with_ids(&account_move.account_id)).await?;
+        account_move = updated_move(account_move, latest)?;
     }
-    Ok(one)
+
+    Ok(account_move)
 }
 
-fn show_progress(progress: &mut Progress, one: &AccountMove, names: &Names) {
-    let verb = match one.state {
+fn show_progress(progress: &mut Progress, account_move: &AccountMove, names: &Names) {
+    let verb = match account_move.state {
         MoveState::Failed | MoveState::Resuming => "Stopping the move of",
         MoveState::Fencing | MoveState::Switched | MoveState::Done => "Cutting over",
         MoveState::Possible | MoveState::Copying => "Moving",
     };
-    let why = one.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    let amount = one
-        .progress
-        .as_ref()
-        .map_or(Amount::Unknown, |of| Amount::Bytes { done: of.bytes_copied, total: Some(of.bytes) });
-    progress.update(&format!("{verb} {}{why}", route(one, names)), amount);
+
+    let reason = account_move.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let amount = account_move.progress.as_ref().map_or(ProgressAmount::Unknown, |progress| ProgressAmount::Bytes {
+        done: progress.bytes_copied,
+        total: Some(progress.bytes),
+    });
+    progress.update(&format!("{verb} {}{reason}", format_route(account_move, names)), amount);
 }
 
-/// The state of a watched move. The control plane shows only an account's latest move, which may be another one by now.
-fn updated(watched: AccountMove, latest: AccountMove) -> Result<AccountMove, CliError> {
-    if (&latest.from, &latest.to) == (&watched.from, &watched.to) && latest.began_at >= watched.began_at {
+/// Returns the updated state of a watched move. The control plane reports only an account's latest move. If that is a
+/// later move out of the watched move's destination, the watched move must have completed.
+fn updated_move(watched: AccountMove, latest: AccountMove) -> Result<AccountMove, CliError> {
+    if (&latest.from, &latest.to) == (&watched.from, &watched.to) && latest.started_at >= watched.started_at {
         return Ok(AccountMove { is_failover: watched.is_failover || latest.is_failover, ..latest });
     }
-    if watched.to.as_ref() == Some(&latest.from) && latest.began_at >= watched.began_at {
-        return Ok(AccountMove { state: MoveState::Done, progress: None, why: None, ..watched });
+    if watched.to.as_ref() == Some(&latest.from) && latest.started_at >= watched.started_at {
+        return Ok(AccountMove { state: MoveState::Done, progress: None, reason: None, ..watched });
     }
-    Err(CliError::Refused(format!(
-        "the result is not known because another move or failover of account {} has started; see `bulkhead account moves`",
+
+    Err(CliError::Failed(format!(
+        "the result is not known because another move or failover of account {} has started; see `bulkhead account \
+         moves`",
         watched.account_id
     )))
 }
@@ -191,66 +213,77 @@ fn updated(watched: AccountMove, latest: AccountMove) -> Result<AccountMove, Cli
 /// Drains a cell and waits until it is empty. Prints each account that has moved or cannot move.
 pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, CliError> {
     let clock = Clock::system();
-    let mut told = BTreeMap::new();
-    let began = clock.wall();
+    let mut reported_reasons = BTreeMap::new();
+    let started_at = clock.wall();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let mut one = api.call(moves::DRAIN.of(&cell)).await?;
+    let mut cell_status = api.call(moves::DRAIN.with_ids(&cell)).await?;
     let mut progress = Progress::start();
-    let total = one.accounts;
-    while matches!(one.state, CellState::Closed { .. }) && wait.wait > 0 {
+    let total = cell_status.accounts;
+
+    while matches!(cell_status.state, CellState::Closed { .. }) && wait.wait > 0 {
         if clock.now() >= deadline {
-            let left = count(one.accounts, "account");
-            let waited = duration(Duration::from_secs(wait.wait));
-            return Err(CliError::Refused(format!(
-                "cell {cell} still has {left} (including copies) after {waited}; the drain continues (see `bulkhead account moves`). \
-                 It also waits for any restore into the cell"
+            let remaining_accounts = count(cell_status.accounts, "account");
+            let timeout = duration(Duration::from_secs(wait.wait));
+            return Err(CliError::Failed(format!(
+                "cell {cell} still has {remaining_accounts} (including copies) after {timeout}; the drain continues \
+                 (see `bulkhead account moves`). It also waits for any restore into the cell"
             )));
         }
-        let done = total.saturating_sub(one.accounts);
-        progress.draw(&format!("Draining cell {cell}"), Amount::Accounts { done, total });
+
+        let moved_count = total.saturating_sub(cell_status.accounts);
+        progress.draw(&format!("Draining cell {cell}"), ProgressAmount::Accounts { done: moved_count, total });
         tokio::time::sleep(RECONCILE_INTERVAL).await;
-        one = api.call(cells::SHOW.of(&cell)).await?;
-        let all = api.call(moves::LIST).await?;
-        for news in all.moves.iter().rev() {
-            let is_news =
-                news.from == *cell && news.since >= began && (news.state == MoveState::Done || news.why.is_some());
-            if is_news && told.insert(news.account_id, news.why.clone()) != Some(news.why.clone()) {
-                let names = api.names([news.account_id]).await;
-                progress.log(news.since, &sentence(news, &names));
+        cell_status = api.call(cells::SHOW.with_ids(&cell)).await?;
+
+        let listing = api.call(moves::LIST).await?;
+        for account_move in listing.moves.iter().rev() {
+            let is_reportable = account_move.from == *cell
+                && account_move.since >= started_at
+                && (account_move.state == MoveState::Done || account_move.reason.is_some());
+            if is_reportable
+                && reported_reasons.insert(account_move.account_id, account_move.reason.clone())
+                    != Some(account_move.reason.clone())
+            {
+                let names = api.names([account_move.account_id]).await;
+                progress.log(account_move.since, &describe_move(account_move, &names));
             }
         }
     }
-    if one.state == CellState::Active {
-        return Err(CliError::Refused(format!("the drain was cancelled because cell {cell} was reopened")));
+
+    if cell_status.state == CellState::Active {
+        return Err(CliError::Failed(format!("the drain was cancelled because cell {cell} was reopened")));
     }
-    if wait.wait > 0 && (one.state == CellState::Lost || one.accounts > 0) {
-        return Err(CliError::Refused(format!("cell {cell} was written off before its drain finished")));
+    if wait.wait > 0 && (cell_status.state == CellState::Lost || cell_status.accounts > 0) {
+        return Err(CliError::Failed(format!("cell {cell} was written off before its drain finished")));
     }
-    Ok(one)
+    Ok(cell_status)
 }
 
-/// Suggested moves for `bulkhead fleet`. Empty if the control plane is too old to suggest any.
-pub async fn proposals(api: &Connection) -> String {
-    let line = |one: &ProposedMove| {
-        let ProposedMove { account_id, from, to, why } = one;
+/// Formats the suggested moves for `bulkhead fleet`. Returns an empty string if the control plane is too old to suggest
+/// any.
+pub async fn proposals_text(api: &Connection) -> String {
+    let format_line = |proposal: &ProposedMove| {
+        let ProposedMove { account_id, from, to, reason } = proposal;
         format!(
-            "Consider moving account {account_id} out of cell {from}: {why}. Run `bulkhead account move {account_id} --to {to}`.\n"
+            "Consider moving account {account_id} out of cell {from}: {reason}. Run `bulkhead account move \
+             {account_id} --to {to}`.\n"
         )
     };
-    let text: String = api.call(moves::PROPOSALS).await.unwrap_or_default().iter().map(line).collect();
+
+    let text: String = api.call(moves::PROPOSALS).await.unwrap_or_default().iter().map(format_line).collect();
     api.with_names(&text).await
 }
 
-fn route(one: &AccountMove, names: &Names) -> String {
-    let to = one.to.as_ref().map_or_else(|| "another cell".to_owned(), ToString::to_string);
-    format!("{} from {} to {to}", names.of(one.account_id), one.from)
+fn format_route(account_move: &AccountMove, names: &Names) -> String {
+    let to = account_move.to.as_ref().map_or_else(|| "another cell".to_owned(), ToString::to_string);
+    format!("{} from {} to {to}", names.label_for(account_move.account_id), account_move.from)
 }
 
-fn sentence(one: &AccountMove, names: &Names) -> String {
-    let route = route(one, names);
-    let details = details(one);
+fn describe_move(account_move: &AccountMove, names: &Names) -> String {
+    let route = format_route(account_move, names);
+    let details = format_details(account_move);
     let details = if details.is_empty() { details } else { format!(": {details}") };
-    match one.state {
+    match account_move.state {
         MoveState::Possible => format!("Would move {route}{details}. Nothing was changed.\n"),
         MoveState::Done => format!("Moved {route}{details}.\n"),
         MoveState::Failed | MoveState::Resuming => format!("Did not move {route}{details}.\n"),
@@ -258,51 +291,78 @@ fn sentence(one: &AccountMove, names: &Names) -> String {
     }
 }
 
-/// The progress, lag, pause and last error of a move, where known.
-fn details(one: &AccountMove) -> String {
+/// Formats those of the move's progress, lag, cutover pause and last error that are known.
+fn format_details(account_move: &AccountMove) -> String {
     let mut parts = Vec::new();
-    if let Some(of) = &one.progress {
-        let objects = count(of.objects, "object");
-        let size = bytes(of.bytes);
-        parts.push(if one.state == MoveState::Possible && of.objects_copied == 0 {
+    if let Some(progress) = &account_move.progress {
+        let objects = count(progress.objects, "object");
+        let size = bytes(progress.bytes);
+        parts.push(if account_move.state == MoveState::Possible && progress.objects_copied == 0 {
             format!("{objects}, {size}")
         } else {
-            format!("{} of {objects} copied ({} of {size})", of.objects_copied, bytes(of.bytes_copied))
+            format!("{} of {objects} copied ({} of {size})", progress.objects_copied, bytes(progress.bytes_copied))
         });
-        let left = duration(Duration::from_secs(of.seconds_left));
-        parts.extend((of.seconds_left > 1).then(|| format!("at least {left} to finish")));
-        parts.extend((of.lag > 0).then(|| format!("{} behind", count(of.lag, "change"))));
+
+        let remaining_time = duration(Duration::from_secs(progress.remaining_seconds));
+        parts.extend((progress.remaining_seconds > 1).then(|| format!("at least {remaining_time} to finish")));
+        parts.extend((progress.lag > 0).then(|| format!("{} behind", count(progress.lag, "change"))));
     }
-    let pause = |ms| duration(Duration::from_millis(ms));
-    match (one.state, one.pause_ms, one.expected_pause_ms) {
-        (_, Some(ms), _) => parts.push(format!("requests paused for up to {}", pause(ms))),
-        (MoveState::Copying | MoveState::Fencing, _, Some(ms)) => parts.push(format!("expected pause {}", pause(ms))),
+
+    let format_pause = |ms| duration(Duration::from_millis(ms));
+    match (account_move.state, account_move.pause_ms, account_move.expected_pause_ms) {
+        (_, Some(ms), _) => parts.push(format!("requests paused for up to {}", format_pause(ms))),
+        (MoveState::Copying | MoveState::Fencing, _, Some(ms)) => {
+            parts.push(format!("expected pause {}", format_pause(ms)))
+        }
         _ => {}
     }
-    parts.extend(one.why.clone());
+
+    parts.extend(account_move.reason.clone());
     parts.join("; ")
 }
 
-fn list_text(all: &Moves, names: &Names) -> String {
-    let row = |one: &AccountMove| {
-        let to = one.to.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string);
-        let state = format!("{:?}", one.state).to_lowercase();
-        [names.of(one.account_id), one.from.to_string(), to, state, time(one.since), details(one)]
+fn list_text(listing: &Moves, names: &Names) -> String {
+    let move_row = |account_move: &AccountMove| {
+        let to = account_move.to.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string);
+        let state = format!("{:?}", account_move.state).to_lowercase();
+        [
+            names.label_for(account_move.account_id),
+            account_move.from.to_string(),
+            to,
+            state,
+            time(account_move.since),
+            format_details(account_move),
+        ]
     };
-    let hint = "No recent moves. Start one with `bulkhead account move ACCOUNT`.";
-    let mut text = table(["account", "from", "to", "state", "since", "details"], all.moves.iter().map(row), hint);
-    let row = |one: &KeptCopy| {
-        let until = if one.until == Timestamp::default() { "being deleted".to_owned() } else { time(one.until) };
-        let undo = if one.follows { "yes" } else { "no" };
-        [names.of(one.account_id), one.cell.to_string(), until, undo.to_owned(), one.why.clone().unwrap_or_default()]
+
+    let empty_message = "No recent moves. Start one with `bulkhead account move ACCOUNT`.";
+    let mut text = table(
+        ["account", "from", "to", "state", "since", "details"],
+        listing.moves.iter().map(move_row),
+        empty_message,
+    );
+
+    let copy_row = |kept_copy: &KeptCopy| {
+        let kept_until =
+            if kept_copy.until == Timestamp::default() { "being deleted".to_owned() } else { time(kept_copy.until) };
+        let can_undo = if kept_copy.follows { "yes" } else { "no" };
+        [
+            names.label_for(kept_copy.account_id),
+            kept_copy.cell.to_string(),
+            kept_until,
+            can_undo.to_owned(),
+            kept_copy.reason.clone().unwrap_or_default(),
+        ]
     };
-    if !all.copies.is_empty() {
+
+    if !listing.copies.is_empty() {
         text.push('\n');
         text.push_str(&table(
             ["account", "copy in", "kept until", "can undo", "details"],
-            all.copies.iter().map(row),
+            listing.copies.iter().map(copy_row),
             "",
         ));
     }
+
     text
 }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-/// Up to this many accounts are requested one by one. Larger sets start with pages of the account list.
+/// Up to this many accounts are requested individually. For larger sets, pages of the account list are read first.
 const SINGLE_LOOKUPS_MAX: usize = 500;
 const PAGES_MAX: usize = 10;
 const CONCURRENT_LOOKUPS: usize = 8;
@@ -18,13 +18,13 @@ const CONCURRENT_LOOKUPS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const ID_DIGITS: usize = 12;
 
-/// The names of some accounts.
+/// A map from account ids to display names.
 #[derive(Debug, Clone, Default)]
 pub struct Names(BTreeMap<AccountId, String>);
 
 impl Names {
-    /// `team-a (123456789012)`, or the id alone if the name is unknown.
-    pub fn of(&self, id: AccountId) -> String {
+    /// Returns a label such as `team-a (123456789012)`, or only the id if the name is unknown.
+    pub fn label_for(&self, id: AccountId) -> String {
         self.name(id).map_or_else(|| id.to_string(), |name| label(name, id))
     }
 
@@ -34,75 +34,79 @@ impl Names {
 
     /// Adds the name to each `account ID` in `text`.
     pub fn insert_into(&self, text: &str) -> String {
-        let mut named = text.to_owned();
-        for (range, id) in mentions(text).into_iter().rev() {
-            named.replace_range(range, &self.of(id));
+        let mut result = text.to_owned();
+        for (range, id) in find_mentions(text).into_iter().rev() {
+            result.replace_range(range, &self.label_for(id));
         }
-        named
+        result
     }
 }
 
-/// `team-a (123456789012)`
+/// Formats an account as `team-a (123456789012)`.
 pub fn label(name: &str, id: AccountId) -> String {
     format!("{name} ({id})")
 }
 
 /// The accounts that `text` refers to as `account ID`.
-pub fn mentioned(text: &str) -> Vec<AccountId> {
-    mentions(text).into_iter().map(|(_, id)| id).collect()
+pub fn mentioned_accounts(text: &str) -> Vec<AccountId> {
+    find_mentions(text).into_iter().map(|(_, id)| id).collect()
 }
 
-/// Finds the id in each `account ID`. Skips text in backticks and `--account ID`, so that commands can still be pasted.
-fn mentions(text: &str) -> Vec<(Range<usize>, AccountId)> {
-    let mention = |(at, word): (usize, &str)| {
-        let before = text[..at].strip_suffix(['a', 'A'])?;
-        let range = at + word.len()..at + word.len() + ID_DIGITS;
+/// Returns the position and value of the id in each `account ID` or `Account ID`. Skips text in backticks and
+/// `--account ID`, so that suggested commands stay valid.
+fn find_mentions(text: &str) -> Vec<(Range<usize>, AccountId)> {
+    let parse_mention = |(offset, word): (usize, &str)| {
+        let prefix = text[..offset].strip_suffix(['a', 'A'])?;
+        let range = offset + word.len()..offset + word.len() + ID_DIGITS;
         let id: AccountId = text.get(range.clone())?.parse().ok()?;
-        let is_quoted = before.rsplit('\n').next()?.matches('`').count() % 2 == 1;
-        let is_in_word = before.ends_with(|letter: char| letter == '-' || letter.is_alphanumeric())
+        let is_quoted = prefix.rsplit('\n').next()?.matches('`').count() % 2 == 1;
+        let is_in_word = prefix.ends_with(|letter: char| letter == '-' || letter.is_alphanumeric())
             || text[range.end..].starts_with(char::is_alphanumeric);
         (!is_quoted && !is_in_word).then_some((range, id))
     };
-    text.match_indices("ccount ").filter_map(mention).collect()
+
+    text.match_indices("ccount ").filter_map(parse_mention).collect()
 }
 
 impl Connection {
     /// Looks up the names of these accounts, with a bounded number of requests and within [`TIMEOUT`].
     pub fn names(&self, ids: impl IntoIterator<Item = AccountId>) -> futures::future::BoxFuture<'_, Names> {
-        // Collected first, so that the future is `Send` even if the iterator is not.
+        // Collect the ids first, so that the future is `Send` even if the iterator is not.
         let ids: BTreeSet<AccountId> = ids.into_iter().collect();
         Box::pin(async move {
             let mut names = Names::default();
-            let _timed_out = tokio::time::timeout(TIMEOUT, self.look_up(ids, &mut names)).await;
+            let _timed_out = tokio::time::timeout(TIMEOUT, self.fetch_names(ids, &mut names)).await;
             names
         })
     }
 
     /// Turns `account 123456789012` into `account team-a (123456789012)`, except in commands.
     pub async fn with_names(&self, text: &str) -> String {
-        self.names(mentioned(text)).await.insert_into(text)
+        self.names(mentioned_accounts(text)).await.insert_into(text)
     }
 
-    async fn look_up(&self, mut missing: BTreeSet<AccountId>, names: &mut Names) {
+    async fn fetch_names(&self, mut unresolved_ids: BTreeSet<AccountId>, names: &mut Names) {
         let mut after: Option<AccountId> = None;
         for _ in 0..PAGES_MAX {
-            if missing.len() <= SINGLE_LOOKUPS_MAX {
+            if unresolved_ids.len() <= SINGLE_LOOKUPS_MAX {
                 break;
             }
-            let page = self.call(accounts::LIST.target().with("after", after)).await.unwrap_or_default();
+
+            let page = self.call(accounts::LIST.target().with_query("after", after)).await.unwrap_or_default();
             let Some(last) = page.last() else { return };
             after = Some(last.account_id);
             for account in page {
-                if missing.remove(&account.account_id) {
+                if unresolved_ids.remove(&account.account_id) {
                     names.0.insert(account.account_id, account.display_name);
                 }
             }
         }
-        let missing: Vec<AccountId> = missing.into_iter().take(SINGLE_LOOKUPS_MAX).collect();
-        for batch in missing.chunks(CONCURRENT_LOOKUPS) {
-            let lookups: Vec<_> = batch.iter().map(|id| self.call(accounts::SHOW.of(id))).collect();
-            let found = futures::future::join_all(lookups).await;
-            names.0.extend(found.into_iter().flatten().map(|account| (account.account_id, account.display_name)));
+
+        let unresolved_ids: Vec<AccountId> = unresolved_ids.into_iter().take(SINGLE_LOOKUPS_MAX).collect();
+        for batch in unresolved_ids.chunks(CONCURRENT_LOOKUPS) {
+            let lookups: Vec<_> = batch.iter().map(|id| self.call(accounts::SHOW.with_ids(id))).collect();
+            let results = futures::future::join_all(lookups).await;
+            names.0.extend(results.into_iter().flatten().map(|account| (account.account_id, account.display_name)));
         }
     }
 }
@@ -118,6 +122,7 @@ mod tests {
             names.insert_into("Account 123456789012 is full; `x` helps account 123456789012."),
             "Account team-a (123456789012) is full; `x` helps account team-a (123456789012)."
         );
+
         for unchanged in [
             "run `echo account 123456789012`",
             "bulkhead audit --account 123456789012",

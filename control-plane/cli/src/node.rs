@@ -1,5 +1,5 @@
-//! `bulkhead node`: manages the processes on this machine through their run files. Only `replace` needs the control
-//! plane.
+//! `bulkhead node`: manages the processes on this machine through their run files, which record each process's PID and
+//! command line. Only `replace` needs the control plane.
 
 use super::{CliError, Output, Settings, control_plane, output::table};
 use crate::local_fleet::DevError;
@@ -7,9 +7,9 @@ use bulkhead_control_plane::{config::Config, provision::local::programs};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     endpoint_file,
-    home::Home,
+    host_dir::HostDir,
     limits::POLL_PAUSE,
-    process::{End, Processes, Started, log_tail},
+    process::{Processes, StartOutcome, StopMode, log_tail},
     run_file::{Role, RunFile},
 };
 use bulkhead_model::{Az, CellId, NodeId};
@@ -73,9 +73,9 @@ pub enum Command {
     },
 }
 
-/// The JSON of a process.
+/// The JSON description of a process.
 #[derive(Debug, Serialize)]
-pub struct Shown {
+pub struct ProcessInfo {
     name: String,
     role: Role,
     cell: Option<CellId>,
@@ -90,11 +90,11 @@ pub struct Shown {
     log: PathBuf,
 }
 
-impl From<RunFile> for Shown {
-    fn from(run: RunFile) -> Self {
-        let alive = run.is_alive();
-        let pid = run.instance.as_ref().map(|instance| instance.pid);
-        let RunFile { name, role, cell, az, node, instance: _, argv, mut addresses, log, held, stopped: _ } = run;
+impl From<RunFile> for ProcessInfo {
+    fn from(run_file: RunFile) -> Self {
+        let alive = run_file.is_alive();
+        let pid = run_file.instance.as_ref().map(|instance| instance.pid);
+        let RunFile { name, role, cell, az, node, instance: _, argv, mut addresses, log, held, stopped: _ } = run_file;
         if let (Role::Cell, Some(config)) = (role, argv.last()) {
             addresses.extend(endpoint_file::listeners(config.as_ref()));
         }
@@ -107,33 +107,35 @@ impl Command {
         let processes = &settings.processes();
         match self {
             Self::List => {
-                let shown: Vec<Shown> = processes.list()?.into_iter().map(Shown::from).collect();
-                Ok(Output::of(list_text, &shown))
+                let process_infos: Vec<ProcessInfo> = processes.list()?.into_iter().map(ProcessInfo::from).collect();
+                Ok(Output::formatted(list_text, &process_infos))
             }
-            // As children of the agent they have its user and limits.
-            Self::Start { names, .. } if Home::is_at(&settings.data) => {
+            // On a host, let the host agent start the processes, so that they inherit its user and resource limits.
+            Self::Start { names, .. } if HostDir::exists_at(&settings.data) => {
                 names.iter().try_for_each(|name| processes.release(name))?;
                 Ok(Output::done(format!("Asked the host's agent to start {}.", names.join(", "))))
             }
             Self::Start { names, wait } => start(processes, names, Duration::from_secs(wait.into())).await,
-            Self::Stop { names } => end(processes, names, End::Stop).await,
-            Self::Kill { names } => end(processes, names, End::Kill).await,
-            Self::Switch { run, name, to } => match programs::switch_watched(&run, &name, &to, &Clock::system()).await?
-            {
-                true => Ok(Output::done(format!("Restarted {name} with {}.", to.display()))),
-                false => Err(CliError::Refused(format!(
-                    "{name} exited after starting with {} and was rolled back to its previous build",
-                    to.display()
-                ))),
-            },
-            // Unreachable: `lib.rs` runs this command, with a connection to the control plane.
+            Self::Stop { names } => stop_processes(processes, names, StopMode::Graceful).await,
+            Self::Kill { names } => stop_processes(processes, names, StopMode::Kill).await,
+            Self::Switch { run, name, to } => {
+                match programs::switch_or_roll_back(&run, &name, &to, &Clock::system()).await? {
+                    true => Ok(Output::done(format!("Restarted {name} with {}.", to.display()))),
+                    false => Err(CliError::Failed(format!(
+                        "{name} exited after starting with {} and was rolled back to its previous build",
+                        to.display()
+                    ))),
+                }
+            }
+            // This arm is never reached: `lib.rs` handles `replace` itself, because it needs a connection to the
+            // control plane.
             Self::Replace(_) => Ok(Output::done("Replacing a node requires the control plane.")),
         }
     }
 }
 
 /// Parses an IP address or a socket address. Accepts `localhost` for 127.0.0.1.
-pub fn address<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
+pub fn parse_address<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
     match text.strip_prefix("localhost").filter(|port| port.is_empty() || port.starts_with(':')) {
         Some(port) => format!("127.0.0.1{port}").parse(),
         None => text.parse(),
@@ -143,69 +145,80 @@ pub fn address<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
 /// Starts processes. If one exits within `wait`, the error includes the end of its log.
 async fn start(processes: &Processes, names: Vec<String>, wait: Duration) -> Result<Output, CliError> {
     let mut lines = Vec::new();
-    let mut started = Vec::new();
+    let mut started_processes = Vec::new();
     for name in names {
-        let run = processes.get(&name)?;
-        has_data(&run)?;
-        let is_new = processes.start_again(run)? == Started::Now;
-        started.extend(is_new.then(|| processes.get(&name)).transpose()?);
+        let run_file = processes.get(&name)?;
+        check_data_exists(&run_file)?;
+        let is_new = processes.start_even_if_held(run_file)? == StartOutcome::Started;
+        started_processes.extend(is_new.then(|| processes.get(&name)).transpose()?);
         lines.push(if is_new { format!("Started {name}.") } else { format!("{name} is already running.") });
     }
+
     let clock = Clock::system();
     let deadline = clock.now() + wait;
-    while !started.is_empty() && clock.now() < deadline {
+    while !started_processes.is_empty() && clock.now() < deadline {
         tokio::time::sleep(POLL_PAUSE).await;
-        if let Some(ended) = started.iter().find(|run| !run.is_alive()) {
-            return Err(DevError::Ended { name: ended.name.clone(), why: log_tail(&ended.log) }.into());
+        if let Some(exited_process) = started_processes.iter().find(|process| !process.is_alive()) {
+            return Err(DevError::ProcessExited {
+                name: exited_process.name.clone(),
+                log_tail: log_tail(&exited_process.log),
+            }
+            .into());
         }
     }
+
     Ok(Output::done(lines.join("\n")))
 }
 
-/// Refuses to start a control plane without its directory. The process would refuse too, but only in its log.
-fn has_data(run: &RunFile) -> Result<(), CliError> {
-    let config = (run.role == Role::ControlPlane).then(|| control_plane::config_of(run)).flatten();
-    // The process itself reports a configuration that cannot be read.
+/// Fails if a control plane would start without its database. The process would detect this too, but would report it
+/// only in its log.
+fn check_data_exists(run_file: &RunFile) -> Result<(), CliError> {
+    let config = (run_file.role == Role::ControlPlane).then(|| control_plane::config_path(run_file)).flatten();
+    // If the configuration cannot be read, the process reports the error itself.
     match config.and_then(|file| config::load::<Config>(&file).ok()) {
         Some(config) => Ok(BootstrapMode::check(&config.data)?),
         None => Ok(()),
     }
 }
 
-/// Signals all processes at once, to simulate a fault that affects several nodes.
-async fn end(processes: &Processes, names: Vec<String>, end: End) -> Result<Output, CliError> {
+/// Stops the processes concurrently, so that the command can simulate a fault that affects several nodes at once.
+async fn stop_processes(processes: &Processes, names: Vec<String>, stop_mode: StopMode) -> Result<Output, CliError> {
     let clock = Clock::system();
-    let all = names.iter().map(|name| processes.end(name, end, &clock));
-    futures::future::try_join_all(all).await?;
-    let verb = match end {
-        End::Stop => "Stopped",
-        End::Kill => "Killed",
+    let terminations = names.iter().map(|name| processes.stop_mode(name, stop_mode, &clock));
+    futures::future::try_join_all(terminations).await?;
+
+    let verb = match stop_mode {
+        StopMode::Graceful => "Stopped",
+        StopMode::Kill => "Killed",
     };
+
     let lines: Vec<_> =
         names.iter().map(|name| format!("{verb} {name}. Restart it with `bulkhead node start {name}`.")).collect();
     Ok(Output::done(lines.join("\n")))
 }
 
-fn list_text(shown: &[Shown]) -> String {
-    let row = |one: &Shown| {
-        let alive = match (one.alive, one.held) {
+fn list_text(process_infos: &[ProcessInfo]) -> String {
+    let format_row = |process: &ProcessInfo| {
+        let state = match (process.alive, process.held) {
             (true, _) => "running",
             (false, true) => "stopped",
             (false, false) => "dead",
         };
-        let addresses: Vec<_> = one.addresses.iter().map(|(name, address)| format!("{name}={address}")).collect();
-        let az = one.az.as_ref().map(ToString::to_string).unwrap_or_default();
+
+        let addresses: Vec<_> = process.addresses.iter().map(|(name, address)| format!("{name}={address}")).collect();
+        let az = process.az.as_ref().map(ToString::to_string).unwrap_or_default();
         [
-            one.name.clone(),
-            alive.into(),
-            one.pid.map(|pid| pid.to_string()).unwrap_or_default(),
+            process.name.clone(),
+            state.into(),
+            process.pid.map(|pid| pid.to_string()).unwrap_or_default(),
             az,
             addresses.join(" "),
         ]
     };
+
     table(
         ["name", "state", "pid", "az", "addresses"],
-        shown.iter().map(row),
+        process_infos.iter().map(format_row),
         "No processes found on this machine. Start a fleet with `bulkhead dev up`.",
     )
 }
@@ -216,9 +229,9 @@ mod tests {
     use std::net::IpAddr;
 
     #[test]
-    fn localhost_is_an_address() {
-        assert_eq!(address::<SocketAddr>("localhost:9000"), Ok(SocketAddr::from(([127, 0, 0, 1], 9000))));
-        assert_eq!(address::<IpAddr>("localhost"), Ok(IpAddr::from([127, 0, 0, 1])));
-        assert!(address::<IpAddr>("localhost1").is_err());
+    fn localhost_parses_as_an_address() {
+        assert_eq!(parse_address::<SocketAddr>("localhost:9000"), Ok(SocketAddr::from(([127, 0, 0, 1], 9000))));
+        assert_eq!(parse_address::<IpAddr>("localhost"), Ok(IpAddr::from([127, 0, 0, 1])));
+        assert!(parse_address::<IpAddr>("localhost1").is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! `bulkhead operation`. Other commands use [`watch`] to wait for the operations that they start.
+//! `bulkhead operation`: shows long-running operations. Other commands use [`watch`] to wait for the operations that
+//! they start.
 
 use super::{
     CliError, Connection, Output,
@@ -8,7 +9,7 @@ use crate::{
     endpoints::{cells, operations},
     limits::WATCH_SECONDS,
     names::Names,
-    progress::{Amount, Progress},
+    progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{CellState, Operation, OperationKind, OperationState, OperationStep};
 use bulkhead_control_plane::limits::POLL_PAUSE;
@@ -26,14 +27,14 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead operation show 7")]
     Show {
         /// Operation id, as shown by `bulkhead operation list`.
-        #[arg(value_parser = number)]
+        #[arg(value_parser = parse_operation_id)]
         operation: u64,
     },
     /// Follow an operation until it finishes.
     #[command(after_help = "Example: bulkhead operation watch 7")]
     Watch {
         /// Operation id, as shown by `bulkhead operation list`.
-        #[arg(value_parser = number)]
+        #[arg(value_parser = parse_operation_id)]
         operation: u64,
         #[command(flatten)]
         wait: Wait,
@@ -49,14 +50,16 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// The error for an operation that is still running when the wait is over.
-    pub(crate) fn timed_out(self, what: &str, see: &str) -> CliError {
-        let waited = duration(Duration::from_secs(self.wait));
-        CliError::Refused(format!("{what} is still running after {waited}, so its result is not known yet; see {see}"))
+    /// Returns the error for an operation that is still running when the wait times out.
+    pub(crate) fn timed_out(self, description: &str, status_command: &str) -> CliError {
+        let timeout = duration(Duration::from_secs(self.wait));
+        CliError::Failed(format!(
+            "{description} is still running after {timeout}, so its result is not known yet; see {status_command}"
+        ))
     }
 }
 
-fn number(text: &str) -> Result<u64, &'static str> {
+fn parse_operation_id(text: &str) -> Result<u64, &'static str> {
     text.parse().map_err(|_| "expected an operation id, as shown by `bulkhead operation list`")
 }
 
@@ -64,94 +67,116 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::List => {
-                let all = api.call(operations::LIST).await?;
-                let ids: Vec<_> = all.iter().filter_map(account_of).collect();
+                let all_operations = api.call(operations::LIST).await?;
+                let ids: Vec<_> = all_operations.iter().filter_map(target_account).collect();
                 let names = api.names(ids).await;
-                Ok(Output::new(list_text(&all, &names), &all))
+                Ok(Output::new(list_text(&all_operations, &names), &all_operations))
             }
             Self::Show { operation } => {
-                let one = api.call(operations::SHOW.of(&operation)).await?;
-                let text = api.with_names(&show_text(&one)).await;
-                Ok(Output::new(text, &one))
+                let details = api.call(operations::SHOW.with_ids(&operation)).await?;
+                let text = api.with_names(&format_with_steps(&details)).await;
+                Ok(Output::new(text, &details))
             }
             Self::Watch { operation, wait } => {
-                let one = api.call(operations::SHOW.of(&operation)).await?;
-                let ended = watch(api, one, wait, "").await?;
-                Ok(Output::of(watched_text, &ended))
+                let details = api.call(operations::SHOW.with_ids(&operation)).await?;
+                let final_operation = watch(api, details, wait, "").await?;
+                Ok(Output::formatted(format_after_watch, &final_operation))
             }
         }
     }
 }
 
 /// Waits for an operation to finish and prints each step on standard error. If it fails, the error ends with `hint`.
-pub async fn watch(api: &Connection, begun: Operation, wait: Wait, hint: &str) -> Result<Operation, CliError> {
+pub async fn watch(
+    api: &Connection,
+    initial_operation: Operation,
+    wait: Wait,
+    hint: &str,
+) -> Result<Operation, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let mut operation = begun;
-    let mut told = None::<OperationStep>;
+    let mut operation = initial_operation;
+    let mut last_printed = None::<OperationStep>;
     let mut progress = Progress::start();
     let shows_stages = progress.has_bar() && operation.kind == OperationKind::StampCell;
-    let expected = if shows_stages { last_stamp_time(api, &operation.target).await } else { None };
+    let expected_duration = if shows_stages { last_stamp_duration(api, &operation.target).await } else { None };
+
     loop {
-        // The control plane keeps only the last steps, so the last printed one may be gone: then all are printed.
-        let new = told.as_ref().and_then(|told| operation.steps.iter().position(|step| step == told));
-        for step in operation.steps.iter().skip(new.map_or(0, |at| at + 1)) {
-            progress.log(step.at, &format!("{}: {}", operation.target, step.what));
+        // The control plane keeps only the most recent steps. If the last printed step is no longer among them, all
+        // steps are printed.
+        let last_printed_index =
+            last_printed.as_ref().and_then(|last_printed| operation.steps.iter().position(|step| step == last_printed));
+        for step in operation.steps.iter().skip(last_printed_index.map_or(0, |index| index + 1)) {
+            progress.log(step.at, &format!("{}: {}", operation.target, step.description));
         }
-        told = operation.steps.last().cloned();
+
+        last_printed = operation.steps.last().cloned();
         match &operation.state {
             OperationState::Succeeded => return Ok(operation),
-            OperationState::Failed { why } => {
+            OperationState::Failed { why: reason } => {
                 let target = &operation.target;
-                let what = kind(operation.kind);
-                return Err(CliError::Refused(format!("{what} {target} failed: {why}{hint}")));
+                let description = kind_label(operation.kind);
+                return Err(CliError::Failed(format!("{description} {target} failed: {reason}{hint}")));
             }
             OperationState::Running if wait.wait == 0 => return Ok(operation),
             OperationState::Running if clock.now() >= deadline => {
-                let what = kind(operation.kind);
+                let description = kind_label(operation.kind);
                 let target = &operation.target;
                 let id = operation.id;
-                return Err(wait.timed_out(&format!("{what} {target}"), &format!("`bulkhead operation show {id}`")));
+                return Err(
+                    wait.timed_out(&format!("{description} {target}"), &format!("`bulkhead operation show {id}`"))
+                );
             }
             OperationState::Running => {}
         }
-        let elapsed = Duration::from_millis(clock.wall().0.saturating_sub(operation.began_at.0));
-        let left = expected.and_then(|expected| expected.checked_sub(elapsed));
-        let amount = if shows_stages { stamp_stage(api, &operation.target, left).await } else { Amount::Unknown };
-        progress.draw(&format!("{} {}", kind(operation.kind), operation.target), amount);
+
+        let elapsed = Duration::from_millis(clock.wall().0.saturating_sub(operation.started_at.0));
+        let remaining_time = expected_duration.and_then(|expected_duration| expected_duration.checked_sub(elapsed));
+        let amount = if shows_stages {
+            cell_creation_progress(api, &operation.target, remaining_time).await
+        } else {
+            ProgressAmount::Unknown
+        };
+
+        progress.draw(&format!("{} {}", kind_label(operation.kind), operation.target), amount);
         tokio::time::sleep(POLL_PAUSE).await;
-        operation = api.call(operations::SHOW.of(&operation.id)).await?;
+        operation = api.call(operations::SHOW.with_ids(&operation.id)).await?;
     }
 }
 
-/// How long it last took to stamp a cell from the same blueprint as this cell.
-async fn last_stamp_time(api: &Connection, cell: &str) -> Option<Duration> {
+/// Returns how long it last took to stamp (create) a cell from the same blueprint as this cell.
+async fn last_stamp_duration(api: &Connection, cell: &str) -> Option<Duration> {
     let cells = api.call(cells::LIST).await.ok()?;
-    let all = api.call(operations::LIST).await.ok()?;
-    let blueprint =
-        |name: &str| cells.iter().find(|one| one.cell.as_str() == name).map(|one| one.blueprint_hash.clone());
-    let last = all.iter().rfind(|one| {
-        matches!((one.kind, &one.state), (OperationKind::StampCell, OperationState::Succeeded))
-            && blueprint(&one.target) == blueprint(cell)
+    let all_operations = api.call(operations::LIST).await.ok()?;
+    let blueprint_hash =
+        |name: &str| cells.iter().find(|entry| entry.cell.as_str() == name).map(|entry| entry.blueprint_hash.clone());
+    let last_stamp = all_operations.iter().rfind(|entry| {
+        matches!((entry.kind, &entry.state), (OperationKind::StampCell, OperationState::Succeeded))
+            && blueprint_hash(&entry.target) == blueprint_hash(cell)
     })?;
-    Some(Duration::from_millis(last.steps.last()?.at.0.saturating_sub(last.began_at.0)))
+    Some(Duration::from_millis(last_stamp.steps.last()?.at.0.saturating_sub(last_stamp.started_at.0)))
 }
 
-async fn stamp_stage(api: &Connection, cell: &str, left: Option<Duration>) -> Amount {
-    let Ok(cell) = api.call(cells::SHOW.of(&cell)).await else { return Amount::Unknown };
+async fn cell_creation_progress(api: &Connection, cell: &str, remaining_time: Option<Duration>) -> ProgressAmount {
+    let Ok(cell) = api.call(cells::SHOW.with_ids(&cell)).await else { return ProgressAmount::Unknown };
     let stages = [CellState::Requested, CellState::Provisioning, CellState::Forming, CellState::Certifying];
     match stages.iter().position(|stage| *stage == cell.state) {
-        Some(done) => Amount::Steps { done: done as u64, total: stages.len() as u64, label: "steps", left },
-        None => Amount::Unknown,
+        Some(completed_stages) => ProgressAmount::Steps {
+            done: completed_stages as u64,
+            total: stages.len() as u64,
+            label: "steps",
+            remaining_time,
+        },
+        None => ProgressAmount::Unknown,
     }
 }
 
-fn account_of(one: &Operation) -> Option<AccountId> {
-    one.target.parse().ok().filter(|_| one.kind == OperationKind::PurgeAccount)
+fn target_account(operation: &Operation) -> Option<AccountId> {
+    operation.target.parse().ok().filter(|_| operation.kind == OperationKind::PurgeAccount)
 }
 
-fn kind(kind: OperationKind) -> &'static str {
-    match kind {
+fn kind_label(kind_label: OperationKind) -> &'static str {
+    match kind_label {
         OperationKind::StampCell => "stamping cell",
         OperationKind::DismantleCell => "removing cell",
         OperationKind::ReplaceNode => "replacing a node of",
@@ -160,45 +185,61 @@ fn kind(kind: OperationKind) -> &'static str {
     }
 }
 
-fn state(state: &OperationState) -> &'static str {
-    match state {
+fn state_label(state_label: &OperationState) -> &'static str {
+    match state_label {
         OperationState::Running => "running",
         OperationState::Succeeded => "succeeded",
         OperationState::Failed { .. } => "failed",
     }
 }
 
-fn list_text(all: &[Operation], names: &Names) -> String {
-    let row = |one: &Operation| {
-        let last = one.steps.last().map(|step| step.what.clone()).unwrap_or_default();
-        let target = account_of(one).map_or_else(|| one.target.clone(), |id| names.of(id));
-        let what = format!("{} {target}", kind(one.kind));
-        let id = one.id.to_string();
-        [id, what, state(&one.state).into(), one.by.clone(), time(one.began_at), last]
+fn list_text(all_operations: &[Operation], names: &Names) -> String {
+    let format_row = |operation: &Operation| {
+        let last_step = operation.steps.last().map(|step| step.description.clone()).unwrap_or_default();
+        let target = target_account(operation).map_or_else(|| operation.target.clone(), |id| names.label_for(id));
+        let description = format!("{} {target}", kind_label(operation.kind));
+        let id = operation.id.to_string();
+        [
+            id,
+            description,
+            state_label(&operation.state).into(),
+            operation.requested_by.clone(),
+            time(operation.started_at),
+            last_step,
+        ]
     };
-    let rows = all.iter().rev().map(row);
+
+    let rows = all_operations.iter().rev().map(format_row);
     table(["id", "operation", "state", "by", "started", "last step"], rows, "There are no operations yet.")
 }
 
-/// An operation after [`watch`]. Its steps are not repeated where standard error has just shown them.
-pub fn watched_text(one: &Operation) -> String {
-    let file = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
-    let is_shown = rustix::fs::fstat(std::io::stdout()).map(file) == rustix::fs::fstat(std::io::stderr()).map(file);
-    if is_shown { headline(one) } else { show_text(one) }
+/// Formats an operation after [`watch`]. Omits the steps if standard output is the same file as standard error, which
+/// has just shown them.
+pub fn format_after_watch(operation: &Operation) -> String {
+    let file_id = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
+    let steps_already_shown =
+        rustix::fs::fstat(std::io::stdout()).map(file_id) == rustix::fs::fstat(std::io::stderr()).map(file_id);
+    if steps_already_shown { headline(operation) } else { format_with_steps(operation) }
 }
 
-fn headline(one: &Operation) -> String {
-    format!("Operation {} ({} {}): {}\n", one.id, kind(one.kind), one.target, state(&one.state))
+fn headline(operation: &Operation) -> String {
+    format!(
+        "Operation {} ({} {}): {}\n",
+        operation.id,
+        kind_label(operation.kind),
+        operation.target,
+        state_label(&operation.state)
+    )
 }
 
-/// An operation with its steps.
-fn show_text(one: &Operation) -> String {
-    let mut text = headline(one);
-    for step in &one.steps {
-        text.push_str(&format!("{}  {}\n", time(step.at), step.what));
+/// Formats an operation with its steps.
+fn format_with_steps(operation: &Operation) -> String {
+    let mut text = headline(operation);
+    for step in &operation.steps {
+        text.push_str(&format!("{}  {}\n", time(step.at), step.description));
     }
-    if let OperationState::Failed { why } = &one.state {
-        text.push_str(&format!("cause: {why}\n"));
+    if let OperationState::Failed { why: reason } = &operation.state {
+        text.push_str(&format!("cause: {reason}\n"));
     }
     text
 }

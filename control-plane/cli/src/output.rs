@@ -9,106 +9,109 @@ use unicode_width::UnicodeWidthStr as _;
 /// A command's result, as text and as JSON.
 #[derive(Debug, Clone)]
 pub struct Output {
-    people: String,
-    programs: Option<serde_json::Value>,
+    text: String,
+    json_value: Option<serde_json::Value>,
     /// The exit status.
     pub status: u8,
 }
 
 impl Output {
-    /// `programs` is what `--json` prints.
-    pub fn new(people: String, programs: &impl Serialize) -> Self {
-        let programs = serde_json::to_value(programs).expect("API types have string keys and plain values");
-        Self { people, programs: Some(programs), status: 0 }
+    /// Creates an output from its text form and the value that `--json` prints.
+    pub fn new(text: String, json_value: &impl Serialize) -> Self {
+        let json_value = serde_json::to_value(json_value).expect("API types have string keys and plain values");
+        Self { text, json_value: Some(json_value), status: 0 }
     }
 
-    /// `value` as JSON, and formatted by `text` for people.
-    pub fn of<T: Serialize + ?Sized>(text: fn(&T) -> String, value: &T) -> Self {
-        Self::new(text(value), &value)
+    /// Creates an output whose JSON is `value` and whose text is `value` formatted by `format_text`.
+    pub fn formatted<T: Serialize + ?Sized>(format_text: fn(&T) -> String, value: &T) -> Self {
+        Self::new(format_text(value), &value)
     }
 
-    /// One sentence as text, `{}` as JSON: programs read the exit status.
+    /// Creates an output for a command that has no data to return. The text is one sentence and the JSON is `{}`.
     pub fn done(sentence: impl Into<String>) -> Self {
-        let programs = Some(serde_json::Value::Object(serde_json::Map::new()));
-        Self { people: format!("{}\n", sentence.into()), programs, status: 0 }
+        let json_value = Some(serde_json::Value::Object(serde_json::Map::new()));
+        Self { text: format!("{}\n", sentence.into()), json_value, status: 0 }
     }
 
-    /// For a command that has printed its result itself.
+    /// Creates an empty output, for a command that has already printed its result.
     pub fn printed() -> Self {
-        Self { people: String::new(), programs: None, status: 0 }
+        Self { text: String::new(), json_value: None, status: 0 }
     }
 
     /// Sets the exit status.
     #[must_use]
-    pub fn ending_with(self, status: u8) -> Self {
+    pub fn with_exit_status(self, status: u8) -> Self {
         Self { status, ..self }
     }
 
     /// Appends to the text. The JSON is unchanged.
     #[must_use]
-    pub fn and(mut self, text: &str) -> Self {
-        self.people.push_str(text);
+    pub fn append_text(mut self, text: &str) -> Self {
+        self.text.push_str(text);
         self
     }
 
-    /// The text to print.
+    /// Returns the text to print: the JSON form if `json` is set, otherwise the text form.
     pub fn render(&self, json: bool) -> String {
-        if json { self.programs.iter().map(|value| format!("{value:#}\n")).collect() } else { self.people.clone() }
+        if json { self.json_value.iter().map(|value| format!("{value:#}\n")).collect() } else { self.text.clone() }
     }
 
     /// Writes the text or the JSON. A closed pipe, as after `| head`, is not an error.
     ///
     /// # Errors
-    /// Any other failure to write.
-    pub fn print(&self, json: bool, to: &mut impl io::Write) -> io::Result<()> {
-        match to.write_all(self.render(json).as_bytes()).and_then(|()| to.flush()) {
+    /// Fails on any other write error.
+    pub fn print(&self, json: bool, writer: &mut impl io::Write) -> io::Result<()> {
+        match writer.write_all(self.render(json).as_bytes()).and_then(|()| writer.flush()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            written => written,
+            result => result,
         }
     }
 }
 
-/// Rows in aligned columns under upper-case headings, or `when_empty` if there are no rows.
+/// Formats rows in aligned columns under upper-case headings. Returns `empty_message` if there are no rows.
 pub fn table<const N: usize>(
     headings: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
-    when_empty: &str,
+    empty_message: &str,
 ) -> String {
     let rows: Vec<_> = rows.into_iter().collect();
     if rows.is_empty() {
-        return format!("{when_empty}\n");
+        return format!("{empty_message}\n");
     }
+
     let mut widths = headings.map(str::len);
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = (*width).max(cell.width());
         }
     }
+
     let mut text = String::new();
-    let head = headings.map(str::to_uppercase);
-    for row in std::iter::once(&head).chain(&rows) {
+    let header_row = headings.map(str::to_uppercase);
+    for row in std::iter::once(&header_row).chain(&rows) {
         let mut line = String::new();
         for (width, cell) in widths.iter().zip(row) {
-            line.push_str(&column(cell, *width));
+            line.push_str(&pad_column(cell, *width));
         }
         text.push_str(line.trim_end());
         text.push('\n');
     }
+
     text
 }
 
-/// One `name  value` pair on each line, the values aligned.
-pub fn facts(facts: &[(&str, String)]) -> String {
-    let width = facts.iter().map(|(name, _)| name.width()).max().unwrap_or(0);
-    facts.iter().map(|(name, fact)| format!("{}{fact}\n", column(name, width))).collect()
+/// Formats one `name value` pair per line, with the values aligned.
+pub fn key_value_lines(key_value_lines: &[(&str, String)]) -> String {
+    let width = key_value_lines.iter().map(|(name, _)| name.width()).max().unwrap_or(0);
+    key_value_lines.iter().map(|(name, value)| format!("{}{value}\n", pad_column(name, width))).collect()
 }
 
 /// Pads `text` to `width` terminal columns and adds the gap before the next column.
-fn column(text: &str, width: usize) -> String {
+fn pad_column(text: &str, width: usize) -> String {
     text.to_owned() + &" ".repeat(width.saturating_sub(text.width()) + 2)
 }
 
-/// A time in RFC 3339, UTC.
+/// Formats a time in RFC 3339, in UTC.
 pub fn time(timestamp: Timestamp) -> String {
     let seconds = i64::try_from(timestamp.seconds()).unwrap_or(i64::MAX);
     let time = OffsetDateTime::from_unix_timestamp(seconds).ok().and_then(|time| time.format(&Rfc3339).ok());
@@ -119,9 +122,9 @@ pub fn time(timestamp: Timestamp) -> String {
 mod tests {
     use super::*;
 
-    struct Closed(io::ErrorKind);
+    struct FailingWriter(io::ErrorKind);
 
-    impl io::Write for Closed {
+    impl io::Write for FailingWriter {
         fn write(&mut self, _bytes: &[u8]) -> io::Result<usize> {
             Err(self.0.into())
         }
@@ -138,9 +141,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_enough_is_no_error_and_a_full_disk_is() {
+    fn print_ignores_broken_pipe_but_reports_full_disk() {
         let output = Output::new("two\nlines\n".into(), &7);
-        assert!(output.print(false, &mut Closed(io::ErrorKind::BrokenPipe)).is_ok());
-        assert!(output.print(false, &mut Closed(io::ErrorKind::StorageFull)).is_err());
+        assert!(output.print(false, &mut FailingWriter(io::ErrorKind::BrokenPipe)).is_ok());
+        assert!(output.print(false, &mut FailingWriter(io::ErrorKind::StorageFull)).is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! Shows the progress of long operations on standard error: a bar on a terminal, and plain lines elsewhere.
 //!
-//! The bar is redrawn by the caller's polling loop. No thread is started, because commands also run in the simulation.
+//! The caller's polling loop redraws the bar. There is no background thread, because the commands also run in
+//! deterministic simulation tests.
 
 use crate::{limits::PROGRESS_LINE_INTERVAL, output::time};
 use bulkhead_model::{
@@ -12,12 +13,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use std::{io::IsTerminal as _, time::Duration};
 use tokio::time::Instant;
 
-const BAR: &str = "{spinner} {wide_msg}\n  {bar:16} {prefix}";
-const SPINNER: &str = "{spinner} {wide_msg}\n  {prefix}";
+const BAR_TEMPLATE: &str = "{spinner} {wide_msg}\n  {bar:16} {prefix}";
+const SPINNER_TEMPLATE: &str = "{spinner} {wide_msg}\n  {prefix}";
 
 /// How much of an operation is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Amount {
+pub enum ProgressAmount {
     Unknown,
     Bytes {
         done: u64,
@@ -27,17 +28,18 @@ pub enum Amount {
         done: u64,
         total: u64,
     },
-    /// Steps differ in length, so the caller estimates the time left if it can.
+    /// Steps differ in length, so the caller estimates the remaining time if it can.
     Steps {
         done: u64,
         total: u64,
         label: &'static str,
-        left: Option<Duration>,
+        remaining_time: Option<Duration>,
     },
 }
 
-impl Amount {
-    /// The amount done and the total. A total that has been exceeded was only an estimate, and is dropped.
+impl ProgressAmount {
+    /// Returns the amount done and the total. The total is an estimate, so it is returned as `None` if the amount done
+    /// exceeds it.
     fn position(self) -> Option<(u64, Option<u64>)> {
         let (done, total) = match self {
             Self::Unknown => return None,
@@ -47,27 +49,36 @@ impl Amount {
         Some((done, total.filter(|total| *total >= done.max(1))))
     }
 
-    /// The amount, rate and time left. `rate` is per second.
-    fn figures(self, rate: Option<f64>, elapsed: Duration) -> String {
+    /// Formats the amount, the rate and the remaining time. `rate` is per second.
+    fn format_stats(self, rate: Option<f64>, elapsed: Duration) -> String {
         let (done, total) = self.position().unwrap_or_default();
-        let of = |show: fn(u64) -> String| match total {
-            Some(total) => format!("{} of {}", show(done), show(total)),
-            None => show(done),
+        let format_amount = |format_number: fn(u64) -> String| match total {
+            Some(total) => format!("{} of {}", format_number(done), format_number(total)),
+            None => format_number(done),
         };
-        let counted = |label: &str| Some(format!("{label}: {}", of(|number| number.to_string())));
-        let at_rate = total.zip(rate).map(|(total, rate)| Duration::from_secs(((total - done) as f64 / rate) as u64));
-        let (amount, speed, left) = match self {
+
+        let format_count = |label: &str| Some(format!("{label}: {}", format_amount(|number| number.to_string())));
+        let estimated_remaining_time =
+            total.zip(rate).map(|(total, rate)| Duration::from_secs(((total - done) as f64 / rate) as u64));
+        let (amount, speed, remaining_time) = match self {
             Self::Unknown => (None, None, None),
-            Self::Bytes { .. } => (Some(of(bytes)), rate.map(|rate| format!("{}/s", bytes(rate as u64))), at_rate),
-            Self::Accounts { .. } => {
-                (counted("accounts"), rate.map(|rate| format!("{:.0}/h", rate * 3_600.0)), at_rate)
-            }
-            Self::Steps { label, left, .. } => {
-                (counted(label), rate.map(|rate| format!("{:.1}/min", rate * 60.0)), left)
+            Self::Bytes { .. } => (
+                Some(format_amount(bytes)),
+                rate.map(|rate| format!("{}/s", bytes(rate as u64))),
+                estimated_remaining_time,
+            ),
+            Self::Accounts { .. } => (
+                format_count("accounts"),
+                rate.map(|rate| format!("{:.0}/h", rate * 3_600.0)),
+                estimated_remaining_time,
+            ),
+            Self::Steps { label, remaining_time, .. } => {
+                (format_count(label), rate.map(|rate| format!("{:.1}/min", rate * 60.0)), remaining_time)
             }
         };
-        let timing = match left.filter(|left| left.as_secs() > 0) {
-            Some(left) => format!("about {} left", duration(left)),
+
+        let timing = match remaining_time.filter(|remaining_time| remaining_time.as_secs() > 0) {
+            Some(remaining_time) => format!("about {} left", duration(remaining_time)),
             None => format!("{} elapsed", duration(elapsed)),
         };
         [amount, speed, Some(timing)].into_iter().flatten().collect::<Vec<_>>().join(", ")
@@ -78,9 +89,10 @@ impl Amount {
 pub struct Progress {
     bar: Option<ProgressBar>,
     clock: Clock,
-    started: Instant,
-    last_line: Instant,
-    /// The first amount seen. Work that was done before the command started does not count towards the rate.
+    started_at: Instant,
+    last_line_at: Instant,
+    /// The first amount that was reported, with its time. Work that was done before the command started does not count
+    /// towards the rate.
     baseline: Option<(Instant, u64)>,
 }
 
@@ -90,11 +102,12 @@ impl Progress {
         Self { bar: bar.filter(|bar| !bar.is_hidden()), ..Self::plain() }
     }
 
-    /// Prints lines even on a terminal, for operations that run concurrently.
+    /// Creates a display that prints lines even on a terminal. Use it for concurrent operations, whose bars would
+    /// overwrite each other.
     pub fn plain() -> Self {
         let clock = Clock::system();
         let now = clock.now();
-        Self { bar: None, clock, started: now, last_line: now, baseline: None }
+        Self { bar: None, clock, started_at: now, last_line_at: now, baseline: None }
     }
 
     pub fn has_bar(&self) -> bool {
@@ -111,44 +124,49 @@ impl Progress {
     }
 
     /// Redraws the bar, or prints a line every few seconds if there is no bar.
-    pub fn update(&mut self, message: &str, amount: Amount) {
+    pub fn update(&mut self, message: &str, amount: ProgressAmount) {
         if self.has_bar() {
             return self.draw(message, amount);
         }
-        let figures = self.measure(amount);
+
+        let stats = self.sample_and_format(amount);
         let now = self.clock.now();
-        if now >= self.last_line + PROGRESS_LINE_INTERVAL {
-            self.last_line = now;
-            self.log(self.clock.wall(), &format!("{message} ({figures})"));
+        if now >= self.last_line_at + PROGRESS_LINE_INTERVAL {
+            self.last_line_at = now;
+            self.log(self.clock.wall(), &format!("{message} ({stats})"));
         }
     }
 
-    /// Only redraws the bar, for callers that log each step.
-    pub fn draw(&mut self, message: &str, amount: Amount) {
+    /// Redraws the bar, and does nothing if there is none. For callers that already log each step and need no periodic
+    /// lines.
+    pub fn draw(&mut self, message: &str, amount: ProgressAmount) {
         let Some(bar) = self.bar.clone() else { return };
         let (done, total) = amount.position().unwrap_or_default();
-        let template = if total.is_some() { BAR } else { SPINNER };
+        let template = if total.is_some() { BAR_TEMPLATE } else { SPINNER_TEMPLATE };
         bar.set_style(ProgressStyle::with_template(template).expect("both templates are valid"));
         bar.set_message(message.to_owned());
-        bar.set_prefix(self.measure(amount));
+        bar.set_prefix(self.sample_and_format(amount));
         bar.update(|state| {
             state.set_len(total.unwrap_or(done));
             state.set_pos(done);
         });
-        // The setters above use up the redraws that `indicatif` allows per second.
+
+        // Force the redraw, because the setters above have used up the redraw rate limit of `indicatif`.
         bar.force_draw();
     }
 
-    fn measure(&mut self, amount: Amount) -> String {
+    fn sample_and_format(&mut self, amount: ProgressAmount) -> String {
         let now = self.clock.now();
         let rate = amount.position().and_then(|(done, _)| self.rate(now, done));
-        amount.figures(rate, now - self.started)
+        amount.format_stats(rate, now - self.started_at)
     }
 
     fn rate(&mut self, now: Instant, done: u64) -> Option<f64> {
-        let (since, first) = self.baseline.filter(|(_, first)| *first <= done).unwrap_or((now, done));
-        self.baseline = Some((since, first));
-        (done > first && now > since).then(|| (done - first) as f64 / (now - since).as_secs_f64())
+        let (baseline_at, baseline_amount) =
+            self.baseline.filter(|(_, baseline_amount)| *baseline_amount <= done).unwrap_or((now, done));
+        self.baseline = Some((baseline_at, baseline_amount));
+        (done > baseline_amount && now > baseline_at)
+            .then(|| (done - baseline_amount) as f64 / (now - baseline_at).as_secs_f64())
     }
 }
 
@@ -157,33 +175,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_left_is_shown_only_if_it_can_be_estimated() {
+    fn remaining_time_is_shown_only_if_it_can_be_estimated() {
         for (amount, expected) in [
-            (Amount::Bytes { done: 10, total: Some(130) }, "10 B of 130 B, 2 B/s, about 1m left"),
-            (Amount::Bytes { done: 10, total: Some(9) }, "10 B, 2 B/s, 5s elapsed"),
-            (Amount::Accounts { done: 10, total: 14 }, "accounts: 10 of 14, 7200/h, about 2s left"),
-            (Amount::Steps { done: 1, total: 3, label: "steps", left: None }, "steps: 1 of 3, 120.0/min, 5s elapsed"),
-            (Amount::Unknown, "5s elapsed"),
+            (ProgressAmount::Bytes { done: 10, total: Some(130) }, "10 B of 130 B, 2 B/s, about 1m left"),
+            (ProgressAmount::Bytes { done: 10, total: Some(9) }, "10 B, 2 B/s, 5s elapsed"),
+            (ProgressAmount::Accounts { done: 10, total: 14 }, "accounts: 10 of 14, 7200/h, about 2s left"),
+            (
+                ProgressAmount::Steps { done: 1, total: 3, label: "steps", remaining_time: None },
+                "steps: 1 of 3, 120.0/min, 5s elapsed",
+            ),
+            (ProgressAmount::Unknown, "5s elapsed"),
         ] {
-            assert_eq!(amount.figures(Some(2.0), Duration::from_secs(5)), expected);
+            assert_eq!(amount.format_stats(Some(2.0), Duration::from_secs(5)), expected);
         }
     }
 
     #[tokio::test]
     async fn earlier_work_does_not_count_towards_the_rate() {
         let mut progress = Progress::plain();
-        let started = progress.started;
-        assert_eq!(progress.rate(started, 1_000), None);
-        assert_eq!(progress.rate(started + Duration::from_secs(2), 1_010), Some(5.0));
-        assert_eq!(progress.rate(started + Duration::from_secs(3), 0), None);
+        let started_at = progress.started_at;
+        assert_eq!(progress.rate(started_at, 1_000), None);
+        assert_eq!(progress.rate(started_at + Duration::from_secs(2), 1_010), Some(5.0));
+        assert_eq!(progress.rate(started_at + Duration::from_secs(3), 0), None);
     }
 
     #[tokio::test]
-    async fn the_bar_follows_the_amount() {
+    async fn bar_position_tracks_amount() {
         let bar = ProgressBar::hidden();
         let mut progress = Progress { bar: Some(bar.clone()), ..Progress::plain() };
-        progress.update("Moving", Amount::Unknown);
-        progress.update("Moving", Amount::Bytes { done: 3, total: Some(8) });
+        progress.update("Moving", ProgressAmount::Unknown);
+        progress.update("Moving", ProgressAmount::Bytes { done: 3, total: Some(8) });
         assert_eq!((bar.position(), bar.length()), (3, Some(8)));
     }
 }

@@ -1,4 +1,7 @@
-//! `bulkhead cell quarantine` and `bulkhead cell lift`.
+//! `bulkhead cell quarantine` and `bulkhead cell lift`: list and unblock quarantined requests.
+//!
+//! A cell temporarily blocks requests that were running when nodes crashed. It identifies them by a fingerprint, called
+//! their *shape*.
 
 use super::{
     CliError, Connection, Output,
@@ -9,58 +12,61 @@ use bulkhead_api::NodeQuarantine;
 use bulkhead_model::{CellId, api::cell::QuarantineScope};
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let nodes = api.call(cells::QUARANTINE.of(&cell)).await?;
-    let ids: Vec<_> = nodes.iter().flat_map(|node| &node.refused).map(|refused| refused.account).collect();
+    let nodes = api.call(cells::QUARANTINE.with_ids(&cell)).await?;
+    let ids: Vec<_> = nodes.iter().flat_map(|node| &node.quarantined).map(|entry| entry.account).collect();
     let names = api.names(ids).await;
-    Ok(Output::new(text(cell.as_str(), &nodes, &names), &nodes))
+    Ok(Output::new(format_quarantine(cell.as_str(), &nodes, &names), &nodes))
 }
 
 pub async fn lift(api: &Connection, cell: &CellId, shape: &str) -> Result<Output, CliError> {
-    api.call(cells::LIFT_QUARANTINE.of(&cell, &shape)).await?;
+    api.call(cells::LIFT_QUARANTINE.with_ids(&cell, &shape)).await?;
     Ok(Output::done(format!("Released {shape} from quarantine. Cell {cell} will accept it within seconds.")))
 }
 
-fn text(cell: &str, nodes: &[NodeQuarantine], names: &Names) -> String {
+fn format_quarantine(cell: &str, nodes: &[NodeQuarantine], names: &Names) -> String {
     let mut rows = Vec::new();
     for node in nodes {
-        rows.extend(node.refused.iter().map(|refused| {
+        rows.extend(node.quarantined.iter().map(|entry| {
             [
                 format!("{cell}-{}", node.node),
-                refused.shape.clone(),
-                names.of(refused.account),
-                refused.operation.clone(),
-                refused.crashes.to_string(),
-                match refused.scope {
+                entry.shape.clone(),
+                names.label_for(entry.account),
+                entry.operation.clone(),
+                entry.crashes.to_string(),
+                match entry.scope {
                     QuarantineScope::Node => "this node",
                     QuarantineScope::Alone => "none (runs one at a time)",
                     QuarantineScope::Cell => "the cell",
                 }
                 .to_owned(),
-                time(refused.until),
+                time(entry.until),
             ]
         }));
     }
+
     let mut text = table(
         ["node", "shape", "account", "operation", "crashes", "refused by", "until"],
         rows,
         "No requests are in quarantine.",
     );
+
     for node in nodes {
-        if let Some(why) = &node.unreachable {
-            text.push_str(&format!("{cell}-{} is unreachable: {why}\n", node.node));
+        if let Some(reason) = &node.unreachable {
+            text.push_str(&format!("{cell}-{} is unreachable: {reason}\n", node.node));
         }
     }
+
     text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::{AccountId, NodeId, Timestamp, api::cell::Quarantined};
+    use bulkhead_model::{AccountId, NodeId, Timestamp, api::cell::QuarantinedRequest};
 
     #[test]
-    fn what_is_refused_is_told_node_by_node_and_a_silent_node_is_named() {
-        let refused = Quarantined {
+    fn output_lists_rejections_per_node_and_unreachable_nodes() {
+        let entry = QuarantinedRequest {
             shape: "00c0ffee00c0ffee".into(),
             account: AccountId::new(123_456_789_012).expect("twelve digits"),
             operation: "PutObject".into(),
@@ -68,11 +74,13 @@ mod tests {
             until: Timestamp(1_800_000_000_000),
             scope: QuarantineScope::Cell,
         };
+
         let nodes = [
-            NodeQuarantine { node: NodeId(1), refused: vec![refused], unreachable: None },
-            NodeQuarantine { node: NodeId(2), refused: Vec::new(), unreachable: Some("no answer".into()) },
+            NodeQuarantine { node: NodeId(1), quarantined: vec![entry], unreachable: None },
+            NodeQuarantine { node: NodeId(2), quarantined: Vec::new(), unreachable: Some("no answer".into()) },
         ];
-        let text = text("c1", &nodes, &Names::default());
+
+        let text = format_quarantine("c1", &nodes, &Names::default());
         assert!(
             text.contains("c1-1  00c0ffee00c0ffee  123456789012  PutObject  2        the cell    2027-01-15T08:00:00Z"),
             "{text}"

@@ -1,22 +1,25 @@
 //! `bulkhead account rewind --at` and `bulkhead account undo-log`.
+//!
+//! A rewind returns an account, bucket or prefix to an earlier time. It uses the undo log, which stores the previous
+//! values of recent changes.
 
 use super::{
     CliError, Connection, Output,
+    account_ref::AccountRef,
     operation::Wait,
-    output::{facts, table, time},
-    question::Yes,
+    output::{key_value_lines, table, time},
+    prompt::Confirmation,
     timers,
-    who::Who,
 };
 use crate::{
     endpoints::{accounts, rewind},
-    limits::{CHANGES_SHOWN, REWIND_WATCH_PAUSE},
-    progress::{Amount, Progress},
+    limits::{EXAMPLE_CHANGES_MAX, REWIND_POLL_INTERVAL},
+    progress::{Progress, ProgressAmount},
 };
-use bulkhead_control_plane::http::periods::{exact, past_moment};
+use bulkhead_control_plane::http::periods::{format_with_millis, parse_past_time};
 use bulkhead_model::{
     api::cell::{
-        AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,
+        BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindPlanRequest, RewindStatus,
         RewindTarget, SetUndoDays, UndoLog,
     },
     text::{bytes, count, duration},
@@ -47,7 +50,7 @@ pub struct RewindOptions {
     #[arg(long, conflicts_with = "at")]
     cancel: bool,
     #[command(flatten)]
-    yes: Yes,
+    yes: Confirmation,
     #[command(flatten)]
     wait: Wait,
 }
@@ -55,93 +58,104 @@ pub struct RewindOptions {
 /// Everything that a rewind would change.
 #[derive(Debug, Default, Serialize)]
 struct Preview {
-    /// By kind and effect.
+    /// The number of changes of each kind and effect.
     counts: BTreeMap<String, BTreeMap<Effect, u64>>,
-    /// The first changes of each kind and effect.
+    /// The first few changes of each kind and effect.
     examples: Vec<PlannedChange>,
-    compared: u64,
+    #[serde(rename = "compared")]
+    compared_keys: u64,
 }
 
 impl RewindOptions {
     /// Returns `None` if neither `--at` nor `--cancel` is specified.
-    pub async fn run(self, api: &Connection, account: &Who) -> Result<Option<Output>, CliError> {
+    pub async fn run(self, api: &Connection, account: &AccountRef) -> Result<Option<Output>, CliError> {
         if self.cancel {
             return cancel(api, account).await.map(Some);
         }
-        let (Self { at: Some(at), bucket, prefix, show, yes, wait, .. }, env) = (self, Env::system()) else {
+
+        let (Self { at: Some(time_text), bucket, prefix, show, yes: confirmation, wait, .. }, env) =
+            (self, Env::system())
+        else {
             return Ok(None);
         };
-        let at = past_moment("--at", &at, env.clock.wall()).map_err(CliError::Refused)?;
-        let target = RewindTarget { at, bucket, prefix };
-        if show || yes.asks() {
+
+        let target_time = parse_past_time("--at", &time_text, env.clock.wall()).map_err(CliError::Failed)?;
+        let target = RewindTarget { at: target_time, bucket, prefix };
+        if show || confirmation.will_prompt() {
             let preview = preview(api, account, &target).await?;
             if show {
                 return Ok(Some(Output::new(preview_text(&preview, &target), &preview)));
             }
-            yes.ask(&preview_text(&preview, &target))?;
+            confirmation.confirm(&preview_text(&preview, &target))?;
         }
-        let id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
-        let mut log = api.send(rewind::BEGIN.of(account), &BeginRewind { target, id }).await?;
+
+        let rewind_id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
+        let mut current_log = api.send(rewind::BEGIN.with_ids(account), &BeginRewind { target, id: rewind_id }).await?;
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
         let mut progress = Progress::start();
         loop {
-            let Some(rewind) = log.rewind.filter(|rewind| rewind.id == id) else {
-                let why = "has moved or is being rewound again, so the result of this rewind is not known";
-                return Err(CliError::Refused(format!("account {account} {why}; check it with --show")));
+            let Some(rewind) = current_log.rewind.filter(|rewind| rewind.id == rewind_id) else {
+                let reason = "has moved or is being rewound again, so the result of this rewind is not known";
+                return Err(CliError::Failed(format!("account {account} {reason}; check it with --show")));
             };
-            if rewind.ended.is_some() || env.clock.now() >= deadline {
-                let is_incomplete = rewind.counts.failed > 0 || rewind.ended.is_none() && wait.wait > 0;
-                return Ok(Some(report(api, account, &rewind).await.ending_with(is_incomplete.into())));
+
+            if rewind.finished_at.is_some() || env.clock.now() >= deadline {
+                let is_incomplete = rewind.counts.failed > 0 || rewind.finished_at.is_none() && wait.wait > 0;
+                return Ok(Some(report(api, account, &rewind).await.with_exit_status(is_incomplete.into())));
             }
-            let compared = count(rewind.counts.compared, "key");
-            progress.update(&format!("Rewinding {account}: {compared} compared"), Amount::Unknown);
-            tokio::time::sleep(REWIND_WATCH_PAUSE).await;
-            log = api.call(rewind::UNDO_LOG.of(account)).await.map_err(|error| {
-                CliError::Refused(format!(
-                    "the rewind has started, but its result is not known: {error}\nCheck it with `bulkhead account undo-log {account}`."
+
+            let compared_keys = count(rewind.counts.compared, "key");
+            progress.update(&format!("Rewinding {account}: {compared_keys} compared"), ProgressAmount::Unknown);
+            tokio::time::sleep(REWIND_POLL_INTERVAL).await;
+            current_log = api.call(rewind::UNDO_LOG.with_ids(account)).await.map_err(|error| {
+                CliError::Failed(format!(
+                    "the rewind has started, but its result is not known: {error}\nCheck it with `bulkhead account \
+                     undo-log {account}`."
                 ))
             })?;
         }
     }
 }
 
-async fn cancel(api: &Connection, account: &Who) -> Result<Output, CliError> {
-    let log = api.call(rewind::UNDO_LOG.of(&account)).await?;
-    let Some(last) = log.rewind else {
-        return Err(CliError::Refused(format!("account {account} has no rewind to cancel")));
+async fn cancel(api: &Connection, account: &AccountRef) -> Result<Output, CliError> {
+    let log = api.call(rewind::UNDO_LOG.with_ids(&account)).await?;
+    let Some(last_rewind) = log.rewind else {
+        return Err(CliError::Failed(format!("account {account} has no rewind to cancel")));
     };
-    let rewind = api.send(rewind::CANCEL.of(&account), &CancelRewind { id: last.id }).await?;
+    let rewind = api.send(rewind::CANCEL.with_ids(&account), &CancelRewind { id: last_rewind.id }).await?;
     let output = report(api, account, &rewind).await;
     if rewind.cancelled {
         return Ok(output);
     }
-    Ok(output.and("Nothing was cancelled because the rewind had already finished.\n").ending_with(1))
+    Ok(output.append_text("Nothing was cancelled because the rewind had already finished.\n").with_exit_status(1))
 }
 
-/// What a rewind has done, and the timers that it has paused or restarted.
-async fn report(api: &Connection, account: &Who, rewind: &RewindStatus) -> Output {
-    let timers = match api.call(accounts::SHOW.of(&account)).await {
-        Ok(known) => timers::notice(api, vec![known.account_id]).await,
+/// Reports the changes that a rewind has made, and the lifecycle rules and scheduled KMS key deletions that it has
+/// paused or restarted.
+async fn report(api: &Connection, account: &AccountRef, rewind: &RewindStatus) -> Output {
+    let timer_notice = match api.call(accounts::SHOW.with_ids(&account)).await {
+        Ok(details) => timers::notice(api, vec![details.account_id]).await,
         Err(error) => {
             format!("Could not list paused lifecycle rules: {error}. Run `bulkhead account timers {account}`.\n")
         }
     };
-    Output::new(facts(&rewind_facts(rewind, account)) + &timers, rewind)
+    Output::new(key_value_lines(&rewind_summary_rows(rewind, account)) + &timer_notice, rewind)
 }
 
-async fn preview(api: &Connection, account: &Who, target: &RewindTarget) -> Result<Preview, CliError> {
+async fn preview(api: &Connection, account: &AccountRef, target: &RewindTarget) -> Result<Preview, CliError> {
     let mut preview = Preview::default();
-    let mut asked = AskRewindPlan { target: target.clone(), from: None };
+    let mut request = RewindPlanRequest { target: target.clone(), from: None };
     loop {
-        let RewindPlan { changes, compared, next } = api.send(rewind::PLAN.of(account), &asked).await?;
-        preview.compared += compared;
+        let RewindPlan { changes, compared, next } = api.send(rewind::PLAN.with_ids(account), &request).await?;
+        preview.compared_keys += compared;
         for change in changes {
             let count = preview.counts.entry(change.kind.clone()).or_default().entry(change.effect).or_default();
             *count += 1;
-            preview.examples.extend((*count <= CHANGES_SHOWN).then_some(change));
+            preview.examples.extend((*count <= EXAMPLE_CHANGES_MAX).then_some(change));
         }
-        asked.from = next;
-        if asked.from.is_none() {
+
+        request.from = next;
+        if request.from.is_none() {
             return Ok(preview);
         }
     }
@@ -156,88 +170,112 @@ fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
                 Effect::Revert => "revert",
                 Effect::Delete => "delete",
             };
-            let examples = preview.examples.iter().filter(|one| (&one.kind, one.effect) == (kind, *effect));
-            // Tenants choose these names, so control characters are escaped.
-            let names: Vec<_> = examples.map(|one| one.name.escape_debug().to_string()).collect();
-            let more = if *count > CHANGES_SHOWN { ", …" } else { "" };
-            rows.push([verb.to_owned(), kind.clone(), count.to_string(), names.join(", ") + more]);
+
+            let examples = preview.examples.iter().filter(|change| (&change.kind, change.effect) == (kind, *effect));
+            // Tenants choose these names, so escape them to keep control characters from reaching the operator's
+            // terminal.
+            let names: Vec<_> = examples.map(|change| change.name.escape_debug().to_string()).collect();
+            let ellipsis = if *count > EXAMPLE_CHANGES_MAX { ", …" } else { "" };
+            rows.push([verb.to_owned(), kind.clone(), count.to_string(), names.join(", ") + ellipsis]);
         }
     }
+
     let changes = table(["action", "kind", "count", "names"], rows, "Nothing would change.");
     let deletes_users = preview.counts.get("user").is_some_and(|effects| effects.contains_key(&Effect::Delete));
     let warning =
         if deletes_users { "The access keys of deleted users are lost, even if you undo the rewind.\n" } else { "" };
-    format!("Rewind to {} ({} compared):\n{changes}{warning}", time(target.at), count(preview.compared, "key"))
+    format!("Rewind to {} ({} compared):\n{changes}{warning}", time(target.at), count(preview.compared_keys, "key"))
 }
 
-fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, String)> {
-    let RewindStatus { target: RewindTarget { at, bucket, prefix }, began, ended, counts, failures, .. } = rewind;
+fn rewind_summary_rows(rewind: &RewindStatus, account: &AccountRef) -> Vec<(&'static str, String)> {
+    let RewindStatus {
+        target: RewindTarget { at: target_time, bucket, prefix },
+        started_at,
+        finished_at,
+        counts,
+        failures,
+        ..
+    } = rewind;
+
     let RewindCounts { compared, restored, deleted, buckets, identities, failed } = counts;
-    let option =
+    let format_flag =
         |name, value: &Option<String>| value.as_ref().map(|value| format!(" --{name} {value:?}")).unwrap_or_default();
-    let part = option("bucket", bucket) + &option("prefix", prefix);
-    let state = match ended {
-        Some(ended) => {
-            let how = if rewind.cancelled { "cancelled" } else { "finished" };
-            format!("{how} after {}", duration(Duration::from_millis(ended.0.saturating_sub(began.0))))
+    let scope_flags = format_flag("bucket", bucket) + &format_flag("prefix", prefix);
+    let state = match finished_at {
+        Some(finished_at) => {
+            let outcome = if rewind.cancelled { "cancelled" } else { "finished" };
+            format!("{outcome} after {}", duration(Duration::from_millis(finished_at.0.saturating_sub(started_at.0))))
         }
         None => format!(
-            "running; check it with `bulkhead account undo-log {account}`, or stop it with `bulkhead account rewind {account} --cancel`"
+            "running; check it with `bulkhead account undo-log {account}`, or stop it with `bulkhead account rewind \
+             {account} --cancel`"
         ),
     };
+
     let mut lines = vec![
-        ("rewind", format!("to {}{part}, {state}", time(*at))),
+        ("rewind", format!("to {}{scope_flags}, {state}", time(*target_time))),
         ("objects", format!("{restored} restored, {deleted} deleted ({} compared)", count(compared, "key"))),
         ("bucket settings", format!("{} changed", count(buckets, "bucket"))),
         ("identities", format!("{identities} changed (users, groups, roles and policies)")),
     ];
-    lines.extend(failures.iter().map(|why| ("not rewound", why.clone())));
-    let untold = failed.saturating_sub(failures.len() as u64);
-    lines.extend((untold > 0).then(|| ("not rewound", format!("{untold} more"))));
+
+    lines.extend(failures.iter().map(|reason| ("not rewound", reason.clone())));
+    let unlisted_failures = failed.saturating_sub(failures.len() as u64);
+    lines.extend((unlisted_failures > 0).then(|| ("not rewound", format!("{unlisted_failures} more"))));
     lines.extend(
         (*identities > 0).then(|| ("irreversible", "any user that the rewind deleted has lost its access keys".into())),
     );
-    lines.push(("to undo it", format!("bulkhead account rewind {account} --at {}{part}", exact(*began))));
+
+    lines.push((
+        "to undo it",
+        format!("bulkhead account rewind {account} --at {}{scope_flags}", format_with_millis(*started_at)),
+    ));
     lines
 }
 
 /// Shows an account's undo log, after setting its retention if `days` is specified.
 pub async fn undo_log(
     api: &Connection,
-    account: &Who,
+    account: &AccountRef,
     days: Option<SetUndoDays>,
-    yes: Yes,
+    confirmation: Confirmation,
 ) -> Result<Output, CliError> {
-    let mut log = api.call(rewind::UNDO_LOG.of(account)).await?;
-    if let Some(wanted) = days {
-        if log.records > 0 && wanted.days.is_none_or(|days| days < log.days) {
-            yes.ask(&format!(
+    let mut log = api.call(rewind::UNDO_LOG.with_ids(account)).await?;
+    if let Some(request) = days {
+        if log.records > 0 && request.days.is_none_or(|days| days < log.days) {
+            confirmation.confirm(&format!(
                 "{}\nThis permanently deletes records that are older than the new retention period.",
                 log_text(&log, account)
             ))?;
         }
-        log = api.send(rewind::SET_UNDO_DAYS.of(account), &wanted).await?;
+        log = api.send(rewind::SET_UNDO_DAYS.with_ids(account), &request).await?;
     }
+
     Ok(Output::new(log_text(&log, account), &log))
 }
 
-/// The value of `--days`.
-pub fn days(text: &str) -> Result<SetUndoDays, &'static str> {
+/// Parses the value of `--days`.
+pub fn parse_days(text: &str) -> Result<SetUndoDays, &'static str> {
     let days = (text != "default").then(|| text.parse()).transpose();
     days.map(|days| SetUndoDays { days }).map_err(|_| "expected a number of days, or `default`")
 }
 
-fn log_text(log: &UndoLog, account: &Who) -> String {
-    let whose = if log.is_default { " (default from the setting cell.undo-days)" } else { "" };
+fn log_text(log: &UndoLog, account: &AccountRef) -> String {
+    let default_note = if log.is_default { " (default from the setting cell.undo-days)" } else { "" };
     let mut lines = vec![
-        ("retention", format!("{}{whose}", count(log.days, "day"))),
-        ("earliest rewind", log.earliest.map_or_else(|| "none (the undo log is disabled)".into(), exact)),
+        ("retention", format!("{}{default_note}", count(log.days, "day"))),
+        ("earliest rewind", log.earliest.map_or_else(|| "none (the undo log is disabled)".into(), format_with_millis)),
         (
             "size",
             format!("{} of overwritten and deleted objects in {}", bytes(log.bytes), count(log.records, "record")),
         ),
     ];
-    lines.extend(log.shortened_at.map(|at| ("last shortened", format!("{}, because the cell was full", time(at)))));
-    lines.extend(log.rewind.iter().flat_map(|rewind| rewind_facts(rewind, account)));
-    facts(&lines)
+
+    lines.extend(
+        log.shortened_at
+            .map(|shortened_at| ("last shortened", format!("{}, because the cell was full", time(shortened_at)))),
+    );
+
+    lines.extend(log.rewind.iter().flat_map(|rewind| rewind_summary_rows(rewind, account)));
+    key_value_lines(&lines)
 }

@@ -4,23 +4,23 @@ use super::{
     CliError, Connection, Output,
     host::system,
     operation::Wait,
-    output::{facts, table, time},
-    question::Yes,
+    output::{key_value_lines, table, time},
+    prompt::Confirmation,
 };
 use crate::{
     endpoints::{operations, rollouts},
     limits::{WAVE_REQUESTS, WAVE_SECONDS},
-    progress::{Amount, Progress},
+    progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::OperationStep;
 use bulkhead_control_plane::{
-    directory::record::rollout::{BuildRollout, Pace, RolloutState, Wave},
+    directory::record::rollout::{BuildRollout, RolloutPace, RolloutState, Wave},
     rollouts::endpoints::{RolloutStatus, StartRollout},
 };
 use bulkhead_hosting::{
-    builds::{self, About},
-    error::at,
-    home::Home,
+    builds::{self, BuildInfo},
+    error::with_path,
+    host_dir::HostDir,
     limits::REPORT_INTERVAL,
 };
 use bulkhead_service::env::Clock;
@@ -31,8 +31,8 @@ use std::{
     time::Duration,
 };
 
-/// Where the package puts its builds.
-const PACKAGED: &str = "/usr/lib/bulkhead";
+/// The directory in which the package installs its builds.
+const PACKAGED_BUILDS_DIR: &str = "/usr/lib/bulkhead";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -93,7 +93,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead rollout finish")]
     Finish {
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
         #[command(flatten)]
         wait: Wait,
     },
@@ -101,21 +101,30 @@ pub enum Command {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let waits = match &self {
+        let is_waiting = match &self {
             Self::Start { wait, .. } | Self::Finish { wait, .. } | Self::Rollback { wait } => wait.wait > 0,
             Self::Status { wait } => *wait > 0,
             Self::Pause | Self::Resume => false,
         };
+
         let status = match self {
             Self::Start { build, bake_seconds, requests, no_new_cell, finish, wait } => {
-                let program = build.map_or_else(std::env::current_exe, Ok).map_err(at(Path::new("bulkhead")))?;
-                start(api, &program, Pace { bake_seconds, requests, finishes: finish }, !no_new_cell, wait).await?
+                let program = build.map_or_else(std::env::current_exe, Ok).map_err(with_path(Path::new("bulkhead")))?;
+                start(
+                    api,
+                    &program,
+                    RolloutPace { bake_seconds, requests, finishes_automatically: finish },
+                    !no_new_cell,
+                    wait,
+                )
+                .await?
             }
             Self::Status { wait } => watch(api, Wait { wait }).await?,
             Self::Pause => api.call(rollouts::PAUSE).await?,
             Self::Resume => api.call(rollouts::RESUME).await?,
-            Self::Finish { yes, wait } => {
-                yes.ask("This enables the build's new data formats. You will not be able to roll back.")?;
+            Self::Finish { yes: confirmation, wait } => {
+                confirmation
+                    .confirm("This enables the build's new data formats. You will not be able to roll back.")?;
                 api.call(rollouts::FINISH).await?;
                 watch(api, wait).await?
             }
@@ -124,8 +133,9 @@ impl Command {
                 watch(api, wait).await?
             }
         };
-        let has_expired = waits && status.rollout.as_ref().is_some_and(BuildRollout::is_under_way);
-        Ok(Output::of(text, &status).ending_with(has_expired.into()))
+
+        let has_timed_out = is_waiting && status.rollout.as_ref().is_some_and(BuildRollout::is_in_progress);
+        Ok(Output::formatted(format_status, &status).with_exit_status(has_timed_out.into()))
     }
 }
 
@@ -136,70 +146,86 @@ impl Command {
 pub async fn start(
     api: &Connection,
     build: &Path,
-    pace: Pace,
-    new_cell: bool,
+    pace: RolloutPace,
+    certify_in_new_cell: bool,
     wait: Wait,
 ) -> Result<RolloutStatus, CliError> {
-    let before = api.call(rollouts::STATUS).await?;
-    let home = Home { dir: before.home };
-    if !home.dir.is_dir() {
-        let dir = home.dir.display();
-        return Err(CliError::Refused(format!("{dir} not found; run this command on a control plane machine")));
+    let initial_status = api.call(rollouts::STATUS).await?;
+    let host_dir = HostDir { dir: initial_status.home };
+    if !host_dir.dir.is_dir() {
+        let dir = host_dir.dir.display();
+        return Err(CliError::Failed(format!("{dir} not found; run this command on a control plane machine")));
     }
-    let path = find(&home, build)?;
-    let about = About::of(&path).await?;
-    let program = File::open(&path).map_err(at(&path))?;
-    system::as_owner(&home, || Ok(builds::install(&home, &about.build, program)?))?;
-    let is_running = before.builds.len() == 1 && before.builds.contains_key(&about.build);
-    api.send(rollouts::START, &StartRollout { about, pace, new_cell }).await?;
-    if is_running {
+
+    let path = find_executable(&host_dir, build)?;
+    let build_info = BuildInfo::query(&path).await?;
+    let program = File::open(&path).map_err(with_path(&path))?;
+    system::run_as_agent_user(&host_dir, || Ok(builds::install(&host_dir, &build_info.build, program)?))?;
+
+    let is_already_deployed = initial_status.builds.len() == 1 && initial_status.builds.contains_key(&build_info.build);
+    api.send(rollouts::START, &StartRollout { about: build_info, pace, new_cell: certify_in_new_cell }).await?;
+    if is_already_deployed {
         eprintln!("The fleet already runs this build, so the rollout only checks it. Use --build to select another.");
     }
+
     let status = watch(api, wait).await?;
     match &status.rollout {
-        Some(BuildRollout { build, state: RolloutState::RolledBack { why }, .. }) => {
-            Err(CliError::Refused(format!("build {build} was rolled back: {why}")))
+        Some(BuildRollout { build, state: RolloutState::RolledBack { reason }, .. }) => {
+            Err(CliError::Failed(format!("build {build} was rolled back: {reason}")))
         }
         Some(_) | None => Ok(status),
     }
 }
 
 /// Resolves a path or a build name to an executable.
-fn find(home: &Home, given: &Path) -> Result<PathBuf, CliError> {
-    let dirs = [given.to_owned(), home.file("builds").join(given), Path::new(PACKAGED).join(given)];
-    let found =
-        std::iter::once(given.to_owned()).chain(dirs.map(|dir| dir.join("bulkhead"))).find(|file| file.is_file());
-    let Some(found) = found else {
-        let kept = builds::list(home)?;
-        return Err(CliError::Refused(format!(
-            "build {} not found; specify a `bulkhead` executable, its directory, a build in {PACKAGED} or an installed build (installed: {})",
-            given.display(),
-            if kept.is_empty() { "none".into() } else { kept.join(", ") }
+fn find_executable(host_dir: &HostDir, path_or_name: &Path) -> Result<PathBuf, CliError> {
+    let dirs = [
+        path_or_name.to_owned(),
+        host_dir.file("builds").join(path_or_name),
+        Path::new(PACKAGED_BUILDS_DIR).join(path_or_name),
+    ];
+
+    let executable = std::iter::once(path_or_name.to_owned())
+        .chain(dirs.map(|dir| dir.join("bulkhead")))
+        .find(|file| file.is_file());
+    let Some(executable) = executable else {
+        let installed_builds = builds::list(host_dir)?;
+        return Err(CliError::Failed(format!(
+            "build {} not found; specify a `bulkhead` executable, its directory, a build in {PACKAGED_BUILDS_DIR} or \
+             an installed build (installed: {})",
+            path_or_name.display(),
+            if installed_builds.is_empty() { "none".into() } else { installed_builds.join(", ") }
         )));
     };
-    Ok(std::path::absolute(&found).map_err(at(&found))?)
+
+    Ok(std::path::absolute(&executable).map_err(with_path(&executable))?)
 }
 
-/// Follows the rollout until it finishes or the wait expires. Retries on errors, because the control plane restarts
-/// too.
+/// Follows the rollout until it finishes or the wait expires. Errors are retried, because the rollout also restarts the
+/// control plane.
 async fn watch(api: &Connection, wait: Wait) -> Result<RolloutStatus, CliError> {
     let clock = Clock::system();
-    let mut told = None::<OperationStep>;
+    let mut last_printed = None::<OperationStep>;
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let mut progress = Progress::start();
     loop {
         let status = api.call(rollouts::STATUS).await;
         if let Some(rollout) = status.as_ref().ok().and_then(|status| status.rollout.as_ref()).filter(|_| wait.wait > 0)
-            && let Ok(operation) = api.call(operations::SHOW.of(&rollout.operation)).await
+            && let Ok(operation) = api.call(operations::SHOW.with_ids(&rollout.operation)).await
         {
-            let known = operation.steps.iter().position(|step| Some(step) == told.as_ref()).map_or(0, |at| at + 1);
-            operation.steps[known..].iter().for_each(|step| progress.log(step.at, &step.what));
-            progress.draw(&rollout.progress, amount(rollout));
-            told = operation.steps.last().cloned();
+            let first_new_step = operation
+                .steps
+                .iter()
+                .position(|step| Some(step) == last_printed.as_ref())
+                .map_or(0, |index| index + 1);
+            operation.steps[first_new_step..].iter().for_each(|step| progress.log(step.at, &step.description));
+            progress.draw(&rollout.progress, progress_amount(rollout));
+            last_printed = operation.steps.last().cloned();
         }
+
         match status {
-            Ok(status) if !status.rollout.as_ref().is_some_and(BuildRollout::is_under_way) => return Ok(status),
-            Err(error @ CliError::Refused(_)) if told.is_none() => return Err(error),
+            Ok(status) if !status.rollout.as_ref().is_some_and(BuildRollout::is_in_progress) => return Ok(status),
+            Err(error @ CliError::Failed(_)) if last_printed.is_none() => return Err(error),
             Err(error @ CliError::Unauthorized { .. }) => return Err(error),
             status if clock.now() >= deadline => return status,
             Ok(_) | Err(_) => tokio::time::sleep(REPORT_INTERVAL).await,
@@ -207,86 +233,103 @@ async fn watch(api: &Connection, wait: Wait) -> Result<RolloutStatus, CliError> 
     }
 }
 
-/// Counts upgraded processes. The time left is estimated from the remaining waves and the latest restart.
-fn amount(rollout: &BuildRollout) -> Amount {
-    let total = rollout.before.values().filter(|build| **build != rollout.build).count() as u64;
+/// Returns how many processes have been upgraded. The remaining time is estimated from the monitoring time of the
+/// remaining waves (stages of the rollout) and the duration of the latest restart.
+fn progress_amount(rollout: &BuildRollout) -> ProgressAmount {
+    let total = rollout.builds_before.values().filter(|build| **build != rollout.build).count() as u64;
     let is_restarting = rollout.restart.as_ref().is_some_and(|restart| rollout.has_reached(&restart.process));
-    let done = (rollout.reached.len() as u64).saturating_sub(is_restarting.into());
-    let restarts = total.saturating_sub(done) * rollout.restart_seconds.first().copied().unwrap_or_default();
-    let left = Duration::from_secs(rollout.waves.len() as u64 * rollout.pace.bake_seconds + restarts);
+    let done = (rollout.updated_processes.len() as u64).saturating_sub(is_restarting.into());
+    let restart_seconds = total.saturating_sub(done) * rollout.restart_seconds.first().copied().unwrap_or_default();
+    let remaining_time = Duration::from_secs(rollout.waves.len() as u64 * rollout.pace.bake_seconds + restart_seconds);
     let is_certifying = matches!(rollout.waves.first(), Some(Wave::NewCell { .. }));
     let is_predictable = rollout.state == RolloutState::Running && !is_certifying && total > 0;
-    Amount::Steps { done, total, label: "processes upgraded", left: is_predictable.then_some(left) }
+
+    ProgressAmount::Steps {
+        done,
+        total,
+        label: "processes upgraded",
+        remaining_time: is_predictable.then_some(remaining_time),
+    }
 }
 
-fn text(status: &RolloutStatus) -> String {
-    let last = status.rollout.as_ref().map_or_else(|| "No rollout has been started.\n".to_owned(), described);
-    let running = status.builds.iter().map(|(build, names)| {
+fn format_status(status: &RolloutStatus) -> String {
+    let last_rollout =
+        status.rollout.as_ref().map_or_else(|| "No rollout has been started.\n".to_owned(), describe_rollout);
+    let build_rows = status.builds.iter().map(|(build, names)| {
         [build.clone(), if names.len() > 12 { format!("{} processes", names.len()) } else { names.join(", ") }]
     });
-    let proofs = status.proofs.iter().filter(|proof| status.builds.contains_key(&proof.build)).map(|proof| {
-        let by = if proof.certificate.is_some() { "certification" } else { "rollout (not certified)" };
-        [
-            proof.build.clone(),
-            proof.blueprint_hash.chars().take(12).collect(),
-            proof.cell.to_string(),
-            time(proof.at),
-            by.into(),
-        ]
-    });
-    let unproven = status
+
+    let tested_build_rows =
+        status.proofs.iter().filter(|proof| status.builds.contains_key(&proof.build)).map(|proof| {
+            let tested_by = if proof.certificate.is_some() { "certification" } else { "rollout (not certified)" };
+            [
+                proof.build.clone(),
+                proof.blueprint_hash.chars().take(12).collect(),
+                proof.cell.to_string(),
+                time(proof.proven_at),
+                tested_by.into(),
+            ]
+        });
+
+    let untested_cell_warnings = status
         .unproven
         .iter()
         .map(|cell| format!("Cell {cell} runs a build that has not been tested with its blueprint.\n"));
+
     format!(
-        "{last}\n{}\n{}{}",
-        table(["build", "processes"], running, "No processes are running."),
+        "{last_rollout}\n{}\n{}{}",
+        table(["build", "processes"], build_rows, "No processes are running."),
         table(
             ["tested build", "blueprint", "cell", "time", "tested by"],
-            proofs,
+            tested_build_rows,
             "No running build has been tested yet."
         ),
-        unproven.collect::<String>()
+        untested_cell_warnings.collect::<String>()
     )
 }
 
-fn described(rollout: &BuildRollout) -> String {
-    let is_unchanged = rollout.reached.is_empty() && rollout.before.values().all(|build| *build == rollout.build);
+fn describe_rollout(rollout: &BuildRollout) -> String {
+    let is_unchanged =
+        rollout.updated_processes.is_empty() && rollout.builds_before.values().all(|build| *build == rollout.build);
     let state = match &rollout.state {
         RolloutState::Running => "running; follow it with `bulkhead rollout status --wait 3600`".into(),
         RolloutState::Paused => "paused".into(),
         RolloutState::Done => "on trial; you can roll back until you run `bulkhead rollout finish`".into(),
         RolloutState::Finished if is_unchanged => "nothing to upgrade: the fleet already runs this build".into(),
         RolloutState::Finished => "finished".into(),
-        RolloutState::RollingBack { why } => format!("rolling back: {why}"),
-        RolloutState::RolledBack { why } => format!("rolled back: {why}"),
+        RolloutState::RollingBack { reason } => format!("rolling back: {reason}"),
+        RolloutState::RolledBack { reason } => format!("rolled back: {reason}"),
     };
-    let mut lines = vec![("build", rollout.build.clone()), ("previous build", rollout.usual.clone()), ("state", state)];
+
+    let mut lines =
+        vec![("build", rollout.build.clone()), ("previous build", rollout.previous_build.clone()), ("state", state)];
     if matches!(rollout.state, RolloutState::Running | RolloutState::Paused) {
         lines.push(("waves left", rollout.waves.iter().map(ToString::to_string).collect::<Vec<_>>().join(", then ")));
     }
-    lines.extend(rollout.is_under_way().then(|| ("current step", rollout.progress.clone())));
-    // A rollout that was recovered from the cells has no history.
+
+    lines.extend(rollout.is_in_progress().then(|| ("current step", rollout.progress.clone())));
+    // If the control plane's database was rebuilt from the cells, the rollout has no operation record (its id is 0), so
+    // there is no history to show.
     if rollout.operation > 0 {
         lines.push(("history", format!("bulkhead operation show {}", rollout.operation)));
     }
-    facts(&lines)
+    key_value_lines(&lines)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn rollout(before: &str, state: RolloutState) -> BuildRollout {
+    fn rollout(previous_build: &str, state: RolloutState) -> BuildRollout {
         BuildRollout {
             build: "new".into(),
-            pace: Pace { bake_seconds: 60, requests: 1, finishes: false },
+            pace: RolloutPace { bake_seconds: 60, requests: 1, finishes_automatically: false },
             has_new_format: false,
             state,
             waves: vec![Wave::Routers],
-            before: [("router-1".to_owned(), before.to_owned())].into(),
-            usual: before.into(),
-            reached: Vec::new(),
+            builds_before: [("router-1".to_owned(), previous_build.to_owned())].into(),
+            previous_build: previous_build.into(),
+            updated_processes: Vec::new(),
             restart: None,
             restart_seconds: vec![5],
             progress: String::new(),
@@ -296,15 +339,16 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_of_the_running_build_says_so() {
-        assert!(described(&rollout("new", RolloutState::Finished)).contains("already runs this build"));
-        assert!(described(&rollout("old", RolloutState::Finished)).contains("finished"));
+    fn rollout_of_running_build_reports_nothing_to_upgrade() {
+        assert!(describe_rollout(&rollout("new", RolloutState::Finished)).contains("already runs this build"));
+        assert!(describe_rollout(&rollout("old", RolloutState::Finished)).contains("finished"));
     }
 
     #[test]
-    fn only_a_running_rollout_has_an_estimate() {
-        let expected = |left| Amount::Steps { done: 0, total: 1, label: "processes upgraded", left };
-        assert_eq!(amount(&rollout("old", RolloutState::Running)), expected(Some(Duration::from_secs(65))));
-        assert_eq!(amount(&rollout("old", RolloutState::Paused)), expected(None));
+    fn only_running_rollout_has_time_estimate() {
+        let expected =
+            |remaining_time| ProgressAmount::Steps { done: 0, total: 1, label: "processes upgraded", remaining_time };
+        assert_eq!(progress_amount(&rollout("old", RolloutState::Running)), expected(Some(Duration::from_secs(65))));
+        assert_eq!(progress_amount(&rollout("old", RolloutState::Paused)), expected(None));
     }
 }

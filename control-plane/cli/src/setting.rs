@@ -3,13 +3,13 @@
 use super::{
     CliError, Connection, Output,
     operation::Wait,
-    output::{facts, table, time},
+    output::{key_value_lines, table, time},
 };
 use crate::endpoints::settings;
-use bulkhead_api::{RollBackSetting, SetSetting, Setting, Target};
+use bulkhead_api::{RollBackSetting, SetSetting, Setting, SettingTarget};
 use bulkhead_control_plane::{
     limits::{BAKE_SECONDS, POLL_PAUSE},
-    settings::rules::said_after,
+    settings::rules::values_after_change,
 };
 use bulkhead_model::{
     CellId,
@@ -33,10 +33,11 @@ pub enum Command {
     },
     /// Change a setting.
     ///
-    /// The change is applied to the cells in waves and continues in the background. It is rolled back automatically if a cell's
-    /// service degrades.
+    /// The change is applied to the cells in waves and continues in the background. It is rolled back automatically if
+    /// a cell's service degrades.
     #[command(
-        after_help = "Example: bulkhead setting set router.second-tries off --share 10=reads --share 10=all --wave c1,c2"
+        after_help = "Example: bulkhead setting set router.second-tries off --share 10=reads --share 10=all --wave \
+            c1,c2"
     )]
     Set(Box<Set>),
     /// Roll back the most recent change to a setting.
@@ -60,7 +61,7 @@ pub struct Set {
     value: String,
     /// Use a different value for a percentage of accounts, such as 10=reads. May be repeated.
     #[arg(long = "share", value_name = "PERCENT=VALUE")]
-    shares: Vec<GivenShare>,
+    shares: Vec<ShareOption>,
     /// Set the value for this cell only.
     ///
     /// A value set with --cell overrides one set with --wave. Both override the fleet-wide value.
@@ -81,9 +82,9 @@ pub struct Set {
 
 /// A `--share` option, such as `10=reads`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct GivenShare(Share);
+struct ShareOption(Share);
 
-impl FromStr for GivenShare {
+impl FromStr for ShareOption {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -98,35 +99,43 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::List => {
-                let all = api.call(settings::LIST).await?;
+                let all_settings = api.call(settings::LIST).await?;
                 let headings = ["setting", "value", "overrides", "version", "critical", "next step"];
-                Ok(Output::new(table(headings, all.iter().map(row), "There are no settings."), &all))
+                Ok(Output::new(
+                    table(headings, all_settings.iter().map(setting_row), "There are no settings."),
+                    &all_settings,
+                ))
             }
-            Self::Show { setting } => Ok(Output::of(text, &api.call(settings::SHOW.of(&setting)).await?)),
+            Self::Show { setting } => {
+                Ok(Output::formatted(format_setting, &api.call(settings::SHOW.with_ids(&setting)).await?))
+            }
             Self::Set(set) => {
                 let name = set.setting.clone();
                 let wait = set.wait;
-                let one = watch(api, api.send(settings::SET.of(&name), &set.wanted()).await?, wait).await?;
-                Ok(Output::of(text, &one))
+                let updated_setting =
+                    watch(api, api.send(settings::SET.with_ids(&name), &set.into_request()).await?, wait).await?;
+                Ok(Output::formatted(format_setting, &updated_setting))
             }
             Self::Rollback { setting, expected_version } => {
-                let one = api.send(settings::ROLL_BACK.of(&setting), &RollBackSetting { expected_version }).await?;
-                Ok(Output::of(text, &one))
+                let updated_setting =
+                    api.send(settings::ROLL_BACK.with_ids(&setting), &RollBackSetting { expected_version }).await?;
+                Ok(Output::formatted(format_setting, &updated_setting))
             }
         }
     }
 }
 
 impl Set {
-    fn wanted(self) -> SetSetting {
+    fn into_request(self) -> SetSetting {
         let target = match self.cell {
-            Some(cell) => Target::Cell(cell),
-            None if self.wave.is_empty() => Target::Fleet,
-            None => Target::Wave(self.wave),
+            Some(cell) => SettingTarget::Cell(cell),
+            None if self.wave.is_empty() => SettingTarget::Fleet,
+            None => SettingTarget::Wave(self.wave),
         };
+
         SetSetting {
             value: Some(self.value).filter(|value| value != "default").map(|value| value.as_str().into()),
-            shares: self.shares.into_iter().map(|GivenShare(share)| share).collect(),
+            shares: self.shares.into_iter().map(|ShareOption(share)| share).collect(),
             target,
             expected_version: self.expected_version,
             bake_seconds: Some(self.bake_seconds),
@@ -134,87 +143,115 @@ impl Set {
     }
 }
 
-/// Waits for a change to reach every cell and prints each step on standard error. A change that is rolled back is an error.
-async fn watch(api: &Connection, begun: Setting, wait: Wait) -> Result<Setting, CliError> {
+/// Waits for a change to reach every cell and prints each step on standard error. A change that is rolled back is an
+/// error.
+async fn watch(api: &Connection, initial_setting: Setting, wait: Wait) -> Result<Setting, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let Some(change) = begun.rollout.clone().filter(|_| wait.wait > 0) else { return Ok(begun) };
-    let wanted = said_after(begun.said.clone(), &change.target, change.to.as_ref());
-    let name = begun.name.clone();
-    let mut now = begun;
-    let mut told = 0;
+    let Some(change) = initial_setting.rollout.clone().filter(|_| wait.wait > 0) else { return Ok(initial_setting) };
+    let expected_values = values_after_change(initial_setting.values.clone(), &change.target, change.to.as_ref());
+    let name = initial_setting.name.clone();
+    let mut current = initial_setting;
+    let mut reported_version = 0;
+
     loop {
-        if now.version != told {
-            eprintln!("{name}: {}", now.note);
-            told = now.version;
+        if current.version != reported_version {
+            eprintln!("{name}: {}", current.note);
+            reported_version = current.version;
         }
-        if now.rollout.is_none() {
-            let is_said = now.said == wanted;
-            return if is_said {
-                Ok(now)
+
+        if current.rollout.is_none() {
+            let is_applied = current.values == expected_values;
+            return if is_applied {
+                Ok(current)
             } else {
-                Err(CliError::Refused(format!("{name} was not changed: {}", now.note)))
+                Err(CliError::Failed(format!("{name} was not changed: {}", current.note)))
             };
         }
+
         if clock.now() >= deadline {
-            let waited = duration(Duration::from_secs(wait.wait));
+            let timeout = duration(Duration::from_secs(wait.wait));
             let advice = format!("Check its progress with `bulkhead setting show {name}`.");
-            return Err(CliError::Refused(format!(
-                "the change to {name} is still in progress after {waited}. {advice}"
+            return Err(CliError::Failed(format!(
+                "the change to {name} is still in progress after {timeout}. {advice}"
             )));
         }
+
         tokio::time::sleep(POLL_PAUSE).await;
-        now = api.call(settings::SHOW.of(&name)).await?;
+        current = api.call(settings::SHOW.with_ids(&name)).await?;
     }
 }
 
-fn row(one: &Setting) -> [String; 6] {
-    let elsewhere = one.said.waves.len() + one.said.cells.len();
+fn setting_row(setting: &Setting) -> [String; 6] {
+    let override_count = setting.values.waves.len() + setting.values.cells.len();
     [
-        one.name.clone(),
-        held(one.said.fleet.as_ref(), &one.default),
-        if elsewhere == 0 { "-".into() } else { count(elsewhere, "cell") },
-        one.version.to_string(),
-        if one.critical { "yes" } else { "-" }.into(),
-        one.next.clone(),
+        setting.name.clone(),
+        format_value(setting.values.fleet.as_ref(), &setting.default),
+        if override_count == 0 { "-".into() } else { count(override_count, "cell") },
+        setting.version.to_string(),
+        if setting.critical { "yes" } else { "-" }.into(),
+        setting.next_step.clone(),
     ]
 }
 
-/// A value with its shares, such as `off, 10% reads`.
-fn held(held: Option<&SettingValue>, default: &Value) -> String {
-    let Some(SettingValue { value, shares }) = held else { return format!("{default} (default)") };
+/// Formats a value, followed by the values for percentages of accounts, such as `off, 10% reads`.
+fn format_value(configured: Option<&SettingValue>, default: &Value) -> String {
+    let Some(SettingValue { value, shares }) = configured else { return format!("{default} (default)") };
     let shares = shares.iter().map(|share| format!(", {}% {}", share.percent, share.value));
     std::iter::once(value.to_string()).chain(shares).collect()
 }
 
-fn text(one: &Setting) -> String {
-    let shown = |of: Option<&SettingValue>| held(of, &one.default);
-    let mut all = vec![
-        ("setting", one.name.clone()),
-        ("description", one.about.clone()),
-        ("allowed", one.allowed.clone()),
-        ("critical", if one.critical { "yes; changes require --expected-version" } else { "no" }.into()),
-        ("version", one.version.to_string()),
-        ("value", shown(one.said.fleet.as_ref())),
+fn format_setting(setting: &Setting) -> String {
+    let format_or_default = |value: Option<&SettingValue>| format_value(value, &setting.default);
+    let mut rows = vec![
+        ("setting", setting.name.clone()),
+        ("description", setting.description.clone()),
+        ("allowed", setting.allowed.clone()),
+        ("critical", if setting.critical { "yes; changes require --expected-version" } else { "no" }.into()),
+        ("version", setting.version.to_string()),
+        ("value", format_or_default(setting.values.fleet.as_ref())),
     ];
-    all.extend(one.said.waves.iter().map(|(cell, held)| ("wave override", format!("{cell}: {}", shown(Some(held))))));
-    all.extend(one.said.cells.iter().map(|(cell, held)| ("cell override", format!("{cell}: {}", shown(Some(held))))));
-    if let Some(rollout) = &one.rollout {
-        let to = shown(rollout.to.as_ref());
-        let reached = rollout.reached.len();
-        let cells = rollout.reached.len() + rollout.left.len();
-        all.push((
+
+    rows.extend(
+        setting
+            .values
+            .waves
+            .iter()
+            .map(|(cell, value)| ("wave override", format!("{cell}: {}", format_or_default(Some(value))))),
+    );
+
+    rows.extend(
+        setting
+            .values
+            .cells
+            .iter()
+            .map(|(cell, value)| ("cell override", format!("{cell}: {}", format_or_default(Some(value))))),
+    );
+
+    if let Some(rollout) = &setting.rollout {
+        let new_value = format_or_default(rollout.to.as_ref());
+        let updated_cells = rollout.updated_cells.len();
+        let total_cells = rollout.updated_cells.len() + rollout.remaining.len();
+        rows.push((
             "changing to",
-            format!("{to} (applied to {reached} of {}, started by {})", count(cells, "cell"), rollout.by),
+            format!(
+                "{new_value} (applied to {updated_cells} of {}, started by {})",
+                count(total_cells, "cell"),
+                rollout.author
+            ),
         ));
     }
-    all.push(("next step", one.next.clone()));
-    if !one.note.is_empty() {
-        all.push(("note", one.note.clone()));
+
+    rows.push(("next step", setting.next_step.clone()));
+    if !setting.note.is_empty() {
+        rows.push(("note", setting.note.clone()));
     }
-    let was = one.history.iter().rev();
-    all.extend(was.map(|was| ("previously", format!("{}, until {}", shown(was.said.fleet.as_ref()), time(was.until)))));
-    facts(&all)
+
+    let history = setting.history.iter().rev();
+    rows.extend(history.map(|entry| {
+        ("previously", format!("{}, until {}", format_or_default(entry.values.fleet.as_ref()), time(entry.until)))
+    }));
+    key_value_lines(&rows)
 }
 
 #[cfg(test)]
@@ -222,19 +259,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_is_a_percentage_and_a_value_and_anything_else_is_refused() {
-        let share = |percent, value: &str| Ok(GivenShare(Share { percent, value: value.into() }));
+    fn share_option_accepts_only_percent_equals_value() {
+        let share = |percent, value: &str| Ok(ShareOption(Share { percent, value: value.into() }));
         assert_eq!("10=reads".parse(), share(10, "reads"));
         assert_eq!("5=true".parse(), share(5, "true"));
-        for wrong in ["reads", "10", "=reads", "x=reads"] {
-            assert!(wrong.parse::<GivenShare>().is_err(), "{wrong}");
+        for invalid in ["reads", "10", "=reads", "x=reads"] {
+            assert!(invalid.parse::<ShareOption>().is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_value_is_shown_with_its_shares_and_a_default_as_such() {
-        let of = SettingValue { value: "off".into(), shares: vec![Share { percent: 10, value: "reads".into() }] };
-        assert_eq!(held(Some(&of), &"all".into()), "off, 10% reads");
-        assert_eq!(held(None, &"all".into()), "all (default)");
+    fn formatted_value_shows_shares_and_labels_defaults() {
+        let value = SettingValue { value: "off".into(), shares: vec![Share { percent: 10, value: "reads".into() }] };
+        assert_eq!(format_value(Some(&value), &"all".into()), "off, 10% reads");
+        assert_eq!(format_value(None, &"all".into()), "all (default)");
     }
 }

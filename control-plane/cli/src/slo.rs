@@ -2,58 +2,71 @@
 
 use super::{
     CliError, Connection, Output,
+    account_ref::AccountRef,
     output::{table, time},
-    who::Who,
 };
 use crate::{endpoints::monitoring, names::label};
 use bulkhead_api::slo::{Breach, Budget, SloReport};
 
-pub async fn show(api: &Connection, account: Option<Who>) -> Result<Output, CliError> {
-    let report =
-        api.call(account.map_or(monitoring::SLO.target(), |account| monitoring::ACCOUNT_SLO.of(&account))).await?;
-    Ok(Output::of(text, &report))
+pub async fn show(api: &Connection, account: Option<AccountRef>) -> Result<Output, CliError> {
+    let report = api
+        .call(account.map_or(monitoring::SLO.target(), |account| monitoring::ACCOUNT_SLO.with_ids(&account)))
+        .await?;
+    Ok(Output::formatted(format_report, &report))
 }
 
-fn text(report: &SloReport) -> String {
+fn format_report(report: &SloReport) -> String {
     let mut rows = Vec::new();
     let mut details = String::new();
-    if let Some(own) = &report.account {
-        rows.push(row(
-            format!("requests of {}", label(&own.display_name, own.account_id)),
+    if let Some(account) = &report.account {
+        rows.push(budget_row(
+            format!("requests of {}", label(&account.display_name, account.account_id)),
             "succeed",
-            own.availability,
+            account.availability,
         ));
     }
-    for one in &report.cells {
-        let cell = &one.cell;
-        rows.push(row(format!("probes of {cell}"), "succeed", one.availability));
-        rows.push(row(format!("probes of {cell}"), "on time", one.latency));
-        details.push_str(&match (one.probed_at, one.breaches.is_empty()) {
+
+    for cell_report in &report.cells {
+        let cell = &cell_report.cell;
+        rows.push(budget_row(format!("probes of {cell}"), "succeed", cell_report.availability));
+        rows.push(budget_row(format!("probes of {cell}"), "on time", cell_report.latency));
+        details.push_str(&match (cell_report.probed_at, cell_report.breaches.is_empty()) {
             (None, _) => format!(
-                "\n{cell}: not probed. Check that `probe_seconds` is above 0 and that all processes have been upgraded.\n"
+                "\n{cell}: not probed. Check that `probe_seconds` is above 0 and that all processes have been \
+                 upgraded.\n"
             ),
-            (Some(at), true) => format!("\n{cell}: no breaches (last probed at {})\n", time(at)),
-            (Some(at), false) => format!("\n{cell}: breaches (last probed at {})\n", time(at)),
+            (Some(probed_at), true) => format!("\n{cell}: no breaches (last probed at {})\n", time(probed_at)),
+            (Some(probed_at), false) => format!("\n{cell}: breaches (last probed at {})\n", time(probed_at)),
         });
-        details.extend(one.breaches.iter().map(breach));
+
+        details.extend(cell_report.breaches.iter().map(format_breach));
     }
-    let head = ["source", "objective", "actual", "requests", "bad", "budget left"];
-    let budgets = table(head, rows, "No cells are in service.");
-    format!("Objectives from {} to {}\n\n{budgets}{details}", time(report.from), time(report.to))
+
+    let headings = ["source", "objective", "actual", "requests", "bad", "budget left"];
+    let budget_table = table(headings, rows, "No cells are in service.");
+    format!("Objectives from {} to {}\n\n{budget_table}{details}", time(report.from), time(report.to))
 }
 
-fn row(measured: String, objective: &str, Budget { allowed, requests, bad, left }: Budget) -> [String; 6] {
-    let good = |bad: f64| format!("{}%", ((1.0 - bad) * 1e6).round() / 1e4);
-    let reached = left.map_or_else(|| "-".to_owned(), |_| good(bad as f64 / requests as f64));
-    let left = match left {
+fn budget_row(source: String, objective: &str, Budget { allowed, requests, bad, remaining }: Budget) -> [String; 6] {
+    let success_percent = |bad_fraction: f64| format!("{}%", ((1.0 - bad_fraction) * 1e6).round() / 1e4);
+    let actual = remaining.map_or_else(|| "-".to_owned(), |_| success_percent(bad as f64 / requests as f64));
+    let remaining = match remaining {
         None => "-".to_owned(),
-        Some(left) if left < 0.0 => format!("NONE ({:.1}x the budget used)", 1.0 - left),
-        Some(left) => format!("{:.0}%", left * 100.0),
+        Some(remaining) if remaining < 0.0 => format!("NONE ({:.1}x the budget used)", 1.0 - remaining),
+        Some(remaining) => format!("{:.0}%", remaining * 100.0),
     };
-    [measured, format!("{} {objective}", good(allowed)), reached, requests.to_string(), bad.to_string(), left]
+
+    [
+        source,
+        format!("{} {objective}", success_percent(allowed)),
+        actual,
+        requests.to_string(),
+        bad.to_string(),
+        remaining,
+    ]
 }
 
-fn breach(Breach { from, to, failed, slow, symptom, cause }: &Breach) -> String {
+fn format_breach(Breach { from, to, failed, slow, symptom, cause }: &Breach) -> String {
     let cause = cause.as_deref().unwrap_or("unknown; no health problem was reported at the time");
     format!(
         "  {} to {}: {failed} failed, {slow} slow\n    symptom  {symptom}\n    cause    {cause}\n",

@@ -2,7 +2,7 @@
 
 use super::{
     CliError, Connection, Output, health,
-    output::{facts, time},
+    output::{key_value_lines, time},
 };
 use crate::endpoints::membership;
 use bulkhead_api::TlsStatus;
@@ -10,11 +10,11 @@ use bulkhead_model::{Timestamp, api::control_plane::TlsCertificate, text::count}
 use bulkhead_service::{
     env::Clock,
     limits::CERTIFICATE_REPORT_INTERVAL,
-    tls::expiry::{date, describe, is_near},
+    tls::expiry::{describe, expires_soon, format_date},
 };
 
-/// The most processes that the text lists. `--json` lists all of them.
-const NAMED_MAX: usize = 10;
+/// The maximum number of processes that the text output lists. `--json` lists all of them.
+const LISTED_PROCESSES_MAX: usize = 10;
 
 pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
     let status = api.call(membership::STATUS).await?;
@@ -22,58 +22,81 @@ pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
         .leader
         .map_or("none; no changes are possible until a leader is elected".into(), |node| format!("node {node}"));
     let nodes: Vec<_> = status.nodes.iter().map(ToString::to_string).collect();
-    let count = |count: Option<u64>| count.map_or_else(|| "unknown".to_owned(), |count| count.to_string());
+    let format_count = |format_count: Option<u64>| {
+        format_count.map_or_else(|| "unknown".to_owned(), |format_count| format_count.to_string())
+    };
+
     let mut rows = vec![
         ("build", status.build.clone()),
         ("node", format!("{} (members: {})", status.node, nodes.join(", "))),
         ("leader", leader),
-        ("cells", count(status.cells)),
-        ("accounts", count(status.accounts)),
-        ("buckets", count(status.buckets)),
-        ("routing version", count(status.routing_version)),
+        ("cells", format_count(status.cells)),
+        ("accounts", format_count(status.accounts)),
+        ("buckets", format_count(status.buckets)),
+        ("routing version", format_count(status.routing_version)),
         (
             "certification",
             if status.uncertified { "WAIVED for the dev blueprint (for tests)" } else { "required" }.into(),
         ),
     ];
-    rows.extend(status.unknown.clone().map(|why| ("problem", why)));
-    rows.extend(status.tls.as_ref().map(|tls| ("tls", summary(tls))));
-    let warnings = warnings(status.tls.as_ref(), &api.in_use, clock.machine());
-    Ok(Output::new(facts(&rows) + &warnings, &status).and(&health::worst(api).await))
+
+    rows.extend(status.unavailable_reason.clone().map(|reason| ("problem", reason)));
+    rows.extend(status.tls.as_ref().map(|tls| ("tls", tls_summary(tls))));
+    let warnings = expiry_warnings(status.tls.as_ref(), &api.certificates_in_use, clock.machine_time());
+    Ok(Output::new(key_value_lines(&rows) + &warnings, &status).append_text(&health::worst_problems_text(api).await))
 }
 
-/// How many processes have reported their certificates, the earliest expiry, and the processes that have not reported.
-fn summary(tls: &TlsStatus) -> String {
-    let first = tls.first_expires_at.map(|first| format!("; the first expires on {}", date(first)));
-    let known = format!("certificates reported by {}{}", count(tls.processes, "process"), first.unwrap_or_default());
-    if tls.unknown.is_empty() { known } else { format!("{known}; no report from {}", names(&tls.unknown)) }
+/// Formats the number of processes that have reported their certificates, the earliest expiry, and the processes that
+/// have not reported.
+fn tls_summary(tls: &TlsStatus) -> String {
+    let earliest_expiry =
+        tls.first_expires_at.map(|earliest_expiry| format!("; the first expires on {}", format_date(earliest_expiry)));
+    let summary =
+        format!("certificates reported by {}{}", count(tls.processes, "process"), earliest_expiry.unwrap_or_default());
+    if tls.unreported_nodes.is_empty() {
+        summary
+    } else {
+        format!("{summary}; no report from {}", abbreviated_list(&tls.unreported_nodes))
+    }
 }
 
-/// The first names of a list, and how many others there are.
-fn names(all: &[String]) -> String {
-    let named = all[..all.len().min(NAMED_MAX)].join(", ");
-    if all.len() > NAMED_MAX { format!("{named} and {} more", all.len() - NAMED_MAX) } else { named }
+/// Joins the first few names, followed by "and N more" if there are others.
+fn abbreviated_list(names: &[String]) -> String {
+    let listed_names = names[..names.len().min(LISTED_PROCESSES_MAX)].join(", ");
+    if names.len() > LISTED_PROCESSES_MAX {
+        format!("{listed_names} and {} more", names.len() - LISTED_PROCESSES_MAX)
+    } else {
+        listed_names
+    }
 }
 
-/// The certificates of the fleet's processes and of this command that have expired or are about to. Processes whose certificates
-/// were issued on one day
-/// share a line.
-fn warnings(tls: Option<&TlsStatus>, own: &[TlsCertificate], now: Timestamp) -> String {
-    let of_fleet = tls.iter().flat_map(|tls| &tls.expiring).map(|one| {
-        let is_silent = one.reported_at.plus(CERTIFICATE_REPORT_INTERVAL * 5) < now;
-        let silent = if is_silent { format!(" (last reported at {})", time(one.reported_at)) } else { String::new() };
-        (describe(one.purpose, &one.file, one.expires_at, now) + &silent, one.process.clone())
+/// Formats a warning for each certificate, of the fleet's processes or of this CLI, that has expired or expires soon.
+/// Processes with an identical warning share one line.
+fn expiry_warnings(tls: Option<&TlsStatus>, own_certificates: &[TlsCertificate], now: Timestamp) -> String {
+    let fleet_warnings = tls.iter().flat_map(|tls| &tls.expiring).map(|certificate| {
+        let is_stale = certificate.reported_at.plus(CERTIFICATE_REPORT_INTERVAL * 5) < now;
+        let stale_note =
+            if is_stale { format!(" (last reported at {})", time(certificate.reported_at)) } else { String::new() };
+        (
+            describe(certificate.purpose, &certificate.file, certificate.expires_at, now) + &stale_note,
+            certificate.process.clone(),
+        )
     });
-    let of_this = own.iter().filter(|one| is_near(one.expires_at, now));
-    let of_this = of_this.map(|one| (describe(one.purpose, &one.file, one.expires_at, now), "this command".to_owned()));
+
+    let own_warnings = own_certificates.iter().filter(|certificate| expires_soon(certificate.expires_at, now));
+    let own_warnings = own_warnings.map(|certificate| {
+        (describe(certificate.purpose, &certificate.file, certificate.expires_at, now), "this command".to_owned())
+    });
     let mut lines: Vec<(String, Vec<String>)> = Vec::new();
-    for (said, process) in of_fleet.chain(of_this) {
-        match lines.iter_mut().find(|(known, _)| *known == said) {
+
+    for (message, process) in fleet_warnings.chain(own_warnings) {
+        match lines.iter_mut().find(|(existing, _)| *existing == message) {
             Some((_, processes)) => processes.push(process),
-            None => lines.push((said, vec![process])),
+            None => lines.push((message, vec![process])),
         }
     }
-    lines.iter().map(|(said, processes)| format!("WARNING {}: {said}\n", names(processes))).collect()
+
+    lines.iter().map(|(message, processes)| format!("WARNING {}: {message}\n", abbreviated_list(processes))).collect()
 }
 
 #[cfg(test)]
@@ -84,10 +107,10 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn each_certificate_that_is_about_to_expire_is_named_with_its_process_and_what_helps() {
+    fn expiry_warnings_list_process_and_remedy() {
         let now = Timestamp(1_772_323_200_000);
         let day = Duration::from_secs(86_400);
-        let one = ExpiringTlsCertificate {
+        let certificate = ExpiringTlsCertificate {
             process: "c1-2".into(),
             purpose: TlsPurpose::Process,
             file: "/tls/node.crt".into(),
@@ -95,33 +118,42 @@ mod tests {
             reported_at: now,
             help: String::new(),
         };
-        let gone = ExpiringTlsCertificate {
+
+        let expired = ExpiringTlsCertificate {
             process: "c1-3".into(),
             expires_at: now,
             reported_at: now.minus(day),
-            ..one.clone()
+            ..certificate.clone()
         };
+
         let tls = TlsStatus {
             processes: 3,
             first_expires_at: Some(now),
-            expiring: vec![gone, one.clone(), ExpiringTlsCertificate { process: "c2-1".into(), ..one }],
-            unknown: (4..16).map(|node| format!("c1-{node}")).collect(),
+            expiring: vec![
+                expired,
+                certificate.clone(),
+                ExpiringTlsCertificate { process: "c2-1".into(), ..certificate },
+            ],
+            unreported_nodes: (4..16).map(|node| format!("c1-{node}")).collect(),
         };
-        let own =
+
+        let own_certificate =
             TlsCertificate { purpose: TlsPurpose::Process, file: "operator.crt".into(), expires_at: now.plus(day * 2) };
-        let renew = "renew it with `bulkhead tls renew`";
+        let renewal_hint = "renew it with `bulkhead tls renew`";
         assert_eq!(
-            warnings(Some(&tls), &[own], now).lines().collect::<Vec<_>>(),
+            expiry_warnings(Some(&tls), &[own_certificate], now).lines().collect::<Vec<_>>(),
             [
                 format!(
-                    "WARNING c1-3: the certificate in /tls/node.crt expired on 2026-03-01; {renew} (last reported at 2026-02-28T00:00:00Z)"
+                    "WARNING c1-3: the certificate in /tls/node.crt expired on 2026-03-01; {renewal_hint} (last \
+                     reported at 2026-02-28T00:00:00Z)"
                 ),
-                format!("WARNING c1-2, c2-1: the certificate in /tls/node.crt expires on 2026-03-02; {renew}"),
-                format!("WARNING this command: the certificate in operator.crt expires on 2026-03-03; {renew}"),
+                format!("WARNING c1-2, c2-1: the certificate in /tls/node.crt expires on 2026-03-02; {renewal_hint}"),
+                format!("WARNING this command: the certificate in operator.crt expires on 2026-03-03; {renewal_hint}"),
             ]
         );
-        let said = summary(&tls);
-        assert!(said.contains("the first expires on 2026-03-01; no report from c1-4, "), "{said}");
-        assert!(said.ends_with("c1-13 and 2 more"), "{said}");
+
+        let message = tls_summary(&tls);
+        assert!(message.contains("the first expires on 2026-03-01; no report from c1-4, "), "{message}");
+        assert!(message.ends_with("c1-13 and 2 more"), "{message}");
     }
 }

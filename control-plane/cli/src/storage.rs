@@ -1,4 +1,5 @@
-//! The storage section of `bulkhead cell show`: nodes, the extents with the most dead bytes, and problems.
+//! Formats the storage section of `bulkhead cell show`: each node's chunks and disk space, the extents (append-only
+//! chunk files) with the most dead (unreferenced) bytes, and any problems.
 
 use super::output::table;
 use bulkhead_api::{CellNodeStorage, CellStorage};
@@ -9,144 +10,189 @@ use bulkhead_model::{
 };
 use std::{fmt::Write as _, time::Duration};
 
-/// Extents in the text output. The JSON has all of them.
-const EXTENTS_SHOWN: usize = 10;
+/// The maximum number of extents in the text output. The JSON includes all of them.
+const EXTENTS_DISPLAYED_MAX: usize = 10;
 
-/// The storage section of `cell show`.
-pub fn text(cell: &CellId, storage: &CellStorage) -> String {
+/// Formats the storage section of `cell show`.
+pub fn format_storage(cell: &CellId, storage: &CellStorage) -> String {
     if storage.nodes.is_empty() {
         return String::new();
     }
-    let nodes: Vec<_> = storage.nodes.iter().map(|node| copies_row(cell, node)).collect();
-    let head = ["node", "chunks", "missing", "corrupt", "backlog", "repaired", "last scrub", "damaged", "last census"];
-    let copies = table(head, nodes, "");
-    let nodes: Vec<_> = storage.nodes.iter().map(|node| space_row(cell, node)).collect();
-    let head = ["node", "disk", "free", "reserve", "extents", "live", "dead", "live %", "trash", "freed", "removed"];
-    let space = table(head, nodes, "");
-    format!("{copies}\n{space}{}{}", extents(cell, storage), notes(cell, storage))
+
+    let rows: Vec<_> = storage.nodes.iter().map(|node| chunks_row(cell, node)).collect();
+    let headings =
+        ["node", "chunks", "missing", "corrupt", "backlog", "repaired", "last scrub", "damaged", "last census"];
+    let chunks_table = table(headings, rows, "");
+    let rows: Vec<_> = storage.nodes.iter().map(|node| space_row(cell, node)).collect();
+    let headings =
+        ["node", "disk", "free", "reserve", "extents", "live", "dead", "live %", "trash", "freed", "removed"];
+    let space_table = table(headings, rows, "");
+    format!("{chunks_table}\n{space_table}{}{}", format_extents(cell, storage), format_problems(cell, storage))
 }
 
-/// After a node has lost a disk, its count of zero is out of date until the next census.
-fn missing(count: u64, needs_repair: bool) -> String {
+/// Formats the number of missing chunks. After a node has lost a disk, it does not know which chunks are missing until
+/// its next census (a comparison of its chunks with the index), so a count of zero is shown as `counting`.
+fn format_missing_chunks(count: u64, needs_repair: bool) -> String {
     if count == 0 && needs_repair { "counting".into() } else { count.to_string() }
 }
 
-fn copies_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
-    let id = format!("{cell}-{}", node.node);
-    let Some(one) = &node.storage else {
-        return [id.as_str(), "?", "?", "?", "?", "?", "?", "?", "?"].map(str::to_owned);
+fn chunks_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
+    let node_name = format!("{cell}-{}", node.node);
+    let Some(node_storage) = &node.storage else {
+        return [node_name.as_str(), "?", "?", "?", "?", "?", "?", "?", "?"].map(str::to_owned);
     };
     [
-        id,
-        one.chunks.to_string(),
-        missing(one.missing, one.redundancy.is_some()),
-        one.corrupt.to_string(),
-        one.repair_backlog.to_string(),
-        one.repaired_copies.to_string(),
-        scrubbed(one),
-        one.scrub.damaged.to_string(),
-        age(one.now, one.census.ended),
+        node_name,
+        node_storage.chunks.to_string(),
+        format_missing_chunks(node_storage.missing, node_storage.redundancy.is_some()),
+        node_storage.corrupt.to_string(),
+        node_storage.repair_backlog.to_string(),
+        node_storage.repaired_copies.to_string(),
+        scrub_status(node_storage),
+        node_storage.scrub.damaged.to_string(),
+        format_age(node_storage.now, node_storage.census.finished_at),
     ]
 }
 
 fn space_row(cell: &CellId, node: &CellNodeStorage) -> [String; 11] {
-    let id = format!("{cell}-{}", node.node);
-    let unknown = [id.as_str(), "unreachable", "?", "?", "?", "?", "?", "?", "?", "?", "?"];
-    let Some(one) = &node.storage else { return unknown.map(str::to_owned) };
-    let (live, dead) = one.live_and_dead();
+    let node_name = format!("{cell}-{}", node.node);
+    let unreachable_row = [node_name.as_str(), "unreachable", "?", "?", "?", "?", "?", "?", "?", "?", "?"];
+    let Some(node_storage) = &node.storage else { return unreachable_row.map(str::to_owned) };
+    let (live, dead) = node_storage.live_and_dead();
     [
-        id,
-        condition(node, one),
-        one.disk.free_bytes.map_or_else(|| "?".to_owned(), bytes),
-        bytes(one.disk.reserve_bytes),
-        one.disks.iter().map(|disk| disk.extents).sum::<u64>().max(one.extents.len() as u64).to_string(),
+        node_name,
+        disk_condition(node, node_storage),
+        node_storage.disk.free_bytes.map_or_else(|| "?".to_owned(), bytes),
+        bytes(node_storage.disk.reserve_bytes),
+        node_storage
+            .disks
+            .iter()
+            .map(|disk| disk.extents)
+            .sum::<u64>()
+            .max(node_storage.extents.len() as u64)
+            .to_string(),
         bytes(live),
         bytes(dead),
-        ratio(live, dead),
-        bytes(one.trash.bytes),
-        bytes(one.freed_bytes),
-        bytes(one.trash.removed_bytes),
+        live_percent(live, dead),
+        bytes(node_storage.trash.bytes),
+        bytes(node_storage.freed_bytes),
+        bytes(node_storage.trash.removed_bytes),
     ]
 }
 
-fn condition(node: &CellNodeStorage, one: &NodeStorage) -> String {
-    let named = match &one.disk.condition {
-        DiskCondition::Healthy if one.disk.full => "full",
+fn disk_condition(node: &CellNodeStorage, node_storage: &NodeStorage) -> String {
+    let label = match &node_storage.disk.condition {
+        DiskCondition::Healthy if node_storage.disk.full => "full",
         DiskCondition::Healthy if !node.slow.is_empty() => "slow",
         DiskCondition::Healthy => "healthy",
         DiskCondition::Suspect { .. } => "suspect",
         DiskCondition::Failed { .. } => "failed",
     };
-    named.to_owned()
+    label.to_owned()
 }
 
-/// The time since the last complete scrub began, or the progress of the first one.
-fn scrubbed(one: &NodeStorage) -> String {
-    match (one.scrub.whole_since, one.scrub.began) {
-        (None, Some(_)) => format!("{} of {}", one.scrub.read, one.scrub.of),
-        (since, _) => age(one.now, since),
+/// Formats the time since the last complete scrub started or, if none has completed yet, the progress of the first one.
+fn scrub_status(node_storage: &NodeStorage) -> String {
+    match (node_storage.scrub.verified_since, node_storage.scrub.started_at) {
+        (None, Some(_)) => format!("{} of {}", node_storage.scrub.read, node_storage.scrub.total),
+        (since, _) => format_age(node_storage.now, since),
     }
 }
 
-/// The extents with the most dead bytes: those that compaction frees most from.
-fn extents(cell: &CellId, storage: &CellStorage) -> String {
-    let of_node = |node: &CellNodeStorage| {
+/// Formats the extents with the most dead bytes, which are the ones where compaction frees the most space.
+fn format_extents(cell: &CellId, storage: &CellStorage) -> String {
+    let node_extents = |node: &CellNodeStorage| {
         let id = node.node;
-        let extents = node.storage.iter().flat_map(|one| one.extents.clone()).collect::<Vec<_>>();
+        let extents = node.storage.iter().flat_map(|node_storage| node_storage.extents.clone()).collect::<Vec<_>>();
         extents.into_iter().map(move |extent| (id, extent))
     };
-    let mut all: Vec<_> = storage.nodes.iter().flat_map(of_node).filter(|(_, extent)| extent.dead > 0).collect();
-    all.sort_by_key(|(_, extent)| std::cmp::Reverse(extent.dead));
-    all.truncate(EXTENTS_SHOWN);
-    if all.is_empty() {
+
+    let mut ranked_extents: Vec<_> =
+        storage.nodes.iter().flat_map(node_extents).filter(|(_, extent)| extent.dead > 0).collect();
+    ranked_extents.sort_by_key(|(_, extent)| std::cmp::Reverse(extent.dead));
+    ranked_extents.truncate(EXTENTS_DISPLAYED_MAX);
+    if ranked_extents.is_empty() {
         return String::new();
     }
-    let row = |(node, extent): &(bulkhead_model::NodeId, ExtentStorage)| {
+
+    let format_row = |(node, extent): &(bulkhead_model::NodeId, ExtentStorage)| {
         let ExtentStorage { extent, state, live, dead, corrupt } = extent.clone();
-        [format!("{cell}-{node}"), extent, state, bytes(live), bytes(dead), ratio(live, dead), corrupt.to_string()]
+        [
+            format!("{cell}-{node}"),
+            extent,
+            state,
+            bytes(live),
+            bytes(dead),
+            live_percent(live, dead),
+            corrupt.to_string(),
+        ]
     };
-    format!("\n{}", table(["node", "extent", "state", "live", "dead", "live %", "corrupt"], all.iter().map(row), ""))
+
+    format!(
+        "\n{}",
+        table(
+            ["node", "extent", "state", "live", "dead", "live %", "corrupt"],
+            ranked_extents.iter().map(format_row),
+            ""
+        )
+    )
 }
 
-/// A line for each problem that an operator should look at.
-fn notes(cell: &CellId, storage: &CellStorage) -> String {
+/// Formats a line for each problem that an operator should investigate.
+fn format_problems(cell: &CellId, storage: &CellStorage) -> String {
     let mut notes = String::new();
-    let mut note = |node: &CellNodeStorage, what: String| {
+    let mut add_problem = |node: &CellNodeStorage, message: String| {
         // Writing to a string cannot fail.
-        let _ = writeln!(notes, "{cell}-{}: {what}", node.node);
+        let _ = writeln!(notes, "{cell}-{}: {message}", node.node);
     };
+
     for node in &storage.nodes {
-        if let Some(why) = &node.unreachable {
-            note(node, format!("unreachable: {why}"));
+        if let Some(reason) = &node.unreachable {
+            add_problem(node, format!("unreachable: {reason}"));
         }
-        for slow in &node.slow {
-            note(node, format!("disk is slow: {slow}"));
+        for description in &node.slow {
+            add_problem(node, format!("disk is slow: {description}"));
         }
-        let Some(one) = &node.storage else { continue };
-        match &one.disk.condition {
+
+        let Some(node_storage) = &node.storage else { continue };
+        match &node_storage.disk.condition {
             DiskCondition::Healthy => {}
-            DiskCondition::Suspect { why } => note(node, format!("disk is suspect: {why}")),
-            DiskCondition::Failed { why } => note(node, format!("disk has failed and accepts no writes: {why}")),
+            DiskCondition::Suspect { reason } => add_problem(node, format!("disk is suspect: {reason}")),
+            DiskCondition::Failed { reason } => {
+                add_problem(node, format!("disk has failed and accepts no writes: {reason}"))
+            }
         }
-        if one.trash.rescued > 0 {
-            note(node, format!("found {} in the trash; report this as a bug", count(one.trash.rescued, "live record")));
+
+        if node_storage.trash.rescued > 0 {
+            add_problem(
+                node,
+                format!(
+                    "found {} in the trash; report this as a bug",
+                    count(node_storage.trash.rescued, "live record")
+                ),
+            );
         }
-        if one.without_source > 0 {
-            note(node, format!("{} cannot be repaired: no node has a copy", count(one.without_source, "chunk")));
+
+        if node_storage.without_source > 0 {
+            add_problem(
+                node,
+                format!("{} cannot be repaired: no node has a copy", count(node_storage.without_source, "chunk")),
+            );
         }
     }
+
     if notes.is_empty() { notes } else { format!("\n{notes}") }
 }
 
-fn ratio(live: u64, dead: u64) -> String {
+fn live_percent(live: u64, dead: u64) -> String {
     let used = u128::from(live) + u128::from(dead);
     (u128::from(live) * 100).checked_div(used).map_or_else(|| "-".to_owned(), |percent| format!("{percent}%"))
 }
 
-/// How long ago something was.
-pub fn age(now: Timestamp, then: Option<Timestamp>) -> String {
-    let Some(then) = then else { return "never".to_owned() };
-    let seconds = now.0.saturating_sub(then.0) / 1_000;
+/// Formats the time elapsed since `timestamp`.
+pub fn format_age(now: Timestamp, timestamp: Option<Timestamp>) -> String {
+    let Some(timestamp) = timestamp else { return "never".to_owned() };
+    let seconds = now.0.saturating_sub(timestamp.0) / 1_000;
     format!("{} ago", duration(Duration::from_secs(seconds)))
 }
 
@@ -157,27 +203,37 @@ mod tests {
     #[test]
     fn sizes_ages_and_ratios_are_short() {
         assert_eq!([bytes(0), bytes(1_536), bytes(20 << 30)], ["0 B", "1.5 KiB", "20.0 GiB"].map(str::to_owned));
-        assert_eq!([ratio(0, 0), ratio(1, 2), ratio(5, 0)], ["-", "33%", "100%"].map(str::to_owned));
+        assert_eq!(
+            [live_percent(0, 0), live_percent(1, 2), live_percent(5, 0)],
+            ["-", "33%", "100%"].map(str::to_owned)
+        );
+
         let now = Timestamp(10_000_000_000);
-        let ages = [0, 119, 120, 7_200, 172_800].map(|ago| age(now, Some(Timestamp(now.0 - ago * 1_000))));
+        let ages = [0, 119, 120, 7_200, 172_800]
+            .map(|seconds_ago| format_age(now, Some(Timestamp(now.0 - seconds_ago * 1_000))));
         assert_eq!(ages, ["0s ago", "1m 59s ago", "2m ago", "2h ago", "2 days ago"].map(str::to_owned));
-        assert_eq!(age(now, None), "never");
+        assert_eq!(format_age(now, None), "never");
     }
 
     #[test]
     fn outdated_count_of_missing_chunks_is_not_shown_as_zero() {
-        assert_eq!([missing(0, true), missing(0, false), missing(7, true)], ["counting", "0", "7"]);
+        assert_eq!(
+            [format_missing_chunks(0, true), format_missing_chunks(0, false), format_missing_chunks(7, true)],
+            ["counting", "0", "7"]
+        );
     }
 
     #[test]
-    fn a_node_that_does_not_answer_is_shown_as_such() {
-        let silent = CellNodeStorage {
+    fn unresponsive_node_is_shown_as_unreachable() {
+        let unreachable_node = CellNodeStorage {
             node: bulkhead_model::NodeId(3),
             storage: None,
             unreachable: Some("refused".into()),
             slow: vec![],
         };
-        let shown = text(&"c1".parse().expect("a label"), &CellStorage { nodes: vec![silent] });
-        assert!(shown.contains("c1-3  unreachable") && shown.contains("c1-3: unreachable: refused"), "{shown}");
+
+        let output =
+            format_storage(&"c1".parse().expect("a valid cell name"), &CellStorage { nodes: vec![unreachable_node] });
+        assert!(output.contains("c1-3  unreachable") && output.contains("c1-3: unreachable: refused"), "{output}");
     }
 }

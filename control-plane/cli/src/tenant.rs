@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, Output,
-    progress::{Amount, Progress},
+    progress::{Progress, ProgressAmount},
 };
 use bulkhead_archive::{Bucket, Error, Monitor, Overrides, Problems, Profile, Url};
 use bulkhead_model::text::count;
@@ -16,27 +16,28 @@ use std::{
     time::Duration,
 };
 
-const HEADING: &str = "S3 options";
+const HELP_HEADING: &str = "S3 options";
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub struct S3Options {
     /// S3 endpoint of the fleet. Default: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or the profile's endpoint_url.
-    #[arg(long, help_heading = HEADING, value_name = "URL")]
+    #[arg(long, help_heading = HELP_HEADING, value_name = "URL")]
     endpoint_url: Option<String>,
     /// AWS profile with the access key. Default: the key in the AWS_* variables, or AWS_PROFILE.
-    #[arg(long, help_heading = HEADING, value_name = "NAME")]
+    #[arg(long, help_heading = HELP_HEADING, value_name = "NAME")]
     profile: Option<String>,
     /// Region for signing. Default: AWS_REGION, the profile's region, or us-east-1.
-    #[arg(long, help_heading = HEADING)]
+    #[arg(long, help_heading = HELP_HEADING)]
     region: Option<String>,
     /// CA certificates for an https:// endpoint. Default: AWS_CA_BUNDLE, the profile's ca_bundle, or the system's.
-    #[arg(long, help_heading = HEADING, value_name = "FILE")]
+    #[arg(long, help_heading = HELP_HEADING, value_name = "FILE")]
     ca_bundle: Option<String>,
 }
 
 impl S3Options {
-    /// Runs `work` on a thread, and shows its progress if `activity` is set. Any problem makes the exit status 1.
+    /// Runs `work` on a blocking thread. If `activity` is set, such as "Restoring", shows a progress display with that
+    /// label. The exit status is 1 if `work` reports any non-fatal problem, such as an unreadable file.
     pub async fn run(
         self,
         url: Url,
@@ -47,29 +48,32 @@ impl S3Options {
         let profile = Profile::load(Overrides { endpoint_url, profile, region, ca_bundle })?;
         let progress = Arc::new(Mutex::new(if activity.is_some() { Progress::start() } else { Progress::plain() }));
         let env = Env::system();
-        let log = progress.clone();
+        let progress_for_log = progress.clone();
         let clock = env.clock.clone();
         let monitor = Arc::new(Monitor::new(move |line| {
-            log.lock().unwrap_or_else(PoisonError::into_inner).log(clock.wall(), line)
+            progress_for_log.lock().unwrap_or_else(PoisonError::into_inner).log(clock.wall(), line)
         }));
         let message = activity.map(|activity| format!("{activity} {url}"));
         let bucket = Bucket::new(profile, &url.bucket, monitor.clone(), env.clone())?;
         let session = Session { bucket, url, monitor: monitor.clone() };
-        let mut running = pin!(env.tasks.blocking(move || work(&session)));
+        let mut task = pin!(env.tasks.blocking(move || work(&session)));
+
         let output = loop {
-            if let Ok(result) = tokio::time::timeout(REDRAW_INTERVAL, &mut running).await {
-                break result.map_err(|error| CliError::Refused(error.to_string()))??;
+            if let Ok(result) = tokio::time::timeout(REDRAW_INTERVAL, &mut task).await {
+                break result.map_err(|error| CliError::Failed(error.to_string()))??;
             }
             if let Some(message) = &message {
-                let amount = Amount::Bytes { done: monitor.done.get(), total: Some(monitor.total.get()) };
+                let amount =
+                    ProgressAmount::Bytes { done: monitor.done_bytes.get(), total: Some(monitor.total_bytes.get()) };
                 progress.lock().unwrap_or_else(PoisonError::into_inner).update(message, amount);
             }
         };
+
         Ok(match monitor.problems().problem_count {
             0 => output,
-            problems => output
-                .and(&format!("The result is incomplete: see the {} above.\n", count(problems, "problem")))
-                .ending_with(1),
+            problem_count => output
+                .append_text(&format!("The result is incomplete: see the {} above.\n", count(problem_count, "problem")))
+                .with_exit_status(1),
         })
     }
 }
@@ -81,7 +85,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// Adds the URL and the problems to the JSON.
+    /// Creates an output whose JSON contains `result`, the URL, and the non-fatal problems that the command has
+    /// reported.
     pub fn output<T: Serialize>(&self, text: String, result: T) -> Output {
         #[derive(Serialize)]
         struct Report<T> {
@@ -91,27 +96,30 @@ impl Session {
             #[serde(flatten)]
             problems: Problems,
         }
+
         Output::new(text, &Report { url: self.url.to_string(), result, problems: self.monitor.problems() })
     }
 }
 
-/// Prints rows as they are produced, as lines or as a JSON array, because there can be millions.
-pub fn stream<T: Serialize>(
+/// Prints rows as they are produced, as lines or as a JSON array, because there can be millions of them.
+pub fn print_rows<T: Serialize>(
     json: bool,
-    text: fn(&T) -> String,
+    format_row: fn(&T) -> String,
     produce: impl FnOnce(&mut dyn FnMut(T) -> Result<(), Error>) -> Result<(), Error>,
 ) -> Result<Output, Error> {
     let mut out = BufWriter::new(io::stdout());
     let mut separator = "";
     out.write_all(if json { b"[" } else { b"" })?;
-    let printed = produce(&mut |row| {
+
+    let result = produce(&mut |row| {
         if !json {
-            return Ok(writeln!(out, "{}", text(&row))?);
+            return Ok(writeln!(out, "{}", format_row(&row))?);
         }
-        let row = serde_json::to_string(&row).expect("plain data");
+        let row = serde_json::to_string(&row).expect("rows always serialize");
         Ok(write!(out, "{}\n  {row}", std::mem::replace(&mut separator, ","))?)
     });
-    match printed.and_then(|()| Ok(out.write_all(if json { b"\n]\n" } else { b"" }).and_then(|()| out.flush())?)) {
+
+    match result.and_then(|()| Ok(out.write_all(if json { b"\n]\n" } else { b"" }).and_then(|()| out.flush())?)) {
         Err(Error::File(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Output::printed()),
         other => other.map(|()| Output::printed()),
     }

@@ -6,16 +6,16 @@ mod outputs;
 
 use super::{
     Arguments,
-    output::{Output, facts, table, time},
+    output::{Output, key_value_lines, table, time},
 };
 use bulkhead_model::Timestamp;
 use clap::{Command, CommandFactory as _, Parser as _};
 
-fn leaves(command: &Command, path: &str, found: &mut Vec<(String, Command)>) {
+fn collect_subcommands(command: &Command, path: &str, commands: &mut Vec<(String, Command)>) {
     for child in command.get_subcommands().filter(|child| child.get_name() != "help") {
         let path = format!("{path} {}", child.get_name());
-        found.push((path.clone(), child.clone()));
-        leaves(child, &path, found);
+        commands.push((path.clone(), child.clone()));
+        collect_subcommands(child, &path, commands);
     }
 }
 
@@ -29,13 +29,13 @@ fn assert_snapshot(name: &str, actual: &str) {
 fn all_commands() -> Vec<(String, Command)> {
     let mut root = Arguments::command();
     root.build();
-    let mut found = vec![("bulkhead".to_owned(), root.clone())];
-    leaves(&root, "bulkhead", &mut found);
-    found
+    let mut commands = vec![("bulkhead".to_owned(), root.clone())];
+    collect_subcommands(&root, "bulkhead", &mut commands);
+    commands
 }
 
 #[test]
-fn every_summary_is_one_short_line_and_every_argument_is_documented() {
+fn summaries_are_one_line_and_arguments_are_documented() {
     let mut problems = Vec::new();
     for (path, command) in all_commands() {
         let summary = command.get_about().map(ToString::to_string).unwrap_or_default();
@@ -46,6 +46,7 @@ fn every_summary_is_one_short_line_and_every_argument_is_documented() {
             problems.push(format!("{path}: {} has no help", arg.get_id()));
         }
     }
+
     assert!(problems.is_empty(), "{problems:#?}");
 }
 
@@ -58,30 +59,31 @@ fn destructive_commands_accept_yes() {
 }
 
 #[test]
-fn the_version_includes_the_build_id() {
-    assert_eq!(crate::version("0.1.0+078f2ff431dd"), "0.1.0 (build 078f2ff431dd)");
-    assert_eq!(crate::version("0.1.0"), "0.1.0");
+fn version_includes_build_id() {
+    assert_eq!(crate::format_version("0.1.0+078f2ff431dd"), "0.1.0 (build 078f2ff431dd)");
+    assert_eq!(crate::format_version("0.1.0"), "0.1.0");
 }
 
 #[test]
 fn usage_errors_are_json_only_on_request() {
-    let json = |line: &str| {
+    let error_json = |line: &str| {
         let words: Vec<std::ffi::OsString> = line.split(' ').map(Into::into).collect();
         crate::usage_error_json(&words, &Arguments::try_parse_from(&words).expect_err(line))
     };
-    let report = json("bulkhead fleet --wrong --json").expect("JSON was requested");
+
+    let report = error_json("bulkhead fleet --wrong --json").expect("JSON was requested");
     assert!(report.starts_with(r#"{"error":{"code":"usage","message":"unexpected argument '--wrong'"#), "{report}");
     for line in ["bulkhead fleet --wrong", "bulkhead --json --help", "bulkhead fleet -- --json"] {
-        assert_eq!(json(line), None, "{line}");
+        assert_eq!(error_json(line), None, "{line}");
     }
 }
 
 #[test]
-fn every_commands_help_has_an_example_that_parses() {
-    let mut found = Vec::new();
-    leaves(&Arguments::command(), "bulkhead", &mut found);
-    assert!(found.len() > 15, "only {} commands", found.len());
-    for (path, command) in found {
+fn help_of_every_command_has_a_valid_example() {
+    let mut commands = Vec::new();
+    collect_subcommands(&Arguments::command(), "bulkhead", &mut commands);
+    assert!(commands.len() > 15, "only {} commands", commands.len());
+    for (path, command) in commands {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         let example = help.strip_prefix("Example: ").unwrap_or_else(|| panic!("{path} --help has no example"));
         assert!(example.starts_with(&path), "the example of {path} is of another command: {example}");
@@ -91,30 +93,31 @@ fn every_commands_help_has_an_example_that_parses() {
 }
 
 #[test]
-fn the_command_line_is_consistent() {
+fn clap_definition_is_consistent() {
     Arguments::command().debug_assert();
 }
 
 #[test]
-fn a_wrong_id_is_refused_with_what_is_allowed() {
+fn invalid_id_error_lists_allowed_characters() {
     let error = Arguments::try_parse_from(["bulkhead", "key", "find", "12"]).expect_err("too short").to_string();
     assert!(error.contains("exactly 20 characters from A-Z and 0-9"), "{error}");
-    let error =
-        Arguments::try_parse_from(["bulkhead", "cell", "stamp", "--name", "C_1"]).expect_err("no label").to_string();
+    let error = Arguments::try_parse_from(["bulkhead", "cell", "stamp", "--name", "C_1"])
+        .expect_err("the cell name is invalid")
+        .to_string();
     assert!(error.contains("1 to 32 characters from a-z, 0-9 and '-'"), "{error}");
 }
 
 #[test]
-fn tables_are_aligned_and_empty_ones_say_what_to_do() {
+fn tables_are_aligned_and_empty_tables_show_a_hint() {
     let rows = [["c1".to_owned(), "active".to_owned()], ["cell-two".to_owned(), "failed".to_owned()]];
     assert_eq!(table(["cell", "state"], rows, "none"), "CELL      STATE\nc1        active\ncell-two  failed\n");
     assert_eq!(table(["cell"], [], "There are none."), "There are none.\n");
-    assert_eq!(facts(&[("name", "team-a".into()), ("id", "1".into())]), "name  team-a\nid    1\n");
+    assert_eq!(key_value_lines(&[("name", "team-a".into()), ("id", "1".into())]), "name  team-a\nid    1\n");
     assert_eq!(time(Timestamp(1_800_000_000_123)), "2027-01-15T08:00:00Z");
 }
 
 #[test]
-fn programs_get_json_and_people_do_not() {
+fn output_renders_as_text_or_json() {
     let output = Output::new("one\n".into(), &[1]);
     assert_eq!((output.render(false).as_str(), output.render(true).as_str()), ("one\n", "[\n  1\n]\n"));
 }

@@ -1,9 +1,9 @@
-//! `bulkhead token`: the tokens of the control plane's API.
+//! `bulkhead token`: manages the tokens of the control plane's API.
 
 use super::{
     CliError, Connection, Output,
-    output::{facts, table, time},
-    question::Yes,
+    output::{key_value_lines, table, time},
+    prompt::Confirmation,
 };
 use crate::endpoints::access;
 use bulkhead_api::{CreateToken, Role, Token};
@@ -30,13 +30,14 @@ pub enum Command {
     List,
     /// Revoke an API token.
     ///
-    /// The token stops working immediately. To revoke the initial token, `admin`, use another token with the admin role.
+    /// The token stops working immediately. To revoke the initial token, `admin`, use another token with the admin
+    /// role.
     #[command(after_help = "Example: bulkhead token revoke ci")]
     Revoke {
         /// Name of the token. With `sso:NAME`, as in the audit log, ends the sessions of that person instead.
         name: String,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
 }
 
@@ -44,29 +45,33 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { name, role } => {
-                let created = api.send(access::CREATE_TOKEN, &CreateToken { name, role }).await?;
-                let shown = facts(&[
-                    ("name", created.name.clone()),
-                    ("role", created.role.to_string()),
-                    ("token", created.token.clone()),
+                let created_token = api.send(access::CREATE_TOKEN, &CreateToken { name, role }).await?;
+                let details = key_value_lines(&[
+                    ("name", created_token.name.clone()),
+                    ("role", created_token.role.to_string()),
+                    ("token", created_token.token.clone()),
                 ]);
+
                 let text = format!(
-                    "{shown}\nSave the token in a file and pass it with --token-file. It cannot be shown again.\n"
+                    "{details}\nSave the token in a file and pass it with --token-file. It cannot be shown again.\n"
                 );
-                Ok(Output::new(text, &created))
+                Ok(Output::new(text, &created_token))
             }
             Self::List => {
                 let tokens = api.call(access::LIST_TOKENS).await?;
-                let row = |one: &Token| [one.name.clone(), one.role.to_string(), time(one.created_at)];
-                let hint =
+                let format_row = |token: &Token| [token.name.clone(), token.role.to_string(), time(token.created_at)];
+                let empty_message =
                     "No tokens have been created; create one with `bulkhead token create --name NAME --role ROLE`.";
-                Ok(Output::new(table(["name", "role", "created"], tokens.iter().map(row), hint), &tokens))
+                Ok(Output::new(
+                    table(["name", "role", "created"], tokens.iter().map(format_row), empty_message),
+                    &tokens,
+                ))
             }
-            Self::Revoke { name, yes } => {
-                let what = if name.starts_with("sso:") { "any sessions of" } else { "token" };
-                yes.ask(&format!("This permanently revokes {what} {name}."))?;
-                api.call(access::REVOKE_TOKEN.of(&name)).await?;
-                Ok(Output::done(format!("Revoked {what} {name}.")))
+            Self::Revoke { name, yes: confirmation } => {
+                let target_description = if name.starts_with("sso:") { "any sessions of" } else { "token" };
+                confirmation.confirm(&format!("This permanently revokes {target_description} {name}."))?;
+                api.call(access::REVOKE_TOKEN.with_ids(&name)).await?;
+                Ok(Output::done(format!("Revoked {target_description} {name}.")))
             }
         }
     }

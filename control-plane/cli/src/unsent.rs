@@ -1,17 +1,24 @@
-//! `bulkhead account unsent`: lists, downloads and merges the writes that a failover left behind.
+//! `bulkhead account unsent`: lists, downloads and merges unsent writes. These are writes that a cell acknowledged but
+//! had not copied to the standby before a failover.
+//!
+//! When the previous cell is back, the object versions that only it has are copied to the account's current cell. This
+//! file calls them saved versions. Merging writes them back to their buckets.
 
 use super::{
     CliError, Connection, Output,
+    account_ref::AccountRef,
     output::{table, time},
-    question::TypedName,
-    who::Who,
+    prompt::TypedConfirmation,
 };
 use crate::{
     endpoints::standbys,
-    limits::{FILE_KEY_CHARS_MAX, MERGES_AT_ONCE},
+    limits::{CONCURRENT_MERGES_MAX, FILE_KEY_CHARS_MAX},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bulkhead_api::{AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept};
+use bulkhead_api::{
+    AwaitedCell, Failover, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes, UnsentMergeResult,
+    UnsentVersions,
+};
 use bulkhead_model::{
     api::control_plane::{KeptVersion, UnsentChange},
     error_text::ChangeKind,
@@ -33,7 +40,7 @@ use std::{
 #[derive(Debug, Args)]
 pub struct Unsent {
     /// Account name, email address or id.
-    account: Who,
+    account: AccountRef,
     /// Include only the unsent versions in this bucket.
     #[arg(long, conflicts_with = "abandon")]
     bucket: Option<String>,
@@ -63,275 +70,348 @@ pub struct Unsent {
     #[arg(long, group = "action")]
     abandon: bool,
     #[command(flatten)]
-    confirmed: TypedName,
+    confirmed: TypedConfirmation,
 }
 
 #[derive(Default, Serialize)]
-struct Listed {
+struct UnsentListing {
     #[serde(flatten)]
-    last: Option<Failover>,
-    /// `null` if the account's cell does not answer.
-    kept: Option<Vec<KeptVersion>>,
-    awaited: Vec<AwaitedCell>,
+    last_failover: Option<Failover>,
+    /// The saved unsent versions, or `null` if the account's cell does not respond.
+    #[serde(rename = "kept")]
+    saved_versions: Option<Vec<KeptVersion>>,
+    #[serde(rename = "awaited")]
+    pending_cells: Vec<AwaitedCell>,
 }
 
-/// What a merge or a download did with one version.
+/// The result of merging or downloading one version.
 #[derive(Serialize)]
-struct Handled {
+struct VersionResult {
     #[serde(flatten)]
     version: KeptVersion,
     file: Option<PathBuf>,
-    skipped: Option<String>,
+    #[serde(rename = "skipped")]
+    skip_reason: Option<String>,
     has_lost_grants: bool,
 }
 
 #[derive(Serialize)]
 struct Report {
-    versions: Vec<Handled>,
-    /// The number of versions that `--only-unsent` has excluded.
-    left_out: usize,
-    awaited: Vec<AwaitedCell>,
+    versions: Vec<VersionResult>,
+    /// The number of versions that were excluded by `--only-unsent`.
+    #[serde(rename = "left_out")]
+    excluded_count: usize,
+    #[serde(rename = "awaited")]
+    pending_cells: Vec<AwaitedCell>,
 }
 
 impl Unsent {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         if self.abandon {
-            return self.give_up(api).await;
+            return self.abandon_versions(api).await;
         }
         if !self.merge && self.download.is_none() {
             return self.list(api).await;
         }
-        let (mut kept, awaited) = self.kept(api).await?;
-        let saved = kept.len();
+
+        let (mut saved_versions, pending_cells) = self.fetch_saved_versions(api).await?;
+        let saved_count = saved_versions.len();
         if self.only_unsent {
-            let incomplete = || CliError::Refused("the list of unsent changes is not complete".into());
-            kept = among_changes(&self.last_failover(api).await?, &kept).ok_or_else(incomplete)?;
+            let incomplete_error = || CliError::Failed("the list of unsent changes is not complete".into());
+            saved_versions = versions_in_unsent_changes(&self.last_failover(api).await?, &saved_versions)
+                .ok_or_else(incomplete_error)?;
         }
-        let left_out = saved - kept.len();
+
+        let excluded_count = saved_count - saved_versions.len();
 
         let mut versions = Vec::new();
         if let Some(directory) = &self.download {
-            for version in kept {
+            for version in saved_versions {
                 let file = directory.join(&version.bucket).join(file_name(&version));
-                let skipped = self.fetch(api, &version, &file).await.err().map(|error| error.to_string());
-                versions.push(Handled {
+                let skip_reason =
+                    self.download_version(api, &version, &file).await.err().map(|error| error.to_string());
+                versions.push(VersionResult {
                     version,
-                    file: skipped.is_none().then_some(file),
-                    skipped,
+                    file: skip_reason.is_none().then_some(file),
+                    skip_reason,
                     has_lost_grants: false,
                 });
             }
         } else {
-            let merges = stream::iter(kept).map(|version| self.merge_one(api, version).boxed());
-            versions = merges.buffered(MERGES_AT_ONCE).collect().await;
+            let merges = stream::iter(saved_versions).map(|version| self.merge_version(api, version).boxed());
+            versions = merges.buffered(CONCURRENT_MERGES_MAX).collect().await;
         }
-        Ok(report(if self.merge { "Merged" } else { "Downloaded" }, &Report { versions, awaited, left_out }))
+
+        Ok(report_output(
+            if self.merge { "Merged" } else { "Downloaded" },
+            &Report { versions, pending_cells, excluded_count },
+        ))
     }
 
-    async fn kept(&self, api: &Connection) -> Result<(Vec<KeptVersion>, Vec<AwaitedCell>), CliError> {
-        let KeptVersions { mut versions, mut has_more, awaited } =
-            api.send(standbys::LIST_UNSENT.of(&self.account), &ListKept::default()).await?;
+    async fn fetch_saved_versions(&self, api: &Connection) -> Result<(Vec<KeptVersion>, Vec<AwaitedCell>), CliError> {
+        let UnsentVersions { mut versions, mut has_more, awaited: pending_cells } =
+            api.send(standbys::LIST_UNSENT.with_ids(&self.account), &ListUnsentRequest::default()).await?;
         while let Some(after) = versions.last().filter(|_| has_more).map(|last| last.id.clone()) {
-            let page = api.send(standbys::LIST_UNSENT.of(&self.account), &ListKept { after }).await?;
+            let page = api.send(standbys::LIST_UNSENT.with_ids(&self.account), &ListUnsentRequest { after }).await?;
             has_more = page.has_more;
             versions.extend(page.versions);
         }
-        versions.retain(|version| self.bucket.as_ref().is_none_or(|only| *only == version.bucket));
-        Ok((versions, awaited))
+
+        versions
+            .retain(|version| self.bucket.as_ref().is_none_or(|selected_bucket| *selected_bucket == version.bucket));
+        Ok((versions, pending_cells))
     }
 
     async fn last_failover(&self, api: &Connection) -> Result<Failover, CliError> {
-        let mut last = api.call(standbys::LAST_FAILOVER.of(&self.account)).await?;
-        for page in 1..last.pages {
-            last.changes
-                .extend(api.call(standbys::LAST_FAILOVER.of(&self.account).with("page", Some(page))).await?.changes);
+        let mut failover = api.call(standbys::LAST_FAILOVER.with_ids(&self.account)).await?;
+        for page in 1..failover.pages {
+            failover.changes.extend(
+                api.call(standbys::LAST_FAILOVER.with_ids(&self.account).with_query("page", Some(page))).await?.changes,
+            );
         }
-        Ok(last)
+        Ok(failover)
     }
 
     async fn list(&self, api: &Connection) -> Result<Output, CliError> {
-        let last = self.last_failover(api).await;
-        let kept = self.kept(api).await;
-        // A directory that was recovered from an older snapshot may lack the failover, although versions are kept.
-        let has_versions = kept.as_ref().is_ok_and(|(kept, awaited)| !kept.is_empty() || !awaited.is_empty());
-        let (mut text, last) = match last {
-            Ok(last) => {
-                let text = api.with_names(&changes_text(&last)).await;
-                (text, Some(last))
+        let last_failover = self.last_failover(api).await;
+        let saved_versions = self.fetch_saved_versions(api).await;
+        // If the control plane's database was recovered from an older snapshot, it may have no record of the failover,
+        // even though saved versions exist.
+        let has_versions = saved_versions
+            .as_ref()
+            .is_ok_and(|(saved_versions, pending_cells)| !saved_versions.is_empty() || !pending_cells.is_empty());
+
+        let (mut text, last_failover) = match last_failover {
+            Ok(last_failover) => {
+                let text = api.with_names(&changes_text(&last_failover)).await;
+                (text, Some(last_failover))
             }
             Err(error) if has_versions => (format!("The changes cannot be listed: {error}\n"), None),
             Err(error) => return Err(error),
         };
-        match kept {
-            Ok((kept, awaited)) => {
-                text.push_str(&kept_text(&self.account, &kept));
-                text.push_str(&deleted_text(last.as_ref(), &kept));
-                text.push_str(&awaited_text(&awaited));
-                Ok(Output::new(text, &Listed { last, kept: Some(kept), awaited }))
+
+        match saved_versions {
+            Ok((saved_versions, pending_cells)) => {
+                text.push_str(&saved_versions_text(&self.account, &saved_versions));
+                text.push_str(&possibly_deleted_text(last_failover.as_ref(), &saved_versions));
+                text.push_str(&pending_cells_text(&pending_cells));
+                Ok(Output::new(
+                    text,
+                    &UnsentListing { last_failover, saved_versions: Some(saved_versions), pending_cells },
+                ))
             }
             Err(error) => {
                 text.push_str(&format!("The unsent versions cannot be listed: {error}\n"));
-                Ok(Output::new(text, &Listed { last, ..Listed::default() }).ending_with(1))
+                Ok(Output::new(text, &UnsentListing { last_failover, ..UnsentListing::default() }).with_exit_status(1))
             }
         }
     }
 
-    async fn merge_one(&self, api: &Connection, version: KeptVersion) -> Handled {
-        let wanted = MergeKept { id: version.id.clone(), allow_sse_s3: self.allow_sse_s3 };
-        let merged = api.send(standbys::MERGE_UNSENT.of(&self.account), &wanted).await;
-        let KeptMerged { skipped, has_lost_grants } =
-            merged.unwrap_or_else(|error| KeptMerged { skipped: Some(error.to_string()), has_lost_grants: false });
-        Handled { version, file: None, skipped, has_lost_grants }
+    async fn merge_version(&self, api: &Connection, version: KeptVersion) -> VersionResult {
+        let request = MergeUnsentRequest { id: version.id.clone(), allow_sse_s3: self.allow_sse_s3 };
+        let result = api.send(standbys::MERGE_UNSENT.with_ids(&self.account), &request).await;
+        let UnsentMergeResult { skip_reason, has_lost_grants } = result
+            .unwrap_or_else(|error| UnsentMergeResult { skip_reason: Some(error.to_string()), has_lost_grants: false });
+        VersionResult { version, file: None, skip_reason, has_lost_grants }
     }
 
-    /// The file appears only when it is complete.
-    async fn fetch(&self, api: &Connection, version: &KeptVersion, file: &Path) -> Result<(), CliError> {
-        let failed = |why: io::Error| CliError::Refused(format!("{}: {why}", file.display()));
-        let partial = file.with_extension("partial");
-        file.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
-        let to = OpenOptions::new().write(true).create(true).truncate(true).mode(durable::PRIVATE).open(&partial);
-        let mut to = to.map_err(failed)?;
+    /// Downloads one version to a temporary file, and renames it to `file` when it is complete.
+    async fn download_version(&self, api: &Connection, version: &KeptVersion, file: &Path) -> Result<(), CliError> {
+        let file_error = |reason: io::Error| CliError::Failed(format!("{}: {reason}", file.display()));
+        let partial_file = file.with_extension("partial");
+        file.parent().map_or(Ok(()), fs::create_dir_all).map_err(file_error)?;
+
+        let writer =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(durable::PRIVATE_MODE).open(&partial_file);
+        let mut writer = writer.map_err(file_error)?;
         let mut offset = 0;
-        let written = async {
+        let download = async {
             while offset < version.size {
-                let wanted = ReadKept { id: version.id.clone(), offset, allow_sse_s3: self.allow_sse_s3 };
-                let KeptBytes { base64 } = api.send(standbys::READ_UNSENT.of(&self.account), &wanted).await?;
+                let request = ReadUnsentRequest { id: version.id.clone(), offset, allow_sse_s3: self.allow_sse_s3 };
+                let UnsentBytes { base64 } = api.send(standbys::READ_UNSENT.with_ids(&self.account), &request).await?;
                 let bytes = STANDARD.decode(base64).ok().filter(|bytes| !bytes.is_empty());
-                let bytes = bytes.ok_or_else(|| CliError::Refused("the control plane returned no data".into()))?;
-                to.write_all(&bytes).map_err(failed)?;
+                let bytes = bytes.ok_or_else(|| CliError::Failed("the control plane returned no data".into()))?;
+                writer.write_all(&bytes).map_err(file_error)?;
                 offset += bytes.len() as u64;
             }
-            durable::publish(&partial, file).map_err(failed)
+
+            durable::publish(&partial_file, file).map_err(file_error)
         };
-        let written = written.await;
-        if written.is_err() {
+
+        let result = download.await;
+        if result.is_err() {
             // Report the download error, even if the cleanup fails too.
-            drop(fs::remove_file(&partial));
+            drop(fs::remove_file(&partial_file));
         }
-        written
+        result
     }
 
-    async fn give_up(&self, api: &Connection) -> Result<Output, CliError> {
-        let what = "This permanently deletes the unsent versions that could not be copied from the previous cell.";
-        self.confirmed.demand(what, &self.account.to_string())?;
-        let abandoned = api.call(standbys::ABANDON_UNSENT.of(&self.account)).await?;
-        let mut text = format!("Abandoned {}.\n", count(abandoned.versions.len() + abandoned.unlisted, "unsent write"));
-        abandoned.versions.iter().for_each(|name| text.push_str(&format!("  {name}\n")));
-        Ok(Output::new(text, &abandoned))
+    async fn abandon_versions(&self, api: &Connection) -> Result<Output, CliError> {
+        let warning = "This permanently deletes the unsent versions that could not be copied from the previous cell.";
+        self.confirmed.confirm(warning, &self.account.to_string())?;
+        let abandon_result = api.call(standbys::ABANDON_UNSENT.with_ids(&self.account)).await?;
+        let mut text =
+            format!("Abandoned {}.\n", count(abandon_result.versions.len() + abandon_result.unlisted, "unsent write"));
+        abandon_result.versions.iter().for_each(|name| text.push_str(&format!("  {name}\n")));
+        Ok(Output::new(text, &abandon_result))
     }
 }
 
-/// Tenants choose keys, so only harmless characters of a key are used. A digest of the id makes the name unique.
+/// Returns the file name for a downloaded version. Tenants choose keys, so only safe characters of the key are used. A
+/// digest of the id makes the name unique.
 fn file_name(version: &KeptVersion) -> String {
-    let harmless = |letter: char| if letter.is_ascii_alphanumeric() || "-.".contains(letter) { letter } else { '_' };
-    let key: String = version.key.chars().take(FILE_KEY_CHARS_MAX).map(harmless).collect();
+    let sanitize = |letter: char| if letter.is_ascii_alphanumeric() || "-.".contains(letter) { letter } else { '_' };
+    let key: String = version.key.chars().take(FILE_KEY_CHARS_MAX).map(sanitize).collect();
     format!("{}-{key}", hex::encode(&Sha256::digest(&version.id)[..8]))
 }
 
-fn report(verb: &str, report: &Report) -> Output {
-    let Report { versions, awaited, left_out } = report;
-    let row = |one: &Handled| {
-        let saved = one.file.as_ref().map(|file| file.display().to_string());
-        let changed = one.has_lost_grants.then(|| "merged without its public grants, which the bucket blocks".into());
-        let result = one.skipped.as_ref().map(|why| format!("skipped: {why}")).or(saved).or(changed)?;
-        let KeptVersion { bucket, key, version, .. } = &one.version;
+fn report_output(verb: &str, report_output: &Report) -> Output {
+    let Report { versions, pending_cells, excluded_count } = report_output;
+    let format_row = |version_result: &VersionResult| {
+        let saved_path = version_result.file.as_ref().map(|file| file.display().to_string());
+        let grants_note =
+            version_result.has_lost_grants.then(|| "merged without its public grants, which the bucket blocks".into());
+        let result = version_result
+            .skip_reason
+            .as_ref()
+            .map(|reason| format!("skipped: {reason}"))
+            .or(saved_path)
+            .or(grants_note)?;
+
+        let KeptVersion { bucket, key, version, .. } = &version_result.version;
         Some([bucket.clone(), key.escape_debug().to_string(), version.clone(), result])
     };
-    let rows: Vec<_> = versions.iter().filter_map(row).collect();
+
+    let rows: Vec<_> = versions.iter().filter_map(format_row).collect();
     let mut text = String::new();
     if !rows.is_empty() {
         text = table(["bucket", "key", "version", "result"], rows, "");
     }
-    let skipped = versions.iter().filter(|one| one.skipped.is_some()).count();
-    text.push_str(&format!("{verb} {} and skipped {skipped}.\n", count(versions.len() - skipped, "version")));
-    if *left_out > 0 {
-        text.push_str(&format!("Left out {}, which you can still merge.\n", count(*left_out, "saved version")));
+
+    let skipped_count = versions.iter().filter(|result| result.skip_reason.is_some()).count();
+    text.push_str(&format!(
+        "{verb} {} and skipped {skipped_count}.\n",
+        count(versions.len() - skipped_count, "version")
+    ));
+
+    if *excluded_count > 0 {
+        text.push_str(&format!("Left out {}, which you can still merge.\n", count(*excluded_count, "saved version")));
     }
-    text.push_str(&awaited_text(awaited));
-    Output::new(text, report).ending_with((skipped > 0 || !awaited.is_empty()).into())
+
+    text.push_str(&pending_cells_text(pending_cells));
+    Output::new(text, report_output).with_exit_status((skipped_count > 0 || !pending_cells.is_empty()).into())
 }
 
-fn awaited_text(awaited: &[AwaitedCell]) -> String {
-    let line = |AwaitedCell { cell, why }: &AwaitedCell| {
-        let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        format!("Cell {cell} may have further versions that have not been copied yet{why}\n")
+fn pending_cells_text(pending_cells: &[AwaitedCell]) -> String {
+    let format_line = |AwaitedCell { cell, reason }: &AwaitedCell| {
+        let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        format!("Cell {cell} may have further versions that have not been copied yet{reason}\n")
     };
-    awaited.iter().map(line).collect()
+    pending_cells.iter().map(format_line).collect()
 }
 
-fn kept_text(account: &Who, kept: &[KeptVersion]) -> String {
-    if kept.is_empty() {
+fn saved_versions_text(account: &AccountRef, saved_versions: &[KeptVersion]) -> String {
+    if saved_versions.is_empty() {
         return "No unsent versions are available.\n".into();
     }
-    let row = |one: &KeptVersion| {
-        let key = one.key.escape_debug().to_string();
-        let until = one.kept_until.map_or_else(|| "legal hold".into(), time);
-        [time(one.written), one.bucket.clone(), key, one.version.clone(), bytes(one.size), until]
+
+    let format_row = |version: &KeptVersion| {
+        let key = version.key.escape_debug().to_string();
+        let kept_until = version.kept_until.map_or_else(|| "legal hold".into(), time);
+        [
+            time(version.written_at),
+            version.bucket.clone(),
+            key,
+            version.version.clone(),
+            bytes(version.size),
+            kept_until,
+        ]
     };
+
     format!(
         "Found {}. Merge with `bulkhead account unsent {account} --merge`, or save with --download.\n{}",
-        count(kept.len(), "unsent version"),
-        table(["written", "bucket", "key", "version", "size", "kept until"], kept.iter().map(row), "")
+        count(saved_versions.len(), "unsent version"),
+        table(["written", "bucket", "key", "version", "size", "kept until"], saved_versions.iter().map(format_row), "")
     )
 }
 
-/// The versions that the failover lists as written. `None` if its list is not complete.
-fn among_changes(last: &Failover, kept: &[KeptVersion]) -> Option<Vec<KeptVersion>> {
-    let mut changed = BTreeMap::<_, Vec<_>>::new();
-    last.changes.iter().for_each(|one| changed.entry((one.bucket.as_ref(), one.name.as_ref())).or_default().push(one));
-
-    // A version that has only become noncurrent is listed too, but not as an object.
-    let unsent = kept.iter().filter(|kept| {
-        changed.get(&(Some(&kept.bucket), Some(&kept.key))).into_iter().flatten().any(|change| {
-            change.version.as_ref().is_none_or(|version| *version == kept.version)
-                && (kept.is_locked || ChangeKind::from_text(&change.what) == ChangeKind::Object)
-        })
+/// Returns the saved versions that the failover lists among its unsent changes, or `None` if that list is incomplete.
+fn versions_in_unsent_changes(failover: &Failover, saved_versions: &[KeptVersion]) -> Option<Vec<KeptVersion>> {
+    let mut changes_by_object = BTreeMap::<_, Vec<_>>::new();
+    failover.changes.iter().for_each(|change| {
+        changes_by_object.entry((change.bucket.as_ref(), change.name.as_ref())).or_default().push(change)
     });
-    (last.unsent.is_some() && last.why.is_none()).then(|| unsent.cloned().collect())
+
+    // The changes also include versions that merely became noncurrent. Those have a different change kind, and are
+    // selected only if they are locked.
+    let unsent_versions = saved_versions.iter().filter(|saved_version| {
+        changes_by_object.get(&(Some(&saved_version.bucket), Some(&saved_version.key))).into_iter().flatten().any(
+            |change| {
+                change.version.as_ref().is_none_or(|version| *version == saved_version.version)
+                    && (saved_version.is_locked || ChangeKind::from_text(&change.description) == ChangeKind::Object)
+            },
+        )
+    });
+
+    (failover.unsent.is_some() && failover.incomplete_reason.is_none()).then(|| unsent_versions.cloned().collect())
 }
 
-fn deleted_text(last: Option<&Failover>, kept: &[KeptVersion]) -> String {
-    match last.and_then(|last| among_changes(last, kept)) {
-        Some(unsent) if unsent.len() < kept.len() => format!(
-            "The unsent changes do not account for {}, which the tenant may have deleted after the failover. \
-             A merge brings all versions back unless you add --only-unsent.\n",
-            count(kept.len() - unsent.len(), "version")
+fn possibly_deleted_text(failover: Option<&Failover>, saved_versions: &[KeptVersion]) -> String {
+    match failover.and_then(|failover| versions_in_unsent_changes(failover, saved_versions)) {
+        Some(unsent_versions) if unsent_versions.len() < saved_versions.len() => format!(
+            "The unsent changes do not account for {}, which the tenant may have deleted after the failover. A merge \
+             brings all versions back unless you add --only-unsent.\n",
+            count(saved_versions.len() - unsent_versions.len(), "version")
         ),
-        None if !kept.is_empty() => "The list may include versions that the tenant has deleted since.\n".into(),
+        None if !saved_versions.is_empty() => {
+            "The list may include versions that the tenant has deleted since.\n".into()
+        }
         Some(_) | None => String::new(),
     }
 }
 
-fn changes_text(last: &Failover) -> String {
-    let Failover { account_id, from, to, at, .. } = last;
+fn changes_text(failover: &Failover) -> String {
+    let Failover { account_id, from, to, at, .. } = failover;
     let mut text = format!("Account {account_id} failed over from {from} to {to} at {}.\n", time(*at));
-    let Some(unsent) = last.unsent.map(|unsent| count(unsent, "change")) else {
+    let Some(unsent_count) = failover.unsent.map(|unsent_count| count(unsent_count, "change")) else {
         text.push_str(&format!("Unsent writes can be listed once cell {from} is back.\n"));
-        if let Some(in_sync) = last.in_sync {
+        if let Some(in_sync) = failover.in_sync {
             text.push_str(&format!("All writes before {} reached the standby.\n", time(in_sync.at)));
         }
         return text;
     };
-    let row = |one: &UnsentChange| {
+
+    let format_row = |change: &UnsentChange| {
         let [bucket, name, version] =
-            [&one.bucket, &one.name, &one.version].map(|field| field.clone().unwrap_or_default());
-        [time(one.at), one.what.clone(), bucket, name.escape_debug().to_string(), version]
+            [&change.bucket, &change.name, &change.version].map(|field| field.clone().unwrap_or_default());
+        [time(change.at), change.description.clone(), bucket, name.escape_debug().to_string(), version]
     };
-    let rows: Vec<_> = last.changes.iter().map(row).collect();
-    text.push_str(&match &last.why {
-        Some(why) => format!("At least {unsent} did not reach the standby. The list is not complete: {why}\n"),
-        None => format!("{unsent} did not reach the standby.\n"),
+
+    let rows: Vec<_> = failover.changes.iter().map(format_row).collect();
+    text.push_str(&match &failover.incomplete_reason {
+        Some(reason) => {
+            format!("At least {unsent_count} did not reach the standby. The list is not complete: {reason}\n")
+        }
+        None => format!("{unsent_count} did not reach the standby.\n"),
     });
+
     if !rows.is_empty() {
         text.push_str(&table(["time", "change", "bucket", "name", "version"], rows, ""));
     }
-    if last.changes.iter().any(|one| ChangeKind::from_text(&one.what) == ChangeKind::EncryptionKeyWritten) {
+
+    if failover
+        .changes
+        .iter()
+        .any(|change| ChangeKind::from_text(&change.description) == ChangeKind::EncryptionKeyWritten)
+    {
         text.push_str(
-            "Missing KMS keys are copied without their aliases, and the tenant must enable them. A key is not copied if \
-             it is pending deletion or if either cell has not been upgraded; its versions then need --allow-sse-s3.\n",
-);
+            "Missing KMS keys are copied without their aliases, and the tenant must enable them. A key is not copied \
+             if it is pending deletion or if either cell has not been upgraded; its versions then need \
+             --allow-sse-s3.\n",
+        );
     }
-    if last.changes.iter().any(|one| ChangeKind::from_text(&one.what) == ChangeKind::MessageWritten) {
+
+    if failover.changes.iter().any(|change| ChangeKind::from_text(&change.description) == ChangeKind::MessageWritten) {
         text.push_str("Unsent messages need no merge. Bulkhead copies them to their queues.\n");
     }
     text
@@ -343,22 +423,34 @@ mod tests {
     use bulkhead_model::Timestamp;
 
     #[test]
-    fn a_key_cannot_choose_the_directory_of_its_file_or_the_file_of_another_key() {
-        let name = |key: &str| {
+    fn file_names_prevent_path_traversal_and_collisions() {
+        let file_name_for_key = |key: &str| {
             let id = format!("b/{key}/1");
             let key = key.to_owned();
-            let text = String::new;
-            let written = Timestamp(0);
+            let empty_string = String::new;
+            let written_at = Timestamp(0);
             let kept_until = None;
-            let bucket = text();
-            let version = text();
-            let etag = text();
-            file_name(&KeptVersion { id, bucket, key, version, size: 0, etag, written, kept_until, is_locked: false })
+            let bucket = empty_string();
+            let version = empty_string();
+            let etag = empty_string();
+
+            file_name(&KeptVersion {
+                id,
+                bucket,
+                key,
+                version,
+                size: 0,
+                etag,
+                written_at,
+                kept_until,
+                is_locked: false,
+            })
         };
+
         for key in ["..", "../../x", "/etc/x", "a\0\n", &"é".repeat(512)] {
-            let name = name(key);
+            let name = file_name_for_key(key);
             assert!(Path::new(&name).file_name() == Some(name.as_ref()) && name.len() < 240, "{name}");
         }
-        assert_ne!(name("a/b"), name("a_b"));
+        assert_ne!(file_name_for_key("a/b"), file_name_for_key("a_b"));
     }
 }

@@ -2,17 +2,17 @@
 
 use super::{
     CliError, Connection, Output,
+    account_ref::AccountRef,
     output::{table, time},
-    who::Who,
 };
 use crate::{
     endpoints::{cells, monitoring},
-    limits::USAGE_CELLS_AT_ONCE,
+    limits::CONCURRENT_USAGE_FETCHES_MAX,
     names::label,
 };
 use bulkhead_model::{
     CellId,
-    api::usage::{By, UsageReport, UsedAccount, UsedPeriod},
+    api::usage::{AccountUsageReport, Granularity, PeriodUsage, UsageReport},
     text::bytes,
 };
 use clap::{Args, ValueEnum};
@@ -22,7 +22,7 @@ use std::cmp::Reverse;
 #[derive(Debug, Args)]
 pub struct Usage {
     /// Account name, email address or id. Default: all accounts.
-    account: Option<Who>,
+    account: Option<AccountRef>,
     /// Start date or hour in UTC, such as 2026-12-01 or 2026-12-01T14:00Z. Default: the start of this month.
     #[arg(long, value_name = "TIME")]
     from: Option<String>,
@@ -73,76 +73,80 @@ enum Column {
 }
 
 impl Column {
-    fn of(self, used: &UsedPeriod) -> u64 {
+    fn value(self, usage: &PeriodUsage) -> u64 {
         match self {
-            Self::ByteHours => used.byte_hours,
-            Self::Bytes => used.bytes,
-            Self::Objects => used.objects,
-            Self::Requests => used.traffic.requests(),
-            Self::Versions => used.versions,
-            Self::Uploads => used.uploads,
-            Self::Reads => used.traffic.reads,
-            Self::Writes => used.traffic.writes,
-            Self::Lists => used.traffic.lists,
-            Self::Deletes => used.traffic.deletes,
-            Self::Errors => used.traffic.errors,
-            Self::BytesIn => used.traffic.bytes_in,
-            Self::BytesOut => used.traffic.bytes_out,
+            Self::ByteHours => usage.byte_hours,
+            Self::Bytes => usage.bytes,
+            Self::Objects => usage.objects,
+            Self::Requests => usage.traffic.requests(),
+            Self::Versions => usage.versions,
+            Self::Uploads => usage.uploads,
+            Self::Reads => usage.traffic.reads,
+            Self::Writes => usage.traffic.writes,
+            Self::Lists => usage.traffic.lists,
+            Self::Deletes => usage.traffic.deletes,
+            Self::Errors => usage.traffic.errors,
+            Self::BytesIn => usage.traffic.bytes_in,
+            Self::BytesOut => usage.traffic.bytes_out,
         }
     }
 }
 
 /// The usage of one account, or one of its buckets, in one period.
 struct Row<'a> {
-    account: &'a UsedAccount,
+    account: &'a AccountUsageReport,
     bucket: Option<&'a str>,
-    used: UsedPeriod,
+    usage: PeriodUsage,
 }
 
 impl Usage {
     pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
-        let by = match self.by {
-            Some(Period::Hour) => By::Hour,
-            Some(Period::Day) => By::Day,
-            Some(Period::Month) => By::Month,
-            None => By::Total,
+        let granularity = match self.by {
+            Some(Period::Hour) => Granularity::Hour,
+            Some(Period::Day) => Granularity::Day,
+            Some(Period::Month) => Granularity::Month,
+            None => Granularity::Total,
         };
-        let query = [("by", Some(by.name().to_owned())), ("from", self.from.clone()), ("to", self.to.clone())];
+
+        let query = [("by", Some(granularity.name().to_owned())), ("from", self.from.clone()), ("to", self.to.clone())];
         let report = match &self.account {
-            Some(account) => api.call(monitoring::ACCOUNT_USAGE.of(account).with_all(&query)).await?,
-            None => of_all(api, self.cell.as_ref(), &query).await?,
+            Some(account) => api.call(monitoring::ACCOUNT_USAGE.with_ids(account).with_queries(&query)).await?,
+            None => fetch_all_accounts(api, self.cell.as_ref(), &query).await?,
         };
-        // Each form takes long for many accounts, so only the requested one is built.
+
+        // Both output formats are slow to build for many accounts, so only the requested one is built.
         if json {
             return Ok(Output::new(String::new(), &report));
         }
+
         let mut rows = self.rows(&report);
-        rows.retain(|row| !row.used.is_empty());
-        let text = if self.csv { csv(&rows) } else { people(&rows, &report, self.buckets) };
-        Ok(Output::printed().and(&text))
+        rows.retain(|row| !row.usage.is_empty());
+        let text = if self.csv { format_csv(&rows) } else { format_table(&rows, &report, self.buckets) };
+        Ok(Output::printed().append_text(&text))
     }
 
     fn rows<'a>(&self, report: &'a UsageReport) -> Vec<Row<'a>> {
         let mut rows: Vec<Row<'a>> = Vec::new();
         for account in &report.accounts {
             if self.buckets {
-                for one in &account.buckets {
-                    let bucket = Some(one.bucket.as_deref().unwrap_or("(no bucket)"));
-                    rows.extend(one.periods.iter().map(|&used| Row { account, bucket, used }));
+                for bucket_usage in &account.buckets {
+                    let bucket = Some(bucket_usage.bucket.as_deref().unwrap_or("(no bucket)"));
+                    rows.extend(bucket_usage.periods.iter().map(|&usage| Row { account, bucket, usage }));
                 }
             } else {
-                rows.extend(account.sum().into_iter().map(|used| Row { account, bucket: None, used }));
+                rows.extend(account.sum().into_iter().map(|usage| Row { account, bucket: None, usage }));
             }
         }
+
         if self.account.is_none() {
-            rows.sort_by_key(|row| (row.used.from, Reverse(self.top.of(&row.used))));
+            rows.sort_by_key(|row| (row.usage.from, Reverse(self.top.value(&row.usage))));
         }
         rows
     }
 }
 
-/// All accounts of one cell, or of all cells.
-async fn of_all(
+/// Fetches the usage of all accounts in one cell, or in all cells.
+async fn fetch_all_accounts(
     api: &Connection,
     cell: Option<&CellId>,
     query: &[(&str, Option<String>)],
@@ -157,14 +161,15 @@ async fn of_all(
             .map(|cell| cell.cell)
             .collect(),
     };
-    let reports: Vec<_> = cells.iter().map(|cell| of_cell(api, cell, query)).collect();
-    let reports: Vec<_> = stream::iter(reports).buffered(USAGE_CELLS_AT_ONCE).try_collect().await?;
+
+    let reports: Vec<_> = cells.iter().map(|cell| fetch_cell_pages(api, cell, query)).collect();
+    let reports: Vec<_> = stream::iter(reports).buffered(CONCURRENT_USAGE_FETCHES_MAX).try_collect().await?;
     let final_until = reports.iter().flatten().map(|page| page.final_until).min().unwrap_or_default();
     Ok(UsageReport { final_until, accounts: reports.into_iter().flatten().flat_map(|page| page.accounts).collect() })
 }
 
-/// All pages of one cell.
-async fn of_cell(
+/// Fetches all pages of one cell's usage report.
+async fn fetch_cell_pages(
     api: &Connection,
     cell: &CellId,
     query: &[(&str, Option<String>)],
@@ -172,32 +177,34 @@ async fn of_cell(
     let mut pages = Vec::new();
     let mut after = None;
     loop {
-        let page = api.call(monitoring::CELL_USAGE.of(cell).with_all(query).with("after", after)).await?;
+        let page =
+            api.call(monitoring::CELL_USAGE.with_ids(cell).with_queries(query).with_query("after", after)).await?;
         let Some(last) = page.accounts.last() else { return Ok(pages) };
         after = Some(last.account_id);
         pages.push(page);
     }
 }
 
-fn people(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> String {
-    let row = |Row { account, bucket, used }: &Row<'_>| {
-        let traffic = &used.traffic;
+fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> String {
+    let format_row = |Row { account, bucket, usage }: &Row<'_>| {
+        let traffic = &usage.traffic;
         [
-            time(used.from),
+            time(usage.from),
             bucket.map_or_else(|| label(&account.display_name, account.account_id), str::to_owned),
-            bytes(used.byte_hours),
-            bytes(used.bytes),
-            used.objects.to_string(),
-            used.versions.to_string(),
-            used.uploads.to_string(),
+            bytes(usage.byte_hours),
+            bytes(usage.bytes),
+            usage.objects.to_string(),
+            usage.versions.to_string(),
+            usage.uploads.to_string(),
             traffic.requests().to_string(),
             traffic.errors.to_string(),
             bytes(traffic.bytes_in),
             bytes(traffic.bytes_out),
         ]
     };
-    let sizes = sizes(report, by_bucket);
-    let head = [
+
+    let sizes = sizes_table(report, by_bucket);
+    let headings = [
         "from",
         if by_bucket { "bucket" } else { "account" },
         "byte-hours",
@@ -210,44 +217,52 @@ fn people(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> String {
         "in",
         "out",
     ];
-    let text = table(head, rows.iter().map(row), "No usage in this period.") + &sizes + &queues(report);
-    // The report has no time if no cell has any accounts.
+
+    let text =
+        table(headings, rows.iter().map(format_row), "No usage in this period.") + &sizes + &queues_table(report);
+    // If no cell has any accounts, `final_until` is not set, so omit the note about it.
     if report.accounts.is_empty() {
         return text;
     }
     format!("{text}\nUsage up to {} is final. Later figures may still increase.\n", time(report.final_until))
 }
 
-/// A table of the accounts, and optionally their buckets, whose logical and stored sizes differ. Empty if there are none.
-fn sizes(report: &UsageReport, by_bucket: bool) -> String {
-    let mut all = Vec::new();
+/// Formats a table of the accounts, or of the buckets, whose logical and stored sizes differ because they share data.
+/// Returns an empty string if there are none.
+fn sizes_table(report: &UsageReport, by_bucket: bool) -> String {
+    let mut entries = Vec::new();
     for account in &report.accounts {
         let name = if by_bucket { "(all buckets)".into() } else { label(&account.display_name, account.account_id) };
-        all.extend(account.current.map(|sizes| (name, sizes)));
+        entries.extend(account.current.map(|sizes| (name, sizes)));
         if by_bucket {
-            all.extend(account.buckets.iter().filter_map(|one| one.bucket.clone().zip(one.current)));
+            entries.extend(
+                account.buckets.iter().filter_map(|bucket_usage| bucket_usage.bucket.clone().zip(bucket_usage.current)),
+            );
         }
     }
-    all.retain(|(_, sizes)| sizes.logical_bytes != sizes.stored_bytes);
-    if all.is_empty() {
+
+    entries.retain(|(_, sizes)| sizes.logical_bytes != sizes.stored_bytes);
+    if entries.is_empty() {
         return String::new();
     }
-    all.sort_by_key(|(_, sizes)| Reverse(sizes.logical_bytes));
-    let head = [if by_bucket { "bucket" } else { "account" }, "logical", "stored"];
-    let rows = all.into_iter().map(|(name, sizes)| [name, bytes(sizes.logical_bytes), bytes(sizes.stored_bytes)]);
-    format!("\nCurrent sizes with shared data:\n{}", table(head, rows, ""))
+
+    entries.sort_by_key(|(_, sizes)| Reverse(sizes.logical_bytes));
+    let headings = [if by_bucket { "bucket" } else { "account" }, "logical", "stored"];
+    let rows = entries.into_iter().map(|(name, sizes)| [name, bytes(sizes.logical_bytes), bytes(sizes.stored_bytes)]);
+    format!("\nCurrent sizes with shared data:\n{}", table(headings, rows, ""))
 }
 
-/// A table of the accounts that use queues, the largest first. Empty if there are none.
-fn queues(report: &UsageReport) -> String {
+/// Formats a table of the accounts that use message queues, largest first. Returns an empty string if there are none.
+fn queues_table(report: &UsageReport) -> String {
     let mut accounts: Vec<_> = report.accounts.iter().filter_map(|account| Some((account, account.queues?))).collect();
     if accounts.is_empty() {
         return String::new();
     }
-    accounts.sort_by_key(|(_, used)| Reverse(used.bytes));
-    let rows = accounts.iter().map(|(account, used)| {
+
+    accounts.sort_by_key(|(_, usage)| Reverse(usage.bytes));
+    let rows = accounts.iter().map(|(account, usage)| {
         let name = label(&account.display_name, account.account_id);
-        [name, used.messages.to_string(), bytes(used.bytes), bytes(used.quota_bytes)]
+        [name, usage.messages.to_string(), bytes(usage.bytes), bytes(usage.quota_bytes)]
     });
     format!("\nCurrently in queues:\n{}", table(["account", "messages", "size", "quota"], rows, ""))
 }
@@ -256,35 +271,37 @@ fn queues(report: &UsageReport) -> String {
 const CSV_HEADER: &str = "from,to,name,byte_hours,bytes,objects,versions,uploads,reads,writes,lists,deletes,errors,bytes_in,bytes_out,\
     account_id,account_name\n";
 
-fn csv(rows: &[Row<'_>]) -> String {
+fn format_csv(rows: &[Row<'_>]) -> String {
     let mut text = CSV_HEADER.to_owned();
-    for Row { account, bucket, used } in rows {
-        let UsedPeriod { from, to, byte_hours, bytes, objects, versions, uploads, traffic: t } = used;
+    for Row { account, bucket, usage } in rows {
+        let PeriodUsage { from, to, byte_hours, bytes, objects, versions, uploads, traffic } = usage;
         let id = account.account_id;
-        let account_name = csv_text(&account.display_name);
-        let name = csv_text(&bucket.map_or_else(|| format!("{id} {}", account.display_name), str::to_owned));
+        let account_name = csv_field(&account.display_name);
+        let name = csv_field(&bucket.map_or_else(|| format!("{id} {}", account.display_name), str::to_owned));
         let numbers = [
             *byte_hours,
             *bytes,
             *objects,
             *versions,
             *uploads,
-            t.reads,
-            t.writes,
-            t.lists,
-            t.deletes,
-            t.errors,
-            t.bytes_in,
-            t.bytes_out,
+            traffic.reads,
+            traffic.writes,
+            traffic.lists,
+            traffic.deletes,
+            traffic.errors,
+            traffic.bytes_in,
+            traffic.bytes_out,
         ];
+
         let numbers = numbers.map(|number| number.to_string()).join(",");
         text.push_str(&format!("{},{},{name},{numbers},{id},{account_name}\n", time(*from), time(*to)));
     }
+
     text
 }
 
 /// Quotes a CSV field and prevents spreadsheets from evaluating it as a formula.
-fn csv_text(text: &str) -> String {
+fn csv_field(text: &str) -> String {
     let prefix = if text.trim_start().starts_with(['=', '+', '-', '@']) { "'" } else { "" };
     format!("\"{prefix}{}\"", text.replace('"', "\"\""))
 }
@@ -294,10 +311,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_text_in_a_spreadsheet() {
+    fn csv_field_escapes_quotes_and_spreadsheet_formulas() {
         for formula in ["=1+1", "+1", "-1", "@A1", "\t=1"] {
-            assert_eq!(csv_text(formula), format!("\"'{formula}\""));
+            assert_eq!(csv_field(formula), format!("\"'{formula}\""));
         }
-        assert_eq!(csv_text(r#"team-a, "b""#), r#""team-a, ""b""""#);
+        assert_eq!(csv_field(r#"team-a, "b""#), r#""team-a, ""b""""#);
     }
 }

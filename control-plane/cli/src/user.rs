@@ -2,9 +2,9 @@
 
 use super::{
     CliError, Connection, Output,
-    output::{facts, table, time},
-    question::Yes,
-    who::Who,
+    account_ref::AccountRef,
+    output::{key_value_lines, table, time},
+    prompt::Confirmation,
 };
 use crate::endpoints::accounts;
 use bulkhead_api::{CreateUser, CreateUserKey};
@@ -22,7 +22,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead user create team-a backup")]
     Create {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Name of the user.
         user: String,
     },
@@ -30,7 +30,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead user list team-a")]
     List {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
     },
     /// Delete a user.
     ///
@@ -38,11 +38,11 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead user delete team-a backup")]
     Delete {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Name of the user.
         user: String,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
     /// Manage the access keys of a user.
     #[command(subcommand, after_help = "Example: bulkhead user key list team-a backup")]
@@ -57,7 +57,7 @@ pub enum Key {
     #[command(after_help = "Example: bulkhead user key create team-a backup --days 90")]
     Create {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Name of the user.
         user: String,
         /// Days until the key expires, from 1 to 3650. By default, the key never expires.
@@ -68,7 +68,7 @@ pub enum Key {
     #[command(after_help = "Example: bulkhead user key list team-a backup")]
     List {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Name of the user.
         user: String,
     },
@@ -78,13 +78,13 @@ pub enum Key {
     #[command(after_help = "Example: bulkhead user key delete team-a backup BUAAAAAAAAAAAAAAAAAA")]
     Delete {
         /// Account name, email address or id.
-        account: Who,
+        account: AccountRef,
         /// Name of the user.
         user: String,
         /// Access key id.
         key: String,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
 }
 
@@ -92,16 +92,17 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account, user } => {
-                let created = api.send(accounts::CREATE_USER.of(&account), &CreateUser { name: user }).await?;
-                Ok(Output::new(created_text(&account, &created), &created))
+                let created_user =
+                    api.send(accounts::CREATE_USER.with_ids(&account), &CreateUser { name: user }).await?;
+                Ok(Output::new(created_user_text(&account, &created_user), &created_user))
             }
             Self::List { account } => {
-                let all = api.call(accounts::LIST_USERS.of(&account)).await?;
-                Ok(Output::new(list_text(&account, &all), &all))
+                let users = api.call(accounts::LIST_USERS.with_ids(&account)).await?;
+                Ok(Output::new(list_text(&account, &users), &users))
             }
-            Self::Delete { account, user, yes } => {
-                yes.ask(&format!("This deletes user {user} of account {account}."))?;
-                api.call(accounts::DELETE_USER.of(&account, &user)).await?;
+            Self::Delete { account, user, yes: confirmation } => {
+                confirmation.confirm(&format!("This deletes user {user} of account {account}."))?;
+                api.call(accounts::DELETE_USER.with_ids(&account, &user)).await?;
                 Ok(Output::done(format!("Deleted user {user}.")))
             }
             Self::Key(key) => key.run(api).await,
@@ -113,64 +114,67 @@ impl Key {
     async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account, user, days } => {
-                let wanted = CreateUserKey { valid_seconds: days.map(|days| days * 24 * 60 * 60) };
-                let created = api.send(accounts::CREATE_USER_KEY.of(&account, &user), &wanted).await?;
-                Ok(Output::of(created_key_text, &created))
+                let request = CreateUserKey { valid_seconds: days.map(|days| days * 24 * 60 * 60) };
+                let created_key = api.send(accounts::CREATE_USER_KEY.with_ids(&account, &user), &request).await?;
+                Ok(Output::formatted(created_key_text, &created_key))
             }
             Self::List { account, user } => {
-                let keys = api.call(accounts::LIST_USER_KEYS.of(&account, &user)).await?;
+                let keys = api.call(accounts::LIST_USER_KEYS.with_ids(&account, &user)).await?;
                 Ok(Output::new(keys_text(&account, &user, &keys), &keys))
             }
-            Self::Delete { account, user, key, yes } => {
-                yes.ask(&format!("This permanently deletes key {key} of user {user}."))?;
-                api.call(accounts::DELETE_USER_KEY.of(&account, &user, &key)).await?;
+            Self::Delete { account, user, key, yes: confirmation } => {
+                confirmation.confirm(&format!("This permanently deletes key {key} of user {user}."))?;
+                api.call(accounts::DELETE_USER_KEY.with_ids(&account, &user, &key)).await?;
                 Ok(Output::done(format!("Deleted key {key}.")))
             }
         }
     }
 }
 
-fn created_text(account: &Who, created: &User) -> String {
-    let name = &created.name;
-    let shown = facts(&[("user", name.clone()), ("arn", created.arn.clone())]);
+fn created_user_text(account: &AccountRef, created_user: &User) -> String {
+    let name = &created_user.name;
+    let details = key_value_lines(&[("user", name.clone()), ("arn", created_user.arn.clone())]);
     format!(
-        "{shown}\nThe user has no permissions until you attach a policy through the IAM API.\n\
+        "{details}\nThe user has no permissions until you attach a policy through the IAM API.\n\
          Create an access key with `bulkhead user key create {account} {name}`.\n"
     )
 }
 
-fn created_key_text(created: &CreatedUserKey) -> String {
-    let shown = facts(&[
-        ("user", created.user.clone()),
-        ("access key id", created.access_key_id.to_string()),
-        ("secret access key", created.secret_access_key.clone()),
-        ("expires", or_never(created.expires_at)),
+fn created_key_text(created_key: &CreatedUserKey) -> String {
+    let details = key_value_lines(&[
+        ("user", created_key.user.clone()),
+        ("access key id", created_key.access_key_id.to_string()),
+        ("secret access key", created_key.secret_access_key.clone()),
+        ("expires", time_or_never(created_key.expires_at)),
     ]);
-    format!("{shown}\nSave the secret access key now. It cannot be shown again.\n")
+    format!("{details}\nSave the secret access key now. It cannot be shown again.\n")
 }
 
-fn list_text(account: &Who, users: &[User]) -> String {
-    let row = |user: &User| {
+fn list_text(account: &AccountRef, users: &[User]) -> String {
+    let format_row = |user: &User| {
         let groups = if user.groups.is_empty() { "-".to_owned() } else { user.groups.join(", ") };
         [user.name.clone(), groups, user.keys.len().to_string(), time(user.created_at)]
     };
-    let hint = format!("Account {account} has no users; create one with `bulkhead user create {account} NAME`.");
-    table(["user", "groups", "keys", "created"], users.iter().map(row), &hint)
+    let empty_message =
+        format!("Account {account} has no users; create one with `bulkhead user create {account} NAME`.");
+    table(["user", "groups", "keys", "created"], users.iter().map(format_row), &empty_message)
 }
 
-fn keys_text(account: &Who, user: &str, keys: &[UserKey]) -> String {
-    let state = |key: &UserKey| if key.disabled { "disabled" } else { "active" }.to_owned();
+fn keys_text(account: &AccountRef, user: &str, keys: &[UserKey]) -> String {
+    let format_state = |key: &UserKey| if key.disabled { "disabled" } else { "active" }.to_owned();
     let rows: Vec<_> = keys
         .iter()
         .map(|key| {
-            let [expires, used] = [key.expires_at, key.last_used_at].map(or_never);
-            [key.access_key_id.to_string(), state(key), time(key.created_at), expires, used]
+            let [expires, last_used] = [key.expires_at, key.last_used_at].map(time_or_never);
+            [key.access_key_id.to_string(), format_state(key), time(key.created_at), expires, last_used]
         })
         .collect();
-    let hint = format!("User {user} has no keys; create one with `bulkhead user key create {account} {user}`.");
-    table(["access key id", "state", "created", "expires", "last used"], rows, &hint)
+
+    let empty_message =
+        format!("User {user} has no keys; create one with `bulkhead user key create {account} {user}`.");
+    table(["access key id", "state", "created", "expires", "last used"], rows, &empty_message)
 }
 
-fn or_never(at: Option<Timestamp>) -> String {
-    at.map_or_else(|| "never".to_owned(), time)
+fn time_or_never(timestamp: Option<Timestamp>) -> String {
+    timestamp.map_or_else(|| "never".to_owned(), time)
 }

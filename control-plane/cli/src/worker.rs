@@ -1,9 +1,9 @@
-//! `bulkhead worker`: the fleet's transfer workers.
+//! `bulkhead worker`: lists and removes transfer workers, the processes that copy data for moves, standbys and backups.
 
 use super::{
     CliError, Connection, Output,
     output::{table, time},
-    question::Yes,
+    prompt::Confirmation,
 };
 use bulkhead_control_plane::transfers::workers::endpoints::{self, Worker};
 use clap::Subcommand;
@@ -21,7 +21,7 @@ pub enum Command {
         /// Name of the worker.
         name: String,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
     },
 }
 
@@ -30,18 +30,27 @@ impl Command {
         match self {
             Self::List => {
                 let workers = api.call(endpoints::LIST).await?;
-                let row = |one: &Worker| {
-                    let state = one.down_since.map_or("running".into(), |since| format!("down since {}", time(since)));
-                    let jobs = one.jobs.map_or("-".into(), |jobs| jobs.to_string());
-                    [one.name.clone(), one.region.clone(), state, jobs, one.admin.to_string(), one.build.clone()]
+                let format_row = |worker: &Worker| {
+                    let state =
+                        worker.down_since.map_or("running".into(), |since| format!("down since {}", time(since)));
+                    let jobs = worker.jobs.map_or("-".into(), |jobs| jobs.to_string());
+                    [
+                        worker.name.clone(),
+                        worker.region.clone(),
+                        state,
+                        jobs,
+                        worker.admin.to_string(),
+                        worker.build.clone(),
+                    ]
                 };
-                let hint = "No workers have connected, so the control plane transfers data itself.";
-                let columns = ["name", "region", "state", "jobs", "address", "build"];
-                Ok(Output::new(table(columns, workers.iter().map(row), hint), &workers))
+
+                let empty_message = "No workers have connected, so the control plane transfers data itself.";
+                let headings = ["name", "region", "state", "jobs", "address", "build"];
+                Ok(Output::new(table(headings, workers.iter().map(format_row), empty_message), &workers))
             }
-            Self::Remove { name, yes } => {
-                yes.ask(&format!("This removes worker {name} from the fleet."))?;
-                api.call(endpoints::REMOVE.of(&name)).await?;
+            Self::Remove { name, yes: confirmation } => {
+                confirmation.confirm(&format!("This removes worker {name} from the fleet."))?;
+                api.call(endpoints::REMOVE.with_ids(&name)).await?;
                 Ok(Output::done(format!("Removed worker {name}.")))
             }
         }

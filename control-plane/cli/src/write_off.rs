@@ -1,127 +1,178 @@
-//! `bulkhead cell write-off` and `bulkhead cell written-off`.
+//! `bulkhead cell write-off` and `bulkhead cell written-off`. To write off a cell is to declare it permanently lost and
+//! to release the names that its accounts held.
 
 use super::{
     CliError, Connection, Output,
     operation::{self, Wait},
     output::{table, time},
-    question::TypedName,
+    prompt::TypedConfirmation,
 };
 use crate::endpoints::recovery;
-use bulkhead_api::{AtStake, CopyAtStake, Recovery, WrittenOffAccount};
+use bulkhead_api::{AffectedCopy, Recovery, WriteOffImpact, WrittenOffAccount};
 use bulkhead_model::{
     CellId,
     text::{bytes, count},
 };
 
-const ISOLATED_CELL: &str = "The cell's nodes must be stopped or destroyed. If they are only disconnected, their \
-    endpoints keep accepting writes, which are saved only if the cell is reconnected.\n";
+const ISOLATED_CELL_WARNING: &str = "The cell's nodes must be stopped or destroyed. If they are only disconnected, \
+    their endpoints keep accepting writes, which are saved only if the cell is reconnected.\n";
 
-pub async fn discard_writes(api: &Connection, cell: &CellId, name: TypedName) -> Result<Output, CliError> {
-    name.demand(
+pub async fn discard_writes(
+    api: &Connection,
+    cell: &CellId,
+    confirmation: TypedConfirmation,
+) -> Result<Output, CliError> {
+    confirmation.confirm(
         &format!("This gives up all data that only cell {cell} has, including locked versions.\n"),
         cell.as_str(),
     )?;
-    api.call(recovery::DISCARD_WRITES.of(&cell)).await?;
+    api.call(recovery::DISCARD_WRITES.with_ids(&cell)).await?;
     Ok(Output::done(format!("Gave up the data of cell {cell}.")))
 }
 
-/// Shows what is lost, and writes the cell off if that is confirmed.
-pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait) -> Result<Output, CliError> {
-    let at_stake = api.call(recovery::AT_STAKE.of(&cell)).await?;
-    if let Some(why) = at_stake.not_lost {
-        return Err(CliError::Refused(why));
+/// Shows the data that will be lost, and writes off the cell after confirmation.
+pub async fn start(
+    api: &Connection,
+    cell: &CellId,
+    confirmation: TypedConfirmation,
+    wait: Wait,
+) -> Result<Output, CliError> {
+    let write_off_impact = api.call(recovery::WRITE_OFF_IMPACT.with_ids(&cell)).await?;
+    if let Some(reason) = write_off_impact.rejection_reason {
+        return Err(CliError::Failed(reason));
     }
-    let warning = api.with_names(&at_stake_text(&at_stake)).await;
-    name.demand(&warning, cell.as_str())?;
-    let notes = api.with_names(&copies_text(&at_stake.copies)).await + ISOLATED_CELL;
-    let begun = api.call(recovery::WRITE_OFF.of(&cell)).await?;
-    let Recovery { unheard, .. } = api.call(recovery::SHOW).await?;
-    let others: Vec<String> = unheard.iter().filter(|other| *other != cell).map(ToString::to_string).collect();
-    if !others.is_empty() {
+
+    let warning = api.with_names(&impact_text(&write_off_impact)).await;
+    confirmation.confirm(&warning, cell.as_str())?;
+    let notes = api.with_names(&copies_text(&write_off_impact.copies)).await + ISOLATED_CELL_WARNING;
+    let write_off_operation = api.call(recovery::WRITE_OFF.with_ids(&cell)).await?;
+    let Recovery { unresponsive_cells, .. } = api.call(recovery::SHOW).await?;
+    let other_cells: Vec<String> =
+        unresponsive_cells.iter().filter(|other| *other != cell).map(ToString::to_string).collect();
+
+    if !other_cells.is_empty() {
         let text = format!(
-            "Wrote off cell {cell}. Its bucket names will be freed when the recovery finishes. The recovery is waiting for: {}.\n",
-            others.join(", ")
+            "Wrote off cell {cell}. Its bucket names will be freed when the recovery finishes. The recovery is waiting \
+             for: {}.\n",
+            other_cells.join(", ")
         );
-        return Ok(Output::new(text + &notes, &begun));
+        return Ok(Output::new(text + &notes, &write_off_operation));
     }
-    let ended = operation::watch(api, begun, wait, "").await?;
+
+    let final_operation = operation::watch(api, write_off_operation, wait, "").await?;
     let hint = format!("List the affected accounts with `bulkhead cell written-off {cell}`.\n");
-    Ok(Output::new(operation::watched_text(&ended) + &hint + &notes, &ended))
+    Ok(Output::new(operation::format_after_watch(&final_operation) + &hint + &notes, &final_operation))
 }
 
-fn copies_text(copies: &[CopyAtStake]) -> String {
-    let line = |CopyAtStake { account_id, cell, follows }: &CopyAtStake| {
-        let (kind, force) = if *follows { ("a", "") } else { ("an old or incomplete", " --force") };
+fn copies_text(copies: &[AffectedCopy]) -> String {
+    let format_line = |AffectedCopy { account_id, cell, follows: is_up_to_date }: &AffectedCopy| {
+        let (kind, force_flag) = if *is_up_to_date { ("a", "") } else { ("an old or incomplete", " --force") };
         format!(
-            "Cell {cell} has {kind} copy of account {account_id}, so the account's bucket names stay reserved. \
-             If the copy is complete, `bulkhead account failover {account_id} --to {cell}{force}` puts it in service.\n"
+            "Cell {cell} has {kind} copy of account {account_id}, so the account's bucket names stay reserved. If the \
+             copy is complete, `bulkhead account failover {account_id} --to {cell}{force_flag}` puts it in service.\n"
         )
     };
-    copies.iter().map(line).collect()
+    copies.iter().map(format_line).collect()
 }
 
-/// The accounts that were written off with a cell.
-pub async fn accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
-    api.all_pages(|| recovery::WRITTEN_OFF.of(cell), |account| account.account_id).await
+/// Lists the accounts that were written off with a cell.
+pub async fn fetch_accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
+    api.all_pages(|| recovery::WRITTEN_OFF.with_ids(cell), |account| account.account_id).await
 }
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let all = accounts(api, cell).await?;
-    let row = |one: &WrittenOffAccount| {
-        let buckets = if one.buckets.is_empty() { "-".into() } else { one.buckets.join(" ") };
-        [one.account_id.to_string(), one.display_name.clone(), one.email.clone(), time(one.written_off_at), buckets]
+    let written_off_accounts = fetch_accounts(api, cell).await?;
+    let format_row = |account: &WrittenOffAccount| {
+        let buckets = if account.buckets.is_empty() { "-".into() } else { account.buckets.join(" ") };
+        [
+            account.account_id.to_string(),
+            account.display_name.clone(),
+            account.email.clone(),
+            time(account.written_off_at),
+            buckets,
+        ]
     };
-    let hint = format!("No account was written off with cell {cell}.");
-    Ok(Output::new(table(["account", "name", "email", "written off", "buckets"], all.iter().map(row), &hint), &all))
+
+    let empty_message = format!("No account was written off with cell {cell}.");
+    Ok(Output::new(
+        table(
+            ["account", "name", "email", "written off", "buckets"],
+            written_off_accounts.iter().map(format_row),
+            &empty_message,
+        ),
+        &written_off_accounts,
+    ))
 }
 
-fn at_stake_text(at_stake: &AtStake) -> String {
-    let AtStake { cell, not_lost: _, accounts, buckets, held, largest, copies } = at_stake;
+fn impact_text(write_off_impact: &WriteOffImpact) -> String {
+    let WriteOffImpact {
+        cell,
+        rejection_reason: _,
+        accounts,
+        buckets,
+        last_reported_storage: storage,
+        largest: largest_accounts,
+        copies,
+    } = write_off_impact;
+
     let copies = copies_text(copies);
-    let held = held.map_or_else(
+    let storage_text = storage.map_or_else(
         || "Its size is not known because it has not reported since the control plane started.".to_owned(),
-        |held| format!("It last held {} in {}.", bytes(held.bytes), count(held.objects, "object")),
+        |storage| format!("It last held {} in {}.", bytes(storage.bytes), count(storage.objects, "object")),
     );
-    let row = |one: &bulkhead_api::AccountAtStake| {
-        [one.account_id.to_string(), one.display_name.clone(), one.email.clone(), one.buckets.to_string()]
+
+    let format_row = |account: &bulkhead_api::AffectedAccount| {
+        [
+            account.account_id.to_string(),
+            account.display_name.clone(),
+            account.email.clone(),
+            account.buckets.to_string(),
+        ]
     };
-    let more = accounts.saturating_sub(largest.len() as u64);
-    let more = if more > 0 { format!("and {}\n", count(more, "more account")) } else { String::new() };
-    let accounts_text = table(["account", "name", "email", "buckets"], largest.iter().map(row), "It has no accounts.");
+
+    let unlisted_count = accounts.saturating_sub(largest_accounts.len() as u64);
+    let unlisted_text =
+        if unlisted_count > 0 { format!("and {}\n", count(unlisted_count, "more account")) } else { String::new() };
+    let accounts_text =
+        table(["account", "name", "email", "buckets"], largest_accounts.iter().map(format_row), "It has no accounts.");
     let accounts = count(accounts, "account");
     let buckets = count(buckets, "bucket");
+
     format!(
-        "This permanently writes off cell {cell} with {accounts} and {buckets}. {held}\n{accounts_text}{more}{copies}\
-         The accounts' access keys and email addresses will be freed, and so will the bucket names of those without a \
-         backup. The cell's machines and files will be removed.\n{ISOLATED_CELL}By continuing, you confirm that no client can reach them."
+        "This permanently writes off cell {cell} with {accounts} and {buckets}. \
+         {storage_text}\n{accounts_text}{unlisted_text}{copies}The accounts' access keys and email addresses will be \
+         freed, and so will the bucket names of those without a backup. The cell's machines and files will be \
+         removed.\n{ISOLATED_CELL_WARNING}By continuing, you confirm that no client can reach them."
     )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_api::AccountAtStake;
+    use bulkhead_api::AffectedAccount;
     use bulkhead_model::{AccountId, api::cell::StorageAmount};
 
     #[test]
-    fn what_is_lost_is_named_before_it_is_given_up() {
+    fn write_off_warning_lists_affected_accounts_and_data() {
         let account_id = AccountId::new(AccountId::FIRST).expect("in range");
         let display_name = "team-a".into();
         let email = "team-a@example.org".into();
-        let at_stake = AtStake {
-            cell: "c3".parse().expect("a label"),
-            not_lost: None,
+        let write_off_impact = WriteOffImpact {
+            cell: "c3".parse().expect("a valid cell name"),
+            rejection_reason: None,
             accounts: 3,
             buckets: 9,
-            held: Some(StorageAmount { bytes: 4_096, objects: 2 }),
-            largest: vec![AccountAtStake { account_id, display_name, email, buckets: 7 }],
+            last_reported_storage: Some(StorageAmount { bytes: 4_096, objects: 2 }),
+            largest: vec![AffectedAccount { account_id, display_name, email, buckets: 7 }],
             copies: Vec::new(),
         };
-        let text = at_stake_text(&at_stake);
+
+        let text = impact_text(&write_off_impact);
         for part in ["cell c3", "3 accounts and 9 buckets", "4.0 KiB", "team-a@example.org", "and 2 more accounts"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
-        let text = at_stake_text(&AtStake { held: None, ..at_stake });
+
+        let text = impact_text(&WriteOffImpact { last_reported_storage: None, ..write_off_impact });
         assert!(text.contains("is not known"), "{text}");
     }
 }

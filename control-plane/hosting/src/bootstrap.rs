@@ -1,9 +1,11 @@
-//! Decides how a control plane without data starts. It refuses to start unless the operator has chosen a mode: missing data usually means an
-//! unmounted volume, and an empty directory would reassign the existing fleet's names.
+//! Decides how a control plane node initializes its database, which is called the *directory*, when it has none.
+//!
+//! Such a node does not start unless the operator has chosen a bootstrap mode. Missing data usually means an unmounted
+//! volume, and starting with an empty database could give the existing fleet's bucket names to other accounts.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::files::{private_dir, replace};
+use crate::files::{create_private_dir, replace};
 use bulkhead_model::CellId;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -12,44 +14,47 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How the directory of a node begins. Kept in the node's data directory until the directory is there.
+/// How a node initializes its database. The mode is saved as a file in the node's data directory until the database
+/// exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BootstrapMode {
-    /// A new fleet.
+    /// Creates an empty database for a new fleet.
     NewFleet,
-    /// This node joins the others, and gets the directory from them.
+    /// Joins the other nodes and copies the database from them.
     Join,
-    /// From the copy beside this file.
+    /// Restores the database from the snapshot in the node's data directory.
     Copy,
-    /// From what the cells hold. Cells whose nodes run on this machine are found, the others must be named.
-    Cells { nodes: Vec<CellAt> },
+    /// Rebuilds the database from the cells. Cell nodes on this machine are discovered automatically, and the others
+    /// must be listed in `nodes`.
+    Cells { nodes: Vec<CellNodeAddress> },
 }
 
-/// A node of a cell, for a recovery.
+/// The address of a cell's node, from which a recovery reads the cell's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct CellAt {
+#[schemars(rename = "CellAt")]
+pub struct CellNodeAddress {
     pub cell: CellId,
-    /// Its admin address.
+    /// The node's admin address.
     pub admin: SocketAddr,
 }
 
-/// Why a node has no directory and none may be made.
+/// An error in checking or saving a node's bootstrap mode.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    #[error("{}", no_data(data))]
+    #[error("{}", no_data_message(data))]
     NoData { data: PathBuf },
     #[error(
         "{} already contains control plane data. Start the control plane with that data, or move the data away first",
         data.display()
     )]
     HasData { data: PathBuf },
-    #[error("{}: {why}", file.display())]
-    File { file: PathBuf, why: io::Error },
+    #[error("{}: {reason}", file.display())]
+    File { file: PathBuf, reason: io::Error },
 }
 
-fn no_data(data: &Path) -> String {
+fn no_data_message(data_dir: &Path) -> String {
     format!(
         "no control plane data found in {data}. Starting with an empty directory could reassign the bucket names of \
          an existing fleet.\n\
@@ -58,76 +63,80 @@ fn no_data(data: &Path) -> String {
          --from-cells` if you have no snapshot.\n\
          - If other control plane nodes are still running, run `bulkhead control-plane replace-node`.\n\
          - To create a new fleet, start once with --new-fleet.",
-        data = data.display()
+        data = data_dir.display()
     )
 }
 
-/// The directory's own data, below a node's data directory.
-pub fn directory(data: &Path) -> PathBuf {
-    data.join("directory")
+/// Returns the path of the database inside a node's data directory.
+pub fn database_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("directory")
 }
 
-/// The copy that a recovery reads.
-pub fn copy(data: &Path) -> PathBuf {
-    data.join("restore.copy")
+/// Returns the path of the snapshot that a recovery reads.
+pub fn snapshot_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("restore.copy")
 }
 
-fn file(data: &Path) -> PathBuf {
-    data.join("begin.json")
+fn mode_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("begin.json")
 }
 
 impl BootstrapMode {
-    /// What was stated for a node, if its directory has not begun yet.
+    /// Loads the node's saved mode. Returns `None` if none is saved, which is also the case after the database has been
+    /// initialized.
     ///
     /// # Errors
-    /// When the file cannot be read.
-    pub fn of(data: &Path) -> Result<Option<Self>, BootstrapError> {
-        let file = file(data);
+    /// Fails if the file cannot be read.
+    pub fn load(data_dir: &Path) -> Result<Option<Self>, BootstrapError> {
+        let file = mode_file(data_dir);
         let text = match fs::read(&file) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(why) => return Err(BootstrapError::File { file, why }),
+            Err(reason) => return Err(BootstrapError::File { file, reason }),
         };
-        serde_json::from_slice(&text).map(Some).map_err(|why| BootstrapError::File { file, why: why.into() })
+        serde_json::from_slice(&text).map(Some).map_err(|reason| BootstrapError::File { file, reason: reason.into() })
     }
 
-    /// Checks that a node has a directory, or may begin one. Nothing is written.
+    /// Checks that a node has either a database or a saved mode. Nothing is written.
     ///
     /// # Errors
-    /// [`BootstrapError::NoData`] says what can be done.
-    pub fn check(data: &Path) -> Result<(), BootstrapError> {
-        if directory(data).is_dir() || Self::of(data)?.is_some() {
+    /// Fails with [`BootstrapError::NoData`], which lists the operator's options.
+    pub fn check(data_dir: &Path) -> Result<(), BootstrapError> {
+        if database_path(data_dir).is_dir() || Self::load(data_dir)?.is_some() {
             return Ok(());
         }
-        Err(BootstrapError::NoData { data: data.into() })
+        Err(BootstrapError::NoData { data: data_dir.into() })
     }
 
-    /// States how the directory of a node begins.
+    /// Saves this mode for the node's next start.
     ///
     /// # Errors
-    /// When the node has a directory, or the file cannot be written.
-    pub fn state(&self, data: &Path) -> Result<(), BootstrapError> {
-        let found = directory(data);
-        if found.try_exists().map_err(|why| BootstrapError::File { file: found, why })? {
-            return Err(BootstrapError::HasData { data: data.into() });
+    /// Fails if the node already has a database, or if the file cannot be written.
+    pub fn save(&self, data_dir: &Path) -> Result<(), BootstrapError> {
+        let database_dir = database_path(data_dir);
+        if database_dir.try_exists().map_err(|reason| BootstrapError::File { file: database_dir, reason })? {
+            return Err(BootstrapError::HasData { data: data_dir.into() });
         }
-        let file = file(data);
+        let file = mode_file(data_dir);
         let text = serde_json::to_string(self).expect("plain data with string keys");
-        let written = private_dir(data).and_then(|()| replace(&file, &text));
-        written.map_err(|error| BootstrapError::File { file, why: io::Error::other(error.to_string()) })
+        let result = create_private_dir(data_dir).and_then(|()| replace(&file, &text));
+        result.map_err(|error| BootstrapError::File { file, reason: io::Error::other(error.to_string()) })
     }
 
-    /// Forgets the statement, and the copy. May be repeated.
+    /// Removes the saved mode and the snapshot. Idempotent.
     ///
     /// # Errors
-    /// When a file cannot be removed.
-    pub fn done(data: &Path) -> Result<(), BootstrapError> {
-        for file in [file(data), copy(data)] {
+    /// Fails if a file cannot be removed.
+    pub fn clear(data_dir: &Path) -> Result<(), BootstrapError> {
+        for file in [mode_file(data_dir), snapshot_path(data_dir)] {
             match fs::remove_file(&file) {
-                Err(why) if why.kind() != io::ErrorKind::NotFound => return Err(BootstrapError::File { file, why }),
+                Err(reason) if reason.kind() != io::ErrorKind::NotFound => {
+                    return Err(BootstrapError::File { file, reason });
+                }
                 Ok(()) | Err(_) => {}
             }
         }
+
         Ok(())
     }
 }
@@ -137,23 +146,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_without_data_starts_only_if_somebody_has_said_how() {
+    fn node_without_data_starts_only_with_a_bootstrap_mode() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let data = dir.path().join("control-plane");
-        let refused = BootstrapMode::check(&data).expect_err("nothing is there").to_string();
+        let data_dir = dir.path().join("control-plane");
+        let error = BootstrapMode::check(&data_dir).expect_err("the node has no data and no mode").to_string();
         for help in ["volume is mounted", "recover FILE", "--from-cells", "replace-node", "--new-fleet"] {
-            assert!(refused.contains(help), "{refused}");
+            assert!(error.contains(help), "{error}");
         }
-        assert!(!data.exists(), "a check writes nothing");
-        BootstrapMode::NewFleet.state(&data).expect("writable");
-        BootstrapMode::check(&data).expect("a new fleet");
-        assert_eq!(BootstrapMode::of(&data).expect("readable"), Some(BootstrapMode::NewFleet));
-        fs::create_dir(directory(&data)).expect("writable");
+
+        assert!(!data_dir.exists(), "a check writes nothing");
+        BootstrapMode::NewFleet.save(&data_dir).expect("writable");
+        BootstrapMode::check(&data_dir).expect("a new fleet");
+        assert_eq!(BootstrapMode::load(&data_dir).expect("readable"), Some(BootstrapMode::NewFleet));
+        fs::create_dir(database_path(&data_dir)).expect("writable");
         for _ in 0..2 {
-            BootstrapMode::done(&data).expect("removable");
+            BootstrapMode::clear(&data_dir).expect("removable");
         }
-        BootstrapMode::check(&data).expect("it has a directory");
-        let error = BootstrapMode::NewFleet.state(&data).expect_err("nothing is overwritten").to_string();
+
+        BootstrapMode::check(&data_dir).expect("the database exists");
+        let error = BootstrapMode::NewFleet
+            .save(&data_dir)
+            .expect_err("an existing database must not be overwritten")
+            .to_string();
         assert!(error.contains("already contains control plane data"), "{error}");
     }
 }

@@ -1,12 +1,13 @@
-//! The builds installed on a host. Each has its own directory, which upgrades of the agent or the package do not change.
+//! The builds (compiled versions of the program) that are installed on a host. Each has its own directory, which
+//! upgrades of the agent or the package do not change.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
-    error::{HostError, at},
-    home::{self, Home},
-    limits::{BUILD_NAME_MAX, BUILDS_KEPT, CONFIG_CHECK_TIMEOUT},
-    wire::Running,
+    error::{HostError, with_path},
+    host_dir::{self, HostDir},
+    limits::{BUILD_NAME_LEN_MAX, BUILDS_KEPT, CONFIG_CHECK_TIMEOUT},
+    protocol::RunningProcess,
 };
 use bulkhead_service::{build, directory, durable};
 use schemars::JsonSchema;
@@ -19,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const NAMES: [&str; 6] = [
+const PROGRAM_NAMES: [&str; 6] = [
     "bulkhead-cell",
     "bulkhead-router",
     "bulkhead-dns",
@@ -28,193 +29,215 @@ const NAMES: [&str; 6] = [
     "bulkhead-loadtest",
 ];
 
-/// The build and the formats of a program (`bulkhead about`).
+/// A program's build id, and the storage formats that it can read for a cell's index and for the control plane's
+/// directory. Printed by `bulkhead about`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct About {
+#[schemars(rename = "About")]
+pub struct BuildInfo {
     pub build: String,
-    pub index: Formats,
-    pub directory: Formats,
+    pub index: FormatRange,
+    pub directory: FormatRange,
 }
 
-/// The formats that a build reads.
+/// The range of format versions that a build can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Formats {
+#[schemars(rename = "Formats")]
+pub struct FormatRange {
     pub oldest: u8,
     pub newest: u8,
 }
 
-impl Formats {
-    /// Whether there is a newer one than a group writes.
+impl FormatRange {
+    /// Returns whether the build supports a newer format than `written_format`, the format that the data is currently
+    /// stored in.
     ///
     /// # Errors
-    /// The group's format is not among them, so the build skips a step.
-    pub fn is_newer_than(self, writes: u8) -> Result<bool, String> {
+    /// Fails if the build cannot read `written_format`, because it is too old or because an intermediate upgrade was
+    /// skipped.
+    pub fn is_newer_than(self, written_format: u8) -> Result<bool, String> {
         let Self { oldest, newest } = self;
-        let help = match writes {
-            _ if writes > newest => "choose a newer build",
-            _ if writes < oldest => "first roll out and finish a build that reads both",
-            _ => return Ok(newest > writes),
+        let help = match written_format {
+            _ if written_format > newest => "choose a newer build",
+            _ if written_format < oldest => "first roll out and finish a build that reads both",
+            _ => return Ok(newest > written_format),
         };
-        Err(format!("writes format {writes}, but the build reads {oldest} to {newest}; {help}"))
+        Err(format!("writes format {written_format}, but the build reads {oldest} to {newest}; {help}"))
     }
 }
 
-impl About {
-    /// No build has dropped a format yet.
-    pub fn own(newest_of_index: u8, newest_of_directory: u8) -> Self {
-        let reads = |newest| Formats { oldest: 1, newest };
-        Self { build: build::own().into(), index: reads(newest_of_index), directory: reads(newest_of_directory) }
+impl BuildInfo {
+    /// Describes the running program. All builds so far can still read format 1.
+    pub fn current(newest_index_format: u8, newest_directory_format: u8) -> Self {
+        let format_range = |newest| FormatRange { oldest: 1, newest };
+        Self {
+            build: build::current().into(),
+            index: format_range(newest_index_format),
+            directory: format_range(newest_directory_format),
+        }
     }
 
-    /// Asks a program.
+    /// Runs `bulkhead about` with `program`.
     ///
     /// # Errors
-    /// When it cannot be run here, or does not know the question.
-    pub async fn of(program: &Path) -> Result<Self, HostError> {
+    /// Fails if the program cannot be run on this machine, or does not support the command.
+    pub async fn query(program: &Path) -> Result<Self, HostError> {
         let mut command = tokio::process::Command::new(program);
         command.arg0("bulkhead").arg("about").stdin(std::process::Stdio::null()).kill_on_drop(true);
-        let said = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
-        let said = said.map_err(io::Error::other).flatten().map_err(at(program))?;
-        let why = "the program does not report which formats it reads; it is not `bulkhead`, or is too old to support rollouts";
-        serde_json::from_slice(&said.stdout).map_err(|_| HostError::Invalid { file: program.into(), why: why.into() })
+        let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
+        let output = output.map_err(io::Error::other).flatten().map_err(with_path(program))?;
+        let reason = "the program does not report which formats it reads; it is not `bulkhead`, or is too old to \
+            support rollouts";
+        serde_json::from_slice(&output.stdout)
+            .map_err(|_| HostError::Invalid { file: program.into(), reason: reason.into() })
     }
 }
 
-impl fmt::Display for About {
+impl fmt::Display for BuildInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
     }
 }
 
-/// Checks that a text can name a build, and so is no path.
+/// Checks that `build` is a valid build name, which also ensures that it is not a path.
 ///
 /// # Errors
-/// [`HostError::BuildName`].
+/// Returns [`HostError::BuildName`] if it is not.
 pub fn check_name(build: &str) -> Result<(), HostError> {
-    let is_plain = build.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(&byte));
-    let is_name = is_plain && build.len() <= BUILD_NAME_MAX && build.starts_with(|first: char| first.is_ascii_digit());
-    if is_name { Ok(()) } else { Err(HostError::BuildName(build.into())) }
+    let has_valid_chars = build.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(&byte));
+    let is_valid =
+        has_valid_chars && build.len() <= BUILD_NAME_LEN_MAX && build.starts_with(|first: char| first.is_ascii_digit());
+    if is_valid { Ok(()) } else { Err(HostError::BuildName(build.into())) }
 }
 
-/// The linker's id in the name of a build.
-pub fn id(build: &str) -> Option<&str> {
+/// Returns the linker's build id, which follows the `+` in the name of a build.
+pub fn linker_id(build: &str) -> Option<&str> {
     build.split_once('+').map(|(_, id)| id)
 }
 
-/// The directory of a build.
+/// Returns the directory of a build.
 ///
 /// # Errors
-/// When `build` is no name, or a file cannot be read or written. The same holds for all calls below.
-pub fn dir(home: &Home, build: &str) -> Result<PathBuf, HostError> {
-    check_name(build).map(|()| home.file("builds").join(build))
+/// Fails if `build` is not a valid name, or if a file cannot be read or written. The same applies to all functions
+/// below.
+pub fn dir(host_dir: &HostDir, build: &str) -> Result<PathBuf, HostError> {
+    check_name(build).map(|()| host_dir.file("builds").join(build))
 }
 
-/// The builds that are installed.
-pub fn list(home: &Home) -> Result<Vec<String>, HostError> {
-    let names =
-        home::entries(&home.file("builds"))?.into_iter().filter_map(|dir| Some(dir.file_name()?.to_str()?.into()));
+/// Lists the names of the installed builds.
+pub fn list(host_dir: &HostDir) -> Result<Vec<String>, HostError> {
+    let names = host_dir::entries(&host_dir.file("builds"))?
+        .into_iter()
+        .filter_map(|dir| Some(dir.file_name()?.to_str()?.into()));
     Ok(names.filter(|name: &String| check_name(name).is_ok()).collect())
 }
 
 /// A build that is being installed.
-pub struct Arrival {
+pub struct PendingInstall {
     pub program: File,
     build: String,
-    temporary: PathBuf,
+    temp_dir: PathBuf,
     dir: PathBuf,
 }
 
-impl Arrival {
-    /// `None` if the build is installed already.
-    pub fn begin(home: &Home, build: &str) -> Result<Option<Self>, HostError> {
-        let dir = dir(home, build)?;
-        if dir.try_exists().map_err(at(&dir))? {
+impl PendingInstall {
+    /// Starts an installation. Returns `None` if the build is already installed.
+    pub fn start(host_dir: &HostDir, build: &str) -> Result<Option<Self>, HostError> {
+        let dir = dir(host_dir, build)?;
+        if dir.try_exists().map_err(with_path(&dir))? {
             return Ok(None);
         }
-        let temporary = home.file("builds").join(format!("new-{build}"));
-        let created = home::absent_is_none(fs::remove_dir_all(&temporary)).and_then(|_| {
-            directory::make(&temporary)?;
-            fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(temporary.join("bulkhead"))
+
+        let temp_dir = host_dir.file("builds").join(format!("new-{build}"));
+        let program_file = host_dir::not_found_as_none(fs::remove_dir_all(&temp_dir)).and_then(|_| {
+            directory::create_durably(&temp_dir)?;
+            fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(temp_dir.join("bulkhead"))
         });
-        Ok(Some(Self { program: created.map_err(at(&temporary))?, build: build.into(), temporary, dir }))
+        Ok(Some(Self { program: program_file.map_err(with_path(&temp_dir))?, build: build.into(), temp_dir, dir }))
     }
 
-    /// Checks that the program is the build, and gives the directory its name.
+    /// Checks that the program is the expected build, and renames the temporary directory to its final name.
     pub fn finish(self) -> Result<(), HostError> {
-        let Self { program, build, temporary, dir } = self;
-        program.sync_all().map_err(at(&temporary))?;
+        let Self { program, build, temp_dir, dir } = self;
+        program.sync_all().map_err(with_path(&temp_dir))?;
         drop(program);
-        let found = build::of(&temporary.join("bulkhead")).map_err(at(&temporary))?;
-        // Only the linker's id is read from the file.
-        if id(&found) != id(&build) {
-            return Err(HostError::Build { build, why: format!("the received program is build {found}") });
+
+        let actual_build = build::from_program(&temp_dir.join("bulkhead")).map_err(with_path(&temp_dir))?;
+        // Compare only the linker's build ids, because the version in front of them is not read from the file.
+        if linker_id(&actual_build) != linker_id(&build) {
+            return Err(HostError::Build { build, reason: format!("the received program is build {actual_build}") });
         }
-        add_names(&temporary)?;
-        durable::publish(&temporary, &dir).map_err(at(&dir))
+
+        link_program_names(&temp_dir)?;
+        durable::publish(&temp_dir, &dir).map_err(with_path(&dir))
     }
 }
 
-/// Links the missing program names in a build's directory. An older build that installed it did not know all of them.
-pub fn add_names(dir: &Path) -> Result<(), HostError> {
-    NAMES.iter().try_for_each(|name| match symlink("bulkhead", dir.join(name)) {
+/// Creates any missing symbolic links from the program names to the `bulkhead` executable in a build's directory. Links
+/// can be missing if an older build, which had fewer programs, did the installation.
+pub fn link_program_names(dir: &Path) -> Result<(), HostError> {
+    PROGRAM_NAMES.iter().try_for_each(|name| match symlink("bulkhead", dir.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        linked => linked.map_err(at(dir)),
+        result => result.map_err(with_path(dir)),
     })
 }
 
 /// Opens the running program, for [`install_own`].
-pub fn own_program() -> Result<File, HostError> {
-    let own = Path::new("/proc/self/exe");
-    File::open(own).map_err(at(own))
+pub fn open_own_program() -> Result<File, HostError> {
+    let path = Path::new("/proc/self/exe");
+    File::open(path).map_err(with_path(path))
 }
 
 /// Installs the running program.
-pub fn install_own(home: &Home, program: File) -> Result<(), HostError> {
-    install(home, build::own(), program)
+pub fn install_own(host_dir: &HostDir, program: File) -> Result<(), HostError> {
+    install(host_dir, build::current(), program)
 }
 
-/// Installs the program of a process, even if its file is gone. Returns `false` if the process has ended.
-pub fn install_running(home: &Home, running: &Running) -> Result<bool, HostError> {
-    let program = PathBuf::from(format!("/proc/{}/exe", running.instance.pid));
-    let opened = home::absent_is_none(File::open(&program)).map_err(at(&program))?;
-    opened.map_or(Ok(false), |program| install(home, &running.build, program).map(|()| true))
+/// Installs the program of a running process, even if its file was deleted. Returns `false` if the process has exited.
+pub fn install_running(host_dir: &HostDir, process: &RunningProcess) -> Result<bool, HostError> {
+    let program = PathBuf::from(format!("/proc/{}/exe", process.instance.pid));
+    let program_file = host_dir::not_found_as_none(File::open(&program)).map_err(with_path(&program))?;
+    program_file.map_or(Ok(false), |program| install(host_dir, &process.build, program).map(|()| true))
 }
 
-/// Installs a program, unless its build is there.
-pub fn install(home: &Home, build: &str, mut program: File) -> Result<(), HostError> {
-    let Some(mut arrival) = Arrival::begin(home, build)? else { return Ok(()) };
-    io::copy(&mut program, &mut arrival.program).map_err(at(&home.file("builds")))?;
-    arrival.finish()
+/// Installs a program, unless its build is already installed.
+pub fn install(host_dir: &HostDir, build: &str, mut program: File) -> Result<(), HostError> {
+    let Some(mut pending_install) = PendingInstall::start(host_dir, build)? else { return Ok(()) };
+    io::copy(&mut program, &mut pending_install.program).map_err(with_path(&host_dir.file("builds")))?;
+    pending_install.finish()
 }
 
-/// Marks one build as being on trial, and no other: see [`build::is_on_trial`].
-pub fn set_on_trial(home: &Home, on_trial: Option<&str>) -> Result<(), HostError> {
-    for build in list(home)? {
-        let dir = dir(home, &build)?;
-        let mark = dir.join(build::ON_TRIAL);
-        let changed = match (mark.try_exists().map_err(at(&mark))?, on_trial == Some(&build)) {
-            (false, true) => File::create(&mark).and_then(|_| File::open(&dir)?.sync_all()),
-            (true, false) => fs::remove_file(&mark),
+/// Marks one build as on trial (it can still be rolled back) and clears the mark of all others. See
+/// [`build::is_on_trial`].
+pub fn set_on_trial(host_dir: &HostDir, on_trial: Option<&str>) -> Result<(), HostError> {
+    for build in list(host_dir)? {
+        let dir = dir(host_dir, &build)?;
+        let marker_file = dir.join(build::ON_TRIAL_FILE);
+        let result = match (marker_file.try_exists().map_err(with_path(&marker_file))?, on_trial == Some(&build)) {
+            (false, true) => File::create(&marker_file).and_then(|_| File::open(&dir)?.sync_all()),
+            (true, false) => fs::remove_file(&marker_file),
             (true, true) | (false, false) => Ok(()),
         };
-        changed.map_err(at(&mark))?;
+        result.map_err(with_path(&marker_file))?;
     }
+
     Ok(())
 }
 
-/// Deletes all but the newest [`BUILDS_KEPT`] of the builds that are not `needed`.
-pub fn prune(home: &Home, needed: &[&str]) -> Result<(), HostError> {
-    let mut spare = Vec::new();
-    for build in list(home)?.into_iter().filter(|build| !needed.contains(&build.as_str())) {
-        let dir = dir(home, &build)?;
-        spare.push((dir.metadata().and_then(|found| found.modified()).map_err(at(&dir))?, dir));
+/// Deletes all but the newest [`BUILDS_KEPT`] of the builds that are not `needed_builds`.
+pub fn prune(host_dir: &HostDir, needed_builds: &[&str]) -> Result<(), HostError> {
+    let mut unneeded_builds = Vec::new();
+    for build in list(host_dir)?.into_iter().filter(|build| !needed_builds.contains(&build.as_str())) {
+        let dir = dir(host_dir, &build)?;
+        unneeded_builds.push((dir.metadata().and_then(|metadata| metadata.modified()).map_err(with_path(&dir))?, dir));
     }
-    spare.sort_unstable();
-    spare.iter().rev().skip(BUILDS_KEPT).try_for_each(|(_, dir)| {
-        // Under its own name, half of a build would count as installed.
-        let old = home.file("builds").join("old");
-        let removed = home::absent_is_none(fs::remove_dir_all(&old)).and_then(|_| durable::publish(dir, &old));
-        removed.and_then(|()| fs::remove_dir_all(&old)).map_err(at(dir))
+
+    unneeded_builds.sort_unstable();
+    unneeded_builds.iter().rev().skip(BUILDS_KEPT).try_for_each(|(_, dir)| {
+        // Rename the directory first, because a partly deleted build would count as installed under its own name.
+        let trash_dir = host_dir.file("builds").join("old");
+        let result =
+            host_dir::not_found_as_none(fs::remove_dir_all(&trash_dir)).and_then(|_| durable::publish(dir, &trash_dir));
+        result.and_then(|()| fs::remove_dir_all(&trash_dir)).map_err(with_path(dir))
     })
 }
 
@@ -224,23 +247,25 @@ mod tests {
     use std::io::Write as _;
 
     #[test]
-    fn a_build_that_skips_a_step_of_a_format_is_refused() {
-        let reads = Formats { oldest: 3, newest: 5 };
-        assert_eq!([3, 5].map(|writes| reads.is_newer_than(writes)), [Ok(true), Ok(false)]);
-        assert!(reads.is_newer_than(2).is_err_and(|why| why.ends_with("a build that reads both")));
-        assert!(reads.is_newer_than(6).is_err_and(|why| why.ends_with("choose a newer build")));
+    fn build_that_skips_a_format_step_is_rejected() {
+        let readable_formats = FormatRange { oldest: 3, newest: 5 };
+        assert_eq!([3, 5].map(|written_format| readable_formats.is_newer_than(written_format)), [Ok(true), Ok(false)]);
+        assert!(readable_formats.is_newer_than(2).is_err_and(|reason| reason.ends_with("a build that reads both")));
+        assert!(readable_formats.is_newer_than(6).is_err_and(|reason| reason.ends_with("choose a newer build")));
     }
 
     #[test]
-    fn an_order_cannot_name_a_path_and_another_program_is_not_installed() {
-        let temporary = tempfile::tempdir().expect("a temporary directory");
-        let home = Home::new(temporary.path()).expect("absolute");
+    fn path_as_build_name_and_wrong_program_are_rejected() {
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
+        let host_dir = HostDir::new(temp_dir.path()).expect("absolute");
         for path in ["../../usr/bin", "/bin", "..", "0/../..", "", "0 ; reboot"] {
-            assert!(matches!(dir(&home, path), Err(HostError::BuildName(_))), "{path}");
+            assert!(matches!(dir(&host_dir, path), Err(HostError::BuildName(_))), "{path}");
         }
-        let mut arrival = Arrival::begin(&home, "0.1.0+0123456789ab").expect("writable").expect("new");
-        arrival.program.write_all(&fs::read("/bin/sh").expect("a program")).expect("writable");
-        assert!(matches!(arrival.finish(), Err(HostError::Build { .. })));
-        assert!(list(&home).expect("readable").is_empty());
+
+        let mut pending_install =
+            PendingInstall::start(&host_dir, "0.1.0+0123456789ab").expect("writable").expect("new");
+        pending_install.program.write_all(&fs::read("/bin/sh").expect("a program")).expect("writable");
+        assert!(matches!(pending_install.finish(), Err(HostError::Build { .. })));
+        assert!(list(&host_dir).expect("readable").is_empty());
     }
 }

@@ -1,6 +1,8 @@
-//! The file that configures a node's cell endpoint.
+//! The file that configures a node's cell endpoint: the S3 listeners through which clients reach the node without a
+//! router.
 //!
-//! Older builds reject `[endpoint]` in a node's main configuration, so a separate file keeps rollbacks working.
+//! Older builds reject an `[endpoint]` table in a node's main configuration, so it is kept in a separate file to allow
+//! rollbacks.
 
 use crate::{error::HostError, files::replace};
 use std::{
@@ -10,44 +12,44 @@ use std::{
 };
 use toml::Table;
 
-/// The endpoint file that belongs to a configuration file.
-pub fn path(config: &Path) -> PathBuf {
-    config.with_extension("endpoint.toml")
+/// Returns the path of the endpoint file that accompanies a node's main configuration file.
+pub fn path(config_path: &Path) -> PathBuf {
+    config_path.with_extension("endpoint.toml")
 }
 
-/// The file's text; `None` if it does not exist.
+/// Returns the file's text, or `None` if it does not exist.
 ///
 /// # Errors
-/// When the file cannot be read.
-pub fn read(config: &Path) -> Result<Option<String>, HostError> {
-    let file = path(config);
+/// Fails if the file cannot be read.
+pub fn read(config_path: &Path) -> Result<Option<String>, HostError> {
+    let file = path(config_path);
     match fs::read_to_string(&file) {
         Ok(text) => Ok(Some(text)),
-        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(why) => Err(HostError::File { file, why }),
+        Err(reason) if reason.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(reason) => Err(HostError::File { file, reason }),
     }
 }
 
 /// Replaces the file, or removes it if `text` is `None`.
 ///
 /// # Errors
-/// When the file cannot be read or changed.
-pub fn write(config: &Path, text: Option<&str>) -> Result<(), HostError> {
-    if read(config)?.as_deref() == text {
+/// Fails if the file cannot be read or changed.
+pub fn write(config_path: &Path, text: Option<&str>) -> Result<(), HostError> {
+    if read(config_path)?.as_deref() == text {
         return Ok(());
     }
-    let file = path(config);
+    let file = path(config_path);
     match text {
         Some(text) => replace(&file, text),
-        None => fs::remove_file(&file).map_err(|why| HostError::File { file, why }),
+        None => fs::remove_file(&file).map_err(|reason| HostError::File { file, reason }),
     }
 }
 
 /// The configured addresses by listener name, for display. Empty if the file is missing or invalid.
-pub fn listeners(config: &Path) -> Vec<(String, SocketAddr)> {
-    let file = read(config).ok().flatten().and_then(|text| text.parse::<Table>().ok()).unwrap_or_default();
-    let plain = file.get("endpoint");
-    [("endpoint", plain), ("endpoint-tls", plain.and_then(|plain| plain.get("tls")))]
+pub fn listeners(config_path: &Path) -> Vec<(String, SocketAddr)> {
+    let document = read(config_path).ok().flatten().and_then(|text| text.parse::<Table>().ok()).unwrap_or_default();
+    let http_table = document.get("endpoint");
+    [("endpoint", http_table), ("endpoint-tls", http_table.and_then(|http_table| http_table.get("tls")))]
         .into_iter()
         .filter_map(|(name, table)| Some((name.into(), table?.get("listen")?.as_str()?.parse().ok()?)))
         .collect()

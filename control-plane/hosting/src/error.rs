@@ -1,25 +1,25 @@
-//! Errors of the files and processes of a host.
+//! Errors in managing the files, builds and processes of a host.
 
 use crate::process::ProcessError;
 use std::{io, path::PathBuf};
 
-/// Why something on a host failed.
+/// A failed operation on a host's files, builds or processes.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    #[error("{}: {why}", file.display())]
-    File { file: PathBuf, why: io::Error },
+    #[error("{}: {reason}", file.display())]
+    File { file: PathBuf, reason: io::Error },
     #[error(transparent)]
     Process(#[from] ProcessError),
-    #[error("{} is not valid: {why}", file.display())]
-    Invalid { file: PathBuf, why: String },
+    #[error("{} is not valid: {reason}", file.display())]
+    Invalid { file: PathBuf, reason: String },
     #[error("invalid build id {0:?}; expected an id such as 0.1.0+078f2ff431dd")]
     BuildName(String),
-    #[error("build {build} cannot be installed: {why}")]
-    Build { build: String, why: String },
+    #[error("build {build} cannot be installed: {reason}")]
+    Build { build: String, reason: String },
 }
 
-/// Adds the file's name to an error.
-pub fn at(file: &std::path::Path) -> impl Fn(io::Error) -> HostError + use<> {
+/// Returns a function for `map_err` that adds the file's path to an I/O error.
+pub fn with_path(file: &std::path::Path) -> impl Fn(io::Error) -> HostError + use<> {
     let file = file.to_owned();
-    move |why| HostError::File { file: file.clone(), why }
+    move |reason| HostError::File { file: file.clone(), reason }
 }

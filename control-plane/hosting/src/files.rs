@@ -1,6 +1,6 @@
 //! Writes the private files of a machine: secrets, and the configurations of its processes.
 
-use crate::error::{HostError, at};
+use crate::error::{HostError, with_path};
 use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::{durable, tls::TlsConfig};
 use serde::Serialize;
@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A node's configuration file, field for field what `bulkhead-cell` reads.
+/// A node's configuration file. Its fields match the configuration that `bulkhead-cell` reads.
 #[derive(Serialize)]
 pub struct NodeConfig<'a> {
     pub cell: &'a CellId,
@@ -51,25 +51,25 @@ pub fn to_toml<T: Serialize>(value: &T) -> String {
 /// Creates a directory that only its owner may enter, and its parents.
 ///
 /// # Errors
-/// When it cannot be created.
-pub fn private_dir(dir: &Path) -> Result<(), HostError> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at(dir))
+/// Fails if the directory cannot be created.
+pub fn create_private_dir(dir: &Path) -> Result<(), HostError> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(with_path(dir))
 }
 
 /// Atomically writes a file that only its owner may read, unless it exists.
 ///
 /// # Errors
-/// When it cannot be written.
-pub fn write_once(file: &Path, content: impl FnOnce() -> String) -> Result<(), HostError> {
-    if file.try_exists().map_err(at(file))? { Ok(()) } else { replace(file, &content()) }
+/// Fails if the file cannot be written.
+pub fn write_if_missing(file: &Path, content: impl FnOnce() -> String) -> Result<(), HostError> {
+    if file.try_exists().map_err(with_path(file))? { Ok(()) } else { replace(file, &content()) }
 }
 
 /// Atomically and durably writes or replaces a file that only its owner may read.
 ///
 /// # Errors
-/// When it cannot be written.
+/// Fails if the file cannot be written.
 pub fn replace(file: &Path, content: &str) -> Result<(), HostError> {
-    durable::replace(file, durable::PRIVATE, content.as_bytes()).map_err(at(file))
+    durable::replace(file, durable::PRIVATE_MODE, content.as_bytes()).map_err(with_path(file))
 }
 
 #[cfg(test)]
@@ -77,11 +77,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_that_cannot_be_looked_up_is_not_replaced() {
+    fn secret_is_not_replaced_if_existence_check_fails() {
         let dir = tempfile::tempdir().expect("a directory");
         let key = dir.path().join("cell.key");
         std::os::unix::fs::symlink(&key, &key).expect("a link to itself");
-        assert!(write_once(&key, || "another key".into()).is_err());
+        assert!(write_if_missing(&key, || "another key".into()).is_err());
         assert!(key.is_symlink());
     }
 }

@@ -1,65 +1,76 @@
-//! Compares a host's disks and memory with what a node of a blueprint needs. Pure.
+//! Compares a host's disks and memory with the requirements of a blueprint's node. Performs no I/O.
 
-use crate::wire::{Machine, Report};
+use crate::protocol::{HostReport, Machine};
 use bulkhead_model::{
     Blueprint,
     blueprint::hardware::Hardware,
     text::{bytes, count},
 };
 
-impl Report {
-    /// Free space on the disk that would hold the index.
+impl HostReport {
+    /// Returns the free space on the first disk, which would hold the node's index (its metadata database).
     pub fn index_free_bytes(&self) -> u64 {
         self.disks.first().map_or(self.free_bytes, |disk| disk.free_bytes)
     }
 
-    /// The number of disks that would hold chunks, and their free space together.
+    /// Returns the number of disks that would hold chunks, and their total free space.
     pub fn data_disks(&self, has_index_disk: bool) -> (u64, u64) {
-        let all = self.disks.len().max(1) as u64;
+        let disk_count = self.disks.len().max(1) as u64;
         match has_index_disk {
-            true => (all - 1, self.free_bytes.saturating_sub(self.index_free_bytes())),
-            false => (all, self.free_bytes),
+            true => (disk_count - 1, self.free_bytes.saturating_sub(self.index_free_bytes())),
+            false => (disk_count, self.free_bytes),
         }
     }
 
-    /// The most that a node can store if each chunk has `shards` shards on different disks, which limits the use of a
-    /// disk that is much larger than the others. `first` is the space for chunks on the index's disk.
-    pub fn shard_space(&self, first: Option<u64>, shards: u32) -> u64 {
-        let mut sizes: Vec<u64> = self.disks.iter().skip(1).map(|disk| disk.free_bytes).chain(first).collect();
+    /// Returns the maximum number of bytes that a node can store with erasure coding, if it keeps `shards` shards of
+    /// each chunk and each must be on a different disk. Under that rule, a disk that is much larger than the others
+    /// cannot be filled. `index_disk_bytes` is the space for chunks on the disk that holds the index.
+    pub fn shard_space(&self, index_disk_bytes: Option<u64>, shards: u32) -> u64 {
+        let mut sizes: Vec<u64> =
+            self.disks.iter().skip(1).map(|disk| disk.free_bytes).chain(index_disk_bytes).collect();
         sizes.sort_unstable();
-        // The `large` largest disks hold one shard each, and the other disks must hold the rest.
-        let bound = |large: u32| {
-            let others: u64 = sizes.iter().rev().skip(large as usize).sum();
-            others / u64::from(shards - large) * u64::from(shards)
+
+        // Each of the `large_disks` largest disks can hold only one shard per chunk, so the remaining shards must fit
+        // on the other disks. This gives one upper bound for each value of `large_disks`.
+        let upper_bound = |large_disks: u32| {
+            let remaining_bytes: u64 = sizes.iter().rev().skip(large_disks as usize).sum();
+            remaining_bytes / u64::from(shards - large_disks) * u64::from(shards)
         };
-        (1..shards).map(bound).min().unwrap_or(u64::MAX)
+        (1..shards).map(upper_bound).min().unwrap_or(u64::MAX)
     }
 }
 
-/// Why the host is too small for a node; `None` if it is not.
-pub fn shortfall(machine: &Machine, report: &Report, blueprint: &Blueprint) -> Option<String> {
-    let (disks, free) = report.data_disks(blueprint.has_index_disk());
-    let first = (!blueprint.has_index_disk()).then(|| report.index_free_bytes());
-    let for_shards = report.shard_space(first, blueprint.disks_per_node_min());
-    // Cells that were stamped before blueprints described hardware must still find hosts for replacements.
-    let (index, memory) = match blueprint.hardware == Hardware::default() && blueprint.erasure().is_none() {
+/// Returns why the host is too small for a node, or `None` if it is large enough.
+pub fn shortfall(machine: &Machine, report: &HostReport, blueprint: &Blueprint) -> Option<String> {
+    let (disk_count, free_bytes) = report.data_disks(blueprint.has_index_disk());
+    let index_disk_bytes = (!blueprint.has_index_disk()).then(|| report.index_free_bytes());
+    let shard_bytes = report.shard_space(index_disk_bytes, blueprint.disks_per_node_min());
+
+    // An older blueprint declares no hardware. Apply only the minimal requirements to it, so that its existing cells
+    // can still find hosts for replacement nodes.
+    let (index_bytes, memory_bytes) = match blueprint.hardware == Hardware::default() && blueprint.erasure().is_none() {
         true => (0, blueprint.memory_bytes_min()),
         false => (blueprint.index_space(), blueprint.memory_bytes()),
     };
-    let (has, needs) = if blueprint.has_newer_keys() && report.disks.is_empty() {
+
+    let (available, required) = if blueprint.requires_directory_format_12() && report.disks.is_empty() {
         ("an older build".into(), "a newer one".into())
-    } else if disks < blueprint.data_disks().into() {
-        (count(disks, "data disk"), blueprint.data_disks().to_string())
-    } else if free < blueprint.data_space() {
-        (format!("{} free", bytes(free)), bytes(blueprint.data_space()))
-    } else if for_shards < blueprint.data_space() {
-        (format!("disks of unequal sizes that can hold {} of shards", bytes(for_shards)), bytes(blueprint.data_space()))
-    } else if report.index_free_bytes() < index {
-        (format!("{} free for the index", bytes(report.index_free_bytes())), bytes(index))
-    } else if machine.memory_bytes < memory {
-        (format!("{} of memory", bytes(machine.memory_bytes)), bytes(memory))
+    } else if disk_count < blueprint.data_disks().into() {
+        (count(disk_count, "data disk"), blueprint.data_disks().to_string())
+    } else if free_bytes < blueprint.data_space() {
+        (format!("{} free", bytes(free_bytes)), bytes(blueprint.data_space()))
+    } else if shard_bytes < blueprint.data_space() {
+        (
+            format!("disks of unequal sizes that can hold {} of shards", bytes(shard_bytes)),
+            bytes(blueprint.data_space()),
+        )
+    } else if report.index_free_bytes() < index_bytes {
+        (format!("{} free for the index", bytes(report.index_free_bytes())), bytes(index_bytes))
+    } else if machine.memory_bytes < memory_bytes {
+        (format!("{} of memory", bytes(machine.memory_bytes)), bytes(memory_bytes))
     } else {
         return None;
     };
-    Some(format!("has {has}, but a node of blueprint {} needs {needs}", blueprint.name))
+
+    Some(format!("has {available}, but a node of blueprint {} needs {required}", blueprint.name))
 }

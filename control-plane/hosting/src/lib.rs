@@ -1,7 +1,8 @@
-//! Runs a fleet's processes on one machine: its directory, installed builds and run files, and the orders and reports
-//! that describe them.
+//! Manages a fleet's processes on one machine: the data directory, the installed builds, the records of started
+//! processes (run files), and the messages between a host and the control plane.
 //!
-//! The host agent, the control plane's provisioners and the command line share this crate. It must know none of them.
+//! The host agent, the control plane's provisioners and the CLI all use this crate, so it must not depend on any of
+//! them.
 
 pub mod bootstrap;
 pub mod builds;
@@ -9,10 +10,10 @@ pub mod endpoint_file;
 pub mod error;
 pub mod files;
 pub mod hardware;
-pub mod home;
+pub mod host_dir;
 pub mod limits;
 pub mod process;
+pub mod protocol;
 pub mod readiness;
 pub mod restarts;
 pub mod run_file;
-pub mod wire;

@@ -1,39 +1,42 @@
-//! The bounds that the control plane, the agent and the command line must agree on.
+//! Timeouts and limits that the control plane, the host agent and the CLI share.
 
 use std::time::Duration;
 
-/// The pauses of an agent between two passes, two checks for a changed report, and after a build could not be fetched.
+/// The host agent's intervals, in order: between reconciliation passes, between checks for a changed status report, and
+/// before retrying a failed download of a build.
 pub const AGENT_INTERVAL: Duration = Duration::from_millis(500);
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 pub const FETCH_PAUSE: Duration = Duration::from_secs(10);
-/// Timeout of an agent's call.
+/// Timeout of an HTTP request that the host agent sends.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const READINESS_BYTES_MAX: usize = 64 << 10;
-/// How long the control plane delays its answer to a report while the orders are unchanged. An idle host reports this often.
-pub const HEARTBEAT: Duration = Duration::from_secs(10);
-/// The pause before a report is sent again to a node that failed.
-pub const REPORT_RETRY: Duration = Duration::from_secs(1);
-/// How long a program may take to check its configuration, and the pause before a wrong one is checked again.
+/// How long the control plane holds a host's report request open while the host's orders (its desired state) are
+/// unchanged. An idle host therefore reports this often.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// The delay before a report is sent again to a control plane node after a failed attempt.
+pub const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a program may take to check its configuration, and the pause before an invalid configuration is checked
+/// again.
 pub const CONFIG_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The length of a build's name.
-pub const BUILD_NAME_MAX: usize = 64;
-/// The size of a program, and the time for fetching it.
+/// The maximum length of a build's name.
+pub const BUILD_NAME_LEN_MAX: usize = 64;
+/// The maximum size of a build's executable, and the timeout for fetching it.
 pub const BUILD_BYTES_MAX: usize = 1 << 30;
 pub const BUILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// Builds that a host keeps beside those it needs, to go back to.
+/// The number of unused builds that a host keeps for rollbacks.
 pub const BUILDS_KEPT: usize = 3;
 
-/// Pause before a dead node process is restarted. It doubles with each death in a row.
+/// The pause before a crashed node process is restarted. It doubles with each consecutive crash.
 pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause before a restart.
 pub const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A process that has ended so often in a row is reported with its last words.
-pub const RESTARTS_TOLD: u32 = 3;
+/// A process that has exited this many times in a row is reported with the end of its log.
+pub const RESTARTS_BEFORE_REPORT: u32 = 3;
 /// How long a stopped process may take to exit before it is killed.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Clocks that differ by more are a problem. S3 refuses signatures that are 15 minutes off.
-pub const CLOCK_APART: Duration = Duration::from_secs(10);
-/// Pause between two checks of an awaited condition on this machine.
+/// Clocks that differ by more than this are reported as a problem. S3 rejects signatures that are 15 minutes off.
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
+/// The interval at which a condition is polled, such as the exit of a process.
 pub const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// Days for which a deleted account can be undeleted in a new fleet.
 pub const RESTORE_DAYS: u64 = 7;

@@ -1,7 +1,9 @@
-//! Starts, finds and stops local processes through their run files.
+//! Starts, finds and stops local processes through their run files, which record each process's PID and command line. A
+//! process that an operator has stopped is *held*: it is not restarted automatically.
 //!
-//! Starting or stopping a process locks the run directory, so no process is started twice. A child inherits the lock until it executes its program.
-//! If the parent is killed, the next holder of the lock finds the child by its command line.
+//! Starting or stopping a process locks the run directory, so no process is started twice. A child inherits the lock
+//! until it calls `exec`. If the parent is killed before it records the PID, the next holder of the lock finds the
+//! child by its command line.
 
 use super::run_file::{Instance, Role, RunFile};
 use crate::limits::{POLL_PAUSE, STOP_TIMEOUT};
@@ -24,23 +26,23 @@ use tokio::process::Command;
 /// An error of a process or of its run file.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
-    #[error("{name} cannot be started ({program}): {why}")]
-    Start { name: String, program: String, why: io::Error },
-    #[error("{name} cannot be signalled: {why}")]
-    Signal { name: String, why: io::Error },
+    #[error("{name} cannot be started ({program}): {reason}")]
+    Start { name: String, program: String, reason: io::Error },
+    #[error("{name} cannot be signalled: {reason}")]
+    Signal { name: String, reason: io::Error },
     #[error("{name} is still running")]
-    Immortal { name: String },
-    #[error("process {name:?} not found; `bulkhead node list` shows: {known}")]
-    NoSuch { name: String, known: String },
-    #[error("{}: {why}", file.display())]
-    File { file: PathBuf, why: io::Error },
-    #[error("{} is not a run file: {why}", file.display())]
-    Malformed { file: PathBuf, why: serde_json::Error },
+    StillRunning { name: String },
+    #[error("process {name:?} not found; `bulkhead node list` shows: {known_names}")]
+    NotFound { name: String, known_names: String },
+    #[error("{}: {reason}", file.display())]
+    File { file: PathBuf, reason: io::Error },
+    #[error("{} is not a run file: {reason}", file.display())]
+    Malformed { file: PathBuf, reason: serde_json::Error },
 }
 
 /// How to start a process.
 #[derive(Debug, Clone)]
-pub struct Spec {
+pub struct ProcessSpec {
     pub name: String,
     pub role: Role,
     pub cell: Option<CellId>,
@@ -51,101 +53,104 @@ pub struct Spec {
     pub log: PathBuf,
 }
 
-/// The addresses of a process by the name of the listener.
+/// Builds a map from listener name to address.
 pub fn addresses<const N: usize>(listeners: [(&str, SocketAddr); N]) -> BTreeMap<String, SocketAddr> {
     listeners.into_iter().map(|(name, address)| (name.to_owned(), address)).collect()
 }
 
-/// A path as a command-line argument.
-pub fn text(path: &Path) -> String {
+/// Converts a path to a string for use as a command-line argument.
+pub fn path_to_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
 /// Whether to start a process that an operator stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hold {
+pub enum HoldPolicy {
     /// Leave the process stopped.
     Respect,
-    /// Start the process: an operator asked for it.
-    Lift,
+    /// Start the process anyway, because an operator requested it.
+    Override,
 }
 
-impl From<RunFile> for Spec {
-    fn from(run: RunFile) -> Self {
-        let RunFile { name, role, cell, az, node, argv, addresses, log, instance: _, held: _, stopped: _ } = run;
+impl From<RunFile> for ProcessSpec {
+    fn from(run_file: RunFile) -> Self {
+        let RunFile { name, role, cell, az, node, argv, addresses, log, instance: _, held: _, stopped: _ } = run_file;
         Self { name, role, cell, az, node, argv, addresses, log }
     }
 }
 
 /// The result of [`Processes::start`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Started {
-    Now,
-    /// The process was running.
-    Already,
+pub enum StartOutcome {
+    Started,
+    /// The process was already running.
+    AlreadyRunning,
     /// An operator stopped the process, so it was not started.
     Held,
 }
 
-/// How to end a process.
+/// How to stop a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub enum StopMode {
     /// SIGTERM, then SIGKILL after [`STOP_TIMEOUT`].
-    Stop,
-    /// SIGKILL at once, as an injected fault or when nothing needs to be finished.
+    Graceful,
+    /// SIGKILL immediately. Used to simulate a crash, or when the process has no work to finish.
     Kill,
 }
 
-/// The processes with a run file in one directory. Cheap to clone.
+/// Manages the processes whose run files are in one directory. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Processes {
-    run: PathBuf,
+    run_dir: PathBuf,
     mode: Mode,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// A whole fleet shares the machine.
+    /// A whole fleet shares the machine, so each process gets fewer worker threads.
     Shared,
     Dedicated,
     Supervised,
 }
 
 impl Processes {
-    /// `run` is the directory of the run files; it is created when the first process starts.
-    pub fn new(run: PathBuf) -> Self {
-        Self { run, mode: Mode::Shared }
+    /// `run_dir` is the directory of the run files. It is created when the first process starts.
+    pub fn new(run_dir: PathBuf) -> Self {
+        Self { run_dir, mode: Mode::Shared }
     }
 
-    /// The same for processes that may each use all cores.
-    pub fn dedicated(run: PathBuf) -> Self {
-        Self { run, mode: Mode::Dedicated }
+    /// Like [`Processes::new`], for processes that may each use all cores.
+    pub fn dedicated(run_dir: PathBuf) -> Self {
+        Self { run_dir, mode: Mode::Dedicated }
     }
 
-    /// The same for a process that writes to the output of this one, and has no log.
-    pub fn supervised(run: PathBuf) -> Self {
-        Self { run, mode: Mode::Supervised }
+    /// Like [`Processes::new`], for a child that inherits this process's standard output and error instead of writing
+    /// to a log file.
+    pub fn supervised(run_dir: PathBuf) -> Self {
+        Self { run_dir, mode: Mode::Supervised }
     }
 
-    /// All processes, control plane first, then routers, then cells.
+    /// Returns all processes: the control plane first, then routers, then cells.
     ///
     /// # Errors
-    /// When a run file cannot be read. The same holds for all calls below.
+    /// Fails if a run file cannot be read. The same applies to all methods below.
     pub fn list(&self) -> Result<Vec<RunFile>, ProcessError> {
-        let entries = match fs::read_dir(&self.run) {
+        let entries = match fs::read_dir(&self.run_dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(why) => return Err(ProcessError::File { file: self.run.clone(), why }),
+            Err(reason) => return Err(ProcessError::File { file: self.run_dir.clone(), reason }),
         };
-        let mut found = Vec::new();
+
+        let mut run_files = Vec::new();
         for entry in entries {
-            let file = entry.map_err(|why| ProcessError::File { file: self.run.clone(), why })?.path();
+            let file = entry.map_err(|reason| ProcessError::File { file: self.run_dir.clone(), reason })?.path();
             if file.extension().is_some_and(|extension| extension == "json") {
-                found.extend(read(&file)?);
+                run_files.extend(read(&file)?);
             }
         }
-        found.sort_by(|a, b| (a.role, &a.cell, a.node).cmp(&(b.role, &b.cell, b.node)));
-        Ok(found)
+
+        run_files.sort_by(|a, b| (a.role, &a.cell, a.node).cmp(&(b.role, &b.cell, b.node)));
+        Ok(run_files)
     }
 
     /// The process with this name, if there is one.
@@ -155,120 +160,139 @@ impl Processes {
 
     /// The process with this name, or an error that lists all names.
     pub fn get(&self, name: &str) -> Result<RunFile, ProcessError> {
-        if let Some(run) = self.find(name)? {
-            return Ok(run);
+        if let Some(run_file) = self.find(name)? {
+            return Ok(run_file);
         }
-        let known = self.list()?.into_iter().map(|run| run.name).collect::<Vec<_>>().join(", ");
-        Err(ProcessError::NoSuch { name: name.into(), known })
+        let known_names = self.list()?.into_iter().map(|run_file| run_file.name).collect::<Vec<_>>().join(", ");
+        Err(ProcessError::NotFound { name: name.into(), known_names })
     }
 
-    /// Starts a detached process: in its own process group, without input, and with its output appended to its log. Must be called within a
-    /// tokio runtime, which reaps the process.
-    pub fn start(&self, spec: &Spec, hold: Hold) -> Result<Started, ProcessError> {
+    /// Starts a detached process: in its own process group, without input, and with its output appended to its log.
+    /// Must be called within a tokio runtime, which reaps the process.
+    pub fn start(&self, spec: &ProcessSpec, hold_policy: HoldPolicy) -> Result<StartOutcome, ProcessError> {
         let _lock = self.lock()?;
-        let stopped = match self.find(&spec.name)? {
-            Some(run) if run.is_alive() => return Ok(Started::Already),
-            Some(run) if run.held && hold == Hold::Respect => return Ok(Started::Held),
-            run => run.and_then(|run| run.stopped),
+        let stopped_instance = match self.find(&spec.name)? {
+            Some(run_file) if run_file.is_alive() => return Ok(StartOutcome::AlreadyRunning),
+            Some(run_file) if run_file.held && hold_policy == HoldPolicy::Respect => return Ok(StartOutcome::Held),
+            run_file => run_file.and_then(|run_file| run_file.stopped),
         };
-        let Spec { name, role, cell, az, node, argv, addresses, log } = spec.clone();
-        let run = RunFile { name, role, cell, az, node, argv, addresses, log, instance: None, held: false, stopped };
-        self.save(&run)?;
+
+        let ProcessSpec { name, role, cell, az, node, argv, addresses, log } = spec.clone();
+        let run_file = RunFile {
+            name,
+            role,
+            cell,
+            az,
+            node,
+            argv,
+            addresses,
+            log,
+            instance: None,
+            held: false,
+            stopped: stopped_instance,
+        };
+
+        self.save(&run_file)?;
         let instance = spawn(spec, self.mode)?;
-        FailPoint::ProcessStarted.pass();
-        self.save(&RunFile { instance, ..run })?;
-        Ok(Started::Now)
+        FailPoint::ProcessStarted.hit();
+        self.save(&RunFile { instance, ..run_file })?;
+        Ok(StartOutcome::Started)
     }
 
     /// Starts a process with the command line in its run file, even if an operator stopped it.
-    pub fn start_again(&self, run: RunFile) -> Result<Started, ProcessError> {
-        self.start(&run.into(), Hold::Lift)
+    pub fn start_even_if_held(&self, run_file: RunFile) -> Result<StartOutcome, ProcessError> {
+        self.start(&run_file.into(), HoldPolicy::Override)
     }
 
-    /// Starts a process that has ended by itself.
-    pub fn revive(&self, run: RunFile) -> Result<Started, ProcessError> {
-        self.start(&run.into(), Hold::Respect)
+    /// Restarts a process that has exited by itself.
+    pub fn restart_unless_held(&self, run_file: RunFile) -> Result<StartOutcome, ProcessError> {
+        self.start(&run_file.into(), HoldPolicy::Respect)
     }
 
-    /// Ends a process and marks it as held, so that only an operator starts it again. Returns once the process has ended.
-    pub async fn end(&self, name: &str, end: End, clock: &Clock) -> Result<(), ProcessError> {
-        let run = {
+    /// Stops a process and marks it as held, so that only an operator starts it again. Returns once the process has
+    /// exited.
+    pub async fn stop_mode(&self, name: &str, stop_mode: StopMode, clock: &Clock) -> Result<(), ProcessError> {
+        let run_file = {
             let _lock = self.lock()?;
-            let run = self.get(name)?;
-            let stopped = run.instance.clone().filter(Instance::is_alive).or(run.stopped);
-            let run = RunFile { held: true, stopped, ..run };
-            self.save(&run)?;
-            run
+            let run_file = self.get(name)?;
+            let stopped_instance = run_file.instance.clone().filter(Instance::is_alive).or(run_file.stopped);
+            let run_file = RunFile { held: true, stopped: stopped_instance, ..run_file };
+            self.save(&run_file)?;
+            run_file
         };
-        run.end(end, clock).await
+
+        run_file.stop_mode(stop_mode, clock).await
     }
 
-    /// Lets whoever keeps a held process running start it again.
+    /// Clears the held mark of a process, so that it can be restarted automatically.
     pub fn release(&self, name: &str) -> Result<(), ProcessError> {
         let _lock = self.lock()?;
         self.save(&RunFile { held: false, ..self.get(name)? })
     }
 
-    /// Has a process start with the program of its name in another directory, from its next start on.
-    pub fn set_programs(&self, name: &str, dir: &Path) -> Result<RunFile, ProcessError> {
+    /// Changes a process to use the program of the same name in `dir` from its next start on.
+    pub fn set_program_dir(&self, name: &str, dir: &Path) -> Result<RunFile, ProcessError> {
         let _lock = self.lock()?;
-        let run = self.get(name)?.with_program_in(dir);
-        self.save(&run).map(|()| run)
+        let run_file = self.get(name)?.with_program_in(dir);
+        self.save(&run_file).map(|()| run_file)
     }
 
-    /// Deletes the run file of a process that has ended, if it exists.
+    /// Deletes the run file of a process that has exited, if the file exists.
     pub fn forget(&self, name: &str) -> Result<(), ProcessError> {
         let _lock = self.lock()?;
         let file = self.file(name);
         match self.find(name)? {
-            Some(run) if run.is_alive() => Err(ProcessError::Immortal { name: name.into() }),
-            Some(_) => fs::remove_file(&file).map_err(|why| ProcessError::File { file, why }),
+            Some(run_file) if run_file.is_alive() => Err(ProcessError::StillRunning { name: name.into() }),
+            Some(_) => fs::remove_file(&file).map_err(|reason| ProcessError::File { file, reason }),
             None => Ok(()),
         }
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        self.run.join(format!("{name}.json"))
+        self.run_dir.join(format!("{name}.json"))
     }
 
-    fn save(&self, run: &RunFile) -> Result<(), ProcessError> {
-        let file = self.file(&run.name);
-        let text =
-            serde_json::to_string_pretty(run).map_err(|why| ProcessError::Malformed { file: file.clone(), why })?;
-        let written = durable::replace_with(&file, durable::ORDINARY, |new| {
-            // With sudo, the file stays readable for the service that keeps the process running.
+    fn save(&self, run_file: &RunFile) -> Result<(), ProcessError> {
+        let file = self.file(&run_file.name);
+        let text = serde_json::to_string_pretty(run_file)
+            .map_err(|reason| ProcessError::Malformed { file: file.clone(), reason })?;
+        let result = durable::replace_with(&file, durable::DEFAULT_MODE, |new_file| {
+            // Under sudo, give the file to the run directory's owner, so that the service that restarts the process can
+            // still read it.
             if rustix::process::geteuid().is_root() {
-                fchown(&*new, Some(self.run.metadata()?.uid()), None)?;
+                fchown(&*new_file, Some(self.run_dir.metadata()?.uid()), None)?;
             }
-            new.write_all(text.as_bytes())
+            new_file.write_all(text.as_bytes())
         });
-        written.map_err(|why| ProcessError::File { file: file.clone(), why })
+
+        result.map_err(|reason| ProcessError::File { file: file.clone(), reason })
     }
 
     /// Takes the lock of the run directory. It is released when the file is dropped.
     fn lock(&self) -> Result<File, ProcessError> {
-        let file = self.run.join("lock");
-        let locked = || -> io::Result<File> {
-            fs::create_dir_all(&self.run)?;
+        let file = self.run_dir.join("lock");
+        let acquire = || -> io::Result<File> {
+            fs::create_dir_all(&self.run_dir)?;
             let lock = OpenOptions::new().create(true).append(true).open(&file)?;
             lock.lock()?;
             Ok(lock)
         };
-        locked().map_err(|why| ProcessError::File { file: file.clone(), why })
+        acquire().map_err(|reason| ProcessError::File { file: file.clone(), reason })
     }
 }
 
 impl RunFile {
-    /// Ends the process, and returns once it has.
+    /// Stops the process, and returns once it has exited.
     ///
     /// # Errors
-    /// When it cannot be signalled, or does not end.
-    pub async fn end(&self, end: End, clock: &Clock) -> Result<(), ProcessError> {
-        let first = match end {
-            End::Stop => Signal::TERM,
-            End::Kill => Signal::KILL,
+    /// Fails if the process cannot be signalled or does not exit.
+    pub async fn stop_mode(&self, stop_mode: StopMode, clock: &Clock) -> Result<(), ProcessError> {
+        let first_signal = match stop_mode {
+            StopMode::Graceful => Signal::TERM,
+            StopMode::Kill => Signal::KILL,
         };
-        for signal in [first, Signal::KILL] {
+
+        for signal in [first_signal, Signal::KILL] {
             self.signal(signal)?;
             let deadline = clock.now() + STOP_TIMEOUT;
             while self.is_alive() && clock.now() < deadline {
@@ -278,7 +302,8 @@ impl RunFile {
                 return Ok(());
             }
         }
-        Err(ProcessError::Immortal { name: self.name.clone() })
+
+        Err(ProcessError::StillRunning { name: self.name.clone() })
     }
 }
 
@@ -286,56 +311,66 @@ fn read(file: &Path) -> Result<Option<RunFile>, ProcessError> {
     let text = match fs::read_to_string(file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(why) => return Err(ProcessError::File { file: file.to_owned(), why }),
+        Err(reason) => return Err(ProcessError::File { file: file.to_owned(), reason }),
     };
-    let run: RunFile =
-        serde_json::from_str(&text).map_err(|why| ProcessError::Malformed { file: file.to_owned(), why })?;
-    let instance = run.instance.or_else(|| Instance::started_as(&run.argv, &run.log));
-    Ok(Some(RunFile { instance, ..run }))
+
+    let run_file: RunFile =
+        serde_json::from_str(&text).map_err(|reason| ProcessError::Malformed { file: file.to_owned(), reason })?;
+    let instance = run_file.instance.or_else(|| Instance::find_by_command_line(&run_file.argv, &run_file.log));
+    Ok(Some(RunFile { instance, ..run_file }))
 }
 
-/// Starts a process, which may already have ended when this returns. Returns `None` if `/proc` cannot be read.
-fn spawn(spec: &Spec, mode: Mode) -> Result<Option<Instance>, ProcessError> {
+/// Starts a process, which may already have exited when this function returns. Returns `None` if `/proc` cannot be
+/// read.
+fn spawn(spec: &ProcessSpec, mode: Mode) -> Result<Option<Instance>, ProcessError> {
     let (program, arguments) =
         spec.argv.split_first().map_or(("", &[][..]), |(program, rest)| (program.as_str(), rest));
-    let failed = |why| ProcessError::Start { name: spec.name.clone(), program: program.into(), why };
+    let start_error = |reason| ProcessError::Start { name: spec.name.clone(), program: program.into(), reason };
     let mut command = Command::new(program);
     if mode != Mode::Supervised {
-        spec.log.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
-        let log = OpenOptions::new().create(true).append(true).open(&spec.log).map_err(failed)?;
-        command.stderr(log.try_clone().map_err(failed)?).stdout(log);
+        spec.log.parent().map_or(Ok(()), fs::create_dir_all).map_err(start_error)?;
+        let log = OpenOptions::new().create(true).append(true).open(&spec.log).map_err(start_error)?;
+        command.stderr(log.try_clone().map_err(start_error)?).stdout(log);
     }
+
     command.args(arguments).process_group(0).kill_on_drop(false);
-    // Only the service itself talks to systemd.
+    // Keep the child from sending readiness notifications to systemd on behalf of this service.
     command.env_remove("NOTIFY_SOCKET");
-    if mode == Mode::Shared && env::var_os(WORKERS).is_none() {
-        command.env(WORKERS, workers(thread::available_parallelism().map_or(1, usize::from)).to_string());
+    if mode == Mode::Shared && env::var_os(WORKER_THREADS_VAR).is_none() {
+        command.env(
+            WORKER_THREADS_VAR,
+            worker_threads(thread::available_parallelism().map_or(1, usize::from)).to_string(),
+        );
     }
-    let child = command.stdin(Stdio::null()).spawn().map_err(failed)?;
-    Ok(child.id().and_then(Instance::of_child))
+
+    let child = command.stdin(Stdio::null()).spawn().map_err(start_error)?;
+    Ok(child.id().and_then(Instance::from_child_pid))
 }
 
-/// Number of tokio worker threads in each process. Passed on if set, else [`workers`] chooses it.
-const WORKERS: &str = "TOKIO_WORKER_THREADS";
+/// The variable that sets the number of tokio worker threads in each process. It is inherited if set; otherwise
+/// [`worker_threads`] chooses the number.
+const WORKER_THREADS_VAR: &str = "TOKIO_WORKER_THREADS";
 
-/// Half a thread per core, since all processes share the machine: one per core costs a sixth more CPU for a small PUT, on two cores.
-fn workers(cores: usize) -> usize {
+/// Returns half the number of cores, because all of the fleet's processes share the machine. In a measurement on two
+/// cores, one thread per core used about 17% more CPU for a small PUT.
+fn worker_threads(cores: usize) -> usize {
     cores.div_ceil(2)
 }
 
 #[cfg(test)]
 mod tests;
 
-/// What a process printed when it ended: the last lines of its log that are no events.
+/// Returns the last lines of a log that are not JSON events. They contain the error that a process printed when it
+/// exited.
 pub fn log_tail(log: &Path) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();
-    let said = text.lines().rev().take_while(|line| !line.starts_with('{')).take(LAST_LINES);
-    let mut said: Vec<&str> = said.collect();
-    said.reverse();
-    // A process that was started several times said the same each time.
-    said.dedup();
-    if said.is_empty() { format!("nothing; its log is {}", log.display()) } else { said.join("\n") }
+    let lines = text.lines().rev().take_while(|line| !line.starts_with('{')).take(LOG_TAIL_LINES);
+    let mut lines: Vec<&str> = lines.collect();
+    lines.reverse();
+    // A process that was started several times prints the same message each time.
+    lines.dedup();
+    if lines.is_empty() { format!("nothing; its log is {}", log.display()) } else { lines.join("\n") }
 }
 
-/// Lines of a log that are shown when a process ends during its start.
-const LAST_LINES: usize = 12;
+/// The number of log lines that are displayed when a process exits during startup.
+const LOG_TAIL_LINES: usize = 12;

@@ -1,4 +1,4 @@
-//! Asks a process whether it is ready.
+//! Checks a process's `/readyz` endpoint.
 
 use crate::limits::{CALL_TIMEOUT, READINESS_BYTES_MAX};
 use bulkhead_service::client::{Client, full};
@@ -7,5 +7,5 @@ use std::net::SocketAddr;
 
 pub async fn is_ready(client: &Client, admin: SocketAddr) -> bool {
     let Ok(request) = client.request(Method::GET, admin, "/readyz", full("")) else { return false };
-    client.call(request, CALL_TIMEOUT, READINESS_BYTES_MAX).await.is_ok_and(|answer| answer.status().is_success())
+    client.call(request, CALL_TIMEOUT, READINESS_BYTES_MAX).await.is_ok_and(|response| response.status().is_success())
 }

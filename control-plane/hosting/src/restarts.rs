@@ -1,58 +1,61 @@
-//! Backoff for restarting a process that died. The pause doubles with each crash in a row, so that a crash loop is visible.
+//! Backoff for restarting a process that crashed. The delay doubles with each consecutive crash, so that a crash loop
+//! is visible.
 
-use crate::limits::{RESTART_PAUSE, RESTART_PAUSE_MAX, RESTARTS_TOLD};
+use crate::limits::{RESTART_PAUSE, RESTART_PAUSE_MAX, RESTARTS_BEFORE_REPORT};
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
-/// Crashes in a row, by process name.
+/// Tracks consecutive crashes by process name.
 #[derive(Debug, Default)]
-pub struct Restarts {
-    dead: HashMap<String, Dead>,
+pub struct RestartBackoff {
+    crash_states: HashMap<String, CrashState>,
 }
 
 #[derive(Debug)]
-struct Dead {
+struct CrashState {
     crashes: u32,
-    start_at: Instant,
-    /// Started, and not yet alive for long.
-    started: bool,
+    restart_at: Instant,
+    /// Whether the process has been restarted since its last crash.
+    is_restarted: bool,
 }
 
-impl Restarts {
-    /// Records that the process is alive. Its crashes are forgotten once it has lived for the longest pause.
-    pub fn alive(&mut self, name: &str, now: Instant) {
-        if self.dead.get(name).is_some_and(|dead| now > dead.start_at + RESTART_PAUSE_MAX) {
-            self.dead.remove(name);
+impl RestartBackoff {
+    /// Records that the process is alive. Its crash count is reset once it has been running for longer than the maximum
+    /// restart delay.
+    pub fn record_alive(&mut self, name: &str, now: Instant) {
+        if self.crash_states.get(name).is_some_and(|crash_state| now > crash_state.restart_at + RESTART_PAUSE_MAX) {
+            self.crash_states.remove(name);
         }
     }
 
-    /// Forgets the crashes of a process that is stopped on purpose.
-    pub fn forgive(&mut self, name: &str) {
-        self.dead.remove(name);
+    /// Resets the crash count of a process that was stopped deliberately.
+    pub fn reset(&mut self, name: &str) {
+        self.crash_states.remove(name);
     }
 
-    /// Whether the process ends again and again.
-    pub fn is_looping(&self, name: &str) -> bool {
-        self.dead.get(name).is_some_and(|dead| dead.crashes >= RESTARTS_TOLD)
+    /// Whether the process is in a crash loop.
+    pub fn is_crash_looping(&self, name: &str) -> bool {
+        self.crash_states.get(name).is_some_and(|crash_state| crash_state.crashes >= RESTARTS_BEFORE_REPORT)
     }
 
     /// Records that the process is dead. Returns whether to start it now.
     pub fn may_start(&mut self, name: &str, now: Instant) -> bool {
-        let fresh = || Dead { crashes: 1, start_at: now + RESTART_PAUSE, started: false };
-        let dead = self.dead.entry(name.into()).or_insert_with(fresh);
-        if dead.started {
-            dead.crashes = dead.crashes.saturating_add(1);
-            dead.start_at = now + pause(dead.crashes);
-            dead.started = false;
+        let first_crash = || CrashState { crashes: 1, restart_at: now + RESTART_PAUSE, is_restarted: false };
+        let crash_state = self.crash_states.entry(name.into()).or_insert_with(first_crash);
+        if crash_state.is_restarted {
+            crash_state.crashes = crash_state.crashes.saturating_add(1);
+            crash_state.restart_at = now + restart_delay(crash_state.crashes);
+            crash_state.is_restarted = false;
         }
-        dead.started = now >= dead.start_at;
-        dead.started
+
+        crash_state.is_restarted = now >= crash_state.restart_at;
+        crash_state.is_restarted
     }
 }
 
-fn pause(crashes: u32) -> Duration {
-    let doubled = 2u32.checked_pow(crashes.saturating_sub(1)).unwrap_or(u32::MAX);
-    RESTART_PAUSE.saturating_mul(doubled).min(RESTART_PAUSE_MAX)
+fn restart_delay(crashes: u32) -> Duration {
+    let factor = 2u32.checked_pow(crashes.saturating_sub(1)).unwrap_or(u32::MAX);
+    RESTART_PAUSE.saturating_mul(factor).min(RESTART_PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -61,19 +64,20 @@ mod tests {
     use bulkhead_service::env::Clock;
 
     #[test]
-    fn each_death_in_a_row_waits_longer_and_a_long_life_forgives() {
-        let mut restarts = Restarts::default();
+    fn backoff_doubles_with_each_crash_and_resets_after_long_uptime() {
+        let mut restart_backoff = RestartBackoff::default();
         let mut now = Clock::system().now();
-        for expected in [1, 2, 4, 8, 16, 30, 30] {
-            assert!(!restarts.may_start("c1-1", now));
-            now += Duration::from_secs(expected) - Duration::from_millis(1);
-            assert!(!restarts.may_start("c1-1", now), "started before {expected} s");
+        for expected_seconds in [1, 2, 4, 8, 16, 30, 30] {
+            assert!(!restart_backoff.may_start("c1-1", now));
+            now += Duration::from_secs(expected_seconds) - Duration::from_millis(1);
+            assert!(!restart_backoff.may_start("c1-1", now), "started before {expected_seconds} s");
             now += Duration::from_millis(1);
-            assert!(restarts.may_start("c1-1", now), "not started after {expected} s");
+            assert!(restart_backoff.may_start("c1-1", now), "not started after {expected_seconds} s");
         }
+
         now += RESTART_PAUSE_MAX + Duration::from_secs(1);
-        restarts.alive("c1-1", now);
-        assert!(!restarts.may_start("c1-1", now));
-        assert!(restarts.may_start("c1-1", now + RESTART_PAUSE));
+        restart_backoff.record_alive("c1-1", now);
+        assert!(!restart_backoff.may_start("c1-1", now));
+        assert!(restart_backoff.may_start("c1-1", now + RESTART_PAUSE));
     }
 }

@@ -1,15 +1,15 @@
-//! Run files: `<data>/run/<name>.json`, one for each process that was started on this machine.
+//! Run files (`<data>/run/<name>.json`) record the processes that were started on this machine, one file for each.
 //!
-//! Pids are reused, so a run file also records the boot and the clock tick at which the process started. A process that differs in any of
-//! the three is never signalled.
+//! PIDs are reused, so a run file also records the boot id and the clock tick at which the process started. Together
+//! these three values form an [`Instance`]. A process is signalled only if all three match.
 //!
-//! The file is written before the process starts. If it has no instance yet, the starter is still at work or was killed: the process is
-//! then found by its command line and its log.
+//! The file is written before the process starts. If it has no instance yet, the parent is still starting the process
+//! or was killed. The process is then found by its command line and its log.
 
 #![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
 
 use super::process::ProcessError;
-use crate::{builds, wire::Running};
+use crate::{builds, protocol::RunningProcess};
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::build;
 use rustix::{
@@ -38,7 +38,7 @@ pub enum Role {
     Certification,
 }
 
-/// A process that was started, and may have ended since.
+/// The record of a process that was started, and may have exited since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunFile {
     pub name: String,
@@ -46,7 +46,7 @@ pub struct RunFile {
     pub cell: Option<CellId>,
     pub az: Option<Az>,
     pub node: NodeId,
-    /// `None` until the starter has recorded the pid.
+    /// `None` until the parent has recorded the pid.
     #[serde(flatten)]
     pub instance: Option<Instance>,
     pub argv: Vec<String>,
@@ -54,14 +54,14 @@ pub struct RunFile {
     pub addresses: BTreeMap<String, SocketAddr>,
     /// The file that receives the process's output.
     pub log: PathBuf,
-    /// An operator stopped the process: only an operator starts it again.
+    /// Whether an operator stopped the process. If so, only an operator starts it again.
     pub held: bool,
-    /// The last instance that an operator has stopped. A rollout does not take its end for a crash.
+    /// The last instance that an operator has stopped. A rollout does not count its exit as a crash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Instance>,
 }
 
-/// One run of a process, from its start to its end.
+/// Identifies one execution of a process, even if its PID is later reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Instance {
     pub pid: u32,
@@ -72,86 +72,94 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// The process that has `pid` now; `None` if there is none, or it has ended and is not reaped yet, or `/proc` cannot be read.
-    pub fn of(pid: u32) -> Option<Self> {
+    /// Returns the process that currently has `pid`. Returns `None` if there is none, if it has exited but is not
+    /// reaped yet, or if `/proc` cannot be read.
+    pub fn from_pid(pid: u32) -> Option<Self> {
         Self::read(Path::new("/proc"), pid).ok()?
     }
 
-    /// A process that was just started. If it has ended already, the result matches no process but still records the start.
-    pub fn of_child(pid: u32) -> Option<Self> {
-        let ended = Self { pid, start_ticks: 0, boot: String::new() };
-        Some(Self::read(Path::new("/proc"), pid).ok()?.unwrap_or(ended))
+    /// Identifies a process that was just started. If it has already exited, returns a placeholder that matches no
+    /// process, so that callers can still count the exit.
+    pub fn from_child_pid(pid: u32) -> Option<Self> {
+        let exited_placeholder = Self { pid, start_ticks: 0, boot: String::new() };
+        Some(Self::read(Path::new("/proc"), pid).ok()?.unwrap_or(exited_placeholder))
     }
 
-    fn read(proc: &Path, pid: u32) -> io::Result<Option<Self>> {
-        let stat = match fs::read_to_string(proc.join(format!("{pid}/stat"))) {
+    fn read(proc_dir: &Path, pid: u32) -> io::Result<Option<Self>> {
+        let stat = match fs::read_to_string(proc_dir.join(format!("{pid}/stat"))) {
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => return Ok(None),
             stat => stat?,
         };
-        let boot = fs::read_to_string(proc.join("sys/kernel/random/boot_id"))?.trim().to_owned();
-        let threads = || fs::read_dir(proc.join(format!("{pid}/task"))).map_or(0, Iterator::count);
-        Ok(start_ticks(&stat, threads).map(|start_ticks| Self { pid, start_ticks, boot }))
+        let boot = fs::read_to_string(proc_dir.join("sys/kernel/random/boot_id"))?.trim().to_owned();
+        let thread_count = || fs::read_dir(proc_dir.join(format!("{pid}/task"))).map_or(0, Iterator::count);
+        Ok(start_ticks(&stat, thread_count).map(|start_ticks| Self { pid, start_ticks, boot }))
     }
 
     /// The process with this command line whose output goes to `log`, if there is one.
-    pub fn started_as(argv: &[String], log: &Path) -> Option<Self> {
+    pub fn find_by_command_line(argv: &[String], log: &Path) -> Option<Self> {
         let log = fs::canonicalize(log).ok()?;
         let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let is_it = |pid: &u32| {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let said = line.strip_suffix(&[0]).unwrap_or_default().split(|byte| *byte == 0);
-            said.eq(argv.iter().map(String::as_bytes))
+        let is_match = |pid: &u32| {
+            let command_line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let arguments = command_line.strip_suffix(&[0]).unwrap_or_default().split(|byte| *byte == 0);
+            arguments.eq(argv.iter().map(String::as_bytes))
                 && fs::read_link(format!("/proc/{pid}/fd/1")).is_ok_and(|output| output == log)
         };
-        pids.filter(is_it).find_map(Self::of)
+
+        pids.filter(is_match).find_map(Self::from_pid)
     }
 
-    /// Whether this process still runs, and its pid was not reused. If that is unknown it counts as running: it must not be started again or lose its files.
+    /// Whether this process is still running, and its pid was not reused. If that is unknown, the process counts as
+    /// running, so that it is not started again and its files are not deleted.
     pub fn is_alive(&self) -> bool {
-        self.may_run(Path::new("/proc"))
+        self.may_be_running(Path::new("/proc"))
     }
 
-    fn may_run(&self, proc: &Path) -> bool {
-        Self::read(proc, self.pid).map_or(true, |found| found.as_ref() == Some(self))
+    fn may_be_running(&self, proc_dir: &Path) -> bool {
+        Self::read(proc_dir, self.pid).map_or(true, |current| current.as_ref() == Some(self))
     }
 }
 
 impl RunFile {
-    /// With the program of the same name in `binaries`: the recorded one may be older or deleted.
-    pub fn with_program_in(mut self, binaries: &Path) -> Self {
+    /// Replaces the recorded program with the program of the same name in `program_dir`. Callers use this when the
+    /// recorded program may be outdated or deleted.
+    pub fn with_program_in(mut self, program_dir: &Path) -> Self {
         if let Some(program) = self.argv.first_mut()
             && let Some(name) = Path::new(program.as_str()).file_name()
         {
-            *program = binaries.join(name).to_string_lossy().into_owned();
+            *program = program_dir.join(name).to_string_lossy().into_owned();
         }
         self
     }
 
-    /// The name of its program's directory, which is the build if that is installed.
-    pub fn started_with(&self) -> Option<&str> {
+    /// The name of the directory that contains the program. For an installed build, this is the build's name.
+    pub fn program_dir_name(&self) -> Option<&str> {
         Path::new(self.argv.first()?).parent()?.file_name()?.to_str()
     }
 
-    /// Whether its program lies below a directory.
-    pub fn starts_below(&self, dir: &Path) -> bool {
+    /// Whether the program is located under `dir`.
+    pub fn has_program_under(&self, dir: &Path) -> bool {
         self.argv.first().is_some_and(|program| Path::new(program).starts_with(dir))
     }
 
-    /// `None` if the process does not run.
-    pub fn running(&self) -> Option<Running> {
+    /// Returns the build and memory use of the process, or `None` if it is not running.
+    pub fn inspect_running(&self) -> Option<RunningProcess> {
         let instance = self.instance.clone()?;
         let program = PathBuf::from(format!("/proc/{}/exe", instance.pid));
-        // The directory of an installed build has its version too. The program's file has only the id.
+        // Prefer the name of the program's directory if it refers to the same build. That name includes the version,
+        // whereas only the linker's build id can be read from the program file.
         let path = fs::read_link(&program).ok()?;
-        let found = build::of(&program).ok()?;
-        let installed = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-        let installed = installed.filter(|name| builds::id(name).is_some() && builds::id(name) == builds::id(&found));
-        let build = installed.map_or_else(|| found.clone(), str::to_owned);
+        let file_build = build::from_program(&program).ok()?;
+        let installed_build = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
+        let installed_build = installed_build.filter(|name| {
+            builds::linker_id(name).is_some() && builds::linker_id(name) == builds::linker_id(&file_build)
+        });
+        let build = installed_build.map_or_else(|| file_build.clone(), str::to_owned);
         let status = fs::read_to_string(format!("/proc/{}/status", instance.pid)).ok()?;
         let kibibytes =
             status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB")?.trim().parse().ok());
         let memory_bytes = kibibytes.unwrap_or(0_u64) << 10;
-        instance.is_alive().then_some(Running { build, instance, memory_bytes })
+        instance.is_alive().then_some(RunningProcess { build, instance, memory_bytes })
     }
 
     /// Whether the process still runs.
@@ -159,33 +167,37 @@ impl RunFile {
         self.instance.as_ref().is_some_and(Instance::is_alive)
     }
 
-    /// Sends a signal, if the process certainly still runs.
+    /// Sends a signal, but only if the process is certainly still running.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the operating system rejects the signal.
     pub fn signal(&self, signal: Signal) -> Result<(), ProcessError> {
-        let living = self.instance.as_ref().filter(|instance| Instance::of(instance.pid).as_ref() == Some(instance));
-        match living.and_then(|instance| i32::try_from(instance.pid).ok()).and_then(Pid::from_raw) {
+        let live_instance =
+            self.instance.as_ref().filter(|instance| Instance::from_pid(instance.pid).as_ref() == Some(instance));
+        match live_instance.and_then(|instance| i32::try_from(instance.pid).ok()).and_then(Pid::from_raw) {
             Some(pid) => match kill_process(pid, signal) {
-                // The process ended after the check above.
+                // The process exited after the check above.
                 Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-                Err(why) => Err(ProcessError::Signal { name: self.name.clone(), why: why.into() }),
+                Err(reason) => Err(ProcessError::Signal { name: self.name.clone(), reason: reason.into() }),
             },
             None => Ok(()),
         }
     }
 }
 
-/// The start time in a process's `stat` line, in clock ticks since boot; `None` if the process has ended and waits to be reaped.
+/// Returns the start time in a process's `stat` line, in clock ticks since boot, or `None` if the process has exited
+/// and is waiting to be reaped.
 ///
-/// The second field is the command in parentheses and may itself hold spaces and parentheses, so fields count from the last one.
+/// The second field is the command in parentheses and may itself contain spaces and parentheses, so fields are counted
+/// from the last closing parenthesis.
 ///
-/// A killed process is listed as ended when its first thread has, while the others may still wait for the disk and hold its files and ports.
-fn start_ticks(stat: &str, threads: impl FnOnce() -> usize) -> Option<u64> {
+/// The kernel lists a killed process as a zombie as soon as its main thread exits. Its other threads may still be
+/// blocked on disk I/O and hold its files and ports, so it counts as exited only when no other thread remains.
+fn start_ticks(stat: &str, thread_count: impl FnOnce() -> usize) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace();
     let state = fields.next()?;
-    if matches!(state, "Z" | "X" | "x") && threads() < 2 {
+    if matches!(state, "Z" | "X" | "x") && thread_count() < 2 {
         return None;
     }
     fields.nth(18)?.parse().ok()
@@ -196,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_start_is_found_behind_any_command_name() {
+    fn start_time_is_parsed_after_any_command_name() {
         let rest = "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 987654 20";
         assert_eq!(start_ticks(&format!("42 (cell) S {rest}"), || 1), Some(987_654));
         assert_eq!(start_ticks(&format!("42 (a) R (b) c) S {rest}"), || 1), Some(987_654));
@@ -204,41 +216,43 @@ mod tests {
         assert_eq!(
             start_ticks(&format!("42 (cell) Z {rest}"), || 2),
             Some(987_654),
-            "a thread still waits for the disk"
+            "a zombie with a remaining thread counts as running"
         );
+
         assert_eq!(start_ticks("nonsense", || 1), None);
     }
 
     #[test]
-    fn a_process_whose_program_moved_is_started_with_the_one_that_is_there() {
-        let run: RunFile = serde_json::from_str(
+    fn moved_program_is_started_from_new_directory() {
+        let run_file: RunFile = serde_json::from_str(
             r#"{"name":"c1-1","role":"cell","cell":"c1","az":"az-a","node":1,"argv":["/old/bulkhead-cell","--config","c"],"addresses":{},"log":"l","held":false}"#,
         )
         .expect("a run file");
-        assert_eq!(run.with_program_in(Path::new("/new/bin")).argv, ["/new/bin/bulkhead-cell", "--config", "c"]);
+        assert_eq!(run_file.with_program_in(Path::new("/new/bin")).argv, ["/new/bin/bulkhead-cell", "--config", "c"]);
     }
 
     #[test]
-    fn a_reused_pid_is_not_mistaken_for_the_process() {
-        let own = Instance::of(std::process::id()).expect("this process runs");
-        assert!(own.is_alive());
-        let earlier = Instance { start_ticks: own.start_ticks - 1, ..own.clone() };
-        let before_reboot = Instance { boot: "another".into(), ..own };
-        assert!(!earlier.is_alive() && !before_reboot.is_alive());
+    fn reused_pid_is_not_mistaken_for_the_process() {
+        let instance = Instance::from_pid(std::process::id()).expect("this process runs");
+        assert!(instance.is_alive());
+        let stale_instance = Instance { start_ticks: instance.start_ticks - 1, ..instance.clone() };
+        let before_reboot = Instance { boot: "another".into(), ..instance };
+        assert!(!stale_instance.is_alive() && !before_reboot.is_alive());
     }
 
     #[test]
-    fn child_that_has_already_ended_is_still_recorded() {
-        let ended = Instance::of_child(u32::MAX).expect("`dev up` counts the exits of a node by its instances");
-        assert!(!ended.is_alive());
+    fn child_that_has_already_exited_is_still_recorded() {
+        let exited_instance =
+            Instance::from_child_pid(u32::MAX).expect("`dev up` counts the exits of a node by its instances");
+        assert!(!exited_instance.is_alive());
     }
 
     #[test]
-    fn a_process_that_cannot_be_looked_up_counts_as_running() {
-        let proc = tempfile::tempdir().expect("a directory");
-        let instance = Instance::of(std::process::id()).expect("runs");
-        assert!(!instance.may_run(proc.path()));
-        fs::create_dir_all(proc.path().join(format!("{}/stat", instance.pid))).expect("writable");
-        assert!(instance.may_run(proc.path()));
+    fn process_with_unreadable_state_counts_as_running() {
+        let proc_dir = tempfile::tempdir().expect("a directory");
+        let instance = Instance::from_pid(std::process::id()).expect("runs");
+        assert!(!instance.may_be_running(proc_dir.path()));
+        fs::create_dir_all(proc_dir.path().join(format!("{}/stat", instance.pid))).expect("writable");
+        assert!(instance.may_be_running(proc_dir.path()));
     }
 }

@@ -1,9 +1,10 @@
-//! API tokens: a name, a role, and the digest of the secret.
+//! Applies the commands that create and revoke API tokens. A token's record has a name, a role and the digest of the
+//! secret.
 
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal},
+        command::{CommandResult, Rejection},
         read,
         record::TokenRecord,
     },
@@ -12,24 +13,26 @@ use crate::{
 use bulkhead_api::Role;
 
 /// Stores a new token.
-pub fn create(set: &mut ChangeSet<'_>, name: String, role: Role, digest: String) -> Decision {
-    if read::token(set.view, &name)?.is_some() {
-        return Err(Refusal::TokenExists(name).into());
+pub fn create(changes: &mut ChangeSet<'_>, name: String, role: Role, digest: String) -> Decision {
+    if read::token(changes.view, &name)?.is_some() {
+        return Err(Rejection::TokenExists(name).into());
     }
-    let tokens = read::tokens(set.view)?.len() as u64;
-    if tokens >= TOKENS_MAX {
-        return Err(Refusal::TooManyTokens { tokens, max: TOKENS_MAX }.into());
+
+    let token_count = read::tokens(changes.view)?.len() as u64;
+    if token_count >= TOKENS_MAX {
+        return Err(Rejection::TooManyTokens { tokens: token_count, max: TOKENS_MAX }.into());
     }
-    let created = set.time();
-    set.put_token(&name, &TokenRecord { role, digest, created })?;
-    Ok(Done::Ok)
+
+    let created_at = changes.time();
+    changes.put_token(&name, &TokenRecord { role, digest, created: created_at })?;
+    Ok(CommandResult::Ok)
 }
 
 /// Deletes a token: requests that carry it are no longer authenticated.
-pub fn revoke(set: &mut ChangeSet<'_>, name: String) -> Decision {
-    if read::token(set.view, &name)?.is_none() {
-        return Err(Refusal::NoSuchToken(name).into());
+pub fn revoke(changes: &mut ChangeSet<'_>, name: String) -> Decision {
+    if read::token(changes.view, &name)?.is_none() {
+        return Err(Rejection::NoSuchToken(name).into());
     }
-    set.delete_token(&name)?;
-    Ok(Done::Ok)
+    changes.delete_token(&name)?;
+    Ok(CommandResult::Ok)
 }

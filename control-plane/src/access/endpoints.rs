@@ -27,12 +27,14 @@ pub const AUDIT: Endpoint<(), Vec<AuditEntry>> = Endpoint::get("/v1/audit", "The
         ("to", "end date or time in UTC (exclusive)"),
     ]);
 pub const CREATE_SESSION: Endpoint<CreateSession, CreatedSession> =
-    Endpoint::ask("/v1/sessions", "Exchange a token or an ID token for a short-lived session.").anonymous().status(201);
+    Endpoint::post_read_only("/v1/sessions", "Exchange a token or an ID token for a short-lived session.")
+        .allow_anonymous()
+        .status(201);
 pub const SIGN_OUT: Endpoint<(), ()> =
-    Endpoint::ask("/v1/sessions/sign-out", "Revoke the session that makes this call.");
+    Endpoint::post_read_only("/v1/sessions/sign-out", "Revoke the session that makes this call.");
 pub const CREATE_TOKEN: Endpoint<CreateToken, CreatedToken> =
-    Endpoint::post("/v1/tokens", "Create a token. It is shown only once.").admin().no_sessions().status(201);
+    Endpoint::post("/v1/tokens", "Create a token. It is shown only once.").require_admin().no_sessions().status(201);
 pub const LIST_TOKENS: Endpoint<(), Vec<Token>> =
-    Endpoint::get("/v1/tokens", "List the names and roles of all tokens.").admin();
+    Endpoint::get("/v1/tokens", "List the names and roles of all tokens.").require_admin();
 pub const REVOKE_TOKEN: Endpoint<(), (), 1> =
-    Endpoint::delete("/v1/tokens/{token}", "Revoke a token, or the sessions of a person (`sso:NAME`).").admin();
+    Endpoint::delete("/v1/tokens/{token}", "Revoke a token, or the sessions of a person (`sso:NAME`).").require_admin();

@@ -1,16 +1,18 @@
-//! The command that adds restrictions to the directory. The format is frozen.
+//! The command that adds restrictions (records of withdrawn access) to the directory. Its stored format must not
+//! change.
 
 use crate::directory::{command::CommandSet, format::V13};
 use bulkhead_model::{AccountId, restrictions::Restrictions};
 use serde::{Deserialize, Serialize};
 
-/// Merges restrictions from a cell or a backup, and makes the directory's records comply with the result.
+/// Merges restrictions from a cell or a backup into those in the directory, and makes the directory's accounts, keys
+/// and tokens comply with the result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergeRestrictions {
-    /// `None` for the fleet.
+    /// The account to which the restrictions apply, or `None` if they apply to the whole fleet.
     pub account: Option<AccountId>,
     pub restrictions: Restrictions,
-    /// Whether the account's cell may lack them.
+    /// Whether the account's cell may be missing these restrictions.
     pub needs_delivery: bool,
 }
 

@@ -1,13 +1,14 @@
-//! Endpoint definitions shared by the server and the CLI.
+//! Definitions of the API endpoints for accounts, keys and users. The server and the CLI share them.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{
-    Account, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Explained, Key, KeyOwner, Operation,
+    Account, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Key, KeyOwner, Operation,
+    PlacementExplanation,
 };
 use bulkhead_model::{
     AccountLimits,
     api::{
-        cell::{AccessExplained, CreatedUserKey, ExplainAccess, User, UserKey},
+        cell::{AccessExplanation, CreatedUserKey, ExplainAccess, User, UserKey},
         control_plane::{Quota, Reservation},
     },
 };
@@ -24,8 +25,8 @@ pub const LIST: Endpoint<(), Vec<Account>> =
     ]);
 pub const SHOW: Endpoint<(), Account, 1> = Endpoint::get("/v1/accounts/{account}", "Get an account.");
 pub const URLS: Endpoint<(), Vec<String>, 1> =
-    Endpoint::get("/v1/accounts/{account}/endpoints", "List the URLs of the account's cell endpoint.").machines();
-pub const EXPLAIN: Endpoint<(), Explained, 1> =
+    Endpoint::get("/v1/accounts/{account}/endpoints", "List the URLs of the account's cell endpoint.").allow_machines();
+pub const EXPLAIN: Endpoint<(), PlacementExplanation, 1> =
     Endpoint::get("/v1/accounts/{account}/explain", "Explain why the account was placed in its cell.");
 pub const SET_LIMITS: Endpoint<AccountLimits, Account, 1> =
     Endpoint::put("/v1/accounts/{account}/limits", "Replace the account's request limits.");
@@ -45,7 +46,7 @@ pub const PURGE: Endpoint<(), Operation, 1> = Endpoint::post(
     "/v1/accounts/{account}/purge",
     "Delete the account with all its data. Refused while object lock protects any of it.",
 )
-.admin()
+.require_admin()
 .status(202)
 .query(&[("now", "if true, purge the data immediately, so that the account cannot be undeleted")]);
 pub const UNDELETE: Endpoint<(), Account, 1> =
@@ -63,8 +64,10 @@ pub const ENABLE_KEY: Endpoint<(), Vec<Key>, 2> =
     Endpoint::post("/v1/accounts/{account}/keys/{key}/enable", "Enable a disabled key.");
 pub const ROTATE_KEY: Endpoint<(), CreatedKey, 2> =
     Endpoint::post("/v1/accounts/{account}/keys/{key}/rotate", "Create a new key, and disable this one.").status(201);
-pub const EXPLAIN_ACCESS: Endpoint<ExplainAccess, AccessExplained, 1> =
-    Endpoint::ask("/v1/accounts/{account}/access", "Check whether a request would be allowed, and explain why.");
+pub const EXPLAIN_ACCESS: Endpoint<ExplainAccess, AccessExplanation, 1> = Endpoint::post_read_only(
+    "/v1/accounts/{account}/access",
+    "Check whether a request would be allowed, and explain why.",
+);
 pub const LIST_USERS: Endpoint<(), Vec<User>, 1> =
     Endpoint::get("/v1/accounts/{account}/users", "List the account's users and their keys.");
 pub const CREATE_USER: Endpoint<CreateUser, User, 1> =
@@ -80,7 +83,9 @@ pub const CREATE_USER_KEY: Endpoint<CreateUserKey, CreatedUserKey, 2> =
         .status(201);
 pub const DELETE_USER_KEY: Endpoint<(), (), 3> =
     Endpoint::delete("/v1/accounts/{account}/users/{user}/keys/{key}", "Delete a user's key.");
-pub const PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> =
-    Endpoint::ask("/v1/accounts/{account}/principals", "Get the unique ids of users and roles by their ARNs.")
-        .admin()
-        .machines();
+pub const PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> = Endpoint::post_read_only(
+    "/v1/accounts/{account}/principals",
+    "Get the unique ids of users and roles by their ARNs.",
+)
+.require_admin()
+.allow_machines();

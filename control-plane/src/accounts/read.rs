@@ -3,9 +3,9 @@
 use super::record::Deletion;
 use crate::directory::{keys, read::get};
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-/// Until when a deleted account can be undeleted, and to which state; `None` for any other account.
+/// Returns the deadline and previous state of a deleted account, or `None` if the account is not deleted.
 pub fn deletion(view: &dyn Reader, id: AccountId) -> Result<Option<Deletion>, StoreError> {
     get(view, keys::DELETIONS, &keys::account(id))
 }

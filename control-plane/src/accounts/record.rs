@@ -2,16 +2,17 @@
 
 use crate::directory::format::V7;
 use bulkhead_model::{Timestamp, api::control_plane::AccountState};
-use bulkhead_replica::records;
+use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 
-/// What a deleted account needs to be undeleted.
+/// The information that is needed to undelete an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deletion {
-    /// The account's data is kept until then.
+    /// The time until which the account's data is kept.
     pub until: Timestamp,
     /// The state to which the account is undeleted.
-    pub was: AccountState,
+    #[serde(rename = "was")]
+    pub previous_state: AccountState,
 }
 
 records! { V7; Deletion => "deletion"; }

@@ -4,28 +4,33 @@ use super::{command::AcmeCommand, read, record::AcmeRecord};
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal},
+        command::{CommandResult, Rejection},
         keys,
     },
     limits::ACME_STATES_MAX,
 };
 
-pub fn run(set: &mut ChangeSet<'_>, command: AcmeCommand) -> Decision {
-    let AcmeCommand::ReplaceAcmeState { id, seen, sealed } = command;
-    let current = read::sealed(set.view, &id)?;
-    if current != seen && current.as_ref() != Some(&sealed) {
-        return Err(Refusal::Conflict { why: "another router has changed the ACME state; read it again".into() }.into());
+pub fn run(changes: &mut ChangeSet<'_>, command: AcmeCommand) -> Decision {
+    let AcmeCommand::ReplaceAcmeState { id, expected, sealed: encrypted_state } = command;
+    let current = read::encrypted_state(changes.view, &id)?;
+    if current != expected && current.as_ref() != Some(&encrypted_state) {
+        return Err(
+            Rejection::Conflict { reason: "another router has changed the ACME state; read it again".into() }.into()
+        );
     }
+
     if current.is_none() {
-        // Each change of the routers' configuration abandons a state. If the oldest is still in use, its routers store it again.
-        let all = read::all(set.view)?;
-        if all.len() >= ACME_STATES_MAX
-            && let Some((oldest, _)) = all.iter().min_by_key(|(_, record)| record.written)
+        // Evict the oldest state when the limit is reached. Unused states accumulate, because each change to the
+        // routers' configuration creates a new id. If the evicted state was still in use, its routers store it again.
+        let states = read::all_states(changes.view)?;
+        if states.len() >= ACME_STATES_MAX
+            && let Some((oldest_id, _)) = states.iter().min_by_key(|(_, record)| record.written_at)
         {
-            set.delete(keys::META, keys::acme(oldest));
+            changes.delete(keys::META, keys::acme(oldest_id));
         }
     }
-    let record = AcmeRecord { sealed, written: set.time() };
-    set.put(keys::META, keys::acme(&id), &record);
-    Ok(Done::Ok)
+
+    let record = AcmeRecord { encrypted_state, written_at: changes.time() };
+    changes.put(keys::META, keys::acme(&id), &record);
+    Ok(CommandResult::Ok)
 }

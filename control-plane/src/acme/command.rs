@@ -1,12 +1,17 @@
-//! Directory commands for ACME certificates. Formats are frozen.
+//! Directory commands for ACME certificates. Their stored formats must not change.
 
 use crate::directory::{command::CommandSet, format::V12};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcmeCommand {
-    /// Stores `sealed` if the current state is `seen`. Repeating the command succeeds.
-    ReplaceAcmeState { id: String, seen: Option<String>, sealed: String },
+    /// Stores the encrypted state `sealed` if the current state equals `expected`. Idempotent.
+    ReplaceAcmeState {
+        id: String,
+        #[serde(rename = "seen")]
+        expected: Option<String>,
+        sealed: String,
+    },
 }
 
 impl CommandSet for AcmeCommand {

@@ -1,12 +1,14 @@
-//! Endpoint definitions. Only routers call them.
+//! Definitions of the API endpoints through which routers share the state of their ACME certificates.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::control_plane::{AcmeState, ReplaceAcmeState};
 
 pub const STATE: Endpoint<(), AcmeState, 1> =
-    Endpoint::get("/v1/acme/{id}", "Get the routers' encrypted state of an ACME certificate.").admin().machines();
+    Endpoint::get("/v1/acme/{id}", "Get the routers' encrypted state of an ACME certificate.")
+        .require_admin()
+        .allow_machines();
 pub const REPLACE: Endpoint<ReplaceAcmeState, (), 1> =
     Endpoint::put("/v1/acme/{id}", "Replace the state of an ACME certificate, unless it has changed.")
-        .admin()
-        .machines()
+        .require_admin()
+        .allow_machines()
         .status(204);

@@ -1,4 +1,5 @@
-//! Compare-and-swap registers through which routers share ACME certificates and agree on who orders them. Routers encrypt the contents.
+//! Compare-and-swap registers through which routers share ACME certificates and agree on which router orders them.
+//! Routers encrypt the contents.
 
 pub mod api;
 pub mod apply;

@@ -3,14 +3,14 @@
 use super::record::AcmeRecord;
 use crate::directory::{
     keys,
-    read::{get, text_id, within},
+    read::{get, parse_text_id, scan_prefix},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-pub fn sealed(view: &dyn Reader, id: &str) -> Result<Option<String>, StoreError> {
-    Ok(get::<AcmeRecord>(view, keys::META, &keys::acme(id))?.map(|record| record.sealed))
+pub fn encrypted_state(view: &dyn Reader, id: &str) -> Result<Option<String>, StoreError> {
+    Ok(get::<AcmeRecord>(view, keys::META, &keys::acme(id))?.map(|record| record.encrypted_state))
 }
 
-pub fn all(view: &dyn Reader) -> Result<Vec<(String, AcmeRecord)>, StoreError> {
-    within(view, keys::ACME, |rest| text_id("an ACME certificate", rest))
+pub fn all_states(view: &dyn Reader) -> Result<Vec<(String, AcmeRecord)>, StoreError> {
+    scan_prefix(view, keys::ACME, |rest| parse_text_id("an ACME certificate", rest))
 }

@@ -2,13 +2,15 @@
 
 use crate::directory::format::V12;
 use bulkhead_model::Timestamp;
-use bulkhead_replica::records;
+use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcmeRecord {
-    pub sealed: String,
-    pub written: Timestamp,
+    #[serde(rename = "sealed")]
+    pub encrypted_state: String,
+    #[serde(rename = "written")]
+    pub written_at: Timestamp,
 }
 
 records! { V12; AcmeRecord => "state of an ACME certificate"; }

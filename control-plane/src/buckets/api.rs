@@ -1,4 +1,5 @@
-//! `/v1/buckets`: ownership of bucket names. Called by cells.
+//! `/v1/buckets`: ownership of bucket names, which are unique in the fleet. A cell claims a name before it creates a
+//! bucket, and releases the name after it deletes the bucket.
 
 use super::endpoints;
 use crate::{
@@ -6,7 +7,7 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
-        command::{Command, Done},
+        command::{Command, CommandResult},
         keys, read,
         record::Account,
         rules::cell::is_routed,
@@ -27,12 +28,12 @@ use bulkhead_model::{
     AccountId, ClaimId,
     api::{
         cell::{ClaimSettled, SettleClaim},
-        control_plane::{CheckDestination, ClaimBucket, Claimed, DestinationChecked},
+        control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
     },
     names,
-    tombstone::{Deleted, Tombstone},
+    tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_replica::Reader;
+use bulkhead_raft_store::Reader;
 use bulkhead_worker::backups::archive::Archive;
 use http::StatusCode;
 use serde::Deserialize;
@@ -45,20 +46,21 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::CHECK_DESTINATION, check_destination)
 }
 
-pub async fn claim(State(cx): State<Context>, Body(wanted): Body<ClaimBucket>) -> Reply<Claimed> {
-    names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;
-    cx.relies_on_directory().await?;
-    check_name(&cx.directory.local_view(), &wanted.bucket, wanted.account)?;
-    check_not_reserved(&cx, &wanted).await?;
-    let command = Command::ClaimBucket { bucket: wanted.bucket, account: wanted.account };
+pub async fn claim(State(cx): State<Context>, Body(request): Body<ClaimBucket>) -> Reply<ClaimResponse> {
+    names::check_bucket_name(&request.bucket).map_err(Failure::invalid)?;
+    cx.require_directory_not_on_hold().await?;
+    check_not_held_by_written_off_copy(&cx.directory.local_view(), &request.bucket, request.account)?;
+    check_not_reserved(&cx, &request).await?;
+
+    let command = Command::ClaimBucket { bucket: request.bucket, account: request.account };
     match cx.directory.propose(command).await? {
-        Done::Claimed { claim } => Ok(Json(Claimed { claim })),
-        Done::Ok
-        | Done::AccountPlaced { .. }
-        | Done::Operation { .. }
-        | Done::Setting { .. }
-        | Done::First
-        | Done::Again { .. } => Err(Failure::failed("the directory returned an unexpected result")),
+        CommandResult::Claimed { claim } => Ok(Json(ClaimResponse { claim })),
+        CommandResult::Ok
+        | CommandResult::AccountPlaced { .. }
+        | CommandResult::Operation { .. }
+        | CommandResult::Setting { .. }
+        | CommandResult::First
+        | CommandResult::Again { .. } => Err(Failure::failed("the directory returned an unexpected result")),
     }
 }
 
@@ -70,72 +72,92 @@ pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> Repl
 
 async fn check_destination(
     State(cx): State<Context>,
-    Body(question): Body<CheckDestination>,
-) -> Reply<DestinationChecked> {
-    cx.relies_on_directory().await?;
+    Body(request): Body<CheckDestination>,
+) -> Reply<DestinationCheckResult> {
+    cx.require_directory_not_on_hold().await?;
     let view = cx.directory.view().await?;
-    let owner =
-        read::bucket(&view, &question.bucket)?.map(|bucket| read::account(&view, bucket.account)).transpose()?;
+    let owner = read::bucket(&view, &request.bucket)?.map(|bucket| read::account(&view, bucket.account)).transpose()?;
     let owner = owner.flatten().ok_or_else(|| Failure::not_found("no account owns this bucket name"))?;
     drop(view);
-    match cx.cells.check_destination(&owner.cell, &question).await {
-        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
+
+    match cx.cells.check_destination(&owner.cell, &request).await {
+        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
             Err(Failure::not_found(format!("cell {} runs a build without this check", owner.cell)))
         }
-        checked => Ok(Json(checked?)),
+        result => Ok(Json(result?)),
     }
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Release {
+pub struct ReleaseQuery {
     claim: String,
 }
 
 pub async fn release(
     State(cx): State<Context>,
     Path(bucket): Path<String>,
-    Params(Release { claim }): Params<Release>,
+    Params(ReleaseQuery { claim }): Params<ReleaseQuery>,
 ) -> Result<StatusCode, Failure> {
     let claim: ClaimId = extract::id(&claim)?;
-    // A directory that is behind may take a deposed cell for the account's cell. The caller's outbox retries.
+    // Do not release names while the directory (the control plane's database) is being recovered. It may be outdated,
+    // and could mistake a cell that lost the account in a failover for the account's current cell. The calling cell
+    // retries later.
     if read::is_on_hold(&cx.directory.view().await?)? {
         return Err(Failure::unavailable("bucket names cannot be released while the directory is being recovered"));
     }
-    if let Some((account, home, has_copies)) = owner(&cx, &bucket, claim).await? {
-        // The caller may have lost the account in a failover or a write-off, so only its current cell is believed.
-        let question = SettleClaim { bucket: bucket.clone(), account, claim };
-        if cx.cells.settle_claim(&home.cell, &question).await? == ClaimSettled::Exists {
+
+    if let Some((account, account_record, has_copies)) = find_owner(&cx, &bucket, claim).await? {
+        // Confirm with the account's current cell that the bucket does not exist. The caller may be a cell that no
+        // longer serves the account, after a failover or after it was declared lost.
+        let request = SettleClaim { bucket: bucket.clone(), account, claim };
+        if cx.cells.settle_claim(&account_record.cell, &request).await? == ClaimSettled::Exists {
             return Ok(StatusCode::NO_CONTENT);
         }
-        // A copy that begins later cannot contain the bucket, so other accounts need no tombstone.
-        let tombstone = Tombstone { account, what: Deleted::Bucket { name: bucket.clone(), claim }, epoch: home.epoch };
+
+        // Record a tombstone (deletion record), so that a failover to an existing copy of the account does not bring
+        // the bucket back. An account without copies needs none, because a later copy cannot contain the bucket.
+        let tombstone = Tombstone {
+            account,
+            resource: DeletedResource::Bucket { name: bucket.clone(), claim },
+            epoch: account_record.epoch,
+        };
+
         cx.directory.add_tombstones(Vec::from_iter(has_copies.then_some(tombstone))).await?;
 
-        // The bucket may have been empty only because the account has lost the objects that a copy still has.
+        // Keep the name reserved if the account has lost writes that another copy still has. The bucket may have been
+        // empty, and thus deletable, only because of that loss.
         let has_losses = has_copies && unsent::has_unsaved_losses(&cx.directory.view().await?, account)?;
         if has_losses && !matches!(unsent::cell_with_lost_writes(&cx, account).await, Ok(None)) {
             cx.directory.propose(StandbyCommand::ReserveName { bucket: bucket.clone(), claim }).await?;
         }
     }
+
     cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The bucket's owner, and whether it has copies in other cells.
-async fn owner(cx: &Context, bucket: &str, claim: ClaimId) -> Result<Option<(AccountId, Account, bool)>, Failure> {
+/// Returns the bucket's owner, and whether that account has copies in other cells.
+async fn find_owner(cx: &Context, bucket: &str, claim: ClaimId) -> Result<Option<(AccountId, Account, bool)>, Failure> {
     let view = cx.directory.view().await?;
-    let Some(account) = read::bucket(&view, bucket)?.filter(|known| known.claim == claim).map(|known| known.account)
+    let Some(account) =
+        read::bucket(&view, bucket)?.filter(|record| record.claim == claim).map(|record| record.account)
     else {
         return Ok(None);
     };
+
     let has_copies =
-        !read::moves::copies(&view, account)?.is_empty() || read::moves::running(&view, account)?.is_some();
+        !read::moves::copies(&view, account)?.is_empty() || read::moves::running_move(&view, account)?.is_some();
     Ok(read::account(&view, account)?.map(|record| (account, record, has_copies)))
 }
 
-/// Refuses a bucket name of a written-off account while a copy of that account exists. A new bucket of that name would replace the copy's.
-pub(super) fn check_name(view: &dyn Reader, name: &str, claimant: AccountId) -> Result<(), Failure> {
+/// Rejects a bucket name of a written-off account (one whose cell was declared lost) while a copy of that account
+/// exists. A new bucket with that name would replace the bucket in the copy.
+pub(super) fn check_not_held_by_written_off_copy(
+    view: &dyn Reader,
+    name: &str,
+    claimant: AccountId,
+) -> Result<(), Failure> {
     for ((account, _), _) in read::moves::all_copies(view)? {
         let had_name = view.get(keys::WRITTEN_OFF, &keys::written_off_bucket(account, name))?.is_some();
         if had_name && account != claimant && read::account(view, account)?.is_none() {
@@ -145,16 +167,18 @@ pub(super) fn check_name(view: &dyn Reader, name: &str, claimant: AccountId) -> 
     Ok(())
 }
 
-/// Refuses the name of another account's lost bucket while that bucket can still come back.
-async fn check_not_reserved(cx: &Context, wanted: &ClaimBucket) -> Result<(), Failure> {
+/// Rejects a claim of a name that belonged to another account's lost bucket, as long as that bucket can still be
+/// recovered from another cell or a backup.
+async fn check_not_reserved(cx: &Context, request: &ClaimBucket) -> Result<(), Failure> {
     let view = cx.directory.local_view();
-    let owner = read::tombstones::lost_bucket_owner(&view, &wanted.bucket)?;
-    let Some(account) = owner.filter(|owner| *owner != wanted.account) else { return Ok(()) };
+    let owner = read::tombstones::lost_bucket_owner(&view, &request.bucket)?;
+    let Some(account) = owner.filter(|owner| *owner != request.account) else { return Ok(()) };
 
-    let has_returned_cell = match read::written_off(&view, account)? {
+    let has_returned_cell = match read::written_off_account(&view, account)? {
         Some(record) => cx.cells.returned_nodes(&record.cell)?.is_some(),
         None => false,
     };
+
     if has_returned_cell || unsent::cell_with_lost_writes(cx, account).await?.is_some() {
         return Err(Failure::conflict(
             "the bucket name belongs to an account whose data in another cell may still include the bucket",
@@ -162,13 +186,14 @@ async fn check_not_reserved(cx: &Context, wanted: &ClaimBucket) -> Result<(), Fa
     }
 
     let is_lost = match read::account(&view, account)? {
-        // The write-off has yet to remove the account.
+        // The account's record can still exist while its lost cell is being written off, so check the cell's state.
         Some(record) => read::cell(&view, &record.cell)?.is_none_or(|cell| !is_routed(&cell.state)),
-        None => read::tombstones::purged(&view, account)?.is_none(),
+        None => read::tombstones::purged_account(&view, account)?.is_none(),
     };
-    // A restore records the account before its buckets.
-    let may_return = is_lost || read::backups::restoring(&view, account)?.is_some();
-    let Some(target) = read::backups::plan(&view)?.target.filter(|_| may_return) else { return Ok(()) };
+
+    // Also keep the name during a restore, which recreates the account before its buckets.
+    let may_be_restored = is_lost || read::backups::running_restore(&view, account)?.is_some();
+    let Some(target) = read::backups::plan(&view)?.target.filter(|_| may_be_restored) else { return Ok(()) };
     drop(view);
 
     if Archive::open(target, &cx.env).await?.chains(account).await?.is_empty() {

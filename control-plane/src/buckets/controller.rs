@@ -1,78 +1,88 @@
-//! Settles bucket names that were claimed but never confirmed: asks the cell, then commits the claim or releases the name.
+//! Resolves bucket names that were claimed but never confirmed: queries the cell, then commits the claim or releases
+//! the name.
 //!
-//! The cell fences the claim before it answers `Absent`, so the name can be released even if the bucket's creator continues later.
+//! The cell fences the claim (rejects any later use of it) before it responds with `Absent`, so the name can be
+//! released even if the request that was creating the bucket continues later.
 
 use crate::{
     cell_client::{CellError, Cells},
     context::{
         Context,
-        rounds::{PerCell, Round},
+        rounds::{PerCellController, Round},
     },
     directory::{
         Directory, DirectoryError,
         command::Command,
-        keys::Unsettled,
+        keys::PendingItem,
         read,
         record::{Account, Bucket},
     },
-    limits::CLAIM_PENDING,
+    limits::PENDING_CLAIM_TIMEOUT,
 };
 use bulkhead_model::{
     api::cell::{ClaimSettled, SettleClaim},
-    tombstone::Deleted,
+    tombstone::DeletedResource,
 };
 use futures::FutureExt as _;
 use std::collections::BTreeMap;
 
-/// The controller of bucket names. The first round of a term settles all pending claims, and later ones those that are due.
-pub struct SettleClaims {
+/// The background job that resolves (settles) pending claims of bucket names. The first round after a leader election
+/// resolves all of them, and later rounds resolve those that have timed out.
+pub struct ClaimReconciler {
     cx: Context,
-    is_first: bool,
+    is_first_round: bool,
 }
 
-impl SettleClaims {
+impl ClaimReconciler {
     pub fn new(cx: Context) -> Self {
-        Self { cx, is_first: false }
+        Self { cx, is_first_round: false }
     }
 }
 
-impl PerCell for SettleClaims {
+impl PerCellController for ClaimReconciler {
     const NAME: &'static str = "bucket names";
 
-    fn round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
         let now = self.cx.env.clock.wall();
-        let before = if std::mem::take(&mut self.is_first) { now } else { now.minus(CLAIM_PENDING) };
-        let things = self.cx.directory.local_unsettled()?;
+        let cutoff = if std::mem::take(&mut self.is_first_round) { now } else { now.minus(PENDING_CLAIM_TIMEOUT) };
+        let pending_items = self.cx.directory.local_pending()?;
         let view = self.cx.directory.local_view();
-        let mut due = BTreeMap::<_, Vec<_>>::new();
-        for thing in things {
-            if let Unsettled::Bucket(name) = thing
+        let mut claims_by_cell = BTreeMap::<_, Vec<_>>::new();
+
+        for item in pending_items {
+            if let PendingItem::Bucket(name) = item
                 && let Some(bucket) =
-                    read::bucket(&view, &name)?.filter(|bucket| !bucket.committed && bucket.claimed <= before)
+                    read::bucket(&view, &name)?.filter(|bucket| !bucket.committed && bucket.claimed_at <= cutoff)
                 && let Some(owner) = read::account(&view, bucket.account)?
             {
-                due.entry(owner.cell).or_default().push((name, bucket));
+                claims_by_cell.entry(owner.cell).or_default().push((name, bucket));
             }
         }
-        Ok(due.into_iter().map(|(cell, claims)| (cell, settle_all(self.cx.clone(), claims).boxed())).collect())
+
+        Ok(claims_by_cell
+            .into_iter()
+            .map(|(cell, claims)| (cell, settle_all(self.cx.clone(), claims).boxed()))
+            .collect())
     }
 
-    fn begin_term(&mut self) {
-        self.is_first = true;
+    fn start_term(&mut self) {
+        self.is_first_round = true;
     }
 }
 
-/// Settles the claims of one cell. Failures are left for a later round, as are all further claims if the cell does not answer.
+/// Settles the claims of one cell. Failures are retried in a later round, as are all remaining claims if the cell does
+/// not respond.
 async fn settle_all(cx: Context, claims: Vec<(String, Bucket)>) -> Result<(), DirectoryError> {
     for (name, bucket) in claims {
         let Some(owner) = read::account(&cx.directory.local_view(), bucket.account)? else { continue };
         if let Err(error) = settle(&cx.directory, &cx.cells, &owner, name.clone(), bucket).await {
             tracing::warn!(bucket = name, %error, "failed to resolve a pending bucket name claim; will retry");
-            if error.silent_cell().is_some() {
+            if error.unresponsive_cell().is_some() {
                 break;
             }
         }
     }
+
     Ok(())
 }
 
@@ -81,26 +91,30 @@ async fn settle(
     cells: &Cells,
     owner: &Account,
     bucket: String,
-    held: Bucket,
+    record: Bucket,
 ) -> Result<(), CellError> {
-    let question = SettleClaim { bucket: bucket.clone(), account: held.account, claim: held.claim };
-    let settled = cells.settle_claim(&owner.cell, &question).await?;
-    // A cell that the account has left meanwhile knows nothing of its buckets.
-    let now = read::account(&directory.view().await?, held.account).map_err(DirectoryError::from)?;
-    if now.is_none_or(|now| now.epoch != owner.epoch) {
+    let request = SettleClaim { bucket: bucket.clone(), account: record.account, claim: record.claim };
+    let outcome = cells.settle_claim(&owner.cell, &request).await?;
+    // Discard the response if the account has moved in the meantime (its epoch has changed), because its previous cell
+    // no longer has its buckets.
+    let current_owner = read::account(&directory.view().await?, record.account).map_err(DirectoryError::from)?;
+    if current_owner.is_none_or(|current_owner| current_owner.epoch != owner.epoch) {
         return Ok(());
     }
-    let command = match settled {
-        ClaimSettled::Exists => Command::CommitBucket { bucket, claim: held.claim },
+
+    let command = match outcome {
+        ClaimSettled::Exists => Command::CommitBucket { bucket, claim: record.claim },
         ClaimSettled::Absent => {
-            // The bucket may just have been deleted. Without its tombstone, a failover would bring it back.
-            let deleted = Deleted::Bucket { name: bucket.clone(), claim: held.claim };
+            // The bucket may have existed and just been deleted. Import its tombstone (deletion record) from the cell,
+            // or a failover would bring the bucket back.
+            let deleted_bucket = DeletedResource::Bucket { name: bucket.clone(), claim: record.claim };
             let mut tombstones = cells.held_tombstones(&owner.cell).await?;
-            tombstones.retain(|tombstone| tombstone.account == held.account && tombstone.what == deleted);
+            tombstones.retain(|tombstone| tombstone.account == record.account && tombstone.resource == deleted_bucket);
             directory.add_tombstones(tombstones).await?;
-            Command::ReleaseBucket { bucket, claim: held.claim }
+            Command::ReleaseBucket { bucket, claim: record.claim }
         }
     };
+
     directory.propose(command).await?;
     Ok(())
 }

@@ -1,19 +1,19 @@
-//! Endpoint definitions shared by the server and the CLI.
+//! Definitions of the API endpoints for bucket names.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::Bucket;
-use bulkhead_model::api::control_plane::{CheckDestination, ClaimBucket, Claimed, DestinationChecked};
+use bulkhead_model::api::control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult};
 
-/// Admins only: taking a name away by hand makes somebody's data unreachable.
-pub const CLAIM: Endpoint<ClaimBucket, Claimed> =
-    Endpoint::post("/v1/buckets", "Claim a bucket name for an account.").admin().machines();
+/// Restricted to admins, because manually reassigning a name makes its owner's data unreachable.
+pub const CLAIM: Endpoint<ClaimBucket, ClaimResponse> =
+    Endpoint::post("/v1/buckets", "Claim a bucket name for an account.").require_admin().allow_machines();
 pub const SHOW: Endpoint<(), Bucket, 1> =
-    Endpoint::get("/v1/buckets/{bucket}", "Get the owner of a bucket name.").machines();
-pub const CHECK_DESTINATION: Endpoint<CheckDestination, DestinationChecked> =
-    Endpoint::ask("/v1/destinations/check", "Check whether a replication destination lacks Object Lock.")
-        .admin()
-        .machines();
+    Endpoint::get("/v1/buckets/{bucket}", "Get the owner of a bucket name.").allow_machines();
+pub const CHECK_DESTINATION: Endpoint<CheckDestination, DestinationCheckResult> =
+    Endpoint::post_read_only("/v1/destinations/check", "Check whether a replication destination lacks Object Lock.")
+        .require_admin()
+        .allow_machines();
 pub const RELEASE: Endpoint<(), (), 1> = Endpoint::delete("/v1/buckets/{bucket}", "Release a bucket name.")
-    .admin()
-    .machines()
+    .require_admin()
+    .allow_machines()
     .query(&[("claim", "the claim's id")]);

@@ -14,7 +14,8 @@ impl Cells {
     /// Creates or updates an account.
     ///
     /// # Errors
-    /// [`CellError`] says whether the call may have been executed. The same holds for all calls below.
+    /// Fails with a [`CellError`] that indicates whether the call may have been executed. The same applies to all calls
+    /// below.
     pub async fn put_account(
         &self,
         cell: &CellId,
@@ -23,14 +24,15 @@ impl Cells {
     ) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}/document");
         match self.on_any_node(cell, Method::PUT, &path, Some(document)).await {
-            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
+            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
                 self.put_in_parts(cell, account, document).await
             }
-            put => put,
+            result => result,
         }
     }
 
-    /// Sends a document part by part, to a cell with nodes of an older build. Keys that must stop working come first.
+    /// Sends a document in several calls, to a cell with nodes of an older build. Keys that must stop working are sent
+    /// first.
     async fn put_in_parts(
         &self,
         cell: &CellId,
@@ -50,34 +52,38 @@ impl Cells {
         if document.version.settings > 0 {
             self.put_settings(cell, account, &document.settings()).await?;
         }
+
         match &document.new_key {
             Some(key) => self.put_key(cell, account, &key.id, &key.secret).await,
             None => Ok(()),
         }
     }
 
-    /// Sets an account's quota, reservation, suspension and disabled keys. The cell ignores versions older than its own.
+    /// Sets an account's quota, reservation, suspension and disabled keys. The cell ignores versions older than its
+    /// own.
     async fn put_settings(&self, cell: &CellId, account: AccountId, body: &PutSettings) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}/settings");
         match self.on_any_node(cell, Method::PUT, &path, Some(body)).await {
-            // A node of an older build refuses reservations and purges. It takes quotas for reserved, and would refuse the purge of a suspended account.
-            Err(CellError::Refused { status: StatusCode::BAD_REQUEST, .. })
+            // A node of an older build rejects the `reserved` and `purging` fields, so retry without them. Such a node
+            // treats the quota as reserved anyway, and cannot purge the account itself.
+            Err(CellError::Rejected { status: StatusCode::BAD_REQUEST, .. })
                 if body.reserved.is_some() || body.purging =>
             {
                 let body = PutSettings { reserved: None, purging: false, ..body.clone() };
                 self.on_any_node(cell, Method::PUT, &path, Some(&body)).await
             }
-            put => put,
+            result => result,
         }
     }
 
     /// Deletes an account without buckets. Succeeds if there is no such account.
     pub async fn delete_account(&self, cell: &CellId, account: AccountId) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}");
-        absent_is_deleted(self.on_any_node(cell, Method::DELETE, &path, None::<&()>).await)
+        ignore_not_found(self.on_any_node(cell, Method::DELETE, &path, None::<&()>).await)
     }
 
-    /// The secret of the cell's account for probes, which the cell creates if need be.
+    /// Returns the secret key of the account that the control plane uses for synthetic health-check requests. The cell
+    /// creates the account if necessary.
     pub async fn probe_key(&self, cell: &CellId) -> Result<PutKey, CellError> {
         self.on_first_node(cell, Method::POST, "/admin/v1/probe", None::<()>).await
     }
@@ -96,13 +102,13 @@ impl Cells {
     /// Deletes a key. Succeeds if there is no such key.
     pub async fn delete_key(&self, cell: &CellId, account: AccountId, key: &AccessKeyId) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}/keys/{key}");
-        absent_is_deleted(self.on_any_node(cell, Method::DELETE, &path, None::<&()>).await)
+        ignore_not_found(self.on_any_node(cell, Method::DELETE, &path, None::<&()>).await)
     }
 }
 
-fn absent_is_deleted(answer: Result<(), CellError>) -> Result<(), CellError> {
-    match answer {
-        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
+fn ignore_not_found(result: Result<(), CellError>) -> Result<(), CellError> {
+    match result {
+        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
         other => other,
     }
 }

@@ -1,6 +1,7 @@
-//! Calls that recover a cell after it has lost most of its voters.
+//! Calls that recover a cell after it has lost most of the voters of its Raft group, which replicates its index
+//! (metadata database).
 
-use super::{CellError, Cells, restrictions::if_supported};
+use super::{CellError, Cells, restrictions::default_if_unsupported};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
     api::cell::{
@@ -11,21 +12,23 @@ use http::Method;
 use std::net::SocketAddr;
 
 impl Cells {
+    /// Returns the state of one node's copy of the index.
+    ///
     /// # Errors
-    /// When the node or cell does not confirm. The same holds for all calls below.
+    /// Fails if the node or cell does not confirm. The same applies to all calls below.
     pub async fn index_copy(&self, cell: &CellId, node: SocketAddr) -> Result<IndexCopy, CellError> {
         self.on_node(cell, node, Method::GET, "/admin/v1/recovery/index", None::<&()>).await
     }
 
-    pub async fn expel(&self, cell: &CellId, node: SocketAddr, expelled: &[NodeId]) -> Result<(), CellError> {
-        self.on_node(cell, node, Method::POST, "/admin/v1/recovery/expel", Some(&expelled)).await
+    pub async fn expel(&self, cell: &CellId, node: SocketAddr, expelled_nodes: &[NodeId]) -> Result<(), CellError> {
+        self.on_node(cell, node, Method::POST, "/admin/v1/recovery/expel", Some(&expelled_nodes)).await
     }
 
     pub async fn readmit(&self, cell: &CellId, node: SocketAddr) -> Result<(), CellError> {
         self.on_node(cell, node, Method::DELETE, "/admin/v1/recovery/expel", None::<&()>).await
     }
 
-    /// A page of the restrictions in one node's copy of the index.
+    /// Returns a page of the restrictions (records of withdrawn access) in one node's copy of the index.
     pub async fn local_restrictions(
         &self,
         cell: &CellId,
@@ -40,18 +43,19 @@ impl Cells {
         self.on_node(cell, node, Method::POST, "/admin/v1/recovery", Some(body)).await
     }
 
-    /// Returns false if the cell has an older format.
+    /// Writes a checkpoint to the cell: a timestamp that later reveals whether the cell was started from older disks.
+    /// Returns false if the cell's format is too old to support checkpoints.
     pub async fn write_checkpoint(&self, cell: &CellId, checkpoint: &Checkpoint) -> Result<bool, CellError> {
-        let written = self.on_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(checkpoint)).await;
-        if_supported(written.map(|()| true))
+        let result = self.on_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(checkpoint)).await;
+        default_if_unsupported(result.map(|()| true))
     }
 
     pub async fn latest_recovery(&self, cell: &CellId) -> Result<Option<IndexRecovery>, CellError> {
-        if_supported(self.on_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await)
+        default_if_unsupported(self.on_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await)
     }
 
     pub async fn unchecked_accounts(&self, cell: &CellId) -> Result<Vec<UncheckedAccount>, CellError> {
-        self.pages(cell, "unchecked", |unchecked: &UncheckedAccount| unchecked.account.to_string()).await
+        self.fetch_all_pages(cell, "unchecked", |unchecked: &UncheckedAccount| unchecked.account.to_string()).await
     }
 
     pub async fn resume_account(

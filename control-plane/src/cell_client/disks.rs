@@ -41,64 +41,75 @@ impl Cells {
     }
 }
 
-/// A node's storage figures, or the reason why there are none.
+/// A node's storage statistics, or the reason why they are unavailable.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct NodeStorageResponse {
     pub node: NodeId,
     pub storage: Result<NodeStorage, String>,
 }
 
 /// Compares the nodes of a cell, and marks slow disks.
-pub fn compare(mut answers: Vec<Answer>) -> Vec<CellNodeStorage> {
-    // The index is often on a faster kind of disk.
+pub fn compare_disk_latencies(mut responses: Vec<NodeStorageResponse>) -> Vec<CellNodeStorage> {
+    // Index disks and data disks are compared separately, because the index is often on a faster kind of disk.
     for has_index in [true, false] {
-        let disks = answers.iter_mut().flat_map(|answer| &mut answer.storage).flat_map(|node| &mut node.disks);
+        let disks = responses.iter_mut().flat_map(|response| &mut response.storage).flat_map(|node| &mut node.disks);
         mark_slow(disks.filter(|disk| disk.has_index == has_index && disk.state == NodeDiskState::Healthy).collect());
     }
+
     let disks: Vec<_> =
-        answers.iter().filter_map(|answer| answer.storage.as_ref().ok()).map(|node| &node.disk).collect();
-    let syncs = median(&disks, |disk| disk.sync);
-    let reads = median(&disks, |disk| disk.read);
-    let slow_for = |node: &NodeStorage| {
-        let seen = [("fsync", node.disk.sync, syncs), ("read", node.disk.read, reads)];
-        seen.into_iter().filter_map(|(what, own, median)| slow(what, own, median)).collect()
+        responses.iter().filter_map(|response| response.storage.as_ref().ok()).map(|node| &node.disk).collect();
+    let median_sync_latency = median_p99(&disks, |disk| disk.sync);
+    let median_read_latency = median_p99(&disks, |disk| disk.read);
+    let slowness_reasons = |node: &NodeStorage| {
+        let latencies = [("fsync", node.disk.sync, median_sync_latency), ("read", node.disk.read, median_read_latency)];
+        latencies
+            .into_iter()
+            .filter_map(|(operation, latency, median)| slowness_reason(operation, latency, median))
+            .collect()
     };
-    let shown = answers.iter().map(|answer| CellNodeStorage {
-        node: answer.node,
-        slow: answer.storage.as_ref().map(slow_for).unwrap_or_default(),
-        storage: answer.storage.as_ref().ok().cloned(),
-        unreachable: answer.storage.as_ref().err().cloned(),
+
+    let nodes = responses.iter().map(|response| CellNodeStorage {
+        node: response.node,
+        slow: response.storage.as_ref().map(slowness_reasons).unwrap_or_default(),
+        storage: response.storage.as_ref().ok().cloned(),
+        unreachable: response.storage.as_ref().err().cloned(),
     });
-    shown.collect()
+
+    nodes.collect()
 }
 
 fn mark_slow(disks: Vec<&mut NodeDisk>) {
-    let syncs = median(&disks, |disk| disk.sync);
-    let reads = median(&disks, |disk| disk.read);
+    let median_sync_latency = median_p99(&disks, |disk| disk.sync);
+    let median_read_latency = median_p99(&disks, |disk| disk.read);
     for disk in disks {
-        if let Some(why) = slow("fsync", disk.sync, syncs).or_else(|| slow("read", disk.read, reads)) {
+        if let Some(reason) = slowness_reason("fsync", disk.sync, median_sync_latency)
+            .or_else(|| slowness_reason("read", disk.read, median_read_latency))
+        {
             disk.state = NodeDiskState::Slow;
-            disk.why = Some(why);
+            disk.reason = Some(reason);
         }
     }
 }
 
-/// The median p99 of the disks with enough samples; `None` when these are fewer than three.
-fn median<D>(disks: &[D], of: impl Fn(&D) -> DiskLatency) -> Option<u64> {
-    let mut seen: Vec<_> = disks.iter().map(of).filter(enough).map(|latency| latency.p99_microseconds).collect();
-    seen.sort_unstable();
-    (seen.len() >= 3).then(|| seen[seen.len() / 2])
+/// Returns the median of the p99 latencies, in microseconds, of the disks that have enough samples. Returns `None` if
+/// there are fewer than three such disks.
+fn median_p99<D>(disks: &[D], latency_of: impl Fn(&D) -> DiskLatency) -> Option<u64> {
+    let mut latencies: Vec<_> =
+        disks.iter().map(latency_of).filter(has_enough_samples).map(|latency| latency.p99_microseconds).collect();
+    latencies.sort_unstable();
+    (latencies.len() >= 3).then(|| latencies[latencies.len() / 2])
 }
 
-fn enough(latency: &DiskLatency) -> bool {
+fn has_enough_samples(latency: &DiskLatency) -> bool {
     latency.samples >= SLOW_DISK_SAMPLES_MIN
 }
 
-fn slow(what: &str, own: DiskLatency, median: Option<u64>) -> Option<String> {
+fn slowness_reason(operation: &str, latency: DiskLatency, median: Option<u64>) -> Option<String> {
     let median = median?;
-    let own = Some(own).filter(enough)?.p99_microseconds;
-    let bound = median.saturating_mul(SLOW_DISK_RATIO).max(SLOW_DISK_FLOOR_MICROSECONDS);
-    (own > bound).then(|| format!("{what}: p99 {} ms, cell's median {} ms", own / 1_000, median / 1_000))
+    let latency = Some(latency).filter(has_enough_samples)?.p99_microseconds;
+    let threshold = median.saturating_mul(SLOW_DISK_RATIO).max(SLOW_DISK_FLOOR_MICROSECONDS);
+    (latency > threshold)
+        .then(|| format!("{operation}: p99 {} ms, cell's median {} ms", latency / 1_000, median / 1_000))
 }
 
 #[cfg(test)]
@@ -109,7 +120,7 @@ pub(crate) mod tests {
         api::cell::{CensusStorage, DiskCondition, DiskStorage, ScrubStorage, TrashStorage},
     };
 
-    pub fn answer(node: u64, samples: u64, p99_milliseconds: u64) -> Answer {
+    pub fn node_response(node: u64, samples: u64, p99_milliseconds: u64) -> NodeStorageResponse {
         let sync = DiskLatency { samples, p99_microseconds: p99_milliseconds * 1_000 };
         let disk = DiskStorage {
             condition: DiskCondition::Healthy,
@@ -119,9 +130,10 @@ pub(crate) mod tests {
             sync,
             read: DiskLatency::default(),
         };
+
         let storage = NodeStorage {
             node: NodeId(node),
-            az: "az-a".parse().expect("a label"),
+            az: "az-a".parse().expect("a valid AZ name"),
             now: Timestamp(0),
             machine_clock: None,
             disk,
@@ -144,47 +156,67 @@ pub(crate) mod tests {
             census: CensusStorage::default(),
             scrub: ScrubStorage::default(),
         };
-        Answer { node: NodeId(node), storage: Ok(storage) }
+
+        NodeStorageResponse { node: NodeId(node), storage: Ok(storage) }
     }
 
-    fn slow_nodes(answers: Vec<Answer>) -> Vec<u64> {
-        compare(answers).into_iter().filter(|node| !node.slow.is_empty()).map(|node| node.node.0).collect()
+    fn slow_nodes(responses: Vec<NodeStorageResponse>) -> Vec<u64> {
+        compare_disk_latencies(responses)
+            .into_iter()
+            .filter(|node| !node.slow.is_empty())
+            .map(|node| node.node.0)
+            .collect()
     }
 
     #[test]
-    fn a_data_disk_is_compared_with_the_other_data_disks() {
+    fn data_disk_is_compared_only_with_other_data_disks() {
         let node = |(node, data_ms): (u64, u64)| {
             let disk = |has_index, milliseconds: u64| {
                 let read = DiskLatency { samples: 500, p99_microseconds: milliseconds * 1_000 };
                 NodeDisk { has_index, read, state: NodeDiskState::Healthy, ..NodeDisk::default() }
             };
-            let mut answer = answer(node, 0, 0);
-            answer.storage.as_mut().expect("answered").disks = vec![disk(true, 1), disk(false, data_ms)];
-            answer
+            let mut response = node_response(node, 0, 0);
+            response.storage.as_mut().expect("the node reported its storage").disks =
+                vec![disk(true, 1), disk(false, data_ms)];
+            response
         };
-        let nodes = compare([(1, 25), (2, 110), (3, 900)].map(node).into());
+
+        let nodes = compare_disk_latencies([(1, 25), (2, 110), (3, 900)].map(node).into());
         let disks = nodes.iter().flat_map(|node| &node.storage).flat_map(|node| &node.disks);
         let states: Vec<_> = disks.map(|disk| disk.state.name()).collect();
         assert_eq!(states, ["healthy", "healthy", "healthy", "healthy", "healthy", "slow"]);
     }
 
     #[test]
-    fn a_disk_that_takes_much_longer_than_most_is_slow() {
-        assert_eq!(slow_nodes(vec![answer(1, 500, 10), answer(2, 500, 12), answer(3, 500, 200)]), [3]);
-        assert_eq!(slow_nodes(vec![answer(1, 500, 10), answer(2, 500, 12), answer(3, 500, 40)]), [0; 0]);
+    fn disk_far_above_median_latency_is_slow() {
         assert_eq!(
-            slow_nodes(vec![answer(1, 500, 1), answer(2, 500, 1), answer(3, 500, 9)]),
+            slow_nodes(vec![node_response(1, 500, 10), node_response(2, 500, 12), node_response(3, 500, 200)]),
+            [3]
+        );
+
+        assert_eq!(
+            slow_nodes(vec![node_response(1, 500, 10), node_response(2, 500, 12), node_response(3, 500, 40)]),
+            [0; 0]
+        );
+
+        assert_eq!(
+            slow_nodes(vec![node_response(1, 500, 1), node_response(2, 500, 1), node_response(3, 500, 9)]),
             [0; 0],
-            "below the floor"
+            "a latency below the minimum threshold is not slow"
         );
     }
 
     #[test]
-    fn few_operations_and_few_nodes_tell_nothing() {
-        assert_eq!(slow_nodes(vec![answer(1, 500, 10), answer(2, 500, 12), answer(3, 3, 900)]), [0; 0]);
-        let silent = Answer { node: NodeId(1), storage: Err("refused".into()) };
-        let shown = compare(vec![silent, answer(2, 500, 1), answer(3, 500, 900)]);
-        assert_eq!(shown[0].unreachable.as_deref(), Some("refused"));
-        assert!(shown.iter().all(|node| node.slow.is_empty()));
+    fn too_few_samples_or_nodes_mark_no_disk_as_slow() {
+        assert_eq!(
+            slow_nodes(vec![node_response(1, 500, 10), node_response(2, 500, 12), node_response(3, 3, 900)]),
+            [0; 0]
+        );
+
+        let unreachable_node = NodeStorageResponse { node: NodeId(1), storage: Err("refused".into()) };
+        let nodes =
+            compare_disk_latencies(vec![unreachable_node, node_response(2, 500, 1), node_response(3, 500, 900)]);
+        assert_eq!(nodes[0].unreachable.as_deref(), Some("refused"));
+        assert!(nodes.iter().all(|node| node.slow.is_empty()));
     }
 }

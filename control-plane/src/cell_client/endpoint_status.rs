@@ -1,4 +1,4 @@
-//! Asks nodes about their cell endpoints.
+//! Queries nodes for the status of their cell endpoints, the listeners to which clients connect directly.
 
 use super::{CellError, Cells};
 use bulkhead_model::{
@@ -9,21 +9,21 @@ use http::{Method, StatusCode};
 use std::net::SocketAddr;
 
 impl Cells {
-    /// The status of one node's endpoint, or `None` if its build has no endpoints.
+    /// Returns the status of one node's endpoint, or `None` if its build has no endpoints.
     ///
     /// # Errors
-    /// When the node does not respond.
+    /// Fails if the node does not respond.
     pub async fn endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<EndpointStatus>, CellError> {
         match self.on_node(cell, node, Method::GET, STATUS_PATH, None::<&()>).await {
-            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             status => status.map(Some),
         }
     }
 
-    /// The address at which a node's endpoint is ready to serve plain HTTP, if there is one.
+    /// Returns the address at which a node's endpoint is ready to serve plain HTTP, if there is one.
     ///
     /// # Errors
-    /// When the node does not respond.
+    /// Fails if the node does not respond.
     pub async fn plain_endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<SocketAddr>, CellError> {
         let status = self.endpoint(cell, node).await?;
         Ok(status.filter(|status| status.ready && !status.redirects).and_then(|status| status.http))

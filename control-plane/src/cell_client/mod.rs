@@ -18,30 +18,30 @@ pub mod tickets;
 
 use crate::{
     directory::{Directory, DirectoryError, read},
-    limits::{CELL_CALL_DEADLINE, LOCK_SEARCH, NODES_ASKED_AT_ONCE, POLL_PAUSE, REQUEST_DEADLINE},
-    provision::tokens::{TokenError, Tokens},
+    limits::{CELL_CALL_DEADLINE, CONCURRENT_NODE_QUERIES, LOCK_SEARCH_TIMEOUT, POLL_PAUSE, REQUEST_DEADLINE},
+    provision::tokens::{CellTokens, TokenError},
 };
 use bulkhead_api::{CellLoad, CellNode, CellNodeJobs, CellNodeLoad, NodeQuarantine};
-use bulkhead_model::api::control_plane::{CheckDestination, DestinationChecked};
+use bulkhead_model::api::control_plane::{CheckDestination, DestinationCheckResult};
 use bulkhead_model::{
     AccountId, CellId, Epoch, FleetId, NodeId, RequestId, Timestamp,
     api::{
         audit::{FindChanges, FoundChanges},
         cell::{
-            AccessExplained, AccountLocks, AccountPurge, AccountUsage, CellLifecycle, ChangeUsers, ClaimSettled,
-            ExplainAccess, FindLocks, Form, HeldAccount, HeldBucket, JoinFleet, Member, NodeJobs, NodeLoad,
-            NodeReplica, NodeStatus, SettleClaim, User, UserChange, UsersChanged, Voters,
+            AccessExplanation, AccountLocks, AccountPurge, AccountUsage, CellLifecycle, ChangeUsers, ClaimSettled,
+            ExplainAccess, FindLocks, FormGroup, HeldAccount, HeldBucket, JoinFleet, Member, NodeJobs, NodeLoad,
+            NodeReplica, NodeStatus, SettleClaim, User, UserChange, UserChangeResult, Voters,
         },
         error::OTHER_FLEET,
-        usage::{AskUsage, UsedAccount},
+        usage::{AccountUsageReport, UsageRequest},
     },
 };
 use bulkhead_service::{
     Env,
     client::{Client, ClientError},
-    tls::Wire,
+    tls::TransportSecurity,
 };
-use disks::Answer;
+use disks::NodeStorageResponse;
 use futures::{
     FutureExt as _, StreamExt as _,
     future::{BoxFuture, select_ok},
@@ -52,31 +52,31 @@ use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 
-/// Why a call to a cell failed.
+/// The reasons that a call to a cell can fail.
 #[derive(Debug, thiserror::Error)]
 pub enum CellError {
     /// The call was not executed.
-    #[error("cell {cell} cannot be reached: {why}")]
-    Unreachable { cell: CellId, why: String },
-    /// The call was not executed: a certificate was refused.
-    #[error("cell {cell} cannot be reached: {why}")]
-    Untrusted { cell: CellId, why: String },
+    #[error("cell {cell} cannot be reached: {reason}")]
+    Unreachable { cell: CellId, reason: String },
+    /// The call was not executed, because a TLS certificate was rejected.
+    #[error("cell {cell} cannot be reached: {reason}")]
+    Untrusted { cell: CellId, reason: String },
     /// The call may have been executed, or may still be.
-    #[error("cell {cell} did not confirm in time: {why}")]
+    #[error("cell {cell} did not confirm in time: {reason}")]
     Unknown {
         cell: CellId,
-        why: String,
+        reason: String,
         /// No node responded at all.
-        silent: bool,
+        no_response: bool,
     },
-    /// The cell refused the call; repeating it would not help.
-    #[error("cell {cell} refused: {why}")]
-    Refused {
+    /// The cell rejected the call, and a retry would not help.
+    #[error("cell {cell} refused: {reason}")]
+    Rejected {
         cell: CellId,
         status: StatusCode,
         /// The code of [`bulkhead_model::api::error::ApiError`].
         code: String,
-        why: String,
+        reason: String,
     },
     #[error(transparent)]
     Directory(#[from] DirectoryError),
@@ -87,51 +87,54 @@ pub enum CellError {
 impl CellError {
     /// Whether the cell belongs to another fleet.
     pub fn is_of_another_fleet(&self) -> bool {
-        matches!(self, Self::Refused { code, .. } if code == OTHER_FLEET)
+        matches!(self, Self::Rejected { code, .. } if code == OTHER_FLEET)
     }
 
-    /// The cell, if the error is that it did not answer.
-    pub fn silent_cell(&self) -> Option<&CellId> {
+    /// Returns the cell if the error means that it did not respond.
+    pub fn unresponsive_cell(&self) -> Option<&CellId> {
         match self {
             Self::Unreachable { cell, .. }
             | Self::Untrusted { cell, .. }
-            | Self::Unknown { cell, silent: true, .. } => Some(cell),
-            Self::Unknown { .. } | Self::Refused { .. } | Self::Directory(_) | Self::Token(_) => None,
+            | Self::Unknown { cell, no_response: true, .. } => Some(cell),
+            Self::Unknown { .. } | Self::Rejected { .. } | Self::Directory(_) | Self::Token(_) => None,
         }
     }
 }
 
-/// When a cell was created, and the fleet in whose name it is called.
-type Identity = (Timestamp, Option<FleetId>);
+/// The creation time of a cell, and the fleet on whose behalf it is called.
+type CellIdentity = (Timestamp, Option<FleetId>);
 
 /// Client for all cells. Cheap to clone.
 #[derive(Clone)]
 pub struct Cells {
     directory: Directory,
-    tokens: Tokens,
-    wire: Wire,
+    tokens: CellTokens,
+    transport: TransportSecurity,
     env: Env,
-    /// One client for each cell, with the creation time of the cell: another control-plane node may have removed the cell and created one with the same name
-    /// and another token.
-    clients: Arc<Mutex<HashMap<CellId, (Identity, Client)>>>,
-    /// The node of each cell that answered last. It is tried first, because each call to a hanging node costs a full timeout.
-    answered: Arc<Mutex<HashMap<CellId, SocketAddr>>>,
-    /// Permits for asking nodes that are missing from a summary.
-    direct: Arc<tokio::sync::Semaphore>,
+    /// The cached client of each cell, with the identity for which it was created. The identity is checked on each use,
+    /// because another control plane node may have removed the cell and created one with the same name and a different
+    /// token.
+    clients: Arc<Mutex<HashMap<CellId, (CellIdentity, Client)>>>,
+    /// The node of each cell that responded most recently. It is tried first, because each call to a hanging node costs
+    /// a full timeout.
+    last_responder: Arc<Mutex<HashMap<CellId, SocketAddr>>>,
+    /// Limits the concurrent direct queries of nodes that are missing from a cell's summary.
+    direct_call_permits: Arc<tokio::sync::Semaphore>,
     keys: Arc<Mutex<HashMap<CellId, tickets::CachedKeys>>>,
 }
 
 impl Cells {
-    /// Takes the nodes from the directory and the tokens from the provisioner, and calls over `wire`.
-    pub fn new(directory: Directory, tokens: Tokens, wire: Wire, env: Env) -> Self {
+    /// Creates a client that gets node addresses from the directory and tokens from the provisioner, and sends calls
+    /// over `transport`.
+    pub fn new(directory: Directory, tokens: CellTokens, transport: TransportSecurity, env: Env) -> Self {
         Self {
             directory,
             tokens,
-            wire,
+            transport,
             env,
             clients: Arc::default(),
-            direct: Arc::new(tokio::sync::Semaphore::new(NODES_ASKED_AT_ONCE)),
-            answered: Arc::default(),
+            direct_call_permits: Arc::new(tokio::sync::Semaphore::new(CONCURRENT_NODE_QUERIES)),
+            last_responder: Arc::default(),
             keys: Arc::default(),
         }
     }
@@ -141,134 +144,143 @@ impl Cells {
         self.client(cell).await.map(drop)
     }
 
-    /// A client for the nodes' S3 listeners. Its requests are signed instead of carrying a token.
+    /// Returns a client for the nodes' S3 listeners. It sends no admin token, because S3 requests are signed.
     pub fn s3_client(&self) -> Client {
-        Client::new(None, self.wire.client())
+        Client::new(None, self.transport.client())
     }
 
-    /// Removes what is cached about a deleted cell.
+    /// Removes the cached state of a deleted cell.
     pub fn forget(&self, cell: &CellId) {
         self.clients.lock().remove(cell);
-        self.answered.lock().remove(cell);
+        self.last_responder.lock().remove(cell);
         self.keys.lock().remove(cell);
     }
 
-    /// Has the cell delete what a suspended account holds. To be repeated until nothing is left.
+    /// Requests that the cell delete the data of a suspended account. Call it repeatedly until no data remains.
     ///
     /// # Errors
-    /// [`CellError`] says whether the call may have been executed. The same holds for all calls below.
+    /// Fails with a [`CellError`] that indicates whether the call may have been executed. The same applies to all calls
+    /// below.
     pub async fn purge(&self, cell: &CellId, account: AccountId, epoch: Epoch) -> Result<AccountPurge, CellError> {
         let path = format!("/admin/v1/accounts/{account}/purge?epoch={epoch}");
         self.on_any_node(cell, Method::POST, &path, None::<&()>).await
     }
 
-    /// What an account holds.
+    /// Returns an account's current storage usage.
     pub async fn usage(&self, cell: &CellId, account: AccountId) -> Result<AccountUsage, CellError> {
         self.on_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}"), None::<&()>).await
     }
 
-    /// What an account has used over time.
-    pub async fn used_by(&self, cell: &CellId, account: AccountId, ask: &AskUsage) -> Result<UsedAccount, CellError> {
-        self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/usage"), Some(ask)).await
+    /// Returns an account's usage over time.
+    pub async fn account_usage_history(
+        &self,
+        cell: &CellId,
+        account: AccountId,
+        query: &UsageRequest,
+    ) -> Result<AccountUsageReport, CellError> {
+        self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/usage"), Some(query)).await
     }
 
-    /// What the accounts of a cell have used, some at a time.
-    pub async fn used_by_all(
+    /// Returns one page of the usage over time of a cell's accounts.
+    pub async fn usage_history_page(
         &self,
         cell: &CellId,
         after: Option<AccountId>,
-        ask: &AskUsage,
-    ) -> Result<Vec<UsedAccount>, CellError> {
-        let after = after.map(|after| format!("?after={after}")).unwrap_or_default();
-        self.on_any_node(cell, Method::POST, &format!("/admin/v1/usage{after}"), Some(ask)).await
+        query: &UsageRequest,
+    ) -> Result<Vec<AccountUsageReport>, CellError> {
+        let after_query = after.map(|after_query| format!("?after={after_query}")).unwrap_or_default();
+        self.on_any_node(cell, Method::POST, &format!("/admin/v1/usage{after_query}"), Some(query)).await
     }
 
     pub async fn check_destination(
         &self,
         cell: &CellId,
         body: &CheckDestination,
-    ) -> Result<DestinationChecked, CellError> {
+    ) -> Result<DestinationCheckResult, CellError> {
         self.on_any_node(cell, Method::POST, "/admin/v1/destinations/check", Some(body)).await
     }
 
-    /// Asks whether a claim led to a bucket. If not, the cell fences the claim.
+    /// Checks whether a bucket was created under a name claim. If not, the cell rejects any later use of the claim.
     pub async fn settle_claim(&self, cell: &CellId, body: &SettleClaim) -> Result<ClaimSettled, CellError> {
         self.on_any_node(cell, Method::POST, "/admin/v1/claims/settle", Some(body)).await
     }
 
-    /// Makes the cell a member of the fleet. Refused by a cell of another one. All nodes are asked at once.
+    /// Makes the cell a member of the fleet. A cell that belongs to another fleet rejects the call. All nodes are
+    /// called concurrently.
     pub async fn join_fleet(&self, cell: &CellId, fleet: FleetId) -> Result<(), CellError> {
         self.on_first_node(cell, Method::PUT, "/admin/v1/fleet", Some(JoinFleet { fleet })).await
     }
 
-    /// The first accounts that the cell of this node holds.
-    pub async fn accounts_at(&self, cell: &CellId, node: SocketAddr) -> Result<Vec<HeldAccount>, CellError> {
+    /// Returns the first page of the cell's accounts, as reported by this node.
+    pub async fn accounts_on_node(&self, cell: &CellId, node: SocketAddr) -> Result<Vec<HeldAccount>, CellError> {
         self.on_node(cell, node, Method::GET, "/admin/v1/holdings/accounts", None::<&()>).await
     }
 
     /// The accounts that the cell holds, in the order of their ids.
     pub async fn held_accounts(&self, cell: &CellId) -> Result<Vec<HeldAccount>, CellError> {
-        self.pages(cell, "accounts", |held: &HeldAccount| held.account.to_string()).await
+        self.fetch_all_pages(cell, "accounts", |entry: &HeldAccount| entry.account.to_string()).await
     }
 
     /// The buckets that the cell holds, in the order of their names.
     pub async fn held_buckets(&self, cell: &CellId) -> Result<Vec<HeldBucket>, CellError> {
-        self.pages(cell, "buckets", |held: &HeldBucket| held.bucket.clone()).await
+        self.fetch_all_pages(cell, "buckets", |entry: &HeldBucket| entry.bucket.clone()).await
     }
 
-    /// All pages of a list of what the cell holds. An empty page is the last.
-    async fn pages<T: DeserializeOwned>(
+    /// Fetches all pages of one of the lists of the cell's contents. An empty page ends the list.
+    async fn fetch_all_pages<T: DeserializeOwned>(
         &self,
         cell: &CellId,
         list: &str,
-        name: fn(&T) -> String,
+        cursor_of: fn(&T) -> String,
     ) -> Result<Vec<T>, CellError> {
-        let mut all = Vec::new();
-        let mut after = String::new();
+        let mut items = Vec::new();
+        let mut query = String::new();
         loop {
-            let path = format!("/admin/v1/holdings/{list}{after}");
+            let path = format!("/admin/v1/holdings/{list}{query}");
             let page: Vec<T> = self.on_any_node(cell, Method::GET, &path, None::<&()>).await?;
-            let Some(last) = page.last() else { return Ok(all) };
-            after = format!("?after={}", name(last));
-            all.extend(page);
+            let Some(last) = page.last() else { return Ok(items) };
+            query = format!("?after={}", cursor_of(last));
+            items.extend(page);
         }
     }
 
-    /// What lifecycle rules did in the cell's buckets.
+    /// Returns the results of the lifecycle rules in the cell's buckets.
     pub async fn lifecycle(&self, cell: &CellId) -> Result<CellLifecycle, CellError> {
         self.on_any_node(cell, Method::GET, "/admin/v1/lifecycle", None::<&()>).await
     }
 
-    /// Searches all versions of an account for locks. `next` of the result is set if the search did not end within [`LOCK_SEARCH`].
+    /// Searches all versions of an account for locks. `next` of the result is set if the search did not finish within
+    /// [`LOCK_SEARCH_TIMEOUT`].
     pub async fn all_locks(&self, cell: &CellId, account: AccountId) -> Result<AccountLocks, CellError> {
-        let deadline = self.env.clock.now() + LOCK_SEARCH;
-        let mut found = AccountLocks::default();
+        let deadline = self.env.clock.now() + LOCK_SEARCH_TIMEOUT;
+        let mut locks = AccountLocks::default();
         loop {
-            let body = FindLocks { after: found.next.take() };
-            let page = match self.of_account(cell, account, (Method::POST, "locks"), Some(&body)).await {
-                // A build without this call has no object lock.
-                Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => AccountLocks::default(),
+            let body = FindLocks { after: locks.next.take() };
+            let page = match self.call_account(cell, account, (Method::POST, "locks"), Some(&body)).await {
+                // A build that does not support this call does not support object lock either, so there are no locks.
+                Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => AccountLocks::default(),
                 page => page?,
             };
-            found = found.and(page);
-            if found.next.is_none() || self.env.clock.now() >= deadline {
-                return Ok(found);
+
+            locks = locks.merge(page);
+            if locks.next.is_none() || self.env.clock.now() >= deadline {
+                return Ok(locks);
             }
         }
     }
 
-    /// Whether a request in the name of an account, or on one of its buckets, would be allowed.
+    /// Checks whether a request on behalf of an account, or on one of its buckets, would be allowed.
     pub async fn explain_access(
         &self,
         cell: &CellId,
         account: AccountId,
         body: &ExplainAccess,
-    ) -> Result<AccessExplained, CellError> {
+    ) -> Result<AccessExplanation, CellError> {
         self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/access"), Some(body)).await
     }
 
-    /// A call below the path of an account, which may be repeated.
-    pub async fn of_account<Q: Serialize, A: DeserializeOwned>(
+    /// Calls `path` under the admin path of an account. The call must be idempotent.
+    pub async fn call_account<Q: Serialize, A: DeserializeOwned>(
         &self,
         cell: &CellId,
         account: AccountId,
@@ -283,23 +295,23 @@ impl Cells {
         self.on_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}/users"), None::<&()>).await
     }
 
-    /// Changes the users of an account. However many nodes are called, it happens once.
+    /// Changes the users of an account. The change is applied once, even if the call is retried on several nodes.
     pub async fn change_users(
         &self,
         cell: &CellId,
         account: AccountId,
         change: UserChange,
-    ) -> Result<UsersChanged, CellError> {
+    ) -> Result<UserChangeResult, CellError> {
         let body = ChangeUsers { request: RequestId(self.env.rng.u128()), change };
         self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/users"), Some(&body)).await
     }
 
     /// Forms the cell's Raft group through one node.
-    pub async fn form(&self, cell: &CellId, node: SocketAddr, body: &Form) -> Result<(), CellError> {
+    pub async fn form_raft_group(&self, cell: &CellId, node: SocketAddr, body: &FormGroup) -> Result<(), CellError> {
         self.on_node(cell, node, Method::POST, "/admin/v1/form", Some(body)).await
     }
 
-    /// Adds a learner through the leader.
+    /// Adds a non-voting member (learner) to the cell's Raft group, through the leader.
     pub async fn add_member(&self, cell: &CellId, leader: SocketAddr, body: &Member) -> Result<(), CellError> {
         self.on_node(cell, leader, Method::POST, "/admin/v1/members", Some(body)).await
     }
@@ -309,45 +321,49 @@ impl Cells {
         self.on_node(cell, leader, Method::PUT, "/admin/v1/voters", Some(body)).await
     }
 
-    /// One node's view of itself and its cell.
+    /// Returns one node's view of itself and its cell.
     pub async fn status(&self, cell: &CellId, node: SocketAddr) -> Result<NodeStatus, CellError> {
         self.on_node(cell, node, Method::GET, "/admin/v1/status", None::<&()>).await
     }
 
-    /// Checks that a cell serves requests: one of its nodes must complete a read that needs a majority. All nodes are asked at once.
+    /// Checks that a cell serves requests: one of its nodes must complete a read that needs a majority. All nodes are
+    /// called concurrently.
     ///
     /// # Errors
-    /// The error of one of the nodes.
-    pub async fn serves(&self, cell: &CellId) -> Result<(), CellError> {
+    /// Fails with the error of one of the nodes if none completes the read.
+    pub async fn check_serving(&self, cell: &CellId) -> Result<(), CellError> {
         let client = self.client(cell).await?;
         let nodes = self.nodes(cell)?;
         if nodes.is_empty() {
-            return Err(CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() });
+            return Err(CellError::Unreachable { cell: cell.clone(), reason: "it has no nodes".into() });
         }
-        let ask = |node: CellNode| {
+
+        let call_node = |node: CellNode| {
             let client = client.clone();
             let cell = cell.clone();
-            let read = async move {
+            let attempt = async move {
                 let path = format!("/admin/v1/accounts/{}", AccountId::FIRST);
                 let read = client.json::<(), AccountUsage>(Method::GET, node.admin, &path, None, CELL_CALL_DEADLINE);
                 match read.await.map_err(|error| cell_error(&cell, error)) {
-                    // "No such account" proves the read too.
-                    Ok(_) | Err(CellError::Refused { .. }) => Ok(()),
+                    // A "no such account" error also shows that the read completed.
+                    Ok(_) | Err(CellError::Rejected { .. }) => Ok(()),
                     Err(error) => Err(error),
                 }
             };
-            read.boxed()
+
+            attempt.boxed()
         };
-        select_ok(nodes.into_iter().map(ask)).await.map(|((), _)| ())
+
+        select_ok(nodes.into_iter().map(call_node)).await.map(|((), _)| ())
     }
 
-    /// Storage figures of all nodes of a cell. A node that does not answer is included with its error.
-    pub async fn storage(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<Answer>, CellError> {
-        let answers = self.on_all_nodes(cell, nodes, "/admin/v1/storage").await?;
-        Ok(answers.into_iter().map(|(node, storage)| Answer { node, storage }).collect())
+    /// Returns the storage statistics of all nodes of a cell. A node that does not respond is included with its error.
+    pub async fn storage(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<NodeStorageResponse>, CellError> {
+        let responses = self.on_all_nodes(cell, nodes, "/admin/v1/storage").await?;
+        Ok(responses.into_iter().map(|(node, storage)| NodeStorageResponse { node, storage }).collect())
     }
 
-    /// The format and the digests of each node's index. Older builds do not name them.
+    /// Returns the format and the digests of each node's index. Older builds do not report them.
     pub async fn replicas(
         &self,
         cell: &CellId,
@@ -356,67 +372,73 @@ impl Cells {
         self.on_all_nodes(cell, nodes, "/admin/v1/replica").await
     }
 
-    /// The newest format that a node of the cell writes; `None` if its build is too old to report one.
+    /// Returns the newest index format that any node of the cell writes, or `None` if the cell's build is too old to
+    /// report one.
     pub async fn index_format(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Option<u8>, CellError> {
-        let formats = self.replicas(cell, nodes).await?.into_iter().filter_map(|(_, one)| Some(one.ok()?.format));
+        let formats =
+            self.replicas(cell, nodes).await?.into_iter().filter_map(|(_, replica)| Some(replica.ok()?.format));
         if let Some(format) = formats.max() {
             return Ok(Some(format));
         }
+
         match self.on_first_node(cell, Method::GET, "/admin/v1/replica", None::<()>).await {
-            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
-            answer => answer.map(|replica: NodeReplica| Some(replica.format)),
+            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            response => response.map(|replica: NodeReplica| Some(replica.format)),
         }
     }
 
-    /// Load of all nodes of a cell. A node that does not answer is included with its error.
+    /// Returns the load of all nodes of a cell. A node that does not respond is included with its error.
     pub async fn load(&self, cell: &CellId, nodes: &[CellNode]) -> Result<CellLoad, CellError> {
-        let answers = self.on_all_nodes::<NodeLoad>(cell, nodes, "/admin/v1/load").await?.into_iter();
-        let shown = answers.map(|(node, load)| {
-            let (load, unreachable) = parted(load);
+        let responses = self.on_all_nodes::<NodeLoad>(cell, nodes, "/admin/v1/load").await?.into_iter();
+        let entries = responses.map(|(node, load)| {
+            let (load, unreachable) = split_result(load);
             CellNodeLoad { node, load, unreachable }
         });
-        Ok(CellLoad { nodes: shown.collect() })
+        Ok(CellLoad { nodes: entries.collect() })
     }
 
-    /// Background jobs of all nodes of a cell. A node that does not answer is included with its error.
+    /// Returns the background jobs of all nodes of a cell. A node that does not respond is included with its error.
     pub async fn jobs(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<CellNodeJobs>, CellError> {
-        let answers = self.on_all_nodes::<NodeJobs>(cell, nodes, "/admin/v1/jobs").await?.into_iter();
-        let shown = answers.map(|(node, jobs)| {
-            let (jobs, unreachable) = parted(jobs);
+        let responses = self.on_all_nodes::<NodeJobs>(cell, nodes, "/admin/v1/jobs").await?.into_iter();
+        let entries = responses.map(|(node, jobs)| {
+            let (jobs, unreachable) = split_result(jobs);
             CellNodeJobs { node, jobs, unreachable }
         });
-        Ok(shown.collect())
+        Ok(entries.collect())
     }
 
-    /// Searches the journals of all nodes of a cell. A node that does not answer is a gap.
-    pub async fn changes(&self, cell: &CellId, wanted: &FindChanges) -> Result<FoundChanges, CellError> {
+    /// Searches the journals of all nodes of a cell. A node that does not respond is reported as a gap.
+    pub async fn search_journals(&self, cell: &CellId, request: &FindChanges) -> Result<FoundChanges, CellError> {
         let client = self.client(cell).await?;
         let nodes = self.nodes(cell)?;
-        let asked = nodes
+        let calls = nodes
             .iter()
-            .map(|node| client.json(Method::POST, node.admin, "/admin/v1/changes", Some(wanted), CELL_CALL_DEADLINE));
-        let answers = futures::future::join_all(asked).await;
-        let mut all = FoundChanges::default();
-        for (node, answer) in nodes.iter().zip(answers) {
-            match answer {
-                Ok(found) => all.merge(found),
-                Err(error) => all.gaps.push(format!("node {cell}-{} was not searched: {error}", node.node)),
+            .map(|node| client.json(Method::POST, node.admin, "/admin/v1/changes", Some(request), CELL_CALL_DEADLINE));
+        let responses = futures::future::join_all(calls).await;
+        let mut results = FoundChanges::default();
+
+        for (node, response) in nodes.iter().zip(responses) {
+            match response {
+                Ok(changes) => results.merge(changes),
+                Err(error) => results.gaps.push(format!("node {cell}-{} was not searched: {error}", node.node)),
             }
         }
-        Ok(all)
+
+        Ok(results)
     }
 
-    /// Request shapes that each node of a cell refuses because they crashed nodes.
+    /// Returns the quarantined requests of each node: those that the node rejects because requests with the same
+    /// fingerprint crashed nodes.
     pub async fn quarantine(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<NodeQuarantine>, CellError> {
-        let answers = self.on_all_nodes::<Vec<_>>(cell, nodes, "/admin/v1/quarantine").await?.into_iter();
-        let shown = answers.map(|(node, refused)| {
-            let (refused, unreachable) = parted(refused);
-            NodeQuarantine { node, refused: refused.unwrap_or_default(), unreachable }
+        let responses = self.on_all_nodes::<Vec<_>>(cell, nodes, "/admin/v1/quarantine").await?.into_iter();
+        let entries = responses.map(|(node, quarantined)| {
+            let (quarantined, unreachable) = split_result(quarantined);
+            NodeQuarantine { node, quarantined: quarantined.unwrap_or_default(), unreachable }
         });
-        Ok(shown.collect())
+        Ok(entries.collect())
     }
 
-    /// Asks all nodes at once. Returns the answer of each, or why it has none.
+    /// Calls all nodes concurrently. Returns each node's response or error.
     async fn on_all_nodes<A: DeserializeOwned>(
         &self,
         cell: &CellId,
@@ -427,45 +449,49 @@ impl Cells {
         if nodes.is_empty() {
             return Ok(Vec::new());
         }
+
         let client = self.client(cell).await?;
-        let asked = nodes.iter().map(async |node| {
-            let answer = client.json::<(), A>(Method::GET, node.admin, path, None, CELL_CALL_DEADLINE).await;
-            (node.node, answer.map_err(|error| error.to_string()))
+        let calls = nodes.iter().map(async |node| {
+            let response = client.json::<(), A>(Method::GET, node.admin, path, None, CELL_CALL_DEADLINE).await;
+            (node.node, response.map_err(|error| error.to_string()))
         });
-        Ok(futures::future::join_all(asked).await)
+        Ok(futures::future::join_all(calls).await)
     }
 
-    /// Makes a node accept a request shape again; the node tells the others.
-    pub async fn lift(&self, cell: &CellId, node: SocketAddr, shape: &str) -> Result<(), CellError> {
+    /// Makes a node accept requests with the fingerprint `shape` again. The node notifies the other nodes.
+    pub async fn lift_quarantine(&self, cell: &CellId, node: SocketAddr, shape: &str) -> Result<(), CellError> {
         self.on_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{shape}"), None::<&()>).await
     }
 
     async fn client(&self, cell: &CellId) -> Result<Client, CellError> {
-        let created = self.directory.cell_created(cell)?.unwrap_or_default();
+        let created_at = self.directory.cell_created_at(cell)?.unwrap_or_default();
         let fleet = read::fleet(&self.directory.local_view()).map_err(DirectoryError::from)?.map(|fleet| fleet.id);
-        if let Some((of, client)) = self.clients.lock().get(cell)
-            && *of == (created, fleet)
+        if let Some((identity, client)) = self.clients.lock().get(cell)
+            && *identity == (created_at, fleet)
         {
             return Ok(client.clone());
         }
-        let mut client = Client::new(Some(&self.tokens.admin_of(cell).await?), self.wire.client());
+
+        let mut client = Client::new(Some(&self.tokens.admin_token(cell).await?), self.transport.client());
         if let Some(fleet) = fleet {
-            client = client.of_fleet(fleet);
+            client = client.with_fleet(fleet);
         }
-        self.clients.lock().insert(cell.clone(), ((created, fleet), client.clone()));
+
+        self.clients.lock().insert(cell.clone(), ((created_at, fleet), client.clone()));
         Ok(client)
     }
 
     fn nodes(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {
         let record = read::cell(&self.directory.local_view(), cell).map_err(DirectoryError::from)?;
         let nodes = match self.returned_nodes(cell)? {
-            Some(returned) => returned,
+            Some(returned_nodes) => returned_nodes,
             None => self.without_expelled(cell, record.map(|record| record.nodes).unwrap_or_default())?,
         };
-        Ok(answered_first(nodes, self.answered.lock().get(cell).copied()))
+        Ok(last_responder_first(nodes, self.last_responder.lock().get(cell).copied()))
     }
 
-    /// A majority of expelled nodes would answer from the old index until they are told.
+    /// Removes the nodes that a cell recovery has expelled (excluded from the cell). Until they learn of their
+    /// expulsion, they could form a majority and respond with outdated data.
     pub fn without_expelled(&self, cell: &CellId, mut nodes: Vec<CellNode>) -> Result<Vec<CellNode>, DirectoryError> {
         let restrictions = read::restrictions(&self.directory.local_view(), None)?;
         nodes.retain(|node| !restrictions.is_expelled(cell, node.node));
@@ -485,7 +511,7 @@ impl Cells {
         client.json(method, node, path, body, CELL_CALL_DEADLINE).await.map_err(|error| cell_error(cell, error))
     }
 
-    /// Calls all nodes at once, and returns the first success.
+    /// Calls all nodes concurrently, and returns the first successful response.
     async fn on_first_node<Q, A>(
         &self,
         cell: &CellId,
@@ -499,16 +525,17 @@ impl Cells {
     {
         let client = self.client(cell).await?;
         let nodes = self.nodes(cell)?;
-        let ask = |node: CellNode| {
+        let call_node = |node: CellNode| {
             let client = client.clone();
             let method = method.clone();
             let body = body.clone();
             async move { client.json(method, node.admin, path, body.as_ref(), CELL_CALL_DEADLINE).await }.boxed()
         };
-        first_success(cell, nodes.into_iter().map(ask).collect()).await
+
+        first_success(cell, nodes.into_iter().map(call_node).collect()).await
     }
 
-    /// Calls one node after the other until one answers or the deadline passes.
+    /// Calls the nodes one after another until one responds or the deadline passes.
     async fn on_any_node<Q, A>(
         &self,
         cell: &CellId,
@@ -523,80 +550,91 @@ impl Cells {
         let client = self.client(cell).await?;
         let nodes = self.nodes(cell)?;
         let deadline = self.env.clock.now() + REQUEST_DEADLINE;
-        let mut last = CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() };
+        let mut last_error = CellError::Unreachable { cell: cell.clone(), reason: "it has no nodes".into() };
         let mut maybe_executed = false;
+
         while self.env.clock.now() < deadline && !nodes.is_empty() {
             for node in &nodes {
-                let patience = CELL_CALL_DEADLINE.min(deadline.saturating_duration_since(self.env.clock.now()));
-                match client.json(method.clone(), node.admin, path, body, patience).await {
-                    Ok(answer) => {
-                        self.answered.lock().insert(cell.clone(), node.admin);
-                        return Ok(answer);
+                let timeout = CELL_CALL_DEADLINE.min(deadline.saturating_duration_since(self.env.clock.now()));
+                match client.json(method.clone(), node.admin, path, body, timeout).await {
+                    Ok(response) => {
+                        self.last_responder.lock().insert(cell.clone(), node.admin);
+                        return Ok(response);
                     }
-                    Err(error) => last = cell_error(cell, error),
+                    Err(error) => last_error = cell_error(cell, error),
                 }
-                match &last {
+
+                match &last_error {
                     CellError::Unreachable { .. } | CellError::Untrusted { .. } => {}
                     CellError::Unknown { .. } => maybe_executed = true,
-                    CellError::Refused { .. } | CellError::Directory(_) | CellError::Token(_) => return Err(last),
+                    CellError::Rejected { .. } | CellError::Directory(_) | CellError::Token(_) => {
+                        return Err(last_error);
+                    }
                 }
             }
+
             tokio::time::sleep(POLL_PAUSE).await;
         }
-        Err(match last {
-            // An earlier attempt may still be executed, even if the last one was certainly not.
-            CellError::Unreachable { cell, why } | CellError::Untrusted { cell, why } if maybe_executed => {
-                CellError::Unknown { cell, why, silent: true }
+
+        Err(match last_error {
+            // An earlier attempt may still be executed, even if the last attempt certainly was not.
+            CellError::Unreachable { cell, reason } | CellError::Untrusted { cell, reason } if maybe_executed => {
+                CellError::Unknown { cell, reason, no_response: true }
             }
             other => other,
         })
     }
 }
 
-/// If all calls fail, a refusal is preferred to the silence of another node.
+/// Returns the first successful response. If all calls fail, a rejection is returned in preference to another node's
+/// failure to respond.
 async fn first_success<A>(
     cell: &CellId,
-    mut answers: FuturesUnordered<BoxFuture<'_, Result<A, ClientError>>>,
+    mut responses: FuturesUnordered<BoxFuture<'_, Result<A, ClientError>>>,
 ) -> Result<A, CellError> {
-    let mut failure = CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() };
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(answer) => return Ok(answer),
-            Err(_) if matches!(failure, CellError::Refused { .. }) => {}
+    let mut failure = CellError::Unreachable { cell: cell.clone(), reason: "it has no nodes".into() };
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(response) => return Ok(response),
+            Err(_) if matches!(failure, CellError::Rejected { .. }) => {}
             Err(error) => failure = cell_error(cell, error),
         }
     }
+
     Err(failure)
 }
 
-/// An answer, or else why there is none.
-fn parted<A>(answer: Result<A, String>) -> (Option<A>, Option<String>) {
-    match answer {
-        Ok(answer) => (Some(answer), None),
-        Err(why) => (None, Some(why)),
+/// Splits a result into an optional response and an optional error.
+fn split_result<A>(result: Result<A, String>) -> (Option<A>, Option<String>) {
+    match result {
+        Ok(result) => (Some(result), None),
+        Err(reason) => (None, Some(reason)),
     }
 }
 
-/// The order in which nodes are called: first the one that answered last, then the others.
-fn answered_first(mut nodes: Vec<CellNode>, answered: Option<SocketAddr>) -> Vec<CellNode> {
-    nodes.sort_by_key(|node| Some(node.admin) != answered);
+/// Sorts nodes into the order in which they are called, starting with the one that responded most recently.
+fn last_responder_first(mut nodes: Vec<CellNode>, last_responder: Option<SocketAddr>) -> Vec<CellNode> {
+    nodes.sort_by_key(|node| Some(node.admin) != last_responder);
     nodes
 }
 
-/// Classifies a failed call. After a `5xx` the call may have been executed; any other status is the cell's decision.
+/// Classifies a failed call. After a `5xx` status the call may have been executed. Any other error status is a definite
+/// rejection.
 fn cell_error(cell: &CellId, error: ClientError) -> CellError {
     let cell = cell.clone();
-    let why = error.to_string();
+    let reason = error.to_string();
     match error {
-        ClientError::Unusable(_) | ClientError::Unreachable(_) => CellError::Unreachable { cell, why },
-        ClientError::Untrusted(why) => CellError::Untrusted { cell, why },
-        ClientError::Lost(_) | ClientError::TimedOut(_) => CellError::Unknown { cell, why, silent: true },
-        ClientError::Malformed(_) => CellError::Unknown { cell, why, silent: false },
-        ClientError::Refused { status, .. } if status.is_server_error() => {
-            CellError::Unknown { cell, why, silent: false }
+        ClientError::InvalidRequest(_) | ClientError::Unreachable(_) => CellError::Unreachable { cell, reason },
+        ClientError::Untrusted(reason) => CellError::Untrusted { cell, reason },
+        ClientError::ConnectionLost(_) | ClientError::TimedOut(_) => {
+            CellError::Unknown { cell, reason, no_response: true }
         }
-        ClientError::Refused { status, error } => {
-            CellError::Refused { cell, status, code: error.code, why: error.message }
+        ClientError::Malformed(_) => CellError::Unknown { cell, reason, no_response: false },
+        ClientError::Rejected { status, .. } if status.is_server_error() => {
+            CellError::Unknown { cell, reason, no_response: false }
+        }
+        ClientError::Rejected { status, error } => {
+            CellError::Rejected { cell, status, code: error.code, reason: error.message }
         }
     }
 }

@@ -1,61 +1,69 @@
-//! Calls for moving accounts.
+//! Calls for moving accounts between cells. A cell that is *written off* has been declared permanently lost.
 
 use super::{CellError, Cells};
-use crate::directory::{DirectoryError, read, record::gone::Rescue, rules::cell};
+use crate::directory::{DirectoryError, read, record::deleted_or_lost::WriteRecoveryState, rules::cell};
 use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, api::cell::LargeAccount};
-use bulkhead_moves::Link;
+use bulkhead_transfer::CellClient;
 use http::{Method, StatusCode};
 use std::net::SocketAddr;
 
 impl Cells {
-    /// The admin APIs of a cell's nodes; `None` for a cell that is written off or removed.
+    /// Returns the admin addresses of a cell's nodes, or `None` for a cell that is written off or removed.
     ///
     /// # Errors
-    /// When the directory cannot be read, or the cell fails. The same holds for all calls below.
-    pub fn addresses(&self, id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
-        let record = self.directory.local_cell(id)?.filter(|record| cell::runs(&record.state));
-        let nodes = record.map(|record| self.without_expelled(id, record.nodes)).transpose()?;
+    /// Fails if the directory cannot be read, or if the cell fails. The same applies to all calls below.
+    pub fn addresses(&self, cell_id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
+        let record = self.directory.local_cell(cell_id)?.filter(|record| cell::should_run(&record.state));
+        let nodes = record.map(|record| self.without_expelled(cell_id, record.nodes)).transpose()?;
         Ok(nodes.map(|nodes| nodes.iter().map(|node| node.admin).collect()))
     }
 
-    /// A mover's link to an account in a cell; `None` as above.
-    pub async fn link(&self, id: &CellId, account: AccountId) -> Result<Option<Link>, CellError> {
-        let Some(nodes) = self.addresses(id)? else { return Ok(None) };
-        Ok(Some(Link::new(id.clone(), account, self.client(id).await?, &nodes)))
+    /// Returns a transfer client for an account in a cell, or `None` if the cell is written off or removed.
+    pub async fn transfer_client(&self, cell_id: &CellId, account: AccountId) -> Result<Option<CellClient>, CellError> {
+        let Some(nodes) = self.addresses(cell_id)? else { return Ok(None) };
+        Ok(Some(CellClient::new(cell_id.clone(), account, self.client(cell_id).await?, &nodes)))
     }
 
-    /// The nodes of a written-off cell, while its writes are being saved.
-    pub fn returned_nodes(&self, id: &CellId) -> Result<Option<Vec<CellNode>>, DirectoryError> {
-        let known = read::written_off_cell(&self.directory.local_view(), id)?;
-        Ok(known.filter(|known| matches!(known.rescue, Rescue::Running(_) | Rescue::Saved)).map(|known| known.nodes))
+    /// Returns the nodes of a written-off cell that has become reachable again, while its writes are being saved.
+    pub fn returned_nodes(&self, cell_id: &CellId) -> Result<Option<Vec<CellNode>>, DirectoryError> {
+        let record = read::written_off_cell(&self.directory.local_view(), cell_id)?;
+        Ok(record
+            .filter(|record| {
+                matches!(record.write_recovery, WriteRecoveryState::Running(_) | WriteRecoveryState::Saved)
+            })
+            .map(|record| record.nodes))
     }
 
-    /// The admin APIs of a cell that is in service or has returned.
-    pub fn transfer_addresses(&self, id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
-        let returned = self.returned_nodes(id)?.map(|nodes| nodes.iter().map(|node| node.admin).collect());
-        Ok(self.addresses(id)?.or(returned))
+    /// Returns the admin addresses of a cell that is in service, or that was written off and has become reachable
+    /// again.
+    pub fn transfer_addresses(&self, cell_id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
+        let returned_addresses =
+            self.returned_nodes(cell_id)?.map(|nodes| nodes.iter().map(|node| node.admin).collect());
+        Ok(self.addresses(cell_id)?.or(returned_addresses))
     }
 
-    /// The messages that wait in an account's queues. `None` if the account uses no queues, the cell lacks it, or the cell is written off.
-    pub async fn messages(&self, id: &CellId, account: AccountId) -> Result<Option<u64>, CellError> {
-        if self.addresses(id)?.is_none() {
+    /// Returns the number of messages in an account's queues. Returns `None` if the account uses no queues, the cell
+    /// does not have the account, or the cell is written off.
+    pub async fn queued_message_count(&self, cell_id: &CellId, account: AccountId) -> Result<Option<u64>, CellError> {
+        if self.addresses(cell_id)?.is_none() {
             return Ok(None);
         }
-        match self.usage(id, account).await {
-            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+        match self.usage(cell_id, account).await {
+            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             usage => Ok(usage?.messages),
         }
     }
 
     /// Whether all nodes of a cell can store queues.
-    pub async fn supports_queues(&self, id: &CellId) -> Result<bool, CellError> {
-        const FORMAT_OF_QUEUES: u8 = 14;
-        Ok(self.index_format(id, &self.nodes(id)?).await? >= Some(FORMAT_OF_QUEUES))
+    pub async fn supports_queues(&self, cell_id: &CellId) -> Result<bool, CellError> {
+        const QUEUES_FORMAT_MIN: u8 = 14;
+        Ok(self.index_format(cell_id, &self.nodes(cell_id)?).await? >= Some(QUEUES_FORMAT_MIN))
     }
 
-    /// The accounts that hold the most in a cell. All nodes are asked at once, so that a cell that is down is known soon.
-    pub async fn largest(&self, id: &CellId) -> Result<Vec<LargeAccount>, CellError> {
-        self.on_first_node(id, Method::GET, "/admin/v1/holdings/largest", None::<()>).await
+    /// Returns the accounts that store the most data in a cell. All nodes are called concurrently, so that a cell that
+    /// is down is detected quickly.
+    pub async fn largest_accounts(&self, cell_id: &CellId) -> Result<Vec<LargeAccount>, CellError> {
+        self.on_first_node(cell_id, Method::GET, "/admin/v1/holdings/largest", None::<()>).await
     }
 }

@@ -1,6 +1,6 @@
-//! Calls used only to recover a lost directory.
+//! Calls that are used to rebuild a lost directory (the control plane's database) from the cells.
 
-use super::{CellError, Cells, first_success, restrictions::if_supported};
+use super::{CellError, Cells, first_success, restrictions::default_if_unsupported};
 use crate::limits::{CELL_CALL_DEADLINE, POLL_PAUSE, RECONCILE_INTERVAL};
 use bulkhead_api::CellNode;
 use bulkhead_model::{
@@ -16,46 +16,54 @@ use serde::de::IgnoredAny;
 use std::{net::SocketAddr, time::Duration};
 
 impl Cells {
-    /// The copies and fenced accounts that the cell holds, in the order of their ids.
+    /// Returns the accounts that the cell stores but does not serve, ordered by id: copies, and accounts that are
+    /// fenced (blocked because they are moving away).
     ///
     /// # Errors
-    /// When the cell does not answer. The same holds for all calls below.
+    /// Fails if the cell does not respond. The same applies to all calls below.
     pub async fn held_copies(&self, cell: &CellId) -> Result<Vec<HeldCopy>, CellError> {
-        self.pages(cell, "copies", |held: &HeldCopy| held.account.account.to_string()).await
+        self.fetch_all_pages(cell, "copies", |entry: &HeldCopy| entry.account.account.to_string()).await
     }
 
-    /// Counts and digest of what the cell holds, which take seconds in a large cell. Asks all nodes at once, and waits up to `patience` for those
-    /// that keep responding to other calls, so that a cell that is down is known soon.
-    pub async fn holdings(&self, cell: &CellId, patience: Duration) -> Result<HoldingsSum, CellError> {
+    /// Returns the counts and a digest of the cell's accounts, keys and bucket names. All nodes are called
+    /// concurrently.
+    ///
+    /// The computation takes seconds in a large cell. The call therefore waits up to `timeout`, but only for nodes that
+    /// keep responding to status requests, so that a cell that is down is detected quickly.
+    pub async fn holdings(&self, cell: &CellId, timeout: Duration) -> Result<HoldingsSum, CellError> {
         let client = self.client(cell).await?;
         let nodes = self.nodes(cell)?;
-        let answers = nodes.into_iter().map(|node| holdings_at(client.clone(), node.admin, patience).boxed()).collect();
-        first_success(cell, answers).await
+        let responses =
+            nodes.into_iter().map(|node| fetch_node_holdings(client.clone(), node.admin, timeout).boxed()).collect();
+        first_success(cell, responses).await
     }
 
-    /// A cell whose build lacks this call has no tombstones.
+    /// Returns the cell's tombstones (deletion records). A cell whose build does not support this call has none.
     pub async fn held_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
-        if_supported(self.pages(cell, "tombstones", Tombstone::path).await)
+        default_if_unsupported(self.fetch_all_pages(cell, "tombstones", Tombstone::path).await)
     }
 
-    /// The cell that a copy has been following. Kept copies and older builds do not know it.
+    /// Returns the cell from which the account's copy in `cell` is updated. Returns `None` for a copy that was left
+    /// behind by a move, and with older builds, because neither records its source.
     pub async fn source_of_copy(&self, cell: &CellId, account: AccountId) -> Result<Option<CellId>, CellError> {
-        let after = AccountId::new(account.value() - 1).map(|before| format!("?after={before}")).unwrap_or_default();
-        let path = format!("/admin/v1/holdings/copies{after}");
-        let page: Vec<HeldCopy> = if_supported(self.on_any_node(cell, Method::GET, &path, None::<&()>).await)?;
-        Ok(page.into_iter().find(|copy| copy.account.account == account).and_then(|copy| copy.follows))
+        let query =
+            AccountId::new(account.value() - 1).map(|previous_id| format!("?after={previous_id}")).unwrap_or_default();
+        let path = format!("/admin/v1/holdings/copies{query}");
+        let page: Vec<HeldCopy> =
+            default_if_unsupported(self.on_any_node(cell, Method::GET, &path, None::<&()>).await)?;
+        Ok(page.into_iter().find(|copy| copy.account.account == account).and_then(|copy| copy.source_cell))
     }
 
     /// Whether no process responds at a node's admin address.
-    pub async fn is_silent(&self, node: &CellNode) -> bool {
+    pub async fn is_unresponsive(&self, node: &CellNode) -> bool {
         let client = self.s3_client();
-        let asked = client.json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
-        match asked {
-            Ok(()) | Err(ClientError::Refused { .. } | ClientError::Malformed(_) | ClientError::Untrusted(_)) => false,
+        let result = client.json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
+        match result {
+            Ok(()) | Err(ClientError::Rejected { .. } | ClientError::Malformed(_) | ClientError::Untrusted(_)) => false,
             Err(
-                ClientError::Unusable(_)
+                ClientError::InvalidRequest(_)
                 | ClientError::Unreachable(_)
-                | ClientError::Lost(_)
+                | ClientError::ConnectionLost(_)
                 | ClientError::TimedOut(_),
             ) => true,
         }
@@ -65,26 +73,27 @@ impl Cells {
         self.on_any_node(cell, Method::GET, "/admin/v1/holdings/configuration", None::<&()>).await
     }
 
-    /// Stores the notes from which a lost directory is rebuilt.
+    /// Stores data in the cell that is needed to rebuild the directory if it is lost.
     pub async fn put_notes(&self, cell: &CellId, notes: &str) -> Result<(), CellError> {
         self.on_any_node(cell, Method::PUT, "/admin/v1/fleet/notes", Some(notes)).await
     }
 }
 
-async fn holdings_at(client: Client, node: SocketAddr, patience: Duration) -> Result<HoldingsSum, ClientError> {
-    let is_silent = async {
+async fn fetch_node_holdings(client: Client, node: SocketAddr, timeout: Duration) -> Result<HoldingsSum, ClientError> {
+    let status_failure = async {
         tokio::time::sleep(POLL_PAUSE).await;
         loop {
             match client.json::<(), IgnoredAny>(Method::GET, node, "/admin/v1/status", None, CELL_CALL_DEADLINE).await {
-                Ok(_) | Err(ClientError::Refused { .. }) => tokio::time::sleep(RECONCILE_INTERVAL).await,
+                Ok(_) | Err(ClientError::Rejected { .. }) => tokio::time::sleep(RECONCILE_INTERVAL).await,
                 Err(error) => break error,
             }
         }
     };
+
     tokio::select! {
         biased;
-        answer = client.json::<(), HoldingsSum>(Method::GET, node, "/admin/v1/holdings", None, patience) => answer,
-        error = is_silent => Err(error),
+        response = client.json::<(), HoldingsSum>(Method::GET, node, "/admin/v1/holdings", None, timeout) => response,
+        error = status_failure => Err(error),
     }
 }
 
@@ -98,14 +107,15 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn the_wait_for_a_sum_ends_when_the_node_fails_a_status_request() {
+    async fn holdings_call_ends_when_node_fails_a_status_request() {
         let routes = Router::new()
             .route("/admin/v1/holdings", get(std::future::pending::<()>))
             .route("/admin/v1/status", get("not JSON"));
         let node = serve(&Env::for_tests(1), ([127, 0, 0, 1], 0).into(), Options::new("test"), routes)
             .await
             .expect("a free port");
-        let answer = holdings_at(Client::new(None, None), node.address, crate::limits::REQUEST_DEADLINE).await;
-        assert!(matches!(answer, Err(ClientError::Malformed(_))), "{answer:?}");
+        let response =
+            fetch_node_holdings(Client::new(None, None), node.address, crate::limits::REQUEST_DEADLINE).await;
+        assert!(matches!(response, Err(ClientError::Malformed(_))), "{response:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! The calls about restrictions. A cell with an older build has none, and cannot store any.
+//! Calls that read and store an account's restrictions (records of withdrawn access). A cell with an older build has
+//! none, and cannot store any.
 
 use super::{CellError, Cells};
 use bulkhead_model::{
@@ -10,11 +11,13 @@ use http::{Method, StatusCode};
 
 impl Cells {
     pub async fn restrictions(&self, cell: &CellId, account: AccountId) -> Result<Restrictions, CellError> {
-        if_supported(self.of_account(cell, account, (Method::GET, "restrictions"), None::<&()>).await)
+        default_if_unsupported(self.call_account(cell, account, (Method::GET, "restrictions"), None::<&()>).await)
     }
 
     pub async fn held_restrictions(&self, cell: &CellId) -> Result<Vec<HeldRestrictions>, CellError> {
-        if_supported(self.pages(cell, "restrictions", |held: &HeldRestrictions| held.account.to_string()).await)
+        default_if_unsupported(
+            self.fetch_all_pages(cell, "restrictions", |entry: &HeldRestrictions| entry.account.to_string()).await,
+        )
     }
 
     pub async fn merge_restrictions(
@@ -23,28 +26,33 @@ impl Cells {
         account: AccountId,
         restrictions: &Restrictions,
     ) -> Result<(), CellError> {
-        if_supported(self.of_account(cell, account, (Method::POST, "restrictions"), Some(restrictions)).await)
+        default_if_unsupported(
+            self.call_account(cell, account, (Method::POST, "restrictions"), Some(restrictions)).await,
+        )
     }
 
-    /// Returns the position of the next page.
+    /// Requests that the cell resend one page of objects to their S3 replication destinations. Returns the cursor of
+    /// the next page.
     pub async fn resend(
         &self,
         cell: &CellId,
         account: AccountId,
-        wanted: &ResendReplicas,
+        request: &ResendReplicas,
     ) -> Result<Option<String>, CellError> {
-        if_supported(self.of_account(cell, account, (Method::POST, "resend"), Some(wanted)).await)
+        default_if_unsupported(self.call_account(cell, account, (Method::POST, "resend"), Some(request)).await)
     }
 
-    /// Returns false if the cell is too old for this call.
-    pub async fn activate(&self, cell: &CellId, account: AccountId, wanted: &Activation) -> Result<bool, CellError> {
-        if_supported(self.of_account(cell, account, (Method::POST, "activation"), Some(wanted)).await.map(|()| true))
+    /// Sends an activation request for the account. Returns false if the cell's build does not support this call.
+    pub async fn activate(&self, cell: &CellId, account: AccountId, request: &Activation) -> Result<bool, CellError> {
+        default_if_unsupported(
+            self.call_account(cell, account, (Method::POST, "activation"), Some(request)).await.map(|()| true),
+        )
     }
 }
 
-pub(super) fn if_supported<T: Default>(result: Result<T, CellError>) -> Result<T, CellError> {
+pub(super) fn default_if_unsupported<T: Default>(result: Result<T, CellError>) -> Result<T, CellError> {
     match result {
-        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(T::default()),
+        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(T::default()),
         result => result,
     }
 }

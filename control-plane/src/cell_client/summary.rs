@@ -1,6 +1,8 @@
-//! Collects the state of a cell's nodes, with one call while the cell is healthy.
+//! Collects the state of a cell's nodes. While the cell is healthy, one node returns a summary of all nodes in a single
+//! call.
 //!
-//! Invariant: a node counts as silent only after a direct call to it has failed, and until a direct call succeeds.
+//! Invariant: a node counts as unresponsive only after a direct call to it has failed, and until a direct call
+//! succeeds.
 
 use super::{CellError, Cells};
 use crate::limits::SUMMARY_TIMEOUT;
@@ -26,19 +28,20 @@ use tokio::time::Instant;
 /// One observation of all nodes of a cell.
 #[derive(Debug)]
 pub struct CellReport {
-    pub asked: Instant,
-    /// The same moment as wall time, for comparing clocks.
-    pub asked_at: Timestamp,
-    /// In the order of the cell's record.
-    pub nodes: Vec<NodeAnswer>,
-    /// The objects with lost chunks, and those that need a disk or node to return. The observer adds them.
+    pub polled_at: Instant,
+    /// `polled_at` as wall-clock time, for comparison with the nodes' clocks.
+    pub polled_at_wall: Timestamp,
+    /// The nodes, in the same order as in the cell's record.
+    pub nodes: Vec<NodeObservation>,
+    /// The objects with lost chunks (`damaged`), and those that are unreadable until a disk or node is available again
+    /// (`unavailable`). [`Cells::report`] leaves both lists empty for its caller to fill in.
     pub damaged: Vec<DamagedObject>,
     pub unavailable: Vec<DamagedObject>,
 }
 
 /// The state of one node. Parts that the node did not report are `None`.
 #[derive(Debug)]
-pub struct NodeAnswer {
+pub struct NodeObservation {
     pub node: NodeId,
     pub status: Result<NodeStatus, CellError>,
     pub load: Option<NodeLoad>,
@@ -53,41 +56,45 @@ pub struct NodeAnswer {
 }
 
 impl CellReport {
-    pub fn is_silent(&self, node: NodeId) -> bool {
-        self.nodes.iter().any(|one| one.node == node && one.status.is_err())
+    pub fn is_unresponsive(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|entry| entry.node == node && entry.status.is_err())
     }
 
-    /// Whether a node that answered knows of chunks that no node can supply.
+    /// Returns whether any node that responded reports chunks of which no node has an intact copy.
     pub fn has_lost_chunks(&self) -> bool {
-        self.nodes.iter().flat_map(|one| &one.storage).any(|storage| storage.without_source > 0)
+        self.nodes.iter().flat_map(|entry| &entry.storage).any(|storage| storage.without_source > 0)
     }
 
-    /// `None` if the node did not respond.
+    /// Returns the node's status, or `None` if the node did not respond.
     pub fn status_of(&self, node: NodeId) -> Option<&NodeStatus> {
         self.nodes.iter().flat_map(|summary| &summary.status).find(|status| status.node == node)
     }
 
-    /// The latest recovery of the cell's index that any node knows.
+    /// The latest recovery of the cell's index that any node reports.
     pub fn recovery(&self) -> Option<&IndexRecovery> {
-        self.nodes.iter().flat_map(|one| &one.recovery).max_by_key(|recovery| (recovery.at, recovery.is_finished))
+        self.nodes.iter().flat_map(|entry| &entry.recovery).max_by_key(|recovery| (recovery.at, recovery.is_finished))
     }
 
-    /// The lists of the node that has applied the most.
+    /// Returns the accounts for which the cell has work pending, as reported by the most up-to-date node (the one with
+    /// the highest applied log position).
     pub fn pending(&self) -> Option<&PendingAccounts> {
-        let known =
-            self.nodes.iter().filter_map(|one| Some((one.status.as_ref().ok()?.applied, one.pending.as_ref()?)));
-        known.max_by_key(|(applied, _)| *applied).map(|(_, pending)| pending)
+        let reported_values =
+            self.nodes.iter().filter_map(|entry| Some((entry.status.as_ref().ok()?.applied, entry.pending.as_ref()?)));
+        reported_values.max_by_key(|(applied, _)| *applied).map(|(_, pending)| pending)
     }
 
-    /// The revision according to the node that has applied the most, or `None` if no node reported one.
+    /// Returns the revision of the cell's replication configuration, as reported by the most up-to-date node. Returns
+    /// `None` if no node reported one.
     pub fn replication_revision(&self) -> Option<u64> {
-        let known =
-            self.nodes.iter().filter_map(|one| Some((one.status.as_ref().ok()?.applied, one.replication_revision?)));
-        known.max().map(|(_, revision)| revision)
+        let reported_values = self
+            .nodes
+            .iter()
+            .filter_map(|entry| Some((entry.status.as_ref().ok()?.applied, entry.replication_revision?)));
+        reported_values.max().map(|(_, revision)| revision)
     }
 }
 
-impl From<NodeSummary> for NodeAnswer {
+impl From<NodeSummary> for NodeObservation {
     fn from(summary: NodeSummary) -> Self {
         let NodeSummary {
             status,
@@ -101,6 +108,7 @@ impl From<NodeSummary> for NodeAnswer {
             requests,
             pending,
         } = summary;
+
         let load = Some(load);
         let storage = Some(storage);
         let jobs = Some(jobs);
@@ -122,56 +130,65 @@ impl From<NodeSummary> for NodeAnswer {
 }
 
 impl Cells {
-    /// Asks one node for the cell's summary, and then the nodes that are missing from it. `turn` selects the first node, so that
-    /// successive calls find a node that only its peers can reach.
+    /// Requests the cell's summary from one node, and then queries the nodes that are missing from it. `round` rotates
+    /// the node that is asked for the summary, so that successive calls detect a node that its peers can reach but the
+    /// control plane cannot.
     pub async fn report(
         &self,
         cell: &CellId,
         nodes: &[CellNode],
-        turn: usize,
-        last: Option<&CellReport>,
+        round: usize,
+        previous_report: Option<&CellReport>,
     ) -> CellReport {
-        let asked = self.env.clock.now();
-        let asked_at = self.env.clock.wall();
-        let (silent, others): (Vec<_>, Vec<_>) =
-            nodes.iter().partition(|node| last.is_some_and(|last| last.is_silent(node.node)));
-        let retried = join_all(silent.into_iter().map(|node| self.ask_node(cell, node, true).boxed()));
-        let (mut answers, retried) = join(self.summarise(cell, others, turn), retried).await;
-        answers.extend(retried);
-        answers.sort_by_key(|one| nodes.iter().position(|node| node.node == one.node));
-        CellReport { asked, asked_at, nodes: answers, damaged: Vec::new(), unavailable: Vec::new() }
+        let polled_at = self.env.clock.now();
+        let polled_at_wall = self.env.clock.wall();
+        let (unresponsive_nodes, responsive_nodes): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| {
+            previous_report.is_some_and(|previous_report| previous_report.is_unresponsive(node.node))
+        });
+        let retries = join_all(unresponsive_nodes.into_iter().map(|node| self.query_node(cell, node, true).boxed()));
+        let (mut responses, retry_responses) =
+            join(self.query_via_summary(cell, responsive_nodes, round), retries).await;
+        responses.extend(retry_responses);
+        responses.sort_by_key(|entry| nodes.iter().position(|node| node.node == entry.node));
+        CellReport { polled_at, polled_at_wall, nodes: responses, damaged: Vec::new(), unavailable: Vec::new() }
     }
 
-    async fn summarise(&self, cell: &CellId, nodes: Vec<&CellNode>, turn: usize) -> Vec<NodeAnswer> {
-        let Some(first) = nodes.get(turn % nodes.len().max(1)) else { return Vec::new() };
-        let call = self.on_node(cell, first.admin, Method::GET, SUMMARY_PATH, None::<&()>);
-        let mut known = match tokio::time::timeout(SUMMARY_TIMEOUT, call).await {
+    async fn query_via_summary(&self, cell: &CellId, nodes: Vec<&CellNode>, round: usize) -> Vec<NodeObservation> {
+        let Some(first_node) = nodes.get(round % nodes.len().max(1)) else { return Vec::new() };
+        let call = self.on_node(cell, first_node.admin, Method::GET, SUMMARY_PATH, None::<&()>);
+        let mut summaries = match tokio::time::timeout(SUMMARY_TIMEOUT, call).await {
             Ok(Ok(CellSummary { nodes })) => nodes,
-            // The node is down or runs an older build. The direct calls show which.
+            // The node is down or runs an older build. Treat the summary as empty, so that every node is queried
+            // directly.
             Ok(Err(_)) | Err(_) => Vec::new(),
         };
-        let mut answers = Vec::new();
-        let mut direct = Vec::new();
+
+        let mut responses = Vec::new();
+        let mut direct_queries = Vec::new();
         for node in nodes {
-            match known.iter().position(|one| one.status.node == node.node && one.status.cell == *cell) {
-                Some(at) => answers.push(known.swap_remove(at).into()),
-                None => direct.push(self.ask_node(cell, node, false).boxed()),
+            match summaries.iter().position(|entry| entry.status.node == node.node && entry.status.cell == *cell) {
+                Some(index) => responses.push(summaries.swap_remove(index).into()),
+                None => direct_queries.push(self.query_node(cell, node, false).boxed()),
             }
         }
-        answers.extend(join_all(direct).await);
-        answers
+
+        responses.extend(join_all(direct_queries).await);
+        responses
     }
 
-    /// Only a few nodes get all five calls at once, because an overloaded control plane misses many summaries and must not add to its own load.
-    /// A silent node costs one call and never waits for a permit.
-    async fn ask_node(&self, cell: &CellId, node: &CellNode, was_silent: bool) -> NodeAnswer {
-        let mut permit = self.direct.try_acquire().ok().filter(|_| !was_silent);
+    /// Queries one node directly, with five concurrent calls. A semaphore limits how many nodes are queried in this way
+    /// at once, because an overloaded control plane misses many summaries and must not add to its own load.
+    ///
+    /// Without a permit, the node's status is requested first, so that an unresponsive node costs only one call and
+    /// never waits for a permit.
+    async fn query_node(&self, cell: &CellId, node: &CellNode, was_unresponsive: bool) -> NodeObservation {
+        let mut permit = self.direct_call_permits.try_acquire().ok().filter(|_| !was_unresponsive);
         if permit.is_none() {
             let status = self.status(cell, node.admin).await;
             if status.is_err() {
                 let node = node.node;
                 let endpoint = Ok(None);
-                return NodeAnswer {
+                return NodeObservation {
                     node,
                     status,
                     load: None,
@@ -185,8 +202,10 @@ impl Cells {
                     pending: None,
                 };
             }
-            permit = Some(self.direct.acquire().await.expect("the semaphore is never closed"));
+
+            permit = Some(self.direct_call_permits.acquire().await.expect("the semaphore is never closed"));
         }
+
         let (status, load, storage, jobs, endpoint) = join5(
             self.status(cell, node.admin),
             self.on_node(cell, node.admin, Method::GET, "/admin/v1/load", None::<&()>),
@@ -195,11 +214,12 @@ impl Cells {
             self.endpoint(cell, node.admin),
         )
         .await;
+
         drop(permit);
         let storage = storage.ok().map(|storage| NodeStorage { extents: Vec::new(), ..storage });
         let load = load.ok();
         let jobs = jobs.ok();
-        NodeAnswer {
+        NodeObservation {
             node: node.node,
             status,
             load,

@@ -1,4 +1,5 @@
-//! `/v1/cells/{cell}/recovery`: starts a recovery, which [`super::controller`] finishes.
+//! `/v1/cells/{cell}/recovery`: starts the recovery of a cell that has lost most of its Raft voters, from the newest
+//! surviving copy of its index (metadata database). [`super::controller`] finishes it.
 
 use super::{
     endpoints,
@@ -10,13 +11,13 @@ use super::{
 use crate::{
     accounts::api::identities::audit,
     context::Context,
-    directory::{command::Refusal, read, record::Cell, rules::cell},
+    directory::{command::Rejection, read, record::Cell, rules::cell},
     http::{
         error::{Failure, Reply},
         extract::{Body, Id},
         routes::Routes,
     },
-    limits::ACCOUNTS_CHECKED_AT_ONCE,
+    limits::CONCURRENT_ACCOUNT_CHECKS,
     transfers::backups,
 };
 use axum::{Json, extract::State};
@@ -28,33 +29,33 @@ use http::StatusCode;
 pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::PLAN, plan)
-        .add(endpoints::BEGIN, begin)
+        .add(endpoints::START, start)
         .add(endpoints::SHOW, show)
         .add(endpoints::ACCEPT, accept)
 }
 
 async fn cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, Failure> {
-    let record = read::cell(&cx.directory.view().await?, id)?.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
-    if !cell::runs(&record.state) || cell::is_being_stamped(&record.state) {
-        return Err(Refusal::CellNotActive { cell: id.clone(), state: cell::name(&record.state).into() }.into());
+    let record = read::cell(&cx.directory.view().await?, id)?.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
+    if !cell::should_run(&record.state) || cell::is_being_stamped(&record.state) {
+        return Err(Rejection::CellNotActive { cell: id.clone(), state: cell::name(&record.state).into() }.into());
     }
     Ok(record)
 }
 
 async fn plan(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<CellRecoveryPlan>> {
     let cell = cell_in_service(&cx, &id).await?;
-    Ok(Json(Survey::take(&cx, &id, &cell).await?.plan()))
+    Ok(Json(Survey::collect(&cx, &id, &cell).await?.plan()))
 }
 
-async fn begin(
+async fn start(
     State(cx): State<Context>,
     Id(id): Id<CellId>,
-    Body(confirmed): Body<CellRecoveryPlan>,
+    Body(confirmed_plan): Body<CellRecoveryPlan>,
 ) -> Result<(StatusCode, Json<CellRecoveryPlan>), Failure> {
-    cx.relies_on_routing().await?;
+    cx.require_trusted_directory().await?;
     let cell = cell_in_service(&cx, &id).await?;
-    let survey = Survey::take(&cx, &id, &cell).await?;
-    let Some(plan) = survey.plan().filter(|plan| plan.expelled == confirmed.expelled) else {
+    let survey = Survey::collect(&cx, &id, &cell).await?;
+    let Some(plan) = survey.plan().filter(|plan| plan.expelled == confirmed_plan.expelled) else {
         return Err(Failure::conflict(format!(
             "a node of cell {id} has started or stopped meanwhile; run the command again"
         )));
@@ -68,19 +69,26 @@ async fn begin(
 async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<CellRecovery>> {
     let cell = cell_in_service(&cx, &id).await?;
     let Some(recovery) = cx.cells.latest_recovery(&id).await? else { return Ok(Json(None)) };
-    let blocked =
-        if recovery.is_finished { Vec::new() } else { blocked(&cx, &id).await.map_err(Failure::unavailable)? };
+    let blocked = if recovery.is_finished {
+        Vec::new()
+    } else {
+        blocked_accounts(&cx, &id).await.map_err(Failure::unavailable)?
+    };
 
     let view = cx.directory.view().await?;
     let mut newer_backups = Vec::new();
-    for (account, record) in backups::read::all(&view)? {
-        // The index may have missed the account's stay in the cell that was backed up.
-        if let Some(last) = record.backup.last.filter(|last| (recovery.last_change..recovery.at).contains(&last.at))
-            && (last.cell == id || read::account(&view, account)?.is_some_and(|known| known.cell == id))
+    for (account, record) in backups::read::all_backups(&view)? {
+        // List the backups that were taken after the index's last change. Match on the backup's cell as well as on the
+        // account's current cell, because the account may have moved since the backup.
+        if let Some(last_backup) =
+            record.backup.last.filter(|last_backup| (recovery.last_change..recovery.at).contains(&last_backup.at))
+            && (last_backup.cell == id
+                || read::account(&view, account)?.is_some_and(|account_record| account_record.cell == id))
         {
-            newer_backups.push((account, last.at));
+            newer_backups.push((account, last_backup.at));
         }
     }
+
     let nodes_to_replace = cell.nodes.iter().map(|node| node.node).filter(|node| recovery.expelled.contains(node));
     Ok(Json(Some(CellRecovery {
         at: recovery.at,
@@ -93,33 +101,37 @@ async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<Cel
 }
 
 async fn accept(State(cx): State<Context>, Id(id): Id<CellId>, Body(account): Body<AccountId>) -> Reply<AccountId> {
-    cx.relies_on_routing().await?;
+    cx.require_trusted_directory().await?;
     cell_in_service(&cx, &id).await?;
-    let refusal =
+    let rejection =
         || Failure::conflict(format!("the recovery of cell {id} does not list account {account} as incomplete"));
-    let recovery = cx.cells.latest_recovery(&id).await?.filter(|recovery| !recovery.is_finished).ok_or_else(refusal)?;
+    let recovery =
+        cx.cells.latest_recovery(&id).await?.filter(|recovery| !recovery.is_finished).ok_or_else(rejection)?;
 
-    let pending = accounts::pending(&cx, &id).await.map_err(Failure::unavailable)?;
-    let unchecked = pending.iter().find(|unchecked| unchecked.account == account).ok_or_else(refusal)?;
-    let verdict = accounts::judge(&cx, &id, unchecked).await.map_err(Failure::unavailable)?;
-    let Verdict::Incomplete(epoch) = verdict else { return Err(refusal()) };
+    let pending_accounts = accounts::pending_accounts(&cx, &id).await.map_err(Failure::unavailable)?;
+    let unchecked_account =
+        pending_accounts.iter().find(|unchecked_account| unchecked_account.account == account).ok_or_else(rejection)?;
+    let verdict = accounts::evaluate(&cx, &id, unchecked_account).await.map_err(Failure::unavailable)?;
+    let Verdict::Incomplete(epoch) = verdict else { return Err(rejection()) };
 
     audit(&cx, "AcceptIncompleteAccount", format!("account {account} in cell {id}")).await;
-    accounts::serve(&cx, &id, unchecked, epoch, &recovery).await.map_err(Failure::unavailable)?;
+    accounts::serve(&cx, &id, unchecked_account, epoch, &recovery).await.map_err(Failure::unavailable)?;
     Ok(Json(account))
 }
 
-/// The first accounts that are left, if all of them are blocked.
-async fn blocked(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, CheckError> {
-    let mut pending = accounts::pending(cx, cell).await?;
-    pending.truncate(ACCOUNTS_CHECKED_AT_ONCE);
-    let verdicts: Vec<_> = pending.iter().map(|unchecked| accounts::judge(cx, cell, unchecked)).collect();
+/// Returns the accounts that wait for an operator, among the first few that are still unchecked. Returns an empty list
+/// if the recovery can still process any of those by itself.
+async fn blocked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, CheckError> {
+    let mut pending_accounts = accounts::pending_accounts(cx, cell).await?;
+    pending_accounts.truncate(CONCURRENT_ACCOUNT_CHECKS);
+    let verdicts: Vec<_> =
+        pending_accounts.iter().map(|unchecked_account| accounts::evaluate(cx, cell, unchecked_account)).collect();
 
     let mut blocked = Vec::new();
-    for (verdict, unchecked) in try_join_all(verdicts).await?.into_iter().zip(&pending) {
-        let account_id = unchecked.account;
-        let why = match verdict {
-            Verdict::Blocked(why) => why,
+    for (verdict, unchecked_account) in try_join_all(verdicts).await?.into_iter().zip(&pending_accounts) {
+        let account_id = unchecked_account.account;
+        let reason = match verdict {
+            Verdict::Blocked(reason) => reason,
             Verdict::Incomplete(_) => format!(
                 "it arrived after the last change of the surviving index, so its older data may be missing too. To \
                  serve what is left, run `bulkhead cell recover {cell} --accept-incomplete {account_id}`"
@@ -127,7 +139,9 @@ async fn blocked(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, Che
             Verdict::Departing(_) | Verdict::Returning(_) => continue,
             _ => return Ok(Vec::new()),
         };
-        blocked.push(BlockedAccount { account_id, why });
+
+        blocked.push(BlockedAccount { account_id, reason });
     }
+
     Ok(blocked)
 }

@@ -1,29 +1,30 @@
-//! Stores the last checkpoint of each cell, and the state of its expelled nodes.
+//! Stores the time of each cell's last checkpoint (a timestamp that reveals a rollback of its disks), and whether the
+//! writes of each node that a cell recovery has expelled have been saved.
 
 use super::command::{RecordCheckpoint, RecordExpelledWrites};
 use crate::directory::{
     change_set::{ChangeSet, Decision},
-    command::Done,
+    command::CommandResult,
     keys, read,
-    record::gone::LastCheckpoint,
+    record::deleted_or_lost::LastCheckpoint,
 };
 
 pub fn record_checkpoint(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     RecordCheckpoint { cell, created, at }: RecordCheckpoint,
 ) -> Decision {
-    if at > read::checkpoint(set.view, &cell)? {
-        set.put(keys::META, keys::checkpoint(&cell), &LastCheckpoint { created, at });
+    if at > read::last_checkpoint_at(changes.view, &cell)? {
+        changes.put(keys::META, keys::checkpoint(&cell), &LastCheckpoint { cell_created: created, committed_at: at });
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
 pub fn record_expelled_writes(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     RecordExpelledWrites { cell, node, record }: RecordExpelledWrites,
 ) -> Decision {
-    if read::has_unsaved_writes(set.view, &cell, node)? {
-        set.put(keys::META, keys::expelled_node(&cell, node), &record);
+    if read::has_unsaved_writes(changes.view, &cell, node)? {
+        changes.put(keys::META, keys::expelled_node(&cell, node), &record);
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }

@@ -1,14 +1,15 @@
-//! The commands that record a cell's checkpoint and the state of its expelled nodes. The formats are frozen.
+//! The commands that record a cell's checkpoint (a timestamp that reveals a rollback of its disks) and the state of the
+//! nodes that a recovery has expelled from their cell. Their stored formats must not change.
 
 use crate::directory::{command::CommandSet, format::V13, record::expelled::ExpelledNode};
 use bulkhead_model::{CellId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The cell has committed the checkpoint `at`.
+/// Records that the cell has committed the checkpoint with the timestamp `at`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordCheckpoint {
     pub cell: CellId,
-    /// Distinguishes the cell from a later one with its name.
+    /// The cell's creation time, which distinguishes it from a later cell with the same name.
     pub created: Timestamp,
     pub at: Timestamp,
 }
@@ -25,7 +26,7 @@ impl CommandSet for RecordCheckpoint {
     }
 }
 
-/// A search of an expelled node has ended.
+/// Records the result of searching an expelled node for writes that its cell has lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordExpelledWrites {
     pub cell: CellId,

@@ -1,4 +1,4 @@
-//! Endpoint definitions shared by the server and the CLI.
+//! Definitions of the API endpoints for recovering a cell. The server and the CLI share them.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{CellRecovery, CellRecoveryPlan};
@@ -8,12 +8,14 @@ pub const PLAN: Endpoint<(), Option<CellRecoveryPlan>, 1> = Endpoint::get(
     "/v1/cells/{cell}/recovery/plan",
     "Show how the cell would be recovered. Null if a majority of its voters have their data.",
 );
-pub const BEGIN: Endpoint<CellRecoveryPlan, CellRecoveryPlan, 1> =
-    Endpoint::post("/v1/cells/{cell}/recovery", "Recover the cell, unless the plan has changed.").admin().status(202);
+pub const START: Endpoint<CellRecoveryPlan, CellRecoveryPlan, 1> =
+    Endpoint::post("/v1/cells/{cell}/recovery", "Recover the cell, unless the plan has changed.")
+        .require_admin()
+        .status(202);
 pub const SHOW: Endpoint<(), Option<CellRecovery>, 1> =
     Endpoint::get("/v1/cells/{cell}/recovery", "Show the cell's latest recovery. Null if it has had none.");
 pub const ACCEPT: Endpoint<AccountId, AccountId, 1> = Endpoint::post(
     "/v1/cells/{cell}/recovery/accept",
     "Return an account to service although the recovered cell may lack its older data.",
 )
-.admin();
+.require_admin();

@@ -11,11 +11,13 @@ pub const SHOW: Endpoint<(), Cell, 1> = Endpoint::get("/v1/cells/{cell}", "Get a
 pub const RESUME: Endpoint<(), Operation, 1> =
     Endpoint::post("/v1/cells/{cell}/resume", "Retry stamping a failed cell.").status(202);
 pub const TEAR_DOWN: Endpoint<(), Operation, 1> =
-    Endpoint::post("/v1/cells/{cell}/teardown", "Remove a cell that has never held an account.").admin().status(202);
+    Endpoint::post("/v1/cells/{cell}/teardown", "Remove a cell that has never held an account.")
+        .require_admin()
+        .status(202);
 pub const CLOSE: Endpoint<(), Cell, 1> = Endpoint::post("/v1/cells/{cell}/close", "Close the cell to new accounts.");
 pub const OPEN: Endpoint<(), Cell, 1> = Endpoint::post("/v1/cells/{cell}/open", "Open the cell to new accounts.");
 pub const RETIRE: Endpoint<(), Operation, 1> =
-    Endpoint::post("/v1/cells/{cell}/retire", "Remove a drained cell.").admin().status(202);
+    Endpoint::post("/v1/cells/{cell}/retire", "Remove a drained cell.").require_admin().status(202);
 pub const CERTIFICATE: Endpoint<(), serde_json::Value, 1> =
     Endpoint::get("/v1/cells/{cell}/certificate", "Get the cell's signed certificate.");
 pub const TRACE: Endpoint<(), serde_json::Value, 1> = Endpoint::get(
@@ -34,12 +36,12 @@ pub const REPLACE_DISK: Endpoint<ReplaceDisk, NodeDisk, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace", "Replace a disk whose chunks all have other copies.");
 pub const REPLACE_LOST_DISK: Endpoint<ReplaceDisk, NodeDisk, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace-lost", "Replace a disk even if it held a last copy.")
-        .admin();
+        .require_admin();
 pub const REMOVE_DISK: Endpoint<RemoveDisk, NodeDisk, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/remove", "Remove a disk whose chunks all have other copies.");
 pub const REMOVE_LOST_DISK: Endpoint<RemoveDisk, NodeDisk, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/remove-lost", "Remove a disk even if it held a last copy.")
-        .admin();
+        .require_admin();
 pub const LOAD: Endpoint<(), CellLoad, 1> = Endpoint::get("/v1/cells/{cell}/load", "Get the load on each node.");
 pub const JOBS: Endpoint<(), Vec<CellNodeJobs>, 1> =
     Endpoint::get("/v1/cells/{cell}/jobs", "List the background jobs of each node.");
@@ -51,5 +53,5 @@ pub const LIFT_QUARANTINE: Endpoint<(), (), 2> =
     Endpoint::delete("/v1/cells/{cell}/quarantine/{shape}", "Lift the quarantine of a request shape.");
 pub const REPLACE_LOST_NODE: Endpoint<(), Cell, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/replace-lost", "Replace a node that has lost its data.")
-        .admin()
+        .require_admin()
         .status(202);

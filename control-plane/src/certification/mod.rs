@@ -1,4 +1,4 @@
-//! The certificate gate of this control plane, with its key and its configuration.
+//! Verifies cell certificates (signed load test results) with this control plane's key and configuration.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -9,24 +9,25 @@ use crate::{
         Directory,
         command::Command,
         read,
-        record::{Cell, Certified, Vouched},
+        record::{Cell, CertificateStatus, CertificateSummary},
     },
-    limits::{RENEWAL_DUE, RENEWAL_HOLDS},
+    limits::{RENEWAL_LEAD_TIME, RENEWAL_VALIDITY},
 };
 use bulkhead_api::certificate::{SigningKey, Statement, VerifyingKey};
 use bulkhead_model::{CellId, certification::Certification};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use bulkhead_service::{
     config::{self, ConfigError},
     env::Clock,
 };
-use gate::{Admitted, Demand, GateError};
+use gate::{AcceptedCertificate, CertificateRequirements, GateError};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeMap, path::PathBuf};
 
-/// The only blueprints that the configuration can exempt from certificates: their cells hold no real data.
-pub const WAIVABLE: [&str; 2] = bulkhead_model::blueprint::DEV_BLUEPRINTS;
+/// The blueprints for which the configuration can waive certification. They are for development, so their cells hold no
+/// real data.
+pub const WAIVABLE_BLUEPRINTS: [&str; 2] = bulkhead_model::blueprint::DEV_BLUEPRINTS;
 
 /// Load test certification. A cell needs a signed certificate before it accepts accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -34,7 +35,8 @@ pub const WAIVABLE: [&str; 2] = bulkhead_model::blueprint::DEV_BLUEPRINTS;
 pub struct CertificationConfig {
     /// File containing the seed of the certificate signing key, as 64 hex digits.
     pub key_file: PathBuf,
-    /// Lets cells with the `dev` blueprint accept accounts without a certificate. For tests only. The API and the CLI mark these cells.
+    /// Lets cells with the `dev` blueprint accept accounts without a certificate. For tests only. The API and the CLI
+    /// mark these cells.
     #[serde(default)]
     pub waived: bool,
 }
@@ -43,7 +45,7 @@ pub struct CertificationConfig {
 #[derive(Debug, Clone)]
 pub struct Certifier {
     key: VerifyingKey,
-    waived: bool,
+    is_waiver_enabled: bool,
     clock: Clock,
 }
 
@@ -51,15 +53,15 @@ impl Certifier {
     /// Reads the key from its file.
     ///
     /// # Errors
-    /// When the key cannot be read.
+    /// Fails if the key cannot be read.
     pub fn new(config: &CertificationConfig, clock: Clock) -> Result<Self, ConfigError> {
-        let key = SigningKey::from_seed(&config::read_key(&config.key_file)?).verifying();
-        Ok(Self { key, waived: config.waived, clock })
+        let key = SigningKey::from_seed(&config::read_key(&config.key_file)?).verifying_key();
+        Ok(Self { key, is_waiver_enabled: config.waived, clock })
     }
 
-    /// Uses the given key.
-    pub fn with_key(key: VerifyingKey, waived: bool, clock: Clock) -> Self {
-        Self { key, waived, clock }
+    /// Creates a certifier that verifies certificates with the given key.
+    pub fn with_key(key: VerifyingKey, is_waiver_enabled: bool, clock: Clock) -> Self {
+        Self { key, is_waiver_enabled, clock }
     }
 
     /// The key that certificates must be signed with.
@@ -69,22 +71,29 @@ impl Certifier {
 
     /// Whether some cells need no certificate.
     pub fn waives_any(&self) -> bool {
-        self.waived
+        self.is_waiver_enabled
     }
 
     /// Whether cells of a blueprint need no certificate.
     pub fn waives(&self, blueprint: &str) -> bool {
-        self.waived && WAIVABLE.contains(&blueprint)
+        self.is_waiver_enabled && WAIVABLE_BLUEPRINTS.contains(&blueprint)
     }
 
-    /// Whether no other cell with this blueprint was certified with this build.
-    pub fn is_first(&self, view: &dyn Reader, id: &CellId, cell: &Cell, build: &str) -> Result<bool, StoreError> {
+    /// Whether this is the first cell to be certified with its blueprint and `build`.
+    pub fn is_first_to_be_certified(
+        &self,
+        view: &dyn Reader,
+        id: &CellId,
+        cell: &Cell,
+        build: &str,
+    ) -> Result<bool, StoreError> {
         let cells = BTreeMap::from_iter(read::cells(view)?);
-        Ok(reference(view, &cells, id, &cell.blueprint_hash, build)?.is_none())
+        Ok(reference_statement(view, &cells, id, &cell.blueprint_hash, build)?.is_none())
     }
 
-    /// Checks a certificate document for a cell. Reads this node's own state, so call [`Directory::view`] first to bring that up to date.
-    pub fn judge(
+    /// Verifies a certificate document for a cell. This reads the local replica, so call [`Directory::view`] first to
+    /// bring it up to date.
+    pub fn evaluate(
         &self,
         directory: &Directory,
         id: &CellId,
@@ -92,10 +101,10 @@ impl Certifier {
         certification: &Certification,
         document: &[u8],
         build: &str,
-    ) -> Result<Result<Admitted, GateError>, StoreError> {
+    ) -> Result<Result<AcceptedCertificate, GateError>, StoreError> {
         let cells = directory.local_cells()?;
-        let reference = reference(&directory.local_view(), &cells, id, &cell.blueprint_hash, build)?;
-        let demand = Demand {
+        let reference = reference_statement(&directory.local_view(), &cells, id, &cell.blueprint_hash, build)?;
+        let requirements = CertificateRequirements {
             cell: id,
             blueprint_hash: &cell.blueprint_hash,
             certification,
@@ -104,56 +113,68 @@ impl Certifier {
             key: &self.key,
             reference: reference.as_ref(),
         };
-        Ok(gate::admit(document, &demand))
+
+        Ok(gate::verify(document, &requirements))
     }
 
-    /// Why an opened cell has no valid certificate now; `None` when it has one or needs none. `build` is what the cell's nodes run, if
-    /// known.
-    pub fn unvouched(
+    /// Returns the reason why an opened cell has no valid certificate, or `None` if it has one or needs none. `build`
+    /// is the build that the cell's nodes run, if known.
+    pub fn invalid_certificate_reason(
         &self,
         view: &dyn Reader,
         id: &CellId,
         cell: &Cell,
         build: Option<&str>,
     ) -> Result<Option<String>, StoreError> {
-        let certified = match &cell.vouched {
-            Vouched::Nothing => return Ok(Some("it has no certificate".into())),
-            Vouched::Waived if self.waives(&cell.blueprint) => return Ok(None),
-            Vouched::Waived => return Ok(Some("it has no certificate, and the configuration requires one".into())),
-            Vouched::By(certified) => certified,
+        let certificate_summary = match &cell.certificate {
+            CertificateStatus::Missing => return Ok(Some("it has no certificate".into())),
+            CertificateStatus::Waived if self.waives(&cell.blueprint) => return Ok(None),
+            CertificateStatus::Waived => {
+                return Ok(Some("it has no certificate, and the configuration requires one".into()));
+            }
+            CertificateStatus::Certified(certificate_summary) => certificate_summary,
         };
+
         let Some(record) = read::certificate(view, id)? else {
             return Ok(Some("its certificate is missing".into()));
         };
-        // The measured figures were checked when the certificate was stored. The signature and everything that may have changed is checked again.
+
+        // The measurements were checked when the certificate was stored. Only the signature and the values that may
+        // have changed are checked again.
         let certification =
             Certification { profile: bulkhead_model::certification::Profile::Quick, ..Certification::default() };
-        let demand = Demand {
+        let requirements = CertificateRequirements {
             cell: id,
             blueprint_hash: &cell.blueprint_hash,
             certification: &certification,
-            build: build.unwrap_or(&certified.build),
+            build: build.unwrap_or(&certificate_summary.build),
             now: self.clock.wall(),
             key: &self.key,
             reference: None,
         };
-        let is_proven =
-            demand.build != certified.build && read::proofs(view)?.find(demand.build, &cell.blueprint_hash).is_some();
-        let demand = Demand { now: if has_tenants(cell) { certified.issued } else { demand.now }, ..demand };
-        Ok(gate::vouched(&record.document, &demand, is_proven).err().map(|error| error.to_string()))
+
+        let is_proven = requirements.build != certificate_summary.build
+            && read::proven_builds(view)?.find(requirements.build, &cell.blueprint_hash).is_some();
+        let requirements = CertificateRequirements {
+            now: if has_tenants(cell) { certificate_summary.issued } else { requirements.now },
+            ..requirements
+        };
+        Ok(gate::check_still_valid(&record.document, &requirements, is_proven).err().map(|error| error.to_string()))
     }
 
-    /// The command that extends a certificate that expires soon or has expired, if the cell has tenants and so cannot be certified again. The caller must check
-    /// that the certificate is valid otherwise.
-    pub fn renewal(&self, view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<Option<Command>, StoreError> {
+    /// Returns the command that extends an expiring or expired certificate, if the cell has tenants and therefore
+    /// cannot be certified again. The caller must check that the certificate is otherwise valid.
+    pub fn renewal_command(&self, view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<Option<Command>, StoreError> {
         let now = self.clock.wall();
-        let Vouched::By(certified) = &cell.vouched else { return Ok(None) };
-        if !has_tenants(cell) || certified.expires > now.plus(RENEWAL_DUE) {
+        let CertificateStatus::Certified(certificate_summary) = &cell.certificate else { return Ok(None) };
+        if !has_tenants(cell) || certificate_summary.expires > now.plus(RENEWAL_LEAD_TIME) {
             return Ok(None);
         }
-        let certified = Certified { expires: now.plus(RENEWAL_HOLDS), ..certified.clone() };
+
+        let certificate_summary =
+            CertificateSummary { expires: now.plus(RENEWAL_VALIDITY), ..certificate_summary.clone() };
         let document = read::certificate(view, id)?.map(|record| record.document);
-        Ok(document.map(|document| Command::CertifyCell { cell: id.clone(), certified, document }))
+        Ok(document.map(|document| Command::CertifyCell { cell: id.clone(), certificate_summary, document }))
     }
 }
 
@@ -162,8 +183,9 @@ fn has_tenants(cell: &Cell) -> bool {
     cell.accounts > 0
 }
 
-/// The reference certificate of a blueprint: the oldest of another cell with the same blueprint and build.
-fn reference(
+/// Returns the reference certificate of a blueprint, which is the oldest certificate of another cell with the same
+/// blueprint and build.
+fn reference_statement(
     view: &dyn Reader,
     cells: &BTreeMap<CellId, Cell>,
     id: &CellId,
@@ -171,13 +193,16 @@ fn reference(
     build: &str,
 ) -> Result<Option<Statement>, StoreError> {
     let mut oldest: Option<(bulkhead_model::Timestamp, &CellId)> = None;
-    for (other, cell) in cells {
-        let Vouched::By(certified) = &cell.vouched else { continue };
-        let is_like = other != id && certified.blueprint_hash == blueprint_hash && certified.build == build;
-        if is_like && oldest.as_ref().is_none_or(|(issued, _)| certified.issued < *issued) {
-            oldest = Some((certified.issued, other));
+    for (other_id, cell) in cells {
+        let CertificateStatus::Certified(certificate_summary) = &cell.certificate else { continue };
+        let is_comparable = other_id != id
+            && certificate_summary.blueprint_hash == blueprint_hash
+            && certificate_summary.build == build;
+        if is_comparable && oldest.as_ref().is_none_or(|(issued, _)| certificate_summary.issued < *issued) {
+            oldest = Some((certificate_summary.issued, other_id));
         }
     }
-    let Some((_, other)) = oldest else { return Ok(None) };
-    Ok(read::certificate(view, other)?.and_then(|record| gate::reference(&record.document)))
+
+    let Some((_, oldest_id)) = oldest else { return Ok(None) };
+    Ok(read::certificate(view, oldest_id)?.and_then(|record| gate::parse_statement(&record.document)))
 }

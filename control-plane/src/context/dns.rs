@@ -10,20 +10,22 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// The DNS names of accounts. Without this table none are published.
+/// The DNS names of accounts. No names are published if this table is omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DnsConfig {
-    /// DNS zone for account names. It must not be under one of the routers' `domains`, whose subdomains are bucket names.
+    /// DNS zone for account names. It must not be under one of the routers' `domains`, whose subdomains are bucket
+    /// names.
     pub zone: String,
     /// Host names of the `bulkhead-dns` servers, outside the zone. If set, account names resolve to cell endpoints.
     #[serde(default)]
     pub name_servers: Vec<String>,
     /// Number of routers for each account.
-    #[serde(default = "hand")]
-    pub hand: usize,
+    #[serde(default = "default_routers_per_account")]
+    #[serde(rename = "hand")]
+    pub routers_per_account: usize,
     /// How long resolvers may cache an exported record, in seconds.
-    #[serde(default = "ttl_seconds")]
+    #[serde(default = "default_ttl_seconds")]
     pub ttl_seconds: u32,
     /// The routers with their public addresses, for the records that `bulkhead dns` exports.
     #[serde(default)]
@@ -45,11 +47,11 @@ impl AsRef<str> for PublishedRouter {
     }
 }
 
-fn hand() -> usize {
+fn default_routers_per_account() -> usize {
     2
 }
 
-fn ttl_seconds() -> u32 {
+fn default_ttl_seconds() -> u32 {
     60
 }
 
@@ -60,11 +62,11 @@ fn is_domain(name: &str) -> bool {
             && !label.ends_with('-')
             && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
     };
-    // An account's id and a dot, 13 characters, precede the zone.
+    // A DNS name has at most 253 characters. Leave 13 for the account id and the dot that precede the zone.
     name.len() <= 240 && name.split('.').all(is_label)
 }
 
-fn is_within(name: &str, domain: &str) -> bool {
+fn is_in_domain(name: &str, domain: &str) -> bool {
     name.strip_suffix(domain).is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
 }
 
@@ -74,10 +76,10 @@ impl DnsConfig {
         !self.name_servers.is_empty()
     }
 
-    /// Validates the table. `domains` are the fleet's base domains for buckets, as far as they are known.
+    /// Validates the table. `domains` are the fleet's known base domains for buckets.
     ///
     /// # Errors
-    /// Names the setting, its value and what is allowed.
+    /// Fails if a setting is invalid. The message gives the setting, its value and the allowed values.
     pub fn validate(&self, domains: &[String]) -> Result<(), String> {
         if !is_domain(&self.zone) {
             let zone = &self.zone;
@@ -85,50 +87,57 @@ impl DnsConfig {
                 "dns.zone is {zone:?}, but must be a domain name that contains only a-z, 0-9, '-' and dots"
             ));
         }
+
         match (self.is_served(), self.routers.is_empty()) {
-            (true, true) => self.validate_served(domains),
-            (true, false) => self.validate_served(domains).and(self.validate_routers()),
+            (true, true) => self.validate_served_zone(domains),
+            (true, false) => self.validate_served_zone(domains).and(self.validate_routers()),
             (false, false) => self.validate_routers(),
             (false, true) => Err("[dns] requires name_servers for bulkhead-dns, or routers to export records".into()),
         }
     }
 
-    fn validate_served(&self, domains: &[String]) -> Result<(), String> {
+    fn validate_served_zone(&self, domains: &[String]) -> Result<(), String> {
         let zone = &self.zone;
         if zone.split('.').any(|label| label.len() == 12 && label.bytes().all(|b| b.is_ascii_digit())) {
             return Err(format!("dns.zone is {zone:?}, but a label of 12 digits would be read as an account ID"));
         }
-        if let Some(domain) = domains.iter().find(|domain| is_within(zone, domain)) {
+        if let Some(domain) = domains.iter().find(|domain| is_in_domain(zone, domain)) {
             return Err(format!("dns.zone is {zone:?}, but must be outside {domain:?}, whose subdomains are buckets"));
         }
         if let Some(name) = self.name_servers.iter().find(|name| !is_domain(name) || name.parse::<IpAddr>().is_ok()) {
             return Err(format!("dns.name_servers contains {name:?}; use a host name such as \"ns1.example.org\""));
         }
-        if let Some(name) = self.name_servers.iter().find(|name| is_within(name, zone)) {
+        if let Some(name) = self.name_servers.iter().find(|name| is_in_domain(name, zone)) {
             return Err(format!("dns.name_servers contains {name:?}, but the names must be outside the zone"));
         }
         Ok(())
     }
 
     fn validate_routers(&self) -> Result<(), String> {
-        let routers = self.routers.len();
-        let hand = self.hand;
-        if !(1..=routers).contains(&hand) {
-            return Err(format!("dns.hand is {hand}, but must be from 1 to {routers}, the number of dns.routers"));
-        }
-        let names: BTreeSet<&str> = self.routers.iter().map(AsRef::as_ref).collect();
-        if names.len() != routers {
+        let router_count = self.routers.len();
+        let routers_per_account = self.routers_per_account;
+        if !(1..=router_count).contains(&routers_per_account) {
             return Err(format!(
-                "dns.routers contains duplicates: {routers} entries, but only {}",
+                "dns.hand is {routers_per_account}, but must be from 1 to {router_count}, the number of dns.routers"
+            ));
+        }
+
+        let names: BTreeSet<&str> = self.routers.iter().map(AsRef::as_ref).collect();
+        if names.len() != router_count {
+            return Err(format!(
+                "dns.routers contains duplicates: {router_count} entries, but only {}",
                 text::count(names.len(), "distinct name")
             ));
         }
+
         let families: BTreeSet<bool> = self.routers.iter().map(|router| router.address.is_ipv4()).collect();
         if families.len() != 1 {
             return Err(
-                "dns.routers mixes IPv4 and IPv6; use one address family, so that a client can reach all of its routers".into()
+                "dns.routers mixes IPv4 and IPv6; use one address family, so that a client can reach all of its routers"
+                    .into(),
             );
         }
+
         Ok(())
     }
 
@@ -139,7 +148,10 @@ impl DnsConfig {
 
     /// The router addresses of an account, the preferred one first.
     pub fn addresses(&self, account: AccountId) -> Vec<IpAddr> {
-        router_shards::routers_of(account, &self.routers, self.hand).into_iter().map(|router| router.address).collect()
+        router_shards::routers_for_account(account, &self.routers, self.routers_per_account)
+            .into_iter()
+            .map(|router| router.address)
+            .collect()
     }
 }
 
@@ -160,38 +172,45 @@ mod tests {
     }
 
     #[test]
-    fn an_account_s_name_leads_to_its_hand() {
-        let three = routers(&["192.0.2.1", "192.0.2.2", "192.0.2.3"]);
-        let config = parse(&format!("zone = \"a.example.org\"\n{three}")).expect("valid");
+    fn account_name_resolves_to_its_assigned_routers() {
+        let three_routers = routers(&["192.0.2.1", "192.0.2.2", "192.0.2.3"]);
+        let config = parse(&format!("zone = \"a.example.org\"\n{three_routers}")).expect("valid");
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         assert_eq!(config.name(account), format!("{account}.a.example.org"));
-        let dealt = router_shards::routers_of(account, &["router-1", "router-2", "router-3"], 2);
-        let expected: Vec<IpAddr> =
-            dealt.iter().map(|name| name.replace("router-", "192.0.2.").parse().expect("an address")).collect();
+
+        let assigned_routers = router_shards::routers_for_account(account, &["router-1", "router-2", "router-3"], 2);
+        let expected: Vec<IpAddr> = assigned_routers
+            .iter()
+            .map(|name| name.replace("router-", "192.0.2.").parse().expect("an address"))
+            .collect();
+
         assert_eq!(config.addresses(account), expected);
         assert_eq!(expected.len(), 2);
     }
 
     #[test]
-    fn what_cannot_be_published_is_refused_with_the_reason() {
-        let two = routers(&["192.0.2.1", "192.0.2.2"]);
-        let served = |zone: &str, server: &str| format!("zone = {zone:?}\nname_servers = [{server:?}]");
-        assert!(parse(&served("my-s3.example", "ns.example")).expect("valid").is_served());
-        for (text, why) in [
+    fn invalid_dns_config_is_rejected_with_reason() {
+        let two_routers = routers(&["192.0.2.1", "192.0.2.2"]);
+        let served_config = |zone: &str, server: &str| format!("zone = {zone:?}\nname_servers = [{server:?}]");
+        assert!(parse(&served_config("my-s3.example", "ns.example")).expect("valid").is_served());
+        for (text, reason) in [
             ("zone = \"a.example\"".into(), "requires name_servers"),
-            (served("a.s3.example", "ns.example"), "whose subdomains are buckets"),
-            (served("a.123456789012.example", "ns.example"), "read as an account ID"),
-            (served("a.example", "ns.a.example"), "outside the zone"),
-            (served("a.example", "192.0.2.1"), "use a host name"),
-            (format!("zone = \"A.example\"\n{two}"), "dns.zone is \"A.example\""),
-            (format!("zone = \"\"\n{two}"), "dns.zone is \"\""),
-            (format!("zone = \"a.example\"\nhand = 3\n{two}"), "dns.hand is 3, but must be from 1 to 2"),
-            (format!("zone = \"a.example\"\nhand = 0\n{two}"), "dns.hand is 0"),
-            (format!("zone = \"a.example\"\n{}", two.replace("router-2", "router-1")), "only 1 distinct"),
-            (format!("zone = \"a.example\"\n{}", two.replace("192.0.2.2", "2001:db8::2")), "mixes IPv4 and IPv6"),
+            (served_config("a.s3.example", "ns.example"), "whose subdomains are buckets"),
+            (served_config("a.123456789012.example", "ns.example"), "read as an account ID"),
+            (served_config("a.example", "ns.a.example"), "outside the zone"),
+            (served_config("a.example", "192.0.2.1"), "use a host name"),
+            (format!("zone = \"A.example\"\n{two_routers}"), "dns.zone is \"A.example\""),
+            (format!("zone = \"\"\n{two_routers}"), "dns.zone is \"\""),
+            (format!("zone = \"a.example\"\nhand = 3\n{two_routers}"), "dns.hand is 3, but must be from 1 to 2"),
+            (format!("zone = \"a.example\"\nhand = 0\n{two_routers}"), "dns.hand is 0"),
+            (format!("zone = \"a.example\"\n{}", two_routers.replace("router-2", "router-1")), "only 1 distinct"),
+            (
+                format!("zone = \"a.example\"\n{}", two_routers.replace("192.0.2.2", "2001:db8::2")),
+                "mixes IPv4 and IPv6",
+            ),
         ] {
-            let refused = parse(&text).expect_err("refused");
-            assert!(refused.contains(why), "{refused}");
+            let error = parse(&text).expect_err("refused");
+            assert!(error.contains(reason), "{error}");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! The last result of the health checks, and their indexes of the directory.
+//! The latest results of the health checks, and the in-memory indexes of the directory that the checks use.
 
 use super::config::SnapshotConfig;
 use crate::directory::{
-    changes::{Cached, Schedule, Tracker},
+    changes::{CachedTable, Schedule, Tracker},
     format, keys,
-    read::{moves::CopyId, text_id},
+    read::{moves::CopyId, parse_text_id},
     record::backups::RestoreRecord,
 };
 use bulkhead_api::health::Health;
@@ -16,16 +16,16 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// The last answers. Cheap to clone.
+/// The latest health check results and the state that the checks keep. Cheap to clone.
 #[derive(Clone)]
-pub struct HealthWatch {
-    pub began: Instant,
+pub struct HealthState {
+    pub started_at: Instant,
     pub backup: Option<Arc<SnapshotConfig>>,
     pub latest: Arc<Mutex<Option<Health>>>,
-    pub protection: Arc<Mutex<Protection>>,
-    /// The retired cells whose nodes have called, with the time of the last call.
+    pub protection: Arc<Mutex<ProtectionIndexes>>,
+    /// The retired cells whose nodes have contacted the control plane, with the time of the last contact.
     pub returned_cells: Arc<Mutex<BTreeMap<CellId, Instant>>>,
-    /// The cells whose last checkpoint this node has failed to write.
+    /// The cells for which this node's last attempt to write a checkpoint failed.
     pub failed_checkpoints: Arc<Mutex<BTreeMap<CellId, FailedCheckpoints>>>,
 }
 
@@ -36,10 +36,10 @@ pub struct FailedCheckpoints {
     pub last_error: String,
 }
 
-impl HealthWatch {
+impl HealthState {
     pub fn new(now: Instant, backup: Option<SnapshotConfig>) -> Self {
         Self {
-            began: now,
+            started_at: now,
             backup: backup.map(Arc::new),
             latest: Arc::default(),
             protection: Arc::default(),
@@ -49,60 +49,62 @@ impl HealthWatch {
     }
 }
 
-/// Indexes of the per-account tables, with which a health check reads only the rows that have changed or have a problem.
-pub struct Protection {
+/// Indexes of the per-account backup, copy and restore tables. They let a health check read only the rows that have
+/// changed or have a problem. Each `Tracker` follows the changes to one table.
+pub struct ProtectionIndexes {
     pub backups: (Tracker, BackupIndex),
     pub copies: (Tracker, CopyIndex),
     pub accounts: Tracker,
-    /// The accounts whose last restore or last drill has failed.
-    pub failed_restores: [Cached<AccountId, ()>; 2],
+    /// The accounts whose last restore or last restore drill has failed.
+    pub failed_restores: [CachedTable<AccountId, ()>; 2],
 }
 
 #[derive(Default)]
 pub struct BackupIndex {
-    /// The start and the interval in hours of the plan on which the index is based.
+    /// The start time, and the interval in hours, of the backup plan on which the index is based.
     pub plan: Option<(Timestamp, Option<u32>)>,
-    /// When each backup becomes a problem.
-    pub late: Schedule<AccountId, Timestamp>,
-    pub last: Schedule<AccountId, Timestamp>,
-    pub selected: BTreeSet<AccountId>,
-    /// The selected accounts with a usable backup in the target.
-    pub backed_up: BTreeSet<AccountId>,
+    /// The time at which each account's backup becomes overdue.
+    pub overdue_at: Schedule<AccountId, Timestamp>,
+    pub last_backup_at: Schedule<AccountId, Timestamp>,
+    pub selected_accounts: BTreeSet<AccountId>,
+    /// The accounts that the backup plan selects and that have a usable backup in the backup target.
+    pub backed_up_accounts: BTreeSet<AccountId>,
 }
 
 #[derive(Default)]
 pub struct CopyIndex {
     /// The drained cells on which the index is based.
-    pub drained: BTreeSet<CellId>,
-    /// When each copy becomes a problem.
-    pub late: Schedule<CopyId, Timestamp>,
-    pub in_sync: Schedule<CopyId, Timestamp>,
+    pub drained_cells: BTreeSet<CellId>,
+    /// The time at which each copy becomes overdue.
+    pub overdue_at: Schedule<CopyId, Timestamp>,
+    pub last_in_sync_at: Schedule<CopyId, Timestamp>,
     /// The accounts that can fail over.
-    pub spares: BTreeMap<AccountId, Spares>,
+    pub failover_targets: BTreeMap<AccountId, FailoverTargets>,
 }
 
 #[derive(Default)]
-pub struct Spares {
+pub struct FailoverTargets {
     /// The cell that serves the account.
-    pub home: Option<CellId>,
+    pub current_cell: Option<CellId>,
     /// The cells with a complete copy, and whether that copy is a standby.
     pub cells: Vec<(CellId, bool)>,
 }
 
-impl Default for Protection {
+impl Default for ProtectionIndexes {
     fn default() -> Self {
-        let failed = |prefix| {
-            Cached::new(
+        let failed_restore_table = |prefix| {
+            CachedTable::new(
                 Tracker::new(keys::META, prefix),
-                |key| text_id("a restore", key),
-                |value| Ok(format::decode::<RestoreRecord>(value)?.restore.outcome.failed.map(drop)),
+                |key| parse_text_id("a restore", key),
+                |value| Ok(format::decode::<RestoreRecord>(value)?.restore.outcome.failure_reason.map(drop)),
             )
         };
+
         Self {
             backups: (Tracker::new(keys::META, keys::BACKUPS), BackupIndex::default()),
             copies: (Tracker::new(keys::META, keys::COPIES), CopyIndex::default()),
             accounts: Tracker::new(keys::ACCOUNTS, ""),
-            failed_restores: [keys::ENDED_RESTORES, keys::KEPT_DRILLS].map(failed),
+            failed_restores: [keys::FINISHED_RESTORES, keys::PRESERVED_DRILLS].map(failed_restore_table),
         }
     }
 }

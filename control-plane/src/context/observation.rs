@@ -1,32 +1,33 @@
-//! Converts the status reports of a cell's nodes into input for rules. Pure.
+//! Pure conversions from the status reports of a cell's nodes to input for rules.
 
-use crate::limits::{FAILING_ONE_IN, FAILING_REQUESTS};
+use crate::limits::{FAILING_ONE_IN, FAILING_REQUESTS_MIN};
 use bulkhead_model::{CellId, text};
 
-/// The answer of one node.
+/// The observed state of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NodesSeen {
-    Silent(String),
-    /// A process of another cell or node answers at the address.
-    Stranger(String),
-    WaitsFor(Vec<String>),
+pub enum NodeObservation {
+    Unreachable(String),
+    /// A process of another cell or node responds at the address.
+    WrongNode(String),
+    WaitingFor(Vec<String>),
     Ready {
         build: String,
     },
 }
 
-/// The build that all ready nodes run.
+/// Returns the build that all ready nodes run.
 ///
 /// # Errors
-/// The different builds, or nothing when no node is ready.
-pub fn one_build(seen: &[NodesSeen]) -> Result<String, String> {
-    let builds: std::collections::BTreeSet<&str> = seen
+/// Returns the list of builds if they differ, or an empty string if no node is ready.
+pub fn common_build(observations: &[NodeObservation]) -> Result<String, String> {
+    let builds: std::collections::BTreeSet<&str> = observations
         .iter()
-        .filter_map(|seen| match seen {
-            NodesSeen::Ready { build } => Some(build.as_str()),
-            NodesSeen::Silent(_) | NodesSeen::Stranger(_) | NodesSeen::WaitsFor(_) => None,
+        .filter_map(|observation| match observation {
+            NodeObservation::Ready { build } => Some(build.as_str()),
+            NodeObservation::Unreachable(_) | NodeObservation::WrongNode(_) | NodeObservation::WaitingFor(_) => None,
         })
         .collect();
+
     match builds.iter().collect::<Vec<_>>()[..] {
         [build] => Ok((*build).to_owned()),
         _ => Err(builds.into_iter().collect::<Vec<_>>().join(", ")),
@@ -36,36 +37,37 @@ pub fn one_build(seen: &[NodesSeen]) -> Result<String, String> {
 /// Latest observation of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CellHealth {
-    /// The number of ready nodes, seen a moment ago.
+    /// The number of ready nodes in a recent observation.
     Ready(u64),
-    /// Failed requests and all requests between the last two observations.
-    Failing { failed: u64, of: u64 },
-    /// Not observed lately, possibly because nobody looked.
+    /// The number of failed requests and of all requests between the last two observations.
+    Failing { failed: u64, total: u64 },
+    /// The cell has not been observed recently, possibly because it was not polled.
     Unknown,
-    /// No node of the cell answers.
-    Silent,
+    /// No node of the cell responds.
+    Unreachable,
     /// The cell no longer runs.
     Gone,
 }
 
 impl CellHealth {
-    /// Why a change is to be taken back from a cell that has it. The cell must keep `needed` nodes ready.
-    pub fn harm(self, cell: &CellId, needed: u64) -> Option<String> {
+    /// Returns the reason to roll back a change that was applied to this cell, if any. The cell must keep
+    /// `min_ready_nodes` nodes ready.
+    pub fn rollback_reason(self, cell: &CellId, min_ready_nodes: u64) -> Option<String> {
         match self {
-            Self::Ready(ready) if ready < needed => Some(format!(
-                "cell {cell} has {} ready, down from {needed} before the change",
-                text::count(ready, "node")
+            Self::Ready(ready_nodes) if ready_nodes < min_ready_nodes => Some(format!(
+                "cell {cell} has {} ready, down from {min_ready_nodes} before the change",
+                text::count(ready_nodes, "node")
             )),
-            Self::Failing { failed, of } => Some(format!("{failed} of {of} requests to cell {cell} failed")),
-            Self::Silent => Some(format!("no node of cell {cell} answers")),
+            Self::Failing { failed, total } => Some(format!("{failed} of {total} requests to cell {cell} failed")),
+            Self::Unreachable => Some(format!("no node of cell {cell} answers")),
             Self::Ready(_) | Self::Unknown | Self::Gone => None,
         }
     }
 }
 
-/// Returns both figures if the failures are frequent enough to count as a failing cell.
-pub fn failing(failed: u64, of: u64) -> Option<(u64, u64)> {
+/// Returns `(failed, total)` if failures are frequent enough for the cell to count as failing.
+pub fn significant_failures(failed: u64, total: u64) -> Option<(u64, u64)> {
     // A node updates the two counters separately, so `failed` may briefly be larger.
-    let of = of.max(failed);
-    (failed >= FAILING_REQUESTS && failed * FAILING_ONE_IN >= of).then_some((failed, of))
+    let total = total.max(failed);
+    (failed >= FAILING_REQUESTS_MIN && failed * FAILING_ONE_IN >= total).then_some((failed, total))
 }

@@ -1,41 +1,47 @@
-//! Decides from the nodes' reports whether a cell is serving requests. Pure.
+//! Pure rules that decide from the nodes' reports whether a cell is serving requests.
 //!
-//! A node serves requests only while it can reach a majority, so a cell can be down even though some of its processes are running.
+//! A node serves requests only while it can reach a majority, so a cell can be down even though some of its processes
+//! are running.
 
 use bulkhead_model::{CellId, NodeId};
 
-/// A node's answer about its own state.
+/// A node's report of its own state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeReport {
-    Serves,
-    WaitsFor(Vec<String>),
-    /// The node cannot be asked, because a certificate was refused.
+    Serving,
+    WaitingFor(Vec<String>),
+    /// The node cannot be queried, because a TLS certificate was rejected.
     Untrusted(String),
-    Nothing,
+    Unreachable,
 }
 
-/// Why the cell serves no requests; `None` while any node serves.
-pub fn why(cell: &CellId, nodes: &[(NodeId, NodeReport)]) -> Option<String> {
-    if nodes.iter().any(|(_, said)| *said == NodeReport::Serves) {
+/// Returns the reason why the cell is not serving requests, or `None` if any node is serving.
+pub fn outage_reason(cell: &CellId, nodes: &[(NodeId, NodeReport)]) -> Option<String> {
+    if nodes.iter().any(|(_, report)| *report == NodeReport::Serving) {
         return None;
     }
-    let silent: Vec<_> = silent(nodes).map(|node| format!("{cell}-{node}")).collect();
-    let silent = match &silent[..] {
+
+    let unreachable_nodes: Vec<_> = unreachable_nodes(nodes).map(|node| format!("{cell}-{node}")).collect();
+    let unreachable_nodes = match &unreachable_nodes[..] {
         [] => None,
-        [one] => Some(format!("node {one} does not answer")),
-        several => Some(format!("nodes {} do not answer", several.join(", "))),
+        [node] => Some(format!("node {node} does not answer")),
+        names => Some(format!("nodes {} do not answer", names.join(", "))),
     };
-    let waiting = nodes.iter().filter_map(|(node, said)| match said {
-        NodeReport::WaitsFor(what) => Some(format!("node {cell}-{node} is waiting for {}", what.join(", "))),
-        NodeReport::Untrusted(why) => Some(format!("cannot query node {cell}-{node}: {why}")),
-        NodeReport::Serves | NodeReport::Nothing => None,
+
+    let node_reasons = nodes.iter().filter_map(|(node, report)| match report {
+        NodeReport::WaitingFor(conditions) => {
+            Some(format!("node {cell}-{node} is waiting for {}", conditions.join(", ")))
+        }
+        NodeReport::Untrusted(reason) => Some(format!("cannot query node {cell}-{node}: {reason}")),
+        NodeReport::Serving | NodeReport::Unreachable => None,
     });
-    Some(silent.into_iter().chain(waiting).collect::<Vec<_>>().join("; "))
+
+    Some(unreachable_nodes.into_iter().chain(node_reasons).collect::<Vec<_>>().join("; "))
 }
 
-/// Nodes that did not answer.
-pub fn silent(nodes: &[(NodeId, NodeReport)]) -> impl Iterator<Item = NodeId> + '_ {
-    nodes.iter().filter(|(_, said)| *said == NodeReport::Nothing).map(|(node, _)| *node)
+/// Returns the nodes that did not respond.
+pub fn unreachable_nodes(nodes: &[(NodeId, NodeReport)]) -> impl Iterator<Item = NodeId> + '_ {
+    nodes.iter().filter(|(_, report)| *report == NodeReport::Unreachable).map(|(node, _)| *node)
 }
 
 #[cfg(test)]
@@ -43,22 +49,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_is_down_when_none_of_its_nodes_serves_and_says_what_each_lacks() {
+    fn cell_without_serving_node_is_down_with_reason_for_each_node() {
         let cell: CellId = "c1".parse().expect("a label");
-        let nodes = |said: [NodeReport; 3]| (1..).map(NodeId).zip(said).collect::<Vec<_>>();
-        let waits = || NodeReport::WaitsFor(vec!["a majority".into()]);
-        assert_eq!(why(&cell, &nodes([NodeReport::Nothing, NodeReport::Serves, waits()])), None);
-        let one_left = why(&cell, &nodes([waits(), NodeReport::Nothing, NodeReport::Nothing]));
-        assert_eq!(one_left.as_deref(), Some("nodes c1-2, c1-3 do not answer; node c1-1 is waiting for a majority"));
-        let starting = why(&cell, &nodes([waits(), waits(), NodeReport::Nothing]));
+        let nodes = |reports: [NodeReport; 3]| (1..).map(NodeId).zip(reports).collect::<Vec<_>>();
+        let waiting = || NodeReport::WaitingFor(vec!["a majority".into()]);
+        assert_eq!(outage_reason(&cell, &nodes([NodeReport::Unreachable, NodeReport::Serving, waiting()])), None);
+
+        let reason = outage_reason(&cell, &nodes([waiting(), NodeReport::Unreachable, NodeReport::Unreachable]));
+        assert_eq!(reason.as_deref(), Some("nodes c1-2, c1-3 do not answer; node c1-1 is waiting for a majority"));
+        let reason = outage_reason(&cell, &nodes([waiting(), waiting(), NodeReport::Unreachable]));
         let expected =
             "node c1-3 does not answer; node c1-1 is waiting for a majority; node c1-2 is waiting for a majority";
-        assert_eq!(starting.as_deref(), Some(expected));
-        let untrusted = nodes([NodeReport::Untrusted("it expired".into()), NodeReport::Nothing, NodeReport::Nothing]);
+        assert_eq!(reason.as_deref(), Some(expected));
+
+        let untrusted =
+            nodes([NodeReport::Untrusted("it expired".into()), NodeReport::Unreachable, NodeReport::Unreachable]);
         assert_eq!(
-            why(&cell, &untrusted).as_deref(),
+            outage_reason(&cell, &untrusted).as_deref(),
             Some("nodes c1-2, c1-3 do not answer; cannot query node c1-1: it expired")
         );
-        assert_eq!(silent(&untrusted).count(), 2, "starting node 1 again would not help");
+        assert_eq!(unreachable_nodes(&untrusted).count(), 2, "starting node 1 again would not help");
     }
 }

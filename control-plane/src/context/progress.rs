@@ -15,13 +15,13 @@ impl RunningBackups {
     /// Registers a backup until the returned value is dropped.
     pub fn start(&self, account: AccountId) -> Arc<Mutex<BackupProgress>> {
         let progress = Arc::default();
-        let mut all = self.0.lock();
-        all.retain(|_, one| one.strong_count() > 0);
-        all.insert(account, Arc::downgrade(&progress));
+        let mut backups = self.0.lock();
+        backups.retain(|_, entry| entry.strong_count() > 0);
+        backups.insert(account, Arc::downgrade(&progress));
         progress
     }
 
-    pub fn of(&self, account: AccountId) -> Option<BackupProgress> {
+    pub fn get(&self, account: AccountId) -> Option<BackupProgress> {
         self.0.lock().get(&account)?.upgrade().map(|progress| *progress.lock())
     }
 }

@@ -1,5 +1,5 @@
-//! [Controllers](super::controller) that take one step for each cell in every round. A cell whose step is still running skips the round, so a
-//! cell that hangs delays no other.
+//! [Controllers](super::controller) that execute one step for each cell in every round. A cell whose previous step is
+//! still running skips the round, so a cell that hangs does not delay other cells.
 
 use super::{Context, controller::Controller};
 use crate::{directory::DirectoryError, limits::RECONCILE_INTERVAL};
@@ -11,86 +11,89 @@ use std::{collections::BTreeSet, pin::pin, time::Duration};
 /// At most one step for each cell. The steps of busy cells are dropped without being polled.
 pub type Round = Vec<(CellId, BoxFuture<'static, Result<(), DirectoryError>>)>;
 
-/// Start it with [`Context::control_cells`].
-pub trait PerCell: Send + 'static {
+/// A controller that takes one step for each cell in every round. Start it with [`Context::start_per_cell_controller`].
+pub trait PerCellController: Send + 'static {
     const NAME: &'static str;
     /// See [`Controller::RUNS_ON_HOLD`].
     const RUNS_ON_HOLD: bool = false;
 
-    /// Plans a round. This node's own state has just been confirmed to be current.
-    fn round(&mut self) -> Result<Round, DirectoryError>;
+    /// Plans a round. The local replica has just been confirmed to be up to date.
+    fn plan_round(&mut self) -> Result<Round, DirectoryError>;
 
-    /// See [`Controller::begin_term`].
-    fn begin_term(&mut self) {}
+    /// See [`Controller::start_term`].
+    fn start_term(&mut self) {}
 }
 
 impl Context {
-    pub fn control_cells(&self, controller: impl PerCell) {
-        self.control(Rounds::new(self.clone(), controller));
+    pub fn start_per_cell_controller(&self, controller: impl PerCellController) {
+        self.start_controller(RoundRunner::new(self.clone(), controller));
     }
 }
 
-struct Rounds<C> {
+struct RoundRunner<C> {
     cx: Context,
     controller: C,
-    busy: BTreeSet<CellId>,
-    running: FuturesUnordered<BoxFuture<'static, (CellId, Result<(), DirectoryError>)>>,
+    busy_cells: BTreeSet<CellId>,
+    running_steps: FuturesUnordered<BoxFuture<'static, (CellId, Result<(), DirectoryError>)>>,
 }
 
-impl<C> Rounds<C> {
+impl<C> RoundRunner<C> {
     fn new(cx: Context, controller: C) -> Self {
-        Self { cx, controller, busy: BTreeSet::new(), running: FuturesUnordered::new() }
+        Self { cx, controller, busy_cells: BTreeSet::new(), running_steps: FuturesUnordered::new() }
     }
 }
 
-impl<C: PerCell> Job for Rounds<C> {
+impl<C: PerCellController> Job for RoundRunner<C> {
     const NAME: &'static str = C::NAME;
-    /// A pause would stop the running steps.
+    /// No backoff after a failure, because a pause would suspend the running steps.
     const RETRY_MAX: Duration = Duration::ZERO;
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
-        let Self { cx, controller, busy, running } = self;
-        let mut woken = pin!(cx.wake.notified());
-        let mut outcome = cx.directory.view().await.and_then(|_| controller.round()).map(|round| {
-            for (cell, step) in round.into_iter().filter(|(cell, _)| busy.insert(cell.clone())) {
-                running.push(step.map(|ended| (cell, ended)).boxed());
+        let Self { cx, controller, busy_cells, running_steps } = self;
+        let mut wakeup = pin!(cx.wake.notified());
+        let mut outcome = cx.directory.view().await.and_then(|_| controller.plan_round()).map(|round| {
+            for (cell, step) in round.into_iter().filter(|(cell, _)| busy_cells.insert(cell.clone())) {
+                running_steps.push(step.map(|result| (cell, result)).boxed());
             }
         });
+
         let mut interval = pin!(cx.env.clock.pause(RECONCILE_INTERVAL));
         loop {
             tokio::select! {
                 biased;
-                Some((cell, ended)) = running.next() => {
-                    busy.remove(&cell);
-                    outcome = outcome.and(ended);
+                Some((cell, result)) = running_steps.next() => {
+                    busy_cells.remove(&cell);
+                    outcome = outcome.and(result);
                 }
-                // An early round would skip the busy cells, and the change may be for one of them.
-                () = &mut woken, if busy.is_empty() => break,
+                // Start the next round early only if no step is running. An early round would skip the busy cells, and
+                // the change that caused the wakeup may concern one of them.
+                () = &mut wakeup, if busy_cells.is_empty() => break,
                 () = &mut interval => break,
             }
         }
+
         outcome.map(|()| Duration::ZERO)
     }
 }
 
-impl<C: PerCell> Controller for Rounds<C> {
+impl<C: PerCellController> Controller for RoundRunner<C> {
     const RUNS_ON_HOLD: bool = C::RUNS_ON_HOLD;
 
-    fn begin_term(&mut self) {
-        self.controller.begin_term();
+    fn start_term(&mut self) {
+        self.controller.start_term();
     }
 
     fn suspend(&mut self) {
-        self.busy.clear();
-        self.running.clear();
+        self.busy_cells.clear();
+        self.running_steps.clear();
     }
 }
 
-/// Runs one round to its end.
+/// Runs one round to completion.
 #[cfg(test)]
-pub async fn run_once(controller: &mut impl PerCell) -> Result<(), DirectoryError> {
-    let steps = controller.round()?.into_iter().map(|(_, step)| step);
+pub async fn run_once(controller: &mut impl PerCellController) -> Result<(), DirectoryError> {
+    let steps = controller.plan_round()?.into_iter().map(|(_, step)| step);
     futures::future::join_all(steps).await.into_iter().collect()
 }
 
@@ -101,30 +104,31 @@ mod tests {
     use parking_lot::Mutex;
     use std::sync::Arc;
 
-    /// Lists the steps that begin.
+    /// Records the cells whose steps have started.
     #[derive(Default)]
-    struct Listing(Arc<Mutex<Vec<&'static str>>>);
+    struct RecordingController(Arc<Mutex<Vec<&'static str>>>);
 
-    impl PerCell for Listing {
+    impl PerCellController for RecordingController {
         const NAME: &'static str = "listing";
 
-        fn round(&mut self) -> Result<Round, DirectoryError> {
+        fn plan_round(&mut self) -> Result<Round, DirectoryError> {
             let step = |cell: &'static str| {
-                let begun = Arc::clone(&self.0);
+                let started = Arc::clone(&self.0);
                 let step = async move {
-                    begun.lock().push(cell);
+                    started.lock().push(cell);
                     if cell == "hung" { std::future::pending().await } else { Ok(()) }
                 };
                 (cell.parse().expect("a label"), step.boxed())
             };
+
             Ok(vec![step("hung"), step("well")])
         }
     }
 
     #[tokio::test]
-    async fn a_hung_cell_delays_no_other_and_has_one_step_at_a_time() {
+    async fn hung_cell_delays_no_other_cell_and_runs_one_step_at_a_time() {
         let world = World::start().await;
-        let mut job = Rounds::new(world.cx.clone(), Listing::default());
+        let mut job = RoundRunner::new(world.cx.clone(), RecordingController::default());
         for _ in 0..2 {
             job.step().await.expect("readable");
         }

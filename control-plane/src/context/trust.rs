@@ -1,12 +1,15 @@
 //! Tracks whether this node can rely on the directory, which may be behind the cells if older data was restored.
+//!
+//! After each start, the directory is compared with the cells. A recovered directory is also put on hold, which blocks
+//! deletions, until every cell has responded or been written off.
 
 use crate::{
     directory::{Directory, DirectoryError, read, record::fleet::Recovery},
-    limits::{DIRECTORY_DEADLINE, NAMED_NODES_MAX, POLL_PAUSE},
+    limits::{DIRECTORY_DEADLINE, OPERATOR_NODES_MAX, POLL_PAUSE},
 };
-use bulkhead_hosting::bootstrap::CellAt;
-use bulkhead_model::{CellId, restrictions::Subject};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_hosting::bootstrap::CellNodeAddress;
+use bulkhead_model::{CellId, restrictions::Restriction};
+use bulkhead_raft_store::{Reader, StoreError};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{
@@ -14,89 +17,102 @@ use std::{
     sync::Arc,
 };
 
-/// The result of the comparison with the cells since this process began. Cheap to clone.
+/// The result of comparing the directory with the cells since this process started. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Trust {
+pub struct DirectoryTrust {
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    compared: bool,
-    /// What the comparison waits for, and what it could not settle.
-    waits: Vec<String>,
-    /// The unheard cells that have an entry in `waits`.
-    explained: BTreeSet<CellId>,
+    is_compared: bool,
+    /// Descriptions of the cells and hosts that the comparison is waiting for.
+    waiting_for: Vec<String>,
+    /// The pending cells (those that have not responded to the recovery yet) that already have an entry in
+    /// `waiting_for`.
+    cells_with_wait_reason: BTreeSet<CellId>,
     conflicts: Vec<String>,
-    /// Nodes whose addresses an operator has given to this process.
-    named: Vec<CellAt>,
-    /// The cells whose tombstones the present recovery has read.
-    read: BTreeSet<CellId>,
-    /// The cells that have not been compared yet, because they did not answer.
-    silent: BTreeSet<CellId>,
-    /// Whether the recovery has imported restrictions and bucket names from the backup target. Only the leader knows.
+    /// Cell nodes whose addresses an operator has supplied, so that the recovery can query them.
+    operator_nodes: Vec<CellNodeAddress>,
+    /// The cells whose tombstones the current recovery has read.
+    tombstones_read_from: BTreeSet<CellId>,
+    /// The cells that have not been compared yet, because they did not respond.
+    unreachable_cells: BTreeSet<CellId>,
+    /// Whether the recovery has imported restrictions and bucket names from the backup target. Only the leader tracks
+    /// this.
     has_read_backups: bool,
 }
 
-impl Trust {
-    /// As [`Trust::doubt`], after waiting for the comparison that follows each start. It takes milliseconds if the cells answer.
-    pub async fn settled_doubt(&self, directory: &Directory, clock: &Clock) -> Result<Option<String>, DirectoryError> {
+impl DirectoryTrust {
+    /// Like [`DirectoryTrust::untrusted_reason`], but first waits for the comparison that follows each start. The
+    /// comparison takes milliseconds if the cells respond.
+    pub async fn untrusted_reason_after_comparison(
+        &self,
+        directory: &Directory,
+        clock: &Clock,
+    ) -> Result<Option<String>, DirectoryError> {
         let deadline = clock.now() + DIRECTORY_DEADLINE;
         while !self.is_compared() && !is_recovering(directory)? && clock.now() < deadline {
             tokio::time::sleep(POLL_PAUSE).await;
         }
-        self.doubt(directory)
+        self.untrusted_reason(directory)
     }
 
-    /// Why nothing may be published now; `None` when routers may rely on the directory. It may still be on hold: see [`Trust::why_on_hold`].
-    pub fn doubt(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
+    /// Returns the reason that nothing may be published to routers now, or `None` if routers may rely on the directory.
+    /// The directory may still be on hold: see [`DirectoryTrust::hold_reason`].
+    pub fn untrusted_reason(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
         let is_recovering = is_recovering(directory)?;
         let state = self.state.lock();
-        if state.compared && !is_recovering {
+        if state.is_compared && !is_recovering {
             return Ok(None);
         }
-        let waits = match state.waits.as_slice() {
+
+        let waiting_for = match state.waiting_for.as_slice() {
             [] => "try again in a few seconds".to_owned(),
-            waits => waits.join("; "),
+            waiting_for => waiting_for.join("; "),
         };
-        let why = if is_recovering { "recovered" } else { "compared with the cells" };
-        Ok(Some(format!("the directory is being {why}, so this request cannot be served yet: {waits}")))
+
+        let activity = if is_recovering { "recovered" } else { "compared with the cells" };
+        Ok(Some(format!("the directory is being {activity}, so this request cannot be served yet: {waiting_for}")))
     }
 
-    /// Why nothing may be deleted, given away or resumed now; `None` when the directory is not on hold.
-    pub fn why_on_hold(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
+    /// Returns the reason that nothing may be deleted, reassigned or resumed now, or `None` if the directory is not on
+    /// hold. A recovered directory is on hold until every cell has responded or been written off.
+    pub fn hold_reason(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
         if !read::is_on_hold(&directory.local_view())? {
             return Ok(None);
         }
-        let waits = self.waits().join("; ");
+        let waiting_for = self.waiting_for().join("; ");
         Ok(Some(format!(
-            "the directory is being recovered; nothing can be created, moved or deleted until the recovery finishes. {waits}"
+            "the directory is being recovered; nothing can be created, moved or deleted until the recovery finishes. \
+             {waiting_for}"
         )))
     }
 
-    /// What the comparison waits for.
-    pub fn waits(&self) -> Vec<String> {
-        self.state.lock().waits.clone()
+    /// Returns descriptions of the cells and hosts that the comparison is waiting for.
+    pub fn waiting_for(&self) -> Vec<String> {
+        self.state.lock().waiting_for.clone()
     }
 
-    /// Like [`Trust::waits`], with an entry for each of the `unheard` cells. The hold is replicated, but each node has
-    /// only the reasons that it found itself.
-    pub fn waits_including<'a>(&self, unheard: impl Iterator<Item = &'a CellId>) -> Vec<String> {
+    /// Like [`DirectoryTrust::waiting_for`], but adds a generic entry for each of `pending_cells` that has none. The
+    /// list of pending cells is replicated, but a node knows a specific reason only for the cells that it queried
+    /// itself.
+    pub fn waiting_for_including<'a>(&self, pending_cells: impl Iterator<Item = &'a CellId>) -> Vec<String> {
         let state = self.state.lock();
-        let added = unheard.filter(|cell| !state.explained.contains(*cell)).map(|cell| {
+        let generic_entries = pending_cells.filter(|cell| !state.cells_with_wait_reason.contains(*cell)).map(|cell| {
             format!(
-                "cell {cell} has not been recovered yet: check its nodes. If the cell is lost, run \
-                 `bulkhead cell write-off {cell}`"
+                "cell {cell} has not been recovered yet: check its nodes. If the cell is lost, run `bulkhead cell \
+                 write-off {cell}`"
             )
         });
-        state.waits.iter().cloned().chain(added).collect()
+        state.waiting_for.iter().cloned().chain(generic_entries).collect()
     }
 
     /// The conflicts that an operator must resolve: changes by revoked tokens, and names that two accounts claim.
     pub fn conflicts(&self, view: &dyn Reader) -> Result<Vec<String>, StoreError> {
         let mut conflicts = Vec::new();
-        for subject in read::restrictions(view, None)?.imposed() {
-            if let Subject::MisusedToken(name) = subject {
+        for restriction in read::restrictions(view, None)?.imposed() {
+            if let Restriction::MisusedToken(name) = restriction {
                 conflicts.push(format!(
                     "token {name} made changes after its revocation. The accounts that it changed are suspended, and \
                      the access keys and regions that it added are withdrawn. Review its changes with `bulkhead \
@@ -105,27 +121,34 @@ impl Trust {
                 ));
             }
         }
+
         conflicts.extend(self.state.lock().conflicts.clone());
         Ok(conflicts)
     }
 
-    /// Whether a comparison has ended.
+    /// Returns whether a comparison has finished.
     pub fn is_compared(&self) -> bool {
-        self.state.lock().compared
+        self.state.lock().is_compared
     }
 
-    pub fn wait(&self, waits: Vec<String>) {
+    pub fn set_waiting_for(&self, waiting_for: Vec<String>) {
         let mut state = self.state.lock();
-        state.waits = waits;
-        state.explained.clear();
+        state.waiting_for = waiting_for;
+        state.cells_with_wait_reason.clear();
     }
 
-    /// Records a comparison that is complete except for the `unheard` cells and the hosts in `other_waits`.
-    pub fn hold(&self, unheard: BTreeMap<CellId, String>, other_waits: Vec<String>, conflicts: Vec<String>) {
+    /// Records a comparison that is complete except for `pending_cells`, each given with the reason for the wait, and
+    /// the hosts that `other_wait_reasons` describes.
+    pub fn record_partial_comparison(
+        &self,
+        pending_cells: BTreeMap<CellId, String>,
+        other_wait_reasons: Vec<String>,
+        conflicts: Vec<String>,
+    ) {
         let mut state = self.state.lock();
-        state.compared = true;
-        state.explained = unheard.keys().cloned().collect();
-        state.waits = unheard.into_values().chain(other_waits).collect();
+        state.is_compared = true;
+        state.cells_with_wait_reason = pending_cells.keys().cloned().collect();
+        state.waiting_for = pending_cells.into_values().chain(other_wait_reasons).collect();
         state.conflicts = conflicts;
     }
 
@@ -136,33 +159,33 @@ impl Trust {
         }
     }
 
-    pub fn named(&self) -> Vec<CellAt> {
-        self.state.lock().named.clone()
+    pub fn operator_nodes(&self) -> Vec<CellNodeAddress> {
+        self.state.lock().operator_nodes.clone()
     }
 
-    /// Adds a node for the recovery to ask. Returns false if there are too many.
-    pub fn name(&self, node: CellAt) -> bool {
+    /// Adds a node for the recovery to query. Returns false if there are too many.
+    pub fn add_operator_node(&self, node: CellNodeAddress) -> bool {
         let mut state = self.state.lock();
-        state.named.retain(|known| known.admin != node.admin);
-        let has_room = state.named.len() < NAMED_NODES_MAX;
-        state.named.extend(has_room.then_some(node));
-        has_room
+        state.operator_nodes.retain(|existing| existing.admin != node.admin);
+        let has_capacity = state.operator_nodes.len() < OPERATOR_NODES_MAX;
+        state.operator_nodes.extend(has_capacity.then_some(node));
+        has_capacity
     }
 
     pub fn has_tombstones_of(&self, cell: &CellId) -> bool {
-        self.state.lock().read.contains(cell)
+        self.state.lock().tombstones_read_from.contains(cell)
     }
 
-    pub fn note_tombstones_of(&self, cell: &CellId) {
-        self.state.lock().read.insert(cell.clone());
+    pub fn record_tombstones_read(&self, cell: &CellId) {
+        self.state.lock().tombstones_read_from.insert(cell.clone());
     }
 
-    pub fn is_silent(&self, cell: &CellId) -> bool {
-        self.state.lock().silent.contains(cell)
+    pub fn is_unreachable(&self, cell: &CellId) -> bool {
+        self.state.lock().unreachable_cells.contains(cell)
     }
 
-    pub fn set_silent(&self, cells: BTreeSet<CellId>) {
-        self.state.lock().silent = cells;
+    pub fn set_unreachable(&self, cells: BTreeSet<CellId>) {
+        self.state.lock().unreachable_cells = cells;
     }
 
     pub fn has_read_backups(&self) -> bool {
@@ -173,14 +196,14 @@ impl Trust {
         self.state.lock().has_read_backups = has_read;
     }
 
-    /// Ends the first comparison of this process.
-    pub fn end(&self, conflicts: Vec<String>) {
+    /// Finishes the first comparison of this process.
+    pub fn finish_comparison(&self, conflicts: Vec<String>) {
         let mut state = self.state.lock();
-        state.compared = true;
-        state.waits.clear();
-        state.explained.clear();
-        state.named.clear();
-        state.read.clear();
+        state.is_compared = true;
+        state.waiting_for.clear();
+        state.cells_with_wait_reason.clear();
+        state.operator_nodes.clear();
+        state.tombstones_read_from.clear();
         state.has_read_backups = false;
         state.conflicts = conflicts;
     }
@@ -195,15 +218,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_unheard_cell_is_mentioned_once() {
+    fn every_pending_cell_is_mentioned_once() {
         let cells: [CellId; 2] = ["c10", "c1"].map(|name| name.parse().expect("a label"));
-        let trust = Trust::default();
-        trust.hold([(cells[0].clone(), "no answer".to_owned())].into(), Vec::new(), Vec::new());
+        let trust = DirectoryTrust::default();
+        trust.record_partial_comparison([(cells[0].clone(), "no answer".to_owned())].into(), Vec::new(), Vec::new());
 
-        let waits = trust.waits_including(cells.iter());
-        assert!(matches!(&waits[..], [_, added] if added.starts_with("cell c1 ")), "{waits:?}");
+        let wait_reasons = trust.waiting_for_including(cells.iter());
+        assert!(matches!(&wait_reasons[..], [_, added] if added.starts_with("cell c1 ")), "{wait_reasons:?}");
 
-        trust.wait(vec!["the comparison failed".into()]);
-        assert_eq!(trust.waits_including(cells.iter()).len(), 3);
+        trust.set_waiting_for(vec!["the comparison failed".into()]);
+        assert_eq!(trust.waiting_for_including(cells.iter()).len(), 3);
     }
 }

@@ -1,22 +1,23 @@
-//! Latest observations of every cell: usage, request rate, build, health. Kept in memory only: each node of the control plane makes its own.
+//! The latest observations of every cell: usage, request rate, build and health. They are kept in memory only, and each
+//! control plane node makes its own.
 
 use super::{
-    observation::{CellHealth, NodesSeen, failing, one_build},
+    observation::{CellHealth, NodeObservation, common_build, significant_failures},
     outage::{self, NodeReport},
 };
 use crate::{
     cell_client::{CellError, Cells, summary::CellReport},
     directory::{record::Cell, rules::cell},
     limits::{
-        CELL_START_WAIT, OUTAGE_LASTING, POLL_PAUSE, RATE_LEAST, RATE_WINDOW, RECHECK_TIMEOUT, REPORT_FRESH,
-        SETTING_SEEN, USAGE_FRESH,
+        CELL_REPORT_AGE_MAX, CELL_START_WAIT, POLL_PAUSE, PROLONGED_OUTAGE_AFTER, RATE_INTERVAL_MIN, RATE_WINDOW,
+        READY_OBSERVATION_AGE_MAX, RECHECK_TIMEOUT, USAGE_AGE_MAX,
     },
 };
 use bulkhead_model::{
     CellId, NodeId,
     api::{
         cell::{MemberRole, NodeLoad, NodeStatus, StorageAmount},
-        control_plane::Figures,
+        control_plane::Stats,
     },
 };
 use bulkhead_service::env::Clock;
@@ -27,349 +28,400 @@ use tokio::time::Instant;
 
 /// One observation of a cell.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Observed {
-    pub at: Instant,
-    pub figures: Figures,
-    /// Reserved by accounts but not used; `None` when the cell does not report it.
+pub struct CellObservation {
+    pub observed_at: Instant,
+    pub stats: Stats,
+    /// The storage that accounts have reserved but not used. `None` if the cell does not report it.
     reserved_unused: Option<StorageAmount>,
-    /// The build of the nodes that answered, or all their builds when they differ.
+    /// The build of the nodes that responded, or the list of their builds if they differ.
     pub build: Result<String, String>,
-    /// Whether all nodes answered.
-    pub whole: bool,
+    /// Whether all nodes responded.
+    pub all_responded: bool,
     /// Number of ready nodes.
-    pub ready: u64,
+    pub ready_nodes: u64,
     roles: Vec<MemberRole>,
-    /// Whether there was a recent earlier observation.
-    pub again: bool,
-    /// Failed requests and all requests since the last observation, if the failures are frequent enough to count.
-    failing: Option<(u64, u64)>,
-    counted: HashMap<NodeId, Counted>,
-    /// Average request rate of the last minutes, so that a short peak does not move new accounts elsewhere. Unknown until there are two observations some time
-    /// apart.
-    average: Option<Average>,
+    /// Whether there was a recent earlier observation, from which the request rate can be calculated.
+    pub has_previous: bool,
+    /// The number of failed requests and of all requests since the last observation, if failures are frequent enough to
+    /// count.
+    failures: Option<(u64, u64)>,
+    counters: HashMap<NodeId, RequestCounters>,
+    /// The average request rate over the last few minutes, so that a short peak does not divert new accounts to other
+    /// cells. `None` until there are two observations that are far enough apart.
+    average_rate: Option<AverageRate>,
 }
 
-/// Counters of a node since its process began.
+/// The request counters of a node since its process started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Counted {
-    /// Admissions: of requests, and of pieces of large ones.
+struct RequestCounters {
+    /// The number of admissions. Each stage of a large request counts separately.
     admitted: u64,
-    /// Answered requests.
-    answered: u64,
+    /// The number of requests that received a response.
+    responded: u64,
     failed: u64,
 }
 
-impl From<&NodeLoad> for Counted {
+impl From<&NodeLoad> for RequestCounters {
     fn from(load: &NodeLoad) -> Self {
-        // A node of an older build does not count answered requests.
-        let answered = if load.answered > 0 { load.answered } else { load.admitted };
-        Self { admitted: load.admitted, answered, failed: load.failed }
+        // A node that runs an older build does not count responses.
+        let responded = if load.completed > 0 { load.completed } else { load.admitted };
+        Self { admitted: load.admitted, responded, failed: load.failed }
     }
 }
 
 /// Request rate of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Average {
+struct AverageRate {
     /// Admissions per thousand seconds.
-    rate: u64,
+    admissions_per_1000_seconds: u64,
     /// The time that the average covers.
-    over: Duration,
+    window: Duration,
 }
 
 /// The outage of a cell: none of its nodes serves requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outage {
     since: Instant,
-    /// What each node waits for.
-    pub why: String,
-    /// The first node that does not answer.
-    pub silent: Option<NodeId>,
+    /// A description of the conditions that the nodes are waiting for.
+    pub reason: String,
+    /// The first node that does not respond.
+    pub unreachable_node: Option<NodeId>,
     /// The outage has lasted longer than a restart takes.
-    pub lasting: bool,
+    pub is_prolonged: bool,
 }
 
-/// The observations, shared by those who make them and those who place accounts. Cheap to clone.
+/// The observations of all cells, shared between the observers and account placement. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Watch {
+pub struct CellWatch {
     clock: Clock,
-    /// When the observations began.
-    since: Instant,
-    seen: Arc<Mutex<HashMap<CellId, Observed>>>,
+    /// The time at which this process started observing.
+    started_at: Instant,
+    observations: Arc<Mutex<HashMap<CellId, CellObservation>>>,
     outages: Arc<Mutex<HashMap<CellId, Outage>>>,
-    /// When each cell was last asked and found serving.
-    served: Arc<Mutex<HashMap<CellId, Instant>>>,
+    /// The time of the last query that found each cell serving.
+    last_serving: Arc<Mutex<HashMap<CellId, Instant>>>,
     reports: Arc<Mutex<HashMap<CellId, Arc<CellReport>>>>,
 }
 
-impl Watch {
+impl CellWatch {
     pub fn new(clock: Clock) -> Self {
-        let since = clock.now();
+        let started_at = clock.now();
         Self {
             clock,
-            since,
-            seen: Arc::default(),
+            started_at,
+            observations: Arc::default(),
             outages: Arc::default(),
-            served: Arc::default(),
+            last_serving: Arc::default(),
             reports: Arc::default(),
         }
     }
 
     /// Forgets the cells that are no longer observed.
     pub fn retain(&self, is_observed: impl Fn(&CellId) -> bool) {
-        self.seen.lock().retain(|known, _| is_observed(known));
-        self.outages.lock().retain(|known, _| is_observed(known));
-        self.served.lock().retain(|known, _| is_observed(known));
-        self.reports.lock().retain(|known, _| is_observed(known));
+        self.observations.lock().retain(|cell, _| is_observed(cell));
+        self.outages.lock().retain(|cell, _| is_observed(cell));
+        self.last_serving.lock().retain(|cell, _| is_observed(cell));
+        self.reports.lock().retain(|cell, _| is_observed(cell));
     }
 
     /// The state of a cell's nodes, or `None` if the cell has not been observed recently.
     pub fn report(&self, cell: &CellId) -> Option<Arc<CellReport>> {
-        self.reports.lock().get(cell).filter(|report| self.clock.now() < report.asked + REPORT_FRESH).cloned()
+        self.reports
+            .lock()
+            .get(cell)
+            .filter(|report| self.clock.now() < report.polled_at + CELL_REPORT_AGE_MAX)
+            .cloned()
     }
 
-    /// Stores a report unless a later one is known.
-    pub fn keep_report(&self, cell: &CellId, report: CellReport) {
+    /// Stores a report unless a newer one is already stored.
+    pub fn store_report(&self, cell: &CellId, report: CellReport) {
         let mut reports = self.reports.lock();
-        if reports.get(cell).is_none_or(|known| known.asked <= report.asked) {
+        if reports.get(cell).is_none_or(|existing| existing.polled_at <= report.polled_at) {
             reports.insert(cell.clone(), Arc::new(report));
         }
     }
 
     /// The latest observation of a cell, unless it is too old.
-    pub fn of(&self, cell: &CellId) -> Option<Observed> {
+    pub fn latest(&self, cell: &CellId) -> Option<CellObservation> {
         let now = self.clock.now();
-        self.seen.lock().get(cell).filter(|seen| now.saturating_duration_since(seen.at) < USAGE_FRESH).cloned()
+        self.observations
+            .lock()
+            .get(cell)
+            .filter(|observation| now.saturating_duration_since(observation.observed_at) < USAGE_AGE_MAX)
+            .cloned()
     }
 
-    /// The health of a cell. A missing observation means that the cell does not answer only if this process has been observing for long enough.
-    pub fn look_at(&self, cell: &CellId) -> CellHealth {
+    /// Returns the health of a cell. A cell without an observation counts as unreachable only once this process has
+    /// been running for [`USAGE_AGE_MAX`]. Until then its health is unknown.
+    pub fn health(&self, cell: &CellId) -> CellHealth {
         let now = self.clock.now();
-        match self.of(cell) {
-            Some(seen) if now.saturating_duration_since(seen.at) <= SETTING_SEEN => match seen.failing {
-                Some((failed, of)) => CellHealth::Failing { failed, of },
-                None => CellHealth::Ready(seen.ready),
-            },
-            None if now.saturating_duration_since(self.since) >= USAGE_FRESH => CellHealth::Silent,
+        match self.latest(cell) {
+            Some(observation)
+                if now.saturating_duration_since(observation.observed_at) <= READY_OBSERVATION_AGE_MAX =>
+            {
+                match observation.failures {
+                    Some((failed, total)) => CellHealth::Failing { failed, total },
+                    None => CellHealth::Ready(observation.ready_nodes),
+                }
+            }
+            None if now.saturating_duration_since(self.started_at) >= USAGE_AGE_MAX => CellHealth::Unreachable,
             Some(_) | None => CellHealth::Unknown,
         }
     }
 
-    /// Used capacity of a cell: what its accounts hold, and what they have reserved beyond that. Old observations count too, because a cell that does not
-    /// answer is not empty. Later reservations are not added to the observed usage, since they may be in use already: the larger figure counts.
-    pub fn figures(&self, id: &CellId, cell: &Cell) -> Figures {
-        let seen = self.seen.lock();
-        let Some(Observed { figures, reserved_unused, .. }) = seen.get(id) else { return Figures::default() };
+    /// Returns the used capacity of a cell: the data that its accounts hold, plus their unused reservations, as last
+    /// observed. The observation is used however old it is, because an unreachable cell is not empty.
+    ///
+    /// The directory may have newer reservations. They may overlap with the observed usage, so the result is the larger
+    /// of the observed value and the directory's total of reservations, and not their sum.
+    pub fn used_capacity(&self, id: &CellId, cell: &Cell) -> Stats {
+        let observations = self.observations.lock();
+        let Some(CellObservation { stats, reserved_unused, .. }) = observations.get(id) else {
+            return Stats::default();
+        };
         let unused = reserved_unused.unwrap_or_default();
         let reserved = &cell.reserved;
-        // A cell of an older build takes quotas for reserved, so it may report more than all reservations.
-        let used = |reserved: u64, held: u64, unused: u64| reserved.max(held.saturating_add(unused.min(reserved)));
-        Figures {
-            bytes: used(reserved.bytes, figures.bytes, unused.bytes),
-            objects: used(reserved.objects, figures.objects, unused.objects),
-            ..*figures
+
+        // Cap the unused amount at the total of all reservations. A cell with an older build also counts quotas as
+        // reserved, and would report too much.
+        let used = |reserved: u64, stored: u64, unused: u64| reserved.max(stored.saturating_add(unused.min(reserved)));
+        Stats {
+            bytes: used(reserved.bytes, stats.bytes, unused.bytes),
+            objects: used(reserved.objects, stats.objects, unused.objects),
+            ..*stats
         }
     }
 
-    /// What a cell held at the last observation, however old.
-    pub fn last_figures(&self, cell: &CellId) -> Option<Figures> {
-        self.seen.lock().get(cell).map(|seen| seen.figures)
+    /// Returns a cell's usage at the last observation, however old that is.
+    pub fn last_stats(&self, cell: &CellId) -> Option<Stats> {
+        self.observations.lock().get(cell).map(|observation| observation.stats)
     }
 
     /// The slots and votes of a cell's nodes at the last observation, however old.
     pub fn roles(&self, cell: &CellId) -> Vec<MemberRole> {
-        self.seen.lock().get(cell).map(|seen| seen.roles.clone()).unwrap_or_default()
+        self.observations.lock().get(cell).map(|observation| observation.roles.clone()).unwrap_or_default()
     }
 
     /// The cell's outage, if there was one at the last observation.
     pub fn outage(&self, cell: &CellId) -> Option<Outage> {
-        let known = self.outages.lock().get(cell).cloned()?;
-        let lasting = self.clock.now().saturating_duration_since(known.since) >= OUTAGE_LASTING;
-        Some(Outage { lasting, ..known })
+        let outage = self.outages.lock().get(cell).cloned()?;
+        let is_prolonged = self.clock.now().saturating_duration_since(outage.since) >= PROLONGED_OUTAGE_AFTER;
+        Some(Outage { is_prolonged, ..outage })
     }
 
-    /// For how long the cell's outage has lasted, if there is one.
-    pub fn down_for(&self, cell: &CellId) -> Option<Duration> {
+    /// Returns how long the cell's outage has lasted, if there is one.
+    pub fn outage_duration(&self, cell: &CellId) -> Option<Duration> {
         Some(self.clock.now().saturating_duration_since(self.outages.lock().get(cell)?.since))
     }
 
-    /// Asks the selected cells again if they were last seen down, so that a command does not act on a past outage.
-    pub async fn recheck(&self, cells: &Cells, known: &[(CellId, Cell)], is_needed: impl Fn(&CellId) -> bool) {
+    /// Queries the selected cells again if they were down at the last observation, so that a command does not act on a
+    /// past outage.
+    pub async fn recheck(&self, cells: &Cells, records: &[(CellId, Cell)], is_needed: impl Fn(&CellId) -> bool) {
         let mut checks = Vec::new();
-        for (id, cell) in known {
+        for (id, cell) in records {
             if is_needed(id) && cell::is_routed(&cell.state) {
-                checks.push(self.await_start(cells, id, cell));
+                checks.push(self.wait_for_startup(cells, id, cell));
             }
         }
         join_all(checks).await;
     }
 
-    /// Ends a cell's outage if a node serves. A cell with a majority of running voters is probably starting, and gets [`CELL_START_WAIT`] to do so.
-    async fn await_start(&self, cells: &Cells, id: &CellId, cell: &Cell) {
+    /// Clears a cell's outage if a node is serving. A cell with a majority of running voters is probably starting, so
+    /// this waits up to [`CELL_START_WAIT`] for it.
+    async fn wait_for_startup(&self, cells: &Cells, id: &CellId, cell: &Cell) {
         let deadline = self.clock.now() + CELL_START_WAIT;
         while self.outage(id).is_some() {
-            let asked_at = self.clock.now();
+            let queried_at = self.clock.now();
             let nodes = join_all(cell.nodes.iter().map(|node| async move {
-                let answer = tokio::time::timeout(RECHECK_TIMEOUT, cells.status(id, node.admin)).await;
-                (node.node, answer.as_ref().map_or(NodeReport::Nothing, said))
+                let response = tokio::time::timeout(RECHECK_TIMEOUT, cells.status(id, node.admin)).await;
+                (node.node, response.as_ref().map_or(NodeReport::Unreachable, to_node_report))
             }))
             .await;
-            if outage::why(id, &nodes).is_none() {
-                self.note_outage(id, &nodes, asked_at);
+
+            if outage::outage_reason(id, &nodes).is_none() {
+                self.update_outage(id, &nodes, queried_at);
                 return;
             }
+
             let roles = self.roles(id);
             let voters = nodes.iter().filter(|(node, _)| roles.iter().all(|role| role.node != *node || role.votes));
-            let running = voters.clone().filter(|(_, report)| matches!(report, NodeReport::WaitsFor(_))).count();
-            if 2 * running <= voters.count() || self.clock.now() >= deadline {
+            let running_voters =
+                voters.clone().filter(|(_, report)| matches!(report, NodeReport::WaitingFor(_))).count();
+            if 2 * running_voters <= voters.count() || self.clock.now() >= deadline {
                 return;
             }
             tokio::time::sleep(POLL_PAUSE).await;
         }
     }
 
-    fn note_outage(&self, id: &CellId, nodes: &[(NodeId, NodeReport)], asked_at: Instant) {
+    fn update_outage(&self, id: &CellId, nodes: &[(NodeId, NodeReport)], queried_at: Instant) {
         let mut outages = self.outages.lock();
-        let mut served = self.served.lock();
+        let mut last_serving = self.last_serving.lock();
         // A slow observation must not overwrite a later one.
-        if served.get(id).is_some_and(|at| *at > asked_at) {
+        if last_serving.get(id).is_some_and(|serving_at| *serving_at > queried_at) {
             return;
         }
-        let Some(why) = outage::why(id, nodes) else {
-            served.insert(id.clone(), asked_at);
+
+        let Some(reason) = outage::outage_reason(id, nodes) else {
+            last_serving.insert(id.clone(), queried_at);
             if outages.remove(id).is_some() {
                 tracing::info!(cell = %id, "the cell is serving requests again");
             }
             return;
         };
-        let since = outages.get(id).map(|known| known.since);
+
+        let since = outages.get(id).map(|existing| existing.since);
         if since.is_none() {
-            tracing::warn!(cell = %id, why, "the cell is not serving requests");
+            tracing::warn!(cell = %id, why = reason, "the cell is not serving requests");
         }
+
         let since = since.unwrap_or_else(|| self.clock.now());
-        let silent = outage::silent(nodes).next();
-        outages.insert(id.clone(), Outage { since, why, silent, lasting: false });
+        let unreachable_node = outage::unreachable_nodes(nodes).next();
+        outages.insert(id.clone(), Outage { since, reason, unreachable_node, is_prolonged: false });
     }
 
-    /// Asks all nodes of a cell directly, and stores the observation.
-    pub async fn look(&self, cells: &Cells, id: &CellId, cell: &Cell) {
-        let asked_at = self.clock.now();
-        // All nodes at once, so that nodes that hang time out together.
-        let asked = join_all(cell.nodes.iter().map(|node| cells.status(id, node.admin)));
-        let (asked, load) = tokio::join!(asked, cells.load(id, &cell.nodes));
-        let asked: Vec<_> = cell.nodes.iter().map(|node| node.node).zip(&asked).collect();
+    /// Queries all nodes of a cell directly, and stores the observation.
+    pub async fn observe(&self, cells: &Cells, id: &CellId, cell: &Cell) {
+        let queried_at = self.clock.now();
+        // Query all nodes concurrently, so that nodes that hang time out together.
+        let responses = join_all(cell.nodes.iter().map(|node| cells.status(id, node.admin)));
+        let (responses, load) = tokio::join!(responses, cells.load(id, &cell.nodes));
+        let responses: Vec<_> = cell.nodes.iter().map(|node| node.node).zip(&responses).collect();
         let loads = load.iter().flat_map(|load| &load.nodes);
-        let counted = loads.filter_map(|one| Some((one.node, one.load.as_ref()?.into()))).collect();
-        self.note(id, &asked, counted, asked_at, Duration::ZERO);
+        let counters = loads.filter_map(|entry| Some((entry.node, entry.load.as_ref()?.into()))).collect();
+        self.record_observation(id, &responses, counters, queried_at, Duration::ZERO);
     }
 
     /// Updates the usage and the outage of a cell from a report.
-    pub fn note_report(&self, id: &CellId, report: &CellReport) {
-        let asked: Vec<_> = report.nodes.iter().map(|one| (one.node, &one.status)).collect();
-        let counted = report.nodes.iter().filter_map(|one| Some((one.node, one.load.as_ref()?.into()))).collect();
-        // At startup, the health check and the observer may both report within a moment, which gives no rate.
-        self.note(id, &asked, counted, report.asked, RATE_LEAST);
+    pub fn record_report(&self, id: &CellId, report: &CellReport) {
+        let responses: Vec<_> = report.nodes.iter().map(|entry| (entry.node, &entry.status)).collect();
+        let counters =
+            report.nodes.iter().filter_map(|entry| Some((entry.node, entry.load.as_ref()?.into()))).collect();
+        // At startup, the health check and the observer may report almost simultaneously. Require a minimum interval,
+        // so that the first report does not count as a basis for calculating a rate.
+        self.record_observation(id, &responses, counters, report.polled_at, RATE_INTERVAL_MIN);
     }
 
-    fn note(
+    fn record_observation(
         &self,
         id: &CellId,
-        asked: &[(NodeId, &Result<NodeStatus, CellError>)],
-        counted: HashMap<NodeId, Counted>,
-        asked_at: Instant,
-        again_after: Duration,
+        responses: &[(NodeId, &Result<NodeStatus, CellError>)],
+        counters: HashMap<NodeId, RequestCounters>,
+        queried_at: Instant,
+        min_interval: Duration,
     ) {
-        // Without a token no node was asked.
-        if !asked.iter().any(|(_, one)| matches!(one, Err(CellError::Token(_) | CellError::Directory(_)))) {
-            let said = asked.iter().map(|(node, one)| (*node, said(one)));
-            self.note_outage(id, &said.collect::<Vec<_>>(), asked_at);
+        // If the admin token could not be loaded, no node was queried, so the errors do not indicate an outage.
+        if !responses.iter().any(|(_, response)| matches!(response, Err(CellError::Token(_) | CellError::Directory(_))))
+        {
+            let node_reports = responses.iter().map(|(node, response)| (*node, to_node_report(response)));
+            self.update_outage(id, &node_reports.collect::<Vec<_>>(), queried_at);
         }
-        let statuses: Vec<&NodeStatus> = asked.iter().filter_map(|(_, one)| one.as_ref().ok()).collect();
+
+        let statuses: Vec<&NodeStatus> = responses.iter().filter_map(|(_, response)| response.as_ref().ok()).collect();
         if statuses.is_empty() {
             return;
         }
-        let before = self.of(id);
+
+        let previous = self.latest(id);
         let now = self.clock.now();
-        let average = before.as_ref().and_then(|before| average(before, &counted, now));
-        let failing = before.as_ref().and_then(|before| {
-            let more = |count| since(&before.counted, &counted, count);
-            failing(more(|of| of.failed), more(|of| of.answered))
+        let average = previous.as_ref().and_then(|previous| update_average_rate(previous, &counters, now));
+        let failures = previous.as_ref().and_then(|previous| {
+            let increase = |count| total_increase(&previous.counters, &counters, count);
+            significant_failures(increase(|counters| counters.failed), increase(|counters| counters.responded))
         });
-        let requests = average.map_or(0, |average| average.rate / 1_000);
-        // The node that has applied the most has the latest usage.
-        let latest = statuses.iter().max_by_key(|status| status.applied);
-        let (usage, roles) = latest.map(|status| (status.usage, status.roles.clone())).unwrap_or_default();
+
+        let requests_per_second = average.map_or(0, |average| average.admissions_per_1000_seconds / 1_000);
+        // The node with the highest applied index has the most recent usage.
+        let latest_status = statuses.iter().max_by_key(|status| status.applied);
+        let (usage, roles) = latest_status.map(|status| (status.usage, status.roles.clone())).unwrap_or_default();
         let bytes = usage.occupied_bytes().saturating_add(usage.replication_overhead.unwrap_or(0));
-        let figures = Figures { accounts: usage.accounts, bytes, objects: usage.objects, requests };
-        let builds: Vec<NodesSeen> =
-            statuses.iter().map(|status| NodesSeen::Ready { build: status.build.clone() }).collect();
-        let ready = statuses.iter().filter(|status| status.ready).count() as u64;
-        let build = one_build(&builds);
-        let whole = statuses.len() == asked.len();
-        let again = before.is_some_and(|before| before.again || now >= before.at + again_after);
+        let stats = Stats { accounts: usage.accounts, bytes, objects: usage.objects, requests: requests_per_second };
+        let builds: Vec<NodeObservation> =
+            statuses.iter().map(|status| NodeObservation::Ready { build: status.build.clone() }).collect();
+        let ready_nodes = statuses.iter().filter(|status| status.ready).count() as u64;
+        let build = common_build(&builds);
+        let all_responded = statuses.len() == responses.len();
+        let has_previous =
+            previous.is_some_and(|previous| previous.has_previous || now >= previous.observed_at + min_interval);
         let reserved_unused = usage.reserved_unused;
-        let seen = Observed {
-            at: now,
-            figures,
+
+        let observation = CellObservation {
+            observed_at: now,
+            stats,
             reserved_unused,
             build,
-            whole,
-            ready,
+            all_responded,
+            ready_nodes,
             roles,
-            again,
-            failing,
-            counted,
-            average,
+            has_previous,
+            failures,
+            counters,
+            average_rate: average,
         };
-        self.seen.lock().insert(id.clone(), seen);
+
+        self.observations.lock().insert(id.clone(), observation);
     }
 }
 
-fn said(answer: &Result<NodeStatus, CellError>) -> NodeReport {
-    match answer {
-        Ok(status) if status.serves.unwrap_or(status.ready) => NodeReport::Serves,
-        Ok(status) => NodeReport::WaitsFor(status.waits_for.clone()),
-        Err(CellError::Untrusted { why, .. }) => NodeReport::Untrusted(why.clone()),
+fn to_node_report(response: &Result<NodeStatus, CellError>) -> NodeReport {
+    match response {
+        Ok(status) if status.serves.unwrap_or(status.ready) => NodeReport::Serving,
+        Ok(status) => NodeReport::WaitingFor(status.waits_for.clone()),
+        Err(CellError::Untrusted { reason, .. }) => NodeReport::Untrusted(reason.clone()),
         Err(
             CellError::Unreachable { .. }
             | CellError::Unknown { .. }
-            | CellError::Refused { .. }
+            | CellError::Rejected { .. }
             | CellError::Directory(_)
             | CellError::Token(_),
-        ) => NodeReport::Nothing,
+        ) => NodeReport::Unreachable,
     }
 }
 
-/// Moving average over about [`RATE_WINDOW`], or over the observed time while that is shorter. Observations in quick succession do not change it: a few
-/// admissions between them are no rate.
-fn average(before: &Observed, counted: &HashMap<NodeId, Counted>, now: Instant) -> Option<Average> {
-    let passed = now.saturating_duration_since(before.at);
-    if passed < RATE_LEAST {
-        return before.average;
+/// Returns the moving average over about [`RATE_WINDOW`], or over the observed time while that is shorter. Observations
+/// in quick succession do not change the average, because their interval is too short to give a meaningful rate.
+fn update_average_rate(
+    previous: &CellObservation,
+    counters: &HashMap<NodeId, RequestCounters>,
+    now: Instant,
+) -> Option<AverageRate> {
+    let elapsed = now.saturating_duration_since(previous.observed_at);
+    if elapsed < RATE_INTERVAL_MIN {
+        return previous.average_rate;
     }
-    let latest = rate(before, counted, now);
-    let earlier = before.average.unwrap_or(Average { rate: latest, over: Duration::ZERO });
-    let over = (earlier.over + passed).min(RATE_WINDOW);
-    let whole = over.as_millis();
-    let passed = passed.min(over).as_millis();
-    let sum = u128::from(earlier.rate) * (whole - passed) + u128::from(latest) * passed;
-    Some(Average { rate: u64::try_from(sum / whole).unwrap_or(u64::MAX), over })
+
+    let latest_rate = admission_rate(previous, counters, now);
+    let previous_average = previous
+        .average_rate
+        .unwrap_or(AverageRate { admissions_per_1000_seconds: latest_rate, window: Duration::ZERO });
+    let window = (previous_average.window + elapsed).min(RATE_WINDOW);
+    let window_millis = window.as_millis();
+    let elapsed = elapsed.min(window).as_millis();
+    let sum = u128::from(previous_average.admissions_per_1000_seconds) * (window_millis - elapsed)
+        + u128::from(latest_rate) * elapsed;
+    Some(AverageRate { admissions_per_1000_seconds: u64::try_from(sum / window_millis).unwrap_or(u64::MAX), window })
 }
 
-/// Sum of the nodes' increases. A restarted node counts from 0. A node without an earlier observation is left out: its counter covers its whole life.
-fn since(before: &HashMap<NodeId, Counted>, now: &HashMap<NodeId, Counted>, count: fn(&Counted) -> u64) -> u64 {
-    let more = now.iter().filter_map(|(node, now)| {
-        let earlier = count(before.get(node)?);
-        let now = count(now);
-        Some(if earlier <= now { now - earlier } else { now })
+/// Returns the sum of the increases in the nodes' counters. A restarted node counts from 0. A node without an earlier
+/// observation is skipped, because its counter covers its whole uptime.
+fn total_increase(
+    previous: &HashMap<NodeId, RequestCounters>,
+    current: &HashMap<NodeId, RequestCounters>,
+    count: fn(&RequestCounters) -> u64,
+) -> u64 {
+    let increases = current.iter().filter_map(|(node, current)| {
+        let previous_count = count(previous.get(node)?);
+        let current = count(current);
+        Some(if previous_count <= current { current - previous_count } else { current })
     });
-    more.sum()
+    increases.sum()
 }
 
 /// Admissions per thousand seconds since the last observation.
-fn rate(before: &Observed, counted: &HashMap<NodeId, Counted>, now: Instant) -> u64 {
-    let milliseconds = now.saturating_duration_since(before.at).as_millis().max(1);
-    let turns = since(&before.counted, counted, |of| of.admitted);
-    u64::try_from(u128::from(turns) * 1_000_000 / milliseconds).unwrap_or(u64::MAX)
+fn admission_rate(previous: &CellObservation, counters: &HashMap<NodeId, RequestCounters>, now: Instant) -> u64 {
+    let milliseconds = now.saturating_duration_since(previous.observed_at).as_millis().max(1);
+    let admissions = total_increase(&previous.counters, counters, |counters| counters.admitted);
+    u64::try_from(u128::from(admissions) * 1_000_000 / milliseconds).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -377,89 +429,116 @@ mod tests {
     use super::*;
     use crate::limits::USAGE_INTERVAL;
 
-    fn observed(at: Instant, average: Option<Average>) -> Observed {
-        let figures = Figures::default();
+    fn observation_at(observed_at: Instant, average: Option<AverageRate>) -> CellObservation {
+        let stats = Stats::default();
         let build = Ok(String::new());
-        let counted = admitted(100, 1_000);
-        let whole = true;
-        let again = true;
-        Observed {
-            at,
-            figures,
+        let counters = admission_counters(100, 1_000);
+        let all_responded = true;
+        let has_previous = true;
+
+        CellObservation {
+            observed_at,
+            stats,
             reserved_unused: None,
             build,
-            whole,
-            ready: 2,
+            all_responded,
+            ready_nodes: 2,
             roles: Vec::new(),
-            again,
-            failing: None,
-            counted,
-            average,
+            has_previous,
+            failures: None,
+            counters,
+            average_rate: average,
         }
     }
 
-    fn admitted(one: u64, two: u64) -> HashMap<NodeId, Counted> {
-        let counted = |admitted| Counted { admitted, answered: 0, failed: 0 };
-        HashMap::from([(NodeId(1), counted(one)), (NodeId(2), counted(two))])
+    fn admission_counters(first: u64, second: u64) -> HashMap<NodeId, RequestCounters> {
+        let counters = |admitted| RequestCounters { admitted, responded: 0, failed: 0 };
+        HashMap::from([(NodeId(1), counters(first)), (NodeId(2), counters(second))])
     }
 
     #[test]
-    fn a_slow_observation_does_not_bring_back_an_outage() {
-        let watch = Watch::new(Clock::system());
+    fn stale_observation_does_not_restore_outage() {
+        let watch = CellWatch::new(Clock::system());
         let cell = "c1".parse().expect("a label");
         for (second, report, is_down) in
-            [(1, NodeReport::Serves, false), (0, NodeReport::Nothing, false), (2, NodeReport::Nothing, true)]
+            [(1, NodeReport::Serving, false), (0, NodeReport::Unreachable, false), (2, NodeReport::Unreachable, true)]
         {
-            watch.note_outage(&cell, &[(NodeId(1), report)], watch.since + Duration::from_secs(second));
-            assert_eq!(watch.outage(&cell).is_some(), is_down, "asked in second {second}");
+            watch.update_outage(&cell, &[(NodeId(1), report)], watch.started_at + Duration::from_secs(second));
+            assert_eq!(watch.outage(&cell).is_some(), is_down, "queried at second {second}");
         }
     }
 
     #[test]
-    fn a_rate_counts_from_the_last_look_and_a_node_that_began_anew_from_its_beginning() {
+    fn rate_counts_from_last_observation_or_from_node_restart() {
         let now = Clock::system().now();
-        let before = observed(now, None);
-        let mut later = admitted(300, 40);
-        assert_eq!(rate(&before, &later, now + Duration::from_secs(2)), 120_000);
-        later.insert(NodeId(3), Counted { admitted: 1_000_000, answered: 0, failed: 0 });
-        assert_eq!(rate(&before, &later, now + Duration::from_secs(2)), 120_000, "a node that was not heard before");
+        let previous = observation_at(now, None);
+        let mut later_counters = admission_counters(300, 40);
+        assert_eq!(admission_rate(&previous, &later_counters, now + Duration::from_secs(2)), 120_000);
+        later_counters.insert(NodeId(3), RequestCounters { admitted: 1_000_000, responded: 0, failed: 0 });
+
+        assert_eq!(
+            admission_rate(&previous, &later_counters, now + Duration::from_secs(2)),
+            120_000,
+            "a node without an earlier observation is skipped"
+        );
     }
 
     #[test]
-    fn a_cell_fails_its_tenants_when_one_in_a_hundred_requests_fails_and_not_for_a_few() {
-        assert_eq!((failing(9, 9), failing(10, 1_001)), (None, None));
-        assert_eq!((failing(10, 1_000), failing(12, 3)), (Some((10, 1_000)), Some((12, 12))));
+    fn cell_is_failing_at_one_percent_errors_above_minimum_count() {
+        assert_eq!((significant_failures(9, 9), significant_failures(10, 1_001)), (None, None));
+        assert_eq!((significant_failures(10, 1_000), significant_failures(12, 3)), (Some((10, 1_000)), Some((12, 12))));
     }
 
     #[test]
-    fn a_cell_that_is_busy_for_a_moment_is_asked_little_and_one_that_stays_so_is_asked_much() {
+    fn average_rate_damps_short_peak_and_follows_sustained_load() {
         let now = Clock::system().now();
-        let busy = admitted(1_100, 2_000);
+        let busy_counters = admission_counters(1_100, 2_000);
         let later = now + USAGE_INTERVAL;
-        let seen = |before, counted| average(&observed(now, before), counted, later).expect("a rate");
-        let quiet = Average { rate: 0, over: RATE_WINDOW };
-        let moment = seen(Some(quiet), &busy).rate;
-        assert!(moment > 0 && moment < 5_000, "{moment} in a thousand seconds");
-        let mut lasting = quiet;
+        let next_average =
+            |previous, counters| update_average_rate(&observation_at(now, previous), counters, later).expect("a rate");
+        let quiet = AverageRate { admissions_per_1000_seconds: 0, window: RATE_WINDOW };
+        let rate_after_peak = next_average(Some(quiet), &busy_counters).admissions_per_1000_seconds;
+        assert!(rate_after_peak > 0 && rate_after_peak < 5_000, "{rate_after_peak} in a thousand seconds");
+
+        let mut sustained = quiet;
         for _ in 0..RATE_WINDOW.as_secs() {
-            lasting = seen(Some(lasting), &busy);
+            sustained = next_average(Some(sustained), &busy_counters);
         }
-        assert!(lasting.rate > 800_000, "{lasting:?}");
-        for known in [None, Some(quiet)] {
+
+        assert!(sustained.admissions_per_1000_seconds > 800_000, "{sustained:?}");
+        for previous_average in [None, Some(quiet)] {
             let right_after = now + Duration::from_millis(5);
-            assert_eq!(average(&observed(now, known), &busy, right_after), known, "a moment is no rate");
+            assert_eq!(
+                update_average_rate(&observation_at(now, previous_average), &busy_counters, right_after),
+                previous_average,
+                "a very short interval does not change the average"
+            );
         }
     }
 
     #[test]
-    fn what_is_seen_first_counts_for_as_long_as_it_was_seen() {
+    fn first_samples_are_weighted_by_observed_time() {
         let now = Clock::system().now();
-        let busy = admitted(1_100, 2_000);
-        let idle = admitted(100, 1_000);
+        let busy_counters = admission_counters(1_100, 2_000);
+        let idle_counters = admission_counters(100, 1_000);
         let later = now + USAGE_INTERVAL;
-        let first = average(&observed(now, None), &busy, later);
-        assert_eq!(first, Some(Average { rate: 2_000_000 / USAGE_INTERVAL.as_secs(), over: USAGE_INTERVAL }));
-        let next = average(&observed(now, first), &idle, later);
-        assert_eq!(next, Some(Average { rate: 1_000_000 / USAGE_INTERVAL.as_secs(), over: USAGE_INTERVAL * 2 }));
+        let first = update_average_rate(&observation_at(now, None), &busy_counters, later);
+
+        assert_eq!(
+            first,
+            Some(AverageRate {
+                admissions_per_1000_seconds: 2_000_000 / USAGE_INTERVAL.as_secs(),
+                window: USAGE_INTERVAL
+            })
+        );
+
+        let next = update_average_rate(&observation_at(now, first), &idle_counters, later);
+        assert_eq!(
+            next,
+            Some(AverageRate {
+                admissions_per_1000_seconds: 1_000_000 / USAGE_INTERVAL.as_secs(),
+                window: USAGE_INTERVAL * 2
+            })
+        );
     }
 }

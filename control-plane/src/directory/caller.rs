@@ -2,10 +2,10 @@
 
 use bulkhead_api::Role;
 
-/// Caller name of the control plane's own work.
-pub const ITSELF: &str = "control-plane";
+/// The caller name for work that the control plane starts itself.
+pub const INTERNAL_CALLER: &str = "control-plane";
 /// Name of the admin token from the configuration.
-pub const FIRST_TOKEN: &str = "admin";
+pub const INITIAL_TOKEN_NAME: &str = "admin";
 
 /// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub async fn scope<F: Future>(caller: Caller, work: F) -> F::Output {
     CALLER.scope(caller, work).await
 }
 
-/// The current caller's name, or [`ITSELF`] outside of a request.
+/// The current caller's name, or [`INTERNAL_CALLER`] outside of a request.
 pub fn name() -> String {
-    CALLER.try_with(|caller| caller.name.clone()).unwrap_or_else(|_| ITSELF.to_owned())
+    CALLER.try_with(|caller| caller.name.clone()).unwrap_or_else(|_| INTERNAL_CALLER.to_owned())
 }

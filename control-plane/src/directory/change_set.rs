@@ -1,55 +1,58 @@
-//! The mutations of one command: records to put and delete, with their routing changes, operation steps and audit entries.
+//! The mutations of one directory command: records to put and delete, with their routing changes, operation steps and
+//! audit entries.
 //!
-//! Reads see the state before the command; a command touches each record at most once. Each audit entry holds the caller and the record before and
-//! after the change. Commands of version 1 carry no caller, so they leave no audit entries.
+//! Reads see the state before the command, so a command may write each record at most once. Each audit entry holds the
+//! caller and the record before and after the change. Commands of format 1 have no caller, so they leave no audit
+//! entries.
 
 use super::{
-    command::{CommandSet, Done, Envelope, Refusal, recovery::ImportedRow},
+    command::{CommandResult, CommandSet, Envelope, Rejection, recovery::ImportedRow},
     format::{self, Record},
     keys, read,
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-        Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+        IdempotentRequest, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+        deleted_or_lost::WrittenOffAccount,
         fleet::{Fleet, Hold},
-        gone::WrittenOff,
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
 };
-use crate::limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT};
+use crate::limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENCY_KEYS_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT};
 use bulkhead_api::{OperationKind, OperationState, OperationStep, Role};
 use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName, Timestamp, api::control_plane::AccountState, routing};
-use bulkhead_replica::{Family, Mutation, Reader, StoreError};
+use bulkhead_raft_store::{Family, Mutation, Reader, StoreError};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// Why a command ended early.
+/// An error that stops a command from being applied.
 #[derive(Debug, thiserror::Error)]
-pub enum Stop {
-    /// The refusal becomes the command's outcome, and its change set is discarded.
+pub enum ApplyError {
+    /// The rejection becomes the command's outcome, and its change set is discarded.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] Rejection),
     /// The store cannot be read, so the node must stop.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// The result of applying a command, or of one step that may refuse it.
-pub type Decision<T = Done> = Result<T, Stop>;
+/// The result of applying a command, or of one step that may reject it.
+pub type Decision<T = CommandResult> = Result<T, ApplyError>;
 
 pub struct ChangeSet<'a> {
     pub view: &'a dyn Reader,
     pub meta: Meta,
-    /// The format that all members can read.
+    /// The newest format that all members of the Raft group can read.
     pub format: u8,
-    /// The command copies state from cells or a snapshot, and so neither imposes nor lifts a restriction.
+    /// Whether the command only copies existing state from cells or a snapshot. Such a command does not add or remove
+    /// restrictions as a side effect.
     pub is_import: bool,
     counters: Counters,
-    counted: Counters,
-    who: Option<String>,
-    what: String,
+    initial_counters: Counters,
+    caller: Option<String>,
+    action: String,
     mutations: Vec<Mutation>,
 }
 
@@ -59,9 +62,20 @@ impl<'a> ChangeSet<'a> {
         let mut meta = read::meta(view)?;
         let counters = read::counters(view)?;
         meta.time = meta.time.max(envelope.time);
-        let who = envelope.who.clone();
-        let what = envelope.command.name();
-        Ok(Self { view, meta, format, is_import: false, counters, counted: counters, who, what, mutations: Vec::new() })
+
+        let caller = envelope.caller.clone();
+        let action = envelope.command.name();
+        Ok(Self {
+            view,
+            meta,
+            format,
+            is_import: false,
+            counters,
+            initial_counters: counters,
+            caller,
+            action,
+            mutations: Vec::new(),
+        })
     }
 
     /// The time of the command.
@@ -69,33 +83,34 @@ impl<'a> ChangeSet<'a> {
         self.meta.time
     }
 
-    /// The caller; empty for commands of version 1.
-    pub fn who(&self) -> String {
-        self.who.clone().unwrap_or_default()
+    /// Returns the caller's name, which is empty for commands of format 1.
+    pub fn caller(&self) -> String {
+        self.caller.clone().unwrap_or_default()
     }
 
-    /// Whether formats of version 2 may be written. A command of version 1 has no caller, and then a member of the group may still read only version 1.
-    pub fn names_somebody(&self) -> bool {
-        self.who.is_some()
+    /// Returns whether the command has a caller. Callers were added in format 2, so this also tells whether records of
+    /// format 2 may be written. If there is no caller, some member of the Raft group may be able to read only format 1.
+    pub fn has_caller(&self) -> bool {
+        self.caller.is_some()
     }
 
-    /// Reads an account, or refuses the command if there is none.
+    /// Reads an account, or rejects the command if there is none.
     pub fn require_account(&self, id: AccountId) -> Decision<Account> {
-        Ok(read::account(self.view, id)?.ok_or(Refusal::NoSuchAccount(id))?)
+        Ok(read::account(self.view, id)?.ok_or(Rejection::NoSuchAccount(id))?)
     }
 
-    /// Reads an account, or refuses the command unless the account is active.
+    /// Reads an account, or rejects the command unless the account is active.
     pub fn require_active_account(&self, id: AccountId) -> Decision<Account> {
         let account = self.require_account(id)?;
         if account.state != AccountState::Active {
-            return Err(Refusal::AccountNotActive { account: id, state: account.state }.into());
+            return Err(Rejection::AccountNotActive { account: id, state: account.state }.into());
         }
         Ok(account)
     }
 
-    /// Reads a cell, or refuses the command if there is none.
+    /// Reads a cell, or rejects the command if there is none.
     pub fn require_cell(&self, id: &CellId) -> Decision<Cell> {
-        Ok(read::cell(self.view, id)?.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
+        Ok(read::cell(self.view, id)?.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
     }
 
     pub fn mutations(&self) -> &[Mutation] {
@@ -122,7 +137,7 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    pub fn put_written_off(&mut self, id: AccountId, record: &WrittenOff) {
+    pub fn put_written_off_account(&mut self, id: AccountId, record: &WrittenOffAccount) {
         self.put(keys::WRITTEN_OFF, keys::account(id), record);
     }
 
@@ -130,17 +145,17 @@ impl<'a> ChangeSet<'a> {
         self.put(keys::WRITTEN_OFF, keys::written_off_bucket(id, name), &());
     }
 
-    /// Stores an account whose number of bucket names changed. This is the tenant's doing, so there is no audit entry.
-    pub fn count_buckets(&mut self, id: AccountId, record: &Account) {
+    /// Stores an account whose number of bucket names changed. The tenant made this change, so there is no audit entry.
+    pub fn put_account_bucket_count(&mut self, id: AccountId, record: &Account) {
         self.put(keys::ACCOUNTS, keys::account(id), record);
     }
 
-    pub fn put_email(&mut self, unique: &str, account: AccountId) {
-        self.put(keys::EMAILS, unique.into(), &EmailHolder(account));
+    pub fn put_email(&mut self, normalized_email: &str, account: AccountId) {
+        self.put(keys::EMAILS, normalized_email.into(), &EmailHolder(account));
     }
 
-    pub fn delete_email(&mut self, unique: &str) {
-        self.delete(keys::EMAILS, unique.into());
+    pub fn delete_email(&mut self, normalized_email: &str) {
+        self.delete(keys::EMAILS, normalized_email.into());
     }
 
     pub fn put_key(&mut self, id: &AccessKeyId, record: &Key) -> Result<(), StoreError> {
@@ -161,8 +176,9 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    /// Stores a cell of which the reserved capacity changed. The audit log has the account that caused it, so there is no entry for the cell.
-    pub fn reserve(&mut self, id: &CellId, record: &Cell) {
+    /// Stores a cell whose reserved capacity changed. The audit log records the account that caused the change, so
+    /// there is no entry for the cell.
+    pub fn put_cell_reservation(&mut self, id: &CellId, record: &Cell) {
         self.put(keys::CELLS, keys::cell(id), record);
     }
 
@@ -170,40 +186,42 @@ impl<'a> ChangeSet<'a> {
         self.audit(format!("cell {id}"), read::cell(self.view, id)?.as_ref(), None);
         self.delete(keys::CELLS, keys::cell(id));
         self.delete(keys::CERTIFICATES, keys::cell(id));
-        self.delete(keys::META, keys::probed(id));
+        self.delete(keys::META, keys::probe_results(id));
         Ok(())
     }
 
-    /// Stores a move that has begun or has made a step.
+    /// Stores a move that has started or has advanced by a step.
     pub fn put_move(&mut self, id: AccountId, record: &MoveRecord) -> Result<(), StoreError> {
-        let before = read::moves::running(self.view, id)?.map(|before| before.state);
+        let before = read::moves::running_move(self.view, id)?.map(|before| before.state);
         self.audit(format!("move of account {id}"), before.as_ref(), Some(&record.state));
-        self.note_move(id, record);
+        self.put_move_unaudited(id, record);
         Ok(())
     }
 
     /// Stores a move without an audit entry.
-    pub fn note_move(&mut self, id: AccountId, record: &MoveRecord) {
-        let running = keys::running_move(id);
-        let ended = keys::ended_move(id);
-        let (key, other) = if record.state.has_ended() { (ended, running) } else { (running, ended) };
-        self.delete(keys::META, other);
+    pub fn put_move_unaudited(&mut self, id: AccountId, record: &MoveRecord) {
+        let running_key = keys::running_move(id);
+        let finished_key = keys::finished_move(id);
+        let (key, other_key) =
+            if record.state.is_finished() { (finished_key, running_key) } else { (running_key, finished_key) };
+        self.delete(keys::META, other_key);
         self.put(keys::META, key, record);
     }
 
-    pub fn forget_move(&mut self, id: AccountId) {
-        self.delete(keys::META, keys::ended_move(id));
+    pub fn delete_finished_move(&mut self, id: AccountId) {
+        self.delete(keys::META, keys::finished_move(id));
     }
 
-    /// Stores or deletes a copy. The audit log has only changes of its state.
+    /// Stores or deletes the record of an account's copy in a cell. Only changes of its state are audited.
     pub fn put_copy(&mut self, id: AccountId, cell: &CellId, record: Option<&CopyRecord>) -> Result<(), StoreError> {
         let before = read::moves::copy(self.view, id, cell)?.map(|before| before.state);
-        let what = if record.is_some_and(|record| record.standby.is_some()) { "standby" } else { "copy" };
+        let kind = if record.is_some_and(|record| record.standby.is_some()) { "standby" } else { "copy" };
         self.audit(
-            format!("{what} of account {id} in cell {cell}"),
+            format!("{kind} of account {id} in cell {cell}"),
             before.as_ref(),
             record.map(|record| &record.state),
         );
+
         self.put_or_delete(keys::copy(id, cell), record);
         Ok(())
     }
@@ -216,13 +234,13 @@ impl<'a> ChangeSet<'a> {
 
     pub fn put_host(&mut self, name: &HostName, record: &HostRecord) -> Result<(), StoreError> {
         let before = read::hosts::host(self.view, name)?;
-        self.audit(format!("host {name}"), before.map(audited).as_ref(), Some(&audited(record.clone())));
+        self.audit(format!("host {name}"), before.map(redact_token).as_ref(), Some(&redact_token(record.clone())));
         self.put(keys::META, keys::host(name), record);
         Ok(())
     }
 
     pub fn remove_host(&mut self, name: &HostName, record: &HostRecord) {
-        self.audit(format!("host {name}"), Some(&audited(record.clone())), None);
+        self.audit(format!("host {name}"), Some(&redact_token(record.clone())), None);
         self.delete(keys::META, keys::host(name));
         self.put(keys::META, keys::removed_host(&record.token_digest), &RemovedHost { address: record.address });
     }
@@ -259,12 +277,12 @@ impl<'a> ChangeSet<'a> {
         self.delete(keys::BUCKETS, name.into());
     }
 
-    pub fn put_apart(&mut self, group: &str, cell: &CellId) {
-        self.put(keys::APART, keys::apart(group, cell), &());
+    pub fn put_anti_affinity(&mut self, group: &str, cell: &CellId) {
+        self.put(keys::ANTI_AFFINITY, keys::anti_affinity(group, cell), &());
     }
 
-    pub fn delete_apart(&mut self, group: &str, cell: &CellId) {
-        self.delete(keys::APART, keys::apart(group, cell));
+    pub fn delete_anti_affinity(&mut self, group: &str, cell: &CellId) {
+        self.delete(keys::ANTI_AFFINITY, keys::anti_affinity(group, cell));
     }
 
     pub fn put_token(&mut self, name: &str, record: &TokenRecord) -> Result<(), StoreError> {
@@ -281,9 +299,9 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    pub fn revoke_first_token(&mut self, digest: &str) {
+    pub fn revoke_initial_token(&mut self, digest: &str) {
         self.audit("token admin".into(), Some(&Role::Admin), None);
-        self.put(keys::META, keys::revoked(digest), &());
+        self.put(keys::META, keys::revoked_token(digest), &());
     }
 
     /// Stores the identity of the fleet.
@@ -311,16 +329,17 @@ impl<'a> ChangeSet<'a> {
         Ok(version.0)
     }
 
-    /// Hands an item to the controllers until it is settled.
-    pub fn unsettled(&mut self, thing: &keys::Unsettled) {
-        self.put(keys::UNSETTLED, thing.encode(), &());
+    /// Marks an item as pending, so that the controllers work on it until the mark is cleared.
+    pub fn mark_pending(&mut self, item: &keys::PendingItem) {
+        self.put(keys::PENDING, item.encode(), &());
     }
 
-    pub fn settled(&mut self, thing: &keys::Unsettled) {
-        self.delete(keys::UNSETTLED, thing.encode());
+    pub fn clear_pending(&mut self, item: &keys::PendingItem) {
+        self.delete(keys::PENDING, item.encode());
     }
 
-    /// Publishes a change to routers under the next version, and deletes the oldest one kept.
+    /// Publishes a change to routers under the next version, and deletes the change that falls out of the retention
+    /// window.
     pub fn publish(&mut self, change: &routing::Change) {
         self.meta.routing_version += 1;
         let version = self.meta.routing_version;
@@ -338,13 +357,19 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    /// Starts an operation, and deletes the oldest one kept unless it is still running.
-    pub fn begin_operation(&mut self, kind: OperationKind, target: String, step: &str) -> Result<u64, StoreError> {
+    /// Starts an operation, and deletes the operation that falls out of the retention window unless it is still
+    /// running.
+    pub fn start_operation(&mut self, kind: OperationKind, target: String, step: &str) -> Result<u64, StoreError> {
         self.add_operation(kind, target, step, OperationState::Running)
     }
 
-    /// Stores an operation that is complete with this command.
-    pub fn finished_operation(&mut self, kind: OperationKind, target: String, step: &str) -> Result<u64, StoreError> {
+    /// Stores an operation that this command both starts and completes.
+    pub fn add_finished_operation(
+        &mut self,
+        kind: OperationKind,
+        target: String,
+        step: &str,
+    ) -> Result<u64, StoreError> {
         self.add_operation(kind, target, step, OperationState::Succeeded)
     }
 
@@ -357,67 +382,78 @@ impl<'a> ChangeSet<'a> {
     ) -> Result<u64, StoreError> {
         self.counters.last_operation += 1;
         let number = self.counters.last_operation;
-        let at = self.time();
-        let steps = vec![OperationStep { at, what: step.into() }];
-        let record = OperationRecord { kind, target, state, steps, began: at, by: self.who() };
+        let now = self.time();
+        let steps = vec![OperationStep { at: now, description: step.into() }];
+        let record = OperationRecord { kind, target, state, steps, started_at: now, started_by: self.caller() };
         self.put(keys::OPERATIONS, keys::number(number), &record);
+
         if let Some(expired) = number.checked_sub(OPERATIONS_KEPT).filter(|&expired| expired > 0) {
-            let ended = read::operation(self.view, expired)?.is_some_and(|old| old.state != OperationState::Running);
-            if ended {
+            let is_finished =
+                read::operation(self.view, expired)?.is_some_and(|old| old.state != OperationState::Running);
+            if is_finished {
                 self.delete(keys::OPERATIONS, keys::number(expired));
             }
         }
+
         Ok(number)
     }
 
-    /// Adds a step to an operation. An operation that has ended does not change.
-    pub fn note_operation(
+    /// Adds a step to an operation. A finished operation does not change.
+    pub fn update_operation(
         &mut self,
         number: Option<u64>,
         step: Option<String>,
         state: OperationState,
     ) -> Result<(), StoreError> {
         let Some(number) = number else { return Ok(()) };
-        let known = read::operation(self.view, number)?;
-        let Some(mut record) = known.filter(|record| record.state == OperationState::Running) else { return Ok(()) };
-        if let Some(what) = step.filter(|what| record.steps.last().is_none_or(|last| last.what != *what)) {
+        let existing = read::operation(self.view, number)?;
+        let Some(mut record) = existing.filter(|record| record.state == OperationState::Running) else { return Ok(()) };
+        if let Some(description) =
+            step.filter(|description| record.steps.last().is_none_or(|last| last.description != *description))
+        {
             if record.steps.len() >= OPERATION_STEPS_MAX {
                 record.steps.remove(1);
             }
-            record.steps.push(OperationStep { at: self.time(), what });
+            record.steps.push(OperationStep { at: self.time(), description });
         }
+
         record.state = state;
         self.put(keys::OPERATIONS, keys::number(number), &record);
         Ok(())
     }
 
-    /// Stores a new request by its idempotency key, and deletes the oldest one kept.
-    pub fn begin_idempotent(&mut self, key: String, request: String) -> Result<(), StoreError> {
+    /// Stores a new request under its idempotency key, and deletes the request that falls out of the retention window.
+    pub fn start_idempotent_request(&mut self, key: String, request_digest: String) -> Result<(), StoreError> {
         self.counters.last_idempotent += 1;
         let number = self.counters.last_idempotent;
-        self.put_idempotent(&key, &Idempotent { request, began: self.time(), answer: None });
+        self.put_idempotent_request(
+            &key,
+            &IdempotentRequest { request_digest, started_at: self.time(), response: None },
+        );
+
         self.put(keys::IDEMPOTENT, keys::idempotent_number(number), &IdempotencyKey(key));
-        if let Some(expired) = number.checked_sub(IDEMPOTENT_KEPT).filter(|&expired| expired > 0) {
-            if let Some(old) = read::idempotent_number(self.view, expired)? {
-                self.delete_idempotent(&old);
+        if let Some(expired) = number.checked_sub(IDEMPOTENCY_KEYS_KEPT).filter(|&expired| expired > 0) {
+            if let Some(old) = read::idempotency_key_by_number(self.view, expired)? {
+                self.delete_idempotent_request(&old);
             }
             self.delete(keys::IDEMPOTENT, keys::idempotent_number(expired));
         }
+
         Ok(())
     }
 
-    pub fn put_idempotent(&mut self, key: &str, record: &Idempotent) {
+    pub fn put_idempotent_request(&mut self, key: &str, record: &IdempotentRequest) {
         self.put(keys::IDEMPOTENT, keys::idempotent(key), record);
     }
 
-    pub fn delete_idempotent(&mut self, key: &str) {
+    pub fn delete_idempotent_request(&mut self, key: &str) {
         self.delete(keys::IDEMPOTENT, keys::idempotent(key));
     }
 
     pub fn audit<T: Serialize + PartialEq>(&mut self, target: String, before: Option<&T>, after: Option<&T>) {
-        let json = |record: &T| serde_json::to_string(record).expect("records have string keys and plain values");
+        let to_json = |record: &T| serde_json::to_string(record).expect("records have string keys and plain values");
         if before != after {
-            self.add_audit(target, before.map(json), after.map(json));
+            self.add_audit(target, before.map(to_json), after.map(to_json));
         }
     }
 
@@ -427,50 +463,51 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    /// Keeps the directory on hold until an operator has reviewed the changes of a revoked token. The routing table stays published.
+    /// Puts the directory on hold, which blocks deletions, until an operator has reviewed the changes that a revoked
+    /// token made. Routers continue to receive the routing table.
     pub fn hold_for_review(&mut self) -> Result<(), StoreError> {
         if read::hold(self.view)?.is_none() {
-            self.put_hold(Some(&Hold { unheard: BTreeSet::new() }))?;
+            self.put_hold(Some(&Hold { awaited_cells: BTreeSet::new() }))?;
         }
         Ok(())
     }
 
-    /// Adds an audit entry without records.
-    pub fn note_change(&mut self, what: String, target: String) {
-        self.what = what;
-        self.note_change_of(target);
+    /// Adds an audit entry that has no before and after records.
+    pub fn audit_action(&mut self, action: String, target: String) {
+        self.action = action;
+        self.audit_command(target);
     }
 
-    /// The same under the command's own name.
-    pub fn note_change_of(&mut self, target: String) {
+    /// Like [`Self::audit_action`], with the command's name as the action.
+    pub fn audit_command(&mut self, target: String) {
         self.add_audit(target, None, None);
     }
 
     fn add_audit(&mut self, target: String, before: Option<String>, after: Option<String>) {
-        let Some(who) = self.who.clone() else { return };
+        let Some(caller) = self.caller.clone() else { return };
         self.counters.last_audit += 1;
         let number = self.counters.last_audit;
-        let at = self.time();
-        let record = AuditRecord { at, who, what: self.what.clone(), target, before, after };
+        let now = self.time();
+        let record = AuditRecord { at: now, caller, action: self.action.clone(), target, before, after };
         self.put(keys::AUDIT, keys::number(number), &record);
         if let Some(expired) = number.checked_sub(AUDIT_KEPT).filter(|&expired| expired > 0) {
             self.delete(keys::AUDIT, keys::number(expired));
         }
     }
 
-    /// All mutations, the counters included.
+    /// Returns all mutations, including the updates of the counters.
     pub fn into_mutations(mut self) -> Vec<Mutation> {
         let meta = self.meta;
         let counters = self.counters;
         self.put(keys::META, keys::META_KEY.into(), &meta);
-        if counters != self.counted {
+        if counters != self.initial_counters {
             self.put(keys::META, keys::COUNTERS_KEY.into(), &counters);
         }
         self.mutations
     }
 }
 
-/// A host for the audit log, which has nothing of tokens.
-fn audited(record: HostRecord) -> HostRecord {
+/// Returns the host record without its token digest, which must not appear in the audit log.
+fn redact_token(record: HostRecord) -> HostRecord {
     HostRecord { token_digest: String::new(), ..record }
 }

@@ -1,14 +1,17 @@
-//! The format versions of the directory, and the formats of the records that several subjects share. How formats work is in [`bulkhead_replica::record`].
+//! The format versions of the directory, and the formats of the records that several features share. See
+//! [`bulkhead_raft_store::record`] for how formats work.
 
 use super::{
-    command::{Done, Refusal},
+    command::{CommandResult, Rejection},
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-        Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+        IdempotentRequest, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
         backups::{BackupPlan, ScheduleChanged, TargetChanged},
+        deleted_or_lost::{
+            LastCheckpoint, ReservedName, StoredRestrictions, StoredTombstone, WrittenOffAccount, WrittenOffCell,
+        },
         fleet::{Fleet, Hold},
         generation::Generation,
-        gone::{LastCheckpoint, ReservedName, StoredRestrictions, StoredTombstone, WrittenOff, WrittenOffCell},
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
         rollout::{BuildRollout, Proofs},
@@ -17,10 +20,10 @@ use super::{
 };
 use bulkhead_api::CellState;
 use bulkhead_model::api::control_plane::AccountState;
-pub use bulkhead_replica::record::{Record, decode, encode};
-use bulkhead_replica::{later_fields, records};
+pub use bulkhead_raft_store::record::{Record, decode, encode};
+use bulkhead_raft_store::{later_fields, records};
 
-/// The first version of everything.
+/// The initial format.
 pub const V1: u8 = 1;
 /// Added certificates, quotas, operations, tokens, the audit log and idempotency keys.
 pub const V2: u8 = 2;
@@ -32,18 +35,19 @@ pub const V4: u8 = 4;
 pub const V5: u8 = 5;
 /// Added restarting a replacement whose new node died.
 pub const V6: u8 = 6;
-/// Added the fleet's identity and what cells know better than the directory, reservations apart from limits, lost cells, and deleted accounts that can
-/// come back.
+/// Added the fleet's identity, recovery from cells, reservations that are separate from limits, lost cells, and
+/// undeleting accounts.
 pub const V7: u8 = 7;
-/// Added audit entries of changes in cells, revoking the first token, and the results of probes.
+/// Added audit entries for changes in cells, revoking the initial admin token, and the results of probes.
 pub const V8: u8 = 8;
 /// Added moves of accounts, and drains.
 pub const V9: u8 = 9;
-/// Added hosts, rollouts of builds, and proofs.
+/// Added hosts, rollouts of builds, and records of proven builds.
 pub const V10: u8 = 10;
 /// Added standbys, failovers and backups of accounts.
 pub const V11: u8 = 11;
-/// Added tombstones, the routers' ACME state, and the records that protect data during failovers, restores and recoveries.
+/// Added tombstones, the routers' ACME state, and the records that protect data during failovers, restores and
+/// recoveries.
 pub const V12: u8 = 12;
 /// Added restrictions, and the bucket names that written-off accounts reserve.
 pub const V13: u8 = 13;
@@ -62,7 +66,7 @@ records! {
     OperationRecord => "operation",
     AuditRecord => "audit entry",
     TokenRecord => "token",
-    Idempotent => "idempotent request",
+    IdempotentRequest => "idempotent request",
     Counters => "counters";
     V3;
     SettingsVersion => "version of settings";
@@ -70,7 +74,7 @@ records! {
     BlueprintRecord => "blueprint";
     V7;
     Fleet => "fleet",
-    WrittenOff => "written-off account";
+    WrittenOffAccount => "written-off account";
     V9;
     Drain => "drain";
     V10;
@@ -95,22 +99,22 @@ records! {
 }
 
 impl Record for MoveRecord {
-    const WHAT: &'static str = "move";
-    const NEWEST: u8 = V11;
+    const TYPE_NAME: &'static str = "move";
+    const NEWEST_FORMAT: u8 = V11;
 
     later_fields! { |_| V9; purpose: V11 }
 }
 
 impl Record for CopyRecord {
-    const WHAT: &'static str = "copy of an account";
-    const NEWEST: u8 = V11;
+    const TYPE_NAME: &'static str = "copy of an account";
+    const NEWEST_FORMAT: u8 = V11;
 
     later_fields! { |_| V9; standby: V11 }
 }
 
 impl Record for Account {
-    const WHAT: &'static str = "account";
-    const NEWEST: u8 = V7;
+    const TYPE_NAME: &'static str = "account";
+    const NEWEST_FORMAT: u8 = V7;
 
     later_fields! { |account| match account.state {
             AccountState::Creating | AccountState::Active | AccountState::Deleting => V1,
@@ -120,8 +124,8 @@ impl Record for Account {
         quota: V2,
         reserved: V2,
         regions: V2,
-        apart: V2,
-        placed: V2,
+        anti_affinity_group: V2,
+        placement: V2,
         operation: V2,
         settings_version: V2,
         settings_in_cell: V2,
@@ -129,15 +133,15 @@ impl Record for Account {
 }
 
 impl Record for Key {
-    const WHAT: &'static str = "key";
-    const NEWEST: u8 = V2;
+    const TYPE_NAME: &'static str = "key";
+    const NEWEST_FORMAT: u8 = V2;
 
     later_fields! { |_| V1; disabled: V2 }
 }
 
 impl Record for Cell {
-    const WHAT: &'static str = "cell";
-    const NEWEST: u8 = V7;
+    const TYPE_NAME: &'static str = "cell";
+    const NEWEST_FORMAT: u8 = V7;
 
     later_fields! { |cell| match cell.state {
             CellState::Provisioning | CellState::Forming | CellState::Active | CellState::Failed { .. } => V1,
@@ -150,16 +154,16 @@ impl Record for Cell {
             CellState::Lost => V7,
         };
         region: V2,
-        declared: V2,
+        declared_capacity: V2,
         reserved: V2,
-        vouched: V2,
+        certificate: V2,
         operation: V2,
     }
 }
 
-impl Record for Done {
-    const WHAT: &'static str = "what a command did";
-    const NEWEST: u8 = V3;
+impl Record for CommandResult {
+    const TYPE_NAME: &'static str = "what a command did";
+    const NEWEST_FORMAT: u8 = V3;
 
     fn version(&self) -> u8 {
         match self {
@@ -170,9 +174,9 @@ impl Record for Done {
     }
 }
 
-impl Record for Refusal {
-    const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V12;
+impl Record for Rejection {
+    const TYPE_NAME: &'static str = "a refusal";
+    const NEWEST_FORMAT: u8 = V12;
 
     fn version(&self) -> u8 {
         match self {
@@ -232,12 +236,12 @@ mod tests {
     use bulkhead_model::AccountId;
 
     #[test]
-    fn what_is_cut_short_too_long_or_of_another_version_is_refused() {
-        let good = encode(&EmailHolder(AccountId::new(AccountId::FIRST).expect("in range")));
-        let longer = [good.as_slice(), &[0]].concat();
-        let newer = [&[3], &good[1..]].concat();
-        for bad in [&[][..], &good[..2], &longer, &newer] {
-            assert!(decode::<EmailHolder>(bad).is_err(), "{bad:?}");
+    fn truncated_overlong_or_newer_record_is_rejected() {
+        let valid = encode(&EmailHolder(AccountId::new(AccountId::FIRST).expect("in range")));
+        let longer = [valid.as_slice(), &[0]].concat();
+        let newer = [&[3], &valid[1..]].concat();
+        for invalid in [&[][..], &valid[..2], &longer, &newer] {
+            assert!(decode::<EmailHolder>(invalid).is_err(), "{invalid:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The keyspace: each family with its keys and values.
+//! The keyspace of the directory: each column family with its keys and values.
 
 use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName};
-use bulkhead_replica::Family;
+use bulkhead_raft_store::Family;
 
 /// Account id (8 bytes, big-endian) → [`super::record::Account`].
 pub const ACCOUNTS: Family = family(0, "accounts");
@@ -15,27 +15,36 @@ pub const BUCKETS: Family = family(3, "buckets");
 pub const CELLS: Family = family(4, "cells");
 /// Routing version (8 bytes, big-endian) → routing change; the last [`crate::limits::CHANGES_KEPT`] of them.
 pub const CHANGES: Family = family(5, "changes");
-/// [`META_KEY`] → [`super::record::Meta`], [`COUNTERS_KEY`] → [`super::record::Counters`],
-/// [`SETTINGS_KEY`] → [`super::record::setting::SettingsVersion`], [`FLEET_KEY`] → [`super::record::fleet::Fleet`],
-/// [`revoked`] → nothing, [`probed`] → [`crate::monitoring::record::Probed`], [`running_move`] and [`ended_move`] → [`super::record::moves::MoveRecord`],
-/// [`copy`] → [`super::record::moves::CopyRecord`], [`drain`] → [`super::record::moves::Drain`], [`host`], [`invitation`] and [`removed_host`] → the
-/// records of [`super::record::hosts`].
+/// Miscellaneous records:
+/// - [`META_KEY`] → [`super::record::Meta`]
+/// - [`COUNTERS_KEY`] → [`super::record::Counters`]
+/// - [`SETTINGS_KEY`] → [`super::record::setting::SettingsVersion`]
+/// - [`FLEET_KEY`] → [`super::record::fleet::Fleet`]
+/// - [`revoked_token`] → nothing
+/// - [`probe_results`] → the cell's record in [`crate::monitoring::record`]
+/// - [`running_move`] and [`finished_move`] → [`super::record::moves::MoveRecord`]
+/// - [`copy`] → [`super::record::moves::CopyRecord`]
+/// - [`drain`] → [`super::record::moves::Drain`]
+/// - [`host`], [`invitation`] and [`removed_host`] → the records of [`super::record::hosts`]
 pub const META: Family = family(6, "meta");
-/// Item that a controller must finish ([`Unsettled`]) → nothing. The entry exists exactly while the item is unsettled.
-pub const UNSETTLED: Family = family(7, "unsettled");
+/// Item that a controller must finish ([`PendingItem`]) → nothing. The entry exists exactly as long as the item is
+/// pending.
+pub const PENDING: Family = family(7, "unsettled");
 
 /// Cell id → [`super::record::CertificateRecord`].
 pub const CERTIFICATES: Family = family(8, "certificates");
 /// Name of an anti-affinity group, a zero byte, cell id → nothing: the group has an account in that cell.
-pub const APART: Family = family(9, "apart");
+pub const ANTI_AFFINITY: Family = family(9, "apart");
 /// Number (8 bytes, big-endian) → [`super::record::OperationRecord`].
 pub const OPERATIONS: Family = family(10, "operations");
 /// Number (8 bytes, big-endian) → [`super::record::AuditRecord`]; the last [`crate::limits::AUDIT_KEPT`] of them.
 pub const AUDIT: Family = family(11, "audit");
 /// Name → [`super::record::TokenRecord`].
 pub const TOKENS: Family = family(12, "tokens");
-/// `k` and an idempotency key → [`super::record::Idempotent`]; `n` and a number (8 bytes, big-endian) → the idempotency key stored under that
-/// number. The last [`crate::limits::IDEMPOTENT_KEPT`] of them.
+/// Two kinds of rows, for the last [`crate::limits::IDEMPOTENCY_KEYS_KEPT`] requests:
+/// - the byte `k` and an idempotency key → [`super::record::IdempotentRequest`]
+/// - the byte `n` and a sequence number (8 bytes, big-endian) → the idempotency key, which is used to delete the oldest
+///   request
 pub const IDEMPOTENT: Family = family(13, "idempotent");
 
 /// Name → [`crate::settings::record::SettingRecord`].
@@ -44,10 +53,13 @@ pub const SETTINGS: Family = family(14, "settings");
 /// Hash → [`super::record::BlueprintRecord`].
 pub const BLUEPRINTS: Family = family(15, "blueprints");
 
-/// Account id (8 bytes, big-endian) → [`crate::accounts::record::Deletion`]. The entry exists exactly while the account is deleted and can be undeleted.
+/// Account id (8 bytes, big-endian) → [`crate::accounts::record::Deletion`]. The entry exists exactly while the account
+/// is deleted and can be undeleted.
 pub const DELETIONS: Family = family(16, "deletions");
 
-/// Account id (8 bytes, big-endian) → [`super::record::gone::WrittenOff`]; account id and a bucket name → nothing: the account held that name.
+/// Accounts that were lost with their cell. There are two kinds of rows:
+/// - account id (8 bytes, big-endian) → [`super::record::deleted_or_lost::WrittenOffAccount`]
+/// - account id and a bucket name → nothing: the account owned that bucket
 pub const WRITTEN_OFF: Family = family(17, "written-off");
 
 /// All families, each at its index.
@@ -59,9 +71,9 @@ pub const FAMILIES: &[Family] = &[
     CELLS,
     CHANGES,
     META,
-    UNSETTLED,
+    PENDING,
     CERTIFICATES,
-    APART,
+    ANTI_AFFINITY,
     OPERATIONS,
     AUDIT,
     TOKENS,
@@ -89,13 +101,13 @@ pub const TOMBSTONES: &str = "tombstone/";
 /// The keys in [`META`] of the records of [`super::record::rollout`].
 pub const ROLLOUT_KEY: &[u8] = b"rollout";
 pub const PROOFS_KEY: &[u8] = b"proofs";
-/// Prefix of the keys of [`revoked`].
-pub const REVOKED: &str = "revoked/";
-/// Prefix of the keys of [`probed`].
-pub const PROBED: &str = "probed/";
-/// Prefixes of the keys of [`running_move`], [`ended_move`], [`copy`] and [`drain`].
+/// Prefix of the keys of [`revoked_token`].
+pub const REVOKED_TOKENS: &str = "revoked/";
+/// Prefix of the keys of [`probe_results`].
+pub const PROBE_RESULTS: &str = "probed/";
+/// Prefixes of the keys of [`running_move`], [`finished_move`], [`copy`] and [`drain`].
 pub const RUNNING_MOVES: &str = "moving/";
-pub const ENDED_MOVES: &str = "moved/";
+pub const FINISHED_MOVES: &str = "moved/";
 pub const COPIES: &str = "copy/";
 pub const DRAINS: &str = "drain/";
 /// Prefix of the keys of `lost_standby`. Since version 13.
@@ -103,21 +115,23 @@ pub const LOST_STANDBYS: &str = "lost-standby/";
 pub const RESERVED_NAMES: &str = "reserved-name/";
 pub const ACCOUNT_RESTRICTIONS: &str = "restrictions/";
 pub const WRITTEN_OFF_CELLS: &str = "written-off-cell/";
-/// Prefixes of the keys of [`failover`] and [`unsent`].
+/// Prefixes of the keys of [`failover`] and [`unsent_writes`].
 pub const FAILOVERS: &str = "failover/";
-pub const UNSENT: &str = "unsent/";
-/// The key in [`META`] of the plan of backups, and the prefixes of the keys of [`of_account`]: its backups, its restore, and its last one.
+pub const UNSENT_WRITES: &str = "unsent/";
+/// The key in [`META`] of the backup plan. The prefixes that follow are for [`account_record`]: an account's backups,
+/// its running restore, and its last finished restore.
 pub const BACKUP_PLAN_KEY: &[u8] = b"backups";
 pub const BACKUPS: &str = "backup/";
 pub const RUNNING_RESTORES: &str = "restoring/";
-pub const ENDED_RESTORES: &str = "restored/";
+pub const FINISHED_RESTORES: &str = "restored/";
 /// The key in [`META`] of [`super::record::backups::TargetChanged`].
 pub const TARGET_CHANGED_KEY: &[u8] = b"target-changed";
 /// The keys in [`META`] of [`super::record::backups::ScheduleChanged`].
 pub const BACKUPS_STARTED_KEY: &[u8] = b"started-backups";
 pub const BACKUPS_STOPPED_KEY: &[u8] = b"stopped-backups";
-/// Prefix of the key of an account's last drill that was overwritten in [`ENDED_RESTORES`]. Since version 12.
-pub const KEPT_DRILLS: &str = "drilled/";
+/// Prefix of the key that preserves an account's last restore drill after a real restore has overwritten it in
+/// [`FINISHED_RESTORES`]. Since version 12.
+pub const PRESERVED_DRILLS: &str = "drilled/";
 /// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].
 pub const HOSTS: &str = "host/";
 pub const INVITATIONS: &str = "invitation/";
@@ -129,7 +143,7 @@ pub const WORKERS: &str = "worker/";
 pub const STALLED_REPLICATION_KEY: &[u8] = b"stalled-replication";
 
 const fn family(index: u8, name: &'static str) -> Family {
-    Family { index, name, large_values: false }
+    Family { index, name, has_large_values: false }
 }
 
 /// Key of an account.
@@ -142,12 +156,13 @@ pub fn written_off_bucket(account: AccountId, bucket: &str) -> Vec<u8> {
     [&account.value().to_be_bytes(), bucket.as_bytes()].concat()
 }
 
-/// Key of `super::record::gone::StoredRestrictions` in `META`. `None` stands for the fleet.
+/// Key in [`META`] of the
+/// [`super::record::deleted_or_lost::StoredRestrictions`] of an account, or of the fleet if `account` is `None`.
 pub fn restrictions(account: Option<AccountId>) -> Vec<u8> {
     account.map_or_else(|| "restrictions".into(), |account| format!("{ACCOUNT_RESTRICTIONS}{account}").into())
 }
 
-/// Key of `super::record::gone::ReservedName` in `META`.
+/// Key of `super::record::deleted_or_lost::ReservedName` in `META`.
 pub fn reserved_name(bucket: &str) -> Vec<u8> {
     format!("{RESERVED_NAMES}{bucket}").into()
 }
@@ -157,12 +172,12 @@ pub fn lost_standby(account: AccountId, cell: &CellId) -> Vec<u8> {
     format!("{LOST_STANDBYS}{account}/{cell}").into()
 }
 
-/// Key of `super::record::gone::WrittenOffCell` in `META`.
+/// Key of `super::record::deleted_or_lost::WrittenOffCell` in `META`.
 pub fn written_off_cell(cell: &CellId) -> Vec<u8> {
     format!("{WRITTEN_OFF_CELLS}{cell}").into()
 }
 
-/// Key of `super::record::gone::LastCheckpoint` in `META`.
+/// Key of `super::record::deleted_or_lost::LastCheckpoint` in `META`.
 pub fn checkpoint(cell: &CellId) -> Vec<u8> {
     format!("checkpoint/{cell}").into()
 }
@@ -182,34 +197,34 @@ pub fn cell(cell: &CellId) -> Vec<u8> {
     cell.as_str().into()
 }
 
-/// Key in [`META`] that says that the configuration's admin token with this digest is revoked.
-pub fn revoked(digest: &str) -> Vec<u8> {
-    format!("{REVOKED}{digest}").into()
+/// Key in [`META`] that marks the configuration's admin token with this digest as revoked.
+pub fn revoked_token(digest: &str) -> Vec<u8> {
+    format!("{REVOKED_TOKENS}{digest}").into()
 }
 
 /// Key in [`META`] of the results of a cell's probes.
-pub fn probed(cell: &CellId) -> Vec<u8> {
-    format!("{PROBED}{cell}").into()
+pub fn probe_results(cell: &CellId) -> Vec<u8> {
+    format!("{PROBE_RESULTS}{cell}").into()
 }
 
-/// Key in [`META`] of the last node of a cell that was declared lost.
+/// Key in [`META`] of the node that was most recently declared lost in a cell.
 pub fn lost_node(cell: &CellId) -> Vec<u8> {
     format!("lost-node/{cell}").into()
 }
 
-/// Key in [`META`] that says that an account had been deleted when its cell was written off. Since version 12.
+/// Key in [`META`] that marks an account as already deleted when its cell was written off. Since version 12.
 pub fn deleted_when_lost(account: AccountId) -> Vec<u8> {
     format!("deleted-when-lost/{account}").into()
 }
 
-/// Key in [`META`] of an account's move that is under way.
+/// Key in [`META`] of an account's move that is in progress.
 pub fn running_move(account: AccountId) -> Vec<u8> {
     format!("{RUNNING_MOVES}{account}").into()
 }
 
-/// Key in [`META`] of an account's last move, while no other is under way.
-pub fn ended_move(account: AccountId) -> Vec<u8> {
-    format!("{ENDED_MOVES}{account}").into()
+/// Key in [`META`] of an account's last finished move. It exists only while no move is in progress.
+pub fn finished_move(account: AccountId) -> Vec<u8> {
+    format!("{FINISHED_MOVES}{account}").into()
 }
 
 /// Key in [`META`] of an account's copy in a cell.
@@ -222,17 +237,17 @@ pub fn failover(account: AccountId, from: &CellId) -> Vec<u8> {
     format!("{FAILOVERS}{account}/{from}").into()
 }
 
-/// Key in [`META`] of a page of the changes that this failover has left behind.
-pub fn unsent(account: AccountId, from: &CellId, page: u32) -> Vec<u8> {
-    format!("{UNSENT}{account}/{from}/{page}").into()
+/// Key in [`META`] of one page of the writes that were unsent at this failover.
+pub fn unsent_writes(account: AccountId, from: &CellId, page: u32) -> Vec<u8> {
+    format!("{UNSENT_WRITES}{account}/{from}/{page}").into()
 }
 
 /// Key in [`META`] of a record of [`super::record::backups`].
-pub fn of_account(prefix: &str, account: AccountId) -> Vec<u8> {
+pub fn account_record(prefix: &str, account: AccountId) -> Vec<u8> {
     format!("{prefix}{account}").into()
 }
 
-/// Key in [`META`] of the [`super::record::gone::StoredTombstone`] with this path.
+/// Key in [`META`] of the [`super::record::deleted_or_lost::StoredTombstone`] with this path.
 pub fn tombstone(path: &str) -> Vec<u8> {
     format!("{TOMBSTONES}{path}").into()
 }
@@ -292,19 +307,19 @@ pub fn idempotent_number(number: u64) -> Vec<u8> {
     [b"n".as_slice(), &number.to_be_bytes()].concat()
 }
 
-/// Key of the entry that says that an anti-affinity group has an account in a cell.
-pub fn apart(group: &str, cell: &CellId) -> Vec<u8> {
+/// Key of the entry that records that an anti-affinity group has an account in a cell.
+pub fn anti_affinity(group: &str, cell: &CellId) -> Vec<u8> {
     [group.as_bytes(), &[0], cell.as_str().as_bytes()].concat()
 }
 
-/// An item that a controller must still bring to a settled state.
+/// A change that is recorded in the directory, and that a controller must still complete in the cell.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Unsettled {
-    /// Being created or deleted.
+pub enum PendingItem {
+    /// An account that is being created or deleted.
     Account(AccountId),
-    /// Being created or deleted.
+    /// An access key that is being created or deleted.
     Key(AccessKeyId),
-    /// Claimed, and not yet confirmed by the cell.
+    /// A bucket name that was claimed, and that the cell has not confirmed yet.
     Bucket(String),
     /// The account's limits were changed, and the cell has not confirmed the change.
     Limits(AccountId),
@@ -312,8 +327,8 @@ pub enum Unsettled {
     Settings(AccountId),
 }
 
-impl Unsettled {
-    /// The item's key in [`UNSETTLED`]: a letter for the kind, then the id as text.
+impl PendingItem {
+    /// Returns the item's key in [`PENDING`]: a letter for the kind, then the id as text.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::Account(account) => format!("a{account}").into(),
@@ -324,7 +339,7 @@ impl Unsettled {
         }
     }
 
-    /// Parses a key of [`UNSETTLED`]; `None` when it is not valid.
+    /// Parses a key of [`PENDING`]. Returns `None` if the key is not valid.
     pub fn decode(key: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(key).ok()?;
         let (kind, id) = text.split_at_checked(1)?;
@@ -351,19 +366,20 @@ mod tests {
     }
 
     #[test]
-    fn unsettled_things_survive_their_key() {
+    fn pending_item_key_round_trips() {
         let account = AccountId::new(123_456_789_012).expect("twelve digits");
         let key = "BKAAAAAAAAAAAAAAAAAA".parse().expect("an access key id");
-        let things = [
-            Unsettled::Account(account),
-            Unsettled::Key(key),
-            Unsettled::Bucket("abc".into()),
-            Unsettled::Limits(account),
-            Unsettled::Settings(account),
+        let items = [
+            PendingItem::Account(account),
+            PendingItem::Key(key),
+            PendingItem::Bucket("abc".into()),
+            PendingItem::Limits(account),
+            PendingItem::Settings(account),
         ];
-        for thing in things {
-            assert_eq!(Unsettled::decode(&thing.encode()), Some(thing));
+
+        for item in items {
+            assert_eq!(PendingItem::decode(&item.encode()), Some(item));
         }
-        assert_eq!(Unsettled::decode(b"?x"), None);
+        assert_eq!(PendingItem::decode(b"?x"), None);
     }
 }

@@ -1,7 +1,8 @@
-//! The directory: accounts, keys, bucket names and cells as a state machine on `bulkhead-replica`.
+//! The directory stores accounts, keys, bucket names and cells in a state machine on `bulkhead-raft-store`.
 //!
-//! Invariants: `apply` is pure. Every persisted value starts with its format version. Every change that routers need is written to family `changes`
-//! under the next version, in the same batch as the change itself. This module knows neither HTTP nor cells.
+//! Invariants: `apply` is pure. Every persisted value starts with its format version. Every change that routers need is
+//! also written to the column family `changes` under the next routing version, in the same batch as the change itself.
+//! This module does not use HTTP and does not contact cells.
 
 pub mod apply;
 pub mod caller;

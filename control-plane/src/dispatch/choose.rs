@@ -1,4 +1,4 @@
-//! Chooses the worker for a job. Pure.
+//! Pure rules that choose the transfer worker for a job.
 //!
 //! Invariant: the worker is in one of the account's allowed regions.
 
@@ -11,46 +11,54 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 #[derive(Debug, Clone)]
 pub struct Site {
     /// The region of this node, and so of its built-in worker.
-    pub node: String,
-    /// The region of cells and workers that specify none.
-    pub default: String,
-    /// All cells run on the control plane's machine, whatever their regions are called.
+    pub node_region: String,
+    /// The region of any cell or worker that has no region configured.
+    pub default_region: String,
+    /// Whether all cells run on the control plane's machine, regardless of their region names.
     pub is_local: bool,
 }
 
-/// The directory's facts about a job. The job is restarted when they change.
+/// The regions and nodes that the directory records for a job. The job is restarted when they change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Route {
+pub(super) struct JobRoute {
     pub account: AccountId,
-    pub allowed: Vec<String>,
+    pub allowed_regions: Vec<String>,
     /// The region and the nodes of each cell. The last cell is the target.
     pub cells: Vec<(String, Vec<SocketAddr>)>,
 }
 
 impl Site {
     /// Whether a worker with this configured region may handle the account's data.
-    pub(super) fn allows(&self, route: &Route, region: Option<&String>) -> bool {
-        region.is_none() && self.is_local || route.allowed.contains(region.unwrap_or(&self.default))
+    pub(super) fn allows(&self, route: &JobRoute, region: Option<&String>) -> bool {
+        region.is_none() && self.is_local || route.allowed_regions.contains(region.unwrap_or(&self.default_region))
     }
 
-    pub(super) fn allows_built_in(&self, route: &Route) -> bool {
-        self.is_local || route.allowed.contains(&self.node)
+    pub(super) fn allows_built_in(&self, route: &JobRoute) -> bool {
+        self.is_local || route.allowed_regions.contains(&self.node_region)
     }
 
-    /// Prefers the target's region, then the source's. Rendezvous hashing spreads accounts so that a change of workers restarts few jobs.
-    pub(super) fn choose(&self, route: &Route, state: &State, declined: &Declined) -> Option<Arc<Connection>> {
+    /// Chooses a worker, preferring the region of the target cell, then that of the source cell. Within a region,
+    /// rendezvous hashing spreads the accounts, so that adding or removing a worker restarts few jobs.
+    pub(super) fn choose(
+        &self,
+        route: &JobRoute,
+        state: &State,
+        declined: &DeclinedWorkers,
+    ) -> Option<Arc<Connection>> {
         let is_eligible = |worker: &&Arc<Connection>| {
             self.allows(route, worker.record.region.as_ref())
                 && declined.get(&worker.name).is_none_or(|(connection, _)| *connection != worker.id)
         };
+
         let rank = |worker: &&Arc<Connection>| {
-            let region = worker.record.region.as_ref().unwrap_or(&self.default);
+            let region = worker.record.region.as_ref().unwrap_or(&self.default_region);
             let hash: [u8; 32] = Sha256::digest(format!("{} {}", worker.name, route.account)).into();
-            (route.cells.iter().rposition(|(of_cell, _)| of_cell == region), hash)
+            (route.cells.iter().rposition(|(cell_region, _)| cell_region == region), hash)
         };
+
         state.workers.values().filter(is_eligible).max_by_key(rank).cloned()
     }
 }
 
 /// The workers that have declined a job, each with its connection and its reason.
-pub(super) type Declined = BTreeMap<String, (u64, String)>;
+pub(super) type DeclinedWorkers = BTreeMap<String, (u64, String)>;

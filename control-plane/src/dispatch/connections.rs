@@ -1,4 +1,5 @@
-//! The workers that are connected to this leader, with their jobs and undelivered orders. Kept only in memory: a new leader starts all jobs again.
+//! The transfer workers that are connected to this leader, with their jobs and undelivered orders. This state is kept
+//! only in memory, so a new leader restarts all jobs.
 
 use crate::{
     directory::record::workers::WorkerRecord,
@@ -7,7 +8,7 @@ use crate::{
 use bulkhead_service::Env;
 use bulkhead_worker::{
     limits::workers::DOWN_AFTER,
-    wire::{JobOrder, JobReports, JobState, WorkerPoll},
+    messages::{JobOrder, JobReports, JobState, WorkerPoll},
 };
 use parking_lot::Mutex;
 use std::{
@@ -27,25 +28,27 @@ pub struct Connections {
 #[derive(Default)]
 pub(super) struct State {
     pub workers: BTreeMap<String, Arc<Connection>>,
-    /// Whether this node has led for long enough that every running worker has connected.
-    pub is_complete: bool,
+    /// Whether this node has been leader for long enough that every running worker has connected.
+    pub is_connect_period_over: bool,
 }
 
-/// The sequence of polls from one worker process.
+/// The connection of one worker process. It consists of successive long polls, through which the worker receives its
+/// orders.
 pub struct Connection {
     pub id: u64,
     pub name: String,
     pub record: WorkerRecord,
     instance: u64,
-    /// The process that had this name before. Refusing it keeps two workers with one name from displacing each other forever.
-    replaced: Option<u64>,
+    /// The id of the process that had this worker name before. Its polls are rejected, so that two workers with the
+    /// same name do not displace each other forever.
+    replaced_instance: Option<u64>,
     queue: Mutex<Queue>,
-    ordered: Notify,
+    order_queued: Notify,
 }
 
 struct Queue {
-    polled: Instant,
-    acknowledged: u64,
+    last_poll: Instant,
+    acknowledged_count: u64,
     orders: VecDeque<JobOrder>,
     jobs: BTreeMap<u64, watch::Sender<Option<JobState>>>,
 }
@@ -70,52 +73,61 @@ impl Connections {
     /// Records a poll and returns its connection, which is new unless the poll continues the current one.
     ///
     /// # Errors
-    /// Explains why the worker is refused.
+    /// Returns the reason why the worker is rejected.
     pub fn accept(&self, name: &str, poll: WorkerPoll) -> Result<Arc<Connection>, String> {
         let WorkerPoll { region, admin, build, instance, connection, received } = poll;
-        let polled = self.env.clock.now();
-        let replaced = match self.get(name) {
-            Some(known) if Some(known.id) == connection => {
-                known.acknowledge(received, polled);
-                return Ok(known);
+        let last_poll = self.env.clock.now();
+        let replaced_instance = match self.get(name) {
+            Some(existing) if Some(existing.id) == connection => {
+                existing.acknowledge(received, last_poll);
+                return Ok(existing);
             }
-            Some(known) if known.replaced == Some(instance) => {
+            Some(existing) if existing.replaced_instance == Some(instance) => {
                 return Err(format!("another worker named {name} is running; give each worker its own name"));
             }
-            Some(known) if known.instance == instance => known.replaced,
-            Some(known) => Some(known.instance),
+            Some(existing) if existing.instance == instance => existing.replaced_instance,
+            Some(existing) => Some(existing.instance),
             None if self.state.borrow().workers.len() >= WORKERS_MAX => {
                 return Err(format!("a fleet can have at most {WORKERS_MAX} workers"));
             }
             None => None,
         };
+
         let new = Arc::new(Connection {
             id: self.env.rng.u64(),
             name: name.to_owned(),
             record: WorkerRecord { region, admin, build, down_since: None },
             instance,
-            replaced,
-            queue: Mutex::new(Queue { polled, acknowledged: 0, orders: VecDeque::new(), jobs: BTreeMap::new() }),
-            ordered: Notify::new(),
+            replaced_instance,
+            queue: Mutex::new(Queue {
+                last_poll,
+                acknowledged_count: 0,
+                orders: VecDeque::new(),
+                jobs: BTreeMap::new(),
+            }),
+            order_queued: Notify::new(),
         });
+
         self.state.send_modify(|state| drop(state.workers.insert(name.to_owned(), Arc::clone(&new))));
         Ok(new)
     }
 
-    /// Disconnects unresponsive workers. Returns whether a worker that is not connected can be considered down.
-    pub fn sweep(&self, leading_since: Instant) -> bool {
+    /// Disconnects unresponsive workers. Returns whether this node has been leader for long enough that a worker
+    /// without a connection can be considered down.
+    pub fn sweep(&self, leader_since: Instant) -> bool {
         let now = self.env.clock.now();
-        let is_complete = now >= leading_since + DOWN_AFTER;
+        let is_connect_period_over = now >= leader_since + DOWN_AFTER;
         self.state.send_if_modified(|state| {
-            let before = (state.workers.len(), state.is_complete);
+            let before = (state.workers.len(), state.is_connect_period_over);
             state.workers.retain(|_, connection| {
                 let queue = connection.queue.lock();
-                now < queue.polled + DOWN_AFTER && queue.orders.len() < ORDERS_QUEUED_MAX
+                now < queue.last_poll + DOWN_AFTER && queue.orders.len() < ORDERS_QUEUED_MAX
             });
-            state.is_complete = is_complete;
-            before != (state.workers.len(), is_complete)
+            state.is_connect_period_over = is_connect_period_over;
+            before != (state.workers.len(), is_connect_period_over)
         });
-        is_complete
+
+        is_connect_period_over
     }
 
     /// Forgets all workers without stopping their jobs.
@@ -127,27 +139,27 @@ impl Connections {
 impl Connection {
     fn acknowledge(&self, received: u64, now: Instant) {
         let mut queue = self.queue.lock();
-        queue.polled = now;
-        while queue.acknowledged < received && queue.orders.pop_front().is_some() {
-            queue.acknowledged += 1;
+        queue.last_poll = now;
+        while queue.acknowledged_count < received && queue.orders.pop_front().is_some() {
+            queue.acknowledged_count += 1;
         }
     }
 
-    /// Waits until there are unacknowledged orders, and returns the first of them.
+    /// Waits until there are unacknowledged orders, and returns up to [`ORDERS_PER_POLL`] of the oldest.
     pub async fn orders(&self) -> Vec<JobOrder> {
         loop {
-            let ordered = self.ordered.notified();
+            let order_queued = self.order_queued.notified();
             let orders: Vec<_> = self.queue.lock().orders.iter().take(ORDERS_PER_POLL).cloned().collect();
             if !orders.is_empty() {
                 return orders;
             }
-            ordered.await;
+            order_queued.await;
         }
     }
 
     pub(super) fn send(&self, order: JobOrder) {
         self.queue.lock().orders.push_back(order);
-        self.ordered.notify_waiters();
+        self.order_queued.notify_waiters();
     }
 
     /// Passes reports to their jobs. Ignores outdated reports, and those of jobs that this worker no longer has.
@@ -161,7 +173,7 @@ impl Connection {
         }
     }
 
-    pub fn jobs(&self) -> usize {
+    pub fn job_count(&self) -> usize {
         self.queue.lock().jobs.len()
     }
 
@@ -171,7 +183,7 @@ impl Connection {
     }
 }
 
-/// Stops its job when it is dropped.
+/// A guard for the assignment of a job to a worker. Dropping it tells the worker to stop the job.
 pub(super) struct Assignment<'c> {
     connection: &'c Connection,
     job: u64,

@@ -19,10 +19,10 @@ use crate::{
     directory::Directory,
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::{Window, call::Failure, response::CodedFailure};
 use bulkhead_service::Env;
+use bulkhead_transfer::{Window, call::Failure, response::CodedFailure};
 use bulkhead_worker::{
-    execute::{self, Kind},
+    execute::{self, TaskKind},
     task::Task,
 };
 use connections::Connections;
@@ -32,17 +32,17 @@ use std::{marker::PhantomData, sync::Arc};
 use supervise::Supervisor;
 use tokio::sync::watch;
 
-/// The beginning of the failure of a job that residency keeps from running.
-pub const NO_WORKER: &str = "no transfer worker is running in the account's allowed regions";
+/// The prefix of the error of a job that cannot run, because no worker is in the account's allowed regions.
+pub const NO_WORKER_PREFIX: &str = "no transfer worker is running in the account's allowed regions";
 
-/// Cheap to clone.
+/// Starts transfer jobs on workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Dispatcher {
     pub connections: Arc<Connections>,
     directory: Directory,
     cells: Cells,
     site: Arc<Site>,
-    /// Shared by the jobs of the built-in worker.
+    /// Limits the data in flight. It is shared by all jobs of the built-in worker.
     window: Window,
     bytes_per_second: u64,
     env: Env,
@@ -56,19 +56,20 @@ impl Dispatcher {
     }
 
     /// The number of connected worker processes.
-    pub fn workers(&self) -> usize {
+    pub fn worker_count(&self) -> usize {
         self.connections.all().len()
     }
 
-    /// Describes a job that handles the data of `account`. Workers in the region of the last access are preferred.
+    /// Creates a job that handles the data of `account`. Workers in the region of the last cell in `accesses` are
+    /// preferred.
     pub fn job<T: Task>(&self, account: AccountId, accesses: Vec<Access>, task: T) -> Job<T> {
         let (progress, reports) = watch::channel(String::new());
         let task = execute::encode(&task);
         let dispatcher = self.clone();
-        let kind = Kind::of::<T>();
+        let kind = TaskKind::for_task::<T>();
         let supervisor =
             Arc::new(Supervisor { dispatcher, account, accesses, kind, task, is_built_in_only: false, progress });
-        Job { supervisor, running: Mutex::new(None), reports, task: PhantomData }
+        Job { supervisor, future: Mutex::new(None), reports, task: PhantomData }
     }
 }
 
@@ -76,7 +77,7 @@ impl Dispatcher {
 pub struct Job<T> {
     supervisor: Arc<Supervisor>,
     /// The mutex only makes the job `Sync`.
-    running: Mutex<Option<BoxFuture<'static, Result<String, CodedFailure>>>>,
+    future: Mutex<Option<BoxFuture<'static, Result<String, CodedFailure>>>>,
     reports: watch::Receiver<String>,
     task: PhantomData<T>,
 }
@@ -88,51 +89,53 @@ pub enum Update<R> {
 }
 
 impl<T: Task> Job<T> {
-    /// Keeps the job in the leader's process. Required if the task contains a key that could not be sealed because its cell runs an older build.
+    /// Runs the job only on the built-in worker, in the leader's process. Required if the task contains a key that
+    /// could not be encrypted for transport because its cell runs an older build.
     #[must_use]
     pub fn built_in_only(mut self) -> Self {
         Arc::make_mut(&mut self.supervisor).is_built_in_only = true;
         self
     }
 
-    /// Starts the task unless it is running, and waits for its next report. Tickets are renewed and workers are replaced only during this call, which is
-    /// safe to cancel.
+    /// Starts the task unless it is running, and waits for its next report. Cancel-safe. The job is supervised only
+    /// during this call: its permissions to call cells (tickets) are renewed, and a failed worker is replaced.
     ///
     /// # Errors
-    /// The task's own failure, or [`Failure::Transient`] if no worker can run it.
+    /// Returns the task's own failure, or [`Failure::Transient`] if no worker can run it.
     pub async fn next(&mut self) -> Result<Update<T::Report>, Failure> {
         Ok(self.next_with_code().await?)
     }
 
     async fn next_with_code(&mut self) -> Result<Update<T::Report>, CodedFailure> {
         let decode = |report: &str| {
-            let unreadable = |error| Failure::Transient(format!("cannot read the worker's report: {error}")).into();
-            serde_json::from_str(report).map_err(unreadable)
+            let to_parse_error = |error| Failure::Transient(format!("cannot read the worker's report: {error}")).into();
+            serde_json::from_str(report).map_err(to_parse_error)
         };
-        let running = self.running.get_mut().get_or_insert_with(|| Arc::clone(&self.supervisor).run().boxed());
+
+        let future = self.future.get_mut().get_or_insert_with(|| Arc::clone(&self.supervisor).run().boxed());
         tokio::select! {
             biased;
             Ok(()) = self.reports.changed() => decode(&self.reports.borrow_and_update()).map(Update::Progress),
-            ended = running => {
-                *self.running.get_mut() = None;
+            result = future => {
+                *self.future.get_mut() = None;
                 self.reports.mark_unchanged();
-                decode(&ended?).map(Update::Done)
+                decode(&result?).map(Update::Done)
             }
         }
     }
 
-    /// Runs the task to its end, ignoring progress.
+    /// Runs the task to completion, ignoring progress.
     ///
     /// # Errors
-    /// As for [`Job::next`].
+    /// Fails in the same cases as [`Job::next`].
     pub async fn finish(self) -> Result<T::Report, Failure> {
         Ok(self.finish_with_code().await?)
     }
 
-    /// Like [`Job::finish`], for callers that act on the lack of a worker.
+    /// Like [`Job::finish`], but the error includes a code, so that the caller can detect that no worker is available.
     ///
     /// # Errors
-    /// As for [`Job::next`].
+    /// Fails in the same cases as [`Job::next`].
     pub async fn finish_with_code(mut self) -> Result<T::Report, CodedFailure> {
         loop {
             if let Update::Done(report) = self.next_with_code().await? {

@@ -1,8 +1,9 @@
-//! Keeps one job running on a suitable worker until its task ends.
+//! Keeps one transfer job running on a suitable worker until its task finishes, and renews the job's tickets (its
+//! temporary permissions to call cells).
 
 use super::{
-    Dispatcher, NO_WORKER,
-    choose::{Declined, Route},
+    Dispatcher, NO_WORKER_PREFIX,
+    choose::{DeclinedWorkers, JobRoute},
     connections::{Connection, State},
 };
 use crate::{
@@ -11,12 +12,12 @@ use crate::{
     limits::workers::TICKET_RETRY_PAUSE,
 };
 use bulkhead_model::{AccountId, CellId, NodeId, error_text::ErrorCode};
-use bulkhead_moves::{Link, Pace, call::Failure, response::CodedFailure, ticket::Grant};
+use bulkhead_transfer::{CellClient, Throttle, call::Failure, response::CodedFailure, ticket::Grant};
 use bulkhead_worker::{
-    execute::{Kind, Reporter},
-    limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL},
+    execute::{Reporter, TaskKind},
+    limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL_INTERVAL},
+    messages::{JobCell, JobOrder, JobState},
     task::TaskError,
-    wire::{JobCell, JobOrder, JobState},
 };
 use std::{convert::Infallible, sync::Arc};
 use tokio::{sync::watch, time::sleep};
@@ -26,17 +27,17 @@ pub(super) struct Supervisor {
     pub dispatcher: Dispatcher,
     pub account: AccountId,
     pub accesses: Vec<Access>,
-    pub kind: Kind,
+    pub kind: TaskKind,
     pub task: String,
     pub is_built_in_only: bool,
     pub progress: watch::Sender<String>,
 }
 
 /// Where a job runs.
-enum Place {
+enum JobLocation {
     Worker(Arc<Connection>),
     BuiltIn,
-    /// A cell does not accept tickets, so only the leader can reach it.
+    /// A cell's build does not accept tickets, so only the leader's built-in worker can access it.
     BuiltInUntilUpgraded,
     /// This leader is new, and a suitable worker has not connected yet.
     Pending,
@@ -47,7 +48,7 @@ struct Watches {
     workers: watch::Receiver<State>,
 }
 
-fn transient(error: impl ToString) -> Failure {
+fn transient_failure(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
 }
 
@@ -56,200 +57,246 @@ impl Supervisor {
     pub async fn run(self: Arc<Self>) -> Result<String, CodedFailure> {
         let Dispatcher { directory, connections, .. } = &self.dispatcher;
         let mut watches = Watches { directory: directory.watch(self.account), workers: connections.subscribe() };
-        let mut declined = Declined::new();
+        let mut declined = DeclinedWorkers::new();
         loop {
             let route = self.route()?;
-            let (place, cells) = match self.tickets(&route).await? {
-                Some(cells) => (self.place(&route, &watches, &declined)?, cells),
-                None => (Place::BuiltInUntilUpgraded, Vec::new()),
+            let (location, cells) = match self.issue_tickets(&route).await? {
+                Some(cells) => (self.choose_location(&route, &watches, &declined)?, cells),
+                None => (JobLocation::BuiltInUntilUpgraded, Vec::new()),
             };
-            let ended = tokio::select! {
+
+            let result = tokio::select! {
                 biased;
-                outdated = self.until_outdated((&route, &place), &mut watches, &declined) => {
+                outdated = self.wait_until_outdated((&route, &location), &mut watches, &declined) => {
                     outdated?;
                     continue;
                 }
-                ended = self.attempt((&route, &place), cells) => ended,
+                result = self.attempt((&route, &location), cells) => result,
             };
-            match (ended, place) {
+
+            match (result, location) {
                 (Ok(report), _) => return Ok(report),
                 (Err(TaskError::Failed(failure)), _) => return Err(failure.into()),
-                (Err(TaskError::Declined(why)), Place::Worker(worker)) => {
-                    tracing::info!(account = %self.account, worker = worker.name, why, "a worker declined a job");
-                    declined.insert(worker.name.clone(), (worker.id, why));
+                (Err(TaskError::Declined(reason)), JobLocation::Worker(worker)) => {
+                    tracing::info!(account = %self.account, worker = worker.name, why = reason, "a worker declined a job");
+                    declined.insert(worker.name.clone(), (worker.id, reason));
                 }
-                (Err(TaskError::Declined(why)), _) => return Err(transient(why).into()),
+                (Err(TaskError::Declined(reason)), _) => return Err(transient_failure(reason).into()),
             }
         }
     }
 
-    fn route(&self) -> Result<Route, Failure> {
+    fn route(&self) -> Result<JobRoute, Failure> {
         let view = self.dispatcher.directory.local_view();
         let mut cells = Vec::new();
         for Access { cell: id, grant, .. } in &self.accesses {
-            let returned = self
+            let returned_nodes = self
                 .dispatcher
                 .cells
                 .returned_nodes(id)
-                .map_err(transient)?
+                .map_err(transient_failure)?
                 .filter(|_| matches!(grant, Grant::SendUnsent | Grant::Export { .. } | Grant::RepairDamaged));
+
             let record = read::cell(&view, id)
-                .map_err(transient)?
-                .filter(|record| cell::runs(&record.state) || returned.is_some());
-            let record = record.ok_or_else(|| transient("the cell has been removed or written off").of(id))?;
-            let region = record.region(&self.dispatcher.site.default).to_owned();
-            let addresses = if let Grant::SendExpelled { node } = grant {
-                vec![self.dispatcher.cells.address_of(id, *node).map_err(transient)?]
+                .map_err(transient_failure)?
+                .filter(|record| cell::should_run(&record.state) || returned_nodes.is_some());
+            let record =
+                record.ok_or_else(|| transient_failure("the cell has been removed or written off").in_cell(id))?;
+            let region = record.region(&self.dispatcher.site.default_region).to_owned();
+
+            let addresses = if let Grant::SendExpelled { node: expelled_node } = grant {
+                vec![self.dispatcher.cells.address_of(id, *expelled_node).map_err(transient_failure)?]
             } else {
-                let members = || self.dispatcher.cells.without_expelled(id, record.nodes).map_err(transient);
-                returned.map_or_else(members, Ok)?.iter().map(|node| node.admin).collect()
+                let members = || self.dispatcher.cells.without_expelled(id, record.nodes).map_err(transient_failure);
+                returned_nodes.map_or_else(members, Ok)?.iter().map(|node| node.admin).collect()
             };
+
             cells.push((region, addresses));
         }
+
         // An account that is being restored, or was recovered from its cell, has no recorded regions.
-        let recorded = read::account(&view, self.account).map_err(transient)?.map(|known| known.regions);
-        let of_cells = || cells.iter().map(|(region, _)| region.clone()).collect();
-        let mut allowed = recorded.filter(|regions| !regions.is_empty()).unwrap_or_else(of_cells);
-        allowed.dedup();
-        Ok(Route { account: self.account, allowed, cells })
+        let recorded_regions =
+            read::account(&view, self.account).map_err(transient_failure)?.map(|account| account.regions);
+        let cell_regions = || cells.iter().map(|(region, _)| region.clone()).collect();
+        let mut allowed_regions = recorded_regions.filter(|regions| !regions.is_empty()).unwrap_or_else(cell_regions);
+        allowed_regions.dedup();
+        Ok(JobRoute { account: self.account, allowed_regions, cells })
     }
 
-    /// Returns `None` if a cell's build does not support tickets, or the task was made for such a cell.
-    async fn tickets(&self, route: &Route) -> Result<Option<Vec<JobCell>>, Failure> {
+    /// Issues a ticket for each cell of the job. Returns `None` if a cell's build does not support tickets, or the job
+    /// must run on the built-in worker.
+    async fn issue_tickets(&self, route: &JobRoute) -> Result<Option<Vec<JobCell>>, Failure> {
         if self.is_built_in_only {
             return Ok(None);
         }
+
         let expires = self.dispatcher.env.clock.wall().plus(TICKET_LIFETIME);
         let mut cells = Vec::new();
         for (access, (_, nodes)) in self.accesses.iter().zip(&route.cells) {
             let client = &self.dispatcher.cells;
             let ticket = match self.expelled_source() {
-                Some((cell, node, home)) if home == access => {
-                    Some(client.ticket_from_expelled(cell, node, home, expires).await?)
+                Some((cell, node, target_access)) if target_access == access => {
+                    Some(client.ticket_from_expelled(cell, node, target_access, expires).await?)
                 }
-                Some(_) | None => client.ticket(access, expires).await.map_err(transient)?,
+                Some(_) | None => client.ticket(access, expires).await.map_err(transient_failure)?,
             };
+
             let Some(ticket) = ticket else { return Ok(None) };
             cells.push(JobCell { cell: access.cell.clone(), account: access.account, nodes: nodes.clone(), ticket });
         }
+
         Ok(Some(cells))
     }
 
-    fn place(&self, route: &Route, watches: &Watches, declined: &Declined) -> Result<Place, CodedFailure> {
+    fn choose_location(
+        &self,
+        route: &JobRoute,
+        watches: &Watches,
+        declined: &DeclinedWorkers,
+    ) -> Result<JobLocation, CodedFailure> {
         let Dispatcher { site, directory, .. } = &self.dispatcher;
         let state = watches.workers.borrow();
         if let Some(worker) = site.choose(route, &state, declined) {
-            return Ok(Place::Worker(worker));
+            return Ok(JobLocation::Worker(worker));
         }
-        if !state.is_complete {
-            for (name, record) in read::workers::all(&directory.local_view()).map_err(transient)? {
+
+        if !state.is_connect_period_over {
+            for (name, record) in read::workers::all(&directory.local_view()).map_err(transient_failure)? {
                 let is_expected = record.down_since.is_none() && !state.workers.contains_key(&name);
                 if is_expected && site.allows(route, record.region.as_ref()) {
-                    return Ok(Place::Pending);
+                    return Ok(JobLocation::Pending);
                 }
             }
         }
+
         if site.allows_built_in(route) {
-            return Ok(Place::BuiltIn);
+            return Ok(JobLocation::BuiltIn);
         }
+
         Err(match declined.first_key_value() {
-            Some((name, (_, why))) => transient(format!("worker {name} cannot run the job: {why}")).into(),
+            Some((name, (_, reason))) => {
+                transient_failure(format!("worker {name} cannot run the job: {reason}")).into()
+            }
             None => CodedFailure {
                 code: ErrorCode::NoWorker,
-                failure: transient(format!("{NO_WORKER} ({}); start one there", route.allowed.join(", "))),
+                failure: transient_failure(format!(
+                    "{NO_WORKER_PREFIX} ({}); start one there",
+                    route.allowed_regions.join(", ")
+                )),
             },
         })
     }
 
-    /// Returns when the job must be restarted. Only unattended jobs move to a better worker, because the others are short or would lose work.
-    async fn until_outdated(
+    /// Waits until the job must be restarted, because its cells or the choice of worker have changed. Only long-running
+    /// background jobs (`runs_unattended`) move when a better worker appears. The others are short or would lose work,
+    /// so they stay on their worker while it is connected.
+    async fn wait_until_outdated(
         &self,
-        (route, place): (&Route, &Place),
+        (route, location): (&JobRoute, &JobLocation),
         watches: &mut Watches,
-        declined: &Declined,
+        declined: &DeclinedWorkers,
     ) -> Result<(), CodedFailure> {
-        let stays = !self.kind.runs_unattended;
+        let is_pinned = !self.kind.runs_unattended;
         while self.route()? == *route {
-            let is_current = match place {
-                Place::BuiltInUntilUpgraded => stays || !matches!(self.tickets(route).await, Ok(Some(_))),
-                Place::Worker(own) if stays => {
-                    self.dispatcher.connections.get(&own.name).is_some_and(|now| now.id == own.id)
+            let is_current = match location {
+                JobLocation::BuiltInUntilUpgraded => {
+                    is_pinned || !matches!(self.issue_tickets(route).await, Ok(Some(_)))
                 }
-                Place::Worker(own) => {
-                    matches!(self.place(route, watches, declined)?, Place::Worker(best) if best.id == own.id)
+                JobLocation::Worker(assigned) if is_pinned => {
+                    self.dispatcher.connections.get(&assigned.name).is_some_and(|current| current.id == assigned.id)
                 }
-                Place::BuiltIn => stays || !matches!(self.place(route, watches, declined)?, Place::Worker(_)),
-                Place::Pending => matches!(self.place(route, watches, declined)?, Place::Pending),
+                JobLocation::Worker(assigned) => {
+                    matches!(self.choose_location(route, watches, declined)?, JobLocation::Worker(best) if best.id == assigned.id)
+                }
+                JobLocation::BuiltIn => {
+                    is_pinned || !matches!(self.choose_location(route, watches, declined)?, JobLocation::Worker(_))
+                }
+                JobLocation::Pending => matches!(self.choose_location(route, watches, declined)?, JobLocation::Pending),
             };
+
             if !is_current {
                 break;
             }
+
             tokio::select! {
                 biased;
                 () = watches.directory.changed() => {}
-                changed = watches.workers.changed() => changed.map_err(transient)?,
-                () = sleep(TICKET_RETRY_PAUSE), if matches!(place, Place::BuiltInUntilUpgraded) => {}
+                changed = watches.workers.changed() => changed.map_err(transient_failure)?,
+                () = sleep(TICKET_RETRY_PAUSE), if matches!(location, JobLocation::BuiltInUntilUpgraded) => {}
             }
         }
+
         Ok(())
     }
 
-    async fn attempt(&self, (route, place): (&Route, &Place), cells: Vec<JobCell>) -> Result<String, TaskError> {
+    async fn attempt(
+        &self,
+        (route, location): (&JobRoute, &JobLocation),
+        cells: Vec<JobCell>,
+    ) -> Result<String, TaskError> {
         let Dispatcher { env, window, bytes_per_second, .. } = &self.dispatcher;
         let (sender, states) = watch::channel(None);
         let task = self.task.clone();
-        match place {
-            Place::Pending => std::future::pending().await,
-            Place::Worker(worker) => {
-                self.count("process");
+        match location {
+            JobLocation::Pending => std::future::pending().await,
+            JobLocation::Worker(worker) => {
+                self.count_job("process");
                 let job = env.rng.u64();
                 let kind = self.kind.name.to_owned();
                 let _assignment = worker.assign(job, sender);
-                let sent = Some(env.clock.wall());
-                worker.send(JobOrder::Start { job, kind, task, cells, bytes_per_second: *bytes_per_second, sent });
+                let sent_at = Some(env.clock.wall());
+                worker.send(JobOrder::Start { job, kind, task, cells, bytes_per_second: *bytes_per_second, sent_at });
+
                 tokio::select! {
                     biased;
-                    ended = self.forward(states) => ended,
-                    never = self.renew(route, worker, job) => match never {},
+                    result = self.forward_reports(states) => result,
+                    never = self.renew_tickets(route, worker, job) => match never {},
                 }
             }
-            Place::BuiltIn | Place::BuiltInUntilUpgraded => {
-                self.count("built-in");
-                let links = self.built_in_links(place).await?;
+            JobLocation::BuiltIn | JobLocation::BuiltInUntilUpgraded => {
+                self.count_job("built-in");
+                let links = self.built_in_links(location).await?;
                 let reporter: Reporter = Arc::new(move |state| drop(sender.send_replace(Some(state))));
-                let pace = Pace::new(env.clock.clone(), *bytes_per_second, window);
-                let _running = self.kind.spawn(task, links, pace, env, reporter);
-                self.forward(states).await
+                let throttle = Throttle::new(env.clock.clone(), *bytes_per_second, window);
+                let _task_guard = self.kind.spawn(task, links, throttle, env, reporter);
+                self.forward_reports(states).await
             }
         }
     }
 
-    async fn built_in_links(&self, place: &Place) -> Result<Vec<Link>, Failure> {
-        if let Some((cell, node, home)) = self.expelled_source() {
-            return self.dispatcher.cells.links_from_expelled(cell, node, home).await;
+    async fn built_in_links(&self, location: &JobLocation) -> Result<Vec<CellClient>, Failure> {
+        if let Some((cell, node, target_access)) = self.expelled_source() {
+            return self.dispatcher.cells.clients_for_expelled_transfer(cell, node, target_access).await;
         }
 
         let mut links = Vec::new();
         for Access { cell, account, peer, .. } in &self.accesses {
-            // A cell may finish its upgrade during this loop, and both sides must use the same key.
-            let peer = peer.as_ref().filter(|_| matches!(place, Place::BuiltIn));
-            let link = self.dispatcher.cells.paired_link(cell, *account, peer).await;
-            links.push(link.map_err(transient)?);
+            // Decide once, from `location`, whether secrets are encrypted for the peer cell. A cell may finish its
+            // upgrade during this loop, and both links must use the same key.
+            let peer = peer.as_ref().filter(|_| matches!(location, JobLocation::BuiltIn));
+            let link = self.dispatcher.cells.paired_client(cell, *account, peer).await;
+            links.push(link.map_err(transient_failure)?);
         }
+
         Ok(links)
     }
 
-    /// The cell and id of the expelled node that the job reads from, and the access that receives its writes.
+    /// Returns the cell and id of the expelled node that the job reads from, and the access to the cell that receives
+    /// the node's writes.
     fn expelled_source(&self) -> Option<(&CellId, NodeId, &Access)> {
-        let [Access { cell, grant: Grant::SendExpelled { node }, .. }, home] = &self.accesses[..] else { return None };
-        Some((cell, *node, home))
+        let [Access { cell, grant: Grant::SendExpelled { node: expelled_node }, .. }, target_access] =
+            &self.accesses[..]
+        else {
+            return None;
+        };
+        Some((cell, *expelled_node, target_access))
     }
 
-    fn count(&self, worker: &'static str) {
+    fn count_job(&self, worker: &'static str) {
         metrics::counter!("bulkhead_transfer_jobs_total", "kind" => self.kind.name, "worker" => worker).increment(1);
     }
 
-    async fn forward(&self, mut states: watch::Receiver<Option<JobState>>) -> Result<String, TaskError> {
+    async fn forward_reports(&self, mut states: watch::Receiver<Option<JobState>>) -> Result<String, TaskError> {
         while states.changed().await.is_ok() {
             match states.borrow_and_update().clone() {
                 Some(JobState::Running { report, .. }) => drop(self.progress.send_replace(report)),
@@ -258,18 +305,19 @@ impl Supervisor {
                 None => {}
             }
         }
-        Err(transient("the control plane is stopping").into())
+
+        Err(transient_failure("the control plane is stopping").into())
     }
 
-    async fn renew(&self, route: &Route, worker: &Connection, job: u64) -> Infallible {
-        let mut pause = TICKET_RENEWAL;
+    async fn renew_tickets(&self, route: &JobRoute, worker: &Connection, job: u64) -> Infallible {
+        let mut pause = TICKET_RENEWAL_INTERVAL;
         loop {
             sleep(pause).await;
-            let unsupported = || transient("a cell no longer supports tickets");
-            pause = match self.tickets(route).await.and_then(|cells| cells.ok_or_else(unsupported)) {
+            let unsupported = || transient_failure("a cell no longer supports tickets");
+            pause = match self.issue_tickets(route).await.and_then(|cells| cells.ok_or_else(unsupported)) {
                 Ok(cells) => {
                     worker.send(JobOrder::Renew { job, cells });
-                    TICKET_RENEWAL
+                    TICKET_RENEWAL_INTERVAL
                 }
                 Err(failure) => {
                     tracing::warn!(account = %self.account, %failure, "could not renew a job's tickets; will retry");

@@ -1,7 +1,7 @@
 //! Schedules host restarts and drains, and keeps the control plane's Raft membership consistent with its hosts.
 
 use crate::{
-    cells::{plan::copies, rules::disks::can_spare_az},
+    cells::{plan::fetch_chunk_reports, rules::disks::can_stop_az},
     context::{Context, controller::Controller},
     directory::{
         changes::Tracker,
@@ -14,140 +14,163 @@ use crate::{
         ProvisionError,
         hosts::{
             Hosts,
-            rules::{CONTROL_PLANE_NODES, Seen},
-            turns::{Fleet, Next, is_ready},
+            restart_permits::{FleetState, PermitDecision, is_ready},
+            rules::{CONTROL_PLANE_NODES, ObservedHost},
         },
     },
 };
 use bulkhead_hosting::{
+    protocol::{CONTROL_PLANE, ROUTER, ports},
     readiness,
-    wire::{CONTROL_PLANE, ROUTER, ports},
 };
 use bulkhead_model::{CellId, NodeId, api::cell::Member};
-use bulkhead_replica::{MembershipError, Replica};
+use bulkhead_raft_store::{MembershipError, Replica};
 use bulkhead_service::jobs::Job;
 use futures::future::join_all;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// The controller of hosts.
-pub struct KeepHosts {
+pub struct HostController {
     cx: Context,
     hosts: Arc<Hosts>,
-    /// The version of the index and the number of changed reports when there was last nothing to do.
-    settled: Option<(u64, u64)>,
-    workers: Tracker,
+    /// The version of the in-memory host index and the report change counter at the last pass that found nothing to do.
+    idle_revision: Option<(u64, u64)>,
+    worker_tracker: Tracker,
 }
 
-impl KeepHosts {
+impl HostController {
     pub fn new(cx: Context, hosts: Arc<Hosts>) -> Self {
-        Self { cx, hosts, settled: None, workers: Tracker::new(keys::META, keys::WORKERS) }
+        Self { cx, hosts, idle_revision: None, worker_tracker: Tracker::new(keys::META, keys::WORKERS) }
     }
 }
 
-impl Job for KeepHosts {
+impl Job for HostController {
     const NAME: &'static str = "hosts";
     type Error = ProvisionError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let cx = &self.cx;
         let hosts = &*self.hosts;
-        // The index must include every committed change.
+        // Wait until the local replica is up to date, so that the in-memory host index includes every committed change.
         drop(cx.directory.view().await?);
+
         let index = hosts.index()?;
         let control_planes: Vec<_> = index.control_planes.iter().map(|host| hosts.with_report(host)).collect();
-        if let Err(error) = follow_hosts(cx.directory.replica(), &control_planes).await {
+        if let Err(error) = sync_membership(cx.directory.replica(), &control_planes).await {
             tracing::info!(%error, "could not update the control plane's members to match its hosts yet");
         }
-        let revision = (index.version, hosts.reports.changes());
-        if self.workers.take_changed(&cx.directory) || self.settled != Some(revision) {
-            self.settled = None;
-            let is_settled = pass(cx, hosts).await?;
-            forget_workers(cx, hosts).await?;
-            self.settled = is_settled.then_some(revision);
+
+        let revision = (index.version, hosts.reports.change_count());
+        if self.worker_tracker.take_changed(&cx.directory) || self.idle_revision != Some(revision) {
+            self.idle_revision = None;
+            let is_idle = advance_restart_permits(cx, hosts).await?;
+            remove_orphaned_workers(cx, hosts).await?;
+            self.idle_revision = is_idle.then_some(revision);
         }
+
         Ok(RECONCILE_INTERVAL)
     }
 }
 
-impl Controller for KeepHosts {
+impl Controller for HostController {
     const RUNS_ON_HOLD: bool = true;
 }
 
-/// Removes the workers of removed hosts once they are down. A connected worker would be recorded again.
-async fn forget_workers(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
+/// Removes the transfer workers of removed hosts once they are down. Removing one earlier is pointless, because a
+/// connected worker would be recorded again.
+async fn remove_orphaned_workers(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
     let view = cx.directory.local_view();
     let workers = read::workers::all(&view)?;
-    let removed = read::hosts::all_removed(&view)?;
+    let removed_hosts = read::hosts::removed_hosts(&view)?;
     drop(view);
     for (name, worker) in workers {
         let was_removed =
-            removed.iter().any(|(_, host)| worker.admin == SocketAddr::new(host.address, ports::WORKER_ADMIN));
+            removed_hosts.iter().any(|(_, host)| worker.admin == SocketAddr::new(host.address, ports::WORKER_ADMIN));
         if worker.down_since.is_some() && was_removed && hosts.worker_token(&name)?.is_none() {
             cx.directory.propose(WorkerCommand::RemoveWorker { name }).await?;
         }
     }
+
     Ok(())
 }
 
-/// Returns whether there is nothing to do until a record or a report changes.
-async fn pass(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
+/// Advances the restart permit (the permission to stop a host's processes) of at most one host. Returns true if there
+/// is nothing to do until a record or a report changes.
+async fn advance_restart_permits(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
     let directory = &cx.directory;
     let view = directory.view().await?;
-    let all = hosts.seen(&view)?;
+    let all_hosts = hosts.with_reports(&view)?;
     let cells = read::cells(&view)?;
-    let restarts = read::rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
+    let is_rollout_restarting = read::rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
     drop(view);
-    hosts.forget_removed(&all).await?;
-    let fleet = Fleet::new(&all, &cells, directory.replica().status().members.len());
-    // One a pass: the next decision must see it.
-    let mut turn = None;
-    let mut needed = Vec::new();
-    for host in &all {
-        let Next::Turn(to) = fleet.next(host) else { continue };
-        let stops = to.is_out() && !host.record.turn.is_out();
-        if stops && let Some(cell) = cell_needing_data(cx, host, &cells).await {
-            needed.push((host.name.clone(), cell));
-        } else if !stops || peers_are_ready(cx, host, &all).await {
-            turn = Some((host, to));
+    hosts.forget_removed(&all_hosts).await?;
+
+    let fleet = FleetState::new(&all_hosts, &cells, directory.replica().status().members.len());
+    // Change only one host per pass, because the next decision depends on this change.
+    let mut next_permit = None;
+    let mut hosts_needed_for_data = Vec::new();
+    for host in &all_hosts {
+        let PermitDecision::ChangeTo(to) = fleet.decide(host) else { continue };
+        let is_stopping = to.is_out_of_service() && !host.record.restart_permit.is_out_of_service();
+        if is_stopping && let Some(cell) = cell_needing_host(cx, host, &cells).await {
+            hosts_needed_for_data.push((host.name.clone(), cell));
+        } else if !is_stopping || peers_are_ready(cx, host, &all_hosts).await {
+            next_permit = Some((host, to));
             break;
         }
     }
-    *hosts.needed_for_data.lock() = needed;
-    if let Some((host, to)) = turn.filter(|(host, to)| !restarts || host.record.turn.is_out() || !to.is_out()) {
+
+    *hosts.needed_for_data.lock() = hosts_needed_for_data;
+    if let Some((host, to)) = next_permit.filter(|(host, to)| {
+        !is_rollout_restarting || host.record.restart_permit.is_out_of_service() || !to.is_out_of_service()
+    }) {
         tracing::info!(host = %host.name, ?to, "a host's maintenance state is changing");
-        let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.turn.clone(), to };
+        let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.restart_permit.clone(), to };
         directory.propose(command).await?;
     }
-    Ok(all.iter().all(|host| fleet.next(host) == Next::Nothing))
+
+    Ok(all_hosts.iter().all(|host| fleet.decide(host) == PermitDecision::NoChange))
 }
 
-/// Asks the nodes that must stand in for a host directly, because the last report of a machine that has just failed still counts.
-async fn peers_are_ready(cx: &Context, host: &Seen, all: &[Seen]) -> bool {
+/// Returns whether the processes that must take over a host's work are ready. They are queried directly, because the
+/// last report of a machine that has just failed is still considered current.
+async fn peers_are_ready(cx: &Context, host: &ObservedHost, all_hosts: &[ObservedHost]) -> bool {
     let client = cx.cells.s3_client();
-    !join_all(peers(host, all).into_iter().map(|admin| readiness::is_ready(&client, admin))).await.contains(&false)
+    !join_all(peer_addresses(host, all_hosts).into_iter().map(|admin| readiness::is_ready(&client, admin)))
+        .await
+        .contains(&false)
 }
 
-fn peers(host: &Seen, all: &[Seen]) -> Vec<SocketAddr> {
-    let mut peers = Vec::new();
-    for other in all.iter().filter(|other| other.record.az != host.record.az) {
-        let shared = other.record.running().filter(|node| host.record.running().any(|own| own.cell == node.cell));
-        peers.extend(shared.filter(|node| is_ready(other, &node.name())).map(|node| node.node.admin));
+fn peer_addresses(host: &ObservedHost, all_hosts: &[ObservedHost]) -> Vec<SocketAddr> {
+    let mut peer_addresses = Vec::new();
+    for other in all_hosts.iter().filter(|other| other.record.az != host.record.az) {
+        let nodes_in_same_cells = other
+            .record
+            .running_nodes()
+            .filter(|node| host.record.running_nodes().any(|own_node| own_node.cell == node.cell));
+
+        peer_addresses
+            .extend(nodes_in_same_cells.filter(|node| is_ready(other, &node.name())).map(|node| node.node.admin));
         if host.record.control_plane.is_some() && is_ready(other, CONTROL_PLANE) {
-            peers.push(SocketAddr::new(other.record.address, ports::API));
+            peer_addresses.push(SocketAddr::new(other.record.address, ports::API));
         }
     }
-    // A router of the same AZ can stand in too.
-    let routers = all.iter().filter(|other| host.record.router && other.name != host.name && is_ready(other, ROUTER));
-    peers.extend(routers.map(|other| SocketAddr::new(other.record.address, ports::ROUTER_ADMIN)));
-    peers
+
+    // A router in the same AZ can also take over.
+    let routers =
+        all_hosts.iter().filter(|other| host.record.router && other.name != host.name && is_ready(other, ROUTER));
+    peer_addresses.extend(routers.map(|other| SocketAddr::new(other.record.address, ports::ROUTER_ADMIN)));
+    peer_addresses
 }
 
-/// A cell whose other AZs lack data. All hosts of one AZ can be drained at the same time.
-async fn cell_needing_data(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]) -> Option<CellId> {
+/// Returns a cell that cannot do without this host, because its other AZs are still missing data. The check assumes
+/// that the host's whole AZ stops, because all hosts of one AZ can be drained at the same time.
+async fn cell_needing_host(cx: &Context, host: &ObservedHost, cells: &[(CellId, Cell)]) -> Option<CellId> {
     for (id, cell) in cells {
-        if !host.record.running().any(|node| node.cell == *id && is_ready(host, &node.name())) {
+        if !host.record.running_nodes().any(|node| node.cell == *id && is_ready(host, &node.name())) {
             continue;
         }
+
         let scheme = match cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure()) {
             Ok(erasure) => erasure.map(|erasure| erasure.scheme),
             Err(error) => {
@@ -155,81 +178,102 @@ async fn cell_needing_data(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]) 
                 None
             }
         };
-        match copies(&cx.cells, id, &cell.nodes).await {
-            Ok(all) if can_spare_az(scheme, &host.record.az, &all) => continue,
+
+        match fetch_chunk_reports(&cx.cells, id, &cell.nodes).await {
+            Ok(reports) if can_stop_az(scheme, &host.record.az, &reports) => continue,
             Ok(_) => {}
             Err(error) => tracing::warn!(cell = %id, %error, "cannot check whether data is missing"),
         }
+
         return Some(id.clone());
     }
+
     None
 }
 
-/// New hosts learn the directory first. The voters change only to three, because two could not lose one.
-async fn follow_hosts(replica: &Replica, all: &[Seen]) -> Result<(), MembershipError> {
-    let wanted: Vec<(&Seen, NodeId)> = all.iter().filter_map(|host| Some((host, host.record.control_plane?))).collect();
-    let group = replica.status();
-    let ids = wanted.iter().map(|(_, node)| *node).collect::<Vec<_>>();
-    let is_in = |members: &[Member], node: NodeId| members.iter().any(|member| member.node == node);
-    let is_complete = wanted.len() == CONTROL_PLANE_NODES;
-    let staying: Vec<NodeId> = ids.iter().copied().filter(|node| is_in(&group.members, *node)).collect();
-    let has_strangers = group.members.iter().chain(&group.learners).any(|member| !ids.contains(&member.node));
-    // A removed host goes first: its successor may have its address.
-    if is_complete && has_strangers && !staying.is_empty() {
-        return replica.set_voters(&staying).await;
+/// Updates the control plane's Raft membership to match its hosts. New hosts join as learners first. The voters only
+/// change to a set of three, because two voters cannot tolerate a failure.
+async fn sync_membership(replica: &Replica, all_hosts: &[ObservedHost]) -> Result<(), MembershipError> {
+    let desired: Vec<(&ObservedHost, NodeId)> =
+        all_hosts.iter().filter_map(|host| Some((host, host.record.control_plane?))).collect();
+    let raft_status = replica.status();
+    let desired_ids = desired.iter().map(|(_, node)| *node).collect::<Vec<_>>();
+    let contains = |members: &[Member], node: NodeId| members.iter().any(|member| member.node == node);
+    let has_all_members = desired.len() == CONTROL_PLANE_NODES;
+    let remaining_voters: Vec<NodeId> =
+        desired_ids.iter().copied().filter(|node| contains(&raft_status.members, *node)).collect();
+    let has_removed_members =
+        raft_status.members.iter().chain(&raft_status.learners).any(|member| !desired_ids.contains(&member.node));
+
+    // Remove the member of a removed host first, because its successor may have the same address.
+    if has_all_members && has_removed_members && !remaining_voters.is_empty() {
+        return replica.set_voters(&remaining_voters).await;
     }
-    for (host, node) in &wanted {
-        let runs = host
+
+    for (host, node) in &desired {
+        let is_running = host
             .report
             .as_ref()
             .and_then(|report| report.process(CONTROL_PLANE))
             .is_some_and(|process| process.running.is_some());
-        if runs && !is_in(&group.members, *node) && !is_in(&group.learners, *node) {
+
+        if is_running && !contains(&raft_status.members, *node) && !contains(&raft_status.learners, *node) {
             let peer = SocketAddr::new(host.record.address, ports::PEER);
             replica.add_learner(&Member { node: *node, az: host.record.az.clone(), peer }).await?;
         }
     }
-    if is_complete && staying != ids && wanted.iter().all(|(host, _)| is_ready(host, CONTROL_PLANE)) {
-        tracing::info!(?ids, "changing the control plane's voters");
-        replica.set_voters(&ids).await?;
+
+    if has_all_members
+        && remaining_voters != desired_ids
+        && desired.iter().all(|(host, _)| is_ready(host, CONTROL_PLANE))
+    {
+        tracing::info!(ids = ?desired_ids, "changing the control plane's voters");
+        replica.set_voters(&desired_ids).await?;
     }
+
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{hosts::apply::tests::serving, provision::blueprints::built_in, testing::World};
+    use crate::{hosts::apply::tests::serving_hosts, provision::blueprints::built_in, testing::World};
     use bulkhead_model::Blueprint;
 
     #[tokio::test]
-    async fn a_serving_host_is_needed_by_a_coded_cell_without_shards_in_other_azs() {
+    async fn serving_host_is_needed_while_other_azs_are_missing_shards() {
         let world = World::start().await;
-        let mut host = serving().0.remove(0);
+        let mut host = serving_hosts().0.remove(0);
         let id: CellId = "c1".parse().expect("a label");
         let mut cells = [(id.clone(), world.record("c1"))];
-        let coded = built_in("dev-coded").expect("built in");
-        std::fs::write(world.dir.path().join("dev-coded.toml"), coded).expect("writable");
+        let coded_blueprint = built_in("dev-coded").expect("built in");
+        std::fs::write(world.dir.path().join("dev-coded.toml"), coded_blueprint).expect("writable");
         cells[0].1.blueprint = "dev-coded".into();
-        cells[0].1.blueprint_hash = Blueprint::parse(coded).expect("valid").hash();
-        assert_eq!(cell_needing_data(&world.cx, &host, &cells).await, Some(id));
+        cells[0].1.blueprint_hash = Blueprint::parse(coded_blueprint).expect("valid").hash();
+        assert_eq!(cell_needing_host(&world.cx, &host, &cells).await, Some(id));
         host.report = None;
-        assert_eq!(cell_needing_data(&world.cx, &host, &cells).await, None, "the node is already down");
+        assert_eq!(cell_needing_host(&world.cx, &host, &cells).await, None, "the node is already down");
     }
 
     #[test]
-    fn the_other_routers_are_asked_before_a_router_stops() {
-        let (mut all, _) = serving();
-        for host in &mut all {
+    fn other_routers_are_checked_before_router_stops() {
+        let (mut all_hosts, _) = serving_hosts();
+        for host in &mut all_hosts {
             host.record.router = true;
             host.report.iter_mut().for_each(|report| report.processes[0].name = ROUTER.into());
         }
-        all[2].record.az = all[0].record.az.clone();
-        let others = [1, 2].map(|at| SocketAddr::new(all[at].record.address, ports::ROUTER_ADMIN));
-        assert_eq!(peers(&all[0], &all), others);
-        all[2].report = None;
-        assert_eq!(peers(&all[0], &all), others[..1], "a router that is known to be down delays nothing");
-        all[0].record.router = false;
-        assert!(peers(&all[0], &all).is_empty());
+
+        all_hosts[2].record.az = all_hosts[0].record.az.clone();
+        let other_routers = [1, 2].map(|index| SocketAddr::new(all_hosts[index].record.address, ports::ROUTER_ADMIN));
+        assert_eq!(peer_addresses(&all_hosts[0], &all_hosts), other_routers);
+        all_hosts[2].report = None;
+        assert_eq!(
+            peer_addresses(&all_hosts[0], &all_hosts),
+            other_routers[..1],
+            "a router that is known to be down is not waited for"
+        );
+
+        all_hosts[0].record.router = false;
+        assert!(peer_addresses(&all_hosts[0], &all_hosts).is_empty());
     }
 }

@@ -3,46 +3,52 @@
 #![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
 
 use crate::{directory::record::hosts::WorkerRole, http::endpoint::Endpoint};
-use bulkhead_hosting::wire::{
-    Answer, AskTerms, Enrol, Enrolled, Host, Invited, Report, Roles, ServerOrders, ServerReport, Terms,
+use bulkhead_hosting::protocol::{
+    EnrolRequest, EnrolResponse, Host, HostReport, InviteResponse, JoinRequirements, JoinRequirementsRequest,
+    ReportResponse, Roles, ServerOrders, ServerReport,
 };
 use bulkhead_model::Az;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub const INVITE: Endpoint<Invite, Invited> =
+pub const INVITE: Endpoint<InviteRequest, InviteResponse> =
     Endpoint::post("/v1/invitations", "Invite a machine to become a host. The token is shown only once.")
-        .admin()
+        .require_admin()
         .status(201);
 pub const LIST: Endpoint<(), Vec<Host>> = Endpoint::get("/v1/hosts", "List hosts.");
 pub const SHOW: Endpoint<(), Host, 1> = Endpoint::get("/v1/hosts/{host}", "Get a host.");
 pub const REMOVE: Endpoint<(), (), 1> =
-    Endpoint::delete("/v1/hosts/{host}", "Remove a host that runs no cell nodes.").admin();
+    Endpoint::delete("/v1/hosts/{host}", "Remove a host that runs no cell nodes.").require_admin();
 pub const DRAIN: Endpoint<(), Host, 1> = Endpoint::post(
     "/v1/hosts/{host}/drain",
     "Stop the host's processes as soon as it is safe. They start again after a reboot.",
 );
 pub const RESUME: Endpoint<(), Host, 1> =
     Endpoint::post("/v1/hosts/{host}/resume", "Return a drained host to service without a reboot.");
-pub const REPORT: Endpoint<Report, Answer> =
-    Endpoint::ask("/v1/host/report", "Report a host's status and get its desired state.").hosts();
+pub const REPORT: Endpoint<HostReport, ReportResponse> =
+    Endpoint::post_read_only("/v1/host/report", "Report a host's status and get its desired state.").hosts_only();
 pub const BUILD: Endpoint<(), (), 1> =
-    Endpoint::get("/v1/host/builds/{build}", "Download a build, if this node has it.").hosts();
+    Endpoint::get("/v1/host/builds/{build}", "Download a build, if this node has it.").hosts_only();
 pub const SERVER_REPORT: Endpoint<ServerReport, ServerOrders> =
-    Endpoint::ask("/v1/servers/report", "Report a supervisor's status and get the build to run.")
-        .admin()
-        .machines()
-        .workers();
+    Endpoint::post_read_only("/v1/servers/report", "Report a supervisor's status and get the build to run.")
+        .require_admin()
+        .allow_machines()
+        .allow_workers();
 pub const SERVER_BUILD: Endpoint<(), (), 1> =
-    Endpoint::get("/v1/servers/builds/{build}", "Download a build, if this node has it.").admin().machines().workers();
+    Endpoint::get("/v1/servers/builds/{build}", "Download a build, if this node has it.")
+        .require_admin()
+        .allow_machines()
+        .allow_workers();
 
-// The enrolment listener serves these two. It checks the invitation in the body instead of a token.
-pub const TERMS: Endpoint<AskTerms, Terms> = Endpoint::ask("/v1/terms", "Get the requirements for joining as a host.");
-pub const ENROL: Endpoint<Enrol, Enrolled> = Endpoint::post("/v1/enrol", "Join as a host.");
+// The enrolment listener serves the next two endpoints. It checks the invitation in the body instead of a token.
+pub const JOIN_REQUIREMENTS: Endpoint<JoinRequirementsRequest, JoinRequirements> =
+    Endpoint::post_read_only("/v1/terms", "Get the requirements for joining as a host.");
+pub const ENROL: Endpoint<EnrolRequest, EnrolResponse> = Endpoint::post("/v1/enrol", "Join as a host.");
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Invite {
+#[schemars(rename = "Invite")]
+pub struct InviteRequest {
     pub az: Az,
     #[serde(default)]
     pub roles: Roles,

@@ -1,4 +1,4 @@
-//! The machines of a fleet on its own servers: enrolment, drains and removal.
+//! Hosts, which are the operator's own servers that have joined the fleet: enrolment, drains and removal.
 
 pub(crate) mod api;
 pub mod apply;

@@ -5,42 +5,43 @@ use crate::{
     directory::{read, record::hosts::DesiredState},
     provision::hosts::{
         Hosts,
-        turns::{Fleet, Next},
+        restart_permits::{FleetState, PermitDecision},
     },
 };
-use bulkhead_hosting::wire::{Host, HostState};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_hosting::protocol::{Host, HostState};
+use bulkhead_raft_store::{Reader, StoreError};
 use std::collections::BTreeSet;
 
 /// All hosts as operators see them.
-pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
-    let all = hosts.seen(view)?;
+pub fn describe_hosts(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
+    let all_hosts = hosts.with_reports(view)?;
     let cells = read::cells(view)?;
-    let fleet = Fleet::new(&all, &cells, cx.directory.replica().status().members.len());
-    let shown = all.iter().map(|host| {
+    let fleet = FleetState::new(&all_hosts, &cells, cx.directory.replica().status().members.len());
+    let descriptions = all_hosts.iter().map(|host| {
         let record = host.record.clone();
         let report = host.report.clone();
-        let waits = match fleet.next(host) {
-            Next::Waits(what) => Some(format!("waiting for {what}")),
-            Next::Turn(_) => {
-                let needed = hosts.needed_for_data.lock();
-                let found = needed.iter().find(|(name, _)| *name == host.name);
-                found.map(|(_, cell)| format!("waiting for the other AZs of cell {cell} to repair their missing data"))
+        let wait_reason = match fleet.decide(host) {
+            PermitDecision::Wait(condition) => Some(format!("waiting for {condition}")),
+            PermitDecision::ChangeTo(_) => {
+                let needed_hosts = hosts.needed_for_data.lock();
+                let entry = needed_hosts.iter().find(|(name, _)| *name == host.name);
+                entry.map(|(_, cell)| format!("waiting for the other AZs of cell {cell} to repair their missing data"))
             }
-            Next::Nothing => None,
+            PermitDecision::NoChange => None,
         };
+
         let processes = report.iter().flat_map(|report| &report.processes);
         let builds: BTreeSet<_> = processes.filter_map(|process| Some(process.running.clone()?.build)).collect();
         Host {
             name: host.name.clone(),
             roles: record.roles(),
             state: fleet.state(host),
-            waits_for: waits.into_iter().chain(report.iter().flat_map(|report| report.troubles.clone())).collect(),
+            waits_for: wait_reason.into_iter().chain(report.iter().flat_map(|report| report.errors.clone())).collect(),
             nodes: record
                 .nodes
                 .into_iter()
-                .filter(|placed| placed.desired != DesiredState::Remove)
-                .map(|placed| placed.node)
+                .filter(|placed_node| placed_node.desired != DesiredState::Remove)
+                .map(|placed_node| placed_node.node)
                 .collect(),
             az: record.az,
             address: record.address,
@@ -49,17 +50,22 @@ pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>
             report,
         }
     });
-    Ok(shown.collect())
+
+    Ok(descriptions.collect())
 }
 
-/// The hosts that are not serving or report a problem. Reads all hosts only after one has changed or fallen silent.
-pub fn troubled(cx: &Context, hosts: &Hosts) -> Result<Vec<Host>, StoreError> {
-    let revision = (hosts.index()?.version, hosts.reports.changes(), hosts.reports.reporting());
-    if let Some((_, known)) = hosts.troubled.lock().as_ref().filter(|(of, _)| *of == revision) {
-        return Ok(known.clone());
+/// Returns the hosts that are not serving or that report a problem. Reads all hosts only after one has changed or has
+/// stopped reporting.
+pub fn hosts_with_problems(cx: &Context, hosts: &Hosts) -> Result<Vec<Host>, StoreError> {
+    let revision = (hosts.index()?.version, hosts.reports.change_count(), hosts.reports.reporting_count());
+    if let Some((_, cached)) =
+        hosts.hosts_needing_attention.lock().as_ref().filter(|(cached_revision, _)| *cached_revision == revision)
+    {
+        return Ok(cached.clone());
     }
-    let mut all = shown(cx, hosts, &cx.directory.local_view())?;
-    all.retain(|host| host.state != HostState::Serving || !host.waits_for.is_empty());
-    *hosts.troubled.lock() = Some((revision, all.clone()));
-    Ok(all)
+
+    let mut all_hosts = describe_hosts(cx, hosts, &cx.directory.local_view())?;
+    all_hosts.retain(|host| host.state != HostState::Serving || !host.waits_for.is_empty());
+    *hosts.hosts_needing_attention.lock() = Some((revision, all_hosts.clone()));
+    Ok(all_hosts)
 }

@@ -1,17 +1,17 @@
-//! Reads invitations.
+//! Reads host invitations from the directory.
 
 use super::record::Invitation;
 use crate::directory::{
     keys,
-    read::{get, text_id, within},
+    read::{get, parse_text_id, scan_prefix},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 pub fn invitation(view: &dyn Reader, digest: &str) -> Result<Option<Invitation>, StoreError> {
     get(view, keys::META, &keys::invitation(digest))
 }
 
-/// Each with the digest of its token.
+/// Returns all invitations, each with the digest of its token.
 pub fn invitations(view: &dyn Reader) -> Result<Vec<(String, Invitation)>, StoreError> {
-    within(view, keys::INVITATIONS, |rest| text_id("an invitation", rest))
+    scan_prefix(view, keys::INVITATIONS, |key_suffix| parse_text_id("an invitation", key_suffix))
 }

@@ -3,11 +3,11 @@
 use super::{
     error::Failure,
     idempotency,
-    sessions::{self, Sessions, sso::PERSON},
+    sessions::{self, Sessions, sso::PERSON_PREFIX},
 };
 use crate::directory::{
     Directory,
-    caller::{self, Caller, FIRST_TOKEN},
+    caller::{self, Caller, INITIAL_TOKEN_NAME},
     read,
 };
 use axum::{
@@ -23,49 +23,50 @@ use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
 /// Caller name of routers and cells.
-const MACHINES: &str = "machine";
+const MACHINE_CALLER: &str = "machine";
 /// Caller name of transfer workers.
-pub const WORKERS: &str = "a transfer worker";
-/// The caller name of a host is this and its name.
-pub const HOST: &str = "host ";
-const REMOVED_HOST: &str = "a removed host";
+pub const WORKER_CALLER: &str = "a transfer worker";
+/// The prefix of a host's caller name. The host's name follows it.
+pub const HOST_CALLER_PREFIX: &str = "host ";
+const REMOVED_HOST_CALLER: &str = "a removed host";
 
-/// What a call requires of its caller.
+/// The access requirements of an API call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Access {
     pub role: Role,
-    /// Whether routers and cells may make the call too.
-    pub machines: bool,
+    /// Whether routers and cells may also make the call, with the machine token.
+    pub allows_machines: bool,
     /// Whether the workers' token is accepted too.
-    pub workers: bool,
+    pub allows_workers: bool,
     /// Whether the call is for hosts only.
-    pub hosts: bool,
+    pub is_hosts_only: bool,
     /// Whether the call can change something, and so may carry an idempotency key.
-    pub changes: bool,
-    /// Whether a session may make the call. Calls with which a session could renew itself require a permanent token.
-    pub sessions: bool,
+    pub mutates: bool,
+    /// Whether a session token may make the call. False for calls that create tokens or sessions, so that a session
+    /// cannot renew itself.
+    pub allows_sessions: bool,
     /// Whether authentication is left to the handler.
-    pub anonymous: bool,
+    pub allows_anonymous: bool,
 }
 
 impl Access {
     /// Allows every operator.
     pub const READ: Self = Self {
         role: Role::ReadOnly,
-        machines: false,
-        workers: false,
-        hosts: false,
-        changes: false,
-        sessions: true,
-        anonymous: false,
+        allows_machines: false,
+        allows_workers: false,
+        is_hosts_only: false,
+        mutates: false,
+        allows_sessions: true,
+        allows_anonymous: false,
     };
 }
 
 /// The tokens from the configuration.
 pub struct Tokens {
-    /// May make every call.
+    /// The admin token, which authorises every call.
     pub admin: Token,
-    /// For routers and cells: routing, buckets, settings and status.
+    /// The token of routers and cells. It authorises the calls for routing, buckets, settings and status.
     pub machine: Token,
     /// The file with the token of transfer workers. The file need not exist.
     pub worker_file: std::path::PathBuf,
@@ -74,112 +75,133 @@ pub struct Tokens {
 }
 
 /// Authenticates callers by the tokens of the configuration and of the directory.
-pub struct Gatekeeper {
+pub struct Authenticator {
     pub tokens: Tokens,
     pub directory: Directory,
 }
 
-impl Gatekeeper {
-    /// The own fleet, if it is known. Refuses a router or cell that names another: it would take this fleet's names, or give its own away.
-    fn fleet(&self, sent: &HeaderMap) -> Result<Option<FleetId>, Failure> {
-        let own = read::fleet(&self.directory.local_view()).map_err(crate::directory::DirectoryError::from)?;
-        let named = sent.get(headers::FLEET).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
-        match (own.map(|own| own.id), named) {
-            (Some(own), Some(named)) if named != Some(own) => Err(Failure::other_fleet(own)),
-            (own, _) => Ok(own),
+impl Authenticator {
+    /// Returns this fleet's id, if it is known. Rejects a router or cell that sends another fleet's id, because the two
+    /// fleets could otherwise claim each other's bucket names.
+    fn check_fleet(&self, request_headers: &HeaderMap) -> Result<Option<FleetId>, Failure> {
+        let own_fleet = read::fleet(&self.directory.local_view()).map_err(crate::directory::DirectoryError::from)?;
+        let claimed_fleet =
+            request_headers.get(headers::FLEET).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
+        match (own_fleet.map(|own_fleet| own_fleet.id), claimed_fleet) {
+            (Some(own_fleet), Some(claimed_fleet)) if claimed_fleet != Some(own_fleet) => {
+                Err(Failure::other_fleet(own_fleet))
+            }
+            (own_fleet, _) => Ok(own_fleet),
         }
     }
 
     /// Whether the request has the token of an operator, with any role.
-    pub fn knows(&self, headers: &HeaderMap) -> bool {
-        self.caller(headers, Access::READ).is_ok()
+    pub fn is_operator(&self, headers: &HeaderMap) -> bool {
+        self.authenticate(headers, Access::READ).is_ok()
     }
 
     /// Issues a session in exchange for the request's permanent operator token.
     pub fn exchange_token(&self, headers: &HeaderMap) -> Result<CreatedSession, Failure> {
-        let caller = self.caller(headers, Access { sessions: false, ..Access::READ })?;
-        Ok(self.tokens.sessions.for_token(caller, &digest(bearer(headers)?.as_bytes())))
+        let caller = self.authenticate(headers, Access { allows_sessions: false, ..Access::READ })?;
+        Ok(self.tokens.sessions.for_token(caller, &digest(bearer_token(headers)?.as_bytes())))
     }
 
-    /// A host's token begins with its name.
-    fn host(&self, headers: &HeaderMap) -> Result<Caller, Failure> {
-        let token = bearer(headers)?;
-        let named = token.split_once('.').and_then(|(name, _)| Some((name.parse().ok()?, digest(token.as_bytes()))));
-        let (name, digest) = named.ok_or_else(Failure::unauthorized)?;
+    /// Authenticates a host. A host's token starts with the host's name.
+    fn authenticate_host(&self, headers: &HeaderMap) -> Result<Caller, Failure> {
+        let token = bearer_token(headers)?;
+        let parsed = token.split_once('.').and_then(|(name, _)| Some((name.parse().ok()?, digest(token.as_bytes()))));
+        let (name, digest) = parsed.ok_or_else(Failure::unauthorized)?;
         let view = self.directory.local_view();
         let name = match read::hosts::host(&view, &name)? {
-            Some(_) if read::is_revoked(&view, &digest)? => REMOVED_HOST.into(),
-            Some(host) if auth::equal(host.token_digest.as_bytes(), digest.as_bytes()) => format!("{HOST}{name}"),
-            Some(_) | None => {
-                read::hosts::removed(&view, &digest)?.map(|_| REMOVED_HOST.into()).ok_or_else(Failure::unauthorized)?
+            Some(_) if read::is_revoked(&view, &digest)? => REMOVED_HOST_CALLER.into(),
+            Some(host) if auth::constant_time_eq(host.token_digest.as_bytes(), digest.as_bytes()) => {
+                format!("{HOST_CALLER_PREFIX}{name}")
             }
+            Some(_) | None => read::hosts::removed_host(&view, &digest)?
+                .map(|_| REMOVED_HOST_CALLER.into())
+                .ok_or_else(Failure::unauthorized)?,
         };
+
         Ok(Caller { name, role: Role::ReadOnly })
     }
 
-    fn caller(&self, headers: &HeaderMap, access: Access) -> Result<Caller, Failure> {
-        if access.hosts {
-            return self.host(headers);
+    fn authenticate(&self, headers: &HeaderMap, access: Access) -> Result<Caller, Failure> {
+        if access.is_hosts_only {
+            return self.authenticate_host(headers);
         }
+
         // Every token is compared in full, so that the response time reveals nothing about them.
-        let admin = self.tokens.admin.is_presented(headers);
-        let machine = self.tokens.machine.is_presented(headers);
+        let is_admin = self.tokens.admin.is_presented(headers);
+        let is_machine = self.tokens.machine.is_presented(headers);
         let caller = |name: &str, role| Caller { name: name.to_owned(), role };
-        if admin {
+        if is_admin {
             if read::is_revoked(&self.directory.local_view(), &digest(self.tokens.admin.as_bytes()))? {
                 return Err(Failure::forbidden(
-                    "the first admin token is revoked; specify another with --token-file, or write a new token to \
-                     the control plane's token_file and restart the control plane",
+                    "the first admin token is revoked; specify another with --token-file, or write a new token to the \
+                     control plane's token_file and restart the control plane",
                 ));
             }
-            return Ok(caller(FIRST_TOKEN, Role::Admin));
+            return Ok(caller(INITIAL_TOKEN_NAME, Role::Admin));
         }
-        if machine {
-            return if access.machines { Ok(caller(MACHINES, Role::ReadOnly)) } else { Err(Failure::unauthorized()) };
+
+        if is_machine {
+            return if access.allows_machines {
+                Ok(caller(MACHINE_CALLER, Role::ReadOnly))
+            } else {
+                Err(Failure::unauthorized())
+            };
         }
-        // A fleet without workers has no such file.
-        if access.workers
+
+        // The file of the worker token does not exist in a fleet without workers, so a read error only means that the
+        // token does not match.
+        if access.allows_workers
             && bulkhead_service::config::read_token(&self.tokens.worker_file)
                 .is_ok_and(|token| token.is_presented(headers))
         {
-            return Ok(caller(WORKERS, Role::ReadOnly));
+            return Ok(caller(WORKER_CALLER, Role::ReadOnly));
         }
-        let token = bearer(headers)?;
-        let found =
-            if token.starts_with(sessions::PREFIX) { self.session(token, access)? } else { self.stored_token(token)? };
-        if found.role < access.role {
-            let Caller { name, role } = found;
-            let kind = if name.starts_with(PERSON) { "user" } else { "token" };
+
+        let token = bearer_token(headers)?;
+        let authenticated = if token.starts_with(sessions::TOKEN_PREFIX) {
+            self.authenticate_session(token, access)?
+        } else {
+            self.authenticate_stored_token(token)?
+        };
+
+        if authenticated.role < access.role {
+            let Caller { name, role } = authenticated;
+            let kind = if name.starts_with(PERSON_PREFIX) { "user" } else { "token" };
             return Err(Failure::forbidden(format!(
                 "this request requires role {}, but {kind} {name} has role {role}",
                 access.role
             )));
         }
-        Ok(found)
+
+        Ok(authenticated)
     }
 
-    fn stored_token(&self, token: &str) -> Result<Caller, Failure> {
+    fn authenticate_stored_token(&self, token: &str) -> Result<Caller, Failure> {
         let digest = digest(token.as_bytes());
-        let found = read::tokens(&self.directory.local_view())?.into_iter().fold(None, |found, (name, record)| {
-            let is_it = auth::equal(record.digest.as_bytes(), digest.as_bytes());
-            if is_it { Some(Caller { name, role: record.role }) } else { found }
+        let matched = read::tokens(&self.directory.local_view())?.into_iter().fold(None, |matched, (name, record)| {
+            let is_match = auth::constant_time_eq(record.digest.as_bytes(), digest.as_bytes());
+            if is_match { Some(Caller { name, role: record.role }) } else { matched }
         });
-        found.ok_or_else(Failure::unauthorized)
+        matched.ok_or_else(Failure::unauthorized)
     }
 
-    fn session(&self, token: &str, access: Access) -> Result<Caller, Failure> {
+    fn authenticate_session(&self, token: &str, access: Access) -> Result<Caller, Failure> {
         let revocations = read::restrictions(&self.directory.local_view(), None)?;
-        let caller = self.tokens.sessions.caller(token, &revocations, |name| self.digest_of(name))?;
-        if !access.sessions {
+        let caller = self.tokens.sessions.authenticate(token, &revocations, |name| self.token_digest(name))?;
+        if !access.allows_sessions {
             return Err(Failure::forbidden("a session cannot create tokens or other sessions; use a permanent token"));
         }
         Ok(caller)
     }
 
     /// The digest of the token with this name, unless it is revoked.
-    fn digest_of(&self, name: &str) -> Result<Option<String>, Failure> {
+    fn token_digest(&self, name: &str) -> Result<Option<String>, Failure> {
         let view = self.directory.local_view();
-        if name == FIRST_TOKEN {
+        if name == INITIAL_TOKEN_NAME {
             let digest = digest(self.tokens.admin.as_bytes());
             return Ok((!read::is_revoked(&view, &digest)?).then_some(digest));
         }
@@ -187,7 +209,7 @@ impl Gatekeeper {
     }
 }
 
-pub fn bearer(headers: &HeaderMap) -> Result<&str, Failure> {
+pub fn bearer_token(headers: &HeaderMap) -> Result<&str, Failure> {
     let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     token.ok_or_else(Failure::unauthorized)
 }
@@ -197,28 +219,33 @@ pub fn digest(token: &[u8]) -> String {
     hex::encode(Sha256::digest(token))
 }
 
-/// Middleware: rejects callers without permission, runs the request in the caller's name, and executes a write with an idempotency key once.
+/// Middleware that rejects callers without permission, runs the request on behalf of the caller, and executes a write
+/// with an idempotency key only once.
 pub async fn guard(
-    State((gatekeeper, access)): State<(Arc<Gatekeeper>, Access)>,
+    State((authenticator, access)): State<(Arc<Authenticator>, Access)>,
     request: Request,
     next: Next,
 ) -> Response {
-    if access.anonymous {
+    if access.allows_anonymous {
         return next.run(request).await;
     }
-    let known = gatekeeper.caller(request.headers(), access);
-    let (caller, fleet) = match known.and_then(|caller| Ok((caller, gatekeeper.fleet(request.headers())?))) {
-        Ok(known) => known,
-        Err(failure) => return failure.into_response(),
-    };
+
+    let authenticated = authenticator.authenticate(request.headers(), access);
+    let (caller, fleet) =
+        match authenticated.and_then(|caller| Ok((caller, authenticator.check_fleet(request.headers())?))) {
+            Ok(authenticated) => authenticated,
+            Err(failure) => return failure.into_response(),
+        };
+
     let mut response = caller::scope(caller.clone(), async {
-        if access.changes {
-            idempotency::once(&gatekeeper.directory, &caller, request, next).await
+        if access.mutates {
+            idempotency::run_once(&authenticator.directory, &caller, request, next).await
         } else {
             next.run(request).await
         }
     })
     .await;
+
     if let Some(fleet) = fleet {
         response.headers_mut().insert(headers::FLEET, HeaderValue::try_from(fleet.to_string()).expect("hex digits"));
     }

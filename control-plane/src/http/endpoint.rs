@@ -1,4 +1,5 @@
-//! A call of the API with its types. The server registers a handler for it, the OpenAPI document describes it, and the command line calls it.
+//! Typed definitions of API calls. The server registers a handler for each, the OpenAPI document describes them, and
+//! the CLI calls them.
 
 use super::access::Access;
 use bulkhead_api::Role;
@@ -6,13 +7,14 @@ use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{fmt::Display, marker::PhantomData};
 
-/// A call whose body is a `Q`, whose response is an `A`, and whose path has `IDS` parameters. `()` stands for no JSON document.
+/// An API call whose request body is a `Q`, whose response is an `A`, and whose path has `IDS` parameters. The type
+/// `()` means that there is no JSON body.
 pub struct Endpoint<Q, A, const IDS: usize = 0> {
     pub call: Call,
     types: PhantomData<fn(Q) -> A>,
 }
 
-/// What an [`Endpoint`] says apart from its types.
+/// The parts of an [`Endpoint`] that do not depend on its types.
 #[derive(Clone)]
 pub struct Call {
     pub method: Method,
@@ -21,15 +23,15 @@ pub struct Call {
     pub access: Access,
     /// The name and description of each query parameter.
     pub query: &'static [(&'static str, &'static str)],
-    /// The status of a success.
+    /// The HTTP status of a successful response.
     pub status: u16,
 }
 
 impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
-    const fn new(method: Method, changes: bool, path: &'static str, summary: &'static str) -> Self {
-        assert!(parameters(path) == IDS, "the path has another number of parameters than the type");
-        let role = if changes { Role::Operator } else { Role::ReadOnly };
-        let access = Access { role, changes, ..Access::READ };
+    const fn new(method: Method, mutates: bool, path: &'static str, summary: &'static str) -> Self {
+        assert!(count_parameters(path) == IDS, "the path has another number of parameters than the type");
+        let role = if mutates { Role::Operator } else { Role::ReadOnly };
+        let access = Access { role, mutates, ..Access::READ };
         Self { call: Call { method, path, summary, access, query: &[], status: 200 }, types: PhantomData }
     }
 
@@ -37,8 +39,8 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
         Self::new(Method::GET, false, path, summary)
     }
 
-    /// A read that has a body, and is therefore a POST.
-    pub const fn ask(path: &'static str, summary: &'static str) -> Self {
+    /// Defines a read-only call that uses POST because it has a request body.
+    pub const fn post_read_only(path: &'static str, summary: &'static str) -> Self {
         Self::new(Method::POST, false, path, summary)
     }
 
@@ -55,38 +57,38 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
     }
 
     /// Requires the admin role.
-    pub const fn admin(mut self) -> Self {
+    pub const fn require_admin(mut self) -> Self {
         self.call.access.role = Role::Admin;
         self
     }
 
     /// Allows routers and cells too.
-    pub const fn machines(mut self) -> Self {
-        self.call.access.machines = true;
+    pub const fn allow_machines(mut self) -> Self {
+        self.call.access.allows_machines = true;
         self
     }
 
     /// Also allows transfer workers.
-    pub const fn workers(mut self) -> Self {
-        self.call.access.workers = true;
+    pub const fn allow_workers(mut self) -> Self {
+        self.call.access.allows_workers = true;
         self
     }
 
-    /// Allows hosts, and nobody else.
-    pub const fn hosts(mut self) -> Self {
-        self.call.access.hosts = true;
+    /// Allows only hosts.
+    pub const fn hosts_only(mut self) -> Self {
+        self.call.access.is_hosts_only = true;
         self
     }
 
     /// Requires a permanent token.
     pub const fn no_sessions(mut self) -> Self {
-        self.call.access.sessions = false;
+        self.call.access.allows_sessions = false;
         self
     }
 
     /// Allows everyone. The handler must authenticate the caller.
-    pub const fn anonymous(mut self) -> Self {
-        self.call.access.anonymous = true;
+    pub const fn allow_anonymous(mut self) -> Self {
+        self.call.access.allows_anonymous = true;
         self
     }
 
@@ -100,60 +102,60 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
         self
     }
 
-    fn fill(self, ids: [&dyn Display; IDS]) -> Target<Q, A> {
+    fn fill_path(self, ids: [&dyn Display; IDS]) -> Target<Q, A> {
         let mut ids = ids.into_iter();
-        let fill = |part: &str| match part.starts_with('{').then(|| ids.next()).flatten() {
-            Some(id) => encoded(id),
+        let fill_segment = |part: &str| match part.starts_with('{').then(|| ids.next()).flatten() {
+            Some(id) => percent_encode(id),
             None => part.to_owned(),
         };
-        let path = self.call.path.split('/').map(fill).collect::<Vec<_>>().join("/");
+        let path = self.call.path.split('/').map(fill_segment).collect::<Vec<_>>().join("/");
         Target { method: self.call.method, path, types: PhantomData }
     }
 }
 
-fn encoded(value: &dyn Display) -> String {
+fn percent_encode(value: &dyn Display) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(&value.to_string(), RESERVED).to_string()
 }
 
-const fn parameters(path: &str) -> usize {
+const fn count_parameters(path: &str) -> usize {
     let mut rest = path.as_bytes();
     let mut count = 0;
-    while let [first, others @ ..] = rest {
+    while let [first, tail @ ..] = rest {
         count += (*first == b'{') as usize;
-        rest = others;
+        rest = tail;
     }
     count
 }
 
 impl<Q, A> Endpoint<Q, A> {
     pub fn target(self) -> Target<Q, A> {
-        self.fill([])
+        self.fill_path([])
     }
 }
 
 impl<Q, A> Endpoint<Q, A, 1> {
-    pub fn of(self, id: &impl Display) -> Target<Q, A> {
-        self.fill([id])
+    pub fn with_ids(self, id: &impl Display) -> Target<Q, A> {
+        self.fill_path([id])
     }
 }
 
 impl<Q, A> Endpoint<Q, A, 2> {
-    pub fn of(self, first: &impl Display, second: &impl Display) -> Target<Q, A> {
-        self.fill([first, second])
+    pub fn with_ids(self, first: &impl Display, second: &impl Display) -> Target<Q, A> {
+        self.fill_path([first, second])
     }
 }
 
 impl<Q, A> Endpoint<Q, A, 3> {
-    pub fn of(self, first: &impl Display, second: &impl Display, third: &impl Display) -> Target<Q, A> {
-        self.fill([first, second, third])
+    pub fn with_ids(self, first: &impl Display, second: &impl Display, third: &impl Display) -> Target<Q, A> {
+        self.fill_path([first, second, third])
     }
 }
 
 /// An [`Endpoint`] with its parameters filled in.
 pub struct Target<Q, A> {
     pub method: Method,
-    /// Includes the query.
+    /// The path, including the query string.
     pub path: String,
     types: PhantomData<fn(Q) -> A>,
 }
@@ -161,18 +163,18 @@ pub struct Target<Q, A> {
 impl<Q, A> Target<Q, A> {
     /// Adds a query parameter if it has a value.
     #[must_use]
-    pub fn with(mut self, name: &str, value: Option<impl Display>) -> Self {
+    pub fn with_query(mut self, name: &str, value: Option<impl Display>) -> Self {
         if let Some(value) = value {
             let separator = if self.path.contains('?') { '&' } else { '?' };
-            self.path += &format!("{separator}{name}={}", encoded(&value));
+            self.path += &format!("{separator}{name}={}", percent_encode(&value));
         }
         self
     }
 
     /// Adds the query parameters that have a value.
     #[must_use]
-    pub fn with_all(self, parameters: &[(&str, Option<String>)]) -> Self {
-        parameters.iter().fold(self, |target, (name, value)| target.with(name, value.as_ref()))
+    pub fn with_queries(self, parameters: &[(&str, Option<String>)]) -> Self {
+        parameters.iter().fold(self, |target, (name, value)| target.with_query(name, value.as_ref()))
     }
 }
 
@@ -187,9 +189,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_fill_the_path_in_order_and_everything_is_encoded() {
+    fn ids_fill_path_in_order_and_values_are_percent_encoded() {
         const KEY: Endpoint<(), (), 2> = Endpoint::get("/v1/accounts/{account}/keys/{key}", "");
-        let target = KEY.of(&"team a/b", &7).with("from", Some("14:05+01")).with("to", None::<u8>).with("by", Some(1));
+        let target = KEY
+            .with_ids(&"team a/b", &7)
+            .with_query("from", Some("14:05+01"))
+            .with_query("to", None::<u8>)
+            .with_query("by", Some(1));
         assert_eq!(target.path, "/v1/accounts/team%20a%2Fb/keys/7?from=14%3A05%2B01&by=1");
     }
 }

@@ -1,8 +1,8 @@
-//! Errors of the API: a status, a stable code, and a message that says what would be accepted.
+//! Errors of the API. Each has a status, a stable code, and a message that explains which input would be accepted.
 
 use crate::{
     cell_client::CellError,
-    directory::{DirectoryError, command::Refusal, rules::account::InvalidAccount},
+    directory::{DirectoryError, command::Rejection, rules::account::InvalidAccount},
     provision::ProvisionError,
 };
 use axum::{
@@ -44,7 +44,7 @@ impl Failure {
         Self::unauthenticated("send a valid token as Authorization: Bearer <token>")
     }
 
-    /// As [`Failure::unauthorized`], with the reason why the credentials were rejected.
+    /// Like [`Failure::unauthorized`], but with the reason that the credentials were rejected.
     pub fn unauthenticated(message: impl ToString) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
@@ -70,13 +70,14 @@ impl Failure {
     }
 
     /// The caller belongs to another fleet.
-    pub fn other_fleet(own: FleetId) -> Self {
-        let message = format!("this control plane belongs to fleet {own}, but the caller belongs to another fleet");
+    pub fn other_fleet(own_fleet: FleetId) -> Self {
+        let message =
+            format!("this control plane belongs to fleet {own_fleet}, but the caller belongs to another fleet");
         Self::new(StatusCode::CONFLICT, OTHER_FLEET, message)
     }
 
     /// The request is well-formed but cannot be accepted.
-    pub fn refused(message: impl ToString) -> Self {
+    pub fn rejected(message: impl ToString) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "refused", message)
     }
 
@@ -85,8 +86,8 @@ impl Failure {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE, message)
     }
 
-    /// The request may have been executed, or may still be. The caller has to check.
-    pub fn unknown(message: impl ToString) -> Self {
+    /// The request may have been executed, or may be executed later. The caller must check the result.
+    pub fn outcome_unknown(message: impl ToString) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", message)
     }
 
@@ -117,8 +118,8 @@ impl From<InvalidAccount> for Failure {
     }
 }
 
-impl From<bulkhead_replica::StoreError> for Failure {
-    fn from(error: bulkhead_replica::StoreError) -> Self {
+impl From<bulkhead_raft_store::StoreError> for Failure {
+    fn from(error: bulkhead_raft_store::StoreError) -> Self {
         Self::internal(error)
     }
 }
@@ -139,68 +140,69 @@ impl From<DirectoryError> for Failure {
     fn from(error: DirectoryError) -> Self {
         match error {
             DirectoryError::Unavailable(_) => Self::unavailable(error),
-            DirectoryError::Unknown(_) => Self::unknown(error),
-            DirectoryError::Refused(refusal) => refusal.into(),
+            DirectoryError::Unknown(_) => Self::outcome_unknown(error),
+            DirectoryError::Rejected(rejection) => rejection.into(),
             DirectoryError::Store(error) => Self::internal(error),
         }
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        let (status, code) = match &refusal {
-            Refusal::NoSuchAccount(_)
-            | Refusal::NoSuchKey { .. }
-            | Refusal::KeyGone(_)
-            | Refusal::NoSuchCell(_)
-            | Refusal::NoSuchOperation(_)
-            | Refusal::NoSuchToken(_)
-            | Refusal::NoSuchHost(_)
-            | Refusal::NoSuchNode { .. } => (StatusCode::NOT_FOUND, "not_found"),
-            Refusal::AccountIdTaken(_)
-            | Refusal::KeyIdTaken
-            | Refusal::EmailTaken { .. }
-            | Refusal::AccountNotActive { .. }
-            | Refusal::AccountNotDeleting { .. }
-            | Refusal::AccountNotDeleted { .. }
-            | Refusal::AccountNotEmpty { .. }
-            | Refusal::KeyNotDeleting(_)
-            | Refusal::CellExists { .. }
-            | Refusal::IllegalCellMove { .. }
-            | Refusal::CellPlanned(_)
-            | Refusal::CellNotActive { .. }
-            | Refusal::ReplacementUnderWay { .. }
-            | Refusal::NoSuchReplacement { .. }
-            | Refusal::CellMoved { .. }
-            | Refusal::CellHasAccounts { .. }
-            | Refusal::CellCannot { .. }
-            | Refusal::CellUnvouched { .. }
-            | Refusal::TokenExists(_)
-            | Refusal::IllegalAccountMove { .. }
-            | Refusal::SettingStale { .. }
-            | Refusal::SettingUnderWay { .. }
-            | Refusal::NoRollout(_)
-            | Refusal::NothingToRollBack(_)
-            | Refusal::FleetKnown(_)
-            | Refusal::NotRecovering
-            | Refusal::CannotMove { .. }
-            | Refusal::Host { .. }
-            | Refusal::Rollout { .. }
-            | Refusal::Standby { .. }
-            | Refusal::Backup { .. }
-            | Refusal::Conflict { .. }
-            | Refusal::BucketTaken => (StatusCode::CONFLICT, "conflict"),
-            Refusal::TooManyKeys { .. }
-            | Refusal::TooManyCells { .. }
-            | Refusal::TooManyTokens { .. }
-            | Refusal::TooManyTargets { .. }
-            | Refusal::TooManyBuckets { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "limit"),
-            Refusal::CannotReserve { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "refused"),
-            Refusal::IdempotencyMismatch(_) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_mismatch"),
-            Refusal::NoRoom | Refusal::NoCellFits { .. } => (StatusCode::SERVICE_UNAVAILABLE, "no_room"),
+impl From<Rejection> for Failure {
+    fn from(rejection: Rejection) -> Self {
+        let (status, code) = match &rejection {
+            Rejection::NoSuchAccount(_)
+            | Rejection::NoSuchKey { .. }
+            | Rejection::KeyGone(_)
+            | Rejection::NoSuchCell(_)
+            | Rejection::NoSuchOperation(_)
+            | Rejection::NoSuchToken(_)
+            | Rejection::NoSuchHost(_)
+            | Rejection::NoSuchNode { .. } => (StatusCode::NOT_FOUND, "not_found"),
+            Rejection::AccountIdTaken(_)
+            | Rejection::KeyIdTaken
+            | Rejection::EmailTaken { .. }
+            | Rejection::AccountNotActive { .. }
+            | Rejection::AccountNotDeleting { .. }
+            | Rejection::AccountNotDeleted { .. }
+            | Rejection::AccountNotEmpty { .. }
+            | Rejection::KeyNotDeleting(_)
+            | Rejection::CellExists { .. }
+            | Rejection::IllegalCellMove { .. }
+            | Rejection::CellPlanned(_)
+            | Rejection::CellNotActive { .. }
+            | Rejection::ReplacementUnderWay { .. }
+            | Rejection::NoSuchReplacement { .. }
+            | Rejection::CellMoved { .. }
+            | Rejection::CellHasAccounts { .. }
+            | Rejection::CellCannot { .. }
+            | Rejection::CellUnvouched { .. }
+            | Rejection::TokenExists(_)
+            | Rejection::IllegalAccountMove { .. }
+            | Rejection::SettingStale { .. }
+            | Rejection::SettingUnderWay { .. }
+            | Rejection::NoRollout(_)
+            | Rejection::NothingToRollBack(_)
+            | Rejection::FleetKnown(_)
+            | Rejection::NotRecovering
+            | Rejection::CannotMove { .. }
+            | Rejection::Host { .. }
+            | Rejection::Rollout { .. }
+            | Rejection::Standby { .. }
+            | Rejection::Backup { .. }
+            | Rejection::Conflict { .. }
+            | Rejection::BucketTaken => (StatusCode::CONFLICT, "conflict"),
+            Rejection::TooManyKeys { .. }
+            | Rejection::TooManyCells { .. }
+            | Rejection::TooManyTokens { .. }
+            | Rejection::TooManyTargets { .. }
+            | Rejection::TooManyBuckets { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "limit"),
+            Rejection::CannotReserve { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "refused"),
+            Rejection::IdempotencyMismatch(_) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_mismatch"),
+            Rejection::NoRoom | Rejection::NoCellFits { .. } => (StatusCode::SERVICE_UNAVAILABLE, "no_room"),
         };
-        let mut failure = Self::new(status, code, &refusal);
-        if let Refusal::SettingStale { version, .. } = refusal {
+
+        let mut failure = Self::new(status, code, &rejection);
+        if let Rejection::SettingStale { version, .. } = rejection {
             failure.error.current_version = Some(version);
         }
         failure
@@ -211,9 +213,9 @@ impl From<CellError> for Failure {
     fn from(error: CellError) -> Self {
         match error {
             CellError::Unreachable { .. } | CellError::Untrusted { .. } => Self::unavailable(error),
-            CellError::Unknown { .. } => Self::unknown(error),
-            CellError::Refused { status: StatusCode::CONFLICT, .. } => Self::conflict(error),
-            CellError::Refused { .. } | CellError::Token(_) => Self::internal(error),
+            CellError::Unknown { .. } => Self::outcome_unknown(error),
+            CellError::Rejected { status: StatusCode::CONFLICT, .. } => Self::conflict(error),
+            CellError::Rejected { .. } | CellError::Token(_) => Self::internal(error),
             CellError::Directory(error) => error.into(),
         }
     }

@@ -57,11 +57,12 @@ pub fn id<T: FromStr<Err: Display>>(text: &str) -> Result<T, Failure> {
 }
 
 /// Gives each request a span that continues the caller's trace, and counts the response.
-pub async fn traced(request: Request, next: Next) -> Response {
+pub async fn trace_request(request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>().map_or("none", MatchedPath::as_str).to_owned();
     let method = request.method().to_string();
     let span = tracing::info_span!("api", %method, route);
     trace_context::set_parent(&span, request.headers());
+
     let response = next.run(request).instrument(span.clone()).await;
     let status = response.status().as_u16();
     span.in_scope(|| tracing::debug!(%method, route, status, "request"));
@@ -70,9 +71,9 @@ pub async fn traced(request: Request, next: Next) -> Response {
     response
 }
 
-/// Query of a paged list: starts after this account.
+/// The query parameters of a paged list. The page starts after the given account.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct After {
+pub struct PageQuery {
     pub after: Option<AccountId>,
 }

@@ -1,20 +1,22 @@
-//! Refuses requests while the directory may be behind the cells.
+//! Rejects requests while the directory may be behind the cells.
 
 use super::error::Failure;
 use crate::context::Context;
 
 impl Context {
-    /// Refuses what would give something away, move it or delete it, while the directory may lack what cells hold.
-    pub async fn relies_on_directory(&self) -> Result<(), Failure> {
-        self.relies_on_routing().await?;
-        self.trust.why_on_hold(&self.directory)?.map_or(Ok(()), |why| Err(Failure::unavailable(why)))
+    /// Fails while the directory may be behind the cells, or is on hold because a recovery is waiting for cells. Use it
+    /// for calls that assign, move or delete something.
+    pub async fn require_directory_not_on_hold(&self) -> Result<(), Failure> {
+        self.require_trusted_directory().await?;
+        self.trust.hold_reason(&self.directory)?.map_or(Ok(()), |reason| Err(Failure::unavailable(reason)))
     }
 
-    /// Refuses until routers may rely on the directory. For calls that must work while a recovery waits for a lost cell.
-    pub async fn relies_on_routing(&self) -> Result<(), Failure> {
-        match self.trust.settled_doubt(&self.directory, &self.env.clock).await? {
+    /// Fails until the directory has been compared with the cells, but succeeds while it is on hold. Use it for calls
+    /// that must work while a recovery waits for a lost cell.
+    pub async fn require_trusted_directory(&self) -> Result<(), Failure> {
+        match self.trust.untrusted_reason_after_comparison(&self.directory, &self.env.clock).await? {
             None => Ok(()),
-            Some(why) => Err(Failure::unavailable(why)),
+            Some(reason) => Err(Failure::unavailable(reason)),
         }
     }
 }

@@ -1,17 +1,18 @@
 //! Idempotency keys: a write with a key is executed once, and retries get the same response.
 //!
-//! Responses are stored without secrets, so a caller that loses a new access key's secret must create another key. Responses that report no change or
-//! an unknown outcome are not stored, because every call is also safe to retry without a key.
+//! Responses are stored without secrets, so a caller that loses a new access key's secret must create another key.
+//! Responses that report no change or an unknown outcome are not stored, because every call is also safe to retry
+//! without a key.
 
 use super::error::Failure;
 use crate::{
     directory::{
         Directory, DirectoryError,
         caller::Caller,
-        command::{Command, Done},
-        record::Answered,
+        command::{Command, CommandResult},
+        record::StoredResponse,
     },
-    limits::{BODY_BYTES_MAX, IDEMPOTENCY_KEY_CHARS_MAX, IDEMPOTENT_BYTES_MAX},
+    limits::{BODY_BYTES_MAX, IDEMPOTENCY_KEY_CHARS_MAX, IDEMPOTENT_RESPONSE_BYTES_MAX},
 };
 use axum::{
     body::{self, Body},
@@ -23,21 +24,21 @@ use bulkhead_model::api::control_plane::IDEMPOTENCY_KEY;
 use http::{HeaderValue, StatusCode, header};
 use sha2::{Digest as _, Sha256};
 
-/// Header of a repeated response.
-pub const REPEATED: &str = "idempotent-replayed";
-/// Fields that are shown only once.
-const SECRETS: [&str; 2] = ["secret_access_key", "token"];
+/// The header that marks a replayed response.
+pub const REPLAYED_HEADER: &str = "idempotent-replayed";
+/// Response fields that hold secrets. They are blanked before a response is stored.
+const SECRET_FIELDS: [&str; 2] = ["secret_access_key", "token"];
 
 /// Runs a write, unless the caller has run it before with the same key.
-pub async fn once(directory: &Directory, caller: &Caller, request: Request, next: Next) -> Response {
+pub async fn run_once(directory: &Directory, caller: &Caller, request: Request, next: Next) -> Response {
     let Some(key) = request.headers().get(IDEMPOTENCY_KEY) else { return next.run(request).await };
-    match under_key(directory, caller, key.clone(), request, next).await {
+    match run_with_key(directory, caller, key.clone(), request, next).await {
         Ok(response) => response,
         Err(failure) => failure.into_response(),
     }
 }
 
-async fn under_key(
+async fn run_with_key(
     directory: &Directory,
     caller: &Caller,
     key: HeaderValue,
@@ -45,8 +46,9 @@ async fn under_key(
     next: Next,
 ) -> Result<Response, Failure> {
     let key = key.to_str().ok().filter(|key| (1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&key.len()));
-    let accepted = format!("{IDEMPOTENCY_KEY} must be 1 to {IDEMPOTENCY_KEY_CHARS_MAX} visible ASCII characters");
-    let key = format!("{}/{}", caller.name, key.ok_or_else(|| Failure::invalid(accepted))?);
+    let invalid_key_message =
+        format!("{IDEMPOTENCY_KEY} must be 1 to {IDEMPOTENCY_KEY_CHARS_MAX} visible ASCII characters");
+    let key = format!("{}/{}", caller.name, key.ok_or_else(|| Failure::invalid(invalid_key_message))?);
     let (parts, content) = request.into_parts();
     let content = body::to_bytes(content, BODY_BYTES_MAX).await.map_err(Failure::invalid)?;
     let mut hash = Sha256::new();
@@ -54,32 +56,36 @@ async fn under_key(
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
-    let begin = Command::BeginIdempotent { key: key.clone(), request: hex::encode(hash.finalize()) };
-    match directory.propose(begin).await? {
-        Done::Again { answer: Some(answer) } => return repeated(answer),
-        Done::Again { answer: None } => {
-            let look = "a request with this key is in progress, or its outcome is unknown";
-            return Err(Failure::conflict(format!("{look}: check the result, and use another key")));
+
+    let begin_command = Command::BeginIdempotent { key: key.clone(), request: hex::encode(hash.finalize()) };
+    match directory.propose(begin_command).await? {
+        CommandResult::Again { response: Some(response) } => return replay_response(response),
+        CommandResult::Again { response: None } => {
+            let problem = "a request with this key is in progress, or its outcome is unknown";
+            return Err(Failure::conflict(format!("{problem}: check the result, and use another key")));
         }
-        Done::First
-        | Done::Ok
-        | Done::AccountPlaced { .. }
-        | Done::Claimed { .. }
-        | Done::Operation { .. }
-        | Done::Setting { .. } => {}
+        CommandResult::First
+        | CommandResult::Ok
+        | CommandResult::AccountPlaced { .. }
+        | CommandResult::Claimed { .. }
+        | CommandResult::Operation { .. }
+        | CommandResult::Setting { .. } => {}
     }
+
     let response = next.run(Request::from_parts(parts, Body::from(content))).await;
-    remember(directory, key, response).await
+    store_response(directory, key, response).await
 }
 
-async fn remember(directory: &Directory, key: String, response: Response) -> Result<Response, Failure> {
+async fn store_response(directory: &Directory, key: String, response: Response) -> Result<Response, Failure> {
     let (parts, content) = response.into_parts();
     let content = body::to_bytes(content, usize::MAX).await.map_err(|error| Failure::failed(error.to_string()))?;
-    // Conflicts are not stored: a repetition must see the state at that time.
-    let passes = parts.status.is_server_error() || parts.status == StatusCode::CONFLICT;
-    let decided = !passes && content.len() <= IDEMPOTENT_BYTES_MAX;
-    let answer = decided.then(|| Answered { status: parts.status.as_u16(), body: without_secrets(&content) });
-    match directory.propose(Command::FinishIdempotent { key, answer }).await {
+    // Conflicts are not stored, because a retry must see the state at the time of the retry.
+    let is_transient = parts.status.is_server_error() || parts.status == StatusCode::CONFLICT;
+    let should_store = !is_transient && content.len() <= IDEMPOTENT_RESPONSE_BYTES_MAX;
+    let stored =
+        should_store.then(|| StoredResponse { status: parts.status.as_u16(), body: without_secrets(&content) });
+
+    match directory.propose(Command::FinishIdempotent { key, response: stored }).await {
         Ok(_) => {}
         // The request was executed, so its response is returned even if it could not be stored.
         Err(error @ (DirectoryError::Unavailable(_) | DirectoryError::Unknown(_))) => {
@@ -87,27 +93,29 @@ async fn remember(directory: &Directory, key: String, response: Response) -> Res
         }
         Err(error) => return Err(error.into()),
     }
+
     Ok(Response::from_parts(parts, Body::from(content)))
 }
 
-fn repeated(answer: Answered) -> Result<Response, Failure> {
-    let status = StatusCode::from_u16(answer.status).map_err(|error| Failure::failed(error.to_string()))?;
-    let mut response = (status, answer.body).into_response();
+fn replay_response(response: StoredResponse) -> Result<Response, Failure> {
+    let status = StatusCode::from_u16(response.status).map_err(|error| Failure::failed(error.to_string()))?;
+    let mut response = (status, response.body).into_response();
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response.headers_mut().insert(REPEATED, HeaderValue::from_static("true"));
+    response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
     Ok(response)
 }
 
-/// A response body as it is stored.
+/// Returns a response body with its secret fields blanked, for storage.
 fn without_secrets(body: &[u8]) -> String {
     let Ok(mut value) = serde_json::from_slice::<serde_json::Value>(body) else { return String::new() };
     if let Some(fields) = value.as_object_mut() {
-        for secret in SECRETS {
+        for secret in SECRET_FIELDS {
             if let Some(field) = fields.get_mut(secret) {
                 *field = serde_json::Value::from("");
             }
         }
     }
+
     value.to_string()
 }
 
@@ -116,9 +124,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_remembered_holds_no_secret() {
-        let kept = without_secrets(br#"{"access_key_id":"BK1","secret_access_key":"s3cret","token":"t0ken"}"#);
-        assert!(!kept.contains("s3cret") && !kept.contains("t0ken") && kept.contains("BK1"), "{kept}");
+    fn stored_response_contains_no_secret() {
+        let stored = without_secrets(br#"{"access_key_id":"BK1","secret_access_key":"s3cret","token":"t0ken"}"#);
+        assert!(!stored.contains("s3cret") && !stored.contains("t0ken") && stored.contains("BK1"), "{stored}");
         assert_eq!(without_secrets(b""), "");
     }
 }

@@ -1,10 +1,10 @@
-//! `/v1/openapi.json`: the OpenAPI document, generated from the table of routes and the types that they name.
+//! `/v1/openapi.json`: the OpenAPI document, generated from the route table and its request and response types.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::{
     endpoint::{Call, Endpoint},
-    routes::Described,
+    routes::CallDescription,
 };
 use bulkhead_api::Role;
 use bulkhead_model::api::{control_plane::IDEMPOTENCY_KEY, error::ApiError};
@@ -12,56 +12,64 @@ use http::Method;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-/// Needs no token: it describes the API and reveals nothing about the fleet.
+/// This endpoint needs no token, because it describes the API and reveals nothing about the fleet.
 pub const DOCUMENT: Endpoint<(), Value> = Endpoint::get("/v1/openapi.json", "Get this OpenAPI document.");
 
 /// Generates the document.
-pub fn document(calls: &[Described]) -> Value {
+pub fn document(calls: &[CallDescription]) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();
         settings.meta_schema = None;
     });
+
     let mut generator = settings.into_generator();
     let error = generator.subschema_for::<ApiError>();
     let mut paths: Map<String, Value> = Map::new();
-    for Described { call, body, answer } in calls {
+    for CallDescription { call, body, response } in calls {
         let mut operation = json!({
             "summary": call.summary,
             "operationId": operation_id(call),
             "security": [{ "token": [] }],
-            "x-role": if call.access.hosts { "host".to_owned() } else if call.access.machines { "machine".to_owned() } else { call.access.role.to_string() },
+            "x-role": if call.access.is_hosts_only { "host".to_owned() } else if call.access.allows_machines { "machine".to_owned() } else { call.access.role.to_string() },
             "parameters": parameters(call),
         });
-        if call.access.anonymous {
+
+        if call.access.allows_anonymous {
             operation["security"] = json!([{ "token": [] }, {}]);
         }
+
         let mut success = json!({ "description": "success" });
         if call.status == 202 {
             success = json!({ "description": "In progress. Poll the returned resource to follow it." });
         }
-        if let Some(answer) = answer {
-            success["content"] = json!({ "application/json": { "schema": answer(&mut generator) } });
+        if let Some(response) = response {
+            success["content"] = json!({ "application/json": { "schema": response(&mut generator) } });
         }
+
         let failure = json!({
             "description": "The request failed and changed nothing, unless the code is `outcome_unknown`.",
             "content": { "application/json": { "schema": error } },
         });
+
         operation["responses"] = json!({ call.status.to_string(): success, "default": failure });
         if let Some(body) = body {
             let schema = body(&mut generator);
             operation["requestBody"] =
                 json!({ "required": true, "content": { "application/json": { "schema": schema } } });
         }
+
         let path = paths.entry(call.path).or_insert_with(|| Value::Object(Map::new()));
         path[call.method.as_str().to_lowercase()] = operation;
     }
+
     json!({
         "openapi": "3.1.0",
         "info": {
             "title": "Bulkhead control plane",
             "version": env!("CARGO_PKG_VERSION"),
             "description": format!(
-                "Manages accounts, access keys, bucket names and cells. The roles are {}, {} and {}; each includes the ones before it.",
+                "Manages accounts, access keys, bucket names and cells. The roles are {}, {} and {}; each includes the \
+                 ones before it.",
                 Role::ReadOnly, Role::Operator, Role::Admin
             ),
         },
@@ -80,16 +88,22 @@ fn operation_id(call: &Call) -> String {
 }
 
 fn parameters(call: &Call) -> Vec<Value> {
-    let text = json!({ "type": "string" });
-    let in_path = call.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let in_path = in_path.map(|name| json!({ "name": name, "in": "path", "required": true, "schema": text }));
-    let mut all: Vec<Value> = in_path.collect();
-    for (name, meaning) in call.query {
-        all.push(json!({ "name": name, "in": "query", "description": meaning, "schema": text }));
+    let string_schema = json!({ "type": "string" });
+    let path_parameters = call.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let path_parameters =
+        path_parameters.map(|name| json!({ "name": name, "in": "path", "required": true, "schema": string_schema }));
+    let mut parameter_list: Vec<Value> = path_parameters.collect();
+    for (name, description) in call.query {
+        parameter_list
+            .push(json!({ "name": name, "in": "query", "description": description, "schema": string_schema }));
     }
-    if call.method != Method::GET && !call.access.anonymous {
+
+    if call.method != Method::GET && !call.access.allows_anonymous {
         let description = "Requests with the same key are executed once.";
-        all.push(json!({ "name": IDEMPOTENCY_KEY, "in": "header", "description": description, "schema": text }));
+        parameter_list.push(
+            json!({ "name": IDEMPOTENCY_KEY, "in": "header", "description": description, "schema": string_schema }),
+        );
     }
-    all
+
+    parameter_list
 }

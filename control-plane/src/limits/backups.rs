@@ -1,23 +1,27 @@
-//! Bounds of the backups of accounts.
+//! Limits of account backups and restores. A backup consists of packs, which hold object data, and indexes, which
+//! describe the objects.
 
 use std::time::Duration;
 
-/// Accounts with new events that are looked up in the target one by one. With more, the whole target is listed first.
+/// The maximum number of accounts with new backup events that are looked up in the backup target individually. If there
+/// are more, the whole target is listed first.
 pub const HISTORIES_WITHOUT_LISTING_MAX: usize = 64;
 
-/// Backups and restores that run at once, for each connected worker. Each backup holds a pack and an index in memory.
-pub const BACKUPS_AT_ONCE: usize = 2;
-pub const RESTORES_AT_ONCE: usize = 4;
-/// Cancelled or failed restores that clean up in addition to those.
-pub const CLEANUPS_AT_ONCE: usize = 16;
-/// Restores that wait or run.
+/// The number of concurrent backups and restores for each connected worker. Each backup holds a pack and an index in
+/// memory.
+pub const CONCURRENT_BACKUPS: usize = 2;
+pub const CONCURRENT_RESTORES: usize = 4;
+/// Cancelled or failed restores that may clean up concurrently, in addition to the running restores.
+pub const CONCURRENT_CLEANUPS: usize = 16;
+/// The maximum number of queued and running restores.
 pub const RESTORES_MAX: usize = 4_096;
-/// Pause after a drill that has failed.
+/// The pause after a restore drill has failed.
 pub const DRILL_RETRY_PAUSE: Duration = Duration::from_secs(6 * 60 * 60);
-/// Accounts in one command of the directory, and in one answer about the target.
+/// The number of accounts in one directory command, and in one response about the backup target.
 pub const ACCOUNTS_PER_COMMAND: usize = 512;
-pub const STORED_PER_ANSWER: usize = 16;
+pub const STORED_ACCOUNTS_PER_RESPONSE: usize = 16;
 /// Interval at which a restore records its progress.
-pub const PROGRESS_EVERY: Duration = Duration::from_secs(5);
-/// A restored account gets an epoch so much higher than that of its backup. It may have moved since.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// A restored account's epoch is this much higher than that of its backup, because the account may have moved since the
+/// backup.
 pub const EPOCHS_SKIPPED: u64 = 1_000;

@@ -1,32 +1,36 @@
-//! Bounds of hosts.
+//! Limits and timeouts for hosts, which are the servers that have joined the fleet.
 
-use bulkhead_hosting::limits::{CALL_TIMEOUT, HEARTBEAT, REPORT_RETRY};
+use bulkhead_hosting::limits::{CALL_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_RETRY_PAUSE};
 use std::time::Duration;
 
-/// Hosts of a fleet. Each keeps a connection to every node of the control plane.
+/// The maximum number of hosts in a fleet. Each host keeps a connection to every node of the control plane.
 pub const HOSTS_MAX: usize = 16_384;
-/// Invitations that are kept, used or not.
+/// The maximum number of stored invitations, whether used or not.
 pub const INVITATIONS_MAX: usize = 16_384;
-/// The same limits for commands of format 10, which every build must apply alike.
+/// The same limits for commands of format 10, which every build must apply identically.
 pub const HOSTS_MAX_V10: usize = 512;
 pub const INVITATIONS_MAX_V10: usize = 1_024;
 pub const INVITATION_SECONDS_MAX: u64 = 60 * 60;
-/// How long an invitation is kept after its end, to say why it is refused.
-pub const INVITATION_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
-/// Connections of machines that join. Anybody may open one.
+/// How long an invitation is kept after it expires, so that the rejection can give the reason.
+pub const INVITATION_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+/// Limits on the connections and requests of joining machines, which are unauthenticated.
 pub const ENROLMENT_CONNECTIONS_MAX: usize = 256;
 pub const ENROLMENT_CONNECTIONS_PER_SOURCE_MAX: usize = 8;
 pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
 
-/// How long a host's certificate is valid, and how much of that is left when it is renewed. A fleet may be switched off for so long.
+/// How long a host's certificate is valid. It is renewed when [`CERTIFICATE_RENEWAL_MARGIN`] remains, so a fleet may be
+/// switched off for that long.
 pub const CERTIFICATE_DAYS: u32 = 365;
-pub const CERTIFICATE_RENEWED: Duration = Duration::from_secs(275 * 24 * 60 * 60);
+pub const CERTIFICATE_RENEWAL_MARGIN: Duration = Duration::from_secs(275 * 24 * 60 * 60);
 
-/// How often the control plane checks whether a delayed answer may have changed.
+/// How often the control plane checks whether a host's orders have changed while it holds that host's long poll.
 pub const ORDERS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A node of the control plane that has run for this long has heard from all hosts, because they retried while it was down.
-pub const LISTENED_AFTER: Duration = Duration::from_secs(6);
-/// A host that has not reported for this long is silent.
-pub const SILENT_AFTER: Duration = Duration::from_secs(16);
-const _: () =
-    assert!(SILENT_AFTER.as_secs() > HEARTBEAT.as_secs() + 2 * CALL_TIMEOUT.as_secs() + REPORT_RETRY.as_secs());
+/// A control plane node that has run for this long has received a report from every host, because hosts retried while
+/// it was down.
+pub const ALL_REPORTED_AFTER: Duration = Duration::from_secs(6);
+/// A host that has not reported for this long is considered unreachable.
+pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(16);
+const _: () = assert!(
+    UNREACHABLE_AFTER.as_secs()
+        > HEARTBEAT_INTERVAL.as_secs() + 2 * CALL_TIMEOUT.as_secs() + REPORT_RETRY_PAUSE.as_secs()
+);

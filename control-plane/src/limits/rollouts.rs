@@ -1,55 +1,67 @@
-//! Bounds of rollouts of builds.
+//! Limits and thresholds for rollouts of builds. A rollout updates the fleet in stages (waves), and compares the errors
+//! and latency of the new build with those of the old one.
 
 use std::time::Duration;
 
-/// The share of the largest record that a new rollout may need. The rest is for processes that join before it ends.
+/// The percentage of the maximum record size that a rollout's record may need when it starts. The rest is left for
+/// processes that join the fleet during the rollout.
 pub const RECORD_PERCENT_MAX: usize = 75;
-/// Bytes that the record needs for an upgraded process, in addition to its name. The boot id takes 37 of them.
-pub const REACHED_BYTES: usize = 50;
-/// Proofs of builds that are kept.
+/// The bytes that the rollout record needs for an upgraded process, in addition to its name. The boot id takes 37 of
+/// them.
+pub const UPDATED_PROCESS_BYTES: usize = 50;
+/// The number of records of proven builds that are kept.
 pub const PROOFS_KEPT: usize = 256;
 /// The shares of all cells, in percent, that have the build after the second and the third wave of cells.
 pub const WAVE_PERCENTS: [usize; 2] = [5, 25];
 
 pub const WAVE_REQUESTS_MAX: u64 = 10_000_000;
-/// How often the directory is told the progress within a wave.
-pub const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+/// How often the progress within a wave is written to the directory.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The chances that a harmless build is stopped for its errors, and for its latency.
-pub const FALSE_ALARMS_BY_ERRORS: f64 = 0.01;
-pub const FALSE_ALARMS_BY_LATENCY: f64 = 0.001;
-/// With this much evidence against a build, a wave needs so many times its requests.
+/// The probabilities that a good build is wrongly stopped for its errors, and for its latency.
+pub const ERROR_FALSE_ALARM_PROBABILITY: f64 = 0.01;
+pub const LATENCY_FALSE_ALARM_PROBABILITY: f64 = 0.001;
+/// Once the statistical evidence that a build is worse reaches this level, a wave requires
+/// [`SUSPICIOUS_REQUESTS_FACTOR`] times as many requests.
 pub const SUSPICIOUS_EVIDENCE: f64 = 10.0;
-pub const SUSPICIOUS_REQUESTS_TIMES: u64 = 4;
-/// A request is slower than another if it takes so many times as long, and so much more.
-pub const SLOWER_TIMES: f64 = 1.25;
+pub const SUSPICIOUS_REQUESTS_FACTOR: u64 = 4;
+/// A request counts as slower than another if it takes this many times as long, and at least [`SLOWER_BY`] longer.
+pub const SLOWER_FACTOR: f64 = 1.25;
 pub const SLOWER_BY: Duration = Duration::from_millis(5);
-/// Pairs of requests that one look counts as. Requests of one moment are not independent: one stall delays them all.
-pub const PAIRS_PER_LOOK_MAX: f64 = 4.0;
-/// A node leaks if it has so many times the memory of the largest old node, and so much more.
-pub const LEAK_TIMES: u64 = 2;
+/// The maximum weight of one sample in the latency comparison, counted in pairs of requests to the old and the new
+/// build. It is capped because concurrent requests are not independent: one stall delays them all.
+pub const PAIRS_PER_SAMPLE_MAX: f64 = 4.0;
+/// A node is leaking memory if it uses this many times the memory of the largest node on the old build, and at least
+/// [`LEAK_BYTES`] more.
+pub const LEAK_FACTOR: u64 = 2;
 pub const LEAK_BYTES: u64 = 256 << 20;
 
-/// A process may take so many times as long to be ready as the slowest of the last restarts, within these bounds. Before the first, the maximum holds.
-pub const RESTART_TIMES: u32 = 3;
+/// A restarted process may take this many times as long to become ready as the slowest recent restart, within the
+/// bounds below. The maximum applies before the first restart.
+pub const RESTART_TIMEOUT_FACTOR: u32 = 3;
 pub const RESTARTS_KEPT: usize = 10;
-pub const RESTART_PATIENCE_MIN: Duration = Duration::from_secs(60);
-pub const RESTART_PATIENCE_MAX: Duration = Duration::from_secs(600);
-/// A rollout waits this long for a router whose supervisor is silent. Then its machine counts as replaced.
-pub const SILENT_ROUTER_AWAITED: Duration = Duration::from_secs(900);
-// So a build that silences its machine is taken back first.
-const _: () = assert!(SILENT_ROUTER_AWAITED.as_secs() > RESTART_PATIENCE_MAX.as_secs());
-/// `bulkhead health` names a build that was taken back for this long.
-pub const ROLLBACK_SHOWN: Duration = Duration::from_secs(24 * 60 * 60);
-/// For this long the new process of a local control plane is watched by the one that has started it.
-pub const SWITCH_WATCHED: Duration = Duration::from_secs(10);
+pub const RESTART_TIMEOUT_MIN: Duration = Duration::from_secs(60);
+pub const RESTART_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// A rollout waits this long for a router whose supervisor does not report. After that, the router's machine counts as
+/// replaced.
+pub const UNREACHABLE_ROUTER_TIMEOUT: Duration = Duration::from_secs(900);
+// The restart must time out first. Otherwise a build that makes its machine unreachable would be taken for a replaced
+// machine, and would not be rolled back.
+const _: () = assert!(UNREACHABLE_ROUTER_TIMEOUT.as_secs() > RESTART_TIMEOUT_MAX.as_secs());
+/// How long `bulkhead health` reports a build that was rolled back.
+pub const ROLLBACK_REPORT_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
+/// After a local control plane has switched builds, how long the process that started the new one monitors it.
+pub const SWITCH_WATCH_DURATION: Duration = Duration::from_secs(10);
 
-/// The load with known answers: rounds of four requests at each node in one pass, and the time after which no further round begins.
+/// Limits of the synthetic load that a rollout sends to nodes: the number of rounds of four requests that each node
+/// gets in one pass, and the time after which no further round starts.
 pub const LOAD_ROUNDS_MAX: usize = 25;
-pub const LOAD_TIME: Duration = Duration::from_secs(1);
+pub const LOAD_DURATION: Duration = Duration::from_secs(1);
 /// A cell endpoint that does not respond within this time is considered unreachable from the control plane.
 pub const ENDPOINT_REACH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The sizes of its objects, in turn: one lies in the index, one in the chunk store.
+/// The object sizes that the synthetic load alternates between. The first is stored inline in the index, and the second
+/// in the chunk store.
 pub const LOAD_OBJECT_BYTES: [usize; 2] = [1 << 10, 32 << 10];
-/// A cell that is closed for its build counts as headroom for this long, so that a rollout can begin before another cell is stamped.
+/// A cell that is closed because its build has not been proven for its blueprint still counts as free capacity for this
+/// long. This leaves time to start a rollout before another cell is stamped automatically.
 pub const UNPROVEN_GRACE: Duration = Duration::from_secs(60);

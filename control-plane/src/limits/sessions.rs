@@ -1,4 +1,4 @@
-//! The bounds on operator sessions.
+//! Limits of operator sessions.
 
 use bulkhead_oidc::limits::{IDENTITY_TOKEN_BYTES_MAX, ISSUER_FETCH_TIMEOUT};
 use std::time::Duration;
@@ -6,15 +6,16 @@ use std::time::Duration;
 /// Default and maximum lifetime of a session.
 pub const SESSION_MINUTES: u64 = 8 * 60;
 pub const SESSION_MINUTES_MAX: u64 = 24 * 60;
-/// Groups that a session records as the reason for its role.
+/// The maximum number of groups that a session records as the reason for its role.
 pub const SESSION_GROUPS_MAX: usize = 8;
 /// Size of the claim that names a person. OpenID Connect sets the same limit for `sub`.
 pub const PERSON_NAME_BYTES_MAX: usize = 255;
 /// Size of the body of a sign-in request, which is read before the caller is authenticated.
 pub const SIGN_IN_BYTES_MAX: usize = 24 << 10;
 const _: () = assert!(IDENTITY_TOKEN_BYTES_MAX < SIGN_IN_BYTES_MAX);
-/// Time for reading that body and fetching the identity provider's keys.
+/// The timeout for reading the body of a sign-in request and fetching the identity provider's keys.
 pub const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(ISSUER_FETCH_TIMEOUT.as_secs() < SIGN_IN_TIMEOUT.as_secs());
-/// Revocations of operators' sessions in eight days. Signing out needs no permission, so it can use only half of them.
+/// The maximum number of session revocations within eight days. Any session may sign out, so sign-outs can use only
+/// half of this limit, which leaves the rest for revocations by administrators.
 pub const REVOKED_SESSIONS_MAX: usize = 1_024;

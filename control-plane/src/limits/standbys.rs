@@ -1,51 +1,59 @@
-//! Bounds of standbys, failovers and replication by bucket.
+//! Limits of standbys, failovers and S3 bucket replication.
 
 use std::time::Duration;
 
-/// The fleet's limit in the command `AddStandby`, which is used until the directory has format 12. Frozen.
+/// The fleet-wide limit in the command `AddStandby`, which is used until the directory has format 12. It must never
+/// change.
 pub const STANDBYS_MAX_V11: usize = 4_096;
 /// Standbys of a fleet, and of one account. The leader keeps a job for each, and lists all of them in one response.
 pub const STANDBYS_MAX: usize = 65_536;
 pub const STANDBYS_PER_ACCOUNT_MAX: usize = 2;
-/// Comparisons that one directory command records, and the pause during which more are collected.
-pub const COMPARISONS_AT_ONCE: usize = 512;
+/// A standby is regularly compared with its account. These are the number of comparison results that one directory
+/// command records, and the pause during which more results are collected.
+pub const COMPARISONS_PER_COMMAND: usize = 512;
 pub const COMPARISONS_PAUSE: Duration = Duration::from_secs(1);
-/// A standby's job is restarted if its comparison seems older than this on arrival.
+/// A standby's job is restarted if its report of a comparison appears older than this when it arrives.
 pub const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
-/// `health` names a standby that was not in sync for so long.
-pub const IN_SYNC_OLD: Duration = Duration::from_secs(5 * 60);
-/// Pages of unsent changes that the directory keeps of one failover. Further changes are only counted.
+/// `health` reports a standby that has not been in sync for this long.
+pub const OUT_OF_SYNC_AFTER: Duration = Duration::from_secs(5 * 60);
+/// The number of pages of unsent changes that the directory keeps for one failover. Further changes are only counted.
 pub const UNSENT_PAGES_MAX: u32 = 400;
-/// Attempts to copy one page of unsent writes. A node can forget a message before the leader has confirmed it.
-pub const RESCUE_PAGE_TRIES: usize = 2;
-/// Pause after a pass that could not copy all unsent versions from a deposed cell.
-pub const RESCUE_RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// The abandoned versions that a response lists.
-pub const ABANDONED_MAX: usize = 10_000;
-/// Accounts that the command line fails over at once, and standbys whose lag one request asks for at once.
-pub const ACCOUNTS_AT_ONCE: usize = 32;
-/// How long a list of standbys waits for lags.
-pub const LAGS_AWAITED: Duration = Duration::from_secs(5);
-/// A failover without `--force` leaves changes behind only when the account's cell has been down for this long: longer than an election takes.
-pub const DOWN_FOR_FAILOVER: Duration = Duration::from_secs(3);
-/// How long it waits for the cell to answer or to be down, and the pause between two questions.
-pub const FAILOVER_UNSURE_MAX: Duration = Duration::from_secs(15);
-pub const FAILOVER_ASK_PAUSE: Duration = Duration::from_millis(250);
-/// Regions that an account may name.
+/// The number of attempts to copy one page of unsent writes (writes that a failover left behind in the old cell). A
+/// retry is needed because a node can drop a message before the leader has confirmed it.
+pub const UNSENT_PAGE_COPY_ATTEMPTS: usize = 2;
+/// The pause after a pass that could not copy all unsent versions from a cell that lost the account in a failover.
+pub const UNSENT_COPY_RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// The maximum number of abandoned versions that a response lists.
+pub const ABANDONED_VERSIONS_LISTED_MAX: usize = 10_000;
+/// Accounts that the CLI fails over concurrently, and standbys whose lag one request queries concurrently.
+pub const CONCURRENT_ACCOUNTS: usize = 32;
+/// How long a listing of standbys waits for their lag values.
+pub const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Without `--force`, a failover that would leave unsent changes behind is allowed only if the account's cell has been
+/// down for this long. It is longer than a Raft election.
+pub const FAILOVER_OUTAGE_MIN: Duration = Duration::from_secs(3);
+/// How long a failover waits until the cell either responds or counts as down, and the interval between its queries.
+pub const FAILOVER_DECISION_TIMEOUT: Duration = Duration::from_secs(15);
+pub const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of regions that an account may allow.
 pub const REGIONS_MAX: usize = 16;
 
 /// Accounts with stalled replication that `health` lists. The others are only counted.
 pub const STALLS_LISTED_MAX: usize = 10;
-/// Characters of each one's error that the directory stores.
+/// The number of characters of a stalled account's error that the directory stores.
 pub const STALL_REASON_CHARS_MAX: usize = 500;
-/// Epochs that a failover skips while a recovery waits for cells: more than an account can have used since the snapshot was taken.
+/// The number of epochs that a failover skips while a recovered directory waits for cells. The directory may not know
+/// the account's latest epoch, so this exceeds the number that an account can have used since the directory's snapshot
+/// was taken.
 pub const EPOCHS_SKIPPED_ON_HOLD: u64 = 1_000_000;
 
-/// How often the nodes of a written-off cell are asked whether they have returned.
-pub const WRITTEN_OFF_POLL: Duration = Duration::from_secs(3);
-/// How long a finished move waits for a standby to read the rest of the source's feed.
+/// How often the nodes of a written-off cell are polled to see whether they have come back.
+pub const WRITTEN_OFF_POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a finished move waits for a standby to read the rest of the source cell's change feed.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A host that still has a node this long after a write-off was probably disconnected at the time.
-pub const WRITTEN_OFF_REMOVAL: Duration = Duration::from_secs(10);
-/// Accounts that the record of an expelled node lists as unsaved. If there are more, all are searched again.
+/// A host that still has a node of a written-off cell after this long was probably disconnected during the write-off,
+/// so its node may hold unsaved writes.
+pub const WRITTEN_OFF_REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of accounts that the record of an expelled node lists as unsaved. If there are more, all accounts
+/// are searched again.
 pub const UNSAVED_ACCOUNTS_MAX: usize = 1_000;

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 pub const WORKERS_MAX: usize = 1_024;
 
-/// The pause before tickets are requested again after a failure, or for a cell that did not support them.
+/// The pause before a job's tickets (its temporary permissions to call cells) are requested again after a failure, or
+/// from a cell that did not support them.
 pub const TICKET_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 pub const ORDERS_PER_POLL: usize = 256;
-/// A worker that leaves more orders unacknowledged is disconnected.
+/// A worker is disconnected once it has this many unacknowledged orders.
 pub const ORDERS_QUEUED_MAX: usize = 1 << 18;
-/// Escaping can double the size of a batch.
+/// The maximum size of a worker's request. It allows for JSON escaping, which can double the size of a batch.
 pub const REQUEST_BYTES_MAX: usize = 3 * (REPORT_BYTES_MAX + REPORT_BATCH_BYTES);

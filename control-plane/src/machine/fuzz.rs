@@ -8,11 +8,11 @@ use crate::{
         format::{Record, decode, encode},
         record::{
             Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder,
-            IdempotencyKey, Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+            IdempotencyKey, IdempotentRequest, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
             backups::{BackupPlan, RestoreRecord},
+            deleted_or_lost::WrittenOffAccount,
             fleet::Fleet,
             generation::Generation,
-            gone::WrittenOff,
             hosts::{HostRecord, RemovedHost},
             moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
             rollout::{BuildRollout, Proofs},
@@ -31,24 +31,24 @@ use crate::{
 };
 
 macro_rules! try_each {
-    ($input:ident: $($record:ty),+ $(,)?) => { $(comes_back::<$record>($input);)+ };
+    ($input:ident: $($record:ty),+ $(,)?) => { $(check_round_trip::<$record>($input);)+ };
 }
 
-/// Tries each kind of record.
+/// Decodes the input as each kind of record.
 pub fn directory_records(input: &[u8]) {
     try_each! { input:
-        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, Generation, IdempotencyKey, Idempotent, Key,
-        Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
+        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, Generation, IdempotencyKey, IdempotentRequest, Key,
+        Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOffAccount, MoveRecord, CopyRecord, Drain,
         HostRecord, Invitation, RemovedHost, BuildRollout, Proofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentPage,
         Envelope<MoveCommand>, Envelope<HostCommand>, Envelope<RolloutCommand>, Envelope<StandbyCommand>, Envelope<BackupCommand>, Envelope<DisasterCommand>,
         AcmeRecord, Envelope<AcmeCommand>, WorkerRecord, StalledReplication, Envelope<WorkerCommand>,
     }
 }
 
-/// A value that was decoded is encoded to bytes that decode to the same.
-fn comes_back<T: Record>(input: &[u8]) {
+/// Checks that a decoded value is encoded to bytes that decode to the same value.
+fn check_round_trip<T: Record>(input: &[u8]) {
     let Ok(record) = decode::<T>(input) else { return };
     let bytes = encode(&record);
-    let again = decode::<T>(&bytes).unwrap_or_else(|error| panic!("{error}: {}", bytes.escape_ascii()));
-    assert_eq!(encode(&again), bytes, "{}", T::WHAT);
+    let decoded = decode::<T>(&bytes).unwrap_or_else(|error| panic!("{error}: {}", bytes.escape_ascii()));
+    assert_eq!(encode(&decoded), bytes, "{}", T::TYPE_NAME);
 }

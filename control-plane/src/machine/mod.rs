@@ -1,4 +1,5 @@
-//! The state machine: applies each command to the directory. Pure, and identical on every replica.
+//! The Raft state machine of the control plane, which applies each command to the directory. It is pure, and gives
+//! identical results on every replica.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -23,19 +24,19 @@ use crate::{
     },
     cells::{
         self,
-        apply::{life, replacements},
+        apply::{lifecycle, replacements},
     },
     directory::{
         apply::{generation, idempotent, operations, tombstones},
-        change_set::{ChangeSet, Decision, Stop},
+        change_set::{ApplyError, ChangeSet, Decision},
         command::{
-            self, Command, CommandSet, DisasterCommand, Done, Envelope, Outcome, hosts::HostCommand,
+            self, Command, CommandResult, CommandSet, DisasterCommand, Envelope, Outcome, hosts::HostCommand,
             workers::WorkerCommand,
         },
         format, keys,
     },
     hosts, monitoring,
-    placement::apply::place,
+    placement::apply::place_account,
     recovery::{
         self,
         apply::{configuration, hold, write_off},
@@ -48,9 +49,9 @@ use crate::{
         standbys::{self, command::StandbyCommand},
     },
 };
-use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
+use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, StoreError};
 
-/// The directory as a state machine for `bulkhead-replica`.
+/// The directory as a state machine for `bulkhead-raft-store`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DirectoryMachine;
 
@@ -71,133 +72,154 @@ impl Machine for DirectoryMachine {
         bulkhead_service::build::is_on_trial()
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.apply_at_version(format::NEWEST, view, command)
     }
 
-    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         match command::tag(command) {
-            RestoreConfiguration::TAG => run(version, view, command, configuration::restore),
-            MergeRestrictions::TAG => run(version, view, command, apply::restrictions::merge),
-            RecordCheckpoint::TAG => run(version, view, command, cell_recovery::apply::record_checkpoint),
-            RecordExpelledWrites::TAG => run(version, view, command, cell_recovery::apply::record_expelled_writes),
-            MoveCommand::TAG => run(version, view, command, moves::apply::run),
-            HostCommand::TAG => run(version, view, command, hosts::apply::run),
-            RolloutCommand::TAG => run(version, view, command, rollouts::apply::run),
-            StandbyCommand::TAG => run(version, view, command, standbys::apply::run),
-            BackupCommand::TAG => run(version, view, command, backups::apply::run),
-            DisasterCommand::TAG => run(version, view, command, disaster),
-            AcmeCommand::TAG => run(version, view, command, acme::apply::run),
-            WorkerCommand::TAG => run(version, view, command, crate::transfers::workers::apply::run),
-            _ => run(version, view, command, decide),
+            RestoreConfiguration::TAG => decode_and_apply(version, view, command, configuration::restore),
+            MergeRestrictions::TAG => decode_and_apply(version, view, command, apply::restrictions::merge),
+            RecordCheckpoint::TAG => decode_and_apply(version, view, command, cell_recovery::apply::record_checkpoint),
+            RecordExpelledWrites::TAG => {
+                decode_and_apply(version, view, command, cell_recovery::apply::record_expelled_writes)
+            }
+            MoveCommand::TAG => decode_and_apply(version, view, command, moves::apply::run),
+            HostCommand::TAG => decode_and_apply(version, view, command, hosts::apply::run),
+            RolloutCommand::TAG => decode_and_apply(version, view, command, rollouts::apply::run),
+            StandbyCommand::TAG => decode_and_apply(version, view, command, standbys::apply::run),
+            BackupCommand::TAG => decode_and_apply(version, view, command, backups::apply::run),
+            DisasterCommand::TAG => decode_and_apply(version, view, command, apply_disaster_command),
+            AcmeCommand::TAG => decode_and_apply(version, view, command, acme::apply::run),
+            WorkerCommand::TAG => decode_and_apply(version, view, command, crate::transfers::workers::apply::run),
+            _ => decode_and_apply(version, view, command, apply_command),
         }
     }
 }
 
-fn run<C: CommandSet>(
+fn decode_and_apply<C: CommandSet>(
     version: u8,
     view: &dyn Reader,
     command: &[u8],
     decide: fn(&mut ChangeSet<'_>, C) -> Decision,
-) -> Result<Applied, StoreError> {
+) -> Result<ApplyOutput, StoreError> {
     let envelope: Envelope<C> = format::decode(command)?;
-    let mut set = ChangeSet::new(view, version, &envelope)?;
-    let (outcome, mutations): (Outcome, _) = match decide(&mut set, envelope.command) {
-        Ok(done) => {
-            apply::restrictions::track(&mut set)?;
-            (Ok(done), set.into_mutations())
+    let mut changes = ChangeSet::new(view, version, &envelope)?;
+    let (outcome, mutations): (Outcome, _) = match decide(&mut changes, envelope.command) {
+        Ok(result) => {
+            apply::restrictions::derive_from_mutations(&mut changes)?;
+            (Ok(result), changes.into_mutations())
         }
-        Err(Stop::Refused(refusal)) => (Err(refusal), Vec::new()),
-        Err(Stop::Store(error)) => return Err(error),
+        Err(ApplyError::Rejected(rejection)) => (Err(rejection), Vec::new()),
+        Err(ApplyError::Store(error)) => return Err(error),
     };
-    Ok(Applied { mutations, outcome: format::encode(&outcome).into() })
+
+    Ok(ApplyOutput { mutations, outcome: format::encode(&outcome).into() })
 }
 
-fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Decision {
+fn apply_disaster_command(changes: &mut ChangeSet<'_>, command: DisasterCommand) -> Decision {
     match command {
-        DisasterCommand::BeginGeneration => generation::begin(set),
-        DisasterCommand::ReplaceLostNode { cell, node } => replacements::begin_lost(set, cell, node),
-        DisasterCommand::AddTombstones(all) => tombstones::add(set, all),
-        DisasterCommand::FailPurge { account, why } => accounts::apply::deletions::fail_purge(set, account, why),
-        DisasterCommand::CancelDeletion { account } => accounts::apply::cancel_delete(set, account),
-        DisasterCommand::FinishDrain { cell } => moves::apply::finish_drain(set, &cell),
-        DisasterCommand::Hold(command) => hold::run(set, command),
-        DisasterCommand::WriteOffAccounts { cell, accounts } => write_off::accounts_and_deletions(set, cell, accounts),
+        DisasterCommand::BeginGeneration => generation::start(changes),
+        DisasterCommand::ReplaceLostNode { cell, node } => replacements::start_lost(changes, cell, node),
+        DisasterCommand::AddTombstones(new_tombstones) => tombstones::add(changes, new_tombstones),
+        DisasterCommand::FailPurge { account, reason } => {
+            accounts::apply::deletions::fail_purge(changes, account, reason)
+        }
+        DisasterCommand::CancelDeletion { account } => accounts::apply::cancel_delete(changes, account),
+        DisasterCommand::FinishDrain { cell } => moves::apply::finish_drain(changes, &cell),
+        DisasterCommand::Hold(command) => hold::run(changes, command),
+        DisasterCommand::WriteOffAccounts { cell, accounts } => {
+            write_off::remove_accounts_recording_deletions(changes, cell, accounts)
+        }
     }
 }
 
-fn decide(set: &mut ChangeSet<'_>, command: Command) -> Decision {
+fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> Decision {
     match command {
-        Command::CreateAccount(create) => accounts::apply::create(set, create),
-        Command::ActivateAccount { account, key } => accounts::apply::activate(set, account, key),
-        Command::BeginDeleteAccount { account } => accounts::apply::begin_delete(set, account),
-        Command::ForgetAccount { account } => accounts::apply::forget(set, account),
-        Command::CreateKey { account, key } => apply::keys::create(set, account, key),
-        Command::ActivateKey { key } => apply::keys::activate(set, key),
-        Command::BeginDeleteKey { account, key } => apply::keys::begin_delete(set, account, key),
-        Command::ForgetKey { key } => apply::keys::forget(set, key),
-        Command::StampCell { cell, blueprint: b, blueprint_hash: h, capacity: c } => {
-            cells::apply::stamp(set, cell, b, h, c)
+        Command::CreateAccount(create) => accounts::apply::create(changes, create),
+        Command::ActivateAccount { account, key } => accounts::apply::activate(changes, account, key),
+        Command::BeginDeleteAccount { account } => accounts::apply::start_delete(changes, account),
+        Command::ForgetAccount { account } => accounts::apply::forget(changes, account),
+        Command::CreateKey { account, key } => apply::keys::create(changes, account, key),
+        Command::ActivateKey { key } => apply::keys::activate(changes, key),
+        Command::BeginDeleteKey { account, key } => apply::keys::start_delete(changes, account, key),
+        Command::ForgetKey { key } => apply::keys::forget(changes, key),
+        Command::StampCell { cell, blueprint, blueprint_hash, capacity } => {
+            cells::apply::stamp(changes, cell, blueprint, blueprint_hash, capacity)
         }
-        Command::PlanCell { cell, nodes } => cells::apply::plan(set, cell, nodes),
-        Command::MoveCell { cell, to } => cells::apply::change_state(set, cell, to),
-        Command::ClaimBucket { bucket, account } => buckets::apply::claim(set, bucket, account),
-        Command::CommitBucket { bucket, claim } => buckets::apply::commit(set, bucket, claim),
-        Command::ReleaseBucket { bucket, claim } => buckets::apply::release(set, bucket, claim),
-        Command::ReplaceNode { cell, node } => replacements::begin(set, cell, node),
-        Command::PlanReplacement { cell, node } => replacements::plan(set, cell, node),
-        Command::MoveReplacement { cell, node, to } => replacements::advance(set, cell, node, to),
-        Command::FinishReplacement { cell, node } => replacements::finish(set, cell, node),
-        Command::RestartReplacement { cell, node } => replacements::restart(set, cell, node),
-        Command::SetLimits { account, limits } => limits::set(set, account, limits),
-        Command::LimitsInForce { account, version } => limits::in_force(set, account, version),
+        Command::PlanCell { cell, nodes } => cells::apply::plan(changes, cell, nodes),
+        Command::MoveCell { cell, to } => cells::apply::change_state(changes, cell, to),
+        Command::ClaimBucket { bucket, account } => buckets::apply::claim(changes, bucket, account),
+        Command::CommitBucket { bucket, claim } => buckets::apply::commit(changes, bucket, claim),
+        Command::ReleaseBucket { bucket, claim } => buckets::apply::release(changes, bucket, claim),
+        Command::ReplaceNode { cell, node } => replacements::start(changes, cell, node),
+        Command::PlanReplacement { cell, node } => replacements::plan(changes, cell, node),
+        Command::MoveReplacement { cell, node, to } => replacements::advance(changes, cell, node, to),
+        Command::FinishReplacement { cell, node } => replacements::finish(changes, cell, node),
+        Command::RestartReplacement { cell, node } => replacements::restart(changes, cell, node),
+        Command::SetLimits { account, limits } => limits::set_limits(changes, account, limits),
+        Command::LimitsInForce { account, version } => limits::confirm_applied(changes, account, version),
         Command::RequestCell { cell, blueprint, blueprint_hash, region, capacity } => {
-            life::request(set, cell, blueprint, blueprint_hash, region, capacity)
+            lifecycle::request(changes, cell, blueprint, blueprint_hash, region, capacity)
         }
-        Command::ResumeCell { cell } => life::resume(set, cell),
-        Command::AdvanceCell { cell, seen, to, note } => life::advance(set, cell, seen, to, note),
-        Command::CertifyCell { cell, certified, document } => life::certify(set, cell, certified, document),
-        Command::WaiveCertificate { cell, seen } => life::waive(set, cell, seen),
-        Command::DismantleCell { cell, forget } => life::dismantle(set, cell, forget),
-        Command::ForgetCell { cell } => life::forget(set, cell),
-        Command::PlaceAccount(new) => place(set, new, &[], None),
-        Command::PlaceAccountWithin { place: new, defaults } => place(set, new, &defaults, None),
-        Command::PlaceAccountReserving { place: new, defaults, reserved } => place(set, new, &defaults, Some(reserved)),
-        Command::CapRequests { account, limits } => reservations::cap_requests(set, account, limits),
-        Command::CapStorage { account, quota } => reservations::cap_storage(set, account, quota),
-        Command::SetReservation { account, reserved, others } => reservations::set(set, account, reserved, others),
-        Command::SetQuota { account, quota } => settings::set_quota(set, account, quota),
-        Command::MoveAccount { account, to } => settings::move_account(set, account, to),
-        Command::SwitchKey { account, key, disabled } => settings::switch_key(set, account, key, disabled),
-        Command::SettingsInForce { account, version } => settings::in_force(set, account, version),
-        Command::BeginOperation { kind, target } => operations::begin(set, kind, target),
-        Command::NoteOperation { operation, step, state } => operations::note(set, operation, step, state),
-        Command::CreateToken { name, role, digest } => access::apply::create(set, name, role, digest),
-        Command::RevokeToken { name } => access::apply::revoke(set, name),
-        Command::BeginIdempotent { key, request } => idempotent::begin(set, key, request),
-        Command::FinishIdempotent { key, answer } => idempotent::finish(set, key, answer),
-        Command::Recover(step) => recovery::apply::step(set, step),
-        Command::SetSetting(change) => crate::settings::apply::set(set, change),
-        Command::StepSetting { setting, seen, ready } => crate::settings::apply::step(set, setting, seen, ready),
-        Command::FinishSetting { setting, seen } => crate::settings::apply::finish(set, setting, seen),
-        Command::RollBackSetting { setting, expected, why } => {
-            crate::settings::apply::roll_back(set, setting, expected, why)
+        Command::ResumeCell { cell } => lifecycle::resume(changes, cell),
+        Command::AdvanceCell { cell, expected_since, to, note } => {
+            lifecycle::advance(changes, cell, expected_since, to, note)
         }
-        Command::KeepBlueprint { hash, text } => always(|| set.put_blueprint(&hash, text)),
-        Command::NoteChange { what, target } => always(|| set.note_change(what, target)),
-        Command::RevokeFirstToken { digest } => always(|| set.revoke_first_token(&digest)),
-        Command::NoteProbes { cell, note } => monitoring::apply::note_probes(set, &cell, note),
-        Command::SoftDeleteAccount { account, keep_seconds } => deletions::begin(set, account, keep_seconds),
-        Command::UndeleteAccount { account } => deletions::undelete(set, account),
-        Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
-        Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
-        Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),
-        Command::WriteOffBuckets { cell, buckets } => write_off::buckets(set, cell, buckets),
+        Command::CertifyCell { cell, certificate_summary, document } => {
+            lifecycle::certify(changes, cell, certificate_summary, document)
+        }
+        Command::WaiveCertificate { cell, expected_since } => lifecycle::waive(changes, cell, expected_since),
+        Command::DismantleCell { cell, forget } => lifecycle::dismantle(changes, cell, forget),
+        Command::ForgetCell { cell } => lifecycle::forget(changes, cell),
+        Command::PlaceAccount(request) => place_account(changes, request, &[], None),
+        Command::PlaceAccountWithin { placement: request, defaults } => {
+            place_account(changes, request, &defaults, None)
+        }
+        Command::PlaceAccountReserving { placement: request, defaults, reserved } => {
+            place_account(changes, request, &defaults, Some(reserved))
+        }
+        Command::CapRequests { account, limits } => reservations::cap_requests(changes, account, limits),
+        Command::CapStorage { account, quota } => reservations::cap_storage(changes, account, quota),
+        Command::SetReservation { account, reserved, other_accounts_usage } => {
+            reservations::set_reservation(changes, account, reserved, other_accounts_usage)
+        }
+        Command::SetQuota { account, quota } => settings::set_quota(changes, account, quota),
+        Command::MoveAccount { account, to } => settings::change_account_state(changes, account, to),
+        Command::SwitchKey { account, key, disabled } => settings::set_key_disabled(changes, account, key, disabled),
+        Command::SettingsInForce { account, version } => settings::confirm_applied(changes, account, version),
+        Command::BeginOperation { kind, target } => operations::start(changes, kind, target),
+        Command::NoteOperation { operation, step, state } => operations::record_step(changes, operation, step, state),
+        Command::CreateToken { name, role, digest } => access::apply::create(changes, name, role, digest),
+        Command::RevokeToken { name } => access::apply::revoke(changes, name),
+        Command::BeginIdempotent { key, request } => idempotent::start(changes, key, request),
+        Command::FinishIdempotent { key, response } => idempotent::finish(changes, key, response),
+        Command::Recover(step) => recovery::apply::apply_step(changes, step),
+        Command::SetSetting(change) => crate::settings::apply::set_setting(changes, change),
+        Command::StepSetting { setting, expected_version, ready_nodes } => {
+            crate::settings::apply::apply_step(changes, setting, expected_version, ready_nodes)
+        }
+        Command::FinishSetting { setting, expected_version } => {
+            crate::settings::apply::finish(changes, setting, expected_version)
+        }
+        Command::RollBackSetting { setting, expected_version, reason } => {
+            crate::settings::apply::roll_back(changes, setting, expected_version, reason)
+        }
+        Command::KeepBlueprint { hash, text } => apply_infallible(|| changes.put_blueprint(&hash, text)),
+        Command::NoteChange { action, target } => apply_infallible(|| changes.audit_action(action, target)),
+        Command::RevokeFirstToken { digest } => apply_infallible(|| changes.revoke_initial_token(&digest)),
+        Command::NoteProbes { cell, results } => monitoring::apply::record_probes(changes, &cell, results),
+        Command::SoftDeleteAccount { account, keep_seconds } => deletions::soft_delete(changes, account, keep_seconds),
+        Command::UndeleteAccount { account } => deletions::undelete(changes, account),
+        Command::PurgeDeletedAccount { account } => deletions::purge(changes, account),
+        Command::WriteOffCell { cell, note } => write_off::mark_cell_lost(changes, cell, &note),
+        Command::WriteOffAccounts { cell, accounts } => write_off::remove_accounts(changes, cell, accounts),
+        Command::WriteOffBuckets { cell, buckets } => write_off::release_buckets(changes, cell, buckets),
     }
 }
 
-/// A change that is never refused.
-fn always(change: impl FnOnce()) -> Decision {
+/// Applies a change that is never rejected.
+fn apply_infallible(change: impl FnOnce()) -> Decision {
     change();
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }

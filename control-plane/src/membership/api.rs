@@ -1,4 +1,5 @@
-//! The status and the jobs of this node of the control plane, and the replacement of a node.
+//! API handlers for the status and the jobs of this control plane node, and for the replacement of a control plane
+//! node.
 
 use super::endpoints;
 use crate::{
@@ -25,45 +26,49 @@ use bulkhead_model::{
 use bulkhead_service::build;
 
 pub fn routes(routes: Routes) -> Routes {
-    routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, show).add(endpoints::JOBS, jobs)
+    routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, get_status).add(endpoints::JOBS, jobs)
 }
 
-pub async fn show(State(cx): State<Context>) -> Reply<Status> {
+pub async fn get_status(State(cx): State<Context>) -> Reply<Status> {
     let view = cx.directory.local_view();
     let meta = read::meta(&view)?;
     let replica = cx.directory.replica();
-    let group = replica.status();
-    // A node without data or without a majority would count 0, or too few.
-    let unknown = if group.wiped {
+    let raft_status = replica.status();
+
+    // Omit the counts if this node has no data or cannot reach a majority, because they could be zero or too low.
+    let unknown_reason = if raft_status.wiped {
         Some(format!("node {} has lost its data; run `bulkhead control-plane replace-node {}`", cx.node, cx.node))
-    } else if group.members.is_empty() {
+    } else if raft_status.members.is_empty() {
         Some("this node has no directory yet".to_owned())
     } else {
-        replica.waits_for_majority().map(|waits| format!("this node is waiting for {waits}"))
+        replica.describe_quorum_wait().map(|condition| format!("this node is waiting for {condition}"))
     };
-    let known = |count: u64| unknown.is_none().then_some(count);
+
+    let if_known = |count: u64| unknown_reason.is_none().then_some(count);
     let cells = read::cells(&view)?;
-    let running = cells.iter().filter(|(_, cell)| cell::runs(&cell.state) && !cell::is_being_stamped(&cell.state));
-    let nodes = running.flat_map(|(id, cell)| cell.nodes.iter().map(|node| (id.clone(), node.node)));
+    let running_cells =
+        cells.iter().filter(|(_, cell)| cell::should_run(&cell.state) && !cell::is_being_stamped(&cell.state));
+    let nodes = running_cells.flat_map(|(id, cell)| cell.nodes.iter().map(|node| (id.clone(), node.node)));
     let nodes = nodes.map(|(cell, node)| Process::Node { cell, node });
-    let control_plane = group.members.iter().map(|member| Process::ControlPlane { node: member.node });
+    let control_plane = raft_status.members.iter().map(|member| Process::ControlPlane { node: member.node });
+
     Ok(Json(Status {
-        build: build::own().into(),
+        build: build::current().into(),
         node: cx.node,
-        leader: group.leader,
-        nodes: group.members.iter().map(|member| member.node).collect(),
-        accounts: known(meta.accounts),
-        buckets: known(meta.buckets),
-        cells: known(meta.cells),
-        routing_version: known(meta.routing_version),
+        leader: raft_status.leader,
+        nodes: raft_status.members.iter().map(|member| member.node).collect(),
+        accounts: if_known(meta.accounts),
+        buckets: if_known(meta.buckets),
+        cells: if_known(meta.cells),
+        routing_version: if_known(meta.routing_version),
         uncertified: cx.certifier.waives_any(),
-        unknown,
-        tls: cx.expiries.status(&nodes.chain(control_plane).collect()),
+        unavailable_reason: unknown_reason,
+        tls: cx.tls_expiry_tracker.status(&nodes.chain(control_plane).collect()),
         restore_days: cx.restore_days,
     }))
 }
 
-/// Gives the place of a node that has lost its data to another. May be repeated until it succeeds.
+/// Replaces a node that has lost its data with another node. Safe to retry until it succeeds.
 pub async fn replace_node(
     State(cx): State<Context>,
     Path(old): Path<u64>,
@@ -76,25 +81,32 @@ pub async fn replace_node(
             "this node is not the control plane's leader; send the request to another node",
         ));
     }
+
     if old == cx.node {
         return Err(Failure::conflict(format!("node {old} is the control plane's leader, so it is not lost")));
     }
-    let refused = |error: bulkhead_replica::MembershipError| Failure::unavailable(error);
+
+    let to_failure = |error: bulkhead_raft_store::MembershipError| Failure::unavailable(error);
     let voters: Vec<NodeId> = replica.status().members.iter().map(|member| member.node).collect();
-    let stay: Vec<NodeId> = voters.iter().copied().filter(|node| *node != old && *node != new.node).collect();
-    // An interrupted attempt has removed the old node, which leaves an even number of voters.
+    let remaining_voters: Vec<NodeId> =
+        voters.iter().copied().filter(|node| *node != old && *node != new.node).collect();
+
+    // Detect a retry. An interrupted attempt may already have added the new node, or removed the old one, which leaves
+    // an even number of voters.
     let is_retry = voters.contains(&new.node)
         || voters.len().is_multiple_of(2)
         || replica.status().learners.iter().any(|learner| learner.node == new.node);
+
     if voters.contains(&old) {
-        // First without the old node: the new one may have its address.
-        replica.set_voters(&stay).await.map_err(refused)?;
+        // Remove the old node first, because the new one may have the same address.
+        replica.set_voters(&remaining_voters).await.map_err(to_failure)?;
     } else if !is_retry {
         return Err(Failure::not_found(format!("the control plane has no node {old}")));
     }
-    replica.add_learner(&new).await.map_err(refused)?;
-    replica.set_voters(&[stay, vec![new.node]].concat()).await.map_err(refused)?;
-    show(State(cx)).await
+
+    replica.add_learner(&new).await.map_err(to_failure)?;
+    replica.set_voters(&[remaining_voters, vec![new.node]].concat()).await.map_err(to_failure)?;
+    get_status(State(cx)).await
 }
 
 async fn jobs(State(cx): State<Context>) -> Json<NodeJobs> {

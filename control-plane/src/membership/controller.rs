@@ -3,23 +3,23 @@
 use crate::limits::RECONCILE_INTERVAL;
 use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_model::api::cell::Member;
-use bulkhead_replica::Replica;
+use bulkhead_raft_store::Replica;
 use bulkhead_service::jobs::Job;
 use std::{path::PathBuf, time::Duration};
 
-/// Forms the group, or waits until another node has. Then it removes this node's permission to begin a new fleet: otherwise the node would begin
-/// another one if it lost its directory.
+/// Forms the Raft group, or waits until another node has formed it. Then removes this node's permission to start a new
+/// fleet, so that the node does not start another one if it loses its directory.
 pub struct FormGroup {
     replica: Replica,
     /// The members, if this node forms the group.
     voters: Option<Vec<Member>>,
-    data: PathBuf,
+    data_dir: PathBuf,
     is_finished: bool,
 }
 
 impl FormGroup {
-    pub fn new(replica: Replica, voters: Option<Vec<Member>>, data: PathBuf) -> Self {
-        Self { replica, voters, data, is_finished: false }
+    pub fn new(replica: Replica, voters: Option<Vec<Member>>, data_dir: PathBuf) -> Self {
+        Self { replica, voters, data_dir, is_finished: false }
     }
 }
 
@@ -30,13 +30,14 @@ impl Job for FormGroup {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         if self.replica.is_formed().await? {
-            if BootstrapMode::of(&self.data)? == Some(BootstrapMode::NewFleet) {
-                BootstrapMode::done(&self.data)?;
+            if BootstrapMode::load(&self.data_dir)? == Some(BootstrapMode::NewFleet) {
+                BootstrapMode::clear(&self.data_dir)?;
             }
             self.is_finished = true;
         } else if let Some(voters) = &self.voters {
             self.replica.form(voters).await?;
         }
+
         Ok(RECONCILE_INTERVAL)
     }
 

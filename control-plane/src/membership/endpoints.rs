@@ -5,8 +5,9 @@ use bulkhead_api::Status;
 use bulkhead_model::api::cell::{Member, NodeJobs};
 
 pub const REPLACE_NODE: Endpoint<Member, Status, 1> =
-    Endpoint::post("/v1/nodes/{node}/replace", "Replace a node of the control plane that has lost its data.").admin();
+    Endpoint::post("/v1/nodes/{node}/replace", "Replace a node of the control plane that has lost its data.")
+        .require_admin();
 pub const STATUS: Endpoint<(), Status> =
-    Endpoint::get("/v1/status", "Get the status of this control plane node.").machines();
+    Endpoint::get("/v1/status", "Get the status of this control plane node.").allow_machines();
 pub const JOBS: Endpoint<(), NodeJobs> =
     Endpoint::get("/v1/jobs", "List the background jobs of this control plane node.");

@@ -1,16 +1,16 @@
 //! Stores the results of probes.
 
-use super::read::probed;
+use super::read::probe_history;
 use crate::directory::{
     change_set::{ChangeSet, Decision},
-    command::{Done, probes::ProbeNote},
+    command::{CommandResult, probes::ProbeResults},
     keys,
 };
 use bulkhead_model::CellId;
 
-pub fn note_probes(set: &mut ChangeSet<'_>, cell: &CellId, note: ProbeNote) -> Decision {
-    let mut probed = probed(set.view, cell)?;
-    probed.add(set.time(), note);
-    set.put(keys::META, keys::probed(cell), &probed);
-    Ok(Done::Ok)
+pub fn record_probes(changes: &mut ChangeSet<'_>, cell: &CellId, results: ProbeResults) -> Decision {
+    let mut history = probe_history(changes.view, cell)?;
+    history.add(changes.time(), results);
+    changes.put(keys::META, keys::probe_results(cell), &history);
+    Ok(CommandResult::Ok)
 }

@@ -27,4 +27,4 @@ pub const ACCOUNT_SLO: Endpoint<(), SloReport, 1> =
 pub const TARGETS: Endpoint<(), Vec<MetricsTarget>> =
     Endpoint::get("/v1/targets", "List all metrics endpoints for Prometheus HTTP service discovery.");
 pub const REPORT_CERTIFICATES: Endpoint<ReportTlsCertificates, ()> =
-    Endpoint::put("/v1/certificates", "Report which TLS certificates a process uses.").machines();
+    Endpoint::put("/v1/certificates", "Report which TLS certificates a process uses.").allow_machines();

@@ -1,82 +1,93 @@
-//! The results of a cell's probes, as the directory stores them.
+//! The results of a cell's probes (synthetic requests), as the directory stores them. A breach is a run of consecutive
+//! rounds with failed or slow probes.
 
 use crate::{
     directory::{
-        command::probes::{Counts, ProbeNote},
+        command::probes::{ProbeCounts, ProbeResults},
         format::V8,
     },
-    limits::{BREACHES_MAX, PROBES_FAIL_AFTER, PROBES_FRESH, SLO_DAYS},
+    limits::{BREACHES_MAX, PROBE_FAILURE_REPORT_AFTER, PROBE_RESULT_AGE_MAX, SLO_DAYS},
 };
 use bulkhead_api::slo::{Breach, Budget, CellSlo};
 use bulkhead_model::{CellId, Timestamp, certification::Slo, error_text::ProblemSubject};
-use bulkhead_replica::records;
+use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// All that is kept of a cell's probes.
+/// The stored results of a cell's probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Probed {
-    /// The time of the last note.
-    pub at: Timestamp,
-    /// By days since 1970.
-    pub days: BTreeMap<u64, Counts>,
+pub struct ProbeHistory {
+    /// The time at which results were last recorded.
+    #[serde(rename = "at")]
+    pub recorded_at: Timestamp,
+    /// The counts of each day, keyed by days since 1970.
+    pub days: BTreeMap<u64, ProbeCounts>,
     pub breaches: Vec<Breach>,
-    /// Since when every round had a failure.
-    pub failing: Option<Timestamp>,
+    /// The time since which every round has had a failure.
+    #[serde(rename = "failing")]
+    pub failing_since: Option<Timestamp>,
 }
 
-impl Probed {
-    pub fn add(&mut self, at: Timestamp, ProbeNote { counts, symptom, cause }: ProbeNote) {
-        let day = self.days.entry(at.0 / DAY_MS).or_default();
+impl ProbeHistory {
+    pub fn add(&mut self, now: Timestamp, ProbeResults { counts, symptom, cause }: ProbeResults) {
+        let day = self.days.entry(now.0 / DAY_MS).or_default();
         *day = day.plus(counts);
-        let is_fresh = at <= self.at.plus(PROBES_FRESH);
-        let open = self.breaches.last_mut().filter(|last| last.to == self.at && is_fresh);
-        let Counts { failed, slow, .. } = counts;
-        // A symptom without failed or slow requests comes from a router that was probed out of turn.
+        let is_fresh = now <= self.recorded_at.plus(PROBE_RESULT_AGE_MAX);
+        let open_breach = self.breaches.last_mut().filter(|last| last.to == self.recorded_at && is_fresh);
+        let ProbeCounts { failed, slow, .. } = counts;
+
+        // A symptom without failed or slow requests also counts as a failure. It comes from the extra probe of a router
+        // that was already failing, whose requests are not counted.
         let is_failing = failed > 0 || (symptom.is_some() && slow == 0);
-        match (symptom, open) {
+        match (symptom, open_breach) {
             (None, _) => {}
-            (Some(symptom), None) => self.breaches.push(Breach { from: at, to: at, failed, slow, symptom, cause }),
-            (Some(symptom), Some(open)) => {
-                if failed > 0 && open.failed == 0 {
-                    open.symptom = symptom;
+            (Some(symptom), None) => self.breaches.push(Breach { from: now, to: now, failed, slow, symptom, cause }),
+            (Some(symptom), Some(open_breach)) => {
+                if failed > 0 && open_breach.failed == 0 {
+                    open_breach.symptom = symptom;
                 }
-                open.to = at;
-                open.failed = open.failed + failed;
-                open.slow = open.slow + slow;
-                // A cell that is down explains more than the node or router that was noticed first.
-                let is_of_cell =
+
+                open_breach.to = now;
+                open_breach.failed += failed;
+                open_breach.slow += slow;
+
+                // A cause that concerns the whole cell replaces the node or router problem that was recorded first.
+                let concerns_cell =
                     matches!(cause.as_deref().map(ProblemSubject::from_text), Some(ProblemSubject::Cell(_)));
-                open.cause = open.cause.take().filter(|_| !is_of_cell).or(cause);
+                open_breach.cause = open_breach.cause.take().filter(|_| !concerns_cell).or(cause);
             }
         }
-        self.failing = is_failing.then(|| self.failing.filter(|_| is_fresh).unwrap_or(at));
-        self.at = at;
-        self.forget(window_start(at));
+
+        self.failing_since = is_failing.then(|| self.failing_since.filter(|_| is_fresh).unwrap_or(now));
+        self.recorded_at = now;
+        self.prune(window_start(now));
     }
 
-    /// Forgets what is too old, and the smallest ended breach if there are too many.
-    fn forget(&mut self, before: Timestamp) {
-        self.days.retain(|day, _| day * DAY_MS >= before.0);
-        self.breaches.retain(|breach| breach.to >= before);
+    /// Removes the results before `cutoff`, and the smallest finished breach if there are too many.
+    fn prune(&mut self, cutoff: Timestamp) {
+        self.days.retain(|day, _| day * DAY_MS >= cutoff.0);
+        self.breaches.retain(|breach| breach.to >= cutoff);
         if self.breaches.len() > BREACHES_MAX {
-            let smallest = (0..BREACHES_MAX).min_by_key(|at| (self.breaches[*at].failed, self.breaches[*at].slow));
+            let smallest =
+                (0..BREACHES_MAX).min_by_key(|index| (self.breaches[*index].failed, self.breaches[*index].slow));
             self.breaches.remove(smallest.unwrap_or(0));
         }
     }
 
-    /// The breach that is going on, if requests have failed for a while.
+    /// Returns the current breach, if requests have been failing for at least [`PROBE_FAILURE_REPORT_AFTER`].
     pub fn outage(&self, now: Timestamp) -> Option<&Breach> {
-        let lasts = self.failing?.plus(PROBES_FAIL_AFTER) <= self.at && now <= self.at.plus(PROBES_FRESH);
-        self.breaches.last().filter(|_| lasts)
+        let is_sustained = self.failing_since?.plus(PROBE_FAILURE_REPORT_AFTER) <= self.recorded_at
+            && now <= self.recorded_at.plus(PROBE_RESULT_AGE_MAX);
+        self.breaches.last().filter(|_| is_sustained)
     }
 
     pub fn report(mut self, cell: CellId, objectives: &Slo, now: Timestamp) -> CellSlo {
-        self.forget(window_start(now));
-        let Counts { requests, failed, slow } = self.days.into_values().fold(Counts::default(), Counts::plus);
+        self.prune(window_start(now));
+        let ProbeCounts { requests, failed, slow } =
+            self.days.into_values().fold(ProbeCounts::default(), ProbeCounts::plus);
         CellSlo {
             cell,
-            probed_at: (requests > 0).then_some(self.at),
+            probed_at: (requests > 0).then_some(self.recorded_at),
             availability: Budget::new(objectives.failures_allowed(), requests, failed),
             latency: Budget::new(SLOW_PER_MILLION, requests.saturating_sub(failed), slow),
             breaches: self.breaches,
@@ -84,14 +95,14 @@ impl Probed {
     }
 }
 
-/// The midnight with which the days of the budgets begin.
+/// Returns the midnight at which the window of the error budgets starts.
 pub fn window_start(now: Timestamp) -> Timestamp {
     Timestamp((now.0 / DAY_MS).saturating_sub(SLO_DAYS - 1) * DAY_MS)
 }
 
 pub const DAY_MS: u64 = 24 * 3_600_000;
 
-/// Latencies are promised at the 99th percentile.
+/// The allowed share of slow requests. Latency objectives apply to the 99th percentile.
 const SLOW_PER_MILLION: u64 = 10_000;
 
-records! { V8; Probed => "results of probes"; }
+records! { V8; ProbeHistory => "results of probes"; }

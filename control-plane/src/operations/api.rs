@@ -4,7 +4,7 @@ use super::endpoints;
 use crate::{
     context::Context,
     directory::{
-        command::{Done, Refusal},
+        command::{CommandResult, Rejection},
         read,
         record::OperationRecord,
     },
@@ -13,7 +13,7 @@ use crate::{
         extract::Id,
         routes::Routes,
     },
-    limits::AUDIT_PER_ANSWER,
+    limits::AUDIT_ENTRIES_PER_RESPONSE,
 };
 use axum::{Json, extract::State};
 use bulkhead_api::Operation;
@@ -27,27 +27,27 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 pub async fn list(State(cx): State<Context>) -> Reply<Vec<Operation>> {
-    let operations = read::operations(&cx.directory.view().await?, AUDIT_PER_ANSWER)?;
-    Ok(Json(operations.into_iter().map(|(id, record)| shown(id, record)).collect()))
+    let operations = read::operations(&cx.directory.view().await?, AUDIT_ENTRIES_PER_RESPONSE)?;
+    Ok(Json(operations.into_iter().map(|(id, record)| to_api_operation(id, record)).collect()))
 }
 
 pub async fn show(State(cx): State<Context>, Id(id): Id<u64>) -> Reply<Operation> {
-    let record = read::operation(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchOperation(id))?;
-    Ok(Json(shown(id, record)))
+    let record = read::operation(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchOperation(id))?;
+    Ok(Json(to_api_operation(id, record)))
 }
 
-/// The response to a request that started an operation.
-pub async fn accepted(cx: &Context, done: Done) -> Result<Accepted, Failure> {
-    let Done::Operation { operation } = done else {
+/// Builds the response to a request that started an operation.
+pub async fn accepted(cx: &Context, result: CommandResult) -> Result<Accepted, Failure> {
+    let CommandResult::Operation { operation } = result else {
         return Err(Failure::failed("the directory returned an unexpected result"));
     };
     cx.wake.notify_waiters();
     let record = read::operation(&cx.directory.view().await?, operation)?;
-    let record = record.ok_or(Refusal::NoSuchOperation(operation))?;
-    Ok((StatusCode::ACCEPTED, Json(shown(operation, record))))
+    let record = record.ok_or(Rejection::NoSuchOperation(operation))?;
+    Ok((StatusCode::ACCEPTED, Json(to_api_operation(operation, record))))
 }
 
-fn shown(id: u64, record: OperationRecord) -> Operation {
-    let OperationRecord { kind, target, state, steps, began, by } = record;
-    Operation { id, kind, target, state, steps, began_at: began, by }
+fn to_api_operation(id: u64, record: OperationRecord) -> Operation {
+    let OperationRecord { kind, target, state, steps, started_at, started_by: requested_by } = record;
+    Operation { id, kind, target, state, steps, started_at, requested_by }
 }

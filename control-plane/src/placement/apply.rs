@@ -1,142 +1,173 @@
-//! Places a new account: compares all dimensions of capacity, among cells that are certified or need no certificate, and records the reason.
+//! Applies the command that assigns a new account to a cell. It compares every dimension of capacity among the cells
+//! that are certified or need no certificate, and records the reason for the choice.
 
 use super::rules::headroom;
 use crate::directory::{
     change_set::{ChangeSet, Decision},
-    command::{Candidate, Done, PlaceAccount, Refusal},
-    keys::Unsettled,
+    command::{Candidate, CommandResult, PlaceAccount, Rejection},
+    keys::PendingItem,
     read,
     record::{self, Account, Cell, Key, KeyState},
     rules::{account, load},
 };
-use bulkhead_api::{Considered, Placed};
+use bulkhead_api::{PlacementCandidate, PlacementDecision};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
-    api::control_plane::{AccountState, Figures, Quota},
+    api::control_plane::{AccountState, Quota, Stats},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-/// Reserves id, email address, key and a place in the candidate with the most headroom, and records why it was chosen. `defaults` has one quota for
-/// each candidate, and fills in what the account's own quota leaves out. Before version 7 there is no `reserved`: limits and quota are reserved.
-pub fn place(set: &mut ChangeSet<'_>, place: PlaceAccount, defaults: &[Quota], reserved: Option<Figures>) -> Decision {
-    let unique = account::unique_email(&place.email);
-    check_unused(set, &unique, place.account, &place.key)?;
-    // Since version 7 the proposer compares regions: it also knows that of a cell from version 1.
-    let regions: &[String] = if reserved.is_some() { &[] } else { &place.regions };
-    let is_told = reserved.is_some_and(|reserved| reserved != Figures::default());
-    let reserved = reserved.unwrap_or_else(|| record::reserves(&place.limits, &place.quota));
-    let wanted = Figures { accounts: 1, ..reserved };
-    let mut looked_at = Vec::new();
-    for candidate in &place.candidates {
-        looked_at.push(look(set, &place, regions, candidate, wanted)?);
+/// Reserves the id, email address, key and capacity for a new account in the candidate with the most headroom, and
+/// records why that cell was chosen. `default_quotas` has one quota for each candidate, which supplies the values that
+/// the account's own quota leaves unset. Commands from before version 7 have no `reserved`; for them, the limits and
+/// the quota are reserved.
+pub fn place_account(
+    set: &mut ChangeSet<'_>,
+    command: PlaceAccount,
+    default_quotas: &[Quota],
+    reserved: Option<Stats>,
+) -> Decision {
+    let normalized_email = account::normalize_email(&command.email);
+    check_unused(set, &normalized_email, command.account, &command.key)?;
+    // Commands from format 7 on have `reserved`, and their regions are not checked here. The proposer has already done
+    // so, because only it knows the region of a cell that was created in format 1.
+    let regions: &[String] = if reserved.is_some() { &[] } else { &command.regions };
+    let has_reservation = reserved.is_some_and(|reserved| reserved != Stats::default());
+    let reserved = reserved.unwrap_or_else(|| record::legacy_reservation(&command.limits, &command.quota));
+    let requested = Stats { accounts: 1, ..reserved };
+    let mut evaluations = Vec::new();
+    for candidate in &command.candidates {
+        evaluations.push(evaluate_candidate(set, &command, regions, candidate, requested)?);
     }
-    let mut open: Vec<&Looked> = looked_at.iter().filter(|looked| looked.considered.refused.is_none()).collect();
-    let loads: Vec<_> = open.iter().map(|looked| looked.load).collect();
-    let Some(chosen) = headroom::choose(&loads, wanted).map(|position| open.swap_remove(position)) else {
-        return Err(Refusal::NoCellFits { why: why_none(&looked_at, &place.left_out) }.into());
+
+    let mut eligible: Vec<&EvaluatedCell> =
+        evaluations.iter().filter(|evaluation| evaluation.placement_candidate.rejection_reason.is_none()).collect();
+    let loads: Vec<_> = eligible.iter().map(|evaluation| evaluation.load).collect();
+    let Some(chosen) = headroom::choose(&loads, requested).map(|position| eligible.swap_remove(position)) else {
+        return Err(Rejection::NoCellFits { reason: explain_no_fit(&evaluations, &command.excluded_cells) }.into());
     };
-    let cell = chosen.considered.cell.clone();
-    let mut home = chosen.cell.clone();
-    let position = place.candidates.iter().position(|candidate| candidate.cell == cell);
-    let quota = place.quota.or(position.and_then(|at| defaults.get(at)).copied().unwrap_or_default());
-    home.accounts += 1;
-    home.reserved = home.reserved.zip(reserved, u64::saturating_add);
-    set.reserve(&cell, &home);
-    if let Some(group) = &place.apart {
-        set.put_apart(group, &cell);
+    let cell = chosen.placement_candidate.cell.clone();
+    let mut cell_record = chosen.cell.clone();
+    let position = command.candidates.iter().position(|candidate| candidate.cell == cell);
+    let quota = command.quota.or(position.and_then(|index| default_quotas.get(index)).copied().unwrap_or_default());
+    cell_record.accounts += 1;
+    cell_record.reserved = cell_record.reserved.zip(reserved, u64::saturating_add);
+    set.put_cell_reservation(&cell, &cell_record);
+    if let Some(group) = &command.anti_affinity_group {
+        set.put_anti_affinity(group, &cell);
     }
-    set.put_email(&unique, place.account);
-    let created = set.time();
-    let key = Key { account: place.account, state: KeyState::Creating, created, disabled: false };
-    set.put_key(&place.key, &key)?;
-    let considered = looked_at.into_iter().map(|looked| looked.considered).collect();
+
+    set.put_email(&normalized_email, command.account);
+    let created_at = set.time();
+    let key = Key { account: command.account, state: KeyState::Creating, created: created_at, disabled: false };
+    set.put_key(&command.key, &key)?;
+
+    let considered = evaluations.into_iter().map(|evaluation| evaluation.placement_candidate).collect();
     let record = Account {
-        keys: vec![place.key],
-        limits: place.limits,
-        limits_version: u64::from(!place.limits.is_default()),
+        keys: vec![command.key],
+        limits: command.limits,
+        limits_version: u64::from(!command.limits.is_default()),
         quota,
         reserved,
-        regions: place.regions,
-        apart: place.apart,
-        placed: Some(Placed { at: created, considered, left_out: place.left_out }),
-        settings_version: u64::from(is_told || !quota.is_default()),
-        ..Account::new(place.display_name, place.email, cell.clone(), created)
+        regions: command.regions,
+        anti_affinity_group: command.anti_affinity_group,
+        placement: Some(PlacementDecision { at: created_at, candidates: considered, excluded: command.excluded_cells }),
+        settings_version: u64::from(has_reservation || !quota.is_default()),
+        ..Account::new(command.display_name, command.email, cell.clone(), created_at)
     };
-    set.put_account(place.account, &record)?;
-    set.unsettled(&Unsettled::Account(place.account));
+
+    set.put_account(command.account, &record)?;
+    set.mark_pending(&PendingItem::Account(command.account));
     set.meta.accounts += 1;
-    Ok(Done::AccountPlaced { cell, epoch: record.epoch })
+    Ok(CommandResult::AccountPlaced { cell, epoch: record.epoch })
 }
 
-struct Looked {
+struct EvaluatedCell {
     cell: Cell,
     load: load::Load,
-    considered: Considered,
+    placement_candidate: PlacementCandidate,
 }
 
-fn look(
+fn evaluate_candidate(
     set: &ChangeSet<'_>,
-    place: &PlaceAccount,
+    command: &PlaceAccount,
     regions: &[String],
     candidate: &Candidate,
-    wanted: Figures,
-) -> Result<Looked, StoreError> {
+    requested: Stats,
+) -> Result<EvaluatedCell, StoreError> {
     let id = &candidate.cell;
     let Some(cell) = read::cell(set.view, id)? else {
-        return Err(StoreError::Corrupt { what: "candidate", why: format!("cell {id} not found") });
+        return Err(StoreError::Corrupt { subject: "candidate", reason: format!("cell {id} not found") });
     };
-    let load = cell.load(candidate.seen);
-    let apart = match &place.apart {
-        Some(group) => read::is_apart(set.view, group, id)?
+    let load = cell.load(candidate.usage);
+
+    let group_conflict = match &command.anti_affinity_group {
+        Some(group) => read::has_group_member(set.view, group, id)?
             .then(|| format!("it already has an account in anti-affinity group {group}")),
         None => None,
     };
-    let elsewhere = !regions.is_empty() && !regions.contains(&cell.region);
-    let elsewhere = elsewhere.then(|| format!("it is in {}", cell.region));
-    let refused = cell.closed(set.time()).or(elsewhere).or(apart).or_else(|| load.refuses(wanted));
+
+    let is_wrong_region = !regions.is_empty() && !regions.contains(&cell.region);
+    let region_conflict = is_wrong_region.then(|| format!("it is in {}", cell.region));
+    let rejection_reason = cell
+        .closed_reason(set.time())
+        .or(region_conflict)
+        .or(group_conflict)
+        .or_else(|| load.rejection_reason(requested));
+
     let scarcest = load.scarcest();
-    let considered =
-        Considered { cell: id.clone(), scarcest: scarcest.dimension, free_permille: scarcest.permille(), refused };
-    Ok(Looked { cell, load, considered })
+    let placement_candidate = PlacementCandidate {
+        cell: id.clone(),
+        scarcest: scarcest.dimension,
+        free_permille: scarcest.permille(),
+        rejection_reason,
+    };
+
+    Ok(EvaluatedCell { cell, load, placement_candidate })
 }
 
-/// The reason of every cell that was considered or left out.
-fn why_none(looked_at: &[Looked], left_out: &[(CellId, String)]) -> String {
-    let considered = looked_at.iter().map(|looked| &looked.considered);
-    let considered = considered.filter_map(|one| one.refused.as_ref().map(|why| format!("{}: {why}", one.cell)));
-    let all: Vec<_> = considered.chain(left_out.iter().map(|(cell, why)| format!("{cell}: {why}"))).collect();
-    if all.is_empty() {
+/// Lists the reason why each candidate was rejected and each other cell was excluded.
+fn explain_no_fit(evaluations: &[EvaluatedCell], excluded_cells: &[(CellId, String)]) -> String {
+    let considered = evaluations.iter().map(|evaluation| &evaluation.placement_candidate);
+    let considered = considered
+        .filter_map(|entry| entry.rejection_reason.as_ref().map(|reason| format!("{}: {reason}", entry.cell)));
+    let reasons: Vec<_> =
+        considered.chain(excluded_cells.iter().map(|(cell, reason)| format!("{cell}: {reason}"))).collect();
+    if reasons.is_empty() {
         return "the fleet has no cells; stamp one with `bulkhead cell stamp`".into();
     }
-    format!("{}; stamp another with `bulkhead cell stamp`", all.join("; "))
+    format!("{}; stamp another with `bulkhead cell stamp`", reasons.join("; "))
 }
 
 /// Replaces the capacity that is reserved for an account in its cell.
-pub fn reserve(set: &mut ChangeSet<'_>, record: &mut Account, wanted: Figures) -> Result<(), StoreError> {
-    if !set.names_somebody() || wanted == record.reserved {
+pub fn reserve(set: &mut ChangeSet<'_>, record: &mut Account, requested: Stats) -> Result<(), StoreError> {
+    if !set.has_caller() || requested == record.reserved {
         return Ok(());
     }
+
     if let Some(mut cell) = read::cell(set.view, &record.cell)? {
-        let without = cell.reserved.zip(record.reserved, u64::saturating_sub);
-        cell.reserved = without.zip(wanted, u64::saturating_add);
-        set.reserve(&record.cell, &cell);
+        let reserved_by_others = cell.reserved.zip(record.reserved, u64::saturating_sub);
+        cell.reserved = reserved_by_others.zip(requested, u64::saturating_add);
+        set.put_cell_reservation(&record.cell, &cell);
     }
-    record.reserved = wanted;
+
+    record.reserved = requested;
     Ok(())
 }
 
-/// Refuses a new account whose email address, id or key id is taken.
-pub fn check_unused(set: &ChangeSet<'_>, unique_email: &str, id: AccountId, key: &AccessKeyId) -> Decision<()> {
-    if let Some(holder) = read::email(set.view, unique_email)? {
+/// Rejects a new account whose email address, id or key id is already in use.
+pub fn check_unused(set: &ChangeSet<'_>, normalized_email: &str, id: AccountId, key: &AccessKeyId) -> Decision<()> {
+    if let Some(holder) = read::email(set.view, normalized_email)? {
         let state = read::account(set.view, holder)?.map_or(AccountState::Deleting, |record| record.state);
-        return Err(Refusal::EmailTaken { account: holder, state }.into());
+        return Err(Rejection::EmailTaken { account: holder, state }.into());
     }
-    // The bucket names of a written-off account are freed by its id.
-    if read::account(set.view, id)?.is_some() || read::written_off(set.view, id)?.is_some() {
-        return Err(Refusal::AccountIdTaken(id).into());
+
+    // The id of a written-off account cannot be reused, because its bucket names are released by account id.
+    if read::account(set.view, id)?.is_some() || read::written_off_account(set.view, id)?.is_some() {
+        return Err(Rejection::AccountIdTaken(id).into());
     }
     if read::key(set.view, key)?.is_some() {
-        return Err(Refusal::KeyIdTaken.into());
+        return Err(Rejection::KeyIdTaken.into());
     }
     Ok(())
 }

@@ -1,11 +1,12 @@
-//! Loads blueprints, either built in or from files. A cell keeps its original blueprint even if the file changes later.
+//! Loads blueprints (the definitions of a cell's topology and capacity), either built in or from files. A cell keeps
+//! its original blueprint even if the file changes later.
 
 use super::{ProvisionError, local::files::blueprint_file};
 use crate::directory::{read, record::Cell, rules::cell};
 use bulkhead_api::CellState;
-use bulkhead_hosting::files::{private_dir, replace, to_toml};
+use bulkhead_hosting::files::{create_private_dir, replace, to_toml};
 use bulkhead_model::{Blueprint, CellId};
-use bulkhead_replica::Reader;
+use bulkhead_raft_store::Reader;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -23,106 +24,118 @@ pub const BUILT_IN: [(&str, &str); 6] = [
 
 /// The text of a blueprint that comes with the program.
 pub fn built_in(name: &str) -> Option<&'static str> {
-    BUILT_IN.into_iter().find_map(|(known, text)| (known == name).then_some(text))
+    BUILT_IN.into_iter().find_map(|(built_in_name, text)| (built_in_name == name).then_some(text))
 }
 
-/// Finds blueprints: the cells' own copies, and those that new cells are made from.
+/// Loads the cells' own copies of blueprints, and the blueprints from which new cells are stamped.
 #[derive(Debug, Clone)]
 pub struct Blueprints {
-    /// Has a directory for each cell, with the cell's copy.
-    cells: PathBuf,
-    /// Has a file for each blueprint. `None` for those that come with the program.
-    source: Option<PathBuf>,
+    /// Contains a subdirectory for each cell, which holds the cell's copy.
+    cells_dir: PathBuf,
+    /// Contains a file for each blueprint. If `None`, the built-in blueprints are used.
+    source_dir: Option<PathBuf>,
 }
 
 impl Blueprints {
-    pub fn new(cells: PathBuf, source: Option<PathBuf>) -> Self {
-        Self { cells, source }
+    pub fn new(cells_dir: PathBuf, source_dir: Option<PathBuf>) -> Self {
+        Self { cells_dir, source_dir }
     }
 
-    /// The blueprint a cell was requested with: its own copy, else the file of that name.
+    /// Returns the blueprint with which a cell was requested: its own copy, or otherwise the file of that name.
     ///
     /// # Errors
-    /// When neither has the requested hash.
-    pub fn of(&self, cell: &CellId, name: &str, hash: &str) -> Result<Blueprint, ProvisionError> {
-        let own = blueprint_file(&self.cells, cell);
-        // The copy may belong to an earlier cell of the same name.
-        if own.exists()
-            && let Some(blueprint) = Some(parse(&own)?).filter(|own| own.hash() == hash)
+    /// Fails if neither has the requested hash.
+    pub fn for_cell(&self, cell: &CellId, name: &str, hash: &str) -> Result<Blueprint, ProvisionError> {
+        let cell_copy = blueprint_file(&self.cells_dir, cell);
+        // Check the hash, because the copy may belong to an earlier cell of the same name.
+        if cell_copy.exists()
+            && let Some(blueprint) = Some(parse(&cell_copy)?).filter(|blueprint| blueprint.hash() == hash)
         {
             return Ok(blueprint);
         }
-        let blueprint = self.fresh(name)?;
+
+        let blueprint = self.load_current(name)?;
         if blueprint.hash() == hash {
             return Ok(blueprint);
         }
-        let (blueprint, found) = (name.into(), blueprint.hash());
-        Err(ProvisionError::BlueprintChanged { cell: cell.clone(), blueprint, found, expected: hash.into() })
+
+        let actual_hash = blueprint.hash();
+        let blueprint = name.into();
+        Err(ProvisionError::BlueprintChanged {
+            cell: cell.clone(),
+            blueprint,
+            found: actual_hash,
+            expected: hash.into(),
+        })
     }
 
-    /// The blueprint that the newest cell of this name uses; `None` if no cell does. All cells of one blueprint name are alike, so a changed
-    /// blueprint needs another name.
+    /// Returns the blueprint of the newest cell that uses this blueprint name, or `None` if no cell does. All cells
+    /// with one blueprint name are alike, so a changed blueprint needs another name.
     ///
     /// # Errors
-    /// As for [`Blueprints::of`], if the directory, read through `view`, does not have the blueprint.
+    /// Fails like [`Blueprints::for_cell`] if the directory, read through `view`, does not have the blueprint.
     pub fn in_use(
         &self,
         name: &str,
         view: &dyn Reader,
         cells: &[(CellId, Cell)],
     ) -> Result<Option<Blueprint>, ProvisionError> {
-        let is_user = |cell: &Cell| match &cell.state {
+        let is_live = |cell: &Cell| match &cell.state {
             CellState::Active | CellState::Closed { .. } | CellState::Draining => true,
             state => cell::is_being_stamped(state),
         };
-        let users = cells.iter().filter(|(_, cell)| cell.blueprint == name && is_user(cell));
-        let Some((id, cell)) = users.max_by_key(|(_, cell)| cell.created) else { return Ok(None) };
-        let known = match read::blueprint(view, &cell.blueprint_hash)? {
+
+        let matching_cells = cells.iter().filter(|(_, cell)| cell.blueprint == name && is_live(cell));
+        let Some((id, cell)) = matching_cells.max_by_key(|(_, cell)| cell.created) else { return Ok(None) };
+        let blueprint = match read::blueprint(view, &cell.blueprint_hash)? {
             Some(record) => Blueprint::parse(&record.text)?,
-            None => self.of(id, name, &cell.blueprint_hash)?,
+            None => self.for_cell(id, name, &cell.blueprint_hash)?,
         };
-        Ok(Some(known))
+        Ok(Some(blueprint))
     }
 
     /// The blueprint with this hash: a cell's own copy, or one of the files. `None` when it is not on this machine.
     pub fn with_hash(&self, cell: &CellId, hash: &str) -> Option<Blueprint> {
-        let own = parse(&blueprint_file(&self.cells, cell)).ok();
-        let files = self.names().into_iter().filter_map(|name| self.fresh(&name).ok());
-        own.into_iter().chain(files).find(|blueprint| blueprint.hash() == hash)
+        let cell_copy = parse(&blueprint_file(&self.cells_dir, cell)).ok();
+        let files = self.names().into_iter().filter_map(|name| self.load_current(&name).ok());
+        cell_copy.into_iter().chain(files).find(|blueprint| blueprint.hash() == hash)
     }
 
-    /// The blueprint of this name as it is now, for the first cell that uses it.
+    /// Returns the current version of the blueprint with this name, for the first cell that uses it.
     ///
     /// # Errors
-    /// When there is none of that name, or it is not valid.
-    pub fn fresh(&self, name: &str) -> Result<Blueprint, ProvisionError> {
-        let absent = || ProvisionError::NoBlueprint { name: name.into(), known: self.names() };
-        let blueprint = match &self.source {
+    /// Fails if there is no blueprint with that name, or if it is invalid.
+    pub fn load_current(&self, name: &str) -> Result<Blueprint, ProvisionError> {
+        let not_found = || ProvisionError::NoBlueprint { name: name.into(), available: self.names() };
+        let blueprint = match &self.source_dir {
             Some(dir) => match parse(&dir.join(format!("{name}.toml"))) {
-                Err(ProvisionError::File { why, .. }) if why.kind() == io::ErrorKind::NotFound => return Err(absent()),
+                Err(ProvisionError::File { reason, .. }) if reason.kind() == io::ErrorKind::NotFound => {
+                    return Err(not_found());
+                }
                 parsed => parsed?,
             },
-            None => Blueprint::parse(built_in(name).ok_or_else(absent)?)?,
+            None => Blueprint::parse(built_in(name).ok_or_else(not_found)?)?,
         };
+
         if blueprint.name != name {
-            return Err(ProvisionError::OtherName { named: blueprint.name, file: name.into() });
+            return Err(ProvisionError::NameMismatch { declared_name: blueprint.name, file: name.into() });
         }
         Ok(blueprint)
     }
 
-    /// As [`Blueprints::fresh`], for stamping a cell.
+    /// Like [`Blueprints::load_current`], for stamping a cell.
     ///
     /// # Errors
-    /// Also when the blueprint promises more than a cell can do.
-    pub fn feasible(&self, name: &str) -> Result<Blueprint, ProvisionError> {
-        let blueprint = self.fresh(name)?;
+    /// Also fails if no cell could meet the capacity and objectives that the blueprint declares.
+    pub fn load_feasible(&self, name: &str) -> Result<Blueprint, ProvisionError> {
+        let blueprint = self.load_current(name)?;
         blueprint.check_feasible()?;
         Ok(blueprint)
     }
 
     /// The names of all valid blueprints that new cells can be made from.
     pub fn names(&self) -> Vec<String> {
-        let Some(dir) = &self.source else { return BUILT_IN.map(|(name, _)| name.into()).into() };
+        let Some(dir) = &self.source_dir else { return BUILT_IN.map(|(name, _)| name.into()).into() };
         let files = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
         let mut names: Vec<String> = files.filter_map(|file| Some(file.file_stem()?.to_str()?.to_owned())).collect();
         names.retain(|name| parse(&dir.join(format!("{name}.toml"))).is_ok());
@@ -134,27 +147,27 @@ impl Blueprints {
     /// Writes the cell's copy of its blueprint, unless it exists.
     ///
     /// # Errors
-    /// When the copy cannot be written.
-    pub fn keep(&self, cell: &CellId, blueprint: &Blueprint) -> Result<(), ProvisionError> {
-        self.keep_text(cell, &to_toml(blueprint))
+    /// Fails if the copy cannot be written.
+    pub fn save_copy(&self, cell: &CellId, blueprint: &Blueprint) -> Result<(), ProvisionError> {
+        self.save_copy_text(cell, &to_toml(blueprint))
     }
 
-    /// As [`Blueprints::keep`], from the text of an earlier copy.
+    /// Like [`Blueprints::save_copy`], but takes the text of an earlier copy.
     ///
     /// # Errors
-    /// As above.
-    pub fn keep_text(&self, cell: &CellId, text: &str) -> Result<(), ProvisionError> {
-        let own = blueprint_file(&self.cells, cell);
-        if fs::read_to_string(&own).is_ok_and(|known| known == text) {
+    /// Fails if the copy cannot be written.
+    pub fn save_copy_text(&self, cell: &CellId, text: &str) -> Result<(), ProvisionError> {
+        let cell_copy = blueprint_file(&self.cells_dir, cell);
+        if fs::read_to_string(&cell_copy).is_ok_and(|existing| existing == text) {
             return Ok(());
         }
-        private_dir(&self.cells.join(cell.as_str()))?;
-        Ok(replace(&own, text)?)
+        create_private_dir(&self.cells_dir.join(cell.as_str()))?;
+        Ok(replace(&cell_copy, text)?)
     }
 }
 
 fn parse(file: &Path) -> Result<Blueprint, ProvisionError> {
-    let text = fs::read_to_string(file).map_err(|why| ProvisionError::File { file: file.to_owned(), why })?;
+    let text = fs::read_to_string(file).map_err(|reason| ProvisionError::File { file: file.to_owned(), reason })?;
     Ok(Blueprint::parse(&text)?)
 }
 
@@ -164,31 +177,37 @@ mod tests {
     use crate::testing::BLUEPRINT;
 
     #[test]
-    fn a_cell_keeps_its_blueprint_whatever_becomes_of_the_file() {
+    fn cell_keeps_its_blueprint_when_file_changes() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("dev.toml");
         fs::write(&file, BLUEPRINT).expect("writable");
+
         let cell = "c1".parse().expect("a label");
         let blueprints = Blueprints::new(dir.path().join("cells"), Some(dir.path().into()));
-        let first = blueprints.fresh("dev").expect("valid");
-        blueprints.keep(&cell, &first).expect("writable");
+        let original = blueprints.load_current("dev").expect("valid");
+        blueprints.save_copy(&cell, &original).expect("writable");
         fs::write(&file, BLUEPRINT.replace("accounts = 1000", "accounts = 999")).expect("writable");
-        let later = blueprints.fresh("dev").expect("valid");
-        assert_eq!(blueprints.of(&cell, "dev", &first.hash()).expect("its own").hash(), first.hash());
-        assert_eq!(blueprints.of(&cell, "dev", &later.hash()).expect("a later cell of the name").hash(), later.hash());
-        let error = blueprints.of(&cell, "dev", "another").expect_err("neither").to_string();
+
+        let modified = blueprints.load_current("dev").expect("valid");
+        assert_eq!(blueprints.for_cell(&cell, "dev", &original.hash()).expect("its own").hash(), original.hash());
+        assert_eq!(
+            blueprints.for_cell(&cell, "dev", &modified.hash()).expect("a later cell of the name").hash(),
+            modified.hash()
+        );
+
+        let error = blueprints.for_cell(&cell, "dev", "another").expect_err("neither").to_string();
         assert!(error.contains("has changed since cell c1 was requested"), "{error}");
         fs::write(dir.path().join("config.toml"), "node = 1").expect("writable");
-        assert_eq!(blueprints.names(), ["dev"], "what is no blueprint is not offered");
+        assert_eq!(blueprints.names(), ["dev"], "a file that is not a blueprint is not listed");
     }
 
     #[test]
-    fn without_a_directory_there_are_the_blueprints_of_the_program() {
+    fn built_in_blueprints_are_used_without_directory() {
         let blueprints = Blueprints::new("/nowhere".into(), None);
         for name in blueprints.names() {
-            assert_eq!(blueprints.fresh(&name).map(|blueprint| blueprint.name).ok(), Some(name));
+            assert_eq!(blueprints.load_current(&name).map(|blueprint| blueprint.name).ok(), Some(name));
         }
-        let error = blueprints.fresh("huge").expect_err("there is none").to_string();
+        let error = blueprints.load_current("huge").expect_err("there is no such blueprint").to_string();
         assert!(error.contains("aws-small, dense, dense-coded, dev"), "{error}");
     }
 }

@@ -1,16 +1,18 @@
-//! Certifications of cells: runs `bulkhead-loadtest certify` as a detached process of this machine, found again by its run file.
+//! Certifies cells by running the load test `bulkhead-loadtest certify` as a detached process on this machine. The
+//! process is tracked through its run file, which records its process id.
 //!
-//! Each attempt has its own directory, named after the time at which the cell entered `Certifying`. A control plane that restarts finds
-//! the process or its certificate there, and never takes the certificate of an earlier attempt for that of the current one.
+//! Each attempt has its own directory, named after the time at which the cell entered `Certifying`. After a restart,
+//! the control plane finds the process or its certificate there, and never mistakes the certificate of an earlier
+//! attempt for that of the current one.
 
-use super::{ProvisionError, local::files::blueprint_file, tokens::Tokens};
+use super::{ProvisionError, local::files::blueprint_file, tokens::CellTokens};
 use crate::{
     directory::record::Cell,
     limits::{CERTIFICATE_BYTES_MAX, TRACE_BYTES_MAX},
 };
 use bulkhead_hosting::{
-    files::private_dir,
-    process::{End, Hold, ProcessError, Processes, Spec, Started, addresses, text},
+    files::create_private_dir,
+    process::{HoldPolicy, ProcessError, ProcessSpec, Processes, StartOutcome, StopMode, addresses, path_to_string},
     run_file::Role,
 };
 use bulkhead_model::{CellId, NodeId, Timestamp, certification::Profile, text};
@@ -27,85 +29,92 @@ const LOG_LINES: usize = 4;
 
 /// The state of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Attempt {
-    NotBegun,
+pub enum AttemptState {
+    NotStarted,
     Running,
-    /// It ended and wrote this certificate.
-    Document(String),
-    /// It ended without a certificate: the last lines of its log.
+    /// The attempt finished and wrote this certificate.
+    Certified(String),
+    /// The attempt finished without a certificate. Holds the last lines of its log.
     Failed(String),
 }
 
 /// Certifies cells. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Certifications {
-    /// Has a directory for each cell.
-    cells: PathBuf,
+    /// Contains a subdirectory for each cell.
+    cells_dir: PathBuf,
     /// The directory with `bulkhead-loadtest`.
-    binaries: PathBuf,
+    binaries_dir: PathBuf,
     /// The file with the seed of the key that signs certificates.
-    key: PathBuf,
+    signing_key_file: PathBuf,
     tls: Option<TlsConfig>,
-    tokens: Tokens,
+    tokens: CellTokens,
 }
 
 impl Certifications {
-    pub fn new(cells: PathBuf, binaries: PathBuf, key: PathBuf, tls: Option<TlsConfig>, tokens: Tokens) -> Self {
-        Self { cells, binaries, key, tls, tokens }
+    pub fn new(
+        cells_dir: PathBuf,
+        binaries_dir: PathBuf,
+        signing_key_file: PathBuf,
+        tls: Option<TlsConfig>,
+        tokens: CellTokens,
+    ) -> Self {
+        Self { cells_dir, binaries_dir, signing_key_file, tls, tokens }
     }
 
     fn certification_dir(&self, cell: &CellId) -> PathBuf {
-        self.cells.join(cell.as_str()).join(NAME)
+        self.cells_dir.join(cell.as_str()).join(NAME)
     }
 
     fn attempt_dir(&self, cell: &CellId, since: Timestamp) -> PathBuf {
         self.certification_dir(cell).join(since.0.to_string())
     }
 
-    /// The state of the attempt that belongs to the cell's current `Certifying` state.
+    /// Returns the state of the attempt that belongs to the cell's current `Certifying` state.
     ///
     /// # Errors
-    /// When the run file or the certificate cannot be read.
-    pub fn of(&self, id: &CellId, cell: &Cell) -> Result<Attempt, ProvisionError> {
+    /// Fails if the run file or the certificate cannot be read.
+    pub fn attempt_state(&self, id: &CellId, cell: &Cell) -> Result<AttemptState, ProvisionError> {
         let dir = self.attempt_dir(id, cell.since);
-        let Some(run) = Processes::new(dir.clone()).find(NAME)? else { return Ok(Attempt::NotBegun) };
-        if run.is_alive() {
-            return Ok(Attempt::Running);
+        let Some(run_file) = Processes::new(dir.clone()).find(NAME)? else { return Ok(AttemptState::NotStarted) };
+        if run_file.is_alive() {
+            return Ok(AttemptState::Running);
         }
-        // Read after the process has ended, so the certificate is complete.
+
+        // The process has exited, so the certificate file is complete.
         let file = dir.join("certificate.json");
         match fs::metadata(&file) {
-            Ok(found) if found.len() > CERTIFICATE_BYTES_MAX as u64 => Ok(Attempt::Failed(format!(
+            Ok(metadata) if metadata.len() > CERTIFICATE_BYTES_MAX as u64 => Ok(AttemptState::Failed(format!(
                 "{} is too large: {}, but the limit is {}",
                 file.display(),
-                text::bytes(found.len()),
+                text::bytes(metadata.len()),
                 text::bytes(CERTIFICATE_BYTES_MAX as u64)
             ))),
-            Ok(_) => {
-                Ok(Attempt::Document(fs::read_to_string(&file).map_err(|why| ProvisionError::File { file, why })?))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Attempt::Failed(last_words(&run.log))),
-            Err(why) => Err(ProvisionError::File { file, why }),
+            Ok(_) => Ok(AttemptState::Certified(
+                fs::read_to_string(&file).map_err(|reason| ProvisionError::File { file, reason })?,
+            )),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(AttemptState::Failed(log_tail(&run_file.log))),
+            Err(reason) => Err(ProvisionError::File { file, reason }),
         }
     }
 
-    /// The certificate of the latest attempt that made one, if it is on this machine.
+    /// Returns the certificate of the latest attempt that produced one, if it is on this machine.
     ///
     /// # Errors
-    /// When a directory cannot be read.
-    pub fn latest(&self, id: &CellId) -> Result<Option<String>, ProvisionError> {
-        let mut attempts = directories(&self.certification_dir(id))?;
-        // The names are times with the same number of digits.
+    /// Fails if a directory cannot be read.
+    pub fn latest_certificate(&self, id: &CellId) -> Result<Option<String>, ProvisionError> {
+        let mut attempts = list_subdirectories(&self.certification_dir(id))?;
+        // The names are timestamps with the same number of digits, so they sort chronologically.
         attempts.sort_unstable();
         Ok(attempts.iter().rev().find_map(|dir| fs::read_to_string(dir.join("certificate.json")).ok()))
     }
 
-    /// The measurements of the attempt that issued this certificate, if it ran on this machine.
+    /// Returns the measurements of the attempt that issued this certificate, if it ran on this machine.
     ///
     /// # Errors
-    /// When a file cannot be read or is too large.
+    /// Fails if a file cannot be read or is too large.
     pub fn trace(&self, id: &CellId, certificate: &str) -> Result<Option<String>, ProvisionError> {
-        for dir in directories(&self.certification_dir(id))? {
+        for dir in list_subdirectories(&self.certification_dir(id))? {
             if read_if_present(dir.join("certificate.json"), CERTIFICATE_BYTES_MAX)?.as_deref() == Some(certificate) {
                 return read_if_present(dir.join("trace.json"), TRACE_BYTES_MAX);
             }
@@ -113,42 +122,48 @@ impl Certifications {
         Ok(None)
     }
 
-    /// Starts the attempt for the cell's current `Certifying` state, unless it was started. Ends earlier attempts and deletes their files. Only the first cell
-    /// of a blueprint and build may be filled with real objects: the others would show the same.
+    /// Starts the attempt for the cell's current `Certifying` state, unless it was already started. Stops earlier
+    /// attempts and deletes their files.
+    ///
+    /// `is_first` is whether this is the first cell with its blueprint and build. Only then does the load test fill the
+    /// cell with real objects, because other cells would give the same results.
     ///
     /// # Errors
-    /// When the load test cannot be started, or there is no token for it.
-    pub async fn begin(
+    /// Fails if the load test cannot be started, or if the cell's admin token is unavailable.
+    pub async fn start(
         &self,
         id: &CellId,
         cell: &Cell,
         profile: Profile,
         is_first: bool,
         clock: &Clock,
-    ) -> Result<Started, ProvisionError> {
+    ) -> Result<StartOutcome, ProvisionError> {
         let dir = self.attempt_dir(id, cell.since);
-        self.end(id, Some(&dir), clock).await?;
-        private_dir(&dir)?;
-        let token = self.tokens.file_of(id).await?;
+        self.delete_attempts(id, Some(&dir), clock).await?;
+        create_private_dir(&dir)?;
+
+        let token_file = self.tokens.admin_token_file(id).await?;
         let option = |name: &str, value: String| [format!("--{name}"), value];
-        let nodes = cell.nodes.iter().flat_map(|node| option("node", format!("{},{}", node.s3, node.admin)));
+        let node_args = cell.nodes.iter().flat_map(|node| option("node", format!("{},{}", node.s3, node.admin)));
         let tls = self.tls.iter().flat_map(|tls| {
             [("tls-ca", &tls.ca), ("tls-cert", &tls.certificate), ("tls-key", &tls.key)]
                 .into_iter()
-                .flat_map(|(name, file)| option(name, text(file)))
+                .flat_map(|(name, file)| option(name, path_to_string(file)))
         });
-        let argv = [text(&self.binaries.join("bulkhead-loadtest")), "certify".into()]
+
+        let argv = [path_to_string(&self.binaries_dir.join("bulkhead-loadtest")), "certify".into()]
             .into_iter()
             .chain(option("cell", id.to_string()))
-            .chain(nodes)
-            .chain(option("admin-token-file", text(&token)))
-            .chain(option("blueprint", text(&blueprint_file(&self.cells, id))))
+            .chain(node_args)
+            .chain(option("admin-token-file", path_to_string(&token_file)))
+            .chain(option("blueprint", path_to_string(&blueprint_file(&self.cells_dir, id))))
             .chain(option("profile", profile.to_string()))
-            .chain(option("signing-key", text(&self.key)))
-            .chain(option("out", text(&dir)))
+            .chain(option("signing-key", path_to_string(&self.signing_key_file)))
+            .chain(option("out", path_to_string(&dir)))
             .chain((!is_first).then(|| option("fill-seconds", "0".into())).into_iter().flatten())
             .chain(tls);
-        let spec = Spec {
+
+        let spec = ProcessSpec {
             name: NAME.into(),
             role: Role::Certification,
             cell: Some(id.clone()),
@@ -158,105 +173,117 @@ impl Certifications {
             addresses: addresses([]),
             log: dir.join("log"),
         };
-        Ok(Processes::new(dir).start(&spec, Hold::Respect)?)
+
+        Ok(Processes::new(dir).start(&spec, HoldPolicy::Respect)?)
     }
 
-    /// Ends all attempts of a cell except the one in the directory `but`, and deletes their files.
+    /// Stops all attempts of a cell except the one in the directory `except`, and deletes their files.
     ///
     /// # Errors
-    /// When a process does not end, or a file cannot be removed.
-    pub async fn end(&self, id: &CellId, but: Option<&Path>, clock: &Clock) -> Result<(), ProvisionError> {
-        for dir in directories(&self.certification_dir(id))? {
-            if but == Some(dir.as_path()) {
+    /// Fails if a process does not exit, or if a file cannot be removed.
+    pub async fn delete_attempts(
+        &self,
+        id: &CellId,
+        except: Option<&Path>,
+        clock: &Clock,
+    ) -> Result<(), ProvisionError> {
+        for dir in list_subdirectories(&self.certification_dir(id))? {
+            if except == Some(dir.as_path()) {
                 continue;
             }
             let processes = Processes::new(dir.clone());
-            if processes.find(NAME)?.is_some_and(|run| run.is_alive()) {
-                processes.end(NAME, End::Kill, clock).await?;
+            if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
+                processes.stop_mode(NAME, StopMode::Kill, clock).await?;
             }
-            fs::remove_dir_all(&dir).map_err(|why| ProvisionError::File { file: dir, why })?;
+            fs::remove_dir_all(&dir).map_err(|reason| ProvisionError::File { file: dir, reason })?;
         }
+
         Ok(())
     }
 
-    /// Ends all running attempts on this machine, and returns their number.
+    /// Stops all running attempts on this machine, and returns their number.
     ///
     /// # Errors
-    /// When a process does not end.
-    pub async fn end_all(&self, clock: &Clock) -> Result<usize, ProcessError> {
-        end_all(&self.cells, clock).await
+    /// Fails if a process does not exit.
+    pub async fn stop_all(&self, clock: &Clock) -> Result<usize, ProcessError> {
+        stop_all(&self.cells_dir, clock).await
     }
 
-    /// Ends the running attempts of a cell. Their files are kept, to find out why the cell failed.
+    /// Stops the running attempts of a cell. Their files are kept for diagnosing why the cell failed.
     ///
     /// # Errors
-    /// When a process does not end.
+    /// Fails if a process does not exit.
     pub async fn stop(&self, id: &CellId, clock: &Clock) -> Result<(), ProvisionError> {
-        for dir in directories(&self.certification_dir(id))? {
+        for dir in list_subdirectories(&self.certification_dir(id))? {
             let processes = Processes::new(dir);
-            if processes.find(NAME)?.is_some_and(|run| run.is_alive()) {
-                processes.end(NAME, End::Kill, clock).await?;
+            if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
+                processes.stop_mode(NAME, StopMode::Kill, clock).await?;
             }
         }
         Ok(())
     }
 }
 
-/// Ends all running certifications below a directory of cells, for `dev down`, and returns their number.
+/// Stops all running certifications below a directory of cells, for `dev down`, and returns their number.
 ///
 /// # Errors
-/// When a process does not end.
-pub async fn end_all(cells: &Path, clock: &Clock) -> Result<usize, ProcessError> {
-    let mut ended = 0;
-    let listed = |dir: &Path| {
-        directories(dir)
-            .map_err(|error| ProcessError::File { file: dir.into(), why: io::Error::other(error.to_string()) })
+/// Fails if a process does not exit.
+pub async fn stop_all(cells_dir: &Path, clock: &Clock) -> Result<usize, ProcessError> {
+    let mut stopped_count = 0;
+    let list_dirs = |dir: &Path| {
+        list_subdirectories(dir)
+            .map_err(|error| ProcessError::File { file: dir.into(), reason: io::Error::other(error.to_string()) })
     };
-    for cell in listed(cells)? {
-        for attempt in listed(&cell.join(NAME))? {
-            let processes = Processes::new(attempt.clone());
-            if processes.find(NAME)?.is_some_and(|run| run.is_alive()) {
-                processes.end(NAME, End::Kill, clock).await?;
-                // An interrupted attempt must not count as a failure of the cell. Without its files, another one is started.
-                fs::remove_dir_all(&attempt).map_err(|why| ProcessError::File { file: attempt, why })?;
-                ended += 1;
+
+    for cell_dir in list_dirs(cells_dir)? {
+        for attempt_dir in list_dirs(&cell_dir.join(NAME))? {
+            let processes = Processes::new(attempt_dir.clone());
+            if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
+                processes.stop_mode(NAME, StopMode::Kill, clock).await?;
+                // Delete the attempt's files, so that the interruption is not mistaken for a failure of the cell and a
+                // new attempt is started later.
+                fs::remove_dir_all(&attempt_dir).map_err(|reason| ProcessError::File { file: attempt_dir, reason })?;
+                stopped_count += 1;
             }
         }
     }
-    Ok(ended)
+
+    Ok(stopped_count)
 }
 
 fn read_if_present(file: PathBuf, bytes_max: usize) -> Result<Option<String>, ProvisionError> {
     let text = match fs::metadata(&file) {
-        Ok(found) if found.len() > bytes_max as u64 => Err(io::ErrorKind::FileTooLarge.into()),
+        Ok(metadata) if metadata.len() > bytes_max as u64 => Err(io::ErrorKind::FileTooLarge.into()),
         Ok(_) => fs::read_to_string(&file).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     };
-    text.map_err(|why| ProvisionError::File { file, why })
+    text.map_err(|reason| ProvisionError::File { file, reason })
 }
 
-fn directories(dir: &Path) -> Result<Vec<PathBuf>, ProvisionError> {
-    let failed = |why| ProvisionError::File { file: dir.to_owned(), why };
+fn list_subdirectories(dir: &Path) -> Result<Vec<PathBuf>, ProvisionError> {
+    let file_error = |reason| ProvisionError::File { file: dir.to_owned(), reason };
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(why) => return Err(failed(why)),
+        Err(reason) => return Err(file_error(reason)),
     };
-    let mut found = Vec::new();
+
+    let mut dirs = Vec::new();
     for entry in entries {
-        let path = entry.map_err(failed)?.path();
+        let path = entry.map_err(file_error)?.path();
         if path.is_dir() {
-            found.push(path);
+            dirs.push(path);
         }
     }
-    Ok(found)
+
+    Ok(dirs)
 }
 
 /// The last lines of a log, as the cause of a failure.
-fn last_words(log: &Path) -> String {
+fn log_tail(log: &Path) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-    let last = lines[lines.len().saturating_sub(LOG_LINES)..].join(" / ");
-    if last.is_empty() { format!("no output; see the log at {}", log.display()) } else { last }
+    let tail = lines[lines.len().saturating_sub(LOG_LINES)..].join(" / ");
+    if tail.is_empty() { format!("no output; see the log at {}", log.display()) } else { tail }
 }

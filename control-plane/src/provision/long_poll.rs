@@ -1,19 +1,20 @@
-//! Delays the answer to a machine's report until its orders change. One waiting request watches the directory for all of them.
+//! Long polling: delays the response to a machine's report until its orders (desired state) change. One waiting request
+//! watches the directory on behalf of all of them.
 
 use super::ProvisionError;
 use crate::{
     directory::{
         Directory,
-        changes::{Cached, Tracker},
+        changes::{CachedTable, Tracker},
         format, keys, read,
         record::{Cell, rollout::BuildRollout},
     },
     limits::hosts::ORDERS_CHECK_INTERVAL,
 };
 use bulkhead_api::CellState;
-use bulkhead_hosting::limits::HEARTBEAT;
+use bulkhead_hosting::limits::HEARTBEAT_INTERVAL;
 use bulkhead_model::CellId;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use parking_lot::Mutex;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
@@ -23,39 +24,43 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Identifies orders. Machines only repeat the tag, so they need not know every field of the orders.
+/// Returns a hash that identifies the orders, like an ETag. Machines only echo this tag, so they need not know every
+/// field of the orders.
 pub fn tag(orders: &impl Serialize) -> String {
     hex::encode(Sha256::digest(serde_json::to_vec(orders).expect("plain data with string keys")))
 }
 
-/// `S` is the state that the orders of many machines depend on, other than the directory's records.
+/// Holds the waiting requests until orders may have changed. `S` is the state that the orders of many machines depend
+/// on, other than the directory's records.
 pub struct LongPoll<S> {
     directory: Directory,
-    rollout: Mutex<Cached<(), Arc<BuildRollout>>>,
+    rollout: Mutex<CachedTable<(), Arc<BuildRollout>>>,
     watcher: tokio::sync::Mutex<Watcher<S>>,
     changed: Notify,
 }
 
 struct Watcher<S> {
-    certifying: Cached<CellId, ()>,
-    last: Option<Inputs<S>>,
+    certifying_cells: CachedTable<CellId, ()>,
+    last_inputs: Option<Inputs<S>>,
 }
 
 type Inputs<S> = (S, Option<Arc<BuildRollout>>, Arc<BTreeMap<CellId, ()>>);
 
 impl<S: PartialEq> LongPoll<S> {
     pub fn new(directory: Directory) -> Self {
-        let rollout = Cached::new(
+        let rollout = CachedTable::new(
             Tracker::new(keys::META, str::from_utf8(keys::ROLLOUT_KEY).expect("ASCII")),
             |_| Ok(()),
             |value| Ok(Some(Arc::new(BuildRollout { progress: String::new(), version: 0, ..format::decode(value)? }))),
         );
-        let certifying = Cached::new(
+
+        let certifying_cells = CachedTable::new(
             Tracker::new(keys::CELLS, ""),
-            |key| read::text_id("cell", key),
+            |key| read::parse_text_id("cell", key),
             |value| Ok((format::decode::<Cell>(value)?.state == CellState::Certifying).then_some(())),
         );
-        let watcher = tokio::sync::Mutex::new(Watcher { certifying, last: None });
+
+        let watcher = tokio::sync::Mutex::new(Watcher { certifying_cells, last_inputs: None });
         Self { directory, rollout: Mutex::new(rollout), watcher, changed: Notify::new() }
     }
 
@@ -64,35 +69,37 @@ impl<S: PartialEq> LongPoll<S> {
         Ok(self.rollout.lock().get(&self.directory)?.get(&()).cloned())
     }
 
-    /// Waits until `is_unchanged` is false, for at most [`HEARTBEAT`].
+    /// Waits until `is_unchanged` is false, for at most [`HEARTBEAT_INTERVAL`].
     pub async fn wait(
         &self,
-        shared: impl Fn() -> Result<S, ProvisionError>,
+        shared_inputs: impl Fn() -> Result<S, ProvisionError>,
         is_unchanged: impl Fn() -> Result<bool, ProvisionError>,
     ) -> Result<(), ProvisionError> {
-        let changed = async {
+        let wait_for_change = async {
             loop {
                 let changed = self.changed.notified();
                 if !is_unchanged()? {
                     return Ok(());
                 }
+
                 tokio::select! {
                     biased;
                     () = changed => {}
-                    watched = self.watch(&shared) => watched?,
+                    watch_result = self.watch(&shared_inputs) => watch_result?,
                 }
             }
         };
-        timeout(HEARTBEAT, changed).await.unwrap_or(Ok(()))
+
+        timeout(HEARTBEAT_INTERVAL, wait_for_change).await.unwrap_or(Ok(()))
     }
 
-    /// Wakes all waiting requests at the next change.
-    async fn watch(&self, shared: &impl Fn() -> Result<S, ProvisionError>) -> Result<(), ProvisionError> {
+    /// Polls the inputs that all orders share until they change, and then wakes all waiting requests.
+    async fn watch(&self, shared_inputs: &impl Fn() -> Result<S, ProvisionError>) -> Result<(), ProvisionError> {
         let mut watcher = self.watcher.lock().await;
         loop {
-            let inputs = (shared()?, self.rollout()?, watcher.certifying.get(&self.directory)?);
-            let before = watcher.last.replace(inputs);
-            if before != watcher.last {
+            let inputs = (shared_inputs()?, self.rollout()?, watcher.certifying_cells.get(&self.directory)?);
+            let previous_inputs = watcher.last_inputs.replace(inputs);
+            if previous_inputs != watcher.last_inputs {
                 self.changed.notify_waiters();
                 return Ok(());
             }

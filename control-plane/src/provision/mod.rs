@@ -1,6 +1,7 @@
-//! Provisioners start the nodes of a recorded cell: as processes of this machine, on hosts, or on machines that Terraform creates.
+//! Provisioners start the nodes of a recorded cell: as processes of this machine, on hosts, or on machines that
+//! Terraform creates.
 //!
-//! All implement [`Nodes`], and share the handling of blueprints, tokens and certifications.
+//! All implement [`NodeProvisioner`], and share the handling of blueprints, tokens and certifications.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -10,58 +11,59 @@ pub mod hosts;
 pub mod local;
 pub mod long_poll;
 pub mod nodes;
-pub mod programs;
 pub mod reports;
+pub mod rollouts;
 pub mod terraform;
 pub mod tokens;
 
 use crate::directory::{Directory, DirectoryError, read, record::Cell};
 use blueprints::Blueprints;
 use bulkhead_api::CellNode;
-use bulkhead_hosting::{error::HostError, process::ProcessError, wire::FleetSecret};
+use bulkhead_hosting::{error::HostError, process::ProcessError, protocol::FleetSecret};
 use bulkhead_model::{Blueprint, CellId, blueprint::BlueprintError};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_service::{Env, env::Clock};
 use certifications::Certifications;
 use hosts::{Hosts, HostsConfig};
 use local::{
-    Local, LocalConfig,
-    files::{self, Surroundings},
+    LocalConfig, LocalProvisioner,
+    files::{self, FleetNodeSettings},
 };
-use nodes::{Nodes, Of, Progress};
-use programs::Programs;
+use nodes::{CellRef, NodeProvisioner, Progress};
+use rollouts::RolloutProvisioner;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
 use terraform::{Terraform, TerraformConfig, TerraformError, programs::Supervisors};
-use tokens::{TokenError, Tokens};
+use tokens::{CellTokens, TokenError};
 
-/// How cells are made: `[provision.local]`, `[provision.hosts]` or `[provision.terraform]`.
+/// How the nodes of cells are provisioned: `[provision.local]`, `[provision.hosts]` or `[provision.terraform]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Provision {
+#[schemars(rename = "Provision")]
+pub enum ProvisionConfig {
     Local(LocalConfig),
     Terraform(TerraformConfig),
     Hosts(HostsConfig),
 }
 
-/// Why a cell cannot be provisioned. The text becomes the cause of the cell's failure.
+/// An error in provisioning a cell. Its message is recorded as the reason for the cell's failure.
 #[derive(Debug, thiserror::Error)]
 pub enum ProvisionError {
-    #[error("{}: {why}", file.display())]
-    File { file: PathBuf, why: io::Error },
+    #[error("{}: {reason}", file.display())]
+    File { file: PathBuf, reason: io::Error },
     #[error(transparent)]
     Blueprint(#[from] BlueprintError),
-    #[error("blueprint {name} not found; available blueprints: {}", known.join(", "))]
-    NoBlueprint { name: String, known: Vec<String> },
-    #[error("the blueprint in {file}.toml is named {named:?}, but its name must match the file name")]
-    OtherName { named: String, file: String },
+    #[error("blueprint {name} not found; available blueprints: {}", available.join(", "))]
+    NoBlueprint { name: String, available: Vec<String> },
+    #[error("the blueprint in {file}.toml is named {declared_name:?}, but its name must match the file name")]
+    NameMismatch { declared_name: String, file: String },
     #[error(
         "blueprint {blueprint} has changed since cell {cell} was requested: its hash is {found}, but was {expected}"
     )]
     BlueprintChanged { cell: CellId, blueprint: String, found: String, expected: String },
-    #[error("cannot find {wanted} free ports among the {tried} starting at {base}")]
-    NoPorts { wanted: usize, tried: u16, base: u16 },
+    #[error("cannot find {needed} free ports among the {tried} starting at {base}")]
+    NoPorts { needed: usize, tried: u16, base: u16 },
     #[error(transparent)]
     Process(#[from] ProcessError),
     #[error(transparent)]
@@ -70,7 +72,7 @@ pub enum ProvisionError {
     Token(#[from] TokenError),
     #[error("the directory cannot be read: {0}")]
     Store(#[from] StoreError),
-    /// Passes by itself, so it fails no cell.
+    /// This error is transient, so it does not fail a cell.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("{0}")]
@@ -80,11 +82,11 @@ pub enum ProvisionError {
     #[error("a certificate cannot be issued: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error(
-        "{} belongs to another cell with the same name and was not changed. If that cell has tenants, add it back \
-         with `bulkhead control-plane recover --from-cells`. If the files are no longer needed, remove them",
-        home.display()
+        "{} belongs to another cell with the same name and was not changed. If that cell has tenants, add it back with \
+         `bulkhead control-plane recover --from-cells`. If the files are no longer needed, remove them",
+        cell_dir.display()
     )]
-    OtherCell { home: PathBuf },
+    OtherCell { cell_dir: PathBuf },
     #[error("{} is missing, and a new key could not decrypt the cell's data; restore it from your copy", file.display())]
     KeyLost { file: PathBuf },
 }
@@ -94,65 +96,78 @@ pub enum ProvisionError {
 pub struct Provisioner {
     pub blueprints: Blueprints,
     pub certifications: Certifications,
-    pub nodes: Arc<dyn Nodes>,
+    pub nodes: Arc<dyn NodeProvisioner>,
     directory: Directory,
-    tokens: Tokens,
-    /// Has a directory for each cell.
-    cells: PathBuf,
+    tokens: CellTokens,
+    /// Contains a subdirectory for each cell.
+    cells_dir: PathBuf,
     region: String,
-    local: Option<Arc<Local>>,
+    local: Option<Arc<LocalProvisioner>>,
     hosts: Option<Arc<Hosts>>,
     supervisors: Option<Arc<Supervisors>>,
-    pub programs: Arc<dyn Programs>,
+    pub rollouts: Arc<dyn RolloutProvisioner>,
 }
 
 impl Provisioner {
-    /// `surroundings` goes into the configuration of local nodes, `blueprints` the directory of blueprint files if those of the program are not used, and `key` the file of the
-    /// key that signs certificates.
+    /// Creates the provisioner that `config` selects. `fleet_settings` goes into the configuration of local nodes.
+    /// `blueprints_dir` is the directory of blueprint files, or `None` to use the built-in blueprints.
+    /// `signing_key_file` contains the key that signs the results of cell certifications.
     pub fn new(
-        config: &Provision,
-        surroundings: Surroundings,
-        blueprints: Option<PathBuf>,
-        key: PathBuf,
+        config: &ProvisionConfig,
+        fleet_settings: FleetNodeSettings,
+        blueprints_dir: Option<PathBuf>,
+        signing_key_file: PathBuf,
         directory: &Directory,
         env: &Env,
     ) -> Self {
-        let (cells, region, binaries, tokens) = match config {
-            Provision::Local(LocalConfig { dir, region, binaries, .. }) => {
-                (dir.clone(), region, binaries, Tokens::Files { cells: dir.clone() })
+        let (cells_dir, region, binaries, tokens) = match config {
+            ProvisionConfig::Local(LocalConfig { dir, region, binaries, .. }) => {
+                (dir.clone(), region, binaries, CellTokens::Files { cells_dir: dir.clone() })
             }
-            Provision::Terraform(TerraformConfig { dir, region, binaries, admin_token, .. }) => {
-                (dir.clone(), region, binaries, Tokens::Command { argv: admin_token.clone(), cells: dir.clone() })
-            }
-            Provision::Hosts(config @ HostsConfig { dir, region, binaries, .. }) => {
-                let cells = dir.join("cells");
-                let key = config.home().secret(FleetSecret::FleetKey);
-                (cells.clone(), region, binaries, Tokens::Derived { key, cells })
+            ProvisionConfig::Terraform(TerraformConfig { dir, region, binaries, admin_token, .. }) => (
+                dir.clone(),
+                region,
+                binaries,
+                CellTokens::Command { argv: admin_token.clone(), cells_dir: dir.clone() },
+            ),
+            ProvisionConfig::Hosts(config @ HostsConfig { dir, region, binaries, .. }) => {
+                let cells_dir = dir.join("cells");
+                let fleet_key_file = config.host_dir().secret_file(FleetSecret::FleetKey);
+                (cells_dir.clone(), region, binaries, CellTokens::Derived { key_file: fleet_key_file, cells_dir })
             }
         };
-        let certifications =
-            Certifications::new(cells.clone(), binaries.clone(), key, surroundings.tls.clone(), tokens.clone());
-        let blueprints = Blueprints::new(cells.clone(), blueprints);
+
+        let certifications = Certifications::new(
+            cells_dir.clone(),
+            binaries.clone(),
+            signing_key_file,
+            fleet_settings.tls.clone(),
+            tokens.clone(),
+        );
+
+        let blueprints = Blueprints::new(cells_dir.clone(), blueprints_dir);
         let mut local = None;
         let mut hosts = None;
         let mut supervisors = None;
-        let (nodes, programs): (Arc<dyn Nodes>, Arc<dyn Programs>) = match config {
-            Provision::Local(config) => {
-                let made = Local::new(config.clone(), surroundings, directory.clone(), env.clone());
-                let made = local.insert(Arc::new(made));
-                (made.clone(), made.clone())
+        let (nodes, rollouts): (Arc<dyn NodeProvisioner>, Arc<dyn RolloutProvisioner>) = match config {
+            ProvisionConfig::Local(config) => {
+                let provisioner = LocalProvisioner::new(config.clone(), fleet_settings, directory.clone(), env.clone());
+                let provisioner = local.insert(Arc::new(provisioner));
+                (provisioner.clone(), provisioner.clone())
             }
-            Provision::Terraform(config) => {
+            ProvisionConfig::Terraform(config) => {
                 let terraform = Terraform::new(config.clone(), blueprints.clone(), env.clone());
-                let made = Supervisors::new(config.supervisor_dir.clone(), directory.clone(), env.clock.clone());
-                (Arc::new(terraform), supervisors.insert(Arc::new(made)).clone())
+                let new_supervisors =
+                    Supervisors::new(config.supervisor_dir.clone(), directory.clone(), env.clock.clone());
+                (Arc::new(terraform), supervisors.insert(Arc::new(new_supervisors)).clone())
             }
-            Provision::Hosts(config) => {
-                let made = Hosts::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());
-                let made = hosts.insert(Arc::new(made));
-                (made.clone(), made.clone())
+            ProvisionConfig::Hosts(config) => {
+                let provisioner = Hosts::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());
+                let provisioner = hosts.insert(Arc::new(provisioner));
+                (provisioner.clone(), provisioner.clone())
             }
         };
+
         let region = region.clone();
         let directory = directory.clone();
         Self {
@@ -161,56 +176,59 @@ impl Provisioner {
             nodes,
             directory,
             tokens,
-            cells,
+            cells_dir,
             region,
             local,
             hosts,
             supervisors,
-            programs,
+            rollouts,
         }
     }
 
-    /// Has a simulation start, stop and upgrade the nodes, if there is one.
+    /// Replaces the provisioners that start, stop and upgrade nodes with those in `simulation`, if it is set.
     #[must_use]
-    pub fn simulated_by(self, simulation: Option<(Arc<dyn Nodes>, Arc<dyn Programs>)>) -> Self {
+    pub fn with_simulation(self, simulation: Option<(Arc<dyn NodeProvisioner>, Arc<dyn RolloutProvisioner>)>) -> Self {
         match simulation {
-            Some((nodes, programs)) => Self { nodes, programs, local: None, ..self },
+            Some((nodes, rollouts)) => Self { nodes, rollouts, local: None, ..self },
             None => self,
         }
     }
 
-    /// The region of cells for which none is given.
+    /// The default region of cells.
     pub fn region(&self) -> &str {
         &self.region
     }
 
-    /// Finds the admin tokens of cells.
-    pub fn tokens(&self) -> Tokens {
+    /// Returns the source of the cells' admin tokens.
+    pub fn tokens(&self) -> CellTokens {
         self.tokens.clone()
     }
 
-    /// The blueprint of a cell. The directory's copy comes first, because a new leader may not have the file yet.
+    /// Returns the blueprint of a cell. The directory's copy takes precedence, because a new leader may not have the
+    /// file yet.
     ///
     /// # Errors
-    /// When the blueprint was changed and the cell has no copy. The same holds for all calls below that need the blueprint.
+    /// Fails if the blueprint was changed and the cell has no copy. The same applies to all methods below that need the
+    /// blueprint.
     pub fn blueprint(&self, id: &CellId, cell: &Cell) -> Result<Blueprint, ProvisionError> {
         match read::blueprint(&self.directory.local_view(), &cell.blueprint_hash)? {
             Some(record) => Ok(Blueprint::parse(&record.text)?),
-            None => self.blueprints.of(id, &cell.blueprint, &cell.blueprint_hash),
+            None => self.blueprints.for_cell(id, &cell.blueprint, &cell.blueprint_hash),
         }
     }
 
-    /// When a cell of this machine was requested, according to its files. Only a record with that time may change or remove those files.
-    pub fn requested(&self, id: &CellId) -> Option<bulkhead_model::Timestamp> {
-        files::requested(&self.cells.join(id.as_str()))
+    /// Returns the request time that is recorded in a cell's directory on this machine. It distinguishes cells of the
+    /// same name: only the cell whose record has this time may change or remove those files.
+    pub fn requested_at(&self, id: &CellId) -> Option<bulkhead_model::Timestamp> {
+        files::requested_at(&self.cells_dir.join(id.as_str()))
     }
 
     /// The local provisioner, if nodes are processes of this machine.
-    pub fn local(&self) -> Option<&Local> {
+    pub fn local(&self) -> Option<&LocalProvisioner> {
         self.local.as_deref()
     }
 
-    /// The supervisors of machines, if Terraform makes them.
+    /// The supervisors of the machines, if Terraform creates the machines.
     pub fn supervisors(&self) -> Option<&Supervisors> {
         self.supervisors.as_deref()
     }
@@ -220,41 +238,50 @@ impl Provisioner {
         self.hosts.as_ref()
     }
 
-    /// The addresses of a cell's nodes, on ports outside `taken`.
+    /// Plans the addresses of a cell's nodes, on ports outside `used_ports`.
     ///
     /// # Errors
-    /// When there are not enough ports or hosts, or Terraform failed.
-    pub async fn plan(&self, of: Of<'_>, taken: &BTreeSet<u16>) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let blueprint = self.blueprint(of.id, of.cell)?;
-        // Keep a copy before Terraform creates anything: the same blueprint is needed to destroy it, and the file may change.
-        self.blueprints.keep(of.id, &blueprint)?;
-        self.nodes.plan(of, &blueprint, taken).await
+    /// Fails if there are not enough ports or hosts, or if Terraform failed.
+    pub async fn plan(
+        &self,
+        target: CellRef<'_>,
+        used_ports: &BTreeSet<u16>,
+    ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
+        let blueprint = self.blueprint(target.id, target.cell)?;
+        // Save a copy of the blueprint before Terraform creates anything. The same blueprint is needed to destroy the
+        // machines, and the original file may change.
+        self.blueprints.save_copy(target.id, &blueprint)?;
+        self.nodes.plan(target, &blueprint, used_ports).await
     }
 
     /// Writes the files that these nodes and the cell's certification need, unless they exist.
     ///
     /// # Errors
-    /// When a file cannot be written.
-    pub fn prepare(&self, of: Of<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        self.blueprints.keep(of.id, &self.blueprint(of.id, of.cell)?)?;
-        self.nodes.prepare(of, nodes)
+    /// Fails if a file cannot be written.
+    pub fn prepare(&self, target: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
+        self.blueprints.save_copy(target.id, &self.blueprint(target.id, target.cell)?)?;
+        self.nodes.prepare(target, nodes)
     }
 
-    /// Removes the processes or machines of a cell, then its files. May be repeated.
+    /// Removes the processes or machines of a cell, then its files. Safe to retry.
     ///
     /// # Errors
-    /// When a process does not end, Terraform fails, or a file cannot be removed.
-    pub async fn dismantle(&self, of: Of<'_>, clock: &Clock) -> Result<Progress<()>, ProvisionError> {
-        let home = self.cells.join(of.id.as_str());
+    /// Fails if a process does not exit, Terraform fails, or a file cannot be removed.
+    pub async fn dismantle(&self, target: CellRef<'_>, clock: &Clock) -> Result<Progress<()>, ProvisionError> {
+        let cell_dir = self.cells_dir.join(target.id.as_str());
         if self.local.is_some() {
-            files::claim(&home, of.cell.created, false)?;
+            files::claim_cell_dir(&cell_dir, target.cell.created, false)?;
         }
-        self.certifications.end(of.id, None, clock).await?;
-        if let waits @ Progress::Waits(_) = self.nodes.dismantle(of).await? {
-            return Ok(waits);
+
+        self.certifications.delete_attempts(target.id, None, clock).await?;
+        if let pending @ Progress::Pending(_) = self.nodes.dismantle(target).await? {
+            return Ok(pending);
         }
-        match fs::remove_dir_all(&home) {
-            Err(why) if why.kind() != io::ErrorKind::NotFound => Err(ProvisionError::File { file: home, why }),
+
+        match fs::remove_dir_all(&cell_dir) {
+            Err(reason) if reason.kind() != io::ErrorKind::NotFound => {
+                Err(ProvisionError::File { file: cell_dir, reason })
+            }
             Ok(()) | Err(_) => Ok(Progress::Done(())),
         }
     }

@@ -1,7 +1,8 @@
-//! The last report of each machine. Machines report to every node of the control plane, so reports are kept in memory only.
+//! The last report of each machine. Machines report to every node of the control plane, so reports are kept in memory
+//! only.
 
-use crate::limits::hosts::{HOSTS_MAX, LISTENED_AFTER, SILENT_AFTER};
-use bulkhead_hosting::wire::Measured;
+use crate::limits::hosts::{ALL_REPORTED_AFTER, HOSTS_MAX, UNREACHABLE_AFTER};
+use bulkhead_hosting::protocol::HasMeasurements;
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{
@@ -12,61 +13,74 @@ use std::{
 use tokio::time::Instant;
 
 pub struct Reports<Name, Report> {
-    last: Mutex<BTreeMap<Name, (Instant, Report)>>,
-    /// How long the name of a silent machine is remembered.
-    remembered: Duration,
-    changes: AtomicU64,
-    began: Instant,
+    latest: Mutex<BTreeMap<Name, (Instant, Report)>>,
+    /// How long the report of a machine that has stopped reporting is retained.
+    retention: Duration,
+    change_count: AtomicU64,
+    started_at: Instant,
     clock: Clock,
 }
 
-impl<Name: Ord + Clone, Report: Measured> Reports<Name, Report> {
-    pub fn new(remembered: Duration, clock: Clock) -> Self {
-        Self { last: Mutex::default(), changes: AtomicU64::new(0), remembered, began: clock.now(), clock }
+impl<Name: Ord + Clone, Report: HasMeasurements> Reports<Name, Report> {
+    pub fn new(retention: Duration, clock: Clock) -> Self {
+        Self { latest: Mutex::default(), change_count: AtomicU64::new(0), retention, started_at: clock.now(), clock }
     }
 
-    /// Takes a report, in place of the machine's last one. A machine beyond [`HOSTS_MAX`] stays silent.
-    pub fn hear(&self, name: Name, report: Report) {
-        let mut last = self.last.lock();
+    /// Stores a report, replacing the machine's previous one. Reports of machines beyond [`HOSTS_MAX`] are dropped.
+    pub fn record(&self, name: Name, report: Report) {
+        let mut latest = self.latest.lock();
         let now = self.clock.now();
-        if last.len() >= HOSTS_MAX && !last.contains_key(&name) {
-            last.retain(|_, (at, _)| now < *at + self.remembered);
-            if last.len() >= HOSTS_MAX {
+        if latest.len() >= HOSTS_MAX && !latest.contains_key(&name) {
+            latest.retain(|_, (received_at, _)| now < *received_at + self.retention);
+            if latest.len() >= HOSTS_MAX {
                 return;
             }
         }
-        if last.get(&name).is_none_or(|(at, known)| now >= *at + SILENT_AFTER || known.differs_from(&report)) {
-            self.changes.fetch_add(1, Ordering::SeqCst);
+
+        if latest.get(&name).is_none_or(|(received_at, previous)| {
+            now >= *received_at + UNREACHABLE_AFTER || previous.differs_from(&report)
+        }) {
+            self.change_count.fetch_add(1, Ordering::SeqCst);
         }
-        last.insert(name, (now, report));
+
+        latest.insert(name, (now, report));
     }
 
-    /// Counts the reports that differed from the previous one or ended a silence.
-    pub fn changes(&self) -> u64 {
-        self.changes.load(Ordering::SeqCst)
+    /// Returns the number of reports so far that differed from the previous one or came from a machine that had been
+    /// unreachable.
+    pub fn change_count(&self) -> u64 {
+        self.change_count.load(Ordering::SeqCst)
     }
 
-    /// The number of machines that are not silent.
-    pub fn reporting(&self) -> usize {
+    /// The number of machines that are currently reporting.
+    pub fn reporting_count(&self) -> usize {
         let now = self.clock.now();
-        self.last.lock().values().filter(|(at, _)| now < *at + SILENT_AFTER).count()
+        self.latest.lock().values().filter(|(received_at, _)| now < *received_at + UNREACHABLE_AFTER).count()
     }
 
-    /// Whether this process has listened for so long that a machine without a report is silent.
-    pub fn has_listened(&self) -> bool {
-        self.clock.now() >= self.began + LISTENED_AFTER
+    /// Whether this process has been running long enough that a machine without a report counts as unreachable.
+    pub fn is_report_grace_period_over(&self) -> bool {
+        self.clock.now() >= self.started_at + ALL_REPORTED_AFTER
     }
 
-    /// `None` if the machine is silent.
-    pub fn of(&self, name: &Name) -> Option<Report> {
+    /// Returns the machine's latest report, or `None` if the machine is unreachable.
+    pub fn get(&self, name: &Name) -> Option<Report> {
         let now = self.clock.now();
-        self.last.lock().get(name).filter(|(at, _)| now < *at + SILENT_AFTER).map(|(_, report)| report.clone())
+        self.latest
+            .lock()
+            .get(name)
+            .filter(|(received_at, _)| now < *received_at + UNREACHABLE_AFTER)
+            .map(|(_, report)| report.clone())
     }
 
-    /// The last reports of all machines that are remembered, silent or not.
-    pub fn remembered(&self) -> Vec<Report> {
-        let last = self.last.lock();
+    /// Returns the latest retained report of every machine, including unreachable machines.
+    pub fn retained(&self) -> Vec<Report> {
+        let latest = self.latest.lock();
         let now = self.clock.now();
-        last.values().filter(|(at, _)| now < *at + self.remembered).map(|(_, report)| report.clone()).collect()
+        latest
+            .values()
+            .filter(|(received_at, _)| now < *received_at + self.retention)
+            .map(|(_, report)| report.clone())
+            .collect()
     }
 }

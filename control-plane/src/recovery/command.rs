@@ -1,39 +1,40 @@
-//! The command that restores configuration from the recovery notes. The format is frozen.
+//! The command that restores configuration from the *recovery notes*, a copy of the fleet's configuration that every
+//! cell stores. The command's encoding must not change.
 
 use crate::directory::{
     command::CommandSet,
     format::V13,
-    record::{Cell, gone::WrittenOffCell, rollout::BuildRollout},
+    record::{Cell, deleted_or_lost::WrittenOffCell, rollout::BuildRollout},
 };
 use bulkhead_api::ConfiguredValues;
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NotedSetting {
+pub struct SavedSetting {
     pub name: String,
     pub version: u64,
     pub values: ConfiguredValues,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NotedWriteOff {
+pub struct SavedWriteOff {
     pub id: CellId,
     pub cell: Cell,
     pub record: WrittenOffCell,
 }
 
-/// Takes over the records that are newer than the directory's.
+/// Restores the records from the recovery notes that are newer than the directory's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreConfiguration {
     pub noted_at: Timestamp,
-    pub settings: Vec<NotedSetting>,
-    /// The names and owners of lost buckets.
+    pub settings: Vec<SavedSetting>,
+    /// The names of buckets that were lost in a write-off, each with the account for which the name is reserved.
     pub reserved_names: Vec<(String, AccountId)>,
     /// The last rollout, which decides which build a process runs.
     pub rollout: Option<BuildRollout>,
-    /// The cells whose nodes may return with writes to save.
-    pub written_off: Vec<NotedWriteOff>,
+    /// The written-off cells, whose nodes may come back online with writes that must be saved.
+    pub written_off: Vec<SavedWriteOff>,
 }
 
 impl CommandSet for RestoreConfiguration {

@@ -1,11 +1,11 @@
-//! `/v1/accounts/{account}/undo-log`, `/restores` and `/timers`: forwards rewind requests to the account's cell, which stores the undo log and
-//! performs the rewind.
+//! `/v1/accounts/{account}/undo-log`, `/restores` and `/timers`: forwards rewind requests to the account's cell, which
+//! stores the undo log and performs the rewind.
 
 use super::endpoints;
 use crate::{
-    accounts::api::identities::{audit, home, refused},
+    accounts::api::identities::{audit, resolve_account_cell, to_failure},
     context::Context,
-    directory::rules::cell::time,
+    directory::rules::cell::format_time,
     http::{error::Reply, extract::Body, routes::Routes},
 };
 use axum::{
@@ -13,7 +13,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_model::api::cell::{
-    AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, RewindPlan, RewindStatus, RewindTarget, SetUndoDays,
+    BeginRewind, CancelRewind, ConfirmRules, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays,
     Timers, UndoLog,
 };
 use http::Method;
@@ -22,16 +22,16 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::CANCEL, cancel)
         .add(endpoints::TIMERS, timers)
-        .add(endpoints::CONFIRM_RULES, confirm)
+        .add(endpoints::CONFIRM_RULES, confirm_rules)
         .add(endpoints::UNDO_LOG, show)
         .add(endpoints::SET_UNDO_DAYS, set_days)
-        .add(endpoints::BEGIN, begin)
+        .add(endpoints::BEGIN, start)
         .add(endpoints::PLAN, plan)
 }
 
 async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Reply<UndoLog> {
-    let (account, cell) = home(&cx, &account).await?;
-    cx.cells.of_account(&cell, account, (Method::GET, "undo-log"), None::<&()>).await.map(Json).map_err(refused)
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    cx.cells.call_account(&cell, account, (Method::GET, "undo-log"), None::<&()>).await.map(Json).map_err(to_failure)
 }
 
 async fn set_days(
@@ -39,67 +39,85 @@ async fn set_days(
     Path(account): Path<String>,
     Body(days): Body<SetUndoDays>,
 ) -> Reply<UndoLog> {
-    let (account, cell) = home(&cx, &account).await?;
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
     let log: UndoLog =
-        cx.cells.of_account(&cell, account, (Method::PUT, "undo-log"), Some(&days)).await.map_err(refused)?;
+        cx.cells.call_account(&cell, account, (Method::PUT, "undo-log"), Some(&days)).await.map_err(to_failure)?;
     audit(&cx, "SetUndoDays", format!("{} days of account {account}", log.days)).await;
     Ok(Json(log))
 }
 
-async fn begin(
+async fn start(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(wanted): Body<BeginRewind>,
+    Body(request): Body<BeginRewind>,
 ) -> Reply<UndoLog> {
-    let (account, cell) = home(&cx, &account).await?;
-    let log = cx.cells.of_account(&cell, account, (Method::POST, "restores"), Some(&wanted)).await.map_err(refused)?;
-    let RewindTarget { at, bucket, .. } = wanted.target;
-    let part = bucket.map_or_else(|| "everything".to_owned(), |bucket| format!("bucket {bucket}"));
-    audit(&cx, "RestoreToMoment", format!("{part} at {} of account {account}", time(at))).await;
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    let log =
+        cx.cells.call_account(&cell, account, (Method::POST, "restores"), Some(&request)).await.map_err(to_failure)?;
+    let RewindTarget { at, bucket, .. } = request.target;
+    let scope = bucket.map_or_else(|| "everything".to_owned(), |bucket| format!("bucket {bucket}"));
+    audit(&cx, "RestoreToMoment", format!("{scope} at {} of account {account}", format_time(at))).await;
     Ok(Json(log))
 }
 
 async fn plan(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(asked): Body<AskRewindPlan>,
+    Body(request): Body<RewindPlanRequest>,
 ) -> Reply<RewindPlan> {
-    let (account, cell) = home(&cx, &account).await?;
-    cx.cells.of_account(&cell, account, (Method::POST, "restores/plan"), Some(&asked)).await.map(Json).map_err(refused)
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    cx.cells
+        .call_account(&cell, account, (Method::POST, "restores/plan"), Some(&request))
+        .await
+        .map(Json)
+        .map_err(to_failure)
 }
 
 async fn cancel(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(wanted): Body<CancelRewind>,
+    Body(request): Body<CancelRewind>,
 ) -> Reply<RewindStatus> {
-    let (account, cell) = home(&cx, &account).await?;
-    let rewind: RewindStatus =
-        cx.cells.of_account(&cell, account, (Method::POST, "restores/cancel"), Some(&wanted)).await.map_err(refused)?;
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    let rewind: RewindStatus = cx
+        .cells
+        .call_account(&cell, account, (Method::POST, "restores/cancel"), Some(&request))
+        .await
+        .map_err(to_failure)?;
+
     if rewind.cancelled {
-        audit(&cx, "CancelRestoreToMoment", format!("restore to {} of account {account}", time(rewind.target.at)))
-            .await;
+        audit(
+            &cx,
+            "CancelRestoreToMoment",
+            format!("restore to {} of account {account}", format_time(rewind.target.at)),
+        )
+        .await;
     }
+
     Ok(Json(rewind))
 }
 
 async fn timers(State(cx): State<Context>, Path(account): Path<String>) -> Reply<Timers> {
-    let (account, cell) = home(&cx, &account).await?;
-    cx.cells.of_account(&cell, account, (Method::GET, "timers"), None::<&()>).await.map(Json).map_err(refused)
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    cx.cells.call_account(&cell, account, (Method::GET, "timers"), None::<&()>).await.map(Json).map_err(to_failure)
 }
 
-async fn confirm(
+async fn confirm_rules(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(wanted): Body<ConfirmRules>,
+    Body(request): Body<ConfirmRules>,
 ) -> Reply<Timers> {
-    let (account, cell) = home(&cx, &account).await?;
-    let timers =
-        cx.cells.of_account(&cell, account, (Method::POST, "timers/confirm"), Some(&wanted)).await.map_err(refused)?;
-    let part = wanted.bucket.map_or_else(|| "all buckets".to_owned(), |bucket| format!("bucket {bucket}"));
-    audit(&cx, "ConfirmLifecycleRules", format!("{part} of account {account}")).await;
-    if wanted.restore_access {
-        audit(&cx, "RestoreWithdrawnAccess", format!("{part} of account {account}")).await;
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    let timers = cx
+        .cells
+        .call_account(&cell, account, (Method::POST, "timers/confirm"), Some(&request))
+        .await
+        .map_err(to_failure)?;
+
+    let scope = request.bucket.map_or_else(|| "all buckets".to_owned(), |bucket| format!("bucket {bucket}"));
+    audit(&cx, "ConfirmLifecycleRules", format!("{scope} of account {account}")).await;
+    if request.restore_access {
+        audit(&cx, "RestoreWithdrawnAccess", format!("{scope} of account {account}")).await;
     }
     Ok(Json(timers))
 }

@@ -2,31 +2,31 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::cell::{
-    AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, RewindPlan, RewindStatus, SetUndoDays, Timers, UndoLog,
+    BeginRewind, CancelRewind, ConfirmRules, RewindPlan, RewindPlanRequest, RewindStatus, SetUndoDays, Timers, UndoLog,
 };
 
 pub const CANCEL: Endpoint<CancelRewind, RewindStatus, 1> = Endpoint::post(
     "/v1/accounts/{account}/restores/cancel",
     "Cancel a rewind. Changes that it has already made are kept.",
 )
-.admin();
+.require_admin();
 pub const TIMERS: Endpoint<(), Timers, 1> =
     Endpoint::get("/v1/accounts/{account}/timers", "List paused lifecycle rules and KMS keys pending deletion.");
 pub const CONFIRM_RULES: Endpoint<ConfirmRules, Timers, 1> =
-    Endpoint::post("/v1/accounts/{account}/timers/confirm", "Resume paused lifecycle rules.").admin();
+    Endpoint::post("/v1/accounts/{account}/timers/confirm", "Resume paused lifecycle rules.").require_admin();
 pub const UNDO_LOG: Endpoint<(), UndoLog, 1> =
     Endpoint::get("/v1/accounts/{account}/undo-log", "Show the undo log's time range and size, and the latest rewind.");
 pub const SET_UNDO_DAYS: Endpoint<SetUndoDays, UndoLog, 1> = Endpoint::put(
     "/v1/accounts/{account}/undo-log",
     "Set the undo log's retention in days. Lowering it permanently deletes older records.",
 )
-.admin();
+.require_admin();
 pub const BEGIN: Endpoint<BeginRewind, UndoLog, 1> =
     Endpoint::post("/v1/accounts/{account}/restores", "Rewind the account, a bucket or a prefix to an earlier time.")
-        .admin();
-/// A plan lists the keys of tenants' objects.
-pub const PLAN: Endpoint<AskRewindPlan, RewindPlan, 1> = Endpoint::ask(
+        .require_admin();
+/// Requires the admin role, because a plan lists the keys of tenants' objects.
+pub const PLAN: Endpoint<RewindPlanRequest, RewindPlan, 1> = Endpoint::post_read_only(
     "/v1/accounts/{account}/restores/plan",
     "List the changes that a rewind would make, one page at a time.",
 )
-.admin();
+.require_admin();

@@ -1,4 +1,4 @@
-//! Rewinds of accounts to an earlier moment. The account's cell does the work.
+//! Rewinds accounts to an earlier time. The account's cell performs the rewind by using its undo log.
 
 pub mod api;
 pub mod endpoints;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutCommand {
     StartRollout(Box<BuildRollout>),
-    /// Replaces the record, unless it has changed since the version that `next` has.
+    /// Replaces the record, unless it has changed since the version in `next`.
     StepRollout {
         next: Box<BuildRollout>,
         step: Option<String>,

@@ -3,10 +3,10 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
-    directory::record::rollout::{BuildRollout, Pace, Proof},
+    directory::record::rollout::{BuildRollout, Proof, RolloutPace},
     http::endpoint::Endpoint,
 };
-use bulkhead_hosting::builds::About;
+use bulkhead_hosting::builds::BuildInfo;
 use bulkhead_model::CellId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,20 +15,21 @@ use std::{collections::BTreeMap, path::PathBuf};
 pub const STATUS: Endpoint<(), RolloutStatus> =
     Endpoint::get("/v1/rollout", "Get the latest rollout and the running builds.");
 pub const START: Endpoint<StartRollout, RolloutStatus> =
-    Endpoint::post("/v1/rollout", "Upgrade all processes to a build, in waves.").admin().status(202);
+    Endpoint::post("/v1/rollout", "Upgrade all processes to a build, in waves.").require_admin().status(202);
 pub const PAUSE: Endpoint<(), RolloutStatus> = Endpoint::post("/v1/rollout/pause", "Pause the rollout.");
 pub const RESUME: Endpoint<(), RolloutStatus> = Endpoint::post("/v1/rollout/resume", "Resume a paused rollout.");
 pub const ROLL_BACK: Endpoint<(), RolloutStatus> =
     Endpoint::post("/v1/rollout/rollback", "Roll every process back to its previous build.");
 pub const FINISH: Endpoint<(), RolloutStatus> =
-    Endpoint::post("/v1/rollout/finish", "Enable the build's new data formats, which prevents a rollback.").admin();
+    Endpoint::post("/v1/rollout/finish", "Enable the build's new data formats, which prevents a rollback.")
+        .require_admin();
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StartRollout {
     /// The output of the build's `bulkhead about`. The executable must be in `builds/` on a control plane machine.
-    pub about: About,
-    pub pace: Pace,
+    pub about: BuildInfo,
+    pub pace: RolloutPace,
     /// Certify the build in a new cell first, unless it is certified for the blueprint.
     pub new_cell: bool,
 }

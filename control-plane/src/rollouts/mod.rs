@@ -5,6 +5,6 @@ pub mod apply;
 pub mod command;
 pub mod controller;
 pub mod endpoints;
-pub mod known_answers;
 mod plan;
 pub mod rules;
+pub mod synthetic_load;

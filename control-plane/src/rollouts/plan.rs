@@ -5,7 +5,7 @@ use crate::{
     directory::record::Cell,
     provision::{
         ProvisionError,
-        programs::{Group, Process, Programs},
+        rollouts::{Process, ProcessGroup, RolloutProvisioner},
     },
 };
 use bulkhead_model::CellId;
@@ -14,19 +14,20 @@ use std::collections::BTreeMap;
 /// Lists the processes in a rollout. The caller fills in their readiness and leadership.
 ///
 /// # Errors
-/// When the provisioner cannot list them.
-pub fn processes(
-    programs: &dyn Programs,
+/// Fails if the provisioner cannot list them.
+pub fn list_processes(
+    provisioner: &dyn RolloutProvisioner,
     cells: &[(CellId, Cell)],
     build: &str,
 ) -> Result<Vec<Process>, ProvisionError> {
-    let mut all = programs.processes(build)?;
+    let mut fleet_processes = provisioner.processes(build)?;
     let cells: BTreeMap<_, _> = cells.iter().map(|(id, cell)| (id, cell)).collect();
-    all.retain(|process| match &process.group {
-        Group::Cell(id) => cells
+    fleet_processes.retain(|process| match &process.group {
+        ProcessGroup::Cell(id) => cells
             .get(id)
-            .is_some_and(|cell| rules::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)),
-        Group::Routers | Group::ControlPlane | Group::Workers => true,
+            .is_some_and(|cell| rules::participates(cell) && cell.nodes.iter().any(|node| node.node == process.node)),
+        ProcessGroup::Routers | ProcessGroup::ControlPlane | ProcessGroup::Workers => true,
     });
-    Ok(all)
+
+    Ok(fleet_processes)
 }

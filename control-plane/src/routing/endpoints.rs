@@ -1,4 +1,4 @@
-//! Endpoint definitions shared by the server and the CLI.
+//! API endpoints for routing and DNS, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::DnsPage;
@@ -15,18 +15,23 @@ pub const DNS: Endpoint<(), DnsPage> =
     Endpoint::get("/v1/dns", "List the DNS names of accounts and their router addresses, up to 1,000 at a time.")
         .query(&[("after", "start the list after this account id")]);
 pub const DNS_ZONE: Endpoint<(), DnsZone> =
-    Endpoint::get("/v1/dns/zone", "Get the zone that bulkhead-dns serves.").machines();
-pub const TABLE: Endpoint<(), RoutingTable> = Endpoint::get("/v1/routing", "Get the whole routing table.").machines();
+    Endpoint::get("/v1/dns/zone", "Get the zone that bulkhead-dns serves.").allow_machines();
+pub const TABLE: Endpoint<(), RoutingTable> =
+    Endpoint::get("/v1/routing", "Get the whole routing table.").allow_machines();
 pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
-    Endpoint::ask(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.").machines();
+    Endpoint::post_read_only(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.")
+        .allow_machines();
 pub const CHECKPOINT: Endpoint<CheckpointLookup, Timestamp> =
-    Endpoint::ask(CHECKPOINT_PATH, "Get the checkpoint that a node needs before it serves requests.").machines();
+    Endpoint::post_read_only(CHECKPOINT_PATH, "Get the checkpoint that a node needs before it serves requests.")
+        .allow_machines();
 pub const CHANGES: Endpoint<(), Changes> =
-    Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.").machines().query(&[
-        ("after", "the version that the caller already has"),
-        ("partial", "`true` if the last response had `is_partial` set"),
-    ]);
+    Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")
+        .allow_machines()
+        .query(&[
+            ("after", "the version that the caller already has"),
+            ("partial", "`true` if the last response had `is_partial` set"),
+        ]);
 pub const DIGEST: Endpoint<(), TableDigest> =
     Endpoint::get("/v1/routing/digest", "Get the digest of the routing table and its latest changes.")
-        .machines()
+        .allow_machines()
         .query(&[("after", "the version that the caller already has")]);

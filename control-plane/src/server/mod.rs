@@ -1,4 +1,4 @@
-//! Assembles the API, `/v1`, from the routes of all subjects.
+//! Assembles the API, `/v1`, from the routes of all modules.
 
 #[cfg(test)]
 mod rules_tests;
@@ -6,12 +6,12 @@ mod rules_tests;
 mod tests;
 
 use crate::{
-    access::{self, api::tokens::FirstToken},
+    access::{self, api::tokens::InitialToken},
     accounts, acme, buckets, cell_recovery, cells,
     context::Context,
     hosts,
     http::{
-        access::{Gatekeeper, Tokens, digest},
+        access::{Authenticator, Tokens, digest},
         error::Failure,
         extract, names, openapi,
         routes::Routes,
@@ -26,7 +26,7 @@ use axum::{Extension, Json, Router, extract::DefaultBodyLimit, middleware};
 use std::sync::Arc;
 use tower::ServiceExt as _;
 
-const SUBJECTS: &[fn(Routes) -> Routes] = &[
+const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
     access::api::routes,
     accounts::api::routes,
     acme::api::routes,
@@ -50,26 +50,30 @@ const SUBJECTS: &[fn(Routes) -> Routes] = &[
     workers::api::routes,
 ];
 
-/// All routes, each behind the check of its caller.
+/// Builds the router with all routes, each behind the authorization check for its caller.
 pub fn router(cx: Context, publisher: Arc<Publisher>, tokens: Tokens) -> Router {
-    let first = FirstToken { digest: digest(tokens.admin.as_bytes()) };
-    let gatekeeper = Arc::new(Gatekeeper { tokens, directory: cx.directory.clone() });
-    let (router, calls) =
-        SUBJECTS.iter().fold(Routes::new(Arc::clone(&gatekeeper)), |routes, add| add(routes)).finish();
-    let document = Arc::new(openapi::document(&calls));
-    let calls = router
+    let initial_admin_token = InitialToken { digest: digest(tokens.admin.as_bytes()) };
+    let authenticator = Arc::new(Authenticator { tokens, directory: cx.directory.clone() });
+    let (router, endpoints) =
+        ROUTE_MODULES.iter().fold(Routes::new(Arc::clone(&authenticator)), |routes, add| add(routes)).finish();
+    let document = Arc::new(openapi::document(&endpoints));
+
+    let service = router
         .route(openapi::DOCUMENT.call.path, axum::routing::get(async move || Json(document.as_ref().clone())))
         .fallback(async || Failure::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
         .method_not_allowed_fallback(async || Failure::method_not_allowed())
-        // Outermost first. Separate calls would box every layer, and each request would copy the boxes.
+        // The layers are listed outermost first. Separate calls would box every layer, and each request would copy the
+        // boxes.
         .layer((
-            middleware::from_fn(extract::traced),
-            middleware::from_fn(names::explain),
+            middleware::from_fn(extract::trace_request),
+            middleware::from_fn(names::explain_unknown_account),
             DefaultBodyLimit::max(BODY_BYTES_MAX),
             Extension(publisher),
-            Extension(Arc::clone(&gatekeeper)),
-            Extension(first),
+            Extension(Arc::clone(&authenticator)),
+            Extension(initial_admin_token),
         ))
         .with_state(Arc::new(cx));
-    Router::new().fallback_service(calls.map_request(move |request| names::with_id(&gatekeeper, request)))
+
+    Router::new()
+        .fallback_service(service.map_request(move |request| names::resolve_account_in_uri(&authenticator, request)))
 }

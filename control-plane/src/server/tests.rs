@@ -2,13 +2,13 @@
 
 use crate::{
     directory::{keys::FAMILIES, read},
-    testing::{MACHINE, World, tokens},
+    testing::{MACHINE_TOKEN, World, tokens},
 };
 use bulkhead_model::{
     api::control_plane::{Process, TlsCertificate, TlsPurpose},
     routing::binary,
 };
-use bulkhead_replica::Reader as _;
+use bulkhead_raft_store::Reader as _;
 use bulkhead_service::{
     auth::Token,
     client::{Client, Endpoints},
@@ -23,7 +23,7 @@ fn json(text: &str) -> Value {
     serde_json::from_str(text).expect("JSON")
 }
 
-fn ada() -> Option<Value> {
+fn account_body() -> Option<Value> {
     Some(json(r#"{ "name": "Ada", "email": "ada@example.com" }"#))
 }
 
@@ -31,22 +31,24 @@ fn code(body: &Value) -> &str {
     body["code"].as_str().unwrap_or_default()
 }
 
-async fn create(world: &World) -> String {
-    let (status, created) = world.call(Method::POST, "/v1/accounts", ada()).await;
+async fn create_account(world: &World) -> String {
+    let (status, created) = world.call(Method::POST, "/v1/accounts", account_body()).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
     created["account_id"].as_str().expect("an id").to_owned()
 }
 
 #[tokio::test]
-async fn an_account_is_created_in_a_cell_and_its_secret_is_nowhere_else() {
+async fn account_secret_is_stored_only_in_its_cell() {
     let world = World::start().await;
-    let (status, created) = world.call(Method::POST, "/v1/accounts", ada()).await;
+    let (status, created) = world.call(Method::POST, "/v1/accounts", account_body()).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
+
     let mut fields: Vec<_> = created.as_object().expect("an object").keys().map(String::as_str).collect();
     fields.sort_unstable();
     let expected =
         ["access_key_id", "account_id", "canonical_id", "cell", "display_name", "email", "quota", "secret_access_key"];
     assert_eq!(fields, expected);
+
     let secret = created["secret_access_key"].as_str().expect("a secret");
     assert_eq!(world.cell.lock().keys.values().collect::<Vec<_>>(), [secret]);
     let view = world.cx.directory.local_view();
@@ -54,84 +56,92 @@ async fn an_account_is_created_in_a_cell_and_its_secret_is_nowhere_else() {
         let mut cursor = view.cursor(family);
         cursor.seek(&[]).expect("readable");
         while let Some((key, value)) = cursor.entry() {
-            let holds = |bytes: &[u8]| bytes.windows(secret.len()).any(|window| window == secret.as_bytes());
-            assert!(!holds(key) && !holds(value), "the secret is in family {}", family.name);
+            let contains_secret = |bytes: &[u8]| bytes.windows(secret.len()).any(|window| window == secret.as_bytes());
+            assert!(!contains_secret(key) && !contains_secret(value), "the secret is in family {}", family.name);
             cursor.advance().expect("readable");
         }
     }
-    let (_, listed) = world.call(Method::GET, "/v1/accounts", None).await;
-    assert_eq!((&listed[0]["account_id"], &listed[0]["state"]), (&created["account_id"], &Value::from("active")));
+
+    let (_, list_response) = world.call(Method::GET, "/v1/accounts", None).await;
+    assert_eq!(
+        (&list_response[0]["account_id"], &list_response[0]["state"]),
+        (&created["account_id"], &Value::from("active"))
+    );
 }
 
 #[tokio::test]
-async fn the_router_learns_of_an_account_its_key_and_its_bucket_from_the_feed() {
+async fn routing_feed_delivers_account_key_and_bucket() {
     let world = World::start().await;
-    let account = create(&world).await;
+    let account = create_account(&world).await;
     let claim = Some(json(&format!(r#"{{ "bucket": "photos", "account": "{account}" }}"#)));
-    let (status, claimed) = world.call_as(Some(MACHINE), Method::POST, "/v1/buckets", claim).await;
-    assert_eq!((status, &claimed), (StatusCode::OK, &json(r#"{ "claim": 1 }"#)));
+    let (status, claim_response) = world.call_as(Some(MACHINE_TOKEN), Method::POST, "/v1/buckets", claim).await;
+    assert_eq!((status, &claim_response), (StatusCode::OK, &json(r#"{ "claim": 1 }"#)));
+
     let mut table = bulkhead_model::RoutingTable::default();
     while table.buckets.is_empty() {
         let path = format!("/v1/routing/changes?after={}", table.version);
-        let (status, body) = world.call_as(Some(MACHINE), Method::GET, &path, None).await;
+        let (status, body) = world.call_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
         assert_eq!((status, &body["reset"]), (StatusCode::OK, &Value::from(false)));
         let changes: bulkhead_model::api::control_plane::Changes = serde_json::from_value(body).expect("changes");
         changes.changes.into_iter().for_each(|change| table.apply(change));
     }
-    let (_, full) = world.call_as(Some(MACHINE), Method::GET, "/v1/routing", None).await;
-    assert_eq!(serde_json::from_value::<bulkhead_model::RoutingTable>(full).expect("a table"), table);
+
+    let (_, full_table) = world.call_as(Some(MACHINE_TOKEN), Method::GET, "/v1/routing", None).await;
+    assert_eq!(serde_json::from_value::<bulkhead_model::RoutingTable>(full_table).expect("a table"), table);
     assert_eq!((table.accounts.len(), table.keys.len(), table.cells.len()), (1, 1, 1));
-    let bytes = world.bytes_as(binary::CONTENT_TYPE, "/v1/routing").await;
+
+    let bytes = world.get_bytes(binary::CONTENT_TYPE, "/v1/routing").await;
     let mut decoder = binary::Decoder::new(&bulkhead_model::RoutingTable::default());
     decoder.push(&bytes).expect("a table");
-    assert_eq!(decoder.finish().expect("whole"), table);
+    assert_eq!(decoder.finish().expect("complete"), table);
 }
 
 #[tokio::test]
-async fn a_waiting_feed_answers_as_soon_as_something_changes_and_a_version_from_the_future_is_reset() {
+async fn feed_responds_on_change_and_resets_future_version() {
     let world = World::start().await;
     let version = read::meta(&world.cx.directory.local_view()).expect("readable").routing_version;
     let path = format!("/v1/routing/changes?after={version}");
-    let waiting = world.call(Method::GET, &path, None);
-    let (answer, _account) = tokio::join!(waiting, create(&world));
-    assert!(!answer.1["changes"].as_array().expect("changes").is_empty());
-    let (_, future) = world.call(Method::GET, "/v1/routing/changes?after=999999", None).await;
-    assert_eq!(future, json(r#"{ "reset": true, "changes": [] }"#));
+    let long_poll = world.call(Method::GET, &path, None);
+    let (response, _account) = tokio::join!(long_poll, create_account(&world));
+    assert!(!response.1["changes"].as_array().expect("changes").is_empty());
+    let (_, future_response) = world.call(Method::GET, "/v1/routing/changes?after=999999", None).await;
+    assert_eq!(future_response, json(r#"{ "reset": true, "changes": [] }"#));
 }
 
 #[tokio::test]
-async fn each_token_opens_what_it_is_for() {
+async fn each_token_grants_only_its_endpoints() {
     let world = World::start().await;
-    let table = [
+    let cases = [
         (None, "/v1/accounts", StatusCode::UNAUTHORIZED),
         (None, "/v1/routing", StatusCode::UNAUTHORIZED),
-        (Some(MACHINE), "/v1/accounts", StatusCode::UNAUTHORIZED),
-        (Some(MACHINE), "/v1/cells", StatusCode::UNAUTHORIZED),
-        (Some(MACHINE), "/v1/routing", StatusCode::OK),
-        (Some(MACHINE), "/v1/status", StatusCode::OK),
+        (Some(MACHINE_TOKEN), "/v1/accounts", StatusCode::UNAUTHORIZED),
+        (Some(MACHINE_TOKEN), "/v1/cells", StatusCode::UNAUTHORIZED),
+        (Some(MACHINE_TOKEN), "/v1/routing", StatusCode::OK),
+        (Some(MACHINE_TOKEN), "/v1/status", StatusCode::OK),
     ];
-    for (token, path, expected) in table {
+
+    for (token, path, expected) in cases {
         let (status, _) = world.call_as(token, Method::GET, path, None).await;
         assert_eq!(status, expected, "{path} with {token:?}");
     }
 }
 
 #[tokio::test]
-async fn processes_report_their_certificates_and_the_status_names_those_that_expire() {
+async fn status_lists_expiring_certificates_that_processes_report() {
     let world = World::start().await;
     let env = &world.cx.env;
     let token = |text| Token::new(text).expect("long enough");
     let routes = super::router(world.cx.clone(), Default::default(), tokens(env));
-    let any = "127.0.0.1:0".parse().expect("an address");
-    let server = serve(env, any, Options::new("api"), routes).await.expect("a free port");
-    let (_, before) = world.call(Method::GET, "/v1/status", None).await;
-    assert!(before["tls"].is_null(), "nobody uses certificates: {before}");
+    let address = "127.0.0.1:0".parse().expect("an address");
+    let server = serve(env, address, Options::new("api"), routes).await.expect("a free port");
+    let (_, initial_status) = world.call(Method::GET, "/v1/status", None).await;
+    assert!(initial_status["tls"].is_null(), "no process has reported certificates: {initial_status}");
 
-    let expires_at = env.clock.machine().plus(Duration::from_hours(24));
-    let in_use = || vec![TlsCertificate { purpose: TlsPurpose::Clients, file: "/tls/s3.crt".into(), expires_at }];
+    let expires_at = env.clock.machine_time().plus(Duration::from_hours(24));
+    let certificates = || vec![TlsCertificate { purpose: TlsPurpose::Clients, file: "/tls/s3.crt".into(), expires_at }];
     let router = Process::Router { admin: "0.0.0.0:9001".parse().expect("an address") };
-    let cx = Endpoints::new(Client::new(Some(&token(MACHINE)), None), &[server.address]);
-    let reported = async {
+    let endpoints = Endpoints::new(Client::new(Some(&token(MACHINE_TOKEN)), None), &[server.address]);
+    let wait_for_report = async {
         loop {
             let (_, status) = world.call(Method::GET, "/v1/status", None).await;
             if !status["tls"].is_null() {
@@ -140,13 +150,18 @@ async fn processes_report_their_certificates_and_the_status_names_those_that_exp
             tokio::task::yield_now().await;
         }
     };
+
     let status = tokio::select! {
-        () = tls::report(router, None, in_use, cx, env.clone()) => panic!("it reports until the process stops"),
-        status = tokio::time::timeout(Duration::from_secs(30), reported) => status.expect("a report"),
+        () = tls::report(router, None, certificates, endpoints, env.clone()) => panic!("reporting continues until the process stops"),
+        status = tokio::time::timeout(Duration::from_secs(30), wait_for_report) => status.expect("a report"),
     };
+
     assert_eq!((&status["processes"], &status["unknown"]), (&json("1"), &json("[]")), "{status}");
-    let [one] = &status["expiring"].as_array().expect("a list")[..] else { panic!("{status}") };
-    assert_eq!((&one["process"], &one["file"]), (&json(r#""router 127.0.0.1:9001""#), &json(r#""/tls/s3.crt""#)));
+    let [certificate] = &status["expiring"].as_array().expect("a list")[..] else { panic!("{status}") };
+    assert_eq!(
+        (&certificate["process"], &certificate["file"]),
+        (&json(r#""router 127.0.0.1:9001""#), &json(r#""/tls/s3.crt""#))
+    );
 
     let (_, targets) = world.call(Method::GET, "/v1/targets", None).await;
     let targets = targets.as_array().expect("a list");
@@ -156,9 +171,9 @@ async fn processes_report_their_certificates_and_the_status_names_those_that_exp
 }
 
 #[tokio::test]
-async fn what_is_refused_says_what_is_accepted() {
+async fn rejections_explain_valid_input() {
     let world = World::start().await;
-    create(&world).await;
+    create_account(&world).await;
     let email = |email: &str| Some(json(&format!(r#"{{ "name": "x", "email": "{email}" }}"#)));
     let cases = [
         (Method::POST, "/v1/accounts", email("nobody"), StatusCode::BAD_REQUEST, "exactly one '@'"),
@@ -197,99 +212,113 @@ async fn what_is_refused_says_what_is_accepted() {
         (Method::GET, "/v2", None, StatusCode::NOT_FOUND, "openapi.json"),
         (Method::PATCH, "/v1/accounts", None, StatusCode::METHOD_NOT_ALLOWED, "method not allowed"),
     ];
+
     for (method, path, body, expected, reason) in cases {
-        let (status, answer) = world.call(method.clone(), path, body).await;
-        assert_eq!(status, expected, "{method} {path}: {answer}");
+        let (status, response) = world.call(method.clone(), path, body).await;
+        assert_eq!(status, expected, "{method} {path}: {response}");
         assert!(
-            answer["message"].as_str().is_some_and(|message| message.contains(reason)),
-            "{method} {path}: {answer}"
+            response["message"].as_str().is_some_and(|message| message.contains(reason)),
+            "{method} {path}: {response}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_bucket_name_is_the_first_accounts_until_it_is_released() {
+async fn bucket_name_belongs_to_first_claimant_until_released() {
     let world = World::start().await;
-    let first = create(&world).await;
+    let first = create_account(&world).await;
     let (_, second) =
         world.call(Method::POST, "/v1/accounts", Some(json(r#"{ "name": "B", "email": "b@example.com" }"#))).await;
     let claim = |account: &Value| Some(json(&format!(r#"{{ "bucket": "photos", "account": {account} }}"#)));
-    let (_, claimed) = world.call(Method::POST, "/v1/buckets", claim(&Value::from(first.clone()))).await;
-    assert_eq!(claimed, json(r#"{ "claim": 1 }"#));
-    let (status, refused) = world.call(Method::POST, "/v1/buckets", claim(&second["account_id"])).await;
-    assert_eq!((status, code(&refused)), (StatusCode::CONFLICT, "conflict"));
-    let delete = format!("/v1/accounts/{first}");
-    assert_eq!(world.call(Method::DELETE, &delete, None).await.0, StatusCode::CONFLICT);
-    let release = "/v1/buckets/photos?claim=1";
-    assert_eq!(world.call(Method::DELETE, release, None).await.0, StatusCode::NO_CONTENT);
+    let (_, claim_response) = world.call(Method::POST, "/v1/buckets", claim(&Value::from(first.clone()))).await;
+    assert_eq!(claim_response, json(r#"{ "claim": 1 }"#));
+
+    let (status, response) = world.call(Method::POST, "/v1/buckets", claim(&second["account_id"])).await;
+    assert_eq!((status, code(&response)), (StatusCode::CONFLICT, "conflict"));
+    let account_path = format!("/v1/accounts/{first}");
+    assert_eq!(world.call(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
+
+    let release_path = "/v1/buckets/photos?claim=1";
+    assert_eq!(world.call(Method::DELETE, release_path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
         world.call(Method::POST, "/v1/buckets", claim(&second["account_id"])).await.1,
         json(r#"{ "claim": 2 }"#)
     );
-    assert_eq!(world.call(Method::DELETE, &delete, None).await.0, StatusCode::NO_CONTENT);
+
+    assert_eq!(world.call(Method::DELETE, &account_path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(world.cell.lock().accounts.len(), 1);
 }
 
 #[tokio::test]
-async fn keys_come_and_go_with_their_secrets_in_the_cell_only() {
+async fn keys_are_created_and_deleted_with_secrets_only_in_cell() {
     let world = World::start().await;
-    let path = format!("/v1/accounts/{}/keys", create(&world).await);
+    let path = format!("/v1/accounts/{}/keys", create_account(&world).await);
     let (status, created) = world.call(Method::POST, &path, None).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
-    let (_, listed) = world.call(Method::GET, &path, None).await;
-    assert_eq!(listed.as_array().expect("keys").len(), 2);
-    assert!(!listed.to_string().contains("secret"));
-    let key = format!("{path}/{}", created["access_key_id"].as_str().expect("an id"));
-    assert_eq!(world.call(Method::DELETE, &key, None).await.0, StatusCode::NO_CONTENT);
+
+    let (_, list_response) = world.call(Method::GET, &path, None).await;
+    assert_eq!(list_response.as_array().expect("keys").len(), 2);
+    assert!(!list_response.to_string().contains("secret"));
+
+    let key_path = format!("{path}/{}", created["access_key_id"].as_str().expect("an id"));
+    assert_eq!(world.call(Method::DELETE, &key_path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(world.cell.lock().keys.len(), 1);
-    assert_eq!(world.call(Method::DELETE, &key, None).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(world.call(Method::DELETE, &key_path, None).await.0, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
-async fn a_cell_that_refuses_leaves_no_account_and_one_that_may_have_acted_leaves_it_to_be_undone() {
+async fn account_creation_that_fails_in_cell_is_undone() {
     let world = World::start().await;
-    world.cell.lock().broken = Some(StatusCode::BAD_REQUEST);
-    let (status, refused) = world.call(Method::POST, "/v1/accounts", ada()).await;
-    assert_eq!((status, code(&refused)), (StatusCode::INTERNAL_SERVER_ERROR, "failed"));
-    let (_, listed) = world.call(Method::GET, "/v1/accounts", None).await;
-    assert_eq!(listed[0]["state"], Value::from("deleting"));
-    let mut accounts = crate::accounts::controller::SettleAccounts(world.cx.clone());
-    let settle = crate::context::rounds::run_once(&mut accounts);
-    world.cell.lock().broken = None;
-    settle.await.expect("readable");
+    world.cell.lock().forced_status = Some(StatusCode::BAD_REQUEST);
+    let (status, response) = world.call(Method::POST, "/v1/accounts", account_body()).await;
+    assert_eq!((status, code(&response)), (StatusCode::INTERNAL_SERVER_ERROR, "failed"));
+
+    let (_, list_response) = world.call(Method::GET, "/v1/accounts", None).await;
+    assert_eq!(list_response[0]["state"], Value::from("deleting"));
+    let mut reconciler = crate::accounts::controller::AccountReconciler(world.cx.clone());
+    let reconciliation = crate::context::rounds::run_once(&mut reconciler);
+    world.cell.lock().forced_status = None;
+    reconciliation.await.expect("readable");
     assert_eq!(world.call(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));
-    world.pass(Duration::from_secs(1));
-    create(&world).await;
+    world.advance_clock(Duration::from_secs(1));
+    create_account(&world).await;
 }
 
 #[tokio::test]
 async fn limits_are_set_at_creation_and_later_and_reach_the_cell() {
     let world = World::start().await;
-    let wanted = json(r#"{ "name": "Ada", "email": "ada@example.com", "limits": { "write_requests": 50 } }"#);
-    let (status, created) = world.call(Method::POST, "/v1/accounts", Some(wanted)).await;
+    let body = json(r#"{ "name": "Ada", "email": "ada@example.com", "limits": { "write_requests": 50 } }"#);
+    let (status, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
+
     let path = format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"));
-    let (_, shown) = world.call(Method::GET, &path, None).await;
-    assert_eq!((&shown["limits"]["write_requests"], &shown["limits_in_force"]), (&50.into(), &true.into()));
-    let in_cell = |world: &World| world.cell.lock().limits.values().next().copied().expect("told");
-    assert_eq!((in_cell(&world).version, in_cell(&world).limits.write_requests), (1, Some(50)));
+    let (_, account) = world.call(Method::GET, &path, None).await;
+    assert_eq!((&account["limits"]["write_requests"], &account["limits_in_force"]), (&50.into(), &true.into()));
 
-    let limits = format!("{path}/limits");
-    let (status, shown) = world.call(Method::PUT, &limits, Some(json(r#"{ "list_requests": 7 }"#))).await;
-    assert_eq!((status, &shown["limits"]["list_requests"]), (StatusCode::OK, &7.into()), "{shown}");
-    assert_eq!((in_cell(&world).version, in_cell(&world).limits.write_requests), (2, None), "the whole is replaced");
+    let cell_limits =
+        |world: &World| world.cell.lock().limits.values().next().copied().expect("the cell received the limits");
+    assert_eq!((cell_limits(&world).version, cell_limits(&world).limits.write_requests), (1, Some(50)));
 
-    let (status, refused) = world.call(Method::PUT, &limits, Some(json(r#"{ "bytes_in": 1 }"#))).await;
-    assert_eq!((status, code(&refused)), (StatusCode::BAD_REQUEST, "invalid"));
-    world.cell.lock().broken = Some(StatusCode::FORBIDDEN);
-    let (status, refused) = world.call(Method::PUT, &limits, Some(json(r#"{ "weight": 20 }"#))).await;
-    assert_eq!((status, code(&refused)), (StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown"));
-    let (_, shown) = world.call(Method::GET, &path, None).await;
-    assert_eq!((&shown["limits"]["weight"], &shown["limits_in_force"]), (&20.into(), &false.into()));
+    let limits_path = format!("{path}/limits");
+    let (status, account) = world.call(Method::PUT, &limits_path, Some(json(r#"{ "list_requests": 7 }"#))).await;
+    assert_eq!((status, &account["limits"]["list_requests"]), (StatusCode::OK, &7.into()), "{account}");
+    assert_eq!(
+        (cell_limits(&world).version, cell_limits(&world).limits.write_requests),
+        (2, None),
+        "an update replaces all limits"
+    );
+
+    let (status, response) = world.call(Method::PUT, &limits_path, Some(json(r#"{ "bytes_in": 1 }"#))).await;
+    assert_eq!((status, code(&response)), (StatusCode::BAD_REQUEST, "invalid"));
+    world.cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
+    let (status, response) = world.call(Method::PUT, &limits_path, Some(json(r#"{ "weight": 20 }"#))).await;
+    assert_eq!((status, code(&response)), (StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown"));
+    let (_, account) = world.call(Method::GET, &path, None).await;
+    assert_eq!((&account["limits"]["weight"], &account["limits_in_force"]), (&20.into(), &false.into()));
 }
 
 #[tokio::test]
-async fn the_jobs_of_a_cell_are_listed_by_node() {
+async fn cell_jobs_are_listed_by_node() {
     let world = World::start().await;
     let (status, body) = world.call(Method::GET, "/v1/cells/c1/jobs", None).await;
     assert_eq!(status, StatusCode::OK, "{body}");

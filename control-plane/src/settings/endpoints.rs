@@ -1,8 +1,8 @@
-//! Endpoint definitions shared by the server and the CLI.
+//! API endpoints for settings, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{RollBackSetting, SetSetting, Setting};
-use bulkhead_model::api::control_plane::SettingsFor;
+use bulkhead_model::api::control_plane::ProcessSettings;
 
 pub const LIST: Endpoint<(), Vec<Setting>> =
     Endpoint::get("/v1/settings", "List settings with their values and rollouts.");
@@ -13,8 +13,8 @@ pub const ROLL_BACK: Endpoint<RollBackSetting, Setting, 1> = Endpoint::post(
     "/v1/settings/{setting}/rollback",
     "Roll back the running rollout, or the last change if none is running.",
 );
-pub const FOR_MACHINES: Endpoint<(), SettingsFor> =
-    Endpoint::get("/v1/settings/for", "Get the settings for a router or a cell's nodes.").machines().query(&[
+pub const FOR_MACHINES: Endpoint<(), ProcessSettings> =
+    Endpoint::get("/v1/settings/for", "Get the settings for a router or a cell's nodes.").allow_machines().query(&[
         ("known", "the version that the caller already has; the response omits the rules if it is current"),
         ("cell", "the caller's cell; routers omit it"),
         ("wait", "true to wait up to 20 seconds for a change"),

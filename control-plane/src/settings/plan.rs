@@ -1,15 +1,15 @@
-//! Collects the facts for the next step of a setting's rollout.
+//! Collects the inputs that decide the next step of a setting's rollout.
 
 use crate::{
-    context::{observation::CellHealth, watch::Watch},
+    context::{observation::CellHealth, watch::CellWatch},
     directory::{record::Cell, rules::cell},
 };
 use bulkhead_model::CellId;
 
 /// The latest observation of a cell.
-pub fn look(record: Option<&Cell>, id: &CellId, watch: &Watch) -> CellHealth {
+pub fn cell_health(record: Option<&Cell>, id: &CellId, watch: &CellWatch) -> CellHealth {
     match record {
-        Some(record) if cell::runs(&record.state) => watch.look_at(id),
+        Some(record) if cell::should_run(&record.state) => watch.health(id),
         Some(_) | None => CellHealth::Gone,
     }
 }

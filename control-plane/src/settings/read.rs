@@ -3,9 +3,9 @@
 use super::record::SettingRecord;
 use crate::directory::{
     format, keys,
-    read::{get, scan, text_id},
+    read::{get, parse_text_id, scan},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 /// A setting; `None` when it was never set.
 pub fn setting(view: &dyn Reader, name: &str) -> Result<Option<SettingRecord>, StoreError> {
@@ -14,5 +14,7 @@ pub fn setting(view: &dyn Reader, name: &str) -> Result<Option<SettingRecord>, S
 
 /// All settings that were ever set, by name.
 pub fn settings(view: &dyn Reader) -> Result<Vec<(String, SettingRecord)>, StoreError> {
-    scan(view, keys::SETTINGS, &[], usize::MAX, |key, value| Ok((text_id("setting", key)?, format::decode(value)?)))
+    scan(view, keys::SETTINGS, &[], usize::MAX, |key, value| {
+        Ok((parse_text_id("setting", key)?, format::decode(value)?))
+    })
 }

@@ -2,7 +2,7 @@
 
 use crate::directory::format::V3;
 use bulkhead_api::{ConfiguredValues, PastValues, Rollout};
-use bulkhead_replica::records;
+use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 
 /// One setting. A setting that was never set has no record.
@@ -11,11 +11,12 @@ pub struct SettingRecord {
     /// Value of the counter [`crate::directory::record::setting::SettingsVersion`] at the last change of this setting.
     pub version: u64,
     /// The configured values, without a rollout in progress.
-    pub said: ConfiguredValues,
+    #[serde(rename = "said")]
+    pub configured: ConfiguredValues,
     pub rollout: Option<Rollout>,
     /// The earlier configured values; the last [`crate::limits::SETTING_HISTORY_KEPT`], oldest first.
     pub history: Vec<PastValues>,
-    /// The last change in words.
+    /// A human-readable description of the last change.
     pub note: String,
 }
 

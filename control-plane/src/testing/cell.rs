@@ -1,7 +1,7 @@
 //! A cell whose admin API is simulated.
 
-use super::{BUILD, Shared, loopback};
-use crate::recovery::rules::compare::Held;
+use super::{BUILD, SharedFakeCell, loopback};
+use crate::recovery::rules::compare::CellHoldings;
 use axum::{
     Router,
     extract::{Path, State},
@@ -12,16 +12,16 @@ use bulkhead_model::{
     AccessKeyId, AccountId, Epoch, Limits, NodeId, Timestamp,
     api::{
         cell::{
-            AccessExplained, AccountDocument, AccountLocks, AccountPurge, AccountUsage, CellLifecycle, CellUsage,
+            AccessExplanation, AccountDocument, AccountLocks, AccountPurge, AccountUsage, CellLifecycle, CellUsage,
             ChangeUsers, ClaimSettled, ExplainAccess, FindLocks, HeldAccount, HeldBucket, Member, NodeJobs, NodeLoad,
-            NodeReplica, NodeStatus, PutAccount, PutKey, PutLimits, PutSettings, SettleClaim, User, UsersChanged,
+            NodeReplica, NodeStatus, PutAccount, PutKey, PutLimits, PutSettings, SettleClaim, User, UserChangeResult,
         },
         error::ApiError,
     },
-    holdings::{Adder, HoldingsSum},
+    holdings::{HoldingsHasher, HoldingsSum},
     tombstone::Tombstone,
 };
-use bulkhead_moves::{
+use bulkhead_transfer::{
     call::{self, Call},
     ticket::{PUBLIC_KEY_PATH, PublicKey},
 };
@@ -36,55 +36,56 @@ pub struct FakeCell {
     pub keys: BTreeMap<AccessKeyId, String>,
     pub limits: BTreeMap<AccountId, PutLimits>,
     pub settings: BTreeMap<AccountId, PutSettings>,
-    /// Usage that the cell reports, beside its accounts.
+    /// Usage that the cell reports, in addition to that of its accounts.
     pub usage: CellUsage,
     /// Bytes that accounts store.
-    pub stored: BTreeMap<AccountId, u64>,
+    pub stored_bytes: BTreeMap<AccountId, u64>,
     /// Build that the cell reports; [`BUILD`] by default.
     pub build: Option<String>,
     /// Buckets that exist, by name.
     pub buckets: BTreeSet<String>,
-    pub settled: Vec<SettleClaim>,
+    pub settle_requests: Vec<SettleClaim>,
     /// `None` if the cell's build has no tombstones.
     pub tombstones: Option<Vec<Tombstone>>,
     /// Locks on the data of every account.
     pub locks: AccountLocks,
     pub lifecycle: CellLifecycle,
-    /// How far the purge of any account is; `None` if the cell does not know the call.
+    /// The purge progress reported for every account. `None` if the cell does not support the call.
     pub purge: Option<AccountPurge>,
-    /// The answer to questions about access; `None` if the cell does not know the call.
-    pub access: Option<Result<AccessExplained, (StatusCode, ApiError)>>,
-    /// The questions about access.
-    pub asked: Vec<ExplainAccess>,
+    /// The response to `ExplainAccess` requests. `None` if the cell does not support the call.
+    pub access: Option<Result<AccessExplanation, (StatusCode, ApiError)>>,
+    /// The `ExplainAccess` requests that the cell has received.
+    pub access_queries: Vec<ExplainAccess>,
     pub users: Vec<User>,
-    /// The changes of users, and the answer to them.
-    pub changed_users: Vec<ChangeUsers>,
-    pub users_changed: Option<UsersChanged>,
+    /// The `ChangeUsers` requests that the cell has received. `change_users_response` is the response to them.
+    pub change_users_requests: Vec<ChangeUsers>,
+    pub change_users_response: Option<UserChangeResult>,
     /// The cell's node reports that it is not ready.
     pub unready: bool,
     /// The cell has just lost its majority, and its nodes have not noticed yet.
-    pub cut_off: bool,
+    pub has_lost_quorum: bool,
     /// Failed requests that the cell reports.
-    pub failed: u64,
-    /// What the cell holds; `None` if its build cannot list that.
-    pub held: Option<Held>,
-    /// How long the next sum of the holdings takes. The time is skipped, which requires a single-threaded runtime.
-    pub sum_takes: std::time::Duration,
+    pub failed_requests: u64,
+    /// The accounts and buckets that the cell contains. `None` if its build cannot list them.
+    pub holdings: Option<CellHoldings>,
+    /// How long the next checksum of the holdings takes to compute. The clock is advanced artificially, which requires
+    /// a single-threaded runtime.
+    pub checksum_delay: std::time::Duration,
     /// If set, the response to every call.
-    pub broken: Option<StatusCode>,
-    /// The cell's build is older than documents and the setting `purging`.
-    pub is_old: bool,
+    pub forced_status: Option<StatusCode>,
+    /// Whether the cell's build predates account documents and the `purging` setting.
+    pub is_old_build: bool,
     /// The cell's node restarted with an empty disk.
     pub is_empty: bool,
     /// The format that the cell reports.
     pub format: Option<u8>,
     /// `None` if the cell is too old for tickets.
     pub public_key: Option<PublicKey>,
-    /// Answers the calls of transfers; `None` if the cell does not know them.
+    /// Handles transfer calls. `None` if the cell does not support them.
     pub transfers: Option<fn(&Call) -> Bytes>,
 }
 
-pub fn routes(cell: Shared) -> Router {
+pub fn routes(cell: SharedFakeCell) -> Router {
     let account = put(put_account).delete(delete_account).get(show_account);
     let key = put(put_key).delete(delete_key);
     Router::new()
@@ -112,69 +113,74 @@ pub fn routes(cell: Shared) -> Router {
         .with_state(cell)
 }
 
-/// Applies a change to the cell and returns the response, unless the cell is broken.
-fn done(cell: &Shared, act: impl FnOnce(&mut FakeCell)) -> StatusCode {
+/// Applies a change to the cell and returns the response status, unless `forced_status` is set.
+fn apply_change(cell: &SharedFakeCell, change: impl FnOnce(&mut FakeCell)) -> StatusCode {
     let mut cell = cell.lock();
-    if let Some(status) = cell.broken {
+    if let Some(status) = cell.forced_status {
         return status;
     }
-    act(&mut cell);
+    change(&mut cell);
     StatusCode::NO_CONTENT
 }
 
-/// An old build does not know the call, and any other fails it unless the test has set a format.
-async fn replica(State(cell): State<Shared>) -> Result<axum::Json<NodeReplica>, StatusCode> {
+/// Reports the replica's format. Responds with 404 if the cell simulates an old build, and otherwise with 503 unless
+/// the test has set a format.
+async fn replica(State(cell): State<SharedFakeCell>) -> Result<axum::Json<NodeReplica>, StatusCode> {
     let cell = cell.lock();
-    let failure = if cell.is_old { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
+    let failure = if cell.is_old_build { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok(axum::Json(NodeReplica { format: cell.format.ok_or(failure)?, digests: BTreeMap::new() }))
 }
 
-async fn public_key(State(cell): State<Shared>) -> Result<axum::Json<PublicKey>, StatusCode> {
+async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<PublicKey>, StatusCode> {
     let cell = cell.lock();
-    cell.broken.map_or(cell.public_key.map(axum::Json).ok_or(StatusCode::NOT_FOUND), Err)
+    cell.forced_status.map_or(cell.public_key.map(axum::Json).ok_or(StatusCode::NOT_FOUND), Err)
 }
 
-async fn holdings(State(cell): State<Shared>) -> Result<axum::Json<HoldingsSum>, StatusCode> {
-    let takes = std::mem::take(&mut cell.lock().sum_takes);
-    // Small steps let other calls finish before their deadlines.
-    for _ in 0..takes.as_millis() {
+async fn holdings(State(cell): State<SharedFakeCell>) -> Result<axum::Json<HoldingsSum>, StatusCode> {
+    let delay = std::mem::take(&mut cell.lock().checksum_delay);
+    // Advance the clock in small steps, so that other calls can finish before their deadlines.
+    for _ in 0..delay.as_millis() {
         tokio::time::pause();
         tokio::time::advance(std::time::Duration::from_millis(1)).await;
         tokio::time::resume();
     }
+
     let cell = cell.lock();
-    if let Some(status) = cell.broken {
+    if let Some(status) = cell.forced_status {
         return Err(status);
     }
-    let held = cell.held.as_ref().ok_or(StatusCode::NOT_FOUND)?;
-    let mut adder = Adder::default();
-    for account in &held.accounts {
-        adder.account(account.account, account.epoch, account.limits_version, account.settings_version);
-        account.keys.iter().for_each(|key| adder.key(key, account.account));
+
+    let holdings = cell.holdings.as_ref().ok_or(StatusCode::NOT_FOUND)?;
+    let mut hasher = HoldingsHasher::default();
+    for account in &holdings.accounts {
+        hasher.add_account(account.account, account.epoch, account.limits_version, account.settings_version);
+        account.keys.iter().for_each(|key| hasher.add_key(key, account.account));
     }
-    held.buckets.iter().for_each(|held| adder.bucket(&held.bucket, held.account, held.claim));
-    Ok(axum::Json(adder.sum()))
+
+    holdings.buckets.iter().for_each(|bucket| hasher.add_bucket(&bucket.bucket, bucket.account, bucket.claim));
+    Ok(axum::Json(hasher.finish()))
 }
 
-/// One page with everything, then an empty one.
-async fn held_accounts(State(cell): State<Shared>, uri: http::Uri) -> axum::Json<Vec<HeldAccount>> {
-    let held = cell.lock().held.as_ref().map(|held| held.accounts.clone()).unwrap_or_default();
-    axum::Json(if uri.query().is_none() { held } else { Vec::new() })
+/// Returns all accounts in the first page, and an empty second page.
+async fn held_accounts(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<HeldAccount>> {
+    let accounts = cell.lock().holdings.as_ref().map(|holdings| holdings.accounts.clone()).unwrap_or_default();
+    axum::Json(if uri.query().is_none() { accounts } else { Vec::new() })
 }
 
-async fn held_buckets(State(cell): State<Shared>, uri: http::Uri) -> axum::Json<Vec<HeldBucket>> {
-    let held = cell.lock().held.as_ref().map(|held| held.buckets.clone()).unwrap_or_default();
-    axum::Json(if uri.query().is_none() { held } else { Vec::new() })
+async fn held_buckets(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<HeldBucket>> {
+    let buckets = cell.lock().holdings.as_ref().map(|holdings| holdings.buckets.clone()).unwrap_or_default();
+    axum::Json(if uri.query().is_none() { buckets } else { Vec::new() })
 }
 
 async fn show_account(
-    State(cell): State<Shared>,
+    State(cell): State<SharedFakeCell>,
     Path(account): Path<AccountId>,
 ) -> Result<axum::Json<AccountUsage>, StatusCode> {
     let cell = cell.lock();
-    if cell.cut_off {
+    if cell.has_lost_quorum {
         return Err(StatusCode::SERVICE_UNAVAILABLE);
     }
+
     cell.accounts.get(&account).ok_or(StatusCode::NOT_FOUND)?;
     Ok(axum::Json(AccountUsage {
         account,
@@ -182,58 +188,64 @@ async fn show_account(
         epoch: Epoch(1),
         buckets: 0,
         objects: 0,
-        bytes: cell.stored.get(&account).copied().unwrap_or_default(),
+        bytes: cell.stored_bytes.get(&account).copied().unwrap_or_default(),
         limits: Limits::default(),
         limits_version: 0,
         messages: None,
     }))
 }
 
-async fn find_locks(State(cell): State<Shared>, axum::Json(_): axum::Json<FindLocks>) -> axum::Json<AccountLocks> {
+async fn find_locks(
+    State(cell): State<SharedFakeCell>,
+    axum::Json(_): axum::Json<FindLocks>,
+) -> axum::Json<AccountLocks> {
     axum::Json(cell.lock().locks.clone())
 }
 
-async fn explain_access(State(cell): State<Shared>, axum::Json(question): axum::Json<ExplainAccess>) -> Response {
+async fn explain_access(
+    State(cell): State<SharedFakeCell>,
+    axum::Json(request): axum::Json<ExplainAccess>,
+) -> Response {
     let mut cell = cell.lock();
-    cell.asked.push(question);
+    cell.access_queries.push(request);
     match cell.access.clone() {
-        Some(Ok(explained)) => axum::Json(explained).into_response(),
+        Some(Ok(explanation)) => axum::Json(explanation).into_response(),
         Some(Err((status, error))) => (status, axum::Json(error)).into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
     }
 }
 
-async fn users(State(cell): State<Shared>) -> axum::Json<Vec<User>> {
+async fn users(State(cell): State<SharedFakeCell>) -> axum::Json<Vec<User>> {
     axum::Json(cell.lock().users.clone())
 }
 
 async fn change_users(
-    State(cell): State<Shared>,
+    State(cell): State<SharedFakeCell>,
     axum::Json(change): axum::Json<ChangeUsers>,
-) -> Result<axum::Json<UsersChanged>, StatusCode> {
+) -> Result<axum::Json<UserChangeResult>, StatusCode> {
     let mut cell = cell.lock();
-    cell.changed_users.push(change);
-    cell.users_changed.clone().map(axum::Json).ok_or(StatusCode::NOT_FOUND)
+    cell.change_users_requests.push(change);
+    cell.change_users_response.clone().map(axum::Json).ok_or(StatusCode::NOT_FOUND)
 }
 
-async fn lifecycle(State(cell): State<Shared>) -> axum::Json<CellLifecycle> {
+async fn lifecycle(State(cell): State<SharedFakeCell>) -> axum::Json<CellLifecycle> {
     axum::Json(cell.lock().lifecycle.clone())
 }
 
 async fn put_settings(
-    State(cell): State<Shared>,
+    State(cell): State<SharedFakeCell>,
     Path(account): Path<AccountId>,
     axum::Json(body): axum::Json<PutSettings>,
 ) -> StatusCode {
-    if body.purging && cell.lock().is_old {
+    if body.purging && cell.lock().is_old_build {
         return StatusCode::BAD_REQUEST;
     }
-    done(&cell, |cell| {
+    apply_change(&cell, |cell| {
         cell.settings.insert(account, body);
     })
 }
 
-async fn status(State(cell): State<Shared>) -> axum::Json<NodeStatus> {
+async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
     let cell = cell.lock();
     axum::Json(NodeStatus {
         cell: "c1".parse().expect("a label"),
@@ -263,43 +275,44 @@ fn member() -> Member {
     Member { node: NodeId(1), az: "az-a".parse().expect("a label"), peer: loopback() }
 }
 
-async fn purge(State(cell): State<Shared>) -> Result<axum::Json<AccountPurge>, StatusCode> {
+async fn purge(State(cell): State<SharedFakeCell>) -> Result<axum::Json<AccountPurge>, StatusCode> {
     cell.lock().purge.clone().map(axum::Json).ok_or(StatusCode::NOT_FOUND)
 }
 
-async fn transfer(State(cell): State<Shared>, body: Bytes) -> Result<Bytes, StatusCode> {
-    let answer = cell.lock().transfers.ok_or(StatusCode::NOT_FOUND)?;
-    Ok(answer(&call::decode(&body).expect("a call")))
+async fn transfer(State(cell): State<SharedFakeCell>, body: Bytes) -> Result<Bytes, StatusCode> {
+    let handler = cell.lock().transfers.ok_or(StatusCode::NOT_FOUND)?;
+    Ok(handler(&call::decode(&body).expect("a call")))
 }
 
 async fn jobs() -> axum::Json<NodeJobs> {
     axum::Json(NodeJobs { node: NodeId(1), now: Timestamp(5), jobs: Vec::new(), queues: None })
 }
 
-async fn load(State(cell): State<Shared>) -> axum::Json<NodeLoad> {
+async fn load(State(cell): State<SharedFakeCell>) -> axum::Json<NodeLoad> {
     axum::Json(NodeLoad {
         node: NodeId(1),
         isolation: true,
         limit_units: 1,
-        held_units: 0,
+        used_units: 0,
         queued: 0,
         admitted: 1_000,
-        answered: 1_000,
-        failed: cell.lock().failed,
-        refused: BTreeMap::new(),
+        completed: 1_000,
+        failed: cell.lock().failed_requests,
+        rejected: BTreeMap::new(),
         accounts: Vec::new(),
     })
 }
 
 async fn put_document(
-    State(cell): State<Shared>,
+    State(cell): State<SharedFakeCell>,
     Path(account): Path<AccountId>,
     axum::Json(document): axum::Json<AccountDocument>,
 ) -> StatusCode {
-    if cell.lock().is_old {
+    if cell.lock().is_old_build {
         return StatusCode::NOT_FOUND;
     }
-    done(&cell, |cell| {
+
+    apply_change(&cell, |cell| {
         cell.accounts.insert(account);
         cell.limits.extend((document.version.limits > 0).then(|| (account, document.limits())));
         cell.settings.extend((document.version.settings > 0).then(|| (account, document.settings())));
@@ -309,62 +322,65 @@ async fn put_document(
 }
 
 async fn put_account(
-    State(cell): State<Shared>,
+    State(cell): State<SharedFakeCell>,
     Path(account): Path<AccountId>,
     axum::Json(_): axum::Json<PutAccount>,
 ) -> StatusCode {
-    done(&cell, |cell| {
+    apply_change(&cell, |cell| {
         cell.accounts.insert(account);
     })
 }
 
 async fn put_limits(
-    State(cell): State<Shared>,
+    State(cell): State<SharedFakeCell>,
     Path(account): Path<AccountId>,
     axum::Json(body): axum::Json<PutLimits>,
 ) -> StatusCode {
-    done(&cell, |cell| {
+    apply_change(&cell, |cell| {
         cell.limits.insert(account, body);
     })
 }
 
-async fn delete_account(State(cell): State<Shared>, Path(account): Path<AccountId>) -> StatusCode {
-    done(&cell, |cell| {
+async fn delete_account(State(cell): State<SharedFakeCell>, Path(account): Path<AccountId>) -> StatusCode {
+    apply_change(&cell, |cell| {
         cell.accounts.remove(&account);
         cell.keys.clear();
     })
 }
 
 async fn put_key(
-    State(cell): State<Shared>,
+    State(cell): State<SharedFakeCell>,
     Path((_, key)): Path<(AccountId, AccessKeyId)>,
     axum::Json(body): axum::Json<PutKey>,
 ) -> StatusCode {
-    done(&cell, |cell| {
+    apply_change(&cell, |cell| {
         cell.keys.insert(key, body.secret_access_key);
     })
 }
 
-async fn delete_key(State(cell): State<Shared>, Path((_, key)): Path<(AccountId, AccessKeyId)>) -> StatusCode {
-    done(&cell, |cell| {
+async fn delete_key(State(cell): State<SharedFakeCell>, Path((_, key)): Path<(AccountId, AccessKeyId)>) -> StatusCode {
+    apply_change(&cell, |cell| {
         cell.keys.remove(&key);
     })
 }
 
-async fn tombstones(State(cell): State<Shared>, uri: http::Uri) -> Result<axum::Json<Vec<Tombstone>>, StatusCode> {
-    let all = cell.lock().tombstones.clone().ok_or(StatusCode::NOT_FOUND)?;
-    Ok(axum::Json(if uri.query().is_none() { all } else { Vec::new() }))
+async fn tombstones(
+    State(cell): State<SharedFakeCell>,
+    uri: http::Uri,
+) -> Result<axum::Json<Vec<Tombstone>>, StatusCode> {
+    let tombstones = cell.lock().tombstones.clone().ok_or(StatusCode::NOT_FOUND)?;
+    Ok(axum::Json(if uri.query().is_none() { tombstones } else { Vec::new() }))
 }
 
 async fn settle(
-    State(cell): State<Shared>,
-    axum::Json(question): axum::Json<SettleClaim>,
+    State(cell): State<SharedFakeCell>,
+    axum::Json(request): axum::Json<SettleClaim>,
 ) -> Result<axum::Json<ClaimSettled>, StatusCode> {
     let mut cell = cell.lock();
-    if let Some(status) = cell.broken {
+    if let Some(status) = cell.forced_status {
         return Err(status);
     }
-    let exists = cell.buckets.contains(&question.bucket);
-    cell.settled.push(question);
+    let exists = cell.buckets.contains(&request.bucket);
+    cell.settle_requests.push(request);
     Ok(axum::Json(if exists { ClaimSettled::Exists } else { ClaimSettled::Absent }))
 }

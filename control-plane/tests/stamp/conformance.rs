@@ -2,7 +2,7 @@
 //!
 //! Like the controller, the test retries each call until it takes effect.
 
-use super::fleet::{Fleet, Provisioned, TIMEOUT};
+use super::fleet::{Fleet, Provisioning, TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_agent::runner::Agent;
 use bulkhead_api::{CellNode, CellState, ReplaceStep, Replacement};
@@ -11,24 +11,24 @@ use bulkhead_control_plane::{
         Directory,
         command::{Command, hosts::HostCommand},
         read,
-        record::hosts::{HostRecord, Turn},
+        record::hosts::{HostRecord, RestartPermit},
     },
     machine::DirectoryMachine,
     provision::{
-        Provision, Provisioner,
-        local::files::Surroundings,
-        nodes::{Of, Progress},
+        ProvisionConfig, Provisioner,
+        local::files::FleetNodeSettings,
+        nodes::{CellRef, Progress},
     },
 };
 use bulkhead_hosting::{
-    home::{Home, Identity},
-    wire::{FleetSecret, Machine, Roles},
+    host_dir::{HostDir, HostIdentity},
+    protocol::{FleetSecret, Machine, Roles},
 };
 use bulkhead_model::{
     Blueprint, CellId, HostName, NodeId,
-    api::{cell::Member, control_plane::Figures},
+    api::{cell::Member, control_plane::Stats},
 };
-use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::Env;
 use std::{
     collections::BTreeSet,
@@ -39,95 +39,105 @@ use std::{
     time::Duration,
 };
 
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const BUILD: &str = "1";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ProvisionerKind {
     Local,
     Terraform,
     Hosts,
 }
 
-struct Bench {
-    kind: Kind,
+struct Fixture {
+    kind: ProvisionerKind,
     fleet: Fleet,
     directory: Directory,
     provisioner: Provisioner,
     env: Env,
 }
 
-pub async fn run(kind: Kind) -> anyhow::Result<()> {
-    let bench = Bench::new(kind).await?;
-    let lived = bench.life().await.with_context(|| format!("{kind:?}"));
-    bench.env.tasks.shutdown(TIMEOUT).await;
-    lived
+pub async fn run(kind: ProvisionerKind) -> anyhow::Result<()> {
+    let fixture = Fixture::new(kind).await?;
+    let result = fixture.run_lifecycle().await.with_context(|| format!("{kind:?}"));
+    fixture.env.tasks.shutdown(TIMEOUT).await;
+    result
 }
 
-impl Bench {
-    async fn new(kind: Kind) -> anyhow::Result<Self> {
-        let fleet = Fleet::new(1, if kind == Kind::Terraform { Provisioned::ByTerraform } else { Provisioned::Here })?;
+impl Fixture {
+    async fn new(kind: ProvisionerKind) -> anyhow::Result<Self> {
+        let fleet = Fleet::new(
+            1,
+            if kind == ProvisionerKind::Terraform { Provisioning::Terraform } else { Provisioning::Local },
+        )?;
+
         let env = Env::system();
         let member = Member { node: NodeId(1), az: "az-a".parse()?, peer: "127.0.0.1:0".parse()? };
         let replica = ReplicaConfig {
-            dir: fleet.at("directory"),
+            dir: fleet.path("directory"),
             node: member.node,
             az: member.az.clone(),
-            peer: member.peer,
+            peer_address: member.peer,
             cache_bytes: 1 << 20,
             resources: Default::default(),
             checkpoint_log_bytes: 1 << 24,
             peer_token: None,
-            wire: Default::default(),
+            transport_security: Default::default(),
         };
+
         let replica = Replica::open(replica, Arc::new(DirectoryMachine), env.clone()).await?;
         replica.form(&[member]).await?;
         let directory = Directory::new(replica, env.clone());
-        let mut config: toml::Table = fs::read_to_string(fleet.at("control-plane-0.toml"))?.parse()?;
-        if kind == Kind::Hosts {
-            let dir = fleet.at("").display().to_string();
+        let mut config: toml::Table = fs::read_to_string(fleet.path("control-plane-0.toml"))?.parse()?;
+        if kind == ProvisionerKind::Hosts {
+            let dir = fleet.path("").display().to_string();
             config = format!(
                 "[provision.hosts]\ndir = {dir:?}\nbinaries = {dir:?}\nenrolment = \"127.0.0.1:1\"\nregion = \"r\""
             )
             .parse()?;
-            fs::write(Home::new(&fleet.at(""))?.secret(FleetSecret::FleetKey), "7".repeat(64))?;
+            fs::write(HostDir::new(&fleet.path(""))?.secret_file(FleetSecret::FleetKey), "7".repeat(64))?;
         }
-        fs::create_dir_all(fleet.at("modules"))?;
-        fs::write(fleet.at("modules/main.tf"), super::terraform::MODULE)?;
+
+        fs::create_dir_all(fleet.path("modules"))?;
+        fs::write(fleet.path("modules/main.tf"), super::terraform::MODULE)?;
         let addresses = [1, 2, 3, 4].map(|port| format!("127.0.0.1:{port}"));
         fs::write(
-            fleet.at("fleet.json"),
-            format!("{{ \"ledger\": {:?}, \"addresses\": {addresses:?} }}", fleet.at("ledger")),
+            fleet.path("fleet.json"),
+            format!("{{ \"ledger\": {:?}, \"addresses\": {addresses:?} }}", fleet.path("ledger")),
         )?;
+
         if let Some(toml::Value::Table(terraform)) = config["provision"].get_mut("terraform") {
-            terraform.extend(format!("backend.path = {:?}", fleet.at("{cell}.tfstate")).parse::<toml::Table>()?);
+            terraform.extend(format!("backend.path = {:?}", fleet.path("{cell}.tfstate")).parse::<toml::Table>()?);
         }
-        let config: Provision = config["provision"].clone().try_into()?;
-        let machine_token_file = fleet.at("machine");
+
+        let config: ProvisionConfig = config["provision"].clone().try_into()?;
+        let machine_token_file = fleet.path("machine");
         let rng = env.rng.clone();
-        let surroundings = Surroundings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
+        let fleet_node_settings = FleetNodeSettings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
         let provisioner = Provisioner::new(
             &config,
-            surroundings,
-            Some(fleet.at("blueprints")),
-            fleet.at("certification"),
+            fleet_node_settings,
+            Some(fleet.path("blueprints")),
+            fleet.path("certification"),
             &directory,
             &env,
         );
-        let bench = Self { kind, fleet, directory, provisioner, env };
-        for number in (1..=4).filter(|_| kind == Kind::Hosts) {
-            bench.add_host(number).await?;
+
+        let fixture = Self { kind, fleet, directory, provisioner, env };
+        for number in (1..=4).filter(|_| kind == ProvisionerKind::Hosts) {
+            fixture.add_host(number).await?;
         }
-        Ok(bench)
+        Ok(fixture)
     }
 
-    /// A host with its real agent, which this process calls in place of the network.
+    /// Adds a host with a real agent. This process calls the agent directly instead of over the network.
     async fn add_host(&self, number: u8) -> anyhow::Result<()> {
         let name: HostName = format!("h{number}").parse()?;
         let az: bulkhead_model::Az = ["az-c", "az-a", "az-b"][usize::from(number % 3)].parse()?;
         let [.., high, low] = std::process::id().to_be_bytes();
         let address = IpAddr::from([127, high | 1, low, number]);
         let digest = name.to_string();
+
         let record = HostRecord {
             az: az.clone(),
             address,
@@ -137,22 +147,30 @@ impl Bench {
             control_plane: None,
             router: false,
             build: BUILD.into(),
-            turn: Turn::None,
+            restart_permit: RestartPermit::None,
             nodes: Vec::new(),
             version: 1,
         };
-        let invite =
-            HostCommand::InviteHost { digest: digest.clone(), az: az.clone(), roles: Roles::default(), seconds: 3_600 };
-        self.until("the directory has a leader", async || Ok(self.directory.view().await.ok())).await?;
+
+        let invite = HostCommand::InviteHost {
+            digest: digest.clone(),
+            az: az.clone(),
+            roles: Roles::default(),
+            lifetime_seconds: 3_600,
+        };
+
+        self.wait_until("the directory has a leader", async || Ok(self.directory.view().await.ok())).await?;
         for command in
             [invite, HostCommand::EnrolHost { invitation: digest, name: name.clone(), record: Box::new(record) }]
         {
             self.directory.propose(command).await?;
         }
-        let home = Home::new(&self.fleet.at(name.as_str()))?;
-        fs::create_dir_all(home.file("builds"))?;
-        symlink(self.fleet.at("bin"), home.file("builds").join(BUILD))?;
-        let identity = Identity {
+
+        let host_dir = HostDir::new(&self.fleet.path(name.as_str()))?;
+        fs::create_dir_all(host_dir.file("builds"))?;
+        symlink(self.fleet.path("bin"), host_dir.file("builds").join(BUILD))?;
+
+        let identity = HostIdentity {
             name: name.clone(),
             az,
             address,
@@ -161,71 +179,74 @@ impl Bench {
             domains: Vec::new(),
             opens_endpoint: true,
         };
-        let mut agent = Agent::new(home, identity, self.fleet.at("no-overrides"), self.env.clone());
+
+        let mut agent = Agent::new(host_dir, identity, self.fleet.path("no-overrides"), self.env.clone());
         let hosts = Arc::clone(self.provisioner.hosts().context("hosts")?);
         let directory = self.directory.clone();
-        let stopping = self.env.tasks.stopping();
+        let shutdown_token = self.env.tasks.stopping();
         self.env.tasks.spawn("agent", async move {
-            while stopping.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_some() {
+            while shutdown_token.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
                 let view = directory.local_view();
                 let record = read::hosts::host(&view, &name).expect("readable").expect("enrolled");
                 let orders = hosts.orders(&view, &name, &record).expect("readable");
-                let mut report = agent.pass(Some(&orders)).await.report;
+                let mut report = agent.reconcile(Some(&orders)).await.report;
                 report.free_bytes = 1 << 50;
-                hosts.reports.hear(name.clone(), report);
+                hosts.reports.record(name.clone(), report);
             }
         });
+
         Ok(())
     }
 
-    async fn until<T>(
+    async fn wait_until<T>(
         &self,
-        what: &str,
-        mut look: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
+        description: &str,
+        mut poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
     ) -> anyhow::Result<T> {
         let deadline = self.env.clock.now() + TIMEOUT;
         loop {
-            if let Some(found) = look().await.with_context(|| what.to_owned())? {
-                return Ok(found);
+            if let Some(value) = poll().await.with_context(|| description.to_owned())? {
+                return Ok(value);
             }
-            ensure!(self.env.clock.now() < deadline, "waited in vain until {what}");
-            tokio::time::sleep(PAUSE).await;
+            ensure!(self.env.clock.now() < deadline, "timed out waiting until {description}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     fn ledger(&self) -> String {
-        fs::read_to_string(self.fleet.at("ledger")).unwrap_or_default()
+        fs::read_to_string(self.fleet.path("ledger")).unwrap_or_default()
     }
 
-    /// Whether a node runs, by something else than what the provisioner says.
-    fn runs(&self, node: &CellNode) -> bool {
+    /// Whether a node is running, checked independently of the provisioner's own state.
+    fn is_running(&self, node: &CellNode) -> bool {
         match self.kind {
-            Kind::Local | Kind::Hosts => TcpStream::connect(node.admin).is_ok(),
-            Kind::Terraform => {
+            ProvisionerKind::Local | ProvisionerKind::Hosts => TcpStream::connect(node.admin).is_ok(),
+            ProvisionerKind::Terraform => {
                 ["made", "gone"].map(|word| self.ledger().contains(&format!("{word} {}", node.node))) == [true, false]
             }
         }
     }
 
-    async fn start(&self, of: Of<'_>, nodes: &[CellNode]) -> anyhow::Result<()> {
+    async fn start(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> anyhow::Result<()> {
         let start = async || {
-            self.provisioner.prepare(of, nodes)?;
+            self.provisioner.prepare(cell_ref, nodes)?;
             for node in nodes {
-                self.provisioner.nodes.keep_running(of, node).await?;
+                self.provisioner.nodes.keep_running(cell_ref, node).await?;
             }
-            Ok(nodes.iter().all(|node| self.runs(node)).then_some(()))
+            Ok(nodes.iter().all(|node| self.is_running(node)).then_some(()))
         };
-        self.until("the nodes run", start).await
+        self.wait_until("the nodes run", start).await
     }
 
-    async fn life(&self) -> anyhow::Result<()> {
+    async fn run_lifecycle(&self) -> anyhow::Result<()> {
         let id: CellId = "t2".parse()?;
         let nodes = &self.provisioner.nodes;
-        let blueprint = Blueprint::parse(&fs::read_to_string(self.fleet.at("blueprints/dev.toml"))?)?;
+        let blueprint = Blueprint::parse(&fs::read_to_string(self.fleet.path("blueprints/dev.toml"))?)?;
         let name = blueprint.name.clone();
         let blueprint_hash = blueprint.hash();
-        let capacity = Figures::default();
-        self.until("the directory has a leader", async || Ok(self.directory.view().await.ok())).await?;
+        let capacity = Stats::default();
+        self.wait_until("the directory has a leader", async || Ok(self.directory.view().await.ok())).await?;
+
         self.directory
             .propose(Command::RequestCell {
                 cell: id.clone(),
@@ -235,81 +256,111 @@ impl Bench {
                 capacity,
             })
             .await?;
+
         let mut cell = read::cell(&self.directory.view().await?, &id)?.context("requested")?;
 
-        let plan = async || Ok(done(self.provisioner.plan(Of { id: &id, cell: &cell }, &BTreeSet::new()).await?));
-        let planned = self.until("it is planned", plan).await?;
+        let plan =
+            async || Ok(if_done(self.provisioner.plan(CellRef { id: &id, cell: &cell }, &BTreeSet::new()).await?));
+        let planned_nodes = self.wait_until("it is planned", plan).await?;
         ensure!(
-            self.until("it is planned again", plan).await? == planned,
-            "a plan that was not recorded is made again as it was"
+            self.wait_until("it is planned again", plan).await? == planned_nodes,
+            "planning again returned different nodes"
         );
-        let shape: Vec<_> = planned.iter().map(|node| (node.node.0, node.az.as_str())).collect();
-        ensure!(shape == [(1, "az-a"), (2, "az-b"), (3, "az-c")], "{planned:?}");
-        cell.nodes = planned;
+
+        let layout: Vec<_> = planned_nodes.iter().map(|node| (node.node.0, node.az.as_str())).collect();
+        ensure!(layout == [(1, "az-a"), (2, "az-b"), (3, "az-c")], "{planned_nodes:?}");
+        cell.nodes = planned_nodes;
         cell.last_node = NodeId(3);
         cell.state = CellState::Active;
-        self.start(Of { id: &id, cell: &cell }, &cell.nodes).await?;
+        self.start(CellRef { id: &id, cell: &cell }, &cell.nodes).await?;
 
-        let old = cell.nodes[0].clone();
-        let new = NodeId(4);
-        cell.replacement =
-            Some(Replacement { old: old.node, new, planned: None, step: ReplaceStep::Joining, since: cell.since });
-        let of = Of { id: &id, cell: &cell };
-        let taken =
+        let old_node = cell.nodes[0].clone();
+        let new_node_id = NodeId(4);
+        cell.replacement = Some(Replacement {
+            old: old_node.node,
+            new: new_node_id,
+            planned: None,
+            step: ReplaceStep::Joining,
+            since: cell.since,
+        });
+
+        let cell_ref = CellRef { id: &id, cell: &cell };
+        let used_ports =
             cell.nodes.iter().flat_map(|node| [node.s3, node.admin, node.peer]).map(|address| address.port()).collect();
-        let new =
-            self.until("a fourth is planned", async || Ok(done(nodes.plan_one(of, new, &old, &taken).await?))).await?;
-        ensure!(
-            new.az == old.az && cell.nodes.iter().all(|node| node.admin != new.admin),
-            "{new:?} takes the place of {old:?}"
-        );
-        cell.replacement.iter_mut().for_each(|replacement| replacement.planned = Some(new.clone()));
-        let of = Of { id: &id, cell: &cell };
-        self.start(of, std::slice::from_ref(&new)).await?;
-        ensure!(self.runs(&old) && nodes.may_run(of, old.node, false)?, "the old node serves until it is retired");
-        let retire = async || {
-            nodes.retire(of, old.node).await?;
-            nodes.keep_running(of, &old).await?;
-            Ok((!nodes.may_run(of, old.node, false)?).then_some(()))
-        };
-        self.until("the old node is retired", retire).await?;
-        ensure!(!self.runs(&old), "a node that may not run does not");
+        let new_node = self
+            .wait_until("a fourth is planned", async || {
+                Ok(if_done(nodes.plan_replacement(cell_ref, new_node_id, &old_node, &used_ports).await?))
+            })
+            .await?;
 
-        cell.nodes[0] = new;
-        self.end(Of { id: &id, cell: &cell }, old.node).await
+        ensure!(
+            new_node.az == old_node.az && cell.nodes.iter().all(|node| node.admin != new_node.admin),
+            "{new_node:?} is not a valid replacement for {old_node:?}"
+        );
+
+        cell.replacement.iter_mut().for_each(|replacement| replacement.planned = Some(new_node.clone()));
+        let cell_ref = CellRef { id: &id, cell: &cell };
+        self.start(cell_ref, std::slice::from_ref(&new_node)).await?;
+        ensure!(
+            self.is_running(&old_node) && nodes.may_be_running(cell_ref, old_node.node, false)?,
+            "the old node must keep running until it is retired"
+        );
+
+        let retire = async || {
+            nodes.retire(cell_ref, old_node.node).await?;
+            nodes.keep_running(cell_ref, &old_node).await?;
+            Ok((!nodes.may_be_running(cell_ref, old_node.node, false)?).then_some(()))
+        };
+
+        self.wait_until("the old node is retired", retire).await?;
+        ensure!(!self.is_running(&old_node), "the retired node is still running");
+
+        cell.nodes[0] = new_node;
+        self.release_and_remove(CellRef { id: &id, cell: &cell }, old_node.node).await
     }
 
     /// Releases the node that was replaced, and removes the cell.
-    async fn end(&self, of: Of<'_>, old: NodeId) -> anyhow::Result<()> {
-        let cell = of.cell;
+    async fn release_and_remove(&self, cell_ref: CellRef<'_>, old_node: NodeId) -> anyhow::Result<()> {
+        let cell = cell_ref.cell;
         let nodes = &self.provisioner.nodes;
-        self.until("the old node is released", async || Ok(done(nodes.release(of, old).await?))).await?;
-        ensure!(cell.nodes.iter().all(|node| self.runs(node)), "the other nodes are left alone");
+        self.wait_until("the old node is released", async || Ok(if_done(nodes.release(cell_ref, old_node).await?)))
+            .await?;
+        ensure!(cell.nodes.iter().all(|node| self.is_running(node)), "releasing the old node stopped another node");
         ensure!(
-            self.kind != Kind::Terraform || self.fleet.at("t2.tfstate").exists(),
-            "its state is not where the backend was told to keep it"
+            self.kind != ProvisionerKind::Terraform || self.fleet.path("t2.tfstate").exists(),
+            "the Terraform state is not at the backend's configured path"
         );
+
         for _ in 0..2 {
-            self.until("it is removed", async || Ok(done(self.provisioner.dismantle(of, &self.env.clock).await?)))
-                .await?;
+            self.wait_until("it is removed", async || {
+                Ok(if_done(self.provisioner.dismantle(cell_ref, &self.env.clock).await?))
+            })
+            .await?;
         }
+
         ensure!(
-            !cell.nodes.iter().any(|node| self.runs(node)) && nodes.known_nodes()?.is_empty(),
-            "nothing runs any more"
+            !cell.nodes.iter().any(|node| self.is_running(node)) && nodes.known_nodes()?.is_empty(),
+            "nodes remain after the cell was removed"
         );
-        ensure!(!self.fleet.at("cells/t2").exists() && !self.fleet.at("h1/nodes/t2-1").exists(), "its files are left");
+
         ensure!(
-            self.kind != Kind::Terraform || self.ledger().lines().count() == 8,
-            "each is made once: {}",
+            !self.fleet.path("cells/t2").exists() && !self.fleet.path("h1/nodes/t2-1").exists(),
+            "the cell's files were not removed"
+        );
+
+        ensure!(
+            self.kind != ProvisionerKind::Terraform || self.ledger().lines().count() == 8,
+            "each node must be created and destroyed exactly once: {}",
             self.ledger()
         );
+
         Ok(())
     }
 }
 
-fn done<T>(progress: Progress<T>) -> Option<T> {
+fn if_done<T>(progress: Progress<T>) -> Option<T> {
     match progress {
-        Progress::Done(done) => Some(done),
-        Progress::Waits(_) => None,
+        Progress::Done(value) => Some(value),
+        Progress::Pending(_) => None,
     }
 }

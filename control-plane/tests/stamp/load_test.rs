@@ -13,29 +13,32 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// In the directory of cells: no certificate is written while it is there.
-pub const REFUSES: &str = "refuses-certificates";
+/// The name of a marker file in the cells directory. No certificate is written while the file exists.
+pub const REJECT_MARKER_FILE: &str = "refuses-certificates";
 
-/// Writes a certificate for whatever it is asked to try.
+/// Writes a passing certificate for the cell that the arguments specify.
 pub fn run() -> anyhow::Result<()> {
     let option = |name: &str| -> anyhow::Result<String> {
-        let found = std::env::args().skip_while(|argument| argument != name).nth(1);
-        found.with_context(|| format!("{name} is missing"))
+        let value = std::env::args().skip_while(|argument| argument != name).nth(1);
+        value.with_context(|| format!("{name} is missing"))
     };
-    let out = PathBuf::from(option("--out")?);
+
+    let out_dir = PathBuf::from(option("--out")?);
     let arguments: Vec<String> = std::env::args().collect();
-    fs::write(out.join(format!("run-{}", std::process::id())), arguments.join(" "))?;
+    fs::write(out_dir.join(format!("run-{}", std::process::id())), arguments.join(" "))?;
+
     let blueprint = option("--blueprint")?;
-    let cells = Path::new(&blueprint).parent().and_then(Path::parent).context("a cell's directory")?;
-    anyhow::ensure!(!cells.join(REFUSES).exists(), "no cell is good enough");
+    let cells_dir = Path::new(&blueprint).parent().and_then(Path::parent).context("a cell's directory")?;
+    anyhow::ensure!(!cells_dir.join(REJECT_MARKER_FILE).exists(), "no cell is good enough");
+
     let blueprint = Blueprint::parse(&fs::read_to_string(&blueprint)?)?;
-    let issued: Timestamp = SystemTime::UNIX_EPOCH.elapsed().map(|now| Timestamp(now.as_millis() as u64))?;
+    let issued_at: Timestamp = SystemTime::UNIX_EPOCH.elapsed().map(|now| Timestamp(now.as_millis() as u64))?;
     let criteria = Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0)));
     let statement = Statement {
         version: CERTIFICATE_VERSION,
         blueprint: blueprint.name.clone(),
         blueprint_hash: blueprint.hash(),
-        build: build::own().into(),
+        build: build::current().into(),
         cell: option("--cell")?.parse()?,
         machine: Machine {
             cpus: 1,
@@ -45,11 +48,12 @@ pub fn run() -> anyhow::Result<()> {
             shared_with_load_test: true,
         },
         profile: Profile::Quick,
-        issued,
-        expires: issued.plus(Duration::from_secs(3_600)),
+        issued: issued_at,
+        expires: issued_at.plus(Duration::from_secs(3_600)),
         phases: Vec::new(),
         criteria: criteria.to_vec(),
     };
+
     let key = SigningKey::from_hex(&fs::read_to_string(option("--signing-key")?)?)?;
-    Ok(fs::write(out.join("certificate.json"), statement.sign(&key).to_json())?)
+    Ok(fs::write(out_dir.join("certificate.json"), statement.sign(&key).to_json())?)
 }

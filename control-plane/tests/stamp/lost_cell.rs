@@ -1,23 +1,24 @@
-//! Writes off a lost cell while the control plane crashes after each step.
+//! Writes off a lost cell (declares it permanently lost) while the control plane crashes after each step.
 
-use super::fleet::{End, Fleet, Provisioned};
+use super::fleet::{Fleet, Provisioning, WaitOutcome};
 use anyhow::Context as _;
 use bulkhead_api::{CellState, CreateAccount, CreatedAccount, WrittenOffAccount};
 use bulkhead_model::{
     AccountLimits,
-    api::control_plane::{ClaimBucket, Claimed, Quota, Reservation},
+    api::control_plane::{ClaimBucket, ClaimResponse, Quota, Reservation},
 };
 use http::Method;
 use std::time::Duration;
 
-const CALL: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const BUCKETS: [&str; 2] = ["films", "photos"];
-/// Accounts, bucket names, the end of the write-off, the removal.
+/// The number of steps in a write-off: releasing the accounts, releasing the bucket names, finishing the write-off, and
+/// removing the cell.
 const STEPS: u64 = 4;
 
-/// Answers how many steps there are.
+/// Runs the test, and returns the number of steps at which the control plane crashed.
 pub async fn run() -> anyhow::Result<u64> {
-    let mut fleet = Fleet::new(1, Provisioned::Here)?;
+    let mut fleet = Fleet::new(1, Provisioning::Local)?;
     let mut steps = 0;
     while write_off(&mut fleet, &format!("l{steps}"), steps + 1).await? {
         steps += 1;
@@ -27,43 +28,56 @@ pub async fn run() -> anyhow::Result<u64> {
     Ok(steps)
 }
 
-/// Loses a cell, and writes it off with a control plane that dies after its `count`th step. Says whether it died.
-async fn write_off(fleet: &mut Fleet, cell: &str, count: u64) -> anyhow::Result<bool> {
+/// Destroys a cell, and writes it off with a control plane that aborts after step number `crash_step`. Returns whether
+/// it aborted.
+async fn write_off(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Result<bool> {
     fleet.start(None).await?;
-    fleet.request(cell).await?;
-    fleet.wait(cell, |state| *state == CellState::Active).await?;
-    // The same in each round: what the last cell held is free again.
-    hold(fleet).await?;
-    let early = fleet.call(cell, "write-off").await.err().context("its nodes are alive")?;
-    anyhow::ensure!(format!("{early:#}").contains("is running and still has data"), "{early:#}");
+    fleet.request_stamp(cell).await?;
+    fleet.wait_for_state(cell, |state| *state == CellState::Active).await?;
+
+    // Every round uses the same names, which checks that the previous write-off released them.
+    create_account_with_buckets(fleet).await?;
+    let early_error = fleet.cell_action(cell, "write-off").await.err().context("its nodes are alive")?;
+    anyhow::ensure!(format!("{early_error:#}").contains("is running and still has data"), "{early_error:#}");
     fleet.kill()?;
-    std::fs::remove_dir_all(fleet.at("cells").join(cell))?;
+    std::fs::remove_dir_all(fleet.path("cells").join(cell))?;
     fleet.kill_nodes(cell);
-    fleet.start(Some(&format!("cell-step-recorded:{count}"))).await?;
-    fleet.call(cell, "write-off").await?;
-    let died = match fleet.end_or(cell, |state| *state == CellState::Retired).await? {
-        End::Died => {
+    fleet.start(Some(&format!("cell-step-recorded:{crash_step}"))).await?;
+    fleet.cell_action(cell, "write-off").await?;
+
+    let has_crashed = match fleet.wait_for_state_or_crash(cell, |state| *state == CellState::Retired).await? {
+        WaitOutcome::ControlPlaneDied => {
             fleet.start(None).await?;
-            fleet.wait(cell, |state| *state == CellState::Retired).await?;
+            fleet.wait_for_state(cell, |state| *state == CellState::Retired).await?;
             true
         }
-        End::There => false,
+        WaitOutcome::StateReached => false,
     };
-    fleet.check_nothing(cell)?;
+
+    fleet.check_removed(cell)?;
     let path = format!("/v1/cells/{cell}/written-off");
-    let listed: Vec<WrittenOffAccount> = fleet.endpoints().json(Method::GET, &path, None::<&()>, CALL).await?;
-    let shown: Vec<_> = listed.iter().map(|one| (one.email.as_str(), one.buckets.clone())).collect();
-    anyhow::ensure!(shown == [("ada@example.com", BUCKETS.map(str::to_owned).to_vec())], "{shown:?}");
+    let accounts: Vec<WrittenOffAccount> =
+        fleet.endpoints().json(Method::GET, &path, None::<&()>, CALL_TIMEOUT).await?;
+    let emails_and_buckets: Vec<_> =
+        accounts.iter().map(|account| (account.email.as_str(), account.buckets.clone())).collect();
+    anyhow::ensure!(
+        emails_and_buckets == [("ada@example.com", BUCKETS.map(str::to_owned).to_vec())],
+        "{emails_and_buckets:?}"
+    );
+
     fleet.kill()?;
-    println!("killed after step {count}: {}", if died { "written off all the same" } else { "there is no such step" });
-    Ok(died)
+    println!(
+        "killed after step {crash_step}: {}",
+        if has_crashed { "written off all the same" } else { "there is no such step" }
+    );
+    Ok(has_crashed)
 }
 
 /// Creates an account with bucket names.
-async fn hold(fleet: &Fleet) -> anyhow::Result<()> {
+async fn create_account_with_buckets(fleet: &Fleet) -> anyhow::Result<()> {
     let api = fleet.endpoints();
     let email = "ada@example.com".to_owned();
-    let wanted = CreateAccount {
+    let request = CreateAccount {
         name: "Ada".into(),
         email,
         limits: AccountLimits::default(),
@@ -71,12 +85,13 @@ async fn hold(fleet: &Fleet) -> anyhow::Result<()> {
         reserve: Reservation::default(),
         unlimited: Vec::new(),
         regions: Vec::new(),
-        apart: None,
+        anti_affinity_group: None,
     };
-    let created: CreatedAccount = api.json(Method::POST, "/v1/accounts", Some(&wanted), CALL).await?;
+
+    let created: CreatedAccount = api.json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT).await?;
     for bucket in BUCKETS {
-        let wanted = ClaimBucket { bucket: bucket.into(), account: created.account_id };
-        let _: Claimed = api.json(Method::POST, "/v1/buckets", Some(&wanted), CALL).await?;
+        let request = ClaimBucket { bucket: bucket.into(), account: created.account_id };
+        let _: ClaimResponse = api.json(Method::POST, "/v1/buckets", Some(&request), CALL_TIMEOUT).await?;
     }
     Ok(())
 }

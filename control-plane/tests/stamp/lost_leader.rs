@@ -1,127 +1,160 @@
-//! Kills the leader of a three-node control plane while it creates accounts, claims bucket names and stamps a cell.
+//! Kills the leader of a three-node control plane while it creates accounts, claims bucket names and stamps (creates) a
+//! cell.
 
-use super::fleet::{Fleet, Provisioned, TIMEOUT};
+use super::fleet::{Fleet, Provisioning, TIMEOUT};
 use anyhow::Context as _;
 use bulkhead_api::{Account, Bucket, CellState, CreateAccount, CreatedAccount};
 use bulkhead_model::{
     AccountId, AccountLimits,
-    api::control_plane::{ClaimBucket, Claimed, Quota, Reservation},
+    api::control_plane::{ClaimBucket, ClaimResponse, Quota, Reservation},
 };
 use bulkhead_service::{client::Endpoints, env::Clock};
 use http::Method;
 use std::{cell::RefCell, time::Duration};
 use tokio::time::Instant;
 
-/// Where a stamp is when the leader is lost.
-const MOMENTS: [CellState; 3] = [CellState::Provisioning, CellState::Forming, CellState::Certifying];
-const CALL: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(20);
+/// The states of the new cell in which the leader is killed.
+const KILL_STATES: [CellState; 3] = [CellState::Provisioning, CellState::Forming, CellState::Certifying];
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const NAMES_PER_ACCOUNT: usize = 20;
-/// Made before the leader is lost, and after.
+/// The number of bucket names to claim before the leader is killed, and again afterwards.
 const NAMES_MIN: usize = 40;
 
-/// What was acknowledged.
+/// The state of the workload, including the writes that the control plane has acknowledged.
 #[derive(Default)]
-struct Made {
+struct Workload {
     accounts: Vec<AccountId>,
     names: Vec<(String, AccountId)>,
-    /// When the last name was, and the longest time between two.
-    last: Option<Instant>,
-    silence: Duration,
-    enough: bool,
+    /// The time of the last acknowledged claim, and the longest interval between two claims.
+    last_claim_at: Option<Instant>,
+    longest_gap: Duration,
+    should_stop: bool,
 }
 
-/// Answers the longest time in which nothing could be made.
+/// Runs the test, and returns the longest interval in which no bucket name could be claimed.
 pub async fn run() -> anyhow::Result<Duration> {
-    let mut fleet = Fleet::new(3, Provisioned::Here)?;
+    let mut fleet = Fleet::new(3, Provisioning::Local)?;
     fleet.start(None).await?;
-    fleet.request("c1").await?;
-    fleet.wait("c1", |state| *state == CellState::Active).await?;
-    anyhow::ensure!(!fleet.certification("c1")?.contains("--fill-seconds"), "the first cell of a kind is filled");
-    let made = RefCell::new(Made::default());
-    for (round, moment) in MOMENTS.iter().enumerate() {
-        made.borrow_mut().enough = false;
-        made.borrow_mut().last = None;
+    fleet.request_stamp("c1").await?;
+    fleet.wait_for_state("c1", |state| *state == CellState::Active).await?;
+    anyhow::ensure!(
+        !fleet.certification_arguments("c1")?.contains("--fill-seconds"),
+        "the first cell of a kind is filled"
+    );
+
+    let workload = RefCell::new(Workload::default());
+    for (round, kill_state) in KILL_STATES.iter().enumerate() {
+        workload.borrow_mut().should_stop = false;
+        workload.borrow_mut().last_claim_at = None;
         let api = fleet.endpoints();
-        let (lost, ()) =
-            futures::future::join(lose_leader(&mut fleet, round, moment, &made), make(&api, round, &made)).await;
-        lost?;
+        let (result, ()) = futures::future::join(
+            lose_leader(&mut fleet, round, kill_state, &workload),
+            run_workload(&api, round, &workload),
+        )
+        .await;
+
+        result?;
         fleet.start(None).await?;
     }
-    let made = made.into_inner();
-    for node in fleet.each() {
-        let accounts: Vec<Account> = node.json(Method::GET, "/v1/accounts", None::<&()>, CALL).await?;
-        for account in &made.accounts {
-            anyhow::ensure!(accounts.iter().any(|known| known.account_id == *account), "account {account} is lost");
+
+    let workload = workload.into_inner();
+    for node in fleet.node_endpoints() {
+        let accounts: Vec<Account> = node.json(Method::GET, "/v1/accounts", None::<&()>, CALL_TIMEOUT).await?;
+        for account in &workload.accounts {
+            anyhow::ensure!(
+                accounts.iter().any(|listed_account| listed_account.account_id == *account),
+                "account {account} is lost"
+            );
         }
-        for (name, account) in &made.names {
-            let found: Bucket = node.json(Method::GET, &format!("/v1/buckets/{name}"), None::<&()>, CALL).await?;
-            anyhow::ensure!(found.account == *account, "{name} is another account's");
+
+        for (name, account) in &workload.names {
+            let bucket: Bucket =
+                node.json(Method::GET, &format!("/v1/buckets/{name}"), None::<&()>, CALL_TIMEOUT).await?;
+            anyhow::ensure!(bucket.account == *account, "{name} is another account's");
         }
     }
-    Ok(made.silence)
+
+    Ok(workload.longest_gap)
 }
 
-/// Stamps a cell, and kills the leader when that is at `moment`. Ends once the cell is whole and enough was made afterwards.
-async fn lose_leader(fleet: &mut Fleet, round: usize, moment: &CellState, made: &RefCell<Made>) -> anyhow::Result<()> {
-    let ended = async {
-        enough(made).await?;
+/// Stamps a cell, and kills the leader when the cell is in `kill_state`. Returns once the cell is active and enough
+/// names have been claimed after the kill.
+async fn lose_leader(
+    fleet: &mut Fleet,
+    round: usize,
+    kill_state: &CellState,
+    workload: &RefCell<Workload>,
+) -> anyhow::Result<()> {
+    let scenario = async {
+        wait_for_more_claims(workload).await?;
         let cell = format!("s{round}");
-        fleet.request(&cell).await?;
-        fleet.wait(&cell, |state| state == moment || *state == CellState::Active).await?;
-        let lost = fleet.kill_leader().await?;
-        println!("killed node {lost}, which led, while {cell} was {moment:?}");
-        enough(made).await?;
-        fleet.wait(&cell, |state| *state == CellState::Active).await?;
-        fleet.check_whole(&cell)?;
-        anyhow::ensure!(fleet.certification(&cell)?.contains("--fill-seconds 0"), "{cell} is filled, as c1 was");
+        fleet.request_stamp(&cell).await?;
+        fleet.wait_for_state(&cell, |state| state == kill_state || *state == CellState::Active).await?;
+
+        let killed_node = fleet.kill_leader().await?;
+        println!("killed node {killed_node}, which led, while {cell} was {kill_state:?}");
+        wait_for_more_claims(workload).await?;
+        fleet.wait_for_state(&cell, |state| *state == CellState::Active).await?;
+        fleet.check_stamped_once(&cell)?;
+        anyhow::ensure!(
+            fleet.certification_arguments(&cell)?.contains("--fill-seconds 0"),
+            "{cell} is filled, as c1 was"
+        );
         Ok(())
     };
-    let ended = ended.await;
-    made.borrow_mut().enough = true;
-    ended
+
+    let result = scenario.await;
+    workload.borrow_mut().should_stop = true;
+    result
 }
 
-/// Waits until some more names are made.
-async fn enough(made: &RefCell<Made>) -> anyhow::Result<()> {
+/// Waits until another `NAMES_MIN` bucket names have been claimed.
+async fn wait_for_more_claims(workload: &RefCell<Workload>) -> anyhow::Result<()> {
     let clock = Clock::system();
-    let before = made.borrow().names.len();
+    let initial_count = workload.borrow().names.len();
     let deadline = clock.now() + TIMEOUT;
-    while made.borrow().names.len() < before + NAMES_MIN {
+    while workload.borrow().names.len() < initial_count + NAMES_MIN {
         anyhow::ensure!(clock.now() < deadline, "nothing is made any more");
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Makes accounts and names until there are enough. What fails may have been made, and is not counted.
-async fn make(api: &Endpoints, round: usize, made: &RefCell<Made>) {
+/// Creates accounts and claims bucket names until `should_stop` is set. A failed request is not recorded, although it
+/// may have taken effect.
+async fn run_workload(api: &Endpoints, round: usize, workload: &RefCell<Workload>) {
     let clock = Clock::system();
     for number in 0.. {
-        if made.borrow().enough {
+        if workload.borrow().should_stop {
             return;
         }
-        let Ok(account) = account(api, &format!("{round}-{number}")).await else { continue };
-        made.borrow_mut().accounts.push(account);
-        for name in 0..NAMES_PER_ACCOUNT {
-            let bucket = format!("b{round}-{number}-{name}");
-            let wanted = ClaimBucket { bucket: bucket.clone(), account };
-            // As a cell does it.
-            let claimed: Result<Claimed, _> = api.repeatable(Method::POST, "/v1/buckets", Some(&wanted), CALL).await;
-            if claimed.is_ok() {
-                let mut made = made.borrow_mut();
+
+        let Ok(account) = create_account(api, &format!("{round}-{number}")).await else { continue };
+        workload.borrow_mut().accounts.push(account);
+        for bucket_number in 0..NAMES_PER_ACCOUNT {
+            let bucket = format!("b{round}-{number}-{bucket_number}");
+            let request = ClaimBucket { bucket: bucket.clone(), account };
+            // Retry the claim in the same way as a cell does.
+            let result: Result<ClaimResponse, _> =
+                api.json_idempotent(Method::POST, "/v1/buckets", Some(&request), CALL_TIMEOUT).await;
+
+            if result.is_ok() {
+                let mut workload = workload.borrow_mut();
                 let now = clock.now();
-                let silence = made.last.map_or(Duration::ZERO, |last| now.saturating_duration_since(last));
-                made.silence = made.silence.max(silence);
-                made.last = Some(now);
-                made.names.push((bucket, account));
+                let gap = workload
+                    .last_claim_at
+                    .map_or(Duration::ZERO, |last_claim_at| now.saturating_duration_since(last_claim_at));
+                workload.longest_gap = workload.longest_gap.max(gap);
+                workload.last_claim_at = Some(now);
+                workload.names.push((bucket, account));
             }
         }
     }
 }
 
-async fn account(api: &Endpoints, name: &str) -> anyhow::Result<AccountId> {
-    let wanted = CreateAccount {
+async fn create_account(api: &Endpoints, name: &str) -> anyhow::Result<AccountId> {
+    let request = CreateAccount {
         name: name.into(),
         email: format!("{name}@example.com"),
         limits: AccountLimits::default(),
@@ -129,9 +162,12 @@ async fn account(api: &Endpoints, name: &str) -> anyhow::Result<AccountId> {
         reserve: Reservation::default(),
         unlimited: Vec::new(),
         regions: Vec::new(),
-        apart: None,
+        anti_affinity_group: None,
     };
-    let created: CreatedAccount =
-        api.json(Method::POST, "/v1/accounts", Some(&wanted), CALL).await.with_context(|| format!("account {name}"))?;
+
+    let created: CreatedAccount = api
+        .json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT)
+        .await
+        .with_context(|| format!("account {name}"))?;
     Ok(created.account_id)
 }

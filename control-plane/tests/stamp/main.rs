@@ -1,8 +1,8 @@
-//! Crashes the control plane at every recorded step of a stamp, and checks that the stamp finishes without orphans or duplicates. Also tests losing
-//! the leader.
+//! Crashes the control plane at every recorded step of a stamp (the creation of a cell), and checks that the stamp
+//! finishes without orphans or duplicates. Also tests losing the leader.
 //!
-//! The control plane is the real program, aborted by a fail point before and after each step. This test binary stands in for the nodes and the load
-//! test, so a stamp takes only seconds.
+//! The control plane is the real program, aborted by a fail point before and after each step. This test binary stands
+//! in for the nodes and the load test, so a stamp takes only seconds.
 
 mod conformance;
 mod fleet;
@@ -13,21 +13,22 @@ mod node;
 mod terraform;
 
 use bulkhead_api::CellState;
-use conformance::Kind;
-use fleet::{End, Fleet, Provisioned};
+use conformance::ProvisionerKind;
+use fleet::{Fleet, Provisioning, WaitOutcome};
 use futures::future::{FutureExt as _, LocalBoxFuture, TryFutureExt as _};
 use libtest_mimic::{Arguments, Trial};
 use std::process::{Command, ExitCode};
 
-/// Before a step is written down, and after.
-const POINTS: [&str; 2] = ["cell-step-taken", "cell-step-recorded"];
-/// Between the start of a process and the note which it is.
-const STARTS: &str = "process-started";
-/// Three nodes, and a load test.
-const STARTS_MIN: u64 = 4;
-/// A stamp has fewer steps than this; the walk ends when one comes to its end without meeting its point.
+/// The fail points before and after a step is recorded.
+const STEP_FAIL_POINTS: [&str; 2] = ["cell-step-taken", "cell-step-recorded"];
+/// The fail point between starting a process and recording its pid.
+const PROCESS_START_FAIL_POINT: &str = "process-started";
+/// A stamp starts at least three nodes and a load test.
+const PROCESS_STARTS_MIN: u64 = 4;
+/// A stamp has fewer steps than this. The test stops when a stamp finishes without reaching its fail point.
 const STEPS_MAX: u64 = 20;
-/// And at least so many: plan, provision, form, certify, begin the certification, judge it.
+/// A stamp has at least these steps: plan, provision, form the Raft group, certify, start the load test, and evaluate
+/// its result.
 const STEPS_MIN: u64 = 6;
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -53,16 +54,18 @@ fn tests() -> Vec<Trial> {
     let skips_terraform = !is_ci && Command::new("terraform").arg("-help").output().is_err();
 
     vec![
-        test("a_stamp_or_removal_finishes_after_a_crash_at_any_step", || walk().boxed_local()),
+        test("a_stamp_or_removal_finishes_after_a_crash_at_any_step", || crash_at_all_fail_points().boxed_local()),
         test("a_control_plane_that_loses_its_leader_loses_nothing_it_said_and_goes_on_without_help", || {
             lost_leader::run().map_ok(|pause| println!("the longest pause was {pause:?}")).boxed_local()
         }),
         test("a_lost_cell_is_written_off_by_a_control_plane_that_is_killed", || {
             lost_cell::run().map_ok(|steps| println!("killed at {steps} steps")).boxed_local()
         }),
-        // The next test covers the Terraform provisioner.
+        // The Terraform provisioner's conformance is checked by the next test.
         test("every_provisioner_plans_starts_replaces_and_removes_nodes_in_the_same_way", || {
-            conformance::run(Kind::Local).and_then(|()| conformance::run(Kind::Hosts)).boxed_local()
+            conformance::run(ProvisionerKind::Local)
+                .and_then(|()| conformance::run(ProvisionerKind::Hosts))
+                .boxed_local()
         }),
         test("a_cell_that_terraform_makes_is_made_once_whatever_dies_and_leaves_nothing_behind", || {
             terraform::run().boxed_local()
@@ -71,73 +74,88 @@ fn tests() -> Vec<Trial> {
     ]
 }
 
-/// All points at once, each on a fleet of its own: they wait mostly for elections.
-async fn walk() -> anyhow::Result<()> {
-    let [before, after] = POINTS;
-    let walks = futures::future::try_join3(walk_of(before), walk_of(after), walk_of(STARTS));
-    let (before, after, starts) = walks.await?;
-    let steps = before.min(after);
-    anyhow::ensure!(steps >= STEPS_MIN, "only {steps} steps were met: the walk does not see all of them");
-    anyhow::ensure!(starts >= STARTS_MIN, "only {starts} starts were met: the walk does not see all of them");
+/// Tests all fail points concurrently, each on its own fleet, because most of the time is spent waiting for elections.
+async fn crash_at_all_fail_points() -> anyhow::Result<()> {
+    let [before_point, after_point] = STEP_FAIL_POINTS;
+    let runs = futures::future::try_join3(
+        crash_at_each_hit(before_point),
+        crash_at_each_hit(after_point),
+        crash_at_each_hit(PROCESS_START_FAIL_POINT),
+    );
+
+    let (hits_before_record, hits_after_record, process_starts) = runs.await?;
+    let steps = hits_before_record.min(hits_after_record);
+    anyhow::ensure!(steps >= STEPS_MIN, "the fail points were hit at only {steps} steps");
+    anyhow::ensure!(
+        process_starts >= PROCESS_STARTS_MIN,
+        "the fail point was hit at only {process_starts} process starts"
+    );
     Ok(())
 }
 
-/// Every passing of one point. Answers how many there are.
-async fn walk_of(point: &str) -> anyhow::Result<u64> {
-    let mut fleet = Fleet::new(1, Provisioned::Here)?;
+/// Crashes the control plane at each hit of one fail point in turn. Returns the number of hits in a stamp.
+async fn crash_at_each_hit(fail_point: &str) -> anyhow::Result<u64> {
+    let mut fleet = Fleet::new(1, Provisioning::Local)?;
     let mut steps = 0;
-    while stamp(&mut fleet, &format!("w{steps}"), point, steps + 1).await? {
+    while stamp_with_crash(&mut fleet, &format!("w{steps}"), fail_point, steps + 1).await? {
         steps += 1;
-        anyhow::ensure!(steps < STEPS_MAX, "a stamp has no end");
+        anyhow::ensure!(steps < STEPS_MAX, "the stamp has more steps than expected");
     }
-    // Nothing is started where something is removed.
-    if POINTS.contains(&point) {
-        remove(&mut fleet, "r", point).await?;
+
+    // A removal starts no process, so it reaches only the step fail points.
+    if STEP_FAIL_POINTS.contains(&fail_point) {
+        tear_down_with_crash(&mut fleet, "r", fail_point).await?;
     }
     Ok(steps)
 }
 
-/// Stamps a cell with a control plane that dies at the `count`th passing of a point, and has another go on. Says whether it died.
-async fn stamp(fleet: &mut Fleet, cell: &str, point: &str, count: u64) -> anyhow::Result<bool> {
-    fleet.start(Some(&format!("{point}:{count}"))).await?;
-    fleet.request(cell).await?;
-    let died = match fleet.end_or(cell, |state| *state == CellState::Active).await? {
-        End::Died => {
+/// Stamps a cell with a control plane that aborts at hit number `crash_hit` of a fail point, and then restarts the
+/// control plane. Returns whether it aborted.
+async fn stamp_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str, crash_hit: u64) -> anyhow::Result<bool> {
+    fleet.start(Some(&format!("{fail_point}:{crash_hit}"))).await?;
+    fleet.request_stamp(cell).await?;
+    let has_crashed = match fleet.wait_for_state_or_crash(cell, |state| *state == CellState::Active).await? {
+        WaitOutcome::ControlPlaneDied => {
             fleet.start(None).await?;
-            fleet.wait(cell, |state| *state == CellState::Active).await?;
+            fleet.wait_for_state(cell, |state| *state == CellState::Active).await?;
             true
         }
-        End::There => false,
+        WaitOutcome::StateReached => false,
     };
-    fleet.check_whole(cell)?;
-    let (_, steps) = fleet.operation(cell).await?;
+
+    fleet.check_stamped_once(cell)?;
+    let (_, steps) = fleet.last_operation(cell).await?;
     anyhow::ensure!(steps.last().is_some_and(|step| step.starts_with("certified")), "{cell}: {steps:?}");
-    if !died {
+    if !has_crashed {
         fleet.kill()?;
         fleet.start(None).await?;
     }
-    fleet.call(cell, "drain").await?;
-    fleet.call(cell, "retire").await?;
-    fleet.wait(cell, |state| *state == CellState::Retired).await?;
-    fleet.check_nothing(cell)?;
+
+    fleet.cell_action(cell, "drain").await?;
+    fleet.cell_action(cell, "retire").await?;
+    fleet.wait_for_state(cell, |state| *state == CellState::Retired).await?;
+    fleet.check_removed(cell)?;
     fleet.kill()?;
-    println!("killed at {point}:{count}: {}", if died { "resumed to the same end" } else { "there is no such step" });
-    Ok(died)
+    println!(
+        "killed at {fail_point}:{crash_hit}: {}",
+        if has_crashed { "resumed to the same end" } else { "there is no such step" }
+    );
+    Ok(has_crashed)
 }
 
-/// Fails a cell, and tears it down with a control plane that dies on the way.
-async fn remove(fleet: &mut Fleet, cell: &str, point: &str) -> anyhow::Result<()> {
-    fleet.refuse_certificates(true)?;
+/// Makes a stamp fail, and tears the cell down with a control plane that aborts during the teardown.
+async fn tear_down_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str) -> anyhow::Result<()> {
+    fleet.reject_certificates(true)?;
     fleet.start(None).await?;
-    fleet.request(cell).await?;
-    fleet.wait(cell, |state| matches!(state, CellState::Failed { .. })).await?;
+    fleet.request_stamp(cell).await?;
+    fleet.wait_for_state(cell, |state| matches!(state, CellState::Failed { .. })).await?;
     fleet.kill()?;
-    fleet.start(Some(&format!("{point}:1"))).await?;
-    fleet.call(cell, "teardown").await?;
-    fleet.died().await?;
+    fleet.start(Some(&format!("{fail_point}:1"))).await?;
+    fleet.cell_action(cell, "teardown").await?;
+    fleet.wait_for_crash().await?;
     fleet.start(None).await?;
-    fleet.gone(cell).await?;
-    fleet.check_nothing(cell)?;
+    fleet.wait_for_removal(cell).await?;
+    fleet.check_removed(cell)?;
     fleet.kill()?;
-    fleet.refuse_certificates(false)
+    fleet.reject_certificates(false)
 }

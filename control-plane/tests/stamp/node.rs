@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What it reads of the configuration that the provisioner writes.
+/// The fields that the fake node reads from the configuration that the provisioner writes.
 #[derive(Debug, Clone, Deserialize)]
 struct Config {
     cell: CellId,
@@ -30,14 +30,14 @@ struct Config {
 }
 
 impl Config {
-    /// Written when the group is formed, for all nodes of the cell.
-    fn formed(&self) -> PathBuf {
-        let home = self.data.parent().and_then(Path::parent).unwrap_or(Path::new("."));
-        home.join("formed")
+    /// The path of a marker file that is written when the Raft group is formed. All nodes of the cell share it.
+    fn formed_marker_path(&self) -> PathBuf {
+        let cell_dir = self.data.parent().and_then(Path::parent).unwrap_or(Path::new("."));
+        cell_dir.join("formed")
     }
 }
 
-/// Serves until it is killed.
+/// Serves requests until the process is killed.
 pub async fn run() -> anyhow::Result<()> {
     let file = std::env::args().nth(2).context("--config FILE")?;
     let config: Config = toml::from_str(&std::fs::read_to_string(file)?)?;
@@ -45,15 +45,15 @@ pub async fn run() -> anyhow::Result<()> {
     serve(listener, config).await
 }
 
-/// Serves a node in this process, and says where. `data` is a directory of its cell.
-pub async fn here(cell: &str, node: u64, data: &Path) -> anyhow::Result<SocketAddr> {
+/// Starts a fake node in this process, and returns its admin address. `data` is the directory of its cell.
+pub async fn spawn_in_process(cell: &str, node: u64, data: &Path) -> anyhow::Result<SocketAddr> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let admin = listener.local_addr()?;
     let az = ["az-a", "az-b", "az-c"][usize::try_from(node - 1)? % 3].parse()?;
     let data = data.join(node.to_string()).join("data");
     let config = Config { cell: cell.parse()?, node: NodeId(node), az, admin, data };
     Env::system().tasks.spawn("node", async move {
-        serve(listener, config).await.expect("the listener is ours");
+        serve(listener, config).await.expect("the listener is already bound");
     });
     Ok(admin)
 }
@@ -63,36 +63,37 @@ async fn serve(listener: tokio::net::TcpListener, config: Config) -> anyhow::Res
         .route("/admin/v1/status", get(status))
         .route("/admin/v1/form", post(form))
         .route("/admin/v1/load", get(load))
-        // Whatever it is told about accounts is as it should be, and every bucket that was claimed is there.
-        .route("/admin/v1/accounts/{*what}", put(nothing).delete(nothing))
+        // Accept every change to an account, and report that every claimed bucket exists.
+        .route("/admin/v1/accounts/{*what}", put(no_content).delete(no_content))
         .route("/admin/v1/claims/settle", post(async || Json(ClaimSettled::Exists)))
         .with_state(config);
+
     Ok(axum::serve(listener, routes).await?)
 }
 
 async fn form(State(config): State<Config>) -> &'static str {
-    std::fs::write(config.formed(), "").expect("writable");
+    std::fs::write(config.formed_marker_path(), "").expect("writable");
     "null"
 }
 
-async fn nothing() -> StatusCode {
+async fn no_content() -> StatusCode {
     StatusCode::NO_CONTENT
 }
 
 async fn status(State(config): State<Config>) -> Json<NodeStatus> {
-    let ready = config.formed().exists();
+    let is_ready = config.formed_marker_path().exists();
     Json(NodeStatus {
         cell: config.cell,
         node: config.node,
         az: config.az,
         blueprint_hash: String::new(),
-        build: build::own().into(),
-        ready,
+        build: build::current().into(),
+        ready: is_ready,
         serves: None,
-        waits_for: if ready { Vec::new() } else { vec!["a leader".into()] },
+        waits_for: if is_ready { Vec::new() } else { vec!["a leader".into()] },
         leader: None,
         term: 0,
-        applied: u64::from(ready),
+        applied: u64::from(is_ready),
         members: Vec::new(),
         learners: Vec::new(),
         roles: Vec::new(),
@@ -110,12 +111,12 @@ async fn load(State(config): State<Config>) -> Json<NodeLoad> {
         node: config.node,
         isolation: true,
         limit_units: 1,
-        held_units: 0,
+        used_units: 0,
         queued: 0,
         admitted: 0,
-        answered: 0,
+        completed: 0,
         failed: 0,
-        refused: BTreeMap::new(),
+        rejected: BTreeMap::new(),
         accounts: Vec::new(),
     })
 }

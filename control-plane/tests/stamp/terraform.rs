@@ -1,10 +1,11 @@
 //! Tests the `terraform` provisioner with real Terraform and a module that only writes one line per node.
 //!
-//! This process serves the nodes. Killing the control plane during a Terraform run must not change the result or create anything twice.
+//! This process serves the nodes. Killing the control plane during a Terraform run must not change the result or create
+//! anything twice.
 
 use super::{
-    conformance::{self, Kind},
-    fleet::{Fleet, Provisioned},
+    conformance::{self, ProvisionerKind},
+    fleet::{Fleet, Provisioning},
     node,
 };
 use anyhow::Context as _;
@@ -14,53 +15,61 @@ use std::{fs, net::SocketAddr};
 pub const MODULE: &str = include_str!("module.tf");
 
 pub async fn run() -> anyhow::Result<()> {
-    let mut fleet = Fleet::new(1, Provisioned::ByTerraform)?;
-    let modules = fleet.at("modules");
-    let ledger = fleet.at("ledger");
+    let mut fleet = Fleet::new(1, Provisioning::Terraform)?;
+    let modules = fleet.path("modules");
+    let ledger = fleet.path("ledger");
     fs::create_dir_all(&modules)?;
     fs::write(modules.join("main.tf"), MODULE)?;
-    let nodes = fleet.at("nodes");
-    fs::create_dir_all(&nodes)?;
+
+    let nodes_dir = fleet.path("nodes");
+    fs::create_dir_all(&nodes_dir)?;
     let mut addresses: Vec<SocketAddr> = Vec::new();
     for number in 1..=3 {
-        addresses.push(node::here("t1", number, &nodes).await?);
+        addresses.push(node::spawn_in_process("t1", number, &nodes_dir).await?);
     }
-    let variables = fleet.at("fleet.json");
-    let say = |refuses: &str| {
+
+    let variables = fleet.path("fleet.json");
+    let write_variables = |rejection_reason: &str| {
         let ledger = ledger.display();
         let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let text = format!("{{ \"ledger\": \"{ledger}\", \"addresses\": {addresses:?}, \"refuses\": \"{refuses}\" }}");
+        let text = format!(
+            "{{ \"ledger\": \"{ledger}\", \"addresses\": {addresses:?}, \"refuses\": \"{rejection_reason}\" }}"
+        );
         fs::write(&variables, text)
     };
-    let lines = || fs::read_to_string(&ledger).unwrap_or_default();
 
-    say("it is a test")?;
+    let read_ledger = || fs::read_to_string(&ledger).unwrap_or_default();
+
+    write_variables("it is a test")?;
     fleet.start(None).await?;
-    fleet.request("t1").await?;
-    let why = fleet.failure("t1").await?;
-    anyhow::ensure!(why.contains("terraform plan failed") && why.contains("There is no room for it"), "{why}");
-    say("")?;
-    // Whoever looks for the cause may change the blueprint, too. The cell goes on with its own.
-    let blueprint = fleet.at("blueprints/dev.toml");
-    let changed = fs::read_to_string(&blueprint)?.replace("accounts = 1000", "accounts = 999");
-    fs::write(&blueprint, changed)?;
-    fleet.call("t1", "resume").await?;
-    fleet.until("terraform has made a node", || lines().contains("made")).await?;
+    fleet.request_stamp("t1").await?;
+
+    let reason = fleet.wait_for_failure("t1").await?;
+    anyhow::ensure!(reason.contains("terraform plan failed") && reason.contains("There is no room for it"), "{reason}");
+    write_variables("")?;
+
+    // An operator who investigates the failure may also change the blueprint. The cell must continue with its own copy.
+    let blueprint = fleet.path("blueprints/dev.toml");
+    let changed_blueprint = fs::read_to_string(&blueprint)?.replace("accounts = 1000", "accounts = 999");
+    fs::write(&blueprint, changed_blueprint)?;
+    fleet.cell_action("t1", "resume").await?;
+    fleet.wait_until("terraform has made a node", || read_ledger().contains("made")).await?;
     fleet.kill()?;
     fleet.start(None).await?;
-    fleet.wait("t1", |state| *state == CellState::Active).await?;
-    let (_, steps) = fleet.operation("t1").await?;
-    anyhow::ensure!(steps.iter().filter(|step| step.contains("terraform is creating")).count() == 1, "{steps:?}");
-    let mut made: Vec<String> = lines().lines().map(str::to_owned).collect();
-    made.sort();
-    anyhow::ensure!(made == ["made 1", "made 2", "made 3"], "made were {made:?}");
+    fleet.wait_for_state("t1", |state| *state == CellState::Active).await?;
 
-    fleet.call("t1", "drain").await?;
-    fleet.call("t1", "retire").await?;
-    fleet.wait("t1", |state| *state == CellState::Retired).await?;
-    let gone = lines().lines().filter(|line| line.starts_with("gone")).count();
-    anyhow::ensure!(gone == 3, "of three nodes {gone} are gone");
-    anyhow::ensure!(!fleet.at("cells/t1").exists(), "its files are left");
+    let (_, steps) = fleet.last_operation("t1").await?;
+    anyhow::ensure!(steps.iter().filter(|step| step.contains("terraform is creating")).count() == 1, "{steps:?}");
+    let mut created_nodes: Vec<String> = read_ledger().lines().map(str::to_owned).collect();
+    created_nodes.sort();
+    anyhow::ensure!(created_nodes == ["made 1", "made 2", "made 3"], "the created nodes are {created_nodes:?}");
+
+    fleet.cell_action("t1", "drain").await?;
+    fleet.cell_action("t1", "retire").await?;
+    fleet.wait_for_state("t1", |state| *state == CellState::Retired).await?;
+    let destroyed_count = read_ledger().lines().filter(|line| line.starts_with("gone")).count();
+    anyhow::ensure!(destroyed_count == 3, "{destroyed_count} of three nodes were destroyed");
+    anyhow::ensure!(!fleet.path("cells/t1").exists(), "the cell's files were not removed");
     fleet.kill().context("the control plane")?;
-    conformance::run(Kind::Terraform).await
+    conformance::run(ProvisionerKind::Terraform).await
 }

@@ -7,7 +7,7 @@ use bulkhead_model::HostName;
 use bulkhead_service::{
     config::{Documented, Validate},
     telemetry::TelemetryConfig,
-    tls::{TlsConfig, check_plain},
+    tls::{TlsConfig, check_plain_http_allowed},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -30,8 +30,8 @@ pub struct Config {
     pub token_file: PathBuf,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
-    /// Mutual TLS for the admin listener and for connections to cells and the control plane. If omitted, these use plain HTTP, which is only suitable for
-    /// a single machine.
+    /// Mutual TLS for the admin listener and for connections to cells and the control plane. If omitted, these use
+    /// plain HTTP, which is only suitable for a single machine.
     #[serde(default)]
     pub tls: Option<TlsConfig>,
     /// Allows plain HTTP between machines when `[tls]` is omitted.
@@ -64,16 +64,17 @@ ca = "/etc/bulkhead/tls/ca.crt"
 
 impl Validate for Config {
     fn validate(&self) -> Result<(), String> {
-        self.name.parse::<HostName>().map_err(|why| format!("name is invalid: {why}"))?;
+        self.name.parse::<HostName>().map_err(|reason| format!("name is invalid: {reason}"))?;
         if self.region.as_ref().is_some_and(|region| !(1..=LABEL_BYTES_MAX).contains(&region.len())) {
             return Err(format!("region must have 1 to {LABEL_BYTES_MAX} characters"));
         }
         if self.control_plane.is_empty() {
             return Err("control_plane is empty; specify the address of every control plane node".into());
         }
+
         let addresses = self.control_plane.iter().map(|address| ("control_plane", *address));
         let addresses: Vec<_> = addresses.chain([("admin", self.admin)]).collect();
-        check_plain(self.tls.as_ref(), self.plain_http, &addresses)?;
+        check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &addresses)?;
         self.telemetry.validate()
     }
 }

@@ -1,11 +1,11 @@
 //! Runs a task from its JSON form. Worker processes and the built-in worker both use this.
 
 use super::{
-    task::{Run, Task, TaskError},
-    wire::JobState,
+    messages::JobState,
+    task::{Task, TaskContext, TaskError},
 };
-use bulkhead_moves::{Link, Pace, call::Failure};
 use bulkhead_service::Env;
+use bulkhead_transfer::{CellClient, Throttle, call::Failure};
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::Serialize;
 use std::{
@@ -17,61 +17,71 @@ use std::{
 };
 use tokio_util::sync::DropGuard;
 
-type Outcome = BoxFuture<'static, Result<String, TaskError>>;
+type TaskFuture = BoxFuture<'static, Result<String, TaskError>>;
 
 /// Receives each new state of a job.
 pub type Reporter = Arc<dyn Fn(JobState) + Send + Sync>;
 
 /// A type of task.
 #[derive(Clone, Copy)]
-pub struct Kind {
+pub struct TaskKind {
     pub name: &'static str,
     pub runs_unattended: bool,
     pub stores_dates: bool,
-    run: fn(String, Run<String>) -> Outcome,
+    run: fn(String, TaskContext<String>) -> TaskFuture,
 }
 
-impl Kind {
-    pub const fn of<T: Task>() -> Self {
+impl TaskKind {
+    pub const fn for_task<T: Task>() -> Self {
         Self { name: T::KIND, runs_unattended: T::RUNS_UNATTENDED, stores_dates: T::STORES_DATES, run: run::<T> }
     }
 
     /// Runs the task in the background until the returned guard is dropped or the process stops.
-    pub fn spawn(self, task: String, links: Vec<Link>, pace: Pace, env: &Env, reporter: Reporter) -> DropGuard {
-        let progress = Arc::clone(&reporter);
+    pub fn spawn(
+        self,
+        task: String,
+        cell_clients: Vec<CellClient>,
+        throttle: Throttle,
+        env: &Env,
+        reporter: Reporter,
+    ) -> DropGuard {
+        let progress_reporter = Arc::clone(&reporter);
         let sequence = AtomicU64::new(0);
         let report = move |report| {
-            progress(JobState::Running { sequence: sequence.fetch_add(1, Ordering::Relaxed), report });
+            progress_reporter(JobState::Running { sequence: sequence.fetch_add(1, Ordering::Relaxed), report });
         };
-        let running = (self.run)(task, Run { links, pace, env: env.clone(), report: Arc::new(report) });
-        let stop = env.tasks.stopping().child_token();
-        let guard = stop.clone().drop_guard();
+        let task_future =
+            (self.run)(task, TaskContext { cell_clients, throttle, env: env.clone(), report: Arc::new(report) });
+        let stop_token = env.tasks.stopping().child_token();
+        let guard = stop_token.clone().drop_guard();
+
         env.tasks.spawn(self.name, async move {
             tokio::select! {
                 biased;
-                () = stop.cancelled() => {}
-                ended = AssertUnwindSafe(running).catch_unwind() => reporter(match ended {
-                    Ok(ended) => ended.map_or_else(JobState::Failed, JobState::Done),
-                    Err(_) => interrupted("the job panicked; see the worker's log"),
+                () = stop_token.cancelled() => {}
+                result = AssertUnwindSafe(task_future).catch_unwind() => reporter(match result {
+                    Ok(result) => result.map_or_else(JobState::Failed, JobState::Done),
+                    Err(_) => interrupted_state("the job panicked; see the worker's log"),
                 }),
             }
         });
+
         guard
     }
 }
 
-/// The state of a job that its worker could not finish.
-pub fn interrupted(why: &str) -> JobState {
-    JobState::Failed(Failure::Transient(why.into()).into())
+/// Returns the state of a job that its worker could not finish.
+pub fn interrupted_state(reason: &str) -> JobState {
+    JobState::Failed(Failure::Transient(reason.into()).into())
 }
 
-fn run<T: Task>(task: String, Run { links, pace, env, report }: Run<String>) -> Outcome {
+fn run<T: Task>(task: String, TaskContext { cell_clients, throttle, env, report }: TaskContext<String>) -> TaskFuture {
     Box::pin(async move {
-        // The parser's message could quote a key.
-        let unreadable = |_| TaskError::Declined("the worker's build cannot read the job".into());
-        let task: T = serde_json::from_str(&task).map_err(unreadable)?;
+        // Omit the parser's message, because it could quote an encryption key from the task.
+        let to_parse_error = |_| TaskError::Declined("the worker's build cannot read the job".into());
+        let task: T = serde_json::from_str(&task).map_err(to_parse_error)?;
         let report = Arc::new(move |progress: T::Report| report(encode(&progress)));
-        Ok(encode(&task.run(Run { links, pace, env, report }).await?))
+        Ok(encode(&task.run(TaskContext { cell_clients, throttle, env, report }).await?))
     })
 }
 

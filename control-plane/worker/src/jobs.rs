@@ -1,175 +1,207 @@
-//! The jobs of a worker, and their unsent reports.
+//! Tracks the running jobs of a transfer worker, and queues their reports for the control plane.
 
 use crate::{
-    execute::{Kind, Reporter, interrupted},
+    execute::{Reporter, TaskKind, interrupted_state},
     limits::workers::{
         CLOCK_AHEAD_MAX, REPORT_BATCH_BYTES, REPORT_BYTES_MAX, REPORTS_PER_BATCH, TICKET_LIFETIME, UNATTENDED_AFTER,
     },
+    messages::{JobCell, JobOrder, JobReports, JobState},
     task::TaskError,
-    wire::{JobCell, JobOrder, JobReports, JobState},
 };
 use bulkhead_model::Timestamp;
-use bulkhead_moves::{Link, Pace, Window};
 use bulkhead_service::{Env, client::Client};
+use bulkhead_transfer::{CellClient, Throttle, Window};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::DropGuard;
 
 pub struct Jobs {
-    kinds: &'static [Kind],
-    /// Calls cells. Has no token of its own.
+    kinds: &'static [TaskKind],
+    /// The HTTP client for calls to cells. It has no token, because each job authenticates with its own tickets
+    /// (temporary permissions).
     client: Client,
-    window: Window,
+    transfer_window: Window,
     env: Env,
     state: Mutex<State>,
-    reported: Notify,
+    report_queued: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    running: BTreeMap<u64, Running>,
-    unsent: BTreeMap<u64, JobState>,
-    /// The next batch starts after this job, so that busy jobs cannot crowd out the others.
-    last_sent: u64,
-    /// When the leader last answered.
-    contact: Option<Instant>,
+    running_jobs: BTreeMap<u64, RunningJob>,
+    queued_reports: BTreeMap<u64, JobState>,
+    /// The next batch starts after this job, so that jobs that report often cannot starve the others.
+    last_sent_job: u64,
+    /// When the control plane's leader last responded.
+    last_contact: Option<Instant>,
 }
 
-struct Running {
-    kind: Kind,
-    links: Vec<Link>,
-    renewed: Instant,
+struct RunningJob {
+    kind: TaskKind,
+    cell_clients: Vec<CellClient>,
+    renewed_at: Instant,
     _task: DropGuard,
 }
 
 impl Jobs {
-    pub fn new(kinds: &'static [Kind], client: Client, env: Env) -> Arc<Self> {
-        let (window, state, reported) = Default::default();
-        Arc::new(Self { kinds, client, window, env, state, reported })
+    pub fn new(kinds: &'static [TaskKind], client: Client, env: Env) -> Arc<Self> {
+        let (window, state, report_queued) = Default::default();
+        Arc::new(Self { kinds, client, transfer_window: window, env, state, report_queued })
     }
 
     pub fn has_connected(&self) -> bool {
-        self.state.lock().contact.is_some()
+        self.state.lock().last_contact.is_some()
     }
 
-    /// Applies the leader's answer to a poll. A new connection stops all earlier jobs.
+    /// Applies the orders in the leader's response to a poll. If the response starts a new connection, all running jobs
+    /// are stopped first.
     pub fn apply(self: &Arc<Self>, is_new_connection: bool, orders: Vec<JobOrder>) {
         let mut state = self.state.lock();
         let now = self.env.clock.now();
         if is_new_connection {
             *state = State::default();
         }
-        state.contact = Some(now);
+
+        state.last_contact = Some(now);
         for order in orders {
             match order {
-                JobOrder::Start { job, kind, task, cells, bytes_per_second, sent } => match self.accept(&kind, sent) {
+                JobOrder::Start { job: job_id, kind, task, cells, bytes_per_second, sent_at } => match self
+                    .check_job(&kind, sent_at)
+                {
                     Ok(kind) => {
-                        state.running.insert(job, self.start(job, (kind, task), cells, bytes_per_second));
+                        state.running_jobs.insert(job_id, self.start(job_id, (kind, task), cells, bytes_per_second));
                     }
-                    Err(why) => {
-                        state.unsent.insert(job, JobState::Failed(TaskError::Declined(why)));
-                        self.reported.notify_one();
+                    Err(reason) => {
+                        state.queued_reports.insert(job_id, JobState::Failed(TaskError::Declined(reason)));
+                        self.report_queued.notify_one();
                     }
                 },
-                JobOrder::Renew { job, cells } => {
-                    let Some(running) = state.running.get_mut(&job) else { continue };
-                    running.renewed = now;
-                    running.links.iter().zip(cells).for_each(|(link, cell)| link.renew(cell.ticket));
+                JobOrder::Renew { job: job_id, cells } => {
+                    let Some(running_job) = state.running_jobs.get_mut(&job_id) else { continue };
+                    running_job.renewed_at = now;
+                    running_job
+                        .cell_clients
+                        .iter()
+                        .zip(cells)
+                        .for_each(|(cell_client, cell)| cell_client.renew_ticket(cell.ticket));
                 }
-                JobOrder::Stop { job } => {
-                    state.running.remove(&job);
-                    state.unsent.remove(&job);
+                JobOrder::Stop { job: job_id } => {
+                    state.running_jobs.remove(&job_id);
+                    state.queued_reports.remove(&job_id);
                 }
             }
         }
     }
 
-    /// Fails with the reason for declining a job.
-    fn accept(&self, name: &str, sent: Option<Timestamp>) -> Result<Kind, String> {
-        let kind = self.kinds.iter().find(|known| known.name == name);
+    /// Returns the kind of task with this name, or the reason for declining the job.
+    fn check_job(&self, name: &str, sent_at: Option<Timestamp>) -> Result<TaskKind, String> {
+        let kind = self.kinds.iter().find(|kind| kind.name == name);
         let kind = kind.ok_or_else(|| format!("the worker's build does not support {name} jobs"))?;
-        if kind.stores_dates && sent.is_some_and(|sent| self.env.clock.wall() > sent.plus(CLOCK_AHEAD_MAX)) {
+        if kind.stores_dates && sent_at.is_some_and(|sent_at| self.env.clock.wall() > sent_at.plus(CLOCK_AHEAD_MAX)) {
             return Err("the worker's clock is ahead of the control plane's; synchronize the clocks".into());
         }
         Ok(*kind)
     }
 
-    fn start(self: &Arc<Self>, job: u64, (kind, task): (Kind, String), cells: Vec<JobCell>, rate: u64) -> Running {
-        let link = |JobCell { cell, account, nodes, ticket }| {
-            Link::with_ticket(cell, account, self.client.clone(), &nodes, ticket)
+    fn start(
+        self: &Arc<Self>,
+        job_id: u64,
+        (kind, task): (TaskKind, String),
+        cells: Vec<JobCell>,
+        bytes_per_second: u64,
+    ) -> RunningJob {
+        let new_cell_client = |JobCell { cell, account, nodes, ticket }| {
+            CellClient::with_ticket(cell, account, self.client.clone(), &nodes, ticket)
         };
-        let links: Vec<_> = cells.into_iter().map(link).collect();
+        let cell_clients: Vec<_> = cells.into_iter().map(new_cell_client).collect();
         let jobs = Arc::clone(self);
-        let reporter: Reporter = Arc::new(move |state| jobs.record(job, state));
-        let pace = Pace::new(self.env.clock.clone(), rate, &self.window);
-        let task = kind.spawn(task, links.clone(), pace, &self.env, reporter);
-        Running { kind, links, renewed: self.env.clock.now(), _task: task }
+        let reporter: Reporter = Arc::new(move |state| jobs.record_state(job_id, state));
+        let throttle = Throttle::new(self.env.clock.clone(), bytes_per_second, &self.transfer_window);
+        let task = kind.spawn(task, cell_clients.clone(), throttle, &self.env, reporter);
+        RunningJob { kind, cell_clients, renewed_at: self.env.clock.now(), _task: task }
     }
 
-    fn record(&self, job: u64, new: JobState) {
-        let new = if size(&new) > REPORT_BYTES_MAX { interrupted("the job's report is too large") } else { new };
+    fn record_state(&self, job_id: u64, job_state: JobState) {
+        let job_state = if report_bytes(&job_state) > REPORT_BYTES_MAX {
+            interrupted_state("the job's report is too large")
+        } else {
+            job_state
+        };
+
         let mut state = self.state.lock();
-        let Some(running) = state.running.get(&job) else { return };
-        if let JobState::Failed(error) = &new {
-            let account = running.links.first().map(|link| link.account.to_string());
-            tracing::info!(kind = running.kind.name, account, %error, "a job failed");
+        let Some(running_job) = state.running_jobs.get(&job_id) else { return };
+        if let JobState::Failed(error) = &job_state {
+            let account = running_job.cell_clients.first().map(|cell_client| cell_client.account.to_string());
+            tracing::info!(kind = running_job.kind.name, account, %error, "a job failed");
         }
-        if !matches!(new, JobState::Running { .. }) {
-            state.running.remove(&job);
+
+        if !matches!(job_state, JobState::Running { .. }) {
+            state.running_jobs.remove(&job_id);
         }
-        state.unsent.insert(job, new);
-        self.reported.notify_one();
+
+        state.queued_reports.insert(job_id, job_state);
+        self.report_queued.notify_one();
     }
 
-    /// Stops the jobs that cannot continue without the control plane, and updates the metrics.
-    pub fn expire(&self) {
+    /// Stops the jobs whose tickets have expired. If the leader is unreachable, also stops the jobs that must not run
+    /// without it. Updates the metrics.
+    pub fn stop_expired_jobs(&self) {
         let state = self.state.lock();
         let now = self.env.clock.now();
-        let is_connected = state.contact.is_some_and(|contact| now < contact + UNATTENDED_AFTER);
-        let continues =
-            |job: &Running| now < job.renewed + TICKET_LIFETIME && (is_connected || job.kind.runs_unattended);
-        let expired: Vec<_> = state.running.iter().filter(|(_, job)| !continues(job)).map(|(id, _)| *id).collect();
+        let is_connected = state.last_contact.is_some_and(|last_contact| now < last_contact + UNATTENDED_AFTER);
+        let can_continue =
+            |job: &RunningJob| now < job.renewed_at + TICKET_LIFETIME && (is_connected || job.kind.runs_unattended);
+        let expired_job_ids: Vec<_> =
+            state.running_jobs.iter().filter(|(_, job)| !can_continue(job)).map(|(id, _)| *id).collect();
         metrics::gauge!("bulkhead_worker_connected").set(u8::from(is_connected));
-        for Kind { name, .. } in self.kinds {
-            let count = state.running.values().filter(|job| job.kind.name == *name).count();
+        for TaskKind { name, .. } in self.kinds {
+            let count = state.running_jobs.values().filter(|job| job.kind.name == *name).count();
             metrics::gauge!("bulkhead_worker_jobs", "kind" => *name).set(u32::try_from(count).unwrap_or(u32::MAX));
         }
+
         drop(state);
-        for job in expired {
-            self.record(job, interrupted("the worker lost contact with the control plane"));
+        for job_id in expired_job_ids {
+            self.record_state(job_id, interrupted_state("the worker lost contact with the control plane"));
         }
     }
 
-    /// Waits for unsent reports and returns a batch. The reports stay queued until [`Jobs::sent`] is called.
-    pub async fn unsent(&self) -> JobReports {
-        while self.state.lock().unsent.is_empty() {
-            self.reported.notified().await;
+    /// Waits for queued reports and returns a batch. The reports stay queued until [`Jobs::mark_sent`] is called.
+    pub async fn next_report_batch(&self) -> JobReports {
+        while self.state.lock().queued_reports.is_empty() {
+            self.report_queued.notified().await;
         }
+
         let state = self.state.lock();
         let mut bytes = 0;
-        let first = state.last_sent.wrapping_add(1);
-        let queued = state.unsent.range(first..).chain(state.unsent.range(..first)).take(REPORTS_PER_BATCH);
+        let first_job = state.last_sent_job.wrapping_add(1);
+        let queued = state
+            .queued_reports
+            .range(first_job..)
+            .chain(state.queued_reports.range(..first_job))
+            .take(REPORTS_PER_BATCH);
+
         let fits = |(_, report): &(&u64, &JobState)| {
-            let has_room = bytes < REPORT_BATCH_BYTES;
-            bytes += size(report);
-            has_room
+            let has_space = bytes < REPORT_BATCH_BYTES;
+            bytes += report_bytes(report);
+            has_space
         };
-        queued.take_while(fits).map(|(job, report)| (*job, report.clone())).collect()
+
+        queued.take_while(fits).map(|(job_id, report)| (*job_id, report.clone())).collect()
     }
 
-    pub fn sent(&self, reports: JobReports) {
+    pub fn mark_sent(&self, reports: JobReports) {
         let mut state = self.state.lock();
-        for (job, report) in reports {
-            state.last_sent = job;
-            if state.unsent.get(&job) == Some(&report) {
-                state.unsent.remove(&job);
+        for (job_id, report) in reports {
+            state.last_sent_job = job_id;
+            if state.queued_reports.get(&job_id) == Some(&report) {
+                state.queued_reports.remove(&job_id);
             }
         }
     }
 }
 
-fn size(state: &JobState) -> usize {
+fn report_bytes(state: &JobState) -> usize {
     match state {
         JobState::Running { report, .. } | JobState::Done(report) => report.len(),
         JobState::Failed(error) => error.to_string().len(),

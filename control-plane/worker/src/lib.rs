@@ -1,7 +1,8 @@
 //! A transfer worker: polls the control plane's leader for jobs, runs them, and reports their state.
 //!
-//! A worker stores nothing, and reaches cells only with the tickets of its jobs. The control plane runs the same
-//! [tasks](task::Task) in its built-in worker. This crate must not use the directory.
+//! A worker stores nothing, and can call cells only with the tickets (temporary permissions) that come with its jobs.
+//! The control plane runs the same [tasks](task::Task) in its built-in worker. This crate must not use the control
+//! plane's database.
 
 pub mod backups;
 mod config;
@@ -10,33 +11,33 @@ mod jobs;
 #[cfg(test)]
 mod jobs_tests;
 pub mod limits;
+pub mod messages;
 pub mod moves;
 pub mod program;
 pub mod replication;
 pub mod standbys;
 pub mod task;
 mod tasks;
-pub mod wire;
 
 pub use config::Config;
 
 use crate::{
-    execute::Kind,
+    execute::TaskKind,
     limits::{
         SHUTDOWN_TIMEOUT,
         workers::{POLL_WAIT, RECONNECT_PAUSE, REQUEST_TIMEOUT},
     },
-    wire::{POLL_PATH, REPORT_PATH, WorkerOrders, WorkerPoll},
+    messages::{POLL_PATH, REPORT_PATH, WorkerOrders, WorkerPoll},
 };
 use bulkhead_service::{
     Env,
     client::{Client, ClientError, Endpoints},
     config::{ConfigError, read_token},
     health,
-    http::{self, Options, Running},
+    http::{self, Options, ServerHandle},
     shutdown,
     telemetry::Metrics,
-    tls::{TlsError, Wire},
+    tls::{TlsError, TransportSecurity},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use jobs::Jobs;
@@ -50,19 +51,21 @@ pub enum StartError {
     Config(#[from] ConfigError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("cannot listen on {address}: {why}")]
-    Listen { address: SocketAddr, why: std::io::Error },
+    #[error("cannot listen on {address}: {reason}")]
+    Listen { address: SocketAddr, reason: std::io::Error },
 }
 
 /// A running worker.
 pub struct Worker {
     env: Env,
-    admin: Running,
+    admin: ServerHandle,
 }
 
 impl Worker {
+    /// Starts the worker.
+    ///
     /// # Errors
-    /// [`StartError`]. An unreachable control plane is not an error.
+    /// Returns a [`StartError`]. An unreachable control plane is not an error.
     pub fn start(config: Config, env: Env, metrics: Metrics) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::start_with(tasks::KINDS, config, env, metrics).boxed()
     }
@@ -72,35 +75,37 @@ impl Worker {
     /// # Errors
     /// As for [`Worker::start`].
     pub async fn start_with(
-        kinds: &'static [Kind],
+        kinds: &'static [TaskKind],
         config: Config,
         env: Env,
         metrics: Metrics,
     ) -> Result<Self, StartError> {
         let token = read_token(&config.token_file)?;
         let address = config.admin;
-        let wire = Wire::open(config.tls.as_ref(), &[address], &env)?;
-        let jobs = Jobs::new(kinds, Client::new(None, wire.client()), env.clone());
-        let watched = Arc::clone(&jobs);
-        let waits: health::Waits =
-            Arc::new(move || Vec::from_iter((!watched.has_connected()).then(|| "the control plane".to_owned())));
-        let routes = health::routes(metrics, Arc::clone(&waits));
-        let admin = http::serve(&env, address, Options::new("admin").over(&wire), routes).await;
-        let admin = admin.map_err(|why| StartError::Listen { address, why })?;
-        env.tasks.spawn("tell systemd", health::tell_systemd(waits));
-        let nodes = Endpoints::new(Client::new(Some(&token), wire.client()), &config.control_plane);
-        let leader = Leader { nodes, config: Config { admin: admin.address, ..config }, jobs };
-        let stopping = env.tasks.stopping();
-        let instance = env.rng.u64();
+        let transport = TransportSecurity::open(config.tls.as_ref(), &[address], &env)?;
+        let jobs = Jobs::new(kinds, Client::new(None, transport.client()), env.clone());
+        let readiness_jobs = Arc::clone(&jobs);
+        let readiness_check: health::ReadinessCheck =
+            Arc::new(move || Vec::from_iter((!readiness_jobs.has_connected()).then(|| "the control plane".to_owned())));
+        let routes = health::routes(metrics, Arc::clone(&readiness_check));
+        let admin = http::serve(&env, address, Options::new("admin").with_transport_security(&transport), routes).await;
+        let admin = admin.map_err(|reason| StartError::Listen { address, reason })?;
+        env.tasks.spawn("tell systemd", health::notify_systemd(readiness_check));
+
+        let nodes = Endpoints::new(Client::new(Some(&token), transport.client()), &config.control_plane);
+        let leader = LeaderClient { nodes, config: Config { admin: admin.address, ..config }, jobs };
+        let shutdown_token = env.tasks.stopping();
+        let instance_id = env.rng.u64();
         env.tasks.spawn("follow the control plane", async move {
             tokio::select! {
                 biased;
-                () = stopping.cancelled() => {}
-                () = leader.poll(instance) => {}
-                () = leader.report() => {}
-                () = leader.expire() => {}
+                () = shutdown_token.cancelled() => {}
+                () = leader.poll_loop(instance_id) => {}
+                () = leader.report_loop() => {}
+                () = leader.expiry_loop() => {}
             }
         });
+
         Ok(Self { env, admin })
     }
 
@@ -110,38 +115,38 @@ impl Worker {
 }
 
 /// The worker's side of its connection to the leader.
-struct Leader {
+struct LeaderClient {
     nodes: Endpoints,
     config: Config,
     jobs: Arc<Jobs>,
 }
 
-impl Leader {
-    /// The other nodes answer `503`, which makes the client try the next one.
+impl LeaderClient {
+    /// Calls the leader. The other nodes respond with `503`, which makes the client try the next node.
     async fn call<Q: Serialize, A: DeserializeOwned>(&self, route: &str, body: &Q) -> Result<A, ClientError> {
         let timeout = self.config.control_plane.iter().map(|_| REQUEST_TIMEOUT).sum();
-        // A valid name needs no escaping.
+        // The worker's name has been validated, so it needs no URL escaping.
         let path = route.replace("{name}", &self.config.name);
-        self.nodes.repeatable(::http::Method::POST, &path, Some(body), timeout).await
+        self.nodes.json_idempotent(::http::Method::POST, &path, Some(body), timeout).await
     }
 
-    async fn poll(&self, instance: u64) {
+    async fn poll_loop(&self, instance_id: u64) {
         let Config { region, admin, .. } = self.config.clone();
-        let build = bulkhead_service::build::own().to_owned();
-        let mut poll = WorkerPoll { region, admin, build, instance, connection: None, received: 0 };
-        let mut logged = None;
+        let build = bulkhead_service::build::current().to_owned();
+        let mut poll = WorkerPoll { region, admin, build, instance: instance_id, connection: None, received: 0 };
+        let mut last_logged_status = None;
         loop {
             match self.call::<_, WorkerOrders>(POLL_PATH, &poll).await {
-                Ok(answer) => {
-                    let is_new = poll.connection.replace(answer.connection) != Some(answer.connection);
-                    if logged.take().is_some() || is_new {
+                Ok(response) => {
+                    let is_new_connection = poll.connection.replace(response.connection) != Some(response.connection);
+                    if last_logged_status.take().is_some() || is_new_connection {
                         tracing::info!("connected to the control plane");
                     }
-                    poll.received = answer.orders.len() as u64 + if is_new { 0 } else { poll.received };
-                    self.jobs.apply(is_new, answer.orders);
+                    poll.received = response.orders.len() as u64 + if is_new_connection { 0 } else { poll.received };
+                    self.jobs.apply(is_new_connection, response.orders);
                 }
                 Err(error) => {
-                    if logged.replace(error.status()) != Some(error.status()) {
+                    if last_logged_status.replace(error.status()) != Some(error.status()) {
                         tracing::warn!(%error, "cannot get jobs from the control plane; will retry");
                     }
                     sleep(RECONNECT_PAUSE).await;
@@ -150,11 +155,11 @@ impl Leader {
         }
     }
 
-    async fn report(&self) {
+    async fn report_loop(&self) {
         loop {
-            let reports = self.jobs.unsent().await;
+            let reports = self.jobs.next_report_batch().await;
             match self.call(REPORT_PATH, &reports).await {
-                Ok(()) => self.jobs.sent(reports),
+                Ok(()) => self.jobs.mark_sent(reports),
                 Err(error) => {
                     tracing::debug!(%error, "cannot report to the control plane; will retry");
                     sleep(RECONNECT_PAUSE).await;
@@ -163,9 +168,9 @@ impl Leader {
         }
     }
 
-    async fn expire(&self) {
+    async fn expiry_loop(&self) {
         loop {
-            self.jobs.expire();
+            self.jobs.stop_expired_jobs();
             sleep(POLL_WAIT).await;
         }
     }

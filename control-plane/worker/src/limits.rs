@@ -1,4 +1,4 @@
-//! All bounds of a transfer worker.
+//! The limits, timeouts and intervals of a transfer worker.
 
 pub mod backups;
 pub mod standbys;
@@ -6,8 +6,9 @@ pub mod workers;
 
 use std::time::Duration;
 
-/// How often a kept copy asks for changes once it has caught up, and the pause after a failure.
-pub const COPY_FOLLOW_EVERY: Duration = Duration::from_secs(1);
+/// How often a kept copy (the copy that a move leaves in the source cell) fetches changes once it has caught up, and
+/// the pause after a failure.
+pub const COPY_FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 pub const COPY_RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How long running jobs may take to end at shutdown.
+/// How long running jobs may take to stop at shutdown.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! `bulkhead-worker`: one transfer worker.
+//! The entry point of `bulkhead-worker`, which runs one transfer worker.
 
 use super::{Config, Worker};
 use anyhow::Context as _;
@@ -11,7 +11,7 @@ use std::{path::Path, process::ExitCode};
 
 /// Run a transfer worker, which copies data for moves, standbys, backups and replication.
 #[derive(Parser)]
-#[command(name = "bulkhead-worker", version = bulkhead_service::build::own())]
+#[command(name = "bulkhead-worker", version = bulkhead_service::build::current())]
 pub struct Arguments {
     #[command(flatten)]
     config: config::Arguments,
@@ -22,7 +22,7 @@ pub struct Arguments {
 pub async fn main() -> ExitCode {
     match Arguments::parse().config.file::<Config>() {
         Ok(file) => shutdown::exit_code("bulkhead-worker", run(file).await),
-        Err(done) => done,
+        Err(exit_code) => exit_code,
     }
 }
 
@@ -33,8 +33,9 @@ async fn run(file: &Path) -> anyhow::Result<()> {
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise()?;
     fail_point::arm(config.admin.ip().is_loopback())?;
+
     let worker = Worker::start(config, env, telemetry.metrics()).await?;
-    shutdown::requested().await.context("waiting for a signal")?;
+    shutdown::wait_for_signal().await.context("waiting for a signal")?;
     worker.stop().await;
     telemetry.shutdown().await;
     Ok(())

@@ -1,44 +1,50 @@
-//! The part of a transfer that handles tenant data, and so runs on a worker.
+//! Defines [`Task`], the part of a move, backup, restore or replication that handles tenant data and therefore runs on
+//! a transfer worker.
 
-use bulkhead_moves::{Link, Pace, call::Failure};
 use bulkhead_service::Env;
+use bulkhead_transfer::{CellClient, Throttle, call::Failure};
 use futures::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
 /// The parameters of a job. They are sent as JSON, possibly to another build.
 ///
-/// A task can be cancelled at any point and started again from the same parameters, even while an unreachable worker still runs it. Its progress must
-/// therefore be stored in the cells or the backup target.
+/// A task can be cancelled at any point and started again from the same parameters, even while an unreachable worker
+/// still runs it. Its progress must therefore be stored in the cells or the backup target.
 pub trait Task: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
-    /// Identifies the task on the wire and in metrics.
+    /// Identifies the task in messages to workers and in metrics.
     const KIND: &'static str;
-    /// Whether the task continues until its tickets expire when the worker cannot reach the control plane.
+    /// Whether the task keeps running when the worker cannot reach the control plane. It then runs until its tickets
+    /// (temporary permissions to call cells) expire.
     const RUNS_UNATTENDED: bool;
-    /// Whether the task stores dates from the worker's clock. A worker with a fast clock declines such a task.
+    /// Whether the task stores timestamps from the worker's clock. A worker whose clock is ahead of the control plane's
+    /// declines such a task.
     const STORES_DATES: bool = false;
     /// Describes progress, and finally the result. A report replaces any earlier one that has not been delivered.
     type Report: Serialize + DeserializeOwned + Send + 'static;
 
-    fn run(self, run: Run<Self::Report>) -> BoxFuture<'static, Result<Self::Report, TaskError>>;
+    fn run(self, task_context: TaskContext<Self::Report>) -> BoxFuture<'static, Result<Self::Report, TaskError>>;
 }
 
 /// The resources of a running task.
-pub struct Run<R> {
-    /// One link for each access of the job, in the same order.
-    pub links: Vec<Link>,
-    pub pace: Pace,
+pub struct TaskContext<R> {
+    /// One client for each cell that the job has access to, in the order in which the job lists them.
+    pub cell_clients: Vec<CellClient>,
+    pub throttle: Throttle,
     pub env: Env,
     /// Sends progress to the control plane without waiting.
     pub report: Arc<dyn Fn(R) + Send + Sync>,
 }
 
-impl<R> Run<R> {
+impl<R> TaskContext<R> {
+    /// Returns the job's cell clients as an array.
+    ///
     /// # Errors
-    /// When the job has a different number of links.
-    pub fn links<const N: usize>(&self) -> Result<&[Link; N], TaskError> {
-        let wrong = |_| TaskError::Declined(format!("the job has {} cells instead of {N}", self.links.len()));
-        self.links.as_slice().try_into().map_err(wrong)
+    /// Fails if the job does not have exactly `N` of them.
+    pub fn cell_clients<const N: usize>(&self) -> Result<&[CellClient; N], TaskError> {
+        let wrong_count =
+            |_| TaskError::Declined(format!("the job has {} cells instead of {N}", self.cell_clients.len()));
+        self.cell_clients.as_slice().try_into().map_err(wrong_count)
     }
 }
 
@@ -46,7 +52,8 @@ impl<R> Run<R> {
 pub enum TaskError {
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// Another worker may be able to run the job, for example because it can reach the backup target.
+    /// This worker cannot run the job. Another worker may be able to, for example because it can reach the backup
+    /// target.
     #[error("{0}")]
     Declined(String),
 }

@@ -2,23 +2,23 @@
 
 use crate::{
     backups,
-    execute::Kind,
+    execute::TaskKind,
     moves::task::UpdateKeptCopy,
     replication,
     standbys::task::{CopyUnsent, UpdateStandby},
 };
-use bulkhead_moves::copier::CopyAccount;
+use bulkhead_transfer::copier::CopyAccount;
 
-pub const KINDS: &[Kind] = &[
-    Kind::of::<CopyAccount>(),
-    Kind::of::<UpdateKeptCopy>(),
-    Kind::of::<UpdateStandby>(),
-    Kind::of::<CopyUnsent>(),
-    Kind::of::<backups::task::BackUp>(),
-    Kind::of::<backups::task::VerifyChain>(),
-    Kind::of::<backups::task::RestoreAccount>(),
-    Kind::of::<backups::task::RestoreObjects>(),
-    Kind::of::<backups::task::RestoreLockedObjects>(),
-    Kind::of::<backups::task::RepairChunks>(),
-    Kind::of::<replication::task::Replicate>(),
+pub const KINDS: &[TaskKind] = &[
+    TaskKind::for_task::<CopyAccount>(),
+    TaskKind::for_task::<UpdateKeptCopy>(),
+    TaskKind::for_task::<UpdateStandby>(),
+    TaskKind::for_task::<CopyUnsent>(),
+    TaskKind::for_task::<backups::task::BackUp>(),
+    TaskKind::for_task::<backups::task::VerifyChain>(),
+    TaskKind::for_task::<backups::task::RestoreAccount>(),
+    TaskKind::for_task::<backups::task::RestoreObjects>(),
+    TaskKind::for_task::<backups::task::RestoreLockedObjects>(),
+    TaskKind::for_task::<backups::task::RepairChunks>(),
+    TaskKind::for_task::<replication::task::Replicate>(),
 ];

@@ -1,7 +1,7 @@
-//! POSIX access control lists, as Linux stores them in extended attributes.
+//! Reads and writes POSIX access control lists, which Linux stores in extended attributes.
 //!
-//! The group bits of a file with an ACL are only an upper bound. Restoring them without the ACL could open the file to
-//! its whole group, so an entry's mode is narrowed to permissions that are safe without the ACL.
+//! The group bits of a file with an ACL are only an upper bound. Restoring them without the ACL could give the file's
+//! whole group access. The mode in an archive entry is therefore reduced to permissions that are safe without the ACL.
 
 use crate::{
     Result,
@@ -44,7 +44,7 @@ impl From<Acl> for String {
 }
 
 impl Acl {
-    /// The mode that, without this ACL, gives nobody more access than `mode` does with it. Pure.
+    /// Returns a mode that, without this ACL, gives no user more access than `mode` does with the ACL.
     fn narrow(&self, mode: u32) -> u32 {
         let mask = mode >> 3 & 0o7;
         let mut group = mask;
@@ -60,31 +60,35 @@ impl Acl {
                 others &= permissions;
             }
         }
+
         mode & !0o77 | group << 3 | others
     }
 }
 
-/// Adds the ACLs of `name` in a directory, or of the open file itself if `name` is empty, to its entry.
-pub fn read(at: &File, name: &[u8], entry: &mut Entry) -> Result<()> {
-    entry.acl = get(at, name, ACCESS_ATTRIBUTE)?;
+/// Reads the ACLs of the file `name` in the directory `file_or_dir`, and stores them in `entry`. If `name` is empty,
+/// reads those of `file_or_dir` itself.
+pub fn read(file_or_dir: &File, name: &[u8], entry: &mut Entry) -> Result<()> {
+    entry.acl = get(file_or_dir, name, ACCESS_ATTRIBUTE)?;
     if let Some(acl) = &entry.acl {
         entry.mode = acl.narrow(entry.mode);
     }
     if entry.kind == Kind::Directory {
-        entry.default_acl = get(at, name, DEFAULT_ATTRIBUTE)?;
+        entry.default_acl = get(file_or_dir, name, DEFAULT_ATTRIBUTE)?;
     }
     Ok(())
 }
 
-fn get(at: &File, name: &[u8], attribute: &str) -> Result<Option<Acl>> {
+fn get(file_or_dir: &File, name: &[u8], attribute: &str) -> Result<Option<Acl>> {
     let mut value = [0; ACL_BYTES_MAX];
     let len = if name.is_empty() {
-        fs::fgetxattr(at, attribute, &mut value[..])
+        fs::fgetxattr(file_or_dir, attribute, &mut value[..])
     } else {
-        // Opening the file instead would need permission to read it, and would wake the writers of a FIFO.
-        let path = [format!("/proc/self/fd/{}/", at.as_raw_fd()).as_bytes(), name].concat();
+        // Read the attribute through a path. Opening the file would need permission to read it, and would wake the
+        // writers of a FIFO.
+        let path = [format!("/proc/self/fd/{}/", file_or_dir.as_raw_fd()).as_bytes(), name].concat();
         fs::lgetxattr(path, attribute, &mut value[..])
     };
+
     match len {
         Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
         len => Ok(Some(Acl(value[..len?].to_vec()))),
@@ -93,11 +97,11 @@ fn get(at: &File, name: &[u8], attribute: &str) -> Result<Option<Acl>> {
 
 /// Removes the ACLs that a file has inherited from its directory.
 pub fn clear(file: &File, kind: Kind) -> Result<()> {
-    let default = (kind == Kind::Directory).then_some(DEFAULT_ATTRIBUTE);
-    for attribute in default.into_iter().chain([ACCESS_ATTRIBUTE]) {
+    let default_attribute = (kind == Kind::Directory).then_some(DEFAULT_ATTRIBUTE);
+    for attribute in default_attribute.into_iter().chain([ACCESS_ATTRIBUTE]) {
         match fs::fremovexattr(file, attribute) {
             Err(Errno::NODATA | Errno::NOTSUP) => {}
-            removed => removed?,
+            result => result?,
         }
     }
     Ok(())
@@ -131,6 +135,7 @@ mod tests {
             ("the mask limits a user", 0o646, acl(&[(NAMED_USER, 7), (OWNING_GROUP, 7)]), 0o644),
             ("one user may also write", 0o2775, acl(&[(NAMED_USER, 7), (OWNING_GROUP, 5)]), 0o2755),
         ];
+
         for (case, mode, acl, expected) in cases {
             assert_eq!(acl.narrow(mode), expected, "{case}");
         }

@@ -1,19 +1,19 @@
-//! Finds archives, and reads their manifests and files.
+//! Finds archives (directories stored in a bucket by `bulkhead archive`), and reads their manifests and files.
 
 use crate::{
     Bucket, Error, RawPath, Result,
     bucket::etag,
     limits::{ARCHIVES_LISTED_MAX, HEADER_BYTES_MAX},
     manifest::{self, Entry, Header, Kind, Summary, Totals},
-    names::{MANIFEST_SUFFIX, Name},
+    names::{ArchiveName, MANIFEST_SUFFIX},
     objects::Sink,
-    pipeline::{batches, in_order},
+    pipeline::{batches, process_in_order},
 };
 use bulkhead_model::text::count;
 use bulkhead_pieces::{
     frame::Encoding,
     limits::BATCH_BYTES_MAX,
-    messages::{Fetched, GetObjects, Outcomes},
+    messages::{FetchedObject, GetObjects, Outcomes},
 };
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -23,75 +23,82 @@ use std::{
     io::{BufReader, Seek as _, Write as _},
 };
 
-/// The start of an archive manifest. The archive may be unfinished.
-pub(crate) struct Head {
-    pub name: Name,
+/// The header and object metadata of an archive's manifest, which lists the archive's files. The archive may be
+/// unfinished.
+pub(crate) struct ManifestHead {
+    pub name: ArchiveName,
     pub header: Header,
     pub header_len: u64,
     pub etag: String,
     size: u64,
 }
 
-impl Head {
-    pub fn find(bucket: &Bucket, name: &Name) -> Result<Option<Self>> {
-        let (response, size) = match bucket.range(&name.manifest(), 0..HEADER_BYTES_MAX) {
-            Err(error) if error.is(&["NoSuchKey"]) => return Ok(None),
-            Err(error) if error.is(&["InvalidRange"]) => return Err(Error::Manifest("the object is empty".into())),
-            other => other.map_err(|error| error.in_manifest(bucket.url(&name.0)))?,
+impl ManifestHead {
+    pub fn find(bucket: &Bucket, name: &ArchiveName) -> Result<Option<Self>> {
+        let (response, size) = match bucket.get_range(&name.manifest_key(), 0..HEADER_BYTES_MAX) {
+            Err(error) if error.has_code(&["NoSuchKey"]) => return Ok(None),
+            Err(error) if error.has_code(&["InvalidRange"]) => {
+                return Err(Error::Manifest("the object is empty".into()));
+            }
+            other => other.map_err(|error| error.with_manifest_advice(bucket.url(&name.0)))?,
         };
+
         let (header, header_len) = Header::parse(response.body())?;
         Ok(Some(Self { name: name.clone(), header, header_len, etag: etag(&response)?, size }))
     }
 
     pub fn get(bucket: &Bucket, name: &str) -> Result<Self> {
-        Self::find(bucket, &Name::new(name)?)?.ok_or_else(|| Error::NoArchive(bucket.url(name)))
+        Self::find(bucket, &ArchiveName::new(name)?)?.ok_or_else(|| Error::NoArchive(bucket.url(name)))
     }
 }
 
 /// A finished archive.
 pub struct Archive<'b> {
     pub(crate) bucket: &'b Bucket,
-    pub(crate) head: Head,
+    pub(crate) head: ManifestHead,
     pub(crate) summary: Summary,
-    /// A temporary copy of the lines after the header.
-    lines: File,
+    /// A temporary copy of the manifest's lines after the header.
+    manifest_lines: File,
 }
 
 impl<'b> Archive<'b> {
     pub fn open(bucket: &'b Bucket, name: &str) -> Result<Self> {
-        Self::load(bucket, Head::get(bucket, name)?)
+        Self::load(bucket, ManifestHead::get(bucket, name)?)
     }
 
-    pub(crate) fn load(bucket: &'b Bucket, head: Head) -> Result<Self> {
+    pub(crate) fn load(bucket: &'b Bucket, head: ManifestHead) -> Result<Self> {
         let Some(summary) = head.header.summary.clone() else {
             return Err(Error::Conflict(format!(
-                "the archive {0} is unfinished; run `bulkhead archive create` again to finish it, or `bulkhead archive delete --unfinished` to delete \
-                 every object under {0}/",
+                "the archive {0} is unfinished; run `bulkhead archive create` again to finish it, or `bulkhead archive \
+                 delete --unfinished` to delete every object under {0}/",
                 bucket.url(&head.name.0)
             )));
         };
-        let mut lines = tempfile::tempfile().map_err(Error::Scratch)?;
+
+        let mut manifest_lines = tempfile::tempfile().map_err(Error::TempFile)?;
         let mut digest = Sha256::new();
-        let downloaded = bucket.download(&head.name.manifest(), head.header_len, head.size, &mut |bytes| {
+        let download_result = bucket.download(&head.name.manifest_key(), head.header_len, head.size, &mut |bytes| {
             digest.update(bytes);
-            lines.write_all(bytes).map_err(Error::Scratch)
+            manifest_lines.write_all(bytes).map_err(Error::TempFile)
         });
-        downloaded.map_err(|error| error.in_manifest(bucket.url(&head.name.0)))?;
+
+        download_result.map_err(|error| error.with_manifest_advice(bucket.url(&head.name.0)))?;
         manifest::check_digest(&summary, digest)?;
-        Ok(Self { bucket, head, summary, lines })
+        Ok(Self { bucket, head, summary, manifest_lines })
     }
 
-    /// Only one of these iterators can be used at a time.
+    /// Iterates over the manifest's entries. Only one of these iterators can be used at a time.
     pub fn entries(&self) -> Result<impl Iterator<Item = Result<Entry>>> {
-        (&self.lines).rewind().map_err(Error::Scratch)?;
-        Ok(manifest::entries(BufReader::new(&self.lines)))
+        (&self.manifest_lines).rewind().map_err(Error::TempFile)?;
+        Ok(manifest::entries(BufReader::new(&self.manifest_lines)))
     }
 
     pub(crate) fn files(&self) -> Result<impl Iterator<Item = Result<Entry>>> {
         Ok(self.entries()?.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.kind != Kind::File)))
     }
 
-    /// Compares the files with a listing of their objects, without reading them.
+    /// Returns whether every file in the manifest has an object with a matching ETag. Lists the objects without reading
+    /// them.
     fn has_all_files(&self) -> Result<bool> {
         let name = &self.head.name;
         let expected = self.files()?.map(|file| file.map(|file| (name.key(&file.path), file.etag)));
@@ -102,6 +109,7 @@ impl<'b> Archive<'b> {
                 return Ok(false);
             }
         }
+
         Ok(expected.is_empty())
     }
 
@@ -109,26 +117,33 @@ impl<'b> Archive<'b> {
     pub fn verify(&self) -> Result<Totals> {
         let monitor = &self.bucket.monitor;
         let mut totals = Totals::default();
-        self.report_gaps(|_| true)?;
-        monitor.total.add(self.summary.totals.bytes);
+        self.report_unarchived_paths(|_| true)?;
+        monitor.total_bytes.add(self.summary.totals.bytes);
+
         let check = |files: Vec<Entry>| {
-            let fetched = self.prefetch(files.iter())?;
-            let mut intact = Vec::new();
+            let prefetched = self.prefetch(files.iter())?;
+            let mut intact_files = Vec::new();
             for file in files {
-                intact
-                    .extend(monitor.tolerate(&file.path, self.read(&file, &fetched, &mut |_| Ok(())))?.map(|()| file));
+                intact_files.extend(
+                    monitor
+                        .report_file_error(&file.path, self.read(&file, &prefetched, &mut |_| Ok(())))?
+                        .map(|()| file),
+                );
             }
-            Ok(intact)
+
+            Ok(intact_files)
         };
-        in_order(batches(self.files()?, |file| file.size), check, |intact| {
-            intact.iter().for_each(|file| totals.add(file));
+
+        process_in_order(batches(self.files()?, |file| file.size), check, |intact_files| {
+            intact_files.iter().for_each(|file| totals.add(file));
             Ok(())
         })?;
         Ok(totals)
     }
 
-    /// Reports the selected paths that `create` could not read as problems, and warns of files that changed meanwhile.
-    pub(crate) fn report_gaps(&self, is_selected: impl Fn(&RawPath) -> bool) -> Result<()> {
+    /// Reports a problem for each selected path that `create` could not read, and warns of files that changed while
+    /// they were archived.
+    pub(crate) fn report_unarchived_paths(&self, is_selected: impl Fn(&RawPath) -> bool) -> Result<()> {
         let Summary { problem_count, unreadable, .. } = &self.summary;
         let monitor = &self.bucket.monitor;
         if *problem_count == 0 {
@@ -138,71 +153,81 @@ impl<'b> Archive<'b> {
         let mut changed_count = 0;
         for entry in self.entries()? {
             let entry = entry?;
-            changed_count += u64::from(entry.was_changing());
-            if entry.was_changing() && is_selected(&entry.path) {
-                monitor.note(&format!("Warning: {} changed while it was archived.", entry.path));
+            changed_count += u64::from(entry.changed_while_read());
+            if entry.changed_while_read() && is_selected(&entry.path) {
+                monitor.print_message(&format!("Warning: {} changed while it was archived.", entry.path));
             }
         }
+
         for path in unreadable.iter().filter(|path| is_selected(path)) {
-            monitor.problem(
+            monitor.report_problem(
                 path,
                 &"the contents are missing, because they could not be read when the archive was created",
             );
         }
 
-        // Any selection may include a path that is not listed.
-        let unlisted = problem_count.saturating_sub(changed_count + unreadable.len() as u64);
-        if unlisted > 0 {
+        // The summary lists only some of the unreadable paths. Report the rest regardless of the selection, because any
+        // of them could be selected.
+        let unlisted_count = problem_count.saturating_sub(changed_count + unreadable.len() as u64);
+        if unlisted_count > 0 {
             let message = format!(
                 "the archive lacks {} that it does not list, because reading failed when it was created",
-                count(unlisted, "path")
+                count(unlisted_count, "path")
             );
-            monitor.problem(&self.bucket.url(&self.head.name.0), &message);
+            monitor.report_problem(&self.bucket.url(&self.head.name.0), &message);
         }
+
         Ok(())
     }
 
-    /// Fetches the files of a batch in one request, by key. [`Self::read`] retries those that fail, and reports the error.
+    /// Fetches the small files of a batch in one request, and returns their contents by key. Files that fail are
+    /// omitted; [`Self::read`] downloads them separately and reports any error.
     pub(crate) fn prefetch<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> Result<BTreeMap<String, Bytes>> {
-        let small = entries.filter(|entry| entry.kind == Kind::File && entry.size <= BATCH_BYTES_MAX as u64);
-        let request = GetObjects { keys: small.map(|file| self.head.name.key(&file.path)).collect() };
+        let small_files = entries.filter(|entry| entry.kind == Kind::File && entry.size <= BATCH_BYTES_MAX as u64);
+        let request = GetObjects { keys: small_files.map(|file| self.head.name.key(&file.path)).collect() };
         if request.keys.len() < 2 {
             return Ok(BTreeMap::new());
         }
-        let Outcomes::<Fetched> { items } = self.bucket.post("bulkhead-get", &request, Encoding::Plain).message()?;
+        let Outcomes::<FetchedObject> { items } =
+            self.bucket.post("bulkhead-get", &request, Encoding::Plain).send_and_decode()?;
         Ok(request.keys.into_iter().zip(items).filter_map(|(key, item)| Some((key, item.ok()?.bytes))).collect())
     }
 
-    /// The bytes that `sink` received are verified only once this function has succeeded.
-    pub(crate) fn read(&self, file: &Entry, fetched: &BTreeMap<String, Bytes>, sink: Sink<'_>) -> Result<()> {
+    /// Passes a file's contents to `sink`. The hash is checked at the end, so the bytes can be trusted only if this
+    /// function succeeds.
+    pub(crate) fn read(&self, file: &Entry, prefetched: &BTreeMap<String, Bytes>, sink: Sink<'_>) -> Result<()> {
         let key = self.head.name.key(&file.path);
         let mut hasher = blake3::Hasher::new();
         let mut receive = |bytes: &[u8]| {
             hasher.update(bytes);
-            self.bucket.monitor.done.add(bytes.len() as u64);
+            self.bucket.monitor.done_bytes.add(bytes.len() as u64);
             sink(bytes)
         };
-        match fetched.get(&key) {
+
+        match prefetched.get(&key) {
             Some(bytes) => receive(bytes)?,
             None => self.bucket.download(&key, 0, file.size, &mut receive)?,
         }
+
         if (hasher.count(), &*hasher.finalize().to_hex()) == (file.size, &*file.blake3) {
             Ok(())
         } else {
-            Err(Error::Content)
+            Err(Error::ContentMismatch)
         }
     }
 }
 
-/// The URLs and headers of the archives whose names start with `prefix`, oldest first. Does not search inside the archives that it finds.
+/// Returns the URLs and headers of the archives whose names start with `prefix`, oldest first. Does not search inside
+/// the archives that it finds.
 ///
-/// The flag is set if a file is missing or was replaced, or the list of files is damaged.
+/// The boolean is true if a file is missing or was replaced, or the list of files is damaged.
 pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>> {
     let mut names = BTreeSet::new();
-    let mut found = Vec::new();
+    let mut archives = Vec::new();
     search(bucket, prefix, &mut names)?;
-    let inspect = |name: Name| -> Result<_> {
-        let Some(head) = Head::find(bucket, &name)? else { return Ok(None) };
+
+    let inspect = |name: ArchiveName| -> Result<_> {
+        let Some(head) = ManifestHead::find(bucket, &name)? else { return Ok(None) };
         let header = head.header.clone();
         let is_damaged = header.summary.is_some()
             && match Archive::load(bucket, head).and_then(|archive| archive.has_all_files()) {
@@ -211,21 +236,29 @@ pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>
             };
         Ok(Some((header, is_damaged)))
     };
-    let read = |name: String| Ok((bucket.url(&name), inspect(Name(name))));
-    in_order(names.into_iter().map(Ok), read, |(url, head)| {
+
+    let read = |name: String| Ok((bucket.url(&name), inspect(ArchiveName(name))));
+    process_in_order(names.into_iter().map(Ok), read, |(url, head)| {
         match head {
-            Err(error @ Error::Manifest(_)) => bucket.monitor.problem(&url, &error),
-            head => found.extend(
-                bucket.monitor.tolerate(&url, head)?.flatten().map(|(header, is_damaged)| (url, header, is_damaged)),
+            Err(error @ Error::Manifest(_)) => bucket.monitor.report_problem(&url, &error),
+            head => archives.extend(
+                bucket
+                    .monitor
+                    .report_file_error(&url, head)?
+                    .flatten()
+                    .map(|(header, is_damaged)| (url, header, is_damaged)),
             ),
         }
+
         Ok(())
     })?;
-    found.sort_by_key(|(_, header, _)| header.started);
-    Ok(found)
+
+    archives.sort_by_key(|(_, header, _)| header.started);
+    Ok(archives)
 }
 
-/// Whether objects with these ETags can have the same contents. Copying a multipart object onto itself changes its ETag.
+/// Whether objects with these ETags can have the same contents. Copying a multipart object onto itself changes its
+/// ETag.
 fn may_be_same(etag: &str, other: &str) -> bool {
     etag == other || etag.contains('-') || other.contains('-')
 }
@@ -234,19 +267,25 @@ fn search(bucket: &Bucket, prefix: &str, names: &mut BTreeSet<String>) -> Result
     for page in bucket.listing(prefix).query("delimiter", "/").pages() {
         let page = page?;
         names.extend(
-            page.files.iter().filter_map(|file| Some(Name::new(file.key.strip_suffix(MANIFEST_SUFFIX)?).ok()?.0)),
+            page.entries
+                .iter()
+                .filter_map(|file| Some(ArchiveName::new(file.key.strip_suffix(MANIFEST_SUFFIX)?).ok()?.0)),
         );
+
         if names.len() > ARCHIVES_LISTED_MAX {
             return Err(Error::Usage(format!(
                 "more than {ARCHIVES_LISTED_MAX} archives match; specify a longer prefix"
             )));
         }
+
         // An archive manifest sorts before its archive's files.
-        for below in page.prefixes {
-            if below.len() > prefix.len() && Name::new(&below).is_ok_and(|name| !names.contains(&name.0)) {
-                search(bucket, &below, names)?;
+        for subprefix in page.prefixes {
+            if subprefix.len() > prefix.len() && ArchiveName::new(&subprefix).is_ok_and(|name| !names.contains(&name.0))
+            {
+                search(bucket, &subprefix, names)?;
             }
         }
     }
+
     Ok(())
 }

@@ -3,7 +3,10 @@
 use crate::{
     Error, Monitor, Profile, Result,
     credentials::Credentials,
-    limits::{REQUEST_TIMEOUT, RESPONSE_BYTES_MAX, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, TRIES, TRIES_WHILE_UNAVAILABLE},
+    limits::{
+        ATTEMPTS_MAX, ATTEMPTS_WHILE_UNAVAILABLE_MAX, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX, RETRY_PAUSE_MAX,
+        RETRY_PAUSE_MIN,
+    },
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_pieces::frame::{self, Encoding};
@@ -13,7 +16,7 @@ use bulkhead_s3_client::{
 };
 use bulkhead_service::{
     Env,
-    client::{ClientError, OutsideClient},
+    client::{ClientError, ExternalClient},
     tls,
 };
 use bytes::Bytes;
@@ -31,30 +34,32 @@ pub struct Bucket {
     pub(crate) name: String,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) env: Env,
-    /// Held while a file is transferred in parallel parts, which bounds memory.
-    pub(crate) large_transfer: Arc<Mutex<()>>,
+    /// Locked while a file is transferred in parallel parts. Only one such transfer runs at a time, to limit memory
+    /// use.
+    pub(crate) large_transfer_lock: Arc<Mutex<()>>,
     profile: Arc<Profile>,
-    client: OutsideClient,
+    client: ExternalClient,
     runtime: Handle,
-    /// An endpoint that has never answered is probably wrong, and is not waited for.
-    has_answered: Arc<AtomicBool>,
+    /// Whether the endpoint has ever responded. If not, its address is probably wrong, and connection failures are
+    /// retried only briefly.
+    has_responded: Arc<AtomicBool>,
 }
 
 impl Bucket {
-    /// Sends no request.
+    /// Creates a client for the bucket. Sends no request.
     pub fn new(profile: Profile, name: &str, monitor: Arc<Monitor>, env: Env) -> Result<Self> {
         let roots = || profile.ca_bundle.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
         let roots = profile.origin.starts_with("https:").then(roots).transpose();
-        let client = OutsideClient::new(roots.map_err(|error| Error::Usage(error.to_string()))?);
-        let (large_transfer, has_answered) = Default::default();
+        let client = ExternalClient::new(roots.map_err(|error| Error::Usage(error.to_string()))?);
+        let (large_transfer_lock, has_responded) = Default::default();
         let name = name.into();
         let profile = profile.into();
         let runtime = Handle::current();
-        Ok(Self { name, monitor, env, large_transfer, profile, client, runtime, has_answered })
+        Ok(Self { name, monitor, env, large_transfer_lock, profile, client, runtime, has_responded })
     }
 
-    /// Another bucket at the same endpoint.
-    pub fn sibling(&self, name: &str) -> Self {
+    /// Returns a client for another bucket at the same endpoint.
+    pub fn with_bucket_name(&self, name: &str) -> Self {
         Self { name: name.into(), ..self.clone() }
     }
 
@@ -62,30 +67,35 @@ impl Bucket {
         format!("s3://{}/{key}", self.name)
     }
 
-    /// An empty key addresses the bucket.
-    pub(crate) fn call<'c>(&'c self, method: Method, key: &'c str) -> Call<'c> {
-        Call { bucket: self, key, request: Request::new(method, &self.name, key) }
+    /// Starts building a request. An empty key addresses the bucket itself.
+    pub(crate) fn call<'c>(&'c self, method: Method, key: &'c str) -> RequestBuilder<'c> {
+        RequestBuilder { bucket: self, key, request: Request::new(method, &self.name, key) }
     }
 
-    /// A `POST` of the archive protocol.
-    pub(crate) fn post(&self, call: &'static str, message: &impl Serialize, encoding: Encoding) -> Call<'_> {
-        self.call(Method::POST, "").query(call, "").body(frame::encode(message, encoding))
+    /// Builds a `POST` for one of Bulkhead's extensions to S3. `operation` is the query parameter that selects it.
+    pub(crate) fn post(
+        &self,
+        operation: &'static str,
+        message: &impl Serialize,
+        encoding: Encoding,
+    ) -> RequestBuilder<'_> {
+        self.call(Method::POST, "").query(operation, "").body(frame::encode(message, encoding))
     }
 
-    pub(crate) fn back_off(&self, tries: u32) {
-        let pause = RETRY_PAUSE_MIN.saturating_mul(2_u32.saturating_pow(tries)).min(RETRY_PAUSE_MAX);
+    pub(crate) fn back_off(&self, attempts: u32) {
+        let pause = RETRY_PAUSE_MIN.saturating_mul(2_u32.saturating_pow(attempts)).min(RETRY_PAUSE_MAX);
         self.runtime.block_on(async { tokio::time::sleep(pause + self.env.rng.jitter(pause / 2)).await });
     }
 }
 
 #[derive(Clone)]
-pub(crate) struct Call<'c> {
+pub(crate) struct RequestBuilder<'c> {
     bucket: &'c Bucket,
     key: &'c str,
     request: Request,
 }
 
-impl Call<'_> {
+impl RequestBuilder<'_> {
     pub fn query(self, name: &'static str, value: impl ToString) -> Self {
         Self { request: self.request.query(name, &value.to_string()), ..self }
     }
@@ -95,7 +105,7 @@ impl Call<'_> {
     }
 
     /// Requires that the object has this ETag, or with `None` that no object exists.
-    pub fn expecting(self, etag: Option<&str>) -> Self {
+    pub fn if_etag(self, etag: Option<&str>) -> Self {
         match etag {
             Some(etag) => self.header("if-match", format!("\"{etag}\"")),
             None => self.header("if-none-match", "*".into()),
@@ -110,49 +120,53 @@ impl Call<'_> {
         Self { request: self.request.body(body), ..self }
     }
 
-    /// Returns a successful response. The request may be executed more than once.
+    /// Sends the request, with retries, and returns a successful response. The request may be executed more than once.
     pub fn send(&self) -> Result<Response<Bytes>> {
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
-            tries += 1;
-            let answer = self.attempt(self.bucket.profile.credentials.get(self.bucket.env.clock.wall())?);
-            let has_answered = self.bucket.has_answered.fetch_or(answer.is_ok(), Relaxed);
-            let tries_max = match &answer {
-                Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => TRIES_WHILE_UNAVAILABLE,
-                Ok(response) if responses::is_retryable(response.status(), response.body()) => TRIES,
-                Err(ClientError::Unreachable(_)) if has_answered => TRIES_WHILE_UNAVAILABLE,
-                Ok(_) | Err(ClientError::Untrusted(_) | ClientError::Unusable(_)) => 1,
-                Err(_) => TRIES,
+            attempts += 1;
+            let response = self.attempt(self.bucket.profile.credentials.get(self.bucket.env.clock.wall())?);
+            let has_responded = self.bucket.has_responded.fetch_or(response.is_ok(), Relaxed);
+            let max_attempts = match &response {
+                Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => ATTEMPTS_WHILE_UNAVAILABLE_MAX,
+                Ok(response) if responses::is_retryable(response.status(), response.body()) => ATTEMPTS_MAX,
+                Err(ClientError::Unreachable(_)) if has_responded => ATTEMPTS_WHILE_UNAVAILABLE_MAX,
+                Ok(_) | Err(ClientError::Untrusted(_) | ClientError::InvalidRequest(_)) => 1,
+                Err(_) => ATTEMPTS_MAX,
             };
-            let error = match answer {
+
+            let error = match response {
                 Ok(response) if response.status().is_success() => return Ok(response),
-                Ok(response) => self.refused(&response),
+                Ok(response) => self.rejection_error(&response),
                 Err(source) => {
                     let endpoint = self.bucket.profile.origin.clone();
                     Error::Connection { request: self.describe(), endpoint, source: source.into() }
                 }
             };
-            if tries >= tries_max {
+
+            if attempts >= max_attempts {
                 return Err(error);
             }
-            if tries == TRIES {
-                self.bucket.monitor.note(&format!("Retrying: {error}"));
+            if attempts == ATTEMPTS_MAX {
+                self.bucket.monitor.print_message(&format!("Retrying: {error}"));
             }
-            self.bucket.back_off(tries);
+            self.bucket.back_off(attempts);
         }
     }
 
-    /// Sends the request, and decodes a message of the archive protocol.
-    pub fn message<T: DeserializeOwned>(&self) -> Result<T> {
-        frame::decode(self.send()?.body()).map_err(|_| Error::Response("message"))
+    /// Sends the request, and decodes the binary response of one of Bulkhead's extensions to S3.
+    pub fn send_and_decode<T: DeserializeOwned>(&self) -> Result<T> {
+        frame::decode(self.send()?.body()).map_err(|_| Error::InvalidResponse("message"))
     }
 
     /// Sends the request, and parses an XML document with this root element.
-    pub fn document<T: DeserializeOwned>(&self, root: &'static str) -> Result<T> {
+    pub fn send_and_parse_xml<T: DeserializeOwned>(&self, root: &'static str) -> Result<T> {
         let response = self.send()?;
-        match responses::element(response.body()).as_deref() {
-            Some("Error") => Err(self.refused(&response)),
-            found => responses::parse(response.body()).filter(|_| found == Some(root)).ok_or(Error::Response(root)),
+        match responses::root_element_name(response.body()).as_deref() {
+            Some("Error") => Err(self.rejection_error(&response)),
+            actual_root => responses::parse(response.body())
+                .filter(|_| actual_root == Some(root))
+                .ok_or(Error::InvalidResponse(root)),
         }
     }
 
@@ -168,28 +182,28 @@ impl Call<'_> {
             request.headers_mut().insert(http::header::CONTENT_LENGTH, body_len.into());
         }
 
-        monitor.sent.add(body_len as u64);
+        monitor.sent_bytes.add(body_len as u64);
         runtime.block_on(client.call(request, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX))
     }
 
     fn describe(&self) -> String {
-        let bare = self.request.valueless_parameters().find(|name| *name != "prefix");
+        let subresource = self.request.valueless_parameters().find(|name| *name != "prefix");
         format!(
             "{} {}{}",
             self.request.method(),
             self.bucket.url(self.key),
-            bare.map(|name| format!("?{name}")).unwrap_or_default()
+            subresource.map(|name| format!("?{name}")).unwrap_or_default()
         )
     }
 
-    fn refused(&self, response: &Response<Bytes>) -> Error {
-        let S3Error { mut code, mut message, .. } = responses::error(response.body());
+    fn rejection_error(&self, response: &Response<Bytes>) -> Error {
+        let S3Error { mut code, mut message, .. } = responses::parse_error(response.body());
         let status = response.status();
         if code.is_empty() {
             code = status.canonical_reason().unwrap_or_default().into();
             message = "the response has no details".into();
         }
-        Error::Refused { request: self.describe(), status: status.as_u16(), code, message }
+        Error::Rejected { request: self.describe(), status: status.as_u16(), code, message }
     }
 }
 
@@ -197,9 +211,9 @@ pub fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'r str> 
     response.headers().get(name)?.to_str().ok()
 }
 
-/// Without quotes.
+/// Returns the response's ETag without its quotes.
 pub fn etag(response: &Response<Bytes>) -> Result<String> {
-    Ok(header(response, "etag").ok_or(Error::Response("ETag"))?.trim_matches('"').into())
+    Ok(header(response, "etag").ok_or(Error::InvalidResponse("ETag"))?.trim_matches('"').into())
 }
 
 pub fn md5(bytes: &[u8]) -> [u8; 16] {

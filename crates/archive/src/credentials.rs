@@ -23,11 +23,11 @@ pub enum CredentialSource {
     /// The command runs again shortly before its credentials expire, because an archive can take hours.
     Process {
         command: String,
-        cached: Mutex<Option<Cached>>,
+        cached: Mutex<Option<CachedCredentials>>,
     },
 }
 
-pub struct Cached {
+pub struct CachedCredentials {
     credentials: Credentials,
     /// `None` if the credentials do not expire.
     renew_at: Option<Timestamp>,
@@ -43,38 +43,43 @@ struct ProcessOutput {
 }
 
 impl CredentialSource {
-    pub fn process(command: String) -> Self {
+    pub fn from_process(command: String) -> Self {
         Self::Process { command, cached: Mutex::default() }
     }
 
-    /// Blocks while the command runs, which may prompt the user.
+    /// Returns the current credentials. Blocks while the command runs, which may prompt the user.
     pub fn get(&self, now: Timestamp) -> Result<Credentials> {
         let (command, mut cached) = match self {
             Self::Fixed(credentials) => return Ok(credentials.clone()),
             Self::Process { command, cached } => (command, cached.lock()),
         };
+
         if let Some(fresh) = cached.as_ref().filter(|cached| cached.renew_at.is_none_or(|at| now < at)) {
             return Ok(fresh.credentials.clone());
         }
-        let failed = |why| Error::Usage(format!("the credential_process of the AWS profile {why}"));
-        Ok(cached.insert(run(command, now).map_err(failed)?).credentials.clone())
+
+        let to_error = |reason| Error::Usage(format!("the credential_process of the AWS profile {reason}"));
+        Ok(cached.insert(run(command, now).map_err(to_error)?).credentials.clone())
     }
 }
 
-/// Errors include neither the command nor its output, since both can contain secrets.
-fn run(command: &str, now: Timestamp) -> Result<Cached, String> {
+/// Runs a `credential_process`. Errors include neither the command nor its output, since both can contain secrets.
+fn run(command: &str, now: Timestamp) -> Result<CachedCredentials, String> {
     let output =
         Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::inherit()).stderr(Stdio::inherit()).output();
     let output = output.map_err(|error| format!("cannot be started: {error}"))?;
     if !output.status.success() {
         return Err(format!("failed ({})", output.status));
     }
+
     let parsed = serde_json::from_slice::<ProcessOutput>(&output.stdout).ok().filter(|parsed| parsed.version == 1);
     let parsed = parsed.ok_or("must print a JSON object with Version 1, AccessKeyId and SecretAccessKey")?;
-    let expires = parsed.expiration.map(|text| timestamp(&text).ok_or("printed an invalid Expiration")).transpose()?;
-    let earliest = now.plus(CREDENTIAL_PROCESS_INTERVAL);
-    let renew_at = expires.map(|expires| expires.minus(CREDENTIALS_RENEWAL_MARGIN).max(earliest).min(expires));
-    Ok(Cached { credentials: parsed.credentials, renew_at })
+    let expires_at =
+        parsed.expiration.map(|text| timestamp(&text).ok_or("printed an invalid Expiration")).transpose()?;
+    let earliest_renewal = now.plus(CREDENTIAL_PROCESS_INTERVAL);
+    let renew_at =
+        expires_at.map(|expires_at| expires_at.minus(CREDENTIALS_RENEWAL_MARGIN).max(earliest_renewal).min(expires_at));
+    Ok(CachedCredentials { credentials: parsed.credentials, renew_at })
 }
 
 fn timestamp(text: &str) -> Option<Timestamp> {
@@ -87,19 +92,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_runs_again_only_when_its_credentials_are_about_to_expire() {
+    fn process_reruns_only_when_credentials_are_about_to_expire() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        let source = CredentialSource::process(format!("cat '{}'", file.path().display()));
-        let key_at = |minute: u64, printed: &str| {
-            let rest = r#""Version": 1, "SecretAccessKey": "s", "Expiration": "1970-01-01T01:00:00Z""#;
-            std::fs::write(file.path(), format!(r#"{{"AccessKeyId": "{printed}", {rest}}}"#)).expect("writable");
+        let source = CredentialSource::from_process(format!("cat '{}'", file.path().display()));
+        let key_at = |minute: u64, key_id: &str| {
+            let other_fields = r#""Version": 1, "SecretAccessKey": "s", "Expiration": "1970-01-01T01:00:00Z""#;
+            std::fs::write(file.path(), format!(r#"{{"AccessKeyId": "{key_id}", {other_fields}}}"#)).expect("writable");
             source.get(Timestamp(minute * 60_000)).expect("credentials").access_key_id
         };
         assert_eq!([key_at(0, "a"), key_at(30, "b"), key_at(55, "c"), key_at(55, "d")], ["a", "a", "c", "c"]);
     }
 
     #[test]
-    fn an_error_does_not_repeat_the_output() {
+    fn error_does_not_include_process_output() {
         for (command, reason) in [("echo hidden; exit 3", "failed"), (r#"echo '{"Version": "hidden"}'"#, "must print")]
         {
             let error = run(command, Timestamp(0)).map(drop).expect_err(command);

@@ -4,21 +4,26 @@ use crate::{
     Bucket, Result,
     bucket::{header, md5},
     limits::{INLINE_BYTES_MAX, SAMPLE_PIECES_MAX},
-    pipeline::{batches, in_order},
+    pipeline::{batches, process_in_order},
 };
 use bulkhead_pieces::{FingerprintKey, cut, is_zeros};
-use bulkhead_s3_client::responses::Entry as Listed;
+use bulkhead_s3_client::responses::Entry as ResponseEntry;
 use http::Method;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
-const DOCUMENT: &str = "DeduplicationConfiguration";
+const ROOT_ELEMENT: &str = "DeduplicationConfiguration";
 
-pub fn set(bucket: &Bucket, enabled: bool) -> Result<()> {
-    let body = format!("<{DOCUMENT}><Status>{}</Status></{DOCUMENT}>", if enabled { "Enabled" } else { "Disabled" });
-    // A server that ignores the parameter would treat the PUT as CreateBucket.
-    is_enabled(bucket).map(drop).or_else(|error| if error.is(&["AccessDenied"]) { Ok(()) } else { Err(error) })?;
+pub fn set_enabled(bucket: &Bucket, enabled: bool) -> Result<()> {
+    let body =
+        format!("<{ROOT_ELEMENT}><Status>{}</Status></{ROOT_ELEMENT}>", if enabled { "Enabled" } else { "Disabled" });
+    // Read the setting first to check that the server supports it. A server that ignores the parameter would treat the
+    // PUT as CreateBucket.
+    is_enabled(bucket)
+        .map(drop)
+        .or_else(|error| if error.has_code(&["AccessDenied"]) { Ok(()) } else { Err(error) })?;
+
     bucket
         .call(Method::PUT, "")
         .query("deduplication", "")
@@ -34,11 +39,12 @@ pub(crate) fn is_enabled(bucket: &Bucket) -> Result<bool> {
         #[serde(rename = "Status", default)]
         status: String,
     }
-    let Configuration { status } = bucket.call(Method::GET, "").query("deduplication", "").document(DOCUMENT)?;
+    let Configuration { status } =
+        bucket.call(Method::GET, "").query("deduplication", "").send_and_parse_xml(ROOT_ELEMENT)?;
     Ok(status == "Enabled")
 }
 
-/// Only the owner's account is told the sizes.
+/// A bucket's deduplication status. The server reports the sizes only to the owner's account.
 #[derive(Debug, Serialize)]
 pub struct Status {
     pub enabled: bool,
@@ -64,75 +70,85 @@ pub struct Estimate {
     pub estimated_stored_bytes: u64,
 }
 
-/// Downloads the current objects under `prefix`, and counts their distinct pieces. Objects that cannot be deduplicated or read count in full.
+/// Estimates the stored size after deduplication, by downloading the current objects under `prefix` and counting their
+/// distinct pieces (content-defined units of deduplication). Objects that cannot be deduplicated or read count with
+/// their full size.
 pub fn estimate(bucket: &Bucket, prefix: &str) -> Result<Estimate> {
     let sample = Mutex::default();
     let mut total = Estimate::default();
-    let scan_all = |objects: Vec<Listed>| {
-        let sizes = |object: &Listed| {
-            let mut scanned = 0;
-            bucket.monitor.tolerate(&object.key.escape_debug(), scan(bucket, object, &sample, &mut scanned))?;
-            Ok((object.size, object.size.saturating_sub(scanned)))
+    let scan_all = |objects: Vec<ResponseEntry>| {
+        let sizes = |object: &ResponseEntry| {
+            let mut scanned_bytes = 0;
+            bucket
+                .monitor
+                .report_file_error(&object.key.escape_debug(), scan(bucket, object, &sample, &mut scanned_bytes))?;
+            Ok((object.size, object.size.saturating_sub(scanned_bytes)))
         };
         objects.iter().map(sizes).collect::<Result<Vec<_>>>()
     };
-    in_order(batches(bucket.listing(prefix).items(), |object| object.size), scan_all, |sizes| {
-        for (size, unscanned) in sizes {
+
+    process_in_order(batches(bucket.listing(prefix).items(), |object| object.size), scan_all, |sizes| {
+        for (size, unscanned_bytes) in sizes {
             total.objects += 1;
             total.logical_bytes += size;
-            total.estimated_stored_bytes += unscanned;
+            total.estimated_stored_bytes += unscanned_bytes;
         }
         Ok(())
     })?;
-    total.estimated_stored_bytes = total.logical_bytes.min(total.estimated_stored_bytes + sample.lock().bytes());
+
+    total.estimated_stored_bytes =
+        total.logical_bytes.min(total.estimated_stored_bytes + sample.lock().estimated_bytes());
     Ok(total)
 }
 
-fn scan(bucket: &Bucket, object: &Listed, sample: &Mutex<Sample>, scanned: &mut u64) -> Result<()> {
+fn scan(bucket: &Bucket, object: &ResponseEntry, sample: &Mutex<PieceSample>, scanned_bytes: &mut u64) -> Result<()> {
     if object.size <= INLINE_BYTES_MAX
         || header(&bucket.call(Method::HEAD, &object.key).send()?, "x-amz-server-side-encryption")
             .is_some_and(|kind| kind != "AES256")
     {
         return Ok(());
     }
+
     let mut data = Vec::new();
     bucket.download(&object.key, 0, object.size, &mut |bytes| {
-        bucket.monitor.done.add(bytes.len() as u64);
+        bucket.monitor.done_bytes.add(bytes.len() as u64);
         data.extend_from_slice(bytes);
-        let mut used = 0;
-        for piece in cut(&data, *scanned + data.len() as u64 == object.size) {
-            used += piece.len();
+        let mut consumed_bytes = 0;
+        for piece in cut(&data, *scanned_bytes + data.len() as u64 == object.size) {
+            consumed_bytes += piece.len();
             if !is_zeros(piece) {
                 let hash = FingerprintKey([0; 32]).fingerprint(piece).prefix();
                 sample.lock().add(hash, piece.len() as u64);
             }
         }
-        data.drain(..used);
-        *scanned += used as u64;
+
+        data.drain(..consumed_bytes);
+        *scanned_bytes += consumed_bytes as u64;
         Ok(())
     })
 }
 
-/// The lengths of the distinct pieces whose hashes end in `bits` zeros. Sampling by hash keeps either all copies of a piece or none.
+/// A sample of the distinct pieces: the lengths of those whose hashes end in `zero_bits` zero bits. Sampling by hash
+/// keeps either all copies of a piece or none.
 #[derive(Default)]
-struct Sample {
+struct PieceSample {
     lengths: HashMap<u64, u64>,
-    bits: u32,
+    zero_bits: u32,
 }
 
-impl Sample {
+impl PieceSample {
     fn add(&mut self, hash: u64, len: u64) {
-        if hash.trailing_zeros() >= self.bits {
+        if hash.trailing_zeros() >= self.zero_bits {
             self.lengths.insert(hash, len);
         }
         if self.lengths.len() > SAMPLE_PIECES_MAX {
-            self.bits += 1;
-            self.lengths.retain(|hash, _| hash.trailing_zeros() >= self.bits);
+            self.zero_bits += 1;
+            self.lengths.retain(|hash, _| hash.trailing_zeros() >= self.zero_bits);
         }
     }
 
-    fn bytes(&self) -> u64 {
-        self.lengths.values().sum::<u64>() << self.bits
+    fn estimated_bytes(&self) -> u64 {
+        self.lengths.values().sum::<u64>() << self.zero_bits
     }
 }
 
@@ -141,15 +157,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bounded_sample_estimates_the_distinct_bytes() {
-        let mut sample = Sample::default();
+    fn bounded_sample_estimates_distinct_bytes() {
+        let mut sample = PieceSample::default();
         for piece in (0..30_000_u32).cycle().take(90_000) {
             sample.add(FingerprintKey([0; 32]).fingerprint(&piece.to_be_bytes()).prefix(), 10);
         }
+
         assert!(
-            sample.lengths.len() <= SAMPLE_PIECES_MAX && (270_000..330_000).contains(&sample.bytes()),
+            sample.lengths.len() <= SAMPLE_PIECES_MAX && (270_000..330_000).contains(&sample.estimated_bytes()),
             "{}",
-            sample.bytes()
+            sample.estimated_bytes()
         );
     }
 }

@@ -1,15 +1,16 @@
-//! Deletes an archive. Every deletion is conditional on an ETag and specifies no version, so objects with other contents and locked versions remain.
+//! Deletes an archive. Every deletion is conditional on an ETag and specifies no version, so objects with other
+//! contents and locked versions remain.
 //!
 //! The archive manifest is deleted last, so that an interrupted deletion can be run again.
 
 use crate::{
     Archive, Bucket, Error, RawPath, Result,
-    archive::Head,
+    archive::ManifestHead,
     bucket::{header, md5},
     create::claim,
     manifest::Entry,
-    names::Name,
-    pipeline::{batches, in_order},
+    names::ArchiveName,
+    pipeline::{batches, process_in_order},
 };
 use bulkhead_s3_client::responses::{Entry as Listed, S3Error};
 use http::Method;
@@ -18,10 +19,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Serialize)]
-pub struct Deleted {
-    /// The bucket keeps the objects as old versions.
+pub struct DeleteReport {
+    /// Whether the bucket is versioned and therefore keeps the deleted objects as noncurrent versions.
     pub versions_remain: bool,
-    /// Objects that did not belong to the archive remain under its prefix.
+    /// Whether objects that did not belong to the archive remain under its prefix.
     pub other_objects_remain: bool,
 }
 
@@ -36,12 +37,12 @@ pub enum Scope {
     Forced,
 }
 
-pub fn delete(bucket: &Bucket, name: &str, scope: Scope) -> Result<Deleted> {
-    let archive_name = Name::new(name)?;
+pub fn delete(bucket: &Bucket, name: &str, scope: Scope) -> Result<DeleteReport> {
+    let archive_name = ArchiveName::new(name)?;
     let etag = match scope {
         Scope::Listed => remove_listed(&Archive::open(bucket, name)?)?,
         Scope::Unfinished => {
-            let head = Head::get(bucket, name)?;
+            let head = ManifestHead::get(bucket, name)?;
             if head.header.summary.is_some() {
                 let url = bucket.url(&archive_name.0);
                 return Err(Error::Conflict(format!("the archive {url} is finished; to delete it, omit --unfinished")));
@@ -49,44 +50,46 @@ pub fn delete(bucket: &Bucket, name: &str, scope: Scope) -> Result<Deleted> {
             remove_prefix(bucket, &archive_name, head.header.directory, &head.etag)?
         }
         Scope::Forced => {
-            let etag = bucket.etag(&archive_name.manifest())?.ok_or_else(|| Error::NoArchive(bucket.url(name)))?;
+            let etag = bucket.etag(&archive_name.manifest_key())?.ok_or_else(|| Error::NoArchive(bucket.url(name)))?;
             remove_prefix(bucket, &archive_name, RawPath::default(), &etag)?
         }
     };
 
-    let versions_remain = match bucket.call(Method::DELETE, &archive_name.manifest()).expecting(Some(&etag)).send() {
-        Err(error) if error.is(&["NoSuchKey"]) => false,
+    let versions_remain = match bucket.call(Method::DELETE, &archive_name.manifest_key()).if_etag(Some(&etag)).send() {
+        Err(error) if error.has_code(&["NoSuchKey"]) => false,
         response => header(&response?, "x-amz-delete-marker") == Some("true"),
     };
-    Ok(Deleted { versions_remain, other_objects_remain: !bucket.is_empty(&archive_name.prefix())? })
+    Ok(DeleteReport { versions_remain, other_objects_remain: !bucket.is_prefix_empty(&archive_name.prefix())? })
 }
 
-/// Returns the ETag of the archive manifest.
+/// Deletes the objects that the archive manifest lists. Returns the ETag of the manifest.
 fn remove_listed(archive: &Archive<'_>) -> Result<String> {
     archive.entries()?.try_for_each(|entry| entry.map(drop))?;
-    archive.bucket.monitor.total.add(archive.summary.totals.bytes);
+    archive.bucket.monitor.total_bytes.add(archive.summary.totals.bytes);
 
-    // Released builds recognise an interrupted deletion by the first file, so no other may be deleted before it.
+    // Delete the first file before any other, because released builds detect an interrupted deletion by checking
+    // whether that file exists.
     let mut files = archive.files()?;
     files.by_ref().take(1).try_for_each(|first| remove_files(archive, &[first?]))?;
-    in_order(batches(files, |_| 0), |batch| remove_files(archive, &batch), Ok)?;
+    process_in_order(batches(files, |_| 0), |batch| remove_files(archive, &batch), Ok)?;
     Ok(archive.head.etag.clone())
 }
 
-/// An object with another ETag is removed too if it still has the file's contents.
+/// Deletes the files' objects. An object with another ETag is deleted too if it still has the file's contents.
 fn remove_files(archive: &Archive<'_>, files: &[Entry]) -> Result<()> {
     let bucket = archive.bucket;
-    let key_of = |file: &Entry| archive.head.name.key(&file.path);
-    let replaced = remove(bucket, files.iter().map(|file| (key_of(file), file.etag.clone())))?;
+    let object_key = |file: &Entry| archive.head.name.key(&file.path);
+    let replaced_keys = remove(bucket, files.iter().map(|file| (object_key(file), file.etag.clone())))?;
 
     for file in files {
-        let key = key_of(file);
-        if !replaced.contains(&key) {
-            bucket.monitor.done.add(file.size);
+        let key = object_key(file);
+        if !replaced_keys.contains(&key) {
+            bucket.monitor.done_bytes.add(file.size);
         } else if let Some(etag) = etag_if_unchanged(archive, file, &key)? {
             remove(bucket, [(key, etag)])?;
         }
     }
+
     Ok(())
 }
 
@@ -94,22 +97,24 @@ fn remove_files(archive: &Archive<'_>, files: &[Entry]) -> Result<()> {
 fn etag_if_unchanged(archive: &Archive<'_>, file: &Entry, key: &str) -> Result<Option<String>> {
     let compare = |etag| archive.read(file, &BTreeMap::new(), &mut |_| Ok(())).map(|()| etag);
     match archive.bucket.etag(key).and_then(compare) {
-        Err(Error::Content | Error::Refused { status: 404 | 416, .. }) => Ok(None),
+        Err(Error::ContentMismatch | Error::Rejected { status: 404 | 416, .. }) => Ok(None),
         other => other,
     }
 }
 
-/// Returns the ETag of the claim that has replaced the archive manifest.
-fn remove_prefix(bucket: &Bucket, name: &Name, directory: RawPath, etag: &str) -> Result<String> {
-    // A `create` that is still running must not finish with files missing.
-    let claim = claim::take(bucket, name, directory, Some(etag))?;
+/// Deletes all objects under the archive's prefix. Returns the ETag of the claim (a header-only manifest) that has
+/// replaced the archive manifest.
+fn remove_prefix(bucket: &Bucket, name: &ArchiveName, directory: RawPath, etag: &str) -> Result<String> {
+    // Take over the claim first, so that a `create` that is still running cannot finish an archive whose files were
+    // deleted.
+    let claim = claim::write_claim(bucket, name, directory, Some(etag))?;
     claim::abort_uploads(bucket, &claim)?;
 
     let remove_batch = |objects: Vec<Listed>| {
-        bucket.monitor.done.add(objects.iter().map(|object| object.size).sum());
+        bucket.monitor.done_bytes.add(objects.iter().map(|object| object.size).sum());
         remove(bucket, objects.into_iter().map(|object| (object.key, object.e_tag))).map(drop)
     };
-    in_order(batches(bucket.listing(&name.prefix()).items(), |_| 0), remove_batch, Ok)?;
+    process_in_order(batches(bucket.listing(&name.prefix()).items(), |_| 0), remove_batch, Ok)?;
     Ok(claim.etag)
 }
 
@@ -125,12 +130,12 @@ fn remove(bucket: &Bucket, objects: impl IntoIterator<Item = (String, String)>) 
         |(key, etag): (String, String)| format!("<Object><Key>{}</Key><ETag>\"{etag}\"</ETag></Object>", escape(&key));
     let body = format!("<Delete><Quiet>true</Quiet>{}</Delete>", objects.into_iter().map(element).collect::<String>());
     let call = bucket.call(Method::POST, "").query("delete", "").content_md5(md5(body.as_bytes())).body(body);
-    let DeleteResult { errors } = call.document("DeleteResult")?;
+    let DeleteResult { errors } = call.send_and_parse_xml("DeleteResult")?;
 
-    let mut replaced = BTreeSet::new();
+    let mut replaced_keys = BTreeSet::new();
     for S3Error { key, code, message, .. } in errors {
         if code == "PreconditionFailed" {
-            replaced.insert(key);
+            replaced_keys.insert(key);
         } else if code != "NoSuchKey" {
             return Err(Error::Conflict(format!(
                 "cannot delete {} ({code}: {message}); the archive may be partly deleted, so run the command again",
@@ -138,5 +143,6 @@ fn remove(bucket: &Bucket, objects: impl IntoIterator<Item = (String, String)>) 
             )));
         }
     }
-    Ok(replaced)
+
+    Ok(replaced_keys)
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     Archive, RawPath, Result,
-    manifest::{Entry, Kind, join},
+    manifest::{Entry, Kind, join_by_path},
     tree::{Tree, is_unchanged},
 };
 use serde::Serialize;
@@ -15,16 +15,16 @@ pub struct Change {
     pub change: &'static str,
 }
 
-type Report<'r> = &'r mut dyn FnMut(Change) -> Result<()>;
+type ReportFn<'r> = &'r mut dyn FnMut(Change) -> Result<()>;
 
-pub fn diff_archives(old: &Archive<'_>, new: &Archive<'_>, report: Report<'_>) -> Result<()> {
-    join(old.entries()?, new.entries()?).try_for_each(|pair| compare(pair?).map_or(Ok(()), &mut *report))
+pub fn diff_archives(old: &Archive<'_>, new: &Archive<'_>, report: ReportFn<'_>) -> Result<()> {
+    join_by_path(old.entries()?, new.entries()?).try_for_each(|pair| compare(pair?).map_or(Ok(()), &mut *report))
 }
 
-pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: Report<'_>) -> Result<()> {
+pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: ReportFn<'_>) -> Result<()> {
     let mut tree = Tree::open(directory)?;
     let monitor = &archive.bucket.monitor;
-    for pair in join(archive.entries()?, tree.walk(monitor)) {
+    for pair in join_by_path(archive.entries()?, tree.walk(monitor)) {
         let mut pair = pair?;
         if let (Some(old), Some(new)) = &mut pair
             && (new.kind, new.size) == (Kind::File, old.size)
@@ -34,20 +34,23 @@ pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: Report<'_
             } else {
                 tree.hash(&new.path)
             };
-            let Some(hash) = monitor.tolerate(&new.path, hash)? else { continue };
+            let Some(hash) = monitor.report_file_error(&new.path, hash)? else { continue };
             new.blake3 = hash;
         }
+
         compare(pair).map_or(Ok(()), &mut *report)?;
     }
+
     Ok(())
 }
 
 fn compare(pair: (Option<Entry>, Option<Entry>)) -> Option<Change> {
-    // A directory's time only repeats the changes of its entries.
+    // A directory's mtime is ignored, because it only reflects changes to its entries.
     let metadata = |entry: &Entry| {
         let mtime = (entry.kind != Kind::Directory).then_some(entry.mtime);
         (entry.mode, entry.uid, entry.gid, mtime, entry.acl.clone(), entry.default_acl.clone())
     };
+
     let (entry, change) = match pair {
         (None, new) => (new?, "added"),
         (Some(old), None) => (old, "removed"),
@@ -57,5 +60,6 @@ fn compare(pair: (Option<Entry>, Option<Entry>)) -> Option<Change> {
         (Some(old), Some(new)) if metadata(&old) != metadata(&new) && !new.path.0.is_empty() => (new, "metadata"),
         (Some(_), Some(_)) => return None,
     };
+
     Some(Change { path: entry.path, change })
 }

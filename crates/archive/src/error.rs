@@ -1,4 +1,4 @@
-//! The errors of the client.
+//! The errors of the archive client.
 
 use bulkhead_service::client::ClientError;
 use std::{io, path::PathBuf};
@@ -18,9 +18,9 @@ pub enum Error {
     #[error("{request} failed: {source}; check the connection to {endpoint}")]
     Connection { request: String, endpoint: String, source: Box<ClientError> },
     #[error("{request} failed with {status} {code}: {message}")]
-    Refused { request: String, status: u16, code: String, message: String },
+    Rejected { request: String, status: u16, code: String, message: String },
     #[error("the server sent an invalid {0}; check that the endpoint is a Bulkhead fleet that supports deduplication")]
-    Response(&'static str),
+    InvalidResponse(&'static str),
     #[error("the archive manifest is invalid: {0}")]
     Manifest(String),
     #[error(
@@ -29,11 +29,11 @@ pub enum Error {
     )]
     UnreadableManifest { url: String, source: Box<Error> },
     #[error("the object does not have the expected contents; it was replaced or is damaged")]
-    Content,
+    ContentMismatch,
     #[error("cannot open the directory {}: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
     #[error("cannot use a temporary file: {0}; set TMPDIR to a directory with free space")]
-    Scratch(io::Error),
+    TempFile(io::Error),
     #[error(transparent)]
     File(#[from] io::Error),
 }
@@ -45,34 +45,37 @@ impl From<rustix::io::Errno> for Error {
 }
 
 impl Error {
-    /// Whether the server refused the request with one of these S3 error codes.
-    pub(crate) fn is(&self, codes: &[&str]) -> bool {
-        matches!(self, Self::Refused { code, .. } if codes.contains(&code.as_str()))
+    /// Whether the server rejected the request with one of these S3 error codes.
+    pub(crate) fn has_code(&self, codes: &[&str]) -> bool {
+        matches!(self, Self::Rejected { code, .. } if codes.contains(&code.as_str()))
     }
 
-    /// Adds advice to an error that damage to an archive manifest can cause.
-    pub(crate) fn in_manifest(self, url: String) -> Self {
-        if self.concerns_one_file() && !matches!(self, Self::Refused { status: ..500, .. }) {
+    /// Adds recovery advice to an error from reading an archive manifest, if damage to the manifest could have caused
+    /// it.
+    pub(crate) fn with_manifest_advice(self, url: String) -> Self {
+        if self.affects_only_one_file() && !matches!(self, Self::Rejected { status: ..500, .. }) {
             return Self::UnreadableManifest { url, source: self.into() };
         }
         self
     }
 
-    /// Whether other files may succeed after this error.
-    pub(crate) fn concerns_one_file(&self) -> bool {
+    /// Whether the error affects only one file, so that the command can continue with other files.
+    pub(crate) fn affects_only_one_file(&self) -> bool {
         match self {
-            Self::Content | Self::UnreadableManifest { .. } => true,
+            Self::ContentMismatch | Self::UnreadableManifest { .. } => true,
             Self::File(error) => error.kind() != io::ErrorKind::StorageFull,
-            Self::Refused { status, .. } => *status != 503 && !self.is(&["ExpiredToken", "InvalidAccessKeyId"]),
+            Self::Rejected { status, .. } => *status != 503 && !self.has_code(&["ExpiredToken", "InvalidAccessKeyId"]),
             // The server closes the connection if it finds damage after the response has started.
-            Self::Connection { source, .. } => matches!(**source, ClientError::Lost(_) | ClientError::Malformed(_)),
+            Self::Connection { source, .. } => {
+                matches!(**source, ClientError::ConnectionLost(_) | ClientError::Malformed(_))
+            }
             Self::Usage(_)
             | Self::Conflict(_)
             | Self::NoArchive(_)
-            | Self::Response(_)
+            | Self::InvalidResponse(_)
             | Self::Manifest(_)
             | Self::Directory { .. }
-            | Self::Scratch(_) => false,
+            | Self::TempFile(_) => false,
         }
     }
 
@@ -83,15 +86,15 @@ impl Error {
             Self::UnreadableManifest { source, .. } => source.code(),
             Self::Connection { source, .. } if source.certainly_not_sent() => "unreachable",
             Self::Connection { .. } => "no_response",
-            Self::Refused { status: 403, .. } => "unauthorized",
-            Self::Refused { .. }
+            Self::Rejected { status: 403, .. } => "unauthorized",
+            Self::Rejected { .. }
             | Self::Conflict(_)
             | Self::NoArchive(_)
-            | Self::Response(_)
+            | Self::InvalidResponse(_)
             | Self::Manifest(_)
-            | Self::Content
+            | Self::ContentMismatch
             | Self::Directory { .. }
-            | Self::Scratch(_)
+            | Self::TempFile(_)
             | Self::File(_) => "other",
         }
     }

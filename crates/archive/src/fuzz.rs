@@ -3,7 +3,7 @@
 use crate::{
     limits::KEY_BYTES_MAX,
     manifest::{self, Entry, Header, Kind},
-    names::{MANIFEST_SUFFIX, Name},
+    names::{ArchiveName, MANIFEST_SUFFIX},
 };
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,7 @@ use std::{
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 1] = [("archive_manifests", archive_manifest)];
 
-/// An accepted entry is inside a directory of the archive, has a key of its own, and survives being written again.
+/// Checks that every accepted entry is inside a directory of the archive, has a unique key, and survives a round trip.
 fn archive_manifest(input: &[u8]) {
     let Ok((_, len)) = Header::parse(input) else { return };
     let mut directories = BTreeSet::new();
@@ -26,23 +26,24 @@ fn archive_manifest(input: &[u8]) {
         if entry.kind == Kind::Directory {
             directories.insert(path.to_owned());
         }
-        let key = Name("name".into()).key(&entry.path);
+
+        let key = ArchiveName("name".into()).key(&entry.path);
         assert!(key.len() <= KEY_BYTES_MAX && !key.ends_with(MANIFEST_SUFFIX) && keys.insert(key));
-        let again: Entry = serde_json::from_slice(&manifest::line(&entry)).expect("a written entry is valid");
-        assert_eq!(again, Entry { line: 0..0, ..entry });
+        let reparsed: Entry = serde_json::from_slice(&manifest::encode_line(&entry)).expect("a written entry is valid");
+        assert_eq!(reparsed, Entry { line_range: 0..0, ..entry });
     }
 }
 
 #[test]
-fn no_bytes_from_outside_break_their_parser() {
+fn fuzz_corpus_does_not_crash_parsers() {
     bulkhead_fuzzing::replay(&TARGETS);
 }
 
 #[test]
-fn the_first_format_is_read_and_written_unchanged() {
+fn format_1_round_trips_unchanged() {
     let golden = include_bytes!("../../../tests/fuzz/seeds/archive_manifests/format-1");
     let (header, len) = Header::parse(golden).expect("a header");
     let entries =
-        manifest::entries(&golden[len as usize..]).flat_map(|entry| manifest::line(&entry.expect("an entry")));
-    assert_eq!(manifest::line(&header).into_iter().chain(entries).collect::<Vec<_>>(), golden);
+        manifest::entries(&golden[len as usize..]).flat_map(|entry| manifest::encode_line(&entry.expect("an entry")));
+    assert_eq!(manifest::encode_line(&header).into_iter().chain(entries).collect::<Vec<_>>(), golden);
 }

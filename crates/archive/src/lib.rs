@@ -1,7 +1,8 @@
-//! Implements `bulkhead archive` and `bulkhead dedup` with a tenant's credentials. Knows only S3 and the archive protocol.
+//! Implements `bulkhead archive` and `bulkhead dedup` with a tenant's credentials. Uses only the S3 API and Bulkhead's
+//! extensions to it.
 //!
-//! All functions block, and must run on a blocking thread of a tokio runtime. Directories and archive manifests are processed as sorted streams, so memory use
-//! does not depend on the number of files.
+//! All functions block, and must run on a blocking thread of a tokio runtime. Directories and archive manifests are
+//! processed as sorted streams, so memory use does not depend on the number of files.
 
 mod acl;
 mod archive;
@@ -27,8 +28,8 @@ mod tree;
 
 pub use archive::{Archive, list};
 pub use bucket::Bucket;
-pub use create::{Created, create};
-pub use delete::{Deleted, Scope, delete};
+pub use create::{CreateReport, create};
+pub use delete::{DeleteReport, Scope, delete};
 pub use diff::{Change, diff_archives, diff_directory};
 pub use error::{Error, Result};
 pub use monitor::{Monitor, Problems};

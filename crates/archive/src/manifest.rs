@@ -1,6 +1,7 @@
-//! The archive manifest: a [`Header`] and the [entries](Entry) in the byte order of their paths, each as one line of JSON.
+//! The archive manifest: a [`Header`] and the [entries](Entry) in the byte order of their paths, each as one line of
+//! JSON.
 //!
-//! Anybody who can write to the bucket can write an archive manifest, so readers trust none of it.
+//! Any client that can write to the bucket can write an archive manifest, so readers treat it as untrusted input.
 
 use crate::{
     Error, RawPath, Result,
@@ -26,7 +27,7 @@ pub struct Header {
     pub id: String,
     pub started: Timestamp,
     pub directory: RawPath,
-    /// Entries record their ACLs. Earlier clients omitted them.
+    /// Whether the entries record their ACLs. Earlier clients did not record them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_acls: bool,
     /// `None` until the archive is finished.
@@ -37,19 +38,19 @@ pub struct Header {
 pub struct Summary {
     #[serde(flatten)]
     pub totals: Totals,
-    /// Files that could not be read, or changed while they were read.
+    /// The number of files that could not be read, or that changed while they were read.
     pub problem_count: u64,
     /// The first paths that could not be read, as many as fit in the header.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreadable: Vec<RawPath>,
     /// The digest of all lines after the header.
     pub sha256: String,
-    /// The relative key and the ETag of the first file, with which a deletion begins.
+    /// The relative key and the ETag of the first file. A deletion of the archive removes this file first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_file: Option<(String, String)>,
 }
 
-/// Counts regular files.
+/// The number and total size of regular files.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Totals {
     pub files: u64,
@@ -90,7 +91,7 @@ pub struct Entry {
     /// Empty for the top directory. The paths of other directories end with a slash.
     pub path: RawPath,
     pub kind: Kind,
-    /// With an ACL, only the permissions that are safe without it.
+    /// The permission bits. If the file has an ACL, they are reduced to those that are safe to restore without it.
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
@@ -104,10 +105,12 @@ pub struct Entry {
     pub etag: String,
     /// A file's inode number and ctime. `None` if the file changed while it was read.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub stamp: Option<(u64, i64, u32)>,
+    #[serde(rename = "stamp")]
+    pub inode_and_ctime: Option<(u64, i64, u32)>,
     /// The device and inode numbers of a file with several hard links.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub link: Option<(u64, u64)>,
+    #[serde(rename = "link")]
+    pub hard_link_id: Option<(u64, u64)>,
     /// The target of a symbolic link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<RawPath>,
@@ -116,79 +119,84 @@ pub struct Entry {
     /// The ACL that new files in a directory inherit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) default_acl: Option<Acl>,
-    /// The place of the line that the entry was read from, counted from the end of the header.
+    /// The byte range of the line that the entry was read from, counted from the end of the header.
     #[serde(skip)]
-    pub(crate) line: Range<u64>,
+    pub(crate) line_range: Range<u64>,
 }
 
 impl Entry {
-    /// The file changed while it was read.
-    pub(crate) fn was_changing(&self) -> bool {
-        self.kind == Kind::File && self.stamp.is_none()
+    /// Whether the file changed while it was read.
+    pub(crate) fn changed_while_read(&self) -> bool {
+        self.kind == Kind::File && self.inode_and_ctime.is_none()
     }
 
-    fn may_follow(&self, last: Option<&RawPath>) -> bool {
+    fn is_valid_after(&self, previous_path: Option<&RawPath>) -> bool {
         let Self { path, kind, .. } = self;
-        let is_placed = match last {
+        let is_in_order = match previous_path {
             None => path.0.is_empty() && *kind == Kind::Directory,
             // In sorted order, the previous entry is the parent or is below the parent.
-            Some(last) => {
-                last < path
-                    && last.0.starts_with(path.split().0)
+            Some(previous_path) => {
+                previous_path < path
+                    && previous_path.0.starts_with(path.split().0)
                     && is_relative(path.trimmed())
                     && path.0.ends_with(b"/") == (*kind == Kind::Directory)
             }
         };
-        let is_etag = !self.etag.is_empty() && self.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-        is_placed
+
+        let has_valid_etag =
+            !self.etag.is_empty() && self.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+        is_in_order
             && path.0.len() <= PATH_BYTES_MAX
             && self.mode <= 0o7777
             && self.mtime.1 < 1_000_000_000
             && self.uid.max(self.gid) < u32::MAX
             && self.target.is_some() == (*kind == Kind::Symlink)
-            && if *kind == Kind::File { is_etag } else { self.size == 0 && self.link.is_none() }
+            && if *kind == Kind::File { has_valid_etag } else { self.size == 0 && self.hard_link_id.is_none() }
     }
 }
 
-pub(crate) fn line(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn encode_line(value: &impl Serialize) -> Vec<u8> {
     let mut line = serde_json::to_vec(value).expect("plain data");
     line.push(b'\n');
     line
 }
 
-fn invalid(why: impl ToString) -> Error {
-    Error::Manifest(why.to_string())
+fn invalid(reason: impl ToString) -> Error {
+    Error::Manifest(reason.to_string())
 }
 
-pub(crate) fn check_digest(summary: &Summary, lines: Sha256) -> Result<()> {
-    let matches = hex::encode(lines.finalize()) == summary.sha256;
-    if matches { Ok(()) } else { Err(invalid("its checksum is wrong, so it was truncated or modified")) }
+pub(crate) fn check_digest(summary: &Summary, lines_digest: Sha256) -> Result<()> {
+    let is_match = hex::encode(lines_digest.finalize()) == summary.sha256;
+    if is_match { Ok(()) } else { Err(invalid("its checksum is wrong, so it was truncated or modified")) }
 }
 
 /// Parses the lines after the header. Every path is relative, and follows the entry of its parent directory.
 pub(crate) fn entries(mut lines: impl BufRead) -> impl Iterator<Item = Result<Entry>> {
     let mut line = Vec::new();
-    let mut last = None;
+    let mut previous_path = None;
     let mut offset = 0;
     let mut next = move || {
         line.clear();
-        let len = lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(Error::Scratch)? as u64;
+        let len = lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(Error::TempFile)? as u64;
         if len == 0 {
             return Ok(None);
         }
-        let entry = Entry { line: offset..offset + len, ..serde_json::from_slice(&line).map_err(invalid)? };
-        if !entry.may_follow(last.as_ref()) {
+
+        let entry = Entry { line_range: offset..offset + len, ..serde_json::from_slice(&line).map_err(invalid)? };
+        if !entry.is_valid_after(previous_path.as_ref()) {
             return Err(invalid(format!("the entry \"{}\" is unsafe, out of order or malformed", entry.path)));
         }
-        last = Some(entry.path.clone());
-        offset = offset + len;
+
+        previous_path = Some(entry.path.clone());
+        offset += len;
         Ok(Some(entry))
     };
+
     std::iter::from_fn(move || next().transpose())
 }
 
 /// Pairs the entries of two sorted streams by path.
-pub(crate) fn join(
+pub(crate) fn join_by_path(
     old: impl Iterator<Item = Result<Entry>>,
     new: impl Iterator<Item = Result<Entry>>,
 ) -> impl Iterator<Item = Result<(Option<Entry>, Option<Entry>)>> {

@@ -1,4 +1,5 @@
-//! Restores the owner, permissions and time of a file. A restored file is never open to more people than the original.
+//! Restores the owner, permissions and mtime of a file. A restored file is never accessible to more users than the
+//! original.
 
 use crate::{Archive, Result, acl, manifest::Entry};
 use rustix::{
@@ -9,38 +10,39 @@ use std::{fs::File, os::unix::fs::MetadataExt as _};
 
 const SET_ID_BITS: u32 = 0o6000;
 
-pub struct Metadata<'a> {
+pub struct MetadataRestorer<'a> {
     archive: &'a Archive<'a>,
     is_root: bool,
 }
 
-impl<'a> Metadata<'a> {
+impl<'a> MetadataRestorer<'a> {
     pub fn new(archive: &'a Archive<'a>) -> Self {
         Self { archive, is_root: rustix::process::geteuid().is_root() }
     }
 
     /// Whether an existing file has all the metadata that this process can restore.
-    pub fn matches(&self, found: &Entry, entry: &Entry) -> bool {
-        let acl = entry.acl.as_ref().filter(|_| found.gid == entry.gid);
-        (found.mtime, found.mode, found.acl.as_ref()) == (entry.mtime, safe_mode(entry, found.uid, found.gid), acl)
-            && (!self.is_root || (found.uid, found.gid) == (entry.uid, entry.gid))
+    pub fn matches(&self, existing: &Entry, entry: &Entry) -> bool {
+        let acl = entry.acl.as_ref().filter(|_| existing.gid == entry.gid);
+        (existing.mtime, existing.mode, existing.acl.as_ref())
+            == (entry.mtime, safe_mode(entry, existing.uid, existing.gid), acl)
+            && (!self.is_root || (existing.uid, existing.gid) == (entry.uid, entry.gid))
     }
 
     pub fn restore(&self, file: &File, entry: &Entry) -> Result<()> {
         let (uid, gid) = self.set_owner(file, entry)?;
 
-        // The new mode would give effect to an inherited ACL, so that is removed first.
+        // Remove any inherited ACL first, because setting the mode could enable the permissions that it grants.
         if self.archive.head.header.has_acls {
             acl::clear(file, entry.kind)?;
         }
         fs::fchmod(file, Mode::from_raw_mode(safe_mode(entry, uid, gid)))?;
 
         if gid == entry.gid {
-            self.report(entry, "ACL", acl::write(file, entry));
+            self.report_failure(entry, "ACL", acl::write(file, entry));
         } else if entry.acl.is_some() || entry.default_acl.is_some() {
             let warning =
                 format!("Warning: {} has no ACL, because it cannot be given to group {}.", entry.path, entry.gid);
-            self.archive.bucket.monitor.note(&warning);
+            self.archive.bucket.monitor.print_message(&warning);
         }
         Ok(fs::futimens(file, &times(entry))?)
     }
@@ -49,47 +51,57 @@ impl<'a> Metadata<'a> {
         if self.is_root {
             let uid = Uid::from_raw(entry.uid);
             let gid = Gid::from_raw(entry.gid);
-            self.report(entry, "owner", fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW));
+            self.report_failure(
+                entry,
+                "owner",
+                fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW),
+            );
         }
+
         Ok(fs::utimensat(parent, name, &times(entry), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    /// Returns the resulting owner and group. Users other than root can set only the group, and only to one of their own.
+    /// Returns the resulting owner and group. Users other than root can set only the group, and only to one of their
+    /// own.
     fn set_owner(&self, file: &File, entry: &Entry) -> Result<(u32, u32)> {
-        let found = file.metadata()?;
-        let uid = if self.is_root { entry.uid } else { found.uid() };
-        if (found.uid(), found.gid()) == (uid, entry.gid) {
+        let existing = file.metadata()?;
+        let uid = if self.is_root { entry.uid } else { existing.uid() };
+        if (existing.uid(), existing.gid()) == (uid, entry.gid) {
             return Ok((uid, entry.gid));
         }
 
         let result = fs::fchown(file, Some(Uid::from_raw(uid)), Some(Gid::from_raw(entry.gid)));
         if self.is_root {
-            self.report(entry, "owner", result);
+            self.report_failure(entry, "owner", result);
         }
-        // Some file systems accept the call and ignore it.
-        let found = file.metadata()?;
-        Ok((found.uid(), found.gid()))
+        // Read the owner back, because some file systems accept the call but ignore it.
+        let updated = file.metadata()?;
+        Ok((updated.uid(), updated.gid()))
     }
 
-    /// A file is kept even if its owner or ACL cannot be set, as in a container with few user ids.
-    fn report(&self, entry: &Entry, what: &str, result: Result<(), Errno>) {
+    /// Reports a failure to set an owner or ACL as a problem. The restored file is kept, because such failures are
+    /// expected in a container that maps only some user ids.
+    fn report_failure(&self, entry: &Entry, attribute: &str, result: Result<(), Errno>) {
         if let Err(error) = result {
-            self.archive.bucket.monitor.problem(&entry.path, &format!("cannot set the {what}: {error}"));
+            self.archive.bucket.monitor.report_problem(&entry.path, &format!("cannot set the {attribute}: {error}"));
         }
     }
 }
 
-/// The entry's mode, without the permissions that would mean more with this owner and group. Pure.
+/// Returns the entry's mode, without the permissions that would grant more access with this owner and group.
 fn safe_mode(entry: &Entry, uid: u32, gid: u32) -> u32 {
     let mut mode = entry.mode;
     if (uid, gid) != (entry.uid, entry.gid) {
         mode &= !SET_ID_BITS;
     }
+
     if gid != entry.gid {
-        // Members of the new group counted as others, and members of the old group do now.
+        // The group changes, so users move between the `group` and `other` classes. Give both classes only the
+        // permissions that they have in common.
         let common = mode >> 3 & mode & 0o7;
         mode = mode & !0o77 | common << 3 | common;
     }
+
     mode
 }
 

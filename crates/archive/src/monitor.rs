@@ -24,14 +24,14 @@ impl Counter {
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Problems {
     pub problem_count: u64,
-    /// The first ones.
+    /// The first `PROBLEMS_KEPT_MAX` problems.
     problems: Vec<Problem>,
 }
 
 impl Problems {
-    /// The first paths that the command has left out.
+    /// Returns the paths that the command skipped, among the first `PROBLEMS_KEPT_MAX` problems.
     pub(crate) fn failed_paths(self) -> Vec<RawPath> {
-        self.problems.into_iter().filter(|problem| !problem.is_stored).map(|problem| problem.path.into()).collect()
+        self.problems.into_iter().filter(|problem| !problem.is_file_stored).map(|problem| problem.path.into()).collect()
     }
 }
 
@@ -40,58 +40,59 @@ struct Problem {
     path: String,
     message: String,
     #[serde(skip)]
-    is_stored: bool,
+    is_file_stored: bool,
 }
 
 pub struct Monitor {
-    /// Bytes of files. The total is an estimate, or 0 if unknown.
-    pub done: Counter,
-    pub total: Counter,
+    /// The bytes of files that have been processed, and their total. The total is an estimate, or 0 if unknown.
+    pub done_bytes: Counter,
+    pub total_bytes: Counter,
     /// Bytes of request bodies, including retries.
-    pub sent: Counter,
+    pub sent_bytes: Counter,
     problems: Mutex<Problems>,
     print: Box<dyn Fn(&str) + Send + Sync>,
 }
 
 impl Monitor {
     pub fn new(print: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        let (done, total, sent, problems) = Default::default();
-        Self { done, total, sent, problems, print: Box::new(print) }
+        let (done_bytes, total_bytes, sent_bytes, problems) = Default::default();
+        Self { done_bytes, total_bytes, sent_bytes, problems, print: Box::new(print) }
     }
 
     pub fn problems(&self) -> Problems {
         self.problems.lock().clone()
     }
 
-    pub(crate) fn note(&self, text: &str) {
+    pub(crate) fn print_message(&self, text: &str) {
         (self.print)(text);
     }
 
-    /// The command continues, but will exit with an error.
-    pub(crate) fn problem(&self, path: &dyn Display, message: &dyn Display) {
-        self.record(Problem { path: path.to_string(), message: message.to_string(), is_stored: false });
+    /// Reports a problem with a path. The command continues, but will exit with an error.
+    pub(crate) fn report_problem(&self, path: &dyn Display, message: &dyn Display) {
+        self.record(Problem { path: path.to_string(), message: message.to_string(), is_file_stored: false });
     }
 
-    /// A problem with a file that is stored nevertheless.
-    pub(crate) fn changed_while_read(&self, path: &RawPath) {
+    /// Reports that a file changed while it was read. The file is stored nevertheless.
+    pub(crate) fn report_changed_while_read(&self, path: &RawPath) {
         let message = "the file changed while it was read, so its archived contents may be inconsistent".into();
-        self.record(Problem { path: path.to_string(), message, is_stored: true });
+        self.record(Problem { path: path.to_string(), message, is_file_stored: true });
     }
 
     fn record(&self, problem: Problem) {
-        self.note(&format!("{}: {}", problem.path, problem.message));
-        let mut all = self.problems.lock();
-        all.problem_count += 1;
-        if all.problems.len() < PROBLEMS_KEPT_MAX {
-            all.problems.push(problem);
+        self.print_message(&format!("{}: {}", problem.path, problem.message));
+        let mut problems = self.problems.lock();
+        problems.problem_count += 1;
+        if problems.problems.len() < PROBLEMS_KEPT_MAX {
+            problems.problems.push(problem);
         }
     }
 
-    /// Turns an error that concerns only this path into a problem.
-    pub(crate) fn tolerate<T>(&self, path: &dyn Display, result: Result<T>) -> Result<Option<T>> {
+    /// If `result` is an error that affects only this path, reports it as a problem and returns `None`, so that the
+    /// command can continue.
+    pub(crate) fn report_file_error<T>(&self, path: &dyn Display, result: Result<T>) -> Result<Option<T>> {
         match result {
-            Err(error) if error.concerns_one_file() => {
-                self.problem(path, &error);
+            Err(error) if error.affects_only_one_file() => {
+                self.report_problem(path, &error);
                 Ok(None)
             }
             other => other.map(Some),

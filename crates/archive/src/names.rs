@@ -1,4 +1,4 @@
-//! URLs, paths of files, and the keys of an archive's objects. Pure.
+//! Parses S3 URLs and file paths, and maps the paths in an archive to object keys.
 
 use crate::{
     Error, Result,
@@ -11,7 +11,8 @@ use std::{
     str::FromStr,
 };
 
-/// Occurs in no archive's name, and in no key that is a file's path.
+/// A substring that is reserved for the keys that the client generates. It never appears in an archive's name, or in a
+/// key that is a file's literal path.
 const RESERVED: &str = ".bulkhead-";
 
 /// `s3://BUCKET[/PATH]`.
@@ -41,20 +42,21 @@ impl fmt::Display for Url {
 
 /// The name of an archive in its bucket.
 #[derive(Debug, Clone)]
-pub struct Name(pub String);
+pub struct ArchiveName(pub String);
 
-impl Name {
+impl ArchiveName {
     pub fn new(path: &str) -> Result<Self> {
         let name = path.strip_suffix('/').unwrap_or(path);
-        if name.len() <= NAME_BYTES_MAX && is_plain(name) && is_relative(name.as_bytes()) {
+        if name.len() <= NAME_BYTES_MAX && is_safe_in_key(name) && is_relative(name.as_bytes()) {
             return Ok(Self(name.into()));
         }
         Err(Error::Usage(format!(
-            "{path:?} is not a valid archive name; specify s3://BUCKET/NAME, where NAME is a relative path of up to {NAME_BYTES_MAX} bytes without {RESERVED:?}"
+            "{path:?} is not a valid archive name; specify s3://BUCKET/NAME, where NAME is a relative path of up to \
+             {NAME_BYTES_MAX} bytes without {RESERVED:?}"
         )))
     }
 
-    pub fn manifest(&self) -> String {
+    pub fn manifest_key(&self) -> String {
         format!("{}{MANIFEST_SUFFIX}", self.0)
     }
 
@@ -66,20 +68,21 @@ impl Name {
         self.prefix() + &self.relative_key(path)
     }
 
-    /// The path itself if it makes a key that every client can handle, and otherwise its hash.
+    /// Returns a file's key relative to the archive's prefix. It is the path itself if every S3 client can handle that
+    /// as a key, and is otherwise derived from the path's hash.
     pub fn relative_key(&self, path: &RawPath) -> String {
         match str::from_utf8(&path.0) {
-            Ok(text) if is_plain(text) && self.0.len() + text.len() < KEY_BYTES_MAX => text.into(),
+            Ok(text) if is_safe_in_key(text) && self.0.len() + text.len() < KEY_BYTES_MAX => text.into(),
             Ok(_) | Err(_) => format!("{RESERVED}files/{}", blake3::hash(&path.0)),
         }
     }
 }
 
-fn is_plain(text: &str) -> bool {
+fn is_safe_in_key(text: &str) -> bool {
     !text.contains(RESERVED) && !text.contains(|c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'))
 }
 
-/// Whether each component of the path leads one level down.
+/// Whether the path is relative, and has no NUL bytes and no empty, `.` or `..` components.
 pub fn is_relative(path: &[u8]) -> bool {
     !path.contains(&0) && path.split(|byte| *byte == b'/').all(|name| !matches!(name, b"" | b"." | b".."))
 }
@@ -121,6 +124,7 @@ impl fmt::Display for RawPath {
             }
             escape(f, chunk.invalid())?;
         }
+
         Ok(())
     }
 }

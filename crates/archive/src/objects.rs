@@ -2,11 +2,11 @@
 
 use crate::{
     Bucket, Error, Result,
-    bucket::{Call, etag, header},
+    bucket::{RequestBuilder, etag, header},
     limits::PART_BYTES,
-    pipeline::in_order,
+    pipeline::process_in_order,
 };
-use bulkhead_s3_client::responses::{Entry as Listed, Listing};
+use bulkhead_s3_client::responses::{Entry as ResponseEntry, Listing};
 use bytes::Bytes;
 use http::{Method, Response};
 use std::ops::Range;
@@ -15,62 +15,63 @@ use std::ops::Range;
 pub type Sink<'s> = &'s mut dyn FnMut(&[u8]) -> Result<()>;
 
 impl Bucket {
-    /// `None` if no object has the key.
+    /// Returns the ETag of an object, or `None` if the object does not exist.
     pub(crate) fn etag(&self, key: &str) -> Result<Option<String>> {
         match self.call(Method::HEAD, key).send() {
-            Err(Error::Refused { status: 404, .. }) => Ok(None),
+            Err(Error::Rejected { status: 404, .. }) => Ok(None),
             response => etag(&response?).map(Some),
         }
     }
 
-    /// Returns the size of the whole object too.
-    pub(crate) fn range(&self, key: &str, Range { start, end }: Range<u64>) -> Result<(Response<Bytes>, u64)> {
+    /// Reads a byte range of an object. Also returns the size of the whole object.
+    pub(crate) fn get_range(&self, key: &str, Range { start, end }: Range<u64>) -> Result<(Response<Bytes>, u64)> {
         let response = self.call(Method::GET, key).header("range", format!("bytes={start}-{}", end - 1)).send()?;
         let size = header(&response, "content-range").and_then(|range| range.rsplit_once('/')?.1.parse().ok());
-        Ok((response, size.ok_or(Error::Response("Content-Range"))?))
+        Ok((response, size.ok_or(Error::InvalidResponse("Content-Range"))?))
     }
 
-    /// Reads an object from `start` on. Fails unless the object has this size.
+    /// Passes an object's bytes from offset `start` to its end to `sink`. Fails unless the object is `size` bytes long.
     pub(crate) fn download(&self, key: &str, start: u64, size: u64, sink: Sink<'_>) -> Result<()> {
         if size == 0 {
             let is_empty = header(&self.call(Method::HEAD, key).send()?, "content-length") == Some("0");
-            return if is_empty { Ok(()) } else { Err(Error::Content) };
+            return if is_empty { Ok(()) } else { Err(Error::ContentMismatch) };
         }
-        let _turn = (size > PART_BYTES).then(|| self.large_transfer.lock());
-        let read = |start: u64| match self.range(key, start..start.saturating_add(PART_BYTES))? {
-            (response, actual) if actual == size => Ok(response.into_body()),
-            _ => Err(Error::Content),
+
+        let _guard = (size > PART_BYTES).then(|| self.large_transfer_lock.lock());
+        let read = |start: u64| match self.get_range(key, start..start.saturating_add(PART_BYTES))? {
+            (response, actual_size) if actual_size == size => Ok(response.into_body()),
+            _ => Err(Error::ContentMismatch),
         };
-        in_order((start..size).step_by(PART_BYTES as usize).map(Ok), read, |bytes| sink(&bytes))
+        process_in_order((start..size).step_by(PART_BYTES as usize).map(Ok), read, |bytes| sink(&bytes))
     }
 
-    pub(crate) fn listing(&self, prefix: &str) -> Call<'_> {
+    pub(crate) fn listing(&self, prefix: &str) -> RequestBuilder<'_> {
         self.call(Method::GET, "").query("list-type", 2).query("encoding-type", "url").query("prefix", prefix)
     }
 
-    pub(crate) fn is_empty(&self, prefix: &str) -> Result<bool> {
+    pub(crate) fn is_prefix_empty(&self, prefix: &str) -> Result<bool> {
         Ok(self.listing(prefix).query("max-keys", 1).items().next().transpose()?.is_none())
     }
 
-    /// The unfinished multipart uploads.
-    pub(crate) fn uploads(&self, prefix: &str) -> Call<'_> {
+    /// Builds a request that lists the unfinished multipart uploads under `prefix`.
+    pub(crate) fn uploads(&self, prefix: &str) -> RequestBuilder<'_> {
         self.call(Method::GET, "").query("uploads", "").query("encoding-type", "url").query("prefix", prefix)
     }
 
-    pub(crate) fn abort(&self, key: &str, upload: &str) -> Result<()> {
-        match self.call(Method::DELETE, key).query("uploadId", upload).send() {
-            Err(error) if !error.is(&["NoSuchUpload"]) => Err(error),
+    pub(crate) fn abort_upload(&self, key: &str, upload_id: &str) -> Result<()> {
+        match self.call(Method::DELETE, key).query("uploadId", upload_id).send() {
+            Err(error) if !error.has_code(&["NoSuchUpload"]) => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 }
 
-impl Call<'_> {
+impl RequestBuilder<'_> {
     /// One page of objects, uploads or parts, with decoded keys and unquoted ETags.
     pub fn page(&self) -> Result<Listing> {
-        let mut page = Listing::parse(self.send()?.body()).ok_or(Error::Response("listing"))?;
-        page.files.iter_mut().for_each(|file| file.e_tag.retain(|c| c != '"'));
-        for key in page.files.iter_mut().map(|file| &mut file.key).chain(&mut page.prefixes) {
+        let mut page = Listing::parse(self.send()?.body()).ok_or(Error::InvalidResponse("listing"))?;
+        page.entries.iter_mut().for_each(|file| file.e_tag.retain(|c| c != '"'));
+        for key in page.entries.iter_mut().map(|file| &mut file.key).chain(&mut page.prefixes) {
             *key = percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into_owned();
         }
         Ok(page)
@@ -81,7 +82,7 @@ impl Call<'_> {
         std::iter::from_fn(move || {
             let call = next.take()?;
             Some(call.page().and_then(|page| {
-                next = match (&page.next, page.files.last()) {
+                next = match (&page.next_token, page.entries.last()) {
                     _ if !page.is_truncated => None,
                     (Some(token), _) => Some(call.query("continuation-token", token)),
                     (None, Some(last)) if last.part_number > 0 => {
@@ -90,16 +91,17 @@ impl Call<'_> {
                     (None, Some(last)) if !last.upload_id.is_empty() => {
                         Some(call.query("key-marker", &last.key).query("upload-id-marker", &last.upload_id))
                     }
-                    (None, _) => return Err(Error::Response("listing")),
+                    (None, _) => return Err(Error::InvalidResponse("listing")),
                 };
+
                 Ok(page)
             }))
         })
     }
 
-    pub fn items(self) -> impl Iterator<Item = Result<Listed>> {
+    pub fn items(self) -> impl Iterator<Item = Result<ResponseEntry>> {
         self.pages().flat_map(|page| {
-            page.map_or_else(|error| vec![Err(error)], |page| page.files.into_iter().map(Ok).collect())
+            page.map_or_else(|error| vec![Err(error)], |page| page.entries.into_iter().map(Ok).collect())
         })
     }
 }

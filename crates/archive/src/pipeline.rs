@@ -4,8 +4,9 @@ use crate::{Result, limits::WORKERS};
 use bulkhead_pieces::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use std::{collections::VecDeque, iter, panic, thread};
 
-/// Runs `work` on up to [`WORKERS`] jobs at a time, and passes the results to `finish` in order. Stops at the first error.
-pub fn in_order<J: Send, R: Send>(
+/// Runs `work` on up to [`WORKERS`] jobs at a time, and passes the results to `finish` in order. Stops at the first
+/// error.
+pub fn process_in_order<J: Send, R: Send>(
     jobs: impl Iterator<Item = Result<J>>,
     work: impl Fn(J) -> Result<R> + Sync,
     mut finish: impl FnMut(R) -> Result<()>,
@@ -25,7 +26,8 @@ pub fn in_order<J: Send, R: Send>(
     })
 }
 
-/// Groups items within the limits of a batch. An item that exceeds them is a batch by itself.
+/// Groups items into batches of at most `BATCH_ITEMS_MAX` items and `BATCH_BYTES_MAX` bytes. An item that exceeds the
+/// size limit forms a batch by itself.
 pub fn batches<T>(
     items: impl Iterator<Item = Result<T>>,
     size: impl Fn(&T) -> u64,

@@ -1,6 +1,6 @@
-//! Mutations of seeds. A fuzzer that sees which code an input reaches finds more; these find what a small slip in a parser would reveal.
+//! Random mutations of fuzz seeds. They find simple parser bugs, but fewer than a coverage-guided fuzzer does.
 
-/// SplitMix64: the same numbers in every run.
+/// A deterministic random number generator (SplitMix64).
 pub struct Random(u64);
 
 impl Random {
@@ -15,21 +15,22 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`; 0 if there is none.
+    /// Returns a number below `end`, or 0 if `end` is 0.
     fn below(&mut self, end: usize) -> usize {
-        usize::try_from(self.next() % (end.max(1) as u64)).expect("it is below a usize")
+        usize::try_from(self.next() % (end.max(1) as u64)).expect("the value is less than `end`, which is a usize")
     }
 
-    /// A part of `bytes`, most often a short one.
-    fn part<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
+    /// Returns a random slice of `bytes`, usually a short one.
+    fn subslice<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
         let from = self.below(bytes.len());
-        let longest = if self.below(4) == 0 { bytes.len() } else { 8 };
-        let len = self.below(longest + 1).min(bytes.len() - from);
+        let max_len = if self.below(4) == 0 { bytes.len() } else { 8 };
+        let len = self.below(max_len + 1).min(bytes.len() - from);
         &bytes[from..from + len]
     }
 }
 
-/// Pieces that parsers stumble over: ends of lines and texts, what is special in some format, and numbers at the edge of their types.
+/// Byte sequences that often break parsers: line and string terminators, characters that are special in some format,
+/// and numbers at the limits of their types.
 const TOKENS: [&[u8]; 22] = [
     b"\0",
     b"\n",
@@ -55,40 +56,41 @@ const TOKENS: [&[u8]; 22] = [
     "\u{e9}\u{130}".as_bytes(),
 ];
 
-/// One of the seeds with one to four changes.
+/// Returns one of the seeds with one to four random changes.
 pub fn mutation(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     let mut bytes = seeds[random.below(seeds.len())].clone();
     for _ in 0..=random.below(4) {
-        let at = random.below(bytes.len() + 1);
+        let position = random.below(bytes.len() + 1);
         match random.below(6) {
             0 => {
                 let byte = random.next().to_le_bytes()[0];
-                bytes.splice(at..(at + 1).min(bytes.len()), [byte]);
+                bytes.splice(position..(position + 1).min(bytes.len()), [byte]);
             }
             1 => {
-                if let Some(byte) = bytes.get_mut(at) {
+                if let Some(byte) = bytes.get_mut(position) {
                     *byte ^= 1 << random.below(8);
                 }
             }
             2 => {
-                let end = at + random.part(&bytes[at..]).len();
-                bytes.drain(at..end);
+                let end = position + random.subslice(&bytes[position..]).len();
+                bytes.drain(position..end);
             }
             3 => {
-                let again = random.part(&bytes).to_vec();
-                bytes.splice(at..at, again);
+                let duplicate = random.subslice(&bytes).to_vec();
+                bytes.splice(position..position, duplicate);
             }
             4 => {
-                let other = random.below(seeds.len());
-                let part = random.part(&seeds[other]).to_vec();
-                bytes.splice(at..at, part);
+                let other_seed = random.below(seeds.len());
+                let part = random.subslice(&seeds[other_seed]).to_vec();
+                bytes.splice(position..position, part);
             }
             _ => {
                 let token = TOKENS[random.below(TOKENS.len())];
-                bytes.splice(at..at, token.iter().copied());
+                bytes.splice(position..position, token.iter().copied());
             }
         }
     }
+
     bytes
 }
 
@@ -97,15 +99,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mutations_differ_from_each_other_and_are_the_same_in_every_run() {
+    fn mutations_are_varied_and_deterministic() {
         let seeds = [b"PROXY UNKNOWN\r\n".to_vec(), Vec::new()];
         let run = || {
             let mut random = Random::new(1);
             (0..1_000).map(|_| mutation(&seeds, &mut random)).collect::<Vec<_>>()
         };
-        let all = run();
-        assert_eq!(all, run());
-        let distinct: std::collections::BTreeSet<_> = all.iter().collect();
+
+        let mutations = run();
+        assert_eq!(mutations, run());
+        let distinct: std::collections::BTreeSet<_> = mutations.iter().collect();
         assert!(distinct.len() > 700, "{}", distinct.len());
     }
 }

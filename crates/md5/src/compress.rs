@@ -1,18 +1,20 @@
-//! MD5's compression function (RFC 1321), for one stream and for one stream in each lane of a vector.
+//! MD5's compression function (RFC 1321), in a scalar version and a SIMD version that hashes one stream in each vector
+//! lane.
 //!
-//! Helpers are always inlined: otherwise they would be compiled without the vector instructions that are chosen at run time.
+//! Helpers are always inlined, because they would otherwise be compiled without the vector instructions that are chosen
+//! at run time.
 
 use fearless_simd::{Level, dispatch, prelude::*, u8x32, u32x8};
 use std::ops::{BitAnd, BitOr, BitXor, Not};
 
 pub const BLOCK_BYTES: usize = 64;
-/// Streams in one vector of 256 bits.
+/// The number of streams that fit in one 256-bit vector.
 pub const LANES: usize = 8;
 
 pub type Block = [u8; BLOCK_BYTES];
 pub type State = [u32; 4];
 
-/// 2³² times the absolute sine of 1 to 64.
+/// The constants of RFC 1321: the integer part of 2³² × |sin(i)|, for i from 1 to 64.
 #[rustfmt::skip]
 const SINES: [u32; 64] = [
     0xd76a_a478, 0xe8c7_b756, 0x2420_70db, 0xc1bd_ceee, 0xf57c_0faf, 0x4787_c62a, 0xa830_4613, 0xfd46_9501,
@@ -26,10 +28,10 @@ const SINES: [u32; 64] = [
 ];
 /// The rotations of each of the four rounds.
 const ROTATIONS: [[u32; 4]; 4] = [[7, 12, 17, 22], [5, 9, 14, 20], [4, 11, 16, 23], [6, 10, 15, 21]];
-/// For each round: the word of the block that it begins with, and its stride.
+/// For each round, the index of the first word of the block that it uses, and its stride.
 const ORDER: [(usize, usize); 4] = [(0, 1), (1, 5), (5, 3), (0, 7)];
 
-/// A word of one stream, or of each of several.
+/// A 32-bit word of one stream, or a vector with one word of each of several streams.
 trait Word: Copy + BitAnd<Output = Self> + BitOr<Output = Self> + BitXor<Output = Self> + Not<Output = Self> {
     fn plus(self, other: Self) -> Self;
     fn plus_constant(self, constant: u32) -> Self;
@@ -66,75 +68,79 @@ impl<S: Simd> Word for u32x8<S> {
     }
 }
 
-/// Hides the values from the compiler, which would add constants last, where each step has to wait for them.
+/// Returns the constants through `black_box`, so that the compiler cannot fold them. It would otherwise add them last,
+/// which lengthens the dependency chain between steps.
 #[inline(always)]
 fn sines() -> &'static [u32; 64] {
     std::hint::black_box(&SINES)
 }
 
 /// Adds blocks to one stream.
-pub fn one(state: &mut State, blocks: &[Block]) {
+pub fn compress_one(state: &mut State, blocks: &[Block]) {
     let sines = sines();
-    let mut now = *state;
+    let mut working_state = *state;
     for block in blocks {
-        now = compress(now, &std::array::from_fn(|at| u32::from_le_bytes(block.as_chunks().0[at])), sines);
+        working_state =
+            compress(working_state, &std::array::from_fn(|i| u32::from_le_bytes(block.as_chunks().0[i])), sines);
     }
-    *state = now;
+    *state = working_state;
 }
 
-/// Adds blocks to each stream. All must have the same number of them.
-pub fn many(level: Level, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
-    dispatch!(level, simd => in_lanes(simd, states, blocks));
+/// Adds blocks to each stream. All streams must have the same number of blocks.
+pub fn compress_many(level: Level, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
+    dispatch!(level, simd => compress_in_lanes(simd, states, blocks));
 }
 
 #[inline(always)]
-fn in_lanes<S: Simd>(simd: S, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
+fn compress_in_lanes<S: Simd>(simd: S, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
     let sines = sines();
-    let mut now = [u32x8::splat(simd, 0); 4];
-    for (at, word) in now.iter_mut().enumerate() {
-        *word = u32x8::from_slice(simd, &states.map(|state| state[at]));
+    let mut lane_state = [u32x8::splat(simd, 0); 4];
+    for (i, word) in lane_state.iter_mut().enumerate() {
+        *word = u32x8::from_slice(simd, &states.map(|state| state[i]));
     }
-    for number in 0..blocks[0].len() {
+
+    for block_index in 0..blocks[0].len() {
         let mut words = [u32x8::splat(simd, 0); 16];
         for (half, rows) in words.as_chunks_mut::<LANES>().0.iter_mut().enumerate() {
             for (row, stream) in rows.iter_mut().zip(blocks) {
-                *row = u8x32::from_slice(simd, &stream[number][half * 32..][..32]).bitcast();
+                *row = u8x32::from_slice(simd, &stream[block_index][half * 32..][..32]).bitcast();
             }
             *rows = shuffle(shuffle(shuffle(*rows)));
         }
-        now = compress(now, &words, sines);
+        lane_state = compress(lane_state, &words, sines);
     }
+
     for (lane, state) in states.iter_mut().enumerate() {
-        *state = now.map(|word| word[lane]);
+        *state = lane_state.map(|word| word[lane]);
     }
 }
 
-/// A perfect shuffle of 64 words. Three of them turn rows into columns.
+/// Performs a perfect shuffle of 64 words. Applying it three times transposes the 8×8 matrix.
 #[inline(always)]
 fn shuffle<S: Simd>(rows: [u32x8<S>; LANES]) -> [u32x8<S>; LANES] {
     let mut shuffled = rows;
-    for at in 0..LANES / 2 {
-        (shuffled[2 * at], shuffled[2 * at + 1]) = rows[at].interleave(rows[at + LANES / 2]);
+    for i in 0..LANES / 2 {
+        (shuffled[2 * i], shuffled[2 * i + 1]) = rows[i].interleave(rows[i + LANES / 2]);
     }
     shuffled
 }
 
 #[inline(always)]
-fn compress<W: Word>(before: [W; 4], words: &[W; 16], sines: &[u32; 64]) -> [W; 4] {
-    let mut now = round::<W, 0>(before, words, sines);
-    now = round::<W, 1>(now, words, sines);
-    now = round::<W, 2>(now, words, sines);
-    now = round::<W, 3>(now, words, sines);
-    [now[0].plus(before[0]), now[1].plus(before[1]), now[2].plus(before[2]), now[3].plus(before[3])]
+fn compress<W: Word>(initial: [W; 4], words: &[W; 16], sines: &[u32; 64]) -> [W; 4] {
+    let mut state = round::<W, 0>(initial, words, sines);
+    state = round::<W, 1>(state, words, sines);
+    state = round::<W, 2>(state, words, sines);
+    state = round::<W, 3>(state, words, sines);
+    [state[0].plus(initial[0]), state[1].plus(initial[1]), state[2].plus(initial[2]), state[3].plus(initial[3])]
 }
 
 #[inline(always)]
-fn round<W: Word, const ROUND: usize>(mut now: [W; 4], words: &[W; 16], sines: &[u32; 64]) -> [W; 4] {
+fn round<W: Word, const ROUND: usize>(mut state: [W; 4], words: &[W; 16], sines: &[u32; 64]) -> [W; 4] {
     macro_rules! steps {
         ($($step:literal)*) => {$({
-            let [a, b, c, d] = now;
+            let [a, b, c, d] = state;
             let (first, stride) = ORDER[ROUND];
-            // Only `b` comes from the step before, so it is used as late as possible.
+            // Only `b` depends on the previous step, so it is used as late as possible.
             let early = a.plus(words[(first + stride * $step) % 16]).plus_constant(sines[16 * ROUND + $step]);
             let sum = match ROUND {
                 0 => early.plus(d ^ (b & (c ^ d))),
@@ -142,9 +148,10 @@ fn round<W: Word, const ROUND: usize>(mut now: [W; 4], words: &[W; 16], sines: &
                 2 => early.plus(b ^ (c ^ d)),
                 _ => early.plus(c ^ (b | !d)),
             };
-            now = [d, b.plus(sum.rotated(ROTATIONS[ROUND][$step % 4])), b, c];
+            state = [d, b.plus(sum.rotated(ROTATIONS[ROUND][$step % 4])), b, c];
         })*};
     }
+
     steps!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
-    now
+    state
 }

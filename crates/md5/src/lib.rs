@@ -1,7 +1,7 @@
-//! MD5 for ETags. Pure.
+//! MD5 for ETags.
 //!
-//! One stream cannot be split, but [`LANES`] streams can be hashed side by side in one vector, which takes half as long again as one of them alone. The vector
-//! instructions are chosen at run time.
+//! One stream cannot be parallelised, but [`LANES`] streams can be hashed side by side in one vector, which takes about
+//! 1.5 times as long as one of them alone. The vector instructions are chosen at run time.
 
 mod compress;
 
@@ -16,75 +16,83 @@ pub struct Md5 {
     state: State,
     /// Bytes added so far.
     len: u64,
-    /// Begins with the bytes after the last whole block.
-    partial: Block,
+    /// A buffer that starts with the bytes after the last complete block.
+    partial_block: Block,
 }
 
 impl Default for Md5 {
     fn default() -> Self {
-        Self { state: [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476], len: 0, partial: [0; BLOCK_BYTES] }
+        Self { state: [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476], len: 0, partial_block: [0; BLOCK_BYTES] }
     }
 }
 
 impl Md5 {
     /// Adds bytes.
     pub fn update(&mut self, bytes: &[u8]) {
-        let blocks = self.take(bytes);
-        compress::one(&mut self.state, blocks);
+        let blocks = self.split_blocks(bytes);
+        compress::compress_one(&mut self.state, blocks);
     }
 
     /// The hash of all bytes added.
     pub fn finish(mut self) -> [u8; 16] {
-        let bits = self.len.wrapping_mul(8).to_le_bytes();
+        let bit_length = self.len.wrapping_mul(8).to_le_bytes();
         self.update(&[0x80]);
-        let zeros = (2 * BLOCK_BYTES - bits.len() - self.partial_bytes()) % BLOCK_BYTES;
-        self.update(&[0; BLOCK_BYTES][..zeros]);
-        self.update(&bits);
-        std::array::from_fn(|at| self.state[at / 4].to_le_bytes()[at % 4])
+        let padding_len = (2 * BLOCK_BYTES - bit_length.len() - self.partial_bytes()) % BLOCK_BYTES;
+        self.update(&[0; BLOCK_BYTES][..padding_len]);
+        self.update(&bit_length);
+        std::array::from_fn(|i| self.state[i / 4].to_le_bytes()[i % 4])
     }
 
     fn partial_bytes(&self) -> usize {
         (self.len % BLOCK_BYTES as u64) as usize
     }
 
-    /// Completes the partial block and keeps the next one. Returns the whole blocks in between, which the caller must compress.
-    fn take<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [Block] {
-        let had = self.partial_bytes();
+    /// Completes and compresses the partial block, and buffers the trailing bytes. Returns the complete blocks in
+    /// between, which the caller must compress.
+    fn split_blocks<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [Block] {
+        let buffered_len = self.partial_bytes();
         self.len += bytes.len() as u64;
-        if had > 0 {
+        if buffered_len > 0 {
             let first;
-            (first, bytes) = bytes.split_at(bytes.len().min(BLOCK_BYTES - had));
-            self.partial[had..][..first.len()].copy_from_slice(first);
-            if had + first.len() == BLOCK_BYTES {
-                compress::one(&mut self.state, &[self.partial]);
+            (first, bytes) = bytes.split_at(bytes.len().min(BLOCK_BYTES - buffered_len));
+            self.partial_block[buffered_len..][..first.len()].copy_from_slice(first);
+            if buffered_len + first.len() == BLOCK_BYTES {
+                compress::compress_one(&mut self.state, &[self.partial_block]);
             }
         }
+
         let (blocks, rest) = bytes.as_chunks();
-        self.partial[..rest.len()].copy_from_slice(rest);
+        self.partial_block[..rest.len()].copy_from_slice(rest);
         blocks
     }
 }
 
-/// Adds bytes to each of several streams. Fastest with [`LANES`] streams that get equally many.
+/// Adds bytes to each of several streams. Fastest with [`LANES`] streams that each get the same number of bytes.
 pub fn update_all<'a>(streams: impl IntoIterator<Item = (&'a mut Md5, &'a [u8])>) {
     update_all_with(Level::new(), streams);
 }
 
 fn update_all_with<'a>(level: Level, streams: impl IntoIterator<Item = (&'a mut Md5, &'a [u8])>) {
-    let mut left: Vec<_> = streams.into_iter().map(|(md5, bytes)| (md5.take(bytes), &mut md5.state)).collect();
+    let mut remaining: Vec<_> =
+        streams.into_iter().map(|(md5, bytes)| (md5.split_blocks(bytes), &mut md5.state)).collect();
     loop {
-        left.retain(|(blocks, _)| !blocks.is_empty());
-        let used = left.len().min(LANES);
-        match &mut left[..used] {
+        remaining.retain(|(blocks, _)| !blocks.is_empty());
+        let used_lanes = remaining.len().min(LANES);
+        match &mut remaining[..used_lanes] {
             [] => return,
-            [(blocks, state)] => return compress::one(state, blocks),
+            [(blocks, state)] => return compress::compress_one(state, blocks),
             lanes => {
-                let common = lanes.iter().map(|(blocks, _)| blocks.len()).min().unwrap_or(0);
-                // Lanes without a stream of their own repeat another.
-                let mut states = std::array::from_fn(|lane| *lanes[lane % used].1);
-                compress::many(level, &mut states, std::array::from_fn(|lane| &lanes[lane % used].0[..common]));
-                for ((blocks, state), new) in lanes.iter_mut().zip(states) {
-                    (*blocks, **state) = (&blocks[common..], new);
+                let common_blocks = lanes.iter().map(|(blocks, _)| blocks.len()).min().unwrap_or(0);
+                // Unused lanes duplicate the stream of another lane.
+                let mut states = std::array::from_fn(|lane| *lanes[lane % used_lanes].1);
+                compress::compress_many(
+                    level,
+                    &mut states,
+                    std::array::from_fn(|lane| &lanes[lane % used_lanes].0[..common_blocks]),
+                );
+
+                for ((blocks, state), new_state) in lanes.iter_mut().zip(states) {
+                    (*blocks, **state) = (&blocks[common_blocks..], new_state);
                 }
             }
         }
@@ -98,7 +106,7 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
 
     #[test]
-    fn every_length_up_to_a_few_blocks_has_the_hash_of_another_implementation() {
+    fn hash_matches_reference_for_every_length_up_to_four_blocks() {
         let bytes: Vec<u8> = (0..=255).collect();
         for len in 0..=bytes.len() {
             let mut md5 = Md5::default();
@@ -111,11 +119,11 @@ mod tests {
         #[test]
         fn every_lane_has_the_hash_of_another_implementation(streams in vec(vec(vec(any::<u8>(), 0..400), 3), 0..2 * LANES + 2)) {
             for level in [Level::new(), Level::baseline()] {
-                let mut all = vec![Md5::default(); streams.len()];
+                let mut hashers = vec![Md5::default(); streams.len()];
                 for piece in 0..3 {
-                    update_all_with(level, all.iter_mut().zip(streams.iter().map(|pieces| &pieces[piece][..])));
+                    update_all_with(level, hashers.iter_mut().zip(streams.iter().map(|pieces| &pieces[piece][..])));
                 }
-                for (md5, pieces) in all.into_iter().zip(&streams) {
+                for (md5, pieces) in hashers.into_iter().zip(&streams) {
                     prop_assert_eq!(md5.finish(), <[u8; 16]>::from(md5::Md5::digest(pieces.concat())));
                 }
             }

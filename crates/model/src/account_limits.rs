@@ -1,7 +1,8 @@
 //! An account's limits: request rates by class, bandwidth, concurrency, and its weight relative to other accounts.
 //!
-//! Each limit is optional; one that is not set takes the cell's default from the blueprint. The bounds keep a typing error from locking an
-//! account out or lifting its limit. Knows nothing of how limits are enforced.
+//! Each limit is optional, and an unset limit uses the cell's default from its blueprint. Each limit has bounds, so
+//! that a typing error cannot lock an account out or make it effectively unlimited. This module does not enforce the
+//! limits.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -11,13 +12,13 @@ use std::fmt;
 
 /// A limit outside its bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{limit} is {found}, but must be {min} to {max}: {why}")]
+#[error("{limit} is {value}, but must be {min} to {max}: {reason}")]
 pub struct LimitError {
     pub limit: Limit,
-    pub found: u64,
+    pub value: u64,
     pub min: u64,
     pub max: u64,
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 /// One of an account's limits.
@@ -34,7 +35,7 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// All of them.
+    /// All limits.
     pub const ALL: [Self; 8] = [
         Self::ReadRequests,
         Self::WriteRequests,
@@ -46,7 +47,7 @@ impl Limit {
         Self::Weight,
     ];
 
-    /// Its name in files, in the API and in metrics.
+    /// The limit's name in files, in the API and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::ReadRequests => "read_requests",
@@ -111,20 +112,20 @@ pub struct AccountLimits {
     pub bytes_out: Option<u64>,
     /// Requests served at the same time.
     pub concurrent_requests: Option<u64>,
-    /// Its share of a busy cell, relative to the weights of other accounts.
+    /// The account's share of a busy cell, relative to the weights of other accounts.
     pub weight: Option<u64>,
 }
 
 impl AccountLimits {
     /// The value of one limit, if it is set.
     pub fn get(&self, limit: Limit) -> Option<u64> {
-        let mut all = *self;
-        *all.slot(limit)
+        let mut limits = *self;
+        *limits.field_mut(limit)
     }
 
     /// Sets a limit; `None` restores the cell's default.
-    pub fn set(&mut self, limit: Limit, to: Option<u64>) {
-        *self.slot(limit) = to;
+    pub fn set(&mut self, limit: Limit, value: Option<u64>) {
+        *self.field_mut(limit) = value;
     }
 
     /// Whether nothing is set.
@@ -135,23 +136,23 @@ impl AccountLimits {
     /// Checks every limit that is set.
     ///
     /// # Errors
-    /// The first one that is out of its bounds.
+    /// Returns the first limit that is out of bounds.
     pub fn validate(&self) -> Result<(), LimitError> {
-        Limit::ALL.into_iter().try_for_each(|limit| self.get(limit).map_or(Ok(()), |found| check(limit, found)))
+        Limit::ALL.into_iter().try_for_each(|limit| self.get(limit).map_or(Ok(()), |value| check(limit, value)))
     }
 
     /// These limits, with `defaults` for those that are not set.
-    pub fn over(&self, defaults: &Limits) -> Limits {
+    pub fn with_defaults(&self, defaults: &Limits) -> Limits {
         let mut limits = *defaults;
         for limit in Limit::ALL {
-            if let Some(figure) = self.get(limit) {
-                *limits.slot(limit) = figure;
+            if let Some(value) = self.get(limit) {
+                *limits.field_mut(limit) = value;
             }
         }
         limits
     }
 
-    fn slot(&mut self, limit: Limit) -> &mut Option<u64> {
+    fn field_mut(&mut self, limit: Limit) -> &mut Option<u64> {
         match limit {
             Limit::ReadRequests => &mut self.read_requests,
             Limit::WriteRequests => &mut self.write_requests,
@@ -168,13 +169,13 @@ impl AccountLimits {
 impl From<Limits> for AccountLimits {
     /// Sets every limit.
     fn from(limits: Limits) -> Self {
-        let mut all = Self::default();
-        Limit::ALL.into_iter().for_each(|limit| all.set(limit, Some(limits.get(limit))));
-        all
+        let mut account_limits = Self::default();
+        Limit::ALL.into_iter().for_each(|limit| account_limits.set(limit, Some(limits.get(limit))));
+        account_limits
     }
 }
 
-/// The limits in force for an account. In a blueprint: the defaults of a cell.
+/// The effective limits of an account. A blueprint uses this type for a cell's default limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
@@ -189,7 +190,7 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// More than a small cell can serve: by default one account may use all of a quiet cell.
+    /// The defaults exceed what a small cell can serve, so that one account may use all of an idle cell.
     fn default() -> Self {
         Self {
             read_requests: 50_000,
@@ -205,30 +206,30 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The maximum of each limit, which no cell reaches; the weight keeps its default.
-    pub fn none() -> Self {
+    /// Returns the maximum value of each limit, which no cell can reach. The weight keeps its default.
+    pub fn unlimited() -> Self {
         let mut limits = Self::default();
         for limit in Limit::ALL.into_iter().filter(|limit| *limit != Limit::Weight) {
-            *limits.slot(limit) = limit.bounds().1;
+            *limits.field_mut(limit) = limit.bounds().1;
         }
         limits
     }
 
     /// The value of one limit.
     pub fn get(&self, limit: Limit) -> u64 {
-        let mut all = *self;
-        *all.slot(limit)
+        let mut limits = *self;
+        *limits.field_mut(limit)
     }
 
     /// Checks every limit.
     ///
     /// # Errors
-    /// The first one that is out of its bounds.
+    /// Returns the first limit that is out of bounds.
     pub fn validate(&self) -> Result<(), LimitError> {
         Limit::ALL.into_iter().try_for_each(|limit| check(limit, self.get(limit)))
     }
 
-    fn slot(&mut self, limit: Limit) -> &mut u64 {
+    fn field_mut(&mut self, limit: Limit) -> &mut u64 {
         match limit {
             Limit::ReadRequests => &mut self.read_requests,
             Limit::WriteRequests => &mut self.write_requests,
@@ -242,9 +243,9 @@ impl Limits {
     }
 }
 
-fn check(limit: Limit, found: u64) -> Result<(), LimitError> {
-    let (min, max, why) = limit.bounds();
-    if (min..=max).contains(&found) { Ok(()) } else { Err(LimitError { limit, found, min, max, why }) }
+fn check(limit: Limit, value: u64) -> Result<(), LimitError> {
+    let (min, max, reason) = limit.bounds();
+    if (min..=max).contains(&value) { Ok(()) } else { Err(LimitError { limit, value, min, max, reason }) }
 }
 
 #[cfg(test)]
@@ -252,48 +253,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_limits_are_figures_that_are_allowed() {
-        assert_eq!(AccountLimits::from(Limits::none()).validate(), Ok(()));
-        assert_eq!(AccountLimits::from(Limits::none()).over(&Limits::default()), Limits::none());
+    fn unlimited_values_are_within_bounds() {
+        assert_eq!(AccountLimits::from(Limits::unlimited()).validate(), Ok(()));
+        assert_eq!(AccountLimits::from(Limits::unlimited()).with_defaults(&Limits::default()), Limits::unlimited());
     }
 
     #[test]
-    fn what_is_not_set_is_the_cell_s_default() {
-        let mut own = AccountLimits::default();
-        assert!(own.is_default());
-        own.set(Limit::WriteRequests, Some(50));
-        let limits = own.over(&Limits::default());
+    fn unset_limit_uses_cell_default() {
+        let mut account_limits = AccountLimits::default();
+        assert!(account_limits.is_default());
+        account_limits.set(Limit::WriteRequests, Some(50));
+        let limits = account_limits.with_defaults(&Limits::default());
         assert_eq!((limits.write_requests, limits.read_requests), (50, Limits::default().read_requests));
-        own.set(Limit::WriteRequests, None);
-        assert_eq!(own.over(&Limits::default()), Limits::default());
+        account_limits.set(Limit::WriteRequests, None);
+        assert_eq!(account_limits.with_defaults(&Limits::default()), Limits::default());
     }
 
     #[test]
-    fn a_figure_out_of_its_bounds_is_refused_with_both_numbers() {
-        let own = AccountLimits { bytes_in: Some(1_000), ..AccountLimits::default() };
-        let error = own.validate().expect_err("too little").to_string();
+    fn out_of_bounds_limit_is_rejected_with_value_and_bounds() {
+        let account_limits = AccountLimits { bytes_in: Some(1_000), ..AccountLimits::default() };
+        let error = account_limits.validate().expect_err("the value is below the minimum").to_string();
         assert_eq!(
             error,
-            "bytes_in is 1000, but must be 65536 to 1099511627776: less than 64 KiB/s is unusable, and no cell can transfer more than the maximum"
+            "bytes_in is 1000, but must be 65536 to 1099511627776: less than 64 KiB/s is unusable, and no cell can \
+             transfer more than the maximum"
         );
+
         for limit in Limit::ALL {
-            for wrong in [0, u64::MAX] {
-                let mut own = AccountLimits::default();
-                own.set(limit, Some(wrong));
-                assert!(own.validate().is_err(), "{limit} {wrong}");
+            for invalid_value in [0, u64::MAX] {
+                let mut account_limits = AccountLimits::default();
+                account_limits.set(limit, Some(invalid_value));
+                assert!(account_limits.validate().is_err(), "{limit} {invalid_value}");
             }
         }
+
         assert_eq!(Limits::default().validate(), Ok(()));
     }
 
     #[test]
-    fn every_limit_has_its_own_place_and_name() {
+    fn every_limit_has_its_own_field_and_name() {
         for limit in Limit::ALL {
-            let mut own = AccountLimits::default();
-            own.set(limit, Some(7));
-            let text = serde_json::to_value(own).expect("plain");
-            assert_eq!(text[limit.name()], 7, "{limit}");
-            assert_eq!(Limit::ALL.iter().filter(|other| own.get(**other).is_some()).count(), 1);
+            let mut account_limits = AccountLimits::default();
+            account_limits.set(limit, Some(7));
+            let json = serde_json::to_value(account_limits).expect("serializable");
+            assert_eq!(json[limit.name()], 7, "{limit}");
+            assert_eq!(Limit::ALL.iter().filter(|other| account_limits.get(**other).is_some()).count(), 1);
         }
     }
 }

@@ -1,22 +1,25 @@
-//! What a cell must show before it may take tenants: its latency objectives, and the certification run that tests them.
+//! The latency objectives of a cell and the parameters of certification, the load test that a cell must pass before it
+//! accepts tenants.
 //!
-//! The load test reads these figures, measures, and writes a certificate. Without them no cell can be certified.
+//! The load test reads these values from the blueprint, measures the cell and writes a certificate. A cell cannot be
+//! certified without them.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The longest a phase may take. Milliseconds.
+/// The maximum duration of a phase, in milliseconds.
 pub const PHASE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
-/// Latency objectives for load up to the declared capacity: the 99th percentile from when a request was due to the end of its response,
-/// measured at the cell itself. Milliseconds; 0 is not declared.
+/// Latency objectives for load up to the declared capacity. Each is the 99th percentile of the time from a request's
+/// scheduled start to the end of its response, measured at the cell, in milliseconds. 0 means that no objective is
+/// declared.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Slo {
     pub put_p99_ms: u64,
     pub get_p99_ms: u64,
     pub list_p99_ms: u64,
-    /// How many of a million requests may fail. Left out unless stated, so that older blueprints keep their hash.
+    /// How many requests per million may fail. Not serialized unless set, so that older blueprints keep their hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_per_million: Option<u64>,
 }
@@ -28,14 +31,14 @@ impl Slo {
     }
 }
 
-/// How thorough a certification run is. Each profile includes what those before it show.
+/// How thorough a certification run is. Each profile covers everything that the previous profiles test.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Profile {
-    /// Every phase for a second or two. Shows that nothing is broken, and little about performance.
+    /// Runs every phase for a second or two. Tests correctness, but gives little information about performance.
     #[default]
     Quick,
-    /// Every phase for as long as the blueprint says.
+    /// Runs every phase for the duration set in the blueprint.
     Full,
 }
 
@@ -54,25 +57,25 @@ impl fmt::Display for Profile {
 pub enum Phase {
     /// Fills the cell to the configured level, under light load.
     WarmUp,
-    /// Increases the load until the cell no longer keeps up (its knee).
+    /// Increases the load until the cell no longer keeps up. That load is called the knee.
     Ramp,
-    /// Declared capacity. The objectives must hold.
+    /// Runs at the declared capacity. The objectives must be met.
     Hold,
-    /// More load than the cell can serve.
+    /// Applies more load than the cell can serve.
     Overload,
-    /// Load below capacity again. The objectives must soon hold, without intervention.
+    /// Reduces the load below capacity. The objectives must soon be met again, without intervention.
     Recovery,
-    /// Declared capacity while an AZ is down, and its return.
+    /// Runs at the declared capacity while an AZ goes down and comes back.
     AzLoss,
-    /// Kills one leader after the other.
+    /// Kills the current leader repeatedly.
     Failover,
     /// Slows every flush of one node's disk.
     SlowDisk,
     /// One account sends ten times its limit.
     Isolation,
-    /// Deletes and overwrites much, so that compaction and scrub have work.
+    /// Deletes and overwrites many objects to create work for compaction and scrub.
     Background,
-    /// Fills the cell to its capacity: writes must be refused clearly, and deletions must make room.
+    /// Fills the cell to its capacity. Writes must be rejected with a clear error, and deletions must free space.
     Full,
     /// Reads back every acknowledged object.
     Verify,
@@ -95,7 +98,7 @@ impl Phase {
         Self::Verify,
     ];
 
-    /// Its name in files and reports.
+    /// The name of the phase in files and reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::WarmUp => "warm_up",
@@ -124,16 +127,17 @@ impl fmt::Display for Phase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timetable {
-    /// Fill level in thousandths of the declared bytes. At least [`Certification::keys_min`] objects are written in any case.
+    /// The fill level, in thousandths of the declared bytes. At least [`Certification::keys_min`] objects are always
+    /// written.
     pub fill_permille: u64,
     pub warm_up_ms: u64,
     pub ramp_ms: u64,
     pub hold_ms: u64,
     pub overload_ms: u64,
     pub recovery_ms: u64,
-    /// How long the AZ is down. Waiting for its return takes extra time.
+    /// How long the AZ is down. This does not include the time that its nodes need to rejoin.
     pub az_loss_ms: u64,
-    /// For each killed leader.
+    /// The duration of each leader failover.
     pub failover_ms: u64,
     pub failovers: u64,
     pub slow_disk_ms: u64,
@@ -178,7 +182,7 @@ impl Timetable {
     };
 
     /// The planned duration of a phase, in milliseconds. `Verify` has none and takes as long as it needs.
-    pub fn lasts_ms(&self, phase: Phase) -> u64 {
+    pub fn duration_ms(&self, phase: Phase) -> u64 {
         match phase {
             Phase::WarmUp => self.warm_up_ms,
             Phase::Ramp => self.ramp_ms,
@@ -208,26 +212,27 @@ impl Default for Timetable {
 pub struct Certification {
     /// The least thorough profile after which a cell may take tenants.
     pub profile: Profile,
-    /// How long a certificate is valid. Days.
+    /// How long a certificate is valid, in days.
     pub valid_days: u64,
     /// The minimum number of objects in the working set.
     pub keys_min: u64,
-    /// Load during the overload, in percent of the knee or the declared capacity, whichever is larger.
+    /// The load during the overload phase, in percent of the highest load sustained in the ramp phase or of the
+    /// declared capacity, whichever is larger.
     pub overload_percent: u64,
     /// Minimum goodput during the overload, in percent of the declared capacity.
     pub goodput_percent: u64,
     /// Load during the recovery, in percent of the declared capacity.
     pub recovery_percent: u64,
-    /// The time after an overload within which the objectives must hold again, without intervention. Seconds.
+    /// The number of seconds after an overload within which the objectives must be met again, without intervention.
     pub recovery_seconds: u64,
     /// Allowed latency while an AZ is down, a disk is slow or compaction runs, in percent of the objectives.
     pub degraded_percent: u64,
-    /// Allowed p99 of the other accounts while one account sends ten times its limit, in percent of their p99 without it. Meeting the
-    /// objective is enough, too.
+    /// The allowed p99 of the other accounts while one account sends ten times its limit, in percent of their p99
+    /// without that load. A higher p99 also passes if it meets the objective.
     pub neighbour_percent: u64,
-    /// The longest allowed time without an acknowledged write after a leader was killed. Milliseconds.
+    /// The longest allowed time without an acknowledged write after a leader was killed, in milliseconds.
     pub failover_gap_ms: u64,
-    /// Allowed difference from the figures of the reference certificate, in percent either way.
+    /// Allowed difference from the results of the reference certificate, in percent either way.
     pub band_percent: u64,
     /// Durations of the quick profile.
     pub quick: Timetable,
@@ -255,13 +260,13 @@ impl Default for Certification {
     }
 }
 
-/// One of the figures above, with its bounds.
-pub(crate) struct Bound {
-    pub what: &'static str,
-    pub found: u64,
+/// A certification parameter with its value and its allowed range.
+pub(crate) struct BoundedParameter {
+    pub name: &'static str,
+    pub value: u64,
     pub min: u64,
     pub max: u64,
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 impl Certification {
@@ -273,9 +278,9 @@ impl Certification {
         }
     }
 
-    /// Every figure with its bounds.
-    pub(crate) fn bounds(&self) -> Vec<Bound> {
-        let bound = |what, found, min, max, why| Bound { what, found, min, max, why };
+    /// Returns every parameter with its allowed range.
+    pub(crate) fn bounds(&self) -> Vec<BoundedParameter> {
+        let bound = |name, value, min, max, reason| BoundedParameter { name, value, min, max, reason };
         let mut bounds = vec![
             bound("certification.valid_days", self.valid_days, 1, 3_660, "hardware must be retested as it ages"),
             bound("certification.keys_min", self.keys_min, 10, 100_000_000, "the test needs enough keys"),
@@ -330,14 +335,16 @@ impl Certification {
                 "results may differ from the reference by at most a factor of two",
             ),
         ];
+
         for timetable in [&self.quick, &self.full] {
             bounds.push(bound("fill_permille", timetable.fill_permille, 0, 900, "later phases need free space"));
             bounds.push(bound("failovers", timetable.failovers, 1, 1_000, "leader loss must be tested"));
             for phase in Phase::ALL.into_iter().filter(|phase| *phase != Phase::Verify) {
-                let why = "a phase must be long enough to measure";
-                bounds.push(bound(phase.name(), timetable.lasts_ms(phase), 200, PHASE_MS_MAX, why));
+                let reason = "a phase must be long enough to measure";
+                bounds.push(bound(phase.name(), timetable.duration_ms(phase), 200, PHASE_MS_MAX, reason));
             }
         }
+
         bounds
     }
 }
@@ -347,22 +354,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_the_default_is_within_its_bounds() {
+    fn defaults_are_within_bounds() {
         for bound in Certification::default().bounds() {
-            assert!((bound.min..=bound.max).contains(&bound.found), "{}", bound.what);
+            assert!((bound.min..=bound.max).contains(&bound.value), "{}", bound.name);
         }
     }
 
     #[test]
-    fn the_phases_of_a_quick_run_leave_a_fifth_of_twenty_seconds_for_what_lies_between() {
-        let all: u64 = Phase::ALL.into_iter().map(|phase| Timetable::QUICK.lasts_ms(phase)).sum();
-        assert!(all <= 16_000, "{all} ms");
+    fn quick_profile_phases_total_at_most_16_seconds() {
+        let total_ms: u64 = Phase::ALL.into_iter().map(|phase| Timetable::QUICK.duration_ms(phase)).sum();
+        assert!(total_ms <= 16_000, "{total_ms} ms");
     }
 
     #[test]
-    fn a_phase_is_named_alike_everywhere() {
+    fn phase_name_matches_serialized_name() {
         for phase in Phase::ALL {
-            assert_eq!(serde_json::to_value(phase).expect("plain"), phase.name());
+            assert_eq!(serde_json::to_value(phase).expect("serializable"), phase.name());
         }
     }
 }

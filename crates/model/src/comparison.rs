@@ -1,13 +1,15 @@
-//! The counts that routers and the control plane keep of each node while a new build is compared with the old one.
+//! Request counters and latency histograms that routers and the control plane keep for each node, to compare a new
+//! build with the old one.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Latencies are counted in buckets. The first ends at half a millisecond, each next one at √2 times as much, and the last has no end.
-pub const BUCKETS: usize = 32;
+/// The number of latency histogram buckets. The first upper bound is 0.5 ms, each further bound is √2 times the
+/// previous one, and the last bucket is unbounded.
+pub const HISTOGRAM_BUCKETS: usize = 32;
 const FIRST_BUCKET_SECONDS: f64 = 0.000_5;
 
-/// Requests are compared only with those of their kind.
+/// The kind of a request. Only requests of the same kind are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Write,
@@ -19,7 +21,7 @@ pub enum Kind {
 impl Kind {
     pub const ALL: [Self; 4] = [Self::Write, Self::Read, Self::List, Self::Delete];
 
-    pub fn plural(self) -> &'static str {
+    pub fn plural_name(self) -> &'static str {
         match self {
             Self::Write => "writes",
             Self::Read => "reads",
@@ -29,31 +31,32 @@ impl Kind {
     }
 }
 
-/// The requests of one node, or of several.
+/// The error count and latency histograms of one or more nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
+pub struct RequestStats {
     pub errors: u64,
-    /// The requests that did not fail, by kind and bucket.
-    latencies: [[u64; BUCKETS]; Kind::ALL.len()],
+    /// The number of successful requests, by kind and histogram bucket.
+    latencies: [[u64; HISTOGRAM_BUCKETS]; Kind::ALL.len()],
 }
 
-/// Where a bucket ends, in seconds.
-pub fn bucket_end(bucket: usize) -> f64 {
+/// The upper bound of a histogram bucket, in seconds.
+pub fn bucket_upper_bound(bucket: usize) -> f64 {
     FIRST_BUCKET_SECONDS * (bucket as f64 / 2.0).exp2()
 }
 
-impl Tally {
-    pub fn count(&mut self, kind: Kind, took: Duration) {
-        let bucket = (0..BUCKETS - 1).take_while(|bucket| bucket_end(*bucket) < took.as_secs_f64()).count();
+impl RequestStats {
+    pub fn record(&mut self, kind: Kind, elapsed: Duration) {
+        let bucket =
+            (0..HISTOGRAM_BUCKETS - 1).take_while(|bucket| bucket_upper_bound(*bucket) < elapsed.as_secs_f64()).count();
         self.latencies[kind as usize][bucket] += 1;
     }
 
-    pub fn latencies(&self, kind: Kind) -> &[u64; BUCKETS] {
+    pub fn latencies(&self, kind: Kind) -> &[u64; HISTOGRAM_BUCKETS] {
         &self.latencies[kind as usize]
     }
 
-    /// The requests of a kind that did not fail.
-    pub fn answered(&self, kind: Kind) -> u64 {
+    /// The number of successful requests of a kind.
+    pub fn success_count(&self, kind: Kind) -> u64 {
         self.latencies(kind).iter().sum()
     }
 
@@ -62,17 +65,18 @@ impl Tally {
     }
 
     pub fn add(&mut self, other: &Self) {
-        self.counters_mut().zip(other.counters()).for_each(|(sum, more)| *sum = sum.saturating_add(more));
+        self.counters_mut().zip(other.counters()).for_each(|(sum, increment)| *sum = sum.saturating_add(increment));
     }
 
-    /// The counts since `earlier`. If a counter has fallen, its process has begun anew.
+    /// The counts since `earlier`. If any counter has decreased, the process has restarted, and the current counts are
+    /// returned.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
-        let mut more = self.clone();
-        if self.counters().zip(earlier.counters()).all(|(now, then)| now >= then) {
-            more.counters_mut().zip(earlier.counters()).for_each(|(now, then)| *now -= then);
+        let mut delta = self.clone();
+        if self.counters().zip(earlier.counters()).all(|(current, previous)| current >= previous) {
+            delta.counters_mut().zip(earlier.counters()).for_each(|(current, previous)| *current -= previous);
         }
-        more
+        delta
     }
 
     fn counters(&self) -> impl Iterator<Item = u64> {
@@ -89,12 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tally_counts_from_the_last_look_and_after_a_restart_from_nothing() {
-        let mut first = Tally::default();
-        first.count(Kind::Read, Duration::from_millis(3));
-        first.count(Kind::Read, Duration::MAX);
-        assert_eq!((first.latencies(Kind::Read)[6], first.latencies(Kind::Read)[BUCKETS - 1]), (1, 1));
-        let restarted = Tally { errors: 1, ..Tally::default() };
+    fn since_returns_delta_and_counts_from_zero_after_restart() {
+        let mut first = RequestStats::default();
+        first.record(Kind::Read, Duration::from_millis(3));
+        first.record(Kind::Read, Duration::MAX);
+        assert_eq!((first.latencies(Kind::Read)[6], first.latencies(Kind::Read)[HISTOGRAM_BUCKETS - 1]), (1, 1));
+
+        let restarted = RequestStats { errors: 1, ..RequestStats::default() };
         let mut later = first.clone();
         later.add(&restarted);
         assert_eq!((later.requests(), later.since(&first)), (3, restarted.clone()));

@@ -39,8 +39,8 @@ impl Scheme {
         }
     }
 
-    /// The number of data shards. Any this many shards are enough to read a chunk.
-    pub const fn data(self) -> usize {
+    /// The number of data shards, which is also the number of shards needed to read a chunk.
+    pub const fn data_shards(self) -> usize {
         match self {
             Self::FivePlusFour => 5,
             Self::NinePlusSix => 9,
@@ -49,7 +49,7 @@ impl Scheme {
     }
 
     /// The number of parity shards, which is also the number of shards that may be lost.
-    pub const fn parity(self) -> usize {
+    pub const fn parity_shards(self) -> usize {
         match self {
             Self::FivePlusFour => 4,
             Self::NinePlusSix => 6,
@@ -57,17 +57,17 @@ impl Scheme {
         }
     }
 
-    pub const fn total(self) -> usize {
-        self.data() + self.parity()
+    pub const fn total_shards(self) -> usize {
+        self.data_shards() + self.parity_shards()
     }
 
-    pub const fn per_az(self) -> usize {
-        self.total() / 3
+    pub const fn shards_per_az(self) -> usize {
+        self.total_shards() / 3
     }
 
     /// The size of all shards of `bytes` of data, without headers and padding.
     pub const fn raw_bytes(self, bytes: u64) -> u64 {
-        bytes.div_ceil(self.data() as u64).saturating_mul(self.total() as u64)
+        bytes.div_ceil(self.data_shards() as u64).saturating_mul(self.total_shards() as u64)
     }
 
     /// The name in a blueprint.
@@ -91,7 +91,7 @@ impl fmt::Display for Scheme {
 #[serde(deny_unknown_fields, default)]
 pub struct Erasure {
     pub scheme: Scheme,
-    /// The age at which a blob is coded. Until then it has three copies.
+    /// The age in seconds at which a blob is erasure-coded. Until then it has three copies.
     pub after_seconds: u64,
     /// Smaller blobs stay replicated.
     pub blob_bytes_min: u64,

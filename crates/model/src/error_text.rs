@@ -1,11 +1,11 @@
-//! Translates error and status texts to codes. No other product code may branch on wording.
+//! Translates error and status messages to codes. No other product code may branch on the wording of a message.
 //!
-//! A text needs translating if it comes from an older build, from a released record that has no field for a code, or
-//! from another program. Older builds match the constants here too, so they must not change.
+//! A message must be translated if it comes from an older build, from a stored record whose format has no field for a
+//! code, or from another program. Older builds also match the constants here, so they must not change.
 
 use serde::{Deserialize, Serialize};
 
-/// Starts every decoding failure of a transfer message. Older builds take any such failure for an unknown call.
+/// The prefix of every error from decoding a transfer message. Older builds treat any such error as an unknown call.
 pub const UNDECODABLE: &str = "a message of the move cannot be read";
 /// A node's response to a transfer call that it does not know.
 ///
@@ -13,7 +13,7 @@ pub const UNDECODABLE: &str = "a message of the move cannot be read";
 /// invalid value, but not for a truncated call.
 pub const UNKNOWN_CALL: &str = "a message of the move cannot be read: Serde Deserialization Error";
 /// The text of [`ErrorCode::Overtaken`].
-pub const OVERTAKEN: &str = "another transfer has changed the copy";
+pub const COPY_CHANGED_MESSAGE: &str = "another transfer has changed the copy";
 /// The text of [`ErrorCode::TicketRevoked`].
 pub const TICKET_REVOKED: &str = "the ticket was revoked because a newer job has begun";
 
@@ -21,11 +21,11 @@ pub const TICKET_REVOKED: &str = "the ticket was revoked because a newer job has
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
 pub enum ErrorCode {
-    /// Also stands for the codes of newer builds.
+    /// Any other cause, including codes that only newer builds know.
     Other = 0,
     /// The node's build does not have this call.
     UnknownCall = 1,
-    /// The copy has changed since the page was exported.
+    /// Another transfer has changed the account's copy since the page that is being imported was exported.
     Overtaken = 2,
     TicketRevoked = 3,
     /// No transfer worker runs in the account's allowed regions.
@@ -35,8 +35,11 @@ pub enum ErrorCode {
 impl ErrorCode {
     /// Translates a failure that arrived without a code. Its text may have a prefix, such as the name of the cell.
     pub fn from_text(text: &str) -> Self {
-        let codes =
-            [(UNKNOWN_CALL, Self::UnknownCall), (OVERTAKEN, Self::Overtaken), (TICKET_REVOKED, Self::TicketRevoked)];
+        let codes = [
+            (UNKNOWN_CALL, Self::UnknownCall),
+            (COPY_CHANGED_MESSAGE, Self::Overtaken),
+            (TICKET_REVOKED, Self::TicketRevoked),
+        ];
         codes.into_iter().find(|(suffix, _)| text.ends_with(suffix)).map_or(Self::Other, |(_, code)| code)
     }
 }
@@ -59,9 +62,10 @@ impl From<ErrorCode> for u8 {
     }
 }
 
-/// Starts the reason for keeping a copy that only an operator can resolve.
+/// The prefix of the error recorded for an account's copy that is kept until an operator decides what to do with it.
 pub const DECISION_NEEDED: &str = "a decision is needed";
-/// Occurs in the reason for keeping a deposed cell's copy once every one of its unsent writes has been tried.
+/// Part of the recorded reason for keeping the copy in a cell that lost the account in a failover. It appears once all
+/// writes that had not reached the standby have been attempted, and some have failed.
 pub const CANNOT_BE_COPIED: &str = "cannot be copied";
 
 /// Whether the reason in a copy's record asks for an operator's decision.
@@ -69,20 +73,20 @@ pub fn needs_decision(reason: &str) -> bool {
     reason.starts_with(DECISION_NEEDED)
 }
 
-/// Whether the reason in a copy's record says that the remaining unsent writes cannot be copied.
+/// Whether the reason in a copy's record reports that the remaining unsent writes cannot be copied.
 pub fn has_uncopyable_writes(reason: &str) -> bool {
     reason.contains(CANNOT_BE_COPIED)
 }
 
-/// Starts a step of the kind [`StepKind::Blocked`].
-pub const CANNOT_GO_ON: &str = "cannot go on";
-/// Starts a step of the kind [`StepKind::Verifying`].
-pub const VERIFYING: &str = "waits for the other nodes to verify their shards";
+/// The prefix of the text of a [`StepKind::Blocked`] step.
+pub const BLOCKED_STEP_PREFIX: &str = "cannot go on";
+/// The prefix of the text of a [`StepKind::Verifying`] step.
+pub const VERIFYING_STEP_PREFIX: &str = "waits for the other nodes to verify their shards";
 
 /// The kind of a step in an operation's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepKind {
-    /// The step says why the operation cannot continue.
+    /// The step reports why the operation cannot continue.
     Blocked,
     /// A node replacement is waiting for the verification of shards.
     Verifying,
@@ -91,9 +95,9 @@ pub enum StepKind {
 
 impl StepKind {
     pub fn from_text(text: &str) -> Self {
-        if text.starts_with(CANNOT_GO_ON) {
+        if text.starts_with(BLOCKED_STEP_PREFIX) {
             Self::Blocked
-        } else if text.starts_with(VERIFYING) {
+        } else if text.starts_with(VERIFYING_STEP_PREFIX) {
             Self::Verifying
         } else {
             Self::Other
@@ -122,7 +126,8 @@ impl ChangeKind {
     }
 }
 
-/// The subject of a health problem. The recorded cause of a breach begins with one.
+/// The cell or node that a health problem is about. The recorded cause of a service level breach begins with this
+/// subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProblemSubject<'a> {
     Cell(&'a str),
@@ -131,7 +136,8 @@ pub enum ProblemSubject<'a> {
 }
 
 impl<'a> ProblemSubject<'a> {
-    /// Directory replicas call this in `apply`, so the result for a given text must not change.
+    /// The control plane's Raft state machine calls this on every replica, so the result for a given text must never
+    /// change.
     pub fn from_text(text: &'a str) -> Self {
         match text.split_once(' ') {
             Some(("cell", cell)) => Self::Cell(cell),

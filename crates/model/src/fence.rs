@@ -1,16 +1,17 @@
-//! The fence of a bucket name in a cell: claims up to it were given up and can no longer create the bucket. Pure.
+//! Pure rules for a bucket name's fence in a cell. A claim is a numbered reservation of the name, and the fence is the
+//! highest abandoned claim. Claims up to the fence can no longer create the bucket.
 //!
-//! Invariant: a fence never falls, so a claim that is refused once is refused for ever.
+//! Invariant: a fence never decreases, so a rejected claim stays rejected.
 
 use crate::ClaimId;
 
-/// Whether `claim` may create the bucket when claims up to `fence` were given up.
+/// Whether `claim` may create the bucket if all claims up to `fence` were abandoned.
 pub fn admits(fence: Option<ClaimId>, claim: ClaimId) -> bool {
     fence.is_none_or(|fence| claim > fence)
 }
 
-/// The fence after `claim` is given up too.
-pub fn raised(fence: Option<ClaimId>, claim: ClaimId) -> ClaimId {
+/// Returns the fence after `claim` is also abandoned.
+pub fn raise(fence: Option<ClaimId>, claim: ClaimId) -> ClaimId {
     fence.map_or(claim, |fence| fence.max(claim))
 }
 
@@ -19,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_that_was_given_up_creates_nothing_and_no_earlier_one_does() {
+    fn claims_up_to_the_fence_are_rejected() {
         assert!(admits(None, ClaimId(1)));
         for (claim, admitted) in [(4, false), (5, false), (6, true)] {
             assert_eq!(admits(Some(ClaimId(5)), ClaimId(claim)), admitted, "{claim}");
@@ -27,9 +28,9 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_never_falls() {
-        assert_eq!(raised(None, ClaimId(3)), ClaimId(3));
-        assert_eq!(raised(Some(ClaimId(5)), ClaimId(3)), ClaimId(5));
-        assert_eq!(raised(Some(ClaimId(5)), ClaimId(8)), ClaimId(8));
+    fn fence_never_decreases() {
+        assert_eq!(raise(None, ClaimId(3)), ClaimId(3));
+        assert_eq!(raise(Some(ClaimId(5)), ClaimId(3)), ClaimId(5));
+        assert_eq!(raise(Some(ClaimId(5)), ClaimId(8)), ClaimId(8));
     }
 }

@@ -6,39 +6,43 @@ use sha2::{Digest as _, Sha256};
 
 pub const TARGETS: [Target; 1] = [("routing_tables", routing_tables)];
 
-/// Takes a table in JSON or in binary form. A binary one has no end: the section with the right checksum is added here.
+/// Parses the input as a table in JSON and in binary form. For the binary form, an end section with the correct
+/// checksum is appended.
 fn routing_tables(input: &[u8]) {
     if let Ok(table) = serde_json::from_slice::<RoutingTable>(input) {
         check(&table);
     }
-    let decode = |bytes: &[u8], step: usize| {
+
+    let decode = |bytes: &[u8], chunk_len: usize| {
         let mut decoder = binary::Decoder::new(&RoutingTable::default());
-        bytes.chunks(step).try_for_each(|piece| decoder.push(piece))?;
+        bytes.chunks(chunk_len).try_for_each(|chunk| decoder.push(chunk))?;
         decoder.finish()
     };
-    let end = [&[0, 0, 0, 32, 0, 0, 0][..], &Sha256::digest(input)].concat();
-    let whole = [input, &end].concat();
-    let table = decode(&whole, whole.len());
-    assert_eq!(table, decode(&whole, input.len() / 3 + 1), "the pieces make a difference");
+
+    let end_section = [&[0, 0, 0, 32, 0, 0, 0][..], &Sha256::digest(input)].concat();
+    let encoded = [input, &end_section].concat();
+    let table = decode(&encoded, encoded.len());
+    assert_eq!(table, decode(&encoded, input.len() / 3 + 1), "the result depends on how the input is split");
     if let Ok(table) = table {
         check(&table);
     }
 }
 
-/// A table must have every entry that it lists, and come back from its binary form.
+/// Checks that every entry that the table iterates over can be looked up, and that the table round-trips through its
+/// binary form.
 fn check(table: &RoutingTable) {
-    assert!(table.accounts.iter().all(|(account, home)| table.accounts.get(&account) == Some(home)));
+    assert!(table.accounts.iter().all(|(account, location)| table.accounts.get(&account) == Some(location)));
     assert!(table.buckets.iter().all(|(name, account)| table.buckets.get(&name) == Some(account)));
     assert!(table.keys.iter().all(|(key, account)| table.keys.get(&key) == Some(account)));
     let mut decoder = binary::Decoder::new(table);
-    binary::pieces(table).try_for_each(|piece| decoder.push(&piece)).expect("what was encoded is a table");
+    binary::encode(table).try_for_each(|chunk| decoder.push(&chunk)).expect("an encoded table can be decoded");
     assert_eq!(decoder.finish().as_ref(), Ok(table));
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_routing_table_breaks_its_parser() {
+    fn fuzz_corpus_does_not_crash_parsers() {
         bulkhead_fuzzing::replay(&super::TARGETS);
     }
 }

@@ -1,5 +1,6 @@
-//! A digest of accounts, keys and bucket names that does not depend on their order. A cell and the control plane compute it over what each
-//! of them has recorded; if the digests are equal, nothing needs to be compared one by one.
+//! An order-independent digest of a cell's holdings: its accounts, keys and bucket names. The cell and the control
+//! plane each compute it from their own records. If the digests are equal, the records need not be compared
+//! individually.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -16,26 +17,27 @@ pub struct HoldingsSum {
     pub buckets: u64,
     /// 32 hex digits.
     pub digest: String,
-    /// The latest claim of a bucket name that was seen, whether or not it led to a bucket. Not part of the comparison.
+    /// The highest claim (numbered reservation of a bucket name) that was seen, whether or not a bucket was created
+    /// under it. Not part of the comparison.
     pub last_claim: ClaimId,
 }
 
 impl HoldingsSum {
-    /// The sum of an empty cell.
-    pub fn of_nothing() -> Self {
-        Adder::default().sum()
+    /// The summary of an empty cell.
+    pub fn empty() -> Self {
+        HoldingsHasher::default().finish()
     }
 
-    /// Whether both are sums of the same accounts, keys and buckets.
-    pub fn agrees(&self, other: &Self) -> bool {
+    /// Whether both summarize the same accounts, keys and buckets.
+    pub fn matches(&self, other: &Self) -> bool {
         let Self { accounts, keys, buckets, digest, last_claim: _ } = self;
         (accounts, keys, buckets, digest) == (&other.accounts, &other.keys, &other.buckets, &other.digest)
     }
 }
 
-/// Adds up a [`HoldingsSum`].
+/// Computes a [`HoldingsSum`] incrementally.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Adder {
+pub struct HoldingsHasher {
     accounts: u64,
     keys: u64,
     buckets: u64,
@@ -43,39 +45,40 @@ pub struct Adder {
     last_claim: ClaimId,
 }
 
-impl Adder {
-    /// An account, with the versions of its limits and settings: a directory with older ones would send changes that the cell ignores.
-    pub fn account(&mut self, account: AccountId, epoch: Epoch, limits_version: u64, settings_version: u64) {
+impl HoldingsHasher {
+    /// Adds an account. The versions of its limits and settings are part of the digest, because a control plane with
+    /// older versions would send changes that the cell ignores.
+    pub fn add_account(&mut self, account: AccountId, epoch: Epoch, limits_version: u64, settings_version: u64) {
         self.accounts += 1;
-        self.add(&format!("account {account} {epoch} {limits_version} {settings_version}"));
+        self.add_row(&format!("account {account} {epoch} {limits_version} {settings_version}"));
     }
 
-    /// A key of an account's root user.
-    pub fn key(&mut self, key: &AccessKeyId, account: AccountId) {
+    /// Adds a key of an account's root user.
+    pub fn add_key(&mut self, key: &AccessKeyId, account: AccountId) {
         self.keys += 1;
-        self.add(&format!("key {key} {account}"));
+        self.add_row(&format!("key {key} {account}"));
     }
 
-    pub fn bucket(&mut self, bucket: &str, account: AccountId, claim: ClaimId) {
+    pub fn add_bucket(&mut self, bucket: &str, account: AccountId, claim: ClaimId) {
         self.buckets += 1;
-        self.claim(claim);
-        self.add(&format!("bucket {bucket} {account} {claim}"));
+        self.record_claim(claim);
+        self.add_row(&format!("bucket {bucket} {account} {claim}"));
     }
 
-    /// Notes a claim that did not lead to a bucket.
-    pub fn claim(&mut self, claim: ClaimId) {
+    /// Records a claim (numbered reservation of a bucket name). It affects only `last_claim`, not the digest.
+    pub fn record_claim(&mut self, claim: ClaimId) {
         self.last_claim = self.last_claim.max(claim);
     }
 
-    pub fn sum(&self) -> HoldingsSum {
+    pub fn finish(&self) -> HoldingsSum {
         let Self { accounts, keys, buckets, sum, last_claim } = *self;
         HoldingsSum { accounts, keys, buckets, digest: format!("{sum:032x}"), last_claim }
     }
 
-    fn add(&mut self, row: &str) {
+    fn add_row(&mut self, row: &str) {
         let hash: [u8; 32] = Sha256::digest(row).into();
-        let first = hash.first_chunk().copied().unwrap_or_default();
-        self.sum = self.sum.wrapping_add(u128::from_be_bytes(first));
+        let hash_prefix = hash.first_chunk().copied().unwrap_or_default();
+        self.sum = self.sum.wrapping_add(u128::from_be_bytes(hash_prefix));
     }
 }
 
@@ -84,17 +87,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_does_not_matter_and_every_field_does() {
+    fn digest_ignores_order_and_depends_on_every_field() {
         let account = |n| AccountId::new(AccountId::FIRST + n).expect("in range");
         let sum = |buckets: &[(&str, u64, u64)]| {
-            let mut adder = Adder::default();
-            buckets.iter().for_each(|(name, owner, claim)| adder.bucket(name, account(*owner), ClaimId(*claim)));
-            adder.sum()
+            let mut hasher = HoldingsHasher::default();
+            buckets.iter().for_each(|(name, owner, claim)| hasher.add_bucket(name, account(*owner), ClaimId(*claim)));
+            hasher.finish()
         };
-        let known = sum(&[("a", 1, 1), ("b", 1, 2)]);
-        assert_eq!(sum(&[("b", 1, 2), ("a", 1, 1)]), known);
+
+        let baseline = sum(&[("a", 1, 1), ("b", 1, 2)]);
+        assert_eq!(sum(&[("b", 1, 2), ("a", 1, 1)]), baseline);
         for other in [[("a", 1, 1), ("c", 1, 2)], [("a", 1, 1), ("b", 2, 2)], [("a", 1, 1), ("b", 1, 3)]] {
-            assert_ne!(sum(&other), known, "{other:?}");
+            assert_ne!(sum(&other), baseline, "{other:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Types shared by all Bulkhead programs: ids, names, blueprint, routing table, wire types.
+//! Types shared by all Bulkhead programs: ids, names, the blueprint, the routing table and API messages.
 //!
-//! No I/O, no clock, no tokio: code that needs one of those belongs to the crate that uses the type.
+//! This crate uses no I/O, clock or tokio. Code that needs them belongs in the crate that uses the type.
 
 pub mod account_limits;
 pub mod api;
@@ -22,7 +22,7 @@ pub mod network;
 pub mod node_shards;
 pub mod probe;
 pub mod raw_space;
-pub mod refusal;
+pub mod rejection;
 pub mod restrictions;
 pub mod router_shards;
 pub mod routing;

@@ -31,7 +31,7 @@ pub struct Volume {
     pub throughput_bytes: Option<u64>,
 }
 
-/// Volume kinds with provisioned IOPS, not burst credits.
+/// The supported EBS volume types. Both have provisioned IOPS instead of burst credits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeKind {
@@ -40,25 +40,28 @@ pub enum VolumeKind {
 }
 
 impl Machine {
-    /// Checks the form of the instance type, and that AWS has such a volume and it holds a node of `blueprint`.
+    /// Checks the format of the instance type, that AWS offers the volume, and that the volume is large enough for a
+    /// node of `blueprint`.
     ///
     /// # Errors
-    /// [`BlueprintError::Invalid`] names the first figure that is wrong.
+    /// [`BlueprintError::Invalid`] reports the first invalid value.
     pub(crate) fn validate(&self, blueprint: &Blueprint) -> Result<(), BlueprintError> {
-        let is_type = |text: &str| {
-            let part = |text: &str| {
+        let is_instance_type = |text: &str| {
+            let is_valid_part = |text: &str| {
                 !text.is_empty() && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
             };
-            text.split_once('.').is_some_and(|(family, size)| part(family) && part(size))
+            text.split_once('.').is_some_and(|(family, size)| is_valid_part(family) && is_valid_part(size))
         };
-        if !is_type(&self.instance_type) {
-            return Err(blueprint.invalid(
+
+        if !is_instance_type(&self.instance_type) {
+            return Err(blueprint.invalid_error(
                 "machine.instance_type",
                 format!("{:?}", self.instance_type),
                 "FAMILY.SIZE, such as m6in.2xlarge".into(),
                 "this is the format of AWS instance types",
             ));
         }
+
         self.volume.validate(blueprint)
     }
 }
@@ -71,35 +74,39 @@ impl Volume {
 
     fn validate(&self, blueprint: &Blueprint) -> Result<(), BlueprintError> {
         let gib = self.bytes / GIB;
-        let (largest, iops_min, iops_max, iops_per_gib) = match self.kind {
+        let (bytes_max, iops_min, iops_max, iops_per_gib) = match self.kind {
             VolumeKind::Gp3 => (16 * TIB, 3_000, 16_000, 500),
             VolumeKind::Io2 => (64 * TIB, 100, 256_000, 1_000),
         };
-        blueprint.check(
+
+        blueprint.check_range(
             "machine.volume.bytes",
             self.bytes,
             blueprint.disk_space(),
-            largest,
+            bytes_max,
             "the volume must hold a node's share of the data, the largest possible index and room for compaction",
         )?;
-        blueprint.check(
+
+        blueprint.check_range(
             "machine.volume.bytes modulo 1 GiB",
             self.bytes % GIB,
             0,
             0,
             "volumes are sized in whole GiB",
         )?;
-        let most = iops_max.min(gib.saturating_mul(iops_per_gib));
-        blueprint.check(
+
+        let iops_limit = iops_max.min(gib.saturating_mul(iops_per_gib));
+        blueprint.check_range(
             "machine.volume.iops",
             self.iops,
             iops_min,
-            most,
+            iops_limit,
             "AWS supports only this range for the volume type and size",
         )?;
+
         match (self.kind, self.throughput_bytes) {
             (VolumeKind::Io2, None) => Ok(()),
-            (VolumeKind::Io2, Some(throughput)) => Err(blueprint.invalid(
+            (VolumeKind::Io2, Some(throughput)) => Err(blueprint.invalid_error(
                 "machine.volume.throughput_bytes",
                 throughput.to_string(),
                 "left out".into(),
@@ -107,12 +114,13 @@ impl Volume {
             )),
             (VolumeKind::Gp3, throughput) => {
                 let throughput = throughput.unwrap_or(0);
-                // 0.25 MiB/s for each of its IOPS.
-                let most = (1_000 * MIB).min(self.iops * MIB / 4);
-                let what = "machine.volume.throughput_bytes";
-                let why = "AWS supports only this range for gp3 with these IOPS";
-                blueprint.check(what, throughput, 125 * MIB, most, why)?;
-                blueprint.check(
+                // AWS allows 0.25 MiB/s per provisioned IOPS.
+                let throughput_max = (1_000 * MIB).min(self.iops * MIB / 4);
+                let key = "machine.volume.throughput_bytes";
+                let reason = "AWS supports only this range for gp3 with these IOPS";
+                blueprint.check_range(key, throughput, 125 * MIB, throughput_max, reason)?;
+
+                blueprint.check_range(
                     "machine.volume.throughput_bytes modulo 1 MiB",
                     throughput % MIB,
                     0,
@@ -128,27 +136,27 @@ impl Volume {
 mod tests {
     use super::*;
 
-    const SMALL: &str = include_str!("../../../blueprints/aws-small.toml");
+    const SMALL_BLUEPRINT: &str = include_str!("../../../blueprints/aws-small.toml");
 
-    fn refusal(from: &str, to: &str) -> String {
-        assert!(SMALL.contains(from), "{from:?} is not in the file");
-        Blueprint::parse(&SMALL.replace(from, to)).expect_err(to).to_string()
+    fn error_after_replacing(from: &str, to: &str) -> String {
+        assert!(SMALL_BLUEPRINT.contains(from), "{from:?} is not in the file");
+        Blueprint::parse(&SMALL_BLUEPRINT.replace(from, to)).expect_err(to).to_string()
     }
 
     #[test]
-    fn a_volume_that_cannot_hold_what_the_cell_declares_is_refused_with_both_numbers() {
-        let error = refusal("bytes = 4398046511104", "bytes = 2199023255552");
-        let needed = 6_597_069_766_656_u64 / 3 * 100 / 85 + 50_000_000 * (16_384 + 1_024) * 100 / 70;
+    fn undersized_volume_error_reports_actual_and_required_size() {
+        let error = error_after_replacing("bytes = 4398046511104", "bytes = 2199023255552");
+        let required_bytes = 6_597_069_766_656_u64 / 3 * 100 / 85 + 50_000_000 * (16_384 + 1_024) * 100 / 70;
         assert!(
             error.contains(&format!(
-                "machine.volume.bytes is 2199023255552 (2.0 TiB), but must be {needed} (3.5 TiB) to"
+                "machine.volume.bytes is 2199023255552 (2.0 TiB), but must be {required_bytes} (3.5 TiB) to"
             )),
             "{error}"
         );
     }
 
     #[test]
-    fn figures_that_no_volume_has_are_refused() {
+    fn unsupported_machine_parameters_are_rejected() {
         for (from, to, reason) in [
             ("iops = 12000", "iops = 16001", "machine.volume.iops is 16001, but must be 3000 to 16000"),
             ("iops = 12000", "iops = 2999", "machine.volume.iops is 2999"),
@@ -163,14 +171,14 @@ mod tests {
             ("kind = \"gp3\"", "kind = \"st1\"", "unknown variant"),
             ("\"m6in.2xlarge\"", "\"large\"", "FAMILY.SIZE"),
         ] {
-            let error = refusal(from, to);
+            let error = error_after_replacing(from, to);
             assert!(error.contains(reason), "{error}");
         }
     }
 
     #[test]
-    fn an_io2_volume_has_more_iops_and_no_throughput_of_its_own() {
-        let text = SMALL.replace("kind = \"gp3\"", "kind = \"io2\"").replace("iops = 12000", "iops = 64000");
+    fn io2_volume_allows_more_iops_and_needs_no_throughput() {
+        let text = SMALL_BLUEPRINT.replace("kind = \"gp3\"", "kind = \"io2\"").replace("iops = 12000", "iops = 64000");
         let text = text.replace("throughput_bytes = 524288000", "");
         let machine = Blueprint::parse(&text).expect("valid").machine.expect("named");
         assert_eq!((machine.volume.kind, machine.volume.iops), (VolumeKind::Io2, 64_000));

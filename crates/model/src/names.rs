@@ -1,9 +1,9 @@
-//! Bucket names and object keys: what S3 allows, checked in one place.
+//! Validation of bucket names and object keys according to S3's rules.
 
 /// The longest object key, in bytes of UTF-8.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// Why a bucket name is refused. The text is shown to the client in `InvalidBucketName`.
+/// The reason why a bucket name is invalid. The message is returned to the client in `InvalidBucketName`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BucketNameError {
     #[error("a bucket name must be 3 to 63 characters long")]
@@ -11,13 +11,14 @@ pub enum BucketNameError {
     #[error("a bucket name can contain only a-z, 0-9, '.' and '-'")]
     Character,
     #[error("a bucket name must begin and end with a letter or a digit")]
-    Edge,
+    FirstOrLastCharacter,
     #[error("a bucket name must not contain '..', '.-' or '-.'")]
-    Periods,
+    AdjacentPunctuation,
     #[error("a bucket name must not be formatted as an IP address")]
     IpAddress,
     #[error(
-        "a bucket name must not begin with xn--, sthree- or amzn-s3-demo-, or end with -s3alias, --ol-s3, .mrap, --x-s3, --table-s3 or -an"
+        "a bucket name must not begin with xn--, sthree- or amzn-s3-demo-, or end with -s3alias, --ol-s3, .mrap, \
+         --x-s3, --table-s3 or -an"
     )]
     Reserved,
 }
@@ -33,15 +34,16 @@ pub fn check_bucket_name(name: &str) -> Result<(), BucketNameError> {
     if !(3..=63).contains(&bytes.len()) {
         return Err(BucketNameError::Length);
     }
+
     let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     if !bytes.iter().all(|&b| is_alphanumeric(b) || b == b'.' || b == b'-') {
         return Err(BucketNameError::Character);
     }
     if !is_alphanumeric(bytes[0]) || !is_alphanumeric(bytes[bytes.len() - 1]) {
-        return Err(BucketNameError::Edge);
+        return Err(BucketNameError::FirstOrLastCharacter);
     }
     if ["..", ".-", "-."].iter().any(|pair| name.contains(pair)) {
-        return Err(BucketNameError::Periods);
+        return Err(BucketNameError::AdjacentPunctuation);
     }
     if name.parse::<std::net::Ipv4Addr>().is_ok() {
         return Err(BucketNameError::IpAddress);
@@ -65,17 +67,17 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_has_a_name_that_breaks_it() {
+    fn invalid_names_report_the_violated_rule() {
         let too_long = "a".repeat(64);
         for (name, error) in [
             ("ab", BucketNameError::Length),
             (too_long.as_str(), BucketNameError::Length),
             ("Upper", BucketNameError::Character),
             ("under_score", BucketNameError::Character),
-            ("-abc", BucketNameError::Edge),
-            ("abc.", BucketNameError::Edge),
-            ("a..b", BucketNameError::Periods),
-            ("a.-b", BucketNameError::Periods),
+            ("-abc", BucketNameError::FirstOrLastCharacter),
+            ("abc.", BucketNameError::FirstOrLastCharacter),
+            ("a..b", BucketNameError::AdjacentPunctuation),
+            ("a.-b", BucketNameError::AdjacentPunctuation),
             ("192.168.5.4", BucketNameError::IpAddress),
             ("xn--abc", BucketNameError::Reserved),
             ("abc-s3alias", BucketNameError::Reserved),

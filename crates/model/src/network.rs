@@ -1,47 +1,52 @@
-//! Ranges of IP addresses in CIDR notation, as policies and configurations name them.
+//! IP address ranges in CIDR notation, as used in policies and configuration.
 
 use std::net::IpAddr;
 
 /// A range such as `192.0.2.0/24`, or one address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
-    first: IpAddr,
-    bits: u32,
+    base: IpAddr,
+    prefix_len: u32,
 }
 
 impl Network {
-    /// Reads an address, with or without the number of bits that count.
+    /// Parses an address with an optional prefix length.
     pub fn parse(text: &str) -> Option<Self> {
-        let (address, bits) = match text.split_once('/') {
-            Some((address, bits)) => (address, Some(bits)),
+        let (address, prefix_len) = match text.split_once('/') {
+            Some((address, prefix_len)) => (address, Some(prefix_len)),
             None => (text, None),
         };
-        let first: IpAddr = address.parse().ok()?;
-        let most = if first.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Some(most), |bits| bits.parse().ok().filter(|bits| *bits <= most))?;
-        Some(Self { first, bits })
+
+        let base: IpAddr = address.parse().ok()?;
+        let max_prefix_len = if base.is_ipv4() { 32 } else { 128 };
+        let prefix_len = prefix_len.map_or(Some(max_prefix_len), |prefix_len| {
+            prefix_len.parse().ok().filter(|prefix_len| *prefix_len <= max_prefix_len)
+        })?;
+        Some(Self { base, prefix_len })
     }
 
-    /// Whether the range has this address. An IPv4 address in an IPv6 one counts as itself.
+    /// Whether the range contains this address. An IPv4-mapped IPv6 address is treated as its IPv4 address.
     pub fn contains(self, address: IpAddr) -> bool {
-        match (self.first, address.to_canonical()) {
-            (IpAddr::V4(first), IpAddr::V4(address)) => {
-                same_front(first.to_bits().into(), address.to_bits().into(), 32 - self.bits)
+        match (self.base, address.to_canonical()) {
+            (IpAddr::V4(base), IpAddr::V4(address)) => {
+                has_same_prefix(base.to_bits().into(), address.to_bits().into(), 32 - self.prefix_len)
             }
-            (IpAddr::V6(first), IpAddr::V6(address)) => same_front(first.to_bits(), address.to_bits(), 128 - self.bits),
+            (IpAddr::V6(base), IpAddr::V6(address)) => {
+                has_same_prefix(base.to_bits(), address.to_bits(), 128 - self.prefix_len)
+            }
             (_, _) => false,
         }
     }
 
-    /// Whether so many addresses are in the range that it limits nothing: S3's bounds for public policies.
+    /// Whether the range is so large that S3 considers a policy that allows it to be public.
     pub fn is_broad(self) -> bool {
-        self.bits < if self.first.is_ipv4() { 8 } else { 32 }
+        self.prefix_len < if self.base.is_ipv4() { 8 } else { 32 }
     }
 }
 
-/// Whether two addresses differ in their last `rest` bits only.
-fn same_front(a: u128, b: u128, rest: u32) -> bool {
-    a.checked_shr(rest) == b.checked_shr(rest)
+/// Whether two addresses are equal except for their last `host_bits` bits.
+fn has_same_prefix(a: u128, b: u128, host_bits: u32) -> bool {
+    a.checked_shr(host_bits) == b.checked_shr(host_bits)
 }
 
 #[cfg(test)]
@@ -49,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_has_the_addresses_with_its_front() {
+    fn network_contains_addresses_with_its_prefix() {
         for (network, address, expected) in [
             ("192.0.2.0/24", "192.0.2.7", true),
             ("192.0.2.0/24", "192.0.3.7", false),
@@ -63,8 +68,9 @@ mod tests {
             let range = Network::parse(network).expect(network);
             assert_eq!(range.contains(address.parse().expect(address)), expected, "{network} {address}");
         }
-        for wrong in ["192.0.2.0/33", "192.0.2", "192.0.2.0/x", ""] {
-            assert_eq!(Network::parse(wrong), None, "{wrong}");
+
+        for invalid in ["192.0.2.0/33", "192.0.2", "192.0.2.0/x", ""] {
+            assert_eq!(Network::parse(invalid), None, "{invalid}");
         }
     }
 }

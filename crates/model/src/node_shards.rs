@@ -1,33 +1,35 @@
-//! Shuffle sharding of a cell's nodes: one node in each AZ, the account's hand, serves an account. Pure, and the same in every process.
+//! Shuffle sharding of a cell's nodes. Each account is served by a shard that consists of one node in each AZ. The
+//! computation is pure and gives the same result in every process.
 //!
-//! With `n` nodes per AZ there are `n³` hands, so an account that overloads its nodes shares all of them with few others. Hands come from
-//! rendezvous hashing with a fixed key: a node that joins or leaves changes only the hands it is in. Golden vectors pin the hash.
+//! With `n` nodes per AZ there are `n³` shards, so an account that overloads its nodes shares all of them with few
+//! other accounts. Shards are chosen by rendezvous hashing with a fixed key, so a node that joins or leaves affects
+//! only the shards that contain it. Golden vectors pin the hash.
 
 use crate::{AccountId, Az, NodeId};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
 /// The account's node in each AZ. The order of `nodes` does not matter.
-pub fn nodes_of(account: AccountId, nodes: &[(Az, NodeId)]) -> BTreeMap<Az, NodeId> {
+pub fn nodes_for_account(account: AccountId, nodes: &[(Az, NodeId)]) -> BTreeMap<Az, NodeId> {
     let mut best: BTreeMap<&Az, ([u8; 32], NodeId)> = BTreeMap::new();
     for (az, node) in nodes {
         let candidate = (score(account, *node), *node);
-        let chosen = best.entry(az).or_insert(candidate);
-        *chosen = (*chosen).max(candidate);
+        let best_in_az = best.entry(az).or_insert(candidate);
+        *best_in_az = (*best_in_az).max(candidate);
     }
     best.into_iter().map(|(az, (_, node))| (az.clone(), node)).collect()
 }
 
 fn score(account: AccountId, node: NodeId) -> [u8; 32] {
-    let key = Sha256::new().chain_update(b"bulkhead nodes 1").chain_update(account.value().to_le_bytes());
-    key.chain_update(node.0.to_le_bytes()).finalize().into()
+    let hasher = Sha256::new().chain_update(b"bulkhead nodes 1").chain_update(account.value().to_le_bytes());
+    hasher.chain_update(node.0.to_le_bytes()).finalize().into()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn cell(per_az: u64) -> Vec<(Az, NodeId)> {
+    fn cell_nodes(per_az: u64) -> Vec<(Az, NodeId)> {
         let az = |node: u64| ["az-a", "az-b", "az-c"][(node % 3) as usize].parse().expect("a label");
         (1..=per_az * 3).map(|node| (az(node), NodeId(node))).collect()
     }
@@ -36,48 +38,49 @@ mod tests {
         AccountId::new(AccountId::FIRST + n).expect("in range")
     }
 
-    fn hand(n: u64, nodes: &[(Az, NodeId)]) -> Vec<u64> {
-        nodes_of(account(n), nodes).values().map(|node| node.0).collect()
+    fn shard_for(n: u64, nodes: &[(Az, NodeId)]) -> Vec<u64> {
+        nodes_for_account(account(n), nodes).values().map(|node| node.0).collect()
     }
 
     #[test]
-    fn hands_are_frozen() {
-        let nine = cell(3);
-        assert_eq!([0, 1, 2].map(|n| hand(n, &nine)), GOLDEN);
+    fn shards_match_golden_vectors() {
+        let nodes = cell_nodes(3);
+        assert_eq!([0, 1, 2].map(|n| shard_for(n, &nodes)), GOLDEN);
     }
 
     const GOLDEN: [[u64; 3]; 3] = [[9, 1, 5], [3, 4, 5], [9, 7, 8]];
 
     #[test]
-    fn with_one_node_per_az_all_are_everybodys() {
-        assert_eq!(hand(7, &cell(1)), [3, 1, 2]);
-        assert!(hand(7, &[]).is_empty());
+    fn shard_has_all_nodes_with_one_node_per_az() {
+        assert_eq!(shard_for(7, &cell_nodes(1)), [3, 1, 2]);
+        assert!(shard_for(7, &[]).is_empty());
     }
 
     #[test]
-    fn every_hand_is_dealt_and_few_neighbours_share_all_of_one() {
-        let nine = cell(3);
-        let mut hands: BTreeMap<Vec<u64>, u32> = BTreeMap::new();
+    fn accounts_are_spread_evenly_over_all_shards() {
+        let nodes = cell_nodes(3);
+        let mut accounts_per_shard: BTreeMap<Vec<u64>, u32> = BTreeMap::new();
         for n in 0..2_700 {
-            let mut order = nine.clone();
-            order.rotate_left((n % 9) as usize);
-            assert_eq!(hand(n, &order), hand(n, &nine), "whatever the order");
-            *hands.entry(hand(n, &nine)).or_default() += 1;
+            let mut rotated_nodes = nodes.clone();
+            rotated_nodes.rotate_left((n % 9) as usize);
+            assert_eq!(shard_for(n, &rotated_nodes), shard_for(n, &nodes), "the order of the nodes does not matter");
+            *accounts_per_shard.entry(shard_for(n, &nodes)).or_default() += 1;
         }
-        assert_eq!(hands.len(), 27);
-        assert!(hands.values().all(|count| (60..=145).contains(count)), "{hands:?}");
+
+        assert_eq!(accounts_per_shard.len(), 27);
+        assert!(accounts_per_shard.values().all(|count| (60..=145).contains(count)), "{accounts_per_shard:?}");
     }
 
     #[test]
-    fn a_node_that_goes_changes_only_the_hands_it_was_in() {
-        let nine = cell(3);
-        let gone = nine[4].1;
-        let left: Vec<_> = nine.iter().filter(|(_, node)| *node != gone).cloned().collect();
+    fn removing_a_node_changes_only_shards_that_contained_it() {
+        let nodes = cell_nodes(3);
+        let removed_node = nodes[4].1;
+        let remaining_nodes: Vec<_> = nodes.iter().filter(|(_, node)| *node != removed_node).cloned().collect();
         for n in 0..500 {
-            let before = hand(n, &nine);
-            let after = hand(n, &left);
-            let changed = before.iter().zip(&after).filter(|(one, other)| one != other).count();
-            assert_eq!(changed, usize::from(before.contains(&gone.0)));
+            let before = shard_for(n, &nodes);
+            let after = shard_for(n, &remaining_nodes);
+            let changed_count = before.iter().zip(&after).filter(|(old, new)| old != new).count();
+            assert_eq!(changed_count, usize::from(before.contains(&removed_node.0)));
         }
     }
 }

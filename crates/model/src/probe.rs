@@ -1,18 +1,20 @@
-//! The account with which the control plane probes a cell. Every cell has its own under the same id and key, with another secret.
+//! The account that the control plane uses to send probes (synthetic requests) to a cell. Every cell has a probe
+//! account with the same account id and key id, but a different secret.
 //!
-//! It is in no routing table: the name of its bucket says which cell is meant. It uses none of the cell's capacity.
+//! The account is not in the routing table, because its bucket name identifies the cell. It does not count against the
+//! cell's capacity.
 
 use crate::{AccessKeyId, CellId, Epoch};
 
-/// Other key ids never contain a 0.
+/// The probe account's access key id. It cannot collide with a tenant's key id, which never contains a 0.
 pub const KEY: &str = "BKPROBE0000000000000";
-/// The account never moves.
+/// The probe account's epoch is constant, because the account never moves.
 pub const EPOCH: Epoch = Epoch(1);
-/// S3 reserves names that begin with `sthree-`, so no tenant has one.
+/// S3 reserves names that begin with `sthree-`, so no tenant's bucket has this prefix.
 const BUCKET_PREFIX: &str = "sthree-probe-";
 
 pub fn key() -> AccessKeyId {
-    KEY.parse().expect("20 capitals and digits")
+    KEY.parse().expect("the key id has 20 uppercase letters and digits")
 }
 
 pub fn bucket(cell: &CellId) -> String {
@@ -20,6 +22,6 @@ pub fn bucket(cell: &CellId) -> String {
 }
 
 /// The cell whose probes use this bucket.
-pub fn cell_of(bucket: &str) -> Option<CellId> {
+pub fn cell_for_bucket(bucket: &str) -> Option<CellId> {
     bucket.strip_prefix(BUCKET_PREFIX)?.parse().ok()
 }

@@ -1,25 +1,28 @@
-//! The restrictions of an account or of the fleet. Data can go back in time, but restrictions cannot.
+//! The restrictions of an account or of the fleet. A restriction records a withdrawal of access, such as a suspension
+//! or a deleted key, that must stay in force even if data is restored to an earlier time.
 //!
-//! The directory, the cells and the backup target each keep a copy, and `Restrictions::merge` combines them. A
-//! missing entry says nothing, so it never lifts a restriction. All formats in this module are frozen.
+//! The control plane's directory, the cells and the backup target each keep a copy, and `Restrictions::merge` combines
+//! them. A restriction is *lifted* (removed) only by an entry that says so, never by a missing entry. The serialized
+//! formats in this module must not change.
 
 use crate::{AccessKeyId, CellId, Epoch, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The total size of the entries that can be forgotten.
-const HISTORY_BYTES_MAX: usize = 256 << 10;
-/// The size that an entry counts for, apart from the text of a grant or denial.
+/// The maximum total size of the evictable entries. Beyond it, the oldest are dropped and recorded by
+/// `Restriction::Forgotten`.
+const EVICTABLE_BYTES_MAX: usize = 256 << 10;
+/// The nominal size of an entry, excluding the text of a grant or denial.
 const ENTRY_BYTES: usize = 128;
 const HINTS_MAX: usize = 200;
-/// Longer than any session or share link lasts.
-const SESSION_KEPT: Duration = Duration::from_hours(8 * 24);
+/// How long session entries are kept. It exceeds the lifetime of any session or share link.
+const SESSION_RETENTION: Duration = Duration::from_hours(8 * 24);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Subject {
+pub enum Restriction {
     Suspension,
-    /// The region must not hold the account's data. A lifted entry allows it.
+    /// The region must not hold the account's data. If the entry is lifted, the region is explicitly allowed.
     Region(String),
     DisabledKey(AccessKeyId),
     DeletedKey(AccessKeyId),
@@ -30,78 +33,89 @@ pub enum Subject {
     RoleSessions(String),
     /// The operator's token with this digest.
     Token(String),
-    /// A permission or a delivery was withdrawn. The scope identifies a bucket, an identity or another resource.
+    /// A permission was withdrawn, or a delivery (replication rule or webhook) was removed. The scope identifies a
+    /// bucket, an identity or another resource.
     Grant {
         scope: String,
-        what: String,
+        #[serde(rename = "what")]
+        description: String,
     },
     /// A `Deny` statement or a block was added.
     Denial {
         scope: String,
-        what: String,
+        #[serde(rename = "what")]
+        description: String,
     },
-    /// The part of the grant `withdrawn` that the scope still allowed afterwards.
+    /// The part of a withdrawn grant that the scope still allowed afterwards. `withdrawn` is the description of that
+    /// grant.
     Remainder {
         scope: String,
         withdrawn: String,
-        what: String,
+        #[serde(rename = "what")]
+        description: String,
     },
-    /// Entries up to this time were dropped for lack of space, so no older grant can be trusted.
+    /// Marks that entries up to this entry's time were evicted to save space. Any grant from before that time may have
+    /// been withdrawn.
     Forgotten,
     /// The share links that this session has created.
     Links(AccessKeyId),
     /// The operator's session with this digest.
     OperatorSession(String),
-    /// All sessions that this operator began before the restriction.
+    /// All sessions that this operator started before the restriction.
     Operator(String),
-    /// The ACL of some object has lost a grant. There can be too many such objects to list. Each epoch has its own
-    /// entry, so that a later change does not hide an unsent one.
+    /// A grant was removed from the ACL of at least one object in the bucket. The objects are not listed, because there
+    /// can be too many. Each account epoch has its own entry, so that a change after a failover does not hide an
+    /// earlier one that never reached the standby.
     ObjectAcls {
         bucket: String,
         epoch: Epoch,
     },
-    /// The same for a change of tags, on which policies can depend.
+    /// Like `ObjectAcls`, but for changes to object tags, on which policies can depend.
     ObjectTags {
         bucket: String,
         epoch: Epoch,
     },
     /// The account may have lost the replicas that it had received from this time on.
     LostReplicas(Timestamp),
-    /// The account lacks the changes from this position on in the feed of `cell`, or of an unknown cell. A copy that has
-    /// read further must not be deleted.
+    /// The account is missing the changes from this position onwards in the change feed of `cell`, or of an unknown
+    /// cell. A copy that has read past this position must not be deleted.
     LostChanges {
         cell: Option<CellId>,
         position: u64,
     },
-    /// The account was deleted or purged. A directory that has it as active suspends it.
+    /// The account was deleted or purged. A directory that still lists the account as active suspends it.
     Deletion,
-    /// The token with this name made changes after its revocation. An operator lifts the entry after reviewing them.
+    /// The operator token with this name made changes after its revocation. An operator lifts the entry after reviewing
+    /// them.
     MisusedToken(String),
-    /// A recovery of the cell has expelled the node, whose index must not serve again.
+    /// A recovery of the cell has removed this node from its Raft group. The node's copy of the index must never serve
+    /// requests again.
     ExpelledNode {
         cell: CellId,
         node: NodeId,
     },
-    /// The bucket or one of its objects got another KMS key, or a version got a stronger lock.
+    /// The KMS key of the bucket or of one of its objects changed, or the lock on a version was strengthened.
     ObjectProtection {
         bucket: String,
         epoch: Epoch,
     },
-    /// Like `Denial`, for a routine change that withdraws nothing by itself, such as a new group membership. Only the
-    /// latest hints are kept, so that they never displace a revocation.
+    /// Like `Denial`, but for a routine change that can restrict access only indirectly, such as a new group
+    /// membership. Hints have their own limit, so that they never cause a revocation to be evicted.
     Hint {
         scope: String,
-        what: String,
+        #[serde(rename = "what")]
+        description: String,
     },
-    /// The backup of this time may have changes that the account has lost, so no backup expires. An operator's
-    /// confirmation lifts the entry.
+    /// The backup taken at this time may contain changes that the account has lost, so none of its backups may expire.
+    /// The entry is lifted when an operator confirms it.
     NewerBackup(Timestamp),
 }
 
-impl Subject {
-    /// Records that objects were copied between two buckets while the account lacked changes.
-    pub fn copy(source: &str, destination: &str, epoch: Epoch) -> Self {
-        Self::Denial { scope: format!("bucket {source} copies"), what: format!("{destination} {}", epoch.0) }
+impl Restriction {
+    /// Returns the entry that records that objects were copied between two buckets while the account was missing
+    /// changes.
+    pub fn for_copy(source: &str, destination: &str, epoch: Epoch) -> Self {
+        Self::Denial { scope: format!("bucket {source} copies"), description: format!("{destination} {}", epoch.0) }
     }
 
     /// The scope of a grant or a denial.
@@ -109,7 +123,7 @@ impl Subject {
         if let Self::Grant { scope, .. } | Self::Denial { scope, .. } = self { Some(scope) } else { None }
     }
 
-    /// Whether the entry records a loss of data, and withdraws no access.
+    /// Whether the entry records a loss of data instead of a withdrawal of access.
     pub fn is_loss(&self) -> bool {
         matches!(self, Self::LostReplicas(_) | Self::LostChanges { .. })
     }
@@ -123,45 +137,48 @@ impl Subject {
         matches!(self, Self::Session(_) | Self::OperatorSession(_) | Self::Operator(_))
     }
 
-    /// `None` if the entry does not count towards `HISTORY_BYTES_MAX`.
-    fn history_bytes(&self) -> Option<usize> {
+    /// Returns the size that the entry counts towards `EVICTABLE_BYTES_MAX`, or `None` if it is not evicted by size.
+    fn evictable_bytes(&self) -> Option<usize> {
         match self {
             Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten | Self::Hint { .. } => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
-            // Only recoveries add these.
+            // Only recoveries add these entries, so there are few of them.
             Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } | Self::NewerBackup(_) => None,
             Self::MisusedToken(_) | Self::ObjectProtection { .. } => Some(ENTRY_BYTES),
             Self::ObjectAcls { .. } | Self::ObjectTags { .. } => Some(ENTRY_BYTES),
-            // Only operators change root keys.
+            // Only operators can disable root keys, so a tenant cannot create many of these entries.
             Self::DisabledKey(key) if key.account().is_none() => None,
             Self::DisabledKey(_) | Self::DeletedKey(_) | Self::RoleSessions(_) | Self::Token(_) => Some(ENTRY_BYTES),
-            Self::Grant { scope, what } | Self::Denial { scope, what } => Some(ENTRY_BYTES + scope.len() + what.len()),
-            Self::Remainder { scope, withdrawn, what } => {
-                Some(ENTRY_BYTES + scope.len() + withdrawn.len() + what.len())
+            Self::Grant { scope, description } | Self::Denial { scope, description } => {
+                Some(ENTRY_BYTES + scope.len() + description.len())
+            }
+            Self::Remainder { scope, withdrawn, description } => {
+                Some(ENTRY_BYTES + scope.len() + withdrawn.len() + description.len())
             }
         }
     }
 }
 
-/// The greater of two entries wins. Lifting keeps the time, so it cannot cancel a restriction that was imposed again
-/// elsewhere meanwhile.
+/// The state of one restriction. In a merge, the entry with the later timestamp is kept, and with equal timestamps the
+/// lifted one. Lifting does not change the timestamp, so it cannot cancel a restriction that was imposed again
+/// elsewhere in the meantime.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Entry {
+pub struct RestrictionState {
     pub imposed: Timestamp,
     pub is_lifted: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Vec<(Subject, Entry)>", into = "Vec<(Subject, Entry)>")]
-pub struct Restrictions(BTreeMap<Subject, Entry>);
+#[serde(from = "Vec<(Restriction, RestrictionState)>", into = "Vec<(Restriction, RestrictionState)>")]
+pub struct Restrictions(BTreeMap<Restriction, RestrictionState>);
 
-impl From<Vec<(Subject, Entry)>> for Restrictions {
-    fn from(entries: Vec<(Subject, Entry)>) -> Self {
+impl From<Vec<(Restriction, RestrictionState)>> for Restrictions {
+    fn from(entries: Vec<(Restriction, RestrictionState)>) -> Self {
         Self(entries.into_iter().collect())
     }
 }
 
-impl From<Restrictions> for Vec<(Subject, Entry)> {
+impl From<Restrictions> for Vec<(Restriction, RestrictionState)> {
     fn from(restrictions: Restrictions) -> Self {
         restrictions.0.into_iter().collect()
     }
@@ -172,134 +189,144 @@ impl Restrictions {
         self.0.is_empty()
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = (&Subject, &Entry)> {
+    pub fn entries(&self) -> impl Iterator<Item = (&Restriction, &RestrictionState)> {
         self.0.iter()
     }
 
-    pub fn get(&self, subject: &Subject) -> Option<Entry> {
-        self.0.get(subject).copied()
+    pub fn get(&self, restriction: &Restriction) -> Option<RestrictionState> {
+        self.0.get(restriction).copied()
     }
 
-    /// `None` if nothing is known about the subject.
-    pub fn is_imposed(&self, subject: &Subject) -> Option<bool> {
-        self.get(subject).map(|entry| !entry.is_lifted)
+    /// Returns whether the restriction is in force, or `None` if there is no entry for it.
+    pub fn is_imposed(&self, restriction: &Restriction) -> Option<bool> {
+        self.get(restriction).map(|entry| !entry.is_lifted)
     }
 
     pub fn is_expelled(&self, cell: &CellId, node: NodeId) -> bool {
-        self.is_imposed(&Subject::ExpelledNode { cell: cell.clone(), node }) == Some(true)
+        self.is_imposed(&Restriction::ExpelledNode { cell: cell.clone(), node }) == Some(true)
     }
 
-    /// The subjects whose restrictions are in force.
-    pub fn imposed(&self) -> impl Iterator<Item = &Subject> {
-        self.entries().filter(|(_, entry)| !entry.is_lifted).map(|(subject, _)| subject)
+    /// Returns the restrictions that are in force.
+    pub fn imposed(&self) -> impl Iterator<Item = &Restriction> {
+        self.entries().filter(|(_, entry)| !entry.is_lifted).map(|(restriction, _)| restriction)
     }
 
-    /// The time of the latest restriction.
-    pub fn latest(&self) -> Timestamp {
-        let revocations =
-            self.entries().filter(|(subject, _)| !subject.is_loss() && !matches!(subject, Subject::NewerBackup(_)));
+    /// Returns when access was last restricted. Entries that record data loss or a newer backup are ignored.
+    pub fn last_imposed_at(&self) -> Timestamp {
+        let revocations = self
+            .entries()
+            .filter(|(restriction, _)| !restriction.is_loss() && !matches!(restriction, Restriction::NewerBackup(_)));
         revocations.map(|(_, entry)| entry.imposed).max().unwrap_or_default()
     }
 
-    /// Supersedes the existing entry even if the clock has gone back.
-    pub fn impose(&mut self, subject: Subject, now: Timestamp) {
-        let previous = self.get(&subject).max(self.get(&Subject::Forgotten)).unwrap_or_default();
-        let imposed = now.max(Timestamp(previous.imposed.0 + 1));
-        self.0.insert(subject, Entry { imposed, is_lifted: false });
+    /// Imposes a restriction. The new entry supersedes the existing one even if the clock has gone backwards.
+    pub fn impose(&mut self, restriction: Restriction, now: Timestamp) {
+        let previous = self.get(&restriction).max(self.get(&Restriction::Forgotten)).unwrap_or_default();
+        let imposed_at = now.max(Timestamp(previous.imposed.0 + 1));
+        self.0.insert(restriction, RestrictionState { imposed: imposed_at, is_lifted: false });
     }
 
-    pub fn lift(&mut self, subject: Subject) {
-        if matches!(subject, Subject::Region(_)) || self.0.contains_key(&subject) {
-            self.0.entry(subject).or_default().is_lifted = true;
+    pub fn lift(&mut self, restriction: Restriction) {
+        if matches!(restriction, Restriction::Region(_)) || self.0.contains_key(&restriction) {
+            self.0.entry(restriction).or_default().is_lifted = true;
         }
     }
 
-    pub fn set(&mut self, subject: Subject, is_imposed: bool, now: Timestamp) {
-        if is_imposed { self.impose(subject, now) } else { self.lift(subject) }
+    pub fn set(&mut self, restriction: Restriction, is_imposed: bool, now: Timestamp) {
+        if is_imposed { self.impose(restriction, now) } else { self.lift(restriction) }
     }
 
     /// Combines two copies, and bounds the size of the result.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = self.clone();
-        for (subject, entry) in other.entries() {
-            let own = merged.0.entry(subject.clone()).or_default();
-            *own = *entry.max(own);
+        for (restriction, entry) in other.entries() {
+            let merged_entry = merged.0.entry(restriction.clone()).or_default();
+            *merged_entry = *entry.max(merged_entry);
         }
         merged.trim();
         merged
     }
 
-    /// The entries that merging would add to `known`.
+    /// The entries that merging would add to `base`.
     #[must_use]
-    pub fn newer_than(&self, known: &Self) -> Self {
-        known.merge(self).filter(|subject, entry| known.get(subject) != Some(entry))
+    pub fn newer_than(&self, base: &Self) -> Self {
+        base.merge(self).filter(|restriction, entry| base.get(restriction) != Some(entry))
     }
 
-    /// Like `newer_than`, but includes the restrictions that `known` has missed in a recovery and has no room for.
+    /// Like `newer_than`, but also includes restrictions that were imposed during a period whose changes `base` has
+    /// lost, even if a merge would evict them.
     #[must_use]
-    pub fn unknown_to(&self, known: &Self) -> Self {
-        let merged = known.merge(self);
-        let was_missed = |at: Timestamp| {
-            known.entries().any(|(subject, loss)| {
-                matches!(subject, Subject::LostReplicas(since) if (*since..=loss.imposed).contains(&at))
+    pub fn missing_from(&self, base: &Self) -> Self {
+        let merged = base.merge(self);
+        let is_in_lost_period = |time: Timestamp| {
+            base.entries().any(|(restriction, loss)| {
+                matches!(restriction, Restriction::LostReplicas(since) if (*since..=loss.imposed).contains(&time))
             })
         };
-        let dropped = self.clone().filter(|subject, entry| {
-            let is_dropped = subject.history_bytes().is_some() && known.get(subject).or(merged.get(subject)).is_none();
-            is_dropped && !entry.is_lifted && was_missed(entry.imposed)
+
+        let dropped = self.clone().filter(|restriction, entry| {
+            let is_dropped =
+                restriction.evictable_bytes().is_some() && base.get(restriction).or(merged.get(restriction)).is_none();
+            is_dropped && !entry.is_lifted && is_in_lost_period(entry.imposed)
         });
 
-        let mut unknown = self.newer_than(known);
-        unknown.0.extend(dropped.0);
-        unknown
+        let mut missing = self.newer_than(base);
+        missing.0.extend(dropped.0);
+        missing
     }
 
     #[must_use]
-    pub fn filter(mut self, keeps: impl Fn(&Subject, Entry) -> bool) -> Self {
-        self.0.retain(|subject, entry| keeps(subject, *entry));
+    pub fn filter(mut self, predicate: impl Fn(&Restriction, RestrictionState) -> bool) -> Self {
+        self.0.retain(|restriction, entry| predicate(restriction, *entry));
         self
     }
 
-    /// Brings a list of allowed regions up to date.
-    pub fn regions(&self, mut allowed: Vec<String>) -> Vec<String> {
-        for (subject, entry) in self.entries() {
-            let Subject::Region(region) = subject else { continue };
+    /// Applies the region restrictions to a list of allowed regions.
+    pub fn apply_to_regions(&self, mut allowed: Vec<String>) -> Vec<String> {
+        for (restriction, entry) in self.entries() {
+            let Restriction::Region(region) = restriction else { continue };
             if !entry.is_lifted {
                 allowed.retain(|other| other != region);
             } else if !allowed.contains(region) {
                 allowed.push(region.clone());
             }
         }
+
         allowed
     }
 
     #[must_use]
     pub fn with_hints_as_denials(&self) -> Self {
-        let mut all = self.clone();
-        for (subject, entry) in self.entries() {
-            if let Subject::Hint { scope, what } = subject {
-                let denial = all.0.entry(Subject::Denial { scope: scope.clone(), what: what.clone() }).or_default();
+        let mut result = self.clone();
+        for (restriction, entry) in self.entries() {
+            if let Restriction::Hint { scope, description } = restriction {
+                let denial = result
+                    .0
+                    .entry(Restriction::Denial { scope: scope.clone(), description: description.clone() })
+                    .or_default();
                 *denial = *entry.max(denial);
             }
         }
-        all
+
+        result
     }
 
-    /// Each kind of hint has its own limit. The kind follows the last colon in the scope.
+    /// Keeps only the newest `HINTS_MAX` hints of each kind. A hint's kind is the text after the last colon in its
+    /// scope.
     fn trim_hints(&mut self) {
         let mut by_kind = BTreeMap::<_, Vec<_>>::new();
-        for (subject, entry) in self.entries() {
-            if let Subject::Hint { scope, .. } = subject {
+        for (restriction, entry) in self.entries() {
+            if let Restriction::Hint { scope, .. } = restriction {
                 let kind = scope.rsplit_once(':').map(|(_, kind)| kind.to_owned());
-                by_kind.entry(kind).or_default().push((entry.imposed, subject.clone()));
+                by_kind.entry(kind).or_default().push((entry.imposed, restriction.clone()));
             }
         }
 
         for mut hints in by_kind.into_values() {
             hints.sort_unstable();
-            for (_, subject) in hints.iter().rev().skip(HINTS_MAX) {
-                self.0.remove(subject);
+            for (_, restriction) in hints.iter().rev().skip(HINTS_MAX) {
+                self.0.remove(restriction);
             }
         }
     }
@@ -307,34 +334,35 @@ impl Restrictions {
     fn trim(&mut self) {
         self.trim_hints();
 
-        let sizes = self.entries().filter_map(|(subject, entry)| Some((entry.imposed, subject.history_bytes()?)));
+        let sizes =
+            self.entries().filter_map(|(restriction, entry)| Some((entry.imposed, restriction.evictable_bytes()?)));
         let mut sizes: Vec<_> = sizes.collect();
         sizes.sort_unstable();
 
         let mut total = 0;
-        for (imposed, bytes) in sizes.into_iter().rev() {
+        for (imposed_at, bytes) in sizes.into_iter().rev() {
             total += bytes;
-            if total > HISTORY_BYTES_MAX {
-                let forgotten = self.0.entry(Subject::Forgotten).or_default();
-                forgotten.imposed = forgotten.imposed.max(imposed);
+            if total > EVICTABLE_BYTES_MAX {
+                let forgotten = self.0.entry(Restriction::Forgotten).or_default();
+                forgotten.imposed = forgotten.imposed.max(imposed_at);
                 break;
             }
         }
 
-        let forgotten = self.get(&Subject::Forgotten).map(|entry| entry.imposed);
-        let latest = self.latest();
-        self.0.retain(|subject, entry| {
-            let is_forgotten = subject.history_bytes().is_some() && Some(entry.imposed) <= forgotten;
-            let expires = subject.is_session() || matches!(subject, Subject::Links(_));
-            let has_expired = expires && entry.imposed.plus(SESSION_KEPT) < latest;
+        let forgotten_until = self.get(&Restriction::Forgotten).map(|entry| entry.imposed);
+        let last_imposed_at = self.last_imposed_at();
+        self.0.retain(|restriction, entry| {
+            let is_forgotten = restriction.evictable_bytes().is_some() && Some(entry.imposed) <= forgotten_until;
+            let can_expire = restriction.is_session() || matches!(restriction, Restriction::Links(_));
+            let has_expired = can_expire && entry.imposed.plus(SESSION_RETENTION) < last_imposed_at;
             !is_forgotten && !has_expired
         });
     }
 
     /// The number of revoked sessions that may still be unexpired.
     pub fn revoked_sessions(&self, now: Timestamp) -> usize {
-        let sessions = self.entries().filter(|(subject, _)| subject.is_session());
-        sessions.filter(|(_, entry)| now <= entry.imposed.plus(SESSION_KEPT)).count()
+        let sessions = self.entries().filter(|(restriction, _)| restriction.is_session());
+        sessions.filter(|(_, entry)| now <= entry.imposed.plus(SESSION_RETENTION)).count()
     }
 }
 
@@ -342,52 +370,55 @@ impl Restrictions {
 mod tests {
     use super::*;
 
-    /// Suspends and resumes an account at the given times.
-    fn history(changes: &[(bool, u64)]) -> Restrictions {
-        let mut record = Restrictions::default();
-        changes.iter().for_each(|(is_imposed, at)| record.set(Subject::Suspension, *is_imposed, Timestamp(*at)));
-        record
+    /// Builds the restrictions of an account that is suspended and resumed at the given times.
+    fn suspension_history(changes: &[(bool, u64)]) -> Restrictions {
+        let mut restrictions = Restrictions::default();
+        changes
+            .iter()
+            .for_each(|(is_imposed, time)| restrictions.set(Restriction::Suspension, *is_imposed, Timestamp(*time)));
+        restrictions
     }
 
     #[test]
-    fn newer_entry_wins_and_otherwise_the_stricter_one() {
-        let suspended = history(&[(true, 5)]);
-        let resumed = history(&[(true, 5), (false, 9)]);
-        for (case, one, other, expected) in [
-            ("missing entry", &suspended, history(&[]), true),
+    fn merge_keeps_the_most_recent_change() {
+        let suspended = suspension_history(&[(true, 5)]);
+        let resumed = suspension_history(&[(true, 5), (false, 9)]);
+        for (case, left, right, expected) in [
+            ("missing entry", &suspended, suspension_history(&[]), true),
             ("lifted later", &resumed, suspended.clone(), false),
-            ("lifted without knowing of it", &resumed, history(&[(true, 7)]), true),
-            ("clock went back", &resumed, history(&[(true, 5), (false, 9), (true, 1)]), true),
+            ("lifted without knowing of it", &resumed, suspension_history(&[(true, 7)]), true),
+            ("clock went back", &resumed, suspension_history(&[(true, 5), (false, 9), (true, 1)]), true),
         ] {
-            assert_eq!(one.merge(&other), other.merge(one), "{case}");
-            assert_eq!(one.merge(&other).is_imposed(&Subject::Suspension), Some(expected), "{case}");
+            assert_eq!(left.merge(&right), right.merge(left), "{case}");
+            assert_eq!(left.merge(&right).is_imposed(&Restriction::Suspension), Some(expected), "{case}");
         }
     }
 
     #[test]
-    fn old_hints_are_dropped_without_a_trace() {
-        let hint = |number: u64| Subject::Hint { scope: String::new(), what: number.to_string() };
-        let mut all = Restrictions::default();
-        (1..=5_000).for_each(|at| all.impose(hint(at), Timestamp(at)));
+    fn old_hints_are_dropped_without_forgotten_marker() {
+        let hint = |number: u64| Restriction::Hint { scope: String::new(), description: number.to_string() };
+        let mut unbounded = Restrictions::default();
+        (1..=5_000).for_each(|time| unbounded.impose(hint(time), Timestamp(time)));
 
-        let bounded = Restrictions::default().merge(&all);
+        let bounded = Restrictions::default().merge(&unbounded);
 
         assert_eq!(bounded.entries().count(), HINTS_MAX);
-        assert!(bounded.get(&hint(5_000)).is_some() && bounded.get(&Subject::Forgotten).is_none());
-        assert!(all.newer_than(&bounded).is_empty(), "copies must converge");
+        assert!(bounded.get(&hint(5_000)).is_some() && bounded.get(&Restriction::Forgotten).is_none());
+        assert!(unbounded.newer_than(&bounded).is_empty(), "copies must converge");
     }
 
     #[test]
-    fn full_record_notes_what_it_forgets_and_keeps_the_suspension() {
-        let mut all = history(&[(true, 1)]);
-        let capacity = (HISTORY_BYTES_MAX / ENTRY_BYTES) as u64;
-        (1..=capacity + 10).for_each(|at| all.impose(Subject::RoleSessions(at.to_string()), Timestamp(at)));
+    fn eviction_adds_forgotten_marker_and_keeps_suspension() {
+        let mut unbounded = suspension_history(&[(true, 1)]);
+        let capacity = (EVICTABLE_BYTES_MAX / ENTRY_BYTES) as u64;
+        (1..=capacity + 10)
+            .for_each(|time| unbounded.impose(Restriction::RoleSessions(time.to_string()), Timestamp(time)));
 
-        let bounded = Restrictions::default().merge(&all);
+        let bounded = Restrictions::default().merge(&unbounded);
 
         assert_eq!(bounded.entries().count() as u64, capacity + 2);
-        assert_eq!(bounded.get(&Subject::Forgotten).map(|entry| entry.imposed), Some(Timestamp(10)));
-        assert_eq!(bounded.is_imposed(&Subject::Suspension), Some(true));
-        assert!(all.newer_than(&bounded).is_empty(), "copies must converge");
+        assert_eq!(bounded.get(&Restriction::Forgotten).map(|entry| entry.imposed), Some(Timestamp(10)));
+        assert_eq!(bounded.is_imposed(&Restriction::Suspension), Some(true));
+        assert!(unbounded.newer_than(&bounded).is_empty(), "copies must converge");
     }
 }

@@ -1,19 +1,22 @@
-//! Shuffle sharding of the routers, for DNS: an account's name resolves to a few routers, its hand. Pure.
+//! Shuffle sharding of the routers. An account's DNS name resolves to a small subset of the routers, called its shard.
+//! The computation is pure.
 //!
-//! A tenant that takes down its own routers takes down all routers of few others: with hands of 2 out of 8 routers, one account in 28 has
-//! the same hand. A router that joins or leaves changes only the hands it is in. The hash must never change: clients hold connections, and
-//! DNS is cached.
+//! A tenant that overloads its own routers causes a full outage for few others: with shards of 2 out of 8 routers, one
+//! account in 28 has the same shard. A router that joins or leaves affects only the shards that contain it. The hash
+//! must never change, because clients keep connections open and cache DNS records.
 
 use crate::AccountId;
 use sha2::{Digest, Sha256};
 
-/// The routers of `account`, the preferred one first: `size` of `routers`, or all if there are fewer. The order of `routers` does not
-/// matter; each should be listed once.
-pub fn routers_of<T: AsRef<str>>(account: AccountId, routers: &[T], size: usize) -> Vec<&T> {
-    let mut dealt: Vec<(u64, &T)> = routers.iter().map(|router| (score(account, router.as_ref()), router)).collect();
-    dealt.sort_unstable_by(|(a, one), (b, other)| b.cmp(a).then_with(|| one.as_ref().cmp(other.as_ref())));
-    dealt.truncate(size);
-    dealt.into_iter().map(|(_, router)| router).collect()
+/// Selects up to `size` of `routers` for `account`, in order of preference. The order of `routers` does not matter, but
+/// each should be listed only once.
+pub fn routers_for_account<T: AsRef<str>>(account: AccountId, routers: &[T], size: usize) -> Vec<&T> {
+    let mut ranked: Vec<(u64, &T)> = routers.iter().map(|router| (score(account, router.as_ref()), router)).collect();
+    ranked.sort_unstable_by(|(score_a, router_a), (score_b, router_b)| {
+        score_b.cmp(score_a).then_with(|| router_a.as_ref().cmp(router_b.as_ref()))
+    });
+    ranked.truncate(size);
+    ranked.into_iter().map(|(_, router)| router).collect()
 }
 
 /// The rendezvous hash: the routers with the highest scores serve the account.
@@ -40,45 +43,46 @@ mod tests {
     }
 
     #[test]
-    fn the_hands_never_change_by_accident() {
+    fn shards_match_golden_vectors() {
         let routers = routers(8);
         for (n, expected) in [
             (0, ["router-3", "router-6", "router-4"]),
             (1, ["router-1", "router-3", "router-2"]),
             (4_242, ["router-4", "router-7", "router-2"]),
         ] {
-            assert_eq!(routers_of(account(n), &routers, 3), expected);
+            assert_eq!(routers_for_account(account(n), &routers, 3), expected);
         }
     }
 
     #[test]
-    fn a_router_that_leaves_changes_only_the_hands_it_was_in() {
+    fn removing_a_router_changes_only_shards_that_contained_it() {
         let before = routers(9);
         let after = routers(8);
         for n in 0..1000 {
-            let old = routers_of(account(n), &before, 3);
-            let new = routers_of(account(n), &after, 3);
-            let had_it = old.iter().any(|router| *router == "router-9");
-            let kept: Vec<_> = old.iter().filter(|router| **router != "router-9").collect();
-            assert!(kept.iter().all(|router| new.contains(router)), "{old:?} to {new:?}");
-            assert!(had_it || old == new);
+            let old = routers_for_account(account(n), &before, 3);
+            let new = routers_for_account(account(n), &after, 3);
+            let had_removed_router = old.iter().any(|router| *router == "router-9");
+            let remaining: Vec<_> = old.iter().filter(|router| **router != "router-9").collect();
+            assert!(remaining.iter().all(|router| new.contains(router)), "{old:?} to {new:?}");
+            assert!(had_removed_router || old == new);
         }
     }
 
     #[test]
-    fn hands_differ_and_are_of_one_size() {
+    fn shards_have_equal_size_and_spread_load_evenly() {
         let routers = routers(8);
-        let mut hands = BTreeSet::new();
+        let mut shards = BTreeSet::new();
         let mut load = HashMap::<&String, usize>::new();
         for n in 0..2800 {
-            let hand = routers_of(account(n), &routers, 2);
-            assert!(hand.len() == 2 && hand[0] != hand[1]);
-            hand.iter().for_each(|router| *load.entry(router).or_default() += 1);
-            hands.insert(hand.into_iter().collect::<BTreeSet<_>>());
+            let shard = routers_for_account(account(n), &routers, 2);
+            assert!(shard.len() == 2 && shard[0] != shard[1]);
+            shard.iter().for_each(|router| *load.entry(router).or_default() += 1);
+            shards.insert(shard.into_iter().collect::<BTreeSet<_>>());
         }
-        assert_eq!(hands.len(), 28, "all pairs of eight are dealt");
+
+        assert_eq!(shards.len(), 28, "every pair of the eight routers is used");
         assert!(load.values().all(|count| (560..840).contains(count)), "{load:?}");
-        assert_eq!(routers_of(account(0), &routers, 100).len(), 8);
-        assert!(routers_of::<String>(account(0), &[], 2).is_empty());
+        assert_eq!(routers_for_account(account(0), &routers, 100).len(), 8);
+        assert!(routers_for_account::<String>(account(0), &[], 2).is_empty());
     }
 }

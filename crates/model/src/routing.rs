@@ -1,10 +1,10 @@
-//! The routing table: which cell serves which account, and who owns which bucket and key.
+//! The routing table, which maps accounts to cells, and buckets and access keys to accounts.
 //!
-//! The control plane publishes it as a full [`RoutingTable`] and as a feed of [`Change`]s; a router that applies
-//! every change up to version *v* holds exactly the table the control plane had at *v*. No secrets are in it.
+//! The control plane publishes it as a full [`RoutingTable`] and as a feed of [`Change`]s. A router that applies every
+//! change up to version *v* has exactly the table that the control plane had at *v*. The table contains no secrets.
 //!
-//! The table is copied for each publication, even with a million accounts, so copies share what has not changed ([`packed`]). JSON is for
-//! people and small tables; routers fetch and save the [`binary`] form.
+//! The table is copied for each publication, even with a million accounts, so copies share unchanged data ([`packed`]).
+//! JSON is used for display and for small tables. Routers fetch and save the [`binary`] form.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -12,18 +12,20 @@ pub mod binary;
 mod entry;
 pub mod packed;
 
-pub use entry::Malformed;
+pub use entry::MalformedTable;
 
 use crate::{AccessKeyId, AccountId, Az, CellId, Epoch, NodeId};
-use packed::{Edits, Packed};
+use packed::{Edits, PackedMap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{collections::BTreeMap, net::SocketAddr};
 
-/// The cell that serves an account. `epoch` grows with every move, so that a cell can recognise a router with an old table.
+/// The cell that serves an account. `epoch` grows with every move, so that a cell can recognise a router with an old
+/// table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Home {
+#[schemars(rename = "Home")]
+pub struct AccountRoute {
     pub cell: CellId,
     pub epoch: Epoch,
 }
@@ -37,13 +39,13 @@ pub struct NodeRoute {
     pub s3: SocketAddr,
 }
 
-/// One change of the table. Idempotent: applying it twice is applying it once.
+/// One change of the table. Applying it more than once has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Change {
     Cell { cell: CellId, nodes: Vec<NodeRoute> },
     CellGone { cell: CellId },
-    Account { account: AccountId, home: Home },
+    Account { account: AccountId, home: AccountRoute },
     AccountGone { account: AccountId },
     Bucket { bucket: String, account: AccountId },
     BucketGone { bucket: String },
@@ -61,12 +63,12 @@ pub struct Versioned {
 /// The whole table at one version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RoutingTable {
-    /// Counts changes; 0 is the empty table.
+    /// Increases with each change. The empty table has version 0.
     pub version: u64,
     pub cells: BTreeMap<CellId, Vec<NodeRoute>>,
-    pub accounts: Packed<AccountId, Home>,
-    pub buckets: Packed<String, AccountId>,
-    pub keys: Packed<AccessKeyId, AccountId>,
+    pub accounts: PackedMap<AccountId, AccountRoute>,
+    pub buckets: PackedMap<String, AccountId>,
+    pub keys: PackedMap<AccessKeyId, AccountId>,
 }
 
 /// Lets a router check its table, and bring it up to date, without fetching the control plane's.
@@ -75,14 +77,14 @@ pub struct TableDigest {
     pub version: u64,
     /// The digest of the table's entries at that version, in hex.
     pub digest: String,
-    /// The changes after the caller's version that are still kept. Some may be missing.
+    /// The changes after the caller's version that the control plane still has. Some may be missing.
     pub changes: Vec<Versioned>,
 }
 
 impl TableDigest {
-    /// The control plane's table, if the changes lead to it from `own`.
-    pub fn reproduce(self, own: &RoutingTable) -> Option<RoutingTable> {
-        let mut table = own.clone();
+    /// Applies the changes to `local`. Returns the result if its digest matches that of the control plane's table.
+    pub fn reproduce(self, local: &RoutingTable) -> Option<RoutingTable> {
+        let mut table = local.clone();
         table.apply_all(self.changes);
         table.version = self.version;
         (table.digest() == self.digest).then_some(table)
@@ -92,9 +94,9 @@ impl TableDigest {
 impl RoutingTable {
     /// A digest of all entries. The version is left out, because it jumps whenever the control plane restarts.
     pub fn digest(&self) -> String {
-        let maps = [self.accounts.digest(), self.buckets.digest(), self.keys.digest()];
+        let map_digests = [self.accounts.digest(), self.buckets.digest(), self.keys.digest()];
         let cells = serde_json::to_vec(&self.cells).expect("cells have string keys and plain values");
-        hex::encode(Sha256::new_with_prefix(maps.concat()).chain_update(cells).finalize())
+        hex::encode(Sha256::new_with_prefix(map_digests.concat()).chain_update(cells).finalize())
     }
 
     /// Applies one change of the feed. Changes at or below the table's version are already in it and are skipped.
@@ -111,24 +113,26 @@ impl RoutingTable {
             if version <= self.version {
                 continue;
             }
+
             self.version = version;
             match change {
                 Change::Cell { cell, nodes } => drop(self.cells.insert(cell, nodes)),
                 Change::CellGone { cell } => drop(self.cells.remove(&cell)),
                 Change::Account { account, home } => accounts.put(&account, &home),
-                Change::AccountGone { account } => accounts.take_out(&account),
+                Change::AccountGone { account } => accounts.remove(&account),
                 Change::Bucket { bucket, account } => buckets.put(&bucket, &account),
-                Change::BucketGone { bucket } => buckets.take_out(&bucket),
+                Change::BucketGone { bucket } => buckets.remove(&bucket),
                 Change::Key { key, account } => keys.put(&key, &account),
-                Change::KeyGone { key } => keys.take_out(&key),
+                Change::KeyGone { key } => keys.remove(&key),
             }
         }
-        self.accounts.edit(accounts);
-        self.buckets.edit(buckets);
-        self.keys.edit(keys);
+
+        self.accounts.apply_edits(accounts);
+        self.buckets.apply_edits(buckets);
+        self.keys.apply_edits(keys);
     }
 
-    /// Entries of all kinds.
+    /// The total number of entries of all kinds.
     pub fn len(&self) -> usize {
         self.cells.len() + self.accounts.len() + self.buckets.len() + self.keys.len()
     }
@@ -138,8 +142,8 @@ impl RoutingTable {
     }
 
     /// Bytes of memory for accounts, buckets and keys.
-    pub fn memory(&self) -> usize {
-        self.accounts.memory() + self.buckets.memory() + self.keys.memory()
+    pub fn memory_bytes(&self) -> usize {
+        self.accounts.memory_bytes() + self.buckets.memory_bytes() + self.keys.memory_bytes()
     }
 }
 
@@ -151,22 +155,22 @@ mod tests {
         AccountId::new(AccountId::FIRST + n).expect("in range")
     }
 
-    fn bucket(version: u64, n: u64) -> Versioned {
+    fn bucket_change(version: u64, n: u64) -> Versioned {
         Versioned { version, change: Change::Bucket { bucket: "b".into(), account: account(n) } }
     }
 
     #[test]
-    fn a_change_that_is_already_in_the_table_is_skipped() {
+    fn already_applied_change_is_skipped() {
         let mut table = RoutingTable::default();
-        table.apply(bucket(2, 2));
-        table.apply(bucket(1, 1));
+        table.apply(bucket_change(2, 2));
+        table.apply(bucket_change(1, 1));
         assert_eq!((table.version, table.buckets.get("b")), (2, Some(account(2))));
     }
 
     #[test]
-    fn a_table_survives_json() {
+    fn table_round_trips_through_json() {
         let mut table = RoutingTable::default();
-        table.apply(bucket(1, 1));
+        table.apply(bucket_change(1, 1));
         table.apply(Versioned {
             version: 2,
             change: Change::Cell {
@@ -178,7 +182,8 @@ mod tests {
                 }],
             },
         });
+
         let json = serde_json::to_string(&table).expect("serializable");
-        assert_eq!(serde_json::from_str::<RoutingTable>(&json).expect("its own JSON"), table);
+        assert_eq!(serde_json::from_str::<RoutingTable>(&json).expect("the JSON is a valid table"), table);
     }
 }

@@ -1,4 +1,4 @@
-//! Formats sizes, durations and counts for people, and cleans up text that they wrote.
+//! Formats sizes, durations and counts for display, and removes byte order marks from user-edited files.
 
 use bytesize::ByteSize;
 use std::{fmt::Display, time::Duration};
@@ -14,7 +14,7 @@ pub fn duration(duration: Duration) -> String {
         0 => Duration::from_millis(duration.subsec_millis().into()),
         seconds @ 1..3_600 => Duration::from_secs(seconds),
         seconds @ 3_600..172_800 => Duration::from_secs(seconds / 60 * 60),
-        // `humantime` would continue with months of 30.44 days.
+        // Format days here, because `humantime` would switch to months of 30.44 days.
         seconds => return count(seconds / 86_400, "day"),
     };
     humantime::format_duration(rounded).to_string().split(' ').take(2).collect::<Vec<_>>().join(" ")
@@ -48,12 +48,12 @@ mod tests {
     #[test]
     fn sizes_and_durations_have_units() {
         assert_eq!([0, 1_536, 20 << 30].map(bytes), ["0 B", "1.5 KiB", "20.0 GiB"]);
-        let shown = [52, 1_900, 200_000, 7_205_000, 45 * 86_400_000].map(|ms| duration(Duration::from_millis(ms)));
-        assert_eq!(shown, ["52ms", "1s", "3m 20s", "2h", "45 days"]);
+        let formatted = [52, 1_900, 200_000, 7_205_000, 45 * 86_400_000].map(|ms| duration(Duration::from_millis(ms)));
+        assert_eq!(formatted, ["52ms", "1s", "3m 20s", "2h", "45 days"]);
     }
 
     #[test]
-    fn only_a_leading_byte_order_mark_is_removed() {
+    fn only_leading_byte_order_mark_is_removed() {
         for (text, expected) in [("\u{feff}key", "key"), ("key\u{feff}", "key\u{feff}"), ("", "")] {
             assert_eq!(without_bom(text), expected);
             assert_eq!(bytes_without_bom(text.as_bytes()), expected.as_bytes());

@@ -1,33 +1,39 @@
-//! Tombstones: positive records that an account, a root access key or a bucket was deleted. The directory and the cells both keep them.
+//! Tombstones: explicit records that an account, a root access key or a bucket was deleted. The control plane's
+//! directory and the cells both keep them.
 //!
-//! A missing record never proves a deletion, because the directory may have been restored from an older copy. Only a tombstone does.
+//! Only a tombstone proves a deletion. A missing record does not, because the directory may have been restored from an
+//! older copy.
 
 use crate::{AccessKeyId, AccountId, ClaimId, Epoch};
 use serde::{Deserialize, Serialize};
 
-/// Stored by the directory and by cells: the format is frozen.
+/// The record of one deletion. It is stored by the directory and by cells, so the format must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tombstone {
     pub account: AccountId,
-    pub what: Deleted,
-    /// The account's epoch at the deletion. The tombstone says nothing about later epochs: a backup may have been restored since.
+    #[serde(rename = "what")]
+    pub resource: DeletedResource,
+    /// The account's epoch at the time of the deletion. The tombstone does not apply to later epochs, because a backup
+    /// may have been restored since.
     pub epoch: Epoch,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Deleted {
+pub enum DeletedResource {
     Account,
     Key(AccessKeyId),
-    /// The account's buckets of this name, up to this claim.
+    /// All of the account's buckets with this name that were created under this claim (numbered reservation of the
+    /// name) or an earlier one.
     Bucket {
         name: String,
         claim: ClaimId,
     },
 }
 
-impl Deleted {
-    /// The key under which the tombstone is stored. A bucket name has one tombstone per account, however often it is deleted.
+impl DeletedResource {
+    /// The key under which the tombstone is stored. A bucket name has one tombstone per account, however often it is
+    /// deleted.
     pub fn path(&self, account: AccountId) -> String {
         match self {
             Self::Account => account.to_string(),
@@ -36,7 +42,7 @@ impl Deleted {
         }
     }
 
-    /// The claim of a bucket.
+    /// Returns the claim if the resource is a bucket.
     pub fn claim(&self) -> Option<ClaimId> {
         match self {
             Self::Account | Self::Key(_) => None,
@@ -46,13 +52,13 @@ impl Deleted {
 }
 
 impl Tombstone {
-    /// See [`Deleted::path`].
+    /// See [`DeletedResource::path`].
     pub fn path(&self) -> String {
-        self.what.path(self.account)
+        self.resource.path(self.account)
     }
 
     /// Whether this is a later deletion than `other`, which has the same path.
     pub fn supersedes(&self, other: &Self) -> bool {
-        (self.epoch, self.what.claim()) > (other.epoch, other.what.claim())
+        (self.epoch, self.resource.claim()) > (other.epoch, other.resource.claim())
     }
 }

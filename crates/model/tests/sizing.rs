@@ -1,4 +1,5 @@
-//! Derived limits, sizing estimates, and the refusal of blueprints that promise too much.
+//! Tests of derived limits, sizing estimates, and the rejection of blueprints whose hardware cannot provide the
+//! declared capacity.
 
 use bulkhead_model::Blueprint;
 
@@ -10,11 +11,11 @@ const MIB: u64 = 1 << 20;
 
 fn dense_with(from: &str, to: &str) -> Blueprint {
     assert!(DENSE.contains(from), "{from}");
-    Blueprint::parse(&DENSE.replace(from, to)).expect("the blueprint of an existing cell opens")
+    Blueprint::parse(&DENSE.replace(from, to)).expect("an infeasible blueprint still parses")
 }
 
 #[test]
-fn a_blueprint_that_promises_too_much_opens_but_is_refused_with_the_reason() {
+fn infeasible_blueprint_parses_but_fails_feasibility_check() {
     for (from, to, reason) in [
         ("puts_per_second = 150", "puts_per_second = 20001", "must be 0 to 20000: one thread"),
         ("objects = 200000000", "objects = 400000001", "add cells for more objects"),
@@ -30,8 +31,9 @@ fn a_blueprint_that_promises_too_much_opens_but_is_refused_with_the_reason() {
         let error = dense_with(from, to).check_feasible().expect_err(reason).to_string();
         assert!(error.contains(reason), "{error}");
     }
-    let disks = format!("{AWS}[hardware.disks]\ncount = 2\nbytes = \"4TiB\"\nbytes_per_second = \"1GB/s\"");
-    let error = Blueprint::parse(&disks).expect("valid").check_feasible().expect_err("one volume");
+
+    let text_with_disks = format!("{AWS}[hardware.disks]\ncount = 2\nbytes = \"4TiB\"\nbytes_per_second = \"1GB/s\"");
+    let error = Blueprint::parse(&text_with_disks).expect("valid").check_feasible().expect_err("one volume");
     assert!(error.to_string().contains("Terraform gives each node one volume"), "{error}");
 }
 
@@ -46,40 +48,50 @@ fn impossible_hardware_and_voters_do_not_parse() {
         let error = Blueprint::parse(&DENSE.replace(from, to)).expect_err(reason).to_string();
         assert!(error.contains(reason), "{error}");
     }
+
     assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2\nvoters = 3").voters(), 3);
     assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2").voters(), 5);
 }
 
 #[test]
-fn derived_limits_start_at_those_of_a_small_cell_and_grow_with_the_blueprint() {
-    let limits = |it: &Blueprint| {
-        let bytes = [it.index_memtable_bytes(), it.index_background_bytes_per_second(), it.peer_buffer_bytes()];
-        (it.capacity.outcomes_max(), it.index_threads(), bytes.map(|bytes| bytes / MIB))
+fn derived_limits_have_minimums_and_scale_with_blueprint() {
+    let limits = |blueprint: &Blueprint| {
+        let bytes = [
+            blueprint.index_memtable_bytes(),
+            blueprint.index_background_bytes_per_second(),
+            blueprint.peer_buffer_bytes(),
+        ];
+        (blueprint.capacity.outcomes_max(), blueprint.index_threads(), bytes.map(|bytes| bytes / MIB))
     };
+
     assert_eq!(limits(&Blueprint::parse(DEV).expect("valid")), (4_000_000, 2, [64, 128, 64]));
     let fast = dense_with("puts_per_second = 150", "puts_per_second = 20000");
     assert_eq!(limits(&fast), (40_800_000, 8, [256, 2048, 200]));
 }
 
 #[test]
-fn estimates_follow_the_hardware() {
+fn estimates_depend_on_hardware() {
     let dense = Blueprint::parse(DENSE).expect("valid");
     assert_eq!(format!("{:.1}", dense.raw_per_usable()), "3.6");
-    let hours = |it: &Blueprint| [it.repair_times().disk, it.repair_times().node].map(|time| time.as_secs() / 3600);
-    // 16.7 TB at 126 MB/s with seeks, of which tenants leave three quarters and repair uses 70%.
-    assert_eq!(hours(&dense), [69, 69]);
-    assert_eq!(hours(&dense_with("\"3GB/s\"", "\"500MB/s\"")), [69, 201]);
+    let repair_hours = |blueprint: &Blueprint| {
+        [blueprint.repair_times().disk, blueprint.repair_times().node].map(|time| time.as_secs() / 3600)
+    };
+
+    // 16.7 TB at 126 MB/s including seeks. Tenants leave three quarters of that rate free, and repair uses 70% of the
+    // free part.
+    assert_eq!(repair_hours(&dense), [69, 69]);
+    assert_eq!(repair_hours(&dense_with("\"3GB/s\"", "\"500MB/s\"")), [69, 201]);
     assert!(dense_with("\"4MiB\"", "\"256KiB\"").memory_bytes() > dense.memory_bytes());
 }
 
 #[test]
-fn a_small_disk_keeps_room_for_the_reserve() {
+fn small_disk_includes_free_space_reserve() {
     let dev = Blueprint::parse(DEV).expect("valid");
     assert_eq!(dev.disk_space() - dev.index_space(), dev.capacity.bytes * 100 / 70);
 }
 
 #[test]
-fn a_coded_cell_needs_at_most_2_2_raw_bytes_per_usable_byte_with_all_reserves() {
+fn coded_cell_needs_at_most_2_2_raw_bytes_per_usable_byte() {
     let coded = Blueprint::parse(CODED).expect("valid");
     assert!(coded.raw_per_usable() <= 2.2 && coded.memory_bytes() <= 125 << 30);
     assert_eq!(Blueprint::parse_canonical(&coded.canonical()).expect("valid"), coded);
@@ -88,21 +100,28 @@ fn a_coded_cell_needs_at_most_2_2_raw_bytes_per_usable_byte_with_all_reserves() 
 }
 
 #[test]
-fn a_scheme_is_refused_unless_each_shard_has_its_own_disk() {
+fn scheme_is_rejected_unless_each_shard_has_its_own_disk() {
     for (scheme, nodes, disks) in
         [("5+4", 1, 3), ("5+4", 2, 2), ("9+6", 1, 5), ("9+6", 4, 2), ("4+2-no-az-margin", 1, 2)]
     {
         let text = CODED.replace("5+4", scheme).replace("nodes_per_az = 1", &format!("nodes_per_az = {nodes}"));
-        let with = |disks: u32| Blueprint::parse(&text.replace("count = 12", &format!("count = {disks}")));
-        assert_eq!(with(disks).expect("enough disks").disks_per_node_min(), disks);
-        let error = with(disks - 1).expect_err("too few disks").to_string();
+        let parse_with_disks = |disks: u32| Blueprint::parse(&text.replace("count = 12", &format!("count = {disks}")));
+        assert_eq!(parse_with_disks(disks).expect("enough disks").disks_per_node_min(), disks);
+        let error = parse_with_disks(disks - 1).expect_err("too few disks").to_string();
         assert!(error.contains("each shard needs its own disk"), "{error}");
     }
-    let error = Blueprint::parse(&CODED.replace("5+4", "4+2")).expect_err("the name hides the risk").to_string();
+
+    let error = Blueprint::parse(&CODED.replace("5+4", "4+2"))
+        .expect_err("the scheme must be named 4+2-no-az-margin")
+        .to_string();
     assert!(error.contains("4+2-no-az-margin"), "{error}");
 
-    let aws = |keys: &str| Blueprint::parse(&AWS.replace("replicate]\ncopies = 3", &format!("erasure]\n{keys}")));
-    let default = aws("").expect("three nodes in each AZ");
-    assert!(default.check_feasible().is_ok() && default.has_newer_keys());
-    assert!(aws("scheme = \"9+6\"").is_err_and(|error| error.to_string().contains("raise topology.nodes_per_az")));
+    let parse_coded_aws =
+        |keys: &str| Blueprint::parse(&AWS.replace("replicate]\ncopies = 3", &format!("erasure]\n{keys}")));
+    let default = parse_coded_aws("").expect("three nodes in each AZ");
+    assert!(default.check_feasible().is_ok() && default.requires_directory_format_12());
+    assert!(
+        parse_coded_aws("scheme = \"9+6\"")
+            .is_err_and(|error| error.to_string().contains("raise topology.nodes_per_az"))
+    );
 }

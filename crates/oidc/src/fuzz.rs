@@ -1,4 +1,5 @@
-//! Fuzz targets: tokens of identity providers, and the keys that issuers publish. Discovery documents are read by serde alone.
+//! Fuzz targets for the tokens of identity providers and the key sets that issuers publish. Discovery documents are not
+//! fuzzed, because they are parsed only by serde.
 
 use super::{Token, keys::IssuerKeys};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -8,31 +9,34 @@ pub const TARGETS: [bulkhead_fuzzing::Target; 2] = [("identity_tokens", tokens),
 
 const NOW: Timestamp = Timestamp(1_000_000_000);
 
-/// Takes header, claims and signature, each on a line and not encoded yet, since no mutation would get behind the encoding.
+/// The input has the header, claims and signature on separate lines. They are not base64-encoded, because mutations of
+/// encoded input would rarely get past the decoder.
 pub fn tokens(input: &[u8]) {
     let _ = std::str::from_utf8(input).map(Token::parse);
     let parts: Vec<String> = input.splitn(3, |byte| *byte == b'\n').map(|part| BASE64.encode(part)).collect();
     let text = parts.join(".");
     let Ok(token) = Token::parse(&text) else { return };
-    assert_eq!(format!("{}.{}", token.signed, BASE64.encode(&token.signature)), text);
+    assert_eq!(format!("{}.{}", token.signing_input, BASE64.encode(&token.signature)), text);
+
     let claims = &token.claims;
-    assert!(claims.audience_among(&[]).is_err() && !claims.subject.is_empty());
-    assert!(claims.texts().all(|(_, texts)| !texts.is_empty()));
+    assert!(claims.matching_audience(&[]).is_err() && !claims.subject.is_empty());
+    assert!(claims.string_claims().all(|(_, texts)| !texts.is_empty()));
+
     let _ = (claims.check_time(NOW), claims.check_time(Timestamp(0)), claims.check_time(Timestamp(u64::MAX)));
-    assert!(!IssuerKeys::default().verify(&token), "a signature of nobody");
+    assert!(!IssuerKeys::default().verify(&token), "an empty key set verified a token");
 }
 
-/// Takes the document with an issuer's keys. The seed has the key of the token.
+/// The input is an issuer's key set. The seed corpus contains the key that signed the test token.
 pub fn issuer_keys(input: &[u8]) {
     let Ok(keys) = IssuerKeys::parse(input) else { return };
     let token = Token::parse(include_str!("token.txt").trim_end()).expect("a token");
     let is_valid = keys.verify(&token);
-    assert!(!is_valid || keys.has_key_of(&token));
-    let another = Token { signed: format!("{}A", token.signed), ..token };
-    assert!(!keys.verify(&another), "any text will do");
+    assert!(!is_valid || keys.has_key_for(&token));
+    let tampered = Token { signing_input: format!("{}A", token.signing_input), ..token };
+    assert!(!keys.verify(&tampered), "a tampered token was verified");
 }
 
 #[test]
-fn no_token_and_no_key_set_breaks_its_parser() {
+fn fuzz_corpus_does_not_crash_parsers() {
     bulkhead_fuzzing::replay(&TARGETS);
 }

@@ -1,4 +1,4 @@
-//! The hosts from which keys may be fetched.
+//! Restricts the hosts from which an identity provider's keys may be fetched.
 
 use crate::TokenError;
 use bulkhead_model::settings::{Host, Hosts, IDENTITY_PROVIDERS};
@@ -13,34 +13,41 @@ pub enum AllowedHosts {
 }
 
 impl AllowedHosts {
+    /// Checks that the URL may be fetched.
+    ///
     /// # Errors
-    /// When the URL must not be fetched.
+    /// Fails if the URL's host or scheme is not allowed.
     pub fn check(&self, url: &str) -> Result<(), TokenError> {
         match self {
-            Self::Listed(hosts) => host_among(hosts, url),
-            // `Hosts` accepts plain HTTP only for loopback.
-            Self::AnySecure if Host::of(url).is_some_and(|host| Hosts::parse(&host.to_string()).is_some()) => Ok(()),
-            Self::AnySecure => Err(not_https(url)),
+            Self::Listed(hosts) => check_host_allowed(hosts, url),
+            // Parsing the host as a `Hosts` list checks the scheme, because `Hosts` accepts plain HTTP only for
+            // loopback addresses.
+            Self::AnySecure if Host::from_url(url).is_some_and(|host| Hosts::parse(&host.to_string()).is_some()) => {
+                Ok(())
+            }
+            Self::AnySecure => Err(not_https_error(url)),
         }
     }
 }
 
-/// Checks that the URL is at one of the hosts that the operator allows.
+/// Checks that the URL's host is one of those that the operator allows.
 ///
 /// # Errors
-/// Names the host and the setting.
-pub fn host_among(hosts: &Hosts, url: &str) -> Result<(), TokenError> {
-    let host = Host::of(url).ok_or_else(|| not_https(url))?;
+/// If the host is not allowed. The message reports the host and the setting.
+pub fn check_host_allowed(hosts: &Hosts, url: &str) -> Result<(), TokenError> {
+    let host = Host::from_url(url).ok_or_else(|| not_https_error(url))?;
     if hosts.contains(&host) {
         return Ok(());
     }
+
     let setting = IDENTITY_PROVIDERS.name;
     let message = format!(
-        "Fetching identity provider keys from {host} is not allowed. An operator can allow it with `bulkhead setting set {setting}`."
+        "Fetching identity provider keys from {host} is not allowed. An operator can allow it with `bulkhead setting \
+         set {setting}`."
     );
     Err(TokenError::Invalid(message))
 }
 
-fn not_https(url: &str) -> TokenError {
+fn not_https_error(url: &str) -> TokenError {
     TokenError::Invalid(format!("{url} must begin with https:// followed by a host name."))
 }

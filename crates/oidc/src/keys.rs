@@ -1,4 +1,4 @@
-//! The keys of an issuer (a JSON Web Key Set), and the signatures that they verify.
+//! Parses an issuer's public keys (a JSON Web Key Set) and verifies token signatures with them.
 
 use crate::{
     limits::ISSUER_KEYS_MAX,
@@ -19,13 +19,13 @@ pub struct IssuerKeys(Vec<Key>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Key {
     id: Option<String>,
-    /// The only algorithm that the key may be used with, if it names one.
+    /// The only algorithm that the key may be used with, if it specifies one.
     algorithm: Option<String>,
-    material: Material,
+    material: KeyMaterial,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Material {
+enum KeyMaterial {
     Rsa { n: Vec<u8>, e: Vec<u8> },
     P256(Vec<u8>),
     P384(Vec<u8>),
@@ -52,82 +52,92 @@ struct JsonKey {
 }
 
 impl IssuerKeys {
-    /// Reads the document with an issuer's keys. Keys of other kinds are skipped.
+    /// Parses an issuer's key set. Keys of unsupported types are skipped.
     ///
     /// # Errors
-    /// What is wrong with the document.
+    /// A description of the problem if the document is invalid.
     pub fn parse(document: &[u8]) -> Result<Self, String> {
         let KeySet { keys } = serde_json::from_slice(document).map_err(|error| error.to_string())?;
         if keys.len() > ISSUER_KEYS_MAX {
             return Err(format!("it lists {} keys, but the maximum is {ISSUER_KEYS_MAX}", keys.len()));
         }
-        let read = |key| serde_json::from_value(key).ok().and_then(Key::read);
-        Ok(Self(keys.into_iter().filter_map(read).collect()))
+        let parse_key = |key| serde_json::from_value(key).ok().and_then(Key::from_json);
+        Ok(Self(keys.into_iter().filter_map(parse_key).collect()))
     }
 
-    /// The key that a token names. A token without a name is verified only if one key alone fits.
+    /// Finds the key that a token refers to. A token without a key id is accepted only if exactly one key matches.
     fn find(&self, token: &Token) -> Option<&Key> {
-        let mut fitting = self.0.iter().filter(|key| key.fits(token));
-        let first = fitting.next()?;
-        (token.key.is_some() || fitting.next().is_none()).then_some(first)
+        let mut candidates = self.0.iter().filter(|key| key.matches(token));
+        let first = candidates.next()?;
+        (token.key_id.is_some() || candidates.next().is_none()).then_some(first)
     }
 
     /// Whether there is a key for this token.
-    pub fn has_key_of(&self, token: &Token) -> bool {
+    pub fn has_key_for(&self, token: &Token) -> bool {
         self.find(token).is_some()
     }
 
-    /// Whether a key of the issuer has signed the token.
+    /// Whether the token was signed by one of the issuer's keys.
     pub fn verify(&self, token: &Token) -> bool {
         self.find(token).is_some_and(|key| key.has_signed(token))
     }
 }
 
 impl Key {
-    fn read(from: JsonKey) -> Option<Self> {
-        let JsonKey { kty, kid, alg, purpose, crv, n, e, x, y } = from;
-        let number = |text: Option<String>| BASE64.decode(text?).ok();
-        // An uncompressed point: both coordinates have the length of the curve's field.
-        let point = |bytes: usize| {
-            let x = number(x)?;
-            let y = number(y)?;
-            (x.len() == bytes && y.len() == bytes).then(|| [vec![4], x, y].concat())
+    fn from_json(json: JsonKey) -> Option<Self> {
+        let JsonKey { kty, kid, alg, purpose, crv, n, e, x, y } = json;
+        let decode = |text: Option<String>| BASE64.decode(text?).ok();
+        // Builds an uncompressed elliptic curve point. Both coordinates must have the length of the curve's field.
+        let point = |coordinate_len: usize| {
+            let x = decode(x)?;
+            let y = decode(y)?;
+            (x.len() == coordinate_len && y.len() == coordinate_len).then(|| [vec![4], x, y].concat())
         };
+
         let material = match (kty.as_str(), crv.as_deref()) {
-            ("RSA", _) => Material::Rsa { n: without_zeros(number(n)?), e: without_zeros(number(e)?) },
-            ("EC", Some("P-256")) => Material::P256(point(32)?),
-            ("EC", Some("P-384")) => Material::P384(point(48)?),
+            ("RSA", _) => KeyMaterial::Rsa { n: strip_leading_zeros(decode(n)?), e: strip_leading_zeros(decode(e)?) },
+            ("EC", Some("P-256")) => KeyMaterial::P256(point(32)?),
+            ("EC", Some("P-384")) => KeyMaterial::P384(point(48)?),
             _ => return None,
         };
+
         let is_for_signatures = purpose.is_none_or(|purpose| purpose == "sig");
         is_for_signatures.then_some(Self { id: kid, algorithm: alg, material })
     }
 
-    fn fits(&self, token: &Token) -> bool {
-        let is_named = token.key.is_none() || token.key == self.id;
-        let is_allowed = self.algorithm.as_deref().is_none_or(|name| Algorithm::parse(name) == Some(token.algorithm));
-        let has_kind = match self.material {
-            Material::Rsa { .. } => matches!(token.algorithm, Algorithm::Rs256 | Algorithm::Rs384 | Algorithm::Rs512),
-            Material::P256(_) => token.algorithm == Algorithm::Es256,
-            Material::P384(_) => token.algorithm == Algorithm::Es384,
+    fn matches(&self, token: &Token) -> bool {
+        let id_matches = token.key_id.is_none() || token.key_id == self.id;
+        let algorithm_matches =
+            self.algorithm.as_deref().is_none_or(|name| Algorithm::parse(name) == Some(token.algorithm));
+        let type_matches = match self.material {
+            KeyMaterial::Rsa { .. } => {
+                matches!(token.algorithm, Algorithm::Rs256 | Algorithm::Rs384 | Algorithm::Rs512)
+            }
+            KeyMaterial::P256(_) => token.algorithm == Algorithm::Es256,
+            KeyMaterial::P384(_) => token.algorithm == Algorithm::Es384,
         };
-        is_named && is_allowed && has_kind
+
+        id_matches && algorithm_matches && type_matches
     }
 
     fn has_signed(&self, token: &Token) -> bool {
-        let text = token.signed.as_bytes();
+        let text = token.signing_input.as_bytes();
         let signature = token.signature.as_slice();
-        let verified = match &self.material {
-            Material::Rsa { n, e } => RsaPublicKeyComponents { n, e }.verify(rsa(token.algorithm), text, signature),
-            Material::P256(point) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(text, signature),
-            Material::P384(point) => UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(text, signature),
+        let result = match &self.material {
+            KeyMaterial::Rsa { n, e } => {
+                RsaPublicKeyComponents { n, e }.verify(rsa_parameters(token.algorithm), text, signature)
+            }
+            KeyMaterial::P256(point) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(text, signature),
+            KeyMaterial::P384(point) => UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(text, signature),
         };
-        verified.is_ok()
+
+        result.is_ok()
     }
 }
 
-/// The parameters of an algorithm. An RSA key [fits](Key::fits) the first three only.
-fn rsa(algorithm: Algorithm) -> &'static RsaParameters {
+/// The RSA parameters for an algorithm. Only the `Rs*` algorithms occur, because only they [match](Key::matches) an RSA
+/// key.
+fn rsa_parameters(algorithm: Algorithm) -> &'static RsaParameters {
     match algorithm {
         Algorithm::Rs256 | Algorithm::Es256 => &RSA_PKCS1_2048_8192_SHA256,
         Algorithm::Rs384 | Algorithm::Es384 => &RSA_PKCS1_2048_8192_SHA384,
@@ -135,7 +145,7 @@ fn rsa(algorithm: Algorithm) -> &'static RsaParameters {
     }
 }
 
-/// ring refuses numbers that begin with zeros, which some issuers send.
-fn without_zeros(number: Vec<u8>) -> Vec<u8> {
+/// Removes leading zeros from a big-endian number. Some issuers send them, but `ring` rejects them.
+fn strip_leading_zeros(number: Vec<u8>) -> Vec<u8> {
     number.into_iter().skip_while(|byte| *byte == 0).collect()
 }

@@ -12,18 +12,18 @@ pub mod limits;
 mod token;
 mod verifier;
 
-pub use hosts::{AllowedHosts, host_among};
+pub use hosts::{AllowedHosts, check_host_allowed};
 pub use token::{Claims, Token};
 pub use verifier::Verifier;
 
-/// Why a token is refused. The texts are for clients.
+/// The reason why a token is rejected. The messages are returned to clients.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("{0}")]
     Invalid(String),
     #[error("Token expired: it was valid until {0}.")]
     Expired(String),
-    /// The issuer's keys cannot be had at the moment.
+    /// The issuer's keys cannot be fetched at the moment.
     #[error("{0}")]
     Unreachable(String),
 }

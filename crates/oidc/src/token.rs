@@ -1,4 +1,5 @@
-//! Tokens of identity providers (JSON Web Tokens): read, and checked for all but the signature.
+//! Parses the tokens of identity providers (JSON Web Tokens) and validates their claims. Signatures are verified
+//! elsewhere.
 
 use crate::{
     TokenError,
@@ -9,7 +10,8 @@ use bulkhead_model::Timestamp;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
-/// How a token can be signed. `none` proves nothing, and neither do algorithms with a secret, which the keys of an issuer do not have.
+/// The supported signature algorithms. `none` is excluded because it proves nothing, and symmetric algorithms because
+/// an issuer publishes only public keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Algorithm {
     Rs256,
@@ -29,7 +31,7 @@ impl Algorithm {
     ];
 
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|(known, _)| *known == name).map(|(_, algorithm)| algorithm)
+        Self::ALL.into_iter().find(|(candidate, _)| *candidate == name).map(|(_, algorithm)| algorithm)
     }
 }
 
@@ -37,7 +39,7 @@ impl Algorithm {
 struct Header {
     alg: String,
     kid: Option<String>,
-    /// Extensions that a reader must understand.
+    /// Header extensions that a verifier must understand. None are supported.
     crit: Option<Value>,
 }
 
@@ -46,154 +48,166 @@ struct Header {
 pub struct Token {
     pub algorithm: Algorithm,
     /// The id of the key that signed it.
-    pub key: Option<String>,
-    /// The text that is signed.
-    pub signed: String,
+    pub key_id: Option<String>,
+    /// The encoded header and claims, which the signature covers.
+    pub signing_input: String,
     pub signature: Vec<u8>,
     pub claims: Claims,
 }
 
 impl Token {
+    /// Parses a JWT without verifying its signature.
+    ///
     /// # Errors
-    /// What is wrong with the text, or with the claims that every token needs.
+    /// Fails if the text is not a valid JWT, or a required claim is missing.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let wrong = |why: &str| TokenError::Invalid(format!("The ID token provided is not a valid JWT: {why}."));
+        let invalid =
+            |reason: &str| TokenError::Invalid(format!("The ID token provided is not a valid JWT: {reason}."));
         if text.len() > IDENTITY_TOKEN_BYTES_MAX {
-            return Err(wrong(&format!(
+            return Err(invalid(&format!(
                 "it is {} characters long, but the maximum is {IDENTITY_TOKEN_BYTES_MAX}",
                 text.len()
             )));
         }
+
         let mut parts = text.split('.');
         let (Some(header), Some(claims), Some(signature), None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
-            return Err(wrong("it must have three parts separated by dots"));
+            return Err(invalid("it must have three parts separated by dots"));
         };
-        let signature = BASE64.decode(signature).map_err(|_| wrong("its signature is not base64url"))?;
-        let Header { alg, kid, crit } = part(header).ok_or_else(|| wrong("its header cannot be read"))?;
+
+        let signature = BASE64.decode(signature).map_err(|_| invalid("its signature is not base64url"))?;
+        let Header { alg, kid, crit } = decode_part(header).ok_or_else(|| invalid("its header cannot be read"))?;
         let Some(algorithm) = Algorithm::parse(&alg) else {
-            let known = Algorithm::ALL.map(|(name, _)| name).join(", ");
-            return Err(wrong(&format!("it is signed with {alg:?}, but the supported algorithms are {known}")));
+            let supported = Algorithm::ALL.map(|(name, _)| name).join(", ");
+            return Err(invalid(&format!("it is signed with {alg:?}, but the supported algorithms are {supported}")));
         };
+
         if crit.is_some() {
-            return Err(wrong("the crit header is not supported"));
+            return Err(invalid("the crit header is not supported"));
         }
-        let all = part(claims).ok_or_else(|| wrong("its claims cannot be read"))?;
-        let signed = text[..header.len() + 1 + claims.len()].to_owned();
-        Ok(Self { algorithm, key: kid, signed, signature, claims: Claims::read(all)? })
+
+        let raw_claims = decode_part(claims).ok_or_else(|| invalid("its claims cannot be read"))?;
+        let signing_input = text[..header.len() + 1 + claims.len()].to_owned();
+        Ok(Self { algorithm, key_id: kid, signing_input, signature, claims: Claims::from_json(raw_claims)? })
     }
 }
 
-fn part<T: DeserializeOwned>(text: &str) -> Option<T> {
+fn decode_part<T: DeserializeOwned>(text: &str) -> Option<T> {
     serde_json::from_slice(&BASE64.decode(text).ok()?).ok()
 }
 
-/// What a token says.
+/// The claims of a token.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Claims {
     pub issuer: String,
     pub subject: String,
-    /// For whom the token was issued: `azp` if it is there, else one of `aud`.
+    /// The token's intended recipients: `azp` if it is present, otherwise the values of `aud`.
     audiences: Vec<String>,
-    issued: u64,
-    expires: u64,
+    issued_at: u64,
+    expires_at: u64,
     not_before: Option<u64>,
-    all: Map<String, Value>,
+    raw: Map<String, Value>,
 }
 
 impl Claims {
-    fn read(all: Map<String, Value>) -> Result<Self, TokenError> {
-        let missing = |claim: &str| {
+    fn from_json(raw: Map<String, Value>) -> Result<Self, TokenError> {
+        let missing_claim_error = |claim: &str| {
             TokenError::Invalid(format!("The claim {claim} is missing or invalid in the ID token provided."))
         };
-        let text = |claim: &str| all.get(claim).and_then(Value::as_str).filter(|text| !text.is_empty());
+        let text = |claim: &str| raw.get(claim).and_then(Value::as_str).filter(|text| !text.is_empty());
+
         // Times are numbers of seconds, and may have a fraction.
         let time =
-            |claim: &str| all.get(claim).and_then(Value::as_f64).filter(|time| *time >= 0.0).map(|time| time as u64);
+            |claim: &str| raw.get(claim).and_then(Value::as_f64).filter(|time| *time >= 0.0).map(|time| time as u64);
         let audiences = match text("azp") {
             Some(party) => vec![party.to_owned()],
-            None => texts(all.get("aud")),
+            None => to_strings(raw.get("aud")),
         };
+
         if audiences.is_empty() {
-            return Err(missing("aud"));
+            return Err(missing_claim_error("aud"));
         }
-        if all.contains_key("nbf") && time("nbf").is_none() {
-            return Err(missing("nbf"));
+        if raw.contains_key("nbf") && time("nbf").is_none() {
+            return Err(missing_claim_error("nbf"));
         }
+
         Ok(Self {
-            issuer: text("iss").ok_or_else(|| missing("iss"))?.to_owned(),
-            subject: text("sub").ok_or_else(|| missing("sub"))?.to_owned(),
-            issued: time("iat").ok_or_else(|| missing("iat"))?,
-            expires: time("exp").ok_or_else(|| missing("exp"))?,
+            issuer: text("iss").ok_or_else(|| missing_claim_error("iss"))?.to_owned(),
+            subject: text("sub").ok_or_else(|| missing_claim_error("sub"))?.to_owned(),
+            issued_at: time("iat").ok_or_else(|| missing_claim_error("iat"))?,
+            expires_at: time("exp").ok_or_else(|| missing_claim_error("exp"))?,
             not_before: time("nbf"),
             audiences,
-            all,
+            raw,
         })
     }
 
     /// Checks that the token is valid at this time.
     ///
     /// # Errors
-    /// [`TokenError::Expired`], and `Invalid` for a token from the future.
+    /// [`TokenError::Expired`] if the token has expired, and `Invalid` if it is not valid yet.
     pub fn check_time(&self, now: Timestamp) -> Result<(), TokenError> {
         let now = now.seconds();
-        if self.expires <= now {
-            return Err(TokenError::Expired(shown(self.expires)));
+        if self.expires_at <= now {
+            return Err(TokenError::Expired(format_time(self.expires_at)));
         }
-        let begins = self.issued.max(self.not_before.unwrap_or_default());
-        if begins > now + TOKEN_SKEW_SECONDS_MAX {
+
+        let valid_from = self.issued_at.max(self.not_before.unwrap_or_default());
+        if valid_from > now + TOKEN_SKEW_SECONDS_MAX {
             let message = format!(
                 "The ID token provided is not valid until {}. The current time is {}.",
-                shown(begins),
-                shown(now)
+                format_time(valid_from),
+                format_time(now)
             );
             return Err(TokenError::Invalid(message));
         }
+
         Ok(())
     }
 
-    /// The audience of the token that is one of `clients`.
+    /// Returns the audience of the token that is one of `clients`.
     ///
     /// # Errors
-    /// When none is.
-    pub fn audience_among(&self, clients: &[String]) -> Result<&str, TokenError> {
-        let found = self.audiences.iter().find(|audience| clients.contains(audience));
-        let wrong = || {
-            let found = self.audiences.join(", ");
+    /// If no audience matches.
+    pub fn matching_audience(&self, clients: &[String]) -> Result<&str, TokenError> {
+        let matched = self.audiences.iter().find(|audience| clients.contains(audience));
+        let mismatch_error = || {
+            let audiences = self.audiences.join(", ");
             TokenError::Invalid(format!(
-                "Incorrect token audience: {found} is not a client ID of the identity provider."
+                "Incorrect token audience: {audiences} is not a client ID of the identity provider."
             ))
         };
-        found.map(String::as_str).ok_or_else(wrong)
+        matched.map(String::as_str).ok_or_else(mismatch_error)
     }
 
     /// All claims, as the issuer sent them.
-    pub fn all(&self) -> &Map<String, Value> {
-        &self.all
+    pub fn raw(&self) -> &Map<String, Value> {
+        &self.raw
     }
 
     /// The values of a claim that is a single value or a list. Empty if the claim is missing.
     pub fn values(&self, claim: &str) -> Vec<String> {
-        texts(self.all.get(claim))
+        to_strings(self.raw.get(claim))
     }
 
-    /// All claims as texts, by name, for the conditions of policies. Those that are objects are left out.
-    pub fn texts(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
-        let all = self.all.iter().map(|(name, value)| (name.as_str(), texts(Some(value))));
-        all.filter(|(_, texts)| !texts.is_empty())
+    /// All claims as strings, by name, for use in policy conditions. Claims that are JSON objects are omitted.
+    pub fn string_claims(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
+        let claims = self.raw.iter().map(|(name, value)| (name.as_str(), to_strings(Some(value))));
+        claims.filter(|(_, values)| !values.is_empty())
     }
 }
 
-/// A value, or those of a list, as texts.
-fn texts(value: Option<&Value>) -> Vec<String> {
+/// Converts a scalar, or the scalars in a list, to strings.
+fn to_strings(value: Option<&Value>) -> Vec<String> {
     match value {
-        Some(Value::Array(all)) => all.iter().filter_map(plain).collect(),
-        value => value.and_then(plain).into_iter().collect(),
+        Some(Value::Array(items)) => items.iter().filter_map(scalar_to_string).collect(),
+        value => value.and_then(scalar_to_string).into_iter().collect(),
     }
 }
 
-fn plain(value: &Value) -> Option<String> {
+fn scalar_to_string(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
@@ -202,7 +216,7 @@ fn plain(value: &Value) -> Option<String> {
     }
 }
 
-fn shown(seconds: u64) -> String {
+fn format_time(seconds: u64) -> String {
     /// The end of the year 9999, the last time that RFC 3339 can express.
     const LAST_SECOND: u64 = 253_402_300_799;
     humantime::format_rfc3339_millis(Timestamp(seconds.min(LAST_SECOND) * 1_000).into()).to_string()

@@ -1,25 +1,28 @@
-//! Piece boundaries and fingerprints. After a change to either, new uploads would no longer match stored data.
+//! Splits data into pieces, the content-defined units of deduplication, and computes their fingerprints. If either
+//! algorithm changed, new uploads would no longer match stored data.
 
 use fastcdc::v2020::{FastCDC, Normalization};
 use serde::{Deserialize, Serialize};
 
-/// Only the last piece of a stream can be smaller.
+/// The minimum size of a piece. Only the last piece of a stream can be smaller.
 pub const PIECE_BYTES_MIN: usize = 16 << 10;
 const PIECE_BYTES_TARGET: usize = 64 << 10;
 pub const PIECE_BYTES_MAX: usize = 256 << 10;
 
-/// The pieces of `data`, in order. Unless `data` ends its stream, the last piece is left out, and the caller must put those bytes in front of the next data.
+/// Returns the pieces of `data`, in order. Unless `data` is the end of its stream, the last piece is omitted, and the
+/// caller must prepend those bytes to the next data.
 pub fn cut(data: &[u8], is_end: bool) -> impl Iterator<Item = &[u8]> {
-    // Level 1 finds too few boundaries in repetitive data such as database dumps. Level 3 takes too long to fall into step after the start of a part.
+    // Use normalization level 2. Level 1 finds too few boundaries in repetitive data such as database dumps, and level
+    // 3 takes too long to resynchronize after the start of a multipart upload's part.
     FastCDC::with_level(data, PIECE_BYTES_MIN, PIECE_BYTES_TARGET, PIECE_BYTES_MAX, Normalization::Level2)
         .map(|piece| piece.offset..piece.offset + piece.length)
         .filter(move |piece| is_end || piece.end < data.len())
         .map(|piece| &data[piece])
 }
 
-/// Pieces of zeros are never stored.
+/// Returns whether the piece consists only of zeros. Such pieces are never stored.
 pub fn is_zeros(piece: &[u8]) -> bool {
-    piece.chunks(256).all(|block| block.iter().fold(0, |any, byte| any | byte) == 0)
+    piece.chunks(256).all(|block| block.iter().fold(0, |bits, byte| bits | byte) == 0)
 }
 
 /// The first 128 bits of a piece's keyed hash.
@@ -27,28 +30,28 @@ pub fn is_zeros(piece: &[u8]) -> bool {
 pub struct Fingerprint(pub [u8; 16]);
 
 impl Fingerprint {
-    pub fn of_hash(hash: &[u8; 32]) -> Self {
-        Self(std::array::from_fn(|at| hash[at]))
+    pub fn from_hash(hash: &[u8; 32]) -> Self {
+        Self(std::array::from_fn(|i| hash[i]))
     }
 
     /// The first 64 bits, under which the piece is indexed.
     pub fn prefix(self) -> u64 {
-        u64::from_be_bytes(std::array::from_fn(|at| self.0[at]))
+        u64::from_be_bytes(std::array::from_fn(|i| self.0[i]))
     }
 }
 
-/// The key of an account's fingerprints.
+/// The per-account key with which fingerprints are computed.
 #[derive(Clone)]
 pub struct FingerprintKey(pub [u8; 32]);
 
 impl FingerprintKey {
-    /// Keyed BLAKE3.
+    /// Returns the keyed BLAKE3 hash of a piece.
     pub fn hash(&self, piece: &[u8]) -> [u8; 32] {
         blake3::keyed_hash(&self.0, piece).into()
     }
 
     pub fn fingerprint(&self, piece: &[u8]) -> Fingerprint {
-        Fingerprint::of_hash(&self.hash(piece))
+        Fingerprint::from_hash(&self.hash(piece))
     }
 }
 
@@ -63,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn boundaries_and_fingerprints_are_those_of_stored_packs() {
+    fn boundaries_and_fingerprints_match_golden_values() {
         let lengths: Vec<_> = cut(&data(), true).map(<[u8]>::len).collect();
         let prefix = FingerprintKey([1; 32]).fingerprint(b"piece").prefix();
         assert_eq!(

@@ -1,4 +1,6 @@
-//! The body of a PutObject or UploadPart with `?bulkhead-delta=LENGTH`: one frame for each [`Step`].
+//! Delta uploads, which describe an object as literal bytes, zeros and references to pieces (deduplication units) that
+//! are already stored. The body of a PutObject or UploadPart with `?bulkhead-delta=LENGTH` has one frame for each
+//! [`Step`].
 
 use crate::{
     Fingerprint,
@@ -10,9 +12,9 @@ use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 /// The query parameter that marks a body as a delta. Its value is the decoded length.
-pub const PARAMETER: &str = "bulkhead-delta";
+pub const QUERY_PARAMETER: &str = "bulkhead-delta";
 
-/// The next bytes of the decoded body.
+/// One instruction of a delta, which produces the next bytes of the decoded body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     Literal(BytesMut),
@@ -25,7 +27,7 @@ pub enum Step {
 pub struct Reference {
     pub source: ObjectName,
     pub offset: u64,
-    /// The length and fingerprint of each.
+    /// The length and fingerprint of each piece.
     #[serde(deserialize_with = "at_most::<PIECES_MAX, _, _>")]
     pub pieces: Vec<(u32, Fingerprint)>,
 }
@@ -55,31 +57,31 @@ impl Step {
 #[derive(Debug, Default)]
 pub struct DeltaWriter {
     frames: Vec<u8>,
-    last: Option<Step>,
+    last_step: Option<Step>,
 }
 
 impl DeltaWriter {
     pub fn literal(&mut self, bytes: &[u8]) {
         for bytes in bytes.chunks(LITERAL_BYTES_MAX) {
-            match &mut self.last {
+            match &mut self.last_step {
                 Some(Step::Literal(last)) if last.len() + bytes.len() <= LITERAL_BYTES_MAX => {
                     last.extend_from_slice(bytes);
                 }
-                Some(_) | None => self.begin(Some(Step::Literal(bytes.into()))),
+                Some(_) | None => self.start_step(Some(Step::Literal(bytes.into()))),
             }
         }
     }
 
     pub fn zeros(&mut self, len: u64) {
-        match &mut self.last {
+        match &mut self.last_step {
             Some(Step::Zeros(last)) => *last += len,
-            Some(_) | None => self.begin(Some(Step::Zeros(len))),
+            Some(_) | None => self.start_step(Some(Step::Zeros(len))),
         }
     }
 
-    /// Adds a piece that `source` has.
+    /// Adds a reference to a piece of the object `source`.
     pub fn reference(&mut self, source: &ObjectName, Piece { offset, len, fingerprint }: Piece) {
-        match &mut self.last {
+        match &mut self.last_step {
             Some(Step::Reference(last))
                 if last.source == *source && last.end() == offset && last.pieces.len() < PIECES_MAX =>
             {
@@ -87,7 +89,7 @@ impl DeltaWriter {
             }
             Some(_) | None => {
                 let reference = Reference { source: source.clone(), offset, pieces: vec![(len, fingerprint)] };
-                self.begin(Some(Step::Reference(reference)));
+                self.start_step(Some(Step::Reference(reference)));
             }
         }
     }
@@ -98,12 +100,12 @@ impl DeltaWriter {
     }
 
     pub fn finish(mut self) -> Vec<u8> {
-        self.begin(None);
+        self.start_step(None);
         self.frames
     }
 
-    fn begin(&mut self, next: Option<Step>) {
-        if let Some(step) = std::mem::replace(&mut self.last, next) {
+    fn start_step(&mut self, next: Option<Step>) {
+        if let Some(step) = std::mem::replace(&mut self.last_step, next) {
             let encoding = if matches!(step, Step::Literal(_)) { Encoding::Zstd } else { Encoding::Plain };
             self.frames.extend(frame::encode(&step, encoding));
         }

@@ -1,4 +1,5 @@
-//! A Bloom filter of an account's hints. About one in 1,700 other fingerprints passes it.
+//! A Bloom filter of an account's *hints*: the fingerprints of the pieces (units of deduplication) that are in its
+//! deduplication index. The false positive rate is about 1 in 1,700.
 
 use crate::Fingerprint;
 use bytes::Bytes;
@@ -8,13 +9,13 @@ const BYTES_PER_HINT: usize = 2;
 const BYTES_MIN: usize = 64;
 const PROBES: u64 = 8;
 
-/// The default filter has no bits, and every fingerprint passes it.
+/// The default filter has no bits and matches every fingerprint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter(Bytes);
 
 impl Filter {
-    /// The filter of these [prefixes](Fingerprint::prefix).
-    pub fn of(hints: &[u64]) -> Self {
+    /// Builds a filter from these [prefixes](Fingerprint::prefix).
+    pub fn from_hints(hints: &[u64]) -> Self {
         let len = (hints.len() * BYTES_PER_HINT).max(BYTES_MIN);
         let mut bits = vec![0; len];
         for (byte, mask) in hints.iter().flat_map(|hint| probes(*hint, len)) {
@@ -23,18 +24,20 @@ impl Filter {
         Self(bits.into())
     }
 
-    /// Whether the piece may be a hint. Only about one stored piece in eight is, so ask the server about the piece's neighbours too.
+    /// Whether the piece may be in the index. Only about one stored piece in eight is indexed, so callers should also
+    /// ask the server about the piece's neighbours.
     pub fn may_contain(&self, fingerprint: Fingerprint) -> bool {
         self.0.is_empty() || probes(fingerprint.prefix(), self.0.len()).all(|(byte, mask)| self.0[byte] & mask != 0)
     }
 }
 
-/// A prefix is already a hash, so its halves serve for double hashing.
+/// Returns the byte index and bit mask of each probe. A fingerprint prefix is already a hash, so its two halves are
+/// used for double hashing.
 fn probes(prefix: u64, len: usize) -> impl Iterator<Item = (usize, u8)> {
     let first = prefix >> 32;
     let step = (prefix & 0xffff_ffff) | 1;
     let bits = (0..PROBES).map(move |probe| (first + probe * step) % (len as u64 * 8));
-    bits.map(|bit| (usize::try_from(bit / 8).expect("below the length"), 1 << (bit % 8)))
+    bits.map(|bit| (usize::try_from(bit / 8).expect("the index is less than `len`, which is a usize"), 1 << (bit % 8)))
 }
 
 #[cfg(test)]
@@ -43,12 +46,15 @@ mod tests {
     use crate::FingerprintKey;
 
     #[test]
-    fn all_hints_pass_and_few_other_fingerprints() {
-        let all: Vec<_> = (0..21_000u32).map(|n| FingerprintKey([7; 32]).fingerprint(&n.to_be_bytes())).collect();
-        let (hints, others) = all.split_at(1_000);
-        let filter = Filter::of(&hints.iter().map(|hint| hint.prefix()).collect::<Vec<_>>());
+    fn filter_matches_all_hints_with_few_false_positives() {
+        let fingerprints: Vec<_> =
+            (0..21_000u32).map(|n| FingerprintKey([7; 32]).fingerprint(&n.to_be_bytes())).collect();
+        let (hints, others) = fingerprints.split_at(1_000);
+        let filter = Filter::from_hints(&hints.iter().map(|hint| hint.prefix()).collect::<Vec<_>>());
         assert!(hints.iter().all(|hint| filter.may_contain(*hint)));
         assert!(others.iter().filter(|other| filter.may_contain(**other)).count() < 40);
-        assert!(Filter::default().may_contain(all[0]) && !Filter::of(&[]).may_contain(all[0]));
+        assert!(
+            Filter::default().may_contain(fingerprints[0]) && !Filter::from_hints(&[]).may_contain(fingerprints[0])
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! A frame holds one message.
+//! The framing of the archive protocol, Bulkhead's S3 extensions for deduplicated and batched transfers. Each frame
+//! holds one message, which may be compressed. Lengths are big-endian.
 //!
 //! ```text
-//! frame = encoding (1 byte) │ length of the payload (4) │ length of the message (4) │ payload        big-endian
+//! frame = encoding (1 byte) │ length of the payload (4) │ length of the message (4) │ payload
 //! ```
 
 use crate::limits::MESSAGE_BYTES_MAX;
@@ -44,20 +45,25 @@ impl Header {
     /// Reads the header at the start of `frame`.
     ///
     /// # Errors
-    /// When the header is invalid, or either length exceeds `max`.
-    pub fn read(frame: &[u8], max: usize) -> Result<Self, FrameError> {
+    /// When the header is invalid, or either length exceeds `max_len`.
+    pub fn read(frame: &[u8], max_len: usize) -> Result<Self, FrameError> {
         let &[encoding, a, b, c, d, message @ ..] = frame.first_chunk::<HEADER_BYTES>().ok_or(FrameError::Length)?;
         let encoding = match encoding {
             0 => Encoding::Plain,
             1 => Encoding::Zstd,
             other => return Err(FrameError::Encoding(other)),
         };
+
         let [payload_len, message_len] = [[a, b, c, d], message].map(|len| u32::from_be_bytes(len) as usize);
         let len = payload_len.max(message_len);
-        if len > max { Err(FrameError::TooLarge { len, max }) } else { Ok(Self { encoding, payload_len, message_len }) }
+        if len > max_len {
+            Err(FrameError::TooLarge { len, max: max_len })
+        } else {
+            Ok(Self { encoding, payload_len, message_len })
+        }
     }
 
-    /// Decodes the payload that follows this header. Never decompresses more than the stated length.
+    /// Decodes the payload that follows this header. Never decompresses more than the declared length.
     ///
     /// # Errors
     /// Unless the payload is exactly one `T`.
@@ -68,9 +74,11 @@ impl Header {
                 .map_err(|error| FrameError::Compression(error.to_string()))?
                 .into(),
         };
+
         if (payload.len(), message.len()) != (self.payload_len, self.message_len) {
             return Err(FrameError::Length);
         }
+
         match postcard::take_from_bytes(&message) {
             Ok((message, [])) => Ok(message),
             Ok(_) | Err(_) => Err(FrameError::Message),
@@ -78,7 +86,7 @@ impl Header {
     }
 }
 
-/// The frame of a message. The caller keeps the message within the [limits](crate::limits).
+/// Encodes a message as a frame. The caller must keep the message within the [limits](crate::limits).
 pub fn encode<T: Serialize>(message: &T, encoding: Encoding) -> Vec<u8> {
     let message = postcard::to_stdvec(message).expect("plain data");
     let payload = match encoding {
@@ -87,25 +95,27 @@ pub fn encode<T: Serialize>(message: &T, encoding: Encoding) -> Vec<u8> {
             zstd::bulk::compress(&message, zstd::DEFAULT_COMPRESSION_LEVEL).expect("the buffer fits any result").into()
         }
     };
+
     let len = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes();
     [&[encoding as u8][..], &len(&payload), &len(&message), &payload].concat()
 }
 
-/// The message of a body that consists of one frame.
+/// Decodes a body that consists of one frame.
 ///
 /// # Errors
-/// As [`Header::read`] and [`Header::decode`].
+/// The same as [`Header::read`] and [`Header::decode`].
 pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, FrameError> {
     Header::read(frame, MESSAGE_BYTES_MAX)?.decode(&frame[HEADER_BYTES..])
 }
 
-/// Reads a list of at most `MAX` items. An item can take far more memory than its encoding, so the size of a frame is no sufficient bound.
+/// Deserializes a list of at most `MAX` items. An item can take far more memory than its encoding, so the size of a
+/// frame is not a sufficient bound.
 pub(crate) fn at_most<'de, const MAX: usize, D: Deserializer<'de>, T: Deserialize<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
-    struct List<T>(usize, PhantomData<T>);
+    struct BoundedListVisitor<T>(usize, PhantomData<T>);
 
-    impl<'de, T: Deserialize<'de>> de::Visitor<'de> for List<T> {
+    impl<'de, T: Deserialize<'de>> de::Visitor<'de> for BoundedListVisitor<T> {
         type Value = Vec<T>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,5 +129,5 @@ pub(crate) fn at_most<'de, const MAX: usize, D: Deserializer<'de>, T: Deserializ
         }
     }
 
-    from.deserialize_seq(List(MAX, PhantomData))
+    deserializer.deserialize_seq(BoundedListVisitor(MAX, PhantomData))
 }

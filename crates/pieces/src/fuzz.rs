@@ -5,7 +5,8 @@ use crate::{
     delta::Step,
     frame::{self, Encoding},
     messages::{
-        Copied, CopyObjects, Fetched, FindPieces, FoundPieces, GetObjects, Outcomes, PieceFilter, PieceList, PutObjects,
+        CopyObjects, CopyOutcome, FetchedObject, FindPieces, FoundPieces, GetObjects, Outcomes, PieceFilter, PieceList,
+        PutObjects,
     },
 };
 use bulkhead_fuzzing::Target;
@@ -13,34 +14,35 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub const TARGETS: [Target; 1] = [("archive_frames", frames)];
 
-/// Few mutations keep the lengths in a header right, so the payload is also tried with a correct header.
+/// Decodes the input as every message type. Most mutations make the lengths in the header wrong, so the payload is also
+/// decoded with a correct header.
 fn frames(input: &[u8]) {
     let payload = input.get(frame::HEADER_BYTES..).unwrap_or_default();
     let len = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_be_bytes();
     for input in [input, &[&[0][..], &len, &len, payload].concat()] {
         let _ = round_trip::<Step>(input).map(|step| step.decoded_len());
-        let _ = round_trip::<PieceFilter>(input).map(|read| read.filter.may_contain(Fingerprint([0xff; 16])));
+        let _ = round_trip::<PieceFilter>(input).map(|message| message.filter.may_contain(Fingerprint([0xff; 16])));
         round_trip::<PieceList>(input);
         round_trip::<FindPieces>(input);
         round_trip::<FoundPieces>(input);
         round_trip::<PutObjects>(input);
         round_trip::<GetObjects>(input);
-        round_trip::<Outcomes<Fetched>>(input);
+        round_trip::<Outcomes<FetchedObject>>(input);
         round_trip::<CopyObjects>(input);
-        round_trip::<Copied>(input);
+        round_trip::<CopyOutcome>(input);
     }
 }
 
 fn round_trip<T: Serialize + DeserializeOwned + PartialEq>(input: &[u8]) -> Option<T> {
     let message = frame::decode::<T>(input).ok()?;
-    assert!(frame::decode::<T>(&frame::encode(&message, Encoding::Zstd)).is_ok_and(|again| again == message));
+    assert!(frame::decode::<T>(&frame::encode(&message, Encoding::Zstd)).is_ok_and(|decoded| decoded == message));
     Some(message)
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_frame_breaks_its_parser() {
+    fn fuzz_corpus_does_not_crash_parsers() {
         bulkhead_fuzzing::replay(&super::TARGETS);
     }
 }

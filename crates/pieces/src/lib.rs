@@ -1,5 +1,6 @@
-//! Cuts data into pieces by content, fingerprints the pieces, and encodes the messages of `docs/reference/archive-protocol.md`. Cells and clients must do all
-//! of this identically. No I/O.
+//! Splits data into pieces (content-defined units of deduplication), computes their fingerprints, and encodes the
+//! messages of `docs/reference/archive-protocol.md`. Cells and clients must do all of this identically. This crate
+//! performs no I/O.
 
 mod cut;
 pub mod delta;

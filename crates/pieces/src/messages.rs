@@ -1,4 +1,5 @@
-//! The requests and responses of the archive protocol. The order of fields and variants is part of the wire format. ETags have no quotes.
+//! The requests and responses of the archive protocol, with which clients upload deduplicated data. A piece is the unit
+//! of deduplication. The order of fields and variants is part of the wire format. ETags have no quotes.
 
 use crate::{
     Fingerprint,
@@ -10,14 +11,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The current version of an object.
+/// Identifies an object. It always refers to the current version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ObjectName {
     pub bucket: String,
     pub key: String,
 }
 
-/// A piece, and its place in an object.
+/// A piece and its position in an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
     pub offset: u64,
@@ -28,10 +29,10 @@ pub struct Piece {
 /// The response to `GET /BUCKET/KEY?bulkhead-pieces&offset=N`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PieceList {
-    /// See [`FingerprintKey`](crate::FingerprintKey).
+    /// The account's [`FingerprintKey`](crate::FingerprintKey).
     pub key: [u8; 32],
     pub etag: String,
-    /// In order. Zeros and bytes that are not deduplicated are left out.
+    /// The pieces in order. Zeros and bytes that are not deduplicated are omitted.
     #[serde(deserialize_with = "at_most::<PAGE_PIECES_MAX, _, _>")]
     pub pieces: Vec<Piece>,
     /// The offset of the next page.
@@ -41,7 +42,7 @@ pub struct PieceList {
 /// The response to `GET /BUCKET?bulkhead-filter`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PieceFilter {
-    /// See [`FingerprintKey`](crate::FingerprintKey).
+    /// The account's [`FingerprintKey`](crate::FingerprintKey).
     pub key: [u8; 32],
     pub filter: Filter,
 }
@@ -53,7 +54,7 @@ pub struct FindPieces {
     pub fingerprints: Vec<Fingerprint>,
 }
 
-/// Objects that have some of the requested pieces. The other pieces are missing.
+/// The objects that contain some of the requested pieces. Pieces that are not listed were not found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundPieces {
     #[serde(deserialize_with = "at_most::<PIECES_MAX, _, _>")]
@@ -68,7 +69,7 @@ pub struct PutObjects {
     pub objects: Vec<(String, Bytes)>,
 }
 
-/// `POST /BUCKET?bulkhead-get`. The response is [`Outcomes`] with [`Fetched`] objects.
+/// `POST /BUCKET?bulkhead-get`. The response is [`Outcomes`] of [`FetchedObject`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetObjects {
     #[serde(deserialize_with = "at_most::<BATCH_ITEMS_MAX, _, _>")]
@@ -76,12 +77,13 @@ pub struct GetObjects {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fetched {
+pub struct FetchedObject {
     pub etag: String,
     pub bytes: Bytes,
 }
 
-/// `POST /BUCKET?bulkhead-copy`: copies `from + name` to `to + name` for all names, or for none. The response is [`Copied`].
+/// `POST /BUCKET?bulkhead-copy`: copies `from + name` to `to + name` for all names, or for none. The response is
+/// [`CopyOutcome`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyObjects {
     pub from: String,
@@ -93,9 +95,9 @@ pub struct CopyObjects {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Copied {
+pub enum CopyOutcome {
     All,
-    /// Has the ETag of each source that can be copied, and the error of each other one.
+    /// No object was copied. Lists the ETag of each source that can be copied, and the error of each one that cannot.
     Nothing(Outcomes<String>),
 }
 

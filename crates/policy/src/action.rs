@@ -1,19 +1,20 @@
-//! The actions that policies can name.
+//! The actions that can appear in IAM policies.
 
 use crate::{
     key::NoValues,
     pattern::{Pattern, Syntax},
 };
 use bulkhead_s3::{
-    Call, On,
-    actions::{ACTIONS as OF_IDENTITIES, STS_EXTENSIONS},
-    kms::ACTIONS as OF_KEYS,
+    Call, ResourceKind,
+    actions::{ACTIONS as IDENTITY_ACTIONS, STS_EXTENSIONS},
+    kms::ACTIONS as KMS_ACTIONS,
     messaging::Service,
 };
 use std::{collections::BTreeMap, sync::LazyLock};
 
-/// Actions of S3 that are no call of their own: the same calls with a version id, and what a header asks for.
-const OF_VERSIONS: [&str; 11] = [
+/// S3 actions that have no API call of their own: calls made with a version id, and permissions that a request header
+/// requires.
+const ACTIONS_WITHOUT_CALL: [&str; 11] = [
     "s3:BypassGovernanceRetention",
     "s3:DeleteObjectVersion",
     "s3:DeleteObjectVersionTagging",
@@ -27,10 +28,10 @@ const OF_VERSIONS: [&str; 11] = [
     "s3:ReplicateObject",
 ];
 
-/// Actions that came with replication.
-const OF_REPLICATION: [&str; 3] = ["s3:GetObjectVersionForReplication", "s3:ReplicateDelete", "s3:ReplicateTags"];
+/// The actions that were added together with replication.
+const REPLICATION_ACTIONS: [&str; 3] = ["s3:GetObjectVersionForReplication", "s3:ReplicateDelete", "s3:ReplicateTags"];
 
-/// Calls whose actions S3 does not have.
+/// Bulkhead's own calls, whose actions do not exist in S3.
 const EXTENSIONS: [Call; 5] = [
     Call::ListenBucketNotification,
     Call::GetPieceFilter,
@@ -39,55 +40,59 @@ const EXTENSIONS: [Call; 5] = [
     Call::GetAccountUsage,
 ];
 
-/// What an action can be allowed on.
+/// The kind of resource to which an action applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// Nothing of its own: only the resource `*` fits.
+    /// The action has no specific resource, so only `*` matches.
     Account,
     Bucket,
     Object,
     /// A user, group, role or policy.
     Identity,
-    /// A key of KMS, or an alias.
+    /// A KMS key or alias.
     Key,
     /// A queue or a topic.
     Messaging(Service),
 }
 
-/// All actions with their targets, by name.
+/// All actions with their targets, sorted by name.
 static ACTIONS: LazyLock<Vec<(&'static str, Target)>> = LazyLock::new(|| {
-    let of_call = |call: &Call| {
-        let target = match call.on() {
-            // The resource is a bucket, though its ARN stands where keys do.
+    let action_of_call = |call: &Call| {
+        let target = match call.resource_kind() {
+            // The resource is a bucket, although its ARN appears in the request path where an object key would.
             _ if call.permission().ends_with("Resource") => Target::Bucket,
-            // The filter covers all buckets of the account.
+            // The deduplication filter covers all buckets of the account, although the request refers to one bucket.
             _ if *call == Call::GetPieceFilter => Target::Account,
-            On::Account => Target::Account,
-            On::Bucket => Target::Bucket,
-            On::Object => Target::Object,
+            ResourceKind::Account => Target::Account,
+            ResourceKind::Bucket => Target::Bucket,
+            ResourceKind::Object => Target::Object,
         };
+
         (call.permission(), target)
     };
-    let mut all = BTreeMap::new();
-    for (action, target) in Call::ALL.iter().map(of_call).filter(|(action, _)| action.starts_with("s3:")) {
-        // DeleteObjects and POST forms address the bucket, but act on objects.
-        let known = all.entry(action).or_insert(target);
+
+    let mut targets = BTreeMap::new();
+    for (action, target) in Call::ALL.iter().map(action_of_call).filter(|(action, _)| action.starts_with("s3:")) {
+        // If calls with the same action have different targets, prefer the object. DeleteObjects and POST forms address
+        // the bucket, but act on objects.
+        let existing = targets.entry(action).or_insert(target);
         if target == Target::Object {
-            *known = target;
+            *existing = target;
         }
     }
-    all.extend(OF_VERSIONS.into_iter().chain(OF_REPLICATION).map(|action| (action, Target::Object)));
-    all.extend(OF_IDENTITIES.iter().map(|action| (action.permission, Target::Identity)));
-    all.extend(OF_KEYS.iter().map(|action| (action.permission, Target::Key)));
+
+    targets.extend(ACTIONS_WITHOUT_CALL.into_iter().chain(REPLICATION_ACTIONS).map(|action| (action, Target::Object)));
+    targets.extend(IDENTITY_ACTIONS.iter().map(|action| (action.permission, Target::Identity)));
+    targets.extend(KMS_ACTIONS.iter().map(|action| (action.permission, Target::Key)));
     for service in [Service::Sqs, Service::Sns] {
-        all.extend(service.permissions().map(|action| (action, Target::Messaging(service))));
+        targets.extend(service.permissions().map(|action| (action, Target::Messaging(service))));
     }
-    all.into_iter().collect()
+    targets.into_iter().collect()
 });
 
-/// The action of this name in any case, and what it can be allowed on.
-pub fn action(name: &str) -> Option<(&'static str, Target)> {
-    ACTIONS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).copied()
+/// Looks up an action by name, ignoring case. Returns its canonical name and its target.
+pub fn find_action(name: &str) -> Option<(&'static str, Target)> {
+    ACTIONS.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name)).copied()
 }
 
 /// The names of all actions, for messages.
@@ -98,70 +103,76 @@ pub fn action_names() -> impl Iterator<Item = &'static str> {
 /// A set of actions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Actions {
-    set: Vec<bool>,
-    /// One of the names matches actions of KMS only.
-    pub names_kms: bool,
-    /// The same for the actions that came with replication.
-    pub names_replication: bool,
-    /// The same for the actions that came with queues and deduplication.
+    members: Vec<bool>,
+    /// Whether one of the names matches only KMS actions. This and the following flags detect policies that older
+    /// builds would reject.
+    pub uses_kms: bool,
+    /// Whether one of the names matches only actions that were added with replication.
+    pub uses_replication: bool,
+    /// Whether one of the names matches only actions that were added in index format 14, with queues and deduplication.
     pub needs_format_14: bool,
-    /// The same for `sts:RevokeSession`.
+    /// Whether one of the names matches only `sts:RevokeSession`, which was added in index format 15.
     pub needs_format_15: bool,
 }
 
 impl Actions {
-    /// The actions that match one of these names, in which `*` and `?` are wildcards. Case does not count.
+    /// Parses a list of action names, in which `*` and `?` are wildcards. Matching ignores case.
     ///
     /// # Errors
     /// The first name that matches no action.
     pub fn parse(names: &[String]) -> Result<Self, String> {
-        let mut set = vec![false; ACTIONS.len()];
-        let mut names_kms = false;
-        let mut names_replication = false;
+        let mut members = vec![false; ACTIONS.len()];
+        let mut uses_kms = false;
+        let mut uses_replication = false;
         let mut needs_format_14 = false;
         let mut needs_format_15 = false;
+
         for name in names {
-            let wanted = Pattern::parse(&name.to_ascii_lowercase(), Syntax { wildcards: true, variables: false })?;
+            let pattern = Pattern::parse(&name.to_ascii_lowercase(), Syntax { wildcards: true, variables: false })?;
             let mut matched = false;
-            let mut is_of_kms = true;
-            let mut is_of_replication = true;
-            let mut is_of_format_14 = true;
-            let mut is_of_format_15 = true;
-            for (is_in, (action, target)) in set.iter_mut().zip(ACTIONS.iter()) {
-                if wanted.matches(&action.to_ascii_lowercase(), &NoValues) == Some(true) {
-                    *is_in = true;
+            let mut is_only_kms = true;
+            let mut is_only_replication = true;
+            let mut is_only_format_14 = true;
+            let mut is_only_format_15 = true;
+
+            for (is_member, (action, target)) in members.iter_mut().zip(ACTIONS.iter()) {
+                if pattern.matches(&action.to_ascii_lowercase(), &NoValues) == Some(true) {
+                    *is_member = true;
                     matched = true;
-                    is_of_format_15 &= *action == "sts:RevokeSession";
-                    is_of_kms &= *target == Target::Key;
-                    is_of_replication &= OF_REPLICATION.contains(action);
-                    is_of_format_14 &= matches!(target, Target::Messaging(_))
+                    is_only_format_15 &= *action == "sts:RevokeSession";
+                    is_only_kms &= *target == Target::Key;
+                    is_only_replication &= REPLICATION_ACTIONS.contains(action);
+                    is_only_format_14 &= matches!(target, Target::Messaging(_))
                         || STS_EXTENSIONS.contains(action)
                         || EXTENSIONS.iter().any(|call| call.permission() == *action);
                 }
             }
+
             if !matched {
                 return Err(format!("unknown action {name}"));
             }
-            names_kms |= is_of_kms;
-            names_replication |= is_of_replication;
-            needs_format_14 |= is_of_format_14;
-            needs_format_15 |= is_of_format_15;
+
+            uses_kms |= is_only_kms;
+            uses_replication |= is_only_replication;
+            needs_format_14 |= is_only_format_14;
+            needs_format_15 |= is_only_format_15;
         }
-        Ok(Self { set, names_kms, names_replication, needs_format_14, needs_format_15 })
+
+        Ok(Self { members, uses_kms, uses_replication, needs_format_14, needs_format_15 })
     }
 
-    /// All other actions.
+    /// Returns the set of all actions that are not in this set.
     pub fn inverted(self) -> Self {
-        Self { set: self.set.into_iter().map(|is_in| !is_in).collect(), ..self }
+        Self { members: self.members.into_iter().map(|is_member| !is_member).collect(), ..self }
     }
 
     pub fn contains(&self, action: &str) -> bool {
-        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|at| self.set[at])
+        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|index| self.members[index])
     }
 
     /// The actions with their targets.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, Target)> {
-        ACTIONS.iter().zip(&self.set).filter_map(|(action, is_in)| is_in.then_some(*action))
+        ACTIONS.iter().zip(&self.members).filter_map(|(action, is_member)| is_member.then_some(*action))
     }
 }
 
@@ -169,36 +180,43 @@ impl Actions {
 mod tests {
     use super::*;
 
-    fn named(names: &[&str]) -> Result<Actions, String> {
+    fn parse_actions(names: &[&str]) -> Result<Actions, String> {
         Actions::parse(&names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
     }
 
     #[test]
-    fn names_match_in_any_case_and_unknown_ones_are_refused() {
-        let read = named(&["S3:getobject*", "iam:?etUser"]).expect("known");
-        assert!(read.contains("s3:GetObject") && read.contains("s3:GetObjectVersion") && read.contains("iam:GetUser"));
-        assert!(!read.contains("s3:PutObject") && read.clone().inverted().contains("s3:PutObject"));
-        assert!(named(&["s3:*", "s3:GetObjects"]).expect_err("unknown").contains("s3:GetObjects"));
-        // Served or not: a policy that was written for AWS can be stored.
-        assert!(named(&["iam:TagRole", "iam:PassRole", "iam:*MFADevice*", "sts:TagSession"]).is_ok());
-        assert!(named(&["ec2:*"]).is_err() && named(&["*"]).expect("all").iter().count() == ACTIONS.len());
+    fn names_match_in_any_case_and_unknown_ones_are_rejected() {
+        let actions = parse_actions(&["S3:getobject*", "iam:?etUser"]).expect("known");
+        assert!(
+            actions.contains("s3:GetObject")
+                && actions.contains("s3:GetObjectVersion")
+                && actions.contains("iam:GetUser")
+        );
+
+        assert!(!actions.contains("s3:PutObject") && actions.clone().inverted().contains("s3:PutObject"));
+        assert!(parse_actions(&["s3:*", "s3:GetObjects"]).expect_err("unknown").contains("s3:GetObjects"));
+        // Actions that Bulkhead does not implement are accepted too, so that a policy written for AWS can be stored.
+        assert!(parse_actions(&["iam:TagRole", "iam:PassRole", "iam:*MFADevice*", "sts:TagSession"]).is_ok());
+        assert!(
+            parse_actions(&["ec2:*"]).is_err() && parse_actions(&["*"]).expect("all").iter().count() == ACTIONS.len()
+        );
     }
 
     #[test]
-    fn sts_actions_that_older_builds_do_not_know_need_the_new_format() {
-        let needs_format_14 = |name| named(&[name]).expect("known").needs_format_14;
+    fn sts_extension_actions_need_format_14() {
+        let needs_format_14 = |name| parse_actions(&[name]).expect("known").needs_format_14;
         assert!(STS_EXTENSIONS.into_iter().all(needs_format_14));
         assert!(!needs_format_14("sts:Get*"));
     }
 
     #[test]
     fn each_action_has_one_target() {
-        let target = |name| named(&[name]).expect("known").iter().next().map(|(_, target)| target);
+        let target = |name| parse_actions(&[name]).expect("known").iter().next().map(|(_, target)| target);
         assert_eq!(target("s3:DeleteObject"), Some(Target::Object));
         assert_eq!(target("s3:ListBucket"), Some(Target::Bucket));
         assert_eq!(target("s3:TagResource"), Some(Target::Bucket));
         assert_eq!(target("s3:ListAllMyBuckets"), Some(Target::Account));
-        assert_eq!(action("S3:getobject"), Some(("s3:GetObject", Target::Object)));
-        assert_eq!(action("s3:Get*"), None);
+        assert_eq!(find_action("S3:getobject"), Some(("s3:GetObject", Target::Object)));
+        assert_eq!(find_action("s3:Get*"), None);
     }
 }

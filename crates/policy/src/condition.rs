@@ -1,4 +1,4 @@
-//! Conditions of a statement: an operator, a key, and the values that the policy names.
+//! The conditions of a policy statement. Each has an operator, a condition key, and the values to compare with.
 
 use crate::{
     key::{Key, Kind, Values},
@@ -17,7 +17,7 @@ pub struct Condition {
     operands: Vec<Operand>,
 }
 
-/// A value of the policy, as the operator needs it.
+/// A value from the policy, parsed into the type that the operator needs.
 #[derive(Debug, Clone, PartialEq)]
 enum Operand {
     Text(Pattern),
@@ -25,37 +25,49 @@ enum Operand {
     Date(OffsetDateTime),
     Bool(bool),
     Network(Network),
-    /// The parts of an ARN, which have wildcards of their own.
+    /// The parts of an ARN. Wildcards match within each part separately.
     Arn(Vec<Pattern>),
 }
 
 impl Condition {
+    /// Parses one condition of a statement.
+    ///
     /// # Errors
-    /// A message that says what is wrong and what is allowed.
-    pub fn parse(operator: &str, key: &str, values: &[String], variables: bool) -> Result<Self, String> {
-        let Some(read) = Operator::parse(operator) else {
-            let known: Vec<_> = Operator::names().collect();
-            return Err(format!("unknown condition operator {operator}; supported operators: {}", known.join(", ")));
+    /// Returns a message that describes the problem and the allowed values.
+    pub fn parse(operator: &str, key: &str, values: &[String], allow_variables: bool) -> Result<Self, String> {
+        let Some(parsed_operator) = Operator::parse(operator) else {
+            let supported: Vec<_> = Operator::names().collect();
+            return Err(format!(
+                "unknown condition operator {operator}; supported operators: {}",
+                supported.join(", ")
+            ));
         };
+
         let name = key;
         let Some(key) = Key::parse(name) else {
-            let known: Vec<_> = Key::names().collect();
-            return Err(format!("unknown condition key {name}; supported keys: {}", known.join(", ")));
+            let supported: Vec<_> = Key::names().collect();
+            return Err(format!("unknown condition key {name}; supported keys: {}", supported.join(", ")));
         };
-        if key.kind() == Kind::Texts && read.quantifier.is_none() && read.test != Test::Null {
+
+        if key.kind() == Kind::Texts && parsed_operator.quantifier.is_none() && parsed_operator.test != Test::Null {
             return Err(format!(
                 "{operator} needs the prefix ForAllValues: or ForAnyValue: because {name} has multiple values"
             ));
         }
+
         // A tag can hold a value of any type.
-        if !fits(read.test, key.kind()) && !matches!(key, Key::Tag(..)) {
+        if !is_applicable(parsed_operator.test, key.kind()) && !matches!(key, Key::Tag(..)) {
             return Err(format!("{operator} does not match the type of {name}"));
         }
-        let operands = values.iter().map(|value| operand(read.test, value, variables)).collect::<Result<_, _>>()?;
-        Ok(Self { key, operator: read, operands })
+
+        let operands = values
+            .iter()
+            .map(|value| parse_operand(parsed_operator.test, value, allow_variables))
+            .collect::<Result<_, _>>()?;
+        Ok(Self { key, operator: parsed_operator, operands })
     }
 
-    /// The key that it tests, and those that its variables ask for.
+    /// The key that the condition tests, and the keys that its policy variables refer to.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         let patterns = self.operands.iter().flat_map(|operand| match operand {
             Operand::Text(pattern) => std::slice::from_ref(pattern),
@@ -69,7 +81,7 @@ impl Condition {
         &self.key
     }
 
-    /// Whether the condition names what a request must be, and not what it must not be.
+    /// Whether the condition requires the request to have one of the listed values, as opposed to excluding values.
     pub fn is_positive(&self) -> bool {
         let Operator { test, negated, if_exists, quantifier } = self.operator;
         !negated
@@ -81,25 +93,27 @@ impl Condition {
     /// Whether every value is fixed: no wildcards, no variables, and no broad ranges of addresses.
     pub fn is_narrow(&self) -> bool {
         self.operands.iter().all(|operand| match operand {
-            Operand::Text(pattern) => !pattern.is_open(),
+            Operand::Text(pattern) => !pattern.has_wildcard_or_variable(),
             Operand::Network(network) => !network.is_broad(),
-            Operand::Arn(parts) => parts.iter().take(5).all(|part| !part.is_open()),
+            Operand::Arn(parts) => parts.iter().take(5).all(|part| !part.has_wildcard_or_variable()),
             Operand::Number(_) | Operand::Date(_) | Operand::Bool(_) => true,
         })
     }
 
-    /// Whether the condition holds for a request. If a variable of the policy has no value in it, a negated test holds only with `unresolved`, and
-    /// no other does. `unresolved` is also the result if a value is unknown.
-    pub fn holds(&self, values: &dyn Values, unresolved: bool) -> bool {
+    /// Whether the condition holds for a request. If a policy variable has no value in the request, a negated test
+    /// evaluates to `if_unresolved` and any other test fails. The result is also `if_unresolved` if a value is unknown.
+    pub fn holds(&self, values: &dyn Values, if_unresolved: bool) -> bool {
         if self.keys().any(|key| values.is_unknown(key)) {
-            return unresolved;
+            return if_unresolved;
         }
-        let found = values.get(&self.key);
+
+        let actual = values.get(&self.key);
         let Operator { test, negated, if_exists, quantifier } = self.operator;
         if test == Test::Null {
-            return self.operands.contains(&Operand::Bool(found.is_empty()));
+            return self.operands.contains(&Operand::Bool(actual.is_empty()));
         }
-        if found.is_empty() {
+
+        if actual.is_empty() {
             return if_exists
                 || match quantifier {
                     Some(Quantifier::All) => true,
@@ -107,34 +121,38 @@ impl Condition {
                     None => negated,
                 };
         }
-        let passes = |value: &Cow<'_, str>| match self.passes(value, values) {
-            Some(passes) => passes != negated,
-            None => unresolved && negated,
+
+        let passes = |value: &Cow<'_, str>| match self.matches_any_operand(value, values) {
+            Some(is_match) => is_match != negated,
+            None => if_unresolved && negated,
         };
+
         match quantifier {
-            Some(Quantifier::Any) => found.iter().any(passes),
-            // A second tag whose key differs only in case must not lift a denial.
-            None if unresolved && matches!(self.key, Key::Tag(..)) => found.iter().any(passes),
-            Some(Quantifier::All) | None => found.iter().all(passes),
+            Some(Quantifier::Any) => actual.iter().any(passes),
+            // When evaluating a `Deny`, any value of a tag is enough. Otherwise, adding a second tag whose key differs
+            // only in case would bypass the denial.
+            None if if_unresolved && matches!(self.key, Key::Tag(..)) => actual.iter().any(passes),
+            Some(Quantifier::All) | None => actual.iter().all(passes),
         }
     }
 
     /// Whether one of the policy's values matches. `None` if none does and a variable has no value.
-    fn passes(&self, value: &str, values: &dyn Values) -> Option<bool> {
-        let mut verdict = Some(false);
+    fn matches_any_operand(&self, value: &str, values: &dyn Values) -> Option<bool> {
+        let mut result = Some(false);
         for operand in &self.operands {
-            match matches(self.operator.test, operand, value, values) {
+            match operand_matches(self.operator.test, operand, value, values) {
                 Some(true) => return Some(true),
                 Some(false) => {}
-                None => verdict = None,
+                None => result = None,
             }
         }
-        verdict
+
+        result
     }
 }
 
 /// Whether a test makes sense for values of this kind.
-fn fits(test: Test, kind: Kind) -> bool {
+fn is_applicable(test: Test, kind: Kind) -> bool {
     match test {
         Test::Equals | Test::EqualsIgnoreCase | Test::Like | Test::Null => true,
         Test::Number(_) => kind == Kind::Number,
@@ -145,16 +163,17 @@ fn fits(test: Test, kind: Kind) -> bool {
     }
 }
 
-fn operand(test: Test, value: &str, variables: bool) -> Result<Operand, String> {
-    let text = |wildcards| Pattern::parse(value, Syntax { wildcards, variables });
+fn parse_operand(test: Test, value: &str, allow_variables: bool) -> Result<Operand, String> {
+    let text = |wildcards| Pattern::parse(value, Syntax { wildcards, variables: allow_variables });
     match test {
         Test::Equals => text(false).map(Operand::Text),
         Test::EqualsIgnoreCase => {
-            Pattern::parse(&value.to_lowercase(), Syntax { wildcards: false, variables }).map(Operand::Text)
+            Pattern::parse(&value.to_lowercase(), Syntax { wildcards: false, variables: allow_variables })
+                .map(Operand::Text)
         }
         Test::Like => text(true).map(Operand::Text),
         Test::Number(_) => value.parse().map(Operand::Number).map_err(|_| format!("{value:?} is not a number")),
-        Test::Date(_) => date(value)
+        Test::Date(_) => parse_date(value)
             .map(Operand::Date)
             .ok_or_else(|| format!("{value:?} is not a date such as 2026-01-31T00:00:00Z or a Unix timestamp")),
         Test::Bool | Test::Null => match value.to_ascii_lowercase().as_str() {
@@ -170,25 +189,33 @@ fn operand(test: Test, value: &str, variables: bool) -> Result<Operand, String> 
             if value != "*" && parts.len() != 6 {
                 return Err(format!("{value:?} is not an ARN (six parts separated by colons)"));
             }
-            let syntax = Syntax { wildcards: true, variables };
+            let syntax = Syntax { wildcards: true, variables: allow_variables };
             let patterns = parts.into_iter().map(|part| Pattern::parse(part, syntax)).collect::<Result<_, _>>()?;
             Ok(Operand::Arn(patterns))
         }
     }
 }
 
-fn matches(test: Test, operand: &Operand, value: &str, values: &dyn Values) -> Option<bool> {
+fn operand_matches(test: Test, operand: &Operand, value: &str, values: &dyn Values) -> Option<bool> {
     match (test, operand) {
-        (Test::EqualsIgnoreCase, Operand::Text(pattern)) => pattern.matches(&value.to_lowercase(), &Lowercase(values)),
+        (Test::EqualsIgnoreCase, Operand::Text(pattern)) => {
+            pattern.matches(&value.to_lowercase(), &LowercaseValues(values))
+        }
         (_, Operand::Text(pattern)) => pattern.matches(value, values),
-        (Test::Number(order), Operand::Number(wanted)) => {
-            let found: Option<f64> = value.parse().ok();
-            Some(found.and_then(|found| found.partial_cmp(wanted)).is_some_and(|found| order.holds(found)))
+        (Test::Number(order), Operand::Number(operand_value)) => {
+            let actual: Option<f64> = value.parse().ok();
+            Some(
+                actual
+                    .and_then(|ordering| ordering.partial_cmp(operand_value))
+                    .is_some_and(|ordering| order.holds(ordering)),
+            )
         }
-        (Test::Date(order), Operand::Date(wanted)) => {
-            Some(date(value).is_some_and(|found| order.holds(found.cmp(wanted))))
+        (Test::Date(order), Operand::Date(operand_value)) => {
+            Some(parse_date(value).is_some_and(|actual| order.holds(actual.cmp(operand_value))))
         }
-        (_, Operand::Bool(wanted)) => Some(value.eq_ignore_ascii_case(if *wanted { "true" } else { "false" })),
+        (_, Operand::Bool(operand_value)) => {
+            Some(value.eq_ignore_ascii_case(if *operand_value { "true" } else { "false" }))
+        }
         (_, Operand::Network(network)) => Some(value.parse::<IpAddr>().is_ok_and(|address| network.contains(address))),
         (_, Operand::Arn(parts)) => arn_matches(parts, value, values),
         (_, Operand::Number(_) | Operand::Date(_)) => Some(false),
@@ -196,26 +223,29 @@ fn matches(test: Test, operand: &Operand, value: &str, values: &dyn Values) -> O
 }
 
 fn arn_matches(parts: &[Pattern], value: &str, values: &dyn Values) -> Option<bool> {
-    if let [whole] = parts {
-        return whole.matches(value, values);
+    if let [pattern] = parts {
+        return pattern.matches(value, values);
     }
-    let found: Vec<_> = value.splitn(6, ':').collect();
-    if found.len() != parts.len() {
+
+    let actual: Vec<_> = value.splitn(6, ':').collect();
+    if actual.len() != parts.len() {
         return Some(false);
     }
-    let mut verdict = Some(true);
-    for (part, found) in parts.iter().zip(found) {
-        match part.matches(found, values) {
+
+    let mut result = Some(true);
+    for (part, actual) in parts.iter().zip(actual) {
+        match part.matches(actual, values) {
             Some(true) => {}
             Some(false) => return Some(false),
-            None => verdict = None,
+            None => result = None,
         }
     }
-    verdict
+
+    result
 }
 
 /// Reads `2026-01-31T00:00:00Z`, `2026-01-31`, or seconds since 1970.
-pub fn date(text: &str) -> Option<OffsetDateTime> {
+pub fn parse_date(text: &str) -> Option<OffsetDateTime> {
     if let Ok(seconds) = text.parse() {
         return OffsetDateTime::from_unix_timestamp(seconds).ok();
     }
@@ -224,9 +254,9 @@ pub fn date(text: &str) -> Option<OffsetDateTime> {
 }
 
 /// The same values in lower case, for operators that ignore case.
-struct Lowercase<'v>(&'v dyn Values);
+struct LowercaseValues<'v>(&'v dyn Values);
 
-impl Values for Lowercase<'_> {
+impl Values for LowercaseValues<'_> {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         self.0.get(key).into_iter().map(|value| value.to_lowercase().into()).collect()
     }
@@ -236,24 +266,24 @@ impl Values for Lowercase<'_> {
 mod tests {
     use super::*;
 
-    /// The values of one key, and none of any other.
-    struct Only(Key, Vec<&'static str>);
+    /// A request that has values for only one key.
+    struct SingleKeyValues(Key, Vec<&'static str>);
 
-    impl Values for Only {
+    impl Values for SingleKeyValues {
         fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
             if *key == self.0 { self.1.iter().map(|value| (*value).into()).collect() } else { Vec::new() }
         }
     }
 
-    fn holds(operator: &str, key: &str, wanted: &[&str], found: &[&'static str]) -> bool {
-        let wanted: Vec<_> = wanted.iter().map(|value| (*value).to_owned()).collect();
-        let condition = Condition::parse(operator, key, &wanted, true).expect("a condition");
-        condition.holds(&Only(condition.key.clone(), found.to_vec()), false)
+    fn holds(operator: &str, key: &str, operands: &[&str], actual: &[&'static str]) -> bool {
+        let operands: Vec<_> = operands.iter().map(|value| (*value).to_owned()).collect();
+        let condition = Condition::parse(operator, key, &operands, true).expect("a condition");
+        condition.holds(&SingleKeyValues(condition.key.clone(), actual.to_vec()), false)
     }
 
     #[test]
     fn operators_compare_as_iam_documents_them() {
-        for (operator, key, wanted, found, expected) in [
+        for (operator, key, operands, actual, expected) in [
             ("StringEquals", "s3:prefix", &["a", "b"][..], &["b"][..], true),
             ("StringEquals", "s3:prefix", &["a*"], &["ab"], false),
             ("StringEqualsIgnoreCase", "s3:prefix", &["Äb"], &["äB"], true),
@@ -285,21 +315,21 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                holds_or_refused(operator, key, wanted, found),
+                parses_and_holds(operator, key, operands, actual),
                 expected,
-                "{operator} {key} {wanted:?} {found:?}"
+                "{operator} {key} {operands:?} {actual:?}"
             );
         }
     }
 
-    /// As [`holds`]; false if the value is refused.
-    fn holds_or_refused(operator: &str, key: &str, wanted: &[&str], found: &[&'static str]) -> bool {
-        let texts: Vec<_> = wanted.iter().map(|value| (*value).to_owned()).collect();
-        Condition::parse(operator, key, &texts, true).is_ok() && holds(operator, key, wanted, found)
+    /// Like [`holds`], but returns false if the condition does not parse.
+    fn parses_and_holds(operator: &str, key: &str, operands: &[&str], actual: &[&'static str]) -> bool {
+        let texts: Vec<_> = operands.iter().map(|value| (*value).to_owned()).collect();
+        Condition::parse(operator, key, &texts, true).is_ok() && holds(operator, key, operands, actual)
     }
 
     #[test]
-    fn an_absent_key_fails_a_test_and_passes_its_negation() {
+    fn absent_key_fails_test_and_passes_its_negation() {
         for (operator, expected) in [
             ("StringEquals", false),
             ("StringNotEquals", true),
@@ -310,25 +340,26 @@ mod tests {
         ] {
             assert_eq!(holds(operator, "s3:RequestObjectTag/team", &["x"], &[]), expected, "{operator}");
         }
+
         assert!(holds("Null", "s3:prefix", &["true"], &[]) && !holds("Null", "s3:prefix", &["true"], &["a"]));
     }
 
     #[test]
-    fn quantifiers_ask_for_all_values_or_any() {
+    fn quantifiers_require_all_or_any_values() {
         let keys = "s3:RequestObjectTagKeys";
-        for (operator, found, expected) in [
+        for (operator, actual, expected) in [
             ("ForAllValues:StringEquals", &["a", "b"][..], true),
             ("ForAllValues:StringEquals", &["a", "c"], false),
             ("ForAnyValue:StringEquals", &["a", "c"], true),
             ("ForAnyValue:StringNotEquals", &["a", "b"], false),
         ] {
-            assert_eq!(holds(operator, keys, &["a", "b"], found), expected, "{operator} {found:?}");
+            assert_eq!(holds(operator, keys, &["a", "b"], actual), expected, "{operator} {actual:?}");
         }
     }
 
     #[test]
-    fn what_cannot_be_checked_is_refused_by_name() {
-        for (operator, key, value, part) in [
+    fn invalid_condition_is_rejected_with_offending_text() {
+        for (operator, key, value, expected_text) in [
             ("StringIs", "s3:prefix", "a", "StringIs"),
             ("StringEquals", "aws:SourceVpc", "a", "aws:SourceVpc"),
             ("StringEquals", "s3:RequestObjectTagKeys", "a", "ForAllValues:"),
@@ -339,8 +370,8 @@ mod tests {
             ("Bool", "aws:SecureTransport", "yes", "yes"),
             ("ArnLike", "aws:PrincipalArn", "user/a", "six parts"),
         ] {
-            let why = Condition::parse(operator, key, &[value.to_owned()], true).expect_err(value);
-            assert!(why.contains(part), "{why}");
+            let reason = Condition::parse(operator, key, &[value.to_owned()], true).expect_err(value);
+            assert!(reason.contains(expected_text), "{reason}");
         }
     }
 }

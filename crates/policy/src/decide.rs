@@ -1,20 +1,20 @@
-//! Whether policies allow a request.
+//! Evaluates IAM policies to decide whether a request is allowed.
 //!
-//! An explicit denial always wins. Then somebody must allow: the owner's own policies, the bucket's policy, or both if the caller belongs to
-//! another account.
+//! An explicit denial always wins. Otherwise the request must be allowed by the caller's identity policies or by the
+//! resource's policy, and by both if the caller belongs to another account.
 
 use crate::{
-    earlier,
+    earlier_tags,
     key::Values,
     policy::{Effect, Policy, Statement},
-    principal::{Caller, Identity, Named},
+    principal::{Caller, Identity, PrincipalMatch},
 };
 use bulkhead_model::AccountId;
 
-/// A request as policies see it.
+/// The properties of a request that policies are evaluated against.
 pub struct Request<'r> {
     pub caller: &'r Caller,
-    /// Such as `s3:GetObject`.
+    /// The IAM action, such as `s3:GetObject`.
     pub action: &'r str,
     /// The ARN of the bucket, the object or the user.
     pub resource: &'r str,
@@ -23,33 +23,33 @@ pub struct Request<'r> {
     pub values: &'r dyn Values,
 }
 
-/// The policies that count for a request.
+/// The policies that apply to a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Policies<'p> {
     /// Policies of the caller, of its groups or of its role.
     pub identity: &'p [&'p Policy],
-    /// The policy that a session of a role was begun with. The session may do only what this policy allows too, or a resource of its account allows to
-    /// the session by name.
+    /// The session policy of an assumed role. The session may do only what this policy also allows, or what a resource
+    /// policy in its account explicitly grants to the session.
     pub session: Option<&'p Policy>,
     /// The policy of the resource, such as a bucket policy.
     pub resource: Option<&'p Policy>,
 }
 
-/// A statement.
+/// Identifies a statement among the evaluated policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
-    /// The place in [`Policies::identity`]; `None` is the resource's policy.
+pub struct StatementRef {
+    /// The index in [`Policies::identity`], or `None` for the resource's policy.
     pub policy: Option<usize>,
-    /// Its place in the policy, from 0.
+    /// The index of the statement in the policy, from 0.
     pub statement: usize,
     pub sid: Option<String>,
 }
 
-/// What decided.
+/// The reason for a decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reason {
-    Statement(Place),
-    /// The account's root user needs no policy for what the account owns.
+    Statement(StatementRef),
+    /// The account's root user needs no policy to access the account's own resources.
     Owner,
     /// No policy of the caller allows the action.
     NotAllowedByIdentity,
@@ -57,7 +57,7 @@ pub enum Reason {
     NotAllowedBySession,
     /// A statement in the policy of the session denies the action.
     DeniedBySession,
-    /// The resource is a key or belongs to another account, and its policy does not allow the action.
+    /// The resource is a KMS key or belongs to another account, and its policy does not allow the action.
     NotAllowedByResource,
 }
 
@@ -74,113 +74,143 @@ impl Decision {
     }
 }
 
-/// Decides about a request.
+/// Decides whether a request is allowed.
 pub fn decide(request: &Request<'_>, policies: Policies<'_>) -> Decision {
-    earlier::evaluate(request, |request| decide_once(request, policies), stricter)
+    earlier_tags::evaluate(request, |request| decide_once(request, policies), stricter)
 }
 
-fn stricter(one: Decision, other: Decision) -> Decision {
-    if other.is_explicit_deny() || one.allowed && !other.allowed { other } else { one }
+fn stricter(a: Decision, b: Decision) -> Decision {
+    if b.is_explicit_deny() || a.allowed && !b.allowed { b } else { a }
 }
 
 fn decide_once(request: &Request<'_>, policies: Policies<'_>) -> Decision {
-    let numbered = policies.identity.iter().enumerate().map(|(index, policy)| (Some(index), *policy));
-    let resource = policies.resource.map(|policy| (None, policy));
-    if let Some((place, _)) =
-        numbered.clone().chain(resource).find_map(|(at, policy)| find(request, at, policy, Effect::Deny))
+    let identity_policies = policies.identity.iter().enumerate().map(|(index, policy)| (Some(index), *policy));
+    let resource_policy = policies.resource.map(|policy| (None, policy));
+    if let Some((statement_ref, _)) = identity_policies
+        .clone()
+        .chain(resource_policy)
+        .find_map(|(policy_index, policy)| find_statement(request, policy_index, policy, Effect::Deny))
     {
-        return Decision { allowed: false, reason: Reason::Statement(place) };
+        return Decision { allowed: false, reason: Reason::Statement(statement_ref) };
     }
-    if is_limited(request, policies) {
-        let is_denied = policies.session.is_some_and(|session| find(request, None, session, Effect::Deny).is_some());
-        return decided(None, if is_denied { Reason::DeniedBySession } else { Reason::NotAllowedBySession });
+
+    if is_blocked_by_session(request, policies) {
+        let is_denied =
+            policies.session.is_some_and(|session| find_statement(request, None, session, Effect::Deny).is_some());
+        return make_decision(None, if is_denied { Reason::DeniedBySession } else { Reason::NotAllowedBySession });
     }
-    let by_resource = resource.and_then(|(at, policy)| find(request, at, policy, Effect::Allow));
-    let Caller::Known(identity) = request.caller else {
-        return decided(by_resource.map(|(place, _)| Reason::Statement(place)), Reason::NotAllowedByResource);
+
+    let resource_grant =
+        resource_policy.and_then(|(policy_index, policy)| find_statement(request, policy_index, policy, Effect::Allow));
+    let Caller::Authenticated(identity) = request.caller else {
+        return make_decision(
+            resource_grant.map(|(statement_ref, _)| Reason::Statement(statement_ref)),
+            Reason::NotAllowedByResource,
+        );
     };
-    let by_identity = match identity {
+
+    let identity_grant = match identity {
         Identity::Root(_) => Some(Reason::Owner),
-        _ => numbered
+        _ => identity_policies
             .clone()
-            .find_map(|(at, policy)| find(request, at, policy, Effect::Allow))
-            .map(|(place, _)| Reason::Statement(place)),
+            .find_map(|(policy_index, policy)| find_statement(request, policy_index, policy, Effect::Allow))
+            .map(|(statement_ref, _)| Reason::Statement(statement_ref)),
     };
+
     if identity.account() == request.owner {
-        let by_name = by_resource.filter(|(_, named)| *named >= Named::Itself);
-        let by_name = by_name.map(|(place, _)| Reason::Statement(place));
-        return decided(by_identity.or(by_name), Reason::NotAllowedByIdentity);
+        let direct_grant = resource_grant.filter(|(_, principal_match)| *principal_match >= PrincipalMatch::Direct);
+        let direct_grant = direct_grant.map(|(statement_ref, _)| Reason::Statement(statement_ref));
+        return make_decision(identity_grant.or(direct_grant), Reason::NotAllowedByIdentity);
     }
-    match by_resource {
-        None => decided(None, Reason::NotAllowedByResource),
-        Some((place, _)) => decided(by_identity.and(Some(Reason::Statement(place))), Reason::NotAllowedByIdentity),
+
+    match resource_grant {
+        None => make_decision(None, Reason::NotAllowedByResource),
+        Some((statement_ref, _)) => {
+            make_decision(identity_grant.and(Some(Reason::Statement(statement_ref))), Reason::NotAllowedByIdentity)
+        }
     }
 }
 
-/// Decides about a request for a key of KMS. Unlike a bucket, a key is closed to its own account, the root user included, unless its policy allows the
-/// request. A key policy that names the account leaves the decision to the account's own policies.
+/// Decides a request for a KMS key. Unlike a bucket, a key is inaccessible even to its own account, including the root
+/// user, unless its key policy allows the request. A key policy that specifies the account as principal delegates the
+/// decision to the account's identity policies.
 pub fn decide_for_key(request: &Request<'_>, policies: Policies<'_>) -> Decision {
     let decide = |request: &Request<'_>| {
         let decision = decide_once(request, policies);
         let is_granted =
-            || policies.resource.is_some_and(|policy| find(request, None, policy, Effect::Allow).is_some());
+            || policies.resource.is_some_and(|policy| find_statement(request, None, policy, Effect::Allow).is_some());
         let is_denied = decision.is_explicit_deny();
-        if is_denied || is_granted() { decision } else { decided(None, Reason::NotAllowedByResource) }
+        if is_denied || is_granted() { decision } else { make_decision(None, Reason::NotAllowedByResource) }
     };
-    earlier::evaluate(request, decide, stricter)
+    earlier_tags::evaluate(request, decide, stricter)
 }
 
-/// Decides whether the caller may assume a role. `resource` of the policies says whom the role trusts. A caller that it names only by the account
-/// needs a policy of its own too.
+/// Decides whether the caller may assume a role. `policies.resource` is the role's trust policy. If it specifies only
+/// the caller's account, the caller's identity policies must also allow the action.
 pub fn may_assume(request: &Request<'_>, policies: Policies<'_>) -> bool {
-    earlier::evaluate(request, |request| is_trusted(request, policies), bool::min)
+    earlier_tags::evaluate(request, |request| is_trusted(request, policies), bool::min)
 }
 
 fn is_trusted(request: &Request<'_>, policies: Policies<'_>) -> bool {
-    let Some(trust) = policies.resource else { return false };
-    let own = |effect| policies.identity.iter().any(|policy| find(request, None, policy, effect).is_some());
-    let is_denied = own(Effect::Deny) || find(request, None, trust, Effect::Deny).is_some();
-    if is_denied || is_limited(request, policies) {
+    let Some(trust_policy) = policies.resource else { return false };
+    let identity_has =
+        |effect| policies.identity.iter().any(|policy| find_statement(request, None, policy, effect).is_some());
+    let is_denied = identity_has(Effect::Deny) || find_statement(request, None, trust_policy, Effect::Deny).is_some();
+    if is_denied || is_blocked_by_session(request, policies) {
         return false;
     }
-    match find(request, None, trust, Effect::Allow) {
+
+    match find_statement(request, None, trust_policy, Effect::Allow) {
         None => false,
-        Some((_, named)) => named >= Named::Itself || own(Effect::Allow),
+        Some((_, principal_match)) => principal_match >= PrincipalMatch::Direct || identity_has(Effect::Allow),
     }
 }
 
-/// Whether the policy of the caller's session refuses the request. Callers without one are not limited.
-fn is_limited(request: &Request<'_>, policies: Policies<'_>) -> bool {
+/// Whether the caller's session policy rejects the request. Returns false if there is no session policy.
+fn is_blocked_by_session(request: &Request<'_>, policies: Policies<'_>) -> bool {
     let Some(session) = policies.session else { return false };
-    let has = |effect| find(request, None, session, effect).is_some();
-    has(Effect::Deny) || !(has(Effect::Allow) || allows_by_name(request, policies.resource))
+    let session_has = |effect| find_statement(request, None, session, effect).is_some();
+    session_has(Effect::Deny) || !(session_has(Effect::Allow) || grants_to_session(request, policies.resource))
 }
 
-/// Whether the policy of a resource in the caller's own account allows the request to this one session by name.
-fn allows_by_name(request: &Request<'_>, policy: Option<&Policy>) -> bool {
+/// Whether the policy of a resource in the caller's own account explicitly grants the request to this session.
+fn grants_to_session(request: &Request<'_>, policy: Option<&Policy>) -> bool {
     let Request { caller, action, resource, owner, values } = request;
     let allows = |statement: &Statement| {
-        statement.effect == Effect::Allow && statement.applies(caller, action, resource, *values) == Named::Session
+        statement.effect == Effect::Allow
+            && statement.match_request(caller, action, resource, *values) == PrincipalMatch::Session
     };
     caller.account() == Some(*owner) && policy.is_some_and(|policy| policy.statements.iter().any(allows))
 }
 
-fn decided(allowed: Option<Reason>, otherwise: Reason) -> Decision {
-    Decision { allowed: allowed.is_some(), reason: allowed.unwrap_or(otherwise) }
+fn make_decision(allow_reason: Option<Reason>, deny_reason: Reason) -> Decision {
+    Decision { allowed: allow_reason.is_some(), reason: allow_reason.unwrap_or(deny_reason) }
 }
 
-/// The statement with this effect that names the caller most closely.
-fn find(request: &Request<'_>, at: Option<usize>, policy: &Policy, effect: Effect) -> Option<(Place, Named)> {
+/// Finds the applicable statement with this effect whose principal matches the caller most specifically.
+fn find_statement(
+    request: &Request<'_>,
+    policy_index: Option<usize>,
+    policy: &Policy,
+    effect: Effect,
+) -> Option<(StatementRef, PrincipalMatch)> {
     let Request { caller, action, resource, values, .. } = request;
     let mut best = None;
     for (index, statement) in policy.statements.iter().enumerate().filter(|(_, statement)| statement.effect == effect) {
-        let named = statement.applies(caller, action, resource, *values);
-        if named != Named::No && best.as_ref().is_none_or(|(_, known)| named > *known) {
-            best = Some((Place { policy: at, statement: index, sid: statement.sid.clone() }, named));
+        let principal_match = statement.match_request(caller, action, resource, *values);
+        if principal_match != PrincipalMatch::No
+            && best.as_ref().is_none_or(|(_, best_match)| principal_match > *best_match)
+        {
+            best = Some((
+                StatementRef { policy: policy_index, statement: index, sid: statement.sid.clone() },
+                principal_match,
+            ));
         }
-        if named >= Named::Itself {
+
+        if principal_match >= PrincipalMatch::Direct {
             break;
         }
     }
+
     best
 }

@@ -1,6 +1,6 @@
-//! The JSON of a policy.
+//! Deserializes the JSON of a policy document.
 //!
-//! Unknown and repeated fields are refused: a statement that was ignored could have been the one that denies.
+//! Unknown and repeated fields are rejected, because ignoring one could drop a denial.
 
 use serde::{
     Deserialize, Deserializer,
@@ -24,11 +24,11 @@ pub struct Statement {
     pub effect: String,
     pub principal: Option<Principals>,
     pub not_principal: Option<Principals>,
-    pub action: Option<Texts>,
-    pub not_action: Option<Texts>,
-    pub resource: Option<Texts>,
-    pub not_resource: Option<Texts>,
-    pub condition: Option<Entries<Entries<Texts>>>,
+    pub action: Option<StringList>,
+    pub not_action: Option<StringList>,
+    pub resource: Option<StringList>,
+    pub not_resource: Option<StringList>,
+    pub condition: Option<Entries<Entries<StringList>>>,
 }
 
 /// A value, or a list of them.
@@ -36,10 +36,10 @@ pub struct Statement {
 pub struct OneOrMany<T>(pub Vec<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Reader<T>(PhantomData<T>);
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct PrincipalsVisitor<T>(PhantomData<T>);
 
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for Reader<T> {
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for PrincipalsVisitor<T> {
             type Value = OneOrMany<T>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -47,68 +47,68 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
-                let one = T::deserialize(serde::de::value::MapAccessDeserializer::new(map))?;
-                Ok(OneOrMany(vec![one]))
+                let item = T::deserialize(serde::de::value::MapAccessDeserializer::new(map))?;
+                Ok(OneOrMany(vec![item]))
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-                let mut all = Vec::new();
-                while let Some(next) = list.next_element()? {
-                    all.push(next);
+                let mut items = Vec::new();
+                while let Some(item) = list.next_element()? {
+                    items.push(item);
                 }
-                Ok(OneOrMany(all))
+                Ok(OneOrMany(items))
             }
         }
 
-        from.deserialize_any(Reader(PhantomData))
+        deserializer.deserialize_any(PrincipalsVisitor(PhantomData))
     }
 }
 
-/// A text, or a list of texts. Numbers and booleans count as texts, as conditions have them.
+/// A string or a list of strings. Numbers and booleans, which occur in conditions, are converted to strings.
 #[derive(Debug, Default)]
-pub struct Texts(pub Vec<String>);
+pub struct StringList(pub Vec<String>);
 
-impl<'de> Deserialize<'de> for Texts {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Reader;
+impl<'de> Deserialize<'de> for StringList {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct PrincipalsVisitor;
 
-        impl<'de> Visitor<'de> for Reader {
-            type Value = Texts;
+        impl<'de> Visitor<'de> for PrincipalsVisitor {
+            type Value = StringList;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a string or a list of strings")
             }
 
-            fn visit_str<E: Error>(self, text: &str) -> Result<Texts, E> {
-                Ok(Texts(vec![text.to_owned()]))
+            fn visit_str<E: Error>(self, text: &str) -> Result<StringList, E> {
+                Ok(StringList(vec![text.to_owned()]))
             }
 
-            fn visit_bool<E: Error>(self, value: bool) -> Result<Texts, E> {
-                Ok(Texts(vec![value.to_string()]))
+            fn visit_bool<E: Error>(self, value: bool) -> Result<StringList, E> {
+                Ok(StringList(vec![value.to_string()]))
             }
 
-            fn visit_i64<E: Error>(self, value: i64) -> Result<Texts, E> {
-                Ok(Texts(vec![value.to_string()]))
+            fn visit_i64<E: Error>(self, value: i64) -> Result<StringList, E> {
+                Ok(StringList(vec![value.to_string()]))
             }
 
-            fn visit_u64<E: Error>(self, value: u64) -> Result<Texts, E> {
-                Ok(Texts(vec![value.to_string()]))
+            fn visit_u64<E: Error>(self, value: u64) -> Result<StringList, E> {
+                Ok(StringList(vec![value.to_string()]))
             }
 
-            fn visit_f64<E: Error>(self, value: f64) -> Result<Texts, E> {
-                Ok(Texts(vec![value.to_string()]))
+            fn visit_f64<E: Error>(self, value: f64) -> Result<StringList, E> {
+                Ok(StringList(vec![value.to_string()]))
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Texts, A::Error> {
-                let mut all = Vec::new();
-                while let Some(Texts(next)) = list.next_element()? {
-                    all.extend(next);
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<StringList, A::Error> {
+                let mut strings = Vec::new();
+                while let Some(StringList(nested)) = list.next_element()? {
+                    strings.extend(nested);
                 }
-                Ok(Texts(all))
+                Ok(StringList(strings))
             }
         }
 
-        from.deserialize_any(Reader)
+        deserializer.deserialize_any(PrincipalsVisitor)
     }
 }
 
@@ -116,14 +116,14 @@ impl<'de> Deserialize<'de> for Texts {
 #[derive(Debug)]
 pub enum Principals {
     Everyone,
-    ByKind(Entries<Texts>),
+    ByKind(Entries<StringList>),
 }
 
 impl<'de> Deserialize<'de> for Principals {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Reader;
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct PrincipalsVisitor;
 
-        impl<'de> Visitor<'de> for Reader {
+        impl<'de> Visitor<'de> for PrincipalsVisitor {
             type Value = Principals;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -139,39 +139,39 @@ impl<'de> Deserialize<'de> for Principals {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Principals, A::Error> {
-                Entries::read(map).map(Principals::ByKind)
+                Entries::from_map(map).map(Principals::ByKind)
             }
         }
 
-        from.deserialize_any(Reader)
+        deserializer.deserialize_any(PrincipalsVisitor)
     }
 }
 
-/// The fields of an object, in their order. A repeated one is an error.
+/// The fields of a JSON object, in order. A repeated field is an error.
 #[derive(Debug)]
 pub struct Entries<T>(pub Vec<(String, T)>);
 
 impl<T> Entries<T> {
-    fn read<'de, A: MapAccess<'de>>(mut map: A) -> Result<Self, A::Error>
+    fn from_map<'de, A: MapAccess<'de>>(mut map: A) -> Result<Self, A::Error>
     where
         T: Deserialize<'de>,
     {
-        let mut all: Vec<(String, T)> = Vec::new();
+        let mut entries: Vec<(String, T)> = Vec::new();
         while let Some((name, value)) = map.next_entry::<String, T>()? {
-            if all.iter().any(|(known, _)| known.eq_ignore_ascii_case(&name)) {
+            if entries.iter().any(|(existing, _)| existing.eq_ignore_ascii_case(&name)) {
                 return Err(A::Error::custom(format!("{name} is specified twice")));
             }
-            all.push((name, value));
+            entries.push((name, value));
         }
-        Ok(Self(all))
+        Ok(Self(entries))
     }
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Entries<T> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Reader<T>(PhantomData<T>);
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct PrincipalsVisitor<T>(PhantomData<T>);
 
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for Reader<T> {
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for PrincipalsVisitor<T> {
             type Value = Entries<T>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -179,10 +179,10 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Entries<T> {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
-                Entries::read(map)
+                Entries::from_map(map)
             }
         }
 
-        from.deserialize_map(Reader(PhantomData))
+        deserializer.deserialize_map(PrincipalsVisitor(PhantomData))
     }
 }

@@ -1,13 +1,13 @@
-//! Condition keys: the values of a request that conditions and policy variables can ask for.
+//! Condition keys: the properties of a request that conditions and policy variables can refer to.
 
-use crate::condition::date;
+use crate::condition::parse_date;
 use std::{borrow::Cow, net::IpAddr};
 
-/// What the values of a key are, which decides the operators that make sense.
+/// The type of a key's values, which determines the operators that can be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Text,
-    /// Several texts. Only operators with `ForAllValues:` or `ForAnyValue:` apply.
+    /// Several strings. Only operators with `ForAllValues:` or `ForAnyValue:` apply.
     Texts,
     Number,
     Date,
@@ -16,9 +16,10 @@ pub enum Kind {
     Arn,
 }
 
-/// Whose tag a condition key refers to. The keys of these tags match in any case, unlike those of objects.
+/// The entity whose tag a condition key refers to. The keys of these tags are case-insensitive, unlike those of object
+/// tags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum TagOf {
+pub enum TagOwner {
     Principal,
     Request,
     /// Any resource.
@@ -28,7 +29,7 @@ pub enum TagOf {
     Bucket,
 }
 
-impl TagOf {
+impl TagOwner {
     const ALL: [Self; 5] = [Self::Principal, Self::Request, Self::Resource, Self::Identity, Self::Bucket];
 
     fn prefix(self) -> &'static str {
@@ -50,10 +51,10 @@ macro_rules! keys {
             $($(#[$doc])* $key,)+
             $($later,)+
             /// The tag with this key, which is in lower case.
-            Tag(TagOf, String),
-            /// The tag of this key that the object has.
+            Tag(TagOwner, String),
+            /// The object's existing tag with this key.
             ExistingObjectTag(String),
-            /// The tag of this key that the request gives the object.
+            /// The tag with this key that the request sets on the object.
             RequestObjectTag(String),
             /// The value of this key in the encryption context.
             EncryptionContext(String),
@@ -61,7 +62,7 @@ macro_rules! keys {
             Claim { issuer: String, claim: String },
         }
 
-        /// The keys without a part of their own, with their names and kinds.
+        /// The condition keys that have fixed names, with their names and kinds.
         static KEYS: &[(&str, Key, Kind)] = &[$(($name, Key::$key, Kind::$kind),)+ $(($later_name, Key::$later, Kind::$later_kind)),+];
 
         impl Key {
@@ -125,7 +126,8 @@ keys! {
     ViaService: "kms:ViaService", Text;
     CallerAccount: "kms:CallerAccount", Text;
     EncryptionContextKeys: "kms:EncryptionContextKeys", Texts;
-    /// No request has it, since there are no grants. The key policies that AWS's console writes name it.
+    /// Never present in a request, because KMS grants are not supported. It is accepted because key policies generated
+    /// by the AWS console use it.
     GrantIsForAwsResource: "kms:GrantIsForAWSResource", Bool;
 
     @extended
@@ -174,34 +176,42 @@ keys! {
 const EXISTING_OBJECT_TAG: &str = "s3:ExistingObjectTag/";
 const REQUEST_OBJECT_TAG: &str = "s3:RequestObjectTag/";
 const ENCRYPTION_CONTEXT: &str = "kms:EncryptionContext:";
-/// The form of a key for a claim.
+/// The form of a claim's condition key, as shown in messages.
 const CLAIM: &str = "PROVIDER.EXAMPLE:CLAIM";
 
 impl Key {
-    /// The key of this name, in any case. Case counts only in the keys of object tags and encryption contexts.
+    /// Parses a condition key. Names are case-insensitive, except for the keys of object tags and encryption contexts.
     pub fn parse(name: &str) -> Option<Self> {
-        let tag = |prefix: &str| {
-            let (front, tag) = name.split_at_checked(prefix.len())?;
-            (front.eq_ignore_ascii_case(prefix) && !tag.is_empty()).then(|| tag.to_owned())
+        let suffix_after = |prefix: &str| {
+            let (start, tag) = name.split_at_checked(prefix.len())?;
+            (start.eq_ignore_ascii_case(prefix) && !tag.is_empty()).then(|| tag.to_owned())
         };
-        if let Some(tag) = tag(EXISTING_OBJECT_TAG) {
+
+        if let Some(tag) = suffix_after(EXISTING_OBJECT_TAG) {
             return Some(Self::ExistingObjectTag(tag));
         }
-        if let Some(tag) = tag(REQUEST_OBJECT_TAG) {
+        if let Some(tag) = suffix_after(REQUEST_OBJECT_TAG) {
             return Some(Self::RequestObjectTag(tag));
         }
-        if let Some(key) = tag(ENCRYPTION_CONTEXT) {
+        if let Some(key) = suffix_after(ENCRYPTION_CONTEXT) {
             return Some(Self::EncryptionContext(key));
         }
-        if let Some(key) = TagOf::ALL.into_iter().find_map(|of| Some(Self::Tag(of, tag(of.prefix())?.to_lowercase()))) {
+
+        if let Some(key) = TagOwner::ALL
+            .into_iter()
+            .find_map(|owner| Some(Self::Tag(owner, suffix_after(owner.prefix())?.to_lowercase())))
+        {
             return Some(key);
         }
-        let known = KEYS.iter().find(|(known, ..)| known.eq_ignore_ascii_case(name)).map(|(_, key, _)| key.clone());
-        known.or_else(|| Self::of_claim(name))
+
+        let fixed_key =
+            KEYS.iter().find(|(fixed_key, ..)| fixed_key.eq_ignore_ascii_case(name)).map(|(_, key, _)| key.clone());
+        fixed_key.or_else(|| Self::parse_claim(name))
     }
 
-    /// Reads the name of a claim behind the URL of its issuer, without `https://`. That begins with a host, and no service has a name with a dot.
-    fn of_claim(name: &str) -> Option<Self> {
+    /// Parses `ISSUER:CLAIM`, where the issuer is a URL without `https://`. Such a key begins with a host name, so it
+    /// cannot be confused with a service prefix, which never contains a dot.
+    fn parse_claim(name: &str) -> Option<Self> {
         let (issuer, claim) = name.rsplit_once(':').filter(|(_, claim)| !claim.is_empty())?;
         let host = issuer.split('/').next()?;
         let is_host = host.contains('.') || host.starts_with("localhost");
@@ -209,63 +219,66 @@ impl Key {
     }
 
     pub fn kind(&self) -> Kind {
-        let known = KEYS.iter().find(|(_, key, _)| key == self);
-        known.map_or(Kind::Text, |(_, _, kind)| *kind)
+        let entry = KEYS.iter().find(|(_, key, _)| key == self);
+        entry.map_or(Kind::Text, |(_, _, kind)| *kind)
     }
 
-    /// Checks that a request could have this value.
+    /// Checks that the value is valid for this key.
     ///
     /// # Errors
-    /// A message that says what the values of the key are.
+    /// A message that describes the allowed values.
     pub fn check(&self, value: &str) -> Result<(), String> {
-        let (is_possible, allowed) = match self.kind() {
+        let (is_valid, allowed) = match self.kind() {
             Kind::Text | Kind::Texts => (true, "any text"),
             Kind::Number => (value.parse::<f64>().is_ok(), "a number"),
-            Kind::Date => (date(value).is_some(), "a date such as 2026-01-31T00:00:00Z"),
+            Kind::Date => (parse_date(value).is_some(), "a date such as 2026-01-31T00:00:00Z"),
             Kind::Bool => (matches!(value, "true" | "false"), "true or false"),
             Kind::Address => (value.parse::<IpAddr>().is_ok(), "an IP address"),
             Kind::Arn => (value.starts_with("arn:") && value.splitn(6, ':').count() == 6, "an ARN"),
         };
-        if is_possible { Ok(()) } else { Err(format!("{} is {value:?} and must be {allowed}", self.name())) }
+
+        if is_valid { Ok(()) } else { Err(format!("{} is {value:?} and must be {allowed}", self.name())) }
     }
 
-    /// Its name, such as `aws:SourceIp`. That of a tag is not in it.
+    /// The key's name, such as `aws:SourceIp`. For a tag, only the prefix is returned.
     pub fn name(&self) -> &'static str {
         match self {
             Self::ExistingObjectTag(_) => EXISTING_OBJECT_TAG,
             Self::RequestObjectTag(_) => REQUEST_OBJECT_TAG,
             Self::EncryptionContext(_) => ENCRYPTION_CONTEXT,
-            Self::Tag(of, _) => of.prefix(),
+            Self::Tag(owner, _) => owner.prefix(),
             Self::Claim { .. } => CLAIM,
-            plain => KEYS.iter().find(|(_, key, _)| key == plain).map_or("", |(name, ..)| name),
+            fixed_key => KEYS.iter().find(|(_, key, _)| key == fixed_key).map_or("", |(name, ..)| name),
         }
     }
 
-    /// Whether only the use of a key of KMS has a value for it.
-    pub fn is_of_kms(&self) -> bool {
+    /// Whether the key has a value only in requests that use a KMS key.
+    pub fn is_kms(&self) -> bool {
         self.name().starts_with("kms:")
     }
 
     /// The names of all keys, for messages.
     pub fn names() -> impl Iterator<Item = String> {
         let prefixes = [EXISTING_OBJECT_TAG, REQUEST_OBJECT_TAG, ENCRYPTION_CONTEXT];
-        let tags = prefixes.into_iter().chain(TagOf::ALL.map(TagOf::prefix)).map(|prefix| format!("{prefix}KEY"));
+        let tags = prefixes.into_iter().chain(TagOwner::ALL.map(TagOwner::prefix)).map(|prefix| format!("{prefix}KEY"));
         KEYS.iter().map(|(name, ..)| (*name).to_owned()).chain(tags).chain([CLAIM.to_owned()])
     }
 }
 
-/// The values of a request.
+/// Supplies a request's values for condition keys.
 pub trait Values {
-    /// The values of this key: none if the request does not have it, and several for a key of [`Kind::Texts`] or tags whose keys differ only in case.
+    /// The values of this key: none if the request does not have it, and several for a key of [`Kind::Texts`] or tags
+    /// whose keys differ only in case.
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>>;
 
-    /// Whether the key may have a value that cannot be determined. A condition on such a key holds in a Deny and fails in an Allow.
+    /// Whether the key may have a value that cannot be determined. A condition on such a key holds in a Deny and fails
+    /// in an Allow.
     fn is_unknown(&self, _: &Key) -> bool {
         false
     }
 }
 
-/// Values that are collected before a decision.
+/// A list of condition key values that is collected before policies are evaluated.
 #[derive(Debug, Clone, Default)]
 pub struct ValueList(Vec<(Key, String)>);
 
@@ -278,19 +291,19 @@ impl ValueList {
 
     /// Adds tags under every condition key that refers to them.
     #[must_use]
-    pub fn with_tags(mut self, of: TagOf, tags: &[(String, String)]) -> Self {
-        self.0.extend(tags.iter().map(|(key, value)| (Key::Tag(of, key.to_lowercase()), value.clone())));
-        match of {
-            TagOf::Request => self.with(&Key::TagKeys, tags.iter().map(|(key, _)| key)),
-            TagOf::Identity | TagOf::Bucket => self.with_tags(TagOf::Resource, tags),
-            TagOf::Principal | TagOf::Resource => self,
+    pub fn with_tags(mut self, owner: TagOwner, tags: &[(String, String)]) -> Self {
+        self.0.extend(tags.iter().map(|(key, value)| (Key::Tag(owner, key.to_lowercase()), value.clone())));
+        match owner {
+            TagOwner::Request => self.with(&Key::TagKeys, tags.iter().map(|(key, _)| key)),
+            TagOwner::Identity | TagOwner::Bucket => self.with_tags(TagOwner::Resource, tags),
+            TagOwner::Principal | TagOwner::Resource => self,
         }
     }
 }
 
 impl Values for ValueList {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        self.0.iter().filter(|(known, _)| known == key).map(|(_, value)| value.into()).collect()
+        self.0.iter().filter(|(candidate, _)| candidate == key).map(|(_, value)| value.into()).collect()
     }
 }
 
@@ -309,11 +322,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_found_in_any_case_and_tags_keep_theirs() {
+    fn key_names_ignore_case_but_tag_keys_preserve_it() {
         assert_eq!(Key::parse("AWS:sourceip"), Some(Key::SourceIp));
         assert_eq!(Key::parse("s3:existingobjecttag/Team"), Some(Key::ExistingObjectTag("Team".into())));
         assert_eq!(Key::parse("s3:ExistingObjectTag/"), None);
         assert_eq!(Key::parse("aws:SourceVpc"), None);
+
         let claim = |issuer: &str| Some(Key::Claim { issuer: issuer.into(), claim: "sub".into() });
         assert_eq!(Key::parse("token.example.org/a/b:sub"), claim("token.example.org/a/b"));
         assert_eq!(Key::parse("127.0.0.1:8080:sub"), claim("127.0.0.1:8080"));
@@ -322,17 +336,17 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_no_request_can_have_is_refused_with_what_is_allowed() {
-        for (key, possible, impossible, allowed) in [
+    fn invalid_value_error_describes_allowed_values() {
+        for (key, valid, invalid, allowed) in [
             (Key::SourceIp, "2001:db8::1", "192.0.2.0/24", "an IP address"),
             (Key::SecureTransport, "true", "yes", "true or false"),
             (Key::MaxKeys, "10", "ten", "a number"),
             (Key::CurrentTime, "2026-01-31", "soon", "a date"),
             (Key::KmsKeyId, "arn:aws:kms:us-east-1:100000000000:key/a", "key/a", "an ARN"),
         ] {
-            assert_eq!(key.check(possible), Ok(()));
-            let why = key.check(impossible).expect_err(impossible);
-            assert!(why.contains(key.name()) && why.contains(impossible) && why.contains(allowed), "{why}");
+            assert_eq!(key.check(valid), Ok(()));
+            let reason = key.check(invalid).expect_err(invalid);
+            assert!(reason.contains(key.name()) && reason.contains(invalid) && reason.contains(allowed), "{reason}");
         }
     }
 }

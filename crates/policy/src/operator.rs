@@ -6,8 +6,8 @@ pub enum Test {
     Equals,
     EqualsIgnoreCase,
     Like,
-    Number(Order),
-    Date(Order),
+    Number(Comparison),
+    Date(Comparison),
     Bool,
     Address,
     Arn,
@@ -15,9 +15,9 @@ pub enum Test {
     Null,
 }
 
-/// How a request's value relates to the policy's.
+/// How a request's value must compare with the value in the policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum Comparison {
     Equal,
     Less,
     LessOrEqual,
@@ -25,19 +25,19 @@ pub enum Order {
     GreaterOrEqual,
 }
 
-impl Order {
-    pub fn holds(self, found: std::cmp::Ordering) -> bool {
+impl Comparison {
+    pub fn holds(self, ordering: std::cmp::Ordering) -> bool {
         match self {
-            Self::Equal => found.is_eq(),
-            Self::Less => found.is_lt(),
-            Self::LessOrEqual => found.is_le(),
-            Self::Greater => found.is_gt(),
-            Self::GreaterOrEqual => found.is_ge(),
+            Self::Equal => ordering.is_eq(),
+            Self::Less => ordering.is_lt(),
+            Self::LessOrEqual => ordering.is_le(),
+            Self::Greater => ordering.is_gt(),
+            Self::GreaterOrEqual => ordering.is_ge(),
         }
     }
 }
 
-/// Which of several values must pass.
+/// For a key with several values, whether all of them (`ForAllValues`) or any one (`ForAnyValue`) must pass the test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quantifier {
     All,
@@ -48,15 +48,15 @@ pub enum Quantifier {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operator {
     pub test: Test,
-    /// `Not…`: holds if no value of the policy passes the test.
+    /// `Not…`: holds if no value in the policy passes the test.
     pub negated: bool,
     /// `…IfExists`: holds if the request lacks the key.
     pub if_exists: bool,
     pub quantifier: Option<Quantifier>,
 }
 
-const TESTS: [(&str, Test, bool); 26] = {
-    use Order::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
+const OPERATORS: [(&str, Test, bool); 26] = {
+    use Comparison::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
     [
         ("StringEquals", Test::Equals, false),
         ("StringNotEquals", Test::Equals, true),
@@ -79,7 +79,7 @@ const TESTS: [(&str, Test, bool); 26] = {
         ("Bool", Test::Bool, false),
         ("IpAddress", Test::Address, false),
         ("NotIpAddress", Test::Address, true),
-        // Both match each part of an ARN, with wildcards.
+        // `ArnEquals` and `ArnLike` behave identically: both match each part of an ARN with wildcards.
         ("ArnEquals", Test::Arn, false),
         ("ArnLike", Test::Arn, false),
         ("ArnNotEquals", Test::Arn, true),
@@ -89,27 +89,29 @@ const TESTS: [(&str, Test, bool); 26] = {
 };
 
 impl Operator {
-    /// The operator of this name, in any case.
+    /// Parses an operator name, ignoring case.
     pub fn parse(name: &str) -> Option<Self> {
         let (quantifier, rest) = match name.split_once(':') {
             None => (None, name),
-            Some((front, rest)) if front.eq_ignore_ascii_case("ForAllValues") => (Some(Quantifier::All), rest),
-            Some((front, rest)) if front.eq_ignore_ascii_case("ForAnyValue") => (Some(Quantifier::Any), rest),
+            Some((prefix, rest)) if prefix.eq_ignore_ascii_case("ForAllValues") => (Some(Quantifier::All), rest),
+            Some((prefix, rest)) if prefix.eq_ignore_ascii_case("ForAnyValue") => (Some(Quantifier::Any), rest),
             Some(_) => return None,
         };
-        let suffix = rest.len().checked_sub("IfExists".len()).and_then(|at| rest.split_at_checked(at));
+
+        let suffix = rest.len().checked_sub("IfExists".len()).and_then(|index| rest.split_at_checked(index));
         let (rest, if_exists) = match suffix {
-            Some((front, suffix)) if suffix.eq_ignore_ascii_case("IfExists") => (front, true),
+            Some((base, suffix)) if suffix.eq_ignore_ascii_case("IfExists") => (base, true),
             _ => (rest, false),
         };
-        let (_, test, negated) = TESTS.into_iter().find(|(known, ..)| known.eq_ignore_ascii_case(rest))?;
-        // `Null` asks whether the key exists, so it has no such suffix.
+
+        let (_, test, negated) = OPERATORS.into_iter().find(|(candidate, ..)| candidate.eq_ignore_ascii_case(rest))?;
+        // `Null` already tests whether the key exists, so it cannot have the `IfExists` suffix.
         (test != Test::Null || !if_exists).then_some(Self { test, negated, if_exists, quantifier })
     }
 
     /// The names of all operators, for messages.
     pub fn names() -> impl Iterator<Item = &'static str> {
-        TESTS.into_iter().map(|(name, ..)| name)
+        OPERATORS.into_iter().map(|(name, ..)| name)
     }
 }
 
@@ -118,12 +120,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_and_suffixes_are_read() {
+    fn prefixes_and_suffixes_are_parsed() {
         let expected = Operator { test: Test::Like, negated: true, if_exists: true, quantifier: Some(Quantifier::Any) };
         assert_eq!(Operator::parse("ForAnyValue:StringNotLikeIfExists"), Some(expected));
         assert!(Operator::parse("numericlessthan").is_some());
-        for wrong in ["StringMatches", "ForSomeValue:Bool", "NullIfExists", "IfExists", ""] {
-            assert_eq!(Operator::parse(wrong), None, "{wrong}");
+        for invalid in ["StringMatches", "ForSomeValue:Bool", "NullIfExists", "IfExists", ""] {
+            assert_eq!(Operator::parse(invalid), None, "{invalid}");
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::key::{Key, Kind, Values};
 
-/// `*` matches any text and `?` any character. `${aws:username}` is replaced by the request's value, in which `*` and `?` match only themselves.
+/// `*` matches any text and `?` any character. `${aws:username}` is replaced by the request's value, in which `*` and
+/// `?` match only themselves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
     tokens: Vec<Token>,
@@ -12,9 +13,9 @@ pub struct Pattern {
 enum Token {
     Char(char),
     /// `?`
-    One,
+    AnyChar,
     /// `*`
-    Many,
+    AnyString,
     /// `${key}`, or `${key, 'default'}`
     Variable {
         key: Key,
@@ -22,17 +23,19 @@ enum Token {
     },
 }
 
-/// What is special in a text.
+/// Which special syntax is enabled in a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Syntax {
     pub wildcards: bool,
-    /// Policies with the version of 2008 have no variables.
+    /// Policies with the version `2008-10-17` do not support variables.
     pub variables: bool,
 }
 
 impl Pattern {
+    /// Parses a pattern.
+    ///
     /// # Errors
-    /// The reason why `text` is no pattern.
+    /// Returns the reason why `text` is not a valid pattern.
     pub fn parse(text: &str, syntax: Syntax) -> Result<Self, String> {
         let mut tokens = Vec::with_capacity(text.len());
         let mut rest = text;
@@ -40,19 +43,22 @@ impl Pattern {
             if syntax.variables
                 && let Some(variable) = rest.strip_prefix("${")
             {
-                let (inner, behind) =
+                let (inner, remainder) =
                     variable.split_once('}').ok_or_else(|| format!("{text:?} has a ${{ without a }}"))?;
                 tokens.push(variable_token(inner)?);
-                rest = behind;
+                rest = remainder;
                 continue;
             }
+
             tokens.push(match first {
-                '*' if syntax.wildcards => Token::Many,
-                '?' if syntax.wildcards => Token::One,
+                '*' if syntax.wildcards => Token::AnyString,
+                '?' if syntax.wildcards => Token::AnyChar,
                 other => Token::Char(other),
             });
+
             rest = &rest[first.len_utf8()..];
         }
+
         Ok(Self { tokens })
     }
 
@@ -61,6 +67,7 @@ impl Pattern {
         if !self.tokens.iter().any(|token| matches!(token, Token::Variable { .. })) {
             return Some(glob(&self.tokens, text));
         }
+
         let mut tokens = Vec::with_capacity(self.tokens.len());
         for token in &self.tokens {
             let Token::Variable { key, default } = token else {
@@ -71,37 +78,39 @@ impl Pattern {
                 values.get(key).into_iter().next().map(|value| value.into_owned()).or_else(|| default.clone())?;
             tokens.extend(value.chars().map(Token::Char));
         }
+
         Some(glob(&tokens, text))
     }
 
-    /// The keys that its variables ask for.
+    /// The condition keys that the pattern's variables refer to.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.tokens.iter().filter_map(|token| match token {
             Token::Variable { key, .. } => Some(key),
-            Token::Char(_) | Token::One | Token::Many => None,
+            Token::Char(_) | Token::AnyChar | Token::AnyString => None,
         })
     }
 
     /// The text before the first wildcard or variable.
-    pub fn literal_start(&self) -> String {
+    pub fn literal_prefix(&self) -> String {
         let literal = |token: &Token| match token {
             Token::Char(char) => Some(*char),
-            Token::One | Token::Many | Token::Variable { .. } => None,
+            Token::AnyChar | Token::AnyString | Token::Variable { .. } => None,
         };
         self.tokens.iter().map_while(literal).collect()
     }
 
     /// Whether the pattern has a wildcard or a variable.
-    pub fn is_open(&self) -> bool {
+    pub fn has_wildcard_or_variable(&self) -> bool {
         self.tokens.iter().any(|token| !matches!(token, Token::Char(_)))
     }
 }
 
-/// Reads the inside of `${…}`.
+/// Parses the contents of `${…}`.
 fn variable_token(inner: &str) -> Result<Token, String> {
     if let "*" | "?" | "$" = inner {
         return Ok(Token::Char(inner.chars().next().unwrap_or('$')));
     }
+
     let (name, default) = match inner.split_once(',') {
         None => (inner.trim(), None),
         Some((name, default)) => {
@@ -111,6 +120,7 @@ fn variable_token(inner: &str) -> Result<Token, String> {
             (name.trim(), Some(default.to_owned()))
         }
     };
+
     match Key::parse(name) {
         Some(key) if key.kind() != Kind::Texts => Ok(Token::Variable { key, default }),
         Some(_) => Err(format!("{name} has several values and cannot be a variable")),
@@ -118,33 +128,33 @@ fn variable_token(inner: &str) -> Result<Token, String> {
     }
 }
 
-/// Matches from left to right. Where a character does not match, the last `*` takes one more.
+/// Matches from left to right. On a mismatch, backtracks so that the last `*` consumes one more character.
 fn glob(tokens: &[Token], text: &str) -> bool {
-    let mut at = 0;
+    let mut token_index = 0;
     let mut rest = text.chars();
-    let mut last_many = None;
+    let mut last_star = None;
     loop {
-        match (tokens.get(at), rest.clone().next()) {
-            (Some(Token::Many), _) => {
-                at += 1;
-                last_many = Some((at, rest.clone()));
+        match (tokens.get(token_index), rest.clone().next()) {
+            (Some(Token::AnyString), _) => {
+                token_index += 1;
+                last_star = Some((token_index, rest.clone()));
             }
-            (Some(Token::One), Some(_)) => {
-                at += 1;
+            (Some(Token::AnyChar), Some(_)) => {
+                token_index += 1;
                 rest.next();
             }
-            (Some(Token::Char(wanted)), Some(found)) if *wanted == found => {
-                at += 1;
+            (Some(Token::Char(expected)), Some(actual)) if *expected == actual => {
+                token_index += 1;
                 rest.next();
             }
             (None, None) => return true,
             (_, _) => {
-                let Some((after, from)) = &mut last_many else { return false };
-                if from.next().is_none() {
+                let Some((resume_index, resume_text)) = &mut last_star else { return false };
+                if resume_text.next().is_none() {
                     return false;
                 }
-                at = *after;
-                rest = from.clone();
+                token_index = *resume_index;
+                rest = resume_text.clone();
             }
         }
     }
@@ -155,9 +165,9 @@ mod tests {
     use super::*;
     use std::borrow::Cow;
 
-    struct Bob;
+    struct UsernameOnly;
 
-    impl Values for Bob {
+    impl Values for UsernameOnly {
         fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
             if *key == Key::Username { vec!["b*b".into()] } else { Vec::new() }
         }
@@ -165,11 +175,11 @@ mod tests {
 
     fn matches(pattern: &str, text: &str) -> Option<bool> {
         let syntax = Syntax { wildcards: true, variables: true };
-        Pattern::parse(pattern, syntax).expect("a pattern").matches(text, &Bob)
+        Pattern::parse(pattern, syntax).expect("a pattern").matches(text, &UsernameOnly)
     }
 
     #[test]
-    fn wildcards_match_and_values_of_variables_are_no_wildcards() {
+    fn wildcards_match_and_variable_values_are_literal() {
         for (pattern, text, expected) in [
             ("*", "", true),
             ("a*c*", "abcbc", true),
@@ -185,19 +195,21 @@ mod tests {
         ] {
             assert_eq!(matches(pattern, text), Some(expected), "{pattern} {text}");
         }
+
         assert_eq!(matches("${aws:UserAgent}", "none"), None);
     }
 
     #[test]
-    fn what_is_no_pattern_is_named() {
+    fn invalid_pattern_is_rejected_with_reason() {
         let syntax = Syntax { wildcards: true, variables: true };
-        for (text, part) in
+        for (text, expected_text) in
             [("${aws:username", "without a }"), ("${aws:nobody}", "aws:nobody"), ("${aws:username, x}", "quotes")]
         {
-            let why = Pattern::parse(text, syntax).expect_err(text);
-            assert!(why.contains(part), "{why}");
+            let reason = Pattern::parse(text, syntax).expect_err(text);
+            assert!(reason.contains(expected_text), "{reason}");
         }
-        let plain = Pattern::parse("${x", Syntax { wildcards: false, variables: false }).expect("all literal");
-        assert_eq!((plain.literal_start().as_str(), plain.is_open()), ("${x", false));
+
+        let literal = Pattern::parse("${x", Syntax { wildcards: false, variables: false }).expect("all literal");
+        assert_eq!((literal.literal_prefix().as_str(), literal.has_wildcard_or_variable()), ("${x", false));
     }
 }

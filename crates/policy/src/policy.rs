@@ -1,17 +1,17 @@
-//! Policies: their statements, and what each kind of policy may contain.
+//! Parses IAM policies into statements, and checks what each kind of policy may contain.
 
 use crate::{
     action::{Actions, Target},
     condition::Condition,
-    document::{self, Document, Principals, Texts},
-    ids::id_behind,
+    document::{self, Document, Principals, StringList},
+    ids::id_from_pair,
     key::{Key, Values},
-    principal::{Caller, LOG_DELIVERY, Named, Notifier, Principal, REPLICATION, spares},
+    principal::{Caller, LOG_DELIVERY, Notifier, Principal, PrincipalMatch, REPLICATION, exempts},
     resource::Resource,
 };
 use bulkhead_s3::messaging::Service;
 
-/// Why a document is no policy of its kind.
+/// The reason why a document is not a valid policy of its kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidPolicy(pub String);
@@ -29,24 +29,25 @@ pub struct Policy {
     document: Box<str>,
 }
 
-/// Who or what a policy belongs to.
+/// The kind of entity to which a policy is attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Owner<'a> {
-    /// A user, a group or a role. Its statements name no principal.
+enum PolicyKind<'a> {
+    /// A user, a group or a role. Its statements have no principal.
     Identity,
     Bucket(&'a str),
-    /// A role, for those who may assume it. Its statements name no resource.
+    /// A role's trust policy, which specifies who may assume the role. Its statements have no resource.
     Trust,
-    /// A key of KMS.
+    /// A KMS key.
     Key,
     /// A queue or a topic.
     Messaging(Service),
 }
 
-/// Names, or all others.
+/// A list of principals or resources. If `inverted` is set, as in `NotResource`, it matches everything except the
+/// listed items.
 #[derive(Debug, Clone, PartialEq)]
-struct Among<T> {
-    these: Vec<T>,
+struct MatchList<T> {
+    items: Vec<T>,
     inverted: bool,
 }
 
@@ -54,76 +55,79 @@ struct Among<T> {
 pub(crate) struct Statement {
     pub sid: Option<String>,
     pub effect: Effect,
-    /// `None` in policies of identities: whoever has the policy.
-    principals: Option<Among<Principal>>,
+    /// `None` in identity policies, which apply to the identity that they are attached to.
+    principals: Option<MatchList<Principal>>,
     actions: Actions,
-    /// `None` in trust policies: the role itself.
-    resources: Option<Among<Resource>>,
+    /// `None` in trust policies, which apply to the role itself.
+    resources: Option<MatchList<Resource>>,
     conditions: Vec<Condition>,
 }
 
 impl Policy {
-    /// Reads the policy of a user, a group or a role.
+    /// Parses the policy of a user, a group or a role.
     ///
     /// # Errors
-    /// The first thing that is wrong, and what is allowed.
-    pub fn of_identity(document: &str) -> Result<Self, InvalidPolicy> {
-        Self::parse(document, Owner::Identity)
+    /// The first problem found, with a description of the allowed values.
+    pub fn for_identity(document: &str) -> Result<Self, InvalidPolicy> {
+        Self::parse(document, PolicyKind::Identity)
     }
 
-    /// Reads the policy of a bucket.
+    /// Parses a bucket policy.
     ///
     /// # Errors
-    /// As [`Self::of_identity`], and when it names other buckets.
-    pub fn of_bucket(document: &str, bucket: &str) -> Result<Self, InvalidPolicy> {
-        Self::parse(document, Owner::Bucket(bucket))
+    /// The same as [`Self::for_identity`], and if the policy refers to other buckets.
+    pub fn for_bucket(document: &str, bucket: &str) -> Result<Self, InvalidPolicy> {
+        Self::parse(document, PolicyKind::Bucket(bucket))
     }
 
-    /// Reads the policy that says who may assume a role.
+    /// Parses a role's trust policy.
     ///
     /// # Errors
-    /// As [`Self::of_identity`].
-    pub fn of_trust(document: &str) -> Result<Self, InvalidPolicy> {
-        Self::parse(document, Owner::Trust)
+    /// The same as [`Self::for_identity`].
+    pub fn for_trust(document: &str) -> Result<Self, InvalidPolicy> {
+        Self::parse(document, PolicyKind::Trust)
     }
 
-    /// Reads the policy of a key of KMS.
+    /// Parses the policy of a KMS key.
     ///
     /// # Errors
-    /// As [`Self::of_identity`], and when it names actions or resources of other services.
-    pub fn of_key(document: &str) -> Result<Self, InvalidPolicy> {
-        Self::parse(document, Owner::Key)
+    /// The same as [`Self::for_identity`], and if the policy refers to actions or resources of other services.
+    pub fn for_key(document: &str) -> Result<Self, InvalidPolicy> {
+        Self::parse(document, PolicyKind::Key)
     }
 
-    /// Reads the policy of a queue or a topic.
+    /// Parses the policy of a queue or a topic.
     ///
     /// # Errors
-    /// As [`Self::of_key`].
-    pub fn of_messaging(document: &str, service: Service) -> Result<Self, InvalidPolicy> {
-        // Serde also reads a struct from an array, which AddPermission could not edit.
+    /// The same as [`Self::for_key`].
+    pub fn for_messaging(document: &str, service: Service) -> Result<Self, InvalidPolicy> {
+        // Serde would also accept a JSON array for a struct, but AddPermission could not edit such a policy.
         if !document.trim_start().starts_with('{') {
             return Err(InvalidPolicy("the policy must be a JSON object".into()));
         }
-        Self::parse(document, Owner::Messaging(service))
+        Self::parse(document, PolicyKind::Messaging(service))
     }
 
-    fn parse(document: &str, owner: Owner<'_>) -> Result<Self, InvalidPolicy> {
-        let read: Document = serde_json::from_str(document).map_err(|error| InvalidPolicy(error.to_string()))?;
-        let variables = match read.version.as_deref() {
+    fn parse(document: &str, policy_kind: PolicyKind<'_>) -> Result<Self, InvalidPolicy> {
+        let parsed: Document = serde_json::from_str(document).map_err(|error| InvalidPolicy(error.to_string()))?;
+        let allow_variables = match parsed.version.as_deref() {
             Some("2012-10-17") => true,
             Some("2008-10-17") | None => false,
             Some(other) => {
                 return Err(InvalidPolicy(format!("the Version must be 2012-10-17 or 2008-10-17, not {other:?}")));
             }
         };
-        if read.statement.0.is_empty() {
+
+        if parsed.statement.0.is_empty() {
             return Err(InvalidPolicy("the policy has no statement".into()));
         }
-        let statements = read.statement.0.into_iter().enumerate().map(|(index, statement)| {
+
+        let statements = parsed.statement.0.into_iter().enumerate().map(|(index, statement)| {
             let name = statement.sid.clone().unwrap_or_else(|| (index + 1).to_string());
-            Statement::read(statement, owner, variables)
-                .map_err(|why| InvalidPolicy(format!("statement {name}: {why}")))
+            Statement::from_document(statement, policy_kind, allow_variables)
+                .map_err(|reason| InvalidPolicy(format!("statement {name}: {reason}")))
         });
+
         Ok(Self { statements: statements.collect::<Result<_, _>>()?, document: document.into() })
     }
 
@@ -132,25 +136,30 @@ impl Policy {
         &self.document
     }
 
-    /// Checks a new policy for what is only carried out where older versions have stored it: `NotPrincipal`, except to deny in a bucket or for a key.
+    /// Applies the stricter rule for new policies: `NotPrincipal` is allowed only with `Deny` in a bucket or key
+    /// policy. Other uses are still evaluated in policies that older builds have stored.
     ///
     /// # Errors
-    /// The first statement that has it.
+    /// The first statement that breaks the rule.
     pub fn check_new(&self) -> Result<(), InvalidPolicy> {
-        let is_open = |statement: &Statement| {
+        let misuses_not_principal = |statement: &Statement| {
             let is_inverted = statement.principals.as_ref().is_some_and(|principals| principals.inverted);
             is_inverted && (statement.effect == Effect::Allow || statement.resources.is_none())
         };
-        let Some((index, statement)) = self.statements.iter().enumerate().find(|(_, statement)| is_open(statement))
+
+        let Some((index, statement)) =
+            self.statements.iter().enumerate().find(|(_, statement)| misuses_not_principal(statement))
         else {
             return Ok(());
         };
+
         let name = statement.sid.clone().unwrap_or_else(|| (index + 1).to_string());
-        let why = "NotPrincipal is allowed only with the Effect Deny in a bucket or key policy; use Principal instead";
-        Err(InvalidPolicy(format!("statement {name}: {why}")))
+        let reason =
+            "NotPrincipal is allowed only with the Effect Deny in a bucket or key policy; use Principal instead";
+        Err(InvalidPolicy(format!("statement {name}: {reason}")))
     }
 
-    /// Whether a condition or a variable asks for tags that the object has.
+    /// Whether a condition or a variable refers to the object's existing tags.
     pub fn needs_object_tags(&self) -> bool {
         self.keys().any(|key| matches!(key, Key::ExistingObjectTag(_)))
     }
@@ -160,225 +169,253 @@ impl Policy {
         self.statements.iter().flat_map(Statement::keys)
     }
 
-    /// Whether the policy allows something to everyone. Conditions that name fixed callers or addresses make it private.
+    /// Whether the policy grants any access to everyone. A statement whose conditions restrict it to specific callers
+    /// or addresses is not public.
     pub fn is_public(&self) -> bool {
         self.statements.iter().any(Statement::is_public)
     }
 
-    /// Whether it names the service that delivers access logs, or its condition keys.
-    pub fn names_log_delivery(&self) -> bool {
+    /// Whether the policy refers to the access log delivery service or its condition keys.
+    pub fn uses_log_delivery(&self) -> bool {
         self.statements.iter().any(|statement| {
-            statement.principals.iter().any(|among| among.these.contains(&Principal::LogDelivery))
-                || statement.conditions.iter().any(|one| matches!(one.key(), Key::SourceArn | Key::SourceAccount))
+            statement.principals.iter().any(|list| list.items.contains(&Principal::LogDelivery))
+                || statement
+                    .conditions
+                    .iter()
+                    .any(|condition| matches!(condition.key(), Key::SourceArn | Key::SourceAccount))
         })
     }
 
-    /// Whether it names the service that replicates buckets, or an action that only this has.
-    pub fn names_replication(&self) -> bool {
+    /// Whether the policy refers to the bucket replication service, or to an action that only replication uses.
+    pub fn uses_replication(&self) -> bool {
         self.statements.iter().any(|statement| {
-            statement.actions.names_replication
-                || statement.principals.iter().any(|among| among.these.contains(&Principal::Replication))
+            statement.actions.uses_replication
+                || statement.principals.iter().any(|list| list.items.contains(&Principal::Replication))
         })
     }
 
-    /// Whether the policy names an action or a resource that came with queues or deduplication.
+    /// Whether the policy refers to an action or a resource that was added in index format 14, with queues and
+    /// deduplication.
     pub fn needs_format_14(&self) -> bool {
         self.statements.iter().any(|statement| {
             statement.actions.needs_format_14
-                || statement.resources.iter().flat_map(|resources| &resources.these).any(Resource::is_of_messaging)
+                || statement.resources.iter().flat_map(|resources| &resources.items).any(Resource::is_messaging)
         })
     }
 
-    /// Whether it names `sts:RevokeSession`, which older builds do not know.
+    /// Whether the policy refers to `sts:RevokeSession`, which older builds do not support.
     pub fn needs_format_15(&self) -> bool {
         self.statements.iter().any(|statement| statement.actions.needs_format_15)
     }
 
-    /// Whether it names an action, a resource or a condition key of KMS. A wildcard that also matches actions of other services does not count.
-    pub fn names_kms(&self) -> bool {
+    /// Whether the policy refers to a KMS action, resource or condition key. A wildcard that also matches actions of
+    /// other services does not count.
+    pub fn uses_kms(&self) -> bool {
         self.statements.iter().any(|statement| {
-            statement.actions.names_kms
-                || statement.resources.iter().flat_map(|resources| &resources.these).any(Resource::is_of_kms)
-                || statement.keys().any(Key::is_of_kms)
+            statement.actions.uses_kms
+                || statement.resources.iter().flat_map(|resources| &resources.items).any(Resource::is_kms)
+                || statement.keys().any(Key::is_kms)
         })
     }
 }
 
 impl Statement {
-    fn read(from: document::Statement, owner: Owner<'_>, variables: bool) -> Result<Self, String> {
-        let effect = match from.effect.as_str() {
+    fn from_document(
+        raw: document::Statement,
+        policy_kind: PolicyKind<'_>,
+        allow_variables: bool,
+    ) -> Result<Self, String> {
+        let effect = match raw.effect.as_str() {
             "Allow" => Effect::Allow,
             "Deny" => Effect::Deny,
             other => return Err(format!("the Effect must be Allow or Deny, not {other:?}")),
         };
-        let (Texts(names), inverted) =
-            one_of("Action", from.action, from.not_action)?.ok_or("Action or NotAction is required")?;
-        let listed = Actions::parse(&names)?;
-        let actions = if inverted { listed.inverted() } else { listed };
-        let principals = match (one_of("Principal", from.principal, from.not_principal)?, owner) {
-            (None, Owner::Identity) => None,
-            (Some(_), Owner::Identity) => return Err("Principal is not allowed in a user, group or role policy".into()),
+
+        let (StringList(names), inverted) =
+            positive_or_negated("Action", raw.action, raw.not_action)?.ok_or("Action or NotAction is required")?;
+        let listed_actions = Actions::parse(&names)?;
+        let actions = if inverted { listed_actions.inverted() } else { listed_actions };
+        let principals = match (positive_or_negated("Principal", raw.principal, raw.not_principal)?, policy_kind) {
+            (None, PolicyKind::Identity) => None,
+            (Some(_), PolicyKind::Identity) => {
+                return Err("Principal is not allowed in a user, group or role policy".into());
+            }
             (None, _) => return Err("Principal is required".into()),
             (Some((principals, inverted)), _) => {
-                let these = read_principals(principals, owner)?;
-                Some(Among { these, inverted })
+                let items = parse_principals(principals, policy_kind)?;
+                Some(MatchList { items, inverted })
             }
         };
-        let resources = match (one_of("Resource", from.resource, from.not_resource)?, owner) {
-            (None, Owner::Trust) => None,
-            (Some(_), Owner::Trust) => return Err("Resource is not allowed in a trust policy".into()),
+
+        let resources = match (positive_or_negated("Resource", raw.resource, raw.not_resource)?, policy_kind) {
+            (None, PolicyKind::Trust) => None,
+            (Some(_), PolicyKind::Trust) => return Err("Resource is not allowed in a trust policy".into()),
             (None, _) => return Err("Resource or NotResource is required".into()),
-            (Some((Texts(names), inverted)), _) => {
-                let these: Vec<_> =
-                    names.iter().map(|name| Resource::parse(name, variables)).collect::<Result<_, _>>()?;
-                if these.is_empty() {
+            (Some((StringList(names), inverted)), _) => {
+                let items: Vec<_> =
+                    names.iter().map(|name| Resource::parse(name, allow_variables)).collect::<Result<_, _>>()?;
+                if items.is_empty() {
                     return Err("Resource is empty".into());
                 }
-                Some(Among { these, inverted })
+                Some(MatchList { items, inverted })
             }
         };
-        let named = if inverted { &[][..] } else { &names };
-        match (owner, &resources) {
-            (Owner::Bucket(bucket), Some(resources)) => check_for_bucket(bucket, named, resources)?,
-            (Owner::Key, Some(resources)) => {
-                check_for(Target::Key, named, resources, ["key", "a KMS action, such as kms:Decrypt"])?
+
+        let action_names = if inverted { &[][..] } else { &names };
+        match (policy_kind, &resources) {
+            (PolicyKind::Bucket(bucket), Some(resources)) => check_for_bucket(bucket, action_names, resources)?,
+            (PolicyKind::Key, Some(resources)) => {
+                check_for_target(Target::Key, action_names, resources, ["key", "a KMS action, such as kms:Decrypt"])?
             }
-            (Owner::Messaging(service), Some(resources)) => {
-                let words = match service {
+            (PolicyKind::Messaging(service), Some(resources)) => {
+                let error_terms = match service {
                     Service::Sqs => ["queue", "an SQS action, such as sqs:SendMessage"],
                     Service::Sns => ["topic", "an SNS action, such as sns:Publish"],
                 };
-                check_for(Target::Messaging(service), named, resources, words)?;
+                check_for_target(Target::Messaging(service), action_names, resources, error_terms)?;
             }
-            (Owner::Identity | Owner::Trust, _) | (_, None) => {}
+            (PolicyKind::Identity | PolicyKind::Trust, _) | (_, None) => {}
         }
+
         let mut conditions = Vec::new();
-        for (operator, keys) in from.condition.map_or(Vec::new(), |condition| condition.0) {
-            for (key, Texts(values)) in keys.0 {
-                conditions.push(Condition::parse(&operator, &key, &values, variables)?);
+        for (operator, keys) in raw.condition.map_or(Vec::new(), |condition| condition.0) {
+            for (key, StringList(values)) in keys.0 {
+                conditions.push(Condition::parse(&operator, &key, &values, allow_variables)?);
             }
         }
-        Ok(Self { sid: from.sid, effect, principals, actions, resources, conditions })
+
+        Ok(Self { sid: raw.sid, effect, principals, actions, resources, conditions })
     }
 
-    /// How the statement names the caller, if it is about this request at all.
-    pub fn applies(&self, caller: &Caller, action: &str, resource: &str, values: &dyn Values) -> Named {
+    /// How specifically the statement's principal matches the caller, or `No` if the statement does not apply to this
+    /// request.
+    pub fn match_request(&self, caller: &Caller, action: &str, resource: &str, values: &dyn Values) -> PrincipalMatch {
         if !self.actions.contains(action) {
-            return Named::No;
+            return PrincipalMatch::No;
         }
+
         let is_notifier = |principal: &Principal| match (principal, caller) {
             (Principal::Notifier(service), Caller::Service(_)) => {
                 values.get(&Key::PrincipalServiceName) == [service.name()]
             }
             _ => false,
         };
-        let named = match &self.principals {
-            None => Named::Itself,
-            Some(Among { these, inverted }) if these.iter().any(is_notifier) => {
+
+        let principal_match = match &self.principals {
+            None => PrincipalMatch::Direct,
+            Some(MatchList { items, inverted }) if items.iter().any(is_notifier) => {
                 if *inverted {
-                    Named::No
+                    PrincipalMatch::No
                 } else {
-                    Named::Itself
+                    PrincipalMatch::Direct
                 }
             }
-            Some(Among { these, inverted: false }) => {
-                these.iter().map(|principal| principal.names(caller)).max().unwrap_or(Named::No)
+            Some(MatchList { items, inverted: false }) => {
+                items.iter().map(|principal| principal.match_caller(caller)).max().unwrap_or(PrincipalMatch::No)
             }
-            Some(Among { these, inverted: true }) if spares(these, caller) => Named::No,
-            // In a role's policy this trusts nobody by name. Older versions have stored such policies.
-            Some(Among { inverted: true, .. }) if self.resources.is_none() && self.effect == Effect::Allow => {
-                caller.account().map_or(Named::No, |account| Principal::Account(account).names(caller))
+            Some(MatchList { items, inverted: true }) if exempts(items, caller) => PrincipalMatch::No,
+            // In a trust policy, `NotPrincipal` trusts only the caller's account, and not the caller directly. Older
+            // builds have stored such policies.
+            Some(MatchList { inverted: true, .. }) if self.resources.is_none() && self.effect == Effect::Allow => {
+                caller.account().map_or(PrincipalMatch::No, |account| Principal::Account(account).match_caller(caller))
             }
-            Some(Among { inverted: true, .. }) => Named::Itself,
+            Some(MatchList { inverted: true, .. }) => PrincipalMatch::Direct,
         };
-        // A variable without a value neither allows anything nor keeps a denial from applying.
-        let unresolved = self.effect == Effect::Deny;
-        let holds = named != Named::No
-            && self.resources.as_ref().is_none_or(|resources| resources.match_arn(resource, values, unresolved))
-            && self.conditions.iter().all(|condition| condition.holds(values, unresolved));
-        if holds { named } else { Named::No }
+
+        // If a policy variable has no value, the statement must neither allow anything nor fail to deny.
+        let if_unresolved = self.effect == Effect::Deny;
+        let applies = principal_match != PrincipalMatch::No
+            && self.resources.as_ref().is_none_or(|resources| resources.match_arn(resource, values, if_unresolved))
+            && self.conditions.iter().all(|condition| condition.holds(values, if_unresolved));
+        if applies { principal_match } else { PrincipalMatch::No }
     }
 
-    /// The keys that conditions and variables ask for.
+    /// The keys that conditions and variables refer to.
     fn keys(&self) -> impl Iterator<Item = &Key> {
-        let resources = self.resources.iter().flat_map(|resources| &resources.these).flat_map(Resource::keys);
+        let resources = self.resources.iter().flat_map(|resources| &resources.items).flat_map(Resource::keys);
         self.conditions.iter().flat_map(Condition::keys).chain(resources)
     }
 
     fn is_public(&self) -> bool {
-        let everyone = self
+        let applies_to_everyone = self
             .principals
             .as_ref()
-            .is_some_and(|principals| principals.inverted || principals.these.contains(&Principal::Everyone));
-        let limits = |condition: &Condition| {
-            let of_caller = matches!(
+            .is_some_and(|principals| principals.inverted || principals.items.contains(&Principal::Everyone));
+
+        let restricts_callers = |condition: &Condition| {
+            let identifies_caller = matches!(
                 condition.key(),
                 Key::SourceIp | Key::PrincipalArn | Key::PrincipalAccount | Key::UserId | Key::KmsKeyId
             );
-            of_caller && condition.is_positive() && condition.is_narrow()
+            identifies_caller && condition.is_positive() && condition.is_narrow()
         };
-        self.effect == Effect::Allow && everyone && !self.conditions.iter().any(limits)
+
+        self.effect == Effect::Allow && applies_to_everyone && !self.conditions.iter().any(restricts_callers)
     }
 }
 
-impl Among<Resource> {
-    /// Whether the ARN is meant. `unresolved` is the answer where a variable without a value would decide.
-    fn match_arn(&self, arn: &str, values: &dyn Values, unresolved: bool) -> bool {
-        let mut verdict = Some(false);
-        for resource in &self.these {
-            // An unknown value is assumed to be the one that is worse for the caller.
+impl MatchList<Resource> {
+    /// Whether the list matches the ARN. If the result depends on a variable without a value, an inverted list returns
+    /// `if_unresolved` and a normal list returns false.
+    fn match_arn(&self, arn: &str, values: &dyn Values, if_unresolved: bool) -> bool {
+        let mut result = Some(false);
+        for resource in &self.items {
+            // If a variable's value is unknown, assume the value that gives the caller less access.
             let is_unknown = resource.keys().any(|key| values.is_unknown(key));
             let matches = if is_unknown {
-                Some(unresolved != self.inverted && resource.may_match(arn))
+                Some(if_unresolved != self.inverted && resource.may_match(arn))
             } else {
                 resource.matches(arn, values)
             };
+
             match matches {
                 Some(true) => return !self.inverted,
                 Some(false) => {}
-                None => verdict = None,
+                None => result = None,
             }
         }
-        match verdict {
+
+        match result {
             Some(_) => self.inverted,
-            None => self.inverted && unresolved,
+            None => self.inverted && if_unresolved,
         }
     }
 }
 
-/// `X` or `NotX`, and whether it is the second. Both together are an error.
-fn one_of<T>(name: &str, these: Option<T>, others: Option<T>) -> Result<Option<(T, bool)>, String> {
-    match (these, others) {
+/// Returns the value of `X` or `NotX`, and whether it was `NotX`. Specifying both is an error.
+fn positive_or_negated<T>(name: &str, positive: Option<T>, negative: Option<T>) -> Result<Option<(T, bool)>, String> {
+    match (positive, negative) {
         (Some(_), Some(_)) => Err(format!("cannot specify both {name} and Not{name}")),
-        (Some(these), None) => Ok(Some((these, false))),
-        (None, Some(others)) => Ok(Some((others, true))),
+        (Some(positive), None) => Ok(Some((positive, false))),
+        (None, Some(negative)) => Ok(Some((negative, true))),
         (None, None) => Ok(None),
     }
 }
 
-/// Only the policy that says who may assume a role can name identity providers.
-fn read_principals(principals: Principals, owner: Owner<'_>) -> Result<Vec<Principal>, String> {
-    let is_trust = owner == Owner::Trust;
+/// Parses the principals of a statement. Only a trust policy may specify identity providers.
+fn parse_principals(principals: Principals, policy_kind: PolicyKind<'_>) -> Result<Vec<Principal>, String> {
+    let is_trust = policy_kind == PolicyKind::Trust;
     let Principals::ByKind(kinds) = principals else { return Ok(vec![Principal::Everyone]) };
-    let mut all = Vec::new();
-    for (kind, Texts(names)) in kinds.0 {
+    let mut parsed = Vec::new();
+    for (kind, StringList(names)) in kinds.0 {
         match kind.as_str() {
             "AWS" => {
-                for (at, name) in names.iter().enumerate() {
-                    // The id behind the name counts.
-                    let has_id = names.get(at + 1).is_some_and(|next| id_behind(name, next).is_some());
+                for (i, name) in names.iter().enumerate() {
+                    // A stored policy has the pair `["ARN","ARN ID"]` for a user or role. Skip the first entry, so that
+                    // only the id is matched.
+                    let has_id = names.get(i + 1).is_some_and(|next| id_from_pair(name, next).is_some());
                     if !has_id {
-                        all.push(Principal::parse(name)?);
+                        parsed.push(Principal::parse(name)?);
                     }
                 }
             }
-            "CanonicalUser" => all.extend(names.into_iter().map(Principal::Canonical)),
-            "Service" if matches!(owner, Owner::Messaging(_)) => {
-                let known = [Notifier::S3, Notifier::Sns];
-                let supported = known.map(Notifier::name).join(" and ");
+            "CanonicalUser" => parsed.extend(names.into_iter().map(Principal::Canonical)),
+            "Service" if matches!(policy_kind, PolicyKind::Messaging(_)) => {
+                let notifiers = [Notifier::S3, Notifier::Sns];
+                let supported = notifiers.map(Notifier::name).join(" and ");
                 for name in names {
-                    let service = known.into_iter().find(|service| service.name() == name).map(Principal::Notifier);
-                    all.push(service.ok_or_else(|| {
+                    let service = notifiers.into_iter().find(|service| service.name() == name).map(Principal::Notifier);
+                    parsed.push(service.ok_or_else(|| {
                         format!("unsupported service {name:?}; this policy supports only {supported}")
                     })?);
                 }
@@ -387,13 +424,13 @@ fn read_principals(principals: Principals, owner: Owner<'_>) -> Result<Vec<Princ
                 Some(other) => {
                     return Err(format!("unsupported service {other:?}; this policy supports only {LOG_DELIVERY}"));
                 }
-                None => all.extend(names.first().map(|_| Principal::LogDelivery)),
+                None => parsed.extend(names.first().map(|_| Principal::LogDelivery)),
             },
             "Service" => match names.iter().find(|name| *name != REPLICATION) {
                 Some(other) => {
                     return Err(format!("unsupported service {other:?}; this policy supports only {REPLICATION}"));
                 }
-                None => all.extend(names.first().map(|_| Principal::Replication)),
+                None => parsed.extend(names.first().map(|_| Principal::Replication)),
             },
             "Federated" if is_trust => {
                 let is_provider =
@@ -403,49 +440,57 @@ fn read_principals(principals: Principals, owner: Owner<'_>) -> Result<Vec<Princ
                         "{other:?} is not an identity provider ARN, such as arn:aws:iam::ACCOUNT:oidc-provider/HOST"
                     ));
                 }
-                all.extend(names.into_iter().map(Principal::Provider));
+                parsed.extend(names.into_iter().map(Principal::Provider));
             }
             other => {
                 return Err(format!(
-                    "unsupported principal type {other}; use AWS, CanonicalUser, Service or, in a trust policy, Federated"
+                    "unsupported principal type {other}; use AWS, CanonicalUser, Service or, in a trust policy, \
+                     Federated"
                 ));
             }
         }
     }
-    if all.is_empty() { Err("Principal is empty".into()) } else { Ok(all) }
+
+    if parsed.is_empty() { Err("Principal is empty".into()) } else { Ok(parsed) }
 }
 
-/// The policy of a bucket is about that bucket only, and each action must fit one of the resources.
-fn check_for_bucket(bucket: &str, actions: &[String], resources: &Among<Resource>) -> Result<(), String> {
-    if let Some(other) = resources.these.iter().find(|resource| !resource.is_in(bucket)) {
-        let own = format!("arn:aws:s3:::{bucket}");
-        return Err(format!("Resource must be {own} or begin with {own}/, but is {}", other.text));
+/// Checks that a bucket policy refers only to its own bucket, and that each action applies to one of the resources.
+fn check_for_bucket(bucket: &str, actions: &[String], resources: &MatchList<Resource>) -> Result<(), String> {
+    if let Some(other) = resources.items.iter().find(|resource| !resource.is_in_bucket(bucket)) {
+        let bucket_arn = format!("arn:aws:s3:::{bucket}");
+        return Err(format!("Resource must be {bucket_arn} or begin with {bucket_arn}/, but is {}", other.text));
     }
-    let fits = |target| resources.inverted || resources.these.iter().any(|resource| resource.suits(target));
+
+    let has_resource_for =
+        |target| resources.inverted || resources.items.iter().any(|resource| resource.supports_target(target));
     for action in actions {
-        if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| fits(target)) {
+        if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| has_resource_for(target)) {
             return Err(format!(
-                "{action} does not apply to any Resource in the statement; object actions require arn:aws:s3:::{bucket}/*"
+                "{action} does not apply to any Resource in the statement; object actions require \
+                 arn:aws:s3:::{bucket}/*"
             ));
         }
     }
+
     Ok(())
 }
 
-/// The policy of a key, queue or topic is about that kind of resource only.
-fn check_for(
-    own: Target,
+/// Checks that the policy of a key, queue or topic refers only to that kind of resource.
+fn check_for_target(
+    expected_target: Target,
     actions: &[String],
-    resources: &Among<Resource>,
-    [noun, expected]: [&str; 2],
+    resources: &MatchList<Resource>,
+    [noun, expected_action]: [&str; 2],
 ) -> Result<(), String> {
-    if let Some(other) = resources.these.iter().find(|resource| !resource.suits(own)) {
+    if let Some(other) = resources.items.iter().find(|resource| !resource.supports_target(expected_target)) {
         return Err(format!("Resource must be * or the ARN of the {noun}, but is {}", other.text));
     }
+
     for action in actions {
-        if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| target == own) {
-            return Err(format!("{action} is not {expected}"));
+        if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| target == expected_target) {
+            return Err(format!("{action} is not {expected_action}"));
         }
     }
+
     Ok(())
 }

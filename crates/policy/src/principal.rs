@@ -1,13 +1,13 @@
-//! The caller of a request, and the principals that a statement names.
+//! The caller of a request, and the principals of policy statements that are matched against it.
 
 use crate::{key::Key, web_identity::WebIdentity};
 use bulkhead_model::AccountId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The name in policies of the service that delivers access logs.
+/// The service principal of access log delivery.
 pub const LOG_DELIVERY: &str = "logging.s3.amazonaws.com";
-/// The service that replicates buckets, as a role's trust policy names it.
+/// The service principal of bucket replication, as it appears in a role's trust policy.
 pub const REPLICATION: &str = "s3.amazonaws.com";
 
 /// A service that sends messages to queues and topics.
@@ -27,14 +27,15 @@ impl Notifier {
     }
 }
 
-/// Who makes a request.
+/// The caller that makes a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
     Anonymous,
-    /// Somebody with a token of an identity provider, who may only assume roles.
+    /// The holder of an identity provider's token, who may only assume roles.
     Web(Arc<WebIdentity>),
-    Known(Identity),
-    /// The cell, when it acts for this account: it delivers access logs or messages, or assumes the role of a replication.
+    Authenticated(Identity),
+    /// The cell itself, acting on behalf of this account to deliver access logs or messages, or to assume a replication
+    /// role.
     Service(AccountId),
 }
 
@@ -42,21 +43,24 @@ impl Caller {
     pub fn account(&self) -> Option<AccountId> {
         match self {
             Self::Anonymous | Self::Web(_) | Self::Service(_) => None,
-            Self::Known(identity) => Some(identity.account()),
+            Self::Authenticated(identity) => Some(identity.account()),
         }
     }
 
     /// The caller's value of a condition key such as `aws:username`.
     pub fn value(&self, key: &Key) -> Option<String> {
         let identity = match (self, key) {
-            (_, Key::ViaAwsService) | (Self::Known(_), Key::PrincipalIsAwsService) => return Some("false".into()),
+            (_, Key::ViaAwsService) | (Self::Authenticated(_), Key::PrincipalIsAwsService) => {
+                return Some("false".into());
+            }
             (Self::Service(_), Key::PrincipalIsAwsService) => return Some("true".into()),
-            (Self::Known(identity), _) => identity,
+            (Self::Authenticated(identity), _) => identity,
             (Self::Anonymous, Key::UserId) => return Some("anonymous".into()),
             (Self::Anonymous, Key::PrincipalType) => return Some("Anonymous".into()),
             (Self::Service(account), Key::SourceAccount) => return Some(account.to_string()),
             (Self::Anonymous | Self::Web(_) | Self::Service(_), _) => return None,
         };
+
         match (key, identity) {
             (Key::PrincipalArn, identity) => Some(identity.principal_arn()),
             (Key::PrincipalAccount, identity) => Some(identity.account().to_string()),
@@ -71,24 +75,25 @@ impl Caller {
     }
 }
 
-/// An authenticated caller. Cells name callers to each other in this form, so its fields stay as they are.
+/// An authenticated caller. Cells send this type to each other, so its fields must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Identity {
-    /// The account itself.
+    /// The account's root user.
     Root(AccountId),
-    /// `path` begins and ends with `/`.
+    /// An IAM user. `path` begins and ends with `/`.
     User { account: AccountId, path: String, name: String, id: String },
-    /// Somebody who has assumed a role.
+    /// A session of an assumed role.
     Session {
         account: AccountId,
         path: String,
         role: String,
-        /// The unique id of the role. `None` if a cell of an older version names the caller: the id follows behind the other fields.
+        /// The unique id of the role. It is transmitted separately after the other fields, and is `None` if the
+        /// identity comes from a cell running an older build.
         #[serde(skip)]
         id: Option<String>,
         session: String,
     },
-    /// Somebody to whom a user or the root user has given credentials.
+    /// A federated user, whose temporary credentials were issued by a user or the root user.
     Federated { account: AccountId, name: String },
 }
 
@@ -102,7 +107,7 @@ impl Identity {
         }
     }
 
-    /// The ARN that names the caller.
+    /// The ARN of the caller.
     pub fn arn(&self) -> String {
         match self {
             Self::Root(account) => format!("arn:aws:iam::{account}:root"),
@@ -114,7 +119,7 @@ impl Identity {
         }
     }
 
-    /// The ARN of the caller's role, if it has one, else its own.
+    /// Returns the ARN of the caller's role for a role session, and the caller's own ARN otherwise.
     pub fn principal_arn(&self) -> String {
         match self {
             Self::Session { account, path, role, .. } => format!("arn:aws:iam::{account}:role{path}{role}"),
@@ -132,7 +137,7 @@ impl Identity {
         }
     }
 
-    /// The unique id of the caller's role, if it has one, else its own.
+    /// Returns the unique id of the caller's role for a role session, and the caller's own id otherwise.
     fn principal_id(&self) -> Option<String> {
         match self {
             Self::Session { id, .. } => id.clone(),
@@ -141,28 +146,29 @@ impl Identity {
     }
 }
 
-/// How a statement names a caller.
+/// How specifically a statement's principal matches a caller, from least to most specific.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Named {
+pub enum PrincipalMatch {
     No,
-    /// By its account. Users of the account also need a policy of their own.
+    /// Matches only the caller's account. Users of the account also need an identity policy that allows the request.
     ByAccount,
-    /// By its own name, that of its role, or as one of all.
-    Itself,
-    /// By the name of this one session of a role. The policy that the session was begun with does not limit what it is allowed so.
+    /// Matches the caller itself, its role, or everyone.
+    Direct,
+    /// Matches this specific session. Access that is granted in this way is not limited by the session policy.
     Session,
 }
 
-/// The principals of a statement.
+/// One principal of a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Principal {
     Everyone,
     Account(AccountId),
     /// The canonical id of an account.
     Canonical(String),
-    /// A user, a role or a session of a role, by name: of an account that another cell serves, or in a policy that an older version has stored.
+    /// A user, a role or a role session, identified by ARN. Used for accounts that another cell serves, and in policies
+    /// that an older build has stored.
     Arn(String),
-    /// The same by its unique id, as [`crate::with_ids`] stores it.
+    /// A user, a role or a role session, identified by the unique id that [`crate::with_ids`] stores.
     Id(String),
     /// Callers with a token of the identity provider with this ARN.
     Provider(String),
@@ -175,10 +181,10 @@ pub enum Principal {
 }
 
 impl Principal {
-    /// Reads a value of `"AWS"`.
+    /// Parses a value of `"AWS"`.
     ///
     /// # Errors
-    /// A message that names the principals that are allowed.
+    /// A message that lists the allowed forms.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text == "*" {
             return Ok(Self::Everyone);
@@ -186,54 +192,65 @@ impl Principal {
         if let Ok(account) = text.parse() {
             return Ok(Self::Account(account));
         }
+
         if text.starts_with("AIDA") || text.starts_with("AROA") {
             return Err(format!(
                 "{text:?} is a unique id; specify the user or role by ARN, or remove the entry if it was deleted"
             ));
         }
-        let wrong = || {
+
+        let invalid = || {
             format!(
-                "{text:?} is not a valid principal; use *, an account id, or an ARN such as \
-                 arn:aws:iam::ACCOUNT:root, arn:aws:iam::ACCOUNT:user/NAME or arn:aws:iam::ACCOUNT:role/NAME"
+                "{text:?} is not a valid principal; use *, an account id, or an ARN such as arn:aws:iam::ACCOUNT:root, \
+                 arn:aws:iam::ACCOUNT:user/NAME or arn:aws:iam::ACCOUNT:role/NAME"
             )
         };
+
         let (service, rest) = match text.strip_prefix("arn:aws:").and_then(|rest| rest.split_once("::")) {
             Some(parts) => parts,
-            None => return Err(wrong()),
+            None => return Err(invalid()),
         };
-        let (account, path) = rest.split_once(':').ok_or_else(wrong)?;
-        let account: AccountId = account.parse().map_err(|_| wrong())?;
+
+        let (account, path) = rest.split_once(':').ok_or_else(invalid)?;
+        let account: AccountId = account.parse().map_err(|_| invalid())?;
         let has_name = |kind: &str| path.strip_prefix(kind).is_some_and(|name| !name.is_empty() && !name.contains('*'));
-        let one = match service {
+        let is_single_identity = match service {
             "iam" if path == "root" => return Ok(Self::Account(account)),
             "iam" => has_name("user/") || has_name("role/"),
             "sts" => has_name("assumed-role/") || has_name("federated-user/"),
             _ => false,
         };
+
         match text.split_once(' ') {
-            _ if !one => Err(wrong()),
+            _ if !is_single_identity => Err(invalid()),
             Some((_, id)) => Ok(Self::Id(id.to_owned())),
             None => Ok(Self::Arn(text.to_owned())),
         }
     }
 
-    /// How this names `caller`.
-    pub fn names(&self, caller: &Caller) -> Named {
+    /// How specifically this principal matches `caller`.
+    pub fn match_caller(&self, caller: &Caller) -> PrincipalMatch {
         if *self == Self::Everyone {
-            return Named::Itself;
+            return PrincipalMatch::Direct;
         }
+
         let identity = match caller {
-            Caller::Known(identity) => identity,
-            Caller::Web(web) if *self == Self::Provider(web.provider.clone()) => return Named::Itself,
-            Caller::Service(_) if matches!(self, Self::LogDelivery | Self::Replication) => return Named::Itself,
-            Caller::Anonymous | Caller::Web(_) | Caller::Service(_) => return Named::No,
+            Caller::Authenticated(identity) => identity,
+            Caller::Web(web) if *self == Self::Provider(web.provider.clone()) => return PrincipalMatch::Direct,
+            Caller::Service(_) if matches!(self, Self::LogDelivery | Self::Replication) => {
+                return PrincipalMatch::Direct;
+            }
+            Caller::Anonymous | Caller::Web(_) | Caller::Service(_) => return PrincipalMatch::No,
         };
+
         match identity {
-            Identity::Session { .. } | Identity::Federated { .. } if self.is_own_name(identity) => Named::Session,
-            _ if self.is_own_name(identity) || self.is_principal(identity) => Named::Itself,
-            Identity::Root(_) if self.is_account(identity) => Named::Itself,
-            _ if self.is_account(identity) => Named::ByAccount,
-            _ => Named::No,
+            Identity::Session { .. } | Identity::Federated { .. } if self.is_identity_itself(identity) => {
+                PrincipalMatch::Session
+            }
+            _ if self.is_identity_itself(identity) || self.is_role_or_identity(identity) => PrincipalMatch::Direct,
+            Identity::Root(_) if self.is_account(identity) => PrincipalMatch::Direct,
+            _ if self.is_account(identity) => PrincipalMatch::ByAccount,
+            _ => PrincipalMatch::No,
         }
     }
 
@@ -253,7 +270,7 @@ impl Principal {
     }
 
     /// Whether this is the ARN or the id of `identity` itself.
-    fn is_own_name(&self, identity: &Identity) -> bool {
+    fn is_identity_itself(&self, identity: &Identity) -> bool {
         match self {
             Self::Arn(arn) => *arn == identity.arn(),
             Self::Id(id) => identity.user_id().as_ref() == Some(id),
@@ -267,8 +284,8 @@ impl Principal {
         }
     }
 
-    /// Whether this is the ARN or the id of the role of `identity`, or its own if it has no role.
-    fn is_principal(&self, identity: &Identity) -> bool {
+    /// Whether this is the ARN or the id of the role of `identity`, or of `identity` itself if it has no role.
+    fn is_role_or_identity(&self, identity: &Identity) -> bool {
         match self {
             Self::Arn(arn) => *arn == identity.principal_arn(),
             Self::Id(id) => identity.principal_id().as_ref() == Some(id),
@@ -283,17 +300,24 @@ impl Principal {
     }
 }
 
-/// Whether a `NotPrincipal` spares `caller`. Every name that the caller has must be in it: its own, its role's and its account's.
-pub fn spares(principals: &[Principal], caller: &Caller) -> bool {
+/// Whether a `NotPrincipal` list exempts `caller`. It must list the caller itself, its role if it has one, and its
+/// account.
+pub fn exempts(principals: &[Principal], caller: &Caller) -> bool {
     if principals.contains(&Principal::Everyone) {
         return true;
     }
-    let Caller::Known(identity) = caller else {
-        return matches!(caller, Caller::Service(_)) && principals.iter().any(|one| one.names(caller) == Named::Itself);
+
+    let Caller::Authenticated(identity) = caller else {
+        return matches!(caller, Caller::Service(_))
+            && principals.iter().any(|principal| principal.match_caller(caller) == PrincipalMatch::Direct);
     };
-    let has = |is_meant: fn(&Principal, &Identity) -> bool| principals.iter().any(|one| is_meant(one, identity));
-    let is_named = || has(Principal::is_own_name) && has(Principal::is_principal);
-    has(Principal::is_account) && (matches!(identity, Identity::Root(_)) || is_named())
+
+    let any_principal = |predicate: fn(&Principal, &Identity) -> bool| {
+        principals.iter().any(|principal| predicate(principal, identity))
+    };
+    let lists_identity =
+        || any_principal(Principal::is_identity_itself) && any_principal(Principal::is_role_or_identity);
+    any_principal(Principal::is_account) && (matches!(identity, Identity::Root(_)) || lists_identity())
 }
 
 #[cfg(test)]
@@ -305,78 +329,98 @@ mod tests {
     }
 
     fn bob() -> Caller {
-        Caller::Known(Identity::User { account: account(0), path: "/".into(), name: "bob".into(), id: "AIDA".into() })
+        Caller::Authenticated(Identity::User {
+            account: account(0),
+            path: "/".into(),
+            name: "bob".into(),
+            id: "AIDA".into(),
+        })
     }
 
     #[test]
-    fn a_user_is_named_by_its_arn_its_id_or_its_account() {
+    fn user_matches_by_arn_id_or_account() {
         for (text, expected) in [
-            ("*", Named::Itself),
-            ("100000000000", Named::ByAccount),
-            ("arn:aws:iam::100000000000:root", Named::ByAccount),
-            ("arn:aws:iam::100000000000:user/bob", Named::Itself),
-            ("arn:aws:iam::100000000000:user/bo", Named::No),
-            ("arn:aws:iam::100000000000:user/old AIDA", Named::Itself),
-            ("arn:aws:iam::100000000000:user/bob AIDA2", Named::No),
-            ("arn:aws:iam::100000000001:root", Named::No),
+            ("*", PrincipalMatch::Direct),
+            ("100000000000", PrincipalMatch::ByAccount),
+            ("arn:aws:iam::100000000000:root", PrincipalMatch::ByAccount),
+            ("arn:aws:iam::100000000000:user/bob", PrincipalMatch::Direct),
+            ("arn:aws:iam::100000000000:user/bo", PrincipalMatch::No),
+            ("arn:aws:iam::100000000000:user/old AIDA", PrincipalMatch::Direct),
+            ("arn:aws:iam::100000000000:user/bob AIDA2", PrincipalMatch::No),
+            ("arn:aws:iam::100000000001:root", PrincipalMatch::No),
         ] {
-            assert_eq!(Principal::parse(text).expect(text).names(&bob()), expected, "{text}");
+            assert_eq!(Principal::parse(text).expect(text).match_caller(&bob()), expected, "{text}");
         }
-        for wrong in
+
+        for invalid in
             ["bob", "arn:aws:iam::100000000000:user/*", "arn:aws:iam::1:root", "arn:aws:iam::100000000000:group/a"]
         {
-            assert!(Principal::parse(wrong).is_err(), "{wrong}");
+            assert!(Principal::parse(invalid).is_err(), "{invalid}");
         }
-        assert_eq!(Principal::Account(account(0)).names(&Caller::Anonymous), Named::No);
+
+        assert_eq!(Principal::Account(account(0)).match_caller(&Caller::Anonymous), PrincipalMatch::No);
     }
 
     #[test]
-    fn a_session_is_named_by_its_role_or_by_itself() {
-        let session = Caller::Known(Identity::Session {
+    fn session_matches_by_role_or_session_name() {
+        let session = Caller::Authenticated(Identity::Session {
             account: account(0),
             path: "/app/".into(),
             role: "reader".into(),
             id: Some("AROA1".into()),
             session: "s1".into(),
         });
+
         assert_eq!(session.value(&Key::UserId).as_deref(), Some("AROA1:s1"));
         for (name, expected) in [
-            ("arn:aws:iam::100000000000:role/app/reader", Named::Itself),
-            ("arn:aws:iam::100000000000:role/old AROA1", Named::Itself),
-            ("arn:aws:iam::100000000000:role/app/reader AROA2", Named::No),
-            ("arn:aws:sts::100000000000:assumed-role/reader/s1", Named::Session),
-            ("arn:aws:sts::100000000000:assumed-role/old/s1 AROA1:s1", Named::Session),
-            ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA2:s1", Named::No),
-            ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA1:s2", Named::No),
+            ("arn:aws:iam::100000000000:role/app/reader", PrincipalMatch::Direct),
+            ("arn:aws:iam::100000000000:role/old AROA1", PrincipalMatch::Direct),
+            ("arn:aws:iam::100000000000:role/app/reader AROA2", PrincipalMatch::No),
+            ("arn:aws:sts::100000000000:assumed-role/reader/s1", PrincipalMatch::Session),
+            ("arn:aws:sts::100000000000:assumed-role/old/s1 AROA1:s1", PrincipalMatch::Session),
+            ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA2:s1", PrincipalMatch::No),
+            ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA1:s2", PrincipalMatch::No),
         ] {
-            assert_eq!(Principal::parse(name).expect(name).names(&session), expected, "{name}");
+            assert_eq!(Principal::parse(name).expect(name).match_caller(&session), expected, "{name}");
         }
     }
 
     #[test]
-    fn a_federated_user_and_the_holder_of_a_token_are_named_by_their_own_arns() {
-        let federated = Caller::Known(Identity::Federated { account: account(0), name: "page".into() });
+    fn federated_user_and_web_identity_match_their_own_arns() {
+        let federated = Caller::Authenticated(Identity::Federated { account: account(0), name: "page".into() });
         let provider = "arn:aws:iam::100000000000:oidc-provider/token.example.org".to_owned();
         let web = Caller::Web(Arc::new(WebIdentity { provider: provider.clone(), claims: Vec::new() }));
-        for (principal, of_user, of_web) in [
-            (Principal::parse("arn:aws:sts::100000000000:federated-user/page"), Named::Session, Named::No),
-            (Principal::parse("arn:aws:sts::100000000000:federated-user/other"), Named::No, Named::No),
-            (Principal::parse("100000000000"), Named::ByAccount, Named::No),
-            (Principal::parse("*"), Named::Itself, Named::Itself),
-            (Ok(Principal::Provider(provider.clone())), Named::No, Named::Itself),
-            (Ok(Principal::Provider(format!("{provider}/a"))), Named::No, Named::No),
+        for (principal, expected_for_user, expected_for_web) in [
+            (
+                Principal::parse("arn:aws:sts::100000000000:federated-user/page"),
+                PrincipalMatch::Session,
+                PrincipalMatch::No,
+            ),
+            (
+                Principal::parse("arn:aws:sts::100000000000:federated-user/other"),
+                PrincipalMatch::No,
+                PrincipalMatch::No,
+            ),
+            (Principal::parse("100000000000"), PrincipalMatch::ByAccount, PrincipalMatch::No),
+            (Principal::parse("*"), PrincipalMatch::Direct, PrincipalMatch::Direct),
+            (Ok(Principal::Provider(provider.clone())), PrincipalMatch::No, PrincipalMatch::Direct),
+            (Ok(Principal::Provider(format!("{provider}/a"))), PrincipalMatch::No, PrincipalMatch::No),
         ] {
             let principal = principal.expect("a principal");
-            assert_eq!((principal.names(&federated), principal.names(&web)), (of_user, of_web), "{principal:?}");
+            assert_eq!(
+                (principal.match_caller(&federated), principal.match_caller(&web)),
+                (expected_for_user, expected_for_web),
+                "{principal:?}"
+            );
         }
     }
 
     #[test]
-    fn not_principal_spares_a_user_only_together_with_its_account() {
+    fn not_principal_exempts_user_only_together_with_its_account() {
         let user = Principal::Arn("arn:aws:iam::100000000000:user/bob".into());
         let root = Principal::Account(account(0));
-        assert!(!spares(std::slice::from_ref(&user), &bob()) && !spares(std::slice::from_ref(&root), &bob()));
-        assert!(spares(&[user, root.clone()], &bob()));
-        assert!(spares(&[root], &Caller::Known(Identity::Root(account(0)))));
+        assert!(!exempts(std::slice::from_ref(&user), &bob()) && !exempts(std::slice::from_ref(&root), &bob()));
+        assert!(exempts(&[user, root.clone()], &bob()));
+        assert!(exempts(&[root], &Caller::Authenticated(Identity::Root(account(0)))));
     }
 }

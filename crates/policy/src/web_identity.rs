@@ -1,10 +1,10 @@
-//! Somebody for whom an identity provider (OpenID Connect) vouches.
+//! A caller that was authenticated by an OpenID Connect identity provider.
 
 use crate::key::Key;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// What the token of an identity provider says.
+/// The provider and the claims of a verified token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebIdentity {
     /// The ARN of the provider, which ends with its URL without `https://`.
@@ -13,16 +13,16 @@ pub struct WebIdentity {
     pub claims: Vec<(String, Vec<String>)>,
 }
 
-/// The claims that policies of the session can ask for too.
-const OF_SESSIONS: [&str; 3] = ["amr", "aud", "sub"];
-/// The length at which [`WebIdentity::person`] truncates a claim. OpenID Connect limits `sub` to this length.
+/// The claims that remain available to policies after the role is assumed.
+const SESSION_CLAIMS: [&str; 3] = ["amr", "aud", "sub"];
+/// The length at which [`WebIdentity::audit_subject`] truncates a claim. OpenID Connect limits `sub` to this length.
 const CLAIM_CHARACTERS_MAX: usize = 255;
 
 impl WebIdentity {
     /// The first value of a claim.
     pub fn claim(&self, name: &str) -> Option<&str> {
-        let found = self.claims.iter().find(|(known, _)| known == name);
-        found.and_then(|(_, values)| values.first()).map(String::as_str)
+        let entry = self.claims.iter().find(|(claim_name, _)| claim_name == name);
+        entry.and_then(|(_, values)| values.first()).map(String::as_str)
     }
 
     /// The provider's URL without its scheme.
@@ -33,11 +33,11 @@ impl WebIdentity {
     /// Identifies the token's subject in the audit trail: `iss=id.example.org sub=4711 email=analyst@example.org`.
     ///
     /// Many providers let users enter any email address, so an address appears only if the provider has verified it.
-    pub fn person(&self) -> String {
+    pub fn audit_subject(&self) -> String {
         let has_email = self.claim("email_verified") == Some("true") && self.claim("email").is_some();
         let field = |name| {
             let value: String = self.claim(name)?.chars().take(CLAIM_CHARACTERS_MAX).collect();
-            // A value must not be able to imitate another field.
+            // Escape `=`, so that a value cannot imitate another field.
             Some(format!(" {name}={}", value.replace('=', "%3D")))
         };
         let names = ["sub", if has_email { "email" } else { "preferred_username" }];
@@ -47,16 +47,17 @@ impl WebIdentity {
     /// The values of a condition key such as `token.example.org:sub`.
     pub fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let Key::Claim { issuer, claim } = key else { return Vec::new() };
-        let own = self.issuer();
-        let is_asked = |(name, _): &&(String, Vec<String>)| own.eq_ignore_ascii_case(issuer) && name == claim;
-        let found = self.claims.iter().find(is_asked);
-        found.into_iter().flat_map(|(_, values)| values).map(|value| value.as_str().into()).collect()
+        let own_issuer = self.issuer();
+        let is_requested =
+            |(name, _): &&(String, Vec<String>)| own_issuer.eq_ignore_ascii_case(issuer) && name == claim;
+        let entry = self.claims.iter().find(is_requested);
+        entry.into_iter().flat_map(|(_, values)| values).map(|value| value.as_str().into()).collect()
     }
 
-    /// The same without the claims that only the trust policy of a role can ask for.
+    /// Returns a copy without the claims that are available only to a role's trust policy.
     #[must_use]
-    pub fn of_session(&self) -> Self {
-        let claims = self.claims.iter().filter(|(name, _)| OF_SESSIONS.contains(&name.as_str()));
+    pub fn for_session(&self) -> Self {
+        let claims = self.claims.iter().filter(|(name, _)| SESSION_CLAIMS.contains(&name.as_str()));
         Self { provider: self.provider.clone(), claims: claims.cloned().collect() }
     }
 }

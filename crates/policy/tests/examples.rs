@@ -1,6 +1,8 @@
-//! Decisions about the examples that the documentation of IAM and S3 gives, in `examples.json`, and the rule that a denial always wins.
+//! Tests policy evaluation against the examples from the IAM and S3 documentation in `examples.json`, and tests that a
+//! denial always wins.
 //!
-//! A line there is `CALLER ACTION RESOURCE KEY=VALUE…: yes`. The bucket and the users belong to the first account.
+//! Each case in that file has the form `CALLER ACTION RESOURCE KEY=VALUE…: yes`. The bucket and the users belong to the
+//! account `OWNER`.
 
 use bulkhead_model::AccountId;
 use bulkhead_policy::{Caller, Identity, Key, NoValues, Policies, Policy, Reason, Request, Values, decide, may_assume};
@@ -11,14 +13,16 @@ const OWNER: &str = "111122223333";
 
 #[derive(serde::Deserialize)]
 struct Example {
-    about: String,
+    #[serde(rename = "about")]
+    description: String,
     #[serde(default)]
     identity: Vec<serde_json::Value>,
     bucket: Option<serde_json::Value>,
-    asks: Vec<String>,
+    #[serde(rename = "asks")]
+    cases: Vec<String>,
 }
 
-struct Asked {
+struct TestCase {
     caller: Caller,
     action: String,
     resource: String,
@@ -26,17 +30,17 @@ struct Asked {
     allowed: bool,
 }
 
-impl Values for Asked {
+impl Values for TestCase {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        self.values.iter().filter(|(known, _)| known == key).map(|(_, value)| value.as_str().into()).collect()
+        self.values.iter().filter(|(candidate, _)| candidate == key).map(|(_, value)| value.as_str().into()).collect()
     }
 }
 
-fn caller(text: &str) -> Caller {
+fn parse_caller(text: &str) -> Caller {
     let Some((account, rest)) = text.split_once(':') else { return Caller::Anonymous };
     let account: AccountId = account.parse().expect("an account");
     let path = "/".to_owned();
-    Caller::Known(match rest.split('/').collect::<Vec<_>>()[..] {
+    Caller::Authenticated(match rest.split('/').collect::<Vec<_>>()[..] {
         ["user", name] => Identity::User { account, path, name: name.into(), id: format!("AIDA{name}") },
         ["role", role, session] => {
             let id = Some(format!("AROA{role}"));
@@ -46,203 +50,221 @@ fn caller(text: &str) -> Caller {
     })
 }
 
-fn asked(line: &str) -> Asked {
-    let (question, answer) = line.rsplit_once(": ").expect("an answer");
-    let mut words = question.split(' ');
-    let mut next = || words.next().expect("a caller, an action and a resource");
-    let who = next();
-    let action = next();
-    let resource = next();
-    let caller = caller(who);
+fn parse_case(line: &str) -> TestCase {
+    let (request_text, expected_text) = line.rsplit_once(": ").expect("the line ends with the expected result");
+    let mut words = request_text.split(' ');
+    let mut next_word = || words.next().expect("a caller, an action and a resource");
+    let caller_text = next_word();
+    let action = next_word();
+    let resource = next_word();
+    let caller = parse_caller(caller_text);
     let resource = match action.split_once(':') {
         Some(("s3", _)) => format!("arn:aws:s3:::{resource}"),
         _ => format!("arn:aws:iam::{OWNER}:{resource}"),
     };
+
     let mut values: Vec<_> = words
         .map(|word| {
             let (key, value) = word.split_once('=').expect("key=value");
             (Key::parse(key).expect(key), value.to_owned())
         })
         .collect();
-    if let Caller::Known(identity) = &caller {
+
+    if let Caller::Authenticated(identity) = &caller {
         values.push((Key::PrincipalArn, identity.principal_arn()));
         values.push((Key::PrincipalAccount, identity.account().to_string()));
         if let Identity::User { name, .. } = identity {
             values.push((Key::Username, name.clone()));
         }
     }
-    Asked { caller, action: action.into(), resource, values, allowed: answer == "yes" }
+
+    TestCase { caller, action: action.into(), resource, values, allowed: expected_text == "yes" }
 }
 
 fn examples() -> Vec<Example> {
     serde_json::from_str(include_str!("examples.json")).expect("examples")
 }
 
-fn bucket_policy(example: &Example, first: &Asked) -> Option<Policy> {
-    let bucket = first.resource.trim_start_matches("arn:aws:s3:::").split('/').next().unwrap_or_default();
+fn bucket_policy(example: &Example, case: &TestCase) -> Option<Policy> {
+    let bucket = case.resource.trim_start_matches("arn:aws:s3:::").split('/').next().unwrap_or_default();
     let policy = example.bucket.as_ref()?.to_string();
-    Some(Policy::of_bucket(&policy, bucket).unwrap_or_else(|error| panic!("{}: {error}", example.about)))
+    Some(Policy::for_bucket(&policy, bucket).unwrap_or_else(|error| panic!("{}: {error}", example.description)))
 }
 
-fn allowed(asked: &Asked, identity: &[&Policy], resource: Option<&Policy>) -> (bool, Reason) {
-    let Asked { caller, action, resource: arn, .. } = asked;
+fn evaluate(case: &TestCase, identity: &[&Policy], resource: Option<&Policy>) -> (bool, Reason) {
+    let TestCase { caller, action, resource: arn, .. } = case;
     let owner = OWNER.parse().expect("an account");
-    let request = Request { caller, action, resource: arn, owner, values: asked };
+    let request = Request { caller, action, resource: arn, owner, values: case };
     let decision = decide(&request, Policies { identity, session: None, resource });
     (decision.allowed, decision.reason)
 }
 
 #[test]
-fn the_documented_examples_are_decided_as_documented() {
-    let mut decisions = 0;
+fn documented_examples_produce_documented_decisions() {
+    let mut decision_count = 0;
     for example in examples() {
-        let identity: Vec<_> = example.identity.iter().map(|policy| Policy::of_identity(&policy.to_string())).collect();
-        let identity: Vec<Policy> = identity.into_iter().collect::<Result<_, _>>().expect(&example.about);
-        for line in &example.asks {
-            let asked = asked(line);
-            let bucket = bucket_policy(&example, &asked);
-            let (found, reason) = allowed(&asked, &identity.iter().collect::<Vec<_>>(), bucket.as_ref());
-            assert_eq!(found, asked.allowed, "{}: {line}: {reason:?}", example.about);
-            decisions += 1;
+        let identity: Vec<_> =
+            example.identity.iter().map(|policy| Policy::for_identity(&policy.to_string())).collect();
+        let identity: Vec<Policy> = identity.into_iter().collect::<Result<_, _>>().expect(&example.description);
+        for line in &example.cases {
+            let case = parse_case(line);
+            let bucket = bucket_policy(&example, &case);
+            let (is_allowed, reason) = evaluate(&case, &identity.iter().collect::<Vec<_>>(), bucket.as_ref());
+            assert_eq!(is_allowed, case.allowed, "{}: {line}: {reason:?}", example.description);
+            decision_count += 1;
         }
     }
-    assert!(decisions >= 150, "{decisions} decisions");
+
+    assert!(decision_count >= 150, "{decision_count} decisions");
 }
 
-/// A policy of one user, with the effects and actions of its statements.
+/// Builds an identity policy. Each statement is given as whether it denies, an action index and a resource index.
 fn policy(statements: &[(bool, usize, usize)]) -> Option<Policy> {
     const ACTIONS: [&str; 5] = ["s3:GetObject", "s3:Get*", "s3:PutObject", "s3:*", "*"];
     const RESOURCES: [&str; 5] =
         ["*", "arn:aws:s3:::b/*", "arn:aws:s3:::b/a", "arn:aws:s3:::b/${aws:username}/*", "arn:aws:s3:::c/*"];
+
     let statements: Vec<String> = statements
         .iter()
-        .map(|(denies, action, resource)| {
-            let effect = if *denies { "Deny" } else { "Allow" };
+        .map(|(is_denial, action, resource)| {
+            let effect = if *is_denial { "Deny" } else { "Allow" };
             let action = ACTIONS[*action];
             let resource = RESOURCES[*resource];
             format!(r#"{{"Effect": "{effect}", "Action": "{action}", "Resource": "{resource}"}}"#)
         })
         .collect();
+
     let document = format!(r#"{{"Version": "2012-10-17", "Statement": [{}]}}"#, statements.join(", "));
-    (!statements.is_empty()).then(|| Policy::of_identity(&document).expect("valid"))
+    (!statements.is_empty()).then(|| Policy::for_identity(&document).expect("valid"))
 }
 
 proptest! {
     #[test]
-    fn a_denial_always_wins_and_another_one_never_allows(
+    fn denial_always_wins_and_never_grants_access(
         statements in proptest::collection::vec((any::<bool>(), 0..5_usize, 0..5_usize), 1..6),
         denial in (0..5_usize, 0..5_usize),
         line in 0..6_usize,
     ) {
         let lines = ["s3:GetObject b/a", "s3:GetObject b/bob/x", "s3:PutObject b/a", "s3:GetObject c/x", "s3:ListBucket b", "s3:DeleteObject c/x"];
-        let asked = asked(&format!("{OWNER}:user/bob {}: no", lines[line]));
-        let without = policy(&statements).expect("statements");
-        let added = policy(&[(true, denial.0, denial.1)]).expect("a statement");
-        let (before, _) = allowed(&asked, &[&without], None);
-        let (after, reason) = allowed(&asked, &[&without, &added], None);
-        prop_assert!(before || !after, "a denial allowed it: {reason:?}");
+        let case = parse_case(&format!("{OWNER}:user/bob {}: no", lines[line]));
+        let base_policy = policy(&statements).expect("statements");
+        let deny_policy = policy(&[(true, denial.0, denial.1)]).expect("a statement");
+        let (allowed_before, _) = evaluate(&case, &[&base_policy], None);
+        let (allowed_after, reason) = evaluate(&case, &[&base_policy, &deny_policy], None);
+        prop_assert!(allowed_before || !allowed_after, "a denial allowed it: {reason:?}");
 
-        let same = policy(&[(false, denial.0, denial.1)]).expect("a statement");
-        let (is_meant, _) = allowed(&asked, &[&same], None);
-        prop_assert!(!is_meant || !after, "a denial was overruled: {reason:?}");
-        let (last, _) = allowed(&asked, &[&added, &without], None);
-        prop_assert_eq!(last, after, "the order counts");
+        let allow_policy = policy(&[(false, denial.0, denial.1)]).expect("a statement");
+        let (denial_applies, _) = evaluate(&case, &[&allow_policy], None);
+        prop_assert!(!denial_applies || !allowed_after, "a denial was overruled: {reason:?}");
+        let (allowed_reordered, _) = evaluate(&case, &[&deny_policy, &base_policy], None);
+        prop_assert_eq!(allowed_reordered, allowed_after, "the order counts");
     }
 }
 
 #[test]
-fn a_session_may_do_only_what_its_own_policy_allows_too() {
-    let of = |statements: &[(bool, usize, usize)]| policy(statements).expect("statements");
-    let read = of(&[(false, 0, 1)]);
-    let all = of(&[(false, 3, 0)]);
-    let others = of(&[(false, 3, 0), (true, 3, 2)]);
+fn session_is_limited_by_its_session_policy() {
+    let make_policy = |statements: &[(bool, usize, usize)]| policy(statements).expect("statements");
+    let allow_read = make_policy(&[(false, 0, 1)]);
+    let allow_all = make_policy(&[(false, 3, 0)]);
+    let deny_one_key = make_policy(&[(false, 3, 0), (true, 3, 2)]);
     let bucket = r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}"#;
-    let bucket = Policy::of_bucket(bucket, "b").expect("valid");
+    let bucket = Policy::for_bucket(bucket, "b").expect("valid");
+
     for (role, session, line, expected) in [
-        (&all, &read, "s3:GetObject b/a", true),
-        (&all, &read, "s3:PutObject b/a", false),
-        (&read, &all, "s3:PutObject c/a", false),
-        (&all, &others, "s3:GetObject b/a", false),
-        (&all, &others, "s3:GetObject b/x", true),
+        (&allow_all, &allow_read, "s3:GetObject b/a", true),
+        (&allow_all, &allow_read, "s3:PutObject b/a", false),
+        (&allow_read, &allow_all, "s3:PutObject c/a", false),
+        (&allow_all, &deny_one_key, "s3:GetObject b/a", false),
+        (&allow_all, &deny_one_key, "s3:GetObject b/x", true),
     ] {
-        let asked = asked(&format!("{OWNER}:role/r/s1 {line}: no"));
-        let Asked { caller, action, resource, .. } = &asked;
-        let request = Request { caller, action, resource, owner: OWNER.parse().expect("an account"), values: &asked };
+        let case = parse_case(&format!("{OWNER}:role/r/s1 {line}: no"));
+        let TestCase { caller, action, resource, .. } = &case;
+        let request = Request { caller, action, resource, owner: OWNER.parse().expect("an account"), values: &case };
         for bucket in [None, Some(&bucket)] {
-            let found = decide(&request, Policies { identity: &[role], session: Some(session), resource: bucket });
-            assert_eq!(found.allowed, expected, "{line}: {:?}", found.reason);
+            let decision = decide(&request, Policies { identity: &[role], session: Some(session), resource: bucket });
+            assert_eq!(decision.allowed, expected, "{line}: {:?}", decision.reason);
         }
     }
 }
 
 #[test]
-fn the_policy_of_a_session_does_not_limit_what_a_bucket_allows_to_this_session_by_name() {
-    let of = |statement: (bool, usize, usize)| policy(&[statement]).expect("a statement");
-    let elsewhere = of((false, 3, 4));
-    let not_here = policy(&[(false, 3, 4), (true, 3, 1)]).expect("statements");
-    let asked = asked(&format!("{OWNER}:role/r/s1 s3:GetObject b/a: no"));
-    let Asked { caller, action, resource, .. } = &asked;
+fn session_policy_does_not_limit_direct_bucket_grant_to_session() {
+    let make_policy = |statement: (bool, usize, usize)| policy(&[statement]).expect("a statement");
+    let allow_other_bucket = make_policy((false, 3, 4));
+    let deny_this_bucket = policy(&[(false, 3, 4), (true, 3, 1)]).expect("statements");
+    let case = parse_case(&format!("{OWNER}:role/r/s1 s3:GetObject b/a: no"));
+    let TestCase { caller, action, resource, .. } = &case;
+
     for (name, session, owner, expected) in [
-        ("sts::111122223333:assumed-role/r/s1", &elsewhere, OWNER, true),
-        ("sts::111122223333:assumed-role/r/s1", &not_here, OWNER, false),
-        ("sts::111122223333:assumed-role/r/s1", &elsewhere, "444455556666", false),
-        ("sts::111122223333:assumed-role/r/s2", &elsewhere, OWNER, false),
-        ("iam::111122223333:role/r", &elsewhere, OWNER, false),
+        ("sts::111122223333:assumed-role/r/s1", &allow_other_bucket, OWNER, true),
+        ("sts::111122223333:assumed-role/r/s1", &deny_this_bucket, OWNER, false),
+        ("sts::111122223333:assumed-role/r/s1", &allow_other_bucket, "444455556666", false),
+        ("sts::111122223333:assumed-role/r/s2", &allow_other_bucket, OWNER, false),
+        ("iam::111122223333:role/r", &allow_other_bucket, OWNER, false),
     ] {
         let bucket = format!(
             r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"arn:aws:{name}"}},"Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}}}"#
         );
-        let bucket = Policy::of_bucket(&bucket, "b").expect("valid");
-        let request = Request { caller, action, resource, owner: owner.parse().expect("an account"), values: &asked };
-        let found = decide(&request, Policies { identity: &[], session: Some(session), resource: Some(&bucket) });
-        assert_eq!(found.allowed, expected, "{name} {owner}: {:?}", found.reason);
+        let bucket = Policy::for_bucket(&bucket, "b").expect("valid");
+        let request = Request { caller, action, resource, owner: owner.parse().expect("an account"), values: &case };
+        let decision = decide(&request, Policies { identity: &[], session: Some(session), resource: Some(&bucket) });
+        assert_eq!(decision.allowed, expected, "{name} {owner}: {:?}", decision.reason);
     }
 }
 
 #[test]
-fn a_role_is_assumed_by_those_it_trusts() {
-    let statement = |effect: &str, more: &str| {
-        format!(r#"{{"Statement":{{"Effect":"{effect}","Action":"sts:AssumeRole"{more}}}}}"#)
+fn role_can_be_assumed_only_by_trusted_principals() {
+    let statement = |effect: &str, extra_fields: &str| {
+        format!(r#"{{"Statement":{{"Effect":"{effect}","Action":"sts:AssumeRole"{extra_fields}}}}}"#)
     };
-    let trust = |who: &str| statement("Allow", &format!(r#","Principal":{{"AWS":"{who}"}}"#));
-    let own = |effect: &str| Policy::of_identity(&statement(effect, r#","Resource":"*""#)).expect("valid");
-    let may = own("Allow");
-    let may_not = own("Deny");
+    let trust = |principal: &str| statement("Allow", &format!(r#","Principal":{{"AWS":"{principal}"}}"#));
+    let identity_policy_with =
+        |effect: &str| Policy::for_identity(&statement(effect, r#","Resource":"*""#)).expect("valid");
+    let allow_assume = identity_policy_with("Allow");
+    let deny_assume = identity_policy_with("Deny");
     let bob = "arn:aws:iam::100000000000:user/bob";
     let account = "100000000000";
-    for (who, trusted, own, expected) in [
+
+    for (caller_text, trusted_principal, identity_policy, expected) in [
         ("100000000000:user/bob", bob, None, true),
-        ("100000000000:user/bob", bob, Some(&may_not), false),
-        ("100000000000:user/eve", bob, Some(&may), false),
+        ("100000000000:user/bob", bob, Some(&deny_assume), false),
+        ("100000000000:user/eve", bob, Some(&allow_assume), false),
         ("100000000000:user/bob", account, None, false),
-        ("100000000000:user/bob", account, Some(&may), true),
+        ("100000000000:user/bob", account, Some(&allow_assume), true),
         ("100000000000:root", account, None, true),
         ("100000000000:root", bob, None, false),
         ("100000000001:root", account, None, false),
     ] {
-        let trust = Policy::of_trust(&trust(trusted)).expect("valid");
-        assert_eq!(assumes(who, own, Some(&trust)), expected, "{who} {trusted}");
-        assert!(!assumes(who, own, None), "there is no such role");
+        let trust = Policy::for_trust(&trust(trusted_principal)).expect("valid");
+        assert_eq!(
+            can_assume(caller_text, identity_policy, Some(&trust)),
+            expected,
+            "{caller_text} {trusted_principal}"
+        );
+        assert!(!can_assume(caller_text, identity_policy, None), "a role without a trust policy cannot be assumed");
     }
 
-    // Such a policy is refused now, and a stored one trusts nobody by name.
-    let others = statement("Allow", r#","NotPrincipal":{"AWS":"arn:aws:iam::100000000000:user/eve"}"#);
-    let others = Policy::of_trust(&others).expect("older versions have stored it");
-    assert!(others.check_new().is_err_and(|error| error.to_string().contains("NotPrincipal")));
-    for (who, own, expected) in [
+    // A new policy with `NotPrincipal` is rejected, and a stored one trusts only the caller's account.
+    let not_principal_policy = statement("Allow", r#","NotPrincipal":{"AWS":"arn:aws:iam::100000000000:user/eve"}"#);
+    let not_principal_policy =
+        Policy::for_trust(&not_principal_policy).expect("policies stored by older builds still parse");
+    assert!(not_principal_policy.check_new().is_err_and(|error| error.to_string().contains("NotPrincipal")));
+
+    for (caller_text, identity_policy, expected) in [
         ("100000000000:user/bob", None, false),
-        ("100000000000:user/bob", Some(&may), true),
+        ("100000000000:user/bob", Some(&allow_assume), true),
         ("100000000000:root", None, true),
     ] {
-        assert_eq!(assumes(who, own, Some(&others)), expected, "{who}");
+        assert_eq!(can_assume(caller_text, identity_policy, Some(&not_principal_policy)), expected, "{caller_text}");
     }
 }
 
-/// Whether `who` may assume a role of the first account.
-fn assumes(who: &str, own: Option<&Policy>, trust: Option<&Policy>) -> bool {
+/// Whether the caller may assume a role of the account 100000000000.
+fn can_assume(caller_text: &str, identity_policy: Option<&Policy>, trust: Option<&Policy>) -> bool {
     let owner = "100000000000".parse().expect("an account");
     let resource = "arn:aws:iam::100000000000:role/r";
-    let request = Request { caller: &caller(who), action: "sts:AssumeRole", resource, owner, values: &NoValues };
-    let own: Vec<&Policy> = own.into_iter().collect();
-    may_assume(&request, Policies { identity: &own, session: None, resource: trust })
+    let request =
+        Request { caller: &parse_caller(caller_text), action: "sts:AssumeRole", resource, owner, values: &NoValues };
+    let identity_policies: Vec<&Policy> = identity_policy.into_iter().collect();
+    may_assume(&request, Policies { identity: &identity_policies, session: None, resource: trust })
 }

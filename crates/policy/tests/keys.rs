@@ -1,4 +1,4 @@
-//! Policies of keys of KMS, and what other policies may say about keys.
+//! Tests of KMS key policies, and of KMS actions and resources in other policies.
 
 use bulkhead_model::AccountId;
 use bulkhead_policy::{Caller, Identity, NoValues, Policies, Policy, Request, decide_for_key};
@@ -10,79 +10,101 @@ fn account(id: u64) -> AccountId {
     AccountId::new(id).expect("in range")
 }
 
-fn user(of: u64) -> Caller {
-    Caller::Known(Identity::User { account: account(of), path: "/".into(), name: "bob".into(), id: "AIDA".into() })
+fn user(account_id: u64) -> Caller {
+    Caller::Authenticated(Identity::User {
+        account: account(account_id),
+        path: "/".into(),
+        name: "bob".into(),
+        id: "AIDA".into(),
+    })
 }
 
 fn statement(effect: &str, principal: &str) -> String {
     format!(r#"{{"Effect":"{effect}","Principal":{{"AWS":"{principal}"}},"Action":"kms:*","Resource":"*"}}"#)
 }
 
-/// Whether `caller` may decrypt. `own` is the effect of its own policy, if it has one.
-fn allows(statements: &[String], caller: &Caller, own: Option<&str>) -> bool {
-    let key = Policy::of_key(&format!(r#"{{"Statement":[{}]}}"#, statements.join(","))).expect("valid");
-    let own = own.map(|effect| {
+/// Returns whether `caller` may decrypt under a key policy made of `statements`. `identity_effect` is the effect of the
+/// caller's identity policy, if it has one.
+fn allows(statements: &[String], caller: &Caller, identity_effect: Option<&str>) -> bool {
+    let key_policy = Policy::for_key(&format!(r#"{{"Statement":[{}]}}"#, statements.join(","))).expect("valid");
+    let identity_policy = identity_effect.map(|effect| {
         let text = format!(r#"{{"Statement":{{"Effect":"{effect}","Action":"kms:Decrypt","Resource":"{KEY}"}}}}"#);
-        Policy::of_identity(&text).expect("valid")
+        Policy::for_identity(&text).expect("valid")
     });
+
     let request = Request { caller, action: "kms:Decrypt", resource: KEY, owner: account(OWNER), values: &NoValues };
-    decide_for_key(&request, Policies { identity: own.as_ref().as_slice(), session: None, resource: Some(&key) })
-        .allowed
+    decide_for_key(
+        &request,
+        Policies { identity: identity_policy.as_ref().as_slice(), session: None, resource: Some(&key_policy) },
+    )
+    .allowed
 }
 
 #[test]
-fn the_policy_of_a_key_must_allow_its_use() {
-    let root = Caller::Known(Identity::Root(account(OWNER)));
+fn key_policy_must_allow_use_of_the_key() {
+    let root = Caller::Authenticated(Identity::Root(account(OWNER)));
     let bob = user(OWNER);
-    let guest = user(OWNER + 1);
-    let of_owner = "100000000000";
-    let of_guest = "100000000001";
-    let by_name = "arn:aws:iam::100000000000:user/bob";
-    for (principal, caller, own, expected) in [
-        (of_owner, &root, None, true),
-        (of_owner, &bob, None, false),
-        (of_owner, &bob, Some("Allow"), true),
-        (of_owner, &guest, Some("Allow"), false),
-        (by_name, &bob, None, true),
-        (by_name, &bob, Some("Deny"), false),
-        (by_name, &root, None, false),
-        (of_guest, &root, None, false),
-        (of_guest, &bob, Some("Allow"), false),
-        (of_guest, &guest, Some("Allow"), true),
-        (of_guest, &guest, None, false),
-        ("arn:aws:iam::100000000001:user/bob", &guest, None, false),
+    let foreign_user = user(OWNER + 1);
+    let owner_principal = "100000000000";
+    let foreign_principal = "100000000001";
+    let user_principal = "arn:aws:iam::100000000000:user/bob";
+
+    for (principal, caller, identity_effect, expected) in [
+        (owner_principal, &root, None, true),
+        (owner_principal, &bob, None, false),
+        (owner_principal, &bob, Some("Allow"), true),
+        (owner_principal, &foreign_user, Some("Allow"), false),
+        (user_principal, &bob, None, true),
+        (user_principal, &bob, Some("Deny"), false),
+        (user_principal, &root, None, false),
+        (foreign_principal, &root, None, false),
+        (foreign_principal, &bob, Some("Allow"), false),
+        (foreign_principal, &foreign_user, Some("Allow"), true),
+        (foreign_principal, &foreign_user, None, false),
+        ("arn:aws:iam::100000000001:user/bob", &foreign_user, None, false),
     ] {
-        let allowing = [statement("Allow", principal)];
-        assert_eq!(allows(&allowing, caller, own), expected, "{principal} {caller:?} {own:?}");
-        assert!(!allows(&[statement("Allow", principal), statement("Deny", "*")], caller, own), "a denial wins");
+        let statements = [statement("Allow", principal)];
+        assert_eq!(
+            allows(&statements, caller, identity_effect),
+            expected,
+            "{principal} {caller:?} {identity_effect:?}"
+        );
+
+        assert!(
+            !allows(&[statement("Allow", principal), statement("Deny", "*")], caller, identity_effect),
+            "an explicit Deny overrides an Allow"
+        );
     }
 }
 
 #[test]
-fn a_key_policy_is_about_keys_only() {
-    let read = |action: &str, resource: &str| {
-        Policy::of_key(&format!(
+fn key_policy_accepts_only_kms_actions_and_resources() {
+    let parse = |action: &str, resource: &str| {
+        Policy::for_key(&format!(
             r#"{{"Statement":{{"Effect":"Allow","Principal":"*","Action":"{action}","Resource":"{resource}"}}}}"#
         ))
     };
+
     for action in ["*", "kms:ReEncrypt*", "kms:CreateGrant", "KMS:generatedatakey*"] {
-        assert!(read(action, "*").is_ok() && read(action, KEY).is_ok(), "{action}");
+        assert!(parse(action, "*").is_ok() && parse(action, KEY).is_ok(), "{action}");
     }
-    for (action, resource, named) in [
+
+    for (action, resource, expected_text) in [
         ("s3:GetObject", "*", "s3:GetObject"),
         ("kms:Decipher", "*", "kms:Decipher"),
         ("kms:*", "arn:aws:s3:::b", "arn:aws:s3:::b"),
         ("kms:*", "arn:aws:kms:us-east-1:100000000000:a", "key/ID"),
     ] {
-        assert!(read(action, resource).is_err_and(|why| why.0.contains(named)), "{action} {resource}");
+        assert!(parse(action, resource).is_err_and(|error| error.0.contains(expected_text)), "{action} {resource}");
     }
-    let of_bucket =
+
+    let bucket_policy =
         r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"kms:Decrypt","Resource":"arn:aws:s3:::b/*"}}"#;
-    assert!(Policy::of_bucket(of_bucket, "b").is_err());
+    assert!(Policy::for_bucket(bucket_policy, "b").is_err());
 }
 
 #[test]
-fn a_policy_names_kms_if_a_build_without_kms_cannot_read_it() {
+fn policy_that_needs_kms_support_is_detected() {
     for (fields, expected) in [
         (r#""Action":"*","Resource":"*""#, false),
         (r#""Action":"*:Get*","Resource":"*""#, false),
@@ -99,6 +121,6 @@ fn a_policy_names_kms_if_a_build_without_kms_cannot_read_it() {
         (r#""Action":"*","Resource":"*","Condition":{"StringLike":{"kms:EncryptionContext:aws:s3:arn":"a*"}}"#, true),
     ] {
         let text = format!(r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Allow",{fields}}}}}"#);
-        assert_eq!(Policy::of_identity(&text).expect(fields).names_kms(), expected, "{fields}");
+        assert_eq!(Policy::for_identity(&text).expect(fields).uses_kms(), expected, "{fields}");
     }
 }

@@ -16,9 +16,9 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 pub struct Request {
     service: &'static str,
     method: Method,
-    /// Encoded.
+    /// The percent-encoded path.
     path: String,
-    /// Encoded.
+    /// The percent-encoded names and values of the query parameters.
     query: BTreeMap<String, String>,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
@@ -34,7 +34,7 @@ impl Request {
         Self { service: "s3", method, path, query: BTreeMap::new(), headers: Vec::new(), body: Bytes::new() }
     }
 
-    /// A request to STS. `form` must be encoded.
+    /// Creates a request to STS. `form` must be URL-encoded.
     pub fn sts(form: &'static str) -> Self {
         Self { service: "sts", ..Self::new(Method::POST, "", "").body(form) }
     }
@@ -75,7 +75,7 @@ impl Request {
         self.query.iter().filter(|(_, value)| value.is_empty()).map(|(name, _)| name.as_str())
     }
 
-    /// The path and the query.
+    /// Returns the request target: the encoded path followed by the query.
     pub fn target(&self) -> String {
         if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query_string()) }
     }
@@ -96,11 +96,11 @@ impl Request {
     /// # Errors
     /// If the URL or a header is invalid.
     pub fn sign(&self, signer: &Signer, origin: &str, now: Timestamp) -> Result<http::Request<Bytes>, ClientError> {
-        let unusable = |why: String| ClientError::Unusable(why);
-        let (_, host) = origin.split_once("://").ok_or_else(|| unusable(format!("{origin} has no scheme")))?;
+        let invalid_request = |reason: String| ClientError::InvalidRequest(reason);
+        let (_, host) = origin.split_once("://").ok_or_else(|| invalid_request(format!("{origin} has no scheme")))?;
 
         let builder = http::Request::builder().method(&self.method).uri(format!("{origin}{}", self.target()));
-        let mut request = builder.body(self.body.clone()).map_err(|error| unusable(error.to_string()))?;
+        let mut request = builder.body(self.body.clone()).map_err(|error| invalid_request(error.to_string()))?;
         *request.headers_mut() = self.signed_headers(signer, host, now)?;
 
         Ok(request)
@@ -187,7 +187,8 @@ mod tests {
     fn sts_request_signs_its_service_and_session_token() {
         let request = Request::sts("Action=RevokeSession").session_token(Some("token".into()));
 
-        let headers = request.signed_headers(&Signer::of_probes("secret".into()), "host", Timestamp(0)).expect("valid");
+        let headers =
+            request.signed_headers(&Signer::for_probes("secret".into()), "host", Timestamp(0)).expect("valid");
 
         let expected = "/sts/aws4_request, SignedHeaders=host;x-amz-content-sha256;x-amz-date;x-amz-security-token,";
         assert!(headers["authorization"].to_str().expect("ASCII").contains(expected));

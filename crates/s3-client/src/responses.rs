@@ -1,4 +1,4 @@
-//! Parses the responses of an S3 store. Pure.
+//! Parses the responses of an S3 store. Does no I/O.
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -10,10 +10,10 @@ use serde::{Deserialize, de::DeserializeOwned};
 #[derive(Default)]
 pub struct Listing {
     /// Objects, versions and delete markers, uploads, or parts.
-    pub files: Vec<Entry>,
+    pub entries: Vec<Entry>,
     pub prefixes: Vec<String>,
     pub is_truncated: bool,
-    pub next: Option<String>,
+    pub next_token: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -29,11 +29,11 @@ pub struct Entry {
     prefix: String,
 }
 
-/// The children of a listing in their order, because versions and delete markers alternate.
+/// The child elements of a listing in document order, because versions and delete markers are interleaved.
 #[derive(Deserialize)]
 struct Children {
     #[serde(rename = "$value", default)]
-    all: Vec<Child>,
+    elements: Vec<Child>,
 }
 
 #[derive(Deserialize)]
@@ -50,21 +50,25 @@ enum Child {
 }
 
 impl Listing {
-    /// `None` for any other document, such as the error page of a proxy: that must not look like an empty listing.
+    /// Parses a listing. Returns `None` for any other document, such as the error page of a proxy, which must not be
+    /// mistaken for an empty listing.
     pub fn parse(document: &[u8]) -> Option<Self> {
-        element(document).filter(|root| root.starts_with("List") && root.ends_with("Result"))?;
+        root_element_name(document).filter(|root| root.starts_with("List") && root.ends_with("Result"))?;
         let mut listing = Self::default();
-        for child in parse::<Children>(document)?.all {
+        for child in parse::<Children>(document)?.elements {
             match child {
                 Child::Contents(entry) | Child::Version(entry) | Child::DeleteMarker(entry) => {
-                    listing.files.push(entry)
+                    listing.entries.push(entry)
                 }
                 Child::CommonPrefixes(entry) => listing.prefixes.push(entry.prefix),
                 Child::IsTruncated(is_truncated) => listing.is_truncated = is_truncated,
-                Child::NextContinuationToken(token) => listing.next = Some(token).filter(|token| !token.is_empty()),
+                Child::NextContinuationToken(token) => {
+                    listing.next_token = Some(token).filter(|token| !token.is_empty())
+                }
                 Child::Other => {}
             }
         }
+
         Some(listing)
     }
 }
@@ -85,7 +89,7 @@ pub fn bucket_names(document: &[u8]) -> Option<Vec<String>> {
     #[derive(Deserialize)]
     struct Buckets {
         #[serde(rename = "Bucket", default)]
-        all: Vec<Bucket>,
+        entries: Vec<Bucket>,
     }
 
     #[derive(Deserialize)]
@@ -94,8 +98,8 @@ pub fn bucket_names(document: &[u8]) -> Option<Vec<String>> {
         name: String,
     }
 
-    element(document).filter(|root| root == "ListAllMyBucketsResult")?;
-    Some(parse::<Document>(document)?.buckets.all.into_iter().map(|bucket| bucket.name).collect())
+    root_element_name(document).filter(|root| root == "ListAllMyBucketsResult")?;
+    Some(parse::<Document>(document)?.buckets.entries.into_iter().map(|bucket| bucket.name).collect())
 }
 
 #[derive(Default, Deserialize)]
@@ -108,18 +112,20 @@ pub struct S3Error {
     endpoint: Option<String>,
 }
 
-/// Empty unless the document is an error of S3.
-pub fn error(document: &[u8]) -> S3Error {
+/// Parses an S3 error document. The fields are empty if the document is not an S3 error.
+pub fn parse_error(document: &[u8]) -> S3Error {
     parse(document).unwrap_or_default()
 }
 
-/// Says what to change if the store redirects a request, or expects another region in the signature.
-pub fn misdirection(response: &Response<Bytes>, signing_region: &str) -> Option<String> {
+/// Returns advice on which setting to change if the store redirects a request, or expects another region in the
+/// signature.
+pub fn wrong_region_hint(response: &Response<Bytes>, signing_region: &str) -> Option<String> {
     let is_redirect = response.status().is_redirection();
     if !is_redirect && response.status() != StatusCode::BAD_REQUEST {
         return None;
     }
-    let S3Error { code, region, endpoint, .. } = error(response.body());
+
+    let S3Error { code, region, endpoint, .. } = parse_error(response.body());
     let header = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
     let region = header.or(region.as_deref()).filter(|region| !region.is_empty());
     let endpoint = endpoint.map(|endpoint| format!(" (the store suggests {endpoint})")).unwrap_or_default();
@@ -132,15 +138,17 @@ pub fn misdirection(response: &Response<Bytes>, signing_region: &str) -> Option<
         _ if is_redirect => format!("redirects are not followed; check the URL{endpoint} and --signing-region"),
         _ => return None,
     };
+
     Some(format!("{} {code}: {advice}", response.status().as_u16()))
 }
 
-/// Whether the same request may succeed in a moment.
+/// Returns whether the same request may succeed if it is retried shortly.
 pub fn is_retryable(status: StatusCode, body: &[u8]) -> bool {
     match status {
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => true,
         StatusCode::BAD_REQUEST | StatusCode::CONFLICT => {
-            ["RequestTimeout", "ConditionalRequestConflict", "OperationAborted"].contains(&error(body).code.as_str())
+            ["RequestTimeout", "ConditionalRequestConflict", "OperationAborted"]
+                .contains(&parse_error(body).code.as_str())
         }
         StatusCode::NOT_IMPLEMENTED => false,
         _ => status.is_server_error(),
@@ -148,7 +156,7 @@ pub fn is_retryable(status: StatusCode, body: &[u8]) -> bool {
 }
 
 /// The name of a document's root element.
-pub fn element(document: &[u8]) -> Option<String> {
+pub fn root_element_name(document: &[u8]) -> Option<String> {
     let mut reader = Reader::from_str(std::str::from_utf8(document).ok()?);
     loop {
         match reader.read_event().ok()? {
@@ -174,9 +182,9 @@ mod tests {
             <Version><Key>a</Key><VersionId>null</VersionId><Owner><ID>1</ID></Owner></Version>\
             <DeleteMarker><Key>b</Key><VersionId>0a</VersionId></DeleteMarker></ListVersionsResult>";
 
-        let files = Listing::parse(document.as_bytes()).expect("a listing").files;
+        let entries = Listing::parse(document.as_bytes()).expect("a listing").entries;
 
-        let versions: Vec<_> = files.iter().map(|file| (file.key.as_str(), file.version_id.as_str())).collect();
+        let versions: Vec<_> = entries.iter().map(|entry| (entry.key.as_str(), entry.version_id.as_str())).collect();
         assert_eq!(versions, [("a", "null"), ("b", "0a")]);
     }
 
@@ -192,10 +200,10 @@ mod tests {
             let owner = "<Owner><ID>1</ID><DisplayName>d</DisplayName></Owner>";
             bucket_names(format!("<ListAllMyBucketsResult>{owner}{buckets}</ListAllMyBucketsResult>").as_bytes())
         };
-        let two = "<Buckets><Bucket><Name>a</Name><CreationDate>x</CreationDate></Bucket>\
+        let two_buckets = "<Buckets><Bucket><Name>a</Name><CreationDate>x</CreationDate></Bucket>\
             <Bucket><Name>b</Name></Bucket></Buckets>";
 
-        assert_eq!(names(two), Some(vec!["a".into(), "b".into()]));
+        assert_eq!(names(two_buckets), Some(vec!["a".into(), "b".into()]));
         assert_eq!(names("<Buckets></Buckets>"), Some(Vec::new()));
         assert_eq!(names("<Buckets/>"), Some(Vec::new()));
         assert_eq!(names(""), None);

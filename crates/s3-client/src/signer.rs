@@ -1,4 +1,4 @@
-//! Signature Version 4.
+//! Signs requests with AWS Signature Version 4.
 
 use bulkhead_model::{Timestamp, probe};
 use bulkhead_service::client::ClientError;
@@ -17,8 +17,8 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// For the account with which a cell is probed.
-    pub fn of_probes(secret_access_key: String) -> Self {
+    /// Returns the signer for the account that is used to probe a cell.
+    pub fn for_probes(secret_access_key: String) -> Self {
         Self { region: "us-east-1".into(), access_key_id: probe::KEY.into(), secret_access_key }
     }
 
@@ -34,11 +34,12 @@ impl Signer {
         SigningKey { date, credential: format!("{}/{scope}", self.access_key_id), scope, key }
     }
 
-    /// Returns `headers`, which must include `host`, with those of the signature. The path and the query must be
-    /// encoded, and the query sorted; [`Request`](crate::Request) does that.
+    /// Signs a request, and returns `headers` together with the date, payload hash and `Authorization` headers.
+    /// `headers` must include `host`. The path and the query must be encoded, and the query sorted;
+    /// [`Request`](crate::Request) does that.
     ///
     /// # Errors
-    /// If a header or the access key id contains a character that HTTP does not allow.
+    /// Fails if a header or the access key id contains a character that HTTP does not allow.
     pub fn sign_for(
         &self,
         service: &str,
@@ -50,18 +51,26 @@ impl Signer {
         let key = self.signing_key(service, now);
         let payload_hash = hex::encode(Sha256::digest(body));
 
-        let added = [("x-amz-date", key.date.clone()), ("x-amz-content-sha256", payload_hash.clone())];
-        let mut signed = Vec::from_iter(headers.iter().cloned().chain(added).collect::<BTreeMap<_, _>>());
-        let request =
-            CanonicalRequest { method: method.as_str(), path, query, headers: &signed, payload_hash: &payload_hash };
-        signed.push(("authorization", key.authorization(&request)));
+        let added_headers = [("x-amz-date", key.date.clone()), ("x-amz-content-sha256", payload_hash.clone())];
+        let mut signed_headers =
+            Vec::from_iter(headers.iter().cloned().chain(added_headers).collect::<BTreeMap<_, _>>());
+        let request = CanonicalRequest {
+            method: method.as_str(),
+            path,
+            query,
+            headers: &signed_headers,
+            payload_hash: &payload_hash,
+        };
 
-        let header = |(name, value): (&'static str, String)| {
-            let mut value = HeaderValue::try_from(value).map_err(|error| ClientError::Unusable(error.to_string()))?;
+        signed_headers.push(("authorization", key.authorization(&request)));
+
+        let to_header = |(name, value): (&'static str, String)| {
+            let mut value =
+                HeaderValue::try_from(value).map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
             value.set_sensitive(name == header::AUTHORIZATION.as_str());
             Ok((HeaderName::from_static(name), value))
         };
-        signed.into_iter().map(header).collect()
+        signed_headers.into_iter().map(to_header).collect()
     }
 }
 
@@ -109,7 +118,7 @@ impl SigningKey {
         self.sign_text(&format!("AWS4-HMAC-SHA256\n{}\n{}\n{hash}", self.date, self.scope))
     }
 
-    /// The signature of a text such as the policy of a form, in hexadecimal.
+    /// Returns the signature of an arbitrary text, such as the policy of a POST form, in hexadecimal.
     pub fn sign_text(&self, text: &str) -> String {
         hex::encode(hmac(&self.key, text))
     }
@@ -125,7 +134,7 @@ fn amz_date(now: Timestamp) -> String {
     let seconds = i64::try_from(now.seconds()).unwrap_or(0);
     let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let format = format_description!("[year][month][day]T[hour][minute][second]Z");
-    time.format(format).expect("the format names only what every time has")
+    time.format(format).expect("the format uses only components that every timestamp has")
 }
 
 #[cfg(test)]
@@ -133,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_signing_key_and_the_date_are_those_of_the_documented_examples() {
+    fn signing_key_and_date_match_aws_examples() {
         // From "Deriving a signing key" in AWS's documentation of Signature Version 4.
         let secret = b"AWS4wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY".to_vec();
         let key = ["20150830", "us-east-1", "iam", "aws4_request"].iter().fold(secret, |key, part| hmac(&key, part));

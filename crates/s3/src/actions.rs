@@ -1,21 +1,24 @@
-//! The table of the actions of IAM and STS: one row for each, implemented or not. Cells execute them, and policies name them.
+//! The table of IAM and STS actions: one row for each, implemented or not. Cells execute the actions, and policies
+//! refer to them.
 
-/// Passes all rows to the macro `$use_rows`. This module generates [`ACTIONS`] from them; the cell uses the last two columns.
+/// Passes all rows to the macro `$use_rows`. This module generates [`ACTIONS`] from them; the cell uses the last two
+/// columns.
 ///
-/// - **on**: the resource that policies allow the action on.
-/// - **executed by**: a function of the cell, and what it gets besides the request.
+/// - **on**: the kind of resource against which policies are evaluated for the action.
+/// - **executed by**: the cell function that handles the action, and any argument that it takes besides the request.
 ///
-/// The second part lists the actions that are not implemented, and permissions that belong to no action of their own, such as `iam:PassRole`.
+/// The second part lists the actions that are not implemented, and permissions that have no corresponding action, such
+/// as `iam:PassRole`.
 #[macro_export]
 macro_rules! actions {
     ($use_rows:ident) => { $use_rows! {
-        built {
+        implemented {
             // action                         on         executed by
-            sts GetCallerIdentity:            Caller  => roles::who;
+            sts GetCallerIdentity:            Caller  => roles::get_caller_identity;
             sts AssumeRole:                   Trust   => roles::assume;
             sts GetSessionToken:              Caller  => roles::session;
-            sts GetFederationToken:           FederatedUser => federation::token;
-            sts AssumeRoleWithWebIdentity:    Trust   => federation::assume;
+            sts GetFederationToken:           FederatedUser => federation::get_federation_token;
+            sts AssumeRoleWithWebIdentity:    Trust   => federation::assume_role_with_web_identity;
             sts ListRolesForWebIdentity:      Caller  => federation::list_roles;
             sts GetSignInSession:             SignIn  => sessions::sign_in;
             sts GetShareCredentials:          SharedObject => sessions::share;
@@ -54,34 +57,35 @@ macro_rules! actions {
             iam UpdateAccessKey:              User    => credentials::update_key;
             iam DeleteAccessKey:              User    => credentials::delete_key;
             iam GetAccessKeyLastUsed:         Key     => credentials::last_used;
-            // Nobody has any of these. Clients ask for them before they delete a user or a role.
-            iam ListSSHPublicKeys:            User    => credentials::list_none("SSHPublicKeys");
-            iam ListMFADevices:               User    => credentials::list_none("MFADevices");
-            iam ListSigningCertificates:      User    => credentials::list_none("Certificates");
-            iam ListServiceSpecificCredentials: User  => credentials::list_none("ServiceSpecificCredentials");
-            iam ListVirtualMFADevices:        Account => credentials::list_none_of_account("VirtualMFADevices");
+            // Bulkhead does not support these resources, so it reports that there are none. Clients query them before
+            // they delete a user or a role.
+            iam ListSSHPublicKeys:            User    => credentials::list_empty_for_user("SSHPublicKeys");
+            iam ListMFADevices:               User    => credentials::list_empty_for_user("MFADevices");
+            iam ListSigningCertificates:      User    => credentials::list_empty_for_user("Certificates");
+            iam ListServiceSpecificCredentials: User  => credentials::list_empty_for_user("ServiceSpecificCredentials");
+            iam ListVirtualMFADevices:        Account => credentials::list_empty_for_account("VirtualMFADevices");
             iam ListInstanceProfilesForRole:  Role    => roles::list_instance_profiles;
             iam GetLoginProfile:              User    => credentials::no_login_profile;
             iam DeleteLoginProfile:           User    => credentials::no_login_profile;
 
-            iam PutUserPolicy:                User    => policies::put_own(User);
-            iam GetUserPolicy:                User    => policies::get_own(User);
-            iam DeleteUserPolicy:             User    => policies::delete_own(User);
-            iam ListUserPolicies:             User    => policies::list_own(User);
+            iam PutUserPolicy:                User    => policies::put_inline(User);
+            iam GetUserPolicy:                User    => policies::get_inline(User);
+            iam DeleteUserPolicy:             User    => policies::delete_inline(User);
+            iam ListUserPolicies:             User    => policies::list_inline(User);
             iam AttachUserPolicy:             User    => policies::attach(User);
             iam DetachUserPolicy:             User    => policies::detach(User);
             iam ListAttachedUserPolicies:     User    => policies::list_attached(User);
-            iam PutGroupPolicy:               Group   => policies::put_own(Group);
-            iam GetGroupPolicy:               Group   => policies::get_own(Group);
-            iam DeleteGroupPolicy:            Group   => policies::delete_own(Group);
-            iam ListGroupPolicies:            Group   => policies::list_own(Group);
+            iam PutGroupPolicy:               Group   => policies::put_inline(Group);
+            iam GetGroupPolicy:               Group   => policies::get_inline(Group);
+            iam DeleteGroupPolicy:            Group   => policies::delete_inline(Group);
+            iam ListGroupPolicies:            Group   => policies::list_inline(Group);
             iam AttachGroupPolicy:            Group   => policies::attach(Group);
             iam DetachGroupPolicy:            Group   => policies::detach(Group);
             iam ListAttachedGroupPolicies:    Group   => policies::list_attached(Group);
-            iam PutRolePolicy:                Role    => policies::put_own(Role);
-            iam GetRolePolicy:                Role    => policies::get_own(Role);
-            iam DeleteRolePolicy:             Role    => policies::delete_own(Role);
-            iam ListRolePolicies:             Role    => policies::list_own(Role);
+            iam PutRolePolicy:                Role    => policies::put_inline(Role);
+            iam GetRolePolicy:                Role    => policies::get_inline(Role);
+            iam DeleteRolePolicy:             Role    => policies::delete_inline(Role);
+            iam ListRolePolicies:             Role    => policies::list_inline(Role);
             iam AttachRolePolicy:             Role    => policies::attach(Role);
             iam DetachRolePolicy:             Role    => policies::detach(Role);
             iam ListAttachedRolePolicies:     Role    => policies::list_attached(Role);
@@ -111,7 +115,7 @@ macro_rules! actions {
             iam SetDefaultPolicyVersion:      Policy  => managed::set_default_version;
             iam DeletePolicyVersion:          Policy  => managed::delete_version;
         }
-        unbuilt {
+        unimplemented {
             iam [
                 AcceptDelegationRequest AddRoleToInstanceProfile AssociateDelegationRequest ChangePassword
                 CreateAccountAlias CreateDelegationRequest CreateInstanceProfile CreateLoginProfile CreateSAMLProvider
@@ -147,23 +151,23 @@ macro_rules! actions {
     } };
 }
 
-/// An action of IAM, STS or KMS, or a permission for what is none.
+/// An action of IAM, STS or KMS, or a permission that has no corresponding action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Action {
-    /// Its name in policies, such as `iam:CreateUser`.
+    /// The action's name in policies, such as `iam:CreateUser`.
     pub permission: &'static str,
-    pub is_built: bool,
+    pub is_implemented: bool,
 }
 
 macro_rules! rows {
     (
-        built { $($service:ident $name:ident: $on:ident => $file:ident::$run:ident $(($with:tt))?;)+ }
-        unbuilt { $($of:ident [$($unbuilt:ident)+])+ }
+        implemented { $($service:ident $name:ident: $resource_kind:ident => $file:ident::$run:ident $(($with:tt))?;)+ }
+        unimplemented { $($other_service:ident [$($unimplemented:ident)+])+ }
     ) => {
         /// Every action.
         pub static ACTIONS: &[Action] = &[
-            $(Action { permission: concat!(stringify!($service), ":", stringify!($name)), is_built: true },)+
-            $($(Action { permission: concat!(stringify!($of), ":", stringify!($unbuilt)), is_built: false },)+)+
+            $(Action { permission: concat!(stringify!($service), ":", stringify!($name)), is_implemented: true },)+
+            $($(Action { permission: concat!(stringify!($other_service), ":", stringify!($unimplemented)), is_implemented: false },)+)+
         ];
     };
 }
@@ -171,10 +175,10 @@ macro_rules! rows {
 crate::actions!(rows);
 
 /// The actions of STS whose requests have a token in place of a signature.
-const WITHOUT_SIGNATURE: [&str; 3] =
+const UNSIGNED_ACTIONS: [&str; 3] =
     ["sts:AssumeRoleWithSAML", "sts:AssumeRoleWithWebIdentity", "sts:ListRolesForWebIdentity"];
 
-/// The STS actions that AWS does not have.
+/// The STS actions that are specific to Bulkhead and do not exist in AWS.
 pub const STS_EXTENSIONS: [&str; 3] =
     ["sts:GetShareCredentials", "sts:GetSignInSession", "sts:ListRolesForWebIdentity"];
 
@@ -184,13 +188,14 @@ impl Action {
         ACTIONS.iter().find(|action| action.name() == name)
     }
 
-    /// Its name in requests, such as `CreateUser`.
+    /// Returns the action's name in requests, such as `CreateUser`.
     pub fn name(&self) -> &'static str {
         self.permission.split_once(':').map_or(self.permission, |(_, name)| name)
     }
 
-    /// The account ID in an unsigned request. The router and the cell must read it from the same parameter.
-    pub fn account_in<'r>(&self, parameter: impl Fn(&str) -> Option<&'r str>) -> Option<&'r str> {
+    /// Returns the account ID from the parameters of an unsigned request. It is shared by the router and the cell,
+    /// because both must read the ID from the same parameter.
+    pub fn account_from_parameters<'r>(&self, parameter: impl Fn(&str) -> Option<&'r str>) -> Option<&'r str> {
         match self.name() {
             "ListRolesForWebIdentity" => parameter("AccountId"),
             // arn:aws:iam::ACCOUNT:role/NAME
@@ -198,9 +203,9 @@ impl Action {
         }
     }
 
-    /// Whether its requests are signed.
+    /// Returns whether requests for this action must be signed.
     pub fn needs_signature(&self) -> bool {
-        !WITHOUT_SIGNATURE.contains(&self.permission)
+        !UNSIGNED_ACTIONS.contains(&self.permission)
     }
 }
 
@@ -210,9 +215,11 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn each_action_is_there_once() {
+    fn action_names_are_unique() {
         let names: HashSet<_> = ACTIONS.iter().map(Action::name).collect();
         assert_eq!(names.len(), ACTIONS.len());
-        assert!(WITHOUT_SIGNATURE.iter().all(|known| ACTIONS.iter().any(|action| action.permission == *known)));
+        assert!(
+            UNSIGNED_ACTIONS.iter().all(|permission| ACTIONS.iter().any(|action| action.permission == *permission))
+        );
     }
 }

@@ -1,41 +1,44 @@
-//! Which bucket and key a request's host and path name.
+//! Parses the bucket and the key from a request's host and path.
 
 use percent_encoding::percent_decode_str;
 
 const ACCOUNT_DIGITS: usize = 12;
 
-/// The bucket and key of a request. The bucket is in the host name (virtual-hosted style) or first in the path (path style).
+/// The bucket and key of a request. The bucket is in the host name (virtual-hosted style) or first in the path (path
+/// style).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Address {
-    /// Absent for calls on the account.
+    /// `None` for calls that address the account, such as ListBuckets.
     pub bucket: Option<String>,
     pub key: Option<String>,
 }
 
 /// The path is not UTF-8 once it is decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BadAddress;
+pub struct InvalidAddress;
 
 impl Address {
-    /// Parses `path` as it was sent, percent-encoded. `in_host` is the bucket in the host name, if there is one.
+    /// Parses `path` as it was sent, percent-encoded. `host_bucket` is the bucket in the host name, if there is one.
     ///
     /// # Errors
-    /// [`BadAddress`]
-    pub fn parse(in_host: Option<&str>, path: &str) -> Result<Self, BadAddress> {
+    /// Returns [`InvalidAddress`] if the decoded path is not UTF-8.
+    pub fn parse(host_bucket: Option<&str>, path: &str) -> Result<Self, InvalidAddress> {
         let decode = |text: &str| match percent_decode_str(text).decode_utf8() {
             Ok(text) => Ok(Some(text.into_owned()).filter(|text| !text.is_empty())),
-            Err(_) => Err(BadAddress),
+            Err(_) => Err(InvalidAddress),
         };
+
         let path = path.strip_prefix('/').unwrap_or(path);
-        if let Some(bucket) = in_host {
+        if let Some(bucket) = host_bucket {
             return Ok(Self { bucket: Some(bucket.to_ascii_lowercase()), key: decode(path)? });
         }
+
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         Ok(Self { bucket: decode(bucket)?, key: decode(key)? })
     }
 }
 
-/// The bucket in a host name without port: `bucket.domain` for one of `domains`.
+/// Returns the bucket if `host`, which must not include a port, has the form `bucket.domain` for one of `domains`.
 pub fn bucket_in_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
     domains.iter().find_map(|domain| {
         let (bucket, rest) = host.split_at_checked(host.len().checked_sub(domain.len() + 1)?)?;
@@ -43,17 +46,19 @@ pub fn bucket_in_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> 
     })
 }
 
-/// The bucket in a host name at a cell endpoint: `bucket.domain` for one of `domains`, or else `bucket.account.zone`.
+/// Returns the bucket in a host name at a cell endpoint: `bucket.domain` for one of `domains`, or else
+/// `bucket.account.zone`, where `account` is an account ID and `zone` is the fleet's DNS zone.
 ///
 /// The second form is recognised by the account ID alone. If it depended on a configured zone, a process without that
-/// setting would take the first part of the key for the bucket.
+/// setting would mistake the first part of the key for the bucket.
 pub fn bucket_in_api_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
     let is_domain = || domains.iter().any(|domain| domain.eq_ignore_ascii_case(host));
-    bucket_in_host(host, domains).or_else(|| before_account(host).filter(|_| !is_domain()))
+    bucket_in_host(host, domains).or_else(|| labels_before_account_id(host).filter(|_| !is_domain()))
 }
 
-/// The labels before the last account ID. A bucket name may contain an account ID too, but a zone may not.
-fn before_account(host: &str) -> Option<&str> {
+/// Returns the DNS labels before the last one that looks like an account ID. The last one is used because a bucket name
+/// may contain such a label too, but a DNS zone may not.
+fn labels_before_account_id(host: &str) -> Option<&str> {
     let mut rest = host;
     while let Some((before, label)) = rest.rsplit_once('.') {
         if label.len() == ACCOUNT_DIGITS && label.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -75,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bucket_is_in_the_path_or_in_the_host() {
+    fn bucket_is_parsed_from_path_or_host() {
         let domains = ["localhost", "s3.example.com", "store.123456789012.corp"].map(String::from);
         for (host, path, bucket, key) in [
             ("localhost", "/", None, None),
@@ -100,9 +105,10 @@ mod tests {
             ("store.123456789012.corp", "/photos/a", Some("photos"), Some("a")),
             ("store.12345678901.corp", "/photos/a", Some("photos"), Some("a")),
         ] {
-            let found = Address::parse(bucket_in_api_host(without_port(host), &domains), path).expect("UTF-8");
-            assert_eq!((found.bucket.as_deref(), found.key.as_deref()), (bucket, key), "{host} {path}");
+            let address = Address::parse(bucket_in_api_host(without_port(host), &domains), path).expect("UTF-8");
+            assert_eq!((address.bucket.as_deref(), address.key.as_deref()), (bucket, key), "{host} {path}");
         }
-        assert_eq!(Address::parse(None, "/photos/%ff"), Err(BadAddress));
+
+        assert_eq!(Address::parse(None, "/photos/%ff"), Err(InvalidAddress));
     }
 }

@@ -1,18 +1,19 @@
-//! [`Call`]: finds the S3 call of a request, and its row in the table.
+//! Determines which S3 API operation ([`Call`]) a request makes, and looks up its properties in the table of calls. A
+//! *selector* is a query parameter or header that distinguishes calls with the same method and path.
 
 use crate::{Address, Query, messaging::Service};
 use http::Method;
 
-/// What a call acts on, from its path.
+/// The kind of resource that a call acts on, as determined by its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum On {
+pub enum ResourceKind {
     Account,
     Bucket,
     Object,
 }
 
-impl On {
-    pub fn of(address: &Address) -> Self {
+impl ResourceKind {
+    pub fn from_address(address: &Address) -> Self {
         match address {
             Address { bucket: None, .. } => Self::Account,
             Address { key: None, .. } => Self::Bucket,
@@ -44,31 +45,31 @@ impl Class {
         }
     }
 
-    /// Its place in [`Class::ALL`].
+    /// Returns the position of the class in [`Class::ALL`].
     pub fn index(self) -> usize {
         self as usize
     }
 
     /// Whether such a call changes anything.
-    pub fn writes(self) -> bool {
+    pub fn is_mutation(self) -> bool {
         matches!(self, Self::Write | Self::Delete)
     }
 }
 
-/// The work of a call for the cell, besides the bytes of an object.
+/// The work that a call causes in the cell, apart from transferring the bytes of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
     /// One record is looked up.
-    Look,
-    /// A page is listed. This parameter gives its length.
+    Lookup,
+    /// One page of a listing is read. The value is the name of the query parameter that sets the page size.
     Page(&'static str),
     /// The index is changed once.
     Commit,
     /// The body is stored, and then committed to the index.
     Store,
-    /// An object is assembled from the parts that the document lists.
+    /// An object is assembled from the parts that the request body lists.
     Assemble,
-    /// Each object that the document lists is deleted.
+    /// Each object that the request body lists is deleted.
     DeleteEach,
 }
 
@@ -76,7 +77,7 @@ pub enum Work {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Body {
     Nothing,
-    /// An XML document, read whole before the call begins.
+    /// An XML document, which is read completely before the call starts.
     Document,
     /// An object's bytes.
     Bytes,
@@ -86,17 +87,17 @@ pub enum Body {
 struct Row {
     name: &'static str,
     method: Method,
-    on: On,
+    resource_kind: ResourceKind,
     class: Class,
     work: Work,
     body: Body,
     selectors: &'static [&'static str],
     permission: &'static str,
-    is_built: bool,
+    is_implemented: bool,
 }
 
 macro_rules! rows {
-    ($($name:ident: $method:ident $on:ident, $class:ident, $work:expr, $body:ident, [$($selector:literal),*], $permission:literal => $file:ident::$answer:ident;)+) => {
+    ($($name:ident: $method:ident $resource_kind:ident, $class:ident, $work:expr, $body:ident, [$($selector:literal),*], $permission:literal => $file:ident::$handler:ident;)+) => {
         /// A call of S3, by its name in S3's documentation.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Call { $($name),+ }
@@ -106,18 +107,18 @@ macro_rules! rows {
         }
 
         static ROWS: [Row; Call::ALL.len()] = {
-            use Work::{Assemble, Commit, DeleteEach, Look, Page, Store};
+            use Work::{Assemble, Commit, DeleteEach, Lookup, Page, Store};
             [$(Row {
                 name: stringify!($name),
                 method: Method::$method,
-                on: On::$on,
+                resource_kind: ResourceKind::$resource_kind,
                 class: Class::$class,
                 work: $work,
                 body: Body::$body,
                 selectors: &[$($selector),*],
                 permission: $permission,
-                // Compared as bytes, which a `static` allows.
-                is_built: !matches!(stringify!($file).as_bytes(), b"unbuilt"),
+                // The names are compared as bytes, because strings cannot be compared in a `static` initializer.
+                is_implemented: !matches!(stringify!($file).as_bytes(), b"not_implemented"),
             }),+]
         };
     };
@@ -125,10 +126,11 @@ macro_rules! rows {
 
 crate::calls!(rows);
 
-/// Parameters that select calls missing from the table, of other services or newer versions of S3. Ignoring them would execute the wrong call.
-const FOREIGN: &[&str] = &["append"];
+/// Parameters that select calls that are not in the table, because they belong to other services or newer versions of
+/// S3. They must be rejected, because ignoring them would execute a different call.
+const UNSUPPORTED_SELECTORS: &[&str] = &["append"];
 
-/// Why a request is not a call of S3.
+/// The reason why a request matches no S3 call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnknownCall {
     /// No call has this method on this path.
@@ -145,36 +147,48 @@ impl Call {
     /// Finds the call that a request makes.
     ///
     /// # Errors
-    /// [`UnknownCall`], also when the query has parameters that select another call than the best match.
+    /// Returns [`UnknownCall`] if no call matches, or if the query has parameters that select a call other than the
+    /// best match.
     pub fn find(
         method: &Method,
-        on: On,
+        resource_kind: ResourceKind,
         query: &Query,
         has_header: impl Fn(&str) -> bool,
     ) -> Result<Self, UnknownCall> {
-        let here = || Self::ALL.iter().copied().filter(|call| call.row().on == on && call.messaging().is_none());
-        let fits = |call: &Self| call.is_selected(query, &has_header);
-        let best =
-            here().filter(|call| call.row().method == *method && fits(call)).max_by_key(|call| call.needed().count());
-        let knows = |call: Self, name: &str| call.row().selectors.iter().any(|selector| is_named(selector, name));
-        let is_other = |name: &str| selects(name) && !best.is_some_and(|call| knows(call, name));
-        let others = query.iter().map(|(name, _)| name).filter(|name| is_other(name));
-        let mut others: Vec<String> = others.map(str::to_owned).collect();
-        let Some(first) = others.first().cloned() else { return best.ok_or(UnknownCall::Method) };
-        match best {
-            Some(call) if ["partNumber", "versionId"].contains(&first.as_str()) => {
-                return Err(UnknownCall::Misplaced(call, first));
+        let candidates = || {
+            Self::ALL
+                .iter()
+                .copied()
+                .filter(|call| call.row().resource_kind == resource_kind && call.messaging_service().is_none())
+        };
+
+        let is_match = |call: &Self| call.is_selected(query, &has_header);
+        let best_match = candidates()
+            .filter(|call| call.row().method == *method && is_match(call))
+            .max_by_key(|call| call.required_selectors().count());
+        let has_selector =
+            |call: Self, name: &str| call.row().selectors.iter().any(|selector| selector_matches(selector, name));
+        let is_unexpected = |name: &str| is_selector(name) && !best_match.is_some_and(|call| has_selector(call, name));
+        let unexpected = query.iter().map(|(name, _)| name).filter(|name| is_unexpected(name));
+        let mut unexpected: Vec<String> = unexpected.map(str::to_owned).collect();
+        let Some(first_unexpected) = unexpected.first().cloned() else { return best_match.ok_or(UnknownCall::Method) };
+
+        match best_match {
+            Some(call) if ["partNumber", "versionId"].contains(&first_unexpected.as_str()) => {
+                return Err(UnknownCall::Misplaced(call, first_unexpected));
             }
-            Some(call) if others.len() + call.needed().count() > 1 => {
-                others.extend(call.needed().filter(|name| !name.starts_with("x-amz-")).map(str::to_owned));
-                others.sort_unstable();
-                others.dedup();
-                return Err(UnknownCall::Conflict(others));
+            Some(call) if unexpected.len() + call.required_selectors().count() > 1 => {
+                unexpected
+                    .extend(call.required_selectors().filter(|name| !name.starts_with("x-amz-")).map(str::to_owned));
+                unexpected.sort_unstable();
+                unexpected.dedup();
+                return Err(UnknownCall::Conflict(unexpected));
             }
             Some(_) | None => {}
         }
-        let has_other_method = here().any(|call| call.needed().next().is_some() && fits(&call));
-        Err(if has_other_method { UnknownCall::Method } else { UnknownCall::Unknown(first) })
+
+        let has_other_method = candidates().any(|call| call.required_selectors().next().is_some() && is_match(&call));
+        Err(if has_other_method { UnknownCall::Method } else { UnknownCall::Unknown(first_unexpected) })
     }
 
     /// The name in S3's documentation.
@@ -183,11 +197,11 @@ impl Call {
     }
 
     /// The kind of resource in the call's path, such as a bucket or an object.
-    pub fn on(self) -> On {
-        self.row().on
+    pub fn resource_kind(self) -> ResourceKind {
+        self.row().resource_kind
     }
 
-    /// The parameters and headers that tell it from other calls with the same method and address.
+    /// Returns the parameters and headers that distinguish the call from others with the same method and address.
     pub fn selectors(self) -> &'static [&'static str] {
         self.row().selectors
     }
@@ -204,12 +218,12 @@ impl Call {
         self.row().body
     }
 
-    /// The IAM action that allows it, such as `s3:GetObject`.
+    /// Returns the IAM action that allows the call, such as `s3:GetObject`.
     pub fn permission(self) -> &'static str {
         self.row().permission
     }
 
-    /// The IAM action that allows it on a version which the request names.
+    /// Returns the IAM action that allows the call if the request specifies a version.
     pub fn permission_for_version(self) -> &'static str {
         match self.permission() {
             "s3:GetObject" => "s3:GetObjectVersion",
@@ -224,17 +238,17 @@ impl Call {
         }
     }
 
-    pub fn is_built(self) -> bool {
-        self.row().is_built
+    pub fn is_implemented(self) -> bool {
+        self.row().is_implemented
     }
 
-    /// Whether it is an action of IAM or STS. They have answers and errors of their own form.
+    /// Returns whether the call is an IAM or STS action. These have their own format of responses and errors.
     pub fn is_identity_query(self) -> bool {
         matches!(self, Self::IdentityQuery | Self::IdentityQueryInUrl)
     }
 
-    /// The service, for the calls of SQS and SNS. [`crate::messaging::find`] selects those.
-    pub fn messaging(self) -> Option<Service> {
+    /// Returns the service of an SQS or SNS call. [`crate::messaging_service::find`] selects those calls.
+    pub fn messaging_service(self) -> Option<Service> {
         match self {
             Self::Sqs | Self::SqsReceive => Some(Service::Sqs),
             Self::Sns => Some(Service::Sns),
@@ -242,23 +256,25 @@ impl Call {
         }
     }
 
-    /// Whether the call waits for messages, so that its duration says nothing about the node.
-    pub fn waits(self) -> bool {
+    /// Returns whether the call waits for messages, in which case its duration does not indicate the node's
+    /// performance.
+    pub fn is_long_poll(self) -> bool {
         matches!(self, Self::SqsReceive | Self::ListenBucketNotification)
     }
 
-    /// Whether the request is part of the archive protocol, in which a short body can stand for much work.
-    pub fn is_of_archives(self, query: &Query) -> bool {
+    /// Returns whether the request belongs to the protocol of `bulkhead archive`, in which a short body can cause a lot
+    /// of work.
+    pub fn is_archive_request(self, query: &Query) -> bool {
         self.selectors().iter().any(|name| name.starts_with("bulkhead-") && query.has(name.trim_end_matches('?')))
     }
 
-    /// Whether requests that are signed for `service` can make it.
-    pub fn is_of_service(self, service: &str) -> bool {
+    /// Returns whether requests that are signed for `service` can make this call.
+    pub fn belongs_to_service(self, service: &str) -> bool {
         match service {
             "iam" | "sts" => self.is_identity_query(),
             crate::kms::SERVICE => self == Self::KeyManagement,
-            "s3" => !self.is_identity_query() && self != Self::KeyManagement && self.messaging().is_none(),
-            _ => self.messaging().is_some_and(|own| own.name() == service),
+            "s3" => !self.is_identity_query() && self != Self::KeyManagement && self.messaging_service().is_none(),
+            _ => self.messaging_service().is_some_and(|call_service| call_service.name() == service),
         }
     }
 
@@ -267,12 +283,12 @@ impl Call {
     }
 
     /// The selectors that a request must have to be this call.
-    fn needed(self) -> impl Iterator<Item = &'static str> {
+    fn required_selectors(self) -> impl Iterator<Item = &'static str> {
         self.row().selectors.iter().copied().filter(|selector| !selector.ends_with('?'))
     }
 
     fn is_selected(self, query: &Query, has_header: impl Fn(&str) -> bool) -> bool {
-        self.needed().all(|selector| {
+        self.required_selectors().all(|selector| {
             let selector = selector.strip_prefix('&').unwrap_or(selector);
             match selector.split_once('=') {
                 Some((name, value)) => query.get(name) == Some(value),
@@ -282,98 +298,117 @@ impl Call {
     }
 }
 
-/// Whether a selector of the table is this parameter.
-fn is_named(selector: &str, parameter: &str) -> bool {
+/// Returns whether a selector of the table refers to this parameter.
+fn selector_matches(selector: &str, parameter: &str) -> bool {
     let selector = selector.strip_prefix('&').or(selector.strip_suffix('?')).unwrap_or(selector);
     selector.split_once('=').map_or(selector, |(name, _)| name) == parameter
 }
 
-/// Whether a parameter selects a call, a part or a version. `x-id` only repeats the call's name, and `&id` selects nothing by itself.
-pub fn selects(parameter: &str) -> bool {
-    let in_table = || {
+/// Returns whether a parameter selects a call, a part or a version. That excludes `x-id`, which only repeats the call's
+/// name, and parameters that the table marks with `&`, such as `id`, which matter only together with another selector.
+pub fn is_selector(parameter: &str) -> bool {
+    let is_in_table = || {
         let mut selectors = ROWS.iter().flat_map(|row| row.selectors);
-        selectors.any(|selector| !selector.starts_with('&') && is_named(selector, parameter))
+        selectors.any(|selector| !selector.starts_with('&') && selector_matches(selector, parameter))
     };
-    let is_header = parameter.get(..6).is_some_and(|front| front.eq_ignore_ascii_case("x-amz-"));
-    parameter != "x-id" && !is_header && (FOREIGN.contains(&parameter) || in_table())
+    let is_header = parameter.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case("x-amz-"));
+    parameter != "x-id" && !is_header && (UNSUPPORTED_SELECTORS.contains(&parameter) || is_in_table())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(method: &str, on: On, query: &str) -> Result<&'static str, UnknownCall> {
+    fn find_call(method: &str, resource_kind: ResourceKind, query: &str) -> Result<&'static str, UnknownCall> {
         let method = Method::from_bytes(method.as_bytes()).expect("a method");
-        Call::find(&method, on, &Query::parse(query), |name| query.contains(&format!("{name}:"))).map(Call::name)
+        Call::find(&method, resource_kind, &Query::parse(query), |name| query.contains(&format!("{name}:")))
+            .map(Call::name)
     }
 
     #[test]
     fn method_path_and_query_select_a_call() {
-        for (method, on, query, call) in [
-            ("GET", On::Account, "", "ListBuckets"),
-            ("GET", On::Account, "x-id=ListBuckets", "ListBuckets"),
-            ("GET", On::Account, "Action=GetCallerIdentity", "IdentityQueryInUrl"),
-            ("POST", On::Account, "", "IdentityQuery"),
-            ("POST", On::Account, "x-amz-target:", "KeyManagement"),
-            ("GET", On::Bucket, "Action=GetCallerIdentity", "ListObjects"),
-            ("PUT", On::Bucket, "X-Amz-Signature=1", "CreateBucket"),
-            ("GET", On::Bucket, "prefix=a&foo&x-id=ListObjects", "ListObjects"),
-            ("GET", On::Bucket, "list-type=2&start-after=b", "ListObjectsV2"),
-            ("GET", On::Bucket, "inventory", "ListBucketInventoryConfigurations"),
-            ("GET", On::Bucket, "inventory&id=1", "GetBucketInventoryConfiguration"),
-            ("POST", On::Bucket, "delete", "DeleteObjects"),
-            ("GET", On::Object, "versionId=null&partNumber=3", "GetObject"),
-            ("GET", On::Object, "id=5&response-expires=0", "GetObject"),
-            ("PUT", On::Object, "x-id=PutObject", "PutObject"),
-            ("PUT", On::Object, "partNumber=1&uploadId=x", "UploadPart"),
-            ("PUT", On::Object, "partNumber=1&uploadId=x&x-amz-copy-source:", "UploadPartCopy"),
-            ("PUT", On::Object, "x-amz-copy-source:", "CopyObject"),
-            ("PUT", On::Object, "renameObject", "RenameObject"),
-            ("POST", On::Object, "select&select-type=2", "SelectObjectContent"),
-            ("GET", On::Object, "annotation&annotation-prefix=a", "ListObjectAnnotations"),
-            ("GET", On::Object, "annotation&annotationName=a&versionId=null", "GetObjectAnnotation"),
-            ("PUT", On::Object, "annotation&annotationName=a", "PutObjectAnnotation"),
-            ("DELETE", On::Object, "annotation&annotationName=a", "DeleteObjectAnnotation"),
-            ("GET", On::Object, "part&partNumber=1&uploadId=x", "GetPart"),
-            ("GET", On::Object, "uploadId=x", "ListParts"),
-            ("GET", On::Bucket, "default-storage-class", "GetBucketDefaultStorageClass"),
+        for (method, resource_kind, query, call) in [
+            ("GET", ResourceKind::Account, "", "ListBuckets"),
+            ("GET", ResourceKind::Account, "x-id=ListBuckets", "ListBuckets"),
+            ("GET", ResourceKind::Account, "Action=GetCallerIdentity", "IdentityQueryInUrl"),
+            ("POST", ResourceKind::Account, "", "IdentityQuery"),
+            ("POST", ResourceKind::Account, "x-amz-target:", "KeyManagement"),
+            ("GET", ResourceKind::Bucket, "Action=GetCallerIdentity", "ListObjects"),
+            ("PUT", ResourceKind::Bucket, "X-Amz-Signature=1", "CreateBucket"),
+            ("GET", ResourceKind::Bucket, "prefix=a&foo&x-id=ListObjects", "ListObjects"),
+            ("GET", ResourceKind::Bucket, "list-type=2&start-after=b", "ListObjectsV2"),
+            ("GET", ResourceKind::Bucket, "inventory", "ListBucketInventoryConfigurations"),
+            ("GET", ResourceKind::Bucket, "inventory&id=1", "GetBucketInventoryConfiguration"),
+            ("POST", ResourceKind::Bucket, "delete", "DeleteObjects"),
+            ("GET", ResourceKind::Object, "versionId=null&partNumber=3", "GetObject"),
+            ("GET", ResourceKind::Object, "id=5&response-expires=0", "GetObject"),
+            ("PUT", ResourceKind::Object, "x-id=PutObject", "PutObject"),
+            ("PUT", ResourceKind::Object, "partNumber=1&uploadId=x", "UploadPart"),
+            ("PUT", ResourceKind::Object, "partNumber=1&uploadId=x&x-amz-copy-source:", "UploadPartCopy"),
+            ("PUT", ResourceKind::Object, "x-amz-copy-source:", "CopyObject"),
+            ("PUT", ResourceKind::Object, "renameObject", "RenameObject"),
+            ("POST", ResourceKind::Object, "select&select-type=2", "SelectObjectContent"),
+            ("GET", ResourceKind::Object, "annotation&annotation-prefix=a", "ListObjectAnnotations"),
+            ("GET", ResourceKind::Object, "annotation&annotationName=a&versionId=null", "GetObjectAnnotation"),
+            ("PUT", ResourceKind::Object, "annotation&annotationName=a", "PutObjectAnnotation"),
+            ("DELETE", ResourceKind::Object, "annotation&annotationName=a", "DeleteObjectAnnotation"),
+            ("GET", ResourceKind::Object, "part&partNumber=1&uploadId=x", "GetPart"),
+            ("GET", ResourceKind::Object, "uploadId=x", "ListParts"),
+            ("GET", ResourceKind::Bucket, "default-storage-class", "GetBucketDefaultStorageClass"),
         ] {
-            assert_eq!(found(method, on, query), Ok(call), "{method} {on:?} {query}");
+            assert_eq!(find_call(method, resource_kind, query), Ok(call), "{method} {resource_kind:?} {query}");
         }
     }
 
     #[test]
-    fn a_query_that_means_another_call_is_refused() {
-        for (method, on, query, expected) in [
-            ("PATCH", On::Bucket, "", UnknownCall::Method),
-            ("POST", On::Object, "", UnknownCall::Method),
-            ("HEAD", On::Bucket, "policy", UnknownCall::Method),
-            ("GET", On::Bucket, "delete", UnknownCall::Method),
-            ("PUT", On::Object, "uploadId=x", UnknownCall::Method),
-            ("GET", On::Bucket, "versioning&acl", UnknownCall::Conflict(vec!["acl".into(), "versioning".into()])),
-            ("PUT", On::Object, "partNumber=1", UnknownCall::Misplaced(Call::PutObject, "partNumber".into())),
-            ("PUT", On::Object, "versionId=null", UnknownCall::Misplaced(Call::PutObject, "versionId".into())),
-            ("GET", On::Bucket, "versionId=null", UnknownCall::Misplaced(Call::ListObjects, "versionId".into())),
-            ("GET", On::Bucket, "list-type=3", UnknownCall::Unknown("list-type".into())),
-            ("PUT", On::Object, "append", UnknownCall::Unknown("append".into())),
-            ("PUT", On::Bucket, "annotation", UnknownCall::Unknown("annotation".into())),
-            ("GET", On::Bucket, "torrent", UnknownCall::Unknown("torrent".into())),
+    fn query_that_selects_another_call_is_rejected() {
+        for (method, resource_kind, query, expected) in [
+            ("PATCH", ResourceKind::Bucket, "", UnknownCall::Method),
+            ("POST", ResourceKind::Object, "", UnknownCall::Method),
+            ("HEAD", ResourceKind::Bucket, "policy", UnknownCall::Method),
+            ("GET", ResourceKind::Bucket, "delete", UnknownCall::Method),
+            ("PUT", ResourceKind::Object, "uploadId=x", UnknownCall::Method),
+            (
+                "GET",
+                ResourceKind::Bucket,
+                "versioning&acl",
+                UnknownCall::Conflict(vec!["acl".into(), "versioning".into()]),
+            ),
+            ("PUT", ResourceKind::Object, "partNumber=1", UnknownCall::Misplaced(Call::PutObject, "partNumber".into())),
+            (
+                "PUT",
+                ResourceKind::Object,
+                "versionId=null",
+                UnknownCall::Misplaced(Call::PutObject, "versionId".into()),
+            ),
+            (
+                "GET",
+                ResourceKind::Bucket,
+                "versionId=null",
+                UnknownCall::Misplaced(Call::ListObjects, "versionId".into()),
+            ),
+            ("GET", ResourceKind::Bucket, "list-type=3", UnknownCall::Unknown("list-type".into())),
+            ("PUT", ResourceKind::Object, "append", UnknownCall::Unknown("append".into())),
+            ("PUT", ResourceKind::Bucket, "annotation", UnknownCall::Unknown("annotation".into())),
+            ("GET", ResourceKind::Bucket, "torrent", UnknownCall::Unknown("torrent".into())),
         ] {
-            assert_eq!(found(method, on, query), Err(expected), "{method} {on:?} {query}");
+            assert_eq!(find_call(method, resource_kind, query), Err(expected), "{method} {resource_kind:?} {query}");
         }
     }
 
     #[test]
-    fn the_columns_of_a_row_fit_together() {
+    fn columns_of_each_row_are_consistent() {
         for call in Call::ALL {
             let class = call.class();
             let name = call.name();
-            let changes = matches!(call.work(), Work::Commit | Work::Store | Work::Assemble | Work::DeleteEach);
-            assert_eq!(class.writes(), changes, "{name}");
+            let is_mutating_work =
+                matches!(call.work(), Work::Commit | Work::Store | Work::Assemble | Work::DeleteEach);
+            assert_eq!(class.is_mutation(), is_mutating_work, "{name}");
             assert_eq!(class == Class::List, matches!(call.work(), Work::Page(_)), "{name}");
             assert_eq!(call.work() == Work::Store, call.body() == Body::Bytes, "{name}");
             assert!(call.permission().contains(':'), "{name}");
         }
-        assert!(Class::ALL.iter().enumerate().all(|(at, class)| class.index() == at));
+
+        assert!(Class::ALL.iter().enumerate().all(|(index, class)| class.index() == index));
     }
 }

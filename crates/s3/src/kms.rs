@@ -1,28 +1,31 @@
-//! The table of the actions of KMS, implemented or not, and the form of its errors. Cells execute the actions, and policies name them.
+//! The table of KMS actions, implemented or not, and the format of KMS errors. Cells execute the actions, and policies
+//! refer to them.
 
 use crate::Action;
 
-/// The service that requests are signed for.
+/// The service name in the signatures of KMS requests.
 pub const SERVICE: &str = "kms";
-/// The header that names the action, behind [`TARGET_PREFIX`].
-pub const TARGET: &str = "x-amz-target";
+/// The header that contains the name of the action, after [`TARGET_PREFIX`].
+pub const TARGET_HEADER: &str = "x-amz-target";
 pub const TARGET_PREFIX: &str = "TrentService.";
-/// The type of requests, answers and errors.
+/// The content type of requests, responses and errors.
 pub const CONTENT_TYPE: &str = "application/x-amz-json-1.1";
 /// The header in which clients of KMS look for the id of a request.
-pub const REQUEST_ID: &str = "x-amzn-requestid";
+pub const REQUEST_ID_HEADER: &str = "x-amzn-requestid";
 
-/// Passes all rows to the macro `$use_rows`. This module generates [`ACTIONS`] from them; the cell uses the last two columns.
+/// Passes all rows to the macro `$use_rows`. This module generates [`ACTIONS`] from them; the cell uses the last two
+/// columns.
 ///
-/// - **parameters**: those that the action implements. Any other is refused.
-/// - **executed by**: a function of the cell.
+/// - **parameters**: the parameters that the action supports. Any other is rejected.
+/// - **executed by**: the cell function that handles the action.
 ///
-/// The second part lists the actions that are not implemented, and permissions that belong to no action of their own, such as `kms:ReEncryptTo`. S3 asks
-/// for `kms:GenerateDataKey` and `kms:Decrypt`, though nobody can call them.
+/// The second part lists the actions that are not implemented, and permissions that have no corresponding action, such
+/// as `kms:ReEncryptTo`. S3 requires the permissions `kms:GenerateDataKey` and `kms:Decrypt`, although clients cannot
+/// call these actions.
 #[macro_export]
 macro_rules! kms_actions {
     ($use_rows:ident) => { $use_rows! {
-        built {
+        implemented {
             // action             parameters => executed by
             CreateKey:            [Description Policy BypassPolicyLockoutSafetyCheck Tags KeySpec CustomerMasterKeySpec KeyUsage Origin MultiRegion] => keys::create;
             DescribeKey:          [KeyId] => keys::describe;
@@ -49,7 +52,7 @@ macro_rules! kms_actions {
             DeleteAlias:          [AliasName] => aliases::delete;
             ListAliases:          [KeyId Limit Marker] => aliases::list;
         }
-        unbuilt [
+        unimplemented [
             ConnectCustomKeyStore CreateCustomKeyStore CreateGrant Decrypt DeleteCustomKeyStore DeleteImportedKeyMaterial
             DeriveSharedSecret DescribeCustomKeyStores DisconnectCustomKeyStore Encrypt GenerateDataKey GenerateDataKeyPair
             GenerateDataKeyPairWithoutPlaintext GenerateDataKeyWithoutPlaintext GenerateMac GenerateRandom GetKeyLastUsage
@@ -61,18 +64,18 @@ macro_rules! kms_actions {
 }
 
 macro_rules! rows {
-    (built { $($name:ident: $parameters:tt => $file:ident::$run:ident;)+ } unbuilt [$($unbuilt:ident)+]) => {
+    (implemented { $($name:ident: $parameters:tt => $file:ident::$run:ident;)+ } unimplemented [$($unimplemented:ident)+]) => {
         /// Every action.
         pub static ACTIONS: &[Action] = &[
-            $(Action { permission: concat!("kms:", stringify!($name)), is_built: true },)+
-            $(Action { permission: concat!("kms:", stringify!($unbuilt)), is_built: false },)+
+            $(Action { permission: concat!("kms:", stringify!($name)), is_implemented: true },)+
+            $(Action { permission: concat!("kms:", stringify!($unimplemented)), is_implemented: false },)+
         ];
     };
 }
 
 crate::kms_actions!(rows);
 
-/// The name that KMS has for an error of S3 or IAM. Clients decide by it whether to retry.
+/// Returns the KMS name for an S3 or IAM error code. Clients use the name to decide whether to retry.
 pub fn error_name(code: &str) -> &str {
     match code {
         "AccessDenied" => "AccessDeniedException",
@@ -90,7 +93,7 @@ pub fn error_name(code: &str) -> &str {
         "NotImplemented" => "UnsupportedOperationException",
         "RequestTimeTooSkewed" | "SignatureDoesNotMatch" => "InvalidSignatureException",
         "SlowDown" => "ThrottlingException",
-        // S3 puts this in front of the errors of KMS that it passes on.
+        // S3 reports KMS errors with the prefix `KMS.`, which KMS itself does not use.
         other => other.strip_prefix("KMS.").unwrap_or(other),
     }
 }
@@ -101,7 +104,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn each_action_is_there_once() {
+    fn action_names_are_unique() {
         let names: HashSet<_> = ACTIONS.iter().map(Action::name).collect();
         assert_eq!(names.len(), ACTIONS.len());
     }

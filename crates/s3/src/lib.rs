@@ -1,7 +1,8 @@
-//! The S3 API: its calls, and the bucket and key that a request addresses. Shared by router and cell, which must agree on both. And the actions of IAM,
-//! STS, KMS, SQS and SNS, on which cells and policies must agree.
+//! The S3 API: its calls, and the bucket and key that a request addresses. The router and the cell share this crate
+//! because they must agree on both. It also defines the actions of IAM, STS, KMS, SQS and SNS, on which cells and
+//! policies must agree.
 //!
-//! No I/O, and nothing specific to Bulkhead.
+//! The crate does no I/O, and contains nothing specific to Bulkhead.
 
 pub mod actions;
 pub mod address;
@@ -14,6 +15,6 @@ pub mod query;
 mod table;
 
 pub use actions::Action;
-pub use address::{Address, BadAddress};
-pub use call::{Body, Call, Class, On, Work};
+pub use address::{Address, InvalidAddress};
+pub use call::{Body, Call, Class, ResourceKind, Work};
 pub use query::Query;

@@ -1,15 +1,17 @@
-//! How routers and cells recognise requests to SQS and SNS, and the names of those services' permissions and common errors.
+//! How routers and cells recognise requests to SQS and SNS, and the names of those services' permissions and common
+//! errors.
 
-use crate::{Call, Query, kms::TARGET};
+use crate::{Call, Query, kms::TARGET_HEADER};
 use http::{HeaderMap, Method, Uri, header};
 use std::str::FromStr;
 
-/// The front of [`TARGET`] in the JSON protocol of SQS.
+/// The prefix of the [`TARGET_HEADER`] value in the JSON protocol of SQS.
 pub const TARGET_PREFIX: &str = "AmazonSQS.";
 pub const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
-/// The header of a JSON error that has its code in the query protocol, as `CODE;Sender` or `CODE;Receiver`.
-pub const QUERY_ERROR: &str = "x-amzn-query-error";
-/// The largest request body. JSON and form encoding can triple the size of a 256 KiB message, and Go's JSON encoder writes `<` in six bytes.
+/// The header of a JSON error that gives the error's code in the query protocol, as `CODE;Sender` or `CODE;Receiver`.
+pub const QUERY_ERROR_HEADER: &str = "x-amzn-query-error";
+/// The largest request body. JSON and form encoding can triple the size of a 256 KiB message, and Go's JSON encoder
+/// writes `<` in six bytes.
 pub const BODY_BYTES_MAX: usize = (6 * 256 + 64) << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +36,8 @@ impl Service {
         }
     }
 
-    /// The service's name for an error of S3 or IAM. The status must stay the same if it is 421 or 5xx, because routers retry by it.
+    /// Returns this service's name for an S3 or IAM error code. Callers must not change an HTTP status of 421 or 5xx
+    /// along with the name, because routers use the status to decide whether to retry.
     pub fn error_name(self, code: &str) -> &str {
         let (sqs, sns) = match code {
             "AccessDenied" => (code, "AuthorizationError"),
@@ -48,10 +51,12 @@ impl Service {
             "SlowDown" => ("RequestThrottled", "Throttling"),
             _ => return code,
         };
+
         if self == Self::Sqs { sqs } else { sns }
     }
 
-    /// The actions that policies can name, implemented or not. A batch needs the permission of the single action.
+    /// Returns the actions that policies can refer to, implemented or not. A batch action requires the permission of
+    /// the corresponding single action.
     pub fn permissions(self) -> impl Iterator<Item = &'static str> {
         let names = match self {
             Self::Sqs => {
@@ -67,32 +72,36 @@ impl Service {
                  sns:SetTopicAttributes sns:Subscribe sns:TagResource sns:Unsubscribe sns:UntagResource"
             }
         };
+
         names.split_whitespace()
     }
 }
 
-/// The call of a request to SQS or SNS. The signature's service decides, because a queue URL looks like a bucket and a key.
+/// Returns the call if the request is for SQS or SNS. The decision is based on the service name in the signature,
+/// because the path of a queue URL looks like a bucket and a key.
 pub fn find(method: &Method, uri: &Uri, headers: &HeaderMap, query: &Query) -> Option<Call> {
     if ![Method::GET, Method::POST].contains(method) {
         return None;
     }
+
     let scope = match headers.get(header::AUTHORIZATION) {
         Some(value) => Some(value.to_str().ok()?.split_once("Credential=")?.1),
         None => query.get("X-Amz-Credential"),
     };
+
     match scope.map(|scope| scope.split('/').nth(3)) {
         Some(Some("sqs")) => Some(Call::Sqs),
         Some(Some("sns")) => Some(Call::Sns),
-        // Refused later, in the protocol that the client reads.
+        // Recognise unsigned SQS requests too, so that they are later rejected in the protocol that the client expects.
         None if json_action(headers).is_some() => Some(Call::Sqs),
-        None if uri.path() == "/" && confirmed_topic(query).is_some() => Some(Call::Sns),
+        None if uri.path() == "/" && topic_to_confirm(query).is_some() => Some(Call::Sns),
         _ => None,
     }
 }
 
 /// The action of a request in the JSON protocol of SQS; `None` in the query protocol.
 pub fn json_action(headers: &HeaderMap) -> Option<&str> {
-    headers.get(TARGET)?.to_str().ok()?.strip_prefix(TARGET_PREFIX)
+    headers.get(TARGET_HEADER)?.to_str().ok()?.strip_prefix(TARGET_PREFIX)
 }
 
 /// Whether a request to SQS is [`Call::SqsReceive`].
@@ -105,10 +114,12 @@ pub fn is_receive(uri: &Uri, headers: &HeaderMap, body: &[u8]) -> bool {
     }
 }
 
-/// The topic's ARN in a `SubscribeURL`, which is the only request that needs no signature.
-pub fn confirmed_topic(query: &Query) -> Option<&str> {
-    let single = |wanted| query.get(wanted).filter(|_| query.iter().filter(|(name, _)| *name == wanted).count() == 1);
-    single("TopicArn").filter(|_| single("Action") == Some("ConfirmSubscription"))
+/// Returns the topic's ARN if the query confirms an SNS subscription, as in a `SubscribeURL`. This is the only SQS or
+/// SNS request that needs no signature.
+pub fn topic_to_confirm(query: &Query) -> Option<&str> {
+    let unique_value =
+        |parameter| query.get(parameter).filter(|_| query.iter().filter(|(name, _)| *name == parameter).count() == 1);
+    unique_value("TopicArn").filter(|_| unique_value("Action") == Some("ConfirmSubscription"))
 }
 
 pub fn account_in_arn<A: FromStr>(arn: &str) -> Option<A> {

@@ -8,17 +8,18 @@ pub fn parameters<'r>(query: &'r str, body: &'r [u8]) -> impl Iterator<Item = (C
     form_urlencoded::parse(query.as_bytes()).chain(form_urlencoded::parse(body))
 }
 
-/// Whether [`parameters`] decodes every name and value without replacing anything.
+/// Returns whether all names and values are valid UTF-8 after decoding, so that [`parameters`] replaces nothing.
 pub fn is_utf8(query: &str, body: &[u8]) -> bool {
     [query.as_bytes(), body].into_iter().all(|form| percent_decode(form).decode_utf8().is_ok())
 }
 
-/// The name and the whole text of each parameter as the client sent them, including empty ones.
+/// Returns the name and the whole `name=value` text of each parameter, without decoding them. Empty parameters are
+/// included.
 pub fn raw_parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
     query.split('&').map(|pair| (pair.split_once('=').map_or(pair, |(name, _)| name), pair))
 }
 
-/// The parameters in their order.
+/// The query parameters, in request order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
@@ -33,9 +34,9 @@ impl Query {
         Self(parameters(query, body).map(|(name, value)| (name.into_owned(), value.into_owned())).collect())
     }
 
-    /// The value of a parameter. When it is repeated, the first one counts, as in S3.
+    /// Returns the value of a parameter. If the parameter is repeated, returns its first value, as S3 does.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.iter().find(|(found, _)| *found == name).map(|(_, value)| value)
+        self.iter().find(|(key, _)| *key == name).map(|(_, value)| value)
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_of_a_repeated_parameter_counts() {
+    fn first_value_of_a_repeated_parameter_is_used() {
         let query = Query::parse("prefix=a+b%2Fc&acl&prefix=other");
         assert_eq!((query.get("prefix"), query.get("acl"), query.get("cors")), (Some("a b/c"), Some(""), None));
         assert!(!Query::parse("").has(""));
@@ -76,7 +77,7 @@ mod tests {
 
     #[test]
     fn raw_parameters_are_not_decoded_or_skipped() {
-        let found: Vec<_> = raw_parameters("a%20=b+=c&&acl").collect();
-        assert_eq!(found, [("a%20", "a%20=b+=c"), ("", ""), ("acl", "acl")]);
+        let raw_pairs: Vec<_> = raw_parameters("a%20=b+=c&&acl").collect();
+        assert_eq!(raw_pairs, [("a%20", "a%20=b+=c"), ("", ""), ("acl", "acl")]);
     }
 }

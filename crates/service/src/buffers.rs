@@ -1,42 +1,49 @@
-//! How much an HTTP/1.1 connection buffers.
+//! The buffer sizes of HTTP/1.1 connections.
 //!
-//! A wide buffer moves a large body in fewer system calls. But a buffer never shrinks, and a client can keep it full, so only a fixed number of connections
-//! have one. hyper takes the size when a connection begins, before anything is known about its requests.
+//! A large buffer transfers a large body in fewer system calls. However, a buffer never shrinks, and a client can keep
+//! it full, so only a fixed number of connections get a large one. hyper fixes the size when a connection opens, before
+//! anything is known about its requests.
 
-use crate::limits::{CONNECTION_BUFFER_BYTES, WIDE_BUFFER_BYTES, WIDE_BUFFERS_MAX};
+use crate::limits::{CONNECTION_BUFFER_BYTES, LARGE_BUFFER_BYTES, LARGE_BUFFERS_MAX};
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The buffers of a listener's or a pool's connections. Cheap to clone; clones share the wide ones.
+/// Assigns buffer sizes to the connections of a listener or a pool. Cheap to clone; clones share the limit on large
+/// buffers.
 #[derive(Debug, Clone)]
 pub struct Buffers {
-    narrow_bytes: usize,
-    wide: Arc<Semaphore>,
+    default_bytes: usize,
+    large_permits: Arc<Semaphore>,
 }
 
-/// The buffer of one connection. A wide one is free for another connection once this is dropped.
+/// The buffer size that was assigned to one connection. Dropping this value allows another connection to get a large
+/// buffer.
 #[derive(Debug)]
 pub(crate) struct Buffer {
-    /// In each direction.
+    /// The size of the buffer in each direction.
     pub bytes: usize,
-    _wide: Option<OwnedSemaphorePermit>,
+    _large_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Buffers {
-    /// Wide for [`WIDE_BUFFERS_MAX`] connections at a time, and [`CONNECTION_BUFFER_BYTES`] for the others.
-    pub fn some_wide() -> Self {
-        Self { narrow_bytes: CONNECTION_BUFFER_BYTES, wide: Arc::new(Semaphore::new(WIDE_BUFFERS_MAX)) }
+    /// Gives large buffers to at most [`LARGE_BUFFERS_MAX`] connections at a time, and [`CONNECTION_BUFFER_BYTES`] to
+    /// the others.
+    pub fn with_some_large() -> Self {
+        Self { default_bytes: CONNECTION_BUFFER_BYTES, large_permits: Arc::new(Semaphore::new(LARGE_BUFFERS_MAX)) }
     }
 
     /// The same size for all connections.
-    pub fn all_of(bytes: usize) -> Self {
-        Self { narrow_bytes: bytes, wide: Arc::new(Semaphore::new(0)) }
+    pub fn uniform(bytes: usize) -> Self {
+        Self { default_bytes: bytes, large_permits: Arc::new(Semaphore::new(0)) }
     }
 
     /// The buffer for a new connection.
-    pub(crate) fn take(&self) -> Buffer {
-        let wide = Arc::clone(&self.wide).try_acquire_owned().ok();
-        Buffer { bytes: if wide.is_some() { WIDE_BUFFER_BYTES } else { self.narrow_bytes }, _wide: wide }
+    pub(crate) fn acquire(&self) -> Buffer {
+        let large_permit = Arc::clone(&self.large_permits).try_acquire_owned().ok();
+        Buffer {
+            bytes: if large_permit.is_some() { LARGE_BUFFER_BYTES } else { self.default_bytes },
+            _large_permit: large_permit,
+        }
     }
 }
 
@@ -45,12 +52,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_connections_have_a_wide_buffer_at_a_time() {
-        let buffers = Buffers::some_wide();
-        let mut wide: Vec<Buffer> = (0..WIDE_BUFFERS_MAX).map(|_| buffers.clone().take()).collect();
-        assert!(wide.iter().all(|buffer| buffer.bytes == WIDE_BUFFER_BYTES));
-        assert_eq!(buffers.take().bytes, CONNECTION_BUFFER_BYTES);
-        wide.pop();
-        assert_eq!(buffers.take().bytes, WIDE_BUFFER_BYTES);
+    fn number_of_large_buffers_is_limited() {
+        let buffers = Buffers::with_some_large();
+        let mut large_buffers: Vec<Buffer> = (0..LARGE_BUFFERS_MAX).map(|_| buffers.clone().acquire()).collect();
+        assert!(large_buffers.iter().all(|buffer| buffer.bytes == LARGE_BUFFER_BYTES));
+        assert_eq!(buffers.acquire().bytes, CONNECTION_BUFFER_BYTES);
+        large_buffers.pop();
+        assert_eq!(buffers.acquire().bytes, LARGE_BUFFER_BYTES);
     }
 }

@@ -1,48 +1,51 @@
-//! The build of a program: its version, and the build id that the linker derived from its content.
+//! Identifies the build of a program: its version, and the build id that the linker derived from its content.
 //!
-//! Identical programs have the same build, wherever they were built. The id is read from the program's ELF notes, which is fast for programs
-//! of any size. Without an id, the build is the version alone.
+//! Identical programs have the same build, wherever they were built. The id is read from the program's ELF notes, which
+//! is fast for programs of any size. A program without an id is identified by its version alone.
 
 use elf::{ElfStream, endian::AnyEndian, note::Note};
 use std::{fs::File, io, path::Path, sync::OnceLock};
 
 /// The ELF section with the id.
-const NOTE: &str = ".note.gnu.build-id";
-/// Hex digits of the id that a build shows.
-const DIGITS: usize = 12;
+const BUILD_ID_SECTION: &str = ".note.gnu.build-id";
+/// The number of hex digits of the id that appear in a build's name.
+const BUILD_ID_DIGITS: usize = 12;
 
 /// The build of the running program, such as `0.1.0+078f2ff431dd`.
-pub fn own() -> &'static str {
-    static OWN: OnceLock<String> = OnceLock::new();
-    // Not by its path: another build may be there by now.
-    OWN.get_or_init(|| of(Path::new("/proc/self/exe")).unwrap_or_else(|_| named(&[])))
+pub fn current() -> &'static str {
+    static CURRENT: OnceLock<String> = OnceLock::new();
+    // Read `/proc/self/exe` rather than the program's path, because another build may have been installed at that path
+    // by now.
+    CURRENT.get_or_init(|| from_program(Path::new("/proc/self/exe")).unwrap_or_else(|_| format_build(&[])))
 }
 
-/// The file beside a program that says that a rollout may still take its build back.
-pub const ON_TRIAL: &str = "on-trial";
+/// The marker file, next to a program, which indicates that a rollout may still roll its build back.
+pub const ON_TRIAL_FILE: &str = "on-trial";
 
-/// Whether the running program has [`ON_TRIAL`] beside it. Asked anew each time. If that cannot be found out, it has.
+/// Returns whether [`ON_TRIAL_FILE`] exists next to the running program. The result is not cached. Returns true if the
+/// check fails.
 pub fn is_on_trial() -> bool {
-    std::env::current_exe().and_then(|program| program.with_file_name(ON_TRIAL).try_exists()).unwrap_or(true)
+    std::env::current_exe().and_then(|program| program.with_file_name(ON_TRIAL_FILE).try_exists()).unwrap_or(true)
 }
 
-/// The build of a program file, which must be of this source tree: the version is this crate's.
+/// Returns the build of a program file. The program must come from this source tree, because the version is taken from
+/// this crate.
 ///
 /// # Errors
-/// When the file cannot be read or is not a program.
-pub fn of(program: &Path) -> io::Result<String> {
+/// Fails if the file cannot be read or is not a program.
+pub fn from_program(program: &Path) -> io::Result<String> {
     let mut program = ElfStream::<AnyEndian, _>::open_stream(File::open(program)?).map_err(io::Error::other)?;
-    let section = program.section_header_by_name(NOTE).map_err(io::Error::other)?.copied();
-    let Some(section) = section else { return Ok(named(&[])) };
+    let section = program.section_header_by_name(BUILD_ID_SECTION).map_err(io::Error::other)?.copied();
+    let Some(section) = section else { return Ok(format_build(&[])) };
     let mut notes = program.section_data_as_notes(&section).map_err(io::Error::other)?;
     let id = notes.find_map(|note| if let Note::GnuBuildId(id) = note { Some(id.0) } else { None });
-    Ok(named(id.unwrap_or_default()))
+    Ok(format_build(id.unwrap_or_default()))
 }
 
-fn named(id: &[u8]) -> String {
+fn format_build(id: &[u8]) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let digits = hex::encode(id);
-    match digits.get(..DIGITS).unwrap_or(&digits) {
+    match digits.get(..BUILD_ID_DIGITS).unwrap_or(&digits) {
         "" => version.into(),
         digits => format!("{version}+{digits}"),
     }
@@ -53,24 +56,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_differs_by_its_id_is_another_build() {
+    fn different_build_id_is_a_different_build() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let own = std::fs::read("/proc/self/exe").expect("this program");
-        let (version, id) = super::own().split_once('+').expect("tests are linked with an id");
-        assert_eq!((version, id.len()), (env!("CARGO_PKG_VERSION"), DIGITS));
+        let program_bytes = std::fs::read("/proc/self/exe").expect("this program");
+        let (version, id) = super::current().split_once('+').expect("tests are linked with an id");
+        assert_eq!((version, id.len()), (env!("CARGO_PKG_VERSION"), BUILD_ID_DIGITS));
+
         let id = hex::decode(id).expect("hex digits");
-        let at = own.windows(id.len()).position(|bytes| bytes == id).expect("the id is in the program");
-        let rebuilt = [&own[..at], &[!own[at]], &own[at + 1..]].concat();
+        let offset = program_bytes.windows(id.len()).position(|bytes| bytes == id).expect("the id is in the program");
+        let rebuilt = [&program_bytes[..offset], &[!program_bytes[offset]], &program_bytes[offset + 1..]].concat();
         let file = dir.path().join("program");
-        std::fs::write(&file, &own).expect("writable");
-        assert_eq!(of(&file).expect("a program"), super::own());
+        std::fs::write(&file, &program_bytes).expect("writable");
+        assert_eq!(from_program(&file).expect("a program"), super::current());
         std::fs::write(&file, rebuilt).expect("writable");
-        assert_ne!(of(&file).expect("a program"), super::own());
+        assert_ne!(from_program(&file).expect("a program"), super::current());
     }
 
     #[test]
-    fn what_is_no_program_has_no_build_and_one_without_an_id_is_its_version() {
-        assert!(of(Path::new("/nowhere")).is_err() && of(Path::new("/etc/hostname")).is_err());
-        assert_eq!(named(&[]), env!("CARGO_PKG_VERSION"));
+    fn non_elf_file_is_rejected_and_build_without_id_is_the_version() {
+        assert!(from_program(Path::new("/nowhere")).is_err() && from_program(Path::new("/etc/hostname")).is_err());
+        assert_eq!(format_build(&[]), env!("CARGO_PKG_VERSION"));
     }
 }

@@ -1,4 +1,4 @@
-//! Directories that survive a power failure.
+//! Creates file system directories so that they survive a power failure.
 
 use std::{
     fs::{self, File},
@@ -6,22 +6,24 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Creates a directory and its parents, and syncs their names. Existing directories are synced too: the process that created them may have
-/// ended before it did so.
+/// Creates a directory and its parents, and syncs their directory entries. Existing directories are synced too, because
+/// the process that created them may have exited before it did so.
 ///
 /// # Errors
-/// When a directory cannot be created or synced.
-pub fn make(dir: &Path) -> io::Result<()> {
+/// Fails if a directory cannot be created or synced.
+pub fn create_durably(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let whole: PathBuf = std::path::absolute(dir)?;
-    for above in whole.ancestors().skip(1) {
-        match File::open(above) {
-            Ok(names) => names.sync_all()?,
-            // A directory that this process may not read was not created by it.
+    let absolute: PathBuf = std::path::absolute(dir)?;
+    for ancestor in absolute.ancestors().skip(1) {
+        match File::open(ancestor) {
+            Ok(handle) => handle.sync_all()?,
+            // Stop at a directory that this process may not read. The process cannot have created it, so it need not be
+            // synced.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
             Err(error) => return Err(error),
         }
     }
+
     Ok(())
 }
 
@@ -30,13 +32,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_made_with_all_above_it_and_may_be_there() {
+    fn creation_includes_parents_and_is_idempotent() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("a/b/c");
-        make(&dir).expect("made");
-        make(&dir).expect("there already");
+        create_durably(&dir).expect("the directory is created");
+        create_durably(&dir).expect("an existing directory is not an error");
         assert!(dir.is_dir());
         fs::write(dir.join("file"), "").expect("written");
-        assert!(make(&dir.join("file")).is_err(), "a file is no directory");
+        assert!(create_durably(&dir.join("file")).is_err(), "the path is a file, not a directory");
     }
 }

@@ -11,14 +11,14 @@ use std::{
 };
 
 /// The mode of a file that only its owner may read.
-pub const PRIVATE: u32 = 0o600;
+pub const PRIVATE_MODE: u32 = 0o600;
 /// The mode of a file whose permissions the umask decides.
-pub const ORDINARY: u32 = 0o666;
+pub const DEFAULT_MODE: u32 = 0o666;
 
 /// Creates or replaces a file. The new content is on stable storage when this returns.
 ///
 /// # Errors
-/// When the file cannot be written or synced. The path then has the old content or the new one.
+/// Fails if the file cannot be written or synced. The path then has either the old content or the new content.
 pub fn replace(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
     replace_with(path, mode, |file| file.write_all(bytes))
 }
@@ -26,31 +26,35 @@ pub fn replace(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
 /// Like [`replace`], with a function that writes the content and may change the file's owner and permissions.
 ///
 /// # Errors
-/// As for [`replace`].
+/// Fails in the same cases as [`replace`].
 pub fn replace_with(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    let temporary = beside(path, "tmp");
+    let temporary = with_added_extension(path, "tmp");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-    let written = write(&mut file).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
-    // The first error is the one to report, and the next write truncates a temporary file that is left.
-    written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    let write_result = write(&mut file).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
+    // The original error is the one to report. If the removal fails, the next write truncates the leftover temporary
+    // file.
+    write_result.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     sync_parent(path)
 }
 
-/// Like [`replace`], but fails if the file exists. Concurrent writers of one path must pass different values of `writer`.
+/// Like [`replace`], but fails if the file exists. Concurrent writers of one path must pass different values of
+/// `writer_id`.
 ///
 /// # Errors
-/// When the file exists, or cannot be written or synced.
-pub fn create(path: &Path, bytes: &[u8], writer: u64) -> io::Result<()> {
-    let temporary = beside(path, &format!("{writer:016x}.partial"));
+/// Fails if the file exists, or cannot be written or synced.
+pub fn create(path: &Path, bytes: &[u8], writer_id: u64) -> io::Result<()> {
+    let temporary = with_added_extension(path, &format!("{writer_id:016x}.partial"));
     let mut file = File::create_new(&temporary)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
+    let write_result = file.write_all(bytes).and_then(|()| file.sync_all());
+
     // Some network file systems cannot rename an open file.
     drop(file);
-    let written = written.and_then(|()| match fs::hard_link(&temporary, path) {
+    let write_result = write_result.and_then(|()| match fs::hard_link(&temporary, path) {
         Err(error) if is_unsupported(&error) => rename_exclusively(&temporary, path),
-        linked => linked,
+        link_result => link_result,
     });
-    written.and(remove_if_present(&temporary))?;
+
+    write_result.and(remove_if_present(&temporary))?;
     sync_parent(path)
 }
 
@@ -59,22 +63,24 @@ fn is_unsupported(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
 }
 
-/// For file systems without hard links, such as exFAT and many SMB shares.
+/// Renames without replacing an existing file. Used on file systems without hard links, such as exFAT and many SMB
+/// shares.
 fn rename_exclusively(temporary: &Path, path: &Path) -> io::Result<()> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     match renameat_with(CWD, temporary, CWD, path, RenameFlags::NOREPLACE).map_err(io::Error::from) {
         Err(error) if is_unsupported(&error) => {
-            exclude_rivals(temporary, path).and_then(|()| fs::rename(temporary, path))
+            exclude_other_writers(temporary, path).and_then(|()| fs::rename(temporary, path))
         }
-        renamed => renamed,
+        rename_result => rename_result,
     }
 }
 
-/// Makes a plain rename safe, without a lock that a crash could leave behind.
+/// Makes a plain rename safe against concurrent writers of `path`, without a lock that a crash could leave behind.
+/// Deletes the temporary files of other writers, and fails if `path` already exists.
 ///
-/// Of two writers, at least one lists the directory after both temporary files were created. That writer either deletes the other's file, whose rename
-/// then fails, or comes too late and finds `path`.
-fn exclude_rivals(temporary: &Path, path: &Path) -> io::Result<()> {
+/// Of two writers, at least one lists the directory after both temporary files were created. That writer either deletes
+/// the other's file, so that the other's rename fails, or finds that the other has already created `path`.
+fn exclude_other_writers(temporary: &Path, path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(parent(path))? {
         let other = path.with_file_name(entry?.file_name());
         let is_partial = other.extension().is_some_and(|extension| extension == "partial");
@@ -92,7 +98,7 @@ fn remove_if_present(path: &Path) -> io::Result<()> {
 /// Syncs a complete file or directory and gives it its final name. The caller syncs the files inside a directory.
 ///
 /// # Errors
-/// When it cannot be synced or renamed.
+/// Fails if the file or directory cannot be synced or renamed.
 pub fn publish(temporary: &Path, path: &Path) -> io::Result<()> {
     File::open(temporary)?.sync_all()?;
     fs::rename(temporary, path)?;
@@ -102,14 +108,14 @@ pub fn publish(temporary: &Path, path: &Path) -> io::Result<()> {
 /// Replaces a file without syncing. The file survives a crash of the process, but may be empty after a power failure.
 ///
 /// # Errors
-/// When the file cannot be written.
+/// Fails if the file cannot be written.
 pub fn replace_unsynced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = beside(path, "tmp");
+    let temporary = with_added_extension(path, "tmp");
     fs::write(&temporary, bytes)?;
     fs::rename(&temporary, path)
 }
 
-fn beside(path: &Path, extension: &str) -> PathBuf {
+fn with_added_extension(path: &Path, extension: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{extension}"));
     name.into()
@@ -128,43 +134,47 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
 
-    fn names(dir: &Path) -> usize {
+    fn file_count(dir: &Path) -> usize {
         fs::read_dir(dir).expect("readable").count()
     }
 
     #[test]
-    fn a_failed_replacement_leaves_the_old_content_and_no_other_file() {
+    fn failed_replacement_leaves_old_content_and_no_other_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("table.bin");
-        replace(&path, PRIVATE, b"old").expect("written");
-        assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o777, PRIVATE);
+        replace(&path, PRIVATE_MODE, b"old").expect("written");
+        assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o777, PRIVATE_MODE);
 
-        let failed = replace_with(&path, PRIVATE, |file| file.write_all(b"ne").and(Err(io::Error::other("full"))));
-        assert_eq!(failed.expect_err("the write failed").to_string(), "full");
-        assert_eq!((fs::read(&path).expect("readable"), names(dir.path())), (b"old".to_vec(), 1));
+        let result = replace_with(&path, PRIVATE_MODE, |file| file.write_all(b"ne").and(Err(io::Error::other("full"))));
+        assert_eq!(result.expect_err("the write failed").to_string(), "full");
+        assert_eq!((fs::read(&path).expect("readable"), file_count(dir.path())), (b"old".to_vec(), 1));
     }
 
     #[test]
     fn without_hard_links_only_one_writer_of_a_file_succeeds() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.index");
-        let begin = |name: &str| {
+        let create_temporary = |name: &str| {
             fs::write(dir.path().join(name), name).expect("writable");
             dir.path().join(name)
         };
-        let stalled = begin("0.index.1.partial");
-        let unrelated = begin("0.pack.1.partial");
-        exclude_rivals(&stalled, &path).expect("the name is free");
-        let winner = begin("0.index.2.partial");
-        exclude_rivals(&winner, &path).and_then(|()| fs::rename(&winner, &path)).expect("the name is still free");
-        fs::rename(&stalled, &path).expect_err("the stalled writer was excluded");
 
-        let late = begin("0.index.3.partial");
-        for refused in [exclude_rivals(&late, &path), rename_exclusively(&late, &path)] {
-            assert_eq!(refused.expect_err("the file exists").kind(), io::ErrorKind::AlreadyExists);
+        let stalled_file = create_temporary("0.index.1.partial");
+        let unrelated_file = create_temporary("0.pack.1.partial");
+        exclude_other_writers(&stalled_file, &path).expect("the name is free");
+
+        let winning_file = create_temporary("0.index.2.partial");
+        exclude_other_writers(&winning_file, &path)
+            .and_then(|()| fs::rename(&winning_file, &path))
+            .expect("the name is still free");
+        fs::rename(&stalled_file, &path).expect_err("the stalled writer was excluded");
+
+        let late_file = create_temporary("0.index.3.partial");
+        for result in [exclude_other_writers(&late_file, &path), rename_exclusively(&late_file, &path)] {
+            assert_eq!(result.expect_err("the file exists").kind(), io::ErrorKind::AlreadyExists);
         }
         assert_eq!(fs::read_to_string(&path).expect("readable"), "0.index.2.partial");
-        assert!(unrelated.exists());
+        assert!(unrelated_file.exists());
     }
 
     #[test]
@@ -173,6 +183,6 @@ mod tests {
         let path = dir.path().join("0.index");
         create(&path, b"first", 1).expect("written");
         assert_eq!(create(&path, b"second", 2).expect_err("it exists").kind(), io::ErrorKind::AlreadyExists);
-        assert_eq!((fs::read(&path).expect("readable"), names(dir.path())), (b"first".to_vec(), 1));
+        assert_eq!((fs::read(&path).expect("readable"), file_count(dir.path())), (b"first".to_vec(), 1));
     }
 }

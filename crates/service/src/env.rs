@@ -1,6 +1,8 @@
-//! Clock, randomness and tasks. Code gets them from here and nowhere else, so that tests and simulations can replace them.
+//! Clock, randomness and tasks. Code gets them from here and nowhere else, so that tests and simulations can replace
+//! them.
 //!
-//! Code that needs the time takes a [`Clock`]; background work is started through [`Tasks`], which joins it at shutdown.
+//! Code that needs the time takes a [`Clock`]; background work is started through [`Tasks`], which joins it at
+//! shutdown.
 
 use crate::limits::TIMER_GRID;
 use bulkhead_model::Timestamp;
@@ -40,27 +42,27 @@ impl Env {
         Self { clock: Clock::system(), rng: Rng::from_os(), tasks: Tasks::default() }
     }
 
-    /// For tests: wall time stands still until it is set, and randomness comes from `seed`.
+    /// Returns an environment for tests: wall time does not advance until it is set, and randomness comes from `seed`.
     pub fn for_tests(seed: u64) -> Self {
         Self { clock: Clock::manual(Timestamp(1_750_000_000_000)), rng: Rng::from_seed(seed), tasks: Tasks::default() }
     }
 
-    /// For simulations: there are no other threads, and blocking work takes simulated time.
-    pub fn simulated(clock: Clock, rng: Rng, pace: SimulatedDelay) -> Self {
-        Self { clock, rng, tasks: Tasks { blocking: Blocking::Here(pace), ..Tasks::default() } }
+    /// Returns an environment for simulations. It uses no other threads, and blocking work takes simulated time.
+    pub fn simulated(clock: Clock, rng: Rng, delay: SimulatedDelay) -> Self {
+        Self { clock, rng, tasks: Tasks { blocking: Blocking::Simulated(delay), ..Tasks::default() } }
     }
 }
 
 /// Wall time and monotonic time. Monotonic time is tokio's, so a paused or simulated runtime controls it.
 #[derive(Debug, Clone)]
 pub struct Clock {
-    manual: Option<Arc<Mutex<Timestamp>>>,
-    /// The time that was agreed on with other nodes, and when.
-    agreed: Arc<Mutex<Option<(Timestamp, Instant)>>>,
-    /// There are other nodes, and no time has been agreed on with them yet.
-    doubted: Arc<AtomicBool>,
-    /// Where the grid of [`Clock::pause`] begins: at its first use.
-    grid: Arc<OnceLock<Instant>>,
+    manual_time: Option<Arc<Mutex<Timestamp>>>,
+    /// The wall time that was agreed with other nodes, and the monotonic instant at which it was set.
+    agreed_time: Arc<Mutex<Option<(Timestamp, Instant)>>>,
+    /// Whether this node has peers but has not yet agreed on the time with them.
+    is_unconfirmed: Arc<AtomicBool>,
+    /// The origin of the timer grid of [`Clock::pause`], which is set at its first use.
+    grid_origin: Arc<OnceLock<Instant>>,
 }
 
 impl Clock {
@@ -69,75 +71,77 @@ impl Clock {
         crate::simulated::current().map_or_else(|| Self::new(None), |machine| machine.clock())
     }
 
-    fn new(manual: Option<Arc<Mutex<Timestamp>>>) -> Self {
-        Self { manual, agreed: Arc::default(), doubted: Arc::default(), grid: Arc::default() }
+    fn new(manual_time: Option<Arc<Mutex<Timestamp>>>) -> Self {
+        Self { manual_time, agreed_time: Arc::default(), is_unconfirmed: Arc::default(), grid_origin: Arc::default() }
     }
 
-    /// A wall clock that shows `start` until [`Clock::set_wall`] moves it.
+    /// Returns a clock whose wall time stays at `start` until [`Clock::set_wall`] changes it.
     pub fn manual(start: Timestamp) -> Self {
         Self::new(Some(Arc::new(Mutex::new(start))))
     }
 
-    /// For timeouts and durations. Never goes back.
+    /// Returns the monotonic time, for timeouts and durations.
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the monotonic clock")]
     pub fn now(&self) -> Instant {
-        crate::stall::reached().unwrap_or_else(Instant::now)
+        crate::stall::virtual_now().unwrap_or_else(Instant::now)
     }
 
-    /// The pause between two rounds of periodic work. It ends at the nearest multiple of [`TIMER_GRID`], together with other such pauses, because waking a
-    /// thread costs more than most of that work. A pause that is shorter than the grid is exact.
-    pub fn pause(&self, about: Duration) -> Sleep {
+    /// Sleeps between two rounds of periodic work. The end of the sleep is rounded to the nearest multiple of
+    /// [`TIMER_GRID`], so that periodic tasks wake up together: waking a thread costs more than most of their work. A
+    /// duration shorter than [`TIMER_GRID`] is not rounded.
+    pub fn pause(&self, duration: Duration) -> Sleep {
         let now = self.now();
-        if about < TIMER_GRID {
-            return sleep_until(now + about);
+        if duration < TIMER_GRID {
+            return sleep_until(now + duration);
         }
-        let origin = *self.grid.get_or_init(|| now);
-        let late = now + about + TIMER_GRID / 2;
-        let beyond = late.saturating_duration_since(origin).as_nanos() % TIMER_GRID.as_nanos();
-        sleep_until(late - Duration::from_nanos_u128(beyond))
+        let origin = *self.grid_origin.get_or_init(|| now);
+        let target = now + duration + TIMER_GRID / 2;
+        let excess = target.saturating_duration_since(origin).as_nanos() % TIMER_GRID.as_nanos();
+        sleep_until(target - Duration::from_nanos_u128(excess))
     }
 
-    /// The wall time, for timestamps: the agreed time, carried on by the monotonic clock, else the machine's clock. May jump.
+    /// Returns the wall time, for timestamps. This is the agreed time, advanced by the monotonic clock, or the
+    /// machine's clock if no time was agreed. It may jump.
     pub fn wall(&self) -> Timestamp {
-        let agreed = *self.agreed.lock();
-        match agreed {
-            Some((time, since)) => time.plus(self.now().saturating_duration_since(since)),
-            None => self.machine(),
+        let agreed_time = *self.agreed_time.lock();
+        match agreed_time {
+            Some((time, set_at)) => time.plus(self.now().saturating_duration_since(set_at)),
+            None => self.machine_time(),
         }
     }
 
     /// Sets the wall time to `time`. The machine's clock is ignored from now on.
-    pub fn agree(&self, time: Timestamp) {
-        *self.agreed.lock() = Some((time, self.now()));
-        self.doubted.store(false, Ordering::Relaxed);
+    pub fn set_agreed_time(&self, time: Timestamp) {
+        *self.agreed_time.lock() = Some((time, self.now()));
+        self.is_unconfirmed.store(false, Ordering::Relaxed);
     }
 
-    /// Marks the machine's clock as doubtful, until a time is agreed on.
-    pub fn doubt(&self) {
-        self.doubted.store(true, Ordering::Relaxed);
+    /// Marks the machine's clock as unconfirmed, until a time is agreed on.
+    pub fn mark_unconfirmed(&self) {
+        self.is_unconfirmed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the time may be wrong, so that no request should be refused because of it.
-    pub fn is_doubted(&self) -> bool {
-        self.doubted.load(Ordering::Relaxed)
+    /// Returns whether the time may be wrong, in which case no request should be rejected because of the time.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed.load(Ordering::Relaxed)
     }
 
-    /// The time of the machine's clock. May jump, and be wrong.
+    /// Returns the time of the machine's clock, which may jump or be wrong.
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the wall clock")]
-    pub fn machine(&self) -> Timestamp {
-        match &self.manual {
-            Some(manual) => *manual.lock(),
+    pub fn machine_time(&self) -> Timestamp {
+        match &self.manual_time {
+            Some(manual_time) => *manual_time.lock(),
             None => {
-                let shown: Timestamp = std::time::SystemTime::now().into();
-                Timestamp(shown.0.saturating_add_signed(crate::faults::injected().clock_offset()))
+                let system_time: Timestamp = std::time::SystemTime::now().into();
+                Timestamp(system_time.0.saturating_add_signed(crate::faults::injected().clock_offset_ms()))
             }
         }
     }
 
     /// Moves a manual wall clock, forwards or back. Does nothing to the machine's clock.
     pub fn set_wall(&self, to: Timestamp) {
-        if let Some(manual) = &self.manual {
-            *manual.lock() = to;
+        if let Some(manual_time) = &self.manual_time {
+            *manual_time.lock() = to;
         }
     }
 }
@@ -149,12 +153,13 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// Seeded by the operating system; fit for secrets (the generator is cryptographic).
+    /// Creates a generator that is seeded by the operating system. It is cryptographically secure, so it may be used
+    /// for secrets.
     pub fn from_os() -> Self {
         Self { inner: Arc::new(Mutex::new(rand::make_rng())) }
     }
 
-    /// The same seed gives the same numbers.
+    /// Creates a deterministic generator: the same seed gives the same numbers.
     pub fn from_seed(seed: u64) -> Self {
         Self { inner: Arc::new(Mutex::new(StdRng::seed_from_u64(seed))) }
     }
@@ -171,8 +176,8 @@ impl Rng {
 
     /// A number below `bound`, or 0 when `bound` is 0. The bias is below 2⁻³² for bounds below 2³².
     pub fn below(&self, bound: u64) -> u64 {
-        let wide = u128::from(self.u64()) * u128::from(bound);
-        u64::try_from(wide >> 64).expect("the high half of a 64 by 64 bit product fits 64 bits")
+        let product = u128::from(self.u64()) * u128::from(bound);
+        u64::try_from(product >> 64).expect("the high half of a 64 by 64 bit product fits 64 bits")
     }
 
     /// Fills `buffer` with random bytes.
@@ -186,28 +191,28 @@ impl Rng {
     }
 }
 
-/// How long the disk takes in a simulation. Cheap to clone; clones share it.
+/// The disk latency in a simulation. Cheap to clone; clones share the setting.
 #[derive(Debug, Clone)]
 pub struct SimulatedDelay {
     rng: Rng,
-    most: Arc<Mutex<Duration>>,
+    max_delay: Arc<Mutex<Duration>>,
 }
 
 impl SimulatedDelay {
-    /// Each piece of work takes up to `most`.
-    pub fn new(rng: Rng, most: Duration) -> Self {
-        Self { rng, most: Arc::new(Mutex::new(most)) }
+    /// Creates a delay of up to `max_delay` for each blocking operation.
+    pub fn new(rng: Rng, max_delay: Duration) -> Self {
+        Self { rng, max_delay: Arc::new(Mutex::new(max_delay)) }
     }
 
-    /// From now on each piece of work takes up to `most`.
-    pub fn set(&self, most: Duration) {
-        *self.most.lock() = most;
+    /// Sets the maximum delay of subsequent blocking operations.
+    pub fn set_max_delay(&self, max_delay: Duration) {
+        *self.max_delay.lock() = max_delay;
     }
 
-    /// Waits for as long as one piece of work takes.
-    pub async fn pass(&self) {
-        let most = *self.most.lock();
-        tokio::time::sleep(self.rng.jitter(most)).await;
+    /// Waits for the random duration of one blocking operation.
+    pub async fn wait(&self) {
+        let max_delay = *self.max_delay.lock();
+        tokio::time::sleep(self.rng.jitter(max_delay)).await;
     }
 }
 
@@ -217,19 +222,19 @@ enum Blocking {
     /// On tokio's threads for blocking work.
     #[default]
     Threads,
-    /// In the calling task, after a simulated time: threads would finish in another order every time.
-    Here(SimulatedDelay),
+    /// In the calling task, after a simulated delay. Threads would finish in a different order in every run.
+    Simulated(SimulatedDelay),
 }
 
 /// Blocking work with its type and that of its result erased.
 pub(crate) type BlockingWork = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 
-/// Blocking work did not end: it panicked, or the process is stopping.
+/// Blocking work did not finish: it panicked, or the process is stopping.
 #[derive(Debug, thiserror::Error)]
 #[error("the task did not finish: {0}")]
 pub struct BlockingError(String);
 
-/// Background work: started here, told to stop by the token, joined at shutdown.
+/// Manages background tasks: spawns them, signals them to stop with a cancellation token, and joins them at shutdown.
 #[derive(Debug, Clone, Default)]
 pub struct Tasks {
     tracker: TaskTracker,
@@ -247,13 +252,14 @@ impl Tasks {
         self.start(name, work.boxed());
     }
 
-    /// Not generic, like [`Tasks::run_blocking`], so that tokio's code for a task is compiled only once.
+    /// Spawns a boxed task. Like [`Tasks::run_blocking`], it is not generic, so that tokio's task code is compiled only
+    /// once.
     #[expect(clippy::disallowed_methods, reason = "this is the one place that spawns")]
     fn start(&self, name: &'static str, work: BoxFuture<'static, ()>) {
         let task = tokio::spawn(work);
         self.tracker.spawn(async move {
             if let Err(error) = task.await {
-                report(name, &error);
+                log_panic(name, &error);
             }
         });
     }
@@ -261,22 +267,22 @@ impl Tasks {
     /// Runs blocking work on a thread where it does not hold up async tasks.
     ///
     /// # Errors
-    /// When the work panics, or the process is stopping.
+    /// Fails if the work panics, or the process is stopping.
     pub async fn blocking<T, F>(&self, work: F) -> Result<T, BlockingError>
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
         let result = self.run_blocking(Box::new(move || Box::new(work()))).await?;
-        Ok(*result.downcast().expect("it is what the work returned"))
+        Ok(*result.downcast().expect("the result has the work's return type"))
     }
 
     fn run_blocking(&self, work: BlockingWork) -> BoxFuture<'_, Result<Box<dyn Any + Send>, BlockingError>> {
         Box::pin(async move {
             let result = match &self.blocking {
                 Blocking::Threads => tokio::task::spawn_blocking(work).await,
-                Blocking::Here(pace) => {
-                    pace.pass().await;
+                Blocking::Simulated(delay) => {
+                    delay.wait().await;
                     crate::stall::run(work).await
                 }
             };
@@ -284,12 +290,12 @@ impl Tasks {
         })
     }
 
-    /// Runs `work` in a task of its own, so that it continues while the returned future is not polled. The task starts at the first poll, and is
-    /// aborted when the future is dropped.
+    /// Runs `work` in a task of its own, so that it continues while the returned future is not polled. The task starts
+    /// at the first poll, and is aborted when the future is dropped.
     ///
     /// # Errors
-    /// When the work panics, or the process is stopping.
-    pub async fn driven<T: Send + 'static>(
+    /// Fails if the work panics, or the process is stopping.
+    pub async fn run_in_task<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, BlockingError> {
@@ -297,34 +303,36 @@ impl Tasks {
         task.await.map_err(|error| BlockingError(error.to_string()))
     }
 
-    /// The pace of a simulation; `None` outside of one. In a simulation, components with a thread of their own run as tasks instead.
+    /// Returns the disk delay of a simulation, or `None` outside of one. In a simulation, components with a thread of
+    /// their own run as tasks instead.
     pub fn simulated(&self) -> Option<&SimulatedDelay> {
         match &self.blocking {
             Blocking::Threads => None,
-            Blocking::Here(pace) => Some(pace),
+            Blocking::Simulated(delay) => Some(delay),
         }
     }
 
-    /// Cancelled when the process is asked to stop. Long-running work selects on it.
+    /// Returns a token that is cancelled when the process is asked to stop. Long-running work should select on it.
     pub fn stopping(&self) -> CancellationToken {
         self.stop.clone()
     }
 
-    /// Cancelled earlier, when the servers begin to drain. Requests that would wait for long end then.
+    /// Returns a token that is cancelled before the stop token, when the servers begin to drain. Long-polling requests
+    /// end at that point.
     pub fn draining(&self) -> CancellationToken {
         self.drain.clone()
     }
 
-    /// Asks all work to stop and waits for it, at most `patience`. Returns whether all of it ended.
-    pub async fn shutdown(&self, patience: Duration) -> bool {
+    /// Asks all work to stop and waits for it, at most `timeout`. Returns whether all of it finished.
+    pub async fn shutdown(&self, timeout: Duration) -> bool {
         self.drain.cancel();
         self.stop.cancel();
         self.tracker.close();
-        tokio::time::timeout(patience, self.tracker.wait()).await.is_ok()
+        tokio::time::timeout(timeout, self.tracker.wait()).await.is_ok()
     }
 }
 
-fn report(name: &'static str, error: &JoinError) {
+fn log_panic(name: &'static str, error: &JoinError) {
     if error.is_panic() {
         tracing::error!(task = name, %error, "a background task panicked");
     }
@@ -335,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manual_clock_moves_only_when_told() {
+    fn manual_clock_moves_only_when_set() {
         let clock = Clock::manual(Timestamp(5));
         assert_eq!(clock.wall(), Timestamp(5));
         clock.set_wall(Timestamp(3));
@@ -343,22 +351,22 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_was_agreed_on_goes_on_whatever_the_machine_s_clock_does() {
+    fn agreed_time_advances_regardless_of_machine_clock() {
         let clock = Clock::manual(Timestamp(5));
-        clock.agree(Timestamp(1_000_000));
+        clock.set_agreed_time(Timestamp(1_000_000));
         clock.set_wall(Timestamp(7));
-        assert_eq!(clock.machine(), Timestamp(7));
+        assert_eq!(clock.machine_time(), Timestamp(7));
         assert!((1_000_000..1_060_000).contains(&clock.wall().0), "{:?}", clock.wall());
     }
 
     #[test]
-    fn a_clock_is_doubted_until_something_is_agreed_on() {
+    fn clock_is_unconfirmed_until_a_time_is_agreed() {
         let clock = Clock::manual(Timestamp(5));
-        assert!(!clock.is_doubted(), "without other nodes it is trusted");
-        clock.doubt();
-        assert!(clock.clone().is_doubted());
-        clock.agree(Timestamp(6));
-        assert!(!clock.is_doubted());
+        assert!(!clock.is_unconfirmed(), "a clock without peers is trusted");
+        clock.mark_unconfirmed();
+        assert!(clock.clone().is_unconfirmed());
+        clock.set_agreed_time(Timestamp(6));
+        assert!(!clock.is_unconfirmed());
     }
 
     #[tokio::test(start_paused = true)]
@@ -366,52 +374,53 @@ mod tests {
         let clock = Clock::system();
         let ms = Duration::from_millis;
         let origin = clock.now();
-        for (after, pause, ends) in
+        for (advance_ms, pause_ms, expected_end_ms) in
             [(0, 1_000, 1_000), (30, 1_000, 1_000), (400, 500, 1_000), (0, 250, 750), (0, 20, 450)]
         {
-            tokio::time::advance(ms(after)).await;
-            assert_eq!(clock.clone().pause(ms(pause)).deadline() - origin, ms(ends));
+            tokio::time::advance(ms(advance_ms)).await;
+            assert_eq!(clock.clone().pause(ms(pause_ms)).deadline() - origin, ms(expected_end_ms));
         }
     }
 
     #[test]
-    fn a_seed_repeats_itself() {
+    fn same_seed_gives_same_numbers() {
         let a = Rng::from_seed(7);
         let b = Rng::from_seed(7);
         assert_eq!((a.u128(), a.below(10)), (b.u128(), b.below(10)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn in_a_simulated_world_blocking_work_takes_time_and_no_thread() {
+    async fn simulated_blocking_work_takes_time_and_uses_no_thread() {
         let rng = Rng::from_seed(1);
         let env =
             Env::simulated(Clock::manual(Timestamp(5)), rng.clone(), SimulatedDelay::new(rng, Duration::from_secs(9)));
-        let begun = env.clock.now();
-        let here = std::thread::current().id();
-        let there = env.tasks.blocking(move || std::thread::current().id()).await.expect("done");
-        assert_eq!(there, here);
-        assert!(env.clock.now() > begun, "it took no time");
+        let started_at = env.clock.now();
+        let caller_thread = std::thread::current().id();
+        let work_thread = env.tasks.blocking(move || std::thread::current().id()).await.expect("done");
+        assert_eq!(work_thread, caller_thread);
+        assert!(env.clock.now() > started_at, "simulated time did not advance");
     }
 
     #[tokio::test]
-    async fn driven_work_goes_on_when_nobody_asks_and_ends_when_nobody_wants_it() {
+    async fn work_in_task_continues_unpolled_and_aborts_on_drop() {
         let tasks = Tasks::default();
-        let reached = Arc::new(tokio::sync::Notify::new());
-        let seen = reached.clone();
-        let mut work = Box::pin(tasks.driven(async move {
+        let progress_signal = Arc::new(tokio::sync::Notify::new());
+        let notifier = progress_signal.clone();
+        let mut work = Box::pin(tasks.run_in_task(async move {
             tokio::task::yield_now().await;
-            seen.notify_one();
+            notifier.notify_one();
             std::future::pending::<()>().await;
         }));
+
         assert!(futures::poll!(&mut work).is_pending());
-        reached.notified().await;
+        progress_signal.notified().await;
         drop(work);
         tasks.tracker.close();
         tasks.tracker.wait().await;
     }
 
     #[tokio::test]
-    async fn shutdown_waits_for_work_that_heeds_the_token() {
+    async fn shutdown_waits_for_work_that_observes_the_token() {
         let tasks = Tasks::default();
         let stopping = tasks.stopping();
         tasks.spawn("heeds", async move { stopping.cancelled().await });
@@ -419,7 +428,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panicking_task_does_not_hang_the_shutdown() {
+    async fn panicking_task_does_not_hang_the_shutdown() {
         let tasks = Tasks::default();
         tasks.spawn("panics", async { panic!("on purpose") });
         assert!(tasks.shutdown(Duration::from_secs(5)).await);

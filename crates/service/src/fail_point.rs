@@ -1,17 +1,19 @@
-//! Named points at which a process aborts, so that a crash test can hit the moments that matter.
+//! Named points at which a process aborts, so that a crash test can target the critical moments.
 //!
-//! Always compiled, and inert unless armed: passing a point costs one atomic read. An environment variable arms a point, in test processes
-//! only: other processes refuse to start with the variable, because a forgotten one would kill a node.
+//! Fail points are always compiled in, and do nothing unless armed: reaching one costs an atomic read. An environment
+//! variable arms a point, in test processes only. Other processes refuse to start if the variable is set, because a
+//! forgotten variable would kill a node.
 
 use std::sync::{
     OnceLock,
     atomic::{AtomicU64, Ordering},
 };
 
-/// Holds `name:count`: abort at the `count`th passing of point `name`.
-pub const VARIABLE: &str = "BULKHEAD_FAIL_POINT";
+/// The environment variable that arms a point. Its value is `name:count`: abort when point `name` is reached for the
+/// `count`th time.
+pub const ENV_VARIABLE: &str = "BULKHEAD_FAIL_POINT";
 
-static ARMED: OnceLock<Armed> = OnceLock::new();
+static ARMED: OnceLock<ArmedPoint> = OnceLock::new();
 
 /// A moment between two steps, where a crash leaves only the first one done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,14 +31,14 @@ pub enum FailPoint {
     /// Chunks are synced but not acknowledged.
     ChunkSynced,
     /// A checkpoint is complete but does not have its final name yet.
-    CheckpointMade,
+    CheckpointCreated,
     /// A checkpoint from the leader is complete but does not have its final name yet.
     CheckpointReceived,
     /// A received checkpoint is a complete database, but the old one is still in use.
     GenerationLinked,
     /// The new database is in use, but the old one still exists.
     GenerationSwitched,
-    /// A request that is marked as poison is about to be executed.
+    /// A poison request, which a test has marked to crash the node, is about to be executed.
     PoisonRequest,
     /// A step of a cell's lifecycle was taken but not recorded.
     CellStepTaken,
@@ -46,31 +48,32 @@ pub enum FailPoint {
     ProcessStarted,
     /// A cell or the directory has confirmed a step of a move, and the next one was not taken.
     MoveStep,
-    /// The source of a move is fenced, and the directory has not decided.
+    /// The source cell of an account move is fenced, but the directory has not yet recorded the switch to the target.
     MoveFenced,
     /// A step of a backup or of a restore from one was taken, and the next one was not.
     BackupStep,
-    /// A cell has answered a transfer worker's call, other than one for its status.
+    /// A cell has responded to a transfer worker's call, other than a status call.
     WorkerCall,
-    /// A transfer worker has seen the fence of a move, and has not copied the last changes.
+    /// A transfer worker has seen that the source of a move is fenced, but has not yet copied the last changes.
     WorkerCutover,
 }
 
-/// Why a process does not start.
+/// An invalid fail point setting, which prevents the process from starting.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FailPointError {
     #[error(
-        "{VARIABLE} is allowed only on nodes of the dev blueprint and on a control plane that listens on loopback; unset it"
+        "{ENV_VARIABLE} is allowed only on nodes of the dev blueprint and on a control plane that listens on loopback; \
+         unset it"
     )]
-    NotHere,
-    #[error("{VARIABLE} is {found:?}, but must be NAME:COUNT with a count of at least 1; names: {known}")]
-    Malformed { found: String, known: String },
+    NotAllowed,
+    #[error("{ENV_VARIABLE} is {found:?}, but must be NAME:COUNT with a count of at least 1; names: {valid_names}")]
+    Malformed { found: String, valid_names: String },
 }
 
 #[derive(Debug)]
-struct Armed {
+struct ArmedPoint {
     point: FailPoint,
-    left: AtomicU64,
+    remaining_hits: AtomicU64,
 }
 
 impl FailPoint {
@@ -81,7 +84,7 @@ impl FailPoint {
         Self::StateWritten,
         Self::ChunkWritten,
         Self::ChunkSynced,
-        Self::CheckpointMade,
+        Self::CheckpointCreated,
         Self::CheckpointReceived,
         Self::GenerationLinked,
         Self::GenerationSwitched,
@@ -96,7 +99,7 @@ impl FailPoint {
         Self::WorkerCutover,
     ];
 
-    /// The name in the variable.
+    /// Returns the name by which the environment variable refers to this point.
     pub fn name(self) -> &'static str {
         match self {
             Self::LogAppended => "log-appended",
@@ -105,7 +108,7 @@ impl FailPoint {
             Self::StateWritten => "state-written",
             Self::ChunkWritten => "chunk-written",
             Self::ChunkSynced => "chunk-synced",
-            Self::CheckpointMade => "checkpoint-made",
+            Self::CheckpointCreated => "checkpoint-made",
             Self::CheckpointReceived => "checkpoint-received",
             Self::GenerationLinked => "generation-linked",
             Self::GenerationSwitched => "generation-switched",
@@ -122,43 +125,43 @@ impl FailPoint {
     }
 
     /// Marks this point in the code. Aborts the process if the point is armed and its count is reached.
-    pub fn pass(self) {
+    pub fn hit(self) {
         if let Some(armed) = ARMED.get()
             && armed.is_due(self)
         {
-            eprintln!("aborting at {}, as requested by {VARIABLE}", self.name());
+            eprintln!("aborting at {}, as requested by {ENV_VARIABLE}", self.name());
             std::process::abort();
         }
     }
 }
 
-impl Armed {
+impl ArmedPoint {
     fn parse(text: &str) -> Result<Self, FailPointError> {
-        let parsed = || {
+        let try_parse = || {
             let (name, count) = text.split_once(':')?;
             let point = FailPoint::ALL.into_iter().find(|point| point.name() == name)?;
-            let left = count.parse().ok().filter(|count| *count > 0)?;
-            Some(Self { point, left: AtomicU64::new(left) })
+            let remaining_hits = count.parse().ok().filter(|count| *count > 0)?;
+            Some(Self { point, remaining_hits: AtomicU64::new(remaining_hits) })
         };
-        let known = FailPoint::ALL.map(FailPoint::name).join(", ");
-        parsed().ok_or_else(|| FailPointError::Malformed { found: text.to_owned(), known })
+        let valid_names = FailPoint::ALL.map(FailPoint::name).join(", ");
+        try_parse().ok_or_else(|| FailPointError::Malformed { found: text.to_owned(), valid_names })
     }
 
-    fn is_due(&self, passed: FailPoint) -> bool {
-        self.point == passed && self.left.fetch_sub(1, Ordering::Relaxed) == 1
+    fn is_due(&self, hit_point: FailPoint) -> bool {
+        self.point == hit_point && self.remaining_hits.fetch_sub(1, Ordering::Relaxed) == 1
     }
 }
 
-/// Arms the point that the environment variable names, if it is set. Called once, at start.
+/// Arms the point given in the environment variable, if it is set. Called once, at startup.
 ///
 /// # Errors
-/// When the variable is set and `allowed` is false, or its value is malformed.
-pub fn arm(allowed: bool) -> Result<(), FailPointError> {
-    let Some(text) = std::env::var_os(VARIABLE) else { return Ok(()) };
-    if !allowed {
-        return Err(FailPointError::NotHere);
+/// Fails if the variable is set and `is_allowed` is false, or its value is malformed.
+pub fn arm(is_allowed: bool) -> Result<(), FailPointError> {
+    let Some(text) = std::env::var_os(ENV_VARIABLE) else { return Ok(()) };
+    if !is_allowed {
+        return Err(FailPointError::NotAllowed);
     }
-    let armed = Armed::parse(&text.to_string_lossy())?;
+    let armed = ArmedPoint::parse(&text.to_string_lossy())?;
     ARMED.get_or_init(|| armed);
     Ok(())
 }
@@ -168,17 +171,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_point_is_due_at_the_passing_that_was_asked_for_and_no_other_is() {
-        let armed = Armed::parse("chunk-written:3").expect("a known point");
-        let passes =
-            [FailPoint::ChunkWritten, FailPoint::LogAppended, FailPoint::ChunkWritten, FailPoint::ChunkWritten];
-        assert_eq!(passes.map(|point| armed.is_due(point)), [false, false, false, true]);
+    fn only_the_armed_point_triggers_at_the_requested_count() {
+        let armed = ArmedPoint::parse("chunk-written:3").expect("a known point");
+        let hits = [FailPoint::ChunkWritten, FailPoint::LogAppended, FailPoint::ChunkWritten, FailPoint::ChunkWritten];
+        assert_eq!(hits.map(|point| armed.is_due(point)), [false, false, false, true]);
     }
 
     #[test]
-    fn unknown_names_and_counts_are_refused() {
+    fn unknown_names_and_counts_are_rejected() {
         for text in ["", "chunk-written", "chunk-written:0", "chunk-written:x", "chunk_written:1"] {
-            assert!(Armed::parse(text).is_err(), "{text:?} was accepted");
+            assert!(ArmedPoint::parse(text).is_err(), "{text:?} was accepted");
         }
     }
 }

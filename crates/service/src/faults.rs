@@ -1,6 +1,8 @@
-//! Injected faults of this process: slow flushes, unreachable peers, a wrong clock, a disk that loses chunks, an unfair queue.
+//! Injected faults of this process: slow flushes, unreachable peers, a wrong clock, a disk that loses chunks, and an
+//! unfair queue.
 //!
-//! Always compiled, and inert until a fault is set: passing costs one atomic read. Who may set faults is not decided here.
+//! The checks are always compiled in, and do nothing until a fault is set: each costs one atomic read. Authorization to
+//! set faults is checked elsewhere.
 
 use parking_lot::RwLock;
 use std::{
@@ -14,10 +16,10 @@ use std::{
 pub struct Faults {
     flush_delay_micros: AtomicU64,
     clock_offset_millis: AtomicI64,
-    is_cut: AtomicBool,
-    drops: AtomicBool,
-    unfair: AtomicBool,
-    cut_from: RwLock<Vec<SocketAddr>>,
+    is_partitioned: AtomicBool,
+    drops_chunks: AtomicBool,
+    is_unfair: AtomicBool,
+    unreachable_peers: RwLock<Vec<SocketAddr>>,
 }
 
 static FAULTS: Faults = Faults::none();
@@ -32,16 +34,16 @@ impl Faults {
         Self {
             flush_delay_micros: AtomicU64::new(0),
             clock_offset_millis: AtomicI64::new(0),
-            is_cut: AtomicBool::new(false),
-            drops: AtomicBool::new(false),
-            unfair: AtomicBool::new(false),
-            cut_from: RwLock::new(Vec::new()),
+            is_partitioned: AtomicBool::new(false),
+            drops_chunks: AtomicBool::new(false),
+            is_unfair: AtomicBool::new(false),
+            unreachable_peers: RwLock::new(Vec::new()),
         }
     }
 
-    /// Delays a flush. Called once for each, on the thread that flushes.
+    /// Sleeps for the injected flush delay. Called once for each flush, on the thread that flushes.
     #[expect(clippy::disallowed_methods, reason = "a slow disk holds up the thread that waits for it")]
-    pub fn flushing(&self) {
+    pub fn delay_flush(&self) {
         let micros = self.flush_delay_micros.load(Ordering::Relaxed);
         if micros > 0 {
             std::thread::sleep(Duration::from_micros(micros));
@@ -49,8 +51,8 @@ impl Faults {
     }
 
     /// Delays every flush from now on.
-    pub fn set_flush_delay(&self, by: Duration) {
-        self.flush_delay_micros.store(u64::try_from(by.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub fn set_flush_delay(&self, delay: Duration) {
+        self.flush_delay_micros.store(u64::try_from(delay.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// The delay of each flush.
@@ -58,56 +60,56 @@ impl Faults {
         Duration::from_micros(self.flush_delay_micros.load(Ordering::Relaxed))
     }
 
-    /// Loses calls to these addresses from now on; an empty list ends it.
-    pub fn set_cut(&self, from: Vec<SocketAddr>) {
-        let is_cut = !from.is_empty();
-        *self.cut_from.write() = from;
-        self.is_cut.store(is_cut, Ordering::Release);
+    /// Drops calls to these addresses from now on. An empty list ends the fault.
+    pub fn set_unreachable_peers(&self, peers: Vec<SocketAddr>) {
+        let is_partitioned = !peers.is_empty();
+        *self.unreachable_peers.write() = peers;
+        self.is_partitioned.store(is_partitioned, Ordering::Release);
     }
 
-    /// Whether calls to this address are lost.
-    pub fn loses(&self, to: &str) -> bool {
-        self.is_cut.load(Ordering::Acquire)
-            && to.parse::<SocketAddr>().is_ok_and(|address| self.cut_from.read().contains(&address))
+    /// Returns whether calls to this address are dropped.
+    pub fn drops_calls_to(&self, destination: &str) -> bool {
+        self.is_partitioned.load(Ordering::Acquire)
+            && destination.parse::<SocketAddr>().is_ok_and(|address| self.unreachable_peers.read().contains(&address))
     }
 
     /// Sets whether chunks are acknowledged without being stored.
-    pub fn set_drops(&self, drops: bool) {
-        self.drops.store(drops, Ordering::Relaxed);
+    pub fn set_drops_chunks(&self, drops_chunks: bool) {
+        self.drops_chunks.store(drops_chunks, Ordering::Relaxed);
     }
 
     /// Whether chunks are acknowledged without being stored.
-    pub fn drops(&self) -> bool {
-        self.drops.load(Ordering::Relaxed)
+    pub fn drops_chunks(&self) -> bool {
+        self.drops_chunks.load(Ordering::Relaxed)
     }
 
-    /// Sets whether the busiest account gets the most, instead of a fair share.
-    pub fn set_unfair(&self, unfair: bool) {
-        self.unfair.store(unfair, Ordering::Relaxed);
+    /// Sets whether request scheduling is deliberately unfair, so that the busiest account gets the largest share.
+    pub fn set_unfair(&self, is_unfair: bool) {
+        self.is_unfair.store(is_unfair, Ordering::Relaxed);
     }
 
-    /// Whether the busiest account gets the most.
+    /// Returns whether request scheduling is deliberately unfair.
     pub fn is_unfair(&self) -> bool {
-        self.unfair.load(Ordering::Relaxed)
+        self.is_unfair.load(Ordering::Relaxed)
     }
 
-    /// Shifts the machine's clock, as this process sees it. Milliseconds.
-    pub fn set_clock_offset(&self, millis: i64) {
+    /// Sets the offset of the machine's clock as seen by this process, in milliseconds.
+    pub fn set_clock_offset_ms(&self, millis: i64) {
         self.clock_offset_millis.store(millis, Ordering::Relaxed);
     }
 
-    /// The shift of the machine's clock. Milliseconds.
-    pub fn clock_offset(&self) -> i64 {
+    /// Returns the offset of the machine's clock, in milliseconds.
+    pub fn clock_offset_ms(&self) -> i64 {
         self.clock_offset_millis.load(Ordering::Relaxed)
     }
 
-    /// Ends all faults.
-    pub fn mend(&self) {
+    /// Clears all faults.
+    pub fn clear(&self) {
         self.set_flush_delay(Duration::ZERO);
-        self.set_clock_offset(0);
-        self.set_drops(false);
+        self.set_clock_offset_ms(0);
+        self.set_drops_chunks(false);
         self.set_unfair(false);
-        self.set_cut(Vec::new());
+        self.set_unreachable_peers(Vec::new());
     }
 }
 
@@ -116,18 +118,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_last_until_they_are_mended() {
+    fn faults_last_until_they_are_cleared() {
         let faults = Faults::none();
         let peer: SocketAddr = "127.0.0.1:7".parse().expect("an address");
-        assert!(!faults.loses("127.0.0.1:7"));
-        faults.set_cut(vec![peer]);
+        assert!(!faults.drops_calls_to("127.0.0.1:7"));
+        faults.set_unreachable_peers(vec![peer]);
         faults.set_flush_delay(Duration::from_millis(3));
-        faults.set_clock_offset(-5_000);
+        faults.set_clock_offset_ms(-5_000);
         faults.set_unfair(true);
-        assert!(faults.loses("127.0.0.1:7") && !faults.loses("127.0.0.1:8") && !faults.loses("host:7"));
-        assert_eq!((faults.flush_delay(), faults.clock_offset()), (Duration::from_millis(3), -5_000));
-        faults.mend();
-        assert!(!faults.loses("127.0.0.1:7"));
-        assert_eq!((faults.flush_delay(), faults.clock_offset(), faults.is_unfair()), (Duration::ZERO, 0, false));
+
+        assert!(
+            faults.drops_calls_to("127.0.0.1:7")
+                && !faults.drops_calls_to("127.0.0.1:8")
+                && !faults.drops_calls_to("host:7")
+        );
+
+        assert_eq!((faults.flush_delay(), faults.clock_offset_ms()), (Duration::from_millis(3), -5_000));
+        faults.clear();
+        assert!(!faults.drops_calls_to("127.0.0.1:7"));
+        assert_eq!((faults.flush_delay(), faults.clock_offset_ms(), faults.is_unfair()), (Duration::ZERO, 0, false));
     }
 }

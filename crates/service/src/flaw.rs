@@ -1,6 +1,7 @@
-//! Makes a build bad on purpose, so that tests can show that a rollout stops it.
+//! Makes a build faulty on purpose, so that tests can show that a rollout detects it and stops.
 //!
-//! Like a fail point it is armed by an environment variable, in test processes only. Release builds omit this module.
+//! Like a fail point, a flaw is enabled by an environment variable, in test processes only. Release builds omit this
+//! module.
 
 use crate::{
     build,
@@ -14,89 +15,96 @@ use std::{
     time::Duration,
 };
 
-/// Holds `BUILD=FLAW`, or several of these separated by commas.
+/// The environment variable that enables flaws. Its value is `BUILD=FLAW`, or several of these separated by commas.
 pub const VARIABLE: &str = "BULKHEAD_FLAWS";
 
-static OWN: OnceLock<Flaw> = OnceLock::new();
-static REQUESTS: AtomicU64 = AtomicU64::new(0);
+static ACTIVE_FLAW: OnceLock<Flaw> = OnceLock::new();
+static REQUEST_COUNT: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, Clone, Copy)]
 enum Flaw {
-    Fails,
+    FailsRequests,
     Slow(Duration),
-    Leaks,
+    LeaksMemory,
     Crashes,
-    Forgets,
+    LosesObjects,
     Diverges,
-    Far(Duration),
+    Distant(Duration),
 }
 
-/// The wrong answer of a flawed build.
+/// The error that a deliberately faulty build returns instead of the correct response.
 #[derive(Debug, Clone, Copy)]
-pub enum Strike {
+pub enum InjectedError {
     Failure,
     NotFound,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{VARIABLE} is {0:?}, but is allowed only on nodes of the dev blueprint and must be BUILD=fails, slow:MS, \
-     leaks, crashes, forgets, diverges or far:MS"
+    "{VARIABLE} is {0:?}, but is allowed only on nodes of the dev blueprint and must be BUILD=fails, slow:MS, leaks, \
+     crashes, forgets, diverges or far:MS"
 )]
 pub struct FlawError(String);
 
-/// Arms the flaw that the environment names for this build. Called once, at start.
+/// Arms the flaw that the environment variable specifies for this build. Called once, at startup.
 ///
 /// # Errors
-/// When the variable is set and `allowed` is false, or its value is malformed.
-pub fn arm(allowed: bool) -> Result<(), FlawError> {
+/// Fails if the variable is set and `is_allowed` is false, or its value is malformed.
+pub fn arm(is_allowed: bool) -> Result<(), FlawError> {
     let Some(text) = std::env::var_os(VARIABLE) else { return Ok(()) };
     let text = text.to_string_lossy();
-    for one in text.split(',') {
-        let (build, flaw) = match one.split_once('=').filter(|_| allowed) {
-            Some((build, "fails")) => (build, Flaw::Fails),
+    for entry in text.split(',') {
+        let (build, flaw) = match entry.split_once('=').filter(|_| is_allowed) {
+            Some((build, "fails")) => (build, Flaw::FailsRequests),
             Some((build, flaw)) if let Some(Ok(ms)) = flaw.strip_prefix("slow:").map(str::parse) => {
                 (build, Flaw::Slow(Duration::from_millis(ms)))
             }
             Some((build, flaw)) if let Some(Ok(ms)) = flaw.strip_prefix("far:").map(str::parse) => {
-                (build, Flaw::Far(Duration::from_millis(ms)))
+                (build, Flaw::Distant(Duration::from_millis(ms)))
             }
-            Some((build, "leaks")) => (build, Flaw::Leaks),
+            Some((build, "leaks")) => (build, Flaw::LeaksMemory),
             Some((build, "crashes")) => (build, Flaw::Crashes),
-            Some((build, "forgets")) => (build, Flaw::Forgets),
+            Some((build, "forgets")) => (build, Flaw::LosesObjects),
             Some((build, "diverges")) => (build, Flaw::Diverges),
             Some(_) | None => return Err(FlawError(text.to_string())),
         };
-        if build == build::own() {
-            OWN.get_or_init(|| flaw);
+
+        if build == build::current() {
+            ACTIVE_FLAW.get_or_init(|| flaw);
         }
     }
+
     Ok(())
 }
 
-/// Shows the flaw of this build, if it has one, in a request with this method.
-pub async fn strikes(method: &http::Method) -> Option<Strike> {
-    let flaw = OWN.get()?;
-    let request = REQUESTS.fetch_add(1, Ordering::Relaxed) + 1;
+/// Applies the flaw of this build, if it has one, to a request with this method.
+pub async fn inject(method: &http::Method) -> Option<InjectedError> {
+    let flaw = ACTIVE_FLAW.get()?;
+    let request_number = REQUEST_COUNT.fetch_add(1, Ordering::Relaxed) + 1;
     match flaw {
-        Flaw::Fails => return request.is_multiple_of(FLAW_FAILS_ONE_IN).then_some(Strike::Failure),
-        Flaw::Slow(by) => Box::pin(tokio::time::sleep(*by)).await,
-        Flaw::Leaks if request <= FLAW_LEAKS_MAX => _ = std::hint::black_box(vec![1_u8; FLAW_LEAK_BYTES].leak()),
+        Flaw::FailsRequests => {
+            return request_number.is_multiple_of(FLAW_FAILS_ONE_IN).then_some(InjectedError::Failure);
+        }
+        Flaw::Slow(delay) => Box::pin(tokio::time::sleep(*delay)).await,
+        Flaw::LeaksMemory if request_number <= FLAW_LEAKS_MAX => {
+            _ = std::hint::black_box(vec![1_u8; FLAW_LEAK_BYTES].leak())
+        }
         Flaw::Crashes if method == http::Method::DELETE => std::process::abort(),
-        Flaw::Forgets if method == http::Method::GET => return Some(Strike::NotFound),
-        Flaw::Leaks | Flaw::Crashes | Flaw::Forgets | Flaw::Diverges | Flaw::Far(_) => {}
+        Flaw::LosesObjects if method == http::Method::GET => return Some(InjectedError::NotFound),
+        Flaw::LeaksMemory | Flaw::Crashes | Flaw::LosesObjects | Flaw::Diverges | Flaw::Distant(_) => {}
     }
+
     None
 }
 
-/// Delays a transfer call, if this node is to seem slow or in a distant region.
-pub async fn travel() {
-    if let Some(Flaw::Far(by) | Flaw::Slow(by)) = OWN.get() {
-        tokio::time::sleep(*by).await;
+/// Delays a data transfer call if this build's flaw simulates a slow node or a distant region.
+pub async fn delay_transfer() {
+    if let Some(Flaw::Distant(delay) | Flaw::Slow(delay)) = ACTIVE_FLAW.get() {
+        tokio::time::sleep(*delay).await;
     }
 }
 
-/// Whether this build is to name other digests of the log than its peers.
+/// Returns whether this build must report log digests that differ from those of its peers.
 pub fn diverges() -> bool {
-    matches!(OWN.get(), Some(Flaw::Diverges))
+    matches!(ACTIVE_FLAW.get(), Some(Flaw::Diverges))
 }

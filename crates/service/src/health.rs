@@ -1,6 +1,6 @@
-//! `/livez`, `/readyz` and `/metrics`: unauthenticated, and never shed.
+//! The `/livez`, `/readyz` and `/metrics` endpoints. They are unauthenticated, and never shed under load.
 //!
-//! A process that is ready can be sent work. One that is not ready lists what it waits for.
+//! A process that is ready can be sent work. A process that is not ready lists the conditions that it is waiting for.
 
 use crate::{limits, telemetry::Metrics};
 use axum::{Router, http::StatusCode, response::IntoResponse, routing::get};
@@ -9,8 +9,8 @@ use sd_notify::NotifyState;
 use serde::Serialize;
 use std::sync::Arc;
 
-/// What readiness waits for, asked on every call; empty means ready.
-pub type Waits = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+/// Returns the conditions that the process is still waiting for; empty means ready. It is evaluated for every request.
+pub type ReadinessCheck = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
 #[derive(Serialize)]
 struct Readiness {
@@ -18,47 +18,51 @@ struct Readiness {
     waits_for: Vec<String>,
 }
 
-/// Tells systemd what the process waits for until it is ready, and then that it is. Returns at once if systemd does not ask.
-pub async fn tell_systemd(waits: Waits) {
+/// Reports the unmet conditions to systemd until the process is ready, and then reports readiness. Returns at once if
+/// systemd does not expect notifications.
+pub async fn notify_systemd(readiness_check: ReadinessCheck) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
-    let mut said = None;
+
+    let mut last_reported = None;
     loop {
-        let waits_for = waits();
-        if said.as_ref() != Some(&waits_for) {
-            let status = format!("waiting for {}", waits_for.join(" and for "));
-            let told = match waits_for.is_empty() {
+        let unmet_conditions = readiness_check();
+        if last_reported.as_ref() != Some(&unmet_conditions) {
+            let status = format!("waiting for {}", unmet_conditions.join(" and for "));
+            let result = match unmet_conditions.is_empty() {
                 true => sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("ready")]),
                 false => sd_notify::notify(&[NotifyState::Status(&status)]),
             };
-            if let Err(error) = told {
+            if let Err(error) = result {
                 tracing::warn!(%error, "systemd cannot be told whether this process is ready");
             }
         }
-        if waits_for.is_empty() {
+
+        if unmet_conditions.is_empty() {
             return;
         }
-        said = Some(waits_for);
-        tokio::time::sleep(limits::READINESS_POLL).await;
+
+        last_reported = Some(unmet_conditions);
+        tokio::time::sleep(limits::READINESS_POLL_INTERVAL).await;
     }
 }
 
-/// The three routes.
-pub fn routes(metrics: Metrics, waits: Waits) -> Router {
+/// Returns the routes for `/livez`, `/readyz` and `/metrics`.
+pub fn routes(metrics: Metrics, readiness_check: ReadinessCheck) -> Router {
     Router::new()
         .route("/livez", get(|| async { "alive\n" }))
-        .route("/readyz", get(move || std::future::ready(readiness(waits()))))
-        .route("/metrics", get(move || std::future::ready(exposition(&metrics))))
+        .route("/readyz", get(move || std::future::ready(readiness_response(readiness_check()))))
+        .route("/metrics", get(move || std::future::ready(metrics_response(&metrics))))
 }
 
-fn readiness(waits_for: Vec<String>) -> impl IntoResponse {
+fn readiness_response(waits_for: Vec<String>) -> impl IntoResponse {
     let ready = waits_for.is_empty();
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, axum::Json(Readiness { ready, waits_for }))
 }
 
-fn exposition(metrics: &Metrics) -> impl IntoResponse + use<> {
+fn metrics_response(metrics: &Metrics) -> impl IntoResponse + use<> {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], metrics.render())
 }
 
@@ -68,27 +72,27 @@ mod tests {
     use http_body_util::BodyExt as _;
     use tower::ServiceExt as _;
 
-    async fn ask(path: &str, waits_for: &'static [&'static str]) -> (StatusCode, String) {
-        let waits: Waits = Arc::new(|| waits_for.iter().map(ToString::to_string).collect());
+    async fn get_path(path: &str, unmet_conditions: &'static [&'static str]) -> (StatusCode, String) {
+        let readiness_check: ReadinessCheck = Arc::new(|| unmet_conditions.iter().map(ToString::to_string).collect());
         let request = http::Request::get(path).body(axum::body::Body::empty()).expect("a request");
-        let response = routes(Metrics::detached(), waits).oneshot(request).await.expect("infallible");
+        let response = routes(Metrics::detached(), readiness_check).oneshot(request).await.expect("infallible");
         let status = response.status();
         let body = response.into_body().collect().await.expect("a body").to_bytes();
         (status, String::from_utf8(body.to_vec()).expect("text"))
     }
 
     #[tokio::test]
-    async fn readiness_names_what_it_waits_for() {
-        let (status, body) = ask("/readyz", &["a leader"]).await;
+    async fn readiness_lists_unmet_conditions() {
+        let (status, body) = get_path("/readyz", &["a leader"]).await;
         assert_eq!(
             (status, body.as_str()),
             (StatusCode::SERVICE_UNAVAILABLE, r#"{"ready":false,"waits_for":["a leader"]}"#)
         );
-        assert_eq!(ask("/readyz", &[]).await.0, StatusCode::OK);
+        assert_eq!(get_path("/readyz", &[]).await.0, StatusCode::OK);
     }
 
     #[tokio::test]
-    async fn a_process_that_is_not_ready_is_still_alive() {
-        assert_eq!(ask("/livez", &["a leader"]).await.0, StatusCode::OK);
+    async fn unready_process_is_still_alive() {
+        assert_eq!(get_path("/livez", &["a leader"]).await.0, StatusCode::OK);
     }
 }

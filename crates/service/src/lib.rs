@@ -1,6 +1,7 @@
-//! Process plumbing shared by the servers: environment, build, configuration, telemetry, TLS, HTTP serving, calls, settings, background jobs, shutdown.
+//! Infrastructure shared by all servers: environment, build, configuration, telemetry, TLS, HTTP server and client,
+//! settings, background jobs and shutdown.
 //!
-//! Knows nothing of S3, storage or routing.
+//! This crate does not depend on S3, storage or routing.
 
 pub mod auth;
 pub mod buffers;

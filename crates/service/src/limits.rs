@@ -1,119 +1,135 @@
-//! Every bound of the process plumbing. A number that bounds something lives here or nowhere.
+//! All limits, timeouts and intervals of this crate.
 
 use std::time::Duration;
 
-/// Connections one listener serves at a time; further clients wait in the kernel's backlog.
+/// The maximum number of concurrent connections of one listener. Further clients wait in the kernel's backlog.
 pub const CONNECTIONS_MAX: usize = 4096;
-/// Connections that wait to be accepted. The kernel allows no more than `net.core.somaxconn`.
+/// The maximum number of connections that wait to be accepted. The kernel caps it at `net.core.somaxconn`.
 pub const LISTEN_BACKLOG: u32 = 4096;
-/// Bytes of a request's head, request line included. S3 allows 8 KiB of headers; presigned URLs and proxies need more.
+/// The maximum size of a request line and its headers. S3 allows 8 KiB of headers; presigned URLs and proxies need
+/// more.
 pub const HEAD_BYTES_MAX: usize = 32 << 10;
-/// Bytes one connection buffers in each direction. A buffer never shrinks, so clients can make a server hold this much for every connection.
+/// The buffer size of a connection in each direction. A buffer never shrinks, so clients can make a server hold this
+/// much for every connection.
 pub const CONNECTION_BUFFER_BYTES: usize = 64 << 10;
 const _: () = assert!(HEAD_BYTES_MAX * 2 <= CONNECTION_BUFFER_BYTES);
-/// The same for a connection with a wide buffer, and how many of a listener or a pool have one at a time.
-pub const WIDE_BUFFER_BYTES: usize = 256 << 10;
-pub const WIDE_BUFFERS_MAX: usize = 128;
-/// Bytes of a response that the kernel holds and has not sent yet. Bytes on their way to the client do not count. Linux only.
+/// The size of a large connection buffer, and the number of connections per listener or pool that can have one at a
+/// time.
+pub const LARGE_BUFFER_BYTES: usize = 256 << 10;
+pub const LARGE_BUFFERS_MAX: usize = 128;
+/// The maximum number of response bytes that the kernel holds and has not sent yet. Bytes in flight to the client do
+/// not count. Linux only.
 pub const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
-/// Requests in flight on one connection over HTTP/2. Browsers expect a hundred.
-pub const HTTP2_REQUESTS_MAX: u32 = 100;
-/// The same for all these connections together.
-pub const HTTP2_REQUESTS_IN_ALL_MAX: usize = 8192;
-/// Bytes that a client may send over one connection with HTTP/2 before a handler has read them.
+/// The maximum number of in-flight requests on one HTTP/2 connection. Browsers expect 100.
+pub const HTTP2_REQUESTS_PER_CONNECTION_MAX: u32 = 100;
+/// The maximum number of in-flight requests on all HTTP/2 connections together.
+pub const HTTP2_TOTAL_REQUESTS_MAX: usize = 8192;
+/// The default flow-control window of an HTTP/2 connection: the bytes that a client may send before a handler has read
+/// them.
 pub const HTTP2_WINDOW_BYTES: u32 = 128 << 10;
-/// The same for a connection that uploads, of which so many exist at a time. A client can send this much in one round trip.
-pub const HTTP2_WIDE_WINDOW_BYTES: u32 = 16 << 20;
-pub const HTTP2_WIDE_WINDOWS_MAX: usize = 64;
+/// The window of a connection that uploads, and the number of connections that can have such a window at a time. A
+/// client can send this much in one round trip.
+pub const HTTP2_LARGE_WINDOW_BYTES: u32 = 16 << 20;
+pub const HTTP2_LARGE_WINDOWS_MAX: usize = 64;
 
-/// From the first byte of a request's head to its last.
-pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two requests on one connection.
+/// The maximum time from the first byte of a request to the end of its headers.
+pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum time between two requests on one connection.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Without one byte of progress, on a request body that is awaited or a response that the client does not read.
+/// The maximum time without progress while waiting for a request body, or for the client to read a response.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for a response that is [`Pausable`](crate::http::Pausable).
+/// Replaces [`STALL_TIMEOUT`] for a response that is [`Pausable`](crate::http::Pausable).
 pub const PAUSE_TIMEOUT: Duration = Duration::from_hours(1);
-/// The minimum transfer rate in each direction, over the time spent waiting for the client. Slower clients are cut off after
-/// [`SLOW_GRACE`]. 1 KiB/s is a tenth of what the worst links give, and bounds how long a client holds resources per byte.
+/// The minimum transfer rate in each direction, measured over the time spent waiting for the client. Slower clients are
+/// disconnected after [`SLOW_CLIENT_GRACE`]. 1 KiB/s is a tenth of the rate of the slowest links, and bounds how long a
+/// client holds resources per byte.
 pub const BYTES_PER_SECOND_MIN: u64 = 1 << 10;
-/// How far a client may fall behind that rate. Longer than [`STALL_TIMEOUT`], so that a single pause is no reason to cut it off.
-pub const SLOW_GRACE: Duration = Duration::from_secs(35);
-const _: () = assert!(SLOW_GRACE.as_secs() > STALL_TIMEOUT.as_secs());
-/// For requests in flight when a server is told to stop.
+/// How far a client may fall behind the minimum rate. Longer than [`STALL_TIMEOUT`], so that a single pause does not
+/// exceed it.
+pub const SLOW_CLIENT_GRACE: Duration = Duration::from_secs(35);
+const _: () = assert!(SLOW_CLIENT_GRACE.as_secs() > STALL_TIMEOUT.as_secs());
+/// How long in-flight requests may continue after a server is asked to stop.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Bytes of a PROXY protocol header (version 2) after its first 16. The addresses take up to 216; some proxies add what they know of TLS.
+/// The maximum size of a version 2 PROXY protocol header after its first 16 bytes. The addresses take up to 216 bytes;
+/// some proxies add TLS details.
 pub const PROXY_HEADER_BYTES_MAX: usize = 4 << 10;
-/// For a TLS handshake.
+/// The timeout of a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a process checks whether its certificate was renewed.
-pub const RENEWAL_POLL: Duration = Duration::from_secs(3);
-/// How long before its end a certificate is a reason for warnings, and how often a process logs them.
-pub const EXPIRY_WARNING: Duration = Duration::from_hours(30 * 24);
+pub const RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// How long before a certificate expires the warnings start, and how often a process logs them.
+pub const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(30 * 24);
 pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_hours(24);
-/// How often the same warning about a refused certificate is logged, and how many different ones in that time.
-pub const REFUSAL_WARNING_INTERVAL: Duration = Duration::from_hours(1);
-pub const REFUSAL_WARNINGS_MAX: usize = 100;
-/// How often a process reports its certificates to the control plane, how soon it first tries again, and how long one report may take.
+/// How often the same warning about a rejected certificate is logged, and the maximum number of different warnings in
+/// that interval.
+pub const REJECTION_WARNING_INTERVAL: Duration = Duration::from_hours(1);
+pub const REJECTION_WARNINGS_MAX: usize = 100;
+/// How often a process reports its certificates to the control plane.
 pub const CERTIFICATE_REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// How often routers and nodes of the control plane report that they run, and how often a process looks whether it has to report other certificates.
+/// How often routers and control-plane nodes report that they are running, and how often a process checks whether it
+/// has new certificates to report. The next two constants are the initial retry delay and the timeout of a report.
 pub const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
-pub const CERTIFICATE_REPORT_RETRY: Duration = Duration::from_secs(1);
+pub const CERTIFICATE_REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub const CERTIFICATE_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// After an accept failed for want of descriptors or memory, before the next is tried.
+/// The pause after an accept fails for lack of file descriptors or memory.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long, and for how many bytes, a connection that closes before the whole request was read goes on reading, so that the
-/// client sees the response and not a reset.
+/// For how long, and for how many bytes, a connection that closes before the whole request was read continues to read,
+/// so that the client sees the response and not a reset.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 pub const LINGER_BYTES_MAX: usize = 4 << 20;
 
-/// To establish a connection.
+/// The timeout for establishing a connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Unused connections are closed after this. It must be well below [`IDLE_TIMEOUT`], or requests race the server's close.
+/// Idle pooled connections are closed after this time. It must be well below [`IDLE_TIMEOUT`], or a request could be
+/// sent just as the server closes the connection.
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const _: () = assert!(POOL_IDLE_TIMEOUT.as_secs() * 2 <= IDLE_TIMEOUT.as_secs());
-/// Unused connections kept for one peer.
+/// The maximum number of idle connections kept for one peer.
 pub const POOL_IDLE_MAX: usize = 64;
-/// How often a connection is polled in a row before its task lets others run.
-pub const POOL_STEPS_MAX: usize = 4;
-/// The largest answer to a call between our own processes that is held in memory whole. A routing table is read piece by piece.
-pub const ANSWER_BYTES_MAX: usize = 128 << 20;
-/// The largest refusal that is read for its reason.
-pub const REFUSAL_BYTES_MAX: usize = 64 << 10;
-/// Memory that is reserved for the announced length of a response. Growing the buffer instead would copy its bytes again.
+/// How many times in a row a connection is polled before its task yields.
+pub const POOL_CONSECUTIVE_POLLS_MAX: usize = 4;
+/// The largest response to a call between Bulkhead processes that is buffered in memory. A routing table is streamed
+/// instead.
+pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
+/// The largest error response that is read to obtain its reason.
+pub const REJECTION_BYTES_MAX: usize = 64 << 10;
+/// The maximum memory that is reserved up front for the declared length of a response. Growing the buffer instead would
+/// copy its bytes again.
 pub const RESPONSE_RESERVE_BYTES_MAX: u64 = 8 << 20;
 
 /// The shortest bearer token: 128 bits in hex.
 pub const TOKEN_CHARACTERS_MIN: usize = 32;
 
-/// With fewer open files than this a server warns: a cell node's index alone keeps up to 512, a router a socket per connection.
-pub const OPEN_FILES_LEAST: u64 = 4_096;
+/// A server warns if its open file limit is lower than this. A cell node's index alone keeps up to 512 files open, and
+/// a router needs a socket per connection.
+pub const OPEN_FILES_MIN: u64 = 4_096;
 
-/// The periodic work of a process runs at multiples of this, so that one wake-up serves all of it.
+/// The timers of periodic work are rounded to multiples of this interval, so that one wake-up serves all of them.
 pub const TIMER_GRID: Duration = Duration::from_millis(250);
 
 /// How often observations are folded into histograms, even when nothing scrapes the metrics.
-pub const METRICS_UPKEEP: Duration = Duration::from_secs(5);
-/// For one export of spans, and for the last one at shutdown.
+pub const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout of a span export, including the final one at shutdown.
 pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One in this many polls fetches the settings even if their version is unchanged.
-pub const SETTINGS_FULL_POLL_EVERY: u64 = 30;
+pub const SETTINGS_POLLS_PER_FULL_FETCH: u64 = 30;
 /// How often settings are polled, and how long one poll may take.
-pub const SETTINGS_POLL: Duration = Duration::from_secs(2);
+pub const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the control plane holds a long poll for settings.
-pub const SETTINGS_WAIT: Duration = Duration::from_secs(20);
-/// The pause between two looks at whether a process is ready, for systemd.
-pub const READINESS_POLL: Duration = Duration::from_millis(200);
+pub const SETTINGS_LONG_POLL_WAIT: Duration = Duration::from_secs(20);
+/// The interval between readiness checks for systemd notifications.
+pub const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The flaws of bad builds in tests: how often a request fails, how much memory it leaks, and how many requests do.
+/// Parameters of deliberately faulty builds in tests: one in how many requests fails, how much memory a request leaks,
+/// and how many requests leak.
 pub const FLAW_FAILS_ONE_IN: u64 = 50;
 pub const FLAW_LEAK_BYTES: usize = 512 << 10;
 pub const FLAW_LEAKS_MAX: u64 = 4_096;
 
-/// Pause of a background job after a failure. Doubled with each one that follows, up to the longest.
-pub const JOB_RETRY_MIN: Duration = Duration::from_millis(250);
-pub const JOB_RETRY_MAX: Duration = Duration::from_secs(5);
+/// The minimum and maximum backoff of a background job. The pause doubles with each consecutive failure.
+pub const JOB_RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
+pub const JOB_RETRY_DELAY_MAX: Duration = Duration::from_secs(5);

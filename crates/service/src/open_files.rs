@@ -1,26 +1,28 @@
-//! The limit of files and sockets that this process may have open.
+//! Raises the limit on the number of files and sockets that this process may have open.
 
-use crate::limits::OPEN_FILES_LEAST;
+use crate::limits::OPEN_FILES_MIN;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises this process's limit of open files to the hard limit, as servers do: the soft limit is meant for programs that use `select`.
-/// Warns when the hard limit is less than [`OPEN_FILES_LEAST`].
+/// Raises this process's open file limit to the hard limit, because the soft limit is meant for programs that use
+/// `select`. Warns if the hard limit is less than [`OPEN_FILES_MIN`].
 ///
 /// # Errors
-/// When the system refuses its own hard limit.
+/// Fails if the system rejects the new limit.
 pub fn raise() -> std::io::Result<()> {
-    let found = getrlimit(Resource::Nofile);
-    if found.current != found.maximum {
-        setrlimit(Resource::Nofile, Rlimit { current: found.maximum, maximum: found.maximum })?;
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current != limit.maximum {
+        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
     }
+
     // `None` means that there is no limit.
-    if let Some(allowed) = found.maximum.filter(|allowed| *allowed < OPEN_FILES_LEAST) {
+    if let Some(allowed) = limit.maximum.filter(|allowed| *allowed < OPEN_FILES_MIN) {
         tracing::warn!(
             allowed,
-            wanted = OPEN_FILES_LEAST,
+            wanted = OPEN_FILES_MIN,
             "few files may be open: connections will be refused under load"
         );
     }
+
     Ok(())
 }
 
@@ -29,12 +31,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_becomes_what_is_allowed() {
-        let allowed = getrlimit(Resource::Nofile).maximum;
-        // Only one less, so that other tests of this process do not notice.
-        let current = Some(allowed.map_or(1 << 20, |allowed| allowed - 1));
-        setrlimit(Resource::Nofile, Rlimit { current, maximum: allowed }).expect("lowered");
+    fn soft_limit_is_raised_to_the_hard_limit() {
+        let hard_limit = getrlimit(Resource::Nofile).maximum;
+        // Lowers the limit by only one, so that other tests in this process are not affected.
+        let current = Some(hard_limit.map_or(1 << 20, |hard_limit| hard_limit - 1));
+        setrlimit(Resource::Nofile, Rlimit { current, maximum: hard_limit }).expect("lowered");
         raise().expect("raised");
-        assert_eq!(getrlimit(Resource::Nofile).current, allowed);
+        assert_eq!(getrlimit(Resource::Nofile).current, hard_limit);
     }
 }

@@ -1,13 +1,14 @@
-//! Shutdown of a process: on a signal, stops the servers in the order given, then all background work.
+//! Shuts down a process: on a signal, stops the servers in the given order, then all background work.
 //!
-//! Order matters: the server that takes outside requests drains first, while the ones its requests depend on still serve.
+//! The order matters: the server that accepts external requests drains first, while the servers that those requests
+//! depend on are still running.
 
-use crate::{Env, http::Running};
+use crate::{Env, http::ServerHandle};
 use std::{fmt::Display, process::ExitCode, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Prints why a program failed, on one line, and gives its exit code. An error returned from `main` would be printed with a backtrace below it,
-/// and only that would be left in the last lines of a log.
+/// Prints the reason why a program failed, on one line, and returns its exit code. An error returned from `main` would
+/// be followed by a backtrace, which would push the message out of the last lines of a log.
 pub fn exit_code<E: Display>(program: &str, outcome: Result<(), E>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -21,8 +22,8 @@ pub fn exit_code<E: Display>(program: &str, outcome: Result<(), E>) -> ExitCode 
 /// Waits for SIGTERM or SIGINT.
 ///
 /// # Errors
-/// When the process cannot listen for signals.
-pub async fn requested() -> std::io::Result<()> {
+/// Fails if the process cannot listen for signals.
+pub async fn wait_for_signal() -> std::io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let name = tokio::select! {
@@ -33,15 +34,16 @@ pub async fn requested() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Stops the servers one after the other, each after its requests in flight, then all tasks. Returns whether everything ended in time.
-pub async fn drain(env: &Env, servers: Vec<Running>, patience: Duration) -> bool {
+/// Drains the servers one after the other, then stops all tasks. Returns whether the tasks finished within `timeout`.
+pub async fn drain(env: &Env, servers: Vec<ServerHandle>, timeout: Duration) -> bool {
     env.tasks.draining().cancel();
     for server in servers {
         server.stop().await;
     }
-    let ended = env.tasks.shutdown(patience).await;
-    if !ended {
-        tracing::warn!(patience_ms = patience.as_millis(), "background work did not finish in time");
+
+    let has_finished = env.tasks.shutdown(timeout).await;
+    if !has_finished {
+        tracing::warn!(patience_ms = timeout.as_millis(), "background work did not finish in time");
     }
-    ended
+    has_finished
 }

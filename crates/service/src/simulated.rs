@@ -1,17 +1,17 @@
 //! Lets a simulation run whole programs in one thread.
 //!
-//! While a thread has [entered](enter) a [`Machine`], the listeners, connectors and system clocks that it creates belong to that machine. No program of
-//! the product enters one.
+//! While a thread has [entered](enter) a [`Machine`], the listeners, connectors and system clocks that it creates
+//! belong to that simulated machine. Production code never enters one.
 
 use crate::{
-    client::{Dial, Line},
+    client::{Dial, DialedStream},
     env::Clock,
 };
 use futures::future::BoxFuture;
 use std::{cell::RefCell, net::SocketAddr, sync::Arc};
 
-/// Serves a connection from the given peer.
-pub type Acceptor = Arc<dyn Fn(Box<dyn Line>, SocketAddr) -> BoxFuture<'static, ()> + Send + Sync>;
+/// A function that serves one connection from the given peer.
+pub type Acceptor = Arc<dyn Fn(Box<dyn DialedStream>, SocketAddr) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The network and the clock of a simulated machine.
 pub trait Machine: Dial {
@@ -26,9 +26,9 @@ thread_local! {
 
 /// Runs `work` on `machine`.
 pub fn enter<T>(machine: Arc<dyn Machine>, work: impl FnOnce() -> T) -> T {
-    let before = CURRENT.replace(Some(machine));
+    let previous = CURRENT.replace(Some(machine));
     let result = work();
-    CURRENT.set(before);
+    CURRENT.set(previous);
     result
 }
 

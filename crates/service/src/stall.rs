@@ -1,8 +1,8 @@
 //! Lets blocking work wait in simulated time.
 //!
-//! A simulation has one thread, so blocking work cannot block. It runs to its end at once and records its waits here.
-//! [`Tasks::blocking`](crate::env::Tasks::blocking) then performs the waits in order before it returns. Other tasks can
-//! see the effects of the work early, unless they are deferred with [`then`].
+//! A simulation has one thread, so blocking work cannot actually block. It runs to completion immediately and records
+//! its waits here. [`Tasks::blocking`](crate::env::Tasks::blocking) then performs the waits in order before it returns.
+//! Other tasks can see the effects of the work early, unless the effects are deferred with [`defer`].
 
 use crate::env::BlockingWork;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -10,65 +10,68 @@ use std::{any::Any, cell::RefCell};
 use tokio::time::Instant;
 
 #[derive(Default)]
-struct Recording {
-    /// The time that the work would have reached by now.
-    reached: Option<Instant>,
-    steps: Vec<BoxFuture<'static, ()>>,
+struct WaitRecording {
+    /// The simulated time that the work would have reached if it had really performed its waits.
+    virtual_now: Option<Instant>,
+    waits: Vec<BoxFuture<'static, ()>>,
 }
 
 thread_local! {
-    static RECORDING: RefCell<Option<Recording>> = const { RefCell::new(None) };
+    static RECORDING: RefCell<Option<WaitRecording>> = const { RefCell::new(None) };
 }
 
 /// Records a wait until `end`. Does nothing outside of simulated blocking work.
-pub fn until(end: Instant) {
+pub fn record_wait_until(end: Instant) {
     RECORDING.with_borrow_mut(|recording| {
         if let Some(recording) = recording {
-            recording.reached = recording.reached.max(Some(end));
-            recording.steps.push(tokio::time::sleep_until(end).boxed());
+            recording.virtual_now = recording.virtual_now.max(Some(end));
+            recording.waits.push(tokio::time::sleep_until(end).boxed());
         }
     });
 }
 
 /// Records a wait for `event`. Does nothing outside of simulated blocking work.
-pub fn on(event: impl Future<Output = ()> + Send + 'static) {
+pub fn record_wait_for(event: impl Future<Output = ()> + Send + 'static) {
     RECORDING.with_borrow_mut(|recording| {
         if let Some(recording) = recording {
-            recording.steps.push(event.boxed());
+            recording.waits.push(event.boxed());
         }
     });
 }
 
 /// Runs `effect` after the waits that were recorded so far, or immediately if there are none.
-pub fn then(effect: impl FnOnce() + Send + 'static) {
-    if RECORDING.with_borrow(|recording| recording.as_ref().is_some_and(|recording| !recording.steps.is_empty())) {
-        on(async move { effect() });
+pub fn defer(effect: impl FnOnce() + Send + 'static) {
+    if RECORDING.with_borrow(|recording| recording.as_ref().is_some_and(|recording| !recording.waits.is_empty())) {
+        record_wait_for(async move { effect() });
     } else {
         effect();
     }
 }
 
-/// The end of the last timed wait of the running work.
-pub(crate) fn reached() -> Option<Instant> {
-    // Destructors of other thread-local values may read the clock.
-    RECORDING.try_with(|recording| recording.borrow().as_ref()?.reached).ok().flatten()
+/// Returns the end of the last timed wait that the running blocking work has recorded.
+pub(crate) fn virtual_now() -> Option<Instant> {
+    // Use `try_with`, because destructors of other thread-local values may read the clock after this one was destroyed.
+    RECORDING.try_with(|recording| recording.borrow().as_ref()?.virtual_now).ok().flatten()
 }
 
-/// Runs `work`, and returns its result after its waits. Like a thread, it continues if the caller leaves.
+/// Runs `work`, and returns its result after its recorded waits. Like a thread, the work continues if the caller drops
+/// the future.
 #[expect(clippy::disallowed_methods, reason = "shutdown does not wait for a blocked thread either")]
 pub(crate) async fn run(work: BlockingWork) -> Result<Box<dyn Any + Send>, tokio::task::JoinError> {
-    RECORDING.set(Some(Recording::default()));
+    RECORDING.set(Some(WaitRecording::default()));
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
-    let steps = RECORDING.take().unwrap_or_default().steps;
+    let waits = RECORDING.take().unwrap_or_default().waits;
     let result = outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    if steps.is_empty() {
+    if waits.is_empty() {
         return Ok(result);
     }
-    let waits = async move {
-        for step in steps {
-            step.await;
+
+    let perform_waits = async move {
+        for wait in waits {
+            wait.await;
         }
         result
     };
-    tokio::spawn(waits).await
+
+    tokio::spawn(perform_waits).await
 }

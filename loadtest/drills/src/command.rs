@@ -1,8 +1,9 @@
-//! The whole command line of `bulkhead-loadtest`. It includes certification, so that the help is complete.
+//! The complete command line of `bulkhead-loadtest`. It includes the certification commands, so that `--help` lists all
+//! commands.
 
 use crate::scenario::{
     bench, bigobject, chaos, coding, compare, corrupt, crash, disks, events, fill, graynode, growth, listing, load,
-    moves, neighbours, null, overload, partition, powercut, racers, reclaim, refusal, rewind, rounds, runbooks,
+    moves, neighbours, null, overload, partition, powercut, racers, reclaim, rejection, rewind, rounds, runbooks,
     sickcell, slowclients, warp, wipe,
 };
 use bulkhead_loadtest::program;
@@ -24,16 +25,16 @@ enum Command {
     /// Measure PUT and GET throughput and latency
     ///
     /// Sends requests both through the router and directly to a node.
-    Bench(bench::Bench),
+    Bench(bench::BenchOptions),
     /// Kill servers under load and verify every object
     ///
     /// Kills cell nodes, the router and the control plane.
     #[command(alias = "drill")]
-    Chaos(chaos::Chaos),
+    Chaos(chaos::ChaosOptions),
     /// Test health checks and runbooks against common faults
     ///
     /// Checks that `bulkhead health` reports each fault promptly and that its runbook fixes it.
-    Runbooks(runbooks::Runbooks),
+    Runbooks(runbooks::RunbooksOptions),
     /// Crash nodes and verify every object
     ///
     /// Crashes happen both at random times and at predefined points in the code.
@@ -49,14 +50,15 @@ enum Command {
     /// Corrupt a node's files and check that they are repaired
     ///
     /// Flips bits while another node is down. Every object must remain readable.
-    Corrupt(corrupt::Corrupt),
+    Corrupt(corrupt::CorruptOptions),
     /// Wipe and replace a node under load
     ///
     /// Measures the effect on clients.
-    Wipe(wipe::Wipe),
+    Wipe(wipe::WipeOptions),
     /// Measure throughput and repair with several disks per node
     ///
-    /// Starts temporary fleets with throttled disks. Compares one disk with six, then hangs and loses a disk under load.
+    /// Starts temporary fleets with throttled disks. Compares one disk with six, then hangs and loses a disk under
+    /// load.
     Disks(disks::Options),
     /// Measure the disk space, read rate and cost of erasure coding
     ///
@@ -78,54 +80,54 @@ enum Command {
     /// Fill a cell to its capacity and disk limits
     ///
     /// The cell must reject writes with clear errors and recover on its own.
-    Fill(fill::Fill),
+    Fill(fill::FillOptions),
     /// Check that deleting objects frees disk space
     ///
     /// Deletes most objects and verifies the rest.
-    Reclaim(reclaim::Reclaim),
+    Reclaim(reclaim::ReclaimOptions),
     /// Damage an account, rewind it and verify every object
     ///
     /// Overwrites or deletes 30% of the objects before the rewind.
     #[command(alias = "restore")]
-    Rewind(rewind::Rewind),
+    Rewind(rewind::RewindOptions),
     /// Check that exactly one concurrent conditional write succeeds
-    Racers(racers::Racers),
+    Racers(racers::RacersOptions),
     /// Run a workload at a fixed request rate
     ///
     /// The load is open-loop: latency is measured from the time each request was scheduled.
-    Load(load::Load),
+    Load(load::LoadOptions),
     /// Run a no-op server to measure the load generator's own limit
-    Null(null::Null),
+    Null(null::NullServerOptions),
     /// Measure server memory while transferring one large object
-    Bigobject(bigobject::BigObject),
+    Bigobject(bigobject::BigObjectOptions),
     /// Measure how a noisy account affects other accounts
-    Neighbours(neighbours::Neighbours),
+    Neighbours(neighbours::NeighboursOptions),
     /// Overload a cell and measure goodput, latency and recovery
-    Overload(overload::Overload),
+    Overload(overload::OverloadOptions),
     /// Compare the CPU cost of rejecting and serving a request
-    Refusal(refusal::Refusal),
+    Refusal(rejection::RejectionOptions),
     /// Measure how a failing cell affects another cell
     ///
     /// The failing cell stops, hangs and returns invalid responses.
-    Sickcell(sickcell::SickCell),
+    Sickcell(sickcell::SickCellOptions),
     /// Measure how a paused or slow node affects clients
-    Graynode(graynode::GrayNode),
+    Graynode(graynode::GrayNodeOptions),
     /// Measure how thousands of slow clients affect other clients
-    Slowclients(slowclients::SlowClients),
+    Slowclients(slowclients::SlowClientsOptions),
     /// Compare the performance of two S3 services
     ///
     /// Runs the same workload on each service alternately, and reports throughput, latency, CPU time and disk flushes.
-    Compare(Box<compare::Compare>),
+    Compare(Box<compare::CompareOptions>),
     /// Run a closed-loop workload equivalent to MinIO's `warp mixed`
-    Warp(warp::Warp),
+    Warp(warp::WarpOptions),
     #[command(flatten)]
     Certification(bulkhead_loadtest::command::Command),
     /// Measure the cost of listing a large bucket
     ///
     /// Lists with and without a delimiter, and counts the index entries that the cell reads.
-    Listing(listing::Listing),
+    Listing(listing::ListingOptions),
     /// Measure performance and memory use as a bucket grows
-    Growth(growth::Growth),
+    Growth(growth::GrowthOptions),
 }
 
 /// Runs the program with the arguments of this process.
@@ -168,15 +170,15 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Rewind(options) => rewind::run(&options).await,
         Command::Reclaim(options) => reclaim::run(&options).await,
         Command::Racers(racers) => racers::run(&racers).await,
-        Command::Bigobject(big) => bigobject::run(&big).await,
+        Command::Bigobject(options) => bigobject::run(&options).await,
         Command::Load(load) => load::run(&load).await,
         Command::Null(null) => null::run(&null).await,
         Command::Neighbours(neighbours) => neighbours::run(&neighbours).await,
         Command::Overload(overload) => overload::run(&overload).await,
-        Command::Refusal(refusal) => refusal::run(&refusal).await,
-        Command::Sickcell(sick) => sickcell::run(&sick).await,
-        Command::Graynode(gray) => graynode::run(&gray).await,
-        Command::Slowclients(slow) => slowclients::run(&slow).await,
+        Command::Refusal(rejection) => rejection::run(&rejection).await,
+        Command::Sickcell(options) => sickcell::run(&options).await,
+        Command::Graynode(options) => graynode::run(&options).await,
+        Command::Slowclients(options) => slowclients::run(&options).await,
         Command::Compare(compare) => compare::run(&compare).await,
         Command::Warp(warp) => warp::run(&warp).await,
         Command::Certification(command) => command.run().await,
@@ -191,7 +193,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn no_command_has_two_arguments_of_one_name() {
+    fn argument_names_are_unique_in_every_command() {
         Arguments::command().debug_assert();
     }
 }

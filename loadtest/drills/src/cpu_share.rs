@@ -1,5 +1,5 @@
-//! Limits the CPU time of some processes together by a control group, so that they run as on a smaller machine than their clients. Needs
-//! Linux and root. Dropping it moves the processes back.
+//! Limits the combined CPU time of some processes with a cgroup, so that they run as if on a smaller machine than their
+//! clients. Requires Linux and root.
 
 use anyhow::Context as _;
 use std::{
@@ -8,32 +8,33 @@ use std::{
     time::Duration,
 };
 
-/// Period of the quota. Short, so that throttled processes do not wait long.
+/// The period over which the CPU quota is enforced. It is short, so that throttled processes do not wait long.
 const PERIOD: Duration = Duration::from_millis(10);
 
-/// Directories of control groups, by version.
-const V1: &str = "/sys/fs/cgroup/cpu";
-const V2: &str = "/sys/fs/cgroup";
+/// The cgroup root directories of versions 1 and 2.
+const CGROUP_V1_ROOT: &str = "/sys/fs/cgroup/cpu";
+const CGROUP_V2_ROOT: &str = "/sys/fs/cgroup";
 
-/// A control group with a CPU quota.
+/// A cgroup with a CPU quota. Dropping it moves the processes back to their previous cgroups.
 #[derive(Debug)]
 pub struct CpuShare {
     group: PathBuf,
     /// The previous group of each process.
-    before: Vec<(u32, PathBuf)>,
+    previous_groups: Vec<(u32, PathBuf)>,
 }
 
 impl CpuShare {
     /// Limits the processes `pids` together to `percent` of one core.
     ///
     /// # Errors
-    /// When this program may not create control groups, or a process has ended.
-    pub fn of(pids: &[u32], percent: u32) -> anyhow::Result<Self> {
-        let group = format!("bulkhead-loadtest-{}", std::process::id());
+    /// Fails if this program may not create cgroups, or a process has exited.
+    pub fn new(pids: &[u32], percent: u32) -> anyhow::Result<Self> {
+        let group_name = format!("bulkhead-loadtest-{}", std::process::id());
         let quota = PERIOD.as_micros() * u128::from(percent) / 100;
-        let is_v1 = Path::new(V1).join("cpu.cfs_quota_us").exists();
-        let root = Path::new(if is_v1 { V1 } else { V2 });
-        let group = root.join(group);
+        let is_v1 = Path::new(CGROUP_V1_ROOT).join("cpu.cfs_quota_us").exists();
+        let root = Path::new(if is_v1 { CGROUP_V1_ROOT } else { CGROUP_V2_ROOT });
+        let group = root.join(group_name);
+
         let files = if is_v1 {
             vec![
                 (group.join("cpu.cfs_period_us"), PERIOD.as_micros().to_string()),
@@ -43,25 +44,28 @@ impl CpuShare {
             write(&root.join("cgroup.subtree_control"), "+cpu")?;
             vec![(group.join("cpu.max"), format!("{quota} {}", PERIOD.as_micros()))]
         };
+
         fs::create_dir(&group).with_context(|| format!("a control group in {} needs root", root.display()))?;
-        let mut share = Self { group, before: Vec::new() };
+        let mut share = Self { group, previous_groups: Vec::new() };
         for (file, text) in files {
             write(&file, &text)?;
         }
+
         for pid in pids {
-            let before = root.join(group_of(*pid, is_v1)?.trim_start_matches('/'));
+            let previous_group = root.join(read_cgroup(*pid, is_v1)?.trim_start_matches('/'));
             write(&share.group.join("cgroup.procs"), &pid.to_string())?;
-            share.before.push((*pid, before));
+            share.previous_groups.push((*pid, previous_group));
         }
+
         Ok(share)
     }
 }
 
 impl Drop for CpuShare {
     fn drop(&mut self) {
-        for (pid, before) in &self.before {
-            // Fails if the process has ended, which does not matter.
-            let _gone_or_not = fs::write(before.join("cgroup.procs"), pid.to_string());
+        for (pid, previous_group) in &self.previous_groups {
+            // This fails if the process has exited, which is harmless.
+            let _ignored = fs::write(previous_group.join("cgroup.procs"), pid.to_string());
         }
         if let Err(error) = fs::remove_dir(&self.group) {
             eprintln!("the control group {} is left behind: {error}", self.group.display());
@@ -73,15 +77,19 @@ fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(file, text).with_context(|| format!("writing {text:?} to {}", file.display()))
 }
 
-/// A process's control group, relative to the root of its hierarchy.
-fn group_of(pid: u32, is_v1: bool) -> anyhow::Result<String> {
+/// Returns the path of a process's CPU cgroup, relative to the root of its hierarchy.
+fn read_cgroup(pid: u32, is_v1: bool) -> anyhow::Result<String> {
     let file = format!("/proc/{pid}/cgroup");
     let text = fs::read_to_string(&file).with_context(|| format!("reading {file}"))?;
-    let of_line = |line: &str| {
+    let parse_line = |line: &str| {
         let mut fields = line.splitn(3, ':');
-        let (_, controllers, group) = (fields.next()?, fields.next()?, fields.next()?);
-        let is_it = if is_v1 { controllers.split(',').any(|one| one == "cpu") } else { controllers.is_empty() };
-        is_it.then(|| group.to_owned())
+        let _hierarchy = fields.next()?;
+        let controllers = fields.next()?;
+        let group = fields.next()?;
+        let is_cpu_hierarchy =
+            if is_v1 { controllers.split(',').any(|controller| controller == "cpu") } else { controllers.is_empty() };
+        is_cpu_hierarchy.then(|| group.to_owned())
     };
-    text.lines().find_map(of_line).with_context(|| format!("{file} names no group for CPU"))
+
+    text.lines().find_map(parse_line).with_context(|| format!("{file} names no group for CPU"))
 }

@@ -1,76 +1,90 @@
 //! Tests of the load generator with fake servers.
 
-use crate::fake::{Defect, Fake};
+use crate::fake::{Defect, FakeStore};
 use bulkhead_loadtest::{
     client::{Credentials, Target},
     clock,
     load::{Account, Engine, Phase, Report, Workload},
-    null::{self, Stall},
+    null_server::{self, Stall},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
-fn workload(rate: u32, kinds: &str) -> Workload {
+fn workload(rate: u32, operations_toml: &str) -> Workload {
     let text = format!(
         "name = \"test\"\n[[group]]\nname = \"all\"\nrate = {rate}\nconnections = 32\nkeys = 50\n\
-         sizes = {{ log_uniform = [\"1B\", \"8KiB\"] }}\noperation = [{kinds}]"
+         sizes = {{ log_uniform = [\"1B\", \"8KiB\"] }}\noperation = [{operations_toml}]"
     );
-    Workload::parse(&text).expect("a sound workload")
+    Workload::parse(&text).expect("the workload is valid")
 }
 
 const READS_AND_WRITES: &str =
     "{ kind = \"get\", weight = 6 }, { kind = \"put\", weight = 3 }, { kind = \"delete\", weight = 1 }";
 
-async fn report(target: Arc<Target>, workload: Workload, millis: u64) -> Report {
+async fn run_workload(target: Arc<Target>, workload: Workload, duration_ms: u64) -> Report {
     let accounts = vec![Account { target, bucket: "b".into() }];
-    let engine = Engine::prepare(workload, accounts, 7).await.expect("filled");
+    let engine = Engine::prepare(workload, accounts, 7).await.expect("the initial objects are written");
     let phases = [
-        Phase::new("first", Duration::from_millis(millis / 2), 1.0),
-        Phase::new("second", Duration::from_millis(millis / 2), 0.5),
+        Phase::new("first", Duration::from_millis(duration_ms / 2), 1.0),
+        Phase::new("second", Duration::from_millis(duration_ms / 2), 0.5),
     ];
-    engine.run(&phases, |_| ()).await.expect("it runs")
+    engine.run(&phases, |_| ()).await.expect("the workload runs")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_correct_store_is_never_accused_and_every_request_is_accounted_for() {
-    let fake = Fake::start(Defect::None).await;
-    let report = report(fake.target.clone(), workload(400, READS_AND_WRITES), 2_000).await;
-    assert_eq!(report.wrong, Vec::<String>::new());
+async fn correct_store_has_no_violations_and_all_requests_are_counted() {
+    let fake = FakeStore::start(Defect::None).await;
+    let report = run_workload(fake.target.clone(), workload(400, READS_AND_WRITES), 2_000).await;
+    assert_eq!(report.wrong_responses, Vec::<String>::new());
     for phase in &report.phases {
-        let all = &phase.groups["all"];
-        assert_eq!(all.total.done + all.total.shed + all.total.failed(), all.offered, "{all:?}");
-        assert!(all.total.done > 0);
+        let group = &phase.groups["all"];
+        assert_eq!(group.total.done + group.total.shed + group.total.failed(), group.offered, "{group:?}");
+        assert!(group.total.done > 0);
     }
+
     let offered = |phase: usize| report.phases[phase].groups["all"].offered as f64;
-    assert!((0.3..0.75).contains(&(offered(1) / offered(0))), "half the rate: {} after {}", offered(1), offered(0));
-    // Compares only some fields: floating-point numbers may change in JSON.
+    assert!(
+        (0.3..0.75).contains(&(offered(1) / offered(0))),
+        "the second phase should run at half the rate: {} requests after {}",
+        offered(1),
+        offered(0)
+    );
+
+    // Compare only some fields, because floating-point numbers may not survive a JSON round trip exactly.
     let json = serde_json::to_string(&report).expect("encodes");
-    let read: Report = serde_json::from_str(&json).expect("decodes");
-    assert_eq!((read.seconds.len(), read.seed, read.wrong), (report.seconds.len(), report.seed, Vec::new()));
-    assert_eq!(read.phases[1].groups["all"].total.done, report.phases[1].groups["all"].total.done);
+    let decoded: Report = serde_json::from_str(&json).expect("decodes");
+    assert_eq!(
+        (decoded.ticks.len(), decoded.seed, decoded.wrong_responses),
+        (report.ticks.len(), report.seed, Vec::new())
+    );
+
+    assert_eq!(decoded.phases[1].groups["all"].total.done, report.phases[1].groups["all"].total.done);
     assert!(report.text().contains("second"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_forgets_goes_stale_or_flips_a_bit_is_found_out() {
-    for sin in [Defect::Forget, Defect::Stale, Defect::Corrupt] {
-        let fake = Fake::start(sin).await;
-        let report = report(fake.target.clone(), workload(600, READS_AND_WRITES), 2_000).await;
-        assert!(!report.wrong.is_empty(), "{sin:?} was not noticed");
+async fn lost_writes_stale_reads_and_corruption_are_detected() {
+    for defect in [Defect::LoseWrite, Defect::Stale, Defect::Corrupt] {
+        let fake = FakeStore::start(defect).await;
+        let report = run_workload(fake.target.clone(), workload(600, READS_AND_WRITES), 2_000).await;
+        assert!(!report.wrong_responses.is_empty(), "{defect:?} was not noticed");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_in_which_the_server_stands_still_shows_in_full() {
-    let (listener, address) = null::listen(0).await.expect("a port");
-    let stall = Stall { from: clock::now() + Duration::from_millis(1_500), lasts: Duration::from_secs(1) };
+async fn server_stall_appears_fully_in_latency_percentiles() {
+    let (listener, address) = null_server::listen(0).await.expect("a loopback port is free");
+    let stall = Stall { from: clock::now() + Duration::from_millis(1_500), duration: Duration::from_secs(1) };
     let mut server = JoinSet::new();
-    server.spawn(null::serve(listener, Some(stall)));
+    server.spawn(null_server::serve(listener, Some(stall)));
+
     let credentials = Credentials { access_key_id: "A".into(), secret_access_key: "s".into(), region: "r".into() };
-    let target = Arc::new(Target::new(&format!("http://{address}"), credentials).expect("an endpoint"));
-    let report = report(target, workload(200, "{ kind = \"get\", weight = 1 }"), 8_000).await;
+    let target = Arc::new(Target::new(&format!("http://{address}"), credentials).expect("the endpoint is valid"));
+    let report = run_workload(target, workload(200, "{ kind = \"get\", weight = 1 }"), 8_000).await;
     let latency = report.phases[0].groups["all"].total.latency;
-    // The stall delays a quarter of the requests in these four seconds. A closed loop would have shown only 32 slow requests, one per connection.
+
+    // The one-second stall delays a quarter of the requests in the four-second first phase. A closed-loop load would
+    // have shown only 32 slow requests, one per connection.
     assert!(latency.p50_ms < 500.0, "{latency:?}");
     assert!(latency.p90_ms > 300.0, "{latency:?}");
     assert!(latency.max_ms > 900.0 && latency.p999_ms > 900.0, "{latency:?}");

@@ -3,7 +3,6 @@
 //! Development builds do not optimise this crate, so code that limits the request rate belongs in
 //! [`bulkhead_loadtest`]. Must not depend on any server crate.
 
-mod apart;
 pub mod command;
 mod cpu_share;
 #[cfg(test)]
@@ -11,6 +10,7 @@ mod engine_tests;
 #[cfg(test)]
 mod fake;
 mod faults;
+mod idle_priority;
 mod limits;
 mod oracle;
 mod powercut;

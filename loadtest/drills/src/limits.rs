@@ -1,87 +1,96 @@
-//! The bounds that only drills and benchmarks use.
+//! The limits and timeouts that only fault tests and benchmarks use. A private cluster is a temporary local fleet that
+//! a test starts for itself.
 
 use std::time::Duration;
 
-/// Allowed memory of router and nodes while a large object is transferred. Bytes.
+/// The maximum resident memory of a router or node while a large object is transferred.
 pub const RESIDENT_BYTES_MAX: u64 = 300 << 20;
-/// Part size of large uploads: 10,000 parts are 320 GiB.
+/// The part size of large uploads. With S3's limit of 10,000 parts, it allows objects of more than 300 GiB.
 pub const PART_BYTES: u64 = 32 << 20;
-/// Time-out of a request in fault tests; its outcome is then unknown.
+/// The timeout of a request in fault tests. After it, the request's outcome is unknown.
 pub const SCENARIO_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time within which a killed process must release its volume.
 pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time within which a node must reach its named fail point.
+/// Time within which a node must reach the fail point (a named place in the code) at which it was configured to crash.
 pub const FAIL_POINT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Longest time under load before a round's fault.
-pub const STRIKE_WITHIN: Duration = Duration::from_millis(1500);
-/// Longest time for which a round leaves processes dead.
-pub const DEAD_FOR_MAX: Duration = Duration::from_millis(1500);
-/// Log bytes after which a node of a small private cluster takes a checkpoint and purges.
+/// The longest time for which a round of a fault test runs its load before it injects the fault.
+pub const FAULT_DELAY_MAX: Duration = Duration::from_millis(1500);
+/// The longest time that a round of a fault test waits before it restarts killed processes.
+pub const DOWNTIME_MAX: Duration = Duration::from_millis(1500);
+/// The number of log bytes after which a node of a small private cluster takes a checkpoint and purges its log.
 pub const SMALL_CHECKPOINT_LOG_BYTES: u64 = 1 << 20;
 /// Extent size of a small private cluster.
 pub const SMALL_EXTENT_BYTES: u64 = 64 << 20;
 /// Free disk space that a small private cluster needs at its start.
 pub const SMALL_CLUSTER_FREE_BYTES: u64 = 3 << 30;
-/// Size of each node's disk where one of them is filled: the reserve of 1 GiB, and room for extents.
+/// The size of each node's disk in tests that fill a disk: the reserve of 1 GiB, plus space for extents.
 pub const SCENARIO_DISK_BYTES: u64 = 2 << 30;
-/// Acknowledged writes after which a dead node can no longer catch up from the log of a small private cluster.
-pub const ENTRIES_TO_LAG: u64 = 2500;
-/// Length of a partition: longer than an election and the time-outs that detect the cut.
-pub const CUT_FOR: Duration = Duration::from_secs(20);
-/// Longest pause of writes after a cut that leaves a majority: an election and hedged requests.
+/// The number of acknowledged writes after which a small private cluster has purged its log, so that a node that was
+/// down must catch up from a checkpoint.
+pub const WRITES_TO_FORCE_CHECKPOINT: u64 = 2500;
+/// The duration of a partition. It is longer than an election plus the timeouts that detect the partition.
+pub const PARTITION_DURATION: Duration = Duration::from_secs(20);
+/// The longest pause of writes after a partition that leaves a majority connected. It allows for an election and hedged
+/// requests.
 pub const PARTITION_GAP_MAX: Duration = Duration::from_secs(15);
-/// Rounds on one private cluster before it is replaced.
+/// The number of fault test rounds that run on one private cluster before a new cluster is started.
 pub const ROUNDS_PER_CLUSTER: usize = 40;
-/// Background intervals of a `brisk` private cluster: the shortest that a blueprint allows. Seconds.
-pub const BRISK_GRACE_SECONDS: u64 = 10;
-pub const BRISK_SCRUB_SECONDS: u64 = 60;
-pub const BRISK_CENSUS_SECONDS: u64 = 10;
-/// Interval between checks of a cell's chunks. Each runs a command that asks every node.
-pub const LOOK: Duration = Duration::from_millis(500);
-/// Time within which an account of a test must have moved.
+/// The garbage collection grace period, and the scrub and census intervals, of a private cluster with
+/// `fast_background_jobs`. They are the shortest that a blueprint allows.
+pub const FAST_GRACE_SECONDS: u64 = 10;
+pub const FAST_SCRUB_SECONDS: u64 = 60;
+pub const FAST_CENSUS_SECONDS: u64 = 10;
+/// The interval between polls of a cell's status. Each poll runs a command that queries every node.
+pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time within which the move of a test account to another cell must finish.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest pause of an account's writes, at p99 over its moves.
 pub const MOVE_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The p99 of other accounts during moves, as a multiple of that between moves.
-pub const MOVE_NEIGHBOURS_MAX: f64 = 1.1;
-/// GETs per second that a cell declares if no load of a test may close it.
-pub const AMPLE_PER_SECOND: u64 = 100_000;
+/// The maximum p99 latency of other accounts during moves, as a multiple of their p99 between moves.
+pub const MOVE_NEIGHBOUR_P99_RATIO_MAX: f64 = 1.1;
+/// The GET capacity that a cell declares so that test load never makes it stop accepting new accounts.
+pub const HIGH_CAPACITY_GETS_PER_SECOND: u64 = 100_000;
 /// Time within which a cell must have all copies again, after a fault that requires a full scrub and repair.
-pub const WHOLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Time within which a restore to a moment must end.
-pub const RESTORE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
-/// Time within which deleted space must be free: epochs close after 5 to 10 minutes, then compaction runs.
-pub const SPACE_TIMEOUT: Duration = Duration::from_secs(25 * 60);
+pub const FULL_REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Time within which a rewind to an earlier time must finish.
+pub const REWIND_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+/// Time within which the space of deleted objects must be freed. A blob can be freed only after the upload epoch in
+/// which it was written has closed, which takes 5 to 10 minutes. Compaction runs after that.
+pub const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(25 * 60);
 /// Concurrent clients that write, read or delete a set of objects.
 pub const OBJECT_CLIENTS: usize = 4;
 /// Time within which one object must be written, read or deleted, including retries.
 pub const OBJECT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for which a node with a damaged index is observed before it is replaced.
-pub const DAMAGED_WATCH: Duration = Duration::from_secs(20);
-/// Disk space that must stay free: logs, checkpoints and preallocated extents of two cells, and as much again for other programs.
+pub const DAMAGED_NODE_WATCH_DURATION: Duration = Duration::from_secs(20);
+/// Disk space that must stay free on this machine: enough for the logs, checkpoints and preallocated extents of two
+/// cells, plus the same amount for other programs.
 pub const MACHINE_FREE_BYTES_MIN: u64 = 4 << 30;
-/// Pause between a client's operations when latency is measured, so that its garbage fits the disk.
+/// The pause between a client's operations when latency is measured. It limits the write rate, so that overwritten data
+/// that has not been collected yet does not fill the disk.
 pub const CLIENT_PAUSE: Duration = Duration::from_millis(150);
-/// Consecutive refusals per client after which something counts as full, and consecutive writes after which it does not any more.
-pub const REFUSALS_IN_A_ROW: u32 = 5;
+/// A cell or disk counts as full after this many consecutive rejections per client, and as recovered after this many
+/// consecutive successful writes.
+pub const REJECTIONS_IN_A_ROW: u32 = 5;
 /// Interval between progress messages of slow steps.
-pub const PROGRESS: Duration = Duration::from_secs(60);
-/// Requests that a `Pulse` records.
-pub const BEATS_MAX: usize = 1 << 20;
-/// Allowed memory of router and nodes while thousands of slow clients are connected. Bytes.
-pub const SLOW_RESIDENT_BYTES_MAX: u64 = 512 << 20;
-/// Default p99 objective of `overload` for all requests, in milliseconds. The blueprint `dev` declares it for each kind of request.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum number of requests that a continuous latency probe records.
+pub const PROBE_SAMPLES_MAX: usize = 1 << 20;
+/// The maximum resident memory of a router or node while thousands of slow clients are connected.
+pub const SLOW_CLIENTS_RESIDENT_BYTES_MAX: u64 = 512 << 20;
+/// The default p99 latency objective of the `overload` test for all requests, in milliseconds. The `dev` blueprint
+/// declares the same objective for each kind of request.
 pub const OVERLOAD_P99_MS: f64 = 250.0;
-/// Share of requests that may wait for a connection in an open loop.
-pub const OVERLOAD_WAITED_MAX: f64 = 0.01;
-/// Consumer processes per queue in `events`, and the connections of each.
+/// The maximum fraction of requests that may wait for a connection in an open-loop run.
+pub const OVERLOAD_WAITED_FRACTION_MAX: f64 = 0.01;
+/// The number of consumer processes per queue in the `events` test, and the number of connections per consumer.
 pub const CONSUMERS: usize = 3;
 pub const CONSUMER_CONNECTIONS: usize = 4;
 /// Time after which the messages of a killed consumer are delivered again.
 pub const CONSUMER_VISIBILITY_SECONDS: u32 = 5;
 /// The visibility timeout in benchmarks, long enough that no message is counted twice.
 pub const BENCH_VISIBILITY_SECONDS: u32 = 600;
-/// Time within which the account of `events` must have moved.
+/// Time within which the account move in the `events` test must finish.
 pub const EVENTS_MOVE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// The longest pause between the uploads of a client during that move.
+/// The longest pause between the uploads of a client during the account move in the `events` test.
 pub const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(5);

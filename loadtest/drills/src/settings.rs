@@ -1,12 +1,12 @@
-//! Endpoint and account of the service under test: from options, the environment, or the file that `bulkhead dev up` writes; or a cluster
-//! that is started for the run.
+//! Finds the endpoint and account of the service under test in the options, the environment, or the file that
+//! `bulkhead dev up` writes. Alternatively, starts a private cluster: a temporary local fleet for this run.
 
 use crate::faults::{ClusterOptions, PrivateCluster};
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::{Credentials, Target},
     clock,
-    fleet::{Cluster, binaries},
+    fleet::{Cluster, binaries_dir},
 };
 use bulkhead_model::{AccountId, CellId};
 use clap::Args;
@@ -18,7 +18,7 @@ use std::{
 
 /// Options that select the S3 endpoint, the account and the local cluster.
 #[derive(Debug, Clone, Args)]
-pub struct Service {
+pub struct ServiceOptions {
     /// The router's endpoint, for example http://127.0.0.1:9000 [default: from DATA/dev.env]
     #[arg(long, env = "AWS_ENDPOINT_URL")]
     endpoint: Option<String>,
@@ -38,13 +38,13 @@ pub struct Service {
 
 /// The service under test.
 #[derive(Debug)]
-pub struct Site {
+pub struct TestSite {
     /// The router, with the account's credentials.
     pub target: Arc<Target>,
     /// The local cluster. It has no processes if the service runs elsewhere.
     pub cluster: Cluster,
     /// Stopped when dropped.
-    private: Option<PrivateCluster>,
+    private_cluster: Option<PrivateCluster>,
 }
 
 /// An account created for a run.
@@ -57,127 +57,135 @@ pub struct NewAccount {
     pub cell: CellId,
 }
 
-impl Service {
+impl ServiceOptions {
     /// Finds the service, or starts a private cluster.
     ///
     /// # Errors
-    /// Names a missing setting and the places where it is looked for.
-    pub async fn open(&self) -> anyhow::Result<Site> {
+    /// Reports a missing setting and where it was looked for.
+    pub async fn open(&self) -> anyhow::Result<TestSite> {
         self.open_with(ClusterOptions::default()).await
     }
 
-    /// As [`Self::open`]. A private cluster gets the given properties.
+    /// Like [`Self::open`], but a private cluster is started with the given options.
     ///
     /// # Errors
-    /// As [`Self::open`].
-    pub async fn open_with(&self, ground: ClusterOptions) -> anyhow::Result<Site> {
-        let binaries = binaries()?;
+    /// See [`Self::open`].
+    pub async fn open_with(&self, cluster_options: ClusterOptions) -> anyhow::Result<TestSite> {
+        let binaries = binaries_dir()?;
         if self.private_cluster {
-            return Site::of(PrivateCluster::up_on(&binaries, ground).await?);
+            return TestSite::from_private_cluster(PrivateCluster::start(&binaries, cluster_options).await?);
         }
-        let settings = Settings { given: self.given(), file: self.data.join("dev.env") };
+        let settings = Settings { explicit_settings: self.explicit_settings(), file: self.data.join("dev.env") };
         let cluster = Cluster::new(binaries.join("bulkhead"), self.data.clone());
-        Ok(Site { target: settings.target()?, cluster, private: None })
+        Ok(TestSite { target: settings.target()?, cluster, private_cluster: None })
     }
 
-    /// Starts a private cluster with the given properties.
+    /// Starts a private cluster with the given options.
     ///
     /// # Errors
-    /// Without `--private-cluster`, or when the cluster does not start.
-    pub async fn open_on(&self, ground: ClusterOptions) -> anyhow::Result<Site> {
+    /// Fails without `--private-cluster`, or if the cluster does not start.
+    pub async fn open_private(&self, cluster_options: ClusterOptions) -> anyhow::Result<TestSite> {
         anyhow::ensure!(self.private_cluster, "this test needs its own cluster: add --private-cluster");
-        Site::of(PrivateCluster::up_on(&binaries()?, ground).await?)
+        TestSite::from_private_cluster(PrivateCluster::start(&binaries_dir()?, cluster_options).await?)
     }
 
-    fn given(&self) -> BTreeMap<String, String> {
+    fn explicit_settings(&self) -> BTreeMap<String, String> {
         let options = [
             ("AWS_ENDPOINT_URL", &self.endpoint),
             ("AWS_ACCESS_KEY_ID", &self.access_key_id),
             ("AWS_SECRET_ACCESS_KEY", &self.secret_access_key),
             ("AWS_REGION", &self.region),
         ];
-        let given = options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?)));
-        given.collect()
+        let explicit_settings = options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?)));
+        explicit_settings.collect()
     }
 }
 
-impl Site {
-    /// The site of a private cluster, with its first account.
+impl TestSite {
+    /// Uses a private cluster, with its first account, as the service under test.
     ///
     /// # Errors
-    /// When its settings cannot be read.
-    pub fn of(private: PrivateCluster) -> anyhow::Result<Self> {
-        let settings = Settings { given: BTreeMap::new(), file: private.fleet().data().join("dev.env") };
-        Ok(Self { target: settings.target()?, cluster: private.fleet().cluster().clone(), private: Some(private) })
+    /// Fails if the cluster's settings cannot be read.
+    pub fn from_private_cluster(private_cluster: PrivateCluster) -> anyhow::Result<Self> {
+        let settings =
+            Settings { explicit_settings: BTreeMap::new(), file: private_cluster.fleet().data_dir().join("dev.env") };
+        Ok(Self {
+            target: settings.target()?,
+            cluster: private_cluster.fleet().cluster().clone(),
+            private_cluster: Some(private_cluster),
+        })
     }
 
     /// Creates an account. Returns its credentials at the same endpoint, and its cell.
     ///
     /// # Errors
-    /// When there is no local cluster with a control plane.
+    /// Fails if there is no local cluster with a control plane.
     pub async fn new_account(&self, name: &str) -> anyhow::Result<(Arc<Target>, CellId)> {
-        let NewAccount { target, cell, .. } = self.account(name).await?;
+        let NewAccount { target, cell, .. } = self.create_account(name).await?;
         Ok((target, cell))
     }
 
-    /// As [`Self::new_account`], with the account's id.
+    /// Like [`Self::new_account`], but also returns the account's id.
     ///
     /// # Errors
-    /// As [`Self::new_account`].
-    pub async fn account(&self, name: &str) -> anyhow::Result<NewAccount> {
-        let account = self.cluster.create_account(&format!("{name}-{}", clock::stamp())).await?;
+    /// See [`Self::new_account`].
+    pub async fn create_account(&self, name: &str) -> anyhow::Result<NewAccount> {
+        let account = self.cluster.create_account(&format!("{name}-{}", clock::unix_millis())).await?;
         let credentials = Credentials {
             access_key_id: account.access_key_id.to_string(),
             secret_access_key: account.secret_access_key,
             region: self.target.credentials().region.clone(),
         };
-        let target = Arc::new(self.target.signed_by(credentials));
+        let target = Arc::new(self.target.with_credentials(credentials));
         Ok(NewAccount { id: account.account_id, target, cell: account.cell })
     }
 
     /// The private cluster, if the site has one.
-    pub fn private(&mut self) -> Option<&mut PrivateCluster> {
-        self.private.as_mut()
+    pub fn private_cluster(&mut self) -> Option<&mut PrivateCluster> {
+        self.private_cluster.as_mut()
     }
 
     /// The last lines of all logs of a private cluster, for failure reports.
     pub fn logs(&self) -> String {
-        self.private.as_ref().map(|private| private.fleet().logs()).unwrap_or_default()
+        self.private_cluster.as_ref().map(|private_cluster| private_cluster.fleet().logs()).unwrap_or_default()
     }
 }
 
-/// The account in a file like `dev.env`.
+/// Reads the endpoint and account from a file such as `dev.env`.
 ///
 /// # Errors
-/// When a setting is missing.
-pub fn dev_env(file: &Path) -> anyhow::Result<Arc<Target>> {
-    Settings { given: BTreeMap::new(), file: file.to_owned() }.target()
+/// Fails if a setting is missing.
+pub fn read_dev_env(file: &Path) -> anyhow::Result<Arc<Target>> {
+    Settings { explicit_settings: BTreeMap::new(), file: file.to_owned() }.target()
 }
 
 /// Settings from the command line, with a file for the missing ones.
 struct Settings {
-    given: BTreeMap<String, String>,
+    explicit_settings: BTreeMap<String, String>,
     file: PathBuf,
 }
 
 impl Settings {
     fn target(&self) -> anyhow::Result<Arc<Target>> {
-        let saved = read_assignments(&self.file);
+        let file_settings = read_assignments(&self.file);
         let setting = |name: &str| {
-            let value = self.given.get(name).or_else(|| saved.get(name)).cloned();
+            let value = self.explicit_settings.get(name).or_else(|| file_settings.get(name)).cloned();
             let file = self.file.display();
             value.with_context(|| format!("{name} is neither given nor in {file}; start a cluster with `make up`"))
         };
+
         let credentials = Credentials {
             access_key_id: setting("AWS_ACCESS_KEY_ID")?,
             secret_access_key: setting("AWS_SECRET_ACCESS_KEY")?,
             region: setting("AWS_REGION").unwrap_or_else(|_| "us-east-1".to_owned()),
         };
+
         Ok(Arc::new(Target::new(&setting("AWS_ENDPOINT_URL")?, credentials)?))
     }
 }
 
-/// Reads shell assignments: `NAME=value` or `export NAME=value`, with or without quotes. A missing file counts as empty.
+/// Reads shell assignments: `NAME=value` or `export NAME=value`, with or without quotes. A missing file counts as
+/// empty.
 fn read_assignments(file: &Path) -> BTreeMap<String, String> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     bulkhead_model::text::without_bom(&text).lines().filter_map(parse_assignment).collect()

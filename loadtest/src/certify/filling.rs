@@ -1,12 +1,16 @@
-//! Fills the cell with real objects, and checks that it is not slower then. Done once for each kind of cell: the first with its blueprint and build.
+//! Fills the cell with real objects, and checks that the full cell is not slower. This runs only for the first cell
+//! with a given blueprint and build.
 //!
-//! Ballast ([`super::room`]) shows what a full cell refuses. It has no data, so it does not show what objects cost.
+//! [`super::capacity`] fills the cell with ballast (simulated usage) to test which requests a full cell rejects.
+//! Ballast stores no data, so it cannot show how real objects affect performance.
 
-use super::{judge, loads::TENANTS, record::PhaseTrace, run::Run, subject::Made};
+use super::{
+    cell_under_test::TestAccount, criteria, load_phases::TENANTS_GROUP, run::CertificationRun, trace::PhaseTrace,
+};
 use crate::{
     client::{ListQuery, Outcome, PayloadHash, Session},
     clock,
-    limits::FILLING_CONNECTIONS,
+    limits::CELL_FILL_CONNECTIONS,
     load::Report,
     workload::Content,
 };
@@ -22,146 +26,160 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// Small enough to be stored in the index, of which every node has all.
+/// The object size. It is small enough for objects to be stored inline in the index, of which every node holds a
+/// complete copy.
 const OBJECT_BYTES: u64 = 1 << 10;
-/// Percent of the free capacity that is used. The rest is for the loads that run in the full cell.
+/// The percentage of the free capacity to fill. The rest is for the loads that run in the full cell.
 const USED_PERCENT: u64 = 99;
-/// Objects that are read and compared.
-const READ: u64 = 1_000;
-/// Writes per second at the end of the filling, at least so many percent of those at its beginning.
-const PACE_PERCENT: u64 = 50;
+/// The number of objects that are read back and compared.
+const SAMPLE_OBJECTS: u64 = 1_000;
+/// The minimum write rate at the end of the fill, as a percentage of the rate at its start.
+const FINAL_RATE_PERCENT_MIN: u64 = 50;
 
-/// The objects, and how fast they were written.
-struct Filled {
+/// The number of objects written, and the write rate over time.
+struct FillResult {
     objects: u64,
     /// Writes in each second.
-    per_second: Vec<u64>,
+    writes_per_second: Vec<u64>,
 }
 
-/// Writes objects until the declared capacity is reached or the time is over. Then lists them, reads some, and runs the declared load beside them.
-pub async fn run(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
-    let limit = run.filling;
-    let account = run.subject.account("filling").await?;
-    let usage = run.subject.leader().await?.admin.status().await?.usage;
-    let wanted = room(&run.subject.blueprint.capacity, &usage);
-    run.event(trace, format!("writing {wanted} real objects, for at most {} s", limit.as_secs()));
-    let filled = fill(&account, wanted, limit).await?;
-    run.event(trace, format!("{} objects written in {} s", filled.objects, filled.per_second.len()));
-    let (listed, wrong) = check(&account, filled.objects).await?;
+/// Writes objects until the declared capacity or the time limit is reached. Then lists them, reads a sample, and runs
+/// the declared load on the full cell.
+pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+    let time_limit = run.fill_time_limit;
+    let account = run.tested_cell.create_account("filling").await?;
+    let usage = run.tested_cell.leader().await?.admin.status().await?.usage;
+    let target_objects = objects_that_fit(&run.tested_cell.blueprint.capacity, &usage);
+    run.record_event(trace, format!("writing {target_objects} real objects, for at most {} s", time_limit.as_secs()));
 
-    let report: Report = run.load(trace, run.declared(), run.lasts(Phase::Full)).await?;
-    trace.figures.extend(judge::figures(report.phases.first().context("a load has a phase")?, TENANTS));
-    let (first, last) = pace(&filled.per_second);
-    for (name, found) in [
-        ("real_objects", filled.objects),
-        ("real_objects_wanted", wanted),
-        ("filling_ms", filled.per_second.len() as u64 * 1_000),
-        ("filling_limit_ms", limit.as_millis() as u64),
-        ("first_writes_per_second", first),
+    let fill_result = fill(&account, target_objects, time_limit).await?;
+    run.record_event(
+        trace,
+        format!("{} objects written in {} s", fill_result.objects, fill_result.writes_per_second.len()),
+    );
+    let (listed_count, wrong_objects) = list_and_verify_sample(&account, fill_result.objects).await?;
+
+    let report: Report = run.run_main_load(trace, run.declared_rate(), run.phase_duration(Phase::Full)).await?;
+    trace.stats.extend(criteria::stats(report.phases.first().context("a load has a phase")?, TENANTS_GROUP));
+    let (first_rate, last_rate) = first_and_last_rates(&fill_result.writes_per_second);
+    for (name, value) in [
+        ("real_objects", fill_result.objects),
+        ("real_objects_wanted", target_objects),
+        ("filling_ms", fill_result.writes_per_second.len() as u64 * 1_000),
+        ("filling_limit_ms", time_limit.as_millis() as u64),
+        ("first_writes_per_second", first_rate),
     ] {
-        trace.figures.insert(name.into(), found);
+        trace.stats.insert(name.into(), value);
     }
-    for (name, found, threshold) in [
-        ("last_writes_per_second", last, Threshold::AtLeast(first * PACE_PERCENT / 100)),
-        ("real_objects_listed", listed, Threshold::AtLeast(filled.objects)),
-        ("real_objects_wrong", wrong, Threshold::AtMost(0)),
+
+    for (name, value, threshold) in [
+        ("last_writes_per_second", last_rate, Threshold::AtLeast(first_rate * FINAL_RATE_PERCENT_MIN / 100)),
+        ("real_objects_listed", listed_count, Threshold::AtLeast(fill_result.objects)),
+        ("real_objects_wrong", wrong_objects, Threshold::AtMost(0)),
     ] {
-        trace.record(name, found, threshold);
+        trace.record(name, value, threshold);
     }
+
     run.require_objectives(trace, 100);
-    super::run::sound(trace, &report);
+    super::run::require_no_wrong_responses(trace, &report);
     Ok(())
 }
 
-/// The number of objects that fit in.
-fn room(capacity: &Capacity, usage: &CellUsage) -> u64 {
+/// Returns the number of objects that fit into the free capacity.
+fn objects_that_fit(capacity: &Capacity, usage: &CellUsage) -> u64 {
     let objects = capacity.objects.saturating_sub(usage.objects);
     let bytes = capacity.bytes.saturating_sub(usage.bytes);
     objects.min(bytes / OBJECT_BYTES) * USED_PERCENT / 100
 }
 
-async fn fill(account: &Made, wanted: u64, limit: Duration) -> anyhow::Result<Filled> {
-    let began = clock::now();
-    let next = Arc::new(AtomicU64::new(0));
+async fn fill(account: &TestAccount, target_objects: u64, time_limit: Duration) -> anyhow::Result<FillResult> {
+    let started_at = clock::now();
+    let next_number = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
-    for _ in 0..FILLING_CONNECTIONS {
-        writers.spawn(write(account.clone(), next.clone(), wanted, (began, limit)));
+    for _ in 0..CELL_FILL_CONNECTIONS {
+        writers.spawn(write(account.clone(), next_number.clone(), target_objects, (started_at, time_limit)));
     }
-    let mut filled = Filled { objects: 0, per_second: Vec::new() };
-    while let Some(ended) = writers.join_next().await {
-        for (second, count) in ended??.into_iter().enumerate() {
-            filled.per_second.resize(filled.per_second.len().max(second + 1), 0);
-            filled.per_second[second] += count;
-            filled.objects += count;
+
+    let mut fill_result = FillResult { objects: 0, writes_per_second: Vec::new() };
+    while let Some(join_result) = writers.join_next().await {
+        for (second, count) in join_result??.into_iter().enumerate() {
+            fill_result.writes_per_second.resize(fill_result.writes_per_second.len().max(second + 1), 0);
+            fill_result.writes_per_second[second] += count;
+            fill_result.objects += count;
         }
     }
-    Ok(filled)
+
+    Ok(fill_result)
 }
 
-/// Writes the next object again and again. Returns the number of writes in each second.
+/// Writes objects in a loop. Returns the number of writes in each second.
 async fn write(
-    account: Made,
-    next: Arc<AtomicU64>,
-    wanted: u64,
-    (began, limit): (Instant, Duration),
+    account: TestAccount,
+    next_number: Arc<AtomicU64>,
+    target_objects: u64,
+    (started_at, time_limit): (Instant, Duration),
 ) -> anyhow::Result<Vec<u64>> {
     let mut session = Session::new(account.target.clone(), PayloadHash::Unsigned);
     let mut per_second = Vec::new();
-    while clock::now() - began < limit {
-        let number = next.fetch_add(1, Ordering::Relaxed);
-        if number >= wanted {
+    while clock::now() - started_at < time_limit {
+        let number = next_number.fetch_add(1, Ordering::Relaxed);
+        if number >= target_objects {
             break;
         }
+
         let (key, content) = object(number);
-        session.prepare(&account.bucket, &key, 1, content).await.required(&format!("writing {key}"))?;
-        let second = (clock::now() - began).as_secs() as usize;
+        session.ensure_object(&account.bucket, &key, 1, content).await.required(&format!("writing {key}"))?;
+        let second = (clock::now() - started_at).as_secs() as usize;
         per_second.resize(per_second.len().max(second + 1), 0);
         per_second[second] += 1;
     }
+
     Ok(per_second)
 }
 
-/// An odd number without a pattern in its bits: keys come in no order, as from many clients.
-const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
+/// An odd number with irregular bits. It scatters the keys, as if they came from many clients.
+const KEY_HASH_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 fn object(number: u64) -> (String, Content) {
-    let key = format!("real/{:016x}", number.wrapping_mul(SCATTER));
-    let content = Content::of(&key, 1, OBJECT_BYTES);
+    let key = format!("real/{:016x}", number.wrapping_mul(KEY_HASH_MULTIPLIER));
+    let content = Content::new(&key, 1, OBJECT_BYTES);
     (key, content)
 }
 
-/// The number of objects in a listing, and of those with wrong bytes or none, among some that are spread over all.
-async fn check(account: &Made, objects: u64) -> anyhow::Result<(u64, u64)> {
+/// Returns the number of listed objects, and the number of missing or corrupt objects in an evenly spread sample.
+async fn list_and_verify_sample(account: &TestAccount, object_count: u64) -> anyhow::Result<(u64, u64)> {
     let mut session = Session::new(account.target.clone(), PayloadHash::Unsigned);
     let query = ListQuery { bucket: &account.bucket, ..ListQuery::default() };
-    let mut listed = 0;
+    let mut listed_count = 0;
     let mut token = None;
     loop {
         let page = session.list_page(&query, token.as_deref()).await.required("listing the full cell")?;
-        listed += page.objects.len() as u64;
-        token = page.next;
+        listed_count += page.objects.len() as u64;
+        token = page.next_token;
         if token.is_none() {
             break;
         }
     }
-    let mut wrong = 0;
-    for number in (0..objects).step_by(usize::try_from(objects / READ)?.max(1)) {
+
+    let mut wrong_objects = 0;
+    for number in (0..object_count).step_by(usize::try_from(object_count / SAMPLE_OBJECTS)?.max(1)) {
         let (key, content) = object(number);
-        let read = match session.get(&account.bucket, &key).await {
+        let is_intact = match session.get(&account.bucket, &key).await {
             Outcome::Ok(download) => download.verify(content, 0).await.required(&key)?.is_ok(),
-            Outcome::Refused(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => false,
+            Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => false,
         };
-        wrong += u64::from(!read);
+        wrong_objects += u64::from(!is_intact);
     }
-    Ok((listed, wrong))
+
+    Ok((listed_count, wrong_objects))
 }
 
-/// Writes per second in the first and in the last tenth of the time, without the last second, which is not whole.
-fn pace(per_second: &[u64]) -> (u64, u64) {
-    let whole = &per_second[..per_second.len().saturating_sub(1)];
-    let tenth = whole.len().div_ceil(10);
+/// Returns the writes per second in the first and the last tenth of the time, ignoring the final partial second.
+fn first_and_last_rates(per_second: &[u64]) -> (u64, u64) {
+    let full_seconds = &per_second[..per_second.len().saturating_sub(1)];
+    let tenth = full_seconds.len().div_ceil(10);
     let mean = |part: &[u64]| part.iter().sum::<u64>() / (part.len() as u64).max(1);
-    (mean(&whole[..tenth]), mean(&whole[whole.len() - tenth..]))
+    (mean(&full_seconds[..tenth]), mean(&full_seconds[full_seconds.len() - tenth..]))
 }
 
 #[cfg(test)]
@@ -169,19 +187,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pace_is_that_of_whole_seconds() {
+    fn write_rates_ignore_last_partial_second() {
         let slowing: Vec<u64> = (0..20).map(|second| 1_000 - second * 10).chain([3]).collect();
-        assert_eq!(pace(&slowing), (995, 815));
-        assert_eq!(pace(&[700, 5]), (700, 700));
-        assert_eq!(pace(&[5]), (0, 0), "nothing is known");
+        assert_eq!(first_and_last_rates(&slowing), (995, 815));
+        assert_eq!(first_and_last_rates(&[700, 5]), (700, 700));
+        assert_eq!(first_and_last_rates(&[5]), (0, 0), "a run without a full second has no rates");
     }
 
     #[test]
-    fn objects_fill_what_is_free_of_bytes_and_of_objects() {
-        let capacity = Capacity::holding(1 << 30, 1_000, 10);
-        let used = |bytes, objects| CellUsage { bytes, objects, ..CellUsage::default() };
-        assert_eq!(room(&capacity, &used(0, 0)), 990);
-        assert_eq!(room(&capacity, &used((1 << 30) - (100 << 10), 0)), 99);
-        assert_eq!(room(&capacity, &used(0, 2_000)), 0);
+    fn object_count_respects_free_bytes_and_free_objects() {
+        let capacity = Capacity::storage_only(1 << 30, 1_000, 10);
+        let usage = |bytes, objects| CellUsage { bytes, objects, ..CellUsage::default() };
+        assert_eq!(objects_that_fit(&capacity, &usage(0, 0)), 990);
+        assert_eq!(objects_that_fit(&capacity, &usage((1 << 30) - (100 << 10), 0)), 99);
+        assert_eq!(objects_that_fit(&capacity, &usage(0, 2_000)), 0);
     }
 }

@@ -1,4 +1,5 @@
-//! The key that signs certificates. It is in a file that only its owner may read, with the public key in a second file beside it.
+//! The key that signs certificates (the results of certifying a cell). It is stored in a file that only its owner may
+//! read. The public key is in a second file in the same directory.
 
 use anyhow::Context as _;
 use bulkhead_api::certificate::{SigningKey, VerifyingKey};
@@ -10,41 +11,48 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Reads the key, or creates it if the file does not exist. Writes the public key to `<file>.pub`, or prints it where that is impossible.
+/// Reads the key, or creates it if the file does not exist. Writes the public key to `<file>.pub`, or prints it if that
+/// is impossible.
 ///
 /// # Errors
-/// When the file cannot be read or made, or is not a key.
-pub fn read_or_make(file: &Path) -> anyhow::Result<SigningKey> {
+/// Fails if the file cannot be read or created, or does not contain a key.
+pub fn read_or_create(file: &Path) -> anyhow::Result<SigningKey> {
     if !file.exists() {
         if let Some(directory) = file.parent() {
             std::fs::create_dir_all(directory)?;
         }
-        let seed = hex::encode(dice().random::<[u8; 32]>());
-        let mut made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
-        writeln!(made, "{seed}").with_context(|| format!("writing {}", file.display()))?;
+        let seed = hex::encode(secure_rng().random::<[u8; 32]>());
+        let mut key_file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
+        writeln!(key_file, "{seed}").with_context(|| format!("writing {}", file.display()))?;
     }
+
     let text = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
     let key = SigningKey::from_hex(bulkhead_model::text::without_bom(&text))
         .with_context(|| format!("{}", file.display()))?;
-    let public = public_file(file);
-    if !public.exists()
-        && let Err(error) = std::fs::write(&public, format!("{}\n", key.verifying()))
+    let public_key_file = public_key_path(file);
+    if !public_key_file.exists()
+        && let Err(error) = std::fs::write(&public_key_file, format!("{}\n", key.verifying_key()))
     {
-        // A service may only read its secrets. The digits verify a certificate as well as the file.
-        eprintln!("{} cannot be written ({error}); the public key is {}", public.display(), key.verifying());
+        // A service may have read-only access to its secrets. The printed hex digits can be used instead of the file.
+        eprintln!(
+            "{} cannot be written ({error}); the public key is {}",
+            public_key_file.display(),
+            key.verifying_key()
+        );
     }
+
     Ok(key)
 }
 
 /// A cryptographic random generator, seeded by the operating system.
-pub(super) fn dice() -> StdRng {
+pub(super) fn secure_rng() -> StdRng {
     rand::make_rng()
 }
 
 /// Parses a public key, given as hex digits or as the name of a file.
 ///
 /// # Errors
-/// When it is neither.
+/// Fails if the argument is neither a key nor a file that contains one.
 pub fn read_public(key: &str) -> anyhow::Result<VerifyingKey> {
     if let Ok(key) = key.parse() {
         return Ok(key);
@@ -53,7 +61,7 @@ pub fn read_public(key: &str) -> anyhow::Result<VerifyingKey> {
     bulkhead_model::text::without_bom(&text).trim().parse().with_context(|| format!("the key in {key}"))
 }
 
-fn public_file(file: &Path) -> PathBuf {
+fn public_key_path(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".pub");
     PathBuf::from(name)
@@ -65,31 +73,36 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     #[test]
-    fn a_key_is_used_where_nothing_can_be_written_beside_it() {
+    fn key_loads_when_public_file_is_unwritable() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("certify.key");
-        symlink("nowhere/file", public_file(&file)).expect("made");
+        symlink("nowhere/file", public_key_path(&file)).expect("the link is created");
         std::fs::write(&file, "7".repeat(64)).expect("written");
-        let key = read_or_make(&file).expect("it is there");
-        assert_eq!(key.verifying(), SigningKey::from_hex(&"7".repeat(64)).expect("a key").verifying());
+        let key = read_or_create(&file).expect("the existing key is read");
+        assert_eq!(key.verifying_key(), SigningKey::from_hex(&"7".repeat(64)).expect("a key").verifying_key());
     }
 
     #[test]
-    fn a_key_is_made_once_for_its_owner_alone_and_its_public_half_for_everybody() {
+    fn key_is_created_once_with_mode_600_and_public_file() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("below/certify.key");
-        let made = read_or_make(&file).expect("made");
-        let again = read_or_make(&file).expect("read");
-        assert_eq!(made.verifying(), again.verifying());
-        let mode = std::fs::metadata(&file).expect("there").permissions().mode();
+        let created = read_or_create(&file).expect("the key is created");
+        let reloaded = read_or_create(&file).expect("read");
+        assert_eq!(created.verifying_key(), reloaded.verifying_key());
+
+        let mode = std::fs::metadata(&file).expect("the file exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let public = public_file(&file);
-        let shown = public.to_str().expect("a name");
-        assert_eq!(read_public(shown).expect("the public half"), made.verifying());
-        assert_eq!(read_public(&made.verifying().to_string()).expect("as it is"), made.verifying());
+        let public_key_file = public_key_path(&file);
+        let public_path = public_key_file.to_str().expect("the path is UTF-8");
+        assert_eq!(read_public(public_path).expect("the public key file is valid"), created.verifying_key());
+        assert_eq!(
+            read_public(&created.verifying_key().to_string()).expect("hex digits are accepted directly"),
+            created.verifying_key()
+        );
+
         assert!(
-            read_public(file.to_str().expect("a name")).is_ok_and(|key| key != made.verifying()),
-            "a secret is no public key"
+            read_public(file.to_str().expect("the path is UTF-8")).is_ok_and(|key| key != created.verifying_key()),
+            "the secret key file must not parse as the matching public key"
         );
     }
 }

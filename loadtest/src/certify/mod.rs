@@ -1,45 +1,45 @@
-//! `certify`: tests whether a cell delivers what its blueprint declares, before it takes tenants.
+//! `certify`: tests whether a cell delivers the capacity that its blueprint declares, before the cell accepts tenants.
 //!
-//! ```text
-//!  blueprint ──► phases on the cell ──► figures ──► criteria ──► certificate (signed)
-//!                        └──────► trace ──────────────────────► report (HTML)
-//! ```
-//! The blueprint has the objectives. The certificate has the measured figures, whether or not they meet them.
+//! The phases run on the cell and produce stats and a trace. The stats are evaluated against criteria and go into the
+//! signed certificate. The trace is the source of the HTML report.
+//!
+//! The blueprint contains the objectives. The certificate contains the measured stats, whether or not they meet the
+//! objectives.
 
+mod capacity;
+mod cell_under_test;
 mod coded_reads;
+mod criteria;
 mod disk_loss;
 mod faults;
 mod filling;
 mod isolation;
-mod judge;
 mod key;
 mod large_objects;
-mod loads;
-mod mix;
+mod load_phases;
 mod options;
 mod rebuild;
-mod record;
 mod reference;
-mod room;
 mod run;
-mod subject;
+mod trace;
+mod workloads;
 
-pub use key::{read_or_make, read_public};
+pub use cell_under_test::{CellUnderTest, Node};
+pub use key::{read_or_create, read_public};
 pub use large_objects::{LargeObjects, SLOW_DOWN};
-pub use options::{Broken, Certify};
+pub use options::{CertifyArgs, InjectedDefect};
 pub use rebuild::Rebuild;
-pub use record::{Event, PhaseTrace, Step, Tick, Trace};
 pub use run::declared_load;
-pub use subject::{CellUnderTest, Node};
+pub use trace::{Event, PhaseTrace, Step, Tick, Trace};
 
-use crate::{clock, html, load::View, machine};
+use crate::{clock, html, load::ProgressDisplay, machine};
 use anyhow::Context as _;
-use bulkhead_api::certificate::{CERTIFICATE_VERSION, Certificate, Machine, PhaseFigures, Refusal, Statement};
+use bulkhead_api::certificate::{CERTIFICATE_VERSION, Certificate, Machine, PhaseMeasurements, Statement, VerifyError};
 use bulkhead_model::{
     Timestamp,
     certification::{Phase, Profile},
 };
-use run::Run;
+use run::CertificationRun;
 use std::{path::Path, time::Duration};
 
 /// The seed for arrivals, keys and kinds of requests: always the same, so that every cell gets the same load.
@@ -48,109 +48,135 @@ const SEED: u64 = 1;
 /// Certifies a cell, and writes its certificate, report and trace.
 ///
 /// # Errors
-/// When the cell fails a criterion, or could not be tested. In the first case the files are written too.
-pub async fn run(certify: &Certify) -> anyhow::Result<()> {
-    let site = certify.open().await?;
-    let subject = &site.subject;
+/// Fails if the cell misses a criterion or could not be tested. In the first case the files are still written.
+pub async fn run(args: &CertifyArgs) -> anyhow::Result<()> {
+    let test_environment = args.open().await?;
+    let tested_cell = &test_environment.tested_cell;
     anyhow::ensure!(
-        subject.blueprint.is_certifiable(),
+        tested_cell.blueprint.is_certifiable(),
         "blueprint {} cannot be certified: it declares no rates in [capacity] or no objectives in [slo]",
-        subject.blueprint.name
+        tested_cell.blueprint.name
     );
-    let signing = read_or_make(&certify.signing_key())?;
-    let issued = Timestamp(clock::stamp());
-    let timetable = subject.blueprint.certification.timetable(certify.profile());
-    let lasts: u64 = Phase::ALL.into_iter().map(|phase| timetable.lasts_ms(phase)).sum();
-    let repair = if certify.profile() == Profile::Full { rebuild::REPAIR_TIMEOUT } else { Duration::ZERO };
-    let coding = subject.blueprint.erasure().map_or(Duration::ZERO, |_| large_objects::CODING_TIMEOUT);
-    // The objects of the filling are also listed, and deleted in the end. So it counts three times.
-    subject.mark(Duration::from_millis(lasts * 2) + certify.filling() * 3 + repair + coding).await?;
-    let tried = tokio::select! {
-        tried = try_all(certify, subject) => tried,
+
+    let signing_key = read_or_create(&args.signing_key())?;
+    let issued_at = Timestamp(clock::unix_millis());
+    let timetable = tested_cell.blueprint.certification.timetable(args.profile());
+    let total_ms: u64 = Phase::ALL.into_iter().map(|phase| timetable.duration_ms(phase)).sum();
+    let repair_timeout = if args.profile() == Profile::Full { rebuild::REPAIR_TIMEOUT } else { Duration::ZERO };
+    let coding_timeout = tested_cell.blueprint.erasure().map_or(Duration::ZERO, |_| large_objects::CODING_TIMEOUT);
+
+    // The time limit of the fill counts three times, because its objects are written, listed and finally deleted.
+    tested_cell
+        .allow_faults(
+            Duration::from_millis(total_ms * 2) + args.fill_time_limit() * 3 + repair_timeout + coding_timeout,
+        )
+        .await?;
+
+    let test_result = tokio::select! {
+        test_result = run_phases(args, tested_cell) => test_result,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
-    let cleaned = subject.clean().await.context("the cell could not be cleaned up");
-    let phases = match (tried, cleaned) {
+
+    let cleanup_result = tested_cell.clean_up().await.context("the cell could not be cleaned up");
+    let phases = match (test_result, cleanup_result) {
         (Ok(phases), Ok(())) => phases,
-        (Err(error), Ok(())) | (Ok(_), Err(error)) => return Err(error.context(site.logs())),
-        (Err(error), Err(also)) => return Err(error.context(format!("{also:#}\n{}", site.logs()))),
+        (Err(error), Ok(())) | (Ok(_), Err(error)) => return Err(error.context(test_environment.logs())),
+        (Err(error), Err(cleanup_error)) => {
+            return Err(error.context(format!("{cleanup_error:#}\n{}", test_environment.logs())));
+        }
     };
-    let certificate = statement(certify.profile(), subject, issued, &phases).sign(&signing);
+
+    let certificate = build_statement(args.profile(), tested_cell, issued_at, &phases).sign(&signing_key);
     let trace = Trace { certificate, phases };
-    write(&certify.out, &trace)?;
-    println!("{}", verdict(&trace, &certify.out));
-    match trace.certificate.statement.judge() {
+    write_results(&args.out, &trace)?;
+    println!("{}", format_summary(&trace, &args.out));
+    match trace.certificate.statement.check_criteria() {
         Ok(()) => Ok(()),
-        Err(refusal) => anyhow::bail!("cell {} is not certified: {refusal}", subject.cell),
+        Err(rejection) => anyhow::bail!("cell {} is not certified: {rejection}", tested_cell.cell),
     }
 }
 
-async fn try_all(certify: &Certify, subject: &CellUnderTest) -> anyhow::Result<Vec<PhaseTrace>> {
-    let view = View::of(certify.progress);
-    certify.break_it(subject).await?;
-    view.say(&format!("cell {} of blueprint {}, profile {}", subject.cell, subject.blueprint.name, certify.profile()));
-    let mut run = Run::prepare(subject, certify.profile(), view, SEED).await?;
-    run.filling = certify.filling();
-    run.all().await?;
+async fn run_phases(args: &CertifyArgs, tested_cell: &CellUnderTest) -> anyhow::Result<Vec<PhaseTrace>> {
+    let progress_display = ProgressDisplay::with_mode(args.progress);
+    args.inject_defect(tested_cell).await?;
+    progress_display.print_line(&format!(
+        "cell {} of blueprint {}, profile {}",
+        tested_cell.cell,
+        tested_cell.blueprint.name,
+        args.profile()
+    ));
+
+    let mut run = CertificationRun::prepare(tested_cell, args.profile(), progress_display, SEED).await?;
+    run.fill_time_limit = args.fill_time_limit();
+    run.run_phases().await?;
+
     let mut phases = run.phases;
-    certify.compare(subject, &mut phases).await?;
+    args.compare_with_reference(tested_cell, &mut phases).await?;
     Ok(phases)
 }
 
-fn statement(profile: Profile, subject: &CellUnderTest, issued: Timestamp, phases: &[PhaseTrace]) -> Statement {
-    let days = subject.blueprint.certification.valid_days;
-    let figures = phases.iter().map(|trace| PhaseFigures {
+fn build_statement(
+    profile: Profile,
+    tested_cell: &CellUnderTest,
+    issued_at: Timestamp,
+    phases: &[PhaseTrace],
+) -> Statement {
+    let days = tested_cell.blueprint.certification.valid_days;
+    let stats = phases.iter().map(|trace| PhaseMeasurements {
         phase: trace.phase,
-        began_ms: trace.began_ms,
-        lasted_ms: trace.lasted_ms,
-        figures: trace.figures.clone(),
+        started_ms: trace.started_ms,
+        duration_ms: trace.duration_ms,
+        measurements: trace.stats.clone(),
     });
+
     Statement {
         version: CERTIFICATE_VERSION,
-        blueprint: subject.blueprint.name.clone(),
-        blueprint_hash: subject.blueprint.hash(),
-        build: subject.build.clone(),
-        cell: subject.cell.clone(),
+        blueprint: tested_cell.blueprint.name.clone(),
+        blueprint_hash: tested_cell.blueprint.hash(),
+        build: tested_cell.build.clone(),
+        cell: tested_cell.cell.clone(),
         machine: Machine {
             cpus: machine::cores() as u64,
             cpu_model: machine::cpu_model().unwrap_or_else(|| "unknown".into()),
             memory_bytes: machine::memory_bytes().unwrap_or(0),
             kernel: machine::kernel().unwrap_or_else(|| "unknown".into()),
-            shared_with_load_test: subject.is_local(),
+            shared_with_load_test: tested_cell.is_local(),
         },
         profile,
-        issued,
-        expires: issued.plus(Duration::from_secs(days * 24 * 60 * 60)),
-        phases: figures.collect(),
+        issued: issued_at,
+        expires: issued_at.plus(Duration::from_secs(days * 24 * 60 * 60)),
+        phases: stats.collect(),
         criteria: phases.iter().flat_map(|trace| trace.criteria.clone()).collect(),
     }
 }
 
 /// Writes certificate, report and trace to one directory.
-fn write(directory: &Path, trace: &Trace) -> anyhow::Result<()> {
+fn write_results(directory: &Path, trace: &Trace) -> anyhow::Result<()> {
     std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     for (name, text) in [
         ("certificate.json", trace.certificate.to_json()),
-        ("report.html", html::of_trace(trace)),
+        ("report.html", html::render_trace(trace)),
         ("trace.json", serde_json::to_string(trace)?),
     ] {
         let file = directory.join(name);
         std::fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;
     }
+
     Ok(())
 }
 
-fn verdict(trace: &Trace, directory: &Path) -> String {
+fn format_summary(trace: &Trace, directory: &Path) -> String {
     let Certificate { statement, signature } = &trace.certificate;
-    let failed = statement.criteria.iter().filter(|criterion| !criterion.passed).count();
-    let seconds: u64 = trace.phases.iter().map(|phase| phase.began_ms + phase.lasted_ms).max().unwrap_or(0) / 1_000;
-    let word = match statement.judge() {
+    let failed_count = statement.criteria.iter().filter(|criterion| !criterion.passed).count();
+    let seconds: u64 = trace.phases.iter().map(|phase| phase.started_ms + phase.duration_ms).max().unwrap_or(0) / 1_000;
+    let outcome = match statement.check_criteria() {
         Ok(()) => "certified".to_owned(),
-        Err(Refusal::Incomplete { phase }) => format!("not certified: phase {phase} was not run"),
-        Err(_) => format!("not certified: {failed} criteria of {} are not met", statement.criteria.len()),
+        Err(VerifyError::Incomplete { phase }) => format!("not certified: phase {phase} was not run"),
+        Err(_) => format!("not certified: {failed_count} criteria of {} are not met", statement.criteria.len()),
     };
+
     format!(
-        "cell {} is {word} ({} criteria, {seconds} s); signed with key {}; see {}/report.html",
+        "cell {} is {outcome} ({} criteria, {seconds} s); signed with key {}; see {}/report.html",
         statement.cell,
         statement.criteria.len(),
         signature.key,

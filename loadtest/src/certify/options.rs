@@ -1,13 +1,14 @@
 //! The options of `certify`.
 
 use super::{
-    PhaseTrace, reference,
-    subject::{CellUnderTest, Elsewhere},
+    PhaseTrace,
+    cell_under_test::{CellUnderTest, RemoteCell},
+    reference,
 };
 use crate::{
-    fleet::{Cluster, TemporaryFleet, binaries},
-    limits::{CLUSTER_FREE_BYTES, FILLING_MAX},
-    load::Mode,
+    fleet::{Cluster, TemporaryFleet, binaries_dir},
+    limits::{CLUSTER_FREE_BYTES, FILL_DURATION_MAX},
+    load::ProgressMode,
     tls::TlsOptions,
 };
 use anyhow::Context as _;
@@ -19,7 +20,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 const SLOW_FLUSH_MS: u64 = 200;
 
 #[derive(Debug, Args)]
-pub struct Certify {
+pub struct CertifyArgs {
     /// Name of the cell to certify
     #[arg(long, default_value = "c1")]
     cell: CellId,
@@ -30,7 +31,7 @@ pub struct Certify {
     #[arg(long, conflicts_with = "nodes")]
     private_cluster: bool,
     /// S3 and admin addresses of a node, for a cell outside the local fleet; repeat for each node
-    #[arg(long = "node", value_name = "S3,ADMIN", value_parser = places, requires_all = ["admin_token_file", "blueprint"])]
+    #[arg(long = "node", value_name = "S3,ADMIN", value_parser = parse_node_addresses, requires_all = ["admin_token_file", "blueprint"])]
     nodes: Vec<(SocketAddr, SocketAddr)>,
     /// File containing the token for the nodes' admin API; required with --node
     #[arg(long)]
@@ -43,13 +44,15 @@ pub struct Certify {
     /// Test length: each phase takes seconds with quick, and up to minutes with full
     #[arg(long, value_enum, default_value_t)]
     profile: ProfileName,
-    /// Time limit in seconds for filling the cell with objects; 0 skips this step [default: 600 with --profile full, 0 with quick]
+    /// Time limit in seconds for filling the cell with objects; 0 skips this step [default: 600 with --profile full, 0
+    /// with quick]
     #[arg(long, value_name = "SECONDS")]
     fill_seconds: Option<u64>,
     /// Directory for certificate.json, report.html and trace.json
     #[arg(long, default_value = "certification")]
     pub(super) out: PathBuf,
-    /// File containing the signing key, created if missing [default: DATA/certify.key, or OUT/certify.key with --private-cluster]
+    /// File containing the signing key, created if missing [default: DATA/certify.key, or OUT/certify.key with
+    /// --private-cluster]
     #[arg(long, env = "BULKHEAD_CERTIFY_KEY")]
     signing_key: Option<PathBuf>,
     /// Reference certificate; results must be within the blueprint's band_percent of it
@@ -60,15 +63,15 @@ pub struct Certify {
     reference_cell: Option<CellId>,
     /// Progress format on standard error
     #[arg(long, value_enum, default_value_t)]
-    pub(super) progress: Mode,
+    pub(super) progress: ProgressMode,
     /// Inject a defect into the temporary fleet to check that certification fails
     #[arg(long, value_enum, requires = "private_cluster")]
-    broken: Option<Broken>,
+    broken: Option<InjectedDefect>,
 }
 
 /// A defect that must make certification fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Broken {
+pub enum InjectedDefect {
     /// No admission control and no account limits.
     NoAdmission,
     /// Every flush on every node takes 200 ms longer.
@@ -87,53 +90,55 @@ enum ProfileName {
     Full,
 }
 
-/// The cell under test, and its private cluster if it has one.
-pub struct Site {
-    pub subject: CellUnderTest,
-    private: Option<TemporaryFleet>,
+/// The cell under test, and the temporary fleet that it belongs to if `--private-cluster` was given.
+pub struct TestEnvironment {
+    pub tested_cell: CellUnderTest,
+    temporary_fleet: Option<TemporaryFleet>,
 }
 
-impl Site {
-    /// The last lines of each log of the private cluster.
+impl TestEnvironment {
+    /// Returns the last lines of each log of the temporary fleet, if there is one.
     pub fn logs(&self) -> String {
-        self.private.as_ref().map(TemporaryFleet::logs).unwrap_or_default()
+        self.temporary_fleet.as_ref().map(TemporaryFleet::logs).unwrap_or_default()
     }
 }
 
-impl Certify {
-    /// Connects to the cell, or starts a private cluster.
+impl CertifyArgs {
+    /// Connects to the cell, or starts a temporary fleet.
     ///
     /// # Errors
-    /// When the cell does not exist or does not answer.
-    pub(super) async fn open(&self) -> anyhow::Result<Site> {
+    /// Fails if the cell does not exist or does not respond.
+    pub(super) async fn open(&self) -> anyhow::Result<TestEnvironment> {
         if self.private_cluster {
             let mut blueprint = TemporaryFleet::blueprint()?;
-            blueprint.isolation.enabled = self.broken != Some(Broken::NoAdmission);
+            blueprint.isolation.enabled = self.broken != Some(InjectedDefect::NoAdmission);
 
-            let binaries = binaries()?;
+            let binaries = binaries_dir()?;
             let directory = TemporaryFleet::create_directory(&binaries, CLUSTER_FREE_BYTES)?;
-            let private = TemporaryFleet::start(&binaries, directory, &blueprint, &[]).await?;
-            let subject = CellUnderTest::local(private.cluster(), &self.cell).await?;
-            return Ok(Site { subject, private: Some(private) });
+            let temporary_fleet = TemporaryFleet::start(&binaries, directory, &blueprint, &[]).await?;
+            let tested_cell = CellUnderTest::local(temporary_fleet.cluster(), &self.cell).await?;
+            return Ok(TestEnvironment { tested_cell, temporary_fleet: Some(temporary_fleet) });
         }
-        let subject = match (&self.admin_token_file, &self.blueprint) {
+
+        let tested_cell = match (&self.admin_token_file, &self.blueprint) {
             (Some(admin_token_file), Some(blueprint)) if !self.nodes.is_empty() => {
-                let at = Elsewhere {
+                let remote_cell = RemoteCell {
                     cell: self.cell.clone(),
                     nodes: self.nodes.clone(),
                     admin_token_file: admin_token_file.clone(),
                     blueprint: blueprint.clone(),
                     tls: self.tls.files(),
                 };
-                CellUnderTest::elsewhere(&at).await?
+                CellUnderTest::remote(&remote_cell).await?
             }
             _ => CellUnderTest::local(&self.fleet()?, &self.cell).await?,
         };
-        Ok(Site { subject, private: None })
+
+        Ok(TestEnvironment { tested_cell, temporary_fleet: None })
     }
 
     fn fleet(&self) -> anyhow::Result<Cluster> {
-        Ok(Cluster::new(binaries()?.join("bulkhead"), self.data.clone()))
+        Ok(Cluster::new(binaries_dir()?.join("bulkhead"), self.data.clone()))
     }
 
     pub(super) fn profile(&self) -> Profile {
@@ -143,11 +148,11 @@ impl Certify {
         }
     }
 
-    /// How long the cell is filled with real objects at most. Zero does not fill it.
-    pub(super) fn filling(&self) -> Duration {
+    /// Returns the time limit for filling the cell with real objects. Zero skips the fill.
+    pub(super) fn fill_time_limit(&self) -> Duration {
         let default = match self.profile() {
             Profile::Quick => Duration::ZERO,
-            Profile::Full => FILLING_MAX,
+            Profile::Full => FILL_DURATION_MAX,
         };
         self.fill_seconds.map_or(default, Duration::from_secs)
     }
@@ -155,56 +160,60 @@ impl Certify {
     pub(super) fn signing_key(&self) -> PathBuf {
         match &self.signing_key {
             Some(file) => file.clone(),
-            // The data directory of a private cluster is deleted with it.
+            // Keep the key with the results, because the data directory of a temporary fleet is deleted.
             None if self.private_cluster => self.out.join("certify.key"),
             None => self.data.join("certify.key"),
         }
     }
 
-    /// Injects the defect that `--broken` names.
+    /// Injects the defect selected by `--broken`.
     ///
     /// # Errors
-    /// When a node refuses.
-    pub(super) async fn break_it(&self, subject: &CellUnderTest) -> anyhow::Result<()> {
+    /// Fails if a node rejects the fault.
+    pub(super) async fn inject_defect(&self, tested_cell: &CellUnderTest) -> anyhow::Result<()> {
         match self.broken {
             // `open` has started the cell without admission control.
-            None | Some(Broken::NoAdmission) => Ok(()),
-            Some(Broken::SlowFsync) => {
-                for node in &subject.nodes {
-                    subject.fault(node, &Fault::SlowDisk { ms: SLOW_FLUSH_MS }).await?;
+            None | Some(InjectedDefect::NoAdmission) => Ok(()),
+            Some(InjectedDefect::SlowFsync) => {
+                for node in &tested_cell.nodes {
+                    tested_cell.fault(node, &Fault::SlowDisk { ms: SLOW_FLUSH_MS }).await?;
                 }
                 Ok(())
             }
-            Some(Broken::DropsChunks) => {
-                let node = subject.nodes.last().context("a cell has nodes")?;
-                subject.fault(node, &Fault::DropChunks { drop: true }).await
+            Some(InjectedDefect::DropsChunks) => {
+                let node = tested_cell.nodes.last().context("a cell has nodes")?;
+                tested_cell.fault(node, &Fault::DropChunks { drop: true }).await
             }
-            Some(Broken::UnfairQueue) => {
-                for node in &subject.nodes {
-                    subject.fault(node, &Fault::UnfairQueue { unfair: true }).await?;
+            Some(InjectedDefect::UnfairQueue) => {
+                for node in &tested_cell.nodes {
+                    tested_cell.fault(node, &Fault::UnfairQueue { unfair: true }).await?;
                 }
                 Ok(())
             }
         }
     }
 
-    /// Compares the figures with those of the reference, if one is given.
+    /// Compares the stats with those of the reference, if one is given.
     ///
     /// # Errors
-    /// When the certificate cannot be read, or the reference cell cannot be measured.
-    pub(super) async fn compare(&self, subject: &CellUnderTest, phases: &mut [PhaseTrace]) -> anyhow::Result<()> {
+    /// Fails if the certificate cannot be read, or the reference cell cannot be measured.
+    pub(super) async fn compare_with_reference(
+        &self,
+        tested_cell: &CellUnderTest,
+        phases: &mut [PhaseTrace],
+    ) -> anyhow::Result<()> {
         if let Some(file) = &self.reference {
-            reference::certificate(file, subject, phases)?;
+            reference::compare_with_certificate(file, tested_cell, phases)?;
         }
         if let Some(cell) = &self.reference_cell {
-            let other = CellUnderTest::local(&self.fleet()?, cell).await?;
-            reference::cell(subject, &other, self.profile(), phases).await?;
+            let reference_cell = CellUnderTest::local(&self.fleet()?, cell).await?;
+            reference::compare_with_cell(tested_cell, &reference_cell, self.profile(), phases).await?;
         }
         Ok(())
     }
 }
 
-fn places(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
+fn parse_node_addresses(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
     let malformed = || format!("{text:?} is not S3,ADMIN: two addresses separated by a comma");
     let (s3, admin) = text.split_once(',').ok_or_else(malformed)?;
     let parse = |address: &str| address.trim().replacen("localhost:", "127.0.0.1:", 1).parse().map_err(|_| malformed());
@@ -216,9 +225,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_named_by_its_two_addresses() {
-        let found = places("127.0.0.1:9001, 127.0.0.1:9002").expect("two");
-        assert_eq!((found.0.port(), found.1.port()), (9001, 9002));
-        assert!(places("127.0.0.1:9001").is_err() && places("a,b").is_err());
+    fn node_argument_requires_s3_and_admin_addresses() {
+        let addresses = parse_node_addresses("127.0.0.1:9001, 127.0.0.1:9002").expect("both addresses are valid");
+        assert_eq!((addresses.0.port(), addresses.1.port()), (9001, 9002));
+        assert!(parse_node_addresses("127.0.0.1:9001").is_err() && parse_node_addresses("a,b").is_err());
     }
 }

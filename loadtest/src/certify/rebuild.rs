@@ -1,9 +1,9 @@
-//! Loses one disk of a cell under load, and measures its repair.
+//! Fails one disk of a cell under load, and measures its repair.
 
-use super::subject::{CellUnderTest, Node};
+use super::cell_under_test::{CellUnderTest, Node};
 use crate::{
     clock,
-    load::{Engine, Phase as Stretch, Report},
+    load::{Engine, Phase as LoadPhase, Report},
 };
 use anyhow::Context as _;
 use bulkhead_model::api::faults::Fault;
@@ -15,56 +15,61 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const REPAIR_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The repair of a lost disk.
+/// The measurements of the repair of a lost disk.
 pub struct Rebuild {
     pub chunks: u64,
     pub bytes: u64,
-    /// From the loss until no node lacks a copy.
-    pub took: Duration,
+    /// The time from the loss until no node is missing a copy.
+    pub elapsed: Duration,
     /// The results of the load during that time.
-    pub load: Report,
+    pub load_report: Report,
 }
 
 impl Rebuild {
     pub fn bytes_per_second(&self) -> f64 {
-        self.bytes as f64 / self.took.as_secs_f64()
+        self.bytes as f64 / self.elapsed.as_secs_f64()
     }
 }
 
 impl CellUnderTest {
-    /// Loses a disk, and runs `load` at `scale` until its chunks are repaired. [`Fault::Mend`] returns the disk.
+    /// Fails a disk, and runs the load of `engine` at `scale` until the disk's chunks are repaired. [`Fault::ClearAll`]
+    /// brings the disk back.
     ///
     /// # Errors
-    /// When the node refuses the fault, or the repair does not finish.
-    pub async fn lose_disk(&self, node: &Node, path: &str, load: &Engine, scale: f64) -> anyhow::Result<Rebuild> {
-        let (chunks_before, bytes_before) = self.repaired().await?;
-        let began = clock::now();
+    /// Fails if the node rejects the fault, or the repair does not finish.
+    pub async fn lose_disk(&self, node: &Node, path: &str, engine: &Engine, scale: f64) -> anyhow::Result<Rebuild> {
+        let (chunks_before, bytes_before) = self.repair_totals().await?;
+        let started_at = clock::now();
         self.fault(node, &Fault::LoseDisk { path: path.into() }).await?;
-        let stretches = [Stretch::new("disk_loss", REPAIR_TIMEOUT, scale)];
-        let is_over = Cell::new(false);
-        let loading = load.run(&stretches, |progress| {
-            if is_over.get() {
+
+        let load_phases = [LoadPhase::new("disk_loss", REPAIR_TIMEOUT, scale)];
+        let is_finished = Cell::new(false);
+        let load_future = engine.run(&load_phases, |progress| {
+            if is_finished.get() {
                 progress.stop();
             }
         });
-        let (load, repaired) = tokio::join!(loading, async {
-            let repaired = self.wait_for_redundancy().await;
-            is_over.set(true);
-            repaired?;
-            anyhow::Ok((clock::now() - began, self.repaired().await?))
+
+        let (load_report, repair_result) = tokio::join!(load_future, async {
+            let repair_result = self.wait_for_redundancy().await;
+            is_finished.set(true);
+            repair_result?;
+            anyhow::Ok((clock::now() - started_at, self.repair_totals().await?))
         });
-        let (took, (chunks, bytes)) = repaired.with_context(|| format!("repairing disk {path} of node {}", node.id))?;
+
+        let (elapsed, (chunks, bytes)) =
+            repair_result.with_context(|| format!("repairing disk {path} of node {}", node.id))?;
         let chunks = chunks.saturating_sub(chunks_before);
         let bytes = bytes.saturating_sub(bytes_before);
-        Ok(Rebuild { chunks, bytes, took, load: load? })
+        Ok(Rebuild { chunks, bytes, elapsed, load_report: load_report? })
     }
 
     /// Waits until every disk is in service and every node has all its chunks.
     ///
     /// # Errors
-    /// When a disk does not return, or repair does not finish.
-    pub async fn wait_until_whole(&self) -> anyhow::Result<()> {
-        let in_service = clock::retry(STALL_TIMEOUT, async || {
+    /// Fails if a disk does not return to service, or repair does not finish.
+    pub async fn wait_until_healthy(&self) -> anyhow::Result<()> {
+        let wait_for_disks = clock::retry(STALL_TIMEOUT, async || {
             for node in self.storage().await? {
                 if let Some(disk) = node.disks.iter().find(|disk| !disk.state.is_in_service()) {
                     anyhow::bail!("disk {} of node {} is {}", disk.path, node.node, disk.state.name());
@@ -72,29 +77,32 @@ impl CellUnderTest {
             }
             Ok(())
         });
-        in_service.await?;
+
+        wait_for_disks.await?;
         self.wait_for_redundancy().await
     }
 
     async fn wait_for_redundancy(&self) -> anyhow::Result<()> {
-        let began = clock::now();
-        let mut progress = None;
-        let mut progressed_at = began;
+        let started_at = clock::now();
+        let mut last_totals = None;
+        let mut progressed_at = started_at;
         while let Some(node) = self.incomplete_node().await? {
-            let repaired = Some(self.repaired().await?);
+            let totals = Some(self.repair_totals().await?);
             let now = clock::now();
-            if repaired != progress {
-                progress = repaired;
+            if totals != last_totals {
+                last_totals = totals;
                 progressed_at = now;
             }
-            let is_in_time = now - progressed_at < STALL_TIMEOUT && now - began < REPAIR_TIMEOUT;
-            anyhow::ensure!(is_in_time, "node {} still lacks chunks after {} s", node.id, (now - began).as_secs());
+
+            let is_in_time = now - progressed_at < STALL_TIMEOUT && now - started_at < REPAIR_TIMEOUT;
+            anyhow::ensure!(is_in_time, "node {} still lacks chunks after {} s", node.id, (now - started_at).as_secs());
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
+
         Ok(())
     }
 
-    /// A node that lacks copies, or has not counted them yet.
+    /// Returns a node that is missing copies, or has not counted them yet.
     async fn incomplete_node(&self) -> anyhow::Result<Option<&Node>> {
         for node in &self.nodes {
             if node.admin.status().await?.missing_copies != Some(0) {
@@ -104,8 +112,8 @@ impl CellUnderTest {
         Ok(None)
     }
 
-    /// The chunks and bytes that repair has copied, on all nodes.
-    async fn repaired(&self) -> anyhow::Result<(u64, u64)> {
+    /// Returns the chunks and bytes that repair has copied, summed over all nodes.
+    async fn repair_totals(&self) -> anyhow::Result<(u64, u64)> {
         let nodes = self.storage().await?;
         Ok((nodes.iter().map(|node| node.repaired_copies).sum(), nodes.iter().map(|node| node.repaired_bytes).sum()))
     }

@@ -1,106 +1,133 @@
-//! Compares a cell with a reference of the same blueprint: with the figures of a certificate, or with another cell, measured in turns.
+//! Compares a cell with a reference of the same blueprint: either the stats of a certificate, or another cell that is
+//! measured alternately.
 //!
-//! Measuring two cells in turns (A B B A) is more exact, if the reference cell still exists: two certificates come from different times, and
-//! the state of the machine may have changed in between.
+//! Measuring two cells alternately (A B B A) is more accurate, if the reference cell still exists. Two certificates
+//! come from different times, and the state of the machine may have changed in between.
 
-use super::{PhaseTrace, subject::CellUnderTest};
-use crate::compare::{self, Case, Side, Windows};
+use super::{PhaseTrace, cell_under_test::CellUnderTest};
+use crate::compare::{self, Case, Side, WindowOptions};
 use anyhow::Context as _;
-use bulkhead_api::certificate::{BANDED, Certificate, Threshold};
+use bulkhead_api::certificate::{BANDED_METRICS, Certificate, Threshold};
 use bulkhead_model::certification::{Phase, Profile};
 use std::{path::Path, time::Duration};
 
-/// The loads that are measured in turns: small objects, with enough clients to saturate a cell.
+/// The loads that are measured alternately: small objects, with enough clients to saturate a cell.
 const CASES: [(Case, &str); 2] = [
     (Case::Put { bytes: 4 << 10, clients: 16 }, "reference_put"),
     (Case::Get { bytes: 4 << 10, clients: 16 }, "reference_get"),
 ];
 
-/// Adds criteria that compare each figure of [`BANDED`] with the reference certificate.
+/// Adds criteria that compare each measurement in [`BANDED_METRICS`] with the reference certificate.
 ///
 /// # Errors
-/// When the file is not a certificate, or belongs to another blueprint.
-pub fn certificate(file: &Path, subject: &CellUnderTest, phases: &mut [PhaseTrace]) -> anyhow::Result<()> {
+/// Fails if the file is not a certificate, or belongs to another blueprint.
+pub fn compare_with_certificate(
+    file: &Path,
+    tested_cell: &CellUnderTest,
+    phases: &mut [PhaseTrace],
+) -> anyhow::Result<()> {
     let bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
     let reference = Certificate::parse(&bytes).with_context(|| format!("{}", file.display()))?.statement;
-    let hash = subject.blueprint.hash();
+    let hash = tested_cell.blueprint.hash();
     anyhow::ensure!(reference.blueprint_hash == hash, "the reference has blueprint {}", reference.blueprint_hash);
-    let band = subject.blueprint.certification.band_percent;
-    for (phase, figure) in BANDED {
-        let Some(of) = reference.figure(phase, figure) else { continue };
-        within(phases, phase, &format!("{figure} beside the reference"), figure, of, band);
+
+    let band_percent = tested_cell.blueprint.certification.band_percent;
+    for (phase, stat_name) in BANDED_METRICS {
+        let Some(reference_value) = reference.measurement(phase, stat_name) else { continue };
+        require_within_band(
+            phases,
+            phase,
+            &format!("{stat_name} beside the reference"),
+            stat_name,
+            reference_value,
+            band_percent,
+        );
     }
+
     Ok(())
 }
 
-fn within(phases: &mut [PhaseTrace], phase: Phase, what: &str, figure: &str, of: u64, band: u64) {
+fn require_within_band(
+    phases: &mut [PhaseTrace],
+    phase: Phase,
+    criterion_name: &str,
+    stat_name: &str,
+    reference_value: u64,
+    band_percent: u64,
+) {
     let Some(trace) = phases.iter_mut().find(|trace| trace.phase == phase) else { return };
-    let found = trace.figures.get(figure).copied().unwrap_or(0);
-    let by = of * band / 100;
-    trace.require(what, found, Threshold::AtLeast(of.saturating_sub(by)));
-    trace.require(what, found, Threshold::AtMost(of.saturating_add(by)));
+    let measured = trace.stats.get(stat_name).copied().unwrap_or(0);
+    let tolerance = reference_value * band_percent / 100;
+    trace.require(criterion_name, measured, Threshold::AtLeast(reference_value.saturating_sub(tolerance)));
+    trace.require(criterion_name, measured, Threshold::AtMost(reference_value.saturating_add(tolerance)));
 }
 
-/// Measures both cells in turns. The ratio of their rates must be within the blueprint's band.
+/// Measures both cells alternately. Their rates must not differ by more than the blueprint's `band_percent`.
 ///
 /// # Errors
-/// When the other cell is not empty, has another blueprint, or cannot be measured.
-pub async fn cell(
-    subject: &CellUnderTest,
-    other: &CellUnderTest,
+/// Fails if the other cell is not empty, has a different blueprint, or cannot be measured.
+pub async fn compare_with_cell(
+    tested_cell: &CellUnderTest,
+    reference_cell: &CellUnderTest,
     profile: Profile,
     phases: &mut [PhaseTrace],
 ) -> anyhow::Result<()> {
     anyhow::ensure!(
-        subject.blueprint.hash() == other.blueprint.hash(),
+        tested_cell.blueprint.hash() == reference_cell.blueprint.hash(),
         "cell {} has another blueprint, {}",
-        other.cell,
-        other.blueprint.hash()
+        reference_cell.cell,
+        reference_cell.blueprint.hash()
     );
-    other.mark(Duration::from_secs(300)).await?;
-    let measured = both(subject, other, profile, phases).await;
-    other.clean().await?;
-    measured
+
+    reference_cell.allow_faults(Duration::from_secs(300)).await?;
+    let result = measure_both(tested_cell, reference_cell, profile, phases).await;
+    reference_cell.clean_up().await?;
+    result
 }
 
-async fn both(
-    subject: &CellUnderTest,
-    other: &CellUnderTest,
+async fn measure_both(
+    tested_cell: &CellUnderTest,
+    reference_cell: &CellUnderTest,
     profile: Profile,
     phases: &mut [PhaseTrace],
 ) -> anyhow::Result<()> {
     let seconds = if profile == Profile::Quick { 0.5 } else { 4.0 };
-    let windows = Windows {
-        lasts: Duration::from_secs_f64(seconds),
+    let window_options = WindowOptions {
+        duration: Duration::from_secs_f64(seconds),
         rounds: 2,
         pause: Duration::from_millis(100),
         delete_keys: 0,
     };
-    let [a, b] = [subject.account("compared").await?, other.account("compared").await?];
-    let side = |of: &CellUnderTest, made: &super::subject::Made| Side {
-        name: of.cell.to_string(),
-        target: made.target.clone(),
-        bucket: made.bucket.clone(),
+
+    let [tested_account, reference_account] =
+        [tested_cell.create_account("compared").await?, reference_cell.create_account("compared").await?];
+    let side = |cell: &CellUnderTest, account: &super::cell_under_test::TestAccount| Side {
+        name: cell.cell.to_string(),
+        target: account.target.clone(),
+        bucket: account.bucket.clone(),
         pids: Vec::new(),
-        data: None,
+        data_dir: None,
     };
-    let a = side(subject, &a);
-    let b = side(other, &b);
-    let band = subject.blueprint.certification.band_percent;
+
+    let a = side(tested_cell, &tested_account);
+    let b = side(reference_cell, &reference_account);
+    let band_percent = tested_cell.blueprint.certification.band_percent;
     for (case, name) in CASES {
-        let compared = compare::compare(case, [&a, &b], windows).await?;
-        let ratio = compared.ratio.with_context(|| format!("{case}: one measurement served no request"))?;
+        let comparison = compare::compare(case, [&a, &b], window_options).await?;
+        let ratio = comparison.ratio.with_context(|| format!("{case}: one measurement served no request"))?;
         let permille = |value: f64| (value * 1_000.0).clamp(0.0, 1e9) as u64;
         let Some(trace) = phases.iter_mut().find(|trace| trace.phase == Phase::Ramp) else { continue };
-        let figures =
+        let stats =
             [("ratio", ratio.ratio), ("ratio_low", ratio.low), ("ratio_high", ratio.high), ("drift", ratio.drift)];
-        for (what, value) in figures {
-            trace.figures.insert(format!("{name}_{what}_permille"), permille(value));
+        for (label, value) in stats {
+            trace.stats.insert(format!("{name}_{label}_permille"), permille(value));
         }
-        let what = format!("{name}_ratio_permille");
-        let found = permille(ratio.ratio);
-        trace.require(&what, found, Threshold::AtLeast(1_000 - band * 10));
-        trace.require(&what, found, Threshold::AtMost(1_000 + band * 10));
+
+        let label = format!("{name}_ratio_permille");
+        let measured = permille(ratio.ratio);
+        trace.require(&label, measured, Threshold::AtLeast(1_000 - band_percent * 10));
+        trace.require(&label, measured, Threshold::AtMost(1_000 + band_percent * 10));
     }
+
     Ok(())
 }

@@ -1,96 +1,117 @@
 //! Runs the phases of a certification in order, and collects their traces.
 
 use super::{
-    coded_reads, disk_loss, faults, isolation, judge, loads, mix,
-    record::{Event, PhaseTrace},
-    room,
-    subject::{CellUnderTest, Made},
+    capacity,
+    cell_under_test::{CellUnderTest, TestAccount},
+    coded_reads, criteria, disk_loss, faults, isolation, load_phases,
+    trace::{Event, PhaseTrace},
+    workloads,
 };
 use crate::{
     clock,
-    load::{Engine, Phase as Stretch, Report, View, Workload},
+    load::{Engine, Phase as LoadPhase, ProgressDisplay, Report, Workload},
 };
 use anyhow::Context as _;
 use bulkhead_api::certificate::Threshold;
 use bulkhead_model::certification::{Phase, Profile, Timetable};
 use std::time::{Duration, Instant};
 
-/// The criterion that fails a phase which ended with an error, whatever it measured.
+/// The name of a criterion that is added to every phase. It fails if the phase ended with an error, regardless of the
+/// measurements.
 const COMPLETED: &str = "completed";
-/// The length of a tick in a quick run, and in a full one.
+/// The sampling interval of the quick profile. The full profile uses `COARSE_TICK`.
 const FINE_TICK: Duration = Duration::from_millis(250);
 const COARSE_TICK: Duration = Duration::from_secs(1);
 
 /// The state that all phases share.
-pub struct Run<'a> {
-    pub subject: &'a CellUnderTest,
+pub struct CertificationRun<'a> {
+    pub tested_cell: &'a CellUnderTest,
     pub profile: Profile,
     pub timetable: Timetable,
-    pub began: Instant,
-    pub view: View,
+    pub started_at: Instant,
+    pub progress_display: ProgressDisplay,
     pub phases: Vec<PhaseTrace>,
-    /// The load of the tenants, which is the declared one at scale 1.
+    /// The tenant load. At scale 1 it equals the declared load.
     pub main: Engine,
-    /// The highest load that met the objectives, but at least the declared one. Requests per second.
-    pub knee: f64,
-    /// How long the cell is filled with real objects at most. Zero does not fill it.
-    pub filling: Duration,
-    /// The loads of single phases. Their keys are verified at the end too.
-    pub others: Vec<Engine>,
+    /// The highest rate that met the objectives, in requests per second. It is at least the declared rate.
+    pub max_sustained_rate: f64,
+    /// The time limit for filling the cell with real objects. Zero skips the fill.
+    pub fill_time_limit: Duration,
+    /// The loads of individual phases. Their keys are also verified at the end.
+    pub other_loads: Vec<Engine>,
 }
 
-impl<'a> Run<'a> {
+impl<'a> CertificationRun<'a> {
     /// Creates the accounts for the declared load, and fills them with objects.
     ///
     /// # Errors
-    /// When the cell refuses an account or an object.
-    pub async fn prepare(subject: &'a CellUnderTest, profile: Profile, view: View, seed: u64) -> anyhow::Result<Self> {
-        let timetable = *subject.blueprint.certification.timetable(profile);
-        let began = clock::now();
-        let workload = mix::declared(&subject.blueprint, &timetable);
-        let (main, _) = engine(subject, workload, &timetable, seed).await?;
-        let knee = subject.blueprint.capacity.requests_per_second() as f64;
+    /// Fails if the cell rejects an account or an object.
+    pub async fn prepare(
+        tested_cell: &'a CellUnderTest,
+        profile: Profile,
+        progress_display: ProgressDisplay,
+        seed: u64,
+    ) -> anyhow::Result<Self> {
+        let timetable = *tested_cell.blueprint.certification.timetable(profile);
+        let started_at = clock::now();
+        let workload = workloads::declared(&tested_cell.blueprint, &timetable);
+        let (main_load, _) = prepare_engine(tested_cell, workload, &timetable, seed).await?;
+        let max_sustained_rate = tested_cell.blueprint.capacity.requests_per_second() as f64;
         let phases = Vec::new();
-        let filling = Duration::ZERO;
-        let others = Vec::new();
-        Ok(Self { subject, profile, timetable, began, view, phases, main, knee, filling, others })
+        let fill_time_limit = Duration::ZERO;
+        let other_loads = Vec::new();
+
+        Ok(Self {
+            tested_cell,
+            profile,
+            timetable,
+            started_at,
+            progress_display,
+            phases,
+            main: main_load,
+            max_sustained_rate,
+            fill_time_limit,
+            other_loads,
+        })
     }
 
-    /// Runs all phases in order. An error fails its phase only: the cell is repaired, and the next phase runs.
+    /// Runs all phases in order. An error fails only its own phase: the cell is repaired, and the next phase runs.
     ///
     /// # Errors
-    /// When the cell cannot be repaired.
-    pub async fn all(&mut self) -> anyhow::Result<()> {
+    /// Fails if the cell cannot be repaired.
+    pub async fn run_phases(&mut self) -> anyhow::Result<()> {
         for phase in Phase::ALL {
             // The overload phase runs the recovery too.
             if phase == Phase::Recovery {
                 continue;
             }
-            let mut trace = PhaseTrace::new(phase, self.now_ms());
-            let ended = self.one(phase, &mut trace).await;
-            trace.lasted_ms = self.now_ms() - trace.began_ms;
-            self.complete(&mut trace, ended.as_ref().err());
-            self.show(&trace);
-            self.push(trace);
-            if ended.is_err() {
-                self.put_together().await?;
+
+            let mut trace = PhaseTrace::new(phase, self.elapsed_ms());
+            let result = self.run_phase(phase, &mut trace).await;
+            trace.duration_ms = self.elapsed_ms() - trace.started_ms;
+            self.record_completion(&mut trace, result.as_ref().err());
+            self.print_summary(&trace);
+            self.add_phase_trace(trace);
+            if result.is_err() {
+                self.restore_cell().await?;
             }
         }
+
         Ok(())
     }
 
-    async fn one(&mut self, phase: Phase, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+    async fn run_phase(&mut self, phase: Phase, trace: &mut PhaseTrace) -> anyhow::Result<()> {
         match phase {
-            Phase::WarmUp => loads::warm_up(self, trace).await,
-            Phase::Ramp => loads::ramp(self, trace).await,
-            Phase::Hold => loads::hold(self, trace).await,
+            Phase::WarmUp => load_phases::warm_up(self, trace).await,
+            Phase::Ramp => load_phases::ramp(self, trace).await,
+            Phase::Hold => load_phases::hold(self, trace).await,
             Phase::Overload | Phase::Recovery => {
                 let mut recovery = PhaseTrace::new(Phase::Recovery, 0);
-                let ended = loads::overload(self, trace, &mut recovery).await;
-                self.complete(&mut recovery, ended.as_ref().err());
-                self.show(&recovery);
-                self.push(recovery);
-                ended
+                let result = load_phases::overload(self, trace, &mut recovery).await;
+                self.record_completion(&mut recovery, result.as_ref().err());
+                self.print_summary(&recovery);
+                self.add_phase_trace(recovery);
+                result
             }
             Phase::AzLoss => faults::az_loss(self, trace).await,
             Phase::Failover => faults::failover(self, trace).await,
@@ -99,17 +120,17 @@ impl<'a> Run<'a> {
                 disk_loss::run(self, trace).await
             }
             Phase::Isolation => isolation::run(self, trace).await,
-            Phase::Background => loads::background(self, trace).await,
-            Phase::Full => room::full(self, trace).await,
+            Phase::Background => load_phases::background(self, trace).await,
+            Phase::Full => capacity::test_full_cell(self, trace).await,
             Phase::Verify => {
-                room::verify(self, trace).await?;
+                capacity::verify(self, trace).await?;
                 coded_reads::run(self, trace).await
             }
         }
     }
 
     /// Adds the criterion [`COMPLETED`], and the error if there was one.
-    fn complete(&self, trace: &mut PhaseTrace, error: Option<&anyhow::Error>) {
+    fn record_completion(&self, trace: &mut PhaseTrace, error: Option<&anyhow::Error>) {
         if let Some(error) = error {
             trace.notes.push(format!("{error:#}"));
         }
@@ -117,42 +138,54 @@ impl<'a> Run<'a> {
         trace.require(COMPLETED, completed, Threshold::AtLeast(1));
     }
 
-    fn push(&mut self, trace: PhaseTrace) {
+    fn add_phase_trace(&mut self, trace: PhaseTrace) {
         self.phases.push(trace);
         self.phases.sort_by_key(|trace| trace.phase);
     }
 
-    fn show(&self, trace: &PhaseTrace) {
-        let failed = trace.criteria.iter().filter(|criterion| !criterion.passed);
-        let failed: Vec<String> = failed
-            .map(|criterion| format!("{} is {}, {}", criterion.what, criterion.found, criterion.threshold))
+    fn print_summary(&self, trace: &PhaseTrace) {
+        let failed_criteria = trace.criteria.iter().filter(|criterion| !criterion.passed);
+        let failed_criteria: Vec<String> = failed_criteria
+            .map(|criterion| format!("{} is {}, {}", criterion.quantity, criterion.measured, criterion.threshold))
             .collect();
-        let verdict = if failed.is_empty() { "ok".to_owned() } else { format!("FAILED: {}", failed.join("; ")) };
-        let figure = |name: &str| trace.figures.get(name).copied();
-        let mut seen = Vec::new();
-        if let Some(done) = figure("done_per_second") {
-            seen.push(format!("{done}/s done"));
+        let verdict = if failed_criteria.is_empty() {
+            "ok".to_owned()
+        } else {
+            format!("FAILED: {}", failed_criteria.join("; "))
+        };
+
+        let stat = |name: &str| trace.stats.get(name).copied();
+        let mut summary = Vec::new();
+        if let Some(rate) = stat("done_per_second") {
+            summary.push(format!("{rate}/s done"));
         }
+
         for name in ["put", "get", "list"] {
-            if let Some(micros) = figure(&format!("{name}_p99_us")) {
-                seen.push(format!("{name} p99 {:.1} ms", micros as f64 / 1_000.0));
+            if let Some(micros) = stat(&format!("{name}_p99_us")) {
+                summary.push(format!("{name} p99 {:.1} ms", micros as f64 / 1_000.0));
             }
         }
-        let seconds = trace.lasted_ms as f64 / 1_000.0;
-        self.view.say(&format!("{:<10} {seconds:>6.1} s  {verdict}   {}", trace.phase.name(), seen.join("  ")));
+
+        let seconds = trace.duration_ms as f64 / 1_000.0;
+        self.progress_display.print_line(&format!(
+            "{:<10} {seconds:>6.1} s  {verdict}   {}",
+            trace.phase.name(),
+            summary.join("  ")
+        ));
+
         for note in &trace.notes {
-            self.view.say(&format!("{:<10}           {note}", ""));
+            self.progress_display.print_line(&format!("{:<10}           {note}", ""));
         }
     }
 
-    /// Milliseconds since the run began.
-    pub fn now_ms(&self) -> u64 {
-        u64::try_from((clock::now() - self.began).as_millis()).unwrap_or(u64::MAX)
+    /// Returns the milliseconds since the run started.
+    pub fn elapsed_ms(&self) -> u64 {
+        u64::try_from((clock::now() - self.started_at).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// The planned duration of a phase.
-    pub fn lasts(&self, phase: Phase) -> Duration {
-        Duration::from_millis(self.timetable.lasts_ms(phase))
+    pub fn phase_duration(&self, phase: Phase) -> Duration {
+        Duration::from_millis(self.timetable.duration_ms(phase))
     }
 
     /// The scale of the main load for a rate in requests per second.
@@ -161,40 +194,45 @@ impl<'a> Run<'a> {
     }
 
     /// The declared rate, in requests per second.
-    pub fn declared(&self) -> f64 {
-        self.subject.blueprint.capacity.requests_per_second() as f64
+    pub fn declared_rate(&self) -> f64 {
+        self.tested_cell.blueprint.capacity.requests_per_second() as f64
     }
 
     /// Runs the main load at `per_second` requests per second, and adds its report to `trace`.
     ///
     /// # Errors
-    /// When a client panics.
-    pub async fn load(&mut self, trace: &mut PhaseTrace, per_second: f64, lasts: Duration) -> anyhow::Result<Report> {
-        let stretch = Stretch::new(trace.phase.name(), lasts, self.scale(per_second));
-        let began = self.now_ms();
-        let report = self.main.run(&[stretch], |progress| self.view.tick(progress)).await?;
-        trace.take(&report, began, |_| true);
+    /// Fails if a client panics.
+    pub async fn run_main_load(
+        &mut self,
+        trace: &mut PhaseTrace,
+        per_second: f64,
+        duration: Duration,
+    ) -> anyhow::Result<Report> {
+        let load_phase = LoadPhase::new(trace.phase.name(), duration, self.scale(per_second));
+        let started_ms = self.elapsed_ms();
+        let report = self.main.run(&[load_phase], |progress| self.progress_display.tick(progress)).await?;
+        trace.add_report(&report, started_ms, |_| true);
         Ok(report)
     }
 
     /// Adds the criteria that latencies are within `percent` of the objectives and that no request failed.
     pub fn require_objectives(&self, trace: &mut PhaseTrace, percent: u64) {
-        trace.criteria.extend(judge::objectives(&self.subject.blueprint, trace.phase, &trace.figures, percent));
-        trace.criteria.push(judge::nothing_failed(trace.phase, &trace.figures));
+        trace.criteria.extend(criteria::objectives(&self.tested_cell.blueprint, trace.phase, &trace.stats, percent));
+        trace.criteria.push(criteria::no_failures(trace.phase, &trace.stats));
     }
 
     /// Records a change to the cell in the trace.
-    pub fn event(&self, trace: &mut PhaseTrace, what: impl Into<String>) {
-        trace.events.push(Event { at_ms: self.now_ms(), what: what.into() });
+    pub fn record_event(&self, trace: &mut PhaseTrace, description: impl Into<String>) {
+        trace.events.push(Event { at_ms: self.elapsed_ms(), description: description.into() });
     }
 
-    /// Restarts nodes that do not answer, and ends all faults.
-    async fn put_together(&self) -> anyhow::Result<()> {
-        for node in &self.subject.nodes {
+    /// Restarts nodes that do not respond, and clears all faults.
+    async fn restore_cell(&self) -> anyhow::Result<()> {
+        for node in &self.tested_cell.nodes {
             if node.admin.status().await.is_err() {
-                self.subject.revive(node).await?;
+                self.tested_cell.restart(node).await?;
             }
-            self.subject.fault(node, &bulkhead_model::api::faults::Fault::Mend).await?;
+            self.tested_cell.fault(node, &bulkhead_model::api::faults::Fault::ClearAll).await?;
         }
         Ok(())
     }
@@ -203,33 +241,36 @@ impl<'a> Run<'a> {
 /// Creates the accounts of a workload, and fills them with objects. Returns the engine and the accounts.
 ///
 /// # Errors
-/// When the cell refuses an account or an object.
-pub async fn engine(
-    subject: &CellUnderTest,
+/// Fails if the cell rejects an account or an object.
+pub async fn prepare_engine(
+    tested_cell: &CellUnderTest,
     workload: Workload,
     timetable: &Timetable,
     seed: u64,
-) -> anyhow::Result<(Engine, Vec<Made>)> {
-    let mut made = Vec::new();
+) -> anyhow::Result<(Engine, Vec<TestAccount>)> {
+    let mut test_accounts = Vec::new();
     for group in &workload.groups {
         for _ in 0..group.accounts {
-            made.push(subject.account(&group.name).await?);
+            test_accounts.push(tested_cell.create_account(&group.name).await?);
         }
     }
-    let accounts = made.iter().map(Made::account).collect();
+
+    let accounts = test_accounts.iter().map(TestAccount::account).collect();
     let engine = Engine::prepare(workload, accounts, seed).await.context("filling the accounts")?;
-    let fine = timetable.hold_ms < 20_000;
-    Ok((engine.ticking(if fine { FINE_TICK } else { COARSE_TICK }), made))
+    let use_fine_ticks = timetable.hold_ms < 20_000;
+    Ok((engine.with_tick(if use_fine_ticks { FINE_TICK } else { COARSE_TICK }), test_accounts))
 }
 
 /// Prepares the blueprint's declared load, for use outside a certification.
-pub async fn declared_load(subject: &CellUnderTest) -> anyhow::Result<Engine> {
-    let timetable = subject.blueprint.certification.timetable(Profile::Quick);
-    Ok(engine(subject, mix::declared(&subject.blueprint, timetable), timetable, super::SEED).await?.0)
+pub async fn declared_load(tested_cell: &CellUnderTest) -> anyhow::Result<Engine> {
+    let timetable = tested_cell.blueprint.certification.timetable(Profile::Quick);
+    Ok(prepare_engine(tested_cell, workloads::declared(&tested_cell.blueprint, timetable), timetable, super::SEED)
+        .await?
+        .0)
 }
 
-/// Adds the criterion that no answer was wrong.
-pub fn sound(trace: &mut PhaseTrace, report: &Report) {
-    let criterion = judge::nothing_wrong(trace.phase, judge::wrong(report));
+/// Adds the criterion that no response was wrong.
+pub fn require_no_wrong_responses(trace: &mut PhaseTrace, report: &Report) {
+    let criterion = criteria::no_wrong_responses(trace.phase, criteria::count_wrong_responses(report));
     trace.criteria.push(criterion);
 }

@@ -1,6 +1,6 @@
 //! A request's body, generated while it is sent.
 
-use crate::{limits::PIECE_BYTES, workload::Content};
+use crate::{limits::BODY_BUFFER_BYTES, workload::Content};
 use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
 use std::{
@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll},
 };
 
-/// What a request carries. Its length is always known, so it is never sent chunked.
+/// The body of a request. Its length is always known, so it is never sent chunked.
 #[derive(Debug, Clone)]
 pub enum Payload {
     Empty,
@@ -24,7 +24,7 @@ pub enum Payload {
 
 impl Payload {
     /// All of `content`.
-    pub fn whole(content: Content) -> Self {
+    pub fn from_content(content: Content) -> Self {
         Self::Generated { content, from: 0, to: content.len() }
     }
 
@@ -42,19 +42,20 @@ impl Payload {
         self.len() == 0
     }
 
-    /// The next piece, at most [`PIECE_BYTES`] of generated content.
+    /// Returns the next buffer of the body, which holds at most [`BODY_BUFFER_BYTES`] of generated content.
     pub(super) fn next(&mut self) -> Option<Bytes> {
         if self.is_empty() {
             return None;
         }
+
         match self {
             Self::Empty => None,
             Self::Bytes(bytes) => Some(std::mem::take(bytes)),
             Self::Generated { content, from, to } => {
-                let mut piece = BytesMut::zeroed(PIECE_BYTES.min((*to - *from) as usize));
-                content.fill(*from, &mut piece);
-                *from += piece.len() as u64;
-                Some(piece.freeze())
+                let mut buffer = BytesMut::zeroed(BODY_BUFFER_BYTES.min((*to - *from) as usize));
+                content.fill(*from, &mut buffer);
+                *from += buffer.len() as u64;
+                Some(buffer.freeze())
             }
         }
     }
@@ -65,7 +66,7 @@ impl Body for Payload {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.next().map(|piece| Ok(Frame::data(piece))))
+        Poll::Ready(self.next().map(|buffer| Ok(Frame::data(buffer))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Buckets.
+//! S3 bucket operations of the load test's client: create, list and delete.
 
 use super::{
     call::Call,
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     clock,
-    limits::{ANSWER_BYTES_MAX, VERIFY_TIMEOUT},
+    limits::{RESPONSE_BYTES_MAX, VERIFY_TIMEOUT},
 };
 use http::Method;
 use serde::Deserialize;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Document {
+struct ListBucketsResponse {
     buckets: Buckets,
 }
 
@@ -36,25 +36,27 @@ struct Bucket {
 /// Creates the first bucket of a new account. Retries, because a router may not know the account yet.
 ///
 /// # Errors
-/// The last answer, if no attempt succeeded in time.
-pub async fn first_bucket(target: &Arc<Target>, bucket: &str) -> anyhow::Result<()> {
+/// Returns the last error if no attempt succeeded in time.
+pub async fn create_first_bucket(target: &Arc<Target>, bucket: &str) -> anyhow::Result<()> {
     let mut session = Session::new(target.clone(), PayloadHash::Signed);
     clock::retry(VERIFY_TIMEOUT, async || session.ensure_bucket(bucket).await.required("creating a bucket")).await
 }
 
 impl Session {
-    /// Creates a bucket. The session's own bucket existing already is a success.
+    /// Creates a bucket. Also succeeds if the account already owns the bucket.
     pub async fn ensure_bucket(&mut self, bucket: &str) -> Outcome<()> {
         match self.create_bucket(bucket).await {
-            Outcome::Refused(refusal) if refusal.code == "BucketAlreadyOwnedByYou" => Outcome::Ok(()),
+            Outcome::Rejected(rejection) if rejection.code == "BucketAlreadyOwnedByYou" => Outcome::Ok(()),
             other => other,
         }
     }
 
     /// The names of the account's buckets.
     pub async fn list_buckets(&mut self) -> Outcome<Vec<String>> {
-        let document = self.call_xml::<Document>("ListBuckets", Call::new(Method::GET, "", ""), ANSWER_BYTES_MAX).await;
-        document.map(|document| document.buckets.bucket.into_iter().map(|bucket| bucket.name).collect())
+        let document = self
+            .call_xml::<ListBucketsResponse>("ListBuckets", Call::new(Method::GET, "", ""), RESPONSE_BYTES_MAX)
+            .await;
+        document.map(|response| response.buckets.bucket.into_iter().map(|bucket| bucket.name).collect())
     }
 
     /// Creates a bucket.

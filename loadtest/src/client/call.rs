@@ -1,8 +1,8 @@
-//! One request and its answer, before any S3 meaning.
+//! A raw HTTP request and its response, without S3 semantics.
 
 use super::{
     body::Payload,
-    outcome::{Lost, Outcome},
+    outcome::{Outcome, ResponseError},
 };
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::time::Duration;
 
 const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-const IN_PATH: &AsciiSet = &UNRESERVED.remove(b'/');
+const PATH_UNRESERVED: &AsciiSet = &UNRESERVED.remove(b'/');
 
 /// A request to one bucket or object, path style.
 #[derive(Debug)]
@@ -21,13 +21,13 @@ pub struct Call<'a> {
     /// The service named in the signature.
     pub service: &'static str,
     pub method: Method,
-    /// Empty for the service itself.
+    /// Empty for requests that do not address a bucket, such as ListBuckets.
     pub bucket: &'a str,
-    /// Empty for the bucket itself.
+    /// Empty for requests that do not address an object.
     pub key: &'a str,
     /// Sorted by name, as the signature requires.
     pub query: Vec<(&'static str, String)>,
-    /// Lower-case names. Those that begin with `x-amz-` are signed.
+    /// Header names are in lower case. Headers that begin with `x-amz-` are signed.
     pub headers: Vec<(&'static str, String)>,
     pub payload: Payload,
 }
@@ -61,32 +61,32 @@ impl<'a> Call<'a> {
         match (self.bucket, self.key) {
             ("", _) => "/".to_owned(),
             (bucket, "") => format!("/{bucket}"),
-            (bucket, key) => format!("/{bucket}/{}", utf8_percent_encode(key, IN_PATH)),
+            (bucket, key) => format!("/{bucket}/{}", utf8_percent_encode(key, PATH_UNRESERVED)),
         }
     }
 
     /// The query, encoded as it is sent and signed; empty when there is none.
     pub fn query_string(&self) -> String {
-        debug_assert!(self.query.is_sorted(), "the signature wants the query sorted: {:?}", self.query);
+        debug_assert!(self.query.is_sorted(), "the query must be sorted for the signature: {:?}", self.query);
         let encode = |text| utf8_percent_encode(text, UNRESERVED);
         self.query.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect::<Vec<_>>().join("&")
     }
 }
 
-/// A successful answer whose body has not been read yet.
+/// A successful response whose body has not been read yet.
 #[derive(Debug)]
-pub struct Answer {
+pub struct CallResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     body: Incoming,
     /// The longest wait for the next bytes.
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl Answer {
-    pub(super) fn new(answer: http::Response<Incoming>, patience: Duration) -> Self {
-        let (head, body) = answer.into_parts();
-        Self { status: head.status, headers: head.headers, body, patience }
+impl CallResponse {
+    pub(super) fn new(response: http::Response<Incoming>, timeout: Duration) -> Self {
+        let (head, body) = response.into_parts();
+        Self { status: head.status, headers: head.headers, body, timeout }
     }
 
     /// A header's value as text.
@@ -97,10 +97,10 @@ impl Answer {
     /// The next bytes of the body; `None` at its end.
     pub async fn next(&mut self) -> Outcome<Option<Bytes>> {
         loop {
-            match tokio::time::timeout(self.patience, self.body.frame()).await {
-                Err(_) => return Outcome::Unknown(Lost::TimedOut),
+            match tokio::time::timeout(self.timeout, self.body.frame()).await {
+                Err(_) => return Outcome::Unknown(ResponseError::TimedOut),
                 Ok(None) => return Outcome::Ok(None),
-                Ok(Some(Err(error))) => return Outcome::Unknown(Lost::Disconnected(error.to_string())),
+                Ok(Some(Err(error))) => return Outcome::Unknown(ResponseError::Disconnected(error.to_string())),
                 Ok(Some(Ok(frame))) => {
                     if let Ok(data) = frame.into_data() {
                         return Outcome::Ok(Some(data));
@@ -113,17 +113,17 @@ impl Answer {
     /// The whole body. More than `limit` bytes are an error.
     pub fn read(mut self, limit: usize) -> BoxFuture<'static, Outcome<Bytes>> {
         Box::pin(async move {
-            let mut whole = BytesMut::new();
+            let mut buffer = BytesMut::new();
             loop {
                 match self.next().await {
-                    Outcome::Ok(None) => return Outcome::Ok(whole.freeze()),
-                    Outcome::Ok(Some(piece)) if whole.len() + piece.len() > limit => {
-                        return Outcome::Unknown(Lost::Malformed(format!("more than {limit} bytes")));
+                    Outcome::Ok(None) => return Outcome::Ok(buffer.freeze()),
+                    Outcome::Ok(Some(data)) if buffer.len() + data.len() > limit => {
+                        return Outcome::Unknown(ResponseError::Malformed(format!("more than {limit} bytes")));
                     }
-                    Outcome::Ok(Some(piece)) => whole.extend_from_slice(&piece),
-                    Outcome::Refused(refusal) => return Outcome::Refused(refusal),
-                    Outcome::Unsent(why) => return Outcome::Unsent(why),
-                    Outcome::Unknown(lost) => return Outcome::Unknown(lost),
+                    Outcome::Ok(Some(data)) => buffer.extend_from_slice(&data),
+                    Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
+                    Outcome::Unsent(reason) => return Outcome::Unsent(reason),
+                    Outcome::Unknown(error) => return Outcome::Unknown(error),
                 }
             }
         })

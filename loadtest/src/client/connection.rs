@@ -2,7 +2,7 @@
 
 use super::{
     body::Payload,
-    outcome::{Lost, Outcome},
+    outcome::{Outcome, ResponseError},
 };
 use http::{Request, Response};
 use hyper::{body::Incoming, client::conn::http1};
@@ -21,16 +21,16 @@ pub struct Connection {
 }
 
 /// The result of sending a request on a connection.
-pub enum Sent {
-    Answered(Response<Incoming>),
+pub enum SendResult {
+    Responded(Response<Incoming>),
     /// The connection was closed before the request was written, so the request can be sent on another one.
     NotWritten(Request<Payload>),
-    Lost(Lost),
+    Lost(ResponseError),
 }
 
 impl Connection {
     /// Starts HTTP on an open connection to `address`.
-    pub async fn over<IO>(io: IO, address: SocketAddr) -> Outcome<Self>
+    pub async fn handshake<IO>(io: IO, address: SocketAddr) -> Outcome<Self>
     where
         IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
@@ -39,7 +39,7 @@ impl Connection {
             Ok((sender, connection)) => {
                 let mut driver = JoinSet::new();
                 driver.spawn(async move {
-                    // An error here ends the request in flight, which reports it.
+                    // Ignore the error here. It also fails the request in flight, whose caller reports it.
                     let _ = connection.await;
                 });
                 Outcome::Ok(Self { sender, _driver: driver })
@@ -47,16 +47,17 @@ impl Connection {
         }
     }
 
-    /// Sends a request and waits for the head of its answer.
-    pub async fn send(&mut self, request: Request<Payload>) -> Sent {
+    /// Sends a request and waits for the response headers.
+    pub async fn send(&mut self, request: Request<Payload>) -> SendResult {
         if self.sender.ready().await.is_err() {
-            return Sent::NotWritten(request);
+            return SendResult::NotWritten(request);
         }
+
         match self.sender.try_send_request(request).await {
-            Ok(answer) => Sent::Answered(answer),
+            Ok(response) => SendResult::Responded(response),
             Err(mut error) => match error.take_message() {
-                Some(request) => Sent::NotWritten(request),
-                None => Sent::Lost(Lost::Disconnected(describe(&error.into_error()))),
+                Some(request) => SendResult::NotWritten(request),
+                None => SendResult::Lost(ResponseError::Disconnected(describe(&error.into_error()))),
             },
         }
     }

@@ -1,18 +1,18 @@
-//! Listings (version 2).
+//! Sends ListObjectsV2 requests and parses their responses.
 
 use super::{
     call::Call,
-    outcome::{Lost, Outcome},
+    outcome::{Outcome, ResponseError},
     session::Session,
 };
-use crate::limits::ANSWER_BYTES_MAX;
+use crate::limits::RESPONSE_BYTES_MAX;
 use anyhow::Context;
 use http::Method;
 use percent_encoding::percent_decode_str;
 use quick_xml::{Reader, escape::resolve_predefined_entity, events::Event};
 use std::mem;
 
-/// What to list.
+/// The parameters of a listing.
 #[derive(Debug, Clone, Default)]
 pub struct ListQuery<'a> {
     pub bucket: &'a str,
@@ -36,12 +36,12 @@ pub struct Page {
     pub objects: Vec<ListedObject>,
     pub prefixes: Vec<String>,
     /// Token of the next page; `None` on the last one.
-    pub next: Option<String>,
+    pub next_token: Option<String>,
 }
 
 /// All pages of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Listed {
+pub struct FullListing {
     pub objects: Vec<ListedObject>,
     pub prefixes: Vec<String>,
     pub pages: u64,
@@ -57,51 +57,55 @@ impl Session {
         if let Some(delimiter) = query.delimiter {
             call = call.query("delimiter", delimiter);
         }
+
         call = call.query("encoding-type", "url").query("list-type", "2");
         if let Some(max_keys) = query.max_keys {
             call = call.query("max-keys", max_keys.to_string());
         }
+
         call = call.query("prefix", query.prefix);
         self.call(call)
             .await
-            .and_then(async |answer| answer.read(ANSWER_BYTES_MAX).await)
+            .and_then(async |response| response.read(RESPONSE_BYTES_MAX).await)
             .await
             .and_then(async |body| parse(&body))
             .await
     }
 
     /// Fetches all pages.
-    pub async fn list(&mut self, query: &ListQuery<'_>) -> Outcome<Listed> {
-        let mut listed = Listed::default();
+    pub async fn list(&mut self, query: &ListQuery<'_>) -> Outcome<FullListing> {
+        let mut listing = FullListing::default();
         let mut token = None;
         loop {
             match self.list_page(query, token.as_deref()).await {
                 Outcome::Ok(page) => {
-                    listed.objects.extend(page.objects);
-                    listed.prefixes.extend(page.prefixes);
-                    listed.pages += 1;
-                    token = page.next;
+                    listing.objects.extend(page.objects);
+                    listing.prefixes.extend(page.prefixes);
+                    listing.pages += 1;
+                    token = page.next_token;
                 }
-                Outcome::Refused(refusal) => return Outcome::Refused(refusal),
-                Outcome::Unsent(why) => return Outcome::Unsent(why),
-                Outcome::Unknown(lost) => return Outcome::Unknown(lost),
+                Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
+                Outcome::Unsent(error) => return Outcome::Unsent(error),
+                Outcome::Unknown(error) => return Outcome::Unknown(error),
             }
+
             if token.is_none() {
-                return Outcome::Ok(listed);
+                return Outcome::Ok(listing);
             }
         }
     }
 }
 
 fn parse(body: &[u8]) -> Outcome<Page> {
-    match read(body) {
+    match parse_page(body) {
         Ok(page) => Outcome::Ok(page),
-        Err(why) => Outcome::Unknown(Lost::Malformed(format!("a listing that cannot be read: {why}"))),
+        Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("a listing that cannot be read: {error}"))),
     }
 }
 
-/// Parses event by event, which is fast: a page has a thousand objects, and the load test's own time counts as latency of the service.
-fn read(body: &[u8]) -> anyhow::Result<Page> {
+/// Parses the XML event by event for speed. A page has a thousand objects, and time spent in the load test counts as
+/// latency of the service.
+fn parse_page(body: &[u8]) -> anyhow::Result<Page> {
     let mut reader = Reader::from_str(std::str::from_utf8(body)?);
     let mut page = Page::default();
     let mut is_truncated = None;
@@ -110,6 +114,7 @@ fn read(body: &[u8]) -> anyhow::Result<Page> {
     let mut size = None;
     let mut etag = None;
     let mut prefix = None;
+
     loop {
         match reader.read_event()? {
             Event::Start(_) => text.clear(),
@@ -131,7 +136,7 @@ fn read(body: &[u8]) -> anyhow::Result<Page> {
                 "Prefix" => prefix = Some(decode(&text)),
                 "CommonPrefixes" => page.prefixes.push(prefix.take().context("a common prefix without a prefix")?),
                 "IsTruncated" => is_truncated = Some(text == "true"),
-                "NextContinuationToken" => page.next = Some(mem::take(&mut text)),
+                "NextContinuationToken" => page.next_token = Some(mem::take(&mut text)),
                 "ListBucketResult" => break,
                 _ => {}
             },
@@ -139,11 +144,13 @@ fn read(body: &[u8]) -> anyhow::Result<Page> {
             _ => {}
         }
     }
+
     if is_truncated.context("it does not say whether it is truncated")? {
-        anyhow::ensure!(page.next.is_some(), "it is truncated and has no continuation token");
+        anyhow::ensure!(page.next_token.is_some(), "it is truncated and has no continuation token");
     } else {
-        page.next = None;
+        page.next_token = None;
     }
+
     Ok(page)
 }
 
@@ -160,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_with_objects_and_prefixes_is_read() {
+    fn page_with_objects_and_prefixes_is_parsed() {
         let body =
             br#"<?xml version="1.0"?><ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Name>b</Name>
             <IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>
@@ -168,21 +175,24 @@ mod tests {
             <CommonPrefixes><Prefix>p%2F</Prefix></CommonPrefixes></ListBucketResult>"#;
         let page = parse(body).required("parse").expect("well formed");
         assert_eq!(page.objects, [ListedObject { key: "a/b c".into(), size: 3, etag: "\"e\"".into() }]);
-        assert_eq!((page.prefixes, page.next), (vec!["p/".to_owned()], Some("t".to_owned())));
+        assert_eq!((page.prefixes, page.next_token), (vec!["p/".to_owned()], Some("t".to_owned())));
     }
 
     #[test]
-    fn a_truncated_page_without_a_token_is_malformed_and_not_the_last() {
+    fn truncated_page_without_token_is_malformed() {
         let body = b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
-        assert!(matches!(parse(body), Outcome::Unknown(Lost::Malformed(_))));
+        assert!(matches!(parse(body), Outcome::Unknown(ResponseError::Malformed(_))));
     }
 
     #[test]
-    fn a_page_that_was_cut_off_is_malformed_wherever_that_was() {
-        let whole = "<ListBucketResult><IsTruncated>false</IsTruncated><Contents><Key>a</Key><Size>3</Size><ETag>e</ETag></Contents></ListBucketResult>";
-        assert!(matches!(parse(whole.as_bytes()), Outcome::Ok(page) if page.objects.len() == 1));
-        for end in 0..whole.len() {
-            assert!(matches!(parse(&whole.as_bytes()[..end]), Outcome::Unknown(Lost::Malformed(_))), "cut at {end}");
+    fn page_cut_off_at_any_offset_is_malformed() {
+        let body = "<ListBucketResult><IsTruncated>false</IsTruncated><Contents><Key>a</Key><Size>3</Size><ETag>e</ETag></Contents></ListBucketResult>";
+        assert!(matches!(parse(body.as_bytes()), Outcome::Ok(page) if page.objects.len() == 1));
+        for end in 0..body.len() {
+            assert!(
+                matches!(parse(&body.as_bytes()[..end]), Outcome::Unknown(ResponseError::Malformed(_))),
+                "cut at {end}"
+            );
         }
     }
 }

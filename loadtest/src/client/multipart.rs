@@ -3,7 +3,7 @@
 use super::{
     body::Payload,
     call::Call,
-    object::{Condition, Stored, stored},
+    object::{Condition, PutResponse, parse_put_response},
     outcome::Outcome,
     session::Session,
 };
@@ -30,23 +30,24 @@ pub struct Part {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Created {
+struct CreateUploadResponse {
     upload_id: String,
 }
 
 #[derive(Deserialize)]
-struct Completed {
+struct CompleteUploadResponse {
     #[serde(rename = "ETag")]
     etag: String,
 }
 
 impl Session {
-    /// Starts a multipart upload of `version`.
+    /// Starts a multipart upload. `version` is stored in the object's metadata, so that a reader knows which bytes to
+    /// expect.
     pub async fn create_upload(&mut self, bucket: &str, key: &str, version: u64) -> Outcome<Upload> {
         let call =
             Call::new(Method::POST, bucket, key).query("uploads", "").header("x-amz-meta-version", version.to_string());
-        let created = self.call_xml::<Created>("CreateMultipartUpload", call, ERROR_BYTES_MAX).await;
-        created.map(|created| Upload { bucket: bucket.into(), key: key.into(), id: created.upload_id })
+        let outcome = self.call_xml::<CreateUploadResponse>("CreateMultipartUpload", call, ERROR_BYTES_MAX).await;
+        outcome.map(|response| Upload { bucket: bucket.into(), key: key.into(), id: response.upload_id })
     }
 
     /// Stores the bytes `range` of `content` as part `number`.
@@ -61,25 +62,32 @@ impl Session {
             .query("partNumber", number.to_string())
             .query("uploadId", upload.id.clone())
             .payload(Payload::Generated { content, from: range.start, to: range.end });
-        let answer = self.call(call).await.and_then(async |answer| stored(&answer)).await;
-        answer.map(|stored| Part { number, etag: stored.etag })
+        let response = self.call(call).await.and_then(async |response| parse_put_response(&response)).await;
+        response.map(|put_response| Part { number, etag: put_response.etag })
     }
 
     /// Completes the upload with these parts, in order.
-    pub async fn complete_upload(&mut self, upload: &Upload, parts: &[Part], condition: &Condition) -> Outcome<Stored> {
+    pub async fn complete_upload(
+        &mut self,
+        upload: &Upload,
+        parts: &[Part],
+        condition: &Condition,
+    ) -> Outcome<PutResponse> {
         let mut body = String::from("<CompleteMultipartUpload>");
         for Part { number, etag } in parts {
             write!(body, "<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>")
                 .expect("writing to a String cannot fail");
         }
+
         body.push_str("</CompleteMultipartUpload>");
         let call = Call::new(Method::POST, &upload.bucket, &upload.key)
             .query("uploadId", upload.id.clone())
             .payload(Payload::Bytes(Bytes::from(body)));
         let call = condition.apply(call);
-        // A completion may answer 200 and then report an error: only a document with an ETag is a success.
-        let completed = self.call_xml::<Completed>("CompleteMultipartUpload", call, ERROR_BYTES_MAX).await;
-        completed.map(|completed| Stored { etag: completed.etag })
+
+        // A completion may return status 200 and then report an error. Only a document with an ETag is a success.
+        let outcome = self.call_xml::<CompleteUploadResponse>("CompleteMultipartUpload", call, ERROR_BYTES_MAX).await;
+        outcome.map(|response| PutResponse { etag: response.etag })
     }
 
     /// Aborts the upload.

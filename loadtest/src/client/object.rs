@@ -1,13 +1,13 @@
-//! Objects: put, get, head, delete.
+//! S3 object operations of the load test's client: PUT, GET, HEAD and DELETE.
 
 use super::{
     body::Payload,
-    call::{Answer, Call},
-    outcome::{Lost, Outcome, Refusal},
+    call::{Call, CallResponse},
+    outcome::{Outcome, Rejection, ResponseError},
     session::Session,
 };
 use crate::{
-    limits::{ANSWER_BYTES_MAX, FILL_TRIES, POLL},
+    limits::{FILL_ATTEMPTS, POLL_INTERVAL, RESPONSE_BYTES_MAX},
     workload::{Content, content::Mismatch},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use std::ops::Range;
 
 /// Metadata header with the version of the content, so that a reader knows which bytes to expect.
-const VERSION: &str = "x-amz-meta-version";
+const VERSION_HEADER: &str = "x-amz-meta-version";
 
 /// The precondition of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,9 +40,9 @@ pub struct Put<'a> {
     pub condition: Condition,
 }
 
-/// The answer to a successful write.
+/// The response to a successful write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct PutResponse {
     pub etag: String,
 }
 
@@ -54,13 +54,13 @@ pub struct Download {
     pub version: Option<u64>,
     /// Length of the body in bytes.
     pub length: u64,
-    answer: Answer,
+    response: CallResponse,
 }
 
 impl<'a> Put<'a> {
     /// An unconditional PUT of `length` bytes, generated from the key and the version.
     pub fn generated(bucket: &'a str, key: &'a str, version: u64, length: u64) -> Self {
-        Self { bucket, key, version, content: Content::of(key, version, length), condition: Condition::Always }
+        Self { bucket, key, version, content: Content::new(key, version, length), condition: Condition::Always }
     }
 }
 
@@ -76,30 +76,36 @@ impl Condition {
 
 impl Session {
     /// Writes one object in one request.
-    pub fn put<'a>(&'a mut self, put: &'a Put<'_>) -> BoxFuture<'a, Outcome<Stored>> {
+    pub fn put<'a>(&'a mut self, put: &'a Put<'_>) -> BoxFuture<'a, Outcome<PutResponse>> {
         Box::pin(async move {
             let call = Call::new(Method::PUT, put.bucket, put.key)
-                .header(VERSION, put.version.to_string())
-                .payload(Payload::whole(put.content));
-            self.call(put.condition.apply(call)).await.and_then(async |answer| stored(&answer)).await
+                .header(VERSION_HEADER, put.version.to_string())
+                .payload(Payload::from_content(put.content));
+            self.call(put.condition.apply(call)).await.and_then(async |response| parse_put_response(&response)).await
         })
     }
 
-    /// Makes sure that an object exists before a run, without overwriting one. Retries while the service refuses for overload or the
-    /// outcome is unknown; `409` means that an earlier attempt is still running. A lost attempt that is executed later overwrites nothing,
-    /// but would restore an object that was deleted meanwhile.
-    pub async fn prepare(&mut self, bucket: &str, key: &str, version: u64, content: Content) -> Outcome<()> {
+    /// Writes an object unless it already exists, to prepare a run.
+    ///
+    /// Retries while the service is overloaded, the outcome is unknown, or an earlier attempt is still running (`409`).
+    /// The PUT uses `If-None-Match: *`, so an attempt that the server executes late cannot overwrite a newer version.
+    /// It could, however, recreate an object that was deleted in the meantime.
+    pub async fn ensure_object(&mut self, bucket: &str, key: &str, version: u64, content: Content) -> Outcome<()> {
         let put = Put { bucket, key, version, content, condition: Condition::Absent };
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
-            tries += 1;
+            attempts += 1;
             match self.put(&put).await {
-                Outcome::Ok(_) | Outcome::Refused(Refusal { status: 412, .. }) => return Outcome::Ok(()),
-                Outcome::Refused(refusal) if refusal.certain() && !refusal.is_slow_down() && refusal.status != 409 => {
-                    return Outcome::Refused(refusal);
+                Outcome::Ok(_) | Outcome::Rejected(Rejection { status: 412, .. }) => return Outcome::Ok(()),
+                Outcome::Rejected(rejection)
+                    if rejection.had_no_effect() && !rejection.is_slow_down() && rejection.status != 409 =>
+                {
+                    return Outcome::Rejected(rejection);
                 }
-                ended if tries > FILL_TRIES => return ended.map(drop),
-                Outcome::Refused(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => tokio::time::sleep(POLL).await,
+                outcome if attempts > FILL_ATTEMPTS => return outcome.map(drop),
+                Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => {
+                    tokio::time::sleep(POLL_INTERVAL).await
+                }
             }
         }
     }
@@ -107,7 +113,10 @@ impl Session {
     /// Starts reading an object.
     pub fn get<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<Download>> {
         Box::pin(async move {
-            self.call(Call::new(Method::GET, bucket, key)).await.and_then(async |answer| download(answer)).await
+            self.call(Call::new(Method::GET, bucket, key))
+                .await
+                .and_then(async |response| parse_download(response))
+                .await
         })
     }
 
@@ -120,13 +129,16 @@ impl Session {
     pub async fn get_range(&mut self, bucket: &str, key: &str, range: Range<u64>) -> Outcome<Download> {
         let bytes = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
         let call = Call::new(Method::GET, bucket, key).header("range", bytes);
-        self.call(call).await.and_then(async |answer| download(answer)).await
+        self.call(call).await.and_then(async |response| parse_download(response)).await
     }
 
     /// Reads an object's headers.
     pub fn head<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<Download>> {
         Box::pin(async move {
-            self.call(Call::new(Method::HEAD, bucket, key)).await.and_then(async |answer| download(answer)).await
+            self.call(Call::new(Method::HEAD, bucket, key))
+                .await
+                .and_then(async |response| parse_download(response))
+                .await
         })
     }
 
@@ -144,51 +156,54 @@ impl Session {
             .query("delete", "")
             .header("x-amz-checksum-sha256", STANDARD.encode(Sha256::digest(&body)))
             .payload(Payload::Bytes(body.into()));
-        let body = self.call(call).await.and_then(async |answer| answer.read(ANSWER_BYTES_MAX).await).await;
+
+        let body = self.call(call).await.and_then(async |response| response.read(RESPONSE_BYTES_MAX).await).await;
         // With `Quiet`, only failures are listed.
         body.map(|body| String::from_utf8_lossy(&body).matches("<Error>").count())
     }
 }
 
 impl Download {
-    /// Reads the body to its end and compares it with `expected` from `offset` on. Returns the number of bytes or the first mismatch.
+    /// Reads the body to its end and compares it with `expected` from `offset` on. Returns the number of bytes or the
+    /// first mismatch.
     pub fn verify(mut self, expected: Content, offset: u64) -> BoxFuture<'static, Outcome<Result<u64, Mismatch>>> {
         Box::pin(async move {
-            // A truncated object has a Content-Length that matches its body.
-            let length = if self.answer.header("content-range").is_some() { self.length } else { expected.len() };
-            let mut received = 0;
+            // Except for range reads, compare with the expected length. Content-Length would not reveal a truncated
+            // object, because it matches the truncated body.
+            let length = if self.response.header("content-range").is_some() { self.length } else { expected.len() };
+            let mut received_bytes = 0;
             loop {
-                match self.answer.next().await {
-                    Outcome::Ok(Some(piece)) => {
-                        if let Err(mismatch) = expected.check(offset + received, &piece) {
+                match self.response.next().await {
+                    Outcome::Ok(Some(data)) => {
+                        if let Err(mismatch) = expected.check(offset + received_bytes, &data) {
                             return Outcome::Ok(Err(mismatch));
                         }
-                        received += piece.len() as u64;
+                        received_bytes += data.len() as u64;
                     }
-                    Outcome::Ok(None) if received == length => return Outcome::Ok(Ok(received)),
+                    Outcome::Ok(None) if received_bytes == length => return Outcome::Ok(Ok(received_bytes)),
                     Outcome::Ok(None) => {
-                        return Outcome::Ok(Err(Mismatch::Length { expected: length, received }));
+                        return Outcome::Ok(Err(Mismatch::Length { expected: length, received: received_bytes }));
                     }
-                    Outcome::Refused(refusal) => return Outcome::Refused(refusal),
-                    Outcome::Unsent(why) => return Outcome::Unsent(why),
-                    Outcome::Unknown(lost) => return Outcome::Unknown(lost),
+                    Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
+                    Outcome::Unsent(reason) => return Outcome::Unsent(reason),
+                    Outcome::Unknown(error) => return Outcome::Unknown(error),
                 }
             }
         })
     }
 }
 
-pub(super) fn stored(answer: &Answer) -> Outcome<Stored> {
-    match answer.header("etag") {
-        Some(etag) => Outcome::Ok(Stored { etag: etag.to_owned() }),
-        None => Outcome::Unknown(Lost::Malformed("a write was answered without an ETag".into())),
+pub(super) fn parse_put_response(response: &CallResponse) -> Outcome<PutResponse> {
+    match response.header("etag") {
+        Some(etag) => Outcome::Ok(PutResponse { etag: etag.to_owned() }),
+        None => Outcome::Unknown(ResponseError::Malformed("a write was answered without an ETag".into())),
     }
 }
 
-fn download(answer: Answer) -> Outcome<Download> {
-    let number = |name| answer.header(name).and_then(|text| text.parse().ok());
-    let (Some(etag), Some(length)) = (answer.header("etag"), number("content-length")) else {
-        return Outcome::Unknown(Lost::Malformed("a read was answered without ETag or Content-Length".into()));
+fn parse_download(response: CallResponse) -> Outcome<Download> {
+    let numeric_header = |name| response.header(name).and_then(|text| text.parse().ok());
+    let (Some(etag), Some(length)) = (response.header("etag"), numeric_header("content-length")) else {
+        return Outcome::Unknown(ResponseError::Malformed("a read was answered without ETag or Content-Length".into()));
     };
-    Outcome::Ok(Download { etag: etag.to_owned(), version: number(VERSION), length, answer })
+    Outcome::Ok(Download { etag: etag.to_owned(), version: numeric_header(VERSION_HEADER), length, response })
 }

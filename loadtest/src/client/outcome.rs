@@ -1,34 +1,34 @@
 //! The outcome of a request, as far as the client can know it.
 
-/// How a request ended. [`Outcome::Ok`] means that it took effect. [`Outcome::Unsent`] and a refusal that is [`Refusal::certain`] mean that
-/// it did not and never will. In all other cases it may have.
+/// The result of a request. [`Outcome::Ok`] means that it took effect. [`Outcome::Unsent`] and a rejection for which
+/// [`Rejection::had_no_effect`] holds mean that it did not and never will. In all other cases it may have taken effect.
 #[derive(Debug)]
 pub enum Outcome<T> {
     Ok(T),
-    /// The server answered with an error.
-    Refused(Refusal),
+    /// The server responded with an error.
+    Rejected(Rejection),
     /// No connection could be made, so nothing was sent.
     Unsent(String),
-    /// The answer never came: the request may have been executed, or may be executed later.
-    Unknown(Lost),
+    /// No valid response arrived. The request may have been executed, or may be executed later.
+    Unknown(ResponseError),
 }
 
-/// An error answer.
+/// An error response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     pub status: u16,
-    /// S3's error code; empty when the answer had no body (HEAD).
+    /// S3's error code. It is empty if the response had no body (HEAD).
     pub code: String,
     pub message: String,
     /// Seconds after which the client should retry (`Retry-After`).
     pub retry_after: Option<u64>,
-    /// Bulkhead's header that says that the request was not executed and never will be.
+    /// Whether Bulkhead's response header guarantees that the request was not executed and never will be.
     pub not_executed: bool,
 }
 
 /// Why an outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Lost {
+pub enum ResponseError {
     #[error("no answer within the time limit")]
     TimedOut,
     #[error("the connection was lost: {0}")]
@@ -37,21 +37,22 @@ pub enum Lost {
     Malformed(String),
 }
 
-impl Refusal {
-    /// Whether the request certainly had no effect: the error is the client's fault, or the server says that it did not execute it.
-    pub fn certain(&self) -> bool {
+impl Rejection {
+    /// Whether the request certainly had no effect: the error is the client's fault, or the server reports that it did
+    /// not execute the request.
+    pub fn had_no_effect(&self) -> bool {
         self.status < 500 || self.not_executed
     }
 
-    /// Whether the service refused because of overload. This does not say whether the request was executed. An answer to HEAD has no body
-    /// with an error code, so there a `503` with `Retry-After` counts.
+    /// Whether the service rejected the request because of overload. This does not indicate whether the request was
+    /// executed. A response to HEAD has no body with an error code, so a `503` with `Retry-After` counts too.
     pub fn is_slow_down(&self) -> bool {
-        let unnamed = self.code.is_empty() && self.retry_after.is_some();
-        self.status == 503 && (self.code == "SlowDown" || unnamed)
+        let is_bodyless_slow_down = self.code.is_empty() && self.retry_after.is_some();
+        self.status == 503 && (self.code == "SlowDown" || is_bodyless_slow_down)
     }
 }
 
-impl std::fmt::Display for Refusal {
+impl std::fmt::Display for Rejection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {} {}", self.status, self.code, self.message)
     }
@@ -62,32 +63,32 @@ impl<T> Outcome<T> {
     pub fn failure(&self) -> Option<String> {
         match self {
             Self::Ok(_) => None,
-            Self::Refused(refusal) => Some(format!("{} {}", refusal.status, refusal.code)),
+            Self::Rejected(rejection) => Some(format!("{} {}", rejection.status, rejection.code)),
             Self::Unsent(_) => Some("no connection".to_owned()),
-            Self::Unknown(lost) => Some(lost.to_string()),
+            Self::Unknown(error) => Some(error.to_string()),
         }
     }
 
-    /// The value of a success.
+    /// Returns the value of a success.
     ///
     /// # Errors
-    /// A short description of the failure, suitable for counting equal failures.
+    /// Returns a short description of the failure, suitable for counting equal failures.
     pub fn into_result(self) -> Result<T, String> {
         match self {
             Self::Ok(value) => Ok(value),
-            Self::Refused(refusal) => Err(format!("{} {}", refusal.status, refusal.code)),
-            Self::Unsent(why) => Err(why),
-            Self::Unknown(lost) => Err(lost.to_string()),
+            Self::Rejected(rejection) => Err(format!("{} {}", rejection.status, rejection.code)),
+            Self::Unsent(reason) => Err(reason),
+            Self::Unknown(error) => Err(error.to_string()),
         }
     }
 
     /// Changes the value of a success.
-    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
+    pub fn map<U>(self, transform: impl FnOnce(T) -> U) -> Outcome<U> {
         match self {
-            Self::Ok(value) => Outcome::Ok(change(value)),
-            Self::Refused(refusal) => Outcome::Refused(refusal),
-            Self::Unsent(why) => Outcome::Unsent(why),
-            Self::Unknown(lost) => Outcome::Unknown(lost),
+            Self::Ok(value) => Outcome::Ok(transform(value)),
+            Self::Rejected(rejection) => Outcome::Rejected(rejection),
+            Self::Unsent(reason) => Outcome::Unsent(reason),
+            Self::Unknown(error) => Outcome::Unknown(error),
         }
     }
 
@@ -95,22 +96,22 @@ impl<T> Outcome<T> {
     pub async fn and_then<U>(self, next: impl AsyncFnOnce(T) -> Outcome<U>) -> Outcome<U> {
         match self {
             Self::Ok(value) => next(value).await,
-            Self::Refused(refusal) => Outcome::Refused(refusal),
-            Self::Unsent(why) => Outcome::Unsent(why),
-            Self::Unknown(lost) => Outcome::Unknown(lost),
+            Self::Rejected(rejection) => Outcome::Rejected(rejection),
+            Self::Unsent(reason) => Outcome::Unsent(reason),
+            Self::Unknown(error) => Outcome::Unknown(error),
         }
     }
 
-    /// The value of a success; any other outcome is an error.
+    /// Returns the value of a success, and treats any other outcome as an error.
     ///
     /// # Errors
-    /// Names the request (`what`) and its outcome.
-    pub fn required(self, what: &str) -> anyhow::Result<T> {
+    /// The error includes `operation` and its outcome.
+    pub fn required(self, operation: &str) -> anyhow::Result<T> {
         match self {
             Self::Ok(value) => Ok(value),
-            Self::Refused(refusal) => anyhow::bail!("{what}: refused with {refusal}"),
-            Self::Unsent(why) => anyhow::bail!("{what}: {why}"),
-            Self::Unknown(lost) => anyhow::bail!("{what}: {lost}"),
+            Self::Rejected(rejection) => anyhow::bail!("{operation}: refused with {rejection}"),
+            Self::Unsent(reason) => anyhow::bail!("{operation}: {reason}"),
+            Self::Unknown(error) => anyhow::bail!("{operation}: {error}"),
         }
     }
 }

@@ -3,10 +3,10 @@
 use super::{
     body::Payload,
     call::Call,
-    outcome::{Lost, Outcome},
+    outcome::{Outcome, ResponseError},
     session::Session,
 };
-use crate::limits::{ANSWER_BYTES_MAX, MESSAGE_BATCH};
+use crate::limits::{MESSAGE_BATCH, RESPONSE_BYTES_MAX};
 use futures::future::BoxFuture;
 use http::Method;
 use serde::{
@@ -25,26 +25,26 @@ pub struct Message {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Created {
+struct CreateQueueResponse {
     queue_url: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Described {
+struct QueueAttributesResponse {
     attributes: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Received {
+struct ReceiveResponse {
     #[serde(default)]
     messages: Vec<Message>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Batch {
+struct BatchResponse {
     #[serde(default)]
     successful: Vec<IgnoredAny>,
 }
@@ -52,12 +52,14 @@ struct Batch {
 impl Session {
     /// Creates a queue and returns its URL.
     pub async fn create_queue(&mut self, name: &str) -> Outcome<String> {
-        self.sqs::<Created>("CreateQueue", [("QueueName", name.into())]).await.map(|created| created.queue_url)
+        self.call_sqs::<CreateQueueResponse>("CreateQueue", [("QueueName", name.into())])
+            .await
+            .map(|response| response.queue_url)
     }
 
     pub async fn queue_attributes(&mut self, queue: &str) -> Outcome<BTreeMap<String, String>> {
         let fields = [("QueueUrl", queue.into()), ("AttributeNames", vec!["All"].into())];
-        self.sqs::<Described>("GetQueueAttributes", fields).await.map(|described| described.attributes)
+        self.call_sqs::<QueueAttributesResponse>("GetQueueAttributes", fields).await.map(|response| response.attributes)
     }
 
     /// Allows the account's buckets to send to the queue, whose ARN is `arn`.
@@ -65,11 +67,11 @@ impl Session {
         let allow = r#""Effect":"Allow","Principal":{"Service":"s3.amazonaws.com"},"Action":"sqs:SendMessage""#;
         let policy = format!(r#"{{"Version":"2012-10-17","Statement":[{{{allow},"Resource":"{arn}"}}]}}"#);
         let fields = [("QueueUrl", queue.into()), ("Attributes", Value::from_iter([("Policy", policy)]))];
-        self.call(request("SetQueueAttributes", fields)).await.map(drop)
+        self.call(sqs_request("SetQueueAttributes", fields)).await.map(drop)
     }
 
-    /// Makes a bucket report new objects. Each route is a key prefix and the ARN of a queue.
-    pub async fn notify(&mut self, bucket: &str, routes: &[(&str, String)]) -> Outcome<()> {
+    /// Configures a bucket to send notifications about new objects. Each route is a key prefix and the ARN of a queue.
+    pub async fn configure_notifications(&mut self, bucket: &str, routes: &[(&str, String)]) -> Outcome<()> {
         let rules = routes.iter().map(|(prefix, arn)| {
             let filter = format!("<S3Key><FilterRule><Name>prefix</Name><Value>{prefix}</Value></FilterRule></S3Key>");
             let rule = format!("<Queue>{arn}</Queue><Event>s3:ObjectCreated:*</Event><Filter>{filter}</Filter>");
@@ -82,7 +84,7 @@ impl Session {
 
     /// Sends a full batch of messages with the same body. Returns how many were accepted.
     pub async fn send_messages(&mut self, queue: &str, body: &str) -> Outcome<usize> {
-        self.batch("SendMessageBatch", queue, "MessageBody", vec![body; MESSAGE_BATCH]).await
+        self.send_batch("SendMessageBatch", queue, "MessageBody", vec![body; MESSAGE_BATCH]).await
     }
 
     /// Waits up to `wait_seconds` for a batch of messages, and hides them for `visibility_seconds`.
@@ -98,16 +100,19 @@ impl Session {
             ("WaitTimeSeconds", wait_seconds.into()),
             ("VisibilityTimeout", visibility_seconds.into()),
         ];
-        Box::pin(async move { self.sqs::<Received>("ReceiveMessage", fields).await.map(|received| received.messages) })
+
+        Box::pin(async move {
+            self.call_sqs::<ReceiveResponse>("ReceiveMessage", fields).await.map(|response| response.messages)
+        })
     }
 
     /// Deletes a batch of messages, which must not be empty. Returns how many were deleted.
     pub async fn delete_messages(&mut self, queue: &str, messages: &[Message]) -> Outcome<usize> {
         let handles = messages.iter().map(|message| message.receipt_handle.as_str()).collect();
-        self.batch("DeleteMessageBatch", queue, "ReceiptHandle", handles).await
+        self.send_batch("DeleteMessageBatch", queue, "ReceiptHandle", handles).await
     }
 
-    fn batch(
+    fn send_batch(
         &mut self,
         action: &'static str,
         queue: &str,
@@ -117,25 +122,27 @@ impl Session {
         let entries = values.into_iter().enumerate();
         let entries = entries.map(|(id, value)| Value::from_iter([("Id", id.to_string()), (field, value.to_owned())]));
         let fields = [("QueueUrl", queue.into()), ("Entries", entries.collect())];
-        Box::pin(async move { self.sqs::<Batch>(action, fields).await.map(|batch| batch.successful.len()) })
+        Box::pin(
+            async move { self.call_sqs::<BatchResponse>(action, fields).await.map(|batch| batch.successful.len()) },
+        )
     }
 
-    async fn sqs<T: DeserializeOwned>(
+    async fn call_sqs<T: DeserializeOwned>(
         &mut self,
         action: &str,
         fields: impl IntoIterator<Item = (&'static str, Value)>,
     ) -> Outcome<T> {
-        let answer = self.call(request(action, fields)).await;
-        let body = answer.and_then(async |answer| answer.read(ANSWER_BYTES_MAX).await).await;
+        let response = self.call(sqs_request(action, fields)).await;
+        let body = response.and_then(async |response| response.read(RESPONSE_BYTES_MAX).await).await;
         body.and_then(async |body| match serde_json::from_slice(&body) {
             Ok(document) => Outcome::Ok(document),
-            Err(error) => Outcome::Unknown(Lost::Malformed(format!("{action}: {error}"))),
+            Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("{action}: {error}"))),
         })
         .await
     }
 }
 
-fn request(action: &str, fields: impl IntoIterator<Item = (&'static str, Value)>) -> Call<'static> {
+fn sqs_request(action: &str, fields: impl IntoIterator<Item = (&'static str, Value)>) -> Call<'static> {
     Call { service: "sqs", ..Call::new(Method::POST, "", "") }
         .header("content-type", "application/x-amz-json-1.0")
         .header("x-amz-target", format!("AmazonSQS.{action}"))

@@ -2,11 +2,11 @@
 
 use super::{
     body::Payload,
-    call::{Answer, Call},
-    connection::{Connection, Sent},
-    outcome::{Lost, Outcome, Refusal},
-    road::{Elsewhere, Road},
-    sign::{self, PayloadHash, SigningKey},
+    call::{Call, CallResponse},
+    connection::{Connection, SendResult},
+    outcome::{Outcome, Rejection, ResponseError},
+    sign::{self, PayloadHash, SigningCache},
+    transport::{CustomNetwork, Transport},
 };
 use crate::{
     limits::{ERROR_BYTES_MAX, REQUEST_TIMEOUT},
@@ -43,14 +43,16 @@ impl std::fmt::Debug for Credentials {
 #[derive(Debug, Clone)]
 pub struct Target {
     address: SocketAddr,
-    /// Further addresses, such as the other nodes of a cell. A session stays with one address until it cannot connect to it.
-    others: Arc<[SocketAddr]>,
+    /// Further addresses, such as the other nodes of a cell. A session stays with one address until it cannot connect
+    /// to it.
+    other_addresses: Arc<[SocketAddr]>,
     /// The `Host` header.
     host: String,
     credentials: Credentials,
     /// The source address of connections; `None` lets the kernel choose.
     source: Option<IpAddr>,
-    /// For nodes that use mutual TLS towards routers.
+    /// The TLS client for nodes that require mutual TLS from routers. The load test needs it to connect to them
+    /// directly.
     tls: Option<Tls>,
 }
 
@@ -64,55 +66,64 @@ pub enum TargetError {
 }
 
 impl Target {
-    /// A target for an endpoint such as `http://127.0.0.1:9000`.
+    /// Creates a target for an endpoint such as `http://127.0.0.1:9000`.
     ///
     /// # Errors
-    /// When the endpoint has another form or its host does not resolve.
+    /// Fails if the endpoint is malformed or its host does not resolve.
     pub fn new(endpoint: &str, credentials: Credentials) -> Result<Self, TargetError> {
         let malformed = || TargetError::Endpoint(endpoint.to_owned());
         let host = endpoint.strip_prefix("http://").ok_or_else(malformed)?.trim_end_matches('/');
         let authority = if host.contains(':') { host.to_owned() } else { format!("{host}:80") };
         let address = authority.to_socket_addrs()?.next().ok_or_else(malformed)?;
-        Ok(Self { address, others: Arc::default(), host: host.to_owned(), credentials, source: None, tls: None })
+        Ok(Self {
+            address,
+            other_addresses: Arc::default(),
+            host: host.to_owned(),
+            credentials,
+            source: None,
+            tls: None,
+        })
     }
 
     /// The same account at another address.
-    pub fn at(&self, address: SocketAddr) -> Self {
-        let others = Arc::default();
+    pub fn with_address(&self, address: SocketAddr) -> Self {
+        let other_addresses = Arc::default();
         let host = address.to_string();
-        Self { address, others, host, ..self.clone() }
+        Self { address, other_addresses, host, ..self.clone() }
     }
 
-    /// The same target over TLS, if given: for nodes that use mutual TLS towards routers.
-    pub fn over(self, tls: Option<Tls>) -> Self {
+    /// Returns the same target over TLS, if `tls` is given. It is needed to connect directly to nodes that require
+    /// mutual TLS from routers.
+    pub fn with_tls(self, tls: Option<Tls>) -> Self {
         Self { tls, ..self }
     }
 
     /// The same address with another account.
-    pub fn signed_by(&self, credentials: Credentials) -> Self {
+    pub fn with_credentials(&self, credentials: Credentials) -> Self {
         Self { credentials, ..self.clone() }
     }
 
     /// The same target with connections from `source`, an address of this machine.
-    pub fn from_source(&self, source: IpAddr) -> Self {
+    pub fn with_source(&self, source: IpAddr) -> Self {
         Self { source: Some(source), ..self.clone() }
     }
 
-    /// The nodes of a cell, without a router. Sessions are spread over them.
+    /// Creates a target for the nodes of a cell, bypassing the routers. Sessions are spread over the nodes.
     ///
     /// # Errors
-    /// When `nodes` is empty.
-    pub fn of_nodes(nodes: &[SocketAddr], credentials: Credentials) -> Result<Self, TargetError> {
-        let (address, others) = nodes.split_first().ok_or_else(|| TargetError::Endpoint("no node".into()))?;
-        let (address, host) = (*address, address.to_string());
-        Ok(Self { address, others: others.into(), host, credentials, source: None, tls: None })
+    /// Fails if `nodes` is empty.
+    pub fn for_nodes(nodes: &[SocketAddr], credentials: Credentials) -> Result<Self, TargetError> {
+        let (address, other_addresses) = nodes.split_first().ok_or_else(|| TargetError::Endpoint("no node".into()))?;
+        let host = address.to_string();
+        let address = *address;
+        Ok(Self { address, other_addresses: other_addresses.into(), host, credentials, source: None, tls: None })
     }
 
-    /// The address for this `turn`, round-robin.
-    fn nth(&self, turn: usize) -> SocketAddr {
-        match turn % (self.others.len() + 1) {
+    /// Returns the address at `address_index`, wrapping around.
+    fn address_at(&self, address_index: usize) -> SocketAddr {
+        match address_index % (self.other_addresses.len() + 1) {
             0 => self.address,
-            other => self.others[other - 1],
+            other => self.other_addresses[other - 1],
         }
     }
 
@@ -121,7 +132,7 @@ impl Target {
         &self.credentials
     }
 
-    /// The address of its connections.
+    /// Returns the address to which connections are opened.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -135,17 +146,17 @@ impl Target {
 /// A client session. Opens its connection when first needed, and again after a loss.
 pub struct Session {
     target: Arc<Target>,
-    road: Road,
+    transport: Transport,
     connection: Option<Connection>,
-    signing: SigningKey,
-    hash: PayloadHash,
+    signing_cache: SigningCache,
+    payload_hash: PayloadHash,
     timeout: Duration,
     /// Index of the target's address in use.
-    turn: usize,
+    address_index: usize,
 }
 
 /// Number of sessions so far, for spreading them over the addresses of their targets.
-static SESSIONS: AtomicUsize = AtomicUsize::new(0);
+static SESSION_COUNT: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -158,77 +169,89 @@ struct ErrorDocument {
 }
 
 impl Session {
-    /// A session that signs bodies according to `hash`, with a time-out of [`REQUEST_TIMEOUT`].
-    pub fn new(target: Arc<Target>, hash: PayloadHash) -> Self {
-        let road = Road::Network;
-        let signing = SigningKey::default();
-        let turn = SESSIONS.fetch_add(1, Ordering::Relaxed);
-        Self { target, road, connection: None, signing, hash, timeout: REQUEST_TIMEOUT, turn }
+    /// Creates a session that signs bodies according to `payload_hash`, with a timeout of [`REQUEST_TIMEOUT`].
+    pub fn new(target: Arc<Target>, payload_hash: PayloadHash) -> Self {
+        let transport = Transport::Network;
+        let signing_cache = SigningCache::default();
+        let address_index = SESSION_COUNT.fetch_add(1, Ordering::Relaxed);
+        Self {
+            target,
+            transport,
+            connection: None,
+            signing_cache,
+            payload_hash,
+            timeout: REQUEST_TIMEOUT,
+            address_index,
+        }
     }
 
-    /// Uses connections and time from `elsewhere` instead of the real network and clock.
-    pub fn over(mut self, elsewhere: Arc<dyn Elsewhere>) -> Self {
-        self.road = Road::Elsewhere(elsewhere);
+    /// Uses connections and time from `network` instead of the real network and clock.
+    pub fn with_network(mut self, network: Arc<dyn CustomNetwork>) -> Self {
+        self.transport = Transport::CustomNetwork(network);
         self
     }
 
-    /// Waits at most `timeout` for an answer, and for each piece of its body.
+    /// Waits at most `timeout` for a response, and for each part of its body.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// The target of its requests.
+    /// Returns the target of the session's requests.
     pub fn target(&self) -> &Arc<Target> {
         &self.target
     }
 
-    /// The raw head of a signed request, including the blank line, for misbehaving clients. `announced` is the Content-Length, if any.
-    pub fn head_text(&mut self, call: Call<'_>, announced: Option<u64>) -> String {
-        let request = self.request(call);
+    /// Returns the request line and headers of a signed request, including the final blank line. Tests of misbehaving
+    /// clients write this text to a socket themselves. `declared_len` is the Content-Length, if any.
+    pub fn head_text(&mut self, call: Call<'_>, declared_len: Option<u64>) -> String {
+        let request = self.build_request(call);
         let mut text = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri());
         for (name, value) in request.headers().iter().filter(|(name, _)| *name != "content-length") {
             text.push_str(&format!("{name}: {}\r\n", String::from_utf8_lossy(value.as_bytes())));
         }
-        if let Some(bytes) = announced {
+        if let Some(bytes) = declared_len {
             text.push_str(&format!("content-length: {bytes}\r\n"));
         }
+
         text.push_str("\r\n");
         text
     }
 
     /// Sends one request. A status from 200 to 299 is a success; its body is still to be read.
-    pub fn call<'a>(&'a mut self, call: Call<'a>) -> BoxFuture<'a, Outcome<Answer>> {
+    pub fn call<'a>(&'a mut self, call: Call<'a>) -> BoxFuture<'a, Outcome<CallResponse>> {
         Box::pin(async move {
-            let request = self.request(call);
-            // Taken out, and put back only after a successful exchange: the rest of an earlier exchange must never be read as the next answer.
+            let request = self.build_request(call);
+            // The connection is taken out and put back only after a successful exchange, so that the rest of an earlier
+            // exchange is never read as the next response.
             let connection = self.connection.take();
-            let answer = match tokio::time::timeout(self.timeout, self.exchange(connection, request)).await {
-                Err(_) => return Outcome::Unknown(Lost::TimedOut),
-                Ok(Outcome::Ok((connection, answer))) => {
+            let response = match tokio::time::timeout(self.timeout, self.exchange(connection, request)).await {
+                Err(_) => return Outcome::Unknown(ResponseError::TimedOut),
+                Ok(Outcome::Ok((connection, response))) => {
                     self.connection = Some(connection);
-                    Answer::new(answer, self.timeout)
+                    CallResponse::new(response, self.timeout)
                 }
-                Ok(Outcome::Refused(refusal)) => return Outcome::Refused(refusal),
-                Ok(Outcome::Unsent(why)) => return Outcome::Unsent(why),
-                Ok(Outcome::Unknown(lost)) => return Outcome::Unknown(lost),
+                Ok(Outcome::Rejected(rejection)) => return Outcome::Rejected(rejection),
+                Ok(Outcome::Unsent(reason)) => return Outcome::Unsent(reason),
+                Ok(Outcome::Unknown(error)) => return Outcome::Unknown(error),
             };
-            if answer.status.is_success() { Outcome::Ok(answer) } else { refusal(answer).await }
+
+            if response.status.is_success() { Outcome::Ok(response) } else { parse_rejection(response).await }
         })
     }
 
     /// Sends one request and parses the XML response, which may have up to `limit` bytes.
     pub async fn call_xml<T: DeserializeOwned>(&mut self, name: &str, call: Call<'_>, limit: usize) -> Outcome<T> {
-        let body = self.call(call).await.and_then(async |answer| answer.read(limit).await).await;
+        let body = self.call(call).await.and_then(async |response| response.read(limit).await).await;
         body.and_then(async |body| match quick_xml::de::from_str(&String::from_utf8_lossy(&body)) {
             Ok(document) => Outcome::Ok(document),
-            Err(error) => Outcome::Unknown(Lost::Malformed(format!("{name}: {error}"))),
+            Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("{name}: {error}"))),
         })
         .await
     }
 
-    /// Sends a request. If the server closed the connection while it was idle, nothing was written, so the request is sent once more on a
-    /// new connection.
+    /// Sends a request. If the server closed the connection while it was idle, nothing was written, so the request is
+    /// sent once more on a new connection.
     async fn exchange(
         &mut self,
         connection: Option<Connection>,
@@ -237,49 +260,54 @@ impl Session {
         let mut request = request;
         if let Some(mut connection) = connection {
             match connection.send(request).await {
-                Sent::Answered(answer) => return Outcome::Ok((connection, answer)),
-                Sent::Lost(lost) => return Outcome::Unknown(lost),
-                Sent::NotWritten(unsent) => request = unsent,
+                SendResult::Responded(response) => return Outcome::Ok((connection, response)),
+                SendResult::Lost(error) => return Outcome::Unknown(error),
+                SendResult::NotWritten(unsent) => request = unsent,
             }
         }
+
         self.connect()
             .await
             .and_then(async |mut connection| match connection.send(request).await {
-                Sent::Answered(answer) => Outcome::Ok((connection, answer)),
-                Sent::Lost(lost) => Outcome::Unknown(lost),
-                Sent::NotWritten(_) => Outcome::Unsent("a new connection was closed at once".to_owned()),
+                SendResult::Responded(response) => Outcome::Ok((connection, response)),
+                SendResult::Lost(error) => Outcome::Unknown(error),
+                SendResult::NotWritten(_) => Outcome::Unsent("a new connection was closed at once".to_owned()),
             })
             .await
     }
 
-    /// Connects, trying the next address if one does not answer. Nothing was sent yet.
+    /// Connects, trying the next address if one does not respond. This is safe because nothing has been sent yet.
     async fn connect(&mut self) -> Outcome<Connection> {
         let target = &self.target;
-        for _ in 0..target.others.len() {
-            match self.road.open(target.nth(self.turn), target.source, target.tls.as_ref()).await {
-                Outcome::Unsent(_) => self.turn += 1,
+        for _ in 0..target.other_addresses.len() {
+            match self.transport.open(target.address_at(self.address_index), target.source, target.tls.as_ref()).await {
+                Outcome::Unsent(_) => self.address_index += 1,
                 other => return other,
             }
         }
-        self.road.open(target.nth(self.turn), target.source, target.tls.as_ref()).await
+        self.transport.open(target.address_at(self.address_index), target.source, target.tls.as_ref()).await
     }
 
-    fn request(&mut self, call: Call<'_>) -> Request<Payload> {
+    fn build_request(&mut self, call: Call<'_>) -> Request<Payload> {
         let target = &self.target;
-        let now = self.road.wall();
-        let signed = sign::sign(&call, &target.host, &target.credentials, self.hash, now, &mut self.signing);
+        let now = self.transport.wall_time();
+        let signature_headers =
+            sign::sign(&call, &target.host, &target.credentials, self.payload_hash, now, &mut self.signing_cache);
         let query = call.query_string();
         let uri = if query.is_empty() { call.path() } else { format!("{}?{query}", call.path()) };
+
         let mut request = Request::builder()
             .method(&call.method)
             .uri(uri)
             .header("host", &target.host)
-            .header("x-amz-date", signed.date)
-            .header("x-amz-content-sha256", signed.content_sha256)
-            .header("authorization", signed.authorization);
+            .header("x-amz-date", signature_headers.date)
+            .header("x-amz-content-sha256", signature_headers.content_sha256)
+            .header("authorization", signature_headers.authorization);
+
         if call.payload.is_empty() && matches!(call.method, Method::PUT | Method::POST) {
             request = request.header("content-length", "0");
         }
+
         for (name, value) in &call.headers {
             let value = HeaderValue::from_str(value).expect("header values are made of printable ASCII by this crate");
             request = request.header(HeaderName::from_static(name), value);
@@ -288,16 +316,17 @@ impl Session {
     }
 }
 
-async fn refusal(answer: Answer) -> Outcome<Answer> {
-    let status = answer.status;
-    let retry_after = answer.header("retry-after").and_then(|seconds| seconds.parse().ok());
-    let not_executed = answer.header(headers::NOT_EXECUTED).is_some();
+async fn parse_rejection(response: CallResponse) -> Outcome<CallResponse> {
+    let status = response.status;
+    let retry_after = response.header("retry-after").and_then(|seconds| seconds.parse().ok());
+    let not_executed = response.header(headers::NOT_EXECUTED).is_some();
     if status == StatusCode::NOT_MODIFIED {
         let code = "NotModified".into();
         let message = String::new();
-        return Outcome::Refused(Refusal { status: 304, code, message, retry_after: None, not_executed: true });
+        return Outcome::Rejected(Rejection { status: 304, code, message, retry_after: None, not_executed: true });
     }
-    answer
+
+    response
         .read(ERROR_BYTES_MAX)
         .await
         .and_then(async |body| {
@@ -305,7 +334,7 @@ async fn refusal(answer: Answer) -> Outcome<Answer> {
             let document: ErrorDocument =
                 serde_json::from_str(&text).or_else(|_| quick_xml::de::from_str(&text)).unwrap_or_default();
             let ErrorDocument { code, message } = document;
-            Outcome::Refused(Refusal { status: status.as_u16(), code, message, retry_after, not_executed })
+            Outcome::Rejected(Rejection { status: status.as_u16(), code, message, retry_after, not_executed })
         })
         .await
 }

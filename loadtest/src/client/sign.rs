@@ -15,23 +15,23 @@ pub enum PayloadHash {
 }
 
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
-const DATE: &[time::format_description::FormatItem<'_>] =
+const DATE_FORMAT: &[time::format_description::FormatItem<'_>] =
     time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
 
-/// Cached parts of signatures: the key of the day and the date of the second.
+/// Cached parts of signatures: the signing key for the current day, and the formatted date for the current second.
 #[derive(Default)]
-pub struct SigningKey {
-    /// The day, region and service that `keyed` belongs to.
+pub struct SigningCache {
+    /// The day, region and service that `keyed_hmac` belongs to.
     scope: String,
-    /// The HMAC state after the day's key; signatures use a clone.
-    keyed: Option<Hmac<Sha256>>,
+    /// An HMAC initialized with the day's key. Each signature uses a clone.
+    keyed_hmac: Option<Hmac<Sha256>>,
     /// The second since 1970 that `date` belongs to.
     second: i64,
     date: String,
 }
 
 /// The headers that a signature adds to a request.
-pub struct Signed {
+pub struct SignatureHeaders {
     pub date: String,
     pub content_sha256: String,
     pub authorization: String,
@@ -44,53 +44,58 @@ pub fn sign(
     credentials: &Credentials,
     hash: PayloadHash,
     now: time::OffsetDateTime,
-    cached: &mut SigningKey,
-) -> Signed {
-    if cached.date.is_empty() || cached.second != now.unix_timestamp() {
-        cached.date = now.format(DATE).expect("the format has only components every date has");
-        cached.second = now.unix_timestamp();
+    cache: &mut SigningCache,
+) -> SignatureHeaders {
+    if cache.date.is_empty() || cache.second != now.unix_timestamp() {
+        cache.date = now.format(DATE_FORMAT).expect("the format has only components every date has");
+        cache.second = now.unix_timestamp();
     }
-    let date = cached.date.clone();
+
+    let date = cache.date.clone();
     let day = &date[..8];
     let content_sha256 = match hash {
         PayloadHash::Unsigned => UNSIGNED.to_owned(),
         PayloadHash::Signed => hash_body(call),
     };
-    let (canonical, names) = canonical_request(call, host, &date, &content_sha256);
+
+    let (canonical, signed_header_names) = canonical_request(call, host, &date, &content_sha256);
     let scope = format!("{day}/{}/{}/aws4_request", credentials.region, call.service);
     let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
-    if cached.scope != scope {
-        cached.keyed = Some(keyed(&derive_key(credentials, day, call.service)));
-        cached.scope.clone_from(&scope);
+    if cache.scope != scope {
+        cache.keyed_hmac = Some(keyed_hmac(&derive_key(credentials, day, call.service)));
+        cache.scope.clone_from(&scope);
     }
-    let mut mac = cached.keyed.clone().expect("it is made with the day");
+
+    let mut mac = cache.keyed_hmac.clone().expect("the HMAC is cached for the current scope");
     mac.update(to_sign.as_bytes());
     let signature = hex::encode(mac.finalize().into_bytes());
     let authorization = format!(
-        "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={signature}",
+        "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={signed_header_names}, Signature={signature}",
         credentials.access_key_id
     );
-    Signed { date, content_sha256, authorization }
+    SignatureHeaders { date, content_sha256, authorization }
 }
 
 fn canonical_request(call: &Call<'_>, host: &str, date: &str, content_sha256: &str) -> (String, String) {
     let mut headers = vec![("host", host), ("x-amz-content-sha256", content_sha256), ("x-amz-date", date)];
     headers.extend(call.headers.iter().filter(|(name, _)| name.starts_with("x-amz-")).map(|(n, v)| (*n, v.as_str())));
     headers.sort_unstable();
-    let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
+
+    let signed_header_names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
     let mut text = format!("{}\n{}\n{}\n", call.method, call.path(), call.query_string());
     for (name, value) in &headers {
         writeln!(text, "{name}:{}", value.trim()).expect("writing to a String cannot fail");
     }
-    write!(text, "\n{names}\n{content_sha256}").expect("writing to a String cannot fail");
-    (text, names)
+
+    write!(text, "\n{signed_header_names}\n{content_sha256}").expect("writing to a String cannot fail");
+    (text, signed_header_names)
 }
 
 fn hash_body(call: &Call<'_>) -> String {
     let mut hasher = Sha256::new();
     let mut body = call.payload.clone();
-    while let Some(piece) = body.next() {
-        hasher.update(&piece);
+    while let Some(data) = body.next() {
+        hasher.update(&data);
     }
     hex::encode(hasher.finalize())
 }
@@ -102,12 +107,12 @@ fn derive_key(credentials: &Credentials, day: &str, service: &str) -> Vec<u8> {
         .fold(secret.into_bytes(), |key, part| hmac(&key, part.as_bytes()))
 }
 
-fn keyed(key: &[u8]) -> Hmac<Sha256> {
+fn keyed_hmac(key: &[u8]) -> Hmac<Sha256> {
     Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length")
 }
 
 fn hmac(key: &[u8], text: &[u8]) -> Vec<u8> {
-    let mut mac = keyed(key);
+    let mut mac = keyed_hmac(key);
     mac.update(text);
     mac.finalize().into_bytes().to_vec()
 }
@@ -120,24 +125,26 @@ mod tests {
 
     /// From Amazon's documentation, "Authenticating Requests: Using the Authorization Header", GET object lists.
     #[test]
-    fn the_documented_listing_example_has_the_documented_signature() {
+    fn signature_matches_aws_listing_example() {
         let credentials = Credentials {
             access_key_id: "AKIAIOSFODNN7EXAMPLE".into(),
             secret_access_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into(),
             region: "us-east-1".into(),
         };
+
         let mut call = Call::new(Method::GET, "", "");
         call.query = vec![("max-keys", "2".into()), ("prefix", "J".into())];
         call.payload = Payload::Empty;
+
         let now = time::macros::datetime!(2013-05-24 00:00:00 UTC);
         let host = "examplebucket.s3.amazonaws.com";
-        let signed = sign(&call, host, &credentials, PayloadHash::Signed, now, &mut SigningKey::default());
+        let signature_headers = sign(&call, host, &credentials, PayloadHash::Signed, now, &mut SigningCache::default());
         assert!(
-            signed
+            signature_headers
                 .authorization
                 .ends_with("Signature=34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"),
             "{}",
-            signed.authorization
+            signature_headers.authorization
         );
     }
 }

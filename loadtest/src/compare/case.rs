@@ -1,6 +1,7 @@
-//! The cases of a comparison, in the order in which they run. Pure.
+//! The cases (measurements) of a comparison between two S3 services, in the order in which they run. This module does
+//! no I/O.
 
-use crate::report::size;
+use crate::report::format_size;
 use serde::Serialize;
 use std::fmt;
 
@@ -19,7 +20,7 @@ pub enum Operation {
     Delete,
 }
 
-/// A measurement that runs on both sides.
+/// A measurement that runs on both services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Case {
     Put { bytes: u64, clients: usize },
@@ -32,7 +33,7 @@ pub enum Case {
 
 /// The parameters that are combined into cases.
 #[derive(Debug, Clone)]
-pub struct Axes {
+pub struct CaseMatrix {
     pub operations: Vec<Operation>,
     pub sizes: Vec<u64>,
     pub clients: Vec<usize>,
@@ -40,18 +41,23 @@ pub struct Axes {
     pub mixed_bytes: u64,
 }
 
-impl Axes {
+impl CaseMatrix {
     /// All combinations. HEAD runs with the smallest size only, since it transfers no body.
     pub fn cases(&self) -> Vec<Case> {
         let mut cases = Vec::new();
         for operation in &self.operations {
             match operation {
-                Operation::Put => cases.extend(self.sized().map(|(bytes, clients)| Case::Put { bytes, clients })),
-                Operation::Get => cases.extend(self.sized().map(|(bytes, clients)| Case::Get { bytes, clients })),
+                Operation::Put => {
+                    cases.extend(self.size_client_pairs().map(|(bytes, clients)| Case::Put { bytes, clients }))
+                }
+                Operation::Get => {
+                    cases.extend(self.size_client_pairs().map(|(bytes, clients)| Case::Get { bytes, clients }))
+                }
                 Operation::Head => {
                     let smallest = self.sizes.iter().min().copied();
-                    let sized = smallest.into_iter().flat_map(|bytes| self.clients.iter().map(move |c| (bytes, *c)));
-                    cases.extend(sized.map(|(bytes, clients)| Case::Head { bytes, clients }));
+                    let size_client_pairs =
+                        smallest.into_iter().flat_map(|bytes| self.clients.iter().map(move |c| (bytes, *c)));
+                    cases.extend(size_client_pairs.map(|(bytes, clients)| Case::Head { bytes, clients }));
                 }
                 Operation::Mixed => {
                     let bytes = self.mixed_bytes;
@@ -66,10 +72,11 @@ impl Axes {
                 }
             }
         }
+
         cases
     }
 
-    fn sized(&self) -> impl Iterator<Item = (u64, usize)> {
+    fn size_client_pairs(&self) -> impl Iterator<Item = (u64, usize)> {
         self.sizes.iter().flat_map(|bytes| self.clients.iter().map(move |clients| (*bytes, *clients)))
     }
 }
@@ -110,21 +117,22 @@ impl Case {
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {
-            Self::Put { bytes, clients } => format!("PUT {} x{clients}", size(*bytes)),
-            Self::Get { bytes, clients } => format!("GET {} x{clients}", size(*bytes)),
+            Self::Put { bytes, clients } => format!("PUT {} x{clients}", format_size(*bytes)),
+            Self::Get { bytes, clients } => format!("GET {} x{clients}", format_size(*bytes)),
             Self::Head { clients, .. } => format!("HEAD x{clients}"),
-            Self::Mixed { bytes, clients } => format!("mixed {} x{clients}", size(*bytes)),
+            Self::Mixed { bytes, clients } => format!("mixed {} x{clients}", format_size(*bytes)),
             Self::List { keys, delimiter: false } => format!("LIST of {keys}"),
             Self::List { keys, delimiter: true } => format!("LIST / of {keys}"),
             Self::Delete { clients } => format!("DELETE x{clients}"),
         };
+
         f.pad(&text)
     }
 }
 
 impl Serialize for Case {
-    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
@@ -133,16 +141,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_size_meets_every_number_of_clients_and_heads_only_one_size() {
+    fn cases_cross_sizes_with_clients_and_head_uses_one_size() {
         use Operation::{Delete, Get, Head, List, Mixed, Prefixes, Put};
-        let axes = Axes {
+        let matrix = CaseMatrix {
             operations: vec![Put, Get, Head, Mixed, List, Prefixes, Delete],
             sizes: vec![4096, 1 << 20],
             clients: vec![1, 16],
             list_keys: vec![10_000],
             mixed_bytes: 65_536,
         };
-        let names: Vec<String> = axes.cases().iter().map(ToString::to_string).collect();
+
+        let names: Vec<String> = matrix.cases().iter().map(ToString::to_string).collect();
         assert_eq!(names.len(), 4 + 4 + 2 + 2 + 1 + 1 + 2);
         assert_eq!((names[0].as_str(), names[3].as_str()), ("PUT 4KiB x1", "PUT 1MiB x16"));
         assert!(names.contains(&"LIST / of 10000".to_owned()), "{names:?}");

@@ -1,7 +1,9 @@
-//! Runs the same work on two S3 services alternately (A B B A), and computes the ratio with its confidence interval.
+//! Runs the same work on two S3 services, called sides A and B, alternately (A B B A). Computes the ratio of their
+//! rates with its confidence interval.
 //!
-//! The loops are closed: each client sends its next request after the last answer. The sides never run at the same time, with a pause
-//! between windows for background work. Nothing is retried, errors are counted and shown, and every byte read is compared.
+//! The load is closed-loop: each client sends its next request after the previous response. The sides never run at the
+//! same time, and a pause between measurement windows lets background work finish. Nothing is retried, errors are
+//! counted and reported, and every byte read is verified.
 
 mod case;
 mod run;
@@ -9,8 +11,8 @@ mod side;
 mod stats;
 mod work;
 
-pub use case::{Axes, Case, Operation};
-pub use run::{Compared, Window, compare, window};
+pub use case::{Case, CaseMatrix, Operation};
+pub use run::{Comparison, WindowResult, compare, measure_window};
 pub use side::Side;
 pub use stats::Ratio;
 
@@ -18,8 +20,8 @@ use std::time::Duration;
 
 /// Parameters of the measuring windows.
 #[derive(Debug, Clone, Copy)]
-pub struct Windows {
-    pub lasts: Duration,
+pub struct WindowOptions {
+    pub duration: Duration,
     /// Repetitions of A B B A.
     pub rounds: u32,
     pub pause: Duration,

@@ -1,7 +1,8 @@
-//! Runs the windows of one case alternately on both sides.
+//! Measures one case of a comparison, such as PUTs of one size, in time windows that alternate between two S3 services
+//! (sides A and B).
 
 use super::{
-    Windows,
+    WindowOptions,
     case::Case,
     side::Side,
     stats::Ratio,
@@ -27,8 +28,8 @@ use tokio::task::JoinSet;
 
 /// The result of one window.
 #[derive(Debug, Clone, Serialize)]
-pub struct Window {
-    /// In units of the case.
+pub struct WindowResult {
+    /// The rate of requests, keys or prefixes, depending on [`Case::unit`].
     pub per_second: f64,
     pub operations: u64,
     pub p50_ms: f64,
@@ -40,50 +41,53 @@ pub struct Window {
 
 /// The results of a case on both sides.
 #[derive(Debug, Clone, Serialize)]
-pub struct Compared {
+pub struct Comparison {
     pub case: Case,
     pub unit: &'static str,
     pub object_bytes: Option<u64>,
-    /// In the order in which they ran. Windows with the same index are a pair.
-    pub a: Vec<Window>,
-    pub b: Vec<Window>,
+    /// The windows of each side, in the order in which they ran. Windows with the same index in `a` and `b` form a
+    /// pair.
+    pub a: Vec<WindowResult>,
+    pub b: Vec<WindowResult>,
     /// `None` if a window had no successful operation.
     pub ratio: Option<Ratio>,
 }
 
-/// Prepares the objects of a case and measures both sides: A B B A, repeated.
+/// Prepares the objects of a case and measures both sides in the order A B B A, repeatedly.
 ///
 /// # Errors
-/// When a side cannot be prepared.
-pub async fn compare(case: Case, sides: [&Side; 2], windows: Windows) -> anyhow::Result<Compared> {
+/// Fails if a side cannot be prepared.
+pub async fn compare(case: Case, sides: [&Side; 2], window_options: WindowOptions) -> anyhow::Result<Comparison> {
     for side in sides {
         prepare(case, side).await?;
     }
-    let mut found: [Vec<Window>; 2] = [Vec::new(), Vec::new()];
-    for _ in 0..windows.rounds {
-        for number in [0, 1, 1, 0] {
-            tokio::time::sleep(windows.pause).await;
-            found[number].push(window(case, sides[number], windows).await?);
+
+    let mut results: [Vec<WindowResult>; 2] = [Vec::new(), Vec::new()];
+    for _ in 0..window_options.rounds {
+        for side_index in [0, 1, 1, 0] {
+            tokio::time::sleep(window_options.pause).await;
+            results[side_index].push(measure_window(case, sides[side_index], window_options).await?);
         }
     }
-    let [a, b] = found;
+
+    let [a, b] = results;
     let pairs: Vec<(f64, f64)> = a.iter().zip(&b).map(|(a, b)| (a.per_second, b.per_second)).collect();
-    let ratio = Ratio::of(&pairs);
-    Ok(Compared { case, unit: case.unit(), object_bytes: case.object_bytes(), a, b, ratio })
+    let ratio = Ratio::from_pairs(&pairs);
+    Ok(Comparison { case, unit: case.unit(), object_bytes: case.object_bytes(), a, b, ratio })
 }
 
 async fn prepare(case: Case, side: &Side) -> anyhow::Result<()> {
     match case {
         Case::Get { bytes, .. } | Case::Head { bytes, .. } | Case::Mixed { bytes, .. } => {
-            let keys = work::read_keys(bytes);
-            let last = work::read_key(bytes, keys - 1);
-            if !side.has(&last).await {
-                side.fill(keys, move |number| work::read_key(bytes, number), bytes).await?;
+            let key_count = work::read_key_count(bytes);
+            let last_key = work::read_key(bytes, key_count - 1);
+            if !side.has_object(&last_key).await {
+                side.fill(key_count, move |number| work::read_key(bytes, number), bytes).await?;
             }
             Ok(())
         }
         Case::List { keys, .. } => {
-            if !side.has(&work::listed_key(keys, keys - 1)).await {
+            if !side.has_object(&work::listed_key(keys, keys - 1)).await {
                 side.fill(keys, move |number| work::listed_key(keys, number), 0).await?;
             }
             Ok(())
@@ -95,23 +99,28 @@ async fn prepare(case: Case, side: &Side) -> anyhow::Result<()> {
 /// Measures one window on a side that is prepared for the case.
 ///
 /// # Errors
-/// When the objects to delete cannot be written.
-pub fn window(case: Case, side: &Side, windows: Windows) -> LocalBoxFuture<'_, anyhow::Result<Window>> {
+/// Fails if the objects to delete cannot be written.
+pub fn measure_window(
+    case: Case,
+    side: &Side,
+    window_options: WindowOptions,
+) -> LocalBoxFuture<'_, anyhow::Result<WindowResult>> {
     Box::pin(async move {
-        let meter = Meter::of(side.pids.clone(), side.data.as_deref());
+        let meter = Meter::for_pids(side.pids.clone(), side.data_dir.as_deref());
         let (sample, cost) = if let Case::Delete { clients } = case {
-            side.fill(windows.delete_keys, work::doomed_key, 64).await?;
+            side.fill(window_options.delete_keys, work::delete_key, 64).await?;
             let before = meter.read();
-            let sample = delete_all(side, case, clients, windows.delete_keys).await?;
-            let cost = meter.read().since(&before, &sample);
+            let sample = delete_all(side, case, clients, window_options.delete_keys).await?;
+            let cost = meter.read().cost_since(&before, &sample);
             (sample, cost)
         } else {
             let clients = (0..case.clients()).map(|index| Client::new(side, case, index)).collect();
-            meter.measure(clients, windows.lasts).await
+            meter.measure(clients, window_options.duration).await
         };
-        let counted = if case.unit() == "requests" { sample.operations } else { sample.bytes };
-        Ok(Window {
-            per_second: counted as f64 / sample.seconds.max(f64::MIN_POSITIVE),
+
+        let count = if case.unit() == "requests" { sample.operations } else { sample.bytes };
+        Ok(WindowResult {
+            per_second: count as f64 / sample.seconds.max(f64::MIN_POSITIVE),
             operations: sample.operations,
             p50_ms: sample.latency.quantile_ms(0.5),
             p99_ms: sample.latency.quantile_ms(0.99),
@@ -121,31 +130,33 @@ pub fn window(case: Case, side: &Side, windows: Windows) -> LocalBoxFuture<'_, a
     })
 }
 
-/// Deletes each key once. The time counts until the last deletion.
-async fn delete_all(side: &Side, case: Case, clients: usize, keys: u64) -> anyhow::Result<Sample> {
-    let next = Arc::new(AtomicU64::new(0));
-    let begun = clock::now();
-    let mut deleting = JoinSet::new();
+/// Deletes each key once. The sample covers the time until the last deletion finishes.
+async fn delete_all(side: &Side, case: Case, clients: usize, key_count: u64) -> anyhow::Result<Sample> {
+    let next_number = Arc::new(AtomicU64::new(0));
+    let started_at = clock::now();
+    let mut tasks = JoinSet::new();
     for _ in 0..clients {
-        let next = next.clone();
+        let next_number = next_number.clone();
         let mut client = Client::new(side, case, 0);
-        deleting.spawn(async move {
+        tasks.spawn(async move {
             let mut sample = Sample::empty();
             loop {
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                if number >= keys {
+                let number = next_number.fetch_add(1, Ordering::Relaxed);
+                if number >= key_count {
                     return sample;
                 }
-                let begun = clock::now();
-                let done = client.turned_to(number).step().await;
-                sample.record(done, clock::now() - begun);
+                let started_at = clock::now();
+                let step_result = client.with_key_number(number).step().await;
+                sample.record(step_result, clock::now() - started_at);
             }
         });
     }
+
     let mut total = Sample::empty();
-    while let Some(sample) = deleting.join_next().await {
+    while let Some(sample) = tasks.join_next().await {
         total.add(&sample?);
     }
-    total.seconds = (clock::now() - begun).max(Duration::from_micros(1)).as_secs_f64();
+
+    total.seconds = (clock::now() - started_at).max(Duration::from_micros(1)).as_secs_f64();
     Ok(total)
 }

@@ -1,8 +1,8 @@
-//! One of the two compared services.
+//! One of the two S3 services ("sides") in a performance comparison.
 
 use crate::{
     client::{Outcome, PayloadHash, Session, Target},
-    limits::COMPARE_FILLERS,
+    limits::COMPARE_FILL_CONNECTIONS,
     populate::populate,
 };
 use std::{path::PathBuf, sync::Arc};
@@ -13,15 +13,15 @@ pub struct Side {
     pub name: String,
     pub target: Arc<Target>,
     pub bucket: String,
-    /// Its servers on this machine.
+    /// The ids of the service's server processes on this machine.
     pub pids: Vec<u32>,
-    /// Its data directory; flushes of the device are counted.
-    pub data: Option<PathBuf>,
+    /// The service's data directory. Flushes of its device are counted.
+    pub data_dir: Option<PathBuf>,
 }
 
 impl Side {
     /// Whether an object exists.
-    pub async fn has(&self, key: &str) -> bool {
+    pub async fn has_object(&self, key: &str) -> bool {
         let mut session = Session::new(self.target.clone(), PayloadHash::Unsigned);
         matches!(session.head(&self.bucket, key).await, Outcome::Ok(_))
     }
@@ -29,13 +29,14 @@ impl Side {
     /// Writes objects over several connections, retrying until each exists.
     ///
     /// # Errors
-    /// When an object cannot be written.
+    /// Fails if an object cannot be written.
     pub async fn fill(
         &self,
-        keys: u64,
+        key_count: u64,
         key: impl Fn(u64) -> String + Clone + Send + 'static,
         bytes: u64,
     ) -> anyhow::Result<()> {
-        populate(&self.target, &self.bucket, 0..keys, COMPARE_FILLERS, move |number| (key(number), bytes)).await
+        populate(&self.target, &self.bucket, 0..key_count, COMPARE_FILL_CONNECTIONS, move |number| (key(number), bytes))
+            .await
     }
 }

@@ -1,7 +1,9 @@
-//! Statistics of paired windows: ratio, confidence interval, and drift of the machine. Pure.
+//! Pure functions that compare the rates of two services, A and B: their ratio, its confidence interval, and the drift
+//! in the machine's speed.
 //!
-//! Windows run A B B A. Each A is paired with the B next to it, once before and once after it, so that a machine that steadily gets faster
-//! or slower affects both sides equally. The ratio is the geometric mean of the pairs' ratios, with Student's interval of their logarithms.
+//! Measurement windows run in the order A B B A. Each A is paired with the B next to it, once before and once after it,
+//! so that a machine that steadily gets faster or slower affects both sides equally. The ratio is the geometric mean of
+//! the pairs' ratios. Its confidence interval is computed from their logarithms with Student's t-distribution.
 
 use serde::Serialize;
 
@@ -10,7 +12,7 @@ const T95: [f64; 30] = [
     12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179, 2.160, 2.145, 2.131, 2.120,
     2.110, 2.101, 2.093, 2.086, 2.080, 2.074, 2.069, 2.064, 2.060, 2.056, 2.052, 2.048, 2.045, 2.042,
 ];
-/// For more than 30 degrees of freedom.
+/// The approximate quantile for more than 30 degrees of freedom.
 const T95_MANY: f64 = 1.96;
 /// Above this relative drift the machine changed too much during the measurement.
 const DRIFT_MAX: f64 = 0.15;
@@ -30,21 +32,29 @@ pub struct Ratio {
 
 impl Ratio {
     /// Computes the ratio from the rates of A and B in each pair, in the order of measurement.
-    pub fn of(pairs: &[(f64, f64)]) -> Option<Self> {
+    pub fn from_pairs(pairs: &[(f64, f64)]) -> Option<Self> {
         if pairs.is_empty() || pairs.iter().any(|(a, b)| *a <= 0.0 || *b <= 0.0) {
             return None;
         }
+
         let logs: Vec<f64> = pairs.iter().map(|(a, b)| (a / b).ln()).collect();
         let mean = mean(&logs);
-        let half = half_width(&logs, mean);
+        let margin = confidence_half_width(&logs, mean);
         let sides: [Vec<f64>; 2] =
             [pairs.iter().map(|pair| pair.0).collect(), pairs.iter().map(|pair| pair.1).collect()];
         let drift = sides.iter().map(|rates| drift(rates)).fold(0.0, f64::max);
-        Some(Self { ratio: mean.exp(), low: (mean - half).exp(), high: (mean + half).exp(), pairs: pairs.len(), drift })
+
+        Some(Self {
+            ratio: mean.exp(),
+            low: (mean - margin).exp(),
+            high: (mean + margin).exp(),
+            pairs: pairs.len(),
+            drift,
+        })
     }
 
     /// Whether the machine changed too much for a reliable result.
-    pub fn drifted(&self) -> bool {
+    pub fn has_drifted(&self) -> bool {
         self.drift > DRIFT_MAX
     }
 }
@@ -53,17 +63,17 @@ fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / values.len() as f64
 }
 
-fn half_width(values: &[f64], mean: f64) -> f64 {
-    let freedom = values.len() - 1;
-    if freedom == 0 {
+fn confidence_half_width(values: &[f64], mean: f64) -> f64 {
+    let degrees_of_freedom = values.len() - 1;
+    if degrees_of_freedom == 0 {
         return f64::INFINITY;
     }
-    let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / freedom as f64;
-    let t = T95.get(freedom - 1).copied().unwrap_or(T95_MANY);
+    let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / degrees_of_freedom as f64;
+    let t = T95.get(degrees_of_freedom - 1).copied().unwrap_or(T95_MANY);
     t * (variance / values.len() as f64).sqrt()
 }
 
-/// Relative difference of the later half to the earlier one.
+/// Returns the relative difference between the mean rates of the later and the earlier half of the windows.
 fn drift(rates: &[f64]) -> f64 {
     let half = rates.len() / 2;
     if half == 0 {
@@ -78,34 +88,34 @@ fn drift(rates: &[f64]) -> f64 {
 mod tests {
     use super::*;
 
-    fn close(a: f64, b: f64) -> bool {
+    fn is_close(a: f64, b: f64) -> bool {
         (a - b).abs() < 1e-3
     }
 
     #[test]
-    fn equal_pairs_give_their_ratio_with_no_doubt_and_different_ones_an_interval_that_holds_it() {
-        let sure = Ratio::of(&[(200.0, 100.0), (100.0, 50.0), (50.0, 25.0)]).expect("rates");
-        assert!(close(sure.ratio, 2.0) && close(sure.low, 2.0) && close(sure.high, 2.0));
-        let doubtful = Ratio::of(&[(100.0, 100.0), (121.0, 100.0)]).expect("rates");
-        assert!(close(doubtful.ratio, 1.1));
+    fn interval_is_exact_for_equal_ratios_and_widens_otherwise() {
+        let exact = Ratio::from_pairs(&[(200.0, 100.0), (100.0, 50.0), (50.0, 25.0)]).expect("rates");
+        assert!(is_close(exact.ratio, 2.0) && is_close(exact.low, 2.0) && is_close(exact.high, 2.0));
+        let uncertain = Ratio::from_pairs(&[(100.0, 100.0), (121.0, 100.0)]).expect("rates");
+        assert!(is_close(uncertain.ratio, 1.1));
         // One degree of freedom: 12.706 times the standard error of the logarithms.
-        assert!(close(doubtful.high, 1.1 * (12.706_f64 * 1.21_f64.ln() / 2.0).exp()), "{doubtful:?}");
-        assert!(doubtful.low < 1.1 && doubtful.low * doubtful.high - 1.21 < 1e-6);
+        assert!(is_close(uncertain.high, 1.1 * (12.706_f64 * 1.21_f64.ln() / 2.0).exp()), "{uncertain:?}");
+        assert!(uncertain.low < 1.1 && uncertain.low * uncertain.high - 1.21 < 1e-6);
     }
 
     #[test]
-    fn one_pair_says_nothing_of_its_error_and_no_rate_no_ratio() {
-        assert_eq!(Ratio::of(&[(2.0, 1.0)]).map(|ratio| ratio.high), Some(f64::INFINITY));
-        assert_eq!(Ratio::of(&[]), None);
-        assert_eq!(Ratio::of(&[(0.0, 1.0)]), None);
+    fn one_pair_has_infinite_interval_and_zero_rate_has_no_ratio() {
+        assert_eq!(Ratio::from_pairs(&[(2.0, 1.0)]).map(|ratio| ratio.high), Some(f64::INFINITY));
+        assert_eq!(Ratio::from_pairs(&[]), None);
+        assert_eq!(Ratio::from_pairs(&[(0.0, 1.0)]), None);
     }
 
     #[test]
-    fn a_machine_that_changes_is_noticed_although_the_ratio_stays() {
+    fn drift_is_detected_when_ratio_is_constant() {
         let pairs = [(200.0, 100.0), (200.0, 100.0), (100.0, 50.0), (100.0, 50.0)];
-        let ratio = Ratio::of(&pairs).expect("rates");
-        assert!(close(ratio.ratio, 2.0) && close(ratio.drift, 0.5) && ratio.drifted());
-        let steady = Ratio::of(&[(100.0, 50.0), (105.0, 51.0)]).expect("rates");
-        assert!(!steady.drifted(), "{steady:?}");
+        let ratio = Ratio::from_pairs(&pairs).expect("rates");
+        assert!(is_close(ratio.ratio, 2.0) && is_close(ratio.drift, 0.5) && ratio.has_drifted());
+        let steady = Ratio::from_pairs(&[(100.0, 50.0), (105.0, 51.0)]).expect("rates");
+        assert!(!steady.has_drifted(), "{steady:?}");
     }
 }

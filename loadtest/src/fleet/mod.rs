@@ -3,5 +3,5 @@
 mod cluster;
 mod temporary;
 
-pub use cluster::{Cluster, ListedProcess, Listener, Role, ShownCell};
-pub use temporary::{TemporaryFleet, binaries};
+pub use cluster::{CellDetails, Cluster, Listener, ProcessInfo, Role};
+pub use temporary::{TemporaryFleet, binaries_dir};

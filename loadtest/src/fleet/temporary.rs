@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use crate::{
-    limits::{CLUSTER_PORTS, EXTENT_BYTES, PORT_TRIES, UP_TIMEOUT},
+    limits::{CLUSTER_PORTS, EXTENT_BYTES, PORT_ATTEMPTS, UP_TIMEOUT},
     machine,
 };
 use anyhow::Context;
@@ -15,11 +15,13 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The range of ports for clusters. It is below the kernel's range for outgoing connections, and below the ports of the test that stamps cells.
+/// The range of ports for clusters. It is below the kernel's range for outgoing connections, and below the ports of the
+/// test that stamps cells.
 const PORTS_FROM: u16 = 20_000;
 const PORTS_TO: u16 = 26_000;
 
-/// A running fleet. Dropping it stops its processes, and deletes its directory unless that has another owner.
+/// A running fleet. Dropping it stops its processes. Its directory is deleted when the last `Arc` that refers to it is
+/// dropped.
 #[derive(Debug)]
 pub struct TemporaryFleet {
     cluster: Cluster,
@@ -29,10 +31,10 @@ pub struct TemporaryFleet {
 }
 
 impl TemporaryFleet {
-    /// The `dev` blueprint, with smaller extents.
+    /// Returns the `dev` blueprint, with smaller extents.
     ///
     /// # Errors
-    /// When the built-in blueprint is invalid.
+    /// Fails if the built-in blueprint is invalid.
     pub fn blueprint() -> anyhow::Result<Blueprint> {
         let mut blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?;
         blueprint.sizes.extent_bytes = EXTENT_BYTES;
@@ -43,7 +45,7 @@ impl TemporaryFleet {
     /// in memory, where an fsync costs nothing.
     ///
     /// # Errors
-    /// When a program is missing, or less than `needed_bytes` are free.
+    /// Fails if a program is missing, or less than `needed_bytes` are free.
     pub fn create_directory(binaries: &Path, needed_bytes: u64) -> anyhow::Result<Arc<TempDir>> {
         for name in ["bulkhead", "bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"] {
             let file = binaries.join(name);
@@ -59,7 +61,7 @@ impl TemporaryFleet {
     /// Starts an uncertified fleet in `directory`. `arguments` are added to `bulkhead dev up`.
     ///
     /// # Errors
-    /// When the fleet does not start. The error includes its logs.
+    /// Fails if the fleet does not start. The error includes its logs.
     pub async fn start(
         binaries: &Path,
         directory: Arc<TempDir>,
@@ -72,19 +74,21 @@ impl TemporaryFleet {
 
         let program = binaries.join("bulkhead");
         let cluster = Cluster::new(program.clone(), directory.path().to_owned());
-        // Created before the start, so that dropping it cleans up after a failed start too.
-        let fleet = Self { cluster, program, directory, ports: PortRange::take()? };
+        // Construct the value before starting the fleet, so that its `Drop` also cleans up after a failed start.
+        let fleet = Self { cluster, program, directory, ports: PortRange::reserve()? };
 
-        let up = tokio::process::Command::new(&fleet.program)
+        let up_command = tokio::process::Command::new(&fleet.program)
             .args(["dev", "up", "--uncertified", "--floor", "0", "--port", &fleet.ports.first.to_string(), "--data"])
-            .arg(fleet.data())
+            .arg(fleet.data_dir())
             .arg("--blueprints")
             .arg(blueprints)
             .args(arguments)
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();
-        let output = tokio::time::timeout(UP_TIMEOUT, up).await.context("`bulkhead dev up` took too long")??;
+
+        let output =
+            tokio::time::timeout(UP_TIMEOUT, up_command).await.context("`bulkhead dev up` took too long")??;
         let stderr = String::from_utf8_lossy(&output.stderr);
         anyhow::ensure!(output.status.success(), "`bulkhead dev up` failed: {}\n{}", stderr.trim(), fleet.logs());
         Ok(fleet)
@@ -95,8 +99,8 @@ impl TemporaryFleet {
         &self.cluster
     }
 
-    /// The data directory, which has `dev.env`.
-    pub fn data(&self) -> &Path {
+    /// Returns the fleet's data directory, which contains `dev.env`.
+    pub fn data_dir(&self) -> &Path {
         self.directory.path()
     }
 
@@ -104,54 +108,57 @@ impl TemporaryFleet {
     pub fn logs(&self) -> String {
         const LINES: usize = 15;
         let mut text = String::new();
-        for file in log_files(self.data(), 4) {
+        for file in log_files(self.data_dir(), 4) {
             let log = std::fs::read_to_string(&file).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(LINES)..].join("\n");
-            text.push_str(&format!("--- {}\n{last}\n", file.display()));
+            let last_lines = lines[lines.len().saturating_sub(LINES)..].join("\n");
+            text.push_str(&format!("--- {}\n{last_lines}\n", file.display()));
         }
+
         text
     }
 }
 
 impl Drop for TemporaryFleet {
     fn drop(&mut self) {
-        let down = Command::new(&self.program)
+        let down_status = Command::new(&self.program)
             .args(["dev", "down", "--data"])
             .arg(self.directory.path())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .status();
-        if !down.is_ok_and(|status| status.success()) {
+
+        if !down_status.is_ok_and(|status| status.success()) {
             eprintln!("the cluster in {} could not be stopped", self.directory.path().display());
         }
     }
 }
 
-/// The directory with the programs: `BULKHEAD_BIN_DIR`, else the directory of this program.
+/// Returns the directory with the programs: `BULKHEAD_BIN_DIR` if set, otherwise the directory of this program.
 ///
 /// # Errors
-/// When the path of this program is not known.
-pub fn binaries() -> anyhow::Result<PathBuf> {
+/// Fails if the path of this program is not known.
+pub fn binaries_dir() -> anyhow::Result<PathBuf> {
     if let Some(directory) = std::env::var_os("BULKHEAD_BIN_DIR") {
         return Ok(directory.into());
     }
-    let own = std::env::current_exe()?;
-    Ok(own.parent().context("this program is in no directory")?.to_owned())
+    let current_exe = std::env::current_exe()?;
+    Ok(current_exe.parent().context("this program is in no directory")?.to_owned())
 }
 
-/// Nodes on a full disk refuse writes, which would look like a bug.
-fn check_free_space(directory: &Path, needed: u64) -> anyhow::Result<()> {
-    let free = machine::free_bytes(directory).unwrap_or(needed);
+/// Checks that enough disk space is free. Nodes on a full disk reject writes, which would look like a bug.
+fn check_free_space(directory: &Path, needed_bytes: u64) -> anyhow::Result<()> {
+    let free_bytes = machine::free_bytes(directory).unwrap_or(needed_bytes);
     let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
     anyhow::ensure!(
-        free >= needed,
+        free_bytes >= needed_bytes,
         "{} has {:.1} GiB free, and a private cluster needs {:.1} GiB: free some, or set BULKHEAD_BIN_DIR to where \
          there is more",
         directory.display(),
-        gib(free),
-        gib(needed)
+        gib(free_bytes),
+        gib(needed_bytes)
     );
+
     Ok(())
 }
 
@@ -165,33 +172,35 @@ fn log_files(directory: &Path, depth: usize) -> Vec<PathBuf> {
             files.push(path);
         }
     }
+
     files.sort();
     files
 }
 
-/// The ports of a cluster. Others that look for a range pass this one by.
+/// The reserved ports of a cluster. Other runs skip this range when they search for free ports.
 #[derive(Debug)]
 struct PortRange {
     first: u16,
-    /// Listens on the last port, which the cluster does not use.
-    _taken: TcpListener,
+    /// Reserves the range by listening on its last port, which the cluster does not use.
+    _reservation: TcpListener,
 }
 
 impl PortRange {
-    /// Takes a free range. Concurrent runs begin their search at different ports.
-    fn take() -> anyhow::Result<Self> {
+    /// Reserves a free range. Concurrent runs start their search at different ports.
+    fn reserve() -> anyhow::Result<Self> {
         let ranges = (PORTS_TO - PORTS_FROM) / CLUSTER_PORTS;
-        let begin = u16::try_from(std::process::id() % u32::from(ranges)).unwrap_or(0);
+        let start_index = u16::try_from(std::process::id() % u32::from(ranges)).unwrap_or(0);
         let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
-        for attempt in 0..PORT_TRIES.min(ranges) {
-            let first = PORTS_FROM + (begin + attempt) % ranges * CLUSTER_PORTS;
+        for attempt in 0..PORT_ATTEMPTS.min(ranges) {
+            let first = PORTS_FROM + (start_index + attempt) % ranges * CLUSTER_PORTS;
             let last = first + CLUSTER_PORTS - 1;
-            if let Some(taken) = listen(last)
+            if let Some(reservation) = listen(last)
                 && (first..last).all(|port| listen(port).is_some())
             {
-                return Ok(Self { first, _taken: taken });
+                return Ok(Self { first, _reservation: reservation });
             }
         }
+
         anyhow::bail!("no {CLUSTER_PORTS} free ports in a row between {PORTS_FROM} and {PORTS_TO}")
     }
 }

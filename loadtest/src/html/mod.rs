@@ -4,4 +4,4 @@ mod page;
 pub mod plot;
 mod sections;
 
-pub use sections::{of_report, of_trace};
+pub use sections::{render_report, render_trace};

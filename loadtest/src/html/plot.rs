@@ -1,13 +1,13 @@
-//! Line plots as SVG, with bands, marks and a limit. Pure.
+//! Renders line plots as SVG, with bands, markers and a limit line. This module does no I/O.
 
 use crate::limits::PLOT_POINTS_MAX;
 use std::fmt::Write as _;
 
 const WIDTH: f64 = 1_040.0;
-const LEFT: f64 = 64.0;
-const RIGHT: f64 = 16.0;
-const TOP: f64 = 26.0;
-const BOTTOM: f64 = 34.0;
+const MARGIN_LEFT: f64 = 64.0;
+const MARGIN_RIGHT: f64 = 16.0;
+const MARGIN_TOP: f64 = 26.0;
+const MARGIN_BOTTOM: f64 = 34.0;
 /// Approximate number of ticks on an axis.
 const TICKS: f64 = 6.0;
 
@@ -15,18 +15,12 @@ const TICKS: f64 = 6.0;
 pub(super) const COLOURS: &str = "\
 :root{--ink:#1b1f24;--soft:#5b6570;--rule:#d9dee3;--paper:#fff;--wash:#f5f7f9;--good:#14713d;--bad:#b3261e;\
 --a:#2458b8;--b:#c2571a;--c:#7a3fa0;--d:#b3261e}";
-pub(super) const PLOT_STYLE: &str = "\
-svg{width:100%;height:auto;display:block;font-family:inherit}svg text{font-size:12px;fill:var(--soft)}\
-svg text.title{font-size:14px;font-weight:600;fill:var(--ink)}svg text.end{text-anchor:end}\
-svg text.tick{text-anchor:middle}svg text.tick.end,svg text.limit.end{text-anchor:end}\
-svg text.name{text-anchor:middle;font-size:11px}.band{fill:#eef2f6}.band.odd{fill:#f8fafb}\
-.grid{stroke:#e3e8ec;stroke-width:1}.axis{stroke:#9aa4ad;stroke-width:1}\
-.line{fill:none;stroke-width:1.8;stroke-linejoin:round}.line.a{stroke:var(--a)}.line.b{stroke:var(--b)}\
-.line.c{stroke:var(--c)}.line.d{stroke:var(--d)}.dot{stroke:#fff;stroke-width:1}.dot.a{fill:var(--a)}\
-.dot.b{fill:var(--b)}.dot.c{fill:var(--c)}.dot.d{fill:var(--d)}\
-line.limit{stroke:var(--bad);stroke-dasharray:5 4;stroke-width:1.2}svg text.limit{fill:var(--bad)}\
-.mark line{stroke:#4a525a;stroke-dasharray:2 3}.mark circle{fill:#4a525a}\
-.mark text{fill:#fff;font-size:10px;text-anchor:middle}";
+pub(super) const PLOT_STYLE: &str = "svg{width:100%;height:auto;display:block;font-family:inherit}svg \
+    text{font-size:12px;fill:var(--soft)}svg text.title{font-size:14px;font-weight:600;fill:var(--ink)}svg \
+    text.end{text-anchor:end}svg text.tick{text-anchor:middle}svg text.tick.end,svg text.limit.end{text-anchor:end}svg \
+    text.name{text-anchor:middle;font-size:11px}.band{fill:#eef2f6}.band.odd{fill:#f8fafb}.grid{stroke:#e3e8ec;stroke-width:1}.axis{stroke:#9aa4ad;stroke-width:1}.line{fill:none;stroke-width:1.8;stroke-linejoin:round}.line.a{stroke:var(--a)}.line.b{stroke:var(--b)}.line.c{stroke:var(--c)}.line.d{stroke:var(--d)}.dot{stroke:#fff;stroke-width:1}.dot.a{fill:var(--a)}.dot.b{fill:var(--b)}.dot.c{fill:var(--c)}.dot.d{fill:var(--d)}line.limit{stroke:var(--bad);stroke-dasharray:5 \
+    4;stroke-width:1.2}svg text.limit{fill:var(--bad)}.mark line{stroke:#4a525a;stroke-dasharray:2 3}.mark \
+    circle{fill:#4a525a}.mark text{fill:#fff;font-size:10px;text-anchor:middle}";
 
 /// A line of the plot.
 pub struct Series<'a> {
@@ -37,7 +31,7 @@ pub struct Series<'a> {
     /// Draws a dot at each point, for series with few points.
     pub dots: bool,
     /// Points farther apart than this are not connected, because nothing was measured in between.
-    pub gap: f64,
+    pub max_gap: f64,
 }
 
 /// A shaded, named range of the horizontal axis.
@@ -48,9 +42,9 @@ pub struct Band {
 }
 
 /// A marked position on the horizontal axis.
-pub struct Mark {
-    pub at: f64,
-    pub what: String,
+pub struct Marker {
+    pub position: f64,
+    pub label: String,
 }
 
 /// A plot.
@@ -60,7 +54,7 @@ pub struct Plot<'a> {
     pub height: f64,
     pub series: Vec<Series<'a>>,
     pub bands: Vec<Band>,
-    pub marks: Vec<Mark>,
+    pub markers: Vec<Marker>,
     /// A horizontal line with its label, such as an objective.
     pub limit: Option<(f64, String)>,
     /// Uses a logarithmic vertical axis.
@@ -76,7 +70,8 @@ struct Scale {
 
 impl Scale {
     fn x(&self, value: f64) -> f64 {
-        LEFT + (value - self.x.0) / (self.x.1 - self.x.0).max(f64::MIN_POSITIVE) * (WIDTH - LEFT - RIGHT)
+        MARGIN_LEFT
+            + (value - self.x.0) / (self.x.1 - self.x.0).max(f64::MIN_POSITIVE) * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT)
     }
 
     fn y(&self, value: f64) -> f64 {
@@ -85,7 +80,7 @@ impl Scale {
         } else {
             (value - self.y.0) / (self.y.1 - self.y.0).max(f64::MIN_POSITIVE)
         };
-        self.height - BOTTOM - share.clamp(0.0, 1.0) * (self.height - TOP - BOTTOM)
+        self.height - MARGIN_BOTTOM - share.clamp(0.0, 1.0) * (self.height - MARGIN_TOP - MARGIN_BOTTOM)
     }
 }
 
@@ -113,18 +108,20 @@ impl Plot<'_> {
 
         let scale = self.scale();
         let mut svg = format!(
-            "<svg{attributes} viewBox=\"0 0 {WIDTH} {h}\" role=\"img\" aria-label=\"{title}\">\n{prelude}\
-             <text x=\"{LEFT}\" y=\"16\" class=\"title\">{title}</text>\n",
+            "<svg{attributes} viewBox=\"0 0 {WIDTH} {h}\" role=\"img\" aria-label=\"{title}\">\n{prelude}<text \
+             x=\"{MARGIN_LEFT}\" y=\"16\" class=\"title\">{title}</text>\n",
             h = self.height,
             title = escape(self.title)
         );
+
         self.draw_bands(&mut svg, &scale);
         self.draw_axes(&mut svg, &scale);
         self.draw_limit(&mut svg, &scale);
         for series in &self.series {
             draw_series(&mut svg, &scale, series);
         }
-        self.draw_marks(&mut svg, &scale);
+
+        self.draw_markers(&mut svg, &scale);
         self.draw_legend(&mut svg);
         svg.push_str("</svg>\n");
         Some(svg)
@@ -132,14 +129,15 @@ impl Plot<'_> {
 
     fn scale(&self) -> Scale {
         let points = || self.series.iter().flat_map(|series| series.points.iter());
-        let least = |of: fn(&(f64, f64)) -> f64| points().map(of).fold(f64::INFINITY, f64::min);
-        let most = |of: fn(&(f64, f64)) -> f64| points().map(of).fold(f64::NEG_INFINITY, f64::max);
-        let limit = self.limit.as_ref().map_or(f64::NEG_INFINITY, |(at, _)| *at);
+        let min_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::INFINITY, f64::min);
+        let max_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::NEG_INFINITY, f64::max);
+        let limit = self.limit.as_ref().map_or(f64::NEG_INFINITY, |(position, _)| *position);
         let (from, to) = self
             .bands
             .iter()
-            .fold((least(|p| p.0), most(|p| p.0)), |(from, to), band| (from.min(band.from), to.max(band.to)));
-        let top = most(|p| p.1).max(limit);
+            .fold((min_of(|p| p.0), max_of(|p| p.0)), |(from, to), band| (from.min(band.from), to.max(band.to)));
+
+        let top = max_of(|p| p.1).max(limit);
         let y = if self.logarithmic {
             let bottom = points().map(|p| p.1).filter(|y| *y > 0.0).fold(f64::INFINITY, f64::min);
             let bottom = if bottom.is_finite() { bottom } else { 1.0 };
@@ -147,6 +145,7 @@ impl Plot<'_> {
         } else {
             (0.0, (top * 1.08).max(1e-9))
         };
+
         let x = if to > from { (from, to) } else { (from - 0.5, from + 0.5) };
         Scale { x, y, height: self.height, logarithmic: self.logarithmic }
     }
@@ -156,16 +155,18 @@ impl Plot<'_> {
             let from = scale.x(band.from);
             let to = scale.x(band.to);
             let class = if number % 2 == 0 { "band" } else { "band odd" };
-            put(
+            append(
                 svg,
                 format_args!(
-                    "<rect x=\"{from:.1}\" y=\"{TOP}\" width=\"{:.1}\" height=\"{:.1}\" class=\"{class}\"><title>{}</title></rect>\n",
+                    "<rect x=\"{from:.1}\" y=\"{MARGIN_TOP}\" width=\"{:.1}\" height=\"{:.1}\" \
+                     class=\"{class}\"><title>{}</title></rect>\n",
                     (to - from).max(0.0),
-                    self.height - TOP - BOTTOM,
+                    self.height - MARGIN_TOP - MARGIN_BOTTOM,
                     escape(&band.name)
                 ),
             );
         }
+
         // Names are drawn after all bands, so that no band covers them, and only where they fit.
         for band in &self.bands {
             let from = scale.x(band.from);
@@ -173,7 +174,10 @@ impl Plot<'_> {
             if to - from > 6.2 * band.name.len() as f64 {
                 let x = (from + to) / 2.0;
                 let name = escape(&band.name);
-                put(svg, format_args!("<text x=\"{x:.1}\" y=\"{:.1}\" class=\"name\">{name}</text>\n", TOP + 11.0));
+                append(
+                    svg,
+                    format_args!("<text x=\"{x:.1}\" y=\"{:.1}\" class=\"name\">{name}</text>\n", MARGIN_TOP + 11.0),
+                );
             }
         }
     }
@@ -181,39 +185,41 @@ impl Plot<'_> {
     fn draw_axes(&self, svg: &mut String, scale: &Scale) {
         for value in ticks(scale.y, self.logarithmic) {
             let y = scale.y(value);
-            put(
+            append(
                 svg,
                 format_args!(
-                    "<line x1=\"{LEFT}\" x2=\"{:.1}\" y1=\"{y:.1}\" y2=\"{y:.1}\" class=\"grid\"/>\n\
+                    "<line x1=\"{MARGIN_LEFT}\" x2=\"{:.1}\" y1=\"{y:.1}\" y2=\"{y:.1}\" class=\"grid\"/>\n\
                      <text x=\"{:.1}\" y=\"{:.1}\" class=\"tick end\">{}</text>\n",
-                    WIDTH - RIGHT,
-                    LEFT - 6.0,
+                    WIDTH - MARGIN_RIGHT,
+                    MARGIN_LEFT - 6.0,
                     y + 4.0,
-                    short(value)
+                    format_compact(value)
                 ),
             );
         }
-        let bottom = self.height - BOTTOM;
+
+        let bottom = self.height - MARGIN_BOTTOM;
         for value in ticks(scale.x, false) {
             let x = scale.x(value);
-            put(
+            append(
                 svg,
                 format_args!(
                     "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{bottom:.1}\" y2=\"{:.1}\" class=\"axis\"/>\n\
                      <text x=\"{x:.1}\" y=\"{:.1}\" class=\"tick\">{}</text>\n",
                     bottom + 4.0,
                     bottom + 17.0,
-                    short(value)
+                    format_compact(value)
                 ),
             );
         }
-        put(
+
+        append(
             svg,
             format_args!(
-                "<line x1=\"{LEFT}\" x2=\"{:.1}\" y1=\"{bottom:.1}\" y2=\"{bottom:.1}\" class=\"axis\"/>\n\
+                "<line x1=\"{MARGIN_LEFT}\" x2=\"{:.1}\" y1=\"{bottom:.1}\" y2=\"{bottom:.1}\" class=\"axis\"/>\n\
                  <text x=\"{:.1}\" y=\"{:.1}\" class=\"tick end\">{}</text>\n",
-                WIDTH - RIGHT,
-                WIDTH - RIGHT,
+                WIDTH - MARGIN_RIGHT,
+                WIDTH - MARGIN_RIGHT,
                 bottom + 30.0,
                 escape(self.x_unit)
             ),
@@ -221,49 +227,50 @@ impl Plot<'_> {
     }
 
     fn draw_limit(&self, svg: &mut String, scale: &Scale) {
-        let Some((at, name)) = &self.limit else { return };
-        let y = scale.y(*at);
-        put(
+        let Some((position, name)) = &self.limit else { return };
+        let y = scale.y(*position);
+        append(
             svg,
             format_args!(
-                "<line x1=\"{LEFT}\" x2=\"{:.1}\" y1=\"{y:.1}\" y2=\"{y:.1}\" class=\"limit\"/>\n\
+                "<line x1=\"{MARGIN_LEFT}\" x2=\"{:.1}\" y1=\"{y:.1}\" y2=\"{y:.1}\" class=\"limit\"/>\n\
                  <text x=\"{:.1}\" y=\"{:.1}\" class=\"limit end\">{}</text>\n",
-                WIDTH - RIGHT,
-                WIDTH - RIGHT - 4.0,
+                WIDTH - MARGIN_RIGHT,
+                WIDTH - MARGIN_RIGHT - 4.0,
                 y - 4.0,
                 escape(name)
             ),
         );
     }
 
-    fn draw_marks(&self, svg: &mut String, scale: &Scale) {
-        let bottom = self.height - BOTTOM;
-        for (number, mark) in self.marks.iter().enumerate() {
-            let x = scale.x(mark.at);
-            put(
+    fn draw_markers(&self, svg: &mut String, scale: &Scale) {
+        let bottom = self.height - MARGIN_BOTTOM;
+        for (number, marker) in self.markers.iter().enumerate() {
+            let x = scale.x(marker.position);
+            append(
                 svg,
                 format_args!(
-                    "<g class=\"mark\"><line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{:.1}\" y2=\"{bottom:.1}\"/>\
-                     <circle cx=\"{x:.1}\" cy=\"{:.1}\" r=\"7\"/><text x=\"{x:.1}\" y=\"{:.1}\">{}</text><title>{}</title></g>\n",
-                    TOP + 22.0,
-                    TOP + 22.0,
-                    TOP + 25.5,
+                    "<g class=\"mark\"><line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{:.1}\" y2=\"{bottom:.1}\"/><circle \
+                     cx=\"{x:.1}\" cy=\"{:.1}\" r=\"7\"/><text x=\"{x:.1}\" \
+                     y=\"{:.1}\">{}</text><title>{}</title></g>\n",
+                    MARGIN_TOP + 22.0,
+                    MARGIN_TOP + 22.0,
+                    MARGIN_TOP + 25.5,
                     number + 1,
-                    escape(&mark.what)
+                    escape(&marker.label)
                 ),
             );
         }
     }
 
     fn draw_legend(&self, svg: &mut String) {
-        let mut x = WIDTH - RIGHT;
+        let mut x = WIDTH - MARGIN_RIGHT;
         for series in self.series.iter().rev() {
             x -= 7.0 * series.name.len() as f64 + 30.0;
-            put(
+            append(
                 svg,
                 format_args!(
-                    "<line x1=\"{x:.1}\" x2=\"{:.1}\" y1=\"12\" y2=\"12\" class=\"line {}\"/>\
-                     <text x=\"{:.1}\" y=\"16\" class=\"legend\">{}</text>\n",
+                    "<line x1=\"{x:.1}\" x2=\"{:.1}\" y1=\"12\" y2=\"12\" class=\"line {}\"/><text x=\"{:.1}\" \
+                     y=\"16\" class=\"legend\">{}</text>\n",
                     x + 18.0,
                     series.class,
                     x + 23.0,
@@ -276,17 +283,21 @@ impl Plot<'_> {
 
 fn draw_series(svg: &mut String, scale: &Scale, series: &Series<'_>) {
     let step = series.points.len().div_ceil(PLOT_POINTS_MAX).max(1);
-    let kept: Vec<(f64, f64)> = series.points.iter().step_by(step).copied().collect();
-    let points: Vec<(f64, f64)> = kept.iter().map(|(x, y)| (scale.x(*x), scale.y(*y))).collect();
+    let sampled: Vec<(f64, f64)> = series.points.iter().step_by(step).copied().collect();
+    let points: Vec<(f64, f64)> = sampled.iter().map(|(x, y)| (scale.x(*x), scale.y(*y))).collect();
     let mut path = String::new();
     for (number, (x, y)) in points.iter().enumerate() {
-        let joined = number > 0 && kept[number].0 - kept[number - 1].0 <= series.gap * step as f64;
-        put(&mut path, format_args!("{}{x:.1} {y:.1}", if joined { " L" } else { " M" }));
+        let is_connected = number > 0 && sampled[number].0 - sampled[number - 1].0 <= series.max_gap * step as f64;
+        append(&mut path, format_args!("{}{x:.1} {y:.1}", if is_connected { " L" } else { " M" }));
     }
-    put(svg, format_args!("<path d=\"{path}\" class=\"line {}\"/>\n", series.class));
+
+    append(svg, format_args!("<path d=\"{path}\" class=\"line {}\"/>\n", series.class));
     if series.dots {
         for (x, y) in &points {
-            put(svg, format_args!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.2\" class=\"dot {}\"/>\n", series.class));
+            append(
+                svg,
+                format_args!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.2\" class=\"dot {}\"/>\n", series.class),
+            );
         }
     }
 }
@@ -298,23 +309,29 @@ fn ticks((from, to): (f64, f64), logarithmic: bool) -> Vec<f64> {
         let high = to.log10().round() as i32;
         return (low..=high).map(|power| 10_f64.powi(power)).collect();
     }
-    let rough = ((to - from) / TICKS).max(f64::MIN_POSITIVE);
-    let unit = 10_f64.powf(rough.log10().floor());
-    let step = [1.0, 2.0, 5.0, 10.0].into_iter().map(|times| times * unit).find(|step| *step >= rough).unwrap_or(unit);
+
+    let approximate_step = ((to - from) / TICKS).max(f64::MIN_POSITIVE);
+    let unit = 10_f64.powf(approximate_step.log10().floor());
+    let step = [1.0, 2.0, 5.0, 10.0]
+        .into_iter()
+        .map(|factor| factor * unit)
+        .find(|step| *step >= approximate_step)
+        .unwrap_or(unit);
+
     let first = (from / step).ceil() as i64;
     (first..).map(|number| number as f64 * step).take_while(|value| *value <= to + step * 1e-6).collect()
 }
 
 /// A short number for an axis label.
-fn short(value: f64) -> String {
+fn format_compact(value: f64) -> String {
     match value.abs() {
-        big if big >= 1e6 => format!("{}M", trimmed(value / 1e6)),
-        big if big >= 1e4 => format!("{}k", trimmed(value / 1e3)),
-        _ => trimmed(value),
+        magnitude if magnitude >= 1e6 => format!("{}M", format_trimmed(value / 1e6)),
+        magnitude if magnitude >= 1e4 => format!("{}k", format_trimmed(value / 1e3)),
+        _ => format_trimmed(value),
     }
 }
 
-fn trimmed(value: f64) -> String {
+fn format_trimmed(value: f64) -> String {
     let text = format!("{value:.3}");
     let text = text.trim_end_matches('0').trim_end_matches('.');
     if text.is_empty() || text == "-0" { "0".into() } else { text.into() }
@@ -325,8 +342,8 @@ pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-fn put(to: &mut String, what: std::fmt::Arguments<'_>) {
-    to.write_fmt(what).expect("writing to a String cannot fail");
+fn append(output: &mut String, arguments: std::fmt::Arguments<'_>) {
+    output.write_fmt(arguments).expect("writing to a String cannot fail");
 }
 
 #[cfg(test)]
@@ -338,19 +355,19 @@ mod tests {
             title: "a < b",
             x_unit: "s",
             height: 200.0,
-            series: vec![Series { name: "x", class: "a", points, dots: true, gap: f64::INFINITY }],
+            series: vec![Series { name: "x", class: "a", points, dots: true, max_gap: f64::INFINITY }],
             bands: vec![Band { from: 0.0, to: 5.0, name: "hold".into() }],
-            marks: vec![Mark { at: 2.0, what: "killed".into() }],
+            markers: vec![Marker { position: 2.0, label: "killed".into() }],
             limit: Some((50.0, "objective".into())),
             logarithmic: false,
         }
     }
 
     #[test]
-    fn points_lie_between_the_axes_and_text_is_escaped() {
+    fn points_are_within_axes_and_text_is_escaped() {
         let svg = plot(vec![(0.0, 0.0), (10.0, 100.0)]).svg();
         assert!(svg.contains("a &lt; b") && svg.contains("killed") && svg.contains("objective"));
-        assert!(svg.contains(&format!("M{LEFT:.1} {:.1}", 200.0 - BOTTOM)), "{svg}");
+        assert!(svg.contains(&format!("M{MARGIN_LEFT:.1} {:.1}", 200.0 - MARGIN_BOTTOM)), "{svg}");
         assert!(!svg.contains("NaN") && !svg.contains("inf"));
         assert!(plot(Vec::new()).svg().contains("nothing was measured"));
         assert!(!plot(vec![(1.0, 0.0)]).svg().contains("NaN"), "a single point");
@@ -366,24 +383,27 @@ mod tests {
     }
 
     #[test]
-    fn axes_have_round_marks() {
+    fn axes_have_round_ticks() {
         assert_eq!(ticks((0.0, 60.0), false), [0.0, 10.0, 20.0, 30.0, 40.0, 50.0, 60.0]);
         assert_eq!(ticks((0.1, 100.0), true).len(), 4);
-        assert_eq!((short(12_000.0).as_str(), short(0.5).as_str(), short(0.0).as_str()), ("12k", "0.5", "0"));
+        assert_eq!(
+            (format_compact(12_000.0).as_str(), format_compact(0.5).as_str(), format_compact(0.0).as_str()),
+            ("12k", "0.5", "0")
+        );
     }
 
     #[test]
-    fn what_was_not_measured_is_not_drawn() {
-        let mut broken = plot(vec![(0.0, 1.0), (1.0, 1.0), (5.0, 1.0), (6.0, 1.0)]);
-        broken.series[0].gap = 1.5;
-        assert_eq!(broken.svg().matches(" M").count(), 2, "two lines");
+    fn line_breaks_at_measurement_gaps() {
+        let mut with_gap = plot(vec![(0.0, 1.0), (1.0, 1.0), (5.0, 1.0), (6.0, 1.0)]);
+        with_gap.series[0].max_gap = 1.5;
+        assert_eq!(with_gap.svg().matches(" M").count(), 2, "two lines");
     }
 
     #[test]
-    fn many_points_are_thinned_out() {
+    fn long_series_is_downsampled() {
         let points = (0..PLOT_POINTS_MAX * 3).map(|x| (x as f64, 1.0)).collect();
-        let mut many = plot(points);
-        many.series[0].dots = false;
-        assert!(many.svg().matches(" L").count() <= PLOT_POINTS_MAX);
+        let mut long_plot = plot(points);
+        long_plot.series[0].dots = false;
+        assert!(long_plot.svg().matches(" L").count() <= PLOT_POINTS_MAX);
     }
 }

@@ -1,4 +1,4 @@
-//! The times at which requests arrive. Pure.
+//! Computes the times at which requests arrive. This module does no I/O.
 
 use rand::{Rng, RngExt as _};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ impl Arrivals {
     pub fn gap(self, rate: f64, rng: &mut impl Rng) -> Duration {
         let mean = 1.0 / rate;
         let gap = match self {
-            // 1 - u is never zero, so its logarithm is finite.
+            // The random number is in [0, 1), so the argument of the logarithm is never zero and the result is finite.
             Self::Poisson => -(1.0 - rng.random::<f64>()).ln() * mean,
             Self::Constant => mean,
         };
@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn both_keep_the_rate_and_only_poisson_s_gaps_differ_as_exponential_ones_do() {
+    fn arrivals_match_rate_and_poisson_gaps_are_exponential() {
         for (arrivals, deviation) in [(Arrivals::Poisson, 1.0), (Arrivals::Constant, 0.0)] {
             let gaps = gaps(arrivals, 250.0);
             let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;

@@ -1,12 +1,12 @@
-//! Runs a workload: fills the accounts, opens their connections, starts the clock thread and collects the results.
+//! Runs a workload: fills the accounts, opens their connections, starts the scheduler thread and collects the results.
 
 use super::{
     client::Client,
     fill,
     keys::Keys,
-    recorder::{End, Recorder},
-    results::{ClientFigures, PhaseResult, Report, SecondResult},
-    scheduler::{Lateness, Queue, Scheduler},
+    recorder::{Recorder, RequestResult},
+    results::{ClientStats, PhaseResult, Report, TickResult},
+    scheduler::{Queue, ScheduleStats, Scheduler},
     workload::{Group, Workload},
 };
 use crate::{client::Target, clock, limits::REQUEST_TIMEOUT, machine};
@@ -27,28 +27,28 @@ use tokio::{task::JoinSet, time::timeout};
 #[derive(Debug, Clone, PartialEq)]
 pub struct Phase {
     pub name: String,
-    pub lasts: Duration,
+    pub duration: Duration,
     /// Factor for the workload's rate. Zero sends nothing.
     pub scale: f64,
     /// If set, only this group sends requests.
-    pub only: Option<String>,
+    pub only_group: Option<String>,
 }
 
 impl Phase {
     /// A phase in which all groups send requests.
-    pub fn new(name: impl Into<String>, lasts: Duration, scale: f64) -> Self {
-        Self { name: name.into(), lasts, scale, only: None }
+    pub fn new(name: impl Into<String>, duration: Duration, scale: f64) -> Self {
+        Self { name: name.into(), duration, scale, only_group: None }
     }
 
     /// Limits the phase to one group.
-    pub fn only(self, group: &str) -> Self {
-        Self { only: Some(group.into()), ..self }
+    pub fn only_group(self, group: &str) -> Self {
+        Self { only_group: Some(group.into()), ..self }
     }
 
     /// Factor for the rate of a group.
-    pub fn scale_of(&self, group: &str) -> f64 {
-        match &self.only {
-            Some(only) if only != group => 0.0,
+    pub fn scale_for(&self, group: &str) -> f64 {
+        match &self.only_group {
+            Some(only_group) if only_group != group => 0.0,
             Some(_) | None => self.scale,
         }
     }
@@ -65,7 +65,7 @@ pub struct Account {
 /// An account with its group and the state of its keys.
 pub(super) struct Tenant {
     pub group: Arc<Group>,
-    number: usize,
+    group_index: usize,
     pub target: Arc<Target>,
     pub bucket: String,
     pub keys: Keys,
@@ -77,11 +77,11 @@ pub struct Engine {
     seed: u64,
     tenants: Vec<Arc<Tenant>>,
     tick: Duration,
-    /// Connections for each source address, if [`Engine::from_sources`] was called.
-    per_source: Option<u32>,
+    /// Connections for each source address, if [`Engine::with_source_addresses`] was called.
+    connections_per_source: Option<u32>,
 }
 
-/// Stops the clock thread when the run is cancelled.
+/// Stops the scheduler thread when the run is cancelled.
 struct StopOnDrop(Arc<AtomicBool>);
 
 impl Drop for StopOnDrop {
@@ -91,47 +91,59 @@ impl Drop for StopOnDrop {
 }
 
 impl Engine {
-    /// Writes all keys of the accounts. `accounts` must be in the order of the groups, with as many for each as it declares.
+    /// Writes all keys of the accounts. `accounts` must be in the order of the groups, with as many for each group as
+    /// it declares.
     ///
     /// # Errors
-    /// When the number of accounts is wrong, or a key cannot be written.
+    /// Fails if the number of accounts is wrong, or a key cannot be written.
     pub async fn prepare(workload: Workload, accounts: Vec<Account>, seed: u64) -> anyhow::Result<Self> {
         let groups: Vec<Arc<Group>> = workload.groups.iter().cloned().map(Arc::new).collect();
-        let places =
+        let group_per_account =
             groups.iter().enumerate().flat_map(|(number, group)| (0..group.accounts).map(move |_| (number, group)));
-        let wanted: usize = groups.iter().map(|group| group.accounts as usize).sum();
+        let expected_accounts: usize = groups.iter().map(|group| group.accounts as usize).sum();
         anyhow::ensure!(
-            accounts.len() == wanted,
-            "the workload has {wanted} accounts, and {} are given",
+            accounts.len() == expected_accounts,
+            "the workload has {expected_accounts} accounts, and {} are given",
             accounts.len()
         );
-        let tenants: Vec<Arc<Tenant>> = places
+
+        let tenants: Vec<Arc<Tenant>> = group_per_account
             .zip(accounts)
             .map(|((number, group), Account { target, bucket })| {
-                Arc::new(Tenant { group: group.clone(), number, target, bucket, keys: Keys::new(group.keys) })
+                Arc::new(Tenant {
+                    group: group.clone(),
+                    group_index: number,
+                    target,
+                    bucket,
+                    keys: Keys::new(group.keys),
+                })
             })
             .collect();
+
         for tenant in &tenants {
             fill::fill(tenant).await?;
         }
-        Ok(Self { workload, seed, tenants, tick: Duration::from_secs(1), per_source: None })
+        Ok(Self { workload, seed, tenants, tick: Duration::from_secs(1), connections_per_source: None })
     }
 
-    /// Spreads the connections over source addresses, from 127.0.0.2 upward, `per_source` on each: a router limits the share of one source.
-    pub fn from_sources(self, per_source: u32) -> Self {
-        Self { per_source: Some(per_source), ..self }
+    /// Spreads the connections over source addresses from 127.0.0.2 upward, with `connections_per_source` on each,
+    /// because a router limits the connections from one address.
+    pub fn with_source_addresses(self, connections_per_source: u32) -> Self {
+        Self { connections_per_source: Some(connections_per_source), ..self }
     }
 
     /// The target of connection `number`, with its source address.
     fn target(&self, tenant: &Tenant, number: u32) -> Arc<Target> {
-        match self.per_source {
-            Some(per_source) => Arc::new(tenant.target.from_source(source(number / per_source.max(1)))),
+        match self.connections_per_source {
+            Some(connections_per_source) => {
+                Arc::new(tenant.target.with_source(source_address(number / connections_per_source.max(1))))
+            }
             None => tenant.target.clone(),
         }
     }
 
     /// Counts results in intervals of `tick` instead of one second.
-    pub fn ticking(self, tick: Duration) -> Self {
+    pub fn with_tick(self, tick: Duration) -> Self {
         Self { tick, ..self }
     }
 
@@ -140,8 +152,8 @@ impl Engine {
         self.workload.groups.iter().map(|group| group.rate * f64::from(group.accounts)).sum()
     }
 
-    /// Keys that exist before the run begins, over all accounts.
-    pub fn keys(&self) -> u64 {
+    /// Returns the number of keys that exist before the run begins, over all accounts.
+    pub fn key_count(&self) -> u64 {
         self.tenants.iter().map(|tenant| u64::from(tenant.keys.count())).sum()
     }
 
@@ -150,171 +162,194 @@ impl Engine {
         &self.tenants
     }
 
-    /// Runs the phases one after the other. `each_second` is called in each tick with the counts so far.
+    /// Runs the phases one after the other. `on_tick` is called once per tick (the sampling interval, by default one
+    /// second) with the progress so far.
     ///
     /// # Errors
-    /// When a client panics.
-    pub async fn run(&self, phases: &[Phase], each_second: impl FnMut(&Progress<'_>)) -> anyhow::Result<Report> {
-        self.crowded(0, phases, each_second).await
+    /// Fails if a client panics.
+    pub async fn run(&self, phases: &[Phase], on_tick: impl FnMut(&Progress<'_>)) -> anyhow::Result<Report> {
+        self.run_with_connections(0, phases, on_tick).await
     }
 
-    /// As [`Self::run`], with at least `connections` for each account, so that the requests of an overload reach the service instead of waiting
-    /// here.
+    /// Like [`Self::run`], with at least `connections` for each account, so that the requests of an overload reach the
+    /// service instead of waiting here.
     ///
     /// # Errors
-    /// As [`Self::run`].
-    pub async fn crowded(
+    /// Fails if a client panics.
+    pub async fn run_with_connections(
         &self,
         connections: u16,
         phases: &[Phase],
-        mut each_second: impl FnMut(&Progress<'_>),
+        mut on_tick: impl FnMut(&Progress<'_>),
     ) -> anyhow::Result<Report> {
         let recorders: Vec<Arc<Recorder>> = self.workload.groups.iter().map(|_| Arc::default()).collect();
         let queues: Vec<Arc<Queue>> = self.tenants.iter().map(|_| Arc::new(Queue::new())).collect();
         let mut clients = JoinSet::new();
-        let mut numbers = 0_u32..;
+        let mut connection_numbers = 0_u32..;
         for (tenant, queue) in self.tenants.iter().zip(&queues) {
             let connections = tenant.group.connections.max(connections);
-            for number in numbers.by_ref().take(connections.into()) {
+            for number in connection_numbers.by_ref().take(connections.into()) {
                 let target = self.target(tenant, number);
-                let client = Client::new(tenant.clone(), target, recorders[tenant.number].clone());
+                let client = Client::new(tenant.clone(), target, recorders[tenant.group_index].clone());
                 client.spawn(queue.clone(), &mut clients);
             }
         }
+
         let stop = StopOnDrop(Arc::default());
-        let begin = clock::now();
-        let cpu = own_cpu();
-        let mut handing = self.hand_out(phases, &queues, begin, &stop);
+        let started_at = clock::now();
+        let cpu_millis_before = process_cpu_millis();
+        let mut scheduler = self.spawn_scheduler(phases, &queues, started_at, &stop);
         let mut ticks = tokio::time::interval(self.tick);
-        let found = loop {
+
+        let schedule_stats = loop {
             tokio::select! {
-                found = &mut handing => break found?,
+                schedule_stats = &mut scheduler => break schedule_stats?,
                 _ = ticks.tick() => {
-                    let elapsed = begin.elapsed();
+                    let elapsed = started_at.elapsed();
                     let tick = self.tick;
-                    each_second(&Progress { phases, recorders: &recorders, elapsed, tick, stop: &stop.0 });
+                    on_tick(&Progress { phases, recorders: &recorders, elapsed, tick, stop: &stop.0 });
                 }
             }
         };
-        let elapsed = begin.elapsed();
-        let cpu_share = (own_cpu() - cpu) as f64 / (elapsed.as_secs_f64() * 1_000.0 * machine::cores() as f64);
-        // Requests that still wait for a connection after `REQUEST_TIMEOUT` are dropped as unsent. Those in flight end by their own timeouts.
-        let ended = timeout(REQUEST_TIMEOUT, all_end(&mut clients)).await;
-        if let Ok(ended) = ended {
-            ended?;
+
+        let elapsed = started_at.elapsed();
+        let cpu_share = (process_cpu_millis() - cpu_millis_before) as f64
+            / (elapsed.as_secs_f64() * 1_000.0 * machine::cores() as f64);
+
+        // Requests that still wait for a connection after `REQUEST_TIMEOUT` are dropped as unsent. Those in flight end
+        // by their own timeouts.
+        let join_result = timeout(REQUEST_TIMEOUT, join_clients(&mut clients)).await;
+        if let Ok(join_result) = join_result {
+            join_result?;
         } else {
             for (tenant, queue) in self.tenants.iter().zip(&queues) {
-                for due in queue.drain() {
-                    recorders[tenant.number].record(due.when, due.kind, End::Unsent, Duration::ZERO);
+                for request in queue.drain() {
+                    recorders[tenant.group_index].record(
+                        request.due_time,
+                        request.kind,
+                        RequestResult::Unsent,
+                        Duration::ZERO,
+                    );
                 }
             }
-            timeout(REQUEST_TIMEOUT * 2, all_end(&mut clients)).await.context("requests do not end")??;
+
+            timeout(REQUEST_TIMEOUT * 2, join_clients(&mut clients)).await.context("requests do not end")??;
         }
-        for (when, group, kind) in &found.overflowed {
-            recorders[*group].record(*when, *kind, End::Unsent, Duration::ZERO);
+
+        for (due_time, group, kind) in &schedule_stats.overflowed {
+            recorders[*group].record(*due_time, *kind, RequestResult::Unsent, Duration::ZERO);
         }
-        let phases = if stop.0.load(Ordering::Relaxed) { &cut_short(phases, elapsed) } else { phases };
-        Ok(self.report(phases, &recorders, &found, cpu_share))
+
+        let phases = if stop.0.load(Ordering::Relaxed) { &truncate_phases(phases, elapsed) } else { phases };
+        Ok(self.report(phases, &recorders, &schedule_stats, cpu_share))
     }
 
-    fn hand_out(
+    fn spawn_scheduler(
         &self,
         phases: &[Phase],
         queues: &[Arc<Queue>],
-        begin: Instant,
+        started_at: Instant,
         stop: &StopOnDrop,
-    ) -> tokio::task::JoinHandle<Lateness> {
+    ) -> tokio::task::JoinHandle<ScheduleStats> {
         let groups = self.workload.groups.clone();
         let phases = phases.to_vec();
         let stop = stop.0.clone();
         let accounts: Vec<_> =
-            self.tenants.iter().zip(queues).map(|(tenant, queue)| (tenant.number, queue.clone())).collect();
+            self.tenants.iter().zip(queues).map(|(tenant, queue)| (tenant.group_index, queue.clone())).collect();
         let seed = self.seed;
         let tick = self.tick;
         tokio::task::spawn_blocking(move || {
-            Scheduler::new(&groups, &phases, accounts.into_iter(), seed, tick).run(begin, &stop)
+            Scheduler::new(&groups, &phases, accounts.into_iter(), seed, tick).run(started_at, &stop)
         })
     }
 
-    fn report(&self, phases: &[Phase], recorders: &[Arc<Recorder>], found: &Lateness, cpu_share: f64) -> Report {
-        let named = self.workload.groups.iter().map(|group| group.name.clone());
+    fn report(
+        &self,
+        phases: &[Phase],
+        recorders: &[Arc<Recorder>],
+        schedule_stats: &ScheduleStats,
+        cpu_share: f64,
+    ) -> Report {
+        let group_names = self.workload.groups.iter().map(|group| group.name.clone());
         let results: Vec<PhaseResult> = phases
             .iter()
             .enumerate()
             .map(|(number, phase)| PhaseResult {
                 name: phase.name.clone(),
-                seconds: phase.lasts.as_secs_f64(),
+                seconds: phase.duration.as_secs_f64(),
                 scale: phase.scale,
-                groups: named
+                groups: group_names
                     .clone()
                     .zip(recorders)
                     .enumerate()
                     .map(|(group, (name, recorder))| {
-                        (name, recorder.phase(number, phase.lasts, found.offered[number][group]))
+                        (name, recorder.phase(number, phase.duration, schedule_stats.offered[number][group]))
                     })
                     .collect(),
             })
             .collect();
+
         let without_key: u64 =
             results.iter().flat_map(|phase| phase.groups.values()).map(|group| group.total.without_key).sum();
-        let offered: u64 = found.offered.iter().flatten().sum();
+        let offered: u64 = schedule_stats.offered.iter().flatten().sum();
         Report {
             workload: self.workload.name.clone(),
             seed: self.seed,
             phases: results,
             tick_seconds: self.tick.as_secs_f64(),
-            seconds: seconds(recorders, &(..)),
-            client: ClientFigures {
+            ticks: tick_results(recorders, &(..)),
+            client: ClientStats {
                 cpu_share,
-                late_p99_ms: found.late.quantile_ms(0.99),
-                late_max_ms: found.late.max_ms(),
-                waited: found.waited as f64 / offered.max(1) as f64,
-                without_key: without_key as f64 / offered.max(1) as f64,
+                late_p99_ms: schedule_stats.lateness.quantile_ms(0.99),
+                late_max_ms: schedule_stats.lateness.max_ms(),
+                waited_share: schedule_stats.waited_requests as f64 / offered.max(1) as f64,
+                without_key_share: without_key as f64 / offered.max(1) as f64,
             },
-            wrong: recorders.iter().flat_map(|recorder| recorder.wrong()).collect(),
-            doubtful_keys: self.tenants.iter().map(|tenant| tenant.keys.doubtful()).sum(),
+            wrong_responses: recorders.iter().flat_map(|recorder| recorder.wrong_responses()).collect(),
+            uncertain_keys: self.tenants.iter().map(|tenant| tenant.keys.uncertain_count()).sum(),
         }
     }
 }
 
 /// The phases of a run that was stopped after `elapsed`, with their actual durations.
-fn cut_short(phases: &[Phase], mut elapsed: Duration) -> Vec<Phase> {
-    let started = phases.iter().map_while(|phase| {
-        let lasts = Some(elapsed).filter(|left| !left.is_zero())?.min(phase.lasts);
-        elapsed -= lasts;
-        Some(Phase { lasts, ..phase.clone() })
+fn truncate_phases(phases: &[Phase], mut elapsed: Duration) -> Vec<Phase> {
+    let started_phases = phases.iter().map_while(|phase| {
+        let duration = Some(elapsed).filter(|remaining| !remaining.is_zero())?.min(phase.duration);
+        elapsed -= duration;
+        Some(Phase { duration, ..phase.clone() })
     });
-    started.collect()
+    started_phases.collect()
 }
 
 /// Source address `number`, in 127.0.0.0/8.
-fn source(number: u32) -> IpAddr {
+fn source_address(number: u32) -> IpAddr {
     const FIRST: u32 = 0x7F00_0002;
     const LAST: u32 = 0x7FFF_FFFE;
     Ipv4Addr::from_bits(FIRST + number % (LAST - FIRST)).into()
 }
 
-fn own_cpu() -> u64 {
+fn process_cpu_millis() -> u64 {
     machine::process(std::process::id()).map_or(0, |process| process.cpu_millis)
 }
 
-async fn all_end(clients: &mut JoinSet<()>) -> anyhow::Result<()> {
-    while let Some(ended) = clients.join_next().await {
-        ended?;
+async fn join_clients(clients: &mut JoinSet<()>) -> anyhow::Result<()> {
+    while let Some(join_result) = clients.join_next().await {
+        join_result?;
     }
     Ok(())
 }
 
-fn seconds(recorders: &[Arc<Recorder>], which: &impl RangeBounds<u32>) -> Vec<SecondResult> {
+fn tick_results(recorders: &[Arc<Recorder>], range: &impl RangeBounds<u32>) -> Vec<TickResult> {
     let mut rows = BTreeMap::new();
-    let mut merged = BTreeMap::new();
-    recorders.iter().for_each(|recorder| recorder.seconds(which, &mut rows, &mut merged));
-    for (second, latency) in merged {
-        if let Some(row) = rows.get_mut(&second) {
+    let mut latencies = BTreeMap::new();
+    recorders.iter().for_each(|recorder| recorder.merge_ticks(range, &mut rows, &mut latencies));
+    for (tick_number, latency) in latencies {
+        if let Some(row) = rows.get_mut(&tick_number) {
             row.p50_ms = latency.quantile_ms(0.5);
             row.p99_ms = latency.quantile_ms(0.99);
         }
     }
+
     rows.into_values().collect()
 }
 
@@ -333,10 +368,10 @@ impl Progress<'_> {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// The last complete tick. Some of its requests may not be answered yet.
-    pub fn last_second(&self) -> Option<SecondResult> {
-        let wanted = u32::try_from(self.elapsed.as_nanos() / self.tick.as_nanos().max(1)).ok()?.checked_sub(1)?;
-        seconds(self.recorders, &(wanted..=wanted)).pop()
+    /// Returns the last complete tick. Some of its requests may still be in flight.
+    pub fn last_tick(&self) -> Option<TickResult> {
+        let tick_number = u32::try_from(self.elapsed.as_nanos() / self.tick.as_nanos().max(1)).ok()?.checked_sub(1)?;
+        tick_results(self.recorders, &(tick_number..=tick_number)).pop()
     }
 
     /// The length of a tick.
@@ -352,8 +387,9 @@ impl Progress<'_> {
             if self.elapsed >= end {
                 name = &phase.name;
             }
-            end += phase.lasts;
+            end += phase.duration;
         }
+
         (name, end.saturating_sub(self.elapsed))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     engine::Tenant,
-    keys::{Ended, KeyStatus, Keys, Writing},
+    keys::{KeyStatus, Keys, PendingWrite, WriteOutcome},
 };
 use crate::{
     client::{PayloadHash, Session},
@@ -17,15 +17,15 @@ use tokio::task::JoinSet;
 
 /// Writes all keys of one account. Failed writes are retried, since nothing is measured yet.
 pub async fn fill(tenant: &Arc<Tenant>) -> anyhow::Result<()> {
-    let next = Arc::new(AtomicU32::new(0));
+    let next_key = Arc::new(AtomicU32::new(0));
     let mut writers = JoinSet::new();
     for _ in 0..FILL_CONNECTIONS.min(tenant.keys.count()) {
         let tenant = tenant.clone();
-        let next = next.clone();
+        let next_key = next_key.clone();
         writers.spawn(async move {
             let mut session = Session::new(tenant.target.clone(), PayloadHash::Unsigned);
             loop {
-                let key = next.fetch_add(1, Ordering::Relaxed);
+                let key = next_key.fetch_add(1, Ordering::Relaxed);
                 if key >= tenant.keys.count() {
                     return anyhow::Ok(());
                 }
@@ -33,15 +33,16 @@ pub async fn fill(tenant: &Arc<Tenant>) -> anyhow::Result<()> {
             }
         });
     }
+
     join_tasks(writers).await.map(drop)
 }
 
-async fn write(tenant: &Tenant, session: &mut Session, wanted: u32) -> anyhow::Result<()> {
-    let Writing { key, version, .. } =
-        tenant.keys.begin_write(wanted).ok_or_else(|| anyhow::anyhow!("a key has two writers"))?;
+async fn write(tenant: &Tenant, session: &mut Session, preferred_key: u32) -> anyhow::Result<()> {
+    let PendingWrite { key, version, .. } =
+        tenant.keys.begin_write(preferred_key).ok_or_else(|| anyhow::anyhow!("a key has two writers"))?;
     let name = Keys::name(key);
     let content = tenant.group.sizes.content(&name, version);
-    session.prepare(&tenant.bucket, &name, version, content).await.required(&format!("filling {name}"))?;
-    tenant.keys.end_write(key, Ended::Took(KeyStatus::Version(version)));
+    session.ensure_object(&tenant.bucket, &name, version, content).await.required(&format!("filling {name}"))?;
+    tenant.keys.end_write(key, WriteOutcome::Applied(KeyStatus::Version(version)));
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! The expected state of an account's keys, against which every read is checked. Pure.
+//! The expected state of an account's keys, against which every read is checked. This module does no I/O.
 //!
-//! Each key has one write at a time, so a read that overlaps no write must return exactly the last version. A write of unknown outcome may take
-//! effect at any later time: from then on a read may return its version as well as the last one, and no other. The report has the number of
-//! such keys.
+//! Each key has one write at a time, so a read that overlaps no write must return exactly the last version. A write
+//! with an unknown outcome may take effect at any later time. From then on a read may return either its version or the
+//! last one, and no other. The report includes the number of such keys.
 
-use crate::limits::UNKNOWNS_PER_KEY_MAX;
+use crate::limits::UNKNOWN_WRITES_PER_KEY_MAX;
 use parking_lot::Mutex;
 
 /// The state of a key.
@@ -15,52 +15,52 @@ pub enum KeyStatus {
 }
 
 #[derive(Debug)]
-struct State {
+struct KeyState {
     status: KeyStatus,
-    /// Number of writes begun so far, and the version of the last one.
-    begun: u64,
-    writing: bool,
+    /// The number of writes started so far, which is also the version of the last one.
+    writes_started: u64,
+    is_writing: bool,
     /// The results of writes of unknown outcome, which may take effect at any time.
-    doubts: Vec<KeyStatus>,
-    /// There were more than [`UNKNOWNS_PER_KEY_MAX`] such writes: any state is accepted.
-    lost: bool,
+    unknown_writes: Vec<KeyStatus>,
+    /// Set if more than [`UNKNOWN_WRITES_PER_KEY_MAX`] writes had an unknown outcome. Any state is then accepted.
+    is_untracked: bool,
 }
 
-impl State {
-    fn is_doubtful(&self) -> bool {
-        self.lost || !self.doubts.is_empty()
+impl KeyState {
+    fn is_uncertain(&self) -> bool {
+        self.is_untracked || !self.unknown_writes.is_empty()
     }
 }
 
 /// A write in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Writing {
+pub struct PendingWrite {
     pub key: u32,
     pub version: u64,
     /// The state before the write, if it is known for certain.
-    pub over: Option<KeyStatus>,
+    pub previous: Option<KeyStatus>,
 }
 
-/// How a write ended.
+/// The outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum WriteOutcome {
     /// The write took effect and left this state.
-    Took(KeyStatus),
+    Applied(KeyStatus),
     /// The write certainly had no effect.
-    Refused,
+    Rejected,
     /// The write may take effect at any time, and then leaves this state.
     Unknown(KeyStatus),
 }
 
-/// The expected state when a read began.
+/// The expected state of a key when a read started.
 #[derive(Debug, Clone, Copy)]
-pub struct Reading {
+pub struct ReadSnapshot {
     status: KeyStatus,
-    begun: u64,
-    settled: bool,
+    writes_started: u64,
+    is_stable: bool,
 }
 
-impl Reading {
+impl ReadSnapshot {
     /// The expected version.
     pub fn version(&self) -> Option<u64> {
         match self.status {
@@ -73,15 +73,22 @@ impl Reading {
 /// The keys of one account.
 #[derive(Debug)]
 pub struct Keys {
-    states: Vec<Mutex<State>>,
+    states: Vec<Mutex<KeyState>>,
 }
 
 impl Keys {
     pub fn new(count: u32) -> Self {
         let absent = || {
-            let doubts = Vec::new();
-            Mutex::new(State { status: KeyStatus::Absent, begun: 0, writing: false, doubts, lost: false })
+            let unknown_writes = Vec::new();
+            Mutex::new(KeyState {
+                status: KeyStatus::Absent,
+                writes_started: 0,
+                is_writing: false,
+                unknown_writes,
+                is_untracked: false,
+            })
         };
+
         Self { states: (0..count).map(|_| absent()).collect() }
     }
 
@@ -94,61 +101,75 @@ impl Keys {
         format!("{:02}/{key:08}", key % 100)
     }
 
-    /// Begins a write to `wanted`, or to the next key without a write in progress. `None` if there is no such key.
-    pub fn begin_write(&self, wanted: u32) -> Option<Writing> {
+    /// Starts a write to `preferred_key`, or to the next key without a write in progress. Returns `None` if there is no
+    /// such key.
+    pub fn begin_write(&self, preferred_key: u32) -> Option<PendingWrite> {
         (0..self.count()).find_map(|step| {
-            let key = (wanted + step) % self.count();
+            let key = (preferred_key + step) % self.count();
             let mut state = self.states[key as usize].lock();
-            if state.writing {
+            if state.is_writing {
                 return None;
             }
-            state.writing = true;
-            state.begun += 1;
-            Some(Writing { key, version: state.begun, over: (!state.is_doubtful()).then_some(state.status) })
+
+            state.is_writing = true;
+            state.writes_started += 1;
+            Some(PendingWrite {
+                key,
+                version: state.writes_started,
+                previous: (!state.is_uncertain()).then_some(state.status),
+            })
         })
     }
 
-    pub fn end_write(&self, key: u32, ended: Ended) {
+    pub fn end_write(&self, key: u32, outcome: WriteOutcome) {
         let mut state = self.states[key as usize].lock();
-        state.writing = false;
-        match ended {
-            Ended::Took(status) => state.status = status,
-            Ended::Refused => {}
-            Ended::Unknown(_) if state.doubts.len() >= UNKNOWNS_PER_KEY_MAX => state.lost = true,
-            Ended::Unknown(status) => state.doubts.push(status),
+        state.is_writing = false;
+        match outcome {
+            WriteOutcome::Applied(status) => state.status = status,
+            WriteOutcome::Rejected => {}
+            WriteOutcome::Unknown(_) if state.unknown_writes.len() >= UNKNOWN_WRITES_PER_KEY_MAX => {
+                state.is_untracked = true
+            }
+            WriteOutcome::Unknown(status) => state.unknown_writes.push(status),
         }
     }
 
-    pub fn begin_read(&self, key: u32) -> Reading {
+    pub fn begin_read(&self, key: u32) -> ReadSnapshot {
         let state = self.states[key as usize].lock();
-        Reading { status: state.status, begun: state.begun, settled: !state.writing && !state.lost }
+        ReadSnapshot {
+            status: state.status,
+            writes_started: state.writes_started,
+            is_stable: !state.is_writing && !state.is_untracked,
+        }
     }
 
     /// Keys with a write of unknown outcome.
-    pub fn doubtful(&self) -> u64 {
-        self.states.iter().filter(|state| state.lock().is_doubtful()).count() as u64
+    pub fn uncertain_count(&self) -> u64 {
+        self.states.iter().filter(|state| state.lock().is_uncertain()).count() as u64
     }
 
     /// Whether the key may have had another state than the expected one since the read began.
-    pub fn changed(&self, key: u32, reading: &Reading) -> bool {
+    pub fn may_have_changed(&self, key: u32, snapshot: &ReadSnapshot) -> bool {
         let state = self.states[key as usize].lock();
-        !reading.settled || state.begun != reading.begun || state.is_doubtful()
+        !snapshot.is_stable || state.writes_started != snapshot.writes_started || state.is_uncertain()
     }
 
-    fn admits(&self, key: u32, reading: &Reading, seen: KeyStatus) -> bool {
+    fn allows_other_value(&self, key: u32, snapshot: &ReadSnapshot, observed: KeyStatus) -> bool {
         let state = self.states[key as usize].lock();
-        !reading.settled || state.begun != reading.begun || state.doubts.contains(&seen)
+        !snapshot.is_stable
+            || state.writes_started != snapshot.writes_started
+            || state.unknown_writes.contains(&observed)
     }
 
     /// Checks the result of a read.
     ///
     /// # Errors
-    /// When a correct store could not have returned it.
-    pub fn end_read(&self, key: u32, reading: &Reading, seen: KeyStatus) -> Result<(), String> {
-        if seen == reading.status || self.admits(key, reading, seen) {
+    /// Fails if a correct store could not have returned `observed`.
+    pub fn end_read(&self, key: u32, snapshot: &ReadSnapshot, observed: KeyStatus) -> Result<(), String> {
+        if observed == snapshot.status || self.allows_other_value(key, snapshot, observed) {
             return Ok(());
         }
-        Err(format!("{}: read {seen:?} where {:?} is", Self::name(key), reading.status))
+        Err(format!("{}: read {observed:?} where {:?} is", Self::name(key), snapshot.status))
     }
 }
 
@@ -157,40 +178,59 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_that_no_write_overlaps_must_see_the_last_write() {
+    fn read_without_concurrent_write_must_see_last_write() {
         let keys = Keys::new(2);
-        let Writing { key, version, over } = keys.begin_write(0).expect("free");
-        assert_eq!(over, Some(KeyStatus::Absent));
+        let PendingWrite { key, version, previous } = keys.begin_write(0).expect("the key has no write in progress");
+        assert_eq!(previous, Some(KeyStatus::Absent));
+
         let overlapped = keys.begin_read(key);
-        keys.end_write(key, Ended::Took(KeyStatus::Version(version)));
-        let reading = keys.begin_read(key);
-        assert!(keys.end_read(key, &reading, KeyStatus::Version(version)).is_ok());
-        assert!(keys.end_read(key, &reading, KeyStatus::Absent).is_err());
-        assert!(keys.end_read(key, &reading, KeyStatus::Version(version + 1)).is_err());
-        assert!(keys.end_read(key, &overlapped, KeyStatus::Absent).is_ok(), "it may have come first");
-        keys.begin_write(key).expect("free");
-        assert!(keys.end_read(key, &reading, KeyStatus::Absent).is_ok(), "it may have come later");
+        keys.end_write(key, WriteOutcome::Applied(KeyStatus::Version(version)));
+        let snapshot = keys.begin_read(key);
+        assert!(keys.end_read(key, &snapshot, KeyStatus::Version(version)).is_ok());
+        assert!(keys.end_read(key, &snapshot, KeyStatus::Absent).is_err());
+        assert!(keys.end_read(key, &snapshot, KeyStatus::Version(version + 1)).is_err());
+        assert!(
+            keys.end_read(key, &overlapped, KeyStatus::Absent).is_ok(),
+            "the read may have been ordered before the overlapping write"
+        );
+
+        keys.begin_write(key).expect("the key has no write in progress");
+        assert!(
+            keys.end_read(key, &snapshot, KeyStatus::Absent).is_ok(),
+            "the read may have been ordered after the new write"
+        );
     }
 
     #[test]
-    fn a_key_has_one_writer_and_after_an_unknown_end_either_version_may_be_there_and_no_other() {
+    fn key_has_one_writer_and_unknown_write_allows_either_version() {
         let keys = Keys::new(2);
-        let begun = |wanted| keys.begin_write(wanted).map(|writing| (writing.key, writing.version));
-        assert_eq!(begun(1), Some((1, 1)));
-        assert_eq!(begun(1), Some((0, 1)), "the next one");
-        assert_eq!(begun(1), None);
-        keys.end_write(1, Ended::Unknown(KeyStatus::Version(1)));
-        keys.end_write(0, Ended::Refused);
-        assert_eq!(keys.doubtful(), 1);
-        assert_eq!(keys.begin_write(1), Some(Writing { key: 1, version: 2, over: None }));
-        keys.end_write(1, Ended::Took(KeyStatus::Version(2)));
-        let reading = keys.begin_read(1);
-        assert!(keys.end_read(1, &reading, KeyStatus::Version(1)).is_ok(), "the first write may have come late");
-        assert!(keys.end_read(1, &reading, KeyStatus::Absent).is_err(), "nobody deleted it");
-        for _ in 0..UNKNOWNS_PER_KEY_MAX {
-            keys.end_write(1, Ended::Unknown(KeyStatus::Version(1)));
+        let start_write = |preferred_key| {
+            keys.begin_write(preferred_key).map(|pending_write| (pending_write.key, pending_write.version))
+        };
+        assert_eq!(start_write(1), Some((1, 1)));
+        assert_eq!(start_write(1), Some((0, 1)), "the next free key is used");
+        assert_eq!(start_write(1), None);
+        keys.end_write(1, WriteOutcome::Unknown(KeyStatus::Version(1)));
+        keys.end_write(0, WriteOutcome::Rejected);
+        assert_eq!(keys.uncertain_count(), 1);
+        assert_eq!(keys.begin_write(1), Some(PendingWrite { key: 1, version: 2, previous: None }));
+        keys.end_write(1, WriteOutcome::Applied(KeyStatus::Version(2)));
+
+        let snapshot = keys.begin_read(1);
+        assert!(
+            keys.end_read(1, &snapshot, KeyStatus::Version(1)).is_ok(),
+            "the write with the unknown outcome may have taken effect late"
+        );
+
+        assert!(keys.end_read(1, &snapshot, KeyStatus::Absent).is_err(), "the key was never deleted");
+        for _ in 0..UNKNOWN_WRITES_PER_KEY_MAX {
+            keys.end_write(1, WriteOutcome::Unknown(KeyStatus::Version(1)));
         }
-        let reading = keys.begin_read(1);
-        assert!(keys.end_read(1, &reading, KeyStatus::Absent).is_ok(), "more is not kept");
+
+        let snapshot = keys.begin_read(1);
+        assert!(
+            keys.end_read(1, &snapshot, KeyStatus::Absent).is_ok(),
+            "after too many unknown writes, any value is accepted"
+        );
     }
 }

@@ -1,29 +1,29 @@
-//! An open-loop load generator: requests arrive at the workload's rate, whether or not earlier ones have been answered.
+//! An open-loop load generator: requests arrive at the workload's rate, whether or not earlier ones have completed.
 //!
-//! ```text
-//!  workload ──► clock thread ── due ──► queue of an account ──► its sessions ──► recorder ──► view, report
-//! ```
-//! Latency is measured from when a request was due, not from when it was sent: if a server stalls for a second, all requests of that second
-//! show it (no coordinated omission). Nothing is retried, every answer is counted, and every byte that is read is compared with what was
-//! written.
+//! The scheduler thread puts each request into its account's queue when it is due. The account's sessions send the
+//! requests, and a recorder collects the results for the progress display and the report.
+//!
+//! Latency is measured from when a request was due, not from when it was sent: if a server stalls for a second, all
+//! requests of that second show it (no coordinated omission). Nothing is retried, every response is counted, and every
+//! byte that is read is compared with the data that was written.
 
 mod arrivals;
 mod client;
 mod engine;
 mod fill;
 mod keys;
+mod progress;
 mod recorder;
 mod results;
 mod scheduler;
 mod sizes;
 mod verify;
-mod view;
 mod workload;
 
 pub use arrivals::Arrivals;
 pub use engine::{Account, Engine, Phase};
-pub use results::{ClientFigures, GroupResult, KindResult, PhaseResult, Quantiles, Report, SecondResult};
+pub use progress::{ProgressDisplay, ProgressMode};
+pub use results::{ClientStats, GroupResult, KindResult, PhaseResult, Quantiles, Report, TickResult};
 pub use sizes::{Size, Sizes};
-pub use verify::Verified;
-pub use view::{Mode, View};
+pub use verify::VerifyReport;
 pub use workload::{Group, Kind, Operation, Popularity, Workload, WorkloadError};

@@ -1,8 +1,8 @@
-//! Counts the outcomes of requests: by group, phase and kind, and by the second in which each was due. Successful ones are also counted by the
-//! second in which they were answered.
+//! Counts the outcomes of requests by group, phase and kind, and by the second in which each was due. Successful
+//! requests are also counted by the second in which they completed.
 
 use super::{
-    results::{GroupResult, KindResult, Quantiles, SecondResult},
+    results::{GroupResult, KindResult, Quantiles, TickResult},
     workload::Kind,
 };
 use crate::{latency::Latencies, limits::VIOLATIONS_MAX};
@@ -11,40 +11,41 @@ use std::{collections::BTreeMap, ops::RangeBounds, time::Duration};
 
 /// The outcome of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum RequestResult {
     /// Success, with the bytes of object data transferred.
-    Done { bytes: u64 },
-    /// Refused with `503 SlowDown`.
+    Success { bytes: u64 },
+    /// Rejected with `503 SlowDown`.
     Shed,
     /// Any other error. Equal texts are counted together.
     Failed(String),
     /// Never sent, because all connections were busy for too long.
     Unsent,
-    /// Never sent, because every key of the account had a write in progress. With two writes to a key, reads could not be checked.
+    /// Never sent, because every key of the account had a write in progress. With two writes to a key, reads could not
+    /// be checked.
     NoKey,
-    /// An answer that is impossible for a correct store.
-    Wrong(String),
+    /// A response that is impossible for a correct store.
+    WrongResponse(String),
 }
 
-/// When a request was due.
+/// The time at which a request was scheduled to be sent.
 #[derive(Debug, Clone, Copy)]
-pub struct When {
+pub struct DueTime {
     pub phase: usize,
     /// Time since the beginning of the run.
-    pub after: Duration,
+    pub offset: Duration,
     /// The interval in which requests are counted together; by default a second.
     pub tick: Duration,
 }
 
-impl When {
+impl DueTime {
     /// The number of the tick in which the request was due.
-    fn second(self) -> u32 {
-        self.second_after(Duration::ZERO)
+    fn due_tick(self) -> u32 {
+        self.tick_after(Duration::ZERO)
     }
 
-    /// The number of the tick in which the request was answered, if it `took` this long.
-    fn second_after(self, took: Duration) -> u32 {
-        u32::try_from((self.after + took).as_nanos() / self.tick.as_nanos().max(1)).unwrap_or(u32::MAX)
+    /// Returns the number of the tick in which the request completed, given its latency `elapsed`.
+    fn tick_after(self, elapsed: Duration) -> u32 {
+        u32::try_from((self.offset + elapsed).as_nanos() / self.tick.as_nanos().max(1)).unwrap_or(u32::MAX)
     }
 }
 
@@ -57,7 +58,7 @@ struct Tally {
     failed: BTreeMap<String, u64>,
 }
 
-struct Second {
+struct TickCounts {
     phase: usize,
     bytes: u64,
     shed: u64,
@@ -68,24 +69,24 @@ struct Second {
 #[derive(Default)]
 struct Counts {
     kinds: BTreeMap<(usize, Kind), Tally>,
-    seconds: BTreeMap<u32, Second>,
-    /// Successful requests by the second in which they were answered.
-    answered: BTreeMap<u32, u64>,
+    ticks: BTreeMap<u32, TickCounts>,
+    /// The number of successful requests by the tick in which they completed.
+    completed: BTreeMap<u32, u64>,
 }
 
 /// The counts of one group of accounts. Shared by its clients.
 #[derive(Default)]
 pub struct Recorder {
     counts: Mutex<Counts>,
-    wrong: Mutex<Vec<String>>,
+    wrong_responses: Mutex<Vec<String>>,
 }
 
 impl Recorder {
-    /// Counts one request, which `took` this long from when it was due.
-    pub fn record(&self, when: When, kind: Kind, end: End, took: Duration) {
+    /// Counts one request. `elapsed` is measured from the time when it was due.
+    pub fn record(&self, due_time: DueTime, kind: Kind, outcome: RequestResult, elapsed: Duration) {
         let mut counts = self.counts.lock();
-        let Counts { kinds, seconds, answered } = &mut *counts;
-        let tally = kinds.entry((when.phase, kind)).or_insert_with(|| Tally {
+        let Counts { kinds, ticks, completed } = &mut *counts;
+        let tally = kinds.entry((due_time.phase, kind)).or_insert_with(|| Tally {
             bytes: 0,
             latency: Latencies::default(),
             shed: 0,
@@ -93,65 +94,69 @@ impl Recorder {
             without_key: 0,
             failed: BTreeMap::new(),
         });
-        let second = seconds.entry(when.second()).or_insert_with(|| Second {
-            phase: when.phase,
+
+        let tick_counts = ticks.entry(due_time.due_tick()).or_insert_with(|| TickCounts {
+            phase: due_time.phase,
             bytes: 0,
             shed: 0,
             failed: 0,
             latency: Latencies::coarse(),
         });
-        match end {
-            End::Done { bytes } => {
+
+        match outcome {
+            RequestResult::Success { bytes } => {
                 tally.bytes += bytes;
-                second.bytes += bytes;
-                tally.latency.record(took);
-                second.latency.record(took);
-                *answered.entry(when.second_after(took)).or_default() += 1;
+                tick_counts.bytes += bytes;
+                tally.latency.record(elapsed);
+                tick_counts.latency.record(elapsed);
+                *completed.entry(due_time.tick_after(elapsed)).or_default() += 1;
             }
-            End::Shed => {
+            RequestResult::Shed => {
                 tally.shed += 1;
-                second.shed += 1;
+                tick_counts.shed += 1;
             }
-            End::Unsent => {
+            RequestResult::Unsent => {
                 tally.unsent += 1;
-                second.failed += 1;
+                tick_counts.failed += 1;
             }
-            // A shortage of the load test, not a failure of the service.
-            End::NoKey => tally.without_key += 1,
-            End::Failed(what) => {
-                *tally.failed.entry(what).or_default() += 1;
-                second.failed += 1;
+            // This is a limitation of the load test, not a failure of the service.
+            RequestResult::NoKey => tally.without_key += 1,
+            RequestResult::Failed(message) => {
+                *tally.failed.entry(message).or_default() += 1;
+                tick_counts.failed += 1;
             }
-            End::Wrong(what) => {
+            RequestResult::WrongResponse(message) => {
                 *tally.failed.entry("wrong answer".into()).or_default() += 1;
-                second.failed += 1;
-                let mut wrong = self.wrong.lock();
-                if wrong.len() < VIOLATIONS_MAX {
-                    wrong.push(what);
+                tick_counts.failed += 1;
+                let mut wrong_responses = self.wrong_responses.lock();
+                if wrong_responses.len() < VIOLATIONS_MAX {
+                    wrong_responses.push(message);
                 }
             }
         }
     }
 
-    /// The first [`VIOLATIONS_MAX`] wrong answers.
-    pub fn wrong(&self) -> Vec<String> {
-        self.wrong.lock().clone()
+    /// Returns the first [`VIOLATIONS_MAX`] wrong responses.
+    pub fn wrong_responses(&self) -> Vec<String> {
+        self.wrong_responses.lock().clone()
     }
 
-    /// The results of a phase that `lasted` this long.
-    pub fn phase(&self, phase: usize, lasted: Duration, offered: u64) -> GroupResult {
+    /// Returns the results of a phase that ran for `duration`.
+    pub fn phase(&self, phase: usize, duration: Duration, offered: u64) -> GroupResult {
         let counts = self.counts.lock();
-        let mut all = Latencies::default();
+        let mut total_latency = Latencies::default();
         let mut kinds = BTreeMap::new();
-        for ((_, kind), tally) in counts.kinds.iter().filter(|((of, _), _)| *of == phase) {
-            all.add(&tally.latency);
-            kinds.insert(*kind, result(tally, &tally.latency, lasted));
+        for ((_, kind), tally) in counts.kinds.iter().filter(|((phase_index, _), _)| *phase_index == phase) {
+            total_latency.add(&tally.latency);
+            kinds.insert(*kind, kind_result(tally, &tally.latency, duration));
         }
-        let sum = |of: fn(&KindResult) -> u64| kinds.values().map(of).sum::<u64>();
+
+        let sum = |selector: fn(&KindResult) -> u64| kinds.values().map(selector).sum::<u64>();
         let mut failures = BTreeMap::new();
-        for (what, count) in kinds.values().flat_map(|kind| &kind.failures) {
-            *failures.entry(what.clone()).or_default() += count;
+        for (message, count) in kinds.values().flat_map(|kind| &kind.failures) {
+            *failures.entry(message.clone()).or_default() += count;
         }
+
         let total = KindResult {
             done: sum(|kind| kind.done),
             per_second: kinds.values().map(|kind| kind.per_second).sum(),
@@ -160,47 +165,51 @@ impl Recorder {
             unsent: sum(|kind| kind.unsent),
             without_key: sum(|kind| kind.without_key),
             failures,
-            latency: Quantiles::of(&all),
+            latency: Quantiles::from_histogram(&total_latency),
         };
+
         GroupResult { offered, total, kinds }
     }
 
-    /// Adds the results of the seconds in `which` to those of other groups.
-    pub fn seconds(
+    /// Adds this group's results for the ticks in `range` to `rows` and `latencies`, which accumulate the results of
+    /// all groups.
+    pub fn merge_ticks(
         &self,
-        which: &impl RangeBounds<u32>,
-        into: &mut BTreeMap<u32, SecondResult>,
-        merged: &mut BTreeMap<u32, Latencies>,
+        range: &impl RangeBounds<u32>,
+        rows: &mut BTreeMap<u32, TickResult>,
+        latencies: &mut BTreeMap<u32, Latencies>,
     ) {
-        let bounds = (which.start_bound().cloned(), which.end_bound().cloned());
+        let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         let counts = self.counts.lock();
-        for (at, second) in counts.seconds.range(bounds) {
-            let row = into.entry(*at).or_insert_with(|| SecondResult {
-                second: *at,
-                phase: second.phase,
+        for (tick_number, tick_counts) in counts.ticks.range(bounds) {
+            let row = rows.entry(*tick_number).or_insert_with(|| TickResult {
+                tick_number: *tick_number,
+                phase: tick_counts.phase,
                 ..Default::default()
             });
-            row.done += second.latency.count();
-            row.answered += counts.answered.get(at).copied().unwrap_or_default();
-            row.bytes += second.bytes;
-            row.shed += second.shed;
-            row.failed += second.failed;
-            let all = merged.entry(*at).or_insert_with(Latencies::coarse);
-            all.add(&second.latency);
+
+            row.done += tick_counts.latency.count();
+            row.completed += counts.completed.get(tick_number).copied().unwrap_or_default();
+            row.bytes += tick_counts.bytes;
+            row.shed += tick_counts.shed;
+            row.failed += tick_counts.failed;
+
+            let total_latency = latencies.entry(*tick_number).or_insert_with(Latencies::coarse);
+            total_latency.add(&tick_counts.latency);
         }
     }
 }
 
-fn result(tally: &Tally, latency: &Latencies, lasted: Duration) -> KindResult {
+fn kind_result(tally: &Tally, latency: &Latencies, duration: Duration) -> KindResult {
     KindResult {
         done: latency.count(),
-        per_second: latency.count() as f64 / lasted.as_secs_f64().max(f64::MIN_POSITIVE),
+        per_second: latency.count() as f64 / duration.as_secs_f64().max(f64::MIN_POSITIVE),
         bytes: tally.bytes,
         shed: tally.shed,
         unsent: tally.unsent,
         without_key: tally.without_key,
         failures: tally.failed.clone(),
-        latency: Quantiles::of(latency),
+        latency: Quantiles::from_histogram(latency),
     }
 }
 
@@ -209,37 +218,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_are_counted_apart_and_only_what_was_done_has_a_latency() {
+    fn results_are_counted_separately_and_only_successes_have_latency() {
         let recorder = Recorder::default();
-        let when = When { phase: 1, after: Duration::from_millis(3_985), tick: Duration::from_secs(1) };
-        let took = Duration::from_millis(10);
-        recorder.record(when, Kind::Get, End::Done { bytes: 7 }, took);
-        recorder.record(when, Kind::Put, End::Done { bytes: 1 }, took * 3);
-        recorder.record(when, Kind::Put, End::Shed, took);
-        recorder.record(when, Kind::Put, End::Failed("500 InternalError".into()), took);
-        recorder.record(when, Kind::Put, End::Unsent, took);
-        recorder.record(when, Kind::Put, End::NoKey, took);
-        recorder.record(when, Kind::Get, End::Wrong("a/b: another version".into()), took);
+        let due_time = DueTime { phase: 1, offset: Duration::from_millis(3_985), tick: Duration::from_secs(1) };
+        let elapsed = Duration::from_millis(10);
+        recorder.record(due_time, Kind::Get, RequestResult::Success { bytes: 7 }, elapsed);
+        recorder.record(due_time, Kind::Put, RequestResult::Success { bytes: 1 }, elapsed * 3);
+        recorder.record(due_time, Kind::Put, RequestResult::Shed, elapsed);
+        recorder.record(due_time, Kind::Put, RequestResult::Failed("500 InternalError".into()), elapsed);
+        recorder.record(due_time, Kind::Put, RequestResult::Unsent, elapsed);
+        recorder.record(due_time, Kind::Put, RequestResult::NoKey, elapsed);
+        recorder.record(due_time, Kind::Get, RequestResult::WrongResponse("a/b: another version".into()), elapsed);
+
         let result = recorder.phase(1, Duration::from_secs(2), 6);
         assert_eq!((result.total.done, result.total.bytes, result.total.shed, result.total.unsent), (2, 8, 1, 1));
         assert_eq!(result.total.failures.values().sum::<u64>(), 2);
         assert_eq!(
             (result.total.without_key, result.total.failed()),
             (1, 3),
-            "want of keys is no failure of the service"
+            "a request without a free key does not count as a failure"
         );
+
         assert!((result.kinds[&Kind::Get].latency.p50_ms - 10.0).abs() < 0.1);
         assert!((result.total.latency.max_ms - 30.0).abs() < 0.1);
         assert!((result.total.per_second - 1.0).abs() < 1e-9);
-        assert_eq!(recorder.phase(0, took, 0).total.done, 0);
-        assert_eq!(recorder.wrong().len(), 1);
-        let mut seconds = BTreeMap::new();
-        let mut merged = BTreeMap::new();
-        recorder.seconds(&(..=2), &mut seconds, &mut merged);
-        assert!(seconds.is_empty());
-        recorder.seconds(&(..), &mut seconds, &mut merged);
-        assert_eq!((seconds[&3].done, seconds[&3].shed, seconds[&3].failed), (2, 1, 3));
-        assert_eq!(merged[&3].count(), 2);
-        assert_eq!(seconds[&3].answered, 1, "the other answer came in the next second, in which nothing was due");
+        assert_eq!(recorder.phase(0, elapsed, 0).total.done, 0);
+        assert_eq!(recorder.wrong_responses().len(), 1);
+
+        let mut ticks = BTreeMap::new();
+        let mut latencies = BTreeMap::new();
+        recorder.merge_ticks(&(..=2), &mut ticks, &mut latencies);
+        assert!(ticks.is_empty());
+        recorder.merge_ticks(&(..), &mut ticks, &mut latencies);
+        assert_eq!((ticks[&3].done, ticks[&3].shed, ticks[&3].failed), (2, 1, 3));
+        assert_eq!(latencies[&3].count(), 2);
+        assert_eq!(
+            ticks[&3].completed, 1,
+            "the second success completed in the next tick, which has no row because no request was due in it"
+        );
     }
 }

@@ -1,12 +1,12 @@
-//! Puts requests into the accounts' queues at the times when they are due. Has its own thread, because tokio's timers are a millisecond late,
-//! and more under load.
+//! Puts requests into the accounts' queues at the times when they are due. The scheduler has its own thread, because
+//! tokio's timers are a millisecond late, and more under load.
 
 use super::{
     engine::Phase,
-    recorder::When,
+    recorder::DueTime,
     workload::{Group, Kind},
 };
-use crate::limits::{CLOCKWORK_SLEEP_MAX, QUEUE_MAX};
+use crate::limits::{QUEUE_MAX, SCHEDULER_SLEEP_MAX};
 use crate::{clock, latency::Latencies, machine};
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -22,45 +22,45 @@ use tokio::sync::Semaphore;
 
 /// A request that is due.
 #[derive(Debug, Clone, Copy)]
-pub struct Due {
-    pub at: Instant,
-    pub when: When,
+pub struct ScheduledRequest {
+    pub due_at: Instant,
+    pub due_time: DueTime,
     pub kind: Kind,
     /// Random bits that choose the key.
-    pub dice: u64,
+    pub random_bits: u64,
 }
 
 /// The requests of one account that wait for a connection.
 pub struct Queue {
-    due: Mutex<VecDeque<Due>>,
+    requests: Mutex<VecDeque<ScheduledRequest>>,
     ready: Semaphore,
     /// Connections that wait for requests.
-    idle: AtomicU64,
+    idle_connections: AtomicU64,
 }
 
 impl Queue {
     pub fn new() -> Self {
-        Self { due: Mutex::default(), ready: Semaphore::new(0), idle: AtomicU64::new(0) }
+        Self { requests: Mutex::default(), ready: Semaphore::new(0), idle_connections: AtomicU64::new(0) }
     }
 
     /// The next request; `None` when the run is over and none is left.
-    pub async fn next(&self) -> Option<Due> {
-        self.idle.fetch_add(1, Ordering::Relaxed);
+    pub async fn next(&self) -> Option<ScheduledRequest> {
+        self.idle_connections.fetch_add(1, Ordering::Relaxed);
         let permit = self.ready.acquire().await;
-        self.idle.fetch_sub(1, Ordering::Relaxed);
+        self.idle_connections.fetch_sub(1, Ordering::Relaxed);
         if let Ok(permit) = permit {
             permit.forget();
         }
         // A closed queue still hands out its remaining requests.
-        self.due.lock().pop_front()
+        self.requests.lock().pop_front()
     }
 
-    fn push(&self, due: Due) -> bool {
-        let mut queue = self.due.lock();
+    fn push(&self, scheduled_request: ScheduledRequest) -> bool {
+        let mut queue = self.requests.lock();
         if queue.len() >= QUEUE_MAX {
             return false;
         }
-        queue.push_back(due);
+        queue.push_back(scheduled_request);
         drop(queue);
         self.ready.add_permits(1);
         true
@@ -71,38 +71,38 @@ impl Queue {
     }
 
     /// Removes and returns all waiting requests.
-    pub fn drain(&self) -> Vec<Due> {
-        self.due.lock().drain(..).collect()
+    pub fn drain(&self) -> Vec<ScheduledRequest> {
+        self.requests.lock().drain(..).collect()
     }
 }
 
-/// How well the clock thread kept to its times, and what it offered.
+/// Statistics of the scheduler thread: how late it was, and how much load it offered.
 #[derive(Debug)]
-pub struct Lateness {
+pub struct ScheduleStats {
     /// The time from when a request was due until it was put into its queue.
-    pub late: Latencies,
+    pub lateness: Latencies,
     /// Requests that found no connection idle.
-    pub waited: u64,
+    pub waited_requests: u64,
     /// Requests due, by phase and group.
     pub offered: Vec<Vec<u64>>,
     /// Requests that found their queue full, by phase, group and kind.
-    pub overflowed: Vec<(When, usize, Kind)>,
+    pub overflowed: Vec<(DueTime, usize, Kind)>,
 }
 
 /// One account's arrivals.
-struct Source {
-    group: usize,
+struct ArrivalStream {
+    group_index: usize,
     queue: Arc<Queue>,
     rng: StdRng,
     /// When the next request is due, counted from the beginning of the run; `None` after the last phase.
-    next: Option<Duration>,
+    next_due_offset: Option<Duration>,
 }
 
 /// The schedule of a run.
 pub struct Scheduler<'a> {
     groups: &'a [Group],
     phases: &'a [Phase],
-    sources: Vec<Source>,
+    streams: Vec<ArrivalStream>,
     tick: Duration,
 }
 
@@ -114,70 +114,81 @@ impl<'a> Scheduler<'a> {
         seed: u64,
         tick: Duration,
     ) -> Self {
-        let mut sources = Vec::new();
+        let mut streams = Vec::new();
         for (number, (group, queue)) in accounts.enumerate() {
             let mut rng = StdRng::seed_from_u64(seed ^ (number as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
-            let next = following(&groups[group], phases, Duration::ZERO, &mut rng);
-            sources.push(Source { group, queue, rng, next });
+            let next = next_arrival(&groups[group], phases, Duration::ZERO, &mut rng);
+            streams.push(ArrivalStream { group_index: group, queue, rng, next_due_offset: next });
         }
-        Self { groups, phases, sources, tick }
+        Self { groups, phases, streams, tick }
     }
 
     /// Runs until the last phase is over, or `stop` is set.
-    pub fn run(mut self, begin: Instant, stop: &AtomicBool) -> Lateness {
+    pub fn run(mut self, started_at: Instant, stop: &AtomicBool) -> ScheduleStats {
         // Runs at a higher priority: this thread needs little CPU, and each delay here delays requests.
-        let _first = machine::First::now();
-        let mut found = Lateness {
-            late: Latencies::coarse(),
-            waited: 0,
+        let _priority = machine::HighPriorityGuard::raise();
+        let mut stats = ScheduleStats {
+            lateness: Latencies::coarse(),
+            waited_requests: 0,
             offered: vec![vec![0; self.groups.len()]; self.phases.len()],
             overflowed: Vec::new(),
         };
-        // Sorted by time, earliest first.
-        let mut order: BinaryHeap<_> = self.upcoming().collect();
-        while let Some((std::cmp::Reverse(after), number)) = order.pop() {
-            let at = begin + after;
-            sleep_until(at, stop);
+
+        // A min-heap of each account's next arrival, so that the earliest is handled first.
+        let mut heap: BinaryHeap<_> = self.upcoming().collect();
+        while let Some((std::cmp::Reverse(offset), number)) = heap.pop() {
+            let due_at = started_at + offset;
+            sleep_until(due_at, stop);
             if stop.load(Ordering::Relaxed) {
                 break;
             }
-            self.hand_over(number, at, after, &mut found);
-            if let Some(next) = self.sources[number].next {
-                order.push((std::cmp::Reverse(next), number));
+
+            self.enqueue(number, due_at, offset, &mut stats);
+            if let Some(next) = self.streams[number].next_due_offset {
+                heap.push((std::cmp::Reverse(next), number));
             }
         }
-        self.sources.iter().for_each(|source| source.queue.close());
-        found
+
+        self.streams.iter().for_each(|arrival_stream| arrival_stream.queue.close());
+        stats
     }
 
     fn upcoming(&self) -> impl Iterator<Item = (std::cmp::Reverse<Duration>, usize)> {
-        let due = |(number, source): (usize, &Source)| Some((std::cmp::Reverse(source.next?), number));
-        self.sources.iter().enumerate().filter_map(due)
+        let next_due = |(number, arrival_stream): (usize, &ArrivalStream)| {
+            Some((std::cmp::Reverse(arrival_stream.next_due_offset?), number))
+        };
+        self.streams.iter().enumerate().filter_map(next_due)
     }
 
-    fn hand_over(&mut self, number: usize, at: Instant, after: Duration, found: &mut Lateness) {
-        let source = &mut self.sources[number];
-        let group = &self.groups[source.group];
-        let phase = phase_at(self.phases, after).map_or(0, |(phase, _)| phase);
-        let when = When { phase, after, tick: self.tick };
-        let due = Due { at, when, kind: draw(group, &mut source.rng), dice: source.rng.random() };
-        found.offered[phase][source.group] += 1;
-        found.waited += u64::from(source.queue.idle.load(Ordering::Relaxed) == 0);
-        let late = clock::now().saturating_duration_since(at);
-        found.late.record(late);
-        if !source.queue.push(due) {
-            found.overflowed.push((when, source.group, due.kind));
+    fn enqueue(&mut self, number: usize, due_at: Instant, offset: Duration, stats: &mut ScheduleStats) {
+        let arrival_stream = &mut self.streams[number];
+        let group = &self.groups[arrival_stream.group_index];
+        let phase = phase_at(self.phases, offset).map_or(0, |(phase, _)| phase);
+        let due_time = DueTime { phase, offset, tick: self.tick };
+        let scheduled_request = ScheduledRequest {
+            due_at,
+            due_time,
+            kind: random_kind(group, &mut arrival_stream.rng),
+            random_bits: arrival_stream.rng.random(),
+        };
+
+        stats.offered[phase][arrival_stream.group_index] += 1;
+        stats.waited_requests += u64::from(arrival_stream.queue.idle_connections.load(Ordering::Relaxed) == 0);
+        let lateness = clock::now().saturating_duration_since(due_at);
+        stats.lateness.record(lateness);
+        if !arrival_stream.queue.push(scheduled_request) {
+            stats.overflowed.push((due_time, arrival_stream.group_index, scheduled_request.kind));
         }
-        source.next = following(group, self.phases, after, &mut source.rng);
+        arrival_stream.next_due_offset = next_arrival(group, self.phases, offset, &mut arrival_stream.rng);
     }
 }
 
-/// The arrival after one at `after`, at the rate of its phase. If it would be after the phase's end, it is drawn again from there at the next
-/// rate. This is exact for Poisson arrivals, which have no memory.
-fn following(group: &Group, phases: &[Phase], after: Duration, rng: &mut StdRng) -> Option<Duration> {
-    let mut from = after;
+/// Returns the next arrival after the one at `offset`, at the rate of its phase. An arrival beyond the phase's end is
+/// drawn again from that end at the next phase's rate. This is exact for Poisson arrivals, which are memoryless.
+fn next_arrival(group: &Group, phases: &[Phase], offset: Duration, rng: &mut StdRng) -> Option<Duration> {
+    let mut from = offset;
     while let Some((phase, end)) = phase_at(phases, from) {
-        let rate = group.rate * phases[phase].scale_of(&group.name);
+        let rate = group.rate * phases[phase].scale_for(&group.name);
         if rate > 0.0 {
             let next = from + group.arrivals.gap(rate, rng);
             if next < end {
@@ -186,37 +197,38 @@ fn following(group: &Group, phases: &[Phase], after: Duration, rng: &mut StdRng)
         }
         from = end;
     }
+
     None
 }
 
 /// The number of the phase at a time, and when that phase ends.
-fn phase_at(phases: &[Phase], after: Duration) -> Option<(usize, Duration)> {
+fn phase_at(phases: &[Phase], offset: Duration) -> Option<(usize, Duration)> {
     let mut end = Duration::ZERO;
     phases.iter().enumerate().find_map(|(number, phase)| {
-        end += phase.lasts;
-        (after < end).then_some((number, end))
+        end += phase.duration;
+        (offset < end).then_some((number, end))
     })
 }
 
-fn draw(group: &Group, rng: &mut StdRng) -> Kind {
-    let mut left = rng.random::<f64>() * group.operations.iter().map(|operation| operation.weight).sum::<f64>();
+fn random_kind(group: &Group, rng: &mut StdRng) -> Kind {
+    let mut remaining = rng.random::<f64>() * group.operations.iter().map(|operation| operation.weight).sum::<f64>();
     for operation in &group.operations {
-        if left < operation.weight {
+        if remaining < operation.weight {
             return operation.kind;
         }
-        left -= operation.weight;
+        remaining -= operation.weight;
     }
     group.operations.last().map_or(Kind::Get, |operation| operation.kind)
 }
 
 #[expect(clippy::disallowed_methods, reason = "this thread does nothing but wait for moments")]
-fn sleep_until(at: Instant, stop: &AtomicBool) {
+fn sleep_until(deadline: Instant, stop: &AtomicBool) {
     loop {
-        let left = at.saturating_duration_since(clock::now());
-        if left.is_zero() || stop.load(Ordering::Relaxed) {
+        let remaining = deadline.saturating_duration_since(clock::now());
+        if remaining.is_zero() || stop.load(Ordering::Relaxed) {
             return;
         }
-        std::thread::sleep(left.min(CLOCKWORK_SLEEP_MAX));
+        std::thread::sleep(remaining.min(SCHEDULER_SLEEP_MAX));
     }
 }
 
@@ -230,18 +242,20 @@ mod tests {
     }
 
     #[test]
-    fn every_phase_has_its_rate_and_a_phase_of_none_has_no_request() {
-        let workload = Workload::known("small").expect("it comes along");
+    fn each_phase_has_its_rate_and_zero_scale_sends_nothing() {
+        let workload = Workload::built_in("small").expect("the workload is built in");
         let group = &workload.groups[0];
         let phases = [phase(50, 1.0), phase(10, 0.0), phase(50, 2.0)];
         let mut rng = StdRng::seed_from_u64(4);
-        let mut at = Duration::ZERO;
+        let mut offset = Duration::ZERO;
         let mut counts = [0_u32; 3];
-        while let Some(next) = following(group, &phases, at, &mut rng) {
-            assert!(next > at);
+
+        while let Some(next) = next_arrival(group, &phases, offset, &mut rng) {
+            assert!(next > offset);
             counts[phase_at(&phases, next).expect("within the run").0] += 1;
-            at = next;
+            offset = next;
         }
+
         let expected = group.rate * 50.0;
         assert!((f64::from(counts[0]) / expected - 1.0).abs() < 0.1, "{counts:?}");
         assert_eq!(counts[1], 0);
@@ -249,25 +263,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_are_handed_over_when_they_are_due_and_the_queue_ends_with_the_run() {
-        let mut workload = Workload::known("small").expect("it comes along");
+    async fn requests_are_queued_when_due_and_queue_closes_after_run() {
+        let mut workload = Workload::built_in("small").expect("the workload is built in");
         workload.groups[0].rate = 500.0;
         let queue = Arc::new(Queue::new());
-        let begin = clock::now();
-        let handing = queue.clone();
+        let started_at = clock::now();
+        let scheduler_queue = queue.clone();
+
         let thread = std::thread::spawn(move || {
             let phases = [Phase::new("only", Duration::from_millis(200), 1.0)];
-            Scheduler::new(&workload.groups, &phases, [(0, handing)].into_iter(), 1, Duration::from_secs(1))
-                .run(begin, &AtomicBool::new(false))
+            Scheduler::new(&workload.groups, &phases, [(0, scheduler_queue)].into_iter(), 1, Duration::from_secs(1))
+                .run(started_at, &AtomicBool::new(false))
         });
-        let mut taken = 0;
-        while let Some(due) = queue.next().await {
-            assert!(clock::now() >= due.at);
-            taken += 1;
+
+        let mut received = 0;
+        while let Some(scheduled_request) = queue.next().await {
+            assert!(clock::now() >= scheduled_request.due_at);
+            received += 1;
         }
-        let found = thread.join().expect("it does not panic");
-        assert_eq!(found.offered, [[taken]]);
-        assert!((50..200).contains(&taken), "{taken}");
-        assert_eq!(found.late.count(), taken);
+
+        let stats = thread.join().expect("it does not panic");
+        assert_eq!(stats.offered, [[received]]);
+        assert!((50..200).contains(&received), "{received}");
+        assert_eq!(stats.lateness.count(), received);
     }
 }

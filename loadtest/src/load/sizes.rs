@@ -1,4 +1,4 @@
-//! Distributions of object sizes. Pure.
+//! Distributions of object sizes. This module does no I/O.
 
 use crate::{report::parse_size, workload::Content};
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 pub enum Sizes {
     /// One size: `{ fixed = "4KiB" }`.
     Fixed(Size),
-    /// Log-uniform between two sizes, both included: `{ log_uniform = ["1KiB", "4MiB"] }`. Each doubling is equally likely.
+    /// Log-uniform between two sizes, both included: `{ log_uniform = ["1KiB", "4MiB"] }`. Each doubling is equally
+    /// likely.
     LogUniform(Size, Size),
     /// Several sizes with weights: `{ histogram = [["4KiB", 7.0], ["1MiB", 3.0]] }`.
     Histogram(Vec<(Size, f64)>),
@@ -30,18 +31,19 @@ impl TryFrom<String> for Size {
 
 impl From<Size> for String {
     fn from(size: Size) -> Self {
-        crate::report::size(size.0)
+        crate::report::format_size(size.0)
     }
 }
 
 impl Sizes {
     /// The first error in the distribution, if there is one.
-    pub fn flaw(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         match self {
             Self::Fixed(_) => None,
             Self::LogUniform(from, to) if from.0 >= 1 && from <= to => None,
             Self::LogUniform(from, to) => Some(format!(
-                "log_uniform needs a lower bound of at least 1B and an upper bound not below it, not {from:?} and {to:?}"
+                "log_uniform needs a lower bound of at least 1B and an upper bound not below it, not {from:?} and \
+                 {to:?}"
             )),
             Self::Histogram(parts) if parts.is_empty() => Some("a histogram needs at least one size".into()),
             Self::Histogram(parts) if parts.iter().any(|(_, weight)| !weight.is_finite() || *weight <= 0.0) => {
@@ -53,29 +55,29 @@ impl Sizes {
 
     /// The content of one version of an object. Its length is derived from key and version, so a reader can compute it.
     pub fn content(&self, key: &str, version: u64) -> Content {
-        let mut dice = [0; 8];
-        Content::of(key, version, 0).fill(0, &mut dice);
+        let mut random = [0; 8];
+        Content::new(key, version, 0).fill(0, &mut random);
         // An f64 between 0 and 1 has 53 bits of precision.
-        let dice = (u64::from_le_bytes(dice) >> 11) as f64 / (1_u64 << 53) as f64;
-        Content::of(key, version, self.at(dice))
+        let random = (u64::from_le_bytes(random) >> 11) as f64 / (1_u64 << 53) as f64;
+        Content::new(key, version, self.size_at(random))
     }
 
-    /// The size at quantile `place`, from 0 to 1.
-    fn at(&self, place: f64) -> u64 {
+    /// Returns the size at `quantile`, which ranges from 0 to 1.
+    fn size_at(&self, quantile: f64) -> u64 {
         match self {
             Self::Fixed(size) => size.0,
             Self::LogUniform(from, to) => {
                 let low = (from.0 as f64).ln();
                 let high = (to.0 as f64).ln();
-                ((low + (high - low) * place).exp().round() as u64).clamp(from.0, to.0)
+                ((low + (high - low) * quantile).exp().round() as u64).clamp(from.0, to.0)
             }
             Self::Histogram(parts) => {
-                let mut left = place * parts.iter().map(|(_, weight)| weight).sum::<f64>();
+                let mut remaining = quantile * parts.iter().map(|(_, weight)| weight).sum::<f64>();
                 for (size, weight) in parts {
-                    if left < *weight {
+                    if remaining < *weight {
                         return size.0;
                     }
-                    left -= weight;
+                    remaining -= weight;
                 }
                 parts.last().map_or(0, |(size, _)| size.0)
             }
@@ -88,13 +90,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_follow_their_distribution_and_a_reader_knows_them() {
-        let log = Sizes::LogUniform(Size(1 << 10), Size(1 << 20));
-        let sizes: Vec<u64> = (0..4_000).map(|key| log.content(&format!("k{key}"), 1).len()).collect();
+    fn sizes_follow_distribution_and_are_deterministic() {
+        let log_uniform = Sizes::LogUniform(Size(1 << 10), Size(1 << 20));
+        let sizes: Vec<u64> = (0..4_000).map(|key| log_uniform.content(&format!("k{key}"), 1).len()).collect();
         assert!(sizes.iter().all(|size| (1 << 10..=1 << 20).contains(size)));
-        let below = sizes.iter().filter(|size| **size < 32 << 10).count();
-        assert!((1_800..2_200).contains(&below), "half of the doublings lie below 32 KiB: {below} of 4,000 do");
-        assert_eq!(log.content("k", 7), log.content("k", 7));
+
+        let small_count = sizes.iter().filter(|size| **size < 32 << 10).count();
+        assert!(
+            (1_800..2_200).contains(&small_count),
+            "about half of the sizes should be below 32 KiB, but {small_count} of 4,000 are"
+        );
+        assert_eq!(log_uniform.content("k", 7), log_uniform.content("k", 7));
 
         let parts = Sizes::Histogram(vec![(Size(10), 3.0), (Size(1_000), 1.0)]);
         let small = (0..4_000).filter(|key| parts.content(&format!("k{key}"), 1).len() == 10).count();
@@ -102,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_said() {
-        assert!(Sizes::LogUniform(Size(0), Size(4)).flaw().is_some());
-        assert!(Sizes::LogUniform(Size(8), Size(4)).flaw().is_some());
-        assert!(Sizes::Histogram(Vec::new()).flaw().is_some());
-        assert!(Sizes::Histogram(vec![(Size(1), 0.0)]).flaw().is_some());
-        assert!(Sizes::Fixed(Size(0)).flaw().is_none());
+    fn invalid_distributions_are_reported() {
+        assert!(Sizes::LogUniform(Size(0), Size(4)).validation_error().is_some());
+        assert!(Sizes::LogUniform(Size(8), Size(4)).validation_error().is_some());
+        assert!(Sizes::Histogram(Vec::new()).validation_error().is_some());
+        assert!(Sizes::Histogram(vec![(Size(1), 0.0)]).validation_error().is_some());
+        assert!(Sizes::Fixed(Size(0)).validation_error().is_none());
     }
 }

@@ -5,9 +5,9 @@ use super::{
     keys::{KeyStatus, Keys},
 };
 use crate::{
-    client::{Outcome, PayloadHash, Refusal, Session},
+    client::{Outcome, PayloadHash, Rejection, Session},
     clock,
-    limits::{FILL_CONNECTIONS, POLL, VERIFY_TIMEOUT, VIOLATIONS_MAX},
+    limits::{FILL_CONNECTIONS, POLL_INTERVAL, VERIFY_TIMEOUT, VIOLATIONS_MAX},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -19,13 +19,14 @@ use tokio::task::JoinSet;
 
 /// The result of reading all keys after a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verified {
+pub struct VerifyReport {
     pub keys: u64,
     pub bytes: u64,
     /// Keys without an object, as expected.
     pub absent: u64,
     /// Keys with a write of unknown outcome, for which several states are correct.
-    pub doubtful: u64,
+    #[serde(rename = "doubtful")]
+    pub uncertain: u64,
     /// Keys that could not be read within [`VERIFY_TIMEOUT`].
     pub unreadable: u64,
     /// Keys with a wrong object, or without one that must exist.
@@ -38,96 +39,103 @@ impl Engine {
     /// Reads every key of every account. No key may be written at the same time.
     ///
     /// # Errors
-    /// When a reader panics.
-    pub async fn verify(&self) -> anyhow::Result<Verified> {
-        let found = Arc::new(Mutex::new(Verified::default()));
+    /// Fails if a reader panics.
+    pub async fn verify(&self) -> anyhow::Result<VerifyReport> {
+        let report = Arc::new(Mutex::new(VerifyReport::default()));
         for tenant in self.tenants() {
-            let next = Arc::new(AtomicU32::new(0));
+            let next_key = Arc::new(AtomicU32::new(0));
             let mut readers = JoinSet::new();
             for _ in 0..FILL_CONNECTIONS {
-                readers.spawn(read_all(tenant.clone(), next.clone(), found.clone()));
+                readers.spawn(read_all(tenant.clone(), next_key.clone(), report.clone()));
             }
-            while let Some(ended) = readers.join_next().await {
-                ended?;
+            while let Some(join_result) = readers.join_next().await {
+                join_result?;
             }
         }
-        let mut found = found.lock().clone();
-        found.doubtful = self.tenants().iter().map(|tenant| tenant.keys.doubtful()).sum();
-        Ok(found)
+
+        let mut report = report.lock().clone();
+        report.uncertain = self.tenants().iter().map(|tenant| tenant.keys.uncertain_count()).sum();
+        Ok(report)
     }
 }
 
-async fn read_all(tenant: Arc<Tenant>, next: Arc<AtomicU32>, found: Arc<Mutex<Verified>>) {
+async fn read_all(tenant: Arc<Tenant>, next_key: Arc<AtomicU32>, report: Arc<Mutex<VerifyReport>>) {
     let mut session = Session::new(tenant.target.clone(), PayloadHash::Unsigned);
     loop {
-        let key = next.fetch_add(1, Ordering::Relaxed);
+        let key = next_key.fetch_add(1, Ordering::Relaxed);
         if key >= tenant.keys.count() {
             return;
         }
+
         let read = read(&tenant, &mut session, key).await;
-        let mut found = found.lock();
-        found.keys += 1;
+        let mut report = report.lock();
+        report.keys += 1;
+
         let example = match read {
-            Read::Whole(bytes) => {
-                found.bytes += bytes;
+            ReadResult::Intact(bytes) => {
+                report.bytes += bytes;
                 None
             }
-            Read::Absent => {
-                found.absent += 1;
+            ReadResult::Absent => {
+                report.absent += 1;
                 None
             }
-            Read::Wrong(what) => {
-                found.wrong += 1;
-                Some(what)
+            ReadResult::Wrong(message) => {
+                report.wrong += 1;
+                Some(message)
             }
-            Read::Unreadable(why) => {
-                found.unreadable += 1;
-                Some(format!("{}: {why}", Keys::name(key)))
+            ReadResult::Unreadable(reason) => {
+                report.unreadable += 1;
+                Some(format!("{}: {reason}", Keys::name(key)))
             }
         };
-        if found.examples.len() < VIOLATIONS_MAX {
-            found.examples.extend(example);
+
+        if report.examples.len() < VIOLATIONS_MAX {
+            report.examples.extend(example);
         }
     }
 }
 
-enum Read {
-    Whole(u64),
+enum ReadResult {
+    Intact(u64),
     Absent,
     Wrong(String),
     Unreadable(String),
 }
 
-async fn read(tenant: &Tenant, session: &mut Session, key: u32) -> Read {
+async fn read(tenant: &Tenant, session: &mut Session, key: u32) -> ReadResult {
     let name = Keys::name(key);
     let deadline = clock::now() + VERIFY_TIMEOUT;
     loop {
-        let reading = tenant.keys.begin_read(key);
-        let why = match session.get(&tenant.bucket, &name).await {
+        let snapshot = tenant.keys.begin_read(key);
+        let reason = match session.get(&tenant.bucket, &name).await {
             Outcome::Ok(download) => {
                 let version = download.version.unwrap_or(0);
                 let content = tenant.group.sizes.content(&name, version);
                 match download.verify(content, 0).await {
                     Outcome::Ok(Ok(bytes)) if bytes == content.len() => {
-                        let seen = tenant.keys.end_read(key, &reading, KeyStatus::Version(version));
-                        return seen.map_or_else(Read::Wrong, |()| Read::Whole(bytes));
+                        let check_result = tenant.keys.end_read(key, &snapshot, KeyStatus::Version(version));
+                        return check_result.map_or_else(ReadResult::Wrong, |()| ReadResult::Intact(bytes));
                     }
                     Outcome::Ok(Ok(bytes)) => {
-                        return Read::Wrong(format!("{name} version {version} has {bytes} bytes"));
+                        return ReadResult::Wrong(format!("{name} version {version} has {bytes} bytes"));
                     }
-                    Outcome::Ok(Err(mismatch)) => return Read::Wrong(format!("{name} version {version}: {mismatch}")),
+                    Outcome::Ok(Err(mismatch)) => {
+                        return ReadResult::Wrong(format!("{name} version {version}: {mismatch}"));
+                    }
                     other => other.required("reading").err().map(|error| error.to_string()),
                 }
             }
-            Outcome::Refused(Refusal { status: 404, .. }) => {
-                let seen = tenant.keys.end_read(key, &reading, KeyStatus::Absent);
-                return seen.map_or_else(Read::Wrong, |()| Read::Absent);
+            Outcome::Rejected(Rejection { status: 404, .. }) => {
+                let check_result = tenant.keys.end_read(key, &snapshot, KeyStatus::Absent);
+                return check_result.map_or_else(ReadResult::Wrong, |()| ReadResult::Absent);
             }
             other => other.required("reading").err().map(|error| error.to_string()),
         };
+
         if clock::now() >= deadline {
-            return Read::Unreadable(why.unwrap_or_default());
+            return ReadResult::Unreadable(reason.unwrap_or_default());
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

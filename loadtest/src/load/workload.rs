@@ -1,4 +1,4 @@
-//! Workloads as data: accounts, request rates, and kinds of requests.
+//! The format of workload files, which describe accounts, request rates and kinds of requests.
 
 use super::{arrivals::Arrivals, sizes::Sizes};
 use serde::{Deserialize, Serialize};
@@ -22,17 +22,18 @@ pub struct Workload {
 #[serde(deny_unknown_fields)]
 pub struct Group {
     pub name: String,
-    #[serde(default = "one")]
+    #[serde(default = "default_accounts")]
     pub accounts: u32,
     /// Requests per second of each account.
     pub rate: f64,
     #[serde(default)]
     pub arrivals: Arrivals,
-    /// Connections of each account, and so its most concurrent requests.
-    #[serde(default = "connections")]
+    /// The number of connections for each account, which also limits its concurrent requests.
+    #[serde(default = "default_connections")]
     pub connections: u16,
-    /// Keys of each account. All but those of `put_if_absent` and `multipart` exist before the run begins.
-    #[serde(default = "keys")]
+    /// The number of keys of each account. They are all written before the run begins. Multipart uploads use separate
+    /// keys.
+    #[serde(default = "default_keys")]
     pub keys: u32,
     #[serde(default)]
     pub popularity: Popularity,
@@ -56,7 +57,8 @@ pub struct Operation {
 pub enum Popularity {
     #[default]
     Uniform,
-    /// The *n*th most popular key gets `1 / n^exponent` of the requests of the first.
+    /// A Zipf distribution with this exponent: the *n*th most popular key gets `1 / n^exponent` times as many requests
+    /// as the most popular one.
     Zipf(f64),
 }
 
@@ -87,14 +89,14 @@ pub enum WorkloadError {
     Toml(String),
     #[error("the workload has no group")]
     Empty,
-    #[error("group {group:?}: {what}")]
-    Group { group: String, what: String },
-    #[error("there is no workload {name:?}: name a file, or one of {known}")]
-    Unknown { name: String, known: String },
+    #[error("group {group:?}: {message}")]
+    Group { group: String, message: String },
+    #[error("there is no workload {name:?}: name a file, or one of {built_in}")]
+    Unknown { name: String, built_in: String },
 }
 
 /// The built-in workloads.
-const KNOWN: [(&str, &str); 7] = [
+const BUILT_IN: [(&str, &str); 7] = [
     ("mixed", include_str!("../../workloads/mixed.toml")),
     ("small", include_str!("../../workloads/small.toml")),
     ("writes", include_str!("../../workloads/writes.toml")),
@@ -105,37 +107,42 @@ const KNOWN: [(&str, &str); 7] = [
 ];
 
 impl Workload {
-    /// Reads and checks a workload.
+    /// Parses and validates a workload.
     ///
     /// # Errors
-    /// Names the error and what is allowed.
+    /// The error describes the problem and the allowed values.
     pub fn parse(text: &str) -> Result<Self, WorkloadError> {
         let workload: Self = toml::from_str(text).map_err(|error| WorkloadError::Toml(error.to_string()))?;
         if workload.groups.is_empty() {
             return Err(WorkloadError::Empty);
         }
+
         for group in &workload.groups {
-            if let Some(what) = group.flaw() {
-                return Err(WorkloadError::Group { group: group.name.clone(), what });
+            if let Some(message) = group.validation_error() {
+                return Err(WorkloadError::Group { group: group.name.clone(), message });
             }
         }
+
         Ok(workload)
     }
 
-    /// A built-in workload.
+    /// Returns a built-in workload.
     ///
     /// # Errors
-    /// When there is none of this name. Lists the names that exist.
-    pub fn known(name: &str) -> Result<Self, WorkloadError> {
-        match KNOWN.iter().find(|(known, _)| *known == name) {
+    /// Fails if no workload has this name. The error lists the names that exist.
+    pub fn built_in(name: &str) -> Result<Self, WorkloadError> {
+        match BUILT_IN.iter().find(|(built_in, _)| *built_in == name) {
             Some((_, text)) => Self::parse(text),
-            None => Err(WorkloadError::Unknown { name: name.into(), known: KNOWN.map(|(known, _)| known).join(", ") }),
+            None => Err(WorkloadError::Unknown {
+                name: name.into(),
+                built_in: BUILT_IN.map(|(built_in, _)| built_in).join(", "),
+            }),
         }
     }
 }
 
 impl Group {
-    fn flaw(&self) -> Option<String> {
+    fn validation_error(&self) -> Option<String> {
         if self.accounts == 0 || self.connections == 0 || self.keys == 0 {
             return Some("accounts, connections and keys must be at least 1".into());
         }
@@ -148,11 +155,12 @@ impl Group {
         if self.operations.is_empty() {
             return Some("there is no operation".into());
         }
+
         match self.popularity {
             Popularity::Zipf(exponent) if !(0.0..=ZIPF_MAX).contains(&exponent) => {
                 Some(format!("the exponent of zipf must be from 0 to {ZIPF_MAX}, not {exponent}"))
             }
-            Popularity::Uniform | Popularity::Zipf(_) => self.sizes.flaw(),
+            Popularity::Uniform | Popularity::Zipf(_) => self.sizes.validation_error(),
         }
     }
 }
@@ -173,15 +181,15 @@ impl fmt::Display for Kind {
     }
 }
 
-fn one() -> u32 {
+fn default_accounts() -> u32 {
     1
 }
 
-fn connections() -> u16 {
+fn default_connections() -> u16 {
     16
 }
 
-fn keys() -> u32 {
+fn default_keys() -> u32 {
     1_000
 }
 
@@ -190,24 +198,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_workloads_that_come_along_are_sound() {
-        for (name, _) in KNOWN {
-            let workload = Workload::known(name).expect("sound");
+    fn built_in_workloads_are_valid() {
+        for (name, _) in BUILT_IN {
+            let workload = Workload::built_in(name).expect("the workload is valid");
             assert_eq!(workload.name, name);
             assert!(!workload.groups.is_empty());
         }
-        let error = Workload::known("nothing").expect_err("unknown");
+        let error = Workload::built_in("nothing").expect_err("unknown");
         assert!(error.to_string().contains("mixed"), "{error}");
     }
 
     #[test]
-    fn a_flaw_is_named_with_its_group() {
-        let text = "name = \"x\"\n[[group]]\nname = \"g\"\nrate = 0\nsizes = { fixed = \"4KiB\" }\noperation = [{ kind = \"put\", weight = 1 }]";
+    fn validation_error_names_its_group() {
+        let text = "name = \"x\"\n[[group]]\nname = \"g\"\nrate = 0\nsizes = { fixed = \"4KiB\" }\noperation = [{ kind \
+            = \"put\", weight = 1 }]";
         let error = Workload::parse(text).expect_err("a rate of zero");
         assert_eq!(error.to_string(), "group \"g\": rate is requests per second, above zero, not 0");
+
         let misspelt = text.replace("rate = 0", "rate = 5\nrat = 1");
         assert!(matches!(Workload::parse(&misspelt), Err(WorkloadError::Toml(_))));
         assert!(Workload::parse(&text.replace("rate = 0", "rate = 5")).is_ok());
+
         let zipf = text.replace("rate = 0", "rate = 5\npopularity = { zipf = 9.0 }");
         assert!(Workload::parse(&zipf).is_err());
     }

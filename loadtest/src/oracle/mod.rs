@@ -1,5 +1,5 @@
-//! Decides whether a store's responses are correct, given the history of all requests. Knows nothing of HTTP.
+//! Decides whether a store's responses are correct, given the history of all requests. It is independent of HTTP.
 
 pub mod history;
 
-pub use history::{Action, Inconsistent, Operation, When};
+pub use history::{Action, NotLinearizable, Operation, Precondition};

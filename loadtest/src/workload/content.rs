@@ -1,8 +1,8 @@
-//! Object content derived from key and version. It is generated while it is sent and checked while it is received, so it is never held in
-//! memory.
+//! Object content derived from key and version. It is generated while it is sent and checked while it is received, so
+//! it is never held in memory.
 //!
-//! Every 8 bytes depend on the key, the version and their offset, so bytes of another object, version or position are always recognised as
-//! wrong.
+//! Every 8 bytes depend on the key, the version and their offset, so bytes of another object, version or position are
+//! always recognised as wrong.
 
 use sha2::{Digest, Sha256};
 
@@ -24,7 +24,7 @@ pub enum Mismatch {
 
 impl Content {
     /// The content of `version` of `key`, with `length` bytes.
-    pub fn of(key: &str, version: u64, length: u64) -> Self {
+    pub fn new(key: &str, version: u64, length: u64) -> Self {
         let digest = Sha256::new().chain_update(version.to_le_bytes()).chain_update(key).finalize();
         let mut seed = [0; 8];
         seed.copy_from_slice(&digest[..8]);
@@ -45,15 +45,17 @@ impl Content {
     pub fn fill(&self, offset: u64, out: &mut [u8]) {
         let (head, body) = out.split_at_mut(bytes_to_alignment(offset).min(out.len()));
         if !head.is_empty() {
-            let within = (offset % 8) as usize;
-            head.copy_from_slice(&self.word(offset / 8)[within..within + head.len()]);
+            let inner_offset = (offset % 8) as usize;
+            head.copy_from_slice(&self.word(offset / 8)[inner_offset..inner_offset + head.len()]);
         }
+
         let mut index = (offset + head.len() as u64) / 8;
         let (words, tail) = body.as_chunks_mut::<8>();
         for word in words {
             *word = self.word(index);
             index += 1;
         }
+
         let length = tail.len();
         tail.copy_from_slice(&self.word(index)[..length]);
     }
@@ -61,21 +63,24 @@ impl Content {
     /// Compares `received`, which starts at `offset`, with the expected bytes.
     ///
     /// # Errors
-    /// [`Mismatch::Byte`] with the offset of the first wrong byte; [`Mismatch::Length`] if the bytes continue past the end.
+    /// Returns [`Mismatch::Byte`] with the offset of the first wrong byte, or [`Mismatch::Length`] if the bytes
+    /// continue past the end.
     pub fn check(&self, offset: u64, received: &[u8]) -> Result<(), Mismatch> {
         let end = offset + received.len() as u64;
         if end > self.length {
             return Err(Mismatch::Length { expected: self.length, received: end });
         }
+
         let mut expected = [0; 4096];
-        for (index, piece) in received.chunks(expected.len()).enumerate() {
+        for (index, block) in received.chunks(expected.len()).enumerate() {
             let start = offset + (index * expected.len()) as u64;
-            self.fill(start, &mut expected[..piece.len()]);
-            if piece != &expected[..piece.len()] {
-                let within = piece.iter().zip(&expected).take_while(|(a, b)| a == b).count();
-                return Err(Mismatch::Byte { offset: start + within as u64 });
+            self.fill(start, &mut expected[..block.len()]);
+            if block != &expected[..block.len()] {
+                let inner_offset = block.iter().zip(&expected).take_while(|(a, b)| a == b).count();
+                return Err(Mismatch::Byte { offset: start + inner_offset as u64 });
             }
         }
+
         Ok(())
     }
 
@@ -97,7 +102,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn whole(content: &Content) -> Vec<u8> {
+    fn all_bytes(content: &Content) -> Vec<u8> {
         let mut bytes = vec![0; content.len() as usize];
         content.fill(0, &mut bytes);
         bytes
@@ -105,34 +110,34 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_piece_equals_the_same_piece_of_the_whole(offset in 0_usize..5000, length in 0_usize..5000) {
-            let content = Content::of("a/key", 3, 10_000);
+        fn any_range_matches_full_content(offset in 0_usize..5000, length in 0_usize..5000) {
+            let content = Content::new("a/key", 3, 10_000);
             let mut piece = vec![0; length];
             content.fill(offset as u64, &mut piece);
-            prop_assert_eq!(&piece[..], &whole(&content)[offset..offset + length]);
+            prop_assert_eq!(&piece[..], &all_bytes(&content)[offset..offset + length]);
             prop_assert_eq!(content.check(offset as u64, &piece), Ok(()));
         }
 
         #[test]
-        fn one_wrong_byte_is_found_where_it_is(position in 0_usize..10_000, flip in 1_u8..) {
-            let content = Content::of("a/key", 3, 10_000);
-            let mut bytes = whole(&content);
+        fn corrupt_byte_is_reported_at_its_offset(position in 0_usize..10_000, flip in 1_u8..) {
+            let content = Content::new("a/key", 3, 10_000);
+            let mut bytes = all_bytes(&content);
             bytes[position] ^= flip;
             prop_assert_eq!(content.check(0, &bytes), Err(Mismatch::Byte { offset: position as u64 }));
         }
     }
 
     #[test]
-    fn another_version_and_another_key_have_other_bytes() {
-        let bytes = whole(&Content::of("k", 1, 64));
-        for other in [Content::of("k", 2, 64), Content::of("l", 1, 64)] {
+    fn content_differs_by_version_and_key() {
+        let bytes = all_bytes(&Content::new("k", 1, 64));
+        for other in [Content::new("k", 2, 64), Content::new("l", 1, 64)] {
             assert_eq!(other.check(0, &bytes), Err(Mismatch::Byte { offset: 0 }));
         }
     }
 
     #[test]
     fn too_many_bytes_are_a_mismatch() {
-        let content = Content::of("k", 1, 4);
+        let content = Content::new("k", 1, 4);
         assert_eq!(content.check(0, &[0; 5]), Err(Mismatch::Length { expected: 4, received: 5 }));
     }
 }

@@ -1,4 +1,4 @@
-//! Object content that can be checked by anyone who knows key and version.
+//! Object content that can be verified from its key and version alone.
 
 pub mod content;
 

@@ -1,12 +1,13 @@
-//! Requests to the CA: the account, orders (RFC 8555) and renewal information (ARI, RFC 9773).
+//! Sends ACME requests to the certificate authority (CA): account registration, orders (RFC 8555) and renewal
+//! information (ARI, RFC 9773).
 
 use super::{
     AcmeConfig,
     account::AccountKeys,
     responses::{Directory, retry_at, suggested_time},
-    state::Issued,
+    state::IssuedCertificate,
 };
-use crate::limits::{ACME_ANSWER_BYTES_MAX, ACME_ARI_PAUSE_MAX, ACME_ARI_PAUSE_MIN, ACME_TIMEOUT};
+use crate::limits::{ACME_ARI_PAUSE_MAX, ACME_ARI_PAUSE_MIN, ACME_RESPONSE_BYTES_MAX, ACME_TIMEOUT};
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
@@ -29,18 +30,18 @@ use std::sync::Arc;
 
 /// A client for one exchange with the CA. Clones share their connections.
 #[derive(Clone)]
-pub struct Ca {
+pub struct CaClient {
     config: Arc<AcmeConfig>,
     env: Env,
     pool: Pool<client::Body>,
     retry_at: Arc<Mutex<Option<Timestamp>>>,
 }
 
-impl Ca {
+impl CaClient {
     pub async fn new(config: &Arc<AcmeConfig>, env: &Env) -> anyhow::Result<Self> {
         let ca_file = config.ca_file.clone();
-        let roots = move || ca_file.map_or_else(tls::with_system_roots, |file| tls::with_roots_in(&file));
-        let connector = Connector::outside(Some(env.tasks.blocking(roots).await??));
+        let load_roots = move || ca_file.map_or_else(tls::with_system_roots, |file| tls::with_roots_in(&file));
+        let connector = Connector::external(Some(env.tasks.blocking(load_roots).await??));
         Ok(Self {
             config: Arc::clone(config),
             env: env.clone(),
@@ -49,29 +50,37 @@ impl Ca {
         })
     }
 
-    /// The time in `Retry-After`, if the CA has refused a request because of a rate limit or overload.
+    /// Returns the time in `Retry-After`, if the CA has rejected a request because of a rate limit or overload.
     pub fn retry_at(&self) -> Option<Timestamp> {
         *self.retry_at.lock()
     }
 
     /// Finds or creates the account.
     pub async fn account(&self, keys: &Arc<AccountKeys>) -> anyhow::Result<Account> {
-        let calls =
-            Calls { ca: self.clone(), keys: Arc::clone(keys), new_account: self.directory().await?.new_account };
+        let adapter = HttpAdapter {
+            ca: self.clone(),
+            keys: Arc::clone(keys),
+            new_account_url: self.directory().await?.new_account,
+        };
+
         let key = (Key::from_pkcs8_der(keys.pkcs8.clone_key())?, keys.pkcs8.clone_key().into());
-        match Account::builder_with_http(Box::new(calls)).create_from_key(key, self.config.directory.clone()).await {
+        match Account::builder_with_http(Box::new(adapter)).create_from_key(key, self.config.directory.clone()).await {
             Err(Error::Api(problem))
                 if problem.r#type.as_ref().is_some_and(|urn| urn.ends_with(":externalAccountRequired")) =>
             {
                 bail!("the CA requires external account binding; add its credentials in [s3_tls.acme.external_account]")
             }
-            created => Ok(created.context("cannot register the account with the CA")?.0),
+            result => Ok(result.context("cannot register the account with the CA")?.0),
         }
     }
 
     /// Orders a certificate for a new key.
-    pub async fn order(&self, account: &Account, replaced: Option<&Issued>) -> anyhow::Result<Issued> {
-        let mut order = self.new_order(account, replaced).await?;
+    pub async fn order(
+        &self,
+        account: &Account,
+        replaced_certificate: Option<&IssuedCertificate>,
+    ) -> anyhow::Result<IssuedCertificate> {
+        let mut order = self.new_order(account, replaced_certificate).await?;
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
@@ -80,49 +89,67 @@ impl Ca {
                 challenge.context("the CA does not offer an http-01 challenge")?.set_ready().await?;
             }
         }
-        let polls = RetryPolicy::new().timeout(ACME_TIMEOUT);
+
+        let poll_policy = RetryPolicy::new().timeout(ACME_TIMEOUT);
         let names = &self.config.names;
-        let failed =
+        let failure_message =
             || format!("validation failed; port 80 of {} must be routed to s3_tls.acme.listen", names.join(", "));
-        let status = order.poll_ready(&polls).await.with_context(failed)?;
-        ensure!(status == OrderStatus::Ready, failed());
+        let status = order.poll_ready(&poll_policy).await.with_context(failure_message)?;
+        ensure!(status == OrderStatus::Ready, failure_message());
+
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(names.clone())?;
         params.distinguished_name = DistinguishedName::new();
         order.finalize_csr(params.serialize_request(&key)?.der()).await?;
-        let chain = order.poll_certificate(&polls).await?;
-        let issued = Issued::parse(format!("{chain}\n{}", key.serialize_pem()))?;
-        let now = self.env.clock.machine();
-        ensure!(now < issued.expires_at, "the new certificate has already expired; check this machine's clock");
-        Ok(Issued { obtained_at: now, renew_at: Timestamp(now.0.midpoint(issued.expires_at.0)), ..issued })
+
+        let chain = order.poll_certificate(&poll_policy).await?;
+        let certificate = IssuedCertificate::parse(format!("{chain}\n{}", key.serialize_pem()))?;
+        let now = self.env.clock.machine_time();
+        ensure!(now < certificate.expires_at, "the new certificate has already expired; check this machine's clock");
+        Ok(IssuedCertificate {
+            obtained_at: now,
+            renew_at: Timestamp(now.0.midpoint(certificate.expires_at.0)),
+            ..certificate
+        })
     }
 
-    async fn new_order(&self, account: &Account, replaced: Option<&Issued>) -> anyhow::Result<Order> {
+    async fn new_order(
+        &self,
+        account: &Account,
+        replaced_certificate: Option<&IssuedCertificate>,
+    ) -> anyhow::Result<Order> {
         let names: Vec<_> = self.config.names.iter().cloned().map(Identifier::Dns).collect();
-        if let Some(id) = replaced.and_then(identifier) {
+        if let Some(id) = replaced_certificate.and_then(ari_identifier) {
             match account.new_order(&NewOrder::new(&names).replaces(id)).await {
                 Err(Error::Unsupported(_)) => {}
-                // An interrupted order may have replaced the certificate already, or another account may own it.
+                // The CA may reject the replacement because an interrupted order has already replaced the certificate,
+                // or because another account owns it. Fall back to an ordinary order, unless the CA asked for a delay.
                 Err(error) if self.retry_at().is_none() => {
-                    tracing::warn!(%error, "the CA did not accept the order as a replacement; placing an ordinary order");
+                    tracing::warn!(%error, "the CA did not accept the order as a replacement; placing an ordinary \
+                        order");
                 }
-                placed => return Ok(placed?),
+                result => return Ok(result?),
             }
         }
+
         Ok(account.new_order(&NewOrder::new(&names)).await?)
     }
 
-    /// Returns the renewal time that the CA suggests, if the CA supports ARI, and when to ask again.
-    pub async fn suggestion(&self, issued: &Issued) -> anyhow::Result<(Option<Timestamp>, Timestamp)> {
-        let now = self.env.clock.machine();
+    /// Returns the renewal time that the CA suggests, if the CA supports ARI, and the time of the next query.
+    pub async fn renewal_suggestion(
+        &self,
+        certificate: &IssuedCertificate,
+    ) -> anyhow::Result<(Option<Timestamp>, Timestamp)> {
+        let now = self.env.clock.machine_time();
         let soonest = now.plus(ACME_ARI_PAUSE_MIN);
         let latest = now.plus(ACME_ARI_PAUSE_MAX);
-        let Some((url, id)) = self.directory().await?.renewal_info.zip(identifier(issued)) else {
+        let Some((url, id)) = self.directory().await?.renewal_info.zip(ari_identifier(certificate)) else {
             return Ok((None, latest));
         };
         let response = self.get(&format!("{}/{id}", url.trim_end_matches('/'))).await?;
-        let ask_at = retry_at(response.headers(), now).map_or(latest, |at| at.clamp(soonest, latest));
-        Ok((Some(suggested_time(response.body(), &id.serial)?), ask_at))
+        let next_query_at =
+            retry_at(response.headers(), now).map_or(latest, |retry_time| retry_time.clamp(soonest, latest));
+        Ok((Some(suggested_time(response.body(), &id.serial)?), next_query_at))
     }
 
     async fn directory(&self) -> anyhow::Result<Directory> {
@@ -141,39 +168,40 @@ impl Ca {
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("bulkhead"));
         let (head, body) = self.pool.request(request.map(client::full)).await?.into_parts();
         if matches!(head.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
-            *self.retry_at.lock() = retry_at(&head.headers, self.env.clock.machine());
+            *self.retry_at.lock() = retry_at(&head.headers, self.env.clock.machine_time());
         }
-        let body = client::whole(body.map_err(Into::into).boxed_unsync(), ACME_ANSWER_BYTES_MAX).await?;
+        let body = client::collect_body(body.map_err(Into::into).boxed_unsync(), ACME_RESPONSE_BYTES_MAX).await?;
         Ok(Response::from_parts(head, body))
     }
 }
 
-/// The name of a certificate in ARI. A certificate without an authority key identifier has none.
-fn identifier(issued: &Issued) -> Option<CertificateIdentifier<'static>> {
-    let (authority, serial) = issued.leaf().ok()?.authority_key_and_serial()?;
+/// Returns the identifier of a certificate in ARI. A certificate without an authority key identifier has none.
+fn ari_identifier(certificate: &IssuedCertificate) -> Option<CertificateIdentifier<'static>> {
+    let (authority, serial) = certificate.leaf().ok()?.authority_key_and_serial()?;
     Some(CertificateIdentifier::new(Der::from(authority), Der::from(serial)))
 }
 
-/// Carries the library's calls over this program's connections.
+/// Sends the HTTP requests of `instant-acme` over this program's connections.
 #[derive(Clone)]
-struct Calls {
-    ca: Ca,
+struct HttpAdapter {
+    ca: CaClient,
     keys: Arc<AccountKeys>,
-    new_account: String,
+    new_account_url: String,
 }
 
-impl HttpClient for Calls {
+impl HttpClient for HttpAdapter {
     fn request(&self, request: Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
-        let Self { ca, keys, new_account } = self.clone();
+        let Self { ca, keys, new_account_url } = self.clone();
         let call = async move {
             let (head, body) = request.into_parts();
             let mut body = body.collect().await?.to_bytes();
-            if head.uri == new_account.as_str() {
-                body = keys.bind(&new_account, &body)?.into();
+            if head.uri == new_account_url.as_str() {
+                body = keys.add_external_binding(&new_account_url, &body)?.into();
             }
             let (parts, body) = ca.send(Request::from_parts(head, body)).await?.into_parts();
             anyhow::Ok(BytesResponse { parts, body: Box::new(body) })
         };
-        call.map(|called| called.map_err(|error| Error::Other(format!("{error:#}").into()))).boxed()
+
+        call.map(|result| result.map_err(|error| Error::Other(format!("{error:#}").into()))).boxed()
     }
 }

@@ -1,59 +1,64 @@
-//! The certificate for S3 clients from a CA that speaks ACME, such as Let's Encrypt.
+//! Obtains the certificate for S3 clients from an ACME CA, such as Let's Encrypt.
 //!
-//! CAs limit duplicate certificates and failed validations, so routers share one certificate and one back-off. Each router polls the [`shared`]
-//! state and keeps a [`saved`] copy, which [`bulkhead_service::tls::public`] follows. When an order is due, the router that first records an attempt
-//! places the order.
+//! CAs limit duplicate certificates and failed validations, so all routers share one certificate and one back-off
+//! through the control plane. Each router polls the [`shared`] state and keeps a copy in its [`local_store`], whose
+//! certificate file [`bulkhead_service::tls::public`] watches. When an order is due, the router that first records an
+//! attempt in the shared state places the order.
 
 mod account;
 mod ca;
 mod config;
+mod local_store;
 pub(crate) mod responses;
-mod saved;
 mod shared;
 mod state;
 
 pub use config::{AcmeConfig, ExternalAccount};
 
 use crate::{
-    limits::{ACME_ERROR_CHARS_MAX, ACME_POLL, ACME_RETRY, ACME_RETRY_MAX, ACME_STOP_GRACE, ACME_TIMEOUT},
-    routing::OwnFleet,
+    limits::{
+        ACME_ERROR_CHARS_MAX, ACME_POLL_INTERVAL, ACME_RETRY_FIRST, ACME_RETRY_MAX, ACME_STOP_GRACE, ACME_TIMEOUT,
+    },
+    routing::FleetMembership,
 };
 use account::AccountKeys;
 use anyhow::Context as _;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, client::Endpoints, tls::TlsFiles};
-use ca::Ca;
-use saved::Saved;
-use shared::Shared;
+use ca::CaClient;
+use local_store::LocalStore;
+use shared::SharedStore;
 use state::{Backoff, State};
 use std::{path::Path, sync::Arc};
 
-/// Keeps one certificate valid.
+/// Obtains the certificate for the configured names, and renews it before it expires.
 pub struct Acme {
     env: Env,
     config: Arc<AcmeConfig>,
     keys: Arc<AccountKeys>,
-    shared: Shared,
-    saved: Saved,
+    shared_store: SharedStore,
+    local_store: LocalStore,
     state: State,
-    suggestion: Suggestion,
-    /// Since when calls to the control plane have failed.
-    alone_since: Option<Timestamp>,
+    suggestion: RenewalSuggestion,
+    /// The time since which calls to the control plane have been failing.
+    outage_since: Option<Timestamp>,
     /// The back-off that was last logged.
-    logged: Backoff,
+    logged_backoff: Backoff,
 }
 
-/// The CA's renewal information for the certificate obtained at `of`.
+/// The CA's renewal information for the certificate obtained at `obtained_at`.
 #[derive(Default)]
-struct Suggestion {
-    of: Timestamp,
+struct RenewalSuggestion {
+    obtained_at: Timestamp,
     renew_at: Option<Timestamp>,
-    ask_at: Timestamp,
+    next_query_at: Timestamp,
 }
 
-impl Suggestion {
-    fn for_state(&self, state: &State) -> Option<Timestamp> {
-        self.renew_at.filter(|_| state.issued.as_ref().is_some_and(|issued| issued.obtained_at == self.of))
+impl RenewalSuggestion {
+    fn renew_at_for(&self, state: &State) -> Option<Timestamp> {
+        self.renew_at.filter(|_| {
+            state.certificate.as_ref().is_some_and(|certificate| certificate.obtained_at == self.obtained_at)
+        })
     }
 }
 
@@ -61,165 +66,188 @@ impl Acme {
     /// Reads the keys and the saved state. Needs neither the CA nor the control plane.
     ///
     /// # Errors
-    /// When a key cannot be used, or a file cannot be read or written.
+    /// Fails if a key cannot be used, or a file cannot be read or written.
     pub fn open(
         config: &AcmeConfig,
-        data: &Path,
+        data_dir: &Path,
         control_plane: Endpoints,
-        fleet: Arc<OwnFleet>,
+        fleet: Arc<FleetMembership>,
         env: Env,
     ) -> anyhow::Result<Self> {
         let keys = Arc::new(AccountKeys::read(config)?);
-        let shared = Shared::new(config, &keys, control_plane, fleet);
-        let (saved, state) = Saved::open(config, &shared.id, data, env.clock.machine())?;
+        let shared_store = SharedStore::new(config, &keys, control_plane, fleet);
+        let (local_store, state) = LocalStore::open(config, &shared_store.id, data_dir, env.clock.machine_time())?;
         let config = Arc::new(config.clone());
-        let suggestion = Suggestion::default();
-        let logged = Backoff::default();
-        Ok(Self { env, config, keys, shared, saved, state, suggestion, alone_since: None, logged })
+        let suggestion = RenewalSuggestion::default();
+        let logged_backoff = Backoff::default();
+        Ok(Self { env, config, keys, shared_store, local_store, state, suggestion, outage_since: None, logged_backoff })
     }
 
     pub fn files(&self) -> TlsFiles {
-        TlsFiles { certificate: self.saved.pem.clone(), key: self.saved.pem.clone() }
+        TlsFiles { certificate: self.local_store.pem_file.clone(), key: self.local_store.pem_file.clone() }
     }
 
-    /// The responses to the CA's challenges.
-    pub fn challenges(&self) -> axum::Router {
-        self.keys.challenges()
+    /// Returns the HTTP routes that respond to the CA's challenges.
+    pub fn challenge_routes(&self) -> axum::Router {
+        self.keys.challenge_routes()
     }
 
-    /// Follows the fleet's certificate and renews it whenever it is due, until the process stops.
+    /// Keeps the local certificate in sync with the one that all routers share, and renews it when it is due, until the
+    /// process stops.
     pub async fn run(mut self) {
         let stopping = self.env.tasks.stopping();
-        let follow = async {
-            let mut retry = ACME_RETRY;
+        let renewal_loop = async {
+            let mut retry_delay = ACME_RETRY_FIRST;
             let mut retry_at = self.env.clock.now();
             while !stopping.is_cancelled() {
-                let is_shared = self.sync().await;
-                self.ask_for_suggestion().await;
-                if !self.state.is_due(self.suggestion.for_state(&self.state), self.env.clock.machine()) {
-                    // While an order is due, only a successful write ends an outage.
-                    self.alone_since.take_if(|_| is_shared);
-                    retry = ACME_RETRY;
-                } else if (is_shared || self.may_order_alone())
+                let is_synced = self.sync().await;
+                self.refresh_suggestion().await;
+                if !self.state.is_due(self.suggestion.renew_at_for(&self.state), self.env.clock.machine_time()) {
+                    // No order is due, so a successful sync ends the outage. While an order is due, a sync does not end
+                    // it, because the control plane may serve reads but still fail the write that starts the order.
+                    self.outage_since.take_if(|_| is_synced);
+                    retry_delay = ACME_RETRY_FIRST;
+                } else if (is_synced || self.may_order_without_control_plane())
                     && retry_at <= self.env.clock.now()
                     && let Err(error) = self.renew().await
                 {
-                    tracing::error!(error = format!("{error:#}"), ?retry, "this router cannot order a certificate");
-                    retry_at = self.env.clock.now() + retry;
-                    retry = (retry * 2).min(ACME_RETRY_MAX);
+                    tracing::error!(error = format!("{error:#}"), retry = ?retry_delay, "this router cannot order a certificate");
+                    retry_at = self.env.clock.now() + retry_delay;
+                    retry_delay = (retry_delay * 2).min(ACME_RETRY_MAX);
                 }
-                stopping.run_until_cancelled(self.env.clock.pause(ACME_POLL)).await;
+
+                stopping.run_until_cancelled(self.env.clock.pause(ACME_POLL_INTERVAL)).await;
             }
         };
-        let grace = async {
+
+        let stop_grace = async {
             stopping.cancelled().await;
             tokio::time::sleep(ACME_STOP_GRACE).await;
         };
+
         tokio::select! {
             biased;
-            () = follow => {}
-            () = grace => {}
+            () = renewal_loop => {}
+            () = stop_grace => {}
         }
     }
 
-    /// Exchanges the state with the fleet and saves it. Returns whether the control plane responded.
+    /// Merges this router's state with the shared state in the control plane, and saves the result locally. Returns
+    /// whether the control plane responded.
     async fn sync(&mut self) -> bool {
-        let updated = self.shared.update(&mut self.state, &self.env.rng, |_| true).await;
-        if let Err(error) = &updated {
-            self.note_outage(error);
+        let result = self.shared_store.update(&mut self.state, &self.env.rng, |_| true).await;
+        if let Err(error) = &result {
+            self.record_outage(error);
         }
         if let Err(error) = self.save().await {
             tracing::error!(error = format!("{error:#}"), "cannot save the ACME certificate");
         }
-        if let Some(error) = self.state.backoff.error.as_ref().filter(|_| self.logged != self.state.backoff) {
+
+        if let Some(error) = self.state.backoff.error.as_ref().filter(|_| self.logged_backoff != self.state.backoff) {
             let retry_in_seconds =
-                self.state.backoff.until.seconds().saturating_sub(self.env.clock.machine().seconds());
+                self.state.backoff.until.seconds().saturating_sub(self.env.clock.machine_time().seconds());
             tracing::error!(%error, retry_in_seconds, "the CA did not issue a certificate");
-            self.logged = self.state.backoff.clone();
+            self.logged_backoff = self.state.backoff.clone();
         }
-        updated.is_ok()
+
+        result.is_ok()
     }
 
     async fn save(&self) -> anyhow::Result<()> {
-        let saved = self.saved.clone();
+        let local_store = self.local_store.clone();
         let state = self.state.clone();
-        self.env.tasks.blocking(move || saved.save(&state)).await?
+        self.env.tasks.blocking(move || local_store.save(&state)).await?
     }
 
-    fn note_outage(&mut self, error: &anyhow::Error) {
-        if self.alone_since.is_none() {
+    fn record_outage(&mut self, error: &anyhow::Error) {
+        if self.outage_since.is_none() {
             tracing::warn!(%error, "cannot share the ACME certificate through the control plane");
-            self.alone_since = Some(self.env.clock.machine());
+            self.outage_since = Some(self.env.clock.machine_time());
         }
     }
 
-    fn may_order_alone(&self) -> bool {
-        self.alone_since.is_some_and(|since| self.state.may_order_alone(since, self.env.clock.machine()))
+    fn may_order_without_control_plane(&self) -> bool {
+        self.outage_since
+            .is_some_and(|since| self.state.may_order_without_control_plane(since, self.env.clock.machine_time()))
     }
 
-    async fn ask_for_suggestion(&mut self) {
-        let now = self.env.clock.machine();
-        let Some(issued) = self.state.issued.as_ref().filter(|issued| now < issued.renew_at) else { return };
-        if self.suggestion.of == issued.obtained_at && now < self.suggestion.ask_at {
+    async fn refresh_suggestion(&mut self) {
+        let now = self.env.clock.machine_time();
+        let Some(certificate) = self.state.certificate.as_ref().filter(|certificate| now < certificate.renew_at) else {
+            return;
+        };
+        if self.suggestion.obtained_at == certificate.obtained_at && now < self.suggestion.next_query_at {
             return;
         }
-        let asked = in_time(async { Ca::new(&self.config, &self.env).await?.suggestion(issued).await }).await;
-        let (renew_at, ask_at) = asked.unwrap_or_else(|error| {
+
+        let result =
+            with_timeout(async { CaClient::new(&self.config, &self.env).await?.renewal_suggestion(certificate).await })
+                .await;
+        let (renew_at, next_query_at) = result.unwrap_or_else(|error| {
             tracing::warn!(error = format!("{error:#}"), "cannot get renewal information from the CA");
-            (self.suggestion.for_state(&self.state), now.plus(ACME_RETRY_MAX))
+            (self.suggestion.renew_at_for(&self.state), now.plus(ACME_RETRY_MAX))
         });
-        self.suggestion = Suggestion { of: issued.obtained_at, renew_at, ask_at };
+        self.suggestion = RenewalSuggestion { obtained_at: certificate.obtained_at, renew_at, next_query_at };
     }
 
-    /// Places an order, unless another router does. The result of the order goes into the state; an error concerns only this router.
+    /// Places an order, unless another router has already started one. The order's success or failure is recorded in
+    /// the shared state. An error is returned only for problems of this router, such as being unable to reach the CA.
     async fn renew(&mut self) -> anyhow::Result<()> {
-        // The account comes first, so that a router that cannot reach the CA does not use up the fleet's attempts.
-        let ca = Ca::new(&self.config, &self.env).await?;
-        let account = match in_time(ca.account(&self.keys)).await {
+        // Look up the account before recording an attempt. If this router cannot reach the CA, it then fails without
+        // increasing the back-off that all routers share.
+        let ca = CaClient::new(&self.config, &self.env).await?;
+        let account = match with_timeout(ca.account(&self.keys)).await {
             Err(error) if ca.retry_at().is_none() => return Err(error),
             account => account,
         };
-        if !self.begin_order().await? {
+
+        if !self.start_order().await? {
             return Ok(());
         }
-        let ordered = in_time(async { ca.order(&account?, self.state.issued.as_ref()).await }).await;
-        let now = self.env.clock.machine();
-        match ordered {
-            Ok(issued) => {
+
+        let order_result = with_timeout(async { ca.order(&account?, self.state.certificate.as_ref()).await }).await;
+        let now = self.env.clock.machine_time();
+        match order_result {
+            Ok(certificate) => {
                 tracing::info!(names = ?self.config.names, "the CA has issued a certificate");
-                self.state.succeed(issued, now);
+                self.state.record_success(certificate, now);
             }
-            Err(error) => {
-                self.state.fail(format!("{error:#}").chars().take(ACME_ERROR_CHARS_MAX).collect(), ca.retry_at(), now)
-            }
+            Err(error) => self.state.record_failure(
+                format!("{error:#}").chars().take(ACME_ERROR_CHARS_MAX).collect(),
+                ca.retry_at(),
+                now,
+            ),
         }
-        let saved = self.save().await;
+
+        let save_result = self.save().await;
         self.sync().await;
-        saved
+        save_result
     }
 
-    /// Records an attempt durably. Returns whether this router is the one to order.
-    async fn begin_order(&mut self) -> anyhow::Result<bool> {
-        let begin = |state: &mut State| {
-            let now = self.env.clock.machine();
-            state.is_due(self.suggestion.for_state(state), now).then(|| state.begin(now)).is_some()
+    /// Records an attempt durably. Returns whether this router should place the order.
+    async fn start_order(&mut self) -> anyhow::Result<bool> {
+        let try_start = |state: &mut State| {
+            let now = self.env.clock.machine_time();
+            state.is_due(self.suggestion.renew_at_for(state), now).then(|| state.start_order(now)).is_some()
         };
-        match self.shared.update(&mut self.state, &self.env.rng, begin).await {
-            Ok(begun) => Ok(begun),
-            Err(error) if self.may_order_alone() => {
-                tracing::warn!(%error, "ordering a certificate without the control plane; other routers may order one too");
-                let begun = begin(&mut self.state);
+
+        match self.shared_store.update(&mut self.state, &self.env.rng, try_start).await {
+            Ok(is_started) => Ok(is_started),
+            Err(error) if self.may_order_without_control_plane() => {
+                tracing::warn!(%error, "ordering a certificate without the control plane; other routers may order one \
+                    too");
+                let is_started = try_start(&mut self.state);
                 self.save().await?;
-                Ok(begun)
+                Ok(is_started)
             }
             Err(error) => {
-                self.note_outage(&error);
+                self.record_outage(&error);
                 Err(error)
             }
         }
     }
 }
 
-async fn in_time<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+async fn with_timeout<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::time::timeout(ACME_TIMEOUT, work).await.context("timed out waiting for the CA")?
 }

@@ -28,7 +28,8 @@ struct Window {
     end: String,
 }
 
-/// Picks a time in the window of an ARI response. The serial number supplies the randomness, so that all routers pick the same time.
+/// Picks a time in the window of an ARI response. The serial number supplies the randomness, so that all routers pick
+/// the same time.
 pub fn suggested_time(body: &[u8], serial: &str) -> anyhow::Result<Timestamp> {
     let info: RenewalInfo = serde_json::from_slice(body).context("the renewal information is malformed")?;
     let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).map(|time| Timestamp::from(SystemTime::from(time)));
@@ -42,9 +43,9 @@ pub fn suggested_time(body: &[u8], serial: &str) -> anyhow::Result<Timestamp> {
 /// The time in a valid `Retry-After` header, which holds either seconds or a date.
 pub fn retry_at(headers: &HeaderMap, now: Timestamp) -> Option<Timestamp> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
-    let at = match text.parse() {
+    let retry_time = match text.parse() {
         Ok(seconds) => now.plus(Duration::from_secs(seconds)),
         Err(_) => httpdate::parse_http_date(text).ok()?.into(),
     };
-    Some(at.min(now.plus(ACME_RETRY_AFTER_MAX)))
+    Some(retry_time.min(now.plus(ACME_RETRY_AFTER_MAX)))
 }

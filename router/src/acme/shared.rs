@@ -1,10 +1,12 @@
-//! The fleet's copy of the state: a compare-and-swap register in the directory.
+//! The ACME state that all routers share: a compare-and-swap register in the directory, which is the control plane's
+//! database.
 //!
-//! The state is encrypted with a key derived from the ACME account key. Cells have the routers' token but not that key, so they can neither read the
-//! certificate's private key nor substitute another certificate.
+//! The state is encrypted with a key derived from the ACME account key. Cells use the same control plane token as
+//! routers, but do not have the account key, so they can neither read the certificate's private key nor substitute
+//! another certificate.
 
 use super::{AcmeConfig, account::AccountKeys, state::State};
-use crate::{limits::ACME_SHARE_TIMEOUT, routing::OwnFleet};
+use crate::{limits::ACME_SHARE_TIMEOUT, routing::FleetMembership};
 use anyhow::Context as _;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bulkhead_model::api::control_plane::{AcmeState, ReplaceAcmeState};
@@ -16,16 +18,16 @@ use ring::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
-pub struct Shared {
-    /// The same for all routers with the same account key, CA and set of names.
+pub struct SharedStore {
+    /// The id of the register. It is the same for all routers with the same account key, CA and set of names.
     pub id: String,
     key: LessSafeKey,
     control_plane: Endpoints,
-    fleet: Arc<OwnFleet>,
+    fleet: Arc<FleetMembership>,
 }
 
-impl Shared {
-    pub fn new(config: &AcmeConfig, keys: &AccountKeys, control_plane: Endpoints, fleet: Arc<OwnFleet>) -> Self {
+impl SharedStore {
+    pub fn new(config: &AcmeConfig, keys: &AccountKeys, control_plane: Endpoints, fleet: Arc<FleetMembership>) -> Self {
         let names: BTreeSet<_> = config.names.iter().map(|name| name.to_ascii_lowercase()).collect();
         let subject = format!("{} {}", config.directory, Vec::from_iter(names).join(" "));
         let secret = hmac::Key::new(hmac::HMAC_SHA256, keys.pkcs8.secret_pkcs8_der());
@@ -34,39 +36,42 @@ impl Shared {
         Self { id: URL_SAFE_NO_PAD.encode(derive("id")), key: LessSafeKey::new(key), control_plane, fleet }
     }
 
-    /// Merges the fleet's state into `own`, applies `change`, and stores the result. Returns false, without the change, if `change` declines or
-    /// another router stored a state first.
+    /// Merges the shared state into `local`, applies `change`, and stores the result. Returns false without applying
+    /// the change if `change` returns false or another router stored a state first.
     pub async fn update(
         &self,
-        own: &mut State,
+        local: &mut State,
         rng: &Rng,
         change: impl FnOnce(&mut State) -> bool,
     ) -> anyhow::Result<bool> {
-        self.fleet.may_follow()?;
+        self.fleet.check_can_follow()?;
         let path = format!("/v1/acme/{}", self.id);
-        let AcmeState { sealed: seen } =
-            self.control_plane.repeatable(Method::GET, &path, None::<&()>, ACME_SHARE_TIMEOUT).await?;
-        let stored = match seen.as_deref().map(|sealed| self.unseal(sealed)).transpose() {
-            Err(error) if own.issued.is_some() => {
+        let AcmeState { sealed: current } =
+            self.control_plane.json_idempotent(Method::GET, &path, None::<&()>, ACME_SHARE_TIMEOUT).await?;
+        let stored_state = match current.as_deref().map(|sealed| self.unseal(sealed)).transpose() {
+            Err(error) if local.certificate.is_some() => {
                 tracing::warn!(%error, "replacing the fleet's ACME state with this router's");
                 State::default()
             }
-            stored => stored?.unwrap_or_default(),
+            stored_state => stored_state?.unwrap_or_default(),
         };
-        own.merge(stored.clone());
-        let mut changed = own.clone();
-        if !change(&mut changed) {
+
+        local.merge(stored_state.clone());
+        let mut new_state = local.clone();
+        if !change(&mut new_state) {
             return Ok(false);
         }
-        if changed != stored {
-            let swap = ReplaceAcmeState { seen, sealed: self.seal(&changed, rng)? };
-            match self.control_plane.repeatable(Method::PUT, &path, Some(&swap), ACME_SHARE_TIMEOUT).await {
+
+        if new_state != stored_state {
+            let swap = ReplaceAcmeState { expected: current, sealed: self.seal(&new_state, rng)? };
+            match self.control_plane.json_idempotent(Method::PUT, &path, Some(&swap), ACME_SHARE_TIMEOUT).await {
                 Ok(()) => {}
                 Err(error) if error.status() == Some(StatusCode::CONFLICT) => return Ok(false),
                 Err(error) => return Err(error.into()),
             }
         }
-        *own = changed;
+
+        *local = new_state;
         Ok(true)
     }
 
@@ -82,8 +87,8 @@ impl Shared {
     fn unseal(&self, sealed: &str) -> anyhow::Result<State> {
         let state = URL_SAFE_NO_PAD.decode(sealed).ok().and_then(|mut bytes| {
             let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
-            let plain = self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest).ok()?;
-            serde_json::from_slice::<State>(plain).ok()
+            let plaintext = self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest).ok()?;
+            serde_json::from_slice::<State>(plaintext).ok()
         });
         state.context("the ACME state in the directory is damaged, or was not written by a router")
     }

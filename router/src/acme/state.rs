@@ -1,8 +1,8 @@
-//! The state that routers share, and the rules for when to order. No I/O.
+//! The ACME state that routers share, and the rules for when to order a certificate. Performs no I/O.
 //!
 //! Routers of different builds exchange the state as JSON, so a new field needs a default.
 
-use crate::limits::{ACME_ALONE_AFTER, ACME_BACKOFF, ACME_LEASE, ACME_REORDER_PAUSE, ACME_RETRY_AFTER_MAX};
+use crate::limits::{ACME_BACKOFF, ACME_LEASE, ACME_ORDER_ALONE_AFTER, ACME_REORDER_PAUSE, ACME_RETRY_AFTER_MAX};
 use anyhow::Context as _;
 use bulkhead_model::Timestamp;
 use bulkhead_service::tls::x509;
@@ -15,13 +15,14 @@ use std::time::Duration;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    pub issued: Option<Issued>,
+    #[serde(rename = "issued")]
+    pub certificate: Option<IssuedCertificate>,
     pub backoff: Backoff,
 }
 
 /// A certificate from the CA. A newer one compares as greater.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Issued {
+pub struct IssuedCertificate {
     pub obtained_at: Timestamp,
     pub renew_at: Timestamp,
     pub expires_at: Timestamp,
@@ -33,14 +34,14 @@ pub struct Issued {
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Backoff {
     changed_at: Timestamp,
-    /// Orders begun since the last success.
+    /// The number of orders started since the last success.
     attempts: usize,
     pub until: Timestamp,
     /// Why the last order failed.
     pub error: Option<String>,
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// Checks that a router can serve `pem`, and takes the times from the certificate.
     pub fn parse(pem: String) -> anyhow::Result<Self> {
         let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()?;
@@ -48,8 +49,8 @@ impl Issued {
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
         CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
             .context("the certificate does not match its key")?;
-        let renew_at = Timestamp(leaf.begins_at.0.midpoint(leaf.expires_at.0));
-        Ok(Self { obtained_at: leaf.begins_at, renew_at, expires_at: leaf.expires_at, pem })
+        let renew_at = Timestamp(leaf.valid_from.0.midpoint(leaf.expires_at.0));
+        Ok(Self { obtained_at: leaf.valid_from, renew_at, expires_at: leaf.expires_at, pem })
     }
 
     pub fn leaf(&self) -> anyhow::Result<x509::Certificate> {
@@ -62,58 +63,65 @@ impl Issued {
 }
 
 impl State {
-    /// Keeps the newer of each part, so that routers converge after an outage or the restore of an older directory.
+    /// Keeps the newer certificate and the newer back-off, so that routers converge after an outage, or after the
+    /// control plane's database was restored to an older state.
     pub fn merge(&mut self, other: Self) {
-        self.issued = self.issued.take().max(other.issued);
+        self.certificate = self.certificate.take().max(other.certificate);
         self.backoff = std::mem::take(&mut self.backoff).max(other.backoff);
     }
 
-    /// Whether to order now. The CA's suggestion can only advance a renewal: a later one would trigger the warnings about expiry.
-    pub fn is_due(&self, suggested: Option<Timestamp>, now: Timestamp) -> bool {
-        // Only a wrong clock produces a longer wait, which must not let the fleet's certificate expire.
-        let waits = now < self.backoff.until && self.backoff.until <= now.plus(ACME_RETRY_AFTER_MAX * 2);
-        !waits
-            && (self.issued.as_ref().is_none_or(|issued| issued.renew_at <= now)
-                || suggested.is_some_and(|at| at <= now))
+    /// Whether to order a certificate now. The time that the CA suggests can only make a renewal earlier, because a
+    /// later renewal would trigger the warnings about an expiring certificate.
+    pub fn is_due(&self, suggested_renew_at: Option<Timestamp>, now: Timestamp) -> bool {
+        // Ignore a back-off that ends implausibly far in the future. It can only come from a router with a wrong clock,
+        // and obeying it could let the certificate expire.
+        let is_backing_off = now < self.backoff.until && self.backoff.until <= now.plus(ACME_RETRY_AFTER_MAX * 2);
+        !is_backing_off
+            && (self.certificate.as_ref().is_none_or(|certificate| certificate.renew_at <= now)
+                || suggested_renew_at.is_some_and(|suggested_at| suggested_at <= now))
     }
 
-    /// Whether a router that has been without the control plane `since` then must risk a duplicate order.
-    pub fn may_order_alone(&self, since: Timestamp, now: Timestamp) -> bool {
-        let Some(issued) = &self.issued else { return since.plus(ACME_ALONE_AFTER) <= now };
-        since.plus(ACME_ALONE_AFTER.min(issued.lifetime() / 8)) <= now
-            && issued.expires_at.minus(issued.lifetime() / 4) <= now
+    /// Whether a router that has been unable to reach the control plane since `since` should order a certificate on its
+    /// own, at the risk of a duplicate order. This requires a long outage, and a certificate that is missing or in the
+    /// last quarter of its lifetime.
+    pub fn may_order_without_control_plane(&self, since: Timestamp, now: Timestamp) -> bool {
+        let Some(certificate) = &self.certificate else { return since.plus(ACME_ORDER_ALONE_AFTER) <= now };
+        since.plus(ACME_ORDER_ALONE_AFTER.min(certificate.lifetime() / 8)) <= now
+            && certificate.expires_at.minus(certificate.lifetime() / 4) <= now
     }
 
-    /// Counts an order before it is placed, so that a crash cannot skip the pause, and keeps other routers from ordering meanwhile.
-    pub fn begin(&mut self, now: Timestamp) {
+    /// Counts an order before it is placed, so that a crash cannot skip the back-off. This also keeps other routers
+    /// from ordering in the meantime.
+    pub fn start_order(&mut self, now: Timestamp) {
         self.backoff.attempts = self.backoff.attempts.saturating_add(1);
-        self.wait(now.plus(self.pause().max(ACME_LEASE)), None, now);
+        self.set_backoff(now.plus(self.backoff_delay().max(ACME_LEASE)), None, now);
     }
 
-    pub fn fail(&mut self, error: String, retry_at: Option<Timestamp>, now: Timestamp) {
-        self.wait(now.plus(self.pause()).max(retry_at.unwrap_or(now)), Some(error), now);
+    pub fn record_failure(&mut self, error: String, retry_at: Option<Timestamp>, now: Timestamp) {
+        self.set_backoff(now.plus(self.backoff_delay()).max(retry_at.unwrap_or(now)), Some(error), now);
     }
 
-    pub fn succeed(&mut self, mut issued: Issued, now: Timestamp) {
+    pub fn record_success(&mut self, mut certificate: IssuedCertificate, now: Timestamp) {
         self.backoff.attempts = 0;
-        self.wait(now.plus(ACME_REORDER_PAUSE.min(issued.lifetime() / 4)), None, now);
-        if let Some(old) = &self.issued {
-            issued.obtained_at = after(old.obtained_at, issued.obtained_at);
+        self.set_backoff(now.plus(ACME_REORDER_PAUSE.min(certificate.lifetime() / 4)), None, now);
+        if let Some(old) = &self.certificate {
+            certificate.obtained_at = later_than(old.obtained_at, certificate.obtained_at);
         }
-        self.issued = Some(issued);
+        self.certificate = Some(certificate);
     }
 
-    fn pause(&self) -> Duration {
+    fn backoff_delay(&self) -> Duration {
         ACME_BACKOFF[self.backoff.attempts.clamp(1, ACME_BACKOFF.len()) - 1]
     }
 
-    fn wait(&mut self, until: Timestamp, error: Option<String>, now: Timestamp) {
-        self.backoff = Backoff { changed_at: after(self.backoff.changed_at, now), until, error, ..self.backoff };
+    fn set_backoff(&mut self, until: Timestamp, error: Option<String>, now: Timestamp) {
+        self.backoff = Backoff { changed_at: later_than(self.backoff.changed_at, now), until, error, ..self.backoff };
     }
 }
 
-/// A time that is later than `previous`, even if that came from a faster clock.
-fn after(previous: Timestamp, now: Timestamp) -> Timestamp {
+/// Returns `now`, or a time just after `previous` if that is later, as it can be if it came from a router with a faster
+/// clock.
+fn later_than(previous: Timestamp, now: Timestamp) -> Timestamp {
     now.max(previous.plus(Duration::from_millis(1)))
 }
 
@@ -125,52 +133,66 @@ mod tests {
         Timestamp(days * 86_400_000)
     }
 
-    fn issued(on: u64) -> Issued {
-        Issued { obtained_at: day(on), renew_at: day(on + 45), expires_at: day(on + 90), pem: on.to_string() }
+    fn certificate(issue_day: u64) -> IssuedCertificate {
+        IssuedCertificate {
+            obtained_at: day(issue_day),
+            renew_at: day(issue_day + 45),
+            expires_at: day(issue_day + 90),
+            pem: issue_day.to_string(),
+        }
     }
 
     #[test]
-    fn no_hour_has_five_failed_orders_even_if_routers_crash() {
-        for crashes in [false, true] {
+    fn fewer_than_five_failed_orders_per_hour_despite_crashes() {
+        for router_crashes in [false, true] {
             let mut state = State::default();
             let mut orders = Vec::new();
             for now in (0..day(2).0).step_by(1_000).map(Timestamp) {
                 if state.is_due(None, now) {
                     orders.push(now.seconds());
-                    state.begin(now);
-                    if !crashes {
-                        state.fail(String::new(), None, now);
+                    state.start_order(now);
+                    if !router_crashes {
+                        state.record_failure(String::new(), None, now);
                     }
                 }
             }
-            assert!(orders.len() > 10 && orders.windows(5).all(|five| five[4] - five[0] > 3_600), "{orders:?}");
+
+            assert!(orders.len() > 10 && orders.windows(5).all(|window| window[4] - window[0] > 3_600), "{orders:?}");
         }
     }
 
     #[test]
-    fn a_fast_clock_neither_blocks_nor_undoes_a_later_order() {
+    fn fast_clock_neither_blocks_nor_undoes_later_order() {
         let mut old = State::default();
-        old.succeed(issued(400), day(400));
+        old.record_success(certificate(400), day(400));
         assert!(old.is_due(Some(day(1)), day(1)));
+
         let mut new = old.clone();
-        new.succeed(issued(1), day(1));
-        for (mut own, other) in [(old.clone(), new.clone()), (new.clone(), old)] {
-            own.merge(other);
-            assert!(own == new);
+        new.record_success(certificate(1), day(1));
+        for (mut local, other) in [(old.clone(), new.clone()), (new.clone(), old)] {
+            local.merge(other);
+            assert!(local == new);
         }
     }
 
     #[test]
-    fn a_router_orders_alone_only_in_a_long_outage_and_near_expiry() {
-        let state = State { issued: Some(issued(0)), ..State::default() };
-        assert!(!state.may_order_alone(day(1), day(67)) && state.may_order_alone(day(1), day(68)));
+    fn router_orders_alone_only_in_long_outage_near_expiry() {
+        let state = State { certificate: Some(certificate(0)), ..State::default() };
+        assert!(
+            !state.may_order_without_control_plane(day(1), day(67))
+                && state.may_order_without_control_plane(day(1), day(68))
+        );
+
         for state in [state, State::default()] {
-            assert!(!state.may_order_alone(day(99), day(99)) && state.may_order_alone(day(98), day(99)));
+            assert!(
+                !state.may_order_without_control_plane(day(99), day(99))
+                    && state.may_order_without_control_plane(day(98), day(99))
+            );
         }
     }
 
     #[test]
-    fn the_state_has_the_format_it_was_released_with() {
+    fn state_json_format_is_stable() {
         let text = concat!(
             r#"{"issued":{"obtained_at":1,"renew_at":2,"expires_at":3,"pem":"p"},"#,
             r#""backoff":{"changed_at":4,"attempts":5,"until":6,"error":"e"}}"#

@@ -79,10 +79,11 @@ impl Validate for ConsoleConfig {
         let listen = self.listen;
         if !self.tls && !self.plain_http && !listen.ip().is_loopback() {
             return Err(format!(
-                "console.listen is {listen}, so credentials would cross the network unencrypted; \
-                 set console.tls = true, or allow this with console.plain_http = true"
+                "console.listen is {listen}, so credentials would cross the network unencrypted; set console.tls = \
+                 true, or allow this with console.plain_http = true"
             ));
         }
+
         if let Some(s3) = &self.s3_url {
             if s3.port == listen.port() && (s3.is_loopback() || s3.ip() == Some(listen.ip())) {
                 return Err(format!("console.s3_url ({s3}) is the console's own address; specify that of the S3 API"));
@@ -91,14 +92,18 @@ impl Validate for ConsoleConfig {
                 return Err(format!("console.s3_url ({s3}) must use HTTPS when console.tls is set"));
             }
         }
+
         let mut names = BTreeSet::new();
         for provider in &self.providers {
             let name = &provider.name;
-            provider.validate().map_err(|why| format!("provider {name:?} in console.providers is invalid: {why}"))?;
+            provider
+                .validate()
+                .map_err(|reason| format!("provider {name:?} in console.providers is invalid: {reason}"))?;
             if !names.insert(name) {
                 return Err(format!("console.providers contains {name:?} twice; give each provider a unique name"));
             }
         }
+
         Ok(())
     }
 }
@@ -109,7 +114,8 @@ impl Validate for ProviderConfig {
         if !self.name.starts_with(char::is_alphanumeric) || !self.name.chars().all(is_allowed) {
             return Err("name must start with a letter or digit, and may also contain spaces, '-', '_' and '.'".into());
         }
-        let is_secure = Origin::of_url(&self.issuer).is_some_and(|issuer| issuer.is_https || issuer.is_loopback());
+
+        let is_secure = Origin::from_url(&self.issuer).is_some_and(|issuer| issuer.is_https || issuer.is_loopback());
         if !is_secure || self.issuer.contains(['?', '#']) {
             return Err("issuer must be an HTTPS URL without a query (HTTP is allowed only on loopback)".into());
         }

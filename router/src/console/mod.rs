@@ -15,8 +15,8 @@ use bulkhead_service::{
     Env,
     client::{Client, ClientError, Endpoints},
     config::read_token,
-    http::{Options, RequestBody, Running, serve},
-    tls::{Public, Wire},
+    http::{Options, RequestBody, ServerHandle, serve},
+    tls::{PublicTls, TransportSecurity},
 };
 use futures::future::BoxFuture;
 use http::{Method, Request};
@@ -25,13 +25,14 @@ use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 /// Creates the handler of the console's listener. Called only if the console is configured.
 pub type ConsoleFactory = fn(&Env, &ConsoleConfig, Backends<'_>) -> anyhow::Result<ConsoleHandler>;
 
-/// Serves a request to the console. The request's extensions describe the client, not a proxy.
+/// Serves a request to the console. If the request came through a trusted proxy, its extensions already describe the
+/// original client.
 pub type ConsoleHandler = Arc<dyn Fn(Request<RequestBody>) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// Serves a request as if it had arrived at the S3 port.
 pub type S3Handler = Arc<dyn Fn(Request<RequestBody>) -> BoxFuture<'static, Response> + Send + Sync>;
 
-/// Asks the control plane for an account's URLs, within the given time.
+/// Queries the control plane for an account's endpoint URLs, with a timeout.
 pub type EndpointLookup =
     Box<dyn Fn(AccountId, Duration) -> BoxFuture<'static, Result<Vec<String>, ClientError>> + Send + Sync>;
 
@@ -42,13 +43,13 @@ pub struct Backends<'a> {
     pub endpoints: EndpointLookup,
     pub control_plane: &'a [SocketAddr],
     /// The TLS settings for connections to the control plane.
-    pub wire: &'a Wire,
+    pub transport: &'a TransportSecurity,
 }
 
 /// The ports on which the router serves S3 requests.
 #[derive(Debug, Clone, Copy)]
 pub struct S3Ports {
-    /// `None` if the plain port only redirects.
+    /// `None` if the plain HTTP port only redirects to HTTPS.
     pub http: Option<u16>,
     pub https: Option<u16>,
 }
@@ -59,36 +60,39 @@ pub(crate) async fn start(
     config: &Config,
     create_console: ConsoleFactory,
     s3_ports: S3Ports,
-    certificates: Option<&Public>,
-    wire: &Wire,
-) -> Result<Option<Running>, StartError> {
+    certificates: Option<&PublicTls>,
+    transport: &TransportSecurity,
+) -> Result<Option<ServerHandle>, StartError> {
     let Some(settings) = &config.console else { return Ok(None) };
     let env = router.env.clone();
     let s3: S3Handler = Arc::new(move |request| {
         let router = Arc::clone(&router);
         Box::pin(async move { phases::serve(&router, request).await.map(Body::new) })
     });
-    let endpoints = endpoint_lookup(config, wire)?;
-    let backends = Backends { s3, s3_ports, endpoints, control_plane: &config.control_plane, wire };
+
+    let endpoints = endpoint_lookup(config, transport)?;
+    let backends = Backends { s3, s3_ports, endpoints, control_plane: &config.control_plane, transport };
     let console = create_console(&env, settings, backends).map_err(StartError::Console)?;
     let proxies = config.trusted_proxies.clone();
     let handler = tower::service_fn(move |request| {
-        let response = console(proxies.name_client(request));
+        let response = console(proxies.set_client_address(request));
         async move { Ok::<_, Infallible>(response.await) }
     });
+
     let tls = settings.tls.then(|| Arc::clone(&certificates.expect("console.tls requires [s3_tls]").server));
     let address = settings.listen;
-    let running = serve(&env, address, Options { tls, ..config.listener_options("console") }, handler).await;
-    running.map(Some).map_err(|why| StartError::Listen { address, why })
+    let listener = serve(&env, address, Options { tls, ..config.listener_options("console") }, handler).await;
+    listener.map(Some).map_err(|error| StartError::Listen { address, error })
 }
 
-/// Lets the console make this one call to the control plane without giving it the machine token.
-fn endpoint_lookup(config: &Config, wire: &Wire) -> Result<EndpointLookup, StartError> {
-    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), wire.client());
+/// Returns a function that looks up an account's endpoints in the control plane. The console gets this function instead
+/// of the machine token, the shared secret that authenticates routers to the control plane.
+fn endpoint_lookup(config: &Config, transport: &TransportSecurity) -> Result<EndpointLookup, StartError> {
+    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport.client());
     let control_plane = Endpoints::new(client, &config.control_plane);
     Ok(Box::new(move |account, timeout| {
         let control_plane = control_plane.clone();
         let path = format!("/v1/accounts/{account}/endpoints");
-        Box::pin(async move { control_plane.repeatable(Method::GET, &path, None::<&()>, timeout).await })
+        Box::pin(async move { control_plane.json_idempotent(Method::GET, &path, None::<&()>, timeout).await })
     }))
 }

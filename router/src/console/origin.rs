@@ -1,4 +1,4 @@
-//! Web origins.
+//! Parses and formats web origins (scheme, host and port) for the console.
 
 use http::Uri;
 use serde::Deserialize;
@@ -23,17 +23,19 @@ impl Origin {
             Some((host, port)) => (host, port.parse().ok()?),
             None => (authority, default_port(is_https)),
         };
+
         let is_name = |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
         let host = match host.strip_prefix('[') {
             Some(rest) => format!("[{}]", rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?),
             None if !host.is_empty() && is_name(host) => host.to_ascii_lowercase(),
             None => return None,
         };
+
         Some(Self { is_https, host, port })
     }
 
     /// `None` unless `url` is an HTTP or HTTPS URL without a user name.
-    pub fn of_url(url: &str) -> Option<Self> {
+    pub fn from_url(url: &str) -> Option<Self> {
         let url: Uri = url.parse().ok()?;
         let scheme = url.scheme_str().filter(|scheme| ["http", "https"].contains(scheme))?;
         Self::new(scheme == "https", url.authority()?.as_str())
@@ -68,7 +70,7 @@ impl TryFrom<String> for Origin {
 
     fn try_from(url: String) -> Result<Self, String> {
         let has_only_origin = url.trim_end_matches('/').matches(['/', '?', '#']).count() == 2;
-        Self::of_url(&url)
+        Self::from_url(&url)
             .filter(|_| has_only_origin)
             .ok_or_else(|| format!("{url:?} must be a URL without a path, such as https://s3.example.org"))
     }
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_that_could_change_a_policy_is_not_an_origin() {
+    fn origin_rejects_csp_injection_and_malformed_input() {
         for authority in ["", "*", "a; script-src *", "a b", "a,b", "user@a", "a:65536", "a:", "[::1", "[a;b]", "a/b"] {
             assert_eq!(Origin::new(true, authority), None, "{authority}");
         }

@@ -18,8 +18,8 @@ use std::net::{IpAddr, SocketAddr};
 pub struct EndpointConfig {
     /// Listen address for S3 requests over plain HTTP.
     pub listen: SocketAddr,
-    /// IP address that clients use to reach this node. Defaults to the address of `listen`, or to the address of
-    /// `s3` if `listen` is a wildcard address.
+    /// IP address that clients use to reach this node. Defaults to the address of `listen`, or to the address of `s3`
+    /// if `listen` is a wildcard address.
     pub advertise: Option<IpAddr>,
     /// Base domains for bucket websites (`bucket.<domain>`). Use the same list as on the routers.
     #[serde(default)]
@@ -74,37 +74,40 @@ impl EndpointConfig {
         }
     }
 
-    /// Checks the table against the node's S3 `domains` and the addresses `taken` by its other listeners.
+    /// Checks the table against the node's S3 `domains` and the `used_addresses` of its other listeners.
     ///
     /// # Errors
     /// Reports the first invalid key.
-    pub fn validate(&self, domains: &[String], taken: &[(&str, SocketAddr)]) -> Result<(), String> {
-        let mut taken = taken.to_vec();
+    pub fn validate(&self, domains: &[String], used_addresses: &[(&str, SocketAddr)]) -> Result<(), String> {
+        let mut used_addresses = used_addresses.to_vec();
         let tls = self.tls.as_ref().map(|tls| ("endpoint.tls.listen", tls.listen));
         for (name, address) in [("endpoint.listen", self.listen)].into_iter().chain(tls) {
-            if let Some((other, _)) = taken.iter().find(|(_, other)| overlap(address, *other)) {
+            if let Some((other, _)) = used_addresses.iter().find(|(_, other)| addresses_conflict(address, *other)) {
                 return Err(format!("{name} ({address}) and {other} must differ"));
             }
-            taken.push((name, address));
+            used_addresses.push((name, address));
         }
+
         if self.tls.as_ref().is_some_and(|tls| tls.certificates.is_empty()) {
             return Err("endpoint.tls.certificates is empty; specify at least one certificate and its key".into());
         }
         if let Some(address) = self.advertise.filter(IpAddr::is_unspecified) {
             return Err(format!("endpoint.advertise is {address}; specify an address that clients can reach"));
         }
+
         if self.drain_seconds > ENDPOINT_DRAIN_SECONDS_MAX {
             return Err(format!(
                 "endpoint.drain_seconds is {}, but must be at most {ENDPOINT_DRAIN_SECONDS_MAX}",
                 self.drain_seconds
             ));
         }
+
         check_domains("endpoint.website_domains", &self.website_domains, domains)?;
-        check_connections_per_source(self.connections_per_source_max).map_err(|why| format!("endpoint.{why}"))
+        check_connections_per_source(self.connections_per_source_max).map_err(|reason| format!("endpoint.{reason}"))
     }
 }
 
-fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+fn addresses_conflict(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
 }
 
@@ -113,11 +116,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invalid_key_is_reported() {
-        let check = |more: &str| {
-            let config: EndpointConfig = toml::from_str(&format!("listen = '0.0.0.0:9005'\n{more}")).expect("TOML");
+    fn invalid_key_is_reported() {
+        let check = |extra_keys: &str| {
+            let config: EndpointConfig =
+                toml::from_str(&format!("listen = '0.0.0.0:9005'\n{extra_keys}")).expect("TOML");
             config.validate(&["s3.test".into()], &[("s3", ([10, 0, 0, 1], 9010).into())])
         };
+
         assert_eq!(check(""), Ok(()));
         for (line, reason) in [
             ("tls = { listen = '0.0.0.0:9010', certificates = [] }", "and s3 must differ"),

@@ -1,34 +1,40 @@
-//! Decides whether a cell endpoint serves a request directly.
+//! Decides whether a cell endpoint (a node's own public S3 listener) serves a request directly, or relays it to a
+//! router.
 //!
-//! A node knows only its own cell, so an unknown bucket or key is never an error here. A router decides about it.
+//! A node knows only its own cell, so an unknown bucket or access key is never an error here. Such a request is
+//! relayed.
 
 use crate::{
     phases::{
         copy,
-        identify::{Identity, Key},
+        identify::{KeyClaim, RequestIdentity},
     },
     relay::Routers,
     routing::Location,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, Epoch, probe,
-    routing::{Home, NodeRoute},
+    routing::{AccountRoute, NodeRoute},
 };
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use std::{fmt, sync::Arc};
 
-/// A node's knowledge of the accounts in its cell. Consulted for every request; `None` causes a relay.
+/// Looks up the accounts of the node's own cell. It is consulted for every request, and a result of `None` causes the
+/// request to be relayed to a router.
 ///
-/// The answers may lag behind the cell's log, because the cell checks the epoch when it executes a request.
+/// The results may lag behind the cell's Raft log. That is safe, because the cell checks the account's epoch (a counter
+/// that increases when the account changes cells) when it executes a request.
 pub trait Locality: Send + Sync {
     fn bucket_owner(&self, bucket: &str) -> Option<AccountId>;
 
-    /// May return `None` for keys whose id contains their account.
+    /// Returns the account that owns an access key. May return `None` if the account id is encoded in the key id,
+    /// because the caller then takes it from there.
     fn key_owner(&self, key: &AccessKeyId) -> Option<AccountId>;
 
-    /// A bounded wait that must end before [`Self::epoch`] is valid. The account may be one that a client made up.
-    fn settling(&self, account: AccountId) -> Option<BoxFuture<'_, ()>>;
+    /// Returns a future that the caller must await before it calls [`Self::epoch`], or `None` if no wait is needed. The
+    /// wait is bounded. The account id comes from the client and may not exist.
+    fn pending_wait(&self, account: AccountId) -> Option<BoxFuture<'_, ()>>;
 
     /// The account's epoch, if the account may be served without a router.
     fn epoch(&self, account: AccountId) -> Option<Epoch>;
@@ -37,54 +43,59 @@ pub trait Locality: Send + Sync {
     fn is_ready(&self) -> bool;
 }
 
-/// The state that an endpoint has in place of a routing table.
-pub(crate) struct OwnCell {
+/// The cell that an endpoint runs in. An endpoint uses it to route requests, instead of a routing table.
+pub(crate) struct LocalCell {
     pub cell: CellId,
     pub node: NodeRoute,
     pub locality: Arc<dyn Locality>,
     pub routers: Routers,
 }
 
-impl OwnCell {
-    /// The location of a request whose bucket, signer and copy source may all be served directly.
-    pub async fn locate(&self, identity: &Identity, headers: &HeaderMap) -> Option<Location> {
+impl LocalCell {
+    /// Returns where to send a request if this cell may directly serve all accounts involved: the bucket's owner, the
+    /// signer and the owner of the copy source. Otherwise returns `None`.
+    pub async fn locate(&self, identity: &RequestIdentity, headers: &HeaderMap) -> Option<Location> {
         let signer = match &identity.key {
-            Key::Claimed(key) if key.as_str() == probe::KEY => return self.locate_probe(identity),
-            Key::Claimed(key) => Some(self.locality.key_owner(key).or_else(|| key.account())?),
-            Key::Anonymous | Key::Impossible => None,
+            KeyClaim::Claimed(key) if key.as_str() == probe::KEY => return self.locate_probe(identity),
+            KeyClaim::Claimed(key) => Some(self.locality.key_owner(key).or_else(|| key.account())?),
+            KeyClaim::Anonymous | KeyClaim::Invalid => None,
         };
+
         let account = match &identity.bucket {
             Some(bucket) if !identity.creates_bucket() => self.locality.bucket_owner(bucket)?,
             Some(_) | None => signer.or(identity.account)?,
         };
-        let source = match copy::source_bucket(identity, headers) {
+
+        let source_owner = match copy::source_bucket(identity, headers) {
             Some(bucket) => Some(self.locality.bucket_owner(bucket)?),
             None => None,
         };
-        for other in [signer, source] {
+
+        for other in [signer, source_owner] {
             if let Some(other) = other.filter(|other| *other != account) {
                 self.epoch(other).await?;
             }
         }
+
         let epoch = self.epoch(account).await?;
-        Some(Location { account, signer, home: Home { cell: self.cell.clone(), epoch } })
+        Some(Location { account, signer, placement: AccountRoute { cell: self.cell.clone(), epoch } })
     }
 
     async fn epoch(&self, account: AccountId) -> Option<Epoch> {
-        if let Some(settling) = self.locality.settling(account) {
-            settling.await;
+        if let Some(pending_wait) = self.locality.pending_wait(account) {
+            pending_wait.await;
         }
         self.locality.epoch(account)
     }
 
-    fn locate_probe(&self, identity: &Identity) -> Option<Location> {
-        let cell = identity.bucket.as_deref().and_then(probe::cell_of).filter(|cell| *cell == self.cell)?;
-        let home = Home { cell, epoch: probe::EPOCH };
-        Some(Location { account: AccountId::PROBE, signer: Some(AccountId::PROBE), home })
+    fn locate_probe(&self, identity: &RequestIdentity) -> Option<Location> {
+        let cell = identity.bucket.as_deref().and_then(probe::cell_for_bucket).filter(|cell| *cell == self.cell)?;
+        let placement = AccountRoute { cell, epoch: probe::EPOCH };
+        Some(Location { account: AccountId::PROBE, signer: Some(AccountId::PROBE), placement })
     }
 }
 
-impl fmt::Debug for OwnCell {
+impl fmt::Debug for LocalCell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OwnCell").field("cell", &self.cell).field("node", &self.node).finish_non_exhaustive()
     }

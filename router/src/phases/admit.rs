@@ -1,6 +1,11 @@
-//! Admission: checks the method, the size of the body, the account's throttle and the cell's circuit breaker. Slots of the
-//! router and the cell are taken only when the body is buffered, has begun to arrive, or waits for `100 Continue`. A client
-//! that sends nothing takes none.
+//! Admission control: checks the method, the size of the body, the account's throttle and the cell's circuit breaker.
+//!
+//! A slot is a permit for one request in flight. A request takes one of the router's slots and one of the cell's, but
+//! only once its body is buffered, has started to arrive, or waits for `100 Continue`. A client that sends nothing
+//! therefore occupies no slot.
+//!
+//! The router verifies no signatures. A connection has "proved" an account's key once a cell has accepted a signed
+//! request from it.
 
 use super::{RequestCx, Role};
 use crate::{
@@ -8,9 +13,9 @@ use crate::{
     error::Fault,
     limits,
     upstream::{
-        account::Payer,
-        attempt::Answer,
-        cell::{CellRefusal, Share},
+        attempt::NodeResponse,
+        cell::{CellPermit, CellRejection},
+        quota::Payer,
     },
 };
 use bulkhead_model::{AccountId, headers, settings::THROTTLE};
@@ -20,130 +25,152 @@ use http_body::Body as _;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The slots that a request holds until its answer has ended.
+/// The slots that a request holds until its response has finished.
 #[derive(Debug)]
 pub struct Slots {
     _router: OwnedSemaphorePermit,
-    cell: Share,
+    cell: CellPermit,
 }
 
 /// Checks whether a request may be forwarded.
 ///
 /// # Errors
-/// When it may not. It is answered at once, never queued.
+/// Fails if the request is not admitted. It is then rejected at once, and never queued.
 pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestCx) -> Result<(), Fault> {
-    if !is_s3(&head.method) {
-        return Err(Fault::Method);
+    if !is_s3_method(&head.method) {
+        return Err(Fault::MethodNotAllowed);
     }
     if body.size_hint().lower() > limits::BODY_BYTES_MAX {
         return Err(Fault::TooLarge);
     }
-    // The router throttles a relayed request.
+
+    // A relayed request is throttled by the router that receives it.
     if cx.role == Role::Relay {
         return Ok(());
     }
+
     cx.payer = payer(router, cx);
     throttle(router, cx)?;
-    let is_there = cx.cell.as_ref().ok_or(Fault::NoHome)?.admits(router.env.clock.now());
-    if is_there { Ok(()) } else { Err(Fault::CellAway) }
+    let is_available = cx.cell.as_ref().ok_or(Fault::UnknownCell)?.admits(router.env.clock.now());
+    if is_available { Ok(()) } else { Err(Fault::CellUnavailable) }
 }
 
-/// Who is charged for a request: the signing account if the client's connection has proved its key, else the source address.
+/// Returns the party that is charged for a request: the signing account if the client's connection has proved its key,
+/// otherwise the source address.
 fn payer(router: &Router, cx: &RequestCx) -> Payer {
     let signer = cx.location.as_ref().and_then(|location| location.signer);
-    let is_shown = |signer: &AccountId| router.shown.holds(cx.connection(), *signer, router.env.clock.now());
-    signer.filter(is_shown).map_or(Payer::Stranger { from: Peer(cx.client).source(), names: signer }, Payer::Account)
+    let is_proved =
+        |signer: &AccountId| router.proved_connections.has_proved(cx.connection(), *signer, router.env.clock.now());
+    signer
+        .filter(is_proved)
+        .map_or(Payer::Unverified { source: Peer(cx.client).source(), claimed_account: signer }, Payer::Account)
 }
 
-/// Refuses some requests of an account if its cell refuses most of them. A setting can leave that to the cell.
+/// Rejects some of an account's requests in the router if its cell has recently rejected most of them. The `THROTTLE`
+/// setting can turn this off.
 fn throttle(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
-    const DRAWS: u64 = 1 << 20;
-    let cell = cx.cell.as_ref().ok_or(Fault::NoHome)?;
-    let location = cx.location.as_ref().ok_or(Fault::NoHome)?;
-    // An unknown key is invalid or new. The cell decides.
+    const RANDOM_RANGE: u64 = 1 << 20;
+    let cell = cx.cell.as_ref().ok_or(Fault::UnknownCell)?;
+    let location = cx.location.as_ref().ok_or(Fault::UnknownCell)?;
+
+    // A key that is not in the routing table is invalid or new. There is no account to throttle, so the request is
+    // forwarded.
     let Some(signer) = location.signer else { return Ok(()) };
     if !router.settings.is_on(&THROTTLE, Some(&cell.id), Some(signer)) {
         return Ok(());
     }
+
     let class = cx.identity.class();
-    let draw = router.env.rng.below(DRAWS) as f64 / DRAWS as f64;
-    let is_known = cx.payer == Payer::Account(signer);
-    let counted = cell.throttle().pass(signer, is_known, class, draw, router.env.clock.now());
-    let Some(counted) = counted else {
+    let random = router.env.rng.below(RANDOM_RANGE) as f64 / RANDOM_RANGE as f64;
+    let is_proved = cx.payer == Payer::Account(signer);
+    let count_status = cell.throttle().admit(signer, is_proved, class, random, router.env.clock.now());
+    let Some(count_status) = count_status else {
         metrics::counter!("bulkhead_router_throttled_requests_total", "cell" => cell.id.as_str().to_owned())
             .increment(1);
         return Err(Fault::Throttled);
     };
-    cx.counted = counted;
+
+    cx.throttle_count_status = count_status;
     Ok(())
 }
 
-/// Learns from the answer whether the cell accepted the request, and whether it verified the signature.
-pub fn learn(router: &Router, cx: &mut RequestCx, outcome: &Result<Answer, Fault>) {
+/// Updates the account's throttle and the set of proved connections from the cell's response, which shows whether the
+/// cell accepted the request and whether it verified the signature.
+pub fn record_response(router: &Router, cx: &mut RequestCx, outcome: &Result<NodeResponse, Fault>) {
     let connection = cx.connection();
-    // Without slots, the request was not sent to the cell.
+    // A request that holds no slots was not sent to the cell.
     let Some(slots) = &mut cx.slots else { return };
     let signer = cx.location.as_ref().and_then(|location| location.signer);
     let (Some(cell), Some(signer)) = (&cx.cell, signer) else { return };
     let now = router.env.clock.now();
-    let answer = outcome.as_ref().ok().map(|answer| &answer.response);
-    let status = answer.map(Response::status);
-    let refused =
-        answer.filter(|_| status == Some(StatusCode::SERVICE_UNAVAILABLE)).and_then(|no| refused(no.headers()));
-    let is_verified = answer.is_some_and(|answer| proves_key(answer.status(), answer.headers(), refused));
-    let mut is_known = cx.payer == Payer::Account(signer);
+    let response = outcome.as_ref().ok().map(|response| &response.response);
+    let status = response.map(Response::status);
+    let rejected_weight = response
+        .filter(|_| status == Some(StatusCode::SERVICE_UNAVAILABLE))
+        .and_then(|response| rejection_weight(response.headers()));
+    let is_verified =
+        response.is_some_and(|response| proves_key(response.status(), response.headers(), rejected_weight));
+    let mut is_proved = cx.payer == Payer::Account(signer);
+
     if is_verified {
-        router.shown.note(connection, signer, now);
-        slots.cell.charge(Payer::Account(signer));
+        router.proved_connections.record(connection, signer, now);
+        slots.cell.transfer_to(Payer::Account(signer));
     } else if status == Some(StatusCode::FORBIDDEN) {
-        router.shown.forget(connection);
-        is_known = false;
+        router.proved_connections.forget(connection);
+        is_proved = false;
     }
-    // Too many consumers are no reason to throttle the account's uploads.
-    let refused = if (is_verified || is_known) && !cx.identity.waits() { refused } else { Some(0) };
-    cell.throttle().answered(signer, cx.identity.class(), cx.counted, refused, now);
+
+    // A rejected long poll only means that a queue has too many consumers. Count it as accepted, so that it does not
+    // throttle the account's uploads.
+    let rejected_weight =
+        if (is_verified || is_proved) && !cx.identity.is_long_poll() { rejected_weight } else { Some(0) };
+    cell.throttle().record_response(signer, cx.identity.class(), cx.throttle_count_status, rejected_weight, now);
 }
 
-/// Whether a cell sends this answer only if it has verified the signature. `refused` is the number of requests that a refusal stands for.
-fn proves_key(status: StatusCode, answer: &HeaderMap, refused: Option<u32>) -> bool {
+/// Whether a cell sends this response only if it has verified the signature. `rejected_weight` is the number of
+/// requests that a rejection counts for.
+fn proves_key(status: StatusCode, response_headers: &HeaderMap, rejected_weight: Option<u32>) -> bool {
     let is_about_an_object =
         [StatusCode::NOT_MODIFIED, StatusCode::NOT_FOUND, StatusCode::PRECONDITION_FAILED].contains(&status);
-    let is_for_signers = status.is_success() || is_about_an_object || refused.is_some_and(|requests| requests > 0);
-    // A bucket that is open to everyone answers strangers too.
-    is_for_signers && !answer.contains_key(headers::UNVERIFIED)
+    let requires_signature =
+        status.is_success() || is_about_an_object || rejected_weight.is_some_and(|requests| requests > 0);
+    // A public bucket also serves unauthenticated clients. The cell marks those responses as unverified.
+    requires_signature && !response_headers.contains_key(headers::UNVERIFIED)
 }
 
-/// How many requests a refusal for overload counts for; `None` if it has another reason.
-fn refused(refusal: &HeaderMap) -> Option<u32> {
-    let stated = refusal.get(headers::REFUSED).and_then(|value| value.to_str().ok()?.parse().ok());
-    (!refusal.contains_key(headers::NOT_EXECUTED)).then(|| stated.unwrap_or(1))
+/// Returns how many requests a rejection for overload counts for, or `None` if the rejection has another cause.
+fn rejection_weight(response_headers: &HeaderMap) -> Option<u32> {
+    let declared_weight = response_headers.get(headers::REJECTED).and_then(|value| value.to_str().ok()?.parse().ok());
+    (!response_headers.contains_key(headers::NOT_EXECUTED)).then(|| declared_weight.unwrap_or(1))
 }
 
-/// Takes a slot of the router and one of the cell, after releasing those that the request held.
+/// Takes one of the router's slots and one of the cell's, after releasing any that the request already holds.
 ///
 /// # Errors
-/// [`Fault::Overloaded`], [`Fault::CellFull`] and [`Fault::CellAway`] when there is no slot.
+/// Returns [`Fault::Overloaded`], [`Fault::CellFull`] or [`Fault::CellUnavailable`] if no slot is available.
 pub fn take_slots(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
     cx.slots = None;
-    let cell = cx.cell.as_ref().ok_or(Fault::NoHome)?;
-    // The cell's slot first, so that a cell without room takes no slots from the others.
-    let (share, slots) = if cx.identity.waits() {
-        (cell.enter_waiting(cx.payer), &router.waiting)
+    let cell = cx.cell.as_ref().ok_or(Fault::UnknownCell)?;
+    // Takes the cell's slot first, so that requests to a full cell use no router slots that other cells need.
+    let (cell_result, slots) = if cx.identity.is_long_poll() {
+        (cell.acquire_long_poll_slot(cx.payer), &router.long_poll_slots)
     } else if cx.role == Role::Relay {
-        (cell.enter_unguarded(cx.payer), &router.slots)
+        (cell.acquire_slot_ignoring_breaker(cx.payer), &router.slots)
     } else {
-        (cell.enter(cx.payer, router.env.clock.now()), &router.slots)
+        (cell.acquire_slot(cx.payer, router.env.clock.now()), &router.slots)
     };
-    let share = share.map_err(|refused| match refused {
-        CellRefusal::Full => Fault::CellFull,
-        CellRefusal::Away => Fault::CellAway,
+
+    let cell_permit = cell_result.map_err(|rejection| match rejection {
+        CellRejection::Full => Fault::CellFull,
+        CellRejection::Unavailable => Fault::CellUnavailable,
     })?;
+
     let slot = Arc::clone(slots).try_acquire_owned().map_err(|_| Fault::Overloaded)?;
-    cx.slots = Some(Slots { _router: slot, cell: share });
+    cx.slots = Some(Slots { _router: slot, cell: cell_permit });
     Ok(())
 }
 
-fn is_s3(method: &Method) -> bool {
+fn is_s3_method(method: &Method) -> bool {
     [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::OPTIONS].contains(method)
 }
 
@@ -153,18 +180,18 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn only_an_answer_to_a_verified_request_proves_a_key() {
-        let unsigned =
+    fn only_response_to_verified_request_proves_key() {
+        let unverified_headers =
             HeaderMap::from_iter([(headers::UNVERIFIED.parse().expect("a name"), HeaderValue::from_static("1"))]);
-        for (status, refused, expected) in [
+        for (status, rejected_weight, expected) in [
             (StatusCode::OK, None, true),
             (StatusCode::NOT_FOUND, None, true),
             (StatusCode::SERVICE_UNAVAILABLE, Some(8), true),
             (StatusCode::SERVICE_UNAVAILABLE, Some(0), false),
             (StatusCode::FORBIDDEN, None, false),
         ] {
-            assert_eq!(proves_key(status, &HeaderMap::new(), refused), expected, "{status}");
-            assert!(!proves_key(status, &unsigned, refused), "{status}");
+            assert_eq!(proves_key(status, &HeaderMap::new(), rejected_weight), expected, "{status}");
+            assert!(!proves_key(status, &unverified_headers, rejected_weight), "{status}");
         }
     }
 }

@@ -1,15 +1,15 @@
-//! Forwards the request to a node of its cell, retries if that is safe, and returns as soon as the answer begins.
+//! Forwards the request to a node of its cell, retries if that is safe, and returns as soon as the response starts.
 
-use super::{RequestCx, Role, admit, tries::RequestTries};
+use super::{RequestCx, Role, admit, attempts::RequestAttempts};
 use crate::{
     Router,
     error::Fault,
     limits, relay,
     upstream::{
-        attempt::{Answer, Payload, Template},
-        body::{Begun, Source},
-        cell::Hold,
-        head,
+        attempt::{NodeResponse, Payload, RequestTemplate},
+        body::{PrefetchedBody, StreamedBody},
+        cell::BufferPermit,
+        header_filter,
     },
 };
 use bulkhead_model::headers;
@@ -28,115 +28,135 @@ use tokio::sync::OwnedSemaphorePermit;
 /// Forwards the request.
 ///
 /// # Errors
-/// When no try brought an answer. [`Fault::OutcomeUnknown`] when the request may have been executed.
-pub async fn run(router: &Router, head: Parts, body: RequestBody, cx: &mut RequestCx) -> Result<Answer, Fault> {
-    // Where the object comes from another cell, the cell gets it like an upload.
-    let is_copy = head.headers.contains_key("x-amz-copy-source") && cx.copied.is_none();
-    let prefers_leader = !is_copy && !cx.identity.is_of_archives && is_small_write(&head.method, &body);
-    let asks_first = head.headers.contains_key(header::EXPECT);
-    let (payload, _held) = read(router, body, asks_first, cx).await?;
-    let form: &[u8] = if let Payload::Whole(bytes) = &payload { bytes } else { &[] };
+/// Fails if no attempt produced a response. Returns [`Fault::OutcomeUnknown`] if the request may have been executed.
+pub async fn run(router: &Router, head: Parts, body: RequestBody, cx: &mut RequestCx) -> Result<NodeResponse, Fault> {
+    // If the source object comes from another cell, the target cell receives it like an upload.
+    let is_copy = head.headers.contains_key("x-amz-copy-source") && cx.copy_source.is_none();
+    let prefers_leader = !is_copy && !cx.identity.is_archive_call && is_small_write(&head.method, &body);
+    let expects_continue = head.headers.contains_key(header::EXPECT);
+    let (payload, _reservation) = read_body(router, body, expects_continue, cx).await?;
+    let form: &[u8] = if let Payload::Buffered(bytes) = &payload { bytes } else { &[] };
     if cx.identity.call == Some(Call::Sqs) && messaging::is_receive(&head.uri, &head.headers, form) {
         cx.identity.call = Some(Call::SqsReceive);
     }
+
     let target = head.uri.into_parts().path_and_query.unwrap_or_else(|| PathAndQuery::from_static("/"));
-    if let Some(own) = router.endpoint.as_ref().filter(|_| cx.role == Role::Relay) {
-        let template = Template { method: head.method, target, headers: head.headers, payload, compared: None };
-        return Box::pin(relay::send(router, &own.routers, template, None, cx)).await;
+    if let Some(local_cell) = router.endpoint.as_ref().filter(|_| cx.role == Role::Relay) {
+        let template =
+            RequestTemplate { method: head.method, target, headers: head.headers, payload, comparison_kind: None };
+        return Box::pin(relay::send(router, &local_cell.routers, template, None, cx)).await;
     }
+
     admit::take_slots(router, cx)?;
-    let takes_long = is_copy || (cx.identity.is_of_archives && matches!(payload, Payload::Whole(_)));
-    let tries = RequestTries::new(cx, prefers_leader, takes_long);
-    let mut headers = prepare(head.headers, cx)?;
-    // The body is buffered. If the cell were asked first, it would close the connection when it refuses.
-    if asks_first && matches!(payload, Payload::Whole(_)) && !is_signed(&header::EXPECT, &headers, &target) {
+    let is_long_running = is_copy || (cx.identity.is_archive_call && matches!(payload, Payload::Buffered(_)));
+    let attempts = RequestAttempts::new(cx, prefers_leader, is_long_running);
+    let mut headers = prepare_headers(head.headers, cx)?;
+
+    // The body is already buffered, so `Expect: 100-continue` is of no use. Remove it, because it makes the cell close
+    // the connection when it rejects the request.
+    if expects_continue && matches!(payload, Payload::Buffered(_)) && !is_signed(&header::EXPECT, &headers, &target) {
         headers.remove(header::EXPECT);
     }
-    let template = Template { method: head.method, target, headers, payload, compared: None };
-    tries.run(router, template, cx).await
+
+    let template = RequestTemplate { method: head.method, target, headers, payload, comparison_kind: None };
+    attempts.run(router, template, cx).await
 }
 
 /// Whether the signature may cover a header. Hardly any client signs `Expect`.
 fn is_signed(name: &HeaderName, headers: &HeaderMap, target: &PathAndQuery) -> bool {
-    let names_it = |text: &str| text.to_ascii_lowercase().contains(name.as_str());
+    let mentions_header = |text: &str| text.to_ascii_lowercase().contains(name.as_str());
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    authorization.is_some_and(names_it) || target.query().is_some_and(names_it)
+    authorization.is_some_and(mentions_header) || target.query().is_some_and(mentions_header)
 }
 
 fn is_small_write(method: &Method, body: &RequestBody) -> bool {
-    let changes = matches!(*method, Method::PUT | Method::POST | Method::DELETE);
-    changes && body.size_hint().upper().is_some_and(|bytes| bytes <= limits::SMALL_WRITE_BYTES_MAX)
+    let is_write = matches!(*method, Method::PUT | Method::POST | Method::DELETE);
+    is_write && body.size_hint().upper().is_some_and(|bytes| bytes <= limits::SMALL_WRITE_BYTES_MAX)
 }
 
-/// Buffers a small body of known length if there is room, so that the request can be sent again. Any other body is streamed
-/// once its first bytes have arrived, or, if the client `asks_first`, when the cell wants it.
-async fn read(
+/// Buffers a small body of known length if buffer memory is available, so that the request can be sent again. Any other
+/// body is streamed once its first bytes have arrived or, with `expects_continue`, once the cell requests it.
+async fn read_body(
     router: &Router,
     body: RequestBody,
-    asks_first: bool,
+    expects_continue: bool,
     cx: &mut RequestCx,
-) -> Result<(Payload, Option<Room>), Fault> {
+) -> Result<(Payload, Option<BufferReservation>), Fault> {
     if body.is_end_stream() {
-        return Ok((Payload::Whole(Bytes::new()), None));
+        return Ok((Payload::Buffered(Bytes::new()), None));
     }
-    let max = if cx.identity.is_messaging() { messaging::BODY_BYTES_MAX as u64 } else { limits::REPLAY_BODY_BYTES_MAX };
-    let small = body.size_hint().exact().filter(|bytes| *bytes <= max);
-    if let Some(room) = small.and_then(|bytes| room(router, cx, bytes)) {
-        let bytes = body.collect().await.map_err(|error| clients_fault(&error))?.to_bytes();
-        cx.held = bytes.len() as u64;
-        return Ok((Payload::Whole(bytes), Some(room)));
+
+    let max_bytes =
+        if cx.identity.is_messaging() { messaging::BODY_BYTES_MAX as u64 } else { limits::REPLAY_BODY_BYTES_MAX };
+    let small_len = body.size_hint().exact().filter(|bytes| *bytes <= max_bytes);
+    if let Some(reservation) = small_len.and_then(|bytes| reserve_buffer(router, cx, bytes)) {
+        let bytes = body.collect().await.map_err(|error| client_body_fault(&error))?.to_bytes();
+        cx.buffered_bytes = bytes.len() as u64;
+        return Ok((Payload::Buffered(bytes), Some(reservation)));
     }
-    let begun = if asks_first { Ok(Begun::untouched(body)) } else { Begun::of(body).await };
-    let source = Source::new(begun.map_err(|error| clients_fault(&error))?);
-    cx.source = Some(Arc::clone(&source));
-    Ok((Payload::Streamed(source), None))
+
+    let prefetched =
+        if expects_continue { Ok(PrefetchedBody::untouched(body)) } else { PrefetchedBody::prefetch(body).await };
+    let streamed_body = StreamedBody::new(prefetched.map_err(|error| client_body_fault(&error))?);
+    cx.streamed_body = Some(Arc::clone(&streamed_body));
+    Ok((Payload::Streamed(streamed_body), None))
 }
 
-/// Memory for a body, from the cell's share and the router's. Held until the answer begins.
-type Room = (Hold, OwnedSemaphorePermit);
+/// Memory reserved for a body, from both the cell's share and the router's. It is held until the response starts.
+type BufferReservation = (BufferPermit, OwnedSemaphorePermit);
 
-fn room(router: &Router, cx: &RequestCx, bytes: u64) -> Option<Room> {
-    let of_cell = cx.cell.as_ref()?.hold(cx.payer, bytes)?;
-    let of_router = Arc::clone(&router.held_bytes).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()?;
-    Some((of_cell, of_router))
+fn reserve_buffer(router: &Router, cx: &RequestCx, bytes: u64) -> Option<BufferReservation> {
+    let cell_share = cx.cell.as_ref()?.reserve_buffer(cx.payer, bytes)?;
+    let router_permit = Arc::clone(&router.buffered_bytes).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()?;
+    Some((cell_share, router_permit))
 }
 
-/// The head of the request for the cell.
+/// Builds the headers of the request for the cell.
 ///
 /// # Errors
-/// When the cell is not known, or the host names no website.
-pub(super) fn prepare(mut headers: HeaderMap, cx: &RequestCx) -> Result<HeaderMap, Fault> {
-    head::from_client(&mut headers);
-    head::for_cell(&mut headers, cx.request, cx.sender(), cx.location.as_ref().ok_or(Fault::NoHome)?);
-    if cx.identity.is_below_account {
+/// Fails if the cell is not known, or the host matches no website.
+pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestCx) -> Result<HeaderMap, Fault> {
+    header_filter::strip_client_headers(&mut headers);
+    header_filter::add_cell_headers(
+        &mut headers,
+        cx.request_id,
+        cx.client_info(),
+        cx.location.as_ref().ok_or(Fault::UnknownCell)?,
+    );
+
+    if cx.identity.has_account_host {
         headers.insert(headers::ACCOUNT_HOST, HeaderValue::from_static("1"));
     }
+
     if let Some(bucket) = cx.identity.bucket.as_ref().filter(|_| cx.identity.is_for_website) {
         let bucket = HeaderValue::try_from(bucket)
             .map_err(|_| Fault::Malformed("The host name does not match any bucket website."))?;
         headers.insert(headers::WEBSITE, bucket);
     }
-    if cx.source.is_some() && cx.is_via_endpoint() {
+
+    if cx.streamed_body.is_some() && cx.is_via_endpoint() {
         headers.insert(headers::VIA_ENDPOINT, HeaderValue::from_static("1"));
     }
-    if cx.unsettled_at().is_some() {
-        headers.insert(headers::UNSETTLED, HeaderValue::from_static("1"));
+    if cx.indeterminate_at().is_some() {
+        headers.insert(headers::INDETERMINATE, HeaderValue::from_static("1"));
     }
     if let Some(voucher) = &cx.voucher {
         headers.insert(headers::VOUCHER, voucher.clone());
     }
-    if let Some(copied) = &cx.copied {
-        // The client's request had no body, so its length is not that of the object.
+
+    if let Some(copy_source) = &cx.copy_source {
+        // Remove the client's `Content-Length`, which describes its empty body and not the source object.
         headers.remove(header::CONTENT_LENGTH);
-        headers.extend(copied.headers.clone());
+        headers.extend(copy_source.headers.clone());
     }
+
     trace_context::inject(&cx.span, &mut headers);
     Ok(headers)
 }
 
-pub(crate) fn clients_fault(error: &BodyError) -> Fault {
+pub(crate) fn client_body_fault(error: &BodyError) -> Fault {
     match error {
         BodyError::Stalled(_) | BodyError::TooSlow => Fault::BodyStalled,
-        BodyError::Broken(_) => Fault::BodyBroken,
+        BodyError::ReadFailed(_) => Fault::BodyBroken,
     }
 }

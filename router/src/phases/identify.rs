@@ -1,4 +1,4 @@
-//! Finds the bucket and the access key that a request names. Pure; verifies nothing.
+//! Finds the bucket and the access key of a request. This module does no I/O and verifies nothing.
 //!
 //! The cell checks the signature. The result may only be used to choose a cell.
 
@@ -6,49 +6,49 @@ use super::RequestCx;
 use crate::{Domains, Router, error::Fault};
 use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_s3::{
-    Address, Call, Class, On, Query,
+    Address, Call, Class, Query, ResourceKind,
     address::{bucket_in_api_host, bucket_in_host, without_port},
     messaging,
 };
 use http::{HeaderMap, Method, Uri, Version, header, request::Parts};
 
-/// What a request names.
+/// The bucket, access key and API operation (`call`) that a request specifies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Identity {
+pub struct RequestIdentity {
     /// `None` for calls on the account, such as ListBuckets.
     pub bucket: Option<String>,
-    pub key: Key,
-    /// The account of the role that an unsigned request to STS names, or of the topic in a `SubscribeURL`.
+    pub key: KeyClaim,
+    /// The account that owns the role in an unsigned STS request, or the topic in a request to an SNS `SubscribeURL`.
     pub account: Option<AccountId>,
-    /// `None` if it is none of S3's calls. The cell will refuse it.
+    /// `None` if the request matches no S3 call. The cell will then reject it.
     pub call: Option<Call>,
     /// The request is for a page of the bucket's website.
     pub is_for_website: bool,
     /// The host is `BUCKET.ACCOUNT.zone`.
-    pub is_below_account: bool,
+    pub has_account_host: bool,
     /// The request is in the JSON protocol of SQS.
     pub is_sqs_json: bool,
-    /// See [`Call::is_of_archives`].
-    pub is_of_archives: bool,
+    /// See [`Call::is_archive_request`].
+    pub is_archive_call: bool,
 }
 
-impl Identity {
-    /// The only call on a bucket that does not go to the bucket's cell.
+impl RequestIdentity {
+    /// Whether this is CreateBucket, the only call on a bucket that does not go to the bucket's cell.
     pub fn creates_bucket(&self) -> bool {
         self.call == Some(Call::CreateBucket)
     }
 
     /// Whether the request is for SQS or SNS.
     pub fn is_messaging(&self) -> bool {
-        self.call.and_then(Call::messaging).is_some()
+        self.call.and_then(Call::messaging_service).is_some()
     }
 
     /// Whether the request waits for messages. For SQS, this is known only once the body is read.
-    pub fn waits(&self) -> bool {
-        self.call.is_some_and(Call::waits)
+    pub fn is_long_poll(&self) -> bool {
+        self.call.is_some_and(Call::is_long_poll)
     }
 
-    /// The class of requests by which the account's limits count it.
+    /// Returns the request class under which the account's limits count the request.
     pub fn class(&self) -> Class {
         self.call.map_or(Class::Read, Call::class)
     }
@@ -56,19 +56,19 @@ impl Identity {
 
 /// The access key a request claims.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Key {
-    /// None in the head. A form upload has it in its body.
+pub enum KeyClaim {
+    /// The headers and query contain no key. A form upload has its key in its body.
     #[default]
     Anonymous,
     Claimed(AccessKeyId),
     /// Text that cannot be an access key id.
-    Impossible,
+    Invalid,
 }
 
 /// Identifies the request.
 ///
 /// # Errors
-/// As [`identify`].
+/// Fails in the same cases as [`identify`].
 pub fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<(), Fault> {
     cx.identity =
         identify(&head.method, &head.uri, head.version, &head.headers, &router.domains, cx.is_via_endpoint())?;
@@ -77,10 +77,11 @@ pub fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<(), Faul
 
 /// Reads bucket, key and call from a request's head.
 ///
-/// `BUCKET.ACCOUNT.zone` is recognised only `via_endpoint`, because a router's own host name may have that form.
+/// `BUCKET.ACCOUNT.zone` is recognised only if `via_endpoint` is set, because a router's own host name may have that
+/// form.
 ///
 /// # Errors
-/// When the host is missing, repeated or not text.
+/// Fails if the host is missing, repeated or not text.
 pub fn identify(
     method: &Method,
     uri: &Uri,
@@ -88,39 +89,49 @@ pub fn identify(
     headers: &HeaderMap,
     domains: &Domains,
     via_endpoint: bool,
-) -> Result<Identity, Fault> {
+) -> Result<RequestIdentity, Fault> {
     let host = host(version, headers)?;
-    if uri.host().is_some_and(|named| !named.eq_ignore_ascii_case(host)) {
+    if uri.host().is_some_and(|uri_host| !uri_host.eq_ignore_ascii_case(host)) {
         return Err(Fault::Malformed("The request line and the Host header specify different hosts."));
     }
+
     if let Some(bucket) = bucket_in_host(host, &domains.websites) {
         let bucket = Some(bucket.to_ascii_lowercase());
-        return Ok(Identity { bucket, call: Some(Call::GetObject), is_for_website: true, ..Identity::default() });
+        return Ok(RequestIdentity {
+            bucket,
+            call: Some(Call::GetObject),
+            is_for_website: true,
+            ..RequestIdentity::default()
+        });
     }
+
     let query = Query::parse(uri.query().unwrap_or_default());
     if let Some(call) = messaging::find(method, uri, headers, &query) {
-        let key = key(headers, &query);
-        let topic = messaging::confirmed_topic(&query).filter(|_| key == Key::Anonymous);
+        let key = key_claim(headers, &query);
+        let topic = messaging::topic_to_confirm(&query).filter(|_| key == KeyClaim::Anonymous);
         let is_sqs_json = call == Call::Sqs && messaging::json_action(headers).is_some();
         let account = topic.and_then(messaging::account_in_arn);
-        return Ok(Identity { call: Some(call), key, account, is_sqs_json, ..Identity::default() });
+        return Ok(RequestIdentity { call: Some(call), key, account, is_sqs_json, ..RequestIdentity::default() });
     }
-    let below_domain = bucket_in_host(host, &domains.s3);
-    let in_host = if via_endpoint { bucket_in_api_host(host, &domains.s3) } else { below_domain };
-    let address =
-        Address::parse(in_host, uri.path()).map_err(|_| Fault::Malformed("The decoded path is not valid UTF-8."))?;
-    let call = Call::find(method, On::of(&address), &query, |name| headers.contains_key(name)).ok();
-    Ok(Identity {
+
+    let subdomain_bucket = bucket_in_host(host, &domains.s3);
+    let host_bucket = if via_endpoint { bucket_in_api_host(host, &domains.s3) } else { subdomain_bucket };
+    let address = Address::parse(host_bucket, uri.path())
+        .map_err(|_| Fault::Malformed("The decoded path is not valid UTF-8."))?;
+    let call = Call::find(method, ResourceKind::from_address(&address), &query, |name| headers.contains_key(name)).ok();
+
+    Ok(RequestIdentity {
         call,
-        is_of_archives: call.is_some_and(|call| call.is_of_archives(&query)),
-        key: key(headers, &query),
+        is_archive_call: call.is_some_and(|call| call.is_archive_request(&query)),
+        key: key_claim(headers, &query),
         bucket: address.bucket,
-        is_below_account: in_host != below_domain,
-        ..Identity::default()
+        has_account_host: host_bucket != subdomain_bucket,
+        ..RequestIdentity::default()
     })
 }
 
-/// The host without its port. HTTP/1.1 demands exactly one: of several, router and cell could pick different ones.
+/// Returns the host without its port. HTTP/1.1 requires exactly one `Host` header. With several, the router and the
+/// cell could pick different ones.
 fn host(version: Version, headers: &HeaderMap) -> Result<&str, Fault> {
     let mut hosts = headers.get_all(header::HOST).iter();
     let host = match (hosts.next(), hosts.next()) {
@@ -131,44 +142,48 @@ fn host(version: Version, headers: &HeaderMap) -> Result<&str, Fault> {
         (None, _) => return Err(Fault::Malformed("The Host header is missing.")),
         (Some(_), Some(_)) => return Err(Fault::Malformed("There is more than one Host header.")),
     };
+
     Ok(without_port(host))
 }
 
-fn key(headers: &HeaderMap, query: &Query) -> Key {
+fn key_claim(headers: &HeaderMap, query: &Query) -> KeyClaim {
     match headers.get(header::AUTHORIZATION) {
         Some(value) => {
             let text = value.to_str().unwrap_or_default();
-            text.strip_prefix("AWS ").map_or_else(|| credential(text), |v2| claimed(v2.split(':').next().unwrap_or(v2)))
+            text.strip_prefix("AWS ")
+                .map_or_else(|| key_from_v4_header(text), |v2| claimed_key(v2.split(':').next().unwrap_or(v2)))
         }
-        None => presigned(query),
+        None => key_from_query(query),
     }
 }
 
-fn credential(authorization: &str) -> Key {
-    claimed(scope(authorization).split('/').next().unwrap_or_default())
+fn key_from_v4_header(authorization: &str) -> KeyClaim {
+    claimed_key(credential_scope(authorization).split('/').next().unwrap_or_default())
 }
 
-/// The credential scope of a signature of version 4: `… Credential=<key>/<date>/<region>/s3/aws4_request, …`. Empty if there is none.
-fn scope(authorization: &str) -> &str {
+/// Returns the credential scope of a SigV4 header (`… Credential=<key>/<date>/<region>/s3/aws4_request, …`), or an
+/// empty string if there is none.
+fn credential_scope(authorization: &str) -> &str {
     let scope = authorization.split_once("Credential=").map_or("", |(_, scope)| scope);
     scope.split(',').next().unwrap_or_default().trim()
 }
 
-/// The credential scope that a request names in a header or in its query, and the session token, if it has temporary credentials.
+/// Returns the credential scope from a request's header or query, and the session token if the credentials are
+/// temporary.
 pub fn credentials(headers: &HeaderMap, query: &Query) -> Option<(String, Option<String>)> {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let scope = header(header::AUTHORIZATION.as_str()).map(scope).or(query.get("X-Amz-Credential"));
+    let scope = header(header::AUTHORIZATION.as_str()).map(credential_scope).or(query.get("X-Amz-Credential"));
     let token = header("x-amz-security-token").or(query.get("X-Amz-Security-Token"));
     scope.filter(|scope| !scope.is_empty()).map(|scope| (scope.to_owned(), token.map(str::to_owned)))
 }
 
-fn presigned(query: &Query) -> Key {
+fn key_from_query(query: &Query) -> KeyClaim {
     let scope = query.get("X-Amz-Credential").map(|scope| scope.split('/').next().unwrap_or(scope));
-    scope.or(query.get("AWSAccessKeyId")).map_or(Key::Anonymous, claimed)
+    scope.or(query.get("AWSAccessKeyId")).map_or(KeyClaim::Anonymous, claimed_key)
 }
 
-fn claimed(text: &str) -> Key {
-    text.trim().parse().map_or(Key::Impossible, Key::Claimed)
+fn claimed_key(text: &str) -> KeyClaim {
+    text.trim().parse().map_or(KeyClaim::Invalid, KeyClaim::Claimed)
 }
 
 #[cfg(test)]
@@ -177,12 +192,13 @@ mod tests {
 
     const AKID: &str = "AKIAIOSFODNN7EXAMPLE";
 
-    fn identified(method: Method, host: &str, target: &str, authorization: Option<&str>) -> Identity {
+    fn identify_request(method: Method, host: &str, target: &str, authorization: Option<&str>) -> RequestIdentity {
         let mut headers = HeaderMap::new();
         headers.insert(header::HOST, host.parse().expect("a host"));
         if let Some(value) = authorization {
             headers.insert(header::AUTHORIZATION, value.parse().expect("a header value"));
         }
+
         let uri = target.parse().expect("a target");
         let s3 = vec!["localhost".to_owned(), "s3.example.com".to_owned()];
         let domains = Domains { s3, websites: vec!["s3-website.localhost".to_owned()] };
@@ -190,48 +206,53 @@ mod tests {
     }
 
     #[test]
-    fn the_bucket_is_in_the_path_or_in_the_host() {
+    fn bucket_is_parsed_from_path_or_host() {
         for (host, target, bucket) in [
             ("localhost:9000", "/photos/a/b", Some("photos")),
             ("Photos.localhost:9000", "/a/b", Some("photos")),
             ("store.123456789012.corp", "/photos/a", Some("photos")),
             ("localhost", "/", None),
         ] {
-            assert_eq!(identified(Method::GET, host, target, None).bucket.as_deref(), bucket, "{host} {target}");
+            assert_eq!(identify_request(Method::GET, host, target, None).bucket.as_deref(), bucket, "{host} {target}");
         }
     }
 
     #[test]
-    fn a_host_below_a_domain_for_websites_names_a_website() {
+    fn subdomain_of_website_domain_is_a_website() {
         for (host, bucket, is_for_website) in [
             ("My.Site.s3-website.localhost:9000", Some("my.site"), true),
             ("s3-website.localhost", Some("s3-website"), false),
             ("site.localhost", Some("site"), false),
         ] {
-            let found = identified(Method::GET, host, "/a/", Some("AWS key:signature"));
-            assert_eq!((found.bucket.as_deref(), found.is_for_website), (bucket, is_for_website), "{host}");
+            let identity = identify_request(Method::GET, host, "/a/", Some("AWS key:signature"));
+            assert_eq!((identity.bucket.as_deref(), identity.is_for_website), (bucket, is_for_website), "{host}");
         }
     }
 
     #[test]
-    fn the_key_is_found_wherever_a_client_may_put_it() {
-        let claimed = Key::Claimed(AKID.parse().expect("a key id"));
+    fn access_key_is_parsed_from_header_or_query() {
+        let claimed_key = KeyClaim::Claimed(AKID.parse().expect("a key id"));
         let v4 = format!(
             "AWS4-HMAC-SHA256 Credential={AKID}/20261120/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0"
         );
         let v2 = format!("AWS {AKID}:frJIUN8DYpKDtOLCwo//yllqDzg=");
+
         for (target, authorization, key) in [
-            ("/b/k".to_owned(), Some(v4.as_str()), claimed.clone()),
-            ("/b/k".to_owned(), Some(v2.as_str()), claimed.clone()),
-            (format!("/b/k?X-Amz-Credential={AKID}%2F20261120%2Fus-east-1%2Fs3%2Faws4_request"), None, claimed.clone()),
-            (format!("/b/k?AWSAccessKeyId={AKID}&Signature=x&Expires=1"), None, claimed),
-            ("/b/k?list-type=2".to_owned(), None, Key::Anonymous),
-            ("/b/k".to_owned(), None, Key::Anonymous),
-            ("/b/k".to_owned(), Some("AWS short:x"), Key::Impossible),
-            ("/b/k".to_owned(), Some("Bearer token"), Key::Impossible),
+            ("/b/k".to_owned(), Some(v4.as_str()), claimed_key.clone()),
+            ("/b/k".to_owned(), Some(v2.as_str()), claimed_key.clone()),
+            (
+                format!("/b/k?X-Amz-Credential={AKID}%2F20261120%2Fus-east-1%2Fs3%2Faws4_request"),
+                None,
+                claimed_key.clone(),
+            ),
+            (format!("/b/k?AWSAccessKeyId={AKID}&Signature=x&Expires=1"), None, claimed_key),
+            ("/b/k?list-type=2".to_owned(), None, KeyClaim::Anonymous),
+            ("/b/k".to_owned(), None, KeyClaim::Anonymous),
+            ("/b/k".to_owned(), Some("AWS short:x"), KeyClaim::Invalid),
+            ("/b/k".to_owned(), Some("Bearer token"), KeyClaim::Invalid),
         ] {
             assert_eq!(
-                identified(Method::GET, "localhost", &target, authorization).key,
+                identify_request(Method::GET, "localhost", &target, authorization).key,
                 key,
                 "{target} {authorization:?}"
             );
@@ -239,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_put_on_a_bare_bucket_creates_it() {
+    fn only_plain_put_on_bucket_creates_it() {
         for (method, host, target, creates) in [
             (Method::PUT, "localhost", "/b", true),
             (Method::PUT, "localhost", "/b/", true),
@@ -255,7 +276,7 @@ mod tests {
             (Method::PUT, "localhost", "/", false),
         ] {
             assert_eq!(
-                identified(method.clone(), host, target, None).creates_bucket(),
+                identify_request(method.clone(), host, target, None).creates_bucket(),
                 creates,
                 "{method} {host} {target}"
             );
@@ -263,16 +284,16 @@ mod tests {
     }
 
     #[test]
-    fn a_request_has_exactly_one_host() {
+    fn request_requires_exactly_one_host() {
         let uri = "/b".parse().expect("a target");
         let mut headers = HeaderMap::new();
-        let run =
+        let identify_with =
             |headers: &HeaderMap, version| identify(&Method::GET, &uri, version, headers, &Domains::default(), false);
-        assert!(run(&headers, Version::HTTP_11).is_err());
-        assert!(run(&headers, Version::HTTP_10).is_ok());
+        assert!(identify_with(&headers, Version::HTTP_11).is_err());
+        assert!(identify_with(&headers, Version::HTTP_10).is_ok());
         headers.append(header::HOST, "a".parse().expect("a host"));
-        assert!(run(&headers, Version::HTTP_11).is_ok());
+        assert!(identify_with(&headers, Version::HTTP_11).is_ok());
         headers.append(header::HOST, "b".parse().expect("a host"));
-        assert!(run(&headers, Version::HTTP_11).is_err());
+        assert!(identify_with(&headers, Version::HTTP_11).is_err());
     }
 }

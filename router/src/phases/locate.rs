@@ -1,108 +1,118 @@
-//! Finds the account that a request is for, its cell, and the epoch of that placement. The decision is a pure function of the
-//! table.
+//! Finds the account that a request is for, its cell, and the epoch of that placement. The decision is a pure function
+//! of the routing table.
 
 use super::{
     RequestCx,
-    identify::{Identity, Key},
+    identify::{KeyClaim, RequestIdentity},
 };
-use crate::{Router, endpoint::OwnCell, error::Fault, limits, routing::Location};
-use bulkhead_model::{AccountId, RoutingTable, probe, routing::Home};
+use crate::{Router, endpoint::LocalCell, error::Fault, limits, routing::Location};
+use bulkhead_model::{AccountId, RoutingTable, probe, routing::AccountRoute};
 use http::HeaderMap;
 
-/// Locates the request. An unknown key, bucket or account may be new, so the change feed gets a moment to bring it.
+/// Locates the request. An unknown key, bucket or account may be new, so the request waits briefly for the change feed.
 ///
 /// # Errors
-/// As [`locate`]; [`Fault::Unsure`] if the table may be outdated; [`Fault::Overloaded`] if too many requests wait.
+/// Fails in the same cases as [`locate`]. Also returns [`Fault::StaleTable`] if the table may be outdated, and
+/// [`Fault::Overloaded`] if too many requests are waiting.
 pub async fn run(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
     let mut location = match locate(&router.table.load(), &cx.identity) {
-        Err(fault @ (Fault::UnknownKey | Fault::UnknownBucket | Fault::UnknownRole | Fault::NoHome))
-            if may_be_on_its_way(&cx.identity) =>
+        Err(fault @ (Fault::UnknownKey | Fault::UnknownBucket | Fault::UnknownRole | Fault::UnknownCell))
+            if may_be_new(&cx.identity) =>
         {
-            let Ok(_waiting) = router.unknown.try_acquire() else { return Err(Fault::Overloaded) };
-            let look = |table: &RoutingTable| locate(table, &cx.identity).ok();
-            let found = router.table.wait_for(limits::UNKNOWN_TIMEOUT, look).await;
-            found.ok_or(if router.table.is_whole() { fault } else { Fault::Unsure })?
+            let Ok(_permit) = router.unknown_lookup_slots.try_acquire() else { return Err(Fault::Overloaded) };
+            let try_locate = |table: &RoutingTable| locate(table, &cx.identity).ok();
+            let result = router.table.wait_for(limits::UNKNOWN_LOOKUP_TIMEOUT, try_locate).await;
+            result.ok_or(if router.table.is_authoritative() { fault } else { Fault::StaleTable })?
         }
-        located => located?,
+        result => result?,
     };
-    // Only the cell that may have executed a relayed request has its outcome, so that cell is asked first.
-    if let Some(home) = cx.unsettled_at() {
-        location.home = home.clone();
+
+    // If the relaying node may already have executed the request in some cell, only that cell knows the outcome, so try
+    // it first.
+    if let Some(route) = cx.indeterminate_at() {
+        location.placement = route.clone();
     }
-    go_to(router, cx, location)
+    set_location(router, cx, location)
 }
 
-/// Locates a request to a cell endpoint: it goes to the node's own cell or to a router.
+/// Locates a request to a cell endpoint, which goes either to the node's own cell or to a router.
 ///
 /// # Errors
-/// [`Fault::Anonymous`] if the request specifies no account at all, like the health check of a load balancer.
-pub(super) async fn in_endpoint(
+/// Returns [`Fault::Anonymous`] if the request specifies no account at all, like the health check of a load balancer.
+pub(super) async fn run_in_endpoint(
     router: &Router,
-    own: &OwnCell,
+    local_cell: &LocalCell,
     headers: &HeaderMap,
     cx: &mut RequestCx,
 ) -> Result<(), Fault> {
-    if matches!(cx.identity, Identity { key: Key::Anonymous, bucket: None, account: None, .. }) {
+    if matches!(cx.identity, RequestIdentity { key: KeyClaim::Anonymous, bucket: None, account: None, .. }) {
         return Err(Fault::Anonymous);
     }
-    match own.locate(&cx.identity, headers).await {
-        Some(location) => go_to(router, cx, location)?,
-        None => cx.relay_to(&own.routers),
+    match local_cell.locate(&cx.identity, headers).await {
+        Some(location) => set_location(router, cx, location)?,
+        None => cx.relay_to(&local_cell.routers),
     }
     Ok(())
 }
 
-/// Directs the request to its cell, at first and after its account has moved.
+/// Directs the request to its cell, initially or after its account has moved.
 ///
 /// # Errors
-/// [`Fault::NoHome`] when the cell is not in the table.
-pub fn go_to(router: &Router, cx: &mut RequestCx, location: Location) -> Result<(), Fault> {
-    cx.cell = Some(router.upstreams.cell(&location.home.cell).ok_or(Fault::NoHome)?);
+/// Returns [`Fault::UnknownCell`] if the cell is not in the table.
+pub fn set_location(router: &Router, cx: &mut RequestCx, location: Location) -> Result<(), Fault> {
+    cx.cell = Some(router.upstreams.cell(&location.placement.cell).ok_or(Fault::UnknownCell)?);
     cx.location = Some(location);
     Ok(())
 }
 
-fn may_be_on_its_way(identity: &Identity) -> bool {
+fn may_be_new(identity: &RequestIdentity) -> bool {
     match identity.key {
-        Key::Anonymous | Key::Claimed(_) => true,
-        Key::Impossible => false,
+        KeyClaim::Anonymous | KeyClaim::Claimed(_) => true,
+        KeyClaim::Invalid => false,
     }
 }
 
 /// Decides where a request goes.
 ///
-/// A request for an unknown bucket goes to the signer's cell, which knows its own buckets before the table does.
+/// A request for an unknown bucket goes to the signer's cell, because a new bucket exists there before it appears in
+/// the routing table.
 ///
 /// # Errors
-/// When neither bucket nor key leads to an account, or the account has no cell.
-pub fn locate(table: &RoutingTable, identity: &Identity) -> Result<Location, Fault> {
-    if matches!(&identity.key, Key::Claimed(key) if key.as_str() == probe::KEY) {
-        let cell = identity.bucket.as_deref().and_then(probe::cell_of).filter(|cell| table.cells.contains_key(cell));
-        let home = Home { cell: cell.ok_or(Fault::UnknownKey)?, epoch: probe::EPOCH };
-        return Ok(Location { account: AccountId::PROBE, signer: Some(AccountId::PROBE), home });
+/// Fails if neither the bucket nor the key belongs to a known account, or if the account has no cell.
+pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Location, Fault> {
+    if matches!(&identity.key, KeyClaim::Claimed(key) if key.as_str() == probe::KEY) {
+        let cell =
+            identity.bucket.as_deref().and_then(probe::cell_for_bucket).filter(|cell| table.cells.contains_key(cell));
+        let route = AccountRoute { cell: cell.ok_or(Fault::UnknownKey)?, epoch: probe::EPOCH };
+        return Ok(Location { account: AccountId::PROBE, signer: Some(AccountId::PROBE), placement: route });
     }
+
     let signer = match &identity.key {
-        // Users' keys are made in the cell, and the table does not have them. They go with their account.
-        Key::Claimed(key) => {
+        // Users' keys are created in the cell and are not in the table. They are routed by the account in their id.
+        KeyClaim::Claimed(key) => {
             table.keys.get(key).or_else(|| key.account().filter(|account| table.accounts.get(account).is_some()))
         }
-        Key::Anonymous | Key::Impossible => None,
+        KeyClaim::Anonymous | KeyClaim::Invalid => None,
     };
+
     let owner = match &identity.bucket {
         Some(bucket) if !identity.creates_bucket() => table.buckets.get(bucket.as_str()),
         Some(_) | None => None,
     };
-    let of_role = identity.account.filter(|account| table.accounts.get(account).is_some());
-    let account = owner.or(signer).or(of_role).ok_or(match (&identity.key, &identity.bucket) {
-        (Key::Claimed(_) | Key::Impossible, _) => Fault::UnknownKey,
-        (Key::Anonymous, Some(_)) if !identity.creates_bucket() => Fault::UnknownBucket,
-        // Health checks of load balancers without a certificate for `/readyz` look like this: no bucket and no key.
-        (Key::Anonymous, _) if table.version == 0 => Fault::Unsure,
-        (Key::Anonymous, _) if identity.account.is_some() => Fault::UnknownRole,
-        (Key::Anonymous, _) => Fault::Anonymous,
+
+    let role_account = identity.account.filter(|account| table.accounts.get(account).is_some());
+    let account = owner.or(signer).or(role_account).ok_or(match (&identity.key, &identity.bucket) {
+        (KeyClaim::Claimed(_) | KeyClaim::Invalid, _) => Fault::UnknownKey,
+        (KeyClaim::Anonymous, Some(_)) if !identity.creates_bucket() => Fault::UnknownBucket,
+        // A load balancer that lacks the client certificate for `/readyz` checks health with a request that has no
+        // bucket and no key. Fail that check until the first table is loaded.
+        (KeyClaim::Anonymous, _) if table.version == 0 => Fault::StaleTable,
+        (KeyClaim::Anonymous, _) if identity.account.is_some() => Fault::UnknownRole,
+        (KeyClaim::Anonymous, _) => Fault::Anonymous,
     })?;
-    let home = table.accounts.get(&account).ok_or(Fault::NoHome)?;
-    Ok(Location { account, signer, home })
+
+    let route = table.accounts.get(&account).ok_or(Fault::UnknownCell)?;
+    Ok(Location { account, signer, placement: route })
 }
 
 #[cfg(test)]
@@ -113,7 +123,7 @@ mod tests {
 
     const OWNER: u64 = AccountId::FIRST;
     const OTHER: u64 = AccountId::FIRST + 1;
-    const HOMELESS: u64 = AccountId::FIRST + 2;
+    const WITHOUT_CELL: u64 = AccountId::FIRST + 2;
 
     fn account(id: u64) -> AccountId {
         AccountId::new(id).expect("in range")
@@ -125,82 +135,92 @@ mod tests {
 
     fn table() -> RoutingTable {
         let mut table = RoutingTable { version: 1, ..RoutingTable::default() };
-        for (id, letter, cell) in [(OWNER, "A", Some("c1")), (OTHER, "B", Some("c2")), (HOMELESS, "C", None)] {
+        for (id, letter, cell) in [(OWNER, "A", Some("c1")), (OTHER, "B", Some("c2")), (WITHOUT_CELL, "C", None)] {
             table.keys.insert(key(letter), account(id));
             if let Some(cell) = cell {
-                table.accounts.insert(account(id), Home { cell: cell.parse().expect("a label"), epoch: Epoch(3) });
+                table
+                    .accounts
+                    .insert(account(id), AccountRoute { cell: cell.parse().expect("a label"), epoch: Epoch(3) });
             }
         }
+
         table.buckets.insert("owned".into(), account(OWNER));
         table
     }
 
     #[test]
-    fn the_owner_of_the_bucket_decides_else_the_signer() {
-        let claimed = |letter| Key::Claimed(key(letter));
-        let strange = || claimed("Z");
-        let of_user = |id| Key::Claimed(AccessKeyId::of_user(account(id), 7));
+    fn request_goes_to_bucket_owner_otherwise_to_signer() {
+        let claimed = |letter| KeyClaim::Claimed(key(letter));
+        let unknown_key = || claimed("Z");
+        let user_key = |id| KeyClaim::Claimed(AccessKeyId::for_user(account(id), 7));
         for (bucket, key, creates_bucket, expected) in [
             (Some("owned"), claimed("A"), false, Ok((OWNER, Some(OWNER)))),
             (Some("owned"), claimed("B"), false, Ok((OWNER, Some(OTHER)))),
-            (Some("owned"), strange(), false, Ok((OWNER, None))),
-            (Some("owned"), Key::Anonymous, false, Ok((OWNER, None))),
+            (Some("owned"), unknown_key(), false, Ok((OWNER, None))),
+            (Some("owned"), KeyClaim::Anonymous, false, Ok((OWNER, None))),
             (Some("owned"), claimed("B"), true, Ok((OTHER, Some(OTHER)))),
             (Some("new"), claimed("B"), true, Ok((OTHER, Some(OTHER)))),
             (Some("unknown"), claimed("B"), false, Ok((OTHER, Some(OTHER)))),
-            (Some("unknown"), strange(), false, Err(Fault::UnknownKey)),
-            (Some("unknown"), Key::Impossible, false, Err(Fault::UnknownKey)),
-            (Some("unknown"), Key::Anonymous, false, Err(Fault::UnknownBucket)),
-            (Some("new"), Key::Anonymous, true, Err(Fault::Anonymous)),
+            (Some("unknown"), unknown_key(), false, Err(Fault::UnknownKey)),
+            (Some("unknown"), KeyClaim::Invalid, false, Err(Fault::UnknownKey)),
+            (Some("unknown"), KeyClaim::Anonymous, false, Err(Fault::UnknownBucket)),
+            (Some("new"), KeyClaim::Anonymous, true, Err(Fault::Anonymous)),
             (None, claimed("B"), false, Ok((OTHER, Some(OTHER)))),
-            (None, strange(), false, Err(Fault::UnknownKey)),
-            (None, Key::Anonymous, false, Err(Fault::Anonymous)),
-            (None, claimed("C"), false, Err(Fault::NoHome)),
-            (None, of_user(OTHER), false, Ok((OTHER, Some(OTHER)))),
-            (None, of_user(HOMELESS), false, Err(Fault::UnknownKey)),
-            (Some("owned"), of_user(HOMELESS), false, Ok((OWNER, None))),
+            (None, unknown_key(), false, Err(Fault::UnknownKey)),
+            (None, KeyClaim::Anonymous, false, Err(Fault::Anonymous)),
+            (None, claimed("C"), false, Err(Fault::UnknownCell)),
+            (None, user_key(OTHER), false, Ok((OTHER, Some(OTHER)))),
+            (None, user_key(WITHOUT_CELL), false, Err(Fault::UnknownKey)),
+            (Some("owned"), user_key(WITHOUT_CELL), false, Ok((OWNER, None))),
         ] {
             let bucket = bucket.map(str::to_owned);
             let call = creates_bucket.then_some(Call::CreateBucket);
-            let identity = Identity { bucket, key, call, ..Identity::default() };
-            let found = locate(&table(), &identity)
+            let identity = RequestIdentity { bucket, key, call, ..RequestIdentity::default() };
+            let result = locate(&table(), &identity)
                 .map(|location| (location.account.value(), location.signer.map(AccountId::value)));
-            assert_eq!(found, expected, "{identity:?}");
+            assert_eq!(result, expected, "{identity:?}");
         }
     }
 
     #[test]
-    fn whoever_asks_for_nothing_is_told_whether_there_is_a_table() {
-        let nothing = Identity::default();
-        assert_eq!(locate(&RoutingTable::default(), &nothing).map(drop), Err(Fault::Unsure));
-        assert_eq!(locate(&table(), &nothing).map(drop), Err(Fault::Anonymous));
+    fn empty_request_reveals_whether_table_is_loaded() {
+        let empty_identity = RequestIdentity::default();
+        assert_eq!(locate(&RoutingTable::default(), &empty_identity).map(drop), Err(Fault::StaleTable));
+        assert_eq!(locate(&table(), &empty_identity).map(drop), Err(Fault::Anonymous));
     }
 
     #[test]
-    fn a_request_that_nobody_signs_goes_to_the_account_whose_role_it_names() {
-        for (id, expected) in [(OTHER, Ok(OTHER)), (HOMELESS, Err(Fault::UnknownRole))] {
-            let identity = Identity { account: Some(account(id)), ..Identity::default() };
-            let found = locate(&table(), &identity);
-            assert!(found.as_ref().is_ok_and(|found| found.signer.is_none()) || found.is_err());
-            assert_eq!(found.map(|found| found.account.value()), expected);
+    fn unsigned_sts_request_goes_to_account_of_role() {
+        for (id, expected) in [(OTHER, Ok(OTHER)), (WITHOUT_CELL, Err(Fault::UnknownRole))] {
+            let identity = RequestIdentity { account: Some(account(id)), ..RequestIdentity::default() };
+            let result = locate(&table(), &identity);
+            assert!(result.as_ref().is_ok_and(|location| location.signer.is_none()) || result.is_err());
+            assert_eq!(result.map(|location| location.account.value()), expected);
         }
     }
 
     #[test]
-    fn a_probe_goes_to_the_cell_that_its_bucket_names_and_to_no_bucket_of_a_tenant() {
+    fn probe_goes_to_named_cell_and_never_to_tenant_bucket() {
         let mut table = table();
         table.cells.insert("c2".parse().expect("a label"), Vec::new());
         for (bucket, expected) in [("sthree-probe-c2", Some("c2")), ("sthree-probe-c9", None), ("owned", None)] {
-            let identity =
-                Identity { bucket: Some(bucket.into()), key: Key::Claimed(probe::key()), ..Identity::default() };
-            assert_eq!(locate(&table, &identity).ok().as_ref().map(|found| found.home.cell.as_str()), expected);
+            let identity = RequestIdentity {
+                bucket: Some(bucket.into()),
+                key: KeyClaim::Claimed(probe::key()),
+                ..RequestIdentity::default()
+            };
+
+            assert_eq!(
+                locate(&table, &identity).ok().as_ref().map(|location| location.placement.cell.as_str()),
+                expected
+            );
         }
     }
 
     #[test]
-    fn the_epoch_is_the_accounts() {
-        let identity = Identity { key: Key::Claimed(key("B")), ..Identity::default() };
-        let home = locate(&table(), &identity).expect("known").home;
-        assert_eq!((home.cell.as_str(), home.epoch), ("c2", Epoch(3)));
+    fn location_carries_account_epoch() {
+        let identity = RequestIdentity { key: KeyClaim::Claimed(key("B")), ..RequestIdentity::default() };
+        let route = locate(&table(), &identity).expect("the key is in the table").placement;
+        assert_eq!((route.cell.as_str(), route.epoch), ("c2", Epoch(3)));
     }
 }

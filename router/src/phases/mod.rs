@@ -1,33 +1,35 @@
-//! The life of a request. The only place in the router that knows the order of the phases.
+//! Serves a request by running its phases. This is the only place in the router that defines their order.
 
 pub mod admit;
-pub mod answer;
+pub(crate) mod attempts;
 pub mod copy;
 pub mod forward;
 pub mod identify;
 pub mod locate;
 mod moved;
+pub mod proved_connections;
 pub mod record;
-pub mod shown;
-pub(crate) mod tries;
+pub mod response;
 mod unsigned;
-pub mod vouch;
+pub mod voucher;
 
 use crate::{
     Router,
     error::Fault,
-    relay::{Relayed, Routers},
+    relay::{RelayedRequest, Routers},
     routing::Location,
-    upstream::{Cell, account::Payer, attempt::Answer, body::Source, head::Client, throttle::Counted},
+    upstream::{
+        Cell, attempt::NodeResponse, body::StreamedBody, header_filter::ClientInfo, quota::Payer, throttle::CountStatus,
+    },
 };
 use admit::Slots;
-use answer::AnswerBody;
-use bulkhead_model::{NodeId, RequestId, routing::Home};
+use bulkhead_model::{NodeId, RequestId, routing::AccountRoute};
 use bulkhead_service::http::{Peer, RequestBody, TlsVersion};
-use copy::Copied;
+use copy::CopySource;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
-use identify::Identity;
-use shown::Connection;
+use identify::RequestIdentity;
+use proved_connections::Connection;
+use response::ResponseBody;
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -35,45 +37,50 @@ use std::{
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
-/// Serves one request: identify, locate, admit, vouch, copy, forward, record.
-pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<AnswerBody> {
+/// Serves one request in these phases: identify, locate, admit, fetch a voucher, fetch a copy source, forward, and
+/// record.
+pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<ResponseBody> {
     let extensions = request.extensions();
-    // Every listener sets it.
+    // Every listener sets the peer address.
     let client = extensions.get::<Peer>().copied().unwrap_or(Peer((Ipv4Addr::UNSPECIFIED, 0).into()));
-    let sender = (client.0, extensions.get().copied());
+    let client_info = (client.0, extensions.get().copied());
     let mut cx =
-        RequestCx::new(router, request.method().clone(), request.uri().clone(), sender, extensions.get().cloned());
+        RequestCx::new(router, request.method().clone(), request.uri().clone(), client_info, extensions.get().cloned());
     let span = cx.span.clone();
+
     async {
-        let outcome = pass(router, request, &mut cx).await;
+        let outcome = run_phases(router, request, &mut cx).await;
         record::run(cx, outcome).map(|body| body.until_shutdown(router))
     }
     .instrument(span)
     .await
 }
 
-async fn pass(router: &Router, request: Request<RequestBody>, cx: &mut RequestCx) -> Result<Answer, Fault> {
+async fn run_phases(router: &Router, request: Request<RequestBody>, cx: &mut RequestCx) -> Result<NodeResponse, Fault> {
     let (head, body) = request.into_parts();
-    identify::run(router, &head, cx)?; // bucket, access key
-    let body = unsigned::run(router, body, cx).await?; // the account of a role, if nobody signs
+    identify::run(router, &head, cx)?; // Finds the bucket and the access key.
+    let body = unsigned::run(router, body, cx).await?; // Finds the account of an unsigned STS request.
     match &router.endpoint {
-        None => locate::run(router, cx).await?, // account -> cell, epoch
-        Some(own) => locate::in_endpoint(router, own, &head.headers, cx).await?, // this cell, or a router
+        None => locate::run(router, cx).await?, // Finds the account's cell and epoch.
+        Some(local_cell) => locate::run_in_endpoint(router, local_cell, &head.headers, cx).await?, // Chooses this cell or a router.
     }
-    admit::run(router, &head, &body, cx)?; // method, length, throttle, breaker
-    if let Some(refusal) = vouch::run(router, &head, cx).await? {
-        return Ok(refusal); // the signer's own cell refuses the key
+
+    admit::run(router, &head, &body, cx)?; // Checks method, length, throttle and circuit breaker.
+    if let Some(rejection) = voucher::run(router, &head, cx).await? {
+        return Ok(rejection); // The signer's own cell rejected the key.
     }
+
     let body = match copy::run(router, &head, body, cx).await? {
-        copy::Body::Ready(body) => body,
-        copy::Body::Refused(refusal) => return Ok(*refusal), // the source's cell refuses the copy
+        copy::CopyBody::Ready(body) => body,
+        copy::CopyBody::Rejected(rejection) => return Ok(*rejection), // The source's cell rejected the copy.
     };
-    let outcome = forward::run(router, head, body, cx).await; // send, retry, await the answer
-    admit::learn(router, cx, &outcome); // throttle, proved connections
+
+    let outcome = forward::run(router, head, body, cx).await; // Sends the request, with retries.
+    admit::record_response(router, cx, &outcome); // Updates the throttle and records whether the cell verified this connection's key.
     outcome
 }
 
-/// The part that this process plays for a request.
+/// The role of this process in handling a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Router,
@@ -83,41 +90,44 @@ pub enum Role {
     Relay,
 }
 
-/// Everything known about a request. Recorded when it is dropped, at the end of its answer, however it ended.
+/// The context of a request. The request is recorded when the context is dropped at the end of its response, whatever
+/// the outcome.
 #[derive(Debug)]
 pub struct RequestCx {
-    pub request: RequestId,
+    pub request_id: RequestId,
     pub role: Role,
     /// Set in a router if a node has relayed the request.
-    relayed: Option<Arc<Relayed>>,
-    pub started: Instant,
+    relayed: Option<Arc<RelayedRequest>>,
+    pub started_at: Instant,
     pub method: Method,
     pub uri: Uri,
     pub span: Span,
-    pub identity: Identity,
+    pub identity: RequestIdentity,
     pub location: Option<Location>,
     pub cell: Option<Arc<Cell>>,
     /// The client's address, and the port of its connection or its proxy's.
     pub client: SocketAddr,
     /// Set if the client speaks TLS.
     pub tls: Option<TlsVersion>,
-    /// Who is charged for it.
+    /// The party that is charged for the request.
     pub payer: Payer,
-    /// The voucher of the signer's cell, if another cell serves the bucket.
+    /// A statement from the signer's cell that attests the access key. It is needed if a different cell serves the
+    /// bucket.
     pub voucher: Option<HeaderValue>,
-    /// The object to copy, if another cell has it.
-    pub copied: Option<Copied>,
-    /// Whether the throttle of its account has counted it.
-    pub counted: Counted,
+    /// The source object of a copy, if it is in another cell.
+    pub copy_source: Option<CopySource>,
+    /// Whether the account's throttle has counted the request.
+    pub throttle_count_status: CountStatus,
     pub slots: Option<Slots>,
     /// Bytes of the body that were buffered.
-    pub held: u64,
+    pub buffered_bytes: u64,
     /// The body, if it is streamed.
-    pub source: Option<Arc<Source>>,
+    pub streamed_body: Option<Arc<StreamedBody>>,
     pub node: Option<NodeId>,
-    pub tries: u32,
-    /// Its variant of the setting `router.second-tries`; `-` until its cell is known.
-    pub second_tries: &'static str,
+    pub attempts: u32,
+    /// The variant of the hedging setting (`router.second-tries`) that applies to this request, as a metric label. It
+    /// is `-` until the cell is known.
+    pub hedging_variant: &'static str,
     pub result: record::Outcome,
     clock: bulkhead_service::env::Clock,
 }
@@ -128,45 +138,46 @@ impl RequestCx {
         method: Method,
         uri: Uri,
         (client, tls): (SocketAddr, Option<TlsVersion>),
-        relayed: Option<Arc<Relayed>>,
+        relayed: Option<Arc<RelayedRequest>>,
     ) -> Self {
-        let id = relayed.as_ref().map_or_else(|| RequestId(router.env.rng.u128()), |relayed| relayed.request);
+        let id = relayed.as_ref().map_or_else(|| RequestId(router.env.rng.u128()), |relayed| relayed.request_id);
         let (role, span) = match &router.endpoint {
             None => (Role::Router, tracing::info_span!("request", request = %id, %method)),
             // The node's S3 service has a span for the same request.
-            Some(own) => (Role::Endpoint(own.node.node), Span::none()),
+            Some(local_cell) => (Role::Endpoint(local_cell.node.node), Span::none()),
         };
+
         Self {
-            request: id,
+            request_id: id,
             role,
             relayed,
-            started: router.env.clock.now(),
+            started_at: router.env.clock.now(),
             uri,
             method,
             span,
-            identity: Identity::default(),
+            identity: RequestIdentity::default(),
             location: None,
             cell: None,
             client,
             tls,
-            payer: Payer::Stranger { from: Peer(client).source(), names: None },
+            payer: Payer::Unverified { source: Peer(client).source(), claimed_account: None },
             voucher: None,
-            copied: None,
-            counted: Counted::No,
+            copy_source: None,
+            throttle_count_status: CountStatus::Untracked,
             slots: None,
-            held: 0,
-            source: None,
+            buffered_bytes: 0,
+            streamed_body: None,
             node: None,
-            tries: 0,
-            second_tries: "-",
+            attempts: 0,
+            hedging_variant: "-",
             result: record::Outcome::default(),
             clock: router.env.clock.clone(),
         }
     }
 
-    /// Where the request comes from, for the cell.
-    pub fn sender(&self) -> Client {
-        Client { address: self.client.ip(), tls: self.tls }
+    /// Returns the client's address and TLS version, which are passed to the cell.
+    pub fn client_info(&self) -> ClientInfo {
+        ClientInfo { address: self.client.ip(), tls: self.tls }
     }
 
     /// Directs a cell endpoint's request to the routers.
@@ -185,24 +196,28 @@ impl RequestCx {
         Connection { client: self.client, relay: self.relayed.as_ref().map(|relayed| relayed.node) }
     }
 
-    /// The placement under which the node that relayed the request may have executed it.
-    fn unsettled_at(&self) -> Option<&Home> {
-        self.relayed.as_ref()?.unsettled_at.as_ref()
+    /// Returns the cell and epoch in which the request may already have been executed, according to the node that
+    /// relayed it.
+    fn indeterminate_at(&self) -> Option<&AccountRoute> {
+        self.relayed.as_ref()?.indeterminate_at.as_ref()
     }
 
-    /// Whether the request must not be executed twice. Messages that a lost receive has hidden come back by themselves.
+    /// Whether the request must not be executed twice. An SQS receive may be retried, because if its response is lost,
+    /// the messages become visible again after their visibility timeout.
     pub(crate) fn is_write(&self) -> bool {
-        !(self.is_read() || self.method == Method::OPTIONS || self.identity.waits())
+        !(self.is_read() || self.method == Method::OPTIONS || self.identity.is_long_poll())
     }
 
-    /// Whether the request only reads. SQS and SNS accept every action as a GET.
+    /// Whether the request only reads. The method does not show this for SQS and SNS, which accept every action as a
+    /// GET.
     fn is_read(&self) -> bool {
         matches!(self.method, Method::GET | Method::HEAD) && !self.identity.is_messaging()
     }
 
-    /// Takes a retry from the cell's budget. Waiting requests fail by the hundreds with their node, so they leave half of it to others.
+    /// Takes a retry from the cell's budget. Hundreds of long polls fail together when their node fails, so, like
+    /// hedged requests, they may use only half of the budget.
     fn spend_retry(&self, cell: &Cell, now: Instant) -> bool {
-        if self.identity.waits() { cell.budget().spend_beside(now) } else { cell.budget().spend(now) }
+        if self.identity.is_long_poll() { cell.budget().spend_on_hedge(now) } else { cell.budget().spend(now) }
     }
 
     /// The status sent to the client, once there is one.

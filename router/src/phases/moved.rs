@@ -1,47 +1,58 @@
-//! Holds a request whose cell says that it does not serve the account, until the account is served again, there or elsewhere.
+//! Delays a request whose cell reports that it does not serve the account, until the account is served again, in that
+//! cell or another.
 //!
-//! A new table ends the wait at once. Without one the same cell is asked again, which the retry budget pays for: a cell may get an account a moment after the
-//! routers have heard of it.
+//! The wait ends as soon as the routing table gives a new location. Until then, the same cell is retried within the
+//! retry budget, because the target cell of a move may start serving the account a moment after the routers have
+//! learned of the move.
 
-use super::{RequestCx, admit, copy, locate, vouch};
+use super::{RequestCx, admit, copy, locate, voucher};
 use crate::{Router, error::Fault, limits, routing::Location, upstream::retry};
 use bulkhead_model::RoutingTable;
 use http::HeaderMap;
 use tokio::time::Instant;
 
-/// The wait of one request.
-pub(super) struct Held {
-    since: Instant,
-    waits: u32,
-    has_asked: bool,
+/// The state of one request that waits for a move.
+pub(super) struct MoveWait {
+    started_at: Instant,
+    attempts: u32,
+    has_requested_refetch: bool,
 }
 
-impl Held {
-    pub(super) fn new(since: Instant) -> Self {
-        Self { since, waits: 0, has_asked: false }
+impl MoveWait {
+    pub(super) fn new(started_at: Instant) -> Self {
+        Self { started_at, attempts: 0, has_requested_refetch: false }
     }
 
-    /// Waits for the next try. Returns the account's new place; `None` if the same cell is to be asked again.
+    /// Waits until the next attempt is due. Returns the account's new location, or `None` if the same cell should be
+    /// retried.
     ///
     /// # Errors
-    /// [`Fault::Moving`] after [`limits::MOVED_TIMEOUT`]; as [`locate::locate`] if the account is gone.
+    /// Returns [`Fault::Moving`] after [`limits::MOVED_TIMEOUT`], and the error of [`locate::locate`] if the account no
+    /// longer exists.
     pub(super) async fn wait(&mut self, router: &Router, cx: &RequestCx) -> Result<Option<Location>, Fault> {
-        let (cell, old) = cx.cell.as_ref().zip(cx.location.as_ref()).ok_or(Fault::NoHome)?;
-        let changed = |table: &RoutingTable| match locate::locate(table, &cx.identity) {
-            Ok(location) if location.home == old.home && location.account == old.account => None,
-            located => Some(located),
+        let (cell, old) = cx.cell.as_ref().zip(cx.location.as_ref()).ok_or(Fault::UnknownCell)?;
+        let new_location = |table: &RoutingTable| match locate::locate(table, &cx.identity) {
+            Ok(location) if location.placement == old.placement && location.account == old.account => None,
+            result => Some(result),
         };
+
         loop {
-            let held = router.env.clock.now().saturating_duration_since(self.since);
-            let left = limits::MOVED_TIMEOUT.checked_sub(held).filter(|left| !left.is_zero()).ok_or(Fault::Moving)?;
-            // The feed usually brings the change. Comparing digests finds one that the feed has missed.
-            if held >= limits::MOVED_REFETCH_AFTER && !std::mem::replace(&mut self.has_asked, true) {
-                router.table.ask_for_refetch();
+            let waited = router.env.clock.now().saturating_duration_since(self.started_at);
+            let remaining = limits::MOVED_TIMEOUT
+                .checked_sub(waited)
+                .filter(|remaining| !remaining.is_zero())
+                .ok_or(Fault::Moving)?;
+
+            // The new location usually arrives through the change feed. If it is late, ask for the routing table to be
+            // checked against the control plane's, in case the feed missed the change.
+            if waited >= limits::MOVED_REFETCH_AFTER && !std::mem::replace(&mut self.has_requested_refetch, true) {
+                router.table.request_refetch();
             }
-            self.waits += 1;
-            let pause = retry::backoff(self.waits).min(limits::MOVED_REFETCH_AFTER).min(left);
-            if let Some(located) = router.table.wait_for(pause, changed).await {
-                return located.map(Some);
+
+            self.attempts += 1;
+            let pause = retry::backoff(self.attempts).min(limits::MOVED_REFETCH_AFTER).min(remaining);
+            if let Some(result) = router.table.wait_for(pause, new_location).await {
+                return result.map(Some);
             }
             if cx.spend_retry(cell, router.env.clock.now()) {
                 return Ok(None);
@@ -50,19 +61,21 @@ impl Held {
     }
 }
 
-/// Directs a request to the account's new place.
+/// Directs a request to the account's new location.
 ///
 /// # Errors
-/// [`Fault::Moving`] if it now needs a voucher or an object from the cell that it has left. The client's next try gets those.
-pub(super) fn follow(
+/// Returns [`Fault::Moving`] if the signer or the copy source is now in a different cell than the bucket. The request
+/// then needs a voucher (an attestation of its key) or the source object from that cell, which is fetched when the
+/// client retries.
+pub(super) fn redirect_to_new_cell(
     router: &Router,
     headers: &HeaderMap,
     cx: &mut RequestCx,
     location: Location,
 ) -> Result<(), Fault> {
-    locate::go_to(router, cx, location)?;
-    let lacks_voucher = cx.voucher.is_none() && vouch::is_elsewhere(router, cx);
-    if lacks_voucher || cx.copied.is_none() && copy::source_elsewhere(router, headers, cx).is_some() {
+    locate::set_location(router, cx, location)?;
+    let needs_voucher = cx.voucher.is_none() && voucher::is_signer_in_other_cell(router, cx);
+    if needs_voucher || cx.copy_source.is_none() && copy::remote_source_bucket(router, headers, cx).is_some() {
         return Err(Fault::Moving);
     }
     admit::take_slots(router, cx)

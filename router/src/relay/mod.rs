@@ -1,4 +1,5 @@
-//! The relay: a cell endpoint passes a request that it cannot serve to a router's admin listener.
+//! The relay: a cell endpoint (a node's own S3 listener) passes a request that it cannot serve to a router's admin
+//! listener.
 //!
 //! The request keeps its method, headers and body, but always goes to [`PATH`], so a client cannot reach another admin
 //! route. The original target and the client's address are in an [`Envelope`]. Routers forward only to the internal
@@ -13,77 +14,87 @@ mod server;
 
 pub(crate) use routers::Routers;
 pub(crate) use send::send;
-pub(crate) use server::{Relayed, handler, listener_options};
+pub(crate) use server::{RelayedRequest, handler, listener_options};
 
-use bulkhead_model::{RequestId, headers, routing::Home};
+use bulkhead_model::{RequestId, headers, routing::AccountRoute};
 use bulkhead_service::http::TlsVersion;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, uri::PathAndQuery};
 use std::{net::SocketAddr, str::FromStr};
 
 const PATH: &str = "/relay";
 
-/// The machine token. `Authorization` holds the client's signature.
-const TOKEN: &str = "x-bulkhead-relay-token";
-const TARGET: &str = "x-bulkhead-relay-target";
-const CLIENT: &str = "x-bulkhead-relay-client";
-const UNSETTLED_AT: &str = "x-bulkhead-relay-unsettled-at";
-/// The node has no better router. Without this header, a router that has lost contact with the control plane refuses
-/// with [`STALE`], because it may have missed a failover.
-const ACCEPTS_STALE: &str = "x-bulkhead-relay-accepts-stale";
-const STALE: StatusCode = StatusCode::CONFLICT;
-/// The body is padding, which the router discards.
-const PADDED: &str = "x-bulkhead-relay-padded";
-/// The headers that padding replaces, and where the client's values are kept. The client may have signed them.
-static DISPLACED: [(HeaderName, &str); 2] =
+/// The header that carries the machine token, because `Authorization` already holds the client's signature.
+const TOKEN_HEADER: &str = "x-bulkhead-relay-token";
+const TARGET_HEADER: &str = "x-bulkhead-relay-target";
+const CLIENT_HEADER: &str = "x-bulkhead-relay-client";
+const INDETERMINATE_AT_HEADER: &str = "x-bulkhead-relay-unsettled-at";
+/// Tells the router to serve the request even if its routing table may be outdated. A node sends it when it has no
+/// better router. Without this header, a router that has lost contact with the control plane rejects the request with
+/// [`STALE_TABLE_STATUS`], because it may have missed a failover.
+const ACCEPTS_STALE_HEADER: &str = "x-bulkhead-relay-accepts-stale";
+const STALE_TABLE_STATUS: StatusCode = StatusCode::CONFLICT;
+/// Indicates that the body is only padding, which the router discards.
+const PADDED_HEADER: &str = "x-bulkhead-relay-padded";
+/// The headers that are overwritten when a request is padded, each paired with the header that preserves the client's
+/// value. The router restores them, because the client may have signed them.
+static PADDING_HEADERS: [(HeaderName, &str); 2] =
     [(header::CONTENT_LENGTH, "x-bulkhead-relay-content-length"), (header::EXPECT, "x-bulkhead-relay-expect")];
-/// Marks a response as the answer to the client's request. Without the mark, the router has executed nothing.
-const RELAYED: &str = "x-bulkhead-relayed";
+/// Marks a response as the result of the client's request. Without this header, the router has executed nothing.
+const RELAYED_HEADER: &str = "x-bulkhead-relayed";
 
-/// The facts about a relayed request that its own headers do not contain.
+/// The metadata of a relayed request that its own headers do not contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Envelope {
     target: PathAndQuery,
-    request: RequestId,
+    request_id: RequestId,
     client: SocketAddr,
     tls: Option<TlsVersion>,
-    /// The placement under which an earlier try may have executed the request.
-    unsettled_at: Option<Home>,
+    /// The cell and epoch at which an earlier attempt may have executed the request.
+    indeterminate_at: Option<AccountRoute>,
 }
 
 impl Envelope {
-    fn write(&self, to: &mut HeaderMap) {
+    fn write(&self, header_map: &mut HeaderMap) {
         let mut set = |name: &'static str, text: &str| {
-            to.insert(name, HeaderValue::from_str(text).expect("targets and ids contain no control characters"));
+            header_map
+                .insert(name, HeaderValue::from_str(text).expect("targets and ids contain no control characters"));
         };
-        set(TARGET, self.target.as_str());
-        set(headers::REQUEST_ID, &self.request.to_string());
-        set(CLIENT, &self.client.to_string());
+
+        set(TARGET_HEADER, self.target.as_str());
+        set(headers::REQUEST_ID, &self.request_id.to_string());
+        set(CLIENT_HEADER, &self.client.to_string());
         if let Some(TlsVersion(version)) = self.tls {
             set(headers::TLS, version);
         }
-        if let Some(Home { cell, epoch }) = &self.unsettled_at {
-            set(UNSETTLED_AT, cell.as_str());
+
+        if let Some(AccountRoute { cell, epoch }) = &self.indeterminate_at {
+            set(INDETERMINATE_AT_HEADER, cell.as_str());
             set(headers::EPOCH, &epoch.0.to_string());
         }
     }
 
-    fn read(from: &HeaderMap) -> Option<Self> {
-        let unsettled_at = match from.get(UNSETTLED_AT) {
-            Some(_) => Some(Home { cell: parse(from, UNSETTLED_AT)?, epoch: parse(from, headers::EPOCH)? }),
+    fn read(header_map: &HeaderMap) -> Option<Self> {
+        let indeterminate_at = match header_map.get(INDETERMINATE_AT_HEADER) {
+            Some(_) => Some(AccountRoute {
+                cell: parse(header_map, INDETERMINATE_AT_HEADER)?,
+                epoch: parse(header_map, headers::EPOCH)?,
+            }),
             None => None,
         };
-        let tls = from.get(headers::TLS).map(|version| match version.as_bytes() {
+
+        let tls = header_map.get(headers::TLS).map(|version| match version.as_bytes() {
             b"1.2" => TlsVersion("1.2"),
             b"1.3" => TlsVersion("1.3"),
             _ => TlsVersion::UNKNOWN,
         });
-        let target = PathAndQuery::try_from(from.get(TARGET)?.as_bytes()).ok()?;
+
+        let target = PathAndQuery::try_from(header_map.get(TARGET_HEADER)?.as_bytes()).ok()?;
         Some(Self {
             target,
-            request: parse(from, headers::REQUEST_ID)?,
-            client: parse(from, CLIENT)?,
+            request_id: parse(header_map, headers::REQUEST_ID)?,
+            client: parse(header_map, CLIENT_HEADER)?,
             tls,
-            unsettled_at,
+            indeterminate_at,
         })
     }
 }
@@ -94,18 +105,18 @@ fn parse<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
 
 /// Prepares the headers of a request whose empty body is replaced by padding.
 fn pad(headers: &mut HeaderMap) {
-    headers.insert(PADDED, HeaderValue::from_static("1"));
-    for (name, kept_as) in &DISPLACED {
+    headers.insert(PADDED_HEADER, HeaderValue::from_static("1"));
+    for (name, saved_name) in &PADDING_HEADERS {
         if let Some(value) = headers.remove(name) {
-            headers.insert(*kept_as, value);
+            headers.insert(*saved_name, value);
         }
     }
 }
 
 /// Reverses [`pad`].
 fn unpad(headers: &mut HeaderMap) {
-    for (name, kept_as) in &DISPLACED {
-        match headers.remove(*kept_as) {
+    for (name, saved_name) in &PADDING_HEADERS {
+        match headers.remove(*saved_name) {
             Some(value) => headers.insert(name, value),
             None => headers.remove(name),
         };

@@ -1,14 +1,15 @@
-//! The routers as a node sees them.
+//! A node's view of the routers to which it relays requests.
 //!
-//! They are kept as the nodes of a [`Cell`] named `routers`. This gives them circuit breakers and probes, and gives
-//! relayed requests slots and memory that are separate from those of the node's own accounts.
+//! The routers are modelled as the nodes of a [`Cell`] named `routers`. This gives them circuit breakers and health
+//! probes. It also gives relayed requests their own limits on concurrency and buffer memory, separate from those of
+//! requests for the node's own cell.
 
 use crate::{
     limits,
-    upstream::{Cell, Node, Upstreams, guard::BreakerPermit, node::InFlight},
+    upstream::{Cell, Node, Upstreams, node::InFlight, shared_breaker::BreakerPermit},
 };
 use bulkhead_model::{CellId, NodeId, routing::NodeRoute};
-use bulkhead_service::{Env, auth::Token, tls::Wire};
+use bulkhead_service::{Env, auth::Token, tls::TransportSecurity};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
@@ -19,16 +20,16 @@ use tokio::time::Instant;
 pub(crate) struct Routers {
     env: Env,
     id: CellId,
-    /// Routers that have reported that their table may be outdated.
+    /// The routers that have reported that their table may be outdated, each with the time until which it is avoided.
     stale_until: Mutex<HashMap<SocketAddr, Instant>>,
     pub(super) upstreams: Arc<Upstreams>,
     pub(super) token: HeaderValue,
 }
 
 impl Routers {
-    pub fn new(env: &Env, wire: &Wire, token: &Token) -> Self {
-        let upstreams = Arc::new(Upstreams::new(env.clone(), wire.client()));
-        Arc::clone(&upstreams).start_judging();
+    pub fn new(env: &Env, transport: &TransportSecurity, token: &Token) -> Self {
+        let upstreams = Arc::new(Upstreams::new(env.clone(), transport.client()));
+        Arc::clone(&upstreams).start_health_checks();
         let routers = Self {
             env: env.clone(),
             id: "routers".parse().expect("a valid label"),
@@ -36,6 +37,7 @@ impl Routers {
             upstreams,
             token: token.header(),
         };
+
         routers.replace(&[]);
         routers
     }
@@ -50,25 +52,33 @@ impl Routers {
         self.upstreams.cell(&self.id).expect("`replace` always keeps the cell")
     }
 
-    /// Chooses a router that has not `failed`, preferring a healthy one nearby with a current table. A router with an
-    /// open breaker is the last choice, but is still tried, so that relaying resumes as soon as it is back.
-    pub(super) fn choose(&self, cell: &Arc<Cell>, failed: &[NodeId], lost: &[NodeId]) -> Option<InFlight> {
+    /// Chooses a router that is not in `failed`, preferring a healthy, nearby one with a current table. A router with
+    /// an open breaker is the last choice, but is still tried, so that relaying resumes as soon as it recovers.
+    pub(super) fn choose(&self, cell: &Arc<Cell>, failed: &[NodeId], disconnected: &[NodeId]) -> Option<InFlight> {
         let now = self.env.clock.now();
         let rng = &self.env.rng;
-        let distance = |router: &Arc<Node>| *router.fastest_probe.lock();
+        let probe_latency = |router: &Arc<Node>| *router.fastest_probe.lock();
         for router in cell.nodes.iter().filter(|router| router.breaker.admits(now)) {
-            if distance(router).is_none() || rng.below(limits::RELAY_PROBE_ONE_IN) == 0 {
+            if probe_latency(router).is_none() || rng.below(limits::RELAY_PROBE_ONE_IN) == 0 {
                 self.upstreams.probe(cell, router);
             }
         }
-        let nearby = cell.nodes.iter().filter_map(distance).min().map(|nearest| nearest + limits::RELAY_DISTANT);
+
+        let nearby_latency_max = cell
+            .nodes
+            .iter()
+            .filter_map(probe_latency)
+            .min()
+            .map(|lowest_latency| lowest_latency + limits::RELAY_DISTANT_MARGIN);
+
         let rank = |router: &&Arc<Node>| {
-            let is_distant = distance(router).is_none() || distance(router) > nearby;
-            let has_lost = lost.contains(&router.route.node);
-            (!router.breaker.admits(now), self.is_stale(router), has_lost, is_distant, rng.below(u64::MAX))
+            let is_distant = probe_latency(router).is_none() || probe_latency(router) > nearby_latency_max;
+            let has_disconnected = disconnected.contains(&router.route.node);
+            (!router.breaker.admits(now), self.is_stale(router), has_disconnected, is_distant, rng.below(u64::MAX))
         };
+
         let router = cell.nodes.iter().filter(|router| !failed.contains(&router.route.node)).min_by_key(rank)?;
-        Some(router.begin(BreakerPermit::Free))
+        Some(router.begin_attempt(BreakerPermit::Unrestricted))
     }
 
     pub(super) fn is_stale(&self, router: &Node) -> bool {

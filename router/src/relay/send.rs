@@ -1,26 +1,26 @@
-//! The node's side of the relay.
+//! The node's side of the relay, in which a cell endpoint passes a request that it cannot serve to a router.
 //!
-//! The router retries and limits the time of a request, so the node waits for as long as the router is alive. A write
-//! that a router has accepted is never sent to another router: if the account moved in between, the new cell would
-//! execute the write again.
+//! The router retries a request and enforces its timeouts, so the node waits for as long as the router is alive. A
+//! write that a router has accepted is never sent to another router: if the account moved in between, the new cell
+//! would execute the write again.
 
-use super::{ACCEPTS_STALE, Envelope, PATH, RELAYED, Routers, STALE, TOKEN, pad};
+use super::{ACCEPTS_STALE_HEADER, Envelope, PATH, RELAYED_HEADER, Routers, STALE_TABLE_STATUS, TOKEN_HEADER, pad};
 use crate::{
     Router,
     error::Fault,
     limits,
-    phases::{RequestCx, admit, forward::clients_fault, tries},
+    phases::{RequestCx, admit, attempts, forward::client_body_fault},
     upstream::{
         Cell, Node,
-        attempt::{self, Answer, Payload, Template, TryGuard},
-        body::{Begun, Source},
-        breaker::Why,
-        head,
+        attempt::{self, AttemptGuard, NodeResponse, Payload, RequestTemplate},
+        body::{PrefetchedBody, StreamedBody},
+        breaker::TripReason,
+        header_filter,
         node::InFlight,
         retry::{self, Failure},
     },
 };
-use bulkhead_model::{headers, routing::Home};
+use bulkhead_model::{headers, routing::AccountRoute};
 use bulkhead_service::http::RequestBody;
 use bytes::Bytes;
 use http::{HeaderValue, Method, uri::PathAndQuery};
@@ -28,205 +28,232 @@ use http_body_util::Full;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Relays a request. `unsettled_at` is the placement under which a try in this cell may have executed it.
+/// Relays a request. `indeterminate_at` is the cell and epoch at which a local attempt may have executed it.
 ///
 /// # Errors
-/// When no router answers. [`Fault::OutcomeUnknown`] when the request may have been executed.
+/// Fails if no router responds. Returns [`Fault::OutcomeUnknown`] if the request may have been executed.
 pub(crate) async fn send(
     router: &Router,
     routers: &Routers,
-    mut template: Template,
-    unsettled_at: Option<Home>,
+    mut template: RequestTemplate,
+    indeterminate_at: Option<AccountRoute>,
     cx: &mut RequestCx,
-) -> Result<Answer, Fault> {
-    let is_unsettled = unsettled_at.is_some();
+) -> Result<NodeResponse, Fault> {
+    let is_indeterminate = indeterminate_at.is_some();
     let target = std::mem::replace(&mut template.target, PathAndQuery::from_static(PATH));
-    head::from_client(&mut template.headers);
-    Envelope { target, request: cx.request, client: cx.client, tls: cx.tls, unsettled_at }.write(&mut template.headers);
-    template.headers.insert(TOKEN, routers.token.clone());
+    header_filter::strip_client_headers(&mut template.headers);
+    Envelope { target, request_id: cx.request_id, client: cx.client, tls: cx.tls, indeterminate_at }
+        .write(&mut template.headers);
+    template.headers.insert(TOKEN_HEADER, routers.token.clone());
     cx.relay_to(routers);
-    match Relay::new(router, routers, template, cx).run(is_unsettled, cx).await {
-        Ok(answer) if is_unsettled && tries::turned_away(&answer) => Err(Fault::OutcomeUnknown),
-        Err(_) if is_unsettled => Err(Fault::OutcomeUnknown),
+
+    match Relay::new(router, routers, template, cx).run(is_indeterminate, cx).await {
+        Ok(response) if is_indeterminate && attempts::is_rejected_before_execution(&response) => {
+            Err(Fault::OutcomeUnknown)
+        }
+        Err(_) if is_indeterminate => Err(Fault::OutcomeUnknown),
         outcome => outcome,
     }
 }
 
-/// The tries of one relayed request.
+/// The state that the attempts of one relayed request share.
 struct Relay<'a> {
     router: &'a Router,
     routers: &'a Routers,
     cell: Arc<Cell>,
-    template: Template,
-    /// The buffered body or the padding of a write. Each try streams it, so that it waits for `100 Continue`.
-    buffered: Option<Bytes>,
+    template: RequestTemplate,
+    /// The buffered body or the padding of a write. Each attempt streams it, so that it waits for `100 Continue`.
+    buffered_body: Option<Bytes>,
     is_write: bool,
-    /// A router executes nothing before it has asked for the body.
+    /// Whether a router must ask for the body before it can execute the request.
     needs_body: bool,
 }
 
 impl<'a> Relay<'a> {
-    fn new(router: &'a Router, routers: &'a Routers, mut template: Template, cx: &RequestCx) -> Self {
+    fn new(router: &'a Router, routers: &'a Routers, mut template: RequestTemplate, cx: &RequestCx) -> Self {
         let is_write = cx.is_write();
         let mut needs_body =
             matches!(cx.method, Method::PUT | Method::POST) && !template.headers.contains_key("x-amz-copy-source");
-        let buffered = match &template.payload {
-            Payload::Whole(bytes) if is_write && bytes.is_empty() => {
+        let buffered_body = match &template.payload {
+            Payload::Buffered(bytes) if is_write && bytes.is_empty() => {
                 pad(&mut template.headers);
                 needs_body = true;
                 Some(Bytes::from_static(b"-"))
             }
-            Payload::Whole(bytes) if is_write => Some(bytes.clone()),
-            Payload::Whole(_) | Payload::Streamed(_) => None,
+            Payload::Buffered(bytes) if is_write => Some(bytes.clone()),
+            Payload::Buffered(_) | Payload::Streamed(_) => None,
         };
-        Self { router, routers, cell: routers.cell(), template, buffered, is_write, needs_body }
+
+        Self { router, routers, cell: routers.cell(), template, buffered_body, is_write, needs_body }
     }
 
-    async fn run(mut self, is_unsettled: bool, cx: &mut RequestCx) -> Result<Answer, Fault> {
+    async fn run(mut self, is_indeterminate: bool, cx: &mut RequestCx) -> Result<NodeResponse, Fault> {
         admit::take_slots(self.router, cx)?;
         let env = &self.router.env;
-        let started = env.clock.now();
-        let mut failed = Vec::new();
-        let mut lost = Vec::new();
-        for tries in 1..=limits::TRIES_MAX {
-            let Some(in_flight) = self.routers.choose(&self.cell, &failed, &lost) else { break };
-            let id = in_flight.route.node;
-            let is_last = failed.len() + 1 == self.cell.nodes.len();
-            self.rewind();
-            cx.tries += 1;
+        let started_at = env.clock.now();
+        let mut failed_routers = Vec::new();
+        let mut disconnected_routers = Vec::new();
+
+        for attempt_number in 1..=limits::ATTEMPTS_MAX {
+            let Some(in_flight) = self.routers.choose(&self.cell, &failed_routers, &disconnected_routers) else {
+                break;
+            };
+            let router_id = in_flight.route.node;
+            let is_last_router = failed_routers.len() + 1 == self.cell.nodes.len();
+            self.reset_body();
+            cx.attempts += 1;
+
             let outcome = tokio::select! {
                 biased;
-                outcome = self.attempt(in_flight, is_last) => outcome,
-                () = tries::stopped(self.router), if cx.identity.waits() => return Err(Fault::Stopping),
+                outcome = self.attempt(in_flight, is_last_router) => outcome,
+                () = attempts::wait_for_shutdown(self.router), if cx.identity.is_long_poll() => return Err(Fault::ShuttingDown),
             };
-            let elapsed = env.clock.now().saturating_duration_since(started);
+
+            let elapsed = env.clock.now().saturating_duration_since(started_at);
             match outcome {
-                Ok(mut answer) => {
-                    let is_moving = answer.response.headers().contains_key(headers::MOVING);
-                    let is_final = tries == limits::TRIES_MAX || elapsed >= limits::RELAY_MOVING_TIMEOUT;
-                    if !is_moving || is_unsettled || is_final {
-                        return Ok(answer);
+                Ok(mut response) => {
+                    let is_moving = response.response.headers().contains_key(headers::MOVING);
+                    let is_final_attempt =
+                        attempt_number == limits::ATTEMPTS_MAX || elapsed >= limits::RELAY_MOVING_TIMEOUT;
+                    if !is_moving || is_indeterminate || is_final_attempt {
+                        return Ok(response);
                     }
-                    drop(answer.held.gate.take());
+
+                    drop(response.guard.gate.take());
                     if !self.can_resend() {
                         return Err(Fault::Moving);
                     }
-                    drop(answer);
-                    sleep(retry::backoff(tries).min(limits::MOVED_REFETCH_AFTER)).await;
+
+                    drop(response);
+                    sleep(retry::backoff(attempt_number).min(limits::MOVED_REFETCH_AFTER)).await;
                 }
                 Err(failure) => {
                     self.check_retry(failure)?;
-                    if failure == Failure::Lost {
-                        lost.push(id);
+                    if failure == Failure::ConnectionLost {
+                        disconnected_routers.push(router_id);
                     } else if failure != Failure::Moved {
-                        failed.push(id);
+                        failed_routers.push(router_id);
                     }
-                    if lost.len() >= limits::RELAY_LOST_MAX || elapsed >= limits::REQUEST_TIMEOUT {
+
+                    if disconnected_routers.len() >= limits::RELAY_LOST_CONNECTIONS_MAX
+                        || elapsed >= limits::REQUEST_TIMEOUT
+                    {
                         break;
                     }
                 }
             }
         }
+
         Err(Fault::NoRouter)
     }
 
-    /// Gives the next try an unread copy of the buffered body.
-    fn rewind(&mut self) {
-        if let Some(bytes) = self.buffered.clone() {
+    /// Gives the next attempt an unread copy of the buffered body.
+    fn reset_body(&mut self) {
+        if let Some(bytes) = self.buffered_body.clone() {
             let clock = self.router.env.clock.clone();
-            let body = RequestBody::of_answer(Full::new(bytes), limits::STREAM_STALL_TIMEOUT, clock);
-            self.template.payload = Payload::Streamed(Source::new(Begun::untouched(body)));
+            let body = RequestBody::from_response(Full::new(bytes), limits::STREAM_STALL_TIMEOUT, clock);
+            self.template.payload = Payload::Streamed(StreamedBody::new(PrefetchedBody::untouched(body)));
         }
     }
 
-    /// One try. After a failure its gate is closed, so the state of the body is final. [`Failure::Moved`] means
-    /// that the router's table may be outdated.
-    async fn attempt(&self, in_flight: InFlight, is_last: bool) -> Result<Answer, Failure> {
+    /// Makes one attempt. After a failure, the attempt can no longer read the body, so the caller can safely check
+    /// whether the body is untouched. Here [`Failure::Moved`] means that the router's table may be outdated.
+    async fn attempt(&self, in_flight: InFlight, is_last_router: bool) -> Result<NodeResponse, Failure> {
         let upstreams = &self.routers.upstreams;
-        let (mut request, gate) = self.template.request(upstreams, &in_flight, limits::TRY_TIMEOUT);
-        if is_last || self.routers.is_stale(&in_flight) {
-            request.headers_mut().insert(ACCEPTS_STALE, HeaderValue::from_static("1"));
+        let (mut request, gate) = self.template.build_request(upstreams, &in_flight, limits::ATTEMPT_TIMEOUT);
+        if is_last_router || self.routers.is_stale(&in_flight) {
+            request.headers_mut().insert(ACCEPTS_STALE_HEADER, HeaderValue::from_static("1"));
         }
-        let sent = tokio::select! {
+
+        let send_result = tokio::select! {
             biased;
-            sent = upstreams.send(&in_flight, request) => sent.map_err(|error| attempt::broken(&error)),
-            () = self.until_silent(in_flight.node(), is_last) => Err((Failure::TimedOut, None)),
+            send_result = upstreams.send(&in_flight, request) => send_result.map_err(|error| attempt::classify_transport_error(&error)),
+            () = self.until_unresponsive(in_flight.node(), is_last_router) => Err((Failure::TimedOut, None)),
         };
-        let (failure, detail) = match sent {
-            Ok(response) if response.headers().contains_key(RELAYED) => {
-                upstreams.heard(&self.cell, &in_flight);
-                return Ok(Answer { response, held: TryGuard { in_flight, gate } });
+
+        let (failure, detail) = match send_result {
+            Ok(response) if response.headers().contains_key(RELAYED_HEADER) => {
+                upstreams.record_response(&self.cell, &in_flight);
+                return Ok(NodeResponse { response, guard: AttemptGuard { in_flight, gate } });
             }
-            Ok(response) if response.status() == STALE => {
+            Ok(response) if response.status() == STALE_TABLE_STATUS => {
                 self.routers.mark_stale(&in_flight);
                 return Err(Failure::Moved);
             }
-            // The router is full, has no table or another token, or is of a build without the relay.
+            // The router is at capacity, has no table, has a different token, or runs a build without the relay.
             Ok(response) => (Failure::NotExecuted, Some(response.status().to_string())),
-            Err(failed) => failed,
+            Err(error) => error,
         };
-        if self.source().is_some_and(Source::has_failed) {
+
+        if self.streamed_body().is_some_and(StreamedBody::has_failed) {
             return Err(failure);
         }
+
         let now = self.router.env.clock.now();
         if failure == Failure::Unreachable {
-            self.cell.trip(&in_flight, Why::Unreachable, now);
+            self.cell.trip(&in_flight, TripReason::Unreachable, now);
         } else {
-            self.cell.failed(&in_flight, now);
+            self.cell.record_failure(&in_flight, now);
         }
+
         metrics::counter!("bulkhead_endpoint_relay_failures_total", "reason" => failure.name()).increment(1);
         tracing::debug!(router = %in_flight.authority, reason = failure.name(), detail, "a relay attempt failed");
         Err(failure)
     }
 
-    /// Returns when a router neither reads the body nor answers requests or probes. The wait is short if another
-    /// router can take the request.
-    async fn until_silent(&self, router: &Arc<Node>, is_last: bool) {
+    /// Resolves once the router has stopped reading the body and responds to neither requests nor probes. The timeout
+    /// is short if another router could take the request.
+    async fn until_unresponsive(&self, router: &Arc<Node>, is_last_router: bool) {
         let upstreams = &self.routers.upstreams;
-        let sent = || self.source().map_or(0, Source::sent);
-        let mut silent = Duration::ZERO;
-        let mut stalled = Duration::ZERO;
-        while stalled < limits::RELAY_TIMEOUT {
-            let since = upstreams.uptime();
-            let sent_before = sent();
+        let bytes_sent = || self.streamed_body().map_or(0, StreamedBody::bytes_sent);
+        let mut unresponsive_for = Duration::ZERO;
+        let mut stalled_for = Duration::ZERO;
+        while stalled_for < limits::RELAY_TIMEOUT {
+            let interval_start = upstreams.uptime();
+            let sent_before = bytes_sent();
             sleep(limits::PROBE_TIMEOUT).await;
-            stalled = if sent() == sent_before { stalled + limits::PROBE_TIMEOUT } else { Duration::ZERO };
-            if stalled.is_zero() || router.answered_since(since) {
-                silent = Duration::ZERO;
+            stalled_for =
+                if bytes_sent() == sent_before { stalled_for + limits::PROBE_TIMEOUT } else { Duration::ZERO };
+            if stalled_for.is_zero() || router.has_responded_since(interval_start) {
+                unresponsive_for = Duration::ZERO;
                 continue;
             }
-            silent += limits::PROBE_TIMEOUT;
-            let has_alternative = !is_last && self.can_resend() && !self.may_have_executed();
-            if silent >= if has_alternative { limits::RELAY_SILENCE_MAX } else { limits::TRY_TIMEOUT } {
+
+            unresponsive_for += limits::PROBE_TIMEOUT;
+            let has_alternative = !is_last_router && self.can_resend() && !self.may_have_executed();
+            if unresponsive_for
+                >= if has_alternative { limits::RELAY_UNRESPONSIVE_AFTER } else { limits::ATTEMPT_TIMEOUT }
+            {
                 return;
             }
+
             upstreams.probe(&self.cell, router);
         }
     }
 
-    /// Returns the error for the client if a failed try must be the last one.
+    /// Returns the error for the client if a failed attempt must not be retried.
     fn check_retry(&self, failure: Failure) -> Result<(), Fault> {
-        if let Some(error) = self.source().and_then(Source::take_failure) {
-            return Err(clients_fault(&error));
+        if let Some(error) = self.streamed_body().and_then(StreamedBody::take_failure) {
+            return Err(client_body_fault(&error));
         }
-        if failure.leaves_outcome_open() && self.may_have_executed() {
+        if failure.may_have_executed() && self.may_have_executed() {
             return Err(Fault::OutcomeUnknown);
         }
         if self.can_resend() { Ok(()) } else { Err(Fault::NoRouter) }
     }
 
     fn may_have_executed(&self) -> bool {
-        self.is_write && !(self.needs_body && self.source().is_some_and(Source::is_untouched))
+        self.is_write && !(self.needs_body && self.streamed_body().is_some_and(StreamedBody::is_untouched))
     }
 
     fn can_resend(&self) -> bool {
-        self.buffered.is_some() || self.source().is_none_or(Source::is_untouched)
+        self.buffered_body.is_some() || self.streamed_body().is_none_or(StreamedBody::is_untouched)
     }
 
-    fn source(&self) -> Option<&Source> {
+    fn streamed_body(&self) -> Option<&StreamedBody> {
         match &self.template.payload {
-            Payload::Streamed(source) => Some(source),
-            Payload::Whole(_) => None,
+            Payload::Streamed(streamed_body) => Some(streamed_body),
+            Payload::Buffered(_) => None,
         }
     }
 }

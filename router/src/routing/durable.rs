@@ -1,4 +1,4 @@
-//! Replaces a file so that a power cut leaves the old content or the new one.
+//! Replaces a file atomically, so that after a power cut it has either the old content or the new content.
 
 use bulkhead_service::{directory, durable};
 use std::{
@@ -6,14 +6,14 @@ use std::{
     path::Path,
 };
 
-/// Writes `pieces` as the file `name` in `dir`, which is created if missing. The file is durable when this returns.
-pub(super) fn replace(dir: &Path, name: &str, pieces: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
+/// Writes `parts` as the file `name` in `dir`, which is created if missing. The file is durable when this returns.
+pub(super) fn replace(dir: &Path, name: &str, parts: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
     if !dir.is_dir() {
-        directory::make(dir)?;
+        directory::create_durably(dir)?;
     }
-    durable::replace_with(&dir.join(name), durable::ORDINARY, |file| {
-        let mut buffered = BufWriter::new(file);
-        pieces.into_iter().try_for_each(|piece| buffered.write_all(piece.as_ref()))?;
-        buffered.flush()
+    durable::replace_with(&dir.join(name), durable::DEFAULT_MODE, |file| {
+        let mut writer = BufWriter::new(file);
+        parts.into_iter().try_for_each(|part| writer.write_all(part.as_ref()))?;
+        writer.flush()
     })
 }

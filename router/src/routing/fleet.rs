@@ -1,7 +1,8 @@
-//! The fleet that the router belongs to, as the first control plane that it followed named it. Kept beside the saved table.
+//! The id of the fleet that the router belongs to, as reported by the first control plane that it followed (took its
+//! routing table from). The id is stored in a file next to the saved table.
 //!
-//! A missing file means that the router is new. An empty file means that the router has a fleet, but has lost its id: the router then serves from
-//! its saved table and follows no control plane until an operator repairs the file.
+//! A missing file means that the router is new. An empty file means that the router has a fleet, but has lost its id:
+//! the router then serves from its saved table and follows no control plane until an operator repairs the file.
 
 use super::durable;
 use crate::limits::SYNC_BACKOFF_MAX;
@@ -15,81 +16,83 @@ use std::{
     sync::Arc,
 };
 
-const NAME: &str = "fleet";
+const FILE_NAME: &str = "fleet";
 
-/// Why a control plane is not followed.
+/// The reason why the router does not follow a control plane.
 #[derive(Debug, thiserror::Error)]
 pub enum FleetError {
     #[error(
-        "it belongs to fleet {theirs}, but this router belongs to fleet {own} and continues to use its saved \
-         routing table. To move the router to another fleet, start it with an empty data directory"
+        "it belongs to fleet {reported_fleet}, but this router belongs to fleet {own_fleet} and continues to use its \
+         saved routing table. To move the router to another fleet, start it with an empty data directory"
     )]
-    Other { own: FleetId, theirs: FleetId },
+    Mismatch { own_fleet: FleetId, reported_fleet: FleetId },
     #[error(
-        "{} is empty, so this router cannot identify its fleet and uses only its saved routing table. Write \
-         the `fleet` value from `bulkhead control-plane recovery --json` to the file, or delete the file to \
-         trust the configured control plane",
+        "{} is empty, so this router cannot identify its fleet and uses only its saved routing table. Write the \
+         `fleet` value from `bulkhead control-plane recovery --json` to the file, or delete the file to trust the \
+         configured control plane",
         file.display()
     )]
-    Lost { file: PathBuf },
-    #[error("{}: {why}", file.display())]
-    File { file: PathBuf, why: io::Error },
+    IdLost { file: PathBuf },
+    #[error("{}: {error}", file.display())]
+    File { file: PathBuf, error: io::Error },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Identity {
+enum FleetIdentity {
     /// The router has never followed a control plane that reports its fleet.
     New,
     Known(FleetId),
-    Lost,
+    IdLost,
 }
 
-/// The router's own fleet.
+/// Tracks the fleet to which the router belongs.
 #[derive(Debug)]
-pub struct OwnFleet {
+pub struct FleetMembership {
     dir: PathBuf,
-    identity: Mutex<Identity>,
+    identity: Mutex<FleetIdentity>,
     /// The client for the control plane. It sends the fleet's id with every call as soon as the id is known.
     client: Client,
 }
 
-impl OwnFleet {
-    /// Reads what was saved below `dir`.
+impl FleetMembership {
+    /// Reads the fleet id that is saved in `dir`.
     ///
     /// # Errors
-    /// When the file exists and cannot be read.
+    /// Fails if the file exists and cannot be read.
     pub fn load(dir: &Path, client: Client) -> Result<Self, FleetError> {
-        let own = Self { dir: dir.to_owned(), identity: Mutex::new(Identity::Lost), client };
-        match own.may_follow() {
+        let membership = Self { dir: dir.to_owned(), identity: Mutex::new(FleetIdentity::IdLost), client };
+        match membership.check_can_follow() {
             Ok(()) => {}
-            Err(error @ FleetError::Lost { .. }) => tracing::error!(%error, "ignoring the control plane"),
-            Err(error @ (FleetError::Other { .. } | FleetError::File { .. })) => return Err(error),
+            Err(error @ FleetError::IdLost { .. }) => tracing::error!(%error, "ignoring the control plane"),
+            Err(error @ (FleetError::Mismatch { .. } | FleetError::File { .. })) => return Err(error),
         }
-        Ok(own)
+        Ok(membership)
     }
 
     /// Checks that the router may call a control plane. While the id is lost, each call reads the file again.
     ///
     /// # Errors
-    /// While the id is lost.
-    pub fn may_follow(&self) -> Result<(), FleetError> {
+    /// Fails while the id is lost.
+    pub fn check_can_follow(&self) -> Result<(), FleetError> {
         let mut identity = self.identity.lock();
-        let file = self.dir.join(NAME);
-        if *identity == Identity::Lost {
-            *identity = read(&file)?;
+        let file = self.dir.join(FILE_NAME);
+        if *identity == FleetIdentity::IdLost {
+            *identity = read_identity(&file)?;
         }
+
         match *identity {
-            Identity::New => {}
-            Identity::Known(fleet) => self.client.join_fleet(fleet),
-            Identity::Lost => return Err(FleetError::Lost { file }),
+            FleetIdentity::New => {}
+            FleetIdentity::Known(fleet) => self.client.join_fleet(fleet),
+            FleetIdentity::IdLost => return Err(FleetError::IdLost { file }),
         }
+
         Ok(())
     }
 
-    /// Runs `work`, which calls the control plane, as soon as the router may do that.
-    pub async fn then(self: Arc<Self>, env: Env, work: impl Future<Output = ()>) {
+    /// Runs `work`, which calls the control plane, as soon as [`Self::check_can_follow`] succeeds.
+    pub async fn run_when_allowed(self: Arc<Self>, env: Env, work: impl Future<Output = ()>) {
         let stopping = env.tasks.stopping();
-        while self.may_follow().is_err() {
+        while self.check_can_follow().is_err() {
             if stopping.run_until_cancelled(env.clock.pause(SYNC_BACKOFF_MAX)).await.is_none() {
                 return;
             }
@@ -97,41 +100,45 @@ impl OwnFleet {
         work.await;
     }
 
-    /// Checks an answer of the control plane. A new router joins the first fleet that is reported. A control plane of an older build reports none.
+    /// Checks that a control-plane response comes from the router's fleet. A new router joins the first fleet that is
+    /// reported. Older control-plane builds report no fleet, and are accepted.
     ///
     /// # Errors
-    /// When it is another fleet's, the router's own id is lost, or the id cannot be saved.
-    pub fn check(&self, answer: &HeaderMap) -> Result<(), FleetError> {
-        let theirs = answer.get(headers::FLEET).and_then(|value| value.to_str().ok()?.parse::<FleetId>().ok());
+    /// Fails if the response comes from another fleet, the router's own id is lost, or the id cannot be saved.
+    pub fn check_response(&self, response_headers: &HeaderMap) -> Result<(), FleetError> {
+        let reported_fleet =
+            response_headers.get(headers::FLEET).and_then(|value| value.to_str().ok()?.parse::<FleetId>().ok());
         let mut identity = self.identity.lock();
-        let file = self.dir.join(NAME);
-        match (theirs, *identity) {
-            (_, Identity::Lost) => Err(FleetError::Lost { file }),
-            (Some(theirs), Identity::Known(own)) if theirs != own => Err(FleetError::Other { own, theirs }),
-            (Some(theirs), Identity::New) => {
-                let failed = |why| FleetError::File { file, why };
-                durable::replace(&self.dir, NAME, [format!("{theirs}\n")]).map_err(failed)?;
-                *identity = Identity::Known(theirs);
-                self.client.join_fleet(theirs);
+        let file = self.dir.join(FILE_NAME);
+        match (reported_fleet, *identity) {
+            (_, FleetIdentity::IdLost) => Err(FleetError::IdLost { file }),
+            (Some(reported_fleet), FleetIdentity::Known(own_fleet)) if reported_fleet != own_fleet => {
+                Err(FleetError::Mismatch { own_fleet, reported_fleet })
+            }
+            (Some(reported_fleet), FleetIdentity::New) => {
+                let file_error = |error| FleetError::File { file, error };
+                durable::replace(&self.dir, FILE_NAME, [format!("{reported_fleet}\n")]).map_err(file_error)?;
+                *identity = FleetIdentity::Known(reported_fleet);
+                self.client.join_fleet(reported_fleet);
                 Ok(())
             }
-            (Some(_), Identity::Known(_)) | (None, Identity::New | Identity::Known(_)) => Ok(()),
+            (Some(_), FleetIdentity::Known(_)) | (None, FleetIdentity::New | FleetIdentity::Known(_)) => Ok(()),
         }
     }
 }
 
-fn read(file: &Path) -> Result<Identity, FleetError> {
-    let failed = |why| FleetError::File { file: file.to_owned(), why };
+fn read_identity(file: &Path) -> Result<FleetIdentity, FleetError> {
+    let file_error = |error| FleetError::File { file: file.to_owned(), error };
     match fs::read_to_string(file) {
         // Older builds did not sync the file, so a power cut could leave it empty, or with zeros.
-        Ok(text) if text.trim().bytes().all(|byte| byte == 0) => Ok(Identity::Lost),
+        Ok(text) if text.trim().bytes().all(|byte| byte == 0) => Ok(FleetIdentity::IdLost),
         Ok(text) => without_bom(&text)
             .trim()
             .parse()
-            .map(Identity::Known)
-            .map_err(|why| failed(io::Error::other(format!("{why}")))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Identity::New),
-        Err(why) => Err(failed(why)),
+            .map(FleetIdentity::Known)
+            .map_err(|error| file_error(io::Error::other(format!("{error}")))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(FleetIdentity::New),
+        Err(error) => Err(file_error(error)),
     }
 }
 
@@ -139,54 +146,64 @@ fn read(file: &Path) -> Result<Identity, FleetError> {
 mod tests {
     use super::*;
 
-    fn load(dir: &Path) -> Result<OwnFleet, FleetError> {
-        OwnFleet::load(dir, Client::new(None, None))
+    fn load(dir: &Path) -> Result<FleetMembership, FleetError> {
+        FleetMembership::load(dir, Client::new(None, None))
     }
 
-    fn answer(fleet: Option<u128>) -> HeaderMap {
-        let named = fleet.map(|fleet| FleetId(fleet).to_string().parse().expect("a header value"));
-        named.map(|value| (http::HeaderName::from_static(headers::FLEET), value)).into_iter().collect()
+    fn response_headers(fleet: Option<u128>) -> HeaderMap {
+        let header_value = fleet.map(|fleet| FleetId(fleet).to_string().parse().expect("a header value"));
+        header_value.map(|value| (http::HeaderName::from_static(headers::FLEET), value)).into_iter().collect()
     }
 
     #[test]
-    fn a_router_keeps_to_its_first_fleet_over_restarts() {
+    fn router_keeps_first_fleet_across_restarts() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let below = dir.path().join("router");
-        let own = load(&below).expect("nothing is there");
-        own.check(&answer(None)).expect("an older control plane");
-        assert_eq!(*own.identity.lock(), Identity::New);
-        own.check(&answer(Some(1))).expect("the first");
-        let own = load(&below).expect("saved");
-        assert_eq!(*own.identity.lock(), Identity::Known(FleetId(1)));
-        own.check(&answer(Some(1))).expect("the same");
-        let error = own.check(&answer(Some(2))).expect_err("another").to_string();
+        let router_dir = dir.path().join("router");
+        let membership = load(&router_dir).expect("a missing file is not an error");
+        membership.check_response(&response_headers(None)).expect("a response without a fleet id is accepted");
+        assert_eq!(*membership.identity.lock(), FleetIdentity::New);
+        membership.check_response(&response_headers(Some(1))).expect("a new router joins the first fleet");
+
+        let membership = load(&router_dir).expect("the saved id loads");
+        assert_eq!(*membership.identity.lock(), FleetIdentity::Known(FleetId(1)));
+        membership.check_response(&response_headers(Some(1))).expect("the same fleet is accepted");
+
+        let error =
+            membership.check_response(&response_headers(Some(2))).expect_err("another fleet is rejected").to_string();
         assert!(error.contains("continues to use its saved routing table"), "{error}");
-        fs::write(below.join("fleet"), "nonsense").expect("writable");
-        assert!(load(&below).is_err());
+        fs::write(router_dir.join("fleet"), "nonsense").expect("writable");
+        assert!(load(&router_dir).is_err());
     }
 
     #[test]
-    fn a_router_with_an_emptied_file_starts_but_follows_nobody_until_the_file_is_repaired() {
+    fn emptied_file_blocks_control_plane_until_repaired() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let file = dir.path().join(NAME);
+        let file = dir.path().join(FILE_NAME);
         for len in [0, 33] {
             fs::write(&file, vec![0; len]).expect("writable");
-            let own = load(dir.path()).expect("it starts");
-            assert!(matches!(own.may_follow(), Err(FleetError::Lost { .. })));
-            assert!(own.check(&answer(Some(2))).is_err() && own.check(&answer(None)).is_err());
+            let membership = load(dir.path()).expect("an empty file does not prevent startup");
+            assert!(matches!(membership.check_can_follow(), Err(FleetError::IdLost { .. })));
+            assert!(
+                membership.check_response(&response_headers(Some(2))).is_err()
+                    && membership.check_response(&response_headers(None)).is_err()
+            );
+
             fs::write(&file, format!("{}\n", FleetId(1))).expect("writable");
-            own.may_follow().expect("the id is back");
-            assert!(own.check(&answer(Some(2))).is_err() && own.check(&answer(Some(1))).is_ok());
+            membership.check_can_follow().expect("the restored id is read");
+            assert!(
+                membership.check_response(&response_headers(Some(2))).is_err()
+                    && membership.check_response(&response_headers(Some(1))).is_ok()
+            );
         }
     }
 
     #[test]
-    fn deleting_an_emptied_file_lets_the_router_join_a_fleet() {
+    fn deleting_emptied_file_lets_router_join_fleet() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        fs::write(dir.path().join(NAME), "").expect("writable");
-        let own = load(dir.path()).expect("it starts");
-        fs::remove_file(dir.path().join(NAME)).expect("it was written");
-        own.may_follow().expect("it is a new router");
-        own.check(&answer(Some(2))).expect("the first");
+        fs::write(dir.path().join(FILE_NAME), "").expect("writable");
+        let membership = load(dir.path()).expect("an empty file does not prevent startup");
+        fs::remove_file(dir.path().join(FILE_NAME)).expect("the file exists");
+        membership.check_can_follow().expect("without the file, the router counts as new");
+        membership.check_response(&response_headers(Some(2))).expect("a new router joins the first fleet");
     }
 }

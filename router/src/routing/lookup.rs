@@ -1,4 +1,5 @@
-//! Tells cell endpoints which of their accounts are routed elsewhere, even while the control plane is down.
+//! An admin route through which a cell endpoint checks which of its accounts are now routed to another cell. It uses
+//! the router's own table, so it works while the control plane is down.
 
 use super::Table;
 use axum::{Json, middleware::from_fn_with_state, routing::post};
@@ -9,10 +10,11 @@ use std::sync::Arc;
 /// The route for the admin listener. Callers must present the machine token.
 pub fn routes(table: Arc<Table>, token: Token) -> axum::Router {
     let look_up = async move |Json(lookup): Json<RouteLookup>| {
-        // Read first, because the flag is set only after the current table is in place.
+        // Read the flag before the table. The flag is set only after the up-to-date table is published, so this order
+        // never reports an outdated table as current.
         let is_current = table.is_current();
         Json(lookup.run(&table.load(), is_current))
     };
     let tokens: Arc<[Token]> = Arc::new([token]);
-    axum::Router::new().route(LOOKUP_PATH, post(look_up)).route_layer(from_fn_with_state(tokens, auth::require))
+    axum::Router::new().route(LOOKUP_PATH, post(look_up)).route_layer(from_fn_with_state(tokens, auth::require_token))
 }

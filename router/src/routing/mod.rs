@@ -7,7 +7,7 @@ mod saved;
 mod sync;
 mod table;
 
-pub use fleet::{FleetError, OwnFleet};
-pub use saved::{SavedError, load, save};
-pub use sync::Sync;
-pub use table::{Location, Older, OnPublish, Table};
+pub use fleet::{FleetError, FleetMembership};
+pub use saved::{SavedTableError, load, save};
+pub use sync::TableSync;
+pub use table::{Location, OlderTableError, OnPublish, Table};

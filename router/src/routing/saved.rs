@@ -1,11 +1,12 @@
 //! The routing table on disk, so that a router starts and serves while the control plane is down.
 //!
-//! Format 2 is the table's [`binary`] form, written and read in pieces. Format 1 was JSON, and is read if there is no other.
+//! Format 2 is the table's [`binary`] form, which is written and read incrementally. Format 1 was JSON, and is read
+//! only if there is no file in format 2.
 
 use super::durable;
 use bulkhead_model::{
     RoutingTable,
-    routing::{Malformed, binary},
+    routing::{MalformedTable, binary},
 };
 use serde::Deserialize;
 use std::{
@@ -14,76 +15,79 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Format 2.
-const NAME: &str = "routing.table";
-/// Format 1.
-const NAME_1: &str = "routing.json";
-/// Bytes read at a time.
-const PIECE_BYTES: usize = 1 << 20;
+/// The name of the file in format 2.
+const FILE_NAME: &str = "routing.table";
+/// The name of the file in format 1.
+const FILE_NAME_V1: &str = "routing.json";
+const READ_BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Deserialize)]
-struct Saved1 {
+struct SavedTableV1 {
     format: u32,
     table: RoutingTable,
 }
 
 /// Why the saved table cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum SavedError {
-    #[error("{} cannot be used: {why}", file.display())]
-    Io { file: PathBuf, why: io::Error },
-    #[error("{} is not a routing table: {why}", file.display())]
-    Malformed { file: PathBuf, why: String },
+pub enum SavedTableError {
+    #[error("{} cannot be used: {reason}", file.display())]
+    Io { file: PathBuf, reason: io::Error },
+    #[error("{} is not a routing table: {reason}", file.display())]
+    Malformed { file: PathBuf, reason: String },
     #[error("{} has format {found}; expected format 1", file.display())]
-    Format { file: PathBuf, found: u32 },
+    UnsupportedFormat { file: PathBuf, found: u32 },
 }
 
-/// The table saved below `dir`; `None` when there is none.
+/// Loads the table saved in `dir`. Returns `None` if there is none.
 ///
 /// # Errors
-/// When it exists and cannot be read.
-pub fn load(dir: &Path) -> Result<Option<RoutingTable>, SavedError> {
-    let file = dir.join(NAME);
+/// Fails if the file exists and cannot be read.
+pub fn load(dir: &Path) -> Result<Option<RoutingTable>, SavedTableError> {
+    let file = dir.join(FILE_NAME);
     match File::open(&file) {
-        Ok(opened) => read(&file, opened).map(Some),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => load_1(dir),
-        Err(why) => Err(SavedError::Io { file, why }),
+        Ok(reader) => read(&file, reader).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => load_v1(dir),
+        Err(reason) => Err(SavedTableError::Io { file, reason }),
     }
 }
 
-fn read(file: &Path, mut opened: File) -> Result<RoutingTable, SavedError> {
-    let malformed = |why: Malformed| SavedError::Malformed { file: file.to_owned(), why: why.to_string() };
+fn read(file: &Path, mut reader: File) -> Result<RoutingTable, SavedTableError> {
+    let malformed =
+        |reason: MalformedTable| SavedTableError::Malformed { file: file.to_owned(), reason: reason.to_string() };
     let mut decoder = binary::Decoder::new(&RoutingTable::default());
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     loop {
-        let read = opened.read(&mut piece).map_err(|why| SavedError::Io { file: file.to_owned(), why })?;
-        if read == 0 {
+        let bytes_read =
+            reader.read(&mut buffer).map_err(|reason| SavedTableError::Io { file: file.to_owned(), reason })?;
+        if bytes_read == 0 {
             return decoder.finish().map_err(malformed);
         }
-        decoder.push(&piece[..read]).map_err(malformed)?;
+        decoder.push(&buffer[..bytes_read]).map_err(malformed)?;
     }
 }
 
-fn load_1(dir: &Path) -> Result<Option<RoutingTable>, SavedError> {
-    let file = dir.join(NAME_1);
+fn load_v1(dir: &Path) -> Result<Option<RoutingTable>, SavedTableError> {
+    let file = dir.join(FILE_NAME_V1);
     let bytes = match fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(why) => return Err(SavedError::Io { file, why }),
+        Err(reason) => return Err(SavedTableError::Io { file, reason }),
     };
-    match serde_json::from_slice::<Saved1>(&bytes) {
+
+    match serde_json::from_slice::<SavedTableV1>(&bytes) {
         Ok(saved) if saved.format == 1 => Ok(Some(saved.table)),
-        Ok(saved) => Err(SavedError::Format { file, found: saved.format }),
-        Err(why) => Err(SavedError::Malformed { file, why: why.to_string() }),
+        Ok(saved) => Err(SavedTableError::UnsupportedFormat { file, found: saved.format }),
+        Err(reason) => Err(SavedTableError::Malformed { file, reason: reason.to_string() }),
     }
 }
 
-/// Saves the table below `dir`, which is created if missing. The file is durable when this returns.
+/// Saves the table in `dir`, which is created if missing. The file is durable when this returns.
 ///
 /// # Errors
-/// When the file cannot be written. The previous one remains.
-pub fn save(dir: &Path, table: &RoutingTable) -> Result<(), SavedError> {
-    durable::replace(dir, NAME, binary::pieces(table)).map_err(|why| SavedError::Io { file: dir.join(NAME), why })
+/// Fails if the file cannot be written. The previous file then remains.
+pub fn save(dir: &Path, table: &RoutingTable) -> Result<(), SavedTableError> {
+    durable::replace(dir, FILE_NAME, binary::encode(table))
+        .map_err(|reason| SavedTableError::Io { file: dir.join(FILE_NAME), reason })
 }
 
 #[cfg(test)]
@@ -98,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn a_saved_table_is_read_back() {
+    fn saved_table_round_trips() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let below = dir.path().join("not/there/yet");
-        assert!(load(&below).expect("no table").is_none());
-        save(&below, &RoutingTable::default()).expect("writable");
-        save(&below, &table()).expect("writable");
-        assert_eq!(load(&below).expect("a table"), Some(table()));
+        let nested_dir = dir.path().join("not/there/yet");
+        assert!(load(&nested_dir).expect("no table").is_none());
+        save(&nested_dir, &RoutingTable::default()).expect("writable");
+        save(&nested_dir, &table()).expect("writable");
+        assert_eq!(load(&nested_dir).expect("a table"), Some(table()));
     }
 
     #[test]
@@ -112,7 +116,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let golden =
             r#"{"format":1,"table":{"version":7,"cells":{},"accounts":{},"buckets":{"b":"100000000000"},"keys":{}}}"#;
-        fs::write(dir.path().join(NAME_1), golden).expect("writable");
+        fs::write(dir.path().join(FILE_NAME_V1), golden).expect("writable");
         assert_eq!(load(dir.path()).expect("a table"), Some(table()));
         let newer = RoutingTable { version: 8, ..table() };
         save(dir.path(), &newer).expect("writable");
@@ -120,20 +124,20 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_leaves_the_table_before_it() {
+    fn torn_write_leaves_previous_table() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         save(dir.path(), &table()).expect("writable");
-        fs::write(dir.path().join(format!("{NAME}.tmp")), "BHRT").expect("writable");
+        fs::write(dir.path().join(format!("{FILE_NAME}.tmp")), "BHRT").expect("writable");
         assert_eq!(load(dir.path()).expect("a table"), Some(table()));
     }
 
     #[test]
-    fn a_file_that_is_no_table_is_named_not_ignored() {
+    fn invalid_table_file_is_reported_by_name() {
         for (name, content) in [
-            (NAME, "BHRT"),
-            (NAME, ""),
-            (NAME_1, "{"),
-            (NAME_1, r#"{"format":2,"table":{"version":7,"cells":{},"accounts":{},"buckets":{},"keys":{}}}"#),
+            (FILE_NAME, "BHRT"),
+            (FILE_NAME, ""),
+            (FILE_NAME_V1, "{"),
+            (FILE_NAME_V1, r#"{"format":2,"table":{"version":7,"cells":{},"accounts":{},"buckets":{},"keys":{}}}"#),
         ] {
             let dir = tempfile::tempdir().expect("a temporary directory");
             fs::write(dir.path().join(name), content).expect("writable");

@@ -1,9 +1,10 @@
-//! The routing table in memory: read without a lock, replaced as a whole. Requests can wait for a newer one.
+//! The routing table in memory. It is read without a lock and replaced atomically. Requests can wait for a newer
+//! version.
 
 use arc_swap::ArcSwap;
 use bulkhead_model::{
     AccountId, RoutingTable,
-    routing::{Home, Versioned},
+    routing::{AccountRoute, Versioned},
 };
 use std::{
     sync::{
@@ -14,38 +15,38 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-/// Where a request goes.
+/// The account and cell to which a request is routed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
     /// The account whose cell serves the request: the bucket's owner, or the signer.
     pub account: AccountId,
     /// The account of the access key, if the table knows the key.
     pub signer: Option<AccountId>,
-    pub home: Home,
+    pub placement: AccountRoute,
 }
 
-/// A table that is older than the router's.
+/// The error for a table that is older than the router's current table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "version {offered} is older than {have}, so this router keeps its current table. Updates resume when a \
+    "version {offered} is older than {current}, so this router keeps its current table. Updates resume when a \
      recovered control plane has caught up with the cells"
 )]
-pub struct Older {
-    pub have: u64,
+pub struct OlderTableError {
+    pub current: u64,
     pub offered: u64,
 }
 
 /// Called with every table before requests see it.
 pub type OnPublish = Box<dyn Fn(&RoutingTable) + Send + Sync>;
 
-/// The one table of a router.
+/// The routing table that all requests of a router share.
 pub struct Table {
     current: ArcSwap<RoutingTable>,
-    /// Counts publications, so that a waiter misses none.
-    published: watch::Sender<u64>,
+    /// Counts the tables published so far. Waiters subscribe to it to be notified of each new table.
+    publications: watch::Sender<u64>,
     /// Whether the last call to the control plane succeeded.
     is_current: AtomicBool,
-    /// Whether the control plane itself may lack some accounts.
+    /// Whether the control plane reported that its own table may be missing some accounts.
     is_partial: AtomicBool,
     /// Requests a check of the whole table before it is due.
     refetch: Notify,
@@ -59,14 +60,14 @@ impl Table {
         Self {
             on_publish,
             current: ArcSwap::from_pointee(saved),
-            published: watch::Sender::new(0),
+            publications: watch::Sender::new(0),
             is_current: AtomicBool::new(false),
             is_partial: AtomicBool::new(false),
             refetch: Notify::new(),
         }
     }
 
-    /// The table as it is now.
+    /// Returns the current table.
     pub fn load(&self) -> Arc<RoutingTable> {
         self.current.load_full()
     }
@@ -74,11 +75,11 @@ impl Table {
     /// Replaces the whole table. A control-plane node that lags may send an older one.
     ///
     /// # Errors
-    /// When the new table is older than the current one, which stays.
-    pub fn replace(&self, table: RoutingTable) -> Result<(), Older> {
+    /// Fails if the new table is older than the current one, which then stays in use.
+    pub fn replace(&self, table: RoutingTable) -> Result<(), OlderTableError> {
         let current = self.current.load();
         if table.version < current.version {
-            return Err(Older { have: current.version, offered: table.version });
+            return Err(OlderTableError { current: current.version, offered: table.version });
         }
         if table != **current {
             self.publish(table);
@@ -86,7 +87,7 @@ impl Table {
         Ok(())
     }
 
-    /// Applies changes of the feed.
+    /// Applies changes from the control plane's change feed.
     pub fn apply(&self, changes: Vec<Versioned>) {
         if changes.is_empty() {
             return;
@@ -96,9 +97,9 @@ impl Table {
         self.publish(table);
     }
 
-    /// Records whether the control plane answered. Until it has, a saved table may be outdated.
-    pub fn heard(&self, heard: bool) {
-        self.is_current.store(heard, Ordering::Release);
+    /// Records whether the control plane responded. Until it has, a saved table may be outdated.
+    pub fn set_current(&self, is_current: bool) {
+        self.is_current.store(is_current, Ordering::Release);
     }
 
     pub fn set_partial(&self, is_partial: bool) {
@@ -113,8 +114,8 @@ impl Table {
         self.is_current.load(Ordering::Acquire)
     }
 
-    /// Whether a key or bucket that is missing in the table does not exist.
-    pub fn is_whole(&self) -> bool {
+    /// Whether absence from the table proves that a key or bucket does not exist.
+    pub fn is_authoritative(&self) -> bool {
         self.is_current() && !self.is_partial()
     }
 
@@ -123,34 +124,39 @@ impl Table {
         metrics::gauge!("bulkhead_router_table_entries").set(table.len() as f64);
         (self.on_publish)(&table);
         self.current.store(Arc::new(table));
-        self.published.send_modify(|count| *count += 1);
+        self.publications.send_modify(|count| *count += 1);
     }
 
-    /// Announces each new table from now on.
+    /// Returns a receiver that is notified of each new table.
     pub fn watch(&self) -> watch::Receiver<u64> {
-        self.published.subscribe()
+        self.publications.subscribe()
     }
 
-    /// Calls `look` on the table and on every newer one until it finds something, for at most `patience`.
-    pub async fn wait_for<T>(&self, patience: Duration, mut look: impl FnMut(&RoutingTable) -> Option<T>) -> Option<T> {
-        let mut published = self.watch();
+    /// Calls `lookup` on the table and on every newer one until it returns a value, for at most `timeout`.
+    pub async fn wait_for<T>(
+        &self,
+        timeout: Duration,
+        mut lookup: impl FnMut(&RoutingTable) -> Option<T>,
+    ) -> Option<T> {
+        let mut publications = self.watch();
         let wait = async {
             loop {
-                if let Some(found) = look(&self.load()) {
-                    return Some(found);
+                if let Some(value) = lookup(&self.load()) {
+                    return Some(value);
                 }
-                published.changed().await.ok()?;
+                publications.changed().await.ok()?;
             }
         };
-        tokio::time::timeout(patience, wait).await.ok().flatten()
+
+        tokio::time::timeout(timeout, wait).await.ok().flatten()
     }
 
     /// Requests a comparison with the control plane's table, which is fetched if it differs.
-    pub fn ask_for_refetch(&self) {
+    pub fn request_refetch(&self) {
         self.refetch.notify_one();
     }
 
-    pub(super) async fn refetch_asked(&self) {
+    pub(super) async fn refetch_requested(&self) {
         self.refetch.notified().await;
     }
 }
@@ -166,49 +172,49 @@ mod tests {
     use super::*;
     use bulkhead_model::routing::Change;
 
-    fn bucket(version: u64, name: &str) -> Versioned {
+    fn bucket_change(version: u64, name: &str) -> Versioned {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         Versioned { version, change: Change::Bucket { bucket: name.into(), account } }
     }
 
-    fn table_of(saved: RoutingTable) -> Table {
+    fn new_table(saved: RoutingTable) -> Table {
         Table::new(saved, Box::new(|_| {}))
     }
 
     #[test]
-    fn an_older_table_never_replaces_a_newer_one() {
-        let table = table_of(RoutingTable::default());
-        table.apply(vec![bucket(4, "new")]);
+    fn older_table_never_replaces_newer() {
+        let table = new_table(RoutingTable::default());
+        table.apply(vec![bucket_change(4, "new")]);
         let older = table.replace(RoutingTable { version: 3, ..RoutingTable::default() });
-        assert_eq!(older, Err(Older { have: 4, offered: 3 }));
+        assert_eq!(older, Err(OlderTableError { current: 4, offered: 3 }));
         assert!(table.load().buckets.contains_key("new"));
     }
 
     #[test]
-    fn a_table_of_the_same_version_repairs_what_differs() {
-        let table = table_of(RoutingTable { version: 4, ..RoutingTable::default() });
-        let mut right = RoutingTable::default();
-        right.apply(bucket(4, "lost"));
-        assert_eq!(table.replace(right.clone()), Ok(()));
-        assert_eq!(*table.load(), right);
+    fn same_version_table_repairs_differences() {
+        let table = new_table(RoutingTable { version: 4, ..RoutingTable::default() });
+        let mut correct_table = RoutingTable::default();
+        correct_table.apply(bucket_change(4, "lost"));
+        assert_eq!(table.replace(correct_table.clone()), Ok(()));
+        assert_eq!(*table.load(), correct_table);
     }
 
     #[tokio::test]
-    async fn a_waiter_sees_the_change_it_waits_for() {
-        let table = table_of(RoutingTable::default());
-        let waiting = table.wait_for(Duration::from_secs(10), |table| table.buckets.get("b"));
+    async fn waiter_sees_awaited_change() {
+        let table = new_table(RoutingTable::default());
+        let waiter = table.wait_for(Duration::from_secs(10), |table| table.buckets.get("b"));
         let change = async {
-            table.apply(vec![bucket(1, "a")]);
-            table.apply(vec![bucket(2, "b")]);
+            table.apply(vec![bucket_change(1, "a")]);
+            table.apply(vec![bucket_change(2, "b")]);
         };
-        let (found, ()) = tokio::join!(waiting, change);
-        assert!(found.is_some());
+        let (account, ()) = tokio::join!(waiter, change);
+        assert!(account.is_some());
     }
 
     #[tokio::test]
-    async fn a_waiter_gives_up_in_time() {
-        let table = table_of(RoutingTable::default());
-        let found = table.wait_for(Duration::from_millis(10), |table| table.buckets.get("b")).await;
-        assert_eq!(found, None);
+    async fn waiter_times_out() {
+        let table = new_table(RoutingTable::default());
+        let account = table.wait_for(Duration::from_millis(10), |table| table.buckets.get("b")).await;
+        assert_eq!(account, None);
     }
 }

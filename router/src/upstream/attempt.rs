@@ -1,13 +1,13 @@
-//! One try: the request to one node, until its answer begins.
+//! One attempt: sends a request to one node and waits until the response starts.
 
 use super::{
-    body::{Gate, Source, TryBody},
+    body::{AttemptBody, Gate, StreamedBody},
     cell::Cell,
-    compared::ComparedTry,
+    comparison::ComparedAttempt,
     local::NodeBody,
     node::InFlight,
     pool::Upstreams,
-    retry::{Failure, Remains},
+    retry::{BodyState, Failure},
 };
 use crate::limits;
 use bulkhead_model::{comparison::Kind, headers};
@@ -18,134 +18,145 @@ use http_body::Body as _;
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// What every try of a request has in common.
+/// The parts that all attempts of a request have in common.
 #[derive(Debug)]
-pub struct Template {
+pub struct RequestTemplate {
     pub method: Method,
     pub target: PathAndQuery,
     pub headers: HeaderMap,
     pub payload: Payload,
-    /// The kind under which its tries are counted, while the nodes of its cell are compared.
-    pub compared: Option<Kind>,
+    /// The request category under which the attempts are counted when nodes are compared with each other. Set only
+    /// while `router.compare-nodes` is on for the cell.
+    pub comparison_kind: Option<Kind>,
 }
 
 /// The body of a request.
 #[derive(Debug)]
 pub enum Payload {
-    /// Buffered; empty when there is none.
-    Whole(Bytes),
+    /// The body is in memory. It is empty if the request has no body.
+    Buffered(Bytes),
     /// Streamed from the client.
-    Streamed(Arc<Source>),
+    Streamed(Arc<StreamedBody>),
 }
 
-/// A cell's answer, and what its try holds.
+/// A cell's response, and the resources that its attempt holds.
 #[derive(Debug)]
-pub struct Answer {
+pub struct NodeResponse {
     pub response: Response<NodeBody>,
-    pub held: TryGuard,
+    pub guard: AttemptGuard,
 }
 
-/// What a try holds until its answer has ended.
+/// The resources that an attempt holds until its response has finished.
 #[derive(Debug)]
-pub struct TryGuard {
+pub struct AttemptGuard {
     pub in_flight: InFlight,
-    /// Stops a streamed request when the answer has ended.
+    /// Controls access to a streamed request body. Dropping it stops the upload once the response has finished.
     pub gate: Option<Gate>,
 }
 
-/// A try without a usable answer.
+/// An attempt without a usable response.
 #[derive(Debug)]
-pub struct Failed {
+pub struct FailedAttempt {
     pub failure: Failure,
-    pub remains: Remains,
-    /// The cell's answer, if there was one.
-    pub answer: Option<Box<Answer>>,
+    pub body_state: BodyState,
+    /// The cell's response, if there was one.
+    pub response: Option<Box<NodeResponse>>,
     pub detail: Option<String>,
-    /// A retry was already taken from the budget.
-    pub paid: bool,
+    /// Whether a retry has already been deducted from the retry budget.
+    pub is_retry_charged: bool,
 }
 
 /// The result of one exchange with a node.
 type Exchange = Result<Response<NodeBody>, (Failure, Option<String>)>;
 
-impl Template {
+impl RequestTemplate {
     /// Whether the request only reads.
     pub fn is_read(&self) -> bool {
         matches!(self.method, Method::GET | Method::HEAD)
     }
 
-    /// Sends the request to the node of `in_flight` and waits for its answer to begin. With a buffered body the caller limits
-    /// the wait; with a streamed one the wait lasts while the body makes progress. The node is told that `patience` is left.
+    /// Sends the request to the node of `in_flight` and waits for its response to start. With a buffered body, the
+    /// caller limits the wait. With a streamed body, the wait lasts while the body makes progress. The node receives
+    /// `timeout` as its deadline.
     ///
     /// # Errors
-    /// When no answer began, or the cell says that it did not execute the request, or that it does not know whether it did.
+    /// Fails if no response started, or if the cell reports that it did not execute the request or does not know the
+    /// outcome.
     pub async fn attempt(
         &self,
         upstreams: &Upstreams,
         cell: &Cell,
         in_flight: InFlight,
-        patience: Duration,
-    ) -> Result<Answer, Failed> {
-        let (request, gate) = self.request(upstreams, &in_flight, patience);
-        let sending = upstreams.send(&in_flight, request);
-        let compared = self.compared.map(|kind| ComparedTry::begin(in_flight.node(), kind, &upstreams.env.clock));
-        let mut paid = false;
+        timeout: Duration,
+    ) -> Result<NodeResponse, FailedAttempt> {
+        let (request, gate) = self.build_request(upstreams, &in_flight, timeout);
+        let response_future = upstreams.send(&in_flight, request);
+        let comparison =
+            self.comparison_kind.map(|kind| ComparedAttempt::start(in_flight.node(), kind, &upstreams.env.clock));
+        let mut is_retry_charged = false;
+
         let exchange = match &self.payload {
-            Payload::Whole(_) => {
-                let _owed = (!in_flight.is_parked()).then(|| in_flight.owe(upstreams.uptime()));
-                sending.await.map_err(|error| broken(&error))
+            Payload::Buffered(_) => {
+                let _pending = (!in_flight.is_parked()).then(|| in_flight.expect_response(upstreams.uptime()));
+                response_future.await.map_err(|error| classify_transport_error(&error))
             }
-            Payload::Streamed(source) => {
-                let begun = upstreams.uptime();
-                // A node that answers others is busy, and the request waits there for its turn.
-                let may_leave = || {
-                    paid = !in_flight.answered_since(begun) && cell.budget().spend_beside(upstreams.env.clock.now());
-                    paid
+            Payload::Streamed(streamed_body) => {
+                let started_at = upstreams.uptime();
+                // Abandon the attempt only if the node has responded to nothing since the attempt started, and the
+                // budget allows a retry. A node that responds to other requests is merely busy.
+                let may_abandon = || {
+                    is_retry_charged = !in_flight.has_responded_since(started_at)
+                        && cell.budget().spend_on_hedge(upstreams.env.clock.now());
+                    is_retry_charged
                 };
-                while_moving(source, sending, may_leave).await
+
+                await_with_progress(streamed_body, response_future, may_abandon).await
             }
         };
-        if let Some(compared) = compared {
-            compared.end(match &exchange {
-                Ok(response) => refusal(response).map_or(Ok(response.status()), Err),
+
+        if let Some(comparison) = comparison {
+            comparison.finish(match &exchange {
+                Ok(response) => classify_rejection(response).map_or(Ok(response.status()), Err),
                 Err((failure, _)) => Err(*failure),
             });
         }
-        let mut held = TryGuard { in_flight, gate };
+
+        let mut guard = AttemptGuard { in_flight, gate };
         match exchange {
             Ok(response) => {
-                held.in_flight.answers(response.body().size_hint().lower());
-                upstreams.heard(cell, &held.in_flight);
-                cell.hear(held.in_flight.route.node, response.headers());
-                match refusal(&response) {
-                    None => Ok(Answer { response, held }),
+                guard.in_flight.record_response_size(response.body().size_hint().lower());
+                upstreams.record_response(cell, &guard.in_flight);
+                cell.update_leader(guard.in_flight.route.node, response.headers());
+                match classify_rejection(&response) {
+                    None => Ok(NodeResponse { response, guard }),
                     Some(failure) => {
-                        let (remains, held) = self.what_remains(held);
-                        Err(Failed {
+                        let (body_state, guard) = self.stop_body(guard);
+                        Err(FailedAttempt {
                             failure,
-                            remains,
-                            answer: Some(Box::new(Answer { response, held })),
+                            body_state,
+                            response: Some(Box::new(NodeResponse { response, guard })),
                             detail: None,
-                            paid,
+                            is_retry_charged,
                         })
                     }
                 }
             }
             Err((failure, detail)) => {
-                let (remains, _) = self.what_remains(held);
-                Err(Failed { failure, remains, answer: None, detail, paid })
+                let (body_state, _) = self.stop_body(guard);
+                Err(FailedAttempt { failure, body_state, response: None, detail, is_retry_charged })
             }
         }
     }
 
-    /// The request for one try, and the gate of its body if that is streamed.
-    pub(crate) fn request(
+    /// Builds the request for one attempt. For a streamed body, also returns the [`Gate`] that holds the body back
+    /// until the node asks for it.
+    pub(crate) fn build_request(
         &self,
         upstreams: &Upstreams,
         node: &InFlight,
-        patience: Duration,
-    ) -> (Request<TryBody>, Option<Gate>) {
-        let is_local = upstreams.local(node).is_some();
+        timeout: Duration,
+    ) -> (Request<AttemptBody>, Option<Gate>) {
+        let is_local = upstreams.local_service(node).is_some();
         let uri = if is_local {
             Uri::from(self.node_target())
         } else {
@@ -154,99 +165,113 @@ impl Template {
                 .authority(node.authority.clone())
                 .path_and_query(self.node_target())
                 .build()
-                .expect("scheme, authority and path are all there and valid")
+                .expect("the scheme, authority and path are set and valid")
         };
+
         let (body, gate) = match &self.payload {
-            Payload::Whole(bytes) => (TryBody::Whole((!bytes.is_empty()).then(|| bytes.clone())), None),
-            Payload::Streamed(source) => {
-                let (gate, body) = Gate::new(source);
+            Payload::Buffered(bytes) => (AttemptBody::Buffered((!bytes.is_empty()).then(|| bytes.clone())), None),
+            Payload::Streamed(streamed_body) => {
+                let (gate, body) = Gate::new(streamed_body);
                 (body, Some(gate))
             }
         };
+
         let mut request = Request::new(body);
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = uri;
         *request.version_mut() = Version::HTTP_11;
         *request.headers_mut() = self.headers.clone();
-        // A body may take any time. Only time without progress is limited, from the request's head on.
-        let patience = if gate.is_some() { limits::STREAM_STALL_TIMEOUT } else { patience };
-        let milliseconds = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
+
+        // A streamed body may take any amount of time. Only time without progress is limited, starting with the
+        // request's head.
+        let timeout = if gate.is_some() { limits::STREAM_STALL_TIMEOUT } else { timeout };
+        let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         request.headers_mut().insert(headers::DEADLINE, HeaderValue::from(milliseconds));
+
         if let Some(gate) = &gate {
-            // Sent even if the client did not: until the node asks for the body, the request can be sent to another.
+            // `Expect` is set even if the client did not send it, because until the node asks for the body, the request
+            // can still go to another node.
             request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
-            let open = gate.opener();
+
+            let open_gate = gate.opener();
             if is_local {
-                // The service asks for the body by polling it. Until then the body stays untouched.
-                open();
+                // An in-process node sends no `100 Continue`, so open the gate now. The body still stays untouched
+                // until the node polls it.
+                open_gate();
             }
-            hyper::ext::on_informational(&mut request, move |informed| {
-                if informed.status() == StatusCode::CONTINUE {
-                    open();
+
+            hyper::ext::on_informational(&mut request, move |interim_response| {
+                if interim_response.status() == StatusCode::CONTINUE {
+                    open_gate();
                 }
             });
         }
+
         (request, gate)
     }
 
-    /// The path and query that a node receives.
+    /// Returns the path and query to send to the node. They get a prefix if the client used a host name of the form
+    /// `BUCKET.ACCOUNT.zone`.
     fn node_target(&self) -> PathAndQuery {
         if !self.headers.contains_key(headers::ACCOUNT_HOST) {
             return self.target.clone();
         }
-        // The result can only be too long. A node rejects the prefix alone as an invalid URI.
+        // Parsing can only fail if the result is too long. The prefix alone is then sent, which a node rejects as an
+        // invalid URI.
         let prefixed = PathAndQuery::try_from(format!("{}{}", headers::ACCOUNT_HOST_PREFIX, self.target));
         prefixed.unwrap_or_else(|_| PathAndQuery::from_static(headers::ACCOUNT_HOST_PREFIX))
     }
 
-    /// Stops the try's body and returns what is left for another try.
-    fn what_remains(&self, held: TryGuard) -> (Remains, TryGuard) {
-        let TryGuard { in_flight, gate } = held;
-        let remains = match gate.map(Gate::abandon) {
-            None => Remains::Whole,
-            Some(true) => Remains::BodyUntouched,
-            Some(false) => Remains::Partial,
+    /// Stops the attempt's body and reports whether the body is still available for another attempt.
+    fn stop_body(&self, guard: AttemptGuard) -> (BodyState, AttemptGuard) {
+        let AttemptGuard { in_flight, gate } = guard;
+        let body_state = match gate.map(Gate::abandon) {
+            None => BodyState::Buffered,
+            Some(true) => BodyState::Untouched,
+            Some(false) => BodyState::PartlySent,
         };
-        (remains, TryGuard { in_flight, gate: None })
+        (body_state, AttemptGuard { in_flight, gate: None })
     }
 }
 
-/// Waits while the body makes progress. Where the body is read, the client's time is limited. If the node does not ask for the
-/// body, and `may_leave` agrees, gives the node up: it has seen only the head.
-async fn while_moving(
-    source: &Source,
-    sending: impl Future<Output = Result<Response<NodeBody>, client::PoolError>>,
-    mut may_leave: impl FnMut() -> bool,
+/// Waits for the response while the body makes progress. The code that reads the body enforces the timeout for a slow
+/// client. If the node does not ask for the body and `may_abandon` returns true, the attempt is abandoned, and the node
+/// has received only the request head.
+async fn await_with_progress(
+    streamed_body: &StreamedBody,
+    response_future: impl Future<Output = Result<Response<NodeBody>, client::PoolError>>,
+    mut may_abandon: impl FnMut() -> bool,
 ) -> Exchange {
-    let mut sending = pin!(sending);
-    match timeout(limits::CONTINUE_TIMEOUT, &mut sending).await {
-        Ok(sent) => return sent.map_err(|error| broken(&error)),
-        Err(_) if source.is_untouched() && may_leave() => return Err((Failure::TimedOut, None)),
+    let mut response_future = pin!(response_future);
+    match timeout(limits::CONTINUE_TIMEOUT, &mut response_future).await {
+        Ok(result) => return result.map_err(|error| classify_transport_error(&error)),
+        Err(_) if streamed_body.is_untouched() && may_abandon() => return Err((Failure::TimedOut, None)),
         Err(_) => {}
     }
+
     loop {
-        let before = source.sent();
-        match timeout(limits::STREAM_STALL_TIMEOUT, &mut sending).await {
-            Ok(sent) => return sent.map_err(|error| broken(&error)),
-            Err(_) if source.sent() == before => return Err((Failure::TimedOut, None)),
+        let sent_before = streamed_body.bytes_sent();
+        match timeout(limits::STREAM_STALL_TIMEOUT, &mut response_future).await {
+            Ok(result) => return result.map_err(|error| classify_transport_error(&error)),
+            Err(_) if streamed_body.bytes_sent() == sent_before => return Err((Failure::TimedOut, None)),
             Err(_) => {}
         }
     }
 }
 
-/// Classifies a try that got no response, with details for the log.
-pub(crate) fn broken(error: &client::PoolError) -> (Failure, Option<String>) {
+/// Classifies an attempt that got no response, with details for the log.
+pub(crate) fn classify_transport_error(error: &client::PoolError) -> (Failure, Option<String>) {
     let failure = match error {
         client::PoolError::Unreachable(_) | client::PoolError::Untrusted(_) => Failure::Unreachable,
-        client::PoolError::Lost(error) if error.is_parse() => Failure::Garbled,
-        client::PoolError::Lost(_) => Failure::Lost,
+        client::PoolError::ConnectionLost(error) if error.is_parse() => Failure::Garbled,
+        client::PoolError::ConnectionLost(_) => Failure::ConnectionLost,
     };
     let cause = std::error::Error::source(error).map_or_else(String::new, |cause| format!(": {cause}"));
     (failure, Some(format!("{error}{cause}")))
 }
 
-/// Whether the cell says that it did not execute the request, or that it does not know.
-fn refusal(response: &Response<NodeBody>) -> Option<Failure> {
+/// Returns the failure if the cell reports that it did not execute the request, or that it does not know the outcome.
+fn classify_rejection(response: &Response<NodeBody>) -> Option<Failure> {
     match response.status() {
         StatusCode::MISDIRECTED_REQUEST => Some(Failure::Moved),
         StatusCode::SERVICE_UNAVAILABLE if response.headers().contains_key(headers::NO_QUORUM) => {
@@ -256,7 +281,7 @@ fn refusal(response: &Response<NodeBody>) -> Option<Failure> {
             Some(Failure::NotExecuted)
         }
         status if status.is_server_error() && response.headers().contains_key(headers::OUTCOME_UNKNOWN) => {
-            Some(Failure::Unsettled)
+            Some(Failure::Indeterminate)
         }
         _ => None,
     }

@@ -1,80 +1,96 @@
-//! Load balancing: chooses the node of the next try. Pure. Power of two choices, but small writes go to the leader, and an account's reads to the same
-//! node while it is not busy.
+//! Load balancing: a pure function chooses the node for the next attempt. It uses the power of two choices, except that
+//! small writes go to the leader, and an account's reads go to the same node while that node is not busy.
 
-/// What the choice considers of a node.
+/// The properties of a node that affect the choice.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Candidate {
-    /// Its health allows requests.
-    pub usable: bool,
-    /// Its breaker is not open. It may answer even if it is not usable.
+    /// The node is healthy enough to receive requests.
+    pub is_usable: bool,
+    /// The node's breaker is not open. The node may respond even if it is not usable.
     pub is_alive: bool,
-    /// In the account's shuffle shard: one of the nodes that serve it.
-    pub in_hand: bool,
-    /// Has had a try of this request.
-    pub tried: bool,
+    /// The node is in the account's shuffle shard, the subset of nodes that serves the account.
+    pub is_in_shard: bool,
+    /// This request has already been tried on the node.
+    pub was_tried: bool,
     pub is_leader: bool,
-    /// The account's reads go there, and it is not busy.
+    /// The node is the preferred one for the account's reads, and is not busy.
     pub has_affinity: bool,
-    /// Its breaker is half-open and has room for a trial.
-    pub is_on_trial: bool,
-    /// Recent latency, seconds.
-    pub latency: f64,
+    /// The node's breaker is half-open and admits another trial request.
+    pub admits_trial: bool,
+    /// Recent latency in seconds.
+    pub latency_seconds: f64,
     pub in_flight: usize,
 }
 
-/// Preferences of a request.
+/// A request's preferences for the choice of node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Preference {
-    /// Prefers the node that this process is, which needs no connection.
-    pub local: bool,
-    /// Prefers the leader, which saves a hop.
-    pub leader: bool,
-    /// Prefers the node of the account's other reads. A node confirms with one message that all reads it has at that moment are current, so more of them
-    /// share it.
-    pub affinity: bool,
-    /// Can be sent again and shows how fast a node is, so it may be a trial of a half-open node.
-    pub trial: bool,
-    /// Takes any usable node, so that the latency of all stays known.
-    pub explore: bool,
+    /// Whether to prefer the node in this process, which needs no connection.
+    pub prefers_local: bool,
+    /// Whether to prefer the Raft leader, which saves a hop.
+    pub prefers_leader: bool,
+    /// Whether to prefer the node that serves the account's other reads. One Raft message confirms that all of a node's
+    /// pending reads are up to date, so concentrating reads on one node reduces the number of messages.
+    pub prefers_affinity: bool,
+    /// Whether the request may serve as a trial for a node whose circuit breaker is half-open. It must be safe to retry
+    /// and have a representative latency.
+    pub allows_trial: bool,
+    /// Whether to pick a usable node at random, so that the latency estimates of all nodes stay current.
+    pub explores: bool,
 }
 
 impl Candidate {
-    /// The expected latency with one more request. Unknown nodes look fast, so they get requests and become known.
+    /// The expected latency with one more request. Nodes without latency samples appear fast, so they get requests and
+    /// are sampled.
     fn cost(&self) -> f64 {
-        (self.latency + 1e-6) * (self.in_flight as f64 + 1.0)
+        (self.latency_seconds + 1e-6) * (self.in_flight as f64 + 1.0)
     }
 
-    /// What makes a node preferable, the most important first. Only the nodes with the highest preference are considered.
-    fn preference(&self) -> [bool; 5] {
-        [self.usable && self.in_hand, self.usable, self.usable || self.is_alive, !self.tried, !self.is_on_trial]
+    /// Returns the node's ranking criteria, the most important first. Only the nodes with the highest ranking are
+    /// considered.
+    fn rank(&self) -> [bool; 5] {
+        [
+            self.is_usable && self.is_in_shard,
+            self.is_usable,
+            self.is_usable || self.is_alive,
+            !self.was_tried,
+            !self.admits_trial,
+        ]
     }
 }
 
-/// The index of the node to try, `None` when there is none. `random` supplies numbers below its argument.
+/// Returns the index of the node to try, or `None` if there are no nodes. `random` returns a number below its argument.
 ///
-/// Prefers the account's own nodes, then other nodes, then nodes without good health, and last those with an open breaker. Among
-/// equals it prefers those that have not been tried.
-pub fn choose(candidates: &[Candidate], wish: Preference, random: impl Fn(u64) -> u64) -> Option<usize> {
-    // By cost alone, a node that was slow would never be tried again.
-    let on_trial = || candidates.iter().position(|c| c.is_on_trial && c.usable && !c.tried && c.in_hand);
-    if wish.trial
-        && let Some(index) = on_trial()
+/// Prefers the nodes of the account's shard, then other nodes, then unhealthy nodes, and last those with an open
+/// breaker. Among equals it prefers those that have not been tried.
+pub fn choose(candidates: &[Candidate], preference: Preference, random: impl Fn(u64) -> u64) -> Option<usize> {
+    // Check half-open nodes first. If the choice were based only on cost, a node that was once slow would never be
+    // tried again.
+    let find_half_open =
+        || candidates.iter().position(|c| c.admits_trial && c.is_usable && !c.was_tried && c.is_in_shard);
+    if preference.allows_trial
+        && let Some(index) = find_half_open()
     {
         return Some(index);
     }
-    let best = candidates.iter().map(Candidate::preference).max()?;
-    let pool: Vec<usize> = (0..candidates.len()).filter(|&index| candidates[index].preference() == best).collect();
-    let draw = |size: usize| usize::try_from(random(size as u64)).ok();
-    if wish.explore {
-        return pool.get(draw(pool.len())?).copied();
+
+    let best_rank = candidates.iter().map(Candidate::rank).max()?;
+    let pool: Vec<usize> = (0..candidates.len()).filter(|&index| candidates[index].rank() == best_rank).collect();
+    let random_index = |size: usize| usize::try_from(random(size as u64)).ok();
+    if preference.explores {
+        return pool.get(random_index(pool.len())?).copied();
     }
-    let is_preferred = |node: &Candidate| (wish.leader && node.is_leader) || (wish.affinity && node.has_affinity);
+
+    let is_preferred = |node: &Candidate| {
+        (preference.prefers_leader && node.is_leader) || (preference.prefers_affinity && node.has_affinity)
+    };
     if let Some(preferred) = pool.iter().find(|&&index| is_preferred(&candidates[index])) {
         return Some(*preferred);
     }
-    let first = draw(pool.len())?;
-    // Drawn from the others, so that the two differ if there are two nodes.
-    let second = if pool.len() > 1 { (first + 1 + draw(pool.len() - 1)?) % pool.len() } else { first };
+
+    let first = random_index(pool.len())?;
+    // The second node is drawn from the remaining ones, so that the two differ if the pool has more than one.
+    let second = if pool.len() > 1 { (first + 1 + random_index(pool.len() - 1)?) % pool.len() } else { first };
     let first = *pool.get(first)?;
     let second = *pool.get(second)?;
     Some(if candidates[second].cost() < candidates[first].cost() { second } else { first })
@@ -86,99 +102,106 @@ mod tests {
     use bulkhead_service::env::Rng;
     use proptest::prelude::*;
 
-    const FREE: Candidate = Candidate {
-        usable: true,
+    const IDLE: Candidate = Candidate {
+        is_usable: true,
         is_alive: true,
-        in_hand: true,
-        tried: false,
+        is_in_shard: true,
+        was_tried: false,
         is_leader: false,
         has_affinity: false,
-        is_on_trial: false,
-        latency: 0.001,
+        admits_trial: false,
+        latency_seconds: 0.001,
         in_flight: 0,
     };
 
-    fn chosen(candidates: &[Candidate], leader: bool) -> Vec<usize> {
-        let wish = Preference { leader, ..Preference::default() };
+    fn chosen_indices(candidates: &[Candidate], leader: bool) -> Vec<usize> {
+        let preference = Preference { prefers_leader: leader, ..Preference::default() };
         let rng = Rng::from_seed(1);
-        let mut seen: Vec<usize> =
-            (0..200).filter_map(|_| choose(candidates, wish, |bound| rng.below(bound))).collect();
-        seen.sort_unstable();
-        seen.dedup();
-        seen
+        let mut indices: Vec<usize> =
+            (0..200).filter_map(|_| choose(candidates, preference, |bound| rng.below(bound))).collect();
+        indices.sort_unstable();
+        indices.dedup();
+        indices
     }
 
     #[test]
-    fn preferences_in_order() {
-        let leader = Candidate { is_leader: true, ..FREE };
-        let tried = Candidate { tried: true, ..FREE };
-        let alone = Candidate { usable: false, ..FREE };
-        let busy = Candidate { in_flight: 50, ..FREE };
-        let slow = Candidate { latency: 1.0, ..FREE };
-        let silent = Candidate { usable: false, in_flight: 9, ..FREE };
-        let dead = Candidate { usable: false, is_alive: false, ..FREE };
-        let others = Candidate { in_hand: false, ..FREE };
-        let on_trial = Candidate { is_on_trial: true, ..FREE };
+    fn preferences_apply_in_priority_order() {
+        let leader = Candidate { is_leader: true, ..IDLE };
+        let tried = Candidate { was_tried: true, ..IDLE };
+        let unusable = Candidate { is_usable: false, ..IDLE };
+        let busy = Candidate { in_flight: 50, ..IDLE };
+        let slow = Candidate { latency_seconds: 1.0, ..IDLE };
+        let unresponsive = Candidate { is_usable: false, in_flight: 9, ..IDLE };
+        let dead = Candidate { is_usable: false, is_alive: false, ..IDLE };
+        let outside_shard = Candidate { is_in_shard: false, ..IDLE };
+        let half_open = Candidate { admits_trial: true, ..IDLE };
+
         for (candidates, prefer_leader, expected) in [
             (vec![], false, vec![]),
-            (vec![FREE], false, vec![0]),
-            (vec![FREE, FREE, FREE], false, vec![0, 1, 2]),
-            (vec![FREE, leader, FREE], true, vec![1]),
-            (vec![FREE, Candidate { tried: true, ..leader }, FREE], true, vec![0, 2]),
-            (vec![FREE, Candidate { usable: false, ..leader }, FREE], true, vec![0, 2]),
-            (vec![tried, FREE, alone], false, vec![1]),
-            (vec![tried, alone], false, vec![0]),
-            (vec![alone, alone], false, vec![0, 1]),
-            (vec![FREE, busy], false, vec![0]),
-            (vec![slow, FREE], false, vec![1]),
-            (vec![dead, silent, dead], false, vec![1]),
-            (vec![dead, Candidate { tried: true, ..silent }, silent], false, vec![2]),
-            (vec![dead, Candidate { tried: true, ..silent }], false, vec![1]),
+            (vec![IDLE], false, vec![0]),
+            (vec![IDLE, IDLE, IDLE], false, vec![0, 1, 2]),
+            (vec![IDLE, leader, IDLE], true, vec![1]),
+            (vec![IDLE, Candidate { was_tried: true, ..leader }, IDLE], true, vec![0, 2]),
+            (vec![IDLE, Candidate { is_usable: false, ..leader }, IDLE], true, vec![0, 2]),
+            (vec![tried, IDLE, unusable], false, vec![1]),
+            (vec![tried, unusable], false, vec![0]),
+            (vec![unusable, unusable], false, vec![0, 1]),
+            (vec![IDLE, busy], false, vec![0]),
+            (vec![slow, IDLE], false, vec![1]),
+            (vec![dead, unresponsive, dead], false, vec![1]),
+            (vec![dead, Candidate { was_tried: true, ..unresponsive }, unresponsive], false, vec![2]),
+            (vec![dead, Candidate { was_tried: true, ..unresponsive }], false, vec![1]),
             (vec![dead, dead], false, vec![0, 1]),
-            (vec![on_trial, FREE], false, vec![1]),
-            (vec![on_trial, tried], false, vec![0]),
-            (vec![others, FREE, others], false, vec![1]),
-            (vec![others, tried, others], false, vec![1]),
-            (vec![others, silent, others], false, vec![0, 2]),
+            (vec![half_open, IDLE], false, vec![1]),
+            (vec![half_open, tried], false, vec![0]),
+            (vec![outside_shard, IDLE, outside_shard], false, vec![1]),
+            (vec![outside_shard, tried, outside_shard], false, vec![1]),
+            (vec![outside_shard, unresponsive, outside_shard], false, vec![0, 2]),
         ] {
-            assert_eq!(chosen(&candidates, prefer_leader), expected, "{candidates:?}");
+            assert_eq!(chosen_indices(&candidates, prefer_leader), expected, "{candidates:?}");
         }
     }
 
     #[test]
-    fn reads_go_to_the_node_of_their_account_if_it_can_take_them() {
-        let affine = Candidate { has_affinity: true, in_flight: 9, ..FREE };
-        let read = Preference { affinity: true, ..Preference::default() };
-        let pick = |candidates: &[Candidate], wish| choose(candidates, wish, |_| 0);
-        assert_eq!(pick(&[FREE, FREE, affine], read), Some(2));
-        assert_eq!(pick(&[FREE, FREE, affine], Preference::default()), Some(0));
-        assert_eq!(pick(&[FREE, FREE, Candidate { tried: true, ..affine }], read), Some(0));
-        assert_eq!(pick(&[FREE, FREE, Candidate { usable: false, ..affine }], read), Some(0));
-        assert_eq!(pick(&[FREE, FREE, affine], Preference { explore: true, ..read }), Some(0), "others stay known");
+    fn reads_prefer_affinity_node_when_usable() {
+        let affinity_node = Candidate { has_affinity: true, in_flight: 9, ..IDLE };
+        let read = Preference { prefers_affinity: true, ..Preference::default() };
+        let pick = |candidates: &[Candidate], preference| choose(candidates, preference, |_| 0);
+        assert_eq!(pick(&[IDLE, IDLE, affinity_node], read), Some(2));
+        assert_eq!(pick(&[IDLE, IDLE, affinity_node], Preference::default()), Some(0));
+        assert_eq!(pick(&[IDLE, IDLE, Candidate { was_tried: true, ..affinity_node }], read), Some(0));
+        assert_eq!(pick(&[IDLE, IDLE, Candidate { is_usable: false, ..affinity_node }], read), Some(0));
+
+        assert_eq!(
+            pick(&[IDLE, IDLE, affinity_node], Preference { explores: true, ..read }),
+            Some(0),
+            "exploring ignores affinity, so that other nodes are sampled"
+        );
     }
 
     #[test]
-    fn a_node_on_trial_is_tried_by_requests_that_can_be_sent_again() {
-        let on_trial = Candidate { is_on_trial: true, latency: 9.0, ..FREE };
-        let pick =
-            |trial, candidates: &[Candidate]| choose(candidates, Preference { trial, ..Preference::default() }, |_| 0);
-        assert_eq!(pick(true, &[FREE, FREE, on_trial]), Some(2));
-        assert_eq!(pick(false, &[FREE, FREE, on_trial]), Some(0));
-        assert_eq!(pick(true, &[FREE, FREE, Candidate { tried: true, ..on_trial }]), Some(0));
-        assert_eq!(pick(true, &[FREE, FREE, Candidate { usable: false, ..on_trial }]), Some(0));
+    fn half_open_node_gets_only_replayable_requests() {
+        let half_open = Candidate { admits_trial: true, latency_seconds: 9.0, ..IDLE };
+        let pick = |trial, candidates: &[Candidate]| {
+            choose(candidates, Preference { allows_trial: trial, ..Preference::default() }, |_| 0)
+        };
+        assert_eq!(pick(true, &[IDLE, IDLE, half_open]), Some(2));
+        assert_eq!(pick(false, &[IDLE, IDLE, half_open]), Some(0));
+        assert_eq!(pick(true, &[IDLE, IDLE, Candidate { was_tried: true, ..half_open }]), Some(0));
+        assert_eq!(pick(true, &[IDLE, IDLE, Candidate { is_usable: false, ..half_open }]), Some(0));
     }
 
     #[test]
-    fn the_worst_of_three_is_chosen_by_none_but_those_who_explore() {
-        let worst = Candidate { latency: 9.0, ..FREE };
-        assert_eq!(chosen(&[FREE, worst, FREE], false), [0, 2]);
-        let explore = Preference { explore: true, ..Preference::default() };
-        assert_eq!(choose(&[FREE, worst, FREE], explore, |_| 1), Some(1));
+    fn worst_of_three_is_chosen_only_when_exploring() {
+        let worst = Candidate { latency_seconds: 9.0, ..IDLE };
+        assert_eq!(chosen_indices(&[IDLE, worst, IDLE], false), [0, 2]);
+        let explore = Preference { explores: true, ..Preference::default() };
+        assert_eq!(choose(&[IDLE, worst, IDLE], explore, |_| 1), Some(1));
     }
 
     proptest! {
         #[test]
-        fn there_is_always_a_choice_when_there_is_a_node(
+        fn choose_always_returns_a_node_if_any_exist(
             flags in proptest::collection::vec((any::<bool>(), any::<bool>(), any::<bool>(), 0_usize..9), 1..9),
             leader: bool,
             affinity: bool,
@@ -188,24 +211,24 @@ mod tests {
         ) {
             let candidates: Vec<Candidate> = flags
                 .into_iter()
-                .map(|(usable, tried, is_leader, in_flight)| Candidate {
-                    usable,
-                    is_alive: usable || in_flight % 2 == 0,
-                    in_hand: in_flight % 4 < 2,
-                    tried,
+                .map(|(is_usable, was_tried, is_leader, in_flight)| Candidate {
+                    is_usable,
+                    is_alive: is_usable || in_flight % 2 == 0,
+                    is_in_shard: in_flight % 4 < 2,
+                    was_tried,
                     is_leader,
                     has_affinity: in_flight % 5 == 0,
-                    is_on_trial: in_flight % 3 == 0,
+                    admits_trial: in_flight % 3 == 0,
                     in_flight,
-                    latency: 0.01,
+                    latency_seconds: 0.01,
                 })
                 .collect();
             let rng = Rng::from_seed(seed);
-            let wish = Preference { local: false, leader, affinity, trial, explore };
-            let index = choose(&candidates, wish, |bound| rng.below(bound)).expect("a node");
-            let best = candidates.iter().map(Candidate::preference).max().expect("a node");
-            let on_trial = candidates[index].is_on_trial && candidates[index].usable && !candidates[index].tried;
-            prop_assert!(candidates[index].preference() == best || (trial && on_trial && candidates[index].in_hand));
+            let preference = Preference { prefers_local: false, prefers_leader: leader, prefers_affinity: affinity, allows_trial: trial, explores: explore };
+            let index = choose(&candidates, preference, |bound| rng.below(bound)).expect("a node");
+            let best_rank = candidates.iter().map(Candidate::rank).max().expect("a node");
+            let half_open = candidates[index].admits_trial && candidates[index].is_usable && !candidates[index].was_tried;
+            prop_assert!(candidates[index].rank() == best_rank || (trial && half_open && candidates[index].is_in_shard));
         }
     }
 }

@@ -1,11 +1,12 @@
-//! The body of a request, as its tries send it.
+//! Request bodies as they are sent to a cell, possibly in several attempts.
 //!
-//! A large body stays with the client until a cell asks for it (`100 Continue`, which every cell sends before it reads). So a
-//! try that is refused at the head, or whose node is silent, can be repeated elsewhere. Taking the body and abandoning a try
-//! use one lock: an abandoned try never reads from the client.
+//! A large body is not read from the client until a cell asks for it (`100 Continue`, which every cell sends before it
+//! reads). An attempt that is rejected after its headers, or whose node does not respond, can therefore be retried
+//! elsewhere. Taking the body and abandoning an attempt use the same lock, so an abandoned attempt never reads from the
+//! client.
 //!
-//! A cell gets a request only when its body has begun to arrive: slow clients are the router's to cut off, and take nothing of
-//! a cell. The exception are clients that wait for `100 Continue`, which has to come from the cell.
+//! A cell gets a request only when its body has started to arrive, so slow clients are cut off by the router and use no
+//! resources of a cell. The exception is clients that wait for `100 Continue`, which has to come from the cell.
 
 use crate::limits;
 use bulkhead_service::http::{BodyError, RequestBody};
@@ -23,246 +24,253 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-/// Any error of a body.
-pub type Boxed = Box<dyn std::error::Error + Send + Sync>;
+/// A type-erased body error.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A client's body, of which the first bytes may have arrived.
 #[derive(Debug)]
-pub struct Begun {
-    first: Bytes,
+pub struct PrefetchedBody {
+    prefix: Bytes,
     rest: RequestBody,
 }
 
-impl Begun {
-    /// A body of which nothing has been read.
+impl PrefetchedBody {
+    /// Wraps a body without reading any of it.
     pub fn untouched(rest: RequestBody) -> Self {
-        Self { first: Bytes::new(), rest }
+        Self { prefix: Bytes::new(), rest }
     }
 
     /// Waits for the first bytes of `rest`.
     ///
     /// # Errors
-    /// When the client sends none, or too slowly.
-    pub async fn of(mut rest: RequestBody) -> Result<Self, BodyError> {
-        let mut first = BytesMut::new();
-        while first.len() < limits::FIRST_BYTES
+    /// Fails if the client sends no bytes, or sends them too slowly.
+    pub async fn prefetch(mut rest: RequestBody) -> Result<Self, BodyError> {
+        let mut prefix = BytesMut::new();
+        while prefix.len() < limits::PREFETCH_BYTES
             && let Some(frame) = rest.frame().await.transpose()?
         {
             match frame.into_data() {
-                // The usual case: all at once, so nothing is copied.
-                Ok(data) if first.is_empty() && data.len() >= limits::FIRST_BYTES => {
-                    return Ok(Self { first: data, rest });
+                // In the usual case the first frame is large enough, so nothing is copied.
+                Ok(data) if prefix.is_empty() && data.len() >= limits::PREFETCH_BYTES => {
+                    return Ok(Self { prefix: data, rest });
                 }
-                Ok(data) => first.extend_from_slice(&data),
+                Ok(data) => prefix.extend_from_slice(&data),
                 Err(_trailers) => break,
             }
         }
-        Ok(Self { first: first.freeze(), rest })
+
+        Ok(Self { prefix: prefix.freeze(), rest })
     }
 
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if self.first.is_empty() {
+        if self.prefix.is_empty() {
             Pin::new(&mut self.rest).poll_frame(cx)
         } else {
-            Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.first)))))
+            Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.prefix)))))
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.first.is_empty() && self.rest.is_end_stream()
+        self.prefix.is_empty() && self.rest.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let first = self.first.len() as u64;
+        let prefix_len = self.prefix.len() as u64;
         let rest = self.rest.size_hint();
-        let mut all = SizeHint::new();
-        all.set_lower(rest.lower() + first);
+        let mut hint = SizeHint::new();
+        hint.set_lower(rest.lower() + prefix_len);
         if let Some(upper) = rest.upper() {
-            all.set_upper(upper + first);
+            hint.set_upper(upper + prefix_len);
         }
-        all
+        hint
     }
 }
 
-/// A client's body that is streamed, shared by the tries of one request.
+/// A client's body that is streamed, shared by the attempts of one request.
 #[derive(Debug)]
-pub struct Source {
-    body: Mutex<Option<Begun>>,
+pub struct StreamedBody {
+    body: Mutex<Option<PrefetchedBody>>,
     size: SizeHint,
-    sent: AtomicU64,
-    failed: Mutex<Option<BodyError>>,
+    bytes_sent: AtomicU64,
+    error: Mutex<Option<BodyError>>,
 }
 
-impl Source {
-    /// A body of which nothing has been sent to a cell.
-    pub fn new(body: Begun) -> Arc<Self> {
+impl StreamedBody {
+    /// Wraps a body that has not yet been sent to a cell.
+    pub fn new(body: PrefetchedBody) -> Arc<Self> {
         let size = body.size_hint();
-        Arc::new(Self { body: Mutex::new(Some(body)), size, sent: AtomicU64::new(0), failed: Mutex::new(None) })
+        Arc::new(Self { body: Mutex::new(Some(body)), size, bytes_sent: AtomicU64::new(0), error: Mutex::new(None) })
     }
 
     /// Bytes sent to cells so far.
-    pub fn sent(&self) -> u64 {
-        self.sent.load(Ordering::Relaxed)
+    pub fn bytes_sent(&self) -> u64 {
+        self.bytes_sent.load(Ordering::Relaxed)
     }
 
-    /// Whether no try has begun to read it.
+    /// Whether no attempt has started to read the body.
     pub fn is_untouched(&self) -> bool {
         self.body.lock().is_some()
     }
 
     /// Whether the client's body ended early.
     pub fn has_failed(&self) -> bool {
-        self.failed.lock().is_some()
+        self.error.lock().is_some()
     }
 
-    /// Why the client's body ended early, if it did. Returned once.
+    /// Takes the error with which the client's body ended early, if any.
     pub fn take_failure(&self) -> Option<BodyError> {
-        self.failed.lock().take()
+        self.error.lock().take()
     }
 }
 
-/// The state of one try's body.
+/// The state of one attempt's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// Waiting for the cell to ask for the body.
     Closed,
-    /// The try may read the body.
+    /// The attempt may read the body.
     Open,
-    /// The try must not read the body any more.
+    /// The attempt must not read the body any more.
     Abandoned,
 }
 
-/// Controls the body of a streamed try. Dropping it abandons the try.
+/// Controls whether an attempt may read the streamed body. Dropping the gate abandons the attempt.
 #[derive(Debug)]
 pub struct Gate {
-    source: Arc<Source>,
-    shared: Arc<Shared>,
+    streamed_body: Arc<StreamedBody>,
+    gate_state: Arc<GateState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct GateState {
     stage: Mutex<Stage>,
-    reader: AtomicWaker,
+    reader_waker: AtomicWaker,
 }
 
-impl Shared {
-    fn wake(&self, stage: Stage) {
+impl GateState {
+    fn set_stage(&self, stage: Stage) {
         let mut current = self.stage.lock();
         if *current != Stage::Abandoned {
             *current = stage;
         }
         drop(current);
-        self.reader.wake();
+        self.reader_waker.wake();
     }
 }
 
 impl Gate {
-    /// Starts a new try of `source`, and returns its body.
-    pub fn new(source: &Arc<Source>) -> (Self, TryBody) {
-        let shared = Arc::new(Shared { stage: Mutex::new(Stage::Closed), reader: AtomicWaker::new() });
-        let gate = Self { source: Arc::clone(source), shared: Arc::clone(&shared) };
-        (gate, TryBody::Streamed(Streamed { source: Arc::clone(source), shared, taken: None }))
+    /// Creates a closed gate for a new attempt, and the body that the attempt sends.
+    pub fn new(streamed_body: &Arc<StreamedBody>) -> (Self, AttemptBody) {
+        let gate_state = Arc::new(GateState { stage: Mutex::new(Stage::Closed), reader_waker: AtomicWaker::new() });
+        let gate = Self { streamed_body: Arc::clone(streamed_body), gate_state: Arc::clone(&gate_state) };
+        (gate, AttemptBody::Streamed(GatedBody { streamed_body: Arc::clone(streamed_body), gate_state, body: None }))
     }
 
-    /// Called by the HTTP client when the cell has answered `100 Continue`.
+    /// Returns the callback that the HTTP client calls when the cell has sent `100 Continue`.
     pub fn opener(&self) -> impl Fn() + Send + Sync + 'static {
-        let shared = Arc::clone(&self.shared);
-        move || shared.wake(Stage::Open)
+        let gate_state = Arc::clone(&self.gate_state);
+        move || gate_state.set_stage(Stage::Open)
     }
 
-    /// Abandons the try. Returns whether the body is untouched, so that another try can send it.
+    /// Abandons the attempt. Returns whether the body is untouched, so that another attempt can send it.
     pub fn abandon(self) -> bool {
-        self.shared.wake(Stage::Abandoned);
-        self.source.is_untouched()
+        self.gate_state.set_stage(Stage::Abandoned);
+        self.streamed_body.is_untouched()
     }
 }
 
 impl Drop for Gate {
     fn drop(&mut self) {
-        self.shared.wake(Stage::Abandoned);
+        self.gate_state.set_stage(Stage::Abandoned);
     }
 }
 
-/// The body of one try.
+/// The body of one attempt.
 #[derive(Debug)]
-pub enum TryBody {
-    Whole(Option<Bytes>),
-    Streamed(Streamed),
+pub enum AttemptBody {
+    Buffered(Option<Bytes>),
+    Streamed(GatedBody),
 }
 
 /// Reads from the client once the gate is open.
 #[derive(Debug)]
-pub struct Streamed {
-    source: Arc<Source>,
-    shared: Arc<Shared>,
-    taken: Option<Begun>,
+pub struct GatedBody {
+    streamed_body: Arc<StreamedBody>,
+    gate_state: Arc<GateState>,
+    body: Option<PrefetchedBody>,
 }
 
-/// The answer to the client has ended, so nobody needs the rest of the request.
+/// The error that an attempt's body returns once the attempt is abandoned, for example because the response has already
+/// finished.
 #[derive(Debug, thiserror::Error)]
 #[error("the attempt was cancelled")]
-struct Abandoned;
+struct AbandonedError;
 
-impl Streamed {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Boxed>>> {
-        self.shared.reader.register(cx.waker());
-        if self.taken.is_none() {
+impl GatedBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        self.gate_state.reader_waker.register(cx.waker());
+        if self.body.is_none() {
             ready!(self.poll_take())?;
-        } else if *self.shared.stage.lock() == Stage::Abandoned {
-            return Poll::Ready(Some(Err(Abandoned.into())));
+        } else if *self.gate_state.stage.lock() == Stage::Abandoned {
+            return Poll::Ready(Some(Err(AbandonedError.into())));
         }
-        let Some(body) = &mut self.taken else { return Poll::Ready(None) };
+
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
         match ready!(body.poll_frame(cx)) {
             Some(Ok(frame)) => {
-                // Trailers of the transfer coding are hop-by-hop, so they end here.
+                // Trailers of the transfer coding are hop-by-hop, so they are not forwarded.
                 let Ok(data) = frame.into_data() else { return Poll::Ready(None) };
-                self.source.sent.fetch_add(data.len() as u64, Ordering::Relaxed);
+                self.streamed_body.bytes_sent.fetch_add(data.len() as u64, Ordering::Relaxed);
                 Poll::Ready(Some(Ok(Frame::data(data))))
             }
             Some(Err(error)) => {
                 let text = error.to_string();
-                *self.source.failed.lock() = Some(error);
+                *self.streamed_body.error.lock() = Some(error);
                 Poll::Ready(Some(Err(text.into())))
             }
             None => Poll::Ready(None),
         }
     }
 
-    fn poll_take(&mut self) -> Poll<Result<(), Boxed>> {
-        // Keep this lock while taking the body: `Gate::abandon` changes the stage under it before it looks for the body.
-        let stage = self.shared.stage.lock();
+    fn poll_take(&mut self) -> Poll<Result<(), BoxError>> {
+        // Hold the stage lock while taking the body. `Gate::abandon` sets the stage under this lock and then checks
+        // whether the body was taken, so the two cannot race.
+        let stage = self.gate_state.stage.lock();
         match *stage {
             Stage::Closed => return Poll::Pending,
             Stage::Open => {}
-            Stage::Abandoned => return Poll::Ready(Err(Abandoned.into())),
+            Stage::Abandoned => return Poll::Ready(Err(AbandonedError.into())),
         }
-        self.taken = self.source.body.lock().take();
-        Poll::Ready(if self.taken.is_some() { Ok(()) } else { Err(Abandoned.into()) })
+
+        self.body = self.streamed_body.body.lock().take();
+        Poll::Ready(if self.body.is_some() { Ok(()) } else { Err(AbandonedError.into()) })
     }
 }
 
-impl Body for TryBody {
+impl Body for AttemptBody {
     type Data = Bytes;
-    type Error = Boxed;
+    type Error = BoxError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Boxed>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
-            Self::Whole(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
-            Self::Streamed(streamed) => streamed.poll_frame(cx),
+            Self::Buffered(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
+            Self::Streamed(gated_body) => gated_body.poll_frame(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Whole(bytes) => bytes.is_none(),
-            Self::Streamed(streamed) => streamed.taken.as_ref().is_some_and(Begun::is_end_stream),
+            Self::Buffered(bytes) => bytes.is_none(),
+            Self::Streamed(gated_body) => gated_body.body.as_ref().is_some_and(PrefetchedBody::is_end_stream),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
-            Self::Streamed(streamed) => streamed.taken.as_ref().map_or(streamed.source.size, Begun::size_hint),
+            Self::Buffered(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
+            Self::Streamed(gated_body) => {
+                gated_body.body.as_ref().map_or(gated_body.streamed_body.size, PrefetchedBody::size_hint)
+            }
         }
     }
 }

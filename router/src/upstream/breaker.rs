@@ -1,63 +1,61 @@
-//! A circuit breaker: decides whether a node or a cell gets requests, and how it gets them back. Pure: the caller passes the
-//! time.
+//! A circuit breaker, which decides whether a node or a cell gets requests and how traffic returns to it. It is a pure
+//! state machine: the caller passes the time.
 //!
-//! ```text
-//!            enough failures in a row, or              the pause is over and a probe is answered,
-//!            unreachable, silent or slow               or an earlier request is
-//!   Closed ───────────────────────────────────► Open ─────────────────────────────────► HalfOpen
-//!     ▲                                        ▲ │ ▲                                      │ │
-//!     │                    a probe fails:      └─┘ └── a trial fails: longer pause ───────┘ │
-//!     │                    longer pause                                                     │
-//!     └──────────────────── enough trials were answered ────────────────────────────────────┘
-//! ```
-//! Open lets nothing through. HalfOpen lets a limited number of trials through at a time (the window), which grows with every
-//! answer and with time, so that a node or cell that recovers is not flooded. Open can only become Closed through HalfOpen. An
-//! answered probe doubles the window, since trials may be long or absent. It does not if the breaker opened for slowness, of
-//! which a probe says nothing.
+//! Closed becomes Open after enough consecutive failures, or when the target is unreachable, unresponsive or slow. Open
+//! lets nothing through, and each failed probe lengthens its pause. Open becomes HalfOpen when a probe succeeds after
+//! the pause, or when an earlier request gets a response.
+//!
+//! HalfOpen lets a limited number of concurrent trial requests through (the window). The window grows with every
+//! response and with time, so that a recovering node or cell is not flooded. A failed trial returns to Open with a
+//! longer pause. After enough successful trials, the breaker becomes Closed. Open can become Closed only through
+//! HalfOpen.
+//!
+//! A successful probe doubles the window, so that the breaker also closes if trial requests are long-running or there
+//! are none. This does not apply if the breaker opened because of slowness, which a probe cannot measure.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Why a breaker opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
-    /// No connection.
+pub enum TripReason {
+    /// No connection could be established.
     Unreachable,
-    /// It owes answers, and did not answer a probe either.
-    Silent,
-    /// Tries end without an answer, or with an invalid one.
+    /// The node has pending requests without responses, and did not respond to a probe either.
+    Unresponsive,
+    /// Attempts end without a response, or with an invalid one.
     Failing,
-    /// Answers, but far more slowly than its peers.
+    /// The node responds, but far more slowly than its peers.
     Slow,
 }
 
-impl Why {
+impl TripReason {
     /// The name in logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Unreachable => "unreachable",
-            Self::Silent => "silent",
+            Self::Unresponsive => "silent",
             Self::Failing => "failing",
             Self::Slow => "slow",
         }
     }
 }
 
-/// When a breaker opens and how it closes.
+/// The thresholds at which a breaker opens and closes.
 #[derive(Debug, Clone, Copy)]
-pub struct Rules {
-    /// Failures in a row that open it.
-    pub failures: u32,
-    /// The least time from the first of them to the last.
-    pub failing_for: Duration,
-    /// How long it stays open. Doubled with each failed probe or trial, up to the second value.
-    pub pause_first: Duration,
+pub struct BreakerConfig {
+    /// The number of consecutive failures that opens the breaker.
+    pub failure_threshold: u32,
+    /// The minimum time from the first of these failures to the last.
+    pub min_failure_duration: Duration,
+    /// How long the breaker stays open at first. The pause doubles with each failed probe or trial, up to `pause_max`.
+    pub pause_initial: Duration,
     pub pause_max: Duration,
-    /// Trials at a time: at first, and at the most.
-    pub trials_first: u32,
-    pub trials_last: u32,
-    /// The least time until the window is at its widest.
-    pub ramp: Duration,
+    /// The initial number of concurrent trials. It grows up to `trials_max`.
+    pub trials_initial: u32,
+    pub trials_max: u32,
+    /// The minimum time until the window reaches its maximum.
+    pub ramp_duration: Duration,
 }
 
 /// The state of a breaker.
@@ -65,111 +63,122 @@ pub struct Rules {
 pub enum Circuit {
     Closed {
         failures: u32,
-        /// When the first of the failures was, if there are any.
+        /// The time of the first failure, if there are any.
         since: Option<Instant>,
     },
     Open {
-        why: Why,
+        reason: TripReason,
         since: Instant,
         until: Instant,
         pause: Duration,
     },
     HalfOpen {
-        why: Why,
-        /// Also identifies this half-open period, to which its trials belong.
+        reason: TripReason,
+        /// The start of this half-open period. It also identifies the period, so that trials from an earlier period are
+        /// not counted in this one.
         since: Instant,
         pause: Duration,
         /// Trials allowed at a time.
         window: u32,
-        under_way: u32,
+        in_flight: u32,
     },
 }
 
-/// What happens to a breaker.
+/// An input to the breaker's state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    Answered,
+    Responded,
     Failed,
-    Tripped(Why),
+    Tripped(TripReason),
     Probed {
-        answered: bool,
+        responded: bool,
     },
     /// A trial begins.
-    Begun,
-    /// A trial that began in the half-open period since `begun_in` has ended, with any result.
-    Ended {
-        begun_in: Instant,
+    TrialStarted,
+    /// A trial has finished, with any result. It started in the half-open period identified by `half_open_since`.
+    TrialFinished {
+        half_open_since: Instant,
     },
 }
 
 impl Default for Circuit {
     fn default() -> Self {
-        Self::CALM
+        Self::HEALTHY
     }
 }
 
 impl Circuit {
     /// Closed without failures.
-    pub const CALM: Self = Self::Closed { failures: 0, since: None };
+    pub const HEALTHY: Self = Self::Closed { failures: 0, since: None };
 
     /// The state after `event`.
-    pub fn after(self, event: Event, rules: &Rules, now: Instant) -> Self {
+    pub fn apply(self, event: Event, config: &BreakerConfig, now: Instant) -> Self {
         match (self, event) {
-            (Self::Closed { .. }, Event::Answered) => Self::CALM,
+            (Self::Closed { .. }, Event::Responded) => Self::HEALTHY,
             (Self::Closed { failures, since }, Event::Failed) => {
                 let failures = failures.saturating_add(1);
-                let first = since.unwrap_or(now);
-                let long_enough = now.saturating_duration_since(first) >= rules.failing_for;
-                if failures >= rules.failures && long_enough {
-                    Self::open(Why::Failing, now, now, rules.pause_first)
+                let first_failure_at = since.unwrap_or(now);
+                let has_failed_long_enough =
+                    now.saturating_duration_since(first_failure_at) >= config.min_failure_duration;
+                if failures >= config.failure_threshold && has_failed_long_enough {
+                    Self::open(TripReason::Failing, now, now, config.pause_initial)
                 } else {
-                    Self::Closed { failures, since: Some(first) }
+                    Self::Closed { failures, since: Some(first_failure_at) }
                 }
             }
-            (Self::Closed { .. }, Event::Tripped(why)) => Self::open(why, now, now, rules.pause_first),
-            // The node was only suspected.
-            (Self::Closed { .. }, Event::Probed { answered: true } | Event::Begun | Event::Ended { .. }) => self,
-            (Self::Closed { .. }, Event::Probed { answered: false }) => {
-                Self::open(Why::Silent, now, now, rules.pause_first)
+            (Self::Closed { .. }, Event::Tripped(reason)) => Self::open(reason, now, now, config.pause_initial),
+            // A successful probe of a suspected node changes nothing. Nor do trial events, because a closed breaker
+            // tracks no trials.
+            (
+                Self::Closed { .. },
+                Event::Probed { responded: true } | Event::TrialStarted | Event::TrialFinished { .. },
+            ) => self,
+            (Self::Closed { .. }, Event::Probed { responded: false }) => {
+                Self::open(TripReason::Unresponsive, now, now, config.pause_initial)
             }
-            // A slow node was expected to answer.
-            (Self::Open { why: Why::Slow, .. }, Event::Answered) => self,
-            (Self::Open { why, pause, .. }, Event::Answered | Event::Probed { answered: true }) => {
-                Self::HalfOpen { why, since: now, pause, window: rules.trials_first, under_way: 0 }
+            // A response from a slow node is expected, and does not show that it has recovered.
+            (Self::Open { reason: TripReason::Slow, .. }, Event::Responded) => self,
+            (Self::Open { reason, pause, .. }, Event::Responded | Event::Probed { responded: true }) => {
+                Self::HalfOpen { reason, since: now, pause, window: config.trials_initial, in_flight: 0 }
             }
-            (Self::Open { why, since, pause, .. }, Event::Probed { answered: false }) => {
-                Self::open(why, since, now, longer(pause, rules))
+            (Self::Open { reason, since, pause, .. }, Event::Probed { responded: false }) => {
+                Self::open(reason, since, now, double_pause(pause, config))
             }
-            // Requests sent before it opened say nothing new.
-            (Self::Open { .. }, Event::Failed | Event::Tripped(_) | Event::Begun | Event::Ended { .. }) => self,
-            (Self::HalfOpen { window, .. }, Event::Answered) => self.widened(window.saturating_add(1), rules, now),
-            (Self::HalfOpen { why, pause, .. }, Event::Failed | Event::Probed { answered: false }) => {
-                Self::open(why, now, now, longer(pause, rules))
+            // Requests that were sent before the breaker opened carry no new information.
+            (
+                Self::Open { .. },
+                Event::Failed | Event::Tripped(_) | Event::TrialStarted | Event::TrialFinished { .. },
+            ) => self,
+            (Self::HalfOpen { window, .. }, Event::Responded) => self.widen(window.saturating_add(1), config, now),
+            (Self::HalfOpen { reason, pause, .. }, Event::Failed | Event::Probed { responded: false }) => {
+                Self::open(reason, now, now, double_pause(pause, config))
             }
-            (Self::HalfOpen { pause, .. }, Event::Tripped(why)) => Self::open(why, now, now, longer(pause, rules)),
-            (Self::HalfOpen { why: Why::Slow, .. }, Event::Probed { answered: true }) => self,
-            (Self::HalfOpen { window, .. }, Event::Probed { answered: true }) => {
-                self.widened(window.saturating_mul(2), rules, now)
+            (Self::HalfOpen { pause, .. }, Event::Tripped(reason)) => {
+                Self::open(reason, now, now, double_pause(pause, config))
             }
-            (Self::HalfOpen { why, since, pause, window, under_way }, Event::Begun) => {
-                Self::HalfOpen { why, since, pause, window, under_way: under_way.saturating_add(1) }
+            (Self::HalfOpen { reason: TripReason::Slow, .. }, Event::Probed { responded: true }) => self,
+            (Self::HalfOpen { window, .. }, Event::Probed { responded: true }) => {
+                self.widen(window.saturating_mul(2), config, now)
             }
-            (Self::HalfOpen { why, since, pause, window, under_way }, Event::Ended { begun_in }) => {
-                let under_way = if begun_in == since { under_way.saturating_sub(1) } else { under_way };
-                Self::HalfOpen { why, since, pause, window, under_way }
+            (Self::HalfOpen { reason, since, pause, window, in_flight }, Event::TrialStarted) => {
+                Self::HalfOpen { reason, since, pause, window, in_flight: in_flight.saturating_add(1) }
+            }
+            (Self::HalfOpen { reason, since, pause, window, in_flight }, Event::TrialFinished { half_open_since }) => {
+                let in_flight = if half_open_since == since { in_flight.saturating_sub(1) } else { in_flight };
+                Self::HalfOpen { reason, since, pause, window, in_flight }
             }
         }
     }
 
-    /// Widens the window; closes the breaker if the window is at its widest and the ramp has passed.
-    fn widened(self, to: u32, rules: &Rules, now: Instant) -> Self {
+    /// Widens the window. Closes the breaker if the window has reached its maximum and the ramp duration has passed.
+    fn widen(self, new_window: u32, config: &BreakerConfig, now: Instant) -> Self {
         match self {
-            Self::HalfOpen { why, since, pause, under_way, .. } => {
-                let ramped = now.saturating_duration_since(since) >= rules.ramp;
-                if to >= rules.trials_last && ramped {
-                    Self::CALM
+            Self::HalfOpen { reason, since, pause, in_flight, .. } => {
+                let is_ramp_over = now.saturating_duration_since(since) >= config.ramp_duration;
+                if new_window >= config.trials_max && is_ramp_over {
+                    Self::HEALTHY
                 } else {
-                    Self::HalfOpen { why, since, pause, window: to.min(rules.trials_last), under_way }
+                    Self::HalfOpen { reason, since, pause, window: new_window.min(config.trials_max), in_flight }
                 }
             }
             Self::Closed { .. } | Self::Open { .. } => self,
@@ -177,11 +186,11 @@ impl Circuit {
     }
 
     /// Whether a request may go through.
-    pub fn admits(self, rules: &Rules, now: Instant) -> bool {
+    pub fn admits(self, config: &BreakerConfig, now: Instant) -> bool {
         match self {
             Self::Closed { .. } => true,
             Self::Open { .. } => false,
-            Self::HalfOpen { since, window, under_way, .. } => under_way < window.min(ramp(rules, since, now)),
+            Self::HalfOpen { since, window, in_flight, .. } => in_flight < window.min(ramp_window(config, since, now)),
         }
     }
 
@@ -194,8 +203,8 @@ impl Circuit {
         }
     }
 
-    fn open(why: Why, since: Instant, now: Instant, pause: Duration) -> Self {
-        Self::Open { why, since, until: now + pause, pause }
+    fn open(reason: TripReason, since: Instant, now: Instant, pause: Duration) -> Self {
+        Self::Open { reason, since, until: now + pause, pause }
     }
 
     /// The name in logs and metrics.
@@ -209,7 +218,7 @@ impl Circuit {
 }
 
 /// Whether a transition is allowed.
-pub fn is_legal(from: &Circuit, to: &Circuit) -> bool {
+pub fn is_legal_transition(from: &Circuit, to: &Circuit) -> bool {
     match (from, to) {
         (Circuit::Closed { .. }, Circuit::Closed { .. } | Circuit::Open { .. }) => true,
         (Circuit::Closed { .. }, Circuit::HalfOpen { .. }) => false,
@@ -219,190 +228,212 @@ pub fn is_legal(from: &Circuit, to: &Circuit) -> bool {
     }
 }
 
-fn longer(pause: Duration, rules: &Rules) -> Duration {
-    (pause * 2).min(rules.pause_max)
+fn double_pause(pause: Duration, config: &BreakerConfig) -> Duration {
+    (pause * 2).min(config.pause_max)
 }
 
-/// The widest window allowed by the time since `since`.
-fn ramp(rules: &Rules, since: Instant, now: Instant) -> u32 {
-    let span = rules.ramp.as_secs_f64();
-    let passed = now.saturating_duration_since(since).as_secs_f64();
-    let share = if span > 0.0 { (passed / span).min(1.0) } else { 1.0 };
-    rules.trials_first + (f64::from(rules.trials_last - rules.trials_first) * share) as u32
+/// The widest window that is allowed at `now` in a half-open period that started at `since`.
+fn ramp_window(config: &BreakerConfig, since: Instant, now: Instant) -> u32 {
+    let ramp_seconds = config.ramp_duration.as_secs_f64();
+    let elapsed_seconds = now.saturating_duration_since(since).as_secs_f64();
+    let fraction = if ramp_seconds > 0.0 { (elapsed_seconds / ramp_seconds).min(1.0) } else { 1.0 };
+    config.trials_initial + (f64::from(config.trials_max - config.trials_initial) * fraction) as u32
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::{CELL_BREAKER, JUDGE_EVERY, NODE_BREAKER};
+    use crate::limits::{CELL_BREAKER, NODE_BREAKER, NODE_CHECK_INTERVAL};
     use bulkhead_service::env::Clock;
     use proptest::prelude::*;
 
-    fn start() -> Instant {
+    fn start_time() -> Instant {
         Clock::system().now()
     }
 
-    fn tripped(rules: &Rules, now: Instant) -> Circuit {
-        Circuit::CALM.after(Event::Tripped(Why::Unreachable), rules, now)
+    fn tripped(config: &BreakerConfig, now: Instant) -> Circuit {
+        Circuit::HEALTHY.apply(Event::Tripped(TripReason::Unreachable), config, now)
     }
 
     #[test]
-    fn one_answer_between_failures_keeps_it_closed() {
-        let rules = &NODE_BREAKER;
-        let now = start();
+    fn response_between_failures_keeps_breaker_closed() {
+        let config = &NODE_BREAKER;
+        let now = start_time();
         let fail = |circuit: Circuit, times| {
-            (0..times).fold(circuit, |circuit, _| circuit.after(Event::Failed, rules, now + rules.failing_for))
+            (0..times)
+                .fold(circuit, |circuit, _| circuit.apply(Event::Failed, config, now + config.min_failure_duration))
         };
-        let nearly = fail(Circuit::CALM.after(Event::Failed, rules, now), rules.failures - 2);
-        assert!(fail(nearly.after(Event::Answered, rules, now), rules.failures - 1).admits(rules, now));
-        assert_eq!(fail(nearly, 1).name(), "open");
+
+        let almost_open = fail(Circuit::HEALTHY.apply(Event::Failed, config, now), config.failure_threshold - 2);
+        assert!(
+            fail(almost_open.apply(Event::Responded, config, now), config.failure_threshold - 1).admits(config, now)
+        );
+        assert_eq!(fail(almost_open, 1).name(), "open");
     }
 
     #[test]
-    fn a_burst_of_failures_is_no_proof_that_a_cell_is_gone() {
-        let rules = &CELL_BREAKER;
-        let now = start();
-        let burst = (0..1000).fold(Circuit::CALM, |circuit, _| circuit.after(Event::Failed, rules, now));
-        assert!(burst.admits(rules, now));
-        assert!(!burst.after(Event::Failed, rules, now + rules.failing_for).admits(rules, now));
+    fn burst_of_failures_does_not_open_cell_breaker() {
+        let config = &CELL_BREAKER;
+        let now = start_time();
+        let burst = (0..1000).fold(Circuit::HEALTHY, |circuit, _| circuit.apply(Event::Failed, config, now));
+        assert!(burst.admits(config, now));
+        assert!(!burst.apply(Event::Failed, config, now + config.min_failure_duration).admits(config, now));
     }
 
     #[test]
-    fn what_stays_away_is_probed_ever_less_often_up_to_a_bound() {
-        let rules = &NODE_BREAKER;
-        let now = start();
-        let open = tripped(rules, now);
-        assert!(!open.probe_is_due(now) && open.probe_is_due(now + rules.pause_first));
-        let again = open.after(Event::Probed { answered: false }, rules, now);
-        assert!(!again.probe_is_due(now + rules.pause_first) && again.probe_is_due(now + rules.pause_first * 2));
-        let long = (0..40).fold(open, |open, _| open.after(Event::Probed { answered: false }, rules, now));
-        assert!(long.probe_is_due(now + rules.pause_max));
+    fn probe_pause_doubles_up_to_maximum() {
+        let config = &NODE_BREAKER;
+        let now = start_time();
+        let open = tripped(config, now);
+        assert!(!open.probe_is_due(now) && open.probe_is_due(now + config.pause_initial));
+
+        let failed_once = open.apply(Event::Probed { responded: false }, config, now);
+        assert!(
+            !failed_once.probe_is_due(now + config.pause_initial)
+                && failed_once.probe_is_due(now + config.pause_initial * 2)
+        );
+
+        let failed_often = (0..40).fold(open, |open, _| open.apply(Event::Probed { responded: false }, config, now));
+        assert!(failed_often.probe_is_due(now + config.pause_max));
     }
 
     #[test]
-    fn what_comes_back_is_tried_by_a_few_and_then_by_more() {
-        let rules = &CELL_BREAKER;
-        let begin = start();
-        let mut circuit = tripped(rules, begin).after(Event::Probed { answered: true }, rules, begin);
-        let room = |mut circuit: Circuit, now| {
-            let mut room = 0;
-            while circuit.admits(rules, now) && room < 10_000 {
-                circuit = circuit.after(Event::Begun, rules, now);
-                room += 1;
+    fn half_open_window_widens_gradually() {
+        let config = &CELL_BREAKER;
+        let started_at = start_time();
+        let mut circuit = tripped(config, started_at).apply(Event::Probed { responded: true }, config, started_at);
+        let free_trials = |mut circuit: Circuit, now| {
+            let mut free_trials = 0;
+            while circuit.admits(config, now) && free_trials < 10_000 {
+                circuit = circuit.apply(Event::TrialStarted, config, now);
+                free_trials += 1;
             }
-            room
+            free_trials
         };
-        assert_eq!(room(circuit, begin), rules.trials_first);
+
+        assert_eq!(free_trials(circuit, started_at), config.trials_initial);
         for _ in 0..10_000 {
-            circuit = circuit.after(Event::Answered, rules, begin);
+            circuit = circuit.apply(Event::Responded, config, started_at);
         }
-        assert_eq!(room(circuit, begin), rules.trials_first, "however fast it answers, the window takes its time");
-        let half = room(circuit, begin + rules.ramp / 2);
-        assert!(half > rules.trials_first && half < rules.trials_last, "{half}");
-        assert_eq!(circuit.after(Event::Answered, rules, begin + rules.ramp), Circuit::CALM);
+
+        assert_eq!(
+            free_trials(circuit, started_at),
+            config.trials_initial,
+            "the window must not widen before time has passed, however many responses arrive"
+        );
+
+        let midway_trials = free_trials(circuit, started_at + config.ramp_duration / 2);
+        assert!(midway_trials > config.trials_initial && midway_trials < config.trials_max, "{midway_trials}");
+        assert_eq!(circuit.apply(Event::Responded, config, started_at + config.ramp_duration), Circuit::HEALTHY);
     }
 
     #[test]
-    fn what_answers_probes_comes_back_however_long_its_trials_take() {
-        for rules in [&NODE_BREAKER, &CELL_BREAKER] {
-            let mut now = start();
-            let mut circuit = tripped(rules, now).after(Event::Probed { answered: true }, rules, now);
-            while circuit.admits(rules, now) {
-                circuit = circuit.after(Event::Begun, rules, now);
+    fn successful_probes_close_breaker_despite_long_trials() {
+        for config in [&NODE_BREAKER, &CELL_BREAKER] {
+            let mut now = start_time();
+            let mut circuit = tripped(config, now).apply(Event::Probed { responded: true }, config, now);
+            while circuit.admits(config, now) {
+                circuit = circuit.apply(Event::TrialStarted, config, now);
             }
-            let begun = now;
-            while circuit != Circuit::CALM {
-                now += JUDGE_EVERY;
-                circuit = circuit.after(Event::Probed { answered: true }, rules, now);
-                assert!(now - begun <= rules.ramp + JUDGE_EVERY * 8, "{circuit:?}");
+
+            let started_at = now;
+            while circuit != Circuit::HEALTHY {
+                now += NODE_CHECK_INTERVAL;
+                circuit = circuit.apply(Event::Probed { responded: true }, config, now);
+                assert!(now - started_at <= config.ramp_duration + NODE_CHECK_INTERVAL * 8, "{circuit:?}");
             }
-            assert!(now - begun >= rules.ramp, "the window takes its time");
+
+            assert!(
+                now - started_at >= config.ramp_duration,
+                "the breaker must not close before the ramp duration has passed"
+            );
         }
     }
 
     #[test]
-    fn a_slow_node_does_not_come_back_by_answering_slowly() {
-        let rules = &NODE_BREAKER;
-        let now = start();
-        let slow = Circuit::CALM.after(Event::Tripped(Why::Slow), rules, now);
-        assert_eq!(slow.after(Event::Answered, rules, now), slow);
-        let half = slow.after(Event::Probed { answered: true }, rules, now);
-        assert_eq!(half.after(Event::Probed { answered: true }, rules, now), half);
-        let silent = Circuit::CALM.after(Event::Tripped(Why::Silent), rules, now);
-        assert_eq!(silent.after(Event::Answered, rules, now).name(), "half_open");
+    fn slow_responses_do_not_close_breaker_of_slow_node() {
+        let config = &NODE_BREAKER;
+        let now = start_time();
+        let slow = Circuit::HEALTHY.apply(Event::Tripped(TripReason::Slow), config, now);
+        assert_eq!(slow.apply(Event::Responded, config, now), slow);
+        let half_open = slow.apply(Event::Probed { responded: true }, config, now);
+        assert_eq!(half_open.apply(Event::Probed { responded: true }, config, now), half_open);
+        let unresponsive = Circuit::HEALTHY.apply(Event::Tripped(TripReason::Unresponsive), config, now);
+        assert_eq!(unresponsive.apply(Event::Responded, config, now).name(), "half_open");
     }
 
     #[test]
-    fn a_trial_of_an_earlier_time_frees_no_room_in_a_later_one() {
-        let rules = &NODE_BREAKER;
-        let now = start();
+    fn trial_from_earlier_half_open_period_frees_no_slot() {
+        let config = &NODE_BREAKER;
+        let now = start_time();
         let later = now + Duration::from_secs(9);
-        let half = tripped(rules, now).after(Event::Probed { answered: true }, rules, later);
-        let full = (0..rules.trials_first).fold(half, |half, _| half.after(Event::Begun, rules, later));
-        assert!(!full.after(Event::Ended { begun_in: now }, rules, later).admits(rules, later));
-        assert!(full.after(Event::Ended { begun_in: later }, rules, later).admits(rules, later));
+        let half_open = tripped(config, now).apply(Event::Probed { responded: true }, config, later);
+        let full = (0..config.trials_initial)
+            .fold(half_open, |half_open, _| half_open.apply(Event::TrialStarted, config, later));
+        assert!(!full.apply(Event::TrialFinished { half_open_since: now }, config, later).admits(config, later));
+        assert!(full.apply(Event::TrialFinished { half_open_since: later }, config, later).admits(config, later));
     }
 
     fn events() -> impl Strategy<Value = Event> {
         prop_oneof![
-            3 => Just(Event::Answered),
+            3 => Just(Event::Responded),
             3 => Just(Event::Failed),
-            1 => Just(Event::Tripped(Why::Slow)),
-            1 => Just(Event::Tripped(Why::Silent)),
-            2 => any::<bool>().prop_map(|answered| Event::Probed { answered }),
-            3 => Just(Event::Begun),
-            2 => Just(Event::Ended { begun_in: start() }),
+            1 => Just(Event::Tripped(TripReason::Slow)),
+            1 => Just(Event::Tripped(TripReason::Unresponsive)),
+            2 => any::<bool>().prop_map(|responded| Event::Probed { responded }),
+            3 => Just(Event::TrialStarted),
+            2 => Just(Event::TrialFinished { half_open_since: start_time() }),
         ]
     }
 
     proptest! {
         #[test]
-        fn only_legal_moves_are_made_and_trials_are_bounded(
+        fn transitions_are_legal_and_trials_are_bounded(
             history in proptest::collection::vec((events(), 0_u64..3000), 1..200),
-            of_cell: bool,
+            is_cell: bool,
         ) {
-            let rules = if of_cell { &CELL_BREAKER } else { &NODE_BREAKER };
-            let mut circuit = Circuit::CALM;
-            let mut now = start();
-            for (event, passed) in history {
-                now += Duration::from_millis(passed);
-                if event == Event::Begun && !circuit.admits(rules, now) {
+            let config = if is_cell { &CELL_BREAKER } else { &NODE_BREAKER };
+            let mut circuit = Circuit::HEALTHY;
+            let mut now = start_time();
+            for (event, elapsed) in history {
+                now += Duration::from_millis(elapsed);
+                if event == Event::TrialStarted && !circuit.admits(config, now) {
                     continue;
                 }
-                let next = circuit.after(event, rules, now);
-                prop_assert!(is_legal(&circuit, &next), "{circuit:?} to {next:?} by {event:?}");
+                let next = circuit.apply(event, config, now);
+                prop_assert!(is_legal_transition(&circuit, &next), "{circuit:?} to {next:?} by {event:?}");
                 match next {
-                    Circuit::HalfOpen { window, under_way, .. } => {
-                        prop_assert!(window <= rules.trials_last && under_way <= rules.trials_last);
+                    Circuit::HalfOpen { window, in_flight, .. } => {
+                        prop_assert!(window <= config.trials_max && in_flight <= config.trials_max);
                     }
                     Circuit::Open { until, pause, .. } => {
-                        prop_assert!(pause <= rules.pause_max && !next.admits(rules, now) && until <= now + pause);
+                        prop_assert!(pause <= config.pause_max && !next.admits(config, now) && until <= now + pause);
                     }
-                    Circuit::Closed { failures, .. } => prop_assert!(failures < rules.failures || !rules.failing_for.is_zero()),
+                    Circuit::Closed { failures, .. } => prop_assert!(failures < config.failure_threshold || !config.min_failure_duration.is_zero()),
                 }
                 circuit = next;
             }
         }
 
         #[test]
-        fn whatever_happened_something_that_answers_comes_back(
+        fn breaker_closes_after_any_history_once_node_responds(
             history in proptest::collection::vec((events(), 0_u64..3000), 0..100),
         ) {
-            let rules = &NODE_BREAKER;
-            let mut circuit = Circuit::CALM;
-            let mut now = start();
-            for (event, passed) in history {
-                now += Duration::from_millis(passed);
-                circuit = circuit.after(event, rules, now);
+            let config = &NODE_BREAKER;
+            let mut circuit = Circuit::HEALTHY;
+            let mut now = start_time();
+            for (event, elapsed) in history {
+                now += Duration::from_millis(elapsed);
+                circuit = circuit.apply(event, config, now);
             }
             for _ in 0..200 {
                 now += Duration::from_millis(250);
                 if circuit.probe_is_due(now) {
-                    circuit = circuit.after(Event::Probed { answered: true }, rules, now);
+                    circuit = circuit.apply(Event::Probed { responded: true }, config, now);
                 }
-                circuit = circuit.after(Event::Answered, rules, now);
+                circuit = circuit.apply(Event::Responded, config, now);
             }
-            prop_assert_eq!(circuit, Circuit::CALM);
+            prop_assert_eq!(circuit, Circuit::HEALTHY);
         }
     }
 }

@@ -1,12 +1,13 @@
-//! One cell: its nodes, and its own retry budget, circuit breaker, and shares of slots and memory. So one cell takes nothing
-//! from another, and one account only a part of its cell's.
+//! The router's state for one cell: its nodes, retry budget, circuit breaker, and share of the router's buffer memory
+//! and slots (permits for requests in flight). Each cell has its own, so one cell cannot use the resources of another.
+//! An account can use only a part of its cell's share.
 
 use super::{
-    account::{Accounts, Part, Payer},
-    breaker::{Circuit, Why},
-    guard::{Breaker, BreakerPermit},
+    breaker::{Circuit, TripReason},
     node::Node,
-    retry::Budget,
+    quota::{Payer, PayerQuotas, QuotaPermit},
+    retry::RetryBudget,
+    shared_breaker::{Breaker, BreakerPermit},
     throttle::Throttle,
 };
 use crate::limits;
@@ -26,73 +27,74 @@ use tokio::{
 };
 
 /// Means that the leader is unknown. No node has this id.
-const NOBODY: u64 = u64::MAX;
+const NO_LEADER: u64 = u64::MAX;
 
-/// One cell.
+/// A cell to which the router forwards requests.
 #[derive(Debug)]
 pub struct Cell {
     pub id: CellId,
     pub nodes: Vec<Arc<Node>>,
-    /// The nodes and their AZs, if accounts have shuffle shards. Empty if each AZ has one node, so that all nodes serve every
-    /// account.
-    dealt: Vec<(Az, NodeId)>,
+    /// The nodes and their AZs, from which each account's shuffle shard (the subset of nodes that serves it) is chosen.
+    /// Empty if each AZ has one node, so that all nodes serve every account.
+    shard_candidates: Vec<(Az, NodeId)>,
     shared: Arc<SharedState>,
-    /// False in a node, where the labels of the breakers' metrics would replace the node's own.
-    pub(super) exports_breakers: bool,
+    /// Whether the breakers' metrics are exported. False in a cell endpoint, where their `cell` and `node` labels would
+    /// override those of the node that it runs in.
+    pub(super) exports_breaker_metrics: bool,
 }
 
-/// The shared state of a cell, which outlives changes of its nodes.
+/// The state of a cell that is kept when its list of nodes changes.
 #[derive(Debug)]
 pub(super) struct SharedState {
-    /// The last node that said it leads.
-    leader: AtomicU64,
-    budget: Budget,
+    /// The last node that reported being the leader.
+    leader_id: AtomicU64,
+    budget: RetryBudget,
     throttle: Throttle,
     slots: Arc<Semaphore>,
-    waiting: Arc<Semaphore>,
-    held_bytes: Arc<Semaphore>,
-    /// What each account holds of them.
-    slots_of: Accounts,
-    waiting_of: Accounts,
-    held_bytes_of: Accounts,
+    long_poll_slots: Arc<Semaphore>,
+    buffered_bytes: Arc<Semaphore>,
+    /// Each account's usage of these slots and buffers.
+    slot_quotas: PayerQuotas,
+    long_poll_quotas: PayerQuotas,
+    buffer_quotas: PayerQuotas,
     breaker: Breaker,
 }
 
-/// What a request holds of a cell until its answer has ended.
+/// The cell's slot that a request holds until its response has finished.
 #[derive(Debug)]
-pub struct Share {
+pub struct CellPermit {
     _slot: OwnedSemaphorePermit,
-    part: Part,
+    quota: QuotaPermit,
     trial: Option<(Arc<SharedState>, BreakerPermit)>,
 }
 
-/// Memory for a body. Released on drop.
+/// A reservation of memory for buffering a request body. It is released on drop.
 #[derive(Debug)]
-pub struct Hold {
+pub struct BufferPermit {
     _bytes: OwnedSemaphorePermit,
-    _part: Part,
+    _quota: QuotaPermit,
 }
 
-/// Why a cell takes no request.
+/// The reason why a cell does not accept a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CellRefusal {
-    /// All slots are taken, or the account has its part of them.
+pub enum CellRejection {
+    /// All slots of the cell, or the account's share of them, are in use.
     Full,
-    /// The cell's breaker is open, or half-open without room.
-    Away,
+    /// The cell's breaker is open, or half-open with no trial slot free.
+    Unavailable,
 }
 
-impl Share {
-    /// Charges it to `payer` from now on.
-    pub fn charge(&mut self, payer: Payer) {
-        self.part.charge(payer);
+impl CellPermit {
+    /// Transfers the charge for this slot to `payer`.
+    pub fn transfer_to(&mut self, payer: Payer) {
+        self.quota.transfer_to(payer);
     }
 }
 
-impl Drop for Share {
+impl Drop for CellPermit {
     fn drop(&mut self) {
-        if let Some((shared, pass)) = &self.trial {
-            shared.breaker.ended(*pass);
+        if let Some((shared, breaker_permit)) = &self.trial {
+            shared.breaker.release(*breaker_permit);
         }
     }
 }
@@ -100,15 +102,15 @@ impl Drop for Share {
 impl SharedState {
     pub(super) fn new(env: &Env) -> Self {
         Self {
-            leader: AtomicU64::new(NOBODY),
-            budget: Budget::new(env.clock.now()),
+            leader_id: AtomicU64::new(NO_LEADER),
+            budget: RetryBudget::new(env.clock.now()),
             throttle: Throttle::default(),
             slots: Arc::new(Semaphore::new(limits::IN_FLIGHT_PER_CELL_MAX)),
-            waiting: Arc::new(Semaphore::new(limits::WAITING_PER_CELL_MAX)),
-            held_bytes: Arc::new(Semaphore::new(limits::HELD_BYTES_PER_CELL_MAX)),
-            slots_of: Accounts::new(limits::IN_FLIGHT_PER_ACCOUNT_MAX),
-            waiting_of: Accounts::new(limits::WAITING_PER_ACCOUNT_MAX),
-            held_bytes_of: Accounts::new(limits::HELD_BYTES_PER_ACCOUNT_MAX),
+            long_poll_slots: Arc::new(Semaphore::new(limits::LONG_POLLS_PER_CELL_MAX)),
+            buffered_bytes: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_PER_CELL_MAX)),
+            slot_quotas: PayerQuotas::new(limits::IN_FLIGHT_PER_ACCOUNT_MAX),
+            long_poll_quotas: PayerQuotas::new(limits::LONG_POLLS_PER_ACCOUNT_MAX),
+            buffer_quotas: PayerQuotas::new(limits::BUFFERED_BYTES_PER_ACCOUNT_MAX),
             breaker: Breaker::new(&limits::CELL_BREAKER),
         }
     }
@@ -119,14 +121,15 @@ impl Cell {
         let mut azs: Vec<&Az> = nodes.iter().map(|node| &node.route.az).collect();
         azs.sort_unstable();
         azs.dedup();
-        let has_hands = azs.len() < nodes.len();
-        let dealt = nodes.iter().filter(|_| has_hands).map(|node| (node.route.az.clone(), node.route.node)).collect();
-        Self { id, nodes, dealt, shared, exports_breakers: true }
+        let uses_shuffle_shards = azs.len() < nodes.len();
+        let shard_candidates =
+            nodes.iter().filter(|_| uses_shuffle_shards).map(|node| (node.route.az.clone(), node.route.node)).collect();
+        Self { id, nodes, shard_candidates, shared, exports_breaker_metrics: true }
     }
 
     /// The account's shuffle shard: one node in each AZ. `None` if all nodes serve it.
-    pub(super) fn node_shard(&self, account: AccountId) -> Option<BTreeMap<Az, NodeId>> {
-        (!self.dealt.is_empty()).then(|| node_shards::nodes_of(account, &self.dealt))
+    pub(super) fn shuffle_shard(&self, account: AccountId) -> Option<BTreeMap<Az, NodeId>> {
+        (!self.shard_candidates.is_empty()).then(|| node_shards::nodes_for_account(account, &self.shard_candidates))
     }
 
     pub(super) fn shared(&self) -> Arc<SharedState> {
@@ -134,11 +137,11 @@ impl Cell {
     }
 
     /// The cell's retry budget.
-    pub fn budget(&self) -> &Budget {
+    pub fn budget(&self) -> &RetryBudget {
         &self.shared.budget
     }
 
-    /// The throttle of accounts that the cell refuses.
+    /// The throttle for accounts whose requests the cell rejects.
     pub fn throttle(&self) -> &Throttle {
         &self.shared.throttle
     }
@@ -146,130 +149,146 @@ impl Cell {
     /// Takes a slot of the cell for one request.
     ///
     /// # Errors
-    /// When there is none, or the breaker refuses. The request is answered at once, never queued.
-    pub fn enter(&self, payer: Payer, now: Instant) -> Result<Share, CellRefusal> {
-        let mut share = self.enter_unguarded(payer)?;
-        share.trial = match self.shared.breaker.pass(now).ok_or(CellRefusal::Away)? {
-            BreakerPermit::Free => None,
-            pass @ BreakerPermit::Trial(_) => Some((self.shared(), pass)),
+    /// Fails if no slot is free or the breaker rejects the request. The request is never queued.
+    pub fn acquire_slot(&self, payer: Payer, now: Instant) -> Result<CellPermit, CellRejection> {
+        let mut permit = self.acquire_slot_ignoring_breaker(payer)?;
+        permit.trial = match self.shared.breaker.try_acquire(now).ok_or(CellRejection::Unavailable)? {
+            BreakerPermit::Unrestricted => None,
+            breaker_permit @ BreakerPermit::Trial(_) => Some((self.shared(), breaker_permit)),
         };
-        Ok(share)
+        Ok(permit)
     }
 
     /// Takes a slot regardless of the breaker.
     ///
     /// # Errors
-    /// [`CellRefusal::Full`]
-    pub fn enter_unguarded(&self, payer: Payer) -> Result<Share, CellRefusal> {
-        let part = self.shared.slots_of.take(payer, 1).ok_or(CellRefusal::Full)?;
-        let slot = Arc::clone(&self.shared.slots).try_acquire_owned().map_err(|_| CellRefusal::Full)?;
-        Ok(Share { _slot: slot, part, trial: None })
+    /// Returns [`CellRejection::Full`] if no slot is free.
+    pub fn acquire_slot_ignoring_breaker(&self, payer: Payer) -> Result<CellPermit, CellRejection> {
+        let quota = self.shared.slot_quotas.try_acquire(payer, 1).ok_or(CellRejection::Full)?;
+        let slot = Arc::clone(&self.shared.slots).try_acquire_owned().map_err(|_| CellRejection::Full)?;
+        Ok(CellPermit { _slot: slot, quota, trial: None })
     }
 
-    /// Takes one of the separate slots for requests that wait for messages. They take too long to be trials of the breaker.
+    /// Takes one of the separate slots for long polls. This bypasses the breaker, because long polls take too long to
+    /// serve as its trial requests.
     ///
     /// # Errors
-    /// [`CellRefusal::Full`]
-    pub fn enter_waiting(&self, payer: Payer) -> Result<Share, CellRefusal> {
-        let part = self.shared.waiting_of.take(payer, 1).ok_or(CellRefusal::Full)?;
-        let slot = Arc::clone(&self.shared.waiting).try_acquire_owned().map_err(|_| CellRefusal::Full)?;
-        Ok(Share { _slot: slot, part, trial: None })
+    /// Returns [`CellRejection::Full`] if no slot is free.
+    pub fn acquire_long_poll_slot(&self, payer: Payer) -> Result<CellPermit, CellRejection> {
+        let quota = self.shared.long_poll_quotas.try_acquire(payer, 1).ok_or(CellRejection::Full)?;
+        let slot = Arc::clone(&self.shared.long_poll_slots).try_acquire_owned().map_err(|_| CellRejection::Full)?;
+        Ok(CellPermit { _slot: slot, quota, trial: None })
     }
 
-    /// Takes memory for a body, if the cell's share and the payer's part of it have enough.
-    pub fn hold(&self, payer: Payer, bytes: u64) -> Option<Hold> {
-        let part = self.shared.held_bytes_of.take(payer, bytes)?;
+    /// Reserves memory for a body, if it fits in both the cell's share and the payer's quota.
+    pub fn reserve_buffer(&self, payer: Payer, bytes: u64) -> Option<BufferPermit> {
+        let quota = self.shared.buffer_quotas.try_acquire(payer, bytes)?;
         let permits = u32::try_from(bytes).ok()?;
-        let bytes = Arc::clone(&self.shared.held_bytes).try_acquire_many_owned(permits).ok()?;
-        Some(Hold { _bytes: bytes, _part: part })
+        let memory_permit = Arc::clone(&self.shared.buffered_bytes).try_acquire_many_owned(permits).ok()?;
+        Some(BufferPermit { _bytes: memory_permit, _quota: quota })
     }
 
-    /// Whether its breaker would let a request through.
+    /// Whether the cell's breaker would let a request through.
     pub fn admits(&self, now: Instant) -> bool {
         self.shared.breaker.admits(now)
     }
 
-    /// Records that a node began an answer, whatever it says.
-    pub fn answered(&self, node: &Node, now: Instant) {
-        self.tell(Some(node), node.breaker.answered(now));
-        self.tell(None, self.shared.breaker.answered(now));
+    /// Records that a node started a response, regardless of its status.
+    pub fn record_response(&self, node: &Node, now: Instant) {
+        self.report_transition(Some(node), node.breaker.record_response(now));
+        self.report_transition(None, self.shared.breaker.record_response(now));
     }
 
-    /// Records that a try ended without an answer, or that an answer broke off.
-    pub fn failed(&self, node: &Node, now: Instant) {
-        self.tell(Some(node), node.breaker.failed(now));
-        self.tell(None, self.shared.breaker.failed(now));
+    /// Records that an attempt ended without a response, or that a response was cut off.
+    pub fn record_failure(&self, node: &Node, now: Instant) {
+        self.report_transition(Some(node), node.breaker.record_failure(now));
+        self.report_transition(None, self.shared.breaker.record_failure(now));
     }
 
-    /// Opens the breaker of a node that is known to be unwell.
-    pub fn trip(&self, node: &Node, why: Why, now: Instant) {
-        self.tell(Some(node), node.breaker.trip(why, now));
+    /// Opens the breaker of a node that is known to be unhealthy.
+    pub fn trip(&self, node: &Node, reason: TripReason, now: Instant) {
+        self.report_transition(Some(node), node.breaker.trip(reason, now));
     }
 
     /// Records the result of a probe.
-    pub fn probed(&self, node: &Node, answered: bool, now: Instant) {
-        self.tell(Some(node), node.breaker.probed(answered, now));
+    pub fn record_probe(&self, node: &Node, responded: bool, now: Instant) {
+        self.report_transition(Some(node), node.breaker.record_probe(responded, now));
     }
 
-    /// Opens the cell's breaker if those of all nodes are open and none for slowness. Half-opens it when a node answers again.
-    pub(super) fn judge(&self, now: Instant) {
-        let gone = |node: &Arc<Node>| match node.breaker.circuit() {
-            Circuit::Open { why: Why::Unreachable | Why::Silent | Why::Failing, .. } => true,
-            Circuit::Open { why: Why::Slow, .. } | Circuit::Closed { .. } | Circuit::HalfOpen { .. } => false,
+    /// Opens the cell's breaker if the breakers of all nodes are open, and none of them for slowness. Half-opens it
+    /// when a node responds again.
+    pub(super) fn update_breaker(&self, now: Instant) {
+        let is_down = |node: &Arc<Node>| match node.breaker.circuit() {
+            Circuit::Open {
+                reason: TripReason::Unreachable | TripReason::Unresponsive | TripReason::Failing, ..
+            } => true,
+            Circuit::Open { reason: TripReason::Slow, .. } | Circuit::Closed { .. } | Circuit::HalfOpen { .. } => false,
         };
-        let all_gone = !self.nodes.is_empty() && self.nodes.iter().all(gone);
+
+        let all_down = !self.nodes.is_empty() && self.nodes.iter().all(is_down);
         let breaker = &self.shared.breaker;
         match breaker.circuit() {
-            Circuit::Closed { .. } if all_gone => self.tell(None, breaker.trip(Why::Silent, now)),
-            Circuit::Open { until, .. } if now >= until => self.tell(None, breaker.probed(!all_gone, now)),
-            // Trials may be long or absent, so healthy nodes count as answered probes.
-            Circuit::HalfOpen { .. } if !all_gone => self.tell(None, breaker.probed(true, now)),
+            Circuit::Closed { .. } if all_down => {
+                self.report_transition(None, breaker.trip(TripReason::Unresponsive, now))
+            }
+            Circuit::Open { until, .. } if now >= until => {
+                self.report_transition(None, breaker.record_probe(!all_down, now))
+            }
+            // Count a healthy node as a successful probe, so that the breaker closes even if the trial requests are
+            // long-running or there are none.
+            Circuit::HalfOpen { .. } if !all_down => self.report_transition(None, breaker.record_probe(true, now)),
             Circuit::Closed { .. } | Circuit::Open { .. } | Circuit::HalfOpen { .. } => {}
         }
     }
 
     /// Logs and counts the new state of a breaker: a node's, or the cell's own.
-    fn tell(&self, node: Option<&Node>, change: Option<(Circuit, Circuit)>) {
+    fn report_transition(&self, node: Option<&Node>, change: Option<(Circuit, Circuit)>) {
         let Some((before, after)) = change else { return };
         let cell = self.id.as_str().to_owned();
-        let of = node.map_or_else(|| "cell".to_owned(), |node| node.route.node.to_string());
-        let why = match after {
-            Circuit::Open { why, .. } | Circuit::HalfOpen { why, .. } => why.name(),
+        let node_label = node.map_or_else(|| "cell".to_owned(), |node| node.route.node.to_string());
+        let reason = match after {
+            Circuit::Open { reason, .. } | Circuit::HalfOpen { reason, .. } => reason.name(),
             Circuit::Closed { .. } => "",
         };
+
         let from = before.name();
         let to = after.name();
-        tracing::warn!(cell, node = of, from, to, why, "a circuit breaker changed state");
-        if !self.exports_breakers {
+        tracing::warn!(cell, node = node_label, from, to, why = reason, "a circuit breaker changed state");
+        if !self.exports_breaker_metrics {
             return;
         }
-        metrics::counter!("bulkhead_router_breaker_changes_total", "cell" => cell.clone(), "node" => of.clone(), "to" => to, "why" => why)
+
+        metrics::counter!("bulkhead_router_breaker_changes_total", "cell" => cell.clone(), "node" => node_label.clone(), "to" => to, "why" => reason)
             .increment(1);
-        let open = match after {
+        let gauge_value = match after {
             Circuit::Closed { .. } => 0.0,
             Circuit::HalfOpen { .. } => 0.5,
             Circuit::Open { .. } => 1.0,
         };
-        metrics::gauge!("bulkhead_router_breaker_open", "cell" => cell, "node" => of).set(open);
+
+        metrics::gauge!("bulkhead_router_breaker_open", "cell" => cell, "node" => node_label).set(gauge_value);
     }
 
     /// Resets the gauge of a breaker that no longer exists: a node's, or the cell's own.
-    pub(super) fn forget_breaker(&self, node: Option<&Node>) {
+    pub(super) fn reset_breaker_gauge(&self, node: Option<&Node>) {
         let node = node.map_or_else(|| "cell".to_owned(), |node| node.route.node.to_string());
         let cell = self.id.as_str().to_owned();
         metrics::gauge!("bulkhead_router_breaker_open", "cell" => cell, "node" => node).set(0.0);
     }
 
     pub(super) fn leader(&self) -> u64 {
-        self.shared.leader.load(Ordering::Relaxed)
+        self.shared.leader_id.load(Ordering::Relaxed)
     }
 
-    /// Learns from a node's answer whether the node leads.
-    pub fn hear(&self, node: NodeId, answer: &HeaderMap) {
-        let Some(word) = answer.get(headers::NODE).and_then(|value| value.to_str().ok()) else { return };
-        let leads = word.ends_with(" leader");
-        let leader = &self.shared.leader;
-        if leads {
+    /// Updates the known leader from the headers of a node's response.
+    pub fn update_leader(&self, node: NodeId, response_headers: &HeaderMap) {
+        let Some(node_header) = response_headers.get(headers::NODE).and_then(|value| value.to_str().ok()) else {
+            return;
+        };
+        let is_leader = node_header.ends_with(" leader");
+        let leader = &self.shared.leader_id;
+
+        if is_leader {
             leader.store(node.0, Ordering::Relaxed);
         } else {
             self.forget_leader(node);
@@ -278,8 +297,8 @@ impl Cell {
 
     /// Forgets the leader if it is this node.
     pub fn forget_leader(&self, node: NodeId) {
-        // If another node leads, that stays.
-        let _ = self.shared.leader.compare_exchange(node.0, NOBODY, Ordering::Relaxed, Ordering::Relaxed);
+        // If another node is recorded as the leader, the entry is unchanged.
+        let _ = self.shared.leader_id.compare_exchange(node.0, NO_LEADER, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 
@@ -287,7 +306,7 @@ impl Cell {
 mod tests {
     use super::*;
 
-    const BODY: u64 = limits::REPLAY_BODY_BYTES_MAX;
+    const BODY_BYTES: u64 = limits::REPLAY_BODY_BYTES_MAX;
 
     fn cell(env: &Env, name: &str) -> Cell {
         Cell::new(name.parse().expect("a label"), Vec::new(), Arc::new(SharedState::new(env)))
@@ -298,78 +317,89 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn however_many_ask_for_one_cell_there_is_room_for_another() {
+    async fn saturated_cell_leaves_capacity_for_other_cells() {
         let env = Env::for_tests(1);
         let now = env.clock.now();
-        let router = Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX));
-        let sick = cell(&env, "c1");
-        let well = cell(&env, "c2");
-        let enter = |cell: &Cell, n: u64| {
-            Some((cell.enter(account(n % 3), now).ok()?, Arc::clone(&router).try_acquire_owned().ok()?))
+        let router_slots = Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX));
+        let overloaded = cell(&env, "c1");
+        let healthy = cell(&env, "c2");
+        let acquire_slot = |cell: &Cell, n: u64| {
+            Some((cell.acquire_slot(account(n % 3), now).ok()?, Arc::clone(&router_slots).try_acquire_owned().ok()?))
         };
-        let hanging: Vec<_> = (0..5000).filter_map(|n| enter(&sick, n)).collect();
-        assert_eq!(hanging.len(), limits::IN_FLIGHT_PER_CELL_MAX);
-        assert_eq!(sick.enter(account(9), now).map(drop), Err(CellRefusal::Full));
-        let served: Vec<_> = (0..5000).filter_map(|n| enter(&well, n)).collect();
-        assert_eq!(served.len(), limits::IN_FLIGHT_PER_CELL_MAX);
-        let bodies: Vec<_> = (0..5000).filter_map(|n| sick.hold(account(n % 3), BODY)).collect();
-        assert_eq!(bodies.len() * BODY as usize, limits::HELD_BYTES_PER_CELL_MAX);
-        assert!(well.hold(account(0), BODY).is_some());
+        let hanging_permits: Vec<_> = (0..5000).filter_map(|n| acquire_slot(&overloaded, n)).collect();
+        assert_eq!(hanging_permits.len(), limits::IN_FLIGHT_PER_CELL_MAX);
+        assert_eq!(overloaded.acquire_slot(account(9), now).map(drop), Err(CellRejection::Full));
+
+        let healthy_permits: Vec<_> = (0..5000).filter_map(|n| acquire_slot(&healthy, n)).collect();
+        assert_eq!(healthy_permits.len(), limits::IN_FLIGHT_PER_CELL_MAX);
+        let bodies: Vec<_> = (0..5000).filter_map(|n| overloaded.reserve_buffer(account(n % 3), BODY_BYTES)).collect();
+        assert_eq!(bodies.len() * BODY_BYTES as usize, limits::BUFFERED_BYTES_PER_CELL_MAX);
+        assert!(healthy.reserve_buffer(account(0), BODY_BYTES).is_some());
     }
 
     #[tokio::test]
-    async fn however_much_one_account_asks_for_there_is_room_for_another_of_its_cell() {
+    async fn greedy_account_leaves_capacity_for_others_in_its_cell() {
         let env = Env::for_tests(1);
         let now = env.clock.now();
         let cell = cell(&env, "c1");
-        let greedy: Vec<Share> = (0..5000).filter_map(|_| cell.enter(account(0), now).ok()).collect();
-        assert_eq!(greedy.len() as u64, limits::IN_FLIGHT_PER_ACCOUNT_MAX);
-        let bodies: Vec<Hold> = (0..5000).filter_map(|_| cell.hold(account(0), BODY)).collect();
-        assert_eq!(bodies.len() as u64 * BODY, limits::HELD_BYTES_PER_ACCOUNT_MAX);
-        assert!(cell.enter(account(1), now).is_ok() && cell.hold(account(1), BODY).is_some());
-        drop((greedy, bodies));
-        assert!(cell.enter(account(0), now).is_ok() && cell.hold(account(0), BODY).is_some());
+        let greedy_permits: Vec<CellPermit> =
+            (0..5000).filter_map(|_| cell.acquire_slot(account(0), now).ok()).collect();
+        assert_eq!(greedy_permits.len() as u64, limits::IN_FLIGHT_PER_ACCOUNT_MAX);
+
+        let bodies: Vec<BufferPermit> = (0..5000).filter_map(|_| cell.reserve_buffer(account(0), BODY_BYTES)).collect();
+        assert_eq!(bodies.len() as u64 * BODY_BYTES, limits::BUFFERED_BYTES_PER_ACCOUNT_MAX);
+        assert!(cell.acquire_slot(account(1), now).is_ok() && cell.reserve_buffer(account(1), BODY_BYTES).is_some());
+        drop((greedy_permits, bodies));
+        assert!(cell.acquire_slot(account(0), now).is_ok() && cell.reserve_buffer(account(0), BODY_BYTES).is_some());
     }
 
     #[tokio::test]
-    async fn waiting_requests_are_bounded_and_leave_all_slots_to_others() {
+    async fn long_polls_are_bounded_and_use_no_regular_slots() {
         let env = Env::for_tests(1);
         let cell = cell(&env, "c1");
-        let own: Vec<Share> = (0..5000).filter_map(|_| cell.enter_waiting(account(0)).ok()).collect();
-        let others: Vec<Share> = (1..5000).filter_map(|n| cell.enter_waiting(account(n)).ok()).collect();
-        let uploads: Vec<Share> = (0..5000).filter_map(|_| cell.enter(account(0), env.clock.now()).ok()).collect();
-        assert_eq!(own.len() as u64, limits::WAITING_PER_ACCOUNT_MAX);
-        assert_eq!(own.len() + others.len(), limits::WAITING_PER_CELL_MAX);
+        let first_account_permits: Vec<CellPermit> =
+            (0..5000).filter_map(|_| cell.acquire_long_poll_slot(account(0)).ok()).collect();
+        let other_permits: Vec<CellPermit> =
+            (1..5000).filter_map(|n| cell.acquire_long_poll_slot(account(n)).ok()).collect();
+        let uploads: Vec<CellPermit> =
+            (0..5000).filter_map(|_| cell.acquire_slot(account(0), env.clock.now()).ok()).collect();
+        assert_eq!(first_account_permits.len() as u64, limits::LONG_POLLS_PER_ACCOUNT_MAX);
+        assert_eq!(first_account_permits.len() + other_permits.len(), limits::LONG_POLLS_PER_CELL_MAX);
         assert_eq!(uploads.len() as u64, limits::IN_FLIGHT_PER_ACCOUNT_MAX);
     }
 
     #[tokio::test]
-    async fn a_request_that_a_cell_on_trial_lets_in_makes_room_when_it_ends() {
+    async fn finished_trial_frees_slot_of_half_open_cell() {
         let env = Env::for_tests(1);
         let now = env.clock.now();
         let cell = cell(&env, "c1");
-        cell.shared.breaker.trip(Why::Silent, now);
-        assert_eq!(cell.enter(account(0), now).map(drop), Err(CellRefusal::Away));
-        cell.shared.breaker.probed(true, now);
-        let trials: Vec<Share> = std::iter::from_fn(|| cell.enter(account(0), now).ok()).take(5000).collect();
-        assert_eq!(trials.len(), limits::CELL_BREAKER.trials_first as usize);
+        cell.shared.breaker.trip(TripReason::Unresponsive, now);
+        assert_eq!(cell.acquire_slot(account(0), now).map(drop), Err(CellRejection::Unavailable));
+        cell.shared.breaker.record_probe(true, now);
+
+        let trials: Vec<CellPermit> =
+            std::iter::from_fn(|| cell.acquire_slot(account(0), now).ok()).take(5000).collect();
+        assert_eq!(trials.len(), limits::CELL_BREAKER.trials_initial as usize);
         drop(trials);
-        assert!(cell.enter(account(0), now).is_ok());
+        assert!(cell.acquire_slot(account(0), now).is_ok());
     }
 
     #[tokio::test]
-    async fn a_cell_whose_trials_are_long_uploads_comes_back_by_what_its_nodes_answer() {
+    async fn healthy_nodes_close_cell_breaker_despite_long_trials() {
         let env = Env::for_tests(1);
-        let begin = env.clock.now();
+        let started_at = env.clock.now();
         let cell = cell(&env, "c1");
-        cell.shared.breaker.trip(Why::Silent, begin);
-        cell.shared.breaker.probed(true, begin);
-        let uploads: Vec<Share> = std::iter::from_fn(|| cell.enter(account(0), begin).ok()).take(5000).collect();
-        let back = (1..=12).map(|n| begin + limits::JUDGE_EVERY * n).find(|now| {
-            cell.judge(*now);
-            cell.shared.breaker.circuit() == Circuit::CALM
+        cell.shared.breaker.trip(TripReason::Unresponsive, started_at);
+        cell.shared.breaker.record_probe(true, started_at);
+
+        let uploads: Vec<CellPermit> =
+            std::iter::from_fn(|| cell.acquire_slot(account(0), started_at).ok()).take(5000).collect();
+        let closed_at = (1..=12).map(|n| started_at + limits::NODE_CHECK_INTERVAL * n).find(|now| {
+            cell.update_breaker(*now);
+            cell.shared.breaker.circuit() == Circuit::HEALTHY
         });
-        assert!(back.is_some_and(|now| now >= begin + limits::CELL_BREAKER.ramp), "{back:?}");
+
+        assert!(closed_at.is_some_and(|now| now >= started_at + limits::CELL_BREAKER.ramp_duration), "{closed_at:?}");
         drop(uploads);
     }
 }

@@ -1,7 +1,7 @@
-//! Which nodes of a cell are usable, and which are slower than their peers. Pure.
+//! Pure functions that decide which nodes of a cell are usable, and which are slower than their peers.
 //!
-//! At most one node per AZ is excluded at a time, and if none is left, all are used: a wrong suspicion must not make the cell
-//! unavailable.
+//! At most one node per AZ is excluded at a time. If no node is left, all are used, because a false suspicion must not
+//! make the cell unavailable.
 
 use super::breaker::Circuit;
 use crate::limits;
@@ -13,20 +13,20 @@ use tokio::time::Instant;
 pub struct NodeCondition<'a> {
     pub az: &'a Az,
     pub circuit: Circuit,
-    /// Its breaker lets another request through.
-    pub admits: bool,
+    /// The node's breaker lets another request through.
+    pub admits_request: bool,
 }
 
 impl NodeCondition<'_> {
-    /// Whether its breaker is half-open and has room for a trial.
-    pub fn is_on_trial(&self) -> bool {
+    /// Whether the node's breaker is half-open and admits another trial request.
+    pub fn admits_trial(&self) -> bool {
         match self.circuit {
-            Circuit::HalfOpen { .. } => self.admits,
+            Circuit::HalfOpen { .. } => self.admits_request,
             Circuit::Closed { .. } | Circuit::Open { .. } => false,
         }
     }
 
-    /// Whether its breaker is not open.
+    /// Whether the node's breaker is not open.
     pub fn is_alive(&self) -> bool {
         self.open_since().is_none()
     }
@@ -39,43 +39,45 @@ impl NodeCondition<'_> {
     }
 }
 
-/// Whether a node may be used: its breaker lets requests through, or that of another node in its AZ opened earlier.
+/// Whether a node may be used. A node with an open breaker is still usable if the breaker of another node in its AZ
+/// opened earlier.
 ///
 /// If no node is usable, the caller chooses among all.
 pub fn is_usable(nodes: &[NodeCondition<'_>], index: usize) -> bool {
     let node = &nodes[index];
-    let Some(since) = node.open_since() else { return node.admits };
-    nodes.iter().enumerate().any(|(other, peer)| {
-        let earlier = peer.open_since().is_some_and(|first| (first, other) < (since, index));
-        other != index && peer.az == node.az && earlier
+    let Some(since) = node.open_since() else { return node.admits_request };
+    nodes.iter().enumerate().any(|(peer_index, peer)| {
+        let opened_earlier = peer.open_since().is_some_and(|peer_since| (peer_since, peer_index) < (since, index));
+        peer_index != index && peer.az == node.az && opened_earlier
     })
 }
 
-/// Recent reads of a node.
+/// The latency of a node's recent reads.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ReadLatency {
-    /// Mean latency, seconds.
-    pub mean: f64,
-    /// Reads since the last judgement.
+    /// Mean latency in seconds.
+    pub mean_seconds: f64,
+    /// Reads since the last health check.
     pub samples: u64,
 }
 
-/// The node that is slower than its peers, if there is one: [`limits::SLOW_FACTOR`] times their median and
-/// [`limits::SLOW_BY_MIN`] longer. Nodes with too few reads are ignored.
-pub fn outlier(nodes: &[ReadLatency]) -> Option<usize> {
-    let known = |pace: &ReadLatency| pace.samples >= limits::SLOW_SAMPLES_MIN;
+/// Returns the index of the slowest node if its latency is more than [`limits::SLOW_FACTOR`] times the median of its
+/// peers, and exceeds that median by more than [`limits::SLOW_MARGIN_MIN`]. Nodes with too few reads are ignored.
+pub fn find_slow_outlier(nodes: &[ReadLatency]) -> Option<usize> {
+    let has_enough_samples = |latency: &ReadLatency| latency.samples >= limits::SLOW_SAMPLES_MIN;
     let slowest = (0..nodes.len())
-        .filter(|&index| known(&nodes[index]))
-        .max_by(|&a, &b| nodes[a].mean.total_cmp(&nodes[b].mean))?;
+        .filter(|&index| has_enough_samples(&nodes[index]))
+        .max_by(|&a, &b| nodes[a].mean_seconds.total_cmp(&nodes[b].mean_seconds))?;
     let peers: Vec<f64> = nodes
         .iter()
         .enumerate()
-        .filter(|&(index, pace)| index != slowest && known(pace))
-        .map(|(_, pace)| pace.mean)
+        .filter(|&(index, latency)| index != slowest && has_enough_samples(latency))
+        .map(|(_, latency)| latency.mean_seconds)
         .collect();
-    // With a single peer, either of the two could be at fault.
+
+    // Require at least two peers. With only one, there is no way to tell which of the two nodes is abnormal.
     let [_, _, ..] = peers.as_slice() else { return None };
-    is_slow(nodes[slowest].mean, median(peers)?).then_some(slowest)
+    is_slow(nodes[slowest].mean_seconds, median(peers)?).then_some(slowest)
 }
 
 /// The median; `None` without values.
@@ -88,12 +90,12 @@ pub fn median(mut values: Vec<f64>) -> Option<f64> {
 
 /// Whether a latency is slow compared with a median, both in seconds.
 pub fn is_slow(latency: f64, median: f64) -> bool {
-    latency > median * limits::SLOW_FACTOR && latency - median > limits::SLOW_BY_MIN.as_secs_f64()
+    latency > median * limits::SLOW_FACTOR && latency - median > limits::SLOW_MARGIN_MIN.as_secs_f64()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::breaker::Why, *};
+    use super::{super::breaker::TripReason, *};
     use bulkhead_service::env::Clock;
     use std::time::Duration;
 
@@ -102,48 +104,51 @@ mod tests {
     }
 
     fn open(since: Instant) -> Circuit {
-        Circuit::Open { why: Why::Silent, since, until: since, pause: Duration::ZERO }
+        Circuit::Open { reason: TripReason::Unresponsive, since, until: since, pause: Duration::ZERO }
     }
 
     #[test]
-    fn at_most_one_node_per_az_is_left_alone() {
+    fn at_most_one_node_per_az_is_excluded() {
         let now = Clock::system().now();
-        let good = Circuit::CALM;
+        let healthy = Circuit::HEALTHY;
         let earlier = open(now);
         let later = open(now + Duration::from_millis(1));
         let a = az("a");
         let b = az("b");
+
         for (nodes, expected) in [
-            (vec![(&a, good), (&b, good)], vec![true, true]),
-            (vec![(&a, earlier), (&b, good)], vec![false, true]),
+            (vec![(&a, healthy), (&b, healthy)], vec![true, true]),
+            (vec![(&a, earlier), (&b, healthy)], vec![false, true]),
             (vec![(&a, earlier), (&b, later)], vec![false, false]),
-            (vec![(&a, later), (&a, earlier), (&b, good)], vec![true, false, true]),
+            (vec![(&a, later), (&a, earlier), (&b, healthy)], vec![true, false, true]),
             (vec![(&a, earlier), (&a, earlier), (&b, later)], vec![false, true, false]),
         ] {
-            let nodes: Vec<NodeCondition<'_>> =
-                nodes.into_iter().map(|(az, circuit)| NodeCondition { az, circuit, admits: circuit == good }).collect();
+            let nodes: Vec<NodeCondition<'_>> = nodes
+                .into_iter()
+                .map(|(az, circuit)| NodeCondition { az, circuit, admits_request: circuit == healthy })
+                .collect();
             let usable: Vec<bool> = (0..nodes.len()).map(|index| is_usable(&nodes, index)).collect();
             assert_eq!(usable, expected, "{nodes:?}");
         }
     }
 
     #[test]
-    fn a_node_three_times_slower_than_its_peers_is_an_outlier() {
-        let pace = |millis: f64| ReadLatency { mean: millis / 1000.0, samples: limits::SLOW_SAMPLES_MIN };
-        let unknown = |millis: f64| ReadLatency { samples: limits::SLOW_SAMPLES_MIN - 1, ..pace(millis) };
+    fn node_three_times_slower_than_peers_is_outlier() {
+        let latency = |millis: f64| ReadLatency { mean_seconds: millis / 1000.0, samples: limits::SLOW_SAMPLES_MIN };
+        let undersampled = |millis: f64| ReadLatency { samples: limits::SLOW_SAMPLES_MIN - 1, ..latency(millis) };
         for (nodes, expected) in [
-            (vec![pace(10.0), pace(10.0), pace(100.0)], Some(2)),
-            (vec![pace(10.0), pace(10.0), pace(29.0)], None),
-            (vec![pace(0.1), pace(0.1), pace(5.0)], None),
-            (vec![pace(100.0), pace(10.0), pace(90.0)], None),
-            (vec![pace(10.0), pace(100.0)], None),
-            (vec![pace(10.0), pace(500.0), pace(10.0), pace(20.0)], Some(1)),
-            (vec![pace(10.0), pace(10.0), unknown(100.0)], None),
-            (vec![unknown(10.0), unknown(10.0), pace(100.0)], None),
-            (vec![pace(100.0)], None),
+            (vec![latency(10.0), latency(10.0), latency(100.0)], Some(2)),
+            (vec![latency(10.0), latency(10.0), latency(29.0)], None),
+            (vec![latency(0.1), latency(0.1), latency(5.0)], None),
+            (vec![latency(100.0), latency(10.0), latency(90.0)], None),
+            (vec![latency(10.0), latency(100.0)], None),
+            (vec![latency(10.0), latency(500.0), latency(10.0), latency(20.0)], Some(1)),
+            (vec![latency(10.0), latency(10.0), undersampled(100.0)], None),
+            (vec![undersampled(10.0), undersampled(10.0), latency(100.0)], None),
+            (vec![latency(100.0)], None),
             (vec![], None),
         ] {
-            assert_eq!(outlier(&nodes), expected, "{nodes:?}");
+            assert_eq!(find_slow_outlier(&nodes), expected, "{nodes:?}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A node's recent latency: an exponentially weighted mean and mean deviation. The mean fades, so that a node that was slow
-//! once is tried again.
+//! A node's recent latency: an exponentially weighted mean and mean deviation. The mean decays over time, so that a
+//! node that was slow once is tried again.
 
 use crate::limits;
 use std::{
@@ -9,34 +9,34 @@ use std::{
 
 /// The weight of one observation.
 const WEIGHT: f64 = 0.2;
-/// How many mean deviations above the mean are unusual.
-const DEVIATIONS: f64 = 8.0;
+/// The hedge delay is this many mean deviations above the mean.
+const HEDGE_DEVIATIONS: f64 = 8.0;
 
-/// Of two concurrent observations one may be lost, which hardly changes the mean.
+/// A lock-free latency estimate. One of two concurrent observations may be lost, which hardly changes the mean.
 #[derive(Debug, Default)]
 pub struct Latency {
-    /// Seconds, as the bits of an `f64`.
+    /// The mean in seconds, as the bits of an `f64`.
     mean: AtomicU64,
-    /// Mean deviation, likewise.
+    /// The mean deviation in seconds, as the bits of an `f64`.
     deviation: AtomicU64,
-    /// Time of the last observation, in nanoseconds since a start of the caller's choice.
-    at: AtomicU64,
+    /// The time of the last observation, in nanoseconds since an origin that the caller chooses.
+    observed_at_nanos: AtomicU64,
 }
 
 impl Latency {
-    /// Takes an observation made at `now`, a time since the caller's start.
+    /// Records an observation. `now` is the time since the caller's origin.
     pub fn observe(&self, seconds: f64, now: Duration) {
         let mean = self.mean();
         let deviation = f64::from_bits(self.deviation.load(Ordering::Relaxed));
-        let off = if mean == 0.0 { seconds } else { (seconds - mean).abs() };
+        let sample_deviation = if mean == 0.0 { seconds } else { (seconds - mean).abs() };
         let mean = if mean == 0.0 { seconds } else { mean + WEIGHT * (seconds - mean) };
         self.mean.store(mean.to_bits(), Ordering::Relaxed);
-        self.deviation.store((deviation + WEIGHT * (off - deviation)).to_bits(), Ordering::Relaxed);
-        self.at.store(nanoseconds(now), Ordering::Relaxed);
+        self.deviation.store((deviation + WEIGHT * (sample_deviation - deviation)).to_bits(), Ordering::Relaxed);
+        self.observed_at_nanos.store(nanoseconds(now), Ordering::Relaxed);
     }
 
-    /// The mean in seconds, faded by `now`; 0 without observations.
-    pub fn seconds(&self, now: Duration) -> f64 {
+    /// The mean in seconds, decayed up to `now`. It is 0 without observations.
+    pub fn decayed_mean(&self, now: Duration) -> f64 {
         self.mean() * (-self.age(now).as_secs_f64() / limits::LATENCY_HALF_LIFE.as_secs_f64()).exp2()
     }
 
@@ -45,17 +45,17 @@ impl Latency {
         f64::from_bits(self.mean.load(Ordering::Relaxed))
     }
 
-    /// How long to wait for an answer before a second try elsewhere: longer than nearly all answers take, within
-    /// [`limits::SECOND_TRY_AFTER_MIN`] and [`limits::SECOND_TRY_AFTER_MAX`].
-    pub fn patience(&self) -> Duration {
+    /// How long to wait for a response before sending a hedged request to another node. It is longer than nearly all
+    /// responses take, and lies between [`limits::HEDGE_DELAY_MIN`] and [`limits::HEDGE_DELAY_MAX`].
+    pub fn hedge_delay(&self) -> Duration {
         let deviation = f64::from_bits(self.deviation.load(Ordering::Relaxed));
-        let patience = (self.mean() + DEVIATIONS * deviation).min(limits::SECOND_TRY_AFTER_MAX.as_secs_f64());
-        Duration::from_secs_f64(patience.max(0.0)).max(limits::SECOND_TRY_AFTER_MIN)
+        let delay_seconds = (self.mean() + HEDGE_DEVIATIONS * deviation).min(limits::HEDGE_DELAY_MAX.as_secs_f64());
+        Duration::from_secs_f64(delay_seconds.max(0.0)).max(limits::HEDGE_DELAY_MIN)
     }
 
     /// How long ago the last observation was made.
     pub fn age(&self, now: Duration) -> Duration {
-        Duration::from_nanos(nanoseconds(now).saturating_sub(self.at.load(Ordering::Relaxed)))
+        Duration::from_nanos(nanoseconds(now).saturating_sub(self.observed_at_nanos.load(Ordering::Relaxed)))
     }
 }
 
@@ -68,28 +68,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mean_follows_and_fades() {
+    fn mean_tracks_observations_and_decays() {
         let latency = Latency::default();
         let start = Duration::from_secs(100);
-        assert_eq!(latency.seconds(start), 0.0);
+        assert_eq!(latency.decayed_mean(start), 0.0);
         latency.observe(1.0, start);
-        assert_eq!(latency.seconds(start), 1.0);
+        assert_eq!(latency.decayed_mean(start), 1.0);
         latency.observe(2.0, start);
-        assert!((latency.seconds(start) - 1.2).abs() < 1e-9);
-        assert!((latency.seconds(start + limits::LATENCY_HALF_LIFE) - 0.6).abs() < 1e-9);
+        assert!((latency.decayed_mean(start) - 1.2).abs() < 1e-9);
+        assert!((latency.decayed_mean(start + limits::LATENCY_HALF_LIFE) - 0.6).abs() < 1e-9);
         assert!((latency.mean() - 1.2).abs() < 1e-9);
     }
 
     #[test]
-    fn patience_follows_what_is_usual_and_is_bounded() {
+    fn hedge_delay_tracks_latency_and_is_bounded() {
         let latency = Latency::default();
         let now = Duration::ZERO;
-        assert_eq!(latency.patience(), limits::SECOND_TRY_AFTER_MIN);
+        assert_eq!(latency.hedge_delay(), limits::HEDGE_DELAY_MIN);
         (0..100).for_each(|n| latency.observe(if n % 2 == 0 { 0.2 } else { 0.6 }, now));
-        assert!(latency.patience() > Duration::from_secs(1), "{:?}", latency.patience());
+        assert!(latency.hedge_delay() > Duration::from_secs(1), "{:?}", latency.hedge_delay());
         (0..100).for_each(|_| latency.observe(0.001, now));
-        assert_eq!(latency.patience(), limits::SECOND_TRY_AFTER_MIN);
+        assert_eq!(latency.hedge_delay(), limits::HEDGE_DELAY_MIN);
         (0..100).for_each(|_| latency.observe(60.0, now));
-        assert_eq!(latency.patience(), limits::SECOND_TRY_AFTER_MAX);
+        assert_eq!(latency.hedge_delay(), limits::HEDGE_DELAY_MAX);
     }
 }

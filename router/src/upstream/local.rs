@@ -1,8 +1,9 @@
-//! Tries at the node that a cell endpoint runs in. These call the S3 service directly, on the client's task.
+//! Sends a cell endpoint's requests to the node that runs in the same process. They call the S3 service directly, on
+//! the client's task, without a connection.
 //!
-//! Dropping the future or the response body cancels the request, as closing the connection does at another node.
+//! Dropping the future or the response body cancels the request, as closing the connection does for a remote node.
 
-use super::body::{Boxed, TryBody};
+use super::body::{AttemptBody, BoxError};
 use bulkhead_model::NodeId;
 use bulkhead_service::client;
 use bytes::Bytes;
@@ -19,28 +20,29 @@ use std::{
 };
 use tower::{Service, ServiceExt as _};
 
-type Responding = BoxFuture<'static, Response<NodeBody>>;
+type ResponseFuture = BoxFuture<'static, Response<NodeBody>>;
 
 /// The S3 service of this process.
 pub struct LocalNode {
     pub id: NodeId,
-    service: Box<dyn Fn(Request<TryBody>) -> Responding + Send + Sync>,
+    service: Box<dyn Fn(Request<AttemptBody>) -> ResponseFuture + Send + Sync>,
 }
 
 impl LocalNode {
     pub fn new<S, B>(id: NodeId, service: S) -> Self
     where
-        S: Service<Request<TryBody>, Response = Response<B>, Error = Infallible, Future: Send>,
+        S: Service<Request<AttemptBody>, Response = Response<B>, Error = Infallible, Future: Send>,
         S: Clone + Send + Sync + 'static,
-        B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
+        B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         let wrap = |body: B| NodeBody::Local(Mutex::new(body.map_err(Into::into).boxed_unsync()));
-        let call = move |request| service.clone().oneshot(request).map(move |Ok(answer)| answer.map(wrap)).boxed();
+        let call = move |request| service.clone().oneshot(request).map(move |Ok(response)| response.map(wrap)).boxed();
         Self { id, service: Box::new(call) }
     }
 
-    pub(super) fn call(&self, mut request: Request<TryBody>) -> Responding {
-        // An HTTP/1.1 client would add the length, which clients of HTTP/2 may omit.
+    pub(super) fn call(&self, mut request: Request<AttemptBody>) -> ResponseFuture {
+        // Add `Content-Length`, as the HTTP/1.1 client does for remote nodes. A request that arrived over HTTP/2 may
+        // lack it.
         if let Some(length) = request.body().size_hint().exact().filter(|length| *length > 0) {
             request.headers_mut().entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
         }
@@ -54,21 +56,21 @@ impl fmt::Debug for LocalNode {
     }
 }
 
-/// The body of a node's answer.
+/// The body of a node's response.
 #[derive(Debug)]
 pub enum NodeBody {
-    Remote(client::ResponseBody<TryBody>),
+    Remote(client::ResponseBody<AttemptBody>),
     /// The lock is never contended; it only makes the type `Sync`.
-    Local(Mutex<UnsyncBoxBody<Bytes, Boxed>>),
+    Local(Mutex<UnsyncBoxBody<Bytes, BoxError>>),
 }
 
 impl Body for NodeBody {
     type Data = Bytes;
-    type Error = Boxed;
+    type Error = BoxError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Boxed>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
-            Self::Remote(body) => Pin::new(body).poll_frame(cx).map_err(Boxed::from),
+            Self::Remote(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
             Self::Local(body) => Pin::new(body.get_mut()).poll_frame(cx),
         }
     }

@@ -1,21 +1,21 @@
-//! The cells as the router sees them: their nodes, the health of each, and the choice of a node for each try.
+//! The router's view of the cells: their nodes, the health of each node, and the choice of a node for each attempt.
 
-pub mod account;
 pub mod attempt;
 pub mod balance;
 pub mod body;
 pub mod breaker;
 pub mod cell;
-pub mod compared;
-pub mod guard;
-pub mod head;
+pub mod comparison;
+pub mod header_filter;
 pub mod health;
-mod judge;
+mod health_check;
 pub mod latency;
 pub mod local;
 pub mod node;
 pub mod pool;
+pub mod quota;
 pub mod retry;
+pub mod shared_breaker;
 pub mod throttle;
 
 pub use cell::Cell;

@@ -2,12 +2,12 @@
 
 use super::{
     breaker::Circuit,
-    guard::{Breaker, BreakerPermit},
     health::{NodeCondition, ReadLatency},
     latency::Latency,
+    shared_breaker::{Breaker, BreakerPermit},
 };
 use crate::limits;
-use bulkhead_model::{comparison::Tally, routing::NodeRoute};
+use bulkhead_model::{comparison::RequestStats, routing::NodeRoute};
 use http::uri::Authority;
 use parking_lot::Mutex;
 use std::{
@@ -20,30 +20,30 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// One node of a cell. Durations count from the start of the router.
+/// One node of a cell. Points in time are given as durations since the start of the router.
 #[derive(Debug)]
 pub struct Node {
     pub route: NodeRoute,
     pub authority: Authority,
     pub latency: Latency,
     pub breaker: Breaker,
-    /// Its tries while the nodes of its cell were compared.
-    pub tally: Mutex<Tally>,
+    /// The statistics of the attempts that were made while `router.compare-nodes` was on.
+    pub comparison_stats: Mutex<RequestStats>,
     in_flight: AtomicUsize,
-    /// Pieces of [`limits::PIECE_BYTES`] in the answers under way.
-    pieces: AtomicUsize,
-    /// Tries that are sent completely and wait for their answer to begin.
-    owed: AtomicUsize,
-    /// When it last began an answer, or began to owe one. Nanoseconds.
-    heard: AtomicU64,
-    /// When it last began an answer, to a request or a probe. Nanoseconds.
-    answered: AtomicU64,
-    reads: Latency,
-    reads_since_judgement: AtomicU64,
-    /// Judgements in a row that found it slow.
-    slow_judgements: AtomicU32,
-    probing: AtomicBool,
-    /// The shortest time that a probe has taken, which indicates the distance.
+    /// The total size of the responses in progress, in units of [`limits::LOAD_UNIT_BYTES`].
+    load_units: AtomicUsize,
+    /// The number of attempts that have been sent completely and whose response has not started.
+    pending_responses: AtomicUsize,
+    /// When the node last started a response, or when `pending_responses` last rose from zero.
+    waiting_since_nanos: AtomicU64,
+    /// When the node last started a response to a request or a probe.
+    last_response_nanos: AtomicU64,
+    read_latency: Latency,
+    reads_since_check: AtomicU64,
+    /// The number of consecutive health checks that found the node slow.
+    slow_checks: AtomicU32,
+    is_probing: AtomicBool,
+    /// The shortest time that a probe has taken, as an estimate of the network distance to the node.
     pub fastest_probe: Mutex<Option<Duration>>,
 }
 
@@ -54,102 +54,109 @@ impl Node {
             route: route.clone(),
             latency: Latency::default(),
             breaker: Breaker::new(&limits::NODE_BREAKER),
-            tally: Mutex::default(),
+            comparison_stats: Mutex::default(),
             in_flight: AtomicUsize::new(0),
-            pieces: AtomicUsize::new(0),
-            owed: AtomicUsize::new(0),
-            heard: AtomicU64::new(0),
-            answered: AtomicU64::new(0),
-            reads: Latency::default(),
-            reads_since_judgement: AtomicU64::new(0),
-            slow_judgements: AtomicU32::new(0),
-            probing: AtomicBool::new(false),
+            load_units: AtomicUsize::new(0),
+            pending_responses: AtomicUsize::new(0),
+            waiting_since_nanos: AtomicU64::new(0),
+            last_response_nanos: AtomicU64::new(0),
+            read_latency: Latency::default(),
+            reads_since_check: AtomicU64::new(0),
+            slow_checks: AtomicU32::new(0),
+            is_probing: AtomicBool::new(false),
             fastest_probe: Mutex::default(),
         }
     }
 
-    /// The state of its breaker, for comparison with its peers.
+    /// The state of the node's breaker, for comparison with its peers.
     pub fn condition(&self, now: Instant) -> NodeCondition<'_> {
         let circuit = self.breaker.circuit();
-        NodeCondition { az: &self.route.az, circuit, admits: circuit == Circuit::CALM || self.breaker.admits(now) }
+        NodeCondition {
+            az: &self.route.az,
+            circuit,
+            admits_request: circuit == Circuit::HEALTHY || self.breaker.admits(now),
+        }
     }
 
-    /// Tries under way.
+    /// The number of attempts in progress.
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Tries under way, where a large answer counts as several.
+    /// The number of attempts in progress, where one with a large response counts as several.
     pub fn load(&self) -> usize {
-        self.in_flight() + self.pieces.load(Ordering::Relaxed)
+        self.in_flight() + self.load_units.load(Ordering::Relaxed)
     }
 
-    /// Whether it owes answers and has begun none for a while.
-    pub fn is_silent(&self, now: Duration) -> bool {
-        let since = || now.saturating_sub(Duration::from_nanos(self.heard.load(Ordering::Relaxed)));
-        self.owed.load(Ordering::Relaxed) > 0 && since() > limits::SILENCE_MAX
+    /// Whether the node has pending requests and has started no response for [`limits::UNRESPONSIVE_AFTER`].
+    pub fn is_unresponsive(&self, now: Duration) -> bool {
+        let waiting_for = || now.saturating_sub(Duration::from_nanos(self.waiting_since_nanos.load(Ordering::Relaxed)));
+        self.pending_responses.load(Ordering::Relaxed) > 0 && waiting_for() > limits::UNRESPONSIVE_AFTER
     }
 
-    /// Counts a try until the guard is dropped.
-    pub(crate) fn begin(self: &Arc<Self>, pass: BreakerPermit) -> InFlight {
+    /// Counts an attempt as in flight until the returned guard is dropped.
+    pub(crate) fn begin_attempt(self: &Arc<Self>, breaker_permit: BreakerPermit) -> InFlight {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlight { node: Arc::clone(self), pass: Some(pass), pieces: 0 }
+        InFlight { node: Arc::clone(self), breaker_permit: Some(breaker_permit), load_units: 0 }
     }
 
-    /// Counts an owed answer until the guard is dropped.
-    pub(super) fn owe(&self, now: Duration) -> Owed<'_> {
-        if self.owed.fetch_add(1, Ordering::Relaxed) == 0 {
-            self.heard.store(nanoseconds(now), Ordering::Relaxed);
+    /// Counts a response as pending until the returned guard is dropped.
+    pub(super) fn expect_response(&self, now: Duration) -> PendingResponse<'_> {
+        if self.pending_responses.fetch_add(1, Ordering::Relaxed) == 0 {
+            self.waiting_since_nanos.store(nanoseconds(now), Ordering::Relaxed);
         }
-        Owed(self)
+        PendingResponse(self)
     }
 
-    /// Records that it began an answer.
-    pub(super) fn hear(&self, now: Duration) {
-        self.heard.store(nanoseconds(now), Ordering::Relaxed);
-        self.answered.store(nanoseconds(now), Ordering::Relaxed);
+    /// Records that the node started a response.
+    pub(super) fn record_response(&self, now: Duration) {
+        self.waiting_since_nanos.store(nanoseconds(now), Ordering::Relaxed);
+        self.last_response_nanos.store(nanoseconds(now), Ordering::Relaxed);
     }
 
-    /// Whether it began an answer after `then`.
-    pub(crate) fn answered_since(&self, then: Duration) -> bool {
-        self.answered.load(Ordering::Relaxed) > nanoseconds(then)
+    /// Whether the node started a response after `time`.
+    pub(crate) fn has_responded_since(&self, time: Duration) -> bool {
+        self.last_response_nanos.load(Ordering::Relaxed) > nanoseconds(time)
     }
 
     /// Records how long a read took.
-    pub(super) fn observe_read(&self, took: Duration, now: Duration) {
-        self.reads.observe(took.as_secs_f64(), now);
-        self.reads_since_judgement.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn observe_read(&self, elapsed: Duration, now: Duration) {
+        self.read_latency.observe(elapsed.as_secs_f64(), now);
+        self.reads_since_check.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Its recent reads.
-    pub(super) fn pace(&self, now: Duration) -> ReadLatency {
-        ReadLatency { mean: self.reads.seconds(now), samples: self.reads_since_judgement.load(Ordering::Relaxed) }
+    /// The latency of the node's recent reads.
+    pub(super) fn recent_reads(&self, now: Duration) -> ReadLatency {
+        ReadLatency {
+            mean_seconds: self.read_latency.decayed_mean(now),
+            samples: self.reads_since_check.load(Ordering::Relaxed),
+        }
     }
 
-    /// The mean latency of its reads at the last one, in seconds; 0 without reads.
-    pub(super) fn usual_read(&self) -> f64 {
-        self.reads.mean()
+    /// The mean read latency in seconds, without decay. It is 0 if there were no reads.
+    pub(super) fn mean_read_seconds(&self) -> f64 {
+        self.read_latency.mean()
     }
 
-    /// Records a judgement. Returns how many in a row have found it slow.
-    pub(super) fn judged(&self, slow: bool) -> u32 {
-        self.reads_since_judgement.store(0, Ordering::Relaxed);
-        if slow {
-            self.slow_judgements.fetch_add(1, Ordering::Relaxed) + 1
+    /// Records the result of a latency check. Returns the number of consecutive checks that have found the node slow.
+    pub(super) fn record_latency_check(&self, is_slow: bool) -> u32 {
+        self.reads_since_check.store(0, Ordering::Relaxed);
+        if is_slow {
+            self.slow_checks.fetch_add(1, Ordering::Relaxed) + 1
         } else {
-            self.slow_judgements.store(0, Ordering::Relaxed);
+            self.slow_checks.store(0, Ordering::Relaxed);
             0
         }
     }
 
-    /// Whether a new probe may begin. Only one runs at a time.
-    pub(super) fn may_probe(&self) -> bool {
-        !self.probing.swap(true, Ordering::Relaxed)
+    /// Marks a probe as running. Returns false if one is already running.
+    pub(super) fn try_start_probe(&self) -> bool {
+        !self.is_probing.swap(true, Ordering::Relaxed)
     }
 
     /// Allows the next probe.
-    pub(super) fn probe_ended(&self) {
-        self.probing.store(false, Ordering::Relaxed);
+    pub(super) fn finish_probe(&self) {
+        self.is_probing.store(false, Ordering::Relaxed);
     }
 }
 
@@ -157,38 +164,39 @@ fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A try under way at a node.
+/// An attempt in progress at a node.
 #[derive(Debug)]
 pub struct InFlight {
     node: Arc<Node>,
-    /// `None` once the try is parked.
-    pass: Option<BreakerPermit>,
-    pieces: usize,
+    /// `None` once the attempt is parked (see [`Self::park`]).
+    breaker_permit: Option<BreakerPermit>,
+    load_units: usize,
 }
 
 impl InFlight {
-    /// The node.
     pub fn node(&self) -> &Arc<Node> {
         &self.node
     }
 
-    /// Stops counting the try as load on the node or as a trial of its breaker.
+    /// Stops counting the attempt as load on the node or as a trial of its breaker. Used for long polls, which mostly
+    /// wait idle.
     pub fn park(&mut self) {
-        if let Some(pass) = self.pass.take() {
+        if let Some(breaker_permit) = self.breaker_permit.take() {
             self.node.in_flight.fetch_sub(1, Ordering::Relaxed);
-            self.node.breaker.ended(pass);
+            self.node.breaker.release(breaker_permit);
         }
     }
 
     pub(super) fn is_parked(&self) -> bool {
-        self.pass.is_none()
+        self.breaker_permit.is_none()
     }
 
-    /// Counts the answer, now that its size is known.
-    pub(super) fn answers(&mut self, bytes: u64) {
-        let pieces = usize::try_from(bytes / limits::PIECE_BYTES).unwrap_or(usize::MAX).min(limits::PIECES_MAX);
-        self.node.pieces.fetch_add(pieces, Ordering::Relaxed);
-        self.pieces += pieces;
+    /// Adds the size of the response to the node's load.
+    pub(super) fn record_response_size(&mut self, bytes: u64) {
+        let load_units =
+            usize::try_from(bytes / limits::LOAD_UNIT_BYTES).unwrap_or(usize::MAX).min(limits::LOAD_UNITS_MAX);
+        self.node.load_units.fetch_add(load_units, Ordering::Relaxed);
+        self.load_units += load_units;
     }
 }
 
@@ -203,17 +211,17 @@ impl Deref for InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         self.park();
-        self.node.pieces.fetch_sub(self.pieces, Ordering::Relaxed);
+        self.node.load_units.fetch_sub(self.load_units, Ordering::Relaxed);
     }
 }
 
-/// An answer that a node owes.
+/// A guard that counts a response as pending at a node.
 #[derive(Debug)]
-pub(super) struct Owed<'a>(&'a Node);
+pub(super) struct PendingResponse<'a>(&'a Node);
 
-impl Drop for Owed<'_> {
+impl Drop for PendingResponse<'_> {
     fn drop(&mut self) {
-        self.0.owed.fetch_sub(1, Ordering::Relaxed);
+        self.0.pending_responses.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -230,25 +238,26 @@ mod tests {
     }
 
     #[test]
-    fn silence_begins_when_an_answer_is_owed_and_ends_with_one() {
+    fn node_is_unresponsive_while_pending_response_is_overdue() {
         let node = node();
         let second = Duration::from_secs(1);
-        assert!(!node.is_silent(second * 100), "it owes nothing");
-        let _owed = node.owe(second * 100);
-        assert!(!node.is_silent(second * 101) && node.is_silent(second * 102));
-        let _another = node.owe(second * 102);
-        assert!(node.is_silent(second * 102), "a further request is no answer");
-        node.hear(second * 102);
-        assert!(!node.is_silent(second * 103));
+        assert!(!node.is_unresponsive(second * 100), "no response is pending");
+
+        let _pending = node.expect_response(second * 100);
+        assert!(!node.is_unresponsive(second * 101) && node.is_unresponsive(second * 102));
+        let _second_pending = node.expect_response(second * 102);
+        assert!(node.is_unresponsive(second * 102), "a further request must not reset the timer");
+        node.record_response(second * 102);
+        assert!(!node.is_unresponsive(second * 103));
     }
 
     #[test]
-    fn a_node_has_answered_when_it_did_and_not_when_it_was_asked() {
+    fn last_response_time_ignores_pending_requests() {
         let node = node();
         let second = Duration::from_secs(1);
-        let _owed = node.owe(second * 2);
-        assert!(!node.answered_since(second));
-        node.hear(second * 3);
-        assert!(node.answered_since(second * 2) && !node.answered_since(second * 4));
+        let _pending = node.expect_response(second * 2);
+        assert!(!node.has_responded_since(second));
+        node.record_response(second * 3);
+        assert!(node.has_responded_since(second * 2) && !node.has_responded_since(second * 4));
     }
 }

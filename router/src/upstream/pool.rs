@@ -1,15 +1,16 @@
 //! The cells and their nodes, the state of each, and the connections to them.
 //!
-//! A node keeps its state when the table changes. It is dropped only when the node leaves or gets another address.
+//! A node keeps its state when the routing table changes. The state is dropped only when the node leaves the cell or
+//! changes its address.
 
 use super::{
     balance::{self, Candidate, Preference},
-    body::TryBody,
+    body::AttemptBody,
     cell::{Cell, SharedState},
-    guard::BreakerPermit,
     health,
     local::{LocalNode, NodeBody},
     node::{InFlight, Node},
+    shared_breaker::BreakerPermit,
 };
 use crate::limits;
 use arc_swap::ArcSwap;
@@ -27,215 +28,246 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub struct Upstreams {
     pub(super) cells: ArcSwap<HashMap<CellId, Arc<Cell>>>,
-    connections: client::Pool<TryBody>,
-    /// Set in a cell endpoint.
+    connections: client::Pool<AttemptBody>,
+    /// The node in this process. Set only in a cell endpoint, which runs inside a node.
     local: Option<LocalNode>,
     pub scheme: http::uri::Scheme,
     pub(super) env: Env,
-    start: Instant,
+    started_at: Instant,
 }
 
 impl Upstreams {
-    /// Without cells. Uses TLS to all nodes if `tls` is given.
+    /// Creates a pool without cells. It uses TLS to all nodes if `tls` is given.
     pub fn new(env: Env, tls: Option<rustls::ClientConfig>) -> Self {
         let scheme = if tls.is_some() { http::uri::Scheme::HTTPS } else { http::uri::Scheme::HTTP };
-        Self::with(env, scheme, client::Connector::network(tls, Some(limits::UPSTREAM_RECEIVED_BYTES)))
+        Self::with_connector(env, scheme, client::Connector::network(tls, Some(limits::UPSTREAM_RECEIVE_BUFFER_BYTES)))
     }
 
-    /// Without cells. `dial` opens the connections, without a network in between.
-    pub fn over(env: Env, dial: Arc<dyn client::Dial>) -> Self {
-        Self::with(env, http::uri::Scheme::HTTP, client::Connector::Other(dial))
+    /// Creates a pool without cells that opens its connections with `dial` instead of over the network.
+    pub fn with_dialer(env: Env, dial: Arc<dyn client::Dial>) -> Self {
+        Self::with_connector(env, http::uri::Scheme::HTTP, client::Connector::Custom(dial))
     }
 
-    fn with(env: Env, scheme: http::uri::Scheme, connector: client::Connector) -> Self {
-        let connections = client::Pool::new(connector, Some(Buffers::some_wide()));
-        let start = env.clock.now();
-        Self { cells: ArcSwap::default(), connections, local: None, scheme, env, start }
+    fn with_connector(env: Env, scheme: http::uri::Scheme, connector: client::Connector) -> Self {
+        let connections = client::Pool::new(connector, Some(Buffers::with_some_large()));
+        let started_at = env.clock.now();
+        Self { cells: ArcSwap::default(), connections, local: None, scheme, env, started_at }
     }
 
-    /// Calls one node in-process. Node ids are unique only within a cell, so use [`Self::set_only_cell`] with this.
+    /// Sets a node that is called in-process instead of over the network. Node ids are unique only within a cell, so
+    /// the pool must hold a single cell (see [`Self::set_only_cell`]).
     #[must_use]
     pub(crate) fn with_local(self, local: LocalNode) -> Self {
         Self { local: Some(local), ..self }
     }
 
     /// The in-process service, if `node` is this process.
-    pub(super) fn local(&self, node: &Node) -> Option<&LocalNode> {
+    pub(super) fn local_service(&self, node: &Node) -> Option<&LocalNode> {
         self.local.as_ref().filter(|local| local.id == node.route.node)
     }
 
-    /// Replaces all cells by one, in a cell endpoint.
+    /// Replaces all cells with a single one. Used in a cell endpoint.
     pub(crate) fn set_only_cell(&self, cell: CellId, nodes: Vec<NodeRoute>) {
-        self.adopt(&[(cell, nodes)].into(), false);
+        self.replace_cells(&[(cell, nodes)].into(), false);
     }
 
-    /// Adopts the cells of a table.
+    /// Updates the cells and nodes to match the routing table.
     pub fn reconcile(&self, table: &RoutingTable) {
-        self.adopt(&table.cells, true);
+        self.replace_cells(&table.cells, true);
     }
 
-    fn adopt(&self, cells: &BTreeMap<CellId, Vec<NodeRoute>>, exports_breakers: bool) {
-        let before = self.cells.load();
+    fn replace_cells(&self, cells: &BTreeMap<CellId, Vec<NodeRoute>>, exports_breaker_metrics: bool) {
+        let old_cells = self.cells.load();
         let cells = cells.iter().map(|(id, routes)| {
-            let known = before.get(id);
+            let old_cell = old_cells.get(id);
             let nodes = routes.iter().map(|route| {
-                let same = known.and_then(|cell| cell.nodes.iter().find(|node| node.route == *route));
-                same.map_or_else(|| Arc::new(Node::new(route)), Arc::clone)
+                let old_node = old_cell.and_then(|cell| cell.nodes.iter().find(|node| node.route == *route));
+                old_node.map_or_else(|| Arc::new(Node::new(route)), Arc::clone)
             });
+
             let nodes = nodes.collect();
-            let shared = known.map_or_else(|| Arc::new(SharedState::new(&self.env)), |cell| cell.shared());
+            let shared = old_cell.map_or_else(|| Arc::new(SharedState::new(&self.env)), |cell| cell.shared());
             let mut cell = Cell::new(id.clone(), nodes, shared);
-            cell.exports_breakers = exports_breakers;
+            cell.exports_breaker_metrics = exports_breaker_metrics;
             (id.clone(), Arc::new(cell))
         });
+
         let cells: HashMap<_, _> = cells.collect();
-        for (id, cell) in before.iter().filter(|_| exports_breakers) {
-            let after: Option<&Arc<Cell>> = cells.get(id);
-            let stays =
-                |node: &Node| after.is_some_and(|cell| cell.nodes.iter().any(|other| other.route == node.route));
-            cell.nodes.iter().filter(|node| !stays(node)).for_each(|node| cell.forget_breaker(Some(node)));
-            if after.is_none() {
-                cell.forget_breaker(None);
+        for (id, cell) in old_cells.iter().filter(|_| exports_breaker_metrics) {
+            let new_cell: Option<&Arc<Cell>> = cells.get(id);
+            let is_retained =
+                |node: &Node| new_cell.is_some_and(|cell| cell.nodes.iter().any(|other| other.route == node.route));
+            cell.nodes.iter().filter(|node| !is_retained(node)).for_each(|node| cell.reset_breaker_gauge(Some(node)));
+            if new_cell.is_none() {
+                cell.reset_breaker_gauge(None);
             }
         }
+
         self.cells.store(Arc::new(cells));
     }
 
-    /// A cell by its id.
+    /// Looks up a cell by its id.
     pub fn cell(&self, id: &CellId) -> Option<Arc<Cell>> {
         self.cells.load().get(id).cloned()
     }
 
-    /// Sends one try. Returns the head of the answer, whatever its status.
+    /// Sends one attempt. Returns as soon as the response starts, regardless of its status.
     ///
     /// # Errors
-    /// When no answer began.
-    pub async fn send(&self, node: &Node, request: Request<TryBody>) -> Result<Response<NodeBody>, client::PoolError> {
-        match self.local(node) {
+    /// Fails if no response started.
+    pub async fn send(
+        &self,
+        node: &Node,
+        request: Request<AttemptBody>,
+    ) -> Result<Response<NodeBody>, client::PoolError> {
+        match self.local_service(node) {
             Some(local) => Ok(local.call(request).await),
             None => Ok(self.connections.request(request).await?.map(NodeBody::Remote)),
         }
     }
 
-    /// Chooses this process, if it is an untried, healthy node of the account's shuffle shard.
+    /// Chooses the node in this process, if it is healthy, has not been tried, and is in the account's shuffle shard
+    /// (the subset of nodes that serves the account).
     fn choose_local(&self, cell: &Cell, account: AccountId, tried: &[NodeId]) -> Option<InFlight> {
         let id = self.local.as_ref().map(|local| local.id).filter(|id| !tried.contains(id))?;
         let node = cell.nodes.iter().find(|node| node.route.node == id)?;
-        let is_in_shard = cell.node_shard(account).is_none_or(|shard| shard.values().any(|member| *member == id));
+        let is_in_shard = cell.shuffle_shard(account).is_none_or(|shard| shard.values().any(|member| *member == id));
         let now = self.env.clock.now();
-        if !is_in_shard || node.is_silent(now.saturating_duration_since(self.start)) {
+        if !is_in_shard || node.is_unresponsive(now.saturating_duration_since(self.started_at)) {
             return None;
         }
-        Some(node.begin(node.breaker.pass(now)?))
+        Some(node.begin_attempt(node.breaker.try_acquire(now)?))
     }
 
-    /// Chooses the node for the next try of a request of `account`; `None` if the cell has no nodes. `tried` are the nodes that
-    /// have had a try.
-    pub fn choose(&self, cell: &Cell, account: AccountId, tried: &[NodeId], wish: Preference) -> Option<InFlight> {
-        if wish.local
+    /// Chooses the node for the next attempt of a request of `account`. Returns `None` if the cell has no nodes.
+    /// `tried` lists the nodes of earlier attempts.
+    pub fn choose(
+        &self,
+        cell: &Cell,
+        account: AccountId,
+        tried: &[NodeId],
+        preference: Preference,
+    ) -> Option<InFlight> {
+        if preference.prefers_local
             && let Some(local) = self.choose_local(cell, account, tried)
         {
             return Some(local);
         }
+
         let now = self.env.clock.now();
         let uptime = self.uptime();
         let conditions: Vec<_> = cell.nodes.iter().map(|node| node.condition(now)).collect();
         let leader = cell.leader();
-        let node_shard = cell.node_shard(account);
+        let shuffle_shard = cell.shuffle_shard(account);
+
         let mut candidates: Vec<Candidate> = cell
             .nodes
             .iter()
             .enumerate()
             .map(|(index, node)| {
                 let id = node.route.node;
-                let in_hand =
-                    node_shard.as_ref().is_none_or(|node_shard| node_shard.values().any(|dealt| *dealt == id));
+                let is_in_shard = shuffle_shard
+                    .as_ref()
+                    .is_none_or(|shuffle_shard| shuffle_shard.values().any(|member| *member == id));
                 Candidate {
-                    usable: health::is_usable(&conditions, index) && !node.is_silent(uptime),
+                    is_usable: health::is_usable(&conditions, index) && !node.is_unresponsive(uptime),
                     is_alive: conditions[index].is_alive(),
-                    in_hand,
-                    tried: tried.contains(&id),
-                    is_leader: in_hand && id.0 == leader,
+                    is_in_shard,
+                    was_tried: tried.contains(&id),
+                    is_leader: is_in_shard && id.0 == leader,
                     has_affinity: false,
-                    is_on_trial: conditions[index].is_on_trial(),
-                    latency: node.latency.seconds(uptime),
+                    admits_trial: conditions[index].admits_trial(),
+                    latency_seconds: node.latency.decayed_mean(uptime),
                     in_flight: node.in_flight(),
                 }
             })
             .collect();
-        if let Some(index) = Self::affine(cell, account, &candidates) {
+
+        if let Some(index) = Self::affinity_node(cell, account, &candidates) {
             candidates[index].has_affinity = true;
         }
-        let index = balance::choose(&candidates, wish, |bound| self.env.rng.below(bound))?;
+
+        let index = balance::choose(&candidates, preference, |bound| self.env.rng.below(bound))?;
         let node = cell.nodes.get(index)?;
-        // Other requests may have taken the last trial since.
-        let pass: BreakerPermit = node.breaker.pass(now).unwrap_or_else(|| node.breaker.force(now));
-        Some(node.begin(pass))
+        // Other requests may have taken the breaker's last trial slot in the meantime.
+        let breaker_permit: BreakerPermit =
+            node.breaker.try_acquire(now).unwrap_or_else(|| node.breaker.force_acquire(now));
+        Some(node.begin_attempt(breaker_permit))
     }
 
-    /// The node that gets the account's reads, `None` while it is busy. Accounts are spread evenly over the nodes that serve them.
-    fn affine(cell: &Cell, account: AccountId, candidates: &[Candidate]) -> Option<usize> {
-        let serving: Vec<usize> = (0..candidates.len()).filter(|&index| candidates[index].in_hand).collect();
-        let turn = usize::try_from(account.value() % serving.len().max(1) as u64).ok()?;
-        let index = *serving.get(turn)?;
-        // A node that is down, or was never asked, does not show how fast reads can be.
-        let others = serving.into_iter().filter(|&other| other != index && candidates[other].usable);
-        let usual = others.map(|other| cell.nodes[other].usual_read()).filter(|seconds| *seconds > 0.0);
-        let slowest = usual.fold(f64::INFINITY, f64::min) * 2.0 + limits::AFFINITY_SLOWER_MAX.as_secs_f64();
+    /// The preferred node for the account's reads, or `None` while that node is busy or slow. Accounts are spread
+    /// evenly over the nodes that serve them.
+    fn affinity_node(cell: &Cell, account: AccountId, candidates: &[Candidate]) -> Option<usize> {
+        let shard_indices: Vec<usize> = (0..candidates.len()).filter(|&index| candidates[index].is_in_shard).collect();
+        let position = usize::try_from(account.value() % shard_indices.len().max(1) as u64).ok()?;
+        let index = *shard_indices.get(position)?;
+
+        // Compare only with usable peers that have served reads, because the others have no meaningful latency.
+        let others = shard_indices.into_iter().filter(|&other| other != index && candidates[other].is_usable);
+        let peer_latencies = others.map(|other| cell.nodes[other].mean_read_seconds()).filter(|seconds| *seconds > 0.0);
+        let max_read_seconds =
+            peer_latencies.fold(f64::INFINITY, f64::min) * 2.0 + limits::AFFINITY_SLOWER_MAX.as_secs_f64();
         let node = &cell.nodes[index];
-        (node.load() < limits::AFFINITY_LOAD_MAX && node.usual_read() <= slowest).then_some(index)
+        (node.load() < limits::AFFINITY_LOAD_MAX && node.mean_read_seconds() <= max_read_seconds).then_some(index)
     }
 
-    /// Whether any node that serves the account has had no try yet and is not known to be down.
-    pub fn has_untried(&self, cell: &Cell, account: AccountId, tried: &[NodeId]) -> bool {
+    /// Whether any node that serves the account has not been tried yet and is not known to be down.
+    pub fn has_untried_node(&self, cell: &Cell, account: AccountId, tried: &[NodeId]) -> bool {
         let now = self.env.clock.now();
         let uptime = self.uptime();
-        let node_shard = cell.node_shard(account);
+        let shuffle_shard = cell.shuffle_shard(account);
         cell.nodes.iter().any(|node| {
             let id = node.route.node;
-            let in_hand = node_shard.as_ref().is_none_or(|node_shard| node_shard.values().any(|dealt| *dealt == id));
-            in_hand && !tried.contains(&id) && node.condition(now).is_alive() && !node.is_silent(uptime)
+            let is_in_shard =
+                shuffle_shard.as_ref().is_none_or(|shuffle_shard| shuffle_shard.values().any(|member| *member == id));
+            is_in_shard && !tried.contains(&id) && node.condition(now).is_alive() && !node.is_unresponsive(uptime)
         })
     }
 
-    /// Records how long a node took to begin an answer.
-    pub fn observe(&self, cell: &Cell, node: &Node, is_read: bool, took: Duration) {
+    /// Records how long a node took to start a response.
+    pub fn record_latency(&self, cell: &Cell, node: &Node, is_read: bool, elapsed: Duration) {
         let uptime = self.uptime();
-        node.latency.observe(took.as_secs_f64(), uptime);
+        node.latency.observe(elapsed.as_secs_f64(), uptime);
         if is_read {
-            node.observe_read(took, uptime);
-            if Self::is_slow_again(cell, node, took.as_secs_f64()) {
-                cell.trip(node, super::breaker::Why::Slow, self.env.clock.now());
+            node.observe_read(elapsed, uptime);
+            if Self::is_slow_again(cell, node, elapsed.as_secs_f64()) {
+                cell.trip(node, super::breaker::TripReason::Slow, self.env.clock.now());
             }
         }
     }
 
-    /// Records that an answer began.
-    pub(crate) fn heard(&self, cell: &Cell, node: &Node) {
-        node.hear(self.uptime());
-        cell.answered(node, self.env.clock.now());
+    /// Records that a node started a response.
+    pub(crate) fn record_response(&self, cell: &Cell, node: &Node) {
+        node.record_response(self.uptime());
+        cell.record_response(node, self.env.clock.now());
     }
 
     pub(crate) fn uptime(&self) -> Duration {
-        self.env.clock.now().saturating_duration_since(self.start)
+        self.env.clock.now().saturating_duration_since(self.started_at)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::breaker::Why, *};
+    use super::{super::breaker::TripReason, *};
     use bulkhead_model::{headers, routing::NodeRoute};
     use http::HeaderMap;
     use std::collections::BTreeSet;
 
-    const ANY: Preference = Preference { local: false, leader: false, affinity: false, trial: false, explore: false };
+    const NO_PREFERENCE: Preference = Preference {
+        prefers_local: false,
+        prefers_leader: false,
+        prefers_affinity: false,
+        allows_trial: false,
+        explores: false,
+    };
 
     fn account(n: u64) -> AccountId {
         AccountId::new(AccountId::FIRST + n).expect("in range")
     }
 
-    fn unreachable(upstreams: &Upstreams, cell: &Cell, index: usize) {
-        cell.trip(&cell.nodes[index], Why::Unreachable, upstreams.env.clock.now());
+    fn mark_unreachable(upstreams: &Upstreams, cell: &Cell, index: usize) {
+        cell.trip(&cell.nodes[index], TripReason::Unreachable, upstreams.env.clock.now());
     }
 
     fn table(addresses: &[&str]) -> RoutingTable {
@@ -256,46 +288,47 @@ mod tests {
         (upstreams, cell)
     }
 
-    fn says(word: &str) -> HeaderMap {
-        HeaderMap::from_iter([(http::HeaderName::from_static(headers::NODE), word.parse().expect("a value"))])
+    fn node_header(value: &str) -> HeaderMap {
+        HeaderMap::from_iter([(http::HeaderName::from_static(headers::NODE), value.parse().expect("a value"))])
     }
 
     #[tokio::test]
-    async fn the_reads_of_an_account_go_to_one_node_until_it_is_busy_or_slow() {
-        const READ: Preference = Preference { affinity: true, ..ANY };
+    async fn account_reads_go_to_one_node_until_it_is_busy_or_slow() {
+        const READ: Preference = Preference { prefers_affinity: true, ..NO_PREFERENCE };
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
         let read = |n| upstreams.choose(&cell, account(n), &[], READ).expect("a node");
         let nodes: BTreeSet<NodeId> = (0..3).map(|n| read(n).route.node).collect();
         assert_eq!(nodes.len(), 3, "three accounts have a node each");
 
-        let mut all: Vec<InFlight> = (0..limits::AFFINITY_LOAD_MAX).map(|_| read(0)).collect();
-        let home = all[0].route.node;
-        assert!(all.iter().all(|one| one.route.node == home));
-        assert_ne!(read(0).route.node, home, "it is busy");
-        all.clear();
-        let mut large = [read(0), read(0), read(0), read(0)];
-        large.iter_mut().for_each(|answer| answer.answers(1 << 40));
-        assert_ne!(read(0).route.node, home, "it sends large objects");
-        drop(large);
-        assert_eq!(read(0).route.node, home);
+        let mut reads: Vec<InFlight> = (0..limits::AFFINITY_LOAD_MAX).map(|_| read(0)).collect();
+        let preferred_node = reads[0].route.node;
+        assert!(reads.iter().all(|attempt| attempt.route.node == preferred_node));
+        assert_ne!(read(0).route.node, preferred_node, "the preferred node has too many reads in flight");
+        reads.clear();
+
+        let mut large_reads = [read(0), read(0), read(0), read(0)];
+        large_reads.iter_mut().for_each(|response| response.record_response_size(1 << 40));
+        assert_ne!(read(0).route.node, preferred_node, "the preferred node is busy sending large objects");
+        drop(large_reads);
+        assert_eq!(read(0).route.node, preferred_node);
 
         for node in &cell.nodes {
-            let milliseconds = if node.route.node == home { 9 } else { 2 };
-            upstreams.observe(&cell, node, true, Duration::from_millis(milliseconds));
+            let milliseconds = if node.route.node == preferred_node { 9 } else { 2 };
+            upstreams.record_latency(&cell, node, true, Duration::from_millis(milliseconds));
         }
-        assert_ne!(read(0).route.node, home, "the others are faster");
+        assert_ne!(read(0).route.node, preferred_node, "the others are faster");
     }
 
     #[tokio::test]
-    async fn what_is_known_of_a_node_survives_a_new_table() {
+    async fn node_state_survives_table_update() {
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2"]);
-        unreachable(&upstreams, &cell, 0);
-        unreachable(&upstreams, &cell, 1);
+        mark_unreachable(&upstreams, &cell, 0);
+        mark_unreachable(&upstreams, &cell, 1);
         upstreams.reconcile(&table(&["127.0.0.1:1", "127.0.0.1:3"]));
         let cell = upstreams.cell(&cell.id).expect("in the table");
         let now = upstreams.env.clock.now();
         assert!(!cell.nodes[0].breaker.admits(now));
-        assert!(cell.nodes[1].breaker.admits(now), "another address is another node");
+        assert!(cell.nodes[1].breaker.admits(now), "a node with a new address starts with a fresh state");
     }
 
     #[tokio::test]
@@ -303,70 +336,80 @@ mod tests {
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
         let upstreams = &upstreams;
         let cell = &cell;
-        let chosen = |leader| {
-            let wish = Preference { leader, ..ANY };
-            (0..50).map(move |_| upstreams.choose(cell, account(0), &[], wish).expect("a node").route.node.0)
+        let choose_nodes = |leader| {
+            let preference = Preference { prefers_leader: leader, ..NO_PREFERENCE };
+            (0..50).map(move |_| upstreams.choose(cell, account(0), &[], preference).expect("a node").route.node.0)
         };
-        cell.hear(NodeId(2), &says("2 leader"));
-        assert!(chosen(true).all(|node| node == 2));
-        assert!(chosen(false).any(|node| node != 2));
-        cell.hear(NodeId(2), &says("2 follower"));
-        assert!(chosen(true).any(|node| node != 2));
+
+        cell.update_leader(NodeId(2), &node_header("2 leader"));
+        assert!(choose_nodes(true).all(|node| node == 2));
+        assert!(choose_nodes(false).any(|node| node != 2));
+        cell.update_leader(NodeId(2), &node_header("2 follower"));
+        assert!(choose_nodes(true).any(|node| node != 2));
     }
 
     #[tokio::test]
-    async fn an_accounts_requests_go_to_its_hand_and_fall_open_when_all_of_it_is_dead() {
+    async fn requests_stay_in_shuffle_shard_until_all_its_nodes_are_down() {
         let mut table = RoutingTable::default();
         let nodes = (1..=9_u64).map(|id| NodeRoute {
             node: NodeId(id),
             az: format!("az-{}", id % 3).parse().expect("a label"),
             s3: format!("127.0.0.1:{id}").parse().expect("an address"),
         });
+
         table.cells.insert("c1".parse().expect("a label"), nodes.collect());
         let upstreams = Upstreams::new(Env::for_tests(1), None);
         upstreams.reconcile(&table);
+
         let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
-        let node_shard: BTreeSet<u64> =
-            cell.node_shard(account(0)).expect("dealt").values().map(|node| node.0).collect();
-        let chosen = || -> BTreeSet<u64> {
-            (0..200).map(|_| upstreams.choose(&cell, account(0), &[], ANY).expect("a node").route.node.0).collect()
+        let shuffle_shard: BTreeSet<u64> =
+            cell.shuffle_shard(account(0)).expect("the cell uses shuffle shards").values().map(|node| node.0).collect();
+        let choose_nodes = || -> BTreeSet<u64> {
+            (0..200)
+                .map(|_| upstreams.choose(&cell, account(0), &[], NO_PREFERENCE).expect("a node").route.node.0)
+                .collect()
         };
-        assert_eq!((node_shard.len(), chosen()), (3, node_shard.clone()));
-        let mut left = node_shard.clone();
-        for dead in &node_shard {
-            assert_eq!(chosen(), left);
-            unreachable(&upstreams, &cell, (*dead - 1) as usize);
-            left.remove(dead);
+
+        assert_eq!((shuffle_shard.len(), choose_nodes()), (3, shuffle_shard.clone()));
+        let mut remaining = shuffle_shard.clone();
+        for dead_node in &shuffle_shard {
+            assert_eq!(choose_nodes(), remaining);
+            mark_unreachable(&upstreams, &cell, (*dead_node - 1) as usize);
+            remaining.remove(dead_node);
         }
-        let others = chosen();
-        assert!(others.len() > 1 && others.is_disjoint(&node_shard), "{others:?}");
+
+        let others = choose_nodes();
+        assert!(others.len() > 1 && others.is_disjoint(&shuffle_shard), "{others:?}");
     }
 
     #[tokio::test]
-    async fn a_node_that_is_left_alone_gets_no_request() {
+    async fn node_with_open_breaker_gets_no_requests() {
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
-        unreachable(&upstreams, &cell, 1);
-        let mut chosen = (0..50).map(|_| upstreams.choose(&cell, account(0), &[], ANY).expect("a node").route.node.0);
-        assert!(chosen.all(|node| node != 2));
+        mark_unreachable(&upstreams, &cell, 1);
+        let mut chosen_nodes =
+            (0..50).map(|_| upstreams.choose(&cell, account(0), &[], NO_PREFERENCE).expect("a node").route.node.0);
+        assert!(chosen_nodes.all(|node| node != 2));
     }
 
     #[tokio::test]
-    async fn a_node_that_is_back_gets_one_request_at_a_time_until_it_has_answered_some() {
+    async fn half_open_node_gets_one_request_at_a_time() {
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
-        unreachable(&upstreams, &cell, 1);
-        cell.probed(&cell.nodes[1], true, upstreams.env.clock.now());
-        let wish = Preference { trial: true, ..ANY };
-        let at_once: Vec<_> =
-            (0..50).map(|_| upstreams.choose(&cell, account(0), &[], wish).expect("a node")).collect();
-        assert_eq!(at_once.iter().filter(|chosen| chosen.route.node.0 == 2).count(), 1);
+        mark_unreachable(&upstreams, &cell, 1);
+        cell.record_probe(&cell.nodes[1], true, upstreams.env.clock.now());
+        let preference = Preference { allows_trial: true, ..NO_PREFERENCE };
+        let concurrent_attempts: Vec<_> =
+            (0..50).map(|_| upstreams.choose(&cell, account(0), &[], preference).expect("a node")).collect();
+        assert_eq!(concurrent_attempts.iter().filter(|attempt| attempt.route.node.0 == 2).count(), 1);
     }
 
     #[tokio::test]
-    async fn a_node_that_owes_answers_for_long_gets_no_request() {
+    async fn unresponsive_node_gets_no_requests() {
         tokio::time::pause();
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
-        let _owed = cell.nodes[1].owe(upstreams.uptime());
-        tokio::time::advance(limits::SILENCE_MAX + Duration::from_millis(1)).await;
-        assert!((0..50).all(|_| upstreams.choose(&cell, account(0), &[], ANY).expect("a node").route.node.0 != 2));
+        let _pending = cell.nodes[1].expect_response(upstreams.uptime());
+        tokio::time::advance(limits::UNRESPONSIVE_AFTER + Duration::from_millis(1)).await;
+        assert!(
+            (0..50).all(|_| upstreams.choose(&cell, account(0), &[], NO_PREFERENCE).expect("a node").route.node.0 != 2)
+        );
     }
 }

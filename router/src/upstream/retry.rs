@@ -1,31 +1,32 @@
-//! Decides whether a failed try is followed by another, and after which pause. Pure, except for the budget.
+//! Decides whether a failed attempt is retried, and after what pause. Only the retry budget has state.
 //!
-//! Only the router retries. A try is repeated only if it was certainly not executed, or if the request can be sent again under
-//! the same id, by which the cell recognises it.
+//! Only the router retries. An attempt is retried only if it was certainly not executed, or if the request can be sent
+//! again under the same id, which lets the cell detect the duplicate.
 
 use crate::limits;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How a try failed.
+/// How an attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// No connection: nothing was sent.
+    /// No connection could be established, so nothing was sent.
     Unreachable,
-    /// The connection broke before the answer began.
-    Lost,
-    /// The answer did not begin in time.
+    /// The connection broke before the response started.
+    ConnectionLost,
+    /// The response did not start in time.
     TimedOut,
-    /// The answer is not valid HTTP.
+    /// The response is not valid HTTP.
     Garbled,
-    /// The cell says that it does not know whether it executed the request.
-    Unsettled,
-    /// The cell says that it did not execute the request.
+    /// The cell reports that it does not know whether it executed the request.
+    Indeterminate,
+    /// The cell reports that it did not execute the request.
     NotExecuted,
-    /// As `NotExecuted`, because the node cannot reach a majority of its cell. Asking it again will not help until it can.
+    /// The request was not executed, because the node cannot reach a majority of its cell. Retrying at the same node
+    /// does not help until it can.
     NoQuorum,
-    /// The cell says that it does not serve the account under this epoch.
+    /// The cell reports that it does not serve the account under this epoch.
     Moved,
 }
 
@@ -34,10 +35,10 @@ impl Failure {
     pub fn name(self) -> &'static str {
         match self {
             Self::Unreachable => "unreachable",
-            Self::Lost => "lost",
+            Self::ConnectionLost => "lost",
             Self::TimedOut => "timed_out",
             Self::Garbled => "garbled",
-            Self::Unsettled => "unsettled",
+            Self::Indeterminate => "unsettled",
             Self::NotExecuted => "not_executed",
             Self::NoQuorum => "no_quorum",
             Self::Moved => "moved",
@@ -45,31 +46,32 @@ impl Failure {
     }
 
     /// Whether the request may have been executed.
-    pub fn leaves_outcome_open(self) -> bool {
+    pub fn may_have_executed(self) -> bool {
         match self {
-            Self::Lost | Self::TimedOut | Self::Garbled | Self::Unsettled => true,
+            Self::ConnectionLost | Self::TimedOut | Self::Garbled | Self::Indeterminate => true,
             Self::Unreachable | Self::NotExecuted | Self::NoQuorum | Self::Moved => false,
         }
     }
 }
 
-/// What is left of a request after a try.
+/// How much of a request's body is still available after an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Remains {
-    /// All of it is buffered.
-    Whole,
-    /// The cell has seen at most the head, and cannot have executed anything. The client still has the body.
-    BodyUntouched,
-    /// Part of the body has been sent and is gone.
-    Partial,
+pub enum BodyState {
+    /// The entire body is buffered.
+    Buffered,
+    /// The cell has received at most the head, and cannot have executed anything. The body has not been read from the
+    /// client.
+    Untouched,
+    /// Part of the body has been sent and cannot be read again.
+    PartlySent,
 }
 
-impl Remains {
-    /// Whether there is enough to send the request again.
-    pub fn suffice(self) -> bool {
+impl BodyState {
+    /// Whether the request can be sent again.
+    pub fn can_resend(self) -> bool {
         match self {
-            Self::Whole | Self::BodyUntouched => true,
-            Self::Partial => false,
+            Self::Buffered | Self::Untouched => true,
+            Self::PartlySent => false,
         }
     }
 }
@@ -79,8 +81,9 @@ pub fn backoff(retry: u32) -> Duration {
     limits::BACKOFF_FIRST.saturating_mul(1 << retry.clamp(1, 16).saturating_sub(1)).min(limits::BACKOFF_MAX)
 }
 
-/// Whether a request gets a second try while the first is silent, by its variant of the setting `router.second-tries`.
-pub fn gets_second_try(variant: &str, is_read: bool) -> bool {
+/// Whether a slow request is hedged with a second, concurrent attempt. `variant` is the value of the setting
+/// `router.second-tries`.
+pub fn should_hedge(variant: &str, is_read: bool) -> bool {
     match variant {
         "off" => false,
         "reads" => is_read,
@@ -88,134 +91,152 @@ pub fn gets_second_try(variant: &str, is_read: bool) -> bool {
     }
 }
 
-/// Retries earned longer ago than this do not reduce what the floor gives.
-const FLOOR_WINDOW: Duration = Duration::from_secs(1);
+/// The period over which earned retries are compared with the minimum refill. Retries earned before it no longer reduce
+/// that refill.
+const MIN_REFILL_WINDOW: Duration = Duration::from_secs(1);
 
-/// The retry budget of a cell, which limits the load that retries add to a failing cell.
+/// The retry budget of a cell: a token bucket that limits the load that retries add to a failing cell.
 ///
-/// Second tries beside a silent first one are paid for from it too, but leave half of it to failed tries. If `n` requests
-/// arrive in `t` seconds, the cell sees at most `n` first tries, and beyond them the saved retries, `n / 10`, and what the
-/// floor gives in `t`, which is nothing while requests earn as much.
+/// Each request earns a fraction of a retry. If requests earn less than [`limits::RETRIES_PER_SECOND_FLOOR`], the
+/// bucket is refilled at that minimum rate instead. If `n` requests arrive in `t` seconds, the cell therefore receives
+/// at most `n` first attempts, plus the saved retries, `n / 10`, and the minimum refill for `t`.
+///
+/// Hedged requests also draw on the budget, but leave half of it for retries of failed attempts.
 #[derive(Debug)]
-pub struct Budget {
-    state: Mutex<Saved>,
+pub struct RetryBudget {
+    state: Mutex<BudgetState>,
 }
 
 #[derive(Debug)]
-struct Saved {
-    retries: f64,
-    /// Until when the floor has been paid out.
-    at: Instant,
-    /// What requests have earned since then.
+struct BudgetState {
+    available_retries: f64,
+    /// The time up to which the minimum refill has been credited.
+    refilled_at: Instant,
+    /// The retries that requests have earned since `refilled_at`.
     earned: f64,
 }
 
-impl Budget {
+impl RetryBudget {
     /// A full budget.
     pub fn new(now: Instant) -> Self {
-        Self { state: Mutex::new(Saved { retries: limits::RETRIES_SAVED_MAX, at: now, earned: 0.0 }) }
+        Self {
+            state: Mutex::new(BudgetState {
+                available_retries: limits::RETRIES_SAVED_MAX,
+                refilled_at: now,
+                earned: 0.0,
+            }),
+        }
     }
 
-    /// Adds what one request earns: `percent` hundredths of a retry, at most [`limits::RETRIES_PER_REQUEST`].
+    /// Credits the budget for one request: `percent` hundredths of a retry, at most [`limits::RETRIES_PER_REQUEST`].
     pub fn earn(&self, percent: u64) {
         let earned = (percent as f64 / 100.0).min(limits::RETRIES_PER_REQUEST);
         let mut state = self.state.lock();
-        state.retries = (state.retries + earned).min(limits::RETRIES_SAVED_MAX);
+        state.available_retries = (state.available_retries + earned).min(limits::RETRIES_SAVED_MAX);
         state.earned += earned;
     }
 
-    /// Takes one retry for a try that failed, if there is one.
+    /// Deducts one retry for a failed attempt. Returns false if the budget is exhausted.
     pub fn spend(&self, now: Instant) -> bool {
         self.spend_above(now, 0.0)
     }
 
-    /// Takes one retry for a second try beside a first, if that leaves enough for failed tries.
-    pub fn spend_beside(&self, now: Instant) -> bool {
-        self.spend_above(now, limits::RETRIES_KEPT_FOR_FAILED)
+    /// Deducts one retry for a hedged request. Returns false if too few would remain for failed attempts.
+    pub fn spend_on_hedge(&self, now: Instant) -> bool {
+        self.spend_above(now, limits::RETRIES_RESERVED_FOR_FAILURES)
     }
 
-    fn spend_above(&self, now: Instant, kept: f64) -> bool {
+    fn spend_above(&self, now: Instant, reserved_retries: f64) -> bool {
         let mut state = self.state.lock();
-        let floor = now.saturating_duration_since(state.at).as_secs_f64() * limits::RETRIES_PER_SECOND_FLOOR;
-        if floor > state.earned {
-            state.retries = (state.retries + floor - state.earned).min(limits::RETRIES_SAVED_MAX);
-            state.at = now;
+        let min_refill =
+            now.saturating_duration_since(state.refilled_at).as_secs_f64() * limits::RETRIES_PER_SECOND_FLOOR;
+        if min_refill > state.earned {
+            state.available_retries =
+                (state.available_retries + min_refill - state.earned).min(limits::RETRIES_SAVED_MAX);
+            state.refilled_at = now;
             state.earned = 0.0;
-        } else if now.saturating_duration_since(state.at) >= FLOOR_WINDOW {
-            state.at = now;
+        } else if now.saturating_duration_since(state.refilled_at) >= MIN_REFILL_WINDOW {
+            state.refilled_at = now;
             state.earned = 0.0;
         }
-        let affordable = state.retries >= kept + 1.0;
-        if affordable {
-            state.retries -= 1.0;
+
+        let is_affordable = state.available_retries >= reserved_retries + 1.0;
+        if is_affordable {
+            state.available_retries -= 1.0;
         }
-        affordable
+        is_affordable
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::settings::{Kind, RETRY_PERCENT, SECOND_TRIES};
+    use bulkhead_model::settings::{HEDGED_REQUESTS, Kind, RETRY_PERCENT};
     use bulkhead_service::env::Clock;
     use proptest::prelude::*;
 
-    fn spend_all(budget: &Budget, now: Instant) -> usize {
-        std::iter::repeat_with(|| budget.spend(now)).take_while(|&affordable| affordable).count()
+    fn spend_all(budget: &RetryBudget, now: Instant) -> usize {
+        std::iter::repeat_with(|| budget.spend(now)).take_while(|&is_affordable| is_affordable).count()
     }
 
     #[tokio::test]
     async fn ten_requests_earn_one_retry() {
         let now = Clock::system().now();
-        let budget = Budget::new(now);
+        let budget = RetryBudget::new(now);
         assert_eq!(spend_all(&budget, now), limits::RETRIES_SAVED_MAX as usize);
         (0..100).for_each(|_| budget.earn(10));
-        assert_eq!(spend_all(&budget, now), 9, "the last tenth is a rounding away");
+        assert_eq!(spend_all(&budget, now), 9, "floating-point rounding leaves the tenth retry just short");
     }
 
     #[tokio::test]
-    async fn the_floor_earns_retries_without_requests_up_to_the_most() {
+    async fn idle_budget_refills_at_minimum_rate_up_to_maximum() {
         let now = Clock::system().now();
-        let budget = Budget::new(now);
+        let budget = RetryBudget::new(now);
         spend_all(&budget, now);
-        let second = now + Duration::from_secs(1);
-        assert_eq!(spend_all(&budget, second), limits::RETRIES_PER_SECOND_FLOOR as usize);
-        assert_eq!(spend_all(&budget, second + Duration::from_secs(3600)), limits::RETRIES_SAVED_MAX as usize);
+
+        let one_second_later = now + Duration::from_secs(1);
+        assert_eq!(spend_all(&budget, one_second_later), limits::RETRIES_PER_SECOND_FLOOR as usize);
+        assert_eq!(
+            spend_all(&budget, one_second_later + Duration::from_secs(3600)),
+            limits::RETRIES_SAVED_MAX as usize
+        );
     }
 
     #[tokio::test]
-    async fn requests_earn_what_the_setting_says_and_never_more_than_a_tenth() {
+    async fn requests_earn_configured_percentage_up_to_ten_percent() {
         let now = Clock::system().now();
         for (percent, retries) in [(0, 0), (5, 5), (10, 10), (50, 10)] {
-            let budget = Budget::new(now);
+            let budget = RetryBudget::new(now);
             spend_all(&budget, now);
-            // Half of one lest the last is a rounding away.
+            // The five extra requests keep rounding errors from costing the last retry.
             (0..105).for_each(|_| budget.earn(percent));
             assert_eq!(spend_all(&budget, now), retries, "{percent}%");
         }
     }
 
     #[test]
-    fn each_variant_of_second_tries_says_which_requests_get_one() {
-        let both = |variant| (gets_second_try(variant, true), gets_second_try(variant, false));
-        assert_eq!(["off", "reads", "all"].map(both), [(false, false), (true, false), (true, true)]);
-        let Kind::Choice { of, .. } = SECOND_TRIES.kind else { panic!("it is a choice") };
-        assert_eq!(of, ["off", "reads", "all"], "gets_second_try must handle each variant");
-        let Kind::Number { max, .. } = RETRY_PERCENT.kind else { panic!("it is a number") };
+    fn hedging_setting_selects_which_requests_are_hedged() {
+        let hedges_read_and_write = |variant| (should_hedge(variant, true), should_hedge(variant, false));
+        assert_eq!(["off", "reads", "all"].map(hedges_read_and_write), [(false, false), (true, false), (true, true)]);
+        let Kind::Choice { options: choices, .. } = HEDGED_REQUESTS.kind else {
+            panic!("the setting must be a choice")
+        };
+        assert_eq!(choices, ["off", "reads", "all"], "should_hedge must handle each variant");
+        let Kind::Number { max, .. } = RETRY_PERCENT.kind else { panic!("the setting must be a number") };
         assert_eq!(max as f64 / 100.0, limits::RETRIES_PER_REQUEST, "a setting cannot raise the budget above a tenth");
     }
 
     #[test]
-    fn second_tries_leave_half_to_tries_that_failed() {
+    fn hedging_leaves_half_of_budget_for_failed_attempts() {
         let now = Clock::system().now();
-        let budget = Budget::new(now);
-        let beside = (0..1_000).filter(|_| budget.spend_beside(now)).count();
-        assert_eq!(beside as f64, limits::RETRIES_SAVED_MAX - limits::RETRIES_KEPT_FOR_FAILED);
-        assert_eq!(spend_all(&budget, now) as f64, limits::RETRIES_KEPT_FOR_FAILED);
+        let budget = RetryBudget::new(now);
+        let hedges = (0..1_000).filter(|_| budget.spend_on_hedge(now)).count();
+        assert_eq!(hedges as f64, limits::RETRIES_SAVED_MAX - limits::RETRIES_RESERVED_FOR_FAILURES);
+        assert_eq!(spend_all(&budget, now) as f64, limits::RETRIES_RESERVED_FOR_FAILURES);
     }
 
     #[test]
-    fn the_pause_grows_and_is_bounded() {
+    fn backoff_grows_and_is_bounded() {
         assert_eq!(backoff(1), limits::BACKOFF_FIRST);
         assert_eq!(backoff(3), limits::BACKOFF_FIRST * 4);
         assert_eq!(backoff(u32::MAX), limits::BACKOFF_MAX);
@@ -223,19 +244,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_history_gets_more_retries_than_were_saved_earned_and_given(
+        fn retries_never_exceed_saved_earned_and_refilled_budget(
             history in proptest::collection::vec((0_u64..400, 0_u32..300, 0_u32..300), 1..60),
         ) {
             let start = Clock::system().now();
-            let budget = Budget::new(start);
+            let budget = RetryBudget::new(start);
             let mut now = start;
             let mut requests = 0_u32;
             let mut retries = 0_u32;
-            for (passed, arrived, wanted) in history {
-                now += Duration::from_millis(passed);
-                (0..arrived).for_each(|_| budget.earn(10));
-                requests += arrived;
-                retries += (0..wanted).map(|_| u32::from(budget.spend(now))).sum::<u32>();
+            for (elapsed_ms, new_requests, requested_retries) in history {
+                now += Duration::from_millis(elapsed_ms);
+                (0..new_requests).for_each(|_| budget.earn(10));
+                requests += new_requests;
+                retries += (0..requested_retries).map(|_| u32::from(budget.spend(now))).sum::<u32>();
                 let earned = f64::from(requests) * limits::RETRIES_PER_REQUEST;
                 let seconds = (now - start).as_secs_f64();
                 let bound = limits::RETRIES_SAVED_MAX + earned + seconds * limits::RETRIES_PER_SECOND_FLOOR;
@@ -244,11 +265,11 @@ mod tests {
         }
 
         #[test]
-        fn a_busy_cell_never_gets_more_than_a_tenth_on_top(
+        fn retries_add_at_most_ten_percent_to_busy_cell(
             rounds in proptest::collection::vec(500_u32..3000, 1..30),
         ) {
             let start = Clock::system().now();
-            let budget = Budget::new(start);
+            let budget = RetryBudget::new(start);
             let mut now = start;
             let mut requests = 0_u32;
             let mut retries = 0_u32;
@@ -257,7 +278,7 @@ mod tests {
                     now += Duration::from_secs(1) / per_second;
                     budget.earn(10);
                     requests += 1;
-                    // Every request fails and wants two retries.
+                    // Every request fails and asks for two retries.
                     retries += u32::from(budget.spend(now)) + u32::from(budget.spend(now));
                 }
             }

@@ -1,16 +1,19 @@
-//! Forwards at most 1.5 times what a cell recently accepted of an account, and a few more, while the cell refuses some of it.
-//! Pure, except for the lock.
+//! Adaptive throttling: while a cell rejects some of an account's requests, the router limits how many of them it
+//! forwards.
 //!
-//! Refusing requests costs a cell capacity, so the router refuses most of the excess itself. It still forwards more than the
-//! cell accepts ([`limits::THROTTLE_FACTOR`] times as many, and a few), so the cell decides which ones to accept. Each class of calls
-//! counts separately. Nothing is kept of accounts without recent refusals. Failures of nodes and cells are no refusals: the
-//! circuit breakers handle them.
+//! Rejecting requests costs a cell capacity, so the router rejects most of the excess itself. It still forwards more
+//! than the cell recently accepted ([`limits::THROTTLE_FACTOR`] times as many, plus a small constant), so the cell
+//! decides which ones to accept. Each class of calls is counted separately. No state is kept for accounts without
+//! recent rejections. Failures of nodes and cells do not count as rejections, because the circuit breakers handle them.
 //!
-//! Requests count for their signer, as in the cell, not for the owner of the bucket: no account is throttled for the requests
-//! of others. A request counts on arrival if its connection has proved the signer's key ([`crate::phases::shown`]), otherwise
-//! once the cell has verified it. A refusal says how many requests it stands for, which is none if the cell did not verify the
-//! signature. So a stranger who knows a key's id cannot get its account throttled. Counting only answered requests was tried,
-//! and made the neighbours of a busy account wait longer.
+//! As in the cell, requests are charged to their signer and not to the owner of the bucket, so no account is throttled
+//! for the requests of others. A request is counted on arrival if its connection has already authenticated with the
+//! signer's key ([`crate::phases::proved_connections`]), and otherwise once the cell has verified it. (Counting all
+//! requests only on response would increase the latency of the other accounts in a busy account's cell.)
+//!
+//! The cell verifies the signatures of only a sample of the requests that it rejects. Each rejection therefore reports
+//! how many requests it represents, which is zero if the signature was not verified. An unauthenticated client that
+//! knows a key's id thus cannot get the account throttled.
 
 use crate::limits;
 use bulkhead_model::AccountId;
@@ -21,91 +24,114 @@ use tokio::time::Instant;
 
 /// Recent requests of one account and class. Counts halve every [`limits::THROTTLE_HALF_LIFE`].
 #[derive(Debug, Clone, Copy)]
-struct Recent {
-    asked: f64,
-    taken: f64,
-    at: Instant,
+struct RecentCounts {
+    requested: f64,
+    accepted: f64,
+    updated_at: Instant,
 }
 
-impl Recent {
-    fn fade(&mut self, now: Instant) {
-        let passed = now.saturating_duration_since(self.at).as_secs_f64();
-        let left = (-passed / limits::THROTTLE_HALF_LIFE.as_secs_f64()).exp2();
-        self.asked = self.asked * left;
-        self.taken = self.taken * left;
-        self.at = self.at.max(now);
+impl RecentCounts {
+    fn decay(&mut self, now: Instant) {
+        let elapsed_seconds = now.saturating_duration_since(self.updated_at).as_secs_f64();
+        let decay_factor = (-elapsed_seconds / limits::THROTTLE_HALF_LIFE.as_secs_f64()).exp2();
+        self.requested *= decay_factor;
+        self.accepted *= decay_factor;
+        self.updated_at = self.updated_at.max(now);
     }
 
-    /// Whether the refusals have faded: after two seconds, a twentieth of a single one is left.
-    fn is_over(&self) -> bool {
-        self.asked - self.taken < 0.05
+    /// Whether the rejections have decayed to a negligible level. A single rejection takes about two seconds to decay
+    /// to 0.05.
+    fn is_expired(&self) -> bool {
+        self.requested - self.accepted < 0.05
     }
 
-    /// The fraction of requests to refuse.
-    fn surplus(&self) -> f64 {
-        let passed_on = self.taken * limits::THROTTLE_FACTOR + limits::THROTTLE_FLOOR;
-        ((self.asked - passed_on) / self.asked.max(1.0)).max(0.0)
+    /// The fraction of requests to reject.
+    fn reject_fraction(&self) -> f64 {
+        let allowed = self.accepted * limits::THROTTLE_FACTOR + limits::THROTTLE_FLOOR;
+        ((self.requested - allowed) / self.requested.max(1.0)).max(0.0)
     }
 }
 
 /// Whether a forwarded request has been counted.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Counted {
-    Yes,
-    /// The account had no recent refusals.
-    No,
-    /// The request counts once the cell has verified its signature, and then for this many, because the router refused the others.
-    Later(f64),
+pub enum CountStatus {
+    Counted,
+    /// The account had no recent rejections, so it was not tracked.
+    Untracked,
+    /// The request will be counted once the cell has verified its signature. The value is its weight, which is scaled
+    /// up to include similar requests that the router rejected without counting them.
+    Deferred(f64),
 }
 
-/// The accounts of one cell that were refused lately.
+/// The recent request counts of the accounts whose requests a cell has rejected.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    recent: Mutex<HashMap<(AccountId, Class), Recent>>,
+    recent_counts: Mutex<HashMap<(AccountId, Class), RecentCounts>>,
 }
 
 impl Throttle {
-    /// Forwards a request, or refuses it with `None`. `is_known`: its connection has proved the account's key, so it counts
-    /// now. `draw` is random, from 0 to below 1.
-    pub fn pass(&self, account: AccountId, is_known: bool, class: Class, draw: f64, now: Instant) -> Option<Counted> {
-        let mut recent = self.recent.lock();
-        let Some(seen) = recent.get_mut(&(account, class)) else { return Some(Counted::No) };
-        seen.fade(now);
-        if seen.is_over() {
-            recent.remove(&(account, class));
-            return Some(Counted::No);
+    /// Admits a request, or returns `None` to reject it. If `is_authenticated`, the connection has already
+    /// authenticated with the account's key, so the request is counted immediately. `random` is a random number in
+    /// `[0, 1)`.
+    pub fn admit(
+        &self,
+        account: AccountId,
+        is_authenticated: bool,
+        class: Class,
+        random: f64,
+        now: Instant,
+    ) -> Option<CountStatus> {
+        let mut recent_counts = self.recent_counts.lock();
+        let Some(counts) = recent_counts.get_mut(&(account, class)) else { return Some(CountStatus::Untracked) };
+        counts.decay(now);
+        if counts.is_expired() {
+            recent_counts.remove(&(account, class));
+            return Some(CountStatus::Untracked);
         }
-        seen.asked += if is_known { 1.0 } else { 0.0 };
-        let surplus = seen.surplus();
-        let counted = if is_known { Counted::Yes } else { Counted::Later(1.0 / (1.0 - surplus)) };
-        (draw >= surplus).then_some(counted)
+
+        counts.requested += if is_authenticated { 1.0 } else { 0.0 };
+        let reject_fraction = counts.reject_fraction();
+        let count_status =
+            if is_authenticated { CountStatus::Counted } else { CountStatus::Deferred(1.0 / (1.0 - reject_fraction)) };
+        (random >= reject_fraction).then_some(count_status)
     }
 
-    /// Records the answer to a forwarded request: accepted, or a refusal that stands for `refused` requests.
-    pub fn answered(&self, account: AccountId, class: Class, counted: Counted, refused: Option<u32>, now: Instant) {
-        let mut recent = self.recent.lock();
+    /// Records the response to a forwarded request. `rejected_count` is `None` if the cell accepted the request, and
+    /// otherwise the number of requests that the rejection represents.
+    pub fn record_response(
+        &self,
+        account: AccountId,
+        class: Class,
+        count_status: CountStatus,
+        rejected_count: Option<u32>,
+        now: Instant,
+    ) {
+        let mut recent_counts = self.recent_counts.lock();
         let key = (account, class);
-        if refused.is_some_and(|requests| requests > 0) && !recent.contains_key(&key) {
-            if recent.len() >= limits::THROTTLED_MAX {
-                recent.retain(|_, seen| {
-                    seen.fade(now);
-                    !seen.is_over()
+        if rejected_count.is_some_and(|requests| requests > 0) && !recent_counts.contains_key(&key) {
+            if recent_counts.len() >= limits::THROTTLED_ACCOUNTS_MAX {
+                recent_counts.retain(|_, counts| {
+                    counts.decay(now);
+                    !counts.is_expired()
                 });
             }
-            if recent.len() >= limits::THROTTLED_MAX {
+
+            if recent_counts.len() >= limits::THROTTLED_ACCOUNTS_MAX {
                 return;
             }
-            recent.insert(key, Recent { asked: 0.0, taken: 0.0, at: now });
+            recent_counts.insert(key, RecentCounts { requested: 0.0, accepted: 0.0, updated_at: now });
         }
-        let Some(seen) = recent.get_mut(&key) else { return };
-        seen.fade(now);
-        let requests = f64::from(refused.unwrap_or(1));
-        seen.asked += match counted {
-            Counted::Yes => requests - 1.0,
-            Counted::No => requests,
-            Counted::Later(stands_for) => requests * stands_for,
+
+        let Some(counts) = recent_counts.get_mut(&key) else { return };
+        counts.decay(now);
+        let requests = f64::from(rejected_count.unwrap_or(1));
+        counts.requested += match count_status {
+            CountStatus::Counted => requests - 1.0,
+            CountStatus::Untracked => requests,
+            CountStatus::Deferred(weight) => requests * weight,
         };
-        seen.taken += if refused.is_some() { 0.0 } else { 1.0 };
+
+        counts.accepted += if rejected_count.is_some() { 0.0 } else { 1.0 };
     }
 }
 
@@ -121,20 +147,20 @@ mod tests {
         AccountId::new(AccountId::FIRST + n).expect("in range")
     }
 
-    /// The cell verifies one in so many of the requests that it refuses, and counts it for all of them.
+    /// The cell verifies one in this many of the requests that it rejects, and reports that rejection with this weight.
     const VERIFIES_ONE_IN: u32 = 8;
 
-    /// An account whose cell accepts `limit` writes per second, in virtual time.
-    struct Front {
+    /// Simulates, in virtual time, an account whose cell accepts `limit` writes per second.
+    struct Simulation {
         throttle: Throttle,
         rng: Rng,
         now: Instant,
         limit: f64,
-        /// Writes that the cell accepts now.
+        /// The number of writes that the cell would accept now.
         tokens: f64,
     }
 
-    impl Front {
+    impl Simulation {
         fn new(limit: f64) -> Self {
             let now = Clock::system().now();
             Self { throttle: Throttle::default(), rng: Rng::from_seed(1), now, limit, tokens: 0.0 }
@@ -142,125 +168,137 @@ mod tests {
 
         /// Sends `per_millisecond` requests each millisecond. Returns how many per second were forwarded, and how many
         /// accepted.
-        fn ask(&mut self, per_millisecond: u32, seconds: u32) -> (f64, f64) {
-            self.ask_as(true, per_millisecond, seconds)
+        fn send(&mut self, per_millisecond: u32, seconds: u32) -> (f64, f64) {
+            self.send_as(true, per_millisecond, seconds)
         }
 
-        /// The same. `is_known`: the clients' connections have proved the account's key.
-        fn ask_as(&mut self, is_known: bool, per_millisecond: u32, seconds: u32) -> (f64, f64) {
-            let mut passed = 0;
-            let mut taken = 0;
+        /// Like `send`. `is_authenticated` states whether the clients' connections have authenticated with the
+        /// account's key.
+        fn send_as(&mut self, is_authenticated: bool, per_millisecond: u32, seconds: u32) -> (f64, f64) {
+            let mut forwarded = 0;
+            let mut accepted = 0;
             for _ in 0..seconds * 1_000 {
                 self.now += MILLISECOND;
                 self.tokens = (self.tokens + self.limit / 1_000.0).min(10.0);
                 for _ in 0..per_millisecond {
-                    let draw = self.rng.below(1 << 20) as f64 / f64::from(1 << 20);
-                    let Some(counted) = self.throttle.pass(account(0), is_known, Class::Write, draw, self.now) else {
+                    let random = self.rng.below(1 << 20) as f64 / f64::from(1 << 20);
+                    let Some(count_status) =
+                        self.throttle.admit(account(0), is_authenticated, Class::Write, random, self.now)
+                    else {
                         continue;
                     };
-                    passed += 1;
-                    let refused = if self.tokens >= 1.0 {
+
+                    forwarded += 1;
+                    let rejected_count = if self.tokens >= 1.0 {
                         self.tokens -= 1.0;
-                        taken += 1;
+                        accepted += 1;
                         None
                     } else {
                         let is_verified = self.rng.below(VERIFIES_ONE_IN.into()) == 0;
                         Some(if is_verified { VERIFIES_ONE_IN } else { 0 })
                     };
-                    self.throttle.answered(account(0), Class::Write, counted, refused, self.now);
+
+                    self.throttle.record_response(account(0), Class::Write, count_status, rejected_count, self.now);
                 }
             }
-            (f64::from(passed) / f64::from(seconds), f64::from(taken) / f64::from(seconds))
+
+            (f64::from(forwarded) / f64::from(seconds), f64::from(accepted) / f64::from(seconds))
         }
     }
 
     #[test]
-    fn a_cell_is_asked_for_somewhat_more_than_it_takes_and_takes_all_that_it_would() {
-        for (limit, is_known) in [50.0, 200.0, 900.0].into_iter().flat_map(|limit| [(limit, true), (limit, false)]) {
-            let mut front = Front::new(limit);
-            front.ask_as(is_known, 10, 5);
-            let (passed, taken) = front.ask_as(is_known, 10, 20);
-            assert!(taken >= limit * 0.97, "{taken} of {limit} a second");
-            let few = limits::THROTTLE_FLOOR / limits::THROTTLE_HALF_LIFE.as_secs_f64();
+    fn throttle_forwards_slightly_more_than_cell_can_accept() {
+        for (limit, is_authenticated) in
+            [50.0, 200.0, 900.0].into_iter().flat_map(|limit| [(limit, true), (limit, false)])
+        {
+            let mut simulation = Simulation::new(limit);
+            simulation.send_as(is_authenticated, 10, 5);
+            let (forwarded, accepted) = simulation.send_as(is_authenticated, 10, 20);
+            assert!(accepted >= limit * 0.97, "{accepted} of {limit} a second");
+
+            let floor_per_second = limits::THROTTLE_FLOOR / limits::THROTTLE_HALF_LIFE.as_secs_f64();
             assert!(
-                passed <= limit * limits::THROTTLE_FACTOR * 1.1 + few,
-                "{passed} were passed on of 10,000, {limit} taken"
+                forwarded <= limit * limits::THROTTLE_FACTOR * 1.1 + floor_per_second,
+                "{forwarded} of 10,000 requests per second were forwarded, but the cell accepts only {limit}"
             );
         }
     }
 
     #[test]
-    fn who_asks_for_less_again_and_what_takes_more_again_are_believed_within_seconds() {
-        let mut front = Front::new(1_500.0);
-        front.ask(10, 10);
-        front.ask(1, 5);
-        assert_eq!(front.ask(1, 5).0, 1_000.0, "it stays within the limit");
-        assert!(front.throttle.recent.lock().is_empty(), "and its counts are removed");
-        front.limit = 0.0;
-        front.ask(1, 10);
-        assert!(front.ask(1, 5).0 < 100.0, "nothing is taken");
-        front.limit = 2_000.0;
-        front.ask(1, 6);
-        assert_eq!(front.ask(1, 5).0, 1_000.0, "the cell accepts requests again");
+    fn throttling_stops_soon_after_load_drops_or_capacity_returns() {
+        let mut simulation = Simulation::new(1_500.0);
+        simulation.send(10, 10);
+        simulation.send(1, 5);
+        assert_eq!(simulation.send(1, 5).0, 1_000.0, "a load within the limit is forwarded in full");
+        assert!(simulation.throttle.recent_counts.lock().is_empty(), "the account's counts are removed");
+        simulation.limit = 0.0;
+        simulation.send(1, 10);
+        assert!(simulation.send(1, 5).0 < 100.0, "few requests are forwarded while the cell accepts none");
+        simulation.limit = 2_000.0;
+        simulation.send(1, 6);
+        assert_eq!(simulation.send(1, 5).0, 1_000.0, "the cell accepts requests again");
     }
 
     #[test]
-    fn an_account_is_refused_for_what_it_does_too_much_of_and_no_other_is() {
-        let mut front = Front::new(10.0);
-        front.ask(10, 5);
-        let pass = |n, class| front.throttle.pass(account(n), true, class, 0.0, front.now);
-        assert_eq!(pass(0, Class::Write), None);
+    fn throttling_affects_only_overloaded_account_and_class() {
+        let mut simulation = Simulation::new(10.0);
+        simulation.send(10, 5);
+        let admit = |n, class| simulation.throttle.admit(account(n), true, class, 0.0, simulation.now);
+        assert_eq!(admit(0, Class::Write), None);
         for class in [Class::Read, Class::List, Class::Delete] {
-            assert_eq!(pass(0, class), Some(Counted::No));
+            assert_eq!(admit(0, class), Some(CountStatus::Untracked));
         }
-        assert_eq!(pass(1, Class::Write), Some(Counted::No));
+        assert_eq!(admit(1, Class::Write), Some(CountStatus::Untracked));
     }
 
     #[test]
-    fn a_few_refusals_throttle_nobody() {
+    fn few_rejections_do_not_trigger_throttling() {
         let throttle = Throttle::default();
         let now = Clock::system().now();
         for _ in 0..limits::THROTTLE_FLOOR as u32 - 1 {
-            let counted = throttle.pass(account(0), true, Class::Read, 0.0, now).expect("it is let through");
-            throttle.answered(account(0), Class::Read, counted, Some(1), now);
+            let count_status =
+                throttle.admit(account(0), true, Class::Read, 0.0, now).expect("the request is admitted");
+            throttle.record_response(account(0), Class::Read, count_status, Some(1), now);
         }
     }
 
     #[test]
-    fn a_refusal_that_was_not_verified_is_held_against_nobody() {
+    fn unverified_rejections_are_not_counted() {
         let throttle = Throttle::default();
         let now = Clock::system().now();
-        let ask = |refused| {
-            let counted = throttle.pass(account(0), true, Class::Write, 0.0, now).expect("it is let through");
-            throttle.answered(account(0), Class::Write, counted, refused, now);
+        let send = |rejected_count| {
+            let count_status =
+                throttle.admit(account(0), true, Class::Write, 0.0, now).expect("the request is admitted");
+            throttle.record_response(account(0), Class::Write, count_status, rejected_count, now);
         };
-        (0..1_000).for_each(|_| ask(Some(0)));
-        assert!(throttle.recent.lock().is_empty());
-        // Nor if the account itself had a request refused.
-        ask(Some(1));
-        (0..1_000).for_each(|_| ask(Some(0)));
+
+        (0..1_000).for_each(|_| send(Some(0)));
+        assert!(throttle.recent_counts.lock().is_empty());
+        // Unverified rejections must also be ignored once the account is tracked because of a verified rejection.
+        send(Some(1));
+        (0..1_000).for_each(|_| send(Some(0)));
     }
 
     #[test]
-    fn whoever_only_names_a_key_has_its_account_refused_nothing() {
+    fn unauthenticated_requests_cannot_throttle_account() {
         let throttle = Throttle::default();
         let now = Clock::system().now();
-        throttle.answered(account(0), Class::Write, Counted::No, Some(1), now);
+        throttle.record_response(account(0), Class::Write, CountStatus::Untracked, Some(1), now);
         for _ in 0..10_000 {
-            // This client does not wait for answers, so none of its requests is ever counted.
-            assert_eq!(throttle.pass(account(0), false, Class::Write, 0.0, now), Some(Counted::Later(1.0)));
+            // This client does not wait for responses, so none of its requests is ever counted.
+            assert_eq!(throttle.admit(account(0), false, Class::Write, 0.0, now), Some(CountStatus::Deferred(1.0)));
         }
-        assert_eq!(throttle.pass(account(0), true, Class::Write, 0.0, now), Some(Counted::Yes));
+        assert_eq!(throttle.admit(account(0), true, Class::Write, 0.0, now), Some(CountStatus::Counted));
     }
 
     #[test]
-    fn no_more_accounts_are_known_than_may_be_and_those_that_are_over_make_room() {
+    fn tracked_accounts_are_bounded_and_expired_ones_are_evicted() {
         let throttle = Throttle::default();
         let now = Clock::system().now();
-        let refuse = |n, now| throttle.answered(account(n), Class::Read, Counted::No, Some(1), now);
-        (0..limits::THROTTLED_MAX as u64 + 9).for_each(|n| refuse(n, now));
-        assert_eq!(throttle.recent.lock().len(), limits::THROTTLED_MAX);
-        refuse(1 << 20, now + limits::THROTTLE_HALF_LIFE * 5);
-        assert_eq!(throttle.recent.lock().len(), 1);
+        let reject = |n, now| throttle.record_response(account(n), Class::Read, CountStatus::Untracked, Some(1), now);
+        (0..limits::THROTTLED_ACCOUNTS_MAX as u64 + 9).for_each(|n| reject(n, now));
+        assert_eq!(throttle.recent_counts.lock().len(), limits::THROTTLED_ACCOUNTS_MAX);
+        reject(1 << 20, now + limits::THROTTLE_HALF_LIFE * 5);
+        assert_eq!(throttle.recent_counts.lock().len(), 1);
     }
 }

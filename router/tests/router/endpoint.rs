@@ -1,8 +1,11 @@
-//! A cell endpoint: which requests it serves directly, and what it tells the cell.
+//! Tests cell endpoints, the S3 listeners on a cell's nodes: which requests they serve directly, and which headers they
+//! pass to the cell.
 
 use crate::{
-    support::{Act, CellEndpoint, OTHER_KEY, any, connect, connect_from, raw_head, send_as, talk, text},
-    tls::{certificate, over_tls},
+    support::{
+        CellEndpoint, NodeAction, OTHER_KEY, any_port, body_text, connect, connect_from, raw_head, send_as, send_raw,
+    },
+    tls::{tls_handshake, write_certificate},
 };
 use bulkhead_model::{AccessKeyId, AccountId, headers};
 use bulkhead_router::endpoint::{EndpointConfig, EndpointTls};
@@ -18,86 +21,92 @@ async fn without_routers_local_requests_succeed_and_all_others_get_503() {
     for (target, size) in [("/new-bucket", 0), ("/bucket/k?a=%2F", 10), ("/bucket/k", 1 << 20)] {
         let response = cell.send(Method::PUT, target, vec![7; size]).await;
         assert_eq!((response.status(), response.body().len()), (StatusCode::OK, size));
-        assert_eq!(cell.local.seen().pop().expect("an in-process call").target, target);
+        assert_eq!(cell.local.received().pop().expect("an in-process call").target, target);
     }
 
     assert_eq!(cell.send(Method::GET, "/unknown/k", "").await.status(), 503);
-    let foreign_user = AccessKeyId::of_user(AccountId::new(AccountId::FIRST + 1).expect("in range"), 7);
+    let foreign_user = AccessKeyId::for_user(AccountId::new(AccountId::FIRST + 1).expect("in range"), 7);
     for key in [OTHER_KEY, foreign_user.as_str()] {
         assert_eq!(send_as(key, cell.address(), Method::GET, "/bucket/k", full(Bytes::new())).await.status(), 503);
     }
+
     let copy = raw_head("PUT", "/bucket/k", "x-amz-copy-source: /foreign/k\r\n");
-    assert!(talk(&mut connect(cell.address()).await, copy.as_bytes(), "\r\n").await.starts_with("HTTP/1.1 503"));
+    assert!(send_raw(&mut connect(cell.address()).await, copy.as_bytes(), "\r\n").await.starts_with("HTTP/1.1 503"));
     cell.index.has_standby.store(true, Ordering::SeqCst);
-    assert!(text(&cell.send(Method::PUT, "/bucket/k", "x").await).contains("no router is available"));
-    assert_eq!((cell.local.seen().len(), cell.peer.seen().len()), (3, 0));
+    assert!(body_text(&cell.send(Method::PUT, "/bucket/k", "x").await).contains("no router is available"));
+    assert_eq!((cell.local.received().len(), cell.peer.received().len()), (3, 0));
 }
 
 #[tokio::test]
-async fn an_older_node_cannot_mistake_a_key_below_an_account_name_for_a_bucket() {
+async fn older_node_cannot_parse_account_host_request_as_path_style() {
     let cell = CellEndpoint::start().await;
     for (bucket, node) in [("bucket", &*cell.local), ("foreign", &cell.c2)] {
         let request = format!("DELETE /other/k HTTP/1.1\r\nHost: {bucket}.123456789012.zone.test\r\n\r\n");
-        talk(&mut connect(cell.address()).await, request.as_bytes(), "\r\n").await;
-        let target = node.seen().pop().expect("a try").target;
+        send_raw(&mut connect(cell.address()).await, request.as_bytes(), "\r\n").await;
+        let target = node.received().pop().expect("the node received a request").target;
         assert!(bulkhead_s3::Address::parse(None, &target).is_err(), "{target} is a valid path-style address");
     }
 }
 
 #[tokio::test]
-async fn another_node_serves_if_this_one_cannot() {
+async fn peer_serves_request_if_local_node_cannot() {
     let cell = CellEndpoint::start().await;
     for size in [10, 1 << 20] {
-        cell.local.next(Act::NoQuorum);
+        cell.local.enqueue(NodeAction::NoQuorum);
         assert_eq!(cell.send(Method::PUT, "/bucket/k", vec![7; size]).await.body().len(), size);
-        let [first, second] = [&*cell.local, &cell.peer].map(|node| node.seen().pop().expect("a try"));
+        let [first, second] =
+            [&*cell.local, &cell.peer].map(|node| node.received().pop().expect("the node received a request"));
         assert_eq!(first.header(headers::REQUEST_ID), second.header(headers::REQUEST_ID));
     }
+
     cell.index.is_catching_up.store(true, Ordering::SeqCst);
     assert_eq!(cell.send(Method::GET, "/bucket/k", "").await.status(), 200);
-    assert_eq!((cell.local.seen().len(), cell.peer.seen().len()), (2, 3));
+    assert_eq!((cell.local.received().len(), cell.peer.received().len()), (2, 3));
 }
 
 #[tokio::test]
-async fn cells_get_the_clients_address_and_tls_state_whatever_headers_it_sends() {
+async fn cell_gets_real_client_address_and_tls_despite_forged_headers() {
     const FORGED: &str = "x-bulkhead-client: 192.0.2.1\r\nx-bulkhead-tls: 1.2\r\nx-bulkhead-unsettled: 1\r\n\
         x-bulkhead-epoch: 9\r\nx-bulkhead-relay-client: 192.0.2.1:1\r\nx-bulkhead-relay-target: /metrics\r\n\
         x-bulkhead-relay-unsettled-at: c1\r\nx-forwarded-for: 192.0.2.1\r\nx-request-id: mine\r\n";
+
     let cell = CellEndpoint::start().await;
-    let files = certificate(cell.dir.path());
-    let tls = EndpointTls { listen: any(), certificates: vec![files.clone()], redirect: false, http2: false };
-    let config = EndpointConfig { tls: Some(tls), ..EndpointConfig::new(any()) };
+    let tls_files = write_certificate(cell.dir.path());
+    let tls = EndpointTls { listen: any_port(), certificates: vec![tls_files.clone()], redirect: false, http2: false };
+    let config = EndpointConfig { tls: Some(tls), ..EndpointConfig::new(any_port()) };
     let https = cell.endpoint.listen(&config).await.expect("free ports").https.expect("configured").address;
+
     for (target, node) in [("/bucket/k", &*cell.local), ("/foreign/k", &cell.c2)] {
         let request = raw_head("GET", target, FORGED);
         let mut plain = connect_from([127, 0, 0, 3], cell.address()).await;
-        let mut secure = over_tls(connect_from([127, 0, 0, 3], https).await, &files).await.expect("trusted");
-        let response = talk(&mut plain, request.as_bytes(), "\r\n\r\n").await;
+        let mut secure = tls_handshake(connect_from([127, 0, 0, 3], https).await, &tls_files).await.expect("trusted");
+        let response = send_raw(&mut plain, request.as_bytes(), "\r\n\r\n").await;
         assert!(response.starts_with("HTTP/1.1 200") && !response.contains("x-bulkhead"), "{response}");
-        talk(&mut secure, request.as_bytes(), "\r\n\r\n").await;
-        assert_eq!(node.seen().len(), 2);
-        for (seen, tls) in node.seen().iter().zip([None, Some("1.3")]) {
-            let told =
-                [headers::CLIENT, headers::TLS, headers::EPOCH, headers::UNSETTLED].map(|name| seen.header(name));
-            assert_eq!(told, [Some("127.0.0.3"), tls, Some("1"), None]);
-            assert_ne!(seen.header(headers::REQUEST_ID), Some("mine"));
-            assert!(!seen.headers.keys().any(|name| name.as_str().contains("relay")), "{seen:?}");
+        send_raw(&mut secure, request.as_bytes(), "\r\n\r\n").await;
+        assert_eq!(node.received().len(), 2);
+
+        for (received, tls) in node.received().iter().zip([None, Some("1.3")]) {
+            let header_values = [headers::CLIENT, headers::TLS, headers::EPOCH, headers::INDETERMINATE]
+                .map(|name| received.header(name));
+            assert_eq!(header_values, [Some("127.0.0.3"), tls, Some("1"), None]);
+            assert_ne!(received.header(headers::REQUEST_ID), Some("mine"));
+            assert!(!received.headers.keys().any(|name| name.as_str().contains("relay")), "{received:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn only_the_cell_asks_for_a_large_body_and_a_broken_body_is_the_clients_fault() {
+async fn continue_comes_from_cell_and_broken_body_is_client_error() {
     let cell = CellEndpoint::start().await;
     for (target, node) in [("/bucket/k", &*cell.local), ("/foreign/k", &cell.c2)] {
         let head = raw_head("PUT", target, "Expect: 100-continue\r\nTransfer-Encoding: chunked\r\n");
-        node.next(Act::Refuse(StatusCode::FORBIDDEN));
-        let refusal = talk(&mut connect(cell.address()).await, head.as_bytes(), "\r\n").await;
-        assert!(refusal.starts_with("HTTP/1.1 403"), "{refusal}");
+        node.enqueue(NodeAction::Reject(StatusCode::FORBIDDEN));
+        let rejection = send_raw(&mut connect(cell.address()).await, head.as_bytes(), "\r\n").await;
+        assert!(rejection.starts_with("HTTP/1.1 403"), "{rejection}");
         for (body, expected) in [("5\r\nhello\r\n0\r\n\r\n", "hello"), ("5\r\nhello\r\nxx\r\n", "IncompleteBody")] {
             let mut stream = connect(cell.address()).await;
-            assert!(talk(&mut stream, head.as_bytes(), "\r\n\r\n").await.starts_with("HTTP/1.1 100"));
-            let response = talk(&mut stream, body.as_bytes(), expected).await;
+            assert!(send_raw(&mut stream, head.as_bytes(), "\r\n\r\n").await.starts_with("HTTP/1.1 100"));
+            let response = send_raw(&mut stream, body.as_bytes(), expected).await;
             assert!(response.contains(expected), "{target}: {response}");
         }
     }

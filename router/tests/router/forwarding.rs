@@ -1,8 +1,9 @@
-//! Forwarding: what reaches the cell, what does not, and what the router answers by itself.
+//! Tests forwarding: which requests and headers reach the cell, and which requests the router responds to without
+//! contacting a cell.
 
 use crate::support::{
-    Act, ControlPlane, FakeNode, Fleet, KEY, OTHER_KEY, account, add_cell, connect, raw_head, router, send, send_as,
-    table, talk, text, until,
+    ControlPlane, FakeNode, Fleet, KEY, NodeAction, OTHER_KEY, account, add_cell, body_text, connect, raw_head, send,
+    send_as, send_raw, start_router, table, wait_until,
 };
 use bulkhead_model::{headers, routing::Change};
 use bulkhead_service::client::{Body, full};
@@ -13,179 +14,217 @@ use std::sync::Arc;
 use tokio::{io::AsyncWriteExt as _, sync::Semaphore};
 
 #[tokio::test]
-async fn a_request_passes_as_it_came_with_what_the_router_believes() {
+async fn request_is_forwarded_unchanged_with_routing_headers() {
     let fleet = Fleet::start(3).await;
     let mut stream = connect(fleet.router.s3()).await;
     let forged = "x-bulkhead-account: 999999999999\r\nx-bulkhead-client: 192.0.2.1\r\nx-bulkhead-tls: 1.3\r\n";
-    let lines = "x-request-id: mine\r\nX-Amz-Meta-A: b\r\nKeep-Alive: 5\r\nContent-Length: 5\r\n";
-    let head = raw_head("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=", &[forged, lines].concat());
-    let answer = talk(&mut stream, format!("{head}hello").as_bytes(), "hello").await;
-    assert!(answer.starts_with("HTTP/1.1 200") && !answer.contains("x-bulkhead"), "{answer}");
+    let header_lines = "x-request-id: mine\r\nX-Amz-Meta-A: b\r\nKeep-Alive: 5\r\nContent-Length: 5\r\n";
+    let head = raw_head("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=", &[forged, header_lines].concat());
+    let response = send_raw(&mut stream, format!("{head}hello").as_bytes(), "hello").await;
+    assert!(response.starts_with("HTTP/1.1 200") && !response.contains("x-bulkhead"), "{response}");
 
-    let seen = fleet.seen().pop().expect("one request");
-    assert_eq!((seen.method.as_str(), seen.target.as_str()), ("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty="));
-    assert_eq!(seen.header("host"), Some("localhost"));
-    assert_eq!(seen.header("authorization"), Some(format!("AWS {KEY}:0").as_str()));
-    assert_eq!(seen.header("x-amz-meta-a"), Some("b"));
-    assert_eq!(seen.header("keep-alive"), None);
-    assert_eq!(seen.header(headers::ACCOUNT), Some(account().to_string().as_str()));
-    assert_eq!(seen.header(headers::SIGNER), Some(account().to_string().as_str()));
-    assert_eq!(seen.header(headers::EPOCH), Some("1"));
-    assert_eq!((seen.header(headers::CLIENT), seen.header(headers::TLS)), (Some("127.0.0.1"), None));
-    assert_eq!(seen.header(headers::REQUEST_ID).map(str::len), Some(32));
-    assert_eq!(seen.bytes, 5);
+    let received = fleet.received().pop().expect("one request");
+    assert_eq!(
+        (received.method.as_str(), received.target.as_str()),
+        ("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=")
+    );
+
+    assert_eq!(received.header("host"), Some("localhost"));
+    assert_eq!(received.header("authorization"), Some(format!("AWS {KEY}:0").as_str()));
+    assert_eq!(received.header("x-amz-meta-a"), Some("b"));
+    assert_eq!(received.header("keep-alive"), None);
+    assert_eq!(received.header(headers::ACCOUNT), Some(account().to_string().as_str()));
+    assert_eq!(received.header(headers::SIGNER), Some(account().to_string().as_str()));
+    assert_eq!(received.header(headers::EPOCH), Some("1"));
+    assert_eq!((received.header(headers::CLIENT), received.header(headers::TLS)), (Some("127.0.0.1"), None));
+    assert_eq!(received.header(headers::REQUEST_ID).map(str::len), Some(32));
+    assert_eq!(received.body_bytes, 5);
 }
 
 #[tokio::test]
-async fn the_signers_cell_vouches_for_a_key_that_the_buckets_cell_does_not_know() {
-    let owners = FakeNode::start().await;
-    let signers = FakeNode::start().await;
-    let mut table = table(1, ("c1", 1), &[("c1", &[&owners])]);
-    add_cell(&mut table, "c2", &[signers.address]);
+async fn signer_cell_attests_key_unknown_to_bucket_cell() {
+    let owner_node = FakeNode::start().await;
+    let signer_node = FakeNode::start().await;
+    let mut table = table(1, ("c1", 1), &[("c1", &[&owner_node])]);
+    add_cell(&mut table, "c2", &[signer_node.address]);
     let control_plane = ControlPlane::start(table).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let router = router(dir.path(), control_plane.address()).await;
+    let router = start_router(dir.path(), control_plane.address()).await;
     let get = |target: &'static str| send_as(OTHER_KEY, router.s3(), Method::GET, target, full(""));
 
-    signers.next(Act::Refuse(StatusCode::FORBIDDEN));
-    let refused = get("/bucket/a").await;
-    assert_eq!((refused.status(), owners.seen().len()), (StatusCode::FORBIDDEN, 0), "{}", text(&refused));
+    signer_node.enqueue(NodeAction::Reject(StatusCode::FORBIDDEN));
+    let rejection = get("/bucket/a").await;
+    assert_eq!(
+        (rejection.status(), owner_node.received().len()),
+        (StatusCode::FORBIDDEN, 0),
+        "{}",
+        body_text(&rejection)
+    );
+
     for target in ["/bucket/b", "/bucket/c"] {
         assert_eq!(get(target).await.status(), StatusCode::OK);
     }
+
     let scope = format!("{OTHER_KEY}/20261120/us-east-1/s3/aws4_request");
-    let asked: Vec<_> = signers.seen().iter().map(|seen| seen.header(headers::VOUCH).map(str::to_owned)).collect();
-    assert_eq!(asked, [Some(scope.clone()), Some(scope.clone())], "a refusal is not kept, and a voucher is");
-    let sent: Vec<_> = owners.seen().iter().map(|seen| seen.header(headers::VOUCHER).map(str::to_owned)).collect();
-    assert_eq!(sent, [Some(scope.clone()), Some(scope)]);
+    let attestation_requests: Vec<_> = signer_node
+        .received()
+        .iter()
+        .map(|received| received.header(headers::VOUCHER_REQUEST).map(str::to_owned))
+        .collect();
+
+    assert_eq!(
+        attestation_requests,
+        [Some(scope.clone()), Some(scope.clone())],
+        "a rejection must not be cached, but a voucher must be"
+    );
+
+    let attestations: Vec<_> =
+        owner_node.received().iter().map(|received| received.header(headers::VOUCHER).map(str::to_owned)).collect();
+    assert_eq!(attestations, [Some(scope.clone()), Some(scope)]);
 
     assert_eq!(send(router.s3(), Method::GET, "/bucket/d", full("")).await.status(), StatusCode::OK);
-    assert_eq!(owners.seen().pop().and_then(|seen| seen.header(headers::VOUCHER).map(str::to_owned)), None);
+    assert_eq!(
+        owner_node.received().pop().and_then(|received| received.header(headers::VOUCHER).map(str::to_owned)),
+        None
+    );
 }
 
-/// 16 MiB in pieces, of known or unknown length.
-fn large(pieces: usize) -> Body {
-    let piece = Bytes::from(vec![b'x'; 64 << 10]);
-    let frames = (0..pieces).map(move |_| Ok(hyper::body::Frame::data(piece.clone())));
+/// A body of unknown length that consists of `frame_count` frames of 64 KiB.
+fn large_body(frame_count: usize) -> Body {
+    let frame_data = Bytes::from(vec![b'x'; 64 << 10]);
+    let frames = (0..frame_count).map(move |_| Ok(hyper::body::Frame::data(frame_data.clone())));
     StreamBody::new(futures::stream::iter(frames)).boxed_unsync()
 }
 
 #[tokio::test]
 async fn large_bodies_stream_both_ways() {
     let fleet = Fleet::start(3).await;
-    let known = send(fleet.router.s3(), Method::PUT, "/bucket/k", full(vec![b'y'; 16 << 20])).await;
-    assert_eq!((known.status(), known.body().len()), (StatusCode::OK, 16 << 20));
-    let chunked = send(fleet.router.s3(), Method::PUT, "/bucket/k", large(256)).await;
+    let fixed_length = send(fleet.router.s3(), Method::PUT, "/bucket/k", full(vec![b'y'; 16 << 20])).await;
+    assert_eq!((fixed_length.status(), fixed_length.body().len()), (StatusCode::OK, 16 << 20));
+    let chunked = send(fleet.router.s3(), Method::PUT, "/bucket/k", large_body(256)).await;
     assert_eq!((chunked.status(), chunked.body().len()), (StatusCode::OK, 16 << 20));
 }
 
 #[tokio::test]
-async fn a_client_is_held_back_while_the_cell_does_not_read() {
+async fn client_gets_backpressure_while_cell_does_not_read() {
     let fleet = Fleet::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.nodes[0].next(Act::Wait(Arc::clone(&permits)));
+    fleet.nodes[0].enqueue(NodeAction::Wait(Arc::clone(&permits)));
+
     let mut stream = connect(fleet.router.s3()).await;
     stream.write_all(raw_head("PUT", "/bucket/k", "Content-Length: 67108864\r\n").as_bytes()).await.expect("connected");
     let body = vec![0; 64 << 20];
-    let mut sent = 0;
+    let mut bytes_sent = 0;
+
     // The cell does not ask for the body, so the router does not read it, and the kernel's buffers fill.
     while let Ok(written) =
-        tokio::time::timeout(std::time::Duration::from_millis(300), stream.write(&body[sent..])).await
+        tokio::time::timeout(std::time::Duration::from_millis(300), stream.write(&body[bytes_sent..])).await
     {
-        sent += written.expect("connected");
+        bytes_sent += written.expect("connected");
     }
-    assert!(sent < 32 << 20, "{sent} bytes were taken from a client whose cell reads nothing");
+
+    assert!(bytes_sent < 32 << 20, "the router read {bytes_sent} bytes from the client although the cell read nothing");
     permits.add_permits(1);
-    let answer = talk(&mut stream, &body[sent..], "\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let response = send_raw(&mut stream, &body[bytes_sent..], "\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
 #[tokio::test]
-async fn no_cell_hears_of_a_body_that_has_not_begun() {
+async fn request_is_not_forwarded_until_its_body_starts() {
     let fleet = Fleet::start(1).await;
-    let mut slow = connect(fleet.router.s3()).await;
+    let mut slow_stream = connect(fleet.router.s3()).await;
     let body = vec![b'x'; 100_000];
     let head = raw_head("PUT", "/bucket/slow", "Content-Length: 100000\r\n");
-    slow.write_all(head.as_bytes()).await.expect("connected");
+    slow_stream.write_all(head.as_bytes()).await.expect("connected");
     for byte in body[..100].chunks(1) {
-        slow.write_all(byte).await.expect("connected");
+        slow_stream.write_all(byte).await.expect("connected");
         assert_eq!(fleet.send(Method::GET, "/bucket/other", "").await.status(), StatusCode::OK);
     }
-    assert!(fleet.seen().iter().all(|seen| seen.method == Method::GET), "the cell was asked for a body that trickles");
-    let answer = talk(&mut slow, &body[100..], "\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    let stored = fleet.seen().pop().expect("the PUT");
-    assert_eq!((stored.method, stored.bytes), (Method::PUT, 100_000));
+
+    assert!(
+        fleet.received().iter().all(|received| received.method == Method::GET),
+        "the slow upload was forwarded before enough of its body had arrived"
+    );
+
+    let response = send_raw(&mut slow_stream, &body[100..], "\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    let put_request = fleet.received().pop().expect("the PUT");
+    assert_eq!((put_request.method, put_request.body_bytes), (Method::PUT, 100_000));
 }
 
 #[tokio::test]
-async fn an_early_refusal_reaches_a_client_that_waits_for_100_continue() {
+async fn early_rejection_reaches_client_waiting_for_100_continue() {
     let fleet = Fleet::start(3).await;
-    fleet.all_next(&Act::Refuse(StatusCode::FORBIDDEN));
+    fleet.enqueue_on_all(&NodeAction::Reject(StatusCode::FORBIDDEN));
     let mut stream = connect(fleet.router.s3()).await;
     let head = raw_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 1000000\r\n");
-    let answer = talk(&mut stream, head.as_bytes(), "refused by the cell").await;
-    assert!(answer.starts_with("HTTP/1.1 403") && answer.contains("Connection: close"), "{answer}");
+    let response = send_raw(&mut stream, head.as_bytes(), "refused by the cell").await;
+    assert!(response.starts_with("HTTP/1.1 403") && response.contains("Connection: close"), "{response}");
 }
 
 #[tokio::test]
-async fn the_body_is_asked_for_when_the_cell_wants_it() {
+async fn client_gets_100_continue_when_body_is_needed() {
     for length in [5, 100_000] {
         let fleet = Fleet::start(1).await;
         let mut stream = connect(fleet.router.s3()).await;
         let head = raw_head("PUT", "/bucket/k", &format!("Expect: 100-continue\r\nContent-Length: {length}\r\n"));
-        let asked = talk(&mut stream, head.as_bytes(), "\r\n\r\n").await;
-        assert_eq!(asked, "HTTP/1.1 100 Continue\r\n\r\n", "{length}");
-        let answer = talk(&mut stream, &vec![b'x'; length], "\r\n\r\n").await;
-        assert!(answer.starts_with("HTTP/1.1 200") && !answer.contains("Connection: close"), "{answer}");
-        let seen = fleet.seen().pop().expect("one request");
-        let is_asked = seen.header("expect").is_some();
-        assert_eq!(is_asked, length > 5, "a body that is at hand is sent without a question");
+        let interim_response = send_raw(&mut stream, head.as_bytes(), "\r\n\r\n").await;
+        assert_eq!(interim_response, "HTTP/1.1 100 Continue\r\n\r\n", "{length}");
+
+        let response = send_raw(&mut stream, &vec![b'x'; length], "\r\n\r\n").await;
+        assert!(response.starts_with("HTTP/1.1 200") && !response.contains("Connection: close"), "{response}");
+        let received = fleet.received().pop().expect("one request");
+        let has_expect_header = received.header("expect").is_some();
+        assert_eq!(has_expect_header, length > 5, "a buffered body is sent without an Expect header");
     }
 }
 
 #[tokio::test]
-async fn an_empty_put_that_expects_100_ends_its_connection() {
+async fn empty_put_with_expect_100_closes_connection() {
     let fleet = Fleet::start(3).await;
     let mut stream = connect(fleet.router.s3()).await;
     let head = raw_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 0\r\n");
-    let answer = talk(&mut stream, head.as_bytes(), "\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("Connection: close"), "{answer}");
+    let response = send_raw(&mut stream, head.as_bytes(), "\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200") && response.contains("Connection: close"), "{response}");
 }
 
 #[tokio::test]
-async fn what_leads_nowhere_is_answered_in_s3s_words() {
+async fn unroutable_requests_get_s3_errors() {
     let fleet = Fleet::start(1).await;
-    let stranger = "Authorization: AWS AKIAZZZZZZZZZZZZZZZZ:0\r\n";
+    let unknown_key_header = "Authorization: AWS AKIAZZZZZZZZZZZZZZZZ:0\r\n";
     for (request, status, code) in [
-        (format!("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n{stranger}\r\n"), 403, "InvalidAccessKeyId"),
+        (format!("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n{unknown_key_header}\r\n"), 403, "InvalidAccessKeyId"),
         ("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n\r\n".to_owned(), 404, "NoSuchBucket"),
         ("GET / HTTP/1.1\r\nHost: h\r\n\r\n".to_owned(), 403, "AccessDenied"),
         ("GET /bucket/k HTTP/1.1\r\n\r\n".to_owned(), 400, "InvalidRequest"),
         ("PATCH /bucket/k HTTP/1.1\r\nHost: h\r\n\r\n".to_owned(), 405, "MethodNotAllowed"),
         (raw_head("PUT", "/bucket/k", "Content-Length: 9000000000\r\n"), 400, "EntityTooLarge"),
     ] {
-        let answer = talk(&mut connect(fleet.router.s3()).await, request.as_bytes(), "</Error>").await;
+        let response = send_raw(&mut connect(fleet.router.s3()).await, request.as_bytes(), "</Error>").await;
         let expected = format!("<Code>{code}</Code>");
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(&expected), "{request}\n{answer}");
-        assert!(answer.contains("x-amz-request-id: ") && answer.contains("<RequestId>"), "{answer}");
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(&expected),
+            "{request}\n{response}"
+        );
+        assert!(response.contains("x-amz-request-id: ") && response.contains("<RequestId>"), "{response}");
     }
-    assert!(fleet.seen().is_empty(), "a cell got a request");
+
+    assert!(fleet.received().is_empty(), "a cell got a request");
 }
 
 #[tokio::test]
-async fn a_bucket_of_another_account_goes_to_its_owners_cell_and_an_unknown_one_to_the_signers() {
+async fn known_bucket_routes_to_owner_and_unknown_bucket_to_signer() {
     let fleet = Fleet::start(1).await;
     for target in ["/bucket/k", "/unheard-of/k", "/"] {
         assert_eq!(fleet.send(Method::GET, target, "").await.status(), StatusCode::OK, "{target}");
     }
-    assert_eq!(fleet.seen().len(), 3);
+    assert_eq!(fleet.received().len(), 3);
 }
 
 #[tokio::test]
-async fn requests_that_two_parsers_read_differently_never_reach_a_cell() {
+async fn ambiguously_framed_requests_never_reach_a_cell() {
     let fleet = Fleet::start(1).await;
-    for lines in [
+    for header_lines in [
         "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n",
         "Transfer-Encoding: chunked\r\nContent-Length: 5\r\n",
         "Content-Length: 5\r\nContent-Length: 6\r\n",
@@ -193,114 +232,125 @@ async fn requests_that_two_parsers_read_differently_never_reach_a_cell() {
         "Transfer-Encoding: chunked, identity\r\n",
         "Host: other\r\n",
     ] {
-        let request =
-            format!("{}0\r\n\r\nGET /bucket/smuggled HTTP/1.1\r\nHost: h\r\n\r\n", raw_head("PUT", "/bucket/k", lines));
-        let answer = talk(&mut connect(fleet.router.s3()).await, request.as_bytes(), "never").await;
-        assert!(answer.starts_with("HTTP/1.1 400"), "{lines:?}: {answer}");
+        let request = format!(
+            "{}0\r\n\r\nGET /bucket/smuggled HTTP/1.1\r\nHost: h\r\n\r\n",
+            raw_head("PUT", "/bucket/k", header_lines)
+        );
+        let response = send_raw(&mut connect(fleet.router.s3()).await, request.as_bytes(), "never").await;
+        assert!(response.starts_with("HTTP/1.1 400"), "{header_lines:?}: {response}");
     }
-    assert!(fleet.seen().iter().all(|seen| seen.target != "/bucket/k"), "{:?}", fleet.seen());
+
+    assert!(fleet.received().iter().all(|received| received.target != "/bucket/k"), "{:?}", fleet.received());
 }
 
 #[tokio::test]
-async fn a_bad_chunk_size_is_the_clients_fault() {
+async fn bad_chunk_size_is_client_error() {
     let fleet = Fleet::start(1).await;
     let request = format!("{}zz\r\nabc\r\n", raw_head("PUT", "/bucket/k", "Transfer-Encoding: chunked\r\n"));
-    let answer = talk(&mut connect(fleet.router.s3()).await, request.as_bytes(), "</Error>").await;
-    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("IncompleteBody"), "{answer}");
+    let response = send_raw(&mut connect(fleet.router.s3()).await, request.as_bytes(), "</Error>").await;
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("IncompleteBody"), "{response}");
 }
 
 #[tokio::test]
-async fn a_key_that_is_on_its_way_is_waited_for() {
+async fn request_waits_for_new_key_to_reach_routing_table() {
     let fleet = Fleet::start(1).await;
     let key = "AKIANEWNEWNEWNEWNEWN";
     let request = format!("GET / HTTP/1.1\r\nHost: h\r\nAuthorization: AWS {key}:0\r\n\r\n");
     let mut stream = connect(fleet.router.s3()).await;
     stream.write_all(request.as_bytes()).await.expect("connected");
-    fleet.control_plane.change(Change::Key { key: key.parse().expect("a key id"), account: account() });
-    let answer = talk(&mut stream, b"", "\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    fleet.control_plane.routing_change(Change::Key { key: key.parse().expect("a key id"), account: account() });
+    let response = send_raw(&mut stream, b"", "\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
 #[tokio::test]
-async fn a_router_starts_and_serves_from_its_saved_table_while_the_control_plane_is_down() {
-    let Fleet { nodes, control_plane, router: first, dir } = Fleet::start(1).await;
+async fn router_serves_from_saved_table_while_control_plane_is_down() {
+    let Fleet { nodes, control_plane, router: first_router, dir } = Fleet::start(1).await;
     let address = control_plane.address();
-    assert!(first.stop().await);
+    assert!(first_router.stop().await);
     control_plane.stop().await;
 
-    let second = router(dir.path(), address).await;
-    let response = send(second.s3(), Method::PUT, "/bucket/k", full("hello")).await;
-    assert_eq!((response.status(), text(&response)), (StatusCode::OK, "hello".to_owned()));
-    assert_eq!(nodes[0].seen().len(), 1);
+    let second_router = start_router(dir.path(), address).await;
+    let response = send(second_router.s3(), Method::PUT, "/bucket/k", full("hello")).await;
+    assert_eq!((response.status(), body_text(&response)), (StatusCode::OK, "hello".to_owned()));
+    assert_eq!(nodes[0].received().len(), 1);
 }
 
 #[tokio::test]
-async fn a_router_takes_the_table_of_an_older_control_plane_as_json() {
-    let Fleet { nodes, control_plane, router: first, dir: _dir } = Fleet::start(1).await;
-    control_plane.grow_old();
+async fn router_accepts_json_table_from_older_control_plane() {
+    let Fleet { nodes, control_plane, router: first_router, dir: _dir } = Fleet::start(1).await;
+    control_plane.simulate_old_build();
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let second = router(dir.path(), control_plane.address()).await;
-    assert_eq!(*second.table.load(), *first.table.load());
-    let response = send(second.s3(), Method::PUT, "/bucket/k", full("hello")).await;
-    assert_eq!((response.status(), nodes[0].seen().len()), (StatusCode::OK, 1));
+    let second_router = start_router(dir.path(), control_plane.address()).await;
+    assert_eq!(*second_router.table.load(), *first_router.table.load());
+    let response = send(second_router.s3(), Method::PUT, "/bucket/k", full("hello")).await;
+    assert_eq!((response.status(), nodes[0].received().len()), (StatusCode::OK, 1));
 }
 
 #[tokio::test]
-async fn a_table_that_may_be_old_does_not_say_that_a_key_or_a_bucket_does_not_exist() {
-    let Fleet { nodes, control_plane, router: first, dir } = Fleet::start(1).await;
+async fn stale_table_returns_503_for_unknown_key_or_bucket() {
+    let Fleet { nodes, control_plane, router: first_router, dir } = Fleet::start(1).await;
     let address = control_plane.address();
-    assert!(first.stop().await);
+    assert!(first_router.stop().await);
     control_plane.stop().await;
 
-    let second = router(dir.path(), address).await;
+    let second_router = start_router(dir.path(), address).await;
     for credential in ["Authorization: AWS AKIAZZZZZZZZZZZZZZZZ:0\r\n", ""] {
         let request = format!("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n{credential}\r\n");
-        let answer = talk(&mut connect(second.s3()).await, request.as_bytes(), "</Error>").await;
-        assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("<Code>ServiceUnavailable</Code>"), "{answer}");
+        let response = send_raw(&mut connect(second_router.s3()).await, request.as_bytes(), "</Error>").await;
+        assert!(
+            response.starts_with("HTTP/1.1 503") && response.contains("<Code>ServiceUnavailable</Code>"),
+            "{response}"
+        );
     }
-    assert!(nodes[0].seen().is_empty());
+
+    assert!(nodes[0].received().is_empty());
 }
 
 #[tokio::test]
-async fn a_stopping_router_lets_the_upload_in_flight_end() {
+async fn stopping_router_lets_in_flight_upload_finish() {
     let Fleet { nodes, router, .. } = Fleet::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    nodes[0].next(Act::Wait(Arc::clone(&permits)));
+    nodes[0].enqueue(NodeAction::Wait(Arc::clone(&permits)));
+
     let address = router.s3();
     let upload = send(address, Method::PUT, "/bucket/k", full(vec![0; 200_000]));
     let stop = async {
-        until(|| !nodes[0].seen().is_empty()).await;
-        let stopped = router.stop();
+        wait_until(|| !nodes[0].received().is_empty()).await;
+        let shutdown = router.stop();
         permits.add_permits(1);
-        stopped.await
+        shutdown.await
     };
-    let (response, stopped) = tokio::join!(upload, stop);
-    assert_eq!((response.status(), response.body().len(), stopped), (StatusCode::OK, 200_000, true));
+
+    let (response, has_stopped) = tokio::join!(upload, stop);
+    assert_eq!((response.status(), response.body().len(), has_stopped), (StatusCode::OK, 200_000, true));
 }
 
 #[tokio::test]
-async fn an_unknown_key_is_not_called_invalid_while_the_table_is_being_replaced() {
+async fn unknown_key_gets_503_while_table_is_being_replaced() {
     let fleet = Fleet::start(1).await;
     fleet.control_plane.reset().await;
-    let answer = send_as("BKNEWKEYNEWKEYNEWKEY", fleet.router.s3(), Method::GET, "/", full("")).await;
-    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE, "{}", text(&answer));
+    let response = send_as("BKNEWKEYNEWKEYNEWKEY", fleet.router.s3(), Method::GET, "/", full("")).await;
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE, "{}", body_text(&response));
 }
 
 #[tokio::test]
-async fn the_table_is_fetched_only_if_its_digest_differs_or_the_control_plane_has_none() {
+async fn table_is_fetched_only_if_digest_differs_or_is_unsupported() {
     let fleet = Fleet::start(1).await;
-    let fetches_for = async |version, epoch| {
-        let before = fleet.control_plane.fetches();
+    let count_fetches_after_update = async |version, epoch| {
+        let fetches_before = fleet.control_plane.fetches();
         let table = table(version, ("c1", epoch), &[("c1", &[&fleet.nodes[0]])]);
         fleet.control_plane.replace(table.clone());
-        fleet.router.table.ask_for_refetch();
-        let arrived = fleet.router.table.wait_for(crate::support::TIMEOUT, |own| (*own == table).then_some(()));
-        arrived.await.expect("the router has the new table");
-        fleet.control_plane.fetches() - before
+        fleet.router.table.request_refetch();
+        let table_update =
+            fleet.router.table.wait_for(crate::support::TIMEOUT, |router_table| (*router_table == table).then_some(()));
+        table_update.await.expect("the router has the new table");
+        fleet.control_plane.fetches() - fetches_before
     };
-    assert_eq!(fetches_for(2, 2).await, 1);
-    assert_eq!(fetches_for(3, 2).await, 0, "only the version has changed");
-    assert_eq!(fetches_for(3, 3).await, 1, "the same version has other entries");
-    fleet.control_plane.grow_old();
-    assert_eq!(fetches_for(4, 3).await, 1);
+
+    assert_eq!(count_fetches_after_update(2, 2).await, 1);
+    assert_eq!(count_fetches_after_update(3, 2).await, 0, "only the version has changed");
+    assert_eq!(count_fetches_after_update(3, 3).await, 1, "the version is unchanged, but the entries differ");
+    fleet.control_plane.simulate_old_build();
+    assert_eq!(count_fetches_after_update(4, 3).await, 1);
 }

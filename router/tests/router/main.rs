@@ -1,8 +1,8 @@
 //! Tests a router with fake cells and a fake control plane, over real sockets.
 
-mod containing;
 mod endpoint;
 mod forwarding;
+mod isolation;
 mod proxies;
 mod relay;
 mod retrying;

@@ -1,6 +1,8 @@
-//! When a request is sent again, and when it must not be.
+//! Tests when the router retries a request, and when it must not.
 
-use crate::support::{Act, FakeNode, Fleet, KEY, TIMEOUT, account, connect, table, talk, text, until};
+use crate::support::{
+    FakeNode, Fleet, KEY, NodeAction, TIMEOUT, account, body_text, connect, send_raw, table, wait_until,
+};
 use bulkhead_model::headers;
 use bulkhead_router::limits;
 use futures::{StreamExt as _, stream};
@@ -8,329 +10,369 @@ use http::{Method, StatusCode, header};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-const SMALL: &str = "hello";
+const SMALL_BODY: &str = "hello";
 
-fn large() -> Vec<u8> {
+fn large_body() -> Vec<u8> {
     vec![b'x'; 1 << 20]
 }
 
-/// The request id, which all tries must share.
-fn only_id(fleet: &Fleet) -> String {
-    let mut ids: Vec<_> = fleet.seen().iter().map(|seen| seen.header(headers::REQUEST_ID).map(str::to_owned)).collect();
+/// Asserts that all attempts had the same request id, and returns it.
+fn assert_single_request_id(fleet: &Fleet) -> String {
+    let mut ids: Vec<_> =
+        fleet.received().iter().map(|request| request.header(headers::REQUEST_ID).map(str::to_owned)).collect();
     ids.dedup();
     assert_eq!(ids.len(), 1, "{ids:?}");
     ids.remove(0).expect("an id")
 }
 
 #[tokio::test]
-async fn a_write_that_was_not_executed_goes_to_another_node_under_the_same_id() {
-    for body in [SMALL.as_bytes().to_vec(), large()] {
+async fn unexecuted_write_is_retried_on_another_node_with_same_id() {
+    for body in [SMALL_BODY.as_bytes().to_vec(), large_body()] {
         let fleet = Fleet::start(2).await;
-        fleet.all_next(&Act::NotExecuted);
+        fleet.enqueue_on_all(&NodeAction::NotExecuted);
         let response = fleet.send(Method::PUT, "/bucket/k", body.clone()).await;
         assert_eq!((response.status(), response.body().len()), (StatusCode::OK, body.len()));
-        assert_eq!(fleet.seen().len(), 3, "both nodes refused once");
-        only_id(&fleet);
+        assert_eq!(fleet.received().len(), 3, "each node rejected the write once");
+        assert_single_request_id(&fleet);
     }
 }
 
 #[tokio::test]
-async fn a_small_write_whose_connection_is_lost_is_sent_again_under_the_same_id() {
+async fn small_write_is_retried_with_same_id_after_lost_connection() {
     let fleet = Fleet::start(1).await;
-    fleet.all_next(&Act::HangUpMidway);
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL).await;
-    assert_eq!((response.status(), text(&response).as_str()), (StatusCode::OK, SMALL));
-    only_id(&fleet);
+    fleet.enqueue_on_all(&NodeAction::HangUpMidway);
+    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
+    assert_single_request_id(&fleet);
 }
 
 #[tokio::test]
-async fn a_message_is_retried_as_a_write_even_if_it_is_large_or_in_a_url() {
-    for (method, body) in [("POST", large()), ("GET", Vec::new())] {
+async fn sqs_message_is_retried_as_write_even_if_large_or_in_url() {
+    for (method, body) in [("POST", large_body()), ("GET", Vec::new())] {
         let fleet = Fleet::start(1).await;
-        fleet.all_next(&Act::Unsettled);
+        fleet.enqueue_on_all(&NodeAction::Indeterminate);
         let signature = format!("Authorization: AWS4-HMAC-SHA256 Credential={KEY}/20260101/us-east-1/sqs/aws4_request");
         let head = format!(
             "{method} /?Action=SendMessage HTTP/1.1\r\nHost: localhost\r\n{signature}\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
-        let answer = talk(&mut connect(fleet.router.s3()).await, &[head.into_bytes(), body].concat(), "\r\n\r\n").await;
-        assert!(answer.starts_with("HTTP/1.1 200"), "{method}");
-        assert_eq!(fleet.seen()[1].header(headers::UNSETTLED), Some("1"), "{method}");
-        only_id(&fleet);
+
+        let response =
+            send_raw(&mut connect(fleet.router.s3()).await, &[head.into_bytes(), body].concat(), "\r\n\r\n").await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{method}");
+        assert_eq!(fleet.received()[1].header(headers::INDETERMINATE), Some("1"), "{method}");
+        assert_single_request_id(&fleet);
     }
 }
 
 #[tokio::test]
-async fn a_repetition_that_is_turned_away_does_not_say_that_nothing_was_done() {
-    for (method, refusal, expected) in [
+async fn rejected_retry_of_possibly_executed_write_reports_unknown_outcome() {
+    for (method, rejection, expected) in [
         (Method::PUT, StatusCode::SERVICE_UNAVAILABLE, StatusCode::INTERNAL_SERVER_ERROR),
         (Method::PUT, StatusCode::FORBIDDEN, StatusCode::INTERNAL_SERVER_ERROR),
         (Method::PUT, StatusCode::PRECONDITION_FAILED, StatusCode::PRECONDITION_FAILED),
         (Method::GET, StatusCode::SERVICE_UNAVAILABLE, StatusCode::SERVICE_UNAVAILABLE),
     ] {
         let fleet = Fleet::start(1).await;
-        fleet.nodes[0].otherwise(Act::Refuse(refusal));
-        assert_eq!(fleet.send(method.clone(), "/bucket/k", SMALL).await.status(), refusal, "the first try is refused");
-        fleet.all_next(&Act::HangUpMidway);
-        assert_eq!(fleet.send(method, "/bucket/k", SMALL).await.status(), expected, "the first try is lost");
+        fleet.nodes[0].set_default_action(NodeAction::Reject(rejection));
+        assert_eq!(
+            fleet.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(),
+            rejection,
+            "a rejection of the first attempt is passed through"
+        );
+
+        fleet.enqueue_on_all(&NodeAction::HangUpMidway);
+        assert_eq!(
+            fleet.send(method, "/bucket/k", SMALL_BODY).await.status(),
+            expected,
+            "the first attempt loses its connection and the retry is rejected"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_repetition_says_that_an_earlier_try_may_have_been_executed_when_it_may() {
-    for (method, act, expected) in [
-        (Method::PUT, Act::HangUpMidway, true),
-        (Method::PUT, Act::Unsettled, true),
-        (Method::PUT, Act::NotExecuted, false),
-        (Method::GET, Act::HangUpMidway, false),
+async fn retry_is_flagged_if_earlier_attempt_may_have_executed() {
+    for (method, action, expected) in [
+        (Method::PUT, NodeAction::HangUpMidway, true),
+        (Method::PUT, NodeAction::Indeterminate, true),
+        (Method::PUT, NodeAction::NotExecuted, false),
+        (Method::GET, NodeAction::HangUpMidway, false),
     ] {
         let fleet = Fleet::start(1).await;
-        fleet.all_next(&act);
-        assert_eq!(fleet.send(method.clone(), "/bucket/k", SMALL).await.status(), StatusCode::OK);
-        let marks: Vec<bool> = fleet.seen().iter().map(|seen| seen.header(headers::UNSETTLED).is_some()).collect();
-        assert_eq!(marks, [false, expected], "{method} {act:?}");
+        fleet.enqueue_on_all(&action);
+        assert_eq!(fleet.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
+        let indeterminate_flags: Vec<bool> =
+            fleet.received().iter().map(|request| request.header(headers::INDETERMINATE).is_some()).collect();
+        assert_eq!(indeterminate_flags, [false, expected], "{method} {action:?}");
     }
 }
 
 #[tokio::test]
-async fn what_two_nodes_have_lost_is_given_to_no_third() {
+async fn request_is_not_retried_after_two_lost_connections() {
     for (method, expected) in
         [(Method::PUT, StatusCode::INTERNAL_SERVER_ERROR), (Method::GET, StatusCode::SERVICE_UNAVAILABLE)]
     {
         let fleet = Fleet::start(3).await;
-        fleet.all_next(&Act::HangUpMidway);
-        assert_eq!(fleet.send(method, "/bucket/k", SMALL).await.status(), expected);
-        let seen: Vec<usize> = fleet.nodes.iter().map(|node| node.seen().len()).collect();
-        assert_eq!(seen.iter().sum::<usize>(), 2, "{seen:?}");
-        assert!(seen.iter().all(|tries| *tries <= 1), "{seen:?}");
+        fleet.enqueue_on_all(&NodeAction::HangUpMidway);
+        assert_eq!(fleet.send(method, "/bucket/k", SMALL_BODY).await.status(), expected);
+        let attempts_per_node: Vec<usize> = fleet.nodes.iter().map(|node| node.received().len()).collect();
+        assert_eq!(attempts_per_node.iter().sum::<usize>(), 2, "{attempts_per_node:?}");
+        assert!(attempts_per_node.iter().all(|attempts| *attempts <= 1), "{attempts_per_node:?}");
     }
 }
 
 #[tokio::test]
-async fn a_large_write_that_was_partly_passed_on_is_never_sent_again_and_not_called_failed() {
+async fn partly_sent_large_write_is_not_retried_and_has_unknown_outcome() {
     let fleet = Fleet::start(2).await;
-    fleet.all_next(&Act::HangUpMidway);
-    let response = fleet.send(Method::PUT, "/bucket/k", large()).await;
+    fleet.enqueue_on_all(&NodeAction::HangUpMidway);
+    let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
-    assert!(text(&response).contains("<Code>InternalError</Code>"));
-    assert_eq!(fleet.seen().len(), 1);
+    assert!(body_text(&response).contains("<Code>InternalError</Code>"));
+    assert_eq!(fleet.received().len(), 1);
 }
 
 #[tokio::test]
-async fn a_small_write_of_unknown_outcome_is_sent_again_under_the_same_id() {
+async fn small_write_with_unknown_outcome_is_retried_with_same_id() {
     let fleet = Fleet::start(2).await;
-    fleet.all_next(&Act::Unsettled);
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL).await;
-    assert_eq!((response.status(), text(&response).as_str()), (StatusCode::OK, SMALL));
-    assert_eq!(fleet.seen().len(), 3, "both nodes did not know once");
-    only_id(&fleet);
+    fleet.enqueue_on_all(&NodeAction::Indeterminate);
+    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
+    assert_eq!(fleet.received().len(), 3, "each node reported an unknown outcome once");
+    assert_single_request_id(&fleet);
 }
 
 #[tokio::test]
-async fn a_large_write_of_unknown_outcome_is_not_sent_again_and_not_called_failed() {
+async fn large_write_with_unknown_outcome_is_not_retried_and_returns_500() {
     let fleet = Fleet::start(2).await;
-    fleet.all_next(&Act::Unsettled);
-    let response = fleet.send(Method::PUT, "/bucket/k", large()).await;
+    fleet.enqueue_on_all(&NodeAction::Indeterminate);
+    let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert!(!response.headers().contains_key(headers::OUTCOME_UNKNOWN));
-    assert_eq!(fleet.seen().len(), 1);
+    assert_eq!(fleet.received().len(), 1);
 }
 
 #[tokio::test]
-async fn a_large_write_whose_connection_is_lost_before_its_body_is_sent_again() {
+async fn large_write_is_retried_if_connection_is_lost_before_body() {
     let fleet = Fleet::start(1).await;
-    fleet.all_next(&Act::HangUp);
-    let response = fleet.send(Method::PUT, "/bucket/k", large()).await;
+    fleet.enqueue_on_all(&NodeAction::HangUp);
+    let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!((response.status(), response.body().len()), (StatusCode::OK, 1 << 20));
 }
 
 #[tokio::test]
-async fn an_upload_whose_body_no_node_asked_for_is_refused_and_not_of_unknown_outcome() {
+async fn upload_with_unread_body_returns_503_not_unknown_outcome() {
     let fleet = Fleet::start(2).await;
-    fleet.nodes[0].otherwise(Act::HangUp);
-    fleet.nodes[1].otherwise(Act::Refuse(StatusCode::SERVICE_UNAVAILABLE));
-    let met = async {
+    fleet.nodes[0].set_default_action(NodeAction::HangUp);
+    fleet.nodes[1].set_default_action(NodeAction::Reject(StatusCode::SERVICE_UNAVAILABLE));
+
+    let first_node_reached = async {
         loop {
-            let status = fleet.send(Method::PUT, "/bucket/k", large()).await.status();
-            assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "no node has read a byte of it");
-            if !fleet.nodes[0].seen().is_empty() {
+            let status = fleet.send(Method::PUT, "/bucket/k", large_body()).await.status();
+            assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "no node has read any of the body");
+            if !fleet.nodes[0].received().is_empty() {
                 return;
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, met).await.expect("the node that hangs up is asked soon");
+
+    tokio::time::timeout(TIMEOUT, first_node_reached)
+        .await
+        .expect("a request soon reaches the node that closes connections");
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_be_reached_costs_no_request() {
+async fn unreachable_node_fails_no_requests() {
     let mut fleet = Fleet::start(3).await;
     fleet.nodes.pop().expect("three nodes").stop().await;
     for n in 0..20 {
-        let body = if n % 2 == 0 { large() } else { SMALL.into() };
+        let body = if n % 2 == 0 { large_body() } else { SMALL_BODY.into() };
         assert_eq!(fleet.send(Method::PUT, "/bucket/k", body).await.status(), StatusCode::OK);
     }
 }
 
 #[tokio::test]
-async fn a_node_that_is_back_is_used_again() {
+async fn restarted_node_is_used_again() {
     let mut fleet = Fleet::start(2).await;
-    let gone = fleet.nodes.pop().expect("two nodes");
-    let address = gone.address;
-    gone.stop().await;
+    let stopped_node = fleet.nodes.pop().expect("two nodes");
+    let address = stopped_node.address;
+    stopped_node.stop().await;
     for _ in 0..10 {
         assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
     }
-    let back = FakeNode::start_at(address).await;
-    let used = async {
-        while back.seen().is_empty() {
+
+    let restarted_node = FakeNode::start_at(address).await;
+    let node_reached = async {
+        while restarted_node.received().is_empty() {
             fleet.send(Method::GET, "/bucket/k", "").await;
         }
     };
-    tokio::time::timeout(TIMEOUT, used).await.expect("the node is used again");
+
+    tokio::time::timeout(TIMEOUT, node_reached).await.expect("the node is used again");
 }
 
 #[tokio::test]
-async fn small_writes_ride_through_an_election() {
+async fn small_writes_succeed_across_an_election() {
     let fleet = Fleet::start(3).await;
-    fleet.nodes.iter().for_each(|node| node.otherwise(Act::NotExecuted));
-    let put = fleet.send(Method::PUT, "/bucket/k", SMALL);
+    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
+    let put = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY);
     let election = async {
-        until(|| fleet.seen().len() >= 8).await;
-        fleet.nodes.iter().for_each(|node| node.otherwise(Act::Store));
+        wait_until(|| fleet.received().len() >= 8).await;
+        fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::Echo));
     };
+
     let (response, ()) = tokio::join!(put, election);
     assert_eq!(response.status(), StatusCode::OK);
-    only_id(&fleet);
+    assert_single_request_id(&fleet);
 }
 
 #[tokio::test]
-async fn a_cell_without_a_majority_is_asked_once_at_each_node_and_its_words_are_passed_on() {
+async fn without_quorum_each_node_is_tried_once_and_error_is_forwarded() {
     let fleet = Fleet::start(3).await;
-    fleet.nodes.iter().for_each(|node| node.otherwise(Act::NoQuorum));
-    for (method, body) in [(Method::PUT, SMALL.as_bytes().to_vec()), (Method::PUT, large()), (Method::GET, vec![])] {
-        let before = fleet.seen().len();
+    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
+    for (method, body) in
+        [(Method::PUT, SMALL_BODY.as_bytes().to_vec()), (Method::PUT, large_body()), (Method::GET, vec![])]
+    {
+        let attempts_before = fleet.received().len();
         let response = fleet.send(method, "/bucket/k", body).await;
         assert_eq!(
-            (response.status(), text(&response).as_str()),
+            (response.status(), body_text(&response).as_str()),
             (StatusCode::SERVICE_UNAVAILABLE, "the others are gone")
         );
-        assert_eq!(fleet.seen().len() - before, 3, "one of them may have been cut off alone");
+
+        assert_eq!(
+            fleet.received().len() - attempts_before,
+            3,
+            "every node is tried, because only one of them might be partitioned"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_request_finds_the_node_that_has_a_majority() {
+async fn request_reaches_the_node_that_has_quorum() {
     let fleet = Fleet::start(3).await;
-    fleet.nodes[1..].iter().for_each(|node| node.otherwise(Act::NoQuorum));
+    fleet.nodes[1..].iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
     for _ in 0..10 {
-        assert_eq!(fleet.send(Method::PUT, "/bucket/k", SMALL).await.status(), StatusCode::OK);
+        assert_eq!(fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
     }
 }
 
 #[tokio::test]
-async fn a_write_that_began_before_the_majority_went_is_said_to_be_of_unknown_outcome() {
+async fn write_started_before_quorum_loss_reports_unknown_outcome() {
     let fleet = Fleet::start(3).await;
-    fleet.nodes.iter().for_each(|node| node.otherwise(Act::NoQuorum));
-    fleet.all_next(&Act::Unsettled);
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL).await;
+    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
+    fleet.enqueue_on_all(&NodeAction::Indeterminate);
+    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
-    assert!(text(&response).contains("may have succeeded"), "{}", text(&response));
+    assert!(body_text(&response).contains("may have succeeded"), "{}", body_text(&response));
     assert!(response.headers().contains_key(header::RETRY_AFTER));
 }
 
 #[tokio::test]
-async fn retries_end_with_the_budget_and_the_cells_own_words() {
+async fn exhausted_retry_budget_returns_the_cell_error() {
     const CLIENTS: usize = 400;
     let fleet = Fleet::start(3).await;
-    fleet.nodes.iter().for_each(|node| node.otherwise(Act::NotExecuted));
-    let started = bulkhead_service::env::Clock::system().now();
-    let puts = stream::iter((0..CLIENTS).map(|_| fleet.send(Method::PUT, "/bucket/k", SMALL)));
-    // Some go on for as long as the budget's floor lets them.
-    let given_up = puts.buffer_unordered(CLIENTS).take(CLIENTS / 2).collect::<Vec<_>>();
-    for response in tokio::time::timeout(TIMEOUT, given_up).await.expect("half of the requests are given up") {
+    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
+
+    let started_at = bulkhead_service::env::Clock::system().now();
+    let puts = stream::iter((0..CLIENTS).map(|_| fleet.send(Method::PUT, "/bucket/k", SMALL_BODY)));
+    // Some requests keep retrying for as long as the budget's minimum refill allows, so only half are awaited.
+    let failed_responses = puts.buffer_unordered(CLIENTS).take(CLIENTS / 2).collect::<Vec<_>>();
+    for response in
+        tokio::time::timeout(TIMEOUT, failed_responses).await.expect("the router gives up on half of the requests")
+    {
         assert_eq!(
-            (response.status(), text(&response).as_str()),
+            (response.status(), body_text(&response).as_str()),
             (StatusCode::SERVICE_UNAVAILABLE, "the cell is busy")
         );
         assert!(!response.headers().contains_key(headers::NOT_EXECUTED));
     }
-    let earned = limits::RETRIES_SAVED_MAX
+
+    let earned_retries = limits::RETRIES_SAVED_MAX
         + limits::RETRIES_PER_REQUEST * CLIENTS as f64
-        + limits::RETRIES_PER_SECOND_FLOOR * started.elapsed().as_secs_f64();
-    let tries = fleet.seen().len();
-    assert!(tries as f64 <= CLIENTS as f64 + earned + 1.0, "{tries} tries, but only {earned} retries were earned");
+        + limits::RETRIES_PER_SECOND_FLOOR * started_at.elapsed().as_secs_f64();
+    let attempts = fleet.received().len();
+    assert!(
+        attempts as f64 <= CLIENTS as f64 + earned_retries + 1.0,
+        "{attempts} attempts, but only {earned_retries} retries were earned"
+    );
 }
 
 #[tokio::test]
-async fn an_answer_is_never_repeated_whatever_it_says() {
+async fn ordinary_error_response_is_never_retried() {
     for status in [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::SERVICE_UNAVAILABLE, StatusCode::PRECONDITION_FAILED]
     {
         let fleet = Fleet::start(3).await;
-        fleet.all_next(&Act::Refuse(status));
-        let response = fleet.send(Method::PUT, "/bucket/k", SMALL).await;
-        assert_eq!((response.status(), text(&response).as_str()), (status, "refused by the cell"));
-        assert_eq!(fleet.seen().len(), 1);
+        fleet.enqueue_on_all(&NodeAction::Reject(status));
+        let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+        assert_eq!((response.status(), body_text(&response).as_str()), (status, "refused by the cell"));
+        assert_eq!(fleet.received().len(), 1);
     }
 }
 
 #[tokio::test]
-async fn a_request_follows_an_account_that_has_moved() {
+async fn request_follows_moved_account() {
     let fleet = Fleet::start(1).await;
-    let new_home = FakeNode::start().await;
-    fleet.nodes[0].otherwise(Act::Moved);
-    fleet.control_plane.replace(table(2, ("c2", 2), &[("c1", &[&fleet.nodes[0]]), ("c2", &[&new_home])]));
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL).await;
-    assert_eq!((response.status(), text(&response).as_str()), (StatusCode::OK, SMALL));
-    let seen = new_home.seen().pop().expect("one request");
-    assert_eq!(seen.header(headers::EPOCH), Some("2"));
-    assert_eq!(seen.header(headers::ACCOUNT), Some(account().to_string().as_str()));
-    assert_eq!(seen.header(headers::REQUEST_ID), fleet.seen()[0].header(headers::REQUEST_ID));
+    let new_cell_node = FakeNode::start().await;
+    fleet.nodes[0].set_default_action(NodeAction::Moved);
+    fleet.control_plane.replace(table(2, ("c2", 2), &[("c1", &[&fleet.nodes[0]]), ("c2", &[&new_cell_node])]));
+
+    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
+    let request = new_cell_node.received().pop().expect("one request");
+    assert_eq!(request.header(headers::EPOCH), Some("2"));
+    assert_eq!(request.header(headers::ACCOUNT), Some(account().to_string().as_str()));
+    assert_eq!(request.header(headers::REQUEST_ID), fleet.received()[0].header(headers::REQUEST_ID));
 }
 
 #[tokio::test]
-async fn a_request_of_an_account_that_no_cell_serves_is_told_to_slow_down() {
+async fn account_that_no_cell_serves_gets_slow_down() {
     let fleet = Fleet::start(1).await;
-    fleet.nodes[0].otherwise(Act::Moved);
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL).await;
-    let said = text(&response);
+    fleet.nodes[0].set_default_action(NodeAction::Moved);
+    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    let body = body_text(&response);
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
-    assert!(said.contains("<Code>SlowDown</Code>") && said.contains("account_moves"), "{said}");
+    assert!(body.contains("<Code>SlowDown</Code>") && body.contains("account_moves"), "{body}");
 }
 
 #[tokio::test]
-async fn a_write_that_the_old_cell_may_have_executed_is_not_sent_to_the_new_one_before_it_has_asked_again() {
+async fn possibly_executed_write_is_resolved_at_old_cell_before_new_cell() {
     let fleet = Fleet::start(1).await;
-    let old_home = &fleet.nodes[0];
-    let new_home = FakeNode::start().await;
+    let old_cell_node = &fleet.nodes[0];
+    let new_cell_node = FakeNode::start().await;
     let permits = Arc::new(Semaphore::new(0));
-    old_home.next(Act::Unsettled);
-    old_home.next(Act::MovedAfter(Arc::clone(&permits)));
-    old_home.otherwise(Act::Moved);
-    let switch = async {
-        until(|| old_home.seen().len() >= 2).await;
-        fleet.control_plane.replace(table(2, ("c2", 2), &[("c1", &[old_home]), ("c2", &[&new_home])]));
-        // Succeeds only once the router has the new table.
+    old_cell_node.enqueue(NodeAction::Indeterminate);
+    old_cell_node.enqueue(NodeAction::MovedAfter(Arc::clone(&permits)));
+    old_cell_node.set_default_action(NodeAction::Moved);
+
+    let move_account = async {
+        wait_until(|| old_cell_node.received().len() >= 2).await;
+        fleet.control_plane.replace(table(2, ("c2", 2), &[("c1", &[old_cell_node]), ("c2", &[&new_cell_node])]));
+        // This read succeeds only once the router has the new table, so it serves to wait for that.
         assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
-        // The first try was executed after all, so the cell has its outcome.
-        old_home.otherwise(Act::Store);
+        // Simulate that the first attempt was executed after all: the old cell now returns its recorded outcome.
+        old_cell_node.set_default_action(NodeAction::Echo);
         permits.add_permits(1);
     };
-    let both = futures::future::join(fleet.send(Method::PUT, "/bucket/k", SMALL), switch);
-    let (written, ()) = tokio::time::timeout(TIMEOUT, both).await.expect("both end");
-    let followed: Vec<_> = new_home.seen().into_iter().map(|seen| seen.method).collect();
-    assert_eq!((written.status(), followed), (StatusCode::OK, vec![Method::GET]));
+
+    let put_and_move = futures::future::join(fleet.send(Method::PUT, "/bucket/k", SMALL_BODY), move_account);
+    let (put_response, ()) =
+        tokio::time::timeout(TIMEOUT, put_and_move).await.expect("the PUT and the move both finish");
+    let new_cell_methods: Vec<_> = new_cell_node.received().into_iter().map(|request| request.method).collect();
+    assert_eq!((put_response.status(), new_cell_methods), (StatusCode::OK, vec![Method::GET]));
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_frees_its_slot_at_the_cell() {
+async fn disconnected_client_frees_its_cell_slot() {
     let fleet = Fleet::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.nodes[0].next(Act::Wait(Arc::clone(&permits)));
-    // The client leaves once its request has reached the node.
+    fleet.nodes[0].enqueue(NodeAction::Wait(Arc::clone(&permits)));
+
+    // The client disconnects once its request has reached the node.
     tokio::select! {
-        answer = fleet.send(Method::GET, "/bucket/k", "") => panic!("the node did not wait: {}", answer.status()),
-        () = until(|| !fleet.seen().is_empty()) => {}
+        response = fleet.send(Method::GET, "/bucket/k", "") => panic!("the node did not wait: {}", response.status()),
+        () = wait_until(|| !fleet.received().is_empty()) => {}
     }
+
     assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
-    assert_eq!(fleet.seen().len(), 2, "the request of the client that left was not repeated");
+    assert_eq!(fleet.received().len(), 2, "the disconnected client's request was not retried");
 }

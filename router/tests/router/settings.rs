@@ -1,55 +1,60 @@
-//! A router follows its saved settings while the control plane sends none.
+//! Tests that a router uses its saved settings while the control plane sends none.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use crate::support::{Act, Fleet, router, send, text};
+use crate::support::{Fleet, NodeAction, body_text, send, start_router};
 use bulkhead_model::{
-    comparison::{Kind, Tally},
-    settings::{COMPARE_NODES, Rule, SECOND_TRIES, Setting, SettingValue, Settings, Value},
+    comparison::{Kind, RequestStats},
+    settings::{COMPARE_NODES, HEDGED_REQUESTS, Rule, Setting, SettingValue, Settings, Value},
 };
-use bulkhead_router::{Started, limits};
+use bulkhead_router::{RunningRouter, limits};
 use bulkhead_service::client::full;
 use http::Method;
 use serde_json::json;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 
-/// A router that starts with a setting on its disk.
-async fn router_with(fleet: &Fleet, setting: &Setting, value: Value) -> Started {
-    let rule = Rule { fleet: Some(SettingValue::everyone(value)), cells: BTreeMap::new() };
+/// Starts a router that has the given setting saved on its disk.
+async fn start_router_with_setting(fleet: &Fleet, setting: &Setting, value: Value) -> RunningRouter {
+    let rule = Rule { fleet: Some(SettingValue::for_all_accounts(value)), cells: BTreeMap::new() };
     let settings = Settings { version: 1, rules: BTreeMap::from([(setting.name.to_owned(), rule)]) };
-    let saved = json!({ "format": 1, "settings": settings }).to_string();
-    let data = fleet.dir.path().join("data");
-    std::fs::create_dir_all(&data).and_then(|()| std::fs::write(data.join("settings.json"), saved)).expect("writable");
-    router(fleet.dir.path(), fleet.control_plane.address()).await
+    let settings_json = json!({ "format": 1, "settings": settings }).to_string();
+    let data_dir = fleet.dir.path().join("data");
+    std::fs::create_dir_all(&data_dir)
+        .and_then(|()| std::fs::write(data_dir.join("settings.json"), settings_json))
+        .expect("writable");
+    start_router(fleet.dir.path(), fleet.control_plane.address()).await
 }
 
 #[tokio::test]
-async fn while_nodes_are_compared_each_gets_the_reads_of_one_account_and_all_are_counted() {
+async fn node_comparison_spreads_reads_over_all_nodes_and_counts_them() {
     let fleet = Fleet::start(3).await;
-    let router = router_with(&fleet, &COMPARE_NODES, Value::Switch(true)).await;
+    let router = start_router_with_setting(&fleet, &COMPARE_NODES, Value::Switch(true)).await;
     for _ in 0..300 {
         send(router.s3(), Method::GET, "/bucket/k", full("")).await;
     }
-    let answer = send(router.admin(), Method::GET, "/tallies/c1", full("")).await;
-    let tallies: BTreeMap<u64, Tally> = serde_json::from_str(&text(&answer)).expect("tallies");
-    let reads: Vec<u64> = tallies.values().map(|tally| tally.answered(Kind::Read)).collect();
+
+    let response = send(router.admin(), Method::GET, "/tallies/c1", full("")).await;
+    let stats_by_node: BTreeMap<u64, RequestStats> =
+        serde_json::from_str(&body_text(&response)).expect("valid request statistics");
+    let reads: Vec<u64> = stats_by_node.values().map(|stats| stats.success_count(Kind::Read)).collect();
     assert!(reads.len() == 3 && reads.iter().sum::<u64>() >= 300 && reads.iter().all(|reads| *reads > 30), "{reads:?}");
 }
 
-/// How many nodes get a write whose first node is silent, with this variant of the setting.
-async fn asked(variant: &str) -> usize {
+/// Returns how many nodes receive a write that gets no response, with this value of the hedging setting.
+async fn count_attempts(variant: &str) -> usize {
     let fleet = Fleet::start(2).await;
-    let router = router_with(&fleet, &SECOND_TRIES, variant.into()).await;
-    fleet.all_next(&Act::Wait(Arc::new(Semaphore::new(0))));
+    let router = start_router_with_setting(&fleet, &HEDGED_REQUESTS, variant.into()).await;
+    fleet.enqueue_on_all(&NodeAction::Wait(Arc::new(Semaphore::new(0))));
     let write = send(router.s3(), Method::PUT, "/bucket/k", full("hello"));
-    let patience = limits::SECOND_TRY_AFTER_MAX + Duration::from_secs(1);
-    assert!(timeout(patience, write).await.is_err(), "nobody answers");
-    fleet.seen().len()
+    let wait_time = limits::HEDGE_DELAY_MAX + Duration::from_secs(1);
+    assert!(timeout(wait_time, write).await.is_err(), "no node responds");
+    fleet.received().len()
 }
 
 #[tokio::test]
-async fn a_router_starts_with_its_saved_settings_and_gives_second_tries_as_they_say() {
-    let (all, reads, off) = tokio::join!(asked("all"), asked("reads"), asked("off"));
-    assert_eq!((all, reads, off), (2, 1, 1));
+async fn router_hedges_according_to_saved_settings() {
+    let (attempts_with_all, attempts_with_reads, attempts_with_off) =
+        tokio::join!(count_attempts("all"), count_attempts("reads"), count_attempts("off"));
+    assert_eq!((attempts_with_all, attempts_with_reads, attempts_with_off), (2, 1, 1));
 }

@@ -1,4 +1,5 @@
-//! Programs and tests use their dependencies with the same features, so that no crate is compiled twice.
+//! Checks that programs and tests use their dependencies with the same Cargo features, so that no crate is compiled
+//! twice.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -13,10 +14,10 @@ fn crates_with_features(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn tests_enable_no_features_that_the_programs_lack() {
-    let programs = crates_with_features(&["--package", "bulkhead", "--edges", "normal,build"]);
-    let tests = crates_with_features(&["--workspace"]);
-    assert!(programs.len() > 100, "only {} crates were listed", programs.len());
+    let program_crates = crates_with_features(&["--package", "bulkhead", "--edges", "normal,build"]);
+    let test_crates = crates_with_features(&["--workspace"]);
+    assert!(program_crates.len() > 100, "only {} crates were listed", program_crates.len());
 
-    let compiled_twice: Vec<_> = programs.difference(&tests).collect();
+    let compiled_twice: Vec<_> = program_crates.difference(&test_crates).collect();
     assert!(compiled_twice.is_empty(), "enable the features that tests add in crates/service: {compiled_twice:?}");
 }

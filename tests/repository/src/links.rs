@@ -9,14 +9,17 @@ const ROOT: &str = "../..";
 
 fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("a readable entry"));
-    let own =
+    let source_entries =
         entries.filter(|entry| entry.file_name() != "target" && !entry.file_name().to_string_lossy().starts_with('.'));
-    own.map(|entry| entry.path()).flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+    source_entries
+        .map(|entry| entry.path())
+        .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
+        .collect()
 }
 
-fn texts(extensions: &[&str]) -> Vec<(PathBuf, String)> {
+fn read_files(extensions: &[&str]) -> Vec<(PathBuf, String)> {
     let mut paths = files(Path::new(ROOT));
-    paths.retain(|path| extensions.iter().any(|wanted| path.extension().is_some_and(|found| found == *wanted)));
+    paths.retain(|path| extensions.iter().any(|extension| path.extension().is_some_and(|actual| actual == *extension)));
     paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("UTF-8"))).collect()
 }
 
@@ -33,31 +36,32 @@ fn anchor(heading: &str) -> String {
     title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
 }
 
-fn resolves(from: &Path, link: &str) -> bool {
+fn resolves(source_page: &Path, link: &str) -> bool {
     let (path, section) = link.split_once('#').unwrap_or((link, ""));
-    let file = if path.is_empty() { from.to_owned() } else { from.with_file_name(path) };
+    let file = if path.is_empty() { source_page.to_owned() } else { source_page.with_file_name(path) };
     let has_section =
         |page: String| without_code_blocks(&page).lines().any(|line| line.starts_with('#') && anchor(line) == section);
     if section.is_empty() { file.exists() } else { fs::read_to_string(file).is_ok_and(has_section) }
 }
 
 #[test]
-fn every_link_leads_to_an_existing_file_and_section() {
-    let mut checked = 0;
+fn links_point_to_existing_files_and_sections() {
+    let mut link_count = 0;
     let mut broken = Vec::new();
-    for (path, page) in texts(&["md"]) {
+    for (path, page) in read_files(&["md"]) {
         for link in links(&page).iter().filter(|link| !link.contains("://")) {
-            checked += 1;
+            link_count += 1;
             broken.extend((!resolves(&path, link)).then(|| format!("{}: {link}", path.display())));
         }
     }
-    assert!(checked > 100 && broken.is_empty(), "of {checked} links, these are broken:\n{}", broken.join("\n"));
+
+    assert!(link_count > 100 && broken.is_empty(), "of {link_count} links, these are broken:\n{}", broken.join("\n"));
 }
 
 #[test]
 fn every_page_that_code_refers_to_exists() {
     let mut broken = Vec::new();
-    for (path, text) in texts(&["rs", "py", "toml", "yml", "tf"]) {
+    for (path, text) in read_files(&["rs", "py", "toml", "yml", "tf"]) {
         let words = text
             .split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c))
             .map(|word| word.trim_matches(['.', '/']));
@@ -67,17 +71,18 @@ fn every_page_that_code_refers_to_exists() {
             );
         }
     }
+
     assert!(broken.is_empty(), "these pages or sections do not exist:\n{}", broken.join("\n"));
 }
 
 #[test]
-fn the_index_lists_every_page() {
+fn docs_index_lists_every_page() {
     let docs = Path::new(ROOT).join("docs");
-    let listed = links(&fs::read_to_string(docs.join("README.md")).expect("the index"));
-    let mut pages: Vec<_> = texts(&["md"])
+    let indexed_pages = links(&fs::read_to_string(docs.join("README.md")).expect("the index"));
+    let mut pages: Vec<_> = read_files(&["md"])
         .into_iter()
         .filter_map(|(path, _)| Some(path.strip_prefix(&docs).ok()?.to_str()?.to_owned()))
         .collect();
-    pages.retain(|page| page != "README.md" && !page.starts_with("internals/adr/") && !listed.contains(page));
+    pages.retain(|page| page != "README.md" && !page.starts_with("internals/adr/") && !indexed_pages.contains(page));
     assert!(pages.is_empty(), "the index lacks {pages:?}");
 }

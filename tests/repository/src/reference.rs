@@ -1,4 +1,5 @@
-//! Generates the tables of the reference that repeat the code. Run these tests with `UPDATE_EXPECT=1` to update them.
+//! Checks the tables in the reference documentation that are generated from the code. Run these tests with
+//! `UPDATE_EXPECT=1` to update them.
 
 use bulkhead_policy::{Key, Kind};
 use bulkhead_s3::{Call, Class};
@@ -41,22 +42,22 @@ fn type_name(kind: Kind) -> &'static str {
 }
 
 #[test]
-fn the_document_for_people_has_the_same_calls() {
+fn s3_reference_lists_every_call() {
     let mut lines = vec!["| Support | Operations |".to_owned(), "|---|---|".to_owned()];
 
     for class in Class::ALL {
-        let supported = Call::ALL.iter().filter(|call| call.is_built() && call.class() == class);
+        let supported = Call::ALL.iter().filter(|call| call.is_implemented() && call.class() == class);
         lines.push(row(&format!("Supported ({})", class.name()), supported.map(|call| call.name())));
     }
 
-    let unsupported = Call::ALL.iter().filter(|call| !call.is_built());
+    let unsupported = Call::ALL.iter().filter(|call| !call.is_implemented());
     lines.push(row("**Not supported**", unsupported.map(|call| call.name())));
 
     assert_generated("s3.md", &lines);
 }
 
 #[test]
-fn the_reference_lists_exactly_the_supported_keys() {
+fn reference_lists_exactly_the_supported_condition_keys() {
     let mut keys_by_type: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for name in Key::names() {
         let key = Key::parse(&name).expect("a listed key can be parsed");

@@ -1,10 +1,11 @@
-//! Every problem and every alert has a runbook that gives its meaning, its impact, the steps to take and how to confirm the fix.
+//! Checks that every health problem and alert has a runbook that gives its meaning, its impact, the steps to take and
+//! how to confirm the fix.
 
-use bulkhead_api::health::Kind;
+use bulkhead_api::health::ProblemKind;
 use std::{collections::BTreeSet, fs, path::Path};
 
-/// The beginnings of a section's four points.
-const POINTS: [&str; 4] = ["**Meaning:** ", "**Tenant impact:** ", "1. ", "**Resolved when** "];
+/// The prefixes of the four parts of a runbook.
+const PART_PREFIXES: [&str; 4] = ["**Meaning:** ", "**Tenant impact:** ", "1. ", "**Resolved when** "];
 
 fn read(file: &str) -> String {
     let file = Path::new("../..").join(file);
@@ -12,27 +13,29 @@ fn read(file: &str) -> String {
 }
 
 #[test]
-fn every_problem_and_every_alert_has_a_runbook_of_four_points() {
+fn every_problem_and_alert_has_a_four_part_runbook() {
     let alerts = read("deploy/monitoring/alerts.yml");
     let runbooks = read("docs/operators/runbooks.md");
-    let named =
+    let alert_runbooks =
         alerts.split("runbook: \"docs/operators/runbooks.md#").skip(1).filter_map(|rest| rest.split('"').next());
-    let named = named.filter(|name| !name.contains("$labels.kind")).map(str::to_owned);
-    let expected: BTreeSet<String> = Kind::ALL.iter().map(|(_, name)| (*name).to_owned()).chain(named).collect();
+    let alert_runbooks = alert_runbooks.filter(|name| !name.contains("$labels.kind")).map(str::to_owned);
+    let expected: BTreeSet<String> =
+        ProblemKind::ALL.iter().map(|(_, name)| (*name).to_owned()).chain(alert_runbooks).collect();
     let sections: Vec<_> = runbooks.split("\n## ").skip(1).filter_map(|section| section.split_once('\n')).collect();
     assert_eq!(sections.iter().map(|(name, _)| (*name).to_owned()).collect::<BTreeSet<_>>(), expected);
+
     for (name, text) in sections {
-        let points: Vec<_> = text.lines().filter(|line| line.starts_with("**") || line.starts_with("1. ")).collect();
-        assert_eq!(points.len(), POINTS.len(), "{name}");
-        for (point, begins) in points.iter().zip(POINTS) {
-            assert!(point.starts_with(begins), "{name}: {point}");
+        let parts: Vec<_> = text.lines().filter(|line| line.starts_with("**") || line.starts_with("1. ")).collect();
+        assert_eq!(parts.len(), PART_PREFIXES.len(), "{name}");
+        for (part, prefix) in parts.iter().zip(PART_PREFIXES) {
+            assert!(part.starts_with(prefix), "{name}: {part}");
         }
     }
 }
 
 #[test]
-fn a_kind_has_the_same_name_in_json_and_in_metrics() {
-    for (kind, name) in Kind::ALL {
+fn problem_kind_has_same_name_in_json_and_metrics() {
+    for (kind, name) in ProblemKind::ALL {
         assert_eq!(serde_json::to_value(kind).expect("JSON"), name);
     }
 }

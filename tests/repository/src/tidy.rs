@@ -1,4 +1,5 @@
-//! The shape of the source tree, enforced: sizes, headers, import directions, names that stay in one crate.
+//! Enforces the conventions of the source tree: file sizes, module headers, the direction of imports, and dependencies
+//! that only one crate may use.
 //!
 //! There is no exemption list: change the file, or the rule.
 
@@ -11,9 +12,9 @@ use std::{
 const FILE_LINES_MAX: usize = 600;
 
 /// The libraries that every server may use.
-const SHARED: &str = "fuzzing model s3 policy service replica moves md5 pieces oidc";
+const SHARED_CRATES: &str = "fuzzing model s3 policy service raft-store transfer md5 pieces oidc";
 
-/// The directory of each crate, and the crates of the workspace that it may depend on, in its tests too.
+/// The directory of each crate, and the workspace crates that it and its tests may depend on.
 const CRATES: [(&str, &[&str]); 34] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
@@ -22,56 +23,60 @@ const CRATES: [(&str, &[&str]); 34] = [
     ("crates/s3", &["fuzzing"]),
     ("crates/policy", &["fuzzing model s3"]),
     ("crates/service", &["fuzzing model"]),
-    ("crates/replica", &["fuzzing model service"]),
+    ("crates/raft-store", &["fuzzing model service"]),
     ("crates/oidc", &["fuzzing model service"]),
-    ("crates/moves", &["model service"]),
+    ("crates/transfer", &["model service"]),
     ("crates/s3-client", &["model service"]),
     ("crates/archive", &["fuzzing model service pieces s3-client"]),
     ("router", &["fuzzing model s3 service"]),
-    // Only the executable depends on it, so that a change to the console recompiles neither the router nor the cell.
+    // Only the executable depends on the console, so that a change to it recompiles neither the router nor the cell.
     ("console", &["model service s3-client router"]),
     ("dns", &["model service router"]),
-    ("cell/limits", &[SHARED]),
-    ("cell/index", &[SHARED, "cell-limits"]),
-    ("cell/chunks", &[SHARED, "cell-limits"]),
-    ("cell/admission", &[SHARED, "cell-limits"]),
-    ("cell/ops", &[SHARED, "cell-limits cell-index cell-chunks cell-admission"]),
-    ("cell/s3", &[SHARED, "cell-limits cell-index cell-admission cell-ops"]),
-    ("cell/jobs", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
-    ("cell/admin", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
-    ("cell", &[SHARED, CELL, "router s3-client"]),
-    // Only for operators, so that a change to their API recompiles neither the router nor the cell.
+    ("cell/limits", &[SHARED_CRATES]),
+    ("cell/index", &[SHARED_CRATES, "cell-limits"]),
+    ("cell/chunks", &[SHARED_CRATES, "cell-limits"]),
+    ("cell/admission", &[SHARED_CRATES, "cell-limits"]),
+    ("cell/ops", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission"]),
+    ("cell/s3", &[SHARED_CRATES, "cell-limits cell-index cell-admission cell-ops"]),
+    ("cell/jobs", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
+    ("cell/admin", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
+    ("cell", &[SHARED_CRATES, CELL_CRATES, "router s3-client"]),
+    // The router and the cell do not depend on this crate, so that a change to the operator API recompiles neither.
     ("control-plane/api", &["model"]),
     ("control-plane/hosting", &["api model service"]),
     ("control-plane/agent", &["api model service hosting worker"]),
-    // Needs `replica` only to convert `StoreError` into `BackupError` for the control plane.
-    ("control-plane/worker", &["api model service replica moves s3-client"]),
-    ("control-plane", &["api fuzzing model service replica moves s3-client oidc hosting worker agent"]),
-    ("control-plane/cli", &["api fuzzing model service replica moves control-plane hosting agent archive oidc"]),
+    // Needs `raft-store` only to convert `StoreError` into `BackupError` for the control plane.
+    ("control-plane/worker", &["api model service raft-store transfer s3-client"]),
+    ("control-plane", &["api fuzzing model service raft-store transfer s3-client oidc hosting worker agent"]),
+    ("control-plane/cli", &["api fuzzing model service raft-store transfer control-plane hosting agent archive oidc"]),
     ("loadtest", &["api model"]),
     ("loadtest/drills", &["api model loadtest"]),
-    // Only chooses which of them to be.
+    // The executable only dispatches to one of these programs.
     (
         "bulkhead",
         &["service console router dns cell cell-index control-plane hosting agent worker cli loadtest drills"],
     ),
-    // Tests only. The one place where a router, a cell and the load test's oracle meet.
-    ("tests/simulation", &[SHARED, CELL, "api pieces cell router control-plane hosting worker cli loadtest"]),
+    // Only this test crate may combine the router, the cell and the load test's oracle.
+    (
+        "tests/simulation",
+        &[SHARED_CRATES, CELL_CRATES, "api pieces cell router control-plane hosting worker cli loadtest"],
+    ),
 ];
-const CELL: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
+const CELL_CRATES: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
 
-/// The dependencies in [`CRATES`] that only tests may have.
-const TESTS_ONLY: [(&str, &str); 2] = [("control-plane", "agent"), ("control-plane/agent", "worker")];
+/// The dependencies in [`CRATES`] that are allowed only as dev-dependencies.
+const TEST_ONLY_DEPENDENCIES: [(&str, &str); 2] = [("control-plane", "agent"), ("control-plane/agent", "worker")];
 
-/// The roles of files in a subject of the control plane, by level. A file may use its own role and lower levels.
-const ROLES: [&[&str]; 5] =
+/// The roles of the files in each module of the control plane, from the lowest layer up. A file may import its own role
+/// and lower layers.
+const ROLE_LAYERS: [&[&str]; 5] =
     [&["endpoints", "record", "command"], &["read", "rules"], &["apply"], &["plan"], &["api", "controller"]];
 
-/// Names that only `crates/replica` may use.
-const REPLICA_ONLY: [&str; 3] = ["openraft", "raft_log", "rocksdb"];
+/// The external crates that only `crates/raft-store` may use.
+const REPLICA_ONLY_CRATES: [&str; 3] = ["openraft", "raft_log", "rocksdb"];
 
-/// Parts of the paths that only the executable may embed.
-const EMBEDDED: [&str; 2] = ["/web/", "runbooks.md"];
+/// Path fragments of the files that only the executable may embed with `include_str!` or `include_bytes!`.
+const EMBEDDED_PATHS: [&str; 2] = ["/web/", "runbooks.md"];
 
 /// The usual names of variables and fields that hold an error or its text.
 const ERROR_TEXT_NAMES: [&str; 7] = ["why", "reason", "cause", "trouble", "error", "failure", "message"];
@@ -83,18 +88,19 @@ struct Source {
 }
 
 impl Source {
-    /// The lines of code that satisfy `breaks`, as `path:line`. Comments are skipped.
-    fn code_lines(&self, breaks: impl Fn(&str) -> bool) -> Vec<String> {
+    /// The lines of code that satisfy `is_violation`, as `path:line`. Comments are skipped.
+    fn violating_lines(&self, is_violation: impl Fn(&str) -> bool) -> Vec<String> {
         let is_code = |line: &str| !line.trim_start().starts_with("//");
-        let numbered = self.text.lines().enumerate();
-        numbered
-            .filter(|(_, line)| is_code(line) && breaks(line))
-            .map(|(at, line)| format!("{}:{}: {}", self.path, at + 1, line.trim()))
+        let numbered_lines = self.text.lines().enumerate();
+        numbered_lines
+            .filter(|(_, line)| is_code(line) && is_violation(line))
+            .map(|(index, line)| format!("{}:{}: {}", self.path, index + 1, line.trim()))
             .collect()
     }
 }
 
-/// The workspace root, found from the package's directory, where cargo runs tests. The path at compile time may be that of another clone.
+/// Returns the workspace root, found from the package's directory, in which cargo runs tests. A path fixed at compile
+/// time could be wrong, because another checkout may have built the test binary.
 fn root() -> PathBuf {
     let root = Path::new("../..").canonicalize().expect("the workspace root exists");
     assert!(root.join("Cargo.lock").exists(), "{} is not the workspace", root.display());
@@ -107,74 +113,119 @@ fn sources() -> Vec<Source> {
     for dir in
         ["crates", "router", "dns", "console", "cell", "control-plane", "loadtest", "bulkhead", "benchmarks", "tests"]
     {
-        collect(&root, &root.join(dir), "rs", &mut sources);
+        collect_sources(&root, &root.join(dir), "rs", &mut sources);
     }
-    assert!(sources.len() > 20, "only {} sources found: the walk is broken", sources.len());
+
+    assert!(sources.len() > 20, "only {} source files were found; the directory traversal is broken", sources.len());
     sources
 }
 
-fn collect(root: &Path, dir: &Path, extension: &str, into: &mut Vec<Source>) {
+fn collect_sources(root: &Path, dir: &Path, extension: &str, sources: &mut Vec<Source>) {
     for entry in fs::read_dir(dir).expect("a directory of the workspace is readable") {
         let path = entry.expect("a directory entry is readable").path();
         if path.is_dir() {
             if path.file_name().is_some_and(|name| name != "target") {
-                collect(root, &path, extension, into);
+                collect_sources(root, &path, extension, sources);
             }
-        } else if path.extension().is_some_and(|found| found == extension) {
+        } else if path.extension().is_some_and(|actual| actual == extension) {
             let relative = path.strip_prefix(root).expect("below the root").to_string_lossy().into_owned();
             let text = fs::read_to_string(&path).expect("a source is UTF-8");
-            into.push(Source { path: relative, text });
+            sources.push(Source { path: relative, text });
         }
     }
 }
 
-/// Whether a line of code names the crate `name`: `name::…` or `use name…`, not a longer word around it.
-fn names_crate(line: &str, name: &str) -> bool {
+/// Whether a line of code refers to the crate `name`, as `name::…` or `use name…`. The name must be a whole word.
+fn references_crate(line: &str, name: &str) -> bool {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    line.match_indices(name).any(|(at, _)| {
-        let before = &line[..at];
-        let after = &line[at + name.len()..];
-        let whole = !before.ends_with(is_word) && !after.starts_with(is_word);
-        whole && (after.starts_with("::") || before.trim_start() == "use ")
+    line.match_indices(name).any(|(index, _)| {
+        let before = &line[..index];
+        let after = &line[index + name.len()..];
+        let is_whole_word = !before.ends_with(is_word) && !after.starts_with(is_word);
+        is_whole_word && (after.starts_with("::") || before.trim_start() == "use ")
     })
 }
 
 #[track_caller]
-fn assert_none(rule: &str, broken: &[String]) {
-    assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
+fn assert_none(rule: &str, violations: &[String]) {
+    assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
 
 #[test]
-fn no_file_passes_600_lines() {
-    let lines = sources().into_iter().map(|source| (source.text.lines().count(), source.path));
-    let broken: Vec<_> =
+fn no_file_exceeds_600_lines() {
+    let lines = sources().into_iter().map(|source| (source.text.lines().filter(is_code).count(), source.path));
+    let violations: Vec<_> =
         lines.filter(|(n, _)| *n > FILE_LINES_MAX).map(|(n, path)| format!("{path}: {n} lines")).collect();
-    assert_none("a file stays within 600 lines, tests included", &broken);
+    assert_none("a file stays within 600 lines, tests included, not counting blank lines and comments", &violations);
+}
+
+fn is_code(line: &&str) -> bool {
+    !line.trim().is_empty() && !line.trim_start().starts_with("//")
+}
+
+/// Whether a line has the form `let (a, b) = (x, y);`.
+fn declares_tuple_of_variables(line: &str) -> bool {
+    let values = line.trim().strip_prefix("let (").and_then(|rest| rest.split_once(") = (")?.1.strip_suffix(");"));
+
+    // In `(0..n).unzip()`, the first parenthesis closes before the end.
+    let track_depth = |depth: u32, character| match character {
+        '(' => Some(depth + 1),
+        ')' => depth.checked_sub(1),
+        _ => Some(depth),
+    };
+    values.is_some_and(|values| values.chars().try_fold(0, track_depth).is_some())
 }
 
 #[test]
-fn every_module_says_what_it_is_for() {
-    let silent = sources().into_iter().filter(|source| !source.text.starts_with("//!"));
-    assert_none("a module opens with //! and its purpose", &silent.map(|source| source.path).collect::<Vec<_>>());
+fn each_statement_declares_one_variable() {
+    assert!(declares_tuple_of_variables("    let (a, b) = (f(1), 2);"));
+    assert!(!declares_tuple_of_variables("    let (a, b) = (0..n).unzip();"));
+
+    let violations: Vec<_> =
+        sources().iter().flat_map(|source| source.violating_lines(declares_tuple_of_variables)).collect();
+    assert_none("declare unrelated variables in separate statements", &violations);
+}
+
+#[test]
+fn comments_fit_in_120_columns() {
+    let mut violations = Vec::new();
+    for source in sources() {
+        for (index, line) in source.text.lines().enumerate() {
+            let is_table_row = line.ends_with('|');
+            if line.trim_start().starts_with("//") && line.chars().count() > 120 && !is_table_row {
+                violations.push(format!("{}:{}", source.path, index + 1));
+            }
+        }
+    }
+    assert_none("wrap comments at 120 columns", &violations);
+}
+
+#[test]
+fn every_module_has_a_header_comment() {
+    let undocumented = sources().into_iter().filter(|source| !source.text.starts_with("//!"));
+    assert_none("a module opens with //! and its purpose", &undocumented.map(|source| source.path).collect::<Vec<_>>());
 }
 
 #[test]
 fn crates_depend_only_in_the_allowed_direction() {
-    let manifests =
+    let crate_dirs =
         sources().into_iter().filter_map(|source| Some(source.path.strip_suffix("/src/lib.rs")?.to_owned()));
-    let mut broken: Vec<_> = manifests.filter(|dir| CRATES.iter().all(|(known, _)| known != dir)).collect();
+    let mut violations: Vec<_> =
+        crate_dirs.filter(|dir| CRATES.iter().all(|(listed_dir, _)| listed_dir != dir)).collect();
     for (dir, allowed) in CRATES {
         let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
-        let named = manifest.lines().filter_map(|line| line.strip_prefix("bulkhead-")?.split(['.', ' ']).next());
-        let is_allowed = |name: &&str| allowed.iter().flat_map(|names| names.split(' ')).any(|one| one == *name);
-        broken.extend(named.filter(|name| !is_allowed(name)).map(|name| format!("{dir} depends on {name}")));
+        let dependencies = manifest.lines().filter_map(|line| line.strip_prefix("bulkhead-")?.split(['.', ' ']).next());
+        let is_allowed =
+            |name: &&str| allowed.iter().flat_map(|names| names.split(' ')).any(|allowed_name| allowed_name == *name);
+        violations.extend(dependencies.filter(|name| !is_allowed(name)).map(|name| format!("{dir} depends on {name}")));
     }
-    assert_none("a crate is listed in CRATES, with all that it depends on", &broken);
+
+    assert_none("a crate is listed in CRATES, with all that it depends on", &violations);
 }
 
 #[test]
-fn some_crates_meet_only_in_tests() {
-    for (dir, name) in TESTS_ONLY {
+fn test_only_dependencies_are_dev_dependencies() {
+    for (dir, name) in TEST_ONLY_DEPENDENCIES {
         let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
         let mut sections = manifest.split("\n[").filter(|section| !section.starts_with("dev-dependencies]"));
         let dependency = format!("\nbulkhead-{name}");
@@ -184,34 +235,35 @@ fn some_crates_meet_only_in_tests() {
 }
 
 #[test]
-fn the_simulation_is_a_test_and_no_library() {
+fn simulation_crate_has_no_library() {
     let library = root().join("tests/simulation/src/lib.rs");
     assert!(!library.exists(), "a server crate could reach another one through {}", library.display());
 }
 
-/// Every path in some code, with the braces of `use` expanded.
+/// Returns every Rust path (`a::b::c`) in `code`, with the braces of `use` declarations expanded.
 fn paths(code: &str) -> Vec<Vec<&str>> {
-    let mut found = Vec::new();
-    let mut open = Vec::<Vec<&str>>::new();
+    let mut all_paths = Vec::new();
+    let mut prefixes = Vec::<Vec<&str>>::new();
     let mut path = Vec::new();
     let mut rest = code;
     while let Some(first) = rest.chars().next() {
-        let word = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
-        let (token, after) = rest.split_at(word.max(first.len_utf8()));
+        let word_len = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
+        let (token, after) = rest.split_at(word_len.max(first.len_utf8()));
         rest = after.strip_prefix("::").unwrap_or(after);
-        if word > 0 {
+        if word_len > 0 {
             path.extend(Some(token).filter(|token| *token != "self"));
             if rest.len() == after.len() {
-                found.push(std::mem::replace(&mut path, open.last().cloned().unwrap_or_default()));
+                all_paths.push(std::mem::replace(&mut path, prefixes.last().cloned().unwrap_or_default()));
             }
         } else if first == '{' {
-            open.push(path.clone());
+            prefixes.push(path.clone());
         } else if !first.is_whitespace() {
-            open.truncate(open.len().saturating_sub(usize::from(first == '}')));
-            path = open.last().cloned().unwrap_or_default();
+            prefixes.truncate(prefixes.len().saturating_sub(usize::from(first == '}')));
+            path = prefixes.last().cloned().unwrap_or_default();
         }
     }
-    found
+
+    all_paths
 }
 
 /// A file of the control plane, without its tests.
@@ -222,7 +274,7 @@ struct Module {
 }
 
 impl Module {
-    fn all() -> Vec<Self> {
+    fn load_all() -> Vec<Self> {
         let module = |Source { path: file, text }| {
             let name = file.strip_prefix("control-plane/src/")?.strip_suffix(".rs")?.trim_end_matches("/mod");
             let is_test =
@@ -232,47 +284,54 @@ impl Module {
             let code = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
             (!name.split('/').any(is_test) && name != "lib").then(|| Self { file: file.clone(), path, code })
         };
-        let all: Vec<_> = sources().into_iter().filter_map(module).collect();
-        assert!(all.len() > 100, "only {} modules of the control plane found", all.len());
-        all
+
+        let modules: Vec<_> = sources().into_iter().filter_map(module).collect();
+        assert!(modules.len() > 100, "only {} modules of the control plane found", modules.len());
+        modules
     }
 
-    /// What the file refers to in its own crate, as paths from the crate's root.
-    fn uses(&self) -> Vec<Vec<String>> {
+    /// The items of its own crate that the file refers to, as paths from the crate's root.
+    fn used_paths(&self) -> Vec<Vec<String>> {
         let mut imported = BTreeMap::<&str, Vec<String>>::new();
-        let mut all = Vec::new();
+        let mut used_paths = Vec::new();
         for path in paths(&self.code) {
-            let up = path.iter().take_while(|part| **part == "super").count();
+            let super_count = path.iter().take_while(|part| **part == "super").count();
             let (base, rest) = match path.split_first() {
                 Some((&"crate", rest)) => (&[][..], rest),
-                Some((&"super", _)) => (&self.path[..self.path.len().saturating_sub(up)], &path[up..]),
+                Some((&"super", _)) => {
+                    (&self.path[..self.path.len().saturating_sub(super_count)], &path[super_count..])
+                }
                 Some((first, rest)) if !rest.is_empty() && imported.contains_key(first) => (&imported[first][..], rest),
                 Some(_) | None => continue,
             };
-            let whole: Vec<String> = base.iter().cloned().chain(rest.iter().map(|part| (*part).to_owned())).collect();
+
+            let full_path: Vec<String> =
+                base.iter().cloned().chain(rest.iter().map(|part| (*part).to_owned())).collect();
             if let Some(last) = rest.last() {
-                imported.entry(last).or_insert_with(|| whole.clone());
+                imported.entry(last).or_insert_with(|| full_path.clone());
             }
-            all.push(whole);
+            used_paths.push(full_path);
         }
-        all
+
+        used_paths
     }
 }
 
-/// The folder or top-level file of a path in the control plane, and the rest of the path. Each kind of transfer is a folder of its own.
-fn folder(path: &[String]) -> (String, &[String]) {
+/// Splits a module path in the control plane into its top-level folder or file and the rest. Each subfolder of
+/// `transfers` counts as a separate folder.
+fn split_folder(path: &[String]) -> (String, &[String]) {
     let depth = if path.first().is_some_and(|first| first == "transfers") { 2 } else { 1 };
     let (folder, rest) = path.split_at(depth.min(path.len()));
     (folder.join("/"), rest)
 }
 
 #[test]
-fn the_folders_of_the_control_plane_import_each_other_in_no_cycle() {
+fn control_plane_folders_have_no_import_cycles() {
     let mut imports = BTreeMap::<(String, String), String>::new();
-    for module in Module::all() {
-        for path in module.uses() {
+    for module in Module::load_all() {
+        for path in module.used_paths() {
             for (from, to) in [
-                (folder(&module.path).0, folder(&path).0),
+                (split_folder(&module.path).0, split_folder(&path).0),
                 (module.path[0].clone(), path.first().cloned().unwrap_or_default()),
             ] {
                 if from != to {
@@ -281,80 +340,95 @@ fn the_folders_of_the_control_plane_import_each_other_in_no_cycle() {
             }
         }
     }
-    assert!(imports.contains_key(&("transfers/standbys".into(), "transfers/moves".into())), "imports are not found");
-    // An import is on a cycle only if its source is imported and its target imports.
+
+    assert!(
+        imports.contains_key(&("transfers/standbys".into(), "transfers/moves".into())),
+        "a known import was not detected"
+    );
+
+    // Repeatedly discard imports that cannot be part of a cycle: those whose source no folder imports, or whose target
+    // imports no folder.
     for _ in 0..imports.len() {
         let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = imports.keys().cloned().unzip();
         imports.retain(|(from, to), _| targets.contains(from) && sources.contains(to));
     }
-    let mut broken: Vec<_> = imports
+
+    let mut violations: Vec<_> = imports
         .iter()
         .map(|((from, to), file)| (!imports.contains_key(&(to.clone(), from.clone())), format!("{file} imports {to}")))
         .collect();
-    broken.sort();
+
+    violations.sort();
     assert_none(
         "no cycle; the mutual imports are listed first",
-        &broken.into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
+        &violations.into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
     );
 }
 
 #[test]
-fn the_files_of_a_subject_import_only_lower_roles() {
+fn control_plane_files_import_only_lower_layers() {
     let role = |path: &[String]| {
-        let (folder, rest) = folder(path);
+        let (folder, rest) = split_folder(path);
         let name = rest.first().filter(|_| !["directory", "context"].contains(&folder.as_str()))?.clone();
-        Some((ROLES.iter().position(|level| level.contains(&name.as_str()))?, name))
+        Some((ROLE_LAYERS.iter().position(|level| level.contains(&name.as_str()))?, name))
     };
-    let mut broken = Vec::new();
-    for module in Module::all() {
-        let Some((level, own)) = role(&module.path) else { continue };
-        for (used_level, used) in module.uses().iter().filter_map(|path| role(path)) {
-            if used_level > level || used_level == ROLES.len() - 1 && used != own {
-                broken.push(format!("{} imports {used}", module.file));
+
+    let mut violations = Vec::new();
+    for module in Module::load_all() {
+        let Some((level, own_role)) = role(&module.path) else { continue };
+        for (used_level, used_role) in module.used_paths().iter().filter_map(|path| role(path)) {
+            if used_level > level || used_level == ROLE_LAYERS.len() - 1 && used_role != own_role {
+                violations.push(format!("{} imports {used_role}", module.file));
             }
         }
+
         let is_impure = |path: &Vec<&str>| path.contains(&"Context") || path.starts_with(&["tokio"]);
-        if ["apply", "rules"].contains(&own.as_str()) && paths(&module.code).iter().any(is_impure) {
-            broken.push(format!("{} uses Context or tokio", module.file));
+        if ["apply", "rules"].contains(&own_role.as_str()) && paths(&module.code).iter().any(is_impure) {
+            violations.push(format!("{} uses Context or tokio", module.file));
         }
     }
-    assert_none("api | controller -> plan -> apply -> read, rules -> record, command, endpoints", &broken);
+
+    assert_none("api | controller -> plan -> apply -> read, rules -> record, command, endpoints", &violations);
 }
 
 #[test]
 fn only_the_executable_embeds_the_console_and_the_runbooks() {
-    let embeds = |line: &str| line.contains("include_") && EMBEDDED.iter().any(|path| line.contains(path));
-    let mut broken: Vec<_> = sources().iter().flat_map(|source| source.code_lines(embeds)).collect();
+    let embeds = |line: &str| line.contains("include_") && EMBEDDED_PATHS.iter().any(|path| line.contains(path));
+    let mut violations: Vec<_> = sources().iter().flat_map(|source| source.violating_lines(embeds)).collect();
 
     let build_scripts = CRATES.iter().map(|(dir, _)| format!("{dir}/build.rs"));
-    broken.extend(build_scripts.filter(|script| script != "bulkhead/build.rs" && root().join(script).exists()));
+    violations.extend(build_scripts.filter(|script| script != "bulkhead/build.rs" && root().join(script).exists()));
 
-    assert_none("embed these files in bulkhead/build.rs, so that editing them recompiles no library", &broken);
+    assert_none("embed these files in bulkhead/build.rs, so that editing them recompiles no library", &violations);
 }
 
 #[test]
-fn only_replica_names_raft_and_rocksdb() {
-    let outside = sources().into_iter().filter(|source| !source.path.starts_with("crates/replica/"));
-    let names = |line: &str| REPLICA_ONLY.iter().any(|name| names_crate(line, name));
-    let broken: Vec<_> = outside.flat_map(|source| source.code_lines(names)).collect();
-    assert_none("openraft, raft-log and rocksdb are named in crates/replica alone", &broken);
+fn only_replica_crate_uses_raft_and_rocksdb() {
+    let other_sources = sources().into_iter().filter(|source| !source.path.starts_with("crates/raft-store/"));
+    let uses_restricted_crate = |line: &str| REPLICA_ONLY_CRATES.iter().any(|name| references_crate(line, name));
+    let violations: Vec<_> = other_sources.flat_map(|source| source.violating_lines(uses_restricted_crate)).collect();
+    assert_none("openraft, raft-log and rocksdb are named in crates/raft-store alone", &violations);
 }
 
 #[test]
 fn files_are_renamed_by_one_helper() {
-    // The chunk store has its own disk interface, and the load test and the manual pages store nothing that must last.
-    let others = ["crates/service/src/durable.rs", "cell/chunks/src/", "loadtest/", "bulkhead/src/pages.rs"];
-    let word = ["fs::", "rename("].concat();
-    let checked = sources().into_iter().filter(|source| !others.iter().any(|other| source.path.starts_with(other)));
-    let broken: Vec<_> = checked.flat_map(|source| source.code_lines(|line| line.contains(&word))).collect();
-    assert_none("use the module `durable` of crates/service, which also syncs the directory", &broken);
+    // The chunk store has its own disk interface, and the load test and the manual pages write nothing that must be
+    // durable.
+    let exempt_paths = ["crates/service/src/durable.rs", "cell/chunks/src/", "loadtest/", "bulkhead/src/pages.rs"];
+    let rename_call = ["fs::", "rename("].concat();
+    let checked_sources =
+        sources().into_iter().filter(|source| !exempt_paths.iter().any(|prefix| source.path.starts_with(prefix)));
+    let violations: Vec<_> =
+        checked_sources.flat_map(|source| source.violating_lines(|line| line.contains(&rename_call))).collect();
+    assert_none("use the module `durable` of crates/service, which also syncs the directory", &violations);
 }
 
-/// Whether a line searches an error text, or compares it with a literal or a constant. Goes by the variable's name.
+/// Whether a line searches an error text, or compares it with a literal or a constant. An error text is recognised by
+/// the name of its variable.
 fn matches_wording(line: &str) -> bool {
-    ERROR_TEXT_NAMES.iter().flat_map(|name| line.match_indices(name)).any(|(at, name)| {
+    ERROR_TEXT_NAMES.iter().flat_map(|name| line.match_indices(name)).any(|(offset, name)| {
         let conversions = [".to_string()", ".as_ref()", ".as_str()", ".as_deref()"];
-        let rest = conversions.iter().fold(&line[at + name.len()..], |rest, call| rest.trim_start_matches(call));
+        let rest = conversions.iter().fold(&line[offset + name.len()..], |rest, call| rest.trim_start_matches(call));
 
         let searches = [".contains(", ".starts_with(", ".ends_with(", ".strip_prefix(", ".strip_suffix("];
         let is_search = searches.iter().any(|call| rest.starts_with(call));
@@ -363,7 +437,7 @@ fn matches_wording(line: &str) -> bool {
         let operand = operand.trim_start_matches("Some(");
         let is_constant = operand.chars().take_while(|c| c.is_ascii_uppercase() || *c == '_').count() > 2;
 
-        !line[..at].ends_with(char::is_alphanumeric) && (is_search || is_constant || operand.starts_with('"'))
+        !line[..offset].ends_with(char::is_alphanumeric) && (is_search || is_constant || operand.starts_with('"'))
     })
 }
 
@@ -377,51 +451,55 @@ fn only_one_module_matches_the_wording_of_errors() {
         assert!(!matches_wording(line), "{line}");
     }
 
-    // The load test checks the product from outside, as tests do.
+    // The load test is exempt too, because it checks the product from outside.
     let is_test = |part: &str| part.contains("test") || ["benchmarks", "examples"].contains(&part);
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for Source { path, text } in sources() {
         if !path.split('/').any(is_test) && path != "crates/model/src/error_text.rs" {
-            let product = text.split("\nmod tests {").next().unwrap_or_default().to_owned();
-            broken.extend(Source { path, text: product }.code_lines(matches_wording));
+            let non_test_code = text.split("\nmod tests {").next().unwrap_or_default().to_owned();
+            violations.extend(Source { path, text: non_test_code }.violating_lines(matches_wording));
         }
     }
-    assert_none("branch on a type or code, or translate the text in crates/model/src/error_text.rs", &broken);
+
+    assert_none("branch on a type or code, or translate the text in crates/model/src/error_text.rs", &violations);
 }
 
 #[test]
 fn unfinished_work_has_a_reference() {
-    // Assembled here, so that this file does not break its own rule.
+    // The words are assembled at run time, so that this file does not break its own rule.
     let words = [["TO", "DO"].concat(), ["FIX", "ME"].concat()];
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for source in sources() {
-        for (at, line) in source.text.lines().enumerate() {
+        for (index, line) in source.text.lines().enumerate() {
             if words.iter().any(|word| line.contains(word.as_str()) && !line.contains(&format!("{word}(#"))) {
-                broken.push(format!("{}:{}", source.path, at + 1));
+                violations.push(format!("{}:{}", source.path, index + 1));
             }
         }
     }
-    assert_none("unfinished work is written with a reference, as in WORD(#12)", &broken);
+
+    assert_none("unfinished work is written with a reference, as in WORD(#12)", &violations);
 }
 
 #[test]
 fn nothing_is_stubbed_or_ignored() {
     let words = [["to", "do!("].concat(), ["unimple", "mented!("].concat(), ["#[ig", "nore"].concat()];
     let is_stub = |line: &str| words.iter().any(|word| line.contains(word.as_str()));
-    let broken: Vec<_> = sources().into_iter().flat_map(|source| source.code_lines(is_stub)).collect();
-    assert_none("no stubs, no ignored tests", &broken);
+    let violations: Vec<_> = sources().into_iter().flat_map(|source| source.violating_lines(is_stub)).collect();
+    assert_none("no stubs, no ignored tests", &violations);
 }
 
 #[test]
-fn nothing_remembers_where_it_was_compiled() {
-    let word = ["CARGO_MANI", "FEST_DIR"].concat();
-    let broken: Vec<_> =
-        sources().into_iter().flat_map(|source| source.code_lines(|line| line.contains(&word))).collect();
-    assert_none("a test finds files from its package's directory: another clone may have compiled it", &broken);
+fn no_code_uses_the_compile_time_manifest_path() {
+    let manifest_dir_variable = ["CARGO_MANI", "FEST_DIR"].concat();
+    let violations: Vec<_> = sources()
+        .into_iter()
+        .flat_map(|source| source.violating_lines(|line| line.contains(&manifest_dir_variable)))
+        .collect();
+    assert_none("a test finds files from its package's directory: another clone may have compiled it", &violations);
 }
 
 #[test]
-fn the_documents_a_stranger_needs_are_there_and_short() {
+fn introductory_documents_exist_and_are_short() {
     let read = |file: &str| fs::read_to_string(root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     for (file, lines_max) in [
         ("README.md", 100),
@@ -437,39 +515,39 @@ fn the_documents_a_stranger_needs_are_there_and_short() {
 }
 
 /// The names of the tests for each guarantee in the list of invariants.
-fn evidence(invariants: &str) -> Vec<Vec<&str>> {
+fn tests_per_guarantee(invariants: &str) -> Vec<Vec<&str>> {
     let rows = invariants.lines().filter(|line| line.starts_with("| P"));
     let cells = rows.filter_map(|row| row.trim_end_matches('|').rsplit('|').next());
-    let evidence: Vec<_> = cells.map(|cell| cell.split('`').skip(1).step_by(2).collect()).collect();
-    assert!(evidence.len() > 20, "only {} guarantees were found in the tables", evidence.len());
-    evidence
+    let tests_per_guarantee: Vec<_> = cells.map(|cell| cell.split('`').skip(1).step_by(2).collect()).collect();
+    assert!(tests_per_guarantee.len() > 20, "only {} guarantees were found in the tables", tests_per_guarantee.len());
+    tests_per_guarantee
 }
 
 #[test]
-fn every_test_named_as_evidence_exists() {
-    let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document is there");
+fn every_test_cited_in_invariants_exists() {
+    let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document exists");
     let mut sources = sources();
-    collect(&root(), &root().join("tests/e2e"), "py", &mut sources);
+    collect_sources(&root(), &root().join("tests/e2e"), "py", &mut sources);
 
     // A test is a function, or a string in a table of cases.
-    let mut defined = BTreeSet::new();
+    let mut defined_tests = BTreeSet::new();
     for Source { text, .. } in &sources {
         for keyword in ["fn ", "def ", "def test_"] {
-            defined.extend(text.split(keyword).skip(1).filter_map(|rest| rest.split('(').next()));
+            defined_tests.extend(text.split(keyword).skip(1).filter_map(|rest| rest.split('(').next()));
         }
-        defined.extend(text.split('"'));
+        defined_tests.extend(text.split('"'));
     }
 
-    let names = evidence(&invariants).into_iter().flatten();
-    let missing: Vec<String> = names.filter(|name| !defined.contains(name)).map(str::to_owned).collect();
+    let names = tests_per_guarantee(&invariants).into_iter().flatten();
+    let missing: Vec<String> = names.filter(|name| !defined_tests.contains(name)).map(str::to_owned).collect();
     assert_none("a test named in docs/internals/invariants.md exists", &missing);
 }
 
 #[test]
 fn ci_runs_a_test_for_every_guarantee() {
-    let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document is there");
+    let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document exists");
     let mut sources = Vec::new();
-    collect(&root(), &root().join("tests/e2e"), "py", &mut sources);
+    collect_sources(&root(), &root().join("tests/e2e"), "py", &mut sources);
 
     let mut release_tests = BTreeSet::new();
     for Source { text, .. } in &sources {
@@ -484,7 +562,7 @@ fn ci_runs_a_test_for_every_guarantee() {
     }
 
     let is_release_test = |name: &&str| release_tests.contains(name.strip_prefix("test_").unwrap_or(name));
-    let guarantees = evidence(&invariants).into_iter().filter(|tests| tests.iter().all(is_release_test));
+    let guarantees = tests_per_guarantee(&invariants).into_iter().filter(|tests| tests.iter().all(is_release_test));
     let uncovered: Vec<String> = guarantees.map(|tests| tests.join(", ")).collect();
     assert_none("each guarantee in docs/internals/invariants.md has a test without the marker `release`", &uncovered);
 }

@@ -1,13 +1,14 @@
-//! Imitates different builds with the current code. They differ only in the formats that they offer to their group.
+//! Imitates different builds of Bulkhead with the current code. They differ only in the index formats that they offer
+//! to their Raft group.
 
 use bulkhead_cell_index::apply::Index;
-use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
+use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, StoreError};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
 
-/// The last format without slots.
+/// The last index format from before node slots, which now determine the chunks that each node stores.
 pub const OLD_FORMAT: u8 = 13;
 
 pub struct Build {
@@ -43,11 +44,11 @@ impl Machine for Build {
         self.index.format_of(command)
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.index.apply(view, command)
     }
 
-    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.index.apply_at_version(version, view, command)
     }
 }

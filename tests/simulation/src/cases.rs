@@ -1,73 +1,74 @@
-//! The seeds and scenarios that `make test` runs.
+//! The simulation test cases: the seeds and scenarios that `make test` runs.
 
 use crate::{
-    apart,
     coding::scenarios::Scenario,
     faults,
-    fleet::runner::{self, directed, replay},
-    hardware, said, seeds, totals,
+    fleet::runner::{self, replay, run_scenarios},
+    hardware, run_seed_range, run_seeds, spawn_seed, wait_for_seed,
 };
 use libtest_mimic::Trial;
 
 type Case = (&'static str, fn() -> Result<(), String>);
 
 const CELL_CASES: &[Case] = &[
-    ("the_same_seed_gives_the_same_run", the_same_seed_gives_the_same_run),
-    ("no_answer_is_lost_stale_or_corrupt_whatever_fails", no_answer_is_lost_stale_or_corrupt_whatever_fails),
+    ("the_same_seed_gives_the_same_run", same_seed_gives_same_run),
+    ("no_answer_is_lost_stale_or_corrupt_whatever_fails", faults_cause_no_lost_stale_or_corrupt_data),
     ("nothing_is_lost_with_several_disks_and_nine_nodes", nothing_is_lost_with_several_disks_and_nine_nodes),
-    ("coding_loses_nothing_whatever_fails", coding_loses_nothing_whatever_fails),
-    ("an_account_moves_whatever_fails", an_account_moves_whatever_fails),
-    ("coding_survives_a_crash_or_power_cut_at_each_step", || seeds(Scenario::Crashes.first_seed(), 3)),
-    ("coding_leaves_nothing_of_a_deleted_blob", || seeds(Scenario::Deletions.first_seed(), 1)),
-    ("coding_keeps_the_copies_until_all_shards_are_durable", || seeds(Scenario::MissingDisk.first_seed(), 2)),
-    ("coding_survives_an_az_and_a_disk_or_four_disks", || seeds(Scenario::Losses.first_seed(), 1)),
-    ("coding_accepts_no_wrong_shard", || seeds(Scenario::WrongShard.first_seed(), 1)),
-    ("coding_that_is_behind_never_overfills_a_cell", || seeds(Scenario::CoderBehind.first_seed(), 1)),
-    ("coding_follows_a_lifecycle_transition", || seeds(Scenario::Transition.first_seed(), 1)),
+    ("coding_loses_nothing_whatever_fails", erasure_coding_loses_no_data_under_faults),
+    ("an_account_moves_whatever_fails", account_moves_succeed_under_faults),
+    ("coding_survives_a_crash_or_power_cut_at_each_step", || run_seed_range(Scenario::Crashes.first_seed(), 3)),
+    ("coding_leaves_nothing_of_a_deleted_blob", || run_seed_range(Scenario::Deletions.first_seed(), 1)),
+    ("coding_keeps_the_copies_until_all_shards_are_durable", || run_seed_range(Scenario::MissingDisk.first_seed(), 2)),
+    ("coding_survives_an_az_and_a_disk_or_four_disks", || run_seed_range(Scenario::Losses.first_seed(), 1)),
+    ("coding_accepts_no_wrong_shard", || run_seed_range(Scenario::WrongShard.first_seed(), 1)),
+    ("coding_that_is_behind_never_overfills_a_cell", || run_seed_range(Scenario::CoderBehind.first_seed(), 1)),
+    ("coding_follows_a_lifecycle_transition", || run_seed_range(Scenario::Transition.first_seed(), 1)),
     ("coding_survives_replacements_in_cells_of_three_and_nine", || {
-        seeds(Scenario::ReplacementsOfThree.first_seed(), 2)
+        run_seed_range(Scenario::ReplacementsOfThree.first_seed(), 2)
     }),
 ];
 
 const FLEET_CASES: &[Case] = &[
-    ("the_same_seed_gives_the_same_fleet", runner::the_same_seed_gives_the_same_fleet),
-    (
-        "the_fleet_keeps_its_rules_whatever_the_operator_does",
-        runner::the_fleet_keeps_its_rules_whatever_the_operator_does,
-    ),
+    ("the_same_seed_gives_the_same_fleet", runner::same_seed_gives_same_fleet_run),
+    ("the_fleet_keeps_its_rules_whatever_the_operator_does", runner::fleet_invariants_hold_under_operator_commands),
     ("a_lost_disk_is_reported_rebuilt_and_replaced", || {
         replay([
             "1 0:several-disks:0:0 0:hang-disk:0:1000 0:empty-disk:0:1000 0:add-disk:0:1000",
-            "3 0:several-disks:0:0 0:add-disk:0:1000 1000:crash:0:1000 12000:fail-disk:0:1000 12000:unmount-disk:0:1000",
+            "3 0:several-disks:0:0 0:add-disk:0:1000 1000:crash:0:1000 12000:fail-disk:0:1000 \
+             12000:unmount-disk:0:1000",
         ])
     }),
     ("objects_whose_bytes_survive_a_disaster_are_recovered", || {
-        runner::disaster_seeds(if is_long_run() { 300 } else { 6 })
+        runner::run_disaster_seeds(if is_long_run() { 300 } else { 6 })
     }),
     ("health_reports_an_unusable_root_key", || replay(["3 0:key-service-fails:0:1"])),
     ("a_move_waits_for_chunks_on_unmounted_disks", || {
         replay(["1 0:several-disks:0:0 0:start-without-disks:0:1000 5000:move:0:1000"])
     }),
     ("nine_nodes_survive_an_az_replacements_and_an_upgrade", || {
-        replay(select(&["1 0:new-large-cell:0:0 0:several-disks:0:0"], &["2 0:new-large-cell:0:0 0:five-voters:0:0"]))
+        replay(for_run_length(
+            &["1 0:new-large-cell:0:0 0:several-disks:0:0"],
+            &["2 0:new-large-cell:0:0 0:five-voters:0:0"],
+        ))
     }),
     ("an_old_cell_of_nine_voters_keeps_its_placement", || replay(["1 0:old-large-cell:0:0"])),
     ("coding_works_with_transfers_and_lost_disks", || {
         replay([
-            "1 0:erasure-coding:0:0 0:degrade-coded-cell:0:0 5000:backup:0:1000 5000:add-standby:0:1000 9000:move:0:1000",
+            "1 0:erasure-coding:0:0 0:degrade-coded-cell:0:0 5000:backup:0:1000 5000:add-standby:0:1000 \
+             9000:move:0:1000",
             "2 0:erasure-coding:0:0 0:empty-disk:0:1000",
             "3 0:erasure-coding:0:0 0:backup:0:1000 6000:damage-chunk:0:1000",
             "5 0:erasure-coding:0:0 0:damage-chunk:0:1000",
         ])
     }),
     ("coding_survives_replacements_by_the_operator", || replay(["1 0:erasure-coding:0:0", "4 0:erasure-coding:0:0"])),
-    ("an_old_cell_endpoint_works_during_and_after_a_move", || directed(&["endpoint-move"])),
+    ("an_old_cell_endpoint_works_during_and_after_a_move", || run_scenarios(&["endpoint-move"])),
     ("a_cell_endpoint_stops_serving_an_account_that_has_failed_over", || {
-        directed(&["endpoint-cut-off", "endpoint-returns"])
+        run_scenarios(&["endpoint-cut-off", "endpoint-returns"])
     }),
-    ("cell_endpoints_work_without_routers_and_control_plane", || directed(&["endpoint-alone"])),
+    ("cell_endpoints_work_without_routers_and_control_plane", || run_scenarios(&["endpoint-alone"])),
     ("workers_continue_without_the_control_plane", || {
-        replay(select(&["1 0:workers-alone:0:0"], &["24 0:workers-alone:0:0"]))
+        replay(for_run_length(&["1 0:workers-alone:0:0"], &["24 0:workers-alone:0:0"]))
     }),
     ("workers_may_die_at_any_step", || {
         replay(["1 0:workers-die-moving:0:0", "1 0:workers-die-following:0:0", "1 0:workers-die-backing-up:0:0"])
@@ -84,69 +85,70 @@ const FLEET_CASES: &[Case] = &[
     ("workers_are_preferred_to_the_control_plane", || replay(["3 0:workers-built-in:0:0"])),
 ];
 
-const LONG_CASES: &[Case] = &[("fleet_runs_that_once_failed_pass", runner::fleet_runs_that_once_failed_pass)];
+const LONG_CASES: &[Case] = &[("fleet_runs_that_once_failed_pass", runner::regression_runs_pass)];
 
-pub fn all() -> Vec<Trial> {
-    let cases = select(&[CELL_CASES, FLEET_CASES].concat(), LONG_CASES);
+pub fn all_trials() -> Vec<Trial> {
+    let cases = for_run_length(&[CELL_CASES, FLEET_CASES].concat(), LONG_CASES);
     cases.into_iter().map(|(name, case)| Trial::test(name, move || Ok(case()?))).collect()
 }
 
-/// `make release-check` repeats each set of faults with more seeds than CI does.
+/// Whether this is a long run, as in `make release-check`, which uses more seeds for each set of faults than CI does.
 pub fn is_long_run() -> bool {
     std::env::var_os("SIM_LONG").is_some()
 }
 
-/// Includes the `repetitions` only in a long run.
-pub fn select<T: Clone>(always: &[T], repetitions: &[T]) -> Vec<T> {
-    if is_long_run() { [always, repetitions].concat() } else { always.to_vec() }
+/// Returns `always`, followed by `long_run_only` in a long run.
+pub fn for_run_length<T: Clone>(always: &[T], long_run_only: &[T]) -> Vec<T> {
+    if is_long_run() { [always, long_run_only].concat() } else { always.to_vec() }
 }
 
-fn the_same_seed_gives_the_same_run() -> Result<(), String> {
-    let seeds = select(
-        &[hardware::FIRST_WITH_CODING, faults::FIRST_WITH_MOVES],
-        &[2, 3, 4, 6, 8, 9, hardware::FIRST_WITH_DISKS],
+fn same_seed_gives_same_run() -> Result<(), String> {
+    let seeds = for_run_length(
+        &[hardware::FIRST_SEED_WITH_CODING, faults::FIRST_SEED_WITH_MOVES],
+        &[2, 3, 4, 6, 8, 9, hardware::FIRST_SEED_WITH_DISKS],
     );
 
     for seed in seeds {
-        let first = apart(seed)?;
-        let second = apart(seed)?;
-        let first = said(seed, first)?;
-        let second = said(seed, second)?;
+        let first = spawn_seed(seed)?;
+        let second = spawn_seed(seed)?;
+        let first = wait_for_seed(seed, first)?;
+        let second = wait_for_seed(seed, second)?;
         if first != second {
             return Err(format!("seed {seed} ran twice and differs:\n{first}{second}"));
         }
     }
+
     Ok(())
 }
 
-/// CI's seeds cover each set of faults.
-fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
+/// Runs random faults against a cell. The seeds used in CI are chosen to cover every fault profile.
+fn faults_cause_no_lost_stale_or_corrupt_data() -> Result<(), String> {
     if is_long_run() {
-        return seeds(1, 6 * faults::YEAR.len() as u64);
+        return run_seed_range(1, 6 * faults::PROFILE_CYCLE.len() as u64);
     }
-    totals(&[2, 3, 4, 5, 6, 7, 8, 9, 13]).map(drop)
+    run_seeds(&[2, 3, 4, 5, 6, 7, 8, 9, 13]).map(drop)
 }
 
-/// CI's seeds include cells of three nodes, and cells of nine with three, five and nine voters.
+/// The seeds used in CI include cells of three nodes, and cells of nine nodes with three, five and nine voters.
 fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
-    let first = hardware::FIRST_WITH_DISKS;
+    let first_seed = hardware::FIRST_SEED_WITH_DISKS;
     if is_long_run() {
-        seeds(first, faults::YEAR.len() as u64)?;
-        return seeds(faults::FIRST_WITH_MOVES + first, 2);
+        run_seed_range(first_seed, faults::PROFILE_CYCLE.len() as u64)?;
+        return run_seed_range(faults::FIRST_SEED_WITH_MOVES + first_seed, 2);
     }
-    totals(&[0, 1, 2, 3, 4, 7, faults::FIRST_WITH_MOVES + 1].map(|offset| first + offset)).map(drop)
+    run_seeds(&[0, 1, 2, 3, 4, 7, faults::FIRST_SEED_WITH_MOVES + 1].map(|offset| first_seed + offset)).map(drop)
 }
 
-/// CI's four seeds cover all schemes.
-fn coding_loses_nothing_whatever_fails() -> Result<(), String> {
-    let offsets: Vec<u64> = select(&[0, 2, 4, 5], &[1, 3]);
-    let order: Vec<u64> = offsets.into_iter().map(|offset| hardware::FIRST_WITH_CODING + offset).collect();
-    if !matches!(totals(&order)?.get("blobs_coded"), Some(1..)) {
+/// The four seeds used in CI cover all erasure-coding schemes.
+fn erasure_coding_loses_no_data_under_faults() -> Result<(), String> {
+    let offsets: Vec<u64> = for_run_length(&[0, 2, 4, 5], &[1, 3]);
+    let coding_seeds: Vec<u64> = offsets.into_iter().map(|offset| hardware::FIRST_SEED_WITH_CODING + offset).collect();
+    if !matches!(run_seeds(&coding_seeds)?.get("blobs_coded"), Some(1..)) {
         return Err("no blob was coded while the faults lasted".into());
     }
-    seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_CODING, if is_long_run() { 2 } else { 1 })
+    run_seed_range(faults::FIRST_SEED_WITH_MOVES + hardware::FIRST_SEED_WITH_CODING, if is_long_run() { 2 } else { 1 })
 }
 
-fn an_account_moves_whatever_fails() -> Result<(), String> {
-    seeds(faults::FIRST_WITH_MOVES, if is_long_run() { 16 } else { 3 })
+fn account_moves_succeed_under_faults() -> Result<(), String> {
+    run_seed_range(faults::FIRST_SEED_WITH_MOVES, if is_long_run() { 16 } else { 3 })
 }

@@ -1,13 +1,13 @@
-//! Clients: they send signed S3 requests to one of the routers and classify the outcomes.
+//! Simulated clients, which send signed S3 requests to one of the routers and classify the outcomes.
 
 use crate::{
-    book::{Book, KEYS},
-    furnish::BucketKind,
+    connection::Dialer,
     host::REGION,
-    line::Exchange,
-    net::{CLIENTS, HostId, S3_PORT, Wires, address},
+    net::{CLIENTS, HostId, Network, S3_PORT, address},
+    recorder::{KEYS, Recorder},
+    setup::BucketKind,
 };
-use bulkhead_loadtest::client::{Answer, Call, Credentials, Outcome, PayloadHash, Refusal, Session, Target};
+use bulkhead_loadtest::client::{Call, CallResponse, Credentials, Outcome, PayloadHash, Rejection, Session, Target};
 use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_service::Env;
 use bytes::Bytes;
@@ -15,27 +15,27 @@ use std::{sync::Arc, time::Duration};
 
 pub const BUCKET: &str = "bucket";
 pub const SECRET: &str = "a-secret-that-only-the-simulation-knows";
-/// The largest answer that a client reads: more than the largest object.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// Timeout of a request. Longer than a router keeps trying.
+/// The largest response that a client reads. It exceeds the largest object.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// The timeout of a request. It is longer than the time for which a router keeps retrying.
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// One in this many requests uses the client's short timeout. There must be few, because a
-/// timeout leaves an unknown outcome, and the check of a history tries those in all orders.
-const HASTY_ONE_IN: u64 = 6;
-/// The longest pause before a patient client tries again.
-const PAUSE: Duration = Duration::from_millis(400);
-/// How often it tries.
-const TRIES: usize = 40;
+/// One in this many requests uses the client's short timeout. There must be few, because a timeout leaves an unknown
+/// outcome, and the linearizability check tries such operations in all orders.
+const SHORT_TIMEOUT_ONE_IN: u64 = 6;
+/// The longest pause before the final reader retries.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
+/// The number of attempts that the final reader makes.
+const ATTEMPTS_MAX: usize = 40;
 
-/// How an operation ended.
+/// The outcome of a request.
 #[derive(Debug)]
-pub enum Ended<T> {
-    Done(T),
-    /// Refused for what it asks, for example by a condition. Nothing was done.
-    Refused(Refusal),
-    /// Not executed: the router says so, or no connection was made.
-    Not,
-    /// It may have been executed.
+pub enum RequestOutcome<T> {
+    Succeeded(T),
+    /// The request was rejected for its content, for example by a precondition. It had no effect.
+    Rejected(Rejection),
+    /// The router reported that the request was not executed, or no connection was made.
+    NotExecuted,
+    /// The request may have been executed.
     Unknown,
 }
 
@@ -43,140 +43,153 @@ pub enum Ended<T> {
 pub struct Client {
     pub id: usize,
     pub env: Env,
-    pub wires: Wires,
-    pub book: Arc<Book>,
-    pub bucket: BucketKind,
+    pub network: Network,
+    pub recorder: Arc<Recorder>,
+    pub bucket_kind: BucketKind,
     /// The longest pause between two operations.
-    pub think: Duration,
-    /// A session to each router, and one more to each with the client's short timeout.
+    pub think_time: Duration,
+    /// Two lists with one session per router: the first uses the normal timeout, and the second the client's short
+    /// timeout.
     sessions: [Vec<Session>; 2],
-    /// The router that it uses most of the time.
-    home: usize,
+    /// The router that the client uses most of the time.
+    preferred_router: usize,
 }
 
 impl Client {
-    /// A client of these routers. Some use a short timeout now and then, and some do not sign their payloads.
+    /// Creates a client of these routers. Some clients occasionally use a short timeout, and some do not sign their
+    /// payloads.
     pub fn new(
         id: usize,
         env: Env,
-        wires: Wires,
-        (book, bucket): (Arc<Book>, BucketKind),
-        think: Duration,
+        network: Network,
+        (recorder, bucket_kind): (Arc<Recorder>, BucketKind),
+        think_time: Duration,
         routers: &[HostId],
     ) -> Self {
         let hash = if id.is_multiple_of(2) { PayloadHash::Unsigned } else { PayloadHash::Signed };
-        let hasty = match id {
+        let short_timeout = match id {
             4 => Duration::from_millis(2_500),
             5 => Duration::from_millis(700),
             _ => TIMEOUT,
         };
-        let session = |router: &HostId, patience| {
-            let exchange = Exchange { host: CLIENTS, wires: wires.clone(), clock: env.clock.clone() };
-            Session::new(target(*router), hash).over(Arc::new(exchange)).with_timeout(patience)
+
+        let session = |router: &HostId, timeout| {
+            let dialer = Dialer { host: CLIENTS, network: network.clone(), clock: env.clock.clone() };
+            Session::new(target(*router), hash).with_network(Arc::new(dialer)).with_timeout(timeout)
         };
+
         let sessions =
-            [TIMEOUT, hasty].map(|patience| routers.iter().map(|router| session(router, patience)).collect());
-        let home = id % routers.len();
-        Self { id, env, wires, book, bucket, think, sessions, home }
+            [TIMEOUT, short_timeout].map(|timeout| routers.iter().map(|router| session(router, timeout)).collect());
+        let preferred_router = id % routers.len();
+        Self { id, env, network, recorder, bucket_kind, think_time, sessions, preferred_router }
     }
 
-    /// A session to one of the routers, which may be down.
+    /// Picks the session for the next request, usually to the preferred router. That router may be down.
     pub fn session(&mut self) -> &mut Session {
         let rng = &self.env.rng;
-        let sessions = &mut self.sessions[usize::from(rng.below(HASTY_ONE_IN) == 0)];
-        let strays = rng.below(8) == 0;
-        let router = if strays { rng.below(sessions.len() as u64) } else { self.home as u64 };
-        &mut sessions[usize::try_from(router).expect("few routers")]
+        let sessions = &mut self.sessions[usize::from(rng.below(SHORT_TIMEOUT_ONE_IN) == 0)];
+        let uses_random_router = rng.below(8) == 0;
+        let router = if uses_random_router { rng.below(sessions.len() as u64) } else { self.preferred_router as u64 };
+        &mut sessions[usize::try_from(router).expect("the router index fits in usize")]
     }
 
-    /// The wall time, milliseconds.
-    pub fn wall(&self) -> u64 {
+    /// The wall-clock time in milliseconds.
+    pub fn wall_time_ms(&self) -> u64 {
         self.env.clock.wall().0
     }
 
     /// A random key.
-    pub fn key(&self) -> &'static str {
-        KEYS[usize::try_from(self.env.rng.below(KEYS.len() as u64)).expect("few keys")]
+    pub fn random_key(&self) -> &'static str {
+        KEYS[usize::try_from(self.env.rng.below(KEYS.len() as u64)).expect("the key index fits in usize")]
     }
 
-    /// Sends one request and reads the whole answer.
-    pub async fn ask(&mut self, what: &str, call: Call<'_>) -> Ended<Reply> {
-        let answer = self.session().call(call).await;
-        let reply = match answer {
-            Outcome::Ok(answer) => whole(answer).await,
-            Outcome::Refused(refusal) => Outcome::Refused(refusal),
-            Outcome::Unsent(why) => Outcome::Unsent(why),
-            Outcome::Unknown(lost) => Outcome::Unknown(lost),
+    /// Sends one request and reads the complete response.
+    pub async fn send(&mut self, operation: &str, call: Call<'_>) -> RequestOutcome<Reply> {
+        let response = self.session().call(call).await;
+        let reply = match response {
+            Outcome::Ok(response) => read_reply(response).await,
+            Outcome::Rejected(rejection) => Outcome::Rejected(rejection),
+            Outcome::Unsent(reason) => Outcome::Unsent(reason),
+            Outcome::Unknown(error) => Outcome::Unknown(error),
         };
-        self.ended(what, reply)
+        self.classify(operation, reply)
     }
 
     /// Classifies the outcome of a request.
-    pub fn ended<T>(&self, what: &str, outcome: Outcome<T>) -> Ended<T> {
-        let refusal = match outcome {
-            Outcome::Ok(value) => return Ended::Done(value),
-            Outcome::Unsent(_) => return Ended::Not,
-            Outcome::Unknown(_) => return Ended::Unknown,
-            Outcome::Refused(refusal) => refusal,
+    pub fn classify<T>(&self, operation: &str, outcome: Outcome<T>) -> RequestOutcome<T> {
+        let rejection = match outcome {
+            Outcome::Ok(value) => return RequestOutcome::Succeeded(value),
+            Outcome::Unsent(_) => return RequestOutcome::NotExecuted,
+            Outcome::Unknown(_) => return RequestOutcome::Unknown,
+            Outcome::Rejected(rejection) => rejection,
         };
-        self.wires.note(format_args!("client {} {what}: {refusal}", self.id));
-        match (refusal.status, refusal.code.as_str()) {
-            (404 | 405 | 412, _) => Ended::Refused(refusal),
-            (400, "InvalidArgument") | (403, "AccessDenied") if is_of_lock(&refusal) => Ended::Refused(refusal),
-            // The router found no node, or all nodes said that they did not execute the request, or its body was cut off.
-            (503, _) | (400, "RequestTimeout" | "IncompleteBody") => Ended::Not,
-            (500 | 502, _) => Ended::Unknown,
+
+        self.network.record_event(format_args!("client {} {operation}: {rejection}", self.id));
+        match (rejection.status, rejection.code.as_str()) {
+            (404 | 405 | 412, _) => RequestOutcome::Rejected(rejection),
+            (400, "InvalidArgument") | (403, "AccessDenied") if is_object_lock_rejection(&rejection) => {
+                RequestOutcome::Rejected(rejection)
+            }
+            // The router found no node, all nodes reported that they did not execute the request, or its body was cut
+            // off.
+            (503, _) | (400, "RequestTimeout" | "IncompleteBody") => RequestOutcome::NotExecuted,
+            (500 | 502, _) => RequestOutcome::Unknown,
             _ => {
-                self.book.violation(format!("client {} {what}: answered with {refusal}", self.id));
-                Ended::Unknown
+                self.recorder.record_violation(format!("client {} {operation}: answered with {rejection}", self.id));
+                RequestOutcome::Unknown
             }
         }
     }
 
-    /// Whether this is the client that reads everything at the end. It tries again after a failure.
-    pub fn is_patient(&self) -> bool {
+    /// Whether this is the client that reads everything at the end of a run. Only this client retries after a failure.
+    pub fn is_final_reader(&self) -> bool {
         self.id == 0
     }
 
-    /// How often it tries a read.
-    pub fn tries(&self) -> usize {
-        if self.is_patient() { TRIES } else { 1 }
+    /// The number of attempts that the client makes for a read.
+    pub fn max_attempts(&self) -> usize {
+        if self.is_final_reader() { ATTEMPTS_MAX } else { 1 }
     }
 
-    /// Pauses before the next try.
+    /// Pauses before the next attempt.
     pub async fn pause(&self) {
-        if self.is_patient() {
-            tokio::time::sleep(self.env.rng.jitter(PAUSE)).await;
+        if self.is_final_reader() {
+            tokio::time::sleep(self.env.rng.jitter(RETRY_PAUSE_MAX)).await;
         }
     }
 }
 
-/// A whole answer.
+/// A completely read response.
 #[derive(Debug)]
 pub struct Reply {
     pub body: Bytes,
     /// The object's `Last-Modified`, seconds since 1970.
-    pub modified: Option<i64>,
+    pub last_modified: Option<i64>,
     /// The id of the version that was read, written or deleted.
     pub version: Option<String>,
     /// Whether `version` is a delete marker.
-    pub is_marker: bool,
+    pub is_delete_marker: bool,
 }
 
-async fn whole(answer: Answer) -> Outcome<Reply> {
-    let modified = answer.header("last-modified").and_then(seconds);
-    let version = answer.header("x-amz-version-id").map(str::to_owned);
-    let is_marker = answer.header("x-amz-delete-marker") == Some("true");
-    answer.read(ANSWER_BYTES_MAX).await.map(|body| Reply { body, modified, version, is_marker })
+async fn read_reply(response: CallResponse) -> Outcome<Reply> {
+    let modified = response.header("last-modified").and_then(parse_http_date);
+    let version = response.header("x-amz-version-id").map(str::to_owned);
+    let is_delete_marker = response.header("x-amz-delete-marker") == Some("true");
+    response.read(RESPONSE_BYTES_MAX).await.map(|body| Reply {
+        body,
+        last_modified: modified,
+        version,
+        is_delete_marker,
+    })
 }
 
-/// Whether a version's lock is the reason, or a date in the past for one.
-fn is_of_lock(refusal: &Refusal) -> bool {
-    ["object lock", "retain until date must be in the future"].iter().any(|part| refusal.message.contains(part))
+/// Whether the rejection is due to an object lock, or to a retention date in the past.
+fn is_object_lock_rejection(rejection: &Rejection) -> bool {
+    ["object lock", "retain until date must be in the future"].iter().any(|part| rejection.message.contains(part))
 }
 
-/// `Tue, 15 Nov 1994 08:12:31 GMT` in seconds since 1970.
-fn seconds(text: &str) -> Option<i64> {
+/// Parses a date such as `Tue, 15 Nov 1994 08:12:31 GMT` into seconds since 1970.
+fn parse_http_date(text: &str) -> Option<i64> {
     let format = time::macros::format_description!(
         "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
     );
@@ -190,7 +203,7 @@ fn target(router: HostId) -> Arc<Target> {
         region: REGION.to_owned(),
     };
     let endpoint = format!("http://{}", address(S3_PORT, router));
-    Arc::new(Target::new(&endpoint, credentials).expect("an address needs no resolving"))
+    Arc::new(Target::new(&endpoint, credentials).expect("an IP address needs no DNS lookup"))
 }
 
 /// The account of all clients.
@@ -198,7 +211,7 @@ pub fn account() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-/// Its access key.
+/// The access key of that account.
 pub fn access_key() -> AccessKeyId {
     "A".repeat(20).parse().expect("twenty characters")
 }

@@ -1,90 +1,93 @@
-//! The faults of a run, drawn at random from its seed.
+//! The faults of the cell simulation, and the profiles from which a run draws them at random.
 
-use crate::{host::Down, net::Moment};
+use crate::{host::CrashKind, net::AckKind};
 use bulkhead_cell_chunks::disk;
 use bulkhead_service::env::Rng;
 
-/// One of the cell's three AZs, counted from 1, with one node or three. Those of a second cell follow.
-pub type Slot = usize;
-pub const SLOTS: usize = 3;
+/// One of the cell's three AZs, counted from 1. The AZs of a second cell are numbered 4 to 6.
+pub type AzNumber = usize;
+pub const AZ_COUNT: usize = 3;
 /// One of the routers, counted from 0.
-pub type RouterAt = usize;
-const ROUTERS: usize = 2;
+pub type RouterIndex = usize;
+const ROUTER_COUNT: usize = 2;
 
 /// The direction that is blocked between a caller and a callee: router and node, or client and router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gap {
+pub enum BlockedDirection {
     Both,
-    /// Requests are blocked.
+    /// Only the direction from the caller to the callee is blocked, so requests are lost.
     There,
-    /// Answers are blocked.
+    /// Only the direction from the callee to the caller is blocked, so responses are lost.
     Back,
 }
 
-/// A fault.
+/// A fault that the simulation injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    Crash(Slot, Down),
-    /// All nodes at once.
-    CrashAll(Down),
-    /// The power fails at the moment when such an answer is given, after some that are let pass.
-    CutAt(Moment, Whom, u64),
+    Crash(AzNumber, CrashKind),
+    /// All nodes crash at the same time.
+    CrashAll(CrashKind),
+    /// The power fails right after an acknowledgement of this kind. The number of such acknowledgements to skip first
+    /// is given by the last field.
+    CutAt(AckKind, PowerCutTarget, u64),
     /// All nodes lose power in the middle of a disk operation of the chunk store, each within this many operations.
     CutInDisk(u64),
-    /// Cuts a node off from the other nodes.
-    Isolate(Slot),
-    /// Cuts a node off from the other nodes and the routers.
-    CutOff(Slot),
-    /// Blocks messages from the first to the second.
-    OneWay(Slot, Slot),
-    /// Messages from the first to the second take up to this many milliseconds longer.
-    SlowLink(Slot, Slot, u64),
-    /// This many of a thousand messages are lost and break their connection.
+    /// Cuts an AZ off from the other nodes.
+    Isolate(AzNumber),
+    /// Cuts an AZ off from the other nodes and the routers.
+    CutOff(AzNumber),
+    /// Blocks messages from the first AZ to the second.
+    OneWay(AzNumber, AzNumber),
+    /// Messages from the first AZ to the second take up to this many milliseconds longer.
+    SlowLink(AzNumber, AzNumber, u64),
+    /// Loses this many messages per thousand. Each loss breaks its connection.
     Loss(u64),
     /// Each disk operation takes up to this many milliseconds.
-    SlowDisk(Slot, u64),
-    /// The same on all nodes.
+    SlowDisk(AzNumber, u64),
+    /// Like `SlowDisk`, on all nodes.
     SlowDisks(u64),
-    /// Isolates the leader. The node that then votes for another one loses power right
-    /// after its vote. When it is back, it reaches the old leader, but not the new one.
+    /// Forces an election by isolating the leader. The node that then votes for another one loses power right after its
+    /// vote. When it restarts, it reaches the old leader, but not the new one.
     Coup,
-    /// The wall clock is off by this many milliseconds from now on, and all others are set
-    /// right: if two of three were off, the cell would take the wrong time for the right one.
-    Clock(Slot, i64),
-    /// The chunk store's disk fails once. Reads fail only in the slot with bit rot, because the copy elsewhere may be the last whole one.
-    Disk(Slot, disk::Fault),
+    /// From now on, the wall clocks of one AZ are off by this many milliseconds, and all other clocks are correct. Only
+    /// one AZ is skewed at a time, because the cell would accept a wrong time on which two AZs agree.
+    Clock(AzNumber, i64),
+    /// The chunk store's disk fails once. Read errors are injected only in the AZ that has bit rot, because a copy in
+    /// another AZ may be the last intact one.
+    Disk(AzNumber, disk::Fault),
     /// The next sync of the Raft log fails.
-    LogSync(Slot),
-    /// Flips this many bits of the chunk store, always in the same slot: a cell does not survive bit rot in two.
+    LogSync(AzNumber),
+    /// Flips this many bits in the chunk store. This always happens in the same AZ, because a cell cannot survive bit
+    /// rot in two.
     Rot(u64),
-    /// A node loses its data and is replaced. Not in runs with bit rot.
-    Wipe(Slot),
+    /// A node loses its data and is replaced. Runs with bit rot do not use this fault.
+    Wipe(AzNumber),
     /// A healthy node is replaced.
-    Replace(Slot),
-    /// The leader hands over to the node in this slot.
-    HandOver(Slot),
+    Replace(AzNumber),
+    /// The leader transfers leadership to a node in this AZ.
+    HandOver(AzNumber),
     /// A router's process or machine stops.
-    RouterDown(RouterAt, Down),
-    /// Blocks messages between a router and a slot.
-    RouterCut(RouterAt, Slot, Gap),
+    RouterDown(RouterIndex, CrashKind),
+    /// Blocks messages between a router and an AZ.
+    RouterCut(RouterIndex, AzNumber, BlockedDirection),
     /// Blocks messages between a router and the clients.
-    RouterAway(RouterAt, Gap),
-    /// Messages between a router and a slot take up to this many milliseconds longer.
-    RouterSlow(RouterAt, Slot, u64),
+    RouterAway(RouterIndex, BlockedDirection),
+    /// Messages between a router and an AZ take up to this many milliseconds longer.
+    RouterSlow(RouterIndex, AzNumber, u64),
 }
 
-/// Which nodes lose power when an answer is given.
+/// The nodes that lose power when an acknowledgement is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Whom {
-    /// The one that gave it.
+pub enum PowerCutTarget {
+    /// The node that sent the acknowledgement.
     Him,
-    /// The one that gave it and the one that got it.
+    /// The sender and the receiver of the acknowledgement.
     Both,
     All,
 }
 
 impl Fault {
-    pub fn is_of_network(self) -> bool {
+    pub fn is_network_fault(self) -> bool {
         match self {
             Self::Isolate(_)
             | Self::CutOff(_)
@@ -113,13 +116,13 @@ impl Fault {
     }
 }
 
-/// The kind of faults in a run: some runs have only one kind, others have all.
+/// The mix of faults in a run. Some runs have only one kind, and others have all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Weather {
+pub enum FaultProfile {
     Calm,
     Crashes,
     Network,
-    /// Disks that fail, are slow and rot.
+    /// Disk errors, slow disks and bit rot.
     Disks,
     /// Power cuts at the worst moments, on disks that are slower than the network.
     Cuts,
@@ -127,58 +130,59 @@ pub enum Weather {
     Votes,
     /// Nodes are wiped and replaced, and leadership is handed over.
     Members,
-    /// Routers stop, and their messages to and from nodes and clients are lost, late or blocked in one direction.
+    /// Routers stop, and their messages to and from nodes and clients are lost, delayed or blocked in one direction.
     Routers,
     All,
-    /// As `All`, four times as long and with more writes: the log is purged, and nodes that were away catch up by checkpoint.
+    /// Like `All`, but four times as long and with more writes, so the log is purged and nodes that were down catch up
+    /// from a checkpoint.
     Long,
     /// Two cells with crashes, power cuts and faults of the network, between which the account moves.
     Moves,
 }
 
-/// The first seed of [`Weather::Moves`].
-pub const FIRST_WITH_MOVES: u64 = 1_000_000;
+/// The first seed of [`FaultProfile::Moves`].
+pub const FIRST_SEED_WITH_MOVES: u64 = 1_000_000;
 
-/// Assigned to seeds in turn, so that 16 seeds in a row cover all kinds.
-pub const YEAR: [Weather; 16] = [
-    Weather::All,
-    Weather::Cuts,
-    Weather::Members,
-    Weather::Disks,
-    Weather::Votes,
-    Weather::Network,
-    Weather::Long,
-    Weather::Crashes,
-    Weather::Routers,
-    Weather::Cuts,
-    Weather::Members,
-    Weather::Disks,
-    Weather::Votes,
-    Weather::All,
-    Weather::Cuts,
-    Weather::Calm,
+/// The profiles that are assigned to seeds round-robin, so that 16 consecutive seeds cover all of them.
+pub const PROFILE_CYCLE: [FaultProfile; 16] = [
+    FaultProfile::All,
+    FaultProfile::Cuts,
+    FaultProfile::Members,
+    FaultProfile::Disks,
+    FaultProfile::Votes,
+    FaultProfile::Network,
+    FaultProfile::Long,
+    FaultProfile::Crashes,
+    FaultProfile::Routers,
+    FaultProfile::Cuts,
+    FaultProfile::Members,
+    FaultProfile::Disks,
+    FaultProfile::Votes,
+    FaultProfile::All,
+    FaultProfile::Cuts,
+    FaultProfile::Calm,
 ];
 
-impl Weather {
-    pub fn of(seed: u64) -> Self {
-        if seed >= FIRST_WITH_MOVES {
+impl FaultProfile {
+    pub fn for_seed(seed: u64) -> Self {
+        if seed >= FIRST_SEED_WITH_MOVES {
             return Self::Moves;
         }
-        YEAR[usize::try_from(seed % YEAR.len() as u64).expect("few")]
+        PROFILE_CYCLE[usize::try_from(seed % PROFILE_CYCLE.len() as u64).expect("the index fits in usize")]
     }
 
-    /// Slots of all cells together.
-    pub fn slots(self) -> usize {
-        if self == Self::Moves { 2 * SLOTS } else { SLOTS }
+    /// The number of AZs in all cells together.
+    pub fn total_azs(self) -> usize {
+        if self == Self::Moves { 2 * AZ_COUNT } else { AZ_COUNT }
     }
 
-    /// How long clients work, milliseconds.
-    pub fn load_ms(self) -> u64 {
+    /// How long the clients send requests.
+    pub fn load_duration_ms(self) -> u64 {
         if self == Self::Long { 80_000 } else { 20_000 }
     }
 
-    /// The longest pause of a client between two operations, milliseconds.
-    pub fn think_ms(self) -> u64 {
+    /// The longest pause of a client between two operations.
+    pub fn think_time_ms(self) -> u64 {
         match self {
             Self::Long | Self::Members => 120,
             Self::Cuts | Self::Votes => 80,
@@ -187,7 +191,7 @@ impl Weather {
         }
     }
 
-    /// Bytes of the log between two checkpoints.
+    /// Returns the number of Raft log bytes between two checkpoints.
     pub fn checkpoint_log_bytes(self) -> u64 {
         match self {
             Self::Long | Self::Members => 16 << 10,
@@ -203,94 +207,152 @@ impl Weather {
         }
     }
 
-    /// The next fault, how long until it comes and how long it lasts, milliseconds. `None` in calm weather.
-    pub fn next(self, rng: &Rng) -> Option<(u64, u64, Fault)> {
-        let any = |faults: &[fn(&Rng) -> Fault]| faults[at(rng, faults.len())](rng);
-        let (fault, calm, lasts) = match self {
+    /// Draws the next fault. Returns the delay until it starts and its duration, both in milliseconds, and the fault.
+    /// Returns `None` for the profile without faults.
+    pub fn next_fault(self, rng: &Rng) -> Option<(u64, u64, Fault)> {
+        let pick = |faults: &[fn(&Rng) -> Fault]| faults[random_index(rng, faults.len())](rng);
+        let (fault, max_delay_ms, max_duration_ms) = match self {
             Self::Calm => return None,
-            Self::Crashes => (any(&[crash, crash, crash, router_down]), 3_000, 6_000),
-            Self::Network => (any(&[network, network, router_link]), 3_000, 6_000),
-            Self::Disks => (any(&[disks, disks, disks, rot, rot, crash, network]), 2_000, 5_000),
-            Self::Cuts => (any(&[cut, cut, cut, slow, slow, crash, network]), 1_500, 4_000),
-            Self::Votes => {
-                (any(&[|_| Fault::Coup, |_| Fault::Coup, |_| Fault::Coup, vote_cut, slow, hand_over]), 1_500, 5_000)
+            Self::Crashes => (pick(&[crash, crash, crash, router_down]), 3_000, 6_000),
+            Self::Network => (pick(&[network_fault, network_fault, router_link_fault]), 3_000, 6_000),
+            Self::Disks => {
+                (pick(&[disk_fault, disk_fault, disk_fault, bit_rot, bit_rot, crash, network_fault]), 2_000, 5_000)
             }
-            Self::Routers => {
-                (any(&[router_down, router_link, router_link, router_link, crash, network, hand_over]), 1_500, 5_000)
+            Self::Cuts => {
+                (pick(&[power_cut, power_cut, power_cut, slow_disks, slow_disks, crash, network_fault]), 1_500, 4_000)
             }
-            Self::Members => (any(&[member, member, crash, network, cut]), 3_000, 5_000),
+            Self::Votes => (
+                pick(&[
+                    |_| Fault::Coup,
+                    |_| Fault::Coup,
+                    |_| Fault::Coup,
+                    power_cut_after_vote,
+                    slow_disks,
+                    leadership_transfer,
+                ]),
+                1_500,
+                5_000,
+            ),
+            Self::Routers => (
+                pick(&[
+                    router_down,
+                    router_link_fault,
+                    router_link_fault,
+                    router_link_fault,
+                    crash,
+                    network_fault,
+                    leadership_transfer,
+                ]),
+                1_500,
+                5_000,
+            ),
+            Self::Members => {
+                (pick(&[membership_change, membership_change, crash, network_fault, power_cut]), 3_000, 5_000)
+            }
             Self::All => (
-                any(&[crash, crash, network, router_link, disks, cut, clock, rot, hand_over, slow, router]),
+                pick(&[
+                    crash,
+                    crash,
+                    network_fault,
+                    router_link_fault,
+                    disk_fault,
+                    power_cut,
+                    clock_skew,
+                    bit_rot,
+                    leadership_transfer,
+                    slow_disks,
+                    router_fault,
+                ]),
                 3_000,
                 6_000,
             ),
-            Self::Moves => (in_any_cell(any(&[crash, crash, network, network, cut, router]), rng), 4_000, 3_000),
-            Self::Long => (any(&[crash, crash, network, disks, cut, clock, rot, hand_over, router]), 4_000, 20_000),
+            Self::Moves => (
+                in_random_cell(pick(&[crash, crash, network_fault, network_fault, power_cut, router_fault]), rng),
+                4_000,
+                3_000,
+            ),
+            Self::Long => (
+                pick(&[
+                    crash,
+                    crash,
+                    network_fault,
+                    disk_fault,
+                    power_cut,
+                    clock_skew,
+                    bit_rot,
+                    leadership_transfer,
+                    router_fault,
+                ]),
+                4_000,
+                20_000,
+            ),
         };
-        Some((1 + rng.below(calm), 1 + rng.below(lasts), fault))
+
+        Some((1 + rng.below(max_delay_ms), 1 + rng.below(max_duration_ms), fault))
     }
 }
 
-/// The same fault, in the first cell or in the second.
-fn in_any_cell(fault: Fault, rng: &Rng) -> Fault {
-    let by = at(rng, 2) * SLOTS;
+/// Moves a fault to the second cell with a probability of one half.
+fn in_random_cell(fault: Fault, rng: &Rng) -> Fault {
+    let az_offset = random_index(rng, 2) * AZ_COUNT;
     match fault {
-        Fault::Crash(slot, how) => Fault::Crash(slot + by, how),
-        Fault::Isolate(slot) => Fault::Isolate(slot + by),
-        Fault::CutOff(slot) => Fault::CutOff(slot + by),
-        Fault::OneWay(from, to) => Fault::OneWay(from + by, to + by),
-        Fault::SlowLink(from, to, most) => Fault::SlowLink(from + by, to + by, most),
-        Fault::RouterCut(router, slot, gap) => Fault::RouterCut(router, slot + by, gap),
-        Fault::RouterSlow(router, slot, most) => Fault::RouterSlow(router, slot + by, most),
+        Fault::Crash(az, crash_kind) => Fault::Crash(az + az_offset, crash_kind),
+        Fault::Isolate(az) => Fault::Isolate(az + az_offset),
+        Fault::CutOff(az) => Fault::CutOff(az + az_offset),
+        Fault::OneWay(from, to) => Fault::OneWay(from + az_offset, to + az_offset),
+        Fault::SlowLink(from, to, max_delay_ms) => Fault::SlowLink(from + az_offset, to + az_offset, max_delay_ms),
+        Fault::RouterCut(router, az, direction) => Fault::RouterCut(router, az + az_offset, direction),
+        Fault::RouterSlow(router, az, max_delay_ms) => Fault::RouterSlow(router, az + az_offset, max_delay_ms),
         other => other,
     }
 }
 
-fn at(rng: &Rng, of: usize) -> usize {
-    usize::try_from(rng.below(of as u64)).expect("few")
+fn random_index(rng: &Rng, len: usize) -> usize {
+    usize::try_from(rng.below(len as u64)).expect("the index fits in usize")
 }
 
-fn slot(rng: &Rng) -> Slot {
-    1 + at(rng, SLOTS)
+fn random_az(rng: &Rng) -> AzNumber {
+    1 + random_index(rng, AZ_COUNT)
 }
 
-fn two(rng: &Rng) -> (Slot, Slot) {
-    let from = slot(rng);
-    let to = 1 + at(rng, SLOTS - 1);
+fn random_az_pair(rng: &Rng) -> (AzNumber, AzNumber) {
+    let from = random_az(rng);
+    let to = 1 + random_index(rng, AZ_COUNT - 1);
     (from, if to >= from { to + 1 } else { to })
 }
 
-fn down(rng: &Rng) -> Down {
-    if rng.below(3) == 0 { Down::Kill } else { Down::Power }
+fn random_crash_kind(rng: &Rng) -> CrashKind {
+    if rng.below(3) == 0 { CrashKind::Kill } else { CrashKind::Power }
 }
 
 fn crash(rng: &Rng) -> Fault {
-    let how = down(rng);
-    if rng.below(6) == 0 { Fault::CrashAll(how) } else { Fault::Crash(slot(rng), how) }
+    let crash_kind = random_crash_kind(rng);
+    if rng.below(6) == 0 { Fault::CrashAll(crash_kind) } else { Fault::Crash(random_az(rng), crash_kind) }
 }
 
-fn router(rng: &Rng) -> Fault {
-    if rng.below(3) == 0 { router_down(rng) } else { router_link(rng) }
+fn router_fault(rng: &Rng) -> Fault {
+    if rng.below(3) == 0 { router_down(rng) } else { router_link_fault(rng) }
 }
 
 fn router_down(rng: &Rng) -> Fault {
-    Fault::RouterDown(at(rng, ROUTERS), down(rng))
+    Fault::RouterDown(random_index(rng, ROUTER_COUNT), random_crash_kind(rng))
 }
 
-fn router_link(rng: &Rng) -> Fault {
-    let router = at(rng, ROUTERS);
-    let slot = slot(rng);
-    let gap = [Gap::Both, Gap::There, Gap::Back, Gap::Back][at(rng, 4)];
+fn router_link_fault(rng: &Rng) -> Fault {
+    let router = random_index(rng, ROUTER_COUNT);
+    let az = random_az(rng);
+    let direction = [BlockedDirection::Both, BlockedDirection::There, BlockedDirection::Back, BlockedDirection::Back]
+        [random_index(rng, 4)];
     match rng.below(6) {
-        0 => Fault::RouterAway(router, gap),
-        1 => Fault::RouterSlow(router, slot, 20 + rng.below(2_000)),
+        0 => Fault::RouterAway(router, direction),
+        1 => Fault::RouterSlow(router, az, 20 + rng.below(2_000)),
         2 => Fault::Loss(10 + rng.below(200)),
-        _ => Fault::RouterCut(router, slot, gap),
+        _ => Fault::RouterCut(router, az, direction),
     }
 }
 
-fn network(rng: &Rng) -> Fault {
-    let (from, to) = two(rng);
+fn network_fault(rng: &Rng) -> Fault {
+    let (from, to) = random_az_pair(rng);
     match rng.below(6) {
         0 => Fault::Isolate(from),
         1 => Fault::CutOff(from),
@@ -300,61 +362,63 @@ fn network(rng: &Rng) -> Fault {
     }
 }
 
-fn disks(rng: &Rng) -> Fault {
-    let slot = slot(rng);
+fn disk_fault(rng: &Rng) -> Fault {
+    let az = random_az(rng);
     match rng.below(8) {
-        0 => Fault::Disk(slot, disk::Fault::Write(rng.below(8))),
-        1 => Fault::Disk(slot, disk::Fault::Sync(rng.below(8))),
-        2 => Fault::Disk(slot, disk::Fault::Directory(rng.below(3))),
-        3 => Fault::Disk(slot, disk::Fault::Read(rng.below(8))),
-        4 => Fault::Disk(slot, disk::Fault::WriteNoSpace(rng.below(8))),
-        5 => Fault::LogSync(slot),
-        _ => Fault::SlowDisk(slot, 10 + rng.below(900)),
+        0 => Fault::Disk(az, disk::Fault::Write(rng.below(8))),
+        1 => Fault::Disk(az, disk::Fault::Sync(rng.below(8))),
+        2 => Fault::Disk(az, disk::Fault::Directory(rng.below(3))),
+        3 => Fault::Disk(az, disk::Fault::Read(rng.below(8))),
+        4 => Fault::Disk(az, disk::Fault::WriteNoSpace(rng.below(8))),
+        5 => Fault::LogSync(az),
+        _ => Fault::SlowDisk(az, 10 + rng.below(900)),
     }
 }
 
-fn rot(rng: &Rng) -> Fault {
+fn bit_rot(rng: &Rng) -> Fault {
     Fault::Rot(1 + rng.below(200))
 }
 
-/// Disks that are a little to much slower than the network.
-fn slow(rng: &Rng) -> Fault {
+/// Makes all disks slower than the network, by a little or by a lot.
+fn slow_disks(rng: &Rng) -> Fault {
     Fault::SlowDisks(10 + rng.below(10 + rng.below(400)))
 }
 
-fn cut(rng: &Rng) -> Fault {
-    let moment = match rng.below(6) {
+fn power_cut(rng: &Rng) -> Fault {
+    let ack_kind = match rng.below(6) {
         0 => return Fault::CutInDisk(1 + rng.below(8)),
-        1 => Moment::Append,
-        2 | 3 => Moment::Chunk,
-        _ => Moment::Outcome,
+        1 => AckKind::Append,
+        2 | 3 => AckKind::Chunk,
+        _ => AckKind::Outcome,
     };
-    let whom = match rng.below(4) {
-        0 => Whom::Him,
-        1 => Whom::Both,
-        _ => Whom::All,
+
+    let target = match rng.below(4) {
+        0 => PowerCutTarget::Him,
+        1 => PowerCutTarget::Both,
+        _ => PowerCutTarget::All,
     };
-    Fault::CutAt(moment, whom, rng.below(6))
+
+    Fault::CutAt(ack_kind, target, rng.below(6))
 }
 
-fn vote_cut(rng: &Rng) -> Fault {
-    Fault::CutAt(Moment::Vote, Whom::Him, rng.below(2))
+fn power_cut_after_vote(rng: &Rng) -> Fault {
+    Fault::CutAt(AckKind::Vote, PowerCutTarget::Him, rng.below(2))
 }
 
-fn hand_over(rng: &Rng) -> Fault {
-    Fault::HandOver(slot(rng))
+fn leadership_transfer(rng: &Rng) -> Fault {
+    Fault::HandOver(random_az(rng))
 }
 
-fn member(rng: &Rng) -> Fault {
+fn membership_change(rng: &Rng) -> Fault {
     match rng.below(4) {
-        0 => Fault::HandOver(slot(rng)),
-        1 => Fault::Wipe(slot(rng)),
-        _ => Fault::Replace(slot(rng)),
+        0 => Fault::HandOver(random_az(rng)),
+        1 => Fault::Wipe(random_az(rng)),
+        _ => Fault::Replace(random_az(rng)),
     }
 }
 
-/// Sets a clock wrong by up to an hour, in either direction.
-fn clock(rng: &Rng) -> Fault {
+/// Skews a clock by up to an hour, in either direction.
+fn clock_skew(rng: &Rng) -> Fault {
     const HOUR_MS: i64 = 3_600_000;
-    Fault::Clock(slot(rng), HOUR_MS - i64::try_from(rng.below(2 * 3_600_000)).expect("two hours"))
+    Fault::Clock(random_az(rng), HOUR_MS - i64::try_from(rng.below(2 * 3_600_000)).expect("two hours"))
 }

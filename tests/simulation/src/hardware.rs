@@ -1,18 +1,20 @@
-//! The machines of a run in the cell simulation.
+//! Chooses the number of nodes, the disks and the erasure coding for a run of the cell simulation, based on its seed.
 
 use crate::{
-    bays,
     coding::scenarios::Scenario,
-    faults::{FIRST_WITH_MOVES, YEAR},
+    disk_slots,
+    faults::{FIRST_SEED_WITH_MOVES, PROFILE_CYCLE},
 };
 use bulkhead_model::erasure::{Erasure, Scheme};
 
-/// The first seed with several disks per node. Lower seeds keep the runs in which planted bugs are found.
-pub const FIRST_WITH_DISKS: u64 = 112;
+/// The first seed with several disks per node. Lower seeds are left unchanged, because mutation tests rely on them to
+/// find planted bugs.
+pub const FIRST_SEED_WITH_DISKS: u64 = 112;
 /// The first seed with erasure coding.
-pub const FIRST_WITH_CODING: u64 = 500_000;
-/// Room for a few inline bodies, so that a run crosses the cap in both directions.
-const INLINE_CAP: u64 = 3 << 10;
+pub const FIRST_SEED_WITH_CODING: u64 = 500_000;
+/// The limit on the total size of inline bodies in the index. It is small, so that a run repeatedly goes above and
+/// below it.
+const INLINE_CAP_BYTES: u64 = 3 << 10;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Hardware {
@@ -20,8 +22,8 @@ pub struct Hardware {
     /// `None` if all nodes vote.
     pub voters: Option<usize>,
     /// The cell is formed with format 13, and each node is upgraded when it first restarts.
-    pub is_old: bool,
-    /// Disks besides that of the index.
+    pub has_old_format: bool,
+    /// The number of disks in addition to the index disk.
     pub data_disks: usize,
     pub has_chunks_on_index_disk: bool,
     pub inline_cap: Option<u64>,
@@ -34,7 +36,7 @@ impl Hardware {
     const SMALL: Self = Self {
         nodes_per_az: 1,
         voters: None,
-        is_old: false,
+        has_old_format: false,
         data_disks: 0,
         has_chunks_on_index_disk: true,
         inline_cap: None,
@@ -42,15 +44,17 @@ impl Hardware {
         is_tiny: false,
     };
 
-    /// Blobs are coded at once, because most objects of a run are overwritten within a second.
+    /// An erasure-coded cell. Blobs are coded immediately, because most objects of a run are overwritten within a
+    /// second.
     fn coded(scheme: Scheme) -> Self {
         let erasure = Some(Erasure { scheme, after_seconds: 0, blob_bytes_min: 16 << 10 });
-        Self { data_disks: bays::INSTALLED, has_chunks_on_index_disk: false, erasure, ..Self::SMALL }
+        Self { data_disks: disk_slots::INSTALLED_DISKS, has_chunks_on_index_disk: false, erasure, ..Self::SMALL }
     }
 
-    /// Every fourth pass through [`YEAR`] has several disks, and a third of those seeds have nine nodes.
-    pub fn of(seed: u64) -> Self {
-        if let Some(scenario) = Scenario::of(seed) {
+    /// Chooses the hardware for a seed. Among the seeds without erasure coding, every fourth pass through
+    /// [`PROFILE_CYCLE`] has several disks per node, and a third of those seeds have nine nodes.
+    pub fn for_seed(seed: u64) -> Self {
+        if let Some(scenario) = Scenario::for_seed(seed) {
             let coded = Self::coded(Scheme::FivePlusFour);
             if scenario == Scenario::ReplacementsOfNine {
                 return Self { nodes_per_az: 3, voters: Some(5), ..coded };
@@ -59,33 +63,39 @@ impl Hardware {
             let erasure = coded.erasure.map(|erasure| Erasure { after_seconds, ..erasure });
             return Self { erasure, is_tiny: scenario == Scenario::CoderBehind, ..coded };
         }
-        if seed % FIRST_WITH_MOVES >= FIRST_WITH_CODING {
+
+        if seed % FIRST_SEED_WITH_MOVES >= FIRST_SEED_WITH_CODING {
             return match seed % 7 {
                 0 => Self { nodes_per_az: 3, voters: Some(3), ..Self::coded(Scheme::FivePlusFour) },
                 1 => Self { nodes_per_az: 2, voters: Some(3), ..Self::coded(Scheme::NinePlusSix) },
                 2 => Self::coded(Scheme::FourPlusTwo),
-                // The fourth disk lets a node rebuild the shards of a disk that stays out.
+                // The fourth disk lets a node rebuild the shards of a disk that stays out of service.
                 3 | 4 => Self { has_chunks_on_index_disk: true, ..Self::coded(Scheme::FivePlusFour) },
                 _ => Self::coded(Scheme::FivePlusFour),
             };
         }
-        let passes = (seed % FIRST_WITH_MOVES).checked_sub(FIRST_WITH_DISKS).map(|seeds| seeds / YEAR.len() as u64);
+
+        let passes = (seed % FIRST_SEED_WITH_MOVES)
+            .checked_sub(FIRST_SEED_WITH_DISKS)
+            .map(|seeds| seeds / PROFILE_CYCLE.len() as u64);
         if !passes.is_some_and(|passes| passes.is_multiple_of(4)) {
             return Self::SMALL;
         }
-        let three = Self {
-            data_disks: bays::INSTALLED,
+
+        let three_nodes = Self {
+            data_disks: disk_slots::INSTALLED_DISKS,
             has_chunks_on_index_disk: seed % 7 < 3,
-            inline_cap: (seed % 5 < 3).then_some(INLINE_CAP),
+            inline_cap: (seed % 5 < 3).then_some(INLINE_CAP_BYTES),
             ..Self::SMALL
         };
-        let nine = Self { nodes_per_az: 3, ..three };
+
+        let nine_nodes = Self { nodes_per_az: 3, ..three_nodes };
         match seed % 9 {
-            2 => Self { voters: Some(3), ..nine },
-            5 => Self { voters: Some(5), ..nine },
-            // An account cannot move to a cell with an older format.
-            8 => Self { is_old: seed < FIRST_WITH_MOVES, ..nine },
-            _ => three,
+            2 => Self { voters: Some(3), ..nine_nodes },
+            5 => Self { voters: Some(5), ..nine_nodes },
+            // Runs with moves never use the old format, because an account cannot move to a cell with an older format.
+            8 => Self { has_old_format: seed < FIRST_SEED_WITH_MOVES, ..nine_nodes },
+            _ => three_nodes,
         }
     }
 }

@@ -1,8 +1,10 @@
-//! The versions that clients know by their ids, and what may have become of each. Pure.
+//! A model of the object versions whose ids the simulated clients have received, and of the states that each version
+//! may be in. It performs no I/O.
 //!
-//! A moment is one of the book's logical clock, which orders what clients did. Dates and `now` are wall time in milliseconds.
+//! Logical times come from the recorder's clock, which orders the clients' operations. Dates and `now` are wall-clock
+//! times in milliseconds.
 
-use bulkhead_cell_limits::CLOCKS_AGREE;
+use bulkhead_cell_limits::CLOCK_SKEW_MAX;
 use bulkhead_service::env::Rng;
 use std::{
     cmp::Reverse,
@@ -10,201 +12,253 @@ use std::{
 };
 
 /// A version's key and id, ordered as in a listing: by key, then the newest first.
-pub type Place = (String, Reverse<String>);
+pub type VersionRef = (String, Reverse<String>);
 
-/// Difference allowed between the cell's time and that of the clients while all clocks are right.
+/// The difference that is allowed between the cell's time and that of the clients while all clocks are correct.
 const SLACK_MS: u64 = 1_000;
 
-/// What a version is.
+/// The content of a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stored {
-    Marker,
-    /// An object with the content of this number.
+pub enum VersionContent {
+    DeleteMarker,
+    /// An object, identified by the unique number that the recorder assigned to its content.
     Content(u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum DeletionState {
     Kept,
-    /// Its deletion is under way, or had no known outcome.
-    Doubted,
-    /// Its deletion was acknowledged at this moment.
+    /// The version's deletion is in progress, or its outcome is unknown.
+    MaybeDeleted,
+    /// The version's deletion was acknowledged at this logical time.
     Deleted(u64),
 }
 
 /// A version whose write was acknowledged.
 #[derive(Debug)]
 struct Version {
-    stored: Stored,
-    /// The moments at which its write began and ended.
-    written: (u64, u64),
-    fate: Fate,
-    /// The end of its acknowledged retention. 0 without.
+    content: VersionContent,
+    /// The logical times at which the write started and ended.
+    write_interval: (u64, u64),
+    deletion_state: DeletionState,
+    /// The end of the version's acknowledged retention, or 0 if it has none.
     locked_until: u64,
-    /// Retention was asked for, so that a deletion may be refused.
+    /// Retention was requested, so a deletion may be rejected.
     may_be_locked: bool,
 }
 
 /// All known versions.
 #[derive(Default)]
 pub struct Ledger {
-    known: BTreeMap<Place, Version>,
-    /// The contents of writes that were refused or not executed.
-    never: BTreeSet<u64>,
-    /// The largest error that the cell's time may have taken over from a clock that was nearly right.
-    error_ms: u64,
+    versions: BTreeMap<VersionRef, Version>,
+    /// The contents of writes that were rejected or not executed.
+    never_stored: BTreeSet<u64>,
+    /// The largest error that the cell's time may have. The cell ignores a clock that is far off, but may adopt the
+    /// time of one that is only slightly off.
+    clock_error_ms: u64,
 }
 
 impl Ledger {
     /// Records that a node's clock is off by this much from now on.
-    pub fn clock_is_off(&mut self, by_ms: i64) {
-        let near = SLACK_MS + self.error_ms + u64::try_from(CLOCKS_AGREE.as_millis()).unwrap_or(u64::MAX);
-        if by_ms.unsigned_abs() <= near {
-            self.error_ms = self.error_ms.max(by_ms.unsigned_abs());
+    pub fn record_clock_skew(&mut self, skew_ms: i64) {
+        let accepted_skew_ms =
+            SLACK_MS + self.clock_error_ms + u64::try_from(CLOCK_SKEW_MAX.as_millis()).unwrap_or(u64::MAX);
+        if skew_ms.unsigned_abs() <= accepted_skew_ms {
+            self.clock_error_ms = self.clock_error_ms.max(skew_ms.unsigned_abs());
         }
     }
 
     /// Whether the cell's time may be `date` or later.
     pub fn may_be_past(&self, date: u64, now: u64) -> bool {
-        now + SLACK_MS + self.error_ms >= date
+        now + SLACK_MS + self.clock_error_ms >= date
     }
 
-    /// Records an acknowledged write, with the moments at which it began and ended.
-    pub fn add(&mut self, place: &Place, stored: Stored, written: (u64, u64)) -> Result<(), String> {
-        let version = Version { stored, written, fate: Fate::Kept, locked_until: 0, may_be_locked: false };
-        match self.known.insert(place.clone(), version) {
+    /// Records an acknowledged write, with the logical times at which it started and ended.
+    pub fn add(
+        &mut self,
+        version_ref: &VersionRef,
+        content: VersionContent,
+        write_interval: (u64, u64),
+    ) -> Result<(), String> {
+        let version = Version {
+            content,
+            write_interval,
+            deletion_state: DeletionState::Kept,
+            locked_until: 0,
+            may_be_locked: false,
+        };
+
+        match self.versions.insert(version_ref.clone(), version) {
             None => Ok(()),
-            Some(other) => Err(format!("{place:?} is the id of {stored:?} and of {other:?}")),
+            Some(other) => Err(format!("{version_ref:?} is the id of {content:?} and of {other:?}")),
         }
     }
 
     /// Records that this content was never stored.
-    pub fn add_never(&mut self, content: u64) {
-        self.never.insert(content);
+    pub fn record_never_stored(&mut self, content_id: u64) {
+        self.never_stored.insert(content_id);
     }
 
     /// A random version, of one of these keys if any are given.
-    pub fn any(&self, rng: &Rng, keys: &[&str]) -> Option<Place> {
-        let of_keys = || self.known.keys().filter(|(key, _)| keys.is_empty() || keys.contains(&key.as_str()));
-        let count = of_keys().count() as u64;
-        (count > 0).then(|| of_keys().nth(usize::try_from(rng.below(count)).ok()?).cloned())?
+    pub fn random_version(&self, rng: &Rng, keys: &[&str]) -> Option<VersionRef> {
+        let candidates = || self.versions.keys().filter(|(key, _)| keys.is_empty() || keys.contains(&key.as_str()));
+        let count = candidates().count() as u64;
+        (count > 0).then(|| candidates().nth(usize::try_from(rng.below(count)).ok()?).cloned())?
     }
 
     /// All versions.
-    pub fn places(&self) -> Vec<Place> {
-        self.known.keys().cloned().collect()
+    pub fn version_refs(&self) -> Vec<VersionRef> {
+        self.versions.keys().cloned().collect()
     }
 
     /// The versions with retention that were not deleted.
-    pub fn locked(&self) -> Vec<Place> {
-        let locked = self.known.iter().filter(|(_, version)| version.fate == Fate::Kept && version.locked_until > 0);
-        locked.map(|(place, _)| place.clone()).collect()
+    pub fn locked_versions(&self) -> Vec<VersionRef> {
+        let locked_versions = self
+            .versions
+            .iter()
+            .filter(|(_, version)| version.deletion_state == DeletionState::Kept && version.locked_until > 0);
+        locked_versions.map(|(version_ref, _)| version_ref.clone()).collect()
     }
 
-    /// Whether a version was not deleted although its retention has ended for sure.
-    pub fn is_overdue(&self, place: &Place, now: u64) -> bool {
-        let ended = |version: &Version| version.locked_until + SLACK_MS + self.error_ms < now;
-        self.known.get(place).is_some_and(|version| version.fate == Fate::Kept && ended(version))
+    /// Whether a version still exists although its retention has certainly expired.
+    pub fn is_overdue(&self, version_ref: &VersionRef, now: u64) -> bool {
+        let has_expired = |version: &Version| version.locked_until + SLACK_MS + self.clock_error_ms < now;
+        self.versions
+            .get(version_ref)
+            .is_some_and(|version| version.deletion_state == DeletionState::Kept && has_expired(version))
     }
 
-    /// Records that a client begins to delete a version. Returns false if another does or did: one deletion at a time keeps outcomes clear.
-    pub fn begin_deletion(&mut self, place: &Place) -> bool {
-        let Some(version) = self.known.get_mut(place).filter(|version| version.fate == Fate::Kept) else {
+    /// Records that a client starts to delete a version. Returns false if another client is deleting or has deleted it,
+    /// because concurrent deletions would make the outcome ambiguous.
+    pub fn begin_deletion(&mut self, version_ref: &VersionRef) -> bool {
+        let Some(version) =
+            self.versions.get_mut(version_ref).filter(|version| version.deletion_state == DeletionState::Kept)
+        else {
             return false;
         };
-        version.fate = Fate::Doubted;
+        version.deletion_state = DeletionState::MaybeDeleted;
         true
     }
 
     /// Records the outcome of a deletion.
-    pub fn end_deletion(&mut self, place: &Place, fate: Fate, now: u64) -> Result<(), String> {
-        if let Some(version) = self.known.get_mut(place) {
-            version.fate = fate;
+    pub fn end_deletion(
+        &mut self,
+        version_ref: &VersionRef,
+        deletion_state: DeletionState,
+        now: u64,
+    ) -> Result<(), String> {
+        if let Some(version) = self.versions.get_mut(version_ref) {
+            version.deletion_state = deletion_state;
         }
-        self.check_lock(place, now)
+        self.check_lock(version_ref, now)
     }
 
-    /// Records that a deletion was refused because of a lock.
-    pub fn refuse_deletion(&mut self, place: &Place) -> Result<(), String> {
-        let Some(version) = self.known.get_mut(place) else { return Ok(()) };
-        version.fate = Fate::Kept;
-        if version.may_be_locked { Ok(()) } else { Err(format!("{place:?} is locked, which nobody asked for")) }
+    /// Records that a deletion was rejected because of an object lock.
+    pub fn reject_deletion(&mut self, version_ref: &VersionRef) -> Result<(), String> {
+        let Some(version) = self.versions.get_mut(version_ref) else { return Ok(()) };
+        version.deletion_state = DeletionState::Kept;
+        if version.may_be_locked { Ok(()) } else { Err(format!("{version_ref:?} is locked, which nobody asked for")) }
     }
 
-    /// Records that a client asks for retention.
-    pub fn ask_lock(&mut self, place: &Place) {
-        if let Some(version) = self.known.get_mut(place) {
+    /// Records that a client requests retention.
+    pub fn record_lock_request(&mut self, version_ref: &VersionRef) {
+        if let Some(version) = self.versions.get_mut(version_ref) {
             version.may_be_locked = true;
         }
     }
 
     /// Records acknowledged retention.
-    pub fn lock(&mut self, place: &Place, until: u64, now: u64) -> Result<(), String> {
-        if let Some(version) = self.known.get_mut(place) {
+    pub fn record_lock(&mut self, version_ref: &VersionRef, retain_until: u64, now: u64) -> Result<(), String> {
+        if let Some(version) = self.versions.get_mut(version_ref) {
             version.may_be_locked = true;
-            version.locked_until = until;
+            version.locked_until = retain_until;
         }
-        self.check_lock(place, now)
+        self.check_lock(version_ref, now)
     }
 
-    /// Fails if the version was deleted before its date.
-    fn check_lock(&self, place: &Place, now: u64) -> Result<(), String> {
-        let Some(version) = self.known.get(place) else { return Ok(()) };
-        if matches!(version.fate, Fate::Deleted(_)) && !self.may_be_past(version.locked_until, now) {
-            return Err(format!("{place:?} was deleted at {now}, before its date: {version:?}"));
+    /// Fails if the version was deleted before its retention date.
+    fn check_lock(&self, version_ref: &VersionRef, now: u64) -> Result<(), String> {
+        let Some(version) = self.versions.get(version_ref) else { return Ok(()) };
+        if matches!(version.deletion_state, DeletionState::Deleted(_)) && !self.may_be_past(version.locked_until, now) {
+            return Err(format!("{version_ref:?} was deleted at {now}, before its date: {version:?}"));
         }
         Ok(())
     }
 
-    /// Checks what a reader saw of a version. The read began at moment `begun` and has just ended.
-    pub fn check(&self, place: &Place, begun: u64, seen: Option<Stored>, now: u64) -> Result<(), String> {
-        if let Some(Stored::Content(content)) = seen
-            && self.never.contains(&content)
+    /// Checks the result of reading a version. The read started at logical time `started_at` and has just ended.
+    pub fn check(
+        &self,
+        version_ref: &VersionRef,
+        started_at: u64,
+        observed: Option<VersionContent>,
+        now: u64,
+    ) -> Result<(), String> {
+        if let Some(VersionContent::Content(content_id)) = observed
+            && self.never_stored.contains(&content_id)
         {
-            return Err(format!("{place:?} has content {content}, whose write was refused"));
+            return Err(format!("{version_ref:?} has content {content_id}, whose write was refused"));
         }
-        let Some(version) = self.known.get(place) else { return Ok(()) };
-        let may_be_gone = version.fate != Fate::Kept && self.may_be_past(version.locked_until, now);
-        match seen {
-            None if version.written.1 < begun && !may_be_gone => {
-                Err(format!("{place:?} is gone at {now}: {version:?}"))
+
+        let Some(version) = self.versions.get(version_ref) else { return Ok(()) };
+        let may_be_deleted =
+            version.deletion_state != DeletionState::Kept && self.may_be_past(version.locked_until, now);
+        match observed {
+            None if version.write_interval.1 < started_at && !may_be_deleted => {
+                Err(format!("{version_ref:?} is gone at {now}: {version:?}"))
             }
-            Some(seen) if seen != version.stored => Err(format!("{place:?} is {seen:?}: {version:?}")),
-            Some(_) if matches!(version.fate, Fate::Deleted(at) if at < begun) => {
-                Err(format!("{place:?} is back after its deletion: {version:?}"))
+            Some(observed) if observed != version.content => {
+                Err(format!("{version_ref:?} is {observed:?}: {version:?}"))
+            }
+            Some(_) if matches!(version.deletion_state, DeletionState::Deleted(deleted_at) if deleted_at < started_at) => {
+                Err(format!("{version_ref:?} is back after its deletion: {version:?}"))
             }
             None | Some(_) => Ok(()),
         }
     }
 
-    /// Checks a page of a listing: it is a read of every version after the first of `bounds` and up to the second.
+    /// Checks a page of a listing. The page counts as a read of every version within `bounds`, whose start is exclusive
+    /// and whose end is inclusive.
     pub fn check_page(
         &self,
-        begun: u64,
-        bounds: (Option<&Place>, Option<&Place>),
-        listed: &BTreeMap<Place, Stored>,
+        started_at: u64,
+        bounds: (Option<&VersionRef>, Option<&VersionRef>),
+        listed: &BTreeMap<VersionRef, VersionContent>,
         now: u64,
     ) -> Vec<String> {
         let (after, last) = bounds;
-        let within =
-            |place: &&Place| after.is_none_or(|after| *place > after) && last.is_none_or(|last| *place <= last);
-        let places: BTreeSet<&Place> = self.known.keys().filter(within).chain(listed.keys()).collect();
-        let wrong = |place: &Place| self.check(place, begun, listed.get(place).copied(), now).err();
-        places.into_iter().filter_map(|place| wrong(place).map(|why| format!("in a listing, {why}"))).collect()
+        let is_in_page = |version_ref: &&VersionRef| {
+            after.is_none_or(|after| *version_ref > after) && last.is_none_or(|last| *version_ref <= last)
+        };
+        let version_refs: BTreeSet<&VersionRef> =
+            self.versions.keys().filter(is_in_page).chain(listed.keys()).collect();
+        let find_violation =
+            |version_ref: &VersionRef| self.check(version_ref, started_at, listed.get(version_ref).copied(), now).err();
+        version_refs
+            .into_iter()
+            .filter_map(|version_ref| find_violation(version_ref).map(|reason| format!("in a listing, {reason}")))
+            .collect()
     }
 
-    /// Pairs of a key's versions whose ids are not in the order of their writes.
-    pub fn disorder(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+    /// Reports pairs of a key's versions whose ids are not in the order of their writes.
+    pub fn find_order_violations(&self) -> Vec<String> {
+        let mut violations = Vec::new();
         // The version whose write ended first, among the newer versions of the same key.
-        let mut first: Option<(&Place, &Version)> = None;
-        for (place, version) in &self.known {
-            let newer = first.filter(|(newer, _)| newer.0 == place.0);
-            if let Some((newer, seen)) = newer.filter(|(_, newer)| newer.written.1 < version.written.0) {
-                wrong.push(format!("{place:?} was written after {newer:?}, but is older: {version:?}, {seen:?}"));
+        let mut earliest_newer: Option<(&VersionRef, &Version)> = None;
+        for (version_ref, version) in &self.versions {
+            let newer = earliest_newer.filter(|(newer, _)| newer.0 == version_ref.0);
+            if let Some((newer, newer_version)) =
+                newer.filter(|(_, newer)| newer.write_interval.1 < version.write_interval.0)
+            {
+                violations.push(format!(
+                    "{version_ref:?} was written after {newer:?}, but is older: {version:?}, {newer_version:?}"
+                ));
             }
-            first = newer.filter(|(_, newer)| newer.written.1 < version.written.1).or(Some((place, version)));
+
+            earliest_newer = newer
+                .filter(|(_, newer)| newer.write_interval.1 < version.write_interval.1)
+                .or(Some((version_ref, version)));
         }
-        wrong
+
+        violations
     }
 }

@@ -1,70 +1,73 @@
-//! Runs with two cells, between which the account moves back and forth while clients work and faults happen.
+//! Simulation runs with two cells, between which the account moves back and forth while clients work and faults happen.
 //!
-//! Real: the mover, its job, both cells' parts, and the routers. The directory is a value in memory that is away now and then. Movers die, and some work on for a
-//! while beside their successors, as those of a deposed leader do.
+//! The mover (the control-plane task that directs a move), its copy job, both cells and the routers are the real code.
+//! The directory is a value in memory that is occasionally unavailable. Movers are killed, and some keep running for a
+//! while alongside their successors, as those of a former leader do.
 
 use crate::{
-    book::Book,
     client::account,
-    faults::SLOTS,
+    faults::AZ_COUNT,
     host::{CELLS, token},
-    net::{CLIENTS, PEER_PORT, Uplink, Wires, address},
+    net::{CLIENTS, Network, PEER_PORT, SimTransport, address},
+    recorder::Recorder,
     world::World,
 };
-use bulkhead_model::{CellId, ClaimId, Epoch, routing::Home};
-use bulkhead_moves::{
-    Directory, Event, Link, Move, Mover, Pace, Presence, Reports, Step, Workers,
+use bulkhead_model::{CellId, ClaimId, Epoch, routing::AccountRoute};
+use bulkhead_service::{Env, client::Client, env::Rng};
+use bulkhead_transfer::{
+    CellClient, Directory, Event, Move, Mover, Presence, ProgressStream, Step, Throttle, Workers,
     call::Failure,
     copier::CopyAccount,
     discard::{self, Verification},
-    kept,
-    limits::FENCES_MAX,
+    kept_copy,
+    limits::CUTOVER_ATTEMPTS_MAX,
     series::Series,
 };
-use bulkhead_service::{Env, client::Client, env::Rng};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
-/// The longest life of a mover while there are faults, and how long it may outlive that, milliseconds.
-const LIFE_MS: u64 = 6_000;
-const DEPOSED_MS: u64 = 2_000;
-/// The longest pause between two moves, and before a call is tried again.
-const REST: Duration = Duration::from_millis(600);
-const RETRY: Duration = Duration::from_millis(100);
-/// One in this many commands of the directory gets no answer, whether it was applied or not.
-const AWAY_ONE_IN: u64 = 8;
+/// The maximum lifetime of a mover while there are faults. A replaced mover may keep running for up to `OVERLAP_MAX_MS`
+/// longer.
+const LIFETIME_MAX_MS: u64 = 6_000;
+const OVERLAP_MAX_MS: u64 = 2_000;
+/// The longest pause between two moves, and before a call is retried.
+const MOVE_PAUSE_MAX: Duration = Duration::from_millis(600);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// One in this many commands to the directory gets no response, whether it was applied or not.
+const UNAVAILABLE_ONE_IN: u64 = 8;
 
-/// The directory.
+/// A fake of the control plane's directory.
 #[derive(Clone)]
-struct Register {
-    state: Arc<Mutex<Registered>>,
+struct FakeDirectory {
+    state: Arc<Mutex<DirectoryState>>,
     rng: Rng,
-    wires: Wires,
-    book: Arc<Book>,
+    network: Network,
+    recorder: Arc<Recorder>,
 }
 
-struct Registered {
-    last: Option<Move>,
-    home: Home,
-    /// While there are faults, and one more move after them.
-    goes_on: bool,
-    done: u64,
+struct DirectoryState {
+    last_move: Option<Move>,
+    placement: AccountRoute,
+    /// True while faults are injected. Afterwards, a new move starts only if none has completed yet.
+    are_faults_active: bool,
+    completed_moves: u64,
 }
 
-impl Directory for Register {
-    fn record(&self, seen: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
+impl Directory for FakeDirectory {
+    fn record(&self, observed_epoch: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
         async move {
             sleep(self.rng.jitter(Duration::from_millis(10))).await;
-            let is_away = self.state.lock().goes_on && self.rng.below(AWAY_ONE_IN) == 0;
-            if !is_away || self.rng.below(2) == 0 {
-                self.apply(seen, event);
+            let is_unavailable = self.state.lock().are_faults_active && self.rng.below(UNAVAILABLE_ONE_IN) == 0;
+            if !is_unavailable || self.rng.below(2) == 0 {
+                self.apply(observed_epoch, event);
             }
-            if is_away {
+            if is_unavailable {
                 sleep(self.rng.jitter(Duration::from_secs(2))).await;
             }
-            let last = self.state.lock().last.clone().filter(|_| !is_away);
+
+            let last = self.state.lock().last_move.clone().filter(|_| !is_unavailable);
             last.ok_or_else(|| Failure::Transient("the directory is away".into()))
         }
         .boxed()
@@ -72,195 +75,247 @@ impl Directory for Register {
 }
 
 /// Runs each job in a task of its own, which may outlive its mover.
-struct Detached {
-    register: Register,
-    pace: Pace,
+struct DetachedWorkers {
+    directory: FakeDirectory,
+    throttle: Throttle,
 }
 
-impl Workers for Detached {
-    fn start(&self, now: &Move, job: CopyAccount) -> Result<Reports, Failure> {
-        let source = self.register.link(&now.from);
-        let target = self.register.link(&now.to);
-        let pace = self.pace.clone();
-        let stale_for = Duration::from_millis(self.register.rng.below(2) * self.register.rng.below(DEPOSED_MS));
+impl Workers for DetachedWorkers {
+    fn start(&self, current_move: &Move, job: CopyAccount) -> Result<ProgressStream, Failure> {
+        let source = self.directory.cell_client(&current_move.from);
+        let target = self.directory.cell_client(&current_move.to);
+        let throttle = self.throttle.clone();
+        let stale_for = Duration::from_millis(self.directory.rng.below(2) * self.directory.rng.below(OVERLAP_MAX_MS));
         let (sender, reports) = watch::channel(None);
+
         tokio::runtime::Handle::current().spawn(async move {
             let report = |progress| drop(sender.send_replace(Some(Ok(progress))));
             tokio::select! {
                 biased;
                 () = sender.closed().then(|()| sleep(stale_for)) => {}
-                result = job.copy((&source, &target), &pace, &report).boxed() => drop(sender.send_replace(Some(result))),
+                result = job.run((&source, &target), &throttle, &report).boxed() => drop(sender.send_replace(Some(result))),
             }
         });
+
         let reports = stream::unfold(reports, |mut reports| async move {
             reports.changed().await.ok()?;
             let report = reports.borrow_and_update().clone()?;
             Some((report, reports))
         });
+
         Ok(reports.fuse().boxed())
     }
 
-    fn paired<'a>(&'a self, now: &'a Move) -> BoxFuture<'a, Result<(Link, Link), Failure>> {
-        Box::pin(async move { Ok((self.register.link(&now.from), self.register.link(&now.to))) })
+    fn paired_clients<'a>(
+        &'a self,
+        current_move: &'a Move,
+    ) -> BoxFuture<'a, Result<(CellClient, CellClient), Failure>> {
+        Box::pin(async move {
+            Ok((self.directory.cell_client(&current_move.from), self.directory.cell_client(&current_move.to)))
+        })
     }
 }
 
-impl Register {
-    fn apply(&self, seen: Epoch, event: Event) {
+impl FakeDirectory {
+    fn apply(&self, observed_epoch: Epoch, event: Event) {
         let state = &mut *self.state.lock();
-        let Some(next) = state.last.as_ref().and_then(|last| last.after(seen, event, ClaimId(1))) else { return };
-        self.wires.note(format_args!("the directory has {next:?}"));
-        if let Some((cell, epoch)) = next.published() {
-            state.home = Home { cell: cell.clone(), epoch };
+        let Some(next) = state.last_move.as_ref().and_then(|last| last.after(observed_epoch, event, ClaimId(1))) else {
+            return;
+        };
+        self.network.record_event(format_args!("the directory has {next:?}"));
+        if let Some((cell, epoch)) = next.route_to_publish() {
+            state.placement = AccountRoute { cell: cell.clone(), epoch };
         }
+
         match &next.step {
-            Step::Done { .. } => state.done += 1,
-            Step::Failed { why } if next.retreats() < FENCES_MAX => {
-                self.book.violation(format!("a move failed: {why}"))
+            Step::Done { .. } => state.completed_moves += 1,
+            Step::Failed { reason } if next.aborted_cutovers() < CUTOVER_ATTEMPTS_MAX => {
+                self.recorder.record_violation(format!("a move failed: {reason}"))
             }
             _ => {}
         }
-        state.last = Some(next);
+
+        state.last_move = Some(next);
     }
 
-    /// Begins the move after `ended`, unless another mover has.
-    fn begin(&self, ended: Option<&Move>, keeps: Option<Epoch>) {
+    /// Starts the move that follows `finished_move`, unless another mover has already started it.
+    fn begin(&self, finished_move: Option<&Move>, kept_epoch: Option<Epoch>) {
         let state = &mut *self.state.lock();
-        if state.last.as_ref() == ended && (state.goes_on || state.done == 0) {
-            let Home { cell, epoch } = state.home.clone();
+        if state.last_move.as_ref() == finished_move && (state.are_faults_active || state.completed_moves == 0) {
+            let AccountRoute { cell, epoch } = state.placement.clone();
             let to = CELLS.into_iter().find(|name| *name != cell.as_str()).and_then(|name| name.parse().ok());
-            state.last = Some(Move::new(cell, to.expect("two cells"), epoch, keeps));
+            state.last_move = Some(Move::new(cell, to.expect("there are two cells"), epoch, kept_epoch));
         }
     }
 
-    fn link(&self, cell: &CellId) -> Link {
-        let first = 1 + SLOTS * usize::from(cell.as_str() == CELLS[1]);
-        let nodes: Vec<_> = (first..first + SLOTS).map(|id| address(PEER_PORT, id)).collect();
-        let client = Client::over(Arc::new(Uplink { host: CLIENTS, wires: self.wires.clone() }), Some(&token()));
-        Link::new(cell.clone(), account(), client, &nodes)
+    fn cell_client(&self, cell: &CellId) -> CellClient {
+        let first = 1 + AZ_COUNT * usize::from(cell.as_str() == CELLS[1]);
+        let nodes: Vec<_> = (first..first + AZ_COUNT).map(|id| address(PEER_PORT, id)).collect();
+        let client = Client::with_transport(
+            Arc::new(SimTransport { host: CLIENTS, network: self.network.clone() }),
+            Some(&token()),
+        );
+        CellClient::new(cell.clone(), account(), client, &nodes)
     }
 
-    /// Moves the account again and again, as the control plane's leader would.
-    async fn work(self, env: Env) {
-        let pace = Pace::new(env.clock.clone(), 64 << 20, &bulkhead_moves::Window::default());
+    /// Moves the account repeatedly, as the control plane's leader would.
+    async fn run_mover(self, env: Env) {
+        let throttle = Throttle::new(env.clock.clone(), 64 << 20, &bulkhead_transfer::Window::default());
         loop {
-            let last = self.state.lock().last.clone();
-            let Some(mut now) = last.clone().filter(|last| !last.has_ended()) else {
-                sleep(self.rng.jitter(REST)).await;
-                self.begin(last.as_ref(), self.look_after(last.as_ref(), &pace).await);
+            let last = self.state.lock().last_move.clone();
+            let Some(mut current_move) = last.clone().filter(|last| !last.is_finished()) else {
+                sleep(self.rng.jitter(MOVE_PAUSE_MAX)).await;
+                self.begin(last.as_ref(), self.maintain_kept_copy(last.as_ref(), &throttle).await);
                 continue;
             };
-            let workers = Box::new(Detached { register: self.clone(), pace: pace.clone() });
-            let mut mover = Mover::new(Some(self.link(&now.from)), Some(self.link(&now.to)), pace.clone(), workers);
-            let began = now.began;
-            while now.began == began && !now.has_ended() {
-                if let Err(failure) = mover.advance(&now, &self).await {
-                    self.wires.note(format_args!("the mover tries again: {failure}"));
-                    sleep(self.rng.jitter(RETRY)).await;
+
+            let workers = Box::new(DetachedWorkers { directory: self.clone(), throttle: throttle.clone() });
+            let mut mover = Mover::new(
+                Some(self.cell_client(&current_move.from)),
+                Some(self.cell_client(&current_move.to)),
+                throttle.clone(),
+                workers,
+            );
+
+            let move_epoch = current_move.start_epoch;
+            while current_move.start_epoch == move_epoch && !current_move.is_finished() {
+                if let Err(failure) = mover.advance(&current_move, &self).await {
+                    self.network.record_event(format_args!("the mover tries again: {failure}"));
+                    sleep(self.rng.jitter(RETRY_PAUSE_MAX)).await;
                 }
-                now = self.state.lock().last.clone().unwrap_or(now);
+                current_move = self.state.lock().last_move.clone().unwrap_or(current_move);
             }
         }
     }
 
-    /// Has the copy that a move has left follow the account, or deletes it. Returns the copy if the next move is to go on from it.
-    async fn look_after(&self, last: Option<&Move>, pace: &Pace) -> Option<Epoch> {
+    /// Updates or deletes the copy that a move has left in the source cell. Returns the copy's epoch if the next move
+    /// should build on it.
+    async fn maintain_kept_copy(&self, last: Option<&Move>, throttle: &Throttle) -> Option<Epoch> {
         let last = last.filter(|last| matches!(last.step, Step::Done { .. }))?;
-        let home = self.link(&last.to);
-        let copy = self.link(&last.from);
-        // Decided by the move, so that all movers agree, as they do through the directory.
-        let (looked, keeps) = match last.epoch.0 % 3 {
-            0 => (discard_verified(&home, &copy, last.epoch, pace).await, None),
-            _ => (follow(&home, &copy, last.epoch, pace).await, Some(last.epoch)),
+        let current_cell = self.cell_client(&last.to);
+        let copy = self.cell_client(&last.from);
+
+        // Base the choice only on the move, so that concurrent movers agree. In production they agree through the
+        // directory.
+        let (result, kept_epoch) = match last.epoch.0 % 3 {
+            0 => (verify_and_discard_copy(&current_cell, &copy, last.epoch, throttle).await, None),
+            _ => (update_kept_copy(&current_cell, &copy, last.epoch, throttle).await, Some(last.epoch)),
         };
-        self.wires.note(format_args!("the kept copy: {looked:?}"));
-        keeps
+
+        self.network.record_event(format_args!("the kept copy: {result:?}"));
+        kept_epoch
     }
 }
 
-async fn follow(home: &Link, copy: &Link, began: Epoch, pace: &Pace) -> Result<(), Failure> {
-    kept::follow(home, copy, Series::begin(copy, began).await?, pace).await?;
+async fn update_kept_copy(
+    current_cell: &CellClient,
+    copy: &CellClient,
+    epoch: Epoch,
+    throttle: &Throttle,
+) -> Result<(), Failure> {
+    kept_copy::update(current_cell, copy, Series::begin(copy, epoch).await?, throttle).await?;
     Ok(())
 }
 
-async fn discard_verified(home: &Link, copy: &Link, began: Epoch, pace: &Pace) -> Result<(), Failure> {
+async fn verify_and_discard_copy(
+    current_cell: &CellClient,
+    copy: &CellClient,
+    epoch: Epoch,
+    throttle: &Throttle,
+) -> Result<(), Failure> {
     let mut verification = Verification::default();
     loop {
-        if let Some(proof) = verification.advance(home, copy, pace).await? {
-            return discard::up_to(copy, began, proof).await;
+        if let Some(proof) = verification.advance(current_cell, copy, throttle).await? {
+            return discard::delete_up_to(copy, epoch, proof).await;
         }
     }
 }
 
 /// The movers of a run, and their directory.
 pub struct Movers {
-    register: Register,
-    /// Each with the time at which it dies. The last is the leader's.
+    directory: FakeDirectory,
+    /// The mover tasks, each with the time at which it is killed. The last one belongs to the current leader.
     running: Vec<(u64, JoinHandle<()>)>,
 }
 
 impl World {
     pub fn begin_moves(&mut self) {
-        let state = Arc::new(Mutex::new(Registered { last: None, home: self.home.clone(), goes_on: true, done: 0 }));
+        let state = Arc::new(Mutex::new(DirectoryState {
+            last_move: None,
+            placement: self.placement.clone(),
+            are_faults_active: true,
+            completed_moves: 0,
+        }));
+
         let rng = Rng::from_seed(self.rng.u64());
-        let wires = self.wires.clone();
-        let book = Arc::clone(&self.book);
-        self.movers = Some(Movers { register: Register { state, rng, wires, book }, running: Vec::new() });
+        let network = self.network.clone();
+        let recorder = Arc::clone(&self.recorder);
+        self.movers = Some(Movers { directory: FakeDirectory { state, rng, network, recorder }, running: Vec::new() });
     }
 
-    /// Publishes the account's home, and replaces movers whose time is over.
+    /// Publishes the account's current cell, and replaces movers whose lifetime has expired.
     pub fn advance_moves(&mut self) {
-        let Some(Movers { register, running }) = &mut self.movers else { return };
-        let (home, goes_on) = {
-            let state = register.state.lock();
-            self.events.moves = state.done;
-            (state.home.clone(), state.goes_on)
+        let Some(Movers { directory, running }) = &mut self.movers else { return };
+        let (placement, are_faults_active) = {
+            let state = directory.state.lock();
+            self.events.moves = state.completed_moves;
+            (state.placement.clone(), state.are_faults_active)
         };
-        if running.last().is_none_or(|(until, _)| *until <= self.now && goes_on) {
-            if let Some((until, _)) = running.last_mut() {
-                *until += self.rng.below(2) * self.rng.below(DEPOSED_MS);
+
+        if running.last().is_none_or(|(expires_at, _)| *expires_at <= self.now && are_faults_active) {
+            if let Some((expires_at, _)) = running.last_mut() {
+                *expires_at += self.rng.below(2) * self.rng.below(OVERLAP_MAX_MS);
             }
-            let mover = self.clients.runtime.spawn(register.clone().work(self.clients.env.clone()));
-            running.push((self.now + 1 + self.rng.below(LIFE_MS), mover));
+            let mover = self.clients.runtime.spawn(directory.clone().run_mover(self.clients.env.clone()));
+            running.push((self.now + 1 + self.rng.below(LIFETIME_MAX_MS), mover));
         }
-        while let Some(at) = running[..running.len() - 1].iter().position(|(until, _)| *until <= self.now) {
-            running.remove(at).1.abort();
+
+        while let Some(position) =
+            running[..running.len() - 1].iter().position(|(expires_at, _)| *expires_at <= self.now)
+        {
+            running.remove(position).1.abort();
         }
-        if home != self.home {
-            self.home = home;
-            self.tell_routers();
+
+        if placement != self.placement {
+            self.placement = placement;
+            self.publish_routing_table();
         }
     }
 
-    /// Waits until the last move has ended. Then exactly the published cell must serve the account.
+    /// Waits until the last move has finished, and checks that only the published cell serves the account.
     pub fn finish_moves(&mut self) -> Result<(), String> {
-        let Some(register) = self.movers.as_ref().map(|movers| movers.register.clone()) else { return Ok(()) };
-        register.state.lock().goes_on = false;
-        self.until("the account does not move although all faults have ended", |_| {
-            let state = register.state.lock();
-            state.done > 0 && state.last.as_ref().is_some_and(Move::has_ended)
+        let Some(directory) = self.movers.as_ref().map(|movers| movers.directory.clone()) else { return Ok(()) };
+        directory.state.lock().are_faults_active = false;
+        self.run_until("the account does not move although all faults have ended", |_| {
+            let state = directory.state.lock();
+            state.completed_moves > 0 && state.last_move.as_ref().is_some_and(Move::is_finished)
         })?;
+
         self.movers.take().into_iter().flat_map(|movers| movers.running).for_each(|(_, mover)| mover.abort());
         for cell in CELLS {
-            let link = register.link(&cell.parse().expect("a label"));
-            let asked = self.clients.runtime.spawn(async move {
+            let cell_client = directory.cell_client(&cell.parse().expect("a label"));
+            let status_task = self.clients.runtime.spawn(async move {
                 loop {
-                    match link.status().await {
+                    match cell_client.status().await {
                         Ok(status) => return status.presence,
-                        Err(_) => sleep(RETRY).await,
+                        Err(_) => sleep(RETRY_PAUSE_MAX).await,
                     }
                 }
             });
-            let presence = self.wait(asked, "the question for the account's standing")?;
-            let is_right = match presence {
-                Presence::Serving { epoch } => (cell, epoch) == (self.home.cell.as_str(), self.home.epoch),
-                Presence::Absent { .. } | Presence::Copy { .. } => cell != self.home.cell.as_str(),
+
+            let presence = self.wait(status_task, "the question for the account's standing")?;
+            let is_correct = match presence {
+                Presence::Serving { epoch } => (cell, epoch) == (self.placement.cell.as_str(), self.placement.epoch),
+                Presence::Absent { .. } | Presence::Copy { .. } => cell != self.placement.cell.as_str(),
                 Presence::Fenced { .. } => false,
             };
-            if !is_right {
-                self.book.violation(format!("in cell {cell} {presence}, and the directory has {:?}", self.home));
+
+            if !is_correct {
+                self.recorder
+                    .record_violation(format!("in cell {cell} {presence}, and the directory has {:?}", self.placement));
             }
         }
+
         Ok(())
     }
 }

@@ -1,8 +1,9 @@
-//! The network between the simulated hosts: delays, losses, partitions, slow links. The world's loop delivers messages one after the other.
+//! The network between the simulated hosts: delays, losses, partitions and slow links. The simulation's main loop
+//! delivers messages one after the other.
 
 use crate::{
-    host::Up,
-    line::{Connection, End},
+    connection::{Connection, Side},
+    host::RunningMachine,
     trace::Trace,
 };
 use bulkhead_service::{
@@ -22,48 +23,48 @@ use std::{
 use tokio::sync::oneshot;
 use tower::ServiceExt as _;
 
-/// A host's number: 0 for the clients, from 1 on for nodes, above [`ROUTERS`] for routers.
+/// A host's number: 0 for the clients, from 1 on for nodes, above [`ROUTER_ID_BASE`] for routers.
 pub type HostId = usize;
 /// The host of all clients.
 pub const CLIENTS: HostId = 0;
-/// Below the number of the first router.
-pub const ROUTERS: HostId = 1_000;
+/// Routers have the host numbers above this one.
+pub const ROUTER_ID_BASE: HostId = 1_000;
 
-/// Timeout for connecting, milliseconds.
-pub const CONNECT_MS: u64 = 2_000;
+/// The timeout for connecting.
+pub const CONNECT_TIMEOUT_MS: u64 = 2_000;
 /// The first port of the nodes' peer API, and that of S3 on nodes and routers. The host's number is added.
 pub const PEER_PORT: u16 = 6_000;
 pub const S3_PORT: u16 = 7_000;
 
 /// A host's address for one of these ports.
 pub fn address(port: u16, host: HostId) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], port + u16::try_from(host).expect("few hosts")))
+    SocketAddr::from(([127, 0, 0, 1], port + u16::try_from(host).expect("the host number fits in a port")))
 }
 
-/// Whether it is a node of the cell.
+/// Whether the host is a node of a cell.
 pub fn is_node(host: HostId) -> bool {
-    (CLIENTS + 1..=ROUTERS).contains(&host)
+    (CLIENTS + 1..=ROUTER_ID_BASE).contains(&host)
 }
 
-/// Answers that promise something durable: a power cut right after them tests that.
+/// The kinds of acknowledgement that promise durability. A power cut right after one tests that promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum AckKind {
     /// A node has voted.
     Vote,
-    /// A follower has taken entries.
+    /// A follower has accepted log entries.
     Append,
     /// A node has stored a chunk.
     Chunk,
-    /// A node has answered a request of a router with success.
+    /// A node has sent a successful response to a router's request.
     Outcome,
 }
 
-/// An append of fewer bytes is a heartbeat.
+/// The minimum size of a Raft append request that carries entries. Smaller ones are heartbeats.
 const APPEND_BYTES_MIN: usize = 200;
 
-impl Moment {
-    /// The kind of the answer to a call.
-    fn of(request: &Request<Bytes>) -> Option<Self> {
+impl AckKind {
+    /// The kind of acknowledgement that a successful response to this request is, if any.
+    fn for_request(request: &Request<Bytes>) -> Option<Self> {
         match request.uri().path() {
             "/raft/vote" => Some(Self::Vote),
             "/raft/append" if request.body().len() >= APPEND_BYTES_MIN => Some(Self::Append),
@@ -73,61 +74,62 @@ impl Moment {
     }
 }
 
-/// An answer to wait for.
+/// The acknowledgement that triggers a fault.
 #[derive(Debug, Clone, Copy)]
-pub struct Armed {
-    pub moment: Moment,
-    /// How many such answers to let pass.
+pub struct AckTrigger {
+    pub ack_kind: AckKind,
+    /// How many such acknowledgements to skip first.
     pub skip: u64,
 }
 
 /// What a message does when it arrives.
-pub enum Act {
-    /// Starts work on a host, or calls `refused` if the host is down.
-    Begin { start: Box<dyn FnOnce(&Up) + Send>, refused: Box<dyn FnOnce() + Send> },
-    /// Ends a wait.
-    End(Box<dyn FnOnce() + Send>),
+pub enum MessageAction {
+    /// Starts work on a host, or calls `on_host_down` if the host is down.
+    Begin { start: Box<dyn FnOnce(&RunningMachine) + Send>, on_host_down: Box<dyn FnOnce() + Send> },
+    /// Runs a callback, which completes a wait at the receiver.
+    Callback(Box<dyn FnOnce() + Send>),
 }
 
 pub struct Message {
     pub from: HostId,
     pub to: HostId,
     pub label: String,
-    pub act: Act,
-    /// The connection that the message belongs to, and the end that sends. A connection's messages arrive in order, or not at all.
-    pub of: Option<(Arc<Connection>, End)>,
+    pub action: MessageAction,
+    /// The connection that the message belongs to, and the side that sends it. A connection's messages arrive in order,
+    /// or not at all.
+    pub origin: Option<(Arc<Connection>, Side)>,
 }
 
-/// Receives every write of a host to a connection that the host has opened.
+/// A callback that observes every write that a host makes to a connection that it has opened.
 pub type Tap = Box<dyn Fn(HostId, &[u8]) + Send>;
 
 /// The state of the network.
-pub struct Net {
+pub struct NetworkState {
     pub now: u64,
     sequence: u64,
     rng: Rng,
     queue: BTreeMap<(u64, u64), Message>,
     /// Directions in which nothing passes.
     pub blocked: BTreeSet<(HostId, HostId)>,
-    /// Directions that take longer, and by how much at most, milliseconds.
-    pub slow: BTreeMap<(HostId, HostId), u64>,
-    /// Of a thousand messages, how many break their connection.
-    pub loss: u64,
-    /// The answer that a fault waits for.
-    pub armed: Option<Armed>,
-    /// Who sent that answer and who gets it, once it is given.
-    pub seen: Option<(HostId, HostId)>,
-    /// Connections begun so far.
-    connections: u64,
+    /// The directions that are slow, each with its maximum extra delay in milliseconds.
+    pub slow_links: BTreeMap<(HostId, HostId), u64>,
+    /// How many of a thousand messages are lost and break their connection.
+    pub loss_permille: u64,
+    /// The acknowledgement that a fault waits for.
+    pub trigger: Option<AckTrigger>,
+    /// The sender and receiver of that acknowledgement, once it has been sent.
+    pub triggered_by: Option<(HostId, HostId)>,
+    /// The number of connections that have been opened.
+    connection_count: u64,
     /// When the last bytes of each direction of a connection arrive.
-    last: BTreeMap<(u64, End), u64>,
-    /// Machines without power, each with its connections whose other ends have not been told.
-    dark: BTreeMap<HostId, Vec<(Arc<Connection>, End)>>,
-    /// Checkpoints that were sent whole.
-    pub checkpoints: u64,
+    last_arrival_ms: BTreeMap<(u64, Side), u64>,
+    /// The machines without power, each with its connections whose other sides have not been notified.
+    powered_off: BTreeMap<HostId, Vec<(Arc<Connection>, Side)>>,
+    /// The number of checkpoints that were sent completely.
+    pub checkpoints_sent: u64,
     /// Messages sent into a partition. They are held until it ends.
-    stuck: Vec<Message>,
-    /// The start of every write that a caller has sent to one of these ports.
+    held_messages: Vec<Message>,
+    /// For each port that is being captured, the first bytes of every write that a caller has sent to it.
     pub captured: BTreeMap<u16, Vec<Bytes>>,
     pub tap: Option<Tap>,
     pub trace: Trace,
@@ -135,261 +137,296 @@ pub struct Net {
 
 /// The network, shared by everything that sends.
 #[derive(Clone)]
-pub struct Wires(pub Arc<Mutex<Net>>);
+pub struct Network(pub Arc<Mutex<NetworkState>>);
 
-impl Wires {
+impl Network {
     pub fn new(rng: Rng, trace: Trace) -> Self {
-        Self(Arc::new(Mutex::new(Net {
+        Self(Arc::new(Mutex::new(NetworkState {
             now: 0,
             sequence: 0,
             rng,
             queue: BTreeMap::new(),
             blocked: BTreeSet::new(),
-            slow: BTreeMap::new(),
-            loss: 0,
-            armed: None,
-            seen: None,
-            connections: 0,
-            last: BTreeMap::new(),
-            dark: BTreeMap::new(),
-            checkpoints: 0,
-            stuck: Vec::new(),
+            slow_links: BTreeMap::new(),
+            loss_permille: 0,
+            trigger: None,
+            triggered_by: None,
+            connection_count: 0,
+            last_arrival_ms: BTreeMap::new(),
+            powered_off: BTreeMap::new(),
+            checkpoints_sent: 0,
+            held_messages: Vec::new(),
             captured: BTreeMap::new(),
             tap: None,
             trace,
         })))
     }
 
-    pub fn note(&self, event: impl std::fmt::Display) {
-        let net = &mut *self.0.lock();
-        net.trace.note(net.now, event);
+    pub fn record_event(&self, event: impl std::fmt::Display) {
+        let state = &mut *self.0.lock();
+        state.trace.record(state.now, event);
     }
 
     /// Sends a message, or loses it.
     pub fn send(&self, message: Message) {
         let lost = self.0.lock().send(message);
-        // Dropped without the lock, because a waiter may send at once.
+        // Drop a lost message only after releasing the lock, because dropping it may wake a task that sends at once.
         drop(lost);
     }
 
-    /// Sends a message that arrives after `delay` milliseconds, whatever the state of the network.
-    pub fn send_late(&self, message: Message, delay: u64) {
-        self.0.lock().enqueue(message, delay);
+    /// Sends a message that arrives after `delay_ms`, regardless of the state of the network.
+    pub fn send_after(&self, message: Message, delay_ms: u64) {
+        self.0.lock().enqueue(message, delay_ms);
     }
 
-    /// The number of a new connection.
-    pub fn connection(&self) -> u64 {
-        let net = &mut *self.0.lock();
-        net.connections += 1;
-        net.connections
+    /// Returns the number for a new connection.
+    pub fn next_connection_number(&self) -> u64 {
+        let state = &mut *self.0.lock();
+        state.connection_count += 1;
+        state.connection_count
     }
 
-    /// A machine loses power. The other ends of its connections are not told.
-    pub fn darken(&self, host: HostId) {
-        self.0.lock().dark.entry(host).or_default();
+    /// Records that a machine loses power. The other sides of its connections are not notified.
+    pub fn power_off(&self, host: HostId) {
+        self.0.lock().powered_off.entry(host).or_default();
     }
 
-    /// A machine has power again: its old connections break at their other ends.
-    pub fn lighten(&self, host: HostId) {
-        let orphans = self.0.lock().dark.remove(&host).unwrap_or_default();
-        for (connection, end) in orphans {
-            connection.break_at(end);
+    /// Records that a machine has power again. Its old connections are reset at their other sides.
+    pub fn power_on(&self, host: HostId) {
+        let orphans = self.0.lock().powered_off.remove(&host).unwrap_or_default();
+        for (connection, side) in orphans {
+            connection.reset(side);
         }
     }
 
-    /// An end of a connection at `host` is dropped. Returns whether the other end must not be told, because the host has no power.
-    pub fn is_orphan(&self, host: HostId, connection: &Arc<Connection>, other: End) -> bool {
-        let net = &mut *self.0.lock();
-        let Some(orphans) = net.dark.get_mut(&host) else { return false };
+    /// Called when a side of a connection at `host` is dropped. If the host has no power, defers notifying the other
+    /// side and returns true.
+    pub fn defer_close(&self, host: HostId, connection: &Arc<Connection>, other: Side) -> bool {
+        let state = &mut *self.0.lock();
+        let Some(orphans) = state.powered_off.get_mut(&host) else { return false };
         orphans.push((Arc::clone(connection), other));
         true
     }
 
-    /// Reports that an answer of this kind is given.
-    pub fn moment(&self, moment: Moment, from: HostId, to: HostId) {
-        let net = &mut *self.0.lock();
-        let Some(armed) = net.armed.as_mut().filter(|armed| armed.moment == moment) else { return };
-        if armed.skip > 0 {
-            armed.skip -= 1;
+    /// Records that an acknowledgement of this kind was sent.
+    pub fn ack_kind(&self, ack_kind: AckKind, from: HostId, to: HostId) {
+        let state = &mut *self.0.lock();
+        let Some(trigger) = state.trigger.as_mut().filter(|trigger| trigger.ack_kind == ack_kind) else { return };
+        if trigger.skip > 0 {
+            trigger.skip -= 1;
         } else {
-            net.armed = None;
-            net.seen = Some((from, to));
+            state.trigger = None;
+            state.triggered_by = Some((from, to));
         }
     }
 
     /// The next message that is due.
-    pub fn due(&self) -> Option<Message> {
-        let net = &mut *self.0.lock();
-        let first = net.queue.first_entry().filter(|first| first.key().0 <= net.now)?;
+    pub fn pop_due(&self) -> Option<Message> {
+        let state = &mut *self.0.lock();
+        let first = state.queue.first_entry().filter(|first| first.key().0 <= state.now)?;
         let message = first.remove();
-        net.trace.note(net.now, format_args!("{} -> {}: {}", message.from, message.to, message.label));
+        state.trace.record(state.now, format_args!("{} -> {}: {}", message.from, message.to, message.label));
         Some(message)
     }
 
-    /// Heals the network. Of the connections that hung, some go on and others break. Other held messages are lost.
+    /// Heals the network. Some of the connections that hung continue, and the others break. Other held messages are
+    /// lost.
     pub fn heal(&self) {
         let lost = {
-            let net = &mut *self.0.lock();
-            net.blocked.clear();
-            net.slow.clear();
-            net.loss = 0;
-            let stuck = std::mem::take(&mut net.stuck);
-            let mut goes_on: BTreeMap<u64, bool> = BTreeMap::new();
+            let state = &mut *self.0.lock();
+            state.blocked.clear();
+            state.slow_links.clear();
+            state.loss_permille = 0;
+
+            let held_messages = std::mem::take(&mut state.held_messages);
+            let mut survives_by_connection: BTreeMap<u64, bool> = BTreeMap::new();
             let mut lost = Vec::new();
-            for message in stuck {
-                let number = message.of.as_ref().map(|(connection, _)| connection.number);
-                let goes = number.is_some_and(|number| *goes_on.entry(number).or_insert_with(|| net.rng.below(2) == 0));
-                lost.extend(if goes { net.send(message) } else { net.lose(message) });
+            for message in held_messages {
+                let number = message.origin.as_ref().map(|(connection, _)| connection.number);
+                let survives = number.is_some_and(|number| {
+                    *survives_by_connection.entry(number).or_insert_with(|| state.rng.below(2) == 0)
+                });
+                lost.extend(if survives { state.send(message) } else { state.lose(message) });
             }
+
             lost
         };
-        // Dropped without the lock, because a waiter may send at once.
+
+        // Drop the lost messages only after releasing the lock, because dropping one may wake a task that sends at
+        // once.
         drop(lost);
     }
 }
 
-impl Net {
+impl NetworkState {
     /// Sends a message. Returns it if it is lost: the caller must release the lock before dropping it.
     fn send(&mut self, message: Message) -> Option<Message> {
         let link = (message.from, message.to);
-        if message.of.as_ref().is_some_and(|(connection, _)| connection.is_torn()) {
+        if message.origin.as_ref().is_some_and(|(connection, _)| connection.has_lost_data()) {
             return Some(message);
         }
+
         if self.blocked.contains(&link) {
-            self.trace.note(self.now, format_args!("into a partition: {}", message.label));
-            // The connection is not made, or hangs.
-            match message.act {
-                Act::Begin { refused, .. } if self.rng.below(2) == 0 => {
+            self.trace.record(self.now, format_args!("into a partition: {}", message.label));
+            // On a blocked link, a connection attempt may time out. Any other message is held until the partition ends.
+            match message.action {
+                MessageAction::Begin { on_host_down, .. } if self.rng.below(2) == 0 => {
                     let label = format!("not connected: {}", message.label);
                     let from = message.to;
                     let to = message.from;
-                    let message = Message { from, to, label, act: Act::End(refused), of: None };
-                    self.enqueue(message, CONNECT_MS);
+                    let message =
+                        Message { from, to, label, action: MessageAction::Callback(on_host_down), origin: None };
+                    self.enqueue(message, CONNECT_TIMEOUT_MS);
                 }
-                act => self.stuck.push(Message { act, ..message }),
+                action => self.held_messages.push(Message { action, ..message }),
             }
+
             return None;
         }
-        if self.rng.below(1_000) < self.loss {
+
+        if self.rng.below(1_000) < self.loss_permille {
             return self.lose(message);
         }
-        let slow = self.slow.get(&link).map_or(0, |most| self.rng.below(*most));
-        let delay = 1 + self.rng.below(3) + slow;
-        self.enqueue(message, delay);
+
+        let extra_delay_ms = self.slow_links.get(&link).map_or(0, |max_delay_ms| self.rng.below(*max_delay_ms));
+        let delay_ms = 1 + self.rng.below(3) + extra_delay_ms;
+        self.enqueue(message, delay_ms);
         None
     }
 
     /// Loses a message, and with it the connection that it belongs to.
     fn lose(&mut self, message: Message) -> Option<Message> {
-        self.trace.note(self.now, format_args!("lost: {}", message.label));
-        if let Some((connection, _)) = &message.of
-            && connection.tear()
+        self.trace.record(self.now, format_args!("lost: {}", message.label));
+        if let Some((connection, _)) = &message.origin
+            && connection.mark_data_lost()
         {
-            for end in End::BOTH {
-                let from = connection.host(end.other());
-                let to = connection.host(end);
+            for side in Side::BOTH {
+                let from = connection.host(side.other());
+                let to = connection.host(side);
                 let label = format!("#{} breaks", connection.number);
-                let broken = Arc::clone(connection);
-                let act = Act::End(Box::new(move || broken.break_at(end)));
-                self.enqueue(Message { from, to, label, act, of: None }, 1);
+                let broken_connection = Arc::clone(connection);
+                let action = MessageAction::Callback(Box::new(move || broken_connection.reset(side)));
+                self.enqueue(Message { from, to, label, action, origin: None }, 1);
             }
         }
+
         Some(message)
     }
 
-    fn enqueue(&mut self, message: Message, delay: u64) {
+    fn enqueue(&mut self, message: Message, delay_ms: u64) {
         self.sequence += 1;
-        let mut due = self.now + delay;
-        if let Some((connection, end)) = &message.of {
-            let last = self.last.entry((connection.number, *end)).or_default();
-            due = due.max(*last);
-            *last = due;
+        let mut due_ms = self.now + delay_ms;
+        if let Some((connection, side)) = &message.origin {
+            let last_arrival_ms = self.last_arrival_ms.entry((connection.number, *side)).or_default();
+            due_ms = due_ms.max(*last_arrival_ms);
+            *last_arrival_ms = due_ms;
         }
-        self.queue.insert((due, self.sequence), message);
+        self.queue.insert((due_ms, self.sequence), message);
     }
 }
 
-/// Carries the calls of a host's HTTP client.
-pub struct Uplink {
+/// The transport of a host's HTTP client.
+pub struct SimTransport {
     pub host: HostId,
-    pub wires: Wires,
+    pub network: Network,
 }
 
-type Answer = oneshot::Sender<Result<Response<Bytes>, ClientError>>;
+type ResponseSender = oneshot::Sender<Result<Response<Bytes>, ClientError>>;
 
-impl Transport for Uplink {
-    fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
+impl Transport for SimTransport {
+    fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
         let from = self.host;
-        let wires = self.wires.clone();
+        let network = self.network.clone();
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            let body = body.collect().await.map_err(|error| ClientError::Lost(error.to_string()))?.to_bytes();
-            // As an HTTP client does for a body of known length.
+            let body = body.collect().await.map_err(|error| ClientError::ConnectionLost(error.to_string()))?.to_bytes();
+            // Set `Content-Length`, as an HTTP client does for a body of known length.
             let mut head = head;
             head.headers.insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
-            let (answer, wait) = oneshot::channel();
-            wires.call(from, Request::from_parts(head, body), answer);
-            let answered = wait.await.unwrap_or_else(|_| Err(ClientError::Lost("the connection broke".into())));
-            Ok(answered?.map(full))
+
+            let (sender, receiver) = oneshot::channel();
+            network.call(from, Request::from_parts(head, body), sender);
+            let result =
+                receiver.await.unwrap_or_else(|_| Err(ClientError::ConnectionLost("the connection broke".into())));
+            Ok(result?.map(full))
         })
     }
 }
 
-impl Wires {
-    fn call(&self, from: HostId, request: Request<Bytes>, answer: Answer) {
+impl Network {
+    fn call(&self, from: HostId, request: Request<Bytes>, sender: ResponseSender) {
         let to = HostId::from(request.uri().port_u16().unwrap_or(PEER_PORT) - PEER_PORT);
         let label = format!("{} {}", request.uri().path(), digest(request.body()));
-        let slot = Arc::new(Mutex::new(Some(answer)));
-        let wires = self.clone();
-        let of = Arc::clone(&slot);
-        let start = Box::new(move |up: &Up| {
-            let Some(answer) = of.lock().take() else { return };
-            match up.parts.get() {
-                Some(parts) => {
-                    let router = parts.router.clone();
-                    up.runtime.spawn(wires.serve(router, request, (to, from), answer));
+        let shared_sender = Arc::new(Mutex::new(Some(sender)));
+        let network = self.clone();
+        let start_sender = Arc::clone(&shared_sender);
+
+        let start = Box::new(move |machine: &RunningMachine| {
+            let Some(sender) = start_sender.lock().take() else { return };
+            match machine.handles.get() {
+                Some(handles) => {
+                    let router = handles.router.clone();
+                    machine.runtime.spawn(network.serve(router, request, (to, from), sender));
                 }
-                None => wires.answer((to, from), answer, Err(ClientError::Unreachable("it is starting".into()))),
+                None => {
+                    network.send_response((to, from), sender, Err(ClientError::Unreachable("it is starting".into())))
+                }
             }
         });
-        let refused = Box::new(move || {
-            // The caller may be gone.
-            if let Some(answer) = slot.lock().take() {
-                drop(answer.send(Err(ClientError::Unreachable("refused".into()))));
+
+        let on_host_down = Box::new(move || {
+            // The caller may have been dropped.
+            if let Some(sender) = shared_sender.lock().take() {
+                drop(sender.send(Err(ClientError::Unreachable("refused".into()))));
             }
         });
-        self.send(Message { from, to, label, act: Act::Begin { start, refused }, of: None });
+
+        self.send(Message { from, to, label, action: MessageAction::Begin { start, on_host_down }, origin: None });
     }
 
-    async fn serve(self, router: axum::Router, request: Request<Bytes>, link: (HostId, HostId), answer: Answer) {
-        let moment = Moment::of(&request);
+    async fn serve(
+        self,
+        router: axum::Router,
+        request: Request<Bytes>,
+        link: (HostId, HostId),
+        sender: ResponseSender,
+    ) {
+        let ack_kind = AckKind::for_request(&request);
         let is_checkpoint = request.uri().path() == "/raft/snapshot";
-        let served = router.oneshot(request.map(axum::body::Body::from)).await;
-        let response = match served {
+        let result = router.oneshot(request.map(axum::body::Body::from)).await;
+        let response = match result {
             Ok(response) => response,
             Err(never) => match never {},
         };
+
         let (head, body) = response.into_parts();
         let result = match body.collect().await {
             Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
-            Err(error) => Err(ClientError::Lost(error.to_string())),
+            Err(error) => Err(ClientError::ConnectionLost(error.to_string())),
         };
+
         if result.as_ref().is_ok_and(|response| response.status().is_success()) {
-            if let Some(moment) = moment {
-                self.moment(moment, link.0, link.1);
+            if let Some(ack_kind) = ack_kind {
+                self.ack_kind(ack_kind, link.0, link.1);
             }
-            self.0.lock().checkpoints += u64::from(is_checkpoint);
+            self.0.lock().checkpoints_sent += u64::from(is_checkpoint);
         }
-        self.answer(link, answer, result);
+
+        self.send_response(link, sender, result);
     }
 
-    fn answer(&self, (from, to): (HostId, HostId), answer: Answer, result: Result<Response<Bytes>, ClientError>) {
+    fn send_response(
+        &self,
+        (from, to): (HostId, HostId),
+        sender: ResponseSender,
+        result: Result<Response<Bytes>, ClientError>,
+    ) {
         let label = match &result {
             Ok(response) => format!("{} {}", response.status(), digest(response.body())),
             Err(error) => error.to_string(),
         };
-        let end = Box::new(move || drop(answer.send(result)));
-        self.send(Message { from, to, label, act: Act::End(end), of: None });
+        let callback = Box::new(move || drop(sender.send(result)));
+        self.send(Message { from, to, label, action: MessageAction::Callback(callback), origin: None });
     }
 }
 

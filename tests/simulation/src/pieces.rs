@@ -1,35 +1,41 @@
-//! Small bodies that have pieces in common.
+//! Generates small object bodies that have deduplication pieces (content-defined chunks) in common.
 
-use crate::{book::content, entropy::mixed};
+use crate::{entropy::splitmix64, recorder::generate_content};
 use bulkhead_pieces::{PIECE_BYTES_MIN, cut};
 use bytes::Bytes;
 use std::sync::LazyLock;
 
-/// Few, so that bodies overlap.
-const PIECES: u64 = 12;
-/// The bytes before a boundary that determine it.
-const WINDOW: usize = 64;
-pub const PIECE_BYTES: usize = PIECE_BYTES_MIN + 2 * WINDOW;
+/// The number of distinct pieces. There are few, so that bodies overlap.
+const PIECE_COUNT: u64 = 12;
+/// The size of the rolling-hash window, that is, the number of preceding bytes that determine a piece boundary.
+const WINDOW_BYTES: usize = 64;
+pub const PIECE_BYTES: usize = PIECE_BYTES_MIN + 2 * WINDOW_BYTES;
 
-/// Random data has pieces that are four times as large. These begin and end with the bytes around a real boundary, so every sequence is cut between them.
-static ALL: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
-    let around = (0..1_000).find_map(|seed| {
-        let data = content(seed, 2 * PIECE_BYTES);
-        let at = cut(&data, false).next()?.len();
-        data.get(at - WINDOW..at + WINDOW).map(<[u8]>::to_vec)
+/// The distinct pieces. Each starts and ends with the bytes around a real boundary, so that any sequence of them is
+/// split exactly between them. This keeps the pieces small: random data would give pieces four times as large.
+static PIECE_POOL: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+    let boundary_bytes = (0..1_000).find_map(|seed| {
+        let data = generate_content(seed, 2 * PIECE_BYTES);
+        let boundary = cut(&data, false).next()?.len();
+        data.get(boundary - WINDOW_BYTES..boundary + WINDOW_BYTES).map(<[u8]>::to_vec)
     });
-    let around = around.expect("random data has boundaries");
-    let piece = |seed| [&around[WINDOW..], &content(seed, PIECE_BYTES_MIN)[..], &around[..WINDOW]].concat();
-    let all: Vec<_> = (0..PIECES).map(piece).collect();
-    assert!(cut(&all.concat(), true).all(|piece| piece.len() == PIECE_BYTES), "the boundaries have moved");
-    all
+
+    let boundary_bytes = boundary_bytes.expect("random data has boundaries");
+    let piece = |seed| {
+        [&boundary_bytes[WINDOW_BYTES..], &generate_content(seed, PIECE_BYTES_MIN)[..], &boundary_bytes[..WINDOW_BYTES]]
+            .concat()
+    };
+
+    let pieces: Vec<_> = (0..PIECE_COUNT).map(piece).collect();
+    assert!(cut(&pieces.concat(), true).all(|piece| piece.len() == PIECE_BYTES), "the boundaries have moved");
+    pieces
 });
 
 /// `len` bytes of random pieces, or sometimes of zeros.
 pub fn body(seed: u64, len: usize) -> Bytes {
-    if mixed(seed).is_multiple_of(12) {
+    if splitmix64(seed).is_multiple_of(12) {
         return vec![0; len].into();
     }
-    let piece = |at| ALL[(mixed(mixed(seed) ^ at as u64) % PIECES) as usize].as_slice();
+    let piece = |index| PIECE_POOL[(splitmix64(splitmix64(seed) ^ index as u64) % PIECE_COUNT) as usize].as_slice();
     Bytes::from((0..len.div_ceil(PIECE_BYTES)).map(piece).collect::<Vec<_>>().concat()).slice(..len)
 }

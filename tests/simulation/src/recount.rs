@@ -1,6 +1,6 @@
-//! Compares the usage that the cell reports with a recount, at the end of a run.
+//! Compares the usage that the simulated cell reports with a recount, at the end of a run.
 
-use crate::{client::BUCKET, host::Parts};
+use crate::{client::BUCKET, host::NodeHandles};
 use bulkhead_cell_index::{
     apply::Index,
     list::{ListQuery, PartsQuery, UploadsQuery, VersionsQuery},
@@ -8,49 +8,60 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_ops::OpError;
 use bulkhead_model::Blueprint;
-use bulkhead_replica::{Machine as _, Reader as _, Replica};
+use bulkhead_raft_store::{Machine as _, Reader as _, Replica};
 use std::cmp::Reverse;
 use tokio::time::Instant;
 
-/// More than a run makes of anything, so that one page shows all.
-const MANY: usize = 100_000;
+/// A page size that exceeds anything that a run creates, so that one page contains everything.
+const PAGE_SIZE: usize = 100_000;
 
-/// Compares the bucket's and the cell's usage with a recount, and the objects with the newest versions. All must be encrypted. Returns what differs.
-pub async fn recount(parts: Parts, deadline: Instant) -> Result<Vec<String>, OpError> {
-    let view = parts.cell.index.read(deadline).await?;
+/// Compares the bucket's and the cell's usage with a recount, and the objects with the newest versions. All objects
+/// must be encrypted. Returns the violations.
+pub async fn recount(handles: NodeHandles, deadline: Instant) -> Result<Vec<String>, OpError> {
+    let view = handles.cell.index.read(deadline).await?;
     let bucket = view.bucket(BUCKET)?.ok_or_else(|| OpError::Internal("the bucket is gone".into()))?.id;
-    let versions = view.list_versions(bucket, &VersionsQuery { max_versions: MANY, ..Default::default() })?.versions;
-    // Every version counts as an object, also a delete marker.
-    let bytes = versions.iter().filter_map(|listed| Some(listed.head.as_ref()?.len)).sum();
-    let mut counted = Usage { bytes, objects: versions.len() as u64 };
-    let uploads = view.list_uploads(bucket, &UploadsQuery { max_uploads: MANY, ..Default::default() })?.uploads;
-    for listed in uploads {
-        let query = PartsQuery { key: &listed.key, upload: listed.upload, after: 0, max_parts: MANY };
-        counted.bytes += view.list_parts(bucket, &query)?.parts.iter().map(|(_, part)| part.len).sum::<u64>();
+    let versions =
+        view.list_versions(bucket, &VersionsQuery { max_versions: PAGE_SIZE, ..Default::default() })?.versions;
+
+    // Every version counts as an object, including delete markers.
+    let bytes = versions.iter().filter_map(|entry| Some(entry.head.as_ref()?.len)).sum();
+    let mut counted_usage = Usage { bytes, objects: versions.len() as u64 };
+    let uploads = view.list_uploads(bucket, &UploadsQuery { max_uploads: PAGE_SIZE, ..Default::default() })?.uploads;
+    for entry in uploads {
+        let query = PartsQuery { key: &entry.key, upload: entry.upload, after: 0, max_parts: PAGE_SIZE };
+        counted_usage.bytes += view.list_parts(bucket, &query)?.parts.iter().map(|(_, part)| part.len).sum::<u64>();
     }
-    let said = view.bucket_usage(bucket)?.unwrap_or_default();
-    let cell = view.cell_usage()?;
-    let cell = Usage { bytes: cell.bytes, objects: cell.objects };
-    let mut wrong = Vec::new();
-    if said != counted || cell != counted {
-        wrong.push(format!("usage of bucket and cell, and the recount, differ: {:?}", (said, cell, counted)));
+
+    let bucket_usage = view.bucket_usage(bucket)?.unwrap_or_default();
+    let cell_usage = view.cell_usage()?;
+    let cell_usage = Usage { bytes: cell_usage.bytes, objects: cell_usage.objects };
+    let mut violations = Vec::new();
+    if bucket_usage != counted_usage || cell_usage != counted_usage {
+        violations.push(format!(
+            "usage of bucket and cell, and the recount, differ: {:?}",
+            (bucket_usage, cell_usage, counted_usage)
+        ));
     }
+
     if !versions.is_sorted_by(|a, b| (&a.key, Reverse(a.version.id)) < (&b.key, Reverse(b.version.id))) {
-        wrong.push("the versions of a key are not in order".into());
+        violations.push("the versions of a key are not in order".into());
     }
-    let query = ListQuery { prefix: "", delimiter: None, after: None, max_keys: MANY };
+
+    let query = ListQuery { prefix: "", delimiter: None, after: None, max_keys: PAGE_SIZE };
     let objects = view.list_objects(bucket, &query)?.objects;
-    let newest = versions.iter().filter(|listed| listed.is_latest);
-    let newest = newest.filter_map(|listed| Some((&listed.key, listed.head.as_ref()?)));
+    let newest = versions.iter().filter(|entry| entry.is_latest);
+    let newest = newest.filter_map(|entry| Some((&entry.key, entry.head.as_ref()?)));
     if !newest.eq(objects.iter().map(|object| (&object.key, &object.head))) {
-        wrong.push("the objects are not the newest versions of their keys".into());
+        violations.push("the objects are not the newest versions of their keys".into());
     }
-    for listed in &objects {
-        if view.object(bucket, &listed.key)?.is_some_and(|object| object.encryption.is_none()) {
-            wrong.push(format!("{} is not encrypted", listed.key));
+
+    for entry in &objects {
+        if view.object(bucket, &entry.key)?.is_some_and(|object| object.encryption.is_none()) {
+            violations.push(format!("{} is not encrypted", entry.key));
         }
     }
-    Ok(wrong)
+
+    Ok(violations)
 }
 
 /// Every row of a node's index, as applied on that node.
@@ -60,11 +71,12 @@ pub fn rows(replica: &Replica) -> Vec<(u8, Vec<u8>, Vec<u8>)> {
     let mut rows = Vec::new();
     for family in Index::new(blueprint.capacity).families() {
         let mut cursor = view.cursor(*family);
-        let mut found = cursor.seek(b"");
-        while let (Ok(()), Some((key, value))) = (found, cursor.entry()) {
+        let mut result = cursor.seek(b"");
+        while let (Ok(()), Some((key, value))) = (result, cursor.entry()) {
             rows.push((family.index, key.to_vec(), value.to_vec()));
-            found = cursor.advance();
+            result = cursor.advance();
         }
     }
+
     rows
 }

@@ -1,7 +1,7 @@
-//! Replaces a node by another, in the same steps as the control plane.
+//! Replaces a node of the simulated cell with another, in the same steps as the control plane.
 
 use crate::{
-    host::{Down, Parts},
+    host::{CrashKind, NodeHandles},
     net::HostId,
     world::World,
 };
@@ -10,10 +10,10 @@ use bulkhead_model::NodeId;
 use std::collections::BTreeSet;
 use tokio::task::JoinHandle;
 
-/// Time between two steps, milliseconds.
-const LOOK_MS: u64 = 50;
-/// How many entries a joining node may be behind when it becomes a voter.
-const BEHIND_MAX: u64 = 50;
+/// The time between two steps.
+const POLL_INTERVAL_MS: u64 = 50;
+/// How many log entries a joining node may be behind when it becomes a voter.
+const LAG_ENTRIES_MAX: u64 = 50;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -22,15 +22,16 @@ enum Step {
     Repairing,
 }
 
-/// A replacement under way.
+/// A replacement in progress.
 pub struct Replacement {
     old: HostId,
     new: HostId,
     step: Step,
-    /// The placement when the new node had joined, if the cell has slots.
+    /// The placement of sample chunks just after the new node joined, for comparison at the end. It is not recorded for
+    /// a cell with the old index format, in which a replacement may move other chunks.
     placement: Option<Vec<BTreeSet<NodeId>>>,
-    /// The request to the leader, until it is answered or the leader dies.
-    asked: Option<JoinHandle<()>>,
+    /// The request to the leader, until it completes or the leader crashes.
+    pending_request: Option<JoinHandle<()>>,
 }
 
 /// What to do next.
@@ -39,105 +40,117 @@ enum Action {
     Add(HostId),
     SetVoters(HostId),
     StopOld,
-    Move(Step),
+    EnterStep(Step),
     Finish,
 }
 
 impl Replacement {
     pub fn new(old: HostId, new: HostId) -> Self {
-        Self { old, new, step: Step::Joining, placement: None, asked: None }
+        Self { old, new, step: Step::Joining, placement: None, pending_request: None }
     }
 }
 
 impl World {
     /// Takes the next step of a replacement, if it is time.
     pub fn advance_replacement(&mut self) {
-        if !self.now.is_multiple_of(LOOK_MS) {
+        if !self.now.is_multiple_of(POLL_INTERVAL_MS) {
             return;
         }
+
         let Some(mut replacement) = self.replacement.take() else { return };
-        if replacement.asked.as_ref().is_some_and(|asked| !asked.is_finished()) {
+        if replacement.pending_request.as_ref().is_some_and(|pending_request| !pending_request.is_finished()) {
             self.replacement = Some(replacement);
             return;
         }
-        match self.decide(&replacement) {
+
+        match self.next_action(&replacement) {
             Action::Wait => {}
             Action::Add(leader) => {
                 let member = self.hosts[replacement.new - 1].member();
-                let add = |parts: Parts| async move { parts.replica.add_learner(&member).await.is_ok() };
-                replacement.asked = self.ask(leader, "add a learner", add);
+                let add = |handles: NodeHandles| async move { handles.replica.add_learner(&member).await.is_ok() };
+                replacement.pending_request = self.call_leader(leader, "add a learner", add);
             }
             Action::SetVoters(leader) => {
-                let voters: Vec<_> = self.wanted(&replacement).into_iter().collect();
-                let set = |parts: Parts| async move { parts.replica.set_voters(&voters).await.is_ok() };
-                replacement.asked = self.ask(leader, "set the voters", set);
+                let voters: Vec<_> = self.desired_members(&replacement).into_iter().collect();
+                let set_voters =
+                    |handles: NodeHandles| async move { handles.replica.set_voters(&voters).await.is_ok() };
+                replacement.pending_request = self.call_leader(leader, "set the voters", set_voters);
             }
             Action::StopOld => {
-                self.stop(replacement.old, Down::Kill);
-                self.hosts[replacement.old - 1].retired = true;
-                self.tell_routers();
+                self.stop(replacement.old, CrashKind::Kill);
+                self.hosts[replacement.old - 1].is_retired = true;
+                self.publish_routing_table();
             }
-            Action::Move(step) => {
-                self.wires.note(format_args!("node {} for {}: {step:?}", replacement.new, replacement.old));
+            Action::EnterStep(step) => {
+                self.network.record_event(format_args!("node {} for {}: {step:?}", replacement.new, replacement.old));
                 replacement.step = step;
-                if step == Step::Swapping && !self.hardware.is_old {
+                if step == Step::Swapping && !self.hardware.has_old_format {
                     replacement.placement = self.placement(&replacement);
                 }
             }
             Action::Finish => {
-                self.wires.note(format_args!("node {} has replaced {}", replacement.new, replacement.old));
+                self.network.record_event(format_args!("node {} has replaced {}", replacement.new, replacement.old));
                 self.events.replaced += 1;
                 if replacement.placement.is_some() && replacement.placement != self.placement(&replacement) {
-                    self.book.violation(format!("replacing node {} moved chunks of other nodes", replacement.old));
+                    self.recorder
+                        .record_violation(format!("replacing node {} moved chunks of other nodes", replacement.old));
                 }
                 return;
             }
         }
+
         self.replacement = Some(replacement);
     }
 
-    fn decide(&self, replacement: &Replacement) -> Action {
+    fn next_action(&self, replacement: &Replacement) -> Action {
         let Some(leader) = self.leader() else { return Action::Wait };
-        let (Some(leads), Some(joins)) = (self.hosts[leader - 1].parts(), self.hosts[replacement.new - 1].parts())
+        let (Some(leader_node), Some(joining_node)) =
+            (self.hosts[leader - 1].handles(), self.hosts[replacement.new - 1].handles())
         else {
             return Action::Wait;
         };
-        let leads = leads.replica.status();
-        let joins = joins.replica.status();
-        let old_runs = !self.hosts[replacement.old - 1].retired;
-        let all: Vec<_> = self.ids().into_iter().filter(|id| *id != replacement.old).collect();
-        let parts: Vec<&Parts> = all.iter().filter_map(|id| self.hosts[id - 1].parts()).collect();
-        let ready = parts.len() == self.node_count() && parts.iter().all(|parts| parts.replica.status().ready);
+
+        let leader_status = leader_node.replica.status();
+        let joiner_status = joining_node.replica.status();
+        let is_old_running = !self.hosts[replacement.old - 1].is_retired;
+        let remaining_ids: Vec<_> = self.node_ids().into_iter().filter(|id| *id != replacement.old).collect();
+        let running_nodes: Vec<&NodeHandles> =
+            remaining_ids.iter().filter_map(|id| self.hosts[id - 1].handles()).collect();
+        let are_all_ready = running_nodes.len() == self.node_count()
+            && running_nodes.iter().all(|handles| handles.replica.status().ready);
+
         match replacement.step {
             Step::Joining => {
                 let is_new = |node: NodeId| node.0 == replacement.new as u64;
-                if !leads.learners.iter().chain(&leads.members).any(|member| is_new(member.node)) {
+                if !leader_status.learners.iter().chain(&leader_status.members).any(|member| is_new(member.node)) {
                     return Action::Add(leader);
                 }
-                let is_behind = leads.applied.saturating_sub(joins.applied) > BEHIND_MAX;
-                if is_behind { Action::Wait } else { Action::Move(Step::Swapping) }
+                let is_behind = leader_status.applied.saturating_sub(joiner_status.applied) > LAG_ENTRIES_MAX;
+                if is_behind { Action::Wait } else { Action::EnterStep(Step::Swapping) }
             }
             Step::Swapping => {
-                let voters: BTreeSet<_> = leads.members.iter().map(|member| member.node).collect();
-                match (voters == self.wanted(replacement), old_runs) {
+                let voters: BTreeSet<_> = leader_status.members.iter().map(|member| member.node).collect();
+                match (voters == self.desired_members(replacement), is_old_running) {
                     (true, true) => Action::StopOld,
-                    (true, false) => Action::Move(Step::Repairing),
+                    (true, false) => Action::EnterStep(Step::Repairing),
                     (false, false) => Action::SetVoters(leader),
-                    (false, true) if !ready => Action::Wait,
+                    (false, true) if !are_all_ready => Action::Wait,
                     (false, true) if leader == replacement.old => Action::SetVoters(leader),
                     (false, true) => Action::StopOld,
                 }
             }
             Step::Repairing => {
-                let whole = ready && parts.iter().all(|parts| parts.missing_copies() == Some(0));
-                if whole { Action::Finish } else { Action::Wait }
+                let is_repaired =
+                    are_all_ready && running_nodes.iter().all(|handles| handles.missing_copies() == Some(0));
+                if is_repaired { Action::Finish } else { Action::Wait }
             }
         }
     }
 
-    /// The nodes on which the leader places some sample chunks and shards, without the two nodes of the replacement.
+    /// Returns the nodes on which the leader places each of some sample chunks and shards, excluding the old and the
+    /// new node.
     fn placement(&self, replacement: &Replacement) -> Option<Vec<BTreeSet<NodeId>>> {
-        let topology = self.hosts[self.leader()? - 1].parts()?.cell.chunks.topology()?;
+        let topology = self.hosts[self.leader()? - 1].handles()?.cell.chunks.topology()?;
         let survives = |node: &NodeId| ![replacement.old as u64, replacement.new as u64].contains(&node.0);
         let nodes = |id| topology.replicas(id).into_iter().map(|member| member.node);
         let chunks = (0..100).map(|blob| ChunkId { blob, index: 0 });
@@ -149,29 +162,29 @@ impl World {
     }
 
     /// The members after the replacement.
-    fn wanted(&self, replacement: &Replacement) -> BTreeSet<NodeId> {
-        let others = self.ids().into_iter().filter(|id| *id != replacement.old);
+    fn desired_members(&self, replacement: &Replacement) -> BTreeSet<NodeId> {
+        let others = self.node_ids().into_iter().filter(|id| *id != replacement.old);
         others.map(|id| NodeId(id as u64)).collect()
     }
 
-    fn ask<F: Future<Output = bool> + Send + 'static>(
+    fn call_leader<F: Future<Output = bool> + Send + 'static>(
         &self,
         leader: HostId,
-        what: &'static str,
-        work: impl FnOnce(Parts) -> F,
+        description: &'static str,
+        work: impl FnOnce(NodeHandles) -> F,
     ) -> Option<JoinHandle<()>> {
-        let up = self.hosts[leader - 1].up.as_ref()?;
-        let parts = self.hosts[leader - 1].parts()?;
-        let work = work(parts.clone());
-        let wires = self.wires.clone();
-        Some(up.runtime.spawn(async move {
-            let done = work.await;
-            wires.note(format_args!("node {leader} was asked to {what}: {done}"));
+        let machine = self.hosts[leader - 1].machine.as_ref()?;
+        let handles = self.hosts[leader - 1].handles()?;
+        let work = work(handles.clone());
+        let network = self.network.clone();
+        Some(machine.runtime.spawn(async move {
+            let is_success = work.await;
+            network.record_event(format_args!("node {leader} was asked to {description}: {is_success}"));
         }))
     }
 
-    /// Simulates until no replacement is under way.
+    /// Simulates until no replacement is in progress.
     pub fn finish_replacement(&mut self) -> Result<(), String> {
-        self.until("a replacement does not end", |world| world.replacement.is_none())
+        self.run_until("a replacement does not end", |world| world.replacement.is_none())
     }
 }

@@ -1,18 +1,19 @@
 //! A simulated router: the real code on a machine of its own.
 //!
-//! Its saved table outlives it. Fetching the table is not simulated: the world delivers it after a delay.
+//! The router's saved table survives restarts. Fetching the table is not simulated: the simulation delivers it after a
+//! delay.
 
 use crate::{
-    entropy::mixed,
-    host::Up,
-    line::{Door, Exchange},
-    net::{Act, CLIENTS, HostId, Message, S3_PORT, Wires, address},
+    connection::{ConnectionHandler, Dialer},
+    entropy::splitmix64,
+    host::RunningMachine,
+    net::{CLIENTS, HostId, Message, MessageAction, Network, S3_PORT, address},
 };
 use bulkhead_model::RoutingTable;
 use bulkhead_router::{Domains, Router, upstream::Upstreams};
 use bulkhead_service::{
     http::{Options, serve_connection},
-    settings::Live,
+    settings::LiveSettings,
 };
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
@@ -21,69 +22,78 @@ use std::sync::{Arc, Weak};
 pub struct RouterHost {
     pub id: HostId,
     seed: u64,
-    lives: u64,
-    pub up: Option<Up>,
-    /// The router of the running process. Its `door` keeps it alive.
-    running: Weak<Router>,
-    /// The newest table that it ever had.
-    saved: Arc<Mutex<RoutingTable>>,
+    incarnation: u64,
+    pub machine: Option<RunningMachine>,
+    /// The router of the running process. The machine's connection handler keeps it alive.
+    running_router: Weak<Router>,
+    /// The newest table that the router has ever had.
+    saved_table: Arc<Mutex<RoutingTable>>,
 }
 
 impl RouterHost {
     /// A router that has never run, with its first table.
     pub fn new(id: HostId, seed: u64, table: RoutingTable) -> Self {
-        let seed = mixed(seed ^ mixed(id as u64));
-        Self { id, seed, lives: 0, up: None, running: Weak::new(), saved: Arc::new(Mutex::new(table)) }
+        let seed = splitmix64(seed ^ splitmix64(id as u64));
+        Self {
+            id,
+            seed,
+            incarnation: 0,
+            machine: None,
+            running_router: Weak::new(),
+            saved_table: Arc::new(Mutex::new(table)),
+        }
     }
 
-    /// Powers up and serves.
-    pub fn start(&mut self, now: u64, wires: &Wires) {
-        self.lives += 1;
-        let up = Up::bare(now, mixed(self.seed ^ self.lives));
-        let dial = Exchange { host: self.id, wires: wires.clone(), clock: up.clock.clone() };
-        let env = up.env.clone();
-        let saved = self.saved.lock().clone();
-        let router = up.runtime.block_on(async move {
-            let upstreams = Upstreams::over(env.clone(), Arc::new(dial));
-            Router::new(env, Domains::default(), saved, upstreams, Live::default())
+    /// Starts the machine and the router.
+    pub fn start(&mut self, now: u64, network: &Network) {
+        self.incarnation += 1;
+        let machine = RunningMachine::new(now, splitmix64(self.seed ^ self.incarnation));
+        let dialer = Dialer { host: self.id, network: network.clone(), clock: machine.clock.clone() };
+        let env = machine.env.clone();
+        let saved_table = self.saved_table.lock().clone();
+        let router = machine.runtime.block_on(async move {
+            let upstreams = Upstreams::with_dialer(env.clone(), Arc::new(dialer));
+            Router::new(env, Domains::default(), saved_table, upstreams, LiveSettings::default())
         });
-        drop(up.door.set(door(&router)));
-        self.running = Arc::downgrade(&router);
-        self.up = Some(up);
+
+        drop(machine.connection_handler.set(connection_handler(&router)));
+        self.running_router = Arc::downgrade(&router);
+        self.machine = Some(machine);
     }
 
-    /// Goes down.
+    /// Stops the machine.
     pub fn stop(&mut self) {
-        self.up = None;
+        self.machine = None;
     }
 
-    /// Sends it a table that arrives after `delay` milliseconds.
-    pub fn tell(&self, table: RoutingTable, delay: u64, wires: &Wires) {
-        let running = Weak::clone(&self.running);
-        let saved = Arc::clone(&self.saved);
+    /// Sends the router a table that arrives after `delay_ms`.
+    pub fn send_table(&self, table: RoutingTable, delay_ms: u64, network: &Network) {
+        let running_router = Weak::clone(&self.running_router);
+        let saved_table = Arc::clone(&self.saved_table);
         let label = format!("table {}", table.version);
-        let act = Act::End(Box::new(move || {
-            // Its process has ended. The next one gets a table when it starts.
-            let Some(router) = running.upgrade() else { return };
+        let action = MessageAction::Callback(Box::new(move || {
+            // Discard the table if the router's process has stopped. The next process is sent a table when it starts.
+            let Some(router) = running_router.upgrade() else { return };
             if router.table.replace(table.clone()).is_ok() {
-                router.table.heard(true);
-                *saved.lock() = table;
+                router.table.set_current(true);
+                *saved_table.lock() = table;
             }
         }));
-        wires.send_late(Message { from: CLIENTS, to: self.id, label, act, of: None }, delay);
+
+        network.send_after(Message { from: CLIENTS, to: self.id, label, action, origin: None }, delay_ms);
     }
 }
 
-/// Serves a client's connection, as the router's listener does.
-fn door(router: &Arc<Router>) -> Door {
+/// Returns a handler that serves a client's connection, as the router's listener does.
+fn connection_handler(router: &Arc<Router>) -> ConnectionHandler {
     let env = router.env.clone();
     let handler = Arc::clone(router).handler();
-    Arc::new(move |line| {
+    Arc::new(move |stream| {
         let env = env.clone();
         let handler = handler.clone();
-        let caller = line.caller();
+        let caller = stream.caller();
         Box::pin(async move {
-            serve_connection(&env, line, address(S3_PORT, caller), &Options::new("s3"), handler).await;
+            serve_connection(&env, stream, address(S3_PORT, caller), &Options::new("s3"), handler).await;
         })
     })
 }

@@ -1,13 +1,14 @@
-//! Clients that upload overlapping bodies, and copy and delete each other's objects, in two buckets of their own.
+//! Simulated clients that upload overlapping bodies, and copy and delete each other's objects, in two buckets of their
+//! own.
 //!
-//! A key only ever has one content. An acknowledged object must therefore be readable until a client begins to delete it, whatever happens to its source.
+//! A key only ever has one content. An acknowledged object must therefore be readable until a client starts to delete
+//! it, regardless of what happens to its source.
 
 use crate::{
-    book,
-    client::{Client, Ended, Reply, account},
+    client::{Client, Reply, RequestOutcome, account},
     fleet::oracle::exemptions,
     pieces::{self, PIECE_BYTES},
-    workload,
+    recorder, workload,
     world::World,
 };
 use bulkhead_cell_index::{
@@ -18,18 +19,19 @@ use bulkhead_cell_index::{
 use bulkhead_cell_ops::etag;
 use bulkhead_loadtest::client::{Call, Condition, Part, Payload, Upload};
 use bulkhead_model::AccountId;
-use bulkhead_replica::Reader;
+use bulkhead_raft_store::Reader;
 use bytes::Bytes;
 use http::Method;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-pub const DEDUPLICATING: &str = "deduplicating";
-pub const BUCKETS: [&str; 2] = [DEDUPLICATING, "copies"];
-/// Few, so that a copy often races with the deletion of its source.
-const KEPT_MAX: usize = 8;
+pub const DEDUPLICATING_BUCKET: &str = "deduplicating";
+pub const BUCKETS: [&str; 2] = [DEDUPLICATING_BUCKET, "copies"];
+/// The number of live objects above which clients delete. It is small, so that a copy often races with the deletion of
+/// its source.
+const LIVE_OBJECTS_MAX: usize = 8;
 
-/// Whether a run has these clients.
+/// Whether a run has the clients that share data between objects, and whether their account keeps an undo log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
     Off,
@@ -38,7 +40,7 @@ pub enum Sharing {
 }
 
 impl Sharing {
-    pub fn of(seed: u64) -> Self {
+    pub fn for_seed(seed: u64) -> Self {
         match seed % 9 {
             0 => Self::WithUndoLog,
             3 | 6 => Self::On,
@@ -68,154 +70,175 @@ impl Object {
     }
 }
 
-/// The objects of all these clients.
+/// The objects that the sharing clients have created. All those clients use the same set.
 #[derive(Clone, Default)]
-pub struct SharedObjects(Arc<Mutex<Inner>>);
+pub struct SharedObjects(Arc<Mutex<State>>);
 
 #[derive(Default)]
-struct Inner {
-    /// Acknowledged, and no deletion has begun.
-    kept: Vec<Object>,
-    attempted: Vec<Object>,
-    unfinished: Vec<Upload>,
+struct State {
+    /// The objects that were acknowledged, and whose deletion has not started.
+    live_objects: Vec<Object>,
+    attempted_objects: Vec<Object>,
+    open_uploads: Vec<Upload>,
 }
 
-fn below(client: &Client, count: usize) -> usize {
+fn random_index(client: &Client, count: usize) -> usize {
     client.env.rng.below(count as u64) as usize
 }
 
 impl SharedObjects {
-    /// Runs random operations until simulated millisecond `until`.
-    pub async fn work(self, mut client: Client, until: u64) {
+    /// Runs random operations until simulated millisecond `until_ms`.
+    pub async fn run_client(self, mut client: Client, until_ms: u64) {
         let client = &mut client;
-        while client.wires.0.lock().now < until {
-            let kept = self.0.lock().kept.clone();
-            match (below(client, 10), kept.get(below(client, kept.len().max(1)))) {
-                (choice, Some(object)) if choice == 0 || kept.len() > KEPT_MAX => {
-                    self.0.lock().kept.retain(|other| other.key != object.key);
-                    client.ask("delete", object.call(Method::DELETE)).await;
+        while client.network.0.lock().now < until_ms {
+            let live_objects = self.0.lock().live_objects.clone();
+            match (random_index(client, 10), live_objects.get(random_index(client, live_objects.len().max(1)))) {
+                (choice, Some(object)) if choice == 0 || live_objects.len() > LIVE_OBJECTS_MAX => {
+                    self.0.lock().live_objects.retain(|other| other.key != object.key);
+                    client.send("delete", object.call(Method::DELETE)).await;
                 }
                 (1..3, Some(object)) => drop(self.read(client, object).await),
                 (3..6, Some(source)) => self.copy(client, source).await,
                 (6, Some(source)) => self.copy_range(client, source).await,
                 _ => {
-                    let most = if below(client, 4) == 0 { 2 << 10 } else { 6 * PIECE_BYTES };
-                    let object = self.plan(client, pieces::body(client.env.rng.u64(), 1 + below(client, most)));
+                    let max_len = if random_index(client, 4) == 0 { 2 << 10 } else { 6 * PIECE_BYTES };
+                    let object =
+                        self.new_object(client, pieces::body(client.env.rng.u64(), 1 + random_index(client, max_len)));
                     let call = object.call(Method::PUT).payload(Payload::Bytes(object.body.clone()));
-                    match client.ask("put", call).await {
-                        Ended::Done(_) => self.0.lock().kept.push(object),
-                        Ended::Refused(why) => client.book.violation(format!("{} was refused: {why}", object.path())),
-                        Ended::Not | Ended::Unknown => {}
+                    match client.send("put", call).await {
+                        RequestOutcome::Succeeded(_) => self.0.lock().live_objects.push(object),
+                        RequestOutcome::Rejected(reason) => {
+                            client.recorder.record_violation(format!("{} was refused: {reason}", object.path()))
+                        }
+                        RequestOutcome::NotExecuted | RequestOutcome::Unknown => {}
                     }
                 }
             }
-            tokio::time::sleep(client.env.rng.jitter(2 * client.think)).await;
+
+            tokio::time::sleep(client.env.rng.jitter(2 * client.think_time)).await;
         }
     }
 
-    fn plan(&self, client: &Client, body: Bytes) -> Object {
-        let attempted = &mut self.0.lock().attempted;
-        let object = Object { bucket: BUCKETS[below(client, 3) / 2], key: attempted.len().to_string(), body };
-        attempted.push(object.clone());
+    fn new_object(&self, client: &Client, body: Bytes) -> Object {
+        let attempted_objects = &mut self.0.lock().attempted_objects;
+        let object =
+            Object { bucket: BUCKETS[random_index(client, 3) / 2], key: attempted_objects.len().to_string(), body };
+        attempted_objects.push(object.clone());
         object
     }
 
-    /// Sends a request that reads `source`, and that may only be refused if the source has been deleted.
-    async fn ask(&self, client: &mut Client, source: &Object, call: Call<'_>) -> Ended<Reply> {
-        let ended = client.ask("read of a shared object", call).await;
-        if let Ended::Refused(why) = &ended
-            && (why.code != "NoSuchKey" || self.0.lock().kept.iter().any(|object| object.key == source.key))
+    /// Sends a request that reads `source`, and that may be rejected only if the source has been deleted.
+    async fn send_read(&self, client: &mut Client, source: &Object, call: Call<'_>) -> RequestOutcome<Reply> {
+        let outcome = client.send("read of a shared object", call).await;
+        if let RequestOutcome::Rejected(reason) = &outcome
+            && (reason.code != "NoSuchKey" || self.0.lock().live_objects.iter().any(|object| object.key == source.key))
         {
-            client.book.violation(format!("a read or copy of {} was refused: {why}", source.path()));
+            client.recorder.record_violation(format!("a read or copy of {} was refused: {reason}", source.path()));
         }
-        ended
+        outcome
     }
 
-    /// Returns whether the cell answered.
+    /// Reads an object and checks its content. Returns whether the cell gave a definite response.
     async fn read(&self, client: &mut Client, object: &Object) -> bool {
-        let ended = self.ask(client, object, object.call(Method::GET)).await;
-        if matches!(&ended, Ended::Done(reply) if reply.body != object.body) {
-            client.book.violation(format!("{} has wrong bytes", object.path()));
+        let outcome = self.send_read(client, object, object.call(Method::GET)).await;
+        if matches!(&outcome, RequestOutcome::Succeeded(reply) if reply.body != object.body) {
+            client.recorder.record_violation(format!("{} has wrong bytes", object.path()));
         }
-        matches!(ended, Ended::Done(_) | Ended::Refused(_))
+        matches!(outcome, RequestOutcome::Succeeded(_) | RequestOutcome::Rejected(_))
     }
 
-    /// Returns whether the copy was acknowledged. Status 200 may be followed by an error.
+    /// Sends a copy request, and returns whether the copy was acknowledged. The body must be checked, because S3 may
+    /// report an error after status 200.
     async fn send_copy(&self, client: &mut Client, source: &Object, call: Call<'_>) -> bool {
-        let ended = self.ask(client, source, call.header("x-amz-copy-source", source.path())).await;
-        let is_done = matches!(ended, Ended::Done(reply) if reply.body.windows(6).any(|at| at == b"<ETag>"));
-        client.book.count(|tally| tally.copies += u64::from(is_done));
+        let outcome = self.send_read(client, source, call.header("x-amz-copy-source", source.path())).await;
+        let is_done = matches!(outcome, RequestOutcome::Succeeded(reply) if reply.body.windows(6).any(|window| window == b"<ETag>"));
+        client.recorder.update_counts(|counts| counts.copies += u64::from(is_done));
         is_done
     }
 
     async fn copy(&self, client: &mut Client, source: &Object) {
-        let object = if below(client, 5) == 0 { source.clone() } else { self.plan(client, source.body.clone()) };
+        let object =
+            if random_index(client, 5) == 0 { source.clone() } else { self.new_object(client, source.body.clone()) };
         let call = object.call(Method::PUT).header("x-amz-metadata-directive", "REPLACE");
         if self.send_copy(client, source, call).await && object.key != source.key {
-            self.0.lock().kept.push(object);
+            self.0.lock().live_objects.push(object);
         }
     }
 
-    /// Some uploads stay open, so that a part is the last holder of a blob.
+    /// Copies a range with a multipart upload. Some uploads stay open, so that a part holds the last reference to a
+    /// blob.
     async fn copy_range(&self, client: &mut Client, source: &Object) {
-        let first = below(client, source.body.len());
-        let last = first + below(client, source.body.len() - first);
-        let object = self.plan(client, source.body.slice(first..=last));
-        let created = client.session().create_upload(object.bucket, &object.key, 0).await;
-        let Ended::Done(upload) = client.ended("create upload", created) else { return };
+        let first_byte = random_index(client, source.body.len());
+        let last_byte = first_byte + random_index(client, source.body.len() - first_byte);
+        let object = self.new_object(client, source.body.slice(first_byte..=last_byte));
+        let create_outcome = client.session().create_upload(object.bucket, &object.key, 0).await;
+        let RequestOutcome::Succeeded(upload) = client.classify("create upload", create_outcome) else { return };
         let call = object.call(Method::PUT).query("partNumber", "1").query("uploadId", upload.id.clone());
-        let call = call.header("x-amz-copy-source-range", format!("bytes={first}-{last}"));
-        if self.send_copy(client, source, call).await && below(client, 4) > 0 {
-            let parts = [Part { number: 1, etag: format!("\"{}\"", etag::show(&book::etag(&object.body))) }];
+        let call = call.header("x-amz-copy-source-range", format!("bytes={first_byte}-{last_byte}"));
+
+        if self.send_copy(client, source, call).await && random_index(client, 4) > 0 {
+            let parts =
+                [Part { number: 1, etag: format!("\"{}\"", etag::format(&recorder::single_part_etag(&object.body))) }];
             match workload::complete(client, &upload, &parts, &Condition::Always).await {
-                Ended::Done(_) => return self.0.lock().kept.push(object),
-                Ended::Refused(why) => client.book.violation(format!("{} was not completed: {why}", object.path())),
-                Ended::Not | Ended::Unknown => {}
+                RequestOutcome::Succeeded(_) => return self.0.lock().live_objects.push(object),
+                RequestOutcome::Rejected(reason) => {
+                    client.recorder.record_violation(format!("{} was not completed: {reason}", object.path()))
+                }
+                RequestOutcome::NotExecuted | RequestOutcome::Unknown => {}
             }
         }
-        self.0.lock().unfinished.push(upload);
+
+        self.0.lock().open_uploads.push(upload);
     }
 
-    /// Empties the buckets after the faults have ended. Each object is read after all older ones have been deleted.
+    /// Empties the buckets after the faults have ended. Each object is read only after all older ones have been
+    /// deleted, which checks that it does not depend on its source.
     pub async fn read_and_delete(self, mut client: Client) {
         let client = &mut client;
-        let unfinished = std::mem::take(&mut self.0.lock().unfinished);
-        for upload in &unfinished {
+        let open_uploads = std::mem::take(&mut self.0.lock().open_uploads);
+        for upload in &open_uploads {
             let abort = || Call::new(Method::DELETE, &upload.bucket, &upload.key).query("uploadId", upload.id.clone());
-            while let Ended::Not | Ended::Unknown = client.ask("abort", abort()).await {
+            while let RequestOutcome::NotExecuted | RequestOutcome::Unknown = client.send("abort", abort()).await {
                 client.pause().await;
             }
         }
-        let attempted = std::mem::take(&mut self.0.lock().attempted);
-        for object in &attempted {
-            // The world limits the time for all retries.
+
+        let attempted_objects = std::mem::take(&mut self.0.lock().attempted_objects);
+        for object in &attempted_objects {
+            // This loop needs no limit, because the simulation's own timeout ends it.
             while !self.read(client, object).await {
                 client.pause().await;
             }
-            while let Ended::Not | Ended::Unknown = client.ask("delete", object.call(Method::DELETE)).await {
+
+            while let RequestOutcome::NotExecuted | RequestOutcome::Unknown =
+                client.send("delete", object.call(Method::DELETE)).await
+            {
                 client.pause().await;
             }
         }
     }
 }
 
-/// The origins of the blobs by which transfers have made an account grow.
-pub fn stored_twice(view: &dyn Reader, account: AccountId) -> Vec<BlobId> {
-    let mut found = sharing::duplicates(view, account);
-    let is_inline = |blob| view.get(inline::FAMILY, &inline::key(blob)).expect("memory").is_some();
-    found.retain(|origin, blobs| !exemptions::may_be_stored_twice(*origin, blobs, is_inline));
-    found.into_keys().collect()
+/// Returns the origin ids of the blobs that transfers between cells have stored more than once in an account. A blob's
+/// origin id is its id in the cell that first wrote it.
+pub fn duplicated_blobs(view: &dyn Reader, account: AccountId) -> Vec<BlobId> {
+    let mut duplicates = sharing::duplicates(view, account);
+    let is_inline =
+        |blob| view.get(inline::FAMILY, &inline::key(blob)).expect("an in-memory index cannot fail").is_some();
+    duplicates.retain(|origin, blobs| !exemptions::may_be_stored_twice(*origin, blobs, is_inline));
+    duplicates.into_keys().collect()
 }
 
 impl World {
     /// Recounts the references on every running node, and checks that no move has stored a blob twice.
     pub fn check_references(&self) {
-        for parts in self.hosts.iter().filter_map(|host| host.parts()) {
-            let view = parts.replica.local_view();
-            audit::references(&view);
-            let duplicates = stored_twice(&view, account());
+        for handles in self.hosts.iter().filter_map(|host| host.handles()) {
+            let view = handles.replica.local_view();
+            audit::check_references(&view);
+            let duplicates = duplicated_blobs(&view, account());
             if !duplicates.is_empty() {
-                self.book.violation(format!("the account has grown by copies of these blobs: {duplicates:?}"));
+                self.recorder
+                    .record_violation(format!("the account has grown by copies of these blobs: {duplicates:?}"));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The trace of a run: a hash over all events in order, and their text if wanted.
+//! The trace of a simulation run: a hash over all events in order, and optionally their printed text.
 
 use std::fmt::Display;
 
@@ -6,29 +6,29 @@ use std::fmt::Display;
 pub struct Trace {
     hash: u64,
     events: u64,
-    shown: bool,
+    print_events: bool,
 }
 
 impl Trace {
-    /// An empty trace. With `shown` each event is printed.
-    pub fn new(shown: bool) -> Self {
-        Self { hash: 0xcbf2_9ce4_8422_2325, events: 0, shown }
+    /// Creates an empty trace. If `print_events` is set, each event is printed.
+    pub fn new(print_events: bool) -> Self {
+        Self { hash: 0xcbf2_9ce4_8422_2325, events: 0, print_events }
     }
 
-    /// Adds an event at simulated millisecond `at`.
-    pub fn note(&mut self, at: u64, event: impl Display) {
-        let line = format!("{at} {event}");
+    /// Adds an event at simulated millisecond `time_ms`.
+    pub fn record(&mut self, time_ms: u64, event: impl Display) {
+        let line = format!("{time_ms} {event}");
         for byte in line.bytes() {
             self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
         }
         self.events += 1;
-        if self.shown {
+        if self.print_events {
             println!("{line}");
         }
     }
 
     /// The number of events and their hash.
-    pub fn sum(&self) -> (u64, u64) {
+    pub fn summary(&self) -> (u64, u64) {
         (self.events, self.hash)
     }
 }

@@ -1,344 +1,397 @@
-//! Clients that write, read, delete, lock and list versions.
+//! Simulated clients that write, read, delete, lock and list object versions.
 //!
-//! Versions are deleted only of [`KEYS`], which no other operation uses: a deletion changes what a plain GET returns, and the check of
-//! [`crate::book`] does not know that.
+//! Only versions of [`KEYS`] are deleted, and no other operation uses those keys. Deleting a version changes what a
+//! plain GET returns, and the check in [`crate::recorder`] does not model that.
 
 use crate::{
-    client::{BUCKET, Client, Ended, Reply},
-    furnish::BucketKind,
-    ledger::{Fate, Place, Stored},
+    client::{BUCKET, Client, Reply, RequestOutcome},
+    ledger::{DeletionState, VersionContent, VersionRef},
+    setup::BucketKind,
     workload::new_content,
 };
 use bulkhead_cell_ops::etag;
-use bulkhead_loadtest::client::{Call, Payload, Refusal};
+use bulkhead_loadtest::client::{Call, Payload, Rejection};
 use http::Method;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The keys whose versions are deleted and locked.
 pub const KEYS: [&str; 3] = ["a/v", "v", "v/1"];
-/// The most versions that a client asks for in one page.
-const PAGE: u64 = 200;
-/// Retention lasts 2, 4, 8 or more seconds, in so many steps, so that some ends during the run and some does not.
-const RETENTION_LENGTHS: u64 = 10;
+/// The maximum number of versions that a client requests in one page.
+const PAGE_SIZE_MAX: u64 = 200;
+/// The number of different retention periods: 2, 4, 8 seconds and so on. Some expire during the run and some do not.
+const RETENTION_PERIOD_COUNT: u64 = 10;
 
 /// Runs a random operation.
-pub async fn work(client: &mut Client) {
+pub async fn run_random_operation(client: &mut Client) {
     match client.env.rng.below(20) {
         0..7 => {
-            let place = client.book.ledger().any(&client.env.rng, &[]);
-            if let Some(place) = place {
-                read(client, &place).await;
+            let version_ref = client.recorder.ledger().random_version(&client.env.rng, &[]);
+            if let Some(version_ref) = version_ref {
+                read(client, &version_ref).await;
             }
         }
         7..10 => drop(put(client, None).await),
         10 => delete(client).await,
         11..14 => {
-            let place = client.book.ledger().any(&client.env.rng, &KEYS);
-            if let Some(place) = place {
-                remove(client, &place).await;
+            let version_ref = client.recorder.ledger().random_version(&client.env.rng, &KEYS);
+            if let Some(version_ref) = version_ref {
+                delete_version(client, &version_ref).await;
             }
         }
         14..16 => {
-            let after = client.book.ledger().any(&client.env.rng, &[]);
+            let after = client.recorder.ledger().random_version(&client.env.rng, &[]);
             list(client, after, 2).await;
         }
-        _ if client.bucket == BucketKind::Locked => lock(client).await,
+        _ if client.bucket_kind == BucketKind::Locked => lock(client).await,
         _ => drop(put(client, None).await),
     }
 }
 
-/// Records the version that a write made, and returns it. `content` is `None` for a deletion.
-pub fn remember(client: &Client, key: &str, begun: u64, content: Option<u64>, ended: &Ended<Reply>) -> Option<Place> {
-    let reply = match (ended, content) {
-        (Ended::Done(reply), _) => reply,
-        (Ended::Refused(_) | Ended::Not, Some(content)) => {
-            client.book.ledger().add_never(content);
+/// Records the version that a write created, and returns it. `content` is `None` for a deletion.
+pub fn record_version(
+    client: &Client,
+    key: &str,
+    started_at: u64,
+    content: Option<u64>,
+    outcome: &RequestOutcome<Reply>,
+) -> Option<VersionRef> {
+    let reply = match (outcome, content) {
+        (RequestOutcome::Succeeded(reply), _) => reply,
+        (RequestOutcome::Rejected(_) | RequestOutcome::NotExecuted, Some(content)) => {
+            client.recorder.ledger().record_never_stored(content);
             return None;
         }
-        (Ended::Refused(_) | Ended::Not | Ended::Unknown, _) => return None,
+        (RequestOutcome::Rejected(_) | RequestOutcome::NotExecuted | RequestOutcome::Unknown, _) => return None,
     };
-    let is_versioned = client.bucket != BucketKind::Plain;
-    if reply.version.is_some() != is_versioned || reply.is_marker != (is_versioned && content.is_none()) {
-        client.book.violation(format!("a write of {key} to a {:?} bucket was answered with {reply:?}", client.bucket));
+
+    let is_versioned = client.bucket_kind != BucketKind::Plain;
+    if reply.version.is_some() != is_versioned || reply.is_delete_marker != (is_versioned && content.is_none()) {
+        client.recorder.record_violation(format!(
+            "a write of {key} to a {:?} bucket was answered with {reply:?}",
+            client.bucket_kind
+        ));
     }
-    let place = (key.to_owned(), Reverse(reply.version.clone()?));
-    let stored = content.map_or(Stored::Marker, Stored::Content);
-    let written = (begun, client.book.moment());
-    let added = client.book.ledger().add(&place, stored, written);
-    client.book.require(added);
-    Some(place)
+
+    let version_ref = (key.to_owned(), Reverse(reply.version.clone()?));
+    let version_content = content.map_or(VersionContent::DeleteMarker, VersionContent::Content);
+    let write_interval = (started_at, client.recorder.next_logical_time());
+    let result = client.recorder.ledger().add(&version_ref, version_content, write_interval);
+    client.recorder.record_check(result);
+    Some(version_ref)
 }
 
-fn key(client: &Client) -> &'static str {
+fn random_key(client: &Client) -> &'static str {
     KEYS[usize::try_from(client.env.rng.below(KEYS.len() as u64)).expect("few keys")]
 }
 
 /// Puts an object, with COMPLIANCE retention if there is a date.
-async fn put(client: &mut Client, until: Option<u64>) -> Option<Place> {
-    let key = key(client);
+async fn put(client: &mut Client, retain_until: Option<u64>) -> Option<VersionRef> {
+    let key = random_key(client);
     let content = new_content(client);
-    let mut call = Call::new(Method::PUT, BUCKET, key).payload(Payload::Bytes(client.book.content(content)));
-    if let Some(until) = until {
+    let mut call = Call::new(Method::PUT, BUCKET, key).payload(Payload::Bytes(client.recorder.content_of(content)));
+    if let Some(retain_until) = retain_until {
         call = call.header("x-amz-object-lock-mode", "COMPLIANCE");
-        call = call.header("x-amz-object-lock-retain-until-date", date(until));
+        call = call.header("x-amz-object-lock-retain-until-date", format_date(retain_until));
     }
-    let begun = client.book.moment();
-    let ended = client.ask("put version", call).await;
-    if let Ended::Refused(why) = &ended {
-        expect_past(client, until, why);
+
+    let started_at = client.recorder.next_logical_time();
+    let outcome = client.send("put version", call).await;
+    if let RequestOutcome::Rejected(reason) = &outcome {
+        expect_date_passed(client, retain_until, reason);
     }
-    let place = remember(client, key, begun, Some(content), &ended)?;
-    if let Some(until) = until {
-        let locked = client.book.ledger().lock(&place, until, client.wall());
-        client.book.require(locked);
+
+    let version_ref = record_version(client, key, started_at, Some(content), &outcome)?;
+    if let Some(retain_until) = retain_until {
+        let result = client.recorder.ledger().record_lock(&version_ref, retain_until, client.wall_time_ms());
+        client.recorder.record_check(result);
     }
-    Some(place)
+    Some(version_ref)
 }
 
-/// A refusal to lock is right only if the date has passed.
-fn expect_past(client: &Client, until: Option<u64>, why: &Refusal) {
-    let now = client.wall();
-    if !until.is_some_and(|until| client.book.ledger().may_be_past(until, now)) {
-        client.book.violation(format!("at {now}, a write with retention until {until:?} was refused: {why}"));
+/// Checks a rejected lock request. The rejection is correct only if the retention date has passed.
+fn expect_date_passed(client: &Client, retain_until: Option<u64>, reason: &Rejection) {
+    let now = client.wall_time_ms();
+    if !retain_until.is_some_and(|retain_until| client.recorder.ledger().may_be_past(retain_until, now)) {
+        client
+            .recorder
+            .record_violation(format!("at {now}, a write with retention until {retain_until:?} was refused: {reason}"));
     }
 }
 
-/// Deletes a key, by a delete marker.
+/// Deletes a key by creating a delete marker.
 async fn delete(client: &mut Client) {
-    let key = key(client);
-    let begun = client.book.moment();
-    let ended = client.ask("delete", Call::new(Method::DELETE, BUCKET, key)).await;
-    if let Ended::Refused(why) = &ended {
-        client.book.violation(format!("a deletion of {key} was refused: {why}"));
+    let key = random_key(client);
+    let started_at = client.recorder.next_logical_time();
+    let outcome = client.send("delete", Call::new(Method::DELETE, BUCKET, key)).await;
+    if let RequestOutcome::Rejected(reason) = &outcome {
+        client.recorder.record_violation(format!("a deletion of {key} was refused: {reason}"));
     }
-    remember(client, key, begun, None, &ended);
+    record_version(client, key, started_at, None, &outcome);
 }
 
 /// Puts an object under retention, and tries to delete it before the date.
 async fn lock(client: &mut Client) {
-    let until = (client.wall() / 1_000 + (2 << client.env.rng.below(RETENTION_LENGTHS))) * 1_000;
-    let at_once = client.env.rng.below(2) == 0;
-    let Some(place) = put(client, at_once.then_some(until)).await else { return };
-    if !at_once {
-        retain(client, &place, until).await;
+    let retain_until = (client.wall_time_ms() / 1_000 + (2 << client.env.rng.below(RETENTION_PERIOD_COUNT))) * 1_000;
+    let locks_on_put = client.env.rng.below(2) == 0;
+    let Some(version_ref) = put(client, locks_on_put.then_some(retain_until)).await else { return };
+    if !locks_on_put {
+        retain(client, &version_ref, retain_until).await;
     }
+
     for _ in 0..2 {
-        remove(client, &place).await;
-        tokio::time::sleep(client.env.rng.jitter(client.think)).await;
+        delete_version(client, &version_ref).await;
+        tokio::time::sleep(client.env.rng.jitter(client.think_time)).await;
     }
 }
 
 /// Puts an existing version under retention.
-async fn retain(client: &mut Client, place: &Place, until: u64) {
-    let (key, Reverse(id)) = place;
-    let date = date(until);
+async fn retain(client: &mut Client, version_ref: &VersionRef, retain_until: u64) {
+    let (key, Reverse(id)) = version_ref;
+    let date = format_date(retain_until);
     let document = format!("<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{date}</RetainUntilDate></Retention>");
     let call = Call::new(Method::PUT, BUCKET, key).query("retention", "").query("versionId", id);
-    client.book.ledger().ask_lock(place);
-    let begun = client.book.moment();
-    let ended = client.ask("lock version", call.payload(Payload::Bytes(document.into()))).await;
-    let now = client.wall();
-    let right = match ended {
-        Ended::Done(_) => client.book.ledger().lock(place, until, now),
-        Ended::Refused(why) if why.code == "NoSuchVersion" => client.book.ledger().check(place, begun, None, now),
-        Ended::Refused(why) => return expect_past(client, Some(until), &why),
-        Ended::Not | Ended::Unknown => return,
+    client.recorder.ledger().record_lock_request(version_ref);
+
+    let started_at = client.recorder.next_logical_time();
+    let outcome = client.send("lock version", call.payload(Payload::Bytes(document.into()))).await;
+    let now = client.wall_time_ms();
+    let result = match outcome {
+        RequestOutcome::Succeeded(_) => client.recorder.ledger().record_lock(version_ref, retain_until, now),
+        RequestOutcome::Rejected(reason) if reason.code == "NoSuchVersion" => {
+            client.recorder.ledger().check(version_ref, started_at, None, now)
+        }
+        RequestOutcome::Rejected(reason) => return expect_date_passed(client, Some(retain_until), &reason),
+        RequestOutcome::NotExecuted | RequestOutcome::Unknown => return,
     };
-    client.book.require(right);
+
+    client.recorder.record_check(result);
 }
 
-/// Deletes a version by its id, unless another client does.
-async fn remove(client: &mut Client, place: &Place) {
-    if !client.book.ledger().begin_deletion(place) {
+/// Deletes a version by its id, unless another client is deleting it.
+async fn delete_version(client: &mut Client, version_ref: &VersionRef) {
+    if !client.recorder.ledger().begin_deletion(version_ref) {
         return;
     }
-    let (key, Reverse(id)) = place;
-    let ended = client.ask("delete version", Call::new(Method::DELETE, BUCKET, key).query("versionId", id)).await;
-    let moment = client.book.moment();
-    let now = client.wall();
-    let right = match ended {
-        Ended::Done(_) => {
-            client.book.count(|tally| tally.versions_deleted += 1);
-            client.book.ledger().end_deletion(place, Fate::Deleted(moment), now)
+
+    let (key, Reverse(id)) = version_ref;
+    let outcome = client.send("delete version", Call::new(Method::DELETE, BUCKET, key).query("versionId", id)).await;
+    let ended_at = client.recorder.next_logical_time();
+    let now = client.wall_time_ms();
+    let result = match outcome {
+        RequestOutcome::Succeeded(_) => {
+            client.recorder.update_counts(|counts| counts.versions_deleted += 1);
+            client.recorder.ledger().end_deletion(version_ref, DeletionState::Deleted(ended_at), now)
         }
-        Ended::Refused(why) if why.status == 403 => {
-            client.book.count(|tally| tally.locks_held += 1);
-            client.book.ledger().refuse_deletion(place)
+        RequestOutcome::Rejected(reason) if reason.status == 403 => {
+            client.recorder.update_counts(|counts| counts.deletions_blocked_by_lock += 1);
+            client.recorder.ledger().reject_deletion(version_ref)
         }
-        Ended::Refused(why) => Err(format!("a deletion of {place:?} was refused: {why}")),
-        Ended::Not => client.book.ledger().end_deletion(place, Fate::Kept, now),
-        Ended::Unknown => return,
+        RequestOutcome::Rejected(reason) => Err(format!("a deletion of {version_ref:?} was refused: {reason}")),
+        RequestOutcome::NotExecuted => client.recorder.ledger().end_deletion(version_ref, DeletionState::Kept, now),
+        RequestOutcome::Unknown => return,
     };
-    client.book.require(right);
+
+    client.recorder.record_check(result);
 }
 
-/// Reads a version by its id. Returns whether there was an answer.
-async fn read(client: &mut Client, place: &Place) -> bool {
-    let (key, Reverse(id)) = place;
-    for _ in 0..client.tries() {
-        let begun = client.book.moment();
-        let seen = match client.ask("get version", Call::new(Method::GET, BUCKET, key).query("versionId", id)).await {
-            Ended::Done(reply) => {
-                let Some(content) = client.book.recognise(&reply.body).filter(|_| reply.version.as_ref() == Some(id))
+/// Reads a version by its id. Returns whether there was a definite response.
+async fn read(client: &mut Client, version_ref: &VersionRef) -> bool {
+    let (key, Reverse(id)) = version_ref;
+    for _ in 0..client.max_attempts() {
+        let started_at = client.recorder.next_logical_time();
+        let observed = match client
+            .send("get version", Call::new(Method::GET, BUCKET, key).query("versionId", id))
+            .await
+        {
+            RequestOutcome::Succeeded(reply) => {
+                let Some(content) =
+                    client.recorder.version_of_body(&reply.body).filter(|_| reply.version.as_ref() == Some(id))
                 else {
-                    client.book.violation(format!("{place:?}: {} bytes of another version", reply.body.len()));
+                    client
+                        .recorder
+                        .record_violation(format!("{version_ref:?}: {} bytes of another version", reply.body.len()));
                     return true;
                 };
-                client.book.dated(content, reply.modified);
-                Some(Stored::Content(content))
+
+                client.recorder.record_last_modified(content, reply.last_modified);
+                Some(VersionContent::Content(content))
             }
-            Ended::Refused(why) if why.code == "MethodNotAllowed" => Some(Stored::Marker),
-            Ended::Refused(why) if why.code == "NoSuchVersion" => None,
-            Ended::Refused(why) => {
-                client.book.violation(format!("a read of {place:?} was refused: {why}"));
+            RequestOutcome::Rejected(reason) if reason.code == "MethodNotAllowed" => Some(VersionContent::DeleteMarker),
+            RequestOutcome::Rejected(reason) if reason.code == "NoSuchVersion" => None,
+            RequestOutcome::Rejected(reason) => {
+                client.recorder.record_violation(format!("a read of {version_ref:?} was refused: {reason}"));
                 return true;
             }
-            Ended::Not | Ended::Unknown => {
+            RequestOutcome::NotExecuted | RequestOutcome::Unknown => {
                 client.pause().await;
                 continue;
             }
         };
-        client.book.count(|tally| tally.versions_read += 1);
-        let right = client.book.ledger().check(place, begun, seen, client.wall());
-        client.book.require(right);
+
+        client.recorder.update_counts(|counts| counts.versions_read += 1);
+        let result = client.recorder.ledger().check(version_ref, started_at, observed, client.wall_time_ms());
+        client.recorder.record_check(result);
         return true;
     }
+
     false
 }
 
-/// Lists the versions after this one, in at most so many pages. Returns whether all were answered.
-async fn list(client: &mut Client, after: Option<Place>, pages: usize) -> bool {
+/// Lists the versions after `after`, in at most `max_pages` pages. Returns whether every request got a response.
+async fn list(client: &mut Client, after: Option<VersionRef>, max_pages: usize) -> bool {
     let mut after = after;
-    for _ in 0..pages {
+    for _ in 0..max_pages {
         match list_page(client, after.as_ref()).await {
             None => return false,
             Some(None) => return true,
             Some(next) => after = next,
         }
     }
+
     true
 }
 
-/// Lists and checks one page. Returns where the next one begins, if there is one; `None` if there was no answer.
-async fn list_page(client: &mut Client, after: Option<&Place>) -> Option<Option<Place>> {
-    for _ in 0..client.tries() {
+/// Lists and checks one page. Returns where the next page starts, if there is one. The outer `None` means that there
+/// was no response.
+async fn list_page(client: &mut Client, after: Option<&VersionRef>) -> Option<Option<VersionRef>> {
+    for _ in 0..client.max_attempts() {
         let mut call = Call::new(Method::GET, BUCKET, "");
         if let Some((key, _)) = after {
             call = call.query("key-marker", key);
         }
-        call = call.query("max-keys", (1 + client.env.rng.below(PAGE)).to_string());
+
+        call = call.query("max-keys", (1 + client.env.rng.below(PAGE_SIZE_MAX)).to_string());
         if let Some((_, Reverse(id))) = after {
             call = call.query("version-id-marker", id);
         }
-        let begun = client.book.moment();
-        match client.ask("list versions", call.query("versions", "")).await {
-            Ended::Done(reply) => {
-                client.book.count(|tally| tally.version_pages += 1);
+
+        let started_at = client.recorder.next_logical_time();
+        match client.send("list versions", call.query("versions", "")).await {
+            RequestOutcome::Succeeded(reply) => {
+                client.recorder.update_counts(|counts| counts.version_pages += 1);
                 let page = Page::parse(client, &String::from_utf8_lossy(&reply.body));
-                let checked = page.and_then(|page| page.check(client, begun, after).map(|()| page.next));
-                return checked.inspect_err(|why| client.book.violation(format!("a listing of versions: {why}"))).ok();
+                let result = page.and_then(|page| page.check(client, started_at, after).map(|()| page.next));
+                return result
+                    .inspect_err(|reason| client.recorder.record_violation(format!("a listing of versions: {reason}")))
+                    .ok();
             }
-            Ended::Refused(why) => {
-                client.book.violation(format!("a listing of versions was refused: {why}"));
+            RequestOutcome::Rejected(reason) => {
+                client.recorder.record_violation(format!("a listing of versions was refused: {reason}"));
                 return None;
             }
-            Ended::Not | Ended::Unknown => client.pause().await,
+            RequestOutcome::NotExecuted | RequestOutcome::Unknown => client.pause().await,
         }
     }
+
     None
 }
 
 /// A page of versions.
 struct Page {
-    /// Each with whether it is said to be the latest of its key.
-    versions: Vec<(Place, Stored, bool)>,
+    /// The versions, each with whether it is reported as the latest of its key.
+    versions: Vec<(VersionRef, VersionContent, bool)>,
     /// The last version of the page, if more follow.
-    next: Option<Place>,
+    next: Option<VersionRef>,
 }
 
 impl Page {
     fn parse(client: &Client, document: &str) -> Result<Self, String> {
-        let place =
-            |part: &str, key: &str, id: &str| Some((text(part, key)?.to_owned(), Reverse(text(part, id)?.to_owned())));
+        let parse_ref = |part: &str, key: &str, id: &str| {
+            Some((element_text(part, key)?.to_owned(), Reverse(element_text(part, id)?.to_owned())))
+        };
+
         // Delete markers are versions without an ETag.
         let document = document.replace("DeleteMarker>", "Version>");
         let (head, versions) = document.split_once("<Version>").unwrap_or((document.as_str(), ""));
         let version = |part: &str| {
-            let stored = match text(part, "ETag") {
-                None => Stored::Marker,
-                Some(tag) => Stored::Content(client.book.version(etag::parse(&tag.replace("&quot;", "\""))?)?),
+            let version_content = match element_text(part, "ETag") {
+                None => VersionContent::DeleteMarker,
+                Some(tag) => VersionContent::Content(
+                    client.recorder.version_of_etag(etag::parse(&tag.replace("&quot;", "\""))?)?,
+                ),
             };
-            Some((place(part, "Key", "VersionId")?, stored, text(part, "IsLatest")? == "true"))
+            Some((parse_ref(part, "Key", "VersionId")?, version_content, element_text(part, "IsLatest")? == "true"))
         };
+
         let parts = versions.split("<Version>").filter(|part| !part.is_empty());
         let versions = parts.map(|part| version(part).ok_or_else(|| format!("nobody wrote {part}")));
         Ok(Self {
             versions: versions.collect::<Result<_, _>>()?,
-            next: place(head, "NextKeyMarker", "NextVersionIdMarker"),
+            next: parse_ref(head, "NextKeyMarker", "NextVersionIdMarker"),
         })
     }
 
-    /// Checks the page after `after`, which was requested at moment `begun`.
-    fn check(&self, client: &Client, begun: u64, after: Option<&Place>) -> Result<(), String> {
+    /// Checks the page after `after`, which was requested at logical time `started_at`.
+    fn check(&self, client: &Client, started_at: u64, after: Option<&VersionRef>) -> Result<(), String> {
         let mut previous = after;
-        for (at, (place, _, is_latest)) in self.versions.iter().enumerate() {
-            if previous.is_some_and(|previous| previous >= place) {
-                return Err(format!("{place:?} comes after {previous:?}"));
+        for (index, (version_ref, _, is_latest)) in self.versions.iter().enumerate() {
+            if previous.is_some_and(|previous| previous >= version_ref) {
+                return Err(format!("{version_ref:?} comes after {previous:?}"));
             }
-            let is_first = previous.is_none_or(|previous| previous.0 != place.0);
-            // The first of a page may have become the latest of its key since the last page.
-            if *is_latest != is_first && (is_first || at > 0) {
-                return Err(format!("{place:?} after {previous:?} is said to be the latest: {is_latest}"));
+
+            let is_first = previous.is_none_or(|previous| previous.0 != version_ref.0);
+            // The first version of a page may have become the latest of its key since the previous page.
+            if *is_latest != is_first && (is_first || index > 0) {
+                return Err(format!("{version_ref:?} after {previous:?} is said to be the latest: {is_latest}"));
             }
-            previous = Some(place);
+            previous = Some(version_ref);
         }
+
         if self.next.is_some() && self.next.as_ref() != previous {
             return Err(format!("it ends with {previous:?}, and the next page begins after {:?}", self.next));
         }
-        let listed: BTreeMap<Place, Stored> =
-            self.versions.iter().map(|(place, stored, _)| (place.clone(), *stored)).collect();
+
+        let listed: BTreeMap<VersionRef, VersionContent> = self
+            .versions
+            .iter()
+            .map(|(version_ref, version_content, _)| (version_ref.clone(), *version_content))
+            .collect();
+
         let bounds = (after, self.next.as_ref());
-        let wrong = client.book.ledger().check_page(begun, bounds, &listed, client.wall());
-        wrong.into_iter().for_each(|what| client.book.violation(what));
+        let violations = client.recorder.ledger().check_page(started_at, bounds, &listed, client.wall_time_ms());
+        violations.into_iter().for_each(|message| client.recorder.record_violation(message));
         Ok(())
     }
 }
 
 /// The text of the first element of this name.
-fn text<'d>(document: &'d str, name: &str) -> Option<&'d str> {
+fn element_text<'d>(document: &'d str, name: &str) -> Option<&'d str> {
     let (_, rest) = document.split_once(&format!("<{name}>"))?;
     Some(rest.split_once(&format!("</{name}>"))?.0)
 }
 
-/// The date of a whole second, in milliseconds since 1970, as in headers and documents of object lock.
-fn date(ms: u64) -> String {
+/// Formats a time in milliseconds since 1970 as a date in whole seconds, as object lock headers and documents use it.
+fn format_date(time_ms: u64) -> String {
     let format = time::macros::format_description!("[year]-[month]-[day]T[hour]:[minute]:[second]Z");
-    let time = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
+    let time = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000);
     time.expect("a time of this century").format(format).expect("a date has all components")
 }
 
 /// Lists and reads every version after all faults have ended, and tries to delete those that are or were locked.
 pub async fn read_everything(client: &mut Client) {
     if !list(client, None, usize::MAX).await {
-        client.book.violation("versions cannot be listed although all faults have ended".into());
+        client.recorder.record_violation("versions cannot be listed although all faults have ended".into());
     }
-    let places = client.book.ledger().places();
-    for place in places {
-        if !read(client, &place).await {
-            client.book.violation(format!("{place:?} cannot be read although all faults have ended"));
+
+    let version_refs = client.recorder.ledger().version_refs();
+    for version_ref in version_refs {
+        if !read(client, &version_ref).await {
+            client.recorder.record_violation(format!("{version_ref:?} cannot be read although all faults have ended"));
         }
     }
-    let locked = client.book.ledger().locked();
-    for place in locked {
-        for _ in 0..client.tries() {
-            remove(client, &place).await;
-            if !client.book.ledger().is_overdue(&place, client.wall()) {
+
+    let locked_versions = client.recorder.ledger().locked_versions();
+    for version_ref in locked_versions {
+        for _ in 0..client.max_attempts() {
+            delete_version(client, &version_ref).await;
+            if !client.recorder.ledger().is_overdue(&version_ref, client.wall_time_ms()) {
                 break;
             }
             client.pause().await;
         }
-        if client.book.ledger().is_overdue(&place, client.wall()) {
-            client.book.violation(format!("{place:?} cannot be deleted although its date has passed"));
+
+        if client.recorder.ledger().is_overdue(&version_ref, client.wall_time_ms()) {
+            client.recorder.record_violation(format!("{version_ref:?} cannot be deleted although its date has passed"));
         }
     }
 }

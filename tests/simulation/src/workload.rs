@@ -1,61 +1,63 @@
-//! What a client does: reads, writes, conditional writes, deletes, multipart uploads and listings, on a few keys.
+//! The workload of a simulated client: reads, writes, conditional writes, deletes, multipart uploads and listings, on a
+//! few keys.
 
 use crate::{
-    book::{self, KEYS, content},
-    client::{BUCKET, Client, Ended, Reply},
-    furnish::BucketKind,
-    versions::{self, remember},
+    client::{BUCKET, Client, Reply, RequestOutcome},
+    recorder::{self, KEYS, generate_content},
+    setup::BucketKind,
+    versions::{self, record_version},
 };
 use bulkhead_cell_index::record::Etag;
 use bulkhead_cell_ops::etag;
 use bulkhead_loadtest::{
     client::{Call, Condition, ListQuery, Part, Payload, Upload},
-    oracle::{Action, Operation, When},
+    oracle::{Action, Operation, Precondition},
 };
 use bytes::Bytes;
 use http::Method;
 use std::collections::BTreeMap;
 
 /// Objects up to this size are stored in the index.
-const SMALL: u64 = 2 << 10;
+const SMALL_BYTES_MAX: u64 = 2 << 10;
 /// The largest object of a single PUT: three chunks. Routers stream bodies above 64 KiB.
-const LARGE: u64 = 180 << 10;
+const LARGE_BYTES_MAX: u64 = 180 << 10;
 /// The smallest size that S3 allows for a part that is not the last.
-const PART: usize = 5 << 20;
+const PART_BYTES_MIN: usize = 5 << 20;
 
-/// Runs random operations until simulated millisecond `until`. In a bucket that keeps versions, a third of them are about those.
-pub async fn work(mut client: Client, until: u64) {
+/// Runs random operations until simulated millisecond `until_ms`. In a versioned bucket, a third of them operate on
+/// versions.
+pub async fn run_client(mut client: Client, until_ms: u64) {
     let client = &mut client;
-    let mut last_seen: BTreeMap<&'static str, u64> = BTreeMap::new();
-    while client.wires.0.lock().now < until {
-        if client.bucket != BucketKind::Plain && client.env.rng.below(3) == 0 {
-            versions::work(client).await;
+    let mut last_read_versions: BTreeMap<&'static str, u64> = BTreeMap::new();
+    while client.network.0.lock().now < until_ms {
+        if client.bucket_kind != BucketKind::Plain && client.env.rng.below(3) == 0 {
+            versions::run_random_operation(client).await;
         } else {
-            work_on_objects(client, &mut last_seen).await;
+            run_object_operation(client, &mut last_read_versions).await;
         }
-        tokio::time::sleep(client.env.rng.jitter(client.think)).await;
+        tokio::time::sleep(client.env.rng.jitter(client.think_time)).await;
     }
 }
 
-/// Runs a random operation that means the same in every bucket.
-async fn work_on_objects(client: &mut Client, last_seen: &mut BTreeMap<&'static str, u64>) {
-    let key = client.key();
+/// Runs a random operation that behaves the same in every kind of bucket.
+async fn run_object_operation(client: &mut Client, last_read_versions: &mut BTreeMap<&'static str, u64>) {
+    let key = client.random_key();
     match client.env.rng.below(100) {
         0..34 => {
             if let Some(Some(version)) = read(client, key).await {
-                last_seen.insert(key, version);
+                last_read_versions.insert(key, version);
             }
         }
-        34..58 => put(client, key, When::Always).await,
-        58..65 => put(client, key, When::Absent).await,
-        65..74 => match last_seen.get(key) {
-            Some(version) => put(client, key, When::Is(*version)).await,
-            None => put(client, key, When::Absent).await,
+        34..58 => put(client, key, Precondition::Always).await,
+        58..65 => put(client, key, Precondition::Absent).await,
+        65..74 => match last_read_versions.get(key) {
+            Some(version) => put(client, key, Precondition::Matches(*version)).await,
+            None => put(client, key, Precondition::Absent).await,
         },
-        74..82 => delete(client, key, When::Always).await,
+        74..82 => delete(client, key, Precondition::Always).await,
         82..85 => {
-            if let Some(version) = last_seen.get(key) {
-                delete(client, key, When::Is(*version)).await;
+            if let Some(version) = last_read_versions.get(key) {
+                delete(client, key, Precondition::Matches(*version)).await;
             }
         }
         85..93 => list(client).await,
@@ -63,18 +65,18 @@ async fn work_on_objects(client: &mut Client, last_seen: &mut BTreeMap<&'static 
     }
 }
 
-fn condition(client: &Client, when: When) -> Condition {
-    match when {
-        When::Always => Condition::Always,
-        When::Absent => Condition::Absent,
-        When::Is(version) => {
-            let etag = client.book.etag(version).expect("a version that was read was written");
-            Condition::Matches(format!("\"{}\"", etag::show(&etag)))
+fn condition(client: &Client, precondition: Precondition) -> Condition {
+    match precondition {
+        Precondition::Always => Condition::Always,
+        Precondition::Absent => Condition::Absent,
+        Precondition::Matches(version) => {
+            let etag = client.recorder.etag_of(version).expect("a version that was read was written");
+            Condition::Matches(format!("\"{}\"", etag::format(&etag)))
         }
     }
 }
 
-fn under<'a>(condition: &Condition, call: Call<'a>) -> Call<'a> {
+fn with_condition<'a>(condition: &Condition, call: Call<'a>) -> Call<'a> {
     match condition {
         Condition::Always => call,
         Condition::Absent => call.header("if-none-match", "*"),
@@ -82,191 +84,235 @@ fn under<'a>(condition: &Condition, call: Call<'a>) -> Call<'a> {
     }
 }
 
-/// Records how a write ended.
-fn enter(client: &Client, key: &str, begun: u64, write: (Option<u64>, When), ended: &Ended<Reply>) {
-    let (to, when) = write;
-    remember(client, key, begun, to, ended);
-    let now = Some(client.book.moment());
-    let operation = match ended {
-        Ended::Done(_) => {
-            if let Some(version) = to {
-                client.book.acknowledged(key, begun, version);
+/// Records the outcome of a write.
+fn record_write(
+    client: &Client,
+    key: &str,
+    started_at: u64,
+    write: (Option<u64>, Precondition),
+    outcome: &RequestOutcome<Reply>,
+) {
+    let (new_version, precondition) = write;
+    record_version(client, key, started_at, new_version, outcome);
+    let ended_at = Some(client.recorder.next_logical_time());
+    let operation = match outcome {
+        RequestOutcome::Succeeded(_) => {
+            if let Some(version) = new_version {
+                client.recorder.record_acknowledged_write(key, started_at, version);
             }
-            Operation { begun, ended: now, action: Action::Wrote(to, when) }
+            Operation { started_at, finished_at: ended_at, action: Action::Wrote(new_version, precondition) }
         }
-        Ended::Unknown => Operation { begun, ended: None, action: Action::Wrote(to, when) },
-        Ended::Refused(refusal) if refusal.status == 412 || refusal.code == "NoSuchKey" => {
-            Operation { begun, ended: now, action: Action::Refused(when) }
+        RequestOutcome::Unknown => {
+            Operation { started_at, finished_at: None, action: Action::Wrote(new_version, precondition) }
         }
-        Ended::Not => return client.book.given_up(),
-        Ended::Refused(other) => {
-            return client.book.violation(format!("client {}: a write of {key} was refused: {other}", client.id));
+        RequestOutcome::Rejected(rejection) if rejection.status == 412 || rejection.code == "NoSuchKey" => {
+            Operation { started_at, finished_at: ended_at, action: Action::Rejected(precondition) }
+        }
+        RequestOutcome::NotExecuted => return client.recorder.record_not_executed(),
+        RequestOutcome::Rejected(rejection) => {
+            return client
+                .recorder
+                .record_violation(format!("client {}: a write of {key} was refused: {rejection}", client.id));
         }
     };
-    client.book.enter(key, operation);
+
+    client.recorder.record_operation(key, operation);
 }
 
-/// Reads a key and returns its version; `None` if there was no answer.
+/// Reads a key and returns its version. The outer `None` means that there was no response.
 pub async fn read(client: &mut Client, key: &'static str) -> Option<Option<u64>> {
-    for _ in 0..client.tries() {
-        let begun = client.book.moment();
-        let seen = match client.ask("get", Call::new(Method::GET, BUCKET, key)).await {
-            Ended::Done(reply) => {
-                let Some(version) = client.book.recognise(&reply.body) else {
-                    client.book.violation(format!("{key}: {} bytes that nobody wrote were read", reply.body.len()));
+    for _ in 0..client.max_attempts() {
+        let started_at = client.recorder.next_logical_time();
+        let observed = match client.send("get", Call::new(Method::GET, BUCKET, key)).await {
+            RequestOutcome::Succeeded(reply) => {
+                let Some(version) = client.recorder.version_of_body(&reply.body) else {
+                    client
+                        .recorder
+                        .record_violation(format!("{key}: {} bytes that nobody wrote were read", reply.body.len()));
                     return None;
                 };
-                client.book.dated(version, reply.modified);
+                client.recorder.record_last_modified(version, reply.last_modified);
                 Some(version)
             }
-            Ended::Refused(refusal) if refusal.code == "NoSuchKey" => None,
-            Ended::Refused(other) => {
-                client.book.violation(format!("a read of {key} was refused: {other}"));
+            RequestOutcome::Rejected(rejection) if rejection.code == "NoSuchKey" => None,
+            RequestOutcome::Rejected(rejection) => {
+                client.recorder.record_violation(format!("a read of {key} was refused: {rejection}"));
                 return None;
             }
-            Ended::Not | Ended::Unknown => {
+            RequestOutcome::NotExecuted | RequestOutcome::Unknown => {
                 client.pause().await;
                 continue;
             }
         };
-        let ended = Some(client.book.moment());
-        client.book.enter(key, Operation { begun, ended, action: Action::Read(seen) });
-        return Some(seen);
+
+        let ended_at = Some(client.recorder.next_logical_time());
+        client
+            .recorder
+            .record_operation(key, Operation { started_at, finished_at: ended_at, action: Action::Read(observed) });
+        return Some(observed);
     }
+
     None
 }
 
 /// Registers content for an object, and returns its version.
 pub fn new_content(client: &Client) -> u64 {
-    let most = if client.env.rng.below(3) == 0 { LARGE } else { SMALL };
-    let len = 8 + usize::try_from(client.env.rng.below(most)).expect("small");
-    client.book.write(|version| {
-        let bytes = content(version, len);
-        let etag = book::etag(&bytes);
+    let max_len = if client.env.rng.below(3) == 0 { LARGE_BYTES_MAX } else { SMALL_BYTES_MAX };
+    let len = 8 + usize::try_from(client.env.rng.below(max_len)).expect("small");
+    client.recorder.register_content(|version| {
+        let bytes = generate_content(version, len);
+        let etag = recorder::single_part_etag(&bytes);
         (bytes, etag)
     })
 }
 
-async fn put(client: &mut Client, key: &'static str, when: When) {
+async fn put(client: &mut Client, key: &'static str, precondition: Precondition) {
     let version = new_content(client);
-    let call = Call::new(Method::PUT, BUCKET, key).payload(Payload::Bytes(client.book.content(version)));
-    let call = under(&condition(client, when), call);
-    let begun = client.book.moment();
-    let ended = client.ask("put", call).await;
-    enter(client, key, begun, (Some(version), when), &ended);
+    let call = Call::new(Method::PUT, BUCKET, key).payload(Payload::Bytes(client.recorder.content_of(version)));
+    let call = with_condition(&condition(client, precondition), call);
+    let started_at = client.recorder.next_logical_time();
+    let outcome = client.send("put", call).await;
+    record_write(client, key, started_at, (Some(version), precondition), &outcome);
 }
 
-async fn delete(client: &mut Client, key: &'static str, when: When) {
-    let call = under(&condition(client, when), Call::new(Method::DELETE, BUCKET, key));
-    let begun = client.book.moment();
-    let ended = client.ask("delete", call).await;
-    enter(client, key, begun, (None, when), &ended);
+async fn delete(client: &mut Client, key: &'static str, precondition: Precondition) {
+    let call = with_condition(&condition(client, precondition), Call::new(Method::DELETE, BUCKET, key));
+    let started_at = client.recorder.next_logical_time();
+    let outcome = client.send("delete", call).await;
+    record_write(client, key, started_at, (None, precondition), &outcome);
 }
 
-/// Lists everything, in pages.
+/// Lists all objects in the bucket, page by page.
 pub async fn list(client: &mut Client) {
-    // Only a single page shows one state of the index, so most listings have one page.
+    // Use a single page for most listings, because only a single page shows a consistent state of the index.
     let max_keys = if client.env.rng.below(4) == 0 { Some(3) } else { None };
     let query = ListQuery { bucket: BUCKET, max_keys, ..ListQuery::default() };
     let mut token: Option<String> = None;
     let mut after: Option<String> = None;
+
     loop {
-        let begun = client.book.moment();
+        let started_at = client.recorder.next_logical_time();
         let page = client.session().list_page(&query, token.as_deref()).await;
-        let page = match client.ended("list", page) {
-            Ended::Done(page) => page,
-            Ended::Refused(other) => return client.book.violation(format!("a listing was refused: {other}")),
-            Ended::Not | Ended::Unknown => return,
+        let page = match client.classify("list", page) {
+            RequestOutcome::Succeeded(page) => page,
+            RequestOutcome::Rejected(rejection) => {
+                return client.recorder.record_violation(format!("a listing was refused: {rejection}"));
+            }
+            RequestOutcome::NotExecuted | RequestOutcome::Unknown => return,
         };
-        let last = page.next.as_ref().and(page.objects.last()).map(|object| object.key.clone());
-        let mut listed: BTreeMap<String, Etag> = BTreeMap::new();
+
+        let last = page.next_token.as_ref().and(page.objects.last()).map(|object| object.key.clone());
+        let mut listed_objects: BTreeMap<String, Etag> = BTreeMap::new();
         for object in page.objects {
             match etag::parse(&object.etag) {
-                Some(etag) => drop(listed.insert(object.key, etag)),
-                None => client.book.violation(format!("a listing shows {} with {:?}", object.key, object.etag)),
+                Some(etag) => drop(listed_objects.insert(object.key, etag)),
+                None => {
+                    client.recorder.record_violation(format!("a listing shows {} with {:?}", object.key, object.etag))
+                }
             }
         }
-        client.book.enter_list(begun, (after.as_deref(), last.as_deref()), &listed);
-        if page.next.is_none() {
+
+        client.recorder.record_list_page(started_at, (after.as_deref(), last.as_deref()), &listed_objects);
+        if page.next_token.is_none() {
             return;
         }
-        token = page.next;
+
+        token = page.next_token;
         after = last;
     }
 }
 
 async fn upload(client: &mut Client, key: &'static str) {
-    let created = client.session().create_upload(BUCKET, key, 0).await;
-    let upload = match client.ended("create upload", created) {
-        Ended::Done(upload) => upload,
-        Ended::Refused(why) => return client.book.violation(format!("an upload to {key} was refused: {why}")),
-        Ended::Not | Ended::Unknown => return,
+    let create_outcome = client.session().create_upload(BUCKET, key, 0).await;
+    let upload = match client.classify("create upload", create_outcome) {
+        RequestOutcome::Succeeded(upload) => upload,
+        RequestOutcome::Rejected(reason) => {
+            return client.recorder.record_violation(format!("an upload to {key} was refused: {reason}"));
+        }
+        RequestOutcome::NotExecuted | RequestOutcome::Unknown => return,
     };
-    let parts = parts(client);
-    let version = client.book.write(|version| {
-        // An object begins with its version, and therefore its first part does.
+
+    let parts = random_parts(client);
+    let version = client.recorder.register_content(|version| {
+        // An object's content starts with its version number, so its first part must too.
         let mut parts = parts.clone();
         let first = [&version.to_be_bytes()[..], &parts[0][8..]].concat();
         parts[0] = first.into();
-        (parts.concat().into(), book::etag_of_parts(&parts))
+        (parts.concat().into(), recorder::etag_of_parts(&parts))
     });
-    let whole = client.book.content(version);
-    let mut stored = Vec::new();
-    let mut at = 0;
+
+    let body = client.recorder.content_of(version);
+    let mut uploaded_parts = Vec::new();
+    let mut offset = 0;
     for (number, part) in (1_u32..).zip(&parts) {
-        let bytes = whole.slice(at..at + part.len());
-        at += part.len();
-        let etag = format!("\"{}\"", etag::show(&book::etag(&bytes)));
+        let bytes = body.slice(offset..offset + part.len());
+        offset += part.len();
+        let etag = format!("\"{}\"", etag::format(&recorder::single_part_etag(&bytes)));
         let call = Call::new(Method::PUT, BUCKET, key)
             .query("partNumber", number.to_string())
             .query("uploadId", upload.id.clone())
             .payload(Payload::Bytes(bytes));
-        match client.ask("part", call).await {
-            Ended::Done(_) => stored.push(Part { number, etag }),
-            Ended::Refused(why) => return client.book.violation(format!("part {number} of {key} was refused: {why}")),
-            Ended::Not | Ended::Unknown => return abort(client, &upload).await,
+
+        match client.send("part", call).await {
+            RequestOutcome::Succeeded(_) => uploaded_parts.push(Part { number, etag }),
+            RequestOutcome::Rejected(reason) => {
+                return client.recorder.record_violation(format!("part {number} of {key} was refused: {reason}"));
+            }
+            RequestOutcome::NotExecuted | RequestOutcome::Unknown => return abort(client, &upload).await,
         }
     }
-    let when = if client.env.rng.below(3) == 0 { When::Absent } else { When::Always };
-    let condition = condition(client, when);
-    let begun = client.book.moment();
-    let ended = complete(client, &upload, &stored, &condition).await;
-    enter(client, key, begun, (Some(version), when), &ended);
-    if matches!(ended, Ended::Refused(_)) {
+
+    let precondition = if client.env.rng.below(3) == 0 { Precondition::Absent } else { Precondition::Always };
+    let condition = condition(client, precondition);
+    let started_at = client.recorder.next_logical_time();
+    let outcome = complete(client, &upload, &uploaded_parts, &condition).await;
+    record_write(client, key, started_at, (Some(version), precondition), &outcome);
+    if matches!(outcome, RequestOutcome::Rejected(_)) {
         abort(client, &upload).await;
     }
 }
 
-/// Completes an upload with these parts. The load test's client does the same, but does not return the object's version id.
-pub async fn complete(client: &mut Client, upload: &Upload, parts: &[Part], condition: &Condition) -> Ended<Reply> {
+/// Completes an upload with these parts. The load test's client does the same, but does not return the object's version
+/// id.
+pub async fn complete(
+    client: &mut Client,
+    upload: &Upload,
+    parts: &[Part],
+    condition: &Condition,
+) -> RequestOutcome<Reply> {
     let part =
         |Part { number, etag }: &Part| format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
     let parts = parts.iter().map(part).collect::<Vec<_>>().concat();
     let document = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
     let call = Call::new(Method::POST, &upload.bucket, &upload.key).query("uploadId", upload.id.clone());
-    let call = under(condition, call.payload(Payload::Bytes(document.into())));
-    match client.ask("complete", call).await {
-        // Status 200 may be followed by an error.
-        Ended::Done(reply) if !reply.body.windows(6).any(|at| at == b"<ETag>") => Ended::Unknown,
-        ended => ended,
+    let call = with_condition(condition, call.payload(Payload::Bytes(document.into())));
+
+    match client.send("complete", call).await {
+        // S3 may report an error in the body after status 200. The outcome is then unknown.
+        RequestOutcome::Succeeded(reply) if !reply.body.windows(6).any(|window| window == b"<ETag>") => {
+            RequestOutcome::Unknown
+        }
+        outcome => outcome,
     }
 }
 
 async fn abort(client: &mut Client, upload: &Upload) {
-    // The result does not matter: nobody completes the upload any more.
-    let _whatever = client.session().abort_upload(upload).await;
+    // The result is ignored, because no client will complete the upload.
+    let _result = client.session().abort_upload(upload).await;
 }
 
-/// One part of any size, or rarely two, of which the first is large.
-fn parts(client: &Client) -> Vec<Bytes> {
-    let any = |salt: u64, most: u64| {
-        let len = 8 + usize::try_from(client.env.rng.below(most)).expect("small");
-        content(client.env.rng.u64() ^ salt, len)
+/// Generates the parts of an upload: usually one of random size, and rarely two, of which the first has the minimum
+/// part size.
+fn random_parts(client: &Client) -> Vec<Bytes> {
+    let random_part = |salt: u64, max_len: u64| {
+        let len = 8 + usize::try_from(client.env.rng.below(max_len)).expect("small");
+        generate_content(client.env.rng.u64() ^ salt, len)
     };
+
     if client.env.rng.below(24) == 0 {
-        vec![content(client.env.rng.u64(), PART), any(1, SMALL)]
+        vec![generate_content(client.env.rng.u64(), PART_BYTES_MIN), random_part(1, SMALL_BYTES_MAX)]
     } else {
-        vec![any(2, LARGE)]
+        vec![random_part(2, LARGE_BYTES_MAX)]
     }
 }
 
@@ -276,12 +322,13 @@ pub async fn read_everything(mut client: Client) {
     for key in KEYS {
         for _ in 0..2 {
             if read(client, key).await.is_none() {
-                client.book.violation(format!("{key} cannot be read although all faults have ended"));
+                client.recorder.record_violation(format!("{key} cannot be read although all faults have ended"));
             }
         }
     }
+
     list(client).await;
-    if client.bucket != BucketKind::Plain {
+    if client.bucket_kind != BucketKind::Plain {
         versions::read_everything(client).await;
     }
 }

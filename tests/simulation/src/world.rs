@@ -1,59 +1,61 @@
-//! One run: steps machines, routers, clients and faults a millisecond at a time, in one thread.
+//! One run of the cell simulation: advances machines, routers, clients and faults one millisecond at a time, in one
+//! thread.
 //!
 //! ```text
 //!  each millisecond:  faults begin and end ─► due messages arrive ─► every machine runs ─► dead machines restart
 //! ```
 
 use crate::{
-    book::{Book, Tally},
     client::Client,
     coding::scenarios::Scenario,
-    entropy::mixed,
-    faults::{Fault, SLOTS, Slot, Weather},
-    furnish::BucketKind,
+    entropy::splitmix64,
+    faults::{AZ_COUNT, AzNumber, Fault, FaultProfile},
     hardware::Hardware,
-    host::{CELLS, Host, Up},
+    host::{CELLS, Host, RunningMachine},
     moves::Movers,
-    net::{Act, CLIENTS, HostId, Message, ROUTERS, Wires, is_node},
+    net::{CLIENTS, HostId, Message, MessageAction, Network, ROUTER_ID_BASE, is_node},
+    recorder::{OperationCounts, Recorder},
     recount::recount,
     replace::Replacement,
     router::RouterHost,
+    setup::BucketKind,
     sharing::{SharedObjects, Sharing},
     trace::Trace,
     workload,
 };
-use bulkhead_model::{Epoch, routing::Home};
+use bulkhead_model::{Epoch, routing::AccountRoute};
 use bulkhead_service::env::Rng;
 use futures::FutureExt as _;
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinHandle;
 
-/// Timeout of everything that must end, milliseconds.
+/// The timeout for every wait in the simulation.
 pub const TIMEOUT_MS: u64 = 240_000;
-const WORKERS: usize = 5;
-/// The additional clients of a run with [`Sharing`], and the milliseconds between its recounts.
-const SHARING_WORKERS: usize = 3;
-const RECOUNT_EVERY_MS: u64 = 2_000;
+const CLIENT_COUNT: usize = 5;
+/// The number of additional clients in a run with [`Sharing`]. Such a run also recounts the blob references every
+/// `RECOUNT_INTERVAL_MS`.
+const SHARING_CLIENT_COUNT: usize = 3;
+const RECOUNT_INTERVAL_MS: u64 = 2_000;
 const ROUTER_COUNT: usize = 2;
 
 /// The result of a run.
 pub struct Report {
     pub seed: u64,
-    pub weather: Weather,
-    pub bucket: BucketKind,
-    pub events: u64,
-    pub hash: u64,
+    pub profile: FaultProfile,
+    pub bucket_kind: BucketKind,
+    pub trace_events: u64,
+    pub trace_hash: u64,
     pub simulated_ms: u64,
-    pub tally: Tally,
-    pub events_of: Events,
-    pub wrong: Vec<String>,
+    pub operation_counts: OperationCounts,
+    pub event_counts: EventCounts,
+    pub violations: Vec<String>,
 }
 
 /// Counts the events of a run.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Events {
+pub struct EventCounts {
     pub faults: u64,
-    /// Times that a machine lost its power.
+    /// The number of times that a machine lost power.
     pub power_cuts: u64,
     pub starts: u64,
     pub router_starts: u64,
@@ -68,310 +70,338 @@ pub struct Events {
     pub disk_defects: u64,
     pub disks_added: u64,
     pub disks_exchanged: u64,
-    /// Disks that stayed out until their chunks were restored elsewhere.
+    /// Disks that stayed out of service until their chunks were restored elsewhere.
     pub disks_rebuilt: u64,
     /// Referenced blobs that had been coded by the time the faults ended.
     pub blobs_coded: u64,
 }
 
 pub struct World {
-    pub wires: Wires,
-    /// By id, from 1 on. Ids are not reused.
+    pub network: Network,
+    /// The machines in the order of their ids, which start at 1 and are not reused.
     pub hosts: Vec<Host>,
     host_seed: u64,
     pub routers: Vec<RouterHost>,
-    /// Versions of the routing table so far.
-    pub tables: u64,
-    pub clients: Up,
-    pub book: Arc<Book>,
+    /// The current version of the routing table.
+    pub table_version: u64,
+    pub clients: RunningMachine,
+    pub recorder: Arc<Recorder>,
     pub rng: Rng,
-    pub weather: Weather,
-    pub bucket: BucketKind,
+    pub profile: FaultProfile,
+    pub bucket_kind: BucketKind,
     pub sharing: Sharing,
     pub hardware: Hardware,
     pub now: u64,
-    /// The next fault: when it begins, how long it lasts, and which one it is.
-    pub next: Option<(u64, u64, Fault)>,
+    /// The next fault: its start time, its duration, and the fault itself.
+    pub next_fault: Option<(u64, u64, Fault)>,
     /// The faults in effect, and when each ends.
-    pub on: Vec<(u64, Fault)>,
+    pub active_faults: Vec<(u64, Fault)>,
     /// The machines that will start again, and when.
     pub restarts: Vec<(u64, HostId)>,
-    /// The power cut that follows a change of a disk: its time and its machine.
+    /// A scheduled power cut that follows a disk failure or replacement, as its time and its machine.
     pub power_cut: Option<(u64, HostId)>,
-    /// The leader against which a [`Fault::Coup`] is in progress.
-    pub overthrown: Option<HostId>,
+    /// The leader that a [`Fault::Coup`] has isolated to force an election.
+    pub isolated_leader: Option<HostId>,
     pub replacement: Option<Replacement>,
-    /// Where the account is, as far as routers are told.
-    pub home: Home,
+    /// The account's cell and epoch, as published to the routers.
+    pub placement: AccountRoute,
     pub movers: Option<Movers>,
-    /// The slot whose disks have bit rot.
-    pub rotten: Slot,
-    pub events: Events,
+    /// The AZ whose disks have bit rot and may lose data.
+    pub lossy_az: AzNumber,
+    pub events: EventCounts,
     dir: tempfile::TempDir,
 }
 
-/// Runs one seed. With `shown`, prints what happens.
-pub fn run(seed: u64, shown: bool) -> Report {
-    let mut world = World::new(seed, shown);
-    if let Err(what) = world.live(Scenario::of(seed)) {
-        world.book.violation(what);
+/// Runs one seed. If `print_trace` is set, prints every event.
+pub fn run(seed: u64, print_trace: bool) -> Report {
+    let mut world = World::new(seed, print_trace);
+    if let Err(message) = world.simulate(Scenario::for_seed(seed)) {
+        world.recorder.record_violation(message);
     }
-    let (events, hash) = world.wires.0.lock().trace.sum();
+
+    let (trace_events, trace_hash) = world.network.0.lock().trace.summary();
     Report {
         seed,
-        weather: world.weather,
-        bucket: world.bucket,
-        events,
-        hash,
+        profile: world.profile,
+        bucket_kind: world.bucket_kind,
+        trace_events,
+        trace_hash,
         simulated_ms: world.now,
-        tally: world.book.tally(),
-        events_of: world.counted(),
-        wrong: world.book.verdict(),
+        operation_counts: world.recorder.counts(),
+        event_counts: world.event_counts(),
+        violations: world.recorder.find_violations(),
     }
 }
 
 impl World {
-    fn new(seed: u64, shown: bool) -> Self {
-        let rng = Rng::from_seed(mixed(seed));
-        // Only checkpoints are files, and they need no real disk.
-        let memory = std::path::Path::new("/dev/shm");
-        let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
-        let wires = Wires::new(Rng::from_seed(rng.u64()), Trace::new(shown));
+    fn new(seed: u64, print_trace: bool) -> Self {
+        let rng = Rng::from_seed(splitmix64(seed));
+        // The only real files are checkpoints, and they need not be durable, so keep them in memory if possible.
+        let ram_dir = std::path::Path::new("/dev/shm");
+        let dir = if ram_dir.is_dir() { tempfile::tempdir_in(ram_dir) } else { tempfile::tempdir() };
+        let network = Network::new(Rng::from_seed(rng.u64()), Trace::new(print_trace));
         let host_seed = rng.u64();
         let client_seed = rng.u64();
-        let rotten = rng.below(SLOTS as u64);
-        let (weather, bucket, sharing) = match Scenario::of(seed) {
-            Some(_) => (Weather::Calm, BucketKind::Plain, Sharing::Off),
-            None => (Weather::of(seed), BucketKind::of(seed), Sharing::of(seed)),
+        let lossy_az = rng.below(AZ_COUNT as u64);
+        let (profile, bucket_kind, sharing) = match Scenario::for_seed(seed) {
+            Some(_) => (FaultProfile::Calm, BucketKind::Plain, Sharing::Off),
+            None => (FaultProfile::for_seed(seed), BucketKind::for_seed(seed), Sharing::for_seed(seed)),
         };
+
         let mut world = Self {
-            wires,
+            network,
             hosts: Vec::new(),
             host_seed,
             routers: Vec::new(),
-            tables: 1,
-            clients: Up::bare(0, client_seed),
-            book: Arc::default(),
+            table_version: 1,
+            clients: RunningMachine::new(0, client_seed),
+            recorder: Arc::default(),
             rng,
-            weather,
-            bucket,
+            profile,
+            bucket_kind,
             sharing,
-            hardware: Hardware::of(seed),
+            hardware: Hardware::for_seed(seed),
             now: 0,
-            next: None,
-            on: Vec::new(),
+            next_fault: None,
+            active_faults: Vec::new(),
             restarts: Vec::new(),
             power_cut: None,
-            overthrown: None,
+            isolated_leader: None,
             replacement: None,
-            home: Home { cell: CELLS[0].parse().expect("a label"), epoch: Epoch(1) },
+            placement: AccountRoute { cell: CELLS[0].parse().expect("a label"), epoch: Epoch(1) },
             movers: None,
-            rotten: 1 + usize::try_from(rotten).expect("few"),
-            events: Events::default(),
+            lossy_az: 1 + usize::try_from(lossy_az).expect("the AZ number fits in usize"),
+            events: EventCounts::default(),
             dir: dir.expect("a temporary directory"),
         };
-        for slot in (1..=world.weather.slots()).cycle().take(world.node_count()) {
-            world.add_host(slot);
+
+        for az in (1..=world.profile.total_azs()).cycle().take(world.node_count()) {
+            world.add_host(az);
         }
-        let router = |at| RouterHost::new(ROUTERS + at, host_seed, world.table());
+
+        let router = |router_index| RouterHost::new(ROUTER_ID_BASE + router_index, host_seed, world.routing_table());
         world.routers = (1..=ROUTER_COUNT).map(router).collect();
         world
     }
 
-    fn live(&mut self, scenario: Option<Scenario>) -> Result<(), String> {
-        for id in self.ids() {
+    fn simulate(&mut self, scenario: Option<Scenario>) -> Result<(), String> {
+        for id in self.node_ids() {
             self.start(id);
         }
-        self.form()?;
-        self.furnish()?;
+
+        self.form_groups()?;
+        self.create_account()?;
         if let Some(scenario) = scenario {
-            return scenario.run(self).map_err(|why| format!("{scenario:?}: {why}"));
+            return scenario.run(self).map_err(|reason| format!("{scenario:?}: {reason}"));
         }
-        // A feed ends with the account's time in a cell.
-        let followed = (self.weather != Weather::Moves).then(|| self.follow()).transpose()?;
-        if self.weather == Weather::Moves {
+
+        // The feed is not checked in runs with moves, because a feed ends when the account leaves its cell.
+        let feed_baseline = (self.profile != FaultProfile::Moves).then(|| self.subscribe_to_feed()).transpose()?;
+        if self.profile == FaultProfile::Moves {
             self.begin_moves();
         }
-        (0..self.routers.len()).for_each(|at| self.start_router(at));
-        let until = self.now + self.weather.load_ms();
-        let mut workers: Vec<_> =
-            (1..=WORKERS).map(|id| self.clients.runtime.spawn(workload::work(self.client(id), until))).collect();
+
+        (0..self.routers.len()).for_each(|router_index| self.start_router(router_index));
+        let deadline_ms = self.now + self.profile.load_duration_ms();
+        let mut client_tasks: Vec<_> = (1..=CLIENT_COUNT)
+            .map(|id| self.clients.runtime.spawn(workload::run_client(self.client(id), deadline_ms)))
+            .collect();
         let shared = (self.sharing != Sharing::Off).then(SharedObjects::default);
+
         if let Some(shared) = &shared {
-            let work = |id| self.clients.runtime.spawn(shared.clone().work(self.client(WORKERS + id), until));
-            workers.extend((1..=SHARING_WORKERS).map(work));
+            let work =
+                |id| self.clients.runtime.spawn(shared.clone().run_client(self.client(CLIENT_COUNT + id), deadline_ms));
+            client_tasks.extend((1..=SHARING_CLIENT_COUNT).map(work));
         }
-        self.plan();
-        while self.now < until {
-            self.trouble();
+
+        self.plan_next_fault();
+        while self.now < deadline_ms {
+            self.update_faults();
             self.change_disks();
             self.step();
-            if (shared.is_some() || self.hardware.erasure.is_some()) && self.now.is_multiple_of(RECOUNT_EVERY_MS) {
+            if (shared.is_some() || self.hardware.erasure.is_some()) && self.now.is_multiple_of(RECOUNT_INTERVAL_MS) {
                 self.check_references();
             }
         }
+
         self.events.blobs_coded = self.coded_blobs();
         self.recover_without_restart()?;
-        self.calm();
-        for worker in workers {
-            self.wait(worker, "a client")?;
+        self.end_faults_and_restart();
+        for client_task in client_tasks {
+            self.wait(client_task, "a client")?;
         }
+
         self.finish_replacement()?;
         self.finish_moves()?;
         self.finish_coding()?;
-        self.settle()?;
-        let last = self.clients.runtime.spawn(workload::read_everything(self.client(0)));
-        self.wait(last, "the last reader")?;
+        self.await_repair_and_verify()?;
+
+        let reader = self.clients.runtime.spawn(workload::read_everything(self.client(0)));
+        self.wait(reader, "the last reader")?;
         self.check_references();
         if let Some(shared) = shared {
-            let last = self.clients.runtime.spawn(shared.read_and_delete(self.client(0)));
-            self.wait(last, "the reading and deletion of the shared objects")?;
+            let reader = self.clients.runtime.spawn(shared.read_and_delete(self.client(0)));
+            self.wait(reader, "the reading and deletion of the shared objects")?;
             self.check_references();
         }
-        let counted = self.insist("the recount", |parts, deadline| recount(parts, deadline).boxed())?;
-        counted.into_iter().for_each(|what| self.book.violation(what));
-        followed.map_or(Ok(()), |followed| self.check_feed(followed))?;
-        self.same_everywhere()?;
+
+        let violations =
+            self.retry_on_any_node("the recount", |handles, deadline| recount(handles, deadline).boxed())?;
+        violations.into_iter().for_each(|message| self.recorder.record_violation(message));
+        feed_baseline.map_or(Ok(()), |feed_baseline| self.check_feed(feed_baseline))?;
+        self.await_identical_indexes()?;
         self.read_degraded()
     }
 
     pub fn client(&self, id: usize) -> Client {
         let env = bulkhead_service::Env { rng: Rng::from_seed(self.rng.u64()), ..self.clients.env.clone() };
-        let think = Duration::from_millis(self.weather.think_ms());
+        let think_time = Duration::from_millis(self.profile.think_time_ms());
         let routers: Vec<HostId> = self.routers.iter().map(|router| router.id).collect();
-        Client::new(id, env, self.wires.clone(), (Arc::clone(&self.book), self.bucket), think, &routers)
+        Client::new(id, env, self.network.clone(), (Arc::clone(&self.recorder), self.bucket_kind), think_time, &routers)
     }
 
     /// Adds a machine with a new id.
-    pub fn add_host(&mut self, slot: Slot) -> HostId {
+    pub fn add_host(&mut self, az: AzNumber) -> HostId {
         let id = self.hosts.len() + 1;
         let dir = self.dir.path().join(id.to_string());
-        self.hosts.push(Host::new(id, slot, self.host_seed, dir, self.weather.checkpoint_log_bytes(), self.hardware));
+        self.hosts.push(Host::new(id, az, self.host_seed, dir, self.profile.checkpoint_log_bytes(), self.hardware));
         id
     }
 
     /// The number of nodes in all cells, outside of a replacement.
     pub fn node_count(&self) -> usize {
-        self.weather.slots() * self.hardware.nodes_per_az
+        self.profile.total_azs() * self.hardware.nodes_per_az
     }
 
-    /// One of the options. A single option uses no random number, so that small cells keep their runs.
-    pub fn any<T: Clone>(&self, options: &[T]) -> T {
-        let at = if options.len() > 1 { self.rng.below(options.len() as u64) } else { 0 };
-        options[usize::try_from(at).expect("few")].clone()
+    /// Picks one of the options at random. A single option consumes no random number, so that support for larger cells
+    /// does not change the runs of existing seeds.
+    pub fn pick<T: Clone>(&self, options: &[T]) -> T {
+        let index = if options.len() > 1 { self.rng.below(options.len() as u64) } else { 0 };
+        options[usize::try_from(index).expect("the index fits in usize")].clone()
     }
 
     /// The nodes that are not retired.
-    pub fn ids(&self) -> Vec<HostId> {
-        self.hosts.iter().filter(|host| !host.retired).map(|host| host.id).collect()
+    pub fn node_ids(&self) -> Vec<HostId> {
+        self.hosts.iter().filter(|host| !host.is_retired).map(|host| host.id).collect()
     }
 
-    pub fn ids_in(&self, cell: &str) -> Vec<HostId> {
-        self.ids().into_iter().filter(|id| CELLS[self.hosts[id - 1].cell()] == cell).collect()
+    pub fn nodes_in_cell(&self, cell: &str) -> Vec<HostId> {
+        self.node_ids().into_iter().filter(|id| CELLS[self.hosts[id - 1].cell()] == cell).collect()
     }
 
-    /// The nodes in a slot, including both nodes of a replacement.
-    pub fn ids_of(&self, slot: Slot) -> Vec<HostId> {
-        self.ids().into_iter().filter(|id| self.hosts[id - 1].slot == slot).collect()
+    /// The nodes in an AZ, including both nodes of a replacement.
+    pub fn nodes_in_az(&self, az: AzNumber) -> Vec<HostId> {
+        self.node_ids().into_iter().filter(|id| self.hosts[id - 1].az == az).collect()
     }
 
     pub fn start(&mut self, id: HostId) {
         let host = &mut self.hosts[id - 1];
-        if host.up.is_some() || host.retired {
+        if host.machine.is_some() || host.is_retired {
             return;
         }
-        self.wires.note(format_args!("node {id} starts"));
+        self.network.record_event(format_args!("node {id} starts"));
         self.events.starts += 1;
-        self.wires.lighten(id);
-        host.start(self.now, &self.wires);
+        self.network.power_on(id);
+        host.start(self.now, &self.network);
     }
 
-    pub fn start_router(&mut self, at: usize) {
-        let router = &mut self.routers[at];
-        if router.up.is_some() {
+    pub fn start_router(&mut self, router_index: usize) {
+        let router = &mut self.routers[router_index];
+        if router.machine.is_some() {
             return;
         }
-        self.wires.note(format_args!("router {} starts", router.id));
+
+        self.network.record_event(format_args!("router {} starts", router.id));
         self.events.router_starts += 1;
-        self.wires.lighten(router.id);
-        router.start(self.now, &self.wires);
-        self.tell_router(at);
+        self.network.power_on(router.id);
+        router.start(self.now, &self.network);
+        self.send_routing_table(router_index);
     }
 
     /// A host's running machine, if it is up.
-    fn up(&self, id: HostId) -> Option<&Up> {
+    fn machine(&self, id: HostId) -> Option<&RunningMachine> {
         match id {
             CLIENTS => Some(&self.clients),
-            id if is_node(id) => self.hosts[id - 1].up.as_ref(),
-            id => self.routers[id - ROUTERS - 1].up.as_ref(),
+            id if is_node(id) => self.hosts[id - 1].machine.as_ref(),
+            id => self.routers[id - ROUTER_ID_BASE - 1].machine.as_ref(),
         }
     }
 
     /// Simulates one millisecond.
     pub fn step(&mut self) {
         self.now += 1;
-        self.wires.0.lock().now = self.now;
-        while let Some(message) = self.wires.due() {
-            match (message.act, self.up(message.to)) {
-                (Act::Begin { start, .. }, Some(up)) => start(up),
-                (Act::Begin { refused, .. }, None) => {
+        self.network.0.lock().now = self.now;
+        while let Some(message) = self.network.pop_due() {
+            match (message.action, self.machine(message.to)) {
+                (MessageAction::Begin { start, .. }, Some(machine)) => start(machine),
+                (MessageAction::Begin { on_host_down, .. }, None) => {
                     let from = message.to;
                     let to = message.from;
                     let label = format!("refused: {}", message.label);
-                    self.wires.send(Message { from, to, label, act: Act::End(refused), of: None });
+                    self.network.send(Message {
+                        from,
+                        to,
+                        label,
+                        action: MessageAction::Callback(on_host_down),
+                        origin: None,
+                    });
                 }
-                (Act::End(end), _) => end(),
+                (MessageAction::Callback(callback), _) => callback(),
             }
         }
+
         for host in &self.hosts {
-            if let Some(up) = &host.up {
-                up.run(self.now, host.skew_ms);
+            if let Some(machine) = &host.machine {
+                machine.run(self.now, host.skew_ms);
             }
         }
-        self.routers.iter().filter_map(|router| router.up.as_ref()).for_each(|up| up.run(self.now, 0));
+
+        self.routers.iter().filter_map(|router| router.machine.as_ref()).for_each(|machine| machine.run(self.now, 0));
         self.clients.run(self.now, 0);
         self.supervise();
         self.advance_replacement();
         self.advance_moves();
     }
 
-    /// Simulates until `task` ends.
-    pub fn wait<T>(&mut self, task: JoinHandle<T>, what: &str) -> Result<T, String> {
-        let until = self.now + TIMEOUT_MS;
+    /// Simulates until `task` finishes.
+    pub fn wait<T>(&mut self, task: JoinHandle<T>, description: &str) -> Result<T, String> {
+        let deadline_ms = self.now + TIMEOUT_MS;
         while !task.is_finished() {
-            if self.now >= until {
-                return Err(format!("{what} does not end within {TIMEOUT_MS} ms"));
+            if self.now >= deadline_ms {
+                return Err(format!("{description} does not end within {TIMEOUT_MS} ms"));
             }
             self.step();
         }
-        self.clients.runtime.block_on(task).map_err(|error| format!("{what}: {error}"))
+        self.clients.runtime.block_on(task).map_err(|error| format!("{description}: {error}"))
     }
 
-    /// Simulates until `done` returns true.
-    pub fn until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) -> Result<(), String> {
-        let until = self.now + TIMEOUT_MS;
-        while !done(self) {
-            if self.now >= until {
-                return Err(format!("{what} within {TIMEOUT_MS} ms"));
+    /// Simulates until `is_done` returns true.
+    pub fn run_until(&mut self, description: &str, mut is_done: impl FnMut(&mut Self) -> bool) -> Result<(), String> {
+        let deadline_ms = self.now + TIMEOUT_MS;
+        while !is_done(self) {
+            if self.now >= deadline_ms {
+                return Err(format!("{description} within {TIMEOUT_MS} ms"));
             }
             for _ in 0..50 {
                 self.step();
             }
         }
+
         Ok(())
     }
 
-    fn counted(&self) -> Events {
+    fn event_counts(&self) -> EventCounts {
         let mut events = self.events;
-        events.checkpoints_sent = self.wires.0.lock().checkpoints;
+        events.checkpoints_sent = self.network.0.lock().checkpoints_sent;
         for host in &self.hosts {
             let counts = host.log_counts();
             events.purges += counts.purges;
-            events.log_records_lost += counts.lost;
-            events.copies_repaired += host.repaired();
-            let term = host.parts().map_or(0, |parts| parts.replica.status().term);
+            events.log_records_lost += counts.lost_records;
+            events.copies_repaired += host.repaired_copies();
+            let term = host.handles().map_or(0, |handles| handles.replica.status().term);
             events.terms = events.terms.max(term);
         }
+
         events
     }
 }

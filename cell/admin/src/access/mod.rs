@@ -1,15 +1,16 @@
-//! `POST /admin/v1/accounts/{account}/access`: whether a request would be allowed, and what decides that.
+//! `POST /admin/v1/accounts/{account}/access`: explains whether a request would be allowed, and which policy decides.
 //!
-//! [`bulkhead_cell_ops::authorise`] decides, as for real requests. [`question`] makes such a request of what is asked.
+//! [`bulkhead_cell_ops::authorise`] makes the decision, as it does for real requests. [`query`] converts the query into
+//! such a request.
 
-mod question;
+mod query;
 
 #[cfg(test)]
 mod tests;
 
 use super::{
     Admin,
-    accounts::{id, json},
+    accounts::{parse_id, parse_json},
     error::AdminError,
 };
 use axum::{
@@ -22,19 +23,19 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_ops::{
     Caller, Requester,
-    authorise::{Resource, Verdict, judge, judge_in_account},
-    caller::OwnPolicies,
+    authorise::{AccessVerdict, Resource, evaluate, evaluate_in_account},
+    caller::CallerPolicies,
     denial::{self, PolicySource},
-    identities::{UserPolicy, attributes::Attributes, policies_of},
-    policies::ParsedPolicies,
+    identities::{UserPolicy, attributes::Attributes, effective_policies},
+    policies::PolicyCache,
 };
 use bulkhead_model::{
     AccountId, RequestId, Timestamp,
-    api::cell::{self, AccessBlock, AccessExplained, AccessReason, ExplainAccess, PolicyHolder},
+    api::cell::{self, AccessBlock, AccessExplanation, AccessReason, ExplainAccess, PolicyHolder},
 };
 use bulkhead_policy::{Decision, Identity, Reason};
-use bulkhead_replica::Reader;
-use question::{Given, On, action_of};
+use bulkhead_raft_store::Reader;
+use query::{ContextValues, QueriedResource, resolve_action};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -42,135 +43,167 @@ pub(super) async fn explain(
     State(admin): State<Admin>,
     Path(account): Path<String>,
     body: Bytes,
-) -> Result<Json<AccessExplained>, AdminError> {
-    let account = id(&account)?;
-    let question = json(&body)?;
+) -> Result<Json<AccessExplanation>, AdminError> {
+    let account = parse_id(&account)?;
+    let query = parse_json(&body)?;
     let deadline = admin.deadline();
     let view = admin.index.read(deadline).await?;
     view.account(account)?.ok_or(AdminError::NotFound)?;
-    Ok(Json(answer(&view, account, &question, (admin.env.clock.wall(), deadline))?))
+    Ok(Json(evaluate_access(&view, account, &query, (admin.env.clock.wall(), deadline))?))
 }
 
-fn answer<R: Reader>(
+fn evaluate_access<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
-    question: &ExplainAccess,
+    query: &ExplainAccess,
     (now, deadline): (Timestamp, Instant),
-) -> Result<AccessExplained, AdminError> {
-    let (given, version) = Given::read(&question.with, now)?;
-    let (action, target) = action_of(&question.action, version)?;
-    let given = given.of_action(action);
-    let on = On::find(view, action, target, question.resource.as_deref())?;
-    let (identity, policies, tags) = requester(view, account, &question.requester)?;
-    // A request without a signature uses the limits of the bucket's owner.
-    let payer = match (&identity, &on) {
-        (bulkhead_policy::Caller::Anonymous, On::Bucket { record, .. }) => record.owner,
+) -> Result<AccessExplanation, AdminError> {
+    let (context_values, version) = ContextValues::parse(&query.condition_values, now)?;
+    let (action, target) = resolve_action(&query.action, version)?;
+    let context_values = context_values.with_action_defaults(action);
+    let resource = QueriedResource::find(view, action, target, query.resource.as_deref())?;
+    let (identity, policies, tags) = resolve_requester(view, account, &query.requester)?;
+
+    // An anonymous request counts against the limits of the bucket's owner.
+    let charged_account = match (&identity, &resource) {
+        (bulkhead_policy::Caller::Anonymous, QueriedResource::Bucket { record, .. }) => record.owner,
         (_, _) => account,
     };
-    let parsed = ParsedPolicies::default();
-    let own = policies.iter().map(|policy| parsed.of_identity(&policy.document)).collect::<Result<_, _>>()?;
-    let own = OwnPolicies {
-        identity: own,
+
+    let parsed_policies = PolicyCache::default();
+    let identity_policies =
+        policies.iter().map(|policy| parsed_policies.identity_policy(&policy.document)).collect::<Result<_, _>>()?;
+    let caller_policies = CallerPolicies {
+        identity: identity_policies,
         sources: policies.into_iter().map(|policy| policy.source).collect(),
         attributes: Arc::new(Attributes { tags, ..Attributes::default() }),
-        ..OwnPolicies::default()
+        ..CallerPolicies::default()
     };
-    let not_given = Arc::clone(&given.not_given);
-    let requester = Arc::new(Requester { identity, own, values: Box::new(given), policies: parsed });
-    let caller =
-        Caller { account: payer, requester, request: RequestId(0), routed: None, deadline, admitted: None, call: None };
+
+    let missing_keys = Arc::clone(&context_values.missing_keys);
+    let requester = Arc::new(Requester {
+        identity,
+        caller_policies,
+        values: Box::new(context_values),
+        policy_cache: parsed_policies,
+    });
+
+    let caller = Caller {
+        account: charged_account,
+        requester,
+        request_id: RequestId(0),
+        routed_epoch: None,
+        deadline,
+        admission: None,
+        call: None,
+    };
 
     let mut blocked_by = Vec::new();
-    let verdict = match &on {
-        On::Account(arn) => judge_in_account(&caller, action, arn),
-        On::Bucket { record, name, key } => {
-            let on = Resource { bucket: name, key: *key, version, upload: None, is_own_upload: false };
-            let (verdict, is_restricted) = judge_in_bucket(view, &caller, action, record, on)?;
+    let verdict = match &resource {
+        QueriedResource::Account(arn) => evaluate_in_account(&caller, action, arn),
+        QueriedResource::Bucket { record, name, key } => {
+            let resource = Resource { bucket: name, key: *key, version, upload: None, is_own_upload: false };
+            let (verdict, is_restricted) = evaluate_in_bucket(view, &caller, action, record, resource)?;
             blocked_by.extend(is_restricted.then(|| AccessBlock::RestrictPublicBuckets((*name).to_owned())));
             verdict
         }
     };
-    let owner = match &on {
-        On::Bucket { record, .. } => Some(record.owner),
-        On::Account(_) => None,
+
+    let owner = match &resource {
+        QueriedResource::Bucket { record, .. } => Some(record.owner),
+        QueriedResource::Account(_) => None,
     };
-    for account in [Some(payer), owner.filter(|owner| *owner != payer)].into_iter().flatten() {
+
+    for account in [Some(charged_account), owner.filter(|owner| *owner != charged_account)].into_iter().flatten() {
         if view.account_settings(account)?.suspended {
             blocked_by.push(AccessBlock::SuspendedAccount(account));
         }
     }
+
     let allowed = verdict.is_allowed() && blocked_by.is_empty();
-    let decided_by = reason(verdict, &question.requester, &on, &caller.requester.own.sources);
-    let not_given = not_given.lock().iter().cloned().collect();
-    Ok(AccessExplained { allowed, decided_by, blocked_by, not_given })
+    let decided_by = access_reason(verdict, &query.requester, &resource, &caller.requester.caller_policies.sources);
+    let missing_keys = missing_keys.lock().iter().cloned().collect();
+    Ok(AccessExplanation { allowed, decided_by, blocked_by, missing_condition_keys: missing_keys })
 }
 
-/// The decision of the policies, and whether the bucket's block of public access refuses the request in any case.
-fn judge_in_bucket<R: Reader>(
+/// Returns the decision of the policies, and whether the bucket's public access block rejects the request regardless.
+fn evaluate_in_bucket<R: Reader>(
     view: &IndexView<R>,
     caller: &Caller,
     action: &str,
     bucket: &Bucket,
-    on: Resource<'_>,
-) -> Result<(Verdict, bool), AdminError> {
+    resource: Resource<'_>,
+) -> Result<(AccessVerdict, bool), AdminError> {
     let access = view.bucket_access(bucket.id)?;
-    let verdict = judge(view, &access, caller, action, bucket, on)?;
-    if verdict != Verdict::Closed || access.policy.is_none() {
+    let verdict = evaluate(view, &access, caller, action, bucket, resource)?;
+    if verdict != AccessVerdict::Closed || access.policy.is_none() {
         return Ok((verdict, false));
     }
-    let open = BucketAccess { block: None, ..access };
-    Ok((judge(view, &open, caller, action, bucket, on)?, true))
+    let unblocked_access = BucketAccess { block: None, ..access };
+    Ok((evaluate(view, &unblocked_access, caller, action, bucket, resource)?, true))
 }
 
-/// The caller of the request, with its policies and tags if it is a user.
-fn requester<R: Reader>(
+/// Returns the caller of the request, with its policies and tags if it is a user.
+fn resolve_requester<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
-    named: &cell::Requester,
+    queried_requester: &cell::Requester,
 ) -> Result<(bulkhead_policy::Caller, Vec<UserPolicy>, Tags), AdminError> {
-    let name = match named {
+    let name = match queried_requester {
         cell::Requester::Root => {
-            return Ok((bulkhead_policy::Caller::Known(Identity::Root(account)), Vec::new(), Tags::new()));
+            return Ok((bulkhead_policy::Caller::Authenticated(Identity::Root(account)), Vec::new(), Tags::new()));
         }
         cell::Requester::Anonymous => return Ok((bulkhead_policy::Caller::Anonymous, Vec::new(), Tags::new())),
         cell::Requester::User(name) => name,
     };
-    let missing = || {
+
+    let not_found = || {
         AdminError::Missing(format!(
             "user {name} not found in account {account}; list users with `bulkhead user list {account}`"
         ))
     };
-    let user = view.identity(account, IdentityKind::User, name)?.ok_or_else(missing)?;
-    let policies = policies_of(view, account, &user)?;
+
+    let user = view.identity(account, IdentityKind::User, name)?.ok_or_else(not_found)?;
+    let policies = effective_policies(view, account, &user)?;
     let identity = Identity::User { account, path: user.path, name: user.name, id: user.id };
-    Ok((bulkhead_policy::Caller::Known(identity), policies, user.tags))
+    Ok((bulkhead_policy::Caller::Authenticated(identity), policies, user.tags))
 }
 
-/// The reason for a decision, by name.
-fn reason(verdict: Verdict, requester: &cell::Requester, on: &On<'_>, sources: &[PolicySource]) -> AccessReason {
-    let of_bucket = |name: &str| PolicyHolder::Bucket(name.to_owned());
-    let (bucket, resource) = match on {
-        On::Account(arn) => (None, arn.as_str()),
-        On::Bucket { name, .. } => (Some(of_bucket(name)), *name),
+/// Converts a verdict into a reason that identifies the deciding policy and statement by name.
+fn access_reason(
+    verdict: AccessVerdict,
+    requester: &cell::Requester,
+    resource: &QueriedResource<'_>,
+    sources: &[PolicySource],
+) -> AccessReason {
+    let bucket_holder = |name: &str| PolicyHolder::Bucket(name.to_owned());
+    let (bucket, resource_name) = match resource {
+        QueriedResource::Account(arn) => (None, arn.as_str()),
+        QueriedResource::Bucket { name, .. } => (Some(bucket_holder(name)), *name),
     };
+
     let user = match requester {
         cell::Requester::User(name) => Some(PolicyHolder::User(name.clone())),
         cell::Requester::Root | cell::Requester::Anonymous => None,
     };
+
     let Decision { allowed, reason } = match verdict {
-        Verdict::Root => return AccessReason::RootUser,
-        Verdict::OwnersPolicy => return AccessReason::OwnersPolicy,
-        Verdict::Acl => return AccessReason::Acl,
-        Verdict::Closed => return AccessReason::NoStatement { missing_in: bucket },
-        Verdict::Policies(decision) => decision,
+        AccessVerdict::Root => return AccessReason::RootUser,
+        AccessVerdict::OwnerOnly => return AccessReason::OwnersPolicy,
+        AccessVerdict::Acl => return AccessReason::Acl,
+        AccessVerdict::Closed => return AccessReason::NoStatement { missing_in: bucket },
+        AccessVerdict::Policies(decision) => decision,
     };
+
     match reason {
         Reason::Owner => AccessReason::RootUser,
-        // Nobody asks about a session.
+        // The session reasons cannot occur, because an access query never uses session credentials.
         Reason::NotAllowedByIdentity | Reason::NotAllowedBySession | Reason::DeniedBySession => {
             AccessReason::NoStatement { missing_in: user }
         }
         Reason::NotAllowedByResource => AccessReason::NoStatement { missing_in: bucket },
-        Reason::Statement(place) => denial::statement(allowed, &place, sources, of_bucket(resource)),
+        Reason::Statement(location) => {
+            denial::describe_statement(allowed, &location, sources, bucket_holder(resource_name))
+        }
     }
 }

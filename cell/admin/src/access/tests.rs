@@ -1,33 +1,34 @@
-//! Questions about access to an index in memory.
+//! Tests of access queries against an in-memory index.
 
-use super::{question::is_of_request, *};
+use super::{query::is_request_key, *};
 use bulkhead_cell_index::{
     access::PublicAccessBlock,
     command::{BucketChange, Command},
     identity::{self, IdentityChange, ManagedPolicy, NamedPolicy, PolicyVersion, Revision},
     record::{BucketId, Settings},
-    testing::{World, account},
+    testing::{TestIndex, account},
 };
 use bulkhead_policy::{Key, Kind, Policy};
 use cell::Requester::{Anonymous, Root, User};
 
 /// A cell in which account 1 has bucket `b`, and user `bob` of group `dev`.
 struct Tenant {
-    world: World,
+    test_index: TestIndex,
     bucket: BucketId,
 }
 
 impl Tenant {
     fn new() -> Self {
-        let mut world = World::new();
-        let bucket = world.bucket("b", 1);
+        let mut test_index = TestIndex::new();
+        let bucket = test_index.bucket("b", 1);
         let allow = |action: &str, resource: &str| {
             format!(r#"{{"Effect":"Allow","Action":"{action}","Resource":"arn:aws:s3:::{resource}"}}"#)
         };
         let policy = |statements: &[String]| format!(r#"{{"Statement":[{}]}}"#, statements.join(","));
-        let own = NamedPolicy { name: "own".into(), document: policy(&[allow("s3:PutObject", "b/*")]) };
+        let inline_policy = NamedPolicy { name: "own".into(), document: policy(&[allow("s3:PutObject", "b/*")]) };
         let document = policy(&[allow("s3:ListBucket", "b"), allow("s3:GetObject", "b/*")]);
-        let read = ManagedPolicy {
+
+        let managed_policy = ManagedPolicy {
             name: "read".into(),
             id: "ANPA".into(),
             path: "/".into(),
@@ -36,9 +37,10 @@ impl Tenant {
             created: Timestamp(1),
             updated: Timestamp(1),
             versions: vec![PolicyVersion { number: 1, document, created: Timestamp(1) }],
-            default: 1,
-            last: 1,
+            default_version: 1,
+            last_version: 1,
         };
+
         let identity = |kind, name: &str, policies, attached, groups| IdentityChange::Identity {
             kind,
             name: name.into(),
@@ -54,30 +56,34 @@ impl Tenant {
                 role: None,
             }),
         };
+
         let changes = vec![
-            IdentityChange::Policy { name: "read".into(), policy: Some(read) },
+            IdentityChange::Policy { name: "read".into(), policy: Some(managed_policy) },
             identity(IdentityKind::Group, "dev", Vec::new(), vec!["read".into()], Vec::new()),
-            identity(IdentityKind::User, "bob", vec![own], Vec::new(), vec!["dev".into()]),
+            identity(IdentityKind::User, "bob", vec![inline_policy], Vec::new(), vec!["dev".into()]),
         ];
-        world.must(Command::ChangeIdentities { account: account(1), revision: Revision(0), changes });
-        Self { world, bucket }
+
+        test_index.run_ok(Command::ChangeIdentities { account: account(1), revision: Revision(0), changes });
+        Self { test_index, bucket }
     }
 
     fn change(&mut self, change: BucketChange) {
-        self.world.must(Command::ChangeBucket { bucket: self.bucket, change });
+        self.test_index.run_ok(Command::ChangeBucket { bucket: self.bucket, change });
     }
 
-    /// The answer for account `of`.
-    fn ask(
+    /// Runs an access query for the account with the given number.
+    fn explain(
         &self,
-        of: u64,
+        account_number: u64,
         requester: cell::Requester,
         (action, resource): (&str, Option<&str>),
-        with: &[(&str, &str)],
-    ) -> Result<AccessExplained, AdminError> {
-        let with = with.iter().map(|(key, value)| ((*key).to_owned(), vec![(*value).to_owned()])).collect();
-        let question = ExplainAccess { requester, action: action.into(), resource: resource.map(str::to_owned), with };
-        answer(&self.world.view(), account(of), &question, (self.world.time, now()))
+        condition_values: &[(&str, &str)],
+    ) -> Result<AccessExplanation, AdminError> {
+        let condition_values =
+            condition_values.iter().map(|(key, value)| ((*key).to_owned(), vec![(*value).to_owned()])).collect();
+        let query =
+            ExplainAccess { requester, action: action.into(), resource: resource.map(str::to_owned), condition_values };
+        evaluate_access(&self.test_index.view(), account(account_number), &query, (self.test_index.time, now()))
     }
 }
 
@@ -86,23 +92,24 @@ fn now() -> Instant {
 }
 
 fn statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: usize) -> AccessReason {
-    let managed = policy == Some("read");
+    let is_managed = policy == Some("read");
     let sid = policy.is_none().then(|| format!("s{number}"));
     let policy = policy.map(str::to_owned);
-    AccessReason::Statement(cell::DecidingStatement { allows, holder, policy, managed, number, sid })
+    AccessReason::Statement(cell::DecidingStatement { allows, holder, policy, managed: is_managed, number, sid })
 }
 
 #[test]
-fn the_statement_that_decides_is_named_with_its_policy() {
+fn deciding_statement_is_reported_with_its_policy() {
     let mut tenant = Tenant::new();
     let bob = || PolicyHolder::User("bob".into());
     let bucket = || PolicyHolder::Bucket("b".into());
     let missing_in = |holder| AccessReason::NoStatement { missing_in: holder };
-    let of_group = || statement(true, PolicyHolder::Group("dev".into()), Some("read"), 2);
+    let group_statement = || statement(true, PolicyHolder::Group("dev".into()), Some("read"), 2);
     let user = || User("bob".into());
+
     for (requester, action, resource, allowed, expected) in [
         (user(), "s3:PutObject", Some("b/k"), true, statement(true, bob(), Some("own"), 1)),
-        (user(), "s3:GetObject", Some("arn:aws:s3:::b/k"), true, of_group()),
+        (user(), "s3:GetObject", Some("arn:aws:s3:::b/k"), true, group_statement()),
         (user(), "s3:DeleteObject", Some("b/k"), false, missing_in(Some(bob()))),
         (user(), "s3:ListAllMyBuckets", None, false, missing_in(Some(bob()))),
         (user(), "s3:CreateBucket", Some("new"), false, missing_in(Some(bob()))),
@@ -111,102 +118,127 @@ fn the_statement_that_decides_is_named_with_its_policy() {
         (Anonymous, "s3:ListAllMyBuckets", None, false, missing_in(None)),
         (Root, "s3:DeleteBucket", Some("b"), true, AccessReason::RootUser),
     ] {
-        let shown = format!("{requester:?} {action}");
-        let explained = tenant.ask(1, requester, (action, resource), &[]).expect(&shown);
-        assert_eq!((explained.allowed, explained.decided_by), (allowed, expected), "{shown}");
+        let case_name = format!("{requester:?} {action}");
+        let explanation = tenant.explain(1, requester, (action, resource), &[]).expect(&case_name);
+        assert_eq!((explanation.allowed, explanation.decided_by), (allowed, expected), "{case_name}");
     }
-    let stranger = |tenant: &Tenant| {
-        let explained = tenant.ask(2, Root, ("s3:GetObject", Some("b/k")), &[]).expect("a good question");
-        (explained.allowed, explained.decided_by)
+
+    let other_account_result = |tenant: &Tenant| {
+        let explanation = tenant.explain(2, Root, ("s3:GetObject", Some("b/k")), &[]).expect("the query is valid");
+        (explanation.allowed, explanation.decided_by)
     };
-    assert_eq!(stranger(&tenant), (false, missing_in(Some(bucket()))));
+
+    assert_eq!(other_account_result(&tenant), (false, missing_in(Some(bucket()))));
     let principal = format!(r#"{{"AWS": "{}"}}"#, account(2));
     let policy = format!(
         r#"{{"Statement": {{"Sid": "s1", "Effect": "Allow", "Principal": {principal}, "Action": "s3:*", "Resource": "arn:aws:s3:::b/*"}}}}"#
     );
     tenant.change(BucketChange::Policy(Some(policy)));
-    assert_eq!(stranger(&tenant), (true, statement(true, bucket(), None, 1)));
+    assert_eq!(other_account_result(&tenant), (true, statement(true, bucket(), None, 1)));
 }
 
 #[test]
-fn conditions_blocks_and_suspension_change_the_answer_and_are_named() {
+fn conditions_public_access_block_and_suspension_are_reported() {
     let mut tenant = Tenant::new();
     let policy = r#"{"Statement": [
         {"Sid": "s1", "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*"},
         {"Sid": "s2", "Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::b/*",
          "Condition": {"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}}}]}"#;
+
     tenant.change(BucketChange::Policy(Some(policy.into())));
     let get = |tenant: &Tenant, address: &str| {
-        let with = [("aws:SourceIp", address)];
-        let explained = tenant.ask(1, Anonymous, ("s3:GetObject", Some("b/k")), &with).expect("a good question");
-        (explained.allowed, explained.decided_by, explained.blocked_by)
+        let condition_values = [("aws:SourceIp", address)];
+        let explanation =
+            tenant.explain(1, Anonymous, ("s3:GetObject", Some("b/k")), &condition_values).expect("the query is valid");
+        (explanation.allowed, explanation.decided_by, explanation.blocked_by)
     };
-    let decided = |allows: bool| {
+
+    let deciding_statement = |allows: bool| {
         let number = if allows { 1 } else { 2 };
         statement(allows, PolicyHolder::Bucket("b".into()), None, number)
     };
+
     let restricted = || AccessBlock::RestrictPublicBuckets("b".into());
-    assert_eq!(get(&tenant, "192.0.2.1"), (false, decided(true), vec![restricted()]), "new buckets are private");
+    assert_eq!(
+        get(&tenant, "192.0.2.1"),
+        (false, deciding_statement(true), vec![restricted()]),
+        "new buckets are private"
+    );
+
     tenant.change(BucketChange::PublicAccessBlock(None));
-    assert_eq!(get(&tenant, "192.0.2.1"), (true, decided(true), Vec::new()));
-    assert_eq!(get(&tenant, "198.51.100.1"), (false, decided(false), Vec::new()));
-    let unknown = tenant.ask(1, Root, ("s3:GetObject", Some("b/k")), &[]).expect("a good question");
-    assert_eq!((unknown.allowed, unknown.not_given), (false, vec!["aws:SourceIp".to_owned()]));
+    assert_eq!(get(&tenant, "192.0.2.1"), (true, deciding_statement(true), Vec::new()));
+    assert_eq!(get(&tenant, "198.51.100.1"), (false, deciding_statement(false), Vec::new()));
+
+    let without_address = tenant.explain(1, Root, ("s3:GetObject", Some("b/k")), &[]).expect("the query is valid");
+    assert_eq!(
+        (without_address.allowed, without_address.missing_condition_keys),
+        (false, vec!["aws:SourceIp".to_owned()])
+    );
 
     let settings = Settings { suspended: true, version: 1, ..Settings::default() };
-    tenant.world.must(Command::PutSettings { account: account(1), settings });
+    tenant.test_index.run_ok(Command::PutSettings { account: account(1), settings });
     let suspended = || AccessBlock::SuspendedAccount(account(1));
-    let stranger = tenant.ask(2, Root, ("s3:GetObject", Some("b/k")), &[("aws:SourceIp", "192.0.2.1")]);
-    assert_eq!(stranger.expect("a good question").blocked_by, [suspended()]);
-    assert_eq!(get(&tenant, "192.0.2.1"), (false, decided(true), vec![suspended()]));
+    let other_account_result = tenant.explain(2, Root, ("s3:GetObject", Some("b/k")), &[("aws:SourceIp", "192.0.2.1")]);
+    assert_eq!(other_account_result.expect("the query is valid").blocked_by, [suspended()]);
+    assert_eq!(get(&tenant, "192.0.2.1"), (false, deciding_statement(true), vec![suspended()]));
     tenant.change(BucketChange::PublicAccessBlock(Some(PublicAccessBlock::ALL)));
-    assert_eq!(get(&tenant, "192.0.2.1"), (false, decided(true), vec![restricted(), suspended()]));
+    assert_eq!(get(&tenant, "192.0.2.1"), (false, deciding_statement(true), vec![restricted(), suspended()]));
 }
 
 #[test]
-fn a_listing_asks_for_a_thousand_keys_unless_it_says_otherwise() {
+fn listing_defaults_to_max_keys_of_1000() {
     let mut tenant = Tenant::new();
     let policy = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::b",
         "Condition": {"NumericGreaterThan": {"s3:max-keys": "10"}}}}"#;
     tenant.change(BucketChange::Policy(Some(policy.into())));
-    for (with, allowed) in [(None, false), (Some(("s3:max-keys", "11")), false), (Some(("s3:max-keys", "10")), true)] {
-        let explained = tenant.ask(1, Root, ("s3:ListBucket", Some("b")), with.as_slice()).expect("a good question");
-        assert_eq!((explained.allowed, explained.not_given), (allowed, Vec::new()), "{with:?}");
+    for (condition_values, allowed) in
+        [(None, false), (Some(("s3:max-keys", "11")), false), (Some(("s3:max-keys", "10")), true)]
+    {
+        let explanation = tenant
+            .explain(1, Root, ("s3:ListBucket", Some("b")), condition_values.as_slice())
+            .expect("the query is valid");
+        assert_eq!(
+            (explanation.allowed, explanation.missing_condition_keys),
+            (allowed, Vec::new()),
+            "{condition_values:?}"
+        );
     }
 }
 
 #[test]
-fn a_question_that_no_request_answers_is_refused_with_what_is_allowed() {
+fn invalid_query_is_rejected_with_allowed_values() {
     let tenant = Tenant::new();
-    let get = "s3:GetObject";
+    let get_action = "s3:GetObject";
     let object = Some("b/k");
-    for (action, resource, with, says) in [
+    for (action, resource, condition_values, expected_text) in [
         ("s3:GetObjects", object, None, ["s3:GetObjects", "s3:GetObjectTagging"]),
         ("iam:GetUser", None, None, ["iam:GetUser", "s3:GetObjectTagging"]),
-        (get, Some("b"), None, ["\"b\"", "BUCKET/KEY"]),
-        (get, None, None, ["none was specified", "BUCKET/KEY"]),
+        (get_action, Some("b"), None, ["\"b\"", "BUCKET/KEY"]),
+        (get_action, None, None, ["none was specified", "BUCKET/KEY"]),
         ("s3:ListBucket", object, None, ["\"b/k\"", "a bucket (BUCKET)"]),
         ("s3:ListAllMyBuckets", object, None, ["\"b/k\"", "omitted"]),
-        (get, object, Some(("aws:SourceVpc", "a")), ["aws:SourceVpc", "aws:SourceIp"]),
-        (get, object, Some(("aws:username", "a")), ["aws:username", "aws:SourceIp"]),
-        (get, object, Some(("aws:SourceIp", "here")), ["\"here\"", "an IP address"]),
-        (get, object, Some(("s3:VersionId", "1")), ["\"1\"", "32 hex digits"]),
-        (get, object, Some(("s3:VersionId", "null")), [get, "s3:GetObjectVersion"]),
+        (get_action, object, Some(("aws:SourceVpc", "a")), ["aws:SourceVpc", "aws:SourceIp"]),
+        (get_action, object, Some(("aws:username", "a")), ["aws:username", "aws:SourceIp"]),
+        (get_action, object, Some(("aws:SourceIp", "here")), ["\"here\"", "an IP address"]),
+        (get_action, object, Some(("s3:VersionId", "1")), ["\"1\"", "32 hex digits"]),
+        (get_action, object, Some(("s3:VersionId", "null")), [get_action, "s3:GetObjectVersion"]),
     ] {
-        let refused = tenant.ask(1, User("bob".into()), (action, resource), with.as_slice()).expect_err(action);
-        let AdminError::Invalid(why) = refused else { panic!("{refused}") };
-        assert!(says.iter().all(|part| why.contains(part)), "{why}");
+        let error =
+            tenant.explain(1, User("bob".into()), (action, resource), condition_values.as_slice()).expect_err(action);
+        let AdminError::Invalid(message) = error else { panic!("{error}") };
+        assert!(expected_text.iter().all(|part| message.contains(part)), "{message}");
     }
-    for (user, resource, says) in [("bob", "c/k", "no bucket c"), ("eve", "b/k", "user eve not found")] {
-        let refused = tenant.ask(1, User(user.into()), (get, Some(resource)), &[]).expect_err(says);
-        assert!(matches!(&refused, AdminError::Missing(why) if why.contains(says)), "{refused}");
+
+    for (user, resource, expected_text) in [("bob", "c/k", "no bucket c"), ("eve", "b/k", "user eve not found")] {
+        let error = tenant.explain(1, User(user.into()), (get_action, Some(resource)), &[]).expect_err(expected_text);
+        assert!(matches!(&error, AdminError::Missing(message) if message.contains(expected_text)), "{error}");
     }
 }
 
 #[test]
-fn policies_see_every_value_that_a_question_can_have() {
+fn every_request_condition_key_reaches_policies() {
     for name in Key::names() {
-        let key = Key::parse(&name).expect("its own name");
+        let key = Key::parse(&name).expect("every listed condition key parses");
         let value = match key.kind() {
             Kind::Text | Kind::Texts => "a",
             Kind::Number => "1",
@@ -215,25 +247,44 @@ fn policies_see_every_value_that_a_question_can_have() {
             Kind::Address => "192.0.2.1",
             Kind::Arn => "arn:aws:iam::100000000001:user/a",
         };
-        // A version counts as part of the resource.
-        if !is_of_request(&key) || key == Key::VersionId {
+
+        // Skip the keys that a query cannot set. `s3:VersionId` is skipped too, because it reaches policies through the
+        // resource.
+        if !is_request_key(&key) || key == Key::VersionId {
             continue;
         }
-        let (given, _) = Given::read(&[(name.clone(), vec![value.into()])].into(), Timestamp(1)).expect("possible");
+
+        let (context_values, _) = ContextValues::parse(&[(name.clone(), vec![value.into()])].into(), Timestamp(1))
+            .expect("the value is valid for its condition key");
         let policy = format!(
             r#"{{"Statement": {{"Effect": "Allow", "Action": "s3:ListAllMyBuckets", "Resource": "*",
                 "Condition": {{"ForAnyValue:StringEquals": {{"{name}": "{value}"}}}}}}}}"#
         );
-        let own = [Arc::new(Policy::of_identity(&policy).expect(&name))].into();
-        let own = OwnPolicies { identity: own, ..OwnPolicies::default() };
+
+        let identity_policies = [Arc::new(Policy::for_identity(&policy).expect(&name))].into();
+        let caller_policies = CallerPolicies { identity: identity_policies, ..CallerPolicies::default() };
         let identity = Identity::User { account: account(1), path: "/".into(), name: "bob".into(), id: "1".into() };
-        let identity = bulkhead_policy::Caller::Known(identity);
-        let requester = Requester { identity, own, values: Box::new(given), policies: ParsedPolicies::default() };
+        let identity = bulkhead_policy::Caller::Authenticated(identity);
+        let requester = Requester {
+            identity,
+            caller_policies,
+            values: Box::new(context_values),
+            policy_cache: PolicyCache::default(),
+        };
+
         let requester = Arc::new(requester);
-        let request = RequestId(0);
+        let request_id = RequestId(0);
         let deadline = now();
-        let caller =
-            Caller { account: account(1), requester, request, routed: None, deadline, admitted: None, call: None };
-        assert!(judge_in_account(&caller, "s3:ListAllMyBuckets", "*").is_allowed(), "{name}");
+        let caller = Caller {
+            account: account(1),
+            requester,
+            request_id,
+            routed_epoch: None,
+            deadline,
+            admission: None,
+            call: None,
+        };
+
+        assert!(evaluate_in_account(&caller, "s3:ListAllMyBuckets", "*").is_allowed(), "{name}");
     }
 }

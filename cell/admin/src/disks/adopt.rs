@@ -1,8 +1,9 @@
-//! Takes over a data disk of the node that this one has replaced.
+//! Adopts (takes over) a data disk of this node's predecessor, the node that this one has replaced.
 //!
-//! The extents move to this node's own directory on the disk, because a host deletes the directories of removed nodes.
+//! The extent files are moved into this node's own directory on the disk, because the host agent deletes the
+//! directories of removed nodes.
 
-use super::{Outage, candidate::Candidate, label::Label};
+use super::{Outage, candidate::CandidateDisk, label::Label};
 use crate::{Admin, error::AdminError};
 use bulkhead_cell_limits::DISK_LABEL_INTERVAL;
 use bulkhead_model::{NodeId, api::cell::NodeDisk, text};
@@ -14,7 +15,8 @@ use std::{
     time::Duration,
 };
 
-/// Adopts the predecessor's data on the disks with which a new node starts, as after a replacement on the same host.
+/// A background job that adopts the predecessor's data on the disks that a new node starts with. This is needed when a
+/// node is replaced on the same host.
 pub struct AdoptDisks(Admin);
 
 impl AdoptDisks {
@@ -31,55 +33,63 @@ impl Job for AdoptDisks {
     async fn step(&mut self) -> io::Result<Duration> {
         let admin = &self.0;
         if admin.disks.is_adopting() {
-            let _change = admin.disks.running.lock().await;
+            let _change_guard = admin.disks.change_lock.lock().await;
             let mut is_waiting = false;
             for mount in admin.shared_mounts() {
                 is_waiting |= !admin.adopt_all(mount).await.map_err(io::Error::other)?;
             }
             admin.disks.is_adopting.store(is_waiting, Ordering::SeqCst);
         }
+
         Ok(DISK_LABEL_INTERVAL)
     }
 }
 
 impl Admin {
-    /// The mount points on which this node has a directory of its name, beside which other nodes may have theirs.
+    /// Returns the mount points on which this node uses a subdirectory named after itself. Other nodes may have
+    /// subdirectories there too.
     fn shared_mounts(&self) -> Vec<PathBuf> {
         let disks = self.chunks.local().disks().into_iter().skip(1);
-        let named = disks.filter(|disk| disk.is_in_service() && disk.path().ends_with(self.node_name()));
-        named.filter_map(|disk| disk.path().parent().map(Path::to_owned)).collect()
+        let node_directories = disks.filter(|disk| disk.is_in_service() && disk.path().ends_with(self.node_name()));
+        node_directories.filter_map(|disk| disk.path().parent().map(Path::to_owned)).collect()
     }
 
-    /// Returns false if the owner of some data has not left the cell yet.
+    /// Adopts the predecessor's directories on `mount`. Returns false if a membership change must finish first.
     async fn adopt_all(&self, mount: PathBuf) -> Result<bool, AdminError> {
         let path = mount.to_string_lossy().into_owned();
-        let failed = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
-        for (old_dir, label) in self.on_files(move || find_labels(&mount)).await.map_err(failed)? {
-            if label.node >= self.identity.node || !label.is_sealed_with(&self.cell_key) {
+        let to_disk_error = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
+        for (old_dir, label) in self.run_file_io(move || find_labels(&mount)).await.map_err(to_disk_error)? {
+            if label.node >= self.identity.node || !label.is_authenticated_by(&self.cell_key) {
                 continue;
             }
+
             let slots = self.index.replica().status().slots;
             if !slots.contains_key(&self.identity.node) || self.index.replica().voter_sets().len() > 1 {
                 return Ok(false);
             }
+
             if self.check_predecessor(&label).is_ok() {
                 self.adopt_directory(&path, old_dir.clone(), &label, false).await?;
-                self.on_files(move || Label::remove(&old_dir)).await.map_err(failed)?;
+                self.run_file_io(move || Label::remove(&old_dir)).await.map_err(to_disk_error)?;
             }
         }
+
         Ok(true)
     }
 
-    /// Returns `None` if the disk at `path` has no label of another node.
+    /// Adopts the data of the node that last used the disk at `path`. Returns `None` if the disk has no label of
+    /// another node.
     pub(super) async fn adopt_disk(&self, path: &str, shared_device: bool) -> Result<Option<NodeDisk>, AdminError> {
-        let failed = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
+        let to_disk_error = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
         let mount = PathBuf::from(path);
-        let labels = self.on_files(move || find_labels(&mount)).await.map_err(failed)?;
+        let labels = self.run_file_io(move || find_labels(&mount)).await.map_err(to_disk_error)?;
         let identity = &self.identity;
         let is_other_node = |label: &Label| label.cell == identity.cell && label.node != identity.node;
-        // Node ids increase, so the last owner has the highest.
-        let last = labels.into_iter().filter(|(_, label)| is_other_node(label)).max_by_key(|(_, label)| label.node);
-        let Some((old_dir, label)) = last else { return Ok(None) };
+
+        // Node ids only increase, so the label with the highest id belongs to the disk's most recent owner.
+        let latest_label =
+            labels.into_iter().filter(|(_, label)| is_other_node(label)).max_by_key(|(_, label)| label.node);
+        let Some((old_dir, label)) = latest_label else { return Ok(None) };
         self.adopt_directory(path, old_dir, &label, shared_device).await.map(Some)
     }
 
@@ -90,61 +100,70 @@ impl Admin {
         label: &Label,
         shared_device: bool,
     ) -> Result<NodeDisk, AdminError> {
-        let failed = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
-        // The membership below must be current.
+        let to_disk_error = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
+        // A linearizable read ensures that the membership checked below is current.
         self.index.read(self.deadline()).await?;
-        self.check_predecessor(label).map_err(failed)?;
+        self.check_predecessor(label).map_err(to_disk_error)?;
         let old_name = format!("{}-{}", label.cell, label.node);
         let mount = old_dir.parent().filter(|_| old_dir.ends_with(old_name)).unwrap_or(Path::new(path));
 
-        let known = self.find_disk(mount);
-        let dir = match &known {
+        let existing_disk = self.find_disk(mount);
+        let dir = match &existing_disk {
             Some(disk) => disk.path().to_owned(),
             None => {
-                self.check_disk(Candidate { is_adopted: true, ..self.candidate(mount.into(), shared_device) }).await?
+                self.check_disk(CandidateDisk { is_adopted: true, ..self.candidate_disk(mount.into(), shared_device) })
+                    .await?
             }
         };
-        let local = self.chunks.local();
-        let left = local.inherit_extents(old_dir.clone(), dir.clone()).await.map_err(failed)?;
-        if known.is_some() {
-            local.take_out(&dir, Outage::Offline)?;
+
+        let local_store = self.chunks.local();
+        let unmoved_file_count =
+            local_store.inherit_extents(old_dir.clone(), dir.clone()).await.map_err(to_disk_error)?;
+        if existing_disk.is_some() {
+            local_store.take_out_of_service(&dir, Outage::Offline)?;
         }
-        let disk = self.open_disk(known.map(|_| dir.clone()), dir).await?;
-        if left > 0 {
+
+        let disk = self.open_disk(existing_disk.map(|_| dir.clone()), dir).await?;
+        if unmoved_file_count > 0 {
             return Err(AdminError::Disk(format!(
                 "the disk was added, but {} could not be moved from {}; check the node's log, and repeat the command",
-                text::count(left, "file"),
+                text::count(unmoved_file_count, "file"),
                 old_dir.display()
             )));
         }
+
         Ok(disk)
     }
 
     fn check_predecessor(&self, label: &Label) -> io::Result<()> {
-        let refuse =
+        let reject =
             |reason: &str| Err(io::Error::other(format!("it belongs to node {}-{}{reason}", label.cell, label.node)));
-        if !label.is_sealed_with(&self.cell_key) {
-            return refuse(" of another cell with the same name");
-        }
-        let group = self.index.replica().status();
-        if group.slots.contains_key(&label.node) {
-            return refuse(", which is still a member; replace that node first");
+        if !label.is_authenticated_by(&self.cell_key) {
+            return reject(" of another cell with the same name");
         }
 
-        // With one node in each AZ, slots are not inherited.
-        let in_az: Vec<NodeId> =
-            group.members.iter().filter(|member| member.az == label.az).map(|member| member.node).collect();
-        let has_slot =
-            |node: &&NodeId| in_az.len() == 1 || group.slots.get(node).is_some_and(|slot| slot.number() == label.slot);
-        match in_az.iter().find(has_slot) {
+        let replica_status = self.index.replica().status();
+        if replica_status.slots.contains_key(&label.node) {
+            return reject(", which is still a member; replace that node first");
+        }
+
+        // Find the successor of the node in the label. Normally this is the node that inherited its slot. If the AZ has
+        // only one node, slots are not inherited, and that node is the successor.
+        let nodes_in_az: Vec<NodeId> =
+            replica_status.members.iter().filter(|member| member.az == label.az).map(|member| member.node).collect();
+        let is_successor = |node: &&NodeId| {
+            nodes_in_az.len() == 1 || replica_status.slots.get(node).is_some_and(|slot| slot.number() == label.slot)
+        };
+
+        match nodes_in_az.iter().find(is_successor) {
             Some(successor) if *successor == self.identity.node => Ok(()),
-            Some(successor) => refuse(&format!("; add it to its successor {}-{successor}", label.cell)),
-            None => refuse(", which has no successor"),
+            Some(successor) => reject(&format!("; add it to its successor {}-{successor}", label.cell)),
+            None => reject(", which has no successor"),
         }
     }
 }
 
-/// The labels of `mount` and of its subdirectories.
+/// Returns the disk labels found in `mount` and its subdirectories.
 fn find_labels(mount: &Path) -> io::Result<Vec<(PathBuf, Label)>> {
     let mut dirs = vec![mount.to_owned()];
     for entry in fs::read_dir(mount)? {
@@ -158,9 +177,11 @@ fn find_labels(mount: &Path) -> io::Result<Vec<(PathBuf, Label)>> {
     for dir in dirs {
         match Label::read(&dir) {
             Ok(label) => labels.extend(label.map(|label| (dir, label))),
-            // The node recognises its own disks without a label, and refuses all others.
+            // Skipping an unreadable label is safe. The node does not need a label to recognise its own disks, and it
+            // rejects any other non-empty disk that has none.
             Err(error) => tracing::warn!(dir = %dir.display(), %error, "cannot read the label of a disk"),
         }
     }
+
     Ok(labels)
 }

@@ -1,6 +1,7 @@
-//! `label.json` on each data disk: the fleet, cell and slot whose chunks the disk holds.
+//! Reads and writes `label.json`, the file on each data disk that records the fleet, cell and slot (node position)
+//! whose chunks the disk holds.
 //!
-//! Names and chunk ids repeat in other cells, so the label is authenticated with the cell's key.
+//! Another cell can have the same names and chunk ids, so the label is authenticated with the cell's key.
 
 use crate::Admin;
 use bulkhead_cell_chunks::DiskStore;
@@ -16,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-const FILE: &str = "label.json";
+const FILE_NAME: &str = "label.json";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Label {
@@ -25,13 +26,14 @@ pub(super) struct Label {
     pub az: Az,
     pub slot: u64,
     pub node: NodeId,
-    /// An empty message that is sealed with [`Label::bound`], in hex.
+    /// The label's authentication tag in hex. It is produced by encrypting an empty message with the cell's key and
+    /// [`Label::associated_data`].
     seal: String,
 }
 
 impl Label {
     /// The label of this node's disks, or `None` while it has no slot.
-    pub fn own(admin: &Admin) -> io::Result<Option<Self>> {
+    pub fn for_this_node(admin: &Admin) -> io::Result<Option<Self>> {
         let identity = &admin.identity;
         let Some(slot) = admin.index.replica().status().slots.remove(&identity.node) else { return Ok(None) };
         let mut label = Self {
@@ -42,41 +44,42 @@ impl Label {
             node: identity.node,
             seal: String::new(),
         };
-        label.seal = hex::encode(admin.cell_key.seal_bytes(&admin.env.rng, &[], label.bound().as_bytes()));
+
+        label.seal = hex::encode(admin.cell_key.seal_bytes(&admin.env.rng, &[], label.associated_data().as_bytes()));
         Ok(Some(label))
     }
 
     /// Returns `None` if `dir` has no label.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        match fs::read(dir.join(FILE)) {
+        match fs::read(dir.join(FILE_NAME)) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
             bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
         }
     }
 
     pub fn remove(dir: &Path) -> io::Result<()> {
-        fs::remove_file(dir.join(FILE))
+        fs::remove_file(dir.join(FILE_NAME))
     }
 
-    pub fn is_sealed_with(&self, key: &CellKey) -> bool {
-        hex::decode(&self.seal).is_ok_and(|seal| key.open_bytes(&seal, self.bound().as_bytes()).is_ok())
+    pub fn is_authenticated_by(&self, key: &CellKey) -> bool {
+        hex::decode(&self.seal).is_ok_and(|seal| key.open_bytes(&seal, self.associated_data().as_bytes()).is_ok())
     }
 
-    /// Leaves out the fleet, which a new cell may not know yet.
-    fn bound(&self) -> String {
+    /// Returns the text that `seal` authenticates. It omits the fleet id, which a new cell may not know yet.
+    fn associated_data(&self) -> String {
         format!("disk label {} {} {} {}", self.cell, self.az, self.slot, self.node)
     }
 }
 
-/// Labels each data disk once after it has entered service.
+/// A background job that writes the label to each data disk once, after the disk has entered service.
 pub struct LabelDisks {
     admin: Admin,
-    labelled: Vec<Weak<DiskStore>>,
+    labelled_disks: Vec<Weak<DiskStore>>,
 }
 
 impl LabelDisks {
     pub fn new(admin: Admin) -> Self {
-        Self { admin, labelled: Vec::new() }
+        Self { admin, labelled_disks: Vec::new() }
     }
 }
 
@@ -85,24 +88,28 @@ impl Job for LabelDisks {
     type Error = io::Error;
 
     async fn step(&mut self) -> io::Result<Duration> {
-        self.labelled.retain(|disk| disk.strong_count() > 0);
+        self.labelled_disks.retain(|disk| disk.strong_count() > 0);
         let mut result = Ok(DISK_LABEL_INTERVAL);
         for disk in self.admin.chunks.local().disks().into_iter().skip(1) {
             let handle = Arc::downgrade(&disk);
-            if !disk.is_in_service() || disk.is_stalled() || self.labelled.iter().any(|other| other.ptr_eq(&handle)) {
+            if !disk.is_in_service()
+                || disk.is_stalled()
+                || self.labelled_disks.iter().any(|other| other.ptr_eq(&handle))
+            {
                 continue;
             }
-            let Some(label) = Label::own(&self.admin)? else { break };
+            let Some(label) = Label::for_this_node(&self.admin)? else { break };
 
-            let path = disk.path().join(FILE);
-            let write = move || durable::replace(&path, durable::ORDINARY, &serde_json::to_vec_pretty(&label)?);
-            match self.admin.on_files(write).await {
-                Ok(()) => self.labelled.push(handle),
+            let path = disk.path().join(FILE_NAME);
+            let write = move || durable::replace(&path, durable::DEFAULT_MODE, &serde_json::to_vec_pretty(&label)?);
+            match self.admin.run_file_io(write).await {
+                Ok(()) => self.labelled_disks.push(handle),
                 Err(error) => {
                     result = Err(io::Error::other(format!("cannot label {}: {error}", disk.path().display())))
                 }
             }
         }
+
         result
     }
 }

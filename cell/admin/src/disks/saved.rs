@@ -1,7 +1,8 @@
-//! `disks.json` in the node's data directory: the operator's changes to the disks in the configuration file.
+//! Reads and writes `disks.json` in the node's data directory. The file records the disks that an operator has added or
+//! removed, relative to the list in the node's configuration file.
 //!
-//! The configuration file belongs to the provisioner, so the node does not write it. Older builds ignore `disks.json`,
-//! and still read the extents on added disks through their links.
+//! The node never writes its configuration file, because the provisioner owns that file. Older builds ignore
+//! `disks.json`, but can still read the extents on added disks through links to them.
 
 use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const FILE: &str = "disks.json";
+const FILE_NAME: &str = "disks.json";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SavedDisks {
@@ -20,38 +21,41 @@ pub struct SavedDisks {
 }
 
 impl SavedDisks {
+    /// Loads the saved changes. Returns no changes if the file does not exist.
+    ///
     /// # Errors
-    /// When the file exists and cannot be read.
-    pub fn load(data: &Path) -> io::Result<Self> {
-        let file = data.join(FILE);
+    /// Fails if the file exists but cannot be read.
+    pub fn load(data_dir: &Path) -> io::Result<Self> {
+        let file = data_dir.join(FILE_NAME);
         match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            read => read.map_err(|error| io::Error::other(format!("cannot read {}: {error}", file.display()))),
+            result => result.map_err(|error| io::Error::other(format!("cannot read {}: {error}", file.display()))),
         }
     }
 
-    pub(super) fn save(&self, data: &Path) -> io::Result<()> {
-        durable::replace(&data.join(FILE), durable::PRIVATE, &serde_json::to_vec_pretty(self)?)
+    pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
+        durable::replace(&data_dir.join(FILE_NAME), durable::PRIVATE_MODE, &serde_json::to_vec_pretty(self)?)
     }
 
-    /// The directories to use, given those in the configuration file.
-    pub fn applied_to(&self, configured: &[PathBuf]) -> Vec<PathBuf> {
-        let unchanged = configured.iter().filter(|dir| !self.replaced.contains(*dir) && !self.added.contains(*dir));
-        unchanged.chain(&self.added).cloned().collect()
+    /// Returns the directories that result from applying the saved changes to those in the configuration file.
+    pub fn applied_to(&self, configured_dirs: &[PathBuf]) -> Vec<PathBuf> {
+        let unchanged_dirs =
+            configured_dirs.iter().filter(|dir| !self.replaced.contains(*dir) && !self.added.contains(*dir));
+        unchanged_dirs.chain(&self.added).cloned().collect()
     }
 
-    pub(super) fn without(mut self, old: PathBuf) -> Self {
-        self.added.remove(&old);
-        self.replaced.insert(old);
+    pub(super) fn without_disk(mut self, old_dir: PathBuf) -> Self {
+        self.added.remove(&old_dir);
+        self.replaced.insert(old_dir);
         self
     }
 
-    pub(super) fn with(mut self, old: Option<PathBuf>, new: PathBuf) -> Self {
-        if let Some(old) = old {
-            self = self.without(old);
+    pub(super) fn with_disk(mut self, old_dir: Option<PathBuf>, new_dir: PathBuf) -> Self {
+        if let Some(old_dir) = old_dir {
+            self = self.without_disk(old_dir);
         }
-        self.replaced.remove(&new);
-        self.added.insert(new);
+        self.replaced.remove(&new_dir);
+        self.added.insert(new_dir);
         self
     }
 }

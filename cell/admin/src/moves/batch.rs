@@ -1,14 +1,19 @@
-//! Exports and imports several pages per call, and stores chunks ahead of their pages.
+//! Exports and imports several pages (batches of index rows) per call, and stages blobs, which means storing their
+//! chunks before their pages are imported.
 //!
-//! Staging only predicts which blobs a page will need. The page is translated again when its turn comes, and asks for any blob that is missing.
+//! Staging only predicts which blobs a page will need. The page is translated to local blob ids again when it is
+//! imported, and any blob that is still missing is then requested.
 
-use super::{Moves, arrivals::Arrival, error::MoveError, export::Parcel, receive::Onto, secrets::Message, translate};
-use bulkhead_cell_index::{command::Refusal, format, record::BlobId, residence, view::IndexView};
+use super::{
+    Moves, error::MoveError, export::TransferPage, pending_imports::PendingImport, receive::ImportBase,
+    secrets::MessageKind, translate,
+};
+use bulkhead_cell_index::{command::Rejection, format, move_state, record::BlobId, view::IndexView};
 use bulkhead_cell_limits::moves::{BATCH_BYTES, BATCH_TIME, STAGED_BLOBS_MAX};
 use bulkhead_model::{AccountId, raw_space::WriteKind};
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Presence,
-    batch::{Batch, ExportPages, ImportPages, ImportedPages, Stage, Staged},
+    batch::{Batch, ExportPages, ImportPages, ImportedPages, StagePages, StagedBlobs},
     call::{self, Receipt},
     limits::BATCH_PAGES_MAX,
 };
@@ -16,99 +21,139 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 impl Moves {
-    pub(super) async fn export_pages(&self, account: AccountId, wanted: ExportPages) -> Result<Batch, MoveError> {
-        let ExportPages { follower, mut position, stored, pages_max, blob_bytes: blob_bytes_max } = wanted;
-        let until = self.cell.env.clock.now() + BATCH_TIME;
+    pub(super) async fn export_pages(&self, account: AccountId, request: ExportPages) -> Result<Batch, MoveError> {
+        let ExportPages { feed_consumer, mut position, committed_position, pages_max, blob_bytes: blob_bytes_max } =
+            request;
+        let deadline = self.node.env.clock.now() + BATCH_TIME;
         let mut pages = Vec::new();
-        let mut bytes = 0;
+        let mut page_bytes = 0;
         let mut blob_bytes = 0;
+
         for _ in 0..pages_max.clamp(1, BATCH_PAGES_MAX) {
-            let next = self.next_page(account, follower.clone(), (&position, &stored), false).await?;
-            let exported = self.exported(&next);
-            bytes += exported.page.as_ref().map_or(0, Bytes::len);
-            blob_bytes += next.found.blobs.iter().map(|blob| blob.len).sum::<u64>();
+            let next_page =
+                self.next_page(account, feed_consumer.clone(), (&position, &committed_position), false).await?;
+            let exported = self.to_exported(&next_page);
+            page_bytes += exported.page.as_ref().map_or(0, Bytes::len);
+            blob_bytes += next_page.exported_page.blobs.iter().map(|blob| blob.len).sum::<u64>();
             position = exported.position.clone();
             pages.push(exported);
-            let is_full = bytes >= BATCH_BYTES || blob_bytes >= blob_bytes_max;
-            if is_full || next.found.is_last || !next.is_new || self.cell.env.clock.now() >= until {
+
+            let is_full = page_bytes >= BATCH_BYTES || blob_bytes >= blob_bytes_max;
+            if is_full
+                || next_page.exported_page.is_last
+                || !next_page.has_changes
+                || self.node.env.clock.now() >= deadline
+            {
                 break;
             }
         }
+
         Ok(Batch { pages, has_blobs: blob_bytes > 0 })
     }
 
-    pub(super) async fn stage(&self, account: AccountId, stage: Stage) -> Result<Option<Staged>, MoveError> {
-        let Stage { began, pages, ahead } = stage;
-        if self.cell.chunks.is_room_scarce() {
+    pub(super) async fn stage_blobs(
+        &self,
+        account: AccountId,
+        request: StagePages,
+    ) -> Result<Option<StagedBlobs>, MoveError> {
+        let StagePages { start_epoch: copy_epoch, pages, already_staged } = request;
+        if self.node.chunks.is_space_scarce() {
             return Err(MoveError::DiskFull);
         }
-        let this = self.clone();
-        let mut seen = ahead.iter().map(|blob| blob.id).collect::<BTreeSet<_>>();
-        let predict = move |view: &IndexView| {
-            let presence = residence::of(view.reader(), account)?.presence;
+
+        let moves = self.clone();
+        let mut seen_blobs = already_staged.iter().map(|blob| blob.id).collect::<BTreeSet<_>>();
+        let predict_blobs = move |view: &IndexView| {
+            let presence = move_state::load(view.reader(), account)?.presence;
             let mut blobs = Vec::new();
-            if presence != (Presence::Copy { began }) {
-                return Err(MoveError::from(Refusal::Presence(presence)));
+            if presence != (Presence::Copy { start_epoch: copy_epoch }) {
+                return Err(MoveError::from(Rejection::Presence(presence)));
             }
-            let version = this.cell.index.replica().version();
+
+            let format_version = moves.node.index.replica().version();
             for page in pages.iter().take(BATCH_PAGES_MAX as usize) {
-                let parcel: Parcel = format::decode(this.key.verify(Message::Page, page)?)?;
-                if parcel.page.formats().max() > Some(version) {
+                let transfer_page: TransferPage = format::decode(moves.transfer_key.verify(MessageKind::Page, page)?)?;
+                if transfer_page.page.formats().max() > Some(format_version) {
                     break;
                 }
-                let placeholders = vec![BlobId::from(0_u128); translate::blobs(&parcel)?];
-                let reusable = (version >= format::V14).then(|| this.reusable(account));
-                let wanted = translate::page(view.reader(), parcel, placeholders, reusable)?.wanted;
-                blobs.extend(wanted.into_iter().map(|(blob, _)| blob).filter(|blob| seen.insert(blob.id)));
+
+                let placeholders = vec![BlobId::from(0_u128); translate::max_new_ids(&transfer_page)?];
+                let reusable_blobs = (format_version >= format::V14).then(|| moves.reusable_blobs(account));
+                let needed_blobs =
+                    translate::translate_page(view.reader(), transfer_page, placeholders, reusable_blobs)?.needed_blobs;
+                blobs.extend(needed_blobs.into_iter().map(|(blob, _)| blob).filter(|blob| seen_blobs.insert(blob.id)));
             }
+
             blobs.truncate(STAGED_BLOBS_MAX);
             Ok(blobs)
         };
-        let (blobs, _) = self.read(predict).await?;
+
+        let (blobs, _) = self.read(predict_blobs).await?;
         if blobs.is_empty() {
             return Ok(None);
         }
-        let uncommitted = ahead.iter().chain(&blobs).map(|blob| blob.len).fold(0, u64::saturating_add);
-        match self.check_room(WriteKind::Transfer, uncommitted) {
-            // The pages may still fit one at a time.
+
+        let uncommitted_bytes = already_staged.iter().chain(&blobs).map(|blob| blob.len).fold(0, u64::saturating_add);
+        match self.check_space(WriteKind::Transfer, uncommitted_bytes) {
+            // There is no space to stage the whole batch. Skip staging instead of failing, because the pages may still
+            // fit when imported one at a time.
             Err(MoveError::CodingBehind { .. } | MoveError::NoRawSpace { .. }) => return Ok(None),
-            checked => checked?,
+            result => result?,
         }
+
         let mut leases = Vec::new();
-        let mut wanted = Vec::new();
+        let mut needed_blobs = Vec::new();
         for blob in &blobs {
-            let lease = self.cell.index.lease_blob(self.deadline()).await?;
-            wanted.push((*blob, lease.blob()));
+            let lease = self.node.index.lease_blob(self.deadline()).await?;
+            needed_blobs.push((*blob, lease.blob()));
             leases.push(lease);
         }
-        let import = self.cell.env.rng.u64();
-        self.arrivals.expect(account, import, Arrival::new(None, &wanted, leases, self.cell.env.clock.now()))?;
-        Ok(Some(Staged { import, blobs }))
+
+        let import_id = self.node.env.rng.u64();
+        self.pending_imports.register(
+            account,
+            import_id,
+            PendingImport::new(None, &needed_blobs, leases, self.node.env.clock.now()),
+        )?;
+
+        Ok(Some(StagedBlobs { import_id, blobs }))
     }
 
-    pub(super) async fn import_pages(&self, account: AccountId, sent: ImportPages) -> Result<ImportedPages, MoveError> {
-        let ImportPages { began, step, position, pages, staged } = sent;
-        let until = self.cell.env.clock.now() + BATCH_TIME;
-        let mut from = call::decode::<residence::Position>(&position)?;
-        let mut imported = None;
+    pub(super) async fn import_pages(
+        &self,
+        account: AccountId,
+        request: ImportPages,
+    ) -> Result<ImportedPages, MoveError> {
+        let ImportPages { start_epoch: copy_epoch, step, position, pages, staged_import_id: staged_import } = request;
+        let deadline = self.node.env.clock.now() + BATCH_TIME;
+        let mut base_position = call::decode::<move_state::CopyPosition>(&position)?;
+        let mut progress = None;
         for (count, page) in (1_usize..).zip(pages) {
-            let parcel: Parcel = format::decode(self.key.verify(Message::Page, &page)?)?;
-            let onto = Onto { from: std::mem::replace(&mut from, parcel.page.position.clone()), staged };
-            let step = step.saturating_add(count as u64);
-            let receipt = match self.receive_onto(account, (began, step), parcel, Some(onto)).await {
-                Err(MoveError::Overtaken) => break,
-                // The caller offers the rest again, and gets the error then.
-                Err(_) if imported.is_some() => break,
-                receipt => receipt?,
+            let transfer_page: TransferPage = format::decode(self.transfer_key.verify(MessageKind::Page, &page)?)?;
+            let import_base = ImportBase {
+                from: std::mem::replace(&mut base_position, transfer_page.page.position.clone()),
+                staged_import,
             };
-            let needs_chunks = matches!(receipt, Receipt::Needs { .. });
-            imported = Some(ImportedPages { count, receipt });
-            if needs_chunks || self.cell.env.clock.now() >= until {
+
+            let step = step.saturating_add(count as u64);
+            let receipt =
+                match self.receive_with_base(account, (copy_epoch, step), transfer_page, Some(import_base)).await {
+                    Err(MoveError::CopyPositionChanged) => break,
+                    // Report the pages that were imported, and drop the error. The caller resends the remaining pages
+                    // and receives the error then.
+                    Err(_) if progress.is_some() => break,
+                    receipt => receipt?,
+                };
+
+            let needs_chunks = matches!(receipt, Receipt::NeedsChunks { .. });
+            progress = Some(ImportedPages { count, receipt });
+            if needs_chunks || self.node.env.clock.now() >= deadline {
                 break;
             }
         }
-        match imported {
-            Some(imported) => Ok(imported),
+
+        match progress {
+            Some(progress) => Ok(progress),
             None => Ok(ImportedPages { count: 0, receipt: Receipt::Imported(self.status(account).await?) }),
         }
     }

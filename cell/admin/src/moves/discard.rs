@@ -1,76 +1,84 @@
-//! The calls that may delete a copy. From format 14 on, each becomes a command with a proof, which `apply` checks.
+//! Handles the transfer calls that may delete this cell's copy of an account. Since storage format 14, each call
+//! becomes a command that carries a [`DiscardProof`], the reason why the deletion loses no data. The index checks the
+//! proof when it applies the command.
 
 use super::{Moves, error::MoveError};
 use bulkhead_cell_index::{
     command::Command,
     format::V14,
     keys,
-    residence::{self, MoveCommand},
+    move_state::{self, MoveCommand},
     rewind::RewindCommand,
 };
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Order, Presence,
-    call::{Status, Terms},
+    call::{OrderParams, Status},
     discard::DiscardProof,
 };
 
 impl Moves {
-    pub(super) async fn order(
+    pub(super) async fn execute_order(
         &self,
         account: AccountId,
-        (order, terms): (Order, Terms),
+        (order, parameters): (Order, OrderParams),
         proof: Option<DiscardProof>,
     ) -> Result<Status, MoveError> {
         if let Order::Keep { epoch } = order {
             self.cancel_rewind(account, epoch).await?;
         }
+
         let may_discard = matches!(order, Order::Prepare { .. } | Order::Discard { .. });
-        let command = match self.proof(proof)?.filter(|_| may_discard) {
-            Some(proof) => MoveCommand::ProvenOrder { account, order, terms, proof },
-            None => MoveCommand::Order { account, order, terms },
+        let command = match self.resolve_proof(proof)?.filter(|_| may_discard) {
+            Some(proof) => MoveCommand::OrderWithProof { account, order, parameters, proof },
+            None => MoveCommand::Order { account, order, parameters },
         };
-        self.change(account, command).await
+        self.execute_and_get_status(account, command).await
     }
 
-    /// Ends a rewind that a forced failover has interrupted. A copy could neither finish it nor be compared with its account.
+    /// Cancels an unfinished rewind of a fenced account, which a forced failover can leave behind. The account is about
+    /// to become a copy, and a copy can neither finish a rewind nor be compared with the serving cell while one is
+    /// running.
     async fn cancel_rewind(&self, account: AccountId, epoch: Epoch) -> Result<(), MoveError> {
-        let view = self.cell.index.read(self.deadline()).await?;
-        let is_fenced = residence::of(view.reader(), account)?.presence == Presence::Fenced { epoch };
-        match keys::undo::rewind(account).get(view.reader())?.filter(|rewind| rewind.ended.is_none()) {
-            Some(rewind) if is_fenced && self.cell.index.replica().version() >= V14 => {
+        let view = self.node.index.read(self.deadline()).await?;
+        let is_fenced = move_state::load(view.reader(), account)?.presence == Presence::Fenced { epoch };
+        match keys::undo::rewind(account).get(view.reader())?.filter(|rewind| rewind.ended_at.is_none()) {
+            Some(rewind) if is_fenced && self.node.index.replica().version() >= V14 => {
                 self.execute(Command::Rewind(RewindCommand::Cancel { account, id: rewind.id })).await
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    pub(super) async fn forget(
+    pub(super) async fn delete_copy(
         &self,
         account: AccountId,
         step: u64,
         proof: Option<DiscardProof>,
     ) -> Result<Status, MoveError> {
-        let command = match self.proof(proof)? {
-            Some(proof) => MoveCommand::ProvenForget { account, step, proof },
-            None => MoveCommand::Forget { account, step },
+        let command = match self.resolve_proof(proof)? {
+            Some(proof) => MoveCommand::DeleteCopyWithProof { account, step, proof },
+            None => MoveCommand::DeleteCopy { account, step },
         };
-        self.change(account, command).await
+        self.execute_and_get_status(account, command).await
     }
 
-    /// Whether the cell has no copy that needs a proof from elsewhere.
+    /// Whether this cell's copy can be deleted without a proof from another cell or the control plane. That is the case
+    /// if the copy is incomplete or was restored from a backup, or if there is no copy.
     pub(super) async fn is_provisional(&self, account: AccountId) -> Result<bool, MoveError> {
-        let view = self.cell.index.read(self.deadline()).await?;
-        let residence = residence::of(view.reader(), account)?;
+        let view = self.node.index.read(self.deadline()).await?;
+        let move_state = move_state::load(view.reader(), account)?;
         let feed = keys::feeds::feed(account).get(view.reader())?;
-        Ok(!matches!(residence.presence, Presence::Copy { .. }) || residence.is_provisional(feed.as_ref()))
+        Ok(!matches!(move_state.presence, Presence::Copy { .. }) || move_state.is_provisional(feed.as_ref()))
     }
 
-    /// The proof for a command. A call without one gets the proof that the cell can check alone. `None` while some nodes cannot read proofs.
-    fn proof(&self, given: Option<DiscardProof>) -> Result<Option<DiscardProof>, MoveError> {
-        if self.cell.index.replica().version() >= V14 {
-            return Ok(Some(given.unwrap_or(DiscardProof::Provisional)));
+    /// Returns the proof to attach to a command. If the caller supplied none, uses [`DiscardProof::Provisional`], which
+    /// the cell checks by itself. While some nodes do not support proofs, returns `None`, or fails if a proof was
+    /// supplied.
+    fn resolve_proof(&self, supplied_proof: Option<DiscardProof>) -> Result<Option<DiscardProof>, MoveError> {
+        if self.node.index.replica().version() >= V14 {
+            return Ok(Some(supplied_proof.unwrap_or(DiscardProof::Provisional)));
         }
-        given.map_or(Ok(None), |_| Err(MoveError::OlderNodes))
+        supplied_proof.map_or(Ok(None), |_| Err(MoveError::OlderNodes))
     }
 }

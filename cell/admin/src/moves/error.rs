@@ -1,58 +1,59 @@
 //! Errors of transfer calls, classified as transient or permanent.
 
 use bulkhead_cell_chunks::{GetError, PutError};
-use bulkhead_cell_index::{command::Refusal, format::FormatError, index::SubmitError};
+use bulkhead_cell_index::{command::Rejection, format::FormatError, index::SubmitError};
 use bulkhead_cell_ops::{OpError, encryption::KeyError};
 use bulkhead_model::error_text::{self, ErrorCode};
-use bulkhead_moves::{call::Failure, response::CodedFailure, ticket::TicketError};
-use bulkhead_replica::{ReadError, StoreError};
+use bulkhead_raft_store::{ReadError, StoreError};
 use bulkhead_service::env::BlockingError;
+use bulkhead_transfer::{call::Failure, response::CodedFailure, ticket::TicketError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum MoveError {
     #[error("some nodes may be running a build that does not support this operation; check `bulkhead rollout status`")]
     OlderNodes,
     #[error(
-        "the account uses features that this cell's storage format {0} lacks; upgrade all its nodes, and check `bulkhead rollout status`"
+        "the account uses features that this cell's storage format {0} lacks; upgrade all its nodes, and check \
+         `bulkhead rollout status`"
     )]
     OlderFormat(u8),
     #[error(
-        "the copy is too far behind the change feed: the account changes faster than it can be copied, copying \
-         stopped for a day, or a cell was recovered from an older index"
+        "the copy is too far behind the change feed: the account changes faster than it can be copied, copying stopped \
+         for a day, or a cell was recovered from an older index"
     )]
-    Behind,
+    BehindFeed,
     #[error("the clock is {0} ms behind the source cell's clock; synchronise the clocks with NTP")]
     ClockBehind(u64),
     #[error("cannot decrypt the account's secrets; check that both cells use the same control plane token")]
-    Secrets,
+    UndecryptableSecrets,
     #[error("the checksum of bucket {0} is still being computed")]
     NoDigest(String),
     #[error("this node is no longer expecting chunks for this page")]
-    NoArrival,
-    #[error("{}", error_text::OVERTAKEN)]
-    Overtaken,
+    NoPendingImport,
+    #[error("{}", error_text::COPY_CHANGED_MESSAGE)]
+    CopyPositionChanged,
     #[error("{0}")]
     BadChunk(&'static str),
     #[error("this node has too many imports in progress")]
-    Crowded,
+    TooManyImports,
     #[error("the account has not been checked since its cell was recovered")]
-    Unchecked,
+    UncheckedAfterRecovery,
     #[error("the node's index is older than the cell's last checkpoint")]
-    Outdated,
+    OutdatedIndex,
     #[error("a rewind of the account is running")]
     Rewinding,
     #[error(
-        "this cell's {here}-day undo log retention is shorter than the source's {source_days}-day retention; raise its \
-         `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"
+        "this cell's {local_days}-day undo log retention is shorter than the source's {source_days}-day retention; \
+         raise its `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"
     )]
-    FewerUndoDays { account: bulkhead_model::AccountId, here: u16, source_days: u16 },
+    FewerUndoDays { account: bulkhead_model::AccountId, local_days: u16, source_days: u16 },
     #[error("the disks are nearly full")]
     DiskFull,
     #[error("waiting for erasure coding to free space for three copies of {}", bulkhead_model::text::bytes(*len))]
     CodingBehind { len: u64 },
     #[error(
         "{} for three copies of {}, even after all other data is coded; free space in this cell or use another",
-        bulkhead_moves::call::NO_RAW_SPACE,
+        bulkhead_transfer::call::NO_RAW_SPACE,
         bulkhead_model::text::bytes(*len)
     )]
     NoRawSpace { len: u64 },
@@ -69,7 +70,7 @@ pub enum MoveError {
     #[error("cannot decode a page: {0}")]
     Format(#[from] FormatError),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] Rejection),
     #[error(transparent)]
     Submit(#[from] SubmitError),
     #[error(transparent)]
@@ -86,7 +87,7 @@ pub enum MoveError {
 
 impl From<MoveError> for CodedFailure {
     fn from(error: MoveError) -> Self {
-        let code = if matches!(error, MoveError::Overtaken) {
+        let code = if matches!(error, MoveError::CopyPositionChanged) {
             ErrorCode::Overtaken
         } else if matches!(error, MoveError::Ticket(TicketError::Revoked)) {
             ErrorCode::TicketRevoked
@@ -101,31 +102,32 @@ impl From<MoveError> for Failure {
     fn from(error: MoveError) -> Self {
         let is_permanent = match &error {
             MoveError::Message(failure) => return failure.clone(),
-            MoveError::Behind
-            | MoveError::Secrets
+            MoveError::BehindFeed
+            | MoveError::UndecryptableSecrets
             | MoveError::Format(_)
             | MoveError::NotAuthentic
             | MoveError::NoRawSpace { .. } => true,
-            MoveError::Op(OpError::Refused(refusal)) => refusal.is_final(),
+            MoveError::Op(OpError::Rejected(rejection)) => rejection.is_final(),
             MoveError::Op(error) => {
                 matches!(error, OpError::AccessDenied(_) | OpError::InvalidRequest(_) | OpError::Kms(_))
             }
-            MoveError::Refused(refusal) => refusal.is_final(),
+            MoveError::Rejected(rejection) => rejection.is_final(),
             MoveError::Submit(error) => matches!(error, SubmitError::TooLarge { .. }),
             MoveError::Put(error) => matches!(error, PutError::Size { .. }),
-            // A chunk that is missing may belong to an object that was deleted since the page was read.
+            // A failed chunk read is transient, because the chunk may belong to an object that was deleted after it was
+            // exported.
             MoveError::Get(_)
             | MoveError::Ticket(_)
             | MoveError::OlderNodes
-            | MoveError::Outdated
+            | MoveError::OutdatedIndex
             | MoveError::OlderFormat(_)
             | MoveError::ClockBehind(_)
             | MoveError::NoDigest(_)
-            | MoveError::NoArrival
-            | MoveError::Overtaken
+            | MoveError::NoPendingImport
+            | MoveError::CopyPositionChanged
             | MoveError::BadChunk(_)
-            | MoveError::Crowded
-            | MoveError::Unchecked
+            | MoveError::TooManyImports
+            | MoveError::UncheckedAfterRecovery
             | MoveError::Rewinding
             | MoveError::FewerUndoDays { .. }
             | MoveError::DiskFull
@@ -135,6 +137,7 @@ impl From<MoveError> for Failure {
             | MoveError::Store(_)
             | MoveError::Key(_) => false,
         };
+
         if is_permanent { Self::Permanent(error.to_string()) } else { Self::Transient(error.to_string()) }
     }
 }

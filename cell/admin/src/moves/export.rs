@@ -1,29 +1,31 @@
-//! Exports the next page (a batch of index rows) of an account from one consistent view of the index. Pure.
+//! Exports the next page (a batch of index rows) of an account from one consistent view of the index. Exporting has no
+//! side effects.
 //!
-//! The change feed identifies the changed rows, and the page contains their current values. A key that changed ten times is therefore sent once, and a
-//! page never refers to deleted data. Any remaining space is filled from a scan of the whole account. The copy is up to date once it reaches the end
-//! of both the feed and the scan.
+//! The change feed identifies the changed rows, and the page contains their current values. A key that changed ten
+//! times is therefore sent once, and a page never refers to deleted data. Any remaining space is filled from a scan of
+//! the whole account. The copy is up to date once it reaches the end of both the feed and the scan.
 //!
-//! A standby may be activated after any page, so every page must leave version histories consistent. See [`super::placed`].
+//! A standby may be activated after any page, so every page must leave version histories consistent. See
+//! [`super::version_rows`].
 
-use super::{error::MoveError, placed};
+use super::{error::MoveError, version_rows};
 use bulkhead_cell_index::{
     bookkeeping::BucketState,
-    command::Refusal,
+    command::Rejection,
     copy,
     encryption::Encryption,
-    feed::{self, FeedPage, Follower, RowChange},
+    feed::{self, FeedConsumer, FeedPage, RowChange},
     format::{self, Record},
     keys::{
-        self, accounts, buckets, credentials, inline, objects, parts, queues,
-        subject::{Subject, subject},
-        tags::Belongs,
-        uploads, versions, within,
+        self, accounts, buckets, credentials, entry_with_prefix, inline, objects, parts, queues,
+        subject::{RowSubject, subject},
+        tags::RowOwner,
+        uploads, versions,
     },
     metering::Meter,
-    queue::Place,
+    move_state::{self, BucketHead, BucketPage, CopyPosition, ImportPage, ScanProgress},
+    queue::MessagePlacement,
     record::{BlobId, Bucket, BucketId, Layout, Object, Part, Segment, Upload},
-    residence::{self, BucketHead, BucketPage, Page, Position, Scan},
     version::Versioning,
 };
 use bulkhead_cell_limits::moves::{
@@ -31,128 +33,159 @@ use bulkhead_cell_limits::moves::{
     ROW_GROWTH_MAX,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_moves::{Presence, call::Blob};
-use bulkhead_replica::{Family, Reader, StoreError};
+use bulkhead_raft_store::{Family, Reader, StoreError};
+use bulkhead_transfer::{Presence, call::Blob};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A page in transit. Rows identify each blob by its *origin*: the id under which it was encrypted, which is the same in all cells.
+/// A page in transit. Rows identify each blob by its *origin*: the id under which it was encrypted, which is the same
+/// in all cells.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parcel {
-    pub page: Page,
-    /// The source's id of each blob in its chunk store, by origin.
+pub struct TransferPage {
+    pub page: ImportPage,
+    /// Maps each origin to the blob's id in the source cell's chunk store.
     pub sources: BTreeMap<BlobId, BlobId>,
 }
 
-impl Record for Parcel {
-    const WHAT: &'static str = "a page of an account";
-    const NEWEST: u8 = format::FORMAT_OF_MOVES;
+impl Record for TransferPage {
+    const TYPE_NAME: &'static str = "a page of an account";
+    const NEWEST_FORMAT: u8 = format::MOVES_MIN_FORMAT;
 
     fn version(&self) -> u8 {
-        Self::NEWEST
+        Self::NEWEST_FORMAT
     }
 }
 
-impl Parcel {
+impl TransferPage {
     pub fn encode(&self) -> Bytes {
         format::encode(self).into()
     }
 }
 
-pub struct Found {
-    pub parcel: Parcel,
+pub struct ExportedPage {
+    pub transfer_page: TransferPage,
     /// The copy is up to date after this page.
     pub is_last: bool,
-    pub follower: Follower,
+    pub feed_consumer: FeedConsumer,
     /// The blobs that the page references, with their stored sizes.
     pub blobs: Vec<Blob>,
 }
 
-/// The page after `from`. Its secrets are still sealed with this cell's keys.
+/// Exports the page after `from`. Its secrets are still encrypted with this cell's keys.
 ///
 /// # Errors
-/// [`MoveError::Behind`] when the feed was not kept for `follower` all the time.
-pub fn page(view: &dyn Reader, account: AccountId, follower: &str, from: Position) -> Result<Found, MoveError> {
-    if keys::meta::unchecked(account).get(view)?.is_some() {
-        return Err(MoveError::Unchecked);
+/// Returns [`MoveError::BehindFeed`] if `feed_consumer` is not registered with the change feed, or if entries that it
+/// needs have been discarded.
+pub fn page(
+    view: &dyn Reader,
+    account: AccountId,
+    feed_consumer: &str,
+    from: CopyPosition,
+) -> Result<ExportedPage, MoveError> {
+    if keys::meta::unchecked_account(account).get(view)?.is_some() {
+        return Err(MoveError::UncheckedAfterRecovery);
     }
-    let residence = residence::of(view, account)?;
-    if let Presence::Absent { .. } | Presence::Copy { .. } = residence.presence {
-        return Err(Refusal::Presence(residence.presence).into());
+
+    let move_state = move_state::load(view, account)?;
+    if let Presence::Absent { .. } | Presence::Copy { .. } = move_state.presence {
+        return Err(Rejection::Presence(move_state.presence).into());
     }
-    let kept = keys::feeds::feed(account).get(view)?.ok_or(MoveError::Behind)?;
-    let follower = kept.followers.iter().find(|known| known.name == follower).cloned().ok_or(MoveError::Behind)?;
-    let cell = keys::meta::cell().get(view)?.unwrap_or_default();
+
+    let feed_state = keys::feeds::feed(account).get(view)?.ok_or(MoveError::BehindFeed)?;
+    let feed_consumer = feed_state
+        .consumers
+        .iter()
+        .find(|existing| existing.name == feed_consumer)
+        .cloned()
+        .ok_or(MoveError::BehindFeed)?;
+
+    let cell_record = keys::meta::cell().get(view)?.unwrap_or_default();
     // If metering has not started in this cell, treat it as starting now.
-    let metering = Some(cell.metering).filter(|began| *began != Timestamp::default()).unwrap_or(cell.time);
-    let mut builder = Builder {
+    let metering_start = Some(cell_record.metering_started_at)
+        .filter(|started_at| *started_at != Timestamp::default())
+        .unwrap_or(cell_record.time);
+
+    let mut builder = PageBuilder {
         view,
         account,
-        metering,
-        size: Size::default(),
+        metering_start,
+        size: PageSize::default(),
         rows: Rows::new(),
         buckets: BTreeMap::new(),
         bodies: BTreeMap::new(),
         sources: BTreeMap::new(),
         blobs: BTreeMap::new(),
     };
-    // Changes made before the first page are covered by the scan.
-    let feed = builder.changes(from.feed.unwrap_or((kept.next, 0)))?;
+
+    // For the first page, start at the current end of the feed. The scan covers all earlier changes.
+    let feed_position = builder.add_changes(from.feed.unwrap_or((feed_state.next, 0)))?;
     let scan = builder.scan(from.scan)?;
-    let is_last = feed == (kept.next, 0) && scan == Scan::Done;
-    let Builder { rows, buckets, bodies, sources, blobs, .. } = builder;
-    let bucket = |(name, (head, rows))| BucketPage { name, head, rows: listed(rows) };
-    let page = Page {
-        position: Position { feed: Some(feed), scan },
-        time: cell.time,
-        metered_since: residence.metered_since.unwrap_or(metering),
-        last_bucket: cell.last_bucket,
-        rows: listed(rows),
-        buckets: buckets.into_iter().map(bucket).collect(),
+    let is_last = feed_position == (feed_state.next, 0) && scan == ScanProgress::Done;
+    let PageBuilder { rows, buckets, bodies, sources, blobs, .. } = builder;
+    let to_bucket_page = |(name, (head, rows))| BucketPage { name, head, rows: to_row_changes(rows) };
+
+    let page = ImportPage {
+        position: CopyPosition { feed: Some(feed_position), scan },
+        time: cell_record.time,
+        metered_since: move_state.metered_since.unwrap_or(metering_start),
+        last_bucket: cell_record.last_bucket,
+        rows: to_row_changes(rows),
+        buckets: buckets.into_iter().map(to_bucket_page).collect(),
         bodies: bodies.into_iter().collect(),
     };
-    Ok(Found { parcel: Parcel { page, sources }, is_last, follower, blobs: blobs.into_values().collect() })
+
+    Ok(ExportedPage {
+        transfer_page: TransferPage { page, sources },
+        is_last,
+        feed_consumer,
+        blobs: blobs.into_values().collect(),
+    })
 }
 
-/// Values by family and key, which is the order in which they are imported. `None` is a row that does not exist.
+/// Values by family and key, which is the order in which they are imported. `None` means that the row does not exist.
 type Rows = BTreeMap<(u8, Bytes), Option<Bytes>>;
 
-fn listed(rows: Rows) -> Vec<RowChange> {
+fn to_row_changes(rows: Rows) -> Vec<RowChange> {
     rows.into_iter().map(|((family, key), value)| RowChange { family, key, value }).collect()
 }
 
 #[derive(Default)]
-struct Size {
+struct PageSize {
     rows: usize,
     bytes: usize,
     blob_bytes: u64,
-    /// The page has reached a [large](is_large) row.
-    is_large: bool,
+    /// Whether a [large](is_large) row was offered to this page, which raises the page's size limit.
+    has_large_row: bool,
 }
 
-impl Size {
+impl PageSize {
     fn bytes_max(&self) -> usize {
-        if self.is_large { LARGE_PAGE_BYTES_MAX } else { PAGE_BYTES_MAX }
+        if self.has_large_row { LARGE_PAGE_BYTES_MAX } else { PAGE_BYTES_MAX }
     }
 }
 
-/// Whether a row is large and needs format 14, whose commands have room for larger pages.
+/// Whether a row is large and encoded in storage format 14 or later. Such a row may use a larger page, because that
+/// format allows larger commands.
 fn is_large(value: Option<&Bytes>) -> bool {
     value.is_some_and(|value| value.len() > ROW_GROWTH_MAX && value[0] >= format::V14)
 }
 
-/// The share of [`PAGE_BLOB_BYTES`] that a record of `len` bytes takes if it adds blobs of `added` bytes to its page.
-pub(super) fn blob_weight(has_manifest: bool, len: u64, added: u64) -> u64 {
-    if has_manifest { len.clamp(added / PAGE_PACK_FRACTION, added) } else { added }
+/// Returns how many bytes an object or part of `len` bytes counts towards the page limit [`PAGE_BLOB_BYTES`], given
+/// that it adds `added_bytes` of blobs to the page.
+///
+/// A record with a manifest refers to shared blobs, most of which the target usually has already. It therefore counts
+/// with its own length, but with at least a fixed fraction of `added_bytes`.
+pub(super) fn blob_weight(has_manifest: bool, len: u64, added_bytes: u64) -> u64 {
+    if has_manifest { len.clamp(added_bytes / PAGE_PACK_FRACTION, added_bytes) } else { added_bytes }
 }
 
-struct Builder<'v> {
+struct PageBuilder<'v> {
     view: &'v dyn Reader,
     account: AccountId,
-    /// Since when this cell counts usage.
-    metering: Timestamp,
-    size: Size,
+    /// The time since which this cell has metered usage.
+    metering_start: Timestamp,
+    size: PageSize,
     rows: Rows,
     buckets: BTreeMap<String, (Option<BucketHead>, Rows)>,
     bodies: BTreeMap<BlobId, Bytes>,
@@ -160,99 +193,119 @@ struct Builder<'v> {
     blobs: BTreeMap<BlobId, Blob>,
 }
 
-impl Builder<'_> {
-    /// Adds changed rows, starting at this feed entry and row. Returns the next position.
-    fn changes(&mut self, (mut next, mut done): (u64, u32)) -> Result<(u64, u32), MoveError> {
-        let FeedPage::Entries(entries) = feed::read(self.view, self.account, next, PAGE_FEED_BYTES)? else {
-            return Err(MoveError::Behind);
+impl PageBuilder<'_> {
+    /// Adds the changed rows from the feed, starting at the given entry number and row offset. Returns the position at
+    /// which the next page continues.
+    fn add_changes(&mut self, (mut next_entry, mut rows_done): (u64, u32)) -> Result<(u64, u32), MoveError> {
+        let FeedPage::Entries(entries) = feed::read(self.view, self.account, next_entry, PAGE_FEED_BYTES)? else {
+            return Err(MoveError::BehindFeed);
         };
-        for (number, entry) in entries {
-            // A blob can move between rows within one entry. Keeping the entry in one page avoids sending the blob twice.
+        for (entry_number, entry) in entries {
+            // Apply the blob size limit only between feed entries. One entry can move a blob from one row to another,
+            // and splitting it across pages would send the blob twice.
             if self.size.blob_bytes >= PAGE_BLOB_BYTES {
                 break;
             }
-            for row in entry.rows.iter().skip(done as usize) {
+
+            for row in entry.rows.iter().skip(rows_done as usize) {
                 if !self.add_change(&entry.rows, row)? {
-                    return Ok((next, done));
+                    return Ok((next_entry, rows_done));
                 }
-                done += 1;
+                rows_done += 1;
             }
-            next = number + 1;
-            done = 0;
+
+            next_entry = entry_number + 1;
+            rows_done = 0;
         }
-        Ok((next, done))
+
+        Ok((next_entry, rows_done))
     }
 
-    /// Adds a changed row. A current version and the versions that it swapped rows with go into the same page, if they fit.
+    /// Adds a changed row. If it is an object's current version, the related rows of the version history are added to
+    /// the same page if they fit. Returns false if the page is full.
     fn add_change(&mut self, entry: &[RowChange], row: &RowChange) -> Result<bool, StoreError> {
-        let others = placed::with(entry, row)?;
-        let all = others.iter().copied().chain([row]);
-        let bytes = |row: &RowChange| row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_GROWTH_MAX;
-        self.size.is_large |= !others.is_empty() && all.clone().any(|row| is_large(row.value.as_ref()));
-        let fits = self.size.rows + others.len() + 2 <= PAGE_ROWS_MAX
-            && self.size.bytes + all.clone().map(bytes).sum::<usize>() <= self.size.bytes_max();
-        if !fits && !others.is_empty() && self.size.rows > 0 {
+        let related_rows = version_rows::related_rows(entry, row)?;
+        let row_group = related_rows.iter().copied().chain([row]);
+        let max_row_bytes = |row: &RowChange| row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_GROWTH_MAX;
+        self.size.has_large_row |=
+            !related_rows.is_empty() && row_group.clone().any(|row| is_large(row.value.as_ref()));
+
+        let fits = self.size.rows + related_rows.len() + 2 <= PAGE_ROWS_MAX
+            && self.size.bytes + row_group.clone().map(max_row_bytes).sum::<usize>() <= self.size.bytes_max();
+        if !fits && !related_rows.is_empty() && self.size.rows > 0 {
             return Ok(false);
         }
-        for row in all.skip(if fits { 0 } else { others.len() }) {
-            if !self.add_as(keys::family(row.family)?, &row.key, Some(row))? {
+
+        for row in row_group.skip(if fits { 0 } else { related_rows.len() }) {
+            if !self.add_row_at_change(keys::family(row.family)?, &row.key, Some(row))? {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 
-    /// Adds rows of the whole account until the page is full. Returns where it has stopped.
-    fn scan(&mut self, mut scan: Scan) -> Result<Scan, StoreError> {
-        // Each round adds a row, or continues to the next part.
+    /// Adds rows of the whole account until the page is full. Returns the position at which the scan stopped.
+    fn scan(&mut self, mut scan: ScanProgress) -> Result<ScanProgress, StoreError> {
+        // Each iteration adds a row, or continues to the next section of the scan.
         loop {
-            let (rows, then) = self.following(&scan)?;
-            for (family, key, reached) in rows {
-                if self.size.blob_bytes >= PAGE_BLOB_BYTES || !self.add(family, &key)? {
+            let (rows, next_section) = self.next_scan_rows(&scan)?;
+            for (family, key, new_position) in rows {
+                if self.size.blob_bytes >= PAGE_BLOB_BYTES || !self.add_row(family, &key)? {
                     return Ok(scan);
                 }
-                scan = reached.unwrap_or(scan);
+                scan = new_position.unwrap_or(scan);
             }
-            match then {
-                Some(Scan::Done) => return Ok(Scan::Done),
-                Some(then) => scan = then,
+
+            match next_section {
+                Some(ScanProgress::Done) => return Ok(ScanProgress::Done),
+                Some(next_section) => scan = next_section,
                 None => {}
             }
         }
     }
 
-    /// Returns the next rows of the scan, each with the new scan position if it changes. Also returns the next section of the scan if these rows
-    /// finish the current one.
+    /// Returns the next rows of the scan, each with the new scan position if it changes. Also returns the next section
+    /// of the scan if these rows finish the current one.
     #[expect(clippy::type_complexity, reason = "used in one place")]
-    fn following(&self, scan: &Scan) -> Result<(Vec<(Family, Bytes, Option<Scan>)>, Option<Scan>), StoreError> {
+    fn next_scan_rows(
+        &self,
+        scan: &ScanProgress,
+    ) -> Result<(Vec<(Family, Bytes, Option<ScanProgress>)>, Option<ScanProgress>), StoreError> {
         let view = self.view;
         let account = self.account;
-        let max = PAGE_ROWS_MAX;
+        let max_rows = PAGE_ROWS_MAX;
         Ok(match scan {
-            Scan::NotBegun => (Vec::new(), Some(Scan::Account { after: Bytes::new() })),
-            Scan::Account { after } => {
-                let kinds = [Belongs::ToTenant, Belongs::ToUsage, Belongs::ToMessages];
-                let rows = copy::account_page(view, account, &kinds, after, (max, PAGE_BYTES_MAX))?;
-                let then = rows.is_empty().then(|| Scan::AccessKeys { after: Bytes::new() });
-                let row = |row: RowChange| (accounts::FAMILY, row.key.clone(), Some(Scan::Account { after: row.key }));
-                (rows.into_iter().map(row).collect(), then)
+            ScanProgress::NotStarted => (Vec::new(), Some(ScanProgress::Account { after: Bytes::new() })),
+            ScanProgress::Account { after } => {
+                let row_owners = [RowOwner::Tenant, RowOwner::Usage, RowOwner::Messages];
+                let rows = copy::account_page(view, account, &row_owners, after, (max_rows, PAGE_BYTES_MAX))?;
+                let next_section = rows.is_empty().then(|| ScanProgress::AccessKeys { after: Bytes::new() });
+                let to_scan_row = |to_scan_row: RowChange| {
+                    (accounts::FAMILY, to_scan_row.key.clone(), Some(ScanProgress::Account { after: to_scan_row.key }))
+                };
+                (rows.into_iter().map(to_scan_row).collect(), next_section)
             }
-            Scan::AccessKeys { after } => {
-                let ids = copy::access_keys(view, account, after, max)?;
+            ScanProgress::AccessKeys { after } => {
+                let ids = copy::access_keys(view, account, after, max_rows)?;
                 let mut rows = Vec::new();
                 for id in &ids {
-                    rows.extend(credentials::rows_of(id).map(|key| (credentials::FAMILY, Bytes::from(key), None)));
-                    if let Some((_, _, reached)) = rows.last_mut() {
-                        *reached = Some(Scan::AccessKeys { after: Bytes::copy_from_slice(id.as_str().as_bytes()) });
+                    rows.extend(credentials::row_keys(id).map(|key| (credentials::FAMILY, Bytes::from(key), None)));
+                    if let Some((_, _, new_position)) = rows.last_mut() {
+                        *new_position =
+                            Some(ScanProgress::AccessKeys { after: Bytes::copy_from_slice(id.as_str().as_bytes()) });
                     }
                 }
-                (rows, (ids.len() < max).then(|| Scan::Bucket { name: String::new(), after: None }))
+
+                (rows, (ids.len() < max_rows).then(|| ScanProgress::Bucket { name: String::new(), after: None }))
             }
-            Scan::Bucket { name: from, after } => {
-                let Some((name, bucket)) = bucket_from(view, account, from)? else {
-                    return Ok((Vec::new(), Some(Scan::Done)));
+            ScanProgress::Bucket { name: from, after } => {
+                let Some((name, bucket)) = first_bucket_from(view, account, from)? else {
+                    return Ok((Vec::new(), Some(ScanProgress::Done)));
                 };
-                // The position may be in another bucket, which was deleted meanwhile.
+
+                // Ignore the saved position if it belongs to another bucket, which happens when that bucket was deleted
+                // during the scan.
                 let after = after.as_ref().filter(|(_, key)| key.starts_with(&bucket.id.0.to_be_bytes()));
                 let mut rows = Vec::new();
                 if after.is_none() {
@@ -260,34 +313,43 @@ impl Builder<'_> {
                         copy::settings(view, bucket.id, &name)?.into_iter().map(|row| (buckets::FAMILY, row.key, None)),
                     );
                 }
+
                 let after = after.map(|(family, key)| (*family, &key[..]));
-                let (contents, is_end) = copy::contents_page(view, bucket.id, after, (max, PAGE_BYTES_MAX))?;
-                // Bucket names contain no zero byte, so this sorts just before the next bucket.
-                let then = is_end.then(|| Scan::Bucket { name: format!("{name}\0"), after: None });
+                let (contents, is_end) = copy::contents_page(view, bucket.id, after, (max_rows, PAGE_BYTES_MAX))?;
+                // Append a zero byte to get a position after this bucket and before the next one. Bucket names contain
+                // no zero byte.
+                let next_section = is_end.then(|| ScanProgress::Bucket { name: format!("{name}\0"), after: None });
                 for RowChange { family, key, .. } in contents {
-                    let reached = Scan::Bucket { name: name.clone(), after: Some((family, key.clone())) };
-                    rows.push((keys::family(family)?, key, Some(reached)));
+                    let new_position = ScanProgress::Bucket { name: name.clone(), after: Some((family, key.clone())) };
+                    rows.push((keys::family(family)?, key, Some(new_position)));
                 }
-                (rows, then)
+                (rows, next_section)
             }
-            Scan::Done => (Vec::new(), Some(Scan::Done)),
+            ScanProgress::Done => (Vec::new(), Some(ScanProgress::Done)),
         })
     }
 
-    /// Adds a row as it is now. Returns false if the page has no room for it.
-    fn add(&mut self, family: Family, key: &Bytes) -> Result<bool, StoreError> {
-        self.add_as(family, key, None)
+    /// Adds a row with its current value. Returns false if the page is full.
+    fn add_row(&mut self, family: Family, key: &Bytes) -> Result<bool, StoreError> {
+        self.add_row_at_change(family, key, None)
     }
 
-    /// Like `add`, but in a versioned bucket the row gets the version that it held after the change `then`.
-    fn add_as(&mut self, family: Family, key: &Bytes, then: Option<&RowChange>) -> Result<bool, StoreError> {
+    /// Like `add_row`, but in a versioned bucket it exports the version that the row held just after `change`, instead
+    /// of the row's current value.
+    fn add_row_at_change(
+        &mut self,
+        family: Family,
+        key: &Bytes,
+        change: Option<&RowChange>,
+    ) -> Result<bool, StoreError> {
         let mut has_versions = false;
         let bucket = match subject(family, key)? {
-            Subject::Cell => return Ok(true),
-            Subject::Account(_) | Subject::AccessKey(_) => None,
-            Subject::BucketNamed(name) => return self.add_bucket(&name),
-            // A deleted bucket's rows are removed when the feed reaches the bucket's deletion.
-            Subject::Bucket(id) => match buckets::state(id).get(self.view)? {
+            RowSubject::Cell => return Ok(true),
+            RowSubject::Account(_) | RowSubject::AccessKey(_) => None,
+            RowSubject::BucketByName(name) => return self.add_bucket(&name),
+            // Skip the rows of a deleted bucket. The target removes them when it imports the bucket's deletion from the
+            // feed.
+            RowSubject::Bucket(id) => match buckets::state(id).get(self.view)? {
                 Some(state) => {
                     has_versions = state.mode.versioning != Versioning::Never;
                     Some((id, state.name))
@@ -295,64 +357,77 @@ impl Builder<'_> {
                 None => return Ok(true),
             },
         };
-        let place = (family.index, key.clone());
+
+        let row_key = (family.index, key.clone());
         let rows = match &bucket {
             Some((_, name)) => self.buckets.get(name).map(|(_, rows)| rows),
             None => Some(&self.rows),
         };
-        let value = match then.filter(|_| has_versions && [objects::FAMILY, versions::FAMILY].contains(&family)) {
-            Some(then) => placed::value(self.view, then)?,
-            None if rows.is_some_and(|rows| rows.contains_key(&place)) => return Ok(true),
+
+        let value = match change.filter(|_| has_versions && [objects::FAMILY, versions::FAMILY].contains(&family)) {
+            Some(change) => version_rows::export_value(self.view, change)?,
+            None if rows.is_some_and(|rows| rows.contains_key(&row_key)) => return Ok(true),
             None => self.view.get(family, key)?,
         };
+
         let Some((id, name)) = bucket else {
             let fits = match &value {
-                Some(message) if copy::is_message(family, key) => self.take_room_for_message(key, message)?,
-                _ => self.take_room(key.len() + value.as_ref().map_or(0, Bytes::len)),
+                Some(message) if copy::is_message(family, key) => self.reserve_space_for_message(key, message)?,
+                _ => self.reserve_space(key.len() + value.as_ref().map_or(0, Bytes::len)),
             };
-            self.rows.extend(fits.then_some((place, value)));
+            self.rows.extend(fits.then_some((row_key, value)));
             return Ok(fits);
         };
-        // The target needs the upload record to know how a part is encrypted.
-        let upload = (family == parts::FAMILY).then(|| Bytes::copy_from_slice(parts::upload(key)));
-        if !self.add_bucket(&name)? || !upload.map_or(Ok(true), |upload| self.add(uploads::FAMILY, &upload))? {
+
+        // Send a part together with its upload record, which the target needs to know how the part is encrypted.
+        let upload = (family == parts::FAMILY).then(|| Bytes::copy_from_slice(parts::upload_key(key)));
+        if !self.add_bucket(&name)? || !upload.map_or(Ok(true), |upload| self.add_row(uploads::FAMILY, &upload))? {
             return Ok(false);
         }
-        self.size.is_large |= family != buckets::FAMILY && is_large(value.as_ref());
-        // A bucket's settings are small, and the scan cannot resume in the middle of them.
-        if !self.take_room(key.len() + value.as_ref().map_or(0, Bytes::len)) && family != buckets::FAMILY {
+
+        self.size.has_large_row |= family != buckets::FAMILY && is_large(value.as_ref());
+        // Add a bucket's settings even if the page is full. They are small, and the scan cannot resume in the middle of
+        // them.
+        if !self.reserve_space(key.len() + value.as_ref().map_or(0, Bytes::len)) && family != buckets::FAMILY {
             return Ok(false);
         }
-        let value = value.map(|value| self.by_origins(id, family, key, value)).transpose()?;
-        self.buckets.entry(name).or_default().1.insert(place, value);
+
+        let value = value.map(|value| self.replace_ids_with_origins(id, family, key, value)).transpose()?;
+        self.buckets.entry(name).or_default().1.insert(row_key, value);
         Ok(true)
     }
 
-    /// Counts a row, unless the page is full. Every page has room for a bucket, an upload and one more row, however large.
+    /// Reserves space for a row, and returns false if the page is full. The first three rows may exceed the byte limit,
+    /// so that a page can always hold a row together with its bucket and upload.
     ///
-    /// A [large](is_large) row may overfill the page. Otherwise a few changes per page would keep the scan from ever passing it.
-    fn take_room(&mut self, bytes: usize) -> bool {
-        let Size { rows, bytes: taken, is_large, .. } = self.size;
+    /// A [large](is_large) row may also exceed the limit. Otherwise, a steady trickle of changes would leave too little
+    /// space in every page, and the scan would never get past that row.
+    fn reserve_space(&mut self, bytes: usize) -> bool {
+        let PageSize { rows, bytes: used_bytes, has_large_row, .. } = self.size;
         let fits = rows < PAGE_ROWS_MAX
-            && ((rows < 3 || is_large) && taken < PAGE_BYTES_MAX || taken + bytes <= self.size.bytes_max());
+            && ((rows < 3 || has_large_row) && used_bytes < PAGE_BYTES_MAX
+                || used_bytes + bytes <= self.size.bytes_max());
         if fits {
             self.size.rows = rows + 1;
-            self.size.bytes = taken + bytes;
+            self.size.bytes = used_bytes + bytes;
         }
         fits
     }
 
-    /// Adds the message's queue, which a standby may not have yet. After a failover, messages without a queue are deleted.
+    /// Reserves space for a queue message, and adds the message's queue to the page. A standby may not have the queue
+    /// yet, and would delete a message without a queue after a failover.
     ///
-    /// The last message may overfill the page. Otherwise a few changes per page would keep the scan from ever passing a large one.
-    fn take_room_for_message(&mut self, key: &[u8], message: &[u8]) -> Result<bool, StoreError> {
-        let Place { queue, .. } = format::decode(message)?;
+    /// The last message may exceed the page's size limit. Otherwise, a steady trickle of changes would leave too little
+    /// space in every page, and the scan would never get past a large message.
+    fn reserve_space_for_message(&mut self, key: &[u8], message: &[u8]) -> Result<bool, StoreError> {
+        let MessagePlacement { queue, .. } = format::decode(message)?;
         if let Some(name) = queues::backlog(self.account, queue).get(self.view)?.and_then(|backlog| backlog.name)
-            && !self.add(accounts::FAMILY, &queues::queue(self.account, &name).key.into())?
+            && !self.add_row(accounts::FAMILY, &queues::queue(self.account, &name).key.into())?
         {
             return Ok(false);
         }
-        let fits = self.take_room(key.len());
+
+        let fits = self.reserve_space(key.len());
         self.size.bytes += if fits { message.len() } else { 0 };
         Ok(fits)
     }
@@ -362,66 +437,83 @@ impl Builder<'_> {
         if self.buckets.contains_key(name) {
             return Ok(true);
         }
-        if !self.take_room(name.len()) {
+        if !self.reserve_space(name.len()) {
             return Ok(false);
         }
+
         let bucket = buckets::by_name(name).get(self.view)?.filter(|bucket| bucket.owner == self.account);
         let state = bucket.as_ref().map(|bucket| buckets::state(bucket.id).get(self.view)).transpose()?.flatten();
-        let head = bucket.zip(state).map(|(bucket, state)| head(bucket, state, self.metering));
+        let head = bucket.zip(state).map(|(bucket, state)| bucket_head(bucket, state, self.metering_start));
         self.buckets.insert(name.to_owned(), (head, Rows::new()));
         Ok(true)
     }
 
     /// Replaces the blob ids in a value with their origins, and records where the target can read each blob.
-    fn by_origins(&mut self, bucket: BucketId, family: Family, key: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
+    fn replace_ids_with_origins(
+        &mut self,
+        bucket: BucketId,
+        family: Family,
+        key: &[u8],
+        value: Bytes,
+    ) -> Result<Bytes, StoreError> {
         let encoded = if family == uploads::FAMILY {
             let mut upload: Upload = format::decode(&value)?;
             upload.encryption.iter_mut().for_each(|encryption| encryption.origins.clear());
             format::encode(&upload)
         } else if family == parts::FAMILY {
             let mut part: Part = format::decode(&value)?;
-            let (key, id) = uploads::parse(parts::upload(key))?;
+            let (key, id) = uploads::parse(parts::upload_key(key))?;
             let upload = uploads::row(bucket, &key, id).get(self.view)?;
             let mut encryption = upload.and_then(|upload| upload.encryption);
             encryption.iter_mut().for_each(|encryption| encryption.origins.append(&mut part.origins));
-            let added = part.segments.iter_mut().map(|segment| self.rename(segment, encryption.as_ref())).sum();
-            self.size.blob_bytes += blob_weight(part.manifest.is_some(), part.len, added);
+
+            let added_bytes =
+                part.segments.iter_mut().map(|segment| self.replace_id_with_origin(segment, encryption.as_ref())).sum();
+            self.size.blob_bytes += blob_weight(part.manifest.is_some(), part.len, added_bytes);
             format::encode(&part)
         } else if copy::is_object(family, key)? {
             let mut object: Object = format::decode(&value)?;
             let encryption = object.encryption.as_ref();
             match &mut object.layout {
                 Layout::Inline(blob) => {
-                    let absent = || StoreError::Corrupt {
-                        what: "an inline body",
-                        why: format!("{blob:?} is referenced but missing"),
+                    let missing_body = || StoreError::Corrupt {
+                        subject: "an inline body",
+                        reason: format!("{blob:?} is referenced but missing"),
                     };
-                    let body =
-                        format::decode_body(&self.view.get(inline::FAMILY, &inline::key(*blob))?.ok_or_else(absent)?)?;
+
+                    let body = format::decode_body(
+                        &self.view.get(inline::FAMILY, &inline::key(*blob))?.ok_or_else(missing_body)?,
+                    )?;
                     *blob = origin(*blob, encryption);
                     self.size.bytes += body.len();
                     self.bodies.insert(*blob, body);
                 }
                 Layout::Segments(segments) => {
-                    let added = segments.iter_mut().map(|segment| self.rename(segment, encryption)).sum();
-                    self.size.blob_bytes += blob_weight(object.manifest.is_some(), object.len, added);
+                    let added_bytes =
+                        segments.iter_mut().map(|segment| self.replace_id_with_origin(segment, encryption)).sum();
+                    self.size.blob_bytes += blob_weight(object.manifest.is_some(), object.len, added_bytes);
                 }
             }
+
             object.encryption.iter_mut().for_each(|encryption| encryption.origins.clear());
             format::encode(&object)
         } else {
             return Ok(value);
         };
+
         Ok(encoded.into())
     }
 
-    /// Returns the blob's stored size, or 0 if the page has the blob already.
-    fn rename(&mut self, segment: &mut Segment, encryption: Option<&Encryption>) -> u64 {
-        let Segment { blob: own, len, chunk_bytes } = if encryption.is_some() { segment.encrypted() } else { *segment };
-        segment.blob = origin(own, encryption);
-        // Of two blobs with one origin, the newer one may have been restored because the older one is damaged.
-        self.sources.entry(segment.blob).and_modify(|known| *known = own.max(*known)).or_insert(own);
-        self.blobs.insert(own, Blob { id: own.into(), len, chunk_bytes }).map_or(len, |_| 0)
+    /// Replaces the segment's blob id with its origin. Returns the blob's stored size, or 0 if the page already has the
+    /// blob.
+    fn replace_id_with_origin(&mut self, segment: &mut Segment, encryption: Option<&Encryption>) -> u64 {
+        let Segment { blob: local_id, len, chunk_bytes } =
+            if encryption.is_some() { segment.encrypted() } else { *segment };
+        segment.blob = origin(local_id, encryption);
+        // If two local blobs have the same origin, send the newer one. It may have been restored to replace the older
+        // one because that is damaged.
+        self.sources.entry(segment.blob).and_modify(|existing| *existing = local_id.max(*existing)).or_insert(local_id);
+        self.blobs.insert(local_id, Blob { id: local_id.into(), len, chunk_bytes }).map_or(len, |_| 0)
     }
 }
 
@@ -429,21 +521,22 @@ fn origin(blob: BlobId, encryption: Option<&Encryption>) -> BlobId {
     encryption.map_or(blob, |encryption| encryption.origin(blob))
 }
 
-/// The account's first bucket whose name is not before `from`.
-pub(super) fn bucket_from(
+/// Returns the account's first bucket whose name sorts at or after `from`.
+pub(super) fn first_bucket_from(
     view: &dyn Reader,
     account: AccountId,
     from: &str,
 ) -> Result<Option<(String, Bucket)>, StoreError> {
     let mut cursor = view.cursor(buckets::FAMILY);
     cursor.seek(&buckets::by_owner(account, from).key)?;
-    let Some((name, _)) = within(&*cursor, &buckets::of_owner(account)) else { return Ok(None) };
-    let name = buckets::name(name)?;
+    let Some((name, _)) = entry_with_prefix(&*cursor, &buckets::owner_prefix(account)) else { return Ok(None) };
+    let name = buckets::parse_name(name)?;
     Ok(buckets::by_name(&name).get(view)?.map(|bucket| (name, bucket)))
 }
 
-fn head(bucket: Bucket, state: BucketState, metering: Timestamp) -> BucketHead {
-    // No `..` here, so that adding a field forces a decision on whether it moves. Ignored fields are derived from the bucket's rows.
+fn bucket_head(bucket: Bucket, state: BucketState, metering_start: Timestamp) -> BucketHead {
+    // No `..` here, so that adding a field forces a decision on whether to export it. Ignored fields are derived from
+    // the bucket's rows.
     let BucketState {
         owner: _,
         name: _,
@@ -456,13 +549,14 @@ fn head(bucket: Bucket, state: BucketState, metering: Timestamp) -> BucketHead {
         metered,
         metered_as,
     } = state;
-    let Meter { byte_ms, to, versions: _ } = metered;
-    let to = if metered_as.is_some() { to } else { to.max(metering) };
+
+    let Meter { byte_ms, last_change: metered_until, versions: _ } = metered;
+    let metered_until = if metered_as.is_some() { metered_until } else { metered_until.max(metering_start) };
     BucketHead {
         last_version,
         last_lifecycle,
         metered_as: metered_as.unwrap_or(bucket.id),
-        held: (byte_ms, to),
+        metered_usage: (byte_ms, metered_until),
         bucket,
     }
 }

@@ -1,12 +1,14 @@
-//! Sends an object that has a manifest as if it had blobs of its own.
+//! Flattens an object for transfer. An object with a manifest is assembled from byte ranges of shared blobs, and
+//! flattening sends it as if it had blobs of its own.
 //!
-//! Invariant: the receiver gets neither the bytes that the object's blobs hold for other objects, nor a key that decrypts them. The sender assembles each
-//! chunk on request and encrypts it with a key made for this transfer. The sender keeps no state, so a pack may be rewritten during the transfer.
+//! Invariant: the receiver gets neither the bytes that the object's blobs hold for other objects, nor a key that
+//! decrypts them. The sender assembles each chunk on request and encrypts it with a key made for this transfer. The
+//! sender keeps no state, so a shared blob may be rewritten during the transfer.
 
-use super::{Moves, error::MoveError, replicas::Sent};
+use super::{Moves, error::MoveError, replicas::OutgoingObject};
 use bulkhead_cell_chunks::GetError;
 use bulkhead_cell_index::{
-    command::Refusal,
+    command::Rejection,
     encryption::{AccountKeyId, Encryption, KeyKind},
     format,
     manifest::Run,
@@ -17,100 +19,118 @@ use bulkhead_cell_limits::PART_BYTES_MAX;
 use bulkhead_cell_ops::{
     encryption::{Secret, blocks::BlobCipher},
     range::{Slice, Slices, chunk_id},
-    store::decrypt_alternative,
+    store::decrypt_from_other_copies,
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::call::{Blob, Chunk, Failure};
+use bulkhead_transfer::call::{Blob, Chunk, Failure};
 use std::ops::Range;
 
-/// No account has this key, so every receiver re-encrypts the object with its own.
-const TRANSFER_KEY: AccountKeyId = AccountKeyId([0; 8]);
+/// The key id of flattened objects. No account has a key with this id, which forces the receiver to re-encrypt the
+/// object with its own key.
+const TRANSFER_KEY_ID: AccountKeyId = AccountKeyId([0; 8]);
 
 impl Moves {
-    /// Objects with a manifest always have SSE-S3.
-    pub(super) fn flatten(&self, object: Object) -> Sent {
+    /// Converts an object with a manifest into one with its own blobs. Objects with a manifest always use SSE-S3.
+    pub(super) fn flatten(&self, object: Object) -> OutgoingObject {
         let segment = |number: u64| Segment {
-            blob: (Blob::FLATTENED + u128::from(number)).into(),
+            blob: (Blob::FIRST_FLATTENED_ID + u128::from(number)).into(),
             len: PART_BYTES_MAX.min(object.len - number * PART_BYTES_MAX),
-            chunk_bytes: self.cell.cut.chunk_bytes,
+            chunk_bytes: self.node.chunking.chunk_bytes,
         };
+
         let segments: Vec<_> = (0..object.len.div_ceil(PART_BYTES_MAX)).map(segment).collect();
         let sources = segments.iter().map(|segment| segment.blob).collect();
-        let encryption = Some(Encryption::new(TRANSFER_KEY, KeyKind::Account));
-        let rng = &self.cell.env.rng;
-        let flat = Object { layout: Layout::Segments(segments), manifest: None, encryption, ..object };
-        let secret = Some(self.key.wrap(rng, &Secret::random(rng)));
-        Sent { record: format::encode(&flat).into(), sources, body: None, secret }
+        let encryption = Some(Encryption::new(TRANSFER_KEY_ID, KeyKind::Account));
+        let rng = &self.node.env.rng;
+        let flattened = Object { layout: Layout::Segments(segments), manifest: None, encryption, ..object };
+        let secret = Some(self.transfer_key.wrap(rng, &Secret::random(rng)));
+        OutgoingObject { record: format::encode(&flattened).into(), source_ids: sources, body: None, secret }
     }
 
-    /// Assembles a chunk of a flattened version from its record in `view`. Returns [`Chunk::skipped`] if some of the bytes are unrecoverable.
+    /// Assembles a chunk of a flattened version from its record in `view`. Returns [`Chunk::skipped`] if some of the
+    /// bytes are unrecoverable.
     pub(super) async fn read_flattened(
         &self,
         (view, account): (&IndexView, AccountId),
-        stored: Option<Object>,
-        sent: Sent,
+        stored_object: Option<Object>,
+        outgoing_object: OutgoingObject,
         (blob, index): (u128, u32),
     ) -> Result<Chunk, MoveError> {
-        let flat: Object = format::decode(&sent.record)?;
-        let stored = stored.filter(|stored| (stored.len, stored.etag) == (flat.len, flat.etag));
-        let stored = stored.ok_or_else(|| Failure::Transient("the version was deleted during its transfer".into()))?;
+        let flattened: Object = format::decode(&outgoing_object.record)?;
+        let stored_object = stored_object
+            .filter(|stored_object| (stored_object.len, stored_object.etag) == (flattened.len, flattened.etag));
+        let stored_object =
+            stored_object.ok_or_else(|| Failure::Transient("the version was deleted during its transfer".into()))?;
         let (start, Slice { blob, chunk, .. }) =
-            locate(&flat.layout, blob.into(), index).ok_or(Refusal::NotImported)?;
-        let key = self.open_account_key(view, account).await?.ok_or(Refusal::KeysChanged)?;
-        let Some(plain) =
-            self.read_plain(account, &stored, Some(&key.secret), start..start + u64::from(chunk.len)).await?
+            locate(&flattened.layout, blob.into(), index).ok_or(Rejection::InvalidImport)?;
+        let key = self.open_account_key(view, account).await?.ok_or(Rejection::KeysChanged)?;
+
+        let Some(plaintext) = self
+            .read_plaintext(account, &stored_object, Some(&key.secret), start..start + u64::from(chunk.len))
+            .await?
         else {
             return Ok(Chunk::skipped());
         };
-        let cipher = BlobCipher::new(&self.key.open(&sent.secret.ok_or(MoveError::Secrets)?)?, blob);
-        Ok(self.cell.env.tasks.blocking(move || Chunk::new(cipher.encrypt(chunk, &plain).into())).await?)
+
+        let cipher = BlobCipher::new(
+            &self.transfer_key.open(&outgoing_object.secret.ok_or(MoveError::UndecryptableSecrets)?)?,
+            blob,
+        );
+        Ok(self.node.env.tasks.blocking(move || Chunk::new(cipher.encrypt(chunk, &plaintext).into())).await?)
     }
 
-    /// Reads a range of an object that is not inline into memory. Returns `None` if some of the bytes are unrecoverable.
-    pub(super) async fn read_plain(
+    /// Reads a range of an object that is not inline into memory. Returns `None` if some of the bytes are
+    /// unrecoverable.
+    pub(super) async fn read_plaintext(
         &self,
         account: AccountId,
         object: &Object,
         secret: Option<&Secret>,
         range: Range<u64>,
     ) -> Result<Option<Vec<u8>>, MoveError> {
-        let chunks = &self.cell.chunks;
-        let mut plain = Vec::new();
+        let chunks = &self.node.chunks;
+        let mut plaintext = Vec::new();
         for Run { source, offset, len } in object.runs(range) {
             let Some(source) = source else {
-                plain.extend((0..len).map(|_| 0_u8));
+                plaintext.extend((0..len).map(|_| 0_u8));
                 continue;
             };
+
             for slice in Slices::new(vec![source.segment], offset..offset + len, u32::MAX) {
                 let Slice { blob, chunk, range } = &slice;
                 let id = chunk_id(*blob, chunk.index);
-                let stored = if secret.is_some() { chunk.stored_range(range) } else { range.clone() };
-                let mut bytes = match chunks.get(id, stored, self.cell.chunk_deadline()).await {
-                    Err(GetError::Missing { .. }) if chunks.repairs().is_unrecoverable(id) => return Ok(None),
-                    read => read?,
+                let stored_range = if secret.is_some() { chunk.stored_range(range) } else { range.clone() };
+                let mut bytes = match chunks.get(id, stored_range, self.node.chunk_deadline()).await {
+                    Err(GetError::Missing { .. }) if chunks.repair_queue().is_unrecoverable(id) => return Ok(None),
+                    result => result?,
                 };
+
                 if let Some(secret) = secret {
                     let mut decrypted = BlobCipher::new(secret, source.origin).decrypt(*chunk, range, bytes).ok();
                     if decrypted.is_none() {
                         decrypted =
-                            Box::pin(decrypt_alternative(&self.cell, account, (secret, source.origin), &slice)).await;
+                            Box::pin(decrypt_from_other_copies(&self.node, account, (secret, source.origin), &slice))
+                                .await;
                     }
                     bytes = decrypted.ok_or(MoveError::NotAuthentic)?;
                 }
-                plain.extend_from_slice(&bytes);
+
+                plaintext.extend_from_slice(&bytes);
             }
         }
-        Ok(Some(plain))
+
+        Ok(Some(plaintext))
     }
 }
 
-/// A whole chunk of a flattened object, and its offset in the object.
+/// Returns a chunk's offset in a flattened object, and the slice that covers the whole chunk.
 fn locate(layout: &Layout, blob: BlobId, index: u32) -> Option<(u64, Slice)> {
     let Layout::Segments(segments) = layout else { return None };
-    let at = segments.iter().position(|segment| segment.blob == blob)?;
-    let (segment, before) = (segments[at], segments[..at].iter().map(|segment| segment.len).sum::<u64>());
+    let segment_index = segments.iter().position(|segment| segment.blob == blob)?;
+    let (segment, blob_start) =
+        (segments[segment_index], segments[..segment_index].iter().map(|segment| segment.len).sum::<u64>());
     let offset = u64::from(index) * u64::from(segment.chunk_bytes);
-    Some((before + offset, Slices::new(vec![segment], offset..segment.len, u32::MAX).next()?))
+    Some((blob_start + offset, Slices::new(vec![segment], offset..segment.len, u32::MAX).next()?))
 }
 
 #[cfg(test)]
@@ -118,11 +138,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_chunks_of_a_later_blob_follow_the_short_last_chunk_of_the_first() {
+    fn later_blob_starts_after_short_last_chunk_of_previous_blob() {
         let segment = |blob: u128, len| Segment { blob: blob.into(), len, chunk_bytes: 4 };
         let layout = Layout::Segments(vec![segment(1, 6), segment(2, 5)]);
-        let found = [(1_u128, 1), (1, 2), (2, 0), (2, 1), (3, 0)]
-            .map(|(blob, index)| locate(&layout, blob.into(), index).map(|(at, slice)| (at, slice.chunk.len)));
-        assert_eq!(found, [Some((4, 2)), None, Some((6, 4)), Some((10, 1)), None]);
+        let locations = [(1_u128, 1), (1, 2), (2, 0), (2, 1), (3, 0)]
+            .map(|(blob, index)| locate(&layout, blob.into(), index).map(|(offset, slice)| (offset, slice.chunk.len)));
+        assert_eq!(locations, [Some((4, 2)), None, Some((6, 4)), Some((10, 1)), None]);
     }
 }

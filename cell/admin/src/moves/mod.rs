@@ -1,19 +1,22 @@
-//! Handles the calls for moves, standbys, backups and replication ([`bulkhead_moves::call`]).
+//! Handles the transfer calls for moves, standbys, backups and replication ([`bulkhead_transfer::call`]). An account is
+//! copied in pages, which are batches of index rows.
 //!
 //! ```text
-//!  source:  export ─► secrets ─► page ══► secrets ─► translate ─► arrivals ─► Import  :target
-//!                               chunks ═══════════════════════════════┘
+//! cell:     source                target
+//! pages:    export ─► secrets ══► secrets ─► translate ─► pending_imports ─► Import
+//! chunks:   read_chunk ═════════► write_chunk ──────────────────┘
 //! ```
 //!
-//! The control plane makes all decisions. Every change here is an index command, which `apply` validates against the account's presence. This module
-//! must not know about other cells.
+//! The control plane makes all decisions. Every change here is an index command, which the index validates against the
+//! account's presence (served, fenced, a copy or absent). This module must not know about other cells.
 
-mod arrivals;
+mod activate_outdated;
 mod backup;
 #[cfg(test)]
 mod backup_tests;
 mod batch;
 pub mod damage;
+pub mod digests;
 mod discard;
 mod error;
 pub mod export;
@@ -22,12 +25,9 @@ mod inspect;
 pub(crate) mod key_pair;
 mod objects;
 pub mod origins;
-mod outdated;
-mod placed;
-pub mod proof;
+mod pending_imports;
 mod receive;
 pub mod replicas;
-pub mod rescue;
 mod restore_object;
 mod secrets;
 pub mod sources;
@@ -38,43 +38,47 @@ mod tests;
 pub(crate) mod tickets;
 pub mod translate;
 pub mod undo;
+pub mod unsent_writes;
 mod verify;
+mod version_rows;
 
-use arrivals::Arrivals;
 use axum::{
     Extension, Router,
     extract::{DefaultBodyLimit, Path, State},
     routing::post,
 };
 use bulkhead_cell_index::{
-    command::{Command, Done, Refusal},
+    command::{Command, CommandResponse, Rejection},
     feed::FeedCommand,
-    format::{self, FORMAT_OF_MOVES, FORMAT_OF_REPLICAS},
-    index::Origin,
+    format::{self, MOVES_MIN_FORMAT, REPLICAS_MIN_FORMAT},
+    index::RequestOrigin,
     keys,
+    move_state::{self, CopyPosition, MoveCommand},
     record::BucketId,
-    residence::{self, MoveCommand, Position},
     view::IndexView,
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    moves::{BUSY_PERCENT, READ_NOTED_ENTRIES, READ_NOTED_EVERY, SUMS_PER_CALL},
+    moves::{
+        BUSY_PERCENT, DIGEST_COMMANDS_PER_CALL, FEED_CONSUMER_CHECKPOINT_ENTRIES, FEED_CONSUMER_CHECKPOINT_INTERVAL,
+    },
 };
-use bulkhead_cell_ops::{NodeContext, streamed::Via};
+use bulkhead_cell_ops::{NodeContext, streamed::EntryPoint};
 use bulkhead_model::AccountId;
-use bulkhead_moves::{
+use bulkhead_service::auth::Token;
+use bulkhead_transfer::{
     backup::RestoreObject,
-    call::{self, Call, Exported, Proof, Status},
+    call::{self, AccountDigests, Call, ExportedPage, Status},
     limits::MESSAGE_BYTES_MAX,
     response::{self, CodedFailure},
     ticket::{PublicKey, TicketError},
 };
-use bulkhead_service::auth::Token;
 use bytes::Bytes;
 use error::MoveError;
 use futures::{FutureExt as _, future::join};
 use parking_lot::Mutex;
-use secrets::{Message, TransferKey};
+use pending_imports::PendingImports;
+use secrets::{MessageKind, TransferKey};
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -82,48 +86,52 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Each call gets its own clone.
+/// Serves the transfer API: moves, standbys, backups and replication. Each call gets its own clone, in which
+/// `transfer_key` and `ticket_account` are set for that caller.
 #[derive(Clone)]
 pub struct Moves {
-    cell: NodeContext,
-    key: TransferKey,
-    /// `None` if the caller has the admin token.
+    node: NodeContext,
+    transfer_key: TransferKey,
+    /// The account that the caller's ticket (a transfer worker's temporary permission) covers. `None` if the caller has
+    /// the admin token.
     ticket_account: Option<AccountId>,
     shared_secrets: Arc<Mutex<BTreeMap<PublicKey, [u8; 32]>>>,
     exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
-    arrivals: Arc<Arrivals>,
-    pub(crate) holders: Arc<damage::holders::Search>,
-    rescued: rescue::rescued::Rescued,
+    pending_imports: Arc<PendingImports>,
+    pub(crate) holder_search: Arc<damage::holders::HolderSearch>,
+    received_writes: unsent_writes::received::ReceivedWrites,
     /// The private key for transfers out of an expelled node. Created on first use.
     expelled_key: Arc<OnceLock<[u8; 32]>>,
 }
 
-/// The next page for a follower, and the state that it was read from.
-struct Next {
-    found: export::Found,
-    /// The page has changes that the follower has not seen.
-    is_new: bool,
-    proof: Option<Proof>,
+/// The next page for a consumer of the change feed, and the view of the index that it was read from.
+struct NextPage {
+    exported_page: export::ExportedPage,
+    /// Whether the page advances the consumer's position. If not, there is nothing to send.
+    has_changes: bool,
+    digests: Option<AccountDigests>,
     view: IndexView,
 }
 
 impl Moves {
-    /// `fleet_token` protects secrets in transit only if a call has the admin token and no peer, which older cells and control planes require.
-    pub fn new(cell: NodeContext, fleet_token: &Token) -> Self {
+    /// Creates the state of the transfer API. `fleet_token` provides the default key for encrypting secrets in transit.
+    /// That key is used only by calls that present the admin token and specify no peer cell, as those of older cells
+    /// and control planes do.
+    pub fn new(node: NodeContext, fleet_token: &Token) -> Self {
         Self {
-            rescued: rescue::rescued::Rescued::default(),
-            cell,
-            key: TransferKey::new(fleet_token),
+            received_writes: unsent_writes::received::ReceivedWrites::default(),
+            node,
+            transfer_key: TransferKey::new(fleet_token),
             ticket_account: None,
             shared_secrets: Arc::default(),
             exported_blobs: Arc::default(),
-            arrivals: Arc::default(),
-            holders: Arc::default(),
+            pending_imports: Arc::default(),
+            holder_search: Arc::default(),
             expelled_key: Arc::default(),
         }
     }
 
-    /// The route of the calls. The caller adds authentication.
+    /// Returns the route for transfer calls. The caller must add authentication.
     pub fn routes<S: Clone + Send + Sync + 'static>(self) -> Router<S> {
         let route = post(Self::serve).layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX));
         Router::new().route("/admin/v1/accounts/{account}/move", route).with_state(self)
@@ -140,251 +148,286 @@ impl Moves {
             Err(failure) => return response::encode::<()>(Err(failure)),
         };
 
-        if let Some(Extension(caller)) = caller.as_ref().filter(|caller| caller.reads_expelled_node()) {
-            let answer = Box::pin(moves.answer_as_expelled(caller.clone(), account, call)).await;
-            return answer.unwrap_or_else(|error| encode::<()>(Err(error)));
+        if let Some(Extension(expelled_caller)) = caller.as_ref().filter(|caller| caller.reads_expelled_node()) {
+            let response = Box::pin(moves.handle_as_expelled(expelled_caller.clone(), account, call)).await;
+            return response.unwrap_or_else(|error| encode::<()>(Err(error)));
         }
 
-        let admitted = match caller {
-            Some(Extension(caller)) => moves.admit(caller, account, call).await,
+        let authorised_call = match caller {
+            Some(Extension(caller)) => moves.authorise_call(caller, account, call).await,
             None => Ok(call),
         };
-        match admitted {
-            Ok(call) => Box::pin(moves.answer(account, call)).await,
+        match authorised_call {
+            Ok(call) => Box::pin(moves.handle_call(account, call)).await,
             Err(error) => encode::<()>(Err(error)),
         }
     }
 
-    async fn answer(&self, account: AccountId, call: Call) -> Bytes {
+    async fn handle_call(&self, account: AccountId, call: Call) -> Bytes {
         #[cfg(debug_assertions)]
-        bulkhead_service::flaw::travel().await;
-        let format = if call.is_of_moves() { FORMAT_OF_MOVES } else { FORMAT_OF_REPLICAS };
-        if self.cell.index.replica().version() < format {
+        bulkhead_service::flaw::delay_transfer().await;
+        let min_format = if call.is_basic_move_call() { MOVES_MIN_FORMAT } else { REPLICAS_MIN_FORMAT };
+        if self.node.index.replica().version() < min_format {
             return encode::<()>(Err(MoveError::OlderNodes));
         }
-        if self.cell.index.gate().is_outdated() {
-            return encode::<()>(Err(MoveError::Outdated));
+        if self.node.index.gate().is_outdated() {
+            return encode::<()>(Err(MoveError::OutdatedIndex));
         }
         self.dispatch(account, call).await
     }
 
     async fn dispatch(&self, account: AccountId, call: Call) -> Bytes {
-        let hold = |epoch, ways| self.cell.streamed.hold((account, epoch), ways, &self.cell.env.clock);
+        let drain_uploads = |epoch, entry_points| {
+            self.node.streamed_uploads.block_and_drain((account, epoch), entry_points, &self.node.env.clock)
+        };
         match call {
             Call::Status => encode(self.status(account).await),
-            Call::Order(order, terms) => encode(self.order(account, (order, terms), None).await),
-            Call::Follow { follower } => encode(self.follow(account, follower).await),
-            Call::Unfollow { follower } => encode(self.unfollow(account, follower).await),
-            Call::Sum => encode(self.sum(account).await),
-            Call::Export { follower, position } => {
-                encode(self.export(account, follower, &position, false).await.map(|(exported, _)| exported))
+            Call::Order(order, parameters) => encode(self.execute_order(account, (order, parameters), None).await),
+            Call::Follow { feed_consumer } => encode(self.add_feed_consumer(account, feed_consumer).await),
+            Call::Unfollow { feed_consumer } => encode(self.remove_feed_consumer(account, feed_consumer).await),
+            Call::AdvanceDigests => encode(self.advance_digests(account).await),
+            Call::Export { feed_consumer, position } => {
+                encode(self.export(account, feed_consumer, &position, false).await.map(|(exported, _)| exported))
             }
-            Call::Import { began, step, page } => encode(self.import(account, (began, step), &page).await),
+            Call::Import { start_epoch: copy_epoch, step, page } => {
+                encode(self.import(account, (copy_epoch, step), &page).await)
+            }
             Call::ReadChunk { blob, index, len } => encode(self.read_chunk(blob, index, len).await),
-            Call::WriteChunk { import, blob, index, chunk } => {
+            Call::WriteChunk { import_id: import, blob, index, chunk } => {
                 encode(self.write_chunk(account, import, (blob, index), chunk).await)
             }
-            Call::Commit { import } => encode(self.commit(account, import).await),
-            Call::ExportPages(wanted) => encode(self.export_pages(account, wanted).await),
-            Call::Stage(stage) => encode(self.stage(account, stage).await),
-            Call::ImportPages(sent) => encode(self.import_pages(account, sent).await),
-            Call::Sample => encode(self.sample(account).await),
-            Call::Try { page } => encode(self.try_sample(account, &page).await),
-            Call::AwaitUploads { epoch } => encode(hold(epoch, &[Via::Router, Via::Endpoint]).map(|_| Ok(())).await),
-            Call::AwaitEndpointUploads { epoch } => {
-                encode(Ok(join(hold(epoch, &[Via::Endpoint]), self.report_traffic()).await.0))
+            Call::Commit { import_id: import } => encode(self.commit(account, import).await),
+            Call::ExportPages(request) => encode(self.export_pages(account, request).await),
+            Call::Stage(stage) => encode(self.stage_blobs(account, stage).await),
+            Call::ImportPages(request) => encode(self.import_pages(account, request).await),
+            Call::Sample => encode(self.export_sample(account).await),
+            Call::VerifySample { page } => encode(self.check_sample(account, &page).await),
+            Call::AwaitUploads { epoch } => {
+                encode(drain_uploads(epoch, &[EntryPoint::Router, EntryPoint::Endpoint]).map(|_| Ok(())).await)
             }
-            Call::Prove => encode(self.prove(account).await),
-            Call::Inspect { from } => encode(self.inspect(account, from).await.map(|read| (read.next, read.bytes))),
-            Call::Pin { follower } => encode(self.pin(account, follower).await),
-            Call::Forget { step } => encode(self.forget(account, step, None).await),
-            Call::ProvenOrder { order, terms, proof } => encode(self.order(account, (order, terms), Some(proof)).await),
-            Call::ProvenForget { step, proof } => encode(self.forget(account, step, Some(proof)).await),
-            Call::BeginSeries { began } => encode(self.begin_series(account, began).await),
-            Call::ChangeSource { step, terms } => encode(self.change_source(account, step, terms).await),
+            Call::AwaitEndpointUploads { epoch } => {
+                encode(Ok(join(drain_uploads(epoch, &[EntryPoint::Endpoint]), self.report_traffic()).await.0))
+            }
+            Call::GetDigests => encode(self.compute_digests(account).await),
+            Call::Inspect { from } => {
+                encode(self.inspect(account, from).await.map(|inspection| (inspection.next, inspection.bytes)))
+            }
+            Call::Pin { feed_consumer } => encode(self.add_permanent_consumer(account, feed_consumer).await),
+            Call::ResetCopy { step } => encode(self.delete_copy(account, step, None).await),
+            Call::OrderWithProof { order, params: parameters, proof } => {
+                encode(self.execute_order(account, (order, parameters), Some(proof)).await)
+            }
+            Call::ResetCopyWithProof { step, proof } => encode(self.delete_copy(account, step, Some(proof)).await),
+            Call::BeginSeries { start_epoch: copy_epoch } => encode(self.start_series(account, copy_epoch).await),
+            Call::ChangeSource { step, params: parameters } => {
+                encode(self.change_source(account, step, parameters).await)
+            }
             Call::IsProvisional => encode(self.is_provisional(account).await),
-            Call::ExportProven { follower, position } => encode(self.export(account, follower, &position, true).await),
+            Call::ExportWithDigests { feed_consumer, position } => {
+                encode(self.export(account, feed_consumer, &position, true).await)
+            }
             Call::Lag { position } => encode(self.lag(account, &position).await),
-            Call::Canary(chunk) => encode(self.canary(account, chunk).await),
+            Call::Canary(chunk) => encode(self.write_and_read_canary(account, chunk).await),
             Call::Holdings => encode(self.holdings(account).await),
             Call::Drop { buckets, keys } => encode(self.drop_from_copy(account, buckets, &keys).await),
-            Call::Unsent { position } => encode(self.unsent(account, &position).await),
-            Call::Rescue(call) => Box::pin(self.rescue(account, call)).await,
-            Call::Back { follower, position, stored, key } => {
-                encode(self.back(account, follower, (&position, &stored), key).await)
+            Call::Unsent { position } => encode(self.list_unsent_changes(account, &position).await),
+            Call::Rescue(call) => Box::pin(self.handle_unsent_writes_call(account, call)).await,
+            Call::ExportBackup { feed_consumer, position, committed_position, key } => {
+                encode(self.export_backup_page(account, feed_consumer, (&position, &committed_position), key).await)
             }
-            Call::Restore { began, step, page, bodies, lost, key } => {
-                encode(self.restore(account, (began, step), (&page, bodies), &lost, key).await)
+            Call::Restore { start_epoch: copy_epoch, step, page, bodies, lost_blobs, key } => {
+                encode(self.restore(account, (copy_epoch, step), (&page, bodies), &lost_blobs, key).await)
             }
             Call::BackSealed { .. } | Call::RestoreSealed { .. } => encode::<()>(Err(TicketError::Invalid.into())),
-            Call::PutBack { bucket, key, object, body, began } => {
-                let wanted = RestoreObject { bucket, key, object: *object, body, began, verified: 0, secrets: None };
-                encode(self.put_back(account, wanted).await)
+            Call::LegacyRestoreObject { bucket, key, object, body, restore_started_at: started_at } => {
+                let request =
+                    RestoreObject { bucket, key, object: *object, body, started_at, verify_cursor: 0, secrets: None };
+                encode(self.restore_object_legacy(account, request).await)
             }
-            Call::Damage(call) => self.answer_about_damage(account, call).await,
-            Call::ActivateOutdated { began, epoch, terms } => {
-                encode(self.activate_outdated(account, (began, epoch), terms).await)
+            Call::Damage(call) => self.handle_damage_call(account, call).await,
+            Call::ActivateOutdated { start_epoch: copy_epoch, epoch, params: parameters } => {
+                encode(self.activate_outdated(account, (copy_epoch, epoch), parameters).await)
             }
-            Call::RestoreObject(wanted) => encode(self.restore_object(account, *wanted).await),
-            Call::Locks(call) => Box::pin(self.answer_about_locks(account, call)).await,
-            Call::KeepRegion => encode(self.keep_region(account).await),
-            Call::BeginReplication => encode(self.begin_replication(account).await),
-            Call::Queues => encode(self.queues(account).await),
+            Call::RestoreObject(request) => encode(self.restore_object(account, *request).await),
+            Call::Locks(call) => Box::pin(self.handle_lock_call(account, call)).await,
+            Call::KeepRegion => encode(self.record_key_region(account).await),
+            Call::BeginReplication => encode(self.start_replication(account).await),
+            Call::Queues => encode(self.list_replication_queues(account).await),
             Call::ReplicationSources { after } => encode(self.replication_sources(after).await),
-            Call::Queued { queue, after } => encode(self.queued(queue, after).await),
+            Call::ReadQueue { queue, after } => encode(self.list_queued(queue, after).await),
             Call::Deliver { replica } => encode(self.deliver(account, &replica).await),
             Call::ReadFlattened { replica, blob, index } => encode(self.read_replica(&replica, (blob, index)).await),
-            Call::Settle { bucket, versions } => encode(self.settle(BucketId(bucket), versions).await),
-            Call::Undo(call) => self.answer_undo(account, call).await,
+            Call::Settle { bucket, versions } => encode(self.update_statuses(BucketId(bucket), versions).await),
+            Call::Undo(call) => self.handle_undo_call(account, call).await,
         }
     }
 
     async fn import(
         &self,
         account: AccountId,
-        step: (bulkhead_model::Epoch, u64),
+        epoch_and_step: (bulkhead_model::Epoch, u64),
         page: &[u8],
     ) -> Result<call::Receipt, MoveError> {
-        self.receive(account, step, format::decode(self.key.verify(Message::Page, page)?)?).await
+        self.receive(account, epoch_and_step, format::decode(self.transfer_key.verify(MessageKind::Page, page)?)?).await
     }
 
-    /// Requests that are reported after the fence no longer count towards the account's usage.
+    /// Reports this node's recent traffic immediately, before the account is fenced for a move. Requests that are
+    /// reported after the fence no longer count towards the account's usage.
     async fn report_traffic(&self) {
-        if let Err(error) = self.cell.traffic.report(&self.cell.index, &self.cell.env).await {
+        if let Err(error) = self.node.traffic.report(&self.node.index, &self.node.env).await {
             tracing::warn!(%error, "cannot report recent requests before a move");
         }
     }
 
-    async fn prove(&self, account: AccountId) -> Result<Proof, MoveError> {
-        let key = self.cell.cell_key.clone();
-        Ok(self.read(move |view| proof::of(view.reader(), account, &key)).await?.0)
+    async fn compute_digests(&self, account: AccountId) -> Result<AccountDigests, MoveError> {
+        let cell_key = self.node.cell_key.clone();
+        Ok(self.read(move |view| digests::compute(view.reader(), account, &cell_key)).await?.0)
     }
 
     fn deadline(&self) -> Instant {
-        self.cell.env.clock.now() + COMMIT_TIMEOUT
+        self.node.env.clock.now() + COMMIT_TIMEOUT
     }
 
-    async fn run(&self, command: Command) -> Result<Done, MoveError> {
-        Ok(self.cell.index.execute(Origin::default(), command, self.deadline()).await??)
+    async fn run_command(&self, command: Command) -> Result<CommandResponse, MoveError> {
+        Ok(self.node.index.execute(RequestOrigin::default(), command, self.deadline()).await??)
     }
 
     async fn execute(&self, command: Command) -> Result<(), MoveError> {
-        self.run(command).await.map(drop)
+        self.run_command(command).await.map(drop)
     }
 
-    async fn follow(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
-        self.create_key(account).await?;
-        self.execute(Command::Move(MoveCommand::Follow { account, follower })).await
+    async fn add_feed_consumer(&self, account: AccountId, feed_consumer: String) -> Result<(), MoveError> {
+        self.ensure_account_key(account).await?;
+        self.execute(Command::Move(MoveCommand::Follow { account, follower: feed_consumer })).await
     }
 
-    async fn unfollow(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
-        self.execute(Command::Feed(FeedCommand::Unfollow { account, follower })).await
+    async fn remove_feed_consumer(&self, account: AccountId, feed_consumer: String) -> Result<(), MoveError> {
+        self.execute(Command::Feed(FeedCommand::RemoveConsumer { account, consumer: feed_consumer })).await
     }
 
-    /// Executes a command, and returns the status after it.
-    async fn change(&self, account: AccountId, command: MoveCommand) -> Result<Status, MoveError> {
+    /// Executes a command, and returns the resulting status.
+    async fn execute_and_get_status(&self, account: AccountId, command: MoveCommand) -> Result<Status, MoveError> {
         self.execute(Command::Move(command)).await?;
         self.status(account).await
     }
 
-    /// Reads a linearizable view, on a thread where that does not delay requests. Also returns the view.
+    /// Runs `read` on a linearizable view, on a blocking thread so that it does not delay requests. Also returns the
+    /// view.
     async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&IndexView) -> Result<T, MoveError> + Send + 'static,
     ) -> Result<(T, IndexView), MoveError> {
-        let view = self.cell.index.read(self.deadline()).await?;
-        self.cell.env.tasks.blocking(move || Ok((read(&view)?, view))).await?
+        let view = self.node.index.read(self.deadline()).await?;
+        self.node.env.tasks.blocking(move || Ok((read(&view)?, view))).await?
     }
 
     fn is_busy(&self) -> bool {
-        self.cell.admission.utilisation() > BUSY_PERCENT || self.cell.admission.is_slow()
+        self.node.admission.utilisation() > BUSY_PERCENT || self.node.admission.is_slow()
     }
 
     async fn status(&self, account: AccountId) -> Result<Status, MoveError> {
-        let view = self.cell.index.read(self.deadline()).await?;
-        let residence = residence::of(view.reader(), account)?;
+        let view = self.node.index.read(self.deadline()).await?;
+        let move_state = move_state::load(view.reader(), account)?;
         let usage = view.account_totals(account)?.usage;
         Ok(Status {
-            presence: residence.presence,
-            step: residence.step,
-            position: call::encode(&residence.position),
-            read_to: residence.position.feed.map(|(entry, _)| entry),
+            presence: move_state.presence,
+            step: move_state.step,
+            position: call::encode(&move_state.position),
+            next_feed_entry: move_state.position.feed.map(|(entry, _)| entry),
             feed_end: keys::feeds::feed(account).get(view.reader())?.map_or(0, |feed| feed.next),
-            served_from: residence.served_from,
+            first_served_entry: move_state.served_from,
             objects: usage.objects,
             bytes: usage.bytes,
             is_busy: self.is_busy(),
         })
     }
 
-    /// Works on the digests of the account's buckets. Returns whether all are complete.
-    async fn sum(&self, account: AccountId) -> Result<bool, MoveError> {
-        let (mut lacking, _) = self.read(move |view| Ok(proof::without_digest(view.reader(), account)?)).await?;
-        for _ in 0..SUMS_PER_CALL {
-            let Some(&bucket) = lacking.last() else { break };
-            match self.run(Command::Feed(FeedCommand::Sum { bucket })).await {
-                Ok(Done::Summed { is_complete: false }) => {}
-                Ok(_) | Err(MoveError::Refused(Refusal::NoSuchBucket)) => drop(lacking.pop()),
+    /// Continues to compute the digests of the account's buckets. Returns whether all are complete.
+    async fn advance_digests(&self, account: AccountId) -> Result<bool, MoveError> {
+        let (mut incomplete_buckets, _) =
+            self.read(move |view| Ok(digests::buckets_without_digest(view.reader(), account)?)).await?;
+        for _ in 0..DIGEST_COMMANDS_PER_CALL {
+            let Some(&bucket) = incomplete_buckets.last() else { break };
+            match self.run_command(Command::Feed(FeedCommand::ExtendDigest { bucket })).await {
+                Ok(CommandResponse::DigestProgress { is_complete: false }) => {}
+                Ok(_) | Err(MoveError::Rejected(Rejection::NoSuchBucket)) => drop(incomplete_buckets.pop()),
                 Err(error) => return Err(error),
             }
         }
-        Ok(lacking.is_empty())
+
+        Ok(incomplete_buckets.is_empty())
     }
 
     async fn export(
         &self,
         account: AccountId,
-        follower: String,
+        feed_consumer: String,
         position: &[u8],
-        proves: bool,
-    ) -> Result<(Exported, Option<Proof>), MoveError> {
-        let next = self.next_page(account, follower, (position, position), proves).await?;
-        Ok((self.exported(&next), next.proof))
+        with_digests: bool,
+    ) -> Result<(ExportedPage, Option<AccountDigests>), MoveError> {
+        let next_page = self.next_page(account, feed_consumer, (position, position), with_digests).await?;
+        Ok((self.to_exported(&next_page), next_page.digests))
     }
 
-    /// Exports the page after `position`, with secrets encrypted for transit. Feed entries before `stored` may be discarded.
+    /// Exports the page after `position`, with secrets encrypted for transit. `committed_position` is the position up
+    /// to which the consumer has durably stored pages, so earlier feed entries may be discarded.
     async fn next_page(
         &self,
         account: AccountId,
-        follower: String,
-        (position, stored): (&[u8], &[u8]),
-        proves: bool,
-    ) -> Result<Next, MoveError> {
-        // A backup begins without a position.
-        let read = |bytes: &[u8]| if bytes.is_empty() { Ok(Position::default()) } else { call::decode(bytes) };
-        let from = read(position)?;
-        let next = read(stored)?.feed.map(|(entry, _)| entry);
-        let name = follower.clone();
-        let before = from.clone();
-        let key = self.cell.cell_key.clone();
-        let page = move |view: &IndexView| {
-            let found = export::page(view.reader(), account, &name, from)?;
-            let proof = match (proves && found.is_last).then(|| proof::at_any_time(view.reader(), account, &key)) {
+        feed_consumer: String,
+        (position, committed_position): (&[u8], &[u8]),
+        with_digests: bool,
+    ) -> Result<NextPage, MoveError> {
+        // An empty position means the beginning. A backup sends it in its first call.
+        let decode_position =
+            |bytes: &[u8]| if bytes.is_empty() { Ok(CopyPosition::default()) } else { call::decode(bytes) };
+        let from = decode_position(position)?;
+        let next_entry = decode_position(committed_position)?.feed.map(|(entry, _)| entry);
+        let consumer_name = feed_consumer.clone();
+        let start_position = from.clone();
+        let cell_key = self.node.cell_key.clone();
+
+        let read_page = move |view: &IndexView| {
+            let exported_page = export::page(view.reader(), account, &consumer_name, from)?;
+            let digests = match (with_digests && exported_page.is_last)
+                .then(|| digests::compute_ignoring_rewind(view.reader(), account, &cell_key))
+            {
                 None | Some(Err(MoveError::NoDigest(_))) => None,
-                Some(proof) => Some(proof?),
+                Some(digests) => Some(digests?),
             };
-            Ok((found, proof))
+            Ok((exported_page, digests))
         };
-        let ((mut found, proof), view) = self.read(page).await?;
-        let is_far = next.is_some_and(|next| next >= found.follower.next + READ_NOTED_ENTRIES);
-        if is_far || found.follower.seen.plus(READ_NOTED_EVERY) <= view.time()? {
-            self.execute(Command::Feed(FeedCommand::Read { account, follower, next: next.unwrap_or(0) })).await?;
+
+        let ((mut exported_page, digests), view) = self.read(read_page).await?;
+        let is_checkpoint_due = next_entry.is_some_and(|next_entry| {
+            next_entry >= exported_page.feed_consumer.next + FEED_CONSUMER_CHECKPOINT_ENTRIES
+        });
+        if is_checkpoint_due
+            || exported_page.feed_consumer.last_reported_at.plus(FEED_CONSUMER_CHECKPOINT_INTERVAL) <= view.time()?
+        {
+            self.execute(Command::Feed(FeedCommand::Acknowledge {
+                account,
+                consumer: feed_consumer,
+                next: next_entry.unwrap_or(0),
+            }))
+            .await?;
         }
-        let is_new = found.parcel.page.position != before;
-        if is_new {
-            self.note_exported(found.parcel.sources.values().copied());
-            self.seal(&view, account, &mut found.parcel.page).await?;
+
+        let has_changes = exported_page.transfer_page.page.position != start_position;
+        if has_changes {
+            self.record_exported_blobs(exported_page.transfer_page.sources.values().copied());
+            self.encrypt_for_transit(&view, account, &mut exported_page.transfer_page.page).await?;
         }
-        Ok(Next { found, is_new, proof, view })
+        Ok(NextPage { exported_page, has_changes, digests, view })
     }
 
-    fn exported(&self, Next { found, is_new, .. }: &Next) -> Exported {
-        let page = is_new.then(|| self.key.sign(Message::Page, found.parcel.encode()));
-        let position = call::encode(&found.parcel.page.position);
-        Exported { page, position, is_last: found.is_last, is_busy: self.is_busy() }
+    fn to_exported(&self, NextPage { exported_page, has_changes, .. }: &NextPage) -> ExportedPage {
+        let page = has_changes.then(|| self.transfer_key.sign(MessageKind::Page, exported_page.transfer_page.encode()));
+        let position = call::encode(&exported_page.transfer_page.page.position);
+        ExportedPage { page, position, is_last: exported_page.is_last, is_busy: self.is_busy() }
     }
 }
 
-fn encode<T: Serialize>(answer: Result<T, MoveError>) -> Bytes {
-    response::encode(answer.map_err(CodedFailure::from))
+fn encode<T: Serialize>(result: Result<T, MoveError>) -> Bytes {
+    response::encode(result.map_err(CodedFailure::from))
 }

@@ -1,200 +1,239 @@
-//! Imports one object into a live bucket: assigns new blob ids, re-encrypts the object if necessary, and waits for its chunks.
+//! Imports one object into a live bucket: assigns new blob ids, re-encrypts the object if necessary, and waits for its
+//! chunks.
 
-use super::{Moves, arrivals::Arrival, error::MoveError};
+use super::{Moves, error::MoveError, pending_imports::PendingImport};
 use bulkhead_cell_index::{
-    bytes::chunk_count,
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     encryption::KeyKind,
     format,
+    liveness::chunk_count,
+    move_state::NOT_SERVED,
     record::{BlobId, BucketId, Layout, Object, Segment},
-    replication::{Received, ReplicationCommand},
-    residence::NOT_SERVED,
+    replication::{IncomingVersion, ReplicationCommand},
     sharing::References,
     view::IndexView,
 };
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, for_backup},
+    data_keys::{DataKey, secret_for_backup},
     encryption::{
         Secret,
-        blocks::{BlobCipher, ChunkPlace},
+        blocks::{BlobCipher, ChunkPosition},
     },
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::call::{Blob, Receipt};
+use bulkhead_transfer::call::{Blob, Receipt};
 use bytes::Bytes;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     sync::Arc,
 };
 
-/// An incoming object. Its blobs are identified by their origins.
-pub struct Incoming {
+/// An incoming object. Its blobs are identified by their origins, the ids under which they were encrypted.
+pub struct IncomingObject {
     pub bucket: BucketId,
     pub key: String,
     pub object: Object,
-    /// For each segment, the id under which its chunks are read.
-    pub sources: Vec<BlobId>,
+    /// For each segment, the id of its blob in the source, from which the chunks are read.
+    pub source_ids: Vec<BlobId>,
     pub body: Option<Bytes>,
 }
 
 /// Decrypts the chunks of an object, and encrypts them with another key. Their sizes stay the same.
-pub struct Recipher {
-    from: Secret,
-    /// `None` only checks that the chunks can be decrypted.
-    to: Option<Secret>,
+pub struct Reencryptor {
+    old_secret: Secret,
+    /// The key to re-encrypt with. If `None`, each chunk is only checked to be decryptable, and is stored unchanged.
+    new_secret: Option<Secret>,
     /// Each incoming segment with its local blob id.
     blobs: Vec<(Segment, BlobId)>,
 }
 
-impl Recipher {
+impl Reencryptor {
+    /// Re-encrypts or verifies one chunk.
+    ///
     /// # Errors
-    /// When the bytes are not that chunk of that blob.
-    pub fn chunk(&self, (blob, index): (u32, u32), stored: Bytes) -> Result<Bytes, MoveError> {
-        let (segment, own) = self.blobs.get(blob as usize).ok_or(MoveError::NoArrival)?;
-        let rest = segment.len.saturating_sub(u64::from(index) * u64::from(segment.chunk_bytes));
-        let len = u32::try_from(rest).map_or(segment.chunk_bytes, |rest| rest.min(segment.chunk_bytes));
-        let place =
-            ChunkPlace { index, len, is_last: u64::from(index) + 1 >= chunk_count(segment.len, segment.chunk_bytes) };
+    /// Fails if the bytes are not the specified chunk of the specified blob.
+    pub fn process_chunk(&self, (blob_index, index): (u32, u32), ciphertext: Bytes) -> Result<Bytes, MoveError> {
+        let (segment, local_id) = self.blobs.get(blob_index as usize).ok_or(MoveError::NoPendingImport)?;
+        let remaining_bytes = segment.len.saturating_sub(u64::from(index) * u64::from(segment.chunk_bytes));
+        let len = u32::try_from(remaining_bytes)
+            .map_or(segment.chunk_bytes, |remaining_bytes| remaining_bytes.min(segment.chunk_bytes));
+        let position = ChunkPosition {
+            index,
+            len,
+            is_last: u64::from(index) + 1 >= chunk_count(segment.len, segment.chunk_bytes),
+        };
 
-        let cipher = BlobCipher::new(&self.from, segment.blob);
-        let decrypt = |stored| cipher.decrypt(place, &(0..len), stored).map_err(|_| MoveError::NotAuthentic);
-        match &self.to {
-            Some(to) => Ok(BlobCipher::new(to, *own).encrypt(place, &decrypt(stored)?).into()),
-            None => decrypt(stored.clone()).map(|_| stored),
+        let cipher = BlobCipher::new(&self.old_secret, segment.blob);
+        let decrypt = |ciphertext| cipher.decrypt(position, &(0..len), ciphertext).map_err(|_| MoveError::NotAuthentic);
+        match &self.new_secret {
+            Some(new_secret) => {
+                Ok(BlobCipher::new(new_secret, *local_id).encrypt(position, &decrypt(ciphertext)?).into())
+            }
+            None => decrypt(ciphertext.clone()).map(|_| ciphertext),
         }
     }
 }
 
 impl Moves {
-    /// A linearizable view in which the cell serves the account.
-    pub(super) async fn serving(&self, account: AccountId) -> Result<IndexView, MoveError> {
-        let view = self.cell.index.read(self.deadline()).await?;
+    /// Returns a linearizable view. Fails unless the cell serves the account.
+    pub(super) async fn serving_view(&self, account: AccountId) -> Result<IndexView, MoveError> {
+        let view = self.node.index.read(self.deadline()).await?;
         if view.epoch(account)?.is_none_or(|epoch| epoch == NOT_SERVED) {
-            return Err(Refusal::Moved { current: NOT_SERVED }.into());
+            return Err(Rejection::Moved { current: NOT_SERVED }.into());
         }
         Ok(view)
     }
 
-    /// Earlier builds rotate a KMS key to a random secret. If a recovery has lost such a rotation, the next one reuses
-    /// its number, and an object that needs the lost secret must not replace a readable one.
-    async fn key_check(
+    /// If the object uses a rotated KMS key, returns a verifier that checks that its chunks decrypt with this cell's
+    /// version of the key.
+    ///
+    /// Earlier builds generate a random secret for each rotation. If a recovery has lost a rotation, the next rotation
+    /// reuses its version number with a different secret. An object that needs the lost secret would be unreadable, and
+    /// must not replace a readable object.
+    async fn key_verifier(
         &self,
         account: AccountId,
         kind: &KeyKind,
         blobs: Vec<(Segment, BlobId)>,
-    ) -> Result<Option<Arc<Recipher>>, MoveError> {
-        if !matches!(kind, KeyKind::Named(named) if named.version > 0) {
+    ) -> Result<Option<Arc<Reencryptor>>, MoveError> {
+        if !matches!(kind, KeyKind::Named(named_key) if named_key.version > 0) {
             return Ok(None);
         }
 
-        let view = self.serving(account).await?;
-        let account_key = self.open_account_key(&view, account).await?.ok_or(Refusal::KeysChanged)?;
-        Ok(for_backup(&view, &account_key, kind)?.map(|from| Arc::new(Recipher { from, to: None, blobs })))
+        let view = self.serving_view(account).await?;
+        let account_key = self.open_account_key(&view, account).await?.ok_or(Rejection::KeysChanged)?;
+        Ok(secret_for_backup(&view, &account_key, kind)?
+            .map(|old_secret| Arc::new(Reencryptor { old_secret, new_secret: None, blobs })))
     }
 
-    /// `keys` are the object's secret and its new key; without them its bytes stay as they are.
-    pub(super) async fn take(
+    /// Imports one object. `rekey` holds the object's current secret and the key to re-encrypt it with. If `rekey` is
+    /// `None`, the object is not re-encrypted.
+    pub(super) async fn import_object(
         &self,
         account: AccountId,
-        incoming: Incoming,
-        keys: Option<(Secret, DataKey)>,
-        received: impl FnOnce(Bytes, Option<Bytes>) -> Received,
+        incoming: IncomingObject,
+        rekey: Option<(Secret, DataKey)>,
+        make_version: impl FnOnce(Bytes, Option<Bytes>) -> IncomingVersion,
     ) -> Result<Receipt, MoveError> {
-        if self.cell.chunks.is_room_scarce() {
+        if self.node.chunks.is_space_scarce() {
             return Err(MoveError::DiskFull);
         }
-        let Incoming { bucket, key, mut object, sources, mut body } = incoming;
+
+        let IncomingObject { bucket, key, mut object, source_ids, mut body } = incoming;
         let len = u32::try_from(object.len).unwrap_or(u32::MAX);
         let mut leases = Vec::new();
         let mut blobs = Vec::new();
         let mut segments = match &object.layout {
             Layout::Inline(blob) => vec![Segment { blob: *blob, len: object.len, chunk_bytes: len }],
-            Layout::Segments(segments) if segments.len() == sources.len() => segments.clone(),
-            Layout::Segments(_) => return Err(Refusal::NotImported.into()),
+            Layout::Segments(segments) if segments.len() == source_ids.len() => segments.clone(),
+            Layout::Segments(_) => return Err(Rejection::InvalidImport.into()),
         };
+
         for segment in &mut segments {
-            let lease = self.cell.index.lease_blob(self.deadline()).await?;
+            let lease = self.node.index.lease_blob(self.deadline()).await?;
             blobs.push((*segment, lease.blob()));
             segment.blob = lease.blob();
             leases.push(lease);
         }
-        let wanted = segments.iter().zip(sources).map(|(segment, source)| {
+
+        let needed_blobs = segments.iter().zip(source_ids).map(|(segment, source)| {
             let Segment { blob, len, chunk_bytes } =
                 if object.encryption.is_some() { segment.encrypted() } else { *segment };
             (Blob { id: source.into(), len, chunk_bytes }, blob)
         });
-        let wanted: Vec<_> = wanted.collect();
+
+        let needed_blobs: Vec<_> = needed_blobs.collect();
         object.layout = match (&object.layout, segments.first()) {
-            (Layout::Inline(_), Some(only)) => Layout::Inline(only.blob),
+            (Layout::Inline(_), Some(segment)) => Layout::Inline(segment.blob),
             _ => Layout::Segments(segments),
         };
-        let mut recipher = None;
-        if let Some((from, to)) = keys {
-            let new = Recipher { from, to: Some(to.secret().clone()), blobs };
-            body = body.map(|body| new.chunk((0, 0), body)).transpose()?;
-            object.encryption = Some(to.encryption);
-            recipher = Some(Arc::new(new));
+
+        let mut reencryptor = None;
+        if let Some((old_secret, new_key)) = rekey {
+            let new_reencryptor = Reencryptor { old_secret, new_secret: Some(new_key.secret().clone()), blobs };
+            body = body.map(|body| new_reencryptor.process_chunk((0, 0), body)).transpose()?;
+            object.encryption = Some(new_key.encryption);
+            reencryptor = Some(Arc::new(new_reencryptor));
         } else if let Some(encryption) = &mut object.encryption {
-            recipher = self.key_check(account, &encryption.kind, blobs.clone()).await?;
-            if let Some((check, body)) = recipher.as_ref().zip(body.clone()) {
-                check.chunk((0, 0), body)?;
+            reencryptor = self.key_verifier(account, &encryption.kind, blobs.clone()).await?;
+            if let Some((verifier, body)) = reencryptor.as_ref().zip(body.clone()) {
+                verifier.process_chunk((0, 0), body)?;
             }
-            encryption.origins = blobs.into_iter().map(|(segment, own)| (own, segment.blob)).collect();
+            encryption.origins = blobs.into_iter().map(|(segment, local_id)| (local_id, segment.blob)).collect();
         }
-        self.check_room_for(&wanted)?;
+
+        self.check_space_for_blobs(&needed_blobs)?;
         self.spill_object(account, &mut object, &mut body).await?;
-        let version = received(format::encode(&object).into(), body);
+        let version = make_version(format::encode(&object).into(), body);
         let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
-        let mut arrival = Arrival::new(command, &wanted, leases, self.cell.env.clock.now());
-        arrival.recipher = recipher;
-        self.expect(account, arrival, wanted).await
+        let mut pending_import = PendingImport::new(command, &needed_blobs, leases, self.node.env.clock.now());
+        pending_import.reencryptor = reencryptor;
+        self.start_import(account, pending_import, needed_blobs).await
     }
 
-    /// Restores an encrypted object that is not inline. `local` has the account's blobs to reference, by origin. The others are imported, each once, and
-    /// later objects can reference them. `keys` are as for [`Self::take`], and require that `local` is empty.
-    pub(super) async fn take_shared(
+    /// Restores an encrypted object that is not inline, sharing blobs with the account's other objects where possible.
+    ///
+    /// `local_blobs` maps origins to existing blobs that the object should reference. Every other blob is imported
+    /// once, and objects that are restored later can reference it. `rekey` has the same meaning as in
+    /// [`Self::import_object`]. If it is set, `local_blobs` must be empty.
+    pub(super) async fn import_shared_object(
         &self,
         account: AccountId,
-        Incoming { bucket, key, mut object, sources, .. }: Incoming,
-        mut local: BTreeMap<BlobId, BlobId>,
-        keys: Option<(Secret, DataKey)>,
-        received: impl FnOnce(Bytes, References) -> Received,
+        IncomingObject { bucket, key, mut object, source_ids, .. }: IncomingObject,
+        mut local_blobs: BTreeMap<BlobId, BlobId>,
+        rekey: Option<(Secret, DataKey)>,
+        make_version: impl FnOnce(Bytes, References) -> IncomingVersion,
     ) -> Result<Receipt, MoveError> {
-        if self.cell.chunks.is_room_scarce() {
+        if self.node.chunks.is_space_scarce() {
             return Err(MoveError::DiskFull);
         }
+
         let (segments, encryption) = match (&mut object.layout, &mut object.encryption) {
-            (Layout::Segments(segments), Some(encryption)) if segments.len() == sources.len() => (segments, encryption),
-            _ => return Err(Refusal::NotImported.into()),
+            (Layout::Segments(segments), Some(encryption)) if segments.len() == source_ids.len() => {
+                (segments, encryption)
+            }
+            _ => return Err(Rejection::InvalidImport.into()),
         };
+
         let mut leases = Vec::new();
-        let mut wanted = Vec::new();
-        let mut imported = Vec::new();
-        for (segment, source) in segments.iter_mut().zip(sources) {
-            if let Entry::Vacant(entry) = local.entry(segment.blob) {
-                let lease = self.cell.index.lease_blob(self.deadline()).await?;
+        let mut needed_blobs = Vec::new();
+        let mut imported_blobs = Vec::new();
+        for (segment, source) in segments.iter_mut().zip(source_ids) {
+            if let Entry::Vacant(entry) = local_blobs.entry(segment.blob) {
+                let lease = self.node.index.lease_blob(self.deadline()).await?;
                 let Segment { len, chunk_bytes, .. } = segment.encrypted();
-                wanted.push((Blob { id: source.into(), len, chunk_bytes }, *entry.insert(lease.blob())));
-                imported.push((*segment, lease.blob()));
+                needed_blobs.push((Blob { id: source.into(), len, chunk_bytes }, *entry.insert(lease.blob())));
+                imported_blobs.push((*segment, lease.blob()));
                 leases.push(lease);
             }
-            segment.blob = local[&segment.blob];
+            segment.blob = local_blobs[&segment.blob];
         }
-        let recipher = if let Some((from, to)) = keys {
-            let recipher = Recipher { from, to: Some(to.secret().clone()), blobs: imported };
-            *encryption = to.encryption;
-            Some(Arc::new(recipher))
+
+        let reencryptor = if let Some((old_secret, new_key)) = rekey {
+            let reencryptor =
+                Reencryptor { old_secret, new_secret: Some(new_key.secret().clone()), blobs: imported_blobs };
+            *encryption = new_key.encryption;
+            Some(Arc::new(reencryptor))
         } else {
-            encryption.origins =
-                local.into_iter().filter(|(origin, own)| origin != own).map(|(origin, own)| (own, origin)).collect();
-            self.key_check(account, &encryption.kind, imported).await?
+            encryption.origins = local_blobs
+                .into_iter()
+                .filter(|(origin, local_id)| origin != local_id)
+                .map(|(origin, local_id)| (local_id, origin))
+                .collect();
+            self.key_verifier(account, &encryption.kind, imported_blobs).await?
         };
-        let references = References { new: wanted.iter().map(|(_, own)| (*own, Vec::new())).collect(), source: None };
-        let version = received(format::encode(&object).into(), references);
+
+        let references = References {
+            new: needed_blobs.iter().map(|(_, local_id)| (*local_id, Vec::new())).collect(),
+            source: None,
+        };
+
+        let version = make_version(format::encode(&object).into(), references);
         let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
-        self.check_room_for(&wanted)?;
-        let mut arrival = Arrival::new(command, &wanted, leases, self.cell.env.clock.now());
-        arrival.recipher = recipher;
-        self.expect(account, arrival, wanted).await
+        self.check_space_for_blobs(&needed_blobs)?;
+
+        let mut pending_import = PendingImport::new(command, &needed_blobs, leases, self.node.env.clock.now());
+        pending_import.reencryptor = reencryptor;
+        self.start_import(account, pending_import, needed_blobs).await
     }
 }

@@ -1,4 +1,5 @@
-//! Finds an account's encrypted blobs by their origins. Blobs with the same origin have the same stored bytes in all cells. Pure.
+//! Finds an account's encrypted blobs by origin, the id under which a blob was encrypted. Blobs with the same origin
+//! have the same stored bytes in all cells. These lookups have no side effects.
 
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
@@ -7,82 +8,96 @@ use bulkhead_cell_index::{
     sharing,
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The blobs that the records of one incoming page may reference without a transfer.
-pub struct Reusable {
+/// Finds the local blobs that an incoming page (a batch of index rows) can reference, so that they need not be
+/// transferred again.
+pub struct ReusableBlobs {
     pub account: AccountId,
     /// Blobs with a chunk that this node knows to be lost.
-    damaged: BTreeSet<BlobId>,
-    /// The blobs that the page already references or replaces, by origin and by whether they are inline. One origin
-    /// can have both forms once a cell has stored the body as a chunk.
-    in_page: BTreeMap<(BlobId, bool), BlobId>,
+    damaged_blobs: BTreeSet<BlobId>,
+    /// Local blobs that the page already references or replaces, keyed by origin and by whether the blob is inline.
+    /// Both forms can exist for one origin, because a cell may have stored an inline body as a chunk.
+    page_blobs: BTreeMap<(BlobId, bool), BlobId>,
 }
 
-impl Reusable {
-    pub fn new(account: AccountId, damaged: BTreeSet<BlobId>) -> Self {
-        Self { account, damaged, in_page: BTreeMap::new() }
+impl ReusableBlobs {
+    pub fn new(account: AccountId, damaged_blobs: BTreeSet<BlobId>) -> Self {
+        Self { account, damaged_blobs, page_blobs: BTreeMap::new() }
     }
 
     pub(super) fn is_intact(&self, blob: BlobId) -> bool {
-        !self.damaged.contains(&blob)
+        !self.damaged_blobs.contains(&blob)
     }
 
-    pub(super) fn add(&mut self, origin: BlobId, is_inline: bool, own: BlobId) {
-        if self.is_intact(own) {
-            self.in_page.insert((origin, is_inline), own);
+    pub(super) fn add(&mut self, origin: BlobId, is_inline: bool, local_id: BlobId) {
+        if self.is_intact(local_id) {
+            self.page_blobs.insert((origin, is_inline), local_id);
         }
     }
 
-    /// Takes `wanted` as [`find`] does.
-    pub(super) fn get(&self, view: &dyn Reader, wanted: Segment) -> Result<Option<BlobId>, StoreError> {
-        if let Some(own) = self.in_page.get(&(wanted.blob, wanted.chunk_bytes == 0)) {
-            return Ok(Some(*own));
+    /// Returns a reusable blob, if there is one. `origin_segment` has the same meaning as in [`find`].
+    pub(super) fn get(&self, view: &dyn Reader, origin_segment: Segment) -> Result<Option<BlobId>, StoreError> {
+        if let Some(local_id) = self.page_blobs.get(&(origin_segment.blob, origin_segment.chunk_bytes == 0)) {
+            return Ok(Some(*local_id));
         }
-        for (blob, holders) in find(view, self.account, wanted)? {
-            if self.is_intact(blob) && self.is_in_copy(view, blob, &holders)? {
+
+        for (blob, referencing_buckets) in find(view, self.account, origin_segment)? {
+            if self.is_intact(blob) && self.is_used_by_current_copy(view, blob, &referencing_buckets)? {
                 return Ok(Some(blob));
             }
         }
+
         Ok(None)
     }
 
-    /// False for the remains of a discarded copy or a purged account. They are being deleted, and a drill that used them would not test its backup.
-    fn is_in_copy(&self, view: &dyn Reader, blob: BlobId, holders: &[BucketId]) -> Result<bool, StoreError> {
-        for bucket in holders {
+    /// Whether a bucket or the undo log of the account's current copy references the blob. Blobs that remain from a
+    /// discarded copy or a purged account must not be reused: they are being deleted, and a restore drill that reused
+    /// them would not test the backup's data.
+    fn is_used_by_current_copy(
+        &self,
+        view: &dyn Reader,
+        blob: BlobId,
+        referencing_buckets: &[BucketId],
+    ) -> Result<bool, StoreError> {
+        for bucket in referencing_buckets {
             if keys::buckets::state(*bucket).get(view)?.is_some() {
                 return Ok(true);
             }
         }
-        let is_logged = keys::undo::shares(blob).get(view)?.is_some_and(|shares| shares.records > 0);
-        Ok(is_logged && keys::undo::position(self.account).get(view)?.is_some())
+        let is_in_undo_log = keys::undo::ref_counts(blob).get(view)?.is_some_and(|ref_counts| ref_counts.records > 0);
+        Ok(is_in_undo_log && keys::undo::position(self.account).get(view)?.is_some())
     }
 }
 
-/// The account's live blobs with the origin `wanted.blob` and these plain sizes, each with the buckets that reference it. An inline body has `chunk_bytes` 0.
+/// Returns the account's live blobs whose origin is `origin_segment.blob` and whose plaintext sizes match, each with
+/// the buckets that reference it. An inline body has `chunk_bytes` 0.
 ///
-/// Until they are first copied in this cell, two kinds are not found: inline bodies that were written here, and blobs that arrived before format 14.
+/// Two kinds of blobs are not found until they are first copied within this cell: inline bodies that were written here,
+/// and blobs that arrived before format 14.
 pub(super) fn find(
     view: &dyn Reader,
     account: AccountId,
-    wanted: Segment,
+    origin_segment: Segment,
 ) -> Result<Vec<(BlobId, Vec<BucketId>)>, StoreError> {
-    let origin = wanted.blob;
-    let mut found = Vec::new();
+    let origin = origin_segment.blob;
+    let mut blobs = Vec::new();
     for blob in keys::sharing::origin(account, origin).get(view)?.into_iter().chain([origin]) {
-        if let Some(shared) = sharing::live(view, account, blob)? {
-            let is_same = shared.source(shared.origin).segment == wanted;
-            found.extend(is_same.then(|| (blob, shared.holders.into_keys().collect())));
-        } else if let Some(BlobState::Named { bucket, len, chunk_bytes, .. }) = keys::blobs::row(blob).get(view)?
-            && wanted.encrypted() == (Segment { blob, len, chunk_bytes })
+        if let Some(shared_blob) = sharing::live_shared_blob(view, account, blob)? {
+            let is_same = shared_blob.source(shared_blob.origin).segment == origin_segment;
+            blobs.extend(is_same.then(|| (blob, shared_blob.ref_counts_by_bucket.into_keys().collect())));
+        } else if let Some(BlobState::Referenced { bucket, len, chunk_bytes, .. }) = keys::blobs::row(blob).get(view)?
+            && origin_segment.encrypted() == (Segment { blob, len, chunk_bytes })
         {
-            let (owner, holders) = match keys::undo::shares(blob).get(view)?.filter(|shares| shares.rows == 0) {
-                Some(shares) => (Some(shares.account), Vec::new()),
-                None => (keys::buckets::state(bucket).get(view)?.map(|state| state.owner), vec![bucket]),
-            };
-            found.extend((owner == Some(account)).then_some((blob, holders)));
+            let (owner, referencing_buckets) =
+                match keys::undo::ref_counts(blob).get(view)?.filter(|ref_counts| ref_counts.rows == 0) {
+                    Some(ref_counts) => (Some(ref_counts.account), Vec::new()),
+                    None => (keys::buckets::state(bucket).get(view)?.map(|state| state.owner), vec![bucket]),
+                };
+            blobs.extend((owner == Some(account)).then_some((blob, referencing_buckets)));
         }
     }
-    Ok(found)
+
+    Ok(blobs)
 }

@@ -1,154 +1,191 @@
-//! Imports a page in the target cell: stores its chunks, then commits the command that references them.
+//! Imports a page (a batch of an account's index rows) in the target cell: stores its chunks, then commits the command
+//! that references them.
 
 use super::{
     Moves,
-    arrivals::Arrival,
     error::MoveError,
-    export::Parcel,
-    origins::Reusable,
-    translate::{self, Translated},
+    export::TransferPage,
+    origins::ReusableBlobs,
+    pending_imports::PendingImport,
+    translate::{self, TranslatedPage},
 };
 use bulkhead_cell_index::{
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     epochs::BlobLease,
     format::V14,
+    move_state::{self, CopyPosition, MoveCommand},
     record::BlobId,
-    residence::{self, MoveCommand, Position},
 };
-use bulkhead_cell_limits::moves::CLOCK_AWAITED;
+use bulkhead_cell_limits::moves::CLOCK_WAIT_MAX;
 use bulkhead_cell_ops::{OpError, range::chunk_id};
 use bulkhead_model::{AccountId, Epoch, Timestamp, raw_space::WriteKind};
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Presence,
     call::{Blob, Chunk, Receipt, Status},
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The position that a page was exported from, and the arrival that has staged its blobs.
-pub(super) struct Onto {
-    pub from: Position,
-    pub staged: Option<u64>,
+/// The position that a page was exported from, and the pending import that has staged its blobs.
+pub(super) struct ImportBase {
+    pub from: CopyPosition,
+    pub staged_import: Option<u64>,
 }
 
 impl Moves {
-    /// Imports a page that is identified only by its step. Such pages come from backups and older builds.
+    /// Imports a page that is identified only by its step (sequence number), and not by the position that it was
+    /// exported from. Such pages come from backups and older builds.
     pub(super) async fn receive(
         &self,
         account: AccountId,
-        step: (Epoch, u64),
-        parcel: Parcel,
+        epoch_and_step: (Epoch, u64),
+        transfer_page: TransferPage,
     ) -> Result<Receipt, MoveError> {
-        match self.receive_onto(account, step, parcel, None).await {
-            Err(MoveError::Overtaken) => Ok(Receipt::Imported(self.status(account).await?)),
+        match self.receive_with_base(account, epoch_and_step, transfer_page, None).await {
+            Err(MoveError::CopyPositionChanged) => Ok(Receipt::Imported(self.status(account).await?)),
             receipt => receipt,
         }
     }
 
-    pub(super) async fn receive_onto(
+    pub(super) async fn receive_with_base(
         &self,
         account: AccountId,
-        (began, step): (Epoch, u64),
-        parcel: Parcel,
-        onto: Option<Onto>,
+        (copy_epoch, step): (Epoch, u64),
+        transfer_page: TransferPage,
+        import_base: Option<ImportBase>,
     ) -> Result<Receipt, MoveError> {
-        // The remaining disk space is reserved for the index, the log and the cell's existing tenants.
-        if self.cell.chunks.is_room_scarce() {
+        // Reject the import, because the remaining disk space is reserved for the index, the log and the cell's
+        // existing tenants.
+        if self.node.chunks.is_space_scarce() {
             return Err(MoveError::DiskFull);
         }
+
         let mut leases = Vec::new();
-        for _ in 0..translate::blobs(&parcel)? {
-            leases.push(self.cell.index.lease_blob(self.deadline()).await?);
+        for _ in 0..translate::max_new_ids(&transfer_page)? {
+            leases.push(self.node.index.lease_blob(self.deadline()).await?);
         }
-        let fresh = leases.iter().map(BlobLease::blob).collect();
-        let replica = self.cell.index.replica().clone();
-        let reusable = self.reusable(account);
-        let mut staged = BTreeMap::new();
-        if let Some(import) = onto.as_ref().and_then(|onto| onto.staged) {
-            for (source, lease) in self.arrivals.claim(account, import, &parcel.sources.values().copied().collect()) {
-                staged.insert(source, lease.blob());
+
+        let new_blob_ids = leases.iter().map(BlobLease::blob).collect();
+        let replica = self.node.index.replica().clone();
+        let reusable_blobs = self.reusable_blobs(account);
+        let mut staged_blobs = BTreeMap::new();
+        if let Some(import_id) = import_base.as_ref().and_then(|import_base| import_base.staged_import) {
+            for (source, lease) in
+                self.pending_imports.claim(account, import_id, &transfer_page.sources.values().copied().collect())
+            {
+                staged_blobs.insert(source, lease.blob());
                 leases.push(lease);
             }
         }
-        let from = onto.as_ref().map(|onto| onto.from.clone());
-        let ((Translated { mut page, wanted }, may_share), view) = self
+
+        let base_position = import_base.as_ref().map(|import_base| import_base.from.clone());
+        let ((TranslatedPage { mut page, needed_blobs }, may_share), view) = self
             .read(move |view| {
-                let known = residence::of(view.reader(), account)?;
-                if known.presence != (Presence::Copy { began }) {
-                    return Err(Refusal::Presence(known.presence).into());
+                let move_state = move_state::load(view.reader(), account)?;
+                if move_state.presence != (Presence::Copy { start_epoch: copy_epoch }) {
+                    return Err(Rejection::Presence(move_state.presence).into());
                 }
-                // A translation is valid only if the copy is exactly at the preceding step.
-                if known.step + 1 != step || from.is_some_and(|from| from != known.position) {
-                    return Err(MoveError::Overtaken);
+
+                // Translating the page to local blob ids depends on the copy's current rows, so the copy must be
+                // exactly at the preceding step and position.
+                if move_state.step + 1 != step || base_position.is_some_and(|from| from != move_state.position) {
+                    return Err(MoveError::CopyPositionChanged);
                 }
-                // The format is read after the view, so that it is at least that of the view's rows.
+
+                // Read the storage format after taking the view, so that it is at least as new as the format of the
+                // view's rows.
                 let format = replica.version();
-                if parcel.page.formats().max() > Some(format) {
+                if transfer_page.page.formats().max() > Some(format) {
                     return Err(MoveError::OlderFormat(format));
                 }
+
                 let may_share = format >= V14;
-                let reusable = may_share.then_some(reusable);
-                Ok((translate::staged_page(view.reader(), parcel, fresh, reusable, staged)?, may_share))
+                let reusable_blobs = may_share.then_some(reusable_blobs);
+                Ok((
+                    translate::page_with_staged_blobs(
+                        view.reader(),
+                        transfer_page,
+                        new_blob_ids,
+                        reusable_blobs,
+                        staged_blobs,
+                    )?,
+                    may_share,
+                ))
             })
             .await?;
-        super::rescue::check_evictions(&view, account, &page)?;
-        self.unseal(&view, account, &mut page).await?;
-        self.await_time(page.time, view.time()?).await?;
-        self.check_room_for(&wanted)?;
+
+        super::unsent_writes::check_bucket_conflicts(&view, account, &page)?;
+        self.reencrypt_for_cell(&view, account, &mut page).await?;
+        self.await_source_time(page.time, view.time()?).await?;
+        self.check_space_for_blobs(&needed_blobs)?;
         self.spill_page(account, &mut page).await?;
+
         let page = Box::new(page);
-        let command = Command::Move(match (may_share, onto) {
-            (true, Some(Onto { from, .. })) => {
-                MoveCommand::ImportOnto { account, began, step, from: Box::new(from), page }
+        let command = Command::Move(match (may_share, import_base) {
+            (true, Some(ImportBase { from, .. })) => {
+                MoveCommand::ImportAtPosition { account, first_epoch: copy_epoch, step, from: Box::new(from), page }
             }
-            (true, None) => MoveCommand::ImportShared { account, began, step, page },
-            (false, _) => MoveCommand::Import { account, began, step, page },
+            (true, None) => MoveCommand::ImportShared { account, first_epoch: copy_epoch, step, page },
+            (false, _) => MoveCommand::Import { account, first_epoch: copy_epoch, step, page },
         });
-        self.expect(account, Arrival::new(command, &wanted, leases, self.cell.env.clock.now()), wanted).await
+
+        self.start_import(
+            account,
+            PendingImport::new(command, &needed_blobs, leases, self.node.env.clock.now()),
+            needed_blobs,
+        )
+        .await
     }
 
-    pub(super) fn check_room_for(&self, wanted: &[(Blob, BlobId)]) -> Result<(), MoveError> {
-        self.check_room(WriteKind::Transfer, wanted.iter().map(|(blob, _)| blob.len).sum())
+    pub(super) fn check_space_for_blobs(&self, needed_blobs: &[(Blob, BlobId)]) -> Result<(), MoveError> {
+        self.check_space(WriteKind::Transfer, needed_blobs.iter().map(|(blob, _)| blob.len).sum())
     }
 
-    /// In a coded cell, a transfer waits for the coder before it would slow down the cell's tenants.
-    pub(super) fn check_room(&self, kind: WriteKind, len: u64) -> Result<(), MoveError> {
-        match (self.cell.check_raw_room(kind, len), self.cell.raw_budget) {
-            (Err(OpError::Overloaded(_) | OpError::Refused(_)), Some(budget)) => {
-                let will_fit = budget.admits(self.cell.index.local().raw_usage()?.settled(), kind, len);
+    /// Checks that the cell has space for `len` bytes. In an erasure-coded cell, transfers have to wait for the coding
+    /// job to free space sooner than tenants' writes do, so that they do not cause those writes to be throttled.
+    pub(super) fn check_space(&self, kind: WriteKind, len: u64) -> Result<(), MoveError> {
+        match (self.node.check_raw_space(kind, len), self.node.raw_budget) {
+            (Err(OpError::Overloaded(_) | OpError::Rejected(_)), Some(budget)) => {
+                let will_fit = budget.admits(self.node.index.local().raw_usage()?.after_coding(), kind, len);
                 Err(if will_fit { MoveError::CodingBehind { len } } else { MoveError::NoRawSpace { len } })
             }
-            (checked, _) => Ok(checked?),
+            (result, _) => Ok(result?),
         }
     }
 
-    pub(super) fn reusable(&self, account: AccountId) -> Reusable {
-        let lost = self.cell.chunks.repairs().lost();
-        Reusable::new(account, lost.into_iter().map(|(chunk, _)| chunk.blob.into()).collect())
+    pub(super) fn reusable_blobs(&self, account: AccountId) -> ReusableBlobs {
+        let lost_chunks = self.node.chunks.repair_queue().lost_chunks();
+        ReusableBlobs::new(account, lost_chunks.into_iter().map(|(chunk, _)| chunk.blob.into()).collect())
     }
 
-    /// Waits for the chunks of `wanted`. Without any, executes the command at once.
-    pub(super) async fn expect(
+    /// Registers an import that waits for the chunks of `needed_blobs`. If there are none, executes the command
+    /// immediately.
+    pub(super) async fn start_import(
         &self,
         account: AccountId,
-        arrival: Arrival,
-        wanted: Vec<(Blob, BlobId)>,
+        pending_import: PendingImport,
+        needed_blobs: Vec<(Blob, BlobId)>,
     ) -> Result<Receipt, MoveError> {
-        if wanted.is_empty() {
-            return Ok(Receipt::Imported(self.arrived(account, arrival).await?));
+        if needed_blobs.is_empty() {
+            return Ok(Receipt::Imported(self.finish_import(account, pending_import).await?));
         }
-        let import = self.cell.env.rng.u64();
-        self.arrivals.expect(account, import, arrival)?;
-        Ok(Receipt::Needs { import, blobs: wanted.into_iter().map(|(blob, _)| blob).collect() })
+        let import_id = self.node.env.rng.u64();
+        self.pending_imports.register(account, import_id, pending_import)?;
+        Ok(Receipt::NeedsChunks { import_id, blobs: needed_blobs.into_iter().map(|(blob, _)| blob).collect() })
     }
 
-    /// Waits until this cell's command timestamps have caught up with the source's clock.
-    pub(super) async fn await_time(&self, source: Timestamp, index: Timestamp) -> Result<(), MoveError> {
-        let behind = source.0.saturating_sub(self.cell.env.clock.wall().max(index).0);
-        if Duration::from_millis(behind) > CLOCK_AWAITED {
-            return Err(MoveError::ClockBehind(behind));
+    /// Waits until this cell's clock has reached `source_time`, so that later commands get timestamps after those of
+    /// the imported rows. Fails if the clock is too far behind.
+    pub(super) async fn await_source_time(
+        &self,
+        source_time: Timestamp,
+        index_time: Timestamp,
+    ) -> Result<(), MoveError> {
+        let behind_ms = source_time.0.saturating_sub(self.node.env.clock.wall().max(index_time).0);
+        if Duration::from_millis(behind_ms) > CLOCK_WAIT_MAX {
+            return Err(MoveError::ClockBehind(behind_ms));
         }
-        if behind > 0 {
-            tokio::time::sleep(Duration::from_millis(behind)).await;
+        if behind_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(behind_ms)).await;
         }
         Ok(())
     }
@@ -156,43 +193,50 @@ impl Moves {
     pub(super) async fn write_chunk(
         &self,
         account: AccountId,
-        import: u64,
-        place: (u32, u32),
+        import_id: u64,
+        chunk_position: (u32, u32),
         chunk: Chunk,
     ) -> Result<(), MoveError> {
         if chunk.is_skipped() {
-            let blob = self.arrivals.skip(account, import, place, self.cell.env.clock.now())?;
-            self.cell.chunks.note_lost(chunk_id(blob, place.1), false);
+            let blob = self.pending_imports.skip(account, import_id, chunk_position, self.node.env.clock.now())?;
+            self.node.chunks.record_lost(chunk_id(blob, chunk_position.1), false);
             return Ok(());
         }
-        let (blob, recipher) = self.arrivals.blob(account, import, place, chunk.bytes.len())?;
-        if !chunk.is_whole() {
+
+        let (blob, reencryptor) =
+            self.pending_imports.blob_for_chunk(account, import_id, chunk_position, chunk.bytes.len())?;
+        if !chunk.is_intact() {
             return Err(MoveError::BadChunk("a chunk was corrupted in transit"));
         }
-        // Other writes may have taken the space since the import began.
-        self.check_room(WriteKind::InProgress, self.arrivals.bytes(account, import)?)?;
-        let bytes = match recipher {
-            Some(recipher) => self.cell.env.tasks.blocking(move || recipher.chunk(place, chunk.bytes)).await??,
+
+        // Check the space again, because other writes may have used it up since the import started.
+        self.check_space(WriteKind::InProgress, self.pending_imports.total_bytes(account, import_id)?)?;
+        let bytes = match reencryptor {
+            Some(reencryptor) => {
+                self.node.env.tasks.blocking(move || reencryptor.process_chunk(chunk_position, chunk.bytes)).await??
+            }
             None => chunk.bytes,
         };
-        self.cell.chunks.put(chunk_id(blob, place.1), account, bytes, self.cell.chunk_deadline()).await?;
-        self.arrivals.stored(account, import, place, self.cell.env.clock.now())
+
+        self.node.chunks.put(chunk_id(blob, chunk_position.1), account, bytes, self.node.chunk_deadline()).await?;
+        self.pending_imports.record_stored(account, import_id, chunk_position, self.node.env.clock.now())
     }
 
-    pub(super) async fn commit(&self, account: AccountId, import: u64) -> Result<Status, MoveError> {
-        self.arrived(account, self.arrivals.take(account, import)?).await
+    pub(super) async fn commit(&self, account: AccountId, import_id: u64) -> Result<Status, MoveError> {
+        self.finish_import(account, self.pending_imports.take(account, import_id)?).await
     }
 
-    async fn arrived(&self, account: AccountId, arrival: Arrival) -> Result<Status, MoveError> {
-        let Arrival { command, leases: _held, .. } = arrival;
-        let executed = self.execute(command.ok_or(MoveError::NoArrival)?).await;
-        if let Err(MoveError::Refused(Refusal::ImportSkips { .. })) = executed {
-            return Err(MoveError::Overtaken);
+    async fn finish_import(&self, account: AccountId, pending_import: PendingImport) -> Result<Status, MoveError> {
+        let PendingImport { command, leases: _leases, .. } = pending_import;
+        let result = self.execute(command.ok_or(MoveError::NoPendingImport)?).await;
+        if let Err(MoveError::Rejected(Rejection::ImportOutOfOrder { .. })) = result {
+            return Err(MoveError::CopyPositionChanged);
         }
-        if let Err(MoveError::Refused(Refusal::EpochClosed { blob })) = &executed {
-            self.cell.index.epoch_closed(blob.epoch);
+        if let Err(MoveError::Rejected(Rejection::EpochClosed { blob })) = &result {
+            self.node.index.on_epoch_closed(blob.epoch);
         }
-        executed?;
+
+        result?;
         self.status(account).await
     }
 }

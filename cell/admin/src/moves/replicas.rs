@@ -1,30 +1,31 @@
-//! Bucket replication: exports pending versions and stores incoming replicas. [`bulkhead_cell_ops::replication`] checks permissions.
+//! Bucket replication: exports pending versions and stores incoming replicas. [`bulkhead_cell_ops::replication`] checks
+//! permissions.
 
-use super::{Moves, error::MoveError, objects::Incoming, secrets::Message, sources};
+use super::{Moves, error::MoveError, objects::IncomingObject, secrets::MessageKind, sources};
 use bulkhead_cell_index::{
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     format::{self, Record},
     gate::Gate,
-    history::{self, Found},
-    keys::{self, replication as queues, within},
+    history::{self, StoredVersion},
+    keys::{self, entry_with_prefix, replication as queues},
     record::{BlobId, Bucket, BucketId, Layout, Object},
-    replication::{self, Destination, Received, ReplicationCommand, Selected, Settlement, Status},
-    restrictions::{self, ItemKind, replication_history::History},
-    version::{VersionId, VersionName},
+    replication::{self, Destination, IncomingVersion, ReplicationCandidate, ReplicationCommand, Status, StatusUpdate},
+    restrictions::{self, ConfigItemKind, replication_history::ReplicationHistory},
+    version::{ClientVersionId, VersionId},
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{QUEUED_BYTES, QUEUED_MAX, QUEUES_MAX};
-use bulkhead_cell_ops::replication::{self as rights, Role};
+use bulkhead_cell_ops::replication::{self as permissions, Role};
 use bulkhead_model::AccountId;
-use bulkhead_moves::{
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
     call::{Chunk, Failure, Receipt},
-    replication::{Outcome, Queue, Queued, Settled, Sources},
+    replication::{Outcome, Queue, QueuedVersion, Sources, VersionOutcome},
 };
-use bulkhead_replica::{Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A version on its way to one destination.
+/// A version that is being replicated to one destination.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ReplicatedVersion {
     role: Role,
@@ -32,104 +33,114 @@ struct ReplicatedVersion {
     key: String,
     version: VersionId,
     /// `None` for a delete marker.
-    object: Option<Sent>,
+    object: Option<OutgoingObject>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Sent {
-    /// The object record, with blobs identified by their origins.
+pub(super) struct OutgoingObject {
+    /// The encoded object record. Each blob is identified by its origin, the id under which it was encrypted.
     pub record: Bytes,
-    pub sources: Vec<BlobId>,
+    #[serde(rename = "sources")]
+    pub source_ids: Vec<BlobId>,
     pub body: Option<Bytes>,
     /// The object's secret, encrypted for transit.
     pub secret: Option<Vec<u8>>,
 }
 
 impl Record for ReplicatedVersion {
-    const WHAT: &'static str = "a replica";
-    const NEWEST: u8 = format::V14;
+    const TYPE_NAME: &'static str = "a replica";
+    const NEWEST_FORMAT: u8 = format::V14;
 
     fn version(&self) -> u8 {
-        self.to.format()
+        self.to.min_format()
     }
 }
 
-/// A bucket whose versions are read.
-struct Source {
+/// The bucket whose versions are replicated.
+struct SourceBucket {
     view: IndexView,
     name: String,
     bucket: Bucket,
-    rules: Option<History>,
+    rules: Option<ReplicationHistory>,
 }
 
-/// The queues of the accounts that the cell serves.
+/// Returns the non-empty replication queues of all accounts that the cell serves.
 pub fn all_queues(view: &IndexView) -> Result<Vec<Queue>, StoreError> {
     let mut cursor = view.reader().cursor(keys::replays::FAMILY);
-    let mut found = Vec::new();
-    cursor.seek(&queues::ALL)?;
-    while let Some((rest, _)) = within(&*cursor, &queues::ALL).filter(|_| found.len() < QUEUES_MAX) {
-        let (bucket, has_failed) = queues::of(rest)?;
+    let mut replication_queues = Vec::new();
+    cursor.seek(&queues::PREFIX)?;
+    while let Some((rest, _)) =
+        entry_with_prefix(&*cursor, &queues::PREFIX).filter(|_| replication_queues.len() < QUEUES_MAX)
+    {
+        let (bucket, has_failed) = queues::parse_queue(rest)?;
         if let Some(state) = view.bucket_state(bucket)?
             && !view.is_withheld(state.owner)?
         {
-            found.push(Queue { account: state.owner, bucket: bucket.0, has_failed });
+            replication_queues.push(Queue { account: state.owner, bucket: bucket.0, has_failed });
         }
-        let Some(next) = keys::after_prefix(&queues::queue(bucket, has_failed)) else { break };
+        let Some(next) = keys::prefix_end(&queues::queue_prefix(bucket, has_failed)) else { break };
         cursor.seek(&next)?;
     }
-    Ok(found)
+
+    Ok(replication_queues)
 }
 
 fn may_send(gate: &Gate, view: &IndexView, queue: Queue) -> Result<bool, StoreError> {
     let Some(bucket) = view.bucket_state(BucketId(queue.bucket))? else { return Ok(false) };
-    // Outdated tags and ACLs would grant access in the destination.
-    for kind in [ItemKind::Replication, ItemKind::ObjectTags, ItemKind::ObjectAcls] {
+    // Pause replication while the bucket's replication rules, object tags or object ACLs may be outdated. Replicating
+    // outdated tags or ACLs could grant access in the destination.
+    for kind in [ConfigItemKind::Replication, ConfigItemKind::ObjectTags, ConfigItemKind::ObjectAcls] {
         if restrictions::is_paused(view.reader(), queue.account, kind, &bucket.name)? {
             return Ok(false);
         }
     }
+
     gate.may_act(view.reader(), queue.account)
 }
 
-fn places(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
-    let prefix = queues::queue(BucketId(queue.bucket), queue.has_failed);
+fn queue_positions(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
+    let prefix = queues::queue_prefix(BucketId(queue.bucket), queue.has_failed);
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    let mut found = Vec::new();
+    let mut positions = Vec::new();
     cursor.seek(&[&prefix, after, &[0]].concat())?;
-    while let Some((place, _)) = within(&*cursor, &prefix).filter(|_| found.len() < QUEUED_MAX) {
-        found.push(Bytes::copy_from_slice(place));
+    while let Some((position, _)) = entry_with_prefix(&*cursor, &prefix).filter(|_| positions.len() < QUEUED_MAX) {
+        positions.push(Bytes::copy_from_slice(position));
         cursor.advance()?;
     }
-    Ok(found)
+    Ok(positions)
 }
 
 impl Moves {
-    /// Uses a local, possibly stale view. A worker polls continuously, so the next poll finds anything missed.
-    pub(super) async fn queues(&self, account: AccountId) -> Result<Vec<Queue>, MoveError> {
-        let view = self.cell.index.local();
-        if !keys::meta::cell().get(view.reader())?.is_some_and(|cell| cell.replicates) {
+    /// Lists the replication queues whose versions may be sent now. Uses a local, possibly stale view: a worker polls
+    /// continuously, so the next poll finds any queue that was missed.
+    pub(super) async fn list_replication_queues(&self, account: AccountId) -> Result<Vec<Queue>, MoveError> {
+        let view = self.node.index.local();
+        if !keys::meta::cell().get(view.reader())?.is_some_and(|cell| cell.has_replicated) {
             return Ok(Vec::new());
         }
-        let gate = self.cell.index.gate().clone();
+
+        let gate = self.node.index.gate().clone();
         let list = move || {
-            let all = if account == AccountId::PROBE { all_queues(&view) } else { sources::queues_of(&view, account) };
-            let mut open = Vec::new();
-            for queue in all? {
-                open.extend(may_send(&gate, &view, queue)?.then_some(queue));
+            let candidate_queues =
+                if account == AccountId::PROBE { all_queues(&view) } else { sources::account_queues(&view, account) };
+            let mut sendable_queues = Vec::new();
+            for queue in candidate_queues? {
+                sendable_queues.extend(may_send(&gate, &view, queue)?.then_some(queue));
             }
-            Ok::<_, StoreError>(open)
+            Ok::<_, StoreError>(sendable_queues)
         };
-        Ok(self.cell.env.tasks.blocking(list).await??)
+
+        Ok(self.node.env.tasks.blocking(list).await??)
     }
 
-    pub(super) async fn begin_replication(&self, account: AccountId) -> Result<u64, MoveError> {
-        // After this linearizable read, the node knows the current format of its group.
-        self.cell.index.read(self.deadline()).await?;
-        if self.cell.index.replica().version() < format::V14 {
+    pub(super) async fn start_replication(&self, account: AccountId) -> Result<u64, MoveError> {
+        // Do a linearizable read first, so that the storage format checked below is current.
+        self.node.index.read(self.deadline()).await?;
+        if self.node.index.replica().version() < format::V14 {
             return Ok(0);
         }
-        self.execute(Command::Replica(ReplicationCommand::BeginJob { account })).await?;
-        let view = self.cell.index.read(self.deadline()).await?;
+        self.execute(Command::Replica(ReplicationCommand::StartJob { account })).await?;
+        let view = self.node.index.read(self.deadline()).await?;
         Ok(keys::meta::replication_job(account).get(view.reader())?.unwrap_or_default().0)
     }
 
@@ -137,156 +148,207 @@ impl Moves {
         Ok(self.read(move |view| Ok(sources::page(view, after)?)).await?.0)
     }
 
-    pub(super) async fn queued(&self, queue: Queue, after: Bytes) -> Result<Vec<Queued>, MoveError> {
-        let (places, view) = self.read(move |view| Ok(places(view.reader(), queue, &after)?)).await?;
-        let id = BucketId(queue.bucket);
-        let state = view.bucket_state(id)?.filter(|state| state.owner == queue.account);
+    pub(super) async fn list_queued(&self, queue: Queue, after: Bytes) -> Result<Vec<QueuedVersion>, MoveError> {
+        let (queue_positions, view) = self.read(move |view| Ok(queue_positions(view.reader(), queue, &after)?)).await?;
+        let bucket_id = BucketId(queue.bucket);
+        let state = view.bucket_state(bucket_id)?.filter(|state| state.owner == queue.account);
         let bucket = state.as_ref().map(|state| view.bucket(&state.name)).transpose()?.flatten();
         let Some((state, bucket)) = state.zip(bucket) else { return Ok(Vec::new()) };
-        if !may_send(self.cell.index.gate(), &view, queue)? {
+        if !may_send(self.node.index.gate(), &view, queue)? {
             return Ok(Vec::new());
         }
-        let record = restrictions::of(view.reader(), queue.account)?;
-        let rules = keys::buckets::replication(id).get(view.reader())?;
-        let rules = rules.map(|present| History::new(&record, &state.name, present));
-        let source = Source { view, name: state.name, bucket, rules };
-        let mut all = Vec::new();
+
+        let account_restrictions = restrictions::load(view.reader(), queue.account)?;
+        let rules = keys::buckets::replication(bucket_id).get(view.reader())?;
+        let rules =
+            rules.map(|current_rules| ReplicationHistory::new(&account_restrictions, &state.name, current_rules));
+        let source = SourceBucket { view, name: state.name, bucket, rules };
+        let mut queued_versions = Vec::new();
         let mut bytes = 0;
-        for place in places {
-            let (key, version) = queues::version(&place)?;
-            let object =
-                history::find(source.view.reader(), id, &key, VersionName::Id(version))?.and_then(Found::object);
-            let revision = object.as_ref().map_or(0, |object| replication::revision(&object.marks));
-            let replicas = self.replicas(&source, (key, version), object).await.map_err(Failure::from);
+
+        for position in queue_positions {
+            let (key, version) = queues::parse_version(&position)?;
+            let object = history::find(source.view.reader(), bucket_id, &key, ClientVersionId::Id(version))?
+                .and_then(StoredVersion::object);
+            let revision = object.as_ref().map_or(0, |object| replication::revision(&object.attributes));
+            let replicas = self.build_replicas(&source, (key, version), object).await.map_err(Failure::from);
             bytes += replicas.iter().flatten().map(|(_, replica)| replica.len()).sum::<usize>();
-            all.push(Queued { place, revision, replicas });
+            queued_versions.push(QueuedVersion { position, revision, replicas });
             if bytes >= QUEUED_BYTES {
                 break;
             }
         }
-        Ok(all)
+
+        Ok(queued_versions)
     }
 
-    /// A version for each of its destinations.
-    async fn replicas(
+    /// Builds the signed replica of a version for each of its destinations.
+    async fn build_replicas(
         &self,
-        Source { view, name, bucket, rules }: &Source,
+        SourceBucket { view, name, bucket, rules }: &SourceBucket,
         (key, version): (String, VersionId),
         object: Option<Object>,
     ) -> Result<Vec<(String, Bytes)>, MoveError> {
-        let selected = object.as_ref().map_or(Selected::Marker { key: &key }, |object| Selected::object(&key, object));
-        let destinations =
-            rules.as_ref().map(|rules| rules.destinations(selected, version.written())).unwrap_or_default();
+        let replication_candidate = object
+            .as_ref()
+            .map_or(ReplicationCandidate::Marker { key: &key }, |object| ReplicationCandidate::object(&key, object));
+        let destinations = rules
+            .as_ref()
+            .map(|rules| rules.destinations(replication_candidate, version.written_at()))
+            .unwrap_or_default();
+
         let Some(rules) = rules.as_ref().filter(|_| !destinations.is_empty()) else { return Ok(Vec::new()) };
-        let role = Role::assume(&self.cell, view, (name, bucket), &rules.present.role)?;
-        let mut sent = None;
+        let role = Role::assume(&self.node, view, (name, bucket), &rules.current.role)?;
+        let mut outgoing_object = None;
         if let Some(mut object) = object {
-            let caller = role.caller(&self.cell, bucket.owner)?;
-            let data_key = rights::read(&self.cell, &caller, (view, bucket), (name, &key), &object).await?;
-            let secret = data_key.map(|key| self.key.wrap(&self.cell.env.rng, key.secret()));
-            // The ACL applies only to the source bucket.
-            object.marks.acl = Default::default();
-            sent = Some(self.outgoing(view, object, secret)?);
+            let caller = role.caller(&self.node, bucket.owner)?;
+            let data_key =
+                permissions::authorise_source_read(&self.node, &caller, (view, bucket), (name, &key), &object).await?;
+            let secret = data_key.map(|key| self.transfer_key.wrap(&self.node.env.rng, key.secret()));
+            // Do not replicate the object's ACL, which applies only in the source bucket.
+            object.attributes.acl = Default::default();
+            outgoing_object = Some(self.prepare_outgoing(view, object, secret)?);
         }
-        let one = |to: &Destination| {
+
+        let build_replica = |destination: &Destination| {
             let replica = ReplicatedVersion {
                 role: role.clone(),
-                to: to.clone(),
+                to: destination.clone(),
                 key: key.clone(),
                 version,
-                object: sent.clone(),
+                object: outgoing_object.clone(),
             };
-            (to.bucket.clone(), self.key.sign(Message::Replica, format::encode(&replica)))
+            (destination.bucket.clone(), self.transfer_key.sign(MessageKind::Replica, format::encode(&replica)))
         };
-        Ok(destinations.into_iter().map(one).collect())
+
+        Ok(destinations.into_iter().map(build_replica).collect())
     }
 
-    /// Prepares an object for its transfer. `secret` is sent only if the object's blobs hold nothing but its own bytes.
-    pub(super) fn outgoing(
+    /// Prepares an object for transfer. An object with a manifest shares blobs with other objects, so it is flattened
+    /// and encrypted with a new key, and `secret` is not sent.
+    pub(super) fn prepare_outgoing(
         &self,
         view: &IndexView,
         object: Object,
         secret: Option<Vec<u8>>,
-    ) -> Result<Sent, StoreError> {
+    ) -> Result<OutgoingObject, StoreError> {
         if object.manifest.is_some() {
             return Ok(self.flatten(object));
         }
-        by_origins(view, object, secret).inspect(|sent| self.note_exported(sent.sources.iter().copied()))
+        replace_ids_with_origins(view, object, secret)
+            .inspect(|outgoing| self.record_exported_blobs(outgoing.source_ids.iter().copied()))
     }
 
     pub(super) async fn read_replica(&self, replica: &[u8], chunk: (u128, u32)) -> Result<Chunk, MoveError> {
         let ReplicatedVersion { role: Role { account, source, .. }, key, version, object, .. } =
-            format::decode(self.key.verify(Message::Replica, replica)?)?;
+            format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
         self.check_owner(Some(account))?;
-        let find = move |view: &IndexView| {
+
+        let find_version = move |view: &IndexView| {
             let Some(bucket) = view.bucket(&source)?.filter(|bucket| bucket.owner == account) else { return Ok(None) };
-            Ok(history::find(view.reader(), bucket.id, &key, VersionName::Id(version))?.and_then(Found::object))
+            Ok(history::find(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?
+                .and_then(StoredVersion::object))
         };
-        let (stored, view) = self.read(find).await?;
-        self.read_flattened((&view, account), stored, object.ok_or(Refusal::NotImported)?, chunk).await
+
+        let (stored_object, view) = self.read(find_version).await?;
+        self.read_flattened((&view, account), stored_object, object.ok_or(Rejection::InvalidImport)?, chunk).await
     }
 
     pub(super) async fn deliver(&self, account: AccountId, replica: &[u8]) -> Result<Receipt, MoveError> {
-        let ReplicatedVersion { role, to, key, version, object: sent } =
-            format::decode(self.key.verify(Message::Replica, replica)?)?;
-        let view = self.serving(account).await?;
-        let role = role.caller(&self.cell, account)?;
-        let object = sent.as_ref().map(|sent| format::decode::<Object>(&sent.record)).transpose()?;
-        let bucket = rights::admit((&view, &role), (&to, &key), object.as_ref())?;
-        self.await_time(version.written(), view.time()?).await?;
-        let known = history::find(view.reader(), bucket.id, &key, VersionName::Id(version))?;
-        let knows_holds = self.cell.index.replica().version() >= format::V14;
-        let command = move |object, body| {
-            if knows_holds { Received::Version { object, body } } else { Received::Replica { object, body } }
+        let ReplicatedVersion { role, to: destination, key, version, object: outgoing } =
+            format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
+        let view = self.serving_view(account).await?;
+        let role_caller = role.caller(&self.node, account)?;
+        let object = outgoing.as_ref().map(|outgoing| format::decode::<Object>(&outgoing.record)).transpose()?;
+        let bucket =
+            permissions::authorise_destination_write((&view, &role_caller), (&destination, &key), object.as_ref())?;
+        self.await_source_time(version.written_at(), view.time()?).await?;
+
+        let existing_version = history::find(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?;
+        let tracks_legal_hold_owner = self.node.index.replica().version() >= format::V14;
+        let make_version = move |object, body| {
+            if tracks_legal_hold_owner {
+                IncomingVersion::ReplicaKeepingHold { object, body }
+            } else {
+                IncomingVersion::Replica { object, body }
+            }
         };
-        let received = match object.zip(sent) {
-            None => Received::Marker(version),
-            // Only the tags and locks need updating.
-            Some((mut object, _)) if known.is_some() => {
-                // Format 13 does not record who has placed a legal hold, so every hold stays.
-                object.marks.legal_hold |=
-                    !knows_holds && known.and_then(Found::object).is_some_and(|known| known.marks.legal_hold);
+
+        let incoming_version = match object.zip(outgoing) {
+            None => IncomingVersion::Marker(version),
+            // The destination already has this version, so update only its tags and locks, and transfer no data.
+            Some((mut object, _)) if existing_version.is_some() => {
+                // Format 13 does not record who placed a legal hold, so an existing hold is never removed.
+                object.attributes.legal_hold |= !tracks_legal_hold_owner
+                    && existing_version
+                        .and_then(StoredVersion::object)
+                        .is_some_and(|existing| existing.attributes.legal_hold);
                 let object = Object { layout: Layout::Segments(Vec::new()), encryption: None, ..object };
-                command(format::encode(&object).into(), None)
+                make_version(format::encode(&object).into(), None)
             }
-            Some((object, Sent { sources, body, secret, .. })) => {
-                let keys =
-                    match rights::key_of_replica(&self.cell, (&view, &role), (&bucket, &to, &key), &object).await? {
-                        Some(new) => Some((self.key.open(&secret.ok_or(Refusal::NotImported)?)?, new)),
-                        None => None,
-                    };
-                let class = to.class.unwrap_or(object.headers.class());
+            Some((object, OutgoingObject { source_ids, body, secret, .. })) => {
+                let rekey = match permissions::replica_key(
+                    &self.node,
+                    (&view, &role_caller),
+                    (&bucket, &destination, &key),
+                    &object,
+                )
+                .await?
+                {
+                    Some(new_key) => Some((self.transfer_key.open(&secret.ok_or(Rejection::InvalidImport)?)?, new_key)),
+                    None => None,
+                };
+
+                let class = destination.class.unwrap_or(object.headers.class());
                 let object = Object { headers: object.headers.with_class(class), ..object };
-                let incoming = Incoming { bucket: bucket.id, key, object, sources, body };
-                return self.take(account, incoming, keys, command).await;
+                let incoming = IncomingObject { bucket: bucket.id, key, object, source_ids, body };
+                return self.import_object(account, incoming, rekey, make_version).await;
             }
         };
-        self.execute(Command::Replica(ReplicationCommand::Receive { bucket: bucket.id, key, version: received }))
-            .await?;
+
+        self.execute(Command::Replica(ReplicationCommand::Receive {
+            bucket: bucket.id,
+            key,
+            version: incoming_version,
+        }))
+        .await?;
+
         Ok(Receipt::Imported(self.status(account).await?))
     }
 
-    pub(super) async fn settle(&self, bucket: BucketId, versions: Vec<Settled>) -> Result<(), MoveError> {
-        let one = |Settled { place, revision, outcome }| {
+    pub(super) async fn update_statuses(
+        &self,
+        bucket: BucketId,
+        versions: Vec<VersionOutcome>,
+    ) -> Result<(), MoveError> {
+        let to_status_update = |VersionOutcome { position, revision, outcome }| {
             let status = match outcome {
                 Outcome::Completed => Some(Status::Completed),
                 Outcome::Failed => Some(Status::Failed),
                 Outcome::Dropped => None,
             };
-            queues::version(&place).map(|(key, version)| Settlement { key, version, revision, status })
+            queues::parse_version(&position).map(|(key, version)| StatusUpdate { key, version, revision, status })
         };
-        let versions = versions.into_iter().map(one).collect::<Result<_, _>>()?;
-        self.execute(Command::Replica(ReplicationCommand::Settle { bucket, versions })).await
+
+        let versions = versions.into_iter().map(to_status_update).collect::<Result<_, _>>()?;
+        self.execute(Command::Replica(ReplicationCommand::UpdateStatus { bucket, versions })).await
     }
 }
 
-fn by_origins(view: &IndexView, mut object: Object, secret: Option<Vec<u8>>) -> Result<Sent, StoreError> {
+fn replace_ids_with_origins(
+    view: &IndexView,
+    mut object: Object,
+    secret: Option<Vec<u8>>,
+) -> Result<OutgoingObject, StoreError> {
     let origins =
         object.encryption.as_mut().map(|encryption| std::mem::take(&mut encryption.origins)).unwrap_or_default();
-    let rename = |blob: &mut BlobId| std::mem::replace(blob, origins.get(blob).copied().unwrap_or(*blob));
-    let (sources, body) = match &mut object.layout {
-        Layout::Inline(blob) => (Vec::new(), Some(view.inline_body(rename(blob))?)),
-        Layout::Segments(segments) => (segments.iter_mut().map(|segment| rename(&mut segment.blob)).collect(), None),
+    let replace_id = |blob: &mut BlobId| std::mem::replace(blob, origins.get(blob).copied().unwrap_or(*blob));
+    let (source_ids, body) = match &mut object.layout {
+        Layout::Inline(blob) => (Vec::new(), Some(view.inline_body(replace_id(blob))?)),
+        Layout::Segments(segments) => {
+            (segments.iter_mut().map(|segment| replace_id(&mut segment.blob)).collect(), None)
+        }
     };
-    Ok(Sent { record: format::encode(&object).into(), sources, body, secret })
+
+    Ok(OutgoingObject { record: format::encode(&object).into(), source_ids, body, secret })
 }

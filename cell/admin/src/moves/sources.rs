@@ -1,22 +1,23 @@
-//! Lists the accounts that replicate, with their destinations, and the queues of one account.
+//! Lists the accounts that use bucket replication, with their destination buckets, and the replication queues of one
+//! account.
 
 use super::replicas::all_queues;
 use bulkhead_cell_index::{
-    keys::{self, buckets, replication as queues, within},
+    keys::{self, buckets, entry_with_prefix, replication as queues},
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{LISTED_DESTINATIONS_MAX, QUEUES_MAX, SOURCES_PER_CALL};
 use bulkhead_model::AccountId;
-use bulkhead_moves::replication::{self, Queue, Sources};
-use bulkhead_replica::{Reader as _, StoreError};
+use bulkhead_raft_store::{Reader as _, StoreError};
+use bulkhead_transfer::replication::{self, Queue, Sources};
 
-/// The served accounts that have rules or queued versions.
-fn all(view: &IndexView) -> Result<Sources, StoreError> {
+/// Returns the served accounts that have replication rules or queued versions.
+fn all_sources(view: &IndexView) -> Result<Sources, StoreError> {
     let mut sources: Sources = all_queues(view)?.into_iter().map(|queue| (queue.account, [].into())).collect();
     let mut cursor = view.reader().cursor(buckets::FAMILY);
-    cursor.seek(&buckets::REPLICATIONS)?;
-    while let Some((rest, _)) = within(&*cursor, &buckets::REPLICATIONS) {
-        let bucket = buckets::id(rest)?;
+    cursor.seek(&buckets::REPLICATION_PREFIX)?;
+    while let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &buckets::REPLICATION_PREFIX) {
+        let bucket = buckets::parse_id(key_suffix)?;
         if let Some(state) = view.bucket_state(bucket)?
             && !view.is_withheld(state.owner)?
             && let Some(replication) = buckets::replication(bucket).get(view.reader())?
@@ -28,41 +29,51 @@ fn all(view: &IndexView) -> Result<Sources, StoreError> {
                 }
             }
         }
+
         cursor.advance()?;
     }
+
     Ok(sources)
 }
 
-/// Changes when the list of replicating accounts or their destinations does.
+/// Returns a number that changes whenever the replicating accounts or their destinations change.
 ///
 /// # Errors
-/// When the index cannot be read.
+/// Fails if the index cannot be read.
 pub fn revision(view: &IndexView) -> Result<u64, StoreError> {
-    Ok(replication::revision(&all(view)?))
+    Ok(replication::revision(&all_sources(view)?))
 }
 
 pub(super) fn page(view: &IndexView, after: Option<AccountId>) -> Result<Sources, StoreError> {
-    Ok(all(view)?.into_iter().filter(|(account, _)| Some(*account) > after).take(SOURCES_PER_CALL).collect())
+    Ok(all_sources(view)?.into_iter().filter(|(account, _)| Some(*account) > after).take(SOURCES_PER_CALL).collect())
 }
 
-pub(super) fn queues_of(view: &IndexView, account: AccountId) -> Result<Vec<Queue>, StoreError> {
-    let mut found = Vec::new();
-    let owned = buckets::of_owner(account);
+pub(super) fn account_queues(view: &IndexView, account: AccountId) -> Result<Vec<Queue>, StoreError> {
+    let mut queues = Vec::new();
+    let owner_prefix = buckets::owner_prefix(account);
     if view.is_withheld(account)? {
-        return Ok(found);
+        return Ok(queues);
     }
-    let mut names = view.reader().cursor(buckets::FAMILY);
-    let mut versions = view.reader().cursor(keys::replays::FAMILY);
-    names.seek(&owned)?;
-    while let Some((name, _)) = within(&*names, &owned).filter(|_| found.len() < QUEUES_MAX) {
-        if let Some(bucket) = view.bucket(&buckets::name(name)?)? {
+
+    let mut bucket_cursor = view.reader().cursor(buckets::FAMILY);
+    let mut queue_cursor = view.reader().cursor(keys::replays::FAMILY);
+    bucket_cursor.seek(&owner_prefix)?;
+    while let Some((name, _)) = entry_with_prefix(&*bucket_cursor, &owner_prefix).filter(|_| queues.len() < QUEUES_MAX)
+    {
+        if let Some(bucket) = view.bucket(&buckets::parse_name(name)?)? {
             for has_failed in [false, true] {
-                let prefix = queues::queue(bucket.id, has_failed);
-                versions.seek(&prefix)?;
-                found.extend(within(&*versions, &prefix).map(|_| Queue { account, bucket: bucket.id.0, has_failed }));
+                let prefix = queues::queue_prefix(bucket.id, has_failed);
+                queue_cursor.seek(&prefix)?;
+                queues.extend(entry_with_prefix(&*queue_cursor, &prefix).map(|_| Queue {
+                    account,
+                    bucket: bucket.id.0,
+                    has_failed,
+                }));
             }
         }
-        names.advance()?;
+
+        bucket_cursor.advance()?;
     }
-    Ok(found)
+
+    Ok(queues)
 }

@@ -1,23 +1,24 @@
-//! Handles the additional calls that standbys and failovers need.
+//! Handles the transfer calls that only standbys and failovers need. A standby is a continuously updated copy of an
+//! account in another region.
 
 use super::{Moves, error::MoveError};
 use bulkhead_cell_index::{
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     copy,
     feed::{self, FeedCommand, FeedEntry, FeedPage, RowChange},
     format, holdings,
     keys::{
         self, accounts, buckets, credentials, objects, parts, queues,
-        subject::{Subject, subject},
-        tags::{AccountTag, Belongs, BucketTag, CredentialTag},
+        subject::{RowSubject, subject},
+        tags::{AccountTag, BucketTag, CredentialTag, RowOwner},
         uploads,
         versions::{self, Kind},
     },
-    queue::Place,
+    move_state::{self, BucketPage, CopyPosition, ImportPage, MoveCommand},
+    queue::MessagePlacement,
     record::Object,
-    residence::{self, BucketPage, MoveCommand, Page, Position},
     unsent::is_hidden,
-    version::VersionName,
+    version::ClientVersionId,
 };
 use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
 use bulkhead_cell_ops::{encryption::Secret, range::chunk_id, version_id};
@@ -25,225 +26,276 @@ use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
     api::control_plane::{Quota, UnsentChange},
 };
-use bulkhead_moves::{
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
     Presence, backup,
-    call::{self, Chunk, Holdings, Lag, Status, Terms, Unsent},
+    call::{self, Chunk, Holdings, Lag, OrderParams, Status, UnsentChanges},
 };
-use bulkhead_replica::{Reader, StoreError};
 
 impl Moves {
-    pub(super) async fn keep_region(&self, account: AccountId) -> Result<(), MoveError> {
-        self.execute(Command::Move(MoveCommand::KeepRegion { account, region: self.cell.region.to_string() })).await
+    pub(super) async fn record_key_region(&self, account: AccountId) -> Result<(), MoveError> {
+        self.execute(Command::Move(MoveCommand::RecordKeyRegion { account, region: self.node.region.to_string() }))
+            .await
     }
 
-    pub(super) async fn pin(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
-        self.keep_region(account).await?;
-        self.create_key(account).await?;
-        if follower.starts_with(backup::FOLLOWER) {
+    pub(super) async fn add_permanent_consumer(
+        &self,
+        account: AccountId,
+        feed_consumer: String,
+    ) -> Result<(), MoveError> {
+        self.record_key_region(account).await?;
+        self.ensure_account_key(account).await?;
+        if feed_consumer.starts_with(backup::FEED_CONSUMER_PREFIX) {
             let (feed, _) = self.read(move |view| Ok(keys::feeds::feed(account).get(view.reader())?)).await?;
-            let names = feed.into_iter().flat_map(|feed| feed.followers).map(|known| known.name);
-            let earlier: Vec<_> =
-                names.filter(|name| name.starts_with(backup::FOLLOWER) && *name != follower).collect();
-            // Add the new follower first, so that digests are maintained without a gap.
-            self.execute(Command::Move(MoveCommand::Pin { account, follower })).await?;
-            for follower in earlier {
-                self.execute(Command::Feed(FeedCommand::Unfollow { account, follower })).await?;
+            let names = feed.into_iter().flat_map(|feed| feed.consumers).map(|existing| existing.name);
+            let earlier_consumers: Vec<_> =
+                names.filter(|name| name.starts_with(backup::FEED_CONSUMER_PREFIX) && *name != feed_consumer).collect();
+
+            // Add the new feed consumer before removing the earlier ones. Bucket digests are maintained only while the
+            // feed has a consumer.
+            self.execute(Command::Move(MoveCommand::Pin { account, follower: feed_consumer })).await?;
+            for feed_consumer in earlier_consumers {
+                self.execute(Command::Feed(FeedCommand::RemoveConsumer { account, consumer: feed_consumer })).await?;
             }
             return Ok(());
         }
-        self.execute(Command::Move(MoveCommand::Pin { account, follower })).await
+
+        self.execute(Command::Move(MoveCommand::Pin { account, follower: feed_consumer })).await
     }
 
-    /// Gives an empty account its key before it is copied. Otherwise each cell could create its own, and an unsent
-    /// SSE-C object could not be saved.
-    pub(super) async fn create_key(&self, account: AccountId) -> Result<(), MoveError> {
-        let view = self.cell.index.read(self.deadline()).await?;
+    /// Creates the account key, if there is none yet, before the account is copied. Otherwise the two cells could
+    /// create different keys, and an SSE-C object that had not reached the standby could not be saved after a failover.
+    pub(super) async fn ensure_account_key(&self, account: AccountId) -> Result<(), MoveError> {
+        let view = self.node.index.read(self.deadline()).await?;
         if view.epoch(account)?.is_some() && view.account_key(account)?.is_none() {
-            self.own_or_adopted(account, &Secret::random(&self.cell.env.rng)).await?;
+            self.get_or_adopt_account_key(account, &Secret::random(&self.node.env.rng)).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn change_source(&self, account: AccountId, step: u64, terms: Terms) -> Result<Status, MoveError> {
-        if self.cell.index.replica().version() < format::V15 {
+    pub(super) async fn change_source(
+        &self,
+        account: AccountId,
+        step: u64,
+        parameters: OrderParams,
+    ) -> Result<Status, MoveError> {
+        if self.node.index.replica().version() < format::V15 {
             return Err(MoveError::OlderNodes);
         }
-        let Terms { follower, served_from, .. } = terms;
-        self.change(account, MoveCommand::ChangeSource { account, step, follower, served_from }).await
+
+        let OrderParams { feed_consumer, first_served_entry: served_from, .. } = parameters;
+        self.execute_and_get_status(
+            account,
+            MoveCommand::ChangeSource { account, step, follower: feed_consumer, served_from },
+        )
+        .await
     }
 
-    pub(super) async fn begin_series(&self, account: AccountId, began: Epoch) -> Result<Status, MoveError> {
-        // After this linearizable read, the node knows the current format of its group.
+    pub(super) async fn start_series(&self, account: AccountId, copy_epoch: Epoch) -> Result<Status, MoveError> {
+        // `status` does a linearizable read, so the storage format checked below is current.
         let status = self.status(account).await?;
-        if self.cell.index.replica().version() < format::V14 {
+        if self.node.index.replica().version() < format::V14 {
             return Ok(status);
         }
-        self.change(account, MoveCommand::BeginSeries { account, began }).await
+        self.execute_and_get_status(account, MoveCommand::StartSeries { account, first_epoch: copy_epoch }).await
     }
 
     pub(super) async fn lag(&self, account: AccountId, position: &[u8]) -> Result<Lag, MoveError> {
-        let next = call::decode::<Position>(position)?.feed.map(|(entry, _)| entry);
-        let lag = move |view: &dyn Reader| {
-            let end = feed::next(view, account)?.ok_or(MoveError::Behind)?;
-            let next = next.unwrap_or(end);
-            let FeedPage::Entries(entries) = feed::read(view, account, next, 0)? else { return Err(MoveError::Behind) };
-            Ok(Lag { changes: end - next, oldest: entries.first().map(|(_, entry)| entry.time) })
+        let next_entry = call::decode::<CopyPosition>(position)?.feed.map(|(entry, _)| entry);
+        let compute_lag = move |view: &dyn Reader| {
+            let feed_end = feed::next_entry_number(view, account)?.ok_or(MoveError::BehindFeed)?;
+            let next_entry = next_entry.unwrap_or(feed_end);
+            let FeedPage::Entries(entries) = feed::read(view, account, next_entry, 0)? else {
+                return Err(MoveError::BehindFeed);
+            };
+            Ok(Lag { changes: feed_end - next_entry, oldest: entries.first().map(|(_, entry)| entry.time) })
         };
-        Ok(self.read(move |view| lag(view.reader())).await?.0)
+
+        Ok(self.read(move |view| compute_lag(view.reader())).await?.0)
     }
 
-    pub(super) async fn canary(&self, account: AccountId, chunk: Chunk) -> Result<Chunk, MoveError> {
-        let lease = self.cell.index.lease_blob(self.deadline()).await?;
+    pub(super) async fn write_and_read_canary(&self, account: AccountId, chunk: Chunk) -> Result<Chunk, MoveError> {
+        let lease = self.node.index.lease_blob(self.deadline()).await?;
         let len = u32::try_from(chunk.bytes.len()).unwrap_or(u32::MAX);
-        self.cell.chunks.put(chunk_id(lease.blob(), 0), account, chunk.bytes, self.cell.chunk_deadline()).await?;
+        self.node.chunks.put(chunk_id(lease.blob(), 0), account, chunk.bytes, self.node.chunk_deadline()).await?;
         self.read_chunk(lease.blob().into(), 0, len).await
     }
 
     pub(super) async fn holdings(&self, account: AccountId) -> Result<Holdings, MoveError> {
-        let held = move |view: &dyn Reader| {
-            let record = accounts::record(account).get(view)?.ok_or(Refusal::NoSuchAccount)?;
+        let read_holdings = move |view: &dyn Reader| {
+            let record = accounts::record(account).get(view)?.ok_or(Rejection::NoSuchAccount)?;
             let buckets = copy::buckets(view, account)?.into_iter().filter(|(name, _)| !is_hidden(name));
             let buckets = buckets.map(|(name, bucket)| (name, bucket.claim)).collect();
-            Ok(Holdings { account: holdings::one(view, &Quota::default(), account, record)?, buckets })
+            Ok(Holdings { account: holdings::describe_account(view, &Quota::default(), account, record)?, buckets })
         };
-        Ok(self.read(move |view| held(view.reader())).await?.0)
+        Ok(self.read(move |view| read_holdings(view.reader())).await?.0)
     }
 
-    /// Imports a page that deletes these, and leaves the copy's position as it is.
+    /// Imports a page that deletes the given buckets and access keys, and leaves the copy's position unchanged.
     pub(super) async fn drop_from_copy(
         &self,
         account: AccountId,
         buckets: Vec<String>,
         keys: &[AccessKeyId],
     ) -> Result<Status, MoveError> {
-        let (known, _) = self.read(move |view| Ok(residence::of(view.reader(), account)?)).await?;
-        let Presence::Copy { began } = known.presence else { return self.status(account).await };
-        let deleted = |key: Vec<u8>| RowChange { family: credentials::FAMILY.index, key: key.into(), value: None };
-        let page = Page {
-            position: known.position,
-            metered_since: known.metered_since.unwrap_or_default(),
-            rows: keys.iter().flat_map(credentials::rows_of).map(deleted).collect(),
+        let (move_state, _) = self.read(move |view| Ok(move_state::load(view.reader(), account)?)).await?;
+        let Presence::Copy { start_epoch: copy_epoch } = move_state.presence else { return self.status(account).await };
+        let deletion_row = |key: Vec<u8>| RowChange { family: credentials::FAMILY.index, key: key.into(), value: None };
+        let page = ImportPage {
+            position: move_state.position,
+            metered_since: move_state.metered_since.unwrap_or_default(),
+            rows: keys.iter().flat_map(credentials::row_keys).map(deletion_row).collect(),
             buckets: buckets.into_iter().map(|name| BucketPage { name, head: None, rows: Vec::new() }).collect(),
-            ..Page::default()
+            ..ImportPage::default()
         };
-        self.change(account, MoveCommand::Import { account, began, step: known.step + 1, page: Box::new(page) }).await
+
+        self.execute_and_get_status(
+            account,
+            MoveCommand::Import { account, first_epoch: copy_epoch, step: move_state.step + 1, page: Box::new(page) },
+        )
+        .await
     }
 
-    pub(super) async fn unsent(&self, account: AccountId, position: &[u8]) -> Result<Unsent, MoveError> {
+    pub(super) async fn list_unsent_changes(
+        &self,
+        account: AccountId,
+        position: &[u8],
+    ) -> Result<UnsentChanges, MoveError> {
         let from = call::decode(position)?;
-        Ok(self.read(move |view| unsent(view.reader(), account, from)).await?.0)
+        Ok(self.read(move |view| unsent_changes(view.reader(), account, from)).await?.0)
     }
 }
 
-/// The next changes that a copy at `from` lacks.
-pub fn unsent(view: &dyn Reader, account: AccountId, from: Position) -> Result<Unsent, MoveError> {
-    let (mut next, mut done) = from.feed.ok_or(MoveError::Behind)?;
-    let FeedPage::Entries(entries) = feed::read(view, account, next, PAGE_FEED_BYTES)? else {
-        return Err(MoveError::Behind);
+/// Returns the next changes that a copy at position `from` is missing.
+pub fn unsent_changes(view: &dyn Reader, account: AccountId, from: CopyPosition) -> Result<UnsentChanges, MoveError> {
+    let (mut next_entry, mut rows_done) = from.feed.ok_or(MoveError::BehindFeed)?;
+    let FeedPage::Entries(entries) = feed::read(view, account, next_entry, PAGE_FEED_BYTES)? else {
+        return Err(MoveError::BehindFeed);
     };
     let mut changes = Vec::new();
-    'entries: for (number, entry) in &entries {
-        for row in entry.rows.iter().skip(done as usize) {
+
+    'entries: for (entry_number, entry) in &entries {
+        for row in entry.rows.iter().skip(rows_done as usize) {
             if changes.len() >= UNSENT_PER_CALL {
                 break 'entries;
             }
             if !entry.is_relocation || copy::is_message(keys::family(row.family)?, &row.key) {
                 changes.extend(describe(view, entry, row)?);
             }
-            done += 1;
+            rows_done += 1;
         }
-        next = number + 1;
-        done = 0;
+
+        next_entry = entry_number + 1;
+        rows_done = 0;
     }
-    let next = (!entries.is_empty()).then(|| call::encode(&Position { feed: Some((next, done)), ..from }));
-    Ok(Unsent { changes, next })
+
+    let next =
+        (!entries.is_empty()).then(|| call::encode(&CopyPosition { feed: Some((next_entry, rows_done)), ..from }));
+    Ok(UnsentChanges { changes, next })
 }
 
-/// Describes a changed row in a tenant's terms. Returns `None` for rows that need no separate entry.
+/// Describes a changed row in terms that a tenant understands. Returns `None` for internal rows, and for rows that
+/// another entry already describes.
 fn describe(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Result<Option<UnsentChange>, StoreError> {
     let family = keys::family(row.family)?;
-    let happened = if row.value.is_some() { "written" } else { "deleted" };
+    let action = if row.value.is_some() { "written" } else { "deleted" };
     let mut bucket = None;
     let mut version = None;
-    let (what, name) = match subject(family, &row.key)? {
-        Subject::Cell => return Ok(None),
-        Subject::Account(_) if copy::is_message(family, &row.key) => return message(view, entry, row).map(Some),
-        Subject::Account(_) => match AccountTag::of(&row.key).filter(|tag| tag.belongs() == Belongs::ToTenant) {
+    let (description, name) = match subject(family, &row.key)? {
+        RowSubject::Cell => return Ok(None),
+        RowSubject::Account(_) if copy::is_message(family, &row.key) => {
+            return describe_message(view, entry, row).map(Some);
+        }
+        RowSubject::Account(_) => match AccountTag::of(&row.key)
+            .filter(|row_type| row_type.belongs() == RowOwner::Tenant)
+        {
             None | Some(AccountTag::Record | AccountTag::Revision) => return Ok(None),
             Some(
-                tag @ (AccountTag::User
+                row_type @ (AccountTag::User
                 | AccountTag::Group
                 | AccountTag::Policy
                 | AccountTag::Role
                 | AccountTag::Provider
                 | AccountTag::Queue
                 | AccountTag::Topic),
-            ) => (format!("{tag:?}").to_lowercase(), Some(accounts::of_named(&row.key)?.1)),
+            ) => (format!("{row_type:?}").to_lowercase(), Some(accounts::parse_key_with_name(&row.key)?.1)),
             Some(AccountTag::NamedKey | AccountTag::Alias | AccountTag::AccountKey) => ("encryption key".into(), None),
-            Some(AccountTag::QueueActivity) => ("queue status".into(), Some(accounts::of_named(&row.key)?.1)),
+            Some(AccountTag::QueueActivity) => {
+                ("queue status".into(), Some(accounts::parse_key_with_name(&row.key)?.1))
+            }
             Some(_) => ("account setting".into(), None),
         },
-        Subject::AccessKey(_) if CredentialTag::of(&row.key) == Some(CredentialTag::KeyUse) => return Ok(None),
-        Subject::AccessKey(key) => ("access key".into(), Some(key.to_string())),
-        Subject::BucketNamed(name) => {
+        RowSubject::AccessKey(_) if CredentialTag::of(&row.key) == Some(CredentialTag::KeyUse) => return Ok(None),
+        RowSubject::AccessKey(key) => ("access key".into(), Some(key.to_string())),
+        RowSubject::BucketByName(name) => {
             bucket = Some(name);
             ("bucket".into(), None)
         }
-        Subject::Bucket(id) => {
+        RowSubject::Bucket(id) => {
             bucket = buckets::state(id).get(view)?.map(|state| state.name);
-            let Some((what, name, named)) = in_bucket(entry, row)? else { return Ok(None) };
-            version = named.map(version_id::show);
-            (what, name)
+            let Some((description, name, client_version_id)) = describe_bucket_row(entry, row)? else {
+                return Ok(None);
+            };
+            version = client_version_id.map(version_id::format);
+            (description, name)
         }
     };
-    Ok(Some(UnsentChange { at: entry.time, what: format!("{what} {happened}"), bucket, name, version }))
+
+    Ok(Some(UnsentChange { at: entry.time, description: format!("{description} {action}"), bucket, name, version }))
 }
 
-/// Describes a change of a message, with its queue, and with its id unless it has been deleted since.
+/// Describes a change to a queue message. Includes the queue's name, and the message's id unless the message has since
+/// been deleted.
 ///
-/// Receives and deletions count too, because a cell without unsent changes is taken to be equal to the standby.
-fn message(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Result<UnsentChange, StoreError> {
-    let (account, number) = queues::of_numbered(&row.key)?;
-    let (what, backlog) = match row.value.as_deref().map(format::decode).transpose()? {
+/// Receiving and deleting a message are reported too, because an empty list of unsent changes is taken to mean that the
+/// cell and its standby are identical.
+fn describe_message(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Result<UnsentChange, StoreError> {
+    let (account, number) = queues::parse_numbered_key(&row.key)?;
+    let (description, backlog) = match row.value.as_deref().map(format::decode).transpose()? {
         None => ("message deleted", None),
-        Some(Place { queue, is_received, .. }) => (
+        Some(MessagePlacement { queue, is_received, .. }) => (
             if is_received { "message received" } else { "message written" },
             queues::backlog(account, queue).get(view)?,
         ),
     };
+
     let name = backlog.and_then(|backlog| backlog.name);
     let version = queues::message(account, number).get(view)?.map(|message| message.id.to_string());
-    Ok(UnsentChange { at: entry.time, what: what.into(), bucket: None, name, version })
+    Ok(UnsentChange { at: entry.time, description: description.into(), bucket: None, name, version })
 }
 
-/// What a row of a bucket is, with its key and version.
-type InBucket = (String, Option<String>, Option<VersionName>);
+/// The kind of a bucket's row, with its object key and version.
+type BucketRowDescription = (String, Option<String>, Option<ClientVersionId>);
 
-fn in_bucket(entry: &FeedEntry, row: &RowChange) -> Result<Option<InBucket>, StoreError> {
+fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<BucketRowDescription>, StoreError> {
     let family = keys::family(row.family)?;
-    let (what, bucket, key, version) = match family {
+    let (description, bucket, key, version) = match family {
         objects::FAMILY => {
             let object = row.value.as_deref().map(format::decode::<Object>).transpose()?;
-            let version = object.and_then(|object| object.version).map(|version| version.name());
-            return Ok(Some(("object".into(), Some(keys::version_row(family, &row.key)?.1), version)));
+            let version = object.and_then(|object| object.version).map(|version| version.client_version_id());
+            return Ok(Some(("object".into(), Some(keys::parse_version_row(family, &row.key)?.1), version)));
         }
-        versions::FAMILY => match keys::version_row(family, &row.key)? {
-            (bucket, key, Some(Kind::Marker(id))) => ("delete marker", bucket, key, Some(VersionName::Id(id))),
-            (bucket, key, kind) => ("version", bucket, key, kind.and_then(Kind::id).map(VersionName::Id)),
+        versions::FAMILY => match keys::parse_version_row(family, &row.key)? {
+            (bucket, key, Some(Kind::Marker(id))) => ("delete marker", bucket, key, Some(ClientVersionId::Id(id))),
+            (bucket, key, kind) => ("version", bucket, key, kind.and_then(Kind::id).map(ClientVersionId::Id)),
         },
         uploads::FAMILY | parts::FAMILY => {
-            let upload = if family == parts::FAMILY { parts::upload(&row.key) } else { &row.key };
-            let Subject::Bucket(bucket) = subject(family, &row.key)? else { return Ok(None) };
+            let upload = if family == parts::FAMILY { parts::upload_key(&row.key) } else { &row.key };
+            let RowSubject::Bucket(bucket) = subject(family, &row.key)? else { return Ok(None) };
             (if family == parts::FAMILY { "part" } else { "upload" }, bucket, uploads::parse(upload)?.0, None)
         }
         _ => {
-            let setting = BucketTag::of(&row.key).map(|tag| format!("{tag:?}").to_lowercase());
+            let setting = BucketTag::of(&row.key).map(|row_type| format!("{row_type:?}").to_lowercase());
             return Ok(Some(("bucket setting".into(), setting, None)));
         }
     };
-    // The change to the current version already describes this write.
-    let current = (objects::FAMILY.index, objects::row(bucket, &key).key);
-    let is_told =
-        entry.rows.binary_search_by(|other| (other.family, &other.key[..]).cmp(&(current.0, &current.1))).is_ok();
-    Ok((!is_told).then(|| (what.into(), Some(key), version)))
+
+    // Omit this row if the same feed entry changes the object's current version, because that change already describes
+    // the write.
+    let current_row = (objects::FAMILY.index, objects::row(bucket, &key).key);
+    let is_already_described = entry
+        .rows
+        .binary_search_by(|other| (other.family, &other.key[..]).cmp(&(current_row.0, &current_row.1)))
+        .is_ok();
+    Ok((!is_already_described).then(|| (description.into(), Some(key), version)))
 }

@@ -1,8 +1,10 @@
-//! Authenticates transfer calls, and confines a worker to the account and the grant of its [ticket](bulkhead_moves::ticket).
+//! Authenticates transfer calls. A transfer worker presents a [ticket](bulkhead_transfer::ticket), a temporary
+//! permission to make certain calls for one account, and this module confines the worker to those.
 //!
-//! Most calls reach only the account in their path. This module checks those that contain the id of a blob, a bucket or an account.
+//! Most calls can access only the account in their URL path. The calls whose body contains the id of a blob, a bucket
+//! or an account need an additional ownership check, which is also done here.
 
-use super::{Moves, error::MoveError, export::Parcel, secrets::TransferKey};
+use super::{Moves, error::MoveError, export::TransferPage, secrets::TransferKey};
 use axum::{
     extract::{Path, Request, State},
     middleware::Next,
@@ -14,42 +16,42 @@ use bulkhead_cell_index::{
     record::{BlobId, BucketId},
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::EXPORTED_BLOBS_KEPT;
+use bulkhead_cell_limits::moves::EXPORTED_BLOBS_CACHED;
 use bulkhead_model::{AccountId, CellId, NodeId};
-use bulkhead_moves::{
-    backup::LockCall,
-    call::{Call, Failure},
-    discard::RESTORE_FOLLOWER,
-    ticket::{Claims, EXPELLED_HEADER, Grant, PEER_HEADER, PublicKey, Ticket, TicketError, TicketKey},
-};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_service::{
     auth::{self, Token},
     env::Clock,
+};
+use bulkhead_transfer::{
+    backup::LockCall,
+    call::{Call, Failure},
+    discard::RESTORE_FEED_CONSUMER,
+    ticket::{Claims, EXPELLED_HEADER, Grant, PEER_HEADER, PublicKey, Ticket, TicketError, TicketKey},
 };
 use http::{HeaderMap, StatusCode};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The state of [`authenticate`].
 #[derive(Clone)]
-pub struct Gate {
+pub struct AuthState {
     admin_token: Token,
-    key: Arc<TicketKey>,
+    ticket_key: Arc<TicketKey>,
     clock: Clock,
 }
 
-impl Gate {
+impl AuthState {
     pub fn new(cell: &CellId, admin_token: Token, clock: Clock) -> Self {
-        Self { key: Arc::new(TicketKey::new(cell, &admin_token)), admin_token, clock }
+        Self { ticket_key: Arc::new(TicketKey::new(cell, &admin_token)), admin_token, clock }
     }
 }
 
 #[derive(Clone)]
 pub(super) struct Caller {
-    key: Arc<TicketKey>,
-    /// `None` for the admin token.
+    ticket_key: Arc<TicketKey>,
+    /// The calls that the caller may make. `None` if the caller has the admin token and is unrestricted.
     grant: Option<Grant>,
-    peer: Option<PublicKey>,
+    peer_key: Option<PublicKey>,
 }
 
 impl Caller {
@@ -58,9 +60,10 @@ impl Caller {
     }
 }
 
-/// Middleware: answers `401`, without reading the body, unless the request has the admin token or a ticket for the account in its path.
+/// Middleware that responds with `401`, without reading the body, unless the request has the admin token or a ticket
+/// for the account in its path.
 pub async fn authenticate(
-    State(Gate { admin_token, key, clock }): State<Gate>,
+    State(AuthState { admin_token, ticket_key, clock }): State<AuthState>,
     Path(account): Path<AccountId>,
     mut request: Request,
     next: Next,
@@ -71,13 +74,14 @@ pub async fn authenticate(
             Err(error) => return (StatusCode::BAD_REQUEST, format!("{PEER_HEADER}: {error}")).into_response(),
         }
     } else {
-        match Ticket::of(request.headers()).map(|ticket| key.verify(&ticket, account, clock.wall())) {
-            Some(Ok(Claims { grant, peer, .. })) => (Some(grant), Some(peer.unwrap_or(PublicKey::NOBODY))),
+        match Ticket::from_headers(request.headers()).map(|ticket| ticket_key.verify(&ticket, account, clock.wall())) {
+            Some(Ok(Claims { grant, peer_key: peer, .. })) => (Some(grant), Some(peer.unwrap_or(PublicKey::THROWAWAY))),
             Some(Err(error)) => return (StatusCode::UNAUTHORIZED, error.to_string()).into_response(),
             None => return auth::unauthorized(),
         }
     };
-    request.extensions_mut().insert(Caller { key, grant, peer });
+
+    request.extensions_mut().insert(Caller { ticket_key, grant, peer_key: peer });
     next.run(request).await
 }
 
@@ -86,31 +90,39 @@ fn expelled_grant(headers: &HeaderMap) -> Option<Grant> {
     Some(Grant::SendExpelled { node: NodeId(node) })
 }
 
-/// The blobs that this node has recently exported to workers.
+/// The blobs that this node has recently exported to transfer workers, with their accounts.
 ///
-/// The index does not know the owner of a released blob. Without this set, a key that is overwritten constantly would stop its account's transfers.
+/// A worker may read only its own account's blobs, but the index forgets a blob's owner once its object is overwritten
+/// or deleted. Without this set, the worker could not read such a blob, and an object that is overwritten constantly
+/// would stall the account's transfers.
 #[derive(Default)]
 pub(super) struct ExportedBlobs {
-    newer: BTreeSet<(AccountId, BlobId)>,
-    older: BTreeSet<(AccountId, BlobId)>,
+    current_generation: BTreeSet<(AccountId, BlobId)>,
+    previous_generation: BTreeSet<(AccountId, BlobId)>,
 }
 
 impl ExportedBlobs {
     fn insert(&mut self, blob: (AccountId, BlobId)) {
-        if self.newer.len() >= EXPORTED_BLOBS_KEPT {
-            self.older = std::mem::take(&mut self.newer);
+        if self.current_generation.len() >= EXPORTED_BLOBS_CACHED {
+            self.previous_generation = std::mem::take(&mut self.current_generation);
         }
-        self.newer.insert(blob);
+        self.current_generation.insert(blob);
     }
 
     fn contains(&self, blob: (AccountId, BlobId)) -> bool {
-        self.newer.contains(&blob) || self.older.contains(&blob)
+        self.current_generation.contains(&blob) || self.previous_generation.contains(&blob)
     }
 }
 
 impl Moves {
-    /// Checks a call, and gives this clone the caller's transfer key. Returns the call with its backup key opened.
-    pub(super) async fn admit(&mut self, caller: Caller, account: AccountId, call: Call) -> Result<Call, MoveError> {
+    /// Authorises a call, and sets `self.transfer_key` to the key for this caller. Returns the call with its backup
+    /// key, if any, decrypted.
+    pub(super) async fn authorise_call(
+        &mut self,
+        caller: Caller,
+        account: AccountId,
+        call: Call,
+    ) -> Result<Call, MoveError> {
         if let Some(grant) = &caller.grant {
             if !grant.allows(&call) {
                 return Err(TicketError::NotGranted.into());
@@ -118,32 +130,48 @@ impl Moves {
             if self.is_revoked(account, grant, &call).await? {
                 return Err(TicketError::Revoked.into());
             }
-            if !self.stays_within(account, &call).await? {
+            if !self.is_confined_to_account(account, &call).await? {
                 return Err(TicketError::NotOwned.into());
             }
             self.ticket_account = Some(account);
         }
-        if let Some(peer) = caller.peer {
-            // The destination of a replica may belong to another account.
-            let is_replica = matches!(call, Call::Queued { .. } | Call::ReadFlattened { .. } | Call::Deliver { .. });
+
+        if let Some(peer) = caller.peer_key {
+            // Replication calls use a key that is not tied to an account, because the destination bucket may belong to
+            // another account.
+            let is_replication_call =
+                matches!(call, Call::ReadQueue { .. } | Call::ReadFlattened { .. } | Call::Deliver { .. });
             let secret = if caller.reads_expelled_node() {
                 self.expelled_secret(peer)?
             } else {
                 self.shared_secret(peer).await?
             };
-            self.key = TransferKey::of_pair(&secret, (!is_replica).then_some(account));
+
+            self.transfer_key = TransferKey::for_cell_pair(&secret, (!is_replication_call).then_some(account));
         }
-        if let Call::RestoreObject(wanted) | Call::Locks(LockCall::Restore(wanted)) = &call
-            && let Some(secrets) = wanted.secrets.clone()
+
+        if let Call::RestoreObject(request) | Call::Locks(LockCall::Restore(request)) = &call
+            && let Some(secrets) = request.secrets.clone()
         {
-            self.key = TransferKey::of(caller.key.open(account, secrets)?.0);
+            self.transfer_key = TransferKey::from_bytes(caller.ticket_key.open(account, secrets)?.0);
         }
+
         Ok(match call {
-            Call::BackSealed { follower, position, stored, key } => {
-                Call::Back { follower, position, stored, key: caller.key.open(account, key)? }
-            }
-            Call::RestoreSealed { began, step, page, bodies, lost, key } => {
-                Call::Restore { began, step, page, bodies, lost, key: caller.key.open(account, key)? }
+            Call::BackSealed { feed_consumer, position, committed_position, key } => Call::ExportBackup {
+                feed_consumer,
+                position,
+                committed_position,
+                key: caller.ticket_key.open(account, key)?,
+            },
+            Call::RestoreSealed { start_epoch: copy_epoch, step, page, bodies, lost_blobs: lost, key } => {
+                Call::Restore {
+                    start_epoch: copy_epoch,
+                    step,
+                    page,
+                    bodies,
+                    lost_blobs: lost,
+                    key: caller.ticket_key.open(account, key)?,
+                }
             }
             call => call,
         })
@@ -151,69 +179,84 @@ impl Moves {
 
     async fn is_revoked(&self, account: AccountId, grant: &Grant, call: &Call) -> Result<bool, MoveError> {
         let Grant::SendReplicas { job } = grant else { return Ok(false) };
-        // A node that lags may answer polls and chunk reads, but must not hand out or settle versions.
-        let view = if matches!(call, Call::Queued { .. } | Call::Settle { .. }) {
-            self.cell.index.read(self.deadline()).await?
+        // A stale view is good enough for polls and chunk reads. Listing queued versions and updating their status need
+        // a linearizable read, so that a revoked worker cannot do either through a lagging node.
+        let view = if matches!(call, Call::ReadQueue { .. } | Call::Settle { .. }) {
+            self.node.index.read(self.deadline()).await?
         } else {
-            self.cell.index.local()
+            self.node.index.local()
         };
-        Ok(keys::meta::replication_job(account).get(view.reader())?.is_some_and(|latest| latest.0 > *job))
+
+        Ok(keys::meta::replication_job(account).get(view.reader())?.is_some_and(|latest_job| latest_job.0 > *job))
     }
 
-    async fn stays_within(&self, account: AccountId, call: &Call) -> Result<bool, MoveError> {
-        let index = &self.cell.index;
+    async fn is_confined_to_account(&self, account: AccountId, call: &Call) -> Result<bool, MoveError> {
+        let index = &self.node.index;
         Ok(if let Call::ReadChunk { blob, .. } = call {
             let blob = BlobId::from(*blob);
             let is_exported = self.exported_blobs.lock().contains((account, blob));
-            // A blob never changes its account, so a stale view can allow the read.
-            let is_known = is_exported || blob_owner(&index.local(), blob)? == Some(account);
-            is_known || blob_owner(&index.read(self.deadline()).await?, blob)? == Some(account)
+            // Try the local, possibly stale view first. If it shows that the account owns the blob, that is still true,
+            // because a blob never changes accounts.
+            let is_owned = is_exported || blob_owner(&index.local(), blob)? == Some(account);
+            is_owned || blob_owner(&index.read(self.deadline()).await?, blob)? == Some(account)
         } else if let Call::Settle { bucket, .. } = call {
             bucket_owner(&index.read(self.deadline()).await?, BucketId(*bucket))? == Some(account)
-        } else if let Call::Queued { queue, .. } = call {
+        } else if let Call::ReadQueue { queue, .. } = call {
             queue.account == account
         } else {
-            // The probe account stands for all accounts here.
+            // Reject `Call::Queues` for the probe account, because that special id lists the queues of all accounts.
             *call != Call::Queues || account != AccountId::PROBE
         })
     }
 
-    /// Refuses a worker if an opaque message refers to data of another account.
+    /// Rejects a transfer worker's call if `owner` is not the account of its ticket. Handlers call this after decoding
+    /// a message whose owner could not be checked during authorisation.
     pub(super) fn check_owner(&self, owner: Option<AccountId>) -> Result<(), TicketError> {
         if self.ticket_account.is_none() || self.ticket_account == owner { Ok(()) } else { Err(TicketError::NotOwned) }
     }
 
-    /// Lets the calling worker read these blobs from this node even after they are released.
-    pub(super) fn note_exported(&self, blobs: impl IntoIterator<Item = BlobId>) {
+    /// Records that these blobs were exported, so that the calling worker can still read them from this node after
+    /// their objects are deleted.
+    pub(super) fn record_exported_blobs(&self, blobs: impl IntoIterator<Item = BlobId>) {
         if let Some(account) = self.ticket_account {
             let mut exported = self.exported_blobs.lock();
             blobs.into_iter().for_each(|blob| exported.insert((account, blob)));
         }
     }
 
-    /// A worker can alter the pages of a backup. `apply` confines their rows to the account, but trusts a page's bucket claims and bucket counter.
-    pub(super) async fn check_restored(&self, parcel: &Parcel) -> Result<(), MoveError> {
+    /// Validates a page (a batch of index rows) from a backup, because a transfer worker could have altered it. The
+    /// index confines the page's rows to the account, but does not check its bucket name claims or its bucket id
+    /// counter.
+    pub(super) async fn check_restored(&self, transfer_page: &TransferPage) -> Result<(), MoveError> {
         let Some(account) = self.ticket_account else { return Ok(()) };
-        let view = self.cell.index.read(self.deadline()).await?;
-        // The ticket's epoch is not enough, because a later move or standby can reuse the epoch of a finished restore.
+        let view = self.node.index.read(self.deadline()).await?;
+        // Check that a restore is in progress. The epoch in the ticket does not prove this, because a later move or
+        // standby can reuse the epoch of a finished restore.
         let feed = keys::feeds::feed(account).get(view.reader())?;
-        if !feed.is_some_and(|feed| feed.followers.iter().any(|follower| follower.name == RESTORE_FOLLOWER)) {
+
+        if !feed
+            .is_some_and(|feed| feed.consumers.iter().any(|feed_consumer| feed_consumer.name == RESTORE_FEED_CONSUMER))
+        {
             return Err(Failure::Transient("the account is not being restored in this cell".into()).into());
         }
-        if parcel.page.last_bucket > u64::MAX / 2 {
+
+        if transfer_page.page.last_bucket > u64::MAX / 2 {
             return Err(TicketError::NotAuthentic.into());
         }
-        for bucket in &parcel.page.buckets {
+
+        for bucket in &transfer_page.page.buckets {
             if let Some(head) = &bucket.head
-                && let Some(other) = keys::buckets::by_name(&bucket.name).get(view.reader())?
-                && other.owner != account
-                && other.claim < head.bucket.claim
-                && view.is_withheld(other.owner)?
+                && let Some(other_bucket) = keys::buckets::by_name(&bucket.name).get(view.reader())?
+                && other_bucket.owner != account
+                && other_bucket.claim < head.bucket.claim
+                && view.is_withheld(other_bucket.owner)?
             {
-                let why = format!("a copy of account {} in this cell has a bucket named {}", other.owner, bucket.name);
-                return Err(Failure::Transient(why).into());
+                let message =
+                    format!("a copy of account {} in this cell has a bucket named {}", other_bucket.owner, bucket.name);
+                return Err(Failure::Transient(message).into());
             }
         }
+
         Ok(())
     }
 }
@@ -223,12 +266,15 @@ pub(super) fn bucket_owner(view: &IndexView, bucket: BucketId) -> Result<Option<
 }
 
 fn blob_owner(view: &IndexView, blob: BlobId) -> Result<Option<AccountId>, StoreError> {
-    if let Some(BlobState::Named { bucket, .. }) = keys::blobs::row(blob).get(view.reader())?
+    if let Some(BlobState::Referenced { bucket, .. }) = keys::blobs::row(blob).get(view.reader())?
         && let Some(owner) = bucket_owner(view, bucket)?
     {
         return Ok(Some(owner));
     }
-    // A shared blob can outlive its first bucket.
-    let shared = keys::sharing::blob(blob).get(view.reader())?.map(|shared| shared.account);
-    Ok(shared.or(keys::undo::shares(blob).get(view.reader())?.map(|shares| shares.account)))
+
+    // Fall back to the account in the sharing records, because a shared blob can outlive the bucket in which it was
+    // first stored.
+    let shared_blob_owner =
+        keys::sharing::blob(blob).get(view.reader())?.map(|shared_blob_owner| shared_blob_owner.account);
+    Ok(shared_blob_owner.or(keys::undo::ref_counts(blob).get(view.reader())?.map(|ref_counts| ref_counts.account)))
 }

@@ -1,226 +1,280 @@
-//! Assigns local ids to the blobs of an incoming page, and finds the blobs that this cell already stores. Pure.
+//! Assigns local ids to the blobs of an incoming page (a batch of index rows), and finds the blobs that this cell
+//! already stores. Translation has no side effects. The page is imported into the *copy*, this cell's replica of an
+//! account that another cell serves. A page identifies each blob by its *origin*, the id under which it was encrypted.
 //!
-//! From format 14 on, a row shares any [reusable](Reusable) blob. Before that, an import never increases the reference count of a blob. A row can then
-//! reuse a blob only if the same page replaces or deletes the row that held it, for example when a version becomes noncurrent or its tags change.
+//! Since storage format 14, a row can share any [reusable](ReusableBlobs) blob. In earlier formats, an import never
+//! increases the reference count of a blob. A row can then reuse a blob only if the same page replaces or deletes the
+//! row that held it, for example when a version becomes noncurrent or its tags change.
 
-use super::{export::Parcel, origins::Reusable};
+use super::{export::TransferPage, origins::ReusableBlobs};
 use bulkhead_cell_index::{
     copy,
     feed::RowChange,
     format,
     keys::{self, buckets, parts, uploads},
     manifest::Origins,
+    move_state::{BucketPage, ImportPage},
     record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload},
-    residence::{BucketPage, Page},
 };
-use bulkhead_moves::call::Blob;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::call::Blob;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// A page that can be imported once the bytes of `wanted` are stored.
-pub struct Translated {
-    pub page: Page,
-    /// Blobs of the source, each with its id here.
-    pub wanted: Vec<(Blob, BlobId)>,
+/// A page that can be imported once the bytes of `needed_blobs` are stored.
+pub struct TranslatedPage {
+    pub page: ImportPage,
+    /// The source's blobs that must be transferred, each with its local id.
+    pub needed_blobs: Vec<(Blob, BlobId)>,
 }
 
-/// How many new ids [`page`] takes at most.
+/// Returns the maximum number of new blob ids that [`translate_page`] needs for this page.
 ///
 /// # Errors
-/// When the page cannot be read.
-pub fn blobs(parcel: &Parcel) -> Result<usize, StoreError> {
-    let mut blobs = 0;
-    for RowChange { family, key, value } in parcel.page.buckets.iter().flat_map(|bucket| &bucket.rows) {
+/// Fails if the page cannot be decoded.
+pub fn max_new_ids(transfer_page: &TransferPage) -> Result<usize, StoreError> {
+    let mut count = 0;
+    for RowChange { family, key, value } in transfer_page.page.buckets.iter().flat_map(|bucket| &bucket.rows) {
         let layout = value.as_ref().map(|value| copy::layout(keys::family(*family)?, key, value)).transpose()?;
-        blobs += layout.flatten().map_or(0, |layout| layout.blobs());
+        count += layout.flatten().map_or(0, |layout| layout.blob_count());
     }
-    Ok(blobs)
+    Ok(count)
 }
 
-/// Translates a page for the copy in `view`, with new ids from `fresh`. With `reusable`, the page needs the command `ImportShared`.
+/// Translates a page for the copy in `view`, taking new ids from `new_ids`. If `reusable_blobs` is given, the page must
+/// be imported with the command `ImportShared`.
 ///
 /// # Errors
-/// When the store or the page cannot be read.
-pub fn page(
+/// Fails if the store or the page cannot be read.
+pub fn translate_page(
     view: &dyn Reader,
-    parcel: Parcel,
-    fresh: Vec<BlobId>,
-    reusable: Option<Reusable>,
-) -> Result<Translated, StoreError> {
-    staged_page(view, parcel, fresh, reusable, BTreeMap::new())
+    transfer_page: TransferPage,
+    new_ids: Vec<BlobId>,
+    reusable_blobs: Option<ReusableBlobs>,
+) -> Result<TranslatedPage, StoreError> {
+    page_with_staged_blobs(view, transfer_page, new_ids, reusable_blobs, BTreeMap::new())
 }
 
-/// Like [`page`], but the blobs in `staged` are already stored under new ids.
-pub(super) fn staged_page(
+/// Like [`translate_page`], but the blobs in `staged_blobs` were transferred in advance and are already stored under
+/// the given local ids.
+pub(super) fn page_with_staged_blobs(
     view: &dyn Reader,
-    parcel: Parcel,
-    fresh: Vec<BlobId>,
-    reusable: Option<Reusable>,
-    staged: BTreeMap<Blob, BlobId>,
-) -> Result<Translated, StoreError> {
-    let Parcel { mut page, sources } = parcel;
+    transfer_page: TransferPage,
+    new_ids: Vec<BlobId>,
+    reusable_blobs: Option<ReusableBlobs>,
+    staged_blobs: BTreeMap<Blob, BlobId>,
+) -> Result<TranslatedPage, StoreError> {
+    let TransferPage { mut page, sources } = transfer_page;
     let bodies = std::mem::take(&mut page.bodies).into_iter().collect();
-    let mut translator =
-        Translator { view, fresh, reusable, staged, sources, bodies, kept: Vec::new(), wanted: Vec::new() };
+    let mut translator = Translator {
+        view,
+        new_ids,
+        reusable_blobs,
+        staged_blobs,
+        source_ids_by_origin: sources,
+        bodies,
+        translated_bodies: Vec::new(),
+        needed_blobs: Vec::new(),
+    };
+
     for bucket in &mut page.buckets {
-        translator.bucket(bucket)?;
+        translator.translate_bucket(bucket)?;
     }
-    page.bodies = translator.kept;
-    Ok(Translated { page, wanted: translator.wanted })
+
+    page.bodies = translator.translated_bodies;
+    Ok(TranslatedPage { page, needed_blobs: translator.needed_blobs })
 }
 
 struct Translator<'v> {
     view: &'v dyn Reader,
-    fresh: Vec<BlobId>,
-    reusable: Option<Reusable>,
-    staged: BTreeMap<Blob, BlobId>,
-    sources: BTreeMap<BlobId, BlobId>,
-    /// Inline bodies by origin, and by their new ids.
+    new_ids: Vec<BlobId>,
+    reusable_blobs: Option<ReusableBlobs>,
+    staged_blobs: BTreeMap<Blob, BlobId>,
+    source_ids_by_origin: BTreeMap<BlobId, BlobId>,
+    /// Inline bodies, keyed by origin. `translated_bodies` lists them under their new local ids.
     bodies: BTreeMap<BlobId, Bytes>,
-    kept: Vec<(BlobId, Bytes)>,
-    wanted: Vec<(Blob, BlobId)>,
+    translated_bodies: Vec<(BlobId, Bytes)>,
+    needed_blobs: Vec<(Blob, BlobId)>,
 }
 
-/// The copy's blobs in the rows that a page replaces.
+/// The local blobs that are referenced by the rows that a page replaces.
 #[derive(Default)]
-struct Replaced {
-    /// Encrypted blobs, by origin. Unencrypted blobs have no id that is stable across cells.
-    blobs: BTreeMap<BlobId, BlobId>,
-    /// The origins of the parts that stay, by the key of their upload in the page.
-    uploads: BTreeMap<Bytes, Origins>,
+struct ReplacedBlobs {
+    /// Maps the origin of each encrypted blob to its local id. Unencrypted blobs are omitted, because they have no id
+    /// that is stable across cells.
+    local_ids_by_origin: BTreeMap<BlobId, BlobId>,
+    /// For each multipart upload in the page, by row key: the blob origins of the parts that the page does not replace.
+    origins_by_upload: BTreeMap<Bytes, Origins>,
 }
 
 impl Translator<'_> {
-    fn bucket(&mut self, BucketPage { name, head, rows }: &mut BucketPage) -> Result<(), StoreError> {
+    fn translate_bucket(&mut self, BucketPage { name, head, rows }: &mut BucketPage) -> Result<(), StoreError> {
         let Some(head) = head else { return Ok(()) };
-        let own = buckets::by_name(name).get(self.view)?;
-        let own = own.filter(|own| (own.owner, own.claim) == (head.bucket.owner, head.bucket.claim));
-        let may_share = self.reusable.is_some();
-        let mut replaced = own.map(|own| replaced(self.view, own.id, rows, may_share)).transpose()?.unwrap_or_default();
-        if let Some(reusable) = &mut self.reusable {
-            replaced.blobs.iter().for_each(|(origin, own)| reusable.add(*origin, false, *own));
+        let local_bucket = buckets::by_name(name).get(self.view)?;
+        let local_bucket = local_bucket
+            .filter(|local_bucket| (local_bucket.owner, local_bucket.claim) == (head.bucket.owner, head.bucket.claim));
+        let may_share = self.reusable_blobs.is_some();
+        let mut replaced_blobs = local_bucket
+            .map(|local_bucket| find_replaced_blobs(self.view, local_bucket.id, rows, may_share))
+            .transpose()?
+            .unwrap_or_default();
+
+        if let Some(reusable_blobs) = &mut self.reusable_blobs {
+            replaced_blobs
+                .local_ids_by_origin
+                .iter()
+                .for_each(|(origin, local_id)| reusable_blobs.add(*origin, false, *local_id));
         }
-        let mut in_page: BTreeMap<Bytes, Upload> = BTreeMap::new();
+
+        let mut page_uploads: BTreeMap<Bytes, Upload> = BTreeMap::new();
         for RowChange { family, key, value } in rows.iter_mut() {
             let (family, Some(value)) = (keys::family(*family)?, value) else { continue };
             if family == uploads::FAMILY {
                 let mut upload: Upload = format::decode(value)?;
                 if let Some(encryption) = &mut upload.encryption {
-                    encryption.origins = replaced.uploads.remove(key).unwrap_or_default();
+                    encryption.origins = replaced_blobs.origins_by_upload.remove(key).unwrap_or_default();
                 }
-                in_page.insert(key.clone(), upload);
+                page_uploads.insert(key.clone(), upload);
             } else if family == parts::FAMILY {
                 let mut part: Part = format::decode(value)?;
-                let upload = in_page
-                    .get_mut(parts::upload(key))
+                let upload = page_uploads
+                    .get_mut(parts::upload_key(key))
                     .ok_or_else(|| malformed("a part was sent without its upload"))?;
-                let origins =
-                    upload.encryption.as_mut().map(|of| if may_share { &mut part.origins } else { &mut of.origins });
-                self.segments(&mut part.segments, origins, &mut replaced)?;
+                let origins = upload
+                    .encryption
+                    .as_mut()
+                    .map(|encryption| if may_share { &mut part.origins } else { &mut encryption.origins });
+
+                self.translate_segments(&mut part.segments, origins, &mut replaced_blobs)?;
                 *value = format::encode(&part).into();
             } else if copy::is_object(family, key)? {
                 let mut object: Object = format::decode(value)?;
                 let origins = object.encryption.as_mut().map(|encryption| &mut encryption.origins);
                 match &mut object.layout {
-                    Layout::Inline(blob) => self.inline(blob, object.len, origins)?,
-                    Layout::Segments(segments) => self.segments(segments, origins, &mut replaced)?,
+                    Layout::Inline(blob) => self.translate_inline(blob, object.len, origins)?,
+                    Layout::Segments(segments) => self.translate_segments(segments, origins, &mut replaced_blobs)?,
                 }
                 *value = format::encode(&object).into();
             }
         }
+
         for row in rows.iter_mut().filter(|row| row.family == uploads::FAMILY.index) {
-            row.value = in_page.get(&row.key).map(|upload| format::encode(upload).into());
+            row.value = page_uploads.get(&row.key).map(|upload| format::encode(upload).into());
         }
         Ok(())
     }
 
-    /// `origins` is `None` for an unencrypted record, here and below.
-    fn inline(&mut self, blob: &mut BlobId, len: u64, origins: Option<&mut Origins>) -> Result<(), StoreError> {
+    /// Translates an inline body. `origins` is `None` for an unencrypted record.
+    fn translate_inline(
+        &mut self,
+        blob: &mut BlobId,
+        len: u64,
+        origins: Option<&mut Origins>,
+    ) -> Result<(), StoreError> {
         let origin = *blob;
-        let reused = match (&origins, &self.reusable) {
-            (Some(_), Some(reusable)) => reusable.get(self.view, Segment { blob: origin, len, chunk_bytes: 0 })?,
+        let reused_id = match (&origins, &self.reusable_blobs) {
+            (Some(_), Some(reusable_blobs)) => {
+                reusable_blobs.get(self.view, Segment { blob: origin, len, chunk_bytes: 0 })?
+            }
             (None, _) | (_, None) => None,
         };
-        *blob = reused.map_or_else(|| self.fresh(), Ok)?;
-        if reused.is_none() {
+
+        *blob = reused_id.map_or_else(|| self.next_new_id(), Ok)?;
+        if reused_id.is_none() {
             let body = self.bodies.get(&origin).ok_or_else(|| malformed("an inline body is missing"))?;
-            self.kept.push((*blob, body.clone()));
+            self.translated_bodies.push((*blob, body.clone()));
         }
-        self.note(origin, true, *blob, origins);
+
+        self.record_origin(origin, true, *blob, origins);
         Ok(())
     }
 
-    fn segments(
+    fn translate_segments(
         &mut self,
         segments: &mut [Segment],
         mut origins: Option<&mut Origins>,
-        replaced: &mut Replaced,
+        replaced_blobs: &mut ReplacedBlobs,
     ) -> Result<(), StoreError> {
         for segment in segments {
             let origin = segment.blob;
-            let reused = match (&origins, &self.reusable) {
-                (Some(_), Some(reusable)) => reusable.get(self.view, *segment)?,
-                (Some(_), None) => replaced.blobs.remove(&origin),
+            let reused_id = match (&origins, &self.reusable_blobs) {
+                (Some(_), Some(reusable_blobs)) => reusable_blobs.get(self.view, *segment)?,
+                (Some(_), None) => replaced_blobs.local_ids_by_origin.remove(&origin),
                 (None, _) => None,
             };
-            segment.blob = reused.map_or_else(|| self.fresh(), Ok)?;
-            if reused.is_none() {
-                let source = *self.sources.get(&origin).ok_or_else(|| malformed("a blob has no source"))?;
+
+            segment.blob = reused_id.map_or_else(|| self.next_new_id(), Ok)?;
+            if reused_id.is_none() {
+                let source_id =
+                    *self.source_ids_by_origin.get(&origin).ok_or_else(|| malformed("a blob has no source"))?;
                 let Segment { blob, len, chunk_bytes } = if origins.is_some() { segment.encrypted() } else { *segment };
-                let source = Blob { id: source.into(), len, chunk_bytes };
-                match self.staged.remove(&source) {
-                    Some(staged) => segment.blob = staged,
-                    None => self.wanted.push((source, blob)),
+                let source_blob = Blob { id: source_id.into(), len, chunk_bytes };
+                match self.staged_blobs.remove(&source_blob) {
+                    Some(staged_id) => segment.blob = staged_id,
+                    None => self.needed_blobs.push((source_blob, blob)),
                 }
             }
-            self.note(origin, false, segment.blob, origins.as_deref_mut());
+
+            self.record_origin(origin, false, segment.blob, origins.as_deref_mut());
         }
+
         Ok(())
     }
 
     /// Records the origin of an encrypted blob for its row, and for the later rows of the page.
-    fn note(&mut self, origin: BlobId, is_inline: bool, own: BlobId, origins: Option<&mut Origins>) {
+    fn record_origin(&mut self, origin: BlobId, is_inline: bool, local_id: BlobId, origins: Option<&mut Origins>) {
         let Some(origins) = origins else { return };
-        // A blob that has stayed in its first cell needs no entry.
-        origins.extend((own != origin).then_some((own, origin)));
-        if let Some(reusable) = &mut self.reusable {
-            reusable.add(origin, is_inline, own);
+        // If the local id equals the origin, the blob is in the cell that encrypted it and needs no entry.
+        origins.extend((local_id != origin).then_some((local_id, origin)));
+        if let Some(reusable_blobs) = &mut self.reusable_blobs {
+            reusable_blobs.add(origin, is_inline, local_id);
         }
     }
 
-    fn fresh(&mut self) -> Result<BlobId, StoreError> {
-        self.fresh.pop().ok_or_else(|| malformed("the page contains more blobs than it lists"))
+    fn next_new_id(&mut self) -> Result<BlobId, StoreError> {
+        self.new_ids.pop().ok_or_else(|| malformed("the page contains more blobs than it lists"))
     }
 }
 
-/// Reads the copy's rows that have the keys of `rows`. Uploads come before their parts.
-fn replaced(view: &dyn Reader, bucket: BucketId, rows: &[RowChange], may_share: bool) -> Result<Replaced, StoreError> {
-    let mut found = Replaced::default();
+/// Returns the local blobs of the existing rows that `rows` will replace. In `rows`, uploads must come before their
+/// parts.
+fn find_replaced_blobs(
+    view: &dyn Reader,
+    bucket: BucketId,
+    rows: &[RowChange],
+    may_share: bool,
+) -> Result<ReplacedBlobs, StoreError> {
+    let mut replaced_blobs = ReplacedBlobs::default();
     for row in rows {
         let family = keys::family(row.family)?;
-        let Some(value) = view.get(family, &keys::in_bucket(family, &row.key, bucket))? else { continue };
+        let Some(value) = view.get(family, &keys::with_bucket_id(family, &row.key, bucket))? else { continue };
         if family == uploads::FAMILY {
             let encryption = format::decode::<Upload>(&value)?.encryption;
-            found.uploads.extend(encryption.map(|encryption| (row.key.clone(), encryption.origins)));
+            replaced_blobs.origins_by_upload.extend(encryption.map(|encryption| (row.key.clone(), encryption.origins)));
         } else if family == parts::FAMILY {
-            let Some(origins) = found.uploads.get_mut(parts::upload(&row.key)) else { continue };
+            let Some(origins) = replaced_blobs.origins_by_upload.get_mut(parts::upload_key(&row.key)) else { continue };
             let part: Part = format::decode(&value)?;
             for Segment { blob, .. } in part.segments {
-                // Another part of the upload may need the origin of a shared blob.
-                let of_upload = if may_share { origins.get(&blob).copied() } else { origins.remove(&blob) };
-                found.blobs.insert(part.origins.get(&blob).copied().or(of_upload).unwrap_or(blob), blob);
+                // If blobs can be shared, keep the entry, because another part of the upload may reference the same
+                // blob.
+                let upload_origin = if may_share { origins.get(&blob).copied() } else { origins.remove(&blob) };
+                replaced_blobs
+                    .local_ids_by_origin
+                    .insert(part.origins.get(&blob).copied().or(upload_origin).unwrap_or(blob), blob);
             }
         } else if copy::is_object(family, &row.key)?
             && let Object { layout: Layout::Segments(segments), encryption: Some(encryption), .. } =
                 format::decode(&value)?
         {
-            found.blobs.extend(segments.iter().map(|segment| (encryption.origin(segment.blob), segment.blob)));
+            replaced_blobs
+                .local_ids_by_origin
+                .extend(segments.iter().map(|segment| (encryption.origin(segment.blob), segment.blob)));
         }
     }
-    Ok(found)
+
+    Ok(replaced_blobs)
 }
 
-fn malformed(why: &str) -> StoreError {
-    StoreError::Corrupt { what: "a page of an account", why: why.into() }
+fn malformed(reason: &str) -> StoreError {
+    StoreError::Corrupt { subject: "a page of an account", reason: reason.into() }
 }

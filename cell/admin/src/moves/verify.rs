@@ -1,8 +1,9 @@
-//! Decrypts the versions of an account and compares their checksums, as a tenant's client would. For drills.
+//! Decrypts the object versions of an account and compares their checksums, as a tenant's client would. Restore drills
+//! (test restores of a backup) use this to verify the restored copy of the account.
 //!
 //! Decryption authenticates every block. Checksums also show that the blocks are assembled correctly.
 
-use super::{Moves, error::MoveError, export::bucket_from};
+use super::{Moves, error::MoveError, export::first_bucket_from};
 use bulkhead_cell_index::{
     apply::checksum,
     copy, format,
@@ -13,114 +14,130 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::{INSPECTED_BYTES, INSPECTED_ROWS, PAGE_BYTES_MAX};
 use bulkhead_cell_ops::{
-    data_keys::for_backup,
+    data_keys::secret_for_backup,
     encryption::{
         Secret,
-        blocks::{BlobCipher, ChunkPlace},
+        blocks::{BlobCipher, ChunkPosition},
     },
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::call::{self, Failure};
+use bulkhead_transfer::call::{self, Failure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The progress through a copy, which does not change meanwhile.
+/// The progress of a verification. The copy does not change while it is verified.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Position {
-    /// The bucket of this name, or else the next one.
+struct VerifyPosition {
+    /// The name of the bucket to verify. If it does not exist, the verification continues with the next bucket.
     bucket: String,
-    /// The family and key of the last row that is done.
+    /// The family and key of the last row that was verified.
     after: Option<(u8, Bytes)>,
-    /// The bytes of the next row that are done, and the checksum of those in its unfinished span.
+    /// The number of verified bytes of the next row. `checksum` covers the verified bytes of the current part, or of
+    /// the object if it has no parts.
     offset: u64,
     checksum: Option<Vec<u8>>,
 }
 
 impl Moves {
-    /// Verifies the next versions. Returns where to continue, and the number of bytes read.
+    /// Verifies the next batch of object versions. Returns the position at which to continue (`None` when finished),
+    /// and the number of bytes read.
     pub(super) async fn verify(
         &self,
         account: AccountId,
         from: Option<Bytes>,
     ) -> Result<(Option<Bytes>, u64), MoveError> {
-        let mut position: Position = from.map(|from| call::decode(&from)).transpose()?.unwrap_or_default();
+        let mut position: VerifyPosition = from.map(|from| call::decode(&from)).transpose()?.unwrap_or_default();
         let start = position.clone();
-        let next_rows = move |view: &IndexView| {
-            let Some((name, bucket)) = bucket_from(view.reader(), account, &start.bucket)? else { return Ok(None) };
+        let read_next_rows = move |view: &IndexView| {
+            let Some((name, bucket)) = first_bucket_from(view.reader(), account, &start.bucket)? else {
+                return Ok(None);
+            };
             let after = start.after.as_ref().map(|(family, key)| (*family, &key[..]));
             Ok(Some((name, copy::contents_page(view.reader(), bucket.id, after, (INSPECTED_ROWS, PAGE_BYTES_MAX))?)))
         };
-        let (Some((bucket, (rows, is_end))), view) = self.read(next_rows).await? else { return Ok((None, 0)) };
 
-        let mut bytes = 0;
+        let (Some((bucket, (rows, is_end))), view) = self.read(read_next_rows).await? else { return Ok((None, 0)) };
+
+        let mut verified_bytes = 0;
         for row in rows {
             let family = keys::family(row.family)?;
             if copy::is_object(family, &row.key)? {
                 let object: Object = format::decode(&row.value.unwrap_or_default())?;
-                let name = format!("{bucket}/{}", keys::version_row(family, &row.key)?.1);
+                let object_path = format!("{bucket}/{}", keys::parse_version_row(family, &row.key)?.1);
                 while position.offset < object.len {
-                    if bytes >= INSPECTED_BYTES {
-                        return Ok((Some(call::encode(&position)), bytes));
+                    if verified_bytes >= INSPECTED_BYTES {
+                        return Ok((Some(call::encode(&position)), verified_bytes));
                     }
-                    let step = self.verify_step(&view, account, &object, &mut position).await;
-                    bytes += step.map_err(|error| match Failure::from(error) {
-                        Failure::Permanent(why) => Failure::Permanent(format!("{name}: {why}")),
+                    let step_result = self.verify_step(&view, account, &object, &mut position).await;
+                    verified_bytes += step_result.map_err(|error| match Failure::from(error) {
+                        Failure::Permanent(reason) => Failure::Permanent(format!("{object_path}: {reason}")),
                         transient @ Failure::Transient(_) => transient,
                     })?;
                 }
             }
-            position = Position { bucket: bucket.clone(), after: Some((row.family, row.key)), ..Position::default() };
+
+            position = VerifyPosition {
+                bucket: bucket.clone(),
+                after: Some((row.family, row.key)),
+                ..VerifyPosition::default()
+            };
         }
+
         if is_end {
-            // Bucket names contain no zero byte, so this sorts just before the next bucket.
-            position = Position { bucket: format!("{bucket}\0"), ..Position::default() };
+            // Continue with the next bucket. Bucket names contain no zero byte, so the name with a zero byte appended
+            // sorts between this bucket and the next.
+            position = VerifyPosition { bucket: format!("{bucket}\0"), ..VerifyPosition::default() };
         }
-        Ok((Some(call::encode(&position)), bytes))
+
+        Ok((Some(call::encode(&position)), verified_bytes))
     }
 
-    /// Verifies the next bytes of an object, and returns their number.
+    /// Verifies the next byte range of an object, and returns its length.
     async fn verify_step(
         &self,
         view: &IndexView,
         account: AccountId,
         object: &Object,
-        position: &mut Position,
+        position: &mut VerifyPosition,
     ) -> Result<u64, MoveError> {
         let mut secret = None;
         if let Some(encryption) = &object.encryption {
-            let stored = view.account_key(account)?.ok_or(MoveError::NotAuthentic)?;
-            secret = for_backup(view, &self.cell.keyring.open(account, &stored).await?, &encryption.kind)?;
-            // Only the tenant has the key of SSE-C, and nobody has a destroyed KMS key.
+            let wrapped_key = view.account_key(account)?.ok_or(MoveError::NotAuthentic)?;
+            secret = secret_for_backup(view, &self.node.keyring.open(account, &wrapped_key).await?, &encryption.kind)?;
+            // Skip an object that cannot be decrypted: only the tenant has an SSE-C key, and a destroyed KMS key no
+            // longer exists.
             if secret.is_none() {
                 position.offset = object.len;
                 return Ok(0);
             }
         }
 
-        let (span, expected) = span_at(object, position.offset);
+        let (span, expected) = checksum_span_at(object, position.offset);
         let range = position.offset..span.end.min(position.offset + INSPECTED_BYTES);
         let len = range.end - range.start;
-        let plain = self.decrypt_range(view, account, object, secret.as_ref(), range.clone()).await?;
+        let plaintext = self.decrypt_range(view, account, object, secret.as_ref(), range.clone()).await?;
         position.offset = range.end;
-        let Some((stored, expected)) = object.checksum.as_ref().zip(expected) else { return Ok(len) };
+        let Some((stored_checksum, expected)) = object.checksum.as_ref().zip(expected) else { return Ok(len) };
 
-        let algorithm = stored.algorithm;
-        let hash = move || {
+        let algorithm = stored_checksum.algorithm;
+        let compute_checksum = move || {
             let mut hasher = Hasher::new(algorithm);
-            hasher.update(&plain);
+            hasher.update(&plaintext);
             hasher.finish()
         };
-        let value = self.cell.env.tasks.blocking(hash).await?;
+
+        let range_checksum = self.node.env.tasks.blocking(compute_checksum).await?;
         position.checksum = match range.start - span.start {
-            0 => Some(value),
-            // Only CRCs can be continued in another call.
-            before => position
-                .checksum
-                .take()
-                .and_then(|front| checksum::full_object(algorithm, &[(&front, before), (&value, len)])),
+            0 => Some(range_checksum),
+            // Combine this checksum with that of the earlier ranges. Only CRCs can be combined; other algorithms yield
+            // `None`, which skips the comparison.
+            prefix_len => position.checksum.take().and_then(|prefix_checksum| {
+                checksum::full_object(algorithm, &[(&prefix_checksum, prefix_len), (&range_checksum, len)])
+            }),
         };
-        if range.end == span.end && position.checksum.as_ref().is_some_and(|found| found != expected) {
+
+        if range.end == span.end && position.checksum.as_ref().is_some_and(|actual| actual != expected) {
             return Err(Failure::Permanent("the object does not match its checksum".into()).into());
         }
         Ok(len)
@@ -135,22 +152,25 @@ impl Moves {
         range: Range<u64>,
     ) -> Result<Bytes, MoveError> {
         let Layout::Inline(blob) = object.layout else {
-            let plain = self.read_plain(account, object, secret, range).await?;
-            return Ok(plain.ok_or_else(|| Failure::Permanent("some of its data is missing".into()))?.into());
+            let plaintext = self.read_plaintext(account, object, secret, range).await?;
+            return Ok(plaintext.ok_or_else(|| Failure::Permanent("some of its data is missing".into()))?.into());
         };
+
         let mut body = view.inline_body(blob)?;
         if let Some((secret, encryption)) = secret.zip(object.encryption.as_ref()) {
-            let chunk = ChunkPlace::only(u32::try_from(object.len).or(Err(MoveError::NotAuthentic))?);
+            let chunk = ChunkPosition::single(u32::try_from(object.len).or(Err(MoveError::NotAuthentic))?);
             let cipher = BlobCipher::new(secret, encryption.origin(blob));
             body = cipher.decrypt(chunk, &(0..chunk.len), body).or(Err(MoveError::NotAuthentic))?;
         }
+
         let part = body.get(range.start as usize..range.end as usize).ok_or(MoveError::NotAuthentic)?;
         Ok(body.slice_ref(part))
     }
 }
 
-/// The bytes that one checksum covers, and that checksum: the part that contains `offset`, or the whole object.
-fn span_at(object: &Object, offset: u64) -> (Range<u64>, Option<&Vec<u8>>) {
+/// Returns the byte range that one checksum covers, and that checksum. The range is the part that contains `offset`, or
+/// the whole object.
+fn checksum_span_at(object: &Object, offset: u64) -> (Range<u64>, Option<&Vec<u8>>) {
     let mut start = 0;
     for part in &object.parts {
         if offset < start + part.len {
@@ -158,6 +178,7 @@ fn span_at(object: &Object, offset: u64) -> (Range<u64>, Option<&Vec<u8>>) {
         }
         start += part.len;
     }
-    let whole = object.checksum.as_ref().filter(|checksum| checksum.kind == ChecksumKind::FullObject);
-    (0..object.len, whole.map(|checksum| &checksum.value))
+
+    let full_object_checksum = object.checksum.as_ref().filter(|checksum| checksum.kind == ChecksumKind::FullObject);
+    (0..object.len, full_object_checksum.map(|checksum| &checksum.value))
 }

@@ -1,20 +1,24 @@
-//! The admission gate: admits, queues or refuses requests by [`FairQueue`], [`ConcurrencyLimit`] and [`CoDel`]. Keeps the time, wakes
-//! requests and counts.
+//! The admission gate, which admits, queues or rejects requests using [`FairQueue`], [`ConcurrencyLimit`] and
+//! [`CoDel`]. It reads the clock, wakes requests and keeps the counters. Cost is measured in units of one 4 KiB GET,
+//! and a stage is a step of a request that is admitted separately.
 //!
-//! - Work holds its cost of the limit while it is executed, and releases it however it ends.
-//! - Waiting requests hold nothing, whether they wait for their turn or for their client.
-//! - A request that waits too long or past its deadline is refused without being executed. The longest wait is shorter if the
-//!   queue stands. While only one account waits, it lasts until shortly before the deadline: refusing would help nobody else.
+//! - While work executes, it holds as many units of the concurrency limit as it costs. It releases them whether it
+//!   succeeds, fails or is cancelled.
+//! - A request holds no units while it waits, whether for admission or for its client.
+//! - A request that waits too long or past its deadline is rejected without being executed. The maximum wait is shorter
+//!   if there is a standing queue (one that does not drain). While only one account is waiting, its requests wait until
+//!   shortly before their deadline, because rejecting them would help no other account.
 
 use super::{
-    adaptive::{ConcurrencyLimit, Signal},
+    adaptive::{ConcurrencyLimit, StageKind},
     codel::CoDel,
     cost::Cost,
-    queue::{Claim, FairQueue, Joined, Priority, QueuePosition, Room, shuffle_shard},
-    top::{Tally, Top},
+    queue::{Availability, FairQueue, JoinResult, Priority, QueuePosition, QueuedWork, shuffle_shard},
+    top::{AccountTally, TopAccounts},
 };
 use bulkhead_cell_limits::{
-    ACCOUNT_SHARE_PERCENT, QUEUE_AGE_MAX, QUEUE_ALONE_LEFT, QUEUES_PER_ACCOUNT, SHARDS_KEPT_MAX, STAGE_AGE_MAX,
+    ACCOUNT_SHARE_PERCENT, QUEUE_AGE_MAX, QUEUES_PER_ACCOUNT, SHUFFLE_SHARDS_CACHED_MAX, SOLE_WAITER_DEADLINE_MARGIN,
+    STAGE_AGE_MAX,
 };
 use bulkhead_model::AccountId;
 use bulkhead_s3::Class;
@@ -33,7 +37,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// Why a request was not executed.
+/// The reason that a request was not admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
     #[error("the account's queues are full")]
@@ -45,10 +49,9 @@ pub enum AdmissionError {
 }
 
 impl AdmissionError {
-    /// Every reason.
     pub const ALL: [Self; 3] = [Self::QueueFull, Self::TooOld, Self::Deadline];
 
-    /// The name in metrics and reports.
+    /// Returns the label that is used in metrics and reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::QueueFull => "queue_full",
@@ -73,9 +76,9 @@ pub struct AdmissionRequest {
     pub weight: u32,
     pub class: Class,
     pub cost: Cost,
-    /// Whether an earlier stage of the request was executed, or an earlier try may have been.
+    /// Higher than `New` if an earlier stage of the request was executed, or if an earlier attempt may have been.
     pub priority: Priority,
-    /// After this time nobody waits for the answer.
+    /// The caller stops waiting for the response at this time.
     pub deadline: Instant,
 }
 
@@ -87,76 +90,87 @@ struct Shared {
     clock: Clock,
     /// If false, everything is admitted at once.
     enabled: bool,
-    /// Requests answered since the process began, without refusals, and how many of them failed.
-    answered: AtomicU64,
+    /// The number of requests completed since the process started, excluding rejections, and how many of them failed.
+    completed: AtomicU64,
     failed: AtomicU64,
     state: Mutex<State>,
 }
 
-/// Receives the outcome of waiting: admission or refusal.
-type Decision = oneshot::Receiver<Result<HeldUnits, AdmissionError>>;
+/// Receives the decision on a queued request: admission or rejection.
+type DecisionReceiver = oneshot::Receiver<Result<HeldUnits, AdmissionError>>;
 
 /// A waiting request.
-struct Waiting {
-    since: Instant,
-    /// Sends the outcome of waiting.
+struct Waiter {
+    queued_at: Instant,
+    /// Sends the decision to the waiting request.
     decision: oneshot::Sender<Result<HeldUnits, AdmissionError>>,
 }
 
 struct State {
-    queue: FairQueue<Waiting>,
-    adaptive: ConcurrencyLimit,
+    queue: FairQueue<Waiter>,
+    concurrency_limit: ConcurrencyLimit,
     codel: CoDel,
-    /// Units held, in total and by account. Accounts that hold none are absent.
-    held: u64,
-    accounts: HashMap<AccountId, u64>,
-    top: Top,
-    /// The queues of accounts that asked recently. Computing them takes a third of the time of an admission.
-    shards: HashMap<AccountId, [usize; QUEUES_PER_ACCOUNT]>,
-    refused: [u64; 3],
-    /// Requests refused before they reached the gate, by the account limit they exceeded.
-    over: BTreeMap<&'static str, u64>,
-    admitted: u64,
+    /// The units held, in total and by account. Accounts that hold none are absent.
+    held_units: u64,
+    held_by_account: HashMap<AccountId, u64>,
+    top_accounts: TopAccounts,
+    /// A cache of the shuffle shards (the assigned queues) of recently active accounts. Computing a shard accounts for
+    /// a third of the time that an admission takes.
+    shuffle_shard_cache: HashMap<AccountId, [usize; QUEUES_PER_ACCOUNT]>,
+    rejection_counts: [u64; 3],
+    /// The number of requests rejected before they reached the gate, by the account limit that they exceeded.
+    over_limit_counts: BTreeMap<&'static str, u64>,
+    admitted_count: u64,
 }
 
 impl State {
-    fn shard(&mut self, account: AccountId) -> [usize; QUEUES_PER_ACCOUNT] {
-        if self.shards.len() >= SHARDS_KEPT_MAX && !self.shards.contains_key(&account) {
-            self.shards.clear();
+    fn cached_shuffle_shard(&mut self, account: AccountId) -> [usize; QUEUES_PER_ACCOUNT] {
+        if self.shuffle_shard_cache.len() >= SHUFFLE_SHARDS_CACHED_MAX
+            && !self.shuffle_shard_cache.contains_key(&account)
+        {
+            self.shuffle_shard_cache.clear();
         }
-        *self.shards.entry(account).or_insert_with(|| shuffle_shard(account))
+        *self.shuffle_shard_cache.entry(account).or_insert_with(|| shuffle_shard(account))
     }
 
-    fn hold(&mut self, shared: &Arc<Shared>, claim: &Claim) -> HeldUnits {
-        let units = held(claim.cost);
-        self.held += units;
-        *self.accounts.entry(claim.account).or_default() += units;
-        // The control plane takes this for the load of tenants. Its own requests must not close the cell.
-        self.admitted += u64::from(claim.account != AccountId::PROBE);
-        HeldUnits { shared: Arc::downgrade(shared), account: claim.account, units, timed: None }
+    fn acquire_units(&mut self, shared: &Arc<Shared>, queued_work: &QueuedWork) -> HeldUnits {
+        let units = units_to_hold(queued_work.cost);
+        self.held_units += units;
+        *self.held_by_account.entry(queued_work.account).or_default() += units;
+        // Do not count probe requests. The control plane treats this count as tenant load, and its own probes must not
+        // make it close the cell to new accounts.
+        self.admitted_count += u64::from(queued_work.account != AccountId::PROBE);
+        HeldUnits { shared: Arc::downgrade(shared), account: queued_work.account, units, timing: None }
     }
 }
 
-/// The account whose queues a request uses: its own, except under an injected fault that puts all accounts together.
-fn queued_as(account: AccountId) -> AccountId {
-    if injected().is_unfair() { AccountId::new(AccountId::FIRST).expect("the first is one") } else { account }
-}
-
-/// Units held of the limit for a cost.
-fn held(cost: u64) -> u64 {
-    Cost::units_of(cost).held()
-}
-
-/// Whether one more stage fits, given the units held in total and by its account. An account that has its share gets
-/// `AccountFull` even if the whole limit is used up: it must not keep a turn that it could not use. Pure.
-fn room(limit: u64, in_all: u64, by_account: u64, cost: u64) -> Room {
-    let cost = held(cost);
-    if by_account + cost > limit * ACCOUNT_SHARE_PERCENT / 100 {
-        Room::AccountFull
-    } else if in_all + cost > limit {
-        Room::Full
+/// Returns the account whose queues a request uses. This is the request's own account, unless an injected fault makes
+/// all accounts share the same queues.
+fn queueing_account(account: AccountId) -> AccountId {
+    if injected().is_unfair() {
+        AccountId::new(AccountId::FIRST).expect("AccountId::FIRST is a valid id")
     } else {
-        Room::Enough
+        account
+    }
+}
+
+/// Returns the units of the limit that work of this cost holds.
+fn units_to_hold(cost: u64) -> u64 {
+    Cost::from_units(cost).held_units()
+}
+
+/// Checks whether one more stage fits within the limit, given the units held in total and by its account.
+///
+/// `AccountFull` takes precedence over `Full`. The queue can then skip an account that has used its share, instead of
+/// blocking on a request that could not start anyway.
+fn check_capacity(limit: u64, total_held: u64, account_held: u64, cost: u64) -> Availability {
+    let cost = units_to_hold(cost);
+    if account_held + cost > limit * ACCOUNT_SHARE_PERCENT / 100 {
+        Availability::AccountFull
+    } else if total_held + cost > limit {
+        Availability::Full
+    } else {
+        Availability::Enough
     }
 }
 
@@ -166,14 +180,14 @@ pub struct HeldUnits {
     shared: Weak<Shared>,
     account: AccountId,
     units: u64,
-    /// The signal that the duration feeds, and when the work began.
-    timed: Option<(Signal, Instant)>,
+    /// The kind under which the duration is sampled, and the time at which the work started.
+    timing: Option<(StageKind, Instant)>,
 }
 
 impl HeldUnits {
     /// Whether the units cover work of this cost.
     pub fn is_enough(&self, cost: Cost) -> bool {
-        self.units >= cost.held()
+        self.units >= cost.held_units()
     }
 }
 
@@ -184,10 +198,10 @@ impl std::fmt::Debug for Shared {
 }
 
 impl HeldUnits {
-    /// For work whose duration is not comparable with that of a chunk of the same cost.
+    /// Disables latency sampling, for work whose duration is not comparable with that of a chunk of the same cost.
     #[must_use]
     pub fn untimed(mut self) -> Self {
-        self.timed = None;
+        self.timing = None;
         self
     }
 }
@@ -197,17 +211,19 @@ impl Drop for HeldUnits {
         let Some(shared) = self.shared.upgrade() else { return };
         let now = shared.clock.now();
         let mut state = shared.state.lock();
-        if let Some((signal, since)) = self.timed {
-            state.adaptive.sample(now, signal, now - since);
+        if let Some((kind, started_at)) = self.timing {
+            state.concurrency_limit.sample(now, kind, now - started_at);
         }
-        state.codel.ended(now);
-        state.held -= self.units;
-        if let Some(units) = state.accounts.get_mut(&self.account) {
+
+        state.codel.record_completion(now);
+        state.held_units -= self.units;
+        if let Some(units) = state.held_by_account.get_mut(&self.account) {
             *units -= self.units;
             if *units == 0 {
-                state.accounts.remove(&self.account);
+                state.held_by_account.remove(&self.account);
             }
         }
+
         Shared::dispatch(&shared, state, now);
     }
 }
@@ -217,15 +233,15 @@ impl Drop for HeldUnits {
 pub struct Load {
     pub enabled: bool,
     pub limit: u64,
-    pub held: u64,
+    pub held_units: u64,
     pub queued: usize,
     pub admitted: u64,
-    pub answered: u64,
+    pub completed: u64,
     pub failed: u64,
-    pub refused: [(AdmissionError, u64); 3],
-    /// Requests refused because their account was over a limit, by limit.
-    pub over: BTreeMap<&'static str, u64>,
-    pub accounts: Vec<(AccountId, Tally)>,
+    pub rejected: [(AdmissionError, u64); 3],
+    /// The number of requests rejected because their account was over a limit, by limit.
+    pub over_limit_counts: BTreeMap<&'static str, u64>,
+    pub accounts: Vec<(AccountId, AccountTally)>,
 }
 
 impl Admission {
@@ -233,138 +249,156 @@ impl Admission {
         let now = clock.now();
         let state = State {
             queue: FairQueue::default(),
-            adaptive: ConcurrencyLimit::new(now),
+            concurrency_limit: ConcurrencyLimit::new(now),
             codel: CoDel::default(),
-            held: 0,
-            accounts: HashMap::new(),
-            top: Top::new(now),
-            shards: HashMap::new(),
-            refused: [0; 3],
-            over: BTreeMap::new(),
-            admitted: 0,
+            held_units: 0,
+            held_by_account: HashMap::new(),
+            top_accounts: TopAccounts::new(now),
+            shuffle_shard_cache: HashMap::new(),
+            rejection_counts: [0; 3],
+            over_limit_counts: BTreeMap::new(),
+            admitted_count: 0,
         };
-        let answered = AtomicU64::new(0);
+
+        let completed = AtomicU64::new(0);
         let failed = AtomicU64::new(0);
-        Self(Arc::new(Shared { clock, enabled, answered, failed, state: Mutex::new(state) }))
+        Self(Arc::new(Shared { clock, enabled, completed, failed, state: Mutex::new(state) }))
     }
 
-    /// Waits for a request's turn.
+    /// Waits until the request is admitted.
     ///
     /// # Errors
-    /// [`AdmissionError`]: nothing of this try was executed.
-    pub async fn enter(&self, ask: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
-        self.wait(ask).await
+    /// Returns an [`AdmissionError`] if the request is rejected. No part of this attempt was executed.
+    pub async fn enter(&self, request: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
+        self.wait_for_admission(request).await
     }
 
-    /// Refuses at once what [`Admission::enter`] would refuse at once, without counting it: for requests whose signature is not
-    /// verified yet.
+    /// Rejects a request that [`Admission::enter`] would reject immediately, without counting it. This is for requests
+    /// whose signature has not been verified yet.
     ///
     /// # Errors
-    /// When the deadline has passed, or the account's queues are full.
+    /// Fails if the deadline has passed, or if the account's queues are full.
     pub fn reject_early(&self, account: AccountId, deadline: Instant) -> Result<(), AdmissionError> {
         let shared = &self.0;
         if !shared.enabled {
             return Ok(());
         }
-        let why = if deadline <= shared.clock.now() {
+
+        let reason = if deadline <= shared.clock.now() {
             AdmissionError::Deadline
-        } else if shared.state.lock().queue.is_full(|| shuffle_shard(queued_as(account))) {
+        } else if shared.state.lock().queue.is_full(|| shuffle_shard(queueing_account(account))) {
             AdmissionError::QueueFull
         } else {
             return Ok(());
         };
-        Err(why)
+
+        Err(reason)
     }
 
-    /// Counts refusals of [`Admission::reject_early`], once a verified request of the same account was refused too.
-    pub fn count_early_rejections(&self, account: AccountId, class: Class, why: AdmissionError, requests: u64) {
-        self.0.count(account, class, why, requests, Duration::ZERO);
+    /// Counts requests that [`Admission::reject_early`] rejected. Their signatures were not verified, so the caller
+    /// counts them only after an authenticated request of the same account has been rejected too.
+    pub fn count_early_rejections(&self, account: AccountId, class: Class, reason: AdmissionError, requests: u64) {
+        self.0.count_rejections(account, class, reason, requests, Duration::ZERO);
     }
 
-    /// Waits for the turn of one stage of a request that has begun. The request holds nothing while it waits.
+    /// Waits until one stage of a started request is admitted. The request holds no units while it waits.
     ///
     /// # Errors
-    /// [`AdmissionError`]: this stage was not executed.
-    pub async fn stage(&self, ask: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
-        let held = self.wait(ask).await?;
-        Ok(self.hand_over(held, ask.class, ask.cost))
+    /// Returns an [`AdmissionError`] if the stage is rejected. The stage was not executed.
+    pub async fn stage(&self, request: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
+        let held_units = self.wait_for_admission(request).await?;
+        Ok(self.start_stage(held_units, request.class, request.cost))
     }
 
-    /// Passes held units on to a stage that begins now.
-    pub fn hand_over(&self, mut held: HeldUnits, class: Class, cost: Cost) -> HeldUnits {
-        held.timed = Signal::of_piece(class, cost).map(|signal| (signal, self.now()));
-        held
+    /// Assigns held units to a stage that starts now, and starts timing that stage.
+    pub fn start_stage(&self, mut held_units: HeldUnits, class: Class, cost: Cost) -> HeldUnits {
+        held_units.timing = StageKind::for_stage(class, cost).map(|kind| (kind, self.now()));
+        held_units
     }
 
-    async fn wait(&self, ask: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
+    async fn wait_for_admission(&self, request: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
         let shared = &self.0;
-        let age = match ask.priority {
+        let max_age = match request.priority {
             Priority::New => QUEUE_AGE_MAX,
             Priority::Prepaid | Priority::Early | Priority::Later => STAGE_AGE_MAX,
         };
-        let began = shared.clock.now();
+
+        let started_at = shared.clock.now();
         if !shared.enabled {
-            return Ok(shared.free(ask.account));
+            return Ok(shared.empty_permit(request.account));
         }
-        if ask.deadline <= began {
-            return Err(shared.refuse(ask.account, ask.class, AdmissionError::Deadline, Duration::ZERO));
+        if request.deadline <= started_at {
+            return Err(shared.reject(request.account, request.class, AdmissionError::Deadline, Duration::ZERO));
         }
-        let (decision, waiting) = oneshot::channel();
-        let AdmissionRequest { weight, cost, priority, .. } = ask;
-        let claim = Claim { account: queued_as(ask.account), weight, cost: cost.units(), priority };
-        let Some(position) = Shared::join(shared, claim, Waiting { since: began, decision }) else {
-            return Err(shared.refuse(ask.account, ask.class, AdmissionError::QueueFull, Duration::ZERO));
+
+        let (decision, receiver) = oneshot::channel();
+        let AdmissionRequest { weight, cost, priority, .. } = request;
+        let queued_work =
+            QueuedWork { account: queueing_account(request.account), weight, cost: cost.units(), priority };
+        let Some(position) = Shared::enqueue(shared, queued_work, Waiter { queued_at: started_at, decision }) else {
+            return Err(shared.reject(request.account, request.class, AdmissionError::QueueFull, Duration::ZERO));
         };
-        // Leaves the queue however the wait ends.
-        let place = Place { shared, position };
-        let outcome = shared.decided(waiting, began + age, ask.deadline).await;
-        drop(place);
-        let waited = shared.clock.now() - began;
-        metrics::histogram!("bulkhead_admission_queue_seconds", "class" => ask.class.name())
-            .record(waited.as_secs_f64());
+
+        // The guard removes the request from the queue, even if the wait is cancelled.
+        let queue_guard = QueueGuard { shared, position };
+        let outcome = shared.await_decision(receiver, started_at + max_age, request.deadline).await;
+        drop(queue_guard);
+
+        let wait_time = shared.clock.now() - started_at;
+        metrics::histogram!("bulkhead_admission_queue_seconds", "class" => request.class.name())
+            .record(wait_time.as_secs_f64());
         match outcome {
-            Ok(held) => {
-                shared.state.lock().top.charged(began + waited, ask.account, priority.owes(ask.cost.units()), waited);
-                Ok(held)
+            Ok(held_units) => {
+                shared.state.lock().top_accounts.record_charge(
+                    started_at + wait_time,
+                    request.account,
+                    priority.unpaid_cost(request.cost.units()),
+                    wait_time,
+                );
+                Ok(held_units)
             }
-            Err(why) => Err(shared.refuse(ask.account, ask.class, why, waited)),
+            Err(reason) => Err(shared.reject(request.account, request.class, reason, wait_time)),
         }
     }
 
-    /// Records how long a whole request took, in the cell's own time.
-    pub fn sample(&self, class: Class, cost: Cost, took: Duration) {
-        if let Some(signal) = Signal::of_request(class, cost) {
+    /// Records how long a whole request took, excluding time spent waiting for the client.
+    pub fn sample(&self, class: Class, cost: Cost, latency: Duration) {
+        if let Some(kind) = StageKind::for_request(class, cost) {
             let now = self.0.clock.now();
             let mut state = self.0.state.lock();
-            state.adaptive.sample(now, signal, took);
+            state.concurrency_limit.sample(now, kind, latency);
             Shared::dispatch(&self.0, state, now);
         }
     }
 
-    /// Counts requests that were refused before they reached the gate because their account was over `limit`.
-    pub fn over_limit(&self, account: AccountId, limit: &'static str, requests: u64) {
+    /// Counts requests that were rejected before they reached the gate because their account was over `limit`.
+    pub fn record_over_limit(&self, account: AccountId, limit: &'static str, requests: u64) {
         let now = self.0.clock.now();
         let mut state = self.0.state.lock();
-        *state.over.entry(limit).or_default() += requests;
-        state.top.refused(now, account, requests, Duration::ZERO);
+        *state.over_limit_counts.entry(limit).or_default() += requests;
+        state.top_accounts.record_rejections(now, account, requests, Duration::ZERO);
     }
 
-    /// Counts a request that was not refused. `failed`: it failed for no fault of its client.
-    pub fn answered(&self, failed: bool) {
-        self.0.answered.fetch_add(1, Ordering::Relaxed);
-        self.0.failed.fetch_add(failed.into(), Ordering::Relaxed);
+    /// Counts a request that was not rejected. `has_failed` means that it failed through no fault of its client.
+    pub fn record_completed(&self, has_failed: bool) {
+        self.0.completed.fetch_add(1, Ordering::Relaxed);
+        self.0.failed.fetch_add(has_failed.into(), Ordering::Relaxed);
     }
 
-    /// The used part of the limit in percent; 100 while any request waits.
+    /// Returns the used percentage of the limit, or 100 while any request is waiting.
     pub fn utilisation(&self) -> u64 {
         let now = self.0.clock.now();
         let state = self.0.state.lock();
-        if state.queue.is_empty() { (state.held * 100 / state.adaptive.limit(now).max(1)).min(100) } else { 100 }
+        if state.queue.is_empty() {
+            (state.held_units * 100 / state.concurrency_limit.limit(now).max(1)).min(100)
+        } else {
+            100
+        }
     }
 
     /// Whether tenants' tail latency has recently been high.
     pub fn is_slow(&self) -> bool {
-        self.0.state.lock().adaptive.is_slow(self.now())
+        self.0.state.lock().concurrency_limit.is_slow(self.now())
     }
 
     pub fn load(&self) -> Load {
@@ -372,15 +406,15 @@ impl Admission {
         let state = self.0.state.lock();
         Load {
             enabled: self.0.enabled,
-            limit: state.adaptive.limit(now),
-            held: state.held,
+            limit: state.concurrency_limit.limit(now),
+            held_units: state.held_units,
             queued: state.queue.len(),
-            admitted: state.admitted,
-            answered: self.0.answered.load(Ordering::Relaxed),
+            admitted: state.admitted_count,
+            completed: self.0.completed.load(Ordering::Relaxed),
             failed: self.0.failed.load(Ordering::Relaxed),
-            refused: AdmissionError::ALL.map(|why| (why, state.refused[why.index()])),
-            over: state.over.clone(),
-            accounts: state.top.list(now),
+            rejected: AdmissionError::ALL.map(|reason| (reason, state.rejection_counts[reason.index()])),
+            over_limit_counts: state.over_limit_counts.clone(),
+            accounts: state.top_accounts.list(now),
         }
     }
 
@@ -390,111 +424,134 @@ impl Admission {
 }
 
 impl Shared {
-    /// Admits a stage that holds no units.
-    fn free(&self, account: AccountId) -> HeldUnits {
-        HeldUnits { shared: Weak::new(), account, units: 0, timed: None }
+    /// Returns a guard that holds no units, for use when admission control is disabled.
+    fn empty_permit(&self, account: AccountId) -> HeldUnits {
+        HeldUnits { shared: Weak::new(), account, units: 0, timing: None }
     }
 
-    /// Waits for the outcome until the request is too old or, while only its own account waits, until 2 s before its deadline.
-    async fn decided(
+    /// Waits for the decision until `max_age_at` or the deadline, whichever is first. If no other account is waiting at
+    /// `max_age_at`, keeps waiting until 2 s before the deadline.
+    async fn await_decision(
         &self,
-        mut waiting: Decision,
-        too_old: Instant,
+        mut receiver: DecisionReceiver,
+        max_age_at: Instant,
         deadline: Instant,
     ) -> Result<HeldUnits, AdmissionError> {
-        let mut why = if deadline <= too_old { AdmissionError::Deadline } else { AdmissionError::TooOld };
-        let mut told = timeout_at(deadline.min(too_old), &mut waiting).await;
-        if told.is_err() && deadline > too_old + QUEUE_ALONE_LEFT && !self.state.lock().queue.is_shared() {
-            why = AdmissionError::Deadline;
-            told = timeout_at(deadline - QUEUE_ALONE_LEFT, waiting).await;
+        let mut reason = if deadline <= max_age_at { AdmissionError::Deadline } else { AdmissionError::TooOld };
+        let mut result = timeout_at(deadline.min(max_age_at), &mut receiver).await;
+        if result.is_err()
+            && deadline > max_age_at + SOLE_WAITER_DEADLINE_MARGIN
+            && !self.state.lock().queue.has_multiple_accounts()
+        {
+            reason = AdmissionError::Deadline;
+            result = timeout_at(deadline - SOLE_WAITER_DEADLINE_MARGIN, receiver).await;
         }
-        match told {
+
+        match result {
             Ok(Ok(outcome)) => outcome,
-            // Not expected: whoever removes a waiting request from the queue sends it an outcome.
+            // This should not happen, because any code that removes a waiting request from the queue sends it a
+            // decision.
             Ok(Err(_)) => Err(AdmissionError::QueueFull),
-            Err(_) => Err(why),
+            Err(_) => Err(reason),
         }
     }
 
-    fn join(shared: &Arc<Self>, claim: Claim, waiting: Waiting) -> Option<QueuePosition> {
-        let now = waiting.since;
+    fn enqueue(shared: &Arc<Self>, queued_work: QueuedWork, waiter: Waiter) -> Option<QueuePosition> {
+        let now = waiter.queued_at;
         let mut state = shared.state.lock();
-        let shard = state.shard(claim.account);
-        let (position, gone) = match state.queue.join(claim, &shard, waiting) {
-            Joined::Waits(position) => (Some(position), None),
-            Joined::Instead(position, gone) => (Some(position), Some(gone)),
-            Joined::Refused(_) => (None, None),
+        let shard = state.cached_shuffle_shard(queued_work.account);
+        let (position, evicted) = match state.queue.join(queued_work, &shard, waiter) {
+            JoinResult::Queued(position) => (Some(position), None),
+            JoinResult::QueuedWithEviction(position, evicted) => (Some(position), Some(evicted)),
+            JoinResult::Rejected(_) => (None, None),
         };
+
         Self::dispatch(shared, state, now);
-        if let Some(gone) = gone {
-            // The removed request counts its own refusal. It may have left, so a failed send is fine.
-            drop(gone.decision.send(Err(AdmissionError::QueueFull)));
+        if let Some(evicted) = evicted {
+            // The evicted request's task counts the rejection when it receives this. A failed send is harmless: it
+            // means that the request was already cancelled.
+            drop(evicted.decision.send(Err(AdmissionError::QueueFull)));
         }
+
         position
     }
 
-    /// Admits every request whose turn has come and that fits the limit. If the queue stands and several accounts wait, first
-    /// refuses all requests that waited too long: refused only at their turn, they would wait longer, while their clients retry
-    /// elsewhere. Sends the outcomes after releasing the lock, because a [`HeldUnits`] sent to a request that has left is dropped at
-    /// once, which takes the lock.
+    /// Admits requests in fair-queue order while they fit the limit.
+    ///
+    /// If there is a standing queue and several accounts are waiting, first rejects all requests that have waited too
+    /// long. If they were rejected only on reaching the front of the queue, they would wait even longer while their
+    /// clients retry elsewhere.
+    ///
+    /// The decisions are sent after the lock is released, because a [`HeldUnits`] that is sent to a cancelled request
+    /// is dropped immediately, and dropping it takes the lock.
     fn dispatch(shared: &Arc<Self>, mut state: parking_lot::MutexGuard<'_, State>, now: Instant) {
-        let mut told = Vec::new();
-        let patience = state.codel.patience(now);
-        let limit = state.adaptive.limit(now);
-        let is_late = |waiting: &Waiting| now.saturating_duration_since(waiting.since) > patience;
-        if state.queue.is_shared() {
-            while let Some(late) = state.queue.next_late(is_late) {
-                told.push((late.decision, Err(AdmissionError::TooOld)));
+        let mut outcomes = Vec::new();
+        let max_wait = state.codel.max_wait(now);
+        let limit = state.concurrency_limit.limit(now);
+        let is_late = |waiter: &Waiter| now.saturating_duration_since(waiter.queued_at) > max_wait;
+        if state.queue.has_multiple_accounts() {
+            while let Some(late_waiter) = state.queue.pop_late(is_late) {
+                outcomes.push((late_waiter.decision, Err(AdmissionError::TooOld)));
             }
         }
-        while let Some((claim, waiting)) = {
-            let State { queue, held, accounts, .. } = &mut *state;
-            let of = |account| accounts.get(&account).copied().unwrap_or(0);
-            queue.next(|claim| room(limit, *held, of(claim.account), claim.cost))
+
+        while let Some((queued_work, waiter)) = {
+            let State { queue, held_units, held_by_account, .. } = &mut *state;
+            let held_by = |account| held_by_account.get(&account).copied().unwrap_or(0);
+            queue.next(|queued_work| check_capacity(limit, *held_units, held_by(queued_work.account), queued_work.cost))
         } {
-            told.push((waiting.decision, Ok(state.hold(shared, &claim))));
+            outcomes.push((waiter.decision, Ok(state.acquire_units(shared, &queued_work))));
         }
-        let several = state.queue.is_shared();
-        state.codel.waits(now, several);
+
+        let has_multiple_accounts = state.queue.has_multiple_accounts();
+        state.codel.record_waiting(now, has_multiple_accounts);
         if !state.queue.is_empty() {
-            state.adaptive.held_back();
+            state.concurrency_limit.record_limited();
         }
+
         drop(state);
-        for (one, decision) in told {
-            drop(one.send(decision));
+        for (sender, decision) in outcomes {
+            drop(sender.send(decision));
         }
     }
 
-    fn refuse(&self, account: AccountId, class: Class, why: AdmissionError, waited: Duration) -> AdmissionError {
-        self.count(account, class, why, 1, waited);
-        why
+    fn reject(&self, account: AccountId, class: Class, reason: AdmissionError, wait_time: Duration) -> AdmissionError {
+        self.count_rejections(account, class, reason, 1, wait_time);
+        reason
     }
 
-    fn count(&self, account: AccountId, class: Class, why: AdmissionError, requests: u64, waited: Duration) {
+    fn count_rejections(
+        &self,
+        account: AccountId,
+        class: Class,
+        reason: AdmissionError,
+        requests: u64,
+        wait_time: Duration,
+    ) {
         let now = self.clock.now();
         let mut state = self.state.lock();
-        state.refused[why.index()] += requests;
-        state.top.refused(now, account, requests, waited);
+        state.rejection_counts[reason.index()] += requests;
+        state.top_accounts.record_rejections(now, account, requests, wait_time);
         drop(state);
-        metrics::counter!("bulkhead_admission_refusals_total", "reason" => why.name(), "class" => class.name())
+        metrics::counter!("bulkhead_admission_refusals_total", "reason" => reason.name(), "class" => class.name())
             .increment(requests);
     }
 }
 
-/// A place in the queue, given up on drop.
-struct Place<'s> {
+/// Removes a request from the queue when dropped.
+struct QueueGuard<'s> {
     shared: &'s Arc<Shared>,
     position: QueuePosition,
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         let now = self.shared.clock.now();
         let mut state = self.shared.state.lock();
-        // Requests behind it may fit now.
-        if let Some(left) = state.queue.leave(self.position) {
+        // The requests behind the removed one may fit now.
+        if let Some(waiter) = state.queue.leave(self.position) {
             Shared::dispatch(self.shared, state, now);
-            drop(left);
+            drop(waiter);
         }
     }
 }

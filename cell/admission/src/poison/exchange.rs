@@ -1,73 +1,82 @@
-//! Nodes of a cell tell each other about crashes: a part of the nodes' [reports](ReportPart), with all that one node knows in the question
-//! and all that the other knows in the answer.
+//! Exchanges crash logs between the nodes of a cell, as part of their periodic [reports](ReportPart). A crash log lists
+//! the requests that were in flight at recent crashes. The request contains the sender's whole crash log, and the
+//! response contains the receiver's.
 //!
-//! That is little, and merging it twice changes nothing. A node asks the others before it serves tenants again.
+//! The log is small, and merging it is idempotent. After a restart, a node fetches the other nodes' logs before it
+//! serves tenants again.
 
-use super::{Poison, judge::CrashLog};
-use bulkhead_cell_limits::CRASHES_BYTES_MAX;
+use super::{Quarantine, crash_log::CrashLog};
+use bulkhead_cell_limits::CRASH_REPORT_BYTES_MAX;
 use bulkhead_model::NodeId;
-use bulkhead_replica::ReportPart;
+use bulkhead_raft_store::ReportPart;
 use http::Method;
 use tokio::time::Instant;
 
-impl ReportPart for Poison {
-    fn call(&self) -> (Method, &'static str) {
+impl ReportPart for Quarantine {
+    fn route(&self) -> (Method, &'static str) {
         (Method::POST, "/poison/deaths")
     }
 
-    fn question(&self, _nodes: usize) -> Vec<u8> {
-        self.pass_time(self.0.clock.wall());
-        self.remember_kills();
-        encode(&self.known())
+    fn build_request(&self, _nodes: usize) -> Vec<u8> {
+        self.prune_crashes(self.0.clock.wall());
+        self.save_oom_kill_count();
+        encode(&self.crash_log())
     }
 
-    fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
-        self.merge(decode(question)?);
-        Some(encode(&self.known()))
+    fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
+        self.merge(decode(request)?);
+        Some(encode(&self.crash_log()))
     }
 
-    fn heard(&self, answers: Vec<(NodeId, Option<Vec<u8>>)>, _asked: Instant) {
-        answers.into_iter().filter_map(|(_, answer)| decode(&answer?)).for_each(|known| self.merge(known));
+    fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, _sent_at: Instant) {
+        responses
+            .into_iter()
+            .filter_map(|(_, response)| decode(&response?))
+            .for_each(|crash_log| self.merge(crash_log));
     }
 }
 
-fn encode(known: &CrashLog) -> Vec<u8> {
-    postcard::to_stdvec(known).expect("plain data, which postcard always encodes")
+fn encode(crash_log: &CrashLog) -> Vec<u8> {
+    postcard::to_stdvec(crash_log).expect("plain data, which postcard always encodes")
 }
 
 fn decode(bytes: &[u8]) -> Option<CrashLog> {
-    let bytes = Some(bytes).filter(|bytes| bytes.len() <= CRASHES_BYTES_MAX)?;
-    let (known, rest) = postcard::take_from_bytes(bytes).ok()?;
-    rest.is_empty().then_some(known)
+    let bytes = Some(bytes).filter(|bytes| bytes.len() <= CRASH_REPORT_BYTES_MAX)?;
+    let (crash_log, rest) = postcard::take_from_bytes(bytes).ok()?;
+    rest.is_empty().then_some(crash_log)
 }
 
-/// Fuzz target: the crashes that another node knows.
+/// Fuzz target: a crash log received from another node.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    if let Some(known) = decode(input) {
-        assert_eq!(decode(&encode(&known)), Some(known));
+    if let Some(crash_log) = decode(input) {
+        assert_eq!(decode(&encode(&crash_log)), Some(crash_log));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::poison::{Shape, judge::Crash};
-    use bulkhead_cell_limits::{CRASHES_KEPT_MAX, LIFTED_MAX, SHAPES_PER_CRASH_MAX};
+    use crate::poison::{Shape, crash_log::Crash};
+    use bulkhead_cell_limits::{CLEARED_SUSPECTS_MAX, CRASHES_KEPT_MAX, SHAPES_PER_CRASH_MAX};
     use bulkhead_model::{AccountId, NodeId, Timestamp};
 
     #[test]
-    fn all_that_is_ever_known_fits_a_message_and_what_is_none_is_refused() {
+    fn largest_crash_log_fits_message_and_malformed_one_is_rejected() {
         let account = AccountId::new(AccountId::END - 1).expect("in range");
         let operation = "GetBucketLifecycleConfiguration".to_owned();
         let shape = Shape { account, operation, exact: u64::MAX, kind: u64::MAX };
-        let crash =
-            Crash { node: NodeId(u64::MAX), at: Timestamp(u64::MAX), shapes: vec![shape; SHAPES_PER_CRASH_MAX] };
-        let lifted = vec![(u64::MAX, Timestamp(u64::MAX)); LIFTED_MAX];
-        let known = CrashLog { crashes: vec![crash; CRASHES_KEPT_MAX], lifted };
-        let bytes = encode(&known);
-        assert!(bytes.len() <= CRASHES_BYTES_MAX, "{} bytes", bytes.len());
-        assert_eq!(decode(&bytes), Some(known));
+        let crash = Crash {
+            node: NodeId(u64::MAX),
+            restarted_at: Timestamp(u64::MAX),
+            shapes: vec![shape; SHAPES_PER_CRASH_MAX],
+        };
+
+        let lifted = vec![(u64::MAX, Timestamp(u64::MAX)); CLEARED_SUSPECTS_MAX];
+        let crash_log = CrashLog { crashes: vec![crash; CRASHES_KEPT_MAX], lifted };
+        let bytes = encode(&crash_log);
+        assert!(bytes.len() <= CRASH_REPORT_BYTES_MAX, "{} bytes", bytes.len());
+        assert_eq!(decode(&bytes), Some(crash_log));
         assert_eq!((decode(&bytes[..bytes.len() - 1]), decode(&[&bytes[..], &[0]].concat())), (None, None));
     }
 }

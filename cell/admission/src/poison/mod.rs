@@ -1,29 +1,30 @@
-//! Quarantine for poison requests: those that crash the process that executes them (an abort, no memory, a stack overflow).
-//! They are recognised by what was in flight at crashes, and refused for their account before they crash node after node.
+//! Quarantine for poison requests, which crash the process that executes them through an abort, memory exhaustion or a
+//! stack overflow. They are identified from the requests that were in flight at crashes, by a fingerprint called a
+//! [`Shape`], and are rejected for their account before they can crash one node after another.
 //!
-//! [`slots`] records the requests in flight. If the process crashed by itself ([`cause`]), the next one reports them to the
-//! other nodes ([`exchange`]), and each node decides what it refuses ([`judge`]). A panic does not count: it only ends its
-//! request. Must not know HTTP's answers, nor any store.
+//! [`slots`] records the requests in flight. If the process crashed ([`crash_detection`]), the next process reports
+//! those requests to the other nodes ([`exchange`]), and each node decides which requests to reject ([`crash_log`]). A
+//! panic does not count, because it only ends its request. This module must not know about HTTP responses or any store.
 
-mod cause;
+mod crash_detection;
+mod crash_log;
 pub mod exchange;
-mod judge;
 mod shape;
 mod slots;
 
 #[cfg(any(test, fuzzing))]
 pub use slots::fuzz as fuzz_slots;
 
-pub use judge::{QuarantinedShape, Scope};
+pub use crash_log::{QuarantinedShape, Scope};
 pub use shape::Shape;
 
 use arc_swap::ArcSwap;
 use bulkhead_cell_limits::SHAPES_PER_CRASH_MAX;
 use bulkhead_model::{NodeId, Timestamp};
 use bulkhead_service::{durable, env::Clock};
-use judge::{Crash, CrashLog};
+use crash_log::{Crash, CrashLog};
 use parking_lot::Mutex;
-use slots::{Noted, Slots};
+use slots::{SlotGuard, Slots};
 use std::{
     collections::{BTreeSet, HashMap},
     io,
@@ -37,231 +38,247 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The quarantine of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct Poison(Arc<Shared>);
+pub struct Quarantine(Arc<Shared>);
 
 struct Shared {
     node: NodeId,
     clock: Clock,
     /// State that outlives the process; `None` if its files cannot be used.
-    memory: Option<Memory>,
-    known: Mutex<CrashLog>,
-    /// Held by the one suspect that is being executed.
-    alone: Arc<Semaphore>,
-    /// Refused requests by hash. Read for each request, and rarely changed.
-    refused: ArcSwap<HashMap<u64, QuarantinedShape>>,
-    /// Hashes that a crash counts against. Executing one without a crash clears it.
+    persistent: Option<PersistentState>,
+    crash_log: Mutex<CrashLog>,
+    /// A single permit, so that suspected requests with [`Scope::Serialized`] are executed one at a time.
+    suspect_permit: Arc<Semaphore>,
+    /// The quarantined shapes by hash. Read for each request, and rarely changed.
+    quarantined_shapes: ArcSwap<HashMap<u64, QuarantinedShape>>,
+    /// The hashes of the shapes that were in flight at a crash. A shape stops being a suspect once it is executed
+    /// without a crash.
     suspects: ArcSwap<BTreeSet<u64>>,
 }
 
-/// The files of a node.
-struct Memory {
+/// The files in which a node keeps its quarantine state across restarts.
+struct PersistentState {
     dir: PathBuf,
     slots: Arc<Slots>,
-    /// Held while crashes are saved, so that the last writer saves the latest state.
-    saving: Mutex<()>,
+    /// Held while the crash log is saved, so that the last writer saves the latest state.
+    save_lock: Mutex<()>,
 }
 
-/// A request that is being executed. Dropping it clears its slot.
-pub struct InFlightRecord {
-    poison: Poison,
+/// Tracks a request that is being executed. Dropping it removes the request from the file of requests in flight.
+pub struct InFlightGuard {
+    quarantine: Quarantine,
     hashes: [u64; 2],
-    /// The request was executed without a crash.
-    harmless: AtomicBool,
-    _noted: Option<Noted>,
-    _alone: Option<OwnedSemaphorePermit>,
+    /// Whether the request was executed without a crash.
+    was_executed: AtomicBool,
+    _slot: Option<SlotGuard>,
+    _suspect_permit: Option<OwnedSemaphorePermit>,
 }
 
-impl InFlightRecord {
-    /// Records that the whole answer was sent. Otherwise the request remains a suspect if it was one: it may have been refused
-    /// or cancelled before anything was executed.
-    pub fn executed(&self) {
-        self.harmless.store(true, Ordering::Relaxed);
+impl InFlightGuard {
+    /// Records that the whole response was sent. Without this call a suspect remains a suspect, because the request may
+    /// have been rejected or cancelled before anything was executed.
+    pub fn mark_executed(&self) {
+        self.was_executed.store(true, Ordering::Relaxed);
     }
 }
 
-impl Drop for InFlightRecord {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        if !*self.harmless.get_mut() {
+        if !*self.was_executed.get_mut() {
             return;
         }
-        let suspects = self.poison.0.suspects.load();
+        let suspects = self.quarantine.0.suspects.load();
         if !suspects.is_empty() {
-            self.poison.clear(self.hashes.into_iter().filter(|hash| suspects.contains(hash)).collect());
+            self.quarantine.clear_suspects(self.hashes.into_iter().filter(|hash| suspects.contains(hash)).collect());
         }
     }
 }
 
-impl Poison {
-    /// Finds out how the last process on `dir` ended, and starts to record requests in flight.
+impl Quarantine {
+    /// Determines how the previous process that used `dir` ended, and starts to record requests in flight.
     ///
     /// # Errors
-    /// When the files in `dir` cannot be read or written.
+    /// Fails if the files in `dir` cannot be read or written.
     pub fn open(dir: &Path, node: NodeId, clock: Clock) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
-        let (slots, left) = Slots::open(&dir.join("in-flight"))?;
-        let ended_itself = cause::arm(dir)?;
-        let poison = Self::remembering(slots, dir, node, clock);
-        if ended_itself && !left.is_empty() {
-            poison.died(left);
+        let (slots, in_flight_at_exit) = Slots::open(&dir.join("in-flight"))?;
+        let did_crash = crash_detection::detect_crash_and_arm(dir)?;
+        let quarantine = Self::with_persistence(slots, dir, node, clock);
+        if did_crash && !in_flight_at_exit.is_empty() {
+            quarantine.record_crash(in_flight_at_exit);
         }
-        Ok(poison)
+        Ok(quarantine)
     }
 
-    /// Records nothing and keeps nothing over a restart, but acts on crashes that other nodes report.
-    pub fn forgetful(node: NodeId, clock: Clock) -> Self {
+    /// Creates a quarantine that records no requests and keeps no state across a restart, but acts on crashes that
+    /// other nodes report.
+    pub fn without_persistence(node: NodeId, clock: Clock) -> Self {
         Self::new(None, CrashLog::default(), node, clock)
     }
 
-    fn remembering(slots: Slots, dir: &Path, node: NodeId, clock: Clock) -> Self {
-        let memory = Memory { dir: dir.to_owned(), slots: Arc::new(slots), saving: Mutex::new(()) };
-        let text = std::fs::read_to_string(memory.file()).unwrap_or_default();
-        // Only a hint: without it, a poison request may crash this node once more.
-        Self::new(Some(memory), serde_json::from_str(&text).unwrap_or_default(), node, clock)
+    fn with_persistence(slots: Slots, dir: &Path, node: NodeId, clock: Clock) -> Self {
+        let persistent = PersistentState { dir: dir.to_owned(), slots: Arc::new(slots), save_lock: Mutex::new(()) };
+        let text = std::fs::read_to_string(persistent.crash_log_path()).unwrap_or_default();
+        // The saved log is only a hint. Without it, a poison request may crash this node once more.
+        Self::new(Some(persistent), serde_json::from_str(&text).unwrap_or_default(), node, clock)
     }
 
-    fn new(memory: Option<Memory>, known: CrashLog, node: NodeId, clock: Clock) -> Self {
+    fn new(persistent: Option<PersistentState>, crash_log: CrashLog, node: NodeId, clock: Clock) -> Self {
         let shared = Shared {
             node,
             clock,
-            memory,
-            known: Mutex::new(known),
-            alone: Arc::new(Semaphore::new(1)),
-            refused: ArcSwap::default(),
+            persistent,
+            crash_log: Mutex::new(crash_log),
+            suspect_permit: Arc::new(Semaphore::new(1)),
+            quarantined_shapes: ArcSwap::default(),
             suspects: ArcSwap::default(),
         };
-        let poison = Self(Arc::new(shared));
-        poison.conclude();
-        poison
+
+        let quarantine = Self(Arc::new(shared));
+        quarantine.update_quarantine();
+        quarantine
     }
 
-    fn died(&self, mut shapes: Vec<Shape>) {
+    fn record_crash(&self, mut shapes: Vec<Shape>) {
         for shape in &shapes {
             tracing::warn!(
                 account = %shape.account, operation = shape.operation, shape = format_args!("{:016x}", shape.exact),
                 "in flight when the last process crashed"
             );
         }
+
         shapes.truncate(SHAPES_PER_CRASH_MAX);
-        let crash = Crash { node: self.0.node, at: self.0.clock.wall(), shapes };
+        let crash = Crash { node: self.0.node, restarted_at: self.0.clock.wall(), shapes };
         self.merge(CrashLog { crashes: vec![crash], lifted: Vec::new() });
     }
 
-    /// Records that a request is about to be executed. Suspects with [`Scope::Alone`] are executed one at a time.
+    /// Records that a request is about to be executed. Suspects with [`Scope::Serialized`] are executed one at a time.
     ///
     /// # Errors
-    /// When the request is refused, or must be executed alone while another suspect is.
-    pub fn enter(&self, shape: &Shape) -> Result<InFlightRecord, QuarantinedShape> {
+    /// Fails if the request is quarantined, or if it must run alone and another suspect is running.
+    pub fn enter(&self, shape: &Shape) -> Result<InFlightGuard, QuarantinedShape> {
         let now = self.0.clock.wall();
-        let refused = self.0.refused.load();
-        let found = || refused.get(&shape.exact).or_else(|| refused.get(&shape.kind));
-        let mut alone = None;
-        if let Some(refused) = (!refused.is_empty()).then(found).flatten()
-            && now < refused.until
+        let quarantined_shapes = self.0.quarantined_shapes.load();
+        let lookup = || quarantined_shapes.get(&shape.exact).or_else(|| quarantined_shapes.get(&shape.kind));
+        let mut suspect_permit = None;
+        if let Some(quarantined_shape) = (!quarantined_shapes.is_empty()).then(lookup).flatten()
+            && now < quarantined_shape.until
         {
-            alone = match refused.scope {
-                Scope::Here | Scope::Cell => None,
-                Scope::Alone => Arc::clone(&self.0.alone).try_acquire_owned().ok(),
+            suspect_permit = match quarantined_shape.scope {
+                Scope::ThisNode | Scope::Cell => None,
+                Scope::Serialized => Arc::clone(&self.0.suspect_permit).try_acquire_owned().ok(),
             };
-            if alone.is_none() {
-                return Err(refused.clone());
+            if suspect_permit.is_none() {
+                return Err(quarantined_shape.clone());
             }
         }
-        let noted = self.0.memory.as_ref().and_then(|memory| memory.slots.note(shape));
+
+        let slot = self.0.persistent.as_ref().and_then(|persistent| persistent.slots.record(shape));
         let hashes = [shape.exact, shape.kind];
-        Ok(InFlightRecord {
-            poison: self.clone(),
+        Ok(InFlightGuard {
+            quarantine: self.clone(),
             hashes,
-            harmless: AtomicBool::new(false),
-            _noted: noted,
-            _alone: alone,
+            was_executed: AtomicBool::new(false),
+            _slot: slot,
+            _suspect_permit: suspect_permit,
         })
     }
 
-    /// The requests that this node refuses now.
-    pub fn refused(&self) -> Vec<QuarantinedShape> {
-        self.0.known.lock().judge(self.0.node, self.0.clock.wall())
+    /// Returns the shapes that are currently quarantined on this node.
+    pub fn quarantined_shapes(&self) -> Vec<QuarantinedShape> {
+        self.0.crash_log.lock().quarantined_shapes(self.0.node, self.0.clock.wall())
     }
 
-    /// Clears a shape, here at once and on the other nodes in the next round. Returns whether it was refused.
+    /// Lifts the quarantine of a shape, immediately on this node and in the next round of reports on the others.
+    /// Returns whether the shape was quarantined.
     pub fn lift(&self, hash: u64) -> bool {
-        let was_refused = self.refused().iter().any(|refused| refused.hash == hash);
-        if was_refused {
-            let at = self.0.clock.wall();
-            self.0.known.lock().lift(hash, at);
-            self.conclude();
+        let was_quarantined = self.quarantined_shapes().iter().any(|shape| shape.hash == hash);
+        if was_quarantined {
+            let now = self.0.clock.wall();
+            self.0.crash_log.lock().lift(hash, now);
+            self.update_quarantine();
             self.save();
         }
-        was_refused
+        was_quarantined
     }
 
     /// Clears suspects that were executed without a crash.
-    fn clear(&self, hashes: Vec<u64>) {
+    fn clear_suspects(&self, hashes: Vec<u64>) {
         if hashes.is_empty() {
             return;
         }
-        let at = self.0.clock.wall();
+
+        let now = self.0.clock.wall();
         {
-            let mut known = self.0.known.lock();
-            hashes.into_iter().for_each(|hash| known.lift(hash, at));
-            known.forget(at);
+            let mut crash_log = self.0.crash_log.lock();
+            hashes.into_iter().for_each(|hash| crash_log.lift(hash, now));
+            crash_log.prune(now);
         }
-        self.conclude();
+
+        self.update_quarantine();
         self.save();
     }
 
-    fn known(&self) -> CrashLog {
-        self.0.known.lock().clone()
+    fn crash_log(&self) -> CrashLog {
+        self.0.crash_log.lock().clone()
     }
 
     fn merge(&self, other: CrashLog) {
-        if self.0.known.lock().merge(other, self.0.clock.wall()) {
-            self.conclude();
+        if self.0.crash_log.lock().merge(other, self.0.clock.wall()) {
+            self.update_quarantine();
             self.save();
         }
     }
 
-    /// Forgets old crashes.
-    fn pass_time(&self, now: Timestamp) {
-        self.0.known.lock().forget(now);
-        self.conclude();
+    /// Removes expired crashes.
+    fn prune_crashes(&self, now: Timestamp) {
+        self.0.crash_log.lock().prune(now);
+        self.update_quarantine();
     }
 
-    fn conclude(&self) {
-        let refused: HashMap<u64, QuarantinedShape> =
-            self.refused().into_iter().map(|refused| (refused.hash, refused)).collect();
-        self.0.suspects.store(Arc::new(self.0.known.lock().suspects()));
-        metrics::gauge!("bulkhead_quarantine_shapes").set(u32::try_from(refused.len()).unwrap_or(u32::MAX));
-        let before = self.0.refused.swap(Arc::new(refused));
-        for refused in self.0.refused.load().values().filter(|refused| !before.contains_key(&refused.hash)) {
+    fn update_quarantine(&self) {
+        let quarantined_shapes: HashMap<u64, QuarantinedShape> =
+            self.quarantined_shapes().into_iter().map(|quarantined| (quarantined.hash, quarantined)).collect();
+        self.0.suspects.store(Arc::new(self.0.crash_log.lock().suspects()));
+        metrics::gauge!("bulkhead_quarantine_shapes").set(u32::try_from(quarantined_shapes.len()).unwrap_or(u32::MAX));
+
+        let previous_shapes = self.0.quarantined_shapes.swap(Arc::new(quarantined_shapes));
+        for quarantined in self
+            .0
+            .quarantined_shapes
+            .load()
+            .values()
+            .filter(|quarantined| !previous_shapes.contains_key(&quarantined.hash))
+        {
             tracing::warn!(
-                account = %refused.account, operation = refused.operation, shape = format_args!("{:016x}", refused.hash),
-                crashes = refused.crashes, scope = ?refused.scope, "suspected of crashing nodes; temporarily rejected or run in isolation"
+                account = %quarantined.account, operation = quarantined.operation, shape = format_args!("{:016x}", quarantined.hash),
+                crashes = quarantined.crash_count, scope = ?quarantined.scope, "suspected of crashing nodes; \
+                    temporarily rejected or run in isolation"
             );
         }
     }
 
-    /// Not synced: it must survive the process, not the machine.
+    /// Saves the crash log. The file is not synced, because it must survive a process crash but not a machine crash.
     fn save(&self) {
-        let Some(memory) = &self.0.memory else { return };
-        let _saving = memory.saving.lock();
-        let text = serde_json::to_string(&self.known()).expect("numbers and strings");
-        if let Err(error) = durable::replace_unsynced(&memory.file(), text.as_bytes()) {
+        let Some(persistent) = &self.0.persistent else { return };
+        let _save_guard = persistent.save_lock.lock();
+        let text = serde_json::to_string(&self.crash_log()).expect("numbers and strings");
+        if let Err(error) = durable::replace_unsynced(&persistent.crash_log_path(), text.as_bytes()) {
             tracing::warn!(%error, "could not save the known crashes");
         }
     }
 
-    /// Saves the machine's count of out-of-memory kills. None of them was this process.
-    fn remember_kills(&self) {
-        let Some(memory) = &self.0.memory else { return };
-        if let Err(error) = cause::remember(&memory.dir) {
+    /// Saves the machine's count of out-of-memory kills, so that kills of other processes are not later mistaken for a
+    /// crash of this one.
+    fn save_oom_kill_count(&self) {
+        let Some(persistent) = &self.0.persistent else { return };
+        if let Err(error) = crash_detection::save_oom_kill_count(&persistent.dir) {
             tracing::debug!(%error, "could not save the count of out-of-memory kills");
         }
     }
 }
 
-impl Memory {
-    /// The file with the known crashes.
-    fn file(&self) -> PathBuf {
+impl PersistentState {
+    fn crash_log_path(&self) -> PathBuf {
         self.dir.join("deaths.json")
     }
 }
@@ -280,148 +297,157 @@ mod tests {
         Shape { account, operation: "PutObject".into(), exact, kind: 7 }
     }
 
-    /// Starts a process of a node on `dir`. `died`: the last one crashed by itself.
-    fn open(dir: &TempDir, node: u64, clock: &Clock, died: bool) -> Poison {
-        let (slots, left) = Slots::open(&dir.path().join("in-flight")).expect("writable");
-        let poison = Poison::remembering(slots, dir.path(), NodeId(node), clock.clone());
-        if died && !left.is_empty() {
-            poison.died(left);
+    /// Simulates the start of a node's process on `dir`. `did_crash` is true if the previous process crashed by itself.
+    fn open(dir: &TempDir, node: u64, clock: &Clock, did_crash: bool) -> Quarantine {
+        let (slots, in_flight_at_exit) = Slots::open(&dir.path().join("in-flight")).expect("writable");
+        let quarantine = Quarantine::with_persistence(slots, dir.path(), NodeId(node), clock.clone());
+        if did_crash && !in_flight_at_exit.is_empty() {
+            quarantine.record_crash(in_flight_at_exit);
         }
-        poison
+        quarantine
     }
 
-    fn dir() -> TempDir {
+    fn temp_dir() -> TempDir {
         TempDir::new().expect("a temporary directory")
     }
 
-    /// The scope in which a request is refused, if it is.
-    fn scope(poison: &Poison, exact: u64) -> Option<Scope> {
-        poison.enter(&shape(exact)).err().map(|refused| refused.scope)
+    /// Returns the scope of the quarantine that rejects a request, if any.
+    fn rejection_scope(quarantine: &Quarantine, exact: u64) -> Option<Scope> {
+        quarantine.enter(&shape(exact)).err().map(|quarantined_shape| quarantined_shape.scope)
     }
 
     /// Executes a request without a crash.
-    fn execute(poison: &Poison, exact: u64) {
-        poison.enter(&shape(exact)).expect("it is not refused").executed();
+    fn execute(quarantine: &Quarantine, exact: u64) {
+        quarantine.enter(&shape(exact)).expect("the request is not quarantined").mark_executed();
     }
 
     #[test]
-    fn a_poison_request_ends_one_node_then_another_and_no_third() {
+    fn poison_request_crashes_at_most_two_nodes() {
         let clock = Clock::manual(START);
-        let dirs = [dir(), dir(), dir()];
-        let first = open(&dirs[0], 1, &clock, false);
-        let _gone = ManuallyDrop::new([first.enter(&shape(1)).ok(), first.enter(&shape(2)).ok()]);
-        let first = open(&dirs[0], 1, &clock, true);
-        assert_eq!((scope(&first, 1), scope(&first, 2)), (Some(Scope::Here), Some(Scope::Here)));
+        let dirs = [temp_dir(), temp_dir(), temp_dir()];
+        let first_node = open(&dirs[0], 1, &clock, false);
+        let _leaked = ManuallyDrop::new([first_node.enter(&shape(1)).ok(), first_node.enter(&shape(2)).ok()]);
+        let first_node = open(&dirs[0], 1, &clock, true);
+        assert_eq!(
+            (rejection_scope(&first_node, 1), rejection_scope(&first_node, 2)),
+            (Some(Scope::ThisNode), Some(Scope::ThisNode))
+        );
 
-        let second = open(&dirs[1], 2, &clock, false);
-        second.merge(first.known());
-        execute(&second, 2);
-        let _gone = ManuallyDrop::new(second.enter(&shape(1)).ok());
+        let second_node = open(&dirs[1], 2, &clock, false);
+        second_node.merge(first_node.crash_log());
+        execute(&second_node, 2);
+
+        let _leaked = ManuallyDrop::new(second_node.enter(&shape(1)).ok());
         clock.set_wall(START.plus(Duration::from_secs(5)));
-        let second = open(&dirs[1], 2, &clock, true);
-        let third = open(&dirs[2], 3, &clock, false);
-        for poison in [&first, &third] {
-            poison.merge(second.known());
+        let second_node = open(&dirs[1], 2, &clock, true);
+        let third_node = open(&dirs[2], 3, &clock, false);
+        for quarantine in [&first_node, &third_node] {
+            quarantine.merge(second_node.crash_log());
         }
-        for poison in [&first, &second, &third] {
-            assert_eq!(scope(poison, 1), Some(Scope::Cell));
+        for quarantine in [&first_node, &second_node, &third_node] {
+            assert_eq!(rejection_scope(quarantine, 1), Some(Scope::Cell));
         }
-        assert_eq!(scope(&third, 2), None);
+        assert_eq!(rejection_scope(&third_node, 2), None);
 
-        clock.set_wall(START.plus(bulkhead_cell_limits::QUARANTINE + Duration::from_secs(6)));
-        assert_eq!(scope(&third, 1), None, "the quarantine ends by itself");
+        clock.set_wall(START.plus(bulkhead_cell_limits::QUARANTINE_DURATION + Duration::from_secs(6)));
+        assert_eq!(rejection_scope(&third_node, 1), None, "the quarantine ends by itself");
     }
 
     #[test]
-    fn a_request_that_is_executed_and_does_no_harm_is_no_suspect_any_more() {
+    fn harmless_execution_clears_suspect() {
         let clock = Clock::manual(START);
-        let dirs = [dir(), dir()];
-        let first = open(&dirs[0], 1, &clock, false);
-        let crash = |node, at| Crash { node: NodeId(node), at, shapes: vec![shape(1)] };
-        first.merge(CrashLog { crashes: vec![crash(2, START)], lifted: Vec::new() });
-        execute(&first, 1);
+        let dirs = [temp_dir(), temp_dir()];
+        let first_node = open(&dirs[0], 1, &clock, false);
+        let crash = |node, restarted_at| Crash { node: NodeId(node), restarted_at, shapes: vec![shape(1)] };
+        first_node.merge(CrashLog { crashes: vec![crash(2, START)], lifted: Vec::new() });
+        execute(&first_node, 1);
+
         let later = START.plus(Duration::from_secs(5));
         clock.set_wall(later);
-        first.merge(CrashLog { crashes: vec![crash(3, later)], lifted: Vec::new() });
-        assert_eq!(scope(&first, 1), None, "only one crash counts against it");
-        let second = open(&dirs[1], 2, &clock, false);
-        second.merge(first.known());
-        assert_eq!(scope(&second, 1), None);
+        first_node.merge(CrashLog { crashes: vec![crash(3, later)], lifted: Vec::new() });
+        assert_eq!(rejection_scope(&first_node, 1), None, "only one crash counts against the request");
+
+        let second_node = open(&dirs[1], 2, &clock, false);
+        second_node.merge(first_node.crash_log());
+        assert_eq!(rejection_scope(&second_node, 1), None);
     }
 
     #[test]
-    fn what_was_not_executed_stays_suspected() {
+    fn unexecuted_request_stays_suspect() {
         let clock = Clock::manual(START);
-        let dir = dir();
+        let dir = temp_dir();
         let node = open(&dir, 1, &clock, false);
-        let crash = |node, at| Crash { node: NodeId(node), at, shapes: vec![shape(1)] };
+        let crash = |node, restarted_at| Crash { node: NodeId(node), restarted_at, shapes: vec![shape(1)] };
         node.merge(CrashLog { crashes: vec![crash(2, START)], lifted: Vec::new() });
-        drop(node.enter(&shape(1)).expect("it may be executed here"));
+        drop(node.enter(&shape(1)).expect("this node does not reject the request"));
         node.merge(CrashLog { crashes: vec![crash(3, START)], lifted: Vec::new() });
-        assert_eq!(scope(&node, 1), Some(Scope::Cell), "only an execution clears it");
+        assert_eq!(rejection_scope(&node, 1), Some(Scope::Cell), "only an execution clears a suspect");
     }
 
     #[test]
-    fn suspects_are_executed_one_at_a_time_and_clear_themselves() {
+    fn suspects_run_one_at_a_time_and_are_cleared_by_execution() {
         let clock = Clock::manual(START);
-        let dir = dir();
+        let dir = temp_dir();
         let node = open(&dir, 1, &clock, false);
         let shape = |exact| Shape { kind: 70 + exact, ..shape(exact) };
-        let crashes = [2, 3].map(|node| Crash { node: NodeId(node), at: START, shapes: vec![shape(1), shape(2)] });
+        let crashes =
+            [2, 3].map(|node| Crash { node: NodeId(node), restarted_at: START, shapes: vec![shape(1), shape(2)] });
         node.merge(CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() });
-        let first = node.enter(&shape(1)).expect("the first is executed");
-        let second = node.enter(&shape(2)).err().expect("alone");
-        assert_eq!(second.scope, Scope::Alone);
+
+        let first_guard = node.enter(&shape(1)).expect("the first suspect is executed");
+        let rejection = node.enter(&shape(2)).err().expect("only one suspect runs at a time");
+        assert_eq!(rejection.scope, Scope::Serialized);
         drop(node.enter(&shape(3)).expect("other requests are served meanwhile"));
-        first.executed();
-        drop(first);
-        assert_eq!(node.enter(&shape(2)).err().expect("it is the cause").scope, Scope::Cell);
+        first_guard.mark_executed();
+        drop(first_guard);
+        assert_eq!(node.enter(&shape(2)).err().expect("the remaining suspect is quarantined").scope, Scope::Cell);
         assert!(node.enter(&shape(1)).is_ok());
     }
 
     #[test]
-    fn a_node_without_memory_heeds_what_others_tell_it() {
-        let node = Poison::forgetful(NodeId(1), Clock::manual(START));
-        let crashes = [2, 3].map(|node| Crash { node: NodeId(node), at: START, shapes: vec![shape(1)] });
+    fn node_without_persistence_applies_crashes_of_other_nodes() {
+        let node = Quarantine::without_persistence(NodeId(1), Clock::manual(START));
+        let crashes = [2, 3].map(|node| Crash { node: NodeId(node), restarted_at: START, shapes: vec![shape(1)] });
         node.merge(CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() });
-        assert_eq!((scope(&node, 1), scope(&node, 2)), (Some(Scope::Cell), None));
+        assert_eq!((rejection_scope(&node, 1), rejection_scope(&node, 2)), (Some(Scope::Cell), None));
     }
 
     #[test]
-    fn an_operator_lets_go_of_a_shape_on_all_nodes() {
+    fn lifting_quarantine_applies_to_all_nodes() {
         let clock = Clock::manual(START);
-        let dirs = [dir(), dir()];
-        let first = open(&dirs[0], 1, &clock, false);
-        let crashes = [1, 2].map(|node| Crash { node: NodeId(node), at: START, shapes: vec![shape(1)] });
-        first.merge(CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() });
-        let second = open(&dirs[1], 2, &clock, false);
-        second.merge(first.known());
-        assert_eq!(scope(&second, 1), Some(Scope::Cell));
-        assert!(first.lift(1) && !first.lift(1) && !first.lift(99));
-        second.merge(first.known());
-        assert_eq!((scope(&first, 1), scope(&second, 1)), (None, None));
+        let dirs = [temp_dir(), temp_dir()];
+        let first_node = open(&dirs[0], 1, &clock, false);
+        let crashes = [1, 2].map(|node| Crash { node: NodeId(node), restarted_at: START, shapes: vec![shape(1)] });
+        first_node.merge(CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() });
+
+        let second_node = open(&dirs[1], 2, &clock, false);
+        second_node.merge(first_node.crash_log());
+        assert_eq!(rejection_scope(&second_node, 1), Some(Scope::Cell));
+        assert!(first_node.lift(1) && !first_node.lift(1) && !first_node.lift(99));
+        second_node.merge(first_node.crash_log());
+        assert_eq!((rejection_scope(&first_node, 1), rejection_scope(&second_node, 1)), (None, None));
     }
 
     #[test]
-    fn a_node_that_was_killed_from_outside_blames_nobody() {
+    fn external_kill_blames_no_request() {
         let clock = Clock::manual(START);
-        let dir = dir();
-        let killed = open(&dir, 1, &clock, false);
-        let _gone = ManuallyDrop::new(killed.enter(&shape(1)).ok());
-        let next = open(&dir, 1, &clock, false);
-        assert_eq!(scope(&next, 1), None);
+        let dir = temp_dir();
+        let killed_process = open(&dir, 1, &clock, false);
+        let _leaked = ManuallyDrop::new(killed_process.enter(&shape(1)).ok());
+        let next_process = open(&dir, 1, &clock, false);
+        assert_eq!(rejection_scope(&next_process, 1), None);
     }
 
     #[test]
-    fn noting_a_request_waits_for_no_disk() {
+    fn recording_request_does_not_sync_disk() {
         let clock = Clock::manual(START);
-        let dir = dir();
-        // Takes every write, and fails every sync.
-        let (slots, _) = Slots::open(Path::new("/dev/null")).expect("Linux has it");
-        let poison = Poison::remembering(slots, dir.path(), NodeId(1), clock);
-        for request in 0..=bulkhead_cell_limits::NOTED_REQUESTS_MAX {
-            let entered = poison.enter(&shape(1)).expect("it is not refused");
-            assert!(entered._noted.is_some(), "request {request} is not noted");
+        let dir = temp_dir();
+        // `/dev/null` accepts every write, and fails every sync.
+        let (slots, _) = Slots::open(Path::new("/dev/null")).expect("/dev/null can be opened");
+        let quarantine = Quarantine::with_persistence(slots, dir.path(), NodeId(1), clock);
+        for request in 0..=bulkhead_cell_limits::TRACKED_REQUESTS_MAX {
+            let guard = quarantine.enter(&shape(1)).expect("the request is not quarantined");
+            assert!(guard._slot.is_some(), "request {request} was not recorded");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Recognises a repeated request by what it asks for, without what differs from try to try. Pure.
+//! Fingerprints a request so that its retries are recognised, ignoring the parts that differ between attempts. The
+//! fingerprint is called a shape.
 
 use bulkhead_model::AccountId;
 use http::{HeaderMap, Uri};
@@ -8,17 +9,18 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Shape {
     pub account: AccountId,
-    /// The call's name in S3's documentation.
+    /// The name of the S3 operation, such as `PutObject`.
     pub operation: String,
-    /// Hash of the path, parameters and headers, which include the body's length and digest. Identifies repetitions of one
-    /// request.
+    /// A hash of the path, parameters and headers, which include the body's length and digest. It identifies retries of
+    /// one request.
     pub exact: u64,
-    /// Hash of the names of parameters and headers only. Identifies similar requests.
+    /// A hash that covers only the names of the parameters and headers, and neither their values nor the path. It
+    /// identifies similar requests.
     pub kind: u64,
 }
 
-/// Headers that differ from try to try, or do not change what is asked for.
-const PASSING: &[&str] = &[
+/// Headers that differ between attempts, or that do not change the meaning of the request.
+const IGNORED_HEADERS: &[&str] = &[
     "authorization",
     "connection",
     "date",
@@ -30,10 +32,10 @@ const PASSING: &[&str] = &[
     "x-amz-date",
     "x-request-id",
 ];
-/// Prefixes of further such headers.
-const PASSING_PREFIXES: &[&str] = &["amz-sdk-", "x-bulkhead-", "x-forwarded-"];
+/// Prefixes of other ignored headers.
+const IGNORED_HEADER_PREFIXES: &[&str] = &["amz-sdk-", "x-bulkhead-", "x-forwarded-"];
 /// Parameters that only carry the signature.
-const SIGNING: &[&str] = &[
+const SIGNATURE_PARAMETERS: &[&str] = &[
     "AWSAccessKeyId",
     "Expires",
     "Signature",
@@ -47,46 +49,56 @@ const SIGNING: &[&str] = &[
 
 impl Shape {
     /// The shape of a request of `account` for `operation`.
-    pub fn of(account: AccountId, operation: &str, uri: &Uri, headers: &HeaderMap) -> Self {
-        let mut exact = blake3::Hasher::new();
-        let mut kind = blake3::Hasher::new();
-        for hasher in [&mut exact, &mut kind] {
+    pub fn for_request(account: AccountId, operation: &str, uri: &Uri, headers: &HeaderMap) -> Self {
+        let mut exact_hasher = blake3::Hasher::new();
+        let mut kind_hasher = blake3::Hasher::new();
+        for hasher in [&mut exact_hasher, &mut kind_hasher] {
             hasher.update(&account.value().to_be_bytes());
-            field(hasher, operation.as_bytes());
+            hash_field(hasher, operation.as_bytes());
         }
-        field(&mut exact, uri.path().as_bytes());
+
+        hash_field(&mut exact_hasher, uri.path().as_bytes());
         for (name, pair) in bulkhead_s3::query::raw_parameters(uri.query().unwrap_or_default()) {
-            if !SIGNING.contains(&name) {
-                field(&mut exact, pair.as_bytes());
-                field(&mut kind, name.as_bytes());
+            if !SIGNATURE_PARAMETERS.contains(&name) {
+                hash_field(&mut exact_hasher, pair.as_bytes());
+                hash_field(&mut kind_hasher, name.as_bytes());
             }
         }
-        let is_passing =
-            |name: &str| PASSING.contains(&name) || PASSING_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-        let stated = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-        let mut stated: Vec<(&str, &[u8])> = stated.filter(|(name, _)| !is_passing(name)).collect();
-        // Proxies and clients change the order from try to try.
-        stated.sort_unstable();
-        for (name, value) in stated {
-            for hasher in [&mut exact, &mut kind] {
-                field(hasher, name.as_bytes());
+
+        let is_ignored = |name: &str| {
+            IGNORED_HEADERS.contains(&name) || IGNORED_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        };
+        let hashed_headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        let mut hashed_headers: Vec<(&str, &[u8])> = hashed_headers.filter(|(name, _)| !is_ignored(name)).collect();
+
+        // Proxies and clients change the order of headers between attempts.
+        hashed_headers.sort_unstable();
+        for (name, value) in hashed_headers {
+            for hasher in [&mut exact_hasher, &mut kind_hasher] {
+                hash_field(hasher, name.as_bytes());
             }
-            field(&mut exact, value);
+            hash_field(&mut exact_hasher, value);
         }
-        Self { account, operation: operation.to_owned(), exact: short(&exact), kind: short(&kind) }
+
+        Self {
+            account,
+            operation: operation.to_owned(),
+            exact: truncate_hash(&exact_hasher),
+            kind: truncate_hash(&kind_hasher),
+        }
     }
 }
 
 /// Hashes the length first, so that adjacent fields cannot be confused.
-fn field(hasher: &mut blake3::Hasher, bytes: &[u8]) {
+fn hash_field(hasher: &mut blake3::Hasher, bytes: &[u8]) {
     hasher.update(&(bytes.len() as u64).to_be_bytes());
     hasher.update(bytes);
 }
 
-fn short(hasher: &blake3::Hasher) -> u64 {
+fn truncate_hash(hasher: &blake3::Hasher) -> u64 {
     let hash = hasher.finalize();
-    let (front, _) = hash.as_bytes().split_first_chunk::<8>().expect("a hash has 32 bytes");
-    u64::from_be_bytes(*front)
+    let (first_bytes, _) = hash.as_bytes().split_first_chunk::<8>().expect("a hash has 32 bytes");
+    u64::from_be_bytes(*first_bytes)
 }
 
 #[cfg(test)]
@@ -94,41 +106,43 @@ mod tests {
     use super::*;
     use http::{HeaderName, HeaderValue};
 
-    fn shape(n: u64, operation: &str, target: &str, headers: &[(&'static str, &'static str)]) -> Shape {
+    fn shape(account_number: u64, operation: &str, target: &str, headers: &[(&'static str, &'static str)]) -> Shape {
         let headers =
             headers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-        let account = AccountId::new(AccountId::FIRST + n).expect("in range");
-        Shape::of(account, operation, &target.parse().expect("a target"), &headers.collect())
+        let account = AccountId::new(AccountId::FIRST + account_number).expect("in range");
+        Shape::for_request(account, operation, &target.parse().expect("a target"), &headers.collect())
     }
 
     #[test]
-    fn a_request_that_is_tried_again_keeps_its_shape() {
+    fn retried_request_keeps_its_shape() {
         let first = shape(1, "GetObject", "/b/k?X-Amz-Date=1&versionId=2", &[("authorization", "a"), ("range", "0-1")]);
-        let again = shape(
+        let retry = shape(
             1,
             "GetObject",
             "/b/k?versionId=2&X-Amz-Signature=5",
             &[("range", "0-1"), ("x-amz-date", "2"), ("amz-sdk-request", "attempt=2"), ("x-bulkhead-epoch", "2")],
         );
-        assert_eq!(first, again);
+        assert_eq!(first, retry);
     }
 
     #[test]
-    fn headers_in_another_order_are_the_same_request() {
+    fn header_order_does_not_change_shape() {
         let range = ("range", "0-1");
-        let sum = ("x-amz-checksum-mode", "ENABLED");
-        let [first, again] = [[range, sum], [sum, range]].map(|headers| shape(1, "GetObject", "/b/k", &headers));
-        assert_eq!(first, again);
+        let checksum_mode = ("x-amz-checksum-mode", "ENABLED");
+        let [first, retry] =
+            [[range, checksum_mode], [checksum_mode, range]].map(|headers| shape(1, "GetObject", "/b/k", &headers));
+        assert_eq!(first, retry);
     }
 
     #[test]
-    fn another_key_is_another_request_of_the_same_kind_and_another_account_neither() {
+    fn different_key_keeps_kind_but_different_account_does_not() {
         let first = shape(1, "GetObject", "/b/k", &[("range", "0-1")]);
         for other in
             [shape(1, "GetObject", "/b/j", &[("range", "0-1")]), shape(1, "GetObject", "/b/k", &[("range", "0-2")])]
         {
             assert!(other.exact != first.exact && other.kind == first.kind);
         }
+
         for other in [
             shape(2, "GetObject", "/b/k", &[("range", "0-1")]),
             shape(1, "HeadObject", "/b/k", &[("range", "0-1")]),

@@ -1,51 +1,58 @@
-//! Fair queueing: which waiting request is served next. Requests wait in queues by account, served by surplus round robin.
-//! Pure.
+//! Fair queueing decides which waiting request is served next. Requests wait in queues chosen by account, and the
+//! queues are served by surplus round robin. Costs are in units of one 4 KiB GET. A stage is a later step of a request
+//! that has already been admitted. This module does no I/O and reads no clock.
 //!
-//! - Shuffle sharding: an account has [`QUEUES_PER_ACCOUNT`] of the [`QUEUES`] queues (its hand), chosen by a hash with a fixed key,
-//!   and joins the shortest. Two accounts have the same hand with a probability of 7·10⁻¹³; eight busy accounts cover all
-//!   queues of a ninth with less than 1 in 1,800.
-//! - In a round every queue may spend [`QUEUE_QUANTUM`] units. A queue with credit left has its turn. If its request costs
-//!   more, the queue owes the rest and waits until that is paid off. So a large request waits for one turn, like a small one.
-//! - A request is charged its cost, divided by its account's weight and multiplied by the number of queues in which the account
-//!   waits. So an account gets its weight's share, however many queues it fills.
-//! - If an account had no waiting request and its queue is empty, its request goes first: an account that rarely asks does not
-//!   wait behind backlogs.
-//! - Everything is bounded. When all queues together are full, the newest request of the longest queue makes room, unless the
-//!   new request's queue is as long. Stages of requests that have begun are counted separately, so they never take the room of
-//!   new requests.
-//! - Within a queue, such stages and new requests take turns, stages first. Otherwise a request would wait as long for each
-//!   stage, holding memory meanwhile. The first stages of a request go before everything in all queues: the request already had
-//!   its turn. So a request of ordinary size waits once, and an endless one waits for its account's turns.
+//! - Shuffle sharding: an account uses [`QUEUES_PER_ACCOUNT`] of the [`QUEUES`] queues (its *shuffle shard*), chosen by
+//!   a hash with a fixed key, and joins the shortest. Two accounts have the same shard with a probability of 7·10⁻¹³.
+//!   Eight busy accounts cover all queues of a ninth with a probability of less than 1 in 1,800.
+//! - In each round, every queue may spend [`QUEUE_QUANTUM`] units. A queue with any credit left is served. If its
+//!   request costs more than the credit, the queue goes into debt and waits until the debt is paid off. A large request
+//!   therefore waits for one round, like a small one.
+//! - A request is charged its cost, divided by its account's weight and multiplied by the number of queues in which the
+//!   account waits. An account therefore gets a share that matches its weight, however many queues it fills.
+//! - If an account had no waiting request and its queue is empty, its request goes first, so an account that sends few
+//!   requests does not wait behind backlogs.
+//! - All queues are bounded. When the total limit is reached, the newest request of the longest queue is evicted,
+//!   unless the new request's queue is equally long. Stages of started requests are counted separately, so they never
+//!   take space from new requests.
+//! - Within a queue, such stages and new requests are served alternately, stages first. Otherwise a request would wait
+//!   the full queue time for each stage, holding memory meanwhile. The first stages of a request go ahead of everything
+//!   in all queues, because the request has already waited once. A request of ordinary size therefore waits only once,
+//!   and the later stages of a very large one are limited to its account's share.
 
 use bulkhead_cell_limits::{
-    QUEUE_LENGTH_MAX, QUEUE_QUANTUM, QUEUE_SPARED, QUEUED_MAX, QUEUES, QUEUES_PER_ACCOUNT, WEIGHT_NORMAL,
+    QUEUE_LENGTH_MAX, QUEUE_QUANTUM, QUEUED_MAX, QUEUES, QUEUES_PER_ACCOUNT, STANDING_QUEUE_EXEMPT_REQUESTS,
+    WEIGHT_NORMAL,
 };
 use bulkhead_model::AccountId;
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashMap, VecDeque};
 
-const NORMAL: u64 = WEIGHT_NORMAL as u64;
+const NORMAL_WEIGHT: u64 = WEIGHT_NORMAL as u64;
 /// Credit that a queue gets per round.
-const QUANTUM: i64 = (QUEUE_QUANTUM * NORMAL) as i64;
+const QUANTUM: i64 = (QUEUE_QUANTUM * NORMAL_WEIGHT) as i64;
 
-/// What the queue needs to know about a request.
+/// The properties of a request or stage that determine its position in the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Claim {
+pub struct QueuedWork {
     pub account: AccountId,
-    /// Relative to [`WEIGHT_NORMAL`].
+    /// The account's weight, relative to [`WEIGHT_NORMAL`].
     pub weight: u32,
-    /// Units.
+    /// The cost in units.
     pub cost: u64,
     pub priority: Priority,
 }
 
-/// The priority of a stage in its account's queue, highest first. Every stage but `New` belongs to a request that had its turn. Such stages have
-/// room of their own, since the memory for bodies bounds their number.
+/// The priority of a request or stage in its queue, highest first. Every priority except `New` belongs to a request
+/// that has already been admitted. These stages have their own queue space; their number is bounded by the memory
+/// available for request bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// The first stage, paid for at admission, of a request that released its units because its client was slow. Served like `Early`, without a charge.
+    /// The first stage of a request that released its units because its client was slow. It is served like `Early`, but
+    /// is not charged, because its cost was charged when the request was admitted.
     Prepaid,
-    /// An early stage, or a retry of a request that may have been executed. Served as soon as there is room; its queue owes the cost.
+    /// One of the first stages of a request, or a retry of a request that may have been executed. It is served as soon
+    /// as there is capacity, and its queue is charged the cost.
     Early,
     Later,
     /// A new request.
@@ -53,92 +60,95 @@ pub enum Priority {
 }
 
 impl Priority {
-    /// Whether it goes before everything else in all queues.
+    /// Whether a stage with this priority goes ahead of everything else in all queues.
     fn is_early(self) -> bool {
         matches!(self, Self::Prepaid | Self::Early)
     }
 
-    /// The part of `cost` that is still to be charged.
-    pub fn owes(self, cost: u64) -> u64 {
+    /// Returns the part of `cost` that is still to be charged.
+    pub fn unpaid_cost(self, cost: u64) -> u64 {
         if self == Self::Prepaid { 0 } else { cost }
     }
 }
 
-/// Where a request waits.
+/// The position of a waiting request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueuePosition {
-    queue: usize,
-    number: u64,
+    queue_index: usize,
+    sequence: u64,
 }
 
-/// Whether a request may begin now.
+/// Whether there is capacity for a request to start now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Room {
+pub enum Availability {
     Enough,
-    /// The account has its share: others may go first.
+    /// The account has used its share, so other accounts may go first.
     AccountFull,
-    /// The whole limit is used up: the request keeps its turn, if it has one.
+    /// The whole concurrency limit is used up. If the request is next in line, no other request may overtake it.
     Full,
 }
 
 /// The outcome of joining a queue.
 #[derive(Debug)]
-pub enum Joined<T> {
-    Waits(QueuePosition),
-    /// The request waits. A request of the longest queue was removed to make room.
-    Instead(QueuePosition, T),
-    /// All queues of its hand are full; or all queues together are, and none is longer than its own.
-    Refused(T),
+pub enum JoinResult<T> {
+    Queued(QueuePosition),
+    /// The request was queued, and a request of the longest queue was evicted to make space.
+    QueuedWithEviction(QueuePosition, T),
+    /// All queues of the account's shuffle shard are full, or the total limit is reached and no queue is longer than
+    /// the request's own.
+    Rejected(T),
 }
 
 struct Entry<T> {
-    claim: Claim,
-    number: u64,
-    what: T,
+    work: QueuedWork,
+    sequence: u64,
+    waiter: T,
 }
 
 struct Queue<T> {
     entries: VecDeque<Entry<T>>,
-    /// What the queue may still spend in this round; negative if it owes. [`WEIGHT_NORMAL`] of these make a unit.
+    /// The credit that the queue may still spend in this round, or its debt if negative. One unit is [`WEIGHT_NORMAL`]
+    /// credits.
     credit: i64,
-    /// The round up to which credit was added.
+    /// The last round for which this queue has received its credit.
     round: u64,
     /// The account whose request used up the credit.
     debtor: Option<AccountId>,
-    /// How many entries are stages of begun requests. They come first.
-    begun: usize,
-    /// A later stage was served last, so a new request is next.
-    fresh_is_next: bool,
+    /// The number of entries that are stages of started requests. They are at the front.
+    stage_count: usize,
+    /// Set if a `Later` stage was served last, so that a new request is served next.
+    new_request_is_next: bool,
 }
 
 impl<T> Queue<T> {
     /// The index of the entry that the queue serves next.
-    fn head(&self) -> Option<usize> {
-        let first = self.entries.front()?.claim.priority;
-        let gives_way = first == Priority::Later && self.fresh_is_next && self.fresh() > 0;
-        Some(if gives_way { self.begun } else { 0 })
+    fn next_index(&self) -> Option<usize> {
+        let first_priority = self.entries.front()?.work.priority;
+        let yields_to_new_request =
+            first_priority == Priority::Later && self.new_request_is_next && self.new_request_count() > 0;
+        Some(if yields_to_new_request { self.stage_count } else { 0 })
     }
 
-    fn next_claim(&self) -> Option<Claim> {
-        self.entries.get(self.head()?).map(|entry| entry.claim)
+    fn next_work(&self) -> Option<QueuedWork> {
+        self.entries.get(self.next_index()?).map(|entry| entry.work)
     }
 
     /// The number of new requests.
-    fn fresh(&self) -> usize {
-        self.entries.len() - self.begun
+    fn new_request_count(&self) -> usize {
+        self.entries.len() - self.stage_count
     }
 
-    /// Whether the queue takes no more entries of this kind.
+    /// Whether the queue has no space for another entry of this priority.
     fn is_full(&self, priority: Priority) -> bool {
         match priority {
-            Priority::New => self.fresh() >= QUEUE_LENGTH_MAX,
-            Priority::Prepaid | Priority::Early | Priority::Later => self.begun >= QUEUE_LENGTH_MAX * 2,
+            Priority::New => self.new_request_count() >= QUEUE_LENGTH_MAX,
+            Priority::Prepaid | Priority::Early | Priority::Later => self.stage_count >= QUEUE_LENGTH_MAX * 2,
         }
     }
 
-    /// The credit in a later round. Debt is paid off round by round, even while the queue is empty; unspent credit is
-    /// forfeited.
-    fn credit_in(&self, round: u64) -> i64 {
+    /// Returns the credit that the queue will have in `round`. Each round adds one quantum, even while the queue is
+    /// empty, so debts are paid off over time. Credit is capped at one quantum.
+    fn credit_in_round(&self, round: u64) -> i64 {
         let rounds = i64::try_from(round - self.round).unwrap_or(i64::MAX);
         match rounds {
             0 => self.credit,
@@ -147,55 +157,66 @@ impl<T> Queue<T> {
     }
 }
 
-/// The queues. `T` is the caller's handle of a waiting request.
+/// The set of queues that all accounts share. `T` is the caller's handle for a waiting request.
 pub struct FairQueue<T> {
     queues: Vec<Queue<T>>,
-    /// For each account that waits: its queues, and the number of its requests in each.
-    waiting: HashMap<AccountId, Vec<(usize, usize)>>,
-    /// Queues that are not empty, in the order of their turns.
-    turns: VecDeque<usize>,
+    /// For each account with waiting requests: the indexes of the queues that it is using, each with its number of
+    /// requests in that queue.
+    queues_by_account: HashMap<AccountId, Vec<(usize, usize)>>,
+    /// The queues that are not empty, in the order in which they are served.
+    round_robin: VecDeque<usize>,
     round: u64,
     len: usize,
-    /// How many of them are stages of begun requests, and how many of those are early.
-    begun: usize,
-    early: usize,
-    next: u64,
+    /// The number of entries that are stages of started requests, and the number of those with priority `Prepaid` or
+    /// `Early`.
+    stage_count: usize,
+    early_count: usize,
+    next_sequence: u64,
 }
 
-/// The queues of an account. Frozen: other hands would change which accounts share queues.
+/// Returns the queues of an account. The algorithm must not change, because that would change which accounts share
+/// queues.
 pub fn shuffle_shard(account: AccountId) -> [usize; QUEUES_PER_ACCOUNT] {
     let digest =
         Sha256::new().chain_update(b"bulkhead queues 1").chain_update(account.value().to_le_bytes()).finalize();
-    let mut dealer = u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes"));
-    let mut deck: [usize; QUEUES] = std::array::from_fn(|queue| queue);
-    std::array::from_fn(|at| {
-        let left = (QUEUES - at) as u128;
-        let drawn = at + usize::try_from(dealer % left).expect("less than the deck");
-        dealer /= left;
-        deck.swap(at, drawn);
-        deck[at]
+    let mut entropy = u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes"));
+    let mut queue_indexes: [usize; QUEUES] = std::array::from_fn(|queue| queue);
+    std::array::from_fn(|index| {
+        let remaining = (QUEUES - index) as u128;
+        let chosen_index =
+            index + usize::try_from(entropy % remaining).expect("the index is below the number of queues");
+        entropy /= remaining;
+        queue_indexes.swap(index, chosen_index);
+        queue_indexes[index]
     })
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        let queue =
-            |_| Queue { entries: VecDeque::new(), credit: 0, round: 0, debtor: None, begun: 0, fresh_is_next: false };
+        let new_queue = |_| Queue {
+            entries: VecDeque::new(),
+            credit: 0,
+            round: 0,
+            debtor: None,
+            stage_count: 0,
+            new_request_is_next: false,
+        };
+
         Self {
-            queues: (0..QUEUES).map(queue).collect(),
-            waiting: HashMap::new(),
-            turns: VecDeque::with_capacity(QUEUES),
+            queues: (0..QUEUES).map(new_queue).collect(),
+            queues_by_account: HashMap::new(),
+            round_robin: VecDeque::with_capacity(QUEUES),
             round: 1,
             len: 0,
-            begun: 0,
-            early: 0,
-            next: 0,
+            stage_count: 0,
+            early_count: 0,
+            next_sequence: 0,
         }
     }
 }
 
 impl<T> FairQueue<T> {
-    /// Requests that wait.
+    /// Returns the number of waiting requests.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -204,203 +225,239 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
-    /// Whether more than one account waits. A single account delays nobody else.
-    pub fn is_shared(&self) -> bool {
-        self.waiting.len() > 1
+    /// Whether more than one account is waiting. A single account delays no other account.
+    pub fn has_multiple_accounts(&self) -> bool {
+        self.queues_by_account.len() > 1
     }
 
-    /// Whether all queues of a hand are full for new requests.
+    /// Whether all queues of a shuffle shard are full for new requests.
     pub fn is_full(&self, shuffle_shard: impl FnOnce() -> [usize; QUEUES_PER_ACCOUNT]) -> bool {
-        // Dealing a hand costs more than checking the total.
+        // Check the total first, because computing a shuffle shard is more expensive.
         self.len >= QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX
             && shuffle_shard().iter().all(|queue| self.queues[*queue].is_full(Priority::New))
     }
 
-    /// Queues a request in the shortest queue of `shuffle_shard`, which is its account's. Stages of begun requests go before new ones.
-    /// Among equally short queues, prefers one that owes nothing for other accounts. Debts of the account itself do not count,
-    /// so that it cannot dodge them.
-    pub fn join(&mut self, claim: Claim, shuffle_shard: &[usize; QUEUES_PER_ACCOUNT], what: T) -> Joined<T> {
-        let of = |queue: &&usize| {
+    /// Queues a request in the shortest queue of its account's `shuffle_shard`. Stages of started requests go ahead of
+    /// new requests.
+    ///
+    /// Among equally short queues, one that is not in debt because of another account is preferred. The account's own
+    /// debts do not affect the choice, so that it cannot escape them by switching queues.
+    pub fn join(&mut self, work: QueuedWork, shuffle_shard: &[usize; QUEUES_PER_ACCOUNT], waiter: T) -> JoinResult<T> {
+        let sort_key = |queue: &&usize| {
             let queue = &self.queues[**queue];
-            let before = if claim.priority == Priority::New { queue.entries.len() } else { queue.begun };
-            let pays_for_another = queue.debtor != Some(claim.account) && queue.credit_in(self.round) <= 0;
-            (queue.is_full(claim.priority), before, pays_for_another)
+            let entries_ahead = if work.priority == Priority::New { queue.entries.len() } else { queue.stage_count };
+            let has_foreign_debt = queue.debtor != Some(work.account) && queue.credit_in_round(self.round) <= 0;
+            (queue.is_full(work.priority), entries_ahead, has_foreign_debt)
         };
-        let queue = *shuffle_shard.iter().min_by_key(of).expect("a hand is not empty");
-        if self.queues[queue].is_full(claim.priority) {
-            return Joined::Refused(what);
+
+        let queue_index = *shuffle_shard.iter().min_by_key(sort_key).expect("a shuffle shard is not empty");
+        if self.queues[queue_index].is_full(work.priority) {
+            return JoinResult::Rejected(waiter);
         }
-        let in_all = match claim.priority {
-            Priority::New => self.len - self.begun,
-            Priority::Prepaid | Priority::Early | Priority::Later => self.begun,
+
+        let total_queued = match work.priority {
+            Priority::New => self.len - self.stage_count,
+            Priority::Prepaid | Priority::Early | Priority::Later => self.stage_count,
         };
-        if in_all < QUEUED_MAX {
-            return Joined::Waits(self.push(queue, claim, what));
+
+        if total_queued < QUEUED_MAX {
+            return JoinResult::Queued(self.push(queue_index, work, waiter));
         }
-        let gone = match claim.priority {
-            Priority::New => self.newest_of_the_longest(self.queues[queue].fresh() + 1),
+
+        let evicted = match work.priority {
+            Priority::New => self.evict_from_longest(self.queues[queue_index].new_request_count() + 1),
             Priority::Prepaid | Priority::Early | Priority::Later => None,
         };
-        match gone {
-            Some(gone) => Joined::Instead(self.push(queue, claim, what), gone.what),
-            None => Joined::Refused(what),
+
+        match evicted {
+            Some(evicted) => JoinResult::QueuedWithEviction(self.push(queue_index, work, waiter), evicted.waiter),
+            None => JoinResult::Rejected(waiter),
         }
     }
 
-    /// Removes the newest new request from the queue that has most of them, if it has more than `length`.
-    fn newest_of_the_longest(&mut self, length: usize) -> Option<Entry<T>> {
-        let longest = (0..QUEUES).max_by_key(|queue| self.queues[*queue].fresh())?;
-        if self.queues[longest].fresh() <= length {
+    /// Evicts the most recent new request from the queue that has the most new requests, if that queue has more than
+    /// `length_threshold` of them.
+    fn evict_from_longest(&mut self, length_threshold: usize) -> Option<Entry<T>> {
+        let longest = (0..QUEUES).max_by_key(|queue| self.queues[*queue].new_request_count())?;
+        if self.queues[longest].new_request_count() <= length_threshold {
             return None;
         }
-        let newest = self.queues[longest].entries.iter().rposition(|entry| entry.claim.priority == Priority::New)?;
+        let newest = self.queues[longest].entries.iter().rposition(|entry| entry.work.priority == Priority::New)?;
         self.take(longest, newest)
     }
 
-    fn push(&mut self, queue: usize, claim: Claim, what: T) -> QueuePosition {
-        let number = self.next;
-        self.next += 1;
+    fn push(&mut self, queue: usize, work: QueuedWork, waiter: T) -> QueuePosition {
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
         self.len += 1;
-        let begun = usize::from(claim.priority != Priority::New);
-        self.begun += begun;
-        self.early += usize::from(claim.priority.is_early());
-        let places = self.waiting.entry(claim.account).or_default();
-        let is_alone = places.is_empty();
-        match places.iter_mut().find(|(place, _)| *place == queue) {
+
+        let stage_increment = usize::from(work.priority != Priority::New);
+        self.stage_count += stage_increment;
+        self.early_count += usize::from(work.priority.is_early());
+
+        let account_queues = self.queues_by_account.entry(work.account).or_default();
+        let is_first_of_account = account_queues.is_empty();
+        match account_queues.iter_mut().find(|(queue_index, _)| *queue_index == queue) {
             Some((_, count)) => *count += 1,
-            None => places.push((queue, 1)),
+            None => account_queues.push((queue, 1)),
         }
-        let joined = &mut self.queues[queue];
-        if joined.entries.is_empty() {
-            joined.credit = joined.credit_in(self.round);
-            joined.round = self.round;
-            // The queues of an account that already waits keep their order.
-            if is_alone { self.turns.push_front(queue) } else { self.turns.push_back(queue) }
+
+        let target_queue = &mut self.queues[queue];
+        if target_queue.entries.is_empty() {
+            target_queue.credit = target_queue.credit_in_round(self.round);
+            target_queue.round = self.round;
+            // Only an account with no other waiting request goes to the front of the round robin.
+            if is_first_of_account { self.round_robin.push_front(queue) } else { self.round_robin.push_back(queue) }
         }
-        let at = joined.entries.partition_point(|entry| entry.claim.priority <= claim.priority);
-        joined.begun += begun;
-        joined.entries.insert(at, Entry { claim, number, what });
-        QueuePosition { queue, number }
+
+        let index = target_queue.entries.partition_point(|entry| entry.work.priority <= work.priority);
+        target_queue.stage_count += stage_increment;
+        target_queue.entries.insert(index, Entry { work, sequence, waiter });
+        QueuePosition { queue_index: queue, sequence }
     }
 
-    /// Removes a request that no longer waits. `None` if its turn had come.
+    /// Removes a request that has stopped waiting. Returns `None` if it had already been served.
     pub fn leave(&mut self, position: QueuePosition) -> Option<T> {
-        let at = self.queues[position.queue].entries.iter().position(|entry| entry.number == position.number)?;
-        self.take(position.queue, at).map(|entry| entry.what)
+        let index =
+            self.queues[position.queue_index].entries.iter().position(|entry| entry.sequence == position.sequence)?;
+        self.take(position.queue_index, index).map(|entry| entry.waiter)
     }
 
-    fn take(&mut self, queue: usize, at: usize) -> Option<Entry<T>> {
-        let entry = self.queues[queue].entries.remove(at)?;
-        let begun = usize::from(entry.claim.priority != Priority::New);
-        self.queues[queue].begun -= begun;
-        self.begun -= begun;
-        self.early -= usize::from(entry.claim.priority.is_early());
+    fn take(&mut self, queue: usize, index: usize) -> Option<Entry<T>> {
+        let entry = self.queues[queue].entries.remove(index)?;
+        let stage_decrement = usize::from(entry.work.priority != Priority::New);
+        self.queues[queue].stage_count -= stage_decrement;
+        self.stage_count -= stage_decrement;
+        self.early_count -= usize::from(entry.work.priority.is_early());
         self.len -= 1;
         if self.queues[queue].entries.is_empty() {
-            self.turns.retain(|turn| *turn != queue);
+            self.round_robin.retain(|queue_index| *queue_index != queue);
         }
-        if let Some(places) = self.waiting.get_mut(&entry.claim.account) {
-            places.iter_mut().filter(|(place, _)| *place == queue).for_each(|(_, count)| *count -= 1);
-            places.retain(|(_, count)| *count > 0);
-            if places.is_empty() {
-                self.waiting.remove(&entry.claim.account);
+
+        if let Some(account_queues) = self.queues_by_account.get_mut(&entry.work.account) {
+            account_queues
+                .iter_mut()
+                .filter(|(queue_index, _)| *queue_index == queue)
+                .for_each(|(_, count)| *count -= 1);
+            account_queues.retain(|(_, count)| *count > 0);
+            if account_queues.is_empty() {
+                self.queues_by_account.remove(&entry.work.account);
             }
         }
+
         Some(entry)
     }
 
-    /// Removes one new request that has waited too long, wherever it waits, without charging its queue. `None` while no more
-    /// than [`QUEUE_SPARED`] new requests wait: they are served soon.
-    pub fn next_late(&mut self, is_late: impl Fn(&T) -> bool) -> Option<T> {
-        if self.len - self.begun <= QUEUE_SPARED {
+    /// Removes one new request that has waited too long, from any queue, without charging that queue. Returns `None`
+    /// while no more than [`STANDING_QUEUE_EXEMPT_REQUESTS`] new requests are waiting, because they will be served
+    /// soon.
+    pub fn pop_late(&mut self, is_late: impl Fn(&T) -> bool) -> Option<T> {
+        if self.len - self.stage_count <= STANDING_QUEUE_EXEMPT_REQUESTS {
             return None;
         }
-        let oldest = |queue: &usize| {
+
+        let has_late_request = |queue: &usize| {
             let queue = &self.queues[*queue];
-            queue.entries.get(queue.begun).is_some_and(|entry| is_late(&entry.what))
+            queue.entries.get(queue.stage_count).is_some_and(|entry| is_late(&entry.waiter))
         };
-        let queue = self.turns.iter().copied().find(oldest)?;
-        let at = self.queues[queue].begun;
-        self.take(queue, at).map(|entry| entry.what)
+
+        let queue = self.round_robin.iter().copied().find(has_late_request)?;
+        let index = self.queues[queue].stage_count;
+        self.take(queue, index).map(|entry| entry.waiter)
     }
 
-    /// The request whose turn it is, if there is room for it.
+    /// Removes and returns the next request in round-robin order, if there is capacity for it.
     ///
-    /// A request without room blocks others only if it has its turn, not while its queue owes or its account has its share.
-    /// Ends after at most two walks over the queues: before the second, enough rounds pass for one queue to be out of debt, and
-    /// its next request ends the walk, whether it fits or not.
-    pub fn next(&mut self, room: impl Fn(&Claim) -> Room) -> Option<(Claim, T)> {
-        if let Some((queue, found)) = self.next_early(&room) {
-            return (found == Room::Enough).then(|| self.serve(queue)).flatten();
+    /// If the next request does not fit, no other request is served in its place, unless its queue is in debt or its
+    /// account has used its share.
+    ///
+    /// The loop makes at most two passes over the queues. If the first pass finds all eligible queues in debt, the
+    /// round counter is advanced until one of them has credit. In the second pass, that queue's next request is either
+    /// served or blocks the others.
+    pub fn next(&mut self, check_capacity: impl Fn(&QueuedWork) -> Availability) -> Option<(QueuedWork, T)> {
+        if let Some((queue, availability)) = self.next_early(&check_capacity) {
+            return (availability == Availability::Enough).then(|| self.serve(queue)).flatten();
         }
+
         loop {
-            // Rounds until the first queue is out of debt.
-            let mut lacking = i64::MAX;
-            for _ in 0..self.turns.len() {
-                let queue = *self.turns.front()?;
-                let claim = self.queues[queue].next_claim()?;
+            // The number of rounds until the first queue is out of debt.
+            let mut rounds_needed = i64::MAX;
+            for _ in 0..self.round_robin.len() {
+                let queue = *self.round_robin.front()?;
+                let work = self.queues[queue].next_work()?;
                 let credit = self.queues[queue].credit;
-                match room(&claim) {
-                    Room::AccountFull => {}
-                    Room::Enough | Room::Full if credit <= 0 => lacking = lacking.min(1 - credit / QUANTUM),
-                    Room::Full => return None,
-                    Room::Enough => return self.serve(queue),
+                match check_capacity(&work) {
+                    Availability::AccountFull => {}
+                    Availability::Enough | Availability::Full if credit <= 0 => {
+                        rounds_needed = rounds_needed.min(1 - credit / QUANTUM)
+                    }
+                    Availability::Full => return None,
+                    Availability::Enough => return self.serve(queue),
                 }
-                self.turns.rotate_left(1);
+
+                self.round_robin.rotate_left(1);
             }
-            if lacking == i64::MAX {
+
+            if rounds_needed == i64::MAX {
                 return None;
             }
-            self.new_rounds(lacking.unsigned_abs());
+            self.advance_rounds(rounds_needed.unsigned_abs());
         }
     }
 
-    /// The queue with the early stage that has waited longest, among accounts below their share, and whether that stage fits.
-    fn next_early(&self, room: impl Fn(&Claim) -> Room) -> Option<(usize, Room)> {
-        if self.early == 0 {
+    /// Returns the queue whose `Prepaid` or `Early` stage has waited longest, and whether that stage fits. Accounts
+    /// that have used their share are skipped.
+    fn next_early(&self, check_capacity: impl Fn(&QueuedWork) -> Availability) -> Option<(usize, Availability)> {
+        if self.early_count == 0 {
             return None;
         }
-        let early = |queue: &usize| {
-            let head = self.queues[*queue].entries.front().filter(|head| head.claim.priority.is_early())?;
-            let found = room(&head.claim);
-            (found != Room::AccountFull).then_some((head.number, *queue, found))
+
+        let early_head = |queue: &usize| {
+            let head = self.queues[*queue].entries.front().filter(|head| head.work.priority.is_early())?;
+            let availability = check_capacity(&head.work);
+            (availability != Availability::AccountFull).then_some((head.sequence, *queue, availability))
         };
-        let (_, queue, found) = self.turns.iter().filter_map(early).min_by_key(|(number, ..)| *number)?;
-        Some((queue, found))
+
+        let (_, queue, availability) =
+            self.round_robin.iter().filter_map(early_head).min_by_key(|(sequence, ..)| *sequence)?;
+        Some((queue, availability))
     }
 
     /// Takes the next request of a queue and charges the queue for it.
-    fn serve(&mut self, queue: usize) -> Option<(Claim, T)> {
-        let head = self.queues[queue].head()?;
-        let claim = self.queues[queue].entries.get(head)?.claim;
-        let charge = self.charge(&claim);
-        let paying = &mut self.queues[queue];
-        // An early stage uses neither a later stage's turn nor a new request's.
-        if !claim.priority.is_early() {
-            paying.fresh_is_next = claim.priority == Priority::Later;
+    fn serve(&mut self, queue_index: usize) -> Option<(QueuedWork, T)> {
+        let head = self.queues[queue_index].next_index()?;
+        let work = self.queues[queue_index].entries.get(head)?.work;
+        let charge = self.charge_for(&work);
+        let charged_queue = &mut self.queues[queue_index];
+
+        // An early stage does not affect the alternation between later stages and new requests.
+        if !work.priority.is_early() {
+            charged_queue.new_request_is_next = work.priority == Priority::Later;
         }
-        paying.credit = paying.credit.saturating_sub(charge);
-        if paying.credit <= 0 {
-            paying.debtor = Some(claim.account);
+
+        charged_queue.credit = charged_queue.credit.saturating_sub(charge);
+        if charged_queue.credit <= 0 {
+            charged_queue.debtor = Some(work.account);
         }
-        self.take(queue, head).map(|entry| (entry.claim, entry.what))
+        self.take(queue_index, head).map(|entry| (entry.work, entry.waiter))
     }
 
-    /// Gives every waiting queue a quantum per round. Credit never exceeds one quantum.
-    fn new_rounds(&mut self, rounds: u64) {
+    /// Advances the round counter, and gives each non-empty queue one quantum of credit per round. Credit never exceeds
+    /// one quantum.
+    fn advance_rounds(&mut self, rounds: u64) {
         self.round += rounds;
-        for queue in &self.turns {
+        for queue in &self.round_robin {
             let queue = &mut self.queues[*queue];
-            queue.credit = queue.credit_in(self.round);
+            queue.credit = queue.credit_in_round(self.round);
             queue.round = self.round;
         }
     }
 
-    /// What a request takes from its queue's credit.
-    fn charge(&self, claim: &Claim) -> i64 {
-        let places = self.waiting.get(&claim.account).map_or(1, Vec::len) as u64;
-        let charge =
-            (claim.priority.owes(claim.cost) * places * NORMAL * NORMAL).div_ceil(u64::from(claim.weight.max(1)));
+    /// Returns the amount that a request deducts from its queue's credit.
+    fn charge_for(&self, work: &QueuedWork) -> i64 {
+        let queue_count = self.queues_by_account.get(&work.account).map_or(1, Vec::len) as u64;
+        let charge = (work.priority.unpaid_cost(work.cost) * queue_count * NORMAL_WEIGHT * NORMAL_WEIGHT)
+            .div_ceil(u64::from(work.weight.max(1)));
         i64::try_from(charge).unwrap_or(i64::MAX)
     }
 }

@@ -1,4 +1,6 @@
-//! Fair queueing, checked against its promises.
+//! Tests of fair queueing. Each account uses a few of the queues (its *shuffle shard*). A queue receives credit in each
+//! round and goes into *debt* if a request costs more. A *stage* is a later step of a request that was already
+//! admitted.
 
 use super::*;
 use proptest::prelude::*;
@@ -8,265 +10,331 @@ fn account(n: u64) -> AccountId {
     AccountId::new(AccountId::FIRST + n).expect("in range")
 }
 
-fn claim(n: u64, cost: u64) -> Claim {
-    Claim { account: account(n), weight: WEIGHT_NORMAL, cost, priority: Priority::New }
+fn new_work(n: u64, cost: u64) -> QueuedWork {
+    QueuedWork { account: account(n), weight: WEIGHT_NORMAL, cost, priority: Priority::New }
 }
 
-fn anyone(_: &Claim) -> Room {
-    Room::Enough
+fn always_fits(_: &QueuedWork) -> Availability {
+    Availability::Enough
 }
 
 impl<T> FairQueue<T> {
-    fn ask(&mut self, claim: Claim, what: T) -> Joined<T> {
-        self.join(claim, &shuffle_shard(claim.account), what)
+    fn enqueue(&mut self, work: QueuedWork, waiter: T) -> JoinResult<T> {
+        self.join(work, &shuffle_shard(work.account), waiter)
     }
 }
 
-/// Accounts that share no queue.
-fn strangers(count: usize) -> Vec<AccountId> {
-    let mut taken = HashSet::new();
-    let mut found = Vec::new();
+/// Returns `count` accounts whose shuffle shards have no queue in common.
+fn disjoint_accounts(count: usize) -> Vec<AccountId> {
+    let mut used_queues = HashSet::new();
+    let mut accounts = Vec::new();
     for account in (0..100_000).map(account) {
-        if shuffle_shard(account).iter().all(|queue| !taken.contains(queue)) {
-            taken.extend(shuffle_shard(account));
-            found.push(account);
+        if shuffle_shard(account).iter().all(|queue| !used_queues.contains(queue)) {
+            used_queues.extend(shuffle_shard(account));
+            accounts.push(account);
         }
-        if found.len() == count {
+        if accounts.len() == count {
             break;
         }
     }
-    assert_eq!(found.len(), count);
-    found
+
+    assert_eq!(accounts.len(), count);
+    accounts
 }
 
 #[test]
-fn hands_are_frozen_and_no_queue_is_dealt_twice() {
-    assert_eq!(shuffle_shard(account(0)), GOLDEN[0]);
-    assert_eq!(shuffle_shard(account(1)), GOLDEN[1]);
-    assert_eq!(shuffle_shard(AccountId::new(999_999_999_999).expect("in range")), GOLDEN[2]);
+fn shuffle_shards_are_stable_and_have_distinct_queues() {
+    assert_eq!(shuffle_shard(account(0)), GOLDEN_SHARDS[0]);
+    assert_eq!(shuffle_shard(account(1)), GOLDEN_SHARDS[1]);
+    assert_eq!(shuffle_shard(AccountId::new(999_999_999_999).expect("in range")), GOLDEN_SHARDS[2]);
     for n in 0..10_000 {
-        let dealt: HashSet<_> = shuffle_shard(account(n)).into_iter().collect();
-        assert_eq!(dealt.len(), QUEUES_PER_ACCOUNT);
-        assert!(dealt.iter().all(|queue| *queue < QUEUES));
+        let queues: HashSet<_> = shuffle_shard(account(n)).into_iter().collect();
+        assert_eq!(queues.len(), QUEUES_PER_ACCOUNT);
+        assert!(queues.iter().all(|queue| *queue < QUEUES));
     }
 }
 
-const GOLDEN: [[usize; QUEUES_PER_ACCOUNT]; 3] =
+const GOLDEN_SHARDS: [[usize; QUEUES_PER_ACCOUNT]; 3] =
     [[53, 124, 14, 94, 31, 79, 34, 28], [70, 96, 118, 82, 46, 110, 51, 117], [124, 85, 21, 5, 70, 46, 18, 97]];
 
 #[test]
-fn every_queue_is_dealt_about_as_often_and_no_two_of_many_accounts_share_all() {
-    let mut dealt = [0_usize; QUEUES];
-    let mut hands = HashSet::new();
+fn shuffle_shards_are_evenly_distributed_and_unique() {
+    let mut accounts_per_queue = [0_usize; QUEUES];
+    let mut shards = HashSet::new();
     for n in 0..16_000 {
         let mut shuffle_shard = shuffle_shard(account(n));
-        shuffle_shard.iter().for_each(|queue| dealt[*queue] += 1);
+        shuffle_shard.iter().for_each(|queue| accounts_per_queue[*queue] += 1);
         shuffle_shard.sort_unstable();
-        assert!(hands.insert(shuffle_shard), "two accounts have the same hand");
+        assert!(shards.insert(shuffle_shard), "two accounts have the same shuffle shard");
     }
-    assert!(dealt.iter().all(|count| (850..1_150).contains(count)), "{dealt:?}");
+
+    assert!(accounts_per_queue.iter().all(|count| (850..1_150).contains(count)), "{accounts_per_queue:?}");
 }
 
 #[test]
-fn one_that_asks_seldom_waits_for_nobodys_backlog() {
+fn quiet_account_does_not_wait_behind_backlog() {
     let mut queue = FairQueue::default();
-    let two = strangers(2);
-    let of = |account, cost| Claim { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
+    let accounts = disjoint_accounts(2);
+    let make_work = |account, cost| QueuedWork { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
     for _ in 0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX {
-        assert!(matches!(queue.ask(of(two[0], 4), ()), Joined::Waits(_)));
+        assert!(matches!(queue.enqueue(make_work(accounts[0], 4), ()), JoinResult::Queued(_)));
     }
-    assert!(matches!(queue.ask(of(two[0], 4), ()), Joined::Refused(())), "its queues are full");
+
+    assert!(
+        matches!(queue.enqueue(make_work(accounts[0], 4), ()), JoinResult::Rejected(())),
+        "the account's queues are full"
+    );
+
     for _ in 0..20 {
-        queue.next(anyone).expect("waits");
+        queue.next(always_fits).expect("a request is waiting");
     }
-    assert!(matches!(queue.ask(of(two[1], 4), ()), Joined::Waits(_)));
-    assert_eq!(queue.next(anyone).map(|(claim, ())| claim.account), Some(two[1]));
+
+    assert!(matches!(queue.enqueue(make_work(accounts[1], 4), ()), JoinResult::Queued(_)));
+    assert_eq!(queue.next(always_fits).map(|(work, ())| work.account), Some(accounts[1]));
 }
 
 #[test]
-fn an_account_without_room_lets_others_pass_and_no_room_at_all_keeps_the_turn() {
+fn full_account_is_skipped_but_full_limit_preserves_order() {
     let mut queue = FairQueue::default();
-    let two = strangers(2);
-    for account in [two[1], two[0]] {
-        let joined = queue.ask(Claim { account, weight: WEIGHT_NORMAL, cost: 4, priority: Priority::New }, ());
-        assert!(matches!(joined, Joined::Waits(_)));
+    let accounts = disjoint_accounts(2);
+    for account in [accounts[1], accounts[0]] {
+        let join_result =
+            queue.enqueue(QueuedWork { account, weight: WEIGHT_NORMAL, cost: 4, priority: Priority::New }, ());
+        assert!(matches!(join_result, JoinResult::Queued(_)));
     }
-    assert!(queue.next(|_| Room::Full).is_none());
-    let full = |claim: &Claim| if claim.account == two[0] { Room::AccountFull } else { Room::Enough };
-    assert_eq!(queue.next(full).map(|(claim, ())| claim.account), Some(two[1]));
-    assert!(queue.next(full).is_none());
-    assert_eq!(queue.next(anyone).map(|(claim, ())| claim.account), Some(two[0]));
+
+    assert!(queue.next(|_| Availability::Full).is_none());
+    let first_account_full =
+        |work: &QueuedWork| if work.account == accounts[0] { Availability::AccountFull } else { Availability::Enough };
+    assert_eq!(queue.next(first_account_full).map(|(work, ())| work.account), Some(accounts[1]));
+    assert!(queue.next(first_account_full).is_none());
+    assert_eq!(queue.next(always_fits).map(|(work, ())| work.account), Some(accounts[0]));
     assert!(queue.is_empty());
 }
 
 #[test]
-fn a_large_request_waits_for_one_turn_and_its_queue_pays_for_it_afterwards() {
+fn large_request_waits_one_round_and_leaves_queue_in_debt() {
     let mut queue = FairQueue::default();
-    let two = strangers(2);
-    let of = |account, cost| Claim { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
-    let large = QUEUE_QUANTUM * 10;
-    assert!(matches!(queue.ask(of(two[0], large), ()), Joined::Waits(_)));
-    assert_eq!(queue.next(anyone).map(|(claim, ())| claim.cost), Some(large), "it does not wait for more credit");
-    // The debt is paid off while the other account spends as much, even if no request of the indebted account waits meanwhile.
+    let accounts = disjoint_accounts(2);
+    let make_work = |account, cost| QueuedWork { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
+    let large_cost = QUEUE_QUANTUM * 10;
+    assert!(matches!(queue.enqueue(make_work(accounts[0], large_cost), ()), JoinResult::Queued(_)));
+
+    assert_eq!(
+        queue.next(always_fits).map(|(work, ())| work.cost),
+        Some(large_cost),
+        "a large request does not wait for more credit"
+    );
+
+    // The debt is paid off round by round while the other account is served, even though the indebted queue is empty at
+    // first.
     for _ in 0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX {
-        assert!(matches!(queue.ask(of(two[1], QUEUE_QUANTUM), ()), Joined::Waits(_)));
+        assert!(matches!(queue.enqueue(make_work(accounts[1], QUEUE_QUANTUM), ()), JoinResult::Queued(_)));
     }
-    let indebted = queue.queues.iter().position(|queue| queue.credit < 0).expect("one queue owes");
-    let behind = Claim { priority: Priority::Later, ..of(two[0], 4) };
-    assert_eq!(queue.push(indebted, behind, ()).queue, indebted);
-    let before = std::iter::from_fn(|| queue.next(anyone)).take_while(|(claim, ())| claim.account == two[1]).count();
-    assert!((QUEUES_PER_ACCOUNT..=3 * QUEUES_PER_ACCOUNT).contains(&before), "{before} requests went before it");
+
+    let indebted_queue = queue.queues.iter().position(|queue| queue.credit < 0).expect("one queue is in debt");
+    let later_stage = QueuedWork { priority: Priority::Later, ..make_work(accounts[0], 4) };
+    assert_eq!(queue.push(indebted_queue, later_stage, ()).queue_index, indebted_queue);
+
+    let served_ahead_count =
+        std::iter::from_fn(|| queue.next(always_fits)).take_while(|(work, ())| work.account == accounts[1]).count();
+    assert!(
+        (QUEUES_PER_ACCOUNT..=3 * QUEUES_PER_ACCOUNT).contains(&served_ahead_count),
+        "{served_ahead_count} requests were served before the indebted queue"
+    );
 }
 
 #[test]
-fn whose_queue_owes_is_in_nobodys_way() {
+fn indebted_queue_does_not_block_others() {
     let mut queue = FairQueue::default();
-    let two = strangers(2);
-    let of = |account, cost| Claim { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
-    let Joined::Waits(position) = queue.ask(of(two[0], QUEUE_QUANTUM * 10), ()) else { panic!("there is room") };
-    assert!(queue.next(anyone).is_some());
-    assert!(matches!(queue.ask(of(two[1], 4), ()), Joined::Waits(_)));
-    assert_eq!(queue.push(position.queue, of(two[0], 1_000), ()).queue, position.queue);
-    // The newest request is looked at first and does not fit. Its queue owes, so it blocks nobody.
-    let no_room_for_large = |claim: &Claim| if claim.cost > 4 { Room::Full } else { Room::Enough };
-    assert_eq!(queue.next(no_room_for_large).map(|(claim, ())| claim.account), Some(two[1]));
-    assert!(queue.next(no_room_for_large).is_none());
+    let accounts = disjoint_accounts(2);
+    let make_work = |account, cost| QueuedWork { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
+    let JoinResult::Queued(position) = queue.enqueue(make_work(accounts[0], QUEUE_QUANTUM * 10), ()) else {
+        panic!("the queue has space")
+    };
+    assert!(queue.next(always_fits).is_some());
+    assert!(matches!(queue.enqueue(make_work(accounts[1], 4), ()), JoinResult::Queued(_)));
+    assert_eq!(queue.push(position.queue_index, make_work(accounts[0], 1_000), ()).queue_index, position.queue_index);
+
+    // The newest request is examined first and does not fit. Its queue is in debt, so it does not block other requests.
+    let only_small_fits = |work: &QueuedWork| if work.cost > 4 { Availability::Full } else { Availability::Enough };
+    assert_eq!(queue.next(only_small_fits).map(|(work, ())| work.account), Some(accounts[1]));
+    assert!(queue.next(only_small_fits).is_none());
 }
 
 #[test]
-fn whoever_waited_too_long_is_taken_out_wherever_it_waits_and_costs_its_queue_nothing() {
+fn late_request_is_removed_without_charging_its_queue() {
     let mut queue = FairQueue::default();
-    let Joined::Waits(position) = queue.ask(claim(1, 10), "late") else { panic!("there is room") };
-    assert!(matches!(queue.ask(Claim { priority: Priority::Later, ..claim(1, 10) }, "begun"), Joined::Waits(_)));
-    assert_eq!(queue.next_late(|_| true), None, "few wait");
-    for _ in 0..QUEUE_SPARED {
-        assert!(matches!(queue.ask(claim(2, 10), "in time"), Joined::Waits(_)));
+    let JoinResult::Queued(position) = queue.enqueue(new_work(1, 10), "late") else { panic!("the queue has space") };
+    assert!(matches!(
+        queue.enqueue(QueuedWork { priority: Priority::Later, ..new_work(1, 10) }, "begun"),
+        JoinResult::Queued(_)
+    ));
+
+    assert_eq!(queue.pop_late(|_| true), None, "no request is removed while only a few are waiting");
+    for _ in 0..STANDING_QUEUE_EXEMPT_REQUESTS {
+        assert!(matches!(queue.enqueue(new_work(2, 10), "in time"), JoinResult::Queued(_)));
     }
-    assert_eq!(queue.next_late(|what| *what != "in time"), Some("late"));
-    assert!(matches!(queue.ask(claim(2, 10), "in time"), Joined::Waits(_)));
-    assert_eq!(queue.next_late(|what| *what != "in time"), None, "begun requests are never too late");
-    assert_eq!((queue.len(), queue.queues[position.queue].credit), (QUEUE_SPARED + 2, QUANTUM));
+
+    assert_eq!(queue.pop_late(|waiter| *waiter != "in time"), Some("late"));
+    assert!(matches!(queue.enqueue(new_work(2, 10), "in time"), JoinResult::Queued(_)));
+    assert_eq!(
+        queue.pop_late(|waiter| *waiter != "in time"),
+        None,
+        "stages of started requests are never removed as late"
+    );
+
+    assert_eq!((queue.len(), queue.queues[position.queue_index].credit), (STANDING_QUEUE_EXEMPT_REQUESTS + 2, QUANTUM));
 }
 
 #[test]
-fn an_early_piece_goes_before_all_that_wait_and_its_queue_owes_it() {
+fn early_stage_is_served_first_and_charged_to_its_queue() {
     let mut queue = FairQueue::default();
-    let two = strangers(2);
-    let of = |account, priority| Claim { account, weight: WEIGHT_NORMAL, cost: QUEUE_QUANTUM * 4, priority };
-    let waits = |joined| assert!(matches!(joined, Joined::Waits(_)));
-    // This account has used more than its share already.
-    waits(queue.ask(of(two[0], Priority::New), 0));
-    assert!(queue.next(anyone).is_some());
-    waits(queue.ask(of(two[0], Priority::Early), 1));
-    waits(queue.ask(of(two[1], Priority::Early), 2));
+    let accounts = disjoint_accounts(2);
+    let make_work =
+        |account, priority| QueuedWork { account, weight: WEIGHT_NORMAL, cost: QUEUE_QUANTUM * 4, priority };
+    let assert_queued = |join_result| assert!(matches!(join_result, JoinResult::Queued(_)));
+
+    // Put the first account's queue into debt.
+    assert_queued(queue.enqueue(make_work(accounts[0], Priority::New), 0));
+    assert!(queue.next(always_fits).is_some());
+    assert_queued(queue.enqueue(make_work(accounts[0], Priority::Early), 1));
+    assert_queued(queue.enqueue(make_work(accounts[1], Priority::Early), 2));
     for n in 3..10 {
-        waits(queue.ask(of(two[1], Priority::New), n));
+        assert_queued(queue.enqueue(make_work(accounts[1], Priority::New), n));
     }
-    waits(queue.ask(of(two[1], Priority::Later), 10));
-    assert!(queue.next(|_| Room::Full).is_none());
-    assert_eq!(queue.next(anyone).map(|(_, what)| what), Some(1), "in the order in which they came");
-    assert_eq!(queue.next(anyone).map(|(_, what)| what), Some(2));
+
+    assert_queued(queue.enqueue(make_work(accounts[1], Priority::Later), 10));
+    assert!(queue.next(|_| Availability::Full).is_none());
+    assert_eq!(queue.next(always_fits).map(|(_, waiter)| waiter), Some(1), "early stages are served in arrival order");
+    assert_eq!(queue.next(always_fits).map(|(_, waiter)| waiter), Some(2));
     assert!(queue.queues.iter().any(|queue| queue.credit < 0));
-    assert_eq!(queue.early, 0);
+    assert_eq!(queue.early_count, 0);
 }
 
 #[test]
-fn what_was_paid_for_at_its_first_turn_costs_its_queue_nothing_at_the_second() {
+fn prepaid_stage_is_not_charged_again() {
     let mut queue = FairQueue::default();
-    let paid = Claim { priority: Priority::Prepaid, ..claim(1, QUEUE_QUANTUM * 4) };
-    assert!(matches!(queue.ask(claim(1, 4), "first"), Joined::Waits(_)));
-    assert!(matches!(queue.ask(paid, "paid"), Joined::Waits(_)));
-    assert_eq!(queue.next(anyone).map(|(_, what)| what), Some("paid"));
+    let prepaid = QueuedWork { priority: Priority::Prepaid, ..new_work(1, QUEUE_QUANTUM * 4) };
+    assert!(matches!(queue.enqueue(new_work(1, 4), "first"), JoinResult::Queued(_)));
+    assert!(matches!(queue.enqueue(prepaid, "paid"), JoinResult::Queued(_)));
+    assert_eq!(queue.next(always_fits).map(|(_, waiter)| waiter), Some("paid"));
     assert!(queue.queues.iter().all(|queue| queue.credit >= 0));
 }
 
 #[test]
-fn pieces_of_requests_that_have_begun_lock_nobody_out() {
+fn queued_stages_do_not_lock_out_new_requests() {
     let mut queue = FairQueue::default();
     let mut n = 0;
-    while queue.begun < QUEUED_MAX {
-        let _ = queue.ask(Claim { priority: Priority::Later, ..claim(n, 4) }, ());
+    while queue.stage_count < QUEUED_MAX {
+        let _ = queue.enqueue(QueuedWork { priority: Priority::Later, ..new_work(n, 4) }, ());
         n += 1;
     }
-    assert!(matches!(queue.ask(Claim { priority: Priority::Later, ..claim(n, 4) }, ()), Joined::Refused(())));
+
+    assert!(matches!(
+        queue.enqueue(QueuedWork { priority: Priority::Later, ..new_work(n, 4) }, ()),
+        JoinResult::Rejected(())
+    ));
+
     for n in 0..100 {
-        assert!(matches!(queue.ask(claim(n, 4), ()), Joined::Waits(_)));
+        assert!(matches!(queue.enqueue(new_work(n, 4), ()), JoinResult::Queued(_)));
     }
+
     assert_eq!(queue.len(), QUEUED_MAX + 100);
-    while queue.next(anyone).is_some() {}
-    assert_eq!((queue.len(), queue.begun), (0, 0));
+    while queue.next(always_fits).is_some() {}
+    assert_eq!((queue.len(), queue.stage_count), (0, 0));
 }
 
 #[test]
-fn what_has_begun_goes_first_and_takes_turns_with_what_has_not() {
+fn stages_go_first_and_alternate_with_new_requests() {
     let mut queue = FairQueue::default();
     for n in 0..QUEUES_PER_ACCOUNT * 20 {
-        assert!(matches!(queue.ask(claim(1, 1), n), Joined::Waits(_)));
+        assert!(matches!(queue.enqueue(new_work(1, 1), n), JoinResult::Queued(_)));
     }
-    let begun = |n: usize| 1_000 + n;
+
+    let stage_id = |n: usize| 1_000 + n;
     for n in 0..QUEUES_PER_ACCOUNT * 2 {
-        assert!(matches!(queue.ask(Claim { priority: Priority::Later, ..claim(1, 1) }, begun(n)), Joined::Waits(_)));
+        assert!(matches!(
+            queue.enqueue(QueuedWork { priority: Priority::Later, ..new_work(1, 1) }, stage_id(n)),
+            JoinResult::Queued(_)
+        ));
     }
-    let mut taken = Vec::new();
-    while let Some((_, what)) = queue.next(anyone) {
-        taken.push(what);
+
+    let mut served = Vec::new();
+    while let Some((_, waiter)) = queue.next(always_fits) {
+        served.push(waiter);
     }
-    assert_eq!(taken.len(), QUEUES_PER_ACCOUNT * 22);
-    // Queues take turns of several stages each, and were joined in the same order.
-    let at = |n: usize| taken.iter().position(|what| *what == n).expect("taken");
+
+    assert_eq!(served.len(), QUEUES_PER_ACCOUNT * 22);
+    // The account's requests and stages were distributed over its queues in the same order, so their ids show which
+    // queue they are in. Within each queue, stages and new requests must alternate.
+    let serve_position = |n: usize| served.iter().position(|waiter| *waiter == n).expect("every request was served");
     for queue in 0..QUEUES_PER_ACCOUNT {
-        let turns = [begun(queue), queue, begun(queue + QUEUES_PER_ACCOUNT), queue + QUEUES_PER_ACCOUNT].map(at);
-        assert!(turns.is_sorted(), "{turns:?} of {taken:?}");
+        let positions = [stage_id(queue), queue, stage_id(queue + QUEUES_PER_ACCOUNT), queue + QUEUES_PER_ACCOUNT]
+            .map(serve_position);
+        assert!(positions.is_sorted(), "{positions:?} of {served:?}");
     }
 }
 
 #[test]
-fn an_early_piece_takes_nobodys_turn() {
+fn early_stage_does_not_disturb_alternation() {
     let mut queue = FairQueue::default();
-    let mut ask = |priority, n| {
-        assert!(matches!(queue.join(Claim { priority, ..claim(1, 1) }, &[0; QUEUES_PER_ACCOUNT], n), Joined::Waits(_)))
+    let mut enqueue = |priority, n| {
+        assert!(matches!(
+            queue.join(QueuedWork { priority, ..new_work(1, 1) }, &[0; QUEUES_PER_ACCOUNT], n),
+            JoinResult::Queued(_)
+        ))
     };
+
     for n in 0..3 {
-        ask(Priority::Later, n);
-        ask(Priority::New, 10 + n);
+        enqueue(Priority::Later, n);
+        enqueue(Priority::New, 10 + n);
     }
-    ask(Priority::Early, 20);
-    let mut taken = Vec::new();
-    while let Some((_, what)) = queue.next(anyone) {
-        taken.push(what);
-        if what < 3 {
+
+    enqueue(Priority::Early, 20);
+    let mut served = Vec::new();
+    while let Some((_, waiter)) = queue.next(always_fits) {
+        served.push(waiter);
+        if waiter < 3 {
             assert!(matches!(
-                queue.join(Claim { priority: Priority::Early, ..claim(1, 1) }, &[0; QUEUES_PER_ACCOUNT], 21 + what),
-                Joined::Waits(_)
+                queue.join(
+                    QueuedWork { priority: Priority::Early, ..new_work(1, 1) },
+                    &[0; QUEUES_PER_ACCOUNT],
+                    21 + waiter
+                ),
+                JoinResult::Queued(_)
             ));
         }
     }
-    assert_eq!(taken, [20, 0, 21, 10, 1, 22, 11, 2, 23, 12]);
+
+    assert_eq!(served, [20, 0, 21, 10, 1, 22, 11, 2, 23, 12]);
 }
 
 #[test]
-fn who_leaves_is_forgotten_once() {
+fn leaving_removes_request_exactly_once() {
     let mut queue = FairQueue::default();
-    let Joined::Waits(position) = queue.ask(claim(1, 4), "a") else { panic!("there is room") };
+    let JoinResult::Queued(position) = queue.enqueue(new_work(1, 4), "a") else { panic!("the queue has space") };
     assert_eq!(queue.leave(position), Some("a"));
     assert_eq!(queue.leave(position), None);
-    assert!(queue.next(anyone).is_none() && queue.waiting.is_empty());
+    assert!(queue.next(always_fits).is_none() && queue.queues_by_account.is_empty());
 }
 
 #[test]
-fn when_all_is_full_the_longest_queue_makes_room() {
+fn full_queues_evict_from_longest_queue() {
     let mut queue = FairQueue::default();
     let mut n = 0;
     while queue.len() < QUEUED_MAX {
-        // Six busy accounts fill their hands.
-        let _ = queue.ask(claim(n % 6, 4), n);
+        // Six busy accounts fill their shuffle shards.
+        let _ = queue.enqueue(new_work(n % 6, 4), n);
         n += 1;
     }
-    let quiet = (6..10_000).find(|n| shuffle_shard(account(*n)).iter().any(|at| queue.queues[*at].entries.len() < 8));
-    let quiet = quiet.expect("some queue is short");
+
+    let quiet_account =
+        (6..10_000).find(|n| shuffle_shard(account(*n)).iter().any(|index| queue.queues[*index].entries.len() < 8));
+    let quiet_account = quiet_account.expect("some queue is short");
     let longest = queue.queues.iter().map(|queue| queue.entries.len()).max();
-    match queue.ask(claim(quiet, 4), n) {
-        Joined::Instead(_, gone) => assert_ne!(gone, n, "the new request stays"),
+    match queue.enqueue(new_work(quiet_account, 4), n) {
+        JoinResult::QueuedWithEviction(_, evicted) => assert_ne!(evicted, n, "the new request is not the one evicted"),
         other => panic!("{other:?}, and the longest queue has {longest:?}"),
     }
     assert_eq!(queue.len(), QUEUED_MAX);
@@ -279,7 +347,7 @@ enum Step {
     Leave(usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => (0_u64..12, 1_u64..200).prop_map(|(account, cost)| Step::Join { account, cost }),
         2 => Just(Step::Next),
@@ -290,70 +358,70 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     /// No request is lost or served twice, and every waiting request is served.
     #[test]
-    fn as_a_bag_does(steps in prop::collection::vec(step(), 1..400)) {
+    fn queue_matches_multiset_model(steps in prop::collection::vec(step_strategy(), 1..400)) {
         let mut queue = FairQueue::default();
-        let mut model = Vec::<(QueuePosition, Claim, usize)>::new();
-        for (at, step) in steps.into_iter().enumerate() {
+        let mut model = Vec::<(QueuePosition, QueuedWork, usize)>::new();
+        for (index, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Join { account, cost } => {
-                    let claim = claim(account, cost);
-                    match queue.ask(claim, at) {
-                        Joined::Waits(position) => model.push((position, claim, at)),
-                        Joined::Instead(..) | Joined::Refused(_) => prop_assert!(false, "there is room"),
+                    let work = new_work(account, cost);
+                    match queue.enqueue(work, index) {
+                        JoinResult::Queued(position) => model.push((position, work, index)),
+                        JoinResult::QueuedWithEviction(..) | JoinResult::Rejected(_) => prop_assert!(false, "there is room"),
                     }
                 }
-                Step::Next => match queue.next(anyone) {
+                Step::Next => match queue.next(always_fits) {
                     None => prop_assert!(model.is_empty()),
-                    Some((claim, what)) => {
-                        let found = model.iter().position(|(_, other, at)| (*other, *at) == (claim, what));
-                        prop_assert!(found.is_some());
-                        model.remove(found.expect("just seen"));
+                    Some((work, waiter)) => {
+                        let model_index = model.iter().position(|(_, other, index)| (*other, *index) == (work, waiter));
+                        prop_assert!(model_index.is_some());
+                        model.remove(model_index.expect("just seen"));
                     }
                 },
                 Step::Leave(pick) if !model.is_empty() => {
-                    let (position, _, what) = model.swap_remove(pick % model.len());
-                    prop_assert_eq!(queue.leave(position), Some(what));
+                    let (position, _, waiter) = model.swap_remove(pick % model.len());
+                    prop_assert_eq!(queue.leave(position), Some(waiter));
                 }
                 Step::Leave(_) => {}
             }
             prop_assert_eq!(queue.len(), model.len());
-            let waiting: usize = queue.waiting.values().flatten().map(|(_, count)| count).sum();
+            let waiting: usize = queue.queues_by_account.values().flatten().map(|(_, count)| count).sum();
             prop_assert_eq!(waiting, model.len());
         }
     }
 
-    /// Accounts with a backlog share by weight, to within one round and one request each, whatever the costs and however many
-    /// queues they fill.
+    /// Accounts with a backlog share capacity by weight, to within one round and one request each, regardless of the
+    /// costs and of how many queues they fill.
     #[test]
-    fn a_backlog_gets_its_weights_share(
-        shapes in prop::collection::vec((1_u32..=4, 1_u64..=40, 1_usize..=100), 2..=5),
+    fn backlogged_accounts_share_by_weight(
+        workloads in prop::collection::vec((1_u32..=4, 1_u64..=40, 1_usize..=100), 2..=5),
         turns in 200_usize..2_000,
     ) {
-        let accounts = strangers(shapes.len());
+        let accounts = disjoint_accounts(workloads.len());
         let mut queue = FairQueue::default();
-        let claims: Vec<_> = accounts.iter().zip(&shapes).map(|(account, (weight, cost, _))| {
-            Claim { account: *account, weight: WEIGHT_NORMAL * weight, cost: *cost, priority: Priority::New }
+        let work_items: Vec<_> = accounts.iter().zip(&workloads).map(|(account, (weight, cost, _))| {
+            QueuedWork { account: *account, weight: WEIGHT_NORMAL * weight, cost: *cost, priority: Priority::New }
         }).collect();
-        for (claim, (_, _, depth)) in claims.iter().zip(&shapes) {
+        for (work, (_, _, depth)) in work_items.iter().zip(&workloads) {
             for _ in 0..*depth {
-                prop_assert!(matches!(queue.ask(*claim, ()), Joined::Waits(_)));
+                prop_assert!(matches!(queue.enqueue(*work, ()), JoinResult::Queued(_)));
             }
         }
-        let mut spent = vec![0_u64; claims.len()];
+        let mut spent = vec![0_u64; work_items.len()];
         for _ in 0..turns {
-            let (claim, ()) = queue.next(anyone).expect("there is always a backlog");
-            let of = claims.iter().position(|other| *other == claim).expect("known");
-            spent[of] += claim.cost;
-            prop_assert!(matches!(queue.ask(claim, ()), Joined::Waits(_)));
+            let (work, ()) = queue.next(always_fits).expect("there is always a backlog");
+            let account_index = work_items.iter().position(|other| *other == work).expect("known");
+            spent[account_index] += work.cost;
+            prop_assert!(matches!(queue.enqueue(work, ()), JoinResult::Queued(_)));
         }
-        // Units spent divided by weight, and how far they may be off.
-        let share = |at: usize| spent[at] as f64 / f64::from(shapes[at].0);
-        let slack = |at: usize| 2.0 * (QUEUE_QUANTUM as f64 + (shapes[at].1 * QUEUES_PER_ACCOUNT as u64) as f64);
-        for one in 0..claims.len() {
-            for other in 0..claims.len() {
-                let ahead = share(one) - share(other);
-                let bound = slack(one) + slack(other);
-                prop_assert!(ahead <= bound, "{one} is {ahead} ahead of {other}, and may be {bound}: {spent:?}");
+        // The units spent divided by weight, and the permitted deviation.
+        let share = |index: usize| spent[index] as f64 / f64::from(workloads[index].0);
+        let slack = |index: usize| 2.0 * (QUEUE_QUANTUM as f64 + (workloads[index].1 * QUEUES_PER_ACCOUNT as u64) as f64);
+        for first in 0..work_items.len() {
+            for other in 0..work_items.len() {
+                let ahead = share(first) - share(other);
+                let bound = slack(first) + slack(other);
+                prop_assert!(ahead <= bound, "{first} is {ahead} ahead of {other}, and may be {bound}: {spent:?}");
             }
         }
     }

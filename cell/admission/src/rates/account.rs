@@ -1,8 +1,11 @@
-//! One account on this node: token buckets, requests in flight, recent demand and loans. Pure: the caller passes the time.
+//! The rate-limit state of one account on this node: token buckets, requests in flight, recent demand and loans. The
+//! nodes of a cell periodically exchange their demand (a *round*), and lend each other shares of the account's limits
+//! (*loans*). A *dimension* is one limited quantity, such as writes per second or bytes in. This module reads no clock;
+//! the caller passes the time.
 
 use super::{
-    bucket::{Bucket, Rate},
-    share::{DIMENSIONS, Dimension, Ledger, PerDimension},
+    bucket::{Rate, TokenBucket},
+    share::{DIMENSIONS, Dimension, LoanLedger, PerDimension},
 };
 use bulkhead_cell_limits::{DEMAND_BYTES, RETRY_AFTER_MAX};
 use bulkhead_model::Limits;
@@ -11,123 +14,146 @@ use tokio::time::Instant;
 
 /// The limit that was exceeded, and when to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Over {
+pub struct LimitExceeded {
     pub dimension: Dimension,
     pub retry_after: Duration,
 }
 
-/// The state of an active account.
+/// The rate-limit state of an account that has recently sent requests.
 #[derive(Debug)]
-pub struct Account {
+pub struct AccountRates {
     pub limits: Limits,
     /// When `limits` were last read.
-    pub looked_up: Instant,
-    pub ledger: Ledger,
-    /// By dimension. The one of concurrency is unused.
-    buckets: [Bucket; DIMENSIONS],
+    pub limits_read_at: Instant,
+    pub ledger: LoanLedger,
+    /// The token buckets by dimension. The bucket for concurrency is unused.
+    buckets: [TokenBucket; DIMENSIONS],
     in_flight: u32,
-    /// Since the last round: requests asked for, bytes transferred, and the most requests in flight at a time.
-    counted: [u64; DIMENSIONS],
-    /// Per second (concurrency: at a time), smoothed over a few rounds.
+    /// Counts since the last round: requests received, bytes transferred, and the maximum number of concurrent
+    /// requests.
+    round_counts: [u64; DIMENSIONS],
+    /// The demand per second (for concurrency, the number of concurrent requests), smoothed over a few rounds.
     demand: PerDimension,
 }
 
-/// The least capacity of a bucket: one request. Bytes are admitted while any token is left, so they need no more.
-const LEAST: u64 = 1;
+/// The minimum capacity of a bucket, which is one request. Bytes are admitted while any token is left, so byte buckets
+/// need no larger minimum.
+const MIN_BUCKET_CAPACITY: u64 = 1;
 
-impl Account {
-    /// A new account has full buckets.
-    pub fn new(limits: Limits, nodes: u32, now: Instant) -> Self {
-        let ledger = Ledger::default();
+impl AccountRates {
+    /// Creates the state of an account, with full token buckets.
+    pub fn new(limits: Limits, node_count: u32, now: Instant) -> Self {
+        let ledger = LoanLedger::default();
         let buckets = Dimension::ALL.map(|dimension| {
-            let share = ledger.share(dimension, nodes, now);
-            Bucket::full(Rate { per_second: limits.get(dimension.limit()), share, least: LEAST }, now)
+            let share = ledger.share(dimension, node_count, now);
+            TokenBucket::full(
+                Rate { per_second: limits.get(dimension.limit()), share, min_capacity: MIN_BUCKET_CAPACITY },
+                now,
+            )
         });
+
         Self {
             limits,
-            looked_up: now,
+            limits_read_at: now,
             ledger,
             buckets,
             in_flight: 0,
-            counted: [0; DIMENSIONS],
+            round_counts: [0; DIMENSIONS],
             demand: [0; DIMENSIONS],
         }
     }
 
-    /// Admits a request of a class, which is in flight until [`Account::leave`].
+    /// Admits a request. `class` is the dimension that counts it: reads, writes, lists or deletes. The request is in
+    /// flight until [`AccountRates::leave`].
     ///
     /// # Errors
-    /// The first limit that the account exceeds. Nothing is charged then.
-    pub fn enter(&mut self, class: Dimension, nodes: u32, now: Instant) -> Result<(), Over> {
-        self.counted[class.index()] += 1;
-        let concurrent = &mut self.counted[Dimension::Concurrent.index()];
-        *concurrent = (*concurrent).max(u64::from(self.in_flight) + 1);
-        self.has_room(class, nodes, now)?;
-        let (bucket, rate) = self.refilled(class, nodes, now);
+    /// Returns the first limit that the account exceeds. Nothing is charged in that case.
+    pub fn enter(&mut self, class: Dimension, node_count: u32, now: Instant) -> Result<(), LimitExceeded> {
+        self.round_counts[class.index()] += 1;
+        let peak_concurrency = &mut self.round_counts[Dimension::Concurrent.index()];
+        *peak_concurrency = (*peak_concurrency).max(u64::from(self.in_flight) + 1);
+        self.check_concurrency_and_bytes(class, node_count, now)?;
+
+        let (bucket, rate) = self.refilled_bucket(class, node_count, now);
         if !bucket.take(1) {
-            return Err(over(class, bucket.wait(rate, 1)));
+            return Err(limit_exceeded(class, bucket.time_until_available(rate, 1)));
         }
+
         self.in_flight += 1;
         Ok(())
     }
 
-    /// Refuses a request that [`Account::enter`] would refuse, without charging or counting it. Its signature is not verified
-    /// yet, and counted requests decide how much of a limit the nodes lend each other.
+    /// Rejects a request that [`AccountRates::enter`] would reject, without charging or counting it. The request's
+    /// signature has not been verified yet, so it must not affect the demand, which determines how much of a limit the
+    /// nodes lend each other.
     ///
     /// # Errors
-    /// As for [`Account::enter`].
-    pub fn reject_early(&mut self, class: Dimension, nodes: u32, now: Instant) -> Result<(), Over> {
-        self.has_room(class, nodes, now)?;
-        let (bucket, rate) = self.refilled(class, nodes, now);
-        let mut tried = *bucket;
-        if tried.take(1) { Ok(()) } else { Err(over(class, bucket.wait(rate, 1))) }
+    /// Returns the first limit that the account exceeds.
+    pub fn reject_early(&mut self, class: Dimension, node_count: u32, now: Instant) -> Result<(), LimitExceeded> {
+        self.check_concurrency_and_bytes(class, node_count, now)?;
+        let (bucket, rate) = self.refilled_bucket(class, node_count, now);
+        let mut trial_bucket = *bucket;
+        if trial_bucket.take(1) { Ok(()) } else { Err(limit_exceeded(class, bucket.time_until_available(rate, 1))) }
     }
 
-    /// Adds refused requests that were not counted to the demand.
+    /// Increases the demand by the number of requests that [`AccountRates::reject_early`] rejected.
     pub fn count_early_rejections(&mut self, class: Dimension, requests: u64) {
-        self.counted[class.index()] += requests;
+        self.round_counts[class.index()] += requests;
     }
 
-    /// Checks the requests in flight, and that the account owes no bytes in the direction of this class.
-    fn has_room(&mut self, class: Dimension, nodes: u32, now: Instant) -> Result<(), Over> {
-        let at_once = self.rate(Dimension::Concurrent, nodes, now);
-        // Rounded up, so that three thirds are a whole.
-        let most = (u64::from(at_once.share) * at_once.per_second).div_ceil(u64::from(super::share::WHOLE));
-        if u64::from(self.in_flight) >= most.max(LEAST) {
-            return Err(Over { dimension: Dimension::Concurrent, retry_after: Duration::from_secs(1) });
+    /// Checks the limit on requests in flight, and that the account is not in debt for bytes in the direction that this
+    /// class of request transfers.
+    fn check_concurrency_and_bytes(
+        &mut self,
+        class: Dimension,
+        node_count: u32,
+        now: Instant,
+    ) -> Result<(), LimitExceeded> {
+        let concurrency = self.rate(Dimension::Concurrent, node_count, now);
+        // Round up, so that the shares of three nodes add up to the whole limit.
+        let max_in_flight =
+            (u64::from(concurrency.share) * concurrency.per_second).div_ceil(u64::from(super::share::FULL_SHARE));
+        if u64::from(self.in_flight) >= max_in_flight.max(MIN_BUCKET_CAPACITY) {
+            return Err(LimitExceeded { dimension: Dimension::Concurrent, retry_after: Duration::from_secs(1) });
         }
-        if let Some(bytes) = moves(class) {
-            let bucket = self.refilled(bytes, nodes, now);
-            if bucket.0.is_empty() {
-                return Err(over(bytes, bucket.0.wait(bucket.1, 1)));
+
+        if let Some(byte_dimension) = byte_direction(class) {
+            let bucket_and_rate = self.refilled_bucket(byte_dimension, node_count, now);
+            if bucket_and_rate.0.is_empty() {
+                return Err(limit_exceeded(
+                    byte_dimension,
+                    bucket_and_rate.0.time_until_available(bucket_and_rate.1, 1),
+                ));
             }
         }
+
         Ok(())
     }
 
-    /// Admits a request even over the limit.
-    pub fn admit_retry(&mut self, class: Dimension, nodes: u32, now: Instant) {
-        self.counted[class.index()] += 1;
-        self.refilled(class, nodes, now).0.charge(1);
+    /// Admits and charges a retried request, even if the account is over its limit.
+    pub fn admit_retry(&mut self, class: Dimension, node_count: u32, now: Instant) {
+        self.round_counts[class.index()] += 1;
+        self.refilled_bucket(class, node_count, now).0.charge(1);
         self.in_flight += 1;
     }
 
-    /// Charges the further items of a batch as requests. A batch may be larger than the burst, so the account can owe one batch.
+    /// Charges the additional items of a batch as requests. A batch may be larger than the burst, so the account can go
+    /// into debt by one batch.
     ///
     /// # Errors
-    /// When the account already owes requests, unless this is a retry. Nothing is charged then.
-    pub fn add_items(
+    /// Fails if the account is already in debt for requests, unless this is a retry. Nothing is charged in that case.
+    pub fn charge_batch_items(
         &mut self,
         class: Dimension,
         items: u64,
         is_retry: bool,
-        nodes: u32,
+        node_count: u32,
         now: Instant,
-    ) -> Result<(), Over> {
-        self.counted[class.index()] += items;
-        let (bucket, rate) = self.refilled(class, nodes, now);
+    ) -> Result<(), LimitExceeded> {
+        self.round_counts[class.index()] += items;
+        let (bucket, rate) = self.refilled_bucket(class, node_count, now);
         if !is_retry && !bucket.take(0) {
-            return Err(over(class, bucket.wait(rate, 1)));
+            return Err(limit_exceeded(class, bucket.time_until_available(rate, 1)));
         }
         bucket.charge(items);
         Ok(())
@@ -138,22 +164,31 @@ impl Account {
         self.in_flight = self.in_flight.saturating_sub(1);
     }
 
-    /// Charges `count` transferred bytes, of which `prepaid` are charged already. Returns this node's rate in bytes per second.
-    pub fn charge(&mut self, bytes: Dimension, count: u64, prepaid: u64, nodes: u32, now: Instant) -> u64 {
-        self.counted[bytes.index()] += count;
-        let (bucket, rate) = self.refilled(bytes, nodes, now);
-        bucket.charge(count.saturating_sub(prepaid));
-        rate.of_node()
+    /// Charges `byte_count` transferred bytes, of which `prepaid_bytes` were already charged by
+    /// [`AccountRates::prepay`]. Returns this node's share of the limit, in bytes per second.
+    pub fn charge(
+        &mut self,
+        byte_dimension: Dimension,
+        byte_count: u64,
+        prepaid_bytes: u64,
+        node_count: u32,
+        now: Instant,
+    ) -> u64 {
+        self.round_counts[byte_dimension.index()] += byte_count;
+        let (bucket, rate) = self.refilled_bucket(byte_dimension, node_count, now);
+        bucket.charge(byte_count.saturating_sub(prepaid_bytes));
+        rate.node_per_second()
     }
 
-    /// Charges a body before it arrives, so that uploads that begin together count each other's bytes.
-    pub fn prepay(&mut self, count: u64, nodes: u32, now: Instant) {
-        self.refilled(Dimension::BytesIn, nodes, now).0.charge(count);
+    /// Charges for a body before it arrives, so that uploads that start at the same time cannot all be admitted against
+    /// the same tokens.
+    pub fn prepay(&mut self, byte_count: u64, node_count: u32, now: Instant) {
+        self.refilled_bucket(Dimension::BytesIn, node_count, now).0.charge(byte_count);
     }
 
-    /// Returns the charge for bytes that did not arrive.
-    pub fn refund(&mut self, count: u64, nodes: u32, now: Instant) {
-        self.refilled(Dimension::BytesIn, nodes, now).0.refund(count);
+    /// Refunds the charge for bytes that did not arrive.
+    pub fn refund(&mut self, byte_count: u64, node_count: u32, now: Instant) {
+        self.refilled_bucket(Dimension::BytesIn, node_count, now).0.refund(byte_count);
     }
 
     /// The demand per second, as of the last round.
@@ -161,70 +196,79 @@ impl Account {
         &self.demand
     }
 
-    /// The demand that decides about loans: the last round's, or what was counted since if that is more.
-    pub fn wants(&self) -> PerDimension {
-        let mut wants = self.demand;
-        for (want, counted) in wants.iter_mut().zip(self.counted) {
-            *want = u32::try_from(counted).unwrap_or(u32::MAX).max(*want);
+    /// Returns the demand that determines loans: that of the last round, or the count since then if it is higher.
+    pub fn current_demand(&self) -> PerDimension {
+        let mut current_demand = self.demand;
+        for (demand, count) in current_demand.iter_mut().zip(self.round_counts) {
+            *demand = u32::try_from(count).unwrap_or(u32::MAX).max(*demand);
         }
-        for bytes in [Dimension::BytesIn, Dimension::BytesOut] {
-            let counted = self.counted[bytes.index()] / DEMAND_BYTES;
-            wants[bytes.index()] = u32::try_from(counted).unwrap_or(u32::MAX).max(self.demand[bytes.index()]);
+
+        for byte_dimension in [Dimension::BytesIn, Dimension::BytesOut] {
+            let count = self.round_counts[byte_dimension.index()] / DEMAND_BYTES;
+            current_demand[byte_dimension.index()] =
+                u32::try_from(count).unwrap_or(u32::MAX).max(self.demand[byte_dimension.index()]);
         }
-        wants
+
+        current_demand
     }
 
-    /// Ends a round that took `time`. The new demand is the mean of the old one and this round's.
-    pub fn close_round(&mut self, time: Duration) {
-        let milliseconds = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1);
-        let still = u64::from(self.in_flight);
+    /// Ends a round that lasted `duration`. The new demand is the mean of the old demand and this round's.
+    pub fn close_round(&mut self, duration: Duration) {
+        let milliseconds = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
+        let in_flight = u64::from(self.in_flight);
         for dimension in Dimension::ALL {
-            let counted = std::mem::take(&mut self.counted[dimension.index()]);
-            let now = match dimension {
-                Dimension::Concurrent => counted.max(still),
+            let count = std::mem::take(&mut self.round_counts[dimension.index()]);
+            let round_demand = match dimension {
+                Dimension::Concurrent => count.max(in_flight),
                 Dimension::BytesIn | Dimension::BytesOut => {
-                    counted.div_ceil(DEMAND_BYTES).saturating_mul(1_000) / milliseconds
+                    count.div_ceil(DEMAND_BYTES).saturating_mul(1_000) / milliseconds
                 }
                 Dimension::Reads | Dimension::Writes | Dimension::Lists | Dimension::Deletes => {
-                    counted.saturating_mul(1_000).div_ceil(milliseconds)
+                    count.saturating_mul(1_000).div_ceil(milliseconds)
                 }
             };
-            let before = &mut self.demand[dimension.index()];
-            *before =
-                u32::try_from((u64::from(*before) + now + u64::from(now > u64::from(*before))) / 2).unwrap_or(u32::MAX);
+
+            let smoothed_demand = &mut self.demand[dimension.index()];
+            *smoothed_demand = u32::try_from(
+                (u64::from(*smoothed_demand) + round_demand + u64::from(round_demand > u64::from(*smoothed_demand)))
+                    / 2,
+            )
+            .unwrap_or(u32::MAX);
         }
     }
 
-    /// Whether the account can be forgotten: nothing is in flight, owed, lent or asked for.
-    pub fn is_idle(&self, nodes: u32, now: Instant) -> bool {
-        let full = |dimension: Dimension| {
-            let rate = self.rate(dimension, nodes, now);
+    /// Whether the account's state can be dropped: it has no requests in flight, debts, loans or demand.
+    pub fn is_idle(&self, node_count: u32, now: Instant) -> bool {
+        let is_full = |dimension: Dimension| {
+            let rate = self.rate(dimension, node_count, now);
             let mut bucket = self.buckets[dimension.index()];
             bucket.refill(rate, now);
             bucket.is_full(rate)
         };
+
         self.in_flight == 0
             && self.demand == [0; DIMENSIONS]
-            && self.counted == [0; DIMENSIONS]
-            && self.ledger.is_settled(now)
-            && Dimension::ALL.into_iter().all(full)
+            && self.round_counts == [0; DIMENSIONS]
+            && self.ledger.has_no_active_loans(now)
+            && Dimension::ALL.into_iter().all(is_full)
     }
 
-    fn rate(&self, dimension: Dimension, nodes: u32, now: Instant) -> Rate {
-        let share = self.ledger.share(dimension, nodes, now);
-        Rate { per_second: self.limits.get(dimension.limit()), share, least: LEAST }
+    fn rate(&self, dimension: Dimension, node_count: u32, now: Instant) -> Rate {
+        let share = self.ledger.share(dimension, node_count, now);
+        Rate { per_second: self.limits.get(dimension.limit()), share, min_capacity: MIN_BUCKET_CAPACITY }
     }
 
-    fn refilled(&mut self, dimension: Dimension, nodes: u32, now: Instant) -> (&mut Bucket, Rate) {
-        let rate = self.rate(dimension, nodes, now);
+    fn refilled_bucket(&mut self, dimension: Dimension, node_count: u32, now: Instant) -> (&mut TokenBucket, Rate) {
+        let rate = self.rate(dimension, node_count, now);
         let bucket = &mut self.buckets[dimension.index()];
         bucket.refill(rate, now);
         (bucket, rate)
     }
 }
 
-/// The direction in which requests of a class move bytes. Bytes owed there delay the next such request.
-fn moves(class: Dimension) -> Option<Dimension> {
+/// Returns the direction in which requests of a class transfer bytes. A byte debt in that direction delays the next
+/// such request.
+fn byte_direction(class: Dimension) -> Option<Dimension> {
     match class {
         Dimension::Reads | Dimension::Lists => Some(Dimension::BytesOut),
         Dimension::Writes => Some(Dimension::BytesIn),
@@ -232,8 +276,8 @@ fn moves(class: Dimension) -> Option<Dimension> {
     }
 }
 
-fn over(dimension: Dimension, wait: Duration) -> Over {
-    Over { dimension, retry_after: wait.min(RETRY_AFTER_MAX) }
+fn limit_exceeded(dimension: Dimension, wait: Duration) -> LimitExceeded {
+    LimitExceeded { dimension, retry_after: wait.min(RETRY_AFTER_MAX) }
 }
 
 #[cfg(test)]
@@ -241,71 +285,80 @@ mod tests {
     use super::*;
     use bulkhead_service::env::Clock;
 
-    fn limits() -> Limits {
+    fn test_limits() -> Limits {
         Limits { write_requests: 30, concurrent_requests: 6, bytes_in: 1 << 20, ..Limits::default() }
     }
 
     #[test]
-    fn each_class_has_its_own_rate_and_a_refusal_says_when_to_come_back() {
+    fn each_class_has_own_rate_and_rejection_gives_retry_time() {
         let now = Clock::system().now();
-        let mut account = Account::new(limits(), 1, now);
+        let mut account = AccountRates::new(test_limits(), 1, now);
         for _ in 0..30 {
             account.enter(Dimension::Writes, 1, now).expect("within the burst");
             account.leave();
         }
-        let over = account.enter(Dimension::Writes, 1, now).expect_err("over");
-        assert_eq!(over.dimension, Dimension::Writes);
-        assert!(over.retry_after > Duration::ZERO && over.retry_after <= Duration::from_millis(34), "{over:?}");
-        account.enter(Dimension::Reads, 1, now).expect("reads are counted by themselves");
-        account.enter(Dimension::Writes, 1, now + over.retry_after).expect("after the stated wait");
+
+        let error = account.enter(Dimension::Writes, 1, now).expect_err("the write rate is exceeded");
+        assert_eq!(error.dimension, Dimension::Writes);
+        assert!(error.retry_after > Duration::ZERO && error.retry_after <= Duration::from_millis(34), "{error:?}");
+        account.enter(Dimension::Reads, 1, now).expect("reads have their own limit");
+        account.enter(Dimension::Writes, 1, now + error.retry_after).expect("admitted after the retry time");
     }
 
     #[test]
-    fn requests_at_a_time_are_shared_like_the_rest_and_one_always_may() {
+    fn concurrency_is_split_across_nodes_but_allows_one_request() {
         let now = Clock::system().now();
-        let mut account = Account::new(limits(), 3, now);
-        account.enter(Dimension::Reads, 3, now).expect("the first of two");
-        account.enter(Dimension::Reads, 3, now).expect("the second of two");
-        let over = account.enter(Dimension::Reads, 3, now).expect_err("the third");
-        assert_eq!(over.dimension, Dimension::Concurrent);
+        let mut account = AccountRates::new(test_limits(), 3, now);
+        account.enter(Dimension::Reads, 3, now).expect("the first request is within this node's share of two");
+        account.enter(Dimension::Reads, 3, now).expect("the second request is within this node's share of two");
+
+        let error = account.enter(Dimension::Reads, 3, now).expect_err("the third request exceeds this node's share");
+        assert_eq!(error.dimension, Dimension::Concurrent);
         account.leave();
-        account.enter(Dimension::Reads, 3, now).expect("one has ended");
-        let mut tight = Account::new(Limits { concurrent_requests: 1, ..limits() }, 3, now);
-        tight.enter(Dimension::Reads, 3, now).expect("one request is always allowed");
+        account.enter(Dimension::Reads, 3, now).expect("a request has finished");
+
+        let mut minimal_account = AccountRates::new(Limits { concurrent_requests: 1, ..test_limits() }, 3, now);
+        minimal_account.enter(Dimension::Reads, 3, now).expect("one request is always allowed");
     }
 
     #[test]
-    fn bytes_that_flowed_are_owed_and_keep_the_next_write_waiting_and_no_read() {
+    fn upload_byte_debt_delays_writes_but_not_reads() {
         let now = Clock::system().now();
-        let mut account = Account::new(limits(), 1, now);
-        account.enter(Dimension::Writes, 1, now).expect("nothing is owed");
+        let mut account = AccountRates::new(test_limits(), 1, now);
+        account.enter(Dimension::Writes, 1, now).expect("the account has no debt");
         account.charge(Dimension::BytesIn, 4 << 20, 0, 1, now);
         account.leave();
-        let over = account.enter(Dimension::Writes, 1, now).expect_err("three seconds' worth is owed");
-        assert_eq!((over.dimension, over.retry_after.as_secs()), (Dimension::BytesIn, 3));
-        account.enter(Dimension::Reads, 1, now).expect("it reads");
+
+        let error = account.enter(Dimension::Writes, 1, now).expect_err("the account has three seconds of byte debt");
+        assert_eq!((error.dimension, error.retry_after.as_secs()), (Dimension::BytesIn, 3));
+        account.enter(Dimension::Reads, 1, now).expect("reads are not affected by upload debt");
         account.leave();
-        account.enter(Dimension::Writes, 1, now + Duration::from_millis(3_001)).expect("it is paid off");
+        account.enter(Dimension::Writes, 1, now + Duration::from_millis(3_001)).expect("the debt is paid off");
     }
 
     #[test]
-    fn a_body_that_is_paid_for_counts_once_and_what_did_not_come_is_given_back() {
+    fn prepaid_body_is_charged_once_and_unreceived_bytes_are_refunded() {
         let now = Clock::system().now();
-        let mut account = Account::new(limits(), 1, now);
+        let mut account = AccountRates::new(test_limits(), 1, now);
         account.prepay(4 << 20, 1, now);
-        let owed = |account: &mut Account| account.enter(Dimension::Writes, 1, now).expect_err("owed").retry_after;
-        assert_eq!(owed(&mut account).as_secs(), 3);
+
+        let retry_after = |account: &mut AccountRates| {
+            account.enter(Dimension::Writes, 1, now).expect_err("the account has byte debt").retry_after
+        };
+        assert_eq!(retry_after(&mut account).as_secs(), 3);
         account.charge(Dimension::BytesIn, 1 << 20, 1 << 20, 1, now);
-        assert_eq!(owed(&mut account).as_secs(), 3, "it was paid for");
+        assert_eq!(retry_after(&mut account).as_secs(), 3, "prepaid bytes are not charged again");
         account.refund(3 << 20, 1, now);
         assert!(account.enter(Dimension::Writes, 1, now).is_err(), "the received bytes used up the bucket");
-        account.enter(Dimension::Writes, 1, now + Duration::from_millis(1)).expect("the rest came back");
+        account
+            .enter(Dimension::Writes, 1, now + Duration::from_millis(1))
+            .expect("the unreceived bytes were refunded");
     }
 
     #[test]
-    fn a_demand_of_one_is_told() {
+    fn demand_of_one_request_is_reported() {
         let now = Clock::system().now();
-        let mut account = Account::new(limits(), 1, now);
+        let mut account = AccountRates::new(test_limits(), 1, now);
         account.enter(Dimension::Writes, 1, now).expect("within the burst");
         account.leave();
         account.close_round(Duration::from_secs(1));
@@ -315,12 +368,13 @@ mod tests {
     }
 
     #[test]
-    fn demand_counts_what_was_refused_too_and_fades() {
+    fn demand_includes_rejected_requests_and_decays() {
         let now = Clock::system().now();
-        let mut account = Account::new(limits(), 1, now);
+        let mut account = AccountRates::new(test_limits(), 1, now);
         for _ in 0..500 {
             let _ = account.enter(Dimension::Writes, 1, now);
         }
+
         (0..6).for_each(|_| account.leave());
         account.close_round(Duration::from_secs(1));
         assert_eq!(account.demand()[Dimension::Writes.index()], 250);

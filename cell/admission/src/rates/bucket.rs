@@ -1,99 +1,100 @@
-//! A token bucket that may go into debt. Pure: the caller passes the time. Integers keep the sums exact.
+//! A token bucket that may go into debt. It reads no clock; the caller passes the time. Integers keep the sums exact.
 
-use super::share::{Share, WHOLE};
+use super::share::{FULL_SHARE, Share};
 use bulkhead_cell_limits::LIMIT_BURST;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Tokens are counted in billionths, so that no refill is lost to rounding.
-const TOKEN: i128 = 1_000_000_000;
+const NANOTOKENS_PER_TOKEN: i128 = 1_000_000_000;
 
 /// How fast a bucket fills, and how much it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// For the whole cell.
+    /// The rate for the whole cell.
     pub per_second: u64,
-    /// The part of this node.
+    /// The share of the rate that belongs to this node.
     pub share: Share,
-    /// The least capacity: with less than one request, no request would ever be admitted.
-    pub least: u64,
+    /// The minimum capacity in tokens. A bucket that held less than one request would never admit any.
+    pub min_capacity: u64,
 }
 
 impl Rate {
-    /// Whole tokens that this node adds per second.
-    pub fn of_node(self) -> u64 {
-        let whole = u128::from(self.per_second) * u128::from(self.share) / u128::from(WHOLE);
-        u64::try_from(whole).unwrap_or(u64::MAX)
+    /// Returns the number of whole tokens that this node adds per second.
+    pub fn node_per_second(self) -> u64 {
+        let tokens = u128::from(self.per_second) * u128::from(self.share) / u128::from(FULL_SHARE);
+        u64::try_from(tokens).unwrap_or(u64::MAX)
     }
 
     fn capacity(self) -> i128 {
-        let burst = self.gained(LIMIT_BURST);
-        burst.max(i128::from(self.least) * TOKEN)
+        let burst = self.nanotokens_gained(LIMIT_BURST);
+        burst.max(i128::from(self.min_capacity) * NANOTOKENS_PER_TOKEN)
     }
 
-    /// A token per second is a billionth per nanosecond.
-    fn gained(self, time: Duration) -> i128 {
-        let nanoseconds = i128::try_from(time.as_nanos()).unwrap_or(i128::MAX >> 64);
-        (i128::from(self.per_second) * i128::from(self.share) * nanoseconds) / i128::from(WHOLE)
+    /// Returns the billionths of a token gained in `elapsed`. One token per second is one billionth per nanosecond.
+    fn nanotokens_gained(self, elapsed: Duration) -> i128 {
+        let nanoseconds = i128::try_from(elapsed.as_nanos()).unwrap_or(i128::MAX >> 64);
+        (i128::from(self.per_second) * i128::from(self.share) * nanoseconds) / i128::from(FULL_SHARE)
     }
 }
 
-/// Tokens of one kind that an account has on this node.
+/// The tokens that an account has on this node for one rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bucket {
-    tokens: i128,
-    at: Instant,
+pub struct TokenBucket {
+    nanotokens: i128,
+    refilled_at: Instant,
 }
 
-impl Bucket {
-    /// A full bucket.
+impl TokenBucket {
+    /// Creates a full bucket.
     pub fn full(rate: Rate, now: Instant) -> Self {
-        Self { tokens: rate.capacity(), at: now }
+        Self { nanotokens: rate.capacity(), refilled_at: now }
     }
 
-    /// Adds the tokens since the last refill. If the capacity has shrunk, the excess is lost.
+    /// Adds the tokens gained since the last refill. If the capacity has shrunk, the excess is discarded.
     pub fn refill(&mut self, rate: Rate, now: Instant) {
-        let gained = rate.gained(now.saturating_duration_since(self.at));
-        self.tokens = (self.tokens + gained).min(rate.capacity());
-        self.at = self.at.max(now);
+        let nanotokens_gained = rate.nanotokens_gained(now.saturating_duration_since(self.refilled_at));
+        self.nanotokens = (self.nanotokens + nanotokens_gained).min(rate.capacity());
+        self.refilled_at = self.refilled_at.max(now);
     }
 
     /// Whether the bucket is at its capacity.
     pub fn is_full(&self, rate: Rate) -> bool {
-        self.tokens >= rate.capacity()
+        self.nanotokens >= rate.capacity()
     }
 
-    /// Takes tokens if there are enough.
+    /// Takes `tokens` tokens if there are enough. Returns whether they were taken.
     pub fn take(&mut self, tokens: u64) -> bool {
-        let wanted = i128::from(tokens) * TOKEN;
-        let enough = self.tokens >= wanted;
-        if enough {
-            self.tokens -= wanted;
+        let requested = i128::from(tokens) * NANOTOKENS_PER_TOKEN;
+        let has_enough = self.nanotokens >= requested;
+        if has_enough {
+            self.nanotokens -= requested;
         }
-        enough
+        has_enough
     }
 
-    /// Takes tokens even into debt, for bytes already transferred.
+    /// Takes tokens even if that puts the bucket into debt, for example for bytes that were already transferred.
     pub fn charge(&mut self, tokens: u64) {
-        self.tokens -= i128::from(tokens) * TOKEN;
+        self.nanotokens -= i128::from(tokens) * NANOTOKENS_PER_TOKEN;
     }
 
-    /// Returns tokens that were charged for bytes that never came. The next refill removes what exceeds the capacity.
+    /// Refunds tokens that were charged for bytes that never arrived. The next refill removes any tokens above the
+    /// capacity.
     pub fn refund(&mut self, tokens: u64) {
-        self.tokens += i128::from(tokens) * TOKEN;
+        self.nanotokens += i128::from(tokens) * NANOTOKENS_PER_TOKEN;
     }
 
     /// Whether no token is left, or the bucket is in debt.
     pub fn is_empty(&self) -> bool {
-        self.tokens <= 0
+        self.nanotokens <= 0
     }
 
-    /// How long until there are `tokens` tokens.
-    pub fn wait(&self, rate: Rate, tokens: u64) -> Duration {
-        let missing = (i128::from(tokens) * TOKEN - self.tokens).max(0);
-        let speed = (i128::from(rate.per_second) * i128::from(rate.share)).max(1);
+    /// Returns how long it takes until the bucket holds `tokens` tokens.
+    pub fn time_until_available(&self, rate: Rate, tokens: u64) -> Duration {
+        let missing = (i128::from(tokens) * NANOTOKENS_PER_TOKEN - self.nanotokens).max(0);
+        let scaled_rate = (i128::from(rate.per_second) * i128::from(rate.share)).max(1);
         // Rounded up, so that a client that waits this long is not too early.
-        let nanoseconds = (missing.saturating_mul(i128::from(WHOLE)) + speed - 1) / speed;
+        let nanoseconds = (missing.saturating_mul(i128::from(FULL_SHARE)) + scaled_rate - 1) / scaled_rate;
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
     }
 }
@@ -105,20 +106,21 @@ mod tests {
     use proptest::prelude::*;
 
     fn rate(per_second: u64, share: Share) -> Rate {
-        Rate { per_second, share, least: 1 }
+        Rate { per_second, share, min_capacity: 1 }
     }
 
     #[test]
-    fn a_bucket_lets_a_burst_through_and_then_its_rate() {
-        let rate = rate(100, WHOLE / 2);
+    fn bucket_admits_one_burst_then_its_rate() {
+        let rate = rate(100, FULL_SHARE / 2);
         let mut now = Clock::system().now();
-        let mut bucket = Bucket::full(rate, now);
-        let mut taken = 0;
+        let mut bucket = TokenBucket::full(rate, now);
+        let mut admitted_count = 0;
         while bucket.take(1) {
-            taken += 1;
+            admitted_count += 1;
         }
-        assert_eq!(taken, 50, "a second of half the rate");
-        assert_eq!(bucket.wait(rate, 1), Duration::from_millis(20));
+
+        assert_eq!(admitted_count, 50, "the burst is one second at half the rate");
+        assert_eq!(bucket.time_until_available(rate, 1), Duration::from_millis(20));
         now += Duration::from_millis(19);
         bucket.refill(rate, now);
         assert!(!bucket.take(1));
@@ -128,13 +130,13 @@ mod tests {
     }
 
     #[test]
-    fn a_debt_is_paid_off_before_anything_is_let_through() {
-        let rate = rate(1_000, WHOLE);
+    fn bucket_admits_nothing_until_debt_is_repaid() {
+        let rate = rate(1_000, FULL_SHARE);
         let now = Clock::system().now();
-        let mut bucket = Bucket::full(rate, now);
+        let mut bucket = TokenBucket::full(rate, now);
         bucket.charge(6_000);
         assert!(bucket.is_empty());
-        assert_eq!(bucket.wait(rate, 0), Duration::from_secs(5));
+        assert_eq!(bucket.time_until_available(rate, 0), Duration::from_secs(5));
         bucket.refill(rate, now + Duration::from_secs(5));
         assert!(bucket.is_empty());
         bucket.refill(rate, now + Duration::from_secs(6));
@@ -142,10 +144,10 @@ mod tests {
     }
 
     #[test]
-    fn however_small_the_share_one_request_passes_now_and_then() {
-        let rate = rate(1, WHOLE / 30);
+    fn tiny_share_still_admits_occasional_requests() {
+        let rate = rate(1, FULL_SHARE / 30);
         let now = Clock::system().now();
-        let mut bucket = Bucket::full(rate, now);
+        let mut bucket = TokenBucket::full(rate, now);
         assert!(bucket.take(1));
         bucket.refill(rate, now + Duration::from_secs(31));
         assert!(bucket.take(1));
@@ -153,23 +155,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_more_passes_than_the_burst_and_the_rate_whatever_the_share_does(
+        fn admissions_never_exceed_burst_plus_rate_as_share_changes(
             per_second in 1u64..10_000,
-            steps in prop::collection::vec((0u64..300, 1u32..=WHOLE, 0u64..40), 1..60),
+            steps in prop::collection::vec((0u64..300, 1u32..=FULL_SHARE, 0u64..40), 1..60),
         ) {
-            let begun = Clock::system().now();
-            let first = rate(per_second, WHOLE);
-            let mut bucket = Bucket::full(first, begun);
-            let mut now = begun;
-            let mut passed = 0u64;
-            for (pause, share, asked) in steps {
+            let started_at = Clock::system().now();
+            let initial_rate = rate(per_second, FULL_SHARE);
+            let mut bucket = TokenBucket::full(initial_rate, started_at);
+            let mut now = started_at;
+            let mut admitted = 0u64;
+            for (pause, share, requests) in steps {
                 now += Duration::from_millis(pause);
                 bucket.refill(rate(per_second, share), now);
-                passed += (0..asked).filter(|_| bucket.take(1)).count() as u64;
+                admitted += (0..requests).filter(|_| bucket.take(1)).count() as u64;
             }
-            let time = (now - begun).as_millis();
-            let most = u128::from(per_second) * (time + LIMIT_BURST.as_millis()) / 1_000 + 1;
-            prop_assert!(u128::from(passed) <= most, "{passed} passed, at most {most}");
+            let elapsed = (now - started_at).as_millis();
+            let max_admitted = u128::from(per_second) * (elapsed + LIMIT_BURST.as_millis()) / 1_000 + 1;
+            prop_assert!(u128::from(admitted) <= max_admitted, "{admitted} passed, at most {max_admitted}");
         }
     }
 }

@@ -1,18 +1,21 @@
-//! Nodes of a cell report their demand to each other and lend each other shares of limits: a part of the nodes' [reports](ReportPart).
+//! Lets the nodes of a cell report their demand to each other and lend each other shares of the accounts' rate limits.
+//! The exchange is a part of the nodes' periodic [reports](ReportPart).
 //!
-//! The question is a bounded list of accounts with their recent demand. The answer says which part of the answering node's share the asking
-//! node may use for a while. A node without an answer uses its own share until the next round.
+//! The request is a bounded list of accounts with their recent demand. The response contains how much of the responding
+//! node's share the requesting node may use for a limited time. A node that gets no response uses its own share until
+//! the next round of reports.
 
 use super::{Limiter, share::PerDimension};
 use bulkhead_cell_limits::{DEMANDS_PER_REPORT, REPORT_BYTES_MAX};
 use bulkhead_model::{AccountId, NodeId};
-use bulkhead_replica::ReportPart;
+use bulkhead_raft_store::ReportPart;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
-/// Accounts with a figure for each dimension. In a request: demand per second. In an answer: millionths of a limit.
+/// A list of accounts, each with one value per rate limit. In a request the values are demand per second. In a response
+/// they are the lent shares, in millionths of the limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Message {
     node: NodeId,
@@ -32,33 +35,34 @@ impl Message {
     }
 }
 
-/// The part about limits.
-pub struct Lending {
+/// The part of the node reports that exchanges demand and loans for rate limits.
+pub struct ShareExchange {
     pub limiter: Limiter,
     pub node: NodeId,
 }
 
-impl ReportPart for Lending {
-    fn call(&self) -> (Method, &'static str) {
+impl ReportPart for ShareExchange {
+    fn route(&self) -> (Method, &'static str) {
         (Method::POST, "/limits/demand")
     }
 
-    fn question(&self, nodes: usize) -> Vec<u8> {
-        self.limiter.0.nodes.store(u32::try_from(nodes).unwrap_or(u32::MAX), Ordering::Relaxed);
+    fn build_request(&self, node_count: usize) -> Vec<u8> {
+        self.limiter.0.node_count.store(u32::try_from(node_count).unwrap_or(u32::MAX), Ordering::Relaxed);
         let accounts = self.limiter.close_round();
-        metrics::gauge!("bulkhead_limit_active_accounts").set(u32::try_from(self.limiter.active()).unwrap_or(u32::MAX));
+        metrics::gauge!("bulkhead_limit_active_accounts")
+            .set(u32::try_from(self.limiter.active_account_count()).unwrap_or(u32::MAX));
         Message { node: self.node, accounts }.encode()
     }
 
-    fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
-        let Message { node: peer, accounts } = Message::decode(question)?;
+    fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let Message { node: peer, accounts } = Message::decode(request)?;
         Some(Message { node: self.node, accounts: self.limiter.lend(peer, accounts) }.encode())
     }
 
-    fn heard(&self, answers: Vec<(NodeId, Option<Vec<u8>>)>, asked: Instant) {
-        for (peer, answer) in answers {
-            if let Some(Message { accounts, .. }) = answer.as_deref().and_then(Message::decode) {
-                self.limiter.borrow(peer, accounts, asked);
+    fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, requested_at: Instant) {
+        for (peer, response) in responses {
+            if let Some(Message { accounts, .. }) = response.as_deref().and_then(Message::decode) {
+                self.limiter.record_borrowed_shares(peer, accounts, requested_at);
             }
         }
     }
@@ -69,14 +73,14 @@ mod tests {
     use super::*;
     use crate::rates::share::DIMENSIONS;
 
-    fn message(accounts: usize) -> Message {
+    fn message(account_count: usize) -> Message {
         let account = |n: usize| AccountId::new(AccountId::FIRST + n as u64).expect("in range");
-        let accounts = (0..accounts).map(|n| (account(n), [u32::MAX; DIMENSIONS])).collect();
+        let accounts = (0..account_count).map(|n| (account(n), [u32::MAX; DIMENSIONS])).collect();
         Message { node: NodeId(3), accounts }
     }
 
     #[test]
-    fn the_largest_message_fits_and_a_larger_one_is_refused() {
+    fn largest_message_fits_and_larger_one_is_rejected() {
         let largest = message(DEMANDS_PER_REPORT);
         assert!(largest.encode().len() <= REPORT_BYTES_MAX, "{} bytes", largest.encode().len());
         assert_eq!(Message::decode(&largest.encode()), Some(largest));
@@ -84,13 +88,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused() {
+    fn malformed_message_is_rejected() {
         let bytes = message(1).encode();
-        let longer = [&bytes[..], &[0]].concat();
-        // Claims 2⁶³ accounts and contains none.
-        let boastful = [3, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x7F];
-        for bad in [&[][..], &bytes[..bytes.len() - 1], &longer, &boastful] {
-            assert_eq!(Message::decode(bad), None);
+        let with_trailing_byte = [&bytes[..], &[0]].concat();
+        // A message that declares about 2⁶³ accounts but contains none.
+        let oversized_count = [3, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x7F];
+        for malformed in [&[][..], &bytes[..bytes.len() - 1], &with_trailing_byte, &oversized_count] {
+            assert_eq!(Message::decode(malformed), None);
         }
     }
 }

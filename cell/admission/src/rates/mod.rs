@@ -1,9 +1,11 @@
-//! Rate and concurrency limits per account, enforced by all nodes of the cell together. The limits are in the index. Each node
-//! has a share of them, which follows the account's traffic.
+//! Rate and concurrency limits per account, enforced by all nodes of the cell together. The limits are stored in the
+//! index. Each node has a share of them. In periodic rounds, the nodes exchange their demand and lend each other
+//! shares, so that the shares follow the account's traffic.
 //!
-//! A request is refused before its body is read. Bytes are charged as they flow and a stream is never cut: an account that used
-//! too many owes them, and its next request waits. A large upload is slowed to the account's rate. Memory is bounded by the
-//! number of active accounts. Must not know HTTP, nor where the limits are stored.
+//! A request is rejected before its body is read. Bytes are charged as they are transferred, and a stream is never cut
+//! off. An account that transferred too many bytes goes into debt, which delays its next request. A large upload is
+//! slowed to the account's rate. Memory use is bounded by the number of active accounts. This module must not depend on
+//! HTTP or on where the limits are stored.
 
 mod account;
 mod bucket;
@@ -11,16 +13,18 @@ pub mod exchange;
 mod pace;
 mod share;
 
-pub use account::Over;
+pub use account::LimitExceeded;
 pub use share::Dimension;
 
-use account::Account;
-use bulkhead_cell_limits::{ACCOUNTS_ACTIVE_MAX, DEMAND_BYTES, DEMANDS_PER_REPORT, LIMITS_LOOK, LOAN_LENT};
+use account::AccountRates;
+use bulkhead_cell_limits::{
+    ACCOUNTS_ACTIVE_MAX, DEMAND_BYTES, DEMANDS_PER_REPORT, LIMITS_POLL_INTERVAL, LOAN_LENDER_DURATION,
+};
 use bulkhead_model::{AccountId, Limits, NodeId};
 use bulkhead_service::env::Clock;
 use pace::UploadPacer;
 use parking_lot::Mutex;
-use share::{DIMENSIONS, PerDimension, WHOLE};
+use share::{DIMENSIONS, FULL_SHARE, PerDimension};
 use std::{
     collections::{HashMap, hash_map::Entry},
     sync::{
@@ -32,90 +36,99 @@ use std::{
 use tokio::time::Instant;
 
 /// Reads an account's current limits.
-pub type Source = Arc<dyn Fn(AccountId) -> Limits + Send + Sync>;
+pub type LimitsSource = Arc<dyn Fn(AccountId) -> Limits + Send + Sync>;
 
-/// Why a request is refused.
+/// The reason why the limiter rejects a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitError {
-    Over(Over),
+    LimitExceeded(LimitExceeded),
     /// This node already tracks the maximum number of active accounts.
     TooManyAccounts,
 }
 
-/// The limits of all active accounts on this node. Cheap to clone.
+/// Enforces the limits of all active accounts on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Limiter(Arc<Shared>);
 
 struct Shared {
     clock: Clock,
-    source: Source,
-    started: Instant,
+    limits_source: LimitsSource,
+    started_at: Instant,
     /// Number of nodes in the cell.
-    nodes: AtomicU32,
-    table: Mutex<Table>,
+    node_count: AtomicU32,
+    table: Mutex<AccountTable>,
 }
 
 #[derive(Default)]
-struct Table {
-    accounts: HashMap<AccountId, Account>,
-    /// The last demand reported by each peer, and when.
-    heard: HashMap<NodeId, (Instant, HashMap<AccountId, PerDimension>)>,
-    closed: Option<Instant>,
+struct AccountTable {
+    accounts: HashMap<AccountId, AccountRates>,
+    /// The last demand that each peer reported, and the time of that report.
+    peer_demands: HashMap<NodeId, (Instant, HashMap<AccountId, PerDimension>)>,
+    last_round_at: Option<Instant>,
 }
 
 impl Limiter {
-    /// Starts without accounts. `source` is read again every [`LIMITS_LOOK`] for an active account.
-    pub fn new(source: Source, clock: Clock) -> Self {
-        let started = clock.now();
-        Self(Arc::new(Shared { clock, source, started, nodes: AtomicU32::new(1), table: Mutex::default() }))
+    /// Creates a limiter that tracks no accounts yet. The limits of an active account are reread from `limits_source`
+    /// every [`LIMITS_POLL_INTERVAL`].
+    pub fn new(limits_source: LimitsSource, clock: Clock) -> Self {
+        let started_at = clock.now();
+        Self(Arc::new(Shared {
+            clock,
+            limits_source,
+            started_at,
+            node_count: AtomicU32::new(1),
+            table: Mutex::default(),
+        }))
     }
 
-    /// The limits of an account in the whole cell.
+    /// Returns an account's limits, which apply to the whole cell.
     pub fn limits(&self, account: AccountId) -> Limits {
-        (self.0.source)(account)
+        (self.0.limits_source)(account)
     }
 
-    /// Admits a request within its account's limits. Dropping the permit ends it. A write is charged `body`, its stated length,
-    /// at once.
+    /// Admits a request if its account is within its limits. Dropping the permit ends the request. A write is charged
+    /// its declared length, `body_len`, in advance.
     ///
     /// # Errors
-    /// When the account is over a limit.
-    pub fn enter(&self, account: AccountId, class: Dimension, body: u64) -> Result<Permit, LimitError> {
-        self.enter_as(account, class, body, Account::enter)
+    /// Fails if the account is over a limit.
+    pub fn enter(&self, account: AccountId, class: Dimension, body_len: u64) -> Result<Permit, LimitError> {
+        self.enter_with(account, class, body_len, AccountRates::enter)
     }
 
-    /// Refuses what [`Limiter::enter`] would refuse, without charging anything: for requests whose signature is not verified
-    /// yet.
+    /// Rejects a request that [`Limiter::enter`] would reject, without charging anything. Used for requests whose
+    /// signature has not been verified yet.
     ///
     /// # Errors
-    /// When the account is over a limit.
+    /// Fails if the account is over a limit.
     pub fn reject_early(&self, account: AccountId, class: Dimension) -> Result<(), LimitError> {
-        // An account that is not in the table has sent nothing lately.
+        // An account that is not in the table has sent no requests recently, so it cannot be over a limit.
         if !self.0.table.lock().accounts.contains_key(&account) {
             return Ok(());
         }
-        // Reads the limits first: they may have been raised.
-        self.look_up(account)?;
+
+        // Refresh the limits before rejecting, because they may have been raised.
+        self.ensure_loaded(account)?;
         let now = self.0.clock.now();
-        let nodes = self.nodes();
+        let node_count = self.node_count();
         let mut table = self.0.table.lock();
-        let Some(entry) = table.accounts.get_mut(&account) else { return Ok(()) };
-        entry.reject_early(class, nodes, now).map_err(LimitError::Over)
+        let Some(account_rates) = table.accounts.get_mut(&account) else { return Ok(()) };
+        account_rates.reject_early(class, node_count, now).map_err(LimitError::LimitExceeded)
     }
 
-    /// Counts refusals of [`Limiter::reject_early`], once a verified request was refused too. Nodes lend each other shares by this
-    /// demand.
+    /// Adds requests that [`Limiter::reject_early`] rejected to the account's demand, which determines how the nodes
+    /// lend each other shares. Their signatures were not verified, so the caller counts them only after an
+    /// authenticated request has been rejected too.
     pub fn count_early_rejections(&self, account: AccountId, class: Dimension, requests: u64) {
-        if let Some(entry) = self.0.table.lock().accounts.get_mut(&account) {
-            entry.count_early_rejections(class, requests);
+        if let Some(account_rates) = self.0.table.lock().accounts.get_mut(&account) {
+            account_rates.count_early_rejections(class, requests);
         }
     }
 
-    /// Charges the further items of an admitted batch as requests.
+    /// Charges the additional items of an admitted batch as requests.
     ///
     /// # Errors
-    /// When the account still owes an earlier batch.
-    pub fn add_items(
+    /// Fails if the account is still in debt for an earlier batch.
+    pub fn charge_batch_items(
         &self,
         account: AccountId,
         class: Dimension,
@@ -123,103 +136,118 @@ impl Limiter {
         is_retry: bool,
     ) -> Result<(), LimitError> {
         let now = self.0.clock.now();
-        let nodes = self.nodes();
+        let node_count = self.node_count();
         let mut table = self.0.table.lock();
-        let entry = table.accounts.get_mut(&account).ok_or(LimitError::TooManyAccounts)?;
-        entry.add_items(class, items, is_retry, nodes, now).map_err(LimitError::Over)
+        let account_rates = table.accounts.get_mut(&account).ok_or(LimitError::TooManyAccounts)?;
+        account_rates.charge_batch_items(class, items, is_retry, node_count, now).map_err(LimitError::LimitExceeded)
     }
 
-    /// Admits a retry of a request that may have been executed, even over the limit, so that its client learns the outcome. The
-    /// account owes what the retry uses.
+    /// Admits a retry of a request that may have been executed, even over the limit, so that the client learns the
+    /// outcome. The retry is added to the account's debt.
     ///
     /// # Errors
-    /// When the node already tracks the maximum number of active accounts.
-    pub fn admit_retry(&self, account: AccountId, class: Dimension, body: u64) -> Result<Permit, LimitError> {
-        self.enter_as(account, class, body, |account, class, nodes, now| {
-            account.admit_retry(class, nodes, now);
+    /// Fails if the node already tracks the maximum number of active accounts.
+    pub fn admit_retry(&self, account: AccountId, class: Dimension, body_len: u64) -> Result<Permit, LimitError> {
+        self.enter_with(account, class, body_len, |account_rates, class, node_count, now| {
+            account_rates.admit_retry(class, node_count, now);
             Ok(())
         })
     }
 
-    fn enter_as(
+    fn enter_with(
         &self,
         account: AccountId,
         class: Dimension,
-        body: u64,
-        enter: impl Fn(&mut Account, Dimension, u32, Instant) -> Result<(), Over>,
+        body_len: u64,
+        admit: impl Fn(&mut AccountRates, Dimension, u32, Instant) -> Result<(), LimitExceeded>,
     ) -> Result<Permit, LimitError> {
         for _ in 0..2 {
-            self.look_up(account)?;
+            self.ensure_loaded(account)?;
             let now = self.0.clock.now();
-            let nodes = self.nodes();
+            let node_count = self.node_count();
             let mut table = self.0.table.lock();
-            // A round that ended meanwhile may have removed the account as idle.
-            let Some(entry) = table.accounts.get_mut(&account) else { continue };
-            enter(entry, class, nodes, now).map_err(LimitError::Over)?;
-            let prepaid = if class == Dimension::Writes { body } else { 0 };
-            if prepaid > 0 {
-                entry.prepay(prepaid, nodes, now);
+
+            // Try again if `close_round` removed the account as idle after it was loaded.
+            let Some(account_rates) = table.accounts.get_mut(&account) else { continue };
+            admit(account_rates, class, node_count, now).map_err(LimitError::LimitExceeded)?;
+
+            let prepaid_bytes = if class == Dimension::Writes { body_len } else { 0 };
+            if prepaid_bytes > 0 {
+                account_rates.prepay(prepaid_bytes, node_count, now);
             }
-            let weight = entry.limits.weight;
-            let flowing = Mutex::new(Flowing { prepaid, pace: UploadPacer::begin(now) });
-            return Ok(Permit { limiter: self.clone(), account, weight, flowing, is_parked: AtomicBool::new(false) });
+
+            let weight = account_rates.limits.weight;
+            let upload = Mutex::new(UploadState { prepaid_bytes, pacer: UploadPacer::new(now) });
+            return Ok(Permit { limiter: self.clone(), account, weight, upload, is_parked: AtomicBool::new(false) });
         }
+
         Err(LimitError::TooManyAccounts)
     }
 
-    /// Whether every loan that this node may have given before its restart has ended.
-    pub fn is_settled(&self) -> bool {
-        self.0.clock.now() >= self.0.started + LOAN_LENT
+    /// Returns whether every loan that this node may have made before its restart has expired.
+    pub fn pre_restart_loans_expired(&self) -> bool {
+        self.0.clock.now() >= self.0.started_at + LOAN_LENDER_DURATION
     }
 
-    /// The number of accounts tracked.
-    pub fn active(&self) -> usize {
+    /// Returns the number of accounts that are tracked.
+    pub fn active_account_count(&self) -> usize {
         self.0.table.lock().accounts.len()
     }
 
-    fn nodes(&self) -> u32 {
-        self.0.nodes.load(Ordering::Relaxed)
+    fn node_count(&self) -> u32 {
+        self.0.node_count.load(Ordering::Relaxed)
     }
 
     /// Ensures that the account is in the table with recent limits.
-    fn look_up(&self, account: AccountId) -> Result<(), LimitError> {
+    fn ensure_loaded(&self, account: AccountId) -> Result<(), LimitError> {
         let now = self.0.clock.now();
         let mut is_new = false;
         {
             let mut table = self.0.table.lock();
             match table.accounts.get_mut(&account) {
-                Some(known) if now < known.looked_up + LIMITS_LOOK => return Ok(()),
-                // Other requests use the known limits while this one reads them.
-                Some(known) => known.looked_up = now,
+                Some(existing) if now < existing.limits_read_at + LIMITS_POLL_INTERVAL => return Ok(()),
+                // Update the timestamp now, so that concurrent requests keep using the cached limits while this request
+                // reloads them.
+                Some(existing) => existing.limits_read_at = now,
                 None => is_new = true,
             }
+
             if is_new && table.accounts.len() >= ACCOUNTS_ACTIVE_MAX {
                 return Err(LimitError::TooManyAccounts);
             }
         }
-        let limits = (self.0.source)(account);
+
+        let limits = (self.0.limits_source)(account);
         let mut table = self.0.table.lock();
         self.insert(&mut table, account, limits, now);
         Ok(())
     }
 
-    fn insert<'t>(&self, table: &'t mut Table, account: AccountId, limits: Limits, now: Instant) -> &'t mut Account {
+    fn insert<'t>(
+        &self,
+        table: &'t mut AccountTable,
+        account: AccountId,
+        limits: Limits,
+        now: Instant,
+    ) -> &'t mut AccountRates {
         match table.accounts.entry(account) {
-            Entry::Occupied(known) => {
-                let known = known.into_mut();
-                known.limits = limits;
-                known.looked_up = now;
-                known
+            Entry::Occupied(existing) => {
+                let existing = existing.into_mut();
+                existing.limits = limits;
+                existing.limits_read_at = now;
+                existing
             }
             Entry::Vacant(vacant) => {
-                let nodes = self.nodes();
-                let fresh = vacant.insert(Account::new(limits, nodes, now));
-                // After a restart the node does not know its loans, so it starts with the part that it never lends.
-                if nodes > 1 && now < self.0.started + LOAN_LENT {
-                    let all = [WHOLE; DIMENSIONS];
-                    fresh.ledger.lend(NodeId(0), all, nodes, self.0.started);
+                let node_count = self.node_count();
+                let new_account = vacant.insert(AccountRates::new(limits, node_count, now));
+                // After a restart, this node does not know which of its earlier loans are still active. Record a loan
+                // of everything that it can lend to a dummy peer, so that it uses only its minimum share until those
+                // loans have expired.
+                if node_count > 1 && now < self.0.started_at + LOAN_LENDER_DURATION {
+                    let full_shares = [FULL_SHARE; DIMENSIONS];
+                    new_account.ledger.lend(NodeId(0), full_shares, node_count, self.0.started_at);
                 }
-                fresh
+                new_account
             }
         }
     }
@@ -227,90 +255,106 @@ impl Limiter {
     /// Ends a round. Returns the demand of the accounts closest to a limit, and forgets idle accounts.
     fn close_round(&self) -> Vec<(AccountId, PerDimension)> {
         let now = self.0.clock.now();
-        let nodes = self.nodes();
+        let node_count = self.node_count();
         let mut table = self.0.table.lock();
-        let time = table.closed.map_or(Duration::from_secs(1), |closed| now.saturating_duration_since(closed));
-        table.closed = Some(now);
-        table.heard.retain(|_, (at, _)| now < *at + LOAN_LENT);
+        let elapsed = table
+            .last_round_at
+            .map_or(Duration::from_secs(1), |last_round_at| now.saturating_duration_since(last_round_at));
+        table.last_round_at = Some(now);
+        table.peer_demands.retain(|_, (reported_at, _)| now < *reported_at + LOAN_LENDER_DURATION);
+
         let mut demands = Vec::new();
-        table.accounts.retain(|account, entry| {
-            entry.close_round(time);
-            if *entry.demand() != [0; DIMENSIONS] {
-                demands.push((std::cmp::Reverse(pressure(entry)), *account, *entry.demand()));
+        table.accounts.retain(|account, account_rates| {
+            account_rates.close_round(elapsed);
+            if *account_rates.demand() != [0; DIMENSIONS] {
+                demands.push((std::cmp::Reverse(demand_ratio(account_rates)), *account, *account_rates.demand()));
             }
-            !entry.is_idle(nodes, now)
+            !account_rates.is_idle(node_count, now)
         });
+
         demands.sort_unstable();
         demands.truncate(DEMANDS_PER_REPORT);
         demands.into_iter().map(|(_, account, demand)| (account, demand)).collect()
     }
 
-    /// Handles the demand that a peer reports. Returns the part of this node's share that the peer may use, per account.
+    /// Handles the demand that a peer reports. Returns the part of this node's share that the peer may use, per
+    /// account.
     fn lend(&self, peer: NodeId, demands: Vec<(AccountId, PerDimension)>) -> Vec<(AccountId, PerDimension)> {
         let now = self.0.clock.now();
-        let nodes = self.nodes();
+        let node_count = self.node_count();
         let mut loans = Vec::new();
         for (account, demand) in &demands {
-            // An account without requests here is tracked as long as its share is lent.
-            if self.look_up(*account).is_err() {
+            // Track the account even if it has no requests on this node, because the loan must be recorded.
+            if self.ensure_loaded(*account).is_err() {
                 continue;
             }
+
             let mut table = self.0.table.lock();
-            let wanted = wanted(&table, *account, (peer, demand), nodes, now);
-            let Some(entry) = table.accounts.get_mut(account) else { continue };
-            let lent = entry.ledger.lend(peer, wanted, nodes, now);
-            if lent != [0; DIMENSIONS] {
-                loans.push((*account, lent));
+            let desired_loan = compute_desired_loan(&table, *account, (peer, demand), node_count, now);
+            let Some(account_rates) = table.accounts.get_mut(account) else { continue };
+            let lent_shares = account_rates.ledger.lend(peer, desired_loan, node_count, now);
+            if lent_shares != [0; DIMENSIONS] {
+                loans.push((*account, lent_shares));
             }
         }
-        self.0.table.lock().heard.insert(peer, (now, demands.into_iter().collect()));
+
+        self.0.table.lock().peer_demands.insert(peer, (now, demands.into_iter().collect()));
         loans
     }
 
-    /// Records what a peer lent in answer to a request sent at `asked`.
-    fn borrow(&self, peer: NodeId, loans: Vec<(AccountId, PerDimension)>, asked: Instant) {
+    /// Records the loans that a peer granted in response to a request sent at `requested_at`.
+    fn record_borrowed_shares(&self, peer: NodeId, loans: Vec<(AccountId, PerDimension)>, requested_at: Instant) {
         let mut table = self.0.table.lock();
         for (account, amounts) in loans {
-            if let Some(entry) = table.accounts.get_mut(&account) {
-                entry.ledger.borrow(peer, amounts, asked);
+            if let Some(account_rates) = table.accounts.get_mut(&account) {
+                account_rates.ledger.record_borrowed(peer, amounts, requested_at);
             }
         }
     }
 }
 
-/// What this node should lend a peer for one account, given all reported demand.
-fn wanted(
-    table: &Table,
+/// Returns the shares that this node should lend a peer for one account, given all reported demand.
+fn compute_desired_loan(
+    table: &AccountTable,
     account: AccountId,
     (peer, demand): (NodeId, &PerDimension),
-    nodes: u32,
+    node_count: u32,
     now: Instant,
 ) -> PerDimension {
-    let Some(entry) = table.accounts.get(&account) else { return [0; DIMENSIONS] };
-    let own = entry.wants();
-    let fresh = table.heard.iter().filter(|(other, (at, _))| **other != peer && now < *at + LOAN_LENT);
-    let others: Vec<PerDimension> = fresh.filter_map(|(_, (_, demands))| demands.get(&account).copied()).collect();
-    let mut wanted = [0; DIMENSIONS];
+    let Some(account_rates) = table.accounts.get(&account) else { return [0; DIMENSIONS] };
+    let own_demand = account_rates.current_demand();
+    let recent_reports = table
+        .peer_demands
+        .iter()
+        .filter(|(other, (reported_at, _))| **other != peer && now < *reported_at + LOAN_LENDER_DURATION);
+
+    let other_demands: Vec<PerDimension> =
+        recent_reports.filter_map(|(_, (_, demands))| demands.get(&account).copied()).collect();
+    let mut amounts = [0; DIMENSIONS];
     for dimension in Dimension::ALL {
-        let at = dimension.index();
-        let demands: Vec<u32> = std::iter::once(demand[at]).chain(others.iter().map(|other| other[at])).collect();
-        let limit = entry.limits.get(dimension.limit()) / unit(dimension);
-        wanted[at] = share::lend(nodes, own[at], &demands, limit).first().copied().unwrap_or(0);
+        let index = dimension.index();
+        let demands: Vec<u32> =
+            std::iter::once(demand[index]).chain(other_demands.iter().map(|other| other[index])).collect();
+        let limit = account_rates.limits.get(dimension.limit()) / demand_unit(dimension);
+        amounts[index] =
+            share::compute_loans(node_count, own_demand[index], &demands, limit).first().copied().unwrap_or(0);
     }
-    wanted
+
+    amounts
 }
 
-/// The account's highest demand relative to a limit, in millionths. An account far below its limits needs no loans.
-fn pressure(entry: &Account) -> u64 {
-    let of = |dimension: Dimension| {
-        let limit = entry.limits.get(dimension.limit()) / unit(dimension);
-        u64::from(entry.demand()[dimension.index()]) * u64::from(WHOLE) / limit.max(1)
+/// Returns the account's highest ratio of demand to limit, in millionths. Accounts with the highest ratios are reported
+/// first, because they need loans most.
+fn demand_ratio(account_rates: &AccountRates) -> u64 {
+    let ratio = |dimension: Dimension| {
+        let limit = account_rates.limits.get(dimension.limit()) / demand_unit(dimension);
+        u64::from(account_rates.demand()[dimension.index()]) * u64::from(FULL_SHARE) / limit.max(1)
     };
-    Dimension::ALL.map(of).into_iter().max().unwrap_or_default()
+    Dimension::ALL.map(ratio).into_iter().max().unwrap_or_default()
 }
 
-/// How much of a limit one unit of demand is.
-fn unit(dimension: Dimension) -> u64 {
+/// Returns the amount of a limit that corresponds to one unit of demand.
+fn demand_unit(dimension: Dimension) -> u64 {
     match dimension {
         Dimension::BytesIn | Dimension::BytesOut => DEMAND_BYTES,
         Dimension::Reads | Dimension::Writes | Dimension::Lists | Dimension::Deletes | Dimension::Concurrent => 1,
@@ -322,15 +366,15 @@ pub struct Permit {
     limiter: Limiter,
     account: AccountId,
     weight: u64,
-    flowing: Mutex<Flowing>,
+    upload: Mutex<UploadState>,
     is_parked: AtomicBool,
 }
 
-/// The upload in progress.
-struct Flowing {
-    /// Bytes that are charged but have not arrived.
-    prepaid: u64,
-    pace: UploadPacer,
+/// The accounting state of the request body that is being received.
+struct UploadState {
+    /// The number of bytes that were charged in advance but have not arrived yet.
+    prepaid_bytes: u64,
+    pacer: UploadPacer,
 }
 
 impl Permit {
@@ -339,54 +383,55 @@ impl Permit {
         self.weight
     }
 
-    /// Charges received bytes. Returns how long to wait before reading more, so that a large body stays within the account's
-    /// rate.
+    /// Charges received bytes. Returns how long to wait before reading more, so that a large body stays within the
+    /// account's rate.
     #[must_use]
-    pub fn came(&self, bytes: u64) -> Duration {
-        let mut flowing = self.flowing.lock();
-        let prepaid = bytes.min(flowing.prepaid);
-        flowing.prepaid -= prepaid;
-        match self.charge(Dimension::BytesIn, bytes, prepaid) {
-            Some(per_second) => flowing.pace.came(bytes, per_second, self.limiter.0.clock.now()),
+    pub fn record_received(&self, bytes: u64) -> Duration {
+        let mut upload = self.upload.lock();
+        let prepaid_bytes = bytes.min(upload.prepaid_bytes);
+        upload.prepaid_bytes -= prepaid_bytes;
+        match self.charge(Dimension::BytesIn, bytes, prepaid_bytes) {
+            Some(bytes_per_second) => upload.pacer.record_received(bytes, bytes_per_second, self.limiter.0.clock.now()),
             None => Duration::ZERO,
         }
     }
 
-    /// Stops counting the request as concurrent, because it waits for messages. Waiting requests have a limit of their own.
+    /// Stops counting the request against the concurrency limit while it long-polls a message queue. Long polls have a
+    /// separate limit.
     pub fn park(&self) {
         if !self.is_parked.swap(true, Ordering::Relaxed)
-            && let Some(entry) = self.limiter.0.table.lock().accounts.get_mut(&self.account)
+            && let Some(account_rates) = self.limiter.0.table.lock().accounts.get_mut(&self.account)
         {
-            entry.leave();
+            account_rates.leave();
         }
     }
 
     /// Charges sent bytes.
-    pub fn went(&self, bytes: u64) {
+    pub fn record_sent(&self, bytes: u64) {
         self.charge(Dimension::BytesOut, bytes, 0);
     }
 
-    /// Returns how many bytes per second the account may use on this node.
-    fn charge(&self, dimension: Dimension, bytes: u64, prepaid: u64) -> Option<u64> {
+    /// Charges transferred bytes. Returns the number of bytes per second that the account may use on this node.
+    fn charge(&self, dimension: Dimension, bytes: u64, prepaid_bytes: u64) -> Option<u64> {
         let now = self.limiter.0.clock.now();
-        let nodes = self.limiter.nodes();
+        let node_count = self.limiter.node_count();
         let mut table = self.limiter.0.table.lock();
-        let entry = table.accounts.get_mut(&self.account)?;
-        Some(entry.charge(dimension, bytes, prepaid, nodes, now))
+        let account_rates = table.accounts.get_mut(&self.account)?;
+        Some(account_rates.charge(dimension, bytes, prepaid_bytes, node_count, now))
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let left = std::mem::take(&mut self.flowing.get_mut().prepaid);
+        let unused_prepaid = std::mem::take(&mut self.upload.get_mut().prepaid_bytes);
         let now = self.limiter.0.clock.now();
-        let nodes = self.limiter.nodes();
-        if let Some(entry) = self.limiter.0.table.lock().accounts.get_mut(&self.account) {
+        let node_count = self.limiter.node_count();
+        if let Some(account_rates) = self.limiter.0.table.lock().accounts.get_mut(&self.account) {
             if !*self.is_parked.get_mut() {
-                entry.leave();
+                account_rates.leave();
             }
-            if left > 0 {
-                entry.refund(left, nodes, now);
+            if unused_prepaid > 0 {
+                account_rates.refund(unused_prepaid, node_count, now);
             }
         }
     }

@@ -1,33 +1,35 @@
-//! Slows a large upload to its account's bytes per second. Pure: the caller passes the time.
+//! Slows a large upload to its account's limit on bytes per second. This module reads no clock; the caller passes the
+//! time.
 //!
-//! A body is admitted while its account has any bytes left, and the rest is owed. Taken at full speed, it would delay the
-//! requests of other accounts for as long as its work takes. Small bodies are not slowed: their work takes a moment.
+//! The rate limiter admits a body of any size as long as the account's token bucket is not empty, and charges the
+//! excess as debt. If a large body were then received at full speed, it would delay the requests of other accounts for
+//! as long as it is being processed. Small bodies are not slowed, because they are processed quickly.
 
-use bulkhead_cell_limits::{PACE_FREE_BYTES, PACE_LEAST, PACE_STEP};
+use bulkhead_cell_limits::{PACE_BYTES_PER_SECOND_MIN, PACE_DELAY_MIN, PACE_FREE_BYTES};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The pace of one body.
+/// Paces the upload of one request body.
 #[derive(Debug)]
 pub struct UploadPacer {
-    /// When the received bytes would have arrived at the account's rate.
-    until: Instant,
+    /// The time by which the bytes received so far would have arrived at the account's rate.
+    paced_until: Instant,
 }
 
 impl UploadPacer {
-    pub fn begin(now: Instant) -> Self {
-        Self { until: now }
+    pub fn new(now: Instant) -> Self {
+        Self { paced_until: now }
     }
 
     /// Records received bytes. Returns how long to wait before reading more, zero if that is under 5 ms.
-    pub fn came(&mut self, bytes: u64, per_second: u64, now: Instant) -> Duration {
-        let per_second = per_second.max(PACE_LEAST);
-        let takes = |bytes: u64| Duration::from_secs_f64(bytes as f64 / per_second as f64);
-        // A client that was slow may catch up on 256 KiB only.
-        let earliest = now.checked_sub(takes(PACE_FREE_BYTES)).unwrap_or(now);
-        self.until = self.until.max(earliest) + takes(bytes);
-        let wait = self.until.saturating_duration_since(now);
-        if wait < PACE_STEP { Duration::ZERO } else { wait }
+    pub fn record_received(&mut self, bytes: u64, bytes_per_second: u64, now: Instant) -> Duration {
+        let bytes_per_second = bytes_per_second.max(PACE_BYTES_PER_SECOND_MIN);
+        let transfer_time = |bytes: u64| Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
+        // A client that was slower than its rate may catch up with a burst of at most `PACE_FREE_BYTES` (256 KiB).
+        let earliest = now.checked_sub(transfer_time(PACE_FREE_BYTES)).unwrap_or(now);
+        self.paced_until = self.paced_until.max(earliest) + transfer_time(bytes);
+        let wait = self.paced_until.saturating_duration_since(now);
+        if wait < PACE_DELAY_MIN { Duration::ZERO } else { wait }
     }
 }
 
@@ -37,40 +39,44 @@ mod tests {
     use bulkhead_service::env::Clock;
 
     const MIB: u64 = 1 << 20;
-    const FRAME: u64 = 64 << 10;
+    const FRAME_BYTES: u64 = 64 << 10;
 
-    /// How long a body takes if its client sends as fast as allowed.
-    fn takes(bytes: u64, per_second: u64) -> Duration {
-        let begun = Clock::system().now();
-        let mut pace = UploadPacer::begin(begun - Duration::from_secs(60));
-        let mut now = begun;
-        for _ in 0..bytes / FRAME {
-            now += pace.came(FRAME, per_second, now);
+    /// Returns how long an upload takes if its client sends as fast as the pacer allows.
+    fn upload_duration(bytes: u64, bytes_per_second: u64) -> Duration {
+        let started_at = Clock::system().now();
+        let mut pacer = UploadPacer::new(started_at - Duration::from_secs(60));
+        let mut now = started_at;
+        for _ in 0..bytes / FRAME_BYTES {
+            now += pacer.record_received(FRAME_BYTES, bytes_per_second, now);
         }
-        now - begun
+        now - started_at
     }
 
     #[test]
-    fn a_large_body_takes_as_long_as_its_accounts_rate_gives_it_and_a_small_one_no_time() {
-        for (bytes, per_second, least, most) in [
+    fn large_body_is_paced_to_account_rate_and_small_body_is_not() {
+        for (bytes, bytes_per_second, min_ms, max_ms) in [
             (PACE_FREE_BYTES, 4 * MIB, 0, 0),
             (8 * MIB, 4 * MIB, 1_900, 2_000),
             (64 * MIB, 32 * MIB, 1_950, 2_000),
-            // The pace never falls below a minimum; the debt enforces lower limits.
-            (8 * MIB, 1, 8_000 * MIB / PACE_LEAST - 200, 8_000 * MIB / PACE_LEAST),
+            // Uploads are never paced below `PACE_BYTES_PER_SECOND_MIN`. Lower limits are enforced by delaying the
+            // account's later requests.
+            (8 * MIB, 1, 8_000 * MIB / PACE_BYTES_PER_SECOND_MIN - 200, 8_000 * MIB / PACE_BYTES_PER_SECOND_MIN),
             (64 * MIB, 1 << 40, 0, 0),
         ] {
-            let took = takes(bytes, per_second).as_millis();
-            assert!((u128::from(least)..=u128::from(most)).contains(&took), "{bytes} at {per_second}: {took} ms");
+            let elapsed_ms = upload_duration(bytes, bytes_per_second).as_millis();
+            assert!(
+                (u128::from(min_ms)..=u128::from(max_ms)).contains(&elapsed_ms),
+                "{bytes} at {bytes_per_second}: {elapsed_ms} ms"
+            );
         }
     }
 
     #[test]
-    fn who_was_slow_makes_up_for_no_more_than_what_is_free() {
+    fn slow_client_catches_up_by_at_most_the_unpaced_allowance() {
         let mut now = Clock::system().now();
-        let mut pace = UploadPacer::begin(now);
+        let mut pacer = UploadPacer::new(now);
         now += Duration::from_secs(600);
-        let free = (0..100).find(|_| pace.came(FRAME, 4 * MIB, now) > Duration::ZERO);
-        assert_eq!(free, Some(PACE_FREE_BYTES / FRAME));
+        let unpaced_frames = (0..100).find(|_| pacer.record_received(FRAME_BYTES, 4 * MIB, now) > Duration::ZERO);
+        assert_eq!(unpaced_frames, Some(PACE_FREE_BYTES / FRAME_BYTES));
     }
 }

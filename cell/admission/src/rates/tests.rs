@@ -1,4 +1,5 @@
-//! Limits over all nodes of a cell: together they admit what the limit allows.
+//! Tests that the nodes of a cell together admit as many requests as an account's limit allows. Each node has a share
+//! of the limit, and the nodes lend each other shares according to demand.
 
 use super::*;
 use bulkhead_cell_limits::EARLY_REJECTION_SAMPLE;
@@ -8,159 +9,172 @@ fn account(n: u64) -> AccountId {
     AccountId::new(AccountId::FIRST + n).expect("in range")
 }
 
-/// Nodes that exchange loans when the test says so. `limits` are those of `account(1)`; others have the default. Time is
-/// tokio's, paused.
-struct Cell {
+/// The limiters of a cell's nodes, which exchange loans when the test calls `exchange_loans`. `limits` applies to
+/// `account(1)`, and other accounts have the default limits. The nodes use tokio's paused clock.
+struct TestCell {
     nodes: Vec<Limiter>,
     limits: Arc<Mutex<Limits>>,
 }
 
-impl Cell {
-    async fn of(nodes: u32, limits: Limits) -> Self {
+impl TestCell {
+    async fn new(node_count: u32, limits: Limits) -> Self {
         let limits = Arc::new(Mutex::new(limits));
-        let limiter = |_| {
+        let new_limiter = |_| {
             let limits = Arc::clone(&limits);
-            let source = move |asked| if asked == account(1) { *limits.lock() } else { Limits::default() };
+            let source = move |account_id| if account_id == account(1) { *limits.lock() } else { Limits::default() };
             let limiter = Limiter::new(Arc::new(source), Clock::system());
-            limiter.0.nodes.store(nodes, Ordering::Relaxed);
+            limiter.0.node_count.store(node_count, Ordering::Relaxed);
             limiter
         };
-        let cell = Self { nodes: (0..nodes).map(limiter).collect(), limits: Arc::clone(&limits) };
-        // After a start, nodes hold back until all loans of their previous run have ended.
-        tokio::time::advance(LOAN_LENT).await;
+
+        let cell = Self { nodes: (0..node_count).map(new_limiter).collect(), limits: Arc::clone(&limits) };
+        // After starting, a node uses only its minimum share until all loans from its previous run have ended.
+        tokio::time::advance(LOAN_LENDER_DURATION).await;
         cell
     }
 
-    /// One round: every node asks every other.
-    fn exchange(&self) {
+    /// Runs one round, in which every node requests loans from every other node.
+    fn exchange_loans(&self) {
         for (node, limiter) in self.nodes.iter().enumerate() {
-            let asked = limiter.0.clock.now();
+            let requested_at = limiter.0.clock.now();
             let demands = limiter.close_round();
-            for (peer, other) in self.nodes.iter().enumerate().filter(|(peer, _)| *peer != node) {
-                let loans = other.lend(NodeId(node as u64 + 1), demands.clone());
-                limiter.borrow(NodeId(peer as u64 + 1), loans, asked);
+            for (peer, peer_limiter) in self.nodes.iter().enumerate().filter(|(peer, _)| *peer != node) {
+                let loans = peer_limiter.lend(NodeId(node as u64 + 1), demands.clone());
+                limiter.record_borrowed_shares(NodeId(peer as u64 + 1), loans, requested_at);
             }
         }
     }
 
-    /// Offers each node so many writes per second, evenly spread, for so many seconds. Returns how many each node admitted.
-    async fn offer(&self, per_second: &[u64], seconds: u64) -> Vec<u64> {
-        const STEPS: u64 = 50;
-        let mut passed = vec![0; self.nodes.len()];
-        for step in 0..seconds * STEPS {
+    /// Sends each node its `per_second` writes per second, evenly spread, for `seconds`. Returns how many writes each
+    /// node admitted.
+    async fn send_writes(&self, per_second: &[u64], seconds: u64) -> Vec<u64> {
+        const STEPS_PER_SECOND: u64 = 50;
+        let mut admitted = vec![0; self.nodes.len()];
+        for step in 0..seconds * STEPS_PER_SECOND {
             for (node, limiter) in self.nodes.iter().enumerate() {
-                let due = per_second[node] * (step + 1) / STEPS - per_second[node] * step / STEPS;
-                // As in the S3 front end: one in `EARLY_REJECTION_SAMPLE` early refusals is verified, and counted for all of
-                // them.
-                let passes = |at: &u64| {
-                    let is_refused = limiter.reject_early(account(1), Dimension::Writes).is_err();
-                    if is_refused && !(step + at).is_multiple_of(EARLY_REJECTION_SAMPLE) {
+                let request_count =
+                    per_second[node] * (step + 1) / STEPS_PER_SECOND - per_second[node] * step / STEPS_PER_SECOND;
+                // Like the S3 front end, process one in `EARLY_REJECTION_SAMPLE` early rejections in full. If that
+                // request is rejected too, count the skipped ones as well.
+                let is_admitted = |request_index: &u64| {
+                    let is_rejected = limiter.reject_early(account(1), Dimension::Writes).is_err();
+                    if is_rejected && !(step + request_index).is_multiple_of(EARLY_REJECTION_SAMPLE) {
                         return false;
                     }
-                    let passes = limiter.enter(account(1), Dimension::Writes, 0).is_ok();
-                    if is_refused && !passes {
+
+                    let is_admitted = limiter.enter(account(1), Dimension::Writes, 0).is_ok();
+                    if is_rejected && !is_admitted {
                         limiter.count_early_rejections(account(1), Dimension::Writes, EARLY_REJECTION_SAMPLE - 1);
                     }
-                    passes
+                    is_admitted
                 };
-                passed[node] += (0..due).filter(passes).count() as u64;
+
+                admitted[node] += (0..request_count).filter(is_admitted).count() as u64;
             }
-            tokio::time::advance(Duration::from_millis(1_000 / STEPS)).await;
-            if step % STEPS == STEPS - 1 {
-                self.exchange();
+
+            tokio::time::advance(Duration::from_millis(1_000 / STEPS_PER_SECOND)).await;
+            if step % STEPS_PER_SECOND == STEPS_PER_SECOND - 1 {
+                self.exchange_loans();
             }
         }
-        passed
+
+        admitted
     }
 }
 
-fn fifty() -> Limits {
+fn fifty_writes_per_second() -> Limits {
     Limits { write_requests: 50, ..Limits::default() }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_nodes_of_a_cell_together_let_through_the_limit_and_one_burst() {
-    for offered in [[200, 200, 200], [600, 0, 0], [500, 50, 0], [0, 10, 590]] {
-        let cell = Cell::of(3, fifty()).await;
-        let passed: u64 = cell.offer(&offered, 10).await.into_iter().sum();
-        assert!(passed <= 50 * 10 + 50 + 3, "{offered:?}: {passed} passed");
-        assert!(passed >= 50 * 10 * 8 / 10, "{offered:?}: {passed} passed");
+async fn nodes_together_admit_the_limit_plus_one_burst() {
+    for write_rates in [[200, 200, 200], [600, 0, 0], [500, 50, 0], [0, 10, 590]] {
+        let cell = TestCell::new(3, fifty_writes_per_second()).await;
+        let admitted: u64 = cell.send_writes(&write_rates, 10).await.into_iter().sum();
+        assert!(admitted <= 50 * 10 + 50 + 3, "{write_rates:?}: {admitted} were admitted");
+        assert!(admitted >= 50 * 10 * 8 / 10, "{write_rates:?}: {admitted} were admitted");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_share_follows_the_traffic_and_comes_back_when_peers_fall_silent() {
-    let cell = Cell::of(3, fifty()).await;
-    cell.offer(&[500, 0, 0], 5).await;
-    let share = |cell: &Cell| {
+async fn share_follows_traffic_and_resets_when_peers_stop_responding() {
+    let cell = TestCell::new(3, fifty_writes_per_second()).await;
+    cell.send_writes(&[500, 0, 0], 5).await;
+    let share = |cell: &TestCell| {
         let now = cell.nodes[0].0.clock.now();
         let table = cell.nodes[0].0.table.lock();
         table.accounts[&account(1)].ledger.share(Dimension::Writes, 3, now)
     };
-    assert!(share(&cell) > WHOLE * 9 / 10, "{}", share(&cell));
-    tokio::time::advance(LOAN_LENT).await;
-    assert_eq!(share(&cell), share::equal(3));
-    let moved = cell.offer(&[0, 500, 0], 10).await;
-    assert!(moved[1] > 50 * 10 / 2, "{moved:?}");
+
+    assert!(share(&cell) > FULL_SHARE * 9 / 10, "{}", share(&cell));
+    tokio::time::advance(LOAN_LENDER_DURATION).await;
+    assert_eq!(share(&cell), share::equal_share(3));
+
+    let admitted_after_shift = cell.send_writes(&[0, 500, 0], 10).await;
+    assert!(admitted_after_shift[1] > 50 * 10 / 2, "{admitted_after_shift:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_account_gets_its_limit_however_many_others_ask_for_more_of_higher_ones() {
-    let cell = Cell::of(3, fifty()).await;
-    let mut passed = 0;
+async fn account_gets_its_limit_despite_busier_accounts_with_higher_limits() {
+    let cell = TestCell::new(3, fifty_writes_per_second()).await;
+    let mut admitted = 0;
     for _ in 0..10 {
-        for other in 2..2 + 2 * DEMANDS_PER_REPORT as u64 {
-            assert!((0..100).all(|_| cell.nodes[0].enter(account(other), Dimension::Writes, 0).is_ok()));
+        for account_number in 2..2 + 2 * DEMANDS_PER_REPORT as u64 {
+            assert!((0..100).all(|_| cell.nodes[0].enter(account(account_number), Dimension::Writes, 0).is_ok()));
         }
-        passed = cell.offer(&[60, 0, 0], 1).await[0];
+        admitted = cell.send_writes(&[60, 0, 0], 1).await[0];
     }
-    assert!(passed >= 40, "{passed} of 50 passed at the node that gets all the requests");
+
+    assert!(admitted >= 40, "{admitted} of 50 passed at the node that gets all the requests");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_changed_limit_holds_within_a_look() {
-    let cell = Cell::of(1, fifty()).await;
-    cell.offer(&[500], 2).await;
+async fn changed_limit_applies_within_one_refresh_interval() {
+    let cell = TestCell::new(1, fifty_writes_per_second()).await;
+    cell.send_writes(&[500], 2).await;
     cell.limits.lock().write_requests = 200;
-    tokio::time::advance(LIMITS_LOOK).await;
-    let passed = cell.offer(&[500], 4).await[0];
-    assert!((780..=1_000).contains(&passed), "{passed}");
+    tokio::time::advance(LIMITS_POLL_INTERVAL).await;
+    let admitted = cell.send_writes(&[500], 4).await[0];
+    assert!((780..=1_000).contains(&admitted), "{admitted}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_what_would_be_refused_is_turned_away_unverified_and_nothing_is_taken() {
-    let cell = Cell::of(1, fifty()).await;
+async fn early_rejection_applies_only_over_limit_and_takes_no_tokens() {
+    let cell = TestCell::new(1, fifty_writes_per_second()).await;
     let node = &cell.nodes[0];
-    let turned_away =
+    let early_rejections =
         |count: usize| (0..count).filter(|_| node.reject_early(account(1), Dimension::Writes).is_err()).count();
-    assert_eq!(turned_away(1_000), 0, "it has asked for nothing");
-    let passed = (0..1_000).take_while(|_| node.enter(account(1), Dimension::Writes, 0).is_ok()).count();
-    assert_eq!((passed, turned_away(1_000)), (50, 1_000));
+    assert_eq!(early_rejections(1_000), 0, "an account without requests is not rejected");
+
+    let admitted = (0..1_000).take_while(|_| node.enter(account(1), Dimension::Writes, 0).is_ok()).count();
+    assert_eq!((admitted, early_rejections(1_000)), (50, 1_000));
     tokio::time::advance(Duration::from_millis(20)).await;
-    assert_eq!(turned_away(1_000), 0, "there is a token: unverified requests take none");
+    assert_eq!(early_rejections(1_000), 0, "early checks do not consume the available token");
     assert!(node.enter(account(1), Dimension::Writes, 0).is_ok());
     cell.limits.lock().write_requests = 50_000;
-    tokio::time::advance(LIMITS_LOOK).await;
-    assert_eq!(turned_away(1), 0, "the limit was raised");
+    tokio::time::advance(LIMITS_POLL_INTERVAL).await;
+    assert_eq!(early_rejections(1), 0, "the limit was raised");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_strangers_ask_for_in_the_name_of_an_account_moves_no_part_of_its_limit() {
-    let cell = Cell::of(3, fifty()).await;
-    let mut passed = 0;
+async fn unverified_requests_do_not_move_shares_between_nodes() {
+    let cell = TestCell::new(3, fifty_writes_per_second()).await;
+    let mut admitted = 0;
     for _ in 0..10 {
         while cell.nodes[0].enter(account(1), Dimension::Writes, 0).is_ok() {}
-        let strangers = (0..10_000).filter(|_| cell.nodes[0].reject_early(account(1), Dimension::Writes).is_err());
-        assert_eq!(strangers.count(), 10_000, "it is over its limit here");
-        passed += cell.offer(&[0, 12, 12], 1).await.into_iter().sum::<u64>();
+        let unverified_rejections =
+            (0..10_000).filter(|_| cell.nodes[0].reject_early(account(1), Dimension::Writes).is_err());
+        assert_eq!(unverified_rejections.count(), 10_000, "the account is over its limit on this node");
+        admitted += cell.send_writes(&[0, 12, 12], 1).await.into_iter().sum::<u64>();
     }
-    assert!(passed >= 220, "{passed} of 240 passed on the other nodes");
+
+    assert!(admitted >= 220, "{admitted} of 240 passed on the other nodes");
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_account_s_excess_is_no_other_s() {
-    let cell = Cell::of(3, fifty()).await;
-    cell.offer(&[500, 500, 500], 2).await;
+async fn account_over_its_limit_does_not_affect_other_accounts() {
+    let cell = TestCell::new(3, fifty_writes_per_second()).await;
+    cell.send_writes(&[500, 500, 500], 2).await;
     for limiter in &cell.nodes {
         assert!((0..10).any(|_| limiter.enter(account(1), Dimension::Writes, 0).is_err()));
         assert!(limiter.enter(account(2), Dimension::Writes, 0).is_ok());
@@ -168,54 +182,57 @@ async fn one_account_s_excess_is_no_other_s() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repetition_is_let_in_over_the_limit_and_what_it_takes_is_owed() {
-    let cell = Cell::of(1, Limits { write_requests: 10, ..Limits::default() }).await;
+async fn retry_is_admitted_over_the_limit_and_adds_debt() {
+    let cell = TestCell::new(1, Limits { write_requests: 10, ..Limits::default() }).await;
     let node = &cell.nodes[0];
-    let until_refused = || (0..1_000).find_map(|_| node.enter(account(1), Dimension::Writes, 0).err());
-    assert!(matches!(until_refused(), Some(LimitError::Over(_))));
-    let again: Vec<_> = (0..20).map(|_| node.admit_retry(account(1), Dimension::Writes, 0)).collect();
-    assert!(again.iter().all(Result::is_ok));
+    let first_rejection = || (0..1_000).find_map(|_| node.enter(account(1), Dimension::Writes, 0).err());
+    assert!(matches!(first_rejection(), Some(LimitError::LimitExceeded(_))));
+
+    let retries: Vec<_> = (0..20).map(|_| node.admit_retry(account(1), Dimension::Writes, 0)).collect();
+    assert!(retries.iter().all(Result::is_ok));
     tokio::time::advance(Duration::from_millis(1_900)).await;
-    assert!(node.enter(account(1), Dimension::Writes, 0).is_err(), "two seconds' worth is owed");
+    assert!(node.enter(account(1), Dimension::Writes, 0).is_err(), "the account has two seconds of debt");
     tokio::time::advance(Duration::from_millis(300)).await;
     assert!(node.enter(account(1), Dimension::Writes, 0).is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_that_begin_together_are_charged_before_they_flow() {
-    let cell = Cell::of(1, Limits { bytes_in: 1 << 20, ..Limits::default() }).await;
+async fn concurrent_uploads_are_charged_in_advance() {
+    let cell = TestCell::new(1, Limits { bytes_in: 1 << 20, ..Limits::default() }).await;
     let enter = || cell.nodes[0].enter(account(1), Dimension::Writes, 4 << 20);
-    let first = enter().expect("nothing is owed");
-    assert!(enter().is_err(), "the first will bring four seconds' worth");
-    assert!(first.came(1 << 20) > Duration::from_millis(300), "a large body is slowed");
-    drop(first);
+    let first_upload = enter().expect("the account has no debt");
+    assert!(enter().is_err(), "the first upload was charged four seconds of bytes in advance");
+    assert!(first_upload.record_received(1 << 20) > Duration::from_millis(300), "a large body is slowed");
+    drop(first_upload);
     tokio::time::advance(Duration::from_millis(1)).await;
     assert!(enter().is_ok(), "the charge for missing bytes is returned");
 }
 
 #[tokio::test(start_paused = true)]
-async fn accounts_that_are_idle_leave_and_the_table_is_bounded() {
-    let cell = Cell::of(1, fifty()).await;
+async fn idle_accounts_are_evicted_and_table_is_bounded() {
+    let cell = TestCell::new(1, fifty_writes_per_second()).await;
     for n in 0..ACCOUNTS_ACTIVE_MAX as u64 {
         assert!(cell.nodes[0].enter(account(n), Dimension::Reads, 0).is_ok());
     }
-    let another = account(ACCOUNTS_ACTIVE_MAX as u64);
-    assert_eq!(cell.nodes[0].enter(another, Dimension::Reads, 0).err(), Some(LimitError::TooManyAccounts));
+
+    let extra_account = account(ACCOUNTS_ACTIVE_MAX as u64);
+    assert_eq!(cell.nodes[0].enter(extra_account, Dimension::Reads, 0).err(), Some(LimitError::TooManyAccounts));
     for _ in 0..12 {
         tokio::time::advance(Duration::from_secs(1)).await;
-        cell.exchange();
+        cell.exchange_loans();
     }
-    assert_eq!(cell.nodes[0].active(), 0);
-    assert!(cell.nodes[0].enter(another, Dimension::Reads, 0).is_ok());
+
+    assert_eq!(cell.nodes[0].active_account_count(), 0);
+    assert!(cell.nodes[0].enter(extra_account, Dimension::Reads, 0).is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_just_begun_takes_only_what_it_never_lends() {
-    let limiter = Limiter::new(Arc::new(|_| fifty()), Clock::system());
-    limiter.0.nodes.store(3, Ordering::Relaxed);
-    let passed =
+async fn newly_started_node_uses_only_its_minimum_share() {
+    let limiter = Limiter::new(Arc::new(|_| fifty_writes_per_second()), Clock::system());
+    limiter.0.node_count.store(3, Ordering::Relaxed);
+    let count_admitted =
         |limiter: &Limiter| (0..100).filter(|_| limiter.enter(account(1), Dimension::Writes, 0).is_ok()).count();
-    assert!(passed(&limiter) <= 2, "a floor of 3% of 50");
-    tokio::time::advance(LOAN_LENT + Duration::from_secs(1)).await;
-    assert!((16..=17).contains(&passed(&limiter)), "a third of 50");
+    assert!(count_admitted(&limiter) <= 2, "the minimum share is about 3% of 50");
+    tokio::time::advance(LOAN_LENDER_DURATION + Duration::from_secs(1)).await;
+    assert!((16..=17).contains(&count_admitted(&limiter)), "the equal share is a third of 50");
 }

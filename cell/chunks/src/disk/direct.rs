@@ -1,7 +1,8 @@
-//! Direct I/O (`O_DIRECT`), which bypasses the page cache: see [ADR 16](../../../../docs/internals/adr/0016-write-chunks-with-direct-io.md).
+//! Direct I/O (`O_DIRECT`), which bypasses the page cache: see [ADR
+//! 16](../../../../docs/internals/adr/0016-write-chunks-with-direct-io.md).
 //!
-//! Writes whole pages only, through an aligned buffer that a disk's files share. Does not make them durable: a sync must follow, as after
-//! any write.
+//! Only whole pages are written, through an aligned buffer that all files of a disk share. A direct write is not
+//! durable by itself and must be followed by a sync, like any other write.
 
 use crate::format::PAGE_BYTES;
 use bulkhead_cell_limits::DIRECT_WRITE_BYTES;
@@ -20,25 +21,27 @@ use std::{
     },
 };
 
-/// Alignment of addresses, lengths and offsets: at least the logical block of any disk.
+/// The alignment of addresses, lengths and offsets. It is at least the logical block size of any disk.
 const ALIGNMENT: usize = PAGE_BYTES as usize;
 const _: () = assert!(DIRECT_WRITE_BYTES.is_multiple_of(ALIGNMENT));
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 const _: () = assert!(DIRECT_WRITE_BYTES <= HUGE_PAGE_BYTES);
 
-/// An aligned buffer of [`DIRECT_WRITE_BYTES`]. It lies in a huge page if the kernel has one, because a disk takes contiguous memory faster than scattered pages.
-pub struct Staging {
+/// An aligned buffer of [`DIRECT_WRITE_BYTES`]. It is placed in a huge page if the kernel has one, because a disk
+/// transfers contiguous memory faster than scattered pages.
+pub struct StagingBuffer {
     bytes: MmapMut,
     start: usize,
 }
 
-impl Staging {
-    /// A buffer for all files of one disk, which has one writer.
+impl StagingBuffer {
+    /// Creates the buffer that all files of one disk share. One buffer is enough, because a disk has only one writer.
     ///
     /// # Errors
-    /// When there is no memory for it.
-    pub fn shared() -> io::Result<Arc<Mutex<Self>>> {
-        // Only the half that is aligned is ever touched.
+    /// Fails if the memory cannot be allocated.
+    pub fn new_shared() -> io::Result<Arc<Mutex<Self>>> {
+        // Map twice the size of a huge page, so that the mapping contains an aligned one. Only that part is ever
+        // touched.
         let bytes = MmapMut::map_anon(2 * HUGE_PAGE_BYTES)?;
         let start = bytes.as_ptr().align_offset(HUGE_PAGE_BYTES);
         if let Err(error) = bytes.advise_range(memmap2::Advice::HugePage, start, HUGE_PAGE_BYTES) {
@@ -47,98 +50,104 @@ impl Staging {
         Ok(Arc::new(Mutex::new(Self { bytes, start })))
     }
 
-    fn area(&mut self) -> &mut [u8] {
+    fn aligned_bytes(&mut self) -> &mut [u8] {
         &mut self.bytes[self.start..][..DIRECT_WRITE_BYTES]
     }
 }
 
 /// A file's second descriptor, for direct reads and writes of whole pages.
-pub struct Direct {
+pub struct DirectFile {
     file: File,
-    staging: Arc<Mutex<Staging>>,
-    /// The file system has refused a direct write.
-    refused: AtomicBool,
+    staging: Arc<Mutex<StagingBuffer>>,
+    /// Whether the file system has rejected a direct write.
+    is_unsupported: AtomicBool,
 }
 
-impl Direct {
-    /// Opens an existing file; `None` when its file system does not support direct I/O.
+impl DirectFile {
+    /// Opens an existing file. Returns `None` if its file system does not support direct I/O.
     ///
     /// # Errors
-    /// When the file cannot be opened.
-    pub fn open(path: &Path, staging: &Arc<Mutex<Staging>>) -> io::Result<Option<Self>> {
+    /// Fails if the file cannot be opened.
+    pub fn open(path: &Path, staging: &Arc<Mutex<StagingBuffer>>) -> io::Result<Option<Self>> {
         let flags = i32::try_from(OFlags::DIRECT.bits()).expect("a flag of open(2) fits its argument");
         match OpenOptions::new().read(true).write(true).custom_flags(flags).open(path) {
-            Ok(file) => Ok(Some(Self { file, staging: Arc::clone(staging), refused: AtomicBool::new(false) })),
+            Ok(file) => Ok(Some(Self { file, staging: Arc::clone(staging), is_unsupported: AtomicBool::new(false) })),
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Writes `buffers` at `offset`, if they are whole pages and the file system accepts direct writes. Returns `false` when nothing was
-    /// written and they must be written through the page cache.
+    /// Writes `buffers` at `offset` if they are whole pages and the file system accepts direct writes. Returns `false`
+    /// if nothing was written, in which case the caller must write through the page cache.
     ///
     /// # Errors
-    /// Any part may have been written.
+    /// Fails on an I/O error. Any part of the data may have been written.
     pub fn write_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<bool> {
-        let bytes: usize = buffers.iter().map(|buffer| buffer.len()).sum();
-        let is_whole = offset.is_multiple_of(ALIGNMENT as u64) && bytes.is_multiple_of(ALIGNMENT);
-        if !is_whole || self.refused.load(Ordering::Relaxed) {
+        let total_len: usize = buffers.iter().map(|buffer| buffer.len()).sum();
+        let is_page_aligned = offset.is_multiple_of(ALIGNMENT as u64) && total_len.is_multiple_of(ALIGNMENT);
+        if !is_page_aligned || self.is_unsupported.load(Ordering::Relaxed) {
             return Ok(false);
         }
+
         let mut staging = self.staging.lock();
-        let area = staging.area();
-        let mut filled = 0;
-        let mut at = offset;
+        let staging_bytes = staging.aligned_bytes();
+        let mut filled_len = 0;
+        let mut position = offset;
         for buffer in buffers {
             let mut rest: &[u8] = buffer;
             while !rest.is_empty() {
-                let (taken, left) = rest.split_at(rest.len().min(area.len() - filled));
-                area[filled..][..taken.len()].copy_from_slice(taken);
-                filled = filled + taken.len();
-                rest = left;
-                if filled == area.len() {
-                    if !self.write(area, at, at == offset)? {
+                let (piece, remainder) = rest.split_at(rest.len().min(staging_bytes.len() - filled_len));
+                staging_bytes[filled_len..][..piece.len()].copy_from_slice(piece);
+                filled_len += piece.len();
+                rest = remainder;
+                if filled_len == staging_bytes.len() {
+                    if !self.write(staging_bytes, position, position == offset)? {
                         return Ok(false);
                     }
-                    (filled, at) = (0, at + filled as u64);
+                    (filled_len, position) = (0, position + filled_len as u64);
                 }
             }
         }
-        self.write(&area[..filled], at, at == offset)
+
+        self.write(&staging_bytes[..filled_len], position, position == offset)
     }
 
-    /// Reads `len` bytes at `offset`. Returns `None` when they must be read through the page cache.
+    /// Reads `len` bytes at `offset`. Returns `None` if the caller must read through the page cache instead.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub fn read_at(&self, len: usize, offset: u64) -> io::Result<Option<Bytes>> {
-        let padded = len.next_multiple_of(ALIGNMENT);
-        let mut buffer = vec![0_u8; padded + ALIGNMENT];
+        let padded_len = len.next_multiple_of(ALIGNMENT);
+        let mut buffer = vec![0_u8; padded_len + ALIGNMENT];
         let start = buffer.as_ptr().align_offset(ALIGNMENT);
-        match rustix::io::pread(&self.file, &mut buffer[start..start + padded], offset) {
-            Ok(read) if read >= len => Ok(Some(Bytes::from(buffer).slice(start..start + len))),
+        match rustix::io::pread(&self.file, &mut buffer[start..start + padded_len], offset) {
+            Ok(bytes_read) if bytes_read >= len => Ok(Some(Bytes::from(buffer).slice(start..start + len))),
             Ok(_) | Err(Errno::INVAL | Errno::INTR) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Returns `false` when the file system refuses the first part of a write.
-    fn write(&self, bytes: &[u8], at: u64, is_first: bool) -> io::Result<bool> {
-        let mut written = 0;
-        while written < bytes.len() {
-            match rustix::io::pwrite(&self.file, &bytes[written..], at + written as u64) {
+    /// Writes all of `bytes` at `position`. Returns `false`, with nothing written, if `is_first` is set and the file
+    /// system turns out not to support direct I/O.
+    fn write(&self, bytes: &[u8], position: u64, is_first: bool) -> io::Result<bool> {
+        let mut written_len = 0;
+        while written_len < bytes.len() {
+            match rustix::io::pwrite(&self.file, &bytes[written_len..], position + written_len as u64) {
                 // After a write that ended within a page, the rest is not aligned and cannot be written directly.
-                Ok(some) if some == 0 || !some.is_multiple_of(ALIGNMENT) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(some) => written += some,
+                Ok(count) if count == 0 || !count.is_multiple_of(ALIGNMENT) => {
+                    return Err(io::ErrorKind::WriteZero.into());
+                }
+                Ok(count) => written_len += count,
                 Err(Errno::INTR) => {}
-                Err(Errno::INVAL) if is_first && written == 0 => {
+                Err(Errno::INVAL) if is_first && written_len == 0 => {
                     tracing::warn!("the file system has no direct I/O: chunks are written through the page cache");
-                    self.refused.store(true, Ordering::Relaxed);
+                    self.is_unsupported.store(true, Ordering::Relaxed);
                     return Ok(false);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
+
         Ok(true)
     }
 }

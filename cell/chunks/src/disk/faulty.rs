@@ -1,9 +1,10 @@
-//! An in-memory disk for tests that fails as real disks may: it loses, tears and reorders what was not synced, flips bits, and returns
-//! errors.
+//! An in-memory disk for tests that fails as real disks can. It loses, tears and reorders unsynced writes, flips bits,
+//! and returns errors.
 //!
-//! Each file has two contents, the cached one and the one on the medium, and a set of sectors in which they differ. A crash or a failed
-//! sync keeps or loses each of those sectors by a seeded random choice. Of the directory changes that were not synced, a crash keeps the
-//! first few, as a journal does: a removed file may be back, a renamed one may have its old name.
+//! Each file has contents in the page cache, contents on the *medium* (the persistent storage), and a set of sectors in
+//! which the two differ. A crash or a failed sync keeps or loses each of those sectors by a seeded random choice. A
+//! crash keeps only the first few unsynced directory changes, as a journaling file system does. A removed file may
+//! therefore reappear, and a renamed file may have its old name.
 
 use super::{Disk, DiskFile};
 use crate::format::PAGE_BYTES;
@@ -16,33 +17,35 @@ use std::{
     sync::Arc,
 };
 
-/// The unit that is kept or lost as a whole.
-const SECTOR: usize = 512;
+/// The size in bytes of a sector, which a crash keeps or loses as a unit.
+const SECTOR_BYTES: usize = 512;
 
-/// A planned fault. Each happens once.
+/// A scheduled fault. Each fault happens once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The `n`th write from now (0 is the next) writes a part and fails with EIO.
+    /// The `n`th write from now (0 is the next) writes part of its data and fails with EIO.
     Write(u64),
-    /// The `n`th write from now writes a part and fails with ENOSPC.
+    /// The `n`th write from now writes part of its data and fails with ENOSPC.
     WriteNoSpace(u64),
-    /// The `n`th sync from now fails with EIO. Any part of what it had to write is durable, and the rest is lost.
+    /// The `n`th sync from now fails with EIO. A random part of the unsynced data becomes durable, and the rest is
+    /// lost.
     Sync(u64),
     /// The `n`th creation, renaming or removal from now fails with EIO.
     Directory(u64),
     /// The `n`th write from now reports success but writes one wrong bit.
-    Lie(u64),
-    /// The power fails at the `n`th operation of any kind from now: it and all later ones fail, until [`FaultyDisk::crash`].
+    SilentCorruption(u64),
+    /// The power fails at the `n`th operation of any kind from now: it and all later ones fail, until
+    /// [`FaultyDisk::crash`].
     Power(u64),
     /// The `n`th read from now fails with EIO.
     Read(u64),
 }
 
-/// Its state is shared by all handles and survives [`FaultyDisk::crash`].
+/// A handle to an in-memory disk. The disk's state is shared by all handles and survives [`FaultyDisk::crash`].
 #[derive(Clone)]
 pub struct FaultyDisk {
     state: Arc<Mutex<State>>,
-    /// Handles of an earlier generation fail.
+    /// The number of crashes and kills before this handle was created. Handles of an earlier generation fail.
     generation: u64,
 }
 
@@ -51,11 +54,11 @@ struct State {
     rng: Rng,
     generation: u64,
     files: Files,
-    /// The directory before each change since it was last synced.
-    past: Vec<Files>,
+    /// The state of the directory before each change since it was last synced.
+    directory_history: Vec<Files>,
     faults: Vec<Fault>,
-    space: u64,
-    syncs: u64,
+    capacity: u64,
+    sync_count: u64,
     is_mounted: bool,
     is_emptied: bool,
 }
@@ -64,44 +67,46 @@ type Files = BTreeMap<String, Arc<Mutex<Content>>>;
 
 #[derive(Default)]
 struct Content {
-    memory: Vec<u8>,
+    cache: Vec<u8>,
     medium: Vec<u8>,
-    /// Sectors in which the two differ and which the next sync has to write.
-    dirty: BTreeSet<usize>,
+    /// The sectors in which `cache` and `medium` differ and which the next sync has to write.
+    dirty_sectors: BTreeSet<usize>,
 }
 
 impl FaultyDisk {
-    /// An empty disk with room for `space` bytes.
-    pub fn new(seed: u64, space: u64) -> Self {
+    /// Creates an empty disk with a capacity of `capacity` bytes.
+    pub fn new(seed: u64, capacity: u64) -> Self {
         let state = State {
             fails_probes: false,
             rng: Rng::from_seed(seed),
             generation: 0,
             files: BTreeMap::new(),
-            past: Vec::new(),
+            directory_history: Vec::new(),
             faults: Vec::new(),
-            space,
-            syncs: 0,
+            capacity,
+            sync_count: 0,
             is_mounted: true,
             is_emptied: false,
         };
+
         Self { state: Arc::new(Mutex::new(state)), generation: 0 }
     }
 
-    /// Sets the size of the disk, as if something else used more or less of it.
-    pub fn set_space(&self, space: u64) {
-        self.state.lock().space = space;
+    /// Sets the size of the disk, to simulate other programs using more or less of its space.
+    pub fn set_capacity(&self, capacity: u64) {
+        self.state.lock().capacity = capacity;
     }
 
-    /// Deletes the directory until [`Disk::attach`] creates it again. Open files keep working.
-    pub fn empty(&self) {
+    /// Simulates the deletion of the directory, until [`Disk::attach`] creates it again. Open files keep working.
+    pub fn delete_directory(&self) {
         let mut state = self.state.lock();
         state.files.clear();
-        state.past.clear();
+        state.directory_history.clear();
         state.is_emptied = true;
     }
 
-    /// The directory of an unmounted disk cannot be listed or changed. Its files are kept.
+    /// Mounts or unmounts the disk. The directory of an unmounted disk cannot be listed or changed, but its files are
+    /// kept.
     pub fn set_mounted(&self, is_mounted: bool) {
         self.state.lock().is_mounted = is_mounted;
     }
@@ -111,31 +116,35 @@ impl FaultyDisk {
         self.state.lock().fails_probes = true;
     }
 
-    /// Plans a fault. It may happen after a restart.
-    pub fn plan(&self, fault: Fault) {
+    /// Schedules a fault. The fault stays scheduled across a restart.
+    pub fn schedule(&self, fault: Fault) {
         self.state.lock().faults.push(fault);
     }
 
-    /// A power failure: every handle fails from now on, and each sector that was not synced is kept or lost by chance. Returns the disk as
-    /// it is afterwards.
+    /// Simulates a power failure. Every existing handle fails from now on, and each unsynced sector is kept or lost at
+    /// random. Returns a new handle to the disk.
     pub fn crash(&self) -> Self {
         let mut state = self.state.lock();
         state.generation += 1;
         let rng = state.rng.clone();
-        let past = std::mem::take(&mut state.past);
-        let kept = usize::try_from(rng.below(past.len() as u64 + 1)).expect("few changes");
-        if let Some(before) = past.into_iter().nth(kept) {
-            state.files = before;
+        let directory_history = std::mem::take(&mut state.directory_history);
+        let surviving_changes =
+            usize::try_from(rng.below(directory_history.len() as u64 + 1)).expect("the number of changes fits a usize");
+        if let Some(surviving_files) = directory_history.into_iter().nth(surviving_changes) {
+            state.files = surviving_files;
         }
+
         for content in state.files.values() {
             let mut content = content.lock();
             content.write_back(|| rng.below(2) == 0);
-            content.memory = content.medium.clone();
+            content.cache = content.medium.clone();
         }
+
         Self { state: Arc::clone(&self.state), generation: state.generation }
     }
 
-    /// The process is killed and the machine runs on: every handle fails from now on, but no byte is lost.
+    /// Simulates killing the process while the machine keeps running. Every existing handle fails from now on, but no
+    /// data is lost.
     pub fn kill(&self) -> Self {
         let mut state = self.state.lock();
         state.generation += 1;
@@ -143,25 +152,25 @@ impl FaultyDisk {
     }
 
     /// Cancels the faults that have not happened yet.
-    pub fn heal(&self) {
+    pub fn cancel_faults(&self) {
         self.state.lock().faults.clear();
     }
 
-    /// Cancels the [`Fault::Lie`]s that have not happened yet.
-    pub fn forget_lies(&self) {
-        self.state.lock().faults.retain(|fault| !matches!(fault, Fault::Lie(_)));
+    /// Cancels the [`Fault::SilentCorruption`] faults that have not happened yet.
+    pub fn cancel_silent_corruptions(&self) {
+        self.state.lock().faults.retain(|fault| !matches!(fault, Fault::SilentCorruption(_)));
     }
 
-    /// Whether a failing read or a power failure is still planned.
+    /// Returns whether a read failure or a power failure is still scheduled.
     pub fn will_fail_a_read(&self) -> bool {
         self.state.lock().faults.iter().any(|fault| matches!(fault, Fault::Read(_) | Fault::Power(_)))
     }
 
     /// Flips a bit of a file, in the cache and on the medium. Does nothing when the file is shorter.
-    pub fn flip(&self, name: &str, bit: usize) {
+    pub fn flip_bit(&self, name: &str, bit: usize) {
         if let Some(content) = self.state.lock().files.get(name) {
-            let Content { memory, medium, .. } = &mut *content.lock();
-            for bytes in [memory, medium] {
+            let Content { cache, medium, .. } = &mut *content.lock();
+            for bytes in [cache, medium] {
                 if let Some(byte) = bytes.get_mut(bit / 8) {
                     *byte ^= 1 << (bit % 8);
                 }
@@ -170,7 +179,7 @@ impl FaultyDisk {
     }
 
     /// Flips a bit on the medium only. Reads do not see it while the page is cached.
-    pub fn flip_medium(&self, name: &str, bit: usize) {
+    pub fn flip_bit_on_medium(&self, name: &str, bit: usize) {
         if let Some(content) = self.state.lock().files.get(name)
             && let Some(byte) = content.lock().medium.get_mut(bit / 8)
         {
@@ -178,69 +187,80 @@ impl FaultyDisk {
         }
     }
 
-    /// Number of syncs of files.
-    pub fn syncs(&self) -> u64 {
-        self.state.lock().syncs
+    /// Returns the number of file syncs so far.
+    pub fn sync_count(&self) -> u64 {
+        self.state.lock().sync_count
     }
 
-    /// Fails when this handle is dead, or when a fault that `pick` selects is due. Counts the others down.
-    fn enter(&self, pick: impl Fn(&mut Fault) -> Option<(&mut u64, io::ErrorKind)>) -> io::Result<()> {
+    /// Fails if this handle predates a crash, or if a fault that `select` matches is due. Decrements the countdown of
+    /// the other matching faults.
+    fn check_faults(&self, select: impl Fn(&mut Fault) -> Option<(&mut u64, io::ErrorKind)>) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.generation != self.generation {
             return Err(io::Error::other("the disk is gone"));
         }
-        let power =
-            state.faults.iter_mut().find_map(|fault| if let Fault::Power(left) = fault { Some(left) } else { None });
-        if let Some(left) = power {
-            if *left == 0 {
+
+        let power_countdown = state
+            .faults
+            .iter_mut()
+            .find_map(|fault| if let Fault::Power(countdown) = fault { Some(countdown) } else { None });
+
+        if let Some(countdown) = power_countdown {
+            if *countdown == 0 {
                 state.faults.retain(|fault| !matches!(fault, Fault::Power(_)));
                 state.generation += 1;
                 return Err(io::Error::other("the power failed"));
             }
-            *left -= 1;
+            *countdown -= 1;
         }
-        let mut due = None;
-        state.faults.retain_mut(|fault| match pick(fault) {
-            Some((0, kind)) if due.is_none() => {
-                due = Some(kind);
+
+        let mut due_error = None;
+        state.faults.retain_mut(|fault| match select(fault) {
+            Some((0, kind)) if due_error.is_none() => {
+                due_error = Some(kind);
                 false
             }
-            Some((left, _)) => {
-                *left = left.saturating_sub(1);
+            Some((countdown, _)) => {
+                *countdown = countdown.saturating_sub(1);
                 true
             }
             None => true,
         });
-        due.map_or(Ok(()), |kind| {
+
+        due_error.map_or(Ok(()), |kind| {
             Err(if kind == io::ErrorKind::Other { io::Error::from_raw_os_error(5) } else { kind.into() })
         })
     }
 
-    /// Begins a write or an allocation.
-    fn enter_write(&self) -> io::Result<()> {
-        self.enter(|fault| match fault {
-            Fault::Write(left) => Some((left, io::ErrorKind::Other)),
-            Fault::WriteNoSpace(left) => Some((left, io::ErrorKind::StorageFull)),
-            Fault::Sync(_) | Fault::Directory(_) | Fault::Read(_) | Fault::Lie(_) | Fault::Power(_) => None,
+    /// Checks for faults at the start of a write or an allocation.
+    fn check_write_faults(&self) -> io::Result<()> {
+        self.check_faults(|fault| match fault {
+            Fault::Write(countdown) => Some((countdown, io::ErrorKind::Other)),
+            Fault::WriteNoSpace(countdown) => Some((countdown, io::ErrorKind::StorageFull)),
+            Fault::Sync(_) | Fault::Directory(_) | Fault::Read(_) | Fault::SilentCorruption(_) | Fault::Power(_) => {
+                None
+            }
         })
     }
 
-    fn enter_directory(&self) -> io::Result<()> {
+    fn check_directory_faults(&self) -> io::Result<()> {
         self.check()?;
-        self.enter(|fault| if let Fault::Directory(left) = fault { Some((left, io::ErrorKind::Other)) } else { None })
+        self.check_faults(|fault| {
+            if let Fault::Directory(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+        })
     }
 
-    /// Whether the write that begins now is to report success with a wrong bit.
-    fn lies(&self) -> bool {
+    /// Returns whether the write that starts now must flip a bit and still report success.
+    fn take_due_corruption(&self) -> bool {
         let mut state = self.state.lock();
-        let mut due = false;
+        let mut is_due = false;
         state.faults.retain_mut(|fault| match fault {
-            Fault::Lie(0) if !due => {
-                due = true;
+            Fault::SilentCorruption(0) if !is_due => {
+                is_due = true;
                 false
             }
-            Fault::Lie(left) => {
-                *left = left.saturating_sub(1);
+            Fault::SilentCorruption(countdown) => {
+                *countdown = countdown.saturating_sub(1);
                 true
             }
             Fault::Write(_)
@@ -250,37 +270,39 @@ impl FaultyDisk {
             | Fault::Read(_)
             | Fault::Power(_) => true,
         });
-        due
+
+        is_due
     }
 
-    /// Whether a planned power failure has happened, so that every handle fails.
+    /// Returns whether this handle has been invalidated by a power failure, a crash or a kill.
     pub fn is_dead(&self) -> bool {
         self.state.lock().generation != self.generation
     }
 
-    /// The names of all files, for tests: not an operation of the disk.
-    pub fn names(&self) -> Vec<String> {
+    /// Returns the names of all files. This is for tests and does not count as a disk operation.
+    pub fn file_names(&self) -> Vec<String> {
         self.state.lock().files.keys().cloned().collect()
     }
 
-    fn used(state: &State) -> u64 {
-        state.files.values().map(|content| content.lock().memory.len() as u64).sum()
+    fn used_bytes(state: &State) -> u64 {
+        state.files.values().map(|content| content.lock().cache.len() as u64).sum()
     }
 }
 
 impl State {
-    /// Applies `change` to the directory, and keeps the state before it if it changed anything.
-    fn change(&mut self, change: impl FnOnce(&mut Files) -> bool) -> bool {
-        let before = self.files.clone();
-        let changed = change(&mut self.files);
-        if changed {
-            self.past.push(before);
+    /// Applies a change to the directory. If anything changed, saves the previous state in the history.
+    fn change_directory(&mut self, change_directory: impl FnOnce(&mut Files) -> bool) -> bool {
+        let old_files = self.files.clone();
+        let has_changed = change_directory(&mut self.files);
+        if has_changed {
+            self.directory_history.push(old_files);
         }
-        changed
+        has_changed
     }
 }
 
-/// Truncates or appends zeros. In test builds, [`Vec::resize`] appends one byte at a time.
+/// Truncates `bytes` or extends it with zeros. This replaces [`Vec::resize`], which is slow in unoptimized builds
+/// because it appends one byte at a time.
 fn resize(bytes: &mut Vec<u8>, len: usize) {
     bytes.truncate(len);
     let zeros = vec![0; len - bytes.len()];
@@ -288,35 +310,36 @@ fn resize(bytes: &mut Vec<u8>, len: usize) {
 }
 
 impl Content {
-    /// Writes the dirty sectors that `kept` selects to the medium and drops the others. The length always becomes durable.
-    fn write_back(&mut self, mut kept: impl FnMut() -> bool) {
-        resize(&mut self.medium, self.memory.len());
-        for sector in std::mem::take(&mut self.dirty) {
-            let from = sector * SECTOR;
-            let to = (from + SECTOR).min(self.memory.len());
-            if from < to && kept() {
-                self.medium[from..to].copy_from_slice(&self.memory[from..to]);
+    /// Writes the dirty sectors that `should_keep` selects to the medium and drops the others. The length always
+    /// becomes durable.
+    fn write_back(&mut self, mut should_keep: impl FnMut() -> bool) {
+        resize(&mut self.medium, self.cache.len());
+        for sector in std::mem::take(&mut self.dirty_sectors) {
+            let from = sector * SECTOR_BYTES;
+            let to = (from + SECTOR_BYTES).min(self.cache.len());
+            if from < to && should_keep() {
+                self.medium[from..to].copy_from_slice(&self.cache[from..to]);
             }
         }
     }
 
-    fn write(&mut self, bytes: &[u8], at: usize) {
-        let end = at + bytes.len();
-        if self.memory.len() < end {
-            resize(&mut self.memory, end);
+    fn write(&mut self, bytes: &[u8], offset: usize) {
+        let end = offset + bytes.len();
+        if self.cache.len() < end {
+            resize(&mut self.cache, end);
         }
-        self.memory[at..end].copy_from_slice(bytes);
-        if let Some(sectors) = sectors(at, end) {
-            self.dirty.extend(sectors);
+        self.cache[offset..end].copy_from_slice(bytes);
+        if let Some(sectors) = sector_range(offset, end) {
+            self.dirty_sectors.extend(sectors);
         }
     }
 }
 
-fn sectors(from: usize, to: usize) -> Option<RangeInclusive<usize>> {
-    (from < to).then(|| from / SECTOR..=(to - 1) / SECTOR)
+fn sector_range(from: usize, to: usize) -> Option<RangeInclusive<usize>> {
+    (from < to).then(|| from / SECTOR_BYTES..=(to - 1) / SECTOR_BYTES)
 }
 
-fn position(offset: u64) -> io::Result<usize> {
+fn to_usize(offset: u64) -> io::Result<usize> {
     usize::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput.into())
 }
 
@@ -337,78 +360,83 @@ impl Disk for FaultyDisk {
 
     fn list(&self) -> io::Result<Vec<String>> {
         self.check()?;
-        self.enter(|_| None)?;
+        self.check_faults(|_| None)?;
         Ok(self.state.lock().files.keys().cloned().collect())
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.enter_directory()?;
+        self.check_directory_faults()?;
         let mut state = self.state.lock();
         if state.files.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        if Self::used(&state) + len > state.space {
+        if Self::used_bytes(&state) + len > state.capacity {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let zeros = vec![0; position(len)?];
-        let content = Arc::new(Mutex::new(Content { memory: zeros.clone(), medium: zeros, dirty: BTreeSet::new() }));
-        state.change(|files| files.insert(name.to_owned(), Arc::clone(&content)).is_none());
+
+        let zeros = vec![0; to_usize(len)?];
+        let content =
+            Arc::new(Mutex::new(Content { cache: zeros.clone(), medium: zeros, dirty_sectors: BTreeSet::new() }));
+        state.change_directory(|files| files.insert(name.to_owned(), Arc::clone(&content)).is_none());
         Ok(Arc::new(FaultyFile { disk: self.clone(), content }))
     }
 
     fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.open(name)?;
-        let old = file.len()?;
-        if self.free_bytes()? < len.saturating_sub(old) {
+        let old_len = file.len()?;
+        if self.free_bytes()? < len.saturating_sub(old_len) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        file.set_len(old.min(len - PAGE_BYTES))?;
+        file.set_len(old_len.min(len - PAGE_BYTES))?;
         file.set_len(len)?;
         Ok(file)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.enter(|_| None)?;
+        self.check_faults(|_| None)?;
         let content = self.state.lock().files.get(name).cloned().ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(FaultyFile { disk: self.clone(), content }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.check()?;
-        let outcome = self.enter_directory();
+        let fault_result = self.check_directory_faults();
         let mut state = self.state.lock();
         if state.generation != self.generation {
-            return outcome;
+            return fault_result;
         }
-        let renamed = state.change(|files| {
+
+        let was_renamed = state.change_directory(|files| {
             let content = files.remove(from);
             content.map(|content| files.insert(to.to_owned(), content)).is_some()
         });
-        if !renamed {
+
+        if !was_renamed {
             return Err(io::ErrorKind::NotFound.into());
         }
-        if outcome.is_ok() {
+
+        if fault_result.is_ok() {
             // A rename syncs the directory, which makes all earlier changes durable as well.
-            state.past.clear();
+            state.directory_history.clear();
         }
-        outcome
+        fault_result
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.enter_directory()?;
+        self.check_directory_faults()?;
         let mut state = self.state.lock();
-        let removed = state.change(|files| files.remove(name).is_some());
-        if removed { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+        let was_removed = state.change_directory(|files| files.remove(name).is_some());
+        if was_removed { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
     fn total_bytes(&self) -> Option<u64> {
-        Some(self.state.lock().space)
+        Some(self.state.lock().capacity)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        self.enter(|_| None)?;
+        self.check_faults(|_| None)?;
         let state = self.state.lock();
-        Ok(state.space.saturating_sub(Self::used(&state)))
+        Ok(state.capacity.saturating_sub(Self::used_bytes(&state)))
     }
 }
 
@@ -423,101 +451,110 @@ impl DiskFile for FaultyFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.disk.enter(|_| None)?;
-        Ok(self.content.lock().memory.len() as u64)
+        self.disk.check_faults(|_| None)?;
+        Ok(self.content.lock().cache.len() as u64)
     }
 
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        let lies = self.disk.lies();
-        let outcome = self.disk.enter_write();
+        let corrupts_write = self.disk.take_due_corruption();
+        let fault_result = self.disk.check_write_faults();
         let state = self.disk.state.lock();
         if state.generation != self.disk.generation {
-            return outcome;
+            return fault_result;
         }
+
         let buffers: Vec<&[u8]> = buffers.iter().map(|buffer| &**buffer).collect();
         let mut bytes = buffers.concat();
-        if outcome.is_err() {
-            bytes.truncate(position(state.rng.below(bytes.len() as u64))?);
+        if fault_result.is_err() {
+            bytes.truncate(to_usize(state.rng.below(bytes.len() as u64))?);
         }
-        if outcome.is_ok() && lies {
-            let bit = position(state.rng.below(bytes.len() as u64 * 8))?;
+
+        if fault_result.is_ok() && corrupts_write {
+            let bit = to_usize(state.rng.below(bytes.len() as u64 * 8))?;
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
-        self.content.lock().write(&bytes, position(offset)?);
-        outcome
+
+        self.content.lock().write(&bytes, to_usize(offset)?);
+        fault_result
     }
 
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()> {
-        self.disk
-            .enter(|fault| if let Fault::Read(left) = fault { Some((left, io::ErrorKind::Other)) } else { None })?;
-        let from = position(offset)?;
+        self.disk.check_faults(|fault| {
+            if let Fault::Read(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+        })?;
+        let from = to_usize(offset)?;
         let content = self.content.lock();
-        let bytes = content.memory.get(from..from.saturating_add(len)).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let bytes = content.cache.get(from..from.saturating_add(len)).ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.extend_from_slice(bytes);
         Ok(())
     }
 
     fn written_end(&self) -> io::Result<u64> {
-        self.disk.enter(|_| None)?;
-        let memory = &self.content.lock().memory;
-        // Compares whole sectors first, which is much faster.
-        let last = memory.chunks(SECTOR).rposition(|sector| *sector != [0; SECTOR][..sector.len()]);
-        let sectors = last.map_or(0, |last| (last + 1) * SECTOR).min(memory.len());
-        let end = memory[..sectors].iter().rposition(|byte| *byte != 0);
+        self.disk.check_faults(|_| None)?;
+        let cache = &self.content.lock().cache;
+        // Find the last nonzero sector first, which is much faster than comparing single bytes.
+        let last_nonzero_sector =
+            cache.chunks(SECTOR_BYTES).rposition(|sector| *sector != [0; SECTOR_BYTES][..sector.len()]);
+        let search_end = last_nonzero_sector.map_or(0, |last| (last + 1) * SECTOR_BYTES).min(cache.len());
+        let end = cache[..search_end].iter().rposition(|byte| *byte != 0);
         Ok(end.map_or(0, |last| last as u64 + 1))
     }
 
     fn sync(&self) -> io::Result<()> {
-        let outcome = self
-            .disk
-            .enter(|fault| if let Fault::Sync(left) = fault { Some((left, io::ErrorKind::Other)) } else { None });
+        let fault_result = self.disk.check_faults(|fault| {
+            if let Fault::Sync(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+        });
         let mut state = self.disk.state.lock();
         if state.generation != self.disk.generation {
-            return outcome;
+            return fault_result;
         }
-        state.syncs += 1;
-        let failed = outcome.is_err();
+
+        state.sync_count += 1;
+        let has_failed = fault_result.is_err();
         let rng = state.rng.clone();
-        self.content.lock().write_back(|| !failed || rng.below(2) == 0);
-        outcome
+        self.content.lock().write_back(|| !has_failed || rng.below(2) == 0);
+        fault_result
     }
 
-    fn forget_cached(&self, range: Range<u64>) -> io::Result<()> {
-        self.disk.enter(|_| None)?;
-        let Content { memory, medium, dirty } = &mut *self.content.lock();
-        let end = position(range.end)?.min(memory.len());
-        let Some(touched) = sectors(position(range.start)?, end) else { return Ok(()) };
+    fn evict_cached(&self, range: Range<u64>) -> io::Result<()> {
+        self.disk.check_faults(|_| None)?;
+        let Content { cache, medium, dirty_sectors } = &mut *self.content.lock();
+        let end = to_usize(range.end)?.min(cache.len());
+        let Some(affected_sectors) = sector_range(to_usize(range.start)?, end) else { return Ok(()) };
+
         // As in a kernel, dirty sectors stay cached.
-        for sector in touched.filter(|sector| !dirty.contains(sector)) {
-            let from = sector * SECTOR;
-            let to = ((sector + 1) * SECTOR).min(memory.len());
-            let durable = to.min(medium.len()).max(from);
-            memory[from..to].fill(0);
-            memory[from..durable].copy_from_slice(&medium[from..durable]);
+        for sector in affected_sectors.filter(|sector| !dirty_sectors.contains(sector)) {
+            let from = sector * SECTOR_BYTES;
+            let to = ((sector + 1) * SECTOR_BYTES).min(cache.len());
+            let durable_end = to.min(medium.len()).max(from);
+            cache[from..to].fill(0);
+            cache[from..durable_end].copy_from_slice(&medium[from..durable_end]);
         }
+
         Ok(())
     }
 
     fn allocate(&self, range: Range<u64>) -> io::Result<()> {
-        let outcome = self.disk.enter_write();
+        let fault_result = self.disk.check_write_faults();
         let len = self.len()?;
-        let missing = range.end.saturating_sub(len);
+        let missing_bytes = range.end.saturating_sub(len);
 
-        // As on ext4, an allocation that fails keeps the space that it has found.
-        let found = self.disk.free_bytes()?.min(if outcome.is_ok() { missing } else { missing / 2 });
-        self.set_len(len + found)?;
-        outcome?;
-        if found == missing { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+        // As on ext4, a failed allocation keeps the space that it had already allocated.
+        let allocated_bytes =
+            self.disk.free_bytes()?.min(if fault_result.is_ok() { missing_bytes } else { missing_bytes / 2 });
+        self.set_len(len + allocated_bytes)?;
+        fault_result?;
+        if allocated_bytes == missing_bytes { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.disk.enter(|_| None)?;
+        self.disk.check_faults(|_| None)?;
         let content = &mut *self.content.lock();
-        let len = position(len)?;
-        let before = content.memory.len();
-        resize(&mut content.memory, len);
-        content.dirty.retain(|sector| sector * SECTOR < len);
-        content.dirty.extend(sectors(before, len).into_iter().flatten());
+        let len = to_usize(len)?;
+        let old_len = content.cache.len();
+        resize(&mut content.cache, len);
+        content.dirty_sectors.retain(|sector| sector * SECTOR_BYTES < len);
+        content.dirty_sectors.extend(sector_range(old_len, len).into_iter().flatten());
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! The lock file of a chunk directory. It keeps other processes out, and shows whether the path still leads to the
-//! directory that was opened.
+//! The lock file of a chunk directory. It keeps other processes out, and its inode shows whether the path still refers
+//! to the directory that was opened.
 
 use bulkhead_service::directory;
 use rustix::fs::FlockOperation;
@@ -10,37 +10,37 @@ use std::{
     path::Path,
 };
 
-pub(super) const LOCK: &str = "lock";
+pub(super) const LOCK_FILE: &str = "lock";
 
 pub(super) struct DirectoryLock {
     file: File,
-    /// Device and inode of the file. No other file can get them while it is open.
+    /// The device and inode of the lock file. No other file can reuse them while it is open.
     identity: (u64, u64),
     pub is_read_only: bool,
     /// The directory, open for `fsync`.
-    pub entries: parking_lot::Mutex<File>,
+    pub dir_handle: parking_lot::Mutex<File>,
 }
 
 impl DirectoryLock {
     /// Creates `dir` when it is absent, and locks it.
-    pub fn take(dir: &Path) -> io::Result<Self> {
-        directory::make(dir)?;
-        let writable = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK));
-        let is_read_only = writable.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem);
-        let file = if is_read_only { File::open(dir.join(LOCK)) } else { writable }?;
+    pub fn acquire(dir: &Path) -> io::Result<Self> {
+        directory::create_durably(dir)?;
+        let open_result = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK_FILE));
+        let is_read_only = open_result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem);
+        let file = if is_read_only { File::open(dir.join(LOCK_FILE)) } else { open_result }?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        let status = file.metadata()?;
-        Ok(Self { file, identity: (status.dev(), status.ino()), is_read_only, entries: File::open(dir)?.into() })
+        let metadata = file.metadata()?;
+        Ok(Self { file, identity: (metadata.dev(), metadata.ino()), is_read_only, dir_handle: File::open(dir)?.into() })
     }
 
     pub fn is_in(&self, dir: &Path) -> io::Result<bool> {
-        match dir.join(LOCK).metadata() {
+        match dir.join(LOCK_FILE).metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            status => status.map(|status| (status.dev(), status.ino()) == self.identity),
+            metadata => metadata.map(|metadata| (metadata.dev(), metadata.ino()) == self.identity),
         }
     }
 
-    /// Writes one byte through to the medium. Nothing reads the file's content.
+    /// Writes and syncs one byte, to test that the disk accepts writes. The file's content is never read.
     pub fn touch(&self) -> io::Result<()> {
         if self.is_read_only {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());

@@ -1,21 +1,22 @@
-//! The disk operations that the chunk store needs. Knows files and bytes, not extents.
+//! The disk operations that the chunk store needs. This module deals only with files and bytes, and does not know the
+//! format of the files. *The medium* means the persistent storage, as opposed to the page cache.
 //!
-//! The implementations: [`RealDisk`]; [`LinkedDisk`] for further disks; and [`FaultyDisk`], which injects faults chosen by a seed.
-//! [`SlowDisk`] gives any of them a known speed.
+//! The implementations are [`RealDisk`], [`LinkedDisk`] for additional disks, and [`FaultyDisk`], which injects faults
+//! chosen by a seed. [`SlowDisk`] wraps any of them to simulate a given speed.
 
 mod direct;
-mod drive;
 #[cfg(debug_assertions)]
 mod faulty;
+mod io_simulator;
 mod linked;
 mod lock;
 mod real;
 mod slow;
 mod watched;
 
-pub use drive::{Drive, DriveUsage, Speed};
 #[cfg(debug_assertions)]
 pub use faulty::{Fault, FaultyDisk};
+pub use io_simulator::{IoSimulator, IoUsage, Speed};
 pub(crate) use linked::{LinkedDisk, Links};
 pub use real::RealDisk;
 pub use slow::SlowDisk;
@@ -29,27 +30,28 @@ use std::{
     sync::Arc,
 };
 
-/// Whether the process or the machine may open no more files.
-pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
+/// Returns whether the process or the machine has run out of file descriptors.
+pub(crate) fn is_out_of_file_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// Whether an error is a lack of space or of file descriptors, and so no fault of the disk.
-pub(crate) fn is_shortage(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::StorageFull || is_out_of_files(error)
+/// Returns whether an error is caused by a lack of space or of file descriptors rather than by a faulty disk.
+pub(crate) fn is_resource_exhausted(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::StorageFull || is_out_of_file_descriptors(error)
 }
 
 /// A directory of files on one disk.
 pub trait Disk: Send + Sync {
-    /// Locks the directory. With `create`, a disk that has lost its files is accepted as a new one.
+    /// Opens and locks the directory. If `create` is set, a disk whose files are missing is treated as a new, empty
+    /// disk.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`] when the disk is not mounted.
+    /// Returns [`io::ErrorKind::NotFound`] if the disk is not mounted.
     fn attach(&self, _create: bool) -> io::Result<()> {
         Ok(())
     }
 
-    /// Releases the directory. Afterwards [`Disk::check`] tells whether it can be attached again.
+    /// Releases the directory. Afterwards, [`Disk::check`] reports whether it can be attached again.
     fn detach(&self) {}
 
     /// Whether the file system was read-only when the disk was attached. Does not block.
@@ -57,17 +59,18 @@ pub trait Disk: Send + Sync {
         false
     }
 
-    /// The names of all files.
+    /// Returns the names of all files.
     fn list(&self) -> io::Result<Vec<String>>;
 
     /// Creates a file of `len` zero bytes with its space allocated.
     ///
     /// # Errors
-    /// [`io::ErrorKind::StorageFull`] when there is no room for it, [`io::ErrorKind::AlreadyExists`] when the name is taken.
+    /// Returns [`io::ErrorKind::StorageFull`] if there is not enough space, and [`io::ErrorKind::AlreadyExists`] if the
+    /// name is in use.
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Opens an existing file to write it anew, as one of `len` bytes with its space allocated. Its old bytes stay, but the last page is
-    /// zero.
+    /// Opens an existing file to be overwritten, resizes it to `len` bytes and allocates its space. The old contents
+    /// remain, except that the last page is zeroed.
     fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens an existing file.
@@ -76,33 +79,34 @@ pub trait Disk: Send + Sync {
     /// Renames a file. Durable on return.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file. Not durable on return: after a crash it may be back.
+    /// Removes a file. The removal is not durable on return, so the file may reappear after a crash.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Bytes that may still be allocated.
+    /// Returns the number of bytes that can still be allocated.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// Size of the file system, if known.
+    /// Returns the size of the file system, if known.
     fn total_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// Makes a small write that reaches the medium.
+    /// Tests the disk with a small write that is synced to the medium.
     fn probe(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Fails with [`io::ErrorKind::NotFound`] if the disk was emptied or unmounted. Open files keep working then.
+    /// Checks that the directory is still present. Fails with [`io::ErrorKind::NotFound`] if the disk was emptied or
+    /// unmounted, which I/O on open files would not reveal.
     fn check(&self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// One file. Positions are bytes from its start.
+/// An open file on a [`Disk`]. Offsets are in bytes from the start of the file.
 pub trait DiskFile: Send + Sync {
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it has no bytes.
+    /// Returns whether the file has no bytes.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -112,44 +116,47 @@ pub trait DiskFile: Send + Sync {
         Ok(false)
     }
 
-    /// Writes all of `buffers`, one after the other, from `offset` on. On an error any part may have been written. Not durable on return.
+    /// Writes all of `buffers`, one after the other, from `offset` on. On an error any part may have been written. Not
+    /// durable on return.
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
 
-    /// Appends exactly `len` bytes from `offset` on to `buffer`.
+    /// Reads exactly `len` bytes at `offset` and appends them to `buffer`.
     ///
     /// # Errors
-    /// [`io::ErrorKind::UnexpectedEof`] when the file ends before.
+    /// Returns [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()>;
 
     /// Reads exactly `len` bytes from the page cache, without waiting for the disk.
     ///
     /// # Errors
-    /// When some of the bytes are not cached, or the file system does not support such reads.
+    /// Fails if some of the bytes are not cached or the file system does not support such reads.
     fn read_cached(&self, _len: usize, _offset: u64) -> io::Result<Vec<u8>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Reads exactly `len` bytes that will not be needed again. Bypasses the page cache only where that is possible.
+    /// Reads exactly `len` bytes that will not be needed again, bypassing the page cache if possible.
     fn read_uncached(&self, len: usize, offset: u64) -> io::Result<Bytes> {
         read_bytes(self, len, offset)
     }
 
-    /// Where the last byte ends that may have been written; zeros follow. Cached pages count as written even if they were only read, so
-    /// call [`DiskFile::forget_cached`] first.
+    /// Returns the offset after the last byte that may have been written. Only zeros follow it. Cached pages count as
+    /// written even if they were only read, so call [`DiskFile::evict_cached`] first.
     fn written_end(&self) -> io::Result<u64>;
 
-    /// Makes everything written durable. After an error the state of all writes since the last success is unknown, and a later success says
-    /// nothing about them: never retry.
+    /// Makes all earlier writes durable. Never retry after an error. The state of all writes since the last successful
+    /// sync is then unknown, and a later success does not prove that they are durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Drops bytes `range` from the page cache, so that later reads come from the medium: after a failed [`DiskFile::sync`] the two may
-    /// differ. Pages that are not written back yet stay cached.
-    fn forget_cached(&self, range: Range<u64>) -> io::Result<()>;
+    /// Drops bytes `range` from the page cache, so that later reads come from the medium. The cache and the medium may
+    /// differ after a failed [`DiskFile::sync`]. Pages that have not been written back yet stay cached.
+    fn evict_cached(&self, range: Range<u64>) -> io::Result<()>;
 
-    /// Allocates space for `range`, and extends the file with zeros to cover it. Not durable on return.
+    /// Allocates space for `range`, and extends the file with zeros to cover it. The allocation is not durable on
+    /// return.
     ///
     /// # Errors
-    /// [`io::ErrorKind::StorageFull`] when there is no room. After any error, a part may have been allocated.
+    /// Returns [`io::ErrorKind::StorageFull`] if there is not enough space. After any error, part of the range may have
+    /// been allocated.
     fn allocate(&self, range: Range<u64>) -> io::Result<()>;
 
     /// Truncates the file to `len` bytes, or extends it with zeros.

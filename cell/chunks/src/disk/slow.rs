@@ -1,8 +1,9 @@
-//! Makes another disk as slow as a [`Drive`]. Reads and writes take time; all other calls only hang or fail with it.
+//! Wraps a disk to apply the delays and faults of an [`IoSimulator`]. Only reads and writes are delayed. All other
+//! calls run at full speed, but hang or fail when the simulator is set to do so.
 
 use super::{
     Disk, DiskFile,
-    drive::{Access, Drive},
+    io_simulator::{Access, IoSimulator},
 };
 use bulkhead_service::Env;
 use bytes::Bytes;
@@ -13,35 +14,35 @@ use std::{
     sync::Arc,
 };
 
-/// A disk whose calls pass through a [`Drive`].
+/// A disk whose calls are delayed or failed by an [`IoSimulator`].
 pub struct SlowDisk {
     disk: Arc<dyn Disk>,
-    drive: Drive,
+    io_simulator: IoSimulator,
 }
 
 impl SlowDisk {
-    /// A disk that the caller controls through `drive`.
-    pub fn new(disk: Arc<dyn Disk>, drive: Drive) -> Self {
-        Self { disk, drive }
+    /// Creates a disk that the caller controls through `io_simulator`.
+    pub fn new(disk: Arc<dyn Disk>, io_simulator: IoSimulator) -> Self {
+        Self { disk, io_simulator }
     }
 
-    /// A disk that fault injection finds under `dir`.
+    /// Creates a disk that is registered for fault injection under `dir`.
     pub fn injectable(disk: Arc<dyn Disk>, dir: &Path, env: &Env) -> Self {
-        Self::new(disk, Drive::register(dir, env))
+        Self::new(disk, IoSimulator::register(dir, env))
     }
 
-    fn disk(&self) -> io::Result<&dyn Disk> {
-        self.drive.respond().map(|()| &*self.disk)
+    fn available_disk(&self) -> io::Result<&dyn Disk> {
+        self.io_simulator.check_available().map(|()| &*self.disk)
     }
 
     fn wrap(&self, name: &str, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        Arc::new(SlowFile { name: name.into(), file, drive: self.drive.clone() })
+        Arc::new(SlowFile { name: name.into(), file, io_simulator: self.io_simulator.clone() })
     }
 }
 
 impl Disk for SlowDisk {
     fn attach(&self, create: bool) -> io::Result<()> {
-        self.disk()?.attach(create)
+        self.available_disk()?.attach(create)
     }
 
     fn detach(&self) {
@@ -53,31 +54,31 @@ impl Disk for SlowDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.disk()?.list()
+        self.available_disk()?.list()
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk()?.create(name, len)?))
+        Ok(self.wrap(name, self.available_disk()?.create(name, len)?))
     }
 
     fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk()?.reuse(name, len)?))
+        Ok(self.wrap(name, self.available_disk()?.reuse(name, len)?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk()?.open(name)?))
+        Ok(self.wrap(name, self.available_disk()?.open(name)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk()?.rename(from, to)
+        self.available_disk()?.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk()?.remove(name)
+        self.available_disk()?.remove(name)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        self.disk()?.free_bytes()
+        self.available_disk()?.free_bytes()
     }
 
     fn total_bytes(&self) -> Option<u64> {
@@ -85,72 +86,76 @@ impl Disk for SlowDisk {
     }
 
     fn probe(&self) -> io::Result<()> {
-        self.disk()?.probe()
+        self.available_disk()?.probe()
     }
 
     fn check(&self) -> io::Result<()> {
-        self.disk()?.check()
+        self.available_disk()?.check()
     }
 }
 
 struct SlowFile {
     name: Arc<str>,
     file: Arc<dyn DiskFile>,
-    drive: Drive,
+    io_simulator: IoSimulator,
 }
 
 impl SlowFile {
-    fn file(&self) -> io::Result<&dyn DiskFile> {
-        self.drive.respond().map(|()| &*self.file)
+    fn available_file(&self) -> io::Result<&dyn DiskFile> {
+        self.io_simulator.check_available().map(|()| &*self.file)
     }
 }
 
 impl DiskFile for SlowFile {
     fn len(&self) -> io::Result<u64> {
-        self.file()?.len()
+        self.available_file()?.len()
     }
 
     fn is_deleted(&self) -> io::Result<bool> {
-        self.file()?.is_deleted()
+        self.available_file()?.is_deleted()
     }
 
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let len = buffers.iter().map(|buffer| buffer.len() as u64).sum();
-        self.drive.transfer(Access::Write, &self.name, offset, len)?;
+        self.io_simulator.transfer(Access::Write, &self.name, offset, len)?;
         self.file.write_at(buffers, offset)
     }
 
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()> {
-        self.drive.transfer(Access::Read, &self.name, offset, len as u64)?;
+        self.io_simulator.transfer(Access::Read, &self.name, offset, len as u64)?;
         self.file.read_at(buffer, len, offset)
     }
 
     fn read_cached(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
-        if self.drive.has_fault() { Err(io::ErrorKind::WouldBlock.into()) } else { self.file.read_cached(len, offset) }
+        if self.io_simulator.has_fault() {
+            Err(io::ErrorKind::WouldBlock.into())
+        } else {
+            self.file.read_cached(len, offset)
+        }
     }
 
     fn read_uncached(&self, len: usize, offset: u64) -> io::Result<Bytes> {
-        self.drive.transfer(Access::Read, &self.name, offset, len as u64)?;
+        self.io_simulator.transfer(Access::Read, &self.name, offset, len as u64)?;
         self.file.read_uncached(len, offset)
     }
 
     fn written_end(&self) -> io::Result<u64> {
-        self.file()?.written_end()
+        self.available_file()?.written_end()
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file()?.sync()
+        self.available_file()?.sync()
     }
 
-    fn forget_cached(&self, range: Range<u64>) -> io::Result<()> {
-        self.file()?.forget_cached(range)
+    fn evict_cached(&self, range: Range<u64>) -> io::Result<()> {
+        self.available_file()?.evict_cached(range)
     }
 
     fn allocate(&self, range: Range<u64>) -> io::Result<()> {
-        self.file()?.allocate(range)
+        self.available_file()?.allocate(range)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file()?.set_len(len)
+        self.available_file()?.set_len(len)
     }
 }

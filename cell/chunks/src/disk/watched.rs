@@ -1,6 +1,7 @@
-//! Tracks the calls that are running on a disk, so that a hang is noticed without touching the disk.
+//! Tracks the calls that are running on a disk, so that a hang is detected without accessing the disk.
 //!
-//! Time is counted in ticks of the disk's monitor. A process that was paused therefore does not find its disks hung.
+//! Time is counted in ticks (iterations) of the disk's monitor, so that pausing the process does not make its disks
+//! appear hung.
 
 use super::{Disk, DiskFile};
 use bulkhead_cell_limits::{DISK_CALL_TICKS_MAX, DISK_HUNG_TICKS, DISK_STALLED_TICKS};
@@ -23,10 +24,11 @@ pub(crate) struct WatchedDisk {
 #[derive(Default)]
 struct State {
     tick: u64,
-    /// The tick at which each running call began, oldest first.
-    running: Vec<u64>,
-    /// The tick at which a slow call last finished. Fast calls prove nothing: a cache may have served them.
-    progressed: u64,
+    /// The tick at which each running call started, oldest first.
+    call_start_ticks: Vec<u64>,
+    /// The last tick at which a call finished that had started in an earlier tick. Faster calls do not count as
+    /// progress, because a cache may have served them.
+    last_progress_tick: u64,
     is_closed: bool,
     free_bytes: Option<u64>,
     total_bytes: Option<u64>,
@@ -34,15 +36,17 @@ struct State {
 
 impl State {
     fn ticks_without_progress(&self) -> u64 {
-        self.running.first().map_or(0, |oldest| self.tick - self.progressed.max(*oldest))
+        self.call_start_ticks
+            .first()
+            .map_or(0, |oldest_start_tick| self.tick - self.last_progress_tick.max(*oldest_start_tick))
     }
 
-    fn finish(&mut self, begun: u64) {
-        if let Ok(position) = self.running.binary_search(&begun) {
-            self.running.remove(position);
+    fn finish(&mut self, start_tick: u64) {
+        if let Ok(position) = self.call_start_ticks.binary_search(&start_tick) {
+            self.call_start_ticks.remove(position);
         }
-        if begun < self.tick {
-            self.progressed = self.tick;
+        if start_tick < self.tick {
+            self.last_progress_tick = self.tick;
         }
     }
 }
@@ -57,7 +61,7 @@ impl WatchedDisk {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.state.lock().running.is_empty()
+        self.state.lock().call_start_ticks.is_empty()
     }
 
     pub fn is_stalled(&self) -> bool {
@@ -71,10 +75,13 @@ impl WatchedDisk {
     fn is_stuck_for(&self, ticks: u64) -> bool {
         let state = self.state.lock();
         state.ticks_without_progress() >= ticks
-            || state.running.first().is_some_and(|oldest| state.tick - oldest >= DISK_CALL_TICKS_MAX)
+            || state
+                .call_start_ticks
+                .first()
+                .is_some_and(|oldest_start_tick| state.tick - oldest_start_tick >= DISK_CALL_TICKS_MAX)
     }
 
-    /// Refuses all later calls, including those on open files. Once the disk is idle, another store may open it.
+    /// Rejects all later calls, including those on open files. Once the disk is idle, another store may open it.
     pub fn close(&self) {
         self.state.lock().is_closed = true;
     }
@@ -83,7 +90,7 @@ impl WatchedDisk {
         self.state.lock().is_closed
     }
 
-    /// The result of the last [`Disk::free_bytes`].
+    /// Returns the result of the last call to [`Disk::free_bytes`], without accessing the disk.
     pub fn last_free_bytes(&self) -> Option<u64> {
         self.state.lock().free_bytes
     }
@@ -93,16 +100,18 @@ impl WatchedDisk {
         if state.is_closed {
             return Err(io::Error::other("the disk is out of service"));
         }
-        let begun = state.tick;
-        state.running.push(begun);
+
+        let start_tick = state.tick;
+        state.call_start_ticks.push(start_tick);
         drop(state);
+
         let outcome = call();
         let state = Arc::clone(&self.state);
-        stall::then(move || state.lock().finish(begun));
+        stall::defer(move || state.lock().finish(start_tick));
         outcome
     }
 
-    fn file(&self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
+    fn open_watched(&self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(WatchedFile { file: self.call(open)?, disk: self.clone() }))
     }
 }
@@ -127,15 +136,15 @@ impl Disk for WatchedDisk {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(|| self.inner.create(name, len))
+        self.open_watched(|| self.inner.create(name, len))
     }
 
     fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(|| self.inner.reuse(name, len))
+        self.open_watched(|| self.inner.reuse(name, len))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(|| self.inner.open(name))
+        self.open_watched(|| self.inner.open(name))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -147,9 +156,9 @@ impl Disk for WatchedDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let free = self.call(|| self.inner.free_bytes());
-        self.state.lock().free_bytes = free.as_ref().ok().copied();
-        free
+        let result = self.call(|| self.inner.free_bytes());
+        self.state.lock().free_bytes = result.as_ref().ok().copied();
+        result
     }
 
     fn total_bytes(&self) -> Option<u64> {
@@ -205,8 +214,8 @@ impl DiskFile for WatchedFile {
         self.disk.call(|| self.file.sync())
     }
 
-    fn forget_cached(&self, range: Range<u64>) -> io::Result<()> {
-        self.disk.call(|| self.file.forget_cached(range))
+    fn evict_cached(&self, range: Range<u64>) -> io::Result<()> {
+        self.disk.call(|| self.file.evict_cached(range))
     }
 
     fn allocate(&self, range: Range<u64>) -> io::Result<()> {

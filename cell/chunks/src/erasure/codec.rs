@@ -1,4 +1,5 @@
-//! The bytes of shards. Pure, and part of the on-disk format.
+//! Encodes a chunk into shards and decodes it again. The code does no I/O, and the layout is part of the on-disk
+//! format. In this module, a *piece* is the body of a shard, without its 12-byte trailer.
 //!
 //! ```text
 //! shard = piece │ chunk length │ CRC32C of the chunk │ check          (4 bytes each, little-endian)
@@ -24,13 +25,13 @@ const VERIFY_STEP_BYTES: usize = 32 << 10;
 
 static CODERS: LazyLock<BTreeMap<Scheme, Coder>> = LazyLock::new(|| {
     let coder = |scheme: Scheme| {
-        let matrix = reed_solomon_erasure_matrix(scheme.data(), scheme.parity());
+        let matrix = reed_solomon_erasure_matrix(scheme.data_shards(), scheme.parity_shards());
         (scheme, matrix.and_then(rusty_erasure::coder).expect("every scheme has valid dimensions"))
     };
     Scheme::ALL.map(coder).into()
 });
 
-/// Why shards do not yield their chunk.
+/// The reason why a chunk cannot be decoded from its shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("too few shards are valid")]
@@ -39,18 +40,18 @@ pub enum DecodeError {
     Checksum,
 }
 
-/// A chunk as a set of shards.
+/// Identifies an erasure-coded chunk, and has the parameters needed to encode and decode its shards.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stripe {
     pub id: ChunkId,
     pub scheme: Scheme,
-    /// The length of the whole chunk, bytes.
+    /// The length of the whole chunk in bytes.
     pub len: u32,
 }
 
-/// A shard that matches its trailer.
+/// The body of a shard that has been validated against its trailer.
 pub(super) struct Piece {
-    pub number: usize,
+    pub shard_number: usize,
     pub chunk_crc: u32,
     pub bytes: Bytes,
 }
@@ -71,60 +72,68 @@ impl Stripe {
     }
 
     /// Returns `None` unless `shard` is the intact shard `number` of this chunk.
-    pub(super) fn open(self, number: usize, shard: &Payload) -> Option<Piece> {
+    pub(super) fn validate_shard(self, number: usize, shard: &Payload) -> Option<Piece> {
         let (piece, trailer) = shard.data().split_at_checked(self.piece_len() as usize)?;
         let chunk_crc = u32::from_le_bytes(trailer.get(4..8)?.try_into().ok()?);
         let is_valid = self.trailer(number, chunk_crc, shard.prefix_crc(piece.len())) == trailer;
-        is_valid.then(|| Piece { number, chunk_crc, bytes: shard.data().slice(..piece.len()) })
+        is_valid.then(|| Piece { shard_number: number, chunk_crc, bytes: shard.data().slice(..piece.len()) })
     }
 
     /// Decodes the chunk and verifies it against its checksum. Returns its consecutive parts, without padding.
     pub(super) fn assemble(self, pieces: &[Piece]) -> Result<Vec<Bytes>, DecodeError> {
-        let (chunk_crc, _) = majority(pieces).ok_or(DecodeError::TooFew)?;
-        let mut present: Vec<Option<&[u8]>> = vec![None; self.scheme.total()];
-        let mut parts = vec![Bytes::new(); self.scheme.total()];
+        let (chunk_crc, _) = majority_crc(pieces).ok_or(DecodeError::TooFew)?;
+        let mut present_pieces: Vec<Option<&[u8]>> = vec![None; self.scheme.total_shards()];
+        let mut parts = vec![Bytes::new(); self.scheme.total_shards()];
         for piece in pieces.iter().filter(|piece| piece.chunk_crc == chunk_crc) {
-            present[piece.number] = Some(&piece.bytes[..]);
-            parts[piece.number] = piece.bytes.clone();
+            present_pieces[piece.shard_number] = Some(&piece.bytes[..]);
+            parts[piece.shard_number] = piece.bytes.clone();
         }
+
         let len = self.len as usize;
         let piece_len = self.piece_len() as usize;
-        let missing: Vec<_> = (0..self.scheme.data()).filter(|number| present[*number].is_none()).collect();
-        for (number, piece) in missing.iter().zip(recover(self.scheme, &present, &missing, piece_len)?) {
+        let missing_numbers: Vec<_> =
+            (0..self.scheme.data_shards()).filter(|number| present_pieces[*number].is_none()).collect();
+        for (number, piece) in
+            missing_numbers.iter().zip(recover(self.scheme, &present_pieces, &missing_numbers, piece_len)?)
+        {
             parts[*number] = piece.into();
         }
+
         for (number, part) in parts.iter_mut().enumerate() {
             part.truncate(len.saturating_sub(number * piece_len));
         }
+
         parts.retain(|part| !part.is_empty());
         if crc_of_parts(&parts) == chunk_crc { Ok(parts) } else { Err(DecodeError::Checksum) }
     }
 
-    fn of(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Self {
+    fn for_chunk(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Self {
         Self { id, scheme, len: u32::try_from(chunk.len()).expect("chunks are smaller than 4 GiB") }
     }
 
     fn encode(self, chunk: &[u8]) -> Vec<Payload> {
         let piece_len = self.piece_len() as usize;
         let mut pieces = chunk.chunks(piece_len);
-        let padded = |_| {
+        let padded_piece = |_| {
             let mut shard = Vec::with_capacity(piece_len + TRAILER_BYTES as usize);
             shard.extend_from_slice(pieces.next().unwrap_or_default());
             shard.resize(piece_len, 0);
             shard
         };
-        let mut shards: Vec<Vec<u8>> = (0..self.scheme.total()).map(padded).collect();
-        let (data, parity) = shards.split_at_mut(self.scheme.data());
+
+        let mut shards: Vec<Vec<u8>> = (0..self.scheme.total_shards()).map(padded_piece).collect();
+        let (data, parity) = shards.split_at_mut(self.scheme.data_shards());
         let data: Vec<_> = data.iter().map(Vec::as_slice).collect();
         let mut parity: Vec<_> = parity.iter_mut().map(Vec::as_mut_slice).collect();
         CODERS[&self.scheme].encode(&data, &mut parity).expect("the pieces fit the scheme and have equal lengths");
+
         let chunk_crc = crc32_iscsi(chunk);
-        let seal = |(number, piece)| Payload::seal_with_trailer(piece, |crc| self.trailer(number, chunk_crc, crc));
+        let seal = |(number, piece)| Payload::with_trailer_and_crcs(piece, |crc| self.trailer(number, chunk_crc, crc));
         shards.into_iter().enumerate().map(seal).collect()
     }
 
     /// Whether the data shards hold `chunk`, and every trailer is valid and has the chunk's checksum.
-    fn has_data(self, shards: &[Payload], chunk: &[u8]) -> bool {
+    fn verify_data_shards(self, shards: &[Payload], chunk: &[u8]) -> bool {
         let mut crc = 0;
         for (shard, piece) in shards.iter().zip(chunk.chunks(self.piece_len() as usize)) {
             if !shard.data().starts_with(piece) {
@@ -132,91 +141,101 @@ impl Stripe {
             }
             crc = append_crc(crc, shard.prefix_crc(piece.len()), piece.len());
         }
-        (0..shards.len()).all(|number| self.open(number, &shards[number]).is_some_and(|piece| piece.chunk_crc == crc))
+
+        (0..shards.len())
+            .all(|number| self.validate_shard(number, &shards[number]).is_some_and(|piece| piece.chunk_crc == crc))
     }
 
     /// Whether decoding with every parity shard yields the data shards that were left out.
-    fn has_parity(self, shards: &[Payload]) -> bool {
+    fn verify_parity_shards(self, shards: &[Payload]) -> bool {
         let piece_len = self.piece_len() as usize;
-        let left_out = Vec::from_iter(0..self.scheme.parity());
+        let omitted_shards = Vec::from_iter(0..self.scheme.parity_shards());
         (0..piece_len).step_by(VERIFY_STEP_BYTES).all(|start| {
             let end = piece_len.min(start + VERIFY_STEP_BYTES);
-            let step: Vec<&[u8]> = shards.iter().map(|shard| &shard.data()[start..end]).collect();
-            let mut present: Vec<_> = step.iter().copied().map(Some).collect();
-            present[..left_out.len()].fill(None);
-            recover(self.scheme, &present, &left_out, end - start).is_ok_and(|found| found == step[..left_out.len()])
+            let slices: Vec<&[u8]> = shards.iter().map(|shard| &shard.data()[start..end]).collect();
+            let mut present_pieces: Vec<_> = slices.iter().copied().map(Some).collect();
+            present_pieces[..omitted_shards.len()].fill(None);
+            recover(self.scheme, &present_pieces, &omitted_shards, end - start)
+                .is_ok_and(|recovered| recovered == slices[..omitted_shards.len()])
         })
     }
 }
 
-/// Decodes the pieces `missing` from those that are present, which all have `len` bytes.
+/// Decodes the pieces with the numbers `missing_numbers` from `present_pieces`, which all have `len` bytes.
 fn recover(
     scheme: Scheme,
-    present: &[Option<&[u8]>],
-    missing: &[usize],
+    present_pieces: &[Option<&[u8]>],
+    missing_numbers: &[usize],
     len: usize,
 ) -> Result<Vec<Vec<u8>>, DecodeError> {
-    let mut pieces: Vec<_> = missing.iter().map(|_| vec![0_u8; len]).collect();
-    if !missing.is_empty() {
-        let mut gaps: Vec<_> = pieces.iter_mut().map(Vec::as_mut_slice).collect();
+    let mut pieces: Vec<_> = missing_numbers.iter().map(|_| vec![0_u8; len]).collect();
+    if !missing_numbers.is_empty() {
+        let mut output_buffers: Vec<_> = pieces.iter_mut().map(Vec::as_mut_slice).collect();
         // All lengths are equal, so a shortage of shards is the only possible error.
-        CODERS[&scheme].recover(present, missing, &mut gaps).map_err(|_| DecodeError::TooFew)?;
+        CODERS[&scheme]
+            .recover(present_pieces, missing_numbers, &mut output_buffers)
+            .map_err(|_| DecodeError::TooFew)?;
     }
+
     Ok(pieces)
 }
 
-/// The CRC32C of consecutive parts.
+/// Returns the CRC32C of the concatenation of `parts`.
 pub(super) fn crc_of_parts(parts: &[Bytes]) -> u32 {
-    parts.iter().fold(0, |front, part| append_crc(front, crc32_iscsi(part), part.len()))
+    parts.iter().fold(0, |crc_so_far, part| append_crc(crc_so_far, crc32_iscsi(part), part.len()))
 }
 
 /// Concatenates parts. A single part is not copied.
 pub(crate) fn join(parts: &[Bytes]) -> Bytes {
-    if let [only] = parts { only.clone() } else { Bytes::from(parts.concat()) }
+    if let [part] = parts { part.clone() } else { Bytes::from(parts.concat()) }
 }
 
-/// The chunk checksum that most pieces have, and the number of those pieces.
-pub(super) fn majority(pieces: &[Piece]) -> Option<(u32, usize)> {
+/// Returns the chunk checksum that occurs in the most pieces, and the number of those pieces.
+pub(super) fn majority_crc(pieces: &[Piece]) -> Option<(u32, usize)> {
     let votes = |crc: u32| pieces.iter().filter(|piece| piece.chunk_crc == crc).count();
     pieces.iter().map(|piece| (piece.chunk_crc, votes(piece.chunk_crc))).max_by_key(|(_, votes)| *votes)
 }
 
-/// Whether `id` belongs to a shard and the trailer of `payload` does not match that id and the payload's content.
+/// Returns whether `id` is a shard id and the trailer of `payload` does not match that id and the payload's content.
 pub(crate) fn is_wrong_shard(id: ChunkId, payload: &Payload) -> bool {
     let Some(Shard { chunk, scheme, number }) = id.as_shard() else { return false };
     let trailer = payload.data().last_chunk::<{ TRAILER_BYTES as usize }>();
     let len = trailer.and_then(|trailer| trailer.first_chunk::<4>()).copied().map(u32::from_le_bytes);
-    len.and_then(|len| Stripe { id: chunk, scheme, len }.open(number, payload)).is_none()
+    len.and_then(|len| Stripe { id: chunk, scheme, len }.validate_shard(number, payload)).is_none()
 }
 
-/// The length of each shard of a chunk, bytes.
+/// Returns the length in bytes of each shard of a chunk.
 pub fn shard_len(scheme: Scheme, chunk_len: u32) -> u32 {
-    chunk_len.div_ceil(scheme.data() as u32) + TRAILER_BYTES
+    chunk_len.div_ceil(scheme.data_shards() as u32) + TRAILER_BYTES
 }
 
-/// All shards of a chunk, in the order of their numbers.
+/// Returns all shards of a chunk, in the order of their numbers.
 ///
 /// # Panics
-/// If the chunk is empty or has 4 GiB or more.
+/// Panics if the chunk is empty or is 4 GiB or larger.
 pub fn encode(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Vec<Bytes> {
-    Stripe::of(id, scheme, chunk).encode(chunk).iter().map(|shard| shard.data().clone()).collect()
+    Stripe::for_chunk(id, scheme, chunk).encode(chunk).iter().map(|shard| shard.data().clone()).collect()
 }
 
-/// Like [`encode`], but also compares the data shards with the chunk, and decodes it using every parity shard.
-/// Wrong parity would otherwise be noticed only after the copies are gone.
+/// Like [`encode`], but also compares the data shards with the chunk, and decodes it using every parity shard. Wrong
+/// parity would otherwise be detected only after the full copies were freed.
 ///
 /// # Errors
-/// When the CPU, the memory or the library is faulty.
+/// Fails only if the CPU, the memory or the library is faulty.
 pub fn encode_verified(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Result<Vec<Payload>, DecodeError> {
-    let stripe = Stripe::of(id, scheme, chunk);
+    let stripe = Stripe::for_chunk(id, scheme, chunk);
     let shards = stripe.encode(chunk);
-    if stripe.has_data(&shards, chunk) && stripe.has_parity(&shards) { Ok(shards) } else { Err(DecodeError::Checksum) }
+    if stripe.verify_data_shards(&shards, chunk) && stripe.verify_parity_shards(&shards) {
+        Ok(shards)
+    } else {
+        Err(DecodeError::Checksum)
+    }
 }
 
-/// Decodes a chunk of `len` bytes from numbered shards. Ignores shards that are damaged or belong elsewhere.
+/// Decodes a chunk of `len` bytes from numbered shards. Ignores shards that are damaged or belong to another chunk.
 ///
 /// # Errors
-/// See [`DecodeError`].
+/// Returns a [`DecodeError`] if too few shards are valid or the result does not match its checksum.
 pub fn decode<'a>(
     id: ChunkId,
     scheme: Scheme,
@@ -224,8 +243,9 @@ pub fn decode<'a>(
     shards: impl Iterator<Item = (usize, &'a Bytes)>,
 ) -> Result<Bytes, DecodeError> {
     let stripe = Stripe { id, scheme, len };
-    let pieces: Vec<_> =
-        shards.filter_map(|(number, shard)| stripe.open(number, &Payload::seal(shard.clone()))).collect();
+    let pieces: Vec<_> = shards
+        .filter_map(|(number, shard)| stripe.validate_shard(number, &Payload::with_crcs(shard.clone())))
+        .collect();
     stripe.assemble(&pieces).map(|parts| join(&parts))
 }
 
@@ -239,16 +259,20 @@ mod tests {
 
     /// The expected values were computed from the description of the format, without the library.
     #[test]
-    fn shards_are_frozen() {
-        let chunk: Vec<_> = (0..10_007_u32).map(|at| (at * at % 251) as u8).collect();
+    fn shard_format_matches_golden_file() {
+        let chunk: Vec<_> = (0..10_007_u32).map(|i| (i * i % 251) as u8).collect();
         let mut lines = Vec::new();
         for scheme in Scheme::ALL {
-            // The long chunk reaches the vector instructions. Its trailers cover all of its pieces.
-            for (short, long) in encode(id(1), scheme, &chunk[..83]).iter().zip(encode(id(1), scheme, &chunk)) {
-                let trailer = &long[long.len() - TRAILER_BYTES as usize..];
-                lines.push(format!("{} {} {}", scheme.number(), hex::encode(short), hex::encode(trailer)));
+            // Also encode a long chunk, which is large enough to use the vector instructions. Only its trailers are
+            // compared, because they contain checksums of its pieces.
+            for (short_shard, long_shard) in
+                encode(id(1), scheme, &chunk[..83]).iter().zip(encode(id(1), scheme, &chunk))
+            {
+                let trailer = &long_shard[long_shard.len() - TRAILER_BYTES as usize..];
+                lines.push(format!("{} {} {}", scheme.number(), hex::encode(short_shard), hex::encode(trailer)));
             }
         }
+
         assert_eq!(lines, include_str!("golden_shards.txt").lines().collect::<Vec<_>>());
     }
 
@@ -259,56 +283,81 @@ mod tests {
             let shards = encode_verified(id(1), scheme, &chunk).expect("verified");
             let shards: Vec<_> = shards.iter().map(|shard| shard.data().clone()).collect();
             assert!(shards.iter().all(|shard| shard.len() == shard_len(scheme, len) as usize));
-            for set in (0..1_u32 << scheme.total()).filter(|set| set.count_ones() as usize == scheme.data()) {
-                let kept = shards.iter().enumerate().filter(|(number, _)| set & (1_u32 << *number) != 0);
-                assert_eq!(decode(id(1), scheme, len, kept.clone()), Ok(chunk.clone()), "{scheme}: {set:b}");
-                assert_eq!(decode(id(1), scheme, len, kept.skip(1)), Err(DecodeError::TooFew));
+            for shard_mask in (0..1_u32 << scheme.total_shards())
+                .filter(|shard_mask| shard_mask.count_ones() as usize == scheme.data_shards())
+            {
+                let selected_shards =
+                    shards.iter().enumerate().filter(|(number, _)| shard_mask & (1_u32 << *number) != 0);
+                assert_eq!(
+                    decode(id(1), scheme, len, selected_shards.clone()),
+                    Ok(chunk.clone()),
+                    "{scheme}: {shard_mask:b}"
+                );
+                assert_eq!(decode(id(1), scheme, len, selected_shards.skip(1)), Err(DecodeError::TooFew));
             }
         }
     }
 
     #[test]
-    fn a_wrong_shard_never_yields_wrong_bytes() {
+    fn wrong_shard_never_yields_wrong_bytes() {
         let scheme = Scheme::FivePlusFour;
         let chunk = bytes(1, 500);
         let stripe = Stripe { id: id(1), scheme, len: 500 };
-        let good = encode(id(1), scheme, &chunk);
-        let with = |wrong: &Bytes, others: usize| {
-            decode(id(1), scheme, 500, good.iter().enumerate().take(others).chain([(8, wrong)]))
+        let valid_shards = encode(id(1), scheme, &chunk);
+        let decode_with = |bad_shard: &Bytes, valid_count: usize| {
+            decode(id(1), scheme, 500, valid_shards.iter().enumerate().take(valid_count).chain([(8, bad_shard)]))
         };
-        let mut flipped = good[8].to_vec();
-        flipped[3] ^= 1;
-        let resealed =
-            [flipped[..100].to_vec(), stripe.trailer(8, crc32_iscsi(&chunk), crc32_iscsi(&flipped[..100]))].concat();
-        assert_eq!(with(&Bytes::from(resealed), 4), Err(DecodeError::Checksum));
-        let of_other_blob = encode(id(2), scheme, &chunk).remove(8);
-        let of_other_bytes = encode(id(1), scheme, &bytes(2, 500)).remove(8);
-        for wrong in [Bytes::from(flipped), good[7].clone(), good[8].slice(..105), of_other_blob, of_other_bytes] {
-            assert_eq!((with(&wrong, 4), with(&wrong, 5)), (Err(DecodeError::TooFew), Ok(chunk.clone())));
+        let mut flipped_shard = valid_shards[8].to_vec();
+        flipped_shard[3] ^= 1;
+
+        let flipped_shard_with_valid_trailer =
+            [flipped_shard[..100].to_vec(), stripe.trailer(8, crc32_iscsi(&chunk), crc32_iscsi(&flipped_shard[..100]))]
+                .concat();
+        assert_eq!(decode_with(&Bytes::from(flipped_shard_with_valid_trailer), 4), Err(DecodeError::Checksum));
+
+        let other_blob_shard = encode(id(2), scheme, &chunk).remove(8);
+        let other_data_shard = encode(id(1), scheme, &bytes(2, 500)).remove(8);
+        for bad_shard in [
+            Bytes::from(flipped_shard),
+            valid_shards[7].clone(),
+            valid_shards[8].slice(..105),
+            other_blob_shard,
+            other_data_shard,
+        ] {
+            assert_eq!(
+                (decode_with(&bad_shard, 4), decode_with(&bad_shard, 5)),
+                (Err(DecodeError::TooFew), Ok(chunk.clone()))
+            );
         }
     }
 
     #[test]
     fn verification_finds_a_wrong_byte_in_any_new_shard() {
         let chunk = bytes(1, 5 * 70_000);
-        let stripe = Stripe::of(id(1), Scheme::FivePlusFour, &chunk);
-        let good = encode_verified(stripe.id, stripe.scheme, &chunk).expect("verified");
-        for (number, at) in (0..9_usize).flat_map(|number| [(number, 0_usize), (number, 69_999)]) {
-            let mut shards = good.clone();
-            let mut piece = good[number].data()[..70_000].to_vec();
-            shards[number] = Payload::seal_with_trailer(piece.clone(), |crc| stripe.trailer(number, 0, crc));
-            assert!(!stripe.has_data(&shards, &chunk), "the trailer has a wrong checksum of the chunk");
-            piece[at] ^= 1;
-            shards[number] = Payload::seal_with_trailer(piece, |crc| stripe.trailer(number, crc32_iscsi(&chunk), crc));
-            assert_eq!((stripe.has_data(&shards, &chunk), stripe.has_parity(&shards)), (number >= 5, false));
+        let stripe = Stripe::for_chunk(id(1), Scheme::FivePlusFour, &chunk);
+        let valid_shards = encode_verified(stripe.id, stripe.scheme, &chunk).expect("verified");
+        for (number, offset) in (0..9_usize).flat_map(|number| [(number, 0_usize), (number, 69_999)]) {
+            let mut shards = valid_shards.clone();
+            let mut piece = valid_shards[number].data()[..70_000].to_vec();
+            shards[number] = Payload::with_trailer_and_crcs(piece.clone(), |crc| stripe.trailer(number, 0, crc));
+            assert!(!stripe.verify_data_shards(&shards, &chunk), "the trailer has a wrong checksum of the chunk");
+            piece[offset] ^= 1;
+            shards[number] =
+                Payload::with_trailer_and_crcs(piece, |crc| stripe.trailer(number, crc32_iscsi(&chunk), crc));
+            assert_eq!(
+                (stripe.verify_data_shards(&shards, &chunk), stripe.verify_parity_shards(&shards)),
+                (number >= 5, false)
+            );
         }
     }
 
     #[test]
-    fn the_records_of_a_large_chunk_take_less_than_1_84_times_its_size() {
-        for plain in [512_u32 << 10, 1 << 20, 4 << 20, 16 << 20] {
-            let with_tags = plain + plain / 4_096;
-            assert!(9 * record_bytes(shard_len(Scheme::FivePlusFour, with_tags)) * 100 < u64::from(plain) * 184);
+    fn shards_of_large_chunk_take_less_than_1_84_times_its_size() {
+        for plaintext_len in [512_u32 << 10, 1 << 20, 4 << 20, 16 << 20] {
+            let encrypted_len = plaintext_len + plaintext_len / 4_096;
+            assert!(
+                9 * record_bytes(shard_len(Scheme::FivePlusFour, encrypted_len)) * 100 < u64::from(plaintext_len) * 184
+            );
         }
     }
 }

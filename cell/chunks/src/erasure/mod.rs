@@ -1,7 +1,8 @@
-//! Erasure coding of chunks (P1). Works on the stored bytes, and needs no key.
+//! Erasure coding of chunks, which must preserve their durability (invariant P1). It works on the stored bytes and
+//! needs no encryption key.
 //!
-//! Shards are ordinary records with [ids of their own](crate::id). The cell's index decides which chunks are coded and
-//! when their copies are freed. This module learns that through [`Layouts`].
+//! Shards are stored like chunks, under [their own ids](crate::id). The cell's index decides which chunks are
+//! erasure-coded and when their full copies are freed. This module gets that information through [`Layouts`].
 
 mod cache;
 mod codec;
@@ -17,20 +18,20 @@ pub use codec::{DecodeError, decode, encode, encode_verified, shard_len};
 pub(crate) use codec::{Stripe, is_wrong_shard, join};
 pub(crate) use read::get;
 pub(crate) use reconstruct::{reconstruct, reconstruct_without};
-pub use write::CodeError;
+pub use write::ErasureCodeError;
 
 use crate::ChunkId;
 use async_trait::async_trait;
 use bulkhead_model::erasure::Scheme;
 use tokio::time::Instant;
 
-/// How a coded chunk is stored.
+/// Describes how an erasure-coded chunk is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
     pub scheme: Scheme,
-    /// The stored length of the whole chunk, bytes.
+    /// The stored length of the whole chunk in bytes.
     pub len: u32,
-    /// Whether the whole copies are still kept.
+    /// Whether the full copies of the chunk are still kept in addition to its shards.
     pub has_copies: bool,
 }
 
@@ -40,18 +41,19 @@ impl Layout {
     }
 }
 
-/// Looks up the layouts of whole chunks. `None` means that the chunk is not coded.
+/// Looks up how a chunk is stored, given the id of the chunk (not of a shard). `None` means that the chunk is not
+/// erasure-coded.
 #[async_trait]
 pub trait Layouts: Send + Sync {
-    /// The layout according to this node's index, which may be behind.
+    /// Returns the layout according to this node's index, which may be stale.
     ///
     /// # Errors
-    /// When the index cannot be read.
+    /// Fails if the index cannot be read.
     fn local(&self, id: ChunkId) -> Result<Option<Layout>, String>;
 
-    /// The layout according to a linearizable read.
+    /// Returns the layout according to a linearizable read.
     ///
     /// # Errors
-    /// When the index cannot be read or has no quorum.
+    /// Fails if the index cannot be read or has no quorum.
     async fn confirmed(&self, id: ChunkId, deadline: Instant) -> Result<Option<Layout>, String>;
 }

@@ -1,4 +1,4 @@
-//! Reads a range of a chunk in a cell that codes chunks.
+//! Reads a range of a chunk in a cell that uses erasure coding.
 //!
 //! A healthy read fetches only the data shards that cover the range, and decodes nothing. If one of them is missing,
 //! damaged or slow, the chunk is reconstructed.
@@ -24,10 +24,12 @@ use std::{
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
-/// A chunk is coded, loses its copies and is deleted, so a read can meet at most four layouts.
+/// The maximum number of layouts that one read tries. A chunk has at most four during its life: copies only, copies and
+/// shards, shards only, and deleted.
 const LAYOUTS_MAX: usize = 4;
 
-/// Reads bytes `range` of a chunk. Reports it as missing only if the index then confirms the layout that was read.
+/// Reads bytes `range` of a chunk. If the read fails, checks the layout with a linearizable read and retries if it has
+/// changed, so that a stale local index never makes a chunk appear missing.
 pub(crate) async fn get(
     shared: &Arc<Shared>,
     layouts: &dyn Layouts,
@@ -37,21 +39,26 @@ pub(crate) async fn get(
 ) -> Result<Vec<Bytes>, GetError> {
     let mut layout = shared.local_layout(id);
     for _ in 0..LAYOUTS_MAX {
-        let error = match get_as(shared, layout, id, range.clone(), deadline).await {
+        let error = match get_with_layout(shared, layout, id, range.clone(), deadline).await {
             Err(error @ (GetError::Missing { .. } | GetError::Unavailable { .. })) => error,
             outcome => return outcome,
         };
+
         match layouts.confirmed(id, deadline).await {
             Ok(confirmed) if confirmed == layout => return Err(error),
             Ok(confirmed) => layout = confirmed,
-            Err(why) => return Err(GetError::Unavailable { why: format!("the layout is unknown: {why} ({error})") }),
+            Err(reason) => {
+                return Err(GetError::Unavailable { reason: format!("the layout is unknown: {reason} ({error})") });
+            }
         }
     }
-    Err(GetError::Unavailable { why: "the layout changed during the read".to_owned() })
+
+    Err(GetError::Unavailable { reason: "the layout changed during the read".to_owned() })
 }
 
-/// Prefers shards to copies, which may have been freed since the layout was looked up.
-async fn get_as(
+/// Reads a range of a chunk that is stored as `layout` describes. Tries the shards first, because the full copies may
+/// have been freed since the layout was looked up.
+async fn get_with_layout(
     shared: &Arc<Shared>,
     layout: Option<Layout>,
     id: ChunkId,
@@ -64,18 +71,19 @@ async fn get_as(
     if range.is_empty() || range.end > layout.len {
         return Err(GetError::Range { range, len: layout.len });
     }
-    let read = Read { shared, stripe: layout.stripe(id), range: range.clone(), deadline };
+
+    let read = ShardRead { shared, stripe: layout.stripe(id), range: range.clone(), deadline };
     match read.run().await {
-        Err(of_shards) if layout.has_copies => match crate::get::get(shared, id, range, deadline).await {
-            Err(GetError::Missing { .. }) => Err(of_shards),
+        Err(shard_error) if layout.has_copies => match crate::get::get(shared, id, range, deadline).await {
+            Err(GetError::Missing { .. }) => Err(shard_error),
             outcome => outcome.map(|bytes| vec![bytes]),
         },
         outcome => outcome,
     }
 }
 
-/// A read from shards.
-struct Read<'a> {
+/// One read of a byte range from the shards of a chunk.
+struct ShardRead<'a> {
     shared: &'a Shared,
     stripe: Stripe,
     range: Range<u32>,
@@ -83,161 +91,179 @@ struct Read<'a> {
 }
 
 /// The part of a read that one data shard serves.
-struct Part {
-    number: usize,
+struct ShardPart {
+    shard_number: usize,
     member: Member,
-    /// The bytes within the shard.
+    /// The byte range within the shard.
     range: Range<u32>,
     is_read: AtomicBool,
 }
 
-impl Read<'_> {
+impl ShardRead<'_> {
     async fn run(&self) -> Result<Vec<Bytes>, GetError> {
-        if let Some(bytes) = self.read_shared().await {
+        if let Some(bytes) = self.read_cached_reconstruction().await {
             return Ok(vec![bytes]);
         }
-        let Some(parts) = self.parts(self.shared.env.clock.now()) else { return self.reconstruct(&[]).await };
-        let mut direct = pin!(self.read_parts(&parts));
-        match timeout(self.shared.hedge_delay.get(), &mut direct).await {
+
+        let Some(parts) = self.plan_parts(self.shared.env.clock.now()) else { return self.reconstruct(&[]).await };
+        let mut direct_read = pin!(self.read_parts(&parts));
+        match timeout(self.shared.hedge_delay.get(), &mut direct_read).await {
             Ok(Ok(bytes)) => return Ok(bytes),
-            Ok(Err(failed)) => return self.reconstruct(&[failed]).await,
+            Ok(Err(failed_shard)) => return self.reconstruct(&[failed_shard]).await,
             Err(_) => metrics::counter!("bulkhead_chunk_reads_hedged_total").increment(1),
         }
-        let slow = self.note_slow(&parts);
-        let mut hedge = pin!(self.reconstruct(&slow));
+
+        let slow_shards = self.record_slow_shards(&parts);
+        let mut hedged_read = pin!(self.reconstruct(&slow_shards));
         tokio::select! {
             biased;
-            outcome = &mut direct => match outcome {
+            outcome = &mut direct_read => match outcome {
                 Ok(bytes) => Ok(bytes),
-                Err(_) => hedge.await,
+                Err(_) => hedged_read.await,
             },
-            outcome = &mut hedge => match outcome {
+            outcome = &mut hedged_read => match outcome {
                 Ok(bytes) => Ok(bytes),
-                Err(error) => direct.await.or(Err(error)),
+                Err(error) => direct_read.await.or(Err(error)),
             },
         }
     }
 
-    /// Uses the reconstruction of another read, unless that one fails or is slow.
-    async fn read_shared(&self) -> Option<Bytes> {
-        let found = self.shared.reconstructions.find(self.stripe.id, self.shared.env.clock.now());
-        let result = found.filter(|_| !self.is_whole())?;
-        // Waits for a running reconstruction, but starts none.
-        let finished = result.get_or_try_init(|| ready(Err(())));
-        let chunk = timeout(self.shared.hedge_delay.get(), finished).await.ok()?.ok()?;
-        Some(self.cut(chunk))
+    /// Serves the range from a reconstruction that another read started. Returns `None` if there is none, or if it
+    /// fails or is slow.
+    async fn read_cached_reconstruction(&self) -> Option<Bytes> {
+        let cached = self.shared.reconstructions.find(self.stripe.id, self.shared.env.clock.now());
+        let result_slot = cached.filter(|_| !self.covers_entire_chunk())?;
+        // Wait for a running reconstruction. The initializer fails immediately, so this never starts a new one.
+        let completion = result_slot.get_or_try_init(|| ready(Err(())));
+        let chunk = timeout(self.shared.hedge_delay.get(), completion).await.ok()?.ok()?;
+        Some(self.copy_range(chunk))
     }
 
-    /// Whole reads bypass the cache, because inspections use them to find out whether a chunk still exists.
-    fn is_whole(&self) -> bool {
+    /// Returns whether the read covers the entire chunk. Such reads bypass the cache, because integrity checks use them
+    /// to find out whether a chunk is still stored.
+    fn covers_entire_chunk(&self) -> bool {
         self.range == (0..self.stripe.len)
     }
 
-    /// The data shards that cover the range. `None` if the node of one is unknown or has stopped answering.
-    fn parts(&self, now: Instant) -> Option<Vec<Part>> {
+    /// Returns the data shards that cover the range. Returns `None` if the node of any of them is unknown or has
+    /// stopped responding.
+    fn plan_parts(&self, now: Instant) -> Option<Vec<ShardPart>> {
         let piece_len = self.stripe.piece_len();
-        let part = |position: u32| {
+        let part_for_shard = |position: u32| {
             let number = position as usize;
             let start = position * piece_len;
             let member = self.shared.replicas(self.stripe.shard(number)).pop()?;
             let range = self.range.start.saturating_sub(start)..piece_len.min(self.range.end - start);
             let is_suspect = self.shared.breakers.is_suspect(member.node, now);
-            (!is_suspect).then(|| Part { number, member, range, is_read: AtomicBool::new(false) })
+            (!is_suspect).then(|| ShardPart { shard_number: number, member, range, is_read: AtomicBool::new(false) })
         };
-        (self.range.start / piece_len..self.range.end.div_ceil(piece_len)).map(part).collect()
+
+        (self.range.start / piece_len..self.range.end.div_ceil(piece_len)).map(part_for_shard).collect()
     }
 
-    /// Returns the shards that are still being read, and counts a timeout for their nodes. An abandoned read never
-    /// times out by itself, so every later read would wait for a hung node again.
-    fn note_slow(&self, parts: &[Part]) -> Vec<usize> {
-        let slow = parts.iter().filter(|part| !part.is_read.load(Relaxed));
-        for part in slow.clone().filter(|part| part.member.node != self.shared.node) {
-            self.shared.breakers.timed_out(part.member.node, self.shared.env.clock.now());
+    /// Returns the numbers of the shards that are still being read, and records a timeout in the circuit breakers of
+    /// their nodes. These reads are cancelled if the hedged read wins, so they would never time out, and every later
+    /// read would wait for a hung node again.
+    fn record_slow_shards(&self, parts: &[ShardPart]) -> Vec<usize> {
+        let slow_parts = parts.iter().filter(|part| !part.is_read.load(Relaxed));
+        for part in slow_parts.clone().filter(|part| part.member.node != self.shared.node) {
+            self.shared.breakers.record_timeout(part.member.node, self.shared.env.clock.now());
         }
-        slow.map(|part| part.number).collect()
+        slow_parts.map(|part| part.shard_number).collect()
     }
 
-    /// The error is the number of a shard that could not be read, or that may be wrong.
-    async fn read_parts(&self, parts: &[Part]) -> Result<Vec<Bytes>, usize> {
-        let began = self.shared.env.clock.now();
+    /// Reads the parts. The error value is the number of a shard that could not be read or may be wrong.
+    async fn read_parts(&self, parts: &[ShardPart]) -> Result<Vec<Bytes>, usize> {
+        let started_at = self.shared.env.clock.now();
         let reads: Vec<_> = parts.iter().map(|part| self.read_part(part)).collect();
         let (pieces, crcs): (Vec<_>, Vec<_>) = try_join_all(reads).await?.into_iter().unzip();
-        self.shared.hedge_delay.record(self.shared.env.clock.now().saturating_duration_since(began));
-        // Moves and backups copy whole chunks without decrypting them, so nothing else would notice wrong bytes.
-        if self.is_whole() && crcs[0] != Some(crc_of_parts(&pieces)) {
+        self.shared.hedge_delay.record(self.shared.env.clock.now().saturating_duration_since(started_at));
+
+        // Verify a complete chunk against its checksum. Account moves and backups copy whole chunks without decrypting
+        // them, so nothing else would detect wrong bytes.
+        if self.covers_entire_chunk() && crcs[0] != Some(crc_of_parts(&pieces)) {
             metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
             tracing::error!(chunk = %self.stripe.id, "the data shards do not match the chunk's checksum");
             return Err(0);
         }
+
         Ok(pieces)
     }
 
-    async fn read_part(&self, part: &Part) -> Result<(Bytes, Option<u32>), usize> {
-        let id = self.stripe.shard(part.number);
+    async fn read_part(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), usize> {
+        let id = self.stripe.shard(part.shard_number);
         let node = part.member.node;
         let span = tracing::debug_span!("chunk_read", chunk = %id, %node);
         let outcome = self.fetch(part).instrument(span).await;
         part.is_read.store(outcome.is_ok(), Relaxed);
+
         outcome.map_err(|error| {
             if matches!(error, ReadError::Missing | ReadError::Damaged(_)) {
-                self.shared.lacks(id, node);
+                self.shared.report_missing(id, node);
             }
             tracing::debug!(chunk = %id, %node, %error, "a shard could not serve a read");
-            part.number
+            part.shard_number
         })
     }
 
-    /// Every read is verified by its record's id and block CRCs. A whole piece is also checked against its trailer,
-    /// and is returned with the chunk's CRC.
-    async fn fetch(&self, part: &Part) -> Result<(Bytes, Option<u32>), ReadError> {
+    /// Fetches one part from its node. Every read is verified by its record's id and block CRCs. If the whole shard is
+    /// read, it is also checked against its trailer, and the chunk's CRC from the trailer is returned too.
+    async fn fetch(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), ReadError> {
         let shared = self.shared;
         let stripe = self.stripe;
         let deadline = self.deadline;
-        if self.is_whole() || part.range == (0..stripe.piece_len()) {
-            let piece = read_piece(shared, stripe, part.number, &part.member, Class::Foreground, deadline).await?;
+        if self.covers_entire_chunk() || part.range == (0..stripe.piece_len()) {
+            let piece =
+                read_piece(shared, stripe, part.shard_number, &part.member, Class::Foreground, deadline).await?;
             return Ok((piece.bytes.slice(..part.range.end as usize), Some(piece.chunk_crc)));
         }
-        let id = stripe.shard(part.number);
+
+        let id = stripe.shard(part.shard_number);
         let blocks = shared.read_from(&part.member, id, part.range.clone(), Class::Foreground, deadline).await?;
-        let requested = blocks.cut(&part.range).map(|bytes| (bytes, None));
-        requested.ok_or_else(|| ReadError::Protocol("bytes that were not requested".to_owned()))
+        let requested_bytes = blocks.slice_range(&part.range).map(|bytes| (bytes, None));
+        requested_bytes.ok_or_else(|| ReadError::Protocol("bytes that were not requested".to_owned()))
     }
 
-    async fn reconstruct(&self, avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
-        if self.is_whole() {
-            return self.reconstruct_whole(avoid).await;
+    async fn reconstruct(&self, shards_to_avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
+        if self.covers_entire_chunk() {
+            return self.reconstruct_whole(shards_to_avoid).await;
         }
-        let result = self.shared.reconstructions.share(self.stripe, self.shared.env.clock.now());
-        let chunk = result.get_or_try_init(|| self.reconstruct_whole(avoid)).await?;
-        Ok(vec![self.cut(chunk)])
+        let result_slot = self.shared.reconstructions.get_or_insert(self.stripe, self.shared.env.clock.now());
+        let chunk = result_slot.get_or_try_init(|| self.reconstruct_whole(shards_to_avoid)).await?;
+        Ok(vec![self.copy_range(chunk)])
     }
 
-    async fn reconstruct_whole(&self, avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
-        let _memory = self.shared.reconstructions.admit(self.stripe).await;
-        let outcome = reconstruct_parts(self.shared, self.stripe, avoid, Class::Foreground, self.deadline).await;
+    async fn reconstruct_whole(&self, shards_to_avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
+        let _memory_permit = self.shared.reconstructions.reserve_memory(self.stripe).await;
+        let outcome =
+            reconstruct_parts(self.shared, self.stripe, shards_to_avoid, Class::Foreground, self.deadline).await;
         if let Err(ChunkRepairError::Unavailable(_)) = &outcome {
-            // Repair finds out which of them are missing, and reports the chunk while it is unreadable.
+            // Report all shards that are not on this node. The repair job finds out which of them are really missing,
+            // and reports the chunk for as long as it is unreadable.
             for shard in self.stripe.id.shards(self.stripe.scheme).filter(|shard| !self.shared.local.has(*shard)) {
-                self.shared.replicas(shard).iter().for_each(|member| self.shared.lacks(shard, member.node));
+                self.shared.replicas(shard).iter().for_each(|member| self.shared.report_missing(shard, member.node));
             }
         }
+
         outcome.map_err(|error| match error {
-            ChunkRepairError::NoSource(why) => GetError::Missing { why },
-            ChunkRepairError::Unavailable(why) => GetError::Unavailable { why },
-            ChunkRepairError::Target(error) => GetError::Unavailable { why: error.to_string() },
+            ChunkRepairError::NoSource(reason) => GetError::Missing { reason },
+            ChunkRepairError::Unavailable(reason) => GetError::Unavailable { reason },
+            ChunkRepairError::Target(error) => GetError::Unavailable { reason: error.to_string() },
         })
     }
 
-    /// Copies the range, so that a slow client does not keep the whole chunk in memory.
-    fn cut(&self, chunk: &[Bytes]) -> Bytes {
-        self.shared.reconstructions.note_read(self.stripe.id, &self.range);
+    /// Copies the requested range out of a reconstructed chunk, so that a slow client does not keep the whole chunk in
+    /// memory.
+    fn copy_range(&self, chunk: &[Bytes]) -> Bytes {
+        self.shared.reconstructions.record_read(self.stripe.id, &self.range);
         let mut bytes = Vec::with_capacity(self.range.len());
         let mut offset = 0;
         for part in chunk {
-            let within = |at: u32| (at as usize).saturating_sub(offset).min(part.len());
-            bytes.extend_from_slice(&part[within(self.range.start)..within(self.range.end)]);
+            let offset_in_part = |chunk_offset: u32| (chunk_offset as usize).saturating_sub(offset).min(part.len());
+            bytes.extend_from_slice(&part[offset_in_part(self.range.start)..offset_in_part(self.range.end)]);
             offset += part.len();
         }
+
         bytes.into()
     }
 }

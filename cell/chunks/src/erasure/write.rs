@@ -1,13 +1,13 @@
-//! Writes shards: codes a chunk, rebuilds missing shards, and restores a lost chunk.
+//! Writes shards: erasure-codes a chunk, rebuilds missing shards, and restores a lost chunk.
 //!
-//! Each call holds up to four times the chunk in memory. Callers bound the number of calls.
+//! Each call uses up to four times the chunk's size in memory, so callers must limit the number of concurrent calls.
 
 use super::{
     Stripe, encode_verified,
     reconstruct::{read_piece, reconstruct},
 };
 use crate::{
-    ChunkId, ChunkRepairError, ChunkStore, Health, LocalStore, NodeError, PutError, ReadError, RepairRequest,
+    ChunkId, ChunkRepairError, ChunkStore, CopyHealth, LocalStore, NodeError, PutError, ReadError, RepairRequest,
     pace::Class, payload::Chunk,
 };
 use bulkhead_model::{AccountId, api::cell::Member, erasure::Scheme};
@@ -15,12 +15,12 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
-/// Why a chunk is not known to have all of its shards. Some of them may have been stored.
+/// The reason why erasure coding of a chunk failed. Some of its shards may have been stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CodeError {
+pub enum ErasureCodeError {
     #[error(transparent)]
     Source(#[from] ChunkRepairError),
-    /// The caller's mistake. The shards would lack the end of the chunk.
+    /// The caller passed a length that is too short. The shards would lack the end of the chunk.
     #[error("the stored chunk is longer than {len} bytes")]
     Length { len: u32 },
     #[error("the chunk could not be encoded: {0}")]
@@ -32,56 +32,62 @@ pub enum CodeError {
 }
 
 impl ChunkStore {
-    /// Codes a chunk from one of its copies. On return every shard is durable and has been read back from the medium.
-    /// Repeating the call is harmless.
+    /// Erasure-codes a chunk from one of its copies. On return, every shard is durable and has been read back from its
+    /// disk, bypassing the page cache. The call is idempotent.
     ///
     /// # Errors
-    /// See [`CodeError`].
-    pub async fn code(
+    /// See [`ErasureCodeError`].
+    pub async fn erasure_code(
         &self,
-        wanted: RepairRequest,
+        request: RepairRequest,
         scheme: Scheme,
         class: Class,
         deadline: Instant,
-    ) -> Result<(), CodeError> {
-        let (source, copy) = self.find_copy(wanted, None, class, deadline).await?;
-        // A read that ends on a block boundary does not show whether the chunk ends there too.
-        match self.shared.read_from(&source, wanted.chunk, wanted.len..wanted.len + 1, Class::Urgent, deadline).await {
+    ) -> Result<(), ErasureCodeError> {
+        let (source, copy) = self.find_copy(request, None, class, deadline).await?;
+        // Check that the chunk is no longer than `request.len`, by trying to read one more byte. The first read cannot
+        // show this if it ends on a block boundary.
+        match self.shared.read_from(&source, request.chunk, request.len..request.len + 1, Class::Urgent, deadline).await
+        {
             Err(ReadError::Range { .. }) => {}
-            Ok(_) => return Err(CodeError::Length { len: wanted.len }),
+            Ok(_) => return Err(ErasureCodeError::Length { len: request.len }),
             Err(error) => return Err(ChunkRepairError::Unavailable(error.to_string()).into()),
         }
-        let shards = self.encode(wanted, scheme, copy.payload.data().clone()).await.map_err(CodeError::Encode)?;
+
+        let shards =
+            self.encode(request, scheme, copy.payload.data().clone()).await.map_err(ErasureCodeError::Encode)?;
         drop(copy);
+
         let writes: Vec<_> = shards.iter().map(|shard| self.store_and_read_back(shard, class, deadline)).collect();
         join_all(writes).await.into_iter().collect()
     }
 
-    /// Rebuilds the shards `numbers` of a chunk in one pass, and returns the result of storing each. `wanted.len` is
-    /// the length of the whole chunk. Notes the chunk as lost if neither enough shards nor a copy exist.
+    /// Rebuilds the shards `numbers` of a chunk in one pass, and returns the result of storing each. `request.len` is
+    /// the length of the whole chunk. Records the chunk as lost if neither enough shards nor a copy exist.
     ///
     /// # Errors
-    /// When the chunk could not be read.
+    /// Fails if the chunk cannot be read.
     pub async fn rebuild(
         &self,
-        wanted: RepairRequest,
+        request: RepairRequest,
         scheme: Scheme,
         numbers: &[usize],
         class: Class,
         deadline: Instant,
     ) -> Result<Vec<Result<(), NodeError>>, ChunkRepairError> {
-        let wanted = RepairRequest { chunk: wanted.chunk.whole(), ..wanted };
-        let found = self.read_for_rebuild(wanted, scheme, numbers, class, deadline).await;
-        let chunk = self.note_search(wanted, found)?;
-        let shards = self.encode(wanted, scheme, chunk).await.map_err(ChunkRepairError::Unavailable)?;
+        let request = RepairRequest { chunk: request.chunk.whole_chunk(), ..request };
+        let read_result = self.read_for_rebuild(request, scheme, numbers, class, deadline).await;
+        let chunk = self.record_search_result(request, read_result)?;
+        let shards = self.encode(request, scheme, chunk).await.map_err(ChunkRepairError::Unavailable)?;
         let writes: Vec<_> = numbers.iter().map(|number| self.store_shard(&shards[*number], class, deadline)).collect();
-        Ok(join_all(writes).await.into_iter().map(|stored| stored.map(drop)).collect())
+        Ok(join_all(writes).await.into_iter().map(|result| result.map(drop)).collect())
     }
 
-    /// Writes back a lost chunk, as copies or as shards. Like [`Self::put`], it leaves one AZ's share to repair.
+    /// Writes back a lost chunk, as copies or as shards. Like [`Self::put`], it succeeds even if the copy or shards of
+    /// one AZ are not stored, and leaves those to the repair job.
     ///
     /// # Errors
-    /// [`PutError::Conflict`] if the bytes differ from those that were coded.
+    /// Returns [`PutError::Conflict`] if the bytes differ from those that were erasure-coded.
     pub async fn restore(
         &self,
         id: ChunkId,
@@ -89,18 +95,21 @@ impl ChunkStore {
         data: Bytes,
         deadline: Instant,
     ) -> Result<(), PutError> {
-        let not_stored = |why| PutError::NotEnoughReplicas { durable: 0, needed: crate::replicate::COPIES_NEEDED, why };
-        let Some(layout) = self.shared.confirmed_layout(id, deadline).await.map_err(not_stored)? else {
+        let not_stored_error =
+            |reason| PutError::NotEnoughReplicas { durable: 0, needed: crate::replicate::COPIES_NEEDED, reason };
+        let Some(layout) = self.shared.confirmed_layout(id, deadline).await.map_err(not_stored_error)? else {
             return self.put(id, account, data, deadline).await;
         };
         if data.len() != layout.len as usize || self.contradicts_shards(layout.stripe(id), &data, deadline).await {
             return Err(PutError::Conflict);
         }
-        let wanted = RepairRequest { chunk: id, account, len: layout.len };
-        let shards = self.encode(wanted, layout.scheme, data).await.map_err(not_stored)?;
+
+        let request = RepairRequest { chunk: id, account, len: layout.len };
+        let shards = self.encode(request, layout.scheme, data).await.map_err(not_stored_error)?;
         let writes: Vec<_> = shards.iter().map(|shard| self.store_shard(shard, Class::Urgent, deadline)).collect();
         let outcomes = join_all(writes).await;
         let mut failures = Vec::new();
+
         for (shard, outcome) in shards.iter().zip(outcomes) {
             match outcome {
                 Ok(_) => {}
@@ -111,41 +120,49 @@ impl ChunkStore {
                 }
             }
         }
-        let durable = shards.len() - failures.len();
-        let needed = shards.len() - layout.scheme.per_az();
-        if durable < needed {
-            return Err(PutError::NotEnoughReplicas { durable, needed, why: failures.join("; ") });
+
+        let durable_count = shards.len() - failures.len();
+        let required_count = shards.len() - layout.scheme.shards_per_az();
+        if durable_count < required_count {
+            return Err(PutError::NotEnoughReplicas {
+                durable: durable_count,
+                needed: required_count,
+                reason: failures.join("; "),
+            });
         }
+
         Ok(())
     }
 
-    /// Whether a readable shard was coded from other bytes. Leaves half of the remaining time to the caller.
+    /// Returns whether any readable shard was encoded from bytes other than `data`. Uses at most half of the time until
+    /// `deadline`.
     async fn contradicts_shards(&self, stripe: Stripe, data: &[u8], deadline: Instant) -> bool {
         let now = self.shared.env.clock.now();
         let crc = crc_fast::crc32_iscsi(data);
         let deadline = now + deadline.saturating_duration_since(now) / 2;
-        let differs = |number: usize| async move {
-            let Some(member) = self.placed_on(stripe.shard(number)).pop() else { return false };
+        let has_other_crc = |number: usize| async move {
+            let Some(member) = self.replicas_of(stripe.shard(number)).pop() else { return false };
             let piece = read_piece(&self.shared, stripe, number, &member, Class::Urgent, deadline).await;
             piece.is_ok_and(|piece| piece.chunk_crc != crc)
         };
-        join_all((0..stripe.scheme.total()).map(differs)).await.contains(&true)
+
+        join_all((0..stripe.scheme.total_shards()).map(has_other_crc)).await.contains(&true)
     }
 
     async fn read_for_rebuild(
         &self,
-        wanted: RepairRequest,
+        request: RepairRequest,
         scheme: Scheme,
-        missing: &[usize],
+        missing_shards: &[usize],
         class: Class,
         deadline: Instant,
     ) -> Result<Bytes, ChunkRepairError> {
-        let stripe = Stripe { id: wanted.chunk, scheme, len: wanted.len };
-        let may_have_copies = self.shared.local_layout(wanted.chunk).is_none_or(|layout| layout.has_copies);
-        match reconstruct(&self.shared, stripe, missing, class, deadline).await {
-            Err(of_shards) if may_have_copies => match self.find_copy(wanted, None, class, deadline).await {
+        let stripe = Stripe { id: request.chunk, scheme, len: request.len };
+        let may_have_copies = self.shared.local_layout(request.chunk).is_none_or(|layout| layout.has_copies);
+        match reconstruct(&self.shared, stripe, missing_shards, class, deadline).await {
+            Err(shard_error) if may_have_copies => match self.find_copy(request, None, class, deadline).await {
                 Ok((_, copy)) => Ok(copy.payload.data().clone()),
-                Err(ChunkRepairError::NoSource(_)) => Err(of_shards),
+                Err(ChunkRepairError::NoSource(_)) => Err(shard_error),
                 Err(error) => Err(error),
             },
             outcome => outcome,
@@ -154,50 +171,57 @@ impl ChunkStore {
 
     pub(crate) async fn encode(
         &self,
-        wanted: RepairRequest,
+        request: RepairRequest,
         scheme: Scheme,
         chunk: Bytes,
     ) -> Result<Vec<Chunk>, String> {
         let encode = move || -> Result<Vec<Chunk>, String> {
-            let shards = encode_verified(wanted.chunk, scheme, &chunk).map_err(|error| error.to_string())?;
-            let record = |(id, payload)| Chunk { id, account: wanted.account, payload };
-            Ok(wanted.chunk.shards(scheme).zip(shards).map(record).collect())
+            let shards = encode_verified(request.chunk, scheme, &chunk).map_err(|error| error.to_string())?;
+            let to_record = |(id, payload)| Chunk { id, account: request.account, payload };
+            Ok(request.chunk.shards(scheme).zip(shards).map(to_record).collect())
         };
         self.shared.env.tasks.blocking(encode).await.map_err(|error| error.to_string())?
     }
 
-    /// Returns the node that stored the shard.
+    /// Stores a shard on its assigned node, and returns that node.
     async fn store_shard(&self, shard: &Chunk, class: Class, deadline: Instant) -> Result<Member, NodeError> {
-        let member = self.placed_on(shard.id).pop();
+        let member = self.replicas_of(shard.id).pop();
         let member = member.ok_or_else(|| NodeError::Unreachable("the shard's node is not known yet".to_owned()))?;
         self.shared.copy_to(&member, shard, class, deadline).await?;
         Ok(member)
     }
 
-    /// A node refuses a put whose id it has with other CRCs, so the record that it verifies has these bytes.
-    async fn store_and_read_back(&self, shard: &Chunk, class: Class, deadline: Instant) -> Result<(), CodeError> {
-        let stored = self.store_shard(shard, class, deadline).await;
-        let member = stored.map_err(|error| CodeError::Store { shard: shard.id, error })?;
-        let verified = if member.node == self.node() {
+    /// Stores a shard and verifies it by reading it back from disk. The bytes need not be compared, because a node
+    /// rejects a put if it already has that id with other CRCs.
+    async fn store_and_read_back(
+        &self,
+        shard: &Chunk,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<(), ErasureCodeError> {
+        let store_result = self.store_shard(shard, class, deadline).await;
+        let member = store_result.map_err(|error| ErasureCodeError::Store { shard: shard.id, error })?;
+        let verify_result = if member.node == self.node() {
             self.local().read_back(class, shard.id, deadline).await
         } else {
             self.shared.remote.verify(&member, shard.id, class, deadline).await
         };
-        verified.map_err(|error| CodeError::ReadBack { shard: shard.id, error })
+        verify_result.map_err(|error| ErasureCodeError::ReadBack { shard: shard.id, error })
     }
 }
 
 impl LocalStore {
-    /// Verifies a chunk on the medium of a disk in service, at the pace of `class`.
+    /// Verifies a chunk by reading it from its disk, bypassing the page cache. The read is throttled according to the
+    /// I/O priority `class`.
     pub(crate) async fn read_back(&self, class: Class, id: ChunkId, deadline: Instant) -> Result<(), ReadError> {
         let disk = self.disk_of(id).ok_or(ReadError::Missing)?;
-        let len = disk.parts.index.get(id).ok_or(ReadError::Missing)?.len;
-        let _turn =
-            timeout_at(deadline, disk.pacer().turn(class, len.into())).await.map_err(|_| ReadError::Deadline)?;
+        let len = disk.components.index.get(id).ok_or(ReadError::Missing)?.len;
+        let _permit =
+            timeout_at(deadline, disk.pacer().acquire(class, len.into())).await.map_err(|_| ReadError::Deadline)?;
         match disk.verify(id, deadline).await? {
-            Health::Whole { .. } => Ok(()),
-            Health::Missing => Err(ReadError::Missing),
-            Health::Damaged { why } => Err(ReadError::Damaged(why)),
+            CopyHealth::Intact { .. } => Ok(()),
+            CopyHealth::Missing => Err(ReadError::Missing),
+            CopyHealth::Damaged { reason } => Err(ReadError::Damaged(reason)),
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The header page of an extent, and its footer, which lists the records of a sealed extent.
+//! Encodes and decodes the header page and the footer of an extent (an append-only file of chunks). The footer is
+//! written when the extent is sealed. It consists of one entry per record, followed by a trailer page.
 
 use super::{
-    FORMAT_VERSION, FormatError, HEAD_BYTES, PAGE_BYTES, RecordHead, close_head, open_head, pages, record_bytes,
-    u32_at, u64_at, u128_at,
+    FORMAT_VERSION, FormatError, HEAD_BYTES, PAGE_BYTES, RecordHead, record_bytes, round_up_to_page, u32_at, u64_at,
+    u128_at, validate_head, with_head_checksum,
 };
 use crate::ChunkId;
 use bulkhead_cell_limits::CHUNK_BYTES_MAX;
@@ -10,12 +11,12 @@ use bulkhead_model::{AccountId, NodeId};
 
 const HEADER_MAGIC: &[u8; 8] = b"BHEXTENT";
 const TRAILER_MAGIC: &[u8; 8] = b"BHFOOTER";
-const VERSION_AT: usize = 8;
+const VERSION_OFFSET: usize = 8;
 const ENTRY_BYTES: usize = 44;
 
-/// The head of the header page.
+/// The first 64 bytes of the header page.
 ///
-/// | at | bytes | field | | at | bytes | field |
+/// | offset | bytes | field | | offset | bytes | field |
 /// |---|---|---|---|---|---|---|
 /// | 0 | 8 | `BHEXTENT` | | 24 | 8 | number of the extent |
 /// | 8 | 2 | version | | 32 | 8 | nonce |
@@ -29,23 +30,23 @@ pub struct ExtentHeader {
 }
 
 impl ExtentHeader {
-    /// The whole first page.
+    /// Encodes the header, padded to a full page.
     pub fn encode(&self) -> Vec<u8> {
         let mut head = [0; HEAD_BYTES];
         head[..8].copy_from_slice(HEADER_MAGIC);
-        head[VERSION_AT..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        head[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         head[16..24].copy_from_slice(&self.node.0.to_le_bytes());
         head[24..32].copy_from_slice(&u64::from(self.extent).to_le_bytes());
         head[32..40].copy_from_slice(&self.nonce.to_le_bytes());
-        one_page(close_head(head))
+        pad_to_page(with_head_checksum(head))
     }
 
     /// Reads the header at the start of `bytes`.
     ///
     /// # Errors
-    /// [`FormatError`] says what is wrong with it.
+    /// Returns a [`FormatError`] if the header is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let head = open_head(bytes, HEADER_MAGIC, VERSION_AT)?;
+        let head = validate_head(bytes, HEADER_MAGIC, VERSION_OFFSET)?;
         Ok(Self {
             node: NodeId(u64_at(head, 16)?),
             extent: u64_at(head, 24)?.try_into().map_err(|_| FormatError::Field("the number of the extent"))?,
@@ -54,17 +55,18 @@ impl ExtentHeader {
     }
 }
 
-/// One record of a sealed extent: 44 bytes (blob, index, length, account, offset, CRC of the CRC table).
+/// The footer's entry for one record of a sealed extent. Its 44 bytes hold the blob id, chunk index, payload length,
+/// account, record offset, and the CRC of the record's table of block CRCs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FooterEntry {
     pub head: RecordHead,
-    /// Of the record's head in the extent, in bytes.
+    /// The byte offset in the extent at which the record starts.
     pub offset: u64,
 }
 
-/// The last page of a sealed extent. Says where the footer entries are.
+/// The last page of a sealed extent, which gives the location of the footer entries.
 ///
-/// | at | bytes | field | | at | bytes | field |
+/// | offset | bytes | field | | offset | bytes | field |
 /// |---|---|---|---|---|---|---|
 /// | 0 | 8 | `BHFOOTER` | | 24 | 8 | offset of the entries |
 /// | 8 | 2 | version | | 32 | 4 | CRC32C of the entries |
@@ -74,7 +76,7 @@ pub struct FooterEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trailer {
     pub nonce: u64,
-    pub entries: u32,
+    pub entry_count: u32,
     pub entries_offset: u64,
     pub entries_crc: u32,
 }
@@ -83,44 +85,45 @@ impl Trailer {
     fn encode(&self) -> Vec<u8> {
         let mut head = [0; HEAD_BYTES];
         head[..8].copy_from_slice(TRAILER_MAGIC);
-        head[VERSION_AT..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        head[12..16].copy_from_slice(&self.entries.to_le_bytes());
+        head[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        head[12..16].copy_from_slice(&self.entry_count.to_le_bytes());
         head[16..24].copy_from_slice(&self.nonce.to_le_bytes());
         head[24..32].copy_from_slice(&self.entries_offset.to_le_bytes());
         head[32..36].copy_from_slice(&self.entries_crc.to_le_bytes());
-        one_page(close_head(head))
+        pad_to_page(with_head_checksum(head))
     }
 
-    /// Decodes the trailer at the start of `page`, which was read at `offset`. The entries must lie right before it.
+    /// Decodes the trailer at the start of `page`, which was read at `offset`.
     ///
     /// # Errors
-    /// [`FormatError::Misplaced`] when they do not.
+    /// Returns [`FormatError::Misplaced`] if the entries do not lie directly before the trailer.
     pub fn decode(page: &[u8], offset: u64) -> Result<Self, FormatError> {
-        let head = open_head(page, TRAILER_MAGIC, VERSION_AT)?;
+        let head = validate_head(page, TRAILER_MAGIC, VERSION_OFFSET)?;
         let trailer = Self {
             nonce: u64_at(head, 16)?,
-            entries: u32_at(head, 12)?,
+            entry_count: u32_at(head, 12)?,
             entries_offset: u64_at(head, 24)?,
             entries_crc: u32_at(head, 32)?,
         };
-        if trailer.entries_offset.checked_add(pages(trailer.entries_bytes())) != Some(offset) {
+
+        if trailer.entries_offset.checked_add(round_up_to_page(trailer.entries_bytes())) != Some(offset) {
             return Err(FormatError::Misplaced);
         }
         Ok(trailer)
     }
 
-    /// Length of the entries, without padding.
+    /// Returns the length of the entries in bytes, without padding.
     pub fn entries_bytes(&self) -> u64 {
-        u64::from(self.entries) * ENTRY_BYTES as u64
+        u64::from(self.entry_count) * ENTRY_BYTES as u64
     }
 }
 
-/// Size of the footer of `entries` records, with padding and trailer.
-pub fn footer_bytes(entries: usize) -> u64 {
-    pages((entries * ENTRY_BYTES) as u64) + PAGE_BYTES
+/// Returns the size of a footer with `entry_count` entries, including padding and trailer.
+pub fn footer_bytes(entry_count: usize) -> u64 {
+    round_up_to_page((entry_count * ENTRY_BYTES) as u64) + PAGE_BYTES
 }
 
-/// The footer of an extent with these records, to be written at `offset`.
+/// Encodes the footer for an extent with these records. It must be written at `offset`.
 pub fn encode_footer(entries: &[FooterEntry], nonce: u64, offset: u64) -> Vec<u8> {
     let mut bytes =
         Vec::with_capacity(usize::try_from(footer_bytes(entries.len())).expect("the entries are in memory already"));
@@ -132,21 +135,23 @@ pub fn encode_footer(entries: &[FooterEntry], nonce: u64, offset: u64) -> Vec<u8
         bytes.extend_from_slice(&offset.to_le_bytes());
         bytes.extend_from_slice(&head.table_crc.to_le_bytes());
     }
+
     let trailer = Trailer {
         nonce,
-        entries: u32::try_from(entries.len()).expect("an extent of at most 4 GiB has at most a million pages"),
+        entry_count: u32::try_from(entries.len()).expect("an extent of at most 4 GiB has at most a million pages"),
         entries_offset: offset,
         entries_crc: crc_fast::crc32_iscsi(&bytes),
     };
+
     bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES as usize), 0);
     bytes.extend_from_slice(&trailer.encode());
     bytes
 }
 
-/// The entries that `trailer` announces.
+/// Decodes the entries that `trailer` describes.
 ///
 /// # Errors
-/// When they do not match its checksum, or name a record that cannot lie in front of them.
+/// Fails if the entries do not match the trailer's checksum, or refer to a record that cannot lie before them.
 pub fn decode_entries(bytes: &[u8], trailer: &Trailer) -> Result<Vec<FooterEntry>, FormatError> {
     if bytes.len() as u64 != trailer.entries_bytes() {
         return Err(FormatError::Truncated);
@@ -157,26 +162,29 @@ pub fn decode_entries(bytes: &[u8], trailer: &Trailer) -> Result<Vec<FooterEntry
     bytes.chunks(ENTRY_BYTES).map(|entry| decode_entry(entry, trailer.entries_offset)).collect()
 }
 
-fn decode_entry(bytes: &[u8], end: u64) -> Result<FooterEntry, FormatError> {
+fn decode_entry(bytes: &[u8], records_end: u64) -> Result<FooterEntry, FormatError> {
     let len = u32_at(bytes, 20)?;
     let offset = u64_at(bytes, 32)?;
     if len == 0 || len > CHUNK_BYTES_MAX {
         return Err(FormatError::Field("the payload length"));
     }
-    let fits = offset.checked_add(record_bytes(len)).is_some_and(|record_end| record_end <= end);
+
+    let fits = offset.checked_add(record_bytes(len)).is_some_and(|record_end| record_end <= records_end);
     if offset < PAGE_BYTES || !offset.is_multiple_of(PAGE_BYTES) || !fits {
         return Err(FormatError::Field("the offset"));
     }
+
     let head = RecordHead {
         id: ChunkId { blob: u128_at(bytes, 0)?, index: u32_at(bytes, 16)? },
         account: AccountId::new(u64_at(bytes, 24)?).map_err(|_| FormatError::Field("the account"))?,
         len,
         table_crc: u32_at(bytes, 40)?,
     };
+
     Ok(FooterEntry { head, offset })
 }
 
-fn one_page(head: [u8; HEAD_BYTES]) -> Vec<u8> {
+fn pad_to_page(head: [u8; HEAD_BYTES]) -> Vec<u8> {
     let mut page = head.to_vec();
     page.resize(PAGE_BYTES as usize, 0);
     page

@@ -1,13 +1,16 @@
-//! The bytes of an extent file: a header page, records, and when it is sealed a footer. All numbers are little-endian.
+//! The format of an extent, an append-only file of chunks. It has a header page, one record per chunk and, once it is
+//! sealed, a footer. All numbers are little-endian.
 //!
 //! ```text
 //! header page │ record │ record │ … │ footer entries │ trailer page
 //! record = 64-byte head │ CRC32C of each 64 KiB block │ payload │ zeros up to a page
 //! ```
-//! - Every part begins on a page (4 KiB), so that a page with acknowledged bytes is never written again.
-//! - Every part has the extent's random nonce. A head is valid only with that nonce and at the offset it names. So stale bytes, misplaced
-//!   writes, and tenants' data that imitates a record are never taken for records.
-//! - Decoding accepts any bytes and never panics. Sizes are checked against [`bulkhead_cell_limits::CHUNK_BYTES_MAX`] before they are used.
+//! - Every part starts at a page boundary (4 KiB), so that a page with acknowledged bytes is never written again.
+//! - Every part contains the extent's random nonce. A record's head is valid only with that nonce and at the offset
+//!   stored in it. Stale bytes, misplaced writes and tenant data that imitates a record are therefore never mistaken
+//!   for records.
+//! - Decoding accepts any bytes and never panics. Sizes are checked against [`bulkhead_cell_limits::CHUNK_BYTES_MAX`]
+//!   before they are used.
 
 mod extent;
 #[cfg(any(test, fuzzing))]
@@ -20,12 +23,12 @@ mod tests;
 pub use extent::{ExtentHeader, FooterEntry, Trailer, decode_entries, encode_footer, footer_bytes};
 pub use record::{RECORD_HEAD_BYTES, RecordHead, decode_table, encode_table, head_and_table_bytes, record_bytes};
 
-/// Alignment of the parts of an extent.
+/// The alignment of the header, records and footer of an extent.
 pub const PAGE_BYTES: u64 = 4 << 10;
 /// The version this build writes, and the newest it reads.
 pub const FORMAT_VERSION: u16 = 1;
 
-/// Why bytes do not decode.
+/// The reason that bytes could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     #[error("too few bytes")]
@@ -42,53 +45,55 @@ pub enum FormatError {
     Field(&'static str),
 }
 
-/// `bytes` rounded up to whole pages.
-pub fn pages(bytes: u64) -> u64 {
+/// Returns `bytes` rounded up to whole pages.
+pub fn round_up_to_page(bytes: u64) -> u64 {
     bytes.next_multiple_of(PAGE_BYTES)
 }
 
-/// `N` bytes at `at`.
-fn field<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N], FormatError> {
-    bytes.get(at..at + N).and_then(|slice| slice.try_into().ok()).ok_or(FormatError::Truncated)
+/// Returns the `N` bytes at `offset`.
+fn field<const N: usize>(bytes: &[u8], offset: usize) -> Result<[u8; N], FormatError> {
+    bytes.get(offset..offset + N).and_then(|slice| slice.try_into().ok()).ok_or(FormatError::Truncated)
 }
 
-fn u16_at(bytes: &[u8], at: usize) -> Result<u16, FormatError> {
-    field(bytes, at).map(u16::from_le_bytes)
+fn u16_at(bytes: &[u8], offset: usize) -> Result<u16, FormatError> {
+    field(bytes, offset).map(u16::from_le_bytes)
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Result<u32, FormatError> {
-    field(bytes, at).map(u32::from_le_bytes)
+fn u32_at(bytes: &[u8], offset: usize) -> Result<u32, FormatError> {
+    field(bytes, offset).map(u32::from_le_bytes)
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> Result<u64, FormatError> {
-    field(bytes, at).map(u64::from_le_bytes)
+fn u64_at(bytes: &[u8], offset: usize) -> Result<u64, FormatError> {
+    field(bytes, offset).map(u64::from_le_bytes)
 }
 
-fn u128_at(bytes: &[u8], at: usize) -> Result<u128, FormatError> {
-    field(bytes, at).map(u128::from_le_bytes)
+fn u128_at(bytes: &[u8], offset: usize) -> Result<u128, FormatError> {
+    field(bytes, offset).map(u128::from_le_bytes)
 }
 
-/// Every head is 64 bytes that end in the CRC32C of the first 60.
+/// The length of a head: the fixed-size header of an extent, record or trailer. Its last 4 bytes are the CRC32C of the
+/// first 60.
 const HEAD_BYTES: usize = 64;
-const HEAD_CRC_AT: usize = HEAD_BYTES - 4;
+const HEAD_CRC_OFFSET: usize = HEAD_BYTES - 4;
 
-fn close_head(mut head: [u8; HEAD_BYTES]) -> [u8; HEAD_BYTES] {
-    let crc = crc_fast::crc32_iscsi(&head[..HEAD_CRC_AT]);
-    head[HEAD_CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+fn with_head_checksum(mut head: [u8; HEAD_BYTES]) -> [u8; HEAD_BYTES] {
+    let crc = crc_fast::crc32_iscsi(&head[..HEAD_CRC_OFFSET]);
+    head[HEAD_CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
     head
 }
 
 /// Checks magic number, checksum and version, in this order, of the head at the start of `bytes`.
-fn open_head<'a>(bytes: &'a [u8], magic: &[u8], version_at: usize) -> Result<&'a [u8], FormatError> {
+fn validate_head<'a>(bytes: &'a [u8], magic: &[u8], version_offset: usize) -> Result<&'a [u8], FormatError> {
     let head = bytes.get(..HEAD_BYTES).ok_or(FormatError::Truncated)?;
     if !head.starts_with(magic) {
         return Err(FormatError::Magic);
     }
-    if crc_fast::crc32_iscsi(&head[..HEAD_CRC_AT]) != u32_at(head, HEAD_CRC_AT)? {
+    if crc_fast::crc32_iscsi(&head[..HEAD_CRC_OFFSET]) != u32_at(head, HEAD_CRC_OFFSET)? {
         return Err(FormatError::Checksum);
     }
-    match u16_at(head, version_at)? {
+
+    match u16_at(head, version_offset)? {
         1..=FORMAT_VERSION => Ok(head),
-        other => Err(FormatError::Version(other)),
+        version => Err(FormatError::Version(version)),
     }
 }

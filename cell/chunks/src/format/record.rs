@@ -1,18 +1,22 @@
-//! The record of one chunk in an extent: its head, and the table of its blocks' CRCs.
+//! The on-disk format of a record, which stores one chunk in an extent (an append-only file). A record consists of a
+//! fixed-size header (the *head*), a table with the CRC of each block, and the payload.
 
-use super::{FORMAT_VERSION, FormatError, HEAD_BYTES, close_head, open_head, pages, u32_at, u64_at, u128_at};
+use super::{
+    FORMAT_VERSION, FormatError, HEAD_BYTES, round_up_to_page, u32_at, u64_at, u128_at, validate_head,
+    with_head_checksum,
+};
 use crate::{ChunkId, payload::BLOCK_BYTES};
 use bulkhead_cell_limits::CHUNK_BYTES_MAX;
 use bulkhead_model::AccountId;
 
 const MAGIC: &[u8; 4] = b"BHRC";
-const VERSION_AT: usize = 4;
-/// Length of the head, which the CRC table follows.
+const VERSION_OFFSET: usize = 4;
+/// The length of the head in bytes. The CRC table starts at this offset.
 pub const RECORD_HEAD_BYTES: usize = HEAD_BYTES;
 
 /// The head of a record. The CRC table and the payload follow.
 ///
-/// | at | bytes | field | | at | bytes | field |
+/// | offset | bytes | field | | offset | bytes | field |
 /// |---|---|---|---|---|---|---|
 /// | 0 | 4 | `BHRC` | | 32 | 8 | account |
 /// | 4 | 2 | version | | 40 | 8 | nonce of the extent |
@@ -24,9 +28,9 @@ pub const RECORD_HEAD_BYTES: usize = HEAD_BYTES;
 pub struct RecordHead {
     pub id: ChunkId,
     pub account: AccountId,
-    /// Length of the payload, bytes: 1 to [`CHUNK_BYTES_MAX`].
+    /// The length of the payload in bytes, from 1 to [`CHUNK_BYTES_MAX`].
     pub len: u32,
-    /// CRC32C of the CRC table: 32 bits that stand for the whole content.
+    /// The CRC32C of the CRC table, which serves as a checksum of the whole content.
     pub table_crc: u32,
 }
 
@@ -35,7 +39,7 @@ impl RecordHead {
     pub fn encode(&self, nonce: u64, offset: u64) -> [u8; HEAD_BYTES] {
         let mut head = [0; HEAD_BYTES];
         head[..4].copy_from_slice(MAGIC);
-        head[VERSION_AT..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        head[VERSION_OFFSET..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         head[8..24].copy_from_slice(&self.id.blob.to_le_bytes());
         head[24..28].copy_from_slice(&self.id.index.to_le_bytes());
         head[28..32].copy_from_slice(&self.len.to_le_bytes());
@@ -43,22 +47,24 @@ impl RecordHead {
         head[40..48].copy_from_slice(&nonce.to_le_bytes());
         head[48..56].copy_from_slice(&offset.to_le_bytes());
         head[56..60].copy_from_slice(&self.table_crc.to_le_bytes());
-        close_head(head)
+        with_head_checksum(head)
     }
 
     /// Reads the head at the start of `bytes`, which were read at `offset` of the extent with this `nonce`.
     ///
     /// # Errors
-    /// [`FormatError::Misplaced`] when it was written for another extent or offset.
+    /// Returns [`FormatError::Misplaced`] if the head was written for another extent or offset.
     pub fn decode(bytes: &[u8], nonce: u64, offset: u64) -> Result<Self, FormatError> {
-        let head = open_head(bytes, MAGIC, VERSION_AT)?;
+        let head = validate_head(bytes, MAGIC, VERSION_OFFSET)?;
         if u64_at(head, 40)? != nonce || u64_at(head, 48)? != offset {
             return Err(FormatError::Misplaced);
         }
+
         let len = u32_at(head, 28)?;
         if len == 0 || len > CHUNK_BYTES_MAX {
             return Err(FormatError::Field("the payload length"));
         }
+
         Ok(Self {
             id: ChunkId { blob: u128_at(head, 8)?, index: u32_at(head, 24)? },
             account: AccountId::new(u64_at(head, 32)?).map_err(|_| FormatError::Field("the account"))?,
@@ -75,7 +81,7 @@ pub fn head_and_table_bytes(len: u32) -> usize {
 
 /// Space that a record with a payload of `len` bytes takes in an extent, with padding.
 pub fn record_bytes(len: u32) -> u64 {
-    pages(head_and_table_bytes(len) as u64 + u64::from(len))
+    round_up_to_page(head_and_table_bytes(len) as u64 + u64::from(len))
 }
 
 /// The CRC table as it is stored after the head.
@@ -86,7 +92,7 @@ pub fn encode_table(crcs: &[u32]) -> Vec<u8> {
 /// Decodes a CRC table and checks it against `table_crc`.
 ///
 /// # Errors
-/// [`FormatError::Checksum`] when they do not match.
+/// Returns [`FormatError::Checksum`] if they do not match.
 pub fn decode_table(table: &[u8], table_crc: u32) -> Result<Vec<u32>, FormatError> {
     if crc_fast::crc32_iscsi(table) != table_crc {
         return Err(FormatError::Checksum);

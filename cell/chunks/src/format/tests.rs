@@ -1,4 +1,4 @@
-//! Round trips, golden bytes of version 1, and arbitrary bytes.
+//! Tests of the extent file format: round trips, the exact bytes of version 1, and decoding of arbitrary input.
 
 use super::*;
 use crate::ChunkId;
@@ -16,7 +16,7 @@ fn head(len: u32) -> RecordHead {
 }
 
 #[test]
-fn version_1_of_a_record_head_is_frozen() {
+fn record_head_v1_matches_golden_bytes() {
     let bytes = head(0x0010_0000).encode(0x0102_0304_0506_0708, 0x2000);
     assert_eq!(
         hex::encode(bytes),
@@ -26,7 +26,7 @@ fn version_1_of_a_record_head_is_frozen() {
 }
 
 #[test]
-fn version_1_of_an_extent_header_is_frozen() {
+fn extent_header_v1_matches_golden_bytes() {
     let page = ExtentHeader { node: NodeId(7), extent: 9, nonce: 0x0102_0304_0506_0708 }.encode();
     assert_eq!(page.len() as u64, PAGE_BYTES);
     assert_eq!(
@@ -36,13 +36,14 @@ fn version_1_of_an_extent_header_is_frozen() {
 }
 
 #[test]
-fn version_1_of_a_footer_is_frozen() {
+fn footer_v1_matches_golden_bytes() {
     let footer = encode_footer(&[FooterEntry { head: head(5), offset: 4096 }], 0x0102_0304_0506_0708, 8192);
     assert_eq!(footer.len() as u64, footer_bytes(1));
     assert_eq!(
         hex::encode(&footer[..44]),
         "100f0e0d0c0b0a0908070605040302014433221105000000141a99be1c0000000010000000000000efbeadde"
     );
+
     assert_eq!(
         hex::encode(&footer[4096..4160]),
         "4248464f4f544552010000000100000008070605040302010020000000000000ec2a724400000000000000000000000000000000000000000000000080ae1c7a"
@@ -50,7 +51,7 @@ fn version_1_of_a_footer_is_frozen() {
 }
 
 #[test]
-fn a_head_counts_only_where_it_was_written() {
+fn head_is_valid_only_in_its_own_extent_and_offset() {
     let bytes = head(5).encode(1, 4096);
     assert_eq!(RecordHead::decode(&bytes, 1, 4096), Ok(head(5)));
     assert_eq!(RecordHead::decode(&bytes, 2, 4096), Err(FormatError::Misplaced));
@@ -58,22 +59,22 @@ fn a_head_counts_only_where_it_was_written() {
 }
 
 #[test]
-fn a_newer_version_is_named() {
+fn newer_format_version_is_reported() {
     let mut bytes: [u8; HEAD_BYTES] = head(5).encode(1, 4096);
     bytes[4] = 2;
-    assert_eq!(RecordHead::decode(&close_head(bytes), 1, 4096), Err(FormatError::Version(2)));
+    assert_eq!(RecordHead::decode(&with_head_checksum(bytes), 1, 4096), Err(FormatError::Version(2)));
 }
 
 #[test]
-fn an_entry_that_reaches_into_the_footer_is_refused() {
+fn entry_that_overlaps_the_footer_is_rejected() {
     let footer = encode_footer(&[FooterEntry { head: head(5), offset: 8192 }], 1, 8192);
-    let trailer = Trailer::decode(&footer[4096..], 12_288).expect("whole");
+    let trailer = Trailer::decode(&footer[4096..], 12_288).expect("the trailer is intact");
     assert_eq!(decode_entries(&footer[..44], &trailer), Err(FormatError::Field("the offset")));
 }
 
 proptest! {
     #[test]
-    fn a_footer_survives_the_round_trip(
+    fn footer_round_trips(
         records in prop::collection::vec((any::<u128>(), any::<u32>(), 1..=bulkhead_cell_limits::CHUNK_BYTES_MAX, any::<u32>()), 0..50),
         nonce: u64,
     ) {
@@ -91,17 +92,17 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_parser_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), nonce: u64, offset: u64, entries in 0..5_u32) {
+    fn parsers_never_panic_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200), nonce: u64, offset: u64, entries in 0..5_u32) {
         let _ = ExtentHeader::decode(&bytes);
         let _ = RecordHead::decode(&bytes, nonce, offset);
         let _ = Trailer::decode(&bytes, offset);
         let _ = decode_table(&bytes, crc_fast::crc32_iscsi(&bytes));
-        let trailer = Trailer { nonce, entries, entries_offset: offset, entries_crc: crc_fast::crc32_iscsi(&bytes) };
+        let trailer = Trailer { nonce, entry_count: entries, entries_offset: offset, entries_crc: crc_fast::crc32_iscsi(&bytes) };
         let _ = decode_entries(&bytes, &trailer);
     }
 
     #[test]
-    fn no_bytes_behind_a_valid_checksum_make_a_parser_panic(
+    fn parsers_never_panic_on_arbitrary_bytes_with_valid_checksum(
         body in prop::array::uniform32(any::<u8>()), tail in prop::array::uniform32(any::<u8>()), kind in 0..3_usize, offset: u64,
     ) {
         let mut bytes = [0; HEAD_BYTES];
@@ -110,14 +111,14 @@ proptest! {
         let (magic, version_at): (&[u8], usize) = [(&b"BHRC"[..], 4), (&b"BHEXTENT"[..], 8), (&b"BHFOOTER"[..], 8)][kind];
         bytes[..magic.len()].copy_from_slice(magic);
         bytes[version_at..version_at + 2].copy_from_slice(&[1, 0]);
-        let bytes = close_head(bytes);
+        let bytes = with_head_checksum(bytes);
         let _ = ExtentHeader::decode(&bytes);
         let _ = RecordHead::decode(&bytes, u64_at(&bytes, 40).expect("64 bytes"), u64_at(&bytes, 48).expect("64 bytes"));
         let _ = Trailer::decode(&bytes, offset);
     }
 
     #[test]
-    fn any_flipped_bit_of_a_head_is_seen(bit in 0..512_usize) {
+    fn any_flipped_bit_in_a_head_is_detected(bit in 0..512_usize) {
         let mut bytes = head(5).encode(1, 4096);
         bytes[bit / 8] ^= 1 << (bit % 8);
         prop_assert!(RecordHead::decode(&bytes, 1, 4096).is_err());

@@ -1,8 +1,8 @@
-//! Adds, takes out and replaces disks while the node runs. None of these calls deletes a chunk from a disk.
+//! Adds, removes and replaces disks while the node runs. None of these calls deletes a chunk from a disk.
 
 use super::{DiskSet, LocalStore, monitor};
 use crate::{DiskChangeError, DiskStore, OpenError, disk::Disk as _, health::Outage};
-use bulkhead_cell_limits::{DISK_CLOSE_TIMEOUT, DISK_TICK, FREED_AT_ONCE_MAX};
+use bulkhead_cell_limits::{DISK_CLOSE_TIMEOUT, DISK_TICK, FREE_BATCH_CHUNKS_MAX};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -11,53 +11,57 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 impl LocalStore {
-    /// Starts using the directory `path`, and creates it if necessary. Chunks that this node left there count again.
+    /// Starts using the directory `path`, and creates it if necessary. Chunks that this node previously stored there
+    /// become available again.
     ///
     /// # Errors
-    /// After [`DiskChangeError::Busy`] the disk stays listed, and enters service when it responds.
+    /// See [`DiskChangeError`]. After [`DiskChangeError::Busy`] the disk stays listed, and enters service when it
+    /// responds.
     pub async fn add_disk(&self, path: &Path) -> Result<(), DiskChangeError> {
-        let path = self.resolve(path)?;
-        self.close_leaving_disks(|disk| disk.path() == path).await;
-        let disk = self.set.enter(&path, true, None)?;
-        let opened = monitor::start(&disk, true).await.map_err(|_| DiskChangeError::Busy)?;
-        Ok(opened.inspect_err(|_| self.set.remove(&disk))?)
+        let path = self.resolve_path(path)?;
+        self.close_retired_disks(|disk| disk.path() == path).await;
+        let disk = self.disk_set.register_disk(&path, true, None)?;
+        let open_result = monitor::start(&disk, true).await.map_err(|_| DiskChangeError::Busy)?;
+        Ok(open_result.inspect_err(|_| self.disk_set.remove(&disk))?)
     }
 
-    /// Replaces a disk that is out of service. With equal paths, opens whichever disk is mounted there now.
+    /// Replaces a disk that is out of service. If the paths are equal, opens the disk that is currently mounted there.
     ///
     /// # Errors
-    /// See [`DiskChangeError`]. The old disk is forgotten only after the new one is in service.
+    /// See [`DiskChangeError`]. The old disk is removed only after the new one is in service.
     pub async fn replace_disk(&self, old: &Path, new: &Path) -> Result<(), DiskChangeError> {
-        let old = self.find(old)?;
-        let new = self.resolve(new)?;
-        let outage = old.outage().ok_or(DiskChangeError::InService)?;
-        if old.path() == new {
-            if old.is_stalled() || outage == Outage::Opening {
+        let old_disk = self.find_disk(old)?;
+        let new_path = self.resolve_path(new)?;
+        let outage = old_disk.outage().ok_or(DiskChangeError::InService)?;
+        if old_disk.path() == new_path {
+            if old_disk.is_stalled() || outage == Outage::Opening {
                 return Err(DiskChangeError::Busy);
             }
-            self.set.retire(&old);
-            old.close().await?;
-            let takes_writes = old.takes_writes() || new != self.first().path();
-            let disk = self.set.enter(&new, takes_writes, Some(&old))?;
+            self.disk_set.retire(&old_disk);
+            old_disk.close().await?;
+            let writes_enabled = old_disk.writes_enabled() || new_path != self.first_disk().path();
+            let disk = self.disk_set.register_disk(&new_path, writes_enabled, Some(&old_disk))?;
             return Ok(monitor::start(&disk, true).await.map_err(|_| DiskChangeError::Busy)??);
         }
-        if old.path() == self.first().path() {
+
+        if old_disk.path() == self.first_disk().path() {
             return Err(DiskChangeError::Unsupported);
         }
-        self.add_disk(&new).await?;
-        self.forget_disk(&old).await
+
+        self.add_disk(&new_path).await?;
+        self.deregister_disk(&old_disk).await
     }
 
-    /// Moves the extents in `from` into this node's directory `to`. They count once `to` is added or reopened.
-    /// Returns the number of extents that could not be moved.
+    /// Moves the extents of another node from `from` into this node's directory `to`. Their chunks become available
+    /// once `to` is added or reopened. Returns the number of extents that could not be moved.
     ///
-    /// The caller must know that they were written in this cell, by a node that has left it.
+    /// The caller must ensure that the extents were written in this cell, by a node that has since left the cell.
     ///
     /// # Errors
-    /// When `from` is in use, or `to` belongs to another node.
+    /// Fails if `from` is in use or `to` belongs to another node.
     pub async fn inherit_extents(&self, from: PathBuf, to: PathBuf) -> io::Result<usize> {
-        let links = self.set.links.clone().ok_or(io::ErrorKind::Unsupported)?;
-        self.set.env.tasks.blocking(move || links.inherit(&from, &to)).await.map_err(io::Error::other)?
+        let links = self.disk_set.links.clone().ok_or(io::ErrorKind::Unsupported)?;
+        self.disk_set.env.tasks.blocking(move || links.take_over_extents(&from, &to)).await.map_err(io::Error::other)?
     }
 
     /// Stops using a disk that is out of service.
@@ -65,32 +69,35 @@ impl LocalStore {
     /// # Errors
     /// See [`DiskChangeError`].
     pub async fn remove_disk(&self, path: &Path) -> Result<(), DiskChangeError> {
-        let disk = self.find(path)?;
-        if disk.has_index() {
+        let disk = self.find_disk(path)?;
+        if disk.has_metadata_index() {
             return Err(DiskChangeError::Unsupported);
         }
         disk.outage().ok_or(DiskChangeError::InService)?;
-        self.forget_disk(&disk).await
+        self.deregister_disk(&disk).await
     }
 
-    async fn forget_disk(&self, old: &Arc<DiskStore>) -> Result<(), DiskChangeError> {
-        self.set.retire(old);
-        self.set.remove(old);
-        if old.outage() == Some(Outage::Offline) {
-            self.set.leaving.lock().push(Arc::clone(old));
+    async fn deregister_disk(&self, disk: &Arc<DiskStore>) -> Result<(), DiskChangeError> {
+        self.disk_set.retire(disk);
+        self.disk_set.remove(disk);
+        if disk.outage() == Some(Outage::Offline) {
+            self.disk_set.retired_disks.lock().push(Arc::clone(disk));
         } else {
-            old.close_or_log().await;
+            disk.close_or_log().await;
         }
-        let Some(links) = self.set.links.clone() else { return Ok(()) };
-        let path = old.path().to_owned();
-        let forgotten = old.tasks.blocking(move || links.forget(&path)).await.map_err(io::Error::other).flatten();
-        Ok(forgotten.map_err(|source| OpenError::Io { what: "removing the links to the old disk", source })?)
+
+        let Some(links) = self.disk_set.links.clone() else { return Ok(()) };
+        let path = disk.path().to_owned();
+        let result =
+            disk.tasks.blocking(move || links.remove_links_to(&path)).await.map_err(io::Error::other).flatten();
+        Ok(result.map_err(|source| OpenError::Io { operation: "removing the links to the old disk", source })?)
     }
 
     /// Closes disks that were kept readable after their replacement or removal.
-    pub async fn close_leaving_disks(&self, is_unneeded: impl Fn(&DiskStore) -> bool) {
-        let unneeded: Vec<_> = self.set.leaving.lock().extract_if(.., |disk| is_unneeded(disk)).collect();
-        for disk in unneeded {
+    pub async fn close_retired_disks(&self, is_unneeded: impl Fn(&DiskStore) -> bool) {
+        let unneeded_disks: Vec<_> =
+            self.disk_set.retired_disks.lock().extract_if(.., |disk| is_unneeded(disk)).collect();
+        for disk in unneeded_disks {
             disk.close_or_log().await;
         }
     }
@@ -98,112 +105,120 @@ impl LocalStore {
     /// Takes a disk out of service until it is replaced or the node restarts.
     ///
     /// # Errors
-    /// When the node has no such disk.
-    pub fn take_out(&self, path: &Path, outage: Outage) -> Result<(), DiskChangeError> {
-        let disk = self.find(path)?;
-        self.set.change(&disk, |now| matches!(now, None | Some(Outage::Hung)), Some(outage));
+    /// Fails if the node has no such disk.
+    pub fn take_out_of_service(&self, path: &Path, outage: Outage) -> Result<(), DiskChangeError> {
+        let disk = self.find_disk(path)?;
+        self.disk_set.update_outage(&disk, |current| matches!(current, None | Some(Outage::Hung)), Some(outage));
         Ok(())
     }
 
-    /// For certification: treats all records of a disk as damaged, so that they are repaired like those of a lost disk.
-    /// Freeing them would not work, because compaction rescues records that are still needed.
+    /// Marks all records of a disk as damaged, so that they are repaired like those of a lost disk. The load test that
+    /// certifies a cell uses this. Freeing the records would not simulate a loss, because compaction restores freed
+    /// records that are still referenced.
     ///
-    /// Returns a function that restores the records that were not replaced. They keep their extents until then.
+    /// Returns a function that restores the records that repair has not replaced. Their extents are kept until it is
+    /// called.
     ///
     /// # Errors
-    /// When the node has no such disk.
-    pub fn forget_chunks(&self, path: &Path) -> Result<impl FnOnce() + Send + use<>, DiskChangeError> {
-        let index = Arc::clone(&self.find(path)?.parts.index);
-        let pages = std::iter::successors(Some(index.page(None, FREED_AT_ONCE_MAX)), |page| {
-            page.get(FREED_AT_ONCE_MAX - 1).map(|last| index.page(Some(*last), FREED_AT_ONCE_MAX))
+    /// Fails if the node has no such disk.
+    pub fn simulate_chunk_loss(&self, path: &Path) -> Result<impl FnOnce() + Send + use<>, DiskChangeError> {
+        let index = Arc::clone(&self.find_disk(path)?.components.index);
+        let pages = std::iter::successors(Some(index.list_page(None, FREE_BATCH_CHUNKS_MAX)), |page| {
+            page.get(FREE_BATCH_CHUNKS_MAX - 1).map(|last| index.list_page(Some(*last), FREE_BATCH_CHUNKS_MAX))
         });
         let records: Vec<_> = pages.flatten().filter_map(|id| Some((id, index.get(id)?))).collect();
         for (id, location) in &records {
-            index.forget(*id, *location);
+            index.mark_corrupt(*id, *location);
         }
-        self.set.losses.fetch_add(1, SeqCst);
+
+        self.disk_set.loss_event_count.fetch_add(1, SeqCst);
         Ok(move || {
             for (id, location) in records {
-                if index.extent(location.extent).is_some_and(|extent| extent.usage.corrupt > 0) {
-                    index.insert_absent(id, location);
+                if index.extent(location.extent).is_some_and(|extent| extent.usage.corrupt_records > 0) {
+                    index.insert_if_absent(id, location);
                 }
             }
         })
     }
 
-    fn find(&self, path: &Path) -> Result<Arc<DiskStore>, DiskChangeError> {
-        let path = self.resolve(path)?;
+    fn find_disk(&self, path: &Path) -> Result<Arc<DiskStore>, DiskChangeError> {
+        let path = self.resolve_path(path)?;
         self.disks().into_iter().find(|disk| disk.path() == path).ok_or(DiskChangeError::Unknown)
     }
 
-    /// Links need absolute paths.
-    fn resolve(&self, path: &Path) -> Result<PathBuf, OpenError> {
-        let resolved = if self.set.links.is_some() { std::path::absolute(path) } else { Ok(path.to_owned()) };
-        resolved.map_err(|source| OpenError::Io { what: "resolving its path", source })
+    /// Makes `path` absolute if the node uses symbolic links, which need absolute paths.
+    fn resolve_path(&self, path: &Path) -> Result<PathBuf, OpenError> {
+        let resolved = if self.disk_set.links.is_some() { std::path::absolute(path) } else { Ok(path.to_owned()) };
+        resolved.map_err(|source| OpenError::Io { operation: "resolving its path", source })
     }
 }
 
 impl DiskSet {
-    /// Lists a store for `path` that is still to be opened, in the place of `closed` if that is given.
-    pub(super) fn enter(
+    /// Adds an unopened store for `path` to the list of disks. If `closed_disk` is given, the new store replaces it.
+    pub(super) fn register_disk(
         self: &Arc<Self>,
         path: &Path,
-        takes_writes: bool,
-        closed: Option<&Arc<DiskStore>>,
+        writes_enabled: bool,
+        closed_disk: Option<&Arc<DiskStore>>,
     ) -> Result<Arc<DiskStore>, DiskChangeError> {
         let opener = self.opener.as_ref().ok_or(DiskChangeError::Unsupported)?;
-        let _deciding = self.deciding.lock();
+        let _guard = self.placement_lock.lock();
         let mut disks = self.disks.load().to_vec();
-        let place = match (disks.iter().position(|disk| disk.path() == path), closed) {
+        let replaced_range = match (disks.iter().position(|disk| disk.path() == path), closed_disk) {
             (None, None) => disks.len()..disks.len(),
-            (Some(at), Some(closed)) if Arc::ptr_eq(&disks[at], closed) => at..at + 1,
+            (Some(position), Some(closed_disk)) if Arc::ptr_eq(&disks[position], closed_disk) => position..position + 1,
             (Some(_), None) => return Err(DiskChangeError::Exists),
             (_, Some(_)) => return Err(DiskChangeError::Busy),
         };
-        let disk = DiskStore::new(self, path, opener(path), takes_writes);
-        disks.splice(place, [Arc::clone(&disk)]);
+
+        let disk = DiskStore::new(self, path, opener(path), writes_enabled);
+        disks.splice(replaced_range, [Arc::clone(&disk)]);
         self.disks.store(Arc::new(disks));
         Ok(disk)
     }
 
-    /// Keeps a disk from returning to service by itself.
+    /// Marks a disk as failed, so that it does not return to service automatically.
     fn retire(&self, disk: &DiskStore) {
-        let can_return = |now: Option<&Outage>| matches!(now, None | Some(Outage::Opening | Outage::Hung));
-        self.change(disk, can_return, Some(Outage::Failed("it is being replaced".to_owned())));
+        let can_return_to_service =
+            |current: Option<&Outage>| matches!(current, None | Some(Outage::Opening | Outage::Hung));
+        self.update_outage(disk, can_return_to_service, Some(Outage::Failed("it is being replaced".to_owned())));
     }
 
     fn remove(&self, disk: &Arc<DiskStore>) {
-        let _deciding = self.deciding.lock();
-        let others = self.disks.load().iter().filter(|other| !Arc::ptr_eq(other, disk)).cloned().collect();
-        self.disks.store(Arc::new(others));
+        let _guard = self.placement_lock.lock();
+        let remaining_disks = self.disks.load().iter().filter(|other| !Arc::ptr_eq(other, disk)).cloned().collect();
+        self.disks.store(Arc::new(remaining_disks));
     }
 }
 
 impl DiskStore {
-    /// Ends all use of a disk that is out of service, and closes its files. The list of its chunks stays in memory.
+    /// Stops all use of a disk that is out of service, and closes its files. The list of its chunks stays in memory.
     ///
     /// # Errors
-    /// When a call is still running on the disk. No other store may open the disk then.
+    /// Fails if a call is still running on the disk. In that case no other store may open the disk.
     pub(super) async fn close(&self) -> Result<(), DiskChangeError> {
-        self.parts.disk.close();
-        let closed = async {
-            // Waiters queue here, so a disk that hangs in `close` holds one thread.
-            let one_at_a_time = Arc::clone(&self.closing).lock_owned().await;
-            while !self.parts.disk.is_idle() {
+        self.components.disk.close();
+        let close = async {
+            // Callers queue on this lock, so a disk that hangs in `close` blocks only one thread.
+            let close_guard = Arc::clone(&self.close_lock).lock_owned().await;
+            while !self.components.disk.is_idle() {
                 sleep(DISK_TICK / 50).await;
             }
+
             self.shutdown().await;
-            let parts = self.parts.clone();
-            let released = self.tasks.blocking(move || {
-                parts.index.close_extents();
-                parts.trash.forget();
-                parts.spares.forget();
-                parts.disk.detach();
-                drop(one_at_a_time);
+            let components = self.components.clone();
+            let release_task = self.tasks.blocking(move || {
+                components.index.close_extents();
+                components.trash.close_all();
+                components.spares.close_all();
+                components.disk.detach();
+                drop(close_guard);
             });
-            released.await.map_err(|_| DiskChangeError::Busy)
+
+            release_task.await.map_err(|_| DiskChangeError::Busy)
         };
-        timeout(DISK_CLOSE_TIMEOUT, closed).await.unwrap_or(Err(DiskChangeError::Busy))
+
+        timeout(DISK_CLOSE_TIMEOUT, close).await.unwrap_or(Err(DiskChangeError::Busy))
     }
 
     pub(super) async fn close_or_log(&self) {

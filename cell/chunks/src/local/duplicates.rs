@@ -1,42 +1,51 @@
-//! Chunks that are on several disks of a node, because a put went on to another disk or a repaired disk has returned.
+//! Handles chunks that are on several disks of a node, because a put was retried on another disk, or because a disk
+//! returned to service after its chunks were repaired onto other disks.
 //!
-//! Every copy is kept until one of them has been verified on the medium. Scrub does that within its period.
+//! Every copy is kept until one of them has been verified by reading it from the disk itself, bypassing the page cache.
+//! The scrub job verifies every chunk periodically, so duplicates are eventually freed.
 
 use super::DiskSet;
 use crate::{ChunkId, DiskStore, ReadError, index::Location};
-use bulkhead_cell_limits::FREED_AT_ONCE_MAX;
+use bulkhead_cell_limits::FREE_BATCH_CHUNKS_MAX;
 use std::sync::{Arc, atomic::Ordering::SeqCst};
 
 impl DiskSet {
-    /// The disks that have the chunk, in the order in which they should be read.
+    /// Returns the disks that have the chunk, in the order in which they should be read.
     ///
     /// # Errors
-    /// When their copies differ. This node cannot tell which one was acknowledged, so another node has to serve it.
-    pub(super) fn holders(&self, id: ChunkId) -> Result<Vec<Arc<DiskStore>>, ReadError> {
-        let mut holders = Vec::new();
-        let mut expected = None;
+    /// Fails if their copies differ. This node cannot tell which copy was acknowledged, so another node has to serve
+    /// the chunk.
+    pub(super) fn disks_with_chunk(&self, id: ChunkId) -> Result<Vec<Arc<DiskStore>>, ReadError> {
+        let mut disks = Vec::new();
+        let mut expected_fingerprint = None;
         for disk in self.disks.load().iter() {
-            let Some(found) = disk.parts.index.get(id).map(content) else { continue };
-            if *expected.get_or_insert(found) != found {
+            let Some(fingerprint) = disk.components.index.get(id).map(content_fingerprint) else { continue };
+            if *expected_fingerprint.get_or_insert(fingerprint) != fingerprint {
                 return Err(ReadError::Unreachable("two of its disks have different copies of the chunk".to_owned()));
             }
-            holders.push(Arc::clone(disk));
+            disks.push(Arc::clone(disk));
         }
-        if holders.is_empty() {
-            holders.extend(self.leaving.lock().iter().find(|disk| disk.parts.index.get(id).is_some()).cloned());
+
+        if disks.is_empty() {
+            disks
+                .extend(self.retired_disks.lock().iter().find(|disk| disk.components.index.get(id).is_some()).cloned());
         }
-        holders.sort_by_cached_key(|disk| (!disk.is_in_service(), disk.is_stalled()));
-        Ok(holders)
+
+        disks.sort_by_cached_key(|disk| (!disk.is_in_service(), disk.is_stalled()));
+        Ok(disks)
     }
 
-    /// Forgets damaged records on `disk` whose chunks were repaired onto another disk, so that compaction can proceed.
-    pub(super) fn settle_damage(&self, disk: &DiskStore) {
-        for id in disk.parts.index.next_corrupt(FREED_AT_ONCE_MAX) {
-            if disk.is_held_by_node(id) {
-                disk.parts.index.settle(id);
-                // The remaining record may now count in place of another shard, which is not queued for repair.
+    /// Clears the damaged records on `disk` whose chunks now have an intact copy on this node. Compaction cannot remove
+    /// an extent while the chunk index lists damaged records in it.
+    pub(super) fn clear_repaired_records(&self, disk: &DiskStore) {
+        for id in disk.components.index.next_corrupt(FREE_BATCH_CHUNKS_MAX) {
+            if disk.is_stored_on_node(id) {
+                disk.components.index.clear_corrupt(id);
+                // The node counts only one shard of a chunk per disk. If the intact copy shares its disk with another
+                // shard of the chunk, that other shard may no longer count, and nothing has queued it for repair. Make
+                // the node search for missing chunks.
                 if id.as_shard().is_some_and(|shard| self.has_shared_disk(shard)) {
-                    self.losses.fetch_add(1, SeqCst);
+                    self.loss_event_count.fetch_add(1, SeqCst);
                 }
             }
         }
@@ -45,29 +54,42 @@ impl DiskSet {
 
 impl DiskStore {
     /// Whether any disk of the node that is in service has the chunk.
-    pub(crate) fn is_held_by_node(&self, id: ChunkId) -> bool {
-        let holds = |disk: &Arc<Self>| disk.has(id) && disk.is_in_service();
-        self.set.upgrade().is_some_and(|set| set.disks.load().iter().any(holds))
+    pub(crate) fn is_stored_on_node(&self, id: ChunkId) -> bool {
+        let has_chunk = |disk: &Arc<Self>| disk.has(id) && disk.is_in_service();
+        self.disk_set.upgrade().is_some_and(|disk_set| disk_set.disks.load().iter().any(has_chunk))
     }
 
     /// Frees the other disks' copies of a chunk that was just verified on this one.
     pub(crate) fn drop_duplicates(&self, id: ChunkId) {
-        let Some(set) = self.set.upgrade() else { return };
+        let Some(disk_set) = self.disk_set.upgrade() else { return };
         // Without the lock, two disks could each free the copy of the other.
-        let _deciding = set.deciding.lock();
-        // If this disk has another shard of the chunk, the duplicate may be the record that counts.
+        let _guard = disk_set.placement_lock.lock();
+
+        // The node counts only one shard of a chunk per disk. If this disk also has another shard of the chunk, the
+        // duplicate on the other disk may be the copy that counts, so keep it.
         if id.as_shard().is_some_and(|shard| self.stored_or_pending_shards(shard).iter().any(|other| *other != id)) {
             return;
         }
-        let Some(kept) = self.parts.index.get(id).filter(|_| self.is_in_service()).map(content) else { return };
-        for other in set.disks.load().iter().filter(|other| other.path() != self.path() && other.is_in_service()) {
-            if other.parts.index.get(id).map(content) == Some(kept) {
-                other.parts.index.free(&[id]);
+
+        let Some(verified_fingerprint) =
+            self.components.index.get(id).filter(|_| self.is_in_service()).map(content_fingerprint)
+        else {
+            return;
+        };
+
+        for other_disk in disk_set
+            .disks
+            .load()
+            .iter()
+            .filter(|other_disk| other_disk.path() != self.path() && other_disk.is_in_service())
+        {
+            if other_disk.components.index.get(id).map(content_fingerprint) == Some(verified_fingerprint) {
+                other_disk.components.index.free(&[id]);
             }
         }
     }
 }
 
-fn content(location: Location) -> (u32, u32) {
+fn content_fingerprint(location: Location) -> (u32, u32) {
     (location.len, location.table_crc)
 }

@@ -1,9 +1,9 @@
-//! Opens the disks of a node, all at the same time.
+//! Opens the disks of a node concurrently.
 
 use super::{DiskSet, LocalConfig, LocalStore, monitor};
 use crate::{
     DiskStore, OpenError,
-    disk::{Disk, LinkedDisk, Links, RealDisk, SlowDisk, is_out_of_files},
+    disk::{Disk, LinkedDisk, Links, RealDisk, SlowDisk, is_out_of_file_descriptors},
     format::{PAGE_BYTES, footer_bytes, record_bytes},
 };
 use bulkhead_cell_limits::{CHUNK_BYTES_MAX, DEFAULT_LATENCY_OBJECTIVE};
@@ -15,17 +15,18 @@ use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
 };
 
-/// Returns the disk that has a directory. Must not block: the first I/O is [`Disk::attach`].
+/// A function that creates the [`Disk`] for a directory. It must not block, so the first I/O happens later, in
+/// [`Disk::attach`].
 pub type Opener = Arc<dyn Fn(&Path) -> Arc<dyn Disk> + Send + Sync>;
 
 /// The chunk directories of a node, one on each disk.
 #[derive(Debug, Clone)]
 pub struct Directories {
-    /// On the disk of the node's index.
+    /// The directory on the first disk, which also holds the node's metadata index.
     pub first: PathBuf,
-    pub further: Vec<PathBuf>,
-    /// Whether the first directory gets new chunks. Those that it has are served in any case.
-    pub chunks_on_first: bool,
+    pub additional: Vec<PathBuf>,
+    /// Whether the first directory gets new chunks. Its existing chunks are served in any case.
+    pub writes_to_first: bool,
 }
 
 impl LocalStore {
@@ -35,68 +36,72 @@ impl LocalStore {
     /// See [`OpenError`].
     pub fn open(config: LocalConfig, disk: Arc<dyn Disk>, env: &Env) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
-            let set = DiskSet::new(config, None, None, env)?;
-            let disk = DiskStore::new(&set, Path::new("chunks"), disk, true);
+            let disk_set = DiskSet::new(config, None, None, env)?;
+            let disk = DiskStore::new(&disk_set, Path::new("chunks"), disk, true);
             disk.open(false).await?;
-            disk.parts.health.set_outage(|_| true, None);
-            set.disks.store(Arc::new(vec![disk]));
-            Ok(Self { set })
+            disk.components.health.set_outage(|_| true, None);
+            disk_set.disks.store(Arc::new(vec![disk]));
+            Ok(Self { disk_set })
         })
     }
 
-    /// Opens the disks that `opener` returns. A further disk that fails or hangs starts out of service.
+    /// Opens the disks that `opener` returns. An additional disk that fails or hangs starts out of service.
     ///
     /// # Errors
-    /// When the first disk cannot be opened, any disk has extents of another node or a newer build, or the process may
-    /// not open enough files.
+    /// Fails if the first disk cannot be opened, if any disk has extents of another node or a newer build, or if the
+    /// process cannot open enough files.
     pub async fn open_disks(
         config: LocalConfig,
         directories: Directories,
         opener: Opener,
         env: &Env,
     ) -> Result<Self, OpenError> {
-        let set = DiskSet::new(config, Some(Arc::clone(&opener)), None, env)?;
-        Self { set }.start(directories, Vec::new(), &opener).await
+        let disk_set = DiskSet::new(config, Some(Arc::clone(&opener)), None, env)?;
+        Self { disk_set }.start(directories, Vec::new(), &opener).await
     }
 
-    /// Opens real directories. One that has extents but is no longer listed is opened too, and gets no new chunks.
+    /// Opens directories on the real file system. A directory that is no longer in `directories` but still has extents
+    /// of this node is opened too, but gets no new chunks.
     ///
     /// # Errors
-    /// As [`LocalStore::open_disks`].
+    /// Fails in the same cases as [`LocalStore::open_disks`].
     pub async fn open_directories(config: LocalConfig, directories: Directories, env: &Env) -> Result<Self, OpenError> {
-        let failed = |source| OpenError::Io { what: "opening", source };
-        let further = directories.further.iter().map(absolute).collect::<io::Result<_>>().map_err(failed)?;
-        let first = absolute(&directories.first).map_err(failed)?;
+        let open_error = |source| OpenError::Io { operation: "opening", source };
+        let additional = directories.additional.iter().map(absolute).collect::<io::Result<_>>().map_err(open_error)?;
+        let first = absolute(&directories.first).map_err(open_error)?;
         let dir = first.clone();
         let rng = env.rng.clone();
-        let opened = env.tasks.blocking(move || Ok((RealDisk::open(&dir)?, Links::open(dir, config.node, rng)?)));
-        let (first_disk, (links, linked)) = opened.await.map_err(io::Error::other).flatten().map_err(failed)?;
+        let open_task = env.tasks.blocking(move || Ok((RealDisk::open(&dir)?, Links::open(dir, config.node, rng)?)));
+        let (first_disk, (links, linked_dirs)) =
+            open_task.await.map_err(io::Error::other).flatten().map_err(open_error)?;
         let links = Arc::new(links);
         let opener = real_opener(first.clone(), Arc::new(first_disk), Arc::clone(&links), env.clone());
-        let set = DiskSet::new(config, Some(Arc::clone(&opener)), Some(links), env)?;
-        Self { set }.start(Directories { first, further, ..directories }, linked, &opener).await
+        let disk_set = DiskSet::new(config, Some(Arc::clone(&opener)), Some(links), env)?;
+        Self { disk_set }.start(Directories { first, additional, ..directories }, linked_dirs, &opener).await
     }
 
     fn start(
         self,
         directories: Directories,
-        linked: Vec<PathBuf>,
+        linked_dirs: Vec<PathBuf>,
         opener: &Opener,
     ) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
-            let Directories { first, further, chunks_on_first } = directories;
-            let mut disks = vec![DiskStore::new(&self.set, &first, opener(&first), chunks_on_first)];
-            for path in further.iter().chain(&linked) {
+            let Directories { first, additional, writes_to_first } = directories;
+            let mut disks = vec![DiskStore::new(&self.disk_set, &first, opener(&first), writes_to_first)];
+            for path in additional.iter().chain(&linked_dirs) {
                 if disks.iter().all(|disk| disk.path() != path) {
-                    disks.push(DiskStore::new(&self.set, path, opener(path), further.contains(path)));
+                    disks.push(DiskStore::new(&self.disk_set, path, opener(path), additional.contains(path)));
                 }
             }
-            self.set.disks.store(Arc::new(disks.clone()));
-            let openings: Vec<_> = disks.iter().map(|disk| monitor::start(disk, false)).collect();
-            for (position, opening) in openings.into_iter().enumerate() {
-                // The monitor has logged the failure of a disk that the node can do without.
-                match opening.await {
-                    Ok(Err(OpenError::Io { source, .. })) if position > 0 && !is_out_of_files(&source) => {}
+
+            self.disk_set.disks.store(Arc::new(disks.clone()));
+            let open_results: Vec<_> = disks.iter().map(|disk| monitor::start(disk, false)).collect();
+            for (position, open_result) in open_results.into_iter().enumerate() {
+                // Ignore an I/O error on an additional disk, because the node can start without that disk. The disk's
+                // monitor has already logged the error.
+                match open_result.await {
+                    Ok(Err(OpenError::Io { source, .. })) if position > 0 && !is_out_of_file_descriptors(&source) => {}
                     Ok(Err(error)) => {
                         self.shutdown().await;
                         return Err(error);
@@ -104,7 +109,8 @@ impl LocalStore {
                     Ok(Ok(())) | Err(_) => {}
                 }
             }
-            self.set.losses.store(0, SeqCst);
+
+            self.disk_set.loss_event_count.store(0, SeqCst);
             Ok(self)
         })
     }
@@ -125,24 +131,29 @@ impl DiskSet {
         links: Option<Arc<Links>>,
         env: &Env,
     ) -> Result<Arc<Self>, OpenError> {
-        let chunk = config.chunk_bytes.clamp(1, CHUNK_BYTES_MAX);
-        let needed = PAGE_BYTES + record_bytes(chunk) + footer_bytes(1);
-        if config.extent_bytes < needed || chunk != config.chunk_bytes {
-            return Err(OpenError::ExtentTooSmall { extent: config.extent_bytes, needed, chunk: config.chunk_bytes });
+        let chunk_bytes = config.chunk_bytes.clamp(1, CHUNK_BYTES_MAX);
+        let required_bytes = PAGE_BYTES + record_bytes(chunk_bytes) + footer_bytes(1);
+        if config.extent_bytes < required_bytes || chunk_bytes != config.chunk_bytes {
+            return Err(OpenError::ExtentTooSmall {
+                extent: config.extent_bytes,
+                needed: required_bytes,
+                chunk: config.chunk_bytes,
+            });
         }
+
         Ok(Arc::new(Self {
             config,
             env: env.clone(),
-            numbers: links.as_ref().map(|links| Arc::clone(&links.numbers)).unwrap_or_default(),
+            extent_numbers: links.as_ref().map(|links| Arc::clone(&links.extent_numbers)).unwrap_or_default(),
             opener,
-            objective: DEFAULT_LATENCY_OBJECTIVE.into(),
+            latency_objective: DEFAULT_LATENCY_OBJECTIVE.into(),
             links,
             disks: Default::default(),
-            leaving: Default::default(),
-            suspects: Default::default(),
-            deciding: Default::default(),
-            losses: 0.into(),
-            shard_reserve: 0.into(),
+            retired_disks: Default::default(),
+            suspect_chunks: Default::default(),
+            placement_lock: Default::default(),
+            loss_event_count: 0.into(),
+            shard_reserve_bytes: 0.into(),
             is_stopping: false.into(),
         }))
     }

@@ -1,46 +1,54 @@
-//! Keeps the last free space of each disk for shards, because the coder must write before it can free anything.
+//! Reserves the last free space of each disk for shards, because erasure coding must write a chunk's shards before it
+//! can free the chunk's full copies.
 //!
-//! Admission counts only committed blobs. This check uses the disks' free space, so it also covers uploads in flight,
-//! abandoned uploads, extents that await compaction, and failed disks.
+//! The cell's admission control is not enough for this, because it counts only committed blobs. This check uses the
+//! disks' actual free space, so it also covers uploads in flight, abandoned uploads, extents that await compaction, and
+//! failed disks.
 
 use super::{DiskSet, LocalStore};
 use crate::{ChunkId, DiskStore, pace::Class};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 impl LocalStore {
-    /// Makes whole copies leave `bytes` free, divided evenly between the disks.
+    /// Sets the number of bytes that writes of full copies must leave free. It is divided evenly between the disks.
     pub(crate) fn reserve_for_shards(&self, bytes: u64) {
-        self.set.shard_reserve.store(bytes, Relaxed);
+        self.disk_set.shard_reserve_bytes.store(bytes, Relaxed);
     }
 }
 
 impl DiskSet {
-    /// The disks that must not be given this chunk. Urgent repair may use the reserve, to protect a last copy. Other
-    /// repair may not, or third copies would use it up.
-    pub(super) fn too_full_for(&self, id: ChunkId, class: Class) -> Vec<Arc<DiskStore>> {
+    /// Returns the disks on which writing this chunk would use the space that is reserved for shards. An urgent repair,
+    /// which protects a chunk that has only one copy left, may use that space. Other repairs may not, because restoring
+    /// third copies would exhaust it.
+    pub(super) fn disks_too_full_for(&self, id: ChunkId, class: Class) -> Vec<Arc<DiskStore>> {
         if id.as_shard().is_some() || class == Class::Urgent {
             return Vec::new();
         }
-        let full = self.shortfalls().into_iter().filter_map(|(disk, missing)| (missing > 0).then_some(disk));
-        full.filter(|disk| !disk.pending.contains(id) && !disk.has(id)).collect()
+        let full_disks = self.shortfalls().into_iter().filter_map(|(disk, shortfall)| (shortfall > 0).then_some(disk));
+        full_disks.filter(|disk| !disk.pending_writes.contains(id) && !disk.has(id)).collect()
     }
 
-    /// The bytes to free until one disk accepts whole copies again. 0 in a replicated cell.
-    pub(super) fn missing_for_copies(&self) -> u64 {
-        self.shortfalls().into_iter().map(|(_, missing)| missing).min().unwrap_or(0)
+    /// Returns the bytes that must be freed before at least one disk accepts full copies again. Returns 0 in a cell
+    /// without erasure coding.
+    pub(super) fn shortfall_for_copies(&self) -> u64 {
+        self.shortfalls().into_iter().map(|(_, shortfall)| shortfall).min().unwrap_or(0)
     }
 
-    /// The disks that accept writes, each with the bytes that it lacks. Empty in a replicated cell.
+    /// Returns the disks that accept writes, each with the bytes that must be freed before it accepts full copies. The
+    /// list is empty in a cell without erasure coding.
     fn shortfalls(&self) -> Vec<(Arc<DiskStore>, u64)> {
-        let reserve = self.shard_reserve.load(Relaxed);
-        if reserve == 0 {
+        let reserve_bytes = self.shard_reserve_bytes.load(Relaxed);
+        if reserve_bytes == 0 {
             return Vec::new();
         }
+
         let disks = self.disks.load();
-        let share = reserve / disks.iter().filter(|disk| disk.takes_writes()).count().max(1) as u64;
-        // The last copy may allocate an extent, and shards cannot use a remainder that is smaller than one.
-        let needed = self.config.reserve_bytes() + share + 2 * self.config.extent_bytes;
-        let missing = |disk: &DiskStore| disk.free_bytes().map_or(0, |free| needed.saturating_sub(free));
-        disks.iter().filter(|disk| disk.accepts()).map(|disk| (Arc::clone(disk), missing(disk))).collect()
+        let reserve_per_disk = reserve_bytes / disks.iter().filter(|disk| disk.writes_enabled()).count().max(1) as u64;
+        // Add a margin of two extents. The last accepted copy may allocate a whole new extent, and shards cannot use
+        // leftover space that is smaller than an extent.
+        let required_bytes = self.config.reserve_bytes() + reserve_per_disk + 2 * self.config.extent_bytes;
+        let shortfall =
+            |disk: &DiskStore| disk.free_bytes().map_or(0, |free_bytes| required_bytes.saturating_sub(free_bytes));
+        disks.iter().filter(|disk| disk.accepts_writes()).map(|disk| (Arc::clone(disk), shortfall(disk))).collect()
     }
 }

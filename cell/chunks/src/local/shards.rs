@@ -1,14 +1,16 @@
-//! Keeps the shards of a chunk on different disks, so that the loss of a disk costs a chunk at most one shard.
+//! Keeps the shards of a chunk on different disks, so that a chunk loses at most one shard when a disk fails.
 //!
-//! Choosing the disk at write time is not enough. A restart brings back freed and damaged records, and another shard
-//! may have been written to their disk meanwhile. The node therefore matches shards to disks whenever it is asked, and
-//! counts only the matched shards as held. An unmatched shard stays readable, and repair writes it to another disk.
+//! Choosing the disk at write time is not enough. A restart puts freed and damaged records back into the chunk index,
+//! and another shard of the chunk may have been written to their disk in the meantime. On every lookup, the node
+//! therefore computes a matching that assigns at most one shard to each disk, and counts only the matched shards as
+//! present. An unmatched shard stays readable, and repair writes it to another disk.
 
 use super::{DiskSet, LocalStore};
 use crate::{ChunkId, DiskStore, id::Shard};
 use std::sync::Arc;
 
-/// The disks in service, each with the shard of one chunk that it counts for.
+/// A matching of one chunk's shards to disks. It lists each disk in service with the shard that counts as present on
+/// it, if any.
 pub(super) struct ShardMatching(Vec<(Arc<DiskStore>, Option<ChunkId>)>);
 
 impl ShardMatching {
@@ -17,17 +19,18 @@ impl ShardMatching {
     }
 
     /// The disks that can be given another shard of the chunk.
-    pub fn unused(&self) -> impl Iterator<Item = &Arc<DiskStore>> {
-        self.0.iter().filter(|(disk, shard)| shard.is_none() && disk.takes_writes()).map(|(disk, _)| disk)
+    pub fn unused_disks(&self) -> impl Iterator<Item = &Arc<DiskStore>> {
+        self.0.iter().filter(|(disk, shard)| shard.is_none() && disk.writes_enabled()).map(|(disk, _)| disk)
     }
 }
 
 impl LocalStore {
-    /// False for a shard if every writable disk is needed for another shard of its chunk. Ignores free space.
+    /// Returns whether a disk is available for `id`. This is false only for a shard, if every writable disk is needed
+    /// for another shard of its chunk. Ignores free space.
     pub fn has_disk_for(&self, id: ChunkId) -> bool {
         id.as_shard().is_none_or(|shard| {
-            let matching = self.set.match_shards(|disk| disk.stored_or_pending_shards(shard));
-            matching.disk_of(id).is_some() || matching.unused().any(|disk| disk.accepts())
+            let matching = self.disk_set.match_shards(|disk| disk.stored_or_pending_shards(shard));
+            matching.disk_of(id).is_some() || matching.unused_disks().any(|disk| disk.accepts_writes())
         })
     }
 }
@@ -35,8 +38,8 @@ impl LocalStore {
 impl DiskSet {
     pub(super) fn match_shards(&self, shards_on: impl Fn(&DiskStore) -> Vec<ChunkId>) -> ShardMatching {
         let disks: Vec<_> = self.disks.load().iter().filter(|disk| disk.is_in_service()).cloned().collect();
-        let stored: Vec<_> = disks.iter().map(|disk| shards_on(disk)).collect();
-        ShardMatching(disks.into_iter().zip(maximum_matching(&stored)).collect())
+        let shards_by_disk: Vec<_> = disks.iter().map(|disk| shards_on(disk)).collect();
+        ShardMatching(disks.into_iter().zip(maximum_matching(&shards_by_disk)).collect())
     }
 
     /// Whether a disk has several shards of the chunk.
@@ -48,13 +51,15 @@ impl DiskSet {
 impl DiskStore {
     /// The shards of the same chunk that are durable on this disk.
     pub(super) fn stored_shards(&self, Shard { chunk, scheme, .. }: Shard) -> Vec<ChunkId> {
-        self.parts.index.between(chunk.shard(scheme, 0), chunk.shard(scheme, scheme.total() - 1))
+        self.components.index.list_range(chunk.shard(scheme, 0), chunk.shard(scheme, scheme.total_shards() - 1))
     }
 
-    /// Also includes the shards that are being written. A shard may be listed twice.
+    /// Returns the shards of the same chunk that are durable on this disk or are being written to it. A shard may be
+    /// listed twice.
     pub(super) fn stored_or_pending_shards(&self, shard: Shard) -> Vec<ChunkId> {
-        // In this order: a write stays pending until its shard is in the index.
-        let mut ids: Vec<_> = shard.chunk.shards(shard.scheme).filter(|id| self.pending.contains(*id)).collect();
+        // Check pending writes first and the index second, because a write stays pending until its shard is in the
+        // index.
+        let mut ids: Vec<_> = shard.chunk.shards(shard.scheme).filter(|id| self.pending_writes.contains(*id)).collect();
         ids.extend(self.stored_shards(shard));
         ids
     }
@@ -62,28 +67,35 @@ impl DiskStore {
 
 /// Given the shards on each disk, gives as many shards as possible a disk of their own. Lower ids take precedence, so
 /// writing an unmatched shard to an unused disk never displaces another shard.
-fn maximum_matching(stored: &[Vec<ChunkId>]) -> Vec<Option<ChunkId>> {
-    let mut shards = stored.concat();
-    let mut matched = vec![None; stored.len()];
+fn maximum_matching(shards_by_disk: &[Vec<ChunkId>]) -> Vec<Option<ChunkId>> {
+    let mut shards = shards_by_disk.concat();
+    let mut shard_by_disk = vec![None; shards_by_disk.len()];
     shards.sort_unstable();
     shards.dedup();
     for shard in shards {
-        augment(shard, stored, &mut matched, &mut vec![false; stored.len()]);
+        augment(shard, shards_by_disk, &mut shard_by_disk, &mut vec![false; shards_by_disk.len()]);
     }
-    matched
+    shard_by_disk
 }
 
-/// Finds a disk for `shard`, if necessary by matching other shards to their duplicates.
-fn augment(shard: ChunkId, stored: &[Vec<ChunkId>], matched: &mut [Option<ChunkId>], visited: &mut [bool]) -> bool {
-    for (disk, shards) in stored.iter().enumerate() {
-        if !shards.contains(&shard) || std::mem::replace(&mut visited[disk], true) {
+/// Searches for an augmenting path that gives `shard` a disk. A shard that already occupies the disk is reassigned to
+/// another disk that also stores it. Returns whether a disk was found.
+fn augment(
+    shard: ChunkId,
+    shards_by_disk: &[Vec<ChunkId>],
+    shard_by_disk: &mut [Option<ChunkId>],
+    visited_disks: &mut [bool],
+) -> bool {
+    for (disk_index, shards) in shards_by_disk.iter().enumerate() {
+        if !shards.contains(&shard) || std::mem::replace(&mut visited_disks[disk_index], true) {
             continue;
         }
-        let occupant = matched[disk];
-        if occupant.is_none_or(|other| augment(other, stored, matched, visited)) {
-            matched[disk] = Some(shard);
+        let occupant = shard_by_disk[disk_index];
+        if occupant.is_none_or(|other| augment(other, shards_by_disk, shard_by_disk, visited_disks)) {
+            shard_by_disk[disk_index] = Some(shard);
             return true;
         }
     }
+
     false
 }

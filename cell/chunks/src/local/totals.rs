@@ -1,86 +1,92 @@
-//! The figures of a node's disks taken together.
+//! The combined statistics of a node's disks.
 
 use super::{DiskSet, LocalStore};
-use crate::{DiskFigures, DiskStore, health::DiskState};
+use crate::{DiskStats, DiskStore, health::DiskState};
 use bulkhead_model::api::cell::ShardDisks;
 use std::{cmp::max_by_key, sync::Arc};
 
 impl LocalStore {
-    /// Whether the node accepts data of tenants: see [`LocalStore::missing_bytes`].
-    pub fn has_room(&self) -> bool {
-        self.missing_bytes() == 0
+    /// Returns whether the node has space for tenant data. See [`LocalStore::reserve_shortfall`].
+    pub fn has_space(&self) -> bool {
+        self.reserve_shortfall() == 0
     }
 
-    /// The bytes to free until the index's disk and at least one disk for chunks have their reserve. A disk whose free
-    /// space is unknown counts as having room until a write fails. Includes the reserve for shards.
-    pub fn missing_bytes(&self) -> u64 {
-        let disks = self.set.disks.load();
-        let needed = disks[0].missing_bytes().max(self.set.missing_for_copies());
-        if disks[0].accepts() {
-            return needed;
+    /// Returns the bytes that must be freed before the node can accept tenant data. The disk with the metadata index
+    /// and at least one disk that accepts chunks must each have their reserved space free, including the space reserved
+    /// for shards. A disk whose free space is unknown is assumed to have space until a write fails.
+    pub fn reserve_shortfall(&self) -> u64 {
+        let disks = self.disk_set.disks.load();
+        let shortfall = disks[0].reserve_shortfall().max(self.disk_set.shortfall_for_copies());
+        if disks[0].accepts_writes() {
+            return shortfall;
         }
-        let for_chunks = disks.iter().filter(|disk| disk.accepts()).map(|disk| disk.missing_bytes()).min();
-        needed.max(for_chunks.unwrap_or(0))
+        let chunk_disk_shortfall =
+            disks.iter().filter(|disk| disk.accepts_writes()).map(|disk| disk.reserve_shortfall()).min();
+        shortfall.max(chunk_disk_shortfall.unwrap_or(0))
     }
 
-    /// Counts the disks that can receive shards, for a node that holds up to `needed` shards of a chunk.
-    pub fn shard_disks(&self, needed: u32) -> ShardDisks {
-        let mut counted = ShardDisks { needed, writable: 0, with_room: 0, settled: false };
-        for disk in self.set.disks.load().iter().filter(|disk| disk.accepts()) {
-            counted.writable += 1;
-            counted.with_room += u32::from(!disk.is_full() && disk.missing_bytes() == 0);
+    /// Counts the disks that can receive shards, for a node that holds up to `required_disks` shards of a chunk.
+    pub fn shard_disks(&self, required_disks: u32) -> ShardDisks {
+        let mut counts = ShardDisks { needed: required_disks, writable: 0, with_free_space: 0, settled: false };
+        for disk in self.disk_set.disks.load().iter().filter(|disk| disk.accepts_writes()) {
+            counts.writable += 1;
+            counts.with_free_space += u32::from(!disk.is_full() && disk.reserve_shortfall() == 0);
         }
-        counted
+        counts
     }
 
-    /// Failed if no disk accepts writes, and otherwise suspect if any disk is not healthy.
+    /// Returns `Failed` if no disk accepts writes, and otherwise `Suspect` if any disk is not healthy.
     pub fn disk_state(&self) -> DiskState {
-        self.set.state()
+        self.disk_set.state()
     }
 
-    /// Forgets how fast the disks were, after faults were injected into them.
-    pub fn forget_latencies(&self) {
+    /// Clears the latency samples of all disks, so that delays from fault injection are no longer reported.
+    pub fn reset_latencies(&self) {
         for disk in self.disks() {
-            disk.parts.health.syncs.clear();
-            disk.parts.health.reads.clear();
+            disk.components.health.sync_latencies.clear();
+            disk.components.health.read_latencies.clear();
         }
     }
 
-    /// The sums over the disks in service, with the latencies of the slowest. The free space includes one reserve.
-    pub fn figures(&self) -> DiskFigures {
+    /// Returns the statistics summed over the disks in service, with the latencies of the slowest disk. The total free
+    /// space includes the reserve only once, so that callers can subtract `reserve_bytes` as they would for a single
+    /// disk.
+    pub fn stats(&self) -> DiskStats {
         let disks = self.disks();
-        if let [only] = &disks[..]
-            && only.is_in_service()
-            && self.set.missing_for_copies() == 0
+        if let [only_disk] = &disks[..]
+            && only_disk.is_in_service()
+            && self.disk_set.shortfall_for_copies() == 0
         {
-            return only.figures();
+            return only_disk.stats();
         }
-        let reserve_bytes = self.set.config.reserve_bytes();
-        let missing = self.missing_bytes();
-        let full = missing > 0 || self.set.is_full();
-        let mut total = DiskFigures { reserve_bytes, full, state: self.disk_state(), ..DiskFigures::default() };
-        for disk in self.in_service() {
-            let figures = disk.figures();
-            total.extents.extend(figures.extents);
-            total.chunks += figures.chunks;
-            total.corrupt += figures.corrupt;
-            total.trash_extents += figures.trash_extents;
-            total.trash_bytes += figures.trash_bytes;
-            total.sync = max_by_key(total.sync, figures.sync, |latency| latency.p99);
-            total.read = max_by_key(total.read, figures.read, |latency| latency.p99);
-            if let Some(free) = figures.free_bytes.filter(|_| disk.takes_writes()) {
-                let room = if missing > 0 { 0 } else { free.saturating_sub(reserve_bytes) };
-                let before = total.free_bytes.unwrap_or(reserve_bytes.saturating_sub(missing));
-                total.free_bytes = Some(before.saturating_add(room));
-                total.total_bytes =
-                    total.total_bytes.into_iter().chain(figures.total_bytes).reduce(u64::saturating_add);
+
+        let reserve_bytes = self.disk_set.config.reserve_bytes();
+        let shortfall = self.reserve_shortfall();
+        let is_full = shortfall > 0 || self.disk_set.is_full();
+        let mut total = DiskStats { reserve_bytes, is_full, state: self.disk_state(), ..DiskStats::default() };
+        for disk in self.disks_in_service() {
+            let stats = disk.stats();
+            total.extents.extend(stats.extents);
+            total.chunks += stats.chunks;
+            total.corrupt_chunks += stats.corrupt_chunks;
+            total.trash_extents += stats.trash_extents;
+            total.trash_bytes += stats.trash_bytes;
+            total.sync_latency = max_by_key(total.sync_latency, stats.sync_latency, |latency| latency.p99);
+            total.read_latency = max_by_key(total.read_latency, stats.read_latency, |latency| latency.p99);
+
+            if let Some(free_bytes) = stats.free_bytes.filter(|_| disk.writes_enabled()) {
+                let usable_bytes = if shortfall > 0 { 0 } else { free_bytes.saturating_sub(reserve_bytes) };
+                let free_so_far = total.free_bytes.unwrap_or(reserve_bytes.saturating_sub(shortfall));
+                total.free_bytes = Some(free_so_far.saturating_add(usable_bytes));
+                total.total_bytes = total.total_bytes.into_iter().chain(stats.total_bytes).reduce(u64::saturating_add);
             }
         }
+
         total.extents.sort_by_key(|extent| extent.id);
         total
     }
 
-    pub(crate) fn in_service(&self) -> Vec<Arc<DiskStore>> {
+    pub(crate) fn disks_in_service(&self) -> Vec<Arc<DiskStore>> {
         self.disks().into_iter().filter(|disk| disk.is_in_service()).collect()
     }
 }
@@ -88,25 +94,29 @@ impl LocalStore {
 impl DiskSet {
     fn state(&self) -> DiskState {
         let disks = self.disks.load();
-        if let [only] = &disks[..] {
-            return only.state();
+        if let [only_disk] = &disks[..] {
+            return only_disk.state();
         }
-        let troubles = disks.iter().filter_map(|disk| match disk.state() {
+
+        let problems = disks.iter().filter_map(|disk| match disk.state() {
             DiskState::Healthy => None,
-            DiskState::Suspect { last, .. } | DiskState::Failed { last } => {
-                Some(format!("the disk of {}: {last}", disk.path().display()))
+            DiskState::Suspect { last_error, .. } | DiskState::Failed { last_error } => {
+                Some(format!("the disk of {}: {last_error}", disk.path().display()))
             }
         });
-        match troubles.collect::<Vec<_>>().join("; ") {
-            last if last.is_empty() => DiskState::Healthy,
-            last if disks.iter().any(|disk| disk.accepts()) => DiskState::Suspect { failures: 0, last },
-            last => DiskState::Failed { last },
+
+        match problems.collect::<Vec<_>>().join("; ") {
+            last_error if last_error.is_empty() => DiskState::Healthy,
+            last_error if disks.iter().any(|disk| disk.accepts_writes()) => {
+                DiskState::Suspect { failures: 0, last_error }
+            }
+            last_error => DiskState::Failed { last_error },
         }
     }
 
     /// Whether there are disks that accept writes, and all of them are full.
     fn is_full(&self) -> bool {
-        self.disks.load().iter().filter(|disk| disk.accepts()).map(|disk| disk.is_full()).min() == Some(true)
+        self.disks.load().iter().filter(|disk| disk.accepts_writes()).map(|disk| disk.is_full()).min() == Some(true)
     }
 
     pub(super) fn publish_gauges(&self) {

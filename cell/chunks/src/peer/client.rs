@@ -1,6 +1,6 @@
 //! The client for the other nodes' chunk stores, over HTTP.
 
-use super::wire;
+use super::messages;
 use crate::{
     ChunkId, NodeError, ReadError,
     pace::Class,
@@ -19,7 +19,7 @@ use http::{HeaderValue, Method, Response, StatusCode};
 use std::ops::Range;
 use tokio::time::Instant;
 
-/// How much of an error answer's text is kept, bytes.
+/// The maximum number of bytes that are kept from the text of an error response.
 const REASON_BYTES_MAX: usize = 200;
 
 /// Calls the peers' `/chunks/` routes.
@@ -29,7 +29,7 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    /// `client` presents the cell's peer token.
+    /// Creates a peer client. `client` must be configured with the cell's peer token.
     pub fn new(client: Client, clock: Clock) -> Self {
         Self { client, clock }
     }
@@ -39,11 +39,11 @@ impl PeerClient {
         request: http::Request<bulkhead_service::client::Body>,
         deadline: Instant,
     ) -> Result<Response<Bytes>, ClientError> {
-        let patience = deadline.saturating_duration_since(self.clock.now());
-        self.client.call(request, patience, CHUNK_BYTES_MAX as usize).await
+        let timeout = deadline.saturating_duration_since(self.clock.now());
+        self.client.call(request, timeout, CHUNK_BYTES_MAX as usize).await
     }
 
-    async fn send(
+    async fn send_chunk(
         &self,
         method: Method,
         peer: &Member,
@@ -51,35 +51,41 @@ impl PeerClient {
         class: Class,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        let failed = |error: ClientError| match error {
+        let to_node_error = |error: ClientError| match error {
             ClientError::TimedOut(_) => NodeError::Deadline,
-            ClientError::Unreachable(why) | ClientError::Untrusted(why) | ClientError::Lost(why) => {
-                NodeError::Unreachable(why)
+            ClientError::Unreachable(reason) | ClientError::Untrusted(reason) | ClientError::ConnectionLost(reason) => {
+                NodeError::Unreachable(reason)
             }
-            ClientError::Unusable(_) | ClientError::Refused { .. } | ClientError::Malformed(_) => {
+            ClientError::InvalidRequest(_) | ClientError::Rejected { .. } | ClientError::Malformed(_) => {
                 NodeError::Protocol(error.to_string())
             }
         };
+
         let data = chunk.payload.data().clone();
-        let sent = data.len();
-        let mut request = self.client.request(method, peer.peer, &wire::path(chunk.id), full(data)).map_err(failed)?;
+        let sent_bytes = data.len();
+        let mut request = self
+            .client
+            .request(method, peer.peer, &messages::chunk_path(chunk.id), full(data))
+            .map_err(to_node_error)?;
+
         let account = HeaderValue::try_from(chunk.account.to_string()).expect("an account id is digits");
         request.headers_mut().insert(headers::ACCOUNT, account);
-        request.headers_mut().insert(wire::CRCS, wire::crcs_header(chunk.payload.crcs()));
-        wire::set_class(request.headers_mut(), class);
-        let answer = self.call(request, deadline).await.map_err(failed)?;
-        wire::put_outcome(answer.status(), answer.headers(), sent, &reason(answer.body()))
+        request.headers_mut().insert(messages::CRCS_HEADER, messages::crcs_header(chunk.payload.crcs()));
+        messages::set_class(request.headers_mut(), class);
+
+        let response = self.call(request, deadline).await.map_err(to_node_error)?;
+        messages::parse_put_response(response.status(), response.headers(), sent_bytes, &error_text(response.body()))
     }
 }
 
 #[async_trait]
 impl Remote for PeerClient {
     async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
-        self.send(Method::PUT, peer, chunk, class, deadline).await
+        self.send_chunk(Method::PUT, peer, chunk, class, deadline).await
     }
 
-    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
-        self.send(Method::PATCH, peer, chunk, Class::Urgent, deadline).await
+    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+        self.send_chunk(Method::PATCH, peer, chunk, Class::Urgent, deadline).await
     }
 
     async fn get(
@@ -90,57 +96,69 @@ impl Remote for PeerClient {
         class: Class,
         deadline: Instant,
     ) -> Result<Blocks, ReadError> {
-        let path = format!("{}?from={}&to={}", wire::path(id), range.start, range.end);
-        let mut request = self.client.request(Method::GET, peer.peer, &path, full(Bytes::new())).map_err(read_error)?;
-        wire::set_class(request.headers_mut(), class);
-        let answer = self.call(request, deadline).await.map_err(read_error)?;
-        if answer.status() != StatusCode::OK {
-            return Err(wire::get_error(answer.status(), answer.headers(), range, &reason(answer.body())));
+        let path = format!("{}?from={}&to={}", messages::chunk_path(id), range.start, range.end);
+        let mut request =
+            self.client.request(Method::GET, peer.peer, &path, full(Bytes::new())).map_err(to_read_error)?;
+        messages::set_class(request.headers_mut(), class);
+
+        let response = self.call(request, deadline).await.map_err(to_read_error)?;
+        if response.status() != StatusCode::OK {
+            return Err(messages::parse_get_error(
+                response.status(),
+                response.headers(),
+                range,
+                &error_text(response.body()),
+            ));
         }
-        blocks(answer).ok_or_else(|| ReadError::Protocol("bytes that do not match their CRCs".to_owned()))
+
+        parse_blocks(response).ok_or_else(|| ReadError::Protocol("bytes that do not match their CRCs".to_owned()))
     }
 
     async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
-        let path = format!("{}/verify", wire::path(id));
+        let path = format!("{}/verify", messages::chunk_path(id));
         let mut request =
-            self.client.request(Method::POST, peer.peer, &path, full(Bytes::new())).map_err(read_error)?;
-        wire::set_class(request.headers_mut(), class);
-        let answer = self.call(request, deadline).await.map_err(read_error)?;
-        match answer.status() {
+            self.client.request(Method::POST, peer.peer, &path, full(Bytes::new())).map_err(to_read_error)?;
+        messages::set_class(request.headers_mut(), class);
+
+        let response = self.call(request, deadline).await.map_err(to_read_error)?;
+        match response.status() {
             StatusCode::NO_CONTENT => Ok(()),
-            status => Err(wire::get_error(status, answer.headers(), 0..0, &reason(answer.body()))),
+            status => Err(messages::parse_get_error(status, response.headers(), 0..0, &error_text(response.body()))),
         }
     }
 
-    async fn held(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
-        let body = full(wire::ids_body(ids));
-        let request = self.client.request(Method::POST, peer.peer, wire::HELD_PATH, body).map_err(read_error)?;
-        let answer = self.call(request, deadline).await.map_err(read_error)?;
-        let held = (answer.status() == StatusCode::OK).then(|| wire::held(answer.body(), ids.len())).flatten();
-        held.ok_or_else(|| ReadError::Protocol(format!("{}: {}", answer.status(), reason(answer.body()))))
+    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
+        let body = full(messages::encode_ids(ids));
+        let request =
+            self.client.request(Method::POST, peer.peer, messages::PRESENCE_PATH, body).map_err(to_read_error)?;
+        let response = self.call(request, deadline).await.map_err(to_read_error)?;
+        let presence = (response.status() == StatusCode::OK)
+            .then(|| messages::parse_presence(response.body(), ids.len()))
+            .flatten();
+        presence.ok_or_else(|| ReadError::Protocol(format!("{}: {}", response.status(), error_text(response.body()))))
     }
 }
 
-/// The [`ReadError`] of a failed call.
-fn read_error(error: ClientError) -> ReadError {
+/// Converts the error of a failed HTTP call into a [`ReadError`].
+fn to_read_error(error: ClientError) -> ReadError {
     match error {
         ClientError::TimedOut(_) => ReadError::Deadline,
-        ClientError::Unreachable(why) | ClientError::Untrusted(why) | ClientError::Lost(why) => {
-            ReadError::Unreachable(why)
+        ClientError::Unreachable(reason) | ClientError::Untrusted(reason) | ClientError::ConnectionLost(reason) => {
+            ReadError::Unreachable(reason)
         }
-        ClientError::Unusable(_) | ClientError::Refused { .. } | ClientError::Malformed(_) => {
+        ClientError::InvalidRequest(_) | ClientError::Rejected { .. } | ClientError::Malformed(_) => {
             ReadError::Protocol(error.to_string())
         }
     }
 }
 
-fn blocks(answer: Response<Bytes>) -> Option<Blocks> {
-    let (head, data) = answer.into_parts();
-    let start: u32 = wire::parsed(&head.headers, wire::START)?;
-    let payload = Payload::verify(data, wire::crcs(&head.headers)?).ok()?;
+fn parse_blocks(response: Response<Bytes>) -> Option<Blocks> {
+    let (head, data) = response.into_parts();
+    let start: u32 = messages::parse_header(&head.headers, messages::START_HEADER)?;
+    let payload = Payload::verify(data, messages::parse_crcs(&head.headers)?).ok()?;
     (start as usize).is_multiple_of(BLOCK_BYTES).then_some(Blocks { start, payload })
 }
 
-fn reason(body: &Bytes) -> String {
+fn error_text(body: &Bytes) -> String {
     String::from_utf8_lossy(&body[..body.len().min(REASON_BYTES_MAX)]).into_owned()
 }

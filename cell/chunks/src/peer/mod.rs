@@ -1,25 +1,27 @@
-//! The API that the nodes of a cell serve each other: `/chunks/...`. Knows the chunk store and HTTP, no S3.
+//! The `/chunks/...` API that the nodes of a cell serve to each other. It depends on the chunk store and HTTP, but not
+//! on S3.
 //!
-//! | call | request | answer |
+//! | call | request | response |
 //! |---|---|---|
 //! | `PUT /chunks/{blob}/{index}` | the bytes; account and CRCs in headers | `204` once they are on stable storage |
-//! | `PATCH /chunks/{blob}/{index}` | as for `PUT` | `204` once any record with other bytes has been replaced |
-//! | `GET /chunks/{blob}/{index}?from=&to=` | – | the blocks that cover bytes `from` to `to`, their start and CRCs in headers |
-//! | `POST /chunks/{blob}/{index}/verify` | – | `204` if the chunk is intact on the medium |
+//! | `PATCH /chunks/{blob}/{index}` | as for `PUT` | `204` once any stored copy with different bytes has been replaced |
+//! | `GET /chunks/{blob}/{index}?from=&to=` | – | the blocks that cover bytes `from` to `to`; their offset and CRCs in headers |
+//! | `POST /chunks/{blob}/{index}/verify` | – | `204` if the chunk is intact on disk |
 //! | `POST /chunks/held` | ids, 20 bytes each | a byte for each: 1 if this node has the chunk, else 0 |
-//! | `GET /chunks/room` | – | `204` while this node's disk has more than its reserve, else `507` |
+//! | `GET /chunks/room` | – | `204` if this node has free space beyond its reserve, else `507` |
 //!
-//! `blob` is 32 hex digits, `index` decimal. Every call carries a bearer token and its deadline; every byte is verified by its receiver.
-//! Repair marks its calls with their [class](crate::pace::Class), so that the disk that serves them can pace them.
+//! `blob` is 32 hex digits, and `index` is decimal. Every call carries a bearer token and its deadline, and the
+//! receiver verifies every byte. The repair job marks its calls with an I/O priority [class](crate::pace::Class), so
+//! that the disk that serves them can throttle them.
 
 pub mod client;
+mod messages;
 pub mod server;
-mod wire;
 
 #[cfg(test)]
 mod tests;
 
 pub use client::PeerClient;
-pub use server::routes;
 #[cfg(any(test, fuzzing))]
-pub use wire::fuzz as fuzz_messages;
+pub use messages::fuzz as fuzz_messages;
+pub use server::routes;

@@ -1,14 +1,14 @@
 //! The chunk routes that a node serves to its peers.
 //!
-//! Request bodies in memory are limited, and a body is written only if it matches
-//! its CRCs. Calls touch only this node's own disk and never cause further calls.
+//! The total size of the request bodies in memory is limited, and a body is written only if it matches its CRCs.
+//! Handlers access only this node's own disks and never call other nodes.
 
-use super::wire;
+use super::messages;
 use crate::{
     ChunkId, ChunkStore, NodeError, ReadError,
+    disk_space::DISK_SPACE_PATH,
     pace::Class,
     payload::{Chunk, Payload},
-    room::ROOM_PATH,
 };
 use axum::{
     Router,
@@ -36,167 +36,180 @@ use tokio::{
 use tracing::Instrument as _;
 
 #[derive(Clone)]
-struct Peer {
+struct PeerState {
     store: ChunkStore,
     clock: Clock,
     /// Limits the bytes of request bodies in memory.
-    bodies: Arc<Semaphore>,
+    body_budget: Arc<Semaphore>,
     /// A separate limit for repairs, whose bodies may wait for a disk and must not delay tenants.
-    repair_bodies: Arc<Semaphore>,
+    repair_body_budget: Arc<Semaphore>,
 }
 
 /// All routes below `/chunks/`, for callers that present one of `tokens`.
 pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
-    let bodies = Arc::new(Semaphore::new(store.buffer_bytes()));
-    let peer = Peer { store, clock, bodies, repair_bodies: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)) };
+    let body_budget = Arc::new(Semaphore::new(store.buffer_bytes()));
+    let state =
+        PeerState { store, clock, body_budget, repair_body_budget: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)) };
     Router::new()
         .route("/chunks/{blob}/{index}", put(put_chunk).patch(put_chunk).get(get_chunk))
         .route("/chunks/{blob}/{index}/verify", post(verify_chunk))
-        .route(wire::HELD_PATH, post(held))
-        .route(ROOM_PATH, get(has_room))
-        .route_layer(axum::middleware::from_fn_with_state(tokens, auth::require))
-        .with_state(peer)
+        .route(messages::PRESENCE_PATH, post(chunk_presence))
+        .route(DISK_SPACE_PATH, get(has_space))
+        .route_layer(axum::middleware::from_fn_with_state(tokens, auth::require_token))
+        .with_state(state)
 }
 
 async fn put_chunk(
-    State(peer): State<Peer>,
+    State(state): State<PeerState>,
     Path((blob, index)): Path<(String, String)>,
     request: Request,
 ) -> Response {
     let span = tracing::info_span!("put_chunk", blob, index);
-    // Before the span is entered: after that it has a trace of its own.
+    // Set the parent before entering the span. Once entered, the span would start a trace of its own.
     trace_context::set_parent(&span, request.headers());
-    let outcome = take_in(&peer, &blob, &index, request).instrument(span).await;
+
+    let outcome = receive_chunk(&state, &blob, &index, request).instrument(span).await;
     match outcome {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => {
             tracing::warn!(blob, index, %error, "a chunk from a peer was not stored");
-            let (status, headers) = wire::refuse_put(&error);
+            let (status, headers) = messages::put_error_response(&error);
             (status, headers, error.to_string()).into_response()
         }
     }
 }
 
-async fn take_in(peer: &Peer, blob: &str, index: &str, request: Request) -> Result<(), NodeError> {
-    let malformed = |what: &str| NodeError::Protocol(format!("{what} is missing or malformed"));
+async fn receive_chunk(state: &PeerState, blob: &str, index: &str, request: Request) -> Result<(), NodeError> {
+    let malformed = |field: &str| NodeError::Protocol(format!("{field} is missing or malformed"));
     let (head, body) = request.into_parts();
-    let deadline = peer.deadline(&head.headers);
-    let id = wire::chunk_id(blob, index).ok_or_else(|| malformed("the chunk's path"))?;
-    let account = wire::parsed(&head.headers, headers::ACCOUNT).ok_or_else(|| malformed(headers::ACCOUNT))?;
-    let crcs = wire::crcs(&head.headers).ok_or_else(|| malformed(wire::CRCS))?;
-    let len: usize = wire::parsed(&head.headers, http::header::CONTENT_LENGTH.as_str())
+    let deadline = state.deadline(&head.headers);
+    let id = messages::parse_chunk_id(blob, index).ok_or_else(|| malformed("the chunk's path"))?;
+    let account = messages::parse_header(&head.headers, headers::ACCOUNT).ok_or_else(|| malformed(headers::ACCOUNT))?;
+    let crcs = messages::parse_crcs(&head.headers).ok_or_else(|| malformed(messages::CRCS_HEADER))?;
+    let len: usize = messages::parse_header(&head.headers, http::header::CONTENT_LENGTH.as_str())
         .ok_or_else(|| malformed("content-length"))?;
-    let class = peer.classify(&head.headers);
-    let bodies = if class == Class::Foreground { &peer.bodies } else { &peer.repair_bodies };
-    let max = peer.store.local().chunk_bytes_max();
+    let class = state.classify(&head.headers);
+    let body_budget = if class == Class::Foreground { &state.body_budget } else { &state.repair_body_budget };
+    let max = state.store.local().chunk_bytes_max();
     let permits =
         u32::try_from(len).ok().filter(|len| (1..=max).contains(len)).ok_or(NodeError::Size { bytes: len, max })?;
-    let stored = async {
-        let _share = bodies.acquire_many(permits).await.map_err(|_| NodeError::Stopping)?;
-        let data = collect(body, len).await?;
+
+    let store_chunk = async {
+        let _permit = body_budget.acquire_many(permits).await.map_err(|_| NodeError::Stopping)?;
+        let data = collect_body(body, len).await?;
         let payload = Payload::verify(data, crcs)?;
         let chunk = Chunk { id, account, payload };
         match head.method {
-            Method::PATCH => peer.store.local().correct(&chunk, deadline).await,
-            _ => peer.store.local().put_as(class, chunk, deadline).await,
+            Method::PATCH => state.store.local().replace_wrong_copies(&chunk, deadline).await,
+            _ => state.store.local().put_with_class(class, chunk, deadline).await,
         }
     };
-    timeout_at(deadline, stored).await.unwrap_or(Err(NodeError::Deadline))
+
+    timeout_at(deadline, store_chunk).await.unwrap_or(Err(NodeError::Deadline))
 }
 
-/// Which of the chunks in the request this node has.
-async fn held(State(peer): State<Peer>, body: Bytes) -> Response {
-    let Some(ids) = wire::ids(&body) else { return StatusCode::BAD_REQUEST.into_response() };
-    let held: Vec<_> = ids.iter().map(|id| peer.store.local().has(*id)).collect();
-    wire::held_body(&held).into_response()
+/// Reports which of the chunks in the request this node has.
+async fn chunk_presence(State(state): State<PeerState>, body: Bytes) -> Response {
+    let Some(ids) = messages::parse_ids(&body) else { return StatusCode::BAD_REQUEST.into_response() };
+    let presence: Vec<_> = ids.iter().map(|id| state.store.local().has(*id)).collect();
+    messages::encode_presence(&presence).into_response()
 }
 
-/// For nodes of builds from before the reports, in which this is a part.
-async fn has_room(State(peer): State<Peer>) -> StatusCode {
-    if peer.store.local().has_room() { StatusCode::NO_CONTENT } else { StatusCode::INSUFFICIENT_STORAGE }
+/// Reports whether this node has free space. Only peers that run older builds call this route. Newer builds get the
+/// information from the status reports that nodes exchange periodically.
+async fn has_space(State(state): State<PeerState>) -> StatusCode {
+    if state.store.local().has_space() { StatusCode::NO_CONTENT } else { StatusCode::INSUFFICIENT_STORAGE }
 }
 
-/// The whole body in one buffer. It must have `len` bytes.
-async fn collect(mut body: Body, len: usize) -> Result<Bytes, NodeError> {
-    let broken = |why: String| NodeError::Protocol(format!("the body: {why}"));
+/// Reads the whole body into one buffer. Fails unless it has exactly `len` bytes.
+async fn collect_body(mut body: Body, len: usize) -> Result<Bytes, NodeError> {
+    let body_error = |reason: String| NodeError::Protocol(format!("the body: {reason}"));
     let mut data = Vec::with_capacity(len);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| broken(error.to_string()))?;
+        let frame = frame.map_err(|error| body_error(error.to_string()))?;
         if let Some(bytes) = frame.data_ref() {
             if data.len() + bytes.len() > len {
-                return Err(broken(format!("more than {len} bytes")));
+                return Err(body_error(format!("more than {len} bytes")));
             }
             data.extend_from_slice(bytes);
         }
     }
-    if data.len() == len { Ok(data.into()) } else { Err(broken(format!("{} of {len} bytes", data.len()))) }
+
+    if data.len() == len { Ok(data.into()) } else { Err(body_error(format!("{} of {len} bytes", data.len()))) }
 }
 
 /// The range of bytes to read; `to` is one past the last.
 #[derive(Deserialize)]
-struct Asked {
+struct RangeQuery {
     from: u32,
     to: u32,
 }
 
 async fn get_chunk(
-    State(peer): State<Peer>,
+    State(state): State<PeerState>,
     Path((blob, index)): Path<(String, String)>,
-    Query(Asked { from, to }): Query<Asked>,
-    sent: HeaderMap,
+    Query(RangeQuery { from, to }): Query<RangeQuery>,
+    request_headers: HeaderMap,
 ) -> Response {
     let span = tracing::info_span!("get_chunk", blob, index);
-    trace_context::set_parent(&span, &sent);
-    let Some(id) = wire::chunk_id(&blob, &index) else { return StatusCode::BAD_REQUEST.into_response() };
-    serve(&peer, id, from, to, &sent).instrument(span).await
+    trace_context::set_parent(&span, &request_headers);
+    let Some(id) = messages::parse_chunk_id(&blob, &index) else { return StatusCode::BAD_REQUEST.into_response() };
+    read_chunk_range(&state, id, from, to, &request_headers).instrument(span).await
 }
 
-async fn serve(peer: &Peer, id: ChunkId, from: u32, to: u32, sent: &HeaderMap) -> Response {
-    match peer.store.local().read_as(peer.classify(sent), id, from..to, peer.deadline(sent)).await {
+async fn read_chunk_range(state: &PeerState, id: ChunkId, from: u32, to: u32, request_headers: &HeaderMap) -> Response {
+    match state
+        .store
+        .local()
+        .read_with_class(state.classify(request_headers), id, from..to, state.deadline(request_headers))
+        .await
+    {
         Ok(blocks) => {
             let mut headers = HeaderMap::new();
-            headers.insert(wire::START, HeaderValue::from(blocks.start));
-            headers.insert(wire::CRCS, wire::crcs_header(blocks.payload.crcs()));
+            headers.insert(messages::START_HEADER, HeaderValue::from(blocks.start));
+            headers.insert(messages::CRCS_HEADER, messages::crcs_header(blocks.payload.crcs()));
             (headers, blocks.payload.data().clone()).into_response()
         }
         Err(error) => {
             if let ReadError::Missing | ReadError::Damaged(_) = error {
-                peer.store.lacks_here(id);
+                state.store.report_missing_locally(id);
             }
-            let (status, headers) = wire::refuse_get(&error);
+            let (status, headers) = messages::get_error_response(&error);
             (status, headers, error.to_string()).into_response()
         }
     }
 }
 
 async fn verify_chunk(
-    State(peer): State<Peer>,
+    State(state): State<PeerState>,
     Path((blob, index)): Path<(String, String)>,
-    sent: HeaderMap,
+    request_headers: HeaderMap,
 ) -> Response {
-    let Some(id) = wire::chunk_id(&blob, &index) else { return StatusCode::BAD_REQUEST.into_response() };
-    match peer.store.local().read_back(peer.classify(&sent), id, peer.deadline(&sent)).await {
+    let Some(id) = messages::parse_chunk_id(&blob, &index) else { return StatusCode::BAD_REQUEST.into_response() };
+    match state.store.local().read_back(state.classify(&request_headers), id, state.deadline(&request_headers)).await {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => {
-            let (status, headers) = wire::refuse_get(&error);
+            let (status, headers) = messages::get_error_response(&error);
             (status, headers, error.to_string()).into_response()
         }
     }
 }
 
-impl Peer {
-    /// Returns the class of a request, and counts the request if it is a tenant's.
-    fn classify(&self, sent: &HeaderMap) -> Class {
-        let class = wire::class(sent);
+impl PeerState {
+    /// Returns the I/O priority class of a request. A foreground request is also added to the node's count of tenant
+    /// operations.
+    fn classify(&self, request_headers: &HeaderMap) -> Class {
+        let class = messages::parse_class(request_headers);
         if class == Class::Foreground {
             self.store.count_operation();
         }
         class
     }
 
-    /// Until when the caller waits: at most [`COPY_TIMEOUT_MAX`] from now.
-    fn deadline(&self, sent: &HeaderMap) -> Instant {
-        let stated = wire::parsed(sent, headers::DEADLINE).map_or(COPY_TIMEOUT_MAX, Duration::from_millis);
-        self.clock.now() + stated.min(COPY_TIMEOUT_MAX)
+    /// Returns the caller's deadline, which is at most [`COPY_TIMEOUT_MAX`] from now.
+    fn deadline(&self, request_headers: &HeaderMap) -> Instant {
+        let requested_timeout =
+            messages::parse_header(request_headers, headers::DEADLINE).map_or(COPY_TIMEOUT_MAX, Duration::from_millis);
+        self.clock.now() + requested_timeout.min(COPY_TIMEOUT_MAX)
     }
 }

@@ -1,8 +1,8 @@
-//! Compaction gives back the space of freed chunks and never loses others.
+//! Tests that compaction reclaims the space of freed chunks and never loses other chunks.
 
 use super::*;
 use crate::{
-    Budget, Compacted, Emptied, Inspect, NodeError,
+    CompactionBudget, CompactionReport, NodeError, ReferenceChecker, TrashReport,
     compact::Outcome,
     disk::{Disk as _, Fault},
     extent::ExtentId,
@@ -16,28 +16,29 @@ use bulkhead_cell_limits::{
 };
 use std::{collections::BTreeSet, ops::Range};
 
-/// Five of them fill an extent.
+/// The length of test chunks. Five of them fill an extent.
 pub const LEN: u32 = 190_000;
-pub const ALL: Budget = Budget { bytes: u64::MAX, bytes_per_second: COMPACTION_BYTES_PER_SECOND_MAX };
+pub const UNLIMITED_BUDGET: CompactionBudget =
+    CompactionBudget { bytes: u64::MAX, bytes_per_second: COMPACTION_BYTES_PER_SECOND_MAX };
 
-/// Says which chunks are needed, or fails.
-pub struct Names(pub Result<BTreeSet<ChunkId>, String>);
+/// A fake [`ReferenceChecker`] that reports a fixed set of chunks as needed, or always fails.
+pub struct FakeReferences(pub Result<BTreeSet<ChunkId>, String>);
 
-impl Names {
-    pub fn of(numbers: impl IntoIterator<Item = u64>) -> Self {
+impl FakeReferences {
+    pub fn new(numbers: impl IntoIterator<Item = u64>) -> Self {
         Self(Ok(numbers.into_iter().map(id).collect()))
     }
 }
 
 #[async_trait]
-impl Inspect for Names {
-    async fn needed(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String> {
-        let names = self.0.clone()?;
-        Ok(ids.iter().copied().filter(|id| names.contains(id)).collect())
+impl ReferenceChecker for FakeReferences {
+    async fn needed_chunks(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String> {
+        let references = self.0.clone()?;
+        Ok(ids.iter().copied().filter(|id| references.contains(id)).collect())
     }
 }
 
-pub async fn filled(disk: &FaultyDisk, numbers: Range<u64>) -> LocalStore {
+pub async fn store_with_chunks(disk: &FaultyDisk, numbers: Range<u64>) -> LocalStore {
     let store = open(disk).await;
     for number in numbers {
         store.put(chunk(number, LEN), deadline()).await.expect("stored");
@@ -50,31 +51,33 @@ pub fn free(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
 }
 
 /// Compacts and empties the trash until nothing is left to do.
-pub async fn compact_all(store: &LocalStore, names: &Names) -> (u64, Emptied) {
-    let mut copied = 0;
-    let mut sum = Emptied::default();
+pub async fn compact_all(store: &LocalStore, references: &FakeReferences) -> (u64, TrashReport) {
+    let mut copied_bytes = 0;
+    let mut total = TrashReport::default();
     for _ in 0..100 {
-        let Compacted { outcome, bytes, .. } = store.compact_once(ALL).await;
-        copied += bytes;
-        let emptied = store.empty_trash(names).await;
-        assert_eq!(emptied.left, None);
-        sum.extents += emptied.extents;
-        sum.bytes += emptied.bytes;
-        sum.dead += emptied.dead;
-        sum.dead_bytes += emptied.dead_bytes;
-        sum.moved += emptied.moved;
+        let CompactionReport { outcome, moved_bytes: bytes, .. } = store.compact_once(UNLIMITED_BUDGET).await;
+        copied_bytes += bytes;
+        let trash_report = store.empty_trash(references).await;
+        assert_eq!(trash_report.blocked_reason, None);
+        total.extents += trash_report.extents;
+        total.bytes += trash_report.bytes;
+        total.dead_records += trash_report.dead_records;
+        total.dead_bytes += trash_report.dead_bytes;
+        total.moved_records += trash_report.moved_records;
+
         match outcome {
-            Outcome::Nothing => return (copied, sum),
-            Outcome::Sealed(_) | Outcome::Partly(_) | Outcome::Trashed(_) | Outcome::TrashFull => {}
+            Outcome::NothingToCompact => return (copied_bytes, total),
+            Outcome::Sealed(_) | Outcome::Partial(_) | Outcome::Trashed(_) | Outcome::TrashFull => {}
             Outcome::Full | Outcome::Failed { .. } => panic!("{outcome:?}"),
         }
     }
-    panic!("compaction does not end");
+
+    panic!("compaction did not finish");
 }
 
-async fn assert_there(store: &LocalStore, numbers: impl IntoIterator<Item = u64>, when: &str) {
+async fn assert_readable(store: &LocalStore, numbers: impl IntoIterator<Item = u64>, context: &str) {
     for number in numbers {
-        assert!(read(store, number, LEN).await == Ok(bytes(number, LEN)), "chunk {number} {when}");
+        assert!(read(store, number, LEN).await == Ok(bytes(number, LEN)), "chunk {number} {context}");
     }
 }
 
@@ -83,50 +86,61 @@ fn every_tenth(numbers: Range<u64>) -> impl Iterator<Item = u64> {
 }
 
 #[tokio::test]
-async fn freeing_nine_of_ten_gives_the_space_back_and_touches_nothing_else() {
+async fn compaction_reclaims_freed_space_and_keeps_live_chunks() {
     let disk = disk(5);
-    let store = filled(&disk, 0..60).await;
-    let room = || store.figures().free_bytes.expect("known");
-    let before = room();
+    let store = store_with_chunks(&disk, 0..60).await;
+    let free_bytes = || store.stats().free_bytes.expect("known");
+    let free_bytes_before = free_bytes();
     free(&store, (0..60).filter(|number| number % 10 != 0));
-    let (copied, emptied) = compact_all(&store, &Names::of(every_tenth(0..60))).await;
-    let live = 6 * u64::from(LEN);
-    assert!(copied <= live, "{copied} bytes copied for {live} alive");
+
+    let (copied_bytes, trash_report) = compact_all(&store, &FakeReferences::new(every_tenth(0..60))).await;
+    let live_bytes = 6 * u64::from(LEN);
+    assert!(copied_bytes <= live_bytes, "{copied_bytes} bytes were copied for {live_bytes} live bytes");
+
     let dead_bytes = 54 * record_bytes(LEN);
-    assert_eq!((emptied.dead, emptied.dead_bytes, emptied.rescued), (54, dead_bytes, 0));
-    let gained = room() - before;
-    // Twelve extents before, three afterwards at most: two with the copies, one that is open.
-    assert!(gained >= 9 * EXTENT_BYTES, "{gained} bytes came back");
-    assert_there(&store, every_tenth(0..60), "after compaction").await;
+    assert_eq!(
+        (trash_report.dead_records, trash_report.dead_bytes, trash_report.restored_records),
+        (54, dead_bytes, 0)
+    );
+
+    let reclaimed_bytes = free_bytes() - free_bytes_before;
+    // There were twelve extents, and at most three remain: two with the copied chunks and one that is open.
+    assert!(reclaimed_bytes >= 9 * EXTENT_BYTES, "only {reclaimed_bytes} bytes were reclaimed");
+    assert_readable(&store, every_tenth(0..60), "after compaction").await;
+
     let store = open(&disk.crash()).await;
-    assert_there(&store, every_tenth(0..60), "after a crash").await;
-    // The last removal may be undone by the crash, no more.
-    assert!(store.figures().chunks <= 6 + 5, "what was removed came back");
+    assert_readable(&store, every_tenth(0..60), "after a crash").await;
+    // The crash may undo the removal of the last extent, which brings back its five chunks, but not any earlier
+    // removal.
+    assert!(store.stats().chunks <= 6 + 5, "chunks of earlier removed extents reappeared");
 }
 
 #[tokio::test]
-async fn whenever_the_power_fails_during_compaction_nothing_alive_is_lost() {
-    let alive = || (0..20).step_by(4);
+async fn power_failure_at_any_compaction_step_loses_no_live_chunk() {
+    let live_chunks = || (0..20).step_by(4);
     for step in 0.. {
         let disk = disk(step);
-        let store = filled(&disk, 0..20).await;
+        let store = store_with_chunks(&disk, 0..20).await;
         free(&store, (0..20).filter(|number| number % 4 != 0));
-        disk.plan(Fault::Power(step));
+        disk.schedule(Fault::Power(step));
         for _ in 0..8 {
-            store.compact_once(ALL).await;
-            store.empty_trash(&Names::of(alive())).await;
+            store.compact_once(UNLIMITED_BUDGET).await;
+            store.empty_trash(&FakeReferences::new(live_chunks())).await;
         }
-        let done = !disk.is_dead();
+
+        let is_finished = !disk.is_dead();
         drop(store);
         let disk = disk.crash();
-        disk.heal();
+        disk.cancel_faults();
+
         let store = open(&disk).await;
-        assert_there(&store, alive(), &format!("after the power failed at operation {step}")).await;
+        assert_readable(&store, live_chunks(), &format!("after the power failed at operation {step}")).await;
         free(&store, (0..20).filter(|number| number % 4 != 0));
-        compact_all(&store, &Names::of(alive())).await;
+        compact_all(&store, &FakeReferences::new(live_chunks())).await;
+
         let store = open(&disk.crash()).await;
-        assert_there(&store, alive(), "after a second crash").await;
-        if done {
+        assert_readable(&store, live_chunks(), "after a second crash").await;
+        if is_finished {
             assert!(step > 50, "compaction was done after {step} operations");
             return;
         }
@@ -134,243 +148,276 @@ async fn whenever_the_power_fails_during_compaction_nothing_alive_is_lost() {
 }
 
 #[tokio::test]
-async fn a_copy_that_does_not_verify_does_not_take_the_place_of_the_original() {
+async fn copy_that_fails_verification_does_not_replace_the_original() {
     for seed in 0..10 {
         let disk = disk(seed);
-        let store = filled(&disk, 0..6).await;
+        let store = store_with_chunks(&disk, 0..6).await;
         free(&store, 1..5);
-        // The next write is the only copy.
-        disk.plan(Fault::Lie(0));
-        let done = store.compact_once(ALL).await;
-        if let Outcome::Failed { .. } = done.outcome {
-            assert!(matches!(store.figures().state, DiskState::Suspect { .. }));
+
+        // Corrupt the next write, which is compaction's copy of the only live chunk in the extent.
+        disk.schedule(Fault::SilentCorruption(0));
+        let report = store.compact_once(UNLIMITED_BUDGET).await;
+        if let Outcome::Failed { .. } = report.outcome {
+            assert!(matches!(store.stats().state, DiskState::Suspect { .. }));
         }
-        assert_there(&store, [0, 5], "after a write that lied").await;
-        assert_there(&open(&disk.crash()).await, [0, 5], "after a crash").await;
+
+        assert_readable(&store, [0, 5], "after a write that lied").await;
+        assert_readable(&open(&disk.crash()).await, [0, 5], "after a crash").await;
     }
 }
 
 #[tokio::test]
-async fn what_is_freed_while_it_is_copied_stays_freed() {
+async fn chunk_freed_during_its_copy_stays_freed() {
     let disk = disk(0);
-    let store = filled(&disk, 0..6).await;
-    let from = store.first().parts.index.get(id(0)).expect("there");
-    let to = store.first().parts.index.get(id(5)).expect("there");
+    let store = store_with_chunks(&disk, 0..6).await;
+    let from = store.first_disk().components.index.get(id(0)).expect("the chunk is indexed");
+    let to = store.first_disk().components.index.get(id(5)).expect("the chunk is indexed");
     free(&store, [0]);
-    assert!(!store.first().parts.index.switch(id(0), from, to));
+    assert!(!store.first_disk().components.index.relocate(id(0), from, to));
     assert!(!store.has(id(0)));
 }
 
 #[tokio::test]
-async fn an_extent_with_a_damaged_chunk_is_kept_until_the_chunk_is_replaced_or_freed() {
-    for replaced in [true, false] {
+async fn extent_with_damaged_chunk_is_kept_until_it_is_replaced_or_freed() {
+    for is_replaced in [true, false] {
         let disk = disk(0);
-        let store = filled(&disk, 0..6).await;
+        let store = store_with_chunks(&disk, 0..6).await;
         free(&store, 1..5);
-        disk.flip(&ExtentId(0).to_string(), 8 * 10_000);
-        let done = store.compact_once(ALL).await;
-        assert!(matches!(done.outcome, Outcome::Failed { .. }), "{done:?}");
-        assert_eq!((done.damaged, store.figures().corrupt), (vec![id(0)], 1));
-        assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Nothing, "it is passed over");
-        assert!(disk.names().contains(&ExtentId(0).to_string()));
-        if replaced {
-            store.put(chunk(0, LEN), deadline()).await.expect("a copy from elsewhere");
+        disk.flip_bit(&ExtentId(0).to_string(), 8 * 10_000);
+
+        let report = store.compact_once(UNLIMITED_BUDGET).await;
+        assert!(matches!(report.outcome, Outcome::Failed { .. }), "{report:?}");
+        assert_eq!((report.damaged, store.stats().corrupt_chunks), (vec![id(0)], 1));
+        assert_eq!(
+            store.compact_once(UNLIMITED_BUDGET).await.outcome,
+            Outcome::NothingToCompact,
+            "compaction skips the extent with the damaged chunk"
+        );
+
+        assert!(disk.file_names().contains(&ExtentId(0).to_string()));
+        if is_replaced {
+            store.put(chunk(0, LEN), deadline()).await.expect("the replacement copy is stored");
         } else {
             free(&store, [0]);
         }
-        assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Trashed(ExtentId(0)));
-        let names = if replaced { Names::of([0, 5]) } else { Names::of([5]) };
-        assert_eq!(store.empty_trash(&names).await.extents, 1);
-        assert_eq!(read(&store, 0, LEN).await.is_ok(), replaced);
+
+        assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(ExtentId(0)));
+        let references = if is_replaced { FakeReferences::new([0, 5]) } else { FakeReferences::new([5]) };
+        assert_eq!(store.empty_trash(&references).await.extents, 1);
+        assert_eq!(read(&store, 0, LEN).await.is_ok(), is_replaced);
     }
 }
 
 #[tokio::test]
-async fn a_chunk_freed_by_mistake_is_rescued_from_trash() {
+async fn chunk_freed_by_mistake_is_restored_from_trash() {
     let disk = disk(0);
-    let store = filled(&disk, 0..6).await;
+    let store = store_with_chunks(&disk, 0..6).await;
     free(&store, 0..5);
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Trashed(ExtentId(0)));
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(ExtentId(0)));
     assert_eq!(read(&store, 3, LEN).await, Err(ReadError::Missing));
-    let emptied = store.empty_trash(&Names::of([3, 5])).await;
-    assert_eq!((emptied.extents, emptied.rescued), (0, 1));
-    assert_there(&store, [3, 5], "after its rescue").await;
-    compact_all(&store, &Names::of([3, 5])).await;
-    assert!(!disk.names().contains(&ExtentId(0).to_string()), "the rescued chunk lies elsewhere now");
-    assert_there(&open(&disk.crash()).await, [3, 5], "after a crash").await;
+
+    let trash_report = store.empty_trash(&FakeReferences::new([3, 5])).await;
+    assert_eq!((trash_report.extents, trash_report.restored_records), (0, 1));
+    assert_readable(&store, [3, 5], "after its rescue").await;
+    compact_all(&store, &FakeReferences::new([3, 5])).await;
+    assert!(!disk.file_names().contains(&ExtentId(0).to_string()), "the restored chunk was moved to another extent");
+    assert_readable(&open(&disk.crash()).await, [3, 5], "after a crash").await;
 }
 
 #[tokio::test]
-async fn nothing_is_removed_while_nobody_can_tell_what_is_needed() {
+async fn trash_is_not_emptied_while_references_cannot_be_checked() {
     let disk = disk(0);
-    let extents = TRASH_EXTENTS_MAX as u64 + 2;
-    let store = filled(&disk, 0..5 * extents + 1).await;
-    free(&store, 0..5 * extents);
-    let silent = Names(Err("no leader".to_owned()));
+    let extent_count = TRASH_EXTENTS_MAX as u64 + 2;
+    let store = store_with_chunks(&disk, 0..5 * extent_count + 1).await;
+    free(&store, 0..5 * extent_count);
+
+    let failing_references = FakeReferences(Err("no leader".to_owned()));
     for _ in 0..TRASH_EXTENTS_MAX {
-        assert!(matches!(store.compact_once(ALL).await.outcome, Outcome::Trashed(_)));
-        assert_eq!(store.empty_trash(&silent).await.left, Some("no leader".to_owned()));
+        assert!(matches!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(_)));
+        assert_eq!(store.empty_trash(&failing_references).await.blocked_reason, Some("no leader".to_owned()));
     }
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::TrashFull, "the trash is bounded");
-    let figures = store.figures();
-    assert_eq!(figures.trash_extents, TRASH_EXTENTS_MAX);
-    assert!(figures.trash_bytes > 5 * u64::from(LEN) * TRASH_EXTENTS_MAX as u64);
-    let emptied = store.empty_trash(&Names::of([5 * extents])).await;
-    assert_eq!((emptied.extents, emptied.dead), (TRASH_EXTENTS_MAX, 5 * TRASH_EXTENTS_MAX));
-    assert_eq!(store.figures().trash_bytes, 0);
+
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::TrashFull, "the trash is bounded");
+    let stats = store.stats();
+    assert_eq!(stats.trash_extents, TRASH_EXTENTS_MAX);
+    assert!(stats.trash_bytes > 5 * u64::from(LEN) * TRASH_EXTENTS_MAX as u64);
+
+    let trash_report = store.empty_trash(&FakeReferences::new([5 * extent_count])).await;
+    assert_eq!((trash_report.extents, trash_report.dead_records), (TRASH_EXTENTS_MAX, 5 * TRASH_EXTENTS_MAX));
+    assert_eq!(store.stats().trash_bytes, 0);
 }
 
 #[tokio::test]
-async fn a_restart_takes_extents_out_of_trash_and_younger_copies_count() {
+async fn restart_restores_trashed_extents_and_prefers_newer_copies() {
     let disk = disk(0);
-    let store = filled(&disk, 0..6).await;
+    let store = store_with_chunks(&disk, 0..6).await;
     free(&store, 1..5);
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Trashed(ExtentId(0)));
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(ExtentId(0)));
     drop(store);
+
     let disk = disk.crash();
-    // The old record of the chunk that was moved.
-    disk.flip(&ExtentId(0).in_trash(), 8 * 10_000);
+    // Damages the old record of the chunk that was moved.
+    disk.flip_bit(&ExtentId(0).trash_name(), 8 * 10_000);
+
     let store = open(&disk).await;
-    assert_there(&store, 0..6, "after the restart").await;
-    assert!(disk.names().iter().all(|name| !name.ends_with(".trash")), "{:?}", disk.names());
+    assert_readable(&store, 0..6, "after the restart").await;
+    assert!(disk.file_names().iter().all(|name| !name.ends_with(".trash")), "{:?}", disk.file_names());
     free(&store, 1..5);
-    compact_all(&store, &Names::of([0, 5])).await;
-    assert_there(&open(&disk.crash()).await, [0, 5], "in the end").await;
+    compact_all(&store, &FakeReferences::new([0, 5])).await;
+    assert_readable(&open(&disk.crash()).await, [0, 5], "in the end").await;
 }
 
-/// A removal becomes durable some time later. A crash in between may show any step of it.
+/// The removal of an extent takes several steps that become durable only after a delay, so a crash can leave the file
+/// in any intermediate state.
 #[tokio::test]
-async fn a_restart_ends_the_removal_of_an_extent() {
-    let mut back = 0;
+async fn restart_finishes_the_removal_of_an_extent() {
+    let mut reappeared_count = 0;
     for seed in 0..16 {
         let disk = disk(seed);
-        let store = filled(&disk, 0..6).await;
+        let store = store_with_chunks(&disk, 0..6).await;
         free(&store, 0..5);
-        compact_all(&store, &Names::of([5])).await;
+        compact_all(&store, &FakeReferences::new([5])).await;
         drop(store);
+
         let disk = disk.crash();
-        back += usize::from(disk.names().contains(&ExtentId(0).unfinished()));
+        reappeared_count += usize::from(disk.file_names().contains(&ExtentId(0).unfinished_name()));
         let store = open(&disk).await;
-        assert_there(&store, [5], "beside the one that was removed").await;
-        assert_eq!(store.figures().chunks, 1, "nothing of it is in use again");
-        let in_use = disk.names().into_iter().filter(|name| !name.ends_with(".new"));
-        assert_eq!(in_use.count(), 1, "{:?}", disk.names());
+        assert_readable(&store, [5], "beside the one that was removed").await;
+        assert_eq!(store.stats().chunks, 1, "no chunk of the removed extent is indexed again");
+
+        let extent_files = disk.file_names().into_iter().filter(|name| !name.ends_with(".new"));
+        assert_eq!(extent_files.count(), 1, "{:?}", disk.file_names());
     }
-    assert!(back > 0, "no crash brought an extent back");
+
+    assert!(reappeared_count > 0, "no crash brought an extent back");
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_and_compaction_makes_room_from_the_reserve() {
+async fn full_disk_rejects_writes_and_compaction_uses_the_reserve() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 4 * EXTENT_BYTES);
     let store = open(&disk).await;
-    let mut stored = 0;
-    while store.put(chunk(stored, LEN), deadline()).await.is_ok() {
-        stored += 1;
+    let mut stored_count = 0;
+    while store.put(chunk(stored_count, LEN), deadline()).await.is_ok() {
+        stored_count += 1;
     }
-    assert!(store.figures().full);
+
+    assert!(store.stats().is_full);
     assert!(disk.free_bytes().expect("known") >= DISK_RESERVE_BYTES + EXTENT_BYTES, "the reserve was not touched");
-    free(&store, (0..stored).filter(|number| number % 5 > 1));
-    let alive: Vec<_> = (0..stored).filter(|number| number % 5 <= 1).collect();
-    let names = Names::of(alive.clone());
-    // The first copies have to go to the reserve.
-    assert!(matches!(store.compact_once(ALL).await.outcome, Outcome::Trashed(_)));
-    assert_eq!(store.put(chunk(99, LEN), deadline()).await, Err(NodeError::Full), "ordinary writes may not go there");
-    compact_all(&store, &names).await;
-    store.put(chunk(99, LEN), deadline()).await.expect("there is room again");
-    assert!(!store.figures().full);
-    assert_there(&store, alive, "on a disk that was full").await;
+    free(&store, (0..stored_count).filter(|number| number % 5 > 1));
+
+    let live_chunks: Vec<_> = (0..stored_count).filter(|number| number % 5 <= 1).collect();
+    let references = FakeReferences::new(live_chunks.clone());
+    // The disk is full, so compaction has to write its first copies into the reserved space.
+    assert!(matches!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(_)));
+    assert_eq!(
+        store.put(chunk(99, LEN), deadline()).await,
+        Err(NodeError::Full),
+        "ordinary writes may not use the reserve"
+    );
+
+    compact_all(&store, &references).await;
+    store.put(chunk(99, LEN), deadline()).await.expect("compaction freed enough space");
+    assert!(!store.stats().is_full);
+    assert_readable(&store, live_chunks, "on a disk that was full").await;
 }
 
 #[tokio::test]
-async fn index_and_log_may_use_half_of_the_reserve_and_compaction_still_begins() {
+async fn compaction_starts_when_index_and_log_use_half_the_reserve() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 3 * EXTENT_BYTES);
-    let store = filled(&disk, 0..10).await;
-    disk.set_space(DISK_RESERVE_BYTES / 2 + 3 * EXTENT_BYTES);
+    let store = store_with_chunks(&disk, 0..10).await;
+    disk.set_capacity(DISK_RESERVE_BYTES / 2 + 3 * EXTENT_BYTES);
     free(&store, [1, 2, 3, 4]);
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Trashed(ExtentId(0)));
-    assert_there(&store, [0], "which was moved to the reserve").await;
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(ExtentId(0)));
+    assert_readable(&store, [0], "which was moved to the reserve").await;
 }
 
 #[tokio::test]
-async fn when_not_even_the_reserve_has_room_compaction_says_so_and_dead_extents_still_go() {
+async fn exhausted_reserve_reports_full_but_dead_extents_are_trashed() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 3 * EXTENT_BYTES);
-    let store = filled(&disk, 0..10).await;
-    disk.set_space(COMPACTION_RESERVE_BYTES + 5 * EXTENT_BYTES / 2);
+    let store = store_with_chunks(&disk, 0..10).await;
+    disk.set_capacity(COMPACTION_RESERVE_BYTES + 5 * EXTENT_BYTES / 2);
     free(&store, [1, 2, 3, 4]);
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Full);
-    assert_there(&store, [0], "which found no room").await;
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Full);
+    assert_readable(&store, [0], "which found no room").await;
     free(&store, [0]);
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Trashed(ExtentId(0)));
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(ExtentId(0)));
 }
 
 #[tokio::test]
-async fn the_open_extent_is_given_back_when_it_is_mostly_dead() {
+async fn mostly_dead_open_extent_is_reclaimed() {
     let disk = disk(0);
-    let store = filled(&disk, 0..3).await;
+    let store = store_with_chunks(&disk, 0..3).await;
     free(&store, 0..2);
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Sealed(ExtentId(0)));
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Trashed(ExtentId(0)));
-    assert_there(&store, [2], "of the open extent").await;
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Sealed(ExtentId(0)));
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(ExtentId(0)));
+    assert_readable(&store, [2], "of the open extent").await;
 }
 
 #[tokio::test]
-async fn an_extent_that_failed_gives_its_preallocated_space_back() {
+async fn preallocated_space_of_failed_extent_is_reclaimed() {
     let disk = disk(0);
-    let store = filled(&disk, 0..2).await;
-    disk.plan(Fault::Sync(0));
+    let store = store_with_chunks(&disk, 0..2).await;
+    disk.schedule(Fault::Sync(0));
     store.put(chunk(2, LEN), deadline()).await.expect_err("the sync failed");
-    let [failed] = store.figures().extents[..] else { panic!("one extent") };
-    assert_eq!(failed.state, ExtentState::Failed);
-    assert_eq!(failed.live + failed.dead, EXTENT_BYTES - 4_096);
-    compact_all(&store, &Names::of([0, 1])).await;
-    assert!(!disk.names().contains(&ExtentId(0).to_string()));
-    assert_there(&open(&disk.crash()).await, [0, 1], "of the failed extent").await;
+
+    let [failed_extent] = store.stats().extents[..] else { panic!("one extent") };
+    assert_eq!(failed_extent.state, ExtentState::Failed);
+    assert_eq!(failed_extent.live_bytes + failed_extent.dead_bytes, EXTENT_BYTES - 4_096);
+    compact_all(&store, &FakeReferences::new([0, 1])).await;
+    assert!(!disk.file_names().contains(&ExtentId(0).to_string()));
+    assert_readable(&open(&disk.crash()).await, [0, 1], "of the failed extent").await;
 }
 
 #[tokio::test]
-async fn a_directory_that_fails_costs_no_chunk() {
-    for fault in 0..3 {
+async fn failed_directory_operation_loses_no_chunk() {
+    for failing_operation in 0..3 {
         let disk = disk(0);
-        let store = filled(&disk, 0..6).await;
+        let store = store_with_chunks(&disk, 0..6).await;
         free(&store, 1..5);
-        disk.plan(Fault::Directory(fault));
+        disk.schedule(Fault::Directory(failing_operation));
         for _ in 0..3 {
-            store.compact_once(ALL).await;
-            store.empty_trash(&Names::of([0, 5])).await;
+            store.compact_once(UNLIMITED_BUDGET).await;
+            store.empty_trash(&FakeReferences::new([0, 5])).await;
         }
-        assert_there(&store, [0, 5], "while the directory failed").await;
-        assert_there(&open(&disk.crash()).await, [0, 5], "after a crash").await;
+
+        assert_readable(&store, [0, 5], "while the directory failed").await;
+        assert_readable(&open(&disk.crash()).await, [0, 5], "after a crash").await;
     }
 }
 
 #[tokio::test]
-async fn a_budget_bounds_what_one_call_copies_and_how_fast() {
-    let store = filled(&disk(0), 0..6).await;
+async fn budget_limits_bytes_and_rate_of_one_call() {
+    let store = store_with_chunks(&disk(0), 0..6).await;
     free(&store, [1, 3, 4]);
-    let slow = Budget { bytes: 1, bytes_per_second: u64::from(LEN) * 5 };
-    let begun = store.first().clock.now();
-    let done = store.compact_once(slow).await;
-    assert_eq!((done.outcome, done.chunks, done.bytes), (Outcome::Partly(ExtentId(0)), 1, u64::from(LEN)));
-    assert!(
-        store.first().clock.now() - begun >= Duration::from_millis(199),
-        "a fifth of a second for a fifth of the rate"
+    let slow_budget = CompactionBudget { bytes: 1, bytes_per_second: u64::from(LEN) * 5 };
+    let started_at = store.first_disk().clock.now();
+    let report = store.compact_once(slow_budget).await;
+    assert_eq!(
+        (report.outcome, report.moved_chunks, report.moved_bytes),
+        (Outcome::Partial(ExtentId(0)), 1, u64::from(LEN))
     );
-    assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Trashed(ExtentId(0)));
+
+    assert!(
+        store.first_disk().clock.now() - started_at >= Duration::from_millis(199),
+        "copying one chunk at five chunks per second takes 200 ms"
+    );
+    assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, Outcome::Trashed(ExtentId(0)));
 }
 
 #[tokio::test]
-async fn what_the_figures_say_is_what_a_recount_finds() {
+async fn extent_stats_match_a_recount() {
     let disk = disk(9);
-    let store = filled(&disk, 0..23).await;
+    let store = store_with_chunks(&disk, 0..23).await;
     free(&store, (0..23).filter(|number| number % 3 != 0));
-    disk.flip(&ExtentId(1).to_string(), 8 * 300_000);
+    disk.flip_bit(&ExtentId(1).to_string(), 8 * 300_000);
     for number in 0..23 {
         drop(read(&store, number, LEN).await);
     }
-    store.compact_once(ALL).await;
+
+    store.compact_once(UNLIMITED_BUDGET).await;
     store.put(chunk(40, 1), deadline()).await.expect("stored");
-    let counted = store.first().parts.index.recount();
-    for extent in store.figures().extents {
-        assert_eq!(counted.get(&extent.id), Some(&(extent.live, extent.corrupt)), "{extent:?}");
+    let counts = store.first_disk().components.index.recount();
+    for extent in store.stats().extents {
+        assert_eq!(counts.get(&extent.id), Some(&(extent.live_bytes, extent.corrupt_records)), "{extent:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Flipped bits, torn records, and records forged by tenants.
+//! Tests how the store handles flipped bits, torn records, and records forged by tenants.
 
 use super::*;
 use crate::{
@@ -9,54 +9,60 @@ use std::io::IoSlice;
 
 const FIRST_EXTENT: ExtentId = ExtentId(0);
 
-/// Bit `bit` of the first extent's byte `at`.
-fn flip(disk: &FaultyDisk, at: u64, bit: usize) {
-    disk.flip(&FIRST_EXTENT.to_string(), usize::try_from(at).expect("small") * 8 + bit);
+/// Flips bit `bit` of the byte at `offset` in the first extent.
+fn flip_bit(disk: &FaultyDisk, offset: u64, bit: usize) {
+    disk.flip_bit(&FIRST_EXTENT.to_string(), usize::try_from(offset).expect("small") * 8 + bit);
 }
 
 #[tokio::test]
 async fn no_flipped_bit_of_a_record_reaches_a_reader() {
     const LEN: u32 = 70_000;
-    let used = record_bytes(LEN);
+    let record_len = record_bytes(LEN);
     let rng = Rng::from_seed(1);
-    let anywhere = (0..150).map(|_| (rng.below(used), 7));
-    for (at, bit) in (0..72).map(|at| (at, 3)).chain(anywhere) {
+    let random_positions = (0..150).map(|_| (rng.below(record_len), 7));
+    for (offset, bit) in (0..72).map(|offset| (offset, 3)).chain(random_positions) {
         let disk = disk(0);
         let store = open(&disk).await;
         store.put(chunk(1, LEN), deadline()).await.expect("stored");
-        flip(&disk, PAGE_BYTES + at, bit);
+        flip_bit(&disk, PAGE_BYTES + offset, bit);
         match read(&store, 1, LEN).await {
-            Ok(read) => assert_eq!(read, bytes(1, LEN), "byte {at}"),
+            Ok(actual) => assert_eq!(actual, bytes(1, LEN), "byte {offset}"),
             Err(error) => {
-                assert!(matches!(error, ReadError::Damaged(_)), "byte {at}: {error}");
-                assert_eq!(read(&store, 1, LEN).await, Err(ReadError::Missing), "a damaged copy is forgotten");
+                assert!(matches!(error, ReadError::Damaged(_)), "byte {offset}: {error}");
+                assert_eq!(
+                    read(&store, 1, LEN).await,
+                    Err(ReadError::Missing),
+                    "a damaged copy is dropped from the chunk index"
+                );
             }
         }
     }
 }
 
 #[tokio::test]
-async fn a_damaged_copy_can_be_put_again_and_the_new_one_counts() {
+async fn damaged_copy_is_replaced_by_a_new_put() {
     let disk = disk(0);
     let store = open(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
-    flip(&disk, PAGE_BYTES + 1_000, 0);
+    flip_bit(&disk, PAGE_BYTES + 1_000, 0);
     read(&store, 1, 5_000).await.expect_err("damaged");
     store.put(chunk(1, 5_000), deadline()).await.expect("stored anew");
     assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
+
     let store = open(&disk.crash()).await;
     assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
 }
 
 #[tokio::test]
-async fn a_damaged_record_costs_itself_and_not_those_behind_it() {
+async fn damaged_record_does_not_hide_later_records() {
     let disk = disk(0);
     let store = open(&disk).await;
     for number in 0..3 {
         store.put(chunk(number, 5_000), deadline()).await.expect("stored");
     }
-    // The magic number of the second of three records, in an extent without a footer.
-    flip(&disk, PAGE_BYTES + record_bytes(5_000), 0);
+
+    // Damage the magic number of the second of three records, in an extent without a footer.
+    flip_bit(&disk, PAGE_BYTES + record_bytes(5_000), 0);
     let store = open(&disk.crash()).await;
     assert_eq!(read(&store, 0, 5_000).await, Ok(bytes(0, 5_000)));
     assert_eq!(read(&store, 1, 5_000).await, Err(ReadError::Missing));
@@ -64,81 +70,88 @@ async fn a_damaged_record_costs_itself_and_not_those_behind_it() {
 }
 
 #[tokio::test]
-async fn a_damaged_footer_or_header_costs_nothing() {
-    let tail = PAGE_BYTES + 3 * record_bytes(5_000);
-    for (at, scanned) in [(16, 0), (tail, 1), (tail + PAGE_BYTES + 12, 1)] {
+async fn damaged_footer_or_header_loses_no_chunk() {
+    let footer_offset = PAGE_BYTES + 3 * record_bytes(5_000);
+    for (offset, expected_scans) in [(16, 0), (footer_offset, 1), (footer_offset + PAGE_BYTES + 12, 1)] {
         let disk = disk(0);
         let store = open(&disk).await;
         for number in 0..3 {
             store.put(chunk(number, 5_000), deadline()).await.expect("stored");
         }
+
         store.shutdown().await;
-        flip(&disk, at, 0);
+        flip_bit(&disk, offset, 0);
         let store = open(&disk.kill()).await;
-        assert_eq!(store.recovered().scanned, scanned, "byte {at}");
+        assert_eq!(store.recovery_report().scanned_extents, expected_scans, "byte {offset}");
         for number in 0..3 {
-            assert_eq!(read(&store, number, 5_000).await, Ok(bytes(number, 5_000)), "byte {at}");
+            assert_eq!(read(&store, number, 5_000).await, Ok(bytes(number, 5_000)), "byte {offset}");
         }
     }
 }
 
 #[tokio::test]
-async fn an_extent_that_tells_nothing_is_left_alone() {
+async fn extent_without_header_or_footer_is_left_unchanged() {
     let disk = disk(0);
     let store = open(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
-    flip(&disk, 20, 0);
+    flip_bit(&disk, 20, 0);
+
     let disk = disk.kill();
     let store = open(&disk).await;
-    assert_eq!((store.recovered().damaged_extents, store.recovered().chunks), (1, 0));
+    assert_eq!((store.recovery_report().damaged_extents, store.recovery_report().chunks), (1, 0));
     store.put(chunk(1, 5_000), deadline()).await.expect("stored in another extent");
-    flip(&disk, 20, 0);
-    assert_eq!(open(&disk.kill()).await.recovered().chunks, 1);
+    flip_bit(&disk, 20, 0);
+    assert_eq!(open(&disk.kill()).await.recovery_report().chunks, 1);
 }
 
-/// A tenant stores bytes that look like a record, where a scan looks once the record around them is damaged.
+/// A tenant stores bytes that look like a record, at an offset that a scan examines once the enclosing record is
+/// damaged.
 #[tokio::test]
-async fn a_record_forged_inside_a_payload_is_not_taken_for_one() {
+async fn record_forged_inside_a_payload_is_ignored() {
     let forged_payload = bytes(99, 100);
-    let table = encode_table(Payload::seal(forged_payload.clone()).crcs());
+    let table = encode_table(Payload::with_crcs(forged_payload.clone()).crcs());
     let head = RecordHead { id: id(66), account: account(), len: 100, table_crc: crc_fast::crc32_iscsi(&table) };
     let mut body = vec![0; 12_000];
-    let second_page = (PAGE_BYTES - 64 - 4) as usize;
-    let forged = [&head.encode(0x0123_4567, 2 * PAGE_BYTES)[..], &table, &forged_payload].concat();
-    body[second_page..second_page + forged.len()].copy_from_slice(&forged);
+    let forged_offset = (PAGE_BYTES - 64 - 4) as usize;
+    let forged_record = [&head.encode(0x0123_4567, 2 * PAGE_BYTES)[..], &table, &forged_payload].concat();
+    body[forged_offset..forged_offset + forged_record.len()].copy_from_slice(&forged_record);
+
     let disk = disk(0);
     let store = open(&disk).await;
-    store.put(Chunk { payload: Payload::seal(body.into()), ..chunk(1, 1) }, deadline()).await.expect("stored");
-    flip(&disk, PAGE_BYTES, 0);
+    store.put(Chunk { payload: Payload::with_crcs(body.into()), ..chunk(1, 1) }, deadline()).await.expect("stored");
+    flip_bit(&disk, PAGE_BYTES, 0);
+
     let store = open(&disk.crash()).await;
     assert!(!store.has(id(66)) && !store.has(id(1)));
 }
 
-/// The extent's nonce, which tenants do not know, is what reveals a forged record.
+/// A forged record is detected because it lacks the extent's nonce, which tenants do not know.
 #[test]
-fn a_forger_needs_the_extents_nonce() {
+fn record_with_wrong_nonce_is_rejected() {
     let head = RecordHead { id: id(66), account: account(), len: 100, table_crc: 0 };
     assert!(RecordHead::decode(&head.encode(1, 8192), 2, 8192).is_err());
 }
 
 #[tokio::test]
-async fn a_torn_record_is_cut_off() {
+async fn torn_record_is_discarded() {
     const LEN: u32 = 100_000;
     let disk = disk(0);
     let store = open(&disk).await;
     for number in 0..3 {
         store.put(chunk(number, LEN), deadline()).await.expect("stored");
     }
+
     drop(store);
-    // As if the power had failed while the third record was being written: its head is there, its end is not.
+    // Simulates a power failure during the write of the third record: its header was written, but its end was not.
     let disk = disk.kill();
-    let file = crate::disk::Disk::open(&disk, &FIRST_EXTENT.to_string()).expect("there");
+    let file = crate::disk::Disk::open(&disk, &FIRST_EXTENT.to_string()).expect("the extent exists");
     let zeros = vec![0; 60_000];
     file.write_at(&mut [IoSlice::new(&zeros)], PAGE_BYTES + 2 * record_bytes(LEN) + 50_000).expect("written");
+
     // Removes the footer that the writer wrote when it stopped.
-    file.set_len(PAGE_BYTES + 3 * record_bytes(LEN)).expect("cut");
+    file.set_len(PAGE_BYTES + 3 * record_bytes(LEN)).expect("the file is truncated");
     let store = open(&disk).await;
-    assert_eq!((store.recovered().damaged_records, store.recovered().chunks), (1, 2));
+    assert_eq!((store.recovery_report().damaged_records, store.recovery_report().chunks), (1, 2));
     assert_eq!(read(&store, 2, LEN).await, Err(ReadError::Missing));
     store.put(chunk(2, LEN), deadline()).await.expect("stored again");
     assert_eq!(read(&store, 2, LEN).await, Ok(bytes(2, LEN)));

@@ -1,4 +1,4 @@
-//! Tests of the whole store, and their helpers.
+//! Tests of the chunk store as a whole, and the helpers that they share.
 
 pub mod compaction;
 mod crashes;
@@ -18,7 +18,8 @@ mod spares;
 mod throughput;
 
 use crate::{
-    Budget, ChunkId, Compacted, Emptied, Inspect, LocalConfig, LocalStore, Outcome, ReadError,
+    ChunkId, CompactionBudget, CompactionReport, LocalConfig, LocalStore, Outcome, ReadError, ReferenceChecker,
+    TrashReport,
     disk::FaultyDisk,
     payload::{Chunk, Payload},
 };
@@ -28,10 +29,10 @@ use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Small, so that a few chunks fill an extent.
+/// The extent size in tests. It is small, so that a few chunks fill an extent.
 pub const EXTENT_BYTES: u64 = 1 << 20;
 pub const CHUNK_BYTES: u32 = 200 << 10;
-const ROOM: u64 = 1 << 40;
+const AMPLE_SPACE: u64 = 1 << 40;
 
 pub fn config(node: u64) -> LocalConfig {
     LocalConfig { node: NodeId(node), extent_bytes: EXTENT_BYTES, chunk_bytes: CHUNK_BYTES }
@@ -45,7 +46,7 @@ pub fn account() -> AccountId {
     AccountId::new(123_456_789_012).expect("12 digits")
 }
 
-/// The bytes that tests store under this number and length.
+/// Returns the deterministic pseudo-random contents of test chunk `number`.
 pub fn bytes(number: u64, len: u32) -> Bytes {
     let mut bytes = vec![0; len as usize];
     Rng::from_seed(number).fill(&mut bytes);
@@ -53,7 +54,7 @@ pub fn bytes(number: u64, len: u32) -> Bytes {
 }
 
 pub fn chunk(number: u64, len: u32) -> Chunk {
-    Chunk { id: id(number), account: account(), payload: Payload::seal(bytes(number, len)) }
+    Chunk { id: id(number), account: account(), payload: Payload::with_crcs(bytes(number, len)) }
 }
 
 /// A deadline that no test reaches.
@@ -67,43 +68,43 @@ pub async fn open(disk: &FaultyDisk) -> LocalStore {
 }
 
 impl LocalStore {
-    /// `DiskStore::compact_once` on the first disk that has something to compact.
-    pub(crate) async fn compact_once(&self, budget: Budget) -> Compacted {
-        for disk in self.in_service() {
-            let done = disk.compact_once(budget).await;
-            if done.outcome != Outcome::Nothing {
-                return done;
+    /// Runs `DiskStore::compact_once` on the first disk that has something to compact.
+    pub(crate) async fn compact_once(&self, budget: CompactionBudget) -> CompactionReport {
+        for disk in self.disks_in_service() {
+            let report = disk.compact_once(budget).await;
+            if report.outcome != Outcome::NothingToCompact {
+                return report;
             }
         }
-        Compacted { outcome: Outcome::Nothing, chunks: 0, bytes: 0, damaged: Vec::new() }
+        CompactionReport { outcome: Outcome::NothingToCompact, moved_chunks: 0, moved_bytes: 0, damaged: Vec::new() }
     }
 
-    /// `DiskStore::empty_trash` on every disk.
-    pub(crate) async fn empty_trash(&self, inspect: &dyn Inspect) -> Emptied {
-        let mut emptied = Emptied::default();
-        for disk in self.in_service() {
-            disk.empty_trash_into(inspect, &mut emptied).await;
+    /// Runs `DiskStore::empty_trash` on every disk.
+    pub(crate) async fn empty_trash(&self, references: &dyn ReferenceChecker) -> TrashReport {
+        let mut trash_report = TrashReport::default();
+        for disk in self.disks_in_service() {
+            disk.empty_trash_into(references, &mut trash_report).await;
         }
-        emptied
+        trash_report
     }
 
-    /// `DiskStore::prefill` on every disk.
+    /// Runs `DiskStore::prefill` on every disk.
     pub(crate) async fn prefill(&self) -> bool {
-        futures::future::join_all(self.in_service().iter().map(|disk| disk.prefill())).await.contains(&true)
+        futures::future::join_all(self.disks_in_service().iter().map(|disk| disk.prefill())).await.contains(&true)
     }
 
-    /// The result of opening the first disk.
-    fn recovered(&self) -> crate::recover::Recovered {
-        self.first().recovered.get().expect("the disk is open").clone()
+    /// Returns the report from opening the first disk.
+    fn recovery_report(&self) -> crate::recover::RecoveryReport {
+        self.first_disk().recovery_report.get().expect("the disk is open").clone()
     }
 }
 
 pub fn disk(seed: u64) -> FaultyDisk {
-    FaultyDisk::new(seed, ROOM)
+    FaultyDisk::new(seed, AMPLE_SPACE)
 }
 
-/// The whole chunk, as the store has it.
+/// Reads a whole chunk from the store.
 pub async fn read(store: &LocalStore, number: u64, len: u32) -> Result<Bytes, ReadError> {
     let blocks = store.read(id(number), 0..len, deadline()).await?;
-    Ok(blocks.cut(&(0..len)).expect("the store returned the blocks asked for"))
+    Ok(blocks.slice_range(&(0..len)).expect("the store returned the blocks asked for"))
 }

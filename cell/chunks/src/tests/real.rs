@@ -1,4 +1,4 @@
-//! The store on real files.
+//! Tests the store on real files.
 
 use super::*;
 use crate::{
@@ -16,15 +16,16 @@ async fn open_real(dir: &Path) -> LocalStore {
 }
 
 #[tokio::test]
-async fn what_was_put_is_there_after_a_restart() {
+async fn stored_chunks_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open_real(dir.path()).await;
     let puts = (0..20).map(|number| store.put(chunk(number, LEN), deadline()));
     futures::future::try_join_all(puts).await.expect("stored");
     store.shutdown().await;
     drop(store);
+
     let store = open_real(dir.path()).await;
-    assert_eq!((store.recovered().chunks, store.recovered().scanned), (20, 0));
+    assert_eq!((store.recovery_report().chunks, store.recovery_report().scanned_extents), (20, 0));
     for number in 0..20 {
         assert_eq!(read(&store, number, LEN).await, Ok(bytes(number, LEN)));
     }
@@ -36,48 +37,56 @@ async fn short_ranges_are_verified_whether_or_not_they_are_cached() {
     let store = open_real(dir.path()).await;
     let chunk = chunk(0, LEN);
     store.put(chunk.clone(), deadline()).await.expect("stored");
-    let read =
-        async |range: Range<u32>| store.read(chunk.id, range.clone(), deadline()).await.map(|read| read.cut(&range));
+
+    let read = async |range: Range<u32>| {
+        store.read(chunk.id, range.clone(), deadline()).await.map(|blocks| blocks.slice_range(&range))
+    };
+
     // Direct writes leave nothing in the page cache, so only the first read of a range goes to the disk.
     for range in [10..20, 10..20, 70_000..LEN, 70_000..LEN] {
         let expected = chunk.payload.data().slice(range.start as usize..range.end as usize);
         assert_eq!(read(range).await, Ok(Some(expected)));
     }
+
     assert!(matches!(read(LEN - 1..LEN + 1).await, Err(ReadError::Range { .. })));
-    let file = fs::OpenOptions::new().write(true).open(dir.path().join(ExtentId(0).to_string())).expect("there");
+    let file =
+        fs::OpenOptions::new().write(true).open(dir.path().join(ExtentId(0).to_string())).expect("the extent exists");
     file.write_all_at(b"damage in a cached page", PAGE_BYTES + 100_000).expect("written");
     assert!(matches!(read(70_000..LEN).await, Err(ReadError::Damaged(_))));
     assert!(!store.has(chunk.id));
 }
 
-/// The files as `kill -9` leaves them in the middle of a write: no footer, and the last record half there.
+/// Recreates the files that `kill -9` leaves in the middle of a write, with no footer and a half-written last record.
 #[tokio::test]
-async fn a_record_half_written_when_the_process_was_killed_is_cut_off() {
+async fn record_half_written_by_a_killed_process_is_discarded() {
     let dir = tempfile::tempdir().expect("a directory");
-    let killed = tempfile::tempdir().expect("a directory");
+    let crashed_dir = tempfile::tempdir().expect("a directory");
     let store = open_real(dir.path()).await;
     for number in 0..3 {
         store.put(chunk(number, LEN), deadline()).await.expect("stored");
     }
+
     let name = ExtentId(0).to_string();
-    fs::copy(dir.path().join(&name), killed.path().join(&name)).expect("copied while the store is running");
-    let file = fs::OpenOptions::new().write(true).open(killed.path().join(&name)).expect("there");
-    let third = PAGE_BYTES + 2 * record_bytes(LEN);
-    file.write_all_at(&[0; 90_000], third + 60_000).expect("the end of the third record was not written");
-    fs::write(killed.path().join(format!("{}.new", ExtentId(1))), b"an extent whose creation was cut short")
+    fs::copy(dir.path().join(&name), crashed_dir.path().join(&name)).expect("copied while the store is running");
+    let file = fs::OpenOptions::new().write(true).open(crashed_dir.path().join(&name)).expect("the extent exists");
+    let third_record_offset = PAGE_BYTES + 2 * record_bytes(LEN);
+    file.write_all_at(&[0; 90_000], third_record_offset + 60_000).expect("the end of the third record is zeroed");
+    fs::write(crashed_dir.path().join(format!("{}.new", ExtentId(1))), b"an extent whose creation was cut short")
         .expect("written");
 
-    let store = open_real(killed.path()).await;
-    assert_eq!((store.recovered().chunks, store.recovered().damaged_records), (2, 1));
+    let store = open_real(crashed_dir.path()).await;
+    assert_eq!((store.recovery_report().chunks, store.recovery_report().damaged_records), (2, 1));
     for number in 0..2 {
         assert_eq!(read(&store, number, LEN).await, Ok(bytes(number, LEN)));
     }
+
     assert_eq!(read(&store, 2, LEN).await, Err(ReadError::Missing));
     store.put(chunk(2, LEN), deadline()).await.expect("stored again");
     store.shutdown().await;
     drop(store);
-    let names = RealDisk::open(killed.path()).and_then(|disk| disk.list()).expect("listed");
+
+    let names = RealDisk::open(crashed_dir.path()).and_then(|disk| disk.list()).expect("listed");
     assert!(names.iter().all(|name| !name.ends_with(".new")), "{names:?}");
-    let store = open_real(killed.path()).await;
-    assert_eq!((store.recovered().chunks, store.recovered().scanned), (3, 0));
+    let store = open_real(crashed_dir.path()).await;
+    assert_eq!((store.recovery_report().chunks, store.recovery_report().scanned_extents), (3, 0));
 }

@@ -1,4 +1,4 @@
-//! Three nodes in one process: acknowledgements, reads, and copies noted for repair.
+//! Tests acknowledgements, reads and the repair queue with three nodes in one process.
 
 use super::*;
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     pace::Class,
     payload::Blocks,
     remote::{Loopback, Remote},
-    repairs::MissingChunk,
+    repair_queue::MissingChunk,
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::THIRD_COPY_BYTES_MAX;
@@ -28,16 +28,16 @@ fn members() -> Vec<Member> {
 
 struct Cell {
     loopback: Arc<Loopback>,
-    /// In the order of the nodes.
+    /// The disks, in the order of the node ids.
     disks: Vec<FaultyDisk>,
     stores: Vec<ChunkStore>,
 }
 
 async fn cell() -> Cell {
-    cell_of(members()).await
+    cell_with_members(members()).await
 }
 
-async fn cell_of(members: Vec<Member>) -> Cell {
+async fn cell_with_members(members: Vec<Member>) -> Cell {
     let loopback = Arc::new(Loopback::default());
     let disks: Vec<_> = members.iter().map(|member| disk(member.node.0)).collect();
     let mut stores = Vec::new();
@@ -49,11 +49,12 @@ async fn cell_of(members: Vec<Member>) -> Cell {
         loopback.add(NodeId(node), Arc::clone(store.local()));
         stores.push(store);
     }
+
     Cell { loopback, disks, stores }
 }
 
 impl Cell {
-    fn holders(&self, number: u64) -> usize {
+    fn holder_count(&self, number: u64) -> usize {
         self.stores.iter().filter(|store| store.local().has(id(number))).count()
     }
 }
@@ -67,63 +68,65 @@ async fn get(store: &ChunkStore, number: u64) -> Result<Bytes, GetError> {
 }
 
 /// Waits until `condition` holds; fails the test when it does not within a minute.
-async fn until(mut condition: impl FnMut() -> bool) {
+async fn wait_until(mut condition: impl FnMut() -> bool) {
     let waiting = async {
         while !condition() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("the condition came true");
+    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("the condition is met within a minute");
 }
 
 #[tokio::test]
-async fn a_put_is_on_two_nodes_when_it_returns_and_on_three_soon() {
+async fn put_returns_with_two_copies_and_third_follows() {
     let cell = cell().await;
     put(&cell.stores[0], 1).await.expect("stored");
-    assert!(cell.holders(1) >= 2);
-    until(|| cell.holders(1) == 3).await;
+    assert!(cell.holder_count(1) >= 2);
+    wait_until(|| cell.holder_count(1) == 3).await;
     for store in &cell.stores {
         assert_eq!(get(store, 1).await, Ok(bytes(1, LEN)));
-        assert!(store.repairs().is_empty());
+        assert!(store.repair_queue().is_empty());
     }
 }
 
 #[tokio::test]
-async fn one_dead_node_does_not_hold_up_a_put_and_its_missing_copy_is_noted() {
-    for dead in [2, 3] {
+async fn put_succeeds_with_one_dead_node_and_queues_its_copy() {
+    for dead_node in [2, 3] {
         let cell = cell().await;
-        cell.loopback.remove(NodeId(dead));
+        cell.loopback.remove(NodeId(dead_node));
         for number in 0..10 {
             put(&cell.stores[0], number).await.expect("stored on two");
-            assert_eq!(cell.holders(number), 2);
+            assert_eq!(cell.holder_count(number), 2);
         }
-        until(|| cell.stores[0].repairs().len() == 10).await;
-        let noted = cell.stores[0].repairs().list();
-        assert!(noted.iter().all(|missing| missing.node == NodeId(dead)));
+
+        wait_until(|| cell.stores[0].repair_queue().len() == 10).await;
+        let queued_copies = cell.stores[0].repair_queue().list();
+        assert!(queued_copies.iter().all(|missing| missing.node == NodeId(dead_node)));
     }
 }
 
 #[tokio::test]
-async fn a_put_is_never_acknowledged_with_two_dead_nodes() {
+async fn put_is_never_acknowledged_with_two_dead_nodes() {
     let cell = cell().await;
     cell.loopback.remove(NodeId(2));
     cell.loopback.remove(NodeId(3));
     for number in 0..10 {
-        let refused = put(&cell.stores[0], number).await;
-        assert!(matches!(refused, Err(PutError::NotEnoughReplicas { durable: 0..=1, needed: 2, .. })), "{refused:?}");
+        let result = put(&cell.stores[0], number).await;
+        assert!(matches!(result, Err(PutError::NotEnoughReplicas { durable: 0..=1, needed: 2, .. })), "{result:?}");
     }
 }
 
 #[tokio::test]
 async fn other_nodes_substitute_for_dead_replicas_but_never_within_one_az() {
-    let nine = (1..=9).zip(members().into_iter().cycle()).map(|(node, member)| Member { node: NodeId(node), ..member });
-    let cell = cell_of(nine.collect()).await;
+    let nine_members =
+        (1..=9).zip(members().into_iter().cycle()).map(|(node, member)| Member { node: NodeId(node), ..member });
+    let cell = cell_with_members(nine_members.collect()).await;
     let kill = |nodes: &[u64]| nodes.iter().for_each(|node| cell.loopback.remove(NodeId(*node)));
 
     kill(&[4, 5, 6, 7, 8, 9]);
     for number in 0..20 {
         put(&cell.stores[0], number).await.expect("each AZ has a node");
-        assert!(cell.holders(number) >= 2);
+        assert!(cell.holder_count(number) >= 2);
         assert_eq!(get(&cell.stores[1], number).await, Ok(bytes(number, LEN)));
     }
 
@@ -132,54 +135,54 @@ async fn other_nodes_substitute_for_dead_replicas_but_never_within_one_az() {
         cell.loopback.add(NodeId(node.into()), Arc::clone(cell.stores[usize::from(node) - 1].local()));
     }
     for number in 20..40 {
-        let refused = put(&cell.stores[0], number).await;
-        assert!(matches!(refused, Err(PutError::NotEnoughReplicas { .. })), "{refused:?}");
+        let result = put(&cell.stores[0], number).await;
+        assert!(matches!(result, Err(PutError::NotEnoughReplicas { .. })), "{result:?}");
     }
 }
 
 #[tokio::test]
 async fn only_the_replicas_of_a_chunk_count_it_as_missing() {
-    let fourth = Member { node: NodeId(4), ..members().remove(0) };
-    let cell = cell_of([members(), vec![fourth]].concat()).await;
+    let fourth_member = Member { node: NodeId(4), ..members().remove(0) };
+    let cell = cell_with_members([members(), vec![fourth_member]].concat()).await;
 
-    cell.stores.iter().for_each(|store| store.lacks_here(id(1)));
+    cell.stores.iter().for_each(|store| store.report_missing_locally(id(1)));
 
-    assert_eq!(cell.stores.iter().map(|store| store.repairs().here()).sum::<usize>(), 3);
+    assert_eq!(cell.stores.iter().map(|store| store.repair_queue().missing_local_count()).sum::<usize>(), 3);
 }
 
 #[tokio::test]
-async fn a_failed_local_disk_is_outvoted_by_the_others() {
+async fn put_succeeds_on_other_nodes_when_local_disk_fails() {
     let cell = cell().await;
-    cell.disks[0].plan(crate::disk::Fault::Sync(0));
+    cell.disks[0].schedule(crate::disk::Fault::Sync(0));
     put(&cell.stores[0], 1).await.expect("stored on the other two");
     assert!(!cell.stores[0].local().has(id(1)));
     assert_eq!(get(&cell.stores[0], 1).await, Ok(bytes(1, LEN)));
-    assert!(cell.stores[0].repairs().list().contains(&MissingChunk { chunk: id(1), node: NodeId(1) }));
+    assert!(cell.stores[0].repair_queue().list().contains(&MissingChunk { chunk: id(1), node: NodeId(1) }));
 }
 
 #[tokio::test]
-async fn two_azs_are_needed_whatever_their_nodes() {
+async fn put_requires_two_azs() {
     let cell = cell().await;
-    let mut same_az = members();
-    for member in &mut same_az {
+    let mut same_az_members = members();
+    for member in &mut same_az_members {
         member.az = "az-a".parse().expect("a label");
     }
-    cell.stores[0].set_topology(Topology::new(same_az));
+    cell.stores[0].set_topology(Topology::new(same_az_members));
     assert!(matches!(put(&cell.stores[0], 1).await, Err(PutError::NotEnoughReplicas { .. })));
 }
 
 #[tokio::test]
-async fn a_damaged_local_copy_is_served_from_elsewhere_and_noted() {
+async fn damaged_local_copy_is_read_from_a_peer_and_queued_for_repair() {
     let cell = cell().await;
     put(&cell.stores[0], 1).await.expect("stored");
-    until(|| cell.holders(1) == 3).await;
-    cell.disks[0].flip(&ExtentId(0).to_string(), (4096 + 70_000) * 8);
+    wait_until(|| cell.holder_count(1) == 3).await;
+    cell.disks[0].flip_bit(&ExtentId(0).to_string(), (4096 + 70_000) * 8);
     assert_eq!(get(&cell.stores[0], 1).await, Ok(bytes(1, LEN)));
-    assert_eq!(cell.stores[0].repairs().list(), [MissingChunk { chunk: id(1), node: NodeId(1) }]);
+    assert_eq!(cell.stores[0].repair_queue().list(), [MissingChunk { chunk: id(1), node: NodeId(1) }]);
 }
 
 #[tokio::test]
-async fn a_chunk_is_missing_only_when_every_replica_has_answered() {
+async fn chunk_is_missing_only_when_every_replica_has_responded() {
     let cell = cell().await;
     assert!(matches!(get(&cell.stores[0], 5).await, Err(GetError::Missing { .. })));
     cell.loopback.remove(NodeId(3));
@@ -187,7 +190,7 @@ async fn a_chunk_is_missing_only_when_every_replica_has_answered() {
 }
 
 #[tokio::test]
-async fn full_disks_are_named_as_the_reason() {
+async fn put_on_full_disks_reports_disk_full() {
     let loopback = Arc::new(Loopback::default());
     let mut stores = Vec::new();
     for node in 1..=3 {
@@ -198,35 +201,37 @@ async fn full_disks_are_named_as_the_reason() {
         loopback.add(NodeId(node), Arc::clone(store.local()));
         stores.push(store);
     }
+
     assert_eq!(put(&stores[0], 1).await, Err(PutError::DiskFull));
 }
 
-/// Node 3 takes chunks and never answers.
+/// A network in which node 3 accepts calls and never responds.
 #[derive(Default)]
-struct Hanging {
-    others: Loopback,
-    /// One for each copy that was sent to node 3. The copy holds a clone until it is cancelled.
-    copies: Mutex<Vec<Arc<()>>>,
+struct HangingRemote {
+    healthy_nodes: Loopback,
+    /// One `Arc` for each copy that was sent to node 3. The hanging put holds a clone until it is cancelled, so the
+    /// reference count shows whether the copy is still in flight.
+    copy_guards: Mutex<Vec<Arc<()>>>,
 }
 
-impl Hanging {
+impl HangingRemote {
     fn copies_in_flight(&self) -> usize {
-        self.copies.lock().iter().filter(|copy| Arc::strong_count(copy) > 1).count()
+        self.copy_guards.lock().iter().filter(|copy| Arc::strong_count(copy) > 1).count()
     }
 }
 
 #[async_trait]
-impl Remote for Hanging {
-    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
-        self.others.correct(peer, chunk, deadline).await
+impl Remote for HangingRemote {
+    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+        self.healthy_nodes.replace_wrong_copies(peer, chunk, deadline).await
     }
 
     async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
         if peer.node != NodeId(3) {
-            return self.others.put(peer, chunk, class, deadline).await;
+            return self.healthy_nodes.put(peer, chunk, class, deadline).await;
         }
-        let copy = Arc::new(());
-        self.copies.lock().push(Arc::clone(&copy));
+        let copy_guard = Arc::new(());
+        self.copy_guards.lock().push(Arc::clone(&copy_guard));
         pending().await
     }
 
@@ -238,52 +243,72 @@ impl Remote for Hanging {
         class: Class,
         deadline: Instant,
     ) -> Result<Blocks, ReadError> {
-        if peer.node == NodeId(3) { pending().await } else { self.others.get(peer, id, range, class, deadline).await }
+        if peer.node == NodeId(3) {
+            pending().await
+        } else {
+            self.healthy_nodes.get(peer, id, range, class, deadline).await
+        }
     }
 
     async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
-        if peer.node == NodeId(3) { pending().await } else { self.others.verify(peer, id, class, deadline).await }
+        if peer.node == NodeId(3) {
+            pending().await
+        } else {
+            self.healthy_nodes.verify(peer, id, class, deadline).await
+        }
     }
 
-    async fn held(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
-        if peer.node == NodeId(3) { pending().await } else { self.others.held(peer, ids, deadline).await }
+    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
+        if peer.node == NodeId(3) {
+            pending().await
+        } else {
+            self.healthy_nodes.chunk_presence(peer, ids, deadline).await
+        }
     }
 }
 
 #[tokio::test]
-async fn a_node_that_hangs_costs_puts_little_and_memory_is_bounded() {
-    let hanging = Arc::new(Hanging::default());
-    let second = LocalStore::open(config(2), Arc::new(disk(2)), &Env::for_tests(2)).await.expect("opens");
-    hanging.others.add(NodeId(2), Arc::new(second));
-    let remote = Arc::clone(&hanging) as Arc<dyn Remote>;
+async fn hung_node_barely_delays_puts_and_memory_is_bounded() {
+    let hanging_remote = Arc::new(HangingRemote::default());
+    let second_store = LocalStore::open(config(2), Arc::new(disk(2)), &Env::for_tests(2)).await.expect("opens");
+    hanging_remote.healthy_nodes.add(NodeId(2), Arc::new(second_store));
+
+    let remote = Arc::clone(&hanging_remote) as Arc<dyn Remote>;
     let store = ChunkStore::open(config(1), Arc::new(disk(1)), remote, Env::for_tests(1)).await.expect("opens");
     store.set_topology(Topology::new(members()));
-    let room = THIRD_COPY_BYTES_MAX / LEN as usize;
-    let rounds = room + 50;
-    let mut most = 0;
-    for number in 0..rounds {
+
+    let max_in_flight = THIRD_COPY_BYTES_MAX / LEN as usize;
+    let put_count = max_in_flight + 50;
+    let mut peak_in_flight = 0;
+    for number in 0..put_count {
         put(&store, number as u64).await.expect("stored on two");
-        most = most.max(hanging.copies_in_flight());
+        peak_in_flight = peak_in_flight.max(hanging_remote.copies_in_flight());
     }
-    assert!(most > 0, "each put waited for its third copy");
-    assert!(most <= room, "{most} third copies were in memory");
-    let given_up = store.repairs().len();
-    assert!(given_up >= 50, "copies beyond the bound are noted for repair: {given_up}");
-    assert!(hanging.copies.lock().len() < rounds, "each put tried the node that hangs, and waited for room");
+
+    assert!(peak_in_flight > 0, "each put waited for its third copy");
+    assert!(peak_in_flight <= max_in_flight, "{peak_in_flight} third copies were in memory");
+    let abandoned_count = store.repair_queue().len();
+    assert!(abandoned_count >= 50, "copies beyond the memory limit must be queued for repair: {abandoned_count}");
+    assert!(
+        hanging_remote.copy_guards.lock().len() < put_count,
+        "every put was sent to the hung node, although it should have become suspect"
+    );
 }
 
 #[tokio::test]
-async fn a_replica_that_hangs_is_not_waited_for_when_another_has_the_chunk() {
+async fn read_does_not_wait_for_hung_replica_if_another_has_the_chunk() {
     let topology = Topology::new(members());
-    let asks_3_first = |number: &u64| {
+    let tries_node_3_first = |number: &u64| {
         let order: Vec<_> = topology.replicas(id(*number)).iter().map(|member| member.node.0).collect();
         order.iter().position(|node| *node == 3) < order.iter().position(|node| *node == 2)
     };
-    let number = (0..).find(asks_3_first).expect("half of all chunks");
-    let remote = Hanging::default();
-    let second = LocalStore::open(config(2), Arc::new(disk(2)), &Env::for_tests(2)).await.expect("opens");
-    second.put(chunk(number, LEN), deadline()).await.expect("stored");
-    remote.others.add(NodeId(2), Arc::new(second));
+
+    let number = (0..).find(tries_node_3_first).expect("about half of all chunks rank node 3 before node 2");
+    let remote = HangingRemote::default();
+    let second_store = LocalStore::open(config(2), Arc::new(disk(2)), &Env::for_tests(2)).await.expect("opens");
+    second_store.put(chunk(number, LEN), deadline()).await.expect("stored");
+    remote.healthy_nodes.add(NodeId(2), Arc::new(second_store));
+
     let store =
         ChunkStore::open(config(1), Arc::new(disk(1)), Arc::new(remote), Env::for_tests(1)).await.expect("opens");
     store.set_topology(Topology::new(members()));
@@ -291,18 +316,18 @@ async fn a_replica_that_hangs_is_not_waited_for_when_another_has_the_chunk() {
 }
 
 #[tokio::test]
-async fn a_chunk_is_lost_only_when_every_node_answers_that_it_has_no_copy() {
+async fn chunk_is_lost_only_when_every_node_reports_no_copy() {
     let cell = cell().await;
     let store = &cell.stores[0];
-    let wanted = crate::RepairRequest { chunk: id(1), account: account(), len: LEN };
-    let repair = async || store.repair(wanted, &members()[0], Class::Background, deadline()).await;
-    store.lacks_here(id(1));
+    let request = crate::RepairRequest { chunk: id(1), account: account(), len: LEN };
+    let repair = async || store.repair(request, &members()[0], Class::Background, deadline()).await;
+    store.report_missing_locally(id(1));
     cell.loopback.remove(NodeId(3));
     assert!(repair().await.is_err());
-    assert_eq!((store.repairs().is_lost(id(1)), store.repairs().here()), (false, 1));
+    assert_eq!((store.repair_queue().is_lost(id(1)), store.repair_queue().missing_local_count()), (false, 1));
     cell.loopback.add(NodeId(3), Arc::clone(cell.stores[2].local()));
     assert!(repair().await.is_err());
-    assert_eq!((store.repairs().is_lost(id(1)), store.repairs().here()), (true, 0));
+    assert_eq!((store.repair_queue().is_lost(id(1)), store.repair_queue().missing_local_count()), (true, 0));
     cell.stores[2].local().put(chunk(1, LEN), deadline()).await.expect("stored");
-    assert_eq!((repair().await, store.repairs().is_lost(id(1))), (Ok(()), false));
+    assert_eq!((repair().await, store.repair_queue().is_lost(id(1))), (Ok(()), false));
 }

@@ -1,14 +1,14 @@
-//! A node keeps the shards of a chunk on different disks. Time is simulated.
+//! Tests that a node keeps the shards of a chunk on different disks. Time is simulated.
 
 use super::{
-    ROOM, bytes, chunk,
-    compaction::{Names, compact_all},
+    AMPLE_SPACE, bytes, chunk,
+    compaction::{FakeReferences, compact_all},
     deadline,
-    disks::{LEN, Machine, until},
+    disks::{LEN, Machine, wait_until},
     id,
 };
 use crate::{
-    ChunkId, Health, LocalStore, NodeError,
+    ChunkId, CopyHealth, LocalStore, NodeError,
     erasure::encode,
     payload::{Chunk, Payload},
 };
@@ -20,63 +20,64 @@ fn shard(blob: u64, number: usize) -> ChunkId {
     id(blob).shard(Scheme::FivePlusFour, number)
 }
 
-/// A valid copy or shard of at least [`LEN`] bytes.
-fn record(id: ChunkId) -> Chunk {
+/// Returns a valid full copy or shard of at least [`LEN`] bytes.
+fn valid_chunk(id: ChunkId) -> Chunk {
     let copy = Chunk { id, ..chunk(0, LEN) };
     let Some(shard) = id.as_shard() else { return copy };
-    let mut shards = encode(shard.chunk, shard.scheme, &bytes(0, LEN * shard.scheme.data() as u32));
-    Chunk { payload: Payload::seal(shards.swap_remove(shard.number)), ..copy }
+    let mut shards = encode(shard.chunk, shard.scheme, &bytes(0, LEN * shard.scheme.data_shards() as u32));
+    Chunk { payload: Payload::with_crcs(shards.swap_remove(shard.number)), ..copy }
 }
 
 async fn put(store: &LocalStore, id: ChunkId) -> Result<(), NodeError> {
-    store.put(record(id), deadline()).await
+    store.put(valid_chunk(id), deadline()).await
 }
 
-/// The number of the chunk's shards on each disk, whether or not they count.
-fn spread(store: &LocalStore, blob: u64) -> Vec<usize> {
+/// Returns the number of the chunk's shards on each disk, whether or not the node counts them as present.
+fn shards_per_disk(store: &LocalStore, blob: u64) -> Vec<usize> {
     store.disks().iter().map(|disk| (0..9).filter(|number| disk.has(shard(blob, *number))).count()).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_shards_get_separate_disks_and_those_of_a_lost_disk_wait_for_its_replacement() {
-    let machine = Machine::new(&[ROOM; 3]);
+async fn shards_get_separate_disks_and_lost_ones_wait_for_replacement() {
+    let machine = Machine::new(&[AMPLE_SPACE; 3]);
     let store = machine.open().await;
-    let all = || (0..10).flat_map(|blob| [0, 3, 0, 6].map(|number| shard(blob, number)));
-    try_join_all(all().map(|id| put(&store, id))).await.expect("stored");
-    assert!((0..10).all(|blob| spread(&store, blob) == [1, 1, 1]));
+    let all_shards = || (0..10).flat_map(|blob| [0, 3, 0, 6].map(|number| shard(blob, number)));
+    try_join_all(all_shards().map(|id| put(&store, id))).await.expect("stored");
+    assert!((0..10).all(|blob| shards_per_disk(&store, blob) == [1, 1, 1]));
 
-    let lost = store.disks()[1].page(None, usize::MAX);
-    machine.disks[1].empty();
-    until("the disk is out", || !store.disks()[1].is_in_service()).await;
-    assert_eq!(store.shard_disks(3), ShardDisks { needed: 3, writable: 2, with_room: 2, settled: false });
-    for id in lost {
+    let lost_shards = store.disks()[1].list_page(None, usize::MAX);
+    machine.disks[1].delete_directory();
+    wait_until("the disk is out", || !store.disks()[1].is_in_service()).await;
+    assert_eq!(store.shard_disks(3), ShardDisks { needed: 3, writable: 2, with_free_space: 2, settled: false });
+    for id in lost_shards {
         assert!(matches!(put(&store, id).await, Err(NodeError::Disk(_))));
         assert!(!store.has(id) && !store.has_disk_for(id));
     }
     put(&store, id(0)).await.expect("a whole copy may share a disk with a shard");
 
     store.replace_disk(Path::new("1"), Path::new("1")).await.expect("replaced");
-    assert!(all().all(|id| store.has_disk_for(id)));
-    try_join_all(all().map(|id| put(&store, id))).await.expect("stored");
-    assert!(all().all(|id| store.has(id)) && (0..10).all(|blob| spread(&store, blob) == [1, 1, 1]));
+    assert!(all_shards().all(|id| store.has_disk_for(id)));
+    try_join_all(all_shards().map(|id| put(&store, id))).await.expect("stored");
+    assert!(all_shards().all(|id| store.has(id)) && (0..10).all(|blob| shards_per_disk(&store, blob) == [1, 1, 1]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_does_not_overflow_from_a_full_disk_to_the_disk_of_another_shard() {
-    let store = Machine::new(&[ROOM, 0]).open().await;
+async fn shard_does_not_overflow_onto_the_disk_of_another_shard() {
+    let store = Machine::new(&[AMPLE_SPACE, 0]).open().await;
     put(&store, shard(0, 0)).await.expect("stored");
     assert_eq!(put(&store, shard(0, 3)).await, Err(NodeError::Full));
-    assert_eq!(store.shard_disks(2), ShardDisks { needed: 2, writable: 2, with_room: 1, settled: false });
+    assert_eq!(store.shard_disks(2), ShardDisks { needed: 2, writable: 2, with_free_space: 1, settled: false });
 }
 
-/// A node whose first disk has both shards, because a restart has brought back the freed one. Its second disk is empty.
-async fn with_shared_disk(freed: ChunkId, other: ChunkId) -> LocalStore {
-    let machine = Machine::new(&[ROOM; 2]);
+/// Returns a store whose first disk has both shards, because a restart has put the freed shard back into the chunk
+/// index. Its second disk is empty.
+async fn store_with_two_shards_on_one_disk(freed_shard: ChunkId, other_shard: ChunkId) -> LocalStore {
+    let machine = Machine::new(&[AMPLE_SPACE; 2]);
     let store = machine.open().await;
-    store.take_out(Path::new("1"), crate::Outage::Failed("a test".into())).expect("a disk");
-    put(&store, freed).await.expect("stored");
-    store.free(&[freed]);
-    put(&store, other).await.expect("stored");
+    store.take_out_of_service(Path::new("1"), crate::Outage::Failed("a test".into())).expect("a disk");
+    put(&store, freed_shard).await.expect("stored");
+    store.free(&[freed_shard]);
+    put(&store, other_shard).await.expect("stored");
     store.shutdown().await;
     machine.open().await
 }
@@ -85,32 +86,32 @@ async fn with_shared_disk(freed: ChunkId, other: ChunkId) -> LocalStore {
 async fn two_shards_on_one_disk_count_as_one_until_repair_separates_them() {
     let first = shard(0, 0);
     let second = shard(0, 3);
-    let store = with_shared_disk(first, second).await;
+    let store = store_with_two_shards_on_one_disk(first, second).await;
     assert_eq!((store.has(first), store.has(second)), (true, false));
-    assert!(matches!(store.verify(second, deadline()).await, Ok(Health::Missing)));
+    assert!(matches!(store.verify(second, deadline()).await, Ok(CopyHealth::Missing)));
     assert!(store.read(second, 0..LEN, deadline()).await.is_ok(), "it can still be used for decoding");
 
     put(&store, second).await.expect("stored");
     for (disk, expected) in store.disks().iter().zip([[2, 1], [1, 1]]) {
         disk.verify(second, deadline()).await.expect("scrubbed");
-        assert_eq!(spread(&store, 0), expected);
+        assert_eq!(shards_per_disk(&store, 0), expected);
     }
-    compact_all(&store, &Names::of(0..0)).await;
+    compact_all(&store, &FakeReferences::new(0..0)).await;
     assert!(store.has(first) && store.has(second));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_duplicate_displaces_another_shard_only_if_it_is_needed_and_then_starts_a_census() {
+async fn duplicate_displaces_a_shard_only_if_needed_and_triggers_census() {
     let first = shard(0, 0);
     let second = shard(0, 3);
-    let store = with_shared_disk(first, second).await;
+    let store = store_with_two_shards_on_one_disk(first, second).await;
     let disks = store.disks();
-    disks[1].store(record(first), None, deadline()).await.expect("stored");
+    disks[1].store(valid_chunk(first), None, deadline()).await.expect("stored");
     assert!(store.has(first) && store.has(second));
 
-    let index = &disks[1].parts.index;
-    let losses = store.losses();
-    index.forget(first, index.get(first).expect("stored"));
+    let index = &disks[1].components.index;
+    let loss_events_before = store.loss_event_count();
+    index.mark_corrupt(first, index.get(first).expect("stored"));
     assert_eq!((store.has(first), store.has(second)), (true, false));
-    until("the loss is reported", || store.losses() > losses).await;
+    wait_until("the loss is reported", || store.loss_event_count() > loss_events_before).await;
 }

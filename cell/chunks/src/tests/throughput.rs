@@ -1,9 +1,9 @@
-//! Throughput on slowed disks, in simulated time.
+//! Tests the throughput of the store on slowed disks, in simulated time.
 
 use super::{chunk, config, disk, id};
 use crate::{
     Directories, LocalStore,
-    disk::{Disk, Drive, SlowDisk, Speed},
+    disk::{Disk, IoSimulator, SlowDisk, Speed},
     payload::Chunk,
 };
 use bulkhead_model::Timestamp;
@@ -14,85 +14,100 @@ use bulkhead_service::{
 use futures::{StreamExt as _, stream};
 use std::{path::Path, sync::Arc, time::Duration};
 
-/// Small chunks on slow disks keep the test cheap. A chunk takes about twice as long as a seek.
-const SPEED: Speed = Speed { bytes_per_second: 1_000_000, seek: Duration::from_millis(8) };
+/// The speed of the simulated disks. Small chunks on slow disks keep the test cheap. Transferring a chunk takes about
+/// twice as long as a seek.
+const SPEED: Speed = Speed { bytes_per_second: 1_000_000, seek_time: Duration::from_millis(8) };
 const CHUNK_BYTES: u32 = 16_000;
 const CHUNKS_PER_DISK: u64 = 200;
 const READS_PER_DISK: u64 = 1_000;
 const CLIENTS: usize = 64;
 
-fn simulated() -> Env {
+fn simulated_env() -> Env {
     let rng = Rng::from_seed(1);
     Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDelay::new(rng, Duration::ZERO))
 }
 
-fn slowed(env: &Env) -> (Arc<dyn Disk>, Drive) {
-    let drive = Drive::new(env);
-    drive.set_speed(Some(SPEED));
-    (Arc::new(SlowDisk::new(Arc::new(disk(1)), drive.clone())), drive)
+fn slow_disk(env: &Env) -> (Arc<dyn Disk>, IoSimulator) {
+    let io_simulator = IoSimulator::new(env);
+    io_simulator.set_speed(Some(SPEED));
+    (Arc::new(SlowDisk::new(Arc::new(disk(1)), io_simulator.clone())), io_simulator)
 }
 
 /// The rates of writes and of random reads, as multiples of one disk's sequential rate.
-async fn throughput(disks: u64) -> [f64; 2] {
-    let env = simulated();
-    let further = (1..disks).map(|number| format!("disk{number}").into()).collect();
-    let directories = Directories { first: "disk0".into(), further, chunks_on_first: true };
+async fn throughput(disk_count: u64) -> [f64; 2] {
+    let env = simulated_env();
+    let additional = (1..disk_count).map(|number| format!("disk{number}").into()).collect();
+    let directories = Directories { first: "disk0".into(), additional, writes_to_first: true };
     let opener = {
         let env = env.clone();
-        Arc::new(move |_: &Path| slowed(&env).0)
+        Arc::new(move |_: &Path| slow_disk(&env).0)
     };
+
     let store = &LocalStore::open_disks(config(1), directories, opener, &env).await.expect("the store opens");
-    let chunks = CHUNKS_PER_DISK * disks;
-    let reads = READS_PER_DISK * disks;
+    let chunk_count = CHUNKS_PER_DISK * disk_count;
+    let read_count = READS_PER_DISK * disk_count;
     let content = &chunk(0, CHUNK_BYTES);
-    let began = env.clock.now();
-    let deadline = began + Duration::from_secs(3_600);
+    let started_at = env.clock.now();
+    let deadline = started_at + Duration::from_secs(3_600);
 
     let write = |number| async move {
         store.put(Chunk { id: id(number), ..content.clone() }, deadline).await.expect("the chunk is stored");
     };
-    stream::iter(0..chunks).for_each_concurrent(CLIENTS, write).await;
-    let written = env.clock.now();
+    stream::iter(0..chunk_count).for_each_concurrent(CLIENTS, write).await;
+
+    let written_at = env.clock.now();
     let read = |number| async move {
         store.read(id(number), 0..CHUNK_BYTES, deadline).await.expect("the chunk is read");
     };
-    stream::iter(0..reads).map(|_| env.rng.below(chunks)).for_each_concurrent(CLIENTS, read).await;
+    stream::iter(0..read_count).map(|_| env.rng.below(chunk_count)).for_each_concurrent(CLIENTS, read).await;
 
-    [(chunks, written - began), (reads, env.clock.now() - written)].map(|(count, took)| {
-        Duration::from_millis(count * u64::from(CHUNK_BYTES) * 1_000 / SPEED.bytes_per_second).div_duration_f64(took)
+    [(chunk_count, written_at - started_at), (read_count, env.clock.now() - written_at)].map(|(count, elapsed)| {
+        Duration::from_millis(count * u64::from(CHUNK_BYTES) * 1_000 / SPEED.bytes_per_second).div_duration_f64(elapsed)
     })
 }
 
 #[tokio::test(start_paused = true)]
 async fn six_disks_write_and_read_five_times_as_fast_as_one() {
-    let [write_one, read_one] = throughput(1).await;
-    let [write_six, read_six] = throughput(6).await;
-    let rates = format!("writes {write_one:.2} and {write_six:.2}, reads {read_one:.2} and {read_six:.2}");
-    assert!((0.9..=1.0).contains(&write_one) && (0.6..0.7).contains(&read_one), "one disk is the limit: {rates}");
-    assert!(write_six >= 5.0 * write_one && read_six >= 5.0 * read_one, "{rates}");
+    let [one_disk_write_rate, one_disk_read_rate] = throughput(1).await;
+    let [six_disk_write_rate, six_disk_read_rate] = throughput(6).await;
+    let rates = format!(
+        "writes {one_disk_write_rate:.2} and {six_disk_write_rate:.2}, reads {one_disk_read_rate:.2} and \
+         {six_disk_read_rate:.2}"
+    );
+
+    assert!(
+        (0.9..=1.0).contains(&one_disk_write_rate) && (0.6..0.7).contains(&one_disk_read_rate),
+        "a single disk must run at its simulated speed: {rates}"
+    );
+
+    assert!(
+        six_disk_write_rate >= 5.0 * one_disk_write_rate && six_disk_read_rate >= 5.0 * one_disk_read_rate,
+        "{rates}"
+    );
     println!("{rates}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slowed_disk_has_one_head_that_seeks_and_can_hang() {
-    let env = simulated();
-    let (disk, drive) = slowed(&env);
-    let file = disk.create("file", 100_000).expect("there is room");
-    let began = env.clock.now();
+async fn slow_disk_simulates_seeks_queueing_hangs_and_failures() {
+    let env = simulated_env();
+    let (disk, io_simulator) = slow_disk(&env);
+    let file = disk.create("file", 100_000).expect("the disk has space");
+    let started_at = env.clock.now();
     let read = async |offset| {
         let file = Arc::clone(&file);
         let read = env.tasks.blocking(move || file.read_at(&mut Vec::new(), 10_000, offset));
-        read.await.expect("no panic").map(|()| (env.clock.now() - began).as_millis()).ok()
+        read.await.expect("no panic").map(|()| (env.clock.now() - started_at).as_millis()).ok()
     };
+
     assert_eq!((read(0).await, read(10_000).await), (Some(18), Some(28)), "a sequential read needs no seek");
     let (first, second) = tokio::join!(read(50_000), read(0));
     assert_eq!((first.min(second), first.max(second)), (Some(46), Some(64)));
 
-    drive.set_hung(true);
-    let mut hung = std::pin::pin!(read(0));
-    assert!(tokio::time::timeout(Duration::from_secs(60), &mut hung).await.is_err());
-    drive.set_hung(false);
-    assert!(hung.await.is_some());
-    drive.set_failed(true);
+    io_simulator.set_hung(true);
+    let mut hung_read = std::pin::pin!(read(0));
+    assert!(tokio::time::timeout(Duration::from_secs(60), &mut hung_read).await.is_err());
+    io_simulator.set_hung(false);
+    assert!(hung_read.await.is_some());
+    io_simulator.set_failed(true);
     assert_eq!(read(0).await, None);
 }

@@ -1,169 +1,202 @@
-//! Accounts and their access keys.
+//! Applies the commands that create, change and delete accounts and their access keys.
 
-use super::{Decision, draft::Draft, feeds, identities, moves, queues, tombstones};
+use super::{ApplyResult, feeds, identities, moves, queues, tombstones, transaction::Transaction};
 use crate::{
     bookkeeping::AccountTotals,
-    command::{CapacityDimension, Done, Refusal, SetAccount},
+    command::{CapacityDimension, CommandResponse, Rejection, SetAccount},
     format::V15,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
     record::{Account, Credential, LimitsRecord, Settings},
     undo::CellUndo,
 };
 use bulkhead_cell_limits::KEYS_PER_ACCOUNT_MAX;
-use bulkhead_model::{AccessKeyId, AccountId, tombstone::Deleted};
+use bulkhead_model::{AccessKeyId, AccountId, tombstone::DeletedResource};
 
-/// Sets a whole account.
-pub(super) fn set(draft: &mut Draft<'_>, whole: &SetAccount) -> Decision {
-    let SetAccount { account, creates, record, limits, settings, new_key, deleted_keys } = whole;
-    if !creates {
-        draft.get(&keys::accounts::record(*account))?.ok_or(Refusal::NoSuchAccount)?;
+/// Sets an account's record, limits, settings and access keys in one command.
+pub(super) fn set(transaction: &mut Transaction<'_>, command: &SetAccount) -> ApplyResult {
+    let SetAccount { account, may_create, record, limits, settings, new_key, deleted_keys } = command;
+    if !may_create {
+        transaction.get(&keys::accounts::record(*account))?.ok_or(Rejection::NoSuchAccount)?;
     }
-    put(draft, *account, record)?;
-    put_limits(draft, *account, limits)?;
-    put_settings(draft, *account, settings)?;
+
+    put(transaction, *account, record)?;
+    put_limits(transaction, *account, limits)?;
+    put_settings(transaction, *account, settings)?;
     for key in deleted_keys {
-        delete_credential(draft, key, *account)?;
+        delete_credential(transaction, key, *account)?;
     }
-    new_key.as_ref().map_or(Ok(Done::Ok), |(key, credential)| put_credential(draft, key, credential))
+    new_key.as_ref().map_or(Ok(CommandResponse::Ok), |(key, credential)| put_credential(transaction, key, credential))
 }
 
-/// Creates or updates an account. Its epoch never decreases.
-pub(super) fn put(draft: &mut Draft<'_>, account: AccountId, record: &Account) -> Decision {
-    match draft.get(&keys::accounts::record(account))? {
+/// Creates or updates an account. The command is rejected if it would decrease the account's epoch, the counter that
+/// increases when the account changes cells.
+pub(super) fn put(transaction: &mut Transaction<'_>, account: AccountId, record: &Account) -> ApplyResult {
+    match transaction.get(&keys::accounts::record(account))? {
         Some(Account { epoch: current, .. }) if current > record.epoch => {
-            return Err(Refusal::Moved { current }.into());
+            return Err(Rejection::Moved { current }.into());
         }
         Some(_) => {}
-        None if account == AccountId::PROBE => draft.put(keys::accounts::totals(account), &AccountTotals::default()),
+        None if account == AccountId::PROBE => {
+            transaction.put(keys::accounts::totals(account), &AccountTotals::default())
+        }
         None => {
-            let used = draft.cell.accounts;
-            let max = draft.capacity.accounts;
+            let used = transaction.cell.accounts;
+            let max = transaction.capacity.accounts;
             if used >= max {
-                return Err(Refusal::CellFull { what: CapacityDimension::Accounts, used, max }.into());
+                return Err(Rejection::CellFull { dimension: CapacityDimension::Accounts, used, max }.into());
             }
-            draft.cell.accounts += 1;
-            draft.put(keys::accounts::totals(account), &AccountTotals::default());
+            transaction.cell.accounts += 1;
+            transaction.put(keys::accounts::totals(account), &AccountTotals::default());
         }
     }
-    draft.put(keys::accounts::record(account), record);
-    Ok(Done::Ok)
+
+    transaction.put(keys::accounts::record(account), record);
+    Ok(CommandResponse::Ok)
 }
 
 /// Sets an account's rate limits, unless a newer version is stored: changes may arrive out of order.
-pub(super) fn put_limits(draft: &mut Draft<'_>, account: AccountId, limits: &LimitsRecord) -> Decision {
-    draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
+pub(super) fn put_limits(transaction: &mut Transaction<'_>, account: AccountId, limits: &LimitsRecord) -> ApplyResult {
+    transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = keys::accounts::limits(account);
-    let known = draft.get(&row)?.map_or(0, |known| known.version);
-    if limits.version > known {
-        draft.put(row, limits);
+    let stored_limits = transaction.get(&row)?.map_or(0, |stored_limits| stored_limits.version);
+    if limits.version > stored_limits {
+        transaction.put(row, limits);
     }
-    Ok(Done::Ok)
+    Ok(CommandResponse::Ok)
 }
 
-/// Sets an account's quota, suspension and disabled keys, unless a newer version is stored. Data beyond a lowered quota stays.
-pub(super) fn put_settings(draft: &mut Draft<'_>, account: AccountId, settings: &Settings) -> Decision {
-    draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
+/// Sets an account's quota, suspension and disabled keys, unless a newer version is stored. Lowering the quota deletes
+/// no data.
+pub(super) fn put_settings(transaction: &mut Transaction<'_>, account: AccountId, settings: &Settings) -> ApplyResult {
+    transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = keys::accounts::settings(account);
-    let known = draft.get(&row)?.map_or(0, |known| known.version);
-    // A restriction that was lifted late may have opened an account that these settings had closed.
-    let closes_again = settings.version == known && settings.suspended && draft.cell_format >= V15;
-    if settings.version > known || closes_again {
-        store_settings(draft, account, settings)?;
+    let stored_version = transaction.get(&row)?.map_or(0, |stored_version| stored_version.version);
+
+    // Apply the stored version again if it suspends the account. A delayed command that removed an earlier suspension
+    // may have reactivated the account since this version was first applied.
+    let should_suspend_again =
+        settings.version == stored_version && settings.suspended && transaction.cell_format >= V15;
+    if settings.version > stored_version || should_suspend_again {
+        store_settings(transaction, account, settings)?;
     }
-    Ok(Done::Ok)
+    Ok(CommandResponse::Ok)
 }
 
-pub(super) fn store_settings(draft: &mut Draft<'_>, account: AccountId, settings: &Settings) -> Decision<()> {
+pub(super) fn store_settings(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    settings: &Settings,
+) -> ApplyResult<()> {
     let row = keys::accounts::settings(account);
-    let is_resumed = !settings.suspended && draft.get(&row)?.is_some_and(|before| before.suspended);
-    // Nobody could receive messages during the suspension.
-    if is_resumed && draft.cell_format >= V15 {
-        queues::restart_retention(draft, account)?;
+    let is_resumed = !settings.suspended && transaction.get(&row)?.is_some_and(|old_settings| old_settings.suspended);
+    // The account could not receive its queued messages while it was suspended, so restart their retention period.
+    if is_resumed && transaction.cell_format >= V15 {
+        queues::restart_retention(transaction, account)?;
     }
-    draft.put(row, settings);
+    transaction.put(row, settings);
     Ok(())
 }
 
-/// Deletes an account that has no buckets, with its users, groups, policies, access keys, and the key that has encrypted its objects. A locked
-/// version keeps its bucket, and so that key too. Succeeds when the account does not exist.
-pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
-    let Some(totals) = draft.get(&keys::accounts::totals(account))? else { return Ok(Done::Ok) };
+/// Deletes an account that has no buckets, together with its users, groups, policies, access keys and the key that
+/// encrypted its objects. A version under object lock keeps its bucket from being deleted, so its encryption key cannot
+/// be deleted either. Succeeds if the account does not exist.
+pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult {
+    let Some(totals) = transaction.get(&keys::accounts::totals(account))? else { return Ok(CommandResponse::Ok) };
     if totals.buckets > 0 {
-        return Err(Refusal::AccountNotEmpty { buckets: totals.buckets }.into());
+        return Err(Rejection::AccountNotEmpty { buckets: totals.buckets }.into());
     }
-    let mut cursor = draft.cursor(keys::credentials::FAMILY);
-    let of_account = keys::credentials::of_account(account);
-    cursor.seek(&of_account)?;
-    while let Some((rest, _)) = within(&*cursor, &of_account) {
-        let key = keys::credentials::access_key(rest)?;
-        identities::delete_key(draft, account, &key);
+
+    let mut cursor = transaction.cursor(keys::credentials::FAMILY);
+    let account_prefix = keys::credentials::account_prefix(account);
+    cursor.seek(&account_prefix)?;
+    while let Some((rest, _)) = entry_with_prefix(&*cursor, &account_prefix) {
+        let key = keys::credentials::parse_access_key(rest)?;
+        identities::delete_key(transaction, account, &key);
         cursor.advance()?;
     }
-    identities::delete_all(draft, account)?;
-    queues::delete_all(draft, account)?;
-    moves::deleted(draft, account)?;
-    // A pinned follower would keep the feed for good.
-    if draft.cell.has_pins {
-        feeds::unfollow(draft, account, |_| true)?;
+
+    identities::delete_all(transaction, account)?;
+    queues::delete_all(transaction, account)?;
+    moves::on_account_deleted(transaction, account)?;
+
+    // Remove all consumers of the account's change feed. A pinned consumer never expires, and would otherwise keep the
+    // feed forever.
+    if transaction.cell.has_pins {
+        feeds::remove_consumers(transaction, account, |_| true)?;
     }
-    draft.delete(keys::accounts::record(account));
-    draft.delete(keys::accounts::totals(account));
-    draft.delete(keys::accounts::limits(account));
-    draft.delete(keys::accounts::settings(account));
-    draft.delete(keys::encryption::account_key(account));
-    draft.delete(keys::accounts::secret(account));
-    if draft.get(&keys::accounts::key_region(account))?.is_some() {
-        draft.delete(keys::accounts::key_region(account));
+
+    transaction.delete(keys::accounts::record(account));
+    transaction.delete(keys::accounts::totals(account));
+    transaction.delete(keys::accounts::limits(account));
+    transaction.delete(keys::accounts::settings(account));
+    transaction.delete(keys::encryption::account_key(account));
+    transaction.delete(keys::accounts::secret(account));
+    if transaction.get(&keys::accounts::key_region(account))?.is_some() {
+        transaction.delete(keys::accounts::key_region(account));
     }
-    if draft.get(&keys::undo::position(account))?.is_some() {
-        draft.delete(keys::undo::position(account));
+    if transaction.get(&keys::undo::position(account))?.is_some() {
+        transaction.delete(keys::undo::position(account));
     }
-    // A job deletes the records of its undo log.
-    if draft.cell.undo != CellUndo::default() || draft.get(&keys::accounts::undo_days(account))?.is_some() {
-        draft.delete(keys::accounts::undo_days(account));
-        draft.delete(keys::undo::rewind(account));
-        draft.delete(keys::undo::rewinding(account));
+
+    // Delete only the undo settings and rewind state here. A background job deletes the records of the account's undo
+    // log.
+    if transaction.cell.undo != CellUndo::default() || transaction.get(&keys::accounts::undo_days(account))?.is_some() {
+        transaction.delete(keys::accounts::undo_days(account));
+        transaction.delete(keys::undo::rewind(account));
+        transaction.delete(keys::undo::rewinding(account));
     }
-    draft.cell.accounts = draft.cell.accounts.saturating_sub(u64::from(account != AccountId::PROBE));
-    Ok(Done::Ok)
+
+    transaction.cell.accounts = transaction.cell.accounts.saturating_sub(u64::from(account != AccountId::PROBE));
+    Ok(CommandResponse::Ok)
 }
 
 /// Creates or replaces an access key of an account.
-pub(super) fn put_credential(draft: &mut Draft<'_>, key: &AccessKeyId, credential: &Credential) -> Decision {
+pub(super) fn put_credential(
+    transaction: &mut Transaction<'_>,
+    key: &AccessKeyId,
+    credential: &Credential,
+) -> ApplyResult {
     let account = credential.account;
     let totals_row = keys::accounts::totals(account);
-    let mut totals = draft.get(&totals_row)?.ok_or(Refusal::NoSuchAccount)?;
-    match draft.get(&keys::credentials::by_key(key))? {
-        Some(other) if other.account != account => return Err(Refusal::KeyOfAnotherAccount.into()),
+    let mut totals = transaction.get(&totals_row)?.ok_or(Rejection::NoSuchAccount)?;
+    match transaction.get(&keys::credentials::by_key(key))? {
+        Some(existing) if existing.account != account => return Err(Rejection::KeyOfAnotherAccount.into()),
         Some(_) => {}
         None if totals.keys >= KEYS_PER_ACCOUNT_MAX => {
-            return Err(Refusal::TooManyKeys { used: totals.keys, max: KEYS_PER_ACCOUNT_MAX }.into());
+            return Err(Rejection::TooManyKeys { used: totals.keys, max: KEYS_PER_ACCOUNT_MAX }.into());
         }
         None => {
             totals.keys += 1;
-            draft.put(totals_row, &totals);
-            draft.put(keys::credentials::by_account(account, key), &());
+            transaction.put(totals_row, &totals);
+            transaction.put(keys::credentials::by_account(account, key), &());
         }
     }
-    draft.put(keys::credentials::by_key(key), credential);
-    Ok(Done::Ok)
+
+    transaction.put(keys::credentials::by_key(key), credential);
+    Ok(CommandResponse::Ok)
 }
 
 /// Deletes an access key. Succeeds when the key does not exist.
-pub(super) fn delete_credential(draft: &mut Draft<'_>, key: &AccessKeyId, account: AccountId) -> Decision {
+pub(super) fn delete_credential(
+    transaction: &mut Transaction<'_>,
+    key: &AccessKeyId,
+    account: AccountId,
+) -> ApplyResult {
     let row = keys::credentials::by_key(key);
-    let Some(credential) = draft.get(&row)? else { return Ok(Done::Ok) };
+    let Some(credential) = transaction.get(&row)? else { return Ok(CommandResponse::Ok) };
     if credential.account != account {
-        return Err(Refusal::KeyOfAnotherAccount.into());
+        return Err(Rejection::KeyOfAnotherAccount.into());
     }
-    tombstones::add(draft, account, Deleted::Key(key.clone()))?;
-    draft.delete(row);
-    draft.delete(keys::credentials::by_account(account, key));
-    draft.delete(keys::identities::key_use(key));
+
+    tombstones::add(transaction, account, DeletedResource::Key(key.clone()))?;
+    transaction.delete(row);
+    transaction.delete(keys::credentials::by_account(account, key));
+    transaction.delete(keys::identities::key_use(key));
+
     let totals_row = keys::accounts::totals(account);
-    if let Some(mut totals) = draft.get(&totals_row)? {
+    if let Some(mut totals) = transaction.get(&totals_row)? {
         totals.keys = totals.keys.saturating_sub(1);
-        draft.put(totals_row, &totals);
+        transaction.put(totals_row, &totals);
     }
-    Ok(Done::Ok)
+    Ok(CommandResponse::Ok)
 }

@@ -1,76 +1,87 @@
-//! References to blobs of the chunk store. A blob gets its first reference while its epoch is open. A released blob is garbage and is never
+//! Adds and releases references to blobs, the uploaded data in the chunk store. A blob can get its first reference only
+//! while its upload epoch (the period in which a node wrote it) is open. A released blob is garbage and is never
 //! referenced again.
 
-use super::{Decision, draft::Draft, shares, write::At};
+use super::{ApplyResult, ref_counts, transaction::Transaction, write::ObjectRef};
 use crate::{
     bookkeeping::BlobState,
-    command::Refusal,
+    command::Rejection,
     encryption::stored_bytes,
     keys, manifest,
     record::{BucketId, Layout, Object, Segment},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bytes::Bytes;
 
-/// Records that the object or part at `key` references these segments. Refused when the epoch of a blob is closed, since garbage collection
-/// may free its bytes any time. Also refused when a blob is or was referenced: two objects would share its bytes, or one would lose them.
-pub(super) fn name(
-    draft: &mut Draft<'_>,
+/// Records that the object or part at `key` references these segments. The command is rejected if the upload epoch of a
+/// blob is closed, since garbage collection may free its bytes at any time. It is also rejected if a blob is already
+/// referenced or was released, because two objects would then share its bytes untracked, or the new object would lose
+/// them to garbage collection.
+pub(super) fn add_references(
+    transaction: &mut Transaction<'_>,
     bucket: BucketId,
     key: &str,
     segments: &[Segment],
     is_encrypted: bool,
-) -> Decision<()> {
+) -> ApplyResult<()> {
     for &segment in segments {
         let Segment { blob, len, chunk_bytes } = if is_encrypted { segment.encrypted() } else { segment };
         let row = keys::blobs::row(blob);
-        let is_open = draft.get(&keys::meta::epoch(blob.epoch))?.is_some();
-        if !is_open || draft.get(&row)?.is_some() {
-            return Err(Refusal::EpochClosed { blob }.into());
+        let is_epoch_open = transaction.get(&keys::meta::epoch(blob.epoch))?.is_some();
+        if !is_epoch_open || transaction.get(&row)?.is_some() {
+            return Err(Rejection::EpochClosed { blob }.into());
         }
-        draft.put(row, &BlobState::Named { bucket, key: key.to_owned(), len, chunk_bytes });
+        transaction.put(row, &BlobState::Referenced { bucket, key: key.to_owned(), len, chunk_bytes });
     }
+
     Ok(())
 }
 
-/// Keeps the bytes of a new object: stores its inline body, or references its segments. Refused unless they have the object's length.
-pub(super) fn keep(draft: &mut Draft<'_>, at: At<'_>, object: &Object, body: Option<Bytes>) -> Decision<()> {
+/// Stores the inline body of a new object, or references its segments. The command is rejected unless they have the
+/// object's length.
+pub(super) fn store_content(
+    transaction: &mut Transaction<'_>,
+    target: ObjectRef<'_>,
+    object: &Object,
+    body: Option<Bytes>,
+) -> ApplyResult<()> {
     let is_encrypted = object.encryption.is_some();
     match &object.layout {
         Layout::Inline(blob) => {
             let body = body.unwrap_or_default();
-            let len = u32::try_from(object.len).map_err(|_| Refusal::BadDigest)?;
+            let len = u32::try_from(object.len).map_err(|_| Rejection::BadDigest)?;
             if body.len() != if is_encrypted { stored_bytes(len) } else { len } as usize {
-                return Err(Refusal::BadDigest.into());
+                return Err(Rejection::BadDigest.into());
             }
-            draft.put_body(*blob, &body);
+            transaction.put_body(*blob, &body);
             Ok(())
         }
         Layout::Segments(segments) if manifest::is_valid(segments, object.manifest.as_deref(), object.len) => {
-            name(draft, at.bucket, at.key, segments, is_encrypted)
+            add_references(transaction, target.bucket, target.key, segments, is_encrypted)
         }
-        Layout::Segments(_) => Err(Refusal::BadDigest.into()),
+        Layout::Segments(_) => Err(Rejection::BadDigest.into()),
     }
 }
 
-/// Drops an object's references to its bytes. Those that nothing else [shares] are released.
-pub(super) fn release(draft: &mut Draft<'_>, layout: &Layout) -> Result<(), StoreError> {
-    shares::blobs(layout).into_iter().try_for_each(|blob| shares::drop_row(draft, blob))
+/// Drops an object's references to its blobs. Blobs that no other row [shares] are released.
+pub(super) fn release(transaction: &mut Transaction<'_>, layout: &Layout) -> Result<(), StoreError> {
+    ref_counts::blobs(layout).into_iter().try_for_each(|blob| ref_counts::drop_row_reference(transaction, blob))
 }
 
-/// Releases a blob that has lost its last reference.
-pub(super) fn free(draft: &mut Draft<'_>, (blob, segment): shares::Blob) {
+/// Releases a blob that has lost its last reference. An inline body, which has no segment, is deleted immediately. Any
+/// other blob is queued for garbage collection.
+pub(super) fn free(transaction: &mut Transaction<'_>, (blob, segment): ref_counts::Blob) {
     match segment {
         Some(segment) => {
-            let at = draft.time();
-            draft.put(keys::blobs::row(blob), &BlobState::Released { at });
-            draft.put(keys::garbage::row(at, blob), &segment);
+            let released_at = transaction.time();
+            transaction.put(keys::blobs::row(blob), &BlobState::Released { at: released_at });
+            transaction.put(keys::garbage::row(released_at, blob), &segment);
         }
-        None => draft.delete_body(blob),
+        None => transaction.delete_body(blob),
     }
 }
 
 /// Drops a part's references to its bytes.
-pub(super) fn release_segments(draft: &mut Draft<'_>, segments: &[Segment]) -> Result<(), StoreError> {
-    segments.iter().try_for_each(|segment| shares::drop_row(draft, (segment.blob, Some(*segment))))
+pub(super) fn release_segments(transaction: &mut Transaction<'_>, segments: &[Segment]) -> Result<(), StoreError> {
+    segments.iter().try_for_each(|segment| ref_counts::drop_row_reference(transaction, (segment.blob, Some(*segment))))
 }

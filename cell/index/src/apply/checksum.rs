@@ -1,25 +1,27 @@
-//! Computes the checksum of a multipart object from the checksums of its parts. Pure.
+//! Computes the checksum of a multipart object from the checksums of its parts.
 
 use crate::{
-    command::Refusal,
+    command::Rejection,
     hasher::Hasher,
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Part},
 };
 use crc_fast::CrcAlgorithm;
 
-/// The checksum of the object that `parts` make, in order. `None` when the upload has no algorithm, or when a checksum of the whole object
-/// cannot be computed from those of the parts. Every part must have a checksum of the upload's algorithm.
-pub(super) fn of_parts(
-    wanted: Option<(ChecksumAlgorithm, ChecksumKind)>,
+/// Returns the checksum of the object that consists of `parts`, in order. Returns `None` if the upload has no
+/// algorithm, or if a checksum of the whole object cannot be computed from those of the parts. Every part must have a
+/// checksum of the upload's algorithm.
+pub(super) fn from_parts(
+    upload_checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     parts: &[(u16, Part)],
-) -> Result<Option<Checksum>, Refusal> {
-    let Some((algorithm, kind)) = wanted else { return Ok(None) };
+) -> Result<Option<Checksum>, Rejection> {
+    let Some((algorithm, kind)) = upload_checksum else { return Ok(None) };
     let mut values = Vec::with_capacity(parts.len());
     for (number, part) in parts {
-        let own = part.checksum.as_ref().filter(|own| own.algorithm == algorithm);
-        let own = own.ok_or(Refusal::InvalidPart { number: *number })?;
-        values.push((own.value.as_slice(), part.len));
+        let part_checksum = part.checksum.as_ref().filter(|part_checksum| part_checksum.algorithm == algorithm);
+        let part_checksum = part_checksum.ok_or(Rejection::InvalidPart { number: *number })?;
+        values.push((part_checksum.value.as_slice(), part.len));
     }
+
     let value = match kind {
         ChecksumKind::Composite => Some(composite(algorithm, &values)),
         ChecksumKind::FullObject => full_object(algorithm, &values),
@@ -27,30 +29,32 @@ pub(super) fn of_parts(
     Ok(value.map(|value| Checksum { algorithm, kind, value }))
 }
 
-/// Hashes the parts' checksums, one after the other.
+/// Computes the composite checksum, which is the hash of the concatenated checksums of the parts.
 fn composite(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Vec<u8> {
     let mut hasher = Hasher::new(algorithm);
     parts.iter().for_each(|(value, _)| hasher.update(value));
     hasher.finish()
 }
 
-/// Combines the CRCs of the parts into that of the whole object; `None` for hashes, which do not combine.
+/// Combines the CRCs of the parts into the CRC of the whole object. Returns `None` for algorithms other than CRCs,
+/// whose values cannot be combined.
 pub fn full_object(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Option<Vec<u8>> {
-    let (crc, width) = crc(algorithm)?;
-    let mut whole: Option<u64> = None;
+    let (crc, width) = crc_parameters(algorithm)?;
+    let mut combined_crc: Option<u64> = None;
     for (value, len) in parts {
-        let own = value.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
-        whole = Some(match whole {
-            None => own,
-            Some(front) if *len == 0 => front,
-            Some(front) => crc_fast::checksum_combine(crc, front, own, *len),
+        let part_crc = value.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
+        combined_crc = Some(match combined_crc {
+            None => part_crc,
+            Some(prefix_crc) if *len == 0 => prefix_crc,
+            Some(prefix_crc) => crc_fast::checksum_combine(crc, prefix_crc, part_crc, *len),
         });
     }
-    whole.map(|whole| big_endian(whole, width))
+
+    combined_crc.map(|combined_crc| big_endian(combined_crc, width))
 }
 
-/// The CRC and its width in bytes; `None` for a hash.
-fn crc(algorithm: ChecksumAlgorithm) -> Option<(CrcAlgorithm, usize)> {
+/// Returns the CRC algorithm and its width in bytes, or `None` if `algorithm` is not a CRC.
+fn crc_parameters(algorithm: ChecksumAlgorithm) -> Option<(CrcAlgorithm, usize)> {
     match algorithm {
         ChecksumAlgorithm::Crc32 => Some((CrcAlgorithm::Crc32IsoHdlc, 4)),
         ChecksumAlgorithm::Crc32c => Some((CrcAlgorithm::Crc32Iscsi, 4)),

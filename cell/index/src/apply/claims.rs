@@ -1,22 +1,24 @@
-//! Claims on bucket names, and acknowledged outbox entries.
+//! Resolves pending claims (numbered reservations of bucket names) for the control plane, and deletes the messages to
+//! the control plane that it has acknowledged.
 
-use super::{Decision, draft::Draft};
-use crate::{bookkeeping::Fence, command::Done, keys};
+use super::{ApplyResult, transaction::Transaction};
+use crate::{bookkeeping::Fence, command::CommandResponse, keys};
 use bulkhead_model::{ClaimId, fence};
 
-/// Says whether the bucket of this claim exists. If not, fences the claim, so that it never will.
-pub(super) fn settle(draft: &mut Draft<'_>, name: &str, claim: ClaimId) -> Decision {
-    if draft.get(&keys::buckets::by_name(name))?.is_some_and(|bucket| bucket.claim == claim) {
-        return Ok(Done::ClaimSettled { exists: true });
+/// Reports whether a bucket was created with this claim. If not, fences (invalidates) the claim so that no bucket can
+/// be created with it later.
+pub(super) fn settle(transaction: &mut Transaction<'_>, name: &str, claim: ClaimId) -> ApplyResult {
+    if transaction.get(&keys::buckets::by_name(name))?.is_some_and(|bucket| bucket.claim == claim) {
+        return Ok(CommandResponse::ClaimSettled { exists: true });
     }
     let row = keys::buckets::fence(name);
-    let fence = draft.get(&row)?.map(|fence| fence.claim);
-    draft.put(row, &Fence { claim: fence::raised(fence, claim) });
-    Ok(Done::ClaimSettled { exists: false })
+    let fenced_claim = transaction.get(&row)?.map(|fenced_claim| fenced_claim.claim);
+    transaction.put(row, &Fence { claim: fence::raise(fenced_claim, claim) });
+    Ok(CommandResponse::ClaimSettled { exists: false })
 }
 
-/// Deletes an outbox entry that the control plane has acknowledged. It may be deleted already.
-pub(super) fn message_done(draft: &mut Draft<'_>, sequence: u64) -> Done {
-    draft.delete(keys::outbox::row(sequence));
-    Done::Ok
+/// Deletes an outbox entry that the control plane has acknowledged. Succeeds if the entry was already deleted.
+pub(super) fn acknowledge_message(transaction: &mut Transaction<'_>, sequence: u64) -> CommandResponse {
+    transaction.delete(keys::outbox::row(sequence));
+    CommandResponse::Ok
 }

@@ -1,7 +1,7 @@
-//! Preconditions of writes. Pure.
+//! Evaluates the preconditions of conditional writes, such as `If-Match` and `If-None-Match`.
 
 use crate::{
-    command::{Condition, EtagMatch, Refusal},
+    command::{Condition, EtagMatch, Rejection},
     record::Etag,
 };
 use bulkhead_model::Timestamp;
@@ -9,42 +9,45 @@ use bulkhead_model::Timestamp;
 /// Checks `condition` against the current object. `If-Match` on a key without an object is `NoSuchKey`.
 ///
 /// # Errors
-/// `NoSuchKey` or `PreconditionFailed`.
-pub fn check(condition: &Condition, current: Option<Etag>) -> Result<(), Refusal> {
-    if let Some(wanted) = &condition.if_match {
-        let Some(current) = current else { return Err(Refusal::NoSuchKey) };
-        if !matches(wanted, current) {
-            return Err(Refusal::PreconditionFailed);
+/// Returns `NoSuchKey` or `PreconditionFailed` if the condition is not met.
+pub fn check(condition: &Condition, current: Option<Etag>) -> Result<(), Rejection> {
+    if let Some(expected_etags) = &condition.if_match {
+        let Some(current) = current else { return Err(Rejection::NoSuchKey) };
+        if !matches(expected_etags, current) {
+            return Err(Rejection::PreconditionFailed);
         }
     }
-    if let (Some(unwanted), Some(current)) = (&condition.if_none_match, current)
-        && matches(unwanted, current)
+
+    if let (Some(excluded_etags), Some(current)) = (&condition.if_none_match, current)
+        && matches(excluded_etags, current)
     {
-        return Err(Refusal::PreconditionFailed);
+        return Err(Rejection::PreconditionFailed);
     }
+
     Ok(())
 }
 
-/// Checks the size and the time of an object, given as such. The time counts in seconds.
+/// Checks the expected size and modification time against those of the `current` object. Times are compared in whole
+/// seconds.
 ///
 /// # Errors
-/// `NoSuchKey` or `PreconditionFailed`.
+/// Returns `NoSuchKey` or `PreconditionFailed` if the condition is not met.
 pub fn check_size_and_time(
     len: Option<u64>,
     modified: Option<Timestamp>,
-    found: Option<(u64, Timestamp)>,
-) -> Result<(), Refusal> {
+    current: Option<(u64, Timestamp)>,
+) -> Result<(), Rejection> {
     if len.is_none() && modified.is_none() {
         return Ok(());
     }
-    let (own, written) = found.ok_or(Refusal::NoSuchKey)?;
-    let holds =
-        len.is_none_or(|len| len == own) && modified.is_none_or(|modified| modified.seconds() == written.seconds());
-    if holds { Ok(()) } else { Err(Refusal::PreconditionFailed) }
+    let (current_len, current_modified) = current.ok_or(Rejection::NoSuchKey)?;
+    let is_met = len.is_none_or(|len| len == current_len)
+        && modified.is_none_or(|modified| modified.seconds() == current_modified.seconds());
+    if is_met { Ok(()) } else { Err(Rejection::PreconditionFailed) }
 }
 
-fn matches(wanted: &EtagMatch, current: Etag) -> bool {
-    match wanted {
+fn matches(expected_etags: &EtagMatch, current: Etag) -> bool {
+    match expected_etags {
         EtagMatch::Any => true,
         EtagMatch::OneOf(etags) => etags.contains(&current),
     }
@@ -59,23 +62,23 @@ mod tests {
     }
 
     #[test]
-    fn each_condition_is_decided_against_the_current_object() {
-        let one = || Some(EtagMatch::OneOf(vec![etag(1), etag(2)]));
+    fn conditions_are_evaluated_against_the_current_object() {
+        let one_of = || Some(EtagMatch::OneOf(vec![etag(1), etag(2)]));
         let any = || Some(EtagMatch::Any);
         for (if_match, if_none_match, current, expected) in [
             (None, None, None, Ok(())),
             (None, None, Some(1), Ok(())),
-            (any(), None, None, Err(Refusal::NoSuchKey)),
+            (any(), None, None, Err(Rejection::NoSuchKey)),
             (any(), None, Some(9), Ok(())),
-            (one(), None, None, Err(Refusal::NoSuchKey)),
-            (one(), None, Some(2), Ok(())),
-            (one(), None, Some(9), Err(Refusal::PreconditionFailed)),
+            (one_of(), None, None, Err(Rejection::NoSuchKey)),
+            (one_of(), None, Some(2), Ok(())),
+            (one_of(), None, Some(9), Err(Rejection::PreconditionFailed)),
             (None, any(), None, Ok(())),
-            (None, any(), Some(9), Err(Refusal::PreconditionFailed)),
-            (None, one(), None, Ok(())),
-            (None, one(), Some(1), Err(Refusal::PreconditionFailed)),
-            (None, one(), Some(9), Ok(())),
-            (one(), any(), Some(1), Err(Refusal::PreconditionFailed)),
+            (None, any(), Some(9), Err(Rejection::PreconditionFailed)),
+            (None, one_of(), None, Ok(())),
+            (None, one_of(), Some(1), Err(Rejection::PreconditionFailed)),
+            (None, one_of(), Some(9), Ok(())),
+            (one_of(), any(), Some(1), Err(Rejection::PreconditionFailed)),
         ] {
             let condition = Condition { if_match, if_none_match };
             assert_eq!(check(&condition, current.map(etag)), expected, "{condition:?} of {current:?}");
@@ -85,21 +88,21 @@ mod tests {
     #[test]
     fn size_and_time_are_compared_with_the_object() {
         let object = Some((5, Timestamp(2_900)));
-        for (len, modified, found, expected) in [
+        for (len, modified, current, expected) in [
             (None, None, None, Ok(())),
             (Some(5), Some(Timestamp(2_000)), object, Ok(())),
-            (Some(6), None, object, Err(Refusal::PreconditionFailed)),
-            (None, Some(Timestamp(3_000)), object, Err(Refusal::PreconditionFailed)),
-            (Some(5), None, None, Err(Refusal::NoSuchKey)),
+            (Some(6), None, object, Err(Rejection::PreconditionFailed)),
+            (None, Some(Timestamp(3_000)), object, Err(Rejection::PreconditionFailed)),
+            (Some(5), None, None, Err(Rejection::NoSuchKey)),
         ] {
-            assert_eq!(check_size_and_time(len, modified, found), expected, "{len:?} {modified:?} of {found:?}");
+            assert_eq!(check_size_and_time(len, modified, current), expected, "{len:?} {modified:?} of {current:?}");
         }
     }
 
     #[test]
-    fn an_etag_of_parts_differs_from_a_plain_one() {
+    fn multipart_etag_differs_from_plain_etag() {
         let condition = Condition { if_match: Some(EtagMatch::OneOf(vec![etag(1)])), if_none_match: None };
-        let of_parts = Etag { parts: Some(1), ..etag(1) };
-        assert_eq!(check(&condition, Some(of_parts)), Err(Refusal::PreconditionFailed));
+        let multipart_etag = Etag { parts: Some(1), ..etag(1) };
+        assert_eq!(check(&condition, Some(multipart_etag)), Err(Rejection::PreconditionFailed));
     }
 }

@@ -1,38 +1,52 @@
-//! Copies a batch of objects by reference. The command has only their keys, so its size does not depend on their records.
+//! Copies a batch of objects by reference, without copying their data. The command identifies each source by its key
+//! and does not include its metadata, so the command stays small even if the objects' records are large.
 
 use super::{
-    Decision,
-    draft::Draft,
+    ApplyResult,
+    transaction::Transaction,
     usage,
     write::{self, Content, Limit},
 };
 use crate::{
-    command::{Condition, Done, Refusal},
-    encryption::{Encryption, Stated},
+    command::{CommandResponse, Condition, Rejection},
+    encryption::{Encryption, UploadEncryptionHeaders},
     keys,
     record::{BucketId, ContentHeaders, Object},
     sharing::{ObjectCopy, References},
     storage_class::StorageClass,
-    version::Marks,
+    version::VersionAttributes,
 };
 
-/// Refused with `NotShared` if a source has been replaced or deleted since the proposer read it.
-pub(super) fn run(draft: &mut Draft<'_>, bucket: BucketId, condition: &Condition, copies: &[ObjectCopy]) -> Decision {
-    let state = usage::bucket(draft, bucket)?;
-    let before = draft.view();
+/// Copies the objects. The command is rejected with `NotShareable` if a source has been replaced or deleted since the
+/// node that proposed the command read it.
+pub(super) fn run(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    condition: &Condition,
+    copies: &[ObjectCopy],
+) -> ApplyResult {
+    let state = usage::bucket(transaction, bucket)?;
+    let view_before = transaction.view();
     let references = References { source: Some(bucket), ..References::default() };
-    write::batch(draft, (bucket, state), Limit::Quota, |writer| {
+    write::batch(transaction, (bucket, state), Limit::Quota, |writer| {
         for ObjectCopy { from, to, etag, modified } in copies {
-            let source = keys::objects::row(bucket, from).get(before)?;
+            let source = keys::objects::row(bucket, from).get(view_before)?;
             let source = source.filter(|source| (source.etag, source.modified) == (*etag, *modified));
-            writer.put(to, condition, copy_of(source.ok_or(Refusal::NotShared)?), Content::Shared(&references))?;
+            writer.put(to, condition, copy_of(source.ok_or(Rejection::NotShareable)?), Content::Shared(&references))?;
         }
-        Ok(Done::Ok)
+        Ok(CommandResponse::Ok)
     })
 }
 
 fn copy_of(source: Object) -> Object {
     let headers = ContentHeaders { website_redirect_location: None, ..source.headers };
-    let encryption = source.encryption.map(|encryption| Encryption { stated: Stated::Nothing, ..encryption });
-    Object { headers: headers.with_class(StorageClass::Standard), encryption, marks: Marks::default(), ..source }
+    let encryption = source
+        .encryption
+        .map(|encryption| Encryption { requested: UploadEncryptionHeaders::Unspecified, ..encryption });
+    Object {
+        headers: headers.with_class(StorageClass::Standard),
+        encryption,
+        attributes: VersionAttributes::default(),
+        ..source
+    }
 }

@@ -1,45 +1,58 @@
-//! The only function that deletes an account together with its buckets and locked versions, and the proof that it requires.
+//! Discards this cell's copy of an account, including its buckets and any versions under object lock. No other code may
+//! delete locked versions, so the caller must provide a proof that the copy is not needed.
 //!
-//! An account that the cell serves, or has fenced, is never discarded. A purge deletes its versions one by one, as a tenant does, and respects locks.
+//! An account that the cell serves, or has fenced (stopped serving during a move), is never discarded. When such an
+//! account is purged, its versions are deleted one by one as a tenant would delete them, which respects object locks.
 
-use super::{Decision, accounts, buckets, draft::Draft, feeds, moves};
+use super::{ApplyResult, accounts, buckets, feeds, moves, transaction::Transaction};
 use crate::{
-    command::Refusal,
-    keys::{self, within},
+    command::Rejection,
+    keys::{self, entry_with_prefix},
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::{Presence, discard::DiscardProof};
+use bulkhead_transfer::{Presence, discard::DiscardProof};
 
-/// Deletes the cell's copy of an account. Its bucket names stay claimed. `proof` is `None` only for commands from before format 14, which keep their meaning.
-pub(super) fn account(draft: &mut Draft<'_>, account: AccountId, proof: Option<&DiscardProof>) -> Decision<()> {
+/// Deletes the cell's copy of an account, without releasing its bucket names. `proof` is `None` only for commands from
+/// before format 14, which had no proof and must still be applied as they were then.
+pub(super) fn discard_account(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    proof: Option<&DiscardProof>,
+) -> ApplyResult<()> {
     if let Some(proof) = proof {
-        check(draft, account, proof)?;
+        check_proof(transaction, account, proof)?;
     }
-    feeds::unfollow(draft, account, |_| true)?;
-    let of_owner = keys::buckets::of_owner(account);
-    let mut cursor = draft.cursor(keys::buckets::FAMILY);
-    cursor.seek(&of_owner)?;
-    while let Some((name, _)) = within(&*cursor, &of_owner) {
-        if let Some(bucket) = draft.get(&keys::buckets::by_name(&keys::buckets::name(name)?))? {
-            buckets::discard(draft, bucket.id)?;
+
+    feeds::remove_consumers(transaction, account, |_| true)?;
+    let owner_prefix = keys::buckets::owner_prefix(account);
+    let mut cursor = transaction.cursor(keys::buckets::FAMILY);
+    cursor.seek(&owner_prefix)?;
+    while let Some((name, _)) = entry_with_prefix(&*cursor, &owner_prefix) {
+        if let Some(bucket) = transaction.get(&keys::buckets::by_name(&keys::buckets::parse_name(name)?))? {
+            buckets::discard(transaction, bucket.id)?;
         }
         cursor.advance()?;
     }
-    accounts::delete(draft, account).map(drop)
+
+    accounts::delete(transaction, account).map(drop)
 }
 
-fn check(draft: &Draft<'_>, account: AccountId, proof: &DiscardProof) -> Decision<()> {
-    let residence = moves::residence(draft, account)?;
-    let began = match residence.presence {
+fn check_proof(transaction: &Transaction<'_>, account: AccountId, proof: &DiscardProof) -> ApplyResult<()> {
+    let move_state = moves::move_state(transaction, account)?;
+    let copy_start_epoch = match move_state.presence {
         Presence::Absent { .. } => return Ok(()),
-        Presence::Copy { began } => began,
+        Presence::Copy { start_epoch: copy_start_epoch } => copy_start_epoch,
         // A fenced account may have writes that no other cell has.
-        Presence::Serving { .. } | Presence::Fenced { .. } => return Err(Refusal::Presence(residence.presence).into()),
+        Presence::Serving { .. } | Presence::Fenced { .. } => {
+            return Err(Rejection::Presence(move_state.presence).into());
+        }
     };
+
     let is_proven = match proof {
-        DiscardProof::Provisional => residence.is_provisional(draft.get(&keys::feeds::feed(account))?.as_ref()),
-        DiscardProof::Tombstone { epoch } | DiscardProof::Verified { epoch, .. } => began <= *epoch,
+        DiscardProof::Provisional => move_state.is_provisional(transaction.get(&keys::feeds::feed(account))?.as_ref()),
+        DiscardProof::Tombstone { epoch } | DiscardProof::Verified { epoch, .. } => copy_start_epoch <= *epoch,
         DiscardProof::Released => true,
     };
-    if is_proven { Ok(()) } else { Err(Refusal::MayBeLastCopy.into()) }
+
+    if is_proven { Ok(()) } else { Err(Rejection::MayBeLastCopy.into()) }
 }

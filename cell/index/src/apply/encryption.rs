@@ -1,92 +1,104 @@
-//! Keys of accounts, the root key that wraps them, and the encryption of old objects.
+//! Stores the encryption keys of accounts, tracks the root key that wraps them, and encrypts old unencrypted objects.
 //!
-//! Invariants: an account's key is never replaced by another, and no object is stored whose account lacks the key that encrypted it. Every stored key is
-//! wrapped by a root key that [`RootKeys`] names.
+//! Invariants: an account's key is never replaced by a different key, and an object is stored only if its account has
+//! the key that encrypted it. Every stored key is wrapped by a root key that is listed in [`RootKeys`].
 
-use super::{Decision, blobs, draft::Draft, usage, write};
+use super::{ApplyResult, blobs, transaction::Transaction, usage, write};
 use crate::{
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     encryption::{AccountKey, EncryptObject, Encryption, KeyCommand, RootKeyName, RootKeys},
-    history::{self, Found},
+    history::{self, StoredVersion},
     keys,
     record::Object,
 };
 use bulkhead_model::AccountId;
 
-pub(super) fn run(draft: &mut Draft<'_>, command: KeyCommand) -> Decision {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: KeyCommand) -> ApplyResult {
     match command {
         KeyCommand::Create { account, key } => {
-            draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
-            if draft.get(&keys::encryption::account_key(account))?.is_none() {
-                put_key(draft, account, &key)?;
+            transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
+            if transaction.get(&keys::encryption::account_key(account))?.is_none() {
+                put_key(transaction, account, &key)?;
             }
         }
-        KeyCommand::UseRoot(name) => use_root(draft, name)?,
-        KeyCommand::Rewrap(wrapped) => {
-            for (account, key) in wrapped {
-                // The account may have been deleted meanwhile. Its key must not come back.
-                if draft.get(&keys::encryption::account_key(account))?.is_some_and(|old| old.id == key.id) {
-                    put_key(draft, account, &key)?;
+        KeyCommand::UseRoot(name) => set_current_root_key(transaction, name)?,
+        KeyCommand::Rewrap(rewrapped_keys) => {
+            for (account, key) in rewrapped_keys {
+                // The account may have been deleted meanwhile. Its key must not be recreated.
+                if transaction.get(&keys::encryption::account_key(account))?.is_some_and(|old| old.id == key.id) {
+                    put_key(transaction, account, &key)?;
                 }
             }
         }
         KeyCommand::Retire { revision } => {
-            let roots = draft.get(&keys::meta::root_keys())?.filter(|roots| roots.revision == revision);
-            let roots = roots.ok_or(Refusal::KeysChanged)?;
-            draft.put(keys::meta::root_keys(), &RootKeys { retiring: Vec::new(), ..roots });
+            let root_keys =
+                transaction.get(&keys::meta::root_keys())?.filter(|root_keys| root_keys.revision == revision);
+            let root_keys = root_keys.ok_or(Rejection::KeysChanged)?;
+            transaction.put(keys::meta::root_keys(), &RootKeys { retiring: Vec::new(), ..root_keys });
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-/// Stores a key that the current root key wraps. The cell's first key says which root key that is.
-pub(super) fn put_key(draft: &mut Draft<'_>, account: AccountId, key: &AccountKey) -> Decision<()> {
-    match draft.get(&keys::meta::root_keys())? {
-        Some(roots) if roots.current != key.root => return Err(Refusal::KeysChanged.into()),
+/// Stores a key that is wrapped by the current root key. The first key that the cell stores determines the current root
+/// key.
+pub(super) fn put_key(transaction: &mut Transaction<'_>, account: AccountId, key: &AccountKey) -> ApplyResult<()> {
+    match transaction.get(&keys::meta::root_keys())? {
+        Some(root_keys) if root_keys.current != key.root => return Err(Rejection::KeysChanged.into()),
         Some(_) => {}
-        None => use_root(draft, key.root.clone())?,
+        None => set_current_root_key(transaction, key.root.clone())?,
     }
-    draft.put(keys::encryption::account_key(account), key);
+    transaction.put(keys::encryption::account_key(account), key);
     Ok(())
 }
 
-fn use_root(draft: &mut Draft<'_>, name: RootKeyName) -> Decision<()> {
-    let roots = match draft.get(&keys::meta::root_keys())? {
-        Some(roots) if roots.current == name => return Ok(()),
-        Some(roots) => {
-            let retiring = roots.needed().filter(|known| **known != name).cloned().collect();
-            RootKeys { current: name, retiring, revision: roots.revision + 1 }
+fn set_current_root_key(transaction: &mut Transaction<'_>, name: RootKeyName) -> ApplyResult<()> {
+    let root_keys = match transaction.get(&keys::meta::root_keys())? {
+        Some(root_keys) if root_keys.current == name => return Ok(()),
+        Some(root_keys) => {
+            let retiring = root_keys.required_keys().filter(|root_name| **root_name != name).cloned().collect();
+            RootKeys { current: name, retiring, revision: root_keys.revision + 1 }
         }
         None => RootKeys { current: name, retiring: Vec::new(), revision: 1 },
     };
-    draft.put(keys::meta::root_keys(), &roots);
+
+    transaction.put(keys::meta::root_keys(), &root_keys);
     Ok(())
 }
 
-/// Refuses bytes that nobody could decrypt. The proposer may have had a stale view, with the key of an earlier account of this id.
-pub(super) fn check_key(draft: &Draft<'_>, owner: AccountId, encryption: Option<&Encryption>) -> Decision<()> {
+/// Rejects an object that was encrypted with a key other than the account's. This can happen if the node that proposed
+/// the command had a stale view, with the key of a deleted account that had the same id.
+pub(super) fn check_key(
+    transaction: &Transaction<'_>,
+    owner: AccountId,
+    encryption: Option<&Encryption>,
+) -> ApplyResult<()> {
     let Some(encryption) = encryption else { return Ok(()) };
-    match draft.get(&keys::encryption::account_key(owner))? {
+    match transaction.get(&keys::encryption::account_key(owner))? {
         Some(key) if key.id == encryption.account_key => Ok(()),
-        Some(_) | None => Err(Refusal::KeysChanged.into()),
+        Some(_) | None => Err(Rejection::KeysChanged.into()),
     }
 }
 
-/// Gives an unencrypted version its encrypted bytes. Locks do not count, since clients read the same as before.
-pub(super) fn encrypt(draft: &mut Draft<'_>, command: EncryptObject) -> Decision {
-    let EncryptObject { bucket, key, version, replaces, layout, body, encryption } = command;
-    check_key(draft, usage::bucket(draft, bucket)?.owner, Some(&encryption))?;
-    let (row, old) = match history::find(draft, bucket, &key, version)? {
-        Some(Found::Current(object)) => (keys::objects::row(bucket, &key), object),
-        Some(Found::Old(object)) => (keys::versions::object(bucket, &key, object.version().id), object),
-        Some(Found::Marker(_)) | None => return Err(Refusal::NoSuchVersion.into()),
+/// Replaces the bytes of an unencrypted version with their encrypted form. Object locks do not prevent this, since
+/// clients read the same data as before.
+pub(super) fn encrypt(transaction: &mut Transaction<'_>, command: EncryptObject) -> ApplyResult {
+    let EncryptObject { bucket, key, version, replaces: replaced_blob, layout, body, encryption } = command;
+    check_key(transaction, usage::bucket(transaction, bucket)?.owner, Some(&encryption))?;
+    let (row, old_object) = match history::find(transaction, bucket, &key, version)? {
+        Some(StoredVersion::Current(object)) => (keys::objects::row(bucket, &key), object),
+        Some(StoredVersion::Noncurrent(object)) => (keys::versions::object(bucket, &key, object.version().id), object),
+        Some(StoredVersion::Marker(_)) | None => return Err(Rejection::NoSuchVersion.into()),
     };
-    if old.encryption.is_some() || old.layout.first_blob() != replaces {
-        return Err(Refusal::NoSuchVersion.into());
+
+    if old_object.encryption.is_some() || old_object.layout.first_blob() != replaced_blob {
+        return Err(Rejection::NoSuchVersion.into());
     }
-    blobs::release(draft, &old.layout)?;
-    let object = Object { layout, encryption: Some(encryption), ..old };
-    blobs::keep(draft, write::At { bucket, key: &key }, &object, body)?;
-    draft.put(row, &object);
-    Ok(Done::Ok)
+
+    blobs::release(transaction, &old_object.layout)?;
+    let object = Object { layout, encryption: Some(encryption), ..old_object };
+    blobs::store_content(transaction, write::ObjectRef { bucket, key: &key }, &object, body)?;
+    transaction.put(row, &object);
+    Ok(CommandResponse::Ok)
 }

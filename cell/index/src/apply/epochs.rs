@@ -1,63 +1,73 @@
-//! Opens and closes upload epochs. A closed epoch stays closed. Closing is always safe: a blob written under a closed epoch is refused when
-//! it is to be referenced.
+//! Opens and closes upload epochs, the periods in which one node writes blobs. Unreferenced blobs are freed only after
+//! their epoch has closed. A closed epoch stays closed. Closing is always safe, because a command that references a new
+//! blob of a closed epoch is rejected.
 
-use super::{Decision, draft::Draft};
+use super::{ApplyResult, transaction::Transaction};
 use crate::{
-    command::Done,
+    command::CommandResponse,
     format,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
     record::{OpenEpoch, UploadEpoch},
 };
 use bulkhead_cell_limits::EPOCHS_PER_NODE_MAX;
 use bulkhead_model::NodeId;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-/// Opens a process's first epoch and closes all others of its node: they belong to earlier processes.
-pub(super) fn open(draft: &mut Draft<'_>, node: NodeId) -> Decision {
-    close_all(draft, &of_node(draft, node)?);
-    Ok(open_next(draft, node))
+/// Opens the first epoch of a newly started process. Closes all other epochs of its node, because they belong to
+/// earlier processes.
+pub(super) fn open(transaction: &mut Transaction<'_>, node: NodeId) -> ApplyResult {
+    close_all(transaction, &open_epochs_of_node(transaction, node)?);
+    Ok(open_next(transaction, node))
 }
 
-/// Opens another epoch for a node. Closes its epochs up to `to` that are not in `keep`, and the oldest beyond [`EPOCHS_PER_NODE_MAX`], so
-/// that the table is bounded. The proposer did not know of epochs after `to`, so they stay open.
-pub(super) fn rotate(draft: &mut Draft<'_>, node: NodeId, to: UploadEpoch, keep: &[UploadEpoch]) -> Decision {
-    let (staying, mut closing): (Vec<_>, Vec<_>) =
-        of_node(draft, node)?.into_iter().partition(|epoch| *epoch > to || keep.contains(epoch));
-    let excess = (staying.len() + 1).saturating_sub(EPOCHS_PER_NODE_MAX);
-    closing.extend(&staying[..excess]);
-    close_all(draft, &closing);
-    Ok(open_next(draft, node))
+/// Opens another epoch for a node, and closes its epochs up to `last_known` that are not in `keep`. Later epochs stay
+/// open, because the node did not know of them when it proposed the command. If more than [`EPOCHS_PER_NODE_MAX`] would
+/// remain, the oldest are closed too, so that the table stays bounded.
+pub(super) fn rotate(
+    transaction: &mut Transaction<'_>,
+    node: NodeId,
+    last_known: UploadEpoch,
+    keep: &[UploadEpoch],
+) -> ApplyResult {
+    let (to_keep, mut to_close): (Vec<_>, Vec<_>) = open_epochs_of_node(transaction, node)?
+        .into_iter()
+        .partition(|epoch| *epoch > last_known || keep.contains(epoch));
+    let excess_count = (to_keep.len() + 1).saturating_sub(EPOCHS_PER_NODE_MAX);
+    to_close.extend(&to_keep[..excess_count]);
+    close_all(transaction, &to_close);
+    Ok(open_next(transaction, node))
 }
 
-/// Closes epochs of any node, because the node is gone or they have been open for too long.
-pub(super) fn close(draft: &mut Draft<'_>, epochs: &[UploadEpoch]) -> Done {
-    close_all(draft, epochs);
-    Done::Ok
+/// Closes epochs of any node, because the node was removed or the epochs have been open for too long.
+pub(super) fn close(transaction: &mut Transaction<'_>, epochs: &[UploadEpoch]) -> CommandResponse {
+    close_all(transaction, epochs);
+    CommandResponse::Ok
 }
 
-fn open_next(draft: &mut Draft<'_>, node: NodeId) -> Done {
-    draft.cell.last_epoch += 1;
-    let epoch = UploadEpoch(draft.cell.last_epoch);
-    draft.put(keys::meta::epoch(epoch), &OpenEpoch { node, opened: draft.time() });
-    Done::EpochOpened { epoch }
+fn open_next(transaction: &mut Transaction<'_>, node: NodeId) -> CommandResponse {
+    transaction.cell.last_epoch += 1;
+    let epoch = UploadEpoch(transaction.cell.last_epoch);
+    transaction.put(keys::meta::epoch(epoch), &OpenEpoch { node, opened: transaction.time() });
+    CommandResponse::EpochOpened { epoch }
 }
 
-fn close_all(draft: &mut Draft<'_>, epochs: &[UploadEpoch]) {
+fn close_all(transaction: &mut Transaction<'_>, epochs: &[UploadEpoch]) {
     for epoch in epochs {
-        draft.delete(keys::meta::epoch(*epoch));
+        transaction.delete(keys::meta::epoch(*epoch));
     }
 }
 
 /// The open epochs of a node, oldest first.
-fn of_node(draft: &Draft<'_>, node: NodeId) -> Result<Vec<UploadEpoch>, StoreError> {
-    let mut cursor = draft.cursor(keys::meta::FAMILY);
-    cursor.seek(&keys::meta::EPOCHS)?;
+fn open_epochs_of_node(transaction: &Transaction<'_>, node: NodeId) -> Result<Vec<UploadEpoch>, StoreError> {
+    let mut cursor = transaction.cursor(keys::meta::FAMILY);
+    cursor.seek(&keys::meta::EPOCH_PREFIX)?;
     let mut epochs = Vec::new();
-    while let Some((rest, value)) = within(&*cursor, &keys::meta::EPOCHS) {
+    while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::EPOCH_PREFIX) {
         if format::decode::<OpenEpoch>(value)?.node == node {
-            epochs.push(UploadEpoch(keys::meta::number(rest)?));
+            epochs.push(UploadEpoch(keys::meta::parse_number(rest)?));
         }
         cursor.advance()?;
     }
+
     Ok(epochs)
 }

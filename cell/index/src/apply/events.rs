@@ -1,8 +1,10 @@
-//! Turns the changes that a command has noted into events, in the same command. So no change lacks its event, and no event lacks its change.
+//! Turns the object changes that a command has recorded into event notifications, within the same command. A change and
+//! its event are therefore committed atomically.
 //!
-//! Imports note nothing: the source has written their events, and the messages move with the account.
+//! Objects that are imported from another cell produce no events. The source cell has already queued their
+//! notifications, and the queued messages are transferred with the account.
 
-use super::{draft::Draft, queues::notify};
+use super::{queues::notify, transaction::Transaction};
 use crate::{
     bookkeeping::BucketState,
     keys,
@@ -11,63 +13,72 @@ use crate::{
     record::BucketId,
     unsent,
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-pub(super) fn publish(draft: &mut Draft<'_>, is_lifecycle: bool) -> Result<(), StoreError> {
-    let verb = draft.cause.as_ref().map_or(Verb::Plain, |cause| cause.verb);
-    for (bucket, changes) in draft.take_noted() {
-        let state = draft.get(&keys::buckets::state(bucket))?;
+pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle: bool) -> Result<(), StoreError> {
+    let verb = transaction.cause.as_ref().map_or(Verb::Plain, |cause| cause.verb);
+    for (bucket, changes) in transaction.take_events() {
+        let state = transaction.get(&keys::buckets::state(bucket))?;
         let Some(state) = state.filter(|state| !unsent::is_hidden(&state.name)) else { continue };
-        let Notifications(rules) = draft.get(&keys::buckets::notifications(bucket))?.unwrap_or_default();
-        let Listeners(listeners) = draft.get(&keys::queues::listeners(state.owner, &state.name))?.unwrap_or_default();
-        let of_rules = rules.into_iter().map(|rule| (rule.filter, rule.id, rule.destination));
-        let of_listeners = listeners
+        let Notifications(rules) = transaction.get(&keys::buckets::notifications(bucket))?.unwrap_or_default();
+        let Listeners(listeners) =
+            transaction.get(&keys::queues::listeners(state.owner, &state.name))?.unwrap_or_default();
+        let rule_targets = rules.into_iter().map(|rule| (rule.filter, rule.id, rule.destination));
+        let listener_targets = listeners
             .into_iter()
             .map(|listener| (listener.filter, String::new(), Destination::Queue(listener_queue(listener.id))));
-        let targets: Vec<_> = of_rules.chain(of_listeners).collect();
+        let targets: Vec<_> = rule_targets.chain(listener_targets).collect();
+
         for mut change in changes {
-            change.kind = refine(change.kind, verb, is_lifecycle);
-            let mut shared = None;
-            for (_, rule, destination) in targets.iter().filter(|(filter, ..)| filter.selects(&change)) {
-                let event = shared.get_or_insert_with(|| event(draft, &state, Some(change.clone())));
-                event.rule.clone_from(rule);
-                notify(draft, state.owner, destination, event)?;
+            change.kind = refine_kind(change.kind, verb, is_lifecycle);
+            let mut cached_event = None;
+            for (_, rule_id, destination) in targets.iter().filter(|(filter, ..)| filter.selects(&change)) {
+                let event = cached_event.get_or_insert_with(|| new_event(transaction, &state, Some(change.clone())));
+                event.rule.clone_from(rule_id);
+                notify(transaction, state.owner, destination, event)?;
             }
         }
     }
+
     Ok(())
 }
 
-/// Replaces the rules of a bucket. With `sends_test`, each destination gets one test event.
+/// Replaces the notification rules of a bucket. If `should_send_test_event` is set, each destination gets one test
+/// event.
 pub(super) fn set_rules(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     (bucket, state): (BucketId, &BucketState),
     rules: &Notifications,
-    sends_test: bool,
+    should_send_test_event: bool,
 ) -> Result<(), StoreError> {
     let row = keys::buckets::notifications(bucket);
     if !rules.0.is_empty() {
-        draft.put(row, rules);
-    } else if draft.get(&row)?.is_some() {
-        draft.delete(row);
+        transaction.put(row, rules);
+    } else if transaction.get(&row)?.is_some() {
+        transaction.delete(row);
     }
-    for (at, rule) in rules.0.iter().enumerate() {
-        if sends_test && rules.0[..at].iter().all(|earlier| earlier.destination != rule.destination) {
-            let test = event(draft, state, None);
-            notify(draft, state.owner, &rule.destination, &test)?;
+
+    for (index, rule) in rules.0.iter().enumerate() {
+        if should_send_test_event
+            && rules.0[..index].iter().all(|earlier_rule| earlier_rule.destination != rule.destination)
+        {
+            let test_event = new_event(transaction, state, None);
+            notify(transaction, state.owner, &rule.destination, &test_event)?;
         }
     }
+
     Ok(())
 }
 
-fn event(draft: &mut Draft<'_>, state: &BucketState, object: Option<ObjectEvent>) -> Event {
-    let time = draft.time();
-    let sequencer = draft.cell.queues.next_number(time);
-    Event { time, sequencer, bucket: state.name.clone(), rule: String::new(), cause: draft.cause.clone(), object }
+fn new_event(transaction: &mut Transaction<'_>, state: &BucketState, object: Option<ObjectEvent>) -> Event {
+    let time = transaction.time();
+    let sequencer = transaction.cell.queues.next_number(time);
+    Event { time, sequencer, bucket: state.name.clone(), rule: String::new(), cause: transaction.cause.clone(), object }
 }
 
-/// The write path does not know why it writes, so it notes the type that a plain PUT or DELETE would have.
-fn refine(kind: Kind, verb: Verb, is_lifecycle: bool) -> Kind {
+/// Returns the specific event type. The write path does not know which operation called it, so it records the type that
+/// a plain PUT or DELETE would have.
+fn refine_kind(kind: Kind, verb: Verb, is_lifecycle: bool) -> Kind {
     match (kind, verb) {
         (Kind::Put, Verb::Post) => Kind::Post,
         (Kind::Put, Verb::Copy) => Kind::Copy,

@@ -1,155 +1,179 @@
-//! Deletes what lifecycle rules have found to be due, and records the progress of the passes.
+//! Deletes the object versions, delete markers and uploads that have expired under lifecycle rules, and records the
+//! progress of lifecycle passes (the scans that find them).
 //!
-//! A pass reads a state that may be old. So each item names the version it was decided for, and the command the revision of the rules: whatever was
-//! changed since stays.
+//! A pass may read a stale state. Each item therefore specifies the version that was evaluated, and the command
+//! specifies the revision of the rules. Items are kept if either has changed since.
 
 use super::{
-    Decision, Stop,
-    draft::Draft,
+    ApplyError, ApplyResult,
+    transaction::Transaction,
     uploads, usage,
-    write::{self, At, Limit, Replicate},
+    write::{self, Limit, ObjectRef, Replicate},
 };
 use crate::{
     bookkeeping::{BucketState, LifecyclePass, LifecycleReport},
-    command::{Done, Expired, ExpiredItem, Refusal},
-    history::{self, Found},
+    command::{CommandResponse, ExpirationOutcome, ExpirationTarget, Rejection},
+    history::{self, StoredVersion},
     keys,
-    lifecycle::{Lifecycle, Subject},
+    lifecycle::{FilterInput, Lifecycle},
     record::{BucketId, Object},
-    restrictions::{ItemKind, is_paused_in},
-    version::{VersionId, VersionName},
+    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    version::{ClientVersionId, VersionId},
 };
 use bulkhead_cell_limits::DELETE_COMMAND_KEYS_MAX;
 use std::collections::BTreeSet;
 
-pub(super) fn run(draft: &mut Draft<'_>, bucket: BucketId, revision: u64, items: Vec<Expired>) -> Decision {
+pub(super) fn run(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    revision: u64,
+    items: Vec<ExpirationTarget>,
+) -> ApplyResult {
     let count = items.len();
     let max = DELETE_COMMAND_KEYS_MAX;
     if count > max {
-        return Err(Refusal::TooManyDeletes { keys: count as u64, max: max as u64 }.into());
+        return Err(Rejection::TooManyDeletes { keys: count as u64, max: max as u64 }.into());
     }
-    let uploads = items.iter().filter(|item| matches!(item, Expired::Upload { .. })).count() as u64;
-    if uploads > 1 {
-        // Each may have ten thousand parts to release.
-        return Err(Refusal::TooManyDeletes { keys: uploads, max: 1 }.into());
-    }
-    let rules = draft.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
-    let Some(rules) = rules else { return Ok(Done::Expired(vec![ExpiredItem::Changed; count])) };
 
-    // A recovery may have brought back a tag that the tenant had removed in order to keep the object.
-    let are_tags_paused = is_paused_in(draft.view(), bucket, ItemKind::ObjectTags)?;
-    let by_tag = rules.rules.iter().filter(|rule| are_tags_paused && !rule.filter.tags.is_empty());
-    let waiting = Lifecycle { rules: by_tag.cloned().collect(), paused: BTreeSet::new(), ..rules };
+    let upload_count = items.iter().filter(|item| matches!(item, ExpirationTarget::Upload { .. })).count() as u64;
+    if upload_count > 1 {
+        // Only one upload is allowed per command, because each may have ten thousand parts to release.
+        return Err(Rejection::TooManyDeletes { keys: upload_count, max: 1 }.into());
+    }
+
+    let rules = transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
+    let Some(rules) = rules else { return Ok(CommandResponse::Expired(vec![ExpirationOutcome::Changed; count])) };
+
+    // Rules that filter by tags do not apply while object tags are paused after a recovery. The recovery may have
+    // brought back a tag that the tenant had removed in order to keep the object.
+    let are_tags_paused = is_paused_for_bucket(transaction.view(), bucket, ConfigItemKind::ObjectTags)?;
+    let tag_rules = rules.rules.iter().filter(|rule| are_tags_paused && !rule.filter.tags.is_empty());
+    let paused_rules = Lifecycle { rules: tag_rules.cloned().collect(), paused: BTreeSet::new(), ..rules };
 
     let mut outcomes = Vec::with_capacity(count);
     for item in items {
-        outcomes.push(match expire(draft, bucket, &rules, &waiting, &item) {
-            Ok(Some(freed)) => ExpiredItem::Done { freed },
-            Ok(None) | Err(Stop::Refused(Refusal::NoSuchUpload)) => ExpiredItem::Changed,
-            Err(Stop::Refused(Refusal::Locked { .. })) => ExpiredItem::Locked,
-            Err(other) => return Err(other),
+        outcomes.push(match expire(transaction, bucket, &rules, &paused_rules, &item) {
+            Ok(Some(freed_bytes)) => ExpirationOutcome::Applied { freed_bytes },
+            Ok(None) | Err(ApplyError::Rejected(Rejection::NoSuchUpload)) => ExpirationOutcome::Changed,
+            Err(ApplyError::Rejected(Rejection::Locked { .. })) => ExpirationOutcome::Locked,
+            Err(error) => return Err(error),
         });
     }
-    Ok(Done::Expired(outcomes))
+
+    Ok(CommandResponse::Expired(outcomes))
 }
 
-/// Deletes an item. Returns the bytes that this frees; `None` when the item is no longer what the rule was applied to,
-/// or one of the `waiting` rules selects it.
+/// Deletes an item and returns the bytes that this frees. Returns `None` if the item has changed since the rule was
+/// evaluated, or if one of the `paused_rules` selects it.
 fn expire(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     bucket: BucketId,
     rules: &Lifecycle,
-    waiting: &Lifecycle,
-    item: &Expired,
-) -> Decision<Option<u64>> {
-    let selects = |key: &str, object: &Object, is_current| {
-        let subject = Subject { key, len: object.len, tags: &object.marks.tags };
-        // As in S3, a version stays until it is replicated.
-        rules.still_selects(&subject, is_current)
-            && !waiting.still_selects(&subject, is_current)
-            && !object.replication.is_some_and(|status| status.waits())
+    paused_rules: &Lifecycle,
+    item: &ExpirationTarget,
+) -> ApplyResult<Option<u64>> {
+    let is_selected = |key: &str, object: &Object, is_current| {
+        let filter_input = FilterInput { key, len: object.len, tags: &object.attributes.tags };
+        // As in S3, a version that still awaits replication does not expire.
+        rules.has_matching_expiration(&filter_input, is_current)
+            && !paused_rules.has_matching_expiration(&filter_input, is_current)
+            && !object.replication.is_some_and(|status| status.awaits_replication())
     };
-    let state = usage::bucket(draft, bucket)?;
+
+    let state = usage::bucket(transaction, bucket)?;
     match item {
-        Expired::Current { key, version } => {
-            let current = draft.get(&keys::objects::row(bucket, key))?;
-            let is_due = |object: &Object| object.version().id == *version && selects(key, object, true);
+        ExpirationTarget::Current { key, version } => {
+            let current = transaction.get(&keys::objects::row(bucket, key))?;
+            let is_due = |object: &Object| object.version().id == *version && is_selected(key, object, true);
             if !current.as_ref().is_some_and(is_due) {
                 return Ok(None);
             }
-            write::batch(draft, (bucket, state), Limit::Quota, |writer| {
-                // As in S3, what lifecycle rules do is not replicated.
+
+            write::batch(transaction, (bucket, state), Limit::Quota, |writer| {
+                // As in S3, lifecycle deletions are not replicated.
                 writer.delete(key, Replicate::Never, |_| Ok(()))?;
-                Ok(Some(writer.freed()))
+                Ok(Some(writer.freed_bytes()))
             })
         }
-        Expired::Noncurrent { key, version } => {
-            let at = At { bucket, key };
-            match history::old(draft, bucket, key, *version)? {
-                Some(Found::Old(object)) if selects(key, &object, false) => {
-                    remove(draft, state, at, object.version().name())
+        ExpirationTarget::Noncurrent { key, version } => {
+            let target = ObjectRef { bucket, key };
+            match history::find_noncurrent(transaction, bucket, key, *version)? {
+                Some(StoredVersion::Noncurrent(object)) if is_selected(key, &object, false) => {
+                    remove_version(transaction, state, target, object.version().client_version_id())
                 }
-                Some(Found::Marker(marker)) if !is_newest(draft, at, *version)? => {
-                    remove(draft, state, at, marker.name())
+                Some(StoredVersion::Marker(marker)) if !is_newest(transaction, target, *version)? => {
+                    remove_version(transaction, state, target, marker.client_version_id())
                 }
                 Some(_) | None => Ok(None),
             }
         }
-        Expired::Marker { key, version } => {
-            let Some(Found::Marker(marker)) = history::old(draft, bucket, key, *version)? else { return Ok(None) };
-            let at = At { bucket, key };
-            if !is_newest(draft, at, *version)? || has_older(draft, at, *version)? {
+        ExpirationTarget::Marker { key, version } => {
+            let Some(StoredVersion::Marker(marker)) = history::find_noncurrent(transaction, bucket, key, *version)?
+            else {
+                return Ok(None);
+            };
+
+            let target = ObjectRef { bucket, key };
+            if !is_newest(transaction, target, *version)? || has_older_version(transaction, target, *version)? {
                 return Ok(None);
             }
-            remove(draft, state, at, marker.name())
+            remove_version(transaction, state, target, marker.client_version_id())
         }
-        Expired::Upload { key, upload } => {
-            let at = uploads::At { bucket, key, upload: *upload };
-            let freed = uploads::parts(draft, at)?.values().map(|part| part.len).sum();
-            uploads::abort(draft, at)?;
-            Ok(Some(freed))
+        ExpirationTarget::Upload { key, upload } => {
+            let target = uploads::UploadRef { bucket, key, upload: *upload };
+            let freed_bytes = uploads::parts(transaction, target)?.values().map(|part| part.len).sum();
+            uploads::abort(transaction, target)?;
+            Ok(Some(freed_bytes))
         }
     }
 }
 
-fn remove(draft: &mut Draft<'_>, state: BucketState, at: At<'_>, name: VersionName) -> Decision<Option<u64>> {
-    write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
-        writer.remove(at.key, name, false, |_| Ok(()))?;
-        Ok(Some(writer.freed()))
+fn remove_version(
+    transaction: &mut Transaction<'_>,
+    state: BucketState,
+    target: ObjectRef<'_>,
+    version_id: ClientVersionId,
+) -> ApplyResult<Option<u64>> {
+    write::batch(transaction, (target.bucket, state), Limit::Quota, |writer| {
+        writer.remove(target.key, version_id, false, |_| Ok(()))?;
+        Ok(Some(writer.freed_bytes()))
     })
 }
 
 /// Whether a delete marker is the newest version of its key.
-fn is_newest(draft: &Draft<'_>, at: At<'_>, marker: VersionId) -> Decision<bool> {
-    if draft.get(&keys::objects::row(at.bucket, at.key))?.is_some() {
+fn is_newest(transaction: &Transaction<'_>, target: ObjectRef<'_>, marker: VersionId) -> ApplyResult<bool> {
+    if transaction.get(&keys::objects::row(target.bucket, target.key))?.is_some() {
         return Ok(false);
     }
-    let of_key = keys::versions::versions_of(at.bucket, at.key);
-    let newest = draft.first(keys::versions::FAMILY, &of_key, &of_key)?;
-    Ok(newest == Some(keys::versions::marker(at.bucket, at.key, marker).key))
+    let key_prefix = keys::versions::versions_prefix(target.bucket, target.key);
+    let newest = transaction.first_key(keys::versions::FAMILY, &key_prefix, &key_prefix)?;
+    Ok(newest == Some(keys::versions::marker(target.bucket, target.key, marker).key))
 }
 
-fn has_older(draft: &Draft<'_>, at: At<'_>, version: VersionId) -> Decision<bool> {
-    let of_key = keys::versions::versions_of(at.bucket, at.key);
-    let older = keys::versions::older_than(at.bucket, at.key, version);
-    Ok(draft.first(keys::versions::FAMILY, &older, &of_key)?.is_some())
+fn has_older_version(transaction: &Transaction<'_>, target: ObjectRef<'_>, version: VersionId) -> ApplyResult<bool> {
+    let key_prefix = keys::versions::versions_prefix(target.bucket, target.key);
+    let older_start_key = keys::versions::older_than(target.bucket, target.key, version);
+    Ok(transaction.first_key(keys::versions::FAMILY, &older_start_key, &key_prefix)?.is_some())
 }
 
-/// Saves the progress of a pass, and the report of a bucket that still has the same rules. Does nothing while another node makes the pass.
-pub(super) fn report(
-    draft: &mut Draft<'_>,
+/// Saves the progress of a lifecycle pass. Also saves the report for a bucket that the pass has finished, unless the
+/// bucket's rules have changed since. Does nothing while another node holds the lease on the pass.
+pub(super) fn record_progress(
+    transaction: &mut Transaction<'_>,
     pass: &LifecyclePass,
-    done: Option<(BucketId, LifecycleReport)>,
-) -> Decision {
-    let known = draft.get(&keys::meta::lifecycle())?.unwrap_or_default();
-    if known.is_held(pass.node, draft.time()) {
-        return Ok(Done::Ok);
+    finished_bucket: Option<(BucketId, LifecycleReport)>,
+) -> ApplyResult {
+    let stored_pass = transaction.get(&keys::meta::lifecycle_pass())?.unwrap_or_default();
+    if stored_pass.is_leased_to_other_node(pass.node, transaction.time()) {
+        return Ok(CommandResponse::Ok);
     }
-    draft.put(keys::meta::lifecycle(), &LifecyclePass { reported: draft.time(), ..pass.clone() });
-    if let Some((bucket, report)) = done
-        && draft.get(&keys::buckets::lifecycle(bucket))?.is_some_and(|rules| rules.revision == report.revision)
+
+    transaction.put(keys::meta::lifecycle_pass(), &LifecyclePass { reported_at: transaction.time(), ..pass.clone() });
+    if let Some((bucket, report)) = finished_bucket
+        && transaction.get(&keys::buckets::lifecycle(bucket))?.is_some_and(|rules| rules.revision == report.revision)
     {
-        draft.put(keys::buckets::report(bucket), &report);
+        transaction.put(keys::buckets::lifecycle_report(bucket), &report);
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }

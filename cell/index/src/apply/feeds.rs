@@ -1,341 +1,421 @@
-//! Writes the change feeds of accounts that somebody follows, and keeps the digests of their buckets.
+//! Writes the change feeds of accounts, and maintains the digests (checksums) of their buckets. A feed is the ordered
+//! list of an account's changes. It exists only while it has consumers: the moves, standbys and backups that read it.
 
-use super::{Decision, draft::Draft, moves};
+use super::{ApplyResult, moves, transaction::Transaction};
 use crate::{
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     copy,
-    digest::{BucketDigest, Sum},
-    feed::{Feed, FeedCommand, FeedEntry, Follower, PINNED, RowChange},
+    digest::{BucketDigest, HashSum},
+    feed::{Feed, FeedCommand, FeedConsumer, FeedEntry, PINNED, RowChange},
     format,
     keys::{
-        self, buckets, feeds, objects, parts,
-        subject::{Subject, subject},
-        uploads, versions, within,
+        self, buckets, entry_with_prefix, feeds, objects, parts,
+        subject::{RowSubject, subject},
+        uploads, versions,
     },
     record::{Bucket, BucketId},
 };
 use bulkhead_cell_limits::feeds::{
-    DIGEST_ROWS_PER_COMMAND, FEED_BYTES_MAX, FEED_ENTRIES_DELETED, FEED_KEPT, FEED_MESSAGE_BYTES, FEEDS_MAX,
-    FOLLOWERS_MAX,
+    DIGEST_ROWS_PER_COMMAND, FEED_BYTES_MAX, FEED_CONSUMER_IDLE_TIMEOUT, FEED_CONSUMERS_MAX, FEED_ENTRIES_DELETED_MAX,
+    FEED_MESSAGE_BYTES, FEEDS_MAX,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_moves::Presence;
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_transfer::Presence;
 use bytes::Bytes;
 use std::collections::{BTreeMap, btree_map::Entry};
 
-pub(super) fn run(draft: &mut Draft<'_>, command: FeedCommand) -> Decision {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: FeedCommand) -> ApplyResult {
     match command {
-        FeedCommand::Follow { account, follower } => follow(draft, account, follower),
-        FeedCommand::Read { account, follower, next } => {
-            let now = draft.time();
-            change(draft, account, |feed| {
-                let end = feed.next;
-                if let Some(known) = feed.followers.iter_mut().find(|known| known.name == follower) {
-                    known.next = known.next.max(next).min(end);
-                    known.seen = known.seen.max(now);
+        FeedCommand::AddConsumer { account, consumer } => add_consumer(transaction, account, consumer),
+        FeedCommand::Acknowledge { account, consumer, next } => {
+            let now = transaction.time();
+            update_feed(transaction, account, |feed| {
+                let feed_end = feed.next;
+                if let Some(existing) = feed.consumers.iter_mut().find(|existing| existing.name == consumer) {
+                    existing.next = existing.next.max(next).min(feed_end);
+                    existing.last_reported_at = existing.last_reported_at.max(now);
                 }
             })
         }
-        FeedCommand::Unfollow { account, follower } => {
-            unfollow(draft, account, |name| name == follower)?;
-            Ok(Done::Ok)
+        FeedCommand::RemoveConsumer { account, consumer } => {
+            remove_consumers(transaction, account, |name| name == consumer)?;
+            Ok(CommandResponse::Ok)
         }
-        FeedCommand::Sum { bucket } => sum(draft, bucket),
+        FeedCommand::ExtendDigest { bucket } => extend_digest(transaction, bucket),
     }
 }
 
-/// Starts the feed, if need be, and says from where the follower reads.
-fn follow(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision {
-    draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
+/// Adds a consumer at the end of the account's feed, and starts the feed if necessary. Returns the position from which
+/// the consumer reads.
+fn add_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: String) -> ApplyResult {
+    transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = feeds::feed(account);
-    let mut feed = match draft.get(&row)? {
+    let mut feed = match transaction.get(&row)? {
         Some(feed) => feed,
-        None if draft.cell.feeds >= FEEDS_MAX && !draft.cell.has_pins => {
-            return Err(Refusal::TooManyFeeds { max: FEEDS_MAX }.into());
+        None if transaction.cell.feeds >= FEEDS_MAX && !transaction.cell.has_pins => {
+            return Err(Rejection::TooManyFeeds { max: FEEDS_MAX }.into());
         }
         None => {
-            draft.cell.feeds += 1;
-            let first = first_position(draft);
-            Feed { first, next: first, bytes: 0, followers: Vec::new() }
+            transaction.cell.feeds += 1;
+            let first = first_position(transaction);
+            Feed { first, next: first, bytes: 0, consumers: Vec::new() }
         }
     };
-    feed.followers.retain(|known| known.name != name);
-    if feed.followers.len() >= FOLLOWERS_MAX {
-        return Err(Refusal::TooManyFollowers { max: FOLLOWERS_MAX as u64 }.into());
+
+    feed.consumers.retain(|existing| existing.name != name);
+    if feed.consumers.len() >= FEED_CONSUMERS_MAX {
+        return Err(Rejection::TooManyFeedConsumers { max: FEED_CONSUMERS_MAX as u64 }.into());
     }
-    feed.followers.push(Follower { name, next: feed.next, seen: draft.time() });
-    draft.put(row, &feed);
-    Ok(Done::Following { next: feed.next })
+
+    feed.consumers.push(FeedConsumer { name, next: feed.next, last_reported_at: transaction.time() });
+    transaction.put(row, &feed);
+    Ok(CommandResponse::ConsumerAdded { next: feed.next })
 }
 
-/// A new feed begins at the time in microseconds, so that a position in an earlier feed is never taken for one in it.
-fn first_position(draft: &Draft<'_>) -> u64 {
-    if draft.cell_format < format::V15 { 1 } else { draft.time().0.saturating_mul(1000).max(1) }
+/// Returns the first position of a new feed. It is the time in microseconds, so that a position in an earlier feed is
+/// never mistaken for one in the new feed.
+fn first_position(transaction: &Transaction<'_>) -> u64 {
+    if transaction.cell_format < format::V15 { 1 } else { transaction.time().0.saturating_mul(1000).max(1) }
 }
 
-/// Adds a follower, unless it is there: that one keeps its position.
-pub(super) fn keep_following(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision<()> {
-    let feed = draft.get(&feeds::feed(account))?;
-    if !feed.is_some_and(|feed| feed.followers.iter().any(|known| known.name == name)) {
-        follow(draft, account, name)?;
-    }
-    Ok(())
-}
-
-pub(super) fn pin(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision<()> {
-    draft.cell.has_pins = true;
-    keep_following(draft, account, name.clone())?;
-    let pin =
-        |feed: &mut Feed| feed.followers.iter_mut().filter(|one| one.name == name).for_each(|one| one.seen = PINNED);
-    change(draft, account, pin).map(drop)
-}
-
-pub(super) fn unfollow(draft: &mut Draft<'_>, account: AccountId, ends: impl Fn(&str) -> bool) -> Decision<()> {
-    change(draft, account, |feed| feed.followers.retain(|known| !ends(&known.name))).map(drop)
-}
-
-/// Keeps the followers of a copy from being forgotten: they have nothing to read until the cell serves it.
-pub(super) fn keep_followers(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
-    let now = draft.time();
-    change(draft, account, |feed| feed.followers.iter_mut().for_each(|follower| follower.seen = follower.seen.max(now)))
-        .map(drop)
-}
-
-/// Gives a new bucket of a followed account its digest, which is complete from the start.
-pub(super) fn begin_digest(draft: &mut Draft<'_>, owner: AccountId, bucket: BucketId) -> Result<(), StoreError> {
-    if draft.cell.feeds > 0 && draft.get(&feeds::feed(owner))?.is_some_and(|feed| !feed.followers.is_empty()) {
-        draft.put(buckets::digest(bucket), &BucketDigest { sum: Sum::default(), rows: 0, to: None });
+/// Adds a consumer if it does not exist yet. An existing consumer keeps its position.
+pub(super) fn ensure_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: String) -> ApplyResult<()> {
+    let feed = transaction.get(&feeds::feed(account))?;
+    if !feed.is_some_and(|feed| feed.consumers.iter().any(|existing| existing.name == name)) {
+        add_consumer(transaction, account, name)?;
     }
     Ok(())
 }
 
-/// Changes the followers of an account, if it has a feed.
-fn change(draft: &mut Draft<'_>, account: AccountId, change: impl FnOnce(&mut Feed)) -> Decision {
-    if let Some(mut feed) = draft.get(&feeds::feed(account))? {
-        change(&mut feed);
-        clear(draft, account, feed)?;
-    }
-    Ok(Done::Ok)
+pub(super) fn pin_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: String) -> ApplyResult<()> {
+    transaction.cell.has_pins = true;
+    ensure_consumer(transaction, account, name.clone())?;
+    let mark_pinned = |feed: &mut Feed| {
+        feed.consumers
+            .iter_mut()
+            .filter(|consumer| consumer.name == name)
+            .for_each(|consumer| consumer.last_reported_at = PINNED)
+    };
+
+    update_feed(transaction, account, mark_pinned).map(drop)
 }
 
-/// Forgets followers that are silent, and what nobody will read, in all feeds. With every tick, so that feeds also end without writes.
-pub(super) fn expire(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    if draft.cell.feeds == 0 {
+pub(super) fn remove_consumers(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    should_remove: impl Fn(&str) -> bool,
+) -> ApplyResult<()> {
+    update_feed(transaction, account, |feed| feed.consumers.retain(|existing| !should_remove(&existing.name))).map(drop)
+}
+
+/// Keeps the feed consumers of an account copy from expiring as idle. They have nothing to read until this cell serves
+/// the account.
+pub(super) fn refresh_consumers(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
+    let now = transaction.time();
+    update_feed(transaction, account, |feed| {
+        feed.consumers.iter_mut().for_each(|consumer| consumer.last_reported_at = consumer.last_reported_at.max(now))
+    })
+    .map(drop)
+}
+
+/// Creates an empty digest for a new bucket if its account's feed has consumers. The bucket has no rows yet, so the
+/// digest is already complete.
+pub(super) fn start_digest(
+    transaction: &mut Transaction<'_>,
+    owner: AccountId,
+    bucket: BucketId,
+) -> Result<(), StoreError> {
+    if transaction.cell.feeds > 0
+        && transaction.get(&feeds::feed(owner))?.is_some_and(|feed| !feed.consumers.is_empty())
+    {
+        transaction.put(buckets::digest(bucket), &BucketDigest { sum: HashSum::default(), rows: 0, last_row: None });
+    }
+    Ok(())
+}
+
+/// Applies `update` to the feed of an account, if it has one.
+fn update_feed(transaction: &mut Transaction<'_>, account: AccountId, update: impl FnOnce(&mut Feed)) -> ApplyResult {
+    if let Some(mut feed) = transaction.get(&feeds::feed(account))? {
+        update(&mut feed);
+        trim(transaction, account, feed)?;
+    }
+    Ok(CommandResponse::Ok)
+}
+
+/// Removes inactive consumers and unneeded entries from all feeds. Runs on every tick (a periodic command), so that
+/// unused feeds are deleted even when there are no writes.
+pub(super) fn expire(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if transaction.cell.feeds == 0 {
         return Ok(());
     }
-    let oldest = Timestamp(draft.time().0.saturating_sub(FEED_KEPT.as_millis().try_into().unwrap_or(u64::MAX)));
-    let mut cursor = draft.cursor(keys::replays::FAMILY);
-    cursor.seek(&feeds::FEEDS)?;
+
+    let idle_cutoff = Timestamp(
+        transaction.time().0.saturating_sub(FEED_CONSUMER_IDLE_TIMEOUT.as_millis().try_into().unwrap_or(u64::MAX)),
+    );
+    let mut cursor = transaction.cursor(keys::replays::FAMILY);
+    cursor.seek(&feeds::FEED_PREFIX)?;
+
     while let Some((account, mut feed)) = feeds::feed_at(&*cursor)? {
-        feed.followers.retain(|follower| follower.seen >= oldest);
-        clear(draft, account, feed)?;
+        feed.consumers.retain(|consumer| consumer.last_reported_at >= idle_cutoff);
+        trim(transaction, account, feed)?;
         cursor.advance()?;
     }
+
     Ok(())
 }
 
-/// Deletes some entries that all followers have read. Without followers and entries, the feed ends.
-fn clear(draft: &mut Draft<'_>, account: AccountId, mut feed: Feed) -> Result<(), StoreError> {
-    let needed = feed.followers.iter().map(|follower| follower.next).min().unwrap_or(feed.next);
-    for _ in 0..FEED_ENTRIES_DELETED {
-        if feed.first >= needed {
+/// Deletes a batch of the entries that all consumers have read. A feed without consumers and entries is deleted.
+fn trim(transaction: &mut Transaction<'_>, account: AccountId, mut feed: Feed) -> Result<(), StoreError> {
+    let first_unread = feed.consumers.iter().map(|consumer| consumer.next).min().unwrap_or(feed.next);
+    for _ in 0..FEED_ENTRIES_DELETED_MAX {
+        if feed.first >= first_unread {
             break;
         }
-        delete_first(draft, account, &mut feed)?;
+        delete_oldest_entry(transaction, account, &mut feed)?;
     }
-    let before = draft.get(&feeds::feed(account))?;
-    if draft.cell.has_pins && !feed.followers.is_empty() && before.as_ref() == Some(&feed) {
+
+    let old_feed = transaction.get(&feeds::feed(account))?;
+    if transaction.cell.has_pins && !feed.consumers.is_empty() && old_feed.as_ref() == Some(&feed) {
         return Ok(());
     }
-    let had_followers = before.is_some_and(|before| !before.followers.is_empty());
-    if !feed.followers.is_empty() || feed.first < feed.next {
-        draft.put(feeds::feed(account), &feed);
+
+    let had_consumers = old_feed.is_some_and(|old_feed| !old_feed.consumers.is_empty());
+    if !feed.consumers.is_empty() || feed.first < feed.next {
+        transaction.put(feeds::feed(account), &feed);
     } else {
-        draft.delete(feeds::feed(account));
-        draft.cell.feeds = draft.cell.feeds.saturating_sub(1);
+        transaction.delete(feeds::feed(account));
+        transaction.cell.feeds = transaction.cell.feeds.saturating_sub(1);
     }
-    if !had_followers || !feed.followers.is_empty() {
+
+    if !had_consumers || !feed.consumers.is_empty() {
         return Ok(());
     }
-    // Nobody keeps the digests from here on.
-    let of_owner = buckets::of_owner(account);
-    let mut cursor = draft.cursor(buckets::FAMILY);
-    cursor.seek(&of_owner)?;
-    while let Some((name, _)) = within(&*cursor, &of_owner) {
-        if let Some(Bucket { id, .. }) = draft.get(&buckets::by_name(&buckets::name(name)?))? {
-            draft.delete(buckets::digest(id));
+
+    // The last consumer was removed, so the digests are no longer maintained and must be deleted.
+    let owner_prefix = buckets::owner_prefix(account);
+    let mut cursor = transaction.cursor(buckets::FAMILY);
+    cursor.seek(&owner_prefix)?;
+    while let Some((name, _)) = entry_with_prefix(&*cursor, &owner_prefix) {
+        if let Some(Bucket { id, .. }) = transaction.get(&buckets::by_name(&buckets::parse_name(name)?))? {
+            transaction.delete(buckets::digest(id));
         }
         cursor.advance()?;
     }
+
     Ok(())
 }
 
-fn delete_first(draft: &mut Draft<'_>, account: AccountId, feed: &mut Feed) -> Result<(), StoreError> {
+fn delete_oldest_entry(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    feed: &mut Feed,
+) -> Result<(), StoreError> {
     let row = feeds::entry(account, feed.first);
-    let bytes = draft.stored(row.family, &row.key)?.map_or(0, |value| value.len());
+    let bytes = transaction.get_raw_before(row.family, &row.key)?.map_or(0, |value| value.len());
     feed.bytes = feed.bytes.saturating_sub(bytes as u64);
     feed.first += 1;
-    draft.delete(row);
+    transaction.delete(row);
     Ok(())
 }
 
-/// Adds what the command has changed to the feeds and digests of followed accounts. The last step of every command.
-pub(super) fn record(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    if draft.cell.feeds == 0 {
+/// Adds the command's changes to the feeds and digests of accounts that have feed consumers. Must run after the last
+/// step that changes an account's rows.
+pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if transaction.cell.feeds == 0 {
         return Ok(());
     }
-    let mut changed = Changed::default();
-    for ((family, key), value) in draft.writes() {
-        let before = || draft.stored(*family, key);
-        let Some((account, bucket)) = owner(draft, *family, key, value.as_deref())? else { continue };
-        if !changed.is_followed(draft, account)? {
+
+    let mut changes = FeedChanges::default();
+    for ((family, key), value) in transaction.writes() {
+        let read_old_value = || transaction.get_raw_before(*family, key);
+        let Some((account, bucket)) = row_owner(transaction, *family, key, value.as_deref())? else { continue };
+        if !changes.has_consumers(transaction, account)? {
             continue;
         }
-        let before = before()?;
-        if before.as_deref() == value.as_deref() {
+
+        let old_value = read_old_value()?;
+        if old_value.as_deref() == value.as_deref() {
             continue;
         }
+
         if let Some(bucket) = bucket
-            && let Some(digest) = changed.digest(draft, bucket)?
-            && digest.has(*family, key)
+            && let Some(digest) = changes.digest(transaction, bucket)?
+            && digest.covers(*family, key)
         {
-            // A name may pass from one bucket to another within a command.
-            let is_new = draft.stored(buckets::FAMILY, &buckets::state(bucket).key)?.is_none();
-            digest.change(*family, key, before.as_deref().filter(|_| !is_new), value.as_deref())?;
+            // Ignore the old value if the bucket is new. A command may give the name of one bucket to another, and the
+            // old value of the name's row then belongs to the previous bucket.
+            let is_new_bucket = transaction.get_raw_before(buckets::FAMILY, &buckets::state(bucket).key)?.is_none();
+            digest.change(*family, key, old_value.as_deref().filter(|_| !is_new_bucket), value.as_deref())?;
         }
-        let kept = if copy::is_message(*family, key) { FEED_MESSAGE_BYTES } else { usize::MAX };
-        let value = value.as_ref().map(|value| Bytes::copy_from_slice(&value[..value.len().min(kept)]));
+
+        let max_bytes = if copy::is_message(*family, key) { FEED_MESSAGE_BYTES } else { usize::MAX };
+        let value = value.as_ref().map(|value| Bytes::copy_from_slice(&value[..value.len().min(max_bytes)]));
         let row = RowChange { family: family.index, key: Bytes::copy_from_slice(key), value };
-        changed.rows.entry(account).or_default().push(row);
+        changes.rows.entry(account).or_default().push(row);
     }
-    for (bucket, digest) in changed.digests {
-        // The digest of a bucket that this command deletes goes with it.
+
+    for (bucket, digest) in changes.digests {
+        // Do not write back the digest of a bucket that this command has deleted.
         if let Some(digest) = digest
-            && draft.get(&buckets::state(bucket))?.is_some()
+            && transaction.get(&buckets::state(bucket))?.is_some()
         {
-            draft.put(buckets::digest(bucket), &digest);
+            transaction.put(buckets::digest(bucket), &digest);
         }
     }
-    for (account, rows) in changed.rows {
-        // The source of a copy has its changes already.
-        if draft.cell.withheld == 0 || !matches!(moves::residence(draft, account)?.presence, Presence::Copy { .. }) {
-            append(draft, account, rows)?;
+
+    for (account, rows) in changes.rows {
+        // Skip accounts of which this cell has only a copy. Their changes are imported from the source cell, which
+        // already has them.
+        if transaction.cell.withheld_accounts == 0
+            || !matches!(moves::move_state(transaction, account)?.presence, Presence::Copy { .. })
+        {
+            append(transaction, account, rows)?;
         }
     }
+
     Ok(())
 }
 
-/// What a command has changed of followed accounts.
+/// A command's changes to the accounts that have feed consumers.
 #[derive(Default)]
-struct Changed {
-    followed: BTreeMap<AccountId, bool>,
+struct FeedChanges {
+    has_consumers_by_account: BTreeMap<AccountId, bool>,
     digests: BTreeMap<BucketId, Option<BucketDigest>>,
     rows: BTreeMap<AccountId, Vec<RowChange>>,
 }
 
-impl Changed {
-    fn is_followed(&mut self, draft: &Draft<'_>, account: AccountId) -> Result<bool, StoreError> {
-        match self.followed.entry(account) {
-            Entry::Occupied(known) => Ok(*known.get()),
-            Entry::Vacant(new) => {
-                let feed = draft.get(&feeds::feed(account))?;
-                Ok(*new.insert(feed.is_some_and(|feed| !feed.followers.is_empty())))
+impl FeedChanges {
+    fn has_consumers(&mut self, transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
+        match self.has_consumers_by_account.entry(account) {
+            Entry::Occupied(existing) => Ok(*existing.get()),
+            Entry::Vacant(vacant) => {
+                let feed = transaction.get(&feeds::feed(account))?;
+                Ok(*vacant.insert(feed.is_some_and(|feed| !feed.consumers.is_empty())))
             }
         }
     }
 
-    fn digest(&mut self, draft: &Draft<'_>, bucket: BucketId) -> Result<Option<&mut BucketDigest>, StoreError> {
+    fn digest(
+        &mut self,
+        transaction: &Transaction<'_>,
+        bucket: BucketId,
+    ) -> Result<Option<&mut BucketDigest>, StoreError> {
         Ok(match self.digests.entry(bucket) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(draft.get(&buckets::digest(bucket))?),
+            Entry::Occupied(existing) => existing.into_mut(),
+            Entry::Vacant(vacant) => vacant.insert(transaction.get(&buckets::digest(bucket))?),
         }
         .as_mut())
     }
 }
 
-/// The account that a changed row belongs to, and the bucket; `None` for rows of the cell.
-pub(super) fn owner(
-    draft: &Draft<'_>,
+/// Returns the account that a changed row belongs to, and its bucket if any. Returns `None` for rows that belong to the
+/// cell.
+pub(super) fn row_owner(
+    transaction: &Transaction<'_>,
     family: Family,
     key: &[u8],
     value: Option<&[u8]>,
 ) -> Result<Option<(AccountId, Option<BucketId>)>, StoreError> {
     match subject(family, key)? {
-        Subject::Cell => Ok(None),
-        Subject::Account(account) => Ok(Some((account, None))),
-        Subject::AccessKey(key) => {
-            let credential = draft.now_or_before(&keys::credentials::by_key(&key))?;
+        RowSubject::Cell => Ok(None),
+        RowSubject::Account(account) => Ok(Some((account, None))),
+        RowSubject::AccessKey(key) => {
+            let credential = transaction.get_or_previous(&keys::credentials::by_key(&key))?;
             Ok(credential.map(|credential| (credential.account, None)))
         }
-        Subject::BucketNamed(_) => {
-            let before = draft.stored(family, key)?;
-            let bucket: Option<Bucket> = value.or(before.as_deref()).map(format::decode).transpose()?;
+        RowSubject::BucketByName(_) => {
+            let old_value = transaction.get_raw_before(family, key)?;
+            let bucket: Option<Bucket> = value.or(old_value.as_deref()).map(format::decode).transpose()?;
             Ok(bucket.map(|bucket| (bucket.owner, Some(bucket.id))))
         }
-        // The rows that are left of a deleted bucket's uploads belong to no account.
-        Subject::Bucket(bucket) => {
-            Ok(draft.now_or_before(&buckets::state(bucket))?.map(|state| (state.owner, Some(bucket))))
+        // If the bucket was deleted by an earlier command, its leftover upload rows belong to no account.
+        RowSubject::Bucket(bucket) => {
+            Ok(transaction.get_or_previous(&buckets::state(bucket))?.map(|state| (state.owner, Some(bucket))))
         }
     }
 }
 
-/// Adds an entry. Beyond [`FEED_BYTES_MAX`] the oldest ones go, whoever has not read them.
-fn append(draft: &mut Draft<'_>, account: AccountId, rows: Vec<RowChange>) -> Result<(), StoreError> {
-    let Some(mut feed) = draft.get(&feeds::feed(account))? else { return Ok(()) };
-    let entry = format::encode(&FeedEntry { time: draft.time(), rows, is_relocation: draft.is_relocation });
+/// Appends an entry to the account's feed. If the feed exceeds [`FEED_BYTES_MAX`], the oldest entries are deleted even
+/// if consumers have not read them.
+fn append(transaction: &mut Transaction<'_>, account: AccountId, rows: Vec<RowChange>) -> Result<(), StoreError> {
+    let Some(mut feed) = transaction.get(&feeds::feed(account))? else { return Ok(()) };
+    let entry = format::encode(&FeedEntry { time: transaction.time(), rows, is_relocation: transaction.is_relocation });
     feed.bytes += entry.len() as u64;
+
     let row = feeds::entry(account, feed.next);
-    draft.put_or_delete(row.family, &row.key, Some(entry.into()));
+    transaction.put_or_delete(row.family, &row.key, Some(entry.into()));
     feed.next += 1;
-    for _ in 0..FEED_ENTRIES_DELETED {
+    for _ in 0..FEED_ENTRIES_DELETED_MAX {
         if feed.bytes <= FEED_BYTES_MAX || feed.first + 1 >= feed.next {
             break;
         }
-        delete_first(draft, account, &mut feed)?;
+        delete_oldest_entry(transaction, account, &mut feed)?;
     }
-    draft.put(feeds::feed(account), &feed);
+
+    transaction.put(feeds::feed(account), &feed);
     Ok(())
 }
 
-/// Adds the next rows of a bucket to its digest, in the order of families and keys. The first time these are its settings.
-fn sum(draft: &mut Draft<'_>, bucket: BucketId) -> Decision {
-    let state = draft.get(&buckets::state(bucket))?.ok_or(Refusal::NoSuchBucket)?;
-    draft.get(&feeds::feed(state.owner))?.filter(|feed| !feed.followers.is_empty()).ok_or(Refusal::NotFollowed)?;
-    let Some(mut digest) = draft.get(&buckets::digest(bucket))? else {
+/// Adds the next rows of a bucket to its digest, in the order of families and keys. The first call adds the bucket's
+/// settings.
+fn extend_digest(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyResult {
+    let state = transaction.get(&buckets::state(bucket))?.ok_or(Rejection::NoSuchBucket)?;
+    transaction
+        .get(&feeds::feed(state.owner))?
+        .filter(|feed| !feed.consumers.is_empty())
+        .ok_or(Rejection::NoChangeFeed)?;
+
+    let Some(mut digest) = transaction.get(&buckets::digest(bucket))? else {
         let mut digest =
-            BucketDigest { sum: Sum::default(), rows: 0, to: Some((buckets::FAMILY.index, vec![u8::MAX])) };
-        for key in buckets::settings_of(bucket, &state.name) {
-            digest.change(buckets::FAMILY, &key, None, draft.stored(buckets::FAMILY, &key)?.as_deref())?;
+            BucketDigest { sum: HashSum::default(), rows: 0, last_row: Some((buckets::FAMILY.index, vec![u8::MAX])) };
+        for key in buckets::setting_keys(bucket, &state.name) {
+            digest.change(
+                buckets::FAMILY,
+                &key,
+                None,
+                transaction.get_raw_before(buckets::FAMILY, &key)?.as_deref(),
+            )?;
         }
-        draft.put(buckets::digest(bucket), &digest);
-        return Ok(Done::Summed { is_complete: false });
+
+        transaction.put(buckets::digest(bucket), &digest);
+        return Ok(CommandResponse::DigestProgress { is_complete: false });
     };
-    let mut room = DIGEST_ROWS_PER_COMMAND;
+
+    let mut remaining_rows = DIGEST_ROWS_PER_COMMAND;
     for family in [objects::FAMILY, versions::FAMILY, uploads::FAMILY, parts::FAMILY] {
-        let Some((last, to)) = digest.to.clone().filter(|(last, _)| *last <= family.index) else { continue };
-        let of_bucket = bucket.0.to_be_bytes();
-        let mut cursor = draft.cursor(family);
-        let is_begun = last == family.index;
-        cursor.seek(if is_begun { &to } else { &of_bucket })?;
-        while let Some((key, value)) = cursor.entry().filter(|(key, _)| key.starts_with(&of_bucket)) {
-            if is_begun && key <= to.as_slice() {
+        let Some((last_family, last_key)) =
+            digest.last_row.clone().filter(|(last_family, _)| *last_family <= family.index)
+        else {
+            continue;
+        };
+
+        let bucket_prefix = bucket.0.to_be_bytes();
+        let mut cursor = transaction.cursor(family);
+        let is_resuming = last_family == family.index;
+        cursor.seek(if is_resuming { &last_key } else { &bucket_prefix })?;
+        while let Some((key, value)) = cursor.entry().filter(|(key, _)| key.starts_with(&bucket_prefix)) {
+            if is_resuming && key <= last_key.as_slice() {
                 cursor.advance()?;
                 continue;
             }
-            if room == 0 {
-                draft.put(buckets::digest(bucket), &digest);
-                return Ok(Done::Summed { is_complete: false });
+
+            if remaining_rows == 0 {
+                transaction.put(buckets::digest(bucket), &digest);
+                return Ok(CommandResponse::DigestProgress { is_complete: false });
             }
-            room -= 1;
-            if subject(family, key)? != Subject::Cell {
+
+            remaining_rows -= 1;
+            if subject(family, key)? != RowSubject::Cell {
                 digest.change(family, key, None, Some(value))?;
             }
-            digest.to = Some((family.index, key.to_vec()));
+
+            digest.last_row = Some((family.index, key.to_vec()));
             cursor.advance()?;
         }
     }
-    digest.to = None;
-    draft.put(buckets::digest(bucket), &digest);
-    Ok(Done::Summed { is_complete: true })
+
+    digest.last_row = None;
+    transaction.put(buckets::digest(bucket), &digest);
+    Ok(CommandResponse::DigestProgress { is_complete: true })
 }

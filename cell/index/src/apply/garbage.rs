@@ -1,20 +1,23 @@
-//! Deletes garbage rows whose grace period has passed, in bounded batches.
+//! Deletes garbage rows in bounded batches. A garbage row records a blob that is no longer referenced, and is kept for
+//! a grace period so that running reads can finish.
 
-use super::{Decision, draft::Draft};
-use crate::{bytes::is_closed, command::Done, keys, record::BlobId};
+use super::{ApplyResult, transaction::Transaction};
+use crate::{command::CommandResponse, keys, liveness::is_closed, record::BlobId};
 use bulkhead_cell_limits::GARBAGE_ROWS_PER_COMMAND;
 use bulkhead_model::Timestamp;
 
-/// Deletes garbage rows, up to the bound, whose upload epoch is closed; the others stay. The proposer has checked the grace period. The
-/// blob is then unknown to the index, and as its epoch is closed it can never be referenced again.
-pub(super) fn expire(draft: &mut Draft<'_>, rows: &[(Timestamp, BlobId)]) -> Decision {
-    for &(released, blob) in rows.iter().take(GARBAGE_ROWS_PER_COMMAND) {
-        let row = keys::garbage::row(released, blob);
-        let is_open = draft.get(&keys::meta::epoch(blob.epoch))?.is_some();
-        if is_closed(blob.epoch, draft.cell.last_epoch, is_open) && draft.get(&row)?.is_some() {
-            draft.delete(row);
-            draft.delete(keys::blobs::row(blob));
+/// Deletes up to [`GARBAGE_ROWS_PER_COMMAND`] of the given garbage rows, but only those whose upload epoch (the period
+/// in which the blob was written) is closed. The node that proposed the command has already checked the grace period.
+/// Afterwards the index has no record of the blob, but the closed epoch ensures that it can never be referenced again.
+pub(super) fn expire(transaction: &mut Transaction<'_>, rows: &[(Timestamp, BlobId)]) -> ApplyResult {
+    for &(released_at, blob) in rows.iter().take(GARBAGE_ROWS_PER_COMMAND) {
+        let row = keys::garbage::row(released_at, blob);
+        let is_epoch_open = transaction.get(&keys::meta::epoch(blob.epoch))?.is_some();
+        if is_closed(blob.epoch, transaction.cell.last_epoch, is_epoch_open) && transaction.get(&row)?.is_some() {
+            transaction.delete(row);
+            transaction.delete(keys::blobs::row(blob));
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }

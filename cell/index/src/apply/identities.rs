@@ -1,122 +1,150 @@
-//! Users, groups, managed policies, users' access keys, named keys with their aliases, queues and topics.
+//! Applies changes to an account's IAM resources: users, groups, managed policies, users' access keys, named (KMS) keys
+//! with their aliases, queues and topics.
 //!
-//! The proposer decides what changes, from a view of the account's identities. The changes are made together, and only if no other change came
-//! between: so no user is left in a group that is gone.
+//! The node that proposes a command computes the changes from a snapshot of the account's identities. The changes are
+//! applied together, and only if nothing else has changed since that snapshot. This ensures, for example, that no user
+//! is left in a deleted group.
 
-use super::{Decision, draft::Draft, moves, queues, restrictions};
+use super::{ApplyResult, moves, queues, restrictions, transaction::Transaction};
 use crate::{
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     format::Record,
     identity::{IdentityChange, IdentityKind, KeyUse, Revision},
-    keys::{self, Row, within},
+    keys::{self, Row, entry_with_prefix},
 };
-use bulkhead_model::{AccessKeyId, AccountId, restrictions::Subject};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restriction};
+use bulkhead_raft_store::StoreError;
 
-/// Makes changes that were decided for this revision.
+/// Applies changes that were computed from this revision of the account's identities.
 pub(super) fn change(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     revision: Revision,
     changes: Vec<IdentityChange>,
-) -> Decision {
-    draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
+) -> ApplyResult {
+    transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = keys::identities::revision(account);
-    if draft.get(&row)?.unwrap_or_default() != revision {
-        return Err(Refusal::IdentitiesChanged.into());
+    if transaction.get(&row)?.unwrap_or_default() != revision {
+        return Err(Rejection::IdentitiesChanged.into());
     }
-    draft.put(row, &Revision(revision.0 + 1));
+
+    transaction.put(row, &Revision(revision.0 + 1));
     for change in changes {
         match change {
             IdentityChange::Identity { kind, name, identity } => {
-                set(draft, keys::identities::identity(account, kind, &name), identity)
+                put_or_delete(transaction, keys::identities::identity(account, kind, &name), identity)
             }
-            IdentityChange::Policy { name, policy } => set(draft, keys::identities::policy(account, &name), policy),
+            IdentityChange::Policy { name, policy } => {
+                put_or_delete(transaction, keys::identities::policy(account, &name), policy)
+            }
             IdentityChange::Provider { name, provider } => {
-                set(draft, keys::identities::provider(account, &name), provider)
+                put_or_delete(transaction, keys::identities::provider(account, &name), provider)
             }
-            IdentityChange::NamedKey { id, key } => set(draft, keys::named_keys::key(account, id), key),
-            IdentityChange::Alias { name, alias } => set(draft, keys::named_keys::alias(account, &name), alias),
-            IdentityChange::Queue { name, queue } => queues::set(draft, account, &name, queue),
-            IdentityChange::Topic { name, topic } => set(draft, keys::queues::topic(account, &name), topic),
-            IdentityChange::RevokeSession(key) => restrictions::impose(draft, account, [Subject::Session(key)])?,
+            IdentityChange::NamedKey { id, key } => put_or_delete(transaction, keys::named_keys::key(account, id), key),
+            IdentityChange::Alias { name, alias } => {
+                put_or_delete(transaction, keys::named_keys::alias(account, &name), alias)
+            }
+            IdentityChange::Queue { name, queue } => queues::set(transaction, account, &name, queue),
+            IdentityChange::Topic { name, topic } => {
+                put_or_delete(transaction, keys::queues::topic(account, &name), topic)
+            }
+            IdentityChange::RevokeSession(key) => {
+                restrictions::impose(transaction, account, [Restriction::Session(key)])?
+            }
             IdentityChange::RevokeSessionAndLinks(key) => {
-                restrictions::impose(draft, account, [Subject::Links(key.clone()), Subject::Session(key)])?;
+                restrictions::impose(
+                    transaction,
+                    account,
+                    [Restriction::Links(key.clone()), Restriction::Session(key)],
+                )?;
             }
-            IdentityChange::Restrict(subjects) => restrictions::impose(draft, account, subjects)?,
+            IdentityChange::Restrict(new_restrictions) => restrictions::impose(transaction, account, new_restrictions)?,
             IdentityChange::Key { key, value } => {
-                let by_key = keys::credentials::by_key(&key);
-                if draft.get(&by_key)?.is_some_and(|other| other.account != account) {
-                    return Err(Refusal::KeyOfAnotherAccount.into());
+                let credential_row = keys::credentials::by_key(&key);
+                if transaction.get(&credential_row)?.is_some_and(|existing| existing.account != account) {
+                    return Err(Rejection::KeyOfAnotherAccount.into());
                 }
+
                 match value {
                     Some((credential, user_key)) => {
-                        draft.put(by_key, &credential);
-                        draft.put(keys::credentials::by_account(account, &key), &());
-                        draft.put(keys::identities::user_key(&key), &user_key);
+                        transaction.put(credential_row, &credential);
+                        transaction.put(keys::credentials::by_account(account, &key), &());
+                        transaction.put(keys::identities::user_key(&key), &user_key);
                     }
-                    None => delete_key(draft, account, &key),
+                    None => delete_key(transaction, account, &key),
                 }
             }
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-/// Makes the index refuse changes that were decided before this command.
-pub(super) fn next_revision(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
+/// Increments the revision, so that the index rejects changes that were computed before this command.
+pub(super) fn increment_revision(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
     let row = keys::identities::revision(account);
-    let Revision(revision) = draft.get(&row)?.unwrap_or_default();
-    draft.put(row, &Revision(revision + 1));
+    let Revision(revision) = transaction.get(&row)?.unwrap_or_default();
+    transaction.put(row, &Revision(revision + 1));
     Ok(())
 }
 
 /// Deletes all rows of an access key.
-pub(super) fn delete_key(draft: &mut Draft<'_>, account: AccountId, key: &AccessKeyId) {
-    draft.delete(keys::credentials::by_key(key));
-    draft.delete(keys::credentials::by_account(account, key));
-    draft.delete(keys::identities::user_key(key));
-    draft.delete(keys::identities::key_use(key));
+pub(super) fn delete_key(transaction: &mut Transaction<'_>, account: AccountId, key: &AccessKeyId) {
+    transaction.delete(keys::credentials::by_key(key));
+    transaction.delete(keys::credentials::by_account(account, key));
+    transaction.delete(keys::identities::user_key(key));
+    transaction.delete(keys::identities::key_use(key));
 }
 
 /// Stores a value, or deletes the row.
-fn set<T: Record>(draft: &mut Draft<'_>, row: Row<T>, value: Option<T>) {
+fn put_or_delete<T: Record>(transaction: &mut Transaction<'_>, row: Row<T>, value: Option<T>) {
     match value {
-        Some(value) => draft.put(row, &value),
-        None => draft.delete(row),
+        Some(value) => transaction.put(row, &value),
+        None => transaction.delete(row),
     }
 }
 
-/// Records the last uses of access keys that the cell still serves.
-pub(super) fn note_uses(draft: &mut Draft<'_>, uses: Vec<(AccessKeyId, KeyUse)>) -> Decision {
-    for (key, last) in uses {
+/// Records when access keys were last used. Skips keys that were deleted, and keys of accounts that this cell does not
+/// serve.
+pub(super) fn record_key_uses(transaction: &mut Transaction<'_>, uses: Vec<(AccessKeyId, KeyUse)>) -> ApplyResult {
+    for (key, last_use) in uses {
         let row = keys::identities::key_use(&key);
-        let is_news = draft.get(&row)?.is_none_or(|recorded| recorded.time < last.time);
-        if is_news
-            && let Some(credential) = draft.get(&keys::credentials::by_key(&key))?
-            && !moves::is_withheld(draft, credential.account)?
+        let is_newer = transaction.get(&row)?.is_none_or(|stored_use| stored_use.time < last_use.time);
+        if is_newer
+            && let Some(credential) = transaction.get(&keys::credentials::by_key(&key))?
+            && !moves::is_withheld(transaction, credential.account)?
         {
-            draft.put(row, &last);
+            transaction.put(row, &last_use);
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-/// Deletes all identities, restrictions and named keys of an account. Their access keys are deleted with the account's.
-pub(super) fn delete_all(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
-    let kinds = [IdentityKind::User, IdentityKind::Group, IdentityKind::Role]
-        .map(|kind| keys::identities::of_kind(account, kind));
-    let others =
-        [keys::identities::policies, keys::identities::providers, keys::named_keys::keys, keys::named_keys::aliases];
-    let restrictions = keys::restrictions::TAGS.map(|tag| keys::accounts::of_kind(tag, account));
-    for prefix in kinds.into_iter().chain(others.map(|prefix| prefix(account))).chain(restrictions) {
-        let mut cursor = draft.cursor(keys::accounts::FAMILY);
+/// Deletes all identities, named keys and restrictions (recorded revocations of access) of an account. The caller
+/// deletes the users' access keys, together with the account's other access keys.
+pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
+    let identity_prefixes = [IdentityKind::User, IdentityKind::Group, IdentityKind::Role]
+        .map(|kind| keys::identities::kind_prefix(account, kind));
+    let other_prefixes = [
+        keys::identities::policy_prefix,
+        keys::identities::provider_prefix,
+        keys::named_keys::key_prefix,
+        keys::named_keys::alias_prefix,
+    ];
+
+    let restriction_prefixes = keys::restrictions::ROW_TYPES.map(|tag| keys::accounts::kind_prefix(tag, account));
+    for prefix in
+        identity_prefixes.into_iter().chain(other_prefixes.map(|prefix| prefix(account))).chain(restriction_prefixes)
+    {
+        let mut cursor = transaction.cursor(keys::accounts::FAMILY);
         cursor.seek(&prefix)?;
-        while let Some((rest, _)) = within(&*cursor, &prefix) {
-            draft.delete_at(keys::accounts::FAMILY, [&prefix, rest].concat());
+        while let Some((rest, _)) = entry_with_prefix(&*cursor, &prefix) {
+            transaction.delete_raw(keys::accounts::FAMILY, [&prefix, rest].concat());
             cursor.advance()?;
         }
     }
-    draft.delete(keys::identities::revision(account));
+
+    transaction.delete(keys::identities::revision(account));
     Ok(())
 }

@@ -1,239 +1,272 @@
-//! Brings a page of an account into its copy: versions with their ids, times, locks and places in history, unfinished uploads with their parts, buckets with
-//! their claims, users, access keys and usage.
+//! Imports a page (one batch of a transfer from another cell) into this cell's copy of an account. A page can contain
+//! versions with their ids, times, locks and positions in the history, unfinished uploads with their parts, buckets
+//! with their name reservations, users, access keys and usage.
 //!
-//! The rows are those of the other cell, but with this cell's ids of blobs, with secrets sealed by its key, and with the account's key wrapped by its root key.
-//! Totals, references to blobs and indexes follow from them. Pages are numbered, and each is read after the one before it: so an import can be
-//! repeated, and never brings back what is older.
+//! The rows are those of the other cell, but with this cell's blob ids, with secrets encrypted by this cell's key, and
+//! with the account's key wrapped by this cell's root key. Totals, blob references and indexes are derived from them.
+//! Pages are numbered in the order in which they were read from the source, and are applied only in that order. An
+//! import can therefore be retried, and never overwrites newer data with older data.
 
 use super::{
-    Decision, accounts, blobs, buckets as by_name,
-    draft::Draft,
-    encryption, feeds, moves, shares, sharing, usage,
-    write::{self, At, Limit, unreadable},
+    ApplyResult, accounts, blobs, buckets as bucket_commands, encryption, feeds, moves, ref_counts, sharing,
+    transaction::Transaction,
+    usage,
+    write::{self, Limit, ObjectRef, reject_unreadable},
 };
 use crate::{
     bookkeeping::BucketState,
-    command::Refusal,
+    command::Rejection,
     encryption::{AccountKey, stored_bytes},
     feed::RowChange,
     format::{self, Record},
     keys::{
         self, buckets, credentials,
-        subject::{Subject, subject},
+        subject::{RowSubject, subject},
     },
     manifest::{self, Manifest, Origins, Source},
     metering::Meter,
+    move_state::{BucketHead, BucketPage, ImportPage, MoveState, NOT_SERVED},
     record::{Account, BlobId, Bucket, BucketId, Credential, Layout, Segment},
-    residence::{BucketHead, BucketPage, NOT_SERVED, Page, Residence},
 };
 use bulkhead_model::{AccessKeyId, AccountId, Epoch};
-use bulkhead_moves::Presence;
-use bulkhead_replica::Family;
+use bulkhead_raft_store::Family;
+use bulkhead_transfer::Presence;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The state that the buckets of one page have in common.
+/// The blob state that is shared by all buckets of one page.
 pub(super) struct PageBlobs {
-    /// Whether rows may share blobs. False for commands from before format 14, which keep their meaning.
+    /// Whether rows may share blobs. False for commands from before format 14, which must still be applied as they were
+    /// then.
     pub may_share: bool,
-    /// The inline bodies that no row has taken yet.
+    /// The inline bodies that have not been assigned to a row yet.
     pub bodies: BTreeMap<BlobId, Bytes>,
-    /// The references of replaced rows. They are dropped last, because a later bucket of the page may share their blobs.
-    pub replaced: Vec<shares::Blob>,
+    /// The references of replaced rows. They are dropped last, because a later bucket of the page may share their
+    /// blobs.
+    pub replaced_blobs: Vec<ref_counts::Blob>,
 }
 
 pub(super) fn run(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
-    (began, step): (Epoch, u64),
-    page: Page,
+    (copy_start_epoch, step): (Epoch, u64),
+    page: ImportPage,
     may_share: bool,
-) -> Decision<()> {
-    let residence = moves::residence(draft, account)?;
-    if residence.presence != (Presence::Copy { began }) {
-        return Err(Refusal::Presence(residence.presence).into());
+) -> ApplyResult<()> {
+    let move_state = moves::move_state(transaction, account)?;
+    if move_state.presence != (Presence::Copy { start_epoch: copy_start_epoch }) {
+        return Err(Rejection::Presence(move_state.presence).into());
     }
-    if step <= residence.step {
+    if step <= move_state.step {
         return Ok(());
     }
-    if step > residence.step + 1 {
-        return Err(Refusal::ImportSkips { next: residence.step + 1 }.into());
+    if step > move_state.step + 1 {
+        return Err(Rejection::ImportOutOfOrder { next: move_state.step + 1 }.into());
     }
-    let Page { position, time, metered_since, last_bucket, rows, buckets, bodies } = page;
-    // Later versions must get later times. The other cell's clock never sets this one's: it could end the locks of all tenants.
-    if draft.time() < time {
-        return Err(Refusal::ClockBehind.into());
+
+    let ImportPage { position, time, metered_since, last_bucket, rows, buckets, bodies } = page;
+    // Reject the page until this cell's time has reached the source's, so that later versions get later timestamps.
+    // Advancing this cell's time instead would let another cell's clock end the object locks of all tenants early.
+    if transaction.time() < time {
+        return Err(Rejection::ClockBehind.into());
     }
+
     for RowChange { family, key, value } in rows {
-        let family = keys::family(family).map_err(unreadable)?;
-        match subject(family, &key).map_err(unreadable)? {
-            Subject::Account(of) if of == account => put_account_row(draft, account, family, &key, value)?,
-            Subject::AccessKey(id) => put_key_row(draft, account, &id, &key, value)?,
-            Subject::Account(_) | Subject::BucketNamed(_) | Subject::Bucket(_) | Subject::Cell => {
-                return Err(Refusal::NotImported.into());
+        let family = keys::family(family).map_err(reject_unreadable)?;
+        match subject(family, &key).map_err(reject_unreadable)? {
+            RowSubject::Account(owner) if owner == account => {
+                put_account_row(transaction, account, family, &key, value)?
+            }
+            RowSubject::AccessKey(id) => put_access_key_row(transaction, account, &id, &key, value)?,
+            RowSubject::Account(_) | RowSubject::BucketByName(_) | RowSubject::Bucket(_) | RowSubject::Cell => {
+                return Err(Rejection::InvalidImport.into());
             }
         }
     }
-    let mut blobs = PageBlobs { may_share, bodies: bodies.into_iter().collect(), replaced: Vec::new() };
+
+    let mut blobs = PageBlobs { may_share, bodies: bodies.into_iter().collect(), replaced_blobs: Vec::new() };
     for BucketPage { name, head, rows } in buckets {
-        if let Some(bucket) = put_bucket(draft, account, name, head)? {
-            // An account may hold more than its quota if that was lowered.
-            write::batch(draft, bucket, Limit::Capacity, |writer| writer.mirror(rows, &mut blobs))?;
+        if let Some(bucket) = put_bucket(transaction, account, name, head)? {
+            // Check only the cell's capacity and not the account's quota, because an account may exceed a quota that
+            // was lowered.
+            write::batch(transaction, bucket, Limit::Capacity, |writer| writer.mirror(rows, &mut blobs))?;
         }
     }
-    blobs.replaced.into_iter().try_for_each(|blob| shares::drop_row(draft, blob))?;
-    draft.cell.last_bucket = draft.cell.last_bucket.max(last_bucket);
-    feeds::keep_followers(draft, account)?;
+
+    blobs.replaced_blobs.into_iter().try_for_each(|blob| ref_counts::drop_row_reference(transaction, blob))?;
+    transaction.cell.last_bucket = transaction.cell.last_bucket.max(last_bucket);
+    feeds::refresh_consumers(transaction, account)?;
+
     let metered_since = Some(metered_since);
-    draft.put(keys::meta::residence(account), &Residence { step, position, metered_since, ..residence });
+    transaction.put(keys::meta::move_state(account), &MoveState { step, position, metered_since, ..move_state });
     Ok(())
 }
 
-/// The blobs of a record from another cell, in the order of its layout. Refused if its manifest is invalid. `origins` is `None` without encryption.
-pub(super) fn sources(
+/// Returns the blobs that an imported object or part references, in the order of its layout. The command is rejected if
+/// its manifest is invalid. `origins` maps each blob to the id under which it was encrypted, and is `None` for
+/// unencrypted data.
+pub(super) fn source_blobs(
     (layout, len): (&Layout, u64),
     manifest: Option<&Manifest>,
     origins: Option<&Origins>,
-) -> Result<Vec<Source>, Refusal> {
+) -> Result<Vec<Source>, Rejection> {
     let segments = match (layout, manifest) {
         (&Layout::Inline(blob), None) => vec![Segment { blob, len, chunk_bytes: 0 }],
         (Layout::Segments(segments), None) => segments.clone(),
         (Layout::Segments(segments), Some(_)) if origins.is_some() && manifest::is_valid(segments, manifest, len) => {
             segments.clone()
         }
-        (Layout::Inline(_) | Layout::Segments(_), Some(_)) => return Err(Refusal::NotImported),
+        (Layout::Inline(_) | Layout::Segments(_), Some(_)) => return Err(Rejection::InvalidImport),
     };
-    let source = |(at, segment): (usize, Segment)| Source {
+
+    let source = |(index, segment): (usize, Segment)| Source {
         segment,
         origin: origins.and_then(|origins| origins.get(&segment.blob)).copied().unwrap_or(segment.blob),
-        pieces: manifest.map_or(0, |manifest| manifest.pieces[at]),
+        pieces: manifest.map_or(0, |manifest| manifest.pieces[index]),
     };
+
     Ok(segments.into_iter().enumerate().map(source).collect())
 }
 
-/// Adds a row's reference to an encrypted blob that is either new or live. A new inline blob comes with its `body`.
-pub(super) fn reference(
-    draft: &mut Draft<'_>,
-    (account, at): (AccountId, At<'_>),
+/// Adds a row's reference to an encrypted blob, which is either new or already referenced by another row. `body` holds
+/// the bytes of a new inline blob.
+pub(super) fn add_reference(
+    transaction: &mut Transaction<'_>,
+    (account, target): (AccountId, ObjectRef<'_>),
     source: Source,
     body: Option<Bytes>,
-) -> Decision<()> {
+) -> ApplyResult<()> {
     let Segment { blob, len, chunk_bytes } = source.segment;
     match body {
         Some(body) if u32::try_from(len).is_ok_and(|len| stored_bytes(len) as usize == body.len()) => {
-            draft.put_body(blob, &body)
+            transaction.put_body(blob, &body)
         }
-        Some(_) => return Err(Refusal::NotImported.into()),
-        // A blob that the garbage collector has removed has no state either. Its epoch is closed, so it cannot pass for a new one.
-        None if chunk_bytes > 0 && draft.get(&keys::blobs::row(blob))?.is_none() => {
-            blobs::name(draft, at.bucket, at.key, &[source.segment], true)?;
+        Some(_) => return Err(Rejection::InvalidImport.into()),
+        // A blob without a state row is treated as new. A blob that was garbage collected has no state row either, but
+        // `add_references` rejects it because its upload epoch is closed.
+        None if chunk_bytes > 0 && transaction.get(&keys::blobs::row(blob))?.is_none() => {
+            blobs::add_references(transaction, target.bucket, target.key, &[source.segment], true)?;
         }
-        None => return sharing::share(draft, account, source, None),
+        None => return sharing::share(transaction, account, source, None),
     }
-    Ok(sharing::track(draft, account, source, BTreeMap::new())?)
+
+    Ok(sharing::create_shared_blob_row(transaction, account, source, BTreeMap::new())?)
 }
 
-fn decode<T: Record>(value: Option<&Bytes>) -> Result<Option<T>, Refusal> {
-    value.map(|value| format::decode(value)).transpose().map_err(unreadable)
+fn decode<T: Record>(value: Option<&Bytes>) -> Result<Option<T>, Rejection> {
+    value.map(|value| format::decode(value)).transpose().map_err(reject_unreadable)
 }
 
 fn put_account_row(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     family: Family,
     key: &[u8],
     value: Option<Bytes>,
-) -> Decision<()> {
+) -> ApplyResult<()> {
     let account_key = keys::encryption::account_key(account);
     if account_key.key == key
         && let Some(new) = decode::<AccountKey>(value.as_ref())?
     {
-        if draft.get(&account_key)?.is_some_and(|old| old.id != new.id) {
-            return Err(Refusal::NotImported.into());
+        if transaction.get(&account_key)?.is_some_and(|old| old.id != new.id) {
+            return Err(Rejection::InvalidImport.into());
         }
-        return encryption::put_key(draft, account, &new);
+        return encryption::put_key(transaction, account, &new);
     }
+
     let record = keys::accounts::record(account);
     if record.key == key {
-        let new: Account = decode(value.as_ref())?.ok_or(Refusal::NotImported)?;
-        draft.put(record, &Account { epoch: NOT_SERVED, ..new });
+        let new: Account = decode(value.as_ref())?.ok_or(Rejection::InvalidImport)?;
+        transaction.put(record, &Account { epoch: NOT_SERVED, ..new });
     } else {
-        draft.put_or_delete(family, key, value);
+        transaction.put_or_delete(family, key, value);
     }
+
     Ok(())
 }
 
-fn put_key_row(
-    draft: &mut Draft<'_>,
+fn put_access_key_row(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     id: &AccessKeyId,
     key: &[u8],
     value: Option<Bytes>,
-) -> Decision<()> {
-    if draft.get(&credentials::by_key(id))?.is_some_and(|known| known.account != account) {
-        return Err(Refusal::KeyOfAnotherAccount.into());
+) -> ApplyResult<()> {
+    if transaction.get(&credentials::by_key(id))?.is_some_and(|existing| existing.account != account) {
+        return Err(Rejection::KeyOfAnotherAccount.into());
     }
+
     if credentials::by_key(id).key != key {
-        draft.put_or_delete(credentials::FAMILY, key, value);
+        transaction.put_or_delete(credentials::FAMILY, key, value);
         return Ok(());
     }
+
     match decode::<Credential>(value.as_ref())? {
-        Some(credential) if credential.account != account => return Err(Refusal::KeyOfAnotherAccount.into()),
-        // Only the keys of the root user are counted.
+        Some(credential) if credential.account != account => return Err(Rejection::KeyOfAnotherAccount.into()),
+        // Keys of the root user go through `put_credential`, because only they count towards the account's limit on
+        // keys.
         Some(credential) if id.account().is_none() => {
-            accounts::put_credential(draft, id, &credential)?;
+            accounts::put_credential(transaction, id, &credential)?;
         }
         Some(credential) => {
-            draft.put(credentials::by_key(id), &credential);
-            draft.put(credentials::by_account(account, id), &());
+            transaction.put(credentials::by_key(id), &credential);
+            transaction.put(credentials::by_account(account, id), &());
         }
         None if id.account().is_none() => {
-            accounts::delete_credential(draft, id, account)?;
+            accounts::delete_credential(transaction, id, account)?;
         }
         None => {
-            draft.delete(credentials::by_key(id));
-            draft.delete(credentials::by_account(account, id));
+            transaction.delete(credentials::by_key(id));
+            transaction.delete(credentials::by_account(account, id));
         }
     }
+
     Ok(())
 }
 
-/// Makes the copy's bucket of this name that of the source. Returns its id and state if the page's rows are to go into it.
+/// Updates the copy's bucket of this name to match the source. Returns its id and state if the page's rows should be
+/// imported into it.
 fn put_bucket(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     name: String,
     head: Option<BucketHead>,
-) -> Decision<Option<(BucketId, BucketState)>> {
-    let known = draft.get(&buckets::by_name(&name))?;
-    let Some(BucketHead { bucket, last_version, last_lifecycle, metered_as, held: (byte_ms, to) }) = head else {
-        if let Some(known) = known.filter(|known| known.owner == account) {
-            by_name::discard(draft, known.id)?;
+) -> ApplyResult<Option<(BucketId, BucketState)>> {
+    let existing = transaction.get(&buckets::by_name(&name))?;
+    let Some(BucketHead { bucket, last_version, last_lifecycle, metered_as, metered_usage: (byte_ms, metered_until) }) =
+        head
+    else {
+        if let Some(existing) = existing.filter(|existing| existing.owner == account) {
+            bucket_commands::discard(transaction, existing.id)?;
         }
         return Ok(None);
     };
+
     let bucket = Bucket { owner: account, ..bucket };
-    let id = match known {
-        Some(known) if (known.owner, known.claim) == (account, bucket.claim) => known.id,
-        // The bucket was deleted since the page was read, and a later page says so.
-        Some(known) if known.claim > bucket.claim => return Ok(None),
-        known => {
-            if let Some(known) = known {
-                by_name::evict(draft, &known, bucket.claim)?;
+    let id = match existing {
+        Some(existing) if (existing.owner, existing.claim) == (account, bucket.claim) => existing.id,
+        // The existing bucket has a newer claim on the name, so the source's bucket was deleted after this page was
+        // read. Skip it. A later page reports the deletion.
+        Some(existing) if existing.claim > bucket.claim => return Ok(None),
+        existing => {
+            if let Some(existing) = existing {
+                bucket_commands::evict(transaction, &existing, bucket.claim)?;
             }
-            by_name::add(draft, name.clone(), bucket.clone())?
+            bucket_commands::add(transaction, name.clone(), bucket.clone())?
         }
     };
-    let state = usage::bucket(draft, id)?;
+
+    let state = usage::bucket(transaction, id)?;
     let state = BucketState {
         mode: bucket.mode,
         has_default_key: bucket.encryption.has_default_key(),
         last_version,
         last_lifecycle,
-        metered: Meter { byte_ms, to, ..state.metered },
+        metered: Meter { byte_ms, last_change: metered_until, ..state.metered },
         metered_as: Some(metered_as),
         ..state
     };
-    draft.put(buckets::by_name(&name), &Bucket { id, ..bucket });
+
+    transaction.put(buckets::by_name(&name), &Bucket { id, ..bucket });
     Ok(Some((id, state)))
 }

@@ -1,31 +1,34 @@
-//! Counts the bodies in the index, if the blueprint limits them.
+//! Counts the inline bodies (the data of small objects that is stored in the index), if the cell's blueprint limits
+//! them.
 //!
-//! Older builds cannot open such a blueprint, so all replicas count from the cell's first command on.
-//! Nothing is refused here: writers read the count, and store further bodies as chunks.
+//! Older builds cannot load a blueprint with such a limit, so all replicas count from the cell's first command on.
+//! Nothing is rejected here. Writers read the count, and store further bodies as chunks once the limit is reached.
 
-use super::draft::Draft;
+use super::transaction::Transaction;
 use crate::keys::{inline, meta};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-/// Runs after the last step that adds or deletes a body.
-pub(super) fn count(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    if draft.capacity.inline_bytes.is_none() {
+/// Updates the count. Must run after the last step that adds or deletes a body.
+pub(super) fn update_usage(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if transaction.capacity.inline_bytes.is_none() {
         return Ok(());
     }
-    let before = draft.get(&meta::inline_usage())?.unwrap_or_default();
-    let mut usage = before;
-    for ((_, key), new) in draft.writes().filter(|((family, _), _)| *family == inline::FAMILY) {
-        if let Some(new) = new {
-            usage.bytes += new.len() as u64;
+
+    let old_usage = transaction.get(&meta::inline_usage())?.unwrap_or_default();
+    let mut usage = old_usage;
+    for ((_, key), new_body) in transaction.writes().filter(|((family, _), _)| *family == inline::FAMILY) {
+        if let Some(new_body) = new_body {
+            usage.bytes += new_body.len() as u64;
             usage.objects += 1;
         }
-        if let Some(old) = draft.stored(inline::FAMILY, key)? {
-            usage.bytes = usage.bytes.saturating_sub(old.len() as u64);
+        if let Some(old_body) = transaction.get_raw_before(inline::FAMILY, key)? {
+            usage.bytes = usage.bytes.saturating_sub(old_body.len() as u64);
             usage.objects = usage.objects.saturating_sub(1);
         }
     }
-    if usage != before {
-        draft.put(meta::inline_usage(), &usage);
+
+    if usage != old_usage {
+        transaction.put(meta::inline_usage(), &usage);
     }
     Ok(())
 }

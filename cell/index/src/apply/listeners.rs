@@ -1,100 +1,113 @@
-//! Adds and removes the listeners of buckets, each together with its hidden queue. A listener gets every event for as long as that queue exists.
+//! Adds and removes listeners, the clients that stream the events of a bucket. Each listener has a hidden queue, and
+//! gets every event for as long as that queue exists.
 
-use super::{Decision, draft::Draft, moves, queues, usage};
+use super::{ApplyResult, moves, queues, transaction::Transaction, usage};
 use crate::{
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     keys::{self, accounts, tags::AccountTag},
     notification::{ListenCommand, Listener, Listeners, listener_queue},
-    queue::{Queue, QueueId, command::QueueRefusal, read},
+    queue::{Queue, QueueId, command::QueueRejection, read},
 };
 use bulkhead_cell_limits::notifications::{
     LISTENER_LEASE, LISTENER_QUOTA_DIVISOR, LISTENERS_MAX, LISTENERS_PER_ACCOUNT_MAX,
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
 pub(super) fn run(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     (account, bucket): (AccountId, &str),
     id: QueueId,
     command: ListenCommand,
-) -> Decision {
-    let Listeners(mut listeners) = draft.get(&keys::queues::listeners(account, bucket))?.unwrap_or_default();
+) -> ApplyResult {
+    let Listeners(mut listeners) = transaction.get(&keys::queues::listeners(account, bucket))?.unwrap_or_default();
     let name = listener_queue(id);
-    let now = draft.time();
+    let now = transaction.time();
     match (command, listeners.iter().position(|listener| listener.id == id)) {
         (ListenCommand::Open(bucket, filter), None) => {
-            usage::bucket(draft, bucket)?;
-            check_count(draft, account)?;
+            usage::bucket(transaction, bucket)?;
+            check_listener_limits(transaction, account)?;
             listeners.push(Listener { id, filter, expires: now.plus(LISTENER_LEASE) });
-            queues::set(draft, account, &name, Some(Queue::new(name.clone(), id, now)));
+            queues::set(transaction, account, &name, Some(Queue::new(name.clone(), id, now)));
         }
-        (ListenCommand::Renew, Some(at)) => {
-            check_backlog(draft, account, id)?;
-            listeners[at].expires = now.plus(LISTENER_LEASE);
+        (ListenCommand::Renew, Some(index)) => {
+            check_backlog(transaction, account, id)?;
+            listeners[index].expires = now.plus(LISTENER_LEASE);
         }
-        (ListenCommand::Renew, None) => return Err(QueueRefusal::NoSuchQueue.into()),
-        (ListenCommand::Close, Some(at)) => {
-            listeners.remove(at);
-            queues::set(draft, account, &name, None);
+        (ListenCommand::Renew, None) => return Err(QueueRejection::NoSuchQueue.into()),
+        (ListenCommand::Close, Some(index)) => {
+            listeners.remove(index);
+            queues::set(transaction, account, &name, None);
         }
-        (ListenCommand::Open(..), Some(_)) | (ListenCommand::Close, None) => return Ok(Done::Ok),
+        (ListenCommand::Open(..), Some(_)) | (ListenCommand::Close, None) => return Ok(CommandResponse::Ok),
     }
-    store(draft, account, bucket, listeners);
-    Ok(Done::Ok)
+
+    store_listeners(transaction, account, bucket, listeners);
+    Ok(CommandResponse::Ok)
 }
 
-/// Removes the listeners whose leases have ended, including those that came along in a move or a restore.
-pub(super) fn expire(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    if !draft.cell.queues.is_used {
+/// Removes the listeners whose leases have expired, including those that were imported by a move or a restore.
+pub(super) fn expire(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if !transaction.cell.queues.is_used {
         return Ok(());
     }
-    for (account, bucket, listeners) in served(draft)? {
-        let (ended, live): (Vec<_>, _) = listeners.into_iter().partition(|listener| listener.expires <= draft.time());
-        if !ended.is_empty() {
-            ended.iter().for_each(|listener| queues::set(draft, account, &listener_queue(listener.id), None));
-            store(draft, account, &bucket, live);
+
+    for (account, bucket, listeners) in served_listeners(transaction)? {
+        let (expired_listeners, live_listeners): (Vec<_>, _) =
+            listeners.into_iter().partition(|listener| listener.expires <= transaction.time());
+        if !expired_listeners.is_empty() {
+            expired_listeners
+                .iter()
+                .for_each(|listener| queues::set(transaction, account, &listener_queue(listener.id), None));
+            store_listeners(transaction, account, &bucket, live_listeners);
         }
     }
+
     Ok(())
 }
 
 /// The listeners of all accounts that the cell serves, by account and bucket.
-fn served(draft: &Draft<'_>) -> Result<Vec<(AccountId, String, Vec<Listener>)>, StoreError> {
-    let mut served = Vec::new();
-    for (key, Listeners(listeners)) in read::rows(draft.view(), &[AccountTag::Listeners as u8], &[], usize::MAX)? {
-        let (account, bucket) = accounts::of_named(&key)?;
-        if !moves::is_withheld(draft, account)? {
-            served.push((account, bucket, listeners));
+fn served_listeners(transaction: &Transaction<'_>) -> Result<Vec<(AccountId, String, Vec<Listener>)>, StoreError> {
+    let mut served_listeners = Vec::new();
+    for (key, Listeners(listeners)) in read::rows(transaction.view(), &[AccountTag::Listeners as u8], &[], usize::MAX)?
+    {
+        let (account, bucket) = accounts::parse_key_with_name(&key)?;
+        if !moves::is_withheld(transaction, account)? {
+            served_listeners.push((account, bucket, listeners));
         }
     }
-    Ok(served)
+
+    Ok(served_listeners)
 }
 
-fn check_count(draft: &Draft<'_>, account: AccountId) -> Decision<()> {
-    let mut own = 0;
-    let mut all = 0;
-    for (of, _, listeners) in served(draft)? {
-        all += listeners.len() as u64;
-        own += if of == account { listeners.len() as u64 } else { 0 };
+fn check_listener_limits(transaction: &Transaction<'_>, account: AccountId) -> ApplyResult<()> {
+    let mut account_count = 0;
+    let mut cell_count = 0;
+    for (owner, _, listeners) in served_listeners(transaction)? {
+        cell_count += listeners.len() as u64;
+        account_count += if owner == account { listeners.len() as u64 } else { 0 };
     }
-    let reached = [(own, LISTENERS_PER_ACCOUNT_MAX), (all, LISTENERS_MAX)].into_iter().find(|(used, max)| used >= max);
-    reached.map_or(Ok(()), |(_, max)| Err(Refusal::TooManyFollowers { max }.into()))
+
+    let reached_limit = [(account_count, LISTENERS_PER_ACCOUNT_MAX), (cell_count, LISTENERS_MAX)]
+        .into_iter()
+        .find(|(used, max)| used >= max);
+    reached_limit.map_or(Ok(()), |(_, max)| Err(Rejection::TooManyFeedConsumers { max }.into()))
 }
 
-/// Keeps lagging listeners from using up the quota that the account's other queues need.
-fn check_backlog(draft: &Draft<'_>, account: AccountId, id: QueueId) -> Decision<()> {
-    let max = read::quota(draft.view(), draft.capacity, account)? / LISTENER_QUOTA_DIVISOR;
-    let used = draft.get(&keys::queues::totals(account))?.map_or(0, |totals| totals.bytes);
-    let own = draft.get(&keys::queues::backlog(account, id))?.map_or(0, |backlog| backlog.bytes);
-    if used > max && own > max / LISTENERS_PER_ACCOUNT_MAX {
-        Err(QueueRefusal::AccountFull { used, max }.into())
+/// Rejects the renewal of a listener that has fallen too far behind, so that its backlog cannot use up the quota that
+/// the account's other queues need.
+fn check_backlog(transaction: &Transaction<'_>, account: AccountId, id: QueueId) -> ApplyResult<()> {
+    let max_bytes = read::quota(transaction.view(), transaction.capacity, account)? / LISTENER_QUOTA_DIVISOR;
+    let used_bytes = transaction.get(&keys::queues::totals(account))?.map_or(0, |totals| totals.bytes);
+    let backlog_bytes = transaction.get(&keys::queues::backlog(account, id))?.map_or(0, |backlog| backlog.bytes);
+    if used_bytes > max_bytes && backlog_bytes > max_bytes / LISTENERS_PER_ACCOUNT_MAX {
+        Err(QueueRejection::AccountFull { used: used_bytes, max: max_bytes }.into())
     } else {
         Ok(())
     }
 }
 
-fn store(draft: &mut Draft<'_>, account: AccountId, bucket: &str, listeners: Vec<Listener>) {
+fn store_listeners(transaction: &mut Transaction<'_>, account: AccountId, bucket: &str, listeners: Vec<Listener>) {
     let row = keys::queues::listeners(account, bucket);
-    if listeners.is_empty() { draft.delete(row) } else { draft.put(row, &Listeners(listeners)) }
+    if listeners.is_empty() { transaction.delete(row) } else { transaction.put(row, &Listeners(listeners)) }
 }

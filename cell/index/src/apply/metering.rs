@@ -1,163 +1,197 @@
-//! Counts what buckets hold over time, and the requests that nodes report.
+//! Meters usage for billing: the storage that buckets use over time, and the requests and traffic that nodes report.
 
-use super::{Decision, draft::Draft, moves};
+use super::{ApplyResult, moves, transaction::Transaction};
 use crate::{
     bookkeeping::BucketState,
-    command::Done,
+    command::CommandResponse,
     keys::{accounts, buckets, meta, metering, versions},
     metering::{Hour, MeterCommand, MeteredBucket, MeteredHour, MeteredTraffic, VersionsCounted},
     record::{BucketId, Usage},
 };
 use bulkhead_cell_limits::usage::METERED_ROWS_PER_COMMAND;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
-pub(super) fn run(draft: &mut Draft<'_>, command: MeterCommand) -> Decision {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: MeterCommand) -> ApplyResult {
     match command {
         MeterCommand::Start => {
-            if draft.cell.metering == Timestamp::default() {
-                draft.cell.metering = draft.time();
+            if transaction.cell.metering_started_at == Timestamp::default() {
+                transaction.cell.metering_started_at = transaction.time();
             }
-            Ok(Done::Ok)
+            Ok(CommandResponse::Ok)
         }
         MeterCommand::Traffic { hour, rows } => {
             for (account, bucket, traffic) in rows {
-                add(draft, account, bucket, hour, &traffic)?;
+                add_traffic(transaction, account, bucket, hour, &traffic)?;
             }
-            Ok(Done::Ok)
+            Ok(CommandResponse::Ok)
         }
-        MeterCommand::Expire { before, from } => expire(draft, before, &from),
-        MeterCommand::CountVersions => count_stored_versions(draft),
+        MeterCommand::Expire { before: cutoff, from } => expire(transaction, cutoff, &from),
+        MeterCommand::CountVersions => count_stored_versions(transaction),
     }
 }
 
-/// Adds what a bucket has held until now. Called before its usage changes.
-pub(super) fn advance(draft: &mut Draft<'_>, bucket: BucketId, state: &mut BucketState) -> Result<(), StoreError> {
-    // The cell that serves the account counts, and a copy gets its rows.
-    if draft.cell.metering == Timestamp::default() || moves::is_withheld(draft, state.owner)? {
+/// Adds a bucket's storage use up to now to its meter. Must be called before the bucket's usage changes.
+pub(super) fn advance(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    state: &mut BucketState,
+) -> Result<(), StoreError> {
+    // Only the cell that serves the account meters it. A cell that has only a copy of the account imports the metering
+    // rows from the serving cell.
+    if transaction.cell.metering_started_at == Timestamp::default() || moves::is_withheld(transaction, state.owner)? {
         return Ok(());
     }
-    let began = if state.metered_as.is_some() { state.metered.to } else { draft.cell.metering };
+
+    let started_at =
+        if state.metered_as.is_some() { state.metered.last_change } else { transaction.cell.metering_started_at };
     let bucket = state.metered_as.unwrap_or(bucket);
-    let now = draft.time();
-    let hour = Hour::of(now);
-    if state.metered.to < hour.begins() {
-        let byte_ms = state.metered.at(hour.begins(), state.usage.bytes, began);
+    let now = transaction.time();
+    let hour = Hour::containing(now);
+
+    if state.metered.last_change < hour.start_time() {
+        let byte_ms = state.metered.byte_ms_at(hour.start_time(), state.usage.bytes, started_at);
         let row = MeteredHour { byte_ms, usage: state.usage, uploads: state.uploads, versions: state.metered.versions };
-        draft.put(metering::hour(state.owner, bucket, hour), &row);
-        name(draft, state, bucket)?;
+        transaction.put(metering::hour(state.owner, bucket, hour), &row);
+        record_bucket_name(transaction, state, bucket)?;
     }
-    state.metered.byte_ms = state.metered.at(now, state.usage.bytes, began);
-    state.metered.to = now;
+
+    state.metered.byte_ms = state.metered.byte_ms_at(now, state.usage.bytes, started_at);
+    state.metered.last_change = now;
     Ok(())
 }
 
-/// Writes down what a bucket has held until it is deleted. Its rows stay, since they are to be paid.
-pub(super) fn end(draft: &mut Draft<'_>, bucket: BucketId, state: &BucketState) -> Result<(), StoreError> {
+/// Records a bucket's storage use up to its deletion. Its metering rows are kept, since they are needed for billing.
+pub(super) fn finish(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    state: &BucketState,
+) -> Result<(), StoreError> {
     let mut state = state.clone();
-    advance(draft, bucket, &mut state)?;
-    if draft.cell.metering != Timestamp::default() {
-        let next = Hour(Hour::of(draft.time()).0 + 1);
+    advance(transaction, bucket, &mut state)?;
+    if transaction.cell.metering_started_at != Timestamp::default() {
+        let next_hour = Hour(Hour::containing(transaction.time()).0 + 1);
         let row = MeteredHour { byte_ms: state.metered.byte_ms, usage: Usage::default(), uploads: 0, versions: 0 };
-        draft.put(metering::hour(state.owner, state.metered_as.unwrap_or(bucket), next), &row);
+        transaction.put(metering::hour(state.owner, state.metered_as.unwrap_or(bucket), next_hour), &row);
     }
     Ok(())
 }
 
-/// Counts the old versions and delete markers that a command adds and removes.
-pub(super) fn count_versions(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    let mut changes = BTreeMap::new();
-    for ((family, key), value) in draft.writes().filter(|((family, _), _)| *family == versions::FAMILY) {
-        let is_counted = match draft.get(&meta::versions_counted())? {
-            Some(VersionsCounted::Before(next)) => *key < next,
-            counted => counted.is_some(),
+/// Updates each bucket's count of noncurrent versions and delete markers with those that a command adds and removes.
+pub(super) fn count_versions(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    let mut count_deltas = BTreeMap::new();
+    for ((family, key), value) in transaction.writes().filter(|((family, _), _)| *family == versions::FAMILY) {
+        let is_counted = match transaction.get(&meta::versions_counted())? {
+            Some(VersionsCounted::Before(next_key)) => *key < next_key,
+            progress => progress.is_some(),
         };
+
         if is_counted {
-            tally(&mut changes, key, i64::from(value.is_some()) - i64::from(draft.stored(*family, key)?.is_some()))?;
+            add_delta(
+                &mut count_deltas,
+                key,
+                i64::from(value.is_some()) - i64::from(transaction.get_raw_before(*family, key)?.is_some()),
+            )?;
         }
     }
-    add_versions(draft, changes)
+
+    apply_count_deltas(transaction, count_deltas)
 }
 
-fn count_stored_versions(draft: &mut Draft<'_>) -> Decision {
-    let counted = draft.get(&meta::versions_counted())?.unwrap_or(VersionsCounted::Before(Vec::new()));
-    let VersionsCounted::Before(next) = counted else { return Ok(Done::Summed { is_complete: true }) };
-    let mut cursor = draft.cursor(versions::FAMILY);
-    let mut changes = BTreeMap::new();
-    cursor.seek(&next)?;
+fn count_stored_versions(transaction: &mut Transaction<'_>) -> ApplyResult {
+    let progress = transaction.get(&meta::versions_counted())?.unwrap_or(VersionsCounted::Before(Vec::new()));
+    let VersionsCounted::Before(next_key) = progress else {
+        return Ok(CommandResponse::DigestProgress { is_complete: true });
+    };
+    let mut cursor = transaction.cursor(versions::FAMILY);
+    let mut count_deltas = BTreeMap::new();
+    cursor.seek(&next_key)?;
+
     for _ in 0..METERED_ROWS_PER_COMMAND {
         let Some((key, _)) = cursor.entry() else { break };
-        tally(&mut changes, key, 1)?;
+        add_delta(&mut count_deltas, key, 1)?;
         cursor.advance()?;
     }
-    add_versions(draft, changes)?;
-    let counted = cursor.entry().map_or(VersionsCounted::All, |(key, _)| VersionsCounted::Before(key.to_vec()));
-    draft.put(meta::versions_counted(), &counted);
-    Ok(Done::Summed { is_complete: counted == VersionsCounted::All })
+
+    apply_count_deltas(transaction, count_deltas)?;
+    let progress = cursor.entry().map_or(VersionsCounted::All, |(key, _)| VersionsCounted::Before(key.to_vec()));
+    transaction.put(meta::versions_counted(), &progress);
+    Ok(CommandResponse::DigestProgress { is_complete: progress == VersionsCounted::All })
 }
 
-/// Adds `change` for the bucket of a row of the family `versions`, if the row is a version.
-fn tally(changes: &mut BTreeMap<BucketId, i64>, key: &[u8], change: i64) -> Result<(), StoreError> {
+/// Adds `delta` to the version count of the bucket that `key` belongs to. Ignores rows of kind `Null`, which are not
+/// versions themselves.
+fn add_delta(count_deltas: &mut BTreeMap<BucketId, i64>, key: &[u8], delta: i64) -> Result<(), StoreError> {
     if versions::parse(key)?.1 != versions::Kind::Null {
-        *changes.entry(buckets::id(key)?).or_default() += change;
+        *count_deltas.entry(buckets::parse_id(key)?).or_default() += delta;
     }
     Ok(())
 }
 
-fn add_versions(draft: &mut Draft<'_>, changes: BTreeMap<BucketId, i64>) -> Result<(), StoreError> {
-    for (bucket, change) in changes {
-        let Some(mut state) = draft.get(&buckets::state(bucket))? else { continue };
-        advance(draft, bucket, &mut state)?;
-        state.metered.versions = state.metered.versions.saturating_add_signed(change);
-        draft.put(buckets::state(bucket), &state);
+fn apply_count_deltas(
+    transaction: &mut Transaction<'_>,
+    count_deltas: BTreeMap<BucketId, i64>,
+) -> Result<(), StoreError> {
+    for (bucket, delta) in count_deltas {
+        let Some(mut state) = transaction.get(&buckets::state(bucket))? else { continue };
+        advance(transaction, bucket, &mut state)?;
+        state.metered.versions = state.metered.versions.saturating_add_signed(delta);
+        transaction.put(buckets::state(bucket), &state);
     }
     Ok(())
 }
 
-fn name(draft: &mut Draft<'_>, state: &BucketState, bucket: BucketId) -> Result<(), StoreError> {
-    let row = metering::name(state.owner, bucket);
-    if draft.get(&row)?.is_none() {
-        draft.put(row, &MeteredBucket(state.name.clone()));
+fn record_bucket_name(
+    transaction: &mut Transaction<'_>,
+    state: &BucketState,
+    bucket: BucketId,
+) -> Result<(), StoreError> {
+    let row = metering::bucket_name(state.owner, bucket);
+    if transaction.get(&row)?.is_none() {
+        transaction.put(row, &MeteredBucket(state.name.clone()));
     }
     Ok(())
 }
 
-fn add(
-    draft: &mut Draft<'_>,
+fn add_traffic(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     bucket: BucketId,
     hour: Hour,
     traffic: &MeteredTraffic,
-) -> Decision<()> {
-    if draft.get(&accounts::record(account))?.is_none() || moves::is_withheld(draft, account)? {
+) -> ApplyResult<()> {
+    if transaction.get(&accounts::record(account))?.is_none() || moves::is_withheld(transaction, account)? {
         return Ok(());
     }
+
     let row = metering::traffic(account, bucket, hour);
-    let mut sum = draft.get(&row)?.unwrap_or_default();
-    for (sum, requests) in sum.requests.iter_mut().zip(traffic.requests) {
-        *sum = sum.saturating_add(requests);
+    let mut totals = transaction.get(&row)?.unwrap_or_default();
+    for (total, requests) in totals.requests.iter_mut().zip(traffic.requests) {
+        *total = total.saturating_add(requests);
     }
-    sum.errors = sum.errors.saturating_add(traffic.errors);
-    sum.faults = sum.faults.saturating_add(traffic.faults);
-    sum.bytes_in = sum.bytes_in.saturating_add(traffic.bytes_in);
-    sum.bytes_out = sum.bytes_out.saturating_add(traffic.bytes_out);
-    draft.put(row, &sum);
+
+    totals.errors = totals.errors.saturating_add(traffic.errors);
+    totals.faults = totals.faults.saturating_add(traffic.faults);
+    totals.bytes_in = totals.bytes_in.saturating_add(traffic.bytes_in);
+    totals.bytes_out = totals.bytes_out.saturating_add(traffic.bytes_out);
+    transaction.put(row, &totals);
     Ok(())
 }
 
-/// Looks at some rows, and deletes those of old hours. Says from which key to go on.
-fn expire(draft: &mut Draft<'_>, before: Hour, from: &[u8]) -> Decision {
-    let mut cursor = draft.cursor(accounts::FAMILY);
+/// Scans a batch of metering rows and deletes those for hours before `cutoff`. Returns the key from which to continue.
+fn expire(transaction: &mut Transaction<'_>, cutoff: Hour, from: &[u8]) -> ApplyResult {
+    let mut cursor = transaction.cursor(accounts::FAMILY);
     cursor.seek(from.max(&[metering::HOUR]))?;
     for _ in 0..METERED_ROWS_PER_COMMAND {
         let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() <= Some(&metering::TRAFFIC)) else {
-            return Ok(Done::Expiring { from: None });
+            return Ok(CommandResponse::ExpiryProgress { from: None });
         };
-        if key.first() != Some(&metering::NAME) && metering::number(key)? < before {
-            draft.delete_at(accounts::FAMILY, key.to_vec());
+        if key.first() != Some(&metering::BUCKET_NAME) && metering::parse_hour(key)? < cutoff {
+            transaction.delete_raw(accounts::FAMILY, key.to_vec());
         }
         cursor.advance()?;
     }
-    Ok(Done::Expiring { from: cursor.entry().map(|(key, _)| key.to_vec()) })
+
+    Ok(CommandResponse::ExpiryProgress { from: cursor.entry().map(|(key, _)| key.to_vec()) })
 }

@@ -1,7 +1,9 @@
-//! `apply`: what each command does to the index. Pure: no clock, no randomness, no I/O, so every replica does the same.
+//! Applies commands to the index, the cell's replicated metadata database. The code uses no clock, randomness or I/O,
+//! so every replica gets the same result.
 //!
-//! This file has the order of the steps, and each subject has its own file. A command takes effect as a whole or is refused as a whole. A
-//! refusal changes no data; it is only recorded, for repeated requests.
+//! This file dispatches commands and defines the order of the steps that follow each one. Each group of commands has
+//! its own file. A command takes effect as a whole or is rejected as a whole. A rejection changes no data. It is only
+//! recorded, so that a retried request gets the same outcome.
 
 mod accounts;
 mod blobs;
@@ -13,15 +15,15 @@ mod coding;
 mod complete;
 pub mod condition;
 mod copies;
+mod deleted_buckets;
 mod discard;
-mod draft;
-mod dropped;
 mod encryption;
 mod epochs;
 mod events;
 mod expire;
 mod feeds;
 mod garbage;
+mod idempotency;
 mod identities;
 mod import;
 mod inline;
@@ -32,17 +34,17 @@ mod moves;
 mod objects;
 mod pending;
 mod queues;
+pub mod ref_counts;
 mod relocation;
-mod replays;
 mod replicas;
 mod restrictions;
 mod rewind;
 mod savings;
-pub mod shares;
 mod sharing;
 mod ticks;
 mod timers;
 mod tombstones;
+mod transaction;
 mod undo;
 mod undo_transfer;
 mod uploads;
@@ -50,20 +52,20 @@ mod usage;
 mod write;
 
 use super::{
-    bookkeeping::OwnFleet,
-    command::{Command, Done, Envelope, Outcome, Refusal},
+    bookkeeping::StoredFleetId,
+    command::{Command, CommandResponse, Envelope, Outcome, Rejection},
     encryption::KeyCommand,
     format,
     keys::{self, FAMILIES},
     metering::MeterCommand,
+    move_state::NOT_SERVED,
     record::Upload,
-    residence::NOT_SERVED,
 };
 use crate::replication::ReplicationCommand;
 use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity, erasure::Erasure};
-use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
-use draft::Draft;
-use restrictions::track::Source;
+use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, StoreError};
+use restrictions::track::ChangeSource;
+use transaction::Transaction;
 
 /// The index of a cell as a state machine.
 #[derive(Debug, Clone)]
@@ -72,78 +74,83 @@ pub struct Index {
     erasure: Option<Erasure>,
 }
 
-/// Why a decision ended early.
+/// The reason why the execution of a command ended early.
 #[derive(Debug)]
-enum Stop {
-    /// The command is refused: an outcome like any other.
-    Refused(Refusal),
+enum ApplyError {
+    /// The command is rejected. This is a normal outcome.
+    Rejected(Rejection),
     /// The store cannot be read: the node must stop.
     Store(StoreError),
 }
 
-impl From<Refusal> for Stop {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+impl From<Rejection> for ApplyError {
+    fn from(rejection: Rejection) -> Self {
+        Self::Rejected(rejection)
     }
 }
 
-impl From<format::FormatError> for Stop {
+impl From<format::FormatError> for ApplyError {
     fn from(error: format::FormatError) -> Self {
         Self::Store(error.into())
     }
 }
 
-impl From<StoreError> for Stop {
+impl From<StoreError> for ApplyError {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
     }
 }
 
-type Decision<T = Done> = Result<T, Stop>;
+type ApplyResult<T = CommandResponse> = Result<T, ApplyError>;
 
 impl Index {
-    /// An index that refuses growth beyond `capacity`, which must be the same on every node of the cell.
+    /// Creates an index that rejects growth beyond `capacity`, which must be the same on every node of the cell.
     pub fn new(capacity: Capacity) -> Self {
         Self { capacity, erasure: None }
     }
 
-    /// Queues blobs for erasure coding. The value must be the same on every node, from the cell's first command on.
+    /// Enables queueing of blobs for erasure coding. `erasure` must be the same on every node, from the cell's first
+    /// command on.
     #[must_use]
     pub fn with_erasure(self, erasure: Option<Erasure>) -> Self {
         Self { erasure, ..self }
     }
 
-    fn run(&self, version: u8, view: &dyn Reader, envelope: Envelope) -> Result<Applied, StoreError> {
-        if let Some(outcome) = replays::recorded(view, envelope.request)? {
-            return Ok(Applied { mutations: Vec::new(), outcome: format::encode(&outcome).into() });
+    fn run(&self, format_version: u8, view: &dyn Reader, envelope: Envelope) -> Result<ApplyOutput, StoreError> {
+        if let Some(outcome) = idempotency::recorded_outcome(view, envelope.request)? {
+            return Ok(ApplyOutput { mutations: Vec::new(), outcome: format::encode(&outcome).into() });
         }
+
         let mut cell = keys::meta::cell().get(view)?.unwrap_or_default();
         cell.time = cell.time.max(envelope.time);
-        let expiring = replays::expired_at_most(&envelope.command);
-        let mut draft = Draft::new(view, cell.clone(), &self.capacity);
-        draft.cell_format = version;
-        draft.cause = envelope.cause;
-        draft.erasure = self.erasure;
-        draft.is_time_stale = envelope.time.0 == 0;
-        let outcome: Outcome = match decide(&mut draft, &envelope.request, envelope.routed, envelope.command) {
-            Ok(done) => Ok(done),
-            Err(Stop::Refused(refusal)) => {
-                draft = Draft::new(view, cell, &self.capacity);
-                Err(refusal)
-            }
-            Err(Stop::Store(error)) => return Err(error),
-        };
-        replays::record(&mut draft, envelope.request, &outcome);
-        replays::expire(&mut draft, expiring)?;
-        dropped::clear_some(&mut draft)?;
-        savings::count(&mut draft)?;
-        sharing::forget_deleted(&mut draft)?;
-        pending::index(&mut draft)?;
-        metering::count_versions(&mut draft)?;
-        feeds::record(&mut draft)?;
-        inline::count(&mut draft)?;
-        coding::track(&mut draft, self.erasure)?;
-        Ok(Applied { mutations: draft.into_mutations(), outcome: format::encode(&outcome).into() })
+        let expiry_limit = idempotency::expiry_batch_size(&envelope.command);
+        let mut transaction = Transaction::new(view, cell.clone(), &self.capacity);
+        transaction.cell_format = format_version;
+        transaction.cause = envelope.cause;
+        transaction.erasure = self.erasure;
+        transaction.is_time_stale = envelope.time.0 == 0;
+
+        let outcome: Outcome =
+            match apply_command(&mut transaction, &envelope.request, envelope.routed_epoch, envelope.command) {
+                Ok(output) => Ok(output),
+                Err(ApplyError::Rejected(rejection)) => {
+                    transaction = Transaction::new(view, cell, &self.capacity);
+                    Err(rejection)
+                }
+                Err(ApplyError::Store(error)) => return Err(error),
+            };
+
+        idempotency::record(&mut transaction, envelope.request, &outcome);
+        idempotency::expire(&mut transaction, expiry_limit)?;
+        deleted_buckets::clear_batch(&mut transaction)?;
+        savings::update(&mut transaction)?;
+        sharing::remove_deleted_blob_rows(&mut transaction)?;
+        pending::update_index(&mut transaction)?;
+        metering::count_versions(&mut transaction)?;
+        feeds::record(&mut transaction)?;
+        inline::update_usage(&mut transaction)?;
+        coding::track_changes(&mut transaction, self.erasure)?;
+        Ok(ApplyOutput { mutations: transaction.into_mutations(), outcome: format::encode(&outcome).into() })
     }
 }
 
@@ -168,33 +175,42 @@ impl Machine for Index {
         bulkhead_service::build::is_on_trial()
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.apply_at_version(format::NEWEST, view, command)
     }
 
-    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
-        self.run(version, view, format::decode(command)?)
+    fn apply_at_version(
+        &self,
+        format_version: u8,
+        view: &dyn Reader,
+        command: &[u8],
+    ) -> Result<ApplyOutput, StoreError> {
+        self.run(format_version, view, format::decode(command)?)
     }
 }
 
-fn decide(
-    draft: &mut Draft<'_>,
+fn apply_command(
+    transaction: &mut Transaction<'_>,
     request: &Option<RequestId>,
-    routed: Option<(AccountId, Epoch)>,
+    route: Option<(AccountId, Epoch)>,
     command: Command,
-) -> Decision {
-    check_route(draft, routed)?;
-    replays::check_room(draft, request.as_ref())?;
-    // Each cell wraps keys and deletes old usage by itself, also in copies.
-    let may_change_copies = matches!(
+) -> ApplyResult {
+    check_route(transaction, route)?;
+    idempotency::check_capacity(transaction, request.as_ref())?;
+    // Only these commands may change an account that this cell does not serve. Besides moves and recoveries, they
+    // include rewrapping keys and deleting old usage records, which each cell does independently for all accounts that
+    // it stores.
+    let may_change_unserved_accounts = matches!(
         command,
         Command::Move(_)
             | Command::Recovery(_)
             | Command::Key(KeyCommand::Rewrap(_))
             | Command::Meter(MeterCommand::Expire { .. })
     );
-    // None changes what a rewind brings back. A record of an old object would keep its plain bytes.
-    let has_no_undo = matches!(
+
+    // These commands write no undo records, because they change no data that a rewind restores. In addition, an undo
+    // record for encrypting an old object would keep its unencrypted bytes.
+    let skips_undo_log = matches!(
         command,
         Command::Move(_)
             | Command::Recovery(_)
@@ -202,108 +218,120 @@ fn decide(
             | Command::EncryptObject(_)
             | Command::Pack(_)
             | Command::Resend(..)
-            | Command::Replica(ReplicationCommand::Settle { .. })
+            | Command::Replica(ReplicationCommand::UpdateStatus { .. })
     );
+
     let is_lifecycle = matches!(command, Command::Expire { .. });
-    let source = Source::of(&command);
-    let done = execute(draft, command)?;
-    restrictions::track::run(draft, source)?;
-    if !may_change_copies && source != Source::Directory {
-        moves::check_writes(draft)?;
+    let source = ChangeSource::from_command(&command);
+    let output = execute(transaction, command)?;
+    restrictions::track::run(transaction, source)?;
+    if !may_change_unserved_accounts && source != ChangeSource::Directory {
+        moves::check_writes(transaction)?;
     }
-    if !has_no_undo && source != Source::Directory {
-        undo::record(draft)?;
+    if !skips_undo_log && source != ChangeSource::Directory {
+        undo::record(transaction)?;
     }
-    events::publish(draft, is_lifecycle)?;
-    Ok(done)
+
+    events::publish(transaction, is_lifecycle)?;
+    Ok(output)
 }
 
-fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
+fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
     match command {
-        Command::SetAccount(whole) => accounts::set(draft, &whole),
-        Command::PutAccount { account, record } => accounts::put(draft, account, &record),
-        Command::DeleteAccount { account } => tombstones::delete_account(draft, account),
-        Command::PutLimits { account, limits } => accounts::put_limits(draft, account, &limits),
-        Command::PutSettings { account, settings } => accounts::put_settings(draft, account, &settings),
-        Command::PutCredential { key, credential } => accounts::put_credential(draft, &key, &credential),
-        Command::DeleteCredential { key, account } => accounts::delete_credential(draft, &key, account),
-        Command::OpenEpoch { node } => epochs::open(draft, node),
+        Command::SetAccount(command) => accounts::set(transaction, &command),
+        Command::PutAccount { account, record } => accounts::put(transaction, account, &record),
+        Command::DeleteAccount { account } => tombstones::delete_account(transaction, account),
+        Command::PutLimits { account, limits } => accounts::put_limits(transaction, account, &limits),
+        Command::PutSettings { account, settings } => accounts::put_settings(transaction, account, &settings),
+        Command::PutCredential { key, credential } => accounts::put_credential(transaction, &key, &credential),
+        Command::DeleteCredential { key, account } => accounts::delete_credential(transaction, &key, account),
+        Command::OpenEpoch { node } => epochs::open(transaction, node),
         Command::CreateBucket { name, owner, claim, location, changes } => {
-            let done = buckets::create(draft, name.clone(), owner, claim, location, changes)?;
-            restrictions::protections::track_creation(draft, &name).map(|()| done)
+            let output = buckets::create(transaction, name.clone(), owner, claim, location, changes)?;
+            restrictions::protections::track_creation(transaction, &name).map(|()| output)
         }
-        Command::ChangeBucket { bucket, change } => restrictions::protections::change_bucket(draft, bucket, change),
-        Command::DeleteBucket { bucket, name } => buckets::delete(draft, bucket, &name),
-        Command::SettleClaim { name, claim } => claims::settle(draft, &name, claim),
-        Command::OutboxDone { sequence } => Ok(claims::message_done(draft, sequence)),
-        Command::PutObject(put) => objects::put(draft, put, None, None),
-        Command::Share(command) => sharing::run(draft, command),
-        Command::Coding(command) => coding::run(draft, command),
-        Command::Pack(command) => relocation::run(draft, command),
-        Command::DeleteObjects { bucket, objects, bypass } => objects::delete(draft, bucket, objects, bypass),
+        Command::ChangeBucket { bucket, change } => {
+            restrictions::protections::change_bucket(transaction, bucket, change)
+        }
+        Command::DeleteBucket { bucket, name } => buckets::delete(transaction, bucket, &name),
+        Command::SettleClaim { name, claim } => claims::settle(transaction, &name, claim),
+        Command::AcknowledgeOutbox { sequence } => Ok(claims::acknowledge_message(transaction, sequence)),
+        Command::PutObject(put) => objects::put(transaction, put, None, None),
+        Command::Share(command) => sharing::run(transaction, command),
+        Command::Coding(command) => coding::run(transaction, command),
+        Command::Pack(command) => relocation::run(transaction, command),
+        Command::DeleteObjects { bucket, objects, bypass_governance } => {
+            objects::delete(transaction, bucket, objects, bypass_governance)
+        }
         Command::ChangeObject { bucket, key, version, change } => {
-            write::change_marks(draft, write::At { bucket, key: &key }, version, change)
+            write::change_attributes(transaction, write::ObjectRef { bucket, key: &key }, version, change)
         }
-        Command::CreateUpload { bucket, key, upload, headers, checksum, marks, encryption } => {
-            let record = Upload { initiated: draft.time(), headers, checksum, marks, encryption, weight: 0 };
-            uploads::create(draft, uploads::At { bucket, key: &key, upload }, &record)
+        Command::CreateUpload { bucket, key, upload, headers, checksum, attributes, encryption } => {
+            let record = Upload { initiated: transaction.time(), headers, checksum, attributes, encryption, weight: 0 };
+            uploads::create(transaction, uploads::UploadRef { bucket, key: &key, upload }, &record)
         }
         Command::PutPart { bucket, key, upload, number, part } => {
-            uploads::put_part(draft, uploads::At { bucket, key: &key, upload }, number, part, None)
+            uploads::put_part(transaction, uploads::UploadRef { bucket, key: &key, upload }, number, part, None)
         }
-        Command::CompleteUpload(complete) => complete::run(draft, &complete),
+        Command::CompleteUpload(complete) => complete::run(transaction, &complete),
         Command::AbortUpload { bucket, key, upload } => {
-            uploads::abort(draft, uploads::At { bucket, key: &key, upload })
+            uploads::abort(transaction, uploads::UploadRef { bucket, key: &key, upload })
         }
         Command::Tick { after } => {
-            feeds::expire(draft)?;
-            listeners::expire(draft)?;
-            Ok(ticks::tick(draft, after))
+            feeds::expire(transaction)?;
+            listeners::expire(transaction)?;
+            Ok(ticks::tick(transaction, after))
         }
-        Command::RotateEpoch { node, to, keep } => epochs::rotate(draft, node, to, &keep),
-        Command::ExpireGarbage { rows } => garbage::expire(draft, &rows),
-        Command::CloseEpochs { epochs } => Ok(epochs::close(draft, &epochs)),
-        Command::SetBallast { ballast } => usage::set_ballast(draft, ballast),
-        Command::Transition { bucket, revision, items } => write::transitions::run(draft, bucket, revision, &items),
-        Command::Expire { bucket, revision, items } => expire::run(draft, bucket, revision, items),
+        Command::RotateEpoch { node, to, keep } => epochs::rotate(transaction, node, to, &keep),
+        Command::ExpireGarbage { rows } => garbage::expire(transaction, &rows),
+        Command::CloseEpochs { epochs } => Ok(epochs::close(transaction, &epochs)),
+        Command::SetBallast { ballast } => usage::set_ballast(transaction, ballast),
+        Command::Transition { bucket, revision, items } => {
+            write::transitions::run(transaction, bucket, revision, &items)
+        }
+        Command::Expire { bucket, revision, items } => expire::run(transaction, bucket, revision, items),
         Command::ChangeIdentities { account, revision, changes } => {
-            identities::change(draft, account, revision, changes)
+            identities::change(transaction, account, revision, changes)
         }
-        Command::NoteKeyUses { uses } => identities::note_uses(draft, uses),
-        Command::JoinFleet { fleet } => join_fleet(draft, fleet),
-        Command::PutFleetNotes(text) => Ok(tombstones::put_notes(draft, text)),
-        Command::ReportLifecycle { pass, done } => expire::report(draft, &pass, done),
-        Command::Feed(command) => feeds::run(draft, command),
-        Command::Move(command) => moves::run(draft, command),
-        Command::Recovery(command) => cell_recovery::run(draft, command),
-        Command::Restrict(account, command) => restrictions::run(draft, account, command),
-        Command::Undo(command) => undo::run(draft, command),
-        Command::Replica(command) => replicas::run(draft, command),
-        Command::Resend(account, command) => replicas::resend(draft, account, command),
-        Command::Rewind(command) => rewind::run(draft, command),
-        Command::Queue(account, command) => queues::run(draft, account, command),
-        Command::Listen { account, bucket, id, command } => listeners::run(draft, (account, &bucket), id, command),
-        Command::Meter(command) => metering::run(draft, command),
-        Command::Key(command) => encryption::run(draft, command),
-        Command::EncryptObject(command) => encryption::encrypt(draft, *command),
+        Command::RecordKeyUses { uses } => identities::record_key_uses(transaction, uses),
+        Command::JoinFleet { fleet } => join_fleet(transaction, fleet),
+        Command::PutFleetNotes(text) => Ok(tombstones::put_notes(transaction, text)),
+        Command::ReportLifecycle { pass, bucket_report } => expire::record_progress(transaction, &pass, bucket_report),
+        Command::Feed(command) => feeds::run(transaction, command),
+        Command::Move(command) => moves::run(transaction, command),
+        Command::Recovery(command) => cell_recovery::run(transaction, command),
+        Command::Restrict(account, command) => restrictions::run(transaction, account, command),
+        Command::Undo(command) => undo::run(transaction, command),
+        Command::Replica(command) => replicas::run(transaction, command),
+        Command::Resend(account, command) => replicas::resend(transaction, account, command),
+        Command::Rewind(command) => rewind::run(transaction, command),
+        Command::Queue(account, command) => queues::run(transaction, account, command),
+        Command::Listen { account, bucket, id, command } => {
+            listeners::run(transaction, (account, &bucket), id, command)
+        }
+        Command::Meter(command) => metering::run(transaction, command),
+        Command::Key(command) => encryption::run(transaction, command),
+        Command::EncryptObject(command) => encryption::encrypt(transaction, *command),
     }
 }
 
-/// Refuses commands from a router with a stale table before anything is written. An account that the cell does not serve has epoch 0.
-fn check_route(draft: &Draft<'_>, routed: Option<(AccountId, Epoch)>) -> Decision<()> {
-    let Some((account, believed)) = routed else { return Ok(()) };
-    let current = draft.get(&keys::accounts::record(account))?.map_or(NOT_SERVED, |record| record.epoch);
-    if current == believed { Ok(()) } else { Err(Refusal::Moved { current }.into()) }
+/// Rejects a command that was routed with a stale routing table, before anything is written. The router's epoch for the
+/// account must equal this cell's, which is 0 if the cell does not serve the account.
+fn check_route(transaction: &Transaction<'_>, route: Option<(AccountId, Epoch)>) -> ApplyResult<()> {
+    let Some((account, routed_epoch)) = route else { return Ok(()) };
+    let current = transaction.get(&keys::accounts::record(account))?.map_or(NOT_SERVED, |record| record.epoch);
+    if current == routed_epoch { Ok(()) } else { Err(Rejection::Moved { current }.into()) }
 }
 
-/// Makes the cell a member of `fleet`, unless it belongs to another: its accounts are that fleet's.
-fn join_fleet(draft: &mut Draft<'_>, fleet: FleetId) -> Decision {
-    match draft.get(&keys::meta::fleet())? {
-        Some(OwnFleet(own)) if own != fleet => Err(Refusal::OtherFleet { fleet: own }.into()),
-        Some(_) => Ok(Done::Ok),
+/// Makes the cell a member of `fleet`. The command is rejected if the cell already belongs to another fleet, because
+/// that fleet owns the cell's accounts.
+fn join_fleet(transaction: &mut Transaction<'_>, fleet: FleetId) -> ApplyResult {
+    match transaction.get(&keys::meta::fleet())? {
+        Some(StoredFleetId(own_fleet)) if own_fleet != fleet => Err(Rejection::OtherFleet { fleet: own_fleet }.into()),
+        Some(_) => Ok(CommandResponse::Ok),
         None => {
-            draft.put(keys::meta::fleet(), &OwnFleet(fleet));
-            Ok(Done::Ok)
+            transaction.put(keys::meta::fleet(), &StoredFleetId(fleet));
+            Ok(CommandResponse::Ok)
         }
     }
 }

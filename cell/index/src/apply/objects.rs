@@ -1,13 +1,14 @@
-//! Puts and deletes objects for tenants. The bytes of a replaced object are released in the same command.
+//! Applies tenants' requests to put and delete objects. The command that replaces an object also releases the old
+//! object's blobs.
 
 use super::{
-    Decision, Stop, condition,
-    draft::Draft,
+    ApplyError, ApplyResult, condition,
+    transaction::Transaction,
     usage,
-    write::{self, Content, Limit, Replicate, Writer, versioned},
+    write::{self, Content, Limit, Replicate, Writer, with_version_id},
 };
 use crate::{
-    command::{DeleteObject, Deleted, Done, PutObject, Refusal},
+    command::{CommandResponse, DeleteObject, DeleteResult, PutObject, Rejection},
     manifest::Manifest,
     record::{BucketId, Object},
     sharing::References,
@@ -15,26 +16,31 @@ use crate::{
 };
 use bulkhead_cell_limits::{DELETE_COMMAND_KEYS_MAX, PART_BYTES_MAX};
 
-/// Puts an object whose bytes are durable or in the command.
+/// Stores an object whose bytes are either durable in the chunk store or included in the command.
 pub(super) fn put(
-    draft: &mut Draft<'_>,
-    put: PutObject,
+    transaction: &mut Transaction<'_>,
+    command: PutObject,
     manifest: Option<Box<Manifest>>,
     references: Option<&References>,
-) -> Decision {
-    if put.len > PART_BYTES_MAX {
-        return Err(Refusal::EntityTooLarge { len: put.len, max: PART_BYTES_MAX }.into());
+) -> ApplyResult {
+    if command.len > PART_BYTES_MAX {
+        return Err(Rejection::EntityTooLarge { len: command.len, max: PART_BYTES_MAX }.into());
     }
-    let state = usage::bucket(draft, put.bucket)?;
-    if state.has_default_key && (put.assumes_no_default_key || put.encryption.is_none()) {
-        return Err(Refusal::KeysChanged.into());
+
+    let state = usage::bucket(transaction, command.bucket)?;
+    if state.has_default_key && (command.assumes_no_default_key || command.encryption.is_none()) {
+        return Err(Rejection::KeysChanged.into());
     }
-    let PutObject { bucket, key, condition, len, etag, checksum, headers, layout, body, marks, encryption, .. } = put;
+
+    let PutObject {
+        bucket, key, condition, len, etag, checksum, headers, layout, body, attributes, encryption, ..
+    } = command;
     let versioning = state.mode.versioning;
-    let modified = draft.time();
+    let modified = transaction.time();
     let parts = Vec::new();
     let version = None;
     let replication = None;
+
     let object = Object {
         len,
         etag,
@@ -44,50 +50,68 @@ pub(super) fn put(
         layout,
         parts,
         version,
-        marks,
+        attributes,
         encryption,
         replication,
         manifest,
     };
-    let object = write::batch(draft, (bucket, state), Limit::Quota, |writer| {
+
+    let object = write::batch(transaction, (bucket, state), Limit::Quota, |writer| {
         writer.put(&key, &condition, object, references.map_or(Content::New(body), Content::Shared))
     })?;
-    Ok(versioned(versioning, &object, Done::ObjectPut { etag, modified }))
+    Ok(with_version_id(versioning, &object, CommandResponse::ObjectPut { etag, modified }))
 }
 
-/// Deletes each object independently: a refused one does not stop the others. Deleting a key without an object succeeds.
-pub(super) fn delete(draft: &mut Draft<'_>, bucket: BucketId, objects: Vec<DeleteObject>, bypass: bool) -> Decision {
-    let keys = objects.len();
+/// Deletes each object independently, so one rejected deletion does not stop the others. Deleting a key that has no
+/// object succeeds.
+pub(super) fn delete(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    objects: Vec<DeleteObject>,
+    bypass_governance: bool,
+) -> ApplyResult {
+    let key_count = objects.len();
     let max = DELETE_COMMAND_KEYS_MAX;
-    if keys > max {
-        return Err(Refusal::TooManyDeletes { keys: keys as u64, max: max as u64 }.into());
+    if key_count > max {
+        return Err(Rejection::TooManyDeletes { keys: key_count as u64, max: max as u64 }.into());
     }
-    let state = usage::bucket(draft, bucket)?;
+
+    let state = usage::bucket(transaction, bucket)?;
     let versioning = state.mode.versioning;
     let mut outcomes = Vec::with_capacity(objects.len());
-    write::batch(draft, (bucket, state), Limit::Quota, |writer| {
+    write::batch(transaction, (bucket, state), Limit::Quota, |writer| {
         for object in objects {
-            outcomes.push(match delete_one(writer, &object, bypass) {
-                Ok(deleted) => Ok(deleted),
-                Err(Stop::Refused(refusal)) => Err(refusal),
-                Err(Stop::Store(error)) => return Err(error.into()),
+            outcomes.push(match delete_one(writer, &object, bypass_governance) {
+                Ok(delete_result) => Ok(delete_result),
+                Err(ApplyError::Rejected(rejection)) => Err(rejection),
+                Err(ApplyError::Store(error)) => return Err(error.into()),
             });
         }
         Ok(())
     })?;
+
     if versioning == Versioning::Never {
-        return Ok(Done::ObjectsDeleted(outcomes.into_iter().map(|outcome| outcome.map(|_| ())).collect()));
+        return Ok(CommandResponse::ObjectsDeleted(outcomes.into_iter().map(|outcome| outcome.map(|_| ())).collect()));
     }
-    Ok(Done::VersionsDeleted(outcomes))
+    Ok(CommandResponse::VersionsDeleted(outcomes))
 }
 
-fn delete_one(writer: &mut Writer<'_, '_>, object: &DeleteObject, bypass: bool) -> Decision<Deleted> {
-    let check = |found: Option<&Object>| {
-        condition::check(&object.condition, found.map(|found| found.etag))?;
-        condition::check_size_and_time(object.len, object.modified, found.map(|found| (found.len, found.modified)))
+fn delete_one(
+    writer: &mut Writer<'_, '_>,
+    object: &DeleteObject,
+    bypass_governance: bool,
+) -> ApplyResult<DeleteResult> {
+    let check = |existing: Option<&Object>| {
+        condition::check(&object.condition, existing.map(|existing| existing.etag))?;
+        condition::check_size_and_time(
+            object.len,
+            object.modified,
+            existing.map(|existing| (existing.len, existing.modified)),
+        )
     };
+
     match object.version {
-        Some(name) => writer.remove(&object.key, name, bypass, check),
+        Some(version_id) => writer.remove(&object.key, version_id, bypass_governance, check),
         None => writer.delete(&object.key, Replicate::ByRules, check),
     }
 }

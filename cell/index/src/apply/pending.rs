@@ -1,47 +1,60 @@
-//! Indexes the rows that wait for delivery: versions that are not replicated yet, and messages for consumers, webhooks and listeners.
+//! Maintains the index of pending work: object versions that are not replicated yet, and queued messages that are not
+//! delivered yet.
 //!
-//! Each such row states its own status, and its index entry follows from that. The entries are derived after every command, including imports. So
-//! pending work needs no code of its own in moves, standbys or backups.
+//! The row of a version or message contains its own status, from which its index entry is derived after every command,
+//! including imports. Moves, standbys and backups therefore only copy the rows, and need no special code for pending
+//! work.
 
-use super::{draft::Draft, queues::totals::Totals, replicas};
+use super::{queues::totals::Totals, replicas, transaction::Transaction};
 use crate::keys::{
     accounts, buckets, objects,
-    tags::{AccountTag, Belongs, BucketTag},
+    tags::{AccountTag, BucketTag, RowOwner},
     versions,
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-pub(super) fn index(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    let mut gone = Vec::new();
-    let mut new = Vec::new();
-    let mut totals = Totals::new(draft);
-    let mut replicates = draft.cell.replicates;
-    let mut notifies = false;
-    for ((family, key), value) in draft.writes() {
-        notifies |= *family == buckets::FAMILY && BucketTag::of(key) == Some(BucketTag::Notifications);
+pub(super) fn update_index(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    let mut removed_entries = Vec::new();
+    let mut added_entries = Vec::new();
+    let mut totals = Totals::new(transaction);
+    let mut has_replicated = transaction.cell.has_replicated;
+    let mut has_notifications = false;
+
+    for ((family, key), value) in transaction.writes() {
+        has_notifications |= *family == buckets::FAMILY && BucketTag::of(key) == Some(BucketTag::Notifications);
         let is_version = [objects::FAMILY, versions::FAMILY].contains(family);
-        let is_of_queues = *family == accounts::FAMILY
-            && AccountTag::of(key).is_some_and(|kind| kind.is_of_queues() && kind.belongs() != Belongs::ToCell);
-        if !is_version && !is_of_queues {
+        let is_queue_row = *family == accounts::FAMILY
+            && AccountTag::of(key).is_some_and(|kind| kind.is_queue_row() && kind.belongs() != RowOwner::Cell);
+        if !is_version && !is_queue_row {
             continue;
         }
-        // A cell that has never replicated saves this read.
-        let before = if is_of_queues || draft.cell.replicates { draft.stored(*family, key)? } else { None };
-        for (value, entries, is_added) in [(before.as_deref(), &mut gone, false), (value.as_deref(), &mut new, true)] {
+
+        // The old value is read to remove its index entry. If the cell has never replicated a version, no version has
+        // such an entry.
+        let old_value = if is_queue_row || transaction.cell.has_replicated {
+            transaction.get_raw_before(*family, key)?
+        } else {
+            None
+        };
+
+        for (value, entries, is_added) in
+            [(old_value.as_deref(), &mut removed_entries, false), (value.as_deref(), &mut added_entries, true)]
+        {
             let Some(value) = value else { continue };
             let entry = if is_version {
-                replicas::queued(*family, key, value)?
+                replicas::queue_entry(*family, key, value)?
             } else {
-                totals.count(draft, key, value, is_added)?
+                totals.count(transaction, key, value, is_added)?
             };
-            replicates |= is_version && entry.is_some();
+            has_replicated |= is_version && entry.is_some();
             entries.extend(entry);
         }
     }
-    draft.cell.replicates = replicates;
-    totals.store(draft);
-    draft.cell.queues.is_used |= notifies;
-    gone.into_iter().for_each(|row| draft.delete(row));
-    new.into_iter().for_each(|row| draft.put(row, &()));
+
+    transaction.cell.has_replicated = has_replicated;
+    totals.store(transaction);
+    transaction.cell.queues.is_used |= has_notifications;
+    removed_entries.into_iter().for_each(|row| transaction.delete(row));
+    added_entries.into_iter().for_each(|row| transaction.put(row, &()));
     Ok(())
 }

@@ -1,96 +1,123 @@
-//! Moves versions to the replacements of their blobs.
+//! Points object versions at new blobs, after packs (blobs of deduplicated data) have been rewritten without their
+//! unused ranges.
 //!
-//! Clients read the same bytes afterwards. A relocation therefore ignores locks, and causes no event, replication or undo record. Existing undo records keep
-//! their references to the old blobs.
+//! Such a *relocation* does not change the bytes that clients read. It therefore ignores object locks, and causes no
+//! event, replication or undo record. Existing undo records keep their references to the old blobs.
 
 use super::{
-    Decision, blobs,
-    draft::Draft,
-    sharing,
-    write::{At, with_row},
+    ApplyResult, blobs, sharing,
+    transaction::Transaction,
+    write::{ObjectRef, with_row},
 };
 use crate::{
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     format::V15,
-    history::{self, Found},
+    history::{self, StoredVersion},
     keys,
     record::BlobId,
-    relocation::{self, Holder, PackCommand, Replacement},
+    relocation::{self, PackCommand, ReferencingVersion, Replacement},
     sharing::SharedBlob,
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
-pub(super) fn run(draft: &mut Draft<'_>, command: PackCommand) -> Decision {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: PackCommand) -> ApplyResult {
     match command {
-        PackCommand::Relocate { replacements, holders } => {
-            if replacements.values().any(|one| one.kept.bytes() != one.new.segment.len) {
-                return Err(Refusal::BadDigest.into());
+        PackCommand::Relocate { replacements, holders: referencing_versions } => {
+            if replacements
+                .values()
+                .any(|replacement| replacement.kept_ranges.bytes() != replacement.new_blob.segment.len)
+            {
+                return Err(Rejection::BadDigest.into());
             }
-            draft.is_relocation = true;
-            holders.into_iter().try_for_each(|holder| relocate(draft, holder, &replacements))?;
+
+            transaction.is_relocation = true;
+            referencing_versions
+                .into_iter()
+                .try_for_each(|version_ref| relocate(transaction, version_ref, &replacements))?;
         }
         PackCommand::Index(packs) => {
-            for (blob, hints) in packs {
-                if draft.get(&keys::sharing::blob(blob))?.is_some_and(|shared| !shared.holders.is_empty()) {
-                    sharing::index(draft, blob, &hints)?;
+            for (blob, fingerprints) in packs {
+                if transaction
+                    .get(&keys::sharing::blob(blob))?
+                    .is_some_and(|shared_blob| !shared_blob.ref_counts_by_bucket.is_empty())
+                {
+                    sharing::index_pack(transaction, blob, &fingerprints)?;
                 }
             }
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
 fn relocate(
-    draft: &mut Draft<'_>,
-    (bucket, key, id): Holder,
+    transaction: &mut Transaction<'_>,
+    (bucket, key, id): ReferencingVersion,
     replacements: &BTreeMap<BlobId, Replacement>,
-) -> Decision<()> {
-    let Some(state) = draft.get(&keys::buckets::state(bucket))? else { return Ok(()) };
-    let found = match draft.get(&keys::objects::row(bucket, &key))? {
-        Some(current) if current.version().id == id => Some(Found::Current(current)),
-        Some(_) | None => history::old(&*draft, bucket, &key, id)?,
+) -> ApplyResult<()> {
+    let Some(state) = transaction.get(&keys::buckets::state(bucket))? else { return Ok(()) };
+    let stored_version = match transaction.get(&keys::objects::row(bucket, &key))? {
+        Some(current) if current.version().id == id => Some(StoredVersion::Current(current)),
+        Some(_) | None => history::find_noncurrent(&*transaction, bucket, &key, id)?,
     };
-    let Some((row, mut object)) = found.and_then(|found| with_row(At { bucket, key: &key }, found)) else {
+
+    let Some((row, mut object)) =
+        stored_version.and_then(|stored_version| with_row(ObjectRef { bucket, key: &key }, stored_version))
+    else {
         return Ok(());
     };
-    let replaced = relocation::relocate(&mut object, replacements);
-    for old in &replaced {
-        let Replacement { new, hints, .. } = &replacements[&old.blob];
-        if draft.get(&keys::sharing::blob(new.segment.blob))?.is_some() {
-            sharing::share(draft, state.owner, *new, None)?;
+
+    let replaced_segments = relocation::relocate(&mut object, replacements);
+    for old_segment in &replaced_segments {
+        let Replacement { new_blob, fingerprint_prefixes: fingerprints, .. } = &replacements[&old_segment.blob];
+        if transaction.get(&keys::sharing::blob(new_blob.segment.blob))?.is_some() {
+            sharing::share(transaction, state.owner, *new_blob, None)?;
         } else {
-            blobs::name(draft, bucket, &key, &[new.segment], true)?;
-            sharing::track(draft, state.owner, *new, BTreeMap::new())?;
-            record_ancestry(draft, old.blob, &replacements[&old.blob])?;
-            unindex(draft, old.blob)?;
-            sharing::index(draft, new.segment.blob, hints)?;
+            blobs::add_references(transaction, bucket, &key, &[new_blob.segment], true)?;
+            sharing::create_shared_blob_row(transaction, state.owner, *new_blob, BTreeMap::new())?;
+            record_ancestry(transaction, old_segment.blob, &replacements[&old_segment.blob])?;
+            remove_from_fingerprint_index(transaction, old_segment.blob)?;
+            sharing::index_pack(transaction, new_blob.segment.blob, fingerprints)?;
         }
     }
-    if !replaced.is_empty() {
-        blobs::release_segments(draft, &replaced)?;
-        draft.put(row, &object);
+
+    if !replaced_segments.is_empty() {
+        blobs::release_segments(transaction, &replaced_segments)?;
+        transaction.put(row, &object);
     }
     Ok(())
 }
 
-fn record_ancestry(draft: &mut Draft<'_>, old: BlobId, replacement: &Replacement) -> Result<(), StoreError> {
-    if let Some(shared) = draft.get(&keys::sharing::blob(old))?.filter(|_| draft.cell_format >= V15) {
-        let mut ancestry = draft.get(&keys::sharing::ancestry(old))?.unwrap_or_default();
-        ancestry.0.insert(0, (shared.source(old), replacement.kept.clone()));
-        draft.put(keys::sharing::ancestry(replacement.new.segment.blob), &ancestry);
+fn record_ancestry(
+    transaction: &mut Transaction<'_>,
+    old_blob: BlobId,
+    replacement: &Replacement,
+) -> Result<(), StoreError> {
+    if let Some(shared_blob) =
+        transaction.get(&keys::sharing::blob(old_blob))?.filter(|_| transaction.cell_format >= V15)
+    {
+        let mut ancestry = transaction.get(&keys::sharing::ancestry(old_blob))?.unwrap_or_default();
+        ancestry.0.insert(0, (shared_blob.source(old_blob), replacement.kept_ranges.clone()));
+        transaction.put(keys::sharing::ancestry(replacement.new_blob.segment.blob), &ancestry);
     }
     Ok(())
 }
 
-/// Keeps uploads from finding a replaced pack, which undo records can keep alive for days.
-fn unindex(draft: &mut Draft<'_>, blob: BlobId) -> Result<(), StoreError> {
-    let Some(shared) = draft.get(&keys::sharing::blob(blob))? else { return Ok(()) };
-    for row in shared.hints.iter().map(|hint| keys::sharing::hint(shared.account, *hint)) {
-        if draft.get(&row)? == Some(blob) {
-            draft.delete(row);
+/// Removes a replaced pack from the deduplication index, so that new uploads do not reference it. Undo records can keep
+/// the pack alive for days.
+fn remove_from_fingerprint_index(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
+    let Some(shared_blob) = transaction.get(&keys::sharing::blob(blob))? else { return Ok(()) };
+    for row in shared_blob
+        .fingerprint_prefixes
+        .iter()
+        .map(|fingerprint| keys::sharing::pack_by_fingerprint(shared_blob.account, *fingerprint))
+    {
+        if transaction.get(&row)? == Some(blob) {
+            transaction.delete(row);
         }
     }
-    draft.put(keys::sharing::blob(blob), &SharedBlob { hints: Vec::new(), ..shared });
+
+    transaction.put(keys::sharing::blob(blob), &SharedBlob { fingerprint_prefixes: Vec::new(), ..shared_blob });
     Ok(())
 }

@@ -1,207 +1,284 @@
-//! Stores versions that come from other buckets and from backups, and records the results of replication.
+//! Stores the object versions that arrive through S3 replication, from a backup or from the previous cell after a
+//! failover. Also updates the replication status of source versions.
 
 use super::{
-    Decision,
-    draft::Draft,
-    restrictions, usage,
-    write::{self, At, Content, Holds, Limit, with_row},
+    ApplyResult, restrictions,
+    transaction::Transaction,
+    usage,
+    write::{self, Content, LegalHoldPolicy, Limit, ObjectRef, with_row},
 };
 use crate::{
     bookkeeping::BucketState,
-    command::{Condition, Done, Refusal},
-    format::{self, FORMAT_OF_REPLICAS, V15},
+    command::{CommandResponse, Condition, Rejection},
+    format::{self, REPLICAS_MIN_FORMAT, V15},
     history,
     keys::{self, Row, objects, versions::Kind},
     notification::{Kind::ReplicationFailed, ObjectEvent},
     record::{BucketId, Object},
-    replication::{self, LatestJob, Received, ReplicationCommand, Selected, Settlement, Status},
+    replication::{
+        self, IncomingVersion, LatestReplicationJob, ReplicationCandidate, ReplicationCommand, Status, StatusUpdate,
+    },
     resend::Resend,
-    restrictions::ItemKind,
+    restrictions::ConfigItemKind,
     unsent::Locks,
-    version::{Marker, Marks, Version, VersionId, VersionName},
+    version::{ClientVersionId, DeleteMarker, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 use bytes::Bytes;
 
-pub(super) fn run(draft: &mut Draft<'_>, command: ReplicationCommand) -> Decision {
-    // Bytes of another cell that cannot be read are refused. They must not stop this cell, as its own would.
-    let read = |object: Bytes| format::decode::<Object>(&object).map_err(|_| Refusal::NotImported);
+pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand) -> ApplyResult {
+    // If a record from another cell cannot be decoded, only reject the command. A storage error would stop this cell,
+    // as if its own data were corrupt.
+    let decode_object = |object: Bytes| format::decode::<Object>(&object).map_err(|_| Rejection::InvalidImport);
     match command {
         ReplicationCommand::Receive { bucket, key, version } => {
-            let to = (At { bucket, key: &key }, usage::bucket(draft, bucket)?);
+            let target = (ObjectRef { bucket, key: &key }, usage::bucket(transaction, bucket)?);
             match version {
-                Received::Version { object, body } => replica(draft, to, read(object)?, body, Holds::ByOrigin)?,
-                Received::Replica { object, body } => replica(draft, to, read(object)?, body, Holds::Overwritten)?,
-                Received::Unsent { object, body } => write::unsent::keep(draft, to, read(object)?, body)?,
-                Received::Marker(id) => marker(draft, to, id)?,
-                Received::Restored { object, body, began } => {
-                    restored(draft, to, read(object)?, Content::New(body), Locks::default(), began)?;
+                IncomingVersion::ReplicaKeepingHold { object, body } => {
+                    store_replica(transaction, target, decode_object(object)?, body, LegalHoldPolicy::ByOrigin)?
                 }
-                Received::RestoredShared { object, references, began } => {
-                    restored(draft, to, read(object)?, Content::Shared(&references), Locks::default(), began)?;
+                IncomingVersion::Replica { object, body } => {
+                    store_replica(transaction, target, decode_object(object)?, body, LegalHoldPolicy::Overwritten)?
                 }
-                Received::RestoredWithLocks { object, body, references, began } => {
-                    let object = read(object)?;
+                IncomingVersion::Unsent { object, body } => {
+                    write::unsent::store_unsent(transaction, target, decode_object(object)?, body)?
+                }
+                IncomingVersion::Marker(id) => store_marker(transaction, target, id)?,
+                IncomingVersion::Restored { object, body, started_at } => {
+                    store_restored(
+                        transaction,
+                        target,
+                        decode_object(object)?,
+                        Content::New(body),
+                        Locks::default(),
+                        started_at,
+                    )?;
+                }
+                IncomingVersion::RestoredShared { object, references, started_at } => {
+                    store_restored(
+                        transaction,
+                        target,
+                        decode_object(object)?,
+                        Content::Shared(&references),
+                        Locks::default(),
+                        started_at,
+                    )?;
+                }
+                IncomingVersion::RestoredWithLocks { object, body, references, started_at } => {
+                    let object = decode_object(object)?;
                     let content = references.as_ref().map_or(Content::New(body), Content::Shared);
-                    let locks = Locks::of(&object.marks, draft.time());
-                    restored(draft, to, object, content, locks, began)?;
+                    let locks = Locks::from_attributes(&object.attributes, transaction.time());
+                    store_restored(transaction, target, object, content, locks, started_at)?;
                 }
             }
         }
-        ReplicationCommand::Settle { bucket, versions } => {
-            versions.iter().try_for_each(|settlement| settle(draft, bucket, settlement))?;
+        ReplicationCommand::UpdateStatus { bucket, versions } => {
+            versions.iter().try_for_each(|update| update_status(transaction, bucket, update))?;
         }
-        ReplicationCommand::OpenUnsent { account } => write::unsent::open(draft, account)?,
-        ReplicationCommand::MergeUnsent { bucket, id } => write::unsent::merge(draft, bucket, &id)?,
-        ReplicationCommand::BeginJob { account } => {
+        ReplicationCommand::CreateUnsentBucket { account } => {
+            write::unsent::create_hidden_bucket(transaction, account)?
+        }
+        ReplicationCommand::MergeUnsent { bucket, id } => write::unsent::merge(transaction, bucket, &id)?,
+        ReplicationCommand::StartJob { account } => {
             let row = keys::meta::replication_job(account);
-            let LatestJob(latest) = draft.get(&row)?.unwrap_or_default();
-            draft.put(row, &LatestJob(latest + 1));
+            let LatestReplicationJob(latest_job) = transaction.get(&row)?.unwrap_or_default();
+            transaction.put(row, &LatestReplicationJob(latest_job + 1));
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-fn replica(
-    draft: &mut Draft<'_>,
-    (at, state): (At<'_>, BucketState),
+fn store_replica(
+    transaction: &mut Transaction<'_>,
+    (object_ref, state): (ObjectRef<'_>, BucketState),
     object: Object,
     body: Option<Bytes>,
-    holds: Holds,
-) -> Decision<()> {
-    let Some(Version { id, is_null: false }) = object.version else { return Err(Refusal::NotImported.into()) };
-    match history::find(draft, at.bucket, at.key, VersionName::Id(id))? {
-        Some(found) => write::update_replica(draft, (at, &state), found, object, holds),
-        None => write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
-            writer.put_replica(at.key, object, body, holds)
+    hold_policy: LegalHoldPolicy,
+) -> ApplyResult<()> {
+    let Some(Version { id, is_null: false }) = object.version else { return Err(Rejection::InvalidImport.into()) };
+    match history::find(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))? {
+        Some(stored_version) => {
+            write::update_replica(transaction, (object_ref, &state), stored_version, object, hold_policy)
+        }
+        None => write::batch(transaction, (object_ref.bucket, state), Limit::Quota, |writer| {
+            writer.put_replica(object_ref.key, object, body, hold_policy)
         }),
     }
 }
 
-fn marker(draft: &mut Draft<'_>, (at, state): (At<'_>, BucketState), id: VersionId) -> Decision<()> {
-    if history::find(draft, at.bucket, at.key, VersionName::Id(id))?.is_some() {
+fn store_marker(
+    transaction: &mut Transaction<'_>,
+    (object_ref, state): (ObjectRef<'_>, BucketState),
+    id: VersionId,
+) -> ApplyResult<()> {
+    if history::find(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))?.is_some() {
         return Ok(());
     }
-    write::batch(draft, (at.bucket, state), Limit::Quota, |writer| writer.put_replica_marker(at.key, id))
+    write::batch(transaction, (object_ref.bucket, state), Limit::Quota, |writer| {
+        writer.put_replica_marker(object_ref.key, id)
+    })
 }
 
-fn restored(
-    draft: &mut Draft<'_>,
-    (at, state): (At<'_>, BucketState),
+fn store_restored(
+    transaction: &mut Transaction<'_>,
+    (object_ref, state): (ObjectRef<'_>, BucketState),
     object: Object,
     content: Content<'_>,
     Locks { retention, legal_hold }: Locks,
-    began: Timestamp,
-) -> Decision<()> {
-    let current = draft.get(&objects::row(at.bucket, at.key))?;
-    let written = match &current {
+    started_at: Timestamp,
+) -> ApplyResult<()> {
+    let current = transaction.get(&objects::row(object_ref.bucket, object_ref.key))?;
+    let last_written_at = match &current {
         Some(current) => Some(current.modified),
-        None => write::newest_marker(draft, at)?.map(|marker| marker.id.written()),
+        None => write::newest_marker(transaction, object_ref)?.map(|marker| marker.id.written_at()),
     };
-    if written >= Some(began) {
+
+    if last_written_at >= Some(started_at) {
         return Ok(());
     }
-    restrictions::objects::inherit_from_earlier_bucket(draft, &state.name, object.modified)?;
-    super::timers::pause_deletion_of_key(draft, state.owner, &object)?;
-    let kinds = [ItemKind::ObjectTags, ItemKind::ObjectProtection];
-    restrictions::objects::restrict_revived(draft, state.owner, &state.name, &kinds, object.modified)?;
-    let object =
-        Object { marks: Marks { tags: object.marks.tags, retention, legal_hold, ..Marks::default() }, ..object };
-    write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
-        writer.keeping_history(at.key, |writer| writer.put(at.key, &Condition::default(), object, content)).map(drop)
+
+    restrictions::objects::inherit_from_earlier_bucket(transaction, &state.name, object.modified)?;
+    super::timers::pause_key_deletion_for_object(transaction, state.owner, &object)?;
+    let kinds = [ConfigItemKind::ObjectTags, ConfigItemKind::ObjectProtection];
+    restrictions::objects::restrict_restored(transaction, state.owner, &state.name, &kinds, object.modified)?;
+
+    let object = Object {
+        attributes: VersionAttributes {
+            tags: object.attributes.tags,
+            retention,
+            legal_hold,
+            ..VersionAttributes::default()
+        },
+        ..object
+    };
+
+    write::batch(transaction, (object_ref.bucket, state), Limit::Quota, |writer| {
+        writer
+            .preserving_history(object_ref.key, |writer| {
+                writer.put(object_ref.key, &Condition::default(), object, content)
+            })
+            .map(drop)
     })?;
-    super::timers::pause_expiry_of_history(draft, at.bucket)
+
+    super::timers::pause_noncurrent_expiry(transaction, object_ref.bucket)
 }
 
-fn settle(draft: &mut Draft<'_>, bucket: BucketId, settlement: &Settlement) -> Decision<()> {
-    let Settlement { key, version, revision, status } = settlement;
-    let Some(found) = history::find(draft, bucket, key, VersionName::Id(*version))? else { return Ok(()) };
-    let is_recorded = *status == Some(Status::Completed) && draft.cell_format >= V15;
-    // A failed version is retried, and only its first failure is an event.
-    let is_new_failure = |before| *status == Some(Status::Failed) && before != *status;
-    let Some((row, object)) = with_row(At { bucket, key }, found) else {
+fn update_status(transaction: &mut Transaction<'_>, bucket: BucketId, update: &StatusUpdate) -> ApplyResult<()> {
+    let StatusUpdate { key, version, revision, status } = update;
+    let Some(stored_version) = history::find(transaction, bucket, key, ClientVersionId::Id(*version))? else {
+        return Ok(());
+    };
+    let should_record_delivery = *status == Some(Status::Completed) && transaction.cell_format >= V15;
+
+    // Failed replication is retried. Emit an event only for the first failure.
+    let is_new_failure = |old_status| *status == Some(Status::Failed) && old_status != *status;
+    let Some((row, object)) = with_row(ObjectRef { bucket, key }, stored_version) else {
         let row = keys::versions::marker(bucket, key, *version);
-        if let before @ Some(_) = draft.get(&row)?.and_then(|marker| marker.replication).filter(|status| status.waits())
+        if let old_status @ Some(_) =
+            transaction.get(&row)?.and_then(|marker| marker.replication).filter(|status| status.awaits_replication())
         {
-            if is_new_failure(before) {
-                draft.note(bucket, || ObjectEvent::of_version(ReplicationFailed, key, Some(VersionName::Id(*version))));
+            if is_new_failure(old_status) {
+                transaction.record_event(bucket, || {
+                    ObjectEvent::for_version(ReplicationFailed, key, Some(ClientVersionId::Id(*version)))
+                });
             }
-            if is_recorded {
-                record_delivery(draft, bucket, Selected::Marker { key }, *version)?;
+
+            if should_record_delivery {
+                record_delivery(transaction, bucket, ReplicationCandidate::Marker { key }, *version)?;
             }
-            draft.put(
+
+            transaction.put(
                 row,
-                &Marker { is_null: false, replication: status.filter(|status| status.waits() || is_recorded) },
+                &DeleteMarker {
+                    is_null: false,
+                    replication: status.filter(|status| status.awaits_replication() || should_record_delivery),
+                },
             );
         }
+
         return Ok(());
     };
-    if object.replication.is_some_and(Status::waits) && replication::revision(&object.marks) == *revision {
+
+    if object.replication.is_some_and(Status::awaits_replication)
+        && replication::revision(&object.attributes) == *revision
+    {
         if is_new_failure(object.replication) {
-            draft.note(bucket, || ObjectEvent::of_object(ReplicationFailed, key, &object));
+            transaction.record_event(bucket, || ObjectEvent::for_object(ReplicationFailed, key, &object));
         }
-        if is_recorded {
-            record_delivery(draft, bucket, Selected::object(key, &object), *version)?;
+        if should_record_delivery {
+            record_delivery(transaction, bucket, ReplicationCandidate::object(key, &object), *version)?;
         }
-        draft.put(row, &Object { replication: *status, ..object });
+        transaction.put(row, &Object { replication: *status, ..object });
     }
+
     Ok(())
 }
 
-fn record_delivery(draft: &mut Draft<'_>, bucket: BucketId, version: Selected<'_>, id: VersionId) -> Decision<()> {
-    let Some(rules) = draft.get(&keys::buckets::replication(bucket))? else { return Ok(()) };
-    let owner = usage::bucket(draft, bucket)?.owner;
-    for destination in rules.destinations(version) {
+fn record_delivery(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    candidate: ReplicationCandidate<'_>,
+    id: VersionId,
+) -> ApplyResult<()> {
+    let Some(rules) = transaction.get(&keys::buckets::replication(bucket))? else { return Ok(()) };
+    let owner = usage::bucket(transaction, bucket)?.owner;
+    for destination in rules.destinations(candidate) {
         let row = keys::restrictions::deliveries(owner, &destination.bucket);
-        let mut deliveries = draft.get(&row)?.unwrap_or_default();
-        deliveries.add(id.written(), draft.time());
-        draft.put(row, &deliveries);
+        let mut deliveries = transaction.get(&row)?.unwrap_or_default();
+        deliveries.add(id.written_at(), transaction.time());
+        transaction.put(row, &deliveries);
     }
+
     Ok(())
 }
 
-pub(super) fn resend(draft: &mut Draft<'_>, account: AccountId, command: Resend) -> Decision {
-    draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
+pub(super) fn resend(transaction: &mut Transaction<'_>, account: AccountId, command: Resend) -> ApplyResult {
+    transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     for (bucket, key, version) in command.versions {
-        usage::bucket(draft, bucket)?;
-        let found = history::find(draft, bucket, &key, VersionName::Id(version))?;
-        if let Some((row, object)) = found.and_then(|found| with_row(At { bucket, key: &key }, found))
+        usage::bucket(transaction, bucket)?;
+        let stored_version = history::find(transaction, bucket, &key, ClientVersionId::Id(version))?;
+        if let Some((row, object)) =
+            stored_version.and_then(|stored_version| with_row(ObjectRef { bucket, key: &key }, stored_version))
             && object.replication == Some(Status::Completed)
         {
-            draft.put(row, &Object { replication: Some(Status::Pending), ..object });
+            transaction.put(row, &Object { replication: Some(Status::Pending), ..object });
         }
 
         let row = keys::versions::marker(bucket, &key, version);
-        if let Some(marker) = draft.get(&row)?.filter(|marker| marker.replication == Some(Status::Completed)) {
-            draft.put(row, &Marker { replication: Some(Status::Pending), ..marker });
+        if let Some(marker) = transaction.get(&row)?.filter(|marker| marker.replication == Some(Status::Completed)) {
+            transaction.put(row, &DeleteMarker { replication: Some(Status::Pending), ..marker });
         }
     }
 
     if let Some(until) = command.resent_until {
         let row = keys::restrictions::deliveries(account, &command.destination);
-        let mut deliveries = draft.get(&row)?.unwrap_or_default();
+        let mut deliveries = transaction.get(&row)?.unwrap_or_default();
         deliveries.resent_until = deliveries.resent_until.max(until);
-        draft.put(row, &deliveries);
+        transaction.put(row, &deliveries);
     }
-    Ok(Done::Ok)
+    Ok(CommandResponse::Ok)
 }
 
-/// The entry in a replication queue that a version with this value has.
-pub(super) fn queued(family: Family, row: &[u8], value: &[u8]) -> Result<Option<Row<()>>, StoreError> {
-    if value.first() < Some(&FORMAT_OF_REPLICAS) {
+/// Returns the replication queue entry for a version row with this value, or `None` if the version does not await
+/// replication.
+pub(super) fn queue_entry(family: Family, row_key: &[u8], value: &[u8]) -> Result<Option<Row<()>>, StoreError> {
+    if value.first() < Some(&REPLICAS_MIN_FORMAT) {
         return Ok(None);
     }
-    let (bucket, key, kind) = keys::version_row(family, row)?;
+
+    let (bucket, key, kind) = keys::parse_version_row(family, row_key)?;
     let (id, status) = match kind {
         Some(Kind::Null) => return Ok(None),
-        Some(Kind::Marker(id)) => (id, format::decode::<Marker>(value)?.replication),
+        Some(Kind::Marker(id)) => (id, format::decode::<DeleteMarker>(value)?.replication),
         Some(Kind::Object(_)) | None => {
             let object: Object = format::decode(value)?;
             (object.version().id, object.replication)
         }
     };
+
     Ok(status
-        .filter(|status| status.waits())
+        .filter(|status| status.awaits_replication())
         .map(|status| keys::replication::row(bucket, status == Status::Failed, &key, id)))
 }

@@ -1,9 +1,10 @@
-//! Derives the [`Savings`] of buckets and accounts from the rows that a command has changed.
+//! Updates the [`Savings`] of buckets and accounts, the bytes saved by deduplication and shared blobs, from the rows
+//! that a command has changed.
 //!
-//! The savings are the sum of two terms. Each record with a manifest adds its length, less that of its blobs. Each reference to a blob after the first adds the
-//! length of the blob.
+//! The savings are the sum of two terms. Each version or part with a manifest (a list of the blob ranges that form it)
+//! adds its length minus the length of its blobs. Each reference to a blob after the first adds the length of the blob.
 
-use super::{draft::Draft, shares};
+use super::{ref_counts, transaction::Transaction};
 use crate::{
     copy,
     format::{self, V14},
@@ -12,51 +13,61 @@ use crate::{
     sharing::{Savings, SharedBlob},
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 use std::collections::BTreeMap;
 
-pub(super) fn count(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    let mut references = BTreeMap::<(BlobId, BucketId), i64>::new();
-    let mut manifests = BTreeMap::<BucketId, (i64, i64)>::new();
-    for ((family, key), after) in draft.writes() {
-        let may_count = draft.cell.sharing.is_used || after.as_ref().is_some_and(|after| after.first() >= Some(&V14));
-        if !may_count || ![objects::FAMILY, versions::FAMILY, parts::FAMILY].contains(family) {
+pub(super) fn update(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    let mut reference_deltas = BTreeMap::<(BlobId, BucketId), i64>::new();
+    let mut manifest_deltas = BTreeMap::<BucketId, (i64, i64)>::new();
+    for ((family, key), new_value) in transaction.writes() {
+        let may_affect_savings =
+            transaction.cell.sharing.is_used || new_value.as_ref().is_some_and(|value| value.first() >= Some(&V14));
+        if !may_affect_savings || ![objects::FAMILY, versions::FAMILY, parts::FAMILY].contains(family) {
             continue;
         }
-        let bucket = keys::buckets::id(key)?;
-        let before = draft.stored(*family, key)?;
-        for (value, sign) in [(before.as_deref(), -1), (after.as_deref(), 1)] {
-            let Some((layout, with_manifest)) = content(*family, key, value)? else { continue };
-            let blobs = shares::blobs(&layout);
-            blobs.iter().for_each(|(blob, _)| *references.entry((*blob, bucket)).or_default() += sign);
-            if let Some(len) = with_manifest {
-                let held: u64 = blobs.iter().filter_map(|(_, segment)| *segment).map(|segment| segment.len).sum();
-                let (bytes, count) = manifests.entry(bucket).or_default();
-                *bytes += sign * (len.cast_signed() - held.cast_signed());
+
+        let bucket = keys::buckets::parse_id(key)?;
+        let old_value = transaction.get_raw_before(*family, key)?;
+        for (value, sign) in [(old_value.as_deref(), -1), (new_value.as_deref(), 1)] {
+            let Some((layout, manifest_len)) = decode_layout(*family, key, value)? else { continue };
+            let blobs = ref_counts::blobs(&layout);
+            blobs.iter().for_each(|(blob, _)| *reference_deltas.entry((*blob, bucket)).or_default() += sign);
+            if let Some(len) = manifest_len {
+                let blob_bytes: u64 = blobs.iter().filter_map(|(_, segment)| *segment).map(|segment| segment.len).sum();
+                let (bytes, count) = manifest_deltas.entry(bucket).or_default();
+                *bytes += sign * (len.cast_signed() - blob_bytes.cast_signed());
                 *count += sign;
             }
         }
     }
-    for (bucket, (bytes, count)) in manifests {
-        draft.cell.sharing.is_used = true;
-        // The rows of a deleted bucket outlive its state.
-        let known = draft.get(&keys::sharing::bucket_savings(bucket))?.map(|savings| savings.account);
-        let owner = draft.now_or_before(&keys::buckets::state(bucket))?.map(|state| state.owner);
-        if let Some(account) = known.or(owner) {
-            add(draft, (account, bytes), (bucket, bytes), count)?;
+
+    for (bucket, (bytes, count)) in manifest_deltas {
+        transaction.cell.sharing.is_used = true;
+        // Prefer the owner stored in the savings row, because the objects of a deleted bucket are removed after its
+        // state row.
+        let recorded_owner = transaction.get(&keys::sharing::bucket_savings(bucket))?.map(|savings| savings.account);
+        let owner = transaction.get_or_previous(&keys::buckets::state(bucket))?.map(|state| state.owner);
+        if let Some(account) = recorded_owner.or(owner) {
+            add(transaction, (account, bytes), (bucket, bytes), count)?;
         }
     }
-    for ((blob, bucket), change) in references.into_iter().filter(|(_, change)| *change != 0) {
-        if let Some(mut shared) = draft.get(&keys::sharing::blob(blob))? {
-            hold(draft, &mut shared, bucket, change)?;
-            draft.put(keys::sharing::blob(blob), &shared);
+
+    for ((blob, bucket), delta) in reference_deltas.into_iter().filter(|(_, delta)| *delta != 0) {
+        if let Some(mut shared_blob) = transaction.get(&keys::sharing::blob(blob))? {
+            change_reference_count(transaction, &mut shared_blob, bucket, delta)?;
+            transaction.put(keys::sharing::blob(blob), &shared_blob);
         }
     }
+
     Ok(())
 }
 
-/// The layout of a version or part, and its length if it has a manifest.
-fn content(family: Family, key: &[u8], value: Option<&[u8]>) -> Result<Option<(Layout, Option<u64>)>, StoreError> {
+/// Returns the layout of a version or part, and its length if it has a manifest.
+fn decode_layout(
+    family: Family,
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Result<Option<(Layout, Option<u64>)>, StoreError> {
     Ok(match value {
         Some(value) if family == parts::FAMILY => {
             let Part { len, segments, manifest, .. } = format::decode(value)?;
@@ -70,37 +81,44 @@ fn content(family: Family, key: &[u8], value: Option<&[u8]>) -> Result<Option<(L
     })
 }
 
-/// Changes the number of a bucket's references to a blob. The caller stores `shared`.
-pub(super) fn hold(
-    draft: &mut Draft<'_>,
-    shared: &mut SharedBlob,
+/// Changes the number of a bucket's references to a blob. The caller must store `shared_blob`.
+pub(super) fn change_reference_count(
+    transaction: &mut Transaction<'_>,
+    shared_blob: &mut SharedBlob,
     bucket: BucketId,
-    change: i64,
+    delta: i64,
 ) -> Result<(), StoreError> {
-    let before = shared.holders.remove(&bucket).unwrap_or(0);
-    let after = before.saturating_add_signed(change);
-    let elsewhere = shared.holders.values().sum::<u64>();
-    shared.holders.extend((after > 0).then_some((bucket, after)));
-    let saved = |references: u64| (references.saturating_sub(1) * shared.len).cast_signed();
-    let of_account = saved(elsewhere + after) - saved(elsewhere + before);
-    add(draft, (shared.account, of_account), (bucket, saved(after) - saved(before)), 0)
+    let old_count = shared_blob.ref_counts_by_bucket.remove(&bucket).unwrap_or(0);
+    let new_count = old_count.saturating_add_signed(delta);
+    let other_references = shared_blob.ref_counts_by_bucket.values().sum::<u64>();
+    shared_blob.ref_counts_by_bucket.extend((new_count > 0).then_some((bucket, new_count)));
+    let saved_bytes = |references: u64| (references.saturating_sub(1) * shared_blob.len).cast_signed();
+    let account_bytes = saved_bytes(other_references + new_count) - saved_bytes(other_references + old_count);
+    add(transaction, (shared_blob.account, account_bytes), (bucket, saved_bytes(new_count) - saved_bytes(old_count)), 0)
 }
 
 fn add(
-    draft: &mut Draft<'_>,
-    (account, of_account): (AccountId, i64),
-    (bucket, of_bucket): (BucketId, i64),
-    manifests: i64,
+    transaction: &mut Transaction<'_>,
+    (account, account_bytes): (AccountId, i64),
+    (bucket, bucket_bytes): (BucketId, i64),
+    manifest_count_delta: i64,
 ) -> Result<(), StoreError> {
-    draft.cell.sharing.saved += of_account;
-    let rows: [(Row<Savings>, i64); 2] =
-        [(keys::sharing::account_savings(account), of_account), (keys::sharing::bucket_savings(bucket), of_bucket)];
-    for (row, bytes) in rows.into_iter().filter(|(_, bytes)| (*bytes, manifests) != (0, 0)) {
-        let none = Savings { account, bytes: 0, manifests: 0 };
-        let old = draft.get(&row)?.unwrap_or(none);
-        let new =
-            Savings { bytes: old.bytes + bytes, manifests: old.manifests.saturating_add_signed(manifests), ..old };
-        if new == none { draft.delete(row) } else { draft.put(row, &new) }
+    transaction.cell.sharing.saved += account_bytes;
+    let rows: [(Row<Savings>, i64); 2] = [
+        (keys::sharing::account_savings(account), account_bytes),
+        (keys::sharing::bucket_savings(bucket), bucket_bytes),
+    ];
+
+    for (row, bytes) in rows.into_iter().filter(|(_, bytes)| (*bytes, manifest_count_delta) != (0, 0)) {
+        let no_savings = Savings { account, bytes: 0, manifests: 0 };
+        let old = transaction.get(&row)?.unwrap_or(no_savings);
+        let new = Savings {
+            bytes: old.bytes + bytes,
+            manifests: old.manifests.saturating_add_signed(manifest_count_delta),
+            ..old
+        };
+        if new == no_savings { transaction.delete(row) } else { transaction.put(row, &new) }
     }
+
     Ok(())
 }

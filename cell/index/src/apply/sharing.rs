@@ -1,164 +1,244 @@
-//! Lets new objects and parts reference existing blobs of their account, and maintains the rows that find such blobs.
+//! Lets new objects and parts reference existing blobs of their account, for copies and deduplication, and maintains
+//! the rows that are used to find such blobs. A *pack* is a blob of deduplicated pieces. The *fingerprint index* maps
+//! the fingerprints (hashes) of pieces to their packs.
 //!
-//! Proposers take no locks and may have a stale view. A released blob is never revived: the command is refused, and its proposer stores the bytes again.
+//! The node that proposes a command takes no locks, so a blob may be released before the command is applied. A released
+//! blob is never referenced again: the command is rejected, and the node stores the bytes anew.
 
-use super::{Decision, blobs, copies, draft::Draft, objects, savings, shares, uploads, write::At};
+use super::{
+    ApplyResult, blobs, copies, objects, ref_counts, savings, transaction::Transaction, uploads, write::ObjectRef,
+};
 use crate::{
     bookkeeping::BlobState,
-    command::Refusal,
+    command::Rejection,
     keys::{self, inline},
     manifest::{self, Manifest, Origins, Source},
     record::{BlobId, BucketId, Layout, Object, Segment},
     sharing::{References, ShareCommand, SharedBlob},
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
-pub(super) fn run(draft: &mut Draft<'_>, command: ShareCommand) -> Decision {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: ShareCommand) -> ApplyResult {
     match command {
-        ShareCommand::PutObject { put, manifest, references } => objects::put(draft, *put, manifest, Some(&references)),
-        ShareCommand::CopyObjects { bucket, condition, copies } => copies::run(draft, bucket, &condition, &copies),
-        ShareCommand::PutPart { bucket, key, upload, number, part, references } => {
-            uploads::put_part(draft, uploads::At { bucket, key: &key, upload }, number, *part, Some(&references))
+        ShareCommand::PutObject { put, manifest, references } => {
+            objects::put(transaction, *put, manifest, Some(&references))
         }
+        ShareCommand::CopyObjects { bucket, condition, copies } => {
+            copies::run(transaction, bucket, &condition, &copies)
+        }
+        ShareCommand::PutPart { bucket, key, upload, number, part, references } => uploads::put_part(
+            transaction,
+            uploads::UploadRef { bucket, key: &key, upload },
+            number,
+            *part,
+            Some(&references),
+        ),
     }
 }
 
-/// Adds the references of a new version. Call this before releasing the version that it replaces, which may have the same blobs.
+/// Adds the references of a new version. Call this before releasing the version that it replaces, which may have the
+/// same blobs.
 pub(super) fn reference_object(
-    draft: &mut Draft<'_>,
-    (account, at): (AccountId, At<'_>),
+    transaction: &mut Transaction<'_>,
+    (account, object_ref): (AccountId, ObjectRef<'_>),
     object: &Object,
     references: &References,
-) -> Decision<()> {
-    // An unencrypted blob has no id that is stable across cells.
-    let encryption = object.encryption.as_ref().ok_or(Refusal::NotShared)?;
+) -> ApplyResult<()> {
+    // Only encrypted blobs can be shared, because only they have an id (their origin) that stays the same when the
+    // account moves to another cell.
+    let encryption = object.encryption.as_ref().ok_or(Rejection::NotShareable)?;
     match (&object.layout, object.manifest.as_deref()) {
         (&Layout::Inline(blob), None) => {
             let segment = Segment { blob, len: object.len, chunk_bytes: 0 };
-            share(draft, account, Source { segment, origin: encryption.origin(blob), pieces: 0 }, references.source)
+            share(
+                transaction,
+                account,
+                Source { segment, origin: encryption.origin(blob), pieces: 0 },
+                references.source,
+            )
         }
         (Layout::Segments(segments), manifest) if manifest::is_valid(segments, manifest, object.len) => {
-            reference(draft, (account, at), (segments, manifest, &encryption.origins), references)
+            reference_segments(
+                transaction,
+                (account, object_ref),
+                (segments, manifest, &encryption.origins),
+                references,
+            )
         }
-        (Layout::Inline(_) | Layout::Segments(_), _) => Err(Refusal::BadDigest.into()),
+        (Layout::Inline(_) | Layout::Segments(_), _) => Err(Rejection::BadDigest.into()),
     }
 }
 
-/// Adds one reference to each segment of a [valid](manifest::is_valid), encrypted record.
-pub(super) fn reference(
-    draft: &mut Draft<'_>,
-    (account, at): (AccountId, At<'_>),
+/// Adds one reference to each segment of an encrypted object or part. Its manifest must be [valid](manifest::is_valid).
+pub(super) fn reference_segments(
+    transaction: &mut Transaction<'_>,
+    (account, object_ref): (AccountId, ObjectRef<'_>),
     (segments, manifest, origins): (&[Segment], Option<&Manifest>, &Origins),
     references: &References,
-) -> Decision<()> {
-    let mut unnamed: BTreeMap<_, _> = references.new.iter().collect();
+) -> ApplyResult<()> {
+    let mut new_blobs: BTreeMap<_, _> = references.new.iter().collect();
     for (position, &segment) in segments.iter().enumerate() {
         let origin = origins.get(&segment.blob).copied().unwrap_or(segment.blob);
         let source = Source { segment, origin, pieces: manifest.map_or(0, |manifest| manifest.pieces[position]) };
-        match unnamed.remove(&segment.blob) {
-            Some(hints) => {
-                blobs::name(draft, at.bucket, at.key, &[segment], true)?;
-                track(draft, account, source, BTreeMap::new())?;
-                index(draft, segment.blob, hints)?;
+        match new_blobs.remove(&segment.blob) {
+            Some(fingerprints) => {
+                blobs::add_references(transaction, object_ref.bucket, object_ref.key, &[segment], true)?;
+                create_shared_blob_row(transaction, account, source, BTreeMap::new())?;
+                index_pack(transaction, segment.blob, fingerprints)?;
             }
-            None => share(draft, account, source, references.source)?,
+            None => share(transaction, account, source, references.source)?,
         }
     }
+
     Ok(())
 }
 
-/// Adds a row's reference to a live blob of the account. `holder` is the bucket that has the blob if it is an inline body.
+/// Adds a row's reference to an existing blob of the account. If the blob is an inline body, `referencing_bucket` must
+/// be the bucket that contains it.
 pub(super) fn share(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     source: Source,
-    holder: Option<BucketId>,
-) -> Decision<()> {
+    referencing_bucket: Option<BucketId>,
+) -> ApplyResult<()> {
     let Segment { blob, len, chunk_bytes } = source.segment;
-    let holder = match draft.get(&keys::blobs::row(blob))? {
-        Some(BlobState::Named { bucket, len, chunk_bytes, .. })
+    let referencing_bucket = match transaction.get(&keys::blobs::row(blob))? {
+        Some(BlobState::Referenced { bucket, len, chunk_bytes, .. })
             if source.segment.encrypted() == (Segment { blob, len, chunk_bytes }) =>
         {
             Some(bucket)
         }
-        None if chunk_bytes == 0 && draft.now(inline::FAMILY, &inline::key(blob))?.is_some() => holder,
-        Some(BlobState::Named { .. } | BlobState::Released { .. }) | None => return Err(Refusal::NotShared.into()),
+        None if chunk_bytes == 0 && transaction.get_raw(inline::FAMILY, &inline::key(blob))?.is_some() => {
+            referencing_bucket
+        }
+        Some(BlobState::Referenced { .. } | BlobState::Released { .. }) | None => {
+            return Err(Rejection::NotShareable.into());
+        }
     };
-    match draft.get(&keys::sharing::blob(blob))? {
-        Some(known) if (known.account, known.origin) == (account, source.origin) => {}
-        Some(_) => return Err(Refusal::NotShared.into()),
-        None => track_existing(draft, account, source, holder.ok_or(Refusal::NotShared)?)?,
+
+    match transaction.get(&keys::sharing::blob(blob))? {
+        Some(existing) if (existing.account, existing.origin) == (account, source.origin) => {}
+        Some(_) => return Err(Rejection::NotShareable.into()),
+        None => start_sharing(transaction, account, source, referencing_bucket.ok_or(Rejection::NotShareable)?)?,
     }
-    Ok(shares::add_copy(draft, account, (blob, (chunk_bytes > 0).then_some(source.segment)), len)?)
+
+    Ok(ref_counts::add_copy_reference(transaction, account, (blob, (chunk_bytes > 0).then_some(source.segment)), len)?)
 }
 
-/// Gives a blob its [`SharedBlob`] when it is first shared. Until then, all rows that reference it are in one bucket.
-fn track_existing(draft: &mut Draft<'_>, account: AccountId, source: Source, holder: BucketId) -> Decision<()> {
-    // The rows that this command changes are counted at its end.
-    let before = keys::undo::shares(source.segment.blob).get(draft.view())?;
-    let rows = before.map_or(1, |shares| shares.rows);
-    let owner = match before {
-        Some(shares) if rows == 0 => Some(shares.account),
-        Some(_) | None => draft.now_or_before(&keys::buckets::state(holder))?.map(|state| state.owner),
+/// Creates the [`SharedBlob`] of a blob when it is first shared. Until then, all rows that reference the blob are in
+/// one bucket.
+fn start_sharing(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    source: Source,
+    referencing_bucket: BucketId,
+) -> ApplyResult<()> {
+    // Use the reference counts from before this command. The command's own changes are counted when it finishes.
+    let old_ref_counts = keys::undo::ref_counts(source.segment.blob).get(transaction.view())?;
+    let row_count = old_ref_counts.map_or(1, |blob_ref_counts| blob_ref_counts.rows);
+    let owner = match old_ref_counts {
+        Some(blob_ref_counts) if row_count == 0 => Some(blob_ref_counts.account),
+        Some(_) | None => {
+            transaction.get_or_previous(&keys::buckets::state(referencing_bucket))?.map(|state| state.owner)
+        }
     };
+
     if owner != Some(account) {
-        return Err(Refusal::NotShared.into());
+        return Err(Rejection::NotShareable.into());
     }
-    Ok(track(draft, account, source, (rows > 0).then_some((holder, rows)).into_iter().collect())?)
+
+    Ok(create_shared_blob_row(
+        transaction,
+        account,
+        source,
+        (row_count > 0).then_some((referencing_bucket, row_count)).into_iter().collect(),
+    )?)
 }
 
-/// Creates the [`SharedBlob`] of a blob that had these holders before this command.
-pub(super) fn track(
-    draft: &mut Draft<'_>,
+/// Creates the [`SharedBlob`] row of a blob. `references_by_bucket` contains the reference counts from before this
+/// command.
+pub(super) fn create_shared_blob_row(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     Source { segment: Segment { blob, len, chunk_bytes }, origin, pieces }: Source,
-    holders: BTreeMap<BucketId, u64>,
+    references_by_bucket: BTreeMap<BucketId, u64>,
 ) -> Result<(), StoreError> {
-    let mut shared =
-        SharedBlob { account, origin, len, chunk_bytes, pieces, hints: Vec::new(), holders: BTreeMap::new() };
-    for (bucket, rows) in holders {
-        savings::hold(draft, &mut shared, bucket, rows.cast_signed())?;
+    let mut shared_blob = SharedBlob {
+        account,
+        origin,
+        len,
+        chunk_bytes,
+        pieces,
+        fingerprint_prefixes: Vec::new(),
+        ref_counts_by_bucket: BTreeMap::new(),
+    };
+
+    for (bucket, rows) in references_by_bucket {
+        savings::change_reference_count(transaction, &mut shared_blob, bucket, rows.cast_signed())?;
     }
-    draft.cell.sharing.is_used = true;
-    draft.put(keys::sharing::blob(blob), &shared);
+
+    transaction.cell.sharing.is_used = true;
+    transaction.put(keys::sharing::blob(blob), &shared_blob);
     if origin != blob {
-        draft.put(keys::sharing::origin(account, origin), &blob);
+        transaction.put(keys::sharing::origin(account, origin), &blob);
     }
     Ok(())
 }
 
-/// Adds a pack to the fingerprint index, unless it is there. Its hints replace those of older packs, which may be fragmented or damaged.
-pub(super) fn index(draft: &mut Draft<'_>, blob: BlobId, hints: &[u64]) -> Result<(), StoreError> {
-    if let Some(shared) = draft.get(&keys::sharing::blob(blob))?.filter(|shared| shared.hints.is_empty()) {
-        hints.iter().for_each(|hint| draft.put(keys::sharing::hint(shared.account, *hint), &blob));
-        draft.put(keys::sharing::blob(blob), &SharedBlob { hints: hints.to_vec(), ..shared });
+/// Adds a pack to the fingerprint index, unless it is already indexed. Its entries replace those of older packs, which
+/// may be fragmented or damaged.
+pub(super) fn index_pack(
+    transaction: &mut Transaction<'_>,
+    blob: BlobId,
+    fingerprints: &[u64],
+) -> Result<(), StoreError> {
+    if let Some(shared_blob) =
+        transaction.get(&keys::sharing::blob(blob))?.filter(|shared_blob| shared_blob.fingerprint_prefixes.is_empty())
+    {
+        fingerprints.iter().for_each(|fingerprint| {
+            transaction.put(keys::sharing::pack_by_fingerprint(shared_blob.account, *fingerprint), &blob)
+        });
+        transaction
+            .put(keys::sharing::blob(blob), &SharedBlob { fingerprint_prefixes: fingerprints.to_vec(), ..shared_blob });
     }
+
     Ok(())
 }
 
-/// Deletes the rows about the blobs that this command removes from the index. For packs that happens in the garbage collector's bounded batches.
-pub(super) fn forget_deleted(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    if !draft.cell.sharing.is_used {
+/// Deletes the sharing rows and fingerprint index entries of the blobs that this command removes from the index. The
+/// work is bounded, because the garbage collector removes packs in batches of limited size.
+pub(super) fn remove_deleted_blob_rows(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if !transaction.cell.sharing.is_used {
         return Ok(());
     }
-    let deleted = draft
+
+    let deleted_blobs = transaction
         .writes()
         .filter(|((family, _), value)| value.is_none() && [keys::blobs::FAMILY, inline::FAMILY].contains(family))
-        .map(|((_, key), _)| keys::blobs::blob(key));
-    for blob in deleted.collect::<Result<Vec<_>, _>>()? {
-        let Some(SharedBlob { account, origin, hints, .. }) = draft.get(&keys::sharing::blob(blob))? else { continue };
-        let hints = hints.into_iter().map(|hint| keys::sharing::hint(account, hint));
-        for row in hints.chain([keys::sharing::origin(account, origin)]) {
-            if draft.get(&row)? == Some(blob) {
-                draft.delete(row);
+        .map(|((_, key), _)| keys::blobs::parse_id(key));
+
+    for blob in deleted_blobs.collect::<Result<Vec<_>, _>>()? {
+        let Some(SharedBlob { account, origin, fingerprint_prefixes: fingerprints, .. }) =
+            transaction.get(&keys::sharing::blob(blob))?
+        else {
+            continue;
+        };
+
+        let fingerprints =
+            fingerprints.into_iter().map(|fingerprint| keys::sharing::pack_by_fingerprint(account, fingerprint));
+        for row in fingerprints.chain([keys::sharing::origin(account, origin)]) {
+            if transaction.get(&row)? == Some(blob) {
+                transaction.delete(row);
             }
         }
-        draft.delete(keys::sharing::blob(blob));
-        if draft.get(&keys::sharing::ancestry(blob))?.is_some() {
-            draft.delete(keys::sharing::ancestry(blob));
+
+        transaction.delete(keys::sharing::blob(blob));
+        if transaction.get(&keys::sharing::ancestry(blob))?.is_some() {
+            transaction.delete(keys::sharing::ancestry(blob));
         }
     }
+
     Ok(())
 }

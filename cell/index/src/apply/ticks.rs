@@ -1,12 +1,13 @@
-//! The cell's own measure of time, which no wall clock can change.
+//! Counts ticks: the cell's replicated units of time, which do not depend on any wall clock.
 
-use super::draft::Draft;
-use crate::command::Done;
+use super::transaction::Transaction;
+use crate::command::CommandResponse;
 
-/// Counts a tick, unless it was counted already: successive leaders may propose the same one.
-pub(super) fn tick(draft: &mut Draft<'_>, after: u64) -> Done {
-    if draft.cell.ticks == after {
-        draft.cell.ticks += 1;
+/// Advances the tick counter if it still equals `previous_tick`. The check is needed because successive leaders may
+/// propose the same tick.
+pub(super) fn tick(transaction: &mut Transaction<'_>, previous_tick: u64) -> CommandResponse {
+    if transaction.cell.ticks == previous_tick {
+        transaction.cell.ticks += 1;
     }
-    Done::Ok
+    CommandResponse::Ok
 }

@@ -1,49 +1,59 @@
-//! Records that an account, a root access key or a bucket was deleted in the cell that served it. Discarding a copy leaves no tombstone.
+//! Writes tombstones, which record that an account, a root access key or a bucket was deleted in the cell that served
+//! it. Discarding a copy of an account leaves no tombstone.
 
-use super::{Decision, accounts, draft::Draft};
+use super::{ApplyResult, accounts, transaction::Transaction};
 use crate::{
-    command::Done,
+    command::CommandResponse,
     keys,
-    queue::{command::QueueRefusal, usage},
+    queue::{command::QueueRejection, usage},
     recovery::{FleetNotes, StoredTombstone},
 };
 use bulkhead_model::{
     AccountId,
-    tombstone::{Deleted, Tombstone},
+    tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-pub(super) fn put_notes(draft: &mut Draft<'_>, text: String) -> Done {
-    draft.put(keys::meta::notes(), &FleetNotes(text));
-    Done::Ok
+pub(super) fn put_notes(transaction: &mut Transaction<'_>, text: String) -> CommandResponse {
+    transaction.put(keys::meta::fleet_notes(), &FleetNotes(text));
+    CommandResponse::Ok
 }
 
-/// Deletes an account for good, unless it has buckets or queued messages.
-pub(super) fn delete_account(draft: &mut Draft<'_>, account: AccountId) -> Decision {
-    if usage::waiting(draft.view(), account)?.is_some_and(|messages| messages > 0) {
-        return Err(QueueRefusal::AccountHasMessages.into());
+/// Deletes an account permanently, unless it has buckets or queued messages.
+pub(super) fn delete_account(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult {
+    if usage::queued_messages(transaction.view(), account)?.is_some_and(|messages| messages > 0) {
+        return Err(QueueRejection::AccountHasMessages.into());
     }
-    add(draft, account, Deleted::Account)?;
-    accounts::delete(draft, account)
+    add(transaction, account, DeletedResource::Account)?;
+    accounts::delete(transaction, account)
 }
 
-/// Adds a tombstone, unless nothing else can have what is deleted.
-pub(super) fn add(draft: &mut Draft<'_>, account: AccountId, what: Deleted) -> Result<(), StoreError> {
-    // Builds before format 14 must make the same mutations.
-    if account.is_reserved() || draft.get(&keys::meta::notes())?.is_none() {
+/// Records that `resource` was deleted, unless neither the control plane nor another cell can have a stale record of
+/// it.
+pub(super) fn add(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    resource: DeletedResource,
+) -> Result<(), StoreError> {
+    // The fleet notes row exists only from format 14 on. Write no tombstone before that, because replicas on older
+    // builds would not write one.
+    if account.is_reserved() || transaction.get(&keys::meta::fleet_notes())?.is_none() {
         return Ok(());
     }
-    let Some(record) = draft.get(&keys::accounts::record(account))? else { return Ok(()) };
-    let is_needed = match &what {
-        Deleted::Account => true,
-        // The keys of users are unknown to the directory.
-        Deleted::Key(key) => key.account().is_none(),
-        // Every copy of the account follows its feed, and a copy that begins later cannot contain the bucket.
-        Deleted::Bucket { .. } => draft.get(&keys::feeds::feed(account))?.is_some(),
+
+    let Some(record) = transaction.get(&keys::accounts::record(account))? else { return Ok(()) };
+    let is_needed = match &resource {
+        DeletedResource::Account => true,
+        // Only root keys need a tombstone. The control plane's directory does not store the keys of IAM users.
+        DeletedResource::Key(key) => key.account().is_none(),
+        // A bucket needs a tombstone only if the account has a copy in another cell, which implies a change feed. A
+        // copy that is started later cannot contain the bucket.
+        DeletedResource::Bucket { .. } => transaction.get(&keys::feeds::feed(account))?.is_some(),
     };
+
     if is_needed {
-        let tombstone = Tombstone { account, what, epoch: record.epoch };
-        draft.put(keys::meta::tombstone(&tombstone.path()), &StoredTombstone(tombstone));
+        let tombstone = Tombstone { account, resource, epoch: record.epoch };
+        transaction.put(keys::meta::tombstone(&tombstone.path()), &StoredTombstone(tombstone));
     }
     Ok(())
 }

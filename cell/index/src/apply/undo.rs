@@ -1,224 +1,260 @@
-//! Writes the undo logs of accounts, and deletes their old records.
+//! Writes and expires the records of undo logs. An account's undo log stores the previous values of changed rows, so
+//! that the account can be rewound to an earlier time.
 
-use super::{Decision, draft::Draft, feeds, moves, rewind, shares, undo_transfer};
+use super::{ApplyResult, feeds, moves, ref_counts, rewind, transaction::Transaction, undo_transfer};
 use crate::{
     apply::restrictions::protections,
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     format,
-    keys::{self, accounts, buckets, objects, tags::AccountTag, within},
+    keys::{self, accounts, buckets, entry_with_prefix, objects, tags::AccountTag},
     record::{Bucket, BucketId, Object},
-    undo::{Before, IDENTITIES, Item, OBJECT, UndoCommand, UndoDays, UndoLog, UndoSize, Window, existed_at},
+    undo::{
+        IDENTITY_KINDS, OBJECT_KIND, PreviousValue, UndoCommand, UndoDays, UndoItem, UndoLog, UndoSize, UndoWindow,
+        existed_at,
+    },
 };
-use bulkhead_cell_limits::undo::FORGOTTEN_PER_COMMAND;
+use bulkhead_cell_limits::undo::RECORDS_EXPIRED_PER_COMMAND;
 use bulkhead_model::{AccountId, Epoch, Timestamp};
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, btree_map::Entry};
 
-pub(super) fn run(draft: &mut Draft<'_>, command: UndoCommand) -> Decision {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: UndoCommand) -> ApplyResult {
     match command {
-        UndoCommand::SetDefault { days, settings } => {
-            let now = draft.time();
-            let undo = &mut draft.cell.undo;
-            if settings > undo.settings {
+        UndoCommand::SetDefault { days, settings_version } => {
+            let now = transaction.time();
+            let undo = &mut transaction.cell.undo;
+            if settings_version > undo.settings_version {
                 undo.since = if undo.days == 0 { now } else { undo.since };
                 undo.days = days;
-                undo.settings = settings;
+                undo.settings_version = settings_version;
             }
         }
-        UndoCommand::SetDays { account, days } => protections::change_undo_days(draft, account, days)?,
-        UndoCommand::Forget { account, to, is_early } => forget(draft, account, to, is_early)?,
-        UndoCommand::BeginRewind { account, id, target } => rewind::begin(draft, account, id, target, None)?,
-        UndoCommand::Rewind { account, id, step, page } => rewind::step(draft, account, (id, step), page)?,
-        UndoCommand::Transfer { account, transfer } => undo_transfer::run(draft, account, transfer)?,
+        UndoCommand::SetDays { account, days } => protections::change_undo_days(transaction, account, days)?,
+        UndoCommand::ExpireRecords { account, to, is_early } => expire_records(transaction, account, to, is_early)?,
+        UndoCommand::BeginRewind { account, id, target } => rewind::start(transaction, account, id, target, None)?,
+        UndoCommand::Rewind { account, id, step, page } => rewind::step(transaction, account, (id, step), page)?,
+        UndoCommand::Transfer { account, transfer } => undo_transfer::run(transaction, account, transfer)?,
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-pub(super) fn window(draft: &Draft<'_>, account: AccountId) -> Result<Option<Window>, StoreError> {
-    Ok(draft.cell.undo.window(draft.get(&accounts::undo_days(account))?, draft.get(&keys::undo::log(account))?))
+pub(super) fn window(transaction: &Transaction<'_>, account: AccountId) -> Result<Option<UndoWindow>, StoreError> {
+    Ok(transaction
+        .cell
+        .undo
+        .window(transaction.get(&accounts::undo_days(account))?, transaction.get(&keys::undo::log(account))?))
 }
 
-pub(super) fn set_days(draft: &mut Draft<'_>, account: AccountId, days: Option<u16>) -> Decision<()> {
-    draft.get(&accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
-    let since = window(draft, account)?.map_or(draft.time(), |window| window.since);
-    change_log(draft, account, |log| log.since = since)?;
+pub(super) fn set_days(transaction: &mut Transaction<'_>, account: AccountId, days: Option<u16>) -> ApplyResult<()> {
+    transaction.get(&accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
+    let since = window(transaction, account)?.map_or(transaction.time(), |window| window.since);
+    update_log(transaction, account, |log| log.since = since)?;
     match days {
-        Some(days) => draft.put(accounts::undo_days(account), &UndoDays(days)),
-        None => draft.delete(accounts::undo_days(account)),
+        Some(days) => transaction.put(accounts::undo_days(account), &UndoDays(days)),
+        None => transaction.delete(accounts::undo_days(account)),
     }
-    draft.cell.undo.has_exceptions |= days.is_some();
+
+    transaction.cell.undo.has_overrides |= days.is_some();
     Ok(())
 }
 
-/// Continues the log of an account that is activated at `epoch`. A log that has not arrived completely begins now.
-pub(super) fn begin(draft: &mut Draft<'_>, account: AccountId, epoch: Epoch) -> Result<(), StoreError> {
-    draft.cell.undo.has_exceptions |= draft.get(&accounts::undo_days(account))?.is_some();
-    let now = draft.time();
-    if undo_transfer::finish(draft, account, epoch)? {
-        return change_log(draft, account, |log| log.arrived = Some(now));
+/// Starts the undo log of an account that is activated in this cell at `epoch`. A completely imported log is continued.
+/// Otherwise the log covers only the time from now on.
+pub(super) fn start_log(transaction: &mut Transaction<'_>, account: AccountId, epoch: Epoch) -> Result<(), StoreError> {
+    transaction.cell.undo.has_overrides |= transaction.get(&accounts::undo_days(account))?.is_some();
+    let now = transaction.time();
+    if undo_transfer::finish(transaction, account, epoch)? {
+        return update_log(transaction, account, |log| log.arrived_at = Some(now));
     }
-    if draft.cell.undo.is_used() { change_log(draft, account, |log| log.since = now) } else { Ok(()) }
+    if transaction.cell.undo.is_used() { update_log(transaction, account, |log| log.since = now) } else { Ok(()) }
 }
 
-pub(super) fn change_log(
-    draft: &mut Draft<'_>,
+pub(super) fn update_log(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     change: impl FnOnce(&mut UndoLog),
 ) -> Result<(), StoreError> {
-    let mut log = draft.get(&keys::undo::log(account))?.unwrap_or_default();
+    let mut log = transaction.get(&keys::undo::log(account))?.unwrap_or_default();
     change(&mut log);
-    draft.put(keys::undo::log(account), &log);
+    transaction.put(keys::undo::log(account), &log);
     Ok(())
 }
 
-/// Changes the size of an account's log, and with it that of all.
-pub(super) fn resize(
-    draft: &mut Draft<'_>,
+/// Updates the size of an account's log, and the total size of all logs.
+pub(super) fn update_size(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     change: impl Fn(&mut UndoSize),
 ) -> Result<(), StoreError> {
-    change(&mut draft.cell.undo.size);
-    change_log(draft, account, |log| change(&mut log.size))
+    change(&mut transaction.cell.undo.size);
+    update_log(transaction, account, |log| change(&mut log.size))
 }
 
 /// A changed row that an undo log covers.
-struct Changed {
+struct ChangedItem {
     account: AccountId,
     bucket: String,
     kind: u8,
     key: String,
-    before: Option<Bytes>,
+    old_value: Option<Bytes>,
 }
 
-/// Records what the command has replaced. Of several changes in one millisecond only the first has a record: no moment lies between them.
-pub(super) fn record(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    if !draft.cell.undo.is_used() {
+/// Writes an undo record for each value that the command has replaced. If a row changes several times in one
+/// millisecond, only the first change gets a record, because a rewind cannot target a time between them.
+pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if !transaction.cell.undo.is_used() {
         return Ok(());
     }
-    let mut all = Vec::new();
-    let mut names = BTreeMap::new();
-    for ((family, key), value) in draft.writes() {
-        all.extend(changed(draft, (*family, key), value.as_deref(), &mut names)?);
+
+    let mut changed_items = Vec::new();
+    let mut bucket_cache = BTreeMap::new();
+    for ((family, key), value) in transaction.writes() {
+        changed_items.extend(changed_item(transaction, (*family, key), value.as_deref(), &mut bucket_cache)?);
     }
-    let now = draft.time();
-    let mut is_logged = BTreeMap::new();
-    for Changed { account, bucket, kind, key, before } in all {
-        let has_log = match is_logged.entry(account) {
-            Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(new) => *new.insert(has_log(draft, account)?),
+
+    let now = transaction.time();
+    let mut has_log_by_account = BTreeMap::new();
+    for ChangedItem { account, bucket, kind, key, old_value } in changed_items {
+        let has_log = match has_log_by_account.entry(account) {
+            Entry::Occupied(occupied) => *occupied.get(),
+            Entry::Vacant(vacant) => *vacant.insert(has_log(transaction, account)?),
         };
-        let item = Item { bucket: &bucket, kind, key: &key };
-        let row = keys::undo::before(account, item, now);
-        if !has_log || draft.get(&row)?.is_some() {
+
+        let item = UndoItem { bucket: &bucket, kind, key: &key };
+        let row = keys::undo::previous_value(account, item, now);
+        if !has_log || transaction.get(&row)?.is_some() {
             continue;
         }
-        if let Some(object) = before.as_ref().filter(|_| kind == OBJECT) {
-            shares::add_record(draft, account, &format::decode(object)?)?;
+        if let Some(object) = old_value.as_ref().filter(|_| kind == OBJECT_KIND) {
+            ref_counts::add_undo_references(transaction, account, &format::decode(object)?)?;
         }
-        draft.put(row, &Before(before));
-        draft.put(keys::undo::by_time(account, item, now), &());
-        resize(draft, account, |size| size.records += 1)?;
+
+        transaction.put(row, &PreviousValue(old_value));
+        transaction.put(keys::undo::by_time(account, item, now), &());
+        update_size(transaction, account, |size| size.records += 1)?;
     }
+
     Ok(())
 }
 
-fn has_log(draft: &Draft<'_>, account: AccountId) -> Result<bool, StoreError> {
-    Ok(!account.is_reserved() && window(draft, account)?.is_some() && !moves::is_withheld(draft, account)?)
+fn has_log(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
+    Ok(!account.is_reserved() && window(transaction, account)?.is_some() && !moves::is_withheld(transaction, account)?)
 }
 
-/// The item of a written row, if it is one and needs a record. `names` remembers the owners and names of buckets.
-fn changed(
-    draft: &Draft<'_>,
-    (family, row): (Family, &[u8]),
+/// Describes the change of a written row, or returns `None` if the row needs no undo record. `bucket_cache` caches the
+/// owners and names of buckets.
+fn changed_item(
+    transaction: &Transaction<'_>,
+    (family, row_key): (Family, &[u8]),
     value: Option<&[u8]>,
-    names: &mut BTreeMap<BucketId, Option<(AccountId, String)>>,
-) -> Result<Option<Changed>, StoreError> {
-    let kind = row.first().copied().unwrap_or_default();
+    bucket_cache: &mut BTreeMap<BucketId, Option<(AccountId, String)>>,
+) -> Result<Option<ChangedItem>, StoreError> {
+    let kind = row_key.first().copied().unwrap_or_default();
     let is_covered = match family {
         objects::FAMILY => true,
-        buckets::FAMILY => buckets::settings().any(|tag| tag as u8 == kind),
-        accounts::FAMILY => AccountTag::of(row).is_some_and(|tag| IDENTITIES.contains(&tag)),
+        buckets::FAMILY => buckets::setting_kinds().any(|row_type| row_type as u8 == kind),
+        accounts::FAMILY => AccountTag::of(row_key).is_some_and(|row_type| IDENTITY_KINDS.contains(&row_type)),
         Family { .. } => false,
     };
-    let mut before = if is_covered { draft.stored(family, row)? } else { return Ok(None) };
-    let is_new_object = match (&before, value) {
+
+    let mut old_value = if is_covered { transaction.get_raw_before(family, row_key)? } else { return Ok(None) };
+    let is_new_object = match (&old_value, value) {
         (None, Some(object)) if family == objects::FAMILY => {
-            !existed_at(object, Timestamp(draft.time().0.saturating_sub(1)))?
+            !existed_at(object, Timestamp(transaction.time().0.saturating_sub(1)))?
         }
         _ => false,
     };
-    if is_new_object || before.as_deref() == value {
+
+    if is_new_object || old_value.as_deref() == value {
         return Ok(None);
     }
-    let mut named = |id| match names.entry(id) {
-        Entry::Occupied(known) => Ok::<_, StoreError>(known.get().clone()),
-        Entry::Vacant(new) => {
-            Ok(new.insert(draft.now_or_before(&buckets::state(id))?.map(|state| (state.owner, state.name))).clone())
-        }
+
+    let mut owner_and_name = |id| match bucket_cache.entry(id) {
+        Entry::Occupied(occupied) => Ok::<_, StoreError>(occupied.get().clone()),
+        Entry::Vacant(vacant) => Ok(vacant
+            .insert(transaction.get_or_previous(&buckets::state(id))?.map(|state| (state.owner, state.name)))
+            .clone()),
     };
-    let (of, kind, key) = match family {
-        objects::FAMILY => (named(buckets::id(row)?)?, OBJECT, objects::key(row.get(8..).unwrap_or_default())?),
-        buckets::FAMILY if buckets::is_by_name(row) => {
-            let owner = feeds::owner(draft, family, row, value)?.map(|(owner, _)| owner);
-            // The name may pass from the copy of another account to this one.
-            let earlier: Option<Bucket> = before.as_deref().map(format::decode).transpose()?;
-            before = before.filter(|_| earlier.map(|bucket| bucket.owner) == owner);
-            (owner.zip(Some(buckets::name(&row[1..])?)), kind, String::new())
+
+    let (owner_and_bucket, kind, key) = match family {
+        objects::FAMILY => (
+            owner_and_name(buckets::parse_id(row_key)?)?,
+            OBJECT_KIND,
+            objects::parse_key(row_key.get(8..).unwrap_or_default())?,
+        ),
+        buckets::FAMILY if buckets::is_by_name(row_key) => {
+            let owner = feeds::row_owner(transaction, family, row_key, value)?.map(|(owner, _)| owner);
+            // Ignore the old value if it belonged to another account. A new bucket can take over the name of a bucket
+            // in the copy of another account.
+            let old_bucket: Option<Bucket> = old_value.as_deref().map(format::decode).transpose()?;
+            old_value = old_value.filter(|_| old_bucket.map(|bucket| bucket.owner) == owner);
+            (owner.zip(Some(buckets::parse_name(&row_key[1..])?)), kind, String::new())
         }
-        buckets::FAMILY => (named(buckets::id(&row[1..])?)?, kind, String::new()),
+        buckets::FAMILY => (owner_and_name(buckets::parse_id(&row_key[1..])?)?, kind, String::new()),
         Family { .. } => {
-            let (account, name) = accounts::of_named(row)?;
+            let (account, name) = accounts::parse_key_with_name(row_key)?;
             (Some((account, String::new())), kind, name)
         }
     };
-    Ok(of.map(|(account, bucket)| Changed { account, bucket, kind, key, before }))
+
+    Ok(owner_and_bucket.map(|(account, bucket)| ChangedItem { account, bucket, kind, key, old_value }))
 }
 
-pub(super) fn forget(
-    draft: &mut Draft<'_>,
+pub(super) fn expire_records(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
-    to: Timestamp,
+    until: Timestamp,
     is_early: bool,
 ) -> Result<(), StoreError> {
-    let Some(log) = draft.get(&keys::undo::log(account))? else { return Ok(()) };
-    let running = draft.get(&keys::undo::rewind(account))?.filter(|rewind| rewind.ended.is_none());
-    let to = running.map_or(to, |rewind| to.min(rewind.target.at));
-    let mut cursor = draft.cursor(keys::replays::FAMILY);
-    let times = keys::undo::times(account);
-    // Past the tombstones of the records before.
-    cursor.seek(&[&times[..], &log.forgotten.0.to_be_bytes()].concat())?;
-    let mut weight = 0;
-    let mut records = 0;
-    let mut last = None;
-    while let Some((rest, _)) = within(&*cursor, &times).filter(|_| weight < FORGOTTEN_PER_COMMAND) {
-        let (time, kind, row) = keys::undo::of_time(account, rest)?;
-        if time > to {
+    let Some(log) = transaction.get(&keys::undo::log(account))? else { return Ok(()) };
+    let running_rewind = transaction.get(&keys::undo::rewind(account))?.filter(|rewind| rewind.ended_at.is_none());
+    let until = running_rewind.map_or(until, |rewind| until.min(rewind.target.at));
+    let mut cursor = transaction.cursor(keys::replays::FAMILY);
+    let time_prefix = keys::undo::time_prefix(account);
+
+    // Start at the last expired time, to avoid scanning the storage engine's tombstones of the records that were
+    // deleted earlier.
+    cursor.seek(&[&time_prefix[..], &log.expired_up_to.0.to_be_bytes()].concat())?;
+
+    let mut work_done = 0;
+    let mut expired_count = 0;
+    let mut last_time = None;
+    while let Some((rest, _)) =
+        entry_with_prefix(&*cursor, &time_prefix).filter(|_| work_done < RECORDS_EXPIRED_PER_COMMAND)
+    {
+        let (time, kind, row) = keys::undo::record_for_time_key(account, rest)?;
+        if time > until {
             break;
         }
-        if let Some(Before(Some(object))) = draft.get(&row)?.filter(|_| kind == OBJECT) {
+
+        if let Some(PreviousValue(Some(object))) = transaction.get(&row)?.filter(|_| kind == OBJECT_KIND) {
             let object: Object = format::decode(&object)?;
-            shares::drop_record(draft, &object)?;
-            weight += object.layout.blobs().saturating_sub(1);
+            ref_counts::drop_undo_references(transaction, &object)?;
+            work_done += object.layout.blob_count().saturating_sub(1);
         }
-        draft.delete(row);
-        draft.delete_at(keys::replays::FAMILY, [&times, rest].concat());
-        weight = weight + 1;
-        records = records + 1;
-        last = Some(time);
+
+        transaction.delete(row);
+        transaction.delete_raw(keys::replays::FAMILY, [&time_prefix, rest].concat());
+        work_done += 1;
+        expired_count += 1;
+        last_time = Some(time);
         cursor.advance()?;
     }
-    if let Some(last) = last {
-        let shortened = is_early.then_some(draft.time());
-        resize(draft, account, |size| size.records = size.records.saturating_sub(records))?;
-        change_log(draft, account, |log| {
-            log.forgotten = last;
-            log.since = log.since.max(last);
-            log.shortened = shortened.or(log.shortened);
+
+    if let Some(last_time) = last_time {
+        let shortened_at = is_early.then_some(transaction.time());
+        update_size(transaction, account, |size| size.records = size.records.saturating_sub(expired_count))?;
+        update_log(transaction, account, |log| {
+            log.expired_up_to = last_time;
+            log.since = log.since.max(last_time);
+            log.shortened_at = shortened_at.or(log.shortened_at);
         })?;
     }
-    if records >= log.size.records && draft.get(&accounts::record(account))?.is_none() {
-        draft.delete(keys::undo::log(account));
+
+    if expired_count >= log.size.records && transaction.get(&accounts::record(account))?.is_none() {
+        transaction.delete(keys::undo::log(account));
     }
     Ok(())
 }

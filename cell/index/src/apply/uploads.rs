@@ -1,144 +1,181 @@
-//! Starts, fills and aborts multipart uploads. Completing one is in [`super::complete`].
+//! Creates multipart uploads, stores their parts and aborts them. [`super::complete`] completes them.
 
 use super::{
-    Decision, blobs,
-    draft::Draft,
-    encryption, sharing,
-    usage::{self, Change},
+    ApplyResult, blobs, encryption, sharing,
+    transaction::Transaction,
+    usage::{self, UsageChange},
     write,
 };
 use crate::{
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     format,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
     manifest,
     notification::{Kind, ObjectEvent},
     record::{BucketId, Part, Upload, UploadId, Usage},
     sharing::References,
 };
 use bulkhead_cell_limits::{PART_BYTES_MAX, PART_NUMBER_MAX, UPLOADS_PER_ACCOUNT_MAX, dedup::UPLOAD_WEIGHT_MAX};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
 /// Identifies an upload.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct At<'c> {
+pub(super) struct UploadRef<'c> {
     pub bucket: BucketId,
     pub key: &'c str,
     pub upload: UploadId,
 }
 
 /// Starts an upload.
-pub(super) fn create(draft: &mut Draft<'_>, at: At<'_>, upload: &Upload) -> Decision {
-    let state = usage::bucket(draft, at.bucket)?;
-    let marks = &upload.marks;
-    encryption::check_key(draft, state.owner, upload.encryption.as_ref())?;
-    if state.mode.object_lock.is_none() && (marks.retention.is_some() || marks.legal_hold) {
-        return Err(Refusal::NoObjectLock.into());
+pub(super) fn create(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_>, upload: &Upload) -> ApplyResult {
+    let state = usage::bucket(transaction, upload_ref.bucket)?;
+    let attributes = &upload.attributes;
+    encryption::check_key(transaction, state.owner, upload.encryption.as_ref())?;
+    if state.mode.object_lock.is_none() && (attributes.retention.is_some() || attributes.legal_hold) {
+        return Err(Rejection::NoObjectLock.into());
     }
-    let row = keys::uploads::row(at.bucket, at.key, at.upload);
-    if draft.get(&row)?.is_some() {
-        return Ok(Done::UploadCreated { upload: at.upload });
+
+    let row = keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload);
+    if transaction.get(&row)?.is_some() {
+        return Ok(CommandResponse::UploadCreated { upload: upload_ref.upload });
     }
-    let used = draft.get(&keys::accounts::totals(state.owner))?.ok_or(Refusal::NoSuchAccount)?.uploads;
-    if used >= UPLOADS_PER_ACCOUNT_MAX {
-        return Err(Refusal::TooManyUploads { used, max: UPLOADS_PER_ACCOUNT_MAX }.into());
+
+    let upload_count = transaction.get(&keys::accounts::totals(state.owner))?.ok_or(Rejection::NoSuchAccount)?.uploads;
+    if upload_count >= UPLOADS_PER_ACCOUNT_MAX {
+        return Err(Rejection::TooManyUploads { used: upload_count, max: UPLOADS_PER_ACCOUNT_MAX }.into());
     }
-    usage::charge(draft, at.bucket, &state, Change { uploads_added: 1, ..Change::default() })?;
-    draft.put(row, upload);
-    Ok(Done::UploadCreated { upload: at.upload })
+
+    usage::charge(transaction, upload_ref.bucket, &state, UsageChange { uploads_added: 1, ..UsageChange::default() })?;
+    transaction.put(row, upload);
+    Ok(CommandResponse::UploadCreated { upload: upload_ref.upload })
 }
 
 /// Stores a part. Replaces the part of that number if there is one.
 pub(super) fn put_part(
-    draft: &mut Draft<'_>,
-    at: At<'_>,
+    transaction: &mut Transaction<'_>,
+    upload_ref: UploadRef<'_>,
     number: u16,
     part: Part,
     references: Option<&References>,
-) -> Decision {
+) -> ApplyResult {
     if !(1..=PART_NUMBER_MAX).contains(&number) {
-        return Err(Refusal::InvalidPart { number }.into());
+        return Err(Rejection::InvalidPart { number }.into());
     }
     if part.len > PART_BYTES_MAX {
-        return Err(Refusal::EntityTooLarge { len: part.len, max: PART_BYTES_MAX }.into());
+        return Err(Rejection::EntityTooLarge { len: part.len, max: PART_BYTES_MAX }.into());
     }
-    let state = usage::bucket(draft, at.bucket)?;
-    let upload = find(draft, at)?;
+
+    let state = usage::bucket(transaction, upload_ref.bucket)?;
+    let upload = find(transaction, upload_ref)?;
     let is_encrypted = upload.encryption.is_some();
     if !manifest::is_valid(&part.segments, part.manifest.as_deref(), part.len) {
-        return Err(Refusal::BadDigest.into());
+        return Err(Rejection::BadDigest.into());
     }
-    let row = keys::parts::row(at.bucket, at.key, at.upload, number);
-    let old = draft.get(&row)?;
-    let change = Change {
+
+    let row = keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload, number);
+    let old_part = transaction.get(&row)?;
+    let change = UsageChange {
         added: Usage { bytes: part.len, objects: 0 },
-        removed: Usage { bytes: old.as_ref().map_or(0, |old| old.len), objects: 0 },
-        ..Change::default()
+        removed: Usage { bytes: old_part.as_ref().map_or(0, |old_part| old_part.len), objects: 0 },
+        ..UsageChange::default()
     };
-    usage::charge(draft, at.bucket, &state, change)?;
+
+    usage::charge(transaction, upload_ref.bucket, &state, change)?;
     if let Some(references) = references {
         let weight = upload.weight.saturating_add(part.weight());
         if !is_encrypted || weight > UPLOAD_WEIGHT_MAX {
-            return Err(Refusal::NotShared.into());
+            return Err(Rejection::NotShareable.into());
         }
-        draft.put(keys::uploads::row(at.bucket, at.key, at.upload), &Upload { weight, ..upload });
-        let owner = (state.owner, write::At { bucket: at.bucket, key: at.key });
-        sharing::reference(draft, owner, (&part.segments, part.manifest.as_deref(), &part.origins), references)?;
+
+        transaction.put(
+            keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload),
+            &Upload { weight, ..upload },
+        );
+
+        let owner = (state.owner, write::ObjectRef { bucket: upload_ref.bucket, key: upload_ref.key });
+        sharing::reference_segments(
+            transaction,
+            owner,
+            (&part.segments, part.manifest.as_deref(), &part.origins),
+            references,
+        )?;
     } else {
-        blobs::name(draft, at.bucket, at.key, &part.segments, is_encrypted)?;
+        blobs::add_references(transaction, upload_ref.bucket, upload_ref.key, &part.segments, is_encrypted)?;
     }
-    // After the new references, because both parts may have the same blobs.
-    if let Some(old) = old {
-        blobs::release_segments(draft, &old.segments)?;
+
+    // The old part is released after the new references are added, because both parts may have the same blobs.
+    if let Some(old_part) = old_part {
+        blobs::release_segments(transaction, &old_part.segments)?;
     }
-    draft.note(at.bucket, || ObjectEvent {
+
+    transaction.record_event(upload_ref.bucket, || ObjectEvent {
         content: Some((part.len, part.etag)),
         part: Some(number),
-        ..ObjectEvent::of_upload(Kind::PartUploaded, at.key, at.upload)
+        ..ObjectEvent::for_upload(Kind::PartUploaded, upload_ref.key, upload_ref.upload)
     });
-    let modified = draft.time();
-    draft.put(row, &Part { modified, ..part });
-    Ok(Done::PartPut { modified })
+
+    let modified = transaction.time();
+    transaction.put(row, &Part { modified, ..part });
+    Ok(CommandResponse::PartPut { modified })
 }
 
 /// Aborts an upload and releases its parts.
-pub(super) fn abort(draft: &mut Draft<'_>, at: At<'_>) -> Decision {
-    let state = usage::bucket(draft, at.bucket)?;
-    find(draft, at)?;
-    let parts = parts(draft, at)?;
+pub(super) fn abort(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_>) -> ApplyResult {
+    let state = usage::bucket(transaction, upload_ref.bucket)?;
+    find(transaction, upload_ref)?;
+    let parts = parts(transaction, upload_ref)?;
     let removed = Usage { bytes: parts.values().map(|part| part.len).sum(), objects: 0 };
     for part in parts.values() {
-        blobs::release_segments(draft, &part.segments)?;
+        blobs::release_segments(transaction, &part.segments)?;
     }
-    forget(draft, at, parts.into_keys());
-    usage::charge(draft, at.bucket, &state, Change { removed, uploads_removed: 1, ..Change::default() })?;
-    draft.note(at.bucket, || ObjectEvent::of_upload(Kind::UploadAborted, at.key, at.upload));
-    Ok(Done::Ok)
+
+    delete_rows(transaction, upload_ref, parts.into_keys());
+    usage::charge(
+        transaction,
+        upload_ref.bucket,
+        &state,
+        UsageChange { removed, uploads_removed: 1, ..UsageChange::default() },
+    )?;
+
+    transaction.record_event(upload_ref.bucket, || {
+        ObjectEvent::for_upload(Kind::UploadAborted, upload_ref.key, upload_ref.upload)
+    });
+    Ok(CommandResponse::Ok)
 }
 
-/// The upload; refused when it is not in progress.
-pub(super) fn find(draft: &Draft<'_>, at: At<'_>) -> Decision<Upload> {
-    Ok(draft.get(&keys::uploads::row(at.bucket, at.key, at.upload))?.ok_or(Refusal::NoSuchUpload)?)
+/// Loads an upload. Rejects the command if the upload is not in progress.
+pub(super) fn find(transaction: &Transaction<'_>, upload_ref: UploadRef<'_>) -> ApplyResult<Upload> {
+    Ok(transaction
+        .get(&keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload))?
+        .ok_or(Rejection::NoSuchUpload)?)
 }
 
-/// All parts of an upload by number: at most [`bulkhead_cell_limits::PART_NUMBER_MAX`].
-pub(super) fn parts(draft: &Draft<'_>, at: At<'_>) -> Result<BTreeMap<u16, Part>, StoreError> {
-    let of_upload = keys::parts::of_upload(at.bucket, at.key, at.upload);
-    let mut cursor = draft.cursor(keys::parts::FAMILY);
-    cursor.seek(&of_upload)?;
+/// Returns all parts of an upload by number. There are at most [`bulkhead_cell_limits::PART_NUMBER_MAX`].
+pub(super) fn parts(
+    transaction: &Transaction<'_>,
+    upload_ref: UploadRef<'_>,
+) -> Result<BTreeMap<u16, Part>, StoreError> {
+    let upload_prefix = keys::parts::upload_prefix(upload_ref.bucket, upload_ref.key, upload_ref.upload);
+    let mut cursor = transaction.cursor(keys::parts::FAMILY);
+    cursor.seek(&upload_prefix)?;
+
     let mut parts = BTreeMap::new();
-    while let Some((rest, value)) = within(&*cursor, &of_upload) {
-        parts.insert(keys::parts::number(rest)?, format::decode(value)?);
+    while let Some((rest, value)) = entry_with_prefix(&*cursor, &upload_prefix) {
+        parts.insert(keys::parts::parse_number(rest)?, format::decode(value)?);
         cursor.advance()?;
     }
     Ok(parts)
 }
 
 /// Deletes the rows of an upload and of its parts. Does not release their bytes.
-pub(super) fn forget(draft: &mut Draft<'_>, at: At<'_>, numbers: impl Iterator<Item = u16>) {
+pub(super) fn delete_rows(
+    transaction: &mut Transaction<'_>,
+    upload_ref: UploadRef<'_>,
+    numbers: impl Iterator<Item = u16>,
+) {
     for number in numbers {
-        draft.delete(keys::parts::row(at.bucket, at.key, at.upload, number));
+        transaction.delete(keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload, number));
     }
-    draft.delete(keys::uploads::row(at.bucket, at.key, at.upload));
+    transaction.delete(keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload));
 }

@@ -1,11 +1,12 @@
-//! Counts usage: bytes and objects of a bucket, its account and the cell change together, exactly, and never beyond capacity.
+//! Counts usage, and enforces the account's quota and the cell's capacity. The bytes and objects of a bucket, its
+//! account and the cell are updated together, are exact, and never exceed the capacity.
 //!
-//! Parts of uploads in progress count as bytes, not as objects.
+//! Parts of uploads in progress count as bytes, but not as objects.
 
-use super::{Decision, draft::Draft, metering};
+use super::{ApplyResult, metering, transaction::Transaction};
 use crate::{
     bookkeeping::BucketState,
-    command::{CapacityDimension, Done, Refusal},
+    command::{CapacityDimension, CommandResponse, Rejection},
     format::V15,
     keys,
     record::{BucketId, Usage},
@@ -13,172 +14,218 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 
-/// What a command adds and removes.
+/// The usage that a command adds and removes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Change {
+pub(super) struct UsageChange {
     pub added: Usage,
     pub removed: Usage,
     pub uploads_added: u64,
     pub uploads_removed: u64,
-    /// Delete markers among the added objects that hide an object. They are never refused, so that a full account can delete.
-    pub hiding: u64,
+    /// The number of added objects that are delete markers hiding a current object. They are exempt from the object
+    /// limits, so that a full account can still delete.
+    pub exempt_delete_markers: u64,
 }
 
-impl Change {
-    /// The total after the change. Nothing is removed that was not added before.
-    fn settle(&self, usage: Usage) -> Usage {
+impl UsageChange {
+    /// Returns the total after the change. A command removes only usage that was added before.
+    fn apply_to(&self, usage: Usage) -> Usage {
         Usage {
             bytes: (usage.bytes + self.added.bytes).saturating_sub(self.removed.bytes),
             objects: (usage.objects + self.added.objects).saturating_sub(self.removed.objects),
         }
     }
 
-    /// The change for the cell as a whole. Probes count only against their quota: a full cell takes them, and an empty one stays empty.
-    fn of_cell(self, owner: AccountId) -> Self {
+    /// Returns the change to apply to the cell's usage. The account of the health probes is left out and has only its
+    /// own quota, so that probes work in a full cell and an empty cell shows no usage.
+    fn for_cell(self, owner: AccountId) -> Self {
         if owner == AccountId::PROBE { Self::default() } else { self }
     }
 
-    /// Adds to what is added.
+    /// Counts added usage.
     pub fn add(&mut self, added: Usage) {
         self.added.bytes += added.bytes;
         self.added.objects += added.objects;
     }
 
-    /// Adds to what is removed.
+    /// Counts removed usage.
     pub fn remove(&mut self, removed: Usage) {
         self.removed.bytes += removed.bytes;
         self.removed.objects += removed.objects;
     }
 
-    /// The most that the stored size can grow. Completing an upload only reuses its parts.
+    /// Returns an upper bound on the growth of the stored size. It is zero for the completion of an upload, which only
+    /// reuses the stored parts.
     fn new_bytes(&self) -> u64 {
         if self.uploads_removed > 0 { 0 } else { self.added.bytes }
     }
 
-    fn settle_uploads(&self, uploads: u64) -> u64 {
+    fn apply_to_uploads(&self, uploads: u64) -> u64 {
         (uploads + self.uploads_added).saturating_sub(self.uploads_removed)
     }
 }
 
-/// The state of a bucket.
-pub(super) fn bucket(draft: &Draft<'_>, bucket: BucketId) -> Decision<BucketState> {
-    Ok(draft.get(&keys::buckets::state(bucket))?.ok_or(Refusal::NoSuchBucket)?)
+/// Loads the state of a bucket. Rejects the command if the bucket does not exist.
+pub(super) fn bucket(transaction: &Transaction<'_>, bucket: BucketId) -> ApplyResult<BucketState> {
+    Ok(transaction.get(&keys::buckets::state(bucket))?.ok_or(Rejection::NoSuchBucket)?)
 }
 
-/// Whether a change fits the cell's capacity and the account's quota. A change that adds nothing on balance always does.
-pub(super) fn check(draft: &Draft<'_>, state: &BucketState, change: Change) -> Decision<()> {
-    within_capacity(draft, state, change)?;
-    let totals = draft.get(&keys::accounts::totals(state.owner))?.ok_or(Refusal::NoSuchAccount)?;
-    let used = Usage { objects: totals.usage.objects + change.hiding, ..totals.usage };
-    within_quota(draft, state.owner, used, change.settle(totals.usage))?;
-    within_stored_quota(draft, state.owner, used.bytes, change)
+/// Checks that a change fits the cell's capacity and the account's quota. A change with no net growth always fits.
+pub(super) fn check(transaction: &Transaction<'_>, state: &BucketState, change: UsageChange) -> ApplyResult<()> {
+    check_capacity(transaction, state, change)?;
+    let totals = transaction.get(&keys::accounts::totals(state.owner))?.ok_or(Rejection::NoSuchAccount)?;
+    let used = Usage { objects: totals.usage.objects + change.exempt_delete_markers, ..totals.usage };
+    check_quota(transaction, state.owner, used, change.apply_to(totals.usage))?;
+    check_stored_quota(transaction, state.owner, used.bytes, change)
 }
 
-/// Counts the unused bytes of an account's blobs against its quota. A small copied range can keep a large blob alive.
-fn within_stored_quota(draft: &Draft<'_>, account: AccountId, logical: u64, change: Change) -> Decision<()> {
-    if draft.cell_format < V15 || !draft.cell.sharing.is_used || change.new_bytes() == 0 {
+/// Checks the account's stored size, which includes the unused bytes of its blobs, against its quota. This can exceed
+/// the size of its objects, because a small copied range keeps a large blob alive.
+fn check_stored_quota(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    logical_bytes: u64,
+    change: UsageChange,
+) -> ApplyResult<()> {
+    if transaction.cell_format < V15 || !transaction.cell.sharing.is_used || change.new_bytes() == 0 {
         return Ok(());
     }
-    let Some(max) = draft.get(&keys::accounts::settings(account))?.and_then(|quota| quota.bytes) else { return Ok(()) };
-    let used = stored_size(logical, draft.get(&keys::sharing::account_savings(account))?);
-    // An overwrite may free nothing, so it is refused once the quota is exceeded.
-    let after = used + change.added.bytes.saturating_sub(change.removed.bytes);
-    if used > logical && after > max {
-        return Err(Refusal::AccountFull { what: CapacityDimension::Bytes, used, max }.into());
-    }
-    Ok(())
-}
 
-/// Refuses growth beyond the cell's capacity.
-pub(super) fn within_capacity(draft: &Draft<'_>, state: &BucketState, change: Change) -> Decision<()> {
-    let used = draft.cell.usage;
-    let after = change.of_cell(state.owner).settle(draft.cell.usage);
-    let saved = draft.cell.sharing.saved;
-    let excess = saved.min(0).unsigned_abs();
-    let (used_bytes, bytes_after) = if draft.cell_format >= V15 && saved > 0 && after.bytes > draft.capacity.bytes {
-        // The removed bytes may be shared, so they do not count as freed.
-        let stored = draft.cell.stored_bytes();
-        (stored, stored + change.of_cell(state.owner).new_bytes())
-    } else {
-        (used.bytes + excess, after.bytes + excess)
+    let Some(max) = transaction.get(&keys::accounts::settings(account))?.and_then(|quota| quota.bytes) else {
+        return Ok(());
     };
-    for (what, used, after, max) in [
-        (CapacityDimension::Bytes, used_bytes, bytes_after, draft.capacity.bytes),
-        (CapacityDimension::Objects, used.objects + change.hiding, after.objects, draft.capacity.objects),
+    let used = stored_size(logical_bytes, transaction.get(&keys::sharing::account_savings(account))?);
+
+    // Once the quota is exceeded, reject even an overwrite of the same size, because the replaced object's blobs may be
+    // shared and stay in use.
+    let usage_after = used + change.added.bytes.saturating_sub(change.removed.bytes);
+    if used > logical_bytes && usage_after > max {
+        return Err(Rejection::AccountFull { dimension: CapacityDimension::Bytes, used, max }.into());
+    }
+    Ok(())
+}
+
+/// Rejects growth beyond the cell's capacity.
+pub(super) fn check_capacity(
+    transaction: &Transaction<'_>,
+    state: &BucketState,
+    change: UsageChange,
+) -> ApplyResult<()> {
+    let used = transaction.cell.usage;
+    let usage_after = change.for_cell(state.owner).apply_to(transaction.cell.usage);
+    let saved_bytes = transaction.cell.sharing.saved;
+    let unused_blob_bytes = saved_bytes.min(0).unsigned_abs();
+    let (used_bytes, bytes_after) =
+        if transaction.cell_format >= V15 && saved_bytes > 0 && usage_after.bytes > transaction.capacity.bytes {
+            // The removed bytes may be shared, so they do not count as freed.
+            let stored_bytes = transaction.cell.stored_bytes();
+            (stored_bytes, stored_bytes + change.for_cell(state.owner).new_bytes())
+        } else {
+            (used.bytes + unused_blob_bytes, usage_after.bytes + unused_blob_bytes)
+        };
+
+    for (dimension, used, usage_after, max) in [
+        (CapacityDimension::Bytes, used_bytes, bytes_after, transaction.capacity.bytes),
+        (
+            CapacityDimension::Objects,
+            used.objects + change.exempt_delete_markers,
+            usage_after.objects,
+            transaction.capacity.objects,
+        ),
     ] {
-        if after > used && after > max {
-            return Err(Refusal::CellFull { what, used, max }.into());
+        if usage_after > used && usage_after > max {
+            return Err(Rejection::CellFull { dimension, used, max }.into());
         }
     }
+
     Ok(())
 }
 
-/// Counts a change of a bucket's usage, if it fits.
-pub(super) fn charge(draft: &mut Draft<'_>, bucket: BucketId, state: &BucketState, change: Change) -> Decision<()> {
-    check(draft, state, change)?;
-    count(draft, bucket, state, change)
+/// Checks a change of a bucket's usage against the quota and capacity, and applies it.
+pub(super) fn charge(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    state: &BucketState,
+    change: UsageChange,
+) -> ApplyResult<()> {
+    check(transaction, state, change)?;
+    count(transaction, bucket, state, change)
 }
 
-/// Counts a change of a bucket's usage.
-pub(super) fn count(draft: &mut Draft<'_>, bucket: BucketId, state: &BucketState, change: Change) -> Decision<()> {
+/// Applies a change to the usage of a bucket, its account and the cell, without checking any limit.
+pub(super) fn count(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    state: &BucketState,
+    change: UsageChange,
+) -> ApplyResult<()> {
     let mut state = state.clone();
-    metering::advance(draft, bucket, &mut state)?;
-    draft.cell.usage = change.of_cell(state.owner).settle(draft.cell.usage);
-    let uploads = change.settle_uploads(state.uploads);
-    let bucket_after = BucketState { usage: change.settle(state.usage), uploads, ..state };
-    draft.put(keys::buckets::state(bucket), &bucket_after);
-    let row = keys::accounts::totals(bucket_after.owner);
-    let mut totals = draft.get(&row)?.ok_or(Refusal::NoSuchAccount)?;
-    totals.usage = change.settle(totals.usage);
-    totals.uploads = change.settle_uploads(totals.uploads);
-    draft.put(row, &totals);
+    metering::advance(transaction, bucket, &mut state)?;
+    transaction.cell.usage = change.for_cell(state.owner).apply_to(transaction.cell.usage);
+
+    let uploads = change.apply_to_uploads(state.uploads);
+    let new_state = BucketState { usage: change.apply_to(state.usage), uploads, ..state };
+    transaction.put(keys::buckets::state(bucket), &new_state);
+
+    let row = keys::accounts::totals(new_state.owner);
+    let mut totals = transaction.get(&row)?.ok_or(Rejection::NoSuchAccount)?;
+    totals.usage = change.apply_to(totals.usage);
+    totals.uploads = change.apply_to_uploads(totals.uploads);
+    transaction.put(row, &totals);
     Ok(())
 }
 
-/// Sets the cell's ballast in place of the previous one. It counts for no bucket and no account.
-pub(super) fn set_ballast(draft: &mut Draft<'_>, ballast: Usage) -> Decision {
+/// Replaces the cell's ballast, the artificial usage with which a full cell is tested. Ballast is not counted for any
+/// bucket or account.
+pub(super) fn set_ballast(transaction: &mut Transaction<'_>, ballast: Usage) -> ApplyResult {
     let row = keys::meta::ballast();
-    let before = draft.get(&row)?.unwrap_or_default();
-    // More than the capacity would not make the cell fuller.
-    let ballast =
-        Usage { bytes: ballast.bytes.min(draft.capacity.bytes), objects: ballast.objects.min(draft.capacity.objects) };
-    let change = Change { added: ballast, removed: before, ..Change::default() };
-    draft.cell.usage = change.settle(draft.cell.usage);
+    let old_ballast = transaction.get(&row)?.unwrap_or_default();
+    // Limit the ballast to the capacity, at which the cell is already full.
+    let ballast = Usage {
+        bytes: ballast.bytes.min(transaction.capacity.bytes),
+        objects: ballast.objects.min(transaction.capacity.objects),
+    };
+
+    let change = UsageChange { added: ballast, removed: old_ballast, ..UsageChange::default() };
+    transaction.cell.usage = change.apply_to(transaction.cell.usage);
     if ballast == Usage::default() {
-        draft.delete(row);
+        transaction.delete(row);
     } else {
-        draft.put(row, &ballast);
+        transaction.put(row, &ballast);
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-/// Refuses growth beyond the account's quota.
-fn within_quota(draft: &Draft<'_>, account: AccountId, used: Usage, after: Usage) -> Decision<()> {
-    if after.bytes <= used.bytes && after.objects <= used.objects {
+/// Rejects growth beyond the account's quota.
+fn check_quota(transaction: &Transaction<'_>, account: AccountId, used: Usage, usage_after: Usage) -> ApplyResult<()> {
+    if usage_after.bytes <= used.bytes && usage_after.objects <= used.objects {
         return Ok(());
     }
-    let Some(quota) = draft.get(&keys::accounts::settings(account))? else { return Ok(()) };
-    for (what, used, after, max) in [
-        (CapacityDimension::Bytes, used.bytes, after.bytes, quota.bytes),
-        (CapacityDimension::Objects, used.objects, after.objects, quota.objects),
+
+    let Some(quota) = transaction.get(&keys::accounts::settings(account))? else { return Ok(()) };
+    for (dimension, used, usage_after, max) in [
+        (CapacityDimension::Bytes, used.bytes, usage_after.bytes, quota.bytes),
+        (CapacityDimension::Objects, used.objects, usage_after.objects, quota.objects),
     ] {
-        if let Some(max) = max.filter(|max| after > used && after > *max) {
-            return Err(Refusal::AccountFull { what, used, max }.into());
+        if let Some(max) = max.filter(|max| usage_after > used && usage_after > *max) {
+            return Err(Rejection::AccountFull { dimension, used, max }.into());
         }
     }
+
     Ok(())
 }
 
 /// Subtracts a deleted bucket and everything in it from the totals of its account and the cell.
-pub(super) fn forget_bucket(draft: &mut Draft<'_>, state: &BucketState) -> Decision<()> {
-    let change = Change { removed: state.usage, uploads_removed: state.uploads, ..Change::default() };
-    draft.cell.usage = change.of_cell(state.owner).settle(draft.cell.usage);
-    draft.cell.buckets = draft.cell.buckets.saturating_sub(u64::from(state.owner != AccountId::PROBE));
+pub(super) fn subtract_bucket(transaction: &mut Transaction<'_>, state: &BucketState) -> ApplyResult<()> {
+    let change = UsageChange { removed: state.usage, uploads_removed: state.uploads, ..UsageChange::default() };
+    transaction.cell.usage = change.for_cell(state.owner).apply_to(transaction.cell.usage);
+    transaction.cell.buckets = transaction.cell.buckets.saturating_sub(u64::from(state.owner != AccountId::PROBE));
+
     let row = keys::accounts::totals(state.owner);
-    let mut totals = draft.get(&row)?.ok_or(Refusal::NoSuchAccount)?;
-    totals.usage = change.settle(totals.usage);
-    totals.uploads = change.settle_uploads(totals.uploads);
+    let mut totals = transaction.get(&row)?.ok_or(Rejection::NoSuchAccount)?;
+    totals.usage = change.apply_to(totals.usage);
+    totals.uploads = change.apply_to_uploads(totals.uploads);
     totals.buckets = totals.buckets.saturating_sub(1);
-    draft.put(row, &totals);
+    transaction.put(row, &totals);
     Ok(())
 }

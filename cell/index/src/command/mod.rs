@@ -1,6 +1,8 @@
-//! Commands: every change of the index. A node proposes a command, and every replica applies it.
+//! The commands through which every change to the index is made. A node proposes a command, and every replica applies
+//! it.
 //!
-//! The proposer sets times and ids; `apply` decides the outcome. Formats are frozen: see [`crate::format`].
+//! The proposer sets times and ids, and `apply` decides the outcome. Commands are stored in the Raft log, so their
+//! existing encodings must never change: see [`crate::format`].
 
 use super::{
     access::{CorsRules, Grants, Ownership, PublicAccessBlock},
@@ -14,6 +16,7 @@ use super::{
     lifecycle::{Rule, TransitionMinimum},
     logging::Logging,
     metering::MeterCommand,
+    move_state::MoveCommand,
     notification::{Cause, ListenCommand, Notifications},
     queue::{QueueId, command::QueueCommand},
     record::{
@@ -22,12 +25,11 @@ use super::{
     },
     relocation::PackCommand,
     replication::Replication,
-    residence::MoveCommand,
     rewind::RewindCommand,
     sharing::ShareCommand,
     transition::DueTransition,
     undo::UndoCommand,
-    version::{DefaultRetention, Marks, Retention, Tags, VersionId, VersionName},
+    version::{ClientVersionId, DefaultRetention, Retention, Tags, VersionAttributes, VersionId},
     website::Website,
 };
 use crate::replication::ReplicationCommand;
@@ -38,18 +40,22 @@ use serde::{Deserialize, Serialize};
 
 mod outcome;
 
-pub use outcome::{CapacityDimension, Deleted, Done, ExpiredItem, ModeConflict, Outcome, Refusal};
+pub use outcome::{
+    CapacityDimension, CommandResponse, DeleteResult, ExpirationOutcome, ModeConflict, Outcome, Rejection,
+};
 
 /// A command with the fields that all commands have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     /// The proposer's wall clock. `apply` makes it monotonic.
     pub time: Timestamp,
-    /// Id of the client's request. A repeated request returns the recorded outcome and is not applied again.
+    /// The id of the client's request. A retried request returns the recorded outcome and is not applied again.
     pub request: Option<RequestId>,
-    /// The account's epoch as the router knows it. If it is not the current one, the command is refused with [`Refusal::Moved`].
-    pub routed: Option<(AccountId, Epoch)>,
-    /// Describes the request in the events of the command. Needs format 14.
+    /// The account's epoch as known to the router. If it is not the current epoch, the command is rejected with
+    /// [`Rejection::Moved`].
+    pub routed_epoch: Option<(AccountId, Epoch)>,
+    /// Details of the client's request, which are included in the event notifications that the command produces. Needs
+    /// format 14.
     pub cause: Option<Cause>,
     pub command: Command,
 }
@@ -75,8 +81,9 @@ pub enum Command {
     OpenEpoch {
         node: NodeId,
     },
-    /// The number of `CreateBucket` in format 1, as three more below are of other commands: see `format/commands.rs`.
-    CreateBucketFirst(Retired),
+    /// A placeholder that reserves the variant index which `CreateBucket` had in format 1. The other `V1` variants do
+    /// the same for their commands. See `format/commands.rs`.
+    CreateBucketV1(Retired),
     /// Deletes the bucket of this name only if it has this id: the name may belong to a newer bucket by now.
     DeleteBucket {
         bucket: BucketId,
@@ -86,13 +93,13 @@ pub enum Command {
         name: String,
         claim: ClaimId,
     },
-    /// The control plane has acknowledged an outbox entry.
-    OutboxDone {
+    /// Removes a message from the outbox after the control plane has acknowledged it.
+    AcknowledgeOutbox {
         sequence: u64,
     },
-    PutObjectFirst(Retired),
-    DeleteObjectsFirst(Retired),
-    CreateUploadFirst(Retired),
+    PutObjectV1(Retired),
+    DeleteObjectsV1(Retired),
+    CreateUploadV1(Retired),
     PutPart {
         bucket: BucketId,
         key: String,
@@ -106,13 +113,13 @@ pub enum Command {
         key: String,
         upload: UploadId,
     },
-    /// Counts a tick. The leader proposes it when [`bulkhead_cell_limits::TICK`] has passed since it saw tick `after`. A duplicate changes
-    /// nothing.
+    /// Advances the cell's tick counter, a measure of time that does not depend on wall clocks. The leader proposes it
+    /// when [`bulkhead_cell_limits::TICK`] has passed since it saw tick `after`. A duplicate changes nothing.
     Tick {
         after: u64,
     },
-    /// Opens another upload epoch for a node, and closes its epochs up to `to` that are not in `keep`: no upload writes under them any
-    /// more.
+    /// Opens another upload epoch for a node, and closes its epochs up to `to` that are not in `keep`, because no
+    /// upload uses them any more.
     RotateEpoch {
         node: NodeId,
         to: UploadEpoch,
@@ -122,8 +129,8 @@ pub enum Command {
     CloseEpochs {
         epochs: Vec<UploadEpoch>,
     },
-    /// Deletes garbage rows, each identified by release time and blob. Their bytes are freed, or will be as bytes that were never
-    /// referenced.
+    /// Deletes the rows of released blobs, each identified by its release time and id. If a node has not freed their
+    /// bytes yet, it will free them later like any other unreferenced bytes.
     ExpireGarbage {
         rows: Vec<(Timestamp, BlobId)>,
     },
@@ -132,16 +139,17 @@ pub enum Command {
         account: AccountId,
         limits: LimitsRecord,
     },
-    /// Sets the ballast: usage without data, which makes a cell full while it is certified.
+    /// Sets the ballast: usage without data, which simulates a full cell during the certification load test.
     SetBallast {
         ballast: Usage,
     },
-    /// Sets an account's quota, reservation, suspension and disabled keys. Changes nothing unless the version is newer than the stored one.
+    /// Sets an account's quota, reservation, suspension and disabled keys. Changes nothing unless the version is newer
+    /// than the stored one.
     PutSettings {
         account: AccountId,
         settings: Settings,
     },
-    /// Creates a bucket, and changes it in the same step.
+    /// Creates a bucket and applies `changes` to it atomically.
     CreateBucket {
         name: String,
         owner: AccountId,
@@ -160,66 +168,69 @@ pub enum Command {
         upload: UploadId,
         headers: ContentHeaders,
         checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-        marks: Marks,
+        attributes: VersionAttributes,
         encryption: Option<Encryption>,
     },
     DeleteObjects {
         bucket: BucketId,
         objects: Vec<DeleteObject>,
-        /// Governance retention does not count.
-        bypass: bool,
+        /// Whether governance retention is ignored.
+        bypass_governance: bool,
     },
     /// Changes tags or locks of a version.
     ChangeObject {
         bucket: BucketId,
         key: String,
-        /// `None` is the current one.
-        version: Option<VersionName>,
+        /// `None` selects the current version.
+        version: Option<ClientVersionId>,
         change: ObjectChange,
     },
-    /// Deletes what lifecycle rules have found to be due. Does nothing unless the bucket still has the rules of this revision.
+    /// Deletes the items that lifecycle rules have found to be due. Does nothing unless the bucket still has the rules
+    /// of this revision.
     Expire {
         bucket: BucketId,
         revision: u64,
-        items: Vec<Expired>,
+        items: Vec<ExpirationTarget>,
     },
-    /// Saves the progress of the lifecycle pass and, when a bucket is done, what was done there.
+    /// Saves the progress of the lifecycle pass and, when a bucket is finished, that bucket's report.
     ReportLifecycle {
         pass: LifecyclePass,
-        done: Option<(BucketId, LifecycleReport)>,
+        bucket_report: Option<(BucketId, LifecycleReport)>,
     },
-    /// Changes users, groups, managed policies and users' access keys together. Refused if there was a change since `revision`.
+    /// Atomically changes users, groups, managed policies and users' access keys. Rejected if they have changed since
+    /// `revision`.
     ChangeIdentities {
         account: AccountId,
         revision: Revision,
         changes: Vec<IdentityChange>,
     },
     /// Records the last uses of access keys.
-    NoteKeyUses {
+    RecordKeyUses {
         uses: Vec<(AccessKeyId, KeyUse)>,
     },
-    // From here on: format 7.
-    /// Makes the cell a member of a fleet. Refused when it is one of another.
+    // The following commands require format 7 or later.
+    /// Makes the cell a member of a fleet. Rejected if the cell belongs to another fleet.
     JoinFleet {
         fleet: FleetId,
     },
-    // From here on: format 9.
+    // The following commands require format 9 or later.
     Feed(FeedCommand),
-    /// The number of a command that no build has proposed.
-    ImportFirst(Retired),
+    /// A placeholder that reserves the variant index of a command that no build has ever proposed.
+    UnusedImport(Retired),
     Meter(MeterCommand),
     SetAccount(Box<SetAccount>),
-    // From here on: format 10.
+    // The following commands require format 10 or later.
     Key(KeyCommand),
     EncryptObject(Box<EncryptObject>),
-    // From here on: format 11.
+    // The following commands require format 11 or later.
     Move(MoveCommand),
-    // From here on: format 12.
+    // The following commands require format 12 or later.
     Undo(UndoCommand),
-    // From here on: format 13.
+    // The following commands require format 13 or later.
     Replica(ReplicationCommand),
-    // From here on: format 14.
-    /// Replaces the control plane's notes. From the first one on, the cell writes tombstones.
+    // The following commands require format 14 or later.
+    /// Replaces the opaque text that the control plane stores in the cell. Once the cell has applied this command, it
+    /// also writes tombstones for deleted accounts, keys and buckets.
     PutFleetNotes(String),
     Rewind(RewindCommand),
     Queue(AccountId, QueueCommand),
@@ -238,7 +249,7 @@ pub enum Command {
         revision: u64,
         items: Vec<DueTransition>,
     },
-    // From here on: format 15.
+    // The following commands require format 15 or later.
     Recovery(RecoveryCommand),
     Restrict(AccountId, crate::restrictions::RestrictCommand),
     Resend(AccountId, crate::resend::Resend),
@@ -246,7 +257,7 @@ pub enum Command {
 
 impl Command {
     /// Whether a client's request for this command can produce events.
-    pub fn takes_cause(&self) -> bool {
+    pub fn can_produce_events(&self) -> bool {
         matches!(
             self,
             Self::PutObject(_)
@@ -261,12 +272,12 @@ impl Command {
     }
 }
 
-/// Sets everything that the control plane decides about an account, as a whole or not at all.
+/// Atomically sets all properties of an account that the control plane manages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAccount {
     pub account: AccountId,
-    /// Without this, the command is refused if the account does not exist.
-    pub creates: bool,
+    /// If false, the command is rejected if the account does not exist.
+    pub may_create: bool,
     pub record: Account,
     pub limits: LimitsRecord,
     pub settings: Settings,
@@ -274,7 +285,8 @@ pub struct SetAccount {
     pub deleted_keys: Vec<AccessKeyId>,
 }
 
-/// Has no values: the number of a command that only old logs have.
+/// A type without values, for the placeholders that reserve the variant indexes of commands that occur only in old
+/// logs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Retired {}
 
@@ -282,35 +294,35 @@ pub enum Retired {}
 pub enum BucketChange {
     /// Enables or suspends versioning.
     Versioning { enabled: bool },
-    /// Switches object lock on, and sets the retention of new objects.
+    /// Enables object lock, and sets the default retention of new objects.
     ObjectLock { default: Option<DefaultRetention> },
     /// Replaces all tags.
     Tags(Tags),
-    /// Adds tags, replaces those of the same key, and removes others by their keys.
+    /// Adds the tags in `put`, replacing tags with the same keys, and removes the tags whose keys are in `remove`.
     MergeTags { put: Tags, remove: Vec<String> },
-    /// Replaces all lifecycle rules; none removes the configuration.
+    /// Replaces all lifecycle rules. An empty list removes the configuration.
     Lifecycle { rules: Vec<Rule>, minimum: TransitionMinimum },
-    // These need format 5.
-    /// Replaces the policy; none removes it.
+    // The following changes require format 5 or later.
+    /// Replaces the policy. `None` removes it.
     Policy(Option<String>),
-    /// Replaces what is blocked of public access; none blocks nothing.
+    /// Replaces the public access block. `None` blocks nothing.
     PublicAccessBlock(Option<PublicAccessBlock>),
-    /// Replaces all CORS rules; none removes the configuration.
+    /// Replaces all CORS rules. An empty list removes the configuration.
     Cors(CorsRules),
-    /// Replaces the website configuration; none removes it.
+    /// Replaces the website configuration. `None` removes it.
     Website(Option<Website>),
-    /// Switches ACLs off, or removes the ownership controls.
+    /// Disables ACLs if true, and removes the ownership controls if false.
     OwnershipControls(bool),
-    // These need format 6.
+    // The following changes require format 6 or later.
     /// Sets the ownership controls.
     Ownership(Ownership),
     /// Replaces the grants of the bucket's ACL.
     Acl(Grants),
-    /// Replaces the logging configuration; none removes it. Needs format 9.
+    /// Replaces the logging configuration. `None` removes it. Needs format 9.
     Logging(Option<Logging>),
-    /// Sets the parts of the encryption configuration that it has. Needs format 10.
+    /// Sets the parts of the encryption configuration that are not `None`. Needs format 10.
     Encryption { default: Option<DefaultEncryption>, allows_customer_keys: Option<bool> },
-    /// Replaces the replication configuration; none removes it. Needs format 13.
+    /// Replaces the replication configuration. `None` removes it. Needs format 13.
     Replication(Option<Replication>),
     /// Sets the status of transfer acceleration to `Suspended`. Needs format 14.
     SuspendAcceleration,
@@ -321,7 +333,7 @@ pub enum BucketChange {
 }
 
 impl BucketChange {
-    /// The call that makes the change.
+    /// The S3 call that makes the change.
     pub fn call(&self) -> Call {
         match self {
             Self::Versioning { .. } => Call::PutBucketVersioning,
@@ -343,11 +355,11 @@ impl BucketChange {
         }
     }
 
-    /// The first format that has the change.
+    /// The oldest format that can express the change.
     pub fn format(&self) -> u8 {
         match self {
             Self::Versioning { .. } | Self::ObjectLock { .. } | Self::Tags(_) | Self::MergeTags { .. } => 4,
-            Self::Lifecycle { rules, .. } => crate::format::of_rules(rules),
+            Self::Lifecycle { rules, .. } => crate::format::format_for_rules(rules),
             Self::Policy(_)
             | Self::PublicAccessBlock(_)
             | Self::Cors(_)
@@ -368,7 +380,7 @@ pub enum ObjectChange {
     Tags(Tags),
     Retention {
         retention: Option<Retention>,
-        bypass: bool,
+        bypass_governance: bool,
     },
     LegalHold(bool),
     /// Replaces the grants of the ACL. Needs format 6.
@@ -380,8 +392,8 @@ pub enum ObjectChange {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeleteObject {
     pub key: String,
-    /// `None` deletes as a plain DELETE does: in a versioned bucket by a delete marker.
-    pub version: Option<VersionName>,
+    /// `None` deletes like a plain DELETE, which adds a delete marker in a versioned bucket.
+    pub version: Option<ClientVersionId>,
     pub condition: Condition,
     /// The object must have been written in this second (`x-amz-if-match-last-modified-time`).
     pub modified: Option<Timestamp>,
@@ -389,9 +401,10 @@ pub struct DeleteObject {
     pub len: Option<u64>,
 }
 
-/// What a lifecycle rule deletes. Each names the version that the rule was applied to, so that a newer one is safe.
+/// An item that a lifecycle rule deletes. Each variant identifies the version that the rule was evaluated for, so that
+/// a newer version is never deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Expired {
+pub enum ExpirationTarget {
     /// The current object: it is deleted as by a plain DELETE.
     Current {
         key: String,
@@ -412,7 +425,8 @@ pub enum Expired {
     },
 }
 
-/// References bytes that are already durable, or carries them in `body` (for [`Layout::Inline`]).
+/// Stores an object. Its bytes are either already durable in the chunk store, or included in `body` (for
+/// [`Layout::Inline`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutObject {
     pub bucket: BucketId,
@@ -423,11 +437,12 @@ pub struct PutObject {
     pub checksum: Option<Checksum>,
     pub headers: ContentHeaders,
     pub layout: Layout,
-    /// As it is stored: encrypted, if the object is.
+    /// The inline body in its stored form, which is encrypted if the object is.
     pub body: Option<Bytes>,
-    pub marks: Marks,
+    pub attributes: VersionAttributes,
     pub encryption: Option<Encryption>,
-    /// The proposer has assumed that the bucket has no default key. Refused if it has one.
+    /// Whether the proposer assumed that the bucket has no default KMS key. If so, the command is rejected if the
+    /// bucket has one.
     pub assumes_no_default_key: bool,
 }
 
@@ -437,10 +452,10 @@ pub struct CompleteUpload {
     pub key: String,
     pub upload: UploadId,
     pub condition: Condition,
-    pub listed: Vec<ListedPart>,
-    /// The whole object's checksum as the client states it. Must equal the one computed from the parts.
+    pub listed_parts: Vec<ListedPart>,
+    /// The whole object's checksum as declared by the client. It must equal the checksum computed from the parts.
     pub checksum: Option<Vec<u8>>,
-    /// The object's size as the client states it (`x-amz-mp-object-size`).
+    /// The object's size as declared by the client (`x-amz-mp-object-size`).
     pub len: Option<u64>,
 }
 
@@ -463,6 +478,6 @@ pub struct Condition {
 pub enum EtagMatch {
     /// `*`: any existing object.
     Any,
-    /// Any of these.
+    /// An object with any of these ETags.
     OneOf(Vec<Etag>),
 }

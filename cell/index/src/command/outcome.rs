@@ -1,20 +1,21 @@
-//! What a command did, or why it did nothing. Formats are frozen.
+//! The outcomes of the index's commands. Outcomes are stored for retried requests, so their existing encodings must
+//! never change.
 
 use crate::{
-    queue::command::{QueueDone, QueueRefusal},
+    queue::command::{QueueRejection, QueueResponse},
     record::{BlobId, BucketId, Checksum, Etag, PartSummary, UploadEpoch, UploadId},
-    version::{Version, VersionId, VersionName},
+    version::{ClientVersionId, Version, VersionId},
 };
 use bulkhead_model::{Epoch, FleetId, Timestamp};
-use bulkhead_moves::Presence;
+use bulkhead_transfer::Presence;
 use serde::{Deserialize, Serialize};
 
-/// What a command did, or why it did nothing.
-pub type Outcome = Result<Done, Refusal>;
+/// The response of a successful command, or the reason why it was rejected.
+pub type Outcome = Result<CommandResponse, Rejection>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Done {
-    /// Commands that return nothing.
+pub enum CommandResponse {
+    /// The command succeeded and has no result.
     Ok,
     EpochOpened {
         epoch: UploadEpoch,
@@ -31,8 +32,8 @@ pub enum Done {
         modified: Timestamp,
     },
     /// One result per object of the command, in its order.
-    ObjectsDeleted(Vec<Result<(), Refusal>>),
-    /// The new upload's id. A repeated request gets the id of the upload it created the first time.
+    ObjectsDeleted(Vec<Result<(), Rejection>>),
+    /// The new upload's id. A retried request gets the id of the upload that its first attempt created.
     UploadCreated {
         upload: UploadId,
     },
@@ -48,60 +49,61 @@ pub enum Done {
     /// The outcome of a write to a bucket with versioning enabled.
     Versioned {
         version: VersionId,
-        done: Box<Done>,
+        response: Box<CommandResponse>,
     },
     /// One result per object of a deletion in a versioned bucket, in its order.
-    VersionsDeleted(Vec<Result<Deleted, Refusal>>),
+    VersionsDeleted(Vec<Result<DeleteResult, Rejection>>),
     /// One result per item of [`Command::Expire`](super::Command::Expire), in its order.
-    Expired(Vec<ExpiredItem>),
-    /// The number of the first entry that the follower reads.
-    Following {
+    Expired(Vec<ExpirationOutcome>),
+    /// A change feed consumer was added. `next` is the number of the first entry that it will read.
+    ConsumerAdded {
         next: u64,
     },
-    /// Whether all rows of the bucket are in its digest now.
-    Summed {
+    /// Whether the bucket's digest now covers all of its rows.
+    DigestProgress {
         is_complete: bool,
     },
-    /// The key from which to go on, if there are more rows.
-    Expiring {
+    /// The key at which to continue, if there are more rows.
+    ExpiryProgress {
         from: Option<Vec<u8>>,
     },
-    Queue(QueueDone),
+    Queue(QueueResponse),
 }
 
-impl Done {
-    /// The outcome without its version id, and that.
-    pub fn and_version(self) -> (Self, Option<VersionId>) {
+impl CommandResponse {
+    /// Splits the response into the unversioned response and its version id.
+    pub fn split_version(self) -> (Self, Option<VersionId>) {
         match self {
-            Self::Versioned { version, done } => (*done, Some(version)),
-            done => (done, None),
+            Self::Versioned { version, response } => (*response, Some(version)),
+            response => (response, None),
         }
     }
 }
 
-/// What a deletion did.
+/// The result of deleting one object or version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deleted {
-    /// The version that was made or removed; `None` in a bucket without versioning.
-    pub version: Option<VersionName>,
-    /// The version is a delete marker.
+pub struct DeleteResult {
+    /// The version that was created or removed. `None` in a bucket without versioning.
+    pub version: Option<ClientVersionId>,
+    /// Whether the version is a delete marker.
     pub is_marker: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ExpiredItem {
-    Done {
-        freed: u64,
+pub enum ExpirationOutcome {
+    Applied {
+        freed_bytes: u64,
     },
-    /// Kept by retention or a legal hold.
+    /// Nothing was deleted, because retention or a legal hold protects the version.
     Locked,
-    /// Nothing was deleted: the version was changed or deleted meanwhile, or the bucket has other rules.
+    /// Nothing was deleted, because the version was changed or deleted in the meantime, or the bucket's rules have
+    /// changed.
     Changed,
 }
 
-/// Why a command was refused. Each maps to exactly one S3 error, in `s3/error.rs`.
+/// The reason why a command was rejected. `s3/error.rs` maps each variant to exactly one S3 error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[error("the account is served under epoch {current}")]
     Moved { current: Epoch },
     #[error("no such account")]
@@ -114,7 +116,8 @@ pub enum Refusal {
     BucketAlreadyOwnedByYou,
     #[error("the bucket exists and is another account's")]
     BucketAlreadyExists,
-    /// This claim can no longer create a bucket. Release it at the control plane, claim the name again, and propose that claim.
+    /// This claim (a numbered reservation of the bucket name) is stale. The caller must release it at the control
+    /// plane, claim the name again, and retry with the new claim.
     #[error("the claim on this name was released")]
     ClaimFenced,
     #[error("no such bucket")]
@@ -139,8 +142,8 @@ pub enum Refusal {
     EntityTooLarge { len: u64, max: u64 },
     #[error("the object's checksum or size in the request does not match its parts")]
     BadDigest,
-    #[error("the cell holds {used} of at most {max} {what}")]
-    CellFull { what: CapacityDimension, used: u64, max: u64 },
+    #[error("the cell holds {used} of at most {max} {dimension}")]
+    CellFull { dimension: CapacityDimension, used: u64, max: u64 },
     #[error("the account has {used} of at most {max} buckets")]
     TooManyBuckets { used: u64, max: u64 },
     #[error("the account has {used} of at most {max} access keys")]
@@ -149,11 +152,11 @@ pub enum Refusal {
     TooManyUploads { used: u64, max: u64 },
     #[error("the request deletes {keys} keys, but at most {max} are allowed")]
     TooManyDeletes { keys: u64, max: u64 },
-    /// The outcome table is full. Expiring an outcome early could execute a repeated request twice.
+    /// The table of recorded outcomes is full. Expiring an outcome early could execute a retried request twice.
     #[error("the cell has recorded the outcomes of {max} recent requests and accepts no writes until some expire")]
-    TooManyRecent { max: u64 },
-    #[error("the account holds {used} of at most {max} {what}")]
-    AccountFull { what: CapacityDimension, used: u64, max: u64 },
+    TooManyRecentRequests { max: u64 },
+    #[error("the account holds {used} of at most {max} {dimension}")]
+    AccountFull { dimension: CapacityDimension, used: u64, max: u64 },
     /// `until` is `None` for a legal hold.
     #[error("the version is protected by object lock")]
     Locked { until: Option<Timestamp> },
@@ -165,10 +168,10 @@ pub enum Refusal {
     NoObjectLock,
     #[error("{0}")]
     BucketMode(ModeConflict),
-    /// The current or the named version is a delete marker.
+    /// The current version, or the version that the request specifies, is a delete marker.
     #[error("the version is a delete marker")]
     IsMarker { version: Version, is_current: bool },
-    /// To be decided again from a new view.
+    /// The caller must prepare the change again from a new view.
     #[error("the account's users, groups or policies have changed meanwhile")]
     IdentitiesChanged,
     #[error("the cell belongs to fleet {fleet}")]
@@ -176,34 +179,37 @@ pub enum Refusal {
     #[error("the cell has reached its limit of {max} accounts with change feeds")]
     TooManyFeeds { max: u64 },
     #[error("the account's change feed has reached its limit of {max} followers")]
-    TooManyFollowers { max: u64 },
+    TooManyFeedConsumers { max: u64 },
     #[error("the account has no change feed")]
-    NotFollowed,
+    NoChangeFeed,
     #[error("the next step of the import is {next}")]
-    ImportSkips { next: u64 },
+    ImportOutOfOrder { next: u64 },
     #[error("a row of the import does not belong to the account")]
-    NotImported,
-    /// To be encrypted or wrapped again, from a new view.
+    InvalidImport,
+    /// The caller must encrypt the data or wrap the key again, using a new view.
     #[error("the key of the account, the root key or the bucket's default key has changed meanwhile")]
     KeysChanged,
-    /// An order or an import does not fit the account's presence, which is this.
+    /// A step of an account move or an import is not valid in the account's current state in this cell. The variant
+    /// contains that state.
     #[error("{0}")]
     Presence(Presence),
     #[error("the cell's time is before that of the page")]
     ClockBehind,
     #[error("another restore of the account is running")]
-    RewindRuns,
+    RewindInProgress,
     #[error("the account's undo log does not have that moment")]
     OutsideUndoLog,
     #[error(
-        "this may be the last complete copy of the account: there is no proof that the account was deleted or is readable elsewhere"
+        "this may be the last complete copy of the account: there is no proof that the account was deleted or is \
+         readable elsewhere"
     )]
     MayBeLastCopy,
     #[error(transparent)]
-    Queue(QueueRefusal),
-    /// A blob was released meanwhile or belongs to another account, or the upload's manifest would be too large. The bytes must be stored again.
+    Queue(QueueRejection),
+    /// A blob was released meanwhile or belongs to another account, or the upload's manifest would be too large. The
+    /// bytes must be stored again.
     #[error("the request refers to stored data that the account cannot share")]
-    NotShared,
+    NotShareable,
 }
 
 /// Why a bucket's mode cannot be changed.
@@ -215,16 +221,17 @@ pub enum ModeConflict {
     SuspendedUnderLock,
 }
 
-impl Refusal {
-    /// Whether a repeated request must get the same refusal. One that is not final is not recorded, since another attempt may succeed.
+impl Rejection {
+    /// Whether a retried request must get the same rejection. A rejection that is not final is not recorded, because a
+    /// retry may succeed.
     pub fn is_final(&self) -> bool {
         match self {
             Self::Moved { .. }
             | Self::EpochClosed { .. }
             | Self::ClaimFenced
             | Self::MayBeLastCopy
-            | Self::NotShared
-            | Self::TooManyRecent { .. }
+            | Self::NotShareable
+            | Self::TooManyRecentRequests { .. }
             | Self::IdentitiesChanged
             | Self::ClockBehind
             | Self::KeysChanged => false,
@@ -257,14 +264,14 @@ impl Refusal {
             | Self::IsMarker { .. }
             | Self::OtherFleet { .. }
             | Self::TooManyFeeds { .. }
-            | Self::TooManyFollowers { .. }
-            | Self::NotFollowed
-            | Self::ImportSkips { .. }
+            | Self::TooManyFeedConsumers { .. }
+            | Self::NoChangeFeed
+            | Self::ImportOutOfOrder { .. }
             | Self::Presence(_)
-            | Self::RewindRuns
+            | Self::RewindInProgress
             | Self::OutsideUndoLog
             | Self::Queue(_)
-            | Self::NotImported => true,
+            | Self::InvalidImport => true,
         }
     }
 }

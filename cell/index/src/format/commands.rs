@@ -1,21 +1,23 @@
-//! The formats of commands. A command may get more fields at its end, as a record may.
+//! The formats of commands. Like a record, a command can be extended with more fields at its end.
 //!
-//! Four commands got their fields with a number of their own in format 4. Without these fields they are still written under their first numbers, so that nodes
-//! that read only older formats can apply them.
+//! A command's *number* is the index of its variant in `Command`. Four commands got a new number when format 4 added
+//! fields to them. Without these fields they are still written under their legacy numbers, so that nodes that read only
+//! older formats can apply them.
 //!
-//! From format 14 on, any bytes after the command are its cause.
+//! Since format 14, any bytes after the command are its *cause*: the details of the client's request for event
+//! notifications.
 
-use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, of_algorithm, of_checksum};
+use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, format_for_algorithm, format_for_checksum};
 use crate::{
     command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange, PutObject},
     identity::IdentityChange,
-    replication::{Received, ReplicationCommand},
-    residence::MoveCommand,
+    move_state::MoveCommand,
+    replication::{IncomingVersion, ReplicationCommand},
     undo::{UndoCommand, transfer::LogTransfer},
-    version::Marks,
+    version::VersionAttributes,
 };
 use bulkhead_model::{AccountId, Epoch, RequestId, Timestamp};
-use bulkhead_replica::record::{Record, append, read_padded};
+use bulkhead_raft_store::record::{Record, append, read_padded};
 
 const PUT_PART: u8 = 12;
 const PUT_SETTINGS: u8 = 21;
@@ -24,17 +26,18 @@ const PUT_OBJECT: u8 = 24;
 const CREATE_UPLOAD: u8 = 25;
 const DELETE_OBJECTS: u8 = 26;
 
-/// Today's numbers of commands, and their numbers before format 4.
-const FIRST_NUMBERS: [(u8, u8); 4] = [(CREATE_BUCKET, 5), (PUT_OBJECT, 9), (DELETE_OBJECTS, 10), (CREATE_UPLOAD, 11)];
+/// Pairs of a command's current number and its number before format 4.
+const LEGACY_NUMBERS: [(u8, u8); 4] = [(CREATE_BUCKET, 5), (PUT_OBJECT, 9), (DELETE_OBJECTS, 10), (CREATE_UPLOAD, 11)];
 
-/// The format that brought each later field of a command. They are its last fields, in this order, and each has a default that is one zero byte.
-fn fields_of(number: u8) -> &'static [u8] {
+/// Returns, for each field that was appended to a command after format 1, the format that added it. These are the
+/// command's last fields, in this order, and each has a default that is encoded as one zero byte.
+fn added_field_formats(number: u8) -> &'static [u8] {
     match number {
-        // The changes.
+        // The field `changes`.
         CREATE_BUCKET => &[V4],
         // Tags, retention, legal hold, ACL, encryption.
         CREATE_UPLOAD => &[V4, V4, V4, V6, V10],
-        // The same, and what the proposer assumes.
+        // The same fields as for an upload, and `assumes_no_default_key`.
         PUT_OBJECT => &[V4, V4, V4, V6, V10, V10],
         // The part's manifest and origins.
         PUT_PART => &[V14, V14],
@@ -44,27 +47,27 @@ fn fields_of(number: u8) -> &'static [u8] {
     }
 }
 
-/// How many bytes a command takes less in `format`.
-fn missing(number: u8, format: u8) -> usize {
-    fields_of(number).iter().filter(|brought| **brought > format).count()
+/// Returns the number of trailing bytes that `format` omits from a command.
+fn omitted_bytes(number: u8, format: u8) -> usize {
+    added_field_formats(number).iter().filter(|added_in| **added_in > format).count()
 }
 
 /// Whether format 1 can express the deletion.
-fn is_plain(object: &DeleteObject) -> bool {
+fn fits_format_1(object: &DeleteObject) -> bool {
     object.version.is_none() && object.modified.is_none() && object.len.is_none()
 }
 
-/// The oldest format that can express these marks.
-fn of_marks(marks: &Marks) -> u8 {
-    match marks {
-        marks if *marks == Marks::default() => V1,
-        Marks { acl, .. } if acl.is_empty() => V4,
-        Marks { .. } => V6,
+/// The oldest format that can express these attributes.
+fn format_for_attributes(attributes: &VersionAttributes) -> u8 {
+    match attributes {
+        attributes if *attributes == VersionAttributes::default() => V1,
+        VersionAttributes { acl, .. } if acl.is_empty() => V4,
+        VersionAttributes { .. } => V6,
     }
 }
 
 /// The oldest format that can express this change.
-fn of_identity_change(change: &IdentityChange) -> u8 {
+fn format_for_identity_change(change: &IdentityChange) -> u8 {
     match change {
         IdentityChange::Identity { .. } | IdentityChange::Policy { .. } | IdentityChange::Key { .. } => V5,
         IdentityChange::Provider { .. } => V8,
@@ -76,42 +79,46 @@ fn of_identity_change(change: &IdentityChange) -> u8 {
     }
 }
 
-/// Whether a command of an older format carries an object that needs format 14. Older builds would apply such a command differently.
+/// Whether a command of an older format carries an object that needs format 14. Older builds would apply such a command
+/// differently.
 fn has_object_of_format_14(command: &Command) -> bool {
     if let Command::PutObject(PutObject { headers, .. }) | Command::CreateUpload { headers, .. } = command {
-        return headers.class().format() == V14;
+        return headers.class().min_format() == V14;
     }
     let Command::Replica(ReplicationCommand::Receive { version, .. }) = command else { return false };
-    matches!(version, Received::Replica { object, .. } | Received::Restored { object, .. } if object.first() == Some(&V14))
+    matches!(version, IncomingVersion::Replica { object, .. } | IncomingVersion::Restored { object, .. } if object.first() == Some(&V14))
 }
 
 fn restores_locks(command: &Command) -> bool {
-    matches!(command, Command::Replica(ReplicationCommand::Receive { version: Received::RestoredWithLocks { .. }, .. }))
+    matches!(
+        command,
+        Command::Replica(ReplicationCommand::Receive { version: IncomingVersion::RestoredWithLocks { .. }, .. })
+    )
 }
 
-fn of_move(command: &MoveCommand) -> u8 {
+fn format_for_move(command: &MoveCommand) -> u8 {
     match command {
         // The rows of a page are in the formats of the cell that they come from.
         MoveCommand::Import { page, .. } => page.formats().fold(V11, u8::max),
-        MoveCommand::ImportShared { page, .. } | MoveCommand::ImportOnto { page, .. } => {
+        MoveCommand::ImportShared { page, .. } | MoveCommand::ImportAtPosition { page, .. } => {
             page.formats().fold(V14, u8::max)
         }
         MoveCommand::Order { .. } | MoveCommand::Follow { .. } | MoveCommand::Sweep => V11,
-        MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. } => V13,
-        MoveCommand::ProvenOrder { .. }
-        | MoveCommand::ProvenForget { .. }
-        | MoveCommand::BeginSeries { .. }
+        MoveCommand::Pin { .. } | MoveCommand::DeleteCopy { .. } | MoveCommand::RecordKeyRegion { .. } => V13,
+        MoveCommand::OrderWithProof { .. }
+        | MoveCommand::DeleteCopyWithProof { .. }
+        | MoveCommand::StartSeries { .. }
         | MoveCommand::CreatePrivateKey(_) => V14,
         MoveCommand::ChangeSource { .. } => V15,
     }
 }
 
-/// The fields of an [`Envelope`] in front of the command.
-type Front = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
+/// The fields of an [`Envelope`] that precede the command.
+type EnvelopeHeader = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
 impl Record for Envelope {
-    const WHAT: &'static str = "a command";
-    const NEWEST: u8 = V15;
+    const TYPE_NAME: &'static str = "a command";
+    const NEWEST_FORMAT: u8 = V15;
 
     fn version(&self) -> u8 {
         match &self.command {
@@ -121,16 +128,24 @@ impl Record for Envelope {
             Command::PutSettings { settings, .. } => settings.version(),
             Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_key => V10,
             Command::CreateUpload { encryption: Some(_), .. } | Command::Key(_) | Command::EncryptObject(_) => V10,
-            Command::PutObject(put) => of_checksum(put.checksum.as_ref()).max(of_marks(&put.marks)),
-            Command::PutPart { part, .. } => part.version(),
-            Command::CreateUpload { checksum, marks, .. } => {
-                of_algorithm(checksum.map(|(algorithm, _)| algorithm)).max(of_marks(marks))
+            Command::PutObject(put) => {
+                format_for_checksum(put.checksum.as_ref()).max(format_for_attributes(&put.attributes))
             }
-            Command::ChangeIdentities { changes, .. } => changes.iter().map(of_identity_change).fold(V5, u8::max),
+            Command::PutPart { part, .. } => part.version(),
+            Command::CreateUpload { checksum, attributes, .. } => {
+                format_for_algorithm(checksum.map(|(algorithm, _)| algorithm)).max(format_for_attributes(attributes))
+            }
+            Command::ChangeIdentities { changes, .. } => {
+                changes.iter().map(format_for_identity_change).fold(V5, u8::max)
+            }
             Command::CreateBucket { changes, .. } => changes.iter().map(BucketChange::format).fold(V1, u8::max),
             Command::ChangeBucket { change, .. } => change.format(),
-            Command::DeleteObjects { objects, bypass, .. } if !bypass && objects.iter().all(is_plain) => V1,
-            Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::NoteKeyUses { .. } => V6,
+            Command::DeleteObjects { objects, bypass_governance, .. }
+                if !bypass_governance && objects.iter().all(fits_format_1) =>
+            {
+                V1
+            }
+            Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::RecordKeyUses { .. } => V6,
             Command::ChangeObject { change: ObjectChange::Restore, .. } | Command::Transition { .. } => V14,
             Command::JoinFleet { .. } => V7,
             Command::PutFleetNotes(_)
@@ -140,17 +155,21 @@ impl Record for Envelope {
             | Command::Coding(_)
             | Command::Pack(_) => V14,
             Command::Rewind(_)
-            | Command::Replica(ReplicationCommand::Receive { version: Received::Version { .. }, .. }) => V14,
+            | Command::Replica(ReplicationCommand::Receive {
+                version: IncomingVersion::ReplicaKeepingHold { .. },
+                ..
+            }) => V14,
             Command::Replica(
                 ReplicationCommand::Receive {
-                    version: Received::Unsent { .. } | Received::RestoredShared { .. }, ..
+                    version: IncomingVersion::Unsent { .. } | IncomingVersion::RestoredShared { .. },
+                    ..
                 }
-                | ReplicationCommand::BeginJob { .. }
-                | ReplicationCommand::OpenUnsent { .. }
+                | ReplicationCommand::StartJob { .. }
+                | ReplicationCommand::CreateUnsentBucket { .. }
                 | ReplicationCommand::MergeUnsent { .. },
             ) => V14,
             Command::Replica(_) => V13,
-            Command::Move(command) => of_move(command),
+            Command::Move(command) => format_for_move(command),
             Command::Undo(UndoCommand::Transfer { transfer: LogTransfer::Import { page, .. }, .. }) => {
                 page.formats().fold(V14, u8::max)
             }
@@ -161,11 +180,11 @@ impl Record for Envelope {
             | Command::ChangeObject { .. }
             | Command::Expire { .. }
             | Command::ReportLifecycle { .. } => V4,
-            Command::CreateBucketFirst(retired)
-            | Command::ImportFirst(retired)
-            | Command::PutObjectFirst(retired)
-            | Command::DeleteObjectsFirst(retired)
-            | Command::CreateUploadFirst(retired) => match *retired {},
+            Command::CreateBucketV1(retired)
+            | Command::UnusedImport(retired)
+            | Command::PutObjectV1(retired)
+            | Command::DeleteObjectsV1(retired)
+            | Command::CreateUploadV1(retired) => match *retired {},
             Command::PutAccount { .. }
             | Command::DeleteAccount { .. }
             | Command::PutCredential { .. }
@@ -173,7 +192,7 @@ impl Record for Envelope {
             | Command::OpenEpoch { .. }
             | Command::DeleteBucket { .. }
             | Command::SettleClaim { .. }
-            | Command::OutboxDone { .. }
+            | Command::AcknowledgeOutbox { .. }
             | Command::CompleteUpload(_)
             | Command::AbortUpload { .. }
             | Command::Tick { .. }
@@ -186,8 +205,8 @@ impl Record for Envelope {
     }
 
     fn write(&self, format: u8, bytes: Vec<u8>) -> Vec<u8> {
-        let bytes = append(&(self.time, self.request, self.routed), bytes);
-        let at = bytes.len();
+        let bytes = append(&(self.time, self.request, self.routed_epoch), bytes);
+        let command_offset = bytes.len();
         let mut bytes = match &self.command {
             Command::DeleteObjects { bucket, objects, .. } if format < V4 => {
                 let objects: Vec<_> = objects.iter().map(|object| (&object.key, &object.condition)).collect();
@@ -195,13 +214,16 @@ impl Record for Envelope {
             }
             command => append(command, bytes),
         };
-        let number = bytes[at];
+
+        let number = bytes[command_offset];
         if format < V4
-            && let Some((_, first)) = FIRST_NUMBERS.iter().find(|(today, _)| *today == number)
+            && let Some((_, legacy_number)) =
+                LEGACY_NUMBERS.iter().find(|(current_number, _)| *current_number == number)
         {
-            bytes[at] = *first;
+            bytes[command_offset] = *legacy_number;
         }
-        bytes.truncate(bytes.len() - missing(number, format));
+
+        bytes.truncate(bytes.len() - omitted_bytes(number, format));
         match &self.cause {
             Some(cause) => append(cause, bytes),
             None => bytes,
@@ -209,23 +231,27 @@ impl Record for Envelope {
     }
 
     fn read(format: u8, body: &[u8]) -> postcard::Result<(Self, usize)> {
-        let ((time, request, routed), rest): (Front, _) = postcard::take_from_bytes(body)?;
+        let ((time, request, routed_epoch), rest): (EnvelopeHeader, _) = postcard::take_from_bytes(body)?;
         let (&number, fields) = rest.split_first().ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
-        let today = FIRST_NUMBERS.iter().find(|(_, first)| *first == number && format < V4);
-        let number = today.map_or(number, |(today, _)| *today);
-        let (command, left) = if number == DELETE_OBJECTS && format < V4 {
+        let current_number = LEGACY_NUMBERS.iter().find(|(_, legacy_number)| *legacy_number == number && format < V4);
+        let number = current_number.map_or(number, |(current_number, _)| *current_number);
+        let (command, trailing_bytes) = if number == DELETE_OBJECTS && format < V4 {
             let ((bucket, objects), rest) = postcard::take_from_bytes::<(_, Vec<_>)>(fields)?;
-            let plain = |(key, condition)| DeleteObject { key, version: None, condition, modified: None, len: None };
-            let objects = objects.into_iter().map(plain).collect();
-            (Command::DeleteObjects { bucket, objects, bypass: false }, rest.len())
+            let to_delete_object =
+                |(key, condition)| DeleteObject { key, version: None, condition, modified: None, len: None };
+            let objects = objects.into_iter().map(to_delete_object).collect();
+            (Command::DeleteObjects { bucket, objects, bypass_governance: false }, rest.len())
         } else {
-            read_padded(Some(number), fields, missing(number, format))?
+            read_padded(Some(number), fields, omitted_bytes(number, format))?
         };
-        let (cause, left) = if format >= V14 && left > 0 {
-            postcard::take_from_bytes(&body[body.len() - left..]).map(|(cause, rest)| (Some(cause), rest.len()))?
+
+        let (cause, trailing_bytes) = if format >= V14 && trailing_bytes > 0 {
+            postcard::take_from_bytes(&body[body.len() - trailing_bytes..])
+                .map(|(cause, rest)| (Some(cause), rest.len()))?
         } else {
-            (None, left)
+            (None, trailing_bytes)
         };
-        Ok((Self { time, request, routed, cause, command }, left))
+
+        Ok((Self { time, request, routed_epoch, cause, command }, trailing_bytes))
     }
 }

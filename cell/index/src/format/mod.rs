@@ -1,4 +1,5 @@
-//! The formats of everything that the index stores or sends through its log. How formats work is in [`bulkhead_replica::record`].
+//! The formats of everything that the index stores or sends through its log. [`bulkhead_raft_store::record`] explains
+//! how formats work.
 
 mod commands;
 mod rules;
@@ -7,11 +8,11 @@ use super::{
     access::{BucketAccess, Cors},
     bookkeeping::{
         AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
-        OutboxMessage, OwnFleet, RecordedOutcome,
+        OutboxMessage, RecordedOutcome, StoredFleetId,
     },
     cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryRecord, UncheckedRecord},
-    coding::{CodedBlob, CodingUsage, Due},
-    command::{Done, Refusal},
+    coding::{CodedBlob, CodingDueTime, CodingUsage},
+    command::{CommandResponse, Rejection},
     digest::BucketDigest,
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
@@ -19,29 +20,29 @@ use super::{
     lifecycle::Lifecycle,
     logging::Logging,
     metering::{MeteredBucket, MeteredHour, MeteredTraffic, VersionsCounted},
+    move_state::{AccountSecret, KeyRegion, MoveState, PrivateKey},
     named_key::{Alias, NamedKey},
     notification::{Listeners, Notifications},
-    queue::{Activity, Backlog, Message, MessageTotals, Place, Queue, topic::Topic},
+    queue::{Backlog, Message, MessagePlacement, MessageTotals, Queue, QueueActivity, topic::Topic},
     record::{
         Account, BlobId, Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Credential, LimitsRecord, Object,
         ObjectHead, OpenEpoch, Part, Segment, Settings, Upload, Usage,
     },
     recovery::{FleetNotes, StoredTombstone},
     relocation::Ancestry,
-    replication::{LatestJob, Replication, Status},
-    resend::Deliveries,
-    residence::{AccountSecret, KeyRegion, PrivateKey, Residence},
-    restrictions::{Paused, StoredRestriction, Withdrawn},
+    replication::{LatestReplicationJob, Replication, Status},
+    resend::DeliverySummary,
+    restrictions::{PausedItem, StoredRestriction, WithdrawnItem},
     sharing::{Deduplication, Savings, SharedBlob},
     storage_class::StorageClass,
-    undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
-    version::{BucketTags, Marker, Version, VersionId},
+    undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::LogPosition},
+    version::{BucketTags, DeleteMarker, Version, VersionId},
     website::Website,
 };
 use crate::rewind::Rewind;
-pub use bulkhead_replica::record::{FormatError, Record, decode, encode};
-use bulkhead_replica::{later_fields, records};
-pub(crate) use rules::{StoredRule, of_rules};
+pub use bulkhead_raft_store::record::{FormatError, Record, decode, encode};
+use bulkhead_raft_store::{later_fields, records};
+pub(crate) use rules::{StoredRule, format_for_rules};
 
 /// The first format.
 const V1: u8 = 1;
@@ -51,7 +52,7 @@ const V2: u8 = 2;
 const V3: u8 = 3;
 /// Adds versions, tags, locks and lifecycle rules.
 const V4: u8 = 4;
-/// Adds policies, blocks of public access, CORS rules and websites of buckets, and users, groups and managed policies.
+/// Adds bucket policies, public access blocks, CORS rules, websites, users, groups and managed policies.
 const V5: u8 = 5;
 /// Adds ACLs, and the last uses of access keys.
 const V6: u8 = 6;
@@ -59,40 +60,42 @@ const V6: u8 = 6;
 const V7: u8 = 7;
 /// Adds identity providers.
 const V8: u8 = 8;
-/// Adds change feeds, digests, accounts as a whole and their import, access logs, and usage by the hour.
+/// Adds change feeds, digests, atomic account updates, account imports, access logs and hourly usage.
 const V9: u8 = 9;
 /// Adds encryption at rest.
 const V10: u8 = 10;
 /// Adds moves of accounts.
 const V11: u8 = 11;
-/// Adds undo logs and restores.
+/// Adds undo logs and rewinds.
 const V12: u8 = 12;
-/// Adds standbys, backups and replication by bucket.
+/// Adds standbys, backups and S3 bucket replication.
 const V13: u8 = 13;
-/// Adds tombstones, storage classes, queues, notifications, deduplication, and the records that protect data during failovers and restores.
+/// Adds tombstones, storage classes, queues, notifications, deduplication, and the records that protect data during
+/// failovers and restores.
 pub const V14: u8 = 14;
-/// Adds restrictions, the recovery of cells and the ancestry of rewritten packs. Quotas and capacity count stored bytes.
+/// Adds restrictions (recorded withdrawals of access), the recovery of cells, and the history of rewritten
+/// deduplication packs. From this format on, quotas and capacity count the bytes actually stored.
 pub const V15: u8 = 15;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V15;
-/// The format from which on buckets can have versions.
-pub const FORMAT_OF_VERSIONS: u8 = V4;
-/// The format from which on accounts can have reservations that differ from their quotas.
-pub const FORMAT_OF_RESERVATIONS: u8 = V7;
-/// The format from which on one command sets a whole account.
-pub const FORMAT_OF_DOCUMENTS: u8 = V9;
-/// The format from which on buckets can have access logs.
-pub const FORMAT_OF_LOGGING: u8 = V9;
-/// The format from which on usage is counted by the hour.
-pub const FORMAT_OF_USAGE: u8 = V9;
-/// The format from which on new objects are encrypted.
-pub const FORMAT_OF_ENCRYPTION: u8 = V10;
-/// The format from which on accounts can move, and their sessions and upload ids with them.
-pub const FORMAT_OF_MOVES: u8 = V11;
-/// The format from which on accounts can go back in time.
-pub const FORMAT_OF_UNDO: u8 = V12;
-/// The format from which on accounts can have standbys and backups, and buckets replicas.
-pub const FORMAT_OF_REPLICAS: u8 = V13;
+/// The first format in which buckets can have versions.
+pub const VERSIONING_MIN_FORMAT: u8 = V4;
+/// The first format in which accounts can have reservations that differ from their quotas.
+pub const RESERVATIONS_MIN_FORMAT: u8 = V7;
+/// The first format in which one command sets all properties of an account.
+pub const SET_ACCOUNT_MIN_FORMAT: u8 = V9;
+/// The first format in which buckets can have access logs.
+pub const LOGGING_MIN_FORMAT: u8 = V9;
+/// The first format in which usage is counted by the hour.
+pub const USAGE_MIN_FORMAT: u8 = V9;
+/// The first format in which new objects are encrypted.
+pub const ENCRYPTION_MIN_FORMAT: u8 = V10;
+/// The first format in which accounts can move between cells, together with their sessions and upload ids.
+pub const MOVES_MIN_FORMAT: u8 = V11;
+/// The first format in which accounts can be rewound.
+pub const UNDO_MIN_FORMAT: u8 = V12;
+/// The first format in which accounts can have standbys and backups, and buckets can be replicated.
+pub const REPLICAS_MIN_FORMAT: u8 = V13;
 
 records! {
     V1;
@@ -121,7 +124,7 @@ records! {
     V6;
     KeyUse => "the last use of an access key";
     V7;
-    OwnFleet => "the cell's fleet";
+    StoredFleetId => "the cell's fleet";
     V8;
     IdentityProvider => "an identity provider";
     V9;
@@ -138,12 +141,12 @@ records! {
     AccountKey => "an account's key",
     RootKeys => "the cell's root keys";
     V11;
-    Residence => "an account's residence",
+    MoveState => "an account's residence",
     AccountSecret => "an account's secret";
     V12;
     UndoDays => "the days of an undo log",
-    Before => "an undo record",
-    Shares => "the shares of a blob";
+    PreviousValue => "an undo record",
+    BlobRefCounts => "the shares of a blob";
     V13;
     KeyRegion => "the region of an account's keys";
     V14;
@@ -156,12 +159,12 @@ records! {
     BlobId => "the id of a shared blob",
     Savings => "the bytes saved by sharing",
     CodedBlob => "a coded blob",
-    Due => "the time at which a blob is to be coded",
+    CodingDueTime => "the time at which a blob is to be coded",
     CodingUsage => "the totals of erasure coding",
     Queue => "a queue",
     Topic => "a topic",
     Message => "a message",
-    Activity => "a queue's activity",
+    QueueActivity => "a queue's activity",
     Backlog => "a queue's totals",
     MessageTotals => "the totals of an account's messages";
     V15;
@@ -171,147 +174,147 @@ records! {
     KeptEpochs => "the epochs that a recovery keeps",
     Ancestry => "the ancestry of a blob",
     StoredRestriction => "a restriction",
-    Paused => "a paused rule",
-    Deliveries => "the deliveries to a destination",
-    Withdrawn => "withdrawn access";
+    PausedItem => "a paused rule",
+    DeliverySummary => "the deliveries to a destination",
+    WithdrawnItem => "withdrawn access";
 }
 
-impl Record for Place {
-    const WHAT: &'static str = "the place of a message";
-    const IS_FRONT: bool = true;
-    const NEWEST: u8 = V14;
+impl Record for MessagePlacement {
+    const TYPE_NAME: &'static str = "the place of a message";
+    const IS_PREFIX: bool = true;
+    const NEWEST_FORMAT: u8 = V14;
 }
 
 impl Record for Replication {
-    const WHAT: &'static str = "a bucket's replication rules";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "a bucket's replication rules";
+    const NEWEST_FORMAT: u8 = V14;
 
     fn version(&self) -> u8 {
-        self.rules.iter().map(|rule| rule.destination.format()).fold(V13, u8::max)
+        self.rules.iter().map(|rule| rule.destination.min_format()).fold(V13, u8::max)
     }
 }
 
 impl Record for Lifecycle {
-    const WHAT: &'static str = "lifecycle rules";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "lifecycle rules";
+    const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |lifecycle| of_rules(&lifecycle.rules); paused: V14 }
+    later_fields! { |lifecycle| format_for_rules(&lifecycle.rules); paused: V14 }
 }
 
 impl Record for Rewind {
-    const WHAT: &'static str = "a restore";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "a restore";
+    const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |_| V12; is_guarded: V14, is_cancelled: V14, managed_key: V14 }
+    later_fields! { |_| V12; has_safeguards: V14, is_cancelled: V14, managed_key: V14 }
 }
 
 impl Record for FeedEntry {
-    const WHAT: &'static str = "an entry of a change feed";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "an entry of a change feed";
+    const NEWEST_FORMAT: u8 = V14;
 
     later_fields! { |_| V9; is_relocation: V14 }
 }
 
-impl Record for Marker {
-    const WHAT: &'static str = "a delete marker";
-    const NEWEST: u8 = V13;
+impl Record for DeleteMarker {
+    const TYPE_NAME: &'static str = "a delete marker";
+    const NEWEST_FORMAT: u8 = V13;
 
     later_fields! { |_| V4; replication: V13 }
 }
 
 /// The oldest format that can express this checksum.
-fn of_checksum(checksum: Option<&Checksum>) -> u8 {
-    of_algorithm(checksum.map(|checksum| checksum.algorithm))
+fn format_for_checksum(checksum: Option<&Checksum>) -> u8 {
+    format_for_algorithm(checksum.map(|checksum| checksum.algorithm))
 }
 
-fn of_algorithm(algorithm: Option<ChecksumAlgorithm>) -> u8 {
-    if algorithm.is_some_and(ChecksumAlgorithm::is_of_format_3) { V3 } else { V1 }
+fn format_for_algorithm(algorithm: Option<ChecksumAlgorithm>) -> u8 {
+    if algorithm.is_some_and(ChecksumAlgorithm::needs_format_3) { V3 } else { V1 }
 }
 
 impl Record for CellState {
-    const WHAT: &'static str = "the cell's state";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "the cell's state";
+    const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |_| V1; feeds: V9, metering: V9, withheld: V11, undo: V12, has_pins: V13, replicates: V13, queues: V14, sharing: V14 }
+    later_fields! { |_| V1; feeds: V9, metering_started_at: V9, withheld_accounts: V11, undo: V12, has_pins: V13, has_replicated: V13, queues: V14, sharing: V14 }
 }
 
 impl Record for UndoLog {
-    const WHAT: &'static str = "an undo log";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "an undo log";
+    const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |_| V12; arrived: V14 }
+    later_fields! { |_| V12; arrived_at: V14 }
 }
 
 records! {
     V14;
     LogPosition => "the position of a copied undo log",
-    LatestJob => "the number of a replication job",
+    LatestReplicationJob => "the number of a replication job",
     PrivateKey => "the cell's private key";
 }
 
 impl Record for DeletedBucket {
-    const WHAT: &'static str = "a dropped bucket";
-    const NEWEST: u8 = V11;
+    const TYPE_NAME: &'static str = "a dropped bucket";
+    const NEWEST_FORMAT: u8 = V11;
 
-    later_fields! { |_| V1; has_objects: V11, objects_to: V11, versions_to: V11 }
+    later_fields! { |_| V1; has_objects: V11, last_deleted_object: V11, last_deleted_version: V11 }
 }
 
 /// The oldest format that can express the checksum, storage class and replication status of an object.
-fn of_object(object: &Object) -> u8 {
+fn format_for_object(object: &Object) -> u8 {
     if let Some(Status::RetaggedReplica { .. }) = object.replication {
         return V15;
     }
     if object.replication == Some(Status::HeldReplica) {
         return V14;
     }
-    of_checksum(object.checksum.as_ref()).max(object.headers.class().format())
+    format_for_checksum(object.checksum.as_ref()).max(object.headers.class().min_format())
 }
 
 impl Record for Object {
-    const WHAT: &'static str = "an object";
-    const NEWEST: u8 = V15;
+    const TYPE_NAME: &'static str = "an object";
+    const NEWEST_FORMAT: u8 = V15;
 
-    later_fields! { of_object;
+    later_fields! { format_for_object;
         version: V4,
-        marks.tags: V4,
-        marks.retention: V4,
-        marks.legal_hold: V4,
-        marks.acl: V6,
+        attributes.tags: V4,
+        attributes.retention: V4,
+        attributes.legal_hold: V4,
+        attributes.acl: V6,
         encryption: V10,
         replication: V13, manifest: V14,
     }
 }
 
 impl Record for Upload {
-    const WHAT: &'static str = "an upload";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "an upload";
+    const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |upload| of_algorithm(upload.checksum.map(|(algorithm, _)| algorithm)).max(upload.headers.class().format());
-        marks.tags: V4,
-        marks.retention: V4,
-        marks.legal_hold: V4,
-        marks.acl: V6,
+    later_fields! { |upload| format_for_algorithm(upload.checksum.map(|(algorithm, _)| algorithm)).max(upload.headers.class().min_format());
+        attributes.tags: V4,
+        attributes.retention: V4,
+        attributes.legal_hold: V4,
+        attributes.acl: V6,
         encryption: V10, weight: V14,
     }
 }
 
 impl Record for BucketAccess {
-    const WHAT: &'static str = "a bucket's access rules";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "a bucket's access rules";
+    const NEWEST_FORMAT: u8 = V14;
 
     later_fields! { |_| V5; ownership: V6, grants: V6, is_acceleration_suspended: V14 }
 }
 
 impl Record for Bucket {
-    const WHAT: &'static str = "a bucket";
-    const NEWEST: u8 = V10;
+    const TYPE_NAME: &'static str = "a bucket";
+    const NEWEST_FORMAT: u8 = V10;
 
     later_fields! { |_| V1; mode: V4, encryption: V10 }
 }
 
 impl Record for BucketState {
-    const WHAT: &'static str = "a bucket's state";
-    const NEWEST: u8 = V11;
+    const TYPE_NAME: &'static str = "a bucket's state";
+    const NEWEST_FORMAT: u8 = V11;
 
     later_fields! { |_| V1;
         mode: V4,
@@ -324,34 +327,34 @@ impl Record for BucketState {
 }
 
 impl Record for Part {
-    const WHAT: &'static str = "a part";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "a part";
+    const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |part| of_checksum(part.checksum.as_ref()); manifest: V14, origins: V14 }
+    later_fields! { |part| format_for_checksum(part.checksum.as_ref()); manifest: V14, origins: V14 }
 }
 
 impl Record for Settings {
-    const WHAT: &'static str = "an account's settings";
-    const NEWEST: u8 = V7;
+    const TYPE_NAME: &'static str = "an account's settings";
+    const NEWEST_FORMAT: u8 = V7;
 
     later_fields! { |_| V2; reserved: V7 }
 }
 
 impl Record for ObjectHead {
-    const WHAT: &'static str = "an object's head";
-    const IS_FRONT: bool = true;
-    const NEWEST: u8 = V15;
+    const TYPE_NAME: &'static str = "an object's head";
+    const IS_PREFIX: bool = true;
+    const NEWEST_FORMAT: u8 = V15;
 }
 
-impl Record for Done {
-    const WHAT: &'static str = "what a command did";
-    const NEWEST: u8 = V14;
+impl Record for CommandResponse {
+    const TYPE_NAME: &'static str = "what a command did";
+    const NEWEST_FORMAT: u8 = V14;
 
     fn version(&self) -> u8 {
         match self {
             Self::Versioned { .. } | Self::VersionsDeleted(_) | Self::Expired(_) => V4,
-            Self::UploadCompleted { checksum, .. } => of_checksum(checksum.as_ref()),
-            Self::Following { .. } | Self::Summed { .. } | Self::Expiring { .. } => V9,
+            Self::UploadCompleted { checksum, .. } => format_for_checksum(checksum.as_ref()),
+            Self::ConsumerAdded { .. } | Self::DigestProgress { .. } | Self::ExpiryProgress { .. } => V9,
             Self::Queue(_) => V14,
             Self::Ok
             | Self::EpochOpened { .. }
@@ -366,9 +369,9 @@ impl Record for Done {
     }
 }
 
-impl Record for Refusal {
-    const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V14;
+impl Record for Rejection {
+    const TYPE_NAME: &'static str = "a refusal";
+    const NEWEST_FORMAT: u8 = V14;
 
     fn version(&self) -> u8 {
         match self {
@@ -382,14 +385,14 @@ impl Record for Refusal {
             Self::IdentitiesChanged => V5,
             Self::OtherFleet { .. } => V7,
             Self::TooManyFeeds { .. }
-            | Self::TooManyFollowers { .. }
-            | Self::NotFollowed
-            | Self::ImportSkips { .. }
-            | Self::NotImported => V9,
+            | Self::TooManyFeedConsumers { .. }
+            | Self::NoChangeFeed
+            | Self::ImportOutOfOrder { .. }
+            | Self::InvalidImport => V9,
             Self::KeysChanged => V10,
             Self::Presence(_) | Self::ClockBehind => V11,
-            Self::RewindRuns | Self::OutsideUndoLog => V12,
-            Self::MayBeLastCopy | Self::NotShared | Self::Queue(_) => V14,
+            Self::RewindInProgress | Self::OutsideUndoLog => V12,
+            Self::MayBeLastCopy | Self::NotShareable | Self::Queue(_) => V14,
             Self::Moved { .. }
             | Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
@@ -413,43 +416,44 @@ impl Record for Refusal {
             | Self::TooManyKeys { .. }
             | Self::TooManyUploads { .. }
             | Self::TooManyDeletes { .. }
-            | Self::TooManyRecent { .. } => V1,
+            | Self::TooManyRecentRequests { .. } => V1,
         }
     }
 }
 
 impl Record for RecordedOutcome {
-    const WHAT: &'static str = "a recorded outcome";
-    const NEWEST: u8 = V14;
+    const TYPE_NAME: &'static str = "a recorded outcome";
+    const NEWEST_FORMAT: u8 = V14;
 
     fn version(&self) -> u8 {
         self.outcome.version()
     }
 }
 
-/// The version of an encoded object. Reads the whole object only if it was written with versioning.
+/// Returns the version of an encoded object. Decodes the whole object only if it was written with versioning.
 ///
 /// # Errors
-/// As [`decode`].
-pub fn version_of(object: &[u8], head: &ObjectHead) -> Result<Version, FormatError> {
+/// Fails in the same cases as [`decode`].
+pub fn decode_version(object: &[u8], head: &ObjectHead) -> Result<Version, FormatError> {
     if object.first().is_some_and(|format| *format < V4) {
         return Ok(Version::before_versioning(head.modified));
     }
     Ok(decode::<Object>(object)?.version())
 }
 
-/// The storage class of an encoded object. Decodes nothing if the format has no classes, and never decodes the list of parts.
+/// Returns the storage class of an encoded object. Decodes nothing if the format has no classes, and never decodes the
+/// list of parts.
 ///
 /// # Errors
-/// As [`decode`].
-pub fn class_of(object: &[u8]) -> Result<StorageClass, FormatError> {
+/// Fails in the same cases as [`decode`].
+pub fn decode_class(object: &[u8]) -> Result<StorageClass, FormatError> {
     let Some((V14.., body)) = object.split_first() else { return Ok(StorageClass::Standard) };
     let (_, headers): (ObjectHead, ContentHeaders) =
-        postcard::from_bytes(body).map_err(|why| FormatError::Body { what: Object::WHAT, why })?;
+        postcard::from_bytes(body).map_err(|error| FormatError::Body { type_name: Object::TYPE_NAME, error })?;
     Ok(headers.class())
 }
 
-/// The persisted form of an inline body: the version, then the bytes as they are.
+/// Encodes an inline body as the format version followed by the unmodified bytes.
 pub fn encode_body(body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1 + body.len());
     bytes.push(V1);
@@ -457,15 +461,15 @@ pub fn encode_body(body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Reads an inline body without copying it.
+/// Decodes an inline body without copying it.
 ///
 /// # Errors
-/// [`FormatError`] when the version is not known.
-pub fn decode_body(bytes: &bytes::Bytes) -> Result<bytes::Bytes, FormatError> {
-    const WHAT: &str = "an inline body";
-    match bytes.first() {
-        None => Err(FormatError::Empty { what: WHAT }),
-        Some(&V1) => Ok(bytes.slice(1..)),
-        Some(&found) => Err(FormatError::Version { what: WHAT, found, known: V1 }),
+/// Returns a [`FormatError`] if the format version is missing or unknown.
+pub fn decode_body(encoded: &bytes::Bytes) -> Result<bytes::Bytes, FormatError> {
+    const TYPE_NAME: &str = "an inline body";
+    match encoded.first() {
+        None => Err(FormatError::Empty { type_name: TYPE_NAME }),
+        Some(&V1) => Ok(encoded.slice(1..)),
+        Some(&found) => Err(FormatError::Version { type_name: TYPE_NAME, found, newest_supported: V1 }),
     }
 }

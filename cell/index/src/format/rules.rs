@@ -1,4 +1,4 @@
-//! The stored form of a lifecycle rule. A rule without transitions keeps the bytes that it has in format 4.
+//! The stored form of a lifecycle rule. A rule without transitions is encoded exactly as in format 4.
 
 use super::{V4, V14};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 
 /// The oldest format that can express these rules.
-pub(crate) fn of_rules(rules: &[Rule]) -> u8 {
+pub(crate) fn format_for_rules(rules: &[Rule]) -> u8 {
     if rules.iter().all(|rule| rule.transitions.is_empty()) { V4 } else { V14 }
 }
 
@@ -19,10 +19,11 @@ pub(crate) struct StoredRule {
     filter: Filter,
     expiration: Option<Expiration>,
     noncurrent: Option<NoncurrentExpiration>,
-    others: OtherActions,
+    other_actions: OtherActions,
 }
 
-/// Rules are stored in a list and cannot get another field. This extends the `Option` that ends a rule in format 4.
+/// Rules are stored in a list, so no field can be appended to them. In format 4, the last field of a rule is an
+/// `Option<u32>`. This enum encodes its first two variants in the same way, and adds a third for transitions.
 #[derive(Serialize, Deserialize)]
 enum OtherActions {
     None,
@@ -33,19 +34,19 @@ enum OtherActions {
 impl From<Rule> for StoredRule {
     fn from(rule: Rule) -> Self {
         let Rule { id, is_enabled, filter, expiration, noncurrent, abort_uploads_days, transitions } = rule;
-        let others = if transitions.is_empty() {
+        let other_actions = if transitions.is_empty() {
             abort_uploads_days.map_or(OtherActions::None, OtherActions::AbortUploads)
         } else {
             OtherActions::Transitions { abort_uploads_days, transitions }
         };
-        Self { id, is_enabled, filter, expiration, noncurrent, others }
+        Self { id, is_enabled, filter, expiration, noncurrent, other_actions }
     }
 }
 
 impl From<StoredRule> for Rule {
     fn from(stored: StoredRule) -> Self {
-        let StoredRule { id, is_enabled, filter, expiration, noncurrent, others } = stored;
-        let (abort_uploads_days, transitions) = match others {
+        let StoredRule { id, is_enabled, filter, expiration, noncurrent, other_actions } = stored;
+        let (abort_uploads_days, transitions) = match other_actions {
             OtherActions::None => (None, Vec::new()),
             OtherActions::AbortUploads(days) => (Some(days), Vec::new()),
             OtherActions::Transitions { abort_uploads_days, transitions } => (abort_uploads_days, transitions),

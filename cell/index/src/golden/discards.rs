@@ -1,32 +1,40 @@
-//! The commands that delete a copy with a proof, and their refusal, which format 14 added.
+//! Golden tests for the commands that delete an account's copy given proof that this is safe, and for their rejection.
+//! Format 14 added them.
 
-use super::{Lines, account};
+use super::{GoldenLines, account};
 use crate::{
-    command::{Command, Envelope, Outcome, Refusal},
-    residence::MoveCommand,
+    command::{Command, Envelope, Outcome, Rejection},
+    move_state::MoveCommand,
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_moves::{Order, call::Terms, discard::DiscardProof};
+use bulkhead_transfer::{Order, call::OrderParams, discard::DiscardProof};
 
 #[test]
-fn proofs_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines::default();
+fn discard_proofs_match_golden_bytes() {
+    let mut lines = GoldenLines::default();
     let account = account();
     let epoch = Epoch(2);
-    let forget = |proof| MoveCommand::ProvenForget { account, step: 1, proof };
-    let order = Order::Discard { began: epoch };
-    let terms = Terms::default();
+    let delete_copy = |proof| MoveCommand::DeleteCopyWithProof { account, step: 1, proof };
+    let order = Order::Discard { start_epoch: epoch };
+    let parameters = OrderParams::default();
+
     for (name, command) in [
-        ("Provisional", MoveCommand::ProvenOrder { account, order, terms, proof: DiscardProof::Provisional }),
-        ("Tombstone", forget(DiscardProof::Tombstone { epoch })),
-        ("Verified", forget(DiscardProof::Verified { cell: "c1".parse().expect("a label"), epoch })),
-        ("Released", forget(DiscardProof::Released)),
-        ("BeginSeries", MoveCommand::BeginSeries { account, began: epoch }),
+        ("Provisional", MoveCommand::OrderWithProof { account, order, parameters, proof: DiscardProof::Provisional }),
+        ("Tombstone", delete_copy(DiscardProof::Tombstone { epoch })),
+        ("Verified", delete_copy(DiscardProof::Verified { cell: "c1".parse().expect("a valid cell id"), epoch })),
+        ("Released", delete_copy(DiscardProof::Released)),
+        ("BeginSeries", MoveCommand::StartSeries { account, first_epoch: epoch }),
     ] {
-        let envelope =
-            Envelope { time: Timestamp(3), request: None, routed: None, cause: None, command: Command::Move(command) };
+        let envelope = Envelope {
+            time: Timestamp(3),
+            request: None,
+            routed_epoch: None,
+            cause: None,
+            command: Command::Move(command),
+        };
         lines.add(&format!("Command.{name}"), &envelope);
     }
-    lines.add("Outcome.MayBeLastCopy", &Outcome::Err(Refusal::MayBeLastCopy));
+
+    lines.add("Outcome.MayBeLastCopy", &Outcome::Err(Rejection::MayBeLastCopy));
     assert_eq!(lines.0, include_str!("v14_discards.txt").lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
 }

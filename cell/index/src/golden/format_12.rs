@@ -1,74 +1,85 @@
-//! The records and values of undo logs and rewinds, which format 12 has brought.
+//! Golden-test samples of the records and commands for undo logs and rewinds, which format 12 added.
 
-use super::{Lines, account};
+use super::{GoldenLines, account};
 use crate::{
     bookkeeping::CellState,
-    command::{Command, Envelope, Outcome, Refusal},
-    rewind::{Counts, Page, Position, Rewind, Target, Work},
-    undo::{Before, CellUndo, Shares, UndoCommand, UndoDays, UndoLog, UndoSize},
+    command::{Command, Envelope, Outcome, Rejection},
+    rewind::{PageWork, Rewind, RewindItemCounts, RewindPage, RewindPosition, RewindScope},
+    undo::{BlobRefCounts, CellUndo, PreviousValue, UndoCommand, UndoDays, UndoLog, UndoSize},
 };
 use bulkhead_model::{ClaimId, Timestamp};
 
-pub(super) fn add(lines: &mut Lines) {
+pub(super) fn add(lines: &mut GoldenLines) {
     let account = account();
     let size = UndoSize { bytes: 1, records: 2 };
     let time = Timestamp(3);
-    let undo = CellUndo { days: 7, settings: 4, since: time, has_exceptions: true, size, shared: 5 };
+    let undo = CellUndo { days: 7, settings_version: 4, since: time, has_overrides: true, size, ref_count_rows: 5 };
     lines.add("CellState.undo", &CellState { undo, ..CellState::default() });
     lines.add(
         "UndoLog",
-        &UndoLog { since: time, forgotten: Timestamp(4), shortened: Some(Timestamp(5)), size, arrived: None },
+        &UndoLog { since: time, expired_up_to: Timestamp(4), shortened_at: Some(Timestamp(5)), size, arrived_at: None },
     );
+
     lines.add("UndoDays", &UndoDays(7));
-    lines.add("Before", &Before(Some(vec![1, 2].into())));
-    lines.add("Shares", &Shares { account, bytes: 1, rows: 2, records: 3 });
-    lines.add("Outcome.RestoreRuns", &Outcome::Err(Refusal::RewindRuns));
-    lines.add("Outcome.OutsideUndoLog", &Outcome::Err(Refusal::OutsideUndoLog));
-    let target = || Target { at: time, bucket: Some("b".into()), prefix: Some("p".into()) };
-    let counts = Counts { compared: 1, restored: 2, deleted: 3, buckets: 4, identities: 5, failed: 6 };
-    let began = Timestamp(4);
-    let ended = Some(Timestamp(5));
+    lines.add("Before", &PreviousValue(Some(vec![1, 2].into())));
+    lines.add("Shares", &BlobRefCounts { account, bytes: 1, rows: 2, records: 3 });
+    lines.add("Outcome.RestoreRuns", &Outcome::Err(Rejection::RewindInProgress));
+    lines.add("Outcome.OutsideUndoLog", &Outcome::Err(Rejection::OutsideUndoLog));
+
+    let target = || RewindScope { at: time, bucket: Some("b".into()), prefix: Some("p".into()) };
+    let counts = RewindItemCounts { compared: 1, restored: 2, deleted: 3, buckets: 4, identities: 5, failed: 6 };
+    let started_at = Timestamp(4);
+    let ended_at = Some(Timestamp(5));
     let failures = vec!["f".into()];
+
     lines.add(
         "Restore",
         &Rewind {
             id: 1,
             target: target(),
-            began,
-            ended,
+            started_at,
+            ended_at,
             step: 2,
-            position: Position::Done,
+            position: RewindPosition::Done,
             counts,
             failures,
-            is_guarded: false,
+            has_safeguards: false,
             is_cancelled: false,
             managed_key: None,
         },
     );
-    let step = |work, next| UndoCommand::Rewind { account, id: 1, step: 2, page: Page { work, compared: 3, next } };
+
+    let step =
+        |work, next| UndoCommand::Rewind { account, id: 1, step: 2, page: RewindPage { work, compared: 3, next } };
     let name = || "b".to_owned();
     let from = || "k".to_owned();
     for (name, command) in [
-        ("SetDefault", UndoCommand::SetDefault { days: 7, settings: 1 }),
+        ("SetDefault", UndoCommand::SetDefault { days: 7, settings_version: 1 }),
         ("SetDays", UndoCommand::SetDays { account, days: Some(7) }),
-        ("Forget", UndoCommand::Forget { account, to: time, is_early: true }),
+        ("Forget", UndoCommand::ExpireRecords { account, to: time, is_early: true }),
         ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, target: target() }),
-        ("Identities", step(Work::Identities(vec![(6, name())]), Position::Identities { kind: 7, from: from() })),
-        ("Bucket", step(Work::Bucket { name: name(), claim: Some(ClaimId(4)) }, Position::Bucket { from: from() })),
+        (
+            "Identities",
+            step(PageWork::Identities(vec![(6, name())]), RewindPosition::Identities { kind: 7, from: from() }),
+        ),
+        (
+            "Bucket",
+            step(PageWork::Bucket { name: name(), claim: Some(ClaimId(4)) }, RewindPosition::Bucket { from: from() }),
+        ),
         (
             "Objects",
             step(
-                Work::Objects { bucket: name(), keys: vec![from()] },
-                Position::Objects { bucket: name(), from: from() },
+                PageWork::Objects { bucket: name(), keys: vec![from()] },
+                RewindPosition::Objects { bucket: name(), from: from() },
             ),
         ),
-        ("Fail", step(Work::Fail(name()), Position::Done)),
-        ("Nothing", step(Work::Nothing, Position::Done)),
+        ("Fail", step(PageWork::Fail(name()), RewindPosition::Done)),
+        ("Nothing", step(PageWork::Nothing, RewindPosition::Done)),
     ] {
         let command = Command::Undo(command);
         lines.add(
             &format!("Command.Undo.{name}"),
-            &Envelope { time, request: None, routed: None, cause: None, command },
+            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
         );
     }
 }

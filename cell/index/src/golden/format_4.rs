@@ -1,18 +1,18 @@
-//! The records and values that format 4 has brought.
+//! Golden-test samples of the records and commands that format 4 added: versions, tags, locks and lifecycle rules.
 
-use super::{Lines, account, condition, etag, headers, object, put_object};
+use super::{GoldenLines, account, condition, etag, headers, object, put_object};
 use crate::{
     bookkeeping::{BucketState, LifecyclePass, LifecycleReport, RecordedOutcome, RuleReport},
     command::{
-        BucketChange, Command, DeleteObject, Deleted, Done, Envelope, Expired, ExpiredItem, ModeConflict, ObjectChange,
-        Outcome, PutObject, Refusal,
+        BucketChange, Command, CommandResponse, DeleteObject, DeleteResult, Envelope, ExpirationOutcome,
+        ExpirationTarget, ModeConflict, ObjectChange, Outcome, PutObject, Rejection,
     },
     lifecycle::{Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, TransitionMinimum},
     metering::Meter,
     record::{Bucket, BucketId, ChecksumAlgorithm, ChecksumKind, Object, Upload, UploadId, Usage},
     version::{
-        BucketMode, BucketTags, DefaultRetention, Marker, Marks, ObjectLock, Period, Retention, RetentionMode, Tags,
-        Version, VersionId, VersionName, Versioning,
+        BucketMode, BucketTags, ClientVersionId, DefaultRetention, DeleteMarker, ObjectLock, Period, Retention,
+        RetentionMode, Tags, Version, VersionAttributes, VersionId, Versioning,
     },
 };
 use bulkhead_model::{ClaimId, Timestamp};
@@ -27,8 +27,8 @@ fn retention() -> Retention {
     Retention { mode: RetentionMode::Compliance, until: Timestamp(300) }
 }
 
-fn marks() -> Marks {
-    Marks { tags: tags(), retention: Some(retention()), legal_hold: true, ..Marks::default() }
+fn attributes() -> VersionAttributes {
+    VersionAttributes { tags: tags(), retention: Some(retention()), legal_hold: true, ..VersionAttributes::default() }
 }
 
 fn mode() -> BucketMode {
@@ -54,13 +54,13 @@ fn rule() -> Rule {
     }
 }
 
-fn pass() -> LifecyclePass {
-    LifecyclePass { began: Timestamp(300), node: 2, reported: Timestamp(3), next: Some(BucketId(4)) }
+fn lifecycle_pass() -> LifecyclePass {
+    LifecyclePass { started_at: Timestamp(300), node: 2, reported_at: Timestamp(3), next: Some(BucketId(4)) }
 }
 
 fn report() -> LifecycleReport {
-    let rules = vec![RuleReport { rule: "r".into(), examined: 1, expired: 2, freed_bytes: 3, locked: 4, left: 5 }];
-    LifecycleReport { revision: 3, began: Timestamp(1), ended: Timestamp(2), rules }
+    let rules = vec![RuleReport { rule: "r".into(), examined: 1, expired: 2, freed_bytes: 3, locked: 4, remaining: 5 }];
+    LifecycleReport { revision: 3, started_at: Timestamp(1), finished_at: Timestamp(2), rules }
 }
 
 fn changes() -> Vec<BucketChange> {
@@ -80,12 +80,13 @@ fn commands() -> Vec<(&'static str, Command)> {
     let checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     let deletion = DeleteObject {
         key: key(),
-        version: Some(VersionName::Id(ID)),
+        version: Some(ClientVersionId::Id(ID)),
         condition: condition(),
         modified: Some(Timestamp(1)),
         len: Some(2),
     };
-    let change = |change| Command::ChangeObject { bucket, key: key(), version: Some(VersionName::Null), change };
+
+    let change = |change| Command::ChangeObject { bucket, key: key(), version: Some(ClientVersionId::Null), change };
     vec![
         (
             "CreateBucketAs",
@@ -98,7 +99,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("ChangeBucket", Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: false } }),
-        ("PutMarkedObject", Command::PutObject(PutObject { marks: marks(), ..put_object() })),
+        ("PutMarkedObject", Command::PutObject(PutObject { attributes: attributes(), ..put_object() })),
         (
             "CreateMarkedUpload",
             Command::CreateUpload {
@@ -107,13 +108,16 @@ fn commands() -> Vec<(&'static str, Command)> {
                 upload,
                 headers: headers(),
                 checksum,
-                marks: marks(),
+                attributes: attributes(),
                 encryption: None,
             },
         ),
-        ("DeleteVersions", Command::DeleteObjects { bucket, objects: vec![deletion], bypass: true }),
+        ("DeleteVersions", Command::DeleteObjects { bucket, objects: vec![deletion], bypass_governance: true }),
         ("ChangeObject.Tags", change(ObjectChange::Tags(tags()))),
-        ("ChangeObject.Retention", change(ObjectChange::Retention { retention: Some(retention()), bypass: false })),
+        (
+            "ChangeObject.Retention",
+            change(ObjectChange::Retention { retention: Some(retention()), bypass_governance: false }),
+        ),
         ("ChangeObject.LegalHold", change(ObjectChange::LegalHold(true))),
         (
             "Expire",
@@ -121,57 +125,67 @@ fn commands() -> Vec<(&'static str, Command)> {
                 bucket,
                 revision: 2,
                 items: vec![
-                    Expired::Current { key: key(), version: ID },
-                    Expired::Noncurrent { key: key(), version: ID },
-                    Expired::Marker { key: key(), version: ID },
-                    Expired::Upload { key: key(), upload },
+                    ExpirationTarget::Current { key: key(), version: ID },
+                    ExpirationTarget::Noncurrent { key: key(), version: ID },
+                    ExpirationTarget::Marker { key: key(), version: ID },
+                    ExpirationTarget::Upload { key: key(), upload },
                 ],
             },
         ),
-        ("ReportLifecycle", Command::ReportLifecycle { pass: pass(), done: Some((bucket, report())) }),
+        (
+            "ReportLifecycle",
+            Command::ReportLifecycle { pass: lifecycle_pass(), bucket_report: Some((bucket, report())) },
+        ),
     ]
 }
 
 fn outcomes() -> Vec<(&'static str, Outcome)> {
-    let put = Box::new(Done::ObjectPut { etag: etag(), modified: Timestamp(9) });
-    let deleted = vec![
-        Ok(Deleted { version: Some(VersionName::Id(ID)), is_marker: true }),
-        Err(Refusal::Locked { until: Some(Timestamp(300)) }),
+    let put = Box::new(CommandResponse::ObjectPut { etag: etag(), modified: Timestamp(9) });
+    let delete_results = vec![
+        Ok(DeleteResult { version: Some(ClientVersionId::Id(ID)), is_marker: true }),
+        Err(Rejection::Locked { until: Some(Timestamp(300)) }),
     ];
+
     vec![
-        ("Versioned", Ok(Done::Versioned { version: ID, done: put })),
-        ("VersionsDeleted", Ok(Done::VersionsDeleted(deleted))),
+        ("Versioned", Ok(CommandResponse::Versioned { version: ID, response: put })),
+        ("VersionsDeleted", Ok(CommandResponse::VersionsDeleted(delete_results))),
         (
             "Expired",
-            Ok(Done::Expired(vec![ExpiredItem::Done { freed: 300 }, ExpiredItem::Locked, ExpiredItem::Changed])),
+            Ok(CommandResponse::Expired(vec![
+                ExpirationOutcome::Applied { freed_bytes: 300 },
+                ExpirationOutcome::Locked,
+                ExpirationOutcome::Changed,
+            ])),
         ),
-        ("Locked", Err(Refusal::Locked { until: None })),
-        ("NoSuchVersion", Err(Refusal::NoSuchVersion)),
-        ("TooManyTags", Err(Refusal::TooManyTags { tags: 51, max: 50 })),
-        ("NoObjectLock", Err(Refusal::NoObjectLock)),
-        ("LockWithoutVersioning", Err(Refusal::BucketMode(ModeConflict::LockWithoutVersioning))),
-        ("SuspendedUnderLock", Err(Refusal::BucketMode(ModeConflict::SuspendedUnderLock))),
-        ("IsMarker", Err(Refusal::IsMarker { version: Version { id: ID, is_null: true }, is_current: true })),
+        ("Locked", Err(Rejection::Locked { until: None })),
+        ("NoSuchVersion", Err(Rejection::NoSuchVersion)),
+        ("TooManyTags", Err(Rejection::TooManyTags { tags: 51, max: 50 })),
+        ("NoObjectLock", Err(Rejection::NoObjectLock)),
+        ("LockWithoutVersioning", Err(Rejection::BucketMode(ModeConflict::LockWithoutVersioning))),
+        ("SuspendedUnderLock", Err(Rejection::BucketMode(ModeConflict::SuspendedUnderLock))),
+        ("IsMarker", Err(Rejection::IsMarker { version: Version { id: ID, is_null: true }, is_current: true })),
     ]
 }
 
-pub(super) fn add(lines: &mut Lines) {
+pub(super) fn add(lines: &mut GoldenLines) {
     let owner = account();
     let claim = ClaimId(5);
     let usage = Usage { bytes: 300, objects: 2 };
     let version = Some(Version { id: ID, is_null: true });
-    lines.add("Object.version", &Object { version, marks: marks(), ..object() });
+    lines.add("Object.version", &Object { version, attributes: attributes(), ..object() });
+
     lines.add(
         "Upload.marks",
         &Upload {
             initiated: Timestamp(1),
             headers: headers(),
             checksum: None,
-            marks: marks(),
+            attributes: attributes(),
             encryption: None,
             weight: 0,
         },
     );
+
     let bucket = Bucket {
         id: BucketId(1),
         owner,
@@ -181,6 +195,7 @@ pub(super) fn add(lines: &mut Lines) {
         mode: mode(),
         encryption: Default::default(),
     };
+
     lines.add("Bucket.mode", &bucket);
     let name = "bucket".into();
     let mode = mode();
@@ -196,23 +211,32 @@ pub(super) fn add(lines: &mut Lines) {
         has_default_key: false,
         metered_as: None,
     };
+
     lines.add("BucketState.mode", &state);
     lines.add("VersionId", &ID);
-    lines.add("Marker", &Marker { is_null: true, replication: None });
+    lines.add("Marker", &DeleteMarker { is_null: true, replication: None });
     lines.add("Tags", &BucketTags(tags()));
     lines.add(
         "Lifecycle",
-        &Lifecycle { revision: 3, rules: vec![rule()], minimum: TransitionMinimum::All128K, paused: [].into() },
+        &Lifecycle {
+            revision: 3,
+            rules: vec![rule()],
+            transition_minimum: TransitionMinimum::All128K,
+            paused: [].into(),
+        },
     );
-    lines.add("LifecyclePass", &pass());
+
+    lines.add("LifecyclePass", &lifecycle_pass());
     lines.add("LifecycleReport", &report());
     for (name, command) in commands() {
-        let envelope = Envelope { time: Timestamp(1), request: None, routed: None, cause: None, command };
+        let envelope = Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command };
         lines.add(&format!("Command.{name}"), &envelope);
     }
+
     for (name, outcome) in outcomes() {
         lines.add(&format!("Outcome.{name}"), &outcome);
     }
-    let outcome = Err(Refusal::NoSuchVersion);
-    lines.add("Replay.NoSuchVersion", &RecordedOutcome { applied: 3, outcome });
+
+    let outcome = Err(Rejection::NoSuchVersion);
+    lines.add("Replay.NoSuchVersion", &RecordedOutcome { applied_tick: 3, outcome });
 }

@@ -1,25 +1,27 @@
-//! The records and values that format 7 has brought.
+//! Golden-test samples of the records and commands that format 7 added: the cell's fleet and account reservations.
 
-use super::{Lines, account, settings};
+use super::{GoldenLines, account, settings};
 use crate::{
-    bookkeeping::OwnFleet,
-    command::{Command, Envelope, Outcome, Refusal},
+    bookkeeping::StoredFleetId,
+    command::{Command, Envelope, Outcome, Rejection},
     record::Settings,
 };
-use bulkhead_model::{FleetId, Timestamp, api::control_plane::Figures};
+use bulkhead_model::{FleetId, Timestamp, api::control_plane::Stats};
 
-pub(super) fn add(lines: &mut Lines) {
+pub(super) fn add(lines: &mut GoldenLines) {
     let fleet = FleetId(0xAB);
-    lines.add("Fleet", &OwnFleet(fleet));
-    let reserved = Some(Figures { accounts: 0, bytes: 300, objects: 2, requests: 5 });
+    lines.add("Fleet", &StoredFleetId(fleet));
+    let reserved = Some(Stats { accounts: 0, bytes: 300, objects: 2, requests: 5 });
     let settings = Settings { reserved, ..settings() };
     lines.add("Settings.reserved", &settings);
+
     let put = Command::PutSettings { account: account(), settings };
     for (name, command) in [("JoinFleet", Command::JoinFleet { fleet }), ("PutSettings.reserved", put)] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time: Timestamp(1), request: None, routed: None, cause: None, command },
+            &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
         );
     }
-    lines.add("Outcome.OtherFleet", &Outcome::Err(Refusal::OtherFleet { fleet }));
+
+    lines.add("Outcome.OtherFleet", &Outcome::Err(Rejection::OtherFleet { fleet }));
 }

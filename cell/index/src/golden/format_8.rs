@@ -1,13 +1,13 @@
-//! The records and values that format 8 has brought.
+//! Golden-test samples of the records and commands that format 8 added: identity providers.
 
-use super::{Lines, account};
+use super::{GoldenLines, account};
 use crate::{
     command::{Command, Envelope},
     identity::{IdentityChange, IdentityProvider, Revision},
 };
 use bulkhead_model::Timestamp;
 
-pub(super) fn add(lines: &mut Lines) {
+pub(super) fn add(lines: &mut GoldenLines) {
     let provider = IdentityProvider {
         issuer: "https://i/a".into(),
         clients: vec!["c".into()],
@@ -15,15 +15,17 @@ pub(super) fn add(lines: &mut Lines) {
         tags: vec![("k".into(), "v".into())],
         created: Timestamp(1),
     };
+
     lines.add("IdentityProvider", &provider);
     let name = || "i/a".to_owned();
     let changes = vec![
         IdentityChange::Provider { name: name(), provider: Some(provider) },
         IdentityChange::Provider { name: name(), provider: None },
     ];
+
     let command = Command::ChangeIdentities { account: account(), revision: Revision(2), changes };
     lines.add(
         "Command.ChangeIdentities.Provider",
-        &Envelope { time: Timestamp(1), request: None, routed: None, cause: None, command },
+        &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
     );
 }

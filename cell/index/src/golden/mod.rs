@@ -1,15 +1,15 @@
-//! Golden tests: the bytes of every persisted format. They fail when a format changes under its version number.
+//! Golden tests for the bytes of every persisted format. They fail if a format changes without a new version number.
 //!
-//! `golden/v1.txt` and its successors have a name and hex bytes per line. Never change a line, and add lines only to a format that has not
-//! been released.
+//! Each line of `golden/v1.txt` and its successors contains a name and hex bytes. Never change a line, and add lines
+//! only to a format that has not been released.
 
 use super::{
     bookkeeping::{
         AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, OutboxMessage, RecordedOutcome,
     },
     command::{
-        CapacityDimension, Command, CompleteUpload, Condition, DeleteObject, Done, Envelope, EtagMatch, ListedPart,
-        Outcome, PutObject, Refusal,
+        CapacityDimension, Command, CommandResponse, CompleteUpload, Condition, DeleteObject, Envelope, EtagMatch,
+        ListedPart, Outcome, PutObject, Rejection,
     },
     format::{FormatError, Record, decode, decode_body, encode, encode_body},
     metering::Meter,
@@ -18,7 +18,7 @@ use super::{
         Layout, LimitsRecord, Object, OpenEpoch, Part, PartSummary, Segment, Settings, Upload, UploadEpoch, UploadId,
         Usage,
     },
-    version::{BucketMode, Marks},
+    version::{BucketMode, VersionAttributes},
 };
 use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, RequestId, Timestamp};
 use std::fmt::Debug;
@@ -48,7 +48,7 @@ mod storage_classes;
 mod undo_transfer;
 mod unsent;
 
-const PINNED: [&str; 13] = [
+const GOLDEN_FILES: [&str; 13] = [
     include_str!("v1.txt"),
     include_str!("v2.txt"),
     include_str!("v3.txt"),
@@ -69,7 +69,7 @@ fn account() -> AccountId {
 }
 
 fn key() -> AccessKeyId {
-    "AKIAIOSFODNN7EXAMPLE".parse().expect("twenty characters")
+    "AKIAIOSFODNN7EXAMPLE".parse().expect("a valid access key id")
 }
 
 fn blob() -> BlobId {
@@ -89,7 +89,7 @@ fn checksum() -> Checksum {
 }
 
 /// A checksum whose algorithm needs format 3.
-fn checksum_of_format_3() -> Checksum {
+fn format_3_checksum() -> Checksum {
     Checksum { algorithm: ChecksumAlgorithm::XxHash3, ..checksum() }
 }
 
@@ -97,7 +97,7 @@ fn headers() -> ContentHeaders {
     ContentHeaders {
         content_type: Some("text/plain".into()),
         expires: Some("0".into()),
-        user: vec![("a".into(), "b".into())],
+        user_entries: vec![("a".into(), "b".into())],
         ..ContentHeaders::default()
     }
 }
@@ -134,14 +134,14 @@ fn object() -> Object {
         layout: Layout::Segments(vec![segment()]),
         parts: vec![summary()],
         version: None,
-        marks: Marks::default(),
+        attributes: VersionAttributes::default(),
         encryption: None,
         replication: None,
         manifest: None,
     }
 }
 
-fn record() -> Account {
+fn account_record() -> Account {
     Account { display_name: "n".into(), email: "n@e".into(), epoch: Epoch(4) }
 }
 
@@ -160,7 +160,7 @@ fn put_object() -> PutObject {
         headers: headers(),
         layout: Layout::Inline(blob()),
         body: Some(vec![1, 2].into()),
-        marks: Marks::default(),
+        attributes: VersionAttributes::default(),
         encryption: None,
         assumes_no_default_key: false,
     }
@@ -169,8 +169,16 @@ fn put_object() -> PutObject {
 fn create_upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Command {
     let key = "k".into();
     let upload = UploadId(7);
-    let marks = Marks::default();
-    Command::CreateUpload { bucket: BucketId(1), key, upload, headers: headers(), checksum, marks, encryption: None }
+    let attributes = VersionAttributes::default();
+    Command::CreateUpload {
+        bucket: BucketId(1),
+        key,
+        upload,
+        headers: headers(),
+        checksum,
+        attributes,
+        encryption: None,
+    }
 }
 
 fn complete_upload() -> CompleteUpload {
@@ -179,7 +187,7 @@ fn complete_upload() -> CompleteUpload {
         key: "k".into(),
         upload: UploadId(7),
         condition: condition(),
-        listed: vec![ListedPart { number: 1, md5: [5; 16], checksum: Some(vec![6]) }],
+        listed_parts: vec![ListedPart { number: 1, md5: [5; 16], checksum: Some(vec![6]) }],
         checksum: Some(vec![7]),
         len: Some(8),
     }
@@ -202,8 +210,9 @@ fn commands() -> Vec<(&'static str, Command)> {
     let object_key = || "k".to_owned();
     let checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     let name = || "bucket".to_owned();
+
     vec![
-        ("PutAccount", Command::PutAccount { account: account(), record: record() }),
+        ("PutAccount", Command::PutAccount { account: account(), record: account_record() }),
         ("DeleteAccount", Command::DeleteAccount { account: account() }),
         ("PutCredential", Command::PutCredential { key: key(), credential: credential() }),
         ("DeleteCredential", Command::DeleteCredential { key: key(), account: account() }),
@@ -220,14 +229,14 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("DeleteBucket", Command::DeleteBucket { bucket, name: name() }),
         ("SettleClaim", Command::SettleClaim { name: name(), claim: ClaimId(5) }),
-        ("OutboxDone", Command::OutboxDone { sequence: 300 }),
+        ("OutboxDone", Command::AcknowledgeOutbox { sequence: 300 }),
         ("PutObject", Command::PutObject(put_object())),
         (
             "DeleteObjects",
             Command::DeleteObjects {
                 bucket,
                 objects: vec![DeleteObject { key: object_key(), condition: condition(), ..DeleteObject::default() }],
-                bypass: false,
+                bypass_governance: false,
             },
         ),
         ("CreateUpload", create_upload(checksum)),
@@ -246,51 +255,52 @@ fn commands() -> Vec<(&'static str, Command)> {
 
 fn outcomes() -> Vec<(&'static str, Outcome)> {
     let modified = Timestamp(9);
-    let completed = Done::UploadCompleted { etag: etag(), checksum: Some(checksum()), len: 5, parts: vec![summary()] };
+    let completed =
+        CommandResponse::UploadCompleted { etag: etag(), checksum: Some(checksum()), len: 5, parts: vec![summary()] };
     vec![
-        ("Ok", Ok(Done::Ok)),
-        ("EpochOpened", Ok(Done::EpochOpened { epoch: UploadEpoch(3) })),
-        ("BucketCreated", Ok(Done::BucketCreated { bucket: BucketId(1) })),
-        ("BucketDeleted", Ok(Done::BucketDeleted)),
-        ("ClaimSettled", Ok(Done::ClaimSettled { exists: true })),
-        ("ObjectPut", Ok(Done::ObjectPut { etag: etag(), modified })),
-        ("ObjectsDeleted", Ok(Done::ObjectsDeleted(vec![Ok(()), Err(Refusal::NoSuchKey)]))),
-        ("UploadCreated", Ok(Done::UploadCreated { upload: UploadId(7) })),
-        ("PartPut", Ok(Done::PartPut { modified })),
+        ("Ok", Ok(CommandResponse::Ok)),
+        ("EpochOpened", Ok(CommandResponse::EpochOpened { epoch: UploadEpoch(3) })),
+        ("BucketCreated", Ok(CommandResponse::BucketCreated { bucket: BucketId(1) })),
+        ("BucketDeleted", Ok(CommandResponse::BucketDeleted)),
+        ("ClaimSettled", Ok(CommandResponse::ClaimSettled { exists: true })),
+        ("ObjectPut", Ok(CommandResponse::ObjectPut { etag: etag(), modified })),
+        ("ObjectsDeleted", Ok(CommandResponse::ObjectsDeleted(vec![Ok(()), Err(Rejection::NoSuchKey)]))),
+        ("UploadCreated", Ok(CommandResponse::UploadCreated { upload: UploadId(7) })),
+        ("PartPut", Ok(CommandResponse::PartPut { modified })),
         ("UploadCompleted", Ok(completed)),
-        ("Moved", Err(Refusal::Moved { current: Epoch(4) })),
-        ("NoSuchAccount", Err(Refusal::NoSuchAccount)),
-        ("AccountNotEmpty", Err(Refusal::AccountNotEmpty { buckets: 1 })),
-        ("KeyOfAnotherAccount", Err(Refusal::KeyOfAnotherAccount)),
-        ("BucketAlreadyOwnedByYou", Err(Refusal::BucketAlreadyOwnedByYou)),
-        ("BucketAlreadyExists", Err(Refusal::BucketAlreadyExists)),
-        ("ClaimFenced", Err(Refusal::ClaimFenced)),
-        ("NoSuchBucket", Err(Refusal::NoSuchBucket)),
-        ("BucketNotEmpty", Err(Refusal::BucketNotEmpty)),
-        ("NoSuchKey", Err(Refusal::NoSuchKey)),
-        ("PreconditionFailed", Err(Refusal::PreconditionFailed)),
-        ("EpochClosed", Err(Refusal::EpochClosed { blob: blob() })),
-        ("NoSuchUpload", Err(Refusal::NoSuchUpload)),
-        ("InvalidPart", Err(Refusal::InvalidPart { number: 2 })),
-        ("InvalidPartOrder", Err(Refusal::InvalidPartOrder)),
-        ("EntityTooSmall", Err(Refusal::EntityTooSmall { number: 1, len: 2, min: 3 })),
-        ("EntityTooLarge", Err(Refusal::EntityTooLarge { len: 2, max: 1 })),
-        ("BadDigest", Err(Refusal::BadDigest)),
-        ("CellFull", Err(Refusal::CellFull { what: CapacityDimension::Accounts, used: 1, max: 2 })),
-        ("TooManyBuckets", Err(Refusal::TooManyBuckets { used: 1, max: 1 })),
-        ("TooManyKeys", Err(Refusal::TooManyKeys { used: 1, max: 1 })),
-        ("TooManyUploads", Err(Refusal::TooManyUploads { used: 1, max: 1 })),
-        ("TooManyDeletes", Err(Refusal::TooManyDeletes { keys: 2, max: 1 })),
-        ("TooManyRecent", Err(Refusal::TooManyRecent { max: 1 })),
-        ("AccountFull", Err(Refusal::AccountFull { what: CapacityDimension::Objects, used: 1, max: 2 })),
+        ("Moved", Err(Rejection::Moved { current: Epoch(4) })),
+        ("NoSuchAccount", Err(Rejection::NoSuchAccount)),
+        ("AccountNotEmpty", Err(Rejection::AccountNotEmpty { buckets: 1 })),
+        ("KeyOfAnotherAccount", Err(Rejection::KeyOfAnotherAccount)),
+        ("BucketAlreadyOwnedByYou", Err(Rejection::BucketAlreadyOwnedByYou)),
+        ("BucketAlreadyExists", Err(Rejection::BucketAlreadyExists)),
+        ("ClaimFenced", Err(Rejection::ClaimFenced)),
+        ("NoSuchBucket", Err(Rejection::NoSuchBucket)),
+        ("BucketNotEmpty", Err(Rejection::BucketNotEmpty)),
+        ("NoSuchKey", Err(Rejection::NoSuchKey)),
+        ("PreconditionFailed", Err(Rejection::PreconditionFailed)),
+        ("EpochClosed", Err(Rejection::EpochClosed { blob: blob() })),
+        ("NoSuchUpload", Err(Rejection::NoSuchUpload)),
+        ("InvalidPart", Err(Rejection::InvalidPart { number: 2 })),
+        ("InvalidPartOrder", Err(Rejection::InvalidPartOrder)),
+        ("EntityTooSmall", Err(Rejection::EntityTooSmall { number: 1, len: 2, min: 3 })),
+        ("EntityTooLarge", Err(Rejection::EntityTooLarge { len: 2, max: 1 })),
+        ("BadDigest", Err(Rejection::BadDigest)),
+        ("CellFull", Err(Rejection::CellFull { dimension: CapacityDimension::Accounts, used: 1, max: 2 })),
+        ("TooManyBuckets", Err(Rejection::TooManyBuckets { used: 1, max: 1 })),
+        ("TooManyKeys", Err(Rejection::TooManyKeys { used: 1, max: 1 })),
+        ("TooManyUploads", Err(Rejection::TooManyUploads { used: 1, max: 1 })),
+        ("TooManyDeletes", Err(Rejection::TooManyDeletes { keys: 2, max: 1 })),
+        ("TooManyRecent", Err(Rejection::TooManyRecentRequests { max: 1 })),
+        ("AccountFull", Err(Rejection::AccountFull { dimension: CapacityDimension::Objects, used: 1, max: 2 })),
     ]
 }
 
 /// Encodes each sample, checks that it decodes to itself, and collects the lines.
 #[derive(Default)]
-struct Lines(Vec<String>);
+struct GoldenLines(Vec<String>);
 
-impl Lines {
+impl GoldenLines {
     fn add<T: Record + PartialEq + Debug>(&mut self, name: &str, sample: &T) {
         let bytes = encode(sample);
         assert_eq!(decode::<T>(&bytes).as_ref(), Ok(sample), "{name}");
@@ -298,24 +308,26 @@ impl Lines {
     }
 }
 
-/// Every record with a checksum, using algorithms that need format 3.
-fn add_format_3(lines: &mut Lines) {
-    let checksum = Some(checksum_of_format_3());
+/// Adds a sample of every record that has a checksum, using algorithms that need format 3.
+fn add_format_3(lines: &mut GoldenLines) {
+    let checksum = Some(format_3_checksum());
     let algorithm = ChecksumAlgorithm::Sha512;
     lines.add("Object.XxHash3", &Object { checksum: checksum.clone(), ..object() });
     lines.add("Part.XxHash3", &Part { checksum: checksum.clone(), ..part() });
-    let chosen = Some((algorithm, ChecksumKind::Composite));
+
+    let checksum_settings = Some((algorithm, ChecksumKind::Composite));
     lines.add(
         "Upload.Sha512",
         &Upload {
             initiated: Timestamp(1),
             headers: headers(),
-            checksum: chosen,
-            marks: Marks::default(),
+            checksum: checksum_settings,
+            attributes: VersionAttributes::default(),
             encryption: None,
             weight: 0,
         },
     );
+
     let bucket = BucketId(1);
     let key = "k".to_owned();
     let upload = UploadId(7);
@@ -331,16 +343,17 @@ fn add_format_3(lines: &mut Lines) {
                 part: Part { checksum: checksum.clone(), ..part() },
             },
         ),
-        ("CreateUpload.Sha512", create_upload(chosen)),
+        ("CreateUpload.Sha512", create_upload(checksum_settings)),
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time: Timestamp(1), request: None, routed: None, cause: None, command },
+            &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
         );
     }
-    let outcome = Ok(Done::UploadCompleted { etag: etag(), checksum, len: 5, parts: vec![summary()] });
+
+    let outcome = Ok(CommandResponse::UploadCompleted { etag: etag(), checksum, len: 5, parts: vec![summary()] });
     lines.add("Outcome.UploadCompleted.XxHash3", &outcome);
-    lines.add("Replay.UploadCompleted.XxHash3", &RecordedOutcome { applied: 3, outcome });
+    lines.add("Replay.UploadCompleted.XxHash3", &RecordedOutcome { applied_tick: 3, outcome });
 }
 
 fn cell_state(usage: Usage) -> CellState {
@@ -352,32 +365,33 @@ fn cell_state(usage: Usage) -> CellState {
         last_bucket: 4,
         last_epoch: 5,
         last_message: 6,
-        dropped: 7,
+        deleted_buckets: 7,
         ticks: 11,
-        replays: 12,
-        expired_to: Some((8, RequestId(9))),
-        expire_at: 10,
+        recorded_outcomes: 12,
+        last_expired_outcome: Some((8, RequestId(9))),
+        next_expiry_tick: 10,
         feeds: 0,
-        metering: Timestamp(0),
-        withheld: 0,
+        metering_started_at: Timestamp(0),
+        withheld_accounts: 0,
         undo: Default::default(),
         has_pins: false,
-        replicates: false,
+        has_replicated: false,
         queues: Default::default(),
         sharing: Default::default(),
     }
 }
 
-fn add_records(lines: &mut Lines) {
+fn add_records(lines: &mut GoldenLines) {
     let usage = Usage { bytes: 300, objects: 2 };
     let owner = account();
     let claim = ClaimId(5);
     let location = Some("eu".to_owned());
-    lines.add("Account", &record());
+    lines.add("Account", &account_record());
     lines.add("AccountTotals", &AccountTotals { usage, buckets: 3, keys: 4, uploads: 5 });
     lines.add("LimitsRecord", &limits());
     lines.add("Settings", &settings());
     lines.add("Credential", &credential());
+
     let mode = BucketMode::default();
     lines.add(
         "Bucket",
@@ -391,6 +405,7 @@ fn add_records(lines: &mut Lines) {
             encryption: Default::default(),
         },
     );
+
     let state = BucketState {
         owner,
         name: "bucket".into(),
@@ -403,6 +418,7 @@ fn add_records(lines: &mut Lines) {
         has_default_key: false,
         metered_as: None,
     };
+
     lines.add("BucketState", &state);
     lines.add("Fence", &Fence { claim });
     lines.add("Object", &object());
@@ -413,38 +429,44 @@ fn add_records(lines: &mut Lines) {
             initiated: Timestamp(1),
             headers: headers(),
             checksum: Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject)),
-            marks: Marks::default(),
+            attributes: VersionAttributes::default(),
             encryption: None,
             weight: 0,
         },
     );
+
     lines.add("Part", &part());
-    let named = BlobState::Named { bucket: BucketId(1), key: "k".into(), len: 5 << 20, chunk_bytes: 4 << 20 };
-    lines.add("BlobState.Named", &named);
+    let referenced = BlobState::Referenced { bucket: BucketId(1), key: "k".into(), len: 5 << 20, chunk_bytes: 4 << 20 };
+    lines.add("BlobState.Named", &referenced);
     lines.add("BlobState.Released", &BlobState::Released { at: Timestamp(3) });
     lines.add("Segment", &segment());
-    lines.add("Replay", &RecordedOutcome { applied: 3, outcome: Ok(Done::Ok) });
+    lines.add("Replay", &RecordedOutcome { applied_tick: 3, outcome: Ok(CommandResponse::Ok) });
     lines.add("Errand", &OutboxMessage::ReleaseName { name: "bucket".into(), claim });
     lines.add("OpenEpoch", &OpenEpoch { node: NodeId(3), opened: Timestamp(4) });
     lines.add("CellState", &cell_state(usage));
-    lines.add("Dropped", &DeletedBucket { parts_to: Some(vec![1]), ..DeletedBucket::default() });
+    lines.add("Dropped", &DeletedBucket { last_deleted_part: Some(vec![1]), ..DeletedBucket::default() });
     lines.add("Ballast", &usage);
     lines.add("index entry", &());
 }
 
 fn lines() -> Vec<String> {
-    let mut lines = Lines::default();
+    let mut lines = GoldenLines::default();
     add_records(&mut lines);
     for (name, command) in commands() {
         let request = Some(RequestId(0xFF));
-        let routed = Some((account(), Epoch(4)));
-        lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(1), request, routed, cause: None, command });
+        let routed_epoch = Some((account(), Epoch(4)));
+        lines.add(
+            &format!("Command.{name}"),
+            &Envelope { time: Timestamp(1), request, routed_epoch, cause: None, command },
+        );
     }
+
     for (name, outcome) in outcomes() {
         lines.add(&format!("Outcome.{name}"), &outcome);
     }
-    let outcome = Err(Refusal::AccountFull { what: CapacityDimension::Objects, used: 1, max: 2 });
-    lines.add("Replay.AccountFull", &RecordedOutcome { applied: 3, outcome });
+
+    let outcome = Err(Rejection::AccountFull { dimension: CapacityDimension::Objects, used: 1, max: 2 });
+    lines.add("Replay.AccountFull", &RecordedOutcome { applied_tick: 3, outcome });
     add_format_3(&mut lines);
     for add in [
         format_4::add,
@@ -460,34 +482,36 @@ fn lines() -> Vec<String> {
     ] {
         add(&mut lines);
     }
+
     lines.0.push(format!("inline body {}", hex::encode(encode_body(&[1, 2, 3]))));
     lines.0
 }
 
 #[test]
-fn every_format_has_the_bytes_it_was_released_with() {
+fn every_format_matches_golden_bytes() {
     let lines = lines();
-    for (version, pinned) in (1..).zip(PINNED) {
-        // Matches the space behind the name and the version byte.
-        let is_of = |line: &&String| line.contains(&format!(" {version:02x}"));
-        let now: Vec<_> = lines.iter().filter(is_of).collect();
-        let pinned: Vec<_> = pinned.lines().collect();
-        assert_eq!(now, pinned, "version {version} now:\n{now:#?}\n");
+    for (version, expected) in (1..).zip(GOLDEN_FILES) {
+        // Matches the space after the name, followed by the version byte.
+        let has_version = |line: &&String| line.contains(&format!(" {version:02x}"));
+        let actual: Vec<_> = lines.iter().filter(has_version).collect();
+        let expected: Vec<_> = expected.lines().collect();
+        assert_eq!(actual, expected, "version {version} now:\n{actual:#?}\n");
     }
 }
 
 #[test]
-fn what_is_not_a_record_is_refused_with_the_reason() {
-    let bytes = encode(&record());
-    let newer = [&[2][..], &bytes[1..]].concat();
-    let longer = [&bytes[..], &[0]].concat();
+fn invalid_records_are_rejected_with_a_reason() {
+    let bytes = encode(&account_record());
+    let with_newer_version = [&[2][..], &bytes[1..]].concat();
+    let with_trailing_byte = [&bytes[..], &[0]].concat();
     for (bytes, expected) in [
         (&[][..], "an account has no bytes, not even a format version"),
-        (&newer, "an account has format version 2; this build reads 1"),
-        (&longer, "an account has 1 unexpected trailing bytes"),
+        (&with_newer_version, "an account has format version 2; this build reads 1"),
+        (&with_trailing_byte, "an account has 1 unexpected trailing bytes"),
     ] {
-        assert_eq!(decode::<Account>(bytes).expect_err("not an account").to_string(), expected);
+        assert_eq!(decode::<Account>(bytes).expect_err("the bytes are not a valid account").to_string(), expected);
     }
+
     assert!(matches!(decode::<Account>(&bytes[..3]), Err(FormatError::Body { .. })));
     assert!(matches!(decode_body(&vec![2, 1].into()), Err(FormatError::Version { found: 2, .. })));
     assert_eq!(decode_body(&encode_body(b"x").into()), Ok(b"x"[..].into()));
@@ -495,7 +519,7 @@ fn what_is_not_a_record_is_refused_with_the_reason() {
 
 proptest::proptest! {
     #[test]
-    fn no_bytes_make_decoding_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
+    fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
         let bytes = [&[1][..], &bytes].concat();
         drop(decode::<Envelope>(&bytes));
         drop(decode::<Object>(&bytes));

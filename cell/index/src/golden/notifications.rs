@@ -1,38 +1,41 @@
-//! The records and commands of bucket notifications, in format 14.
+//! Golden tests for the records and commands of bucket notifications, which format 14 added.
 
-use super::{Lines, account, etag};
+use super::{GoldenLines, account, etag};
 use crate::{
     command::{BucketChange, Command, Envelope},
     notification::{
-        Cause, Event, Filter, Kind, ListenCommand, Listener, Listeners, Notifications, ObjectEvent, Rule, StatedRule,
+        Cause, Event, Filter, Kind, ListenCommand, Listener, Listeners, Notifications, ObjectEvent, OriginalRule, Rule,
         Verb,
     },
     queue::{Body, Destination, QueueId},
     record::{BucketId, UploadId},
-    version::VersionName,
+    version::ClientVersionId,
 };
 use bulkhead_model::Timestamp;
-use bulkhead_replica::record::append;
+use bulkhead_raft_store::record::append;
 
 #[test]
-fn notifications_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines(Vec::new());
+fn notifications_match_golden_bytes() {
+    let mut lines = GoldenLines(Vec::new());
     let bucket = BucketId(1);
     let id = QueueId(2);
     let time = Timestamp(3);
     let filter = Filter { kinds: vec![Kind::Copy], prefix: "p".into(), suffix: "s".into() };
-    let stated = StatedRule { arn: "a".into(), events: vec!["e".into()], filter: vec![("n".into(), "v".into())] };
+    let original = OriginalRule { arn: "a".into(), events: vec!["e".into()], filter: vec![("n".into(), "v".into())] };
+
     let rules = Notifications(vec![Rule {
         id: "r".into(),
         destination: Destination::Queue("q".into()),
         filter: filter.clone(),
-        stated,
+        original,
     }]);
+
     lines.add("Notifications", &rules);
     lines.add("Listeners", &Listeners(vec![Listener { id, filter: filter.clone(), expires: time }]));
     let cause =
         |verb| Some(Cause { verb, principal: "u".into(), address: Some([127, 0, 0, 1].into()), request: [4; 16] });
     let listen = |command| Command::Listen { account: account(), bucket: "b".into(), id, command };
+
     for (name, cause, command) in [
         (
             "Notifications",
@@ -42,18 +45,24 @@ fn notifications_have_the_bytes_they_were_released_with() {
         ("Open", None, listen(ListenCommand::Open(bucket, filter))),
         ("Renew", None, listen(ListenCommand::Renew)),
         ("Close", None, listen(ListenCommand::Close)),
-        ("WithCause", cause(Verb::Plain), Command::DeleteObjects { bucket, objects: Vec::new(), bypass: false }),
+        (
+            "WithCause",
+            cause(Verb::Plain),
+            Command::DeleteObjects { bucket, objects: Vec::new(), bypass_governance: false },
+        ),
     ] {
-        lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause, command });
+        lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed_epoch: None, cause, command });
     }
-    let version = Some(VersionName::Null);
+
+    let version = Some(ClientVersionId::Null);
     let content = Some((6, etag()));
     let object = Some(ObjectEvent {
         version,
         content,
         part: Some(8),
-        ..ObjectEvent::of_upload(Kind::PartCopied, "k", UploadId(7))
+        ..ObjectEvent::for_upload(Kind::PartCopied, "k", UploadId(7))
     });
+
     let event = Event { time, sequencer: 5, bucket: "b".into(), rule: "r".into(), cause: cause(Verb::Copy), object };
     lines.0.push(format!("Body.Event {}", hex::encode(append(&Body::Event(event.into()), Vec::new()))));
     lines.0.extend(Kind::ALL.iter().map(|kind| format!("{} {}", kind.name(), hex::encode(append(kind, Vec::new())))));

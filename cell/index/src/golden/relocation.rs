@@ -1,6 +1,7 @@
-//! The commands that maintain packs, and the feed entry of a relocation. Format 14 has added both.
+//! Golden tests for the commands that maintain packs (blobs of deduplicated data), and for the change feed entry of a
+//! relocation. Format 14 added both.
 
-use super::{Lines, blob};
+use super::{GoldenLines, blob};
 use crate::{
     command::{Command, Envelope},
     feed::FeedEntry,
@@ -12,20 +13,25 @@ use crate::{
 use bulkhead_model::Timestamp;
 
 #[test]
-fn relocations_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines(Vec::new());
-    let mut kept = Ranges::default();
+fn relocations_match_golden_bytes() {
+    let mut lines = GoldenLines(Vec::new());
+    let mut kept_ranges = Ranges::default();
     let time = Timestamp(3);
     lines.add("FeedEntry", &FeedEntry { time, rows: Vec::new(), is_relocation: true });
-    kept.add(4..9);
-    let new = Source { segment: Segment { blob: 6.into(), len: 5, chunk_bytes: 8 }, origin: 6.into(), pieces: 2 };
-    let replacements = [(blob(), Replacement { kept, new, hints: vec![7] })].into();
+    kept_ranges.add(4..9);
+
+    let new_blob = Source { segment: Segment { blob: 6.into(), len: 5, chunk_bytes: 8 }, origin: 6.into(), pieces: 2 };
+    let replacements = [(blob(), Replacement { kept_ranges, new_blob, fingerprint_prefixes: vec![7] })].into();
     for (name, command) in [
         ("Relocate", PackCommand::Relocate { replacements, holders: vec![(BucketId(1), "k".into(), VersionId(2))] }),
         ("Index", PackCommand::Index([(blob(), vec![7])].into())),
     ] {
         let command = Command::Pack(command);
-        lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause: None, command });
+        lines.add(
+            &format!("Command.{name}"),
+            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+        );
     }
+
     assert_eq!(lines.0, include_str!("v14_relocation.txt").lines().collect::<Vec<_>>());
 }

@@ -1,19 +1,19 @@
-//! Manifests and shared blobs, which format 14 added.
+//! Golden tests for manifests and shared blobs, which format 14 added.
 
-use super::{Lines, account, blob, object, part, put_object};
+use super::{GoldenLines, account, blob, object, part, put_object};
 use crate::{
     bookkeeping::CellState,
-    command::{BucketChange, Command, Envelope, Outcome, Refusal},
+    command::{BucketChange, Command, Envelope, Outcome, Rejection},
     manifest::{Manifest, Run},
     record::{BucketId, Object, Part, UploadId},
-    replication::{Received, ReplicationCommand},
+    replication::{IncomingVersion, ReplicationCommand},
     sharing::{CellSharing, Deduplication, ObjectCopy, References, Savings, ShareCommand, SharedBlob},
 };
 use bulkhead_model::Timestamp;
 
 #[test]
-fn shared_blobs_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines::default();
+fn shared_blobs_match_golden_bytes() {
+    let mut lines = GoldenLines::default();
     let account = account();
     let bucket = BucketId(1);
     let time = Timestamp(3);
@@ -21,20 +21,36 @@ fn shared_blobs_have_the_bytes_they_were_released_with() {
     let manifest = Some(Box::new(Manifest { pieces: vec![5], runs }));
     let part = Box::new(Part { manifest: manifest.clone(), origins: [(blob(), 9.into())].into(), ..part() });
     let origin = blob();
-    let hints = vec![7];
-    let holders = [(bucket, 2)].into();
+    let fingerprints = vec![7];
+    let references_by_bucket = [(bucket, 2)].into();
     lines.add("Object", &Object { manifest: manifest.clone(), ..object() });
     lines.add("Part", &*part);
-    lines.add("SharedBlob", &SharedBlob { account, origin, len: 8, chunk_bytes: 6, pieces: 5, hints, holders });
+
+    lines.add(
+        "SharedBlob",
+        &SharedBlob {
+            account,
+            origin,
+            len: 8,
+            chunk_bytes: 6,
+            pieces: 5,
+            fingerprint_prefixes: fingerprints,
+            ref_counts_by_bucket: references_by_bucket,
+        },
+    );
+
     lines.add("Savings", &Savings { account, bytes: -2, manifests: 1 });
     lines.add("Deduplication", &Deduplication);
     lines.add("CellState", &CellState { sharing: CellSharing { is_used: true, saved: 4 }, ..CellState::default() });
-    lines.add("NotShared", &Outcome::Err(Refusal::NotShared));
+    lines.add("NotShared", &Outcome::Err(Rejection::NotShareable));
+
     let references = References { new: [(blob(), vec![7])].into(), source: Some(bucket) };
-    let version = Received::RestoredShared { object: vec![1].into(), references: references.clone(), began: time };
+    let version =
+        IncomingVersion::RestoredShared { object: vec![1].into(), references: references.clone(), started_at: time };
     let put = ShareCommand::PutObject { put: Box::new(put_object()), manifest, references: references.clone() };
     let put_part = ShareCommand::PutPart { bucket, key: "k".into(), upload: UploadId(2), number: 1, part, references };
     let copies = vec![ObjectCopy { from: "a".into(), to: "b".into(), etag: object().etag, modified: time }];
+
     for (name, command) in [
         ("PutObject", Command::Share(put)),
         ("PutPart", Command::Share(put_part)),
@@ -42,8 +58,12 @@ fn shared_blobs_have_the_bytes_they_were_released_with() {
         ("RestoredShared", Command::Replica(ReplicationCommand::Receive { bucket, key: "k".into(), version })),
         ("Deduplication", Command::ChangeBucket { bucket, change: BucketChange::Deduplication { enabled: true } }),
     ] {
-        lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause: None, command });
+        lines.add(
+            &format!("Command.{name}"),
+            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+        );
     }
-    let pinned: Vec<_> = include_str!("v14_sharing.txt").lines().collect();
-    assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
+
+    let expected: Vec<_> = include_str!("v14_sharing.txt").lines().collect();
+    assert_eq!(lines.0, expected, "now:\n{}\n", lines.0.join("\n"));
 }

@@ -1,74 +1,91 @@
-//! Storage classes and the status of transfer acceleration, which format 14 added.
+//! Golden tests for storage classes and the status of transfer acceleration, which format 14 added.
 
-use super::{Lines, blob, headers, object};
+use super::{GoldenLines, blob, headers, object};
 use crate::{
     access::BucketAccess,
     command::{BucketChange, Command, Envelope, ObjectChange, PutObject},
     format::V14,
     lifecycle::{Filter, Lifecycle, Rule, TransitionMinimum},
     record::{BucketId, Layout, Object, Upload, UploadId},
-    replication::{Received, ReplicationCommand},
+    replication::{IncomingVersion, ReplicationCommand},
     storage_class::StorageClass,
     testing::{put, replication::rules},
     transition::{DueTransition, Schedule, Transition},
-    version::{Marks, VersionId},
+    version::{VersionAttributes, VersionId},
 };
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
 
 #[test]
-fn storage_classes_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines::default();
+fn storage_classes_match_golden_bytes() {
+    let mut lines = GoldenLines::default();
     let bucket = BucketId(1);
     let time = Timestamp(3);
     let mut rules = rules();
     let headers = || headers().with_class(StorageClass::Glacier);
-    let marks = Marks::default;
+    let attributes = VersionAttributes::default;
     lines.add("Object", &Object { headers: headers(), ..object() });
+
     lines.add(
         "Upload",
-        &Upload { initiated: time, headers: headers(), checksum: None, marks: marks(), encryption: None, weight: 0 },
+        &Upload {
+            initiated: time,
+            headers: headers(),
+            checksum: None,
+            attributes: attributes(),
+            encryption: None,
+            weight: 0,
+        },
     );
+
     lines.add("BucketAccess", &BucketAccess { is_acceleration_suspended: true, ..BucketAccess::default() });
     for class in StorageClass::ALL.into_iter().skip(1) {
         rules.rules[0].destination.class = Some(class);
         lines.add(&format!("Replication.{}", class.name()), &rules);
     }
+
     let receive = |version| Command::Replica(ReplicationCommand::Receive { bucket, key: "k".into(), version });
     let key = "k".into();
     let upload = UploadId(2);
     let record = || Bytes::from_static(&[V14]);
     let put = PutObject { headers: headers(), ..put(bucket, "k", 1, 0, Layout::Inline(blob()), None) };
+
     let create = Command::CreateUpload {
         bucket,
         key,
         upload,
         headers: headers(),
         checksum: None,
-        marks: marks(),
+        attributes: attributes(),
         encryption: None,
     };
+
     for (name, command) in [
         ("PutObject", Command::PutObject(put)),
         ("CreateUpload", create),
-        ("Replica", receive(Received::Replica { object: record(), body: None })),
-        ("Restored", receive(Received::Restored { object: record(), body: None, began: time })),
+        ("Replica", receive(IncomingVersion::Replica { object: record(), body: None })),
+        ("Restored", receive(IncomingVersion::Restored { object: record(), body: None, started_at: time })),
         ("Replication", Command::ChangeBucket { bucket, change: BucketChange::Replication(Some(rules)) }),
         ("SuspendAcceleration", Command::ChangeBucket { bucket, change: BucketChange::SuspendAcceleration }),
     ] {
-        lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause: None, command });
+        lines.add(
+            &format!("Command.{name}"),
+            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+        );
     }
-    let pinned: Vec<_> = include_str!("v14_storage_classes.txt").lines().collect();
-    assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
+
+    let expected: Vec<_> = include_str!("v14_storage_classes.txt").lines().collect();
+    assert_eq!(lines.0, expected, "now:\n{}\n", lines.0.join("\n"));
 }
 
 #[test]
-fn transitions_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines::default();
+fn transitions_match_golden_bytes() {
+    let mut lines = GoldenLines::default();
     let bucket = BucketId(1);
     let time = Timestamp(3);
     let class = StorageClass::Glacier;
     let schedules = [Schedule::Days(7), Schedule::Date(time), Schedule::Noncurrent { days: 8, keep: Some(9) }];
+
     let rule = Rule {
         id: "r".into(),
         is_enabled: true,
@@ -78,17 +95,30 @@ fn transitions_have_the_bytes_they_were_released_with() {
         abort_uploads_days: Some(5),
         transitions: schedules.map(|schedule| Transition { schedule, class }).into(),
     };
+
     let rules = vec![rule];
     let minimum = TransitionMinimum::All128K;
-    lines.add("Lifecycle", &Lifecycle { revision: 1, rules: rules.clone(), minimum, paused: [].into() });
-    let due = |class| DueTransition { key: "k".into(), version: VersionId(2), is_current: true, class, rule: 4 };
+    lines.add(
+        "Lifecycle",
+        &Lifecycle { revision: 1, rules: rules.clone(), transition_minimum: minimum, paused: [].into() },
+    );
+
+    let due_transition =
+        |class| DueTransition { key: "k".into(), version: VersionId(2), is_current: true, class, rule: 4 };
     for (name, command) in [
         ("Lifecycle", Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } }),
-        ("Transition", Command::Transition { bucket, revision: 1, items: StorageClass::ALL.map(due).into() }),
+        (
+            "Transition",
+            Command::Transition { bucket, revision: 1, items: StorageClass::ALL.map(due_transition).into() },
+        ),
         ("Restore", Command::ChangeObject { bucket, key: "k".into(), version: None, change: ObjectChange::Restore }),
     ] {
-        lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause: None, command });
+        lines.add(
+            &format!("Command.{name}"),
+            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+        );
     }
-    let pinned: Vec<_> = include_str!("v14_transitions.txt").lines().collect();
-    assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
+
+    let expected: Vec<_> = include_str!("v14_transitions.txt").lines().collect();
+    assert_eq!(lines.0, expected, "now:\n{}\n", lines.0.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! Accounts: their record, totals, rate limits and settings.
+//! Row keys for accounts: their record, totals, rate limits and settings.
 //!
 //! | key | value |
 //! |---|---|
@@ -7,23 +7,24 @@
 //! | `03`, account | [`LimitsRecord`] |
 //! | `04`, account | [`Settings`] |
 //! | `11`, account | [`AccountSecret`], if the account came from another cell |
-//! | `12`, account | [`UndoDays`], if it does not follow the cell's |
+//! | `12`, account | [`UndoDays`], if the account overrides the cell's default |
 //!
-//! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in this family.
+//! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in
+//! this family.
 
-use super::{Row, tags::AccountTag, within};
+use super::{Row, entry_with_prefix, tags::AccountTag};
 use crate::{
     bookkeeping::AccountTotals,
     format,
+    move_state::AccountSecret,
     record::{Account, LimitsRecord, Settings},
-    residence::AccountSecret,
     undo::UndoDays,
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Cursor, Family, StoreError};
+use bulkhead_raft_store::{Cursor, Family, StoreError};
 
-/// Family `accounts`.
-pub const FAMILY: Family = Family { index: 0, name: "accounts", large_values: false };
+/// The column family for accounts.
+pub const FAMILY: Family = Family { index: 0, name: "accounts", has_large_values: false };
 
 const RECORD: u8 = AccountTag::Record as u8;
 const TOTALS: u8 = AccountTag::Totals as u8;
@@ -31,99 +32,102 @@ const LIMITS: u8 = AccountTag::Limits as u8;
 const SETTINGS: u8 = AccountTag::Settings as u8;
 
 /// Prefix of the keys of an account's rows of one kind.
-pub fn of_kind(kind: AccountTag, account: AccountId) -> Vec<u8> {
-    tagged(kind as u8, account)
+pub fn kind_prefix(kind: AccountTag, account: AccountId) -> Vec<u8> {
+    tagged_key(kind as u8, account)
 }
 
-/// The account record.
+/// The row of the account's main record.
 pub fn record(account: AccountId) -> Row<Account> {
-    Row::new(FAMILY, tagged(RECORD, account))
+    Row::new(FAMILY, tagged_key(RECORD, account))
 }
 
-/// The account's totals. Exist as long as the account does.
+/// The account's totals. The row exists as long as the account does.
 pub fn totals(account: AccountId) -> Row<AccountTotals> {
-    Row::new(FAMILY, tagged(TOTALS, account))
+    Row::new(FAMILY, tagged_key(TOTALS, account))
 }
 
 /// The account's rate limits. Absent until some are set.
 pub fn limits(account: AccountId) -> Row<LimitsRecord> {
-    Row::new(FAMILY, tagged(LIMITS, account))
+    Row::new(FAMILY, tagged_key(LIMITS, account))
 }
 
 /// The account's quota, suspension and disabled keys. Absent until set.
 pub fn settings(account: AccountId) -> Row<Settings> {
-    Row::new(FAMILY, tagged(SETTINGS, account))
+    Row::new(FAMILY, tagged_key(SETTINGS, account))
 }
 
 pub fn secret(account: AccountId) -> Row<AccountSecret> {
-    Row::new(FAMILY, of_kind(AccountTag::Secret, account))
+    Row::new(FAMILY, kind_prefix(AccountTag::Secret, account))
 }
 
-pub fn key_region(account: AccountId) -> Row<crate::residence::KeyRegion> {
-    Row::new(FAMILY, of_kind(AccountTag::KeyRegion, account))
+pub fn key_region(account: AccountId) -> Row<crate::move_state::KeyRegion> {
+    Row::new(FAMILY, kind_prefix(AccountTag::KeyRegion, account))
 }
 
 pub fn undo_days(account: AccountId) -> Row<UndoDays> {
-    Row::new(FAMILY, of_kind(AccountTag::UndoDays, account))
+    Row::new(FAMILY, kind_prefix(AccountTag::UndoDays, account))
 }
 
-/// The key of a row that has a name, such as a user.
-pub fn named(tag: u8, account: AccountId, name: &str) -> Vec<u8> {
-    [&tagged(tag, account), name.as_bytes()].concat()
+/// Returns the key of a row that is identified by a name within its account, such as a user. `tag` is the row type.
+pub fn key_with_name(tag: u8, account: AccountId, name: &str) -> Vec<u8> {
+    [&tagged_key(tag, account), name.as_bytes()].concat()
 }
 
-/// The account and the name in such a key.
+/// Returns the account and the name in a key built by [`key_with_name`].
 ///
 /// # Errors
-/// When it is none.
-pub fn of_named(key: &[u8]) -> Result<(AccountId, String), StoreError> {
-    const WHAT: &str = "the key of an identity";
-    Ok((account(WHAT, key.get(1..9).unwrap_or_default())?, super::text(WHAT, key.get(9..).unwrap_or_default())?))
+/// Fails if the key is malformed.
+pub fn parse_key_with_name(key: &[u8]) -> Result<(AccountId, String), StoreError> {
+    const DESCRIPTION: &str = "the key of an identity";
+    Ok((
+        parse_account(DESCRIPTION, key.get(1..9).unwrap_or_default())?,
+        super::parse_utf8(DESCRIPTION, key.get(9..).unwrap_or_default())?,
+    ))
 }
 
-/// The totals at `cursor`, with their account; `None` after the last.
+/// Returns the totals at `cursor` and their account, or `None` after the last.
 ///
 /// # Errors
-/// When they do not decode.
+/// Fails if the row cannot be decoded.
 pub fn totals_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, AccountTotals)>, StoreError> {
-    let Some((id, value)) = within(cursor, &[TOTALS]) else { return Ok(None) };
-    Ok(Some((account("an account's totals", id)?, format::decode(value)?)))
+    let Some((id, value)) = entry_with_prefix(cursor, &[TOTALS]) else { return Ok(None) };
+    Ok(Some((parse_account("an account's totals", id)?, format::decode(value)?)))
 }
 
-/// Where the records of accounts with this id or a higher one begin, in the order of ids.
-pub fn record_from(id: u64) -> Vec<u8> {
+/// Returns the key to seek to in order to read the account records, in id order, from `id` onwards.
+pub fn first_record_key(id: u64) -> Vec<u8> {
     [&[RECORD], id.to_be_bytes().as_slice()].concat()
 }
 
-/// The record at `cursor`, with its account; `None` after the last.
+/// Returns the record at `cursor` and its account, or `None` after the last.
 ///
 /// # Errors
-/// When it does not decode.
+/// Fails if the row cannot be decoded.
 pub fn record_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, Account)>, StoreError> {
-    let Some((id, value)) = within(cursor, &[RECORD]) else { return Ok(None) };
-    Ok(Some((account("an account", id)?, format::decode(value)?)))
+    let Some((id, value)) = entry_with_prefix(cursor, &[RECORD]) else { return Ok(None) };
+    Ok(Some((parse_account("an account", id)?, format::decode(value)?)))
 }
 
-/// Where the settings of all accounts begin, in the order of account ids.
-pub fn first_settings() -> Vec<u8> {
+/// Returns the key at which the settings of all accounts start. They are ordered by account id.
+pub fn settings_prefix() -> Vec<u8> {
     vec![SETTINGS]
 }
 
-/// The settings at `cursor`, with their account; `None` after the last.
+/// Returns the settings at `cursor` and their account, or `None` after the last.
 ///
 /// # Errors
-/// When they do not decode.
+/// Fails if the row cannot be decoded.
 pub fn settings_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, Settings)>, StoreError> {
-    let Some((id, value)) = within(cursor, &[SETTINGS]) else { return Ok(None) };
-    Ok(Some((account("an account's settings", id)?, format::decode(value)?)))
+    let Some((id, value)) = entry_with_prefix(cursor, &[SETTINGS]) else { return Ok(None) };
+    Ok(Some((parse_account("an account's settings", id)?, format::decode(value)?)))
 }
 
-pub(crate) fn account(what: &'static str, id: &[u8]) -> Result<AccountId, StoreError> {
+pub(crate) fn parse_account(description: &'static str, id: &[u8]) -> Result<AccountId, StoreError> {
     let id = <[u8; 8]>::try_from(id).ok().and_then(|id| AccountId::new(u64::from_be_bytes(id)).ok());
-    id.ok_or_else(|| StoreError::Corrupt { what, why: "its key is no id".into() })
+    id.ok_or_else(|| StoreError::Corrupt { subject: description, reason: "its key is no id".into() })
 }
 
-fn tagged(tag: u8, account: AccountId) -> Vec<u8> {
+fn tagged_key(tag: u8, account: AccountId) -> Vec<u8> {
     let mut key = vec![tag];
     key.extend_from_slice(&account.value().to_be_bytes());
     key

@@ -1,31 +1,32 @@
-//! Blobs in the chunk store that are referenced, or were until recently. Garbage collection reads them before it frees bytes.
+//! Row keys for the blobs in the chunk store that are referenced, or were until recently. A blob is the data of one
+//! upload or part. Garbage collection reads these rows before it frees any data.
 //!
 //! | key | value |
 //! |---|---|
 //! | upload epoch, blob number | [`BlobState`] |
 
-use super::{Row, short};
+use super::{Row, key_too_short};
 use crate::{bookkeeping::BlobState, record::BlobId};
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `blobs`.
-pub const FAMILY: Family = Family { index: 7, name: "blobs", large_values: false };
+/// The column family for the states of blobs.
+pub const FAMILY: Family = Family { index: 7, name: "blobs", has_large_values: false };
 
-/// The state of this blob.
+/// The row that stores the state of this blob.
 pub fn row(blob: BlobId) -> Row<BlobState> {
-    Row::new(FAMILY, bytes(blob).to_vec())
+    Row::new(FAMILY, encode_id(blob).to_vec())
 }
 
-/// A blob id as the bytes of a key.
-pub fn bytes(blob: BlobId) -> [u8; 16] {
+/// Encodes a blob id for use in a key.
+pub fn encode_id(blob: BlobId) -> [u8; 16] {
     u128::from(blob).to_be_bytes()
 }
 
-/// The blob id in a key.
+/// Returns the blob id in a key.
 ///
 /// # Errors
-/// When the key is not 16 bytes long.
-pub fn blob(key: &[u8]) -> Result<BlobId, StoreError> {
-    let bytes: [u8; 16] = key.try_into().map_err(|_| short("a blob's key"))?;
+/// Fails if the key is not 16 bytes long.
+pub fn parse_id(key: &[u8]) -> Result<BlobId, StoreError> {
+    let bytes: [u8; 16] = key.try_into().map_err(|_| key_too_short("a blob's key"))?;
     Ok(u128::from_be_bytes(bytes).into())
 }

@@ -1,4 +1,5 @@
-//! Buckets by name, by owner and by id, and the fences of claims on names.
+//! Row keys for buckets by name, by owner and by id, and for name fences. A fence rejects old claims (numbered
+//! reservations) on a bucket name.
 //!
 //! | key | value |
 //! |---|---|
@@ -8,20 +9,20 @@
 //! | `04`, name | [`Fence`] |
 //! | `05`, bucket id | [`BucketTags`], if there are any |
 //! | `06`, bucket id | [`Lifecycle`], if there are rules |
-//! | `07`, bucket id | [`LifecycleReport`], once a pass has ended |
-//! | `08`, bucket id | [`BucketAccess`], if it is not that of new buckets |
-//! | `09`, bucket id | [`Cors`], if there are any |
+//! | `07`, bucket id | [`LifecycleReport`], once a pass has finished |
+//! | `08`, bucket id | [`BucketAccess`], if it differs from the default |
+//! | `09`, bucket id | [`Cors`], if there are rules |
 //! | `0a`, bucket id | [`Website`], if there is one |
-//! | `0b`, bucket id | [`BucketDigest`], if it is kept |
+//! | `0b`, bucket id | [`BucketDigest`], if one is maintained |
 //! | `0c`, bucket id | [`Logging`], if requests are logged |
 //! | `0d`, bucket id | [`Replication`], if there are rules |
 //! | `0e`, bucket id | [`Notifications`], if there are rules |
 //! | `0f`, bucket id | [`Deduplication`], while it is enabled |
 
 use super::{
-    Row,
-    tags::{Belongs, BucketTag},
-    take_u64, text,
+    Row, parse_utf8,
+    tags::{BucketTag, RowOwner},
+    take_u64,
 };
 use crate::{
     access::{BucketAccess, Cors},
@@ -37,10 +38,10 @@ use crate::{
     website::Website,
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `buckets`.
-pub const FAMILY: Family = Family { index: 2, name: "buckets", large_values: false };
+/// The column family for buckets and their settings.
+pub const FAMILY: Family = Family { index: 2, name: "buckets", has_large_values: false };
 
 const BY_NAME: u8 = BucketTag::ByName as u8;
 const BY_OWNER: u8 = BucketTag::ByOwner as u8;
@@ -48,7 +49,7 @@ const BY_ID: u8 = BucketTag::State as u8;
 const FENCE: u8 = BucketTag::Fence as u8;
 const TAGS: u8 = BucketTag::Tags as u8;
 const LIFECYCLE: u8 = BucketTag::Lifecycle as u8;
-const REPORT: u8 = BucketTag::Report as u8;
+const LIFECYCLE_REPORT: u8 = BucketTag::Report as u8;
 const ACCESS: u8 = BucketTag::Access as u8;
 const CORS: u8 = BucketTag::Cors as u8;
 const WEBSITE: u8 = BucketTag::Website as u8;
@@ -56,145 +57,147 @@ const DIGEST: u8 = BucketTag::Digest as u8;
 const LOGGING: u8 = BucketTag::Logging as u8;
 
 /// Prefix of the keys of [`by_name`].
-pub const NAMES: [u8; 1] = [BY_NAME];
+pub const NAME_PREFIX: [u8; 1] = [BY_NAME];
 /// Prefix of the keys of [`fence`].
-pub const FENCES: [u8; 1] = [FENCE];
+pub const FENCE_PREFIX: [u8; 1] = [FENCE];
 /// Prefix of the keys of [`lifecycle`].
-pub const LIFECYCLES: [u8; 1] = [LIFECYCLE];
+pub const LIFECYCLE_PREFIX: [u8; 1] = [LIFECYCLE];
 /// Prefix of the keys of [`logging`].
-pub const LOGGINGS: [u8; 1] = [LOGGING];
+pub const LOGGING_PREFIX: [u8; 1] = [LOGGING];
 /// Prefix of the keys of [`replication`].
-pub const REPLICATIONS: [u8; 1] = [BucketTag::Replication as u8];
+pub const REPLICATION_PREFIX: [u8; 1] = [BucketTag::Replication as u8];
 
-/// The bucket of this name.
+/// The row of the bucket with this name.
 pub fn by_name(name: &str) -> Row<Bucket> {
-    Row::new(FAMILY, tagged(BY_NAME, name.as_bytes()))
+    Row::new(FAMILY, tagged_key(BY_NAME, name.as_bytes()))
 }
 
-/// Marks that `owner` has a bucket of this name.
+/// An empty row that records that `owner` has a bucket with this name.
 pub fn by_owner(owner: AccountId, name: &str) -> Row<()> {
-    let mut key = of_owner(owner);
+    let mut key = owner_prefix(owner);
     key.extend_from_slice(name.as_bytes());
     Row::new(FAMILY, key)
 }
 
 /// Prefix of the keys of all of an owner's buckets.
-pub fn of_owner(owner: AccountId) -> Vec<u8> {
-    tagged(BY_OWNER, &owner.value().to_be_bytes())
+pub fn owner_prefix(owner: AccountId) -> Vec<u8> {
+    tagged_key(BY_OWNER, &owner.value().to_be_bytes())
 }
 
-/// Where the keys of [`by_owner`] for reserved accounts begin. They are the last.
-pub fn of_reserved() -> Vec<u8> {
-    tagged(BY_OWNER, &AccountId::RESERVED.to_be_bytes())
+/// Returns the key at which the [`by_owner`] rows of reserved accounts start. These are internal accounts for testing
+/// the cell, and their rows sort after those of tenants.
+pub fn first_reserved_owner_key() -> Vec<u8> {
+    tagged_key(BY_OWNER, &AccountId::FIRST_RESERVED.to_be_bytes())
 }
 
-/// Owner and name in a key of [`by_owner`]; `None` for any other key.
+/// Returns the owner and name in a key of [`by_owner`], or `None` for any other key.
 ///
 /// # Errors
-/// When the name is not UTF-8.
-pub fn owned(key: &[u8]) -> Result<Option<(AccountId, String)>, StoreError> {
+/// Fails if the name is not UTF-8.
+pub fn parse_owner_key(key: &[u8]) -> Result<Option<(AccountId, String)>, StoreError> {
     let owner = key.strip_prefix(&[BY_OWNER]).and_then(|rest| rest.split_first_chunk());
     let Some((owner, rest)) = owner else { return Ok(None) };
     let owner = AccountId::new(u64::from_be_bytes(*owner)).ok();
-    owner.map(|owner| Ok((owner, name(rest)?))).transpose()
+    owner.map(|owner| Ok((owner, parse_name(rest)?))).transpose()
 }
 
-/// The name in a key of [`by_owner`] or [`by_name`], after the prefix [`of_owner`] or [`NAMES`].
+/// Returns the name in a key of [`by_owner`] or [`by_name`], given the bytes after [`owner_prefix`] or [`NAME_PREFIX`].
 ///
 /// # Errors
-/// When it is not UTF-8.
-pub fn name(rest: &[u8]) -> Result<String, StoreError> {
-    text("a bucket's name", rest)
+/// Fails if the name is not UTF-8.
+pub fn parse_name(rest: &[u8]) -> Result<String, StoreError> {
+    parse_utf8("a bucket's name", rest)
 }
 
-/// The owner, name and totals of the bucket of this id.
+/// The row that stores the owner, name and totals of the bucket with this id.
 pub fn state(bucket: BucketId) -> Row<BucketState> {
-    Row::new(FAMILY, tagged(BY_ID, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(BY_ID, &bucket.0.to_be_bytes()))
 }
 
-/// The newest claim on this name that can no longer create a bucket.
+/// The row that stores the name's fence. Claims up to and including the stored one can no longer create a bucket with
+/// this name.
 pub fn fence(name: &str) -> Row<Fence> {
-    Row::new(FAMILY, tagged(FENCE, name.as_bytes()))
+    Row::new(FAMILY, tagged_key(FENCE, name.as_bytes()))
 }
 
 pub fn tags(bucket: BucketId) -> Row<BucketTags> {
-    Row::new(FAMILY, tagged(TAGS, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(TAGS, &bucket.0.to_be_bytes()))
 }
 
 pub fn lifecycle(bucket: BucketId) -> Row<Lifecycle> {
-    Row::new(FAMILY, tagged(LIFECYCLE, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(LIFECYCLE, &bucket.0.to_be_bytes()))
 }
 
-/// Report of the last lifecycle pass in the bucket.
-pub fn report(bucket: BucketId) -> Row<LifecycleReport> {
-    Row::new(FAMILY, tagged(REPORT, &bucket.0.to_be_bytes()))
+/// The row that stores the report of the bucket's last lifecycle pass.
+pub fn lifecycle_report(bucket: BucketId) -> Row<LifecycleReport> {
+    Row::new(FAMILY, tagged_key(LIFECYCLE_REPORT, &bucket.0.to_be_bytes()))
 }
 
-/// Who may use the bucket. Without this row, only its owner.
+/// The bucket's access settings. Without this row, only the owner has access.
 pub fn access(bucket: BucketId) -> Row<BucketAccess> {
-    Row::new(FAMILY, tagged(ACCESS, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(ACCESS, &bucket.0.to_be_bytes()))
 }
 
 pub fn cors(bucket: BucketId) -> Row<Cors> {
-    Row::new(FAMILY, tagged(CORS, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(CORS, &bucket.0.to_be_bytes()))
 }
 
 pub fn website(bucket: BucketId) -> Row<Website> {
-    Row::new(FAMILY, tagged(WEBSITE, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(WEBSITE, &bucket.0.to_be_bytes()))
 }
 
 pub fn logging(bucket: BucketId) -> Row<Logging> {
-    Row::new(FAMILY, tagged(LOGGING, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(LOGGING, &bucket.0.to_be_bytes()))
 }
 
 pub fn replication(bucket: BucketId) -> Row<Replication> {
-    Row::new(FAMILY, tagged(BucketTag::Replication as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(BucketTag::Replication as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn notifications(bucket: BucketId) -> Row<Notifications> {
-    Row::new(FAMILY, tagged(BucketTag::Notifications as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(BucketTag::Notifications as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn deduplication(bucket: BucketId) -> Row<Deduplication> {
-    Row::new(FAMILY, tagged(BucketTag::Deduplication as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(BucketTag::Deduplication as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn digest(bucket: BucketId) -> Row<BucketDigest> {
-    Row::new(FAMILY, tagged(DIGEST, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(DIGEST, &bucket.0.to_be_bytes()))
 }
 
-/// The kinds of everything that a bucket has in this family, and that it would have in another cell too.
-pub fn settings() -> impl Iterator<Item = BucketTag> {
-    BucketTag::ALL.iter().copied().filter(|kind| kind.belongs() == Belongs::ToTenant)
+/// Returns the types of a bucket's rows in this family that are copied when its account moves to another cell.
+pub fn setting_kinds() -> impl Iterator<Item = BucketTag> {
+    BucketTag::ALL.iter().copied().filter(|kind| kind.belongs() == RowOwner::Tenant)
 }
 
-/// The key of one of those.
-pub fn setting(kind: BucketTag, bucket: BucketId, name: &str) -> Vec<u8> {
+/// Returns the key of the bucket's row of type `kind`, which must be one of the [`setting_kinds`].
+pub fn setting_key(kind: BucketTag, bucket: BucketId, name: &str) -> Vec<u8> {
     match kind {
         BucketTag::ByName => by_name(name).key,
-        kind => tagged(kind as u8, &bucket.0.to_be_bytes()),
+        kind => tagged_key(kind as u8, &bucket.0.to_be_bytes()),
     }
 }
 
-/// The keys of all of them.
-pub fn settings_of(bucket: BucketId, name: &str) -> Vec<Vec<u8>> {
-    settings().map(|kind| setting(kind, bucket, name)).collect()
+/// Returns the bucket's row key for each of the [`setting_kinds`].
+pub fn setting_keys(bucket: BucketId, name: &str) -> Vec<Vec<u8>> {
+    setting_kinds().map(|kind| setting_key(kind, bucket, name)).collect()
 }
 
-/// Whether a key is one of [`by_name`].
+/// Whether `key` is the key of a [`by_name`] row.
 pub fn is_by_name(key: &[u8]) -> bool {
-    key.starts_with(&NAMES)
+    key.starts_with(&NAME_PREFIX)
 }
 
-/// The bucket id after the prefix [`LIFECYCLES`] or [`LOGGINGS`].
+/// Returns the bucket id that follows [`LIFECYCLE_PREFIX`] or [`LOGGING_PREFIX`].
 ///
 /// # Errors
-/// When it is too short.
-pub fn id(rest: &[u8]) -> Result<BucketId, StoreError> {
+/// Fails if the key is too short.
+pub fn parse_id(rest: &[u8]) -> Result<BucketId, StoreError> {
     Ok(BucketId(take_u64("a bucket's row", rest)?.0))
 }
 
-fn tagged(tag: u8, rest: &[u8]) -> Vec<u8> {
+fn tagged_key(tag: u8, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + rest.len());
     key.push(tag);
     key.extend_from_slice(rest);

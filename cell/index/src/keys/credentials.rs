@@ -1,4 +1,4 @@
-//! Credentials by access key id, and the access keys of an account.
+//! Row keys for credentials by access key id, and for the list of each account's access keys.
 //!
 //! | key | value |
 //! |---|---|
@@ -8,22 +8,21 @@
 //! [`super::identities`] has further rows in this family.
 
 use super::{
-    Row, short,
-    tags::{Belongs, CredentialTag},
-    text,
+    Row, key_too_short, parse_utf8,
+    tags::{CredentialTag, RowOwner},
 };
 use crate::record::Credential;
 use bulkhead_model::{AccessKeyId, AccountId};
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `credentials`.
-pub const FAMILY: Family = Family { index: 1, name: "credentials", large_values: false };
+/// The column family for access keys.
+pub const FAMILY: Family = Family { index: 1, name: "credentials", has_large_values: false };
 
 pub const BY_KEY: u8 = CredentialTag::Credential as u8;
 const BY_ACCOUNT: u8 = CredentialTag::ByAccount as u8;
 
 /// Prefix of the keys of [`by_account`].
-pub const OF_ACCOUNTS: [u8; 1] = [BY_ACCOUNT];
+pub const BY_ACCOUNT_PREFIX: [u8; 1] = [BY_ACCOUNT];
 
 /// The credential of an access key.
 pub fn by_key(key: &AccessKeyId) -> Row<Credential> {
@@ -32,31 +31,31 @@ pub fn by_key(key: &AccessKeyId) -> Row<Credential> {
     Row::new(FAMILY, bytes)
 }
 
-/// The keys of all rows that an access key can have, but for that of [`by_account`].
-pub fn rows_of(key: &AccessKeyId) -> impl Iterator<Item = Vec<u8>> {
-    let kinds = CredentialTag::ALL.iter().filter(|kind| kind.belongs() == Belongs::ToTenant);
+/// The keys of all rows that an access key can have, except for its [`by_account`] row.
+pub fn row_keys(key: &AccessKeyId) -> impl Iterator<Item = Vec<u8>> {
+    let kinds = CredentialTag::ALL.iter().filter(|kind| kind.belongs() == RowOwner::Tenant);
     kinds.map(|kind| [&[*kind as u8], key.as_str().as_bytes()].concat())
 }
 
-/// Marks that `account` has access key `key`.
+/// An empty row that records that the access key `key` belongs to `account`.
 pub fn by_account(account: AccountId, key: &AccessKeyId) -> Row<()> {
-    let mut bytes = of_account(account);
+    let mut bytes = account_prefix(account);
     bytes.extend_from_slice(key.as_str().as_bytes());
     Row::new(FAMILY, bytes)
 }
 
-/// Prefix of the keys of all of an account's access keys.
-pub fn of_account(account: AccountId) -> Vec<u8> {
+/// Prefix of the keys of an account's [`by_account`] rows.
+pub fn account_prefix(account: AccountId) -> Vec<u8> {
     let mut bytes = vec![BY_ACCOUNT];
     bytes.extend_from_slice(&account.value().to_be_bytes());
     bytes
 }
 
-/// The access key in a key of [`by_account`], after the prefix [`of_account`].
+/// Returns the access key that follows [`account_prefix`] in a key of [`by_account`].
 ///
 /// # Errors
-/// When it is not an access key id.
-pub fn access_key(rest: &[u8]) -> Result<AccessKeyId, StoreError> {
-    const WHAT: &str = "an account's access key";
-    text(WHAT, rest)?.parse().map_err(|_| short(WHAT))
+/// Fails if the bytes are not an access key id.
+pub fn parse_access_key(rest: &[u8]) -> Result<AccessKeyId, StoreError> {
+    const DESCRIPTION: &str = "an account's access key";
+    parse_utf8(DESCRIPTION, rest)?.parse().map_err(|_| key_too_short(DESCRIPTION))
 }

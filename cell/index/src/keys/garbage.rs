@@ -1,4 +1,5 @@
-//! Segments that are no longer referenced, oldest first. Their bytes are freed after the grace period.
+//! Row keys for blobs that are no longer referenced, ordered by the time at which they lost their last reference. Their
+//! data is freed after a grace period, which lets running reads finish.
 //!
 //! | key | value |
 //! |---|---|
@@ -7,23 +8,23 @@
 use super::{Row, blobs, take_u64};
 use crate::record::{BlobId, Segment};
 use bulkhead_model::Timestamp;
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `garbage`.
-pub const FAMILY: Family = Family { index: 8, name: "garbage", large_values: false };
+/// The column family for unreferenced blobs.
+pub const FAMILY: Family = Family { index: 8, name: "garbage", has_large_values: false };
 
-/// The segment of this blob, released at this time.
-pub fn row(released: Timestamp, blob: BlobId) -> Row<Segment> {
-    let mut bytes = released.0.to_be_bytes().to_vec();
-    bytes.extend_from_slice(&blobs::bytes(blob));
+/// The row of a blob that lost its last reference at `released_at`.
+pub fn row(released_at: Timestamp, blob: BlobId) -> Row<Segment> {
+    let mut bytes = released_at.0.to_be_bytes().to_vec();
+    bytes.extend_from_slice(&blobs::encode_id(blob));
     Row::new(FAMILY, bytes)
 }
 
-/// When the segment of a key was released, and its blob.
+/// Returns the release time and the blob in a key.
 ///
 /// # Errors
-/// When the key is too short or too long.
-pub fn released(key: &[u8]) -> Result<(Timestamp, BlobId), StoreError> {
-    let (released, rest) = take_u64("a garbage row's key", key)?;
-    Ok((Timestamp(released), blobs::blob(rest)?))
+/// Fails if the key is too short or too long.
+pub fn parse_key(key: &[u8]) -> Result<(Timestamp, BlobId), StoreError> {
+    let (released_at, rest) = take_u64("a garbage row's key", key)?;
+    Ok((Timestamp(released_at), blobs::parse_id(rest)?))
 }

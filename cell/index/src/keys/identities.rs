@@ -1,4 +1,5 @@
-//! Users, groups, roles and managed policies, in the family `accounts`, and the access keys of users, in the family `credentials`.
+//! Users, groups, roles and managed policies, in the family `accounts`, and the access keys of users, in the family
+//! `credentials`.
 //!
 //! | family | key | value |
 //! |---|---|---|
@@ -32,11 +33,11 @@ pub fn revision(account: AccountId) -> Row<Revision> {
 }
 
 pub fn identity(account: AccountId, kind: IdentityKind, name: &str) -> Row<Identity> {
-    Row::new(accounts::FAMILY, [of_kind(account, kind), name.to_ascii_lowercase().into_bytes()].concat())
+    Row::new(accounts::FAMILY, [kind_prefix(account, kind), name.to_ascii_lowercase().into_bytes()].concat())
 }
 
 /// Prefix of the keys of all users, groups or roles of an account.
-pub fn of_kind(account: AccountId, kind: IdentityKind) -> Vec<u8> {
+pub fn kind_prefix(account: AccountId, kind: IdentityKind) -> Vec<u8> {
     let tag = match kind {
         IdentityKind::User => USER,
         IdentityKind::Group => GROUP,
@@ -46,21 +47,21 @@ pub fn of_kind(account: AccountId, kind: IdentityKind) -> Vec<u8> {
 }
 
 pub fn policy(account: AccountId, name: &str) -> Row<ManagedPolicy> {
-    Row::new(accounts::FAMILY, [policies(account), name.to_ascii_lowercase().into_bytes()].concat())
+    Row::new(accounts::FAMILY, [policy_prefix(account), name.to_ascii_lowercase().into_bytes()].concat())
 }
 
 /// Prefix of the keys of all managed policies of an account.
-pub fn policies(account: AccountId) -> Vec<u8> {
+pub fn policy_prefix(account: AccountId) -> Vec<u8> {
     prefix(POLICY, account)
 }
 
-/// Case counts in the paths of providers.
+/// The row of an identity provider. Unlike other names, those of providers are case-sensitive.
 pub fn provider(account: AccountId, name: &str) -> Row<IdentityProvider> {
-    Row::new(accounts::FAMILY, [providers(account), name.as_bytes().to_vec()].concat())
+    Row::new(accounts::FAMILY, [provider_prefix(account), name.as_bytes().to_vec()].concat())
 }
 
 /// Prefix of the keys of all identity providers of an account.
-pub fn providers(account: AccountId) -> Vec<u8> {
+pub fn provider_prefix(account: AccountId) -> Vec<u8> {
     prefix(PROVIDER, account)
 }
 

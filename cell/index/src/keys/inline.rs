@@ -1,17 +1,17 @@
-//! Bodies of small objects. The only family with large values.
+//! Row keys for the bodies of small objects. This is the only family with large values.
 //!
 //! | key | value |
 //! |---|---|
-//! | upload epoch, blob number | the body, behind its format version: see [`crate::format::encode_body`] |
+//! | upload epoch, blob number | the format version followed by the body: see [`crate::format::encode_body`] |
 
 use super::blobs;
 use crate::record::BlobId;
-use bulkhead_replica::Family;
+use bulkhead_raft_store::Family;
 
-/// Family `inline`.
-pub const FAMILY: Family = Family { index: 11, name: "inline", large_values: true };
+/// The column family for the bodies of objects that are small enough to be stored in the index.
+pub const FAMILY: Family = Family { index: 11, name: "inline", has_large_values: true };
 
 /// The key of this blob's body.
 pub fn key(blob: BlobId) -> Vec<u8> {
-    blobs::bytes(blob).to_vec()
+    blobs::encode_id(blob).to_vec()
 }

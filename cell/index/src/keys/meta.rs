@@ -1,55 +1,55 @@
-//! Rows of the cell as a whole: its state, open upload epochs, deleted buckets with rows left, ballast.
+//! Row keys for the state of the cell as a whole.
 //!
 //! | key | value |
 //! |---|---|
 //! | `01` | [`CellState`] |
 //! | `02`, upload epoch | [`OpenEpoch`] |
 //! | `03`, bucket id | [`DeletedBucket`] |
-//! | `04` | [`Usage`]: ballast, while there is any |
-//! | `05` | [`LifecyclePass`], since the first one |
-//! | `06` | [`OwnFleet`], once the cell has joined its fleet |
-//! | `07`, account | [`Residence`], if the account has taken part in a move |
-//! | `08` | [`VersionsCounted`], once counting has begun |
-//! | `09` | [`RootKeys`], once the cell has one |
-//! | `0a` | [`Usage`]: inline bodies, if the blueprint limits them |
+//! | `04` | [`Usage`] of the ballast (artificial usage for load tests), if there is any |
+//! | `05` | [`LifecyclePass`], once a pass has started |
+//! | `06` | [`StoredFleetId`], once the cell has joined its fleet |
+//! | `07`, account | [`MoveState`], if the account has taken part in a move |
+//! | `08` | [`VersionsCounted`], once counting has started |
+//! | `09` | [`RootKeys`], once the cell has a root key |
+//! | `0a` | [`Usage`] of inline bodies, if the blueprint limits them |
 //! | `20` | [`FleetNotes`], once the control plane has stored them |
 //! | `21`, path | [`StoredTombstone`] |
 //! | `22` | [`PrivateKey`], since the first transfer |
-//! | `23`, account | [`LatestJob`], if the account has replicated buckets from this cell |
+//! | `23`, account | [`LatestReplicationJob`], if the account has replicated buckets from this cell |
 //! | `24` | [`RecoveryRecord`], if the cell was ever recovered |
-//! | `25` | [`KeptEpochs`], likewise |
+//! | `25` | [`KeptEpochs`], if the cell was ever recovered |
 //! | `26`, account | [`UncheckedRecord`], during a recovery |
 //! | `27`, account | see `super::restrictions` |
 //! | `28` | [`LastCheckpoint`], once the control plane has written one |
 
 use super::{Row, take_u64};
 use crate::{
-    bookkeeping::{CellState, DeletedBucket, LifecyclePass, OwnFleet},
+    bookkeeping::{CellState, DeletedBucket, LifecyclePass, StoredFleetId},
     cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryRecord, UncheckedRecord},
     encryption::RootKeys,
     metering::VersionsCounted,
+    move_state::{MoveState, PrivateKey},
     record::{BucketId, OpenEpoch, UploadEpoch, Usage},
     recovery::{FleetNotes, StoredTombstone},
-    replication::LatestJob,
-    residence::{PrivateKey, Residence},
+    replication::LatestReplicationJob,
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `meta`.
-pub const FAMILY: Family = Family { index: 12, name: "meta", large_values: false };
+/// The column family for the state of the cell as a whole.
+pub const FAMILY: Family = Family { index: 12, name: "meta", has_large_values: false };
 
 const CELL: u8 = 1;
 const EPOCH: u8 = 2;
-const DROPPED: u8 = 3;
+const DELETED_BUCKET: u8 = 3;
 const BALLAST: u8 = 4;
-const LIFECYCLE: u8 = 5;
+const LIFECYCLE_PASS: u8 = 5;
 const FLEET: u8 = 6;
-const RESIDENCE: u8 = 7;
-const COUNTED: u8 = 8;
+const MOVE_STATE: u8 = 7;
+const VERSIONS_COUNTED: u8 = 8;
 const ROOT_KEYS: u8 = 9;
 const INLINE_USAGE: u8 = 0x0a;
-const NOTES: u8 = 0x20;
+const FLEET_NOTES: u8 = 0x20;
 const TOMBSTONE: u8 = 0x21;
 const PRIVATE_KEY: u8 = 0x22;
 const REPLICATION_JOB: u8 = 0x23;
@@ -58,27 +58,28 @@ const KEPT_EPOCHS: u8 = 0x25;
 const CHECKPOINT: u8 = 0x28;
 
 /// Prefix of the keys of [`epoch`].
-pub const EPOCHS: [u8; 1] = [EPOCH];
-/// Prefix of the keys of [`dropped`].
-pub const DROPS: [u8; 1] = [DROPPED];
-/// Prefix of the keys of [`residence`].
-pub const RESIDENCES: [u8; 1] = [RESIDENCE];
+pub const EPOCH_PREFIX: [u8; 1] = [EPOCH];
+/// Prefix of the keys of [`deleted_bucket`].
+pub const DELETED_BUCKET_PREFIX: [u8; 1] = [DELETED_BUCKET];
+/// Prefix of the keys of [`move_state`].
+pub const MOVE_STATE_PREFIX: [u8; 1] = [MOVE_STATE];
 /// Prefix of the keys of [`tombstone`].
-pub const TOMBSTONES: [u8; 1] = [TOMBSTONE];
-/// Prefix of the keys of [`unchecked`].
-pub const UNCHECKED: [u8; 1] = [0x26];
+pub const TOMBSTONE_PREFIX: [u8; 1] = [TOMBSTONE];
+/// Prefix of the keys of [`unchecked_account`], which lists the accounts that the control plane has not checked since
+/// the cell was recovered.
+pub const UNCHECKED_ACCOUNT_PREFIX: [u8; 1] = [0x26];
 
 /// The cell's state.
 pub fn cell() -> Row<CellState> {
     Row::new(FAMILY, vec![CELL])
 }
 
-/// The node that writes under this epoch. Exists while the epoch is open.
+/// The row that identifies the node that writes blobs in this upload epoch. It exists only while the epoch is open.
 pub fn epoch(epoch: UploadEpoch) -> Row<OpenEpoch> {
-    Row::new(FAMILY, tagged(EPOCH, epoch.0))
+    Row::new(FAMILY, tagged_key(EPOCH, epoch.0))
 }
 
-/// The ballast: usage without data.
+/// The row that stores the ballast: artificial usage that makes the cell appear fuller in load tests.
 pub fn ballast() -> Row<Usage> {
     Row::new(FAMILY, vec![BALLAST])
 }
@@ -88,13 +89,13 @@ pub fn inline_usage() -> Row<Usage> {
     Row::new(FAMILY, vec![INLINE_USAGE])
 }
 
-/// The running or last pass of lifecycle rules.
-pub fn lifecycle() -> Row<LifecyclePass> {
-    Row::new(FAMILY, vec![LIFECYCLE])
+/// The row that stores the progress of the current or most recent lifecycle pass.
+pub fn lifecycle_pass() -> Row<LifecyclePass> {
+    Row::new(FAMILY, vec![LIFECYCLE_PASS])
 }
 
 pub fn versions_counted() -> Row<VersionsCounted> {
-    Row::new(FAMILY, vec![COUNTED])
+    Row::new(FAMILY, vec![VERSIONS_COUNTED])
 }
 
 pub fn root_keys() -> Row<RootKeys> {
@@ -102,7 +103,7 @@ pub fn root_keys() -> Row<RootKeys> {
 }
 
 /// The fleet that the cell belongs to.
-pub fn fleet() -> Row<OwnFleet> {
+pub fn fleet() -> Row<StoredFleetId> {
     Row::new(FAMILY, vec![FLEET])
 }
 
@@ -110,22 +111,23 @@ pub fn private_key() -> Row<PrivateKey> {
     Row::new(FAMILY, vec![PRIVATE_KEY])
 }
 
-pub fn notes() -> Row<FleetNotes> {
-    Row::new(FAMILY, vec![NOTES])
+pub fn fleet_notes() -> Row<FleetNotes> {
+    Row::new(FAMILY, vec![FLEET_NOTES])
 }
 
 /// The tombstone with this [path](bulkhead_model::tombstone::Deleted::path).
 pub fn tombstone(path: &str) -> Row<StoredTombstone> {
-    Row::new(FAMILY, [&TOMBSTONES[..], path.as_bytes()].concat())
+    Row::new(FAMILY, [&TOMBSTONE_PREFIX[..], path.as_bytes()].concat())
 }
 
-pub fn residence(account: AccountId) -> Row<Residence> {
-    Row::new(FAMILY, tagged(RESIDENCE, account.value()))
+pub fn move_state(account: AccountId) -> Row<MoveState> {
+    Row::new(FAMILY, tagged_key(MOVE_STATE, account.value()))
 }
 
-/// Stays when the account leaves, so that revoked tickets are still refused if it returns.
-pub fn replication_job(account: AccountId) -> Row<LatestJob> {
-    Row::new(FAMILY, tagged(REPLICATION_JOB, account.value()))
+/// The row that stores the number of the account's latest replication job. It remains when the account leaves the cell,
+/// so that the credentials of earlier jobs are still rejected if the account returns.
+pub fn replication_job(account: AccountId) -> Row<LatestReplicationJob> {
+    Row::new(FAMILY, tagged_key(REPLICATION_JOB, account.value()))
 }
 
 pub fn recovery() -> Row<RecoveryRecord> {
@@ -140,24 +142,24 @@ pub fn kept_epochs() -> Row<KeptEpochs> {
     Row::new(FAMILY, vec![KEPT_EPOCHS])
 }
 
-pub fn unchecked(account: AccountId) -> Row<UncheckedRecord> {
-    Row::new(FAMILY, tagged(UNCHECKED[0], account.value()))
+pub fn unchecked_account(account: AccountId) -> Row<UncheckedRecord> {
+    Row::new(FAMILY, tagged_key(UNCHECKED_ACCOUNT_PREFIX[0], account.value()))
 }
 
-/// How far the rows of a deleted bucket are deleted.
-pub fn dropped(bucket: BucketId) -> Row<DeletedBucket> {
-    Row::new(FAMILY, tagged(DROPPED, bucket.0))
+/// The progress of removing a deleted bucket's rows.
+pub fn deleted_bucket(bucket: BucketId) -> Row<DeletedBucket> {
+    Row::new(FAMILY, tagged_key(DELETED_BUCKET, bucket.0))
 }
 
-/// The number after the prefix [`EPOCHS`], [`DROPS`] or [`RESIDENCES`].
+/// Returns the number that follows [`EPOCH_PREFIX`], [`DELETED_BUCKET_PREFIX`] or [`MOVE_STATE_PREFIX`].
 ///
 /// # Errors
-/// When it is too short.
-pub fn number(rest: &[u8]) -> Result<u64, StoreError> {
+/// Fails if the key is too short.
+pub fn parse_number(rest: &[u8]) -> Result<u64, StoreError> {
     Ok(take_u64("a numbered row of the cell", rest)?.0)
 }
 
-fn tagged(tag: u8, number: u64) -> Vec<u8> {
+fn tagged_key(tag: u8, number: u64) -> Vec<u8> {
     let mut key = vec![tag];
     key.extend_from_slice(&number.to_be_bytes());
     key

@@ -1,6 +1,8 @@
-//! The column families of the index and their keys. One file per family; only that file knows the bytes of its keys.
+//! The column families of the index and their keys. Each family has its own file, and only that file knows the byte
+//! layout of its keys.
 //!
-//! Numbers in keys are big-endian, so that byte order is number order. A [`Row`] ties a key to the type of its value.
+//! Numbers in keys are big-endian, so that byte order equals numeric order. A [`Row`] ties a key to the type of its
+//! value.
 
 pub mod accounts;
 pub mod blobs;
@@ -33,10 +35,11 @@ use super::{
     format::{self, Record},
     record::BucketId,
 };
-use bulkhead_replica::{Cursor, Family, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, Family, Reader, StoreError};
 use std::marker::PhantomData;
 
-/// All families, each at its index. The index of a released family is never given to another.
+/// All column families. A family's position in this array equals its `index`. An index that a released build has used
+/// must never be reused.
 pub static FAMILIES: [Family; 13] = [
     accounts::FAMILY,
     credentials::FAMILY,
@@ -53,7 +56,7 @@ pub static FAMILIES: [Family; 13] = [
     meta::FAMILY,
 ];
 
-/// The place of one value of type `T`.
+/// The family and key of one value of type `T`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row<T> {
     pub family: Family,
@@ -66,33 +69,34 @@ impl<T: Record> Row<T> {
         Self { family, key, value: PhantomData }
     }
 
-    /// The value in `reader`.
+    /// Reads the row's value from `reader`.
     ///
     /// # Errors
-    /// When the store cannot be read or the value does not decode.
+    /// Fails if the store cannot be read or the value cannot be decoded.
     pub fn get<R: Reader + ?Sized>(&self, reader: &R) -> Result<Option<T>, StoreError> {
-        let bytes = reader.get(self.family, &self.key)?;
-        Ok(bytes.map(|bytes| format::decode(&bytes)).transpose()?)
+        let encoded = reader.get(self.family, &self.key)?;
+        Ok(encoded.map(|encoded| format::decode(&encoded)).transpose()?)
     }
 
-    /// Advances a cursor that has not passed this row, and returns the value. Faster than [`Row::get`] for reading most rows of a kind in order.
+    /// Advances `cursor`, which must not be past this row, to the row, and returns its value. This is faster than
+    /// [`Row::get`] for reading many adjacent rows in key order.
     pub(crate) fn find(&self, cursor: &mut dyn Cursor) -> Result<Option<T>, StoreError> {
         while cursor.entry().is_some_and(|(key, _)| key < self.key.as_slice()) {
             cursor.advance()?;
         }
-        let found = cursor.entry().filter(|(key, _)| *key == self.key.as_slice());
-        Ok(found.map(|(_, value)| format::decode(value)).transpose()?)
+        let entry = cursor.entry().filter(|(key, _)| *key == self.key.as_slice());
+        Ok(entry.map(|(_, value)| format::decode(value)).transpose()?)
     }
 }
 
-/// The entry at `cursor` if its key begins with `prefix`: the rest of the key, and the value.
-pub fn within<'c>(cursor: &'c dyn Cursor, prefix: &[u8]) -> Option<(&'c [u8], &'c [u8])> {
+/// Returns the rest of the key and the value of the entry at `cursor`, if its key starts with `prefix`.
+pub fn entry_with_prefix<'c>(cursor: &'c dyn Cursor, prefix: &[u8]) -> Option<(&'c [u8], &'c [u8])> {
     let (key, value) = cursor.entry()?;
     Some((key.strip_prefix(prefix)?, value))
 }
 
-/// The first byte string after all those that begin with `prefix`; `None` when there is none.
-pub fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+/// Returns the first byte string that follows all strings that start with `prefix`, or `None` if there is none.
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if let Some(next) = last.checked_add(1) {
@@ -103,97 +107,95 @@ pub fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-/// The key of a bucket's row with another bucket's id in it.
-pub fn in_bucket(family: Family, key: &[u8], bucket: BucketId) -> Vec<u8> {
-    // In the family `buckets` a tag comes first.
-    let (tag, rest) = key.split_at(usize::from(family == buckets::FAMILY).min(key.len()));
-    [tag, &bucket.0.to_be_bytes(), rest.get(8..).unwrap_or_default()].concat()
+/// Returns the key of a bucket's row with its bucket id replaced by `bucket`.
+pub fn with_bucket_id(family: Family, key: &[u8], bucket: BucketId) -> Vec<u8> {
+    // Keys in `buckets` start with a one-byte row type, before the bucket id.
+    let (row_type, rest) = key.split_at(usize::from(family == buckets::FAMILY).min(key.len()));
+    [row_type, &bucket.0.to_be_bytes(), rest.get(8..).unwrap_or_default()].concat()
 }
 
-/// The family with this index.
+/// Returns the family with this index.
 ///
 /// # Errors
-/// When there is none.
+/// Fails if no family has this index.
 pub fn family(index: u8) -> Result<Family, StoreError> {
-    let unknown = || StoreError::Corrupt { what: "a row", why: format!("there is no family {index}") };
-    FAMILIES.get(usize::from(index)).copied().ok_or_else(unknown)
+    let unknown_family_error =
+        || StoreError::Corrupt { subject: "a row", reason: format!("there is no family {index}") };
+    FAMILIES.get(usize::from(index)).copied().ok_or_else(unknown_family_error)
 }
 
 /// Prefix of the rows of one object key, in a family whose object keys are escaped.
-pub fn of_key(bucket: BucketId, key: &str) -> Vec<u8> {
+pub fn escaped_key_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = bucket.0.to_be_bytes().to_vec();
     escaped::push(&mut bytes, key);
     bytes
 }
 
-/// Prefix of the rows of all object keys that begin with `prefix`, in such a family.
-pub fn of_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
+/// Prefix of the rows of all object keys that start with `prefix`, in a family whose object keys are escaped.
+pub fn escaped_partial_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
     let mut bytes = bucket.0.to_be_bytes().to_vec();
-    escaped::push_open(&mut bytes, prefix);
+    escaped::push_unterminated(&mut bytes, prefix);
     bytes
 }
 
-/// The big-endian `u64` at the front of a key, and the rest.
+/// Returns the bucket and object key of a row of `objects` or `versions`. For a row of `versions`, also returns its
+/// kind.
 ///
 /// # Errors
-/// When the key is shorter.
-/// Bucket and key of a row of `objects` or `versions`, and for the latter what the row is.
-///
-/// # Errors
-/// When the bytes are no such key.
-pub fn version_row(family: Family, row: &[u8]) -> Result<(BucketId, String, Option<versions::Kind>), StoreError> {
+/// Fails if the bytes are not such a key.
+pub fn parse_version_row(family: Family, row: &[u8]) -> Result<(BucketId, String, Option<versions::Kind>), StoreError> {
     let (bucket, rest) = take_u64("a version's row", row)?;
     if family == objects::FAMILY {
-        return Ok((BucketId(bucket), objects::key(rest)?, None));
+        return Ok((BucketId(bucket), objects::parse_key(rest)?, None));
     }
     let (key, kind) = versions::parse(row)?;
     Ok((BucketId(bucket), key, Some(kind)))
 }
 
-fn take_u64<'k>(what: &'static str, key: &'k [u8]) -> Result<(u64, &'k [u8]), StoreError> {
-    let (number, rest) = key.split_first_chunk().ok_or_else(|| short(what))?;
+fn take_u64<'k>(description: &'static str, key: &'k [u8]) -> Result<(u64, &'k [u8]), StoreError> {
+    let (number, rest) = key.split_first_chunk().ok_or_else(|| key_too_short(description))?;
     Ok((u64::from_be_bytes(*number), rest))
 }
 
-fn short(what: &'static str) -> StoreError {
-    StoreError::Corrupt { what, why: "its key is too short".into() }
+fn key_too_short(description: &'static str) -> StoreError {
+    StoreError::Corrupt { subject: description, reason: "its key is too short".into() }
 }
 
-fn text(what: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
+fn parse_utf8(description: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
-        Err(error) => Err(StoreError::Corrupt { what, why: error.to_string() }),
+        Err(error) => Err(StoreError::Corrupt { subject: description, reason: error.to_string() }),
     }
 }
 
-/// Escapes object keys inside longer keys, so that their end can be found and their byte order is kept. A zero byte becomes `00 FF`, the
-/// end is `00 01`.
+/// Escapes object keys inside longer keys, so that their end can be found and their byte order is preserved. A zero
+/// byte becomes `00 FF`, and the terminator is `00 01`.
 mod escaped {
-    use bulkhead_replica::StoreError;
+    use bulkhead_raft_store::StoreError;
 
     const ZERO: [u8; 2] = [0, 0xFF];
     const END: [u8; 2] = [0, 1];
 
-    /// Appends `key` without an end: the prefix of every escaped key that begins with `key`.
-    pub fn push_open(to: &mut Vec<u8>, key: impl AsRef<[u8]>) {
+    /// Appends `key` without a terminator. The result is a prefix of every escaped key that starts with `key`.
+    pub fn push_unterminated(output: &mut Vec<u8>, key: impl AsRef<[u8]>) {
         for &byte in key.as_ref() {
-            if byte == 0 { to.extend_from_slice(&ZERO) } else { to.push(byte) }
+            if byte == 0 { output.extend_from_slice(&ZERO) } else { output.push(byte) }
         }
     }
 
-    /// Appends `key` and its end.
-    pub fn push(to: &mut Vec<u8>, key: &str) {
-        push_open(to, key);
-        to.extend_from_slice(&END);
+    /// Appends `key` and its terminator.
+    pub fn push(output: &mut Vec<u8>, key: &str) {
+        push_unterminated(output, key);
+        output.extend_from_slice(&END);
     }
 
-    /// Reads an escaped key. Returns it and the bytes after its end.
-    pub fn take<'k>(what: &'static str, from: &'k [u8]) -> Result<(String, &'k [u8]), StoreError> {
-        let mut key = Vec::with_capacity(from.len());
-        let mut rest = from;
+    /// Reads an escaped key. Returns the key and the bytes after its terminator.
+    pub fn take<'k>(description: &'static str, input: &'k [u8]) -> Result<(String, &'k [u8]), StoreError> {
+        let mut key = Vec::with_capacity(input.len());
+        let mut rest = input;
         loop {
             match rest {
-                [0, 1, tail @ ..] => return Ok((super::text(what, &key)?, tail)),
+                [0, 1, tail @ ..] => return Ok((super::parse_utf8(description, &key)?, tail)),
                 [0, 0xFF, tail @ ..] => {
                     key.push(0);
                     rest = tail;
@@ -202,7 +204,7 @@ mod escaped {
                     key.push(*byte);
                     rest = tail;
                 }
-                [] | [_, ..] => return Err(super::short(what)),
+                [] | [_, ..] => return Err(super::key_too_short(description)),
             }
         }
     }
@@ -213,31 +215,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_family_is_at_its_index_and_has_a_name_of_its_own() {
+    fn families_have_matching_indexes_and_unique_names() {
         let names: std::collections::BTreeSet<_> = FAMILIES.iter().map(|family| family.name).collect();
         assert_eq!(names.len(), FAMILIES.len());
-        for (at, family) in FAMILIES.iter().enumerate() {
-            assert_eq!(usize::from(family.index), at, "{}", family.name);
+        for (index, family) in FAMILIES.iter().enumerate() {
+            assert_eq!(usize::from(family.index), index, "{}", family.name);
         }
     }
 
     #[test]
-    fn the_end_of_a_prefix_is_the_first_key_that_no_longer_has_it() {
+    fn prefix_end_is_first_key_without_the_prefix() {
         for (prefix, end) in
             [(&b"a/"[..], Some(b"a0".to_vec())), (b"a\xFF", Some(b"b".to_vec())), (b"\xFF\xFF", None), (b"", None)]
         {
-            assert_eq!(after_prefix(prefix), end, "{prefix:?}");
+            assert_eq!(prefix_end(prefix), end, "{prefix:?}");
         }
     }
 
     proptest::proptest! {
         #[test]
         fn escaped_keys_keep_the_order_of_object_keys(a in "[\u{0}ab\u{10FFFF}]{0,6}", b in "[\u{0}ab\u{10FFFF}]{0,6}") {
-            let escape = |key: &str| { let mut to = Vec::new(); escaped::push(&mut to, key); to };
+            let escape = |key: &str| { let mut output = Vec::new(); escaped::push(&mut output, key); output };
             proptest::prop_assert_eq!(escape(&a).cmp(&escape(&b)), a.as_bytes().cmp(b.as_bytes()));
-            let mut long = escape(&a);
-            long.push(7);
-            proptest::prop_assert_eq!(escaped::take("a key", &long).expect("its own bytes"), (a, &[7][..]));
+            let mut with_suffix = escape(&a);
+            with_suffix.push(7);
+            proptest::prop_assert_eq!(escaped::take("a key", &with_suffix).expect("its own bytes"), (a, &[7][..]));
         }
     }
 }

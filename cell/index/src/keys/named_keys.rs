@@ -1,67 +1,69 @@
-//! Named keys and their aliases, in the family `accounts`.
+//! Row keys for named keys (tenants' KMS keys) and their aliases, in the family `accounts`.
 //!
 //! | key | value |
 //! |---|---|
 //! | `0f`, account, id | [`NamedKey`] |
 //! | `10`, account, name | [`Alias`] |
 
-use super::{Row, accounts, short, tags::AccountTag, within};
+use super::{Row, accounts, entry_with_prefix, key_too_short, tags::AccountTag};
 use crate::{
     encryption::NamedKeyId,
     format,
     named_key::{Alias, NamedKey},
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 const KEY: u8 = AccountTag::NamedKey as u8;
 const ALIAS: u8 = AccountTag::Alias as u8;
-const WHAT: &str = "a named key";
+const DESCRIPTION: &str = "a named key";
 
 pub fn key(account: AccountId, id: NamedKeyId) -> Row<NamedKey> {
-    Row::new(accounts::FAMILY, [&keys(account)[..], &id.0].concat())
+    Row::new(accounts::FAMILY, [&key_prefix(account)[..], &id.0].concat())
 }
 
 /// Prefix of the rows of all named keys of an account.
-pub fn keys(account: AccountId) -> Vec<u8> {
+pub fn key_prefix(account: AccountId) -> Vec<u8> {
     [&[KEY][..], &account.value().to_be_bytes()].concat()
 }
 
-/// Case counts in aliases.
+/// The row of an alias. Aliases are case-sensitive.
 pub fn alias(account: AccountId, name: &str) -> Row<Alias> {
-    Row::new(accounts::FAMILY, [&aliases(account), name.as_bytes()].concat())
+    Row::new(accounts::FAMILY, [&alias_prefix(account), name.as_bytes()].concat())
 }
 
 /// Prefix of the rows of all aliases of an account.
-pub fn aliases(account: AccountId) -> Vec<u8> {
+pub fn alias_prefix(account: AccountId) -> Vec<u8> {
     [&[ALIAS][..], &account.value().to_be_bytes()].concat()
 }
 
-/// The ids of an account's keys, in order.
+/// Returns the ids of an account's named keys, in ascending order.
 pub fn ids(reader: &dyn Reader, account: AccountId) -> Result<Vec<NamedKeyId>, StoreError> {
     let mut cursor = reader.cursor(accounts::FAMILY);
-    let prefix = keys(account);
+    let prefix = key_prefix(account);
     let mut ids = Vec::new();
     cursor.seek(&prefix)?;
-    while let Some((id, _)) = within(&*cursor, &prefix) {
-        ids.push(NamedKeyId(id.try_into().map_err(|_| short(WHAT))?));
+    while let Some((id, _)) = entry_with_prefix(&*cursor, &prefix) {
+        ids.push(NamedKeyId(id.try_into().map_err(|_| key_too_short(DESCRIPTION))?));
         cursor.advance()?;
     }
     Ok(ids)
 }
 
-/// Up to `max` keys of all accounts that follow `after`.
-pub fn following(
+/// Returns up to `max` named keys across all accounts, starting after the account and key id in `after`.
+pub fn list_after(
     reader: &dyn Reader,
     after: Option<(AccountId, NamedKeyId)>,
     max: usize,
 ) -> Result<Vec<(AccountId, NamedKey)>, StoreError> {
     let mut cursor = reader.cursor(accounts::FAMILY);
-    let mut found = Vec::new();
+    let mut listed_keys = Vec::new();
     cursor.seek(&after.map_or(vec![KEY], |(account, id)| [key(account, id).key, vec![0]].concat()))?;
-    while let Some((rest, value)) = within(&*cursor, &[KEY]).filter(|_| found.len() < max) {
-        found.push((accounts::account(WHAT, rest.get(..8).unwrap_or(rest))?, format::decode(value)?));
+    while let Some((rest, value)) = entry_with_prefix(&*cursor, &[KEY]).filter(|_| listed_keys.len() < max) {
+        listed_keys
+            .push((accounts::parse_account(DESCRIPTION, rest.get(..8).unwrap_or(rest))?, format::decode(value)?));
         cursor.advance()?;
     }
-    Ok(found)
+
+    Ok(listed_keys)
 }

@@ -1,25 +1,26 @@
-//! Messages to the control plane, oldest first.
+//! Row keys for the outbox, which holds the messages that the cell has yet to deliver to the control plane, oldest
+//! first.
 //!
 //! | key | value |
 //! |---|---|
-//! | sequence | [`OutboxMessage`] |
+//! | sequence number | [`OutboxMessage`] |
 
 use super::{Row, take_u64};
 use crate::bookkeeping::OutboxMessage;
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `outbox`.
-pub const FAMILY: Family = Family { index: 10, name: "outbox", large_values: false };
+/// The column family for undelivered messages.
+pub const FAMILY: Family = Family { index: 10, name: "outbox", has_large_values: false };
 
-/// The message of this number.
+/// The row of the message with this sequence number.
 pub fn row(sequence: u64) -> Row<OutboxMessage> {
     Row::new(FAMILY, sequence.to_be_bytes().to_vec())
 }
 
-/// The number in a key of this family.
+/// Returns the sequence number in a key of this family.
 ///
 /// # Errors
-/// When it is too short.
-pub fn sequence(key: &[u8]) -> Result<u64, StoreError> {
+/// Fails if the key is too short.
+pub fn parse_sequence(key: &[u8]) -> Result<u64, StoreError> {
     Ok(take_u64("a message's number", key)?.0)
 }

@@ -1,38 +1,38 @@
-//! Parts of uploads in progress, by number.
+//! Row keys for the parts of multipart uploads in progress, ordered by part number.
 //!
 //! | key | value |
 //! |---|---|
 //! | bucket id, escaped object key, upload id, part number | [`Part`] |
 
-use super::{Row, short, uploads};
+use super::{Row, key_too_short, uploads};
 use crate::record::{BucketId, Part, UploadId};
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `parts`.
-pub const FAMILY: Family = Family { index: 6, name: "parts", large_values: false };
+/// The column family for uploaded parts.
+pub const FAMILY: Family = Family { index: 6, name: "parts", has_large_values: false };
 
 /// A part of an upload.
 pub fn row(bucket: BucketId, key: &str, upload: UploadId, number: u16) -> Row<Part> {
-    let mut bytes = of_upload(bucket, key, upload);
+    let mut bytes = upload_prefix(bucket, key, upload);
     bytes.extend_from_slice(&number.to_be_bytes());
     Row::new(FAMILY, bytes)
 }
 
 /// Prefix of the keys of all parts of an upload.
-pub fn of_upload(bucket: BucketId, key: &str, upload: UploadId) -> Vec<u8> {
+pub fn upload_prefix(bucket: BucketId, key: &str, upload: UploadId) -> Vec<u8> {
     uploads::row(bucket, key, upload).key
 }
 
-/// The part number after the prefix [`of_upload`].
+/// Returns the part number that follows [`upload_prefix`] in a key.
 ///
 /// # Errors
-/// When it is not two bytes.
-pub fn number(rest: &[u8]) -> Result<u16, StoreError> {
-    let number: [u8; 2] = rest.try_into().map_err(|_| short("a part's key"))?;
+/// Fails if `rest` is not two bytes long.
+pub fn parse_number(rest: &[u8]) -> Result<u16, StoreError> {
+    let number: [u8; 2] = rest.try_into().map_err(|_| key_too_short("a part's key"))?;
     Ok(u16::from_be_bytes(number))
 }
 
-/// The key of a part's upload in the family `uploads`: that of the part without its number.
-pub fn upload(key: &[u8]) -> &[u8] {
+/// Returns the key of a part's upload in the family `uploads`, which is the part's key without its number.
+pub fn upload_key(key: &[u8]) -> &[u8] {
     &key[..key.len().saturating_sub(2)]
 }

@@ -1,91 +1,98 @@
-//! Message queues and topics, in the family `accounts`.
+//! Row keys for message queues and topics, in the family `accounts`. A queue's schedule lists its messages in the order
+//! in which they become visible.
 //!
 //! | key | value |
 //! |---|---|
 //! | `14`, account, name | [`Queue`] |
 //! | `15`, account, name | [`Topic`] |
-//! | `16`, account, name of a queue | [`Activity`] |
+//! | `16`, account, name of a queue | [`QueueActivity`] |
 //! | `17`, account, name of a bucket | [`Listeners`] |
 //! | `18`, account, queue id | [`Backlog`] |
 //! | `19`, account | [`MessageTotals`] |
-//! | `1a`, account, number | [`Message`] |
-//! | `1b`, account, queue id, time when visible, number, 1 if received | – (the schedule) |
+//! | `1a`, account, message number | [`Message`] |
+//! | `1b`, account, queue id, time when visible, message number, 1 if received | – (an entry of the schedule) |
 
 use super::{
     Row,
-    accounts::{FAMILY, account, named, of_kind},
+    accounts::{FAMILY, key_with_name, kind_prefix, parse_account},
     tags::AccountTag,
     take_u64,
 };
 use crate::{
     notification::Listeners,
-    queue::{Activity, Backlog, Message, MessageTotals, Place, Queue, QueueId, topic::Topic},
+    queue::{Backlog, Message, MessagePlacement, MessageTotals, Queue, QueueActivity, QueueId, topic::Topic},
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-const WHAT: &str = "the key of a queue's row";
+const DESCRIPTION: &str = "the key of a queue's row";
 
 pub fn queue(account: AccountId, name: &str) -> Row<Queue> {
-    Row::new(FAMILY, named(AccountTag::Queue as u8, account, name))
+    Row::new(FAMILY, key_with_name(AccountTag::Queue as u8, account, name))
 }
 
 pub fn topic(account: AccountId, name: &str) -> Row<Topic> {
-    Row::new(FAMILY, named(AccountTag::Topic as u8, account, name))
+    Row::new(FAMILY, key_with_name(AccountTag::Topic as u8, account, name))
 }
 
-pub fn activity(account: AccountId, name: &str) -> Row<Activity> {
-    Row::new(FAMILY, named(AccountTag::QueueActivity as u8, account, name))
+pub fn activity(account: AccountId, name: &str) -> Row<QueueActivity> {
+    Row::new(FAMILY, key_with_name(AccountTag::QueueActivity as u8, account, name))
 }
 
 pub fn listeners(account: AccountId, bucket: &str) -> Row<Listeners> {
-    Row::new(FAMILY, named(AccountTag::Listeners as u8, account, bucket))
+    Row::new(FAMILY, key_with_name(AccountTag::Listeners as u8, account, bucket))
 }
 
 pub fn backlog(account: AccountId, queue: QueueId) -> Row<Backlog> {
-    Row::new(FAMILY, numbered(AccountTag::Backlog, account, &[queue.0]))
+    Row::new(FAMILY, numbered_key(AccountTag::Backlog, account, &[queue.0]))
 }
 
 pub fn totals(account: AccountId) -> Row<MessageTotals> {
-    Row::new(FAMILY, of_kind(AccountTag::MessageTotals, account))
+    Row::new(FAMILY, kind_prefix(AccountTag::MessageTotals, account))
 }
 
 pub fn message(account: AccountId, number: u64) -> Row<Message> {
-    Row::new(FAMILY, numbered(AccountTag::Message, account, &[number]))
+    Row::new(FAMILY, numbered_key(AccountTag::Message, account, &[number]))
 }
 
 /// The entry of a message in the schedule.
-pub fn scheduled(account: AccountId, place: Place, number: u64) -> Row<()> {
-    let mut key = schedule_at(account, place.queue, (place.visible, number));
-    key.push(place.is_received.into());
+pub fn schedule_entry(account: AccountId, message_placement: MessagePlacement, number: u64) -> Row<()> {
+    let mut key = schedule_key(account, message_placement.queue, (message_placement.visible_at, number));
+    key.push(message_placement.is_received.into());
     Row::new(FAMILY, key)
 }
 
-/// A position in the schedule of a queue.
-pub fn schedule_at(account: AccountId, queue: QueueId, (time, number): (Timestamp, u64)) -> Vec<u8> {
-    numbered(AccountTag::Schedule, account, &[queue.0, time.0, number])
+/// Returns the key to seek to in order to read a queue's schedule from this time and message number onwards.
+pub fn schedule_key(account: AccountId, queue: QueueId, (time, number): (Timestamp, u64)) -> Vec<u8> {
+    numbered_key(AccountTag::Schedule, account, &[queue.0, time.0, number])
 }
 
-/// The place and the number in a key of the schedule.
+/// Returns the placement and the message number in a key of the schedule.
 ///
 /// # Errors
-/// When the bytes are no such key.
-pub fn of_scheduled(key: &[u8]) -> Result<(Place, u64), StoreError> {
-    let (queue, rest) = take_u64(WHAT, key.get(9..).unwrap_or_default())?;
-    let (visible, rest) = take_u64(WHAT, rest)?;
-    let (number, rest) = take_u64(WHAT, rest)?;
-    Ok((Place { queue: QueueId(queue), visible: Timestamp(visible), is_received: rest == [1] }, number))
+/// Fails if the bytes are not such a key.
+pub fn parse_schedule_key(key: &[u8]) -> Result<(MessagePlacement, u64), StoreError> {
+    let (queue, rest) = take_u64(DESCRIPTION, key.get(9..).unwrap_or_default())?;
+    let (visible_at, rest) = take_u64(DESCRIPTION, rest)?;
+    let (number, rest) = take_u64(DESCRIPTION, rest)?;
+    Ok((
+        MessagePlacement { queue: QueueId(queue), visible_at: Timestamp(visible_at), is_received: rest == [1] },
+        number,
+    ))
 }
 
-/// The account and the number in the key of a message or a backlog.
+/// Returns the account and the number in the key of a message or a backlog.
 ///
 /// # Errors
-/// When the bytes are no such key.
-pub fn of_numbered(key: &[u8]) -> Result<(AccountId, u64), StoreError> {
-    Ok((account(WHAT, key.get(1..9).unwrap_or_default())?, take_u64(WHAT, key.get(9..).unwrap_or_default())?.0))
+/// Fails if the bytes are not such a key.
+pub fn parse_numbered_key(key: &[u8]) -> Result<(AccountId, u64), StoreError> {
+    Ok((
+        parse_account(DESCRIPTION, key.get(1..9).unwrap_or_default())?,
+        take_u64(DESCRIPTION, key.get(9..).unwrap_or_default())?.0,
+    ))
 }
 
-fn numbered(kind: AccountTag, account: AccountId, numbers: &[u64]) -> Vec<u8> {
+fn numbered_key(kind: AccountTag, account: AccountId, numbers: &[u64]) -> Vec<u8> {
     let mut key = Vec::with_capacity(10 + 8 * numbers.len());
     key.push(kind as u8);
     [account.value()].iter().chain(numbers).for_each(|number| key.extend_from_slice(&number.to_be_bytes()));

@@ -1,17 +1,19 @@
-//! Recorded outcomes of recent requests, by request id and by age.
+//! Row keys for the recorded outcomes of recent writes, by request id and by age. A retried request gets its recorded
+//! outcome, and is not executed again. A tick is the cell's replicated unit of time.
 //!
 //! | key | value |
 //! |---|---|
 //! | `01`, request id | [`RecordedOutcome`] |
-//! | `02`, tick in which it was applied, request id | – |
+//! | `02`, tick in which the request was applied, request id | – |
 
-use super::{Row, short, take_u64};
+use super::{Row, key_too_short, take_u64};
 use crate::bookkeeping::RecordedOutcome;
 use bulkhead_model::RequestId;
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `replays`.
-pub const FAMILY: Family = Family { index: 9, name: "replays", large_values: false };
+/// The column family for recorded outcomes. Change feeds, undo logs and other features store their rows here too, under
+/// other prefixes.
+pub const FAMILY: Family = Family { index: 9, name: "replays", has_large_values: false };
 
 const BY_REQUEST: u8 = 1;
 const BY_AGE: u8 = 2;
@@ -23,24 +25,24 @@ pub fn by_request(request: RequestId) -> Row<RecordedOutcome> {
     Row::new(FAMILY, bytes)
 }
 
-/// Marks when this request was applied.
-pub fn by_age(applied: u64, request: RequestId) -> Row<()> {
+/// An empty row that records the tick in which this request was applied, so that old outcomes can be found and deleted.
+pub fn by_age(applied_tick: u64, request: RequestId) -> Row<()> {
     let mut bytes = vec![BY_AGE];
-    bytes.extend_from_slice(&applied.to_be_bytes());
+    bytes.extend_from_slice(&applied_tick.to_be_bytes());
     bytes.extend_from_slice(&request.0.to_be_bytes());
     Row::new(FAMILY, bytes)
 }
 
 /// Prefix of the keys of [`by_age`].
-pub const AGES: [u8; 1] = [BY_AGE];
+pub const AGE_PREFIX: [u8; 1] = [BY_AGE];
 
-/// The tick and the request after the prefix [`AGES`].
+/// Returns the tick and the request id that follow [`AGE_PREFIX`] in a key.
 ///
 /// # Errors
-/// When the key has another length.
-pub fn age(rest: &[u8]) -> Result<(u64, RequestId), StoreError> {
-    const WHAT: &str = "the age of an outcome";
-    let (applied, rest) = take_u64(WHAT, rest)?;
-    let request: [u8; 16] = rest.try_into().map_err(|_| short(WHAT))?;
-    Ok((applied, RequestId(u128::from_be_bytes(request))))
+/// Fails if the key has the wrong length.
+pub fn parse_age_key(rest: &[u8]) -> Result<(u64, RequestId), StoreError> {
+    const DESCRIPTION: &str = "the age of an outcome";
+    let (applied_tick, rest) = take_u64(DESCRIPTION, rest)?;
+    let request: [u8; 16] = rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?;
+    Ok((applied_tick, RequestId(u128::from_be_bytes(request))))
 }

@@ -1,41 +1,42 @@
-//! The versions that wait for their replication, in the family `replays`. They follow from the versions' own records.
+//! Row keys for the queues of versions that await replication, in the family `replays`. These rows are derived from the
+//! versions' own records.
 //!
 //! | key | value |
 //! |---|---|
 //! | `0b`, bucket id, 0 for pending or 1 for failed, escaped object key, version id | – |
 
-use super::{Row, escaped, replays::FAMILY, short, take_u64};
+use super::{Row, escaped, key_too_short, replays::FAMILY, take_u64};
 use crate::{record::BucketId, version::VersionId};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-const WHAT: &str = "a queued version";
+const DESCRIPTION: &str = "a queued version";
 
 /// Prefix of the keys of all queues.
-pub const ALL: [u8; 1] = [0x0b];
+pub const PREFIX: [u8; 1] = [0x0b];
 
 /// Prefix of the keys of one queue.
-pub fn queue(bucket: BucketId, has_failed: bool) -> Vec<u8> {
-    [&ALL[..], &bucket.0.to_be_bytes(), &[has_failed.into()]].concat()
+pub fn queue_prefix(bucket: BucketId, has_failed: bool) -> Vec<u8> {
+    [&PREFIX[..], &bucket.0.to_be_bytes(), &[has_failed.into()]].concat()
 }
 
 pub fn row(bucket: BucketId, has_failed: bool, key: &str, version: VersionId) -> Row<()> {
-    let mut bytes = queue(bucket, has_failed);
+    let mut bytes = queue_prefix(bucket, has_failed);
     escaped::push(&mut bytes, key);
     bytes.extend_from_slice(&version.0.to_be_bytes());
     Row::new(FAMILY, bytes)
 }
 
-/// The queue of a key, after the prefix [`ALL`].
+/// Returns the bucket of a queue and whether it holds failed versions, given the bytes after [`PREFIX`].
 ///
 /// # Errors
-/// When the bytes are no such key. The same holds below.
-pub fn of(rest: &[u8]) -> Result<(BucketId, bool), StoreError> {
-    let (bucket, rest) = take_u64(WHAT, rest)?;
-    Ok((BucketId(bucket), *rest.first().ok_or_else(|| short(WHAT))? == 1))
+/// Fails if the bytes are not such a key.
+pub fn parse_queue(rest: &[u8]) -> Result<(BucketId, bool), StoreError> {
+    let (bucket, rest) = take_u64(DESCRIPTION, rest)?;
+    Ok((BucketId(bucket), *rest.first().ok_or_else(|| key_too_short(DESCRIPTION))? == 1))
 }
 
-/// The version in a key, after the prefix [`queue`].
-pub fn version(place: &[u8]) -> Result<(String, VersionId), StoreError> {
-    let (key, rest) = escaped::take(WHAT, place)?;
-    Ok((key, VersionId(u128::from_be_bytes(rest.try_into().map_err(|_| short(WHAT))?))))
+/// Returns the object key and version id that follow [`queue_prefix`]. Fails if the bytes are not such a key.
+pub fn parse_version(rest: &[u8]) -> Result<(String, VersionId), StoreError> {
+    let (key, rest) = escaped::take(DESCRIPTION, rest)?;
+    Ok((key, VersionId(u128::from_be_bytes(rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?))))
 }

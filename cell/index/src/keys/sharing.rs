@@ -1,12 +1,13 @@
-//! Shared blobs and the fingerprint index, in the family `replays`. Each cell has its own.
+//! Row keys for deduplication, in the family `replays`: shared blobs, and the index from content fingerprints to packs
+//! (blobs of deduplicated data). These rows are local to the cell.
 //!
 //! | key | value |
 //! |---|---|
 //! | `20`, blob | [`SharedBlob`] |
-//! | `21`, account, origin | the blob, if it has another id in this cell |
+//! | `21`, account, id under which a blob was encrypted | the blob's id in this cell, if that differs |
 //! | `22`, account, fingerprint prefix | the pack that was last indexed under the prefix |
-//! | `23`, account | [`Savings`], if there are any |
-//! | `24`, bucket id | the same for a bucket |
+//! | `23`, account | the account's [`Savings`], if there are any |
+//! | `24`, bucket id | the bucket's [`Savings`], if there are any |
 //! | `25`, blob | [`Ancestry`], if the blob has replaced another |
 
 use super::{Row, blobs, replays::FAMILY};
@@ -17,42 +18,42 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 
-pub const BLOBS: [u8; 1] = [0x20];
-pub const ORIGINS: [u8; 1] = [0x21];
-pub const HINTS: [u8; 1] = [0x22];
-pub const ACCOUNT_SAVINGS: [u8; 1] = [0x23];
-pub const BUCKET_SAVINGS: [u8; 1] = [0x24];
-const ANCESTRIES: [u8; 1] = [0x25];
+pub const BLOB_PREFIX: [u8; 1] = [0x20];
+pub const ORIGIN_PREFIX: [u8; 1] = [0x21];
+pub const FINGERPRINT_PREFIX: [u8; 1] = [0x22];
+pub const ACCOUNT_SAVINGS_PREFIX: [u8; 1] = [0x23];
+pub const BUCKET_SAVINGS_PREFIX: [u8; 1] = [0x24];
+const ANCESTRY_PREFIX: [u8; 1] = [0x25];
 
 pub fn blob(blob: BlobId) -> Row<SharedBlob> {
-    Row::new(FAMILY, [&BLOBS[..], &blobs::bytes(blob)].concat())
+    Row::new(FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn ancestry(blob: BlobId) -> Row<Ancestry> {
-    Row::new(FAMILY, [&ANCESTRIES[..], &blobs::bytes(blob)].concat())
+    Row::new(FAMILY, [&ANCESTRY_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn origin(account: AccountId, origin: BlobId) -> Row<BlobId> {
-    Row::new(FAMILY, [&tagged(ORIGINS, account.value())[..], &blobs::bytes(origin)].concat())
+    Row::new(FAMILY, [&tagged_key(ORIGIN_PREFIX, account.value())[..], &blobs::encode_id(origin)].concat())
 }
 
-pub fn hint(account: AccountId, prefix: u64) -> Row<BlobId> {
-    Row::new(FAMILY, [&hints(account)[..], &prefix.to_be_bytes()].concat())
+pub fn pack_by_fingerprint(account: AccountId, fingerprint_prefix: u64) -> Row<BlobId> {
+    Row::new(FAMILY, [&fingerprint_index_prefix(account)[..], &fingerprint_prefix.to_be_bytes()].concat())
 }
 
-/// Prefix of the keys of [`hint`].
-pub fn hints(account: AccountId) -> Vec<u8> {
-    tagged(HINTS, account.value())
+/// Prefix of the keys of an account's [`pack_by_fingerprint`] rows.
+pub fn fingerprint_index_prefix(account: AccountId) -> Vec<u8> {
+    tagged_key(FINGERPRINT_PREFIX, account.value())
 }
 
 pub fn account_savings(account: AccountId) -> Row<Savings> {
-    Row::new(FAMILY, tagged(ACCOUNT_SAVINGS, account.value()))
+    Row::new(FAMILY, tagged_key(ACCOUNT_SAVINGS_PREFIX, account.value()))
 }
 
 pub fn bucket_savings(bucket: BucketId) -> Row<Savings> {
-    Row::new(FAMILY, tagged(BUCKET_SAVINGS, bucket.0))
+    Row::new(FAMILY, tagged_key(BUCKET_SAVINGS_PREFIX, bucket.0))
 }
 
-fn tagged(tag: [u8; 1], number: u64) -> Vec<u8> {
+fn tagged_key(tag: [u8; 1], number: u64) -> Vec<u8> {
     [&tag[..], &number.to_be_bytes()].concat()
 }

@@ -1,59 +1,63 @@
-//! Whom a row belongs to: an account, directly or by one of its buckets, or the cell.
+//! Determines the owner of a row: an account, either directly or through one of its buckets, or the cell.
 
 use super::{
-    accounts, blobs, buckets, credentials, garbage, inline, meta, objects, outbox, parts, replays,
-    tags::{AccountTag, Belongs, BucketTag, CredentialTag},
-    take_u64, text, uploads, versions,
+    accounts, blobs, buckets, credentials, garbage, inline, meta, objects, outbox, parse_utf8, parts, replays,
+    tags::{AccountTag, BucketTag, CredentialTag, RowOwner},
+    take_u64, uploads, versions,
 };
 use crate::record::BucketId;
 use bulkhead_model::{AccessKeyId, AccountId};
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// What a row says something about. All that an account has is in rows of the first four kinds.
+/// The entity that a row describes. All of an account's data is in rows whose subject is not `Cell`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Subject {
+pub enum RowSubject {
     Account(AccountId),
     AccessKey(AccessKeyId),
-    /// A bucket as it is found by its name.
-    BucketNamed(String),
+    /// The row by which a bucket is looked up by name.
+    BucketByName(String),
     /// Settings, objects, versions, uploads and parts of a bucket.
     Bucket(BucketId),
-    /// Counters, indexes of other rows, claims, blobs and messages: each cell has its own.
+    /// Rows that are local to the cell: counters, indexes of other rows, bucket name claims, blobs and outbox messages.
     Cell,
 }
 
-/// Whom the row of this key belongs to.
+/// Returns the subject of the row with this key.
 ///
 /// # Errors
-/// When it is no key of this family.
-pub fn subject(family: Family, key: &[u8]) -> Result<Subject, StoreError> {
-    const WHAT: &str = "a row's key";
+/// Fails if the key is not valid for this family.
+pub fn subject(family: Family, key: &[u8]) -> Result<RowSubject, StoreError> {
+    const DESCRIPTION: &str = "a row's key";
     let rest = key.get(1..).unwrap_or_default();
-    let unknown = || StoreError::Corrupt { what: WHAT, why: format!("family {} has no such tag", family.name) };
-    let of_bucket = |key| Ok(Subject::Bucket(BucketId(take_u64(WHAT, key)?.0)));
+    let unknown_tag_error =
+        || StoreError::Corrupt { subject: DESCRIPTION, reason: format!("family {} has no such tag", family.name) };
+    let bucket_subject = |key| Ok(RowSubject::Bucket(BucketId(take_u64(DESCRIPTION, key)?.0)));
+
     match family {
-        accounts::FAMILY => match AccountTag::of(key).ok_or_else(unknown)?.belongs() {
-            Belongs::ToCell => Ok(Subject::Cell),
-            Belongs::ToTenant | Belongs::ToUsage | Belongs::ToMessages => {
-                Ok(Subject::Account(accounts::account(WHAT, rest.get(..8).unwrap_or(rest))?))
+        accounts::FAMILY => match AccountTag::of(key).ok_or_else(unknown_tag_error)?.belongs() {
+            RowOwner::Cell => Ok(RowSubject::Cell),
+            RowOwner::Tenant | RowOwner::Usage | RowOwner::Messages => {
+                Ok(RowSubject::Account(accounts::parse_account(DESCRIPTION, rest.get(..8).unwrap_or(rest))?))
             }
         },
-        credentials::FAMILY => match CredentialTag::of(key).ok_or_else(unknown)?.belongs() {
-            Belongs::ToCell => Ok(Subject::Cell),
-            Belongs::ToTenant | Belongs::ToUsage | Belongs::ToMessages => {
-                Ok(Subject::AccessKey(credentials::access_key(rest)?))
+        credentials::FAMILY => match CredentialTag::of(key).ok_or_else(unknown_tag_error)?.belongs() {
+            RowOwner::Cell => Ok(RowSubject::Cell),
+            RowOwner::Tenant | RowOwner::Usage | RowOwner::Messages => {
+                Ok(RowSubject::AccessKey(credentials::parse_access_key(rest)?))
             }
         },
-        buckets::FAMILY => match BucketTag::of(key).ok_or_else(unknown)? {
-            BucketTag::ByName => Ok(Subject::BucketNamed(text(WHAT, rest)?)),
-            kind if kind.belongs() == Belongs::ToCell => Ok(Subject::Cell),
-            _ => of_bucket(rest),
+        buckets::FAMILY => match BucketTag::of(key).ok_or_else(unknown_tag_error)? {
+            BucketTag::ByName => Ok(RowSubject::BucketByName(parse_utf8(DESCRIPTION, rest)?)),
+            kind if kind.belongs() == RowOwner::Cell => Ok(RowSubject::Cell),
+            _ => bucket_subject(rest),
         },
-        versions::FAMILY if versions::parse(key)?.1 == versions::Kind::Null => Ok(Subject::Cell),
-        objects::FAMILY | versions::FAMILY | uploads::FAMILY | parts::FAMILY => of_bucket(key),
+        versions::FAMILY if versions::parse(key)?.1 == versions::Kind::Null => Ok(RowSubject::Cell),
+        objects::FAMILY | versions::FAMILY | uploads::FAMILY | parts::FAMILY => bucket_subject(key),
         blobs::FAMILY | garbage::FAMILY | inline::FAMILY | meta::FAMILY | outbox::FAMILY | replays::FAMILY => {
-            Ok(Subject::Cell)
+            Ok(RowSubject::Cell)
         }
-        Family { name, .. } => Err(StoreError::Corrupt { what: WHAT, why: format!("there is no family {name}") }),
+        Family { name, .. } => {
+            Err(StoreError::Corrupt { subject: DESCRIPTION, reason: format!("there is no family {name}") })
+        }
     }
 }

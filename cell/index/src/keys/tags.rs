@@ -1,18 +1,21 @@
-//! The kinds of rows in the three families that have many: each key begins with the tag of its kind.
+//! The row types of the column families `accounts`, `credentials` and `buckets`. Each key in these families starts with
+//! a one-byte tag that identifies its row type. These tags are unrelated to S3 tags.
 //!
-//! This is the list of what belongs to a tenant. A new kind does not compile until it says whether it moves with its account.
+//! Each row type must declare a [`RowOwner`], which determines whether its rows are copied when an account moves to
+//! another cell.
 
-/// Whether rows go along when their account moves to another cell.
+/// Determines whether rows move with their account to another cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Belongs {
-    /// The rows move, and the digests that decide a move cover them.
-    ToTenant,
-    /// The rows move, but each cell deletes old ones when it likes.
-    ToUsage,
-    /// The rows move. There can be millions, so `apply` maintains their digest.
-    ToMessages,
-    /// Each cell has its own: counters, indexes of other rows, reports.
-    ToCell,
+pub enum RowOwner {
+    /// The tenant's data and settings. These rows move, and are included in the checksums that verify a move.
+    Tenant,
+    /// Metered usage. These rows move, but each cell deletes old ones on its own schedule.
+    Usage,
+    /// Queued messages. These rows move. There can be millions of them, so the state machine updates their checksum
+    /// incrementally.
+    Messages,
+    /// The rows are local to the cell and do not move. They include counters, indexes of other rows and reports.
+    Cell,
 }
 
 macro_rules! tags {
@@ -23,7 +26,7 @@ macro_rules! tags {
         pub enum $name { $($kind = $tag),+ }
 
         impl $name {
-            /// In the order of their tags.
+            /// All row types, in the order of their tags.
             pub const ALL: &[Self] = &[$(Self::$kind),+];
 
             /// The kind of the row with this key.
@@ -31,84 +34,86 @@ macro_rules! tags {
                 match key.first()? { $($tag => Some(Self::$kind),)+ _ => None }
             }
 
-            pub fn belongs(self) -> Belongs {
-                match self { $(Self::$kind => Belongs::$belongs),+ }
+            pub fn belongs(self) -> RowOwner {
+                match self { $(Self::$kind => RowOwner::$belongs),+ }
             }
         }
     };
 }
 
 tags! {
-    /// In the family `accounts`. The account's id follows the tag.
+    /// The kinds of rows in the family `accounts`. The account's id follows the tag.
     AccountTag {
-        Record = 1: ToTenant,
-        Totals = 2: ToCell,
-        Limits = 3: ToTenant,
-        Settings = 4: ToTenant,
-        Revision = 5: ToTenant,
-        User = 6: ToTenant,
-        Group = 7: ToTenant,
-        Policy = 8: ToTenant,
-        Role = 9: ToTenant,
-        Provider = 10: ToTenant,
-        MeteredHour = 11: ToUsage,
-        MeteredBucket = 12: ToUsage,
-        MeteredTraffic = 13: ToUsage,
-        AccountKey = 14: ToTenant,
-        NamedKey = 15: ToTenant,
-        Alias = 16: ToTenant,
-        Secret = 17: ToTenant,
-        UndoDays = 18: ToTenant,
-        KeyRegion = 19: ToTenant,
-        Queue = 20: ToTenant,
-        Topic = 21: ToTenant,
-        QueueActivity = 22: ToTenant,
-        Listeners = 23: ToTenant,
-        Backlog = 24: ToCell,
-        MessageTotals = 25: ToCell,
-        Message = 26: ToMessages,
-        Schedule = 27: ToCell,
-        Restriction = 28: ToTenant,
-        Paused = 29: ToTenant,
-        Withdrawn = 30: ToTenant,
-        Deliveries = 31: ToTenant,
+        Record = 1: Tenant,
+        Totals = 2: Cell,
+        Limits = 3: Tenant,
+        Settings = 4: Tenant,
+        Revision = 5: Tenant,
+        User = 6: Tenant,
+        Group = 7: Tenant,
+        Policy = 8: Tenant,
+        Role = 9: Tenant,
+        Provider = 10: Tenant,
+        MeteredHour = 11: Usage,
+        MeteredBucket = 12: Usage,
+        MeteredTraffic = 13: Usage,
+        AccountKey = 14: Tenant,
+        NamedKey = 15: Tenant,
+        Alias = 16: Tenant,
+        Secret = 17: Tenant,
+        UndoDays = 18: Tenant,
+        KeyRegion = 19: Tenant,
+        Queue = 20: Tenant,
+        Topic = 21: Tenant,
+        QueueActivity = 22: Tenant,
+        Listeners = 23: Tenant,
+        Backlog = 24: Cell,
+        MessageTotals = 25: Cell,
+        Message = 26: Messages,
+        Schedule = 27: Cell,
+        Restriction = 28: Tenant,
+        Paused = 29: Tenant,
+        Withdrawn = 30: Tenant,
+        Deliveries = 31: Tenant,
     }
 }
 
 impl AccountTag {
-    /// Whether the rows concern queues or topics. Builds before format 14 do not know these tags.
-    pub fn is_of_queues(self) -> bool {
+    /// Whether rows of this type belong to queues or topics. Builds that cannot read data format 14 do not recognize
+    /// these types.
+    pub fn is_queue_row(self) -> bool {
         (Self::Queue as u8..=Self::Schedule as u8).contains(&(self as u8))
     }
 }
 
 tags! {
-    /// In the family `credentials`. An access key's id follows the tags of the tenant's rows.
+    /// The kinds of rows in the family `credentials`. In a tenant's rows, the access key id follows the tag.
     CredentialTag {
-        Credential = 1: ToTenant,
-        ByAccount = 2: ToCell,
-        UserKey = 3: ToTenant,
-        KeyUse = 4: ToTenant,
+        Credential = 1: Tenant,
+        ByAccount = 2: Cell,
+        UserKey = 3: Tenant,
+        KeyUse = 4: Tenant,
     }
 }
 
 tags! {
-    /// In the family `buckets`. A bucket's id follows the tags of the tenant's rows, except for the name after `ByName`.
+    /// The kinds of rows in the family `buckets`. In a tenant's rows, the bucket id follows the tag, except that
+    /// `ByName` is followed by the name.
     BucketTag {
-        ByName = 1: ToTenant,
-        ByOwner = 2: ToCell,
-        State = 3: ToCell,
-        Fence = 4: ToCell,
-        Tags = 5: ToTenant,
-        Lifecycle = 6: ToTenant,
-        Report = 7: ToCell,
-        Access = 8: ToTenant,
-        Cors = 9: ToTenant,
-        Website = 10: ToTenant,
-        Digest = 11: ToCell,
-        Logging = 12: ToTenant,
-        Replication = 13: ToTenant,
-        Notifications = 14: ToTenant,
-        Deduplication = 15: ToTenant,
+        ByName = 1: Tenant,
+        ByOwner = 2: Cell,
+        State = 3: Cell,
+        Fence = 4: Cell,
+        Tags = 5: Tenant,
+        Lifecycle = 6: Tenant,
+        Report = 7: Cell,
+        Access = 8: Tenant,
+        Cors = 9: Tenant,
+        Website = 10: Tenant,
+        Digest = 11: Cell,
+        Logging = 12: Tenant,
+        Replication = 13: Tenant,
+        Notifications = 14: Tenant,
+        Deduplication = 15: Tenant,
     }
 }

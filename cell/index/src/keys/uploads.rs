@@ -1,32 +1,33 @@
-//! Uploads in progress, in the order `ListMultipartUploads` shows them: by key, then by when they were initiated.
+//! Row keys for multipart uploads in progress, in the order in which `ListMultipartUploads` returns them: by key, then
+//! by the time at which they were initiated.
 //!
 //! | key | value |
 //! |---|---|
 //! | bucket id, escaped object key, upload id | [`Upload`] |
 
-use super::{Row, escaped, of_key, short, take_u64};
+use super::{Row, escaped, escaped_key_prefix, key_too_short, take_u64};
 use crate::record::{BucketId, Upload, UploadId};
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `uploads`.
-pub const FAMILY: Family = Family { index: 5, name: "uploads", large_values: false };
+/// The column family for multipart uploads.
+pub const FAMILY: Family = Family { index: 5, name: "uploads", has_large_values: false };
 
-const WHAT: &str = "an upload's key";
+const DESCRIPTION: &str = "an upload's key";
 
-/// The upload of this key and id.
+/// The row of the upload with this object key and upload id.
 pub fn row(bucket: BucketId, key: &str, upload: UploadId) -> Row<Upload> {
-    let mut bytes = of_key(bucket, key);
+    let mut bytes = escaped_key_prefix(bucket, key);
     bytes.extend_from_slice(&upload.0.to_be_bytes());
     Row::new(FAMILY, bytes)
 }
 
-/// The object key and the upload id in a key of this family.
+/// Returns the object key and the upload id in a key of this family.
 ///
 /// # Errors
-/// When the key is not one of [`row`].
+/// Fails if the key was not built by [`row`].
 pub fn parse(bytes: &[u8]) -> Result<(String, UploadId), StoreError> {
-    let (_, rest) = take_u64(WHAT, bytes)?;
-    let (key, rest) = escaped::take(WHAT, rest)?;
-    let upload: [u8; 16] = rest.try_into().map_err(|_| short(WHAT))?;
+    let (_, rest) = take_u64(DESCRIPTION, bytes)?;
+    let (key, rest) = escaped::take(DESCRIPTION, rest)?;
+    let upload: [u8; 16] = rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?;
     Ok((key, UploadId(u128::from_be_bytes(upload))))
 }

@@ -1,28 +1,29 @@
-//! Versions that are not the current object of their key: older objects, and delete markers. Newest first.
+//! Row keys for versions that are not the current object of their key: older objects and delete markers. The versions
+//! of a key are sorted newest first.
 //!
 //! | key | value |
 //! |---|---|
 //! | bucket id, escaped object key, `00` | [`VersionId`] of the key's `null` version, if that is in this family |
 //! | bucket id, escaped object key, `01`, inverted version id, `00` | [`Object`] |
-//! | bucket id, escaped object key, `01`, inverted version id, `01` | [`Marker`] |
+//! | bucket id, escaped object key, `01`, inverted version id, `01` | [`DeleteMarker`] |
 
-use super::{Row, escaped, of_key, short, take_u64};
+use super::{Row, escaped, escaped_key_prefix, key_too_short, take_u64};
 use crate::{
     record::{BucketId, Object},
-    version::{Marker, VersionId},
+    version::{DeleteMarker, VersionId},
 };
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Family `versions`.
-pub const FAMILY: Family = Family { index: 4, name: "versions", large_values: false };
+/// The column family for noncurrent versions and delete markers.
+pub const FAMILY: Family = Family { index: 4, name: "versions", has_large_values: false };
 
-const WHAT: &str = "a version's key";
+const DESCRIPTION: &str = "a version's key";
 const NULL: u8 = 0;
 const VERSION: u8 = 1;
 const OBJECT: u8 = 0;
 const MARKER: u8 = 1;
 
-/// What a row of this family is.
+/// The kind of a row in this family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Null,
@@ -40,72 +41,76 @@ impl Kind {
     }
 }
 
-/// Which version of the key is `null`.
+/// The row that identifies the key's `null` version.
 pub fn null(bucket: BucketId, key: &str) -> Row<VersionId> {
-    let mut bytes = of_key(bucket, key);
+    let mut bytes = escaped_key_prefix(bucket, key);
     bytes.push(NULL);
     Row::new(FAMILY, bytes)
 }
 
-/// An object that is not the current one.
+/// The row of a noncurrent version of an object.
 pub fn object(bucket: BucketId, key: &str, version: VersionId) -> Row<Object> {
-    Row::new(FAMILY, at(bucket, key, version, OBJECT))
+    Row::new(FAMILY, version_key(bucket, key, version, OBJECT))
 }
 
-/// A delete marker.
-pub fn marker(bucket: BucketId, key: &str, version: VersionId) -> Row<Marker> {
-    Row::new(FAMILY, at(bucket, key, version, MARKER))
+/// The row of a delete marker.
+pub fn marker(bucket: BucketId, key: &str, version: VersionId) -> Row<DeleteMarker> {
+    Row::new(FAMILY, version_key(bucket, key, version, MARKER))
 }
 
-fn at(bucket: BucketId, key: &str, version: VersionId, kind: u8) -> Vec<u8> {
-    let mut bytes = versions_of(bucket, key);
+fn version_key(bucket: BucketId, key: &str, version: VersionId, kind: u8) -> Vec<u8> {
+    let mut bytes = versions_prefix(bucket, key);
     bytes.extend_from_slice(&(!version.0).to_be_bytes());
     bytes.push(kind);
     bytes
 }
 
 /// Prefix of the keys of all versions of an object key, without its `null` row.
-pub fn versions_of(bucket: BucketId, key: &str) -> Vec<u8> {
-    let mut bytes = of_key(bucket, key);
+pub fn versions_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
+    let mut bytes = escaped_key_prefix(bucket, key);
     bytes.push(VERSION);
     bytes
 }
 
-/// Where the versions of this key that are older than `version` begin.
+/// Returns the key at which the versions of this key that are older than `version` start.
 pub fn older_than(bucket: BucketId, key: &str, version: VersionId) -> Vec<u8> {
-    at(bucket, key, version, u8::MAX)
+    version_key(bucket, key, version, u8::MAX)
 }
 
-/// Whether a key, or the end of one, is that of a delete marker.
+/// Whether a row key, or a suffix of one, belongs to a delete marker.
 pub fn is_marker(key: &[u8]) -> bool {
     key.ends_with(&[MARKER])
 }
 
-/// The object key of a row, and what the row is.
+/// Returns the object key and the kind of a row.
 ///
 /// # Errors
-/// When the bytes are no key of this family.
+/// Fails if the bytes are not a key of this family.
 pub fn parse(bytes: &[u8]) -> Result<(String, Kind), StoreError> {
-    let (_, rest) = take_u64(WHAT, bytes)?;
-    let (key, rest) = escaped::take(WHAT, rest)?;
-    Ok((key, kind(rest)?))
+    let (_, rest) = take_u64(DESCRIPTION, bytes)?;
+    let (key, rest) = escaped::take(DESCRIPTION, rest)?;
+    Ok((key, parse_kind(rest)?))
 }
 
-/// What a row is, by its key after the prefix [`of_key`].
+/// Returns the kind of a row, given the bytes after [`escaped_key_prefix`].
 ///
 /// # Errors
-/// When the bytes are no such key.
-fn kind(rest: &[u8]) -> Result<Kind, StoreError> {
+/// Fails if the bytes are not such a key.
+fn parse_kind(rest: &[u8]) -> Result<Kind, StoreError> {
     if rest == [NULL] {
         return Ok(Kind::Null);
     }
-    let (id, kind) =
-        rest.strip_prefix(&[VERSION]).and_then(|rest| rest.split_first_chunk()).ok_or_else(|| short(WHAT))?;
+
+    let (id, kind) = rest
+        .strip_prefix(&[VERSION])
+        .and_then(|rest| rest.split_first_chunk())
+        .ok_or_else(|| key_too_short(DESCRIPTION))?;
+
     let id = VersionId(!u128::from_be_bytes(*id));
     match kind {
         [OBJECT] => Ok(Kind::Object(id)),
         [MARKER] => Ok(Kind::Marker(id)),
-        _ => Err(short(WHAT)),
+        _ => Err(key_too_short(DESCRIPTION)),
     }
 }
 
@@ -114,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn newer_versions_come_first_and_every_key_is_read_back() {
+    fn version_keys_sort_newest_first_and_round_trip() {
         let bucket = BucketId(7);
         let old = VersionId(5);
         let new = VersionId(1 << 90);
@@ -123,11 +128,13 @@ mod tests {
             (marker(bucket, "a\0b", new).key, Kind::Marker(new)),
             (object(bucket, "a\0b", old).key, Kind::Object(old)),
         ];
+
         assert!(rows.is_sorted_by(|a, b| a.0 < b.0));
         for (key, kind) in &rows {
             assert_eq!(parse(key).expect("a key of this family"), ("a\0b".to_owned(), *kind));
         }
-        let older = older_than(bucket, "a\0b", new);
-        assert!(rows[1].0 < older && older < rows[2].0);
+
+        let older_versions_start = older_than(bucket, "a\0b", new);
+        assert!(rows[1].0 < older_versions_start && older_versions_start < rows[2].0);
     }
 }

@@ -1,11 +1,11 @@
-//! A page of an account's buckets, by name.
+//! Lists one page of an account's buckets, in the order of their names.
 
 use crate::{
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
     record::Bucket,
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 /// Which buckets to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -16,7 +16,7 @@ pub struct BucketsQuery<'q> {
     pub max_buckets: usize,
 }
 
-/// A page.
+/// One page of buckets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BucketsPage {
     pub buckets: Vec<(String, Bucket)>,
@@ -24,35 +24,39 @@ pub struct BucketsPage {
     pub next: Option<String>,
 }
 
-/// A page of the buckets of `owner`.
+/// Returns one page of the buckets of `owner`.
 pub fn list_buckets<R: Reader + ?Sized>(
     reader: &R,
     owner: AccountId,
     query: &BucketsQuery<'_>,
 ) -> Result<BucketsPage, StoreError> {
     let mut page = BucketsPage::default();
-    let of_owner = keys::buckets::of_owner(owner);
+    let owner_prefix = keys::buckets::owner_prefix(owner);
     let mut start = keys::buckets::by_owner(owner, query.prefix).key;
     if let Some(after) = query.after {
-        let mut behind = keys::buckets::by_owner(owner, after).key;
-        behind.push(0);
-        start = start.max(behind);
+        let mut after_key = keys::buckets::by_owner(owner, after).key;
+        after_key.push(0);
+        start = start.max(after_key);
     }
+
     let mut cursor = reader.cursor(keys::buckets::FAMILY);
     cursor.seek(&start)?;
-    while let Some((rest, _)) = within(&*cursor, &of_owner) {
+    while let Some((rest, _)) = entry_with_prefix(&*cursor, &owner_prefix) {
         if !rest.starts_with(query.prefix.as_bytes()) {
             break;
         }
+
         if page.buckets.len() == query.max_buckets {
             page.next = page.buckets.last().map(|(name, _)| name.clone());
             break;
         }
-        let name = keys::buckets::name(rest)?;
+
+        let name = keys::buckets::parse_name(rest)?;
         if let Some(bucket) = keys::buckets::by_name(&name).get(reader)? {
             page.buckets.push((name, bucket));
         }
         cursor.advance()?;
     }
+
     Ok(page)
 }

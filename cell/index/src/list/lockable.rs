@@ -1,6 +1,6 @@
-//! Walks all versions of an account that object lock may protect, a limited number at a time.
+//! Scans all versions of an account that object lock may protect, a limited number at a time.
 
-use super::{BucketsQuery, From, Histories, Stored};
+use super::{BucketsQuery, EncodedVersion, StartPosition, VersionCursor};
 use crate::{
     format,
     record::{Bucket, BucketId, Object},
@@ -8,79 +8,85 @@ use crate::{
     view::IndexView,
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-/// The last version that a walk has read.
+/// The last version that a scan has read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct ScanPosition {
     bucket: String,
     key: String,
     version: VersionId,
 }
 
-/// Shows `see` the objects among the `max` versions that follow `after`. Returns where to go on, or `None` at the end. Object lock cannot be switched off,
-/// so buckets without it have no locked versions.
-pub fn walk<R: Reader>(
+/// Reads up to `max` versions after `after`, and calls `visit` for each one that is not a delete marker. Returns the
+/// position at which to continue, or `None` at the end.
+///
+/// Only buckets with object lock are scanned. Object lock cannot be disabled, so other buckets have no locked versions.
+pub fn scan<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
-    after: Option<&Place>,
+    after: Option<&ScanPosition>,
     max: usize,
-    mut see: impl FnMut(&Object),
-) -> Result<Option<Place>, StoreError> {
-    walk_buckets(
+    mut visit: impl FnMut(&Object),
+) -> Result<Option<ScanPosition>, StoreError> {
+    scan_buckets(
         view,
         account,
         |bucket| bucket.mode.object_lock.is_some(),
         after,
         max,
         |_, _, _, object| {
-            object.into_iter().for_each(&mut see);
+            object.into_iter().for_each(&mut visit);
             Ok(())
         },
     )
 }
 
-/// The same for any selection of buckets. `see` gets every version, and no object for a delete marker.
-pub fn walk_buckets<R: Reader>(
+/// Like [`scan`], but scans the buckets for which `is_selected` returns true. `visit` is also called for delete
+/// markers, with `None` as the object.
+pub fn scan_buckets<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
-    selects: impl Fn(&Bucket) -> bool,
-    after: Option<&Place>,
+    is_selected: impl Fn(&Bucket) -> bool,
+    after: Option<&ScanPosition>,
     max: usize,
-    mut see: impl FnMut(BucketId, &str, VersionId, Option<&Object>) -> Result<(), StoreError>,
-) -> Result<Option<Place>, StoreError> {
+    mut visit: impl FnMut(BucketId, &str, VersionId, Option<&Object>) -> Result<(), StoreError>,
+) -> Result<Option<ScanPosition>, StoreError> {
     let query = BucketsQuery { max_buckets: usize::MAX, ..BucketsQuery::default() };
     let mut buckets = view.list_buckets(account, &query)?.buckets;
-    let mut versions = 0;
-    buckets.retain(|(name, bucket)| selects(bucket) && after.is_none_or(|after| *name >= after.bucket));
+    let mut version_count = 0;
+    buckets.retain(|(name, bucket)| is_selected(bucket) && after.is_none_or(|after| *name >= after.bucket));
     for (name, bucket) in buckets {
-        let from = match after.filter(|after| after.bucket == name) {
-            Some(after) => From::AfterVersion(&after.key, after.version),
-            None => From::Prefix(""),
+        let start = match after.filter(|after| after.bucket == name) {
+            Some(after) => StartPosition::AfterVersion(&after.key, after.version),
+            None => StartPosition::Prefix(""),
         };
-        let mut walk = Histories::new(view.reader(), bucket.id, from)?;
-        while let Some((key, _, stored)) = walk.entry() {
-            let (version, object) = match stored {
-                Stored::Current(value) | Stored::Old(_, value) => {
+
+        let mut version_cursor = VersionCursor::new(view.reader(), bucket.id, start)?;
+        while let Some((key, _, encoded_version)) = version_cursor.entry() {
+            let (version, object) = match encoded_version {
+                EncodedVersion::Current(value) | EncodedVersion::Noncurrent(_, value) => {
                     let object: Object = format::decode(value)?;
                     (object.version().id, Some(object))
                 }
-                Stored::Marker(version) => (version.id, None),
+                EncodedVersion::Marker(version) => (version.id, None),
             };
-            see(bucket.id, key, version, object.as_ref())?;
-            versions += 1;
-            if versions == max {
-                return Ok(Some(Place { bucket: name, key: key.to_owned(), version }));
+
+            visit(bucket.id, key, version, object.as_ref())?;
+            version_count += 1;
+            if version_count == max {
+                return Ok(Some(ScanPosition { bucket: name, key: key.to_owned(), version }));
             }
-            walk.advance()?;
+            version_cursor.advance()?;
         }
     }
+
     Ok(None)
 }
 
-impl Place {
-    /// As text: neither a bucket's name nor a version id has a slash.
-    pub fn show(&self) -> String {
+impl ScanPosition {
+    /// Encodes the position as text. This is unambiguous, because bucket names and version ids contain no slash.
+    pub fn encode(&self) -> String {
         format!("{}/{:032x}/{}", self.bucket, self.version.0, self.key)
     }
 

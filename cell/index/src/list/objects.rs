@@ -1,24 +1,24 @@
-//! A page of a bucket's objects.
+//! Lists one page of a bucket's current objects.
 
-use super::fold::Fold;
+use super::prefix_grouper::PrefixGrouper;
 use crate::{
     format,
-    keys::{self, after_prefix, within},
+    keys::{self, entry_with_prefix, prefix_end},
     record::{BucketId, ObjectHead},
     storage_class::StorageClass,
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 /// Which objects to list.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ListQuery<'q> {
     pub prefix: &'q str,
-    /// Groups keys into common prefixes. Empty is none.
+    /// Groups keys into common prefixes. An empty delimiter is ignored.
     pub delimiter: Option<&'q str>,
-    /// Lists only what follows this key: V1's `marker`, V2's `start-after`, or [`ListPage::next`] of the previous page. When it is a common
-    /// prefix, all keys below it are skipped.
+    /// Lists only the entries after this key: V1's `marker`, V2's `start-after`, or [`ListPage::next`] of the previous
+    /// page. If it is a common prefix, all keys below it are skipped.
     pub after: Option<&'q str>,
-    /// Bounds objects and common prefixes together.
+    /// The maximum total number of objects and common prefixes.
     pub max_keys: usize,
 }
 
@@ -30,70 +30,77 @@ pub struct ListedObject {
     pub class: StorageClass,
 }
 
-/// A page. Objects and common prefixes are each in byte order.
+/// One page of objects. Objects and common prefixes are each in byte order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListPage {
     pub objects: Vec<ListedObject>,
     pub common_prefixes: Vec<String>,
     /// The last key or common prefix of the page, when more follow.
     pub next: Option<String>,
-    /// Index entries visited.
-    pub touched: u64,
+    /// The number of index entries that were visited to produce the page.
+    pub visited_entries: u64,
 }
 
-/// A page of the objects of `bucket`. Empty, and the last one, when `max_keys` is 0.
+/// Lists one page of the objects of `bucket`. If `max_keys` is 0, the page is empty and has no successor.
 pub fn list_objects<R: Reader + ?Sized>(
     reader: &R,
     bucket: BucketId,
     query: &ListQuery<'_>,
 ) -> Result<ListPage, StoreError> {
     let mut page = ListPage::default();
-    let fold = Fold::new(query.prefix, query.delimiter);
-    let Some(start) = start(bucket, query, &fold) else { return Ok(page) };
+    let grouper = PrefixGrouper::new(query.prefix, query.delimiter);
+    let Some(start) = start_key(bucket, query, &grouper) else { return Ok(page) };
     if query.max_keys == 0 {
         return Ok(page);
     }
-    let in_bucket = keys::objects::at(bucket, &[]);
+
+    let bucket_prefix = keys::objects::key_prefix(bucket, &[]);
     let mut cursor = reader.cursor(keys::objects::FAMILY);
     cursor.seek(&start)?;
-    page.touched += 1;
-    let mut last = None;
-    while let Some((key, value)) = within(&*cursor, &in_bucket) {
+    page.visited_entries += 1;
+
+    let mut next_marker = None;
+    while let Some((key, value)) = entry_with_prefix(&*cursor, &bucket_prefix) {
         if !key.starts_with(query.prefix.as_bytes()) {
             break;
         }
+
         if page.objects.len() + page.common_prefixes.len() == query.max_keys {
-            page.next = last;
+            page.next = next_marker;
             break;
         }
-        let full = page.objects.len() + page.common_prefixes.len() + 1 == query.max_keys;
-        if let Some(len) = fold.common(key) {
-            let common = keys::objects::key(&key[..len])?;
-            let behind = after_prefix(&keys::objects::at(bucket, common.as_bytes()));
-            last = full.then(|| common.clone());
-            page.common_prefixes.push(common);
-            let Some(behind) = behind else { break };
-            cursor.seek(&behind)?;
+
+        let fills_page = page.objects.len() + page.common_prefixes.len() + 1 == query.max_keys;
+        if let Some(len) = grouper.common_prefix_len(key) {
+            let common_prefix = keys::objects::parse_key(&key[..len])?;
+            let next_key = prefix_end(&keys::objects::key_prefix(bucket, common_prefix.as_bytes()));
+            next_marker = fills_page.then(|| common_prefix.clone());
+            page.common_prefixes.push(common_prefix);
+            let Some(next_key) = next_key else { break };
+            cursor.seek(&next_key)?;
         } else {
-            let key = keys::objects::key(key)?;
-            last = full.then(|| key.clone());
-            page.objects.push(ListedObject { key, head: format::decode(value)?, class: format::class_of(value)? });
+            let key = keys::objects::parse_key(key)?;
+            next_marker = fills_page.then(|| key.clone());
+            page.objects.push(ListedObject { key, head: format::decode(value)?, class: format::decode_class(value)? });
             cursor.advance()?;
         }
-        page.touched += 1;
+
+        page.visited_entries += 1;
     }
+
     Ok(page)
 }
 
-/// Where the page begins in the family; `None` when nothing can be there.
-fn start(bucket: BucketId, query: &ListQuery<'_>, fold: &Fold<'_>) -> Option<Vec<u8>> {
-    let first = keys::objects::at(bucket, query.prefix.as_bytes());
-    let Some(after) = query.after else { return Some(first) };
-    let mut behind = keys::objects::at(bucket, after.as_bytes());
-    if fold.is_common(after) {
-        behind = after_prefix(&behind)?;
+/// Returns the row key at which the page starts, or `None` if no key can match.
+fn start_key(bucket: BucketId, query: &ListQuery<'_>, grouper: &PrefixGrouper<'_>) -> Option<Vec<u8>> {
+    let prefix_start = keys::objects::key_prefix(bucket, query.prefix.as_bytes());
+    let Some(after) = query.after else { return Some(prefix_start) };
+    let mut next_key = keys::objects::key_prefix(bucket, after.as_bytes());
+    if grouper.is_common_prefix(after) {
+        next_key = prefix_end(&next_key)?;
     } else {
-        behind.push(0);
+        next_key.push(0);
     }
-    Some(behind.max(first))
+
+    Some(next_key.max(prefix_start))
 }

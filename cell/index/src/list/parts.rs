@@ -1,11 +1,11 @@
-//! A page of an upload's parts, by number.
+//! Lists one page of the parts of a multipart upload, in the order of their numbers.
 
 use crate::{
     format,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
     record::{BucketId, Part, UploadId},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 /// Which parts to list.
 #[derive(Debug, Clone, Copy)]
@@ -17,7 +17,7 @@ pub struct PartsQuery<'q> {
     pub max_parts: usize,
 }
 
-/// A page.
+/// One page of parts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PartsPage {
     pub parts: Vec<(u16, Part)>,
@@ -25,24 +25,26 @@ pub struct PartsPage {
     pub next: Option<u16>,
 }
 
-/// A page of the parts of an upload; empty when there is no such upload.
+/// Returns one page of the parts of an upload. The page is empty if the upload does not exist.
 pub fn list_parts<R: Reader + ?Sized>(
     reader: &R,
     bucket: BucketId,
     query: &PartsQuery<'_>,
 ) -> Result<PartsPage, StoreError> {
     let mut page = PartsPage::default();
-    let Some(first) = query.after.checked_add(1) else { return Ok(page) };
-    let of_upload = keys::parts::of_upload(bucket, query.key, query.upload);
+    let Some(first_number) = query.after.checked_add(1) else { return Ok(page) };
+    let upload_prefix = keys::parts::upload_prefix(bucket, query.key, query.upload);
     let mut cursor = reader.cursor(keys::parts::FAMILY);
-    cursor.seek(&keys::parts::row(bucket, query.key, query.upload, first).key)?;
-    while let Some((rest, value)) = within(&*cursor, &of_upload) {
+    cursor.seek(&keys::parts::row(bucket, query.key, query.upload, first_number).key)?;
+
+    while let Some((rest, value)) = entry_with_prefix(&*cursor, &upload_prefix) {
         if page.parts.len() == query.max_parts {
             page.next = page.parts.last().map(|(number, _)| *number);
             break;
         }
-        page.parts.push((keys::parts::number(rest)?, format::decode(value)?));
+        page.parts.push((keys::parts::parse_number(rest)?, format::decode(value)?));
         cursor.advance()?;
     }
+
     Ok(page)
 }

@@ -1,24 +1,25 @@
-//! A page of a bucket's uploads in progress, by key and then by when they were initiated.
+//! Lists one page of a bucket's multipart uploads in progress, ordered by key and then by the time at which they were
+//! initiated.
 
-use super::fold::Fold;
+use super::prefix_grouper::PrefixGrouper;
 use crate::{
     format,
-    keys::{self, after_prefix},
+    keys::{self, prefix_end},
     record::{BucketId, Upload, UploadId},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 /// Which uploads to list.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct UploadsQuery<'q> {
     pub prefix: &'q str,
-    /// Groups keys into common prefixes. Empty is none.
+    /// Groups keys into common prefixes. An empty delimiter is ignored.
     pub delimiter: Option<&'q str>,
-    /// Lists only what follows all uploads of this key, or all keys below it when it is a common prefix.
+    /// Lists only the entries after all uploads of this key or, if it is a common prefix, after all keys below it.
     pub key_marker: Option<&'q str>,
-    /// With a key marker: lists what follows this upload of that key.
+    /// Together with a key marker, lists only the entries after this upload of that key.
     pub upload_id_marker: Option<UploadId>,
-    /// Bounds uploads and common prefixes together.
+    /// The maximum total number of uploads and common prefixes.
     pub max_uploads: usize,
 }
 
@@ -34,71 +35,80 @@ pub struct ListedUpload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UploadMarker {
     pub key: String,
-    /// `None` after a common prefix.
+    /// `None` if `key` is a common prefix.
     pub upload: Option<UploadId>,
 }
 
-/// A page. Uploads and common prefixes are each in order.
+/// One page of uploads. Uploads and common prefixes are each in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UploadsPage {
     pub uploads: Vec<ListedUpload>,
     pub common_prefixes: Vec<String>,
     /// The last upload or common prefix of the page, when more follow.
     pub next: Option<UploadMarker>,
-    /// Index entries visited.
-    pub touched: u64,
+    /// The number of index entries that were visited to produce the page.
+    pub visited_entries: u64,
 }
 
-/// A page of the uploads of `bucket`.
+/// Returns one page of the uploads of `bucket`.
 pub fn list_uploads<R: Reader + ?Sized>(
     reader: &R,
     bucket: BucketId,
     query: &UploadsQuery<'_>,
 ) -> Result<UploadsPage, StoreError> {
     let mut page = UploadsPage::default();
-    let fold = Fold::new(query.prefix, query.delimiter);
-    let Some(start) = start(bucket, query, &fold) else { return Ok(page) };
+    let grouper = PrefixGrouper::new(query.prefix, query.delimiter);
+    let Some(start) = start_key(bucket, query, &grouper) else { return Ok(page) };
     if query.max_uploads == 0 {
         return Ok(page);
     }
-    let with_prefix = keys::of_prefix(bucket, query.prefix);
+
+    let row_prefix = keys::escaped_partial_prefix(bucket, query.prefix);
     let mut cursor = reader.cursor(keys::uploads::FAMILY);
     cursor.seek(&start)?;
-    page.touched += 1;
-    let mut last = None;
+    page.visited_entries += 1;
+
+    let mut last_marker = None;
     while let Some((bytes, value)) = cursor.entry() {
-        if !bytes.starts_with(&with_prefix) {
+        if !bytes.starts_with(&row_prefix) {
             break;
         }
+
         if page.uploads.len() + page.common_prefixes.len() == query.max_uploads {
-            page.next = last;
+            page.next = last_marker;
             break;
         }
+
         let (key, upload) = keys::uploads::parse(bytes)?;
-        if let Some(common) = fold.common(key.as_bytes()).and_then(|len| key.get(..len)) {
-            let behind = after_prefix(&keys::of_prefix(bucket, common));
-            last = Some(UploadMarker { key: common.to_owned(), upload: None });
-            page.common_prefixes.push(common.to_owned());
-            let Some(behind) = behind else { break };
-            cursor.seek(&behind)?;
+        if let Some(common_prefix) = grouper.common_prefix_len(key.as_bytes()).and_then(|len| key.get(..len)) {
+            let next_key = prefix_end(&keys::escaped_partial_prefix(bucket, common_prefix));
+            last_marker = Some(UploadMarker { key: common_prefix.to_owned(), upload: None });
+            page.common_prefixes.push(common_prefix.to_owned());
+            let Some(next_key) = next_key else { break };
+            cursor.seek(&next_key)?;
         } else {
-            last = Some(UploadMarker { key: key.clone(), upload: Some(upload) });
+            last_marker = Some(UploadMarker { key: key.clone(), upload: Some(upload) });
             page.uploads.push(ListedUpload { key, upload, record: format::decode(value)? });
             cursor.advance()?;
         }
-        page.touched += 1;
+
+        page.visited_entries += 1;
     }
+
     Ok(page)
 }
 
-/// Where the page begins in the family; `None` when nothing can be there.
-fn start(bucket: BucketId, query: &UploadsQuery<'_>, fold: &Fold<'_>) -> Option<Vec<u8>> {
-    let first = keys::of_prefix(bucket, query.prefix);
-    let behind = match (query.key_marker, query.upload_id_marker) {
-        (None, _) => return Some(first),
-        (Some(marker), None) if fold.is_common(marker) => after_prefix(&keys::of_prefix(bucket, marker))?,
-        (Some(marker), None) => after_prefix(&keys::of_key(bucket, marker))?,
-        (Some(marker), Some(upload)) => after_prefix(&keys::uploads::row(bucket, marker, upload).key)?,
+/// Returns the row key at which the page starts, or `None` if no key can match.
+fn start_key(bucket: BucketId, query: &UploadsQuery<'_>, grouper: &PrefixGrouper<'_>) -> Option<Vec<u8>> {
+    let prefix_start = keys::escaped_partial_prefix(bucket, query.prefix);
+    let next_key = match (query.key_marker, query.upload_id_marker) {
+        (None, _) => return Some(prefix_start),
+        (Some(marker), None) if grouper.is_common_prefix(marker) => {
+            prefix_end(&keys::escaped_partial_prefix(bucket, marker))?
+        }
+        (Some(marker), None) => prefix_end(&keys::escaped_key_prefix(bucket, marker))?,
+        (Some(marker), Some(upload)) => prefix_end(&keys::uploads::row(bucket, marker, upload).key)?,
     };
-    Some(behind.max(first))
+
+    Some(next_key.max(prefix_start))
 }

@@ -1,28 +1,28 @@
-//! A page of a bucket's versions, by key and then the newest first.
+//! Lists one page of a bucket's versions, ordered by key and then from newest to oldest.
 
 use super::{
-    fold::Fold,
-    histories::{From, Histories, Stored},
+    prefix_grouper::PrefixGrouper,
+    version_cursor::{EncodedVersion, StartPosition, VersionCursor},
 };
 use crate::{
     format, history,
     record::{BucketId, ObjectHead},
     storage_class::StorageClass,
-    version::{Version, VersionId, VersionName},
+    version::{ClientVersionId, Version, VersionId},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 /// Which versions to list.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct VersionsQuery<'q> {
     pub prefix: &'q str,
-    /// Groups keys into common prefixes. Empty is none.
+    /// Groups keys into common prefixes. An empty delimiter is ignored.
     pub delimiter: Option<&'q str>,
-    /// Lists only what follows all versions of this key, or all keys below it when it is a common prefix.
+    /// Lists only the entries after all versions of this key or, if it is a common prefix, after all keys below it.
     pub key_marker: Option<&'q str>,
-    /// With a key marker: lists what follows this version of that key.
-    pub version_marker: Option<VersionName>,
-    /// Bounds versions and common prefixes together.
+    /// Together with a key marker, lists only the entries after this version of that key.
+    pub version_marker: Option<ClientVersionId>,
+    /// The maximum total number of versions and common prefixes.
     pub max_versions: usize,
 }
 
@@ -41,85 +41,99 @@ pub struct ListedVersion {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionMarker {
     pub key: String,
-    /// `None` after a common prefix.
+    /// `None` if `key` is a common prefix.
     pub version: Option<VersionId>,
 }
 
-/// A page. Versions and common prefixes are each in order.
+/// One page of versions. Versions and common prefixes are each in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VersionsPage {
     pub versions: Vec<ListedVersion>,
     pub common_prefixes: Vec<String>,
     /// The last version or common prefix of the page, when more follow.
     pub next: Option<VersionMarker>,
-    /// Index entries visited.
-    pub touched: u64,
+    /// The number of index entries that were visited to produce the page.
+    pub visited_entries: u64,
 }
 
-/// A page of the versions of `bucket`.
+/// Returns one page of the versions of `bucket`.
 pub fn list_versions<R: Reader>(
     reader: &R,
     bucket: BucketId,
     query: &VersionsQuery<'_>,
 ) -> Result<VersionsPage, StoreError> {
     let mut page = VersionsPage::default();
-    let fold = Fold::new(query.prefix, query.delimiter);
+    let grouper = PrefixGrouper::new(query.prefix, query.delimiter);
     if query.max_versions == 0 {
         return Ok(page);
     }
-    let mut walk = Histories::new(reader, bucket, start(reader, bucket, query, &fold)?)?;
-    page.touched += 1;
-    let mut last = None;
-    while let Some((key, is_latest, stored)) = walk.entry() {
+
+    let mut version_cursor = VersionCursor::new(reader, bucket, start_position(reader, bucket, query, &grouper)?)?;
+    page.visited_entries += 1;
+    let mut last_marker = None;
+    while let Some((key, is_latest, encoded_version)) = version_cursor.entry() {
         if !key.starts_with(query.prefix) {
             break;
         }
+
         if page.versions.len() + page.common_prefixes.len() == query.max_versions {
-            page.next = last;
+            page.next = last_marker;
             break;
         }
-        if let Some(common) = fold.common(key.as_bytes()).and_then(|len| key.get(..len)) {
-            let common = common.to_owned();
-            last = Some(VersionMarker { key: common.clone(), version: None });
-            walk.skip(&common)?;
-            page.common_prefixes.push(common);
+
+        if let Some(common_prefix) = grouper.common_prefix_len(key.as_bytes()).and_then(|len| key.get(..len)) {
+            let common_prefix = common_prefix.to_owned();
+            last_marker = Some(VersionMarker { key: common_prefix.clone(), version: None });
+            version_cursor.skip_prefix(&common_prefix)?;
+            page.common_prefixes.push(common_prefix);
         } else {
-            let (version, head, class) = match stored {
-                Stored::Current(value) => {
+            let (version, head, class) = match encoded_version {
+                EncodedVersion::Current(value) => {
                     let head = format::decode(value)?;
-                    (format::version_of(value, &head)?, Some(head), format::class_of(value)?)
+                    (format::decode_version(value, &head)?, Some(head), format::decode_class(value)?)
                 }
-                Stored::Old(version, value) => (version, Some(format::decode(value)?), format::class_of(value)?),
-                Stored::Marker(version) => (version, None, StorageClass::Standard),
+                EncodedVersion::Noncurrent(version, value) => {
+                    (version, Some(format::decode(value)?), format::decode_class(value)?)
+                }
+                EncodedVersion::Marker(version) => (version, None, StorageClass::Standard),
             };
-            let listed = ListedVersion { key: key.to_owned(), version, is_latest, head, class };
-            last = Some(VersionMarker { key: listed.key.clone(), version: Some(version.id) });
-            page.versions.push(listed);
-            walk.advance()?;
+
+            let listed_version = ListedVersion { key: key.to_owned(), version, is_latest, head, class };
+            last_marker = Some(VersionMarker { key: listed_version.key.clone(), version: Some(version.id) });
+            page.versions.push(listed_version);
+            version_cursor.advance()?;
         }
-        page.touched += 1;
+
+        page.visited_entries += 1;
     }
+
     Ok(page)
 }
 
-/// Where the page begins.
-fn start<'q, R: Reader>(
+/// Returns the position at which the page starts.
+fn start_position<'q, R: Reader>(
     reader: &R,
     bucket: BucketId,
     query: &VersionsQuery<'q>,
-    fold: &Fold<'q>,
-) -> Result<From<'q>, StoreError> {
-    let first = From::Prefix(query.prefix);
-    let Some(marker) = query.key_marker.filter(|marker| *marker >= query.prefix) else { return Ok(first) };
+    grouper: &PrefixGrouper<'q>,
+) -> Result<StartPosition<'q>, StoreError> {
+    let prefix_start = StartPosition::Prefix(query.prefix);
+    let Some(marker) = query.key_marker.filter(|marker| *marker >= query.prefix) else { return Ok(prefix_start) };
     let Some(version) = query.version_marker else {
-        return Ok(if fold.is_common(marker) { From::AfterPrefix(marker) } else { From::AfterKey(marker) });
+        return Ok(if grouper.is_common_prefix(marker) {
+            StartPosition::AfterPrefix(marker)
+        } else {
+            StartPosition::AfterKey(marker)
+        });
     };
+
     Ok(match version {
-        VersionName::Id(version) => From::AfterVersion(marker, version),
-        // A page names the `null` version as a marker only if no older one follows, or by its id.
-        VersionName::Null => match history::find(reader, bucket, marker, version)? {
-            Some(found) => From::AfterVersion(marker, found.version().id),
-            None => From::AfterKey(marker),
+        ClientVersionId::Id(version) => StartPosition::AfterVersion(marker, version),
+        // A listing returns `null` as its marker only if the key has no older version. If the `null` version has been
+        // deleted since, it is therefore safe to continue with the next key.
+        ClientVersionId::Null => match history::find(reader, bucket, marker, version)? {
+            Some(stored_version) => StartPosition::AfterVersion(marker, stored_version.version().id),
+            None => StartPosition::AfterKey(marker),
         },
     })
 }

@@ -1,18 +1,19 @@
-//! The buckets and topics that have lost their permission to send to a queue or topic.
+//! The list of buckets and topics that have lost their permission to send to a queue or topic.
 //!
-//! Deliveries evaluate no policies, so the call that changes a policy stores this list among the attributes.
+//! Policies are not evaluated at delivery time. Instead, the call that changes a policy stores this list in the
+//! destination's attributes.
 
 use crate::version::Tags;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_policy::{Caller, Decision, Key, Notifier, Policies, Policy, Request, TagOf, ValueList};
+use bulkhead_policy::{Caller, Decision, Key, Notifier, Policies, Policy, Request, TagOwner, ValueList};
 
 pub const ATTRIBUTE: &str = "BulkheadBlockedSources";
 
-pub fn bucket(name: &str) -> String {
+pub fn bucket_source(name: &str) -> String {
     format!("bucket/{name}")
 }
 
-pub fn topic(name: &str) -> String {
+pub fn topic_source(name: &str) -> String {
     format!("topic/{name}")
 }
 
@@ -31,7 +32,7 @@ pub fn set(attributes: &mut Tags, sources: &[String]) {
     }
 }
 
-/// A bucket or topic that sends messages to a queue or topic. Both are given by their ARNs.
+/// A delivery of messages from a bucket or topic to a queue or topic. Both are identified by their ARNs.
 pub struct Delivery<'d> {
     pub owner: AccountId,
     pub source: &'d str,
@@ -44,7 +45,7 @@ impl Delivery<'_> {
     pub fn decide(&self, service: Notifier, policy: Option<&Policy>, now: Timestamp) -> Decision {
         let Self { owner, source, destination, tags } = *self;
         let values = &ValueList::default()
-            .with_tags(TagOf::Resource, tags)
+            .with_tags(TagOwner::Resource, tags)
             .with(&Key::GlobalResourceAccount, [owner])
             .with(&Key::SourceArn, [source])
             .with(&Key::SourceAccount, [owner])

@@ -1,4 +1,5 @@
-//! Commands that change messages, and their outcomes.
+//! The commands that change queued messages, and their outcomes. A redrive moves the messages of a dead-letter queue to
+//! other queues, like an SQS message move task.
 
 use super::{Destination, Message, MessageId, QueueId};
 use crate::encryption::AccountKeyId;
@@ -8,37 +9,40 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueueCommand {
-    /// Stores all messages or none. `key` has encrypted them. `created` is that of the queue or topic, as in [`QueueRef`].
+    /// Stores all messages or none. They are encrypted with `key`. `created` is the creation time of the destination
+    /// queue or topic, so that a newer one with the same name does not match.
     Send {
         to: Destination,
         created: Timestamp,
         key: AccountKeyId,
         messages: Vec<NewMessage>,
     },
-    /// Returns [`QueueDone::Received`]. Submit it without a request id, so that the messages are not recorded as its outcome.
+    /// Receives up to `max` messages, and returns [`QueueResponse::Received`]. Submit it without a request id.
+    /// Otherwise the received messages would be stored as the outcome for retries.
     Receive {
         queue: QueueRef,
         max: u32,
         visibility_seconds: Option<u32>,
     },
-    /// Any receipt of a message deletes it, even an old one. Deleting a message that has left the queue does nothing.
+    /// Deletes messages. Any receipt of a message is accepted, even one from an earlier receive. Messages that are no
+    /// longer in the queue are ignored.
     Delete {
         queue: QueueRef,
         receipts: Vec<Receipt>,
     },
-    /// Makes messages in flight visible after so many seconds. Returns [`QueueDone::Changed`].
+    /// Makes each in-flight message visible after the given number of seconds. Returns [`QueueResponse::Changed`].
     ChangeVisibility {
         queue: QueueRef,
         changes: Vec<(Receipt, u32)>,
     },
-    /// Deletes some expired messages, or some messages of a queue that was deleted or purged.
+    /// Deletes a batch of expired messages, or of the messages of a queue that was deleted or purged.
     Sweep {
         id: QueueId,
     },
     StartRedrive {
         queue: QueueRef,
         destination: Option<String>,
-        allowed: Vec<String>,
+        allowed_queues: Vec<String>,
         per_second: Option<u32>,
     },
     /// Moves as many messages as the rate of the running redrive permits.
@@ -49,8 +53,9 @@ pub enum QueueCommand {
         queue: QueueRef,
         started: Timestamp,
     },
-    /// Stores a message that a failover left behind, unless it is here already. `key` has encrypted it, if it is sealed.
-    Rescue {
+    /// Stores a message that had not reached the standby before a failover, unless this cell already has it. An
+    /// encrypted message uses `key`.
+    SaveUnsent {
         queue: QueueRef,
         key: Option<AccountKeyId>,
         number: u64,
@@ -74,29 +79,30 @@ impl From<&super::Queue> for QueueRef {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMessage {
     pub id: MessageId,
-    /// `None` is the queue's delay.
+    /// `None` selects the queue's default delay.
     pub delay_seconds: Option<u32>,
-    pub sealed: Bytes,
+    pub encrypted_body: Bytes,
 }
 
-/// Identifies one receive of a message, in any cell.
+/// The contents of a receipt handle, which identifies one delivery of a message. It remains valid if the account moves
+/// to another cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     pub number: u64,
     pub id: MessageId,
-    pub receives: u32,
+    pub receive_count: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum QueueDone {
+pub enum QueueResponse {
     Received(Vec<(Receipt, Message)>),
-    Changed(Vec<Result<(), QueueRefusal>>),
+    Changed(Vec<Result<(), QueueRejection>>),
     /// The redrive that was started or cancelled.
     Redrive(super::Redrive),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum QueueRefusal {
+pub enum QueueRejection {
     #[error("the queue does not exist")]
     NoSuchQueue,
     #[error("the topic does not exist")]
@@ -110,7 +116,7 @@ pub enum QueueRefusal {
     #[error("the message is not in flight")]
     NotInFlight,
     #[error("a redrive of the queue is already running")]
-    RedriveRuns,
+    RedriveInProgress,
     #[error("the redrive is not running")]
     NoSuchRedrive,
     #[error("the account still has queued messages")]

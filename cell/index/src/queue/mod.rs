@@ -1,9 +1,13 @@
-//! Message queues and topics. All of these records need format 14.
+//! The records of SQS queues and SNS topics. All of them require data format 14.
 //!
-//! A message is one row of its account, and names the queue that holds it. Every change of a message, including a move to a dead-letter queue, changes
-//! only that row. So a standby that is behind has each message either in its old state or in its new one.
+//! A message is one row of its account, and contains the id of its queue. Every change to a message, including a move
+//! to a dead-letter queue, changes only that row. A standby that lags behind therefore has each message either in its
+//! old state or in its new one.
 //!
-//! Queues and topics are created and changed like users, through [`IdentityChange`](crate::identity::IdentityChange).
+//! Each queue has a schedule: an index of its messages, ordered by the time at which they become visible.
+//!
+//! Queues and topics are created and changed like IAM users, through
+//! [`IdentityChange`](crate::identity::IdentityChange).
 
 pub mod blocked;
 pub mod command;
@@ -11,20 +15,22 @@ pub mod read;
 pub mod topic;
 pub mod usage;
 
-use crate::{digest::Sum, notification::Event, version::Tags};
+use crate::{digest::HashSum, notification::Event, version::Tags};
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use topic::Published;
+use topic::TopicOrigin;
 
-/// Ties messages to a queue. It is random, and the same in every cell. A purge gives the queue a new id.
+/// Identifies the queue to which a message belongs. The id is random, and is the same in every cell. Purging a queue
+/// gives it a new id, which detaches all existing messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct QueueId(pub u64);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queue {
-    /// The names of hidden queues contain a slash, which SQS does not allow.
+    /// The name of the queue. The internal queues of webhooks and listeners have a slash in their names, which SQS does
+    /// not allow.
     pub name: String,
     pub id: QueueId,
     pub created: Timestamp,
@@ -34,19 +40,21 @@ pub struct Queue {
     pub retention_seconds: u32,
     pub wait_seconds: u32,
     pub message_bytes_max: u32,
-    pub dead_letters: Option<DeadLetters>,
-    /// The retention of older messages counts from this time. A restore sets it, so that restored messages do not expire at once.
-    pub restored: Timestamp,
-    /// Attributes that `apply` does not interpret, such as `Policy`, by their names in SQS.
+    pub redrive_policy: Option<RedrivePolicy>,
+    /// The retention period of messages that entered the queue before this time is counted from this time. A restore
+    /// sets it, so that restored messages do not expire immediately.
+    pub retention_start: Timestamp,
+    /// Attributes that the state machine does not interpret, such as `Policy`, by their names in SQS.
     pub attributes: Tags,
     pub tags: Tags,
 }
 
 impl Queue {
-    /// Starts the name of a webhook's hidden queue.
+    /// The prefix of the name of a webhook's hidden queue.
     pub const WEBHOOK_PREFIX: &str = "webhook/";
-    /// The value of `restored` after a message has entered with a stale time. Nothing expires until a sweep sets the real time.
-    pub const RETENTION_HELD: Timestamp = Timestamp(u64::MAX);
+    /// A special value of `retention_start`, which is set if a message is added while the cell's time is out of date.
+    /// No message expires until the next `Sweep` command replaces it with the actual time.
+    pub const RETENTION_SUSPENDED: Timestamp = Timestamp(u64::MAX);
 
     /// A queue with the defaults of SQS.
     pub fn new(name: String, id: QueueId, now: Timestamp) -> Self {
@@ -60,31 +68,34 @@ impl Queue {
             retention_seconds: 4 * 24 * 3600,
             wait_seconds: 0,
             message_bytes_max: u32::try_from(bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX).unwrap_or(u32::MAX),
-            dead_letters: None,
-            restored: Timestamp::default(),
+            redrive_policy: None,
+            retention_start: Timestamp::default(),
             attributes: Tags::new(),
             tags: Tags::new(),
         }
     }
 
-    /// Whether the queue belongs to a webhook or a listener. SQS does not show such queues.
+    /// Whether this is the internal queue of a webhook or of a ListenBucketNotification request. SQS clients cannot see
+    /// such queues.
     pub fn is_hidden(&self) -> bool {
         self.name.contains('/')
     }
 
-    /// Whether the retention of a message that entered the queue at `entered` is over.
-    pub fn has_expired(&self, entered: Timestamp, now: Timestamp) -> bool {
-        self.restored != Self::RETENTION_HELD && after(entered.max(self.restored), self.retention_seconds) <= now
+    /// Whether the retention of a message that entered the queue at `entered_at` is over.
+    pub fn has_expired(&self, entered_at: Timestamp, now: Timestamp) -> bool {
+        self.retention_start != Self::RETENTION_SUSPENDED
+            && add_seconds(entered_at.max(self.retention_start), self.retention_seconds) <= now
     }
 }
 
-pub(crate) fn after(time: Timestamp, seconds: u32) -> Timestamp {
+pub(crate) fn add_seconds(time: Timestamp, seconds: u32) -> Timestamp {
     time.plus(Duration::from_secs(seconds.into()))
 }
 
-/// A redrive policy. While the dead-letter queue does not exist, messages stay where they are.
+/// A redrive policy, which moves a message to a dead-letter queue after too many receives. If the dead-letter queue
+/// does not exist, messages stay in their queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeadLetters {
+pub struct RedrivePolicy {
     pub queue: String,
     pub receives_max: u32,
 }
@@ -98,32 +109,34 @@ pub enum Destination {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    pub place: Place,
+    pub placement: MessagePlacement,
     pub id: MessageId,
     pub sent: Timestamp,
     /// When the message entered its current queue. Retention counts from here.
     pub entered: Timestamp,
-    pub receives: u32,
+    pub receive_count: u32,
     pub first_received: Option<Timestamp>,
-    /// The queue from which a dead letter came.
+    /// For a message in a dead-letter queue, the name of the queue from which it was moved.
     pub source: Option<String>,
     /// Present if the message came through a topic.
-    pub published: Option<Published>,
+    pub topic_origin: Option<TopicOrigin>,
     pub body: Body,
 }
 
 impl Message {
-    /// Whether both are states of one message. The id of an event derives from its number, so two cells can give it to different events.
+    /// Whether `self` and `other` are the same message, possibly in different states. For bucket events the bodies are
+    /// compared too, because an event's id is derived from its number, and two cells can assign the same number to
+    /// different events.
     pub fn is_same(&self, other: &Self) -> bool {
         self.id == other.id && (matches!(self.body, Body::Sealed(_)) || self.body == other.body)
     }
 }
 
-/// The front of a [`Message`], which determines its entry in the schedule.
+/// The first fields of a [`Message`], which determine its entry in the schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct MessagePlacement {
     pub queue: QueueId,
-    pub visible: Timestamp,
+    pub visible_at: Timestamp,
     /// Distinguishes a message in flight from a delayed one.
     pub is_received: bool,
 }
@@ -132,7 +145,7 @@ pub struct Place {
 pub struct MessageId(pub [u8; 16]);
 
 impl std::fmt::Display for MessageId {
-    /// Clients see a UUID.
+    /// Formats the id as a UUID.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         crate::encryption::NamedKeyId(self.0).fmt(f)
     }
@@ -140,19 +153,21 @@ impl std::fmt::Display for MessageId {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// Encrypted by the proposer with the account's key.
+    /// A body that was encrypted with the account's key by the node that proposed the command.
     Sealed(Bytes),
-    /// Written by `apply`, which has no keys. Like the rest of the index, it is metadata.
+    /// A bucket event. It is stored unencrypted, like all other metadata in the index, because the state machine that
+    /// generates it has no encryption keys.
     Event(Box<Event>),
 }
 
-/// The losses and the latest redrive of a queue. The row with an empty name counts messages whose destination did not exist.
+/// A queue's counts of dropped and expired messages, and its latest redrive. The row with an empty queue name counts
+/// the messages whose destination did not exist.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Activity {
+pub struct QueueActivity {
     /// Messages that could not be stored, and the time of the last one.
     pub dropped: u64,
     pub last_dropped: Option<Timestamp>,
-    /// Messages that nobody deleted within the retention period, and the time of the last one.
+    /// The number of messages that were not deleted within the retention period, and when the last one expired.
     pub expired: u64,
     pub last_expired: Option<Timestamp>,
     /// The latest redrive out of the queue.
@@ -166,7 +181,7 @@ pub struct Redrive {
     /// `None` returns each message to its source.
     pub destination: Option<String>,
     /// The queues that the caller may send to.
-    pub allowed: Vec<String>,
+    pub allowed_queues: Vec<String>,
     pub per_second: Option<u32>,
     pub total: u64,
     pub moved: u64,
@@ -174,8 +189,8 @@ pub struct Redrive {
 }
 
 impl Redrive {
-    /// How many messages may have been moved by `now`.
-    pub fn due(&self, now: Timestamp) -> u64 {
+    /// Returns the total number of messages that the rate limit allows the redrive to have moved by `now`.
+    pub fn allowed_count(&self, now: Timestamp) -> u64 {
         let seconds = now.0.saturating_sub(self.started.0) / 1000 + 1;
         self.per_second.map_or(u64::MAX, |rate| seconds.saturating_mul(rate.into())).min(self.total)
     }
@@ -192,38 +207,43 @@ pub enum RedriveState {
     },
 }
 
-/// The totals of one queue id. Each cell derives them from the queues and messages.
+/// The number and total size of the messages with one queue id. These totals are not copied in a move, because each
+/// cell calculates them itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// `None` after the queue was deleted or purged, until its messages are swept.
+    /// The queue's name. `None` after the queue was deleted or purged, while its messages are still being removed.
     pub name: Option<String>,
     pub messages: u64,
     pub bytes: u64,
-    /// No entry of the schedule is before this time and message number. Scans start here, to skip RocksDB's tombstones.
+    /// A lower bound for the time and message number of the entries in the schedule. Scans start here, to skip
+    /// RocksDB's tombstones.
     pub head: (Timestamp, u64),
 }
 
-/// The totals of all messages of an account, derived in the same way.
+/// The totals of all messages of an account. Each cell derives them from the messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageTotals {
     pub messages: u64,
     pub bytes: u64,
-    /// Proves two copies equal: see [`crate::digest`].
-    pub sum: Sum,
+    /// A checksum of all messages, which is used to verify that two copies of the account are equal: see
+    /// [`crate::digest`].
+    pub sum: HashSum,
 }
 
 /// The part of the cell's state that concerns queues.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellQueues {
-    /// Some account has had a queue, a topic or a notification rule. Until then, `apply` does not look for any.
+    /// Whether any account has ever had a queue, a topic or a notification rule. While this is false, the state machine
+    /// skips the lookups for them.
     pub is_used: bool,
     pub bytes: u64,
-    /// The last message number or event sequencer.
+    /// The last number that was assigned to a message, or to an event as its sequencer.
     pub last_number: u64,
 }
 
 impl CellQueues {
-    /// The next number. Its upper bits are the time, so an account's numbers keep increasing when it moves to another cell.
+    /// Assigns the next number. Its upper bits are the time, so an account's numbers keep increasing when it moves to
+    /// another cell.
     pub fn next_number(&mut self, now: Timestamp) -> u64 {
         self.last_number = self.last_number.saturating_add(1).max(now.0.saturating_mul(1 << 16));
         self.last_number

@@ -1,4 +1,4 @@
-//! Topics. A message that is published to a topic is copied to a queue for each subscription.
+//! The records of SNS topics. A message that is published to a topic is copied to a queue for each subscription.
 
 use super::MessageId;
 use crate::version::Tags;
@@ -10,7 +10,7 @@ pub struct Topic {
     pub name: String,
     pub created: Timestamp,
     pub subscriptions: Vec<Subscription>,
-    /// Attributes that `apply` does not interpret, such as `Policy`, by their names in SNS.
+    /// Attributes that the state machine does not interpret, such as `Policy`, by their names in SNS.
     pub attributes: Tags,
     pub tags: Tags,
 }
@@ -18,23 +18,23 @@ pub struct Topic {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
     pub id: MessageId,
-    /// The subscribed queue, or the hidden queue of a webhook.
+    /// The subscribed queue. For a webhook, this is the internal queue that buffers its messages.
     pub queue: String,
     /// An unconfirmed subscription gets no messages.
     pub is_confirmed: bool,
     pub is_raw: bool,
-    /// Gets the messages while `queue` does not exist.
+    /// The queue that receives the messages while `queue` does not exist.
     pub dead_letter_queue: Option<String>,
-    /// Attributes that `apply` does not interpret.
+    /// Attributes that the state machine does not interpret.
     pub attributes: Tags,
 }
 
 /// The origin of a message that came through a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Published {
+pub struct TopicOrigin {
     pub topic: String,
     pub subscription: MessageId,
-    /// The id in SNS, which all copies share.
+    /// The SNS message id, which is the same in the copies for all subscriptions.
     pub id: MessageId,
     pub is_raw: bool,
 }

@@ -1,18 +1,23 @@
-//! Reads how much the queues of an account hold.
+//! Reads the queue usage of an account.
 
 use super::{MessageTotals, read};
 use crate::keys::{accounts, queues, tags::AccountTag};
 use bulkhead_model::{AccountId, api::usage::QueueUsage, blueprint::Capacity};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-/// `None` if the account does not use queues.
-pub fn of(view: &dyn Reader, capacity: &Capacity, account: AccountId) -> Result<Option<QueueUsage>, StoreError> {
+/// Returns the account's queue usage, or `None` if it does not use queues.
+pub fn for_account(
+    view: &dyn Reader,
+    capacity: &Capacity,
+    account: AccountId,
+) -> Result<Option<QueueUsage>, StoreError> {
     let Some(MessageTotals { messages, bytes, .. }) = queues::totals(account).get(view)? else { return Ok(None) };
     Ok(Some(QueueUsage { messages, bytes, quota_bytes: read::quota(view, capacity, account)? }))
 }
 
-/// The messages that a deletion of the account would lose. Those of listeners and of deleted queues do not count. `None` as above.
-pub fn waiting(view: &dyn Reader, account: AccountId) -> Result<Option<u64>, StoreError> {
+/// Returns the number of messages that deleting the account would lose, or `None` if it does not use queues. Messages
+/// of listeners and of deleted queues are not counted.
+pub fn queued_messages(view: &dyn Reader, account: AccountId) -> Result<Option<u64>, StoreError> {
     if queues::totals(account).get(view)?.is_none() {
         return Ok(None);
     }
@@ -23,9 +28,9 @@ pub fn waiting(view: &dyn Reader, account: AccountId) -> Result<Option<u64>, Sto
     Ok(Some(messages))
 }
 
-/// The next account that uses queues, whether or not the cell serves it.
+/// Returns the first account after `after` that uses queues, whether or not the cell serves it.
 pub fn next_account(view: &dyn Reader, after: Option<AccountId>) -> Result<Option<AccountId>, StoreError> {
     let from = after.map(|account| [queues::totals(account).key, vec![0]].concat()).unwrap_or_default();
-    let next = read::rows::<MessageTotals>(view, &[AccountTag::MessageTotals as u8], &from, 1)?.pop();
-    next.map(|(key, _)| Ok(accounts::of_named(&key)?.0)).transpose()
+    let next_row = read::rows::<MessageTotals>(view, &[AccountTag::MessageTotals as u8], &from, 1)?.pop();
+    next_row.map(|(key, _)| Ok(accounts::parse_key_with_name(&key)?.0)).transpose()
 }

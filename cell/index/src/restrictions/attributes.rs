@@ -1,43 +1,46 @@
-//! Tags and names are restrictions only if a policy may test them.
+//! Encodes tags and names as restrictions: entries that record a removal of access, so that a restore or failover
+//! cannot undo it. A tag or name counts as a restriction only if a policy may test it.
 //!
-//! Their entries have the text `KEY=VALUE`, where `KEY` is the end of the condition key.
+//! Each entry has a scope, which identifies the resource, and the text `KEY=VALUE`, where `KEY` is the suffix of the
+//! condition key.
 
-use super::{predecessors, statements::ANY};
+use super::{predecessors, statements::WILDCARD_PREFIX};
 use crate::identity::Identity;
 use bulkhead_model::{
     Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 use std::collections::BTreeMap;
 
-/// The ends of the scopes.
-pub const OF_PRINCIPAL: &str = ":attributes";
-pub const OF_RESOURCE: &str = ":tags";
-pub const LATEST_VALUE: &str = ":latest";
-pub const SESSION_DURATION: &str = ":duration";
-pub const VERSIONING: &str = " versioning:latest";
-pub const MESSAGE_RETENTION: &str = " retention:latest";
-pub const DEAD_LETTERS: &str = " dead letters:latest";
-pub const LIFECYCLE: &str = " lifecycle:latest";
-pub const CUSTOMER_KEYS: &str = " SSE-C:latest";
-pub const UNDO_DAYS: &str = "undo days:latest";
-pub const OBJECT_LOCK: &str = " lock:latest";
+/// The constants from here to `OBJECT_LOCK_SUFFIX` are appended to a scope to identify the kind of attribute.
+pub const PRINCIPAL_SUFFIX: &str = ":attributes";
+pub const RESOURCE_TAGS_SUFFIX: &str = ":tags";
+pub const LATEST_VALUE_SUFFIX: &str = ":latest";
+pub const SESSION_DURATION_SUFFIX: &str = ":duration";
+pub const VERSIONING_SUFFIX: &str = " versioning:latest";
+pub const MESSAGE_RETENTION_SUFFIX: &str = " retention:latest";
+pub const DEAD_LETTERS_SUFFIX: &str = " dead letters:latest";
+pub const LIFECYCLE_SUFFIX: &str = " lifecycle:latest";
+pub const CUSTOMER_KEYS_SUFFIX: &str = " SSE-C:latest";
+pub const UNDO_DAYS_SUFFIX: &str = "undo days:latest";
+pub const OBJECT_LOCK_SUFFIX: &str = " lock:latest";
 
-/// No tag has this key. Its removal records that a request has replaced all tags of a resource.
+/// A placeholder key, which no real tag can have. A request that replaces all tags of a resource records the removal of
+/// this key, which overrides all earlier entries for the resource's tags.
 pub const OTHER_TAGS: &str = "";
 
-pub const NAME: &str = "aws:username=";
+pub const USERNAME_PREFIX: &str = "aws:username=";
 
-pub fn of_principal(Identity { name, path, .. }: &Identity) -> Vec<String> {
-    vec![format!("{NAME}{name}"), format!("aws:PrincipalArn={path}{name}")]
+pub fn principal_attributes(Identity { name, path, .. }: &Identity) -> Vec<String> {
+    vec![format!("{USERNAME_PREFIX}{name}"), format!("aws:PrincipalArn={path}{name}")]
 }
 
-pub fn of_resource((key, value): &(String, String)) -> String {
+pub fn encode_tag((key, value): &(String, String)) -> String {
     format!("Tag/{}={value}", key.replace('%', "%25").replace('=', "%3D"))
 }
 
-/// The tag that `of_resource` has described.
-pub fn tag(attribute: &str) -> Option<(String, String)> {
+/// Decodes a tag that `encode_tag` has encoded.
+pub fn decode_tag(attribute: &str) -> Option<(String, String)> {
     let (key, value) = attribute.strip_prefix("Tag/")?.split_once('=')?;
     Some((unescape(key), value.into()))
 }
@@ -46,87 +49,106 @@ fn unescape(key: &str) -> String {
     key.replace("%3D", "=").replace("%25", "%")
 }
 
-/// The entries of `selected` that no later change in `all` has replaced. Two cells can each have changed the same tag
-/// or attribute, and their entries arrive in any order.
-pub fn without_replaced(selected: &Restrictions, all: &Restrictions) -> Restrictions {
+/// Returns the entries of `selected` that no later change in `all_restrictions` has replaced. Two cells can each have
+/// changed the same tag or attribute, and their entries arrive in any order.
+pub fn without_replaced(selected: &Restrictions, all_restrictions: &Restrictions) -> Restrictions {
     let mut last_changed = BTreeMap::<_, Timestamp>::new();
     let mut last_set = BTreeMap::<_, Timestamp>::new();
-    for (subject, entry) in all.entries() {
-        let Some(attribute) = single_valued(subject) else { continue };
-        let note = |latest: &mut Timestamp| *latest = entry.imposed.max(*latest);
-        note(last_changed.entry(attribute).or_default());
-        if matches!(subject, Subject::Denial { .. }) && !entry.is_lifted {
-            note(last_set.entry(attribute).or_default());
+    for (subject, entry) in all_restrictions.entries() {
+        let Some(attribute) = single_valued_attribute(subject) else { continue };
+        let update_latest = |latest_time: &mut Timestamp| *latest_time = entry.imposed.max(*latest_time);
+        update_latest(last_changed.entry(attribute).or_default());
+        if matches!(subject, Restriction::Denial { .. }) && !entry.is_lifted {
+            update_latest(last_set.entry(attribute).or_default());
         }
     }
 
     selected.clone().filter(|subject, entry| {
-        if let Subject::Denial { scope, .. } = subject
-            && last_changed.get(&(scope.as_str(), OTHER_TAGS)).is_some_and(|at| *at > entry.imposed)
+        if let Restriction::Denial { scope, .. } = subject
+            && last_changed.get(&(scope.as_str(), OTHER_TAGS)).is_some_and(|changed_at| *changed_at > entry.imposed)
         {
             return false;
         }
 
-        // The removal of a value still applies after the removal of another one.
-        let latest = if matches!(subject, Subject::Denial { .. }) { &last_changed } else { &last_set };
-        single_valued(subject).and_then(|attribute| latest.get(&attribute)).is_none_or(|at| *at <= entry.imposed)
+        // An entry that sets a value is replaced by any later change. An entry that removes a value is replaced only if
+        // a value is set later, and not by another removal.
+        let replacing_changes = if matches!(subject, Restriction::Denial { .. }) { &last_changed } else { &last_set };
+        single_valued_attribute(subject)
+            .and_then(|attribute| replacing_changes.get(&attribute))
+            .is_none_or(|changed_at| *changed_at <= entry.imposed)
     })
 }
 
-/// For each of the `values`, when its attribute was last changed, if that is recorded.
-pub fn last_changes(record: &Restrictions, values: &[Subject]) -> Vec<Option<Timestamp>> {
-    let all = record.with_hints_as_denials();
-    let mut changed = BTreeMap::<_, Timestamp>::new();
-    for (subject, entry) in all.entries() {
-        if let Some(attribute) = single_valued(subject) {
-            let latest = changed.entry(attribute).or_default();
-            *latest = entry.imposed.max(*latest);
+/// Returns, for each of the `values`, the time at which its attribute was last changed, if that is recorded.
+pub fn last_changes(restrictions: &Restrictions, values: &[Restriction]) -> Vec<Option<Timestamp>> {
+    let all_restrictions = restrictions.with_hints_as_denials();
+    let mut last_changed = BTreeMap::<_, Timestamp>::new();
+    for (subject, entry) in all_restrictions.entries() {
+        if let Some(attribute) = single_valued_attribute(subject) {
+            let latest_time = last_changed.entry(attribute).or_default();
+            *latest_time = entry.imposed.max(*latest_time);
         }
     }
 
     let last_change = |value| {
-        let (scope, name) = single_valued(value)?;
-        changed.get(&(scope, name)).max(changed.get(&(scope, OTHER_TAGS))).copied()
+        let (scope, name) = single_valued_attribute(value)?;
+        last_changed.get(&(scope, name)).max(last_changed.get(&(scope, OTHER_TAGS))).copied()
     };
     values.iter().map(last_change).collect()
 }
 
-/// The scope and the name of an attribute that has one value at a time.
-fn single_valued(subject: &Subject) -> Option<(&str, &str)> {
-    let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
-    if predecessors::is_copied(scope) {
+/// If the subject refers to an attribute that has only one value at a time, such as a tag, returns the attribute's
+/// scope and name.
+fn single_valued_attribute(subject: &Restriction) -> Option<(&str, &str)> {
+    let (Restriction::Grant { scope, description: detail } | Restriction::Denial { scope, description: detail }) =
+        subject
+    else {
+        return None;
+    };
+
+    if predecessors::is_predecessor_scope(scope) {
         return None;
     }
-    if scope.ends_with(LATEST_VALUE) {
+    if scope.ends_with(LATEST_VALUE_SUFFIX) {
         return Some((scope, ""));
     }
-    let (key, _) =
-        what.trim_start_matches(ANY).strip_prefix("Tag/").filter(|_| scope.ends_with(OF_RESOURCE))?.split_once('=')?;
+
+    let (key, _) = detail
+        .trim_start_matches(WILDCARD_PREFIX)
+        .strip_prefix("Tag/")
+        .filter(|_| scope.ends_with(RESOURCE_TAGS_SUFFIX))?
+        .split_once('=')?;
+
     Some((scope, key))
 }
 
-/// The condition key in lower case, if the subject's scope has this end.
-pub fn key(subject: &Subject, kind: &str) -> Option<String> {
-    let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
-    scope.ends_with(kind).then(|| key_of(what))
+/// Returns the condition key in lower case, if the subject's scope ends with `scope_suffix`.
+pub fn condition_key(subject: &Restriction, scope_suffix: &str) -> Option<String> {
+    let (Restriction::Grant { scope, description: detail } | Restriction::Denial { scope, description: detail }) =
+        subject
+    else {
+        return None;
+    };
+    scope.ends_with(scope_suffix).then(|| attribute_key(detail))
 }
 
-pub fn key_of(attribute: &str) -> String {
-    unescape(attribute.trim_start_matches(ANY).split('=').next().unwrap_or_default()).to_ascii_lowercase()
+pub fn attribute_key(attribute: &str) -> String {
+    unescape(attribute.trim_start_matches(WILDCARD_PREFIX).split('=').next().unwrap_or_default()).to_ascii_lowercase()
 }
 
-/// Whether a policy, given in lower case, may depend on the attribute with this key. An identity can be the resource
-/// of a request as well as its principal.
+/// Whether a policy, given in lower case, may depend on the attribute with this key. Any policy with IAM actions may
+/// depend on a user's name, because the name is part of the resource ARN in those requests.
 pub fn is_tested(key: &str, policy: &str) -> bool {
     policy.contains(key) || key == "aws:username" && policy.contains("\"iam:")
 }
 
-pub fn is_tag(subject: &Subject) -> bool {
-    key(subject, OF_RESOURCE).is_some()
+pub fn is_tag(subject: &Restriction) -> bool {
+    condition_key(subject, RESOURCE_TAGS_SUFFIX).is_some()
 }
 
-/// The policies of any account can test these. The scopes of other resources begin with their kind and a space.
-pub fn is_tag_of_identity(subject: &Subject) -> bool {
-    let (Subject::Grant { scope, .. } | Subject::Denial { scope, .. }) = subject else { return false };
+/// Whether the subject is a tag of a user or role, which the policies of any account can test. The scope of an identity
+/// is its id. The scopes of all other resources contain a space, as in `bucket NAME`.
+pub fn is_identity_tag(subject: &Restriction) -> bool {
+    let (Restriction::Grant { scope, .. } | Restriction::Denial { scope, .. }) = subject else { return false };
     is_tag(subject) && !scope.contains(' ')
 }

@@ -1,70 +1,86 @@
-//! Compares the conditions of statements. Replicas must agree on the results.
+//! Compares the conditions of policy statements. All replicas must compute the same results.
 //!
 //! A condition is met if all of its tests pass. A test passes if the request matches one of its values or, with a
 //! negated operator, none of them. A missing condition is `null`.
 
-use super::values::{add_overlaps, adds_variable, all_values, includes_pattern, list};
-use bulkhead_policy::{Operator, Order, Quantifier, Test, date};
+use super::values::{add_overlaps, adds_variable, includes_pattern, list, union_values};
+use bulkhead_policy::{Comparison, Operator, Quantifier, Test, parse_date};
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// The operator that tests whether the request lacks a key.
-const NULL: &str = "Null";
+/// The operator that tests whether a key is missing from the request.
+const NULL_OPERATOR: &str = "Null";
 
-/// Whether every request that meets `narrow` evidently meets `wide`.
+/// Whether every request that meets `narrow` provably meets `wide`.
 pub fn includes(wide: &Value, narrow: &Value) -> bool {
-    tests(wide).all(|(operator, key, own)| {
-        if passes_without_key(operator) && narrow[NULL][key] == "true" {
+    tests(wide).all(|(operator, key, wide_values)| {
+        if passes_without_key(operator) && narrow[NULL_OPERATOR][key] == "true" {
             return true;
         }
 
-        let Some(other) = narrow[operator].get(key) else { return false };
-        if is_negated(operator) && adds_variable(own, other) {
+        let Some(narrow_values) = narrow[operator].get(key) else { return false };
+        if is_negated(operator) && adds_variable(wide_values, narrow_values) {
             return false;
         }
 
-        let (more, fewer) = if is_negated(operator) { (other, own) } else { (own, other) };
-        list(fewer).iter().all(|value| is_among(operator, value, more))
+        let (superset, subset) =
+            if is_negated(operator) { (narrow_values, wide_values) } else { (wide_values, narrow_values) };
+        list(subset).iter().all(|value| is_covered_by(operator, value, superset))
     })
 }
 
-/// A condition that is met only if both of these are.
-pub fn intersection(one: &Value, other: &Value) -> Option<Value> {
-    let mut both = one.clone();
-    let mut absent = Vec::new();
-    for (operator, key, theirs) in tests(other) {
-        // A policy must not have one key in two spellings.
-        if tests(one).any(|(same, own, _)| same == operator && own != key && own.eq_ignore_ascii_case(key)) {
+/// Returns a condition that is met only if both arguments are met, or `None` if no such condition can be constructed.
+pub fn intersection(condition: &Value, other: &Value) -> Option<Value> {
+    let mut combined = condition.clone();
+    let mut absent_keys = Vec::new();
+    for (operator, key, other_values) in tests(other) {
+        // A policy must not contain the same key with different capitalization.
+        if tests(condition).any(|(existing_operator, existing_key, _)| {
+            existing_operator == operator && existing_key != key && existing_key.eq_ignore_ascii_case(key)
+        }) {
             return None;
         }
-        both[operator][key] = match one[operator].get(key).filter(|own| *own != theirs) {
-            None => theirs.clone(),
-            Some(own) if is_negated(operator) => all_values(own, theirs),
-            Some(own) => {
-                let shared = |values, others| {
-                    list(values).iter().filter(|one| is_among(operator, one, others)).cloned().collect()
-                };
-                all_values(&shared(own, theirs), &shared(theirs, own))
-            }
-        };
-        if list(&both[operator][key]).is_empty() {
-            absent.push(passes_without_key(operator).then_some((operator, key))?);
+
+        combined[operator][key] =
+            match condition[operator].get(key).filter(|existing_values| *existing_values != other_values) {
+                None => other_values.clone(),
+                Some(existing_values) if is_negated(operator) => union_values(existing_values, other_values),
+                Some(existing_values) => {
+                    let covered_values = |values, others| {
+                        list(values)
+                            .iter()
+                            .filter(|candidate| is_covered_by(operator, candidate, others))
+                            .cloned()
+                            .collect()
+                    };
+
+                    union_values(
+                        &covered_values(existing_values, other_values),
+                        &covered_values(other_values, existing_values),
+                    )
+                }
+            };
+
+        if list(&combined[operator][key]).is_empty() {
+            absent_keys.push(passes_without_key(operator).then_some((operator, key))?);
         }
     }
 
-    // Tests without a common value both pass only if the request lacks the key.
-    for (operator, key) in absent {
-        if both[NULL].get(key).is_some_and(|value| value != "true") {
+    // Tests without a common value can both pass only if the key is missing from the request.
+    for (operator, key) in absent_keys {
+        if combined[NULL_OPERATOR].get(key).is_some_and(|value| value != "true") {
             return None;
         }
-        both[operator].as_object_mut()?.remove(key);
-        both.as_object_mut()?.retain(|_, keys| keys.as_object().is_some_and(|keys| !keys.is_empty()));
-        both[NULL][key] = "true".into();
+        combined[operator].as_object_mut()?.remove(key);
+        combined.as_object_mut()?.retain(|_, keys| keys.as_object().is_some_and(|keys| !keys.is_empty()));
+        combined[NULL_OPERATOR][key] = "true".into();
     }
-    Some(both)
+
+    Some(combined)
 }
 
-/// An equivalent condition that also lists the parts of its patterns which overlap those of `other`.
+/// Returns a condition that is equivalent to `condition`, but also lists the overlaps between its wildcard patterns and
+/// those of `other`, so that [`intersection`] can find them.
 pub fn with_overlaps(condition: &Value, other: &Value) -> Value {
     let mut extended = condition.clone();
     for (operator, key, _) in tests(condition).filter(|(operator, ..)| has_patterns(operator) && !is_negated(operator))
@@ -74,17 +90,20 @@ pub fn with_overlaps(condition: &Value, other: &Value) -> Value {
     extended
 }
 
-/// The parts of `condition` in which one test has only the values that `other` lacks.
+/// Returns one variant of `condition` for each test that it shares with `other`. In each variant, that test keeps only
+/// the values that do not overlap those of `other`.
 pub fn differences(condition: &Value, other: &Value) -> impl Iterator<Item = Value> {
-    tests(condition).filter(|(operator, ..)| !is_negated(operator)).filter_map(move |(operator, key, own)| {
-        let theirs = other[operator].get(key)?;
-        let is_shared =
-            |value| is_among(operator, value, theirs) || list(theirs).iter().any(|one| is_among(operator, one, value));
-        let rest: Vec<_> = list(own).iter().filter(|value| !is_shared(*value)).cloned().collect();
+    tests(condition).filter(|(operator, ..)| !is_negated(operator)).filter_map(move |(operator, key, values)| {
+        let other_values = other[operator].get(key)?;
+        let is_shared = |value| {
+            is_covered_by(operator, value, other_values)
+                || list(other_values).iter().any(|candidate| is_covered_by(operator, candidate, value))
+        };
+        let remaining_values: Vec<_> = list(values).iter().filter(|value| !is_shared(*value)).cloned().collect();
 
-        let mut part = condition.clone();
-        part[operator][key] = (!rest.is_empty()).then_some(rest)?.into();
-        Some(part)
+        let mut narrowed_condition = condition.clone();
+        narrowed_condition[operator][key] = (!remaining_values.is_empty()).then_some(remaining_values)?.into();
+        Some(narrowed_condition)
     })
 }
 
@@ -109,7 +128,7 @@ fn passes_without_key(operator: &str) -> bool {
 }
 
 /// Whether one of `values` matches every request that `value` matches.
-fn is_among(operator: &str, value: &Value, values: &Value) -> bool {
+fn is_covered_by(operator: &str, value: &Value, values: &Value) -> bool {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let narrow = text(value);
     let test = Operator::parse(operator).map_or(Test::Equals, |operator| operator.test);
@@ -125,11 +144,11 @@ fn includes_value(test: Test, wide: &str, narrow: &str) -> bool {
         Test::Like | Test::Arn => includes_pattern(wide, narrow),
         Test::Address => includes_network(wide, narrow),
         Test::Number(order) => includes_bound(order, number(wide), number(narrow)),
-        Test::Date(order) => includes_bound(order, date(wide), date(narrow)),
+        Test::Date(order) => includes_bound(order, parse_date(wide), parse_date(narrow)),
     }
 }
 
-fn includes_bound<T: PartialOrd>(order: Order, wide: Option<T>, narrow: Option<T>) -> bool {
+fn includes_bound<T: PartialOrd>(order: Comparison, wide: Option<T>, narrow: Option<T>) -> bool {
     let ordering = narrow.zip(wide).and_then(|(narrow, wide)| narrow.partial_cmp(&wide));
     ordering.is_some_and(|ordering| ordering.is_eq() || order.holds(ordering))
 }

@@ -1,12 +1,13 @@
-//! Records when a bucket began to refuse or protect writes. A cell that learns of this late has accepted writes
-//! without the guard.
+//! Records when a bucket enabled a guard: a setting that rejects or protects writes, such as versioning or a public
+//! access block. After a failover, a cell may learn of a guard late, when it has already accepted writes without it.
 //!
-//! Each epoch has its own entry, so that repeating the change does not hide an unsent one.
+//! Each epoch (a period in which one cell serves the account) has its own entry, so that repeating the change in the
+//! new cell does not hide the original change.
 
 use crate::{access::BucketAccess, record::Bucket, version::Versioning};
 use bulkhead_model::{
     Epoch, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,32 +33,33 @@ impl Guard {
             Self::Versioning => bucket.mode.versioning == Versioning::Enabled,
             Self::DefaultRetention => bucket.mode.object_lock.is_some_and(|lock| lock.default.is_some()),
             Self::BlockCustomerKeys => !bucket.encryption.allows_customer_keys,
-            Self::BlockPublicAcls => access.block.is_some_and(|block| block.new_acls),
-            Self::BlockPublicPolicy => access.block.is_some_and(|block| block.new_policies),
+            Self::BlockPublicAcls => access.block.is_some_and(|block| block.block_public_acls),
+            Self::BlockPublicPolicy => access.block.is_some_and(|block| block.block_public_policy),
         }
     }
 
-    pub(crate) fn set(self, record: &mut Restrictions, bucket: &str, is_on: bool, epoch: Epoch, now: Timestamp) {
+    pub(crate) fn set(self, restrictions: &mut Restrictions, bucket: &str, is_on: bool, epoch: Epoch, now: Timestamp) {
         let scope = format!("{}{bucket}:on", self.prefix());
         if is_on {
-            record.impose(Subject::Denial { scope, what: epoch.0.to_string() }, now);
+            restrictions.impose(Restriction::Denial { scope, description: epoch.0.to_string() }, now);
         } else {
-            let known = Vec::from_iter(record.imposed().filter(|subject| subject.scope() == Some(&scope)).cloned());
-            known.into_iter().for_each(|subject| record.lift(subject));
+            let imposed_subjects =
+                Vec::from_iter(restrictions.imposed().filter(|subject| subject.scope() == Some(&scope)).cloned());
+            imposed_subjects.into_iter().for_each(|subject| restrictions.lift(subject));
         }
     }
 
-    /// The buckets in which the entries switch this guard on, and when they do.
+    /// Returns the buckets in which the entries enable this guard, each with the time at which it was enabled.
     pub(crate) fn buckets(self, entries: &Restrictions) -> impl Iterator<Item = (&str, Timestamp)> {
-        let in_force = entries.entries().filter(|(_, entry)| !entry.is_lifted);
-        in_force.filter_map(move |(subject, entry)| {
+        let active_entries = entries.entries().filter(|(_, entry)| !entry.is_lifted);
+        active_entries.filter_map(move |(subject, entry)| {
             Some((subject.scope()?.strip_prefix(self.prefix())?.strip_suffix(":on")?, entry.imposed))
         })
     }
 
-    /// Whether the guard was switched on in any cell by the time `at`, and has stayed on there.
-    pub fn was_on(self, all: &Restrictions, bucket: &str, at: Timestamp) -> bool {
-        self.buckets(all).any(|(name, since)| name == bucket && since <= at)
+    /// Whether some cell had enabled the guard for this bucket by `time`, and has not disabled it since.
+    pub fn was_on(self, restrictions: &Restrictions, bucket: &str, time: Timestamp) -> bool {
+        self.buckets(restrictions).any(|(name, since)| name == bucket && since <= time)
     }
 
     fn prefix(self) -> &'static str {
@@ -71,17 +73,19 @@ impl Guard {
     }
 }
 
-/// If the `missing` entries block new public ACLs or policies, adds blocks of the existing ones. This applies to guards
-/// from before `served_until`, the time until which the bucket has accepted requests without them.
+/// Returns `missing`, the restrictions that the cell received late, with additional blocks. If a bucket should have
+/// rejected new public ACLs or policies before `served_until`, it may have accepted some while the guard was missing.
+/// All of its existing public ACLs or policies are therefore blocked too.
 pub(crate) fn with_wider_blocks(missing: &Restrictions, served_until: Timestamp) -> Restrictions {
-    let mut all = missing.clone();
+    let mut widened = missing.clone();
     for (guard, block) in [(Guard::BlockPublicAcls, "acls"), (Guard::BlockPublicPolicy, "policies")] {
         for (bucket, since) in guard.buckets(missing).filter(|(_, since)| *since < served_until) {
-            all.impose(
-                Subject::Denial { scope: format!("bucket {bucket} public {block}"), what: String::new() },
+            widened.impose(
+                Restriction::Denial { scope: format!("bucket {bucket} public {block}"), description: String::new() },
                 since,
             );
         }
     }
-    all
+
+    widened
 }

@@ -1,26 +1,27 @@
-//! Finds the statements that an identity has through its groups and managed policies.
+//! Finds the policy statements that an IAM identity inherits from its groups and managed policies.
 
 use super::{
     statements::{Document, canonical, is_denial, parse},
     withdrawals::ANY_STATEMENT,
 };
 use crate::{
-    history::Rows,
+    history::RowReader,
     identity::{Identity, IdentityKind, ManagedPolicy},
     keys::identities,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use serde_json::Value;
 
 #[derive(Clone, Copy)]
-pub enum Source {
+pub enum StatementSource {
     Policy,
     Group,
 }
 
-impl Source {
-    /// The scope of the entries that list an identity's sources of denials.
+impl StatementSource {
+    /// Returns the scope of the restriction entries that list the identity's managed policies or groups that contain
+    /// `Deny` statements. A scope is the string that identifies a resource in an entry.
     pub fn scope(self, identity: &str) -> String {
         match self {
             Self::Policy => format!("{identity}:policies"),
@@ -28,15 +29,15 @@ impl Source {
         }
     }
 
-    /// The id of the identity in such a scope.
-    pub fn identity_in(scope: &str) -> Option<&str> {
+    /// Extracts the identity's id from a scope that was built by [`Self::scope`].
+    pub fn parse_identity_id(scope: &str) -> Option<&str> {
         [Self::Policy, Self::Group].into_iter().find_map(|source| scope.strip_suffix(&source.scope("")))
     }
 
-    /// The source's id, and when it was created.
-    pub fn origin(
+    /// Returns the id and the creation time of the policy or group.
+    pub fn id_and_creation_time(
         self,
-        rows: &impl Rows,
+        rows: &impl RowReader,
         account: AccountId,
         name: &str,
     ) -> Result<Option<(String, Timestamp)>, StoreError> {
@@ -48,27 +49,30 @@ impl Source {
         })
     }
 
-    /// The name. That of a group is followed by its id, because it can be renamed.
-    pub fn reference(self, rows: &impl Rows, account: AccountId, name: &str) -> Result<String, StoreError> {
-        Ok(match (self, self.origin(rows, account, name)?) {
+    /// Returns the text that refers to the policy or group in a restriction entry. This is its name, followed by the id
+    /// for a group, because groups can be renamed.
+    pub fn reference(self, rows: &impl RowReader, account: AccountId, name: &str) -> Result<String, StoreError> {
+        Ok(match (self, self.id_and_creation_time(rows, account, name)?) {
             (Self::Group, Some((id, _))) => format!("{name} {id}"),
             (Self::Group | Self::Policy, _) => name.into(),
         })
     }
 
-    pub fn statements(self, rows: &impl Rows, account: AccountId, name: &str) -> Result<Vec<Value>, StoreError> {
-        let of_policy = |ManagedPolicy { versions, default, .. }| {
-            let version = versions.into_iter().find(|version| version.number == default)?;
+    pub fn statements(self, rows: &impl RowReader, account: AccountId, name: &str) -> Result<Vec<Value>, StoreError> {
+        let policy_statements = |ManagedPolicy { versions, default_version, .. }| {
+            let version = versions.into_iter().find(|version| version.number == default_version)?;
             Some(Document::parse(&version.document).statements)
         };
+
         match self {
-            // The predefined policies have no rows, and deny nothing.
+            // A policy without a row is a predefined one. Those contain no `Deny` statements, so represent it with a
+            // generic `Allow`.
             Self::Policy => Ok(rows
                 .row(&identities::policy(account, name))?
-                .and_then(of_policy)
+                .and_then(policy_statements)
                 .unwrap_or_else(|| vec![parse(ANY_STATEMENT)])),
             Self::Group => match rows.row(&identities::identity(account, IdentityKind::Group, name))? {
-                Some(group) => statements_of(rows, account, &group),
+                Some(group) => identity_statements(rows, account, &group),
                 None => Ok(Vec::new()),
             },
         }
@@ -76,26 +80,43 @@ impl Source {
 }
 
 /// The `Deny` statements in the inline and attached policies of an identity and its groups.
-pub fn denials_of(rows: &impl Rows, account: AccountId, identity: &Identity) -> Result<Vec<String>, StoreError> {
-    Ok(statements_of(rows, account, identity)?.iter().filter(|one| is_denial(one)).map(canonical).collect())
+pub fn identity_denials(
+    rows: &impl RowReader,
+    account: AccountId,
+    identity: &Identity,
+) -> Result<Vec<String>, StoreError> {
+    Ok(identity_statements(rows, account, identity)?
+        .iter()
+        .filter(|statement| is_denial(statement))
+        .map(canonical)
+        .collect())
 }
 
-fn statements_of(rows: &impl Rows, account: AccountId, identity: &Identity) -> Result<Vec<Value>, StoreError> {
-    let mut all: Vec<_> = identity.policies.iter().flat_map(|one| Document::parse(&one.document).statements).collect();
-    for (source, names) in [(Source::Policy, &identity.attached), (Source::Group, &identity.groups)] {
+fn identity_statements(
+    rows: &impl RowReader,
+    account: AccountId,
+    identity: &Identity,
+) -> Result<Vec<Value>, StoreError> {
+    let mut statements: Vec<_> =
+        identity.policies.iter().flat_map(|policy| Document::parse(&policy.document).statements).collect();
+    for (source, names) in [(StatementSource::Policy, &identity.attached), (StatementSource::Group, &identity.groups)] {
         for name in names {
-            all.extend(source.statements(rows, account, name)?);
+            statements.extend(source.statements(rows, account, name)?);
         }
     }
-    Ok(all)
+    Ok(statements)
 }
 
-/// The scopes of an identity's groups and managed policies.
-pub fn source_scopes(rows: &impl Rows, account: AccountId, identity: &Identity) -> Result<Vec<String>, StoreError> {
+/// Returns the restriction scopes of an identity's groups and managed policies.
+pub fn source_scopes(
+    rows: &impl RowReader,
+    account: AccountId,
+    identity: &Identity,
+) -> Result<Vec<String>, StoreError> {
     let mut scopes: Vec<_> =
         identity.attached.iter().map(|name| format!("policy {}", name.to_ascii_lowercase())).collect();
     for name in &identity.groups {
-        scopes.extend(Source::Group.origin(rows, account, name)?.map(|(id, _)| id));
+        scopes.extend(StatementSource::Group.id_and_creation_time(rows, account, name)?.map(|(id, _)| id));
     }
     Ok(scopes)
 }

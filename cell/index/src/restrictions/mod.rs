@@ -1,7 +1,9 @@
-//! The cell's copy of an account's `Restrictions`, and the configuration that awaits a confirmation.
+//! The cell's copy of an account's `Restrictions`, and the configuration that is paused until an operator confirms it.
+//! A restriction records a removal of access, so that a restore or failover cannot undo it. It is imposed when the
+//! access is removed, and lifted when the access is granted again.
 //!
-//! The index records every withdrawal of access. When older rows come back, or newer restrictions arrive, it changes
-//! the rows to comply. Requests therefore read the restrictions only for sessions, which have no rows.
+//! When older rows are restored, or newer restrictions arrive, the index changes the rows to comply. Requests therefore
+//! need not read the restrictions, except to check sessions, which have no rows.
 
 pub(crate) mod attributes;
 mod conditions;
@@ -14,13 +16,13 @@ pub mod requests;
 pub(crate) mod revocations;
 mod rules;
 pub(crate) mod statements;
+pub mod suspect_sessions;
 pub(crate) mod texts;
-pub mod undue;
 mod values;
 pub(crate) mod withdrawals;
 
 use crate::{
-    keys::{self, accounts, tags::AccountTag, within},
+    keys::{self, accounts, entry_with_prefix, tags::AccountTag},
     named_key::NamedKey,
     queue::{Queue, read::rows},
     record::BucketId,
@@ -28,36 +30,40 @@ use crate::{
 use bulkhead_model::{
     AccountId, Epoch, Timestamp,
     api::cell::Activation,
-    restrictions::{Entry, Restrictions, Subject},
+    restrictions::{Restriction, RestrictionState, Restrictions},
 };
-use bulkhead_moves::Presence;
-use bulkhead_replica::{Family, Reader, StoreError};
+use bulkhead_raft_store::{Family, Reader, StoreError};
+use bulkhead_transfer::Presence;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
-/// In `Subject::RoleSessions`, all sessions that were obtained with the token of an identity provider.
+/// A value for `Restriction::RoleSessions` that selects all sessions that were obtained with the token of an identity
+/// provider.
 pub const WEB_SESSIONS: &str = "identity providers";
-/// Likewise, those that were obtained with the session of another role.
+/// A value for `Restriction::RoleSessions` that selects all sessions that were obtained with the session of another
+/// role.
 pub const CHAINED_SESSIONS: &str = "roles";
-/// In the name of an `ItemKind::LateRevocation`, precedes a resource.
-pub const PRINCIPALS_OF: &str = "principals that lost access to ";
-/// The inline policy that receives the `Deny` statements that an identity lacks.
+/// The prefix that precedes a resource in the name of a `ConfigItemKind::LateRevocation`.
+pub const LOST_ACCESS_PREFIX: &str = "principals that lost access to ";
+/// The name of the inline policy to which an identity's missing `Deny` statements are added.
 pub const DENIALS_POLICY: &str = "BulkheadRestrictions";
-/// The tag with the name that a user or group has lost. Managing it requires permission for that name too.
-pub const LATER_NAME: &str = "bulkhead:later-name";
-/// The attribute of a webhook's queue that holds its topic and its withdrawn subscription.
+/// If the renaming of a user or group was lost, this tag holds the newer name. Managing the identity then requires
+/// permission for that name too.
+pub const LATER_NAME_TAG: &str = "bulkhead:later-name";
+/// The attribute in which a webhook's queue saves its topic and subscription, after a restriction has removed the
+/// subscription.
 pub(crate) const REMOVED_SUBSCRIPTION: &str = "BulkheadRemovedSubscription";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestrictCommand {
-    /// Applies the directory's restrictions, unless the account is a copy or is being moved.
+    /// Applies restrictions from the control plane, unless the account is a copy or is being moved.
     Merge(Restrictions),
     Activate {
         activation: Activation,
         day_ms: u64,
     },
-    /// Resumes what is paused in the account, or in one bucket.
+    /// Resumes the paused items of the account, or of one bucket.
     Confirm {
         bucket: Option<String>,
         restores_access: bool,
@@ -65,56 +71,61 @@ pub enum RestrictCommand {
     ResumeObjectAccess {
         bucket: Option<String>,
     },
-    /// Precedes a copy between two buckets, if the tags in the source may be outdated.
+    /// Records that objects are about to be copied between two buckets. Sent if the tags in the source bucket may be
+    /// outdated.
     RecordCopy {
         source: String,
         destination: String,
     },
-    /// Precedes a copy that replaces the tags of its own source, if the object may have unsent changes.
+    /// Records that an object is about to be copied onto itself with new tags. Sent if the object may have changes that
+    /// were lost in a failover.
     RecordRetagging {
         bucket: String,
     },
-    /// Stores a KMS key that only a deposed cell had, unless the account has got or deleted it meanwhile.
+    /// Stores a KMS key that existed only in the cell that lost the account in a failover, unless the account has
+    /// received or deleted the key in the meantime.
     SaveKey(Box<NamedKey>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredRestriction {
-    pub subject: Subject,
-    pub entry: Entry,
-    /// Since when the account's rows reflect the entry. That can be long after another cell has imposed it.
-    pub applied: Timestamp,
+    pub subject: Restriction,
+    pub entry: RestrictionState,
+    /// The time since which the account's rows reflect the entry. This can be long after another cell imposed the
+    /// entry.
+    pub applied_at: Timestamp,
 }
 
 impl StoredRestriction {
-    /// Whether a cell that lacks this entry may drop versions or messages that it should have kept, by itself or at the
-    /// request of somebody who has lost access.
+    /// Whether a cell without this entry may delete versions or messages that it should have kept, either automatically
+    /// or at the request of a principal that has lost access.
     pub fn affects_retention(&self) -> bool {
         let settings = [
-            attributes::VERSIONING,
-            attributes::LIFECYCLE,
-            attributes::OBJECT_LOCK,
-            attributes::CUSTOMER_KEYS,
-            attributes::MESSAGE_RETENTION,
-            attributes::DEAD_LETTERS,
+            attributes::VERSIONING_SUFFIX,
+            attributes::LIFECYCLE_SUFFIX,
+            attributes::OBJECT_LOCK_SUFFIX,
+            attributes::CUSTOMER_KEYS_SUFFIX,
+            attributes::MESSAGE_RETENTION_SUFFIX,
+            attributes::DEAD_LETTERS_SUFFIX,
         ];
-        revocations::Revocation::of(&self.subject).is_some() && !self.entry.is_lifted
-            || matches!(&self.subject, Subject::Grant { what, .. } if what.starts_with("dead letters "))
-            || matches!(&self.subject, Subject::Denial { scope, .. } if scope.starts_with("key ") && !self.entry.is_lifted)
-            || settings.iter().any(|setting| attributes::key(&self.subject, setting).is_some())
+
+        revocations::Revocation::from_subject(&self.subject).is_some() && !self.entry.is_lifted
+            || matches!(&self.subject, Restriction::Grant { description: detail, .. } if detail.starts_with("dead letters "))
+            || matches!(&self.subject, Restriction::Denial { scope, .. } if scope.starts_with("key ") && !self.entry.is_lifted)
+            || settings.iter().any(|setting| attributes::condition_key(&self.subject, setting).is_some())
     }
 }
 
 /// A row of an account's configuration, identified in the same way in every cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
-    pub kind: ItemKind,
+pub struct ConfigItem {
+    pub kind: ConfigItemKind,
     /// The name of the bucket, or the part of the row's key after the account.
     pub name: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ItemKind {
+pub enum ConfigItemKind {
     Policy,
     Group,
     User,
@@ -129,187 +140,211 @@ pub enum ItemKind {
     AccessKey,
     Notifications,
     BucketTags,
-    /// The ACLs of all objects in a bucket. This kind and the next two have no row, and can only be paused.
+    /// The ACLs of all objects in a bucket. This kind, `ObjectTags` and `KeyDeletion` have no row, and can only be
+    /// paused.
     ObjectAcls,
     ObjectTags,
     KeyDeletion,
     /// An alias of a KMS key.
     Alias,
-    /// A bucket or some of its objects may have lost a KMS key or a lock. This kind has no row, and is only reported.
+    /// A change of the KMS key or object lock of a bucket or some of its objects may have been lost. This kind has no
+    /// row, and is only reported to the operator.
     ObjectProtection,
     Logging,
-    /// An access key that worked for a while after it was revoked or restricted. This kind is only reported too.
+    /// An access key that worked for a while after it was revoked or restricted. This kind is only reported to the
+    /// operator.
     LateRevocation,
-    /// Any version in a bucket may have lost its lock, so none can be deleted. Accompanies `ObjectProtection`.
+    /// Any version in a bucket may have lost its lock, so none can be deleted. This kind is always paused together with
+    /// `ObjectProtection`.
     ObjectLocks,
-    /// The account's record has dropped entries, so any policy may lack a `Deny` statement. This kind is only reported.
+    /// Some of the account's restrictions were dropped for lack of space, so any policy may be missing a `Deny`
+    /// statement. This kind is only reported to the operator.
     ForgottenDenials,
-    /// Reports a `Subject::NewerBackup`. The name is its time.
+    /// A backup may contain changes that the account has lost: see `Restriction::NewerBackup`. The item's name is the
+    /// time of the backup.
     NewerBackup,
 }
 
-impl Item {
-    pub fn new(kind: ItemKind, name: impl AsRef<[u8]>) -> Self {
+impl ConfigItem {
+    pub fn new(kind: ConfigItemKind, name: impl AsRef<[u8]>) -> Self {
         Self { kind, name: name.as_ref().to_vec() }
     }
 
     pub fn is_webhook(&self) -> bool {
-        self.kind == ItemKind::Queue && self.name.starts_with(Queue::WEBHOOK_PREFIX.as_bytes())
+        self.kind == ConfigItemKind::Queue && self.name.starts_with(Queue::WEBHOOK_PREFIX.as_bytes())
     }
 
-    /// Whether the item is the expiry of the writes that a failover has left behind.
+    /// Whether the item is the lifecycle rule that expires unsent writes, which had not reached the standby before a
+    /// failover.
     pub fn is_unsent(&self) -> bool {
-        self.kind == ItemKind::Lifecycle && crate::unsent::is_hidden(&String::from_utf8_lossy(&self.name))
+        self.kind == ConfigItemKind::Lifecycle && crate::unsent::is_hidden(&String::from_utf8_lossy(&self.name))
     }
 
     pub fn is_object_access(&self) -> bool {
-        matches!(self.kind, ItemKind::ObjectAcls | ItemKind::ObjectTags)
+        matches!(self.kind, ConfigItemKind::ObjectAcls | ConfigItemKind::ObjectTags)
     }
 
     /// Whether the item sends data out of the account.
     pub fn is_delivery(&self) -> bool {
-        self.kind == ItemKind::Replication || self.is_webhook()
+        self.kind == ConfigItemKind::Replication || self.is_webhook()
     }
 }
 
-/// Lifecycle rules, a delivery or a loss of access that an operator must confirm.
+/// An item that waits for an operator's confirmation: paused lifecycle rules, a paused replication or webhook, or a
+/// reported loss of access.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Paused(pub Item);
+pub struct PausedItem(pub ConfigItem);
 
 /// The value that a row had before restrictions were applied to it. Kept until the row changes again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Withdrawn {
-    pub item: Item,
+pub struct WithdrawnItem {
+    pub item: ConfigItem,
     pub original: Option<Bytes>,
 }
 
-pub fn of(view: &dyn Reader, account: AccountId) -> Result<Restrictions, StoreError> {
-    since(view, account, Timestamp::default())
+pub fn load(view: &dyn Reader, account: AccountId) -> Result<Restrictions, StoreError> {
+    load_since(view, account, Timestamp::default())
 }
 
-/// The entries that the account's state at the time `past` may not reflect.
-pub fn since(view: &dyn Reader, account: AccountId, past: Timestamp) -> Result<Restrictions, StoreError> {
+/// Loads the entries that the account's state at `past_time` may not reflect.
+pub fn load_since(view: &dyn Reader, account: AccountId, past_time: Timestamp) -> Result<Restrictions, StoreError> {
     let mut entries = Vec::new();
-    for (_, stored) in rows(view, &accounts::of_kind(AccountTag::Restriction, account), &[], usize::MAX)? {
-        let StoredRestriction { subject, entry, applied } = stored;
-        // This entry is rewritten whenever the record overflows, and has the time of the last entry that was dropped.
-        let at = if subject == Subject::Forgotten { entry.imposed } else { entry.imposed.max(applied) };
-        if at >= past {
+    for (_, stored) in rows(view, &accounts::kind_prefix(AccountTag::Restriction, account), &[], usize::MAX)? {
+        let StoredRestriction { subject, entry, applied_at } = stored;
+        // The `Forgotten` entry is rewritten whenever the restrictions exceed their size limit, so ignore when it was
+        // applied. Its `imposed` time is that of the last entry that was dropped.
+        let effective_at =
+            if subject == Restriction::Forgotten { entry.imposed } else { entry.imposed.max(applied_at) };
+        if effective_at >= past_time {
             entries.push((subject, entry));
         }
     }
+
     Ok(entries.into())
 }
 
-/// Whether another cell or a backup may have changes of the account that this cell lacks. A request that changes
-/// nothing here may then still withdraw access that they grant.
-pub fn lacks_changes(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(lacks_changes_since(view, account)?.is_some())
+/// Whether another cell or a backup may have changes of the account that are missing from this cell. If so, even a
+/// request that changes nothing here must be recorded, because it may withdraw access that those changes grant.
+pub fn has_missing_changes(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(missing_changes_since(view, account)?.is_some())
 }
 
-/// The time of the first recovery whose lost changes are still missing.
-pub fn lacks_changes_since(view: &dyn Reader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
-    let missing = losses(view, account)?.filter(|loss| !loss.entry.is_lifted);
-    Ok(missing.map(|loss| loss.entry.imposed.min(loss.applied)).min())
+/// Returns the time of the earliest failover or recovery whose lost changes are still missing.
+pub fn missing_changes_since(view: &dyn Reader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
+    let unresolved_losses = losses(view, account)?.filter(|loss| !loss.entry.is_lifted);
+    Ok(unresolved_losses.map(|loss| loss.entry.imposed.min(loss.applied_at)).min())
 }
 
-/// The periods whose changes were missing from the account just before the time `at`, and were never saved. A cell that
-/// served the account then did not know of them.
-pub(crate) fn gaps_before(
+/// Returns the periods whose changes were lost before `time` and have never been recovered. The cell that served the
+/// account at `time` did not have these changes.
+pub(crate) fn lost_periods_before(
     view: &dyn Reader,
     account: AccountId,
-    at: Timestamp,
+    time: Timestamp,
 ) -> Result<Vec<RangeInclusive<Timestamp>>, StoreError> {
-    let unsaved = losses(view, account)?.map(|loss| loss.entry).filter(|entry| !entry.is_lifted && entry.imposed < at);
-    let Some(first) = unsaved.map(|entry| entry.imposed).min() else { return Ok(Vec::new()) };
+    let unsaved_losses =
+        losses(view, account)?.map(|loss| loss.entry).filter(|entry| !entry.is_lifted && entry.imposed < time);
+    let Some(first_loss_at) = unsaved_losses.map(|entry| entry.imposed).min() else { return Ok(Vec::new()) };
 
-    let mut all = gaps(&of(view, account)?);
-    all.retain(|gap| *gap.end() >= first && *gap.end() < at);
-    // A later loss from the same time on has replaced the entry.
-    Ok(if all.is_empty() { vec![Timestamp::default()..=first] } else { all })
+    let mut periods = lost_periods(&load(view, account)?);
+    periods.retain(|period| *period.end() >= first_loss_at && *period.end() < time);
+    // A period can be missing because a later loss with the same start time has replaced its entry. In that case,
+    // assume that any change before the first loss may be missing.
+    Ok(if periods.is_empty() { vec![Timestamp::default()..=first_loss_at] } else { periods })
 }
 
-/// The periods whose changes a recovery may have lost, in the order of the recoveries.
-pub(crate) fn gaps(restrictions: &Restrictions) -> Vec<RangeInclusive<Timestamp>> {
-    let mut gaps = Vec::new();
+/// Returns the periods whose changes may have been lost in a failover or recovery, ordered by their end.
+pub(crate) fn lost_periods(restrictions: &Restrictions) -> Vec<RangeInclusive<Timestamp>> {
+    let mut periods = Vec::new();
     for (subject, entry) in restrictions.entries() {
-        if let Subject::LostReplicas(since) = subject {
-            gaps.push(*since..=entry.imposed);
+        if let Restriction::LostReplicas(since) = subject {
+            periods.push(*since..=entry.imposed);
         }
     }
-    gaps.sort_by_key(|gap| *gap.end());
-    gaps
+    periods.sort_by_key(|period| *period.end());
+    periods
 }
 
-/// Whether the account has ever lost changes. Its rows may then have denials that its record shows as lifted.
+/// Whether the account has ever lost changes in a failover or recovery. If so, its rows may still contain denials that
+/// were removed in the lost changes.
 pub fn was_recovered(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
     Ok(losses(view, account)?.next().is_some())
 }
 
-/// The epoch under which a served account records its changes. The time of the last loss is added, because the recovery
-/// of a cell keeps the account's epoch, and later entries must not hide the lost ones.
+/// Returns the epoch number to store in new restriction entries, or `None` if the cell does not serve the account.
+/// Entries with different epochs do not replace each other. Recovering a cell does not change the account's epoch, so
+/// the time of the last data loss is added to keep new entries distinct from the lost ones.
 pub(crate) fn recording_epoch(view: &dyn Reader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
-    let Presence::Serving { epoch } = crate::residence::of(view, account)?.presence else { return Ok(None) };
-    let last_loss = losses(view, account)?.map(|loss| loss.entry.imposed).max().unwrap_or_default();
-    Ok(Some(Epoch(epoch.0 + last_loss.0)))
+    let Presence::Serving { epoch } = crate::move_state::load(view, account)?.presence else { return Ok(None) };
+    let last_loss_at = losses(view, account)?.map(|loss| loss.entry.imposed).max().unwrap_or_default();
+    Ok(Some(Epoch(epoch.0 + last_loss_at.0)))
 }
 
 pub(crate) fn losses(
     view: &dyn Reader,
     account: AccountId,
 ) -> Result<impl Iterator<Item = StoredRestriction>, StoreError> {
-    let stored = rows::<StoredRestriction>(view, &keys::restrictions::lost_changes(account), &[], usize::MAX)?;
-    Ok(stored.into_iter().map(|(_, loss)| loss).filter(|loss| matches!(loss.subject, Subject::LostChanges { .. })))
+    let stored_entries =
+        rows::<StoredRestriction>(view, &keys::restrictions::lost_changes_prefix(account), &[], usize::MAX)?;
+    Ok(stored_entries
+        .into_iter()
+        .map(|(_, loss)| loss)
+        .filter(|loss| matches!(loss.subject, Restriction::LostChanges { .. })))
 }
 
-/// Whether the account lacks changes, or has saved writes that are not merged yet.
+/// Whether the account is missing changes, or has writes that were recovered after a failover but are not yet merged
+/// into their buckets.
 pub fn may_have_unsent(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(crate::unsent::bucket(view, account)?.is_some() || lacks_changes(view, account)?)
+    Ok(crate::unsent::hidden_bucket(view, account)?.is_some() || has_missing_changes(view, account)?)
 }
 
-pub fn entry(view: &dyn Reader, account: AccountId, subject: &Subject) -> Result<Option<Entry>, StoreError> {
+pub fn entry(
+    view: &dyn Reader,
+    account: AccountId,
+    subject: &Restriction,
+) -> Result<Option<RestrictionState>, StoreError> {
     Ok(keys::restrictions::entry(account, subject).get(view)?.map(|stored| stored.entry))
 }
 
-pub fn paused(view: &dyn Reader, account: AccountId) -> Result<Vec<Item>, StoreError> {
-    let stored = rows(view, &accounts::of_kind(AccountTag::Paused, account), &[], usize::MAX)?;
-    Ok(stored.into_iter().map(|(_, Paused(item))| item).collect())
+pub fn paused_items(view: &dyn Reader, account: AccountId) -> Result<Vec<ConfigItem>, StoreError> {
+    let paused_rows = rows(view, &accounts::kind_prefix(AccountTag::Paused, account), &[], usize::MAX)?;
+    Ok(paused_rows.into_iter().map(|(_, PausedItem(item))| item).collect())
 }
 
 pub fn is_paused(
     view: &dyn Reader,
     account: AccountId,
-    kind: ItemKind,
+    kind: ConfigItemKind,
     name: impl AsRef<[u8]>,
 ) -> Result<bool, StoreError> {
-    Ok(keys::restrictions::paused(account, &Item::new(kind, name)).get(view)?.is_some())
+    Ok(keys::restrictions::paused(account, &ConfigItem::new(kind, name)).get(view)?.is_some())
 }
 
-/// Whether the ACLs or the tags of a bucket's objects must grant nothing.
-pub fn is_paused_in(view: &dyn Reader, bucket: BucketId, kind: ItemKind) -> Result<bool, StoreError> {
+/// Whether an item of this kind is paused for a bucket. For example, paused object ACLs or tags must not grant access.
+pub fn is_paused_for_bucket(view: &dyn Reader, bucket: BucketId, kind: ConfigItemKind) -> Result<bool, StoreError> {
     let Some(state) = keys::buckets::state(bucket).get(view)? else { return Ok(false) };
     is_paused(view, state.owner, kind, state.name)
 }
 
-/// Records when an operator ended the pause of a bucket's object tags.
-pub(crate) fn confirmed_tags(bucket: &str) -> Subject {
-    Subject::Denial { scope: format!("confirmed tags of {bucket}"), what: "before".into() }
+/// Returns the subject that records when an operator ended the pause of a bucket's object tags.
+pub(crate) fn tags_confirmation_subject(bucket: &str) -> Restriction {
+    Restriction::Denial { scope: format!("confirmed tags of {bucket}"), description: "before".into() }
 }
 
-/// Whether the objects that a bucket had at the time `at` may have had outdated tags.
+/// Whether the objects that a bucket had at `time` may have had outdated tags.
 pub(crate) fn had_outdated_tags(
     view: &dyn Reader,
     account: AccountId,
     bucket: &str,
-    at: Timestamp,
+    time: Timestamp,
 ) -> Result<bool, StoreError> {
-    let confirmation = entry(view, account, &confirmed_tags(bucket))?;
-    let forgotten = entry(view, account, &Subject::Forgotten)?;
-    Ok(confirmation.or(forgotten).is_some_and(|entry| at <= entry.imposed))
+    let confirmation = entry(view, account, &tags_confirmation_subject(bucket))?;
+    let forgotten_entry = entry(view, account, &Restriction::Forgotten)?;
+    Ok(confirmation.or(forgotten_entry).is_some_and(|entry| time <= entry.imposed))
 }
 
 /// Whether the item is a webhook whose subscription was withdrawn.
-pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &Item) -> Result<bool, StoreError> {
+pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &ConfigItem) -> Result<bool, StoreError> {
     let queue = keys::queues::queue(account, &String::from_utf8_lossy(&item.name)).get(view)?;
     Ok(queue.is_some_and(|queue| queue.attributes.iter().any(|(name, _)| name == REMOVED_SUBSCRIPTION)))
 }
@@ -321,20 +356,21 @@ pub fn must_record_copy(
     source: &str,
     destination: &str,
 ) -> Result<bool, StoreError> {
-    if is_paused(view, account, ItemKind::ObjectTags, source)? {
-        return Ok(!is_paused(view, account, ItemKind::ObjectTags, destination)?);
+    if is_paused(view, account, ConfigItemKind::ObjectTags, source)? {
+        return Ok(!is_paused(view, account, ConfigItemKind::ObjectTags, destination)?);
     }
     let Some(epoch) = recording_epoch(view, account)? else { return Ok(false) };
-    Ok(lacks_changes(view, account)? && entry(view, account, &Subject::copy(source, destination, epoch))?.is_none())
+    Ok(has_missing_changes(view, account)?
+        && entry(view, account, &Restriction::for_copy(source, destination, epoch))?.is_none())
 }
 
-pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {
-    let stored = rows(view, &accounts::of_kind(AccountTag::Withdrawn, account), &[], usize::MAX)?;
-    Ok(stored.into_iter().map(|(_, withdrawn)| withdrawn).collect())
+pub fn withdrawn_items(view: &dyn Reader, account: AccountId) -> Result<Vec<WithdrawnItem>, StoreError> {
+    let withdrawn_rows = rows(view, &accounts::kind_prefix(AccountTag::Withdrawn, account), &[], usize::MAX)?;
+    Ok(withdrawn_rows.into_iter().map(|(_, withdrawn)| withdrawn).collect())
 }
 
-/// Up to `max` accounts above `after` that have a row whose key consists of `tag`, the account and possibly more.
-pub fn accounts_with(
+/// Returns up to `max` accounts above `after` that have a row of type `tag` in `family`.
+pub fn accounts_with_row_type(
     view: &dyn Reader,
     family: Family,
     tag: u8,
@@ -342,12 +378,13 @@ pub fn accounts_with(
     max: usize,
 ) -> Result<Vec<AccountId>, StoreError> {
     let mut cursor = view.cursor_before(family, &[tag + 1]);
-    let mut found: Vec<AccountId> = Vec::new();
-    while found.len() < max {
-        let next = found.last().copied().or(after).map_or(0, |last| last.value() + 1);
-        cursor.seek(&[&[tag][..], &next.to_be_bytes()].concat())?;
-        let Some((rest, _)) = within(&*cursor, &[tag]) else { break };
-        found.push(accounts::account("a row of an account", rest.get(..8).unwrap_or(rest))?);
+    let mut account_ids: Vec<AccountId> = Vec::new();
+    while account_ids.len() < max {
+        let next_id = account_ids.last().copied().or(after).map_or(0, |last_account| last_account.value() + 1);
+        cursor.seek(&[&[tag][..], &next_id.to_be_bytes()].concat())?;
+        let Some((rest, _)) = entry_with_prefix(&*cursor, &[tag]) else { break };
+        account_ids.push(accounts::parse_account("a row of an account", rest.get(..8).unwrap_or(rest))?);
     }
-    Ok(found)
+
+    Ok(account_ids)
 }

@@ -1,10 +1,11 @@
-//! Keeps the revocations of a deleted bucket or queue when its name is used again.
+//! Keeps the revocations of a deleted bucket or queue in force when its name is used again.
 //!
-//! Scopes contain names, so opening the new resource lifts the entries of the old one. Copies of those entries under
-//! another scope stay in force, and apply to any state that is older than the original entry.
+//! A revocation is recorded as a restriction entry, whose scope contains the resource's name. Granting access to the
+//! new resource would therefore cancel the entries of the old one. To prevent that, the old entries are copied to a
+//! separate predecessor scope. The copies apply whenever a state is restored that is older than the original entry.
 
-use super::{attributes::LATEST_VALUE, withdrawals};
-use bulkhead_model::restrictions::{Restrictions, Subject};
+use super::{attributes::LATEST_VALUE_SUFFIX, withdrawals};
+use bulkhead_model::restrictions::{Restriction, Restrictions};
 
 const PREFIX: &str = "earlier ";
 
@@ -12,39 +13,41 @@ pub fn scope(original: &str) -> String {
     format!("{PREFIX}{original}")
 }
 
-/// `None` unless the subject restricts the resource, which is given as in `queue jobs`.
-pub fn copy(subject: &Subject, resource: &str) -> Option<Subject> {
+/// Returns a copy of `subject` in the predecessor scope, or `None` if the subject does not restrict `resource`. The
+/// resource is given by kind and name, such as `queue jobs`.
+pub fn to_predecessor(subject: &Restriction, resource: &str) -> Option<Restriction> {
     with_scope(subject, |original| {
         let rest = original.strip_prefix(resource)?;
-        let is_own = rest.is_empty() || rest.starts_with([' ', ':']);
-        (is_own && !rest.ends_with(LATEST_VALUE)).then(|| scope(original))
+        let is_same_resource = rest.is_empty() || rest.starts_with([' ', ':']);
+        (is_same_resource && !rest.ends_with(LATEST_VALUE_SUFFIX)).then(|| scope(original))
     })
 }
 
-/// Whether the scope holds copies, which may stem from several resources.
-pub fn is_copied(scope: &str) -> bool {
+/// Whether this is a predecessor scope. Its entries may come from several earlier resources with the same name.
+pub fn is_predecessor_scope(scope: &str) -> bool {
     scope.starts_with(PREFIX)
 }
 
-/// Whether the copy is an exception that an earlier resource of the same name did not make.
-pub fn is_new_exception(record: &Restrictions, copy: &Subject) -> bool {
-    let Subject::Remainder { scope, withdrawn, what } = copy else { return false };
-    let grant = Subject::Grant { scope: scope.clone(), what: withdrawn.clone() };
-    let is_known = record.get(copy).is_some() && !withdrawals::is_outdated(record, copy);
-    !what.starts_with('[') && record.get(&grant).is_some() && !is_known
+/// Whether `copy` is an exception to a withdrawal (it keeps part of the access), although an earlier resource with the
+/// same name has the same withdrawal without that exception.
+pub fn is_new_exception(restrictions: &Restrictions, copy: &Restriction) -> bool {
+    let Restriction::Remainder { scope, withdrawn, description: detail } = copy else { return false };
+    let grant = Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() };
+    let is_recorded = restrictions.get(copy).is_some() && !withdrawals::is_outdated(restrictions, copy);
+    !detail.starts_with('[') && restrictions.get(&grant).is_some() && !is_recorded
 }
 
-pub fn original(copy: &Subject) -> Option<Subject> {
+pub fn from_predecessor(copy: &Restriction) -> Option<Restriction> {
     with_scope(copy, |scope| scope.strip_prefix(PREFIX).map(String::from))
 }
 
-fn with_scope(subject: &Subject, change: impl Fn(&str) -> Option<String>) -> Option<Subject> {
-    let mut changed = subject.clone();
-    let (Subject::Grant { scope, .. } | Subject::Denial { scope, .. } | Subject::Remainder { scope, .. }) =
-        &mut changed
+fn with_scope(subject: &Restriction, change: impl Fn(&str) -> Option<String>) -> Option<Restriction> {
+    let mut new_subject = subject.clone();
+    let (Restriction::Grant { scope, .. } | Restriction::Denial { scope, .. } | Restriction::Remainder { scope, .. }) =
+        &mut new_subject
     else {
         return None;
     };
     *scope = change(scope)?;
-    Some(changed)
+    Some(new_subject)
 }

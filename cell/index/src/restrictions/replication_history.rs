@@ -1,155 +1,174 @@
-//! Records when a bucket's replication rules were added and removed. A version that a recovery sends late, or sends
-//! again, must not reach a destination that it was not written for.
+//! Records when a bucket's replication rules were added and removed. After a recovery, a version may be replicated late
+//! or a second time. It must then go only to the destinations that were configured when it was written.
 
 use super::grants::digest;
 use crate::{
     lifecycle::Filter,
-    replication::{Destination, Replication, Rule, Selected},
+    replication::{Destination, Replication, ReplicationCandidate, Rule},
 };
 use bulkhead_model::{
     Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The part of an enabled rule that decides which versions it selects.
 #[derive(Clone, Serialize, Deserialize)]
-struct Selection {
+struct RuleSelector {
     destination: String,
     filter: Filter,
     has_markers: bool,
     has_named_keys: bool,
 }
 
-impl Selection {
-    fn of(rule: &Rule) -> Self {
+impl RuleSelector {
+    fn from_rule(rule: &Rule) -> Self {
         Self {
             destination: rule.destination.bucket.clone(),
             filter: rule.filter.clone(),
-            has_markers: rule.markers != Some(false),
-            has_named_keys: rule.named_keys == Some(true),
+            has_markers: rule.replicates_markers != Some(false),
+            has_named_keys: rule.replicates_kms_objects == Some(true),
         }
     }
 
-    fn selects(&self, version: Selected<'_>) -> bool {
-        match version {
-            Selected::Object { subject, has_named_key } => {
-                self.filter.selects(&subject) && (self.has_named_keys || !has_named_key)
+    fn selects(&self, candidate: ReplicationCandidate<'_>) -> bool {
+        match candidate {
+            ReplicationCandidate::Object { filter_input, has_named_key } => {
+                self.filter.selects(&filter_input) && (self.has_named_keys || !has_named_key)
             }
-            Selected::Marker { key } => self.has_markers && !self.filter.needs_object() && self.filter.selects_key(key),
+            ReplicationCandidate::Marker { key } => {
+                self.has_markers && !self.filter.tests_size_or_tags() && self.filter.selects_key(key)
+            }
         }
     }
 }
 
-/// The text of an entry: the time, the digests of the added rules, and the removed rules.
+/// The JSON that a history entry stores: the time of the change, the digests of the added rules, and the removed rules.
 #[derive(Serialize, Deserialize)]
-struct Change(Timestamp, Vec<String>, Vec<Selection>);
+struct Change(Timestamp, Vec<String>, Vec<RuleSelector>);
 
 fn scope(bucket: &str) -> String {
     format!("replication history of {bucket}")
 }
 
-fn by_digest(replication: Option<&Replication>) -> BTreeMap<String, Selection> {
-    let enabled = replication.into_iter().flat_map(|all| &all.rules).filter(|rule| rule.is_enabled);
-    enabled.map(Selection::of).map(|selection| (digest(&selection), selection)).collect()
+fn selectors_by_digest(replication: Option<&Replication>) -> BTreeMap<String, RuleSelector> {
+    let enabled_rules = replication.into_iter().flat_map(|config| &config.rules).filter(|rule| rule.is_enabled);
+    enabled_rules.map(RuleSelector::from_rule).map(|rule_selector| (digest(&rule_selector), rule_selector)).collect()
 }
 
-/// The entry for a change of a bucket's configuration. `None` if the same versions are selected as before.
+/// Returns the history entry for a change of a bucket's replication configuration, or `None` if the new rules select
+/// the same versions as the old ones.
 pub(crate) fn entry(
     bucket: &str,
     before: Option<&Replication>,
     after: Option<&Replication>,
     now: Timestamp,
-) -> Option<Subject> {
-    let mut removed = by_digest(before);
-    let mut added = Vec::from_iter(by_digest(after).into_keys());
+) -> Option<Restriction> {
+    let mut removed = selectors_by_digest(before);
+    let mut added = Vec::from_iter(selectors_by_digest(after).into_keys());
     added.retain(|digest| removed.remove(digest).is_none());
     if added.is_empty() && removed.is_empty() {
         return None;
     }
 
     let change = Change(now, added, removed.into_values().collect());
-    Some(Subject::Denial { scope: scope(bucket), what: serde_json::to_string(&change).expect("plain data") })
+    Some(Restriction::Denial {
+        scope: scope(bucket),
+        description: serde_json::to_string(&change).expect("a change can always be serialized"),
+    })
 }
 
 /// A rule that a bucket has or once had.
-struct KnownRule {
-    selection: Selection,
+struct RuleHistory {
+    rule_selector: RuleSelector,
     is_present: bool,
-    /// When it was added (true) or removed, in ascending order.
+    /// The times at which the rule was added (true) or removed (false), in ascending order.
     changes: Vec<(Timestamp, bool)>,
 }
 
-impl KnownRule {
-    fn applied_at(&self, time: Timestamp) -> bool {
-        let (earlier, later) = self.changes.split_at(self.changes.partition_point(|(at, _)| *at <= time));
+impl RuleHistory {
+    fn was_active_at(&self, time: Timestamp) -> bool {
+        let (earlier, later) =
+            self.changes.split_at(self.changes.partition_point(|(changed_at, _)| *changed_at <= time));
         let was_added = earlier.last().is_some_and(|(_, is_added)| *is_added);
 
-        // A recovery can bring a rule back without recording that.
+        // A recovery can restore a rule without recording the addition. The rule therefore also counts as active if its
+        // next change is a removal, or if it has no later change and still exists.
         was_added || later.first().map_or(self.is_present, |(_, is_added)| !is_added)
     }
 }
 
-/// The present and the earlier rules of a bucket.
-pub struct History {
-    pub present: Replication,
-    rules: Vec<KnownRule>,
+/// The current and the earlier rules of a bucket.
+pub struct ReplicationHistory {
+    pub current: Replication,
+    rules: Vec<RuleHistory>,
     /// The time of the last change whose entry cannot be parsed. The rules before it are unknown.
     unknown_until: Option<Timestamp>,
 }
 
-impl History {
-    pub fn new(record: &Restrictions, bucket: &str, present: Replication) -> Self {
-        let own_scope = scope(bucket);
-        let mut selections = BTreeMap::new();
+impl ReplicationHistory {
+    pub fn new(restrictions: &Restrictions, bucket: &str, current: Replication) -> Self {
+        let bucket_scope = scope(bucket);
+        let mut selectors = BTreeMap::new();
         let mut changes = BTreeMap::<_, Vec<_>>::new();
         let mut unknown_until = None;
 
-        for (subject, entry) in record.entries().filter(|(_, entry)| !entry.is_lifted) {
-            let Subject::Denial { scope, what } = subject else { continue };
-            if *scope != own_scope {
+        for (subject, entry) in restrictions.entries().filter(|(_, entry)| !entry.is_lifted) {
+            let Restriction::Denial { scope, description: detail } = subject else { continue };
+            if *scope != bucket_scope {
                 continue;
             }
-            let Ok(Change(at, added, removed)) = serde_json::from_str(what) else {
+            let Ok(Change(changed_at, added, removed)) = serde_json::from_str(detail) else {
                 unknown_until = unknown_until.max(Some(entry.imposed));
                 continue;
             };
 
-            added.into_iter().for_each(|digest| changes.entry(digest).or_default().push((at, true)));
-            for selection in removed {
-                changes.entry(digest(&selection)).or_default().push((at, false));
-                selections.insert(digest(&selection), (selection, false));
+            added.into_iter().for_each(|digest| changes.entry(digest).or_default().push((changed_at, true)));
+            for rule_selector in removed {
+                changes.entry(digest(&rule_selector)).or_default().push((changed_at, false));
+                selectors.insert(digest(&rule_selector), (rule_selector, false));
             }
         }
-        selections.extend(by_digest(Some(&present)).into_iter().map(|(digest, selection)| (digest, (selection, true))));
 
-        let known = |(digest, (selection, is_present))| {
+        selectors.extend(
+            selectors_by_digest(Some(&current))
+                .into_iter()
+                .map(|(digest, rule_selector)| (digest, (rule_selector, true))),
+        );
+
+        let to_rule_history = |(digest, (rule_selector, is_present))| {
             let mut changes = changes.remove(&digest).unwrap_or_default();
             changes.sort_unstable();
-            KnownRule { selection, is_present, changes }
+            RuleHistory { rule_selector, is_present, changes }
         };
-        Self { present, rules: selections.into_iter().map(known).collect(), unknown_until }
+        Self { current, rules: selectors.into_iter().map(to_rule_history).collect(), unknown_until }
     }
 
-    /// The present destinations of a version that also were its destinations when it was written.
-    pub fn original_destinations(&self, version: Selected<'_>, written: Timestamp) -> Vec<&Destination> {
-        if self.unknown_until.is_some_and(|until| written <= until) {
+    /// Returns the current destinations of a version that were also its destinations when it was written.
+    pub fn original_destinations(
+        &self,
+        candidate: ReplicationCandidate<'_>,
+        written_at: Timestamp,
+    ) -> Vec<&Destination> {
+        if self.unknown_until.is_some_and(|until| written_at <= until) {
             return Vec::new();
         }
 
-        let matching = self.rules.iter().filter(|rule| rule.selection.selects(version) && rule.applied_at(written));
-        let original = Vec::from_iter(matching.map(|rule| &rule.selection.destination));
+        let matching_rules =
+            self.rules.iter().filter(|rule| rule.rule_selector.selects(candidate) && rule.was_active_at(written_at));
+        let original_buckets = Vec::from_iter(matching_rules.map(|rule| &rule.rule_selector.destination));
 
-        let mut destinations = self.present.destinations(version);
-        destinations.retain(|destination| original.contains(&&destination.bucket));
+        let mut destinations = self.current.destinations(candidate);
+        destinations.retain(|destination| original_buckets.contains(&&destination.bucket));
         destinations
     }
 
-    /// Where a waiting version goes. If none of its own destinations is left, it goes to the new ones.
-    pub fn destinations(&self, version: Selected<'_>, written: Timestamp) -> Vec<&Destination> {
-        let original = self.original_destinations(version, written);
-        if original.is_empty() { self.present.destinations(version) } else { original }
+    /// Returns the destinations of a pending version. If none of its original destinations remains, returns the current
+    /// ones.
+    pub fn destinations(&self, candidate: ReplicationCandidate<'_>, written_at: Timestamp) -> Vec<&Destination> {
+        let original = self.original_destinations(candidate, written_at);
+        if original.is_empty() { self.current.destinations(candidate) } else { original }
     }
 }
 
@@ -163,11 +182,18 @@ mod tests {
             priority: None,
             is_enabled: true,
             filter: Filter { prefix: Some(prefix), ..Filter::default() },
-            markers: None,
-            named_keys: None,
-            disables: (false, false),
-            destination: Destination { bucket: "to".into(), account: None, key: None, class: None, names_owner: false },
+            replicates_markers: None,
+            replicates_kms_objects: None,
+            disabled_options: (false, false),
+            destination: Destination {
+                bucket: "to".into(),
+                account: None,
+                key: None,
+                class: None,
+                overrides_owner: false,
+            },
         };
+
         Replication {
             role: String::new(),
             rules: prefixes.into_iter().map(|prefix| rule(prefix.to_string())).collect(),
@@ -175,44 +201,53 @@ mod tests {
     }
 
     #[test]
-    fn rule_that_a_recovery_has_brought_back_applies_from_its_addition() {
-        let [narrow, wide, other] = ["a/b", "a", "a/"].map(|prefix| rules([prefix]));
-        let changes = [(10, None, &narrow), (20, Some(&narrow), &wide), (40, Some(&narrow), &other)];
+    fn rule_restored_by_recovery_applies_from_its_addition() {
+        let [narrow, wide, other_rules] = ["a/b", "a", "a/"].map(|prefix| rules([prefix]));
+        let changes = [(10, None, &narrow), (20, Some(&narrow), &wide), (40, Some(&narrow), &other_rules)];
 
-        for (count, present) in [(2, &narrow), (3, &other)] {
-            let mut record = Restrictions::default();
-            for (at, before, after) in &changes[..count] {
-                record.impose(entry("from", *before, Some(after), Timestamp(*at)).expect("a change"), Timestamp(*at));
+        for (count, current) in [(2, &narrow), (3, &other_rules)] {
+            let mut restrictions = Restrictions::default();
+            for (time_ms, before, after) in &changes[..count] {
+                restrictions.impose(
+                    entry("from", *before, Some(after), Timestamp(*time_ms)).expect("the rules differ"),
+                    Timestamp(*time_ms),
+                );
             }
-            let history = History::new(&record, "from", present.clone());
+            let history = ReplicationHistory::new(&restrictions, "from", current.clone());
 
-            let count_at = |at| history.original_destinations(Selected::Marker { key: "a/b" }, Timestamp(at)).len();
+            let count_at = |time_ms| {
+                history.original_destinations(ReplicationCandidate::Marker { key: "a/b" }, Timestamp(time_ms)).len()
+            };
             assert_eq!([5, 15, 30, 50].map(count_at), [0, 1, 1, 1], "after {count} changes");
         }
     }
 
     #[test]
-    fn rule_added_to_a_large_configuration_does_not_select_earlier_versions() {
+    fn rule_added_to_large_configuration_skips_earlier_versions() {
         let before = rules(100..999);
         let after = rules(100..1_000);
-        let subject = entry("from", Some(&before), Some(&after), Timestamp(10)).expect("a change");
-        assert!(matches!(&subject, Subject::Denial { what, .. } if what.len() < 100), "{subject:?}");
+        let subject = entry("from", Some(&before), Some(&after), Timestamp(10)).expect("the rules differ");
+        assert!(matches!(&subject, Restriction::Denial { description: what, .. } if what.len() < 100), "{subject:?}");
 
-        let mut record = Restrictions::default();
-        record.impose(subject, Timestamp(10));
-        let history = History::new(&record, "from", after);
+        let mut restrictions = Restrictions::default();
+        restrictions.impose(subject, Timestamp(10));
+        let history = ReplicationHistory::new(&restrictions, "from", after);
 
-        let count = |key, at| history.original_destinations(Selected::Marker { key }, Timestamp(at)).len();
+        let count = |key, time_ms| {
+            history.original_destinations(ReplicationCandidate::Marker { key }, Timestamp(time_ms)).len()
+        };
         assert_eq!([count("998", 5), count("999", 5), count("999", 15)], [1, 0, 1]);
     }
 
     #[test]
-    fn version_older_than_an_unreadable_entry_has_no_original_destination() {
-        let mut record = Restrictions::default();
-        record.impose(Subject::Denial { scope: scope("from"), what: "{".into() }, Timestamp(10));
-        let history = History::new(&record, "from", rules(["a"]));
+    fn version_before_unreadable_entry_has_no_original_destination() {
+        let mut restrictions = Restrictions::default();
+        restrictions.impose(Restriction::Denial { scope: scope("from"), description: "{".into() }, Timestamp(10));
+        let history = ReplicationHistory::new(&restrictions, "from", rules(["a"]));
 
-        let count_at = |at| history.original_destinations(Selected::Marker { key: "a" }, Timestamp(at)).len();
+        let count_at = |time_ms| {
+            history.original_destinations(ReplicationCandidate::Marker { key: "a" }, Timestamp(time_ms)).len()
+        };
         assert_eq!([5, 15].map(count_at), [0, 1]);
     }
 }

@@ -1,86 +1,110 @@
-//! Restrictions that follow from a request, and not from the rows that it changes.
+//! Builds the restrictions (recorded removals of access) that follow from a request itself, and not from the rows that
+//! it changes.
 //!
-//! A request may set an attribute to the value that it already has here. If another cell has an unsent change of that
-//! attribute, only a record of the request shows which of the two came later.
+//! A request may set an attribute to the value that it already has in this cell. If the account's former cell changed
+//! that attribute but did not send the change before a failover, only a record of the request shows which change came
+//! later.
+//!
+//! Each restriction has a scope, which is a string that identifies the resource.
 
 use super::{
-    Item, ItemKind,
-    attributes::{self, LATEST_VALUE, OF_RESOURCE, SESSION_DURATION},
+    ConfigItem, ConfigItemKind,
+    attributes::{self, LATEST_VALUE_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
     grants,
-    statements::{self, ANY, Document},
+    statements::{self, Document, WILDCARD_PREFIX},
     texts,
     withdrawals::{ANY_STATEMENT, remainder},
 };
 use crate::{identity::Identity, queue::Queue};
-use bulkhead_model::restrictions::{Restrictions, Subject};
+use bulkhead_model::restrictions::{Restriction, Restrictions};
 use std::collections::BTreeSet;
 
-/// The scope of the entries that say which attributes session policies test. Those policies are not stored.
-const SESSION_POLICIES: &str = "session policies";
-/// Parts of condition keys, each with the beginning of the attributes that it tests.
+/// The scope of the entries that record which attributes are tested by session policies. The policies themselves are
+/// not stored.
+const SESSION_POLICIES_SCOPE: &str = "session policies";
+/// Substrings of condition keys, each with the prefix of the attributes that such a condition tests.
 const CONDITION_KEYS: [(&str, &str); 3] =
     [("resourcetag/", "tag/"), ("buckettag/", "tag/"), ("kms:resourcealiases", "kms:resourcealiases")];
 
-/// `resource` is the kind and the name, such as `queue jobs`, or the id of a user or role.
-pub fn tags_set(resource: &str, tags: &[(String, String)]) -> Vec<Subject> {
-    let subject =
-        |tag| Subject::Denial { scope: format!("{resource}{OF_RESOURCE}"), what: attributes::of_resource(tag) };
+/// Returns the restrictions for a request that sets tags. `resource` is the kind and the name, such as `queue jobs`, or
+/// the id of a user or role.
+pub fn for_tags_set(resource: &str, tags: &[(String, String)]) -> Vec<Restriction> {
+    let subject = |tag| Restriction::Denial {
+        scope: format!("{resource}{RESOURCE_TAGS_SUFFIX}"),
+        description: attributes::encode_tag(tag),
+    };
     tags.iter().map(subject).collect()
 }
 
-pub fn tags_removed(resource: &str, keys: &[String]) -> Vec<Subject> {
-    let subject = |key: &String| Subject::Grant {
-        scope: format!("{resource}{OF_RESOURCE}"),
-        what: format!("{ANY}{}", attributes::of_resource(&(key.clone(), String::new()))),
+pub fn for_tags_removed(resource: &str, keys: &[String]) -> Vec<Restriction> {
+    let subject = |key: &String| Restriction::Grant {
+        scope: format!("{resource}{RESOURCE_TAGS_SUFFIX}"),
+        description: format!("{WILDCARD_PREFIX}{}", attributes::encode_tag(&(key.clone(), String::new()))),
     };
     keys.iter().map(subject).collect()
 }
 
-/// The key of an alias, the path of an identity, or the retention period or `RedriveAllowPolicy` of a queue.
-pub fn value_set(resource: &str, value: &str) -> Vec<Subject> {
-    vec![Subject::Denial { scope: format!("{resource}{LATEST_VALUE}"), what: value.into() }]
+/// Returns the restrictions for a request that sets a single value: the target key of an alias, the path of an
+/// identity, or the retention period or `RedriveAllowPolicy` of a queue.
+pub fn for_value_set(resource: &str, value: &str) -> Vec<Restriction> {
+    vec![Restriction::Denial { scope: format!("{resource}{LATEST_VALUE_SUFFIX}"), description: value.into() }]
 }
 
-pub fn alias_deleted(name: &str) -> Vec<Subject> {
-    vec![Subject::Grant { scope: format!("{name}{LATEST_VALUE}"), what: ANY.into() }]
+pub fn for_alias_deleted(name: &str) -> Vec<Restriction> {
+    vec![Restriction::Grant { scope: format!("{name}{LATEST_VALUE_SUFFIX}"), description: WILDCARD_PREFIX.into() }]
 }
 
-/// Withdraws all dead-letter queues but `kept` from a queue, or from a topic's subscription of the queue `subscriber`.
-pub fn dead_letters_set(scope: String, subscriber: Option<&str>, kept: Option<&str>) -> Vec<Subject> {
+/// Returns restrictions that withdraw all dead-letter queues except `kept_queue`. `scope` identifies a queue or a
+/// topic. For a topic, `subscriber` is the queue whose subscription is changed.
+pub fn for_dead_letter_queue_set(
+    scope: String,
+    subscriber: Option<&str>,
+    kept_queue: Option<&str>,
+) -> Vec<Restriction> {
     let prefix = format!("dead letters {}", subscriber.map(|queue| format!("{queue} ")).unwrap_or_default());
-    let what = format!("{ANY}{prefix}");
-    let kept = kept.map(|queue| remainder(&scope, &what, &format!("{prefix}{queue}")));
-    let cleared = subscriber.filter(|_| kept.is_none()).map(|queue| value_set(&format!("{scope} {queue} redrive"), ""));
-    kept.into_iter().chain(cleared.unwrap_or_default()).chain([Subject::Grant { scope, what }]).collect()
-}
+    let detail = format!("{WILDCARD_PREFIX}{prefix}");
+    let remainder_subject = kept_queue.map(|queue| remainder(&scope, &detail, &format!("{prefix}{queue}")));
+    let cleared_subjects = subscriber
+        .filter(|_| remainder_subject.is_none())
+        .map(|queue| for_value_set(&format!("{scope} {queue} redrive"), ""));
 
-/// Takes the ids of the user and the group.
-pub fn member_removed(user: String, group: &str) -> Vec<Subject> {
-    vec![Subject::Grant { scope: user, what: format!("group id {group}") }]
-}
-
-/// Withdraws the statements that only another cell has in an inline policy. Takes the identity before the request, and
-/// the new document, which is empty for a deletion.
-pub fn inline_policy_changed(identity: &Identity, name: &str, document: &str) -> Vec<Subject> {
-    let earlier = identity.policies.iter().filter(|policy| policy.name == name).map(|policy| &policy.document[..]);
-    policy_set(inline_scope(&identity.id, name), earlier.chain([document]))
-}
-
-pub fn queue_policy_set(scope: &str, document: &str) -> Vec<Subject> {
-    let denials = Document::parse(document).denials().into_iter();
-    let mut denials = Vec::from_iter(denials.map(|what| (Subject::Denial { scope: scope.into(), what }, true)));
-    texts::shorten(&mut denials);
-    denials.into_iter().map(|(denial, _)| denial).chain(policy_set(scope.into(), [document].into_iter())).collect()
-}
-
-/// Withdraws all statements of a scope except those in the documents.
-fn policy_set<'d>(scope: String, documents: impl Iterator<Item = &'d str>) -> Vec<Subject> {
-    let all = documents.flat_map(|text| Document::parse(text).statements);
-    let kept = all.filter(|one| !statements::is_denial(one));
-    let kept = kept.map(|one| remainder(&scope, ANY_STATEMENT, &statements::canonical(&one)));
-    BTreeSet::from_iter(kept)
+    remainder_subject
         .into_iter()
-        .chain([Subject::Grant { scope: scope.clone(), what: ANY_STATEMENT.into() }])
+        .chain(cleared_subjects.unwrap_or_default())
+        .chain([Restriction::Grant { scope, description: detail }])
+        .collect()
+}
+
+/// Withdraws a group membership. `user` and `group` are ids.
+pub fn for_member_removed(user: String, group: &str) -> Vec<Restriction> {
+    vec![Restriction::Grant { scope: user, description: format!("group id {group}") }]
+}
+
+/// Returns restrictions that withdraw any statements that another cell has added to this inline policy. `identity` is
+/// the state before the request. `document` is the new policy, and is empty for a deletion.
+pub fn for_inline_policy_changed(identity: &Identity, name: &str, document: &str) -> Vec<Restriction> {
+    let earlier_documents =
+        identity.policies.iter().filter(|policy| policy.name == name).map(|policy| &policy.document[..]);
+    for_policy_set(inline_scope(&identity.id, name), earlier_documents.chain([document]))
+}
+
+pub fn for_queue_policy_set(scope: &str, document: &str) -> Vec<Restriction> {
+    let denials = Document::parse(document).denials().into_iter();
+    let mut denials =
+        Vec::from_iter(denials.map(|detail| (Restriction::Denial { scope: scope.into(), description: detail }, true)));
+    texts::shorten(&mut denials);
+    denials.into_iter().map(|(denial, _)| denial).chain(for_policy_set(scope.into(), [document].into_iter())).collect()
+}
+
+/// Returns restrictions that withdraw all `Allow` statements of a scope, except those in `documents`.
+fn for_policy_set<'d>(scope: String, documents: impl Iterator<Item = &'d str>) -> Vec<Restriction> {
+    let all_statements = documents.flat_map(|text| Document::parse(text).statements);
+    let kept_statements = all_statements.filter(|statement| !statements::is_denial(statement));
+    let remainders =
+        kept_statements.map(|statement| remainder(&scope, ANY_STATEMENT, &statements::canonical(&statement)));
+    BTreeSet::from_iter(remainders)
+        .into_iter()
+        .chain([Restriction::Grant { scope: scope.clone(), description: ANY_STATEMENT.into() }])
         .collect()
 }
 
@@ -88,30 +112,38 @@ pub(super) fn inline_scope(id: &str, name: &str) -> String {
     format!("{id} inline/{name}")
 }
 
-pub fn session_duration_set(role_id: &str, seconds: u32) -> Vec<Subject> {
-    vec![Subject::Denial { scope: format!("{role_id}{SESSION_DURATION}"), what: seconds.to_string() }]
+pub fn for_session_duration_set(role_id: &str, seconds: u32) -> Vec<Restriction> {
+    vec![Restriction::Denial { scope: format!("{role_id}{SESSION_DURATION_SUFFIX}"), description: seconds.to_string() }]
 }
 
 /// Withdraws all grants of a group, a topic or an identity provider, including those that only another cell has.
-pub fn deleted(resource: &str) -> Vec<Subject> {
-    [ANY, ANY_STATEMENT].map(|what| Subject::Grant { scope: resource.into(), what: what.into() }).into()
+pub fn for_resource_deleted(resource: &str) -> Vec<Restriction> {
+    [WILDCARD_PREFIX, ANY_STATEMENT]
+        .map(|detail| Restriction::Grant { scope: resource.into(), description: detail.into() })
+        .into()
 }
 
-pub fn unsubscribed(topic: &str, id: &str) -> Vec<Subject> {
-    let webhook = Item::new(ItemKind::Queue, format!("{}{id}", Queue::WEBHOOK_PREFIX));
+pub fn for_unsubscribe(topic: &str, id: &str) -> Vec<Restriction> {
+    let webhook = ConfigItem::new(ConfigItemKind::Queue, format!("{}{id}", Queue::WEBHOOK_PREFIX));
     vec![
-        Subject::Grant { scope: format!("topic {topic}"), what: format!("subscription id {id}") },
-        grants::delivery(&webhook),
+        Restriction::Grant { scope: format!("topic {topic}"), description: format!("subscription id {id}") },
+        grants::webhook_delivery(&webhook),
     ]
 }
 
-pub fn session_issued(policy: &str) -> Vec<Subject> {
+pub fn for_session_issued(policy: &str) -> Vec<Restriction> {
     let text = statements::parse(policy).to_string().to_ascii_lowercase();
-    let tested = CONDITION_KEYS.into_iter().filter(|(key, _)| text.contains(key));
-    tested.map(|(_, prefix)| Subject::Denial { scope: SESSION_POLICIES.into(), what: prefix.into() }).collect()
+    let tested_keys = CONDITION_KEYS.into_iter().filter(|(key, _)| text.contains(key));
+    tested_keys
+        .map(|(_, prefix)| Restriction::Denial { scope: SESSION_POLICIES_SCOPE.into(), description: prefix.into() })
+        .collect()
 }
 
-pub(crate) fn is_tested_by_sessions(all: &Restrictions, key: &str) -> bool {
+pub(crate) fn is_tested_by_sessions(restrictions: &Restrictions, key: &str) -> bool {
     let mut prefixes = CONDITION_KEYS.into_iter().map(|(_, prefix)| prefix).filter(|prefix| key.starts_with(prefix));
-    prefixes.any(|prefix| all.get(&Subject::Denial { scope: SESSION_POLICIES.into(), what: prefix.into() }).is_some())
+    prefixes.any(|prefix| {
+        restrictions
+            .get(&Restriction::Denial { scope: SESSION_POLICIES_SCOPE.into(), description: prefix.into() })
+            .is_some()
+    })
 }

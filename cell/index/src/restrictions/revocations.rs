@@ -1,26 +1,30 @@
-//! Recognises the restrictions that take access away from somebody, and marks them by epoch.
+//! Recognises the restrictions that revoke access, and records a marker for each epoch (a period in which one cell
+//! serves the account) in which one is imposed. A restriction is imposed when access is removed, and lifted when it is
+//! granted again.
 //!
-//! If a tenant repeats an unsent revocation, the newer entry hides the first one. The marker of the earlier epoch still
-//! arrives, and shows that the access has worked for too long.
+//! A revocation may not reach the standby before a failover. If the tenant repeats it in the new cell, the newer entry
+//! replaces the first one. The marker of the earlier epoch still arrives, and shows that the access remained valid for
+//! too long.
 
 use super::{
-    attributes::{LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
+    attributes::{LATEST_VALUE_SUFFIX, PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
     grants::{digest, is_key_deletion},
     statements,
-    texts::REFERENCE,
+    texts::REFERENCE_PREFIX,
     withdrawals::{ANY_STATEMENT, withdrawn_grant},
 };
 use bulkhead_model::{
     Epoch, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The end of the scope of a role's trust policy.
-pub const TRUST: &str = " trust";
-/// The end of the scope of the hints that tell in which epochs a restriction was imposed.
-const EPOCHS: &str = ":epochs";
-const LONG_SESSIONS: &str = "long sessions";
+/// The suffix of the scope of a role's trust policy.
+pub const TRUST_SUFFIX: &str = " trust";
+/// The suffix of the scope of epoch hints: `Restriction::Hint` entries that record in which epochs a restriction was
+/// imposed.
+const EPOCHS_SUFFIX: &str = ":epochs";
+const LONG_SESSIONS_GRANT: &str = "long sessions";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Revocation {
@@ -30,36 +34,43 @@ pub enum Revocation {
 }
 
 impl Revocation {
-    /// The kind of revocation, and the key, the role or the scope that it affects.
-    pub fn of(subject: &Subject) -> Option<(Self, &str)> {
-        if let Subject::DeletedKey(key) | Subject::DisabledKey(key) = subject {
+    /// Returns the kind of revocation, and the key, role or scope that it affects.
+    pub fn from_subject(subject: &Restriction) -> Option<(Self, &str)> {
+        if let Restriction::DeletedKey(key) | Restriction::DisabledKey(key) = subject {
             return Some((Self::Key, key.as_str()));
         }
-        if let Subject::Session(_) | Subject::Links(_) | Subject::RoleSessions(_) = subject {
+        if let Restriction::Session(_) | Restriction::Links(_) | Restriction::RoleSessions(_) = subject {
             return Some((Self::Other, ""));
         }
 
-        let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
-        let is_permission = ["policy ", "group ", "acl ", "client ", LONG_SESSIONS, REFERENCE]
+        let (Restriction::Grant { scope, description: detail } | Restriction::Denial { scope, description: detail }) =
+            subject
+        else {
+            return None;
+        };
+
+        let is_permission = ["policy ", "group ", "acl ", "client ", LONG_SESSIONS_GRANT, REFERENCE_PREFIX]
             .iter()
-            .any(|kind| what.starts_with(kind))
-            || [OF_PRINCIPAL, OF_RESOURCE, " acls", " public policies"].iter().any(|kind| scope.ends_with(kind))
-            || what != ANY_STATEMENT && statements::parse(what)["Effect"].is_string();
+            .any(|kind| detail.starts_with(kind))
+            || [PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, " acls", " public policies"]
+                .iter()
+                .any(|kind| scope.ends_with(kind))
+            || detail != ANY_STATEMENT && statements::parse(detail)["Effect"].is_string();
+
         is_permission.then(|| {
-            scope
-                .strip_suffix(TRUST)
-                .map_or((Self::Other, scope.trim_end_matches(OF_RESOURCE).trim_end_matches(OF_PRINCIPAL)), |role| {
-                    (Self::Trust, role)
-                })
+            scope.strip_suffix(TRUST_SUFFIX).map_or(
+                (Self::Other, scope.trim_end_matches(RESOURCE_TAGS_SUFFIX).trim_end_matches(PRINCIPAL_SUFFIX)),
+                |role| (Self::Trust, role),
+            )
         })
     }
 
-    fn marker(self, epoch: Epoch) -> Subject {
-        Subject::Denial { scope: self.scope().into(), what: epoch.0.to_string() }
+    fn marker(self, epoch: Epoch) -> Restriction {
+        Restriction::Denial { scope: self.scope().into(), description: epoch.0.to_string() }
     }
 
-    pub fn of_marker(subject: &Subject) -> Option<Self> {
-        let Subject::Denial { scope, .. } = subject else { return None };
+    pub fn from_marker(subject: &Restriction) -> Option<Self> {
+        let Restriction::Denial { scope, .. } = subject else { return None };
         [Self::Key, Self::Trust, Self::Other].into_iter().find(|kind| kind.scope() == scope)
     }
 
@@ -73,88 +84,103 @@ impl Revocation {
 }
 
 /// If the changes lower the maximum session duration of a role, returns a subject that counts as a revocation.
-pub fn shortened_sessions(changes: &[(Subject, bool)]) -> Option<(Subject, bool)> {
+pub fn session_duration_revocation(changes: &[(Restriction, bool)]) -> Option<(Restriction, bool)> {
     let duration = |is_new: bool| {
         changes.iter().filter(|(_, is_imposed)| *is_imposed == is_new).find_map(|(subject, _)| {
-            let Subject::Denial { scope, what } = subject else { return None };
-            scope.strip_suffix(SESSION_DURATION).zip(what.parse::<u32>().ok())
+            let Restriction::Denial { scope, description: detail } = subject else { return None };
+            scope.strip_suffix(SESSION_DURATION_SUFFIX).zip(detail.parse::<u32>().ok())
         })
     };
 
     let (role, new) = duration(true)?;
     let (_, old) = duration(false)?;
-    (new < old).then(|| (Subject::Grant { scope: format!("{role}{TRUST}"), what: LONG_SESSIONS.into() }, true))
+    (new < old).then(|| {
+        (Restriction::Grant { scope: format!("{role}{TRUST_SUFFIX}"), description: LONG_SESSIONS_GRANT.into() }, true)
+    })
 }
 
-/// Records the markers for the subjects that a command imposes (true) or lifts.
-pub fn mark(record: &mut Restrictions, changes: &[(Subject, bool)], epoch: Epoch, now: Timestamp) {
-    let imposed = changes.iter().filter(|(_, is_imposed)| *is_imposed);
-    let kinds: BTreeSet<_> = imposed.filter_map(|(subject, _)| Some(Revocation::of(subject)?.0)).collect();
-    kinds.into_iter().for_each(|kind| record.impose(kind.marker(epoch), now));
+/// Records the markers and epoch hints for a command's changes. Each change is a restriction that the command adds
+/// (true) or removes (false).
+pub fn record_markers(restrictions: &mut Restrictions, changes: &[(Restriction, bool)], epoch: Epoch, now: Timestamp) {
+    let added_restrictions = changes.iter().filter(|(_, is_imposed)| *is_imposed);
+    let kinds: BTreeSet<_> =
+        added_restrictions.filter_map(|(subject, _)| Some(Revocation::from_subject(subject)?.0)).collect();
+    kinds.into_iter().for_each(|kind| restrictions.impose(kind.marker(epoch), now));
 
-    let mut lifted = BTreeSet::new();
+    let mut lifted_scopes = BTreeSet::new();
     for (subject, is_imposed) in changes {
-        let Some(scope) = scope_of_epochs(subject) else { continue };
-        if record.is_imposed(subject) == Some(false) {
-            lifted.insert(scope);
+        let Some(scope) = epoch_hint_scope(subject) else { continue };
+        if restrictions.is_imposed(subject) == Some(false) {
+            lifted_scopes.insert(scope);
         } else if *is_imposed {
-            record.impose(Subject::Hint { scope, what: epoch.0.to_string() }, now);
+            restrictions.impose(Restriction::Hint { scope, description: epoch.0.to_string() }, now);
         }
     }
 
-    let is_lifted = |hint: &&Subject| matches!(hint, Subject::Hint { scope, .. } if lifted.contains(scope));
-    let known: Vec<_> = record.imposed().filter(is_lifted).cloned().collect();
-    known.into_iter().for_each(|hint| record.lift(hint));
+    let is_obsolete =
+        |hint: &&Restriction| matches!(hint, Restriction::Hint { scope, .. } if lifted_scopes.contains(scope));
+    let obsolete_hints: Vec<_> = restrictions.imposed().filter(is_obsolete).cloned().collect();
+    obsolete_hints.into_iter().for_each(|hint| restrictions.lift(hint));
 }
 
-/// The restrictions that one cell has imposed, and another has imposed and lifted without knowing that.
-pub fn lifted_unknowingly(all: &Restrictions) -> Vec<Subject> {
-    let mut in_force = BTreeMap::new();
-    for (subject, entry) in all.entries() {
-        if let (Subject::Hint { scope, .. }, false) = (subject, entry.is_lifted) {
-            in_force.insert(scope, entry.imposed);
+/// Returns the restrictions that one cell imposed while another cell independently imposed and then lifted them.
+pub fn lifted_concurrently(restrictions: &Restrictions) -> Vec<Restriction> {
+    let mut imposed_at_by_scope = BTreeMap::new();
+    for (subject, entry) in restrictions.entries() {
+        if let (Restriction::Hint { scope, .. }, false) = (subject, entry.is_lifted) {
+            imposed_at_by_scope.insert(scope, entry.imposed);
         }
     }
 
     let mut subjects = Vec::new();
-    for (subject, _) in all.entries().filter(|(_, entry)| entry.is_lifted) {
-        if let Some(imposed) = scope_of_epochs(subject).and_then(|scope| in_force.get(&scope)) {
+    for (subject, _) in restrictions.entries().filter(|(_, entry)| entry.is_lifted) {
+        if let Some(imposed_at) = epoch_hint_scope(subject).and_then(|scope| imposed_at_by_scope.get(&scope)) {
             subjects.push(subject.clone());
-            subjects.extend(withdrawals_since(all, subject, *imposed));
+            subjects.extend(withdrawals_since(restrictions, subject, *imposed_at));
         }
     }
     subjects
 }
 
-/// The `own` entries that have repeated an unsent revocation, of which only the hint is `new`.
-pub fn repetitions(own: &Restrictions, new: &Restrictions) -> Restrictions {
+/// Returns the `local` entries that repeat a revocation which another cell made earlier, but did not send in time. The
+/// local entry has replaced the other cell's, so `new` contains only the epoch hint of that revocation.
+pub fn repeated_revocations(local: &Restrictions, new: &Restrictions) -> Restrictions {
     let hints = BTreeSet::from_iter(
-        new.imposed().filter_map(|one| if let Subject::Hint { scope, .. } = one { Some(scope) } else { None }),
+        new.imposed()
+            .filter_map(|subject| if let Restriction::Hint { scope, .. } = subject { Some(scope) } else { None }),
     );
-    own.clone().filter(|subject, _| scope_of_epochs(subject).is_some_and(|scope| hints.contains(&scope)))
+    local.clone().filter(|subject, _| epoch_hint_scope(subject).is_some_and(|scope| hints.contains(&scope)))
 }
 
-/// The withdrawals of a statement from the given time on. If all of them were lifted, one has hidden the unsent one.
-fn withdrawals_since(all: &Restrictions, grant: &Subject, since: Timestamp) -> Vec<Subject> {
-    let found = all
+/// Returns the withdrawals of a statement since the given time that are still in force. If none is, returns the lifted
+/// ones, because one of those has replaced the withdrawal that the other cell had not sent.
+fn withdrawals_since(restrictions: &Restrictions, grant: &Restriction, since: Timestamp) -> Vec<Restriction> {
+    let matching_entries = restrictions
         .entries()
         .filter(|(subject, entry)| entry.imposed >= since && withdrawn_grant(subject).as_ref() == Some(grant));
-    let (lifted, in_force): (Vec<_>, Vec<_>) = found.partition(|(_, entry)| entry.is_lifted);
-    let selected = if in_force.is_empty() { lifted } else { in_force };
-    selected.into_iter().map(|(subject, _)| subject.clone()).collect()
+    let (lifted_entries, active_entries): (Vec<_>, Vec<_>) = matching_entries.partition(|(_, entry)| entry.is_lifted);
+    let selected_entries = if active_entries.is_empty() { lifted_entries } else { active_entries };
+    selected_entries.into_iter().map(|(subject, _)| subject.clone()).collect()
 }
 
-/// `None` unless the subject is a disabled key, a withdrawn permission, a `Deny` statement or a block, whose text is empty.
-fn scope_of_epochs(subject: &Subject) -> Option<String> {
-    let is_denial = |what: &str| what.is_empty() || what.starts_with('{') || what.starts_with(REFERENCE);
+/// Returns the scope of the hints that record the epochs in which a subject was imposed. Returns `None` unless the
+/// subject is a disabled key, a withdrawn permission, a `Deny` statement or a setting that blocks access. Such a
+/// setting is a denial with an empty description.
+fn epoch_hint_scope(subject: &Restriction) -> Option<String> {
+    let is_denial = |detail: &str| detail.is_empty() || detail.starts_with('{') || detail.starts_with(REFERENCE_PREFIX);
     match subject {
-        // As a separate kind of hint, these are not displaced by denials.
-        Subject::DisabledKey(key) => Some(format!("{key}{EPOCHS} of key")),
-        Subject::Denial { scope, what } if is_denial(what) && !scope.ends_with(LATEST_VALUE) => {
-            (!is_key_deletion(subject)).then(|| digest(subject) + EPOCHS)
+        // Only the latest hints of each kind are kept. Disabled keys use their own suffix, so that hints for denials
+        // cannot evict theirs.
+        Restriction::DisabledKey(key) => Some(format!("{key}{EPOCHS_SUFFIX} of key")),
+        Restriction::Denial { scope, description: detail }
+            if is_denial(detail) && !scope.ends_with(LATEST_VALUE_SUFFIX) =>
+        {
+            (!is_key_deletion(subject)).then(|| digest(subject) + EPOCHS_SUFFIX)
         }
-        Subject::Grant { scope, .. } if Revocation::of(subject).is_some() && !scope.ends_with(OF_RESOURCE) => {
-            Some(format!("{}{EPOCHS} of grant", digest(subject)))
+        Restriction::Grant { scope, .. }
+            if Revocation::from_subject(subject).is_some() && !scope.ends_with(RESOURCE_TAGS_SUFFIX) =>
+        {
+            Some(format!("{}{EPOCHS_SUFFIX} of grant", digest(subject)))
         }
         _ => None,
     }

@@ -1,28 +1,29 @@
-//! Expresses notification and replication rules as statements, so that they are widened and narrowed like policies.
+//! Expresses notification and replication rules as policy statements, so that the code that compares and narrows
+//! policies also works for them.
 //!
-//! Prefixes and suffixes are in hex, because keys can contain wildcards.
+//! Prefixes and suffixes are in hex, because object keys can contain wildcard characters.
 
 use super::{grants::digest, values::list};
 use crate::{
     lifecycle::FilterForm,
-    notification::{self, StatedRule},
+    notification::{self, OriginalRule},
     replication,
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-/// The grants that include all rules of their kind.
+/// Wildcard statements that cover all notification rules and all replication rules, respectively.
 pub const ANY_NOTIFICATION: &str = r#"{"Rule":"events"}"#;
 pub const ANY_REPLICATION: &str = r#"{"Rule":"replica"}"#;
 
-const OBJECTS: &str = "objects";
-const KMS_OBJECTS: &str = "SSE-KMS";
-const MARKERS: &str = "delete markers";
+const OBJECTS_ACTION: &str = "objects";
+const KMS_OBJECTS_ACTION: &str = "SSE-KMS";
+const DELETE_MARKERS_ACTION: &str = "delete markers";
 /// The characters that are encoded in the filter of a notification rule.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+const ENCODED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
-pub fn of_notification(rule: &notification::Rule) -> Value {
+pub fn notification_statement(rule: &notification::Rule) -> Value {
     let notification::Filter { kinds, prefix, suffix } = &rule.filter;
     json!({
         "Rule": "events",
@@ -33,35 +34,39 @@ pub fn of_notification(rule: &notification::Rule) -> Value {
     })
 }
 
-/// The rules that send the events which the `parts` of a rule's statement allow.
+/// Converts `parts`, the pieces of a rule's statement that are still allowed, back into notification rules.
 pub fn narrow_notification(rule: &notification::Rule, parts: &[Value]) -> Vec<notification::Rule> {
     let narrow = |(number, part): (usize, &Value)| {
         let kinds: Vec<_> = rule.filter.kinds.iter().copied().filter(|kind| allows(part, kind.name())).collect();
-        let prefix = affix(&part["Resource"])?;
-        let suffix = affix(&part["Condition"]["StringLike"]["suffix"])?;
+        let prefix = decode_affix(&part["Resource"])?;
+        let suffix = decode_affix(&part["Condition"]["StringLike"]["suffix"])?;
 
         let affixes = [("Prefix", &prefix), ("Suffix", &suffix)].into_iter().filter(|(_, text)| !text.is_empty());
-        let stated = StatedRule {
-            arn: rule.stated.arn.clone(),
+        let original_rule = OriginalRule {
+            arn: rule.original.arn.clone(),
             events: kinds.iter().map(|kind| kind.name().into()).collect(),
-            filter: affixes.map(|(name, text)| (name.into(), utf8_percent_encode(text, ENCODED).to_string())).collect(),
+            filter: affixes
+                .map(|(name, text)| (name.into(), utf8_percent_encode(text, ENCODED_CHARACTERS).to_string()))
+                .collect(),
         };
+
         let filter = notification::Filter { kinds, prefix, suffix };
         Some(notification::Rule {
             id: part_id(&rule.id, number),
             destination: rule.destination.clone(),
             filter,
-            stated,
+            original: original_rule,
         })
     };
+
     parts.iter().enumerate().filter_map(narrow).collect()
 }
 
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
-pub fn of_replication(role: &str, rule: &replication::Rule) -> Value {
-    let mut actions = vec![OBJECTS.to_owned()];
-    actions.extend((rule.markers != Some(false)).then(|| MARKERS.into()));
-    actions.extend((rule.named_keys == Some(true)).then(|| kms_action(rule)));
+pub fn replication_statement(role: &str, rule: &replication::Rule) -> Value {
+    let mut actions = vec![OBJECTS_ACTION.to_owned()];
+    actions.extend((rule.replicates_markers != Some(false)).then(|| DELETE_MARKERS_ACTION.into()));
+    actions.extend((rule.replicates_kms_objects == Some(true)).then(|| kms_action(rule)));
 
     json!({
         "Rule": "replica",
@@ -72,34 +77,37 @@ pub fn of_replication(role: &str, rule: &replication::Rule) -> Value {
     })
 }
 
-/// The rules that replicate what the `parts` of a rule's statement allow. If that is nothing, the rule is disabled.
+/// Converts `parts`, the pieces of a rule's statement that are still allowed, back into replication rules. If they
+/// allow no objects to be replicated, returns a disabled copy of the rule.
 pub fn narrow_replication(rule: &replication::Rule, parts: &[Value]) -> Vec<replication::Rule> {
     let narrow = |(number, part): (usize, &Value)| {
-        let mut narrowed = replication::Rule { id: part_id(&rule.id, number), ..rule.clone() };
-        if !allows(part, MARKERS) {
-            narrowed.markers = Some(false);
+        let mut narrowed_rule = replication::Rule { id: part_id(&rule.id, number), ..rule.clone() };
+        if !allows(part, DELETE_MARKERS_ACTION) {
+            narrowed_rule.replicates_markers = Some(false);
         }
-        if rule.named_keys == Some(true) && !allows(part, &kms_action(rule)) {
-            narrowed.named_keys = None;
-            narrowed.destination.key = None;
+        if rule.replicates_kms_objects == Some(true) && !allows(part, &kms_action(rule)) {
+            narrowed_rule.replicates_kms_objects = None;
+            narrowed_rule.destination.key = None;
         }
 
-        let filter = &mut narrowed.filter;
+        let filter = &mut narrowed_rule.filter;
         let tag = |(key, values): (&String, &Value)| Some((key.clone(), list(values).first()?.as_str()?.to_owned()));
         filter.tags = part["Condition"]["StringEquals"].as_object()?.iter().map(tag).collect::<Option<_>>()?;
-        filter.prefix = Some(affix(&part["Resource"])?).filter(|prefix| !prefix.is_empty() || filter.prefix.is_some());
+        filter.prefix =
+            Some(decode_affix(&part["Resource"])?).filter(|prefix| !prefix.is_empty() || filter.prefix.is_some());
         if !filter.tags.is_empty() {
             filter.form = FilterForm::And;
         }
-        Some(narrowed)
+        Some(narrowed_rule)
     };
 
-    let rules: Vec<_> = parts.iter().filter(|part| allows(part, OBJECTS)).enumerate().filter_map(narrow).collect();
+    let rules: Vec<_> =
+        parts.iter().filter(|part| allows(part, OBJECTS_ACTION)).enumerate().filter_map(narrow).collect();
     if rules.is_empty() { vec![replication::Rule { is_enabled: false, ..rule.clone() }] } else { rules }
 }
 
-/// Numbers the rules again if the parts of one share its priority, which S3 does not allow.
-pub fn separate_priorities(rules: &mut [replication::Rule]) {
+/// Renumbers the rules if the parts of a split rule share a priority, which S3 does not allow.
+pub fn make_priorities_unique(rules: &mut [replication::Rule]) {
     let mut priorities: Vec<_> = rules.iter_mut().filter_map(|rule| rule.priority.as_mut()).collect();
     priorities.sort();
     if priorities.windows(2).any(|pair| pair[0] == pair[1]) {
@@ -107,53 +115,59 @@ pub fn separate_priorities(rules: &mut [replication::Rule]) {
     }
 }
 
-/// Describes each rule that keeps a rule with a lower priority from copying delete markers or SSE-KMS objects.
+/// Returns a description of each exception: a rule that overrides a lower-priority rule, and thereby prevents delete
+/// markers or SSE-KMS objects from being replicated.
 pub fn exceptions(rules: &[replication::Rule]) -> Vec<String> {
-    let copies = |rule: &replication::Rule| [rule.markers != Some(false), rule.named_keys == Some(true)];
-    let enabled = || rules.iter().filter(|rule| rule.is_enabled);
+    let replicated_kinds =
+        |rule: &replication::Rule| [rule.replicates_markers != Some(false), rule.replicates_kms_objects == Some(true)];
+    let enabled_rules = || rules.iter().filter(|rule| rule.is_enabled);
 
-    let mut found = Vec::new();
-    for (at, kind) in [MARKERS, KMS_OBJECTS].into_iter().enumerate() {
-        for rule in enabled() {
+    let mut exceptions = Vec::new();
+    for (index, kind) in [DELETE_MARKERS_ACTION, KMS_OBJECTS_ACTION].into_iter().enumerate() {
+        for rule in enabled_rules() {
             let differs = |other: &replication::Rule| {
-                !copies(rule)[at] || kind == KMS_OBJECTS && rule.destination.key != other.destination.key
+                !replicated_kinds(rule)[index]
+                    || kind == KMS_OBJECTS_ACTION && rule.destination.key != other.destination.key
             };
-            if enabled().any(|other| copies(other)[at] && differs(other) && overrides(rule, other)) {
-                found.push(format!("{kind} {} {}", rule.destination.bucket, digest(&rule.filter)));
+            if enabled_rules().any(|other| replicated_kinds(other)[index] && differs(other) && overrides(rule, other)) {
+                exceptions.push(format!("{kind} {} {}", rule.destination.bucket, digest(&rule.filter)));
             }
         }
     }
-    found
+
+    exceptions
 }
 
 fn overrides(rule: &replication::Rule, other: &replication::Rule) -> bool {
-    let [own, theirs] = [rule, other].map(|one| one.filter.prefix.as_deref().unwrap_or_default());
+    let [rule_prefix, other_prefix] =
+        [rule, other].map(|candidate| candidate.filter.prefix.as_deref().unwrap_or_default());
     rule.priority > other.priority
         && rule.destination.bucket == other.destination.bucket
-        && (own.starts_with(theirs) || theirs.starts_with(own))
+        && (rule_prefix.starts_with(other_prefix) || other_prefix.starts_with(rule_prefix))
 }
 
-/// Extends a missing exception to all rules for its destination.
-pub fn apply_to_all(exception: &str, rules: &mut [replication::Rule]) {
+/// Applies an exception that the rules have lost. The original rule cannot be reconstructed, so the replication of
+/// delete markers or SSE-KMS objects is disabled in all rules for that destination.
+pub fn apply_exception(exception: &str, rules: &mut [replication::Rule]) {
     for rule in rules {
-        if exception.starts_with(&format!("{MARKERS} {} ", rule.destination.bucket)) {
-            rule.markers = Some(false);
-        } else if exception.starts_with(&format!("{KMS_OBJECTS} {} ", rule.destination.bucket)) {
-            rule.named_keys = None;
+        if exception.starts_with(&format!("{DELETE_MARKERS_ACTION} {} ", rule.destination.bucket)) {
+            rule.replicates_markers = Some(false);
+        } else if exception.starts_with(&format!("{KMS_OBJECTS_ACTION} {} ", rule.destination.bucket)) {
+            rule.replicates_kms_objects = None;
             rule.destination.key = None;
         }
     }
 }
 
 fn kms_action(rule: &replication::Rule) -> String {
-    format!("{KMS_OBJECTS} {}", digest(&rule.destination.key))
+    format!("{KMS_OBJECTS_ACTION} {}", digest(&rule.destination.key))
 }
 
 fn allows(statement: &Value, action: &str) -> bool {
-    list(&statement["Action"]).iter().any(|allowed| allowed == action)
+    list(&statement["Action"]).iter().any(|allowed_action| allowed_action == action)
 }
 
-fn affix(pattern: &Value) -> Option<String> {
+fn decode_affix(pattern: &Value) -> Option<String> {
     String::from_utf8(hex::decode(list(pattern).first()?.as_str()?.trim_matches('*')).ok()?).ok()
 }
 

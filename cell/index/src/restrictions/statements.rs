@@ -1,11 +1,11 @@
-//! Splits stored policies into statements, and compares them. Replicas must agree on the results, so any change here
-//! needs a new format.
+//! Splits stored IAM policies into statements, and compares the access that they allow. All replicas of the index must
+//! compute the same results, so any change in behaviour here requires a new data format.
 
 use super::{
     conditions,
     values::{
-        VARIABLE, add_overlaps, adds_variable, all_values, common_values, includes_values, is_outside, items, list,
-        other_values,
+        VARIABLE_PREFIX, add_overlaps, adds_variable, common_values, includes_values, is_outside, items, list,
+        union_values, values_not_in,
     },
 };
 use bulkhead_model::AccountId;
@@ -16,11 +16,12 @@ use serde_json::{Map, Value, json};
 const VERSION: &str = "2012-10-17";
 const ESCAPED_VARIABLE: &str = "${$}{";
 /// A condition that is never met.
-const NEVER: &str = r#"{"DateLessThan":{"aws:CurrentTime":"1971-01-01T00:00:00Z"}}"#;
-/// Precedes the first word of some grants that are not statements, and then stands for all of them.
-pub const ANY: &str = "any ";
-const LISTS: [&str; 3] = ["Action", "Resource", PRINCIPAL];
-const OPPOSITES: [[&str; 2]; 2] = [["Action", "NotAction"], ["Resource", "NotResource"]];
+const NEVER_TRUE_CONDITION: &str = r#"{"DateLessThan":{"aws:CurrentTime":"1971-01-01T00:00:00Z"}}"#;
+/// The prefix of a wildcard grant. It is used for grants that are plain text instead of policy statements: for example,
+/// `any acl` matches all grants that start with `acl`.
+pub const WILDCARD_PREFIX: &str = "any ";
+const LIST_FIELDS: [&str; 3] = ["Action", "Resource", PRINCIPAL];
+const OPPOSITE_FIELDS: [[&str; 2]; 2] = [["Action", "NotAction"], ["Resource", "NotResource"]];
 const CONDITION: &str = "Condition";
 const PRINCIPAL: &str = "Principal";
 const PRINCIPAL_ARN: &str = "aws:PrincipalArn";
@@ -31,16 +32,18 @@ pub struct Document {
 }
 
 impl Document {
-    /// Stored policies are valid, so only an empty text gives a document without statements.
+    /// Parses a policy. Stored policies are always valid, so parsing fails only for an empty text, which gives a
+    /// document without statements.
     pub fn parse(text: &str) -> Self {
         let empty = || Map::from_iter([("Version".to_owned(), VERSION.into())]);
         let mut fields: Map<_, _> = serde_json::from_str(text).unwrap_or_else(|_| empty());
         let mut statements = fields.remove("Statement").map(|value| list(&value).to_vec()).unwrap_or_default();
 
-        // Statements are compared and combined across documents, so all of them must use the same language.
+        // Older versions of the policy language have no variables. Escape `${` in such documents, so that their
+        // statements keep their meaning when they are combined with those of other documents.
         if fields.get("Version").is_none_or(|version| version != VERSION) {
             for statement in &mut statements {
-                *statement = parse(&statement.to_string().replace(VARIABLE, ESCAPED_VARIABLE));
+                *statement = parse(&statement.to_string().replace(VARIABLE_PREFIX, ESCAPED_VARIABLE));
             }
         }
         Self { fields, statements }
@@ -50,19 +53,20 @@ impl Document {
         self.statements.iter().filter(|statement| is_denial(statement)).map(canonical).collect()
     }
 
-    /// Keeps a policy valid that must have a statement, but may allow nothing.
+    /// Adds a condition that is never met to every statement. This keeps a policy valid if it must have a statement but
+    /// must not allow anything.
     pub fn disable(&mut self) {
         for statement in self.statements.iter_mut().filter_map(Value::as_object_mut) {
-            statement.insert(CONDITION.into(), serde_json::from_str(NEVER).expect("valid JSON"));
+            statement.insert(CONDITION.into(), serde_json::from_str(NEVER_TRUE_CONDITION).expect("valid JSON"));
         }
     }
 
-    /// Empty if there are no statements.
+    /// Serializes the document. Returns an empty string if there are no statements.
     pub fn into_text(mut self) -> String {
         if self.statements.is_empty() {
             return String::new();
         }
-        if self.statements.iter().any(|statement| statement.to_string().contains(VARIABLE)) {
+        if self.statements.iter().any(|statement| statement.to_string().contains(VARIABLE_PREFIX)) {
             self.fields.insert("Version".into(), VERSION.into());
         }
         self.fields.insert("Statement".into(), self.statements.into());
@@ -81,14 +85,14 @@ pub fn canonical(statement: &Value) -> String {
     Value::Object(fields).to_string()
 }
 
-/// Parses a canonical statement. Any other grant becomes a string.
+/// Parses the text of a grant. A policy statement becomes a JSON object, and any other grant becomes a JSON string.
 pub fn parse(grant: &str) -> Value {
     serde_json::from_str(grant).unwrap_or_else(|_| grant.into())
 }
 
-/// Whether the grant `wide` evidently allows everything that `narrow` does.
+/// Whether the grant `wide` provably allows everything that `narrow` does.
 pub fn includes(wide: &Value, narrow: &Value) -> bool {
-    if let Some(kind) = wide.as_str().and_then(|grant| grant.strip_prefix(ANY)) {
+    if let Some(kind) = wide.as_str().and_then(|grant| grant.strip_prefix(WILDCARD_PREFIX)) {
         return narrow.as_str().is_some_and(|grant| grant.starts_with(kind));
     }
 
@@ -99,104 +103,117 @@ pub fn includes(wide: &Value, narrow: &Value) -> bool {
 }
 
 fn includes_field(name: &str, wide: &Value, narrow: &Value) -> bool {
-    match (name, narrow.get(name), opposite(name).and_then(|name| narrow.get(name))) {
+    match (name, narrow.get(name), opposite_field(name).and_then(|name| narrow.get(name))) {
         (CONDITION, ..) => conditions::includes(wide, &narrow[CONDITION]),
-        (PRINCIPAL, Some(values), _) => includes_values(wide, values) || names_delegates(wide, narrow),
+        (PRINCIPAL, Some(values), _) => includes_values(wide, values) || is_limited_to_principals(wide, narrow),
         ("Action" | "Resource", Some(values), _) => includes_values(wide, values),
         ("Action" | "Resource", _, Some(_)) => includes_values(wide, &"*".into()),
-        ("NotResource", own, opposite) if own.or(opposite).is_some_and(|other| adds_variable(wide, other)) => false,
+        ("NotResource", same_field, opposite_values)
+            if same_field.or(opposite_values).is_some_and(|other| adds_variable(wide, other)) =>
+        {
+            false
+        }
         ("NotAction" | "NotResource", Some(excluded), _) => includes_values(excluded, wide),
         (_, None, Some(values)) => items(values).iter().all(|value| is_outside(value, wide)),
         (_, value, _) => value == Some(wide),
     }
 }
 
-fn opposite(name: &str) -> Option<&'static str> {
-    OPPOSITES
+fn opposite_field(name: &str) -> Option<&'static str> {
+    OPPOSITE_FIELDS
         .into_iter()
-        .flat_map(|[one, other]| [(one, other), (other, one)])
+        .flat_map(|[field, other]| [(field, other), (other, field)])
         .find(|pair| pair.0 == name)
         .map(|pair| pair.1)
 }
 
-/// Whether `statement` evidently allows some of `withdrawn`.
+/// Whether `statement` provably allows some of `withdrawn`.
 pub fn allows_part_of(statement: &Value, withdrawn: &Value) -> bool {
     common_fields(statement, withdrawn).is_some()
 }
 
-/// The statements that allow what both of these evidently allow.
-pub fn intersection(one: &Value, other: &Value) -> Vec<Value> {
-    let through_account = |accounts: &Value, users: &Value| common_fields(accounts, &delegated(users, accounts)?);
-    [common_fields(one, other), through_account(one, other), through_account(other, one)]
+/// Returns statements that allow the requests that both arguments provably allow.
+pub fn intersection(first: &Value, second: &Value) -> Vec<Value> {
+    let via_account = |account_grant: &Value, user_grant: &Value| {
+        common_fields(account_grant, &delegated_statement(user_grant, account_grant)?)
+    };
+    [common_fields(first, second), via_account(first, second), via_account(second, first)]
         .into_iter()
         .flatten()
         .collect()
 }
 
-fn common_fields(one: &Value, other: &Value) -> Option<Value> {
-    let mut extended = one.clone();
-    if let Some(resources) = extended.get_mut("Resource").filter(|own| !includes_values(&other["Resource"], own)) {
+fn common_fields(first: &Value, other: &Value) -> Option<Value> {
+    let mut extended = first.clone();
+    if let Some(resources) = extended.get_mut("Resource").filter(|value| !includes_values(&other["Resource"], value)) {
         add_overlaps(resources, &other["Resource"]);
     }
-    if let Some(condition) = extended.get_mut(CONDITION).filter(|own| **own != other[CONDITION]) {
+    if let Some(condition) = extended.get_mut(CONDITION).filter(|value| **value != other[CONDITION]) {
         *condition = conditions::with_overlaps(condition, &other[CONDITION]);
     }
 
-    let mut common = Map::new();
-    for (own, other) in [(&extended, other), (other, &extended)] {
-        for (name, values) in own.as_object()? {
-            if common.contains_key(name) {
+    let mut shared_fields = Map::new();
+    for (statement, other) in [(&extended, other), (other, &extended)] {
+        for (name, values) in statement.as_object()? {
+            if shared_fields.contains_key(name) {
                 continue;
             }
-            let value = match (name.as_str(), other.get(name), opposite(name).and_then(|name| other.get(name))) {
+
+            let value = match (name.as_str(), other.get(name), opposite_field(name).and_then(|name| other.get(name))) {
                 (CONDITION, ..) => conditions::intersection(values, &other[CONDITION])?,
-                ("Action" | "Resource" | PRINCIPAL, Some(theirs), _) => common_values(values, theirs)?,
-                ("NotAction" | "NotResource", Some(theirs), _) => all_values(values, theirs),
+                ("Action" | "Resource" | PRINCIPAL, Some(other_value), _) => common_values(values, other_value)?,
+                ("NotAction" | "NotResource", Some(other_value), _) => union_values(values, other_value),
                 // A statement cannot have both `Action` and `NotAction`, or both `Resource` and `NotResource`.
-                ("NotAction" | "NotResource", _, Some(theirs)) if includes_values(theirs, &"*".into()) => {
+                ("NotAction" | "NotResource", _, Some(other_value)) if includes_values(other_value, &"*".into()) => {
                     values.clone()
                 }
                 ("Action" | "Resource", _, Some(excluded)) if !includes_values(values, &"*".into()) => {
-                    let rest: Vec<_> = items(values).iter().filter(|one| is_outside(one, excluded)).cloned().collect();
-                    (!rest.is_empty()).then_some(rest)?.into()
+                    let remaining_values: Vec<_> =
+                        items(values).iter().filter(|item| is_outside(item, excluded)).cloned().collect();
+                    (!remaining_values.is_empty()).then_some(remaining_values)?.into()
                 }
                 (_, None, Some(_)) => continue,
-                (_, theirs, _) => theirs.filter(|theirs| *theirs == values)?.clone(),
+                (_, other_value, _) => other_value.filter(|other_value| *other_value == values)?.clone(),
             };
-            common.insert(name.clone(), value);
+
+            shared_fields.insert(name.clone(), value);
         }
     }
-    Some(common.into())
+
+    Some(shared_fields.into())
 }
 
-/// A grant to an account also needs an identity policy, and a grant to one of its users or roles does not. Their common
-/// part is therefore a grant to the account, with a condition on the principal's ARN.
+/// Rewrites `user_grant` as a grant to the accounts in `account_grant`, with a condition on the principal's ARN.
+/// Returns `None` if none of its users or roles belongs to those accounts.
+///
+/// This form is the common part of the two grants, because a grant to an account also requires an identity policy,
+/// whereas a grant to one of its users or roles does not.
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
-fn delegated(users: &Value, accounts: &Value) -> Option<Value> {
-    let account_of = |arn: &str| arn.split(':').nth(4).unwrap_or(arn).to_owned();
+fn delegated_statement(user_grant: &Value, account_grant: &Value) -> Option<Value> {
+    let account_id = |arn: &str| arn.split(':').nth(4).unwrap_or(arn).to_owned();
     let is_account = |name: &&str| name.ends_with(":root") || name.bytes().all(|byte| byte.is_ascii_digit());
-    let roots: Vec<_> = principals(&accounts[PRINCIPAL]).filter(is_account).collect();
-    let is_member = |arn: &&str| !is_account(arn) && roots.iter().any(|root| account_of(root) == account_of(arn));
-    let members: Vec<_> = principals(&users[PRINCIPAL]).filter(is_member).collect();
+    let roots: Vec<_> = principals(&account_grant[PRINCIPAL]).filter(is_account).collect();
+    let is_member = |arn: &&str| !is_account(arn) && roots.iter().any(|root| account_id(root) == account_id(arn));
+    let members: Vec<_> = principals(&user_grant[PRINCIPAL]).filter(is_member).collect();
     if members.is_empty() {
         return None;
     }
 
-    let mut statement = users.clone();
+    let mut statement = user_grant.clone();
     statement[PRINCIPAL] = json!({ "AWS": roots });
     statement[CONDITION] =
-        conditions::intersection(&json!({ "ArnEquals": { PRINCIPAL_ARN: members } }), &users[CONDITION])?;
+        conditions::intersection(&json!({ "ArnEquals": { PRINCIPAL_ARN: members } }), &user_grant[CONDITION])?;
     Some(statement)
 }
 
-/// Whether `statement` is a grant to accounts that only the `named` users and roles can use.
-fn names_delegates(named: &Value, statement: &Value) -> bool {
+/// Whether `statement` has a condition on the principal's ARN that admits only users and roles in `allowed_principals`.
+fn is_limited_to_principals(allowed_principals: &Value, statement: &Value) -> bool {
     let delegates = list(&statement[CONDITION]["ArnEquals"][PRINCIPAL_ARN]);
-    !delegates.is_empty() && delegates.iter().all(|delegate| principals(named).any(|arn| delegate == arn))
+    !delegates.is_empty() && delegates.iter().all(|delegate| principals(allowed_principals).any(|arn| delegate == arn))
 }
 
-/// Whether a statement may apply to another account than `owner`.
-pub fn is_for_others(grant: &str, owner: AccountId) -> bool {
+/// Whether a statement may apply to an account other than `owner`.
+pub fn may_apply_to_other_accounts(grant: &str, owner: AccountId) -> bool {
     let principal = &parse(grant)[PRINCIPAL];
     principal == "*"
         || principal.get("CanonicalUser").is_some()
@@ -210,31 +227,34 @@ fn principals(principal: &Value) -> impl Iterator<Item = &str> {
 /// The parts of `statement` whose actions, resources, principals or condition values do not occur in `other`.
 pub fn differences(statement: &Value, other: &Value) -> Vec<Value> {
     let lists =
-        LISTS.into_iter().filter_map(|name| Some((name, other_values(statement.get(name)?, other.get(name)?)?)));
+        LIST_FIELDS.into_iter().filter_map(|name| Some((name, values_not_in(statement.get(name)?, other.get(name)?)?)));
     let conditions = conditions::differences(&statement[CONDITION], &other[CONDITION]).map(|rest| (CONDITION, rest));
 
-    let with = |(name, rest): (&str, Value)| {
+    let with_field = |(name, rest): (&str, Value)| {
         let mut part = statement.clone();
         part[name] = rest;
         part
     };
-    lists.chain(conditions).map(with).collect()
+    lists.chain(conditions).map(with_field).collect()
 }
 
-/// Drops the actions that apply to none of the statement's resources, which a bucket policy must not have.
+/// Removes the actions that apply to none of the statement's resources, because a bucket policy with such actions is
+/// invalid. Returns `None` if no action remains.
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
-pub fn fit_to_bucket(mut statement: Value, bucket: &str) -> Option<Value> {
+pub fn remove_inapplicable_actions(mut statement: Value, bucket: &str) -> Option<Value> {
     let Some((actions, resources)) = statement.get("Action").zip(statement.get("Resource")) else {
         return Some(statement);
     };
-    let fits = |action: &&Value| {
-        let single = json!({ "Effect": "Deny", "Principal": "*", "Action": action, "Resource": resources });
-        Policy::of_bucket(&json!({ "Version": VERSION, "Statement": [single] }).to_string(), bucket).is_ok()
+    let is_applicable = |action: &&Value| {
+        let single_action_statement =
+            json!({ "Effect": "Deny", "Principal": "*", "Action": action, "Resource": resources });
+        Policy::for_bucket(&json!({ "Version": VERSION, "Statement": [single_action_statement] }).to_string(), bucket)
+            .is_ok()
     };
 
-    let fitting: Vec<_> = list(actions).iter().filter(fits).cloned().collect();
-    if fitting.len() < list(actions).len() {
-        statement["Action"] = (!fitting.is_empty()).then_some(fitting)?.into();
+    let applicable_actions: Vec<_> = list(actions).iter().filter(is_applicable).cloned().collect();
+    if applicable_actions.len() < list(actions).len() {
+        statement["Action"] = (!applicable_actions.is_empty()).then_some(applicable_actions)?.into();
     }
     Some(statement)
 }

@@ -1,59 +1,69 @@
-//! Stores a long `Deny` statement once, because all members of a group inherit it.
+//! Deduplicates the text of long `Deny` statements in an account's restrictions (recorded removals of access). All
+//! members of a group inherit the same statement, and each member has its own entry for it.
 //!
-//! The entry of each scope has the statement's digest, and one further entry has its text.
+//! These entries store only the statement's digest, and one additional entry stores its text.
 
 use super::grants::digest;
-use bulkhead_model::restrictions::{Restrictions, Subject};
+use bulkhead_model::restrictions::{Restriction, Restrictions};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The scope of the entries that hold texts.
-const TEXTS: &str = "texts";
-/// Precedes a digest.
-pub(super) const REFERENCE: &str = "text ";
-const SHORT_BYTES_MAX: usize = 256;
+const TEXTS_SCOPE: &str = "texts";
+/// The prefix of a digest that stands in for a statement.
+pub(super) const REFERENCE_PREFIX: &str = "text ";
+const INLINE_TEXT_BYTES_MAX: usize = 256;
 
-/// Replaces the long statements among the subjects to impose (true) or lift.
-pub fn shorten(changes: &mut Vec<(Subject, bool)>) {
+/// Replaces long statements in `changes` with their digests, and appends entries for the full texts. Each change is a
+/// restriction to add (true) or remove (false).
+pub fn shorten(changes: &mut Vec<(Restriction, bool)>) {
     let mut texts = BTreeSet::new();
     for (subject, is_imposed) in changes.iter_mut() {
-        if let Subject::Denial { what, .. } = subject
-            && what.len() > SHORT_BYTES_MAX
-            && what.starts_with('{')
+        if let Restriction::Denial { description: statement, .. } = subject
+            && statement.len() > INLINE_TEXT_BYTES_MAX
+            && statement.starts_with('{')
         {
-            let reference = reference_to(what);
-            let text = std::mem::replace(what, reference);
+            let reference = reference_to(statement);
+            let text = std::mem::replace(statement, reference);
             texts.extend((*is_imposed).then_some(text));
         }
     }
-    changes.extend(texts.into_iter().map(|what| (Subject::Denial { scope: TEXTS.into(), what }, true)));
+
+    changes.extend(
+        texts
+            .into_iter()
+            .map(|statement| (Restriction::Denial { scope: TEXTS_SCOPE.into(), description: statement }, true)),
+    );
 }
 
-/// Puts the texts from `all` back into the `selected` entries. A text can be missing only if it was forgotten.
-pub fn expand(selected: &Restrictions, all: &Restrictions) -> Restrictions {
+/// Replaces the digests in the `selected` entries with their texts from `restrictions`. A text is missing only if its
+/// entry was dropped for lack of space.
+pub fn expand(selected: &Restrictions, restrictions: &Restrictions) -> Restrictions {
     let mut texts = BTreeMap::new();
-    for (subject, _) in all.entries().chain(selected.entries()) {
-        if let Subject::Denial { scope, what } = subject
-            && scope == TEXTS
+    for (subject, _) in restrictions.entries().chain(selected.entries()) {
+        if let Restriction::Denial { scope, description: statement } = subject
+            && scope == TEXTS_SCOPE
         {
-            texts.insert(reference_to(what), what);
+            texts.insert(reference_to(statement), statement);
         }
     }
 
     let mut expanded = Vec::new();
     for (subject, entry) in selected.entries() {
         let subject = match subject {
-            Subject::Denial { scope, .. } if scope == TEXTS => continue,
-            Subject::Denial { scope, what } if what.starts_with(REFERENCE) => {
-                let Some(text) = texts.get(what) else { continue };
-                Subject::Denial { scope: scope.clone(), what: (*text).clone() }
+            Restriction::Denial { scope, .. } if scope == TEXTS_SCOPE => continue,
+            Restriction::Denial { scope, description: statement } if statement.starts_with(REFERENCE_PREFIX) => {
+                let Some(text) = texts.get(statement) else { continue };
+                Restriction::Denial { scope: scope.clone(), description: (*text).clone() }
             }
-            other => other.clone(),
+            other_subject => other_subject.clone(),
         };
+
         expanded.push((subject, *entry));
     }
+
     expanded.into()
 }
 
 fn reference_to(text: &str) -> String {
-    format!("{REFERENCE}{}", digest(&text))
+    format!("{REFERENCE_PREFIX}{}", digest(&text))
 }

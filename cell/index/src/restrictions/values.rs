@@ -1,55 +1,61 @@
-//! Compares lists of actions, resources or principals. Replicas must agree on the results.
+//! Compares the lists of actions, resources or principals in policy statements. All replicas of the index must compute
+//! the same results.
 
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
-pub const VARIABLE: &str = "${";
+pub const VARIABLE_PREFIX: &str = "${";
 const OVERLAPS_MAX: usize = 16;
 
-pub fn other_values(own: &Value, other: &Value) -> Option<Value> {
-    if let Value::Object(principals) = own {
+pub fn values_not_in(value_list: &Value, other: &Value) -> Option<Value> {
+    if let Value::Object(principals) = value_list {
         let other = other.as_object()?;
-        let of_kind = |(kind, values): (&String, &Value)| match other.get(kind) {
-            Some(other) => Some((kind.clone(), other_values(values, other)?)),
+        let for_kind = |(kind, values): (&String, &Value)| match other.get(kind) {
+            Some(other) => Some((kind.clone(), values_not_in(values, other)?)),
             None => Some((kind.clone(), values.clone())),
         };
-        let rest: Map<_, _> = principals.iter().filter_map(of_kind).collect();
-        return (!rest.is_empty()).then_some(Value::Object(rest));
+        let remaining_principals: Map<_, _> = principals.iter().filter_map(for_kind).collect();
+        return (!remaining_principals.is_empty()).then_some(Value::Object(remaining_principals));
     }
 
-    let rest: Vec<_> = items(own).iter().filter(|value| !share_value(value, other)).cloned().collect();
-    (!rest.is_empty()).then_some(Value::Array(rest))
+    let remaining_values: Vec<_> =
+        items(value_list).iter().filter(|value| !have_common_value(value, other)).cloned().collect();
+    (!remaining_values.is_empty()).then_some(Value::Array(remaining_values))
 }
 
-pub fn common_values(own: &Value, other: &Value) -> Option<Value> {
-    if includes_values(own, other) {
+pub fn common_values(value_list: &Value, other: &Value) -> Option<Value> {
+    if includes_values(value_list, other) {
         return Some(other.clone());
     }
-    if includes_values(other, own) {
-        return Some(own.clone());
-    }
-    if let Value::Object(principals) = own {
-        let of_kind =
-            |(kind, values): (&String, &Value)| Some((kind.clone(), common_values(values, other.get(kind)?)?));
-        let common: Map<_, _> = principals.iter().filter_map(of_kind).collect();
-        return (!common.is_empty()).then_some(Value::Object(common));
+    if includes_values(other, value_list) {
+        return Some(value_list.clone());
     }
 
-    let mut common: Vec<_> = items(own).iter().filter(|value| includes_values(other, value)).cloned().collect();
+    if let Value::Object(principals) = value_list {
+        let for_kind =
+            |(kind, values): (&String, &Value)| Some((kind.clone(), common_values(values, other.get(kind)?)?));
+        let common_principals: Map<_, _> = principals.iter().filter_map(for_kind).collect();
+        return (!common_principals.is_empty()).then_some(Value::Object(common_principals));
+    }
+
+    let mut common_items: Vec<_> =
+        items(value_list).iter().filter(|value| includes_values(other, value)).cloned().collect();
     for value in items(other) {
-        if includes_values(own, value) && !common.contains(value) {
-            common.push(value.clone());
+        if includes_values(value_list, value) && !common_items.contains(value) {
+            common_items.push(value.clone());
         }
     }
-    (!common.is_empty()).then_some(Value::Array(common))
+    (!common_items.is_empty()).then_some(Value::Array(common_items))
 }
 
-fn share_value(one: &Value, other: &Value) -> bool {
-    if let (Value::Object(one), Value::Object(other)) = (one, other) {
-        return one.iter().any(|(kind, values)| other.get(kind).is_some_and(|other| share_value(values, other)));
+fn have_common_value(first: &Value, other: &Value) -> bool {
+    if let (Value::Object(first), Value::Object(other)) = (first, other) {
+        return first
+            .iter()
+            .any(|(kind, values)| other.get(kind).is_some_and(|other| have_common_value(values, other)));
     }
-    items(one).iter().any(|value| includes_values(other, value))
-        || items(other).iter().any(|value| includes_values(one, value))
+    items(first).iter().any(|value| includes_values(other, value))
+        || items(other).iter().any(|value| includes_values(first, value))
 }
 
 pub fn includes_values(wide: &Value, narrow: &Value) -> bool {
@@ -65,7 +71,7 @@ pub fn includes_values(wide: &Value, narrow: &Value) -> bool {
     items(narrow).iter().all(|value| items(wide).iter().any(|pattern| matches(pattern, value)))
 }
 
-/// Actions are case-insensitive, and an account can be given by its id or its ARN.
+/// Normalizes a value for comparison. Actions are converted to lower case, and account ids to ARNs.
 fn normalize(name: &str) -> Cow<'_, str> {
     if name.starts_with("arn:") {
         name.into()
@@ -83,10 +89,11 @@ fn identity_id(pair: &Value) -> Option<&str> {
 
 /// The elements of a list. A user or role is stored as the pair `["ARN", "ARN ID"]`, which counts as one element.
 pub fn items(value: &Value) -> &[Value] {
-    let is_pair = |arn: &str, both: &str| !arn.starts_with("arn:aws:s3:") && both.starts_with(&format!("{arn} "));
+    let is_pair =
+        |arn: &str, arn_and_id: &str| !arn.starts_with("arn:aws:s3:") && arn_and_id.starts_with(&format!("{arn} "));
     match list(value) {
-        [Value::String(arn), Value::String(both)] if is_pair(arn, both) => std::slice::from_ref(value),
-        all => all,
+        [Value::String(arn), Value::String(arn_and_id)] if is_pair(arn, arn_and_id) => std::slice::from_ref(value),
+        elements => elements,
     }
 }
 
@@ -94,24 +101,28 @@ pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
-/// The elements of either list.
-pub fn all_values(one: &Value, other: &Value) -> Value {
-    let added = items(other).iter().filter(|value| !items(one).contains(value));
-    items(one).iter().chain(added).cloned().collect()
+/// Returns the union of the two lists.
+pub fn union_values(first: &Value, other: &Value) -> Value {
+    let new_items = items(other).iter().filter(|value| !items(first).contains(value));
+    items(first).iter().chain(new_items).cloned().collect()
 }
 
-/// Whether the pattern `wide` evidently matches everything that `narrow` does. This relation must be transitive, because
-/// widening a statement is not recorded.
+/// Whether the pattern `wide` provably matches everything that `narrow` does. This relation must be transitive, because
+/// an edit that only widens a statement is not recorded, and several such edits must still add up to a widening.
 pub fn includes_pattern(wide: &str, narrow: &str) -> bool {
     if wide == narrow || !wide.contains(['*', '?']) {
         return wide == narrow;
     }
 
     let covers = |part: &[&str], tokens: &[&str]| {
-        let is_character = |token: &str| token != "*" && !token.starts_with(VARIABLE);
+        let is_character = |token: &str| token != "*" && !token.starts_with(VARIABLE_PREFIX);
         part.len() == tokens.len()
-            && part.iter().zip(tokens).all(|(own, other)| own == other || *own == "?" && is_character(other))
+            && part
+                .iter()
+                .zip(tokens)
+                .all(|(pattern_token, other)| pattern_token == other || *pattern_token == "?" && is_character(other))
     };
+
     let [wide, narrow] = [wide, narrow].map(tokens);
     let parts: Vec<_> = wide.split(|token| *token == "*").collect();
     let [first, middle @ .., last] = &parts[..] else { return covers(&wide, &narrow) };
@@ -124,43 +135,53 @@ pub fn includes_pattern(wide: &str, narrow: &str) -> bool {
     rest.is_some() && covers(first, &narrow[..first.len()]) && covers(last, &narrow[end..])
 }
 
-/// Adds the parts of the `own` patterns that overlap one of the `others`, such as `a*b` for `a*` and `*b`. The list matches
-/// the same values as before.
-pub fn add_overlaps(own: &mut Value, others: &Value) {
+/// Adds to `patterns` their overlaps with `others`, such as `a*b` for `a*` and `*b`. The list matches the same values
+/// as before.
+pub fn add_overlaps(patterns: &mut Value, others: &Value) {
     let wildcards = |values| list(values).iter().filter_map(Value::as_str).filter(|text| text.contains('*'));
-    let pairs = wildcards(own).flat_map(|one| wildcards(others).map(move |other| (one, other)));
-    let added: Vec<_> = pairs.flat_map(|(one, other)| overlaps(one, other)).take(OVERLAPS_MAX).collect();
-    if !added.is_empty() {
-        *own = all_values(own, &added.into());
+    let pairs = wildcards(patterns).flat_map(|pattern| wildcards(others).map(move |other| (pattern, other)));
+    let new_patterns: Vec<_> = pairs.flat_map(|(pattern, other)| overlaps(pattern, other)).take(OVERLAPS_MAX).collect();
+    if !new_patterns.is_empty() {
+        *patterns = union_values(patterns, &new_patterns.into());
     }
 }
 
-/// Patterns that both of these include, if neither includes the other. They may not cover all common values.
-fn overlaps(one: &str, other: &str) -> Vec<String> {
+/// Returns patterns that match only values which both arguments match, or none if one argument includes the other. The
+/// result may not cover all common values.
+fn overlaps(pattern: &str, other: &str) -> Vec<String> {
     let separators = [':', '/'];
-    let segments = one.split_inclusive(separators).zip(other.split_inclusive(separators));
-    let mut found = vec![
-        segments.map(|(own, theirs)| if includes_pattern(own, theirs) { theirs } else { own }).collect::<String>(),
+    let segments = pattern.split_inclusive(separators).zip(other.split_inclusive(separators));
+    let mut candidates = vec![
+        segments
+            .map(
+                |(segment, other_segment)| {
+                    if includes_pattern(segment, other_segment) { other_segment } else { segment }
+                },
+            )
+            .collect::<String>(),
     ];
-    for (first, second) in [(one, other), (other, one)] {
+
+    for (first, second) in [(pattern, other), (other, pattern)] {
         let parts = first.rsplit_once('*').zip(second.split_once('*'));
-        found.extend(parts.map(|((start, _), (_, end))| format!("{start}*{end}")));
+        candidates.extend(parts.map(|((start, _), (_, end))| format!("{start}*{end}")));
     }
 
-    let is_nested = includes_pattern(one, other) || includes_pattern(other, one);
-    found.retain(|part| !is_nested && includes_pattern(one, part) && includes_pattern(other, part));
-    found
+    let is_nested = includes_pattern(pattern, other) || includes_pattern(other, pattern);
+    candidates.retain(|part| !is_nested && includes_pattern(pattern, part) && includes_pattern(other, part));
+    candidates
 }
 
 /// Splits a pattern into its variables and characters.
 fn tokens(mut pattern: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
-    while let Some(first) = pattern.chars().next() {
-        let brace = pattern.starts_with(VARIABLE).then(|| pattern.find('}')).flatten();
-        let (token, rest) = pattern.split_at(brace.map_or(first.len_utf8(), |at| at + 1));
+    while let Some(first_char) = pattern.chars().next() {
+        let closing_brace = pattern.starts_with(VARIABLE_PREFIX).then(|| pattern.find('}')).flatten();
+        let (token, rest) =
+            pattern.split_at(closing_brace.map_or(first_char.len_utf8(), |brace_index| brace_index + 1));
         tokens.push(token);
         pattern = rest;
     }
+
     tokens
 }
 
@@ -173,10 +194,15 @@ pub fn is_outside(value: &Value, excluded: &Value) -> bool {
     !items(excluded).iter().any(|pattern| may_match(pattern, value) || may_match(value, pattern))
 }
 
-/// Whether `values` has a variable that `other` lacks. A negated test with it fails whenever the variable has no value.
+/// Whether `values` has a policy variable that `other` does not have. A negated test with such a variable fails
+/// whenever the variable has no value.
 pub fn adds_variable(values: &Value, other: &Value) -> bool {
     let variables = |values| {
-        list(values).iter().filter_map(Value::as_str).flat_map(tokens).filter(|token| token.starts_with(VARIABLE))
+        list(values)
+            .iter()
+            .filter_map(Value::as_str)
+            .flat_map(tokens)
+            .filter(|token| token.starts_with(VARIABLE_PREFIX))
     };
-    variables(values).any(|variable| variables(other).all(|known| known != variable))
+    variables(values).any(|variable| variables(other).all(|other_variable| other_variable != variable))
 }

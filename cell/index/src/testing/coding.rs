@@ -1,61 +1,73 @@
-//! Recounts the rows of erasure coding.
+//! Verifies the erasure coding queues and totals in tests by recounting the rows.
 
 use super::audit::rows;
 use crate::{
     bookkeeping::BlobState,
-    coding::{self, CodedBlob, CodingUsage, Due, Phase, Queue},
+    coding::{self, CodedBlob, CodingDueTime, CodingUsage, Phase, Queue},
     format::Record,
     keys,
     record::{BlobId, Segment},
 };
-use bulkhead_replica::{Family, Reader};
+use bulkhead_raft_store::{Family, Reader};
 use std::collections::BTreeMap;
 
 /// Panics unless the queues and totals agree with the states of the blobs.
-pub(super) fn compare(store: &dyn Reader) {
-    let Some(stored) = keys::coding::usage().get(store).expect("memory") else { return };
-    let mut coded = by_blob::<CodedBlob>(store, keys::replays::FAMILY, &keys::coding::BLOBS);
-    let mut due = by_blob::<Due>(store, keys::replays::FAMILY, &keys::coding::DUE);
-    let entries = |queue: Queue| queue.page(store, Queue::start(), usize::MAX).expect("memory");
+pub(super) fn check_consistency(store: &dyn Reader) {
+    let Some(stored_usage) = keys::coding::usage().get(store).expect("in-memory read") else { return };
+    let mut coded_blobs = rows_by_blob::<CodedBlob>(store, keys::replays::FAMILY, &keys::coding::BLOB_PREFIX);
+    let mut due_times = rows_by_blob::<CodingDueTime>(store, keys::replays::FAMILY, &keys::coding::DUE_TIME_PREFIX);
+    let entries = |queue: Queue| queue.page(store, Queue::start(), usize::MAX).expect("in-memory read");
     for (_, Segment { blob, .. }) in entries(Queue::Dropped) {
-        assert!(coded.get(&blob).is_none_or(|row| row.phase == Phase::ShardsOnly), "{blob:?} needs its copies");
+        assert!(
+            coded_blobs.get(&blob).is_none_or(|row| row.phase == Phase::ShardsOnly),
+            "{blob:?} is queued to have its copies freed, but still needs them"
+        );
     }
-    let mut counted = CodingUsage::default();
-    let mut waiting = Vec::new();
-    let mut with_both = Vec::new();
+
+    let mut recounted_usage = CodingUsage::default();
+    let mut waiting_blobs = Vec::new();
+    let mut with_copies_and_shards = Vec::new();
     for (_, Segment { blob, len, .. }) in rows::<Segment>(store, keys::garbage::FAMILY, &[]) {
-        counted.garbage_raw_bytes += coding::raw_bytes(len, coded.remove(&blob));
+        recounted_usage.garbage_raw_bytes += coding::raw_bytes(len, coded_blobs.remove(&blob));
     }
-    for (blob, state) in by_blob::<BlobState>(store, keys::blobs::FAMILY, &[]) {
-        let BlobState::Named { len, chunk_bytes, .. } = state else { continue };
+
+    for (blob, state) in rows_by_blob::<BlobState>(store, keys::blobs::FAMILY, &[]) {
+        let BlobState::Referenced { len, chunk_bytes, .. } = state else { continue };
         let segment = Segment { blob, len, chunk_bytes };
-        let row = coded.remove(&blob);
+        let row = coded_blobs.remove(&blob);
         assert!(row.is_none_or(|row| (row.len, row.chunk_bytes) == (len, chunk_bytes)), "the lengths of {blob:?}");
-        let usage = match (due.remove(&blob), row) {
-            (None, None) => &mut counted.small,
-            (Some(Due(due)), None) => {
-                waiting.push((due, segment));
-                &mut counted.waiting
+
+        let usage = match (due_times.remove(&blob), row) {
+            (None, None) => &mut recounted_usage.small,
+            (Some(CodingDueTime(due_at)), None) => {
+                waiting_blobs.push((due_at, segment));
+                &mut recounted_usage.waiting
             }
-            (None, Some(CodedBlob { phase: Phase::Coded, since, .. })) => {
-                with_both.push((since, segment));
-                &mut counted.coded
+            (None, Some(CodedBlob { phase: Phase::Coded, phase_started_at: coded_at, .. })) => {
+                with_copies_and_shards.push((coded_at, segment));
+                &mut recounted_usage.coded
             }
-            (None, Some(CodedBlob { phase: Phase::ShardsOnly, .. })) => &mut counted.shards_only,
+            (None, Some(CodedBlob { phase: Phase::ShardsOnly, .. })) => &mut recounted_usage.shards_only,
             (Some(_), Some(_)) => panic!("{blob:?} is coded and still queued"),
         };
+
         usage.bytes += len;
         usage.objects += 1;
     }
-    assert!(coded.is_empty() && due.is_empty(), "coding rows of deleted blobs: {coded:?}, {due:?}");
-    assert_eq!(stored, counted, "the totals of erasure coding");
-    for (queue, mut expected) in [(Queue::Waiting, waiting), (Queue::Coded, with_both)] {
+
+    assert!(
+        coded_blobs.is_empty() && due_times.is_empty(),
+        "coding rows of deleted blobs: {coded_blobs:?}, {due_times:?}"
+    );
+
+    assert_eq!(stored_usage, recounted_usage, "the totals of erasure coding");
+    for (queue, mut expected) in [(Queue::Waiting, waiting_blobs), (Queue::Coded, with_copies_and_shards)] {
         expected.sort_by_key(|(time, segment)| (*time, segment.blob));
         assert_eq!(entries(queue), expected, "the coding queue {queue:?}");
     }
 }
 
-fn by_blob<T: Record>(store: &dyn Reader, family: Family, prefix: &[u8]) -> BTreeMap<BlobId, T> {
-    let all = rows::<T>(store, family, prefix).into_iter();
-    all.map(|(key, value)| (keys::blobs::blob(&key).expect("its own key"), value)).collect()
+fn rows_by_blob<T: Record>(store: &dyn Reader, family: Family, prefix: &[u8]) -> BTreeMap<BlobId, T> {
+    let entries = rows::<T>(store, family, prefix).into_iter();
+    entries.map(|(key, value)| (keys::blobs::parse_id(&key).expect("stored keys can be parsed"), value)).collect()
 }

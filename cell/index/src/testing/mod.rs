@@ -1,4 +1,4 @@
-//! An index in memory, and commands for it. For the tests of this crate and of the crates above it.
+//! An in-memory index and command builders, for the tests of this crate and of the crates that depend on it.
 
 pub mod audit;
 mod coding;
@@ -9,17 +9,17 @@ pub mod undo;
 
 use super::{
     apply::Index,
-    command::{Command, Done, Envelope, Outcome, Refusal},
+    command::{Command, CommandResponse, Envelope, Outcome, Rejection},
     format,
 };
 use crate::{
     command::{CompleteUpload, Condition, DeleteObject, ListedPart, PutObject},
     record::{Account, BlobId, BucketId, ContentHeaders, Etag, Layout, Part, Segment, UploadEpoch, UploadId, Usage},
-    version::Marks,
+    version::VersionAttributes,
     view::IndexView,
 };
 use bulkhead_model::{AccountId, ClaimId, Epoch, NodeId, RequestId, Timestamp, blueprint::Capacity, erasure::Erasure};
-use bulkhead_replica::{Machine as _, MemoryStore};
+use bulkhead_raft_store::{Machine as _, MemoryStore};
 use bytes::Bytes;
 
 pub const MIB: u64 = 1 << 20;
@@ -30,77 +30,85 @@ pub fn account(n: u64) -> AccountId {
     AccountId::new(AccountId::FIRST + n).expect("in range")
 }
 
-pub fn etag(tag: u8) -> Etag {
-    Etag { md5: [tag; 16], parts: None }
+pub fn etag(fill_byte: u8) -> Etag {
+    Etag { md5: [fill_byte; 16], parts: None }
 }
 
 pub fn upload(n: u64) -> UploadId {
-    UploadId::mint(START, n)
+    UploadId::generate(START, n)
 }
 
 /// An index with its state, driven one command at a time.
-pub struct World {
+pub struct TestIndex {
     pub index: Index,
     pub store: MemoryStore,
     pub time: Timestamp,
     pub epoch: UploadEpoch,
-    blobs: u64,
+    last_blob_number: u64,
 }
 
-impl Default for World {
+impl Default for TestIndex {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl World {
-    /// A cell with accounts 1 and 2 and an open upload epoch.
+impl TestIndex {
+    /// Creates a cell with accounts 1 and 2 and an open upload epoch.
     pub fn new() -> Self {
-        Self::with(Capacity::holding(1 << 50, 1_000_000, 100))
+        Self::with_capacity(Capacity::storage_only(1 << 50, 1_000_000, 100))
     }
 
-    /// As [`Self::new`], with erasure coding.
-    pub fn coded(erasure: Erasure) -> Self {
-        let world = Self::new();
-        Self { index: world.index.with_erasure(Some(erasure)), ..world }
+    /// Like [`Self::new`], but with erasure coding.
+    pub fn with_erasure(erasure: Erasure) -> Self {
+        let test_index = Self::new();
+        Self { index: test_index.index.with_erasure(Some(erasure)), ..test_index }
     }
 
-    pub fn with(capacity: Capacity) -> Self {
+    pub fn with_capacity(capacity: Capacity) -> Self {
         let store = MemoryStore::default();
-        let mut world = Self { index: Index::new(capacity), store, time: START, epoch: UploadEpoch(0), blobs: 0 };
+        let mut test_index =
+            Self { index: Index::new(capacity), store, time: START, epoch: UploadEpoch(0), last_blob_number: 0 };
         for n in [1, 2] {
-            world.must(put_account(n, 1));
+            test_index.run_ok(put_account(n, 1));
         }
-        world.reopen();
-        world
+        test_index.open_new_epoch();
+        test_index
     }
 
     pub fn apply(&mut self, envelope: &Envelope) -> Outcome {
-        let applied = self.index.apply(&self.store, &format::encode(envelope)).expect("memory does not fail");
-        self.store.write(applied.mutations);
-        format::decode(&applied.outcome).expect("its own outcome")
+        let apply_output =
+            self.index.apply(&self.store, &format::encode(envelope)).expect("the in-memory store cannot fail");
+        self.store.write(apply_output.mutations);
+        format::decode(&apply_output.outcome).expect("the outcome can be decoded")
     }
 
     pub fn run(&mut self, command: Command) -> Outcome {
-        self.apply(&Envelope { time: self.time, request: None, routed: None, cause: None, command })
+        self.apply(&Envelope { time: self.time, request: None, routed_epoch: None, cause: None, command })
     }
 
-    pub fn run_as(&mut self, request: u128, command: Command) -> Outcome {
-        self.apply(&Envelope { time: self.time, request: Some(RequestId(request)), routed: None, cause: None, command })
+    pub fn run_with_request_id(&mut self, request: u128, command: Command) -> Outcome {
+        self.apply(&Envelope {
+            time: self.time,
+            request: Some(RequestId(request)),
+            routed_epoch: None,
+            cause: None,
+            command,
+        })
     }
 
     /// Runs a command that must succeed.
-    pub fn must(&mut self, command: Command) -> Done {
-        let shown = format!("{command:?}");
-        self.run(command).unwrap_or_else(|refusal| panic!("{shown} was refused: {refusal}"))
+    pub fn run_ok(&mut self, command: Command) -> CommandResponse {
+        let description = format!("{command:?}");
+        self.run(command).unwrap_or_else(|rejection| panic!("{description} was rejected: {rejection}"))
     }
 
-    /// Runs a command that must be refused.
-    pub fn refused(&mut self, command: Command) -> Refusal {
-        let shown = format!("{command:?}");
+    /// Runs a command that must be rejected.
+    pub fn run_rejected(&mut self, command: Command) -> Rejection {
+        let description = format!("{command:?}");
         match self.run(command) {
-            Err(refusal) => refusal,
-            Ok(done) => panic!("{shown} was done: {done:?}"),
+            Err(rejection) => rejection,
+            Ok(output) => panic!("{description} succeeded unexpectedly: {output:?}"),
         }
     }
 
@@ -108,67 +116,76 @@ impl World {
         IndexView::new(self.store.clone())
     }
 
-    /// Opens another upload epoch for the node that writes all blobs.
-    pub fn reopen(&mut self) {
-        let Done::EpochOpened { epoch } = self.must(Command::OpenEpoch { node: NodeId(1) }) else {
-            panic!("opening an epoch says which")
+    /// Opens a new upload epoch, in which the following blobs are written.
+    pub fn open_new_epoch(&mut self) {
+        let CommandResponse::EpochOpened { epoch } = self.run_ok(Command::OpenEpoch { node: NodeId(1) }) else {
+            panic!("expected an EpochOpened response")
         };
         self.epoch = epoch;
     }
 
     pub fn bucket(&mut self, name: &str, owner: u64) -> BucketId {
-        match self.must(create_bucket(name, owner, 1)) {
-            Done::BucketCreated { bucket } => bucket,
-            other => panic!("creating a bucket says which, not {other:?}"),
+        match self.run_ok(create_bucket(name, owner, 1)) {
+            CommandResponse::BucketCreated { bucket } => bucket,
+            other => panic!("expected a BucketCreated response, but got {other:?}"),
         }
     }
 
-    pub fn blob(&mut self) -> BlobId {
-        self.blobs += 1;
-        BlobId { epoch: self.epoch, number: self.blobs }
+    pub fn new_blob_id(&mut self) -> BlobId {
+        self.last_blob_number += 1;
+        BlobId { epoch: self.epoch, number: self.last_blob_number }
     }
 
-    pub fn segments(&mut self, len: u64) -> Vec<Segment> {
-        vec![Segment { blob: self.blob(), len, chunk_bytes: 4 << 20 }]
+    pub fn new_segments(&mut self, len: u64) -> Vec<Segment> {
+        vec![Segment { blob: self.new_blob_id(), len, chunk_bytes: 4 << 20 }]
     }
 
-    pub fn large(&mut self, bucket: BucketId, key: &str, tag: u8, len: u64) -> PutObject {
-        let layout = Layout::Segments(self.segments(len));
-        put(bucket, key, tag, len, layout, None)
+    pub fn large_put(&mut self, bucket: BucketId, key: &str, fill_byte: u8, len: u64) -> PutObject {
+        let layout = Layout::Segments(self.new_segments(len));
+        put(bucket, key, fill_byte, len, layout, None)
     }
 
-    pub fn small(&mut self, bucket: BucketId, key: &str, tag: u8, len: u64) -> PutObject {
-        let body = vec![tag; usize::try_from(len).expect("small")];
-        put(bucket, key, tag, len, Layout::Inline(self.blob()), Some(body.into()))
+    pub fn inline_put(&mut self, bucket: BucketId, key: &str, fill_byte: u8, len: u64) -> PutObject {
+        let body = vec![fill_byte; usize::try_from(len).expect("the length fits in usize")];
+        put(bucket, key, fill_byte, len, Layout::Inline(self.new_blob_id()), Some(body.into()))
     }
 
-    pub fn part(&mut self, bucket: BucketId, key: &str, of: UploadId, number: u16, tag: u8, len: u64) -> Command {
-        let segments = if len == 0 { Vec::new() } else { self.segments(len) };
+    pub fn part(
+        &mut self,
+        bucket: BucketId,
+        key: &str,
+        upload_id: UploadId,
+        number: u16,
+        fill_byte: u8,
+        len: u64,
+    ) -> Command {
+        let segments = if len == 0 { Vec::new() } else { self.new_segments(len) };
         let part = Part {
             len,
-            etag: etag(tag),
+            etag: etag(fill_byte),
             modified: Timestamp(0),
             checksum: None,
             segments,
             manifest: None,
             origins: Default::default(),
         };
-        Command::PutPart { bucket, key: key.into(), upload: of, number, part }
+
+        Command::PutPart { bucket, key: key.into(), upload: upload_id, number, part }
     }
 }
 
-pub fn put(bucket: BucketId, key: &str, tag: u8, len: u64, layout: Layout, body: Option<Bytes>) -> PutObject {
+pub fn put(bucket: BucketId, key: &str, fill_byte: u8, len: u64, layout: Layout, body: Option<Bytes>) -> PutObject {
     PutObject {
         bucket,
         key: key.into(),
         condition: Condition::default(),
         len,
-        etag: etag(tag),
+        etag: etag(fill_byte),
         checksum: None,
         headers: ContentHeaders::default(),
         layout,
         body,
-        marks: Marks::default(),
+        attributes: VersionAttributes::default(),
         encryption: None,
         assumes_no_default_key: false,
     }
@@ -195,7 +212,7 @@ pub fn delete_bucket(bucket: BucketId, name: &str) -> Command {
 
 pub fn delete(bucket: BucketId, keys: &[&str]) -> Command {
     let object = |key: &&str| DeleteObject { key: (*key).into(), ..DeleteObject::default() };
-    Command::DeleteObjects { bucket, objects: keys.iter().map(object).collect(), bypass: false }
+    Command::DeleteObjects { bucket, objects: keys.iter().map(object).collect(), bypass_governance: false }
 }
 
 pub fn create_upload(bucket: BucketId, key: &str, id: UploadId) -> Command {
@@ -206,19 +223,20 @@ pub fn create_upload(bucket: BucketId, key: &str, id: UploadId) -> Command {
         upload: id,
         headers,
         checksum: None,
-        marks: Marks::default(),
+        attributes: VersionAttributes::default(),
         encryption: None,
     }
 }
 
-pub fn abort(bucket: BucketId, key: &str, id: UploadId) -> Command {
+pub fn abort_upload(bucket: BucketId, key: &str, id: UploadId) -> Command {
     Command::AbortUpload { bucket, key: key.into(), upload: id }
 }
 
-pub fn complete(bucket: BucketId, key: &str, id: UploadId, listed: &[(u16, u8)]) -> CompleteUpload {
-    let listed = listed.iter().map(|&(number, tag)| ListedPart { number, md5: [tag; 16], checksum: None }).collect();
+pub fn complete_upload(bucket: BucketId, key: &str, id: UploadId, parts: &[(u16, u8)]) -> CompleteUpload {
+    let listed_parts =
+        parts.iter().map(|&(number, fill_byte)| ListedPart { number, md5: [fill_byte; 16], checksum: None }).collect();
     let condition = Condition::default();
-    CompleteUpload { bucket, key: key.into(), upload: id, condition, listed, checksum: None, len: None }
+    CompleteUpload { bucket, key: key.into(), upload: id, condition, listed_parts, checksum: None, len: None }
 }
 
 pub fn usage(bytes: u64, objects: u64) -> Usage {

@@ -1,6 +1,6 @@
-//! KMS keys for a [`World`].
+//! KMS keys for a [`TestIndex`].
 
-use super::{World, account};
+use super::{TestIndex, account};
 use crate::{
     command::Command,
     encryption::NamedKeyId,
@@ -9,7 +9,7 @@ use crate::{
 };
 use bulkhead_model::Timestamp;
 
-/// An enabled key with one version, which nothing can unwrap.
+/// Returns an enabled key with one dummy version that cannot be unwrapped.
 pub fn key(n: u8) -> NamedKey {
     NamedKey {
         id: NamedKeyId([n; 16]),
@@ -24,15 +24,15 @@ pub fn key(n: u8) -> NamedKey {
     }
 }
 
-impl World {
+impl TestIndex {
     /// Stores a key, with the alias `alias/ID`.
-    pub fn named_key(&mut self, owner: u64, key: NamedKey) {
+    pub fn put_named_key(&mut self, owner: u64, key: NamedKey) {
         let id = key.id;
         let name = format!("alias/{}", key.id);
         let account = account(owner);
         let alias = Some(Alias { name: name.clone(), key: id, created: self.time, updated: self.time });
         let changes = vec![IdentityChange::NamedKey { id, key: Some(key) }, IdentityChange::Alias { name, alias }];
-        let revision = self.view().identities_revision(account).expect("memory does not fail");
-        self.must(Command::ChangeIdentities { account, revision, changes });
+        let revision = self.view().identities_revision(account).expect("the in-memory store cannot fail");
+        self.run_ok(Command::ChangeIdentities { account, revision, changes });
     }
 }

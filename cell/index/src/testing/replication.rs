@@ -13,21 +13,23 @@ pub fn rules() -> Replication {
         account: Some(account(2)),
         key: None,
         class: Some(StorageClass::Standard),
-        names_owner: false,
+        overrides_owner: false,
     };
+
     let filter = Filter { prefix: Some("a".into()), ..Filter::default() };
-    let markers = Some(true);
-    let named_keys = Some(false);
-    let disables = (false, true);
+    let replicates_markers = Some(true);
+    let replicates_kms_objects = Some(false);
+    let disabled_options = (false, true);
     let rule = Rule {
         id: "r".into(),
         priority: Some(1),
         is_enabled: true,
         filter,
-        markers,
-        named_keys,
-        disables,
+        replicates_markers,
+        replicates_kms_objects,
+        disabled_options,
         destination,
     };
+
     Replication { role: "role".into(), rules: vec![rule] }
 }

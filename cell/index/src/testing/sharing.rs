@@ -1,8 +1,9 @@
-//! Recounts the holders of shared blobs and the savings of buckets and accounts.
+//! Verifies the deduplication rows in tests, by recounting the references to shared blobs and the space that buckets
+//! and accounts save.
 
-use super::audit::{bucket_of, rows};
+use super::audit::{parse_bucket_id, rows};
 use crate::{
-    apply::shares,
+    apply::ref_counts,
     copy, format,
     keys::{self, inline, objects, parts, replays, versions},
     manifest::{self, Manifest},
@@ -10,11 +11,11 @@ use crate::{
     sharing::{Savings, SharedBlob},
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::Reader;
+use bulkhead_raft_store::Reader;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A version or part.
-pub(super) struct Holder {
+/// A version or part that references blobs.
+pub(super) struct BlobUser {
     bucket: BucketId,
     len: u64,
     pub layout: Layout,
@@ -22,121 +23,156 @@ pub(super) struct Holder {
 }
 
 fn all_versions(view: &dyn Reader) -> Vec<(BucketId, Object)> {
-    let mut found = Vec::new();
+    let mut all_objects = Vec::new();
     for family in [objects::FAMILY, versions::FAMILY] {
         let mut cursor = view.cursor(family);
-        cursor.seek(&[]).expect("memory");
+        cursor.seek(&[]).expect("in-memory read");
         while let Some((key, value)) = cursor.entry() {
             if copy::is_object(family, key).expect("a key of the family") {
-                found.push((bucket_of(key), format::decode(value).expect("its own bytes")));
+                all_objects.push((parse_bucket_id(key), format::decode(value).expect("stored values can be decoded")));
             }
-            cursor.advance().expect("memory");
+            cursor.advance().expect("in-memory read");
         }
     }
-    found
+
+    all_objects
 }
 
-pub(super) fn holders(view: &dyn Reader) -> Vec<Holder> {
-    let mut found = Vec::new();
+pub(super) fn blob_users(view: &dyn Reader) -> Vec<BlobUser> {
+    let mut blob_users = Vec::new();
     for (bucket, Object { len, layout, manifest, .. }) in all_versions(view) {
-        found.push(Holder { bucket, len, layout, manifest });
+        blob_users.push(BlobUser { bucket, len, layout, manifest });
     }
     for (key, Part { len, segments, manifest, .. }) in rows::<Part>(view, parts::FAMILY, &[]) {
-        found.push(Holder { bucket: bucket_of(&key), len, layout: Layout::Segments(segments), manifest });
+        blob_users.push(BlobUser { bucket: parse_bucket_id(&key), len, layout: Layout::Segments(segments), manifest });
     }
-    found
+    blob_users
 }
 
 pub fn shared_blobs(view: &dyn Reader) -> BTreeMap<BlobId, SharedBlob> {
-    let all = rows::<SharedBlob>(view, replays::FAMILY, &keys::sharing::BLOBS).into_iter();
-    all.map(|(key, shared)| (keys::blobs::blob(&key).expect("its own key"), shared)).collect()
+    let entries = rows::<SharedBlob>(view, replays::FAMILY, &keys::sharing::BLOB_PREFIX).into_iter();
+    entries.map(|(key, shared)| (keys::blobs::parse_id(&key).expect("stored keys can be parsed"), shared)).collect()
 }
 
 fn owner(view: &dyn Reader, bucket: BucketId) -> Option<AccountId> {
-    keys::buckets::state(bucket).get(view).expect("memory").map(|state| state.owner)
+    keys::buckets::state(bucket).get(view).expect("in-memory read").map(|state| state.owner)
 }
 
-/// The origins that an account's versions reference under several ids. A transfer that loses the sharing produces such duplicates.
+/// Returns the blobs that an account stores more than once, grouped by origin (the id under which a blob was
+/// encrypted). A transfer that loses the sharing produces such duplicates.
 pub fn duplicates(view: &dyn Reader, account: AccountId) -> BTreeMap<BlobId, BTreeSet<BlobId>> {
-    let mut found = BTreeMap::<BlobId, BTreeSet<BlobId>>::new();
+    let mut blobs_by_origin = BTreeMap::<BlobId, BTreeSet<BlobId>>::new();
     for (bucket, Object { layout, encryption, .. }) in all_versions(view) {
         let Some(encryption) = encryption.filter(|_| owner(view, bucket) == Some(account)) else { continue };
-        // The cell that wrote an inline body cannot find it by its origin, unless it has copied the body itself.
-        if matches!(layout, Layout::Inline(blob) if keys::sharing::blob(blob).get(view).expect("memory").is_none()) {
+        // Skip inline bodies that have no shared-blob row. The cell cannot look those up by origin, so a transfer may
+        // legitimately store a second copy.
+        if matches!(layout, Layout::Inline(blob) if keys::sharing::blob(blob).get(view).expect("in-memory read").is_none())
+        {
             continue;
         }
-        for (blob, _) in shares::blobs(&layout) {
-            found.entry(encryption.origin(blob)).or_default().insert(blob);
+        for (blob, _) in ref_counts::blobs(&layout) {
+            blobs_by_origin.entry(encryption.origin(blob)).or_default().insert(blob);
         }
     }
-    found.retain(|_, blobs| blobs.len() > 1);
-    found
+
+    blobs_by_origin.retain(|_, blobs| blobs.len() > 1);
+    blobs_by_origin
 }
 
 /// Panics unless the rows of [`keys::sharing`] agree with the versions and parts.
-pub(super) fn compare(view: &dyn Reader, holders: &[Holder]) {
+pub(super) fn check_consistency(view: &dyn Reader, blob_users: &[BlobUser]) {
     let shared = shared_blobs(view);
     let mut owners = BTreeMap::new();
-    let mut counted = BTreeMap::<BlobId, BTreeMap<BucketId, u64>>::new();
-    for Holder { bucket, len, layout, manifest } in holders {
+    let mut recounted_refs = BTreeMap::<BlobId, BTreeMap<BucketId, u64>>::new();
+    for BlobUser { bucket, len, layout, manifest } in blob_users {
         if let (Layout::Segments(segments), Some(manifest)) = (layout, manifest.as_deref()) {
             assert!(manifest::is_valid(segments, Some(manifest), *len), "{manifest:?} of {segments:?}");
         }
-        // The rows of a deleted bucket outlive its state.
-        let savings = keys::sharing::bucket_savings(*bucket).get(view).expect("memory");
+
+        // A deleted bucket's state row is removed before its other rows, so fall back to the account in its savings
+        // row.
+        let savings = keys::sharing::bucket_savings(*bucket).get(view).expect("in-memory read");
         owners.extend(owner(view, *bucket).or(savings.map(|savings| savings.account)).map(|owner| (*bucket, owner)));
-        for (blob, _) in shares::blobs(layout) {
-            *counted.entry(blob).or_default().entry(*bucket).or_default() += 1;
+        for (blob, _) in ref_counts::blobs(layout) {
+            *recounted_refs.entry(blob).or_default().entry(*bucket).or_default() += 1;
         }
     }
-    for (blob, SharedBlob { account, holders, .. }) in &shared {
-        assert_eq!(*holders, counted.remove(blob).unwrap_or_default(), "the holders of {blob:?}");
-        for bucket in holders.keys() {
+
+    for (blob, SharedBlob { account, ref_counts_by_bucket: ref_counts, .. }) in &shared {
+        assert_eq!(*ref_counts, recounted_refs.remove(blob).unwrap_or_default(), "wrong reference counts for {blob:?}");
+        for bucket in ref_counts.keys() {
             assert_eq!(*owners.entry(*bucket).or_insert(*account), *account, "the account of {blob:?}");
         }
-        let exists = keys::blobs::row(*blob).get(view).expect("memory").is_some()
-            || view.get(inline::FAMILY, &inline::key(*blob)).expect("memory").is_some();
-        assert!(exists, "{blob:?} is gone, but still has its row as a shared blob");
+        let exists = keys::blobs::row(*blob).get(view).expect("in-memory read").is_some()
+            || view.get(inline::FAMILY, &inline::key(*blob)).expect("in-memory read").is_some();
+        assert!(exists, "{blob:?} was deleted, but still has a shared-blob row");
     }
-    for (blob, holders) in counted {
-        let buckets = holders.keys().filter(|bucket| owner(view, **bucket).is_some()).count();
-        assert!(buckets <= 1, "{blob:?} is in {holders:?}, but has no row as a shared blob");
+
+    for (blob, ref_counts) in recounted_refs {
+        let buckets = ref_counts.keys().filter(|bucket| owner(view, **bucket).is_some()).count();
+        assert!(buckets <= 1, "{blob:?} is in {ref_counts:?}, but has no row as a shared blob");
     }
-    for prefix in [keys::sharing::ORIGINS, keys::sharing::HINTS] {
+
+    for prefix in [keys::sharing::ORIGIN_PREFIX, keys::sharing::FINGERPRINT_PREFIX] {
         for (key, blob) in rows::<BlobId>(view, replays::FAMILY, &prefix) {
-            let is_own = shared.get(&blob).is_some_and(|one| key.starts_with(&one.account.value().to_be_bytes()));
-            assert!(is_own, "row {prefix:x?} {key:x?} refers to {blob:?}, which is no shared blob of its account");
+            let is_same_account = shared
+                .get(&blob)
+                .is_some_and(|shared_blob| key.starts_with(&shared_blob.account.value().to_be_bytes()));
+            assert!(
+                is_same_account,
+                "row {prefix:x?} {key:x?} refers to {blob:?}, which is not a shared blob of its account"
+            );
         }
     }
-    let owned: Vec<_> = holders.iter().filter_map(|one| Some((*owners.get(&one.bucket)?, one))).collect();
-    compare_savings(view, (&owned, &shared), keys::sharing::BUCKET_SAVINGS, |_, bucket| bucket.0);
-    let saved = compare_savings(view, (&owned, &shared), keys::sharing::ACCOUNT_SAVINGS, |account, _| account.value());
-    let cell = keys::meta::cell().get(view).expect("memory").unwrap_or_default();
-    assert_eq!(cell.sharing.saved, saved, "the savings of the cell");
+
+    let blob_users_with_owner: Vec<_> =
+        blob_users.iter().filter_map(|blob_user| Some((*owners.get(&blob_user.bucket)?, blob_user))).collect();
+    compare_savings(view, (&blob_users_with_owner, &shared), keys::sharing::BUCKET_SAVINGS_PREFIX, |_, bucket| {
+        bucket.0
+    });
+
+    let saved_bytes = compare_savings(
+        view,
+        (&blob_users_with_owner, &shared),
+        keys::sharing::ACCOUNT_SAVINGS_PREFIX,
+        |account, _| account.value(),
+    );
+
+    let cell = keys::meta::cell().get(view).expect("in-memory read").unwrap_or_default();
+    assert_eq!(cell.sharing.saved, saved_bytes, "the savings of the cell");
 }
 
-/// Compares the savings under `prefix`, whose keys `id` computes, and returns their sum.
+/// Compares the savings rows under `prefix` with a recount, and returns the total bytes saved. `row_id` returns the
+/// bucket or account id that keys these rows.
 fn compare_savings(
     view: &dyn Reader,
-    (holders, shared): (&[(AccountId, &Holder)], &BTreeMap<BlobId, SharedBlob>),
+    (blob_users, shared_blobs): (&[(AccountId, &BlobUser)], &BTreeMap<BlobId, SharedBlob>),
     prefix: [u8; 1],
-    id: fn(AccountId, BucketId) -> u64,
+    row_id: fn(AccountId, BucketId) -> u64,
 ) -> i64 {
-    let mut counted = BTreeMap::new();
-    let mut seen = BTreeSet::new();
-    for &(account, holder) in holders {
-        let id = id(account, holder.bucket);
-        let savings = counted.entry(id.to_be_bytes().to_vec()).or_insert(Savings { account, bytes: 0, manifests: 0 });
-        savings.bytes += holder.len.cast_signed();
-        savings.manifests += u64::from(holder.manifest.is_some());
-        for (blob, segment) in shares::blobs(&holder.layout) {
-            // A blob that only a rewind has shared counts once for each version.
-            if seen.insert((id, blob)) || !shared.contains_key(&blob) {
-                savings.bytes -= segment.map_or(holder.len, |segment| segment.len).cast_signed();
+    let mut recounted_savings = BTreeMap::new();
+    let mut seen_blobs = BTreeSet::new();
+    for &(account, blob_user) in blob_users {
+        let id = row_id(account, blob_user.bucket);
+        let savings =
+            recounted_savings.entry(id.to_be_bytes().to_vec()).or_insert(Savings { account, bytes: 0, manifests: 0 });
+        savings.bytes += blob_user.len.cast_signed();
+        savings.manifests += u64::from(blob_user.manifest.is_some());
+
+        for (blob, segment) in ref_counts::blobs(&blob_user.layout) {
+            // A rewind can make versions share a blob without a shared-blob row. Count its size for each version.
+            if seen_blobs.insert((id, blob)) || !shared_blobs.contains_key(&blob) {
+                savings.bytes -= segment.map_or(blob_user.len, |segment| segment.len).cast_signed();
             }
         }
     }
-    counted.retain(|_, savings| (savings.bytes, savings.manifests) != (0, 0));
-    assert_eq!(BTreeMap::from_iter(rows::<Savings>(view, replays::FAMILY, &prefix)), counted, "savings {prefix:x?}");
-    counted.values().map(|savings| savings.bytes).sum()
+
+    recounted_savings.retain(|_, savings| (savings.bytes, savings.manifests) != (0, 0));
+    assert_eq!(
+        BTreeMap::from_iter(rows::<Savings>(view, replays::FAMILY, &prefix)),
+        recounted_savings,
+        "savings {prefix:x?}"
+    );
+
+    recounted_savings.values().map(|savings| savings.bytes).sum()
 }

@@ -1,90 +1,93 @@
-//! Drives the undo log and rewinds in a [`World`].
+//! Helpers that run undo log expiry and rewinds (returns to an earlier time) in a [`TestIndex`].
 
-use super::{World, account};
+use super::{TestIndex, account};
 use crate::{
     command::{Command, Outcome},
     keys,
-    rewind::{self, Position, Rewind, RewindCommand, Target, Work},
+    rewind::{self, PageWork, Rewind, RewindCommand, RewindPosition, RewindScope},
     undo::{self, UndoCommand, UndoSize},
 };
 use bulkhead_model::{ClaimId, Timestamp, api::cell::Effect};
 use std::time::Duration;
 
-pub fn size(world: &World, n: u64) -> UndoSize {
-    keys::undo::log(account(n)).get(&world.store).expect("memory").unwrap_or_default().size
+pub fn log_size(test_index: &TestIndex, account_number: u64) -> UndoSize {
+    keys::undo::log(account(account_number)).get(&test_index.store).expect("in-memory read").unwrap_or_default().size
 }
 
-/// Lets time pass, and returns a moment after all that has happened.
-pub fn moment(world: &mut World) -> Timestamp {
-    let now = world.time.max(world.view().time().expect("memory"));
-    world.time = now.plus(SECOND);
+/// Advances the clock by a second. Returns the time before the advance, at which all earlier commands are visible.
+pub fn advance_time(test_index: &mut TestIndex) -> Timestamp {
+    let now = test_index.time.max(test_index.view().time().expect("in-memory read"));
+    test_index.time = now.plus(SECOND);
     now
 }
 
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// Does what the job does, until nothing is due.
-pub fn forget(world: &mut World, limit: Option<UndoSize>) {
+/// Runs the commands of the undo expiry job until none is due.
+pub fn expire_due_records(test_index: &mut TestIndex, limit: Option<UndoSize>) {
     for _ in 0..100 {
-        let commands = undo::due(&world.store, world.time, limit, 1).expect("memory");
+        let commands = undo::due_commands(&test_index.store, test_index.time, limit, 1).expect("in-memory read");
         if commands.is_empty() {
             return;
         }
-        commands.into_iter().for_each(|command| drop(world.must(Command::Undo(command))));
+        commands.into_iter().for_each(|command| drop(test_index.run_ok(Command::Undo(command))));
     }
-    panic!("forgetting does not end");
+    panic!("the expiry of undo records did not finish");
 }
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-pub fn whole(at: Timestamp) -> Target {
-    Target { at, bucket: None, prefix: None }
+pub fn whole_account(time: Timestamp) -> RewindScope {
+    RewindScope { at: time, bucket: None, prefix: None }
 }
 
-pub fn go_back(world: &mut World, target: Target) -> Rewind {
-    begin(world, target).expect("within the window");
-    finish(world)
+pub fn run_rewind(test_index: &mut TestIndex, target: RewindScope) -> Rewind {
+    start_rewind(test_index, target).expect("the target time is covered by the undo log");
+    finish_rewind(test_index)
 }
 
-/// Does what the job does, and repeats every command.
-pub fn finish(world: &mut World) -> Rewind {
-    finish_with_taken_names(world, |_| false)
+/// Runs the steps of the rewind job to completion. Submits every command twice, to check that retries are harmless.
+pub fn finish_rewind(test_index: &mut TestIndex) -> Rewind {
+    finish_rewind_with_taken_names(test_index, |_| false)
 }
 
-/// Like [`finish`], but the control plane refuses the bucket names for which `is_taken` returns true.
-pub fn finish_with_taken_names(world: &mut World, is_taken: impl Fn(&str) -> bool) -> Rewind {
+/// Like [`finish_rewind`], but simulates that the control plane rejects the bucket names for which `is_taken` returns
+/// true.
+pub fn finish_rewind_with_taken_names(test_index: &mut TestIndex, is_taken: impl Fn(&str) -> bool) -> Rewind {
     for claim in 1_000..2_000 {
-        let known = last(world).expect("it has begun");
-        let Rewind { id, step, target, position, ended: None, .. } = &known else { return known };
-        let rewind::Planned { mut page, effects } =
-            rewind::plan(&world.store, account(1), target, position).expect("memory");
-        if let (Work::Bucket { claim: wanted, name }, [Effect::BringBack]) = (&mut page.work, &effects[..]) {
+        let stored_rewind = last_rewind(test_index).expect("a rewind has been started");
+        let Rewind { id, step, target, position, ended_at: None, .. } = &stored_rewind else { return stored_rewind };
+        let rewind::PlannedPage { mut page, effects } =
+            rewind::plan(&test_index.store, account(1), target, position).expect("in-memory read");
+        if let (PageWork::Bucket { claim: page_claim, name }, [Effect::BringBack]) = (&mut page.work, &effects[..]) {
             if is_taken(name) {
-                page.next = Position::after_bucket(name);
-                page.work = Work::Fail(format!("bucket {name}: the name is taken"));
+                page.next = RewindPosition::after_bucket(name);
+                page.work = PageWork::Fail(format!("bucket {name}: the name is taken"));
             } else {
-                *wanted = Some(ClaimId(claim + 1_000 * u64::from(*id)));
+                *page_claim = Some(ClaimId(claim + 1_000 * u64::from(*id)));
             }
         }
+
         let command = Command::Undo(UndoCommand::Rewind { account: account(1), id: *id, step: *step, page });
-        world.must(command.clone());
-        world.must(command);
+        test_index.run_ok(command.clone());
+        test_index.run_ok(command);
     }
-    panic!("the restore does not end")
+
+    panic!("the rewind did not finish")
 }
 
-pub fn last(world: &World) -> Option<Rewind> {
-    keys::undo::rewind(account(1)).get(&world.store).expect("memory")
+pub fn last_rewind(test_index: &TestIndex) -> Option<Rewind> {
+    keys::undo::rewind(account(1)).get(&test_index.store).expect("in-memory read")
 }
 
-pub fn begin(world: &mut World, target: Target) -> Outcome {
-    let id = last(world).map_or(0, |last| last.id + 1);
+pub fn start_rewind(test_index: &mut TestIndex, target: RewindScope) -> Outcome {
+    let id = last_rewind(test_index).map_or(0, |last_rewind| last_rewind.id + 1);
     let day_ms = 86_400_000;
     let managed_key = Some(super::named_keys::key(1).id);
-    world.run(Command::Rewind(RewindCommand::Begin { account: account(1), id, target, day_ms, managed_key }))
+    test_index.run(Command::Rewind(RewindCommand::Begin { account: account(1), id, target, day_ms, managed_key }))
 }
 
-pub fn logged(mut world: World) -> World {
-    world.must(Command::Undo(UndoCommand::SetDefault { days: 7, settings: 1 }));
-    world
+pub fn with_undo_log(mut test_index: TestIndex) -> TestIndex {
+    test_index.run_ok(Command::Undo(UndoCommand::SetDefault { days: 7, settings_version: 1 }));
+    test_index
 }

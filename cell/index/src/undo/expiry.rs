@@ -1,159 +1,190 @@
-//! Decides which records of undo logs are deleted: those that are too old, and as many as a full cell requires. Pure.
+//! Decides which records of undo logs (the previous values of changed items) to delete: those that have expired and, if
+//! the cell is short of space, the oldest of the others. Nothing here writes to the index.
 
-use super::{Before, OBJECT, UndoCommand, UndoLog, UndoSize, Window, kept_window};
+use super::{OBJECT_KIND, PreviousValue, UndoCommand, UndoLog, UndoSize, UndoWindow, retention_window};
 use crate::{
     format,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
+    move_state,
     record::{Layout, Object},
-    residence,
 };
-use bulkhead_cell_limits::undo::{FORGETTING_ACCOUNTS_MAX, FORGOTTEN_PER_COMMAND, UNDO_SLACK};
+use bulkhead_cell_limits::undo::{EXPIRY_ACCOUNTS_MAX, RECORDS_EXPIRED_PER_COMMAND, UNDO_EXPIRY_SLACK};
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_moves::Presence;
-use bulkhead_replica::{Cursor, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, Reader, StoreError};
+use bulkhead_transfer::Presence;
 use std::{collections::BTreeMap, time::Duration};
 
-/// The commands that are due. If all logs together exceed `limit`, the largest one loses its oldest records, so a busy account shortens its own first.
-/// The logs of copies are shortened before all others, because the account's own cell has their records too.
-/// The caller submits each command `repeats` times.
-pub fn due(
+/// Returns the expiry commands that are due. The caller submits each command `repeats` times.
+///
+/// If all logs together exceed `limit`, the oldest records of the largest log are deleted early, so that a busy account
+/// does not shorten the logs of others. The logs of account copies are shortened before all others, because the cell
+/// that serves the account has the same records.
+pub fn due_commands(
     view: &dyn Reader,
     now: Timestamp,
     limit: Option<UndoSize>,
     repeats: u64,
 ) -> Result<Vec<UndoCommand>, StoreError> {
     let size = keys::meta::cell().get(view)?.unwrap_or_default().undo.size;
-    let excess = limit.map_or_else(UndoSize::default, |limit| size.above(limit));
+    let excess = limit.map_or_else(UndoSize::default, |limit| size.excess_over(limit));
     let measure = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
-    let mut logs = view.cursor(keys::replays::FAMILY);
+    let mut log_cursor = view.cursor(keys::replays::FAMILY);
     let mut commands = Vec::new();
-    let mut largest = None;
-    logs.seek(&keys::undo::LOGS)?;
+    let mut largest_log = None;
+    log_cursor.seek(&keys::undo::LOG_PREFIX)?;
+
     while let Some((rest, value)) =
-        within(&*logs, &keys::undo::LOGS).filter(|_| commands.len() < FORGETTING_ACCOUNTS_MAX)
+        entry_with_prefix(&*log_cursor, &keys::undo::LOG_PREFIX).filter(|_| commands.len() < EXPIRY_ACCOUNTS_MAX)
     {
-        let account = keys::undo::account(rest)?;
+        let account = keys::undo::parse_account(rest)?;
         let log: UndoLog = format::decode(value)?;
-        logs.advance()?;
+        log_cursor.advance()?;
         if keys::undo::rewinding(account).get(view)?.is_some() {
             continue;
         }
-        let window = kept_window(view, account)?;
-        let presence = residence::of(view, account)?.presence;
+
+        let window = retention_window(view, account)?;
+        let presence = move_state::load(view, account)?.presence;
         let is_served = matches!(presence, Presence::Serving { .. } | Presence::Fenced { .. });
         let window = match window {
             Some(window) if is_served => Some(window),
-            // The records of a copy were written in another cell, possibly before this one kept any.
-            Some(window) => keys::undo::position(account).get(view)?.map(|_| Window { since: log.since, ..window }),
+            // A copy's records were written in another cell, possibly before undo logs were enabled in this one. Use
+            // the start time of the log itself.
+            Some(window) => keys::undo::position(account).get(view)?.map(|_| UndoWindow { since: log.since, ..window }),
             None => None,
         };
-        let (to, slack) = match window {
-            Some(window) => (window.earliest(now), UNDO_SLACK),
+
+        let (expire_until, slack) = match window {
+            Some(window) => (window.earliest(now), UNDO_EXPIRY_SLACK),
             None => (now, Duration::ZERO),
         };
-        let is_gone = matches!(presence, Presence::Absent { .. });
-        if is_gone || oldest(view, account, &log)?.is_some_and(|oldest| oldest.plus(slack) <= to) {
-            commands.push(UndoCommand::Forget { account, to, is_early: false });
+
+        let is_absent = matches!(presence, Presence::Absent { .. });
+        if is_absent
+            || oldest_time(view, account, &log)?.is_some_and(|oldest_time| oldest_time.plus(slack) <= expire_until)
+        {
+            commands.push(UndoCommand::ExpireRecords { account, to: expire_until, is_early: false });
         }
+
         if measure(log.size) > 0 {
-            largest = largest.max(Some((!is_served, measure(log.size), account)));
+            largest_log = largest_log.max(Some((!is_served, measure(log.size), account)));
         }
     }
-    if let Some((_, _, account)) = largest.filter(|_| commands.is_empty() && excess != UndoSize::default()) {
-        commands.extend(cutoff(view, account, excess, repeats)?.map(|to| UndoCommand::Forget {
+
+    if let Some((_, _, account)) = largest_log.filter(|_| commands.is_empty() && excess != UndoSize::default()) {
+        commands.extend(find_cutoff_time(view, account, excess, repeats)?.map(|to| UndoCommand::ExpireRecords {
             account,
             to,
             is_early: true,
         }));
     }
+
     Ok(commands)
 }
 
-/// Disks that are below their reserve.
+/// Describes a shortage of space on disks that are below their reserve.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskShortage {
     /// The bytes of objects that must be deleted to end the shortage.
     pub bytes: u64,
-    /// How long the disks take to get back the space of deleted objects.
+    /// The time that the disks need to reclaim the space of deleted objects.
     pub delay: Duration,
 }
 
-/// The bytes that all logs may keep during a shortage; `None` if no log is to be shortened now. `current` is the result of the previous call.
+/// Returns the number of bytes that all logs together may keep during a shortage, or `None` if no log should be
+/// shortened now. `current_limit` is the result of the previous call.
 ///
-/// The limit is set once and holds until the logs have reached it. No new one is set until the freed space has had time to return.
-/// Logs that are too small to end the shortage are left alone.
+/// The limit is set once and stays in force until the logs have shrunk to it. No new limit is set until the disks have
+/// had time to reclaim the freed space. If deleting all logs would not end the shortage, none is shortened.
 pub fn disk_limit(
     view: &dyn Reader,
     now: Timestamp,
     shortage: DiskShortage,
-    current: Option<u64>,
+    current_limit: Option<u64>,
 ) -> Result<Option<u64>, StoreError> {
     let bytes = keys::meta::cell().get(view)?.unwrap_or_default().undo.size.bytes;
-    if current.is_some_and(|limit| bytes > limit) {
-        return Ok(current);
+    if current_limit.is_some_and(|limit| bytes > limit) {
+        return Ok(current_limit);
     }
-    let mut logs = view.cursor(keys::replays::FAMILY);
-    logs.seek(&keys::undo::LOGS)?;
-    while let Some((_, value)) = within(&*logs, &keys::undo::LOGS) {
-        if format::decode::<UndoLog>(value)?.shortened.is_some_and(|at| now < at.plus(shortage.delay)) {
+
+    let mut log_cursor = view.cursor(keys::replays::FAMILY);
+    log_cursor.seek(&keys::undo::LOG_PREFIX)?;
+    while let Some((_, value)) = entry_with_prefix(&*log_cursor, &keys::undo::LOG_PREFIX) {
+        if format::decode::<UndoLog>(value)?
+            .shortened_at
+            .is_some_and(|shortened_at| now < shortened_at.plus(shortage.delay))
+        {
             return Ok(None);
         }
-        logs.advance()?;
+        log_cursor.advance()?;
     }
+
     Ok(bytes.checked_sub(shortage.bytes))
 }
 
-/// The time up to which records must be deleted to free `wanted`, or as much of it as `repeats` commands can.
-fn cutoff(
+/// Returns the time up to which records must be deleted to free `to_free`, or as much of it as `repeats` commands can
+/// free.
+fn find_cutoff_time(
     view: &dyn Reader,
     account: AccountId,
-    wanted: UndoSize,
+    to_free: UndoSize,
     repeats: u64,
 ) -> Result<Option<Timestamp>, StoreError> {
     let log = keys::undo::log(account).get(view)?.unwrap_or_default();
-    let mut cursor = at_oldest(view, account, &log)?;
-    let times = keys::undo::times(account);
-    let mut freed = UndoSize::default();
-    let mut last = None;
-    let mut dropped = BTreeMap::<_, u64>::new();
-    while let Some((rest, _)) = within(&*cursor, &times)
-        && wanted.above(freed) != UndoSize::default()
-        && freed.records.max(dropped.len() as u64) < repeats * FORGOTTEN_PER_COMMAND as u64
+    let mut cursor = cursor_at_oldest(view, account, &log)?;
+    let time_prefix = keys::undo::time_prefix(account);
+    let mut freed_size = UndoSize::default();
+    let mut last_time = None;
+    let mut dropped_refs = BTreeMap::<_, u64>::new();
+
+    while let Some((rest, _)) = entry_with_prefix(&*cursor, &time_prefix)
+        && to_free.excess_over(freed_size) != UndoSize::default()
+        && freed_size.records.max(dropped_refs.len() as u64) < repeats * RECORDS_EXPIRED_PER_COMMAND as u64
     {
-        let (time, kind, row) = keys::undo::of_time(account, rest)?;
-        if let Some(Before(Some(object))) = row.get(view)?.filter(|_| kind == OBJECT) {
+        let (time, kind, row) = keys::undo::record_for_time_key(account, rest)?;
+        if let Some(PreviousValue(Some(object))) = row.get(view)?.filter(|_| kind == OBJECT_KIND) {
             let blobs = match format::decode::<Object>(&object)?.layout {
                 Layout::Inline(blob) => vec![blob],
                 Layout::Segments(segments) => segments.iter().map(|segment| segment.blob).collect(),
             };
+
             for blob in blobs {
-                let shares = keys::undo::shares(blob).get(view)?;
-                // Only the last of its records frees a blob.
-                let records = *dropped.entry(blob).and_modify(|count| *count += 1).or_insert(1);
-                freed.bytes += shares
-                    .filter(|shares| (shares.rows, shares.records) == (0, records))
-                    .map_or(0, |shares| shares.bytes);
+                let blob_ref_counts = keys::undo::ref_counts(blob).get(view)?;
+                // Count the blob's bytes as freed only when the last undo record that references it is deleted.
+                let dropped_count = *dropped_refs.entry(blob).and_modify(|count| *count += 1).or_insert(1);
+                freed_size.bytes += blob_ref_counts
+                    .filter(|blob_ref_counts| (blob_ref_counts.rows, blob_ref_counts.records) == (0, dropped_count))
+                    .map_or(0, |blob_ref_counts| blob_ref_counts.bytes);
             }
         }
-        freed.records = freed.records + 1;
-        last = Some(time);
+
+        freed_size.records += 1;
+        last_time = Some(time);
         cursor.advance()?;
     }
-    Ok(last)
+
+    Ok(last_time)
 }
 
-fn oldest(view: &dyn Reader, account: AccountId, log: &UndoLog) -> Result<Option<Timestamp>, StoreError> {
+fn oldest_time(view: &dyn Reader, account: AccountId, log: &UndoLog) -> Result<Option<Timestamp>, StoreError> {
     if log.size.records == 0 {
         return Ok(None);
     }
-    let cursor = at_oldest(view, account, log)?;
-    within(&*cursor, &keys::undo::times(account)).map(|(rest, _)| Ok(keys::undo::of_time(account, rest)?.0)).transpose()
+    let cursor = cursor_at_oldest(view, account, log)?;
+    entry_with_prefix(&*cursor, &keys::undo::time_prefix(account))
+        .map(|(rest, _)| Ok(keys::undo::record_for_time_key(account, rest)?.0))
+        .transpose()
 }
 
-/// A cursor at the account's oldest record, in the order of time. The seek skips the tombstones of deleted records.
-fn at_oldest<'v>(view: &'v dyn Reader, account: AccountId, log: &UndoLog) -> Result<Box<dyn Cursor + 'v>, StoreError> {
+/// Returns a cursor over the account's records in time order, positioned at the oldest. It seeks past the expired
+/// records, to avoid scanning their RocksDB tombstones.
+fn cursor_at_oldest<'v>(
+    view: &'v dyn Reader,
+    account: AccountId,
+    log: &UndoLog,
+) -> Result<Box<dyn Cursor + 'v>, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    cursor.seek(&[&keys::undo::times(account)[..], &log.forgotten.0.to_be_bytes()].concat())?;
+    cursor.seek(&[&keys::undo::time_prefix(account)[..], &log.expired_up_to.0.to_be_bytes()].concat())?;
     Ok(cursor)
 }
 
@@ -164,22 +195,23 @@ mod tests {
         command::{Command, ObjectChange},
         restrictions::RestrictCommand,
         testing::{
-            MIB, World, account, delete,
-            undo::{logged, moment},
+            MIB, TestIndex, account, delete,
+            undo::{advance_time, with_undo_log},
         },
     };
-    use bulkhead_model::restrictions::{Restrictions, Subject};
+    use bulkhead_model::restrictions::{Restriction, Restrictions};
 
     #[test]
     fn old_records_are_kept_for_a_day_after_a_suspension() {
-        let mut world = logged(World::new());
-        let mut record = Restrictions::default();
-        world.bucket("b", 1);
+        let mut test_index = with_undo_log(TestIndex::new());
+        let mut restrictions = Restrictions::default();
+        test_index.bucket("b", 1);
+
         let mut expires_after = |is_suspended, hours| {
-            record.set(Subject::Suspension, is_suspended, world.time);
-            world.time = world.time.plus(Duration::from_hours(hours));
-            world.must(Command::Restrict(account(1), RestrictCommand::Merge(record.clone())));
-            !due(&world.store, world.time, None, 1).expect("memory").is_empty()
+            restrictions.set(Restriction::Suspension, is_suspended, test_index.time);
+            test_index.time = test_index.time.plus(Duration::from_hours(hours));
+            test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(restrictions.clone())));
+            !due_commands(&test_index.store, test_index.time, None, 1).expect("in-memory read").is_empty()
         };
 
         assert!(!expires_after(true, 100 * 24));
@@ -189,17 +221,18 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_blob_counts_as_freed_only_with_its_last_record() {
-        let mut world = logged(World::new());
-        let bucket = world.bucket("b", 1);
-        let put = Command::PutObject(world.large(bucket, "k", 1, MIB));
+    fn shared_blob_counts_as_freed_only_with_its_last_record() {
+        let mut test_index = with_undo_log(TestIndex::new());
+        let bucket = test_index.bucket("b", 1);
+        let put = Command::PutObject(test_index.large_put(bucket, "k", 1, MIB));
         let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
-        let tag = Command::ChangeObject { bucket, key: "k".into(), version: None, change };
-        for command in [put, tag, delete(bucket, &["k"])] {
-            moment(&mut world);
-            world.must(command);
+        let set_tags = Command::ChangeObject { bucket, key: "k".into(), version: None, change };
+        for command in [put, set_tags, delete(bucket, &["k"])] {
+            advance_time(&mut test_index);
+            test_index.run_ok(command);
         }
-        let found = cutoff(&world.store, account(1), UndoSize { bytes: 1, records: 0 }, 1);
-        assert_eq!(found.expect("memory"), Some(world.time));
+
+        let cutoff_time = find_cutoff_time(&test_index.store, account(1), UndoSize { bytes: 1, records: 0 }, 1);
+        assert_eq!(cutoff_time.expect("in-memory read"), Some(test_index.time));
     }
 }

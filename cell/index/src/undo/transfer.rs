@@ -1,9 +1,11 @@
-//! The index's records and commands for an undo log that moves with its account.
+//! The index's records and commands for moving an account's undo log (the previous values of changed items) to the
+//! account's copy in another cell.
 //!
-//! Invariant: a copy with a [`LogPosition`] has every record of the account after [`UndoLog::since`](super::UndoLog::since) up to that position.
-//! The records of a copy without one are leftovers, and are deleted.
+//! Invariant: a copy with a [`LogPosition`] has every record of the account after
+//! [`UndoLog::since`](super::UndoLog::since) up to that position. The records of a copy without a position are
+//! obsolete, and are deleted.
 
-use super::Item;
+use super::UndoItem;
 use bulkhead_model::{Epoch, Timestamp};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,11 +15,11 @@ use serde::{Deserialize, Serialize};
 pub struct LogPosition {
     /// The time and item of the last record, as they are in its key. Empty before the first record.
     pub after: Bytes,
-    /// Set if the source was fenced and had no further records.
+    /// Set if the source cell had stopped serving the account (was fenced) and had no further records.
     pub end: Option<LogEnd>,
 }
 
-/// The state of a fenced source.
+/// The state of a source cell that is fenced, so that the account no longer changes there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnd {
     pub epoch: Epoch,
@@ -33,9 +35,9 @@ pub struct LogPage {
     pub to: LogPosition,
     /// The time of the source's index, which is later than that of every record.
     pub time: Timestamp,
-    /// The earliest moment that the source offers.
+    /// The earliest time that the source's log covers.
     pub since: Timestamp,
-    pub shortened: Option<Timestamp>,
+    pub shortened_at: Option<Timestamp>,
     pub records: Vec<MovedRecord>,
 }
 
@@ -46,25 +48,26 @@ pub struct MovedRecord {
     pub kind: u8,
     pub key: String,
     pub before: Option<Bytes>,
-    /// The body of an inline object, unless it is shared.
+    /// The body of an object that is stored in the index. Omitted if the copy already has it: see `is_shared`.
     pub body: Option<Bytes>,
-    /// The object's blobs are those of a version or an earlier record of its key in the copy. Otherwise an encrypted object may still share some.
+    /// Whether the copy already has the object's blobs, as part of a version or an earlier undo record of the same key.
+    /// Even if this is false, an encrypted object may reference some existing blobs.
     pub is_shared: bool,
 }
 
 impl MovedRecord {
-    pub fn item(&self) -> Item<'_> {
-        Item { bucket: &self.bucket, kind: self.kind, key: &self.key }
+    pub fn item(&self) -> UndoItem<'_> {
+        UndoItem { bucket: &self.bucket, kind: self.kind, key: &self.key }
     }
 
     /// The encoded object, if the record has one.
     pub fn object(&self) -> Option<&Bytes> {
-        self.before.as_ref().filter(|_| self.kind == super::OBJECT)
+        self.before.as_ref().filter(|_| self.kind == super::OBJECT_KIND)
     }
 }
 
 impl LogPage {
-    /// The format of each value.
+    /// Returns the data format version of each stored value in the page.
     pub fn formats(&self) -> impl Iterator<Item = u8> {
         self.records.iter().filter_map(|record| record.before.as_ref()?.first().copied())
     }
@@ -72,12 +75,16 @@ impl LogPage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogTransfer {
-    /// Advances the time of the index, so that the last millisecond gets no further records and can be exported.
-    Advance,
-    /// Does nothing unless the page continues the copy's log, and the blobs that it shares are still referenced.
-    Import { began: Epoch, page: Box<LogPage> },
-    /// Deletes a copy's position and some of its records, so that its log can begin again. Does nothing if the position is no longer `seen`.
-    Clear { seen: Option<LogPosition> },
-    /// Gives a source whose account has left the position that the target has reached. Does nothing unless the source is fenced at that position.
-    Keep(LogPosition),
+    /// Advances the time of the index. Records can be exported only when no more can be added with the same timestamp,
+    /// so this makes the latest ones exportable.
+    AdvanceTime,
+    /// Imports a page. Does nothing unless the page starts at the copy's position, and the existing blobs that it
+    /// refers to are still referenced.
+    Import { first_epoch: Epoch, page: Box<LogPage> },
+    /// Deletes a copy's position and some of its records, so that its log can start again. Does nothing if the position
+    /// is no longer `expected_position`.
+    Clear { expected_position: Option<LogPosition> },
+    /// Runs in the source cell after the account has left, and stores the position that the target cell has reached.
+    /// Does nothing unless the source was fenced at that position.
+    StorePosition(LogPosition),
 }

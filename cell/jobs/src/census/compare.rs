@@ -1,14 +1,15 @@
-//! Compares a page of this node's chunks and shards with the index. Pure.
+//! Compares a page of this node's chunks and shards with the index, to find those that are unneeded, missing or on the
+//! wrong node. All functions are pure.
 
 use bulkhead_cell_chunks::{ChunkId, erasure::shard_len};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
-    bytes::{Bytes, Verdict, Verdicts, chunk_count},
     coding::CodedBlob,
+    liveness::{BlobLiveness, Verdict, Verdicts, chunk_count},
     record::BlobId,
 };
 use bulkhead_cell_limits::{CENSUS_BLOBS, CENSUS_CHUNKS};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use std::collections::HashSet;
 
 /// A page of this node's chunks, in the order of their ids.
@@ -16,69 +17,79 @@ use std::collections::HashSet;
 pub struct ChunkPage {
     pub chunks: Vec<ChunkId>,
     /// No more chunks follow.
-    pub is_all: bool,
+    pub is_last: bool,
 }
 
-/// Result of a part of the census.
+/// The result of comparing one page of chunks with the index.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Part {
-    /// Chunks here that nobody needs.
-    pub free: Vec<ChunkId>,
-    /// Needed chunks that are placed here, but not in the page of held chunks.
+pub struct PageComparison {
+    /// Local chunks that are no longer needed.
+    pub to_free: Vec<ChunkId>,
+    /// Needed chunks that are placed on this node, but are not in the page of local chunks.
     pub missing: Vec<ChunkId>,
-    /// Their total length.
+    /// The total length of the missing chunks.
     pub missing_bytes: u64,
-    /// Needed chunks that are here, but placed on other nodes only.
+    /// Needed chunks that are stored on this node, but placed only on other nodes.
     pub misplaced: Vec<ChunkId>,
-    /// The last chunk id that this part covers; `None` when it covers all that follow.
-    pub to: Option<ChunkId>,
+    /// The last chunk id that this comparison covers; `None` if it covers all remaining ids.
+    pub last_covered: Option<ChunkId>,
 }
 
-/// Compares the chunks after `after` with the index, as far as both pages reach. Pure.
-pub fn plan<R: Reader>(
-    bytes: &Bytes<R>,
+/// Compares the chunks after `after` with the index, up to the end of `local_page` or of one page of index rows,
+/// whichever comes first.
+pub fn compare_page<R: Reader>(
+    blob_liveness: &BlobLiveness<R>,
     after: Option<ChunkId>,
-    held: &ChunkPage,
+    local_page: &ChunkPage,
     is_placed_here: impl Fn(ChunkId) -> bool,
-) -> Result<Part, StoreError> {
-    let Some(from) = first_blob(after) else { return Ok(Part::default()) };
-    let (rows, is_all) = bytes.blobs(from, CENSUS_BLOBS, CENSUS_CHUNKS)?;
-    let held_to = if held.is_all { None } else { held.chunks.last().copied() };
-    let rows_to = if is_all { None } else { rows.last().map(|(blob, _)| last_chunk(*blob)) };
-    let to = held_to.into_iter().chain(rows_to).min();
-    let within = |chunk: &ChunkId| after.is_none_or(|after| *chunk > after) && to.is_none_or(|to| *chunk <= to);
+) -> Result<PageComparison, StoreError> {
+    let Some(from) = first_blob(after) else { return Ok(PageComparison::default()) };
+    let (rows, is_last) = blob_liveness.blobs(from, CENSUS_BLOBS, CENSUS_CHUNKS)?;
+    let last_local_chunk = if local_page.is_last { None } else { local_page.chunks.last().copied() };
+    let last_indexed_chunk = if is_last { None } else { rows.last().map(|(blob, _)| last_chunk(*blob)) };
+    let last_covered = last_local_chunk.into_iter().chain(last_indexed_chunk).min();
+    let is_in_range =
+        |chunk: &ChunkId| after.is_none_or(|after| *chunk > after) && last_covered.is_none_or(|to| *chunk <= to);
 
-    let mut part = Part { to, ..Part::default() };
-    let is_named = |blob: u128| {
+    let mut comparison = PageComparison { last_covered, ..PageComparison::default() };
+    let is_referenced = |blob: u128| {
         let row = rows.binary_search_by_key(&blob, |(id, _)| u128::from(*id));
-        row.is_ok_and(|at| matches!(rows[at].1, BlobState::Named { .. }))
+        row.is_ok_and(|position| matches!(rows[position].1, BlobState::Referenced { .. }))
     };
-    let mut last: Option<(u128, Verdicts)> = None;
-    for chunk in held.chunks.iter().filter(|chunk| within(chunk)) {
-        let verdicts = match last {
+
+    let mut last_verdicts: Option<(u128, Verdicts)> = None;
+    for chunk in local_page.chunks.iter().filter(|chunk| is_in_range(chunk)) {
+        let verdicts = match last_verdicts {
             Some((blob, verdicts)) if blob == chunk.blob => verdicts,
-            // Saves a point read for nearly every blob.
-            Some(_) | None if is_named(chunk.blob) => Verdicts::new(Verdict::Needed, bytes.coding(chunk.blob.into())?),
-            Some(_) | None => bytes.verdicts(chunk.blob.into())?,
+            // Most blobs are referenced, and their rows were already read above. Use those rows to avoid a separate
+            // lookup.
+            Some(_) | None if is_referenced(chunk.blob) => {
+                Verdicts::new(Verdict::Needed, blob_liveness.coding(chunk.blob.into())?)
+            }
+            Some(_) | None => blob_liveness.verdicts(chunk.blob.into())?,
         };
-        last = Some((chunk.blob, verdicts));
-        match verdicts.of(chunk.as_shard().is_some()) {
-            Verdict::Free => part.free.push(*chunk),
-            Verdict::Needed if !is_placed_here(*chunk) => part.misplaced.push(*chunk),
+
+        last_verdicts = Some((chunk.blob, verdicts));
+        match verdicts.for_record(chunk.as_shard().is_some()) {
+            Verdict::Free => comparison.to_free.push(*chunk),
+            Verdict::Needed if !is_placed_here(*chunk) => comparison.misplaced.push(*chunk),
             Verdict::Needed | Verdict::Kept => {}
         }
     }
-    let here: HashSet<_> = held.chunks.iter().collect();
-    for (blob, state) in rows.iter().take_while(|(blob, _)| to.is_none_or(|to| u128::from(*blob) <= to.blob)) {
-        let BlobState::Named { len, chunk_bytes, .. } = state else { continue };
-        for (chunk, len) in records_needed(*blob, *len, *chunk_bytes, bytes.coding(*blob)?) {
-            if within(&chunk) && !here.contains(&chunk) && is_placed_here(chunk) {
-                part.missing.push(chunk);
-                part.missing_bytes += u64::from(len);
+
+    let local_chunks: HashSet<_> = local_page.chunks.iter().collect();
+    for (blob, state) in rows.iter().take_while(|(blob, _)| last_covered.is_none_or(|to| u128::from(*blob) <= to.blob))
+    {
+        let BlobState::Referenced { len, chunk_bytes, .. } = state else { continue };
+        for (chunk, len) in required_copies_and_shards(*blob, *len, *chunk_bytes, blob_liveness.coding(*blob)?) {
+            if is_in_range(&chunk) && !local_chunks.contains(&chunk) && is_placed_here(chunk) {
+                comparison.missing.push(chunk);
+                comparison.missing_bytes += u64::from(len);
             }
         }
     }
-    Ok(part)
+
+    Ok(comparison)
 }
 
 /// The first blob that may have chunks after `after`; `None` when there is none.
@@ -91,17 +102,19 @@ fn last_chunk(blob: BlobId) -> ChunkId {
     ChunkId { blob: blob.into(), index: u32::MAX }
 }
 
-/// The copies and shards of a referenced blob that must be stored, with their lengths, in the order of their ids.
-fn records_needed(
+/// Returns the chunk copies and shards of a referenced blob that must be stored, with their lengths, in the order of
+/// their ids.
+fn required_copies_and_shards(
     blob: BlobId,
     len: u64,
     chunk_bytes: u32,
     coding: Option<CodedBlob>,
 ) -> impl Iterator<Item = (ChunkId, u32)> {
     let chunks = (0..u32::try_from(chunk_count(len, chunk_bytes)).unwrap_or(u32::MAX)).map(move |index| {
-        let left = len.saturating_sub(u64::from(index) * u64::from(chunk_bytes));
-        (ChunkId { blob: blob.into(), index }, u32::try_from(left).unwrap_or(u32::MAX).min(chunk_bytes))
+        let remaining_bytes = len.saturating_sub(u64::from(index) * u64::from(chunk_bytes));
+        (ChunkId { blob: blob.into(), index }, u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(chunk_bytes))
     });
+
     let copies = (Verdicts::new(Verdict::Needed, coding).copies == Verdict::Needed).then(|| chunks.clone());
     let shards = coding.map(|CodedBlob { scheme, .. }| {
         chunks.flat_map(move |(chunk, len)| chunk.shards(scheme).map(move |shard| (shard, shard_len(scheme, len))))

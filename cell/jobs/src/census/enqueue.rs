@@ -1,79 +1,89 @@
-//! Hands the copies and shards that the census finds missing to repair.
+//! Queues repairs for the copies and shards that are missing from this node. The census, a job that compares the node's
+//! chunks with the index, finds them.
 
 use crate::{
-    figures::Figures,
+    stats::JobStats,
     survey::{Margin, Survey},
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
-use bulkhead_cell_limits::REPAIR_ROUND;
+use bulkhead_cell_limits::REPAIR_ROUND_DURATION;
 use bulkhead_service::env::Clock;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// The longest pause after a census that could not determine the margin of every blocked shard.
-const UNCERTAIN_INTERVAL: Duration = Duration::from_secs(300);
+/// The longest pause after a census that could not determine whether the chunk of every blocked shard is still
+/// readable. A shard is blocked if this node has no disk for it.
+const UNCERTAIN_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
-pub(crate) struct Enqueuer {
+pub(crate) struct RepairEnqueuer {
     chunks: ChunkStore,
-    figures: Arc<Figures>,
+    stats: Arc<JobStats>,
     clock: Clock,
-    /// Blocked shards are not surveyed before this time, so that a hung node does not delay every part of the census.
-    next_survey: Instant,
-    /// The chunk of a blocked shard may be lost without having been queued.
-    is_uncertain: bool,
+    /// Other nodes are not queried about blocked shards before this time, so that a hung node does not delay every page
+    /// of the census.
+    next_survey_at: Instant,
+    /// Whether this census has found a blocked shard whose chunk may be lost, but could not confirm that and so has not
+    /// queued it.
+    has_unverified_shards: bool,
 }
 
-impl Enqueuer {
-    pub fn new(chunks: ChunkStore, figures: Arc<Figures>, clock: Clock) -> Self {
-        Self { next_survey: clock.now(), is_uncertain: false, chunks, figures, clock }
+impl RepairEnqueuer {
+    pub fn new(chunks: ChunkStore, stats: Arc<JobStats>, clock: Clock) -> Self {
+        Self { next_survey_at: clock.now(), has_unverified_shards: false, chunks, stats, clock }
     }
 
     /// Queues missing copies and shards. A shard for which this node has no disk is only counted, unless its chunk is
     /// unreadable: repair must then determine whether the chunk is lost.
-    pub async fn all(&mut self, missing: &[ChunkId], mean_bytes: u64) {
-        let (storable, blocked): (Vec<_>, Vec<_>) =
+    pub async fn enqueue_all(&mut self, missing: &[ChunkId], mean_bytes: u64) {
+        let (storable_ids, blocked_shards): (Vec<_>, Vec<_>) =
             missing.iter().copied().partition(|id| self.chunks.local().has_disk_for(*id));
-        storable.into_iter().for_each(|id| self.chunks.lacks_here(id));
-        let margins = if self.clock.now() < self.next_survey { Vec::new() } else { self.margins(&blocked).await };
+        storable_ids.into_iter().for_each(|id| self.chunks.report_missing_locally(id));
+
+        let margins =
+            if self.clock.now() < self.next_survey_at { Vec::new() } else { self.margins(&blocked_shards).await };
         if margins.iter().any(|margin| !margin.is_certain) {
-            self.next_survey = self.clock.now() + REPAIR_ROUND;
+            self.next_survey_at = self.clock.now() + REPAIR_ROUND_DURATION;
         }
-        for (position, shard) in blocked.into_iter().enumerate() {
-            self.is_uncertain |=
+
+        for (position, shard) in blocked_shards.into_iter().enumerate() {
+            self.has_unverified_shards |=
                 margins.get(position).is_none_or(|margin| margin.spare.is_none() && !margin.is_certain);
             if margins.get(position) == Some(&Margin::UNREADABLE) {
-                self.chunks.lacks_here(shard);
+                self.chunks.report_missing_locally(shard);
             } else {
-                self.figures.redundancy.lock().count_blocked(shard, mean_bytes);
+                self.stats.redundancy.lock().count_blocked(shard, mean_bytes);
             }
         }
     }
 
-    /// Queues only the copies and shards of chunks without margin. Returns how many others are still missing.
-    pub async fn urgent(&self, missing: &[ChunkId]) -> u64 {
+    /// Queues only the copies and shards of chunks that have no redundancy left. Returns how many of the others are
+    /// still missing.
+    pub async fn enqueue_urgent(&self, missing: &[ChunkId]) -> u64 {
         let margins = self.margins(missing).await;
-        let local = self.chunks.local();
-        let mut unqueued = 0;
-        for (position, id) in missing.iter().copied().enumerate().filter(|(_, id)| !local.has(*id)) {
-            // Unreadable chunks are left for later, because they would only fill the queue.
-            if margins.get(position) == Some(&Margin::ZERO) && local.has_disk_for(id) {
-                self.chunks.lacks_here(id);
+        let local_store = self.chunks.local();
+        let mut unqueued_count = 0;
+        for (position, id) in missing.iter().copied().enumerate().filter(|(_, id)| !local_store.has(*id)) {
+            // Do not queue unreadable chunks yet. They cannot be repaired now, and would only fill the queue.
+            if margins.get(position) == Some(&Margin::ZERO) && local_store.has_disk_for(id) {
+                self.chunks.report_missing_locally(id);
             } else {
-                unqueued += 1;
+                unqueued_count += 1;
             }
         }
-        unqueued
+
+        unqueued_count
     }
 
-    /// Ends a census, and returns the pause before the next one.
+    /// Finishes a census, and returns the pause before the next one.
     pub fn finish(&mut self, interval: Duration) -> Duration {
-        if std::mem::take(&mut self.is_uncertain) { interval.min(UNCERTAIN_INTERVAL) } else { interval }
+        if std::mem::take(&mut self.has_unverified_shards) { interval.min(UNCERTAIN_RETRY_INTERVAL) } else { interval }
     }
 
-    /// Asks the nodes for the margin of each chunk. Empty if the nodes are not known.
+    /// Queries the nodes for each chunk's redundancy margin: how many more copies or shards it can lose. Returns an
+    /// empty list if the cell's topology is not known.
     async fn margins(&self, ids: &[ChunkId]) -> Vec<Margin> {
         let Some(topology) = self.chunks.topology() else { return Vec::new() };
-        let survey = Survey::with_siblings(&self.chunks, &topology, ids, &self.clock).await;
+        let survey = Survey::query_with_siblings(&self.chunks, &topology, ids, &self.clock).await;
         ids.iter().map(|id| survey.margin(*id, &topology)).collect()
     }
 }

@@ -1,120 +1,136 @@
-//! The census: compares all chunks on this node with all chunks that the index places here, in the order of chunk ids.
+//! The census is a job that compares all chunks on this node with all chunks that the index places here, in the order
+//! of chunk ids.
 //!
-//! Frees chunks that nobody needs, and reports missing ones to repair. It finds what the fast paths miss: chunks that were never
-//! referenced, deletions while the node was down, and everything, on a node that came back empty.
+//! It frees chunks that are no longer needed, and queues missing ones for repair. This catches the cases that normal
+//! garbage collection and repair miss: chunks that were never referenced, deletions while the node was down, and all
+//! chunks of a node that restarted with empty disks.
 //!
-//! A lost disk has more chunks than the repair queue holds, so the census advances as repair makes room. Meanwhile it
-//! looks ahead, to count the missing bytes and to queue the chunks that have no copy or shard to spare.
+//! A lost disk has more chunks than the repair queue holds, so the census advances as repair drains the queue.
+//! Meanwhile it looks ahead, to count the missing bytes and to queue the chunks that have no redundant copy or shard
+//! left.
 //!
-//! A change of the cell's nodes can move chunks within an AZ. A copy that now belongs on another node is freed when every node
-//! that should have the chunk has it, and not before a complete census since the nodes changed: two nodes that see the cell differently
-//! could otherwise free each other's copy.
+//! A change of the cell's nodes can move chunks within an AZ. A copy that now belongs on another node is freed when
+//! every node that should have the chunk has it, and only after a complete census since the nodes changed. Otherwise
+//! two nodes with different views of the cell could free each other's copy.
 
 mod compare;
 pub(crate) mod enqueue;
 #[cfg(test)]
 mod tests;
 
-pub use compare::{ChunkPage, Part, plan};
+pub use compare::{ChunkPage, PageComparison, compare_page};
 
 use super::{
-    Context, IndexError, Job, Progress, blocking,
-    figures::Census as Counts,
-    redundancy::Losses,
-    survey::{Holders, Survey},
+    Context, IndexError, Job, Progress, read_blocking,
+    redundancy::LossCounters,
+    stats::CensusStats as CensusCounts,
+    survey::{CopyStatus, Survey},
 };
 use bulkhead_cell_chunks::{ChunkId, Topology};
-use bulkhead_cell_index::bytes::Bytes;
+use bulkhead_cell_index::liveness::BlobLiveness;
 use bulkhead_cell_limits::{
-    CENSUS_LOOK, CENSUS_PAGE, CENSUS_PAUSE, CENSUS_TIMEOUT, REPAIRS_CENSUS_MAX, REPAIRS_URGENT_MAX,
+    CENSUS_LOCAL_CHUNKS, CENSUS_PAUSE, CENSUS_POLL_INTERVAL, CENSUS_TIMEOUT, REPAIRS_CENSUS_MAX, REPAIRS_URGENT_MAX,
 };
-use enqueue::Enqueuer;
+use enqueue::RepairEnqueuer;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Takes a census at start and then repeatedly.
+/// Runs a census at startup and then periodically.
 pub struct Census {
     cx: Context,
-    enqueuer: Enqueuer,
+    enqueuer: RepairEnqueuer,
     /// Pause between the end of one census and the beginning of the next.
     interval: Duration,
-    /// When the next one begins, unless nodes or disks change before.
-    due: Instant,
-    running: Option<Running>,
-    /// The census waits for repair while this many copies are queued.
+    /// When the next census starts, unless nodes or disks change first.
+    due_at: Instant,
+    census_run: Option<CensusRun>,
+    /// The census pauses while the repair queue has at least this many entries.
     queue_max: usize,
 }
 
-/// A census that has begun.
+/// The state of a running census.
 #[derive(Clone)]
-struct Running {
+struct CensusRun {
     /// The topology when the census began.
     topology: Option<Arc<Topology>>,
-    losses: Losses,
+    loss_counters: LossCounters,
     after: Option<ChunkId>,
-    ahead: Option<Lookahead>,
+    lookahead: Option<Lookahead>,
 }
 
-/// The chunks after [`Running::after`] that were examined while the repair queue was full.
+/// The chunks after [`CensusRun::after`] that were examined while the repair queue was full.
 #[derive(Clone, Copy)]
 struct Lookahead {
-    /// The last chunk examined, or `None` once all were.
-    to: Option<ChunkId>,
-    /// An estimate of their bytes that are missing and not queued.
-    bytes: u64,
+    /// The last chunk examined, or `None` once all chunks have been examined.
+    last_examined: Option<ChunkId>,
+    /// The estimated size of the missing chunks in this range that have not been queued for repair.
+    unqueued_bytes: u64,
 }
 
 impl Job for Census {
     const NAME: &'static str = "census";
     type Error = IndexError;
 
-    /// Compares one part.
+    /// Processes one page.
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let disk_changes = Losses::of(&self.cx.chunks).disk_changes;
-        // A lost disk also held chunks that this census has already passed.
-        self.running.take_if(|running| running.losses.disk_changes != disk_changes);
-        let Some(mut running) = self.running.clone() else { return Ok(self.begin()) };
-        let queued = self.cx.chunks.repairs().queued_here();
-        if queued >= self.queue_max {
-            self.cx.figures.redundancy.lock().queued = None;
-            if queued >= REPAIRS_URGENT_MAX || running.ahead.is_some_and(|ahead| ahead.to.is_none()) {
-                return Ok(CENSUS_LOOK);
+        let disk_changes = LossCounters::from_store(&self.cx.chunks).disk_changes;
+        // Restart the census if the disks have changed, because a lost disk also held chunks that were already checked.
+        self.census_run.take_if(|census_run| census_run.loss_counters.disk_changes != disk_changes);
+
+        let Some(mut census_run) = self.census_run.clone() else { return Ok(self.start_if_due()) };
+        let queued_count = self.cx.chunks.repair_queue().queued_local_count();
+        if queued_count >= self.queue_max {
+            self.cx.stats.redundancy.lock().queued_as_of = None;
+            if queued_count >= REPAIRS_URGENT_MAX
+                || census_run.lookahead.is_some_and(|lookahead| lookahead.last_examined.is_none())
+            {
+                return Ok(CENSUS_POLL_INTERVAL);
             }
-            running.ahead = Some(self.look_ahead(&running).await?);
-            self.advance(running);
+
+            census_run.lookahead = Some(self.look_ahead(&census_run).await?);
+            self.save_progress(census_run);
             return Ok(Duration::ZERO);
         }
-        let part = self.part(running.after).await?;
-        if let Some(to) = part.to {
-            let ahead = running.ahead.filter(|ahead| ahead.to.is_none_or(|end| end > to));
-            let ahead = ahead.map(|ahead| Lookahead { bytes: ahead.bytes.saturating_sub(part.missing_bytes), ..ahead });
-            self.advance(Running { after: Some(to), ahead, ..running });
-            let is_routine = self.cx.figures.missing_copies(&self.cx.chunks).is_some();
+
+        let comparison = self.process_page(census_run.after).await?;
+        if let Some(to) = comparison.last_covered {
+            let lookahead = census_run.lookahead.filter(|lookahead| lookahead.last_examined.is_none_or(|end| end > to));
+            let lookahead = lookahead.map(|lookahead| Lookahead {
+                unqueued_bytes: lookahead.unqueued_bytes.saturating_sub(comparison.missing_bytes),
+                ..lookahead
+            });
+            self.save_progress(CensusRun { after: Some(to), lookahead, ..census_run });
+            let is_routine = self.cx.stats.missing_copies(&self.cx.chunks).is_some();
             return Ok(if is_routine { CENSUS_PAUSE } else { Duration::ZERO });
         }
-        self.running = None;
-        self.cx.figures.census_ended(self.cx.env.clock.wall(), running.topology);
-        let mut redundancy = self.cx.figures.redundancy.lock();
-        redundancy.queued = Some(running.losses);
+
+        self.census_run = None;
+        self.cx.stats.record_census_end(self.cx.env.clock.wall(), census_run.topology);
+        let mut redundancy = self.cx.stats.redundancy.lock();
+        redundancy.queued_as_of = Some(census_run.loss_counters);
         redundancy.unqueued = None;
         redundancy.blocked = redundancy.blocked_so_far;
+
         let interval = self.enqueuer.finish(self.interval);
-        self.due = self.cx.env.clock.now() + interval + self.cx.env.rng.jitter(interval / 8);
-        Ok(CENSUS_LOOK)
+        self.due_at = self.cx.env.clock.now() + interval + self.cx.env.rng.jitter(interval / 8);
+        Ok(CENSUS_POLL_INTERVAL)
     }
 
     fn progress(&self) -> Progress {
-        let Counts { chunks, freed, missing, .. } = self.cx.figures.snapshot().census;
-        let doing =
-            if self.running.is_some() { "comparing chunks with the index" } else { "waiting for the next census" };
-        Progress { doing: doing.to_owned(), counts: vec![("chunks", chunks), ("freed", freed), ("missing", missing)] }
+        let CensusCounts { chunks, freed, missing, .. } = self.cx.stats.snapshot().census;
+        let activity =
+            if self.census_run.is_some() { "comparing chunks with the index" } else { "waiting for the next census" };
+        Progress {
+            activity: activity.to_owned(),
+            counts: vec![("chunks", chunks), ("freed", freed), ("missing", missing)],
+        }
     }
 }
 
 impl Census {
     pub fn new(cx: Context, interval: Duration) -> Self {
-        let enqueuer = Enqueuer::new(cx.chunks.clone(), Arc::clone(&cx.figures), cx.env.clock.clone());
-        Self { enqueuer, interval, due: cx.env.clock.now(), running: None, queue_max: REPAIRS_CENSUS_MAX, cx }
+        let enqueuer = RepairEnqueuer::new(cx.chunks.clone(), Arc::clone(&cx.stats), cx.env.clock.clone());
+        Self { enqueuer, interval, due_at: cx.env.clock.now(), census_run: None, queue_max: REPAIRS_CENSUS_MAX, cx }
     }
 
     /// Lowers the number of queued copies at which the census waits for repair.
@@ -123,80 +139,105 @@ impl Census {
         Self { queue_max, ..self }
     }
 
-    fn advance(&mut self, running: Running) {
-        let counted = running.ahead.filter(|ahead| ahead.to.is_none());
-        self.cx.figures.redundancy.lock().unqueued = counted.map(|ahead| (running.losses, ahead.bytes));
-        self.running = Some(running);
+    fn save_progress(&mut self, census_run: CensusRun) {
+        let complete_lookahead = census_run.lookahead.filter(|lookahead| lookahead.last_examined.is_none());
+        self.cx.stats.redundancy.lock().unqueued =
+            complete_lookahead.map(|lookahead| (census_run.loss_counters, lookahead.unqueued_bytes));
+        self.census_run = Some(census_run);
     }
 
-    /// Examines one more part ahead of the census, and queues only its chunks that have no margin left.
-    async fn look_ahead(&self, running: &Running) -> Result<Lookahead, IndexError> {
-        let (after, counted) = running.ahead.map_or((running.after, 0), |ahead| (ahead.to, ahead.bytes));
-        let (part, _) = self.compare(after).await?;
-        let unqueued = self.enqueuer.urgent(&part.missing).await;
-        let bytes = part.missing_bytes * unqueued / part.missing.len().max(1) as u64;
-        Ok(Lookahead { to: part.to, bytes: counted + bytes })
+    /// Examines one more page ahead of the census, and queues only its chunks that have no redundancy left.
+    async fn look_ahead(&self, census_run: &CensusRun) -> Result<Lookahead, IndexError> {
+        let (after, counted_bytes) = census_run
+            .lookahead
+            .map_or((census_run.after, 0), |lookahead| (lookahead.last_examined, lookahead.unqueued_bytes));
+        let (comparison, _) = self.compare(after).await?;
+        let unqueued_count = self.enqueuer.enqueue_urgent(&comparison.missing).await;
+        let bytes = comparison.missing_bytes * unqueued_count / comparison.missing.len().max(1) as u64;
+        Ok(Lookahead { last_examined: comparison.last_covered, unqueued_bytes: counted_bytes + bytes })
     }
 
-    /// Begins a census if it is due: at once when nodes or disks have changed. The nodes must be
-    /// known, since they decide the placement, and the index must not be far behind. Returns the pause before the next step.
-    fn begin(&mut self) -> Duration {
-        let Context { index, chunks, figures, env, .. } = &self.cx;
+    /// Starts a census if one is due. One is due immediately after nodes or disks have changed. A census cannot start
+    /// until the topology is known, because it determines the placement of chunks, nor while the local index is far
+    /// behind. Returns the pause before the next step.
+    fn start_if_due(&mut self) -> Duration {
+        let Context { index, chunks, stats, env, .. } = &self.cx;
         let topology = chunks.topology();
-        let blocked = figures.redundancy.lock().blocked;
-        let is_unblocked = blocked.is_some_and(|blocked| chunks.local().has_disk_for(blocked.example));
-        let is_due = env.clock.now() >= self.due || is_unblocked || figures.missing_copies(chunks).is_none();
+        let blocked_shards = stats.redundancy.lock().blocked;
+        let is_unblocked =
+            blocked_shards.is_some_and(|blocked_shards| chunks.local().has_disk_for(blocked_shards.example));
+        let is_due = env.clock.now() >= self.due_at || is_unblocked || stats.missing_copies(chunks).is_none();
         if !is_due || topology.is_none() || !index.replica().status().ready {
-            return CENSUS_LOOK;
+            return CENSUS_POLL_INTERVAL;
         }
-        figures.redundancy.lock().blocked_so_far = None;
-        figures.census_began(env.clock.wall());
-        self.advance(Running { topology, losses: Losses::of(chunks), after: None, ahead: None });
+
+        stats.redundancy.lock().blocked_so_far = None;
+        stats.record_census_start(env.clock.wall());
+        self.save_progress(CensusRun {
+            topology,
+            loss_counters: LossCounters::from_store(chunks),
+            after: None,
+            lookahead: None,
+        });
+
         Duration::ZERO
     }
 
-    /// Compares one part without acting on it. Also returns the number of local chunks that were listed.
-    async fn compare(&self, after: Option<ChunkId>) -> Result<(Part, usize), IndexError> {
-        let chunks = self.cx.chunks.local().page(after, CENSUS_PAGE);
-        let held = ChunkPage { is_all: chunks.len() < CENSUS_PAGE, chunks };
-        let seen = held.chunks.len();
-        // A shard that shares its disk with another shard of the chunk is listed, but does not count as held.
-        let is_uncounted = |id: &ChunkId| id.as_shard().is_some() && !self.cx.chunks.local().has(*id);
-        let mut uncounted: Vec<_> = held.chunks.iter().copied().filter(is_uncounted).collect();
-        // Read after the page, so that this view has every reference that its chunks had by then.
+    /// Compares one page without acting on the result. Also returns the number of local chunks that were listed.
+    async fn compare(&self, after: Option<ChunkId>) -> Result<(PageComparison, usize), IndexError> {
+        let chunks = self.cx.chunks.local().list_page(after, CENSUS_LOCAL_CHUNKS);
+        let local_page = ChunkPage { is_last: chunks.len() < CENSUS_LOCAL_CHUNKS, chunks };
+        let listed_count = local_page.chunks.len();
+
+        // A shard on the same disk as another shard of its chunk adds no redundancy. It appears in the listing, but is
+        // treated as missing below.
+        let is_colocated_shard = |id: &ChunkId| id.as_shard().is_some() && !self.cx.chunks.local().has(*id);
+        let mut colocated_shards: Vec<_> = local_page.chunks.iter().copied().filter(is_colocated_shard).collect();
+
+        // Read the index after listing the chunks. An older view could miss a reference that a listed chunk already
+        // had.
         let view = self.cx.index.read(self.cx.env.clock.now() + CENSUS_TIMEOUT).await?;
         let grace = self.cx.grace;
         let store = self.cx.chunks.clone();
         let is_placed_here = move |chunk| store.is_placed_here(chunk);
-        let mut part =
-            blocking(&self.cx.env.tasks, move || plan(&Bytes::new(view, grace)?, after, &held, is_placed_here)).await?;
-        uncounted.retain(|id| part.to.is_none_or(|to| *id <= to) && !part.free.contains(id));
-        part.missing.extend(uncounted.into_iter().filter(|id| self.cx.chunks.is_placed_here(*id)));
-        Ok((part, seen))
+        let mut comparison = read_blocking(&self.cx.env.tasks, move || {
+            compare_page(&BlobLiveness::new(view, grace)?, after, &local_page, is_placed_here)
+        })
+        .await?;
+
+        colocated_shards
+            .retain(|id| comparison.last_covered.is_none_or(|to| *id <= to) && !comparison.to_free.contains(id));
+        comparison.missing.extend(colocated_shards.into_iter().filter(|id| self.cx.chunks.is_placed_here(*id)));
+        Ok((comparison, listed_count))
     }
 
-    async fn part(&mut self, after: Option<ChunkId>) -> Result<Part, IndexError> {
-        let (mut part, seen) = self.compare(after).await?;
-        part.free.extend(self.spare(&part.misplaced).await);
-        self.cx.figures.freed(self.cx.chunks.local().free(&part.free));
-        let mean_bytes = part.missing_bytes / part.missing.len().max(1) as u64;
-        // Most of these were written since the page was taken.
-        part.missing.retain(|chunk| !self.cx.chunks.local().has(*chunk));
-        self.enqueuer.all(&part.missing, mean_bytes).await;
-        self.cx.figures.census_part(seen, part.free.len(), part.missing.len());
-        Ok(part)
+    async fn process_page(&mut self, after: Option<ChunkId>) -> Result<PageComparison, IndexError> {
+        let (mut comparison, listed_count) = self.compare(after).await?;
+        comparison.to_free.extend(self.redundant_copies(&comparison.misplaced).await);
+        self.cx.stats.record_freed(self.cx.chunks.local().free(&comparison.to_free));
+
+        let mean_bytes = comparison.missing_bytes / comparison.missing.len().max(1) as u64;
+        // Check again before queuing repairs, because most chunks that appear to be missing were simply written after
+        // the page was listed.
+        comparison.missing.retain(|chunk| !self.cx.chunks.local().has(*chunk));
+        self.enqueuer.enqueue_all(&comparison.missing, mean_bytes).await;
+        self.cx.stats.record_census_page(listed_count, comparison.to_free.len(), comparison.missing.len());
+        Ok(comparison)
     }
 
-    /// Of these chunks, which are placed on other nodes, returns those that all of these nodes have.
-    async fn spare(&self, misplaced: &[ChunkId]) -> Vec<ChunkId> {
-        let is_settled = || self.cx.figures.covers(self.cx.chunks.topology().as_ref());
-        if misplaced.is_empty() || !is_settled() {
+    /// Returns those `misplaced` chunks that are already stored on all the nodes on which they are placed.
+    async fn redundant_copies(&self, misplaced: &[ChunkId]) -> Vec<ChunkId> {
+        let is_topology_stable = || self.cx.stats.has_census_for(self.cx.chunks.topology().as_ref());
+        if misplaced.is_empty() || !is_topology_stable() {
             return Vec::new();
         }
-        let survey = Survey::of(&self.cx.chunks, misplaced.iter().copied().collect(), &self.cx.env.clock).await;
-        let is_spare = |chunk: &ChunkId| survey.copies(*chunk, &self.cx.chunks.placed_on(*chunk)) == Holders::All;
-        let spare = misplaced.iter().copied().filter(is_spare).collect();
-        // The nodes may have changed meanwhile, so that the chunks are placed here again.
-        if is_settled() { spare } else { Vec::new() }
+
+        let survey = Survey::query(&self.cx.chunks, misplaced.iter().copied().collect(), &self.cx.env.clock).await;
+        let is_redundant =
+            |chunk: &ChunkId| survey.copy_status(*chunk, &self.cx.chunks.replicas_of(*chunk)) == CopyStatus::All;
+        let redundant_copies = misplaced.iter().copied().filter(is_redundant).collect();
+
+        // Check the topology again. If it changed during the query, the chunks may belong on this node again.
+        if is_topology_stable() { redundant_copies } else { Vec::new() }
     }
 }

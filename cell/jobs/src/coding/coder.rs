@@ -1,25 +1,25 @@
-//! Stores the shards of the blobs that are due, and records them in the index.
+//! Erasure-codes the blobs that are due: stores their shards, and records them in the index.
 //!
 //! Invariant: a blob is recorded as coded only after every shard of every chunk was stored durably and read back.
 
 use super::{
-    Scan, commit,
-    failures::{Failure, Failures},
-    plan, ready,
+    QueueScan, check_ready, commit,
+    failures::{CodingFailure, CodingFailures},
+    plan,
 };
 use crate::{
     Context, IndexError, Job, Progress,
     garbage::chunks_of,
-    pace::{Throttle, at_rate},
-    repair::{Need, need, writable_disks},
+    pace::{Throttle, duration_at_rate},
+    repair::{RepairNeed, repair_need, writable_disks},
 };
-use bulkhead_cell_chunks::{ChunkId, Topology, erasure::CodeError, pace::Class};
+use bulkhead_cell_chunks::{ChunkId, Topology, erasure::ErasureCodeError, pace::Class};
 use bulkhead_cell_index::{
-    bytes::Bytes,
     coding::{CodingCommand, Queue},
+    liveness::BlobLiveness,
     record::{BlobId, Segment},
 };
-use bulkhead_cell_limits::coding::{CHUNK_TIMEOUT, INTERVAL, MEMORY_BYTES, RETRY_PAUSE};
+use bulkhead_cell_limits::coding::{CHUNK_TIMEOUT, MEMORY_BYTES, RETRY_PAUSE, SCAN_INTERVAL};
 use bulkhead_model::{NodeId, Timestamp, erasure::Scheme, raw_space::RawBudget, settings::CODING};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
@@ -31,11 +31,11 @@ pub enum CodingError {
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error("cannot code chunk {chunk}, so its blob stays replicated for now: {error}")]
-    Chunk { chunk: ChunkId, error: Box<CodeError> },
+    Chunk { chunk: ChunkId, error: Box<ErasureCodeError> },
 }
 
 /// Why the remaining chunks of a blob are skipped.
-enum Stop {
+enum StopReason {
     /// The blob was deleted or coded by another node, or coding was paused.
     Cancelled,
     Failed(CodingError),
@@ -47,199 +47,228 @@ pub struct Coder {
     scheme: Scheme,
     budget: RawBudget,
     /// The cell's declared throughput, in bytes per second.
-    throughput: u64,
-    waiting: Scan,
-    failures: Failures,
+    cell_bytes_per_second: u64,
+    waiting_scan: QueueScan,
+    failures: CodingFailures,
     throttle: Mutex<Throttle>,
-    doing: &'static str,
+    activity: &'static str,
     coded_bytes: u64,
 }
 
 impl Job for Coder {
     const NAME: &'static str = "coding";
-    const YIELDS: bool = true;
+    const YIELDS_TO_TRAFFIC: bool = true;
     const RETRY_MAX: Duration = RETRY_PAUSE;
     type Error = CodingError;
 
     /// Codes one batch of blobs that have failed before, and one batch of new blobs.
     async fn step(&mut self) -> Result<Duration, CodingError> {
-        let topology = match ready(&self.cx, self.scheme) {
+        let topology = match check_ready(&self.cx, self.scheme) {
             Ok(topology) => topology,
             Err(reason) => {
-                self.doing = reason;
-                return Ok(INTERVAL);
+                self.activity = reason;
+                return Ok(SCAN_INTERVAL);
             }
         };
-        let before = self.coded_bytes;
-        let retries = self.retries()?;
-        let retried = self.code(&retries).await;
-        let new = self.next_batch(&topology).await?;
-        let outcome = self.code(&new).await.and(retried);
-        if self.coded_bytes > before {
-            // Backing off because of some blobs would delay all others.
+
+        let coded_bytes_before = self.coded_bytes;
+        let retries = self.next_retry_batch()?;
+        let retry_outcome = self.code_blobs(&retries).await;
+        let new_blobs = self.next_batch(&topology).await?;
+        let outcome = self.code_blobs(&new_blobs).await.and(retry_outcome);
+
+        if self.coded_bytes > coded_bytes_before {
+            // Some blobs were coded, so only log the error. Returning it would make the job back off and delay all
+            // other blobs.
             if let Err(error) = outcome {
                 tracing::warn!(%error, "some blobs were not coded and will be retried");
             }
             return Ok(Duration::ZERO);
         }
-        outcome.map(|()| if self.waiting.next.is_some() { Duration::ZERO } else { INTERVAL })
+
+        outcome.map(|()| if self.waiting_scan.next.is_some() { Duration::ZERO } else { SCAN_INTERVAL })
     }
 
     fn progress(&self) -> Progress {
         let counts = vec![("coded bytes", self.coded_bytes), ("failed blobs", self.failures.count())];
-        Progress { doing: self.doing.to_owned(), counts }
+        Progress { activity: self.activity.to_owned(), counts }
     }
 }
 
 impl Coder {
-    pub fn new(cx: Context, node: NodeId, budget: RawBudget, throughput: u64) -> Self {
+    pub fn new(cx: Context, node: NodeId, budget: RawBudget, cell_bytes_per_second: u64) -> Self {
         let throttle = Mutex::new(Throttle::new(cx.env.clock.now()));
-        let failures = Failures::default();
+        let failures = CodingFailures::default();
         Self {
             cx,
             node,
             scheme: budget.scheme(),
             budget,
-            throughput,
-            waiting: Scan::new(Queue::Waiting),
+            cell_bytes_per_second,
+            waiting_scan: QueueScan::new(Queue::Waiting),
             failures,
             throttle,
-            doing: "",
+            activity: "",
             coded_bytes: 0,
         }
     }
 
-    fn retries(&self) -> Result<Vec<Segment>, IndexError> {
-        let due = self.failures.due(self.cx.env.clock.now());
+    fn next_retry_batch(&self) -> Result<Vec<Segment>, IndexError> {
+        let due = self.failures.due_for_retry(self.cx.env.clock.now());
         let entries: Vec<_> = due.into_iter().map(|segment| (Timestamp(0), segment)).collect();
         let mut usage = self.cx.index.local().raw_usage()?;
-        // The budget admits any length while nothing is coded. Only the leader may rely on that.
+        // The budget admits a blob of any length while `usage.coded` is 0. That is safe for only one node, so all nodes
+        // except the leader report at least one coded byte.
         usage.coded += u64::from(!self.cx.index.replica().is_leader());
-        Ok(plan::batch(&entries, Timestamp(0), &self.budget, usage, |_| true).blobs)
+        Ok(plan::select_batch(&entries, Timestamp(0), &self.budget, usage, |_| true).blobs)
     }
 
     async fn next_batch(&mut self, topology: &Topology) -> Result<Vec<Segment>, IndexError> {
         let usage = self.failures.add_shards_to(self.cx.index.local().raw_usage()?, self.scheme);
         let mut nodes: Vec<_> = topology.members().map(|member| member.node).collect();
         nodes.sort_unstable();
-        let is_shared = plan::has_space_for_all(&self.budget, usage, nodes.len());
-        let obstacles = [
-            (usage.waiting == 0, "no blobs are waiting"),
+
+        let can_all_nodes_code = plan::has_space_for_all(&self.budget, usage, nodes.len());
+        let blockers = [
+            (usage.awaiting_coding == 0, "no blobs are waiting"),
             (self.failures.is_stalled(), "waiting for a node or disk that cannot store shards"),
-            (!is_shared && !self.cx.index.replica().is_leader(), "only the leader codes while raw space is short"),
+            (
+                !can_all_nodes_code && !self.cx.index.replica().is_leader(),
+                "only the leader codes while raw space is short",
+            ),
         ];
-        if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
-            self.doing = reason;
-            self.waiting.next = None;
+
+        if let Some((_, reason)) = blockers.into_iter().find(|(applies, _)| *applies) {
+            self.activity = reason;
+            self.waiting_scan.next = None;
             return Ok(Vec::new());
         }
-        let entries = self.waiting.page(&self.cx).await?;
-        // The time of an idle index advances only once a tick.
+
+        let entries = self.waiting_scan.read_next_page(&self.cx).await?;
+        // The clock of an idle index advances only once per tick, so use the wall clock if it is later.
         let now = self.cx.index.local().time()?.max(self.cx.env.clock.wall());
-        let batch = plan::batch(&entries, now, &self.budget, usage, |blob| {
-            self.failures.get(blob).is_none() && (!is_shared || plan::assignee(blob, &nodes) == Some(self.node))
+        let batch = plan::select_batch(&entries, now, &self.budget, usage, |blob| {
+            self.failures.get(blob).is_none()
+                && (!can_all_nodes_code || plan::assignee(blob, &nodes) == Some(self.node))
         });
-        self.waiting.next = batch.next;
-        self.doing =
-            if batch.lacks_space { "waiting for copies to be freed" } else { "coding blobs as they become due" };
+
+        self.waiting_scan.next = batch.next;
+        self.activity =
+            if batch.is_out_of_space { "waiting for copies to be freed" } else { "coding blobs as they become due" };
         Ok(batch.blobs)
     }
 
-    /// Codes blobs and records those that succeed. Returns the first error of the others.
-    async fn code(&mut self, blobs: &[Segment]) -> Result<(), CodingError> {
-        let mut stopped = self.store_shards(blobs).await;
-        let mut complete = Vec::new();
+    /// Erasure-codes the blobs and marks the successful ones as coded in the index. Returns the first error if any blob
+    /// fails.
+    async fn code_blobs(&mut self, blobs: &[Segment]) -> Result<(), CodingError> {
+        let mut stop_reasons = self.store_shards(blobs).await;
+        let mut coded_blobs = Vec::new();
         let mut bytes = 0;
         let mut outcome = Ok(());
         for &segment in blobs {
-            self.failures.forget(segment.blob);
-            match stopped.remove(&segment.blob) {
+            self.failures.remove(segment.blob);
+            match stop_reasons.remove(&segment.blob) {
                 None => {
-                    complete.push(segment.blob);
+                    coded_blobs.push(segment.blob);
                     bytes += segment.len;
                 }
-                Some(Stop::Cancelled) => {}
-                Some(Stop::Failed(error)) => {
-                    self.note_failure(segment, &error);
+                Some(StopReason::Cancelled) => {}
+                Some(StopReason::Failed(error)) => {
+                    self.record_failure(segment, &error);
                     outcome = outcome.and(Err(error));
                 }
             }
         }
-        if !complete.is_empty() {
-            // If the commit fails, these blobs come first again. Otherwise uncounted shards would accumulate.
-            let next = self.waiting.next.take();
-            commit(&self.cx, CodingCommand::MarkCoded(complete)).await?;
-            self.waiting.next = next;
+
+        if !coded_blobs.is_empty() {
+            // Clear the scan position during the commit, so that a failed commit makes the scan restart with these
+            // blobs. Otherwise shards that the index does not count would accumulate.
+            let next = self.waiting_scan.next.take();
+            commit(&self.cx, CodingCommand::MarkCoded(coded_blobs)).await?;
+            self.waiting_scan.next = next;
             self.coded_bytes += bytes;
             metrics::counter!("bulkhead_coding_coded_bytes_total").increment(bytes);
-            // The next batch is planned from this node's own state, which must include this one.
+
+            // Wait until this node's copy of the index includes the commit, because the next batch is planned from that
+            // copy.
             self.cx.index.read(self.cx.env.clock.now() + CHUNK_TIMEOUT).await.map_err(IndexError::from)?;
         }
+
         outcome
     }
 
-    fn note_failure(&mut self, segment: Segment, error: &CodingError) {
+    fn record_failure(&mut self, segment: Segment, error: &CodingError) {
         metrics::counter!("bulkhead_coding_failures_total").increment(1);
         if let CodingError::Chunk { chunk, error } = error {
-            let is_unstored = matches!(**error, CodeError::Store { .. } | CodeError::ReadBack { .. });
+            let is_store_failure =
+                matches!(**error, ErasureCodeError::Store { .. } | ErasureCodeError::ReadBack { .. });
             let retry_at = self.cx.env.clock.now() + RETRY_PAUSE;
-            self.failures.note(Failure { segment, chunk: chunk.index, is_unstored, retry_at });
+            self.failures.record(CodingFailure { segment, chunk_index: chunk.index, is_store_failure, retry_at });
         }
     }
 
     /// Codes every chunk of the blobs. Returns the blobs for which that did not succeed.
-    async fn store_shards(&self, blobs: &[Segment]) -> BTreeMap<BlobId, Stop> {
+    async fn store_shards(&self, blobs: &[Segment]) -> BTreeMap<BlobId, StopReason> {
         let mut chunks = Vec::new();
         for segment in blobs {
-            let mut own: Vec<_> = chunks_of(segment).collect();
-            own.rotate_left(self.failures.get(segment.blob).map_or(0, |failure| failure.chunk as usize));
-            chunks.append(&mut own);
+            let mut blob_chunks: Vec<_> = chunks_of(segment).collect();
+            blob_chunks.rotate_left(self.failures.get(segment.blob).map_or(0, |failure| failure.chunk_index as usize));
+            chunks.append(&mut blob_chunks);
         }
-        let largest = blobs.iter().map(|blob| blob.chunk_bytes).fold(self.cx.chunks.local().chunk_bytes(), u32::max);
-        let fit_in_memory = MEMORY_BYTES / (3 * largest as usize);
-        let concurrency = (writable_disks(&self.cx.chunks) + 1).min(fit_in_memory).max(1);
-        let stopped = Mutex::new(BTreeMap::new());
-        let attempt = |chunk: ChunkId| {
-            let stopped = &stopped;
+
+        let max_chunk_bytes =
+            blobs.iter().map(|blob| blob.chunk_bytes).fold(self.cx.chunks.local().chunk_bytes(), u32::max);
+        let max_chunks_in_memory = MEMORY_BYTES / (3 * max_chunk_bytes as usize);
+        let concurrency = (writable_disks(&self.cx.chunks) + 1).min(max_chunks_in_memory).max(1);
+        let stop_reasons = Mutex::new(BTreeMap::new());
+
+        let code_unless_stopped = |chunk: ChunkId| {
+            let stop_reasons = &stop_reasons;
             let blob = BlobId::from(chunk.blob);
             async move {
-                let is_stopped = stopped.lock().contains_key(&blob);
-                if !is_stopped && let Err(stop) = self.code_chunk(chunk).await {
-                    stopped.lock().entry(blob).or_insert(stop);
+                let is_stopped = stop_reasons.lock().contains_key(&blob);
+                if !is_stopped && let Err(reason) = self.code_chunk(chunk).await {
+                    stop_reasons.lock().entry(blob).or_insert(reason);
                 }
             }
         };
-        futures::stream::iter(chunks).for_each_concurrent(concurrency, attempt).await;
-        stopped.into_inner()
+
+        futures::stream::iter(chunks).for_each_concurrent(concurrency, code_unless_stopped).await;
+        stop_reasons.into_inner()
     }
 
     /// The highest rate of this node in bytes per second, or `None` if only the disks limit it.
     fn rate_limit(&self, pace: &str) -> Result<Option<u64>, IndexError> {
-        let Context { index, chunks, tenants, .. } = &self.cx;
-        let nodes = chunks.topology().map_or(1, |topology| topology.members().len().max(1));
-        let is_shared = plan::has_space_for_all(&self.budget, index.local().raw_usage()?, nodes);
-        let share = self.throughput / if is_shared { nodes as u64 } else { 1 };
-        let is_gentle = pace == "gentle" || tenants.saturate_node();
-        Ok(plan::rate_limit(is_gentle, tenants.use_node(), writable_disks(chunks), share))
+        let Context { index, chunks, tenant_load, .. } = &self.cx;
+        let node_count = chunks.topology().map_or(1, |topology| topology.members().len().max(1));
+        let can_all_nodes_code = plan::has_space_for_all(&self.budget, index.local().raw_usage()?, node_count);
+        let throughput_share = self.cell_bytes_per_second / if can_all_nodes_code { node_count as u64 } else { 1 };
+        let is_gentle = pace == "gentle" || tenant_load.is_node_saturated();
+        Ok(plan::rate_limit(is_gentle, tenant_load.is_node_busy(), writable_disks(chunks), throughput_share))
     }
 
-    async fn code_chunk(&self, chunk: ChunkId) -> Result<(), Stop> {
+    async fn code_chunk(&self, chunk: ChunkId) -> Result<(), StopReason> {
         let Context { index, chunks, settings, env, grace, .. } = &self.cx;
         let pace = settings.choice(&CODING, None, None);
-        let state = Bytes::new(index.local(), *grace)
-            .and_then(|bytes| Ok((need(&bytes, chunk)?, bytes.coding(chunk.blob.into())?)));
-        let wanted = match state {
-            Ok((Need::Copy(wanted), None)) if pace != "paused" => wanted,
-            Ok(_) => return Err(Stop::Cancelled),
-            Err(error) => return Err(Stop::Failed(IndexError::from(error).into())),
+        let state = BlobLiveness::new(index.local(), *grace).and_then(|blob_liveness| {
+            Ok((repair_need(&blob_liveness, chunk)?, blob_liveness.coding(chunk.blob.into())?))
+        });
+
+        let chunk_spec = match state {
+            Ok((RepairNeed::Copy(chunk_spec), None)) if pace != "paused" => chunk_spec,
+            Ok(_) => return Err(StopReason::Cancelled),
+            Err(error) => return Err(StopReason::Failed(IndexError::from(error).into())),
         };
-        if let Some(rate) = self.rate_limit(pace).map_err(|error| Stop::Failed(error.into()))? {
-            let pause = at_rate(wanted.len.into(), rate);
-            let slot = self.throttle.lock().slot(env.clock.now(), pause);
-            sleep_until(slot).await;
+
+        if let Some(rate) = self.rate_limit(pace).map_err(|error| StopReason::Failed(error.into()))? {
+            let pause = duration_at_rate(chunk_spec.len.into(), rate);
+            let start_at = self.throttle.lock().reserve_slot(env.clock.now(), pause);
+            sleep_until(start_at).await;
         }
-        let coded = chunks.code(wanted, self.scheme, Class::Background, env.clock.now() + CHUNK_TIMEOUT).await;
-        coded.map_err(|error| Stop::Failed(CodingError::Chunk { chunk, error: Box::new(error) }))?;
+
+        let result =
+            chunks.erasure_code(chunk_spec, self.scheme, Class::Background, env.clock.now() + CHUNK_TIMEOUT).await;
+        result.map_err(|error| StopReason::Failed(CodingError::Chunk { chunk, error: Box::new(error) }))?;
         Ok(())
     }
 }

@@ -1,153 +1,168 @@
-//! Frees the whole copies of coded blobs. The leader decides, and each node frees its own.
+//! Frees the full copies of erasure-coded blobs. The leader decides when, and each node frees its own copies.
 //!
 //! Invariant: the leader drops the copies of a blob only after the grace period, and only if every node then reports
-//! that it has its shards. A node that misses the decision frees its copies in its next [census](crate::census).
+//! that it has its shards. A node that misses the decision frees its copies in its next [census](crate::census), which
+//! compares the node's chunks with the index.
 
-use super::{Scan, commit, next_page, page, ready};
+use super::{QueueScan, check_ready, commit, next_page_start, read_page};
 use crate::{Context, IndexError, Job, Progress, garbage::chunks_of, survey::Survey};
-use bulkhead_cell_chunks::{ChunkId, Topology, repairs::MissingChunk};
+use bulkhead_cell_chunks::{ChunkId, Topology, repair_queue::MissingChunk};
 use bulkhead_cell_index::{
-    bytes::{Bytes, Verdict, chunk_count},
     coding::{CodingCommand, Position, Queue},
+    liveness::{BlobLiveness, Verdict, chunk_count},
     record::Segment,
 };
 use bulkhead_cell_limits::{
-    GARBAGE_LINGER,
-    coding::{INTERVAL, PAGE_ENTRIES, SURVEY_CHUNKS},
+    GARBAGE_ROW_RETENTION,
+    coding::{PAGE_ENTRIES, SCAN_INTERVAL, SURVEY_CHUNKS},
 };
 use bulkhead_model::erasure::Scheme;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-pub struct Copies {
+pub struct CopyReclaimer {
     cx: Context,
     scheme: Scheme,
-    coded: Scan,
-    dropped: Scan,
-    /// This node has freed the copies of all earlier entries.
-    freed_to: Position,
-    freed: u64,
-    /// Blobs of the latest pass that keep their copies because a shard was not found.
-    incomplete: u64,
+    coded_scan: QueueScan,
+    dropped_scan: QueueScan,
+    /// The position in the `Dropped` queue up to which this node has freed its copies.
+    free_cursor: Position,
+    freed_chunks: u64,
+    /// The number of blobs in the latest pass that keep their copies because a shard was not found.
+    incomplete_blobs: u64,
 }
 
-impl Job for Copies {
+impl Job for CopyReclaimer {
     const NAME: &'static str = "coded copies";
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let mut has_more = self.free().await?;
+        let mut has_more = self.free_local_copies().await?;
         if self.cx.index.replica().is_leader()
-            && let Ok(topology) = ready(&self.cx, self.scheme)
+            && let Ok(topology) = check_ready(&self.cx, self.scheme)
         {
             has_more |= self.drop_copies(&topology).await?;
             has_more |= self.dequeue().await?;
         } else {
-            self.coded.next = None;
-            self.incomplete = 0;
+            self.coded_scan.next = None;
+            self.incomplete_blobs = 0;
         }
-        Ok(if has_more { Duration::ZERO } else { INTERVAL })
+
+        Ok(if has_more { Duration::ZERO } else { SCAN_INTERVAL })
     }
 
     fn progress(&self) -> Progress {
-        [("freed chunks", self.freed), ("blobs with missing shards", self.incomplete)].into()
+        [("freed chunks", self.freed_chunks), ("blobs with missing shards", self.incomplete_blobs)].into()
     }
 }
 
-impl Copies {
+impl CopyReclaimer {
     pub fn new(cx: Context, scheme: Scheme) -> Self {
-        let [coded, dropped] = [Queue::Coded, Queue::Dropped].map(Scan::new);
-        Self { cx, scheme, coded, dropped, freed_to: Queue::start(), freed: 0, incomplete: 0 }
+        let [coded_scan, dropped_scan] = [Queue::Coded, Queue::Dropped].map(QueueScan::new);
+        Self { cx, scheme, coded_scan, dropped_scan, free_cursor: Queue::start(), freed_chunks: 0, incomplete_blobs: 0 }
     }
 
     /// Frees this node's copies of one page of blobs. Returns whether more follow.
-    async fn free(&mut self) -> Result<bool, IndexError> {
-        // Read before the page. Later commands can add entries at this time, but not before it.
+    async fn free_local_copies(&mut self) -> Result<bool, IndexError> {
+        // Read the time before the page. Later commands can add entries at this time, but not before it.
         let now = self.cx.index.local().time()?;
-        let entries = page(&self.cx, Queue::Dropped, self.freed_to).await?;
-        let bytes = Bytes::new(self.cx.index.local(), self.cx.grace)?;
+        let entries = read_page(&self.cx, Queue::Dropped, self.free_cursor).await?;
+        let blob_liveness = BlobLiveness::new(self.cx.index.local(), self.cx.grace)?;
         for (_, segment) in &entries {
-            if bytes.verdicts(segment.blob)?.copies == Verdict::Free {
+            if blob_liveness.verdicts(segment.blob)?.copies == Verdict::Free {
                 let freed = self.cx.chunks.local().free(&chunks_of(segment).collect::<Vec<_>>());
-                self.freed += freed.chunks;
-                self.cx.figures.freed(freed);
+                self.freed_chunks += freed.chunks;
+                self.cx.stats.record_freed(freed);
             }
         }
-        let next = next_page(&entries);
-        self.freed_to = next.unwrap_or((now, 0.into()));
+
+        let next = next_page_start(&entries);
+        self.free_cursor = next.unwrap_or((now, 0.into()));
         Ok(next.is_some())
     }
 
-    /// Surveys one batch of blobs and drops the copies of the complete ones. Returns whether to continue at once.
+    /// Queries the nodes for the shards of one batch of blobs, and drops the copies of the blobs that have all shards.
+    /// Returns whether to continue immediately.
     async fn drop_copies(&mut self, topology: &Arc<Topology>) -> Result<bool, IndexError> {
         let blobs = self.next_batch().await?;
-        let shards: BTreeSet<_> = blobs.iter().flat_map(|segment| self.shards_of(segment)).collect();
-        let survey = Survey::of(&self.cx.chunks, shards, &self.cx.env.clock).await;
-        let complete: Vec<_> = blobs
+        let shards: BTreeSet<_> = blobs.iter().flat_map(|segment| self.shard_ids(segment)).collect();
+        let survey = Survey::query(&self.cx.chunks, shards, &self.cx.env.clock).await;
+        let complete_blobs: Vec<_> = blobs
             .iter()
             .filter(|segment| self.has_all_shards(segment, &survey, topology))
             .map(|segment| segment.blob)
             .collect();
-        self.incomplete += (blobs.len() - complete.len()) as u64;
-        // A node that has answered may have left the cell since.
+
+        self.incomplete_blobs += (blobs.len() - complete_blobs.len()) as u64;
+        // Act on the responses only if the topology is unchanged, because a node that responded may have left the cell
+        // since.
         let is_current = self.cx.chunks.topology().is_some_and(|current| Arc::ptr_eq(&current, topology));
-        if complete.is_empty() || !is_current {
+        if complete_blobs.is_empty() || !is_current {
             return Ok(false);
         }
-        commit(&self.cx, CodingCommand::DropCopies(complete)).await?;
+
+        commit(&self.cx, CodingCommand::DropCopies(complete_blobs)).await?;
         Ok(true)
     }
 
     /// The next coded blobs whose grace period has passed.
     async fn next_batch(&mut self) -> Result<Vec<Segment>, IndexError> {
-        if self.coded.next.is_none() {
-            self.incomplete = 0;
+        if self.coded_scan.next.is_none() {
+            self.incomplete_blobs = 0;
         }
-        let entries = self.coded.page(&self.cx).await?;
-        let bytes = Bytes::new(self.cx.index.local(), self.cx.grace)?;
+
+        let entries = self.coded_scan.read_next_page(&self.cx).await?;
+        let blob_liveness = BlobLiveness::new(self.cx.index.local(), self.cx.grace)?;
         let mut blobs = Vec::new();
-        let mut chunks = 0;
-        for &(since, segment) in &entries {
-            if !bytes.is_past_grace(since, Duration::ZERO) {
+        let mut total_chunks = 0;
+        for &(coded_at, segment) in &entries {
+            if !blob_liveness.is_past_grace(coded_at, Duration::ZERO) {
                 return Ok(blobs);
             }
-            chunks += chunk_count(segment.len, segment.chunk_bytes);
-            if chunks > SURVEY_CHUNKS && !blobs.is_empty() {
-                self.coded.next = Some((since, segment.blob));
+
+            total_chunks += chunk_count(segment.len, segment.chunk_bytes);
+            if total_chunks > SURVEY_CHUNKS && !blobs.is_empty() {
+                self.coded_scan.next = Some((coded_at, segment.blob));
                 return Ok(blobs);
             }
             blobs.push(segment);
         }
-        self.coded.next = next_page(&entries);
+
+        self.coded_scan.next = next_page_start(&entries);
         Ok(blobs)
     }
 
-    fn shards_of(&self, segment: &Segment) -> Vec<ChunkId> {
+    fn shard_ids(&self, segment: &Segment) -> Vec<ChunkId> {
         chunks_of(segment).flat_map(|chunk| chunk.shards(self.scheme)).collect()
     }
 
-    /// Also queues missing shards for repair. A census ignores a shard that was lost before its blob was recorded.
+    /// Returns whether every shard of the blob is stored. Also queues missing shards for repair, because a census does
+    /// not notice a shard that was lost before its blob was marked as coded.
     fn has_all_shards(&self, segment: &Segment, survey: &Survey, topology: &Topology) -> bool {
         let mut has_all = true;
-        for shard in self.shards_of(segment) {
+        for shard in self.shard_ids(segment) {
             let Some(node) = topology.replicas(shard).first().map(|member| member.node) else { return false };
-            let answer = survey.has(node, shard);
-            if answer == Some(false) {
-                self.cx.chunks.repairs().add(MissingChunk { chunk: shard, node });
+            let has_shard = survey.has(node, shard);
+            if has_shard == Some(false) {
+                self.cx.chunks.repair_queue().add(MissingChunk { chunk: shard, node });
             }
-            has_all &= answer == Some(true);
+            has_all &= has_shard == Some(true);
         }
+
         has_all
     }
 
-    /// Deletes one page of entries that every running node has had time to see. Returns whether more follow.
+    /// Deletes one page of entries from the `Dropped` queue, once every running node has had time to process them.
+    /// Returns whether more follow.
     async fn dequeue(&mut self) -> Result<bool, IndexError> {
         let now = self.cx.index.local().time()?;
-        let entries = self.dropped.page(&self.cx).await?;
-        let mut old: Vec<_> = entries.into_iter().map(|(since, segment)| (since, segment.blob)).collect();
-        old.retain(|(since, _)| since.plus(GARBAGE_LINGER) <= now);
-        let has_more = old.len() == PAGE_ENTRIES;
-        if !old.is_empty() {
-            commit(&self.cx, CodingCommand::Dequeue(old)).await?;
+        let entries = self.dropped_scan.read_next_page(&self.cx).await?;
+        let mut expired_entries: Vec<_> =
+            entries.into_iter().map(|(dropped_at, segment)| (dropped_at, segment.blob)).collect();
+        expired_entries.retain(|(dropped_at, _)| dropped_at.plus(GARBAGE_ROW_RETENTION) <= now);
+
+        let has_more = expired_entries.len() == PAGE_ENTRIES;
+        if !expired_entries.is_empty() {
+            commit(&self.cx, CodingCommand::Dequeue(expired_entries)).await?;
         }
         Ok(has_more)
     }

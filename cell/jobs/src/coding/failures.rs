@@ -1,4 +1,5 @@
-//! The blobs that this node has failed to code. They are retried apart from the queue, so that they delay no others.
+//! The blobs that this node has failed to erasure-code. They are retried separately from the queue, so that they do not
+//! delay other blobs.
 
 use bulkhead_cell_index::record::{BlobId, Segment};
 use bulkhead_cell_limits::coding::{FAILURES_MAX, UNSTORED_BLOBS_MAX};
@@ -7,30 +8,30 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 #[derive(Debug, Clone, Copy)]
-pub struct Failure {
+pub struct CodingFailure {
     pub segment: Segment,
-    /// The chunk that failed. A retry begins with it, so that a lasting failure costs little.
-    pub chunk: u32,
+    /// The chunk that failed. A retry starts with this chunk, so that a persistent failure costs little.
+    pub chunk_index: u32,
     /// The chunk was readable, but a shard could not be stored. Other blobs are likely to fail too.
-    pub is_unstored: bool,
+    pub is_store_failure: bool,
     pub retry_at: Instant,
 }
 
 #[derive(Default)]
-pub struct Failures(BTreeMap<BlobId, Failure>);
+pub struct CodingFailures(BTreeMap<BlobId, CodingFailure>);
 
-impl Failures {
-    pub fn note(&mut self, failure: Failure) {
-        if failure.is_unstored || self.0.len() < FAILURES_MAX {
+impl CodingFailures {
+    pub fn record(&mut self, failure: CodingFailure) {
+        if failure.is_store_failure || self.0.len() < FAILURES_MAX {
             self.0.insert(failure.segment.blob, failure);
         }
     }
 
-    pub fn forget(&mut self, blob: BlobId) {
+    pub fn remove(&mut self, blob: BlobId) {
         self.0.remove(&blob);
     }
 
-    pub fn get(&self, blob: BlobId) -> Option<&Failure> {
+    pub fn get(&self, blob: BlobId) -> Option<&CodingFailure> {
         self.0.get(&blob)
     }
 
@@ -38,31 +39,34 @@ impl Failures {
         self.0.len() as u64
     }
 
-    /// Whether new blobs must wait. Each would leave an incomplete set of shards, which could fill the disks.
+    /// Returns whether so many blobs failed to store their shards that no new blobs should be started. Each further
+    /// failure would leave an incomplete set of shards, and these could fill the disks.
     pub fn is_stalled(&self) -> bool {
-        self.0.values().filter(|failure| failure.is_unstored).count() >= UNSTORED_BLOBS_MAX
+        self.0.values().filter(|failure| failure.is_store_failure).count() >= UNSTORED_BLOBS_MAX
     }
 
-    /// Adds an estimate of the shards that these blobs have left, which the index does not count.
+    /// Adds an estimate of the shards that the failed blobs have left behind, which the index does not count.
     pub fn add_shards_to(&self, mut usage: RawUsage, scheme: Scheme) -> RawUsage {
-        for Failure { segment, chunk, is_unstored, .. } in self.0.values() {
+        for CodingFailure { segment, chunk_index: chunk, is_store_failure, .. } in self.0.values() {
             let len = segment.len.min(u64::from(chunk + 1) * u64::from(segment.chunk_bytes));
-            if *is_unstored {
-                usage.waiting = usage.waiting.saturating_sub(len);
+            if *is_store_failure {
+                usage.awaiting_coding = usage.awaiting_coding.saturating_sub(len);
                 usage.coded += len;
             } else {
-                // An unreadable blob may never be coded, so it must not occupy the space reserved for the coder.
+                // An unreadable blob may never be coded. Count its shards as garbage, so that they do not use up the
+                // space that is reserved for coding.
                 usage.garbage_raw += scheme.raw_bytes(len);
             }
         }
+
         usage
     }
 
     /// The blobs to retry, starting with the one that has waited longest.
-    pub fn due(&self, now: Instant) -> Vec<Segment> {
-        let mut due: Vec<_> = self.0.values().filter(|failure| failure.retry_at <= now).collect();
-        due.sort_by_key(|failure| failure.retry_at);
-        due.into_iter().map(|failure| failure.segment).collect()
+    pub fn due_for_retry(&self, now: Instant) -> Vec<Segment> {
+        let mut due_failures: Vec<_> = self.0.values().filter(|failure| failure.retry_at <= now).collect();
+        due_failures.sort_by_key(|failure| failure.retry_at);
+        due_failures.into_iter().map(|failure| failure.segment).collect()
     }
 }
 
@@ -72,19 +76,20 @@ mod tests {
     use bulkhead_service::env::Clock;
 
     #[test]
-    fn failures_to_store_stop_new_blobs_and_unreadable_blobs_do_not() {
-        let mut failures = Failures::default();
+    fn store_failures_stall_coding_but_unreadable_blobs_do_not() {
+        let mut failures = CodingFailures::default();
         let retry_at = Clock::system().now();
         for number in 0..FAILURES_MAX * 2 + UNSTORED_BLOBS_MAX {
-            let is_unstored = number >= FAILURES_MAX * 2;
-            assert!(!is_unstored || !failures.is_stalled());
+            let is_store_failure = number >= FAILURES_MAX * 2;
+            assert!(!is_store_failure || !failures.is_stalled());
             let segment = Segment { blob: (number as u128).into(), len: 1, chunk_bytes: 1 };
-            failures.note(Failure { segment, chunk: 0, is_unstored, retry_at });
+            failures.record(CodingFailure { segment, chunk_index: 0, is_store_failure, retry_at });
         }
+
         assert!(failures.is_stalled());
         assert_eq!(failures.add_shards_to(RawUsage::default(), Scheme::default()).coded, UNSTORED_BLOBS_MAX as u64);
-        assert_eq!(failures.due(retry_at).len(), FAILURES_MAX + UNSTORED_BLOBS_MAX);
-        failures.forget((FAILURES_MAX as u128 * 2).into());
+        assert_eq!(failures.due_for_retry(retry_at).len(), FAILURES_MAX + UNSTORED_BLOBS_MAX);
+        failures.remove((FAILURES_MAX as u128 * 2).into());
         assert!(!failures.is_stalled());
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the chunk store which chunks are coded.
+//! Tells the chunk store which chunks are erasure-coded, based on the index.
 
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{
@@ -18,18 +18,18 @@ pub struct IndexLayouts(pub IndexHandle);
 #[async_trait]
 impl Layouts for IndexLayouts {
     fn local(&self, id: ChunkId) -> Result<Option<Layout>, String> {
-        layout(&self.0.local(), id)
+        read_layout(&self.0.local(), id)
     }
 
     async fn confirmed(&self, id: ChunkId, deadline: Instant) -> Result<Option<Layout>, String> {
-        layout(&self.0.read(deadline).await.map_err(|error| error.to_string())?, id)
+        read_layout(&self.0.read(deadline).await.map_err(|error| error.to_string())?, id)
     }
 }
 
-fn layout(view: &IndexView, id: ChunkId) -> Result<Option<Layout>, String> {
+fn read_layout(view: &IndexView, id: ChunkId) -> Result<Option<Layout>, String> {
     let row = keys::coding::blob(id.blob.into()).get(view.reader()).map_err(|error| error.to_string())?;
     let Some(CodedBlob { scheme, len, chunk_bytes, phase, .. }) = row else { return Ok(None) };
-    let left = len.saturating_sub(u64::from(id.index) * u64::from(chunk_bytes));
-    let len = u32::try_from(left).unwrap_or(u32::MAX).min(chunk_bytes);
+    let remaining = len.saturating_sub(u64::from(id.index) * u64::from(chunk_bytes));
+    let len = u32::try_from(remaining).unwrap_or(u32::MAX).min(chunk_bytes);
     Ok((len > 0).then_some(Layout { scheme, len, has_copies: phase == Phase::Coded }))
 }

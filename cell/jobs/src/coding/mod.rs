@@ -1,4 +1,5 @@
-//! Erasure coding in the background: [`Coder`] stores the shards of blobs, and [`Copies`] later frees their copies.
+//! Erasure coding in the background: [`Coder`] stores the shards of blobs, and [`CopyReclaimer`] later frees their
+//! copies.
 //!
 //! Both work from the [queues of the index](bulkhead_cell_index::coding) and keep nothing on disk. After a crash they
 //! repeat the step that the index has not recorded.
@@ -10,10 +11,10 @@ mod layouts;
 mod plan;
 
 pub use coder::{Coder, CodingError};
-pub use copies::Copies;
+pub use copies::CopyReclaimer;
 pub use layouts::IndexLayouts;
 
-use super::{Context, IndexError, Runner, blocking, execute};
+use super::{Context, IndexError, Runner, execute, read_blocking};
 use bulkhead_cell_chunks::Topology;
 use bulkhead_cell_index::{
     coding::{CodingCommand, Position, Queue},
@@ -32,14 +33,14 @@ type Entry = (Timestamp, Segment);
 pub fn start(cx: &Context, node: NodeId, budget: Option<RawBudget>, throughput: u64, runner: &Runner) {
     let Some(budget) = budget else { return };
     let scheme = budget.scheme();
-    cx.figures.scheme.get_or_init(|| scheme);
+    cx.stats.scheme.get_or_init(|| scheme);
     cx.chunks.set_layouts(Arc::new(IndexLayouts(cx.index.clone())));
     runner.start(Coder::new(cx.clone(), node, budget, throughput));
-    runner.start(Copies::new(cx.clone(), scheme));
+    runner.start(CopyReclaimer::new(cx.clone(), scheme));
 }
 
-/// The cell's nodes if blobs may advance to their next phase, or else the reason why they may not.
-fn ready(cx: &Context, scheme: Scheme) -> Result<Arc<Topology>, &'static str> {
+/// Returns the cell's topology if blobs may advance to their next phase, or else the reason why they may not.
+fn check_ready(cx: &Context, scheme: Scheme) -> Result<Arc<Topology>, &'static str> {
     if cx.settings.choice(&CODING, None, None) == "paused" {
         return Err("paused by the setting cell.coding");
     }
@@ -49,44 +50,47 @@ fn ready(cx: &Context, scheme: Scheme) -> Result<Arc<Topology>, &'static str> {
     if cx.index.replica().version() < V14 {
         return Err("waiting for the cell's format upgrade");
     }
-    let azs = |topology: &Topology| topology.members().map(|member| &member.az).collect::<BTreeSet<_>>().len();
-    let complete = cx.chunks.topology().filter(|topology| azs(topology) * scheme.per_az() >= scheme.total());
-    complete.ok_or("waiting for a node in every AZ")
+
+    let az_count = |topology: &Topology| topology.members().map(|member| &member.az).collect::<BTreeSet<_>>().len();
+    let complete_topology =
+        cx.chunks.topology().filter(|topology| az_count(topology) * scheme.shards_per_az() >= scheme.total_shards());
+    complete_topology.ok_or("waiting for a node in every AZ")
 }
 
-/// Reads a page of a queue from this node's state of the index, which may lag behind.
-async fn page(cx: &Context, queue: Queue, from: Position) -> Result<Vec<Entry>, IndexError> {
+/// Reads a page of a queue from this node's copy of the index, which may lag behind the leader.
+async fn read_page(cx: &Context, queue: Queue, from: Position) -> Result<Vec<Entry>, IndexError> {
     let view = cx.index.local();
-    Ok(blocking(&cx.env.tasks, move || queue.page(view.reader(), from, PAGE_ENTRIES)).await?)
+    Ok(read_blocking(&cx.env.tasks, move || queue.page(view.reader(), from, PAGE_ENTRIES)).await?)
 }
 
 /// Reads a queue in repeated passes.
-struct Scan {
+struct QueueScan {
     queue: Queue,
-    /// No entry is or will be earlier. Passes begin here, to skip the tombstones of deleted entries.
+    /// No current or future entry is earlier than this time. Passes start here, to skip the tombstones of deleted
+    /// entries.
     head: Timestamp,
     /// Where the current pass continues. The caller sets this after each page.
     next: Option<Position>,
 }
 
-impl Scan {
+impl QueueScan {
     fn new(queue: Queue) -> Self {
         Self { queue, head: Timestamp(0), next: None }
     }
 
-    async fn page(&mut self, cx: &Context) -> Result<Vec<Entry>, IndexError> {
+    async fn read_next_page(&mut self, cx: &Context) -> Result<Vec<Entry>, IndexError> {
         if let Some(next) = self.next.take() {
-            return page(cx, self.queue, next).await;
+            return read_page(cx, self.queue, next).await;
         }
         let now = cx.index.local().time()?;
-        let entries = page(cx, self.queue, (self.head, 0.into())).await?;
+        let entries = read_page(cx, self.queue, (self.head, 0.into())).await?;
         self.head = entries.first().map_or(now, |(time, _)| now.min(*time));
         Ok(entries)
     }
 }
 
 /// Where the next page begins, or `None` if this one is the last.
-fn next_page(entries: &[Entry]) -> Option<Position> {
+fn next_page_start(entries: &[Entry]) -> Option<Position> {
     let (time, last) = entries.get(PAGE_ENTRIES - 1)?;
     Some((*time, u128::from(last.blob).saturating_add(1).into()))
 }

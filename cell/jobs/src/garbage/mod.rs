@@ -1,63 +1,73 @@
-//! Frees garbage whose grace period has passed. Each node frees its own chunks; the leader deletes the garbage rows and closes abandoned
-//! upload epochs.
+//! Frees garbage whose grace period has passed. Each node frees its own chunks; the leader deletes the garbage rows and
+//! closes abandoned upload epochs (the periods in which a node writes new blobs).
 //!
-//! This is the fast path: it reads the `garbage` rows. [`super::census`] finds what it misses: bytes that were never referenced, and
-//! deletions while the node was down. Bytes are freed only by the verdict of [`Bytes`], which holds in every later state of the index.
+//! This is the fast path, which reads the `garbage` rows of the index. [`super::census`] finds the remaining cases:
+//! data that was never referenced, and data that was deleted while the node was down. Data is freed only if
+//! [`BlobLiveness`] reports it as free. That verdict stays true in every later state of the index.
 
 #[cfg(test)]
 mod tests;
 
-use super::{Context, IndexError, Job, Progress, blocking, execute};
+use super::{Context, IndexError, Job, Progress, execute, read_blocking};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
-    bytes::{Bytes, GarbageKey, chunk_count},
     command::Command,
+    liveness::{BlobLiveness, GarbageKey, chunk_count},
     record::{BlobId, OpenEpoch, Segment, UploadEpoch},
 };
 use bulkhead_cell_limits::{
-    EPOCH_ABSENT_MAX, EPOCH_LIFE, GARBAGE_INTERVAL, GARBAGE_LINGER, GARBAGE_PAGE_ROWS, GARBAGE_ROWS_PER_COMMAND,
-    GARBAGE_TIMEOUT,
+    EPOCH_ABSENT_MAX, EPOCH_LIFETIME, GARBAGE_INTERVAL, GARBAGE_PAGE_ROWS, GARBAGE_ROW_RETENTION,
+    GARBAGE_ROWS_PER_COMMAND, GARBAGE_TIMEOUT,
 };
 use bulkhead_model::{NodeId, Timestamp};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use futures::future::try_join_all;
 use std::{collections::BTreeSet, time::Duration};
 
 /// A page of garbage rows that are past their grace period.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct GarbagePage {
     /// Rows whose epoch is closed, in the order of their release.
-    pub ready: Vec<(Timestamp, Segment)>,
+    pub freeable_rows: Vec<(Timestamp, Segment)>,
     /// The first row whose epoch is still open, so that it cannot be freed yet.
-    pub held: Option<GarbageKey>,
-    /// Where the next page begins; `None` when the rest is within its grace period, or there is none.
+    pub first_blocked: Option<GarbageKey>,
+    /// Where the next page starts; `None` if there are no more rows, or the remaining rows are within their grace
+    /// period.
     pub next: Option<GarbageKey>,
     /// Position after the last row that was past its grace period.
     pub end: GarbageKey,
 }
 
-/// Sorts the garbage rows from `from` on that were released longer ago than the grace period and `more`. Pure.
-pub fn plan<R: Reader>(bytes: &Bytes<R>, from: GarbageKey, more: Duration) -> Result<Page, StoreError> {
-    let rows = bytes.garbage(from, GARBAGE_PAGE_ROWS)?;
-    let full = rows.len() == GARBAGE_PAGE_ROWS;
-    let mut page = Page { ready: Vec::new(), held: None, next: None, end: from };
-    for (released, segment) in rows {
-        if !bytes.is_past_grace(released, more) {
+/// Reads a page of garbage rows, starting at `from`, and determines which can be freed. Considers only rows that were
+/// released longer ago than the grace period plus `extra_delay`. Has no side effects.
+pub fn plan<R: Reader>(
+    blob_liveness: &BlobLiveness<R>,
+    from: GarbageKey,
+    extra_delay: Duration,
+) -> Result<GarbagePage, StoreError> {
+    let rows = blob_liveness.garbage(from, GARBAGE_PAGE_ROWS)?;
+    let is_full = rows.len() == GARBAGE_PAGE_ROWS;
+    let mut page = GarbagePage { freeable_rows: Vec::new(), first_blocked: None, next: None, end: from };
+    for (released_at, segment) in rows {
+        if !blob_liveness.is_past_grace(released_at, extra_delay) {
             return Ok(page);
         }
-        let key = |blob| GarbageKey { released, blob: Some(blob) };
-        if bytes.is_closed(segment.blob.epoch) {
-            page.ready.push((released, segment));
+
+        let key = |blob| GarbageKey { released_at, blob: Some(blob) };
+        if blob_liveness.is_closed(segment.blob.epoch) {
+            page.freeable_rows.push((released_at, segment));
         } else {
-            page.held = page.held.or(Some(key(segment.blob)));
+            page.first_blocked = page.first_blocked.or(Some(key(segment.blob)));
         }
-        page.end = key(after(segment.blob));
+
+        page.end = key(next_blob_id(segment.blob));
     }
-    page.next = full.then_some(page.end);
+
+    page.next = is_full.then_some(page.end);
     Ok(page)
 }
 
-fn after(blob: BlobId) -> BlobId {
+fn next_blob_id(blob: BlobId) -> BlobId {
     u128::from(blob).saturating_add(1).into()
 }
 
@@ -68,99 +78,112 @@ pub fn chunks_of(segment: &Segment) -> impl Iterator<Item = ChunkId> {
     (0..count).map(move |index| ChunkId { blob, index })
 }
 
-/// Epochs that only the leader can close: of nodes that have left, and of nodes that are long gone or do not rotate. Pure.
-pub fn abandoned(open: &[(UploadEpoch, OpenEpoch)], members: &BTreeSet<NodeId>, now: Timestamp) -> Vec<UploadEpoch> {
-    let too_old = |(_, open): &&(UploadEpoch, OpenEpoch)| {
-        let allowed = if members.contains(&open.node) { EPOCH_LIFE + EPOCH_ABSENT_MAX } else { EPOCH_ABSENT_MAX };
-        Duration::from_millis(now.0.saturating_sub(open.opened.0)) > allowed
+/// Returns the epochs that only the leader can close: those of nodes that have left the cell, have been down for a long
+/// time, or do not rotate their epochs.
+pub fn abandoned_epochs(
+    open_epochs: &[(UploadEpoch, OpenEpoch)],
+    members: &BTreeSet<NodeId>,
+    now: Timestamp,
+) -> Vec<UploadEpoch> {
+    let is_too_old = |(_, epoch): &&(UploadEpoch, OpenEpoch)| {
+        let max_age = if members.contains(&epoch.node) { EPOCH_LIFETIME + EPOCH_ABSENT_MAX } else { EPOCH_ABSENT_MAX };
+        Duration::from_millis(now.0.saturating_sub(epoch.opened.0)) > max_age
     };
-    open.iter().filter(too_old).map(|(epoch, _)| *epoch).collect()
+    open_epochs.iter().filter(is_too_old).map(|(epoch, _)| *epoch).collect()
 }
 
 /// Frees chunks and deletes garbage rows.
-pub struct Garbage {
+pub struct GarbageCollector {
     cx: Context,
-    /// Where this node's next pass begins, and where the leader's does. Rows before that are done.
-    freed_to: GarbageKey,
-    forgotten_to: GarbageKey,
-    freed: u64,
+    /// Where this node's next pass of freeing chunks starts, and where the leader's next pass of deleting rows starts.
+    /// Earlier rows have been processed.
+    free_cursor: GarbageKey,
+    delete_cursor: GarbageKey,
+    freed_chunks: u64,
 }
 
-impl Job for Garbage {
+impl Job for GarbageCollector {
     const NAME: &'static str = "garbage";
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        self.free().await?;
+        self.free_chunks().await?;
         if self.cx.index.replica().is_leader() {
-            self.close_abandoned().await?;
-            self.forget().await?;
+            self.close_abandoned_epochs().await?;
+            self.delete_rows().await?;
         } else {
-            // Another node leads and deletes rows. A later pass of this one starts over and finds only what is left.
-            self.forgotten_to = GarbageKey::default();
+            // Another node is the leader and deletes the rows. If this node becomes the leader, it starts over and
+            // finds only the remaining rows.
+            self.delete_cursor = GarbageKey::default();
         }
+
         Ok(GARBAGE_INTERVAL + self.cx.env.rng.jitter(GARBAGE_INTERVAL / 4))
     }
 
     fn progress(&self) -> Progress {
-        [("freed chunks", self.freed)].into()
+        [("freed chunks", self.freed_chunks)].into()
     }
 }
 
-impl Garbage {
+impl GarbageCollector {
     pub fn new(cx: Context) -> Self {
-        Self { cx, freed_to: GarbageKey::default(), forgotten_to: GarbageKey::default(), freed: 0 }
+        Self { cx, free_cursor: GarbageKey::default(), delete_cursor: GarbageKey::default(), freed_chunks: 0 }
     }
 
-    /// Frees this node's chunks that are garbage in its own state of the index, which may lag behind.
-    async fn free(&mut self) -> Result<(), IndexError> {
-        let mut at = self.freed_to;
-        let mut held = None;
+    /// Frees the local chunks that are garbage according to this node's copy of the index, which may lag behind the
+    /// leader.
+    async fn free_chunks(&mut self) -> Result<(), IndexError> {
+        let mut position = self.free_cursor;
+        let mut first_blocked = None;
         loop {
-            let page = self.page(at, Duration::ZERO).await?;
-            for (_, segment) in &page.ready {
+            let page = self.read_page(position, Duration::ZERO).await?;
+            for (_, segment) in &page.freeable_rows {
                 let mut chunks: Vec<_> = chunks_of(segment).collect();
-                // A blob that was deleted while it was being coded has shards, but no row that says so.
-                if let Some(&scheme) = self.cx.figures.scheme.get() {
+                // Also free any shards. A blob that was deleted while it was being erasure-coded has shards that the
+                // index does not record.
+                if let Some(&scheme) = self.cx.stats.scheme.get() {
                     chunks.extend(chunks_of(segment).flat_map(|chunk| chunk.shards(scheme)));
                 }
+
                 let freed = self.cx.chunks.local().free(&chunks);
-                self.freed += freed.chunks;
-                self.cx.figures.freed(freed);
+                self.freed_chunks += freed.chunks;
+                self.cx.stats.record_freed(freed);
             }
-            held = held.or(page.held);
-            self.freed_to = held.unwrap_or(page.end);
+
+            first_blocked = first_blocked.or(page.first_blocked);
+            self.free_cursor = first_blocked.unwrap_or(page.end);
             match page.next {
-                Some(next) => at = next,
+                Some(next) => position = next,
                 None => return Ok(()),
             }
         }
     }
 
     /// Deletes garbage rows that every running node has had the time to see.
-    async fn forget(&mut self) -> Result<(), IndexError> {
-        let mut at = self.forgotten_to;
-        let mut held = None;
+    async fn delete_rows(&mut self) -> Result<(), IndexError> {
+        let mut position = self.delete_cursor;
+        let mut first_blocked = None;
         loop {
-            let page = self.page(at, GARBAGE_LINGER).await?;
-            let rows: Vec<_> = page.ready.iter().map(|(released, segment)| (*released, segment.blob)).collect();
+            let page = self.read_page(position, GARBAGE_ROW_RETENTION).await?;
+            let rows: Vec<_> =
+                page.freeable_rows.iter().map(|(released_at, segment)| (*released_at, segment.blob)).collect();
             let commands =
                 rows.chunks(GARBAGE_ROWS_PER_COMMAND).map(|rows| Command::ExpireGarbage { rows: rows.to_vec() });
             let commits: Vec<_> = commands.map(|command| self.execute(command)).collect();
             try_join_all(commits).await?;
-            held = held.or(page.held);
-            self.forgotten_to = held.unwrap_or(page.end);
+            first_blocked = first_blocked.or(page.first_blocked);
+            self.delete_cursor = first_blocked.unwrap_or(page.end);
             match page.next {
-                Some(next) => at = next,
+                Some(next) => position = next,
                 None => return Ok(()),
             }
         }
     }
 
-    async fn close_abandoned(&self) -> Result<(), IndexError> {
-        let bytes = Bytes::new(self.cx.index.local(), self.cx.grace)?;
+    async fn close_abandoned_epochs(&self) -> Result<(), IndexError> {
+        let blob_liveness = BlobLiveness::new(self.cx.index.local(), self.cx.grace)?;
         let members = self.cx.index.replica().status().members.iter().map(|member| member.node).collect();
-        let epochs = abandoned(&bytes.view().open_epochs()?, &members, bytes.now());
+        let epochs = abandoned_epochs(&blob_liveness.view().open_epochs()?, &members, blob_liveness.now());
         if epochs.is_empty() {
             return Ok(());
         }
@@ -168,10 +191,10 @@ impl Garbage {
         self.execute(Command::CloseEpochs { epochs }).await
     }
 
-    async fn page(&self, from: GarbageKey, more: Duration) -> Result<Page, IndexError> {
+    async fn read_page(&self, from: GarbageKey, extra_delay: Duration) -> Result<GarbagePage, IndexError> {
         let view = self.cx.index.local();
         let grace = self.cx.grace;
-        Ok(blocking(&self.cx.env.tasks, move || plan(&Bytes::new(view, grace)?, from, more)).await?)
+        Ok(read_blocking(&self.cx.env.tasks, move || plan(&BlobLiveness::new(view, grace)?, from, extra_delay)).await?)
     }
 
     async fn execute(&self, command: Command) -> Result<(), IndexError> {

@@ -1,78 +1,79 @@
-//! Carries out the lifecycle rules of all buckets: one pass a day through the index, in the order of buckets and keys.
+//! Applies the lifecycle rules of all buckets in one pass a day through the index, in the order of buckets and keys.
 //!
-//! One node makes the pass, a follower if there is one. It reads its own state, which may lag behind, and proposes deletions. `apply` decides each by
-//! the rules and versions that the bucket has by then ([`Command::Expire`]). The progress is in the index, so that another node can take over.
+//! One node runs the pass, preferably a Raft follower. It reads its local copy of the index, which may lag behind, and
+//! proposes deletions. The state machine checks each deletion against the bucket's current rules and versions when it
+//! applies [`Command::Expire`]. The progress is stored in the index, so that another node can take over.
 
 mod plan;
 
 #[cfg(test)]
 mod tests;
 
-use super::{Context, IndexError, Job, Progress, blocking, execute};
+use super::{Context, IndexError, Job, Progress, execute, read_blocking};
 use bulkhead_cell_index::{
     bookkeeping::{LifecyclePass, LifecycleReport, RuleReport},
-    command::{Command, Done, Expired, ExpiredItem},
-    day::Days,
+    command::{Command, CommandResponse, ExpirationOutcome, ExpirationTarget},
+    day::DayLength,
     lifecycle::{Day, Lifecycle},
     record::{BucketId, UploadId},
     view::IndexView,
 };
 use bulkhead_cell_limits::{
-    LIFECYCLE_LEADER_WAIT, LIFECYCLE_LEASE, LIFECYCLE_LOOK, LIFECYCLE_TIMEOUT, LIFECYCLE_TRIES,
+    LIFECYCLE_ATTEMPTS, LIFECYCLE_LEADER_WAIT, LIFECYCLE_LEASE, LIFECYCLE_POLL_INTERVAL, LIFECYCLE_TIMEOUT,
 };
 use bulkhead_model::{NodeId, Timestamp};
-use bulkhead_replica::StoreError;
-use plan::{Page, Position, Rules};
+use bulkhead_raft_store::StoreError;
+use plan::{LifecyclePage, RuleContext, VersionPosition};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// Makes the passes of a node, a page in each step.
-pub struct Passes {
+/// Runs a node's lifecycle passes, one page per step.
+pub struct LifecycleJob {
     cx: Context,
-    days: Days,
+    day_length: DayLength,
     node: NodeId,
     pass: Option<Pass>,
 }
 
-/// A pass that this node makes.
+/// A pass that this node is running.
 struct Pass {
     progress: LifecyclePass,
     day: Day,
-    reported: Instant,
-    bucket: Option<Bucket>,
-    /// The buckets after this one.
+    reported_at: Instant,
+    bucket: Option<BucketProgress>,
+    /// The buckets that follow the current one.
     buckets: VecDeque<BucketId>,
 }
 
-/// The bucket that a pass is at.
-struct Bucket {
+/// The progress of a pass in its current bucket.
+struct BucketProgress {
     id: BucketId,
     lifecycle: Arc<Lifecycle>,
-    began: Timestamp,
+    started_at: Timestamp,
     rules: Vec<RuleReport>,
-    next: Place,
+    next: PagePosition,
 }
 
-/// Where the next page of a bucket begins: first all versions, then all uploads.
+/// Where the next page of a bucket starts. All versions are processed first, then all uploads.
 #[derive(Clone)]
-enum Place {
-    Versions(Option<Position>),
+enum PagePosition {
+    Versions(Option<VersionPosition>),
     Uploads(Option<(String, UploadId)>),
 }
 
-impl Job for Passes {
+impl Job for LifecycleJob {
     const NAME: &'static str = "lifecycle";
-    const YIELDS: bool = true;
+    const YIELDS_TO_TRAFFIC: bool = true;
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
         self.pass = match self.pass.take() {
             Some(pass) => self.advance(pass).await?,
-            None => self.begin().await?,
+            None => self.start_if_due().await?,
         };
-        // With the short days of a test, a pass is due more often.
-        let look = LIFECYCLE_LOOK.min(self.days.day().length() / 4);
-        Ok(if self.pass.is_some() { Duration::ZERO } else { look })
+        // Tests shorten the length of a day, so poll at least four times per day.
+        let poll_interval = LIFECYCLE_POLL_INTERVAL.min(self.day_length.day().length() / 4);
+        Ok(if self.pass.is_some() { Duration::ZERO } else { poll_interval })
     }
 
     fn progress(&self) -> Progress {
@@ -80,60 +81,67 @@ impl Job for Passes {
         let rules = || pass.bucket.iter().flat_map(|bucket| &bucket.rules);
         let examined = rules().map(|rule| rule.examined).sum();
         let expired = rules().map(|rule| rule.expired).sum();
-        let left = pass.buckets.len() as u64;
-        let counts = vec![("examined", examined), ("expired", expired), ("buckets left", left)];
-        Progress { doing: "applying lifecycle rules".to_owned(), counts }
+        let remaining_buckets = pass.buckets.len() as u64;
+        let counts = vec![("examined", examined), ("expired", expired), ("buckets left", remaining_buckets)];
+        Progress { activity: "applying lifecycle rules".to_owned(), counts }
     }
 }
 
-impl Passes {
-    pub fn new(cx: Context, days: Days, node: NodeId) -> Self {
-        Self { cx, days, node, pass: None }
+impl LifecycleJob {
+    pub fn new(cx: Context, day_length: DayLength, node: NodeId) -> Self {
+        Self { cx, day_length, node, pass: None }
     }
 
-    /// Begins or continues a pass, if one is due and left to this node.
-    async fn begin(&self) -> Result<Option<Pass>, IndexError> {
+    /// Starts or continues a pass, if one is due and this node should run it.
+    async fn start_if_due(&self) -> Result<Option<Pass>, IndexError> {
         let view = self.cx.index.local();
-        let day = self.days.day();
+        let day = self.day_length.day();
         let clock = &self.cx.env.clock;
-        // The index's own time stands still while nothing is written.
-        let now = if clock.is_doubted() { view.time()? } else { clock.wall().max(view.time()?) };
-        let last = view.lifecycle_pass()?;
+
+        // The index's clock does not advance while nothing is written, so also use the wall clock if it has been
+        // confirmed.
+        let now = if clock.is_unconfirmed() { view.time()? } else { clock.wall().max(view.time()?) };
+        let last_pass = view.lifecycle_pass()?;
         let status = self.cx.index.replica().status();
-        let waits = self.cx.index.replica().is_leader() && status.members.len() > 1;
+        let defers_to_followers = self.cx.index.replica().is_leader() && status.members.len() > 1;
+
         if !status.ready
             || !self.cx.index.gate().is_confirmed()
-            || !is_due(&last, self.node, now, day, waits)
+            || !is_due(&last_pass, self.node, now, day, defers_to_followers)
             || view.buckets_with_lifecycle(BucketId(0))?.is_empty()
         {
             return Ok(None);
         }
-        let (began, first) = last.next.map_or((now, BucketId(0)), |next| (last.began, next));
-        let mut buckets: VecDeque<_> = view.buckets_with_lifecycle(first)?.into();
-        // Taken over first, with the bucket that is next.
-        let progress = LifecyclePass { began, node: self.node.0, reported: now, next: buckets.pop_front() };
-        let mut pass = Pass { progress, day, reported: clock.now(), bucket: None, buckets };
-        let is_ours = self.report(&mut pass, None).await?;
-        Ok((is_ours && pass.progress.next.is_some()).then_some(pass))
+
+        let (started_at, first_bucket) = last_pass.next.map_or((now, BucketId(0)), |next| (last_pass.started_at, next));
+        let mut buckets: VecDeque<_> = view.buckets_with_lifecycle(first_bucket)?.into();
+        // Take ownership of the pass first, and record the next bucket.
+        let progress = LifecyclePass { started_at, node: self.node.0, reported_at: now, next: buckets.pop_front() };
+        let mut pass = Pass { progress, day, reported_at: clock.now(), bucket: None, buckets };
+        let still_owns_pass = self.save_progress(&mut pass, None).await?;
+        Ok((still_owns_pass && pass.progress.next.is_some()).then_some(pass))
     }
 
-    /// Applies the rules to one more page. Returns the pass, unless it is complete or another node makes it now.
+    /// Applies the rules to one more page. Returns the pass, unless it is complete or another node has taken it over.
     async fn advance(&self, mut pass: Pass) -> Result<Option<Pass>, IndexError> {
         let Some(id) = pass.progress.next else { return Ok(None) };
-        let done = self.page(&mut pass, id).await?.map(|report| (id, report));
-        if done.is_some() {
+        let finished_bucket = self.process_page(&mut pass, id).await?.map(|report| (id, report));
+        if finished_bucket.is_some() {
             pass.progress.next = pass.buckets.pop_front();
         }
-        let is_due = done.is_some() || self.cx.env.clock.now() >= pass.reported + LIFECYCLE_LEASE / 3;
-        let is_ours = !is_due || self.report(&mut pass, done).await?;
-        Ok((is_ours && pass.progress.next.is_some()).then_some(pass))
+
+        let is_report_due =
+            finished_bucket.is_some() || self.cx.env.clock.now() >= pass.reported_at + LIFECYCLE_LEASE / 3;
+        let still_owns_pass = !is_report_due || self.save_progress(&mut pass, finished_bucket).await?;
+        Ok((still_owns_pass && pass.progress.next.is_some()).then_some(pass))
     }
 
-    /// Applies the rules to one more page of a bucket. Returns the report of the bucket if that was the last one.
-    async fn page(&self, pass: &mut Pass, id: BucketId) -> Result<Option<LifecycleReport>, IndexError> {
+    /// Applies the rules to one more page of a bucket. Returns the bucket's report if that was the last page.
+    async fn process_page(&self, pass: &mut Pass, id: BucketId) -> Result<Option<LifecycleReport>, IndexError> {
         let view = self.cx.index.local();
-        let may_act = view.bucket_state(id)?.map(|state| self.cx.index.gate().may_act(view.reader(), state.owner));
-        if may_act.transpose()? == Some(false) {
+        let may_process_account =
+            view.bucket_state(id)?.map(|state| self.cx.index.gate().may_act(view.reader(), state.owner));
+        if may_process_account.transpose()? == Some(false) {
             pass.bucket = None;
             return Ok(Some(LifecycleReport::default()));
         }
@@ -141,123 +149,144 @@ impl Passes {
         let mut bucket = match pass.bucket.take() {
             Some(bucket) => bucket,
             None => match view.lifecycle(id)? {
-                Some(lifecycle) => Bucket::new(id, lifecycle, view.time()?),
+                Some(lifecycle) => BucketProgress::new(id, lifecycle, view.time()?),
                 None => return Ok(Some(LifecycleReport::default())),
             },
         };
+
         let next = match bucket.next.clone() {
-            Place::Versions(after) => {
-                let read =
-                    move |view: &IndexView, rules: &Rules<'_>| plan::versions(view.reader(), id, rules, after.as_ref());
-                let next = self.expire(&mut bucket, pass.day, read).await?;
-                Some(next.map_or(Place::Uploads(None), |next| Place::Versions(Some(next))))
+            PagePosition::Versions(after) => {
+                let read_page = move |view: &IndexView, rule_context: &RuleContext<'_>| {
+                    plan::plan_versions(view.reader(), id, rule_context, after.as_ref())
+                };
+                let next = self.apply_rules_to_page(&mut bucket, pass.day, read_page).await?;
+                Some(next.map_or(PagePosition::Uploads(None), |next| PagePosition::Versions(Some(next))))
             }
-            Place::Uploads(after) => {
-                let read =
-                    move |view: &IndexView, rules: &Rules<'_>| plan::uploads(view.reader(), id, rules, after.as_ref());
-                self.expire(&mut bucket, pass.day, read).await?.map(|next| Place::Uploads(Some(next)))
+            PagePosition::Uploads(after) => {
+                let read_page = move |view: &IndexView, rule_context: &RuleContext<'_>| {
+                    plan::plan_uploads(view.reader(), id, rule_context, after.as_ref())
+                };
+                self.apply_rules_to_page(&mut bucket, pass.day, read_page)
+                    .await?
+                    .map(|next| PagePosition::Uploads(Some(next)))
             }
         };
+
         if let Some(next) = next {
-            pass.bucket = Some(Bucket { next, ..bucket });
+            pass.bucket = Some(BucketProgress { next, ..bucket });
             return Ok(None);
         }
-        self.remove_if_spent(id).await?;
-        let Bucket { lifecycle, began, rules, .. } = bucket;
-        let ended = self.cx.index.local().time()?;
-        Ok(Some(LifecycleReport { revision: lifecycle.revision, began, ended, rules }))
+
+        self.remove_if_empty_hidden_bucket(id).await?;
+        let BucketProgress { lifecycle, started_at, rules, .. } = bucket;
+        let finished_at = self.cx.index.local().time()?;
+        Ok(Some(LifecycleReport { revision: lifecycle.revision, started_at, finished_at, rules }))
     }
 
-    /// Deletes a hidden bucket whose last version has expired, because it counts among the account's buckets.
-    async fn remove_if_spent(&self, bucket: BucketId) -> Result<(), IndexError> {
+    /// Deletes an internal bucket of unsent writes, which is hidden from the tenant, once its last version has expired.
+    /// Otherwise it would keep counting towards the account's number of buckets.
+    async fn remove_if_empty_hidden_bucket(&self, bucket: BucketId) -> Result<(), IndexError> {
         let state = self.cx.index.local().bucket_state(bucket)?;
-        let spent =
+        let empty_hidden =
             state.filter(|state| bulkhead_cell_index::unsent::is_hidden(&state.name) && state.usage.objects == 0);
-        let Some(state) = spent else { return Ok(()) };
+        let Some(state) = empty_hidden else { return Ok(()) };
         match self.execute(Command::DeleteBucket { bucket, name: state.name }).await {
-            // The bucket has got another version, or is gone already.
-            Ok(_) | Err(IndexError::Refused(_)) => Ok(()),
+            // The bucket has received another version, or has already been deleted.
+            Ok(_) | Err(IndexError::Rejected(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// Reads a page on another thread, applies the actions that are due, and adds to the report. Returns where the next page begins.
-    async fn expire<P: Send + 'static>(
+    /// Reads a page on another thread, applies the actions that are due, and adds to the report. Returns where the next
+    /// page begins.
+    async fn apply_rules_to_page<P: Send + 'static>(
         &self,
-        bucket: &mut Bucket,
+        bucket: &mut BucketProgress,
         day: Day,
-        read: impl FnOnce(&IndexView, &Rules<'_>) -> Result<Page<P>, StoreError> + Send + 'static,
+        read_page: impl FnOnce(&IndexView, &RuleContext<'_>) -> Result<LifecyclePage<P>, StoreError> + Send + 'static,
     ) -> Result<Option<P>, IndexError> {
         let view = self.cx.index.local();
         let lifecycle = Arc::clone(&bucket.lifecycle);
-        let work = move || read(&view, &Rules { lifecycle: &lifecycle, now: view.time()?, day });
-        let page = blocking(&self.cx.env.tasks, work).await?;
+        let work = move || read_page(&view, &RuleContext { lifecycle: &lifecycle, now: view.time()?, day });
+        let page = read_blocking(&self.cx.env.tasks, work).await?;
         let rules = &mut bucket.rules;
-        for (rule, examined) in rules.iter_mut().zip(&page.examined) {
-            rule.examined += examined;
+        for (rule, examined_count) in rules.iter_mut().zip(&page.examined_per_rule) {
+            rule.examined += examined_count;
         }
-        metrics::counter!("bulkhead_lifecycle_examined_total").increment(page.examined.iter().sum());
-        for due in batches(page.due) {
-            let (items, places): (Vec<Expired>, Vec<usize>) = due.into_iter().unzip();
+
+        metrics::counter!("bulkhead_lifecycle_examined_total").increment(page.examined_per_rule.iter().sum());
+        for batch in split_into_batches(page.expirations) {
+            let (items, rule_indexes): (Vec<ExpirationTarget>, Vec<usize>) = batch.into_iter().unzip();
             let command = Command::Expire { bucket: bucket.id, revision: bucket.lifecycle.revision, items };
-            let outcomes = self.submit(command, &places, rules).await?;
-            for (outcome, place) in outcomes.into_iter().zip(places) {
-                record(&mut rules[place], outcome);
+            let outcomes = self.submit(command, &rule_indexes, rules).await?;
+            for (outcome, rule_index) in outcomes.into_iter().zip(rule_indexes) {
+                record_outcome(&mut rules[rule_index], outcome);
             }
         }
-        // Deletions take precedence. A version that a lock has kept still changes its class.
+
+        // Transitions run after deletions, so that deletions take precedence. A version that Object Lock protected from
+        // deletion is still transitioned.
         if !page.transitions.is_empty() {
-            let places: Vec<_> = page.transitions.iter().map(|item| item.rule).collect();
+            let rule_indexes: Vec<_> = page.transitions.iter().map(|item| item.rule).collect();
             let command =
                 Command::Transition { bucket: bucket.id, revision: bucket.lifecycle.revision, items: page.transitions };
-            let outcomes = self.submit(command, &places, rules).await?;
-            let done = outcomes.iter().filter(|outcome| matches!(outcome, ExpiredItem::Done { .. })).count();
-            metrics::counter!("bulkhead_lifecycle_transitioned_total").increment(done as u64);
+            let outcomes = self.submit(command, &rule_indexes, rules).await?;
+            let transitioned_count =
+                outcomes.iter().filter(|outcome| matches!(outcome, ExpirationOutcome::Applied { .. })).count();
+            metrics::counter!("bulkhead_lifecycle_transitioned_total").increment(transitioned_count as u64);
         }
+
         Ok(page.next)
     }
 
-    /// Runs a command whose items belong to the rules at `places`. Returns no outcomes unless the cell confirms it.
+    /// Submits an `Expire` or `Transition` command. `rule_indexes` gives the rule of each item in the command. Returns
+    /// the outcome of each item, or an empty list if the command was rejected or not committed.
     async fn submit(
         &self,
         command: Command,
-        places: &[usize],
+        rule_indexes: &[usize],
         rules: &mut [RuleReport],
-    ) -> Result<Vec<ExpiredItem>, IndexError> {
+    ) -> Result<Vec<ExpirationOutcome>, IndexError> {
         match self.execute(command).await {
-            Ok(Done::Expired(outcomes)) => Ok(outcomes),
-            // The bucket is gone.
-            Ok(_) | Err(IndexError::Refused(_)) => Ok(Vec::new()),
+            Ok(CommandResponse::Expired(outcomes)) => Ok(outcomes),
+            // The bucket was deleted.
+            Ok(_) | Err(IndexError::Rejected(_)) => Ok(Vec::new()),
             Err(IndexError::Submit(error)) => {
                 tracing::warn!(%error, "could not apply lifecycle rules; the next pass will retry");
-                places.iter().for_each(|place| rules[*place].left += 1);
+                rule_indexes.iter().for_each(|rule_index| rules[*rule_index].remaining += 1);
                 Ok(Vec::new())
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Saves the progress. Returns whether it is still this node that makes the pass.
-    async fn report(&self, pass: &mut Pass, done: Option<(BucketId, LifecycleReport)>) -> Result<bool, IndexError> {
-        let left: u64 = done.iter().flat_map(|(_, report)| &report.rules).map(|rule| rule.left).sum();
-        metrics::counter!("bulkhead_lifecycle_left_total").increment(left);
-        self.execute(Command::ReportLifecycle { pass: pass.progress.clone(), done }).await?;
-        pass.reported = self.cx.env.clock.now();
-        let view = self.cx.index.read(pass.reported + LIFECYCLE_TIMEOUT).await?;
-        let is_ours = view.lifecycle_pass()?.node == pass.progress.node;
-        if !is_ours {
+    /// Saves the progress. Returns whether this node still owns the pass.
+    async fn save_progress(
+        &self,
+        pass: &mut Pass,
+        finished_bucket: Option<(BucketId, LifecycleReport)>,
+    ) -> Result<bool, IndexError> {
+        let remaining_count: u64 =
+            finished_bucket.iter().flat_map(|(_, report)| &report.rules).map(|rule| rule.remaining).sum();
+        metrics::counter!("bulkhead_lifecycle_left_total").increment(remaining_count);
+        self.execute(Command::ReportLifecycle { pass: pass.progress.clone(), bucket_report: finished_bucket }).await?;
+        pass.reported_at = self.cx.env.clock.now();
+
+        let view = self.cx.index.read(pass.reported_at + LIFECYCLE_TIMEOUT).await?;
+        let still_owns_pass = view.lifecycle_pass()?.node == pass.progress.node;
+        if !still_owns_pass {
             tracing::info!("another node makes the lifecycle pass");
         }
-        Ok(is_ours)
+        Ok(still_owns_pass)
     }
 
-    async fn execute(&self, command: Command) -> Result<Done, IndexError> {
-        let mut tries = 0;
+    async fn execute(&self, command: Command) -> Result<CommandResponse, IndexError> {
+        let mut attempts = 0;
         loop {
             match execute(&self.cx.index, command.clone(), self.cx.env.clock.now() + LIFECYCLE_TIMEOUT).await {
-                // Repeating it is harmless: what is deleted does not match any more.
-                Err(IndexError::Submit(_)) if tries + 1 < LIFECYCLE_TRIES => {
-                    tries += 1;
+                // Retrying is harmless, because items that were already deleted no longer match.
+                Err(IndexError::Submit(_)) if attempts + 1 < LIFECYCLE_ATTEMPTS => {
+                    attempts += 1;
                     sleep(self.cx.env.rng.jitter(Duration::from_secs(1))).await;
                 }
                 outcome => return outcome,
@@ -266,45 +295,47 @@ impl Passes {
     }
 }
 
-impl Bucket {
-    fn new(id: BucketId, lifecycle: Lifecycle, began: Timestamp) -> Self {
+impl BucketProgress {
+    fn new(id: BucketId, lifecycle: Lifecycle, started_at: Timestamp) -> Self {
         let names = lifecycle.rules.iter().map(|rule| rule.id.clone());
         let rules = names.map(|rule| RuleReport { rule, ..RuleReport::default() }).collect();
-        Self { id, lifecycle: Arc::new(lifecycle), began, rules, next: Place::Versions(None) }
+        Self { id, lifecycle: Arc::new(lifecycle), started_at, rules, next: PagePosition::Versions(None) }
     }
 }
 
-/// Whether `node` should begin a pass or continue the last one. A pass is continued until it is complete, and the next begins on a later day. A node
-/// that `waits` leaves the beginning to others for a while. Pure.
-fn is_due(last: &LifecyclePass, node: NodeId, now: Timestamp, day: Day, waits: bool) -> bool {
-    if last.next.is_some() {
-        return !last.is_held(node.0, now);
+/// Returns whether `node` should start a pass or continue the last one. A pass is continued until it is complete, and
+/// the next one starts on a later day. If `defers_to_followers` is set, the node waits a while so that another node can
+/// start the pass.
+fn is_due(last_pass: &LifecyclePass, node: NodeId, now: Timestamp, day: Day, defers_to_followers: bool) -> bool {
+    if last_pass.next.is_some() {
+        return !last_pass.is_leased_to_other_node(node.0, now);
     }
     let today = day.start(now);
-    let waited = Duration::from_millis(now.0 - today.0);
-    last.began < today && (!waits || waited >= LIFECYCLE_LEADER_WAIT.min(day.length() / 2))
+    let time_since_day_start = Duration::from_millis(now.0 - today.0);
+    last_pass.started_at < today
+        && (!defers_to_followers || time_since_day_start >= LIFECYCLE_LEADER_WAIT.min(day.length() / 2))
 }
 
-/// Cuts a page into commands. An upload has one for itself, since it may have ten thousand parts.
-fn batches(due: Vec<(Expired, usize)>) -> Vec<Vec<(Expired, usize)>> {
+/// Splits a page into commands. Each upload gets its own command, since it may have ten thousand parts.
+fn split_into_batches(due_items: Vec<(ExpirationTarget, usize)>) -> Vec<Vec<(ExpirationTarget, usize)>> {
     let (uploads, objects): (Vec<_>, Vec<_>) =
-        due.into_iter().partition(|(item, _)| matches!(item, Expired::Upload { .. }));
+        due_items.into_iter().partition(|(item, _)| matches!(item, ExpirationTarget::Upload { .. }));
     let uploads = uploads.into_iter().map(|upload| vec![upload]);
     Some(objects).filter(|objects| !objects.is_empty()).into_iter().chain(uploads).collect()
 }
 
-fn record(rule: &mut RuleReport, outcome: ExpiredItem) {
+fn record_outcome(rule: &mut RuleReport, outcome: ExpirationOutcome) {
     match outcome {
-        ExpiredItem::Done { freed } => {
+        ExpirationOutcome::Applied { freed_bytes } => {
             rule.expired += 1;
-            rule.freed_bytes += freed;
+            rule.freed_bytes += freed_bytes;
             metrics::counter!("bulkhead_lifecycle_expired_total").increment(1);
-            metrics::counter!("bulkhead_lifecycle_freed_bytes_total").increment(freed);
+            metrics::counter!("bulkhead_lifecycle_freed_bytes_total").increment(freed_bytes);
         }
-        ExpiredItem::Locked => {
+        ExpirationOutcome::Locked => {
             rule.locked += 1;
             metrics::counter!("bulkhead_lifecycle_locked_total").increment(1);
         }
-        ExpiredItem::Changed => {}
+        ExpirationOutcome::Changed => {}
     }
 }

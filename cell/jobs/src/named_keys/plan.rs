@@ -1,113 +1,122 @@
-//! Decides which named keys are rotated or destroyed, and makes the commands for it. Reads a view, and changes nothing.
+//! Decides which named keys (tenants' KMS keys) are rotated or destroyed, and builds the commands to do so. Reads a
+//! view, and changes nothing.
 //!
-//! All times are those of the index, which never go back and which no single clock can set forward.
+//! All times come from the index's replicated clock, which never goes backwards and which no single node's clock can
+//! set forward.
 
 use bulkhead_cell_index::{
     command::Command,
     encryption::NamedKeyId,
     identity::IdentityChange,
     lifecycle::Day,
-    list::lockable::{self, Place},
+    list::lockable::{self, ScanPosition},
     named_key::{Deletion, KeyState, NamedKey, Rotation},
     view::IndexView,
 };
 use bulkhead_cell_limits::named_keys::KEY_VERSIONS_MAX;
-use bulkhead_cell_ops::encryption::OpenKey;
+use bulkhead_cell_ops::encryption::UnwrappedKey;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use bulkhead_service::env::Rng;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Due {
+pub enum DueAction {
     Nothing,
     Rotation,
-    /// The key should be rotated, and has no room for another version.
-    Full,
+    /// The key should be rotated, but already has the maximum number of versions.
+    OutOfVersions,
     /// The waiting period has ended. The key is destroyed unless a locked version needs it.
     Destruction(Deletion),
-    /// The waiting period has ended, and a locked version is known to need the key until then.
-    Kept(Timestamp),
+    /// The waiting period has ended, but a locked version is known to need the key until this time.
+    KeptUntil(Timestamp),
 }
 
-/// A key that is not enabled is not rotated. If its date passes meanwhile, it is rotated once it is enabled again.
-pub fn due(key: &NamedKey, now: Timestamp, day: Day) -> Due {
+/// Returns the action that is due for a key. A key that is not enabled is not rotated. If its rotation date passes
+/// meanwhile, it is rotated once it is enabled again.
+pub fn due_action(key: &NamedKey, now: Timestamp, day: Day) -> DueAction {
     match key.state {
-        KeyState::Enabled if key.rotation.is_some_and(|rotation| rotation.next(day) <= now) => {
-            if key.versions.len() < KEY_VERSIONS_MAX { Due::Rotation } else { Due::Full }
+        KeyState::Enabled if key.rotation.is_some_and(|rotation| rotation.next_due_at(day) <= now) => {
+            if key.versions.len() < KEY_VERSIONS_MAX { DueAction::Rotation } else { DueAction::OutOfVersions }
         }
-        KeyState::PendingDeletion(deletion) if deletion.due() <= now => Due::Destruction(deletion),
-        KeyState::PendingDeletion(deletion) if deletion.at <= now => Due::Kept(deletion.due()),
-        KeyState::Enabled | KeyState::Disabled | KeyState::PendingDeletion(_) => Due::Nothing,
+        KeyState::PendingDeletion(deletion) if deletion.due_at() <= now => DueAction::Destruction(deletion),
+        KeyState::PendingDeletion(deletion) if deletion.waiting_ends_at <= now => {
+            DueAction::KeptUntil(deletion.due_at())
+        }
+        KeyState::Enabled | KeyState::Disabled | KeyState::PendingDeletion(_) => DueAction::Nothing,
     }
 }
 
-/// The command that gives a key its next version, if that is still due.
-pub fn rotate<R: Reader>(
+/// Returns the command that gives a key its next version, if the rotation is still due.
+pub fn rotation_command<R: Reader>(
     view: &IndexView<R>,
-    account_key: &OpenKey,
+    account_key: &UnwrappedKey,
     id: NamedKeyId,
     day: Day,
     rng: &Rng,
 ) -> Result<Option<Command>, StoreError> {
     let account = account_key.account;
     let now = view.time()?;
-    let key = view.named_key(account, id)?.filter(|key| due(key, now, day) == Due::Rotation);
+    let key = view.named_key(account, id)?.filter(|key| due_action(key, now, day) == DueAction::Rotation);
     let Some(mut key) = key else { return Ok(None) };
     account_key.add_version(rng, &mut key);
     key.rotation = key.rotation.map(|rotation| Rotation { since: now, ..rotation });
-    command(view, account, vec![IdentityChange::NamedKey { id, key: Some(key) }])
+    change_command(view, account, vec![IdentityChange::NamedKey { id, key: Some(key) }])
 }
 
-/// A search of an account for `COMPLIANCE` retention that needs keys whose waiting period has ended.
+/// Searches an account for versions under `COMPLIANCE` retention that still need a key whose waiting period has ended.
 #[derive(Debug, Clone)]
-pub struct Search {
+pub struct RetentionSearch {
     account: AccountId,
-    /// Each key as it was before the search began, and the end of the last retention that was found for it.
+    /// Each key's deletion as it was before the search started, and the end of the latest retention that was found for
+    /// the key.
     keys: BTreeMap<NamedKeyId, (Deletion, Option<Timestamp>)>,
-    after: Option<Place>,
+    position: Option<ScanPosition>,
 }
 
-impl Search {
-    /// Each view that the search gets must be at least as new as the one that these keys were read from.
+impl RetentionSearch {
+    /// Starts a search. Each view that is passed to the search must be at least as new as the one that these keys were
+    /// read from.
     pub fn new(account: AccountId, keys: impl IntoIterator<Item = (NamedKeyId, Deletion)>) -> Self {
-        Self { account, keys: keys.into_iter().map(|(id, deletion)| (id, (deletion, None))).collect(), after: None }
+        Self { account, keys: keys.into_iter().map(|(id, deletion)| (id, (deletion, None))).collect(), position: None }
     }
 
-    /// Reads the next `max` versions. Returns whether they were the last.
+    /// Reads the next `max` versions. Returns whether the search is complete.
     pub fn advance<R: Reader>(&mut self, view: &IndexView<R>, max: usize) -> Result<bool, StoreError> {
-        self.after = lockable::walk(view, self.account, self.after.as_ref(), max, |object| {
+        self.position = lockable::scan(view, self.account, self.position.as_ref(), max, |object| {
             if let Some((id, until)) = object.locked_key()
-                && let Some((_, last)) = self.keys.get_mut(&id)
+                && let Some((_, latest_retention)) = self.keys.get_mut(&id)
             {
-                *last = (*last).max(Some(until));
+                *latest_retention = (*latest_retention).max(Some(until));
             }
         })?;
-        Ok(self.after.is_none())
+        Ok(self.position.is_none())
     }
 
-    /// The command that follows for a key from the complete search: it destroys the key with its aliases, or records until when the key is needed. There is
-    /// none if the deletion has changed since the search began: it was cancelled, or a version was locked meanwhile.
-    pub fn conclude<R: Reader>(&self, view: &IndexView<R>, id: NamedKeyId) -> Result<Option<Command>, StoreError> {
-        let (now, Some(&(deletion, last))) = (view.time()?, self.keys.get(&id)) else { return Ok(None) };
+    /// Returns the command for a key once the search is complete. The command destroys the key with its aliases, or
+    /// records until when the key is needed. Returns `None` if the deletion has changed since the search started,
+    /// because it was cancelled or a version was locked meanwhile.
+    pub fn final_command<R: Reader>(&self, view: &IndexView<R>, id: NamedKeyId) -> Result<Option<Command>, StoreError> {
+        let (now, Some(&(deletion, latest_retention))) = (view.time()?, self.keys.get(&id)) else { return Ok(None) };
         let key = view.named_key(self.account, id)?.filter(|key| key.state == KeyState::PendingDeletion(deletion));
         let Some(key) = key else { return Ok(None) };
-        if last.is_some_and(|until| until > now) {
-            let state = KeyState::PendingDeletion(Deletion { locked_until: last, ..deletion });
-            return command(
+        if latest_retention.is_some_and(|until| until > now) {
+            let state = KeyState::PendingDeletion(Deletion { locked_until: latest_retention, ..deletion });
+            return change_command(
                 view,
                 self.account,
                 vec![IdentityChange::NamedKey { id, key: Some(NamedKey { state, ..key }) }],
             );
         }
+
         let aliases = view.aliases(self.account)?.into_iter().filter(|alias| alias.key == id);
         let aliases = aliases.map(|alias| IdentityChange::Alias { name: alias.name, alias: None });
-        command(view, self.account, aliases.chain([IdentityChange::NamedKey { id, key: None }]).collect())
+        change_command(view, self.account, aliases.chain([IdentityChange::NamedKey { id, key: None }]).collect())
     }
 }
 
-/// A command that is refused if the account's keys have changed since `view`.
-fn command<R: Reader>(
+/// Builds a command that is rejected if the account's keys have changed since `view`.
+fn change_command<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
     changes: Vec<IdentityChange>,

@@ -1,15 +1,17 @@
-//! Finds the mostly unused blobs of an account, and the versions that reference them. Pure.
+//! Finds the mostly unused blobs of an account, and the versions that reference them. Only reads the index.
 //!
-//! Each page of a survey reads a newer view, so the result may be outdated. That can waste a copy, but `apply` checks the runs of every version again.
+//! A survey is a paged scan of the account's versions. Each page reads a newer view, so the result may be outdated.
+//! That can cause a needless copy but no data loss, because the state machine checks the byte ranges of every version
+//! again when it applies the relocation.
 
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     copy,
     format::{self, V14},
-    keys::{self, objects, sharing::ACCOUNT_SAVINGS, versions, within},
+    keys::{self, entry_with_prefix, objects, sharing::ACCOUNT_SAVINGS_PREFIX, versions},
     manifest::{Run, Source},
     record::{BlobId, BucketId, Object},
-    relocation::{Holder, Ranges},
+    relocation::{Ranges, ReferencingVersion},
     sharing::Savings,
 };
 use bulkhead_cell_limits::packs::{
@@ -18,178 +20,214 @@ use bulkhead_cell_limits::packs::{
 };
 use bulkhead_cell_ops::dedup::rewrite::is_mostly_unused;
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Family, Reader, StoreError};
+use bulkhead_raft_store::{Family, Reader, StoreError};
 use std::{collections::BTreeMap, ops::Range};
 
-/// The next account that has manifests.
+/// Returns the next account that has manifests, which are objects assembled from ranges (runs) of shared blobs.
 pub fn next_account(view: &dyn Reader, after: Option<AccountId>) -> Result<Option<AccountId>, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    cursor.seek(&after.map_or(ACCOUNT_SAVINGS.to_vec(), |account| keys::sharing::account_savings(account).key))?;
-    while let Some((_, value)) = within(&*cursor, &ACCOUNT_SAVINGS) {
+    cursor
+        .seek(&after.map_or(ACCOUNT_SAVINGS_PREFIX.to_vec(), |account| keys::sharing::account_savings(account).key))?;
+    while let Some((_, value)) = entry_with_prefix(&*cursor, &ACCOUNT_SAVINGS_PREFIX) {
         let Savings { account, manifests, .. } = format::decode(value)?;
         if manifests > 0 && Some(account) != after {
             return Ok(Some(account));
         }
         cursor.advance()?;
     }
+
     Ok(None)
 }
 
-/// A blob that is mostly unused, as far as the survey has read.
-pub struct Candidate {
+/// A blob that is mostly unused, according to the versions that the survey has read so far.
+pub struct RewriteCandidate {
     pub source: Source,
-    pub used: Ranges,
-    /// Each with the size of its record.
-    pub holders: BTreeMap<Holder, usize>,
+    pub used_ranges: Ranges,
+    /// The versions that reference the blob, each with the size of its record.
+    pub holders: BTreeMap<ReferencingVersion, usize>,
     used_bytes: u64,
-    holder_memory: usize,
+    holder_memory_bytes: usize,
 }
 
-impl Candidate {
-    fn memory(&self) -> usize {
-        self.holder_memory + size_of_val(self.used.as_slice())
+impl RewriteCandidate {
+    fn memory_bytes(&self) -> usize {
+        self.holder_memory_bytes + size_of_val(self.used_ranges.as_slice())
     }
 }
 
-/// One round over the versions of an account.
-pub struct Survey {
+/// One scan (round) of an account's versions, which collects the blobs to rewrite. If the candidates do not fit in
+/// memory, further rounds cover the remaining blob ids.
+pub struct PackSurvey {
     pub account: AccountId,
-    /// The packs of the last page that have no hints.
-    pub unindexed: BTreeMap<BlobId, Source>,
-    /// The round covers the blobs from `from` on, and before `until` once it has run out of memory.
-    from: BlobId,
-    until: Option<BlobId>,
-    /// The rows that remain to be read, each range by its first key.
-    unread: Vec<(Family, BucketId, Vec<u8>)>,
+    /// The packs that the last page referenced and that have no hints (entries in the deduplication index).
+    pub unindexed_packs: BTreeMap<BlobId, Source>,
+    /// The round covers the blob ids from `first_blob` on. If it reaches its memory limit, it covers only those before
+    /// `end_blob`.
+    first_blob: BlobId,
+    end_blob: Option<BlobId>,
+    /// The ranges of rows that remain to be read, each given by its first key.
+    unread_ranges: Vec<(Family, BucketId, Vec<u8>)>,
     /// `None` for a blob that is no longer a candidate.
-    blobs: BTreeMap<BlobId, Option<Box<Candidate>>>,
-    memory: usize,
-    memory_max: usize,
+    blobs: BTreeMap<BlobId, Option<Box<RewriteCandidate>>>,
+    memory_bytes: usize,
+    memory_bytes_max: usize,
 }
 
-impl Survey {
-    pub fn new(view: &dyn Reader, account: AccountId, memory_max: usize) -> Result<Self, StoreError> {
-        let mut unread = Vec::new();
+impl PackSurvey {
+    pub fn new(view: &dyn Reader, account: AccountId, memory_bytes_max: usize) -> Result<Self, StoreError> {
+        let mut unread_ranges = Vec::new();
         for (_, bucket) in copy::buckets(view, account)? {
             if keys::sharing::bucket_savings(bucket.id).get(view)?.is_some_and(|savings| savings.manifests > 0) {
-                let first = objects::at(bucket.id, &[]);
-                unread.extend([versions::FAMILY, objects::FAMILY].map(|family| (family, bucket.id, first.clone())));
+                let first_key = objects::key_prefix(bucket.id, &[]);
+                unread_ranges
+                    .extend([versions::FAMILY, objects::FAMILY].map(|family| (family, bucket.id, first_key.clone())));
             }
         }
+
         let (unindexed, blobs) = Default::default();
-        Ok(Self { account, unindexed, from: 0.into(), until: None, unread, blobs, memory: 0, memory_max })
+        Ok(Self {
+            account,
+            unindexed_packs: unindexed,
+            first_blob: 0.into(),
+            end_blob: None,
+            unread_ranges,
+            blobs,
+            memory_bytes: 0,
+            memory_bytes_max,
+        })
     }
 
-    /// The round for the blobs that did not fit into this one.
+    /// Returns the round for the blobs that did not fit into this one.
     pub fn next_round(&self, view: &dyn Reader) -> Result<Option<Self>, StoreError> {
-        self.until.map(|from| Ok(Self { from, ..Self::new(view, self.account, self.memory_max)? })).transpose()
+        self.end_blob
+            .map(|from| Ok(Self { first_blob: from, ..Self::new(view, self.account, self.memory_bytes_max)? }))
+            .transpose()
     }
 
-    /// Reads a page of versions, or, after the last page, returns some blobs to rewrite. Returns `None` when the round is over.
-    pub fn advance(&mut self, view: &dyn Reader) -> Result<Option<Vec<Candidate>>, StoreError> {
-        let Some((family, bucket, from)) = self.unread.pop() else {
+    /// Reads a page of versions, or, after the last page, returns some blobs to rewrite. Returns `None` when the round
+    /// is over.
+    pub fn advance(&mut self, view: &dyn Reader) -> Result<Option<Vec<RewriteCandidate>>, StoreError> {
+        let Some((family, bucket, from)) = self.unread_ranges.pop() else {
             return if self.blobs.is_empty() { Ok(None) } else { self.take_batch(view).map(Some) };
         };
         let mut cursor = view.cursor(family);
         let mut bytes = 0;
         let mut packs = BTreeMap::new();
         cursor.seek(&from)?;
+
         while let Some((row, value)) = cursor.entry().filter(|(row, _)| row.starts_with(&bucket.0.to_be_bytes())) {
             if bytes >= RECORD_BYTES {
-                self.unread.push((family, bucket, row.to_vec()));
+                self.unread_ranges.push((family, bucket, row.to_vec()));
                 break;
             }
+
             bytes += row.len() + value.len();
             if value.first() >= Some(&V14) && copy::is_object(family, row)? {
                 let object: Object = format::decode(value)?;
-                let holder = (bucket, keys::version_row(family, row)?.1, object.version().id);
+                let holder = (bucket, keys::parse_version_row(family, row)?.1, object.version().id);
                 for Run { source, offset, len } in object.runs(0..object.len) {
                     let Some(source) = source else { continue };
                     packs.extend((source.pieces > 0).then_some((source.segment.blob, source)));
                     self.add(source, offset..offset + len, (&holder, value.len()));
                 }
             }
+
             cursor.advance()?;
         }
-        for (blob, source) in packs.split_off(&self.from) {
-            if keys::sharing::blob(blob).get(view)?.is_some_and(|shared| shared.hints.is_empty()) {
-                self.unindexed.insert(blob, source);
+
+        for (blob, source) in packs.split_off(&self.first_blob) {
+            if keys::sharing::blob(blob).get(view)?.is_some_and(|shared| shared.fingerprint_prefixes.is_empty()) {
+                self.unindexed_packs.insert(blob, source);
             }
         }
+
         Ok(Some(Vec::new()))
     }
 
-    fn add(&mut self, source: Source, range: Range<u64>, (holder, record_bytes): (&Holder, usize)) {
+    fn add(&mut self, source: Source, range: Range<u64>, (holder, record_bytes): (&ReferencingVersion, usize)) {
         let blob = source.segment.blob;
         let len = source.segment.len;
-        // Most packs have one long run and need no entry. `take_batch` notices the missing holder.
-        if blob < self.from
-            || self.until.is_some_and(|until| blob >= until)
+        // To save memory, do not create an entry for a blob that this range alone shows to be well used, which is the
+        // common case. If a later range makes the blob a candidate, `take_batch` skips it, because this version is
+        // missing from its holders.
+        if blob < self.first_blob
+            || self.end_blob.is_some_and(|until| blob >= until)
             || (!is_mostly_unused(len, range.end - range.start) && !self.blobs.contains_key(&blob))
         {
             return;
         }
+
         let entry = self.blobs.entry(blob).or_insert_with(|| {
-            self.memory += SURVEY_ENTRY_BYTES;
-            let (used, holders) = Default::default();
-            Some(Box::new(Candidate { source, used, holders, used_bytes: 0, holder_memory: 0 }))
+            self.memory_bytes += SURVEY_ENTRY_BYTES;
+            let (used_ranges, holders) = Default::default();
+            Some(Box::new(RewriteCandidate { source, used_ranges, holders, used_bytes: 0, holder_memory_bytes: 0 }))
         });
+
         let Some(mut candidate) = entry.take() else { return };
-        self.memory -= candidate.memory();
-        candidate.used_bytes += candidate.used.add(range);
+        self.memory_bytes -= candidate.memory_bytes();
+        candidate.used_bytes += candidate.used_ranges.add(range);
         if !candidate.holders.contains_key(holder) {
             let entry_bytes = if candidate.holders.is_empty() { SURVEY_CANDIDATE_BYTES } else { SURVEY_ENTRY_BYTES };
-            candidate.holder_memory += entry_bytes + holder.1.len();
+            candidate.holder_memory_bytes += entry_bytes + holder.1.len();
             candidate.holders.insert(holder.clone(), record_bytes);
         }
-        // Every round must have room for its first blob.
-        let fits = SURVEY_ENTRY_BYTES + candidate.memory() <= self.memory_max;
-        if fits && candidate.used.as_slice().len() <= BATCH_RANGES && is_mostly_unused(len, candidate.used_bytes) {
-            self.memory += candidate.memory();
+
+        // Drop a candidate that alone exceeds the memory limit. Otherwise a round that starts with it could make no
+        // progress.
+        let fits_in_memory = SURVEY_ENTRY_BYTES + candidate.memory_bytes() <= self.memory_bytes_max;
+        if fits_in_memory
+            && candidate.used_ranges.as_slice().len() <= BATCH_RANGES
+            && is_mostly_unused(len, candidate.used_bytes)
+        {
+            self.memory_bytes += candidate.memory_bytes();
             *entry = Some(candidate);
         }
-        while self.memory > self.memory_max
-            && let Some((last, candidate)) = self.blobs.pop_last()
+
+        while self.memory_bytes > self.memory_bytes_max
+            && let Some((last_blob, candidate)) = self.blobs.pop_last()
         {
-            self.memory -= SURVEY_ENTRY_BYTES + candidate.map_or(0, |candidate| candidate.memory());
-            self.until = Some(last);
+            self.memory_bytes -= SURVEY_ENTRY_BYTES + candidate.map_or(0, |candidate| candidate.memory_bytes());
+            self.end_blob = Some(last_blob);
         }
     }
 
-    /// Skips blobs with references that the survey has not seen, such as those of parts. Rewriting them would free nothing.
-    fn take_batch(&mut self, view: &dyn Reader) -> Result<Vec<Candidate>, StoreError> {
+    /// Removes and returns the next batch of candidates. Skips blobs with references that the survey has not seen, such
+    /// as those from parts of multipart uploads, because rewriting them would free nothing.
+    fn take_batch(&mut self, view: &dyn Reader) -> Result<Vec<RewriteCandidate>, StoreError> {
         let mut batch = Vec::new();
         let mut bytes = 0;
-        let mut ranges = 0;
+        let mut range_count = 0;
         while batch.len() < BATCH_BLOBS
             && bytes < BATCH_USED_BYTES
-            && ranges < BATCH_RANGES
+            && range_count < BATCH_RANGES
             && let Some((blob, candidate)) = self.blobs.pop_first()
         {
             let Some(candidate) = candidate else { continue };
-            let rows = keys::undo::shares(blob).get(view)?.map_or(1, |shares| shares.rows);
-            if rows == candidate.holders.len() as u64
-                && matches!(keys::blobs::row(blob).get(view)?, Some(BlobState::Named { .. }))
+            let ref_count = keys::undo::ref_counts(blob).get(view)?.map_or(1, |ref_counts| ref_counts.rows);
+            if ref_count == candidate.holders.len() as u64
+                && matches!(keys::blobs::row(blob).get(view)?, Some(BlobState::Referenced { .. }))
             {
-                bytes = bytes + candidate.used_bytes;
-                ranges = ranges + candidate.used.as_slice().len();
+                bytes += candidate.used_bytes;
+                range_count += candidate.used_ranges.as_slice().len();
                 batch.push(*candidate);
             }
         }
+
         Ok(batch)
     }
 }
 
-/// Removes and returns the versions for one command.
-pub fn take_holders(holders: &mut BTreeMap<Holder, usize>) -> Vec<Holder> {
-    let mut taken = Vec::new();
+/// Removes and returns as many referencing versions as fit into one command.
+pub fn take_holders(holders: &mut BTreeMap<ReferencingVersion, usize>) -> Vec<ReferencingVersion> {
+    let mut selected_holders = Vec::new();
     let mut bytes = 0;
-    while taken.len() < HOLDERS_PER_COMMAND
+    while selected_holders.len() < HOLDERS_PER_COMMAND
         && bytes < RECORD_BYTES
         && let Some((holder, record_bytes)) = holders.pop_first()
     {
-        taken.push(holder);
+        selected_holders.push(holder);
         bytes += record_bytes;
     }
-    taken
+
+    selected_holders
 }

@@ -1,22 +1,23 @@
-//! Deletes expired and purged messages, continues redrives, and finds the problems of queues.
+//! Maintains tenants' message queues: deletes expired and purged messages, continues redrives (moves of messages out of
+//! a dead-letter queue), and detects problems.
 //!
-//! Every node surveys the queues, so that `bulkhead health` can ask any of them. Only the leader proposes commands. Accounts take turns, one command each,
-//! and so do the queues of an account.
+//! Every node scans the queues, so that `bulkhead health` can query any node. Only the leader proposes commands.
+//! Accounts are served round-robin, one command each, and so are the queues of an account.
 
 mod plan;
 
-use super::{Context, IndexError, Job, Progress, blocking, execute};
+use super::{Context, IndexError, Job, Progress, execute, read_blocking};
 use bulkhead_cell_index::{
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     keys,
-    queue::{QueueId, command::QueueRefusal},
+    queue::{QueueId, command::QueueRejection},
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    queue_upkeep::{COMMAND_PAUSE, DUE_PER_ACCOUNT_MAX, SURVEY_INTERVAL},
+    queue_maintenance::{COMMAND_PAUSE, DUE_PER_ACCOUNT_MAX, SURVEY_INTERVAL},
 };
 use bulkhead_model::{AccountId, Timestamp, blueprint::Capacity};
-use plan::Pass;
+use plan::SurveyPass;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Bound,
@@ -24,41 +25,49 @@ use std::{
 };
 use tokio::time::Instant;
 
-pub struct KeepQueues {
+pub struct QueueMaintenance {
     cx: Context,
     capacity: Capacity,
-    pass: Pass,
-    next_page: Instant,
-    turns: Turns,
+    pass: SurveyPass,
+    next_page_at: Instant,
+    round_robin: RoundRobin,
 }
 
-impl KeepQueues {
+impl QueueMaintenance {
     pub fn new(cx: Context, capacity: Capacity) -> Self {
-        Self { next_page: cx.env.clock.now(), cx, capacity, pass: Pass::default(), turns: Turns::default() }
+        Self {
+            next_page_at: cx.env.clock.now(),
+            cx,
+            capacity,
+            pass: SurveyPass::default(),
+            round_robin: RoundRobin::default(),
+        }
     }
 
-    async fn survey(&mut self, now: Timestamp) -> Result<(), IndexError> {
+    async fn survey_next_page(&mut self, now: Timestamp) -> Result<(), IndexError> {
         let view = self.cx.index.local();
         let capacity = self.capacity.clone();
         let mut pass = self.pass.clone();
-        let page = move || Ok((pass.page(view.reader(), &capacity, now)?, pass));
-        let (due, pass) = blocking(&self.cx.env.tasks, page).await?;
+        let read_page = move || Ok((pass.read_page(view.reader(), &capacity, now)?, pass));
+        let (due_queues, pass) = read_blocking(&self.cx.env.tasks, read_page).await?;
         self.pass = pass;
-        self.next_page = self.cx.env.clock.now() + SURVEY_INTERVAL;
-        due.into_iter().for_each(|queue| self.turns.push(queue));
+        self.next_page_at = self.cx.env.clock.now() + SURVEY_INTERVAL;
+        due_queues.into_iter().for_each(|queue| self.round_robin.push(queue));
+
         if let Some(survey) = self.pass.finish() {
             metrics::gauge!("bulkhead_cell_queue_messages").set(survey.usage.messages as f64);
             metrics::gauge!("bulkhead_cell_queue_bytes").set(survey.usage.bytes as f64);
             metrics::gauge!("bulkhead_cell_queue_quota_bytes").set(survey.usage.quota_bytes as f64);
-            self.cx.figures.queues_surveyed(survey);
+            self.cx.stats.record_queue_survey(survey);
         }
+
         Ok(())
     }
 }
 
-impl Job for KeepQueues {
+impl Job for QueueMaintenance {
     const NAME: &'static str = "queues";
-    const YIELDS: bool = true;
+    const YIELDS_TO_TRAFFIC: bool = true;
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
@@ -68,59 +77,69 @@ impl Job for KeepQueues {
         if !cell.queues.is_used {
             return Ok(SURVEY_INTERVAL);
         }
-        // The time that a command would get. With a later one, the job would keep proposing commands that do nothing.
-        let now = if clock.is_doubted() { cell.time } else { cell.time.max(clock.wall()) };
-        if clock.now() >= self.next_page {
-            self.survey(now).await?;
+
+        // Use the time that a command would get. With a later time, the job would keep proposing commands that do
+        // nothing.
+        let now = if clock.is_unconfirmed() { cell.time } else { cell.time.max(clock.wall()) };
+        if clock.now() >= self.next_page_at {
+            self.survey_next_page(now).await?;
         }
-        // A sweep without the time cannot end a hold on retention, and would be repeated.
-        if !index.replica().is_leader() || clock.is_doubted() {
-            self.turns = Turns::default();
+
+        // Propose nothing unless this node is the leader and its clock is confirmed. Without a trusted time, a `Sweep`
+        // command cannot resume suspended message expiry, so it would be proposed again and again.
+        if !index.replica().is_leader() || clock.is_unconfirmed() {
+            self.round_robin = RoundRobin::default();
         }
-        let Some(queue) = self.turns.pop() else { return Ok(self.next_page.saturating_duration_since(clock.now())) };
+
+        let Some(queue) = self.round_robin.pop() else {
+            return Ok(self.next_page_at.saturating_duration_since(clock.now()));
+        };
         if !index.gate().may_act(index.local().reader(), queue.0)? {
             return Ok(Duration::ZERO);
         }
-        let Some(command) = plan::command(index.local().reader(), queue, now)? else { return Ok(Duration::ZERO) };
+
+        let Some(command) = plan::due_command(index.local().reader(), queue, now)? else { return Ok(Duration::ZERO) };
         match execute(&index, Command::Queue(queue.0, command), clock.now() + COMMIT_TIMEOUT).await {
-            Ok(_) => self.turns.push(queue),
-            // The account was fenced, or the queue deleted, after the survey.
-            Err(IndexError::Refused(Refusal::Moved { .. } | Refusal::Queue(QueueRefusal::NoSuchQueue))) => {}
+            Ok(_) => self.round_robin.push(queue),
+            // Since the scan, the account has been fenced for a move, or the queue has been deleted.
+            Err(IndexError::Rejected(Rejection::Moved { .. } | Rejection::Queue(QueueRejection::NoSuchQueue))) => {}
             Err(error) => return Err(error),
         }
+
         Ok(COMMAND_PAUSE)
     }
 
     fn progress(&self) -> Progress {
-        [("accounts_due", self.turns.due.len() as u64)].into()
+        [("accounts_due", self.round_robin.due_queues.len() as u64)].into()
     }
 }
 
 /// The queues that need a command.
 #[derive(Default)]
-struct Turns {
-    due: BTreeMap<AccountId, VecDeque<QueueId>>,
-    last: Option<AccountId>,
+struct RoundRobin {
+    due_queues: BTreeMap<AccountId, VecDeque<QueueId>>,
+    last_account: Option<AccountId>,
 }
 
-impl Turns {
-    /// A queue that does not fit is found again by the next pass.
+impl RoundRobin {
+    /// Adds a queue. If the account's list is full, the queue is skipped, and the next pass finds it again.
     fn push(&mut self, (account, id): (AccountId, QueueId)) {
-        let ids = self.due.entry(account).or_default();
+        let ids = self.due_queues.entry(account).or_default();
         if ids.len() < DUE_PER_ACCOUNT_MAX && !ids.contains(&id) {
             ids.push_back(id);
         }
     }
 
     fn pop(&mut self) -> Option<(AccountId, QueueId)> {
-        let later = (self.last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let account = *self.due.range(later).chain(&self.due).next()?.0;
-        let mut ids = self.due.remove(&account)?;
+        let later_accounts = (self.last_account.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let account = *self.due_queues.range(later_accounts).chain(&self.due_queues).next()?.0;
+        let mut ids = self.due_queues.remove(&account)?;
         let id = ids.pop_front()?;
         if !ids.is_empty() {
-            self.due.insert(account, ids);
+            self.due_queues.insert(account, ids);
         }
-        self.last = Some(account);
+
+        self.last_account = Some(account);
         Some((account, id))
     }
 }
@@ -131,15 +150,16 @@ mod tests {
     use bulkhead_cell_index::testing::account;
 
     #[test]
-    fn an_account_with_many_queues_gets_no_more_turns_than_another() {
-        let mut turns = Turns::default();
+    fn accounts_alternate_regardless_of_their_number_of_queues() {
+        let mut round_robin = RoundRobin::default();
         for (owner, id) in [(1, 1), (1, 1), (1, 2), (1, 3), (2, 9)] {
-            turns.push((account(owner), QueueId(id)));
+            round_robin.push((account(owner), QueueId(id)));
         }
+
         for expected in [1, 9, 2, 9, 3, 9, 1] {
-            let queue = turns.pop().expect("no queue finishes");
+            let queue = round_robin.pop().expect("every queue is pushed back");
             assert_eq!(queue.1, QueueId(expected));
-            turns.push(queue);
+            round_robin.push(queue);
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Repair: makes missing copies and rebuilds missing shards, first for the chunks with the least margin.
+//! Repair: recreates missing copies and rebuilds missing shards, starting with the chunks that have the least
+//! redundancy.
 //!
-//! Readers, writers, scrub and the census report missing copies ([`bulkhead_cell_chunks::repairs`]). The index says whether they are needed, and
-//! the nodes say which copies exist. The disks of source and target set the pace, below the ceiling of a setting.
+//! Readers, writers, scrub and the census report missing copies ([`bulkhead_cell_chunks::repair_queue`]). The index
+//! determines whether they are needed, and the nodes report which copies exist. The source and target disks set the
+//! pace, up to a configured rate limit.
 
 mod plan;
 mod round;
@@ -14,15 +16,15 @@ mod shard_tests;
 #[cfg(test)]
 mod tests;
 
-use super::{Context, IndexError, Job, Progress, blocking};
-use bulkhead_cell_chunks::{RepairRequest, pace::Class, repairs::MissingChunk};
-use bulkhead_cell_index::bytes::Bytes;
+use super::{Context, IndexError, Job, Progress, read_blocking};
+use bulkhead_cell_chunks::{RepairRequest, pace::Class, repair_queue::MissingChunk};
+use bulkhead_cell_index::liveness::BlobLiveness;
 use bulkhead_cell_limits::{REPAIR_BUSY_ROUND_COPIES, REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, SURVEY_TIMEOUT};
 use bulkhead_model::settings::REPAIR_RATE;
-use bulkhead_service::limits::JOB_RETRY_MAX;
-pub(crate) use plan::{Need, need};
+use bulkhead_service::limits::JOB_RETRY_DELAY_MAX;
+pub(crate) use plan::{RepairNeed, repair_need};
 pub(crate) use round::writable_disks;
-use round::{Round, Tally};
+use round::{RepairRound, RoundSummary};
 use saved::SavedDamage;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::Notify;
@@ -38,90 +40,101 @@ pub enum RepairError {
 
 pub struct Repair {
     cx: Context,
-    damage: Option<SavedDamage>,
+    saved_damage: Option<SavedDamage>,
 }
 
 impl Job for Repair {
     const NAME: &'static str = "repair";
     type Error = RepairError;
 
-    /// Makes the copies it can, until the round is over.
+    /// Runs one round of repair, which makes as many copies as possible within a time limit.
     async fn step(&mut self) -> Result<Duration, RepairError> {
-        if let Some(damage) = &mut self.damage
+        if let Some(damage) = &mut self.saved_damage
             && let Err(error) = damage.update(&self.cx.chunks, &self.cx.env).await
         {
             tracing::error!(%error, "cannot update the saved list of damaged chunks");
         }
 
-        let is_complete = self.cx.figures.missing_copies(&self.cx.chunks) == Some(0);
-        self.cx.chunks.local().close_leaving_disks(|_| is_complete).await;
+        let has_all_copies = self.cx.stats.missing_copies(&self.cx.chunks) == Some(0);
+        self.cx.chunks.local().close_retired_disks(|_| has_all_copies).await;
 
-        let waiting = self.cx.chunks.repairs().list();
-        if waiting.is_empty() || self.cx.chunks.topology().is_none() {
-            self.cx.figures.without_source(0);
-            self.cx.chunks.repairs().set_unavailable([]);
+        let backlog = self.cx.chunks.repair_queue().list();
+        if backlog.is_empty() || self.cx.chunks.topology().is_none() {
+            self.cx.stats.set_chunks_without_source(0);
+            self.cx.chunks.repair_queue().set_unavailable([]);
             return Ok(REPAIR_INTERVAL);
         }
-        let missing = self.needed(waiting).await?;
-        let Context { chunks, figures, env, .. } = &self.cx;
-        let ceiling = |class| self.ceiling(class);
-        let Tally { made, failed, lost, unavailable, waiting } =
-            Round::new(chunks, figures, &env.clock, &ceiling).run(&missing).await;
-        figures.without_source((chunks.repairs().lost().len() + unavailable.len()) as u64);
-        if made >= REPAIR_BUSY_ROUND_COPIES {
+
+        let missing = self.filter_needed(backlog).await?;
+        let Context { chunks, stats, env, .. } = &self.cx;
+        let rate_limit = |class| self.rate_limit(class);
+        let RoundSummary { repaired, failed, lost, unavailable, waiting } =
+            RepairRound::new(chunks, stats, &env.clock, &rate_limit).run(&missing).await;
+        stats.set_chunks_without_source((chunks.repair_queue().lost_chunks().len() + unavailable.len()) as u64);
+        if repaired >= REPAIR_BUSY_ROUND_COPIES {
             return Ok(Duration::ZERO);
         }
-        if made == 0 && failed > 0 {
+        if repaired == 0 && failed > 0 {
             return Err(RepairError::Stuck { failed });
         }
-        // Copies that wait for a node that is down are no failure, and lost chunks are reported separately.
-        Ok(if made == 0 && waiting + lost > 0 { JOB_RETRY_MAX } else { REPAIR_INTERVAL })
+
+        // Wait longer if only unrepairable copies remain. These are not errors of this job: copies for a node that is
+        // down must wait, and lost chunks are reported separately.
+        Ok(if repaired == 0 && waiting + lost > 0 { JOB_RETRY_DELAY_MAX } else { REPAIR_INTERVAL })
     }
 
-    fn woken_by(&self) -> Option<Arc<Notify>> {
-        Some(Arc::clone(&self.cx.figures.found_missing))
+    fn wake_signal(&self) -> Option<Arc<Notify>> {
+        Some(Arc::clone(&self.cx.stats.missing_copies_queued))
     }
 
     fn progress(&self) -> Progress {
-        let repair = self.cx.figures.snapshot().repair;
-        let backlog = self.cx.chunks.repairs().len() as u64;
-        [("backlog", backlog), ("copies", repair.copies), ("without source", repair.without_source)].into()
+        let repair = self.cx.stats.snapshot().repair;
+        let backlog = self.cx.chunks.repair_queue().len() as u64;
+        [("backlog", backlog), ("copies", repair.copies), ("without source", repair.chunks_without_source)].into()
     }
 }
 
 impl Repair {
     /// Damaged copies are remembered across restarts in `damage_file`.
     pub fn new(cx: Context, damage_file: Option<PathBuf>) -> Self {
-        Self { damage: damage_file.map(|path| SavedDamage::load(path, &cx.chunks)), cx }
+        Self { saved_damage: damage_file.map(|path| SavedDamage::load(path, &cx.chunks)), cx }
     }
 
-    /// Returns the missing copies whose chunks are referenced. Removes those that nobody needs from the queue.
-    async fn needed(&self, waiting: Vec<MissingChunk>) -> Result<Vec<(MissingChunk, RepairRequest)>, IndexError> {
+    /// Returns the missing copies whose chunks are referenced. Removes unneeded copies from the queue.
+    async fn filter_needed(
+        &self,
+        backlog: Vec<MissingChunk>,
+    ) -> Result<Vec<(MissingChunk, RepairRequest)>, IndexError> {
         let view = self.cx.index.read(self.cx.env.clock.now() + SURVEY_TIMEOUT).await?;
         let grace = self.cx.grace;
-        let answers = blocking(&self.cx.env.tasks, move || {
-            let bytes = Bytes::new(view, grace)?;
-            waiting.into_iter().map(|copy| Ok((copy, need(&bytes, copy.chunk)?))).collect::<Result<Vec<_>, _>>()
+        let needs = read_blocking(&self.cx.env.tasks, move || {
+            let blob_liveness = BlobLiveness::new(view, grace)?;
+            backlog
+                .into_iter()
+                .map(|copy| Ok((copy, repair_need(&blob_liveness, copy.chunk)?)))
+                .collect::<Result<Vec<_>, _>>()
         });
+
         let mut missing = Vec::new();
-        for (copy, need) in answers.await? {
+        for (copy, need) in needs.await? {
             match need {
-                Need::Copy(wanted) => {
-                    self.cx.chunks.repairs().judged(&copy, true);
-                    missing.push((copy, wanted));
+                RepairNeed::Copy(request) => {
+                    self.cx.chunks.repair_queue().set_referenced(&copy, true);
+                    missing.push((copy, request));
                 }
-                Need::Later => self.cx.chunks.repairs().judged(&copy, false),
-                Need::Nothing => self.cx.chunks.repairs().settle(&copy),
+                RepairNeed::Undecided => self.cx.chunks.repair_queue().set_referenced(&copy, false),
+                RepairNeed::Unneeded => self.cx.chunks.repair_queue().resolve(&copy),
             }
         }
+
         Ok(missing)
     }
 
     /// The highest rate for the whole node, in bytes per second.
-    fn ceiling(&self, class: Class) -> u64 {
-        let Context { chunks, tenants, settings, .. } = &self.cx;
+    fn rate_limit(&self, class: Class) -> u64 {
+        let Context { chunks, tenant_load, settings, .. } = &self.cx;
         let setting = settings.number(&REPAIR_RATE, None);
-        if class == Class::Background && tenants.saturate_node() {
+        if class == Class::Background && tenant_load.is_node_saturated() {
             return setting.min(REPAIR_BYTES_PER_SECOND_MIN * writable_disks(chunks) as u64);
         }
         setting

@@ -1,119 +1,132 @@
-//! Decides which missing copies and shards are made, and in which order. Pure.
+//! Decides which missing copies and shards are repaired, and in which order. Has no side effects.
 
 use crate::survey::{Survey, first_sibling};
-use bulkhead_cell_chunks::{ChunkId, RepairRequest, Topology, erasure::shard_len, repairs::MissingChunk};
+use bulkhead_cell_chunks::{ChunkId, RepairRequest, Topology, erasure::shard_len, repair_queue::MissingChunk};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
-    bytes::{Bytes, Verdict, chunk_count},
     keys,
+    liveness::{BlobLiveness, Verdict, chunk_count},
 };
 use bulkhead_model::api::cell::Member;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use std::collections::BTreeMap;
 
-/// Whether a chunk that lacks a copy is needed, according to the index.
+/// Whether a missing copy or shard must be repaired, according to the index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
-    /// It is referenced: make the copy.
+pub enum RepairNeed {
+    /// The chunk is referenced, so the copy must be made.
     Copy(RepairRequest),
-    /// The index cannot tell yet, for example because the blob is still being uploaded or coded. Ask again later.
-    Later,
-    /// Nobody needs it.
-    Nothing,
+    /// The index cannot decide yet, for example because the blob is still being uploaded or coded. Check again later.
+    Undecided,
+    /// The chunk is no longer needed.
+    Unneeded,
 }
 
-/// Whether the index needs a copy or a shard. The request for a shard has the length of the whole chunk.
-pub fn need<R: Reader>(bytes: &Bytes<R>, chunk: ChunkId) -> Result<Need, StoreError> {
+/// Determines from the index whether a missing copy or shard must be repaired. For a shard, the returned request has
+/// the length of the whole chunk.
+pub fn repair_need<R: Reader>(blob_liveness: &BlobLiveness<R>, chunk: ChunkId) -> Result<RepairNeed, StoreError> {
     let blob = chunk.blob.into();
-    // A released chunk is not copied any more. During the grace period the remaining copies serve the reads that have begun.
-    if let Some(BlobState::Released { .. }) = bytes.state(blob)? {
-        return Ok(Need::Nothing);
+    // Do not repair the chunk of a deleted blob. During the grace period, the remaining copies are enough for the reads
+    // that are already running.
+    if let Some(BlobState::Released { .. }) = blob_liveness.state(blob)? {
+        return Ok(RepairNeed::Unneeded);
     }
-    match bytes.verdicts(blob)?.of(chunk.as_shard().is_some()) {
-        Verdict::Free => return Ok(Need::Nothing),
-        Verdict::Kept => return Ok(Need::Later),
+
+    match blob_liveness.verdicts(blob)?.for_record(chunk.as_shard().is_some()) {
+        Verdict::Free => return Ok(RepairNeed::Unneeded),
+        Verdict::Kept => return Ok(RepairNeed::Undecided),
         Verdict::Needed => {}
     }
-    let Some(BlobState::Named { bucket, len, chunk_bytes, .. }) = bytes.state(blob)? else { return Ok(Need::Later) };
-    if u64::from(chunk.whole().index) >= chunk_count(len, chunk_bytes) {
-        return Ok(Need::Nothing);
+
+    let Some(BlobState::Referenced { bucket, len, chunk_bytes, .. }) = blob_liveness.state(blob)? else {
+        return Ok(RepairNeed::Undecided);
+    };
+    if u64::from(chunk.whole_chunk().index) >= chunk_count(len, chunk_bytes) {
+        return Ok(RepairNeed::Unneeded);
     }
-    let view = bytes.view().reader();
+
+    let view = blob_liveness.view().reader();
     let account = match keys::buckets::state(bucket).get(view)? {
         Some(state) => Some(state.owner),
-        None => keys::undo::shares(blob).get(view)?.map(|shares| shares.account),
+        None => keys::undo::ref_counts(blob).get(view)?.map(|ref_counts| ref_counts.account),
     };
+
     let account = account.or(keys::sharing::blob(blob).get(view)?.map(|shared| shared.account));
-    // The bucket is deleted, and the rows of its uploads are being deleted.
-    let Some(account) = account else { return Ok(Need::Later) };
-    let left = len - u64::from(chunk.whole().index) * u64::from(chunk_bytes);
-    let len = u32::try_from(left).unwrap_or(u32::MAX).min(chunk_bytes);
-    Ok(Need::Copy(RepairRequest { chunk, account, len }))
+    // No owner was found, because the bucket was deleted and the rows of its uploads are still being removed.
+    let Some(account) = account else { return Ok(RepairNeed::Undecided) };
+    let remaining = len - u64::from(chunk.whole_chunk().index) * u64::from(chunk_bytes);
+    let len = u32::try_from(remaining).unwrap_or(u32::MAX).min(chunk_bytes);
+    Ok(RepairNeed::Copy(RepairRequest { chunk, account, len }))
 }
 
 /// A copy to be made, or the shards of one chunk that are to be rebuilt for one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Task {
+pub struct RepairTask {
     /// For shards, this has the id of the chunk's first shard.
-    pub wanted: RepairRequest,
+    pub request: RepairRequest,
     /// The copy, or the missing shards.
     pub ids: Vec<ChunkId>,
-    pub to: Member,
-    /// See [`crate::survey::Margin::spare`].
+    pub target: Member,
+    /// The number of further copies or shards that the chunk can lose; `None` if too few were found to read it. See
+    /// [`crate::survey::Margin::spare`].
     pub spare: Option<usize>,
 }
 
-impl Task {
+impl RepairTask {
     pub fn is_coded(&self) -> bool {
-        self.wanted.chunk.as_shard().is_some()
+        self.request.chunk.as_shard().is_some()
     }
 
     /// The length of the copy, or of each shard.
     pub fn record_len(&self) -> u32 {
-        self.wanted.chunk.as_shard().map_or(self.wanted.len, |shard| shard_len(shard.scheme, self.wanted.len))
+        self.request.chunk.as_shard().map_or(self.request.len, |shard| shard_len(shard.scheme, self.request.len))
     }
 }
 
-/// The missing copies, by what is to be done with them.
+/// The missing copies, grouped by the action that they need.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Plan {
-    /// Copies to make, first those of the chunks with the least margin.
-    pub tasks: Vec<Task>,
+pub struct RepairPlan {
+    /// The copies to make, starting with those of the chunks with the least redundancy.
+    pub tasks: Vec<RepairTask>,
     /// Copies that exist already, or that belong on another node now.
-    pub settled: Vec<MissingChunk>,
-    /// Number of copies that wait because their node does not answer.
-    pub waiting: usize,
+    pub resolved: Vec<MissingChunk>,
+    /// The number of copies that wait because their node does not respond.
+    pub waiting_count: usize,
 }
 
-/// Sorts the missing copies, and orders those that are to be made.
-pub fn plan(missing: &[(MissingChunk, RepairRequest)], survey: &Survey, topology: &Topology) -> Plan {
-    let mut plan = Plan::default();
-    let mut positions = BTreeMap::new();
-    for (copy, wanted) in missing {
-        let Some(to) = topology.replicas(copy.chunk).into_iter().find(|member| member.node == copy.node) else {
-            plan.settled.push(*copy);
+/// Classifies the missing copies, and orders those that are to be made.
+pub fn plan(missing: &[(MissingChunk, RepairRequest)], survey: &Survey, topology: &Topology) -> RepairPlan {
+    let mut plan = RepairPlan::default();
+    let mut task_indexes = BTreeMap::new();
+    for (copy, request) in missing {
+        let Some(target) = topology.replicas(copy.chunk).into_iter().find(|member| member.node == copy.node) else {
+            plan.resolved.push(*copy);
             continue;
         };
-        match survey.has(to.node, copy.chunk) {
+
+        match survey.has(target.node, copy.chunk) {
             Some(true) => {
-                plan.settled.push(*copy);
+                plan.resolved.push(*copy);
                 continue;
             }
             None => {
-                plan.waiting += 1;
+                plan.waiting_count += 1;
                 continue;
             }
             Some(false) => {}
         }
+
         let chunk = first_sibling(copy.chunk);
-        let position = *positions.entry((chunk, to.node)).or_insert(plan.tasks.len());
-        if position == plan.tasks.len() {
-            let wanted = RepairRequest { chunk, ..*wanted };
+        let task_index = *task_indexes.entry((chunk, target.node)).or_insert(plan.tasks.len());
+        if task_index == plan.tasks.len() {
+            let request = RepairRequest { chunk, ..*request };
             let spare = survey.margin(chunk, topology).spare;
-            plan.tasks.push(Task { wanted, ids: Vec::new(), to: to.clone(), spare });
+            plan.tasks.push(RepairTask { request, ids: Vec::new(), target: target.clone(), spare });
         }
-        plan.tasks[position].ids.push(copy.chunk);
+
+        plan.tasks[task_index].ids.push(copy.chunk);
     }
+
     plan.tasks.sort_by_key(|task| task.spare);
     plan
 }
@@ -144,38 +157,38 @@ mod tests {
         (copy, RepairRequest { chunk: chunk(number), account, len: 1 })
     }
 
-    fn survey(held: &[(u64, &[u128])]) -> Survey {
-        let held = held.iter().map(|(node, chunks)| (NodeId(*node), chunks.iter().copied().map(chunk).collect()));
-        Survey { held: held.collect() }
+    fn survey(stored: &[(u64, &[u128])]) -> Survey {
+        let stored = stored.iter().map(|(node, chunks)| (NodeId(*node), chunks.iter().copied().map(chunk).collect()));
+        Survey { stored: stored.collect() }
     }
 
     #[test]
-    fn the_chunk_with_the_fewest_copies_comes_first() {
+    fn chunk_with_the_fewest_copies_comes_first() {
         let survey = survey(&[(1, &[]), (2, &[1, 3]), (3, &[1, 2])]);
         let plan =
             plan(&[missing(1, 1), missing(2, 1), missing(2, 2), missing(3, 1)], &survey, &Topology::new(members()));
         let order: Vec<_> =
-            plan.tasks.iter().map(|task| (task.wanted.chunk.blob, task.to.node.0, task.spare)).collect();
+            plan.tasks.iter().map(|task| (task.request.chunk.blob, task.target.node.0, task.spare)).collect();
         assert_eq!(order, [(2, 1, Some(0)), (2, 2, Some(0)), (3, 1, Some(0)), (1, 1, Some(1))]);
-        assert_eq!(plan.settled, []);
+        assert_eq!(plan.resolved, []);
     }
 
     #[test]
-    fn a_node_that_does_not_answer_counts_as_no_copy() {
-        let silent = plan(&[missing(1, 1)], &survey(&[(1, &[]), (2, &[])]), &Topology::new(members()));
-        assert_eq!(silent.tasks[0].spare, None);
+    fn unresponsive_node_counts_as_no_copy() {
+        let repair_plan = plan(&[missing(1, 1)], &survey(&[(1, &[]), (2, &[])]), &Topology::new(members()));
+        assert_eq!(repair_plan.tasks[0].spare, None);
     }
 
     #[test]
-    fn copies_of_a_node_that_does_not_answer_wait() {
+    fn copies_for_an_unresponsive_node_wait() {
         let plan = plan(&[missing(1, 1), missing(1, 2)], &survey(&[(2, &[]), (3, &[1])]), &Topology::new(members()));
-        assert_eq!((plan.tasks.len(), plan.tasks[0].to.node, plan.waiting), (1, NodeId(2), 1));
+        assert_eq!((plan.tasks.len(), plan.tasks[0].target.node, plan.waiting_count), (1, NodeId(2), 1));
     }
 
     #[test]
-    fn what_is_there_or_placed_elsewhere_is_settled() {
+    fn existing_or_relocated_copies_are_resolved() {
         let survey = survey(&[(1, &[1]), (2, &[]), (3, &[])]);
         let plan = plan(&[missing(1, 1), missing(2, 9)], &survey, &Topology::new(members()));
-        assert_eq!((plan.tasks, plan.settled), (vec![], vec![missing(1, 1).0, missing(2, 9).0]));
+        assert_eq!((plan.tasks, plan.resolved), (vec![], vec![missing(1, 1).0, missing(2, 9).0]));
     }
 }

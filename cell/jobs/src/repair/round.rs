@@ -1,16 +1,17 @@
-//! One round of repair: asks the nodes which copies and shards exist, and makes the others. Does not read the index.
+//! One round of repair: queries the nodes for the copies and shards that exist, and creates the missing ones. Does not
+//! read the index.
 
-use super::plan::{Plan, Task, plan};
+use super::plan::{RepairPlan, RepairTask, plan};
 use crate::{
-    figures::Figures,
-    pace::{Throttle, at_rate},
+    pace::{Throttle, duration_at_rate},
+    stats::JobStats,
     survey::{Margin, Survey},
 };
 use bulkhead_cell_chunks::{
-    ChunkId, ChunkRepairError, ChunkStore, NodeError, RepairRequest, pace::Class, repairs::MissingChunk,
+    ChunkId, ChunkRepairError, ChunkStore, NodeError, RepairRequest, pace::Class, repair_queue::MissingChunk,
 };
 use bulkhead_cell_limits::{
-    REPAIR_BYTES_MAX, REPAIR_ROUND, REPAIR_TIMEOUT, REPAIRS_PER_DISK, REPAIRS_WITHOUT_SOURCE_MAX,
+    REPAIR_BYTES_MAX, REPAIR_ROUND_DURATION, REPAIR_TIMEOUT, REPAIRS_PER_DISK, REPAIRS_WITHOUT_SOURCE_MAX,
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
@@ -22,204 +23,246 @@ use tokio::time::sleep_until;
 /// Rebuilding shards holds about this many times the length of their chunk in memory.
 const REBUILD_MEMORY_FACTOR: usize = 4;
 
-/// The copies of a round, by result.
+/// The number of copies with each outcome in a round.
 #[derive(Debug, Default)]
-pub struct Tally {
-    pub made: usize,
+pub struct RoundSummary {
+    pub repaired: usize,
     pub failed: usize,
-    /// No node has an intact copy of the chunk.
+    /// Copies of chunks of which no node has an intact copy.
     pub lost: usize,
-    /// Chunks that no node has on a disk in service, but that may be on a disk that is out.
+    /// Chunks that no node has on a disk in service, but that may be on a disk that is out of service.
     pub unavailable: BTreeSet<ChunkId>,
-    /// The target does not answer.
+    /// Copies that were not attempted because their target node did not respond.
     pub waiting: usize,
 }
 
 /// Returns the highest rate for a class of copies, in bytes per second.
-type Ceiling<'a> = &'a (dyn Fn(Class) -> u64 + Sync);
+type RateLimit<'a> = &'a (dyn Fn(Class) -> u64 + Sync);
 
-pub struct Round<'a> {
+pub struct RepairRound<'a> {
     chunks: &'a ChunkStore,
-    figures: &'a Figures,
+    stats: &'a JobStats,
     clock: &'a Clock,
-    ceiling: Ceiling<'a>,
+    rate_limit: RateLimit<'a>,
     throttle: Mutex<Throttle>,
     /// Targets that are skipped for the rest of the round.
-    unreachable: Mutex<BTreeSet<NodeId>>,
+    unreachable_nodes: Mutex<BTreeSet<NodeId>>,
     /// Other nodes that had no disk for a shard. They are offered no more shards in this round.
-    without_disk: Mutex<BTreeSet<NodeId>>,
-    /// Lost coded chunks that were tried again in this round.
-    retried: Mutex<BTreeSet<ChunkId>>,
-    tally: Mutex<Tally>,
+    nodes_without_disk: Mutex<BTreeSet<NodeId>>,
+    /// Lost coded chunks that were retried in this round.
+    retried_chunks: Mutex<BTreeSet<ChunkId>>,
+    summary: Mutex<RoundSummary>,
 }
 
-/// The number of this node's disks that take new chunks, but at least one.
+/// The number of this node's disks that accept new chunks, but at least one.
 pub fn writable_disks(chunks: &ChunkStore) -> usize {
-    chunks.local().disks().iter().filter(|disk| disk.is_in_service() && disk.takes_writes()).count().max(1)
+    chunks.local().disks().iter().filter(|disk| disk.is_in_service() && disk.writes_enabled()).count().max(1)
 }
 
-impl<'a> Round<'a> {
-    pub fn new(chunks: &'a ChunkStore, figures: &'a Figures, clock: &'a Clock, ceiling: Ceiling<'a>) -> Self {
+impl<'a> RepairRound<'a> {
+    pub fn new(chunks: &'a ChunkStore, stats: &'a JobStats, clock: &'a Clock, rate_limit: RateLimit<'a>) -> Self {
         let throttle = Mutex::new(Throttle::new(clock.now()));
-        let (unreachable, without_disk, retried, tally) = Default::default();
-        Self { chunks, figures, clock, ceiling, throttle, unreachable, without_disk, retried, tally }
+        let (unreachable_nodes, nodes_without_disk, retried_chunks, summary) = Default::default();
+        Self {
+            chunks,
+            stats,
+            clock,
+            rate_limit,
+            throttle,
+            unreachable_nodes,
+            nodes_without_disk,
+            retried_chunks,
+            summary,
+        }
     }
 
-    /// Makes copies, the most endangered first, until all are made or [`REPAIR_ROUND`] has passed.
-    pub async fn run(self, missing: &[(MissingChunk, RepairRequest)]) -> Tally {
-        let Some(topology) = self.chunks.topology() else { return Tally::default() };
+    /// Makes copies, starting with the chunks most at risk, until all are made or [`REPAIR_ROUND_DURATION`] has passed.
+    pub async fn run(self, missing: &[(MissingChunk, RepairRequest)]) -> RoundSummary {
+        let Some(topology) = self.chunks.topology() else { return RoundSummary::default() };
         let ids: Vec<_> = missing.iter().map(|(copy, _)| copy.chunk).collect();
-        let survey = Survey::with_siblings(self.chunks, &topology, &ids, self.clock).await;
-        let Plan { mut tasks, settled, waiting } = plan(missing, &survey, &topology);
-        let repairs = self.chunks.repairs();
-        settled.iter().for_each(|copy| self.chunks.settle(copy));
+        let survey = Survey::query_with_siblings(self.chunks, &topology, &ids, self.clock).await;
+        let RepairPlan { mut tasks, resolved, waiting_count: waiting } = plan(missing, &survey, &topology);
+        let repair_queue = self.chunks.repair_queue();
+        resolved.iter().for_each(|copy| self.chunks.resolve_repair(copy));
+
         let unavailable = self.still_unavailable(&tasks);
-        // Unreadable chunks are tried again, since a disk may come back, but after those that can be saved.
-        tasks.sort_by_cached_key(|task| (repairs.is_lost(task.wanted.chunk), unavailable.contains(&task.wanted.chunk)));
-        self.tally.lock().unavailable = unavailable;
-        self.publish(&tasks);
-        let has_no_source = |task: &&Task| task.spare.is_none() && task.to.node == self.chunks.node();
+        // Unreadable chunks are retried, since a disk may return to service, but only after the chunks that can be
+        // saved.
+        tasks.sort_by_cached_key(|task| {
+            (repair_queue.is_lost(task.request.chunk), unavailable.contains(&task.request.chunk))
+        });
+
+        self.summary.lock().unavailable = unavailable;
+        self.publish_stats(&tasks);
+        let has_no_source = |task: &&RepairTask| task.spare.is_none() && task.target.node == self.chunks.node();
         let without_source = tasks.iter().filter(has_no_source).flat_map(|task| task.ids.iter().copied());
-        // The surplus is at the front, so it gets an attempt first: a failed disk may still be readable.
-        let surplus: Vec<_> = without_source.rev().skip(REPAIRS_WITHOUT_SOURCE_MAX).collect();
-        let factor = if tasks.iter().any(Task::is_coded) { REBUILD_MEMORY_FACTOR } else { 1 };
-        let largest = tasks.iter().map(|task| task.wanted.len).fold(self.chunks.local().chunk_bytes(), u32::max);
-        let fit_in_memory = REPAIR_BYTES_MAX / factor / largest as usize;
-        let concurrency = (REPAIRS_PER_DISK * writable_disks(self.chunks)).min(fit_in_memory);
-        let until = self.clock.now() + REPAIR_ROUND;
+
+        // Keep at most `REPAIRS_WITHOUT_SOURCE_MAX` chunks without a source in the queue, and postpone the others after
+        // this round. Take these from the front of the task list, so that they are attempted first: a failed disk may
+        // still be readable.
+        let chunks_to_postpone: Vec<_> = without_source.rev().skip(REPAIRS_WITHOUT_SOURCE_MAX).collect();
+        let memory_factor = if tasks.iter().any(RepairTask::is_coded) { REBUILD_MEMORY_FACTOR } else { 1 };
+        let largest_chunk_bytes =
+            tasks.iter().map(|task| task.request.len).fold(self.chunks.local().chunk_bytes(), u32::max);
+        let concurrency_by_memory = REPAIR_BYTES_MAX / memory_factor / largest_chunk_bytes as usize;
+        let concurrency = (REPAIRS_PER_DISK * writable_disks(self.chunks)).min(concurrency_by_memory);
+        let deadline = self.clock.now() + REPAIR_ROUND_DURATION;
         futures::stream::iter(tasks)
-            .take_while(|_| std::future::ready(self.clock.now() < until))
+            .take_while(|_| std::future::ready(self.clock.now() < deadline))
             .for_each_concurrent(concurrency, |task| self.repair(task))
             .await;
-        surplus.into_iter().filter(|chunk| !self.chunks.local().has(*chunk)).for_each(|chunk| repairs.postpone(chunk));
-        let mut tally = Tally { waiting, ..self.tally.into_inner() };
-        tally.unavailable.retain(|chunk| {
+
+        chunks_to_postpone
+            .into_iter()
+            .filter(|chunk| !self.chunks.local().has(*chunk))
+            .for_each(|chunk| repair_queue.postpone(chunk));
+
+        let mut summary = RoundSummary { waiting, ..self.summary.into_inner() };
+        summary.unavailable.retain(|chunk| {
             let Margin { spare, is_certain } = survey.margin(*chunk, &topology);
-            // A node that is down is reported separately, but that report does not show whether enough shards remain.
-            spare.is_none() && (is_certain || chunk.as_shard().is_some()) && !repairs.is_lost(*chunk)
+            // Report a replicated chunk as unavailable only if all its nodes responded, because a node that is down is
+            // reported separately. Always report a coded chunk, because the report of the node does not show whether
+            // enough shards remain.
+            spare.is_none() && (is_certain || chunk.as_shard().is_some()) && !repair_queue.is_lost(*chunk)
         });
-        repairs.set_unavailable(tally.unavailable.iter().copied());
-        tally
+
+        repair_queue.set_unavailable(summary.unavailable.iter().copied());
+        summary
     }
 
     /// The coded chunks that an earlier round could not read, and that still have too few shards.
-    fn still_unavailable(&self, tasks: &[Task]) -> BTreeSet<ChunkId> {
-        let known = self.chunks.repairs().unavailable();
-        let short = tasks.iter().filter(|task| task.is_coded() && task.spare.is_none());
-        short.map(|task| task.wanted.chunk).filter(|chunk| known.contains(&chunk.whole())).collect()
+    fn still_unavailable(&self, tasks: &[RepairTask]) -> BTreeSet<ChunkId> {
+        let previously_unavailable = self.chunks.repair_queue().unavailable_chunks();
+        let unreadable = tasks.iter().filter(|task| task.is_coded() && task.spare.is_none());
+        unreadable
+            .map(|task| task.request.chunk)
+            .filter(|chunk| previously_unavailable.contains(&chunk.whole_chunk()))
+            .collect()
     }
 
-    fn publish(&self, tasks: &[Task]) {
-        let own = || tasks.iter().filter(|task| task.to.node == self.chunks.node());
-        let bytes: u64 = own().map(|task| u64::from(task.record_len()) * task.ids.len() as u64).sum();
-        let mut redundancy = self.figures.redundancy.lock();
-        redundancy.mean_chunk_bytes = bytes.checked_div(own().map(|task| task.ids.len() as u64).sum());
-        redundancy.single_copy_chunks = own().filter(|task| task.spare == Some(0)).count() as u64;
+    fn publish_stats(&self, tasks: &[RepairTask]) {
+        let local_tasks = || tasks.iter().filter(|task| task.target.node == self.chunks.node());
+        let bytes: u64 = local_tasks().map(|task| u64::from(task.record_len()) * task.ids.len() as u64).sum();
+        let mut redundancy = self.stats.redundancy.lock();
+        redundancy.mean_chunk_bytes = bytes.checked_div(local_tasks().map(|task| task.ids.len() as u64).sum());
+        redundancy.single_copy_chunks = local_tasks().filter(|task| task.spare == Some(0)).count() as u64;
     }
 
-    /// Removes shards from the queue if their node has no disk for them, and returns whether it did. That node's census
-    /// finds them again.
-    fn set_aside(&self, task: &Task) -> bool {
-        // Only an attempt to rebuild a chunk shows whether it is lost.
-        if !task.is_coded() || task.spare.is_none() || self.chunks.repairs().is_lost(task.wanted.chunk) {
+    /// Removes the task's shards from the repair queue if their node has no disk for them, and returns whether it did.
+    /// That node's census (its comparison of local chunks with the index) finds them again later.
+    fn skip_if_no_disk(&self, task: &RepairTask) -> bool {
+        // Never skip a chunk that may be unreadable, because only an attempt to rebuild it shows whether it is lost.
+        if !task.is_coded() || task.spare.is_none() || self.chunks.repair_queue().is_lost(task.request.chunk) {
             return false;
         }
-        let node = task.to.node;
+
+        let node = task.target.node;
         if node == self.chunks.node() {
             if task.ids.iter().any(|id| self.chunks.local().has_disk_for(*id)) {
                 return false;
             }
-            self.figures.redundancy.lock().note_blocked(task.ids[0], task.record_len().into());
-        } else if !self.without_disk.lock().contains(&node) {
+            self.stats.redundancy.lock().mark_blocked(task.ids[0], task.record_len().into());
+        } else if !self.nodes_without_disk.lock().contains(&node) {
             return false;
         }
-        task.ids.iter().for_each(|&chunk| self.chunks.repairs().settle(&MissingChunk { chunk, node }));
+
+        task.ids.iter().for_each(|&chunk| self.chunks.repair_queue().resolve(&MissingChunk { chunk, node }));
         true
     }
 
-    async fn repair(&self, task: Task) {
-        if self.set_aside(&task) {
+    async fn repair(&self, task: RepairTask) {
+        if self.skip_if_no_disk(&task) {
             return;
         }
-        if self.unreachable.lock().contains(&task.to.node) {
-            self.tally.lock().failed += task.ids.len();
+
+        if self.unreachable_nodes.lock().contains(&task.target.node) {
+            self.summary.lock().failed += task.ids.len();
             return;
         }
-        let wanted = task.wanted;
-        let is_lost = self.chunks.repairs().is_lost(wanted.chunk);
-        // Looking for a lost copy reads nothing, but each attempt at a lost coded chunk reads its remaining shards.
+
+        let request = task.request;
+        let is_lost = self.chunks.repair_queue().is_lost(request.chunk);
+        // Retrying a lost replicated chunk reads no data, but retrying a lost coded chunk reads its remaining shards.
+        // The latter is therefore done only once per round, in the background and at a limited rate.
         let is_costly_retry = is_lost && task.is_coded();
-        if is_costly_retry && !self.retried.lock().insert(wanted.chunk) {
-            self.tally.lock().lost += task.ids.len();
+        if is_costly_retry && !self.retried_chunks.lock().insert(request.chunk) {
+            self.summary.lock().lost += task.ids.len();
             return;
         }
+
         let class = if task.spare > Some(0) || is_costly_retry { Class::Background } else { Class::Urgent };
         if !is_lost || is_costly_retry {
-            // The ceiling applies to the bytes read, which for any number of shards is the length of their chunk.
+            // The rate limit applies to the bytes read, which for any number of shards is the length of their chunk.
             let now = self.clock.now();
-            let pause = at_rate(wanted.len.into(), (self.ceiling)(class));
-            let slot = self.throttle.lock().slot(now, pause);
-            if slot > now {
-                sleep_until(slot).await;
+            let pause = duration_at_rate(request.len.into(), (self.rate_limit)(class));
+            let start_at = self.throttle.lock().reserve_slot(now, pause);
+            if start_at > now {
+                sleep_until(start_at).await;
             }
         }
+
         let deadline = self.clock.now() + REPAIR_TIMEOUT;
-        let Some(first) = wanted.chunk.as_shard() else {
-            let outcome = self.chunks.repair(wanted, &task.to, class, deadline).await;
-            return self.count(&task, wanted.chunk, outcome);
+        let Some(first_shard) = request.chunk.as_shard() else {
+            let outcome = self.chunks.repair(request, &task.target, class, deadline).await;
+            return self.record_outcome(&task, request.chunk, outcome);
         };
-        let numbers: Vec<_> = task.ids.iter().filter_map(|id| id.as_shard()).map(|shard| shard.number).collect();
-        match self.chunks.rebuild(wanted, first.scheme, &numbers, class, deadline).await {
-            Ok(stored) => {
-                self.tally.lock().unavailable.remove(&wanted.chunk);
-                task.ids.iter().zip(stored).for_each(|(id, stored)| self.count_shard(&task, *id, stored));
+
+        let shard_numbers: Vec<_> = task.ids.iter().filter_map(|id| id.as_shard()).map(|shard| shard.number).collect();
+        match self.chunks.rebuild(request, first_shard.scheme, &shard_numbers, class, deadline).await {
+            Ok(results) => {
+                self.summary.lock().unavailable.remove(&request.chunk);
+                task.ids.iter().zip(results).for_each(|(id, result)| self.record_shard_outcome(&task, *id, result));
             }
-            Err(error) => task.ids.iter().for_each(|id| self.count(&task, *id, Err(error.clone()))),
+            Err(error) => task.ids.iter().for_each(|id| self.record_outcome(&task, *id, Err(error.clone()))),
         }
     }
 
-    fn count_shard(&self, task: &Task, id: ChunkId, stored: Result<(), NodeError>) {
-        let node = task.to.node;
-        match stored {
+    fn record_shard_outcome(&self, task: &RepairTask, id: ChunkId, result: Result<(), NodeError>) {
+        let node = task.target.node;
+        match result {
             Err(error @ (NodeError::Disk(_) | NodeError::Full)) if node != self.chunks.node() => {
                 tracing::debug!(shard = %id, %node, %error, "a shard is left for its own node to rebuild");
-                self.without_disk.lock().insert(node);
-                self.chunks.settle(&MissingChunk { chunk: id, node });
+                self.nodes_without_disk.lock().insert(node);
+                self.chunks.resolve_repair(&MissingChunk { chunk: id, node });
             }
-            // The node is not skipped, because other shards and copies can go to its other disks.
-            Err(NodeError::Full) => self.tally.lock().failed += 1,
-            stored => self.count(task, id, stored.map_err(ChunkRepairError::Target)),
+            // Count a failure, but do not mark the node as unreachable, because its other disks can still accept shards
+            // and copies.
+            Err(NodeError::Full) => self.summary.lock().failed += 1,
+            result => self.record_outcome(task, id, result.map_err(ChunkRepairError::Target)),
         }
     }
 
     /// Records the outcome for one copy or shard of a task.
-    fn count(&self, task: &Task, id: ChunkId, outcome: Result<(), ChunkRepairError>) {
-        let to = &task.to;
+    fn record_outcome(&self, task: &RepairTask, id: ChunkId, outcome: Result<(), ChunkRepairError>) {
+        let target = &task.target;
         match outcome {
-            // The disk has dropped the copy or left service. Counting that would report progress forever.
-            Ok(()) if to.node == self.chunks.node() && !self.chunks.local().has(id) => {
-                self.tally.lock().failed += 1;
+            // The write succeeded, but the disk has since dropped the copy or left service. Count a failure, or else
+            // the job would repeat the repair and report progress forever.
+            Ok(()) if target.node == self.chunks.node() && !self.chunks.local().has(id) => {
+                self.summary.lock().failed += 1;
             }
             Ok(()) => {
-                self.figures.repaired(task.record_len());
-                if to.node == self.chunks.node() {
-                    self.figures.redundancy.lock().repaired(task.record_len(), self.clock.now());
+                self.stats.record_repair(task.record_len());
+                if target.node == self.chunks.node() {
+                    self.stats.redundancy.lock().record_repair(task.record_len(), self.clock.now());
                 }
-                self.chunks.settle(&MissingChunk { chunk: id, node: to.node });
-                self.tally.lock().made += 1;
+                self.chunks.resolve_repair(&MissingChunk { chunk: id, node: target.node });
+                self.summary.lock().repaired += 1;
             }
-            Err(_) if self.chunks.repairs().is_lost(id) => self.tally.lock().lost += 1,
+            Err(_) if self.chunks.repair_queue().is_lost(id) => self.summary.lock().lost += 1,
             Err(error) => {
-                tracing::debug!(chunk = %id, node = %to.node, %error, "a copy was not made");
+                tracing::debug!(chunk = %id, node = %target.node, %error, "a copy was not made");
                 if let ChunkRepairError::Unavailable(_) = error {
-                    self.tally.lock().unavailable.insert(task.wanted.chunk);
+                    self.summary.lock().unavailable.insert(task.request.chunk);
                 }
+
                 if let ChunkRepairError::Target(NodeError::Unreachable(_) | NodeError::Deadline | NodeError::Full) =
                     error
                 {
-                    self.unreachable.lock().insert(to.node);
+                    self.unreachable_nodes.lock().insert(target.node);
                 }
-                self.tally.lock().failed += 1;
+
+                self.summary.lock().failed += 1;
             }
         }
     }

@@ -1,9 +1,10 @@
 //! Remembers damaged copies and shards across restarts.
 //!
 //! Opening a disk lists its records without reading them, so damaged ones would count as intact until the next scrub.
-//! The saved ids only say which records to read again; none is given up because of an earlier verdict.
+//! The saved ids are only a list of records to verify again; a record is never discarded merely because it is on the
+//! list.
 
-use bulkhead_cell_chunks::{ChunkId, ChunkStore, Health};
+use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth};
 use bulkhead_cell_limits::{DAMAGE_RECHECKS_PER_ROUND, DAMAGE_SAVED_MAX, REPAIR_TIMEOUT};
 use bulkhead_service::{Env, durable};
 use std::{
@@ -15,7 +16,7 @@ use std::{
 pub(super) struct SavedDamage {
     path: PathBuf,
     /// The contents of the file.
-    saved: BTreeSet<ChunkId>,
+    saved_ids: BTreeSet<ChunkId>,
 }
 
 fn read(path: &Path) -> io::Result<BTreeSet<ChunkId>> {
@@ -27,50 +28,55 @@ fn read(path: &Path) -> io::Result<BTreeSet<ChunkId>> {
 }
 
 impl SavedDamage {
-    /// Must be called before the node serves requests, so that no new object shares the damaged chunks.
+    /// Loads the list and marks its chunks as suspect. Must be called before the node serves requests, so that no new
+    /// object is made to share a damaged chunk.
     pub fn load(path: PathBuf, chunks: &ChunkStore) -> Self {
-        let saved = read(&path).unwrap_or_else(|error| {
+        let saved_ids = read(&path).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the saved list of damaged chunks; the next scrub will find them");
             BTreeSet::new()
         });
-        chunks.local().set_suspects(&saved);
-        Self { path, saved }
+        chunks.local().set_suspects(&saved_ids);
+        Self { path, saved_ids }
     }
 
     /// Saves new damage, and verifies some of the saved records that the disks list as intact.
     pub async fn update(&mut self, chunks: &ChunkStore, env: &Env) -> io::Result<()> {
-        let mut ids = self.saved.clone();
+        let mut ids = self.saved_ids.clone();
         let local = chunks.local();
 
         let deadline = env.clock.now() + REPAIR_TIMEOUT;
-        let listed: Vec<_> = ids.iter().copied().filter(|id| local.has(*id)).take(DAMAGE_RECHECKS_PER_ROUND).collect();
-        for id in listed {
+        let ids_to_verify: Vec<_> =
+            ids.iter().copied().filter(|id| local.has(*id)).take(DAMAGE_RECHECKS_PER_ROUND).collect();
+        for id in ids_to_verify {
             match local.verify(id, deadline).await {
-                Ok(Health::Whole { .. }) => drop(ids.remove(&id)),
-                Ok(Health::Damaged { .. } | Health::Missing) => chunks.lacks_here(id),
+                Ok(CopyHealth::Intact { .. }) => drop(ids.remove(&id)),
+                Ok(CopyHealth::Damaged { .. } | CopyHealth::Missing) => chunks.report_missing_locally(id),
                 Err(error) => tracing::warn!(chunk = %id, %error, "cannot verify a copy that was damaged earlier"),
             }
         }
 
-        // A record that is neither listed nor damaged was freed, unless its disk is out of service.
+        // Forget the ids that no disk lists any more; those that are still damaged are added again below. Skip this
+        // while a disk is out of service, because the record may be on that disk.
         if local.disks().iter().all(|disk| disk.is_in_service()) {
             ids.retain(|id| local.has(*id));
         }
-        for id in local.damaged(DAMAGE_SAVED_MAX) {
+
+        for id in local.damaged_chunks(DAMAGE_SAVED_MAX) {
             if ids.len() < DAMAGE_SAVED_MAX {
                 ids.insert(id);
             }
         }
+
         local.set_suspects(&ids);
-        if self.saved == ids { Ok(()) } else { self.save(ids, env).await }
+        if self.saved_ids == ids { Ok(()) } else { self.save(ids, env).await }
     }
 
     async fn save(&mut self, ids: BTreeSet<ChunkId>, env: &Env) -> io::Result<()> {
         let bytes = serde_json::to_vec(&Vec::from_iter(ids.iter().map(|id| (id.blob, id.index))))?;
         let path = self.path.clone();
-        let write = move || durable::replace(&path, durable::ORDINARY, &bytes);
+        let write = move || durable::replace(&path, durable::DEFAULT_MODE, &bytes);
         env.tasks.blocking(write).await.map_err(io::Error::other)??;
-        self.saved = ids;
+        self.saved_ids = ids;
         Ok(())
     }
 }
@@ -78,7 +84,7 @@ impl SavedDamage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slow_cell::{SlowCell, id};
+    use crate::slow_cell::{SlowCell, chunk_id};
 
     #[tokio::test(start_paused = true)]
     async fn saved_damage_applies_from_loading_until_the_chunk_is_verified() {
@@ -86,12 +92,12 @@ mod tests {
         let chunks = &cell.stores[0];
         let dir = tempfile::TempDir::new().expect("a temporary directory");
         let path = dir.path().join("damage.json");
-        SavedDamage::load(path.clone(), chunks).save([id(0)].into(), &cell.env).await.expect("saved");
+        SavedDamage::load(path.clone(), chunks).save([chunk_id(0)].into(), &cell.env).await.expect("saved");
 
         let mut damage = SavedDamage::load(path, chunks);
-        assert_eq!([0, 1].map(|number| chunks.local().is_damaged(id(number))), [true, false]);
+        assert_eq!([0, 1].map(|number| chunks.local().is_damaged(chunk_id(number))), [true, false]);
 
         damage.update(chunks, &cell.env).await.expect("saved");
-        assert!(!chunks.local().is_damaged(id(0)));
+        assert!(!chunks.local().is_damaged(chunk_id(0)));
     }
 }

@@ -1,4 +1,4 @@
-//! What the index says about a chunk that lacks a copy.
+//! Tests how repair decides from the index whether a missing copy or shard is still needed.
 
 use super::*;
 use bulkhead_cell_chunks::ChunkId;
@@ -11,14 +11,14 @@ use bulkhead_cell_index::{
     metering::Meter,
     record::{BlobId, BucketId, UploadEpoch, Usage},
     testing::{
-        MIB, World, delete, delete_bucket,
-        undo::{DAY, forget, go_back, logged, moment, size, whole},
+        MIB, TestIndex, delete, delete_bucket,
+        undo::{DAY, advance_time, expire_due_records, log_size, run_rewind, whole_account, with_undo_log},
     },
     version::BucketMode,
     view::IndexView,
 };
 use bulkhead_model::{AccountId, Timestamp, erasure::Scheme};
-use bulkhead_replica::{MemoryStore, Mutation};
+use bulkhead_raft_store::{MemoryStore, Mutation};
 
 fn put<T: Record>(store: &mut MemoryStore, row: Row<T>, value: &T) {
     store.write(vec![Mutation::Put { family: row.family, key: row.key, value: format::encode(value) }]);
@@ -29,10 +29,12 @@ fn blob(number: u64) -> BlobId {
 }
 
 /// An index in which blob 1 is referenced, blob 2 belongs to a deleted bucket, and blob 3 is released.
-fn three_blobs(owner: AccountId) -> MemoryStore {
-    let named = |bucket| BlobState::Named { bucket: BucketId(bucket), key: "k".into(), len: 25, chunk_bytes: 10 };
+fn index_with_three_blobs(owner: AccountId) -> MemoryStore {
+    let referenced =
+        |bucket| BlobState::Referenced { bucket: BucketId(bucket), key: "k".into(), len: 25, chunk_bytes: 10 };
     let mut store = MemoryStore::default();
     put(&mut store, keys::meta::cell(), &CellState { last_epoch: 1, time: Timestamp(50), ..CellState::default() });
+
     let state = BucketState {
         owner,
         name: "b".into(),
@@ -45,67 +47,95 @@ fn three_blobs(owner: AccountId) -> MemoryStore {
         has_default_key: false,
         metered_as: None,
     };
+
     put(&mut store, keys::buckets::state(BucketId(1)), &state);
-    put(&mut store, keys::blobs::row(blob(1)), &named(1));
-    put(&mut store, keys::blobs::row(blob(2)), &named(2));
+    put(&mut store, keys::blobs::row(blob(1)), &referenced(1));
+    put(&mut store, keys::blobs::row(blob(2)), &referenced(2));
     put(&mut store, keys::blobs::row(blob(3)), &BlobState::Released { at: Timestamp(45) });
     store
 }
 
 #[test]
-fn shards_are_repaired_once_a_blob_is_coded_and_copies_until_they_are_dropped() {
+fn coding_phase_determines_whether_copies_or_shards_are_repaired() {
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     let scheme = Scheme::FivePlusFour;
     let copy = ChunkId { blob: blob(1).into(), index: 2 };
     let shard = copy.shard(scheme, 8);
     let beyond_end = ChunkId { index: 3, ..copy }.shard(scheme, 0);
-    let wanted = |chunk| Need::Copy(RepairRequest { chunk, account, len: 5 });
+    let copy_needed = |chunk| RepairNeed::Copy(RepairRequest { chunk, account, len: 5 });
+
     for (phase, expected) in [
-        (None, [wanted(copy), Need::Later, Need::Later]),
-        (Some(Phase::Coded), [wanted(copy), wanted(shard), Need::Nothing]),
-        (Some(Phase::ShardsOnly), [Need::Nothing, wanted(shard), Need::Nothing]),
+        (None, [copy_needed(copy), RepairNeed::Undecided, RepairNeed::Undecided]),
+        (Some(Phase::Coded), [copy_needed(copy), copy_needed(shard), RepairNeed::Unneeded]),
+        (Some(Phase::ShardsOnly), [RepairNeed::Unneeded, copy_needed(shard), RepairNeed::Unneeded]),
     ] {
-        let mut store = three_blobs(account);
+        let mut store = index_with_three_blobs(account);
         put(&mut store, keys::coding::usage(), &CodingUsage::default());
         if let Some(phase) = phase {
-            let coded = CodedBlob { scheme, len: 25, chunk_bytes: 10, phase, since: Timestamp(0) };
+            let coded = CodedBlob { scheme, len: 25, chunk_bytes: 10, phase, phase_started_at: Timestamp(0) };
             put(&mut store, keys::coding::blob(blob(1)), &coded);
         }
-        let bytes = Bytes::new(IndexView::new(store), Duration::ZERO).expect("memory");
-        assert_eq!([copy, shard, beyond_end].map(|id| need(&bytes, id).expect("memory")), expected, "{phase:?}");
+
+        let blob_liveness = BlobLiveness::new(IndexView::new(store), Duration::ZERO).expect("in-memory read");
+        assert_eq!(
+            [copy, shard, beyond_end].map(|id| repair_need(&blob_liveness, id).expect("in-memory read")),
+            expected,
+            "{phase:?}"
+        );
     }
 }
 
 #[test]
-fn only_what_is_named_is_copied_and_each_chunk_with_its_own_length() {
+fn only_referenced_chunks_are_copied_each_with_its_own_length() {
     let owner = AccountId::new(AccountId::FIRST).expect("in range");
-    let store = three_blobs(owner);
-    let bytes = Bytes::new(IndexView::new(store), Duration::from_millis(10)).expect("memory");
-    let ask = |number, index| need(&bytes, ChunkId { blob: blob(number).into(), index }).expect("memory");
-    let wanted =
-        |index, len| Need::Copy(RepairRequest { chunk: ChunkId { blob: blob(1).into(), index }, account: owner, len });
-    assert_eq!([ask(1, 0), ask(1, 2), ask(1, 3)], [wanted(0, 10), wanted(2, 5), Need::Nothing]);
-    assert_eq!([ask(2, 0), ask(3, 0), ask(4, 0)], [Need::Later, Need::Nothing, Need::Nothing]);
-    let later = ChunkId { blob: BlobId { epoch: UploadEpoch(2), number: 1 }.into(), index: 0 };
-    assert_eq!(need(&bytes, later).expect("memory"), Need::Later, "it may be named yet");
+    let store = index_with_three_blobs(owner);
+    let blob_liveness = BlobLiveness::new(IndexView::new(store), Duration::from_millis(10)).expect("in-memory read");
+    let need_for_chunk = |number, index| {
+        repair_need(&blob_liveness, ChunkId { blob: blob(number).into(), index }).expect("in-memory read")
+    };
+    let copy_needed = |index, len| {
+        RepairNeed::Copy(RepairRequest { chunk: ChunkId { blob: blob(1).into(), index }, account: owner, len })
+    };
+    assert_eq!(
+        [need_for_chunk(1, 0), need_for_chunk(1, 2), need_for_chunk(1, 3)],
+        [copy_needed(0, 10), copy_needed(2, 5), RepairNeed::Unneeded]
+    );
+
+    assert_eq!(
+        [need_for_chunk(2, 0), need_for_chunk(3, 0), need_for_chunk(4, 0)],
+        [RepairNeed::Undecided, RepairNeed::Unneeded, RepairNeed::Unneeded]
+    );
+
+    let future_epoch_chunk = ChunkId { blob: BlobId { epoch: UploadEpoch(2), number: 1 }.into(), index: 0 };
+    assert_eq!(
+        repair_need(&blob_liveness, future_epoch_chunk).expect("in-memory read"),
+        RepairNeed::Undecided,
+        "it may be named yet"
+    );
 }
 
 #[test]
-fn chunks_of_a_deleted_bucket_are_repaired_in_the_undo_log_and_after_their_rewind() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("b", 1);
-    let put = world.large(bucket, "k", 1, MIB);
-    let chunk = ChunkId { blob: put.layout.first_blob().expect("it has one").into(), index: 0 };
-    world.must(Command::PutObject(put));
-    let good = moment(&mut world);
-    world.must(delete(bucket, &["k"]));
-    world.must(delete_bucket(bucket, "b"));
-    let is_repaired = |world: &World| {
-        matches!(need(&Bytes::new(world.view(), Duration::ZERO).expect("memory"), chunk), Ok(Need::Copy(_)))
+fn deleted_bucket_chunks_are_repaired_in_undo_log_and_after_rewind() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("b", 1);
+    let put = test_index.large_put(bucket, "k", 1, MIB);
+    let chunk = ChunkId { blob: put.layout.first_blob().expect("the object has a blob").into(), index: 0 };
+    test_index.run_ok(Command::PutObject(put));
+
+    let before_deletion = advance_time(&mut test_index);
+    test_index.run_ok(delete(bucket, &["k"]));
+    test_index.run_ok(delete_bucket(bucket, "b"));
+
+    let is_repaired = |test_index: &TestIndex| {
+        matches!(
+            repair_need(&BlobLiveness::new(test_index.view(), Duration::ZERO).expect("in-memory read"), chunk),
+            Ok(RepairNeed::Copy(_))
+        )
     };
-    assert!(is_repaired(&world));
-    go_back(&mut world, whole(good));
-    world.time = world.time.plus(8 * DAY);
-    forget(&mut world, None);
-    assert_eq!((size(&world, 1), is_repaired(&world)), (Default::default(), true));
+
+    assert!(is_repaired(&test_index));
+    run_rewind(&mut test_index, whole_account(before_deletion));
+    test_index.time = test_index.time.plus(8 * DAY);
+    expire_due_records(&mut test_index, None);
+    assert_eq!((log_size(&test_index, 1), is_repaired(&test_index)), (Default::default(), true));
 }

@@ -1,13 +1,13 @@
-//! Keeps a node's root keys current, and rotates the cell's root key.
+//! Reloads a node's root keys, and rotates the cell's root key, which wraps (encrypts) the account keys.
 //!
-//! ```text
-//!  every node: reads its file ─► tries the first key ─► offers it in its reports
-//!  the leader: all offer the same ─► it is current ─► wraps each account's key anew ─► retires the earlier ones
-//! ```
+//! 1. Every node reads its root key file, tests the first key, and reports that key as its preferred one.
+//! 2. When all nodes prefer the same key, the leader makes it the current key, rewraps each account's key with it, and
+//!    retires the earlier root keys.
 //!
-//! No object is touched. Nothing is stored about the progress: a new leader looks at all keys again, and skips those that are done.
+//! No object is modified. The progress is not stored: a new leader examines all keys again, and skips those that are
+//! already rewrapped.
 //!
-//! For a root key in Vault, the job also renews the [tokens], and follows the key's [versions].
+//! For a root key in Vault, the job also renews the [tokens], and tracks the key's [versions].
 
 mod tokens;
 mod versions;
@@ -16,63 +16,64 @@ use super::{IndexError, Job, Progress, execute};
 use bulkhead_cell_index::{
     command::Command,
     encryption::{KeyCommand, RootKeys},
-    format::FORMAT_OF_ENCRYPTION,
+    format::ENCRYPTION_MIN_FORMAT,
     index::IndexHandle,
     keys::encryption::account_keys,
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    encryption::{KEYS_LOOKED_AT_MAX, ROOT_KEYS_LOOK, ROOT_KEYS_MAX},
+    encryption::{ACCOUNT_KEYS_PER_STEP_MAX, ROOT_KEYS_MAX, ROOT_KEYS_POLL_INTERVAL},
 };
 use bulkhead_cell_ops::encryption::{
     KeyError, Keyring,
-    roots::{Listed, RootKey},
+    roots::{RootKey, RootKeyList},
 };
 use bulkhead_model::{AccountId, api::cell::ROOT_KEY_UNUSABLE};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_service::{Env, config::ConfigError};
 use std::{path::PathBuf, time::Duration};
-use tokens::Tokens;
-use versions::Versions;
+use tokens::TokenRenewals;
+use versions::VersionTracker;
 
-pub struct KeepRootKeys {
+pub struct RootKeyMaintenance {
     keyring: Keyring,
-    /// The file of root keys, and the cell's key.
-    source: (PathBuf, [u8; 32]),
+    /// The path of the root key file, and the cell key.
+    key_source: (PathBuf, [u8; 32]),
     index: IndexHandle,
     env: Env,
     /// The list of keys that the keyring was last given.
-    listed: Option<Listed>,
+    key_list: Option<RootKeyList>,
     /// The revision of the root keys that this node rotates to, and the id of the next account.
-    rotating: Option<(u64, u64)>,
-    /// The last account that was looked for, to see whether it is deleted.
-    looked_for: Option<AccountId>,
-    tokens: Tokens,
-    versions: Versions,
-    /// Whether the last step found that a node without keys in memory could not serve all accounts.
+    rotation_position: Option<(u64, u64)>,
+    /// The last account that was checked for deletion.
+    last_checked_account: Option<AccountId>,
+    token_renewals: TokenRenewals,
+    version_tracker: VersionTracker,
+    /// Whether the last step found that the root keys cannot unwrap all account keys, so that a restarted node could
+    /// not serve all accounts.
     is_unusable: bool,
-    doing: String,
-    rewrapped: u64,
+    activity: String,
+    rewrapped_keys: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum RootKeysError {
     #[error("{0}. The node keeps using the keys it has loaded, but cannot restart until this is fixed")]
     File(#[from] ConfigError),
-    #[error("{} is missing a key that the cell needs: {why}. \
-         The node keeps using the keys it has loaded, but cannot restart until this is fixed", file.display())]
-    Removed { file: PathBuf, why: KeyError },
+    #[error("{} is missing a key that the cell needs: {reason}. The node keeps using the keys it has loaded, but \
+        cannot restart until this is fixed", file.display())]
+    Removed { file: PathBuf, reason: KeyError },
     #[error(transparent)]
     Key(#[from] KeyError),
     /// The current root key has failed its probe, or an earlier one cannot unwrap a key that still depends on it.
     #[error(transparent)]
     Unusable(KeyError),
     #[error(
-        "some account keys ({keys}, including that of account {account}) are wrapped by an old version of the \
-         root key and cannot be rewrapped: {why}. If min_decryption_version was raised in Vault, lower it \
-         until this job reports that the newest version wraps all keys"
+        "some account keys ({keys}, including that of account {account}) are wrapped by an old version of the root key \
+         and cannot be rewrapped: {reason}. If min_decryption_version was raised in Vault, lower it until this job \
+         reports that the newest version wraps all keys"
     )]
-    Outdated { keys: u64, account: AccountId, why: KeyError },
+    Outdated { keys: u64, account: AccountId, reason: KeyError },
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error("the index cannot be read: {0}")]
@@ -81,91 +82,110 @@ pub enum RootKeysError {
     Aborted(String),
 }
 
-impl KeepRootKeys {
-    pub fn new(keyring: Keyring, source: (PathBuf, [u8; 32]), index: IndexHandle, env: Env) -> Self {
-        let versions = Versions::new(keyring.clone(), index.clone(), env.clone());
+impl RootKeyMaintenance {
+    pub fn new(keyring: Keyring, key_source: (PathBuf, [u8; 32]), index: IndexHandle, env: Env) -> Self {
+        let version_tracker = VersionTracker::new(keyring.clone(), index.clone(), env.clone());
         Self {
             keyring,
-            source,
+            key_source,
             index,
             env,
-            listed: None,
-            rotating: None,
-            looked_for: None,
-            tokens: Tokens::default(),
-            versions,
+            key_list: None,
+            rotation_position: None,
+            last_checked_account: None,
+            token_renewals: TokenRenewals::default(),
+            version_tracker,
             is_unusable: false,
-            doing: String::new(),
-            rewrapped: 0,
+            activity: String::new(),
+            rewrapped_keys: 0,
         }
     }
 
     async fn read_file(&mut self) -> Result<(), RootKeysError> {
-        let (file, cell_key) = self.source.clone();
-        let known = self.listed.clone();
+        let (file, cell_key) = self.key_source.clone();
+        let previous_list = self.key_list.clone();
         let tasks = self.env.tasks.clone();
-        let changed = self.env.tasks.blocking(move || -> Result<_, RootKeysError> {
-            let listed = Listed::read(&file, cell_key)?;
-            Ok(if known.as_ref() == Some(&listed) { None } else { Some((RootKey::all(&listed, &tasks)?, listed)) })
+        let reload_task = self.env.tasks.blocking(move || -> Result<_, RootKeysError> {
+            let key_list = RootKeyList::read(&file, cell_key)?;
+            Ok(if previous_list.as_ref() == Some(&key_list) {
+                None
+            } else {
+                Some((RootKey::open_all(&key_list, &tasks)?, key_list))
+            })
         });
-        if let Some((roots, listed)) = changed.await.map_err(|error| RootKeysError::Aborted(error.to_string()))?? {
-            let set = self.keyring.set_roots(roots, self.index.local().root_keys()?.as_ref());
-            set.map_err(|why| RootKeysError::Removed { file: self.source.0.clone(), why })?;
-            self.listed = Some(listed);
+
+        if let Some((roots, key_list)) =
+            reload_task.await.map_err(|error| RootKeysError::Aborted(error.to_string()))??
+        {
+            let result = self.keyring.set_roots(roots, self.index.local().root_keys()?.as_ref());
+            result.map_err(|reason| RootKeysError::Removed { file: self.key_source.0.clone(), reason })?;
+            self.key_list = Some(key_list);
         }
+
         Ok(())
     }
 
     /// Drops the keys of deleted accounts from memory, some at each step.
-    fn forget_deleted(&mut self) -> Result<(), StoreError> {
-        let accounts = self.keyring.accounts_after(self.looked_for, KEYS_LOOKED_AT_MAX);
+    fn evict_deleted_accounts(&mut self) -> Result<(), StoreError> {
+        let accounts = self.keyring.accounts_after(self.last_checked_account, ACCOUNT_KEYS_PER_STEP_MAX);
         let view = self.index.local();
-        self.looked_for = accounts.last().copied().filter(|_| accounts.len() == KEYS_LOOKED_AT_MAX);
+        self.last_checked_account = accounts.last().copied().filter(|_| accounts.len() == ACCOUNT_KEYS_PER_STEP_MAX);
         for account in accounts {
             if view.account_key(account)?.is_none() {
-                self.keyring.forget(account);
+                self.keyring.evict(account);
             }
         }
+
         Ok(())
     }
 
-    /// Works toward the root key that the file prefers. Returns whether there is more to do at once.
+    /// Advances the switch to the first root key in the file. Returns whether there is more to do immediately.
     async fn change_root(&mut self, roots: Option<RootKeys>) -> Result<bool, RootKeysError> {
         self.keyring.offer_preferred(&self.env.rng).await?;
         let replica = self.index.replica();
-        Ok(replica.is_leader() && replica.version() >= FORMAT_OF_ENCRYPTION && self.rotate(roots).await?)
+        Ok(replica.is_leader() && replica.version() >= ENCRYPTION_MIN_FORMAT && self.rotate(roots).await?)
     }
 
-    /// The leader's part. Returns whether there is more to do at once.
+    /// Runs the leader's part of the rotation. Returns whether there is more to do immediately.
     async fn rotate(&mut self, roots: Option<RootKeys>) -> Result<bool, RootKeysError> {
         let is_new = |name: &_| {
             roots.as_ref().is_none_or(|roots| roots.current != *name && roots.retiring.len() < ROOT_KEYS_MAX)
         };
-        if let Some(name) = self.keyring.agreed().ok().filter(is_new) {
+        if let Some(name) = self.keyring.agreed_root().ok().filter(is_new) {
             self.execute(KeyCommand::UseRoot(name.clone())).await?;
-            tracing::info!(root_key = %name, "all nodes prefer this root key, so it wraps the keys of accounts from now on");
+            tracing::info!(root_key = %name, "all nodes prefer this root key, so it wraps the keys of accounts from \
+                now on");
             return Ok(true);
         }
+
         let Some(roots) = roots.filter(|roots| !roots.retiring.is_empty()) else { return Ok(false) };
-        let first = self.rotating.filter(|(revision, _)| *revision == roots.revision).map_or(0, |(_, next)| next);
-        // This state has the revision, so every key that is not in it will be wrapped by the current root key.
-        let keys = account_keys(self.index.local().reader(), first, KEYS_LOOKED_AT_MAX)?;
-        let Some(next) = keys.last().map(|(account, _)| account.value() + 1) else {
+        let first_account =
+            self.rotation_position.filter(|(revision, _)| *revision == roots.revision).map_or(0, |(_, next)| next);
+
+        // Reading the local index is safe because it includes this revision of the root keys. Any account key that it
+        // does not contain yet was created later, and so is wrapped by the current root key.
+        let keys = account_keys(self.index.local().reader(), first_account, ACCOUNT_KEYS_PER_STEP_MAX)?;
+        let Some(next_account) = keys.last().map(|(account, _)| account.value() + 1) else {
             self.execute(KeyCommand::Retire { revision: roots.revision }).await?;
-            tracing::info!(root_key = %roots.current, "this root key wraps all keys of accounts; the earlier ones are not needed any more");
+            tracing::info!(root_key = %roots.current, "this root key wraps all keys of accounts; the earlier ones are \
+                not needed any more");
             return Ok(true);
         };
-        let mut wrapped = Vec::new();
-        for (account, stored) in keys.into_iter().filter(|(_, stored)| stored.root != roots.current) {
-            let key = self.keyring.open(account, &stored).await.map_err(RootKeysError::Unusable)?;
-            wrapped.push((account, self.keyring.wrap(&self.env.rng, &roots.current, account, &key.secret).await?));
+
+        let mut rewrapped_keys = Vec::new();
+        for (account, stored_key) in keys.into_iter().filter(|(_, stored_key)| stored_key.root != roots.current) {
+            let key = self.keyring.open(account, &stored_key).await.map_err(RootKeysError::Unusable)?;
+            rewrapped_keys
+                .push((account, self.keyring.wrap(&self.env.rng, &roots.current, account, &key.secret).await?));
         }
-        if !wrapped.is_empty() {
-            let count = wrapped.len() as u64;
-            self.execute(KeyCommand::Rewrap(wrapped)).await?;
-            self.rewrapped += count;
+
+        if !rewrapped_keys.is_empty() {
+            let count = rewrapped_keys.len() as u64;
+            self.execute(KeyCommand::Rewrap(rewrapped_keys)).await?;
+            self.rewrapped_keys += count;
         }
-        self.rotating = Some((roots.revision, next));
+
+        self.rotation_position = Some((roots.revision, next_account));
         Ok(true)
     }
 
@@ -177,59 +197,63 @@ impl KeepRootKeys {
     fn describe(&self, roots: Option<&RootKeys>) -> String {
         let Some(RootKeys { current, retiring, .. }) = roots else { return "the cell has no root key yet".into() };
         let preferred = self.keyring.root_names().into_iter().next().filter(|preferred| preferred != current);
-        let shown = |name| self.keyring.shown(name);
-        let current = shown(current);
+        let display_name = |name| self.keyring.describe_root(name);
+        let current = display_name(current);
         if self.is_unusable {
             return format!("{current} cannot unwrap all keys");
         }
-        match (preferred.as_ref().map(shown), self.keyring.agreed()) {
+
+        match (preferred.as_ref().map(display_name), self.keyring.agreed_root()) {
             (Some(preferred), Err(nodes)) if !nodes.is_empty() => {
                 let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 format!("{current} is in use; to switch to {preferred}, list it first on nodes {nodes}")
             }
             (Some(preferred), _) => format!("{current} is in use; {preferred} is next"),
-            (None, _) if retiring.is_empty() => match self.versions.newest() {
+            (None, _) if retiring.is_empty() => match self.version_tracker.newest_version() {
                 Some((version, true)) => format!("{current} at version {version} wraps all keys"),
                 Some((version, false)) => format!("{current} is at version {version}; older versions are still needed"),
                 None => format!("{current} wraps all keys"),
             },
             (None, _) => {
-                let retiring = retiring.iter().map(shown).collect::<Vec<_>>().join(", ");
+                let retiring = retiring.iter().map(display_name).collect::<Vec<_>>().join(", ");
                 format!("changing to {current}; still needed: {retiring}")
             }
         }
     }
 }
 
-impl Job for KeepRootKeys {
+impl Job for RootKeyMaintenance {
     const NAME: &'static str = "root keys";
     type Error = RootKeysError;
 
     async fn step(&mut self) -> Result<Duration, RootKeysError> {
-        self.forget_deleted()?;
-        let read = self.read_file().await;
+        self.evict_deleted_accounts()?;
+        let read_result = self.read_file().await;
         let roots = self.index.local().root_keys()?;
-        self.tokens.renew(&self.keyring, &self.env.clock).await;
-        let probed = self.versions.step(roots.as_ref().map(|roots| &roots.current)).await;
-        self.is_unusable = matches!(probed, Err(RootKeysError::Unusable(_) | RootKeysError::Outdated { .. }));
-        self.doing = self.describe(roots.as_ref());
-        // A failed probe must not prevent the change to another root key.
-        let changed = match read {
+        self.token_renewals.renew(&self.keyring, &self.env.clock).await;
+
+        let probe_result = self.version_tracker.step(roots.as_ref().map(|roots| &roots.current)).await;
+        self.is_unusable = matches!(probe_result, Err(RootKeysError::Unusable(_) | RootKeysError::Outdated { .. }));
+        self.activity = self.describe(roots.as_ref());
+
+        // Try to change the root key even if the probe failed, so that an unusable key can be replaced.
+        let change_result = match read_result {
             Ok(()) => self.change_root(roots).await,
             Err(error) => Err(error),
         };
-        self.is_unusable |= matches!(changed, Err(RootKeysError::Unusable(_)));
-        probed?;
-        let has_more = changed?;
+
+        self.is_unusable |= matches!(change_result, Err(RootKeysError::Unusable(_)));
+        probe_result?;
+        let has_more = change_result?;
         if let Some(failure) = self.keyring.take_failure().filter(|_| !has_more) {
             return Err(failure.into());
         }
-        Ok(if has_more { Duration::ZERO } else { ROOT_KEYS_LOOK })
+        Ok(if has_more { Duration::ZERO } else { ROOT_KEYS_POLL_INTERVAL })
     }
 
     fn progress(&self) -> Progress {
-        let mut counts = vec![("keys_wrapped_anew", self.rewrapped + self.versions.rewrapped)];
+        let mut counts = vec![("keys_wrapped_anew", self.rewrapped_keys + self.version_tracker.rewrapped_keys)];
         counts.extend(self.is_unusable.then_some((ROOT_KEY_UNUSABLE, 1)));
-        Progress { doing: self.doing.clone(), counts }
+        Progress { activity: self.activity.clone(), counts }
     }
 }

@@ -1,7 +1,7 @@
 //! Renews the tokens of the root keys that are in Vault.
 //!
-//! A failed renewal is only logged, because some tokens need none or are renewed by an agent. A token that has expired fails the
-//! [probe](super::versions).
+//! A failed renewal is only logged, because some tokens need none or are renewed by an agent. A token that has expired
+//! fails the [probe](super::versions).
 
 use bulkhead_cell_limits::encryption::{VAULT_PROBE_INTERVAL, VAULT_RENEWAL_INTERVAL_MAX};
 use bulkhead_cell_ops::encryption::Keyring;
@@ -11,40 +11,42 @@ use tokio::time::Instant;
 
 /// The renewals, by the name of the root key.
 #[derive(Default)]
-pub(super) struct Tokens(BTreeMap<String, Renewal>);
+pub(super) struct TokenRenewals(BTreeMap<String, Renewal>);
 
 struct Renewal {
-    due: Instant,
+    due_at: Instant,
     /// Failed renewals in a row.
     failures: u32,
 }
 
-impl Tokens {
+impl TokenRenewals {
     /// Renews the tokens that are due.
     pub async fn renew(&mut self, keyring: &Keyring, clock: &Clock) {
         let roots = keyring.roots();
         self.0.retain(|name, _| roots.iter().any(|root| root.name.0 == *name));
         for root in roots.iter() {
             let now = clock.now();
-            let renewal = self.0.entry(root.name.0.clone()).or_insert(Renewal { due: now, failures: 0 });
-            if now < renewal.due {
+            let renewal = self.0.entry(root.name.0.clone()).or_insert(Renewal { due_at: now, failures: 0 });
+            if now < renewal.due_at {
                 continue;
             }
-            let pause = match root.renew_token().await {
+
+            let renewal_delay = match root.renew_token().await {
                 None => VAULT_RENEWAL_INTERVAL_MAX,
                 Some(Ok(lease)) => {
                     renewal.failures = 0;
                     lease / 3
                 }
-                Some(Err(why)) => {
+                Some(Err(reason)) => {
                     if renewal.failures == 0 {
-                        tracing::warn!(root_key = %root.name, why, "the token for Vault was not renewed");
+                        tracing::warn!(root_key = %root.name, why = reason, "the token for Vault was not renewed");
                     }
                     renewal.failures = renewal.failures.saturating_add(1);
                     VAULT_PROBE_INTERVAL.saturating_mul(renewal.failures)
                 }
             };
-            renewal.due = now + pause.min(VAULT_RENEWAL_INTERVAL_MAX);
+
+            renewal.due_at = now + renewal_delay.min(VAULT_RENEWAL_INTERVAL_MAX);
         }
     }
 }

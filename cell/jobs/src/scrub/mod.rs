@@ -1,8 +1,10 @@
-//! Scrub: reads every chunk of this node from the medium and verifies it, once within a period. A damaged one goes to repair.
+//! Scrub: reads every chunk of this node from the medium and verifies it, once per period. Damaged chunks are queued
+//! for repair.
 //!
-//! A pass over all chunks takes at most half the period, and the next begins half a period after it began, so that no chunk waits longer
-//! than the period. Reads are spread evenly over that time. They are faster while tenants do not use the disk, but never faster than a
-//! bound. Each disk has its own passes, which follow the order of its extents and yield to tenants' latency.
+//! A pass over all chunks takes at most half the period, and passes start half a period apart, so that no chunk waits
+//! longer than the period. Reads are spread evenly over that time. They are faster while tenants do not use the disk,
+//! but never exceed a maximum rate. Each disk has its own passes, which follow the order of its extents and slow down
+//! to protect tenants' latency.
 
 mod disk;
 mod saved;
@@ -10,25 +12,34 @@ mod saved;
 #[cfg(test)]
 mod tests;
 
-use super::{Context, Job, Progress, figures::Scrub as Counts, per_disk::PerDisk};
-use disk::{DiskScrub, Shared};
+use super::{Context, Job, Progress, per_disk::PerDisk, stats::ScrubStats as DiskScrubStats};
+use disk::{DiskScrub, SharedScrubState};
 use parking_lot::Mutex;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 pub struct Scrub {
-    shared: Arc<Shared>,
+    shared: Arc<SharedScrubState>,
     disks: PerDisk<DiskScrub>,
 }
 
 impl Scrub {
-    /// Every chunk is read within `period`. Progress is saved next to `path`, the file of older builds.
-    pub fn new(cx: Context, period: Duration, path: PathBuf) -> Self {
-        let Context { chunks, figures, tenants, env, .. } = cx;
-        let is_busy = Box::new(move || tenants.use_node());
-        Self::with(Shared { chunks, figures, env, is_busy, period, path, counts: Mutex::default() })
+    /// Creates a job that reads every chunk within `period`. `legacy_path` is the progress file of older builds; each
+    /// disk's progress is saved next to it.
+    pub fn new(cx: Context, period: Duration, legacy_path: PathBuf) -> Self {
+        let Context { chunks, stats, tenant_load, env, .. } = cx;
+        let is_busy = Box::new(move || tenant_load.is_node_busy());
+        Self::from_shared(SharedScrubState {
+            chunks,
+            stats,
+            env,
+            is_busy,
+            period,
+            legacy_path,
+            disk_stats: Mutex::default(),
+        })
     }
 
-    fn with(shared: Shared) -> Self {
+    fn from_shared(shared: SharedScrubState) -> Self {
         Self {
             disks: PerDisk::new(Arc::clone(shared.chunks.local()), shared.env.clock.clone()),
             shared: Arc::new(shared),
@@ -48,8 +59,9 @@ impl Job for Scrub {
     }
 
     fn progress(&self) -> Progress {
-        let Counts { began, read, of, damaged, .. } = self.shared.figures.snapshot().scrub;
-        let doing = if began.is_some() { "verifying all chunks" } else { "waiting for the next pass" };
-        Progress { doing: doing.to_owned(), counts: vec![("read", read), ("of", of), ("damaged", damaged)] }
+        let DiskScrubStats { started_at, chunks_read: read, chunks_total: total, chunks_damaged: damaged, .. } =
+            self.shared.stats.snapshot().scrub;
+        let activity = if started_at.is_some() { "verifying all chunks" } else { "waiting for the next pass" };
+        Progress { activity: activity.to_owned(), counts: vec![("read", read), ("of", total), ("damaged", damaged)] }
     }
 }

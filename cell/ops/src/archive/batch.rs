@@ -1,112 +1,122 @@
-//! PutObjects and GetObjects: many small objects in one request. Each succeeds or fails by itself.
+//! PutObjects and GetObjects: many small objects in one request. Each object succeeds or fails independently.
 
-use super::{ArchiveError, OwnBucket, Results, require_distinct, stage, without_budgets};
+use super::{ArchiveError, CallerBucket, Results, admit_stage, require_distinct, without_budgets};
 use crate::{
     Caller, NodeContext, OpError,
-    body::{Body, StatedChecksum},
-    budget::Share,
+    body::{Body, DeclaredChecksum},
+    budget::BudgetShare,
     data_keys::RequestedEncryption,
     etag, put_object,
     store::{self, Content},
 };
-use bulkhead_cell_admission::cost::{Cost, Declared};
+use bulkhead_cell_admission::cost::{Cost, DeclaredSize};
 use bulkhead_cell_index::{
-    command::{Condition, Refusal},
+    command::{Condition, Rejection},
     record::{ChecksumAlgorithm, Object},
 };
 use bulkhead_cell_limits::archive::{BATCH_TIME_MAX, ITEMS_IN_FLIGHT_MAX};
-use bulkhead_model::refusal::Reason;
-use bulkhead_pieces::{limits::BATCH_BYTES_MAX, messages::Fetched};
+use bulkhead_model::rejection::Reason;
+use bulkhead_pieces::{limits::BATCH_BYTES_MAX, messages::FetchedObject};
 use bulkhead_s3::Work;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 
 /// The settings for all objects that a batch writes.
 #[derive(Debug, Clone)]
-pub struct Writes {
+pub struct WriteOptions {
     pub bucket: String,
     pub condition: Condition,
     pub encryption: RequestedEncryption,
 }
 
-/// Returns the ETags. The caller holds the memory for the objects and their encrypted copies.
+/// Writes the objects and returns their ETags. The caller holds the memory for the objects and their encrypted copies.
 ///
 /// # Errors
-/// When the whole batch is refused.
+/// Fails if the whole batch is rejected.
 pub async fn put(
     cell: &NodeContext,
     caller: &Caller,
-    writes: &Writes,
+    options: &WriteOptions,
     objects: Vec<(String, Bytes)>,
 ) -> Result<Results<String>, ArchiveError> {
     require_distinct(objects.iter().map(|(key, _)| key))?;
     if objects.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > BATCH_BYTES_MAX {
         return Err(ArchiveError::BatchTooLarge);
     }
-    OwnBucket::open(cell, caller, &writes.bucket).await?;
-    let (cell, end) = (&without_budgets(cell), cell.env.clock.now() + BATCH_TIME_MAX);
-    let put = |n, key, bytes| async move {
-        if cell.env.clock.now() > end {
+
+    CallerBucket::open(cell, caller, &options.bucket).await?;
+    let batch_deadline = cell.env.clock.now() + BATCH_TIME_MAX;
+    let cell = &without_budgets(cell);
+    let put_one = |n, key, bytes| async move {
+        if cell.env.clock.now() > batch_deadline {
             return Err(OpError::Overloaded(Reason::Deadline).into());
         }
+
         let mut body = Body::from_bytes(bytes);
-        body.stated.checksum = Some(StatedChecksum::unstated(ChecksumAlgorithm::Crc64Nvme));
-        let _held = stage(caller, Cost::of(Work::Store, &Declared { body: body.len, keys: None })).await?;
-        let request = caller.nth_request(n);
+        body.declared.checksum = Some(DeclaredChecksum::undeclared(ChecksumAlgorithm::Crc64Nvme));
+        let _permit =
+            admit_stage(caller, Cost::for_request(Work::Store, &DeclaredSize { body_bytes: body.len, max_keys: None }))
+                .await?;
+        let request_id = caller.nth_request_id(n);
         let deadline = cell.commit_deadline();
-        let caller = Caller { request, deadline, admitted: None, ..caller.clone() };
-        let Writes { bucket, condition, encryption } = writes.clone();
+        let caller = Caller { request_id, deadline, admission: None, ..caller.clone() };
+        let WriteOptions { bucket, condition, encryption } = options.clone();
         let request = put_object::Request { condition, encryption, ..put_object::Request::new(bucket, key, body) };
+
         match put_object::run(cell, &caller, request).boxed().await {
-            // The router cannot resend a part of a batch.
-            Err(OpError::Refused(Refusal::Moved { .. })) => Err(OpError::Overloaded(Reason::AccountMoves).into()),
-            put => Ok::<_, ArchiveError>(etag::show(&put?.etag)),
+            // Report a retryable error for this object instead of `Moved`, because the router cannot resend only a part
+            // of a batch to the new cell.
+            Err(OpError::Rejected(Rejection::Moved { .. })) => Err(OpError::Overloaded(Reason::AccountMoves).into()),
+            result => Ok::<_, ArchiveError>(etag::format(&result?.etag)),
         }
     };
-    let puts = objects.into_iter().enumerate().map(|(n, (key, bytes))| put(n, key, bytes).boxed()).collect();
+
+    let puts = objects.into_iter().enumerate().map(|(n, (key, bytes))| put_one(n, key, bytes).boxed()).collect();
     Ok(run_all(puts).await)
 }
 
-/// Returns the objects, and the memory for them and for the response.
+/// Returns the objects, and the share of the memory budget that is reserved for them and for the response.
 ///
 /// # Errors
-/// When the whole batch is refused.
+/// Fails if the whole batch is rejected.
 pub async fn get(
     cell: &NodeContext,
     caller: &Caller,
     bucket: &str,
     keys: Vec<String>,
-) -> Result<(Results<Fetched>, Share), OpError> {
-    let bucket = &OwnBucket::open(cell, caller, bucket).await?;
-    let held = stage(caller, Cost::units_of(keys.len() as u64)).await?;
-    let found = bucket.look_up(cell, caller, |bucket, caller| Ok(select(bucket, caller, keys))).await?;
-    drop(held);
-    let bytes: u64 = found.iter().flatten().map(|(_, object)| object.len).sum();
-    let share = cell.budgets.outgoing.of(caller.account).take_up_to(2 * bytes).await?;
+) -> Result<(Results<FetchedObject>, BudgetShare), OpError> {
+    let bucket = &CallerBucket::open(cell, caller, bucket).await?;
+    let permit = admit_stage(caller, Cost::from_units(keys.len() as u64)).await?;
+    let lookups = bucket.look_up(cell, caller, |bucket, caller| Ok(look_up_objects(bucket, caller, keys))).await?;
+    drop(permit);
+
+    let bytes: u64 = lookups.iter().flatten().map(|(_, object)| object.len).sum();
+    let share = cell.budgets.outgoing.for_account(caller.account).take_up_to(2 * bytes).await?;
     let cell = &without_budgets(cell);
-    let fetch = |found: Result<(String, Object), ArchiveError>| async move {
-        let (key, object) = found?;
+    let fetch = |lookup: Result<(String, Object), ArchiveError>| async move {
+        let (key, object) = lookup?;
         let data_key = bucket.data_key(cell, caller, &key, &object).boxed().await?;
-        let etag = etag::show(&object.etag);
-        let all = 0..object.len;
-        let slices = store::read(cell, caller, &bucket.view, Content::of(object, data_key), all).await?;
-        let slices: Vec<Bytes> = slices.try_collect().await.map_err(|fault| fault.0)?;
-        Ok::<_, ArchiveError>(Fetched { etag, bytes: slices.concat().into() })
+        let etag = etag::format(&object.etag);
+        let range = 0..object.len;
+        let slices = store::read(cell, caller, &bucket.view, Content::from_object(object, data_key), range).await?;
+        let slices: Vec<Bytes> = slices.try_collect().await.map_err(|error| error.0)?;
+        Ok::<_, ArchiveError>(FetchedObject { etag, bytes: slices.concat().into() })
     };
-    let fetches = found.into_iter().map(|found| fetch(found).boxed()).collect();
+
+    let fetches = lookups.into_iter().map(|lookup| fetch(lookup).boxed()).collect();
     Ok((run_all(fetches).await, share))
 }
 
-/// The objects that the caller may read and that fit in the response.
-fn select(bucket: &OwnBucket, caller: &Caller, keys: Vec<String>) -> Results<(String, Object)> {
-    let mut room = BATCH_BYTES_MAX as u64;
-    let select = |key: String| {
+/// Looks up each key. Returns an error for an object that the caller may not read or that does not fit in the response.
+fn look_up_objects(bucket: &CallerBucket, caller: &Caller, keys: Vec<String>) -> Results<(String, Object)> {
+    let mut remaining_bytes = BATCH_BYTES_MAX as u64;
+    let look_up_object = |key: String| {
         crate::validate::key(&key)?;
-        let object = bucket.readable(caller, &key)?;
-        room = room.checked_sub(object.len).ok_or(ArchiveError::BatchTooLarge)?;
+        let object = bucket.readable_object(caller, &key)?;
+        remaining_bytes = remaining_bytes.checked_sub(object.len).ok_or(ArchiveError::BatchTooLarge)?;
         Ok((key, object))
     };
-    keys.into_iter().map(select).collect()
+    keys.into_iter().map(look_up_object).collect()
 }
 
 /// Runs a few items at a time, and returns their results in order.

@@ -1,22 +1,22 @@
 //! CopyObjects: copies objects by reference in one command, without reading their bytes.
 
 use super::{
-    ArchiveError, OwnBucket, Results,
-    batch::{Writes, run_all},
-    require_distinct, stage,
+    ArchiveError, CallerBucket, Results, admit_stage,
+    batch::{WriteOptions, run_all},
+    require_distinct,
 };
 use crate::{
     Caller, NodeContext, OpError,
     authorise::authorise,
     bucket,
-    context::{replayed, unexpected},
-    data_keys::{self, Method},
-    etag, store, upgrade, validate, written,
+    context::{recorded_outcome, unexpected_result},
+    data_keys::{self, EncryptionMethod},
+    etag, staged_data, store, upgrade, validate,
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
     apply::condition,
-    command::{Command, Condition, Done},
+    command::{Command, CommandResponse, Condition},
     encryption::{Encryption, KeyKind},
     format::V14,
     manifest,
@@ -31,15 +31,16 @@ use futures::FutureExt as _;
 
 pub enum Response {
     Copied,
-    /// Nothing was copied. Has the ETag of each source that could be.
-    Refused(Results<String>),
+    /// Nothing was copied. Contains the ETag of each source that could have been copied, and the error of each other
+    /// source.
+    Rejected(Results<String>),
 }
 
-/// The source and destination keys of a request.
+/// Returns the source and destination keys of a request.
 ///
 /// # Errors
-/// When a key is invalid or repeated.
-pub fn keys(CopyObjects { from, to, names, .. }: &CopyObjects) -> Result<Vec<[String; 2]>, OpError> {
+/// Fails if a key is invalid or repeated.
+pub fn key_pairs(CopyObjects { from, to, names, .. }: &CopyObjects) -> Result<Vec<[String; 2]>, OpError> {
     let mut pairs = Vec::new();
     for name in names {
         let pair = [from, to].map(|prefix| format!("{prefix}{name}"));
@@ -51,106 +52,121 @@ pub fn keys(CopyObjects { from, to, names, .. }: &CopyObjects) -> Result<Vec<[St
 }
 
 /// # Errors
-/// Nothing was copied, unless the error is [`OpError::Unknown`].
+/// After any error other than [`OpError::Unknown`], nothing was copied.
 pub async fn run(
     cell: &NodeContext,
     caller: &Caller,
-    writes: &Writes,
+    options: &WriteOptions,
     keys: Vec<[String; 2]>,
     digest: [u8; 32],
 ) -> Result<Response, OpError> {
-    upgrade::require(cell, caller, V14, "CopyObjects").await?;
-    let copied = |done| if done == Done::Ok { Ok(Response::Copied) } else { Err(unexpected(&done)) };
-    let bucket = &OwnBucket::open(cell, caller, &writes.bucket).await?;
-    if let Some(outcome) = replayed(&bucket.view, caller)? {
-        return copied(outcome?);
+    upgrade::require_format(cell, caller, V14, "CopyObjects").await?;
+    let to_response =
+        |result| if result == CommandResponse::Ok { Ok(Response::Copied) } else { Err(unexpected_result(&result)) };
+    let bucket = &CallerBucket::open(cell, caller, &options.bucket).await?;
+    if let Some(outcome) = recorded_outcome(&bucket.view, caller)? {
+        return to_response(outcome?);
     }
-    // An empty batch would reach the log without any permission.
+
+    // Return early for an empty batch. Permissions are checked per object, so it would otherwise reach the Raft log
+    // without any check.
     if keys.is_empty() {
         return Ok(Response::Copied);
     }
-    store::check_room(cell)?;
+
+    store::check_disk_space(cell)?;
     let sse_s3 = &Encryption::new(cell.account_key(caller, bucket.record.owner).await?.id, KeyKind::Account);
-    let _held = stage(caller, Cost::units_of(COST_COMMIT + keys.len() as u64)).await?;
-    let caller = &Caller { call: Some(Call::CopyObject), admitted: None, ..caller.clone() };
+    let _permit = admit_stage(caller, Cost::from_units(COST_COMMIT + keys.len() as u64)).await?;
+    let caller = &Caller { call: Some(Call::CopyObject), admission: None, ..caller.clone() };
     let node = cell.clone();
-    let condition = writes.condition.clone();
-    let found = bucket.look_up(cell, caller, move |bucket, caller| Ok(find(&node, bucket, caller, &condition, keys)));
-    let check =
-        |found: Result<Item, ArchiveError>| async move { found?.with_same_key(cell, bucket, writes, sse_s3).await };
-    let checks = found.await?.into_iter().map(|found| check(found).boxed()).collect();
+    let condition = options.condition.clone();
+    let lookup = bucket
+        .look_up(cell, caller, move |bucket, caller| Ok(authorise_copies(&node, bucket, caller, &condition, keys)));
+    let check = |lookup: Result<AuthorisedCopy, ArchiveError>| async move {
+        lookup?.into_object_copy(cell, bucket, options, sse_s3).await
+    };
+    let checks = lookup.await?.into_iter().map(|lookup| check(lookup).boxed()).collect();
     let copies: Results<ObjectCopy> = run_all(checks).await;
-    let etags = copies.iter().flatten().map(|copy| etag::show(&copy.etag)).collect::<Vec<_>>();
+    let etags = copies.iter().flatten().map(|copy| etag::format(&copy.etag)).collect::<Vec<_>>();
     if etags.len() < copies.len() || etags_digest(etags) != digest {
-        return Ok(Response::Refused(copies.into_iter().map(|copy| Ok(etag::show(&copy?.etag))).collect()));
+        return Ok(Response::Rejected(copies.into_iter().map(|copy| Ok(etag::format(&copy?.etag))).collect()));
     }
-    let condition = writes.condition.clone();
+
+    let condition = options.condition.clone();
     let copies = copies.into_iter().flatten().collect();
     let command = Command::Share(ShareCommand::CopyObjects { bucket: bucket.record.id, condition, copies });
-    copied(cell.execute(caller, caller.request, command, cell.commit_deadline()).await?)
+    to_response(cell.execute(caller, caller.request_id, command, cell.commit_deadline()).await?)
 }
 
 /// An authorised copy.
-struct Item {
+struct AuthorisedCopy {
     caller: Caller,
     keys: [String; 2],
     source: Object,
 }
 
-fn find(
+fn authorise_copies(
     cell: &NodeContext,
-    bucket: &OwnBucket,
+    bucket: &CallerBucket,
     caller: &Caller,
     condition: &Condition,
     keys: Vec<[String; 2]>,
-) -> Results<Item> {
-    let OwnBucket { view, name, record } = bucket;
-    let mut weight = 0u32;
-    let find = |[from, to]: [String; 2]| {
-        // The last record may exceed the bound, so that any object can be copied.
-        if weight >= WRITE_WEIGHT_MAX {
+) -> Results<AuthorisedCopy> {
+    let CallerBucket { view, name, record } = bucket;
+    let mut manifest_bytes = 0u32;
+    let authorise_copy = |[from, to]: [String; 2]| {
+        // Check the limit before adding this object, so that a single object of any size can be copied.
+        if manifest_bytes >= WRITE_WEIGHT_MAX {
             return Err(ArchiveError::BatchTooLarge);
         }
+
         let caller = caller.with_values(ValueList::default().with(&Key::CopySource, [format!("{name}/{from}")]));
         authorise(view, &caller, Call::CopyObject, record, (name, &to).into())?;
-        let source = bucket.readable(&caller, &from)?;
+        let source = bucket.readable_object(&caller, &from)?;
         if *condition != Condition::default() {
             let current = view.object(record.id, &to).map_err(OpError::from)?;
             condition::check(condition, current.map(|object| object.etag)).map_err(OpError::from)?;
         }
+
         let runs = source.runs(0..source.len);
         if let Layout::Segments(segments) = &source.layout {
-            weight = weight.saturating_add(manifest::weight(segments.len(), runs.len() + source.parts.len()));
+            manifest_bytes =
+                manifest_bytes.saturating_add(manifest::weight(segments.len(), runs.len() + source.parts.len()));
         }
-        if runs.iter().any(|run| written::may_be_lost(cell, run)) {
+
+        if runs.iter().any(|run| staged_data::may_be_lost(cell, run)) {
             return Err(ArchiveError::NotShareable("its data is damaged"));
         }
-        Ok(Item { caller, keys: [from, to], source })
+        Ok(AuthorisedCopy { caller, keys: [from, to], source })
     };
-    keys.into_iter().map(find).collect()
+
+    keys.into_iter().map(authorise_copy).collect()
 }
 
-impl Item {
-    /// A copy keeps the encryption of its source, so that must be the encryption that a PUT would choose.
-    async fn with_same_key(
+impl AuthorisedCopy {
+    /// Builds the command's entry for this copy. A copy keeps the encryption of its source, so this fails unless a PUT
+    /// of the destination would choose the same encryption.
+    async fn into_object_copy(
         self,
         cell: &NodeContext,
-        bucket: &OwnBucket,
-        writes: &Writes,
+        bucket: &CallerBucket,
+        options: &WriteOptions,
         sse_s3: &Encryption,
     ) -> Result<ObjectCopy, ArchiveError> {
         let Self { caller, keys: [from, to], source } = self;
-        let chosen = match writes.encryption.method {
-            Some(Method::Account) => Some(sse_s3.clone()),
+        let new_encryption = match options.encryption.method {
+            Some(EncryptionMethod::Account) => Some(sse_s3.clone()),
             None if !bucket.record.encryption.has_default_key() => Some(sse_s3.clone()),
-            Some(Method::Named { .. } | Method::Customer(_)) | None => {
+            Some(EncryptionMethod::Named { .. } | EncryptionMethod::Customer(_)) | None => {
                 bucket.data_key(cell, &caller, &from, &source).boxed().await?;
                 let target = bucket::for_write(cell, &caller, Call::CopyObject, (&bucket.name, &to)).boxed().await?;
-                let chosen = data_keys::choose(cell, &caller, &target, &writes.encryption, true).boxed().await?;
-                chosen.key.map(|key| key.encryption)
+                let new_encryption =
+                    data_keys::select(cell, &caller, &target, &options.encryption, true).boxed().await?;
+                new_encryption.key.map(|key| key.encryption)
             }
         };
-        match source.encryption.zip(chosen) {
+
+        match source.encryption.zip(new_encryption) {
             Some((old, new)) if old.account_key == new.account_key && old.kind == new.kind => {
                 Ok(ObjectCopy { from, to, etag: source.etag, modified: source.modified })
             }

@@ -1,16 +1,18 @@
-//! Turns the steps of a delta upload into bytes. Like a copy, a reference reads a few slices ahead outside the memory budgets.
+//! Expands the steps of a delta upload into bytes. A step is a literal, a run of zeros, or a reference to pieces (byte
+//! ranges identified by fingerprints) of a stored object. Like a copy, a reference reads a few slices ahead without
+//! charging them to the memory budgets.
 
-use super::{ArchiveError, OwnBucket, not_own, stage, without_budgets};
+use super::{ArchiveError, CallerBucket, admit_stage, foreign_bucket_error, without_budgets};
 use crate::{
     Caller, NodeContext, OpError,
-    context::off_thread,
+    context::run_blocking,
     dedup::fingerprint_key,
     download_body::ReadStream,
     store::{self, Content},
     validate,
 };
 use bulkhead_cell_admission::cost::Cost;
-use bulkhead_cell_index::command::Refusal;
+use bulkhead_cell_index::command::Rejection;
 use bulkhead_cell_limits::{COST_VIEW, READ_SLICE_BYTES};
 use bulkhead_pieces::{
     Fingerprint, FingerprintKey, PIECE_BYTES_MAX,
@@ -24,10 +26,10 @@ use futures::{
 };
 use std::collections::VecDeque;
 
-/// The bytes of a step. No byte of a piece is returned before its fingerprint is verified.
+/// Returns the bytes of a step. No byte of a piece is returned before its fingerprint is verified.
 ///
 /// # Errors
-/// When the caller may not read the source of a reference, or the source lacks the bytes.
+/// Fails if the caller may not read the source of a reference, or the source lacks the bytes.
 pub async fn expand(
     cell: &NodeContext,
     caller: &Caller,
@@ -36,84 +38,100 @@ pub async fn expand(
     Ok(match step {
         Step::Literal(bytes) => stream::iter([Ok(bytes.freeze())]).boxed(),
         Step::Zeros(len) => {
-            let zeros = move |at| vec![0; usize::try_from(len - at).unwrap_or(usize::MAX).min(PIECE_BYTES_MAX)];
-            stream::iter((0..len).step_by(PIECE_BYTES_MAX).map(move |at: u64| Ok(zeros(at).into()))).boxed()
+            let zeros = move |offset| vec![0; usize::try_from(len - offset).unwrap_or(usize::MAX).min(PIECE_BYTES_MAX)];
+            stream::iter((0..len).step_by(PIECE_BYTES_MAX).map(move |offset: u64| Ok(zeros(offset).into()))).boxed()
         }
         Step::Reference(reference) => {
-            // The client decides when a step arrives.
+            // The client decides when a step arrives, so each reference gets a new deadline.
             let caller = Caller { deadline: cell.commit_deadline(), ..caller.clone() };
-            stream::try_unfold(Verifier::open(cell, &caller, reference).await?, Verifier::next).boxed()
+            stream::try_unfold(PieceReader::open(cell, &caller, reference).await?, PieceReader::next).boxed()
         }
     })
 }
 
-/// Reads the pieces of a reference.
-struct Verifier {
+/// Reads the pieces of a reference from the source object, and verifies their fingerprints.
+struct PieceReader {
     cell: NodeContext,
     key: FingerprintKey,
-    /// The source and the offset of the next piece, for errors.
-    object: String,
+    /// The name of the source object and the offset of the next piece, for error messages.
+    object_name: String,
     offset: u64,
     pieces: VecDeque<(u32, Fingerprint)>,
     slices: ReadStream,
     /// The unused bytes of the last slice.
-    rest: Bytes,
+    unread_bytes: Bytes,
 }
 
-impl Verifier {
+impl PieceReader {
     async fn open(cell: &NodeContext, caller: &Caller, reference: Reference) -> Result<Self, ArchiveError> {
         let end = reference.end();
         let Reference { source: ObjectName { bucket, key }, offset, pieces } = reference;
         validate::key(&key)?;
-        let object = format!("{bucket}/{key}");
-        let invalid = |why| ArchiveError::InvalidPiece { object: object.clone(), offset, why };
+
+        let object_name = format!("{bucket}/{key}");
+        let invalid = |reason| ArchiveError::InvalidPiece { object: object_name.clone(), offset, reason };
         if pieces.iter().any(|(len, _)| *len as usize > PIECE_BYTES_MAX) {
             return Err(invalid("a piece is larger than 256 KiB"));
         }
-        let held = stage(caller, Cost::units_of(COST_VIEW)).await?;
-        let bucket = match OwnBucket::open(cell, caller, &bucket).await {
-            Err(OpError::Refused(Refusal::NoSuchBucket)) => Err(not_own(&bucket)),
-            opened => opened,
+
+        let permit = admit_stage(caller, Cost::from_units(COST_VIEW)).await?;
+        let bucket = match CallerBucket::open(cell, caller, &bucket).await {
+            Err(OpError::Rejected(Rejection::NoSuchBucket)) => Err(foreign_bucket_error(&bucket)),
+            result => result,
         }?;
-        let source = match bucket.readable(caller, &key) {
-            Err(OpError::Refused(Refusal::NoSuchKey | Refusal::IsMarker { .. })) => {
+
+        let source = match bucket.readable_object(caller, &key) {
+            Err(OpError::Rejected(Rejection::NoSuchKey | Rejection::IsMarker { .. })) => {
                 return Err(invalid("the object does not exist"));
             }
             Ok(source) if source.len < end => return Err(invalid("the object is too short")),
-            found => found?,
+            result => result?,
         };
-        drop(held);
+
+        drop(permit);
         let data_key = bucket.data_key(cell, caller, &key, &source).await?;
         let key = fingerprint_key(&cell.account_key(caller, bucket.record.owner).await?.secret);
         let cell = without_budgets(cell);
-        let slices = store::read(&cell, caller, &bucket.view, Content::of(source, data_key), offset..end).await;
-        let slices = slices.map_err(|error| unreadable(&object, offset, error))?;
-        Ok(Self { cell, key, object, offset, pieces: pieces.into(), slices, rest: Bytes::new() })
+        let slices =
+            store::read(&cell, caller, &bucket.view, Content::from_object(source, data_key), offset..end).await;
+        let slices = slices.map_err(|error| read_error(&object_name, offset, error))?;
+        Ok(Self { cell, key, object_name, offset, pieces: pieces.into(), slices, unread_bytes: Bytes::new() })
     }
 
-    /// The next pieces, about one slice of them.
+    /// Reads and verifies the next pieces, about [`READ_SLICE_BYTES`] in total. Returns `None` after the last piece.
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, ArchiveError> {
-        let mut expected = Vec::new();
+        let mut expected_pieces = Vec::new();
         let mut len = 0;
         while len < READ_SLICE_BYTES as usize
-            && let Some((piece, fingerprint)) = self.pieces.pop_front()
+            && let Some((piece_len, fingerprint)) = self.pieces.pop_front()
         {
-            expected.push((len..len + piece as usize, fingerprint));
-            len += piece as usize;
+            expected_pieces.push((len..len + piece_len as usize, fingerprint));
+            len += piece_len as usize;
         }
-        if expected.is_empty() {
+
+        if expected_pieces.is_empty() {
             return Ok(None);
         }
-        let bytes = self.read(len).await.map_err(|error| unreadable(&self.object, self.offset, error))?;
+
+        let bytes = self.read(len).await.map_err(|error| read_error(&self.object_name, self.offset, error))?;
         let key = self.key.clone();
-        let read = bytes.clone();
-        let compare =
-            move || Ok(expected.into_iter().find(|(at, stated)| key.fingerprint(&read[at.clone()]) != *stated));
-        if let Some((at, _)) = off_thread(&self.cell, compare).await? {
-            let object = self.object;
-            let offset = self.offset + at.start as u64;
-            return Err(ArchiveError::InvalidPiece { object, offset, why: "it has another fingerprint" });
+        let bytes_to_verify = bytes.clone();
+        let find_mismatch = move || {
+            Ok(expected_pieces.into_iter().find(|(range, expected_fingerprint)| {
+                key.fingerprint(&bytes_to_verify[range.clone()]) != *expected_fingerprint
+            }))
+        };
+
+        if let Some((range, _)) = run_blocking(&self.cell, find_mismatch).await? {
+            let object_name = self.object_name;
+            let offset = self.offset + range.start as u64;
+            return Err(ArchiveError::InvalidPiece {
+                object: object_name,
+                offset,
+                reason: "it has another fingerprint",
+            });
         }
+
         self.offset += len as u64;
         Ok(Some((bytes, self)))
     }
@@ -121,19 +139,22 @@ impl Verifier {
     async fn read(&mut self, len: usize) -> Result<Bytes, OpError> {
         let mut bytes = BytesMut::with_capacity(len);
         while bytes.len() < len {
-            if self.rest.is_empty() {
-                let slice = self.slices.try_next().await.map_err(|fault| fault.0)?;
-                self.rest = slice.ok_or_else(|| OpError::Internal("an object is shorter than its record".into()))?;
+            if self.unread_bytes.is_empty() {
+                let slice = self.slices.try_next().await.map_err(|error| error.0)?;
+                self.unread_bytes =
+                    slice.ok_or_else(|| OpError::Internal("an object is shorter than its record".into()))?;
             }
-            bytes.extend_from_slice(&self.rest.split_to(self.rest.len().min(len - bytes.len())));
+            bytes.extend_from_slice(&self.unread_bytes.split_to(self.unread_bytes.len().min(len - bytes.len())));
         }
+
         Ok(bytes.freeze())
     }
 }
 
-/// A retry helps if nodes are busy or unreachable, but not if no copy is intact.
-fn unreadable(object: &str, offset: u64, error: OpError) -> ArchiveError {
-    let OpError::Internal(why) = error else { return error.into() };
-    tracing::warn!(%why, "cannot read a piece that a delta references");
-    ArchiveError::DamagedPiece { object: object.to_owned(), offset }
+/// Converts a read error. An internal error means that no copy is intact, so the client is told to send the bytes
+/// instead. Other errors, such as busy or unreachable nodes, are passed on so that the client retries.
+fn read_error(object_name: &str, offset: u64, error: OpError) -> ArchiveError {
+    let OpError::Internal(reason) = error else { return error.into() };
+    tracing::warn!(why = %reason, "cannot read a piece that a delta references");
+    ArchiveError::DamagedPiece { object: object_name.to_owned(), offset }
 }

@@ -1,6 +1,8 @@
-//! The calls of `docs/reference/archive-protocol.md`. Only the account that owns a bucket can use them.
+//! Implements the calls of the archive protocol (`docs/reference/archive-protocol.md`), with which a client uploads
+//! only the pieces of data that the cell does not have yet. Only the account that owns a bucket can use them.
 //!
-//! A fingerprint grants no access. Every piece is listed, found or referenced through an object that the caller may read at that moment.
+//! A piece's fingerprint grants no access. Every piece is listed, found or referenced through an object that the caller
+//! may read at that moment.
 
 pub mod batch;
 pub mod copy;
@@ -11,13 +13,13 @@ use crate::{
     Caller, NodeContext, OpError,
     authorise::{authorise, hide_absence},
     budget::Budgets,
-    context::off_thread,
-    data_keys::{self, DataKey, Place},
+    context::run_blocking,
+    data_keys::{self, DataKey, ObjectLocation},
     read,
 };
 use bulkhead_cell_admission::{HeldUnits, cost::Cost};
 use bulkhead_cell_index::{
-    command::Refusal,
+    command::Rejection,
     record::{Bucket, Object},
     view::IndexView,
 };
@@ -28,8 +30,8 @@ use std::sync::Arc;
 pub enum ArchiveError {
     #[error(transparent)]
     Op(#[from] OpError),
-    #[error("The piece at byte {offset} of {object} cannot be used: {why}. Send its bytes instead.")]
-    InvalidPiece { object: String, offset: u64, why: &'static str },
+    #[error("The piece at byte {offset} of {object} cannot be used: {reason}. Send its bytes instead.")]
+    InvalidPiece { object: String, offset: u64, reason: &'static str },
     #[error("The stored data of {object} is damaged at or after byte {offset}. Send the bytes instead of a reference.")]
     DamagedPiece { object: String, offset: u64 },
     #[error("the object does not fit in the batch")]
@@ -43,31 +45,35 @@ pub type Results<T> = Vec<Result<T, ArchiveError>>;
 
 /// A bucket of the caller's account in a linearizable view.
 #[derive(Clone)]
-struct OwnBucket {
+struct CallerBucket {
     view: Arc<IndexView>,
     name: String,
     record: Bucket,
 }
 
-impl OwnBucket {
+impl CallerBucket {
     async fn open(cell: &NodeContext, caller: &Caller, name: &str) -> Result<Self, OpError> {
         Self::in_view(Arc::new(cell.view(caller).await?), caller, name)
     }
 
     fn in_view(view: Arc<IndexView>, caller: &Caller, name: &str) -> Result<Self, OpError> {
-        let record = view.bucket(name)?.ok_or(Refusal::NoSuchBucket)?;
-        if caller.is_of(record.owner) { Ok(Self { view, name: name.to_owned(), record }) } else { Err(not_own(name)) }
+        let record = view.bucket(name)?.ok_or(Rejection::NoSuchBucket)?;
+        if caller.belongs_to(record.owner) {
+            Ok(Self { view, name: name.to_owned(), record })
+        } else {
+            Err(foreign_bucket_error(name))
+        }
     }
 
     /// The current object, if GetObject would find it.
-    fn readable(&self, caller: &Caller, key: &String) -> Result<Object, OpError> {
+    fn readable_object(&self, caller: &Caller, key: &String) -> Result<Object, OpError> {
         let Self { view, name, record } = self;
         authorise(view, caller, Call::GetObject, record, (name, key).into())?;
-        let found = read::find(view, record, key, None);
-        Ok(found.map_err(|error| hide_absence(view, caller, record, name, error))?.object)
+        let result = read::find(view, record, key, None);
+        Ok(result.map_err(|error| hide_absence(view, caller, record, name, error))?.object)
     }
 
-    /// The key of an object, if the caller may use it.
+    /// Returns the encryption key of an object, if the caller may use it.
     async fn data_key(
         &self,
         cell: &NodeContext,
@@ -75,8 +81,8 @@ impl OwnBucket {
         key: &str,
         object: &Object,
     ) -> Result<Option<DataKey>, OpError> {
-        let place = Place { owner: self.record.owner, bucket: &self.name, key };
-        data_keys::open(cell, caller, &self.view, (place, object.encryption.as_ref()), None).await
+        let location = ObjectLocation { owner: self.record.owner, bucket: &self.name, key };
+        data_keys::load_for_object(cell, caller, &self.view, (location, object.encryption.as_ref()), None).await
     }
 
     /// Runs many lookups on the blocking pool.
@@ -88,28 +94,30 @@ impl OwnBucket {
     ) -> Result<T, OpError> {
         let bucket = self.clone();
         let caller = caller.clone();
-        off_thread(cell, move || work(&bucket, &caller)).await
+        run_blocking(cell, move || work(&bucket, &caller)).await
     }
 }
 
-pub fn not_own(bucket: &str) -> OpError {
-    let why = format!("The archive protocol works only with buckets of your own account, and {bucket} is not one.");
-    OpError::AccessDenied(Some(why.into()))
+pub fn foreign_bucket_error(bucket: &str) -> OpError {
+    let reason = format!("The archive protocol works only with buckets of your own account, and {bucket} is not one.");
+    OpError::AccessDenied(Some(reason.into()))
 }
 
-/// Waits for admission. The duration of the work does not affect the node's concurrency limit.
-async fn stage(caller: &Caller, cost: Cost) -> Result<Option<HeldUnits>, OpError> {
+/// Waits until admission control admits work of this cost. The work is not used as a latency sample, so its duration
+/// does not affect the node's concurrency limit.
+async fn admit_stage(caller: &Caller, cost: Cost) -> Result<Option<HeldUnits>, OpError> {
     Ok(caller.stage(cost).await?.map(HeldUnits::untimed))
 }
 
-/// The node for work whose memory is already counted. Requests that held some memory while waiting for more could deadlock.
+/// Returns a context with unlimited memory budgets, for work whose memory is already reserved. Reserving it again could
+/// deadlock, because requests would hold some memory while waiting for more.
 fn without_budgets(cell: &NodeContext) -> NodeContext {
     NodeContext { budgets: Budgets::new(u64::MAX), ..cell.clone() }
 }
 
-/// The order of two writes to one key would be undefined.
+/// Rejects empty or repeated keys, because the order of two writes to one key would be undefined.
 fn require_distinct<'k>(keys: impl IntoIterator<Item = &'k String>) -> Result<(), OpError> {
-    let mut seen = std::collections::BTreeSet::new();
-    let are_distinct = keys.into_iter().all(|key| !key.is_empty() && seen.insert(key));
+    let mut seen_keys = std::collections::BTreeSet::new();
+    let are_distinct = keys.into_iter().all(|key| !key.is_empty() && seen_keys.insert(key));
     are_distinct.then_some(()).ok_or(OpError::InvalidRequest("The keys in a batch must be distinct and not empty."))
 }

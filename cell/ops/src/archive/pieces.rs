@@ -1,10 +1,14 @@
-//! ListPieces, GetPieceFilter and FindPieces: tell a client which pieces it need not send. A piece that they omit only costs bandwidth.
+//! ListPieces, GetPieceFilter and FindPieces: tell a client which pieces (units of deduplication) it need not send. If
+//! a response omits a piece, the only cost is bandwidth.
+//!
+//! Pieces are stored in blobs called packs, each with a table of its pieces. A hint is an index entry that maps a
+//! fingerprint to the pack that probably has the piece.
 
-use super::{OwnBucket, stage};
+use super::{CallerBucket, admit_stage};
 use crate::{
     Caller, NodeContext, OpError,
     authorise::{authorise, authorise_in_account},
-    context::off_thread,
+    context::run_blocking,
     dedup::{
         fingerprint_key,
         pack::{self, Entry},
@@ -16,7 +20,7 @@ use crate::{
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
-    command::Refusal,
+    command::Rejection,
     format::V14,
     keys,
     manifest::{Run, Source},
@@ -34,15 +38,17 @@ use bulkhead_pieces::{
     messages::{FoundPieces, ObjectName, Piece, PieceFilter, PieceList},
 };
 use bulkhead_policy::{Key, ValueList};
-use bulkhead_replica::Reader as _;
+use bulkhead_raft_store::Reader as _;
 use bulkhead_s3::Call;
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map},
     sync::Arc,
 };
 
+/// Handles ListPieces: returns a page of the pieces of an object, starting at `offset`.
+///
 /// # Errors
-/// As GetObject.
+/// Fails in the same cases as GetObject.
 pub async fn list(
     cell: &NodeContext,
     caller: &Caller,
@@ -50,69 +56,80 @@ pub async fn list(
     mut offset: u64,
 ) -> Result<PieceList, OpError> {
     let (bucket, blobs) = open(cell, caller, &name.bucket).await?;
-    let object = bucket.readable(caller, &name.key)?;
+    let object = bucket.readable_object(caller, &name.key)?;
     let mut pieces = Vec::new();
     let mut tables = BTreeMap::new();
     for run in object.runs(offset..object.len) {
         if let Some(pack) = run.source.filter(|source| source.pieces > 0) {
             let is_full = tables.len() == TABLES_READ_MAX;
             let table = match tables.entry(pack.segment.blob) {
-                btree_map::Entry::Occupied(known) => known.into_mut(),
+                btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
                 btree_map::Entry::Vacant(_) if is_full => break,
-                btree_map::Entry::Vacant(new) => new.insert(table(&blobs, pack).await?),
+                btree_map::Entry::Vacant(vacant) => vacant.insert(read_table(&blobs, pack).await?),
             };
-            pieces.extend(in_run(table, run, offset));
+            pieces.extend(pieces_in_run(table, run, offset));
         }
-        if let Some(excess) = pieces.get(PAGE_PIECES_MAX) {
-            offset = excess.offset;
+
+        if let Some(first_excess_piece) = pieces.get(PAGE_PIECES_MAX) {
+            offset = first_excess_piece.offset;
             break;
         }
         offset += run.len;
     }
+
     pieces.truncate(PAGE_PIECES_MAX);
     let next = (!tables.is_empty() && offset < object.len).then_some(offset);
-    Ok(PieceList { key: fingerprint_key(&blobs.secret).0, etag: etag::show(&object.etag), pieces, next })
+    Ok(PieceList { key: fingerprint_key(&blobs.secret).0, etag: etag::format(&object.etag), pieces, next })
 }
 
+/// Handles GetPieceFilter: returns a filter of the account's hints, with which a client can guess which pieces are
+/// stored.
+///
 /// # Errors
-/// [`OpError::AccessDenied`] without the permission for the whole account.
+/// Returns [`OpError::AccessDenied`] if the caller lacks the permission for the whole account.
 pub async fn filter(cell: &NodeContext, caller: &Caller, bucket: &str) -> Result<PieceFilter, OpError> {
     authorise_in_account(caller, Call::GetPieceFilter.permission(), "arn:aws:s3:::*")?;
     let (bucket, blobs) = open(cell, caller, bucket).await?;
     let key = fingerprint_key(&blobs.secret).0;
     caller.park();
-    let memory = (FILTER_HINTS_MAX * size_of::<u64>()) as u64;
-    let _share = cell.budgets.outgoing.of(caller.account).take_up_to(memory).await?;
+
+    let memory_bytes = (FILTER_HINTS_MAX * size_of::<u64>()) as u64;
+    let _share = cell.budgets.outgoing.for_account(caller.account).take_up_to(memory_bytes).await?;
     let mut hints = Vec::new();
     let mut next = Some(0);
     while let Some(from) = next {
         if hints.len() >= FILTER_HINTS_MAX {
             return Ok(PieceFilter { key, filter: Filter::default() });
         }
-        let _held = stage(caller, Cost::units_of(HINTS_PER_PAGE as u64 / HINTS_PER_UNIT)).await?;
+        let _permit = admit_stage(caller, Cost::from_units(HINTS_PER_PAGE as u64 / HINTS_PER_UNIT)).await?;
         let page = bucket.look_up(cell, caller, move |bucket, _| page_of_hints(bucket, from)).await?;
         next = page.get(HINTS_PER_PAGE - 1).and_then(|last| last.checked_add(1));
         hints.extend(page);
     }
-    off_thread(cell, move || Ok(PieceFilter { key, filter: Filter::of(&hints) })).await
+
+    run_blocking(cell, move || Ok(PieceFilter { key, filter: Filter::from_hints(&hints) })).await
 }
 
-fn page_of_hints(bucket: &OwnBucket, from: u64) -> Result<Vec<u64>, OpError> {
-    let first = keys::sharing::hint(bucket.record.owner, from);
-    let prefix = keys::sharing::hints(bucket.record.owner);
-    let mut cursor = bucket.view.reader().cursor(first.family);
+fn page_of_hints(bucket: &CallerBucket, from: u64) -> Result<Vec<u64>, OpError> {
+    let first_row = keys::sharing::pack_by_fingerprint(bucket.record.owner, from);
+    let prefix = keys::sharing::fingerprint_index_prefix(bucket.record.owner);
+    let mut cursor = bucket.view.reader().cursor(first_row.family);
     let mut page = Vec::new();
-    cursor.seek(&first.key)?;
-    while let Some((hint, _)) = keys::within(&*cursor, &prefix).filter(|_| page.len() < HINTS_PER_PAGE) {
+    cursor.seek(&first_row.key)?;
+
+    while let Some((hint, _)) = keys::entry_with_prefix(&*cursor, &prefix).filter(|_| page.len() < HINTS_PER_PAGE) {
         let hint = hint.try_into().map_err(|_| OpError::Internal("the key of a hint is malformed".into()))?;
         page.push(u64::from_be_bytes(hint));
         cursor.advance()?;
     }
+
     Ok(page)
 }
 
+/// Handles FindPieces: returns objects that the caller may read and that contain pieces with these fingerprints.
+///
 /// # Errors
-/// When the bucket is not the account's, or the index or a node cannot be read.
+/// Fails if the bucket does not belong to the account, or the index or a node cannot be read.
 pub async fn find(
     cell: &NodeContext,
     caller: &Caller,
@@ -120,72 +137,91 @@ pub async fn find(
     fingerprints: Vec<Fingerprint>,
 ) -> Result<FoundPieces, OpError> {
     let (bucket, blobs) = open(cell, caller, bucket).await?;
-    let mut missing: BTreeSet<Fingerprint> = fingerprints.iter().copied().collect();
-    let held = stage(caller, Cost::units_of(fingerprints.len() as u64 / KEYS_LISTED_PER_UNIT)).await?;
-    let packs = bucket.look_up(cell, caller, move |bucket, _| hinted(bucket, &fingerprints)).await?;
-    drop(held);
-    let mut found = BTreeMap::<ObjectName, Vec<Piece>>::new();
+    let mut unmatched_fingerprints: BTreeSet<Fingerprint> = fingerprints.iter().copied().collect();
+    let permit = admit_stage(caller, Cost::from_units(fingerprints.len() as u64 / KEYS_LISTED_PER_UNIT)).await?;
+    let packs = bucket.look_up(cell, caller, move |bucket, _| hinted_packs(bucket, &fingerprints)).await?;
+    drop(permit);
+
+    let mut pieces_by_object = BTreeMap::<ObjectName, Vec<Piece>>::new();
     for pack in packs {
-        let (name, object) = match bucket.look_up(cell, caller, move |own, caller| holder(own, caller, pack)).await {
-            Err(OpError::AccessDenied(_) | OpError::Refused(_)) => continue,
-            holder => holder?,
+        let (name, object) = match bucket
+            .look_up(cell, caller, move |caller_bucket, caller| find_referencing_object(caller_bucket, caller, pack))
+            .await
+        {
+            Err(OpError::AccessDenied(_) | OpError::Rejected(_)) => continue,
+            result => result?,
         };
-        let table = table(&blobs, pack).await?;
+
+        let table = read_table(&blobs, pack).await?;
         let mut offset = 0;
         for run in object.runs(0..object.len) {
             if run.source == Some(pack) {
-                for piece in in_run(&table, run, offset).filter(|piece| missing.remove(&piece.fingerprint)) {
-                    found.entry(name.clone()).or_default().push(piece);
+                for piece in
+                    pieces_in_run(&table, run, offset).filter(|piece| unmatched_fingerprints.remove(&piece.fingerprint))
+                {
+                    pieces_by_object.entry(name.clone()).or_default().push(piece);
                 }
             }
             offset += run.len;
         }
     }
-    Ok(FoundPieces { objects: found.into_iter().collect() })
+
+    Ok(FoundPieces { objects: pieces_by_object.into_iter().collect() })
 }
 
-fn hinted(bucket: &OwnBucket, fingerprints: &[Fingerprint]) -> Result<Vec<Source>, OpError> {
+fn hinted_packs(bucket: &CallerBucket, fingerprints: &[Fingerprint]) -> Result<Vec<Source>, OpError> {
     let mut packs = Vec::new();
     for fingerprint in fingerprints {
-        let pack = sharing::hinted(bucket.view.reader(), bucket.record.owner, fingerprint.prefix())?;
+        let pack = sharing::find_pack_by_fingerprint(bucket.view.reader(), bucket.record.owner, fingerprint.prefix())?;
         packs.extend(pack.filter(|pack| packs.len() < TABLES_READ_MAX && !packs.contains(pack)));
     }
     Ok(packs)
 }
 
-/// The current object at the key that first stored a pack. The response reveals that key, so the caller must also be allowed to list it.
-fn holder(own: &OwnBucket, caller: &Caller, pack: Source) -> Result<(ObjectName, Object), OpError> {
-    let Some(BlobState::Named { bucket, key, .. }) = keys::blobs::row(pack.segment.blob).get(own.view.reader())? else {
-        return Err(Refusal::NoSuchKey.into());
+/// The current object at the key that first stored a pack. The response reveals that key, so the caller must also be
+/// allowed to list it.
+fn find_referencing_object(
+    caller_bucket: &CallerBucket,
+    caller: &Caller,
+    pack: Source,
+) -> Result<(ObjectName, Object), OpError> {
+    let Some(BlobState::Referenced { bucket, key, .. }) =
+        keys::blobs::row(pack.segment.blob).get(caller_bucket.view.reader())?
+    else {
+        return Err(Rejection::NoSuchKey.into());
     };
-    let name = own.view.bucket_state(bucket)?.ok_or(Refusal::NoSuchBucket)?.name;
-    let bucket = OwnBucket::in_view(Arc::clone(&own.view), caller, &name)?;
-    let listing = caller.with_values(ValueList::default().with(&Key::Prefix, [&key]));
-    authorise(&bucket.view, &listing, Call::ListObjectsV2, &bucket.record, (&name).into())?;
-    let object = bucket.readable(caller, &key)?;
+
+    let name = caller_bucket.view.bucket_state(bucket)?.ok_or(Rejection::NoSuchBucket)?.name;
+    let bucket = CallerBucket::in_view(Arc::clone(&caller_bucket.view), caller, &name)?;
+    let listing_caller = caller.with_values(ValueList::default().with(&Key::Prefix, [&key]));
+    authorise(&bucket.view, &listing_caller, Call::ListObjectsV2, &bucket.record, (&name).into())?;
+
+    let object = bucket.readable_object(caller, &key)?;
     Ok((ObjectName { bucket: name, key }, object))
 }
 
-async fn open(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(OwnBucket, Blobs), OpError> {
-    upgrade::require(cell, caller, V14, "Deduplication").await?;
-    let bucket = OwnBucket::open(cell, caller, name).await?;
+async fn open(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(CallerBucket, Blobs), OpError> {
+    upgrade::require_format(cell, caller, V14, "Deduplication").await?;
+    let bucket = CallerBucket::open(cell, caller, name).await?;
     let key = cell.account_key(caller, bucket.record.owner).await?;
     Ok((bucket, Blobs::new(cell, caller, key.account, &key.secret)))
 }
 
-/// A damaged table offers no pieces, so the client sends them again.
-async fn table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpError> {
-    match pack::table(blobs, pack).await {
-        Err(OpError::Internal(why)) => {
-            tracing::warn!(pack = ?pack.segment.blob, %why, "cannot read the table of a pack, so its pieces are not offered");
+/// Reads a pack's table of pieces. A damaged table is treated as empty, so that the client sends those pieces again.
+async fn read_table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpError> {
+    match pack::read_table(blobs, pack).await {
+        Err(OpError::Internal(reason)) => {
+            tracing::warn!(pack = ?pack.segment.blob, why = %reason, "cannot read the table of a pack, so its pieces \
+                are not offered");
             Ok(Vec::new())
         }
-        read => read,
+        result => result,
     }
 }
 
-/// The whole pieces in a run that starts at `offset` of its object. Other pieces of the pack may belong to objects that the caller cannot read.
-fn in_run(table: &[Entry], run: Run, offset: u64) -> impl Iterator<Item = Piece> {
+/// Returns the pieces that lie entirely within a run, a byte range of the pack that starts at `offset` of its object.
+/// The pack's other pieces are excluded, because they may belong to objects that the caller cannot read.
+fn pieces_in_run(table: &[Entry], run: Run, offset: u64) -> impl Iterator<Item = Piece> {
     table[table.partition_point(|entry| entry.offset < run.offset)..]
         .iter()
         .take_while(move |entry| entry.offset + u64::from(entry.len) <= run.offset + run.len)

@@ -1,7 +1,9 @@
-//! Finds the pieces of a body in the account's existing packs.
+//! Finds the pieces (units of deduplication) of a request body in the account's existing packs, the blobs that hold
+//! pieces.
 //!
-//! The fingerprint index and the previous version only suggest packs. Every match is read back and compared with the body, so neither a wrong hint, a hash
-//! collision nor a damaged pack can affect the new object.
+//! Candidate packs come from the index of piece fingerprints and from the object's previous version, but neither is
+//! trusted. Every match is read back and compared with the body, so a wrong index entry, a hash collision or a damaged
+//! pack cannot affect the new object.
 
 use super::{Piece, pack};
 use crate::{OpError, store::Blobs};
@@ -10,7 +12,7 @@ use bulkhead_cell_index::{
     sharing,
 };
 use bulkhead_cell_limits::dedup::{
-    BATCH_PACKS_KEPT, BATCH_PACKS_MAX, BATCH_TABLES_MAX, SHORT_SLICES_AHEAD, TABLES_KEPT_MAX,
+    BATCH_PACKS_KEPT, BATCH_PACKS_MAX, BATCH_TABLES_MAX, SHORT_SLICES_AHEAD, TABLES_CACHED_MAX,
 };
 use bulkhead_pieces::Fingerprint;
 use bytes::Bytes;
@@ -20,121 +22,160 @@ use std::{
     ops::Range,
 };
 
-/// The pack that has a piece, and the piece's offset in it.
-type Found = Option<(Source, u64)>;
+/// The pack that contains a piece and the piece's offset in it, or `None` if the piece was not found.
+type PieceMatch = Option<(Source, u64)>;
 
 pub(super) struct Matcher<'b> {
     blobs: &'b Blobs,
-    /// The previous version, from the current position of the body on.
-    previous: VecDeque<Run>,
-    /// The oldest first.
-    tables: VecDeque<Table>,
+    /// The runs (byte ranges of blobs) that form the object's previous version, starting at the current position in the
+    /// body.
+    previous_runs: VecDeque<Run>,
+    /// The cached piece tables of recently used packs, oldest first.
+    tables: VecDeque<PackTable>,
 }
 
-struct Table {
+struct PackTable {
     pack: Source,
-    /// Empty if the pack is unreadable.
+    /// The offset of each piece in the pack. Empty if the pack is unreadable.
     offsets: BTreeMap<Fingerprint, u64>,
 }
 
 impl<'b> Matcher<'b> {
-    pub fn new(blobs: &'b Blobs, previous: Vec<Run>) -> Self {
-        Self { blobs, previous: previous.into(), tables: VecDeque::new() }
+    pub fn new(blobs: &'b Blobs, previous_runs: Vec<Run>) -> Self {
+        Self { blobs, previous_runs: previous_runs.into(), tables: VecDeque::new() }
     }
 
-    /// Returns a verified place for each piece that need not be stored.
-    pub async fn find(&mut self, pieces: &[Piece]) -> Result<Vec<Found>, OpError> {
-        for pack in self.suggest(pieces)? {
-            let entries = unless_unreadable(pack, pack::table(self.blobs, pack).await)?;
+    /// Returns a verified location for each piece that does not need to be stored.
+    pub async fn find(&mut self, pieces: &[Piece]) -> Result<Vec<PieceMatch>, OpError> {
+        for pack in self.candidate_packs(pieces)? {
+            let entries = skip_if_unreadable(pack, pack::read_table(self.blobs, pack).await)?;
             let offsets = entries.into_iter().flatten().map(|entry| (entry.fingerprint, entry.offset)).collect();
-            self.tables.push_back(Table { pack, offsets });
+            self.tables.push_back(PackTable { pack, offsets });
         }
-        let mut found = choose(&self.tables, pieces);
-        let checks: Vec<_> = stretches(pieces, &found)
+
+        let mut matches = assign_to_packs(&self.tables, pieces);
+        let checks: Vec<_> = contiguous_groups(pieces, &matches)
             .into_iter()
-            .map(|(pack, bytes, of)| verify(self.blobs, pack, bytes, &pieces[of]).boxed())
+            .map(|(pack, byte_range, piece_indexes)| {
+                find_mismatch(self.blobs, pack, byte_range, &pieces[piece_indexes]).boxed()
+            })
             .collect();
-        let failed: Vec<Option<Source>> = stream::iter(checks).buffered(SHORT_SLICES_AHEAD).try_collect().await?;
-        for pack in failed.into_iter().flatten() {
+
+        let failed_packs: Vec<Option<Source>> = stream::iter(checks).buffered(SHORT_SLICES_AHEAD).try_collect().await?;
+        for pack in failed_packs.into_iter().flatten() {
             self.tables.iter_mut().filter(|table| table.pack == pack).for_each(|table| table.offsets.clear());
-            found.iter_mut().for_each(|found| *found = found.filter(|(own, _)| *own != pack));
+            matches
+                .iter_mut()
+                .for_each(|piece_match| *piece_match = piece_match.filter(|(matched_pack, _)| *matched_pack != pack));
         }
-        self.tables.drain(..self.tables.len().saturating_sub(TABLES_KEPT_MAX));
-        Ok(found)
+
+        self.tables.drain(..self.tables.len().saturating_sub(TABLES_CACHED_MAX));
+        Ok(matches)
     }
 
-    /// The packs whose tables should be read for this batch.
-    fn suggest(&mut self, pieces: &[Piece]) -> Result<Vec<Source>, OpError> {
+    /// Returns the packs that may contain these pieces and whose tables are not cached yet.
+    fn candidate_packs(&mut self, pieces: &[Piece]) -> Result<Vec<Source>, OpError> {
         let view = self.blobs.cell.index.local();
-        let mut suggested = Vec::new();
-        let mut left: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
-        while let Some(run) = self.previous.front_mut().filter(|_| left > 0) {
-            suggested.extend(run.source.filter(|source| source.pieces > 0));
-            let passed = run.len.min(left);
-            run.len = run.len - passed;
-            left = left - passed;
+        let mut suggested_packs = Vec::new();
+        let mut remaining_bytes: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
+        while let Some(run) = self.previous_runs.front_mut().filter(|_| remaining_bytes > 0) {
+            suggested_packs.extend(run.source.filter(|source| source.pieces > 0));
+            let consumed_bytes = run.len.min(remaining_bytes);
+            run.len -= consumed_bytes;
+            remaining_bytes -= consumed_bytes;
             if run.len == 0 {
-                self.previous.pop_front();
+                self.previous_runs.pop_front();
             }
         }
+
         for piece in pieces {
-            suggested.extend(sharing::hinted(view.reader(), self.blobs.account, piece.fingerprint().prefix())?);
+            suggested_packs.extend(sharing::find_pack_by_fingerprint(
+                view.reader(),
+                self.blobs.account,
+                piece.fingerprint().prefix(),
+            )?);
         }
-        let mut new = Vec::new();
-        for pack in suggested {
-            if new.len() < BATCH_TABLES_MAX && !new.contains(&pack) && self.tables.iter().all(|one| one.pack != pack) {
-                new.push(pack);
+
+        let mut new_packs = Vec::new();
+        for pack in suggested_packs {
+            if new_packs.len() < BATCH_TABLES_MAX
+                && !new_packs.contains(&pack)
+                && self.tables.iter().all(|table| table.pack != pack)
+            {
+                new_packs.push(pack);
             }
         }
-        Ok(new)
+
+        Ok(new_packs)
     }
 }
 
-/// Assigns pieces to as few packs as possible, by repeatedly taking the pack that has the most of the remaining bytes. Pure.
-fn choose(tables: &VecDeque<Table>, pieces: &[Piece]) -> Vec<Found> {
-    let mut found: Vec<Found> = vec![None; pieces.len()];
-    let mut used = Vec::new();
-    let offset = |table: &Table, piece: &Piece| table.offsets.get(&piece.fingerprint()).copied();
-    while used.len() <= BATCH_PACKS_MAX {
-        let gain = |table: &Table| -> usize {
-            let open = pieces.iter().zip(&found).filter(|(_, found)| found.is_none());
-            open.filter_map(|(piece, _)| offset(table, piece).map(|_| piece.bytes.len())).sum()
+/// Assigns pieces to as few packs as possible, by repeatedly choosing the pack that contains the most unmatched bytes.
+/// To limit fragmentation, if more than `BATCH_PACKS_MAX` packs are needed, only the matches in the first
+/// `BATCH_PACKS_KEPT` are kept.
+fn assign_to_packs(tables: &VecDeque<PackTable>, pieces: &[Piece]) -> Vec<PieceMatch> {
+    let mut matches: Vec<PieceMatch> = vec![None; pieces.len()];
+    let mut used_packs = Vec::new();
+    let offset_in_pack = |table: &PackTable, piece: &Piece| table.offsets.get(&piece.fingerprint()).copied();
+    while used_packs.len() <= BATCH_PACKS_MAX {
+        let matchable_bytes = |table: &PackTable| -> usize {
+            let unmatched = pieces.iter().zip(&matches).filter(|(_, piece_match)| piece_match.is_none());
+            unmatched.filter_map(|(piece, _)| offset_in_pack(table, piece).map(|_| piece.bytes.len())).sum()
         };
-        let Some(best) = tables.iter().max_by_key(|table| gain(table)).filter(|table| gain(table) > 0) else {
-            return found;
+
+        let Some(best_table) =
+            tables.iter().max_by_key(|table| matchable_bytes(table)).filter(|table| matchable_bytes(table) > 0)
+        else {
+            return matches;
         };
-        for (piece, found) in pieces.iter().zip(&mut found) {
-            *found = found.or_else(|| Some((best.pack, offset(best, piece)?)));
+
+        for (piece, piece_match) in pieces.iter().zip(&mut matches) {
+            *piece_match = piece_match.or_else(|| Some((best_table.pack, offset_in_pack(best_table, piece)?)));
         }
-        used.push(best.pack);
+        used_packs.push(best_table.pack);
     }
-    found.into_iter().map(|found| found.filter(|(pack, _)| used[..BATCH_PACKS_KEPT].contains(pack))).collect()
+
+    matches
+        .into_iter()
+        .map(|piece_match| piece_match.filter(|(pack, _)| used_packs[..BATCH_PACKS_KEPT].contains(pack)))
+        .collect()
 }
 
-/// Groups the pieces that are consecutive in both the body and a pack. Returns the pack, its bytes and the positions of the pieces for each group. Pure.
-fn stretches(pieces: &[Piece], found: &[Found]) -> Vec<(Source, Range<u64>, Range<usize>)> {
-    let mut all: Vec<(Source, Range<u64>, Range<usize>)> = Vec::new();
-    for (at, (piece, found)) in pieces.iter().zip(found).enumerate() {
-        let Some((pack, offset)) = *found else { continue };
+/// Groups the pieces that are consecutive in both the body and a pack. For each group, returns the pack, the byte range
+/// in the pack, and the range of indexes into `pieces`.
+fn contiguous_groups(pieces: &[Piece], matches: &[PieceMatch]) -> Vec<(Source, Range<u64>, Range<usize>)> {
+    let mut groups: Vec<(Source, Range<u64>, Range<usize>)> = Vec::new();
+    for (index, (piece, piece_match)) in pieces.iter().zip(matches).enumerate() {
+        let Some((pack, offset)) = *piece_match else { continue };
         let end = offset + piece.bytes.len() as u64;
-        match all.last_mut() {
-            Some((last, bytes, of)) if (*last, bytes.end, of.end) == (pack, offset, at) => {
-                bytes.end = end;
-                of.end = at + 1;
+        match groups.last_mut() {
+            Some((last_pack, byte_range, piece_indexes))
+                if (*last_pack, byte_range.end, piece_indexes.end) == (pack, offset, index) =>
+            {
+                byte_range.end = end;
+                piece_indexes.end = index + 1;
             }
-            Some(_) | None => all.push((pack, offset..end, at..at + 1)),
+            Some(_) | None => groups.push((pack, offset..end, index..index + 1)),
         }
     }
-    all
+
+    groups
 }
 
-/// Returns the pack unless these bytes of it equal the pieces.
-async fn verify(blobs: &Blobs, pack: Source, bytes: Range<u64>, pieces: &[Piece]) -> Result<Option<Source>, OpError> {
-    let compared = blobs.read(pack, bytes).await.and_then(|stored| {
-        let differs = || OpError::Internal("a piece differs from the stored one with the same fingerprint".into());
-        is_equal(&stored, pieces).then_some(()).ok_or_else(differs)
+/// Compares `byte_range` of the pack with the pieces. Returns the pack if the bytes differ or cannot be read, and
+/// `None` if they match.
+async fn find_mismatch(
+    blobs: &Blobs,
+    pack: Source,
+    byte_range: Range<u64>,
+    pieces: &[Piece],
+) -> Result<Option<Source>, OpError> {
+    let comparison = blobs.read(pack, byte_range).await.and_then(|stored| {
+        let mismatch_error =
+            || OpError::Internal("a piece differs from the stored one with the same fingerprint".into());
+        is_equal(&stored, pieces).then_some(()).ok_or_else(mismatch_error)
     });
-    Ok(unless_unreadable(pack, compared)?.is_none().then_some(pack))
+    Ok(skip_if_unreadable(pack, comparison)?.is_none().then_some(pack))
 }
 
 fn is_equal(stored: &[Bytes], pieces: &[Piece]) -> bool {
@@ -146,25 +187,28 @@ fn is_equal(stored: &[Bytes], pieces: &[Piece]) -> bool {
                 let Some(next) = stored.next() else { return false };
                 slice = next;
             }
-            let common = piece.len().min(slice.len());
-            if piece[..common] != slice[..common] {
+
+            let common_len = piece.len().min(slice.len());
+            if piece[..common_len] != slice[..common_len] {
                 return false;
             }
-            piece = &piece[common..];
-            slice = &slice[common..];
+
+            piece = &piece[common_len..];
+            slice = &slice[common_len..];
         }
     }
+
     true
 }
 
-/// An unreadable pack does not fail the upload, which has the bytes and stores them again.
-fn unless_unreadable<T>(pack: Source, read: Result<T, OpError>) -> Result<Option<T>, OpError> {
-    match read {
+/// Returns `None` for an unreadable pack. The upload does not fail, because it has the bytes and can store them again.
+fn skip_if_unreadable<T>(pack: Source, result: Result<T, OpError>) -> Result<Option<T>, OpError> {
+    match result {
         Err(error @ (OpError::Overloaded(_) | OpError::SlowDown(_))) => Err(error),
         Err(error) => {
             tracing::warn!(pack = ?pack.segment.blob, %error, "cannot use a pack, so its pieces are stored again");
             Ok(None)
         }
-        Ok(read) => Ok(Some(read)),
+        Ok(value) => Ok(Some(value)),
     }
 }

@@ -1,6 +1,9 @@
-//! Stores the bodies of deduplicating buckets: cuts them into pieces, references the pieces that the account already has, and packs the others.
+//! Stores object bodies in buckets that have deduplication enabled. A body is cut into pieces at content-defined
+//! boundaries. Pieces that the account already has are referenced, and the others are written to new blobs called
+//! packs.
 //!
-//! One batch of a body arrives while the previous one is matched, and while the new pieces of earlier ones are stored.
+//! The body is processed in batches, as a pipeline: while one batch is received, the previous batch is matched against
+//! existing pieces, and the new pieces of earlier batches are stored.
 
 mod matcher;
 pub mod pack;
@@ -11,23 +14,23 @@ use super::{
     body::{Body, BodyError},
     budget::Budget,
     data_keys::DataKey,
-    digests::{self, Hashing},
+    digests::{self, BodyHasher},
     encryption::Secret,
+    staged_data::{SharedData, StagedData},
     store::Blobs,
-    upload_body::{Ingested, Intake, within_limit},
-    written::{Shared, Written},
+    upload_body::{ChunkReader, VerifiedBody, check_size_limit},
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
     encryption::KeyKind,
     keys,
-    manifest::{self, Assembly, Run, Source},
+    manifest::{self, AssembledLayout, Run, Source},
     record::{BlobId, Bucket, Layout},
     sharing::References,
 };
 use bulkhead_cell_limits::{
     CHUNKS_IN_FLIGHT_MAX, PART_BYTES_MAX,
-    dedup::{BATCH_BYTES, OWN_PIECES_MAX, PACK_BYTES},
+    dedup::{BATCH_BYTES, PACK_BYTES, UPLOAD_PIECES_REMEMBERED_MAX},
 };
 use bulkhead_pieces::{Fingerprint, FingerprintKey};
 use bytes::Bytes;
@@ -40,103 +43,131 @@ use matcher::Matcher;
 use pack::PackWriter;
 use std::{collections::BTreeMap, pin::pin};
 
-/// The key of the fingerprints of the account with this key.
+/// Derives an account's fingerprint key from its account key.
 pub fn fingerprint_key(account_key: &Secret) -> FingerprintKey {
     FingerprintKey(account_key.derive_bytes("fingerprints", &[]))
 }
 
-/// Whether a body with this key and length is deduplicated in the bucket. The node's view of the setting may be stale, which is harmless.
+/// Whether a body with this key and length is deduplicated in the bucket. The node's view of the setting may be stale,
+/// which is harmless.
 ///
 /// # Errors
-/// When the index cannot be read.
-pub fn applies(cell: &NodeContext, bucket: &Bucket, key: Option<&DataKey>, len: Option<u64>) -> Result<bool, OpError> {
-    Ok(len.is_none_or(|len| len > cell.cut.inline_bytes_max.unwrap_or(0).into())
+/// Fails if the index cannot be read.
+pub fn should_deduplicate(
+    cell: &NodeContext,
+    bucket: &Bucket,
+    key: Option<&DataKey>,
+    len: Option<u64>,
+) -> Result<bool, OpError> {
+    Ok(len.is_none_or(|len| len > cell.chunking.inline_bytes_max.unwrap_or(0).into())
         && key.is_some_and(|key| key.encryption.kind == KeyKind::Account)
         && keys::buckets::deduplication(bucket.id).get(cell.index.local().reader())?.is_some())
 }
 
-/// The [weight](manifest::weight) of a body of `len` bytes in which nothing is shared.
-pub(super) fn least_weight(len: Option<u64>) -> u32 {
-    let packs = usize::try_from(len.unwrap_or(PART_BYTES_MAX).min(PART_BYTES_MAX) / PACK_BYTES).unwrap_or(0) + 1;
-    manifest::weight(packs, packs)
+/// Returns the [estimated size](manifest::weight) in bytes of the manifest (the list of pack ranges that form an
+/// object) for a body of `len` bytes that shares no data.
+pub(super) fn min_manifest_bytes(len: Option<u64>) -> u32 {
+    let pack_count = usize::try_from(len.unwrap_or(PART_BYTES_MAX).min(PART_BYTES_MAX) / PACK_BYTES).unwrap_or(0) + 1;
+    manifest::weight(pack_count, pack_count)
 }
 
-/// Stores the new pieces of `body`. `previous` is the data that the body probably replaces. Nothing more is shared once the record has `weight_max`.
+/// Stores the new pieces of `body`. `previous_runs` is the data that the body probably replaces. No more pieces are
+/// shared once the estimated size of the manifest reaches `manifest_bytes_max`.
 pub(super) fn store(
     blobs: &Blobs,
     body: Body,
-    previous: Vec<Run>,
-    weight_max: u32,
-) -> BoxFuture<'_, Result<Written, OpError>> {
+    previous_runs: Vec<Run>,
+    manifest_bytes_max: u32,
+) -> BoxFuture<'_, Result<StagedData, OpError>> {
     Box::pin(async move {
         let Blobs { cell, caller, .. } = blobs;
-        let Body { stream, len, stated } = body;
-        within_limit(len.unwrap_or(0))?;
-        // Keeps as many chunks in flight as an ordinary upload. A flush has either one large chunk or several small ones.
-        let flushes_max = if cell.cut.chunk_bytes < BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
-        // One share covers the whole request. Requests that held some memory while waiting for more could deadlock.
-        let budget = cell.budgets.incoming.of(caller.account);
-        let needed = u64::from(BATCH_BYTES) + flushes_max as u64 * u64::from(cell.cut.chunk_bytes.max(BATCH_BYTES));
-        let _share = budget.take_up_to(needed.min(len.unwrap_or(u64::MAX))).await?;
-        let unlimited = Budget::undivided(u64::MAX);
-        let mut intake = Intake::new(stream, len, BATCH_BYTES, None, &unlimited);
-        let algorithm = stated.checksum.as_ref().map(|checksum| checksum.algorithm);
-        let mut hashing = Hashing::new(&cell.md5_pool, algorithm, stated.sha256.is_some());
-        let mut builder = Builder::new(blobs, previous, weight_max.saturating_sub(least_weight(len)));
+        let Body { stream, len, declared: declared_digests } = body;
+        check_size_limit(len.unwrap_or(0))?;
+
+        // Allow about as many chunks in flight as an ordinary upload has. One flush writes either one large chunk or
+        // several small ones, so fewer flushes are allowed if chunks are small.
+        let flushes_max = if cell.chunking.chunk_bytes < BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
+
+        // Reserve the memory for the whole request at once. Requests that held some memory while waiting for more could
+        // deadlock.
+        let budget = cell.budgets.incoming.for_account(caller.account);
+        let needed_bytes =
+            u64::from(BATCH_BYTES) + flushes_max as u64 * u64::from(cell.chunking.chunk_bytes.max(BATCH_BYTES));
+        let _memory_share = budget.take_up_to(needed_bytes.min(len.unwrap_or(u64::MAX))).await?;
+        let unlimited_budget = Budget::without_reserve(u64::MAX);
+        let mut chunk_reader = ChunkReader::new(stream, len, BATCH_BYTES, None, &unlimited_budget);
+        let algorithm = declared_digests.checksum.as_ref().map(|checksum| checksum.algorithm);
+        let mut body_hasher = BodyHasher::new(&cell.md5_pool, algorithm, declared_digests.sha256.is_some());
+        let mut builder =
+            RunBuilder::new(blobs, previous_runs, manifest_bytes_max.saturating_sub(min_manifest_bytes(len)));
         let mut batch = None;
         let mut flushes = FuturesUnordered::new();
+
         loop {
             let receive = async {
                 let next = tokio::select! {
                     biased;
-                    next = intake.next_plain() => next?,
-                    () = budget.reclaim_requested() => return Err(BodyError::TooSlow.into()),
+                    next = chunk_reader.next_plaintext() => next?,
+                    () = budget.wait_for_reclaim() => return Err(BodyError::TooSlow.into()),
                 };
+
                 let bytes = next.as_ref().map(|(bytes, _)| bytes.clone());
                 Ok((
                     next,
                     match bytes {
-                        Some(bytes) => hashing.add(bytes).await?,
-                        None => hashing,
+                        Some(bytes) => body_hasher.add(bytes).await?,
+                        None => body_hasher,
                     },
                 ))
             };
-            flushes.push(builder.packs.flush());
-            ((batch, hashing), ()) = beside(&mut flushes, flushes_max, try_join(receive, builder.add(batch))).await?;
+
+            flushes.push(builder.pack_writer.flush());
+            ((batch, body_hasher), ()) =
+                run_while_flushing(&mut flushes, flushes_max, try_join(receive, builder.add(batch))).await?;
             if batch.is_none() {
                 break;
             }
         }
-        let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), builder.packs.finish()).await?;
-        let digested = hashing.finish().await?;
-        digests::compare(stated, &digested)?;
+
+        let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), builder.pack_writer.finish()).await?;
+        let body_digests = body_hasher.finish().await?;
+        digests::compare(declared_digests, &body_digests)?;
         builder.sources.extend(packs.iter().map(|pack| (pack.source.segment.blob, pack.source)));
-        let resolve =
+
+        let resolve_source =
             |Run { source, offset, len }| Run { source: source.map(|blob| builder.sources[&blob]), offset, len };
-        let Assembly { segments, manifest, origins } = builder.runs.into_iter().map(resolve).collect();
-        let (new, leases) = packs.into_iter().map(|pack| ((pack.source.segment.blob, pack.hints), pack.lease)).unzip();
-        Ok(Written {
-            body: Ingested { len: intake.received(), etag: digested.etag, checksum: digested.checksum, inline: None },
+        let AssembledLayout { segments, manifest, origins } = builder.runs.into_iter().map(resolve_source).collect();
+        let (new_blobs, leases) =
+            packs.into_iter().map(|pack| ((pack.source.segment.blob, pack.hints), pack.lease)).unzip();
+
+        Ok(StagedData {
+            body: VerifiedBody {
+                len: chunk_reader.received_bytes(),
+                etag: body_digests.etag,
+                checksum: body_digests.checksum,
+                inline: None,
+            },
             layout: Layout::Segments(segments),
-            shared: Some(Shared { manifest, origins, references: References { new, source: None } }),
+            shared: Some(SharedData { manifest, origins, references: References { new: new_blobs, source: None } }),
             leases,
         })
     })
 }
 
-/// Runs `step` once fewer than `max` flushes are left. The flushes continue meanwhile, and the caller must finish the remaining ones.
-async fn beside<T>(
+/// Runs `step` once fewer than `max` flushes are in progress, and keeps polling the flushes meanwhile. The caller must
+/// await any flushes that are still in progress afterwards.
+async fn run_while_flushing<T>(
     flushes: &mut FuturesUnordered<BoxFuture<'_, Result<(), OpError>>>,
     max: usize,
     step: impl Future<Output = Result<T, OpError>>,
 ) -> Result<T, OpError> {
     let mut step = pin!(step);
     loop {
-        let has_room = flushes.len() < max;
+        let is_below_max = flushes.len() < max;
         tokio::select! {
             biased;
             Some(flushed) = flushes.next() => flushed?,
-            done = &mut step, if has_room => return done,
+            result = &mut step, if is_below_max => return result,
         }
     }
 }
@@ -149,42 +180,43 @@ struct Piece {
 
 impl Piece {
     fn fingerprint(&self) -> Fingerprint {
-        Fingerprint::of_hash(&self.hash)
+        Fingerprint::from_hash(&self.hash)
     }
 }
 
-/// Collects the runs of a body.
-struct Builder<'b> {
+/// Collects the runs (byte ranges of packs) that form a body.
+struct RunBuilder<'b> {
     blobs: &'b Blobs,
     matcher: Matcher<'b>,
-    packs: PackWriter<'b>,
+    pack_writer: PackWriter<'b>,
     /// The start of a piece that continues in the next batch.
-    rest: Vec<u8>,
-    /// The body's recent new pieces. They cannot be read back for a comparison yet, so they are identified by their full hash.
-    own: BTreeMap<[u8; 32], Run<BlobId>>,
+    partial_piece: Vec<u8>,
+    /// The pieces that this body has recently added to new packs. They cannot be read back for a comparison yet, so
+    /// repeats are identified by their full hash.
+    recent_pieces: BTreeMap<[u8; 32], Run<BlobId>>,
     runs: Vec<Run<BlobId>>,
     /// The existing packs that the runs reference.
     sources: BTreeMap<BlobId, Source>,
-    weight_max: u32,
+    manifest_bytes_max: u32,
 }
 
-impl<'b> Builder<'b> {
-    fn new(blobs: &'b Blobs, previous: Vec<Run>, weight_max: u32) -> Self {
-        let matcher = Matcher::new(blobs, previous);
-        let packs = PackWriter::new(blobs);
-        let (rest, own, runs, sources) = Default::default();
-        Self { blobs, matcher, packs, rest, own, runs, sources, weight_max }
+impl<'b> RunBuilder<'b> {
+    fn new(blobs: &'b Blobs, previous_runs: Vec<Run>, manifest_bytes_max: u32) -> Self {
+        let matcher = Matcher::new(blobs, previous_runs);
+        let pack_writer = PackWriter::new(blobs);
+        let (partial_piece, recent_pieces, runs, sources) = Default::default();
+        Self { blobs, matcher, pack_writer, partial_piece, recent_pieces, runs, sources, manifest_bytes_max }
     }
 
-    /// Adds the next bytes, which may be the last.
+    /// Adds the next batch of bytes. The boolean in `batch` is true for the last batch.
     async fn add(&mut self, batch: Option<(Bytes, bool)>) -> Result<(), OpError> {
-        let Some((bytes, is_end)) = batch else { return Ok(()) };
-        let pieces = self.cut(bytes, is_end).await?;
-        let may_share = manifest::weight(self.sources.len(), self.runs.len()) < self.weight_max;
-        let found = if may_share { self.matcher.find(&pieces).await? } else { vec![None; pieces.len()] };
-        for (piece, found) in pieces.into_iter().zip(found) {
+        let Some((bytes, is_last_batch)) = batch else { return Ok(()) };
+        let pieces = self.cut_into_pieces(bytes, is_last_batch).await?;
+        let may_share = manifest::weight(self.sources.len(), self.runs.len()) < self.manifest_bytes_max;
+        let matches = if may_share { self.matcher.find(&pieces).await? } else { vec![None; pieces.len()] };
+        for (piece, piece_match) in pieces.into_iter().zip(matches) {
             let len = piece.bytes.len() as u64;
-            let run = match (found, self.own.get(&piece.hash)) {
+            let run = match (piece_match, self.recent_pieces.get(&piece.hash)) {
                 _ if piece.is_zeros && may_share => Run { source: None, offset: 0, len },
                 (Some((source, offset)), _) => {
                     self.sources.insert(source.segment.blob, source);
@@ -192,38 +224,42 @@ impl<'b> Builder<'b> {
                 }
                 (None, Some(run)) if may_share => *run,
                 (None, _) => {
-                    let run = self.packs.add(piece.fingerprint(), &piece.bytes).await?;
-                    if self.own.len() >= OWN_PIECES_MAX {
-                        self.own.clear();
+                    let run = self.pack_writer.add(piece.fingerprint(), &piece.bytes).await?;
+                    if self.recent_pieces.len() >= UPLOAD_PIECES_REMEMBERED_MAX {
+                        self.recent_pieces.clear();
                     }
-                    self.own.insert(piece.hash, run);
+                    self.recent_pieces.insert(piece.hash, run);
                     run
                 }
             };
+
             run.append_to(&mut self.runs);
         }
+
         Ok(())
     }
 
-    async fn cut(&mut self, bytes: Bytes, is_end: bool) -> Result<Vec<Piece>, OpError> {
+    async fn cut_into_pieces(&mut self, bytes: Bytes, is_last_batch: bool) -> Result<Vec<Piece>, OpError> {
         let Blobs { cell, caller, secret, .. } = self.blobs;
-        let _held = caller.stage(Cost::of_read(bytes.len() as u64)).await?;
+        let _permit = caller.stage(Cost::for_read(bytes.len() as u64)).await?;
         let key = fingerprint_key(secret);
-        let rest = std::mem::take(&mut self.rest);
-        let cutting = cell.env.tasks.blocking(move || {
-            let data = if rest.is_empty() { bytes } else { [&rest[..], &bytes].concat().into() };
+        let partial_piece = std::mem::take(&mut self.partial_piece);
+        let cut_task = cell.env.tasks.blocking(move || {
+            let data = if partial_piece.is_empty() { bytes } else { [&partial_piece[..], &bytes].concat().into() };
             let piece = |piece| Piece {
                 bytes: data.slice_ref(piece),
                 hash: key.hash(piece),
                 is_zeros: bulkhead_pieces::is_zeros(piece),
             };
-            let pieces: Vec<Piece> = bulkhead_pieces::cut(&data, is_end).map(piece).collect();
-            let rest = data[pieces.iter().map(|piece| piece.bytes.len()).sum()..].to_vec();
-            (pieces, rest)
+
+            let pieces: Vec<Piece> = bulkhead_pieces::cut(&data, is_last_batch).map(piece).collect();
+            let partial_piece = data[pieces.iter().map(|piece| piece.bytes.len()).sum()..].to_vec();
+            (pieces, partial_piece)
         });
-        let (pieces, rest) =
-            cutting.await.map_err(|error| OpError::NotExecuted(format!("the body was not hashed: {error}")))?;
-        self.rest = rest;
+
+        let (pieces, partial_piece) =
+            cut_task.await.map_err(|error| OpError::NotExecuted(format!("the body was not hashed: {error}")))?;
+        self.partial_piece = partial_piece;
         Ok(pieces)
     }
 }

@@ -1,15 +1,17 @@
-//! Writes and reads packs. A pack is an ordinary encrypted blob:
+//! Writes and reads packs. A pack is an ordinary encrypted blob that holds pieces, the units of deduplication, followed
+//! by a table of them:
 //!
 //! ```text
 //! pack  = piece │ piece │ … │ entry │ entry │ …       one entry for each piece
 //! entry = fingerprint (16 bytes) │ length of the piece (4 bytes, big-endian)
 //! ```
 //!
-//! The manifests that reference a pack record its number of pieces. Reading an object does not need the table.
+//! The number of pieces, and thus the size of the table, is not stored in the pack but in the metadata of each object
+//! that references it. Reading an object does not need the table.
 
 use crate::{
     OpError,
-    encryption::blocks::{BlobCipher, ChunkPlace},
+    encryption::blocks::{BlobCipher, ChunkPosition},
     range::chunk_id,
     store::{self, Blobs},
 };
@@ -21,7 +23,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     CHUNKS_IN_FLIGHT_MAX,
-    dedup::{HINT_EVERY_BYTES, PACK_BYTES},
+    dedup::{HINT_INTERVAL_BYTES, PACK_BYTES},
 };
 use bulkhead_pieces::Fingerprint;
 use bytes::Bytes;
@@ -29,7 +31,7 @@ use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, stream};
 
 pub const ENTRY_BYTES: usize = 20;
 
-/// A piece of a pack.
+/// An entry in a pack's table, which describes one piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
     pub fingerprint: Fingerprint,
@@ -37,49 +39,54 @@ pub struct Entry {
     pub len: u32,
 }
 
-/// Reads the table of a pack. Other blobs have no entries.
+/// Reads the table of a pack. A blob that is not a pack has no entries.
 ///
 /// # Errors
-/// When the pack cannot be read, or its table does not describe it.
-pub async fn table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpError> {
+/// Fails if the pack cannot be read or its table is inconsistent with its length.
+pub async fn read_table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpError> {
     let invalid = || OpError::Internal(format!("the table of pack {:x} is damaged", u128::from(pack.segment.blob)));
-    let start = pack.segment.len.checked_sub(u64::from(pack.pieces) * ENTRY_BYTES as u64).ok_or_else(invalid)?;
-    let bytes = blobs.read(pack, start..pack.segment.len).await?.concat();
+    let table_start = pack.segment.len.checked_sub(u64::from(pack.pieces) * ENTRY_BYTES as u64).ok_or_else(invalid)?;
+    let bytes = blobs.read(pack, table_start..pack.segment.len).await?.concat();
     let mut entries = Vec::new();
     let mut offset = 0;
+
     for &[fingerprint @ .., a, b, c, d] in bytes.as_chunks::<ENTRY_BYTES>().0 {
         let len = u32::from_be_bytes([a, b, c, d]);
         entries.push(Entry { fingerprint: Fingerprint(fingerprint), offset, len });
         offset += u64::from(len);
     }
-    if offset == start || entries.is_empty() { Ok(entries) } else { Err(invalid()) }
+
+    if offset == table_start || entries.is_empty() { Ok(entries) } else { Err(invalid()) }
 }
 
-/// The fingerprint prefixes under which a pack with this table is indexed.
+/// Returns the pack's hints: the fingerprint prefixes under which the index lists the pack, so that later uploads can
+/// find it. The first piece in every `HINT_INTERVAL_BYTES` provides one.
 pub fn hints(table: &[Entry]) -> Vec<u64> {
-    let stretches = table.chunk_by(|one, next| one.offset / HINT_EVERY_BYTES == next.offset / HINT_EVERY_BYTES);
-    let mut hints: Vec<u64> = stretches.map(|stretch| stretch[0].fingerprint.prefix()).collect();
-    // After an insertion, a part begins with the end of an old pack. The very last piece ended with its part, and does not recur.
-    let near_end = table.iter().nth_back(1).map(|entry| entry.fingerprint.prefix());
-    let near_end = near_end.filter(|prefix| !hints.contains(prefix));
-    hints.extend(near_end);
+    let groups = table.chunk_by(|entry, next| entry.offset / HINT_INTERVAL_BYTES == next.offset / HINT_INTERVAL_BYTES);
+    let mut hints: Vec<u64> = groups.map(|group| group[0].fingerprint.prefix()).collect();
+    // Also index the second-to-last piece. If bytes are inserted into a file and it is uploaded again, its content
+    // shifts, so an upload part can begin with the last pieces of an old pack. The very last piece is of no use for
+    // this: it was cut short by the end of its part, so it will not occur again.
+    let penultimate_prefix = table.iter().nth_back(1).map(|entry| entry.fingerprint.prefix());
+    let penultimate_prefix = penultimate_prefix.filter(|prefix| !hints.contains(prefix));
+    hints.extend(penultimate_prefix);
     hints
 }
 
-/// A pack that is garbage until a command references it.
+/// A newly written pack. It can be garbage-collected unless a committed command references it.
 pub struct NewPack {
     pub source: Source,
     pub hints: Vec<u64>,
-    /// Hold this until the command has its outcome.
+    /// Protects the pack from garbage collection. Must be held until the outcome of the command is known.
     pub lease: BlobLease,
 }
 
 /// Appends pieces to new packs. Full chunks stay in memory until the caller flushes them.
 pub struct PackWriter<'b> {
     blobs: &'b Blobs,
-    open: Option<OpenPack>,
-    closed: Vec<NewPack>,
-    full: Vec<(ChunkId, Bytes)>,
+    open_pack: Option<OpenPack>,
+    closed_packs: Vec<NewPack>,
+    full_chunks: Vec<(ChunkId, Bytes)>,
 }
 
 struct OpenPack {
@@ -88,96 +95,100 @@ struct OpenPack {
     table: Vec<Entry>,
     len: u64,
     chunk_bytes: u32,
-    /// The number and plain bytes of the last chunk.
-    index: u32,
+    /// The index of the chunk that is being filled, whose plaintext is in `chunk`.
+    chunk_index: u32,
     chunk: Vec<u8>,
 }
 
 impl<'b> PackWriter<'b> {
     pub fn new(blobs: &'b Blobs) -> Self {
-        Self { blobs, open: None, closed: Vec::new(), full: Vec::new() }
+        Self { blobs, open_pack: None, closed_packs: Vec::new(), full_chunks: Vec::new() }
     }
 
-    /// Appends a piece, and returns its place.
+    /// Appends a piece and returns its location.
     ///
     /// # Errors
-    /// When no blob id can be obtained.
+    /// Fails if no blob id can be obtained.
     pub async fn add(&mut self, fingerprint: Fingerprint, piece: &[u8]) -> Result<Run<BlobId>, OpError> {
         let Blobs { cell, secret, .. } = self.blobs;
-        let pack = match &mut self.open {
+        let pack = match &mut self.open_pack {
             Some(pack) => pack,
             None => {
                 let lease = cell.index.lease_blob(cell.commit_deadline()).await?;
                 let cipher = Box::new(BlobCipher::new(secret, lease.blob()));
-                let chunk_bytes = cell.cut.chunk_bytes;
+                let chunk_bytes = cell.chunking.chunk_bytes;
                 let (table, chunk) = Default::default();
-                self.open.insert(OpenPack { lease, cipher, table, len: 0, chunk_bytes, index: 0, chunk })
+                self.open_pack.insert(OpenPack { lease, cipher, table, len: 0, chunk_bytes, chunk_index: 0, chunk })
             }
         };
-        let len = u32::try_from(piece.len()).expect("a piece is small");
+
+        let len = u32::try_from(piece.len()).expect("a piece's length fits in a u32");
         let run = Run { source: Some(pack.lease.blob()), offset: pack.len, len: len.into() };
         pack.table.push(Entry { fingerprint, offset: pack.len, len });
-        pack.append(piece, &mut self.full);
+        pack.append(piece, &mut self.full_chunks);
         if pack.len >= PACK_BYTES {
             self.close();
         }
         Ok(run)
     }
 
-    /// Stores the chunks that are full by now. More pieces can be added meanwhile. After an error, the writer must be dropped.
+    /// Returns a future that stores the chunks that are currently full. More pieces can be added while it runs. After
+    /// an error, the writer must be dropped.
     pub fn flush(&mut self) -> BoxFuture<'b, Result<(), OpError>> {
         let Blobs { cell, caller, account, .. } = self.blobs;
         let put = move |(id, bytes)| store::put_chunk(cell, caller, *account, id, bytes);
-        let chunks = stream::iter(std::mem::take(&mut self.full).into_iter().map(Ok));
+        let chunks = stream::iter(std::mem::take(&mut self.full_chunks).into_iter().map(Ok));
         chunks.try_for_each_concurrent(CHUNKS_IN_FLIGHT_MAX, put).boxed()
     }
 
     /// Makes all packs durable.
     ///
     /// # Errors
-    /// When a chunk cannot be stored.
+    /// Fails if a chunk cannot be stored.
     pub async fn finish(mut self) -> Result<Vec<NewPack>, OpError> {
         self.close();
         self.flush().await?;
-        Ok(self.closed)
+        Ok(self.closed_packs)
     }
 
     fn close(&mut self) {
-        let Some(mut pack) = self.open.take() else { return };
+        let Some(mut pack) = self.open_pack.take() else { return };
         let table = std::mem::take(&mut pack.table);
         for entry in &table {
-            pack.append(&entry.fingerprint.0, &mut self.full);
-            pack.append(&entry.len.to_be_bytes(), &mut self.full);
+            pack.append(&entry.fingerprint.0, &mut self.full_chunks);
+            pack.append(&entry.len.to_be_bytes(), &mut self.full_chunks);
         }
-        self.full.push(pack.encrypt_chunk(true));
+
+        self.full_chunks.push(pack.encrypt_chunk(true));
         let OpenPack { lease, len, chunk_bytes, .. } = pack;
         let blob = lease.blob();
-        let pieces = u32::try_from(table.len()).expect("a pack is small");
+        let pieces = u32::try_from(table.len()).expect("a pack's piece count fits in a u32");
         let source = Source { segment: Segment { blob, len, chunk_bytes }, origin: blob, pieces };
-        self.closed.push(NewPack { source, hints: hints(&table), lease });
+        self.closed_packs.push(NewPack { source, hints: hints(&table), lease });
     }
 }
 
 impl OpenPack {
-    /// A full chunk is encrypted only when more bytes follow, because the last chunk is encrypted differently.
-    fn append(&mut self, mut bytes: &[u8], full: &mut Vec<(ChunkId, Bytes)>) {
+    /// Appends bytes to the pack. A full chunk is encrypted only when more bytes follow, because the last chunk of a
+    /// blob is encrypted differently.
+    fn append(&mut self, mut bytes: &[u8], full_chunks: &mut Vec<(ChunkId, Bytes)>) {
         self.len += bytes.len() as u64;
         while !bytes.is_empty() {
             if self.chunk.len() == self.chunk_bytes as usize {
-                full.push(self.encrypt_chunk(false));
+                full_chunks.push(self.encrypt_chunk(false));
             }
-            let (taken, rest) = bytes.split_at(bytes.len().min(self.chunk_bytes as usize - self.chunk.len()));
-            self.chunk.extend_from_slice(taken);
+            let (head, rest) = bytes.split_at(bytes.len().min(self.chunk_bytes as usize - self.chunk.len()));
+            self.chunk.extend_from_slice(head);
             bytes = rest;
         }
     }
 
     fn encrypt_chunk(&mut self, is_last: bool) -> (ChunkId, Bytes) {
-        let index = self.index;
-        let len = u32::try_from(self.chunk.len()).expect("at most a chunk");
-        let stored = self.cipher.encrypt(ChunkPlace { index, len, is_last }, &self.chunk);
+        let index = self.chunk_index;
+        let len = u32::try_from(self.chunk.len()).expect("a chunk's length fits in a u32");
+        let stored = self.cipher.encrypt(ChunkPosition { index, len, is_last }, &self.chunk);
         self.chunk.clear();
-        self.index += 1;
+        self.chunk_index += 1;
         (chunk_id(self.lease.blob(), index), stored.into())
     }
 }

@@ -1,33 +1,35 @@
-//! Copies the used bytes of a blob into a new one. The copy is read back and compared before any record can reference it.
+//! Reclaims space in a deduplicated blob (a pack) that is mostly unreferenced, by copying the bytes that are still used
+//! into a new blob. The copy is read back and verified before any object can reference it.
 
 use super::pack::{self, ENTRY_BYTES, Entry};
 use crate::{
     Caller, NodeContext, OpError, Requester,
-    body::{Body, BodyStream, Stated},
+    body::{Body, BodyStream, DeclaredDigests},
     data_keys::DataKey,
-    digests::Hashing,
+    digests::BodyHasher,
     store::{self, Blobs, Content},
     upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_index::{
-    command::{Command, Refusal},
+    command::{Command, Rejection},
     epochs::BlobLease,
-    manifest::{Assembly, Run, Source},
+    manifest::{AssembledLayout, Run, Source},
     record::Layout,
     relocation::{PackCommand, Ranges, Replacement},
 };
-use bulkhead_cell_limits::packs::{COMMIT_RETRY_PAUSE, COMMIT_TRIES, COPIED_BYTES_PER_SECOND, UNUSED_BYTES_MIN};
+use bulkhead_cell_limits::packs::{COMMIT_ATTEMPTS, COMMIT_RETRY_PAUSE, COPIED_BYTES_PER_SECOND, UNUSED_BYTES_MIN};
 use bulkhead_model::{AccountId, RequestId};
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::time::Duration;
 
-/// Whether a blob of `len` bytes is worth rewriting. A rewrite at least halves it, so all rewrites together copy less than tenants have written.
-pub fn is_mostly_unused(len: u64, used: u64) -> bool {
-    let unused = len.saturating_sub(used);
-    unused > used && unused >= UNUSED_BYTES_MIN
+/// Whether a blob of `len` bytes is worth rewriting. Requiring that a rewrite at least halves the blob ensures that all
+/// rewrites together copy fewer bytes than tenants have written.
+pub fn is_mostly_unused(len: u64, used_bytes: u64) -> bool {
+    let unused_bytes = len.saturating_sub(used_bytes);
+    unused_bytes > used_bytes && unused_bytes >= UNUSED_BYTES_MIN
 }
 
-/// Maintains the SSE-S3 blobs of one account.
+/// Reads and rewrites the SSE-S3 blobs of one account.
 pub struct Rewriter<'c> {
     cell: &'c NodeContext,
     account: AccountId,
@@ -36,103 +38,141 @@ pub struct Rewriter<'c> {
 
 impl<'c> Rewriter<'c> {
     /// # Errors
-    /// When the account's key is unavailable.
+    /// Fails if the account's key is unavailable.
     pub async fn new(cell: &'c NodeContext, account: AccountId) -> Result<Self, OpError> {
         let view = cell.index.local();
-        let id = view.account_key(account)?.ok_or(Refusal::NoSuchAccount)?.id;
-        let key = cell.stored_key(&caller(cell, account), &view, account, id).await?;
-        Ok(Self { cell, account, key: DataKey::of_account(key) })
+        let id = view.account_key(account)?.ok_or(Rejection::NoSuchAccount)?.id;
+        let key = cell.stored_key(&internal_caller(cell, account), &view, account, id).await?;
+        Ok(Self { cell, account, key: DataKey::from_account_key(key) })
     }
 
     /// # Errors
-    /// As [`pack::table`].
-    pub async fn table(&self, pack: Source) -> Result<Vec<Entry>, OpError> {
-        let blobs = Blobs::new(self.cell, &caller(self.cell, self.account), self.account, self.key.secret());
-        pack::table(&blobs, pack).await
+    /// Fails like [`pack::read_table`].
+    pub async fn read_table(&self, pack: Source) -> Result<Vec<Entry>, OpError> {
+        let blobs = Blobs::new(self.cell, &internal_caller(self.cell, self.account), self.account, self.key.secret());
+        pack::read_table(&blobs, pack).await
     }
 
-    /// Writes a blob with the used bytes of `old`. Returns `None` if too little would be saved. Hold the lease until the relocation has its outcome.
+    /// Writes a new blob with the used bytes of `old`. Returns `None` if too little space would be saved. The caller
+    /// must hold the returned lease until it knows the outcome of the commands that switch objects to the new blob.
     ///
     /// # Errors
-    /// When `old` cannot be read, or the copy cannot be stored.
-    pub async fn copy(&self, old: Source, used: &Ranges) -> Result<Option<(Replacement, BlobLease)>, OpError> {
-        let entries = if old.pieces > 0 { self.table(old).await? } else { Vec::new() };
-        let (kept, table) = with_whole_pieces(used, &entries);
-        let len = kept.bytes();
+    /// Fails if `old` cannot be read or the copy cannot be stored.
+    pub async fn copy(&self, old: Source, used_ranges: &Ranges) -> Result<Option<(Replacement, BlobLease)>, OpError> {
+        let entries = if old.pieces > 0 { self.read_table(old).await? } else { Vec::new() };
+        let (kept_ranges, table) = extend_to_whole_pieces(used_ranges, &entries);
+        let len = kept_ranges.bytes();
         if !is_mostly_unused(old.segment.len, len) {
             return Ok(None);
         }
+
         let cell = self.cell;
         let clock = self.cell.env.clock.clone();
-        let runs = kept.as_slice().iter().map(|at| Run { source: Some(old), offset: at.start, len: at.end - at.start });
-        let assembly: Assembly = runs.collect();
-        let paced = self.read(assembly, len).await?.and_then(move |bytes| {
+        let runs = kept_ranges.as_slice().iter().map(|range| Run {
+            source: Some(old),
+            offset: range.start,
+            len: range.end - range.start,
+        });
+
+        let assembly: AssembledLayout = runs.collect();
+        let paced_stream = self.read(assembly, len).await?.and_then(move |bytes| {
             let pause = clock.pause(Duration::from_micros(bytes.len() as u64 * 1_000_000 / COPIED_BYTES_PER_SECOND));
             async move {
                 pause.await;
                 Ok(bytes)
             }
         });
-        let body = Body { stream: paced.boxed(), len: Some(len), stated: Stated::default() };
-        let cut = ChunkingPolicy { inline_bytes_max: None, ..cell.cut };
-        let stored = store::take(cell, &caller(cell, self.account), self.account, cut, Some(&self.key), body).await?;
-        let segment = stored.segment();
-        let mut again = self.read(Assembly { segments: vec![segment], ..Assembly::default() }, len).await?;
-        let mut hashing = Hashing::new(&cell.md5_pool, None, false);
-        while let Some(bytes) = again.try_next().await? {
-            hashing = hashing.add(bytes).await?;
+
+        let body = Body { stream: paced_stream.boxed(), len: Some(len), declared: DeclaredDigests::default() };
+        let chunking = ChunkingPolicy { inline_bytes_max: None, ..cell.chunking };
+        let stored_body = store::store_body(
+            cell,
+            &internal_caller(cell, self.account),
+            self.account,
+            chunking,
+            Some(&self.key),
+            body,
+        )
+        .await?;
+
+        let segment = stored_body.segment();
+        let mut read_back =
+            self.read(AssembledLayout { segments: vec![segment], ..AssembledLayout::default() }, len).await?;
+        let mut body_hasher = BodyHasher::new(&cell.md5_pool, None, false);
+        while let Some(bytes) = read_back.try_next().await? {
+            body_hasher = body_hasher.add(bytes).await?;
         }
-        if hashing.finish().await?.etag != stored.body.etag {
+        if body_hasher.finish().await?.etag != stored_body.body.etag {
             return Err(OpError::Internal("the rewritten pack does not match the original, which is kept".into()));
         }
-        let pieces = u32::try_from(table.len()).expect("at most those of the old pack");
+
+        let pieces = u32::try_from(table.len()).expect("the new pack has no more pieces than the old one");
         let new = Source { segment, origin: segment.blob, pieces };
-        Ok(Some((Replacement { kept, new, hints: pack::hints(&table) }, stored.lease)))
+        Ok(Some((
+            Replacement { kept_ranges, new_blob: new, fingerprint_prefixes: pack::hints(&table) },
+            stored_body.lease,
+        )))
     }
 
-    /// Submits a command, and retries it if necessary. If a relocation stops halfway, its versions no longer share their bytes.
+    /// Submits a command, and retries it unless it was rejected. Retrying matters because if only some object versions
+    /// were switched to the new blob, both blobs would have to be kept.
     ///
     /// # Errors
-    /// When the command is refused, or the last attempt fails.
+    /// Fails if the command is rejected or the last attempt fails.
     pub async fn commit(&self, command: PackCommand) -> Result<(), OpError> {
         let cell = self.cell;
-        let caller = caller(self.cell, self.account);
-        let mut tries = 1;
+        let caller = internal_caller(self.cell, self.account);
+        let mut attempts = 1;
         loop {
-            match cell.execute(&caller, caller.request, Command::Pack(command.clone()), cell.commit_deadline()).await {
-                Err(error) if tries < COMMIT_TRIES && !matches!(error, OpError::Refused(_)) => tries += 1,
+            match cell.execute(&caller, caller.request_id, Command::Pack(command.clone()), cell.commit_deadline()).await
+            {
+                Err(error) if attempts < COMMIT_ATTEMPTS && !matches!(error, OpError::Rejected(_)) => attempts += 1,
                 outcome => return outcome.map(drop),
             }
             cell.env.clock.pause(COMMIT_RETRY_PAUSE).await;
         }
     }
 
-    async fn read(&self, Assembly { segments, manifest, origins }: Assembly, len: u64) -> Result<BodyStream, OpError> {
+    async fn read(
+        &self,
+        AssembledLayout { segments, manifest, origins }: AssembledLayout,
+        len: u64,
+    ) -> Result<BodyStream, OpError> {
         let mut key = self.key.clone();
         key.encryption.origins = origins;
         let content = Content { layout: Layout::Segments(segments), manifest, len, key: Some(key) };
-        store::copy(self.cell, &caller(self.cell, self.account), self.cell.index.local(), content, 0..len).await
+        store::read_for_copy(
+            self.cell,
+            &internal_caller(self.cell, self.account),
+            self.cell.index.local(),
+            content,
+            0..len,
+        )
+        .await
     }
 }
 
-/// Extends the used ranges of a pack to whole pieces and their table entries. Entries store no offsets, so the result is a pack too. Also returns its table.
-fn with_whole_pieces(used: &Ranges, table: &[Entry]) -> (Ranges, Vec<Entry>) {
-    let mut kept = used.clone();
+/// Extends the used ranges of a pack to cover whole pieces and their entries in the pack's table. Table entries store
+/// no offsets, so concatenating the extended ranges gives a valid pack. Returns the ranges and the table of that new
+/// pack.
+fn extend_to_whole_pieces(used_ranges: &Ranges, table: &[Entry]) -> (Ranges, Vec<Entry>) {
+    let mut kept_ranges = used_ranges.clone();
     let mut entries = Vec::new();
     let mut offset = 0;
     let table_start = table.last().map_or(0, |last| last.offset + u64::from(last.len));
-    for (entry, at) in table.iter().zip((table_start..).step_by(ENTRY_BYTES)) {
+    for (entry, entry_offset) in table.iter().zip((table_start..).step_by(ENTRY_BYTES)) {
         let piece = entry.offset..entry.offset + u64::from(entry.len);
-        if used.overlaps(&piece) {
-            kept.add(piece);
-            kept.add(at..at + ENTRY_BYTES as u64);
+        if used_ranges.overlaps(&piece) {
+            kept_ranges.add(piece);
+            kept_ranges.add(entry_offset..entry_offset + ENTRY_BYTES as u64);
             entries.push(Entry { offset, ..*entry });
             offset += u64::from(entry.len);
         }
     }
-    (kept, entries)
+
+    (kept_ranges, entries)
 }
 
-fn caller(cell: &NodeContext, account: AccountId) -> Caller {
+fn internal_caller(cell: &NodeContext, account: AccountId) -> Caller {
     Caller::internal(account, Requester::root(account), RequestId(cell.env.rng.u128()), cell.commit_deadline())
 }

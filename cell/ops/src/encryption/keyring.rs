@@ -1,14 +1,16 @@
-//! The keys that a node has in memory: its root keys, and the keys of accounts that it has unwrapped.
+//! The keys that a node has in memory: its root keys, which wrap (encrypt) account keys, and the account keys that it
+//! has unwrapped.
 //!
-//! An unwrapped key stays until its account is deleted, so an outage of Vault is felt only by accounts that this node has not served yet. Nodes tell each
-//! other which root key they prefer, and the cell changes to one only when all do.
+//! An unwrapped key stays cached until its account is deleted, so a Vault outage affects only accounts that this node
+//! has not served yet. Each node reports its preferred root key to the others, which is called an offer. The cell
+//! switches to a root key only when all nodes offer it.
 
 use super::{KeyError, Secret, roots::RootKey};
 use arc_swap::ArcSwap;
 use bulkhead_cell_index::encryption::{AccountKey, AccountKeyId, RootKeyName, RootKeys};
-use bulkhead_cell_limits::encryption::OPEN_KEYS_MAX;
+use bulkhead_cell_limits::encryption::UNWRAPPED_KEYS_MAX;
 use bulkhead_model::{AccountId, NodeId};
-use bulkhead_replica::ReportPart;
+use bulkhead_raft_store::ReportPart;
 use bulkhead_service::env::Rng;
 use http::Method;
 use parking_lot::{Mutex, RwLock};
@@ -17,56 +19,62 @@ use tokio::time::Instant;
 
 /// The key of an account, unwrapped.
 #[derive(Debug, Clone)]
-pub struct OpenKey {
+pub struct UnwrappedKey {
     pub account: AccountId,
     pub id: AccountKeyId,
     pub secret: Secret,
 }
 
-/// Cheap to clone; clones share it.
+/// A node's root keys and unwrapped account keys. Cheap to clone; clones share their state.
 #[derive(Clone)]
 pub struct Keyring(Arc<Shared>);
 
 struct Shared {
-    /// The preferred one first, the cell's key last.
+    /// The root keys, with the preferred key first and the cell key last.
     roots: ArcSwap<Vec<RootKey>>,
-    open: RwLock<BTreeMap<AccountId, OpenKey>>,
+    unwrapped_keys: RwLock<BTreeMap<AccountId, UnwrappedKey>>,
     offers: Mutex<Offers>,
-    /// Why a request last went without its key, until that is reported.
-    failure: Mutex<Option<KeyError>>,
+    /// The last error that prevented a request from obtaining its key. It is kept until [`Keyring::take_failure`] is
+    /// called.
+    last_error: Mutex<Option<KeyError>>,
 }
 
-/// The root keys that nodes prefer, and have seen to work.
+/// The root key that each node prefers and has verified.
 #[derive(Default)]
 struct Offers {
-    own: Option<RootKeyName>,
-    /// `None` until the other nodes were asked.
-    others: Option<Vec<(NodeId, Option<RootKeyName>)>>,
+    local: Option<RootKeyName>,
+    /// The offers of the other nodes. `None` until they have been queried.
+    peers: Option<Vec<(NodeId, Option<RootKeyName>)>>,
 }
 
 impl Keyring {
     /// A keyring whose only root key is the cell's key.
-    pub fn of_cell_key(cell_key: [u8; 32]) -> Self {
-        let roots = ArcSwap::from_pointee(vec![RootKey::of_bytes(cell_key, None)]);
-        Self(Arc::new(Shared { roots, open: RwLock::default(), offers: Mutex::default(), failure: Mutex::default() }))
+    pub fn from_cell_key(cell_key: [u8; 32]) -> Self {
+        let roots = ArcSwap::from_pointee(vec![RootKey::from_bytes(cell_key, None)]);
+        Self(Arc::new(Shared {
+            roots,
+            unwrapped_keys: RwLock::default(),
+            offers: Mutex::default(),
+            last_error: Mutex::default(),
+        }))
     }
 
-    /// Replaces the root keys, unless the new ones lack one that the cell needs.
+    /// Replaces the root keys, unless a key that the cell needs is missing from the new ones.
     ///
     /// # Errors
-    /// Names the one that they lack.
-    pub fn set_roots(&self, roots: Vec<RootKey>, in_use: Option<&RootKeys>) -> Result<(), KeyError> {
-        check(&roots, in_use)?;
+    /// Fails with the name of the missing key.
+    pub fn set_roots(&self, roots: Vec<RootKey>, cell_roots: Option<&RootKeys>) -> Result<(), KeyError> {
+        check_required_roots(&roots, cell_roots)?;
         let mut offers = self.0.offers.lock();
         self.0.roots.store(Arc::new(roots));
-        offers.own = None;
+        offers.local = None;
         Ok(())
     }
 
     /// # Errors
-    /// Names a root key that the cell needs and this node lacks.
-    pub fn check(&self, in_use: Option<&RootKeys>) -> Result<(), KeyError> {
-        check(&self.0.roots.load(), in_use)
+    /// Fails if this node lacks a root key that the cell needs.
+    pub fn check(&self, cell_roots: Option<&RootKeys>) -> Result<(), KeyError> {
+        check_required_roots(&self.0.roots.load(), cell_roots)
     }
 
     /// The names of this node's root keys, the preferred one first.
@@ -79,78 +87,86 @@ impl Keyring {
         self.0.roots.load_full()
     }
 
-    /// A root key for messages, with its file if this node has it in one.
-    pub fn shown(&self, name: &RootKeyName) -> String {
+    /// Formats a root key for messages, including its file if this node read it from one.
+    pub fn describe_root(&self, name: &RootKeyName) -> String {
         find(&self.0.roots.load(), name).map_or_else(|_| format!("\"{name}\""), ToString::to_string)
     }
 
-    pub fn note_failure(&self, error: KeyError) {
-        *self.0.failure.lock() = Some(error);
+    pub fn record_failure(&self, error: KeyError) {
+        *self.0.last_error.lock() = Some(error);
     }
 
-    /// The last failure that was noted since the call before.
+    /// Returns and clears the last recorded failure.
     pub fn take_failure(&self) -> Option<KeyError> {
-        self.0.failure.lock().take()
+        self.0.last_error.lock().take()
     }
 
-    /// Tries the preferred root key, unless that was done. From then on the other nodes hear of it.
+    /// Tests the preferred root key, unless it was already tested. After a successful test, the key is offered to the
+    /// other nodes.
     ///
     /// # Errors
-    /// When it does not work.
+    /// Fails if the key cannot wrap and unwrap a secret.
     pub async fn offer_preferred(&self, rng: &Rng) -> Result<(), KeyError> {
         let roots = self.0.roots.load_full();
-        if let Some(root) = roots.first().filter(|_| self.0.offers.lock().own.is_none()) {
+        if let Some(root) = roots.first().filter(|_| self.0.offers.lock().local.is_none()) {
             root.wrap_checked(rng, AccountId::PROBE, &Secret::random(rng)).await?;
-            self.0.offers.lock().own = Some(root.name.clone());
+            self.0.offers.lock().local = Some(root.name.clone());
         }
         Ok(())
     }
 
-    /// The root key that all nodes prefer.
+    /// Returns the root key that all nodes prefer.
     ///
     /// # Errors
-    /// The other nodes that prefer another one or do not answer.
-    pub fn agreed(&self) -> Result<RootKeyName, Vec<NodeId>> {
-        let Offers { own: Some(own), others: Some(others) } = &*self.0.offers.lock() else { return Err(Vec::new()) };
-        let differing = others.iter().filter(|(_, offer)| offer.as_ref() != Some(own));
-        let differing: Vec<_> = differing.map(|(node, _)| *node).collect();
-        if differing.is_empty() { Ok(own.clone()) } else { Err(differing) }
+    /// Returns the other nodes that prefer a different key or have not responded.
+    pub fn agreed_root(&self) -> Result<RootKeyName, Vec<NodeId>> {
+        let Offers { local: Some(local), peers: Some(peers) } = &*self.0.offers.lock() else { return Err(Vec::new()) };
+        let disagreeing_peers = peers.iter().filter(|(_, offer)| offer.as_ref() != Some(local));
+        let disagreeing_nodes: Vec<_> = disagreeing_peers.map(|(node, _)| *node).collect();
+        if disagreeing_nodes.is_empty() { Ok(local.clone()) } else { Err(disagreeing_nodes) }
     }
 
-    /// The root key for the key of a new account. Before the cell has one, that is one which all nodes have.
-    pub fn root_for_new_key(&self, in_use: Option<RootKeys>) -> RootKeyName {
-        let of_cell = || self.root_names().pop().expect("the cell's key is always there");
-        in_use.map(|roots| roots.current).or_else(|| self.agreed().ok()).unwrap_or_else(of_cell)
+    /// Returns the root key that should wrap a new account's key. If the cell has no current root key yet, this is a
+    /// key that all nodes have.
+    pub fn root_for_new_key(&self, cell_roots: Option<RootKeys>) -> RootKeyName {
+        let cell_key_name = || self.root_names().pop().expect("the root keys always include the cell key");
+        cell_roots.map(|roots| roots.current).or_else(|| self.agreed_root().ok()).unwrap_or_else(cell_key_name)
     }
 
     /// The key of an account, if it is in memory.
-    pub fn known(&self, account: AccountId, id: AccountKeyId) -> Option<OpenKey> {
-        self.0.open.read().get(&account).filter(|key| key.id == id).cloned()
+    pub fn cached(&self, account: AccountId, id: AccountKeyId) -> Option<UnwrappedKey> {
+        self.0.unwrapped_keys.read().get(&account).filter(|key| key.id == id).cloned()
     }
 
-    /// Unwraps the key of an account, unless it is in memory.
+    /// Unwraps the key of an account, unless it is cached.
     ///
     /// # Errors
-    /// When its root key is lacking or does not work.
-    pub async fn open(&self, account: AccountId, stored: &AccountKey) -> Result<OpenKey, KeyError> {
-        if let Some(key) = self.known(account, stored.id) {
+    /// Fails if its root key is missing or unusable.
+    pub async fn open(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<UnwrappedKey, KeyError> {
+        if let Some(key) = self.cached(account, wrapped_key.id) {
             return Ok(key);
         }
+
         let roots = self.0.roots.load_full();
-        let key =
-            OpenKey { account, id: stored.id, secret: find(&roots, &stored.root)?.unwrap(account, stored).await? };
-        let mut open = self.0.open.write();
-        if open.len() >= OPEN_KEYS_MAX {
-            open.pop_first();
+        let key = UnwrappedKey {
+            account,
+            id: wrapped_key.id,
+            secret: find(&roots, &wrapped_key.root)?.unwrap(account, wrapped_key).await?,
+        };
+
+        let mut unwrapped_keys = self.0.unwrapped_keys.write();
+        if unwrapped_keys.len() >= UNWRAPPED_KEYS_MAX {
+            unwrapped_keys.pop_first();
         }
-        open.insert(account, key.clone());
+
+        unwrapped_keys.insert(account, key.clone());
         Ok(key)
     }
 
     /// Wraps the key of an account with this root key.
     ///
     /// # Errors
-    /// When the root key is lacking or does not work.
+    /// Fails if the root key is missing or unusable.
     pub async fn wrap(
         &self,
         rng: &Rng,
@@ -162,42 +178,44 @@ impl Keyring {
         find(&roots, root)?.wrap_checked(rng, account, key).await
     }
 
-    /// Up to `max` accounts after this one whose keys are in memory.
+    /// Returns up to `max` accounts with cached keys, starting after `after`.
     pub fn accounts_after(&self, after: Option<AccountId>, max: usize) -> Vec<AccountId> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.0.open.read().range((from, Bound::Unbounded)).map(|(account, _)| *account).take(max).collect()
+        self.0.unwrapped_keys.read().range((from, Bound::Unbounded)).map(|(account, _)| *account).take(max).collect()
     }
 
     /// Drops the key of an account that was deleted.
-    pub fn forget(&self, account: AccountId) {
-        self.0.open.write().remove(&account);
+    pub fn evict(&self, account: AccountId) {
+        self.0.unwrapped_keys.write().remove(&account);
     }
 }
 
 fn find<'r>(roots: &'r [RootKey], name: &RootKeyName) -> Result<&'r RootKey, KeyError> {
-    roots.iter().find(|root| root.name == *name).ok_or_else(|| KeyError::Lacking(name.clone()))
+    roots.iter().find(|root| root.name == *name).ok_or_else(|| KeyError::Missing(name.clone()))
 }
 
-fn check(roots: &[RootKey], in_use: Option<&RootKeys>) -> Result<(), KeyError> {
-    in_use.into_iter().flat_map(RootKeys::needed).try_for_each(|name| find(roots, name).map(drop))
+fn check_required_roots(roots: &[RootKey], cell_roots: Option<&RootKeys>) -> Result<(), KeyError> {
+    cell_roots.into_iter().flat_map(RootKeys::required_keys).try_for_each(|name| find(roots, name).map(drop))
 }
 
-/// Each node answers with the name of the root key that it offers, or with nothing.
+/// Exchanges offers between the nodes. Each node responds with the name of its preferred root key, or with an empty
+/// body if it has not verified that key yet.
 impl ReportPart for Keyring {
-    fn call(&self) -> (Method, &'static str) {
+    fn route(&self) -> (Method, &'static str) {
         (Method::GET, "/peer/v1/root-key")
     }
 
-    fn question(&self, _nodes: usize) -> Vec<u8> {
+    fn build_request(&self, _nodes: usize) -> Vec<u8> {
         Vec::new()
     }
 
-    fn answer(&self, _question: &[u8]) -> Option<Vec<u8>> {
-        Some(self.0.offers.lock().own.clone().map(|name| name.0.into_bytes()).unwrap_or_default())
+    fn respond(&self, _request: &[u8]) -> Option<Vec<u8>> {
+        Some(self.0.offers.lock().local.clone().map(|name| name.0.into_bytes()).unwrap_or_default())
     }
 
-    fn heard(&self, answers: Vec<(NodeId, Option<Vec<u8>>)>, _asked: Instant) {
-        let name = |answer: Option<Vec<u8>>| String::from_utf8(answer?).ok().map(RootKeyName);
-        self.0.offers.lock().others = Some(answers.into_iter().map(|(node, answer)| (node, name(answer))).collect());
+    fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, _requested_at: Instant) {
+        let parse_name = |response: Option<Vec<u8>>| String::from_utf8(response?).ok().map(RootKeyName);
+        self.0.offers.lock().peers =
+            Some(responses.into_iter().map(|(node, response)| (node, parse_name(response))).collect());
     }
 }

@@ -1,30 +1,32 @@
-//! Encryption at rest: root keys, the opened keys of accounts, and the cipher of blobs. [`bulkhead_cell_index::encryption`] has what is stored of them.
+//! Encryption at rest: root keys, unwrapped account keys, and the blob cipher. [`bulkhead_cell_index::encryption`]
+//! defines their stored forms.
 //!
-//! Keys are in the clear only in this module's types, which never print them. Must not know calls or chunks.
+//! Plaintext keys exist only in this module's types, which never print them. This module must not depend on the S3
+//! operations or on chunk storage.
 
 pub mod blocks;
 mod keyring;
 mod named;
 pub mod roots;
 mod secret;
-pub mod start;
+pub mod startup;
 mod vault;
 
-pub use keyring::{Keyring, OpenKey};
+pub use keyring::{Keyring, UnwrappedKey};
 pub use secret::Secret;
 
 use bulkhead_cell_index::encryption::RootKeyName;
 
-/// The bytes were not encrypted with this key for this place, or were changed since.
+/// The bytes were encrypted with another key or for another position, or have been modified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the data cannot be decrypted with its key")]
-pub struct NotAuthentic;
+pub struct DecryptionError;
 
-/// Why a root key cannot wrap or unwrap an account's key. The texts are for operators.
+/// Why a root key cannot wrap or unwrap an account's key. The messages are intended for operators.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     #[error("this node lacks the root key \"{0}\"")]
-    Lacking(RootKeyName),
-    #[error("the root key \"{root}\" cannot be used: {why}")]
-    Unusable { root: RootKeyName, why: String },
+    Missing(RootKeyName),
+    #[error("the root key \"{root}\" cannot be used: {reason}")]
+    Unusable { root: RootKeyName, reason: String },
 }

@@ -1,6 +1,8 @@
-//! The root keys that a node has: those in its file of root keys, and the cell's key behind them.
+//! Loads a node's root keys, which wrap (encrypt) the keys of accounts. They are the keys in the node's root keys file,
+//! followed by the cell key.
 //!
-//! The node prefers the first. The others only unwrap, until the cell has replaced them.
+//! The node prefers the first key. The others are used only for unwrapping, until the cell has rewrapped all account
+//! keys with the preferred one.
 
 use super::{
     KeyError, Secret,
@@ -19,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-/// The file of root keys.
+/// The contents of the root keys file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
@@ -47,44 +49,51 @@ impl Validate for File {
     }
 }
 
-/// The root keys as the node's files state them. Equal as long as nobody changes the files.
+/// The root keys as configured in the node's files. Two values are equal if the files have not changed between the
+/// reads.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Listed {
-    keys: Vec<Source>,
-    /// Where relative paths begin.
+pub struct RootKeyList {
+    keys: Vec<KeySource>,
+    /// The base directory for relative paths.
     directory: PathBuf,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-enum Source {
-    /// With its file as the list names it; `None` for the cell's key.
+enum KeySource {
+    /// The key's bytes, and its path as written in the list. The path is `None` for the cell key.
     Bytes([u8; 32], Option<PathBuf>),
     Vault(VaultKey),
 }
 
-impl std::fmt::Debug for Listed {
+impl std::fmt::Debug for RootKeyList {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Listed(<redacted>)")
     }
 }
 
-impl Listed {
-    /// Reads a file of root keys and the keys that it names. A file that does not exist lists none.
+impl RootKeyList {
+    /// Reads a root keys file and the key files that it refers to. A missing root keys file counts as empty.
     ///
     /// # Errors
-    /// The first file that cannot be read or is not valid, and why.
+    /// Fails on the first file that is unreadable or invalid.
     pub fn read(path: &Path, cell_key: [u8; 32]) -> Result<Self, ConfigError> {
         let file = match config::load::<File>(path) {
-            Err(ConfigError::Unreadable { why, .. }) if why.kind() == std::io::ErrorKind::NotFound => File::default(),
+            Err(ConfigError::Unreadable { reason, .. }) if reason.kind() == std::io::ErrorKind::NotFound => {
+                File::default()
+            }
             file => file?,
         };
+
         let directory = path.parent().unwrap_or(path).to_owned();
         let read = |entry| match entry {
-            Entry::File(file) => config::read_key(&directory.join(&file)).map(|bytes| Source::Bytes(bytes, Some(file))),
-            Entry::Vault(key) => Ok(Source::Vault(key)),
+            Entry::File(file) => {
+                config::read_key(&directory.join(&file)).map(|bytes| KeySource::Bytes(bytes, Some(file)))
+            }
+            Entry::Vault(key) => Ok(KeySource::Vault(key)),
         };
+
         let keys =
-            file.key.into_iter().map(read).chain([Ok(Source::Bytes(cell_key, None))]).collect::<Result<_, _>>()?;
+            file.key.into_iter().map(read).chain([Ok(KeySource::Bytes(cell_key, None))]).collect::<Result<_, _>>()?;
         Ok(Self { keys, directory })
     }
 }
@@ -92,112 +101,120 @@ impl Listed {
 /// A key that wraps the keys of accounts.
 pub struct RootKey {
     pub name: RootKeyName,
-    holder: Holder,
+    backend: Backend,
 }
 
-enum Holder {
-    Node(Secret, Option<PathBuf>),
+enum Backend {
+    Local(Secret, Option<PathBuf>),
     Vault(Box<Vault>),
 }
 
 impl RootKey {
-    /// The listed keys in their order. May read files.
+    /// Opens the listed keys in order. May read files.
     ///
     /// # Errors
-    /// When the client for Vault cannot be made.
-    pub fn all(listed: &Listed, tasks: &Tasks) -> Result<Vec<Self>, KeyError> {
-        let open = |source: &Source| match source {
-            Source::Bytes(bytes, file) => Ok(Self::of_bytes(*bytes, file.clone())),
-            Source::Vault(key) => {
+    /// Fails if the Vault client cannot be created.
+    pub fn open_all(key_list: &RootKeyList, tasks: &Tasks) -> Result<Vec<Self>, KeyError> {
+        let open = |source: &KeySource| match source {
+            KeySource::Bytes(bytes, file) => Ok(Self::from_bytes(*bytes, file.clone())),
+            KeySource::Vault(key) => {
                 let name = RootKeyName(key.name());
-                match Vault::new(key, &listed.directory, tasks.clone()) {
-                    Ok(vault) => Ok(Self { name, holder: Holder::Vault(Box::new(vault)) }),
-                    Err(why) => Err(KeyError::Unusable { root: name, why }),
+                match Vault::new(key, &key_list.directory, tasks.clone()) {
+                    Ok(vault) => Ok(Self { name, backend: Backend::Vault(Box::new(vault)) }),
+                    Err(reason) => Err(KeyError::Unusable { root: name, reason }),
                 }
             }
         };
-        listed.keys.iter().map(open).collect()
+
+        key_list.keys.iter().map(open).collect()
     }
 
-    /// A key from this file; without one, the cell's key.
-    pub fn of_bytes(bytes: [u8; 32], file: Option<PathBuf>) -> Self {
+    /// Creates a root key from bytes that were read from `file`. Without a file, it is the cell key.
+    pub fn from_bytes(bytes: [u8; 32], file: Option<PathBuf>) -> Self {
         let secret = Secret::new(bytes);
         let name = RootKeyName(format!("key {}", hex::encode(secret.derive_bytes::<8>("name of a root key", &[]))));
-        Self { name, holder: Holder::Node(secret, file) }
+        Self { name, backend: Backend::Local(secret, file) }
     }
 
     /// # Errors
-    /// When Vault does not do it.
+    /// Fails if the request to Vault fails.
     pub async fn wrap(&self, rng: &Rng, account: AccountId, key: &Secret) -> Result<AccountKey, KeyError> {
-        let bound = account.value().to_be_bytes();
-        let wrapped = match &self.holder {
-            Holder::Node(root, _) => root.wrap(rng, key, &bound),
-            Holder::Vault(vault) => {
-                vault.encrypt(&[&key.bytes()[..], &bound].concat()).await.map_err(|why| self.unusable(why))?
-            }
+        let associated_data = account.value().to_be_bytes();
+        let wrapped = match &self.backend {
+            Backend::Local(root, _) => root.wrap(rng, key, &associated_data),
+            Backend::Vault(vault) => vault
+                .encrypt(&[&key.bytes()[..], &associated_data].concat())
+                .await
+                .map_err(|reason| self.unusable_error(reason))?,
         };
-        Ok(AccountKey { id: id_of(key), root: self.name.clone(), wrapped: wrapped.into() })
+
+        Ok(AccountKey { id: account_key_id(key), root: self.name.clone(), wrapped: wrapped.into() })
     }
 
     /// # Errors
-    /// When Vault does not do it, or the result is not this account's key.
-    pub async fn unwrap(&self, account: AccountId, stored: &AccountKey) -> Result<Secret, KeyError> {
-        let bound = account.value().to_be_bytes();
-        let key = match &self.holder {
-            Holder::Node(root, _) => root.unwrap(&stored.wrapped, &bound).ok(),
-            Holder::Vault(vault) => {
-                let plain = vault.decrypt(&stored.wrapped).await.map_err(|why| self.unusable(why))?;
-                plain.strip_suffix(&bound).and_then(|bytes| bytes.try_into().ok()).map(Secret::new)
+    /// Fails if the request to Vault fails, or the result is not this account's key.
+    pub async fn unwrap(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<Secret, KeyError> {
+        let associated_data = account.value().to_be_bytes();
+        let key = match &self.backend {
+            Backend::Local(root, _) => root.unwrap(&wrapped_key.wrapped, &associated_data).ok(),
+            Backend::Vault(vault) => {
+                let plaintext =
+                    vault.decrypt(&wrapped_key.wrapped).await.map_err(|reason| self.unusable_error(reason))?;
+                plaintext.strip_suffix(&associated_data).and_then(|bytes| bytes.try_into().ok()).map(Secret::new)
             }
         };
-        let key = key.filter(|key| id_of(key) == stored.id);
-        key.ok_or_else(|| self.unusable(format!("it cannot unwrap the key of account {account}")))
+
+        let key = key.filter(|key| account_key_id(key) == wrapped_key.id);
+        key.ok_or_else(|| self.unusable_error(format!("it cannot unwrap the key of account {account}")))
     }
 
-    /// Wraps a key, and proves that it can be unwrapped: a token may allow the one and not the other.
+    /// Wraps a key and verifies that it can be unwrapped, because a Vault token may allow encryption but not
+    /// decryption.
     ///
     /// # Errors
-    /// As [`RootKey::wrap`] and [`RootKey::unwrap`].
+    /// Fails like [`RootKey::wrap`] and [`RootKey::unwrap`].
     pub async fn wrap_checked(&self, rng: &Rng, account: AccountId, key: &Secret) -> Result<AccountKey, KeyError> {
-        let stored = self.wrap(rng, account, key).await?;
-        self.unwrap(account, &stored).await?;
-        Ok(stored)
+        let wrapped_key = self.wrap(rng, account, key).await?;
+        self.unwrap(account, &wrapped_key).await?;
+        Ok(wrapped_key)
     }
 
     pub fn is_in_vault(&self) -> bool {
-        matches!(self.holder, Holder::Vault(_))
+        matches!(self.backend, Backend::Vault(_))
     }
 
-    /// The version of this key in Vault that has wrapped `stored`. `None` if another root key has, or this key is not in Vault.
-    pub fn version_of(&self, stored: &AccountKey) -> Option<u32> {
-        vault::version_of(&stored.wrapped).filter(|_| self.is_in_vault() && stored.root == self.name)
+    /// Returns the version of this Vault key that wrapped `wrapped_key`. Returns `None` if another root key wrapped it,
+    /// or this key is not in Vault.
+    pub fn vault_key_version(&self, wrapped_key: &AccountKey) -> Option<u32> {
+        vault::ciphertext_key_version(&wrapped_key.wrapped)
+            .filter(|_| self.is_in_vault() && wrapped_key.root == self.name)
     }
 
     /// Renews the token for Vault, and returns its new lease. `None` if the key is not in Vault.
     pub async fn renew_token(&self) -> Option<Result<Duration, String>> {
-        match &self.holder {
-            Holder::Node(..) => None,
-            Holder::Vault(vault) => Some(vault.renew_token().await),
+        match &self.backend {
+            Backend::Local(..) => None,
+            Backend::Vault(vault) => Some(vault.renew_token().await),
         }
     }
 
-    fn unusable(&self, why: String) -> KeyError {
-        KeyError::Unusable { root: self.name.clone(), why }
+    fn unusable_error(&self, reason: String) -> KeyError {
+        KeyError::Unusable { root: self.name.clone(), reason }
     }
 }
 
 impl std::fmt::Display for RootKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "\"{}\"", self.name)?;
-        match &self.holder {
-            Holder::Node(_, Some(file)) => write!(f, " ({})", file.display()),
-            Holder::Node(_, None) => f.write_str(" (the cell's key)"),
-            Holder::Vault(_) => Ok(()),
+        match &self.backend {
+            Backend::Local(_, Some(file)) => write!(f, " ({})", file.display()),
+            Backend::Local(_, None) => f.write_str(" (the cell's key)"),
+            Backend::Vault(_) => Ok(()),
         }
     }
 }
 
-pub fn id_of(key: &Secret) -> AccountKeyId {
+pub fn account_key_id(key: &Secret) -> AccountKeyId {
     AccountKeyId(key.derive_bytes("id of an account key", &[]))
 }
 
@@ -205,42 +222,43 @@ pub fn id_of(key: &Secret) -> AccountKeyId {
 mod tests {
     use super::*;
 
-    fn names(files: &[(&str, &str)]) -> Result<Vec<String>, String> {
+    fn load_key_names(files: &[(&str, &str)]) -> Result<Vec<String>, String> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         for (name, text) in files {
             std::fs::write(dir.path().join(name), text).expect("writable");
         }
-        let listed = Listed::read(&dir.path().join("root-keys.toml"), [7; 32]).map_err(|error| error.to_string())?;
-        let keys = RootKey::all(&listed, &Tasks::default()).map_err(|error| error.to_string())?;
+        let key_list =
+            RootKeyList::read(&dir.path().join("root-keys.toml"), [7; 32]).map_err(|error| error.to_string())?;
+        let keys = RootKey::open_all(&key_list, &Tasks::default()).map_err(|error| error.to_string())?;
         Ok(keys.into_iter().map(|key| key.name.0).collect())
     }
 
     #[test]
-    fn the_cells_key_follows_the_listed_ones() {
-        let cell = RootKey::of_bytes([7; 32], None).name.0;
-        let other = RootKey::of_bytes([0xab; 32], None).name.0;
-        assert_eq!(names(&[]), Ok(vec![cell.clone()]));
+    fn cell_key_follows_listed_keys() {
+        let cell_key_name = RootKey::from_bytes([7; 32], None).name.0;
+        let file_key_name = RootKey::from_bytes([0xab; 32], None).name.0;
+        assert_eq!(load_key_names(&[]), Ok(vec![cell_key_name.clone()]));
         let list = "[[key]]\nvault = { address = 'http://127.0.0.1:8200', key = 'c1', version = 2, token_file = 't' }\n\
                     [[key]]\nfile = 'a.key'";
-        let found = names(&[("root-keys.toml", list), ("a.key", &"ab".repeat(32))]);
-        assert_eq!(found, Ok(vec!["vault transit/c1 version 2".to_owned(), other, cell]));
+        let names = load_key_names(&[("root-keys.toml", list), ("a.key", &"ab".repeat(32))]);
+        assert_eq!(names, Ok(vec!["vault transit/c1 version 2".to_owned(), file_key_name, cell_key_name]));
     }
 
     #[test]
-    fn a_wrong_list_is_refused_with_its_file_and_the_reason() {
-        let vault = |rest: &str| format!("[[key]]\nvault = {{ token_file = 't', {rest} }}");
+    fn invalid_key_list_is_rejected_with_file_and_reason() {
+        let vault_entry = |rest: &str| format!("[[key]]\nvault = {{ token_file = 't', {rest} }}");
         for (list, reason) in [
             ("[[key]]\nfile = 'lost.key'".to_owned(), "lost.key cannot be read"),
             ("[[key]]\nfile = 'short.key'".to_owned(), "a key must be 64 hex digits"),
             ("[[key]]\npath = 'a.key'".to_owned(), "expected `file` or `vault`"),
             ("[[keys]]\nfile = 'a.key'".to_owned(), "unknown field `keys`"),
-            (vault("address = 'http://vault.example.org', key = 'k'"), "must begin with https://"),
-            (vault("address = 'https://vault.example.org', key = 'a b'"), "key is \"a b\""),
-            (vault("address = 'https://vault.example.org', key = 'k', ca_file = 'lost.crt'"), "lost.crt"),
+            (vault_entry("address = 'http://vault.example.org', key = 'k'"), "must begin with https://"),
+            (vault_entry("address = 'https://vault.example.org', key = 'a b'"), "key is \"a b\""),
+            (vault_entry("address = 'https://vault.example.org', key = 'k', ca_file = 'lost.crt'"), "lost.crt"),
             ("[[key]]\nfile = 'short.key'\n".repeat(9), "at most 8"),
         ] {
-            let why = names(&[("root-keys.toml", &list), ("short.key", "ab")]).expect_err(&list);
-            assert!(why.contains(reason), "{why}");
+            let error = load_key_names(&[("root-keys.toml", &list), ("short.key", "ab")]).expect_err(&list);
+            assert!(error.contains(reason), "{error}");
         }
     }
 }

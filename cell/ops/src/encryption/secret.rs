@@ -1,6 +1,6 @@
 //! Secret keys of 256 bits, and the keys and values that are derived from them (HKDF with SHA-256).
 
-use super::NotAuthentic;
+use super::DecryptionError;
 use bulkhead_cell_index::seal::CellKey;
 use bulkhead_service::env::Rng;
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk};
@@ -12,8 +12,9 @@ pub struct Secret(Arc<Inner>);
 
 struct Inner {
     bytes: [u8; 32],
-    /// The same bytes, prepared for HKDF. They are uniformly random, so its step "extract" is not needed (RFC 5869, 3.3).
-    prepared: Prk,
+    /// The same bytes as an HKDF pseudorandom key. They are uniformly random, so HKDF's extract step is skipped (RFC
+    /// 5869, 3.3).
+    hkdf_key: Prk,
 }
 
 impl fmt::Debug for Secret {
@@ -22,9 +23,9 @@ impl fmt::Debug for Secret {
     }
 }
 
-struct Length(usize);
+struct OutputLength(usize);
 
-impl KeyType for Length {
+impl KeyType for OutputLength {
     fn len(&self) -> usize {
         self.0
     }
@@ -32,7 +33,7 @@ impl KeyType for Length {
 
 impl Secret {
     pub fn new(bytes: [u8; 32]) -> Self {
-        Self(Arc::new(Inner { bytes, prepared: Prk::new_less_safe(HKDF_SHA256, &bytes) }))
+        Self(Arc::new(Inner { bytes, hkdf_key: Prk::new_less_safe(HKDF_SHA256, &bytes) }))
     }
 
     pub fn random(rng: &Rng) -> Self {
@@ -45,33 +46,34 @@ impl Secret {
         &self.0.bytes
     }
 
-    /// Bytes that depend on this key, `purpose` and `input`, and reveal none of them. Each `purpose` is part of the stored format.
+    /// Derives `N` bytes from this key, `purpose` and `input`. The result reveals none of the three. Each `purpose`
+    /// string is part of the stored format and must never change.
     pub fn derive_bytes<const N: usize>(&self, purpose: &'static str, input: &[u8]) -> [u8; N] {
         let info = [purpose.as_bytes(), &[0], input];
         let mut bytes = [0; N];
-        let derived = self.0.prepared.expand(&info, Length(N)).and_then(|derived| derived.fill(&mut bytes));
-        derived.expect("far fewer bytes than HKDF can give");
+        let derived = self.0.hkdf_key.expand(&info, OutputLength(N)).and_then(|derived| derived.fill(&mut bytes));
+        derived.expect("the length is within HKDF's output limit");
         bytes
     }
 
-    /// Another key, derived in the same way.
+    /// Derives another key, like [`Self::derive_bytes`].
     pub fn derive(&self, purpose: &'static str, input: &[u8]) -> Self {
         Self::new(self.derive_bytes(purpose, input))
     }
 
-    /// Encrypts another key. Only who names the same `bound` can unwrap it.
-    pub fn wrap(&self, rng: &Rng, key: &Self, bound: &[u8]) -> Vec<u8> {
-        self.wrapper().seal_bytes(rng, key.bytes(), bound)
+    /// Encrypts another key. Unwrapping it requires the same `associated_data`.
+    pub fn wrap(&self, rng: &Rng, key: &Self, associated_data: &[u8]) -> Vec<u8> {
+        self.wrapping_key().seal_bytes(rng, key.bytes(), associated_data)
     }
 
     /// # Errors
-    /// When [`Secret::wrap`] did not make these bytes with this key and this `bound`.
-    pub fn unwrap(&self, wrapped: &[u8], bound: &[u8]) -> Result<Self, NotAuthentic> {
-        let bytes = self.wrapper().open_bytes(wrapped, bound).map_err(|_| NotAuthentic)?;
-        Ok(Self::new(bytes.try_into().map_err(|_| NotAuthentic)?))
+    /// Fails unless [`Secret::wrap`] produced these bytes with this key and this `associated_data`.
+    pub fn unwrap(&self, wrapped: &[u8], associated_data: &[u8]) -> Result<Self, DecryptionError> {
+        let bytes = self.wrapping_key().open_bytes(wrapped, associated_data).map_err(|_| DecryptionError)?;
+        Ok(Self::new(bytes.try_into().map_err(|_| DecryptionError)?))
     }
 
-    fn wrapper(&self) -> CellKey {
+    fn wrapping_key(&self) -> CellKey {
         CellKey::new(self.derive_bytes("wraps keys", &[]))
     }
 }
@@ -81,14 +83,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrapped_key_opens_only_with_its_wrapper_and_for_its_place() {
+    fn unwrap_requires_same_key_and_associated_data() {
         let rng = Rng::from_seed(1);
-        let wrapper = Secret::new([1; 32]);
+        let wrapping_key = Secret::new([1; 32]);
         let key = Secret::new([2; 32]);
-        let wrapped = wrapper.wrap(&rng, &key, b"here");
+        let wrapped = wrapping_key.wrap(&rng, &key, b"here");
         assert!(!wrapped.windows(4).any(|window| window == [2; 4]));
-        assert_eq!(wrapper.unwrap(&wrapped, b"here").map(|key| *key.bytes()), Ok([2; 32]));
-        assert!(wrapper.unwrap(&wrapped, b"there").is_err() && key.unwrap(&wrapped, b"here").is_err());
+        assert_eq!(wrapping_key.unwrap(&wrapped, b"here").map(|key| *key.bytes()), Ok([2; 32]));
+        assert!(wrapping_key.unwrap(&wrapped, b"there").is_err() && key.unwrap(&wrapped, b"here").is_err());
         assert_eq!(format!("{key:?}"), "Secret(<redacted>)");
     }
 }

@@ -1,12 +1,13 @@
-//! Fault injection: whether faults may be injected into this node, and injecting them.
+//! Fault injection: decides whether faults may be injected into this node, and injects them.
 //!
-//! A node must be marked first, for a limited time. That is allowed only when its cell has no tenants, or when its configuration allows
-//! it. Without a mark every fault is refused here, where it would be executed. The mark is in a file, so that a node that was killed is
-//! still marked when it is back; faults in memory end with the process. Must not know the index: the caller says how many buckets there
-//! are.
+//! A node must first be given a mark, which is a time-limited permission to inject faults. There are two purposes:
+//! certification (a load test of a new cell) requires that the cell has no tenants, and testing requires that the
+//! node's configuration permits it. The check is made here, on the node that would execute the fault. The mark is
+//! stored in a file, so a killed node is still marked after it restarts, whereas in-memory faults end with the process.
+//! This module must not depend on the index, so the caller passes in the number of buckets.
 
-mod break_it;
-mod drives;
+mod disks;
+mod os;
 
 use bulkhead_model::{
     NodeId, Timestamp,
@@ -23,7 +24,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How often [`FaultInjector::ended`] checks whether the mark has expired.
+/// How often [`FaultInjector::faults_cleared`] checks whether the mark has expired.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a node was not marked, or a fault was not injected.
@@ -41,7 +42,7 @@ pub enum FaultError {
     #[error("fault injection requires `drills = true` in the node's configuration, or the `dev` blueprint")]
     NotAllowed,
     #[error("the duration of a mark must be 1 to {MARK_SECONDS_MAX} seconds, not {0}")]
-    Seconds(u64),
+    InvalidDuration(u64),
     #[error("node {0} is not a member of this cell")]
     NoSuchNode(NodeId),
     #[error("this node has no disk with the directory {}", .0.display())]
@@ -50,57 +51,58 @@ pub enum FaultError {
     Disk(#[from] std::io::Error),
 }
 
-/// The mark, as the file has it.
+/// The mark as it is stored in its file.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Kept {
+struct StoredMark {
     purpose: Purpose,
     until: Timestamp,
 }
 
-/// The mark of one node. Cheap to clone.
+/// Holds the mark of one node and injects faults into the node. Cheap to clone.
 #[derive(Clone)]
 pub struct FaultInjector(Arc<Shared>);
 
 struct Shared {
     clock: Clock,
     /// The node's data directory.
-    data: PathBuf,
-    allowed: bool,
-    mark: Mutex<Option<Kept>>,
-    cut_from: Mutex<Vec<NodeId>>,
-    /// Signalled whenever all faults end.
-    ends: watch::Sender<()>,
+    data_dir: PathBuf,
+    drills_allowed: bool,
+    mark: Mutex<Option<StoredMark>>,
+    partitioned_from: Mutex<Vec<NodeId>>,
+    /// Signalled whenever all faults are cleared.
+    cleared_signal: watch::Sender<()>,
 }
 
 impl FaultInjector {
-    /// Reads the mark that an earlier process left. `allowed` says whether the node may be marked for tests, and not only for
+    /// Loads any mark that an earlier process left. `drills_allowed` permits marking the node for tests as well as for
     /// certification.
-    pub fn open(data: &Path, allowed: bool, clock: Clock) -> Self {
-        let kept = std::fs::read(file(data)).ok();
-        // A file that cannot be read is no mark.
-        let mark = kept.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    pub fn open(data_dir: &Path, drills_allowed: bool, clock: Clock) -> Self {
+        let contents = std::fs::read(mark_path(data_dir)).ok();
+        // An unreadable file is treated as no mark.
+        let mark = contents.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let shared = Shared {
             clock,
-            data: data.to_owned(),
-            allowed,
+            data_dir: data_dir.to_owned(),
+            drills_allowed,
             mark: Mutex::new(mark),
-            cut_from: Mutex::default(),
-            ends: watch::Sender::default(),
+            partitioned_from: Mutex::default(),
+            cleared_signal: watch::Sender::default(),
         };
+
         let injector = Self(Arc::new(shared));
         if injector.purpose().is_none() {
-            injector.end_filling();
+            injector.remove_filler_file();
         }
         injector
     }
 
-    /// The purpose for which faults may be injected now. Ends a mark that has expired, and its faults.
+    /// Returns the purpose for which faults may be injected now. Removes an expired mark and clears its faults.
     pub fn purpose(&self) -> Option<Purpose> {
-        let kept = (*self.0.mark.lock())?;
-        if kept.until > self.now() {
-            return Some(kept.purpose);
+        let stored_mark = (*self.0.mark.lock())?;
+        if stored_mark.until > self.now() {
+            return Some(stored_mark.purpose);
         }
-        self.end();
+        self.unmark();
         None
     }
 
@@ -109,39 +111,46 @@ impl FaultInjector {
         self.purpose() == Some(Purpose::Certify)
     }
 
-    /// The time without an injected clock fault, which must not end a mark early or late.
+    /// The wall time without any injected clock offset, so that a clock fault cannot make a mark expire early or late.
     fn now(&self) -> Timestamp {
-        Timestamp(self.0.clock.machine().0.saturating_sub_signed(injected().clock_offset()))
+        Timestamp(self.0.clock.machine_time().0.saturating_sub_signed(injected().clock_offset_ms()))
     }
 
-    /// Marks the node. Its cell has `buckets` buckets.
+    /// Marks the node, which enables fault injection for the mark's duration. `bucket_count` is the number of buckets
+    /// in the node's cell.
     ///
     /// # Errors
-    /// When the node must not be marked for this purpose.
-    pub fn mark(&self, mark: Mark, buckets: u64) -> Result<(), FaultError> {
+    /// Fails if the node must not be marked for this purpose.
+    pub fn mark(&self, mark: Mark, bucket_count: u64) -> Result<(), FaultError> {
         if !(1..=MARK_SECONDS_MAX).contains(&mark.seconds) {
-            return Err(FaultError::Seconds(mark.seconds));
+            return Err(FaultError::InvalidDuration(mark.seconds));
         }
+
         match mark.purpose {
-            // A certification creates buckets of its own. Marking the node again then only changes the time.
-            Purpose::Certify if buckets > 0 && !self.is_certifying() => return Err(FaultError::HasBuckets { buckets }),
-            Purpose::Test if !self.0.allowed => return Err(FaultError::NotAllowed),
+            // Certification creates buckets of its own, so a node that is already marked for it may renew the mark
+            // although the cell is no longer empty.
+            Purpose::Certify if bucket_count > 0 && !self.is_certifying() => {
+                return Err(FaultError::HasBuckets { buckets: bucket_count });
+            }
+            Purpose::Test if !self.0.drills_allowed => return Err(FaultError::NotAllowed),
             Purpose::Certify | Purpose::Test => {}
         }
+
         let until = self.now().plus(Duration::from_secs(mark.seconds));
-        let kept = Kept { purpose: mark.purpose, until };
-        let bytes = serde_json::to_vec(&kept).expect("a mark is plain data");
-        break_it::write_synced(&file(&self.0.data), &bytes)?;
-        *self.0.mark.lock() = Some(kept);
-        tracing::warn!(purpose = ?mark.purpose, seconds = mark.seconds, "this node is marked: faults may be injected into it");
+        let stored_mark = StoredMark { purpose: mark.purpose, until };
+        let bytes = serde_json::to_vec(&stored_mark).expect("a mark is serializable");
+        os::write_synced(&mark_path(&self.0.data_dir), &bytes)?;
+        *self.0.mark.lock() = Some(stored_mark);
+        tracing::warn!(purpose = ?mark.purpose, seconds = mark.seconds, "this node is marked: faults may be injected \
+            into it");
         Ok(())
     }
 
-    /// Ends the mark, and all faults.
-    pub fn end(&self) {
+    /// Removes the mark and clears all faults.
+    pub fn unmark(&self) {
         *self.0.mark.lock() = None;
-        self.mend();
-        if let Err(error) = std::fs::remove_file(file(&self.0.data))
+        self.clear_faults();
+        if let Err(error) = std::fs::remove_file(mark_path(&self.0.data_dir))
             && error.kind() != std::io::ErrorKind::NotFound
         {
             tracing::error!(%error, "the mark cannot be removed; it expires by itself");
@@ -151,40 +160,42 @@ impl FaultInjector {
     /// Injects a fault. `members` has the addresses of the cell's nodes.
     ///
     /// # Errors
-    /// [`FaultError::NotMarked`] above all.
+    /// Returns [`FaultError::NotMarked`] if the node is not marked, and another error if the fault cannot be injected.
     pub fn execute(&self, fault: &Fault, members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
         if self.purpose().is_none() {
             return Err(FaultError::NotMarked);
         }
+
         tracing::warn!(?fault, "injecting a fault");
         match fault {
-            Fault::Kill => break_it::kill()?,
-            Fault::Pause { ms } => break_it::pause(Duration::from_millis(*ms))?,
+            Fault::Kill => os::kill()?,
+            Fault::Pause { ms } => os::pause(Duration::from_millis(*ms))?,
             Fault::SlowDisk { ms } => injected().set_flush_delay(Duration::from_millis(*ms)),
-            Fault::ThrottleDisks { bytes_per_second, seek_ms } => drives::throttle(*bytes_per_second, *seek_ms),
-            Fault::HangDisk { path } => drives::find(path)?.set_hung(true),
-            Fault::FailDisk { path } => drives::find(path)?.set_failed(true),
-            // The caller has the chunk store, and takes the disk out if the mark allows it.
+            Fault::ThrottleDisks { bytes_per_second, seek_ms } => disks::throttle(*bytes_per_second, *seek_ms),
+            Fault::HangDisk { path } => disks::find(path)?.set_hung(true),
+            Fault::FailDisk { path } => disks::find(path)?.set_failed(true),
+            // This fault is only authorised here. The caller owns the chunk store, so the caller removes the disk.
             Fault::LoseDisk { .. } if self.is_certifying() => {}
             Fault::LoseDisk { .. } => return Err(FaultError::NotCertifying),
-            Fault::Partition { from } => self.cut(from, members)?,
-            Fault::Corrupt { bits, seed } => break_it::corrupt(&self.0.data.join("chunks"), *bits, *seed)?,
-            Fault::FillDisk { leave_bytes } => break_it::fill(&filler(&self.0.data), *leave_bytes)?,
-            Fault::ClockJump { ms } => injected().set_clock_offset(*ms),
-            Fault::DropChunks { drop } => injected().set_drops(*drop),
+            Fault::Partition { from } => self.partition(from, members)?,
+            Fault::Corrupt { bits, seed } => os::corrupt(&self.0.data_dir.join("chunks"), *bits, *seed)?,
+            Fault::FillDisk { leave_bytes } => os::fill(&filler_path(&self.0.data_dir), *leave_bytes)?,
+            Fault::ClockJump { ms } => injected().set_clock_offset_ms(*ms),
+            Fault::DropChunks { drop } => injected().set_drops_chunks(*drop),
             Fault::UnfairQueue { unfair } => injected().set_unfair(*unfair),
-            Fault::Mend => self.mend(),
+            Fault::ClearAll => self.clear_faults(),
         }
+
         Ok(())
     }
 
-    /// Completes when the faults are next ended after this call, or the mark expires.
-    pub fn ended(&self) -> impl Future<Output = ()> + use<> {
+    /// Completes the next time that the faults are cleared, or when the mark expires.
+    pub fn faults_cleared(&self) -> impl Future<Output = ()> + use<> {
         let injector = self.clone();
-        let mut ends = self.0.ends.subscribe();
+        let mut cleared_signal = self.0.cleared_signal.subscribe();
         async move {
             while injector.purpose().is_some() {
-                if tokio::time::timeout(EXPIRY_CHECK_INTERVAL, ends.changed()).await.is_ok() {
+                if tokio::time::timeout(EXPIRY_CHECK_INTERVAL, cleared_signal.changed()).await.is_ok() {
                     return;
                 }
             }
@@ -194,39 +205,39 @@ impl FaultInjector {
     /// The current mark and faults.
     pub fn status(&self) -> FaultStatus {
         let purpose = self.purpose();
-        let until = (*self.0.mark.lock()).map(|kept| kept.until);
+        let until = (*self.0.mark.lock()).map(|stored_mark| stored_mark.until);
         FaultStatus {
             purpose,
             until: until.filter(|_| purpose.is_some()),
             flush_delay_ms: u64::try_from(injected().flush_delay().as_millis()).unwrap_or(u64::MAX),
-            cut_from: self.0.cut_from.lock().clone(),
-            clock_offset_ms: injected().clock_offset(),
-            filled_bytes: std::fs::metadata(filler(&self.0.data)).map_or(0, |found| found.len()),
-            drives: drives::status(),
+            partitioned_from: self.0.partitioned_from.lock().clone(),
+            clock_offset_ms: injected().clock_offset_ms(),
+            filled_bytes: std::fs::metadata(filler_path(&self.0.data_dir)).map_or(0, |metadata| metadata.len()),
+            drives: disks::status(),
         }
     }
 
-    fn cut(&self, from: &[NodeId], members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
-        let address = |node: &NodeId| {
-            let found = members.iter().find(|(member, _)| member == node);
-            found.map(|(_, address)| *address).ok_or(FaultError::NoSuchNode(*node))
+    fn partition(&self, from: &[NodeId], members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
+        let find_address = |node: &NodeId| {
+            let entry = members.iter().find(|(member, _)| member == node);
+            entry.map(|(_, address)| *address).ok_or(FaultError::NoSuchNode(*node))
         };
-        let addresses = from.iter().map(address).collect::<Result<Vec<_>, _>>()?;
-        injected().set_cut(addresses);
-        *self.0.cut_from.lock() = from.to_vec();
+        let addresses = from.iter().map(find_address).collect::<Result<Vec<_>, _>>()?;
+        injected().set_unreachable_peers(addresses);
+        *self.0.partitioned_from.lock() = from.to_vec();
         Ok(())
     }
 
-    fn mend(&self) {
-        injected().mend();
-        drives::reset();
-        self.0.ends.send_replace(());
-        self.0.cut_from.lock().clear();
-        self.end_filling();
+    fn clear_faults(&self) {
+        injected().clear();
+        disks::reset();
+        self.0.cleared_signal.send_replace(());
+        self.0.partitioned_from.lock().clear();
+        self.remove_filler_file();
     }
 
-    fn end_filling(&self) {
-        if let Err(error) = std::fs::remove_file(filler(&self.0.data))
+    fn remove_filler_file(&self) {
+        if let Err(error) = std::fs::remove_file(filler_path(&self.0.data_dir))
             && error.kind() != std::io::ErrorKind::NotFound
         {
             tracing::error!(%error, "the file that fills the disk cannot be removed");
@@ -234,12 +245,12 @@ impl FaultInjector {
     }
 }
 
-fn file(data: &Path) -> PathBuf {
-    data.join("drill.json")
+fn mark_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("drill.json")
 }
 
-fn filler(data: &Path) -> PathBuf {
-    data.join("drill.fill")
+fn filler_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("drill.fill")
 }
 
 #[cfg(test)]

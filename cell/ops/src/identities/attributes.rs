@@ -4,7 +4,7 @@ use super::{IdentityError, check_name, check_tags};
 use crate::OpError;
 use bulkhead_cell_index::{date::document_date, version::Tags};
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{Key, TagOf, Values, earlier};
+use bulkhead_policy::{Key, TagOwner, Values, earlier_tags};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::{borrow::Cow, collections::HashSet};
@@ -14,7 +14,8 @@ const FLAT_TAG_CLAIM: &str = "https://aws.amazon.com/tags/principal_tags/";
 const FLAT_TRANSITIVE_CLAIM: &str = "https://aws.amazon.com/tags/transitive_tag_keys";
 const SOURCE_IDENTITY_CLAIM: &str = "https://aws.amazon.com/source_identity";
 
-/// The attributes of a caller. Vouchers contain this type, so its encoding is fixed.
+/// The attributes of a caller. This type is sent to other cells in vouchers, which attest to a caller's identity, so
+/// its encoding is fixed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
     /// The current tags of the user or role.
@@ -23,32 +24,33 @@ pub struct Attributes {
     /// When the credentials were issued, if they are temporary.
     pub issued: Option<Timestamp>,
     #[serde(skip)]
-    pub unknown: Unknown,
+    pub unknown: UnknownAttributes,
 }
 
-/// The attributes that the caller's cell has not passed on to this cell.
+/// Which attributes of a caller from another cell are unknown here, because that cell did not send them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Unknown {
+pub enum UnknownAttributes {
     #[default]
     Nothing,
     Tags,
-    /// Also whether the credentials are temporary.
+    /// The tags are unknown, and so is whether the credentials are temporary.
     TagsAndIssueTime,
-    /// Also the attributes that only role sessions have.
+    /// The tags and the issue time are unknown, and so are the source identity, the identity provider and its claims.
     Everything,
 }
 
 impl Values for Attributes {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         match key {
-            Key::Tag(TagOf::Principal, wanted) => {
-                let is_wanted = |(key, _): &&(String, String)| key.to_lowercase() == *wanted;
-                // A session tag overrides the earlier values of the role's tag too.
-                let original = earlier::original(wanted);
-                match self.session.tags.iter().find(|(key, _)| key.to_lowercase() == original.unwrap_or(wanted)) {
-                    Some(_) if original.is_some() => Vec::new(),
+            Key::Tag(TagOwner::Principal, tag_key) => {
+                let is_requested = |(key, _): &&(String, String)| key.to_lowercase() == *tag_key;
+                // After a recovery, a role can have an extra tag that holds the earlier value of another tag. A session
+                // tag overrides the role's tag of the same key, so it must hide that earlier value too.
+                let original_key = earlier_tags::original_key(tag_key);
+                match self.session.tags.iter().find(|(key, _)| key.to_lowercase() == original_key.unwrap_or(tag_key)) {
+                    Some(_) if original_key.is_some() => Vec::new(),
                     Some((_, value)) => vec![value.into()],
-                    None => self.tags.iter().filter(is_wanted).map(|(_, value)| value.into()).collect(),
+                    None => self.tags.iter().filter(is_requested).map(|(_, value)| value.into()).collect(),
                 }
             }
             Key::SourceIdentity => self.session.source_identity.iter().map(Cow::from).collect(),
@@ -60,11 +62,13 @@ impl Values for Attributes {
 
     fn is_unknown(&self, key: &Key) -> bool {
         match key {
-            Key::Tag(TagOf::Principal, _) => self.unknown != Unknown::Nothing,
+            Key::Tag(TagOwner::Principal, _) => self.unknown != UnknownAttributes::Nothing,
             Key::TokenIssueTime | Key::MultiFactorAuthPresent => {
-                matches!(self.unknown, Unknown::TagsAndIssueTime | Unknown::Everything)
+                matches!(self.unknown, UnknownAttributes::TagsAndIssueTime | UnknownAttributes::Everything)
             }
-            Key::SourceIdentity | Key::FederatedProvider | Key::Claim { .. } => self.unknown == Unknown::Everything,
+            Key::SourceIdentity | Key::FederatedProvider | Key::Claim { .. } => {
+                self.unknown == UnknownAttributes::Everything
+            }
             _ => false,
         }
     }
@@ -80,26 +84,33 @@ pub struct SessionTags {
 }
 
 impl SessionTags {
-    /// Reads the claims of an identity token, in the nested or the flat form. `None` if one is malformed, because a `Deny` could depend on it.
-    pub fn of_claims(claims: &Map<String, Value>) -> Option<Self> {
+    /// Reads the session tags and the source identity from the claims of an identity token, in the nested or the flat
+    /// form. Returns `None` if a claim is malformed. Such a claim must not be ignored, because a `Deny` statement could
+    /// depend on it.
+    pub fn from_claims(claims: &Map<String, Value>) -> Option<Self> {
         let mut tags: Vec<_> =
             claims.iter().filter_map(|(name, value)| Some((name.strip_prefix(FLAT_TAG_CLAIM)?, value))).collect();
-        let mut transitive = claims.get(FLAT_TRANSITIVE_CLAIM).map_or(Some(Vec::new()), texts)?;
+        let mut transitive = claims.get(FLAT_TRANSITIVE_CLAIM).map_or(Some(Vec::new()), parse_strings)?;
         if let Some(nested) = claims.get(TAGS_CLAIM) {
             for (name, value) in nested.as_object()? {
                 match name.as_str() {
                     "principal_tags" => {
                         tags.extend(value.as_object()?.iter().map(|(key, value)| (key.as_str(), value)))
                     }
-                    "transitive_tag_keys" => transitive.extend(texts(value)?),
+                    "transitive_tag_keys" => transitive.extend(parse_strings(value)?),
                     _ => return None,
                 }
             }
         }
-        let only = |value: &Value| texts(value).filter(|all| all.len() == 1)?.pop();
-        let tags = tags.into_iter().map(|(key, value)| Some((key.to_owned(), only(value)?))).collect::<Option<_>>()?;
+
+        let single_string = |value: &Value| parse_strings(value).filter(|values| values.len() == 1)?.pop();
+        let tags = tags
+            .into_iter()
+            .map(|(key, value)| Some((key.to_owned(), single_string(value)?)))
+            .collect::<Option<_>>()?;
+
         let source_identity = match claims.get(SOURCE_IDENTITY_CLAIM) {
-            Some(value) => Some(only(value)?),
+            Some(value) => Some(single_string(value)?),
             None => None,
         };
         Some(Self { tags, transitive, source_identity })
@@ -108,7 +119,7 @@ impl SessionTags {
     /// Adds the transitive tags and the source identity of the caller's session, and validates the result.
     ///
     /// # Errors
-    /// `Invalid`, `LimitExceeded`
+    /// Fails with `Invalid` or `LimitExceeded`.
     pub fn inherit(mut self, parent: &Self) -> Result<Self, OpError> {
         let invalid = |message: String| Err(IdentityError::Invalid(message).into());
         let is_transitive =
@@ -118,24 +129,29 @@ impl SessionTags {
         self.transitive.sort_unstable();
         self.transitive.dedup();
         check_tags(&Tags::new(), &self.tags)?;
+
         let is_allowed =
             |c: char| c.is_alphanumeric() || (c.is_whitespace() && !c.is_control()) || "_.:/=+-@".contains(c);
-        let mut seen = HashSet::new();
+        let mut seen_keys = HashSet::new();
         for (key, value) in &self.tags {
             if key.to_lowercase().starts_with("aws:") || !key.chars().chain(value.chars()).all(is_allowed) {
                 return invalid(format!(
-                    "The session tag {key:?} is invalid. Use letters, digits, spaces and _.:/=+-@, and do not begin a key with aws:."
+                    "The session tag {key:?} is invalid. Use letters, digits, spaces and _.:/=+-@, and do not begin a \
+                     key with aws:."
                 ));
             }
-            if !seen.insert(key.to_lowercase()) {
+
+            if !seen_keys.insert(key.to_lowercase()) {
                 return invalid(format!(
                     "The session tag {key:?} is repeated, or is already inherited as a transitive tag. Remove it."
                 ));
             }
         }
-        if let Some(key) = self.transitive.iter().find(|key| !seen.contains(&key.to_lowercase())) {
+
+        if let Some(key) = self.transitive.iter().find(|key| !seen_keys.contains(&key.to_lowercase())) {
             return invalid(format!("The transitive tag key {key:?} must be the key of a session tag."));
         }
+
         match (&self.source_identity, &parent.source_identity) {
             (Some(new), Some(old)) if new != old => {
                 return invalid(format!(
@@ -145,6 +161,7 @@ impl SessionTags {
             (Some(new), _) => check_name("sourceIdentity", new, 64)?,
             (None, old) => self.source_identity.clone_from(old),
         }
+
         Ok(self)
     }
 
@@ -155,13 +172,13 @@ impl SessionTags {
     }
 }
 
-/// Compares the keys of two tags of a user, role or session.
-pub fn is_same_key(one: &str, other: &str) -> bool {
-    one.to_lowercase() == other.to_lowercase()
+/// Whether two tag keys are equal. Tag keys of users, roles and sessions are case-insensitive.
+pub fn is_same_key(left: &str, right: &str) -> bool {
+    left.to_lowercase() == right.to_lowercase()
 }
 
 /// Reads a string or a list of strings.
-fn texts(value: &Value) -> Option<Vec<String>> {
-    let all = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    all.iter().map(|one| one.as_str().map(str::to_owned)).collect()
+fn parse_strings(value: &Value) -> Option<Vec<String>> {
+    let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    values.iter().map(|item| item.as_str().map(str::to_owned)).collect()
 }

@@ -1,12 +1,12 @@
-//! Access keys of users. Those of the root user come from the control plane.
+//! Creates, changes and lists the access keys of users. The keys of the root user come from the control plane.
 
-use super::{Edit, IdentityError};
+use super::{IdentityEdit, IdentityError};
 use crate::OpError;
 use bulkhead_cell_index::{
     identity::{IdentityChange, IdentityKind, KeyUse, UserKey},
     seal::CellKey,
 };
-use bulkhead_cell_limits::KEYS_OF_USER_MAX;
+use bulkhead_cell_limits::KEYS_PER_USER_MAX;
 use bulkhead_model::AccessKeyId;
 use std::time::Duration;
 
@@ -17,63 +17,75 @@ pub struct NewKey {
     pub key: UserKey,
 }
 
-impl Edit<'_> {
-    /// The access keys of a user, in the order of their ids.
+impl IdentityEdit<'_> {
+    /// Returns the access keys of a user, ordered by id.
     ///
     /// # Errors
-    /// When the index cannot be read.
-    pub fn keys_of(&self, user: &str) -> Result<Vec<(AccessKeyId, UserKey)>, OpError> {
+    /// Fails if the index cannot be read.
+    pub fn user_keys(&self, user: &str) -> Result<Vec<(AccessKeyId, UserKey)>, OpError> {
         let keys = self.view.user_keys(self.account)?;
         Ok(keys.into_iter().filter(|(_, key)| key.user.eq_ignore_ascii_case(user)).collect())
     }
 
-    /// Creates an access key for a user, which can be used for the time `valid`, or for ever. `cell_key` encrypts its secret.
+    /// Creates an access key for a user. The key expires after `lifetime`, if one is given. `cell_key` encrypts its
+    /// secret.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `LimitExceeded`
-    pub fn create_key(&mut self, user: &str, valid: Option<Duration>, cell_key: &CellKey) -> Result<NewKey, OpError> {
+    /// Fails with `NoSuchEntity` or `LimitExceeded`.
+    pub fn create_key(
+        &mut self,
+        user: &str,
+        lifetime: Option<Duration>,
+        cell_key: &CellKey,
+    ) -> Result<NewKey, OpError> {
         let user = self.identity(IdentityKind::User, user)?.name;
-        // All tries of a request make the same key.
-        let id = AccessKeyId::of_user(self.account, u64::try_from(self.request >> 64).unwrap_or_default());
-        let others = self.keys_of(&user)?.into_iter().filter(|(known, _)| *known != id).count();
-        if others >= KEYS_OF_USER_MAX {
-            return Err(IdentityError::LimitExceeded { what: "AccessKeysPerUser", max: KEYS_OF_USER_MAX }.into());
+        // Derive the key id from the request id, so that every retry of the request creates the same key.
+        let id = AccessKeyId::for_user(self.account, u64::try_from(self.request_id >> 64).unwrap_or_default());
+        let other_key_count = self.user_keys(&user)?.into_iter().filter(|(existing_id, _)| *existing_id != id).count();
+        if other_key_count >= KEYS_PER_USER_MAX {
+            return Err(IdentityError::LimitExceeded { quota: "AccessKeysPerUser", max: KEYS_PER_USER_MAX }.into());
         }
-        let secret = cell_key.secret_of(&id);
+
+        let secret = cell_key.user_key_secret(&id);
         let credential = cell_key.seal(self.rng, self.account, &id, &secret);
-        let key =
-            UserKey { user, created: self.time, is_active: true, expires: valid.map(|valid| self.time.plus(valid)) };
+        let key = UserKey {
+            user,
+            created: self.time,
+            is_active: true,
+            expires: lifetime.map(|lifetime| self.time.plus(lifetime)),
+        };
+
         self.changes.push(IdentityChange::Key { key: id.clone(), value: Some((credential, key.clone())) });
         Ok(NewKey { id, secret, key })
     }
 
-    /// The user of an access key (`None` for the root user), and its last recorded use.
+    /// Returns the user of an access key (`None` for the root user), and the key's last recorded use.
     ///
     /// # Errors
-    /// `NoSuchEntity`
+    /// Fails with `NoSuchEntity` if the account has no such key.
     pub fn last_used(&self, id: &str) -> Result<(Option<String>, Option<KeyUse>), OpError> {
-        let missing = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
-        let key: AccessKeyId = id.parse().map_err(|_| missing())?;
-        let is_own = self.view.credential(&key)?.is_some_and(|credential| credential.account == self.account);
-        if !is_own {
-            return Err(missing().into());
+        let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
+        let key: AccessKeyId = id.parse().map_err(|_| not_found())?;
+        let is_in_account = self.view.credential(&key)?.is_some_and(|credential| credential.account == self.account);
+        if !is_in_account {
+            return Err(not_found().into());
         }
         Ok((self.view.user_key(&key)?.map(|key| key.user), self.view.key_use(&key)?))
     }
 
-    /// Switches an access key on or off, or deletes it.
+    /// Activates or deactivates an access key, or deletes it if `is_active` is `None`.
     ///
     /// # Errors
-    /// `NoSuchEntity`
+    /// Fails with `NoSuchEntity` if the user has no such key.
     pub fn change_key(&mut self, user: &str, id: &str, is_active: Option<bool>) -> Result<(), OpError> {
-        let missing = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
-        let key: AccessKeyId = id.parse().map_err(|_| missing())?;
-        let found = self.view.user_key(&key)?.filter(|found| found.user.eq_ignore_ascii_case(user));
+        let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
+        let key: AccessKeyId = id.parse().map_err(|_| not_found())?;
+        let user_key = self.view.user_key(&key)?.filter(|user_key| user_key.user.eq_ignore_ascii_case(user));
         let credential = self.view.credential(&key)?.filter(|credential| credential.account == self.account);
-        let Some((found, credential)) = found.zip(credential) else {
-            return if self.is_repeated && is_active.is_none() { Ok(()) } else { Err(missing().into()) };
+        let Some((user_key, credential)) = user_key.zip(credential) else {
+            return if self.is_replay && is_active.is_none() { Ok(()) } else { Err(not_found().into()) };
         };
-        let value = is_active.map(|is_active| (credential, UserKey { is_active, ..found }));
+        let value = is_active.map(|is_active| (credential, UserKey { is_active, ..user_key }));
         self.changes.push(IdentityChange::Key { key, value });
         Ok(())
     }

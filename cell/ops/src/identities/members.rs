@@ -1,10 +1,12 @@
-//! Users, groups and roles.
+//! Creates, changes and deletes IAM users, groups and roles, and group memberships.
 
-use super::{Edit, IdentityError, check_name, check_path, check_tags, described, policies::fit};
+use super::{
+    IdentityEdit, IdentityError, check_name, check_path, check_tags, describe_identity, policies::fit_to_quota,
+};
 use crate::{
     OpError,
     policies::check_readable,
-    principals::{self, Shown, malformed},
+    principals::{self, PolicyRenderer, malformed},
 };
 use bulkhead_cell_index::{
     identity::{Identity, IdentityChange, IdentityKind, Role, UserKey},
@@ -12,34 +14,34 @@ use bulkhead_cell_index::{
     version::Tags,
 };
 use bulkhead_cell_limits::{
-    GROUPS_MAX, GROUPS_OF_USER_MAX, ROLE_SESSION_SECONDS_MIN, ROLES_MAX, SESSION_SECONDS_MAX,
+    GROUPS_MAX, GROUPS_PER_USER_MAX, ROLE_SESSION_SECONDS_MIN, ROLES_MAX, SESSION_SECONDS_MAX,
     TRUST_POLICY_CHARACTERS_MAX, USERS_MAX,
 };
 use bulkhead_policy::Policy;
 
-impl Edit<'_> {
+impl IdentityEdit<'_> {
     /// # Errors
-    /// `NoSuchEntity`
+    /// Fails with `NoSuchEntity` if the identity does not exist.
     pub fn identity(&self, kind: IdentityKind, name: &str) -> Result<Identity, OpError> {
-        let found = self.view.identity(self.account, kind, name)?;
-        Ok(found.ok_or_else(|| IdentityError::NoSuchEntity(described(kind, name)))?)
+        let existing = self.view.identity(self.account, kind, name)?;
+        Ok(existing.ok_or_else(|| IdentityError::NoSuchEntity(describe_identity(kind, name)))?)
     }
 
-    /// Creates a user or a group, who may do nothing yet.
+    /// Creates a user or a group without any permissions.
     ///
     /// # Errors
-    /// `AlreadyExists`, `LimitExceeded`, `Invalid`
+    /// Fails with `AlreadyExists`, `LimitExceeded` or `Invalid`.
     pub fn create(&mut self, kind: IdentityKind, name: &str, path: &str, tags: Tags) -> Result<Identity, OpError> {
         self.create_with(kind, name, path, tags, None)
     }
 
-    /// Creates a role, which may do nothing yet.
+    /// Creates a role without any permissions.
     ///
     /// # Errors
-    /// `AlreadyExists`, `LimitExceeded`, `Invalid`, `MalformedPolicy`
+    /// Fails with `AlreadyExists`, `LimitExceeded`, `Invalid` or `MalformedPolicy`.
     pub fn create_role(&mut self, name: &str, path: &str, tags: Tags, role: Role) -> Result<Identity, OpError> {
-        check_seconds(&role)?;
-        let role = Role { trust: self.trust(&role.trust, "")?, ..role };
+        check_session_duration(&role)?;
+        let role = Role { trust: self.prepare_trust_policy(&role.trust, "")?, ..role };
         self.create_with(IdentityKind::Role, name, path, tags, Some(role))
     }
 
@@ -56,17 +58,20 @@ impl Edit<'_> {
             IdentityKind::Group => ("AGPA", GROUPS_MAX, "GroupsPerAccount"),
             IdentityKind::Role => ("AROA", ROLES_MAX, "RolesPerAccount"),
         };
-        check_name_of(kind, name)?;
+
+        check_identity_name(kind, name)?;
         check_path(path)?;
         check_tags(&Tags::new(), &tags)?;
-        let found = self.view.identity(self.account, kind, name)?;
-        self.check_new(found.as_ref(), || described(kind, name))?;
-        if let Some(identity) = found {
+
+        let existing = self.view.identity(self.account, kind, name)?;
+        self.check_absent(existing.as_ref(), || describe_identity(kind, name))?;
+        if let Some(identity) = existing {
             return Ok(identity);
         }
         if self.view.identities(self.account, kind)?.len() >= max {
-            return Err(IdentityError::LimitExceeded { what: quota, max }.into());
+            return Err(IdentityError::LimitExceeded { quota, max }.into());
         }
+
         let identity = Identity {
             name: name.to_owned(),
             id: self.new_id(prefix),
@@ -78,6 +83,7 @@ impl Edit<'_> {
             groups: Vec::new(),
             role,
         };
+
         self.put(kind, identity.clone());
         Ok(identity)
     }
@@ -85,75 +91,78 @@ impl Edit<'_> {
     /// Changes a user, a group or a role, and returns it.
     ///
     /// # Errors
-    /// `NoSuchEntity`, and those of `change`.
+    /// Fails with `NoSuchEntity` or with the error of `change`.
     pub fn change(
         &mut self,
         kind: IdentityKind,
         name: &str,
         change: impl FnOnce(&mut Identity) -> Result<(), OpError>,
     ) -> Result<Identity, OpError> {
-        let before = self.identity(kind, name)?;
-        let mut identity = before.clone();
+        let previous = self.identity(kind, name)?;
+        let mut identity = previous.clone();
         change(&mut identity)?;
-        check_tags(&before.tags, &identity.tags)?;
-        if identity != before || restrictions::was_recovered(self.view.reader(), self.account)? {
+        check_tags(&previous.tags, &identity.tags)?;
+        if identity != previous || restrictions::was_recovered(self.view.reader(), self.account)? {
             self.put(kind, identity.clone());
         }
         Ok(identity)
     }
 
-    /// Changes what only roles have.
+    /// Changes the role-specific settings of a role.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `Invalid`
+    /// Fails with `NoSuchEntity` or `Invalid`.
     pub fn change_role(&mut self, name: &str, change: impl FnOnce(&mut Role)) -> Result<Identity, OpError> {
         self.change(IdentityKind::Role, name, |identity| {
             if let Some(role) = &mut identity.role {
                 change(role);
-                check_seconds(role)?;
+                check_session_duration(role)?;
             }
             Ok(())
         })
     }
 
-    /// Replaces the policy that says who may assume a role.
+    /// Replaces a role's trust policy.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `MalformedPolicy`, `LimitExceeded`
+    /// Fails with `NoSuchEntity`, `MalformedPolicy` or `LimitExceeded`.
     pub fn change_trust(&mut self, role: &str, document: &str) -> Result<(), OpError> {
         let previous = self.view.identity(self.account, IdentityKind::Role, role)?.and_then(|role| role.role);
-        let trust = self.trust(document, &previous.map(|role| role.trust).unwrap_or_default())?;
+        let trust = self.prepare_trust_policy(document, &previous.map(|role| role.trust).unwrap_or_default())?;
         self.change_role(role, |role| role.trust = trust).map(drop)
     }
 
-    /// The text to store of such a policy.
-    fn trust(&self, document: &str, previous: &str) -> Result<String, OpError> {
+    /// Validates a trust policy and returns the text to store.
+    fn prepare_trust_policy(&self, document: &str, previous: &str) -> Result<String, OpError> {
         let mut document = document.to_owned();
-        fit([&mut document], "ACLSizePerRole", TRUST_POLICY_CHARACTERS_MAX)?;
-        let mut policy = Policy::of_trust(&document).map_err(malformed)?;
-        if !policy.names_replication() {
-            policy = super::policies::without_log_delivery(policy)?;
+        fit_to_quota([&mut document], "ACLSizePerRole", TRUST_POLICY_CHARACTERS_MAX)?;
+        let mut policy = Policy::for_trust(&document).map_err(malformed)?;
+        if !policy.uses_replication() {
+            policy = super::policies::reject_log_delivery_keys(policy)?;
         }
         check_readable(&policy, self.format)?;
-        principals::to_store(self.view, &policy, previous, self.remote_ids)
+        principals::to_stored_form(self.view, &policy, previous, self.remote_ids)
     }
 
-    /// Replaces these policies of roles by what clients read.
+    /// Converts the trust policies of these roles from their stored form to the form that clients see.
     ///
     /// # Errors
-    /// When the index cannot be read.
-    pub fn show_trust<'i>(&self, identities: impl IntoIterator<Item = &'i mut Identity>) -> Result<(), OpError> {
-        let mut shown = Shown::new(self.view).with_remote(self.remote_ids);
+    /// Fails if the index cannot be read.
+    pub fn render_trust_policies<'i>(
+        &self,
+        identities: impl IntoIterator<Item = &'i mut Identity>,
+    ) -> Result<(), OpError> {
+        let mut renderer = PolicyRenderer::new(self.view).with_remote(self.remote_ids);
         for role in identities.into_iter().filter_map(|identity| identity.role.as_mut()) {
-            role.trust = shown.policy(&role.trust)?;
+            role.trust = renderer.render(&role.trust)?;
         }
         Ok(())
     }
 
-    /// Gives a user or a group another name or path. Its keys, policies and members stay.
+    /// Changes the name or path of a user or a group. Its keys, policies and members are kept.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `AlreadyExists`, `Invalid`
+    /// Fails with `NoSuchEntity`, `AlreadyExists` or `Invalid`.
     pub fn rename(
         &mut self,
         kind: IdentityKind,
@@ -161,83 +170,93 @@ impl Edit<'_> {
         new_name: Option<&str>,
         new_path: Option<&str>,
     ) -> Result<(), OpError> {
-        let renamed = new_name.filter(|new| !new.eq_ignore_ascii_case(name));
-        if self.is_repeated && renamed.is_some() && self.view.identity(self.account, kind, name)?.is_none() {
+        let changed_name = new_name.filter(|new| !new.eq_ignore_ascii_case(name));
+        if self.is_replay && changed_name.is_some() && self.view.identity(self.account, kind, name)?.is_none() {
             return Ok(());
         }
+
         let mut identity = self.identity(kind, name)?;
         if let Some(path) = new_path {
             check_path(path)?;
             identity.path = path.to_owned();
-            self.override_unsent(restrictions::requests::value_set(&identity.id, path))?;
+            self.override_unsent_writes(restrictions::requests::for_value_set(&identity.id, path))?;
         }
-        if let Some(new) = new_name {
-            check_name_of(kind, new)?;
-            identity.name = new.to_owned();
-            identity.tags.retain(|(key, _)| key != restrictions::LATER_NAME);
+
+        if let Some(new_name) = new_name {
+            check_identity_name(kind, new_name)?;
+            identity.name = new_name.to_owned();
+            identity.tags.retain(|(key, _)| key != restrictions::LATER_NAME_TAG);
         }
-        if let Some(new) = renamed {
-            self.check_new(self.view.identity(self.account, kind, new)?.as_ref(), || described(kind, new))?;
+
+        if let Some(new_name) = changed_name {
+            self.check_absent(self.view.identity(self.account, kind, new_name)?.as_ref(), || {
+                describe_identity(kind, new_name)
+            })?;
+
             self.changes.push(IdentityChange::Identity { kind, name: name.to_owned(), identity: None });
             match kind {
-                IdentityKind::User => self.rename_in_keys(name, new)?,
-                IdentityKind::Group => self.rename_in_members(name, new)?,
+                IdentityKind::User => self.rename_user_in_keys(name, new_name)?,
+                IdentityKind::Group => self.rename_group_in_members(name, new_name)?,
                 IdentityKind::Role => {}
             }
         }
+
         self.put(kind, identity);
         Ok(())
     }
 
-    fn rename_in_keys(&mut self, name: &str, new: &str) -> Result<(), OpError> {
-        for (key, user_key) in self.keys_of(name)? {
+    fn rename_user_in_keys(&mut self, name: &str, new_name: &str) -> Result<(), OpError> {
+        for (key, user_key) in self.user_keys(name)? {
             let credential = self.view.credential(&key)?;
-            let value = credential.map(|credential| (credential, UserKey { user: new.to_owned(), ..user_key }));
+            let value = credential.map(|credential| (credential, UserKey { user: new_name.to_owned(), ..user_key }));
             self.changes.push(IdentityChange::Key { key, value });
         }
         Ok(())
     }
 
-    fn rename_in_members(&mut self, name: &str, new: &str) -> Result<(), OpError> {
+    fn rename_group_in_members(&mut self, name: &str, new_name: &str) -> Result<(), OpError> {
         for mut user in self.members(name)? {
             user.groups
                 .iter_mut()
                 .filter(|group| group.eq_ignore_ascii_case(name))
-                .for_each(|group| *group = new.into());
+                .for_each(|group| *group = new_name.into());
             self.put(IdentityKind::User, user);
         }
         Ok(())
     }
 
-    /// Deletes a user or a group that has nothing left.
+    /// Deletes a user or a group that has no remaining policies, memberships or keys.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `DeleteConflict`
+    /// Fails with `NoSuchEntity` or `DeleteConflict`.
     pub fn delete(&mut self, kind: IdentityKind, name: &str) -> Result<(), OpError> {
-        if self.is_repeated && self.view.identity(self.account, kind, name)?.is_none() {
+        if self.is_replay && self.view.identity(self.account, kind, name)?.is_none() {
             return Ok(());
         }
+
         let identity = self.identity(kind, name)?;
         let conflicts = [
             (!identity.policies.is_empty(), "delete policies"),
             (!identity.attached.is_empty(), "detach all policies"),
             (!identity.groups.is_empty(), "remove users from group"),
-            (kind == IdentityKind::User && !self.keys_of(name)?.is_empty(), "delete access keys"),
+            (kind == IdentityKind::User && !self.user_keys(name)?.is_empty(), "delete access keys"),
             (kind == IdentityKind::Group && !self.members(name)?.is_empty(), "remove users from group"),
         ];
-        if let Some((_, what)) = conflicts.into_iter().find(|(conflicts, _)| *conflicts) {
-            return Err(IdentityError::DeleteConflict(what).into());
+
+        if let Some((_, required_step)) = conflicts.into_iter().find(|(is_conflict, _)| *is_conflict) {
+            return Err(IdentityError::DeleteConflict(required_step).into());
         }
+
         self.changes.push(IdentityChange::Identity { kind, name: name.to_owned(), identity: None });
         Ok(())
     }
 
-    /// The users of a group.
+    /// Returns the users of a group.
     ///
     /// # Errors
-    /// When the index cannot be read.
+    /// Fails if the index cannot be read.
     pub fn members(&self, group: &str) -> Result<Vec<Identity>, OpError> {
-        let is_member = |user: &Identity| user.groups.iter().any(|known| known.eq_ignore_ascii_case(group));
+        let is_member = |user: &Identity| user.groups.iter().any(|group_name| group_name.eq_ignore_ascii_case(group));
         let users = self.view.identities(self.account, IdentityKind::User)?;
         Ok(users.into_iter().filter(is_member).collect())
     }
@@ -245,29 +264,32 @@ impl Edit<'_> {
     /// Adds a user to a group, or removes it.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `LimitExceeded`
+    /// Fails with `NoSuchEntity` or `LimitExceeded`.
     pub fn set_member(&mut self, group: &str, user: &str, is_member: bool) -> Result<(), OpError> {
         let Identity { name: group, id: group_id, .. } = self.identity(IdentityKind::Group, group)?;
         let member = self.identity(IdentityKind::User, user)?;
-        if !is_member && !member.groups.iter().any(|known| known.eq_ignore_ascii_case(&group)) {
-            self.override_unsent(bulkhead_cell_index::restrictions::requests::member_removed(member.id, &group_id))?;
+        if !is_member && !member.groups.iter().any(|group_name| group_name.eq_ignore_ascii_case(&group)) {
+            self.override_unsent_writes(bulkhead_cell_index::restrictions::requests::for_member_removed(
+                member.id, &group_id,
+            ))?;
         }
 
-        let changed = self.change(IdentityKind::User, user, |user| {
-            user.groups.retain(|known| !known.eq_ignore_ascii_case(&group));
+        let result = self.change(IdentityKind::User, user, |user| {
+            user.groups.retain(|group_name| !group_name.eq_ignore_ascii_case(&group));
             if is_member {
                 user.groups.push(group);
             }
-            if user.groups.len() > GROUPS_OF_USER_MAX {
-                return Err(IdentityError::LimitExceeded { what: "GroupsPerUser", max: GROUPS_OF_USER_MAX }.into());
+            if user.groups.len() > GROUPS_PER_USER_MAX {
+                return Err(IdentityError::LimitExceeded { quota: "GroupsPerUser", max: GROUPS_PER_USER_MAX }.into());
             }
             Ok(())
         });
-        changed.map(drop)
+
+        result.map(drop)
     }
 }
 
-fn check_name_of(kind: IdentityKind, name: &str) -> Result<(), OpError> {
+fn check_identity_name(kind: IdentityKind, name: &str) -> Result<(), OpError> {
     match kind {
         IdentityKind::User => check_name("userName", name, 64),
         IdentityKind::Group => check_name("groupName", name, 128),
@@ -276,8 +298,8 @@ fn check_name_of(kind: IdentityKind, name: &str) -> Result<(), OpError> {
 }
 
 /// # Errors
-/// `Invalid`
-fn check_seconds(role: &Role) -> Result<(), OpError> {
+/// Fails with `Invalid` if the role's maximum session duration is out of range.
+fn check_session_duration(role: &Role) -> Result<(), OpError> {
     let min = ROLE_SESSION_SECONDS_MIN;
     let max = SESSION_SECONDS_MAX;
     if !(min..=max).contains(&role.session_seconds_max) {

@@ -1,12 +1,13 @@
 //! Users, groups, roles, managed policies and users' access keys of the caller's account.
 //!
-//! A change is decided on one view of them, as an [`Edit`], and takes effect as a whole. If another change came between, it is decided again.
+//! A change is computed from one view of the index, collected in an [`IdentityEdit`], and committed atomically. If a
+//! concurrent change commits first, the change is computed again.
 
 pub mod attributes;
+pub mod aws_managed;
 mod keys;
 mod members;
 mod policies;
-pub mod provided;
 pub mod providers;
 pub mod purpose;
 pub mod sessions;
@@ -15,43 +16,43 @@ pub use keys::NewKey;
 
 use super::{
     Caller, NodeContext, OpError,
-    context::{replayed, unexpected},
+    context::{recorded_outcome, unexpected_result},
     denial::PolicySource,
     principals::RemoteIds,
     queues::blocked,
 };
 use bulkhead_cell_index::{
-    command::{Command, Done, Refusal},
+    command::{Command, CommandResponse, Rejection},
     identity::{Identity, IdentityChange, IdentityKind, ManagedPolicy, NamedPolicy},
     restrictions,
     version::Tags,
     view::IndexView,
 };
 use bulkhead_cell_limits::{
-    IDENTITY_CHANGE_TRIES, IDENTITY_TAGS_MAX, TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX,
+    IDENTITY_CHANGE_ATTEMPTS, IDENTITY_TAGS_MAX, TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::PolicyHolder,
-    restrictions::Subject,
+    restrictions::Restriction,
     settings::{Hosts, IDENTITY_PROVIDERS},
 };
-use bulkhead_policy::earlier;
-use bulkhead_replica::Reader;
+use bulkhead_policy::earlier_tags;
+use bulkhead_raft_store::Reader;
 use bulkhead_service::env::Rng;
 
-/// Why a call on identities is refused. The texts are for clients.
+/// Why a call on identities is rejected. The messages are shown to clients.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     #[error("The {0} cannot be found.")]
     NoSuchEntity(String),
     #[error("The {0} already exists.")]
     AlreadyExists(String),
-    /// Names the step that must come first, such as deleting the user's keys.
+    /// Describes the step that must come first, such as deleting the user's keys.
     #[error("Cannot delete entity, must {0} first.")]
     DeleteConflict(&'static str),
-    #[error("Cannot exceed quota for {what}: {max}")]
-    LimitExceeded { what: &'static str, max: usize },
+    #[error("Cannot exceed quota for {quota}: {max}")]
+    LimitExceeded { quota: &'static str, max: usize },
     #[error("{0}")]
     MalformedPolicy(String),
     #[error("{0}")]
@@ -64,99 +65,109 @@ impl From<IdentityError> for OpError {
     }
 }
 
-/// The identities of an account at one moment, and the changes to make.
-pub struct Edit<'v> {
+/// A view of an account's identities at one point in time, and the pending changes to them.
+pub struct IdentityEdit<'v> {
     pub view: &'v IndexView,
     pub account: AccountId,
     pub time: Timestamp,
     pub(super) rng: &'v Rng,
-    /// The request was carried out before, and its answer was lost: what it made is there, and what it deleted is not. Nothing is changed again.
-    pub(super) is_repeated: bool,
-    /// The id of the request: random bits that all its tries have.
-    pub(super) request: u128,
+    /// Whether this is a retry of a request that was already executed. Its creations and deletions have then already
+    /// taken effect, and no changes are applied again.
+    pub(super) is_replay: bool,
+    /// The request id: random bits that are the same in every retry.
+    pub(super) request_id: u128,
     /// The hosts of identity providers that the operator allows.
     provider_hosts: Hosts,
-    /// The format that all nodes of the cell can read.
+    /// The newest data format version that all nodes of the cell can read.
     pub(super) format: u8,
-    /// All nodes of the cell can open sessions that are sealed with the account's secret.
-    moves_accounts: bool,
+    /// Whether all nodes of the cell support account moves, and can therefore decrypt session tokens that are encrypted
+    /// with the account's secret.
+    supports_account_moves: bool,
     pub(super) remote_ids: &'v RemoteIds,
     pub(super) changes: Vec<IdentityChange>,
 }
 
-/// Decides on a view of the caller's identities, and makes the changes.
+/// Runs `compute_changes` on a view of the caller's identities, and commits the resulting changes.
 ///
 /// # Errors
-/// Those of `decide`; [`OpError::NotExecuted`] when other changes came between each time.
+/// Fails with the error of `compute_changes`, or with [`OpError::NotExecuted`] if every attempt conflicted with a
+/// concurrent change.
 pub async fn change<T>(
     cell: &NodeContext,
     caller: &Caller,
-    decide: impl Fn(&mut Edit<'_>) -> Result<T, OpError>,
+    compute_changes: impl Fn(&mut IdentityEdit<'_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
     let remote_ids = RemoteIds::default();
-    for _ in 0..IDENTITY_CHANGE_TRIES {
+    for _ in 0..IDENTITY_CHANGE_ATTEMPTS {
         remote_ids.look_up(cell, caller).await;
-        let (done, command) = {
+        let (output, command) = {
             let view = cell.view(caller).await?;
-            let is_repeated = matches!(replayed(&view, caller)?, Some(Ok(_)));
-            let mut edit = Edit {
+            let is_replay = matches!(recorded_outcome(&view, caller)?, Some(Ok(_)));
+            let mut edit = IdentityEdit {
                 view: &view,
                 account: caller.account,
                 time: cell.env.clock.wall(),
                 rng: &cell.env.rng,
-                is_repeated,
-                request: caller.request.0,
+                is_replay,
+                request_id: caller.request_id.0,
                 provider_hosts: cell.settings.hosts(&IDENTITY_PROVIDERS),
                 format: cell.index.replica().version(),
-                moves_accounts: cell.moves_accounts(),
+                supports_account_moves: cell.supports_moves(),
                 remote_ids: &remote_ids,
                 changes: Vec::new(),
             };
-            let done = decide(&mut edit)?;
+
+            let output = compute_changes(&mut edit)?;
             if !remote_ids.is_complete() {
                 continue;
             }
-            blocked::update(cell, caller, &mut edit)?;
+
+            blocked::update_blocked_sources(cell, caller, &mut edit)?;
             let account = edit.account;
             let changes = edit.changes;
-            if changes.is_empty() || is_repeated {
-                return Ok(done);
+            if changes.is_empty() || is_replay {
+                return Ok(output);
             }
+
             let revision = view.identities_revision(account)?;
-            (done, Command::ChangeIdentities { account, revision, changes })
+            (output, Command::ChangeIdentities { account, revision, changes })
         };
-        match cell.execute(caller, caller.request, command, caller.deadline).await {
-            Ok(Done::Ok) => return Ok(done),
-            Ok(other) => return Err(unexpected(&other)),
-            Err(OpError::Refused(Refusal::IdentitiesChanged)) => {}
+
+        match cell.execute(caller, caller.request_id, command, caller.deadline).await {
+            Ok(CommandResponse::Ok) => return Ok(output),
+            Ok(other) => return Err(unexpected_result(&other)),
+            Err(OpError::Rejected(Rejection::IdentitiesChanged)) => {}
             Err(error) => return Err(error),
         }
     }
+
     Err(OpError::NotExecuted("the account's users, groups or policies were modified concurrently".into()))
 }
 
-/// A policy that counts for a user.
+/// A policy that applies to a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserPolicy {
     pub source: PolicySource,
     pub document: String,
 }
 
-/// The policies that count for a user or a role: its own, those of its groups, and the managed ones of both.
+/// Returns the policies that apply to a user or a role: the inline and managed policies of the identity and of its
+/// groups.
 ///
 /// # Errors
-/// When the index cannot be read.
-pub fn policies_of<R: Reader>(
+/// Fails if the index cannot be read.
+pub fn effective_policies<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
     user: &Identity,
 ) -> Result<Vec<UserPolicy>, OpError> {
-    let holder = if user.role.is_some() { PolicyHolder::Role } else { PolicyHolder::User };
-    let mut holders = vec![(holder(user.name.clone()), user.clone())];
+    let make_holder = if user.role.is_some() { PolicyHolder::Role } else { PolicyHolder::User };
+    let mut holders = vec![(make_holder(user.name.clone()), user.clone())];
     for group in &user.groups {
-        let found = view.identity(account, IdentityKind::Group, group)?;
-        holders.extend(found.map(|found| (PolicyHolder::Group(found.name.clone()), found)));
+        let existing = view.identity(account, IdentityKind::Group, group)?;
+        holders.extend(existing.map(|existing| (PolicyHolder::Group(existing.name.clone()), existing)));
     }
+
     let mut policies = Vec::new();
     for (holder, identity) in holders {
         let source = |name, is_managed| PolicySource { name, holder: holder.clone(), is_managed };
@@ -166,47 +177,58 @@ pub fn policies_of<R: Reader>(
                 .into_iter()
                 .map(|NamedPolicy { name, document }| UserPolicy { source: source(name, false), document }),
         );
+
         for name in identity.attached {
-            let policy = provided::managed_policy(view, account, &name)?;
-            let current = policy.and_then(|ManagedPolicy { versions, default, .. }| {
-                versions.into_iter().find(|version| version.number == default)
+            let policy = aws_managed::managed_policy(view, account, &name)?;
+            let default_policy_version = policy.and_then(|ManagedPolicy { versions, default_version, .. }| {
+                versions.into_iter().find(|version| version.number == default_version)
             });
-            policies
-                .extend(current.map(|version| UserPolicy { source: source(name, true), document: version.document }));
+            policies.extend(
+                default_policy_version
+                    .map(|version| UserPolicy { source: source(name, true), document: version.document }),
+            );
         }
     }
+
     Ok(policies)
 }
 
-impl Edit<'_> {
+impl IdentityEdit<'_> {
     fn put(&mut self, kind: IdentityKind, identity: Identity) {
         let name = identity.name.clone();
         self.changes.push(IdentityChange::Identity { kind, name, identity: Some(identity) });
     }
 
-    /// Makes the attributes that the request has set prevail over earlier changes that only another cell has.
-    pub fn override_unsent(&mut self, subjects: Vec<Subject>) -> Result<(), OpError> {
-        if !subjects.is_empty() && restrictions::lacks_changes(self.view.reader(), self.account)? {
-            self.changes.push(IdentityChange::Restrict(subjects));
+    /// Records `restrictions` that describe what this request has set or removed, if the account may have unsent
+    /// writes: earlier changes that a failover left behind in another cell. If those writes are merged later, the
+    /// record lets this request take precedence over them.
+    pub fn override_unsent_writes(&mut self, restrictions: Vec<Restriction>) -> Result<(), OpError> {
+        if !restrictions.is_empty() && restrictions::has_missing_changes(self.view.reader(), self.account)? {
+            self.changes.push(IdentityChange::Restrict(restrictions));
         }
         Ok(())
     }
 
-    /// The id of what the request creates: a prefix that says of what, and 17 characters.
+    /// Returns the id for an entity that the request creates: a prefix for the entity type, followed by 17 characters.
     fn new_id(&self, prefix: &str) -> String {
         const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-        let pick = |at: u32| char::from(ALPHABET[usize::try_from((self.request >> (5 * at)) & 31).unwrap_or(0)]);
-        prefix.chars().chain((0..17).map(pick)).collect()
+        let character_at =
+            |index: u32| char::from(ALPHABET[usize::try_from((self.request_id >> (5 * index)) & 31).unwrap_or(0)]);
+        prefix.chars().chain((0..17).map(character_at)).collect()
     }
 
-    /// Refuses something new of which there is one already, unless the request is repeated.
-    fn check_new<T>(&self, found: Option<&T>, what: impl FnOnce() -> String) -> Result<(), OpError> {
-        if found.is_some() && !self.is_repeated { Err(IdentityError::AlreadyExists(what()).into()) } else { Ok(()) }
+    /// Rejects the creation of an entity that already exists, unless the request is a replay.
+    fn check_absent<T>(&self, existing: Option<&T>, describe: impl FnOnce() -> String) -> Result<(), OpError> {
+        if existing.is_some() && !self.is_replay {
+            Err(IdentityError::AlreadyExists(describe()).into())
+        } else {
+            Ok(())
+        }
     }
 }
 
-/// The words for an identity in errors, as in `user with name bob`.
-fn described(kind: IdentityKind, name: &str) -> String {
+/// Describes an identity for error messages, as in `user with name bob`.
+fn describe_identity(kind: IdentityKind, name: &str) -> String {
     let kind = match kind {
         IdentityKind::User => "user",
         IdentityKind::Group => "group",
@@ -216,20 +238,22 @@ fn described(kind: IdentityKind, name: &str) -> String {
 }
 
 /// # Errors
-/// `Invalid` with what names may have.
-pub fn check_name(what: &str, name: &str, max: usize) -> Result<(), OpError> {
+/// Fails with `Invalid` and a message that lists the allowed characters.
+pub fn check_name(parameter: &str, name: &str, max: usize) -> Result<(), OpError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "+=,.@_-".contains(c);
     if (1..=max).contains(&name.len()) && name.chars().all(is_allowed) {
         return Ok(());
     }
+
     let message = format!(
-        "The specified value for {what} is invalid. It must be 1 to {max} characters from A-Z, a-z, 0-9 and +=,.@_-"
+        "The specified value for {parameter} is invalid. It must be 1 to {max} characters from A-Z, a-z, 0-9 and \
+         +=,.@_-"
     );
     Err(IdentityError::Invalid(message).into())
 }
 
 /// # Errors
-/// `Invalid` with what paths look like.
+/// Fails with `Invalid` and a message that describes valid paths.
 pub fn check_path(path: &str) -> Result<(), OpError> {
     let is_allowed = path.len() <= 512 && path.bytes().all(|byte| (0x21..0x7f).contains(&byte));
     if is_allowed && path.starts_with('/') && path.ends_with('/') {
@@ -240,18 +264,19 @@ pub fn check_path(path: &str) -> Result<(), OpError> {
     Err(IdentityError::Invalid(message.into()).into())
 }
 
-/// Checks the tags that a change leaves. Those that were there `before` stay as they are.
+/// Checks the tags that result from a change. Tags that were already in `previous_tags` are not checked again.
 ///
 /// # Errors
-/// `LimitExceeded`, `Invalid`
-pub fn check_tags(before: &Tags, tags: &Tags) -> Result<(), OpError> {
-    if tags.len() > IDENTITY_TAGS_MAX && tags.len() > before.len() {
-        return Err(IdentityError::LimitExceeded { what: "Tags", max: IDENTITY_TAGS_MAX }.into());
+/// Fails with `LimitExceeded` or `Invalid`.
+pub fn check_tags(previous_tags: &Tags, tags: &Tags) -> Result<(), OpError> {
+    if tags.len() > IDENTITY_TAGS_MAX && tags.len() > previous_tags.len() {
+        return Err(IdentityError::LimitExceeded { quota: "Tags", max: IDENTITY_TAGS_MAX }.into());
     }
-    let is_long = |(key, value): &&(String, String)| {
+
+    let has_invalid_length = |(key, value): &&(String, String)| {
         !(1..=TAG_KEY_CHARACTERS_MAX).contains(&key.chars().count()) || value.chars().count() > TAG_VALUE_CHARACTERS_MAX
     };
-    match tags.iter().filter(|tag| !before.contains(tag)).find(is_long) {
+    match tags.iter().filter(|tag| !previous_tags.contains(tag)).find(has_invalid_length) {
         Some((key, _)) => {
             let key_max = TAG_KEY_CHARACTERS_MAX;
             let max = TAG_VALUE_CHARACTERS_MAX;
@@ -264,12 +289,12 @@ pub fn check_tags(before: &Tags, tags: &Tags) -> Result<(), OpError> {
     }
 }
 
-/// Adds tags, and replaces those of the same key.
-pub fn merge_tags(tags: &mut Tags, more: Tags) {
-    tags.retain(|(key, _)| !more.iter().any(|(other, _)| earlier::replaces(other, key)));
-    tags.extend(more);
+/// Adds tags, replacing existing tags that have the same key.
+pub fn merge_tags(tags: &mut Tags, new_tags: Tags) {
+    tags.retain(|(key, _)| !new_tags.iter().any(|(other, _)| earlier_tags::replaces(other, key)));
+    tags.extend(new_tags);
 }
 
 pub fn remove_tags(tags: &mut Tags, keys: &[String]) {
-    tags.retain(|(stored, _)| !keys.iter().any(|key| earlier::replaces(key, stored)));
+    tags.retain(|(stored_key, _)| !keys.iter().any(|key| earlier_tags::replaces(key, stored_key)));
 }

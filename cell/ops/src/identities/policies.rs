@@ -1,8 +1,9 @@
-//! Policies of users, groups and roles: their own, and managed ones that several can have.
+//! The inline and managed policies of users, groups and roles.
 
 use super::{
-    Edit, IdentityError, check_name, check_path, check_tags,
-    provided::{self, missing},
+    IdentityEdit, IdentityError,
+    aws_managed::{self, no_such_policy},
+    check_name, check_path, check_tags,
 };
 use crate::{OpError, policies::check_readable};
 use bulkhead_cell_index::{
@@ -11,115 +12,131 @@ use bulkhead_cell_index::{
     version::Tags,
 };
 use bulkhead_cell_limits::{
-    ATTACHED_POLICIES_MAX, MANAGED_POLICIES_MAX, MANAGED_POLICY_CHARACTERS_MAX, OWN_POLICIES_CHARACTERS_MAX,
+    ATTACHED_POLICIES_MAX, INLINE_POLICIES_CHARACTERS_MAX, MANAGED_POLICIES_MAX, MANAGED_POLICY_CHARACTERS_MAX,
     POLICY_VERSIONS_MAX,
 };
 use bulkhead_policy::Policy;
 use std::collections::HashMap;
 
 /// # Errors
-/// `MalformedPolicy`, and those of [`check_readable`].
+/// Fails with `MalformedPolicy`, or like [`check_readable`].
 pub(super) fn check_document(document: &str, format: u8) -> Result<(), OpError> {
-    let wrong = |error: bulkhead_policy::InvalidPolicy| {
+    let malformed_error = |error: bulkhead_policy::InvalidPolicy| {
         IdentityError::MalformedPolicy(format!("The policy is not valid: {error}."))
     };
-    check_readable(&without_log_delivery(Policy::of_identity(document).map_err(wrong)?)?, format)
+    check_readable(&reject_log_delivery_keys(Policy::for_identity(document).map_err(malformed_error)?)?, format)
 }
 
-/// Refuses condition keys that have a value only in the policy of a resource. Nodes of older builds could not read them either.
-pub(super) fn without_log_delivery(policy: Policy) -> Result<Policy, OpError> {
-    if policy.names_log_delivery() {
-        let why = "The policy is not valid: aws:SourceArn and aws:SourceAccount can be used only in bucket policies, queue policies and topic policies.";
-        return Err(IdentityError::MalformedPolicy(why.into()).into());
+/// Rejects `aws:SourceArn` and `aws:SourceAccount`, which have a value only in resource policies, for example during
+/// log delivery. Nodes of older builds also cannot parse an identity policy that uses them.
+pub(super) fn reject_log_delivery_keys(policy: Policy) -> Result<Policy, OpError> {
+    if policy.uses_log_delivery() {
+        let reason = "The policy is not valid: aws:SourceArn and aws:SourceAccount can be used only in bucket \
+            policies, queue policies and topic policies.";
+        return Err(IdentityError::MalformedPolicy(reason.into()).into());
     }
     Ok(policy)
 }
 
-/// Checks the size of policies together. White space does not count, and is dropped if there is no room for it.
+/// Checks the combined size of policies. Whitespace does not count towards the limit, and is stripped if the policies
+/// would otherwise be too large.
 ///
 /// # Errors
-/// `LimitExceeded` for `what`.
-pub(super) fn fit<'d>(
+/// Fails with `LimitExceeded` for `quota`.
+pub(super) fn fit_to_quota<'d>(
     documents: impl IntoIterator<Item = &'d mut String>,
-    what: &'static str,
+    quota: &'static str,
     max: usize,
 ) -> Result<(), OpError> {
     let mut documents: Vec<&mut String> = documents.into_iter().collect();
     let is_too_large =
         |documents: &[&mut String]| documents.iter().map(|text| text.chars().count()).sum::<usize>() > max;
     if is_too_large(&documents) {
-        documents.iter_mut().for_each(|text| **text = without_space(text));
+        documents.iter_mut().for_each(|text| **text = strip_whitespace(text));
     }
-    if is_too_large(&documents) { Err(IdentityError::LimitExceeded { what, max }.into()) } else { Ok(()) }
+    if is_too_large(&documents) { Err(IdentityError::LimitExceeded { quota, max }.into()) } else { Ok(()) }
 }
 
-/// A JSON document without the white space between its parts.
-fn without_space(document: &str) -> String {
-    let mut is_text = false;
+/// Removes the whitespace between the tokens of a JSON document.
+fn strip_whitespace(document: &str) -> String {
+    let mut in_string = false;
     let mut is_escaped = false;
-    let is_part = |character: &char| {
+    let should_keep = |character: &char| {
         if *character == '"' && !is_escaped {
-            is_text = !is_text;
+            in_string = !in_string;
         }
-        is_escaped = is_text && *character == '\\' && !is_escaped;
-        is_text || !character.is_ascii_whitespace()
+        is_escaped = in_string && *character == '\\' && !is_escaped;
+        in_string || !character.is_ascii_whitespace()
     };
-    document.chars().filter(is_part).collect()
+
+    document.chars().filter(should_keep).collect()
 }
 
-impl Edit<'_> {
-    /// Gives a user or a group a policy of its own, or replaces it.
+impl IdentityEdit<'_> {
+    /// Adds or replaces an inline policy of a user or a group.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `MalformedPolicy`, `LimitExceeded`
-    pub fn put_policy(&mut self, kind: IdentityKind, of: &str, name: &str, document: &str) -> Result<(), OpError> {
+    /// Fails with `NoSuchEntity`, `MalformedPolicy` or `LimitExceeded`.
+    pub fn put_policy(
+        &mut self,
+        kind: IdentityKind,
+        identity_name: &str,
+        name: &str,
+        document: &str,
+    ) -> Result<(), OpError> {
         check_name("policyName", name, 128)?;
         check_document(document, self.format)?;
-        self.change(kind, of, |identity| {
-            identity.policies.retain(|known| known.name != name);
+        self.change(kind, identity_name, |identity| {
+            identity.policies.retain(|existing| existing.name != name);
             identity.policies.push(NamedPolicy { name: name.to_owned(), document: document.to_owned() });
             identity.policies.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+
             let documents = identity.policies.iter_mut().map(|policy| &mut policy.document);
-            fit(
+            fit_to_quota(
                 documents,
                 "total characters in the inline policies of a user, group or role",
-                OWN_POLICIES_CHARACTERS_MAX,
+                INLINE_POLICIES_CHARACTERS_MAX,
             )
         })?;
-        self.override_unsent(requests::inline_policy_changed(&self.identity(kind, of)?, name, document))
+
+        self.override_unsent_writes(requests::for_inline_policy_changed(
+            &self.identity(kind, identity_name)?,
+            name,
+            document,
+        ))
     }
 
     /// # Errors
-    /// `NoSuchEntity`
-    pub fn delete_policy(&mut self, kind: IdentityKind, of: &str, name: &str) -> Result<(), OpError> {
-        let is_repeated = self.is_repeated;
-        self.change(kind, of, |identity| {
-            let count = identity.policies.len();
-            identity.policies.retain(|known| known.name != name);
-            if identity.policies.len() == count && !is_repeated { Err(missing(name)) } else { Ok(()) }
+    /// Fails with `NoSuchEntity` if the identity or the policy does not exist.
+    pub fn delete_policy(&mut self, kind: IdentityKind, identity_name: &str, name: &str) -> Result<(), OpError> {
+        let is_replay = self.is_replay;
+        self.change(kind, identity_name, |identity| {
+            let previous_count = identity.policies.len();
+            identity.policies.retain(|existing| existing.name != name);
+            if identity.policies.len() == previous_count && !is_replay { Err(no_such_policy(name)) } else { Ok(()) }
         })?;
-        self.override_unsent(requests::inline_policy_changed(&self.identity(kind, of)?, name, ""))
+        self.override_unsent_writes(requests::for_inline_policy_changed(&self.identity(kind, identity_name)?, name, ""))
     }
 
     /// # Errors
-    /// `NoSuchEntity`
+    /// Fails with `NoSuchEntity` if the policy does not exist.
     pub fn managed_policy(&self, name: &str) -> Result<ManagedPolicy, OpError> {
-        provided::managed_policy(self.view, self.account, name)?.ok_or_else(|| missing(name))
+        aws_managed::managed_policy(self.view, self.account, name)?.ok_or_else(|| no_such_policy(name))
     }
 
-    /// The same to change it.
-    fn own_managed_policy(&self, name: &str) -> Result<ManagedPolicy, OpError> {
-        provided::check_changeable(name)?;
+    /// Like [`Self::managed_policy`], but rejects AWS managed policies, which cannot be changed.
+    fn changeable_managed_policy(&self, name: &str) -> Result<ManagedPolicy, OpError> {
+        aws_managed::check_changeable(name)?;
         self.managed_policy(name)
     }
 
-    fn put_managed(&mut self, policy: ManagedPolicy) {
+    fn put_managed_policy(&mut self, policy: ManagedPolicy) {
         self.changes.push(IdentityChange::Policy { name: policy.name.clone(), policy: Some(policy) });
     }
 
     /// # Errors
-    /// `AlreadyExists`, `MalformedPolicy`, `LimitExceeded`, `Invalid`
-    pub fn create_managed(
+    /// Fails with `AlreadyExists`, `MalformedPolicy`, `LimitExceeded` or `Invalid`.
+    pub fn create_managed_policy(
         &mut self,
         name: &str,
         path: &str,
@@ -129,16 +146,19 @@ impl Edit<'_> {
         check_name("policyName", name, 128)?;
         check_path(path)?;
         check_tags(&Tags::new(), &tags)?;
-        check_managed(&mut document, self.format)?;
-        let found = self.view.managed_policy(self.account, name)?;
-        self.check_new(found.as_ref(), || format!("policy with name {name}"))?;
-        if let Some(policy) = found {
+        check_managed_document(&mut document, self.format)?;
+
+        let existing = self.view.managed_policy(self.account, name)?;
+        self.check_absent(existing.as_ref(), || format!("policy with name {name}"))?;
+        if let Some(policy) = existing {
             return Ok(policy);
         }
+
         if self.view.managed_policies(self.account)?.len() >= MANAGED_POLICIES_MAX {
-            let what = "PoliciesPerAccount";
-            return Err(IdentityError::LimitExceeded { what, max: MANAGED_POLICIES_MAX }.into());
+            let quota = "PoliciesPerAccount";
+            return Err(IdentityError::LimitExceeded { quota, max: MANAGED_POLICIES_MAX }.into());
         }
+
         let policy = ManagedPolicy {
             name: name.to_owned(),
             id: self.new_id("ANPA"),
@@ -148,123 +168,132 @@ impl Edit<'_> {
             created: self.time,
             updated: self.time,
             versions: vec![PolicyVersion { number: 1, document, created: self.time }],
-            default: 1,
-            last: 1,
+            default_version: 1,
+            last_version: 1,
         };
-        self.put_managed(policy.clone());
+
+        self.put_managed_policy(policy.clone());
         Ok(policy)
     }
 
     /// Changes the tags of a managed policy.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `LimitExceeded`, `Invalid`
-    pub fn tag_managed(&mut self, name: &str, change: impl FnOnce(&mut Tags)) -> Result<(), OpError> {
-        let mut policy = self.own_managed_policy(name)?;
-        let before = policy.tags.clone();
+    /// Fails with `NoSuchEntity`, `LimitExceeded` or `Invalid`.
+    pub fn change_managed_policy_tags(&mut self, name: &str, change: impl FnOnce(&mut Tags)) -> Result<(), OpError> {
+        let mut policy = self.changeable_managed_policy(name)?;
+        let previous_tags = policy.tags.clone();
         change(&mut policy.tags);
-        check_tags(&before, &policy.tags)?;
-        self.put_managed(policy);
+        check_tags(&previous_tags, &policy.tags)?;
+        self.put_managed_policy(policy);
         Ok(())
     }
 
     /// Adds a version to a managed policy.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `MalformedPolicy`, `LimitExceeded`
+    /// Fails with `NoSuchEntity`, `MalformedPolicy` or `LimitExceeded`.
     pub fn add_version(
         &mut self,
         name: &str,
         mut document: String,
         is_default: bool,
     ) -> Result<(ManagedPolicy, u32), OpError> {
-        check_managed(&mut document, self.format)?;
-        let mut policy = self.own_managed_policy(name)?;
-        if self.is_repeated {
-            let last = policy.last;
-            return Ok((policy, last));
+        check_managed_document(&mut document, self.format)?;
+        let mut policy = self.changeable_managed_policy(name)?;
+        if self.is_replay {
+            let last_version = policy.last_version;
+            return Ok((policy, last_version));
         }
+
         if policy.versions.len() >= POLICY_VERSIONS_MAX {
-            return Err(IdentityError::LimitExceeded { what: "VersionsPerPolicy", max: POLICY_VERSIONS_MAX }.into());
+            return Err(IdentityError::LimitExceeded { quota: "VersionsPerPolicy", max: POLICY_VERSIONS_MAX }.into());
         }
-        policy.last += 1;
+
+        policy.last_version += 1;
         policy.updated = self.time;
-        policy.versions.push(PolicyVersion { number: policy.last, document, created: self.time });
+        policy.versions.push(PolicyVersion { number: policy.last_version, document, created: self.time });
         if is_default {
-            policy.default = policy.last;
+            policy.default_version = policy.last_version;
         }
-        self.put_managed(policy.clone());
-        let last = policy.last;
-        Ok((policy, last))
+
+        self.put_managed_policy(policy.clone());
+        let last_version = policy.last_version;
+        Ok((policy, last_version))
     }
 
-    /// Makes a version the one that counts.
+    /// Sets the default version of a managed policy.
     ///
     /// # Errors
-    /// `NoSuchEntity`
-    pub fn set_default(&mut self, name: &str, number: u32) -> Result<(), OpError> {
-        let policy = self.own_managed_policy(name)?;
+    /// Fails with `NoSuchEntity` if the policy or the version does not exist.
+    pub fn set_default_version(&mut self, name: &str, number: u32) -> Result<(), OpError> {
+        let policy = self.changeable_managed_policy(name)?;
         if policy.versions.iter().all(|version| version.number != number) {
-            return Err(no_version(number));
+            return Err(no_such_version(number));
         }
-        self.put_managed(ManagedPolicy { default: number, updated: self.time, ..policy });
+        self.put_managed_policy(ManagedPolicy { default_version: number, updated: self.time, ..policy });
         Ok(())
     }
 
     /// # Errors
-    /// `NoSuchEntity`, `DeleteConflict` for the version that counts
+    /// Fails with `NoSuchEntity`, or with `DeleteConflict` for the default version.
     pub fn delete_version(&mut self, name: &str, number: u32) -> Result<(), OpError> {
-        let mut policy = self.own_managed_policy(name)?;
-        if policy.default == number {
+        let mut policy = self.changeable_managed_policy(name)?;
+        if policy.default_version == number {
             return Err(IdentityError::DeleteConflict("make another version the default").into());
         }
-        let count = policy.versions.len();
+
+        let previous_count = policy.versions.len();
         policy.versions.retain(|version| version.number != number);
-        if policy.versions.len() == count && !self.is_repeated {
-            return Err(no_version(number));
+        if policy.versions.len() == previous_count && !self.is_replay {
+            return Err(no_such_version(number));
         }
-        self.put_managed(policy);
+
+        self.put_managed_policy(policy);
         Ok(())
     }
 
-    /// Deletes a managed policy that nobody has.
+    /// Deletes a managed policy that is not attached to any identity.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `DeleteConflict`
-    pub fn delete_managed(&mut self, name: &str) -> Result<(), OpError> {
-        let policy = match self.own_managed_policy(name) {
-            Err(_) if self.is_repeated => return Ok(()),
+    /// Fails with `NoSuchEntity` or `DeleteConflict`.
+    pub fn delete_managed_policy(&mut self, name: &str) -> Result<(), OpError> {
+        let policy = match self.changeable_managed_policy(name) {
+            Err(_) if self.is_replay => return Ok(()),
             policy => policy?,
         };
-        if !self.holders(name)?.is_empty() {
+
+        if !self.attached_identities(name)?.is_empty() {
             return Err(IdentityError::DeleteConflict("detach the policy from all entities").into());
         }
         if policy.versions.len() > 1 {
             return Err(IdentityError::DeleteConflict("delete all non-default versions of the policy").into());
         }
+
         self.changes.push(IdentityChange::Policy { name: name.to_owned(), policy: None });
         Ok(())
     }
 
-    /// The users and groups that have a managed policy.
+    /// Returns the users, groups and roles to which a managed policy is attached.
     ///
     /// # Errors
-    /// When the index cannot be read.
-    pub fn holders(&self, policy: &str) -> Result<Vec<(IdentityKind, Identity)>, OpError> {
+    /// Fails if the index cannot be read.
+    pub fn attached_identities(&self, policy: &str) -> Result<Vec<(IdentityKind, Identity)>, OpError> {
         let mut holders = Vec::new();
         for kind in [IdentityKind::User, IdentityKind::Group, IdentityKind::Role] {
-            let all = self.view.identities(self.account, kind)?.into_iter();
-            let has = |identity: &Identity| identity.attached.iter().any(|name| name.eq_ignore_ascii_case(policy));
-            holders.extend(all.filter(has).map(|identity| (kind, identity)));
+            let identities = self.view.identities(self.account, kind)?.into_iter();
+            let has_policy =
+                |identity: &Identity| identity.attached.iter().any(|name| name.eq_ignore_ascii_case(policy));
+            holders.extend(identities.filter(has_policy).map(|identity| (kind, identity)));
         }
         Ok(holders)
     }
 
-    /// How many users and groups have each managed policy, by its name in lower case.
+    /// Returns the number of attachments of each managed policy, keyed by its lowercase name.
     ///
     /// # Errors
-    /// When the index cannot be read.
-    pub fn holder_counts(&self) -> Result<HashMap<String, usize>, OpError> {
+    /// Fails if the index cannot be read.
+    pub fn attachment_counts(&self) -> Result<HashMap<String, usize>, OpError> {
         let mut counts = HashMap::new();
         for kind in [IdentityKind::User, IdentityKind::Group, IdentityKind::Role] {
             for name in self.view.identities(self.account, kind)?.into_iter().flat_map(|identity| identity.attached) {
@@ -274,41 +303,51 @@ impl Edit<'_> {
         Ok(counts)
     }
 
-    /// Gives a user or a group a managed policy, or takes it away.
+    /// Attaches a managed policy to an identity, or detaches it.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `LimitExceeded`
-    pub fn attach(&mut self, kind: IdentityKind, of: &str, policy: &str, is_attached: bool) -> Result<(), OpError> {
+    /// Fails with `NoSuchEntity` or `LimitExceeded`.
+    pub fn set_policy_attached(
+        &mut self,
+        kind: IdentityKind,
+        identity_name: &str,
+        policy: &str,
+        is_attached: bool,
+    ) -> Result<(), OpError> {
         let ManagedPolicy { name, versions, .. } = self.managed_policy(policy)?;
-        // Nodes of older builds would ignore an AWS managed policy that they do not have.
-        if is_attached && super::provided::is_provided(&name) {
+        // Check that all nodes can read an AWS managed policy before attaching it. These policies are built into the
+        // program, and a node of an older build would ignore one that it does not have.
+        if is_attached && super::aws_managed::is_aws_managed(&name) {
             versions.iter().try_for_each(|version| check_document(&version.document, self.format))?;
         }
-        let is_repeated = self.is_repeated;
-        let changed = self.change(kind, of, |identity| {
-            let count = identity.attached.len();
-            identity.attached.retain(|known| !known.eq_ignore_ascii_case(&name));
+
+        let is_replay = self.is_replay;
+        let result = self.change(kind, identity_name, |identity| {
+            let previous_count = identity.attached.len();
+            identity.attached.retain(|existing| !existing.eq_ignore_ascii_case(&name));
             if is_attached {
                 identity.attached.push(name);
-            } else if identity.attached.len() == count && !is_repeated {
-                return Err(missing(policy));
+            } else if identity.attached.len() == previous_count && !is_replay {
+                return Err(no_such_policy(policy));
             }
+
             if identity.attached.len() > ATTACHED_POLICIES_MAX {
-                let what = "PoliciesPerIdentity";
-                return Err(IdentityError::LimitExceeded { what, max: ATTACHED_POLICIES_MAX }.into());
+                let quota = "PoliciesPerIdentity";
+                return Err(IdentityError::LimitExceeded { quota, max: ATTACHED_POLICIES_MAX }.into());
             }
             Ok(())
         });
-        changed.map(drop)
+
+        result.map(drop)
     }
 }
 
-fn check_managed(document: &mut String, format: u8) -> Result<(), OpError> {
-    fit([&mut *document], "PolicySize", MANAGED_POLICY_CHARACTERS_MAX)?;
+fn check_managed_document(document: &mut String, format: u8) -> Result<(), OpError> {
+    fit_to_quota([&mut *document], "PolicySize", MANAGED_POLICY_CHARACTERS_MAX)?;
     check_document(document, format)
 }
 
-fn no_version(number: u32) -> OpError {
+fn no_such_version(number: u32) -> OpError {
     IdentityError::NoSuchEntity(format!("policy version v{number}")).into()
 }
 
@@ -317,34 +356,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn white_space_counts_only_in_texts_and_is_kept_where_there_is_room() {
-        let spaced = "{\n  \"a \\\" b\": [ 1, \"c\\\\\" ]\n}";
-        let short = "{\"a \\\" b\":[1,\"c\\\\\"]}";
-        for (max, expected) in [(spaced.len(), Some(spaced)), (short.len(), Some(short)), (short.len() - 1, None)] {
-            let mut document = spaced.to_owned();
-            let fits = fit([&mut document], "PolicySize", max).is_ok();
+    fn whitespace_outside_strings_is_stripped_only_when_over_quota() {
+        let with_whitespace = "{\n  \"a \\\" b\": [ 1, \"c\\\\\" ]\n}";
+        let without_whitespace = "{\"a \\\" b\":[1,\"c\\\\\"]}";
+        for (max, expected) in [
+            (with_whitespace.len(), Some(with_whitespace)),
+            (without_whitespace.len(), Some(without_whitespace)),
+            (without_whitespace.len() - 1, None),
+        ] {
+            let mut document = with_whitespace.to_owned();
+            let fits = fit_to_quota([&mut document], "PolicySize", max).is_ok();
             assert_eq!(fits.then_some(document.as_str()), expected, "{max}");
         }
     }
 
     #[test]
-    fn a_policy_with_a_new_condition_key_waits_for_the_upgrade() {
-        for rest in
+    fn policy_with_new_condition_key_requires_upgrade() {
+        for statement_tail in
             [r#""*","Condition":{"Null":{"aws:TokenIssueTime":"true"}}"#, r#""arn:aws:s3:::b/${aws:PrincipalTag/a}""#]
         {
-            let policy =
-                format!(r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Deny","Action":"*","Resource":{rest}}}}}"#);
+            let policy = format!(
+                r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Deny","Action":"*","Resource":{statement_tail}}}}}"#
+            );
             assert!(matches!(check_document(&policy, 13), Err(OpError::NotUpgraded(_))));
             assert!(check_document(&policy, 14).is_ok());
         }
     }
 
     #[test]
-    fn a_policy_that_names_kms_waits_for_the_upgrade() {
-        let allowing = |action| format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
-        assert!(matches!(check_document(&allowing("s3:ReplicateDelete"), 12), Err(OpError::NotUpgraded(_))));
-        assert!(check_document(&allowing("s3:Replicate*"), 12).is_ok());
-        assert!(matches!(check_document(&allowing("kms:Decrypt"), 9), Err(OpError::NotUpgraded(_))));
-        assert!(check_document(&allowing("kms:Decrypt"), 10).is_ok() && check_document(&allowing("*"), 9).is_ok());
+    fn policy_with_kms_action_requires_upgrade() {
+        let policy_allowing =
+            |action| format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
+        assert!(matches!(check_document(&policy_allowing("s3:ReplicateDelete"), 12), Err(OpError::NotUpgraded(_))));
+        assert!(check_document(&policy_allowing("s3:Replicate*"), 12).is_ok());
+        assert!(matches!(check_document(&policy_allowing("kms:Decrypt"), 9), Err(OpError::NotUpgraded(_))));
+        assert!(
+            check_document(&policy_allowing("kms:Decrypt"), 10).is_ok()
+                && check_document(&policy_allowing("*"), 9).is_ok()
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! Identity providers (OpenID Connect): whose tokens may be exchanged for sessions of roles.
+//! OpenID Connect identity providers, whose tokens can be exchanged for role sessions.
 
-use super::{Edit, IdentityError};
-use crate::{OpError, issuers::host_among};
+use super::{IdentityEdit, IdentityError};
+use crate::{OpError, issuers::check_host_allowed};
 use bulkhead_cell_index::{
     identity::{IdentityChange, IdentityProvider},
     restrictions,
@@ -24,19 +24,19 @@ pub fn provider_arn(account: AccountId, name: &str) -> String {
     format!("arn:aws:iam::{account}:oidc-provider/{name}")
 }
 
-impl Edit<'_> {
-    /// The provider with this ARN.
+impl IdentityEdit<'_> {
+    /// Returns the provider with this ARN.
     ///
     /// # Errors
-    /// `NoSuchEntity`
+    /// Fails with `NoSuchEntity` if there is none.
     pub fn provider(&self, arn: &str) -> Result<IdentityProvider, OpError> {
         let name = arn.strip_prefix(&provider_arn(self.account, ""));
-        let found = name.map(|name| self.view.identity_provider(self.account, name)).transpose()?.flatten();
-        Ok(found.ok_or_else(|| IdentityError::NoSuchEntity(format!("OpenIDConnect provider {arn}")))?)
+        let existing = name.map(|name| self.view.identity_provider(self.account, name)).transpose()?.flatten();
+        Ok(existing.ok_or_else(|| IdentityError::NoSuchEntity(format!("OpenIDConnect provider {arn}")))?)
     }
 
     /// # Errors
-    /// `AlreadyExists`, `LimitExceeded`, `Invalid`, also when the operator does not allow the host.
+    /// Fails with `AlreadyExists`, `LimitExceeded` or `Invalid`. A host that the operator does not allow is `Invalid`.
     pub fn create_provider(
         &mut self,
         issuer: &str,
@@ -45,19 +45,21 @@ impl Edit<'_> {
         tags: Tags,
     ) -> Result<IdentityProvider, OpError> {
         check_url(issuer)?;
-        host_among(&self.provider_hosts, issuer).map_err(|error| IdentityError::Invalid(error.to_string()))?;
+        check_host_allowed(&self.provider_hosts, issuer).map_err(|error| IdentityError::Invalid(error.to_string()))?;
         let name = provider_name(issuer);
-        let found = self.view.identity_provider(self.account, name)?;
-        self.check_new(found.as_ref(), || format!("provider with url {issuer}"))?;
-        if let Some(provider) = found {
+        let existing = self.view.identity_provider(self.account, name)?;
+        self.check_absent(existing.as_ref(), || format!("provider with url {issuer}"))?;
+        if let Some(provider) = existing {
             return Ok(provider);
         }
+
         if self.view.identity_providers(self.account)?.len() >= IDENTITY_PROVIDERS_MAX {
-            let what = "OpenIdConnectProvidersPerAccount";
-            return Err(IdentityError::LimitExceeded { what, max: IDENTITY_PROVIDERS_MAX }.into());
+            let quota = "OpenIdConnectProvidersPerAccount";
+            return Err(IdentityError::LimitExceeded { quota, max: IDENTITY_PROVIDERS_MAX }.into());
         }
+
         let provider = IdentityProvider { issuer: issuer.to_owned(), clients, thumbprints, tags, created: self.time };
-        check(&provider, IDENTITY_TAGS_MAX)?;
+        validate_provider(&provider, IDENTITY_TAGS_MAX)?;
         self.put_provider(provider.clone());
         Ok(provider)
     }
@@ -65,13 +67,13 @@ impl Edit<'_> {
     /// Changes the provider with this ARN.
     ///
     /// # Errors
-    /// `NoSuchEntity`, `LimitExceeded`, `Invalid`
+    /// Fails with `NoSuchEntity`, `LimitExceeded` or `Invalid`.
     pub fn change_provider(&mut self, arn: &str, change: impl FnOnce(&mut IdentityProvider)) -> Result<(), OpError> {
-        let before = self.provider(arn)?;
-        let mut provider = before.clone();
+        let previous = self.provider(arn)?;
+        let mut provider = previous.clone();
         change(&mut provider);
-        check(&provider, IDENTITY_TAGS_MAX.max(before.tags.len()))?;
-        if provider != before || restrictions::lacks_changes(self.view.reader(), self.account)? {
+        validate_provider(&provider, IDENTITY_TAGS_MAX.max(previous.tags.len()))?;
+        if provider != previous || restrictions::has_missing_changes(self.view.reader(), self.account)? {
             self.put_provider(provider);
         }
         Ok(())
@@ -81,7 +83,8 @@ impl Edit<'_> {
     pub fn delete_provider(&mut self, arn: &str) -> Result<(), OpError> {
         let Some(name) = arn.strip_prefix(&provider_arn(self.account, "")) else { return Ok(()) };
         let Some(provider) = self.view.identity_provider(self.account, name)? else {
-            return self.override_unsent(restrictions::requests::deleted(&format!("provider {name}")));
+            return self
+                .override_unsent_writes(restrictions::requests::for_resource_deleted(&format!("provider {name}")));
         };
 
         let name = provider_name(&provider.issuer).to_owned();
@@ -96,36 +99,41 @@ impl Edit<'_> {
 }
 
 /// # Errors
-/// `Invalid` with what URLs of providers look like.
+/// Fails with `Invalid` and a message that describes valid provider URLs.
 fn check_url(issuer: &str) -> Result<(), OpError> {
-    let is_plain = issuer.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_~%[]+=,@".contains(&byte));
-    if is_plain && issuer.len() <= PROVIDER_TEXT_CHARACTERS_MAX {
+    let has_valid_characters =
+        issuer.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_~%[]+=,@".contains(&byte));
+    if has_valid_characters && issuer.len() <= PROVIDER_TEXT_CHARACTERS_MAX {
         return Ok(());
     }
+
     let message = format!(
-        "Invalid Open ID Connect Provider URL. It must not exceed {PROVIDER_TEXT_CHARACTERS_MAX} characters or contain a query or fragment."
+        "Invalid Open ID Connect Provider URL. It must not exceed {PROVIDER_TEXT_CHARACTERS_MAX} characters or contain \
+         a query or fragment."
     );
     Err(IdentityError::Invalid(message).into())
 }
 
 /// # Errors
-/// `LimitExceeded`, `Invalid`
-fn check(provider: &IdentityProvider, tags_max: usize) -> Result<(), OpError> {
+/// Fails with `LimitExceeded` or `Invalid`.
+fn validate_provider(provider: &IdentityProvider, tags_max: usize) -> Result<(), OpError> {
     let IdentityProvider { clients, thumbprints, tags, .. } = provider;
-    for (what, found, max) in [
+    for (quota, count, max) in [
         ("ClientIdsPerOpenIdConnectProvider", clients.len(), PROVIDER_CLIENTS_MAX),
         ("ThumbprintsPerOpenIdConnectProvider", thumbprints.len(), PROVIDER_THUMBPRINTS_MAX),
         ("TagsPerOpenIdConnectProvider", tags.len(), tags_max),
     ] {
-        if found > max {
-            return Err(IdentityError::LimitExceeded { what, max }.into());
+        if count > max {
+            return Err(IdentityError::LimitExceeded { quota, max }.into());
         }
     }
+
     if let Some(client) = clients.iter().find(|client| !(1..=PROVIDER_TEXT_CHARACTERS_MAX).contains(&client.len())) {
-        let found = client.len();
+        let len = client.len();
         let max = PROVIDER_TEXT_CHARACTERS_MAX;
-        return Err(IdentityError::Invalid(format!("A client ID must be 1 to {max} bytes long, not {found}.")).into());
+        return Err(IdentityError::Invalid(format!("A client ID must be 1 to {max} bytes long, not {len}.")).into());
     }
+
     let is_thumbprint = |text: &String| text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match thumbprints.iter().find(|text| !is_thumbprint(text)) {
         Some(other) => {

@@ -1,12 +1,13 @@
-//! Temporary credentials for a special purpose: signing in to the console, or sharing one object.
+//! Temporary credentials for a special purpose: signing in to the console, or sharing one object through a link.
 //!
-//! Both kinds refer to the access key or role that they come from, and so have only its current permissions.
+//! Both kinds refer to the access key or role that created them, so they never have more permissions than that key or
+//! role currently has.
 
 use super::{
-    Edit, IdentityError,
+    IdentityEdit, IdentityError,
     sessions::{Holder, Session},
 };
-use crate::{OpError, past, version_id};
+use crate::{OpError, point_in_time, version_id};
 use bulkhead_cell_limits::{SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, SHARE_SECONDS_MAX, SHARE_SECONDS_MIN};
 use bulkhead_model::{
     AccessKeyId,
@@ -26,7 +27,8 @@ pub enum Purpose {
     Share(SharedObject),
 }
 
-/// The object of a share link. Tokens and vouchers contain this type, so its encoding is fixed.
+/// The object that a share link gives access to. This type is part of session tokens and is sent between cells, so its
+/// encoding must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedObject {
     /// The name of a bucket, or of a point-in-time view of one.
@@ -38,15 +40,16 @@ pub struct SharedObject {
 
 impl SharedObject {
     /// # Errors
-    /// `Invalid` if no object can have this address.
+    /// Fails with `Invalid` if the bucket, key or version is not valid.
     pub fn new(bucket: &str, key: &str, version: Option<&str>) -> Result<Self, OpError> {
         let invalid = |message: String| Err(IdentityError::Invalid(message).into());
         let object = Self { bucket: bucket.to_owned(), key: key.to_owned(), version: version.map(str::to_owned) };
         match check_bucket_name(object.real_bucket()) {
-            // Names are reserved only for new buckets.
+            // Accept a reserved name. It cannot be used for a new bucket, but an existing bucket may have it.
             Ok(()) | Err(BucketNameError::Reserved) => {}
             Err(error) => return invalid(format!("Bucket is invalid: {error}.")),
         }
+
         if key.len() > KEY_BYTES_MAX {
             return invalid(format!("Key is {} bytes long, but the maximum is {KEY_BYTES_MAX}.", key.len()));
         }
@@ -56,9 +59,9 @@ impl SharedObject {
         Ok(object)
     }
 
-    /// The name of the bucket in policies and in the audit trail, even if the link is to a point-in-time view.
+    /// Returns the bucket name without any point-in-time suffix. Policies and the audit trail use this name.
     pub fn real_bucket(&self) -> &str {
-        past::bucket_at(&self.bucket).map_or(&self.bucket, |(bucket, _)| bucket)
+        point_in_time::parse_alias(&self.bucket).map_or(&self.bucket, |(bucket, _)| bucket)
     }
 
     pub fn arn(&self) -> String {
@@ -73,31 +76,32 @@ pub enum Sharer<'s> {
     Session(&'s Session),
 }
 
-impl Edit<'_> {
-    /// A session with all permissions of an access key.
+impl IdentityEdit<'_> {
+    /// Creates a session with all permissions of an access key.
     ///
     /// # Errors
-    /// `Invalid` if `seconds` is out of range.
+    /// Fails with `Invalid` if `seconds` is out of range.
     pub fn sign_in_session(&self, key: &AccessKeyId, seconds: u32) -> Result<Session, OpError> {
         let session = self.new_session(Holder::Key(key.clone()), seconds, SESSION_SECONDS_MIN..=SESSION_SECONDS_MAX)?;
         self.limit_to_key_expiry(Session { purpose: Purpose::SignIn, ..session })
     }
 
-    /// A session that reads one object with the sharer's permissions. The caller has authorised the request.
+    /// Creates a session that reads one object with the sharer's permissions. The caller must have authorised the
+    /// request.
     ///
     /// # Errors
-    /// `Invalid` if `seconds` is out of range.
+    /// Fails with `Invalid` if `seconds` is out of range.
     pub fn share_session(&self, sharer: Sharer<'_>, object: SharedObject, seconds: u32) -> Result<Session, OpError> {
-        let begin = |holder| self.new_session(holder, seconds, SHARE_SECONDS_MIN..=SHARE_SECONDS_MAX);
+        let start_session = |holder| self.new_session(holder, seconds, SHARE_SECONDS_MIN..=SHARE_SECONDS_MAX);
         let session = match sharer {
-            Sharer::Key(key) => begin(Holder::Key(key.clone()))?,
+            Sharer::Key(key) => start_session(Holder::Key(key.clone()))?,
             Sharer::Session(parent) => {
-                let Session { key, expires, .. } = begin(parent.holder.clone())?;
+                let Session { key, expires, .. } = start_session(parent.holder.clone())?;
                 // The issue time is inherited, so that a policy that revokes a session also revokes its links.
                 Session {
                     key,
                     expires,
-                    issued: Some(parent.issued()),
+                    issued_at: Some(parent.issued_at()),
                     person: None,
                     shared_at: Some(self.time),
                     parent: Some(parent.key.clone()),
@@ -105,10 +109,12 @@ impl Edit<'_> {
                 }
             }
         };
+
         self.limit_to_key_expiry(Session { purpose: Purpose::Share(object), ..session })
     }
 
-    /// A session stops working when its access key expires, so the response must not promise a later time.
+    /// Caps the session's expiry time at that of its access key. The session stops working when the key expires, so the
+    /// response must not report a later time.
     fn limit_to_key_expiry(&self, mut session: Session) -> Result<Session, OpError> {
         if let Holder::Key(key) = &session.holder
             && let Some(expires) = self.view.user_key(key)?.and_then(|key| key.expires)

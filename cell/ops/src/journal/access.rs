@@ -1,4 +1,4 @@
-//! Access logs that wait for their delivery, and which buckets have any.
+//! Access log entries that await delivery, and the set of buckets that have logging enabled.
 
 use super::files::Journal;
 use arc_swap::ArcSwap;
@@ -8,7 +8,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::journals::ACCOUNT_LOG_BYTES_MAX;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -19,13 +19,13 @@ use std::{
 
 pub struct AccessLogs {
     pub journal: Journal,
-    /// The buckets that were logged a moment ago. Requests to all others need no look at the index.
-    logged: ArcSwap<HashSet<String>>,
-    /// Bytes that each account has added since the last delivery began.
-    added: Mutex<HashMap<AccountId, u64>>,
+    /// The buckets that had logging enabled at the last refresh. Requests to other buckets need no index lookup.
+    logged_bucket_names: ArcSwap<HashSet<String>>,
+    /// The bytes that each account has logged since the last log delivery began, for enforcing its quota.
+    added_bytes: Mutex<HashMap<AccountId, u64>>,
 }
 
-/// A line of an access log, and where it goes. Stored as JSON, so new fields need defaults.
+/// A line of an access log, and its destination. Stored as JSON, so new fields need defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessEntry {
     pub at: Timestamp,
@@ -37,36 +37,40 @@ pub struct AccessEntry {
 
 impl AccessLogs {
     pub fn new(dir: PathBuf) -> Self {
-        Self { journal: Journal::new("access", dir), logged: ArcSwap::default(), added: Mutex::default() }
+        Self {
+            journal: Journal::new("access", dir),
+            logged_bucket_names: ArcSwap::default(),
+            added_bytes: Mutex::default(),
+        }
     }
 
-    /// Learns which buckets are logged.
+    /// Reloads the set of buckets that have logging enabled.
     pub fn refresh(&self, view: &IndexView) -> Result<(), StoreError> {
-        self.logged.store(Arc::new(logged_buckets(view.reader())?));
+        self.logged_bucket_names.store(Arc::new(logged_buckets(view.reader())?));
         Ok(())
     }
 
-    /// Appends an entry, unless its account has used up its share.
+    /// Appends an entry, unless its account has used up its quota.
     pub fn append(&self, entry: &AccessEntry) {
         let bytes = (entry.line.len() + entry.logging.prefix.len()) as u64;
-        if self.has_room(entry.owner, bytes) {
+        if self.charge_quota(entry.owner, bytes) {
             self.journal.append(entry.at, entry)
         } else {
             self.journal.count_lost(bytes)
         }
     }
 
-    fn has_room(&self, owner: AccountId, bytes: u64) -> bool {
-        *self.added.lock().entry(owner).and_modify(|sum| *sum += bytes).or_insert(bytes) <= ACCOUNT_LOG_BYTES_MAX
+    fn charge_quota(&self, owner: AccountId, bytes: u64) -> bool {
+        *self.added_bytes.lock().entry(owner).and_modify(|sum| *sum += bytes).or_insert(bytes) <= ACCOUNT_LOG_BYTES_MAX
     }
 
-    /// Gives every account its share again.
-    pub fn renew_shares(&self) {
-        self.added.lock().clear();
+    /// Resets the quota of every account.
+    pub fn reset_quotas(&self) {
+        self.added_bytes.lock().clear();
     }
 
     pub fn is_logged(&self, bucket: &str) -> bool {
-        self.logged.load().contains(bucket)
+        self.logged_bucket_names.load().contains(bucket)
     }
 }
 
@@ -75,12 +79,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_that_floods_its_access_log_loses_only_its_own_lines() {
+    fn account_that_floods_its_access_log_loses_only_its_own_lines() {
         let logs = AccessLogs::new(PathBuf::new());
-        let [loud, quiet] = [0, 1].map(|n| AccountId::new(AccountId::FIRST + n).expect("in range"));
-        assert!(logs.has_room(loud, ACCOUNT_LOG_BYTES_MAX));
-        assert_eq!([loud, quiet].map(|account| logs.has_room(account, 1)), [false, true]);
-        logs.renew_shares();
-        assert!(logs.has_room(loud, 1));
+        let [noisy, quiet] = [0, 1].map(|n| AccountId::new(AccountId::FIRST + n).expect("in range"));
+        assert!(logs.charge_quota(noisy, ACCOUNT_LOG_BYTES_MAX));
+        assert_eq!([noisy, quiet].map(|account| logs.charge_quota(account, 1)), [false, true]);
+        logs.reset_quotas();
+        assert!(logs.charge_quota(noisy, 1));
     }
 }

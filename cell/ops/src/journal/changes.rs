@@ -1,4 +1,4 @@
-//! The journal of changes: one entry for each request that changed something, and the search in it.
+//! The change journal: one entry for each request that changed something, and a search over those entries.
 
 use super::files::{Journal, JournalFile};
 use bulkhead_cell_index::date::document_date;
@@ -8,89 +8,104 @@ use bulkhead_model::{
 };
 use std::{io, path::PathBuf};
 
-pub struct Changes {
+pub struct ChangeJournal {
     pub journal: Journal,
-    /// The key of the hashes of objects' keys.
-    key: [u8; 32],
+    /// The secret for the keyed hash of object keys.
+    hash_key: [u8; 32],
 }
 
-impl Changes {
+impl ChangeJournal {
     pub fn new(dir: PathBuf, cell_key: &[u8; 32]) -> Self {
-        let key = blake3::derive_key("Bulkhead: object keys in the journal of changes", cell_key);
-        Self { journal: Journal::new("changes", dir), key }
+        let hash_key = blake3::derive_key("Bulkhead: object keys in the journal of changes", cell_key);
+        Self { journal: Journal::new("changes", dir), hash_key }
     }
 
-    /// Stands for an object's key: it can be searched for, but not read.
-    pub fn hash(&self, object: &str) -> String {
-        hex::encode(&blake3::keyed_hash(&self.key, object.as_bytes()).as_bytes()[..8])
+    /// Returns the hash that replaces an object key in the journal, so that the key can be searched for but not read.
+    pub fn hash_object_key(&self, object_key: &str) -> String {
+        hex::encode(&blake3::keyed_hash(&self.hash_key, object_key.as_bytes()).as_bytes()[..8])
     }
 
-    /// The newest changes that match. Reads file after file, the newest first, while `has_time`. Blocks.
+    /// Returns the newest matching changes. Reads the files from newest to oldest while `has_time` returns true.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// When a file cannot be read.
-    pub fn find(&self, wanted: &FindChanges, has_time: impl Fn() -> bool) -> io::Result<FoundChanges> {
+    /// Fails if a file cannot be read.
+    pub fn find(&self, query: &FindChanges, has_time: impl Fn() -> bool) -> io::Result<FoundChanges> {
         let mut files = self.journal.files()?;
-        let oldest = files.first().map(|file| file.begun);
-        files.retain(|file| wanted.to.is_none_or(|to| file.begun < to));
-        let mut found = FoundChanges::default();
-        let mut searched = 0;
+        let oldest_at = files.first().map(|file| file.started_at);
+        files.retain(|file| query.to.is_none_or(|to| file.started_at < to));
+
+        let mut results = FoundChanges::default();
+        let mut files_searched = 0;
         while let Some(file) = files.pop() {
-            found.merge(self.find_in(&file, wanted)?);
-            searched += 1;
-            if files.is_empty() || Some(file.begun) < wanted.from.max(found.more_before) {
+            results.merge(self.find_in(&file, query)?);
+            files_searched += 1;
+            if files.is_empty() || Some(file.started_at) < query.from.max(results.more_before) {
                 break;
             }
-            // The older file may end in the millisecond in which this one begins, so the next search reads this one again.
-            if searched > 1 && !has_time() {
-                found.merge(FoundChanges { more_before: Some(Timestamp(file.begun.0 + 1)), ..FoundChanges::default() });
+
+            // If time has run out, stop and tell the caller where to continue. The next older file may have entries
+            // from the millisecond in which this file begins, so the next search must include that millisecond and will
+            // read this file again. At least two files are always searched, so that paging makes progress.
+            if files_searched > 1 && !has_time() {
+                results.merge(FoundChanges {
+                    more_before: Some(Timestamp(file.started_at.0 + 1)),
+                    ..FoundChanges::default()
+                });
                 break;
             }
         }
-        if let Some(oldest) = oldest.filter(|_| wanted.from.max(found.more_before) < oldest)
+
+        if let Some(oldest_at) = oldest_at.filter(|_| query.from.max(results.more_before) < oldest_at)
             && self.journal.was_trimmed()?
         {
-            found.gaps.push(format!("a node deleted entries older than {} to free space", document_date(oldest)));
+            results.gaps.push(format!("a node deleted entries older than {} to free space", document_date(oldest_at)));
         }
-        Ok(found)
+
+        Ok(results)
     }
 
-    fn find_in(&self, file: &JournalFile, wanted: &FindChanges) -> io::Result<FoundChanges> {
-        let hash = wanted.object.as_deref().map(|object| self.hash(object));
-        // Most lines need not be parsed.
-        let hint = hash.clone().or_else(|| wanted.bucket.clone()).or_else(|| wanted.account.map(|id| id.to_string()));
-        let mut found = FoundChanges::default();
-        let mut damaged = 0;
-        for line in file.read()?.lines().filter(|line| hint.as_ref().is_none_or(|hint| line.contains(hint))) {
+    fn find_in(&self, file: &JournalFile, query: &FindChanges) -> io::Result<FoundChanges> {
+        let hash = query.object.as_deref().map(|object| self.hash_object_key(object));
+        // Filter the lines by a substring first, so that most of them do not have to be parsed as JSON.
+        let required_text =
+            hash.clone().or_else(|| query.bucket.clone()).or_else(|| query.account.map(|id| id.to_string()));
+        let mut results = FoundChanges::default();
+        let mut damaged_lines = 0;
+
+        for line in file.read()?.lines().filter(|line| required_text.as_ref().is_none_or(|text| line.contains(text))) {
             match serde_json::from_str::<Change>(line) {
-                Ok(change) if matches(wanted, &change) && (hash.is_none() || change.object_hash == hash) => {
-                    found.changes.push(Change { object: change.object.or_else(|| wanted.object.clone()), ..change });
+                Ok(change) if matches(query, &change) && (hash.is_none() || change.object_hash == hash) => {
+                    results.changes.push(Change { object: change.object.or_else(|| query.object.clone()), ..change });
                 }
                 Ok(_) => {}
-                Err(_) => damaged += 1,
+                Err(_) => damaged_lines += 1,
             }
         }
-        found.gaps.extend(
-            (damaged > 0).then(|| format!("{damaged} entries after {} are damaged", document_date(file.begun))),
+
+        results.gaps.extend(
+            (damaged_lines > 0)
+                .then(|| format!("{damaged_lines} entries after {} are damaged", document_date(file.started_at))),
         );
-        Ok(found)
+        Ok(results)
     }
 }
 
-fn matches(wanted: &FindChanges, change: &Change) -> bool {
-    let FindChanges { from, to, account, who, what, bucket, object: _ } = wanted;
-    let is_by = |who: &String| {
-        change.who.contains(who)
-            || change.person.as_ref().is_some_and(|person| person.contains(who))
-            || change.address.as_ref() == Some(who)
-            || change.access_key_id.as_ref().is_some_and(|key| key.as_str() == who)
+fn matches(query: &FindChanges, change: &Change) -> bool {
+    let FindChanges { from, to, account, caller: actor, action, bucket, object: _ } = query;
+    let matches_actor = |actor: &String| {
+        change.caller.contains(actor)
+            || change.person.as_ref().is_some_and(|person| person.contains(actor))
+            || change.address.as_ref() == Some(actor)
+            || change.access_key_id.as_ref().is_some_and(|key| key.as_str() == actor)
     };
+
     from.is_none_or(|from| from <= change.at)
         && to.is_none_or(|to| change.at < to)
         && account.is_none_or(|account| account == change.account)
         && bucket.as_ref().is_none_or(|bucket| *bucket == change.target)
-        && who.as_ref().is_none_or(is_by)
-        && what.as_ref().is_none_or(|what| change.action.to_lowercase().contains(&what.to_lowercase()))
+        && actor.as_ref().is_none_or(matches_actor)
+        && action.as_ref().is_none_or(|action| change.action.to_lowercase().contains(&action.to_lowercase()))
 }
 
 #[cfg(test)]
@@ -98,31 +113,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_after_page_has_every_change_once_also_without_time() {
+    fn paging_returns_each_change_once_even_when_out_of_time() {
         let dir = tempfile::tempdir().expect("a directory");
-        let changes = Changes::new(dir.path().into(), &[7; 32]);
-        // As the first build with this journal wrote it.
+        let change_journal = ChangeJournal::new(dir.path().into(), &[7; 32]);
+        // An entry in the format of the first build that had this journal.
         let line =
             r#"{"at":0,"request_id":"","account":"100000000001","who":"anonymous","action":"PutObject","target":"b"}"#;
-        let stored: Change = serde_json::from_str(line).expect("an entry");
+        let template: Change = serde_json::from_str(line).expect("an entry");
+
         for n in 0..1_300_u64 {
-            let change = Change { at: Timestamp(n / 7), request_id: n.to_string(), ..stored.clone() };
-            changes.journal.append(change.at, &change);
+            let change = Change { at: Timestamp(n / 7), request_id: n.to_string(), ..template.clone() };
+            change_journal.journal.append(change.at, &change);
             if n % 100 == 99 {
-                changes.journal.seal().expect("readable");
+                change_journal.journal.seal().expect("readable");
             }
         }
+
         for has_time in [true, false] {
-            let page = |to| changes.find(&FindChanges { to, ..FindChanges::default() }, || has_time).expect("readable");
+            let page =
+                |to| change_journal.find(&FindChanges { to, ..FindChanges::default() }, || has_time).expect("readable");
             let pages = std::iter::successors(Some(page(None)), |last| last.more_before.map(|to| page(Some(to))));
             let pages: Vec<_> = pages.take(50).collect();
-            let ids = pages.iter().flat_map(|page| &page.changes).map(|one| one.request_id.parse().expect("a number"));
+            let ids =
+                pages.iter().flat_map(|page| &page.changes).map(|change| change.request_id.parse().expect("a number"));
             let mut ids: Vec<u64> = ids.collect();
             ids.sort_unstable();
             assert_eq!((pages.len() > 2, ids), (true, (0..1_300).collect()));
         }
-        changes.journal.trim(0).expect("writable");
-        let rest = changes.find(&FindChanges::default(), || true).expect("readable");
-        assert_eq!((rest.changes.len(), rest.gaps.len()), (100, 1), "the answer says that older ones are gone");
+
+        change_journal.journal.trim(0).expect("writable");
+        let remaining = change_journal.find(&FindChanges::default(), || true).expect("readable");
+        assert_eq!(
+            (remaining.changes.len(), remaining.gaps.len()),
+            (100, 1),
+            "the result reports that older entries were deleted"
+        );
     }
 }

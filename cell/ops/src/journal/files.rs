@@ -1,6 +1,6 @@
-//! A journal: lines of JSON in a directory of files, each named after the time at which it was begun.
+//! A journal: JSON lines in a directory of files, each named after its start time.
 //!
-//! No file is written to after an error or a restart, so a torn line never spoils another.
+//! A file is never appended to after an error or a restart, so a torn line cannot corrupt another line.
 
 use bulkhead_cell_limits::journals::JOURNAL_FILE_BYTES;
 use bulkhead_model::Timestamp;
@@ -14,11 +14,11 @@ use std::{
     sync::Arc,
 };
 
-/// An empty file that exists once entries were deleted to make room.
-const TRIMMED: &str = "trimmed";
+/// The name of an empty file that is created when entries are first deleted to free space.
+const TRIMMED_MARKER: &str = "trimmed";
 
 pub struct Journal {
-    /// The label in metrics.
+    /// The journal's name, which is used as a label in metrics.
     name: &'static str,
     dir: PathBuf,
     state: Mutex<State>,
@@ -26,21 +26,21 @@ pub struct Journal {
 
 #[derive(Default)]
 struct State {
-    /// The file that takes entries, and its length.
-    open: Option<(Arc<File>, u64)>,
-    /// When the newest file was begun; `None` until the directory was read.
-    newest: Option<Timestamp>,
-    unsynced: Vec<Arc<File>>,
-    /// A file was created since the last sync.
-    has_new_name: bool,
-    /// Entries are dropped until the next sync has reported this.
+    /// The file that entries are appended to, and its length.
+    open_file: Option<(Arc<File>, u64)>,
+    /// The start time of the newest file. `None` until the directory has been read.
+    newest_started_at: Option<Timestamp>,
+    unsynced_files: Vec<Arc<File>>,
+    /// Whether a file was created since the last sync.
+    needs_dir_sync: bool,
+    /// The last write error. Entries are dropped until the next sync has reported it.
     error: Option<io::Error>,
 }
 
-/// A file of a journal. Its entries are not later than the beginning of the next.
+/// A file of a journal. All of its entries were written at or before the start time of the next file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JournalFile {
-    pub begun: Timestamp,
+    pub started_at: Timestamp,
     pub path: PathBuf,
 }
 
@@ -49,21 +49,24 @@ impl Journal {
         Self { name, dir, state: Mutex::default() }
     }
 
-    /// Appends an entry. A failure does not fail the request, which has ended: it is counted, and [`Journal::sync`] returns it.
+    /// Appends an entry. A write error is not returned here, because the request has already finished. Instead, the
+    /// lost bytes are counted and the next [`Journal::sync`] returns the error.
     pub fn append(&self, now: Timestamp, entry: &impl Serialize) {
         self.append_all(now, [entry]);
     }
 
-    /// Appends the entries of one request with one write, and otherwise as [`Journal::append`] does.
+    /// Like [`Journal::append`], but appends all entries of one request in a single write.
     pub fn append_all(&self, now: Timestamp, entries: impl IntoIterator<Item: Serialize>) {
         let mut lines = Vec::with_capacity(512);
         for entry in entries {
-            serde_json::to_writer(&mut lines, &entry).expect("entries are plain data");
+            serde_json::to_writer(&mut lines, &entry).expect("journal entries are serializable");
             lines.push(b'\n');
         }
+
         if lines.is_empty() {
             return;
         }
+
         let mut state = self.state.lock();
         if state.error.is_none() {
             state.error = self.write(&mut state, now, &lines).err();
@@ -74,119 +77,128 @@ impl Journal {
     }
 
     fn write(&self, state: &mut State, now: Timestamp, lines: &[u8]) -> io::Result<()> {
-        let (file, len) = match state.open.take().filter(|(_, len)| *len < JOURNAL_FILE_BYTES) {
-            Some(open) => open,
-            None => (self.begin(state, now)?, 0),
+        let (file, len) = match state.open_file.take().filter(|(_, len)| *len < JOURNAL_FILE_BYTES) {
+            Some(open_file) => open_file,
+            None => (self.create_file(state, now)?, 0),
         };
+
         (&*file).write_all(lines)?;
-        if !state.unsynced.last().is_some_and(|last| Arc::ptr_eq(last, &file)) {
-            state.unsynced.push(Arc::clone(&file));
+        if !state.unsynced_files.last().is_some_and(|last| Arc::ptr_eq(last, &file)) {
+            state.unsynced_files.push(Arc::clone(&file));
         }
-        state.open = Some((file, len + lines.len() as u64));
+
+        state.open_file = Some((file, len + lines.len() as u64));
         Ok(())
     }
 
-    fn begin(&self, state: &mut State, now: Timestamp) -> io::Result<Arc<File>> {
+    fn create_file(&self, state: &mut State, now: Timestamp) -> io::Result<Arc<File>> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        if state.newest.is_none() {
-            state.newest = self.files()?.last().map(|file| file.begun);
+        if state.newest_started_at.is_none() {
+            state.newest_started_at = self.files()?.last().map(|file| file.started_at);
         }
-        let begun = state.newest.map_or(now, |newest| now.max(Timestamp(newest.0 + 1)));
-        state.newest = Some(begun);
-        state.has_new_name = true;
-        Ok(Arc::new(File::create_new(self.dir.join(format!("{}.jsonl", begun.0)))?))
+
+        let started_at =
+            state.newest_started_at.map_or(now, |newest_started_at| now.max(Timestamp(newest_started_at.0 + 1)));
+        state.newest_started_at = Some(started_at);
+        state.needs_dir_sync = true;
+        Ok(Arc::new(File::create_new(self.dir.join(format!("{}.jsonl", started_at.0)))?))
     }
 
-    /// Counts entries that nobody will see.
+    /// Counts the bytes of dropped entries.
     pub fn count_lost(&self, bytes: u64) {
         metrics::counter!("bulkhead_journal_lost_bytes_total", "journal" => self.name).increment(bytes);
     }
 
-    /// Makes all entries durable. Blocks.
+    /// Makes all entries durable. Performs blocking I/O.
     ///
     /// # Errors
-    /// When that fails, or an entry could not be written since the last call. The journal goes on in a new file.
+    /// Fails if the sync fails, or if an entry could not be written since the last call. The journal then continues in
+    /// a new file.
     pub fn sync(&self) -> io::Result<()> {
-        let (files, has_new_name) = {
+        let (files, needs_dir_sync) = {
             let mut state = self.state.lock();
-            (std::mem::take(&mut state.unsynced), std::mem::take(&mut state.has_new_name))
+            (std::mem::take(&mut state.unsynced_files), std::mem::take(&mut state.needs_dir_sync))
         };
-        let synced = files.iter().try_for_each(|file| file.sync_data());
-        let synced = synced.and_then(|()| if has_new_name { File::open(&self.dir)?.sync_all() } else { Ok(()) });
+
+        let sync_result = files.iter().try_for_each(|file| file.sync_data());
+        let sync_result =
+            sync_result.and_then(|()| if needs_dir_sync { File::open(&self.dir)?.sync_all() } else { Ok(()) });
         let mut state = self.state.lock();
-        if synced.is_err() {
-            state.open = None;
-            state.unsynced = Vec::new();
+        if sync_result.is_err() {
+            state.open_file = None;
+            state.unsynced_files = Vec::new();
         }
-        state.error.take().map_or(synced, Err)
+        state.error.take().map_or(sync_result, Err)
     }
 
-    /// Ends the open file, and returns all files that take no more entries.
+    /// Closes the open file, and returns all files that will receive no more entries.
     ///
     /// # Errors
-    /// When the directory cannot be read. The same holds for the functions below.
+    /// Fails if the directory cannot be read.
     pub fn seal(&self) -> io::Result<Vec<JournalFile>> {
-        // In this order: a file that is begun in between waits for the next time.
+        // List the files before closing the open one, so that a file created in between is left for the next call.
         let files = self.files()?;
-        self.state.lock().open = None;
+        self.state.lock().open_file = None;
         Ok(files)
     }
 
     /// All files, the oldest first.
     pub fn files(&self) -> io::Result<Vec<JournalFile>> {
         let mut files = Vec::new();
-        for entry in unless_gone(fs::read_dir(&self.dir))?.into_iter().flatten() {
+        for entry in ignore_not_found(fs::read_dir(&self.dir))?.into_iter().flatten() {
             let path = entry?.path();
-            let begun = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jsonl")?.parse().ok());
-            files.extend(begun.map(|begun| JournalFile { begun: Timestamp(begun), path }));
+            let started_at = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jsonl")?.parse().ok());
+            files.extend(started_at.map(|started_at| JournalFile { started_at: Timestamp(started_at), path }));
         }
         files.sort();
         Ok(files)
     }
 
-    /// Deletes the oldest files until the others have at most `bytes_max`, and empty ones that errors have left. Keeps the newest. Returns the deleted bytes.
+    /// Deletes the oldest files until the rest total at most `bytes_max`, and deletes empty files that errors left
+    /// behind. Always keeps the newest file. Returns the number of bytes deleted.
     pub fn trim(&self, bytes_max: u64) -> io::Result<u64> {
-        let mut sum = 0;
-        let mut deleted = 0;
-        for (age, file) in self.files()?.iter().rev().enumerate() {
-            let len = unless_gone(fs::metadata(&file.path))?.map_or(0, |found| found.len());
-            sum += len;
-            if age > 0 && (sum > bytes_max || len == 0) {
+        let mut total_bytes = 0;
+        let mut deleted_bytes = 0;
+        for (newer_file_count, file) in self.files()?.iter().rev().enumerate() {
+            let len = ignore_not_found(fs::metadata(&file.path))?.map_or(0, |metadata| metadata.len());
+            total_bytes += len;
+            if newer_file_count > 0 && (total_bytes > bytes_max || len == 0) {
                 file.remove()?;
-                deleted += len;
+                deleted_bytes += len;
             }
         }
-        if deleted > 0 {
-            File::create(self.dir.join(TRIMMED))?;
+
+        if deleted_bytes > 0 {
+            File::create(self.dir.join(TRIMMED_MARKER))?;
         }
-        Ok(deleted)
+        Ok(deleted_bytes)
     }
 
-    /// Whether entries were ever deleted to make room.
+    /// Whether entries were ever deleted to free space.
     pub fn was_trimmed(&self) -> io::Result<bool> {
-        self.dir.join(TRIMMED).try_exists()
+        self.dir.join(TRIMMED_MARKER).try_exists()
     }
 }
 
 impl JournalFile {
-    /// Its complete lines; none if it was deleted meanwhile.
+    /// Returns the file's complete lines, or nothing if the file has been deleted.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Fails if the file cannot be read.
     pub fn read(&self) -> io::Result<String> {
-        let mut bytes = unless_gone(fs::read(&self.path))?.unwrap_or_default();
+        let mut bytes = ignore_not_found(fs::read(&self.path))?.unwrap_or_default();
         bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
-        Ok(String::from_utf8(bytes).unwrap_or_else(|damaged| String::from_utf8_lossy(damaged.as_bytes()).into_owned()))
+        Ok(String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
     }
 
     /// # Errors
-    /// When the file stays.
+    /// Fails if the file exists and cannot be removed.
     pub fn remove(&self) -> io::Result<()> {
-        unless_gone(fs::remove_file(&self.path)).map(drop)
+        ignore_not_found(fs::remove_file(&self.path)).map(drop)
     }
 }
 
-fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
@@ -202,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_survive_a_torn_line_and_a_clock_that_goes_back_and_the_oldest_make_room() {
+    fn entries_survive_torn_line_and_clock_jump_and_trim_drops_oldest() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("900.jsonl"), "1\n{\"to").expect("writable");
         let journal = Journal::new("test", dir.path().into());
@@ -215,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn each_entry_of_a_request_has_its_line_and_no_entries_begin_no_file() {
+    fn append_all_writes_one_line_per_entry_and_no_file_when_empty() {
         let dir = tempfile::tempdir().expect("a directory");
         let journal = Journal::new("test", dir.path().into());
         journal.append_all(Timestamp(1), [0; 0]);
@@ -225,10 +237,11 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_cannot_be_written_is_reported_and_the_journal_goes_on() {
+    fn write_failure_is_reported_and_journal_continues() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("journal");
         fs::write(&path, "no directory").expect("writable");
+
         let journal = Journal::new("test", path.clone());
         journal.append(Timestamp(1), &1);
         assert!(journal.sync().is_err());

@@ -1,26 +1,28 @@
-//! A node's journals of requests, on its own disk: [`changes`] for operators, and [`access`] logs on their way to tenants' buckets.
+//! A node's request journals on its local disk: [`changes`] for operators, and [`access`] logs that await delivery to
+//! tenants' buckets.
 //!
-//! An entry is written as its request ends, so it survives a crash of the process, and is synced within seconds. Journals are not replicated.
+//! An entry is written when its request finishes, so it survives a process crash, and is synced within seconds.
+//! Journals are not replicated.
 
 pub mod access;
 pub mod changes;
 pub mod files;
 
 use access::AccessLogs;
-use changes::Changes;
+use changes::ChangeJournal;
 use std::path::Path;
 
 pub struct Journals {
-    pub changes: Changes,
-    pub access: AccessLogs,
+    pub change_journal: ChangeJournal,
+    pub access_logs: AccessLogs,
 }
 
 impl Journals {
-    /// The journals below a node's data directory.
-    pub fn new(data: &Path, cell_key: &[u8; 32]) -> Self {
+    /// Creates the journals in subdirectories of the node's data directory.
+    pub fn new(data_dir: &Path, cell_key: &[u8; 32]) -> Self {
         Self {
-            changes: Changes::new(data.join("changes"), cell_key),
-            access: AccessLogs::new(data.join("access-logs")),
+            change_journal: ChangeJournal::new(data_dir.join("changes"), cell_key),
+            access_logs: AccessLogs::new(data_dir.join("access-logs")),
         }
     }
 }

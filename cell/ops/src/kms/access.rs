@@ -1,4 +1,5 @@
-//! Decides whether a caller may do something with a named key. Nothing else decides that.
+//! Decides whether a caller may perform an action on a named key (a KMS key that a tenant manages). This is the only
+//! module that does so.
 
 use super::{name::KeyName, usage::MANAGED_ALIAS};
 use crate::{
@@ -8,37 +9,44 @@ use crate::{
 use bulkhead_cell_index::{encryption::EncryptionContext, named_key::NamedKey, view::IndexView};
 use bulkhead_model::AccountId;
 use bulkhead_policy::{
-    Decision, Key, Place, Policy, Reason, Request, TagOf, ValueList, Values, decide, decide_for_key,
+    Decision, Key, Policy, Reason, Request, StatementRef, TagOwner, ValueList, Values, decide, decide_for_key,
 };
 use std::{borrow::Cow, sync::Arc};
 
-/// The caller, with the tags and aliases of a key of `owner` for conditions. `None` is the managed key.
-pub fn on_key(view: &IndexView, caller: &Caller, owner: AccountId, key: Option<&NamedKey>) -> Result<Caller, OpError> {
+/// Returns the caller with the tags and aliases of `owner`'s key added as condition values. A `key` of `None` means the
+/// account's built-in managed key, `alias/aws/s3`.
+pub fn with_key_conditions(
+    view: &IndexView,
+    caller: &Caller,
+    owner: AccountId,
+    key: Option<&NamedKey>,
+) -> Result<Caller, OpError> {
     let Some(key) = key else {
         return Ok(caller.with_values(ValueList::default().with(&Key::ResourceAliases, [MANAGED_ALIAS])));
     };
-    let mut values = ValueList::default().with_tags(TagOf::Resource, &key.tags);
-    let policy = caller.requester.policies.of_key(&key.policy)?;
-    // Finding the aliases of a key reads all aliases of the account.
-    if caller.requester.own.refer_to(Some(&policy), |key| *key == Key::ResourceAliases) {
+    let mut values = ValueList::default().with_tags(TagOwner::Resource, &key.tags);
+    let policy = caller.requester.policy_cache.key_policy(&key.policy)?;
+
+    // Look up the key's aliases only if a policy tests them, because the lookup reads all aliases of the account.
+    if caller.requester.caller_policies.any_refers_to(Some(&policy), |key| *key == Key::ResourceAliases) {
         let aliases = view.aliases(owner)?.into_iter().filter(|alias| alias.key == key.id);
         values = values.with(&Key::ResourceAliases, aliases.map(|alias| alias.name));
     }
     Ok(caller.with_values(values))
 }
 
-/// The caller of a request that refers to a key by this name.
-pub fn by_name(caller: &Caller, name: &KeyName<'_>) -> Caller {
+/// Returns the caller with the request's alias added as a condition value, if `name` is an alias.
+pub fn with_alias_condition(caller: &Caller, name: &KeyName<'_>) -> Caller {
     match name {
         KeyName::Alias(alias) => caller.with_values(ValueList::default().with(&Key::RequestAlias, [alias])),
         KeyName::Id(_) => caller.clone(),
     }
 }
 
-/// An action that a caller asks to take on a key or an alias.
-pub struct Question<'q> {
+/// An action that a caller wants to perform on a key or an alias.
+pub struct KeyAccessRequest<'q> {
     pub caller: &'q Caller,
-    /// Such as `kms:Decrypt`.
+    /// The action's name in policies, such as `kms:Decrypt`.
     pub action: &'q str,
     /// The ARN of the key or the alias; `*` for an action on neither.
     pub arn: &'q str,
@@ -47,52 +55,54 @@ pub struct Question<'q> {
     pub via_s3: Option<(&'q str, &'q EncryptionContext)>,
 }
 
-impl Question<'_> {
-    /// Decides by the policy of a key and those of the caller.
+impl KeyAccessRequest<'_> {
+    /// Authorises the action against the key policy and the caller's policies.
     ///
     /// # Errors
-    /// [`OpError::AccessDenied`].
+    /// Fails with [`OpError::AccessDenied`] if they do not allow it.
     pub fn authorise(&self, key_policy: &Policy) -> Result<(), OpError> {
-        // The root user can always replace a policy that locks everybody out.
+        // The root user may always read and replace a key policy, so that a policy that denies everyone cannot lock the
+        // account out of its key.
         if self.caller.is_root_of(self.owner) && ["kms:GetKeyPolicy", "kms:PutKeyPolicy"].contains(&self.action) {
             return Ok(());
         }
-        self.permit(&self.decide(Some(key_policy)))
+        self.require_allowed(&self.decide(Some(key_policy)))
     }
 
-    /// Whether the policies allow `substitute`, and no statement denies the action itself.
-    pub fn is_covered_by(&self, substitute: &str, key_policy: &Policy) -> bool {
+    /// Whether a permission for the action `substitute` is enough: the policies allow `substitute`, and no statement
+    /// denies the requested action.
+    pub fn is_allowed_by_substitute(&self, substitute: &str, key_policy: &Policy) -> bool {
         let is_denied = self.decide(Some(key_policy)).is_explicit_deny();
-        !is_denied && Question { action: substitute, ..*self }.decide(Some(key_policy)).allowed
+        !is_denied && KeyAccessRequest { action: substitute, ..*self }.decide(Some(key_policy)).allowed
     }
 
-    /// Decides by the caller's own policies, for what has no key policy.
+    /// Authorises an action on a resource without a key policy, using only the caller's policies.
     ///
     /// # Errors
-    /// [`OpError::AccessDenied`].
+    /// Fails with [`OpError::AccessDenied`] if they do not allow it.
     pub fn authorise_in_account(&self) -> Result<(), OpError> {
-        self.permit(&self.decide(None))
+        self.require_allowed(&self.decide(None))
     }
 
-    /// For the managed key, which the account's own users need no permission for: only a denial counts.
+    /// Authorises use of the managed key, for which the account's users need no permission.
     ///
     /// # Errors
-    /// [`OpError::AccessDenied`].
-    pub fn refuse_if_denied(&self) -> Result<(), OpError> {
+    /// Fails with [`OpError::AccessDenied`] only if a policy explicitly denies the action.
+    pub fn reject_if_denied(&self) -> Result<(), OpError> {
         let decision = self.decide(None);
-        if decision.is_explicit_deny() { self.permit(&decision) } else { Ok(()) }
+        if decision.is_explicit_deny() { self.require_allowed(&decision) } else { Ok(()) }
     }
 
     fn decide(&self, key_policy: Option<&Policy>) -> Decision {
         let request = self.request();
         let requester = &self.caller.requester;
-        let own: Vec<&Policy> = requester.own.identity.iter().map(Arc::as_ref).collect();
-        let policies = requester.own.with(&own, key_policy);
+        let identity_policies: Vec<&Policy> = requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
+        let policies = requester.caller_policies.with_resource(&identity_policies, key_policy);
         if key_policy.is_some() { decide_for_key(&request, policies) } else { decide(&request, policies) }
     }
 
-    fn permit(&self, decision: &Decision) -> Result<(), OpError> {
-        permit(self.caller, &self.request(), decision)
+    fn require_allowed(&self, decision: &Decision) -> Result<(), OpError> {
+        require_allowed(self.caller, &self.request(), decision)
     }
 
     fn request(&self) -> Request<'_> {
@@ -102,17 +112,21 @@ impl Question<'_> {
 }
 
 /// Turns a denial into the error that KMS, SQS and SNS return.
-pub(crate) fn permit(caller: &Caller, request: &Request<'_>, decision: &Decision) -> Result<(), OpError> {
+pub(crate) fn require_allowed(caller: &Caller, request: &Request<'_>, decision: &Decision) -> Result<(), OpError> {
     if decision.allowed {
         return Ok(());
     }
+
     let Request { caller: identity, action, resource: arn, owner, .. } = request;
     tracing::debug!(caller = ?identity, %owner, action, reason = ?decision.reason, "denied");
-    let bulkhead_policy::Caller::Known(identity) = identity else { return Err(OpError::AccessDenied(None)) };
-    let why = match decision.reason {
-        // Other accounts learn which permission they lack, but not what the policies say.
+    let bulkhead_policy::Caller::Authenticated(identity) = identity else { return Err(OpError::AccessDenied(None)) };
+    let reason_suffix = match decision.reason {
+        // Tell a caller from another account only which permission it lacks, so that the message does not reveal this
+        // account's policies.
         _ if identity.account() != *owner => String::new(),
-        Reason::Statement(Place { policy: None, .. }) => " with an explicit deny in a resource-based policy".into(),
+        Reason::Statement(StatementRef { policy: None, .. }) => {
+            " with an explicit deny in a resource-based policy".into()
+        }
         Reason::Statement(_) => " with an explicit deny in an identity-based policy".into(),
         Reason::DeniedBySession => " with an explicit deny in a session policy".into(),
         Reason::NotAllowedBySession => format!(" because no session policy allows the {action} action"),
@@ -121,12 +135,14 @@ pub(crate) fn permit(caller: &Caller, request: &Request<'_>, decision: &Decision
             format!(" because no identity-based policy allows the {action} action")
         }
     };
-    let message = format!("User: {} is not authorized to perform: {action} on resource: {arn}{why}", identity.arn());
+
+    let message =
+        format!("User: {} is not authorized to perform: {action} on resource: {arn}{reason_suffix}", identity.arn());
     let explanation = denial::explain(caller, action, arn, *owner, &decision.reason);
     Err(OpError::AccessDenied(Some(Denial { message, explanation })))
 }
 
-impl Values for Question<'_> {
+impl Values for KeyAccessRequest<'_> {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let requester = &self.caller.requester;
         let context = || self.via_s3.into_iter().flat_map(|(_, context)| context);
@@ -146,9 +162,10 @@ impl Values for Question<'_> {
             }
             Key::CallerAccount => requester.identity.account().iter().map(|id| id.to_string().into()).collect(),
             Key::EncryptionContextKeys => context().map(|(name, _)| name.into()).collect(),
-            // As for tags, case counts: a name in another case must not stand in for the one that S3 adds.
-            Key::EncryptionContext(wanted) => {
-                context().filter(|(name, _)| *name == wanted).map(|(_, value)| value.into()).collect()
+            // Compare names case-sensitively, as for tags. Otherwise a client could supply a name that differs only in
+            // case and have it mistaken for `aws:s3:arn`, which S3 adds.
+            Key::EncryptionContext(requested_name) => {
+                context().filter(|(name, _)| *name == requested_name).map(|(_, value)| value.into()).collect()
             }
             other => requester.get(other),
         }

@@ -1,44 +1,45 @@
-//! Aliases of keys. A change needs the permission for the alias, and for each key that the alias leaves or gets.
+//! Lists, creates, changes and deletes the aliases of KMS keys. A change requires permission on the alias, and on both
+//! its old and its new target key.
 
 use super::{
-    Keys, missing_alias,
+    KeyEditor, missing_alias_error,
     name::{alias_arn, check_alias},
-    usage::{MANAGED_ALIAS, managed_id},
+    usage::{MANAGED_ALIAS, managed_key_id},
 };
 use crate::{OpError, identities::IdentityError};
 use bulkhead_cell_index::{encryption::NamedKeyId, identity::IdentityChange, named_key::Alias, restrictions::requests};
-use bulkhead_cell_limits::named_keys::{ALIASES_MAX, ALIASES_OF_KEY_MAX};
+use bulkhead_cell_limits::named_keys::{ALIASES_MAX, ALIASES_PER_KEY_MAX};
 use bulkhead_model::Timestamp;
 
-impl Keys<'_, '_> {
+impl KeyEditor<'_, '_> {
     pub fn alias_arn(&self, name: &str) -> String {
         alias_arn(self.region, self.account(), name)
     }
 
-    /// The aliases of one key, or all, that of the managed key included.
+    /// Returns the aliases of one key, or all aliases including that of the managed key.
     ///
     /// # Errors
-    /// `NotFound`, [`OpError::AccessDenied`].
-    pub fn aliases(&self, of_key: Option<&str>) -> Result<Vec<Alias>, OpError> {
+    /// Fails with `NotFound` or [`OpError::AccessDenied`].
+    pub fn aliases(&self, key_name: Option<&str>) -> Result<Vec<Alias>, OpError> {
         self.authorise_in_account("*")?;
-        let wanted = of_key.map(|name| self.record(self.id(name)?)).transpose()?;
+        let key_filter = key_name.map(|name| self.load_key(self.parse_key_id(name)?)).transpose()?;
         let mut aliases = self.edit.view.aliases(self.account())?;
-        let key = managed_id(self.account_key);
+        let key = managed_key_id(self.account_key);
         let created = Timestamp::default();
         aliases.push(Alias { name: MANAGED_ALIAS.into(), key, created, updated: created });
-        aliases.retain(|alias| wanted.as_ref().is_none_or(|key| key.id == alias.key));
+        aliases.retain(|alias| key_filter.as_ref().is_none_or(|key| key.id == alias.key));
         Ok(aliases)
     }
 
     /// # Errors
-    /// As [`Self::key`]; `InvalidAliasName`, `AlreadyExists`, `LimitExceeded`, `InvalidState`.
+    /// Fails like [`Self::key`], or with `InvalidAliasName`, `AlreadyExists`, `LimitExceeded` or `InvalidState`.
     pub fn create_alias(&mut self, name: &str, target: &str) -> Result<(), OpError> {
-        self.change_alias(name, |keys, found| {
-            if found.is_some() {
-                return Err(IdentityError::AlreadyExists(format!("alias {}", keys.alias_arn(name))).into());
+        self.change_alias(name, |editor, existing| {
+            if existing.is_some() {
+                return Err(IdentityError::AlreadyExists(format!("alias {}", editor.alias_arn(name))).into());
             }
-            let key = keys.target(name, target)?;
-            let now = keys.edit.time;
+            let key = editor.resolve_target(name, target)?;
+            let now = editor.edit.time;
             Ok(Some(Alias { name: name.into(), key, created: now, updated: now }))
         })
     }
@@ -46,35 +47,35 @@ impl Keys<'_, '_> {
     /// Points an alias at another key. Objects keep the key that the alias had when they were written.
     ///
     /// # Errors
-    /// As [`Self::key`]; `InvalidAliasName`, `LimitExceeded`, `InvalidState`.
+    /// Fails like [`Self::key`], or with `InvalidAliasName`, `LimitExceeded` or `InvalidState`.
     pub fn update_alias(&mut self, name: &str, target: &str) -> Result<(), OpError> {
-        self.change_alias(name, |keys, found| {
-            let alias = found.ok_or_else(|| missing_alias(&keys.alias_arn(name)))?;
-            keys.authorised(alias.key)?;
-            Ok(Some(Alias { key: keys.target(name, target)?, updated: keys.edit.time, ..alias }))
+        self.change_alias(name, |editor, existing| {
+            let alias = existing.ok_or_else(|| missing_alias_error(&editor.alias_arn(name)))?;
+            editor.load_authorised(alias.key)?;
+            Ok(Some(Alias { key: editor.resolve_target(name, target)?, updated: editor.edit.time, ..alias }))
         })?;
 
-        let key = self.id(target)?;
-        self.edit.override_unsent(requests::value_set(name, &key.to_string()))
+        let key = self.parse_key_id(target)?;
+        self.edit.override_unsent_writes(requests::for_value_set(name, &key.to_string()))
     }
 
     /// # Errors
-    /// As [`Self::key`]; `InvalidAliasName`.
+    /// Fails like [`Self::key`], or with `InvalidAliasName`.
     pub fn delete_alias(&mut self, name: &str) -> Result<(), OpError> {
-        self.change_alias(name, |keys, found| {
-            let alias = found.ok_or_else(|| missing_alias(&keys.alias_arn(name)))?;
-            keys.authorised(alias.key).map(|_| None)
+        self.change_alias(name, |editor, existing| {
+            let alias = existing.ok_or_else(|| missing_alias_error(&editor.alias_arn(name)))?;
+            editor.load_authorised(alias.key).map(|_| None)
         })?;
-        self.edit.override_unsent(requests::alias_deleted(name))
+        self.edit.override_unsent_writes(requests::for_alias_deleted(name))
     }
 
-    /// Replaces an alias by what `change` returns.
+    /// Replaces an alias with the result of `change`.
     fn change_alias(
         &mut self,
         name: &str,
         change: impl FnOnce(&Self, Option<Alias>) -> Result<Option<Alias>, OpError>,
     ) -> Result<(), OpError> {
-        if self.edit.is_repeated {
+        if self.edit.is_replay {
             return Ok(());
         }
         check_alias(name)?;
@@ -84,17 +85,17 @@ impl Keys<'_, '_> {
         Ok(())
     }
 
-    /// The key that is to get the alias `name`, if there is room for that.
-    fn target(&self, name: &str, target: &str) -> Result<NamedKeyId, OpError> {
-        let key = self.changeable(self.id(target)?)?;
-        self.refuse_if_pending(&key)?;
-        let mut others = self.edit.view.aliases(self.account())?;
-        others.retain(|alias| alias.name != name);
-        if others.len() >= ALIASES_MAX {
-            return Err(IdentityError::LimitExceeded { what: "AliasesPerAccount", max: ALIASES_MAX }.into());
+    /// Returns the id of the key that the alias `name` should point to, after checking the alias quotas.
+    fn resolve_target(&self, name: &str, resolve_target: &str) -> Result<NamedKeyId, OpError> {
+        let key = self.load_changeable(self.parse_key_id(resolve_target)?)?;
+        self.reject_if_pending_deletion(&key)?;
+        let mut other_aliases = self.edit.view.aliases(self.account())?;
+        other_aliases.retain(|alias| alias.name != name);
+        if other_aliases.len() >= ALIASES_MAX {
+            return Err(IdentityError::LimitExceeded { quota: "AliasesPerAccount", max: ALIASES_MAX }.into());
         }
-        if others.iter().filter(|alias| alias.key == key.id).count() >= ALIASES_OF_KEY_MAX {
-            return Err(IdentityError::LimitExceeded { what: "AliasesPerKey", max: ALIASES_OF_KEY_MAX }.into());
+        if other_aliases.iter().filter(|alias| alias.key == key.id).count() >= ALIASES_PER_KEY_MAX {
+            return Err(IdentityError::LimitExceeded { quota: "AliasesPerKey", max: ALIASES_PER_KEY_MAX }.into());
         }
         Ok(key.id)
     }

@@ -1,6 +1,6 @@
-//! Creates keys, lists them, and changes their state.
+//! Creates KMS keys, lists them, and changes their state.
 
-use super::{Keys, KmsError, in_range, settings::merged_tags, usage::managed_id};
+use super::{KeyEditor, KmsError, require_in_range, settings::merged_tags, usage::managed_key_id};
 use crate::{OpError, identities::IdentityError};
 use bulkhead_cell_index::{
     encryption::NamedKeyId,
@@ -16,35 +16,40 @@ use bulkhead_policy::Key;
 /// The properties that a client gives a new key.
 pub struct NewKey<'n> {
     pub description: &'n str,
-    /// Without one, the key gets a policy that names the account.
+    /// If absent, the key gets the default policy, which grants access to the account.
     pub policy: Option<&'n str>,
-    /// The policy may keep the caller from changing it again.
+    /// Whether to accept a policy that would prevent the caller from changing the policy again
+    /// (`BypassPolicyLockoutSafetyCheck`).
     pub may_lock_out: bool,
     pub tags: Tags,
 }
 
-impl Keys<'_, '_> {
+impl KeyEditor<'_, '_> {
     /// # Errors
-    /// `MalformedPolicy`, `LimitExceeded`, `Invalid`, `InvalidTag`, [`OpError::AccessDenied`].
+    /// Fails with `MalformedPolicy`, `LimitExceeded`, `Invalid`, `InvalidTag` or [`OpError::AccessDenied`].
     pub fn create(&mut self, new: NewKey<'_>) -> Result<NamedKey, OpError> {
-        // All tries of a request make the same key.
-        let id = uuid(self.edit.request);
-        if self.edit.is_repeated {
-            return self.record(id);
+        // Derive the key id from the request id, so that every retry of the request creates the same key.
+        let id = uuid(self.edit.request_id);
+        if self.edit.is_replay {
+            return self.load_key(id);
         }
+
         self.set_condition(&Key::BypassPolicyLockoutSafetyCheck, &new.may_lock_out);
         self.authorise_in_account("*")?;
         if !new.tags.is_empty() {
-            self.question("kms:TagResource", &self.arn(id)).authorise_in_account()?;
+            self.access_request("kms:TagResource", &self.arn(id)).authorise_in_account()?;
         }
+
         let ids = named_keys::ids(self.edit.view.reader(), self.account())?;
-        // A request id whose outcome has expired must not replace the secret of its key.
+        // A very late retry is not recognised as one, because the recorded outcome of its first attempt has expired.
+        // Reject it, since creating the key again would overwrite the key's secret.
         if ids.contains(&id) {
             return Err(IdentityError::AlreadyExists(format!("key {id}")).into());
         }
         if ids.len() >= NAMED_KEYS_MAX {
-            return Err(IdentityError::LimitExceeded { what: "KeysPerAccount", max: NAMED_KEYS_MAX }.into());
+            return Err(IdentityError::LimitExceeded { quota: "KeysPerAccount", max: NAMED_KEYS_MAX }.into());
         }
+
         let mut key = NamedKey {
             id,
             created: self.edit.time,
@@ -56,78 +61,82 @@ impl Keys<'_, '_> {
             rotations_on_demand: 0,
             versions: Vec::new(),
         };
+
         if let Some(policy) = new.policy {
             self.set_policy(&mut key, policy, new.may_lock_out)?;
         }
+
         self.account_key.add_version(self.edit.rng, &mut key);
         self.put(key.clone());
         Ok(key)
     }
 
-    /// The ids of all keys, the managed one included.
+    /// Returns the ids of all keys, including the managed key.
     ///
     /// # Errors
-    /// [`OpError::AccessDenied`].
+    /// Fails with [`OpError::AccessDenied`] if the caller lacks permission.
     pub fn ids(&self) -> Result<Vec<NamedKeyId>, OpError> {
         self.authorise_in_account("*")?;
         let mut ids = named_keys::ids(self.edit.view.reader(), self.account())?;
-        ids.push(managed_id(self.account_key));
+        ids.push(managed_key_id(self.account_key));
         Ok(ids)
     }
 
     /// # Errors
-    /// As [`Self::key`]; `Invalid`, `InvalidState`.
+    /// Fails like [`Self::key`], or with `Invalid` or `InvalidState`.
     pub fn set_description(&mut self, name: &str, description: &str) -> Result<(), OpError> {
-        let changed = self.change(name, |keys, key| {
+        let result = self.change(name, |editor, key| {
             key.description = checked_description(description)?;
-            keys.refuse_if_pending(key)
+            editor.reject_if_pending_deletion(key)
         });
-        changed.map(drop)
+        result.map(drop)
     }
 
     /// # Errors
-    /// As [`Self::key`]; `InvalidState`.
+    /// Fails like [`Self::key`], or with `InvalidState`.
     pub fn set_enabled(&mut self, name: &str, is_enabled: bool) -> Result<(), OpError> {
-        let changed = self.change(name, |keys, key| {
-            keys.refuse_if_pending(key)?;
+        let result = self.change(name, |editor, key| {
+            editor.reject_if_pending_deletion(key)?;
             key.state = if is_enabled { KeyState::Enabled } else { KeyState::Disabled };
             Ok(())
         });
-        changed.map(drop)
+        result.map(drop)
     }
 
-    /// Begins the waiting period, after which the key is destroyed.
+    /// Starts the waiting period, after which the key is destroyed.
     ///
     /// # Errors
-    /// As [`Self::key`]; `Invalid`, `InvalidState`.
+    /// Fails like [`Self::key`], or with `Invalid` or `InvalidState`.
     pub fn schedule_deletion(&mut self, name: &str, days: Option<i64>) -> Result<NamedKey, OpError> {
-        let days = days.map_or(Ok(WAITING_DAYS_DEFAULT), |days| in_range("PendingWindowInDays", days, WAITING_DAYS))?;
+        let days =
+            days.map_or(Ok(WAITING_DAYS_DEFAULT), |days| require_in_range("PendingWindowInDays", days, WAITING_DAYS))?;
         self.set_condition(&Key::PendingWindowInDays, &days);
-        self.change(name, |keys, key| {
-            keys.refuse_if_pending(key)?;
-            let at = keys.edit.time.plus(keys.day.length() * days);
-            key.state = KeyState::PendingDeletion(Deletion { at, days, locked_until: None });
+        self.change(name, |editor, key| {
+            editor.reject_if_pending_deletion(key)?;
+            let at = editor.edit.time.plus(editor.day_length.length() * days);
+            key.state = KeyState::PendingDeletion(Deletion { waiting_ends_at: at, days, locked_until: None });
             Ok(())
         })
     }
 
-    /// Ends the waiting period, and leaves the key disabled.
+    /// Cancels the waiting period and leaves the key disabled.
     ///
     /// # Errors
-    /// As [`Self::key`]; `InvalidState`.
+    /// Fails like [`Self::key`], or with `InvalidState`.
     pub fn cancel_deletion(&mut self, name: &str) -> Result<NamedKey, OpError> {
-        self.change(name, |keys, key| match key.state {
+        self.change(name, |editor, key| match key.state {
             KeyState::PendingDeletion(_) => {
                 key.state = KeyState::Disabled;
                 Ok(())
             }
             KeyState::Enabled | KeyState::Disabled => {
-                Err(KmsError::InvalidState(format!("{} is not pending deletion.", keys.arn(key.id))).into())
+                Err(KmsError::InvalidState(format!("{} is not pending deletion.", editor.arn(key.id))).into())
             }
         })
     }
 
-    /// Allows everything to the root user, and to others of the account what their own policies allow.
+    /// Returns a policy that gives the root user full access, and other identities of the account the access that their
+    /// own policies allow.
     fn default_policy(&self) -> String {
         let principal = format!(r#"{{"AWS":"arn:aws:iam::{}:root"}}"#, self.account());
         let statement = format!(
@@ -146,13 +155,12 @@ fn uuid(bits: u128) -> NamedKeyId {
 }
 
 fn checked_description(description: &str) -> Result<String, OpError> {
-    let found = description.chars().count();
+    let len = description.chars().count();
     let max = DESCRIPTION_CHARACTERS_MAX;
-    if found > max {
-        return Err(IdentityError::Invalid(format!(
-            "Description is {found} characters long, but the maximum is {max}."
-        ))
-        .into());
+    if len > max {
+        return Err(
+            IdentityError::Invalid(format!("Description is {len} characters long, but the maximum is {max}.")).into()
+        );
     }
     Ok(description.to_owned())
 }

@@ -1,6 +1,8 @@
-//! Named keys of an account, which clients manage through the API of KMS and use for SSE-KMS.
+//! The named keys of an account: KMS keys that clients manage through the KMS API and use for SSE-KMS. Every account
+//! also has a built-in managed key, `alias/aws/s3`, which cannot be changed.
 //!
-//! Keys and aliases are changed as users and policies are: decided on one view, as an [`Edit`], and decided again if another change came between.
+//! Keys and aliases are changed like users and policies: a change is computed from one view of the index, and is
+//! computed again if a concurrent change commits first.
 
 pub(crate) mod access;
 mod aliases;
@@ -13,10 +15,10 @@ pub use keys::NewKey;
 
 use super::{
     Caller, NodeContext, OpError,
-    encryption::OpenKey,
-    identities::{Edit, IdentityError, change},
+    encryption::UnwrappedKey,
+    identities::{IdentityEdit, IdentityError, change},
 };
-use access::Question;
+use access::KeyAccessRequest;
 use bulkhead_cell_index::{
     encryption::NamedKeyId,
     identity::IdentityChange,
@@ -28,9 +30,10 @@ use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_policy::{Key, ValueList};
 use name::{KeyName, alias_arn};
 use std::ops::RangeInclusive;
-use usage::{MANAGED_ALIAS, managed_id};
+use usage::{MANAGED_ALIAS, managed_key_id};
 
-/// Why a named key cannot be used or changed. The texts are for clients. What KMS has in common with IAM is an [`IdentityError`].
+/// Why a named key cannot be used or changed. The messages are shown to clients. Errors that KMS shares with IAM are in
+/// [`IdentityError`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KmsError {
     #[error("{0}")]
@@ -55,44 +58,56 @@ impl From<KmsError> for OpError {
     }
 }
 
-/// The keys and aliases of the caller's account at one moment, for one action. Each method checks the caller's permission.
-pub struct Keys<'k, 'v> {
-    edit: &'k mut Edit<'v>,
+/// Performs one KMS action on a view of the keys and aliases of the caller's account. Each method checks the caller's
+/// permission.
+pub struct KeyEditor<'k, 'v> {
+    edit: &'k mut IdentityEdit<'v>,
     caller: Caller,
-    /// Its name in policies, such as `kms:DisableKey`.
+    /// The action's name in policies, such as `kms:DisableKey`.
     action: &'static str,
-    account_key: &'k OpenKey,
+    account_key: &'k UnwrappedKey,
     pub region: &'k str,
-    /// The length of a day in waiting and rotation periods.
-    pub day: Day,
+    /// The length of a day in deletion waiting periods and rotation periods. Tests can shorten it.
+    pub day_length: Day,
 }
 
-/// Decides on a view of the caller's keys, and makes the changes.
+/// Runs `compute_changes` on a view of the caller's keys, and commits the resulting changes.
 ///
 /// # Errors
-/// Those of `decide` and of [`change`]; [`OpError::NotUpgraded`].
+/// Fails with the error of `compute_changes` or [`change`], or with [`OpError::NotUpgraded`].
 pub async fn manage<T>(
     cell: &NodeContext,
     caller: &Caller,
     action: &'static str,
-    decide: impl Fn(&mut Keys<'_, '_>) -> Result<T, OpError>,
+    compute_changes: impl Fn(&mut KeyEditor<'_, '_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
-    if !cell.encrypts() {
+    if !cell.supports_encryption() {
         return Err(OpError::NotUpgraded("KMS"));
     }
+
     let account_key = &cell.account_key(caller, caller.account).await?;
     let region = &*cell.key_region(caller.account);
-    let in_edit = |edit: &mut Edit<'_>| {
-        // The key was found in this node's own view, which may be old.
-        if edit.view.account_key(edit.account)?.is_none_or(|stored| stored.id != account_key.id) {
+    let run_in_edit = |edit: &mut IdentityEdit<'_>| {
+        // The account key was read from this node's local view, which may be stale, so check that it is still the
+        // current key.
+        if edit.view.account_key(edit.account)?.is_none_or(|stored_key| stored_key.id != account_key.id) {
             return Err(OpError::NotExecuted("the account key changed during the request".into()));
         }
-        decide(&mut Keys { edit, caller: caller.clone(), action, account_key, region, day: cell.days.day() })
+
+        compute_changes(&mut KeyEditor {
+            edit,
+            caller: caller.clone(),
+            action,
+            account_key,
+            region,
+            day_length: cell.day_length.day(),
+        })
     };
-    change(cell, caller, in_edit).await
+
+    change(cell, caller, run_in_edit).await
 }
 
-impl Keys<'_, '_> {
+impl KeyEditor<'_, '_> {
     pub fn account(&self) -> AccountId {
         self.edit.account
     }
@@ -101,32 +116,32 @@ impl Keys<'_, '_> {
         id.arn(self.region, self.account())
     }
 
-    /// Whether it is the account's managed key, which nobody can change.
+    /// Whether `id` is the account's managed key, which cannot be changed.
     pub fn is_managed(&self, id: NamedKeyId) -> bool {
-        id == managed_id(self.account_key)
+        id == managed_key_id(self.account_key)
     }
 
-    /// The key with this id or ARN.
+    /// Returns the key with this id or ARN.
     ///
     /// # Errors
-    /// `NotFound`, [`OpError::AccessDenied`].
+    /// Fails with `NotFound` or [`OpError::AccessDenied`].
     pub fn key(&self, name: &str) -> Result<NamedKey, OpError> {
-        self.authorised(self.id(name)?)
+        self.load_authorised(self.parse_key_id(name)?)
     }
 
-    /// The same for a name that may also be an alias or its ARN.
+    /// Like [`Self::key`], but the name may also be an alias or its ARN.
     ///
     /// # Errors
-    /// As [`Self::key`].
+    /// Fails like [`Self::key`].
     pub fn key_by_any_name(&self, name: &str) -> Result<NamedKey, OpError> {
         let name = KeyName::parse(name, self.region, self.account())?;
-        let caller = access::by_name(&self.caller, &name);
-        let key = self.record(find_id(self.edit.view, self.region, self.account_key, name)?)?;
+        let caller = access::with_alias_condition(&self.caller, &name);
+        let key = self.load_key(find_id(self.edit.view, self.region, self.account_key, name)?)?;
         self.authorise(&caller, self.action, &key)?;
         Ok(key)
     }
 
-    fn id(&self, name: &str) -> Result<NamedKeyId, OpError> {
+    fn parse_key_id(&self, name: &str) -> Result<NamedKeyId, OpError> {
         match KeyName::parse(name, self.region, self.account())? {
             KeyName::Id(id) => Ok(id),
             KeyName::Alias(_) => {
@@ -137,51 +152,53 @@ impl Keys<'_, '_> {
         }
     }
 
-    fn record(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
+    fn load_key(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
         if self.is_managed(id) {
-            return Ok(self.managed_record());
+            return Ok(self.managed_key_record());
         }
-        self.edit.view.named_key(self.account(), id)?.ok_or_else(|| missing(&self.arn(id)))
+        self.edit.view.named_key(self.account(), id)?.ok_or_else(|| missing_key_error(&self.arn(id)))
     }
 
-    fn authorised(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
-        let key = self.record(id)?;
+    fn load_authorised(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
+        let key = self.load_key(id)?;
         self.authorise(&self.caller, self.action, &key)?;
         Ok(key)
     }
 
     fn authorise(&self, caller: &Caller, action: &str, key: &NamedKey) -> Result<(), OpError> {
-        let stored = Some(key).filter(|key| !self.is_managed(key.id));
-        let caller = &access::on_key(self.edit.view, caller, self.account(), stored)?;
+        let stored_key = Some(key).filter(|key| !self.is_managed(key.id));
+        let caller = &access::with_key_conditions(self.edit.view, caller, self.account(), stored_key)?;
         let arn = self.arn(key.id);
-        Question { caller, ..self.question(action, &arn) }.authorise(&*caller.requester.policies.of_key(&key.policy)?)
+        KeyAccessRequest { caller, ..self.access_request(action, &arn) }
+            .authorise(&*caller.requester.policy_cache.key_policy(&key.policy)?)
     }
 
-    /// Gives a condition key its value for the rest of the action.
+    /// Sets the value of a policy condition key for all later permission checks of this action.
     fn set_condition(&mut self, key: &Key, value: &dyn std::fmt::Display) {
         self.caller = self.caller.with_values(ValueList::default().with(key, [value]));
     }
 
-    /// A key that the action is to change, or to give an alias.
-    fn changeable(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
+    /// Loads a key that the action will change or point an alias to.
+    fn load_changeable(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
         if self.is_managed(id) {
             let message = format!("{} is the managed key {MANAGED_ALIAS}, which cannot be changed.", self.arn(id));
             return Err(OpError::AccessDenied(Some(message.into())));
         }
-        self.authorised(id)
+        self.load_authorised(id)
     }
 
-    /// Changes a key and returns it. A repeated request gets the key as it is, since its first try may have changed the policy or the state that allowed it.
+    /// Changes a key and returns it. A retry of an executed request just returns the key's current state without any
+    /// checks, because the first attempt may have changed the policy or state that allowed the request.
     fn change(
         &mut self,
         name: &str,
         change: impl FnOnce(&Self, &mut NamedKey) -> Result<(), OpError>,
     ) -> Result<NamedKey, OpError> {
-        let id = self.id(name)?;
-        if self.edit.is_repeated {
-            return self.record(id);
+        let id = self.parse_key_id(name)?;
+        if self.edit.is_replay {
+            return self.load_key(id);
         }
-        let mut key = self.changeable(id)?;
+        let mut key = self.load_changeable(id)?;
         change(self, &mut key)?;
         self.put(key.clone());
         Ok(key)
@@ -191,37 +208,40 @@ impl Keys<'_, '_> {
         self.edit.changes.push(IdentityChange::NamedKey { id: key.id, key: Some(key) });
     }
 
-    fn refuse_if_pending(&self, key: &NamedKey) -> Result<(), OpError> {
+    fn reject_if_pending_deletion(&self, key: &NamedKey) -> Result<(), OpError> {
         match key.state {
             KeyState::Enabled | KeyState::Disabled => Ok(()),
-            KeyState::PendingDeletion(_) => Err(pending(&self.arn(key.id))),
+            KeyState::PendingDeletion(_) => Err(pending_deletion_error(&self.arn(key.id))),
         }
     }
 
-    fn question<'q>(&'q self, action: &'q str, arn: &'q str) -> Question<'q> {
-        Question { caller: &self.caller, action, arn, owner: self.account(), via_s3: None }
+    fn access_request<'q>(&'q self, action: &'q str, arn: &'q str) -> KeyAccessRequest<'q> {
+        KeyAccessRequest { caller: &self.caller, action, arn, owner: self.account(), via_s3: None }
     }
 
-    /// Checks the permission for the action on what has no key policy.
+    /// Authorises the action on a resource that has no key policy.
     fn authorise_in_account(&self, arn: &str) -> Result<(), OpError> {
-        self.question(self.action, arn).authorise_in_account()
+        self.access_request(self.action, arn).authorise_in_account()
     }
 
-    /// The managed key as clients see it. Its policy describes what [`usage`] allows, and lets the account read about the key.
-    fn managed_record(&self) -> NamedKey {
+    /// Returns the managed key as clients see it. Its policy describes the uses that [`usage`] allows, and lets the
+    /// account read the key's metadata.
+    fn managed_key_record(&self) -> NamedKey {
         let account = self.account();
         let region = self.region;
         let via_s3 = format!(r#"{{"kms:CallerAccount":"{account}","kms:ViaService":"s3.{region}.amazonaws.com"}}"#);
-        let uses = format!(
+        let use_statement = format!(
             r#""Principal":"*","Action":["kms:Decrypt","kms:GenerateDataKey"],"Condition":{{"StringEquals":{via_s3}}}"#
         );
-        let reads = format!(
+        let read_statement = format!(
             r#""Principal":{{"AWS":"arn:aws:iam::{account}:root"}},"Action":["kms:Describe*","kms:Get*","kms:List*"]"#
         );
-        let statements =
-            [uses, reads].map(|fields| format!(r#"{{"Effect":"Allow",{fields},"Resource":"*"}}"#)).join(",");
+        let statements = [use_statement, read_statement]
+            .map(|fields| format!(r#"{{"Effect":"Allow",{fields},"Resource":"*"}}"#))
+            .join(",");
+
         NamedKey {
-            id: managed_id(self.account_key),
+            id: managed_key_id(self.account_key),
             created: Timestamp::default(),
             description: "Encrypts objects whose requests ask for SSE-KMS and name no key.".into(),
             state: KeyState::Enabled,
@@ -234,35 +254,40 @@ impl Keys<'_, '_> {
     }
 }
 
-/// The id of the key that a name refers to. A key that is named by its id need not exist.
-fn find_id(view: &IndexView, region: &str, account_key: &OpenKey, name: KeyName<'_>) -> Result<NamedKeyId, OpError> {
+/// Returns the id of the key that `name` refers to. If `name` is already an id, the key's existence is not checked.
+fn find_id(
+    view: &IndexView,
+    region: &str,
+    account_key: &UnwrappedKey,
+    name: KeyName<'_>,
+) -> Result<NamedKeyId, OpError> {
     match name {
         KeyName::Id(id) => Ok(id),
-        KeyName::Alias(MANAGED_ALIAS) => Ok(managed_id(account_key)),
+        KeyName::Alias(MANAGED_ALIAS) => Ok(managed_key_id(account_key)),
         KeyName::Alias(name) => match view.alias(account_key.account, name)? {
             Some(alias) => Ok(alias.key),
-            None => Err(missing_alias(&alias_arn(region, account_key.account, name))),
+            None => Err(missing_alias_error(&alias_arn(region, account_key.account, name))),
         },
     }
 }
 
-fn missing(arn: &str) -> OpError {
+fn missing_key_error(arn: &str) -> OpError {
     KmsError::NotFound(format!("Key '{arn}' does not exist")).into()
 }
 
-fn missing_alias(arn: &str) -> OpError {
+fn missing_alias_error(arn: &str) -> OpError {
     KmsError::NotFound(format!("Alias {arn} is not found.")).into()
 }
 
-fn pending(arn: &str) -> OpError {
+fn pending_deletion_error(arn: &str) -> OpError {
     KmsError::InvalidState(format!("{arn} is pending deletion.")).into()
 }
 
-/// Checks a number of a request.
+/// Validates a numeric request parameter.
 ///
 /// # Errors
-/// `Invalid`, with what is allowed.
-pub fn in_range(parameter: &str, value: i64, allowed: RangeInclusive<u32>) -> Result<u32, OpError> {
+/// Fails with `Invalid` and a message that gives the allowed range.
+pub fn require_in_range(parameter: &str, value: i64, allowed: RangeInclusive<u32>) -> Result<u32, OpError> {
     u32::try_from(value).ok().filter(|value| allowed.contains(value)).ok_or_else(|| {
         let (min, max) = allowed.into_inner();
         IdentityError::Invalid(format!("{parameter} is {value} and must be between {min} and {max}.")).into()

@@ -1,44 +1,45 @@
-//! The names by which requests refer to a key: its id, an alias, or the ARN of either.
+//! The names by which requests refer to a KMS key: its id, an alias, or the ARN of either.
 
 use super::KmsError;
 use bulkhead_cell_index::encryption::NamedKeyId;
 use bulkhead_cell_limits::named_keys::ALIAS_BYTES_MAX;
 use bulkhead_model::AccountId;
 
-const ALIAS: &str = "alias/";
-/// Aliases that begin so are reserved for managed keys.
-const RESERVED: &str = "alias/aws/";
+const ALIAS_PREFIX: &str = "alias/";
+/// Aliases with this prefix are reserved for managed keys.
+const RESERVED_PREFIX: &str = "alias/aws/";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyName<'n> {
     Id(NamedKeyId),
-    /// With its `alias/`.
+    /// Includes the `alias/` prefix.
     Alias(&'n str),
 }
 
 impl<'n> KeyName<'n> {
-    /// Reads the name of a key that must belong to `owner`.
+    /// Parses the name of a key that must belong to `owner`.
     ///
     /// # Errors
-    /// `NotFound`, with the reason why `owner` can have no such key.
+    /// Fails with `NotFound` and the reason why `owner` cannot have such a key.
     pub fn parse(text: &'n str, region: &str, owner: AccountId) -> Result<Self, KmsError> {
-        let wrong = |why: String| KmsError::NotFound(format!("Invalid keyId '{text}': {why}."));
-        let malformed = || wrong("specify a key ID, a key ARN, alias/NAME or an alias ARN".into());
+        let invalid = |reason: String| KmsError::NotFound(format!("Invalid keyId '{text}': {reason}."));
+        let malformed = || invalid("specify a key ID, a key ARN, alias/NAME or an alias ARN".into());
         let (path, id) =
             match text.strip_prefix("arn:aws:kms:").map(|rest| rest.splitn(3, ':').collect::<Vec<_>>()).as_deref() {
                 None => (text, Some(text)),
                 Some(&[_, account, _]) if account != owner.to_string() => {
-                    return Err(wrong(format!(
+                    return Err(invalid(format!(
                         "the key belongs to another account, and only keys of {owner} can be used here"
                     )));
                 }
-                Some(&[named, ..]) if named != region => {
-                    return Err(wrong(format!("the key's region must be {region}")));
+                Some(&[arn_region, ..]) if arn_region != region => {
+                    return Err(invalid(format!("the key's region must be {region}")));
                 }
                 Some(&[_, _, path]) => (path, path.strip_prefix("key/")),
                 Some(_) => return Err(malformed()),
             };
-        if path.starts_with(ALIAS) {
+
+        if path.starts_with(ALIAS_PREFIX) {
             return Ok(Self::Alias(path));
         }
         id.and_then(|id| id.parse().ok()).map(Self::Id).ok_or_else(malformed)
@@ -52,16 +53,17 @@ pub fn alias_arn(region: &str, account: AccountId, name: &str) -> String {
 /// Checks the name of an alias that a client creates, changes or deletes.
 ///
 /// # Errors
-/// `InvalidAliasName`, with what aliases look like.
+/// Fails with `InvalidAliasName` and a message that describes valid aliases.
 pub fn check_alias(name: &str) -> Result<(), KmsError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_-".contains(&byte);
-    let is_valid = name.strip_prefix(ALIAS).is_some_and(|rest| !rest.is_empty() && rest.bytes().all(is_allowed));
-    if is_valid && name.len() <= ALIAS_BYTES_MAX && !name.starts_with(RESERVED) {
+    let is_valid = name.strip_prefix(ALIAS_PREFIX).is_some_and(|rest| !rest.is_empty() && rest.bytes().all(is_allowed));
+    if is_valid && name.len() <= ALIAS_BYTES_MAX && !name.starts_with(RESERVED_PREFIX) {
         return Ok(());
     }
+
     Err(KmsError::InvalidAliasName(format!(
-        "The alias '{name}' is not valid. It must begin with {ALIAS} but not with {RESERVED}, and contain at \
-         most {ALIAS_BYTES_MAX} characters from A-Z, a-z, 0-9 and /_-"
+        "The alias '{name}' is not valid. It must begin with {ALIAS_PREFIX} but not with {RESERVED_PREFIX}, and \
+         contain at most {ALIAS_BYTES_MAX} characters from A-Z, a-z, 0-9 and /_-"
     )))
 }
 
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_named_by_id_alias_or_arn_in_its_own_account_and_region() {
+    fn key_name_parses_as_id_alias_or_arn_of_same_account_and_region() {
         let owner = AccountId::new(AccountId::FIRST).expect("in range");
         let id = NamedKeyId([0xab; 16]);
         for (text, expected) in [
@@ -81,6 +83,7 @@ mod tests {
         ] {
             assert_eq!(KeyName::parse(&text, "r", owner), Ok(expected), "{text}");
         }
+
         for (text, reason) in [
             (format!("arn:aws:kms:r:100000000001:key/{id}"), "another account"),
             (id.arn("other", owner), "region"),
@@ -89,8 +92,8 @@ mod tests {
             ("arn:aws:kms:r".into(), "specify a key ID"),
             (String::new(), "specify a key ID"),
         ] {
-            let refused = KeyName::parse(&text, "r", owner).expect_err(&text);
-            assert!(refused.to_string().contains(reason), "{refused}");
+            let error = KeyName::parse(&text, "r", owner).expect_err(&text);
+            assert!(error.to_string().contains(reason), "{error}");
         }
     }
 }

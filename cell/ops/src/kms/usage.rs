@@ -1,15 +1,16 @@
-//! Gives S3's calls the secret of a named key, if the key is enabled and the caller may use it.
+//! Provides the secret of a named key (a tenant's KMS key) to S3 calls, if the key is enabled and the caller may use
+//! it.
 
 use super::{
     KmsError,
-    access::{Question, by_name, on_key},
-    find_id, missing,
+    access::{KeyAccessRequest, with_alias_condition, with_key_conditions},
+    find_id, missing_key_error,
     name::KeyName,
-    pending,
+    pending_deletion_error,
 };
 use crate::{
     Caller, OpError,
-    encryption::{OpenKey, Secret},
+    encryption::{Secret, UnwrappedKey},
 };
 use bulkhead_cell_index::{
     encryption::{EncryptionContext, NamedKeyId},
@@ -17,19 +18,19 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 
-/// The alias of the account's managed key, which encrypts when a request for SSE-KMS names no key.
+/// The alias of the account's managed key, which is used when an SSE-KMS request specifies no key.
 pub const MANAGED_ALIAS: &str = "alias/aws/s3";
 
-/// A use of a named key by a call of S3.
-pub struct Use<'u> {
-    /// Linearizable.
+/// The context in which an S3 call uses a named key.
+pub struct UsageContext<'u> {
+    /// A linearizable view of the index.
     pub view: &'u IndexView,
-    /// Has signed its request.
+    /// The caller, which must not be anonymous.
     pub caller: &'u Caller,
     pub region: std::sync::Arc<str>,
-    /// The key of the bucket's owner, whose named key it is.
-    pub account_key: &'u OpenKey,
-    /// With `aws:s3:arn`.
+    /// The account key of the bucket's owner, who also owns the named key.
+    pub account_key: &'u UnwrappedKey,
+    /// The encryption context, including `aws:s3:arn`.
     pub context: EncryptionContext,
 }
 
@@ -38,7 +39,8 @@ pub struct Use<'u> {
 pub enum Purpose {
     /// Requires `kms:GenerateDataKey`.
     Object,
-    /// Requires `kms:Encrypt`, as in S3. Roles written for older releases have `kms:GenerateDataKey`, which counts unless `kms:Encrypt` is denied.
+    /// Requires `kms:Encrypt`, as in S3. Older releases required `kms:GenerateDataKey` instead, so that permission is
+    /// also accepted unless `kms:Encrypt` is explicitly denied.
     Replica,
 }
 
@@ -49,46 +51,50 @@ pub struct KeyVersion {
     pub secret: Secret,
 }
 
-/// The account's managed key. It is derived from the account's key, so nothing is stored of it.
-pub fn managed(account_key: &OpenKey) -> KeyVersion {
-    KeyVersion { key: managed_id(account_key), version: 0, secret: account_key.secret.derive("managed key", &[]) }
+/// Returns the account's managed key. It is derived from the account key and is never stored.
+pub fn managed_key(account_key: &UnwrappedKey) -> KeyVersion {
+    KeyVersion { key: managed_key_id(account_key), version: 0, secret: account_key.secret.derive("managed key", &[]) }
 }
 
-pub(super) fn managed_id(account_key: &OpenKey) -> NamedKeyId {
+pub(super) fn managed_key_id(account_key: &UnwrappedKey) -> NamedKeyId {
     NamedKeyId(account_key.secret.derive_bytes("id of the managed key", &[]))
 }
 
-/// The newest version of a key, for a new object or replica. `name` is an id, an alias or the ARN of either.
+/// Returns the newest version of a key, for a new object or replica. `name` is an id, an alias or the ARN of either.
 ///
 /// # Errors
-/// [`OpError::Kms`], [`OpError::AccessDenied`].
-pub fn to_encrypt(using: &Use<'_>, name: &str, purpose: Purpose) -> Result<KeyVersion, OpError> {
-    let name = KeyName::parse(name, &using.region, using.account_key.account)?;
-    let caller = &by_name(using.caller, &name);
-    let id = find_id(using.view, &using.region, using.account_key, name)?;
+/// Fails with [`OpError::Kms`] or [`OpError::AccessDenied`].
+pub fn key_for_encryption(usage: &UsageContext<'_>, name: &str, purpose: Purpose) -> Result<KeyVersion, OpError> {
+    let name = KeyName::parse(name, &usage.region, usage.account_key.account)?;
+    let caller = &with_alias_condition(usage.caller, &name);
+    let id = find_id(usage.view, &usage.region, usage.account_key, name)?;
     let (action, substitute) = match purpose {
         Purpose::Object => ("kms:GenerateDataKey", None),
         Purpose::Replica => ("kms:Encrypt", Some("kms:GenerateDataKey")),
     };
-    let Some(key) = using.usable(caller, id, action, substitute)? else { return Ok(managed(using.account_key)) };
+
+    let Some(key) = usage.load_usable_key(caller, id, action, substitute)? else {
+        return Ok(managed_key(usage.account_key));
+    };
     let version = u32::try_from(key.versions.len().saturating_sub(1)).unwrap_or(u32::MAX);
-    Ok(KeyVersion { key: id, version, secret: using.open(&key, version)? })
+    Ok(KeyVersion { key: id, version, secret: usage.unwrap_version(&key, version)? })
 }
 
-/// The version of a key that an object or an upload has (`kms:Decrypt`).
+/// Returns the secret of the key version that encrypted an object or an upload. Requires `kms:Decrypt`.
 ///
 /// # Errors
-/// [`OpError::Kms`], [`OpError::AccessDenied`].
-pub fn to_decrypt(using: &Use<'_>, key: NamedKeyId, version: u32) -> Result<Secret, OpError> {
-    match using.usable(using.caller, key, "kms:Decrypt", None)? {
-        Some(key) => using.open(&key, version),
-        None => Ok(managed(using.account_key).secret),
+/// Fails with [`OpError::Kms`] or [`OpError::AccessDenied`].
+pub fn secret_for_decryption(usage: &UsageContext<'_>, key: NamedKeyId, version: u32) -> Result<Secret, OpError> {
+    match usage.load_usable_key(usage.caller, key, "kms:Decrypt", None)? {
+        Some(key) => usage.unwrap_version(&key, version),
+        None => Ok(managed_key(usage.account_key).secret),
     }
 }
 
-impl Use<'_> {
-    /// The record of a key that is enabled and that the caller may use for `action`. `None` is the managed key.
-    fn usable(
+impl UsageContext<'_> {
+    /// Loads a key and checks that it is enabled and that the caller may use it for `action`. Returns `None` for the
+    /// managed key.
+    fn load_usable_key(
         &self,
         caller: &Caller,
         id: NamedKeyId,
@@ -97,30 +103,34 @@ impl Use<'_> {
     ) -> Result<Option<NamedKey>, OpError> {
         let owner = self.account_key.account;
         let arn = id.arn(&self.region, owner);
-        let question = Question { caller, action, arn: &arn, owner, via_s3: Some((&self.region, &self.context)) };
-        if id == managed_id(self.account_key) {
-            if !caller.is_of(owner) {
+        let request =
+            KeyAccessRequest { caller, action, arn: &arn, owner, via_s3: Some((&self.region, &self.context)) };
+        if id == managed_key_id(self.account_key) {
+            if !caller.belongs_to(owner) {
                 let message = format!("Only the bucket's owner and its users can use its managed key {MANAGED_ALIAS}.");
                 return Err(OpError::AccessDenied(Some(message.into())));
             }
-            let caller = &on_key(self.view, caller, owner, None)?;
-            return Question { caller, ..question }.refuse_if_denied().map(|()| None);
+            let caller = &with_key_conditions(self.view, caller, owner, None)?;
+            return KeyAccessRequest { caller, ..request }.reject_if_denied().map(|()| None);
         }
-        let key = self.view.named_key(owner, id)?.ok_or_else(|| missing(&arn))?;
-        let question = Question { caller: &on_key(self.view, caller, owner, Some(&key))?, ..question };
-        let policy = caller.requester.policies.of_key(&key.policy)?;
-        if !substitute.is_some_and(|substitute| question.is_covered_by(substitute, &policy)) {
-            question.authorise(&policy)?;
+
+        let key = self.view.named_key(owner, id)?.ok_or_else(|| missing_key_error(&arn))?;
+        let request =
+            KeyAccessRequest { caller: &with_key_conditions(self.view, caller, owner, Some(&key))?, ..request };
+        let policy = caller.requester.policy_cache.key_policy(&key.policy)?;
+        if !substitute.is_some_and(|substitute| request.is_allowed_by_substitute(substitute, &policy)) {
+            request.authorise(&policy)?;
         }
+
         match key.state {
             KeyState::Enabled => Ok(Some(key)),
             KeyState::Disabled => Err(KmsError::Disabled(format!("{arn} is disabled.")).into()),
-            KeyState::PendingDeletion(_) => Err(pending(&arn)),
+            KeyState::PendingDeletion(_) => Err(pending_deletion_error(&arn)),
         }
     }
 
-    fn open(&self, key: &NamedKey, version: u32) -> Result<Secret, OpError> {
-        let opened = self.account_key.open_version(key, version);
-        opened.map_err(|error| OpError::Internal(format!("version {version} of the key {}: {error}", key.id)))
+    fn unwrap_version(&self, key: &NamedKey, version: u32) -> Result<Secret, OpError> {
+        let result = self.account_key.open_version(key, version);
+        result.map_err(|error| OpError::Internal(format!("version {version} of the key {}: {error}", key.id)))
     }
 }

@@ -1,10 +1,11 @@
-//! Claims, releases and looks up bucket names, which are unique in the fleet, at the control plane.
+//! The cell's client for the control plane. It claims (reserves) and releases bucket names, which are unique across all
+//! cells, and looks up buckets and principals in other cells.
 //!
-//! All calls are idempotent. Must not know what a bucket holds.
+//! All calls are idempotent. This module must not depend on the contents of buckets.
 
 use bulkhead_model::{
     AccountId, ClaimId,
-    api::control_plane::{CheckDestination, ClaimBucket, Claimed, DestinationChecked},
+    api::control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
 };
 use bulkhead_service::{
     client::{ClientError, Endpoints},
@@ -21,7 +22,8 @@ pub enum ClaimError {
     Taken,
     #[error("the control plane rejected the claim: {0}")]
     Invalid(String),
-    /// The name may have been claimed. Claiming it again is harmless, and a claim that is left behind gets settled.
+    /// The name may have been claimed. Claiming it again is harmless, and the control plane eventually releases a claim
+    /// that has no bucket.
     #[error("the control plane did not answer: {0}")]
     Unavailable(String),
 }
@@ -31,58 +33,61 @@ pub enum ClaimError {
 #[error("the control plane did not confirm the release: {0}")]
 pub struct ReleaseError(pub String);
 
-/// A client of the control plane's bucket names. Cheap to clone.
+/// A client for the control plane's bucket name and lookup API. Cheap to clone.
 #[derive(Clone)]
-pub struct Names {
+pub struct NameClient {
     control_plane: Endpoints,
     clock: Clock,
 }
 
-impl Names {
+impl NameClient {
     /// A client of the control plane at these endpoints.
     pub fn new(control_plane: Endpoints, clock: Clock) -> Self {
         Self { control_plane, clock }
     }
 
-    /// Claims `bucket` for `account`. Repeating it returns the same claim, until the name is released.
+    /// Claims `bucket` for `account`. A retry returns the same claim until the name is released.
     ///
-    /// When the cell then refuses the claim with [`bulkhead_cell_index::command::Refusal::ClaimFenced`], [`Names::release`] it and claim again: the
-    /// bucket was deleted a moment ago, and its old claim is about to be released.
+    /// If the cell then rejects the claim with
+    /// [`bulkhead_cell_index::command::Rejection::ClaimFenced`], call [`NameClient::release`] and claim again. In that
+    /// case the bucket was just deleted, and its old claim is about to be released.
     ///
     /// # Errors
-    /// [`ClaimError`].
+    /// Fails with a [`ClaimError`].
     pub async fn claim(&self, bucket: &str, account: AccountId, deadline: Instant) -> Result<ClaimId, ClaimError> {
-        let patience = deadline.saturating_duration_since(self.clock.now());
-        let question = ClaimBucket { bucket: bucket.to_owned(), account };
-        let answer = self.control_plane.repeatable(Method::POST, "/v1/buckets", Some(&question), patience).await;
-        answer.map(|Claimed { claim }| claim).map_err(|error| match error.status() {
+        let timeout = deadline.saturating_duration_since(self.clock.now());
+        let request = ClaimBucket { bucket: bucket.to_owned(), account };
+        let response = self.control_plane.json_idempotent(Method::POST, "/v1/buckets", Some(&request), timeout).await;
+        response.map(|ClaimResponse { claim }| claim).map_err(|error| match error.status() {
             Some(StatusCode::CONFLICT) => ClaimError::Taken,
             Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) => {
-                ClaimError::Invalid(reason(error))
+                ClaimError::Invalid(error_message(error))
             }
-            Some(_) | None => ClaimError::Unavailable(reason(error)),
+            Some(_) | None => ClaimError::Unavailable(error_message(error)),
         })
     }
 
     /// Whether a replication destination in any cell is known to lack Object Lock.
     ///
     /// # Errors
-    /// Why the control plane gave no answer.
-    pub async fn lacks_object_lock(&self, question: &CheckDestination, deadline: Instant) -> Result<bool, String> {
-        let patience = deadline.saturating_duration_since(self.clock.now());
-        match self.control_plane.repeatable(Method::POST, "/v1/destinations/check", Some(question), patience).await {
-            Ok(DestinationChecked { lacks_object_lock }) => Ok(lacks_object_lock),
-            // The bucket does not exist yet, or an older build lacks this call. Each version is checked again when it is copied.
+    /// Fails if the request to the control plane fails.
+    pub async fn lacks_object_lock(&self, request: &CheckDestination, deadline: Instant) -> Result<bool, String> {
+        let timeout = deadline.saturating_duration_since(self.clock.now());
+        match self.control_plane.json_idempotent(Method::POST, "/v1/destinations/check", Some(request), timeout).await {
+            Ok(DestinationCheckResult { lacks_object_lock }) => Ok(lacks_object_lock),
+            // A 404 means that the bucket does not exist yet, or that the control plane runs an older build without
+            // this call. Accepting the destination is safe, because each object version is checked again when it is
+            // replicated.
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(false),
-            Err(error) => Err(reason(error)),
+            Err(error) => Err(error_message(error)),
         }
     }
 
-    /// The unique ids of those users and roles of another cell's account that exist. `None` if the fleet has no such
-    /// account, or runs an older build.
+    /// Returns the unique ids of the given users and roles that exist in an account of another cell. Returns `None` if
+    /// the fleet has no such account or runs an older build.
     ///
     /// # Errors
-    /// Why the control plane gave no answer.
+    /// Fails if the request to the control plane fails.
     pub async fn principal_ids(
         &self,
         account: AccountId,
@@ -91,36 +96,36 @@ impl Names {
     ) -> Result<Option<BTreeMap<String, String>>, String> {
         let timeout = deadline.saturating_duration_since(self.clock.now());
         let path = format!("/v1/accounts/{account}/principals");
-        match self.control_plane.repeatable(Method::POST, &path, Some(&arns), timeout).await {
+        match self.control_plane.json_idempotent(Method::POST, &path, Some(&arns), timeout).await {
             Ok(ids) => Ok(Some(ids)),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
-            Err(error) => Err(reason(error)),
+            Err(error) => Err(error_message(error)),
         }
     }
 
-    /// Releases a claim. Others may claim the name then, unless a later claim holds it.
+    /// Releases a claim. Other accounts may then claim the name, unless a later claim holds it.
     ///
     /// # Errors
-    /// [`ReleaseError`], when the control plane did not confirm it.
+    /// Fails with [`ReleaseError`] if the control plane did not confirm the release.
     pub async fn release(&self, bucket: &str, claim: ClaimId, deadline: Instant) -> Result<(), ReleaseError> {
-        let patience = deadline.saturating_duration_since(self.clock.now());
+        let timeout = deadline.saturating_duration_since(self.clock.now());
         let path = format!("/v1/buckets/{bucket}?claim={claim}");
-        match self.control_plane.repeatable::<(), ()>(Method::DELETE, &path, None, patience).await {
+        match self.control_plane.json_idempotent::<(), ()>(Method::DELETE, &path, None, timeout).await {
             Ok(()) => Ok(()),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(()),
-            Err(error) => Err(ReleaseError(reason(error))),
+            Err(error) => Err(ReleaseError(error_message(error))),
         }
     }
 }
 
-/// The control plane's error message without code and status, or the error of the call itself.
-fn reason(error: ClientError) -> String {
+/// Returns the control plane's error message without its code and status, or a description of the transport error.
+fn error_message(error: ClientError) -> String {
     match error {
-        ClientError::Refused { error, .. } => error.message,
-        ClientError::Unusable(_)
+        ClientError::Rejected { error, .. } => error.message,
+        ClientError::InvalidRequest(_)
         | ClientError::Unreachable(_)
         | ClientError::Untrusted(_)
-        | ClientError::Lost(_)
+        | ClientError::ConnectionLost(_)
         | ClientError::TimedOut(_)
         | ClientError::Malformed(_) => error.to_string(),
     }

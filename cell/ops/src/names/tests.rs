@@ -1,4 +1,4 @@
-//! The client of bucket names, with a control plane whose answers the test sets.
+//! Tests of the bucket name client against a mock control plane.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
@@ -12,34 +12,34 @@ async fn serve(env: &Env, app: Router) -> SocketAddr {
     let address = listener.local_addr().expect("bound");
     let stopping = env.tasks.stopping();
     env.tasks.spawn("control plane", async move {
-        let served = axum::serve(listener, app).with_graceful_shutdown(stopping.cancelled_owned());
-        served.await.expect("the listener is ours");
+        let server = axum::serve(listener, app).with_graceful_shutdown(stopping.cancelled_owned());
+        server.await.expect("the mock server runs until shutdown");
     });
     address
 }
 
-fn answering(status: StatusCode, body: serde_json::Value) -> Router {
-    let answer = (status, Json(body));
-    let release = answer.clone();
+fn mock_control_plane(status: StatusCode, body: serde_json::Value) -> Router {
+    let response = (status, Json(body));
+    let release_response = response.clone();
     Router::new()
-        .route("/v1/buckets", post(async move || answer))
-        .route("/v1/buckets/{bucket}", axum::routing::delete(async move || release))
+        .route("/v1/buckets", post(async move || response))
+        .route("/v1/buckets/{bucket}", axum::routing::delete(async move || release_response))
 }
 
 fn account() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-fn names(addresses: &[SocketAddr], env: &Env) -> Names {
-    Names::new(Endpoints::new(Client::new(None, None), addresses), env.clock.clone())
+fn name_client(addresses: &[SocketAddr], env: &Env) -> NameClient {
+    NameClient::new(Endpoints::new(Client::new(None, None), addresses), env.clock.clone())
 }
 
 async fn claim(addresses: &[SocketAddr], env: &Env) -> Result<ClaimId, ClaimError> {
-    names(addresses, env).claim("b", account(), env.clock.now() + Duration::from_secs(5)).await
+    name_client(addresses, env).claim("b", account(), env.clock.now() + Duration::from_secs(5)).await
 }
 
 #[tokio::test]
-async fn each_answer_of_the_control_plane_has_its_meaning() {
+async fn control_plane_statuses_map_to_claim_results() {
     let env = Env::for_tests(1);
     let error = serde_json::json!({ "code": "invalid", "message": "why" });
     for (status, body, expected) in [
@@ -48,28 +48,29 @@ async fn each_answer_of_the_control_plane_has_its_meaning() {
         (StatusCode::BAD_REQUEST, error.clone(), Err(ClaimError::Invalid("why".into()))),
         (StatusCode::SERVICE_UNAVAILABLE, error, Err(ClaimError::Unavailable("why".into()))),
     ] {
-        let address = serve(&env, answering(status, body)).await;
+        let address = serve(&env, mock_control_plane(status, body)).await;
         assert_eq!(claim(&[address], &env).await, expected, "{status}");
     }
 }
 
 #[tokio::test]
-async fn a_dead_address_is_passed_over() {
+async fn unreachable_address_is_skipped() {
     let env = Env::for_tests(1);
-    let dead: SocketAddr = "127.0.0.1:1".parse().expect("an address");
-    let alive = serve(&env, answering(StatusCode::OK, serde_json::json!({ "claim": 7 }))).await;
-    assert_eq!(claim(&[dead, alive], &env).await, Ok(ClaimId(7)));
-    assert!(matches!(claim(&[dead], &env).await, Err(ClaimError::Unavailable(_))));
+    let unreachable_address: SocketAddr = "127.0.0.1:1".parse().expect("an address");
+    let live_address = serve(&env, mock_control_plane(StatusCode::OK, serde_json::json!({ "claim": 7 }))).await;
+    assert_eq!(claim(&[unreachable_address, live_address], &env).await, Ok(ClaimId(7)));
+    assert!(matches!(claim(&[unreachable_address], &env).await, Err(ClaimError::Unavailable(_))));
 }
 
 #[tokio::test]
-async fn a_release_of_a_name_that_is_gone_is_done_and_a_failed_one_is_not() {
+async fn release_succeeds_for_missing_name_and_fails_on_server_error() {
     let env = Env::for_tests(1);
-    for (status, done) in
+    for (status, should_succeed) in
         [(StatusCode::NO_CONTENT, true), (StatusCode::NOT_FOUND, true), (StatusCode::SERVICE_UNAVAILABLE, false)]
     {
-        let address = serve(&env, answering(status, serde_json::Value::Null)).await;
-        let released = names(&[address], &env).release("b", ClaimId(1), env.clock.now() + Duration::from_secs(5)).await;
-        assert_eq!(released.is_ok(), done, "{status}");
+        let address = serve(&env, mock_control_plane(status, serde_json::Value::Null)).await;
+        let result =
+            name_client(&[address], &env).release("b", ClaimId(1), env.clock.now() + Duration::from_secs(5)).await;
+        assert_eq!(result.is_ok(), should_succeed, "{status}");
     }
 }

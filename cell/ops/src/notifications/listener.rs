@@ -1,29 +1,33 @@
-//! ListenBucketNotification: reads the events of one listener from its hidden queue.
+//! ListenBucketNotification: streams a bucket's events to one client. The events pass through an internal queue that
+//! SQS clients cannot see.
 //!
-//! The queue has a single consumer, so its messages need not be hidden. The listener reads them in order from the node's own index, and deletes them
-//! after they were sent. It either returns every event or fails.
+//! The queue has a single consumer, so its messages need no visibility timeout. The listener reads them in order from
+//! the node's local index, and deletes them after they were sent. It never skips an event: if one was lost, the
+//! listener fails.
 
 use super::{record, require_owner};
 use crate::{Caller, NodeContext, OpError, Requester, bucket, queues::require_upgrade};
 use bulkhead_cell_index::{
-    command::{Command, Refusal},
-    index::{Origin, SubmitError},
+    command::{Command, Rejection},
+    index::{RequestOrigin, SubmitError},
     keys::queues,
     notification::{Filter, ListenCommand, listener_queue},
     queue::{
         Body, Message, QueueId,
-        command::{QueueCommand, QueueRef, QueueRefusal, Receipt},
+        command::{QueueCommand, QueueRef, QueueRejection, Receipt},
         read,
     },
     record::BucketId,
 };
-use bulkhead_cell_limits::notifications::{LISTENER_BATCH_MAX, LISTENER_POLL, LISTENER_RENEWAL, LISTENER_RETRY};
+use bulkhead_cell_limits::notifications::{
+    LISTENER_BATCH_MAX, LISTENER_POLL_INTERVAL, LISTENER_RENEWAL_INTERVAL, LISTENER_RETRY_TIMEOUT,
+};
 use bulkhead_model::{AccountId, RequestId, Timestamp};
 use bulkhead_s3::Call;
 use tokio::time::sleep;
 
-const MOVED: OpError = OpError::InvalidRequest("The account is moving to another cell.");
-const LEASE_ENDED: OpError = OpError::InvalidRequest("The listener's lease has expired.");
+const ACCOUNT_MOVED_ERROR: OpError = OpError::InvalidRequest("The account is moving to another cell.");
+const LEASE_EXPIRED_ERROR: OpError = OpError::InvalidRequest("The listener's lease has expired.");
 
 pub struct Listener {
     cell: NodeContext,
@@ -32,7 +36,8 @@ pub struct Listener {
     id: QueueId,
 }
 
-/// The position in the queue's schedule at which the next read begins.
+/// The position in the queue at which the next read begins: the time at which a message becomes visible, and the
+/// message's number.
 pub type Cursor = (Timestamp, u64);
 
 /// Events that were read and are not deleted yet.
@@ -48,81 +53,104 @@ impl Batch {
 }
 
 impl Listener {
-    /// Registers a listener, which gets the events of all later changes.
+    /// Registers a listener, which receives the events of all later changes.
     ///
     /// # Errors
-    /// `NoSuchBucket`, [`OpError::AccessDenied`], and [`OpError::InvalidRequest`] if there are too many listeners.
+    /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`], or with [`OpError::InvalidRequest`] if there are too
+    /// many listeners.
     pub async fn open(cell: &NodeContext, caller: &Caller, name: String, filter: Filter) -> Result<Self, OpError> {
         require_upgrade(cell, caller, "Listening for events").await?;
-        let bucket = bucket::in_view(&cell.view(caller).await?, caller, Call::ListenBucketNotification, &name)?;
+        let bucket = bucket::find_authorised(&cell.view(caller).await?, caller, Call::ListenBucketNotification, &name)?;
         require_owner(caller, bucket.owner)?;
+
         let listener = Self {
             cell: cell.clone(),
             account: bucket.owner,
             bucket: (name, bucket.id),
             id: QueueId(cell.env.rng.u64()),
         };
-        // A router may send the request to two nodes, and each needs its own listener.
-        let origin = Origin { request: None, routed: caller.routed };
-        let opened = cell
+
+        // Submit the command without a request id, so that it is not deduplicated. A router may send the same request
+        // to two nodes, and each needs its own listener.
+        let origin = RequestOrigin { request: None, routed_epoch: caller.routed_epoch };
+        let outcome = cell
             .index
             .execute(origin, listener.command(ListenCommand::Open(bucket.id, filter)), caller.deadline)
             .await?;
-        if let Err(Refusal::TooManyFollowers { .. }) = opened {
+
+        if let Err(Rejection::TooManyFeedConsumers { .. }) = outcome {
             return Err(OpError::InvalidRequest(
                 "The account or its cell has too many listeners. Stop one, or use a queue.",
             ));
         }
-        opened?;
-        // Waits until the node's own index has the queue.
+
+        outcome?;
+        // Obtain a linearizable view, which waits until this node's local index contains the new queue.
         cell.view(caller).await?;
         Ok(listener)
     }
 
-    /// The next events, one on each line, if `requester` may still listen.
+    /// Returns the next events, one per line, if `requester` may still listen.
     ///
     /// # Errors
-    /// When the permission or the bucket is gone, the account has moved, or an event was lost.
+    /// Fails if the permission was revoked, the bucket was deleted, the account has moved, or an event was lost.
     pub fn read(&self, requester: Requester, cursor: &mut Cursor) -> Result<(String, Batch), OpError> {
         let view = self.cell.index.local();
         let account = self.account;
         let name = listener_queue(self.id);
         if view.is_withheld(account)? {
-            return Err(MOVED);
+            return Err(ACCOUNT_MOVED_ERROR);
         }
+
         let caller = Caller::internal(account, requester, RequestId(0), self.cell.commit_deadline());
-        if bucket::in_view(&view, &caller, Call::ListenBucketNotification, &self.bucket.0)?.id != self.bucket.1 {
-            return Err(Refusal::NoSuchBucket.into());
+        if bucket::find_authorised(&view, &caller, Call::ListenBucketNotification, &self.bucket.0)?.id != self.bucket.1
+        {
+            return Err(Rejection::NoSuchBucket.into());
         }
-        let queue = queues::queue(account, &name).get(view.reader())?.ok_or(LEASE_ENDED)?;
-        if queues::activity(account, &name).get(view.reader())?.is_some_and(|lost| lost.dropped + lost.expired > 0) {
+
+        let queue = queues::queue(account, &name).get(view.reader())?.ok_or(LEASE_EXPIRED_ERROR)?;
+        if queues::activity(account, &name)
+            .get(view.reader())?
+            .is_some_and(|activity| activity.dropped + activity.expired > 0)
+        {
             return Err(OpError::InvalidRequest(
                 "Events were lost, because they expired or the account's queues were full.",
             ));
         }
-        let mut numbers = Vec::new();
-        read::scheduled(view.reader(), (account, self.id), *cursor, Timestamp(u64::MAX), |place, number| {
-            *cursor = (place.visible, number + 1);
-            numbers.push(number);
-            Ok(numbers.len() < LISTENER_BATCH_MAX)
-        })?;
+
+        let mut message_numbers = Vec::new();
+        read::for_each_scheduled(
+            view.reader(),
+            (account, self.id),
+            *cursor,
+            Timestamp(u64::MAX),
+            |position, number| {
+                *cursor = (position.visible_at, number + 1);
+                message_numbers.push(number);
+                Ok(message_numbers.len() < LISTENER_BATCH_MAX)
+            },
+        )?;
+
         let mut lines = String::new();
         let mut receipts = Vec::new();
         let region = self.cell.key_region(account);
-        for number in numbers {
+        for number in message_numbers {
             let Some(Message { id, body: Body::Event(event), .. }) =
                 queues::message(account, number).get(view.reader())?
             else {
                 return Err(OpError::Internal(format!("message {number} of a listener is not an event")));
             };
-            lines.extend(record::line(&event, account, &region));
-            receipts.push(Receipt { number, id, receives: 0 });
+            lines.extend(record::to_listener_line(&event, account, &region));
+            receipts.push(Receipt { number, id, receive_count: 0 });
         }
+
         Ok((lines, Batch { queue: (&queue).into(), receipts }))
     }
 
+    /// Deletes a batch of events from the queue after they were sent.
+    ///
     /// # Errors
-    /// When the listener cannot continue.
+    /// Fails if the listener cannot continue.
     pub async fn delete(&self, Batch { queue, receipts }: Batch) -> Result<(), OpError> {
         if receipts.is_empty() {
             return Ok(());
@@ -130,10 +158,10 @@ impl Listener {
         self.submit(Command::Queue(self.account, QueueCommand::Delete { queue, receipts })).await
     }
 
-    /// Renews the lease until that fails.
+    /// Renews the listener's lease periodically. Returns only when a renewal fails.
     pub async fn keep_alive(&self) -> OpError {
         loop {
-            sleep(LISTENER_RENEWAL).await;
+            sleep(LISTENER_RENEWAL_INTERVAL).await;
             if let Err(error) = self.submit(self.command(ListenCommand::Renew)).await {
                 return error;
             }
@@ -143,7 +171,8 @@ impl Listener {
     /// Removes the listener and its queue.
     pub async fn close(self) {
         if let Err(error) = self.submit(self.command(ListenCommand::Close)).await {
-            tracing::info!(account = %self.account, %error, "a listener could not be removed, and stays until its lease expires");
+            tracing::info!(account = %self.account, %error, "a listener could not be removed, and stays until its \
+                lease expires");
         }
     }
 
@@ -151,22 +180,23 @@ impl Listener {
         Command::Listen { account: self.account, bucket: self.bucket.0.clone(), id: self.id, command }
     }
 
-    /// Retries, so that the stream survives an election.
+    /// Submits a command, and retries transient errors so that the event stream survives a leader election.
     async fn submit(&self, command: Command) -> Result<(), OpError> {
         let clock = &self.cell.env.clock;
-        let deadline = clock.now() + LISTENER_RETRY;
+        let deadline = clock.now() + LISTENER_RETRY_TIMEOUT;
         let outcome = loop {
-            match self.cell.index.execute(Origin::default(), command.clone(), deadline).await {
+            match self.cell.index.execute(RequestOrigin::default(), command.clone(), deadline).await {
                 Err(SubmitError::NotExecuted(_) | SubmitError::Unknown(_)) if clock.now() < deadline => {
-                    sleep(LISTENER_POLL).await
+                    sleep(LISTENER_POLL_INTERVAL).await
                 }
-                submitted => break submitted?,
+                result => break result?,
             }
         };
-        outcome.map(drop).map_err(|refusal| match refusal {
-            Refusal::Moved { .. } => MOVED,
-            Refusal::Queue(QueueRefusal::NoSuchQueue) => LEASE_ENDED,
-            Refusal::Queue(QueueRefusal::AccountFull { .. }) => {
+
+        outcome.map(drop).map_err(|rejection| match rejection {
+            Rejection::Moved { .. } => ACCOUNT_MOVED_ERROR,
+            Rejection::Queue(QueueRejection::NoSuchQueue) => LEASE_EXPIRED_ERROR,
+            Rejection::Queue(QueueRejection::AccountFull { .. }) => {
                 OpError::InvalidRequest("The listener is too far behind, and the account's queues need the space.")
             }
             other => other.into(),

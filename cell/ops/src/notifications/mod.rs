@@ -1,4 +1,5 @@
-//! Bucket notifications: the checks of their destinations, their listeners, and the messages that consumers get. `apply` writes the events.
+//! Bucket notifications: destination checks, listeners, and the messages that consumers receive. The index's state
+//! machine writes the events.
 
 pub mod listener;
 pub mod record;
@@ -16,8 +17,8 @@ use bulkhead_model::AccountId;
 use bulkhead_policy::Key;
 use bulkhead_s3::Call;
 
-/// The request as events describe it. `None` if the cell itself is the caller.
-pub(super) fn cause(caller: &Caller) -> Option<Cause> {
+/// Describes the request for the event notifications that it causes. Returns `None` if the cell itself is the caller.
+pub(super) fn event_cause(caller: &Caller) -> Option<Cause> {
     let verb = match caller.call? {
         Call::PostObject => Verb::Post,
         Call::CopyObject | Call::UploadPartCopy => Verb::Copy,
@@ -25,56 +26,67 @@ pub(super) fn cause(caller: &Caller) -> Option<Cause> {
     };
     let principal = caller.requester.identity.value(&Key::UserId).unwrap_or_default();
     let address = caller.requester.values.get(&Key::SourceIp).first().and_then(|address| address.parse().ok());
-    Some(Cause { verb, principal, address, request: caller.request.0.to_be_bytes() })
+    Some(Cause { verb, principal, address, request: caller.request_id.0.to_be_bytes() })
 }
 
-/// Checks that each destination exists and that its policy admits the bucket's events.
+/// Checks that each destination exists and that its policy allows S3 to send the bucket's events.
 ///
-/// The caller's own permission to send can replace that policy if the request skips validation, or if a topic still has its default policy.
+/// If the request skips validation, or a topic still has its default policy, it is enough that the caller itself may
+/// send messages to the destination.
 pub(super) async fn check_destinations(
     cell: &NodeContext,
     caller: &Caller,
     (owner, bucket): (AccountId, &str),
     rules: &[Rule],
-    validates: bool,
+    should_validate: bool,
 ) -> Result<(), OpError> {
     let view = cell.view(caller).await?;
     let source = format!("arn:aws:s3:::{bucket}");
-    for Rule { destination, stated, .. } in rules {
+    for Rule { destination, original: configured_rule, .. } in rules {
         require_owner(caller, owner)?;
-        let refuse = |why: &str| OpError::Messaging {
+        let reject = |reason: &str| OpError::Messaging {
             code: "InvalidArgument",
-            message: format!("Unable to validate the following destination configurations: {}. {why}", stated.arn),
+            message: format!(
+                "Unable to validate the following destination configurations: {}. {reason}",
+                configured_rule.arn
+            ),
         };
-        let check = |to: Resource<'_>, needs_policy: bool| {
-            if needs_policy && !access::admits(cell, caller, Notifier::S3, &source, to)? {
-                return Err(refuse(&format!("Its policy must allow s3.amazonaws.com to send messages for {source}.")));
+
+        let check = |resource: Resource<'_>, needs_policy: bool| {
+            if needs_policy && !access::allows_service(cell, caller, Notifier::S3, &source, resource)? {
+                return Err(reject(&format!("Its policy must allow s3.amazonaws.com to send messages for {source}.")));
             }
-            access::authorise_link(cell, caller, Notifier::S3, &source, to)
+            access::authorise_delivery(cell, caller, Notifier::S3, &source, resource)
         };
+
         match destination {
             Destination::Queue(name) => {
-                access::name_in_arn(cell, owner, Service::Sqs, &stated.arn)?;
+                access::name_in_arn(cell, owner, Service::Sqs, &configured_rule.arn)?;
                 let queue = queues::queue(owner, name)
                     .get(view.reader())?
-                    .ok_or_else(|| refuse("The queue does not exist."))?;
-                check((&queue).into(), validates)?;
+                    .ok_or_else(|| reject("The queue does not exist."))?;
+                check((&queue).into(), should_validate)?;
             }
             Destination::Topic(name) => {
-                access::name_in_arn(cell, owner, Service::Sns, &stated.arn)?;
+                access::name_in_arn(cell, owner, Service::Sns, &configured_rule.arn)?;
                 let topic = queues::topic(owner, name)
                     .get(view.reader())?
-                    .ok_or_else(|| refuse("The topic does not exist."))?;
-                check((&topic).into(), validates && topic.attributes.iter().any(|(name, _)| name == access::POLICY))?;
+                    .ok_or_else(|| reject("The topic does not exist."))?;
+                check(
+                    (&topic).into(),
+                    should_validate && topic.attributes.iter().any(|(name, _)| name == access::POLICY),
+                )?;
             }
         }
     }
+
     Ok(())
 }
 
-/// Events use the queues and the quota of the bucket's owner.
+/// Checks that the caller belongs to the bucket's account. This is required because events use the queues and the quota
+/// of that account.
 fn require_owner(caller: &Caller, owner: AccountId) -> Result<(), OpError> {
-    if caller.is_of(owner) {
+    if caller.belongs_to(owner) {
         return Ok(());
     }
     Err(OpError::AccessDenied(Some("Only the account that owns a bucket can subscribe to its events.".into())))

@@ -1,4 +1,4 @@
-//! Events in S3's message format.
+//! Formats bucket events as JSON, in the format of S3 event notifications.
 
 use crate::{etag, upload_id, version_id};
 use bulkhead_cell_index::{
@@ -8,35 +8,38 @@ use bulkhead_cell_index::{
 use bulkhead_model::{AccountId, RequestId};
 use serde_json::Value;
 
-/// Replaces the principal and the address if the cell made the change itself.
+/// Reported as the principal and the source address if the cell made the change itself.
 const SERVICE: &str = "s3.amazonaws.com";
-/// Events do not record the node that served the request.
+/// The value of `x-amz-id-2`. It is a constant, because events do not record the node that served the request.
 const HOST_ID: &str = "bulkhead";
 
-/// The body of a message in a queue or topic.
-pub fn json(event: &Event, account: AccountId, region: &str) -> String {
+/// Formats an event as the body of a message in a queue or topic.
+pub fn to_json(event: &Event, account: AccountId, region: &str) -> String {
     let Some(change) = &event.object else {
-        let test = Value::from_iter([
+        let test_event = Value::from_iter([
             ("Service", "Amazon S3"),
             ("Event", "s3:TestEvent"),
-            ("Time", &time(event)),
+            ("Time", &event_time(event)),
             ("Bucket", &event.bucket),
             ("RequestId", &request_id(event)),
             ("HostId", HOST_ID),
         ]);
-        return test.to_string();
+
+        return test_event.to_string();
     };
+
     let name = change.kind.name().trim_start_matches("s3:");
-    records(event, name, object(event, change, &form_encoded(&change.key)), account, region)
+    records_json(event, name, object_json(event, change, &form_encoded(&change.key)), account, region)
 }
 
-/// A line for a listener. MinIO's clients expect `s3:` in the event's name, and a key that is not encoded.
-pub(super) fn line(event: &Event, account: AccountId, region: &str) -> Option<String> {
+/// Formats an event as one line of a ListenBucketNotification response. MinIO's clients expect the `s3:` prefix in the
+/// event's name, and a key that is not URL-encoded.
+pub(super) fn to_listener_line(event: &Event, account: AccountId, region: &str) -> Option<String> {
     let change = event.object.as_ref()?;
-    Some(records(event, change.kind.name(), object(event, change, &change.key), account, region) + "\n")
+    Some(records_json(event, change.kind.name(), object_json(event, change, &change.key), account, region) + "\n")
 }
 
-fn records(event: &Event, name: &str, object: Value, account: AccountId, region: &str) -> String {
+fn records_json(event: &Event, name: &str, object: Value, account: AccountId, region: &str) -> String {
     let (principal, address) = match &event.cause {
         None => (SERVICE.to_owned(), SERVICE.to_owned()),
         Some(cause) => {
@@ -45,22 +48,25 @@ fn records(event: &Event, name: &str, object: Value, account: AccountId, region:
             (principal, cause.address.map(|address| address.to_string()).unwrap_or_default())
         }
     };
+
     let bucket = Value::from_iter([
         ("name", event.bucket.as_str().into()),
         ("ownerIdentity", Value::from_iter([("principalId", account.to_string())])),
         ("arn", format!("arn:aws:s3:::{}", event.bucket).into()),
     ]);
+
     let s3 = [
         ("s3SchemaVersion", "1.0".into()),
         ("configurationId", event.rule.as_str().into()),
         ("bucket", bucket),
         ("object", object),
     ];
+
     let record = Value::from_iter([
         ("eventVersion", "2.5".into()),
         ("eventSource", "aws:s3".into()),
         ("awsRegion", region.into()),
-        ("eventTime", time(event).into()),
+        ("eventTime", event_time(event).into()),
         ("eventName", name.into()),
         ("userIdentity", Value::from_iter([("principalId", principal)])),
         ("requestParameters", Value::from_iter([("sourceIPAddress", address)])),
@@ -70,23 +76,25 @@ fn records(event: &Event, name: &str, object: Value, account: AccountId, region:
         ),
         ("s3", Value::from_iter(s3)),
     ]);
+
     format!(r#"{{"Records":[{record}]}}"#)
 }
 
-fn object(event: &Event, change: &ObjectEvent, key: &str) -> Value {
+fn object_json(event: &Event, change: &ObjectEvent, key: &str) -> Value {
     let fields = [
         ("key", Value::from(key)),
         ("size", change.content.map(|(len, _)| len).into()),
-        ("eTag", change.content.map(|(_, tag)| etag::show(&tag)).into()),
-        ("versionId", change.version.map(version_id::show).into()),
-        ("uploadId", change.upload.map(upload_id::show).into()),
+        ("eTag", change.content.map(|(_, tag)| etag::format(&tag)).into()),
+        ("versionId", change.version.map(version_id::format).into()),
+        ("uploadId", change.upload.map(upload_id::format).into()),
         ("partNumber", change.part.into()),
         ("sequencer", format!("{:016X}", event.sequencer).into()),
     ];
+
     fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
-fn time(event: &Event) -> String {
+fn event_time(event: &Event) -> String {
     format!("{}{:03}Z", document_date(event.time).trim_end_matches("000Z"), event.time.0 % 1_000)
 }
 
@@ -97,7 +105,7 @@ fn request_id(event: &Event) -> String {
     )
 }
 
-/// S3 encodes a key like a field of a form, but keeps its slashes.
+/// Encodes an object key as S3 does in events: like an HTML form field, except that slashes are kept.
 fn form_encoded(key: &str) -> String {
     let mut encoded = String::with_capacity(key.len());
     for byte in key.bytes() {
@@ -107,5 +115,6 @@ fn form_encoded(key: &str) -> String {
             _ => encoded.extend(["%", &hex::encode_upper([byte])]),
         }
     }
+
     encoded
 }

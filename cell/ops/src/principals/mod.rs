@@ -1,6 +1,7 @@
-//! The users and roles that policies of buckets, roles and keys name: for clients by ARN, in a stored policy also by unique id.
+//! Converts the users and roles in bucket, trust and key policies between two forms. Clients see only their ARNs,
+//! whereas a stored policy also records their unique ids.
 //!
-//! So a policy means the same user after a rename, and nobody once that user is deleted.
+//! A policy therefore still applies to the same user after a rename, and to no user once that user is deleted.
 
 mod remote;
 
@@ -13,40 +14,47 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::{InvalidPolicy, Policy, with_arns, with_ids};
-use bulkhead_replica::Reader;
+use bulkhead_raft_store::Reader;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// The text to store of a policy that replaces the stored text `previous`. It is final only if `remote` has no
-/// lookups to make afterwards.
+/// Returns the stored form of a policy that replaces the stored text `previous`. Principals in other cells may have to
+/// be looked up first: if `remote_ids` has pending lookups afterwards, run them and call this function again.
 ///
 /// # Errors
-/// `MalformedPolicy` when it names a user or a role that does not exist, or has what only older versions have stored.
-pub fn to_store<R: Reader>(
+/// Fails with `MalformedPolicy` if the policy refers to a user or a role that does not exist, or contains something
+/// that only older builds accepted.
+pub fn to_stored_form<R: Reader>(
     view: &IndexView<R>,
     policy: &Policy,
     previous: &str,
-    remote: &RemoteIds,
+    remote_ids: &RemoteIds,
 ) -> Result<String, OpError> {
     policy.check_new().map_err(malformed)?;
     with_ids(policy.document(), |arn| {
-        // Federated users are nothing but a name.
+        // Federated users have only a name and no unique id.
         if arn.contains(":federated-user/") && !arn.contains(' ') {
             return Ok(None);
         }
-        let member = Member::parse(arn).ok_or_else(|| missing(arn))?;
-        if is_remote(view, member.account)? {
-            return remote.id_of(member.account, arn, policy, previous);
+
+        let principal = PrincipalArn::parse(arn).ok_or_else(|| missing_principal(arn))?;
+        if is_remote(view, principal.account)? {
+            return remote_ids.resolve_id(principal.account, arn, policy, previous);
         }
-        Ok(Some(id_of(view, &member, arn)?.ok_or_else(|| missing(arn))?))
+        Ok(Some(unique_id(view, &principal, arn)?.ok_or_else(|| missing_principal(arn))?))
     })
 }
 
-/// The same for a call.
+/// Like [`to_stored_form`], but also looks up principals in other cells.
 ///
 /// # Errors
-/// As [`to_store`].
-pub async fn stored(cell: &NodeContext, caller: &Caller, policy: &Policy, previous: &str) -> Result<String, OpError> {
-    with_lookup(cell, caller, |view, remote| to_store(view, policy, previous, remote)).await
+/// Fails like [`to_stored_form`].
+pub async fn resolve_for_storage(
+    cell: &NodeContext,
+    caller: &Caller,
+    policy: &Policy,
+    previous: &str,
+) -> Result<String, OpError> {
+    with_lookup(cell, caller, |view, remote_ids| to_stored_form(view, policy, previous, remote_ids)).await
 }
 
 async fn with_lookup(
@@ -54,98 +62,110 @@ async fn with_lookup(
     caller: &Caller,
     convert: impl Fn(&IndexView, &RemoteIds) -> Result<String, OpError>,
 ) -> Result<String, OpError> {
-    let remote = RemoteIds::default();
-    let text = convert(&cell.view(caller).await?, &remote)?;
-    if remote.is_complete() {
+    let remote_ids = RemoteIds::default();
+    let text = convert(&cell.view(caller).await?, &remote_ids)?;
+    if remote_ids.is_complete() {
         return Ok(text);
     }
-    remote.look_up(cell, caller).await;
-    convert(&cell.view(caller).await?, &remote)
+    remote_ids.look_up(cell, caller).await;
+    convert(&cell.view(caller).await?, &remote_ids)
 }
 
-/// A stored policy as clients read it, for a call.
+/// Renders a stored policy as clients see it, looking up principals in other cells.
 ///
 /// # Errors
-/// When the index cannot be read.
-pub async fn shown(cell: &NodeContext, caller: &Caller, stored: &str) -> Result<String, OpError> {
-    with_lookup(cell, caller, |view, remote| Shown::new(view).with_remote(remote).policy(stored)).await
+/// Fails if the index cannot be read.
+pub async fn render_policy(cell: &NodeContext, caller: &Caller, stored_text: &str) -> Result<String, OpError> {
+    with_lookup(cell, caller, |view, remote_ids| PolicyRenderer::new(view).with_remote(remote_ids).render(stored_text))
+        .await
 }
 
 /// The error for a policy that is not valid.
-pub fn malformed(why: InvalidPolicy) -> OpError {
-    IdentityError::MalformedPolicy(format!("The policy is not valid: {why}.")).into()
+pub fn malformed(error: InvalidPolicy) -> OpError {
+    IdentityError::MalformedPolicy(format!("The policy is not valid: {error}.")).into()
 }
 
 fn is_remote<R: Reader>(view: &IndexView<R>, account: AccountId) -> Result<bool, OpError> {
     Ok(view.account(account)?.is_none() || view.is_withheld(account)?)
 }
 
-fn missing(arn: &str) -> OpError {
+fn missing_principal(arn: &str) -> OpError {
     malformed(InvalidPolicy(format!("the principal {arn} does not exist")))
 }
 
-/// The unique ids of those `arns` that exist in an account.
+/// Returns the unique ids of those `arns` that exist in an account.
 ///
 /// # Errors
-/// When the index cannot be read.
-pub fn ids_of(view: &IndexView, account: AccountId, arns: Vec<String>) -> Result<BTreeMap<String, String>, OpError> {
+/// Fails if the index cannot be read.
+pub fn unique_ids(
+    view: &IndexView,
+    account: AccountId,
+    arns: Vec<String>,
+) -> Result<BTreeMap<String, String>, OpError> {
     let mut ids = BTreeMap::new();
     for arn in arns {
-        if let Some(member) = Member::parse(&arn).filter(|member| member.account == account)
-            && let Some(id) = id_of(view, &member, &arn)?
+        if let Some(principal) = PrincipalArn::parse(&arn).filter(|principal| principal.account == account)
+            && let Some(id) = unique_id(view, &principal, &arn)?
         {
             ids.insert(arn, id);
         }
     }
+
     Ok(ids)
 }
 
-fn id_of<R: Reader>(view: &IndexView<R>, member: &Member<'_>, arn: &str) -> Result<Option<String>, OpError> {
-    let found = view.identity(member.account, member.kind, member.name)?.map(Found::from);
-    Ok(found.filter(|found| member.arn(found) == arn).map(|found| member.id(&found.id)))
+fn unique_id<R: Reader>(
+    view: &IndexView<R>,
+    principal: &PrincipalArn<'_>,
+    arn: &str,
+) -> Result<Option<String>, OpError> {
+    let summary = view.identity(principal.account, principal.kind, principal.name)?.map(IdentitySummary::from);
+    Ok(summary.filter(|summary| principal.arn(summary) == arn).map(|summary| principal.id(&summary.id)))
 }
 
-/// What the ARN of a principal names.
-struct Member<'a> {
+/// The parsed ARN of a principal.
+struct PrincipalArn<'a> {
     account: AccountId,
     kind: IdentityKind,
     /// `user`, `role` or `assumed-role`
-    what: &'a str,
+    resource_type: &'a str,
     name: &'a str,
-    /// Of a role.
+    /// The session name, for an assumed role.
     session: Option<&'a str>,
 }
 
-impl<'a> Member<'a> {
-    /// `None` if there is no such thing in any account.
+impl<'a> PrincipalArn<'a> {
+    /// Returns `None` if the ARN cannot refer to a user, role or session in any account.
     fn parse(arn: &'a str) -> Option<Self> {
         let (account, path) = arn.splitn(5, ':').nth(4)?.split_once(':')?;
-        let (what, path) = path.split_once('/')?;
-        let last = path.rsplit('/').next()?;
-        let (kind, name, session) = match what {
-            "user" => (IdentityKind::User, last, None),
-            "role" => (IdentityKind::Role, last, None),
+        let (resource_type, path) = path.split_once('/')?;
+        let last_segment = path.rsplit('/').next()?;
+        let (kind, name, session) = match resource_type {
+            "user" => (IdentityKind::User, last_segment, None),
+            "role" => (IdentityKind::Role, last_segment, None),
             "assumed-role" => {
                 let (role, session) = path.split_once('/')?;
                 (IdentityKind::Role, role, Some(session))
             }
             _ => return None,
         };
-        // Names have no spaces, and in a stored policy the id follows behind one.
-        Some(Self { account: account.parse().ok()?, kind, what, name, session }).filter(|_| !arn.contains(' '))
+
+        // Reject ARNs with spaces. Names never contain one, and a stored policy uses a space to separate the ARN from
+        // the id.
+        Some(Self { account: account.parse().ok()?, kind, resource_type, name, session }).filter(|_| !arn.contains(' '))
     }
 
-    /// Its ARN, if it is `found`.
-    fn arn(&self, found: &Found) -> String {
-        let Self { account, what, .. } = self;
-        let Found { path, name, .. } = found;
+    /// Returns the principal's ARN, using the path and name in `summary`.
+    fn arn(&self, summary: &IdentitySummary) -> String {
+        let Self { account, resource_type, .. } = self;
+        let IdentitySummary { path, name, .. } = summary;
         match self.session {
-            Some(session) => format!("arn:aws:sts::{account}:{what}/{name}/{session}"),
-            None => format!("arn:aws:iam::{account}:{what}{path}{name}"),
+            Some(session) => format!("arn:aws:sts::{account}:{resource_type}/{name}/{session}"),
+            None => format!("arn:aws:iam::{account}:{resource_type}{path}{name}"),
         }
     }
 
-    /// Its unique id, with `id` as that of the user or the role.
+    /// Returns the principal's unique id, given the `id` of its user or role.
     fn id(&self, id: &str) -> String {
         self.session.map_or_else(|| id.to_owned(), |session| format!("{id}:{session}"))
     }
@@ -153,68 +173,71 @@ impl<'a> Member<'a> {
 
 /// A user or a role.
 #[derive(Clone)]
-struct Found {
+struct IdentitySummary {
     id: String,
     path: String,
     name: String,
 }
 
-impl From<Identity> for Found {
+impl From<Identity> for IdentitySummary {
     fn from(Identity { id, path, name, .. }: Identity) -> Self {
         Self { id, path, name }
     }
 }
 
-/// Today's ARNs of the principals in stored policies.
-pub struct Shown<'v, R> {
+/// Renders stored policies with the current ARNs of their principals.
+pub struct PolicyRenderer<'v, R> {
     view: &'v IndexView<R>,
-    /// The users and roles of the accounts that were searched, by id. Only needed once one has another name or is gone.
-    found: HashMap<String, Found>,
-    searched: HashSet<AccountId>,
-    remote: Option<&'v RemoteIds>,
+    /// The users and roles of the searched accounts, by id. Needed only when a principal has been renamed or deleted.
+    identities_by_id: HashMap<String, IdentitySummary>,
+    searched_accounts: HashSet<AccountId>,
+    remote_ids: Option<&'v RemoteIds>,
 }
 
-impl<'v, R: Reader> Shown<'v, R> {
+impl<'v, R: Reader> PolicyRenderer<'v, R> {
     pub fn new(view: &'v IndexView<R>) -> Self {
-        Self { view, found: HashMap::new(), searched: HashSet::new(), remote: None }
+        Self { view, identities_by_id: HashMap::new(), searched_accounts: HashSet::new(), remote_ids: None }
     }
 
     #[must_use]
-    pub fn with_remote(self, remote: &'v RemoteIds) -> Self {
-        Self { remote: Some(remote), ..self }
+    pub fn with_remote(self, remote_ids: &'v RemoteIds) -> Self {
+        Self { remote_ids: Some(remote_ids), ..self }
     }
 
-    /// A stored policy as clients read it. Principals that are gone have their unique id instead of an ARN.
+    /// Renders a stored policy as clients see it. Deleted principals appear as their unique id instead of an ARN.
     ///
     /// # Errors
-    /// When the index cannot be read.
-    pub fn policy(&mut self, stored: &str) -> Result<String, OpError> {
-        with_arns(stored, |arn, id| self.arn(arn, id))
+    /// Fails if the index cannot be read.
+    pub fn render(&mut self, stored_text: &str) -> Result<String, OpError> {
+        with_arns(stored_text, |arn, id| self.arn(arn, id))
     }
 
     fn arn(&mut self, arn: &str, id: &str) -> Result<String, OpError> {
-        let Some(member) = Member::parse(arn) else { return Ok(id.to_owned()) };
-        if is_remote(self.view, member.account)? {
-            let is_outdated = self.remote.is_some_and(|remote| remote.is_outdated(member.account, arn, id));
+        let Some(principal) = PrincipalArn::parse(arn) else { return Ok(id.to_owned()) };
+        if is_remote(self.view, principal.account)? {
+            let is_outdated =
+                self.remote_ids.is_some_and(|remote_ids| remote_ids.is_outdated(principal.account, arn, id));
             return Ok(if is_outdated { id } else { arn }.to_owned());
         }
-        let own_id = id.split(':').next().unwrap_or(id);
-        let same_name = self.view.identity(member.account, member.kind, member.name)?.map(Found::from);
-        let found = match same_name.filter(|found| found.id == own_id) {
-            Some(found) => Some(found),
-            None => self.search(member.account, own_id)?,
+
+        let identity_id = id.split(':').next().unwrap_or(id);
+        let identity_with_name =
+            self.view.identity(principal.account, principal.kind, principal.name)?.map(IdentitySummary::from);
+        let summary = match identity_with_name.filter(|summary| summary.id == identity_id) {
+            Some(summary) => Some(summary),
+            None => self.find_by_id(principal.account, identity_id)?,
         };
-        Ok(found.map_or_else(|| id.to_owned(), |found| member.arn(&found)))
+        Ok(summary.map_or_else(|| id.to_owned(), |summary| principal.arn(&summary)))
     }
 
-    fn search(&mut self, account: AccountId, id: &str) -> Result<Option<Found>, OpError> {
-        if self.searched.insert(account) {
+    fn find_by_id(&mut self, account: AccountId, id: &str) -> Result<Option<IdentitySummary>, OpError> {
+        if self.searched_accounts.insert(account) {
             for kind in [IdentityKind::User, IdentityKind::Role] {
-                let all = self.view.identities(account, kind)?.into_iter().map(Found::from);
-                self.found.extend(all.map(|found| (found.id.clone(), found)));
+                let identities = self.view.identities(account, kind)?.into_iter().map(IdentitySummary::from);
+                self.identities_by_id.extend(identities.map(|summary| (summary.id.clone(), summary)));
             }
         }
-        Ok(self.found.get(id).cloned())
+        Ok(self.identities_by_id.get(id).cloned())
     }
 }
 
@@ -224,13 +247,13 @@ mod tests {
     use bulkhead_cell_index::{
         command::Command,
         identity::{IdentityChange, Role},
-        testing::{World, account},
+        testing::{TestIndex, account},
     };
     use bulkhead_model::Timestamp;
-    use bulkhead_policy::{Caller::Known, Identity as Who, NoValues, Policies, Request, decide};
+    use bulkhead_policy::{Caller::Authenticated, Identity as CallerIdentity, NoValues, Policies, Request, decide};
 
     /// Creates a user or a role, or replaces the one of this name.
-    fn put(world: &mut World, kind: IdentityKind, [id, path, name]: [&str; 3]) {
+    fn put(test_index: &mut TestIndex, kind: IdentityKind, [id, path, name]: [&str; 3]) {
         let role = Role { trust: String::new(), description: None, session_seconds_max: 3_600 };
         let identity = Identity {
             name: name.into(),
@@ -243,23 +266,24 @@ mod tests {
             groups: Vec::new(),
             role: Some(role).filter(|_| kind == IdentityKind::Role),
         };
-        change(world, IdentityChange::Identity { kind, name: name.into(), identity: Some(identity) });
+
+        change(test_index, IdentityChange::Identity { kind, name: name.into(), identity: Some(identity) });
     }
 
-    fn delete(world: &mut World, kind: IdentityKind, name: &str) {
-        change(world, IdentityChange::Identity { kind, name: name.into(), identity: None });
+    fn delete(test_index: &mut TestIndex, kind: IdentityKind, name: &str) {
+        change(test_index, IdentityChange::Identity { kind, name: name.into(), identity: None });
     }
 
-    fn change(world: &mut World, change: IdentityChange) {
-        let revision = world.view().identities_revision(account(1)).expect("memory does not fail");
-        world.must(Command::ChangeIdentities { account: account(1), revision, changes: vec![change] });
+    fn change(test_index: &mut TestIndex, change: IdentityChange) {
+        let revision = test_index.view().identities_revision(account(1)).expect("the in-memory index is readable");
+        test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes: vec![change] });
     }
 
-    fn world() -> World {
-        let mut world = World::new();
-        put(&mut world, IdentityKind::User, ["AIDA1", "/", "bob"]);
-        put(&mut world, IdentityKind::Role, ["AROA1", "/app/", "reader"]);
-        world
+    fn index_with_user_and_role() -> TestIndex {
+        let mut test_index = TestIndex::new();
+        put(&mut test_index, IdentityKind::User, ["AIDA1", "/", "bob"]);
+        put(&mut test_index, IdentityKind::Role, ["AROA1", "/app/", "reader"]);
+        test_index
     }
 
     fn policy(principals: &[String]) -> Policy {
@@ -267,87 +291,98 @@ mod tests {
         let text = format!(
             r#"{{"Statement": {{"Effect": "Allow", "Principal": {{"AWS": ["{principals}"]}}, "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*"}}}}"#
         );
-        Policy::of_bucket(&text, "b").expect("valid")
+        Policy::for_bucket(&text, "b").expect("valid")
     }
 
-    /// Bob, a session of the role, another session of it, and somebody of another cell.
-    fn all() -> [String; 4] {
-        let own = account(1);
-        let other = account(7);
+    /// Returns the ARNs of Bob, the role, one session of the role, and a user in another cell.
+    fn all_principals() -> [String; 4] {
+        let local_account = account(1);
+        let remote_account = account(7);
         [
-            format!("arn:aws:iam::{own}:user/bob"),
-            format!("arn:aws:iam::{own}:role/app/reader"),
-            format!("arn:aws:sts::{own}:assumed-role/reader/job"),
-            format!("arn:aws:iam::{other}:user/far"),
+            format!("arn:aws:iam::{local_account}:user/bob"),
+            format!("arn:aws:iam::{local_account}:role/app/reader"),
+            format!("arn:aws:sts::{local_account}:assumed-role/reader/job"),
+            format!("arn:aws:iam::{remote_account}:user/far"),
         ]
     }
 
-    fn allows(stored: &str, who: Who) -> bool {
-        let policy = Policy::of_bucket(stored, "b").expect("it was valid");
+    fn allows(stored_text: &str, identity: CallerIdentity) -> bool {
+        let policy = Policy::for_bucket(stored_text, "b").expect("the stored policy is valid");
         let resource = "arn:aws:s3:::b/k";
         let owner = account(1);
-        let request = Request { caller: &Known(who), action: "s3:GetObject", resource, owner, values: &NoValues };
+        let request =
+            Request { caller: &Authenticated(identity), action: "s3:GetObject", resource, owner, values: &NoValues };
         decide(&request, Policies { identity: &[], session: None, resource: Some(&policy) }).allowed
     }
 
-    fn user([id, path, name]: [&str; 3]) -> Who {
-        Who::User { account: account(1), path: path.into(), name: name.into(), id: id.into() }
+    fn user([id, path, name]: [&str; 3]) -> CallerIdentity {
+        CallerIdentity::User { account: account(1), path: path.into(), name: name.into(), id: id.into() }
     }
 
-    fn session(id: &str, session: &str) -> Who {
+    fn session(id: &str, session: &str) -> CallerIdentity {
         let path = "/app/".into();
         let role = "reader".into();
         let id = Some(id.to_owned());
-        Who::Session { account: account(1), path, role, id, session: session.into() }
+        CallerIdentity::Session { account: account(1), path, role, id, session: session.into() }
     }
 
     #[test]
-    fn a_stored_policy_means_those_whom_its_names_meant_then() {
-        let world = world();
-        let [bob, role, job, _] = all();
-        for (names, who, expected) in [
+    fn stored_policy_matches_principals_by_unique_id() {
+        let test_index = index_with_user_and_role();
+        let [bob, role, job_session, _] = all_principals();
+        for (principal_arn, identity, expected) in [
             (&bob, user(["AIDA1", "/", "bob"]), true),
             (&bob, user(["AIDA1", "/x/", "robert"]), true),
             (&bob, user(["AIDA2", "/", "bob"]), false),
             (&role, session("AROA1", "any"), true),
             (&role, session("AROA2", "any"), false),
-            (&job, session("AROA1", "job"), true),
-            (&job, session("AROA1", "any"), false),
-            (&job, session("AROA2", "job"), false),
+            (&job_session, session("AROA1", "job"), true),
+            (&job_session, session("AROA1", "any"), false),
+            (&job_session, session("AROA2", "job"), false),
         ] {
-            let sent = policy(std::slice::from_ref(names));
-            let stored = to_store(&world.view(), &sent, "", &RemoteIds::default()).expect("they exist");
-            assert_eq!(allows(&stored, who.clone()), expected, "{names} {who:?}");
-            // Versions without ids have stored what was sent. That goes on by name.
-            let is_of_name = who.arn() == **names || who.principal_arn() == **names;
-            assert_eq!(allows(sent.document(), who.clone()), is_of_name, "{names} {who:?}");
+            let submitted_policy = policy(std::slice::from_ref(principal_arn));
+            let stored_text = to_stored_form(&test_index.view(), &submitted_policy, "", &RemoteIds::default())
+                .expect("the principals exist");
+            assert_eq!(allows(&stored_text, identity.clone()), expected, "{principal_arn} {identity:?}");
+
+            // Older builds stored the policy as it was sent, without ids. Such a policy still matches by name.
+            let matches_by_name = identity.arn() == **principal_arn || identity.principal_arn() == **principal_arn;
+            assert_eq!(
+                allows(submitted_policy.document(), identity.clone()),
+                matches_by_name,
+                "{principal_arn} {identity:?}"
+            );
         }
     }
 
     #[test]
-    fn clients_read_todays_arns_and_the_ids_of_those_who_are_gone() {
-        let mut world = world();
-        let sent = policy(&all());
-        let stored = to_store(&world.view(), &sent, "", &RemoteIds::default()).expect("they exist");
-        let shown = |world: &World| Shown::new(&world.view()).policy(&stored).expect("memory does not fail");
-        assert_eq!(shown(&world), sent.document());
+    fn rendered_policy_has_current_arns_and_ids_of_deleted_principals() {
+        let mut test_index = index_with_user_and_role();
+        let submitted_policy = policy(&all_principals());
+        let stored_text = to_stored_form(&test_index.view(), &submitted_policy, "", &RemoteIds::default())
+            .expect("the principals exist");
+        let render = |test_index: &TestIndex| {
+            PolicyRenderer::new(&test_index.view()).render(&stored_text).expect("the in-memory index is readable")
+        };
+        assert_eq!(render(&test_index), submitted_policy.document());
 
-        delete(&mut world, IdentityKind::User, "bob");
-        put(&mut world, IdentityKind::User, ["AIDA1", "/x/", "robert"]);
-        put(&mut world, IdentityKind::User, ["AIDA2", "/", "bob"]);
-        assert_eq!(shown(&world), sent.document().replace("user/bob", "user/x/robert"));
+        delete(&mut test_index, IdentityKind::User, "bob");
+        put(&mut test_index, IdentityKind::User, ["AIDA1", "/x/", "robert"]);
+        put(&mut test_index, IdentityKind::User, ["AIDA2", "/", "bob"]);
+        assert_eq!(render(&test_index), submitted_policy.document().replace("user/bob", "user/x/robert"));
 
-        delete(&mut world, IdentityKind::User, "robert");
-        put(&mut world, IdentityKind::Role, ["AROA2", "/app/", "reader"]);
-        let gone = all().into_iter().zip(["AIDA1", "AROA1", "AROA1:job"]);
-        let expected = gone.fold(sent.document().to_owned(), |text, (arn, id)| text.replace(&arn, id));
-        assert_eq!(shown(&world), expected);
+        delete(&mut test_index, IdentityKind::User, "robert");
+        put(&mut test_index, IdentityKind::Role, ["AROA2", "/app/", "reader"]);
+        let arns_and_ids = all_principals().into_iter().zip(["AIDA1", "AROA1", "AROA1:job"]);
+        let expected =
+            arns_and_ids.fold(submitted_policy.document().to_owned(), |text, (arn, id)| text.replace(&arn, id));
+        assert_eq!(render(&test_index), expected);
     }
 
     #[test]
-    fn whoever_does_not_exist_is_refused_by_name() {
-        let world = world();
-        let own = account(1);
+    fn nonexistent_principal_is_rejected_with_its_arn() {
+        let test_index = index_with_user_and_role();
+        let local_account = account(1);
         for path in [
             "iam::A:user/eve",
             "iam::A:user/x/bob",
@@ -357,12 +392,17 @@ mod tests {
             "sts::A:assumed-role/other/job",
             "sts::A:assumed-role/reader",
         ] {
-            let arn = format!("arn:aws:{path}").replace('A', &own.to_string());
-            let refused = to_store(&world.view(), &policy(std::slice::from_ref(&arn)), "", &RemoteIds::default())
-                .expect_err(path);
-            assert!(matches!(&refused, OpError::Identity(IdentityError::MalformedPolicy(why)) if why.contains(&arn)));
+            let arn = format!("arn:aws:{path}").replace('A', &local_account.to_string());
+            let error =
+                to_stored_form(&test_index.view(), &policy(std::slice::from_ref(&arn)), "", &RemoteIds::default())
+                    .expect_err(path);
+            assert!(matches!(&error, OpError::Identity(IdentityError::MalformedPolicy(error)) if error.contains(&arn)));
         }
-        let foreign = policy(&[format!("arn:aws:iam::{}:user/eve AIDA1", account(7))]);
-        assert!(to_store(&world.view(), &foreign, "", &RemoteIds::default()).is_err(), "only stored policies have ids");
+
+        let policy_with_id = policy(&[format!("arn:aws:iam::{}:user/eve AIDA1", account(7))]);
+        assert!(
+            to_stored_form(&test_index.view(), &policy_with_id, "", &RemoteIds::default()).is_err(),
+            "a submitted policy must not contain unique ids"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Validates the body and the attributes of a message. Errors have the names of SQS, and never quote a body or a value.
+//! Validates the body and the attributes of a message. Errors use the SQS error codes, and never quote a body or a
+//! value.
 
 use super::content::{Attribute, Content};
 use crate::OpError;
@@ -7,12 +8,14 @@ use bulkhead_cell_limits::sqs::{ATTRIBUTE_NAME_BYTES_MAX, MESSAGE_ATTRIBUTES_MAX
 impl Content {
     /// The bytes that count towards the size limit: the body, and the name, type and value of each attribute.
     pub fn size(&self) -> usize {
-        let of_attribute = |(name, it): (&String, &Attribute)| name.len() + it.data_type.len() + it.value.len();
-        self.body.len() + self.attributes.iter().map(of_attribute).sum::<usize>()
+        let attribute_size =
+            |(name, attribute): (&String, &Attribute)| name.len() + attribute.data_type.len() + attribute.value.len();
+        self.body.len() + self.attributes.iter().map(attribute_size).sum::<usize>()
     }
 
     /// # Errors
-    /// `MissingParameter` for an empty body, `InvalidMessageContents` for a forbidden character in it, and otherwise `InvalidParameterValue`.
+    /// Fails with `MissingParameter` for an empty body, `InvalidMessageContents` for a forbidden character in the body,
+    /// and `InvalidParameterValue` for any other problem.
     pub fn check(&self, bytes_max: usize) -> Result<(), OpError> {
         let size = self.size();
         let count = self.attributes.len();
@@ -22,20 +25,27 @@ impl Content {
                 message: "The message body must not be empty.".into(),
             });
         }
+
         if size > bytes_max {
-            return Err(invalid(format!(
+            return Err(invalid_parameter(format!(
                 "The message has {size} bytes, including its attributes. The limit is {bytes_max} bytes."
             )));
         }
-        if let Some(code) = forbidden_character(&self.body) {
+
+        if let Some(code_point) = forbidden_character(&self.body) {
             let message = format!(
-                "The message body contains the forbidden character U+{code:04X}. Encode binary data, for example in Base64."
+                "The message body contains the forbidden character U+{code_point:04X}. Encode binary data, for example \
+                 in Base64."
             );
             return Err(OpError::Messaging { code: "InvalidMessageContents", message });
         }
+
         if count > MESSAGE_ATTRIBUTES_MAX {
-            return Err(invalid(format!("The message has {count} attributes. The limit is {MESSAGE_ATTRIBUTES_MAX}.")));
+            return Err(invalid_parameter(format!(
+                "The message has {count} attributes. The limit is {MESSAGE_ATTRIBUTES_MAX}."
+            )));
         }
+
         self.attributes.iter().try_for_each(|(name, attribute)| check_name(name).and_then(|()| attribute.check(name)))
     }
 }
@@ -50,23 +60,25 @@ impl Attribute {
     }
 
     /// # Errors
-    /// `InvalidParameterValue` if the type is unknown or the value does not match it.
+    /// Fails with `InvalidParameterValue` if the type is unknown or the value does not match it.
     pub fn check(&self, name: &str) -> Result<(), OpError> {
         let data_type = &self.data_type;
-        let is_type = data_type.len() <= ATTRIBUTE_NAME_BYTES_MAX
+        let is_valid_type = data_type.len() <= ATTRIBUTE_NAME_BYTES_MAX
             && !data_type.ends_with('.')
             && forbidden_character(data_type).is_none();
         let text = || std::str::from_utf8(&self.value);
+
         let problem = match self.base_type() {
             "String" | "Number" | "Binary" if self.value.is_empty() => "has no value of its type",
             "String" if !text().is_ok_and(|text| forbidden_character(text).is_none()) => {
                 "contains a forbidden character. Use the type Binary"
             }
             "Number" if !text().is_ok_and(is_number) => "is not a number of at most 38 digits between 1e-128 and 1e126",
-            "String" | "Number" | "Binary" if is_type => return Ok(()),
+            "String" | "Number" | "Binary" if is_valid_type => return Ok(()),
             _ => "has an invalid DataType. Use String, Number or Binary, optionally followed by a period and a label",
         };
-        Err(invalid(format!("The message attribute {name} {problem}.")))
+
+        Err(invalid_parameter(format!("The message attribute {name} {problem}.")))
     }
 }
 
@@ -77,9 +89,10 @@ fn check_name(name: &str) -> Result<(), OpError> {
     if name.len() <= ATTRIBUTE_NAME_BYTES_MAX && !is_reserved && name.split('.').all(is_word) {
         return Ok(());
     }
-    Err(invalid(format!(
-        "The message attribute name {name:?} is invalid. Use up to {ATTRIBUTE_NAME_BYTES_MAX} letters, digits, hyphens and underscores, with single \
-         periods between them. The prefixes AWS. and Amazon. are reserved."
+
+    Err(invalid_parameter(format!(
+        "The message attribute name {name:?} is invalid. Use up to {ATTRIBUTE_NAME_BYTES_MAX} letters, digits, hyphens \
+         and underscores, with single periods between them. The prefixes AWS. and Amazon. are reserved."
     )))
 }
 
@@ -94,16 +107,17 @@ fn is_word(text: &str) -> bool {
 }
 
 /// Whether the text is valid as the name of a queue, or as the id of an entry in a batch.
-pub fn is_name(text: &str) -> bool {
+pub fn is_valid_name(text: &str) -> bool {
     text.len() <= NAME_BYTES_MAX && is_word(text)
 }
 
-/// The code point of the first character that XML does not allow. The query protocol could not return such a text.
+/// Returns the code point of the first character that XML does not allow. Such characters are rejected because the XML
+/// responses of the query protocol could not contain them.
 pub fn forbidden_character(text: &str) -> Option<u32> {
     text.chars().find(|c| !matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)).map(u32::from)
 }
 
-/// The error `InvalidParameterValue`.
-pub fn invalid(message: impl Into<String>) -> OpError {
+/// Builds an `InvalidParameterValue` error.
+pub fn invalid_parameter(message: impl Into<String>) -> OpError {
     OpError::Messaging { code: "InvalidParameterValue", message: message.into() }
 }

@@ -1,7 +1,8 @@
-//! Stops and resumes the deliveries to a queue or topic when its policy changes.
+//! Maintains the list of blocked sources of each queue and topic: the buckets and topics whose messages must not be
+//! delivered to it. The list is recomputed when the policy or the tags of the queue or topic change.
 
 use super::access::{self, Notifier, Resource, Service};
-use crate::{Caller, NodeContext, OpError, identities::Edit};
+use crate::{Caller, NodeContext, OpError, identities::IdentityEdit};
 use bulkhead_cell_index::{
     copy,
     format::V15,
@@ -11,64 +12,76 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 
-pub(crate) fn update(cell: &NodeContext, caller: &Caller, edit: &mut Edit<'_>) -> Result<(), OpError> {
+pub(crate) fn update_blocked_sources(
+    cell: &NodeContext,
+    caller: &Caller,
+    edit: &mut IdentityEdit<'_>,
+) -> Result<(), OpError> {
     let view = edit.view;
     for change in edit.changes.iter_mut().filter(|_| edit.format >= V15) {
         if let IdentityChange::Queue { name, queue: Some(new) } = change {
             let old = keys::queues::queue(edit.account, name).get(view.reader())?;
             let old = old.as_ref().map_or(Resource::named(Service::Sqs, name), Resource::from);
-            let to = Destination::Queue(name.clone());
-            if let Some(sources) = after_change(cell, caller, view, &to, old, (&*new).into())? {
+            let destination = Destination::Queue(name.clone());
+            if let Some(sources) = blocked_sources(cell, caller, view, &destination, old, (&*new).into())? {
                 blocked::set(&mut new.attributes, &sources);
             }
         } else if let IdentityChange::Topic { name, topic: Some(new) } = change {
             let old = keys::queues::topic(edit.account, name).get(view.reader())?;
             let old = old.as_ref().map_or(Resource::named(Service::Sns, name), Resource::from);
-            let to = Destination::Topic(name.clone());
-            if let Some(sources) = after_change(cell, caller, view, &to, old, (&*new).into())? {
+            let destination = Destination::Topic(name.clone());
+            if let Some(sources) = blocked_sources(cell, caller, view, &destination, old, (&*new).into())? {
                 blocked::set(&mut new.attributes, &sources);
             }
         }
     }
+
     Ok(())
 }
 
-/// The sources that are denied, or were allowed once and no longer are. A source that no policy has allowed
-/// relies on the permission of the user who connected it. `None` if the list cannot have changed.
-fn after_change(
+/// Returns the sources that the new policy explicitly denies, or that an earlier policy allowed and the new one does
+/// not. A source that no policy ever allowed is not blocked, because it was authorised by the permissions of the user
+/// who connected it. Returns `None` if neither the policy nor the tags have changed.
+fn blocked_sources(
     cell: &NodeContext,
     caller: &Caller,
     view: &IndexView,
-    to: &Destination,
+    destination: &Destination,
     old: Resource<'_>,
     new: Resource<'_>,
 ) -> Result<Option<Vec<String>>, OpError> {
-    if old.decides_like(&new) {
+    if old.has_same_policy_inputs(&new) {
         return Ok(None);
     }
 
     let mut sources = Vec::new();
     for (name, bucket) in copy::buckets(view.reader(), caller.account)? {
         let rules = keys::buckets::notifications(bucket.id).get(view.reader())?.unwrap_or_default();
-        if rules.0.iter().any(|rule| rule.destination == *to) {
+        if rules.0.iter().any(|rule| rule.destination == *destination) {
             sources.push((Notifier::S3, format!("arn:aws:s3:::{name}")));
         }
     }
+
     for topic in read::topics(view.reader(), caller.account)? {
-        let mut queues = topic.subscriptions.iter().flat_map(|one| one.dead_letter_queue.iter().chain([&one.queue]));
-        if queues.any(|queue| matches!(to, Destination::Queue(name) if name == queue)) {
+        let mut queues = topic
+            .subscriptions
+            .iter()
+            .flat_map(|subscription| subscription.dead_letter_queue.iter().chain([&subscription.queue]));
+        if queues.any(|queue| matches!(destination, Destination::Queue(name) if name == queue)) {
             sources.push((Notifier::Sns, access::arn(cell, caller.account, Service::Sns, &topic.name)));
         }
     }
 
-    let mut names = Vec::new();
+    let mut blocked_names = Vec::new();
     for (service, arn) in sources {
-        let decision = access::decide_for_service(cell, caller, service, &arn, new)?;
-        let before = access::decide_for_service(cell, caller, service, &arn, old)?;
-        let needs_policy = before.allowed || old.blocks(service, &arn) && !before.is_explicit_deny();
-        if decision.is_explicit_deny() || needs_policy && !decision.allowed {
-            names.push(access::source_name(service, &arn));
+        let new_decision = access::decide_for_service(cell, caller, service, &arn, new)?;
+        let old_decision = access::decide_for_service(cell, caller, service, &arn, old)?;
+        let needs_policy =
+            old_decision.allowed || old.is_source_blocked(service, &arn) && !old_decision.is_explicit_deny();
+        if new_decision.is_explicit_deny() || needs_policy && !new_decision.allowed {
+            blocked_names.push(access::source_name(service, &arn));
         }
     }
-    Ok(Some(names))
+
+    Ok(Some(blocked_names))
 }

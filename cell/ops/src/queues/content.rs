@@ -1,6 +1,6 @@
 //! The part of a message that its sender provides, and its encryption.
 
-use crate::{OpError, encryption::OpenKey};
+use crate::{OpError, encryption::UnwrappedKey};
 use bulkhead_cell_index::{
     format::{self, V14},
     seal::CellKey,
@@ -16,7 +16,7 @@ const SALT_BYTES: usize = 16;
 pub struct Content {
     pub body: String,
     pub attributes: BTreeMap<String, Attribute>,
-    /// Other values by their names in SQS or SNS, such as `SenderId`, `AWSTraceHeader` and `Subject`.
+    /// The system attributes, by their names in SQS or SNS, such as `SenderId`, `AWSTraceHeader` and `Subject`.
     pub system: BTreeMap<String, String>,
 }
 
@@ -28,29 +28,31 @@ pub struct Attribute {
     pub value: Bytes,
 }
 
-bulkhead_replica::records! {
+bulkhead_raft_store::records! {
     V14;
     Content => "the content of a message";
 }
 
 impl Content {
-    /// Each message gets a key of its own from a random salt, since an account can send more messages than one AES-GCM key may encrypt.
-    pub fn seal(&self, rng: &Rng, key: &OpenKey) -> Bytes {
+    /// Encrypts the content. Each message uses a separate key, derived from a random salt, because an account can send
+    /// more messages than one AES-GCM key may encrypt.
+    pub fn seal(&self, rng: &Rng, key: &UnwrappedKey) -> Bytes {
         let mut salt = [0; SALT_BYTES];
         rng.fill(&mut salt);
         [&salt[..], &cipher(key, &salt).seal_bytes(rng, &format::encode(self), &[])].concat().into()
     }
 
     /// # Errors
-    /// [`OpError::Internal`] if the bytes are damaged.
-    pub fn open(sealed: &[u8], key: &OpenKey) -> Result<Self, OpError> {
-        let plain = sealed.split_first_chunk().and_then(|(salt, rest)| cipher(key, salt).open_bytes(rest, &[]).ok());
-        let plain =
-            plain.ok_or_else(|| OpError::Internal("a message cannot be decrypted with its account's key".into()))?;
-        format::decode(&plain).map_err(|error| OpError::Internal(error.to_string()))
+    /// Fails with [`OpError::Internal`] if the bytes are damaged.
+    pub fn open(sealed: &[u8], key: &UnwrappedKey) -> Result<Self, OpError> {
+        let plaintext =
+            sealed.split_first_chunk().and_then(|(salt, rest)| cipher(key, salt).open_bytes(rest, &[]).ok());
+        let plaintext = plaintext
+            .ok_or_else(|| OpError::Internal("a message cannot be decrypted with its account's key".into()))?;
+        format::decode(&plaintext).map_err(|error| OpError::Internal(error.to_string()))
     }
 }
 
-fn cipher(key: &OpenKey, salt: &[u8; SALT_BYTES]) -> CellKey {
+fn cipher(key: &UnwrappedKey, salt: &[u8; SALT_BYTES]) -> CellKey {
     CellKey::new(key.secret.derive_bytes("encrypts a message", salt))
 }

@@ -1,4 +1,5 @@
-//! Sends, awaits and encrypts messages for SQS, SNS and bucket notifications. Callers authorise first.
+//! Sends, receives and encrypts messages for SQS, SNS and bucket notifications. The functions here check no
+//! permissions, so callers must authorise the request first.
 
 pub mod access;
 pub mod attributes;
@@ -7,65 +8,72 @@ pub mod content;
 pub mod render;
 mod wait;
 
-pub use wait::{Receive, Waiters, receive};
+pub use wait::{ReceiveOptions, Waiters, receive};
 
-use super::{Caller, NodeContext, OpError, context::replayed, upgrade};
+use super::{Caller, NodeContext, OpError, context::recorded_outcome, upgrade};
 use bulkhead_cell_index::{
-    command::{Command, Done, Refusal},
+    command::{Command, CommandResponse, Rejection},
     format::V14,
-    index::Origin,
+    index::RequestOrigin,
     queue::{
         Destination, MessageId,
-        command::{NewMessage, QueueCommand, QueueRefusal},
+        command::{NewMessage, QueueCommand, QueueRejection},
     },
 };
 use bulkhead_model::Timestamp;
 use content::Content;
 
-impl From<QueueRefusal> for OpError {
-    fn from(refusal: QueueRefusal) -> Self {
-        Refusal::Queue(refusal).into()
+impl From<QueueRejection> for OpError {
+    fn from(rejection: QueueRejection) -> Self {
+        Rejection::Queue(rejection).into()
     }
 }
 
 /// # Errors
-/// [`OpError::NotUpgraded`] until all nodes of the cell have queues.
+/// Fails with [`OpError::NotUpgraded`] until all nodes of the cell support queues.
 pub async fn require_upgrade(cell: &NodeContext, caller: &Caller, feature: &'static str) -> Result<(), OpError> {
-    upgrade::require(cell, caller, V14, feature).await
+    upgrade::require_format(cell, caller, V14, feature).await
 }
 
-/// Sends messages, each with its delay, to a queue or topic of `caller.account` that was created at the given time. Returns their ids. A retry of the
-/// request gets the same ids and sends nothing.
+/// Sends messages, each with an optional delay in seconds, to a queue or topic of `caller.account`. `created_at` is the
+/// creation time of that queue or topic, which distinguishes it from a later one of the same name. Returns the ids of
+/// the messages. A retry of the request gets the same ids and sends nothing.
 ///
 /// # Errors
-/// [`QueueRefusal`], [`OpError::DiskFull`], and those of any command.
+/// Fails with a [`QueueRejection`] or [`OpError::DiskFull`], or if the command cannot be committed.
 pub async fn send(
     cell: &NodeContext,
     caller: &Caller,
-    (to, created): (Destination, Timestamp),
+    (destination, created_at): (Destination, Timestamp),
     messages: &[(Content, Option<u32>)],
 ) -> Result<Vec<MessageId>, OpError> {
-    if cell.chunks.is_room_scarce() && replayed(&cell.index.local(), caller)?.is_none() {
+    if cell.chunks.is_space_scarce() && recorded_outcome(&cell.index.local(), caller)?.is_none() {
         return Err(OpError::DiskFull);
     }
+
     let key = cell.account_key(caller, caller.account).await?;
-    let seal = |(at, (content, delay_seconds)): (usize, &(Content, _))| NewMessage {
-        id: MessageId(caller.nth_request(at).0.to_be_bytes()),
+    let encrypt_message = |(index, (content, delay_seconds)): (usize, &(Content, _))| NewMessage {
+        id: MessageId(caller.nth_request_id(index).0.to_be_bytes()),
         delay_seconds: *delay_seconds,
-        sealed: content.seal(&cell.env.rng, &key),
+        encrypted_body: content.seal(&cell.env.rng, &key),
     };
-    let messages: Vec<_> = messages.iter().enumerate().map(seal).collect();
+
+    let messages: Vec<_> = messages.iter().enumerate().map(encrypt_message).collect();
     let ids = messages.iter().map(|message| message.id).collect();
-    let command = Command::Queue(caller.account, QueueCommand::Send { to, created, key: key.id, messages });
-    cell.execute(caller, caller.request, command, caller.deadline).await?;
+    let command = Command::Queue(
+        caller.account,
+        QueueCommand::Send { to: destination, created: created_at, key: key.id, messages },
+    );
+
+    cell.execute(caller, caller.request_id, command, caller.deadline).await?;
     Ok(ids)
 }
 
-/// Executes a command that is safe to repeat, without recording its outcome.
+/// Executes a command that is safe to retry, without recording its outcome.
 ///
 /// # Errors
-/// [`QueueRefusal`], and those of any command.
-pub async fn execute(cell: &NodeContext, caller: &Caller, command: QueueCommand) -> Result<Done, OpError> {
-    let origin = Origin { request: None, routed: caller.routed };
+/// Fails with a [`QueueRejection`], or if the command cannot be committed.
+pub async fn execute(cell: &NodeContext, caller: &Caller, command: QueueCommand) -> Result<CommandResponse, OpError> {
+    let origin = RequestOrigin { request: None, routed_epoch: caller.routed_epoch };
     Ok(cell.index.execute(origin, Command::Queue(caller.account, command), cell.commit_deadline()).await??)
 }

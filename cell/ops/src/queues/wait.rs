@@ -1,63 +1,68 @@
-//! Long polling. The waiters of a queue on one node take turns, and only the first checks the node's own index. So a new message costs one command
-//! per node, however many consumers wait for it, and an empty queue costs none.
+//! Long polling for queue messages. Requests that wait for the same queue on a node share a lock, and only the lock's
+//! holder polls the node's local index. A new message therefore causes at most one replicated receive command per node,
+//! regardless of the number of waiting consumers, and an empty queue causes none.
 
-use crate::{Caller, NodeContext, OpError, context::unexpected};
+use crate::{Caller, NodeContext, OpError, context::unexpected_result};
 use bulkhead_cell_index::{
-    command::Done,
+    command::CommandResponse,
     keys::queues,
     queue::{
         Message, Queue, QueueId,
-        command::{QueueCommand, QueueDone, Receipt},
+        command::{QueueCommand, QueueResponse, Receipt},
         read,
     },
 };
 use bulkhead_cell_limits::queues::{POLL_INTERVAL, POLL_INTERVAL_PER_QUEUE, WAITERS_MAX, WAITERS_PER_ACCOUNT_MAX};
-use bulkhead_model::{AccountId, Timestamp, refusal::Reason};
+use bulkhead_model::{AccountId, Timestamp, rejection::Reason};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 #[derive(Debug, Clone, Copy)]
-pub struct Receive {
-    pub max: u32,
+pub struct ReceiveOptions {
+    pub max_messages: u32,
     pub visibility_seconds: Option<u32>,
-    /// The end of the wait.
-    pub until: Instant,
+    /// When to stop waiting for messages.
+    pub deadline: Instant,
 }
 
-/// Receives messages from a queue of `caller.account`, which the caller has read from a linearizable view. Holds no share of the concurrency limit
-/// while it waits.
+/// Receives messages from a queue of `caller.account`. The caller must have read `queue` from a linearizable view.
+/// While the request waits, it does not count against the node's concurrency limit.
 ///
 /// # Errors
-/// `Moved` as soon as the account leaves the cell, `NoSuchQueue`, and [`OpError::Overloaded`] if too many requests wait.
+/// Fails with `Moved` as soon as the account leaves the cell, with `NoSuchQueue` if the queue is deleted, and with
+/// [`OpError::Overloaded`] if too many requests are waiting.
 pub async fn receive(
     cell: &NodeContext,
     caller: &Caller,
     queue: &Queue,
-    wanted: Receive,
+    options: ReceiveOptions,
 ) -> Result<Vec<(Receipt, Message)>, OpError> {
-    let Receive { max, visibility_seconds, until } = wanted;
+    let ReceiveOptions { max_messages, visibility_seconds, deadline } = options;
     let clock = &cell.env.clock;
-    let mut checked = Timestamp::default();
-    let received = try_receive(cell, caller, queue, (max, visibility_seconds), &mut checked).await?;
-    if !received.is_empty() || clock.now() >= until {
-        return Ok(received);
+    let mut checked_until = Timestamp::default();
+    let messages = try_receive(cell, caller, queue, (max_messages, visibility_seconds), &mut checked_until).await?;
+    if !messages.is_empty() || clock.now() >= deadline {
+        return Ok(messages);
     }
-    let waiter = cell.waiters.enter((caller.account, queue.id))?;
+
+    let waiter = cell.waiters.register((caller.account, queue.id))?;
     caller.park();
-    let Ok(_turn) = timeout_at(until, waiter.turns.lock()).await else { return Ok(Vec::new()) };
+    let Ok(_guard) = timeout_at(deadline, waiter.poll_lock.lock()).await else { return Ok(Vec::new()) };
     let draining = cell.env.tasks.draining();
     loop {
         if draining.is_cancelled() {
             return Err(OpError::NotExecuted("the node is shutting down".into()));
         }
-        let received = try_receive(cell, caller, queue, (max, visibility_seconds), &mut checked).await?;
-        if !received.is_empty() || clock.now() >= until {
-            return Ok(received);
+
+        let messages = try_receive(cell, caller, queue, (max_messages, visibility_seconds), &mut checked_until).await?;
+        if !messages.is_empty() || clock.now() >= deadline {
+            return Ok(messages);
         }
+
         caller.park();
-        let queues = u32::try_from(cell.waiters.0.lock().queues.len()).unwrap_or(u32::MAX);
-        sleep_until(until.min(clock.now() + POLL_INTERVAL.max(POLL_INTERVAL_PER_QUEUE * queues))).await;
+        let queue_count = u32::try_from(cell.waiters.0.lock().queues.len()).unwrap_or(u32::MAX);
+        sleep_until(deadline.min(clock.now() + POLL_INTERVAL.max(POLL_INTERVAL_PER_QUEUE * queue_count))).await;
     }
 }
 
@@ -65,81 +70,98 @@ async fn try_receive(
     cell: &NodeContext,
     caller: &Caller,
     queue: &Queue,
-    (max, visibility_seconds): (u32, Option<u32>),
-    checked: &mut Timestamp,
+    (max_messages, visibility_seconds): (u32, Option<u32>),
+    checked_until: &mut Timestamp,
 ) -> Result<Vec<(Receipt, Message)>, OpError> {
-    if is_idle(cell, caller.account, queue, checked)? {
+    if is_idle(cell, caller.account, queue, checked_until)? {
         return Ok(Vec::new());
     }
+
     caller.before_commit(async { Ok(()) }).await?;
-    match super::execute(cell, caller, QueueCommand::Receive { queue: queue.into(), max, visibility_seconds }).await? {
-        Done::Queue(QueueDone::Received(received)) => Ok(received),
-        other => Err(unexpected(&other)),
+    match super::execute(
+        cell,
+        caller,
+        QueueCommand::Receive { queue: queue.into(), max: max_messages, visibility_seconds },
+    )
+    .await?
+    {
+        CommandResponse::Queue(QueueResponse::Received(messages)) => Ok(messages),
+        other => Err(unexpected_result(&other)),
     }
 }
 
-/// Whether a receive would neither return a message nor fail, according to this node's index.
-fn is_idle(cell: &NodeContext, account: AccountId, queue: &Queue, checked: &mut Timestamp) -> Result<bool, OpError> {
-    if cell.index.replica().lacks_quorum() {
+/// Whether the receive command can be skipped, because according to this node's index it would succeed and return no
+/// messages.
+fn is_idle(
+    cell: &NodeContext,
+    account: AccountId,
+    queue: &Queue,
+    checked_until: &mut Timestamp,
+) -> Result<bool, OpError> {
+    if cell.index.replica().is_quorum_lost() {
         return Err(OpError::NoQuorum);
     }
+
     let view = cell.index.local();
     let clock = &cell.env.clock;
-    // A purge changes the id.
-    let current = queues::queue(account, &queue.name).get(view.reader())?.filter(|now| now.created == queue.created);
-    let (Some(current), false) = (current, view.is_withheld(account)?) else { return Ok(false) };
-    let time = view.time()?;
-    let now = if clock.is_doubted() { time } else { time.max(clock.wall()) };
-    let is_idle = !read::has_visible(view.reader(), (account, current.id), *checked, now)?;
+    // Purging a queue changes its id, so the queue is identified by its creation time.
+    let current_queue = queues::queue(account, &queue.name)
+        .get(view.reader())?
+        .filter(|stored_queue| stored_queue.created == queue.created);
+    let (Some(current_queue), false) = (current_queue, view.is_withheld(account)?) else { return Ok(false) };
+    let cell_time = view.time()?;
+    let now = if clock.is_unconfirmed() { cell_time } else { cell_time.max(clock.wall()) };
+    let is_idle = !read::has_visible(view.reader(), (account, current_queue.id), *checked_until, now)?;
     if is_idle {
-        *checked = time;
+        *checked_until = cell_time;
     }
     Ok(is_idle)
 }
 
-/// The requests that wait on this node. Cheap to clone.
+/// Tracks the long-polling requests that are waiting on this node. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Waiters(Arc<Mutex<Waiting>>);
+pub struct Waiters(Arc<Mutex<WaiterState>>);
 
-type Turns = Arc<tokio::sync::Mutex<()>>;
+type PollLock = Arc<tokio::sync::Mutex<()>>;
 
 #[derive(Default)]
-struct Waiting {
-    queues: BTreeMap<(AccountId, QueueId), (usize, Turns)>,
-    total: usize,
+struct WaiterState {
+    queues: BTreeMap<(AccountId, QueueId), (usize, PollLock)>,
+    waiter_count: usize,
 }
 
 struct Waiter<'w> {
-    all: &'w Waiters,
+    waiters: &'w Waiters,
     queue: (AccountId, QueueId),
-    turns: Turns,
+    poll_lock: PollLock,
 }
 
 impl Waiters {
-    fn enter(&self, queue: (AccountId, QueueId)) -> Result<Waiter<'_>, OpError> {
-        let mut waiting = self.0.lock();
-        let of_account = waiting.queues.range((queue.0, QueueId(0))..=(queue.0, QueueId(u64::MAX)));
-        if waiting.total >= WAITERS_MAX
-            || of_account.map(|(_, (count, _))| count).sum::<usize>() >= WAITERS_PER_ACCOUNT_MAX
+    fn register(&self, queue: (AccountId, QueueId)) -> Result<Waiter<'_>, OpError> {
+        let mut state = self.0.lock();
+        let account_queues = state.queues.range((queue.0, QueueId(0))..=(queue.0, QueueId(u64::MAX)));
+        if state.waiter_count >= WAITERS_MAX
+            || account_queues.map(|(_, (count, _))| count).sum::<usize>() >= WAITERS_PER_ACCOUNT_MAX
         {
             return Err(OpError::Overloaded(Reason::QueueFull));
         }
-        waiting.total += 1;
+
+        state.waiter_count += 1;
         metrics::gauge!("bulkhead_queue_waiters").increment(1);
-        let (count, turns) = waiting.queues.entry(queue).or_default();
+        let (count, poll_lock) = state.queues.entry(queue).or_default();
         *count += 1;
-        Ok(Waiter { all: self, queue, turns: Arc::clone(turns) })
+        Ok(Waiter { waiters: self, queue, poll_lock: Arc::clone(poll_lock) })
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.all.0.lock();
-        waiting.total -= 1;
+        let mut state = self.waiters.0.lock();
+        state.waiter_count -= 1;
         metrics::gauge!("bulkhead_queue_waiters").decrement(1);
-        match waiting.queues.get_mut(&self.queue) {
+        match state.queues.get_mut(&self.queue) {
             Some((count @ 2.., _)) => *count -= 1,
-            Some(_) | None => drop(waiting.queues.remove(&self.queue)),
+            Some(_) | None => drop(state.queues.remove(&self.queue)),
         }
     }
 }

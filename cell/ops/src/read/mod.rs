@@ -1,146 +1,155 @@
-//! Shared by GetObject, HeadObject and GetObjectAttributes: an object's metadata, and which bytes of it a request selects.
+//! Shared by GetObject, HeadObject and GetObjectAttributes: an object's metadata, and which bytes of it a request
+//! selects.
 
 use super::{
     Caller, NodeContext, OpError,
     authorise::{Resource, authorise},
-    conditions::{self, ReadConditions, Verdict},
-    data_keys::Shown,
+    conditions::{self, ConditionResult, ReadConditions},
+    data_keys::ResponseEncryption,
     range::{self, RangeSpec},
 };
 use bulkhead_cell_index::{
-    command::Refusal,
-    history::Found,
-    lifecycle::{Day, Subject},
+    command::Rejection,
+    history::StoredVersion,
+    lifecycle::{Day, FilterInput},
     record::{Bucket, Checksum, ChecksumKind, ContentHeaders, Etag, Object, PartSummary},
     replication::Status,
-    version::{Marks, VersionName, Versioning},
+    version::{ClientVersionId, VersionAttributes, Versioning},
     view::IndexView,
 };
 use bulkhead_model::Timestamp;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_s3::Call;
 use std::ops::Range;
 
 /// The metadata of an object, without the location of its bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectHead {
-    /// Bytes of the whole object.
+    /// The length of the whole object in bytes.
     pub len: u64,
     pub etag: Etag,
     pub modified: Timestamp,
-    /// Checksum of the bytes that a GET would send: those of the whole object or of a part; `None` for any other range.
+    /// The checksum of the whole object or of the requested part. `None` if any other byte range was requested.
     pub checksum: Option<Checksum>,
     pub headers: ContentHeaders,
     /// Number of parts of a multipart object (`x-amz-mp-parts-count`).
     pub parts: Option<u32>,
     /// Set if the bucket has versioning.
-    pub version: Option<VersionName>,
-    pub marks: Marks,
+    pub version: Option<ClientVersionId>,
+    pub attributes: VersionAttributes,
     /// When a lifecycle rule deletes the object.
     pub expiry: Option<Expiry>,
     /// `None` if the object is not encrypted.
-    pub encryption: Option<Shown>,
+    pub encryption: Option<ResponseEncryption>,
     pub replication: Option<Status>,
 }
 
 /// The date from which a lifecycle rule deletes an object, and the rule's id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expiry {
-    pub at: Timestamp,
+    pub expires_at: Timestamp,
     pub rule: String,
 }
 
 impl Expiry {
-    /// The expiry of a current object; `None` without rules for it.
-    pub fn of(
+    /// Returns the expiry of a current object, or `None` if no rule applies to it.
+    pub fn for_object(
         view: &IndexView,
         bucket: &Bucket,
-        subject: &Subject<'_>,
-        written: Timestamp,
+        filter_input: &FilterInput<'_>,
+        written_at: Timestamp,
         day: Day,
     ) -> Result<Option<Self>, StoreError> {
         if !bucket.mode.has_lifecycle {
             return Ok(None);
         }
         let rules = view.lifecycle(bucket.id)?;
-        let expiry = rules.as_ref().and_then(|rules| rules.expiry(subject, written, day));
-        Ok(expiry.map(|(at, rule)| Self { at, rule: rule.id.clone() }))
+        let expiry = rules.as_ref().and_then(|rules| rules.expiry(filter_input, written_at, day));
+        Ok(expiry.map(|(expires_at, rule)| Self { expires_at, rule: rule.id.clone() }))
     }
 }
 
 impl ObjectHead {
-    /// Adds what depends on the bucket: the version's id, the ARN of its key, and when the current one expires.
-    pub fn add_bucket(
+    /// Fills in the fields that depend on the bucket: the version id, the ARN of the encryption key, and the expiry of
+    /// a current version.
+    pub fn fill_from_bucket(
         &mut self,
         cell: &NodeContext,
         view: &IndexView,
         bucket: &Bucket,
-        found: &Read<'_>,
+        version: &ObjectVersion<'_>,
     ) -> Result<(), StoreError> {
-        self.encryption = Shown::of(cell, bucket.owner, found.object.encryption.as_ref());
+        self.encryption = ResponseEncryption::from_stored(cell, bucket.owner, version.object.encryption.as_ref());
         if bucket.mode.versioning != Versioning::Never {
-            self.version = Some(found.object.version().name());
+            self.version = Some(version.object.version().client_version_id());
         }
-        if found.is_current {
-            let subject = Subject { key: found.key, len: found.object.len, tags: &found.object.marks.tags };
-            self.expiry = Expiry::of(view, bucket, &subject, found.object.modified, cell.days.day())?;
+
+        if version.is_current {
+            let filter_input =
+                FilterInput { key: version.key, len: version.object.len, tags: &version.object.attributes.tags };
+            self.expiry =
+                Expiry::for_object(view, bucket, &filter_input, version.object.modified, cell.day_length.day())?;
         }
+
         Ok(())
     }
 
-    /// Removes tags, retention and legal hold, unless the caller may read them too.
+    /// Removes the tags, retention and legal hold that the caller is not allowed to read.
     ///
     /// # Errors
-    /// When the index cannot be read.
-    pub fn hide_marks(
+    /// Fails if the index cannot be read.
+    pub fn hide_unreadable_attributes(
         &mut self,
         view: &IndexView,
         caller: &Caller,
         bucket: &Bucket,
-        on: Resource<'_>,
+        resource: Resource<'_>,
     ) -> Result<(), OpError> {
-        let is_hidden = |call| match authorise(view, caller, call, bucket, on) {
+        let is_hidden = |call| match authorise(view, caller, call, bucket, resource) {
             Ok(()) => Ok(false),
             Err(OpError::AccessDenied(_)) => Ok(true),
             Err(error) => Err(error),
         };
-        let marks = &mut self.marks;
-        if !marks.tags.is_empty() && is_hidden(Call::GetObjectTagging)? {
-            marks.tags.clear();
+
+        let attributes = &mut self.attributes;
+        if !attributes.tags.is_empty() && is_hidden(Call::GetObjectTagging)? {
+            attributes.tags.clear();
         }
-        if marks.retention.is_some() && is_hidden(Call::GetObjectRetention)? {
-            marks.retention = None;
+        if attributes.retention.is_some() && is_hidden(Call::GetObjectRetention)? {
+            attributes.retention = None;
         }
-        if marks.legal_hold && is_hidden(Call::GetObjectLegalHold)? {
-            marks.legal_hold = false;
+        if attributes.legal_hold && is_hidden(Call::GetObjectLegalHold)? {
+            attributes.legal_hold = false;
         }
         Ok(())
     }
 }
 
-/// A version that is read.
-pub struct Read<'k> {
+/// The object version that a read has selected.
+pub struct ObjectVersion<'k> {
     pub key: &'k str,
     pub object: Object,
     pub is_current: bool,
 }
 
-/// The version that a read asks for.
+/// Looks up the version that a read requests.
 ///
 /// # Errors
-/// `NoSuchKey`, `NoSuchVersion`, `IsMarker`.
+/// Fails with `NoSuchKey`, `NoSuchVersion` or `IsMarker`.
 pub fn find<'k>(
     view: &IndexView,
     bucket: &Bucket,
     key: &'k str,
-    name: Option<VersionName>,
-) -> Result<Read<'k>, OpError> {
-    match view.version(bucket, key, name)? {
-        Some(Found::Current(object)) => Ok(Read { key, object, is_current: true }),
-        Some(Found::Old(object)) => Ok(Read { key, object, is_current: false }),
-        Some(Found::Marker(marker)) => Err(Refusal::IsMarker { version: marker, is_current: name.is_none() }.into()),
-        None if name.is_some() => Err(Refusal::NoSuchVersion.into()),
-        None => Err(Refusal::NoSuchKey.into()),
+    version_id: Option<ClientVersionId>,
+) -> Result<ObjectVersion<'k>, OpError> {
+    match view.version(bucket, key, version_id)? {
+        Some(StoredVersion::Current(object)) => Ok(ObjectVersion { key, object, is_current: true }),
+        Some(StoredVersion::Noncurrent(object)) => Ok(ObjectVersion { key, object, is_current: false }),
+        Some(StoredVersion::Marker(marker)) => {
+            Err(Rejection::IsMarker { version: marker, is_current: version_id.is_none() }.into())
+        }
+        None if version_id.is_some() => Err(Rejection::NoSuchVersion.into()),
+        None => Err(Rejection::NoSuchKey.into()),
     }
 }
 
@@ -154,7 +163,7 @@ impl From<&Object> for ObjectHead {
             headers: object.headers.clone(),
             parts: object.etag.parts,
             version: None,
-            marks: object.marks.clone(),
+            attributes: object.attributes.clone(),
             expiry: None,
             encryption: None,
             replication: object.replication,
@@ -172,10 +181,11 @@ pub struct Selection {
     pub bytes: Range<u64>,
 }
 
-/// Checks the conditions, then selects the bytes: those of a part, a range, or all. Pure.
+/// Checks the conditions, then selects a part, a range or the whole object. Performs no I/O.
 ///
 /// # Errors
-/// [`OpError::NotModified`], [`OpError::ReadConditionFailed`], [`OpError::InvalidRange`], [`OpError::InvalidPartNumber`].
+/// Fails with [`OpError::NotModified`], [`OpError::ReadConditionFailed`], [`OpError::InvalidRange`] or
+/// [`OpError::InvalidPartNumber`].
 pub fn select(
     object: &Object,
     conditions: &ReadConditions,
@@ -184,14 +194,15 @@ pub fn select(
     now: Timestamp,
 ) -> Result<Selection, OpError> {
     match conditions::evaluate(conditions, &object.etag, object.modified, now) {
-        Verdict::Proceed => {}
-        Verdict::NotModified(_) => {
+        ConditionResult::Proceed => {}
+        ConditionResult::NotModified(_) => {
             return Err(OpError::NotModified(Box::new(ObjectHead::from(object))));
         }
-        Verdict::Failed(condition) => return Err(OpError::ReadConditionFailed(condition)),
+        ConditionResult::Failed(condition) => return Err(OpError::ReadConditionFailed(condition)),
     }
+
     let head = ObjectHead::from(object);
-    let range = range.filter(|_| conditions.allow_range(&object.etag, object.modified));
+    let range = range.filter(|_| conditions.allows_range(&object.etag, object.modified));
     match (range, part) {
         (None, None) => Ok(Selection { head, range: None, bytes: 0..object.len }),
         (Some(spec), None) => {
@@ -199,32 +210,34 @@ pub fn select(
             let checksum = head.checksum.filter(|_| bytes == (0..object.len));
             Ok(Selection { head: ObjectHead { checksum, ..head }, range: Some(bytes.clone()), bytes })
         }
-        (None, Some(number)) => part_of(object, head, number),
+        (None, Some(number)) => select_by_part_number(object, head, number),
         (Some(_), Some(_)) => {
             Err(OpError::InvalidRequest("Cannot specify both Range header and partNumber query parameter"))
         }
     }
 }
 
-/// The bytes of one part. An object that is not multipart is its own part 1.
-fn part_of(object: &Object, head: ObjectHead, number: u16) -> Result<Selection, OpError> {
-    let partial = |bytes: Range<u64>| Some(bytes).filter(|bytes| !bytes.is_empty());
+/// Selects one part. An object that is not multipart consists of part 1 only.
+fn select_by_part_number(object: &Object, head: ObjectHead, number: u16) -> Result<Selection, OpError> {
+    let non_empty_range = |bytes: Range<u64>| Some(bytes).filter(|bytes| !bytes.is_empty());
     if object.parts.is_empty() {
         let bytes = 0..object.len;
-        let selection = Selection { head, range: partial(bytes.clone()), bytes };
+        let selection = Selection { head, range: non_empty_range(bytes.clone()), bytes };
         return if number == 1 { Ok(selection) } else { Err(OpError::InvalidPartNumber { number, parts: 1 }) };
     }
+
     let mut start = 0;
-    for PartSummary { number: this, len, checksum } in &object.parts {
-        if *this == number {
+    for PartSummary { number: part_number, len, checksum } in &object.parts {
+        if *part_number == number {
             let algorithm = object.checksum.as_ref().map(|checksum| checksum.algorithm);
-            let of_part = |(algorithm, value)| Checksum { algorithm, kind: ChecksumKind::FullObject, value };
-            let head = ObjectHead { checksum: algorithm.zip(checksum.clone()).map(of_part), ..head };
+            let part_checksum = |(algorithm, value)| Checksum { algorithm, kind: ChecksumKind::FullObject, value };
+            let head = ObjectHead { checksum: algorithm.zip(checksum.clone()).map(part_checksum), ..head };
             let bytes = start..start + len;
-            return Ok(Selection { head, range: partial(bytes.clone()), bytes });
+            return Ok(Selection { head, range: non_empty_range(bytes.clone()), bytes });
         }
         start += len;
     }
+
     Err(OpError::InvalidPartNumber { number, parts: u32::try_from(object.parts.len()).unwrap_or(u32::MAX) })
 }
 

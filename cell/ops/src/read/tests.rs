@@ -1,10 +1,10 @@
-//! Which bytes a read selects.
+//! Tests of the byte selection for reads.
 
 use super::*;
 use bulkhead_cell_index::{
     command::EtagMatch,
     record::{BlobId, ChecksumAlgorithm, Layout, UploadEpoch},
-    version::Marks,
+    version::VersionAttributes,
 };
 
 const NOW: Timestamp = Timestamp(9_000);
@@ -21,7 +21,7 @@ fn object(parts: &[(u16, u64)]) -> Object {
         layout: Layout::Inline(BlobId { epoch: UploadEpoch(1), number: 1 }),
         parts: parts.iter().map(summary).collect(),
         version: None,
-        marks: Marks::default(),
+        attributes: VersionAttributes::default(),
         encryption: None,
         replication: None,
         manifest: None,
@@ -33,24 +33,24 @@ fn select_part(object: &Object, number: u16) -> Result<Selection, OpError> {
 }
 
 #[test]
-fn a_part_is_read_by_the_number_it_was_uploaded_under() {
+fn part_is_selected_by_its_upload_number() {
     let object = object(&[(1, 10), (3, 20), (7, 5)]);
     for (number, bytes) in [(1, 0..10), (3, 10..30), (7, 30..35)] {
-        let selection = select_part(&object, number).expect("there");
+        let selection = select_part(&object, number).expect("the part exists");
         assert_eq!((selection.bytes, selection.head.checksum.map(|c| c.value)), (bytes, Some(vec![number as u8])));
     }
     assert!(matches!(select_part(&object, 2), Err(OpError::InvalidPartNumber { number: 2, parts: 3 })));
 }
 
 #[test]
-fn an_object_put_whole_is_its_own_first_part() {
+fn non_multipart_object_has_only_part_one() {
     let object = object(&[]);
     assert_eq!(select_part(&object, 1).map(|selection| selection.range).ok(), Some(Some(0..100)));
     assert!(matches!(select_part(&object, 2), Err(OpError::InvalidPartNumber { .. })));
 }
 
 #[test]
-fn the_checksum_of_the_whole_is_not_shown_for_a_part_of_it() {
+fn object_checksum_is_omitted_for_partial_range() {
     let object = object(&[]);
     let select = |range| select(&object, &ReadConditions::default(), Some(range), None, NOW).expect("satisfiable");
     assert_eq!(select(RangeSpec::Span { first: 0, last: 9 }).head.checksum, None);
@@ -58,13 +58,13 @@ fn the_checksum_of_the_whole_is_not_shown_for_a_part_of_it() {
 }
 
 #[test]
-fn conditions_come_before_ranges() {
+fn conditions_are_checked_before_ranges() {
     let conditions = ReadConditions { if_none_match: Some(EtagMatch::Any), ..ReadConditions::default() };
-    let beyond = Some(RangeSpec::From { first: 1_000 });
+    let out_of_bounds = Some(RangeSpec::From { first: 1_000 });
     let object = object(&[]);
-    assert!(matches!(select(&object, &conditions, beyond, None, NOW), Err(OpError::NotModified { .. })));
+    assert!(matches!(select(&object, &conditions, out_of_bounds, None, NOW), Err(OpError::NotModified { .. })));
     assert!(matches!(
-        select(&object, &ReadConditions::default(), beyond, None, NOW),
+        select(&object, &ReadConditions::default(), out_of_bounds, None, NOW),
         Err(OpError::InvalidRange { len: 100 })
     ));
 }

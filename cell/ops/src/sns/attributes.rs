@@ -1,9 +1,10 @@
-//! Validates the attributes of topics and subscriptions. They are stored as the client wrote them, because Terraform compares them.
+//! Validates the attributes of topics and subscriptions. They are stored exactly as the client wrote them, because
+//! Terraform reads them back and would report any normalisation as a difference.
 
 use super::{
     Topics,
     delivery_policy::{DeliveryPolicy, TopicPolicy},
-    invalid, webhook,
+    invalid_parameter, webhook,
 };
 use crate::{
     OpError,
@@ -18,7 +19,7 @@ use bulkhead_cell_limits::sns::{ATTRIBUTE_BYTES_MAX, SUBJECT_CHARACTERS_MAX};
 use serde::{Deserialize, de::DeserializeOwned};
 
 pub const DELIVERY_POLICY: &str = "DeliveryPolicy";
-/// The URL of a webhook.
+/// The name of the attribute that holds a webhook's URL.
 pub const ENDPOINT: &str = "Endpoint";
 
 #[derive(Deserialize)]
@@ -28,36 +29,37 @@ struct RedrivePolicy {
 }
 
 pub fn get<'a>(attributes: &'a Tags, name: &str) -> Option<&'a str> {
-    attributes.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    attributes.iter().find(|(existing_name, _)| existing_name == name).map(|(_, value)| value.as_str())
 }
 
-/// An empty value removes the attribute.
+/// Sets an attribute. An empty value removes the attribute.
 pub fn put(attributes: &mut Tags, name: &str, value: &str) {
     if get(attributes, name) != Some(value) {
-        attributes.retain(|(known, _)| known != name);
+        attributes.retain(|(existing_name, _)| existing_name != name);
         attributes.extend((!value.is_empty()).then(|| (name.to_owned(), value.to_owned())));
     }
 }
 
 pub fn set_on_topic(view: &IndexView, topic: &mut Topic, name: &str, value: &str) -> Result<(), OpError> {
-    let mut stored = value.to_owned();
+    let mut stored_value = value.to_owned();
     match (name, value) {
         (POLICY | DELIVERY_POLICY | "ArchivePolicy" | "FifoThroughputScope", "")
         | ("KmsMasterKeyId", "" | "alias/aws/sns")
         | ("TracingConfig", "" | "PassThrough") => {}
         ("FifoTopic" | "ContentBasedDeduplication", "" | "false") | ("SignatureVersion", "" | "0") => return Ok(()),
         (_, "" | "0") if name.ends_with("FeedbackRoleArn") || name.ends_with("FeedbackSampleRate") => return Ok(()),
-        (POLICY, _) => stored = access::policy_to_store(view, Service::Sns, value)?,
+        (POLICY, _) => stored_value = access::policy_to_store(view, Service::Sns, value)?,
         (DELIVERY_POLICY, _) => drop(TopicPolicy::parse(value)?),
         ("DisplayName", _) => check_subject(name, value)?,
         ("KmsMasterKeyId", _) => {
-            return Err(invalid(
+            return Err(invalid_parameter(
                 "KmsMasterKeyId must be empty or alias/aws/sns. Messages are always encrypted with the account's key.",
             ));
         }
-        _ => return Err(invalid(format!("The topic attribute {name} is not supported."))),
+        _ => return Err(invalid_parameter(format!("The topic attribute {name} is not supported."))),
     }
-    put(&mut topic.attributes, name, &stored);
+
+    put(&mut topic.attributes, name, &stored_value);
     Ok(())
 }
 
@@ -75,21 +77,26 @@ impl Topics<'_> {
             }
             ("RawMessageDelivery", _) => {
                 let is_raw = value.to_ascii_lowercase().parse();
-                subscription.is_raw = is_raw.map_err(|_| invalid("RawMessageDelivery must be true or false."))?;
+                subscription.is_raw =
+                    is_raw.map_err(|_| invalid_parameter("RawMessageDelivery must be true or false."))?;
                 return Ok(());
             }
             ("RedrivePolicy", "" | "{}") => subscription.dead_letter_queue = None,
             ("RedrivePolicy", _) => {
                 let policy: RedrivePolicy = parse(name, value)?;
-                subscription.dead_letter_queue = Some(self.link(view, topic_arn, &policy.dead_letter_target_arn)?);
+                subscription.dead_letter_queue =
+                    Some(self.authorise_queue(view, topic_arn, &policy.dead_letter_target_arn)?);
             }
             (DELIVERY_POLICY | "SubscriptionRoleArn", "") => {}
-            (DELIVERY_POLICY, _) if webhook::is_queue(&subscription.queue) => drop(DeliveryPolicy::parse(value)?),
-            (DELIVERY_POLICY, _) => {
-                return Err(invalid("DeliveryPolicy applies only to the protocols https and http."));
+            (DELIVERY_POLICY, _) if webhook::is_webhook_queue(&subscription.queue) => {
+                drop(DeliveryPolicy::parse(value)?)
             }
-            _ => return Err(invalid(format!("The subscription attribute {name} is not supported."))),
+            (DELIVERY_POLICY, _) => {
+                return Err(invalid_parameter("DeliveryPolicy applies only to the protocols https and http."));
+            }
+            _ => return Err(invalid_parameter(format!("The subscription attribute {name} is not supported."))),
         }
+
         put(&mut subscription.attributes, name, value);
         Ok(())
     }
@@ -99,7 +106,7 @@ pub fn check_subject(name: &str, text: &str) -> Result<(), OpError> {
     if text.chars().count() > SUBJECT_CHARACTERS_MAX
         || text.contains(|c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'))
     {
-        return Err(invalid(format!(
+        return Err(invalid_parameter(format!(
             "{name} must have at most {SUBJECT_CHARACTERS_MAX} characters, and no control characters."
         )));
     }
@@ -108,12 +115,13 @@ pub fn check_subject(name: &str, text: &str) -> Result<(), OpError> {
 
 pub fn parse<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, OpError> {
     if json.len() > ATTRIBUTE_BYTES_MAX || !json.trim_start().starts_with('{') {
-        return Err(invalid(format!("{name} must be a JSON object of at most {ATTRIBUTE_BYTES_MAX} bytes.")));
+        return Err(invalid_parameter(format!("{name} must be a JSON object of at most {ATTRIBUTE_BYTES_MAX} bytes.")));
     }
-    serde_json::from_str(json).map_err(|why| invalid(format!("{name} is not valid: {why}.")))
+    serde_json::from_str(json).map_err(|error| invalid_parameter(format!("{name} is not valid: {error}.")))
 }
 
-/// Fuzz target: policies and endpoints. Delays are bounded and never decrease, and a URL leads to the host that was checked.
+/// Fuzz target for policies and endpoints. Checks that retry delays are bounded and never decrease, and that an
+/// accepted URL refers to the allowed host.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     use bulkhead_cell_limits::sns::{RETRIES_MAX, RETRY_DELAY_SECONDS_MAX};
@@ -124,6 +132,7 @@ pub fn fuzz(input: &[u8]) {
             (1..=RETRIES_MAX).chain([u32::MAX]).map(|retry| policy.retries().delay_seconds(retry)).collect();
         assert!(delays.is_sorted() && matches!(delays.last(), Some(1..=RETRY_DELAY_SECONDS_MAX)), "{delays:?}");
     }
+
     let hosts = bulkhead_model::settings::Hosts::parse("hooks.test").expect("a host");
     if let Ok(uri) = webhook::allowed_uri(&hosts, text) {
         let host = uri.host().map(str::to_ascii_lowercase);

@@ -1,8 +1,9 @@
-//! The `DeliveryPolicy` of a webhook, and the defaults that its topic sets.
+//! Parses and evaluates the SNS `DeliveryPolicy` of a webhook (an HTTP or HTTPS subscription), and the defaults that
+//! its topic sets.
 
 use super::{
     attributes::{self, DELIVERY_POLICY},
-    invalid,
+    invalid_parameter,
 };
 use crate::OpError;
 use bulkhead_cell_index::queue::topic::{Subscription, Topic};
@@ -17,7 +18,7 @@ pub struct DeliveryPolicy {
     healthy_retry_policy: Option<Retries>,
     throttle_policy: Option<Throttle>,
     request_policy: Option<RequestPolicy>,
-    /// These two are obsolete in SNS, but appear in policies that were copied from it.
+    /// This field and `guaranteed` are obsolete in SNS, but appear in policies that were copied from SNS.
     sickly_retry_policy: (),
     guaranteed: bool,
 }
@@ -50,7 +51,7 @@ pub struct Retries {
     backoff_function: Backoff,
 }
 
-/// The AWS CDK writes these names in upper case.
+/// The backoff function. The upper-case aliases exist because the AWS CDK writes them.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Backoff {
@@ -84,24 +85,24 @@ impl TopicPolicy {
             request_policy: http.default_request_policy,
             ..DeliveryPolicy::default()
         };
-        Ok((defaults.checked()?, !http.disable_subscription_overrides))
+        Ok((defaults.validated()?, !http.disable_subscription_overrides))
     }
 }
 
 impl DeliveryPolicy {
     pub fn parse(json: &str) -> Result<Self, OpError> {
-        attributes::parse(DELIVERY_POLICY, json).and_then(Self::checked)
+        attributes::parse(DELIVERY_POLICY, json).and_then(Self::validated)
     }
 
     pub fn effective(topic: &Topic, subscription: &Subscription) -> Result<Self, OpError> {
-        let [of_topic, own] = [&topic.attributes, &subscription.attributes]
-            .map(|all| attributes::get(all, DELIVERY_POLICY).unwrap_or("{}"));
-        let (defaults, may_override) = TopicPolicy::parse(of_topic)?;
-        let own = if may_override { Self::parse(own)? } else { Self::default() };
+        let [topic_policy, subscription_policy] = [&topic.attributes, &subscription.attributes]
+            .map(|attribute_list| attributes::get(attribute_list, DELIVERY_POLICY).unwrap_or("{}"));
+        let (defaults, may_override) = TopicPolicy::parse(topic_policy)?;
+        let subscription_policy = if may_override { Self::parse(subscription_policy)? } else { Self::default() };
         Ok(Self {
-            healthy_retry_policy: own.healthy_retry_policy.or(Some(defaults.retries())),
-            throttle_policy: own.throttle_policy.or(defaults.throttle_policy),
-            request_policy: own.request_policy.or(defaults.request_policy),
+            healthy_retry_policy: subscription_policy.healthy_retry_policy.or(Some(defaults.retries())),
+            throttle_policy: subscription_policy.throttle_policy.or(defaults.throttle_policy),
+            request_policy: subscription_policy.request_policy.or(defaults.request_policy),
             ..Self::default()
         })
     }
@@ -110,7 +111,7 @@ impl DeliveryPolicy {
         self.healthy_retry_policy.unwrap_or_default()
     }
 
-    pub fn per_second(&self) -> u32 {
+    pub fn max_deliveries_per_second(&self) -> u32 {
         self.throttle_policy.and_then(|throttle| throttle.max_receives_per_second).map_or(u32::MAX, NonZeroU32::get)
     }
 
@@ -118,10 +119,10 @@ impl DeliveryPolicy {
         self.request_policy.as_ref().map_or("text/plain; charset=UTF-8", |policy| &policy.header_content_type)
     }
 
-    fn checked(self) -> Result<Self, OpError> {
+    fn validated(self) -> Result<Self, OpError> {
         let retries = self.retries();
         let content_type = self.content_type();
-        let why = if ![1, retries.min_delay_target, retries.max_delay_target, RETRY_DELAY_SECONDS_MAX].is_sorted() {
+        let reason = if ![1, retries.min_delay_target, retries.max_delay_target, RETRY_DELAY_SECONDS_MAX].is_sorted() {
             format!(
                 "minDelayTarget must be at least 1, and maxDelayTarget from minDelayTarget to {RETRY_DELAY_SECONDS_MAX}"
             )
@@ -132,7 +133,8 @@ impl DeliveryPolicy {
         } else {
             return Ok(self);
         };
-        Err(invalid(format!("DeliveryPolicy is not valid: {why}.")))
+
+        Err(invalid_parameter(format!("DeliveryPolicy is not valid: {reason}.")))
     }
 }
 
@@ -151,26 +153,28 @@ impl Default for Retries {
 }
 
 impl Retries {
-    /// Jitter removes up to half of the delay.
-    pub fn jittered_seconds(self, retry: u32, rng: &Rng) -> u32 {
+    /// Returns the delay before a retry, reduced by a random amount of up to half.
+    pub fn jittered_delay_seconds(self, retry: u32, rng: &Rng) -> u32 {
         let delay = self.delay_seconds(retry);
         delay - u32::try_from(rng.below((delay / 2 + 1).into())).unwrap_or(0)
     }
 
-    /// The delay before a retry, without jitter. The first retry is number 1. After `num_retries`, the delay stays at its maximum.
+    /// The delay before a retry, without jitter. The first retry is number 1. After `num_retries`, the delay stays at
+    /// its maximum.
     pub fn delay_seconds(self, retry: u32) -> u32 {
         let min = self.min_delay_target;
         let max = self.max_delay_target;
         let steps = self.backoff_steps().unwrap_or(0);
-        let Some(delayed) = retry.checked_sub(self.num_no_delay_retries + 1) else { return 0 };
-        let Some(step) = delayed.checked_sub(self.num_min_delay_retries) else { return min };
+        let Some(delayed_retry_index) = retry.checked_sub(self.num_no_delay_retries + 1) else { return 0 };
+        let Some(step) = delayed_retry_index.checked_sub(self.num_min_delay_retries) else { return min };
         if step >= steps {
             return max;
         }
-        let last = (steps - 1).max(1);
+
+        let last_step = (steps - 1).max(1);
         match self.backoff_function {
-            Backoff::Linear => min + (max - min) * step / last,
-            Backoff::Arithmetic => min + (max - min) * step.pow(2) / last.pow(2),
+            Backoff::Linear => min + (max - min) * step / last_step,
+            Backoff::Arithmetic => min + (max - min) * step.pow(2) / last_step.pow(2),
             Backoff::Exponential => min.saturating_mul(2_u32.saturating_pow(step)).min(max),
         }
     }
@@ -191,20 +195,21 @@ mod tests {
     fn jitter_spreads_retries_over_the_second_half_of_the_delay() {
         let rng = Rng::from_seed(1);
         for (retry, expected) in [(1, 1..=1), (5, 8..=16)] {
-            let delays: BTreeSet<_> = (0..500).map(|_| Retries::default().jittered_seconds(retry, &rng)).collect();
+            let delays: BTreeSet<_> =
+                (0..500).map(|_| Retries::default().jittered_delay_seconds(retry, &rng)).collect();
             assert_eq!(delays, BTreeSet::from_iter(expected));
         }
     }
 
     #[test]
     fn retries_pass_through_four_phases_and_stay_at_the_maximum_delay() {
-        let phases = r#""minDelayTarget":2,"maxDelayTarget":20,"numRetries":7,"numNoDelayRetries":1,"numMinDelayRetries":1,"numMaxDelayRetries":1"#;
+        let phase_fields = r#""minDelayTarget":2,"maxDelayTarget":20,"numRetries":7,"numNoDelayRetries":1,"numMinDelayRetries":1,"numMaxDelayRetries":1"#;
         for (function, expected) in [
             ("linear", [0, 2, 2, 8, 14, 20, 20, 20]),
             ("arithmetic", [0, 2, 2, 4, 10, 20, 20, 20]),
             ("exponential", [0, 2, 2, 4, 8, 16, 20, 20]),
         ] {
-            let json = format!(r#"{{"healthyRetryPolicy":{{{phases},"backoffFunction":"{function}"}}}}"#);
+            let json = format!(r#"{{"healthyRetryPolicy":{{{phase_fields},"backoffFunction":"{function}"}}}}"#);
             let retries = DeliveryPolicy::parse(&json).expect("valid").retries();
             assert_eq!(Vec::from_iter((1..=8).map(|retry| retries.delay_seconds(retry))), expected, "{function}");
         }

@@ -10,20 +10,20 @@ pub mod webhook;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use attributes::fuzz;
-pub use subscriptions::Subscribe;
+pub use subscriptions::SubscribeRequest;
 
 use crate::{
     Caller, NodeContext, OpError,
-    identities::{self, Edit},
+    identities::{self, IdentityEdit},
     queues::access::{self, Resource, Service},
 };
 use bulkhead_cell_index::{
     identity::IdentityChange,
     keys::queues,
     queue::{
-        DeadLetters, Queue, QueueId,
-        command::QueueRefusal,
-        read::scheduled,
+        Queue, QueueId, RedrivePolicy,
+        command::QueueRejection,
+        read::for_each_scheduled,
         topic::{Subscription, Topic},
     },
     view::IndexView,
@@ -35,7 +35,8 @@ use bulkhead_cell_limits::{
 use bulkhead_model::Timestamp;
 use delivery_policy::DeliveryPolicy;
 
-/// The topics of a caller's account. Every method authorises the caller, and reports invalid input as [`OpError::Messaging`].
+/// The topics of a caller's account. Every method authorises the caller, and reports invalid input as
+/// [`OpError::Messaging`].
 #[derive(Clone, Copy)]
 pub struct Topics<'c> {
     pub cell: &'c NodeContext,
@@ -60,7 +61,8 @@ impl Topics<'_> {
         )
     }
 
-    /// Authorises the action even if the topic does not exist.
+    /// Authorises the action and returns the topic, if it exists. The permission is checked even if the topic does not
+    /// exist.
     fn find(self, view: &IndexView, action: &str, arn: &str) -> Result<Option<Topic>, OpError> {
         let name = access::name_in_arn(self.cell, self.caller.account, Service::Sns, arn)?;
         let topic = queues::topic(self.caller.account, name).get(view.reader())?;
@@ -69,77 +71,86 @@ impl Topics<'_> {
     }
 
     fn get(self, view: &IndexView, action: &str, arn: &str) -> Result<Topic, OpError> {
-        Ok(self.find(view, action, arn)?.ok_or(QueueRefusal::NoSuchTopic)?)
+        Ok(self.find(view, action, arn)?.ok_or(QueueRejection::NoSuchTopic)?)
     }
 
     async fn update(
         self,
         action: &str,
         arn: &str,
-        change: impl Fn(&mut Edit<'_>, &mut Topic) -> Result<(), OpError>,
+        change: impl Fn(&mut IdentityEdit<'_>, &mut Topic) -> Result<(), OpError>,
     ) -> Result<(), OpError> {
         identities::change(self.cell, self.caller, |edit| {
-            if edit.is_repeated {
+            if edit.is_replay {
                 return Ok(());
             }
             let mut topic = self.get(edit.view, action, arn)?;
             change(edit, &mut topic)?;
-            store(edit, topic)
+            store_topic(edit, topic)
         })
         .await
     }
 }
 
-/// Stores a topic, and creates or updates the hidden queues of its webhooks.
-fn store(edit: &mut Edit<'_>, topic: Topic) -> Result<(), OpError> {
-    let before = queues::topic(edit.account, &topic.name).get(edit.view.reader())?;
-    let before = before.map(|topic| topic.subscriptions).unwrap_or_default();
-    for subscription in topic.subscriptions.iter().filter(|subscription| webhook::is_queue(&subscription.queue)) {
+/// Stores a topic, and creates or updates the hidden queues of its webhooks. Each webhook has such a queue, which SQS
+/// clients cannot see, for its undelivered messages.
+fn store_topic(edit: &mut IdentityEdit<'_>, topic: Topic) -> Result<(), OpError> {
+    let old_topic = queues::topic(edit.account, &topic.name).get(edit.view.reader())?;
+    let old_subscriptions = old_topic.map(|topic| topic.subscriptions).unwrap_or_default();
+    for subscription in topic.subscriptions.iter().filter(|subscription| webhook::is_webhook_queue(&subscription.queue))
+    {
         let name = subscription.queue.clone();
-        let stored = queues::queue(edit.account, &name).get(edit.view.reader())?;
-        // Confirmation discards the remaining confirmation requests, but not messages that a failover had left behind.
-        let is_replaced = subscription.is_confirmed
-            && before.iter().any(|old| old.id == subscription.id && !old.is_confirmed)
-            && !stored.as_ref().map_or(Ok(false), |queue| has_notifications(edit, queue))?;
-        let kept = stored.clone().filter(|_| !is_replaced);
+        let stored_queue = queues::queue(edit.account, &name).get(edit.view.reader())?;
+        // When a subscription is confirmed, replace its queue with an empty one, to discard any remaining confirmation
+        // requests. Keep the queue if it already holds published messages, which can happen after a failover.
+        let should_replace_queue = subscription.is_confirmed
+            && old_subscriptions.iter().any(|old| old.id == subscription.id && !old.is_confirmed)
+            && !stored_queue.as_ref().map_or(Ok(false), |queue| has_published_messages(edit, queue))?;
+        let reused_queue = stored_queue.clone().filter(|_| !should_replace_queue);
         let receives_max = DeliveryPolicy::effective(&topic, subscription)?.retries().num_retries + 1;
         let dead_letter_queue = subscription.dead_letter_queue.clone().filter(|_| subscription.is_confirmed);
+
         let queue = Some(Queue {
             visibility_seconds: WEBHOOK_VISIBILITY_SECONDS,
             retention_seconds: WEBHOOK_RETENTION_SECONDS,
-            dead_letters: dead_letter_queue.map(|queue| DeadLetters { queue, receives_max }),
-            attributes: vec![(webhook::TOPIC.to_owned(), topic.name.clone())],
-            ..kept.unwrap_or_else(|| Queue::new(name.clone(), QueueId(edit.rng.u64()), edit.time))
+            redrive_policy: dead_letter_queue.map(|queue| RedrivePolicy { queue, receives_max }),
+            attributes: vec![(webhook::TOPIC_ATTRIBUTE.to_owned(), topic.name.clone())],
+            ..reused_queue.unwrap_or_else(|| Queue::new(name.clone(), QueueId(edit.rng.u64()), edit.time))
         });
-        if queue != stored {
+
+        if queue != stored_queue {
             edit.changes.push(IdentityChange::Queue { name, queue });
         }
     }
+
     edit.changes.push(IdentityChange::Topic { name: topic.name.clone(), topic: Some(topic) });
     Ok(())
 }
 
-/// A long queue is assumed to have some.
-fn has_notifications(edit: &Edit<'_>, queue: &Queue) -> Result<bool, OpError> {
+/// Whether the queue contains a published message, as opposed to only confirmation requests. To bound the scan, a queue
+/// with more than `EXAMINED_MAX` messages is assumed to contain one.
+fn has_published_messages(edit: &IdentityEdit<'_>, queue: &Queue) -> Result<bool, OpError> {
     let view = edit.view.reader();
-    let mut examined = 0;
-    let mut is_found = false;
-    scheduled(view, (edit.account, queue.id), (Timestamp(0), 0), Timestamp(u64::MAX), |_, number| {
+    let mut examined_count = 0;
+    let mut has_published_message = false;
+    for_each_scheduled(view, (edit.account, queue.id), (Timestamp(0), 0), Timestamp(u64::MAX), |_, number| {
         let message = queues::message(edit.account, number).get(view)?;
-        examined += 1;
-        is_found = examined > EXAMINED_MAX || message.is_some_and(|message| message.published.is_some());
-        Ok(!is_found)
+        examined_count += 1;
+        has_published_message =
+            examined_count > EXAMINED_MAX || message.is_some_and(|message| message.topic_origin.is_some());
+        Ok(!has_published_message)
     })?;
-    Ok(is_found)
+
+    Ok(has_published_message)
 }
 
-fn delete_hidden_queue(edit: &mut Edit<'_>, subscription: Subscription) {
-    if webhook::is_queue(&subscription.queue) {
+fn delete_hidden_queue(edit: &mut IdentityEdit<'_>, subscription: Subscription) {
+    if webhook::is_webhook_queue(&subscription.queue) {
         edit.changes.push(IdentityChange::Queue { name: subscription.queue, queue: None });
     }
 }
 
-/// The error `InvalidParameter`.
-pub fn invalid(message: impl Into<String>) -> OpError {
+/// Builds an `InvalidParameter` error.
+pub fn invalid_parameter(message: impl Into<String>) -> OpError {
     OpError::Messaging { code: "InvalidParameter", message: message.into() }
 }

@@ -1,15 +1,16 @@
-//! Subscribes queues and webhooks to topics.
+//! Subscribes SQS queues and webhooks (HTTP or HTTPS endpoints) to SNS topics, and confirms, lists, changes and deletes
+//! subscriptions.
 
 use super::{
     Topics,
     attributes::{self, ENDPOINT},
     delete_hidden_queue,
     delivery_policy::DeliveryPolicy,
-    invalid, store, webhook,
+    invalid_parameter, store_topic, webhook,
 };
 use crate::{
     Caller, OpError,
-    identities::{self, Edit},
+    identities::{self, IdentityEdit},
     queues::{
         self,
         access::{self, Notifier, Service},
@@ -34,9 +35,9 @@ use bulkhead_cell_limits::{
 use bulkhead_model::settings::WEBHOOK_HOSTS;
 use std::collections::BTreeMap;
 
-const AUTHENTICATED: &str = "ConfirmationWasAuthenticated";
+const AUTHENTICATED_ATTRIBUTE: &str = "ConfirmationWasAuthenticated";
 
-pub struct Subscribe {
+pub struct SubscribeRequest {
     pub topic_arn: String,
     pub protocol: String,
     pub endpoint: String,
@@ -46,110 +47,140 @@ pub struct Subscribe {
 /// The fields of a subscription in a listing.
 type Summary = [(&'static str, String); 5];
 
-fn wrong_token() -> OpError {
-    invalid("The token is not valid for this topic. Call Subscribe to have it sent again.")
+fn invalid_token() -> OpError {
+    invalid_parameter("The token is not valid for this topic. Call Subscribe to have it sent again.")
 }
 
-/// No subscription has a longer ARN.
+/// An upper bound on the length of a subscription ARN.
 const ARN_BYTES_MAX: usize = 512;
 
 impl Topics<'_> {
-    /// Returns the subscription's ARN, and whether it is confirmed. `origin` is the scheme and host of the `SubscribeURL`.
+    /// Creates a subscription. Returns its ARN, and whether it is confirmed. `origin` is the scheme and host for the
+    /// `SubscribeURL`.
     ///
-    /// A second command stores the confirmation request. If only that command fails, the client's retry finds the pending subscription and repeats it.
-    pub async fn subscribe(self, request: &Subscribe, origin: String) -> Result<(String, bool), OpError> {
+    /// For a webhook, a second command queues the confirmation request. If only that command fails, the client's retry
+    /// finds the pending subscription and queues the confirmation request again.
+    pub async fn subscribe(self, request: &SubscribeRequest, origin: String) -> Result<(String, bool), OpError> {
         let Self { cell, caller } = self;
-        let subscription = identities::change(cell, caller, |edit| self.add(edit, request)).await?;
+        let subscription = identities::change(cell, caller, |edit| self.add_subscription(edit, request)).await?;
         if !subscription.is_confirmed {
             let view = cell.view(caller).await?;
             let queue =
                 keys::queues::queue(caller.account, &subscription.queue).get(view.reader())?.ok_or_else(not_found)?;
             drop(view);
-            let second = Caller { request: caller.nth_request(1), ..caller.clone() };
+
+            let confirmation_caller = Caller { request_id: caller.nth_request_id(1), ..caller.clone() };
             let content = Content { body: origin, ..Content::default() };
-            queues::send(cell, &second, (Destination::Queue(queue.name), queue.created), &[(content, None)]).await?;
+            queues::send(
+                cell,
+                &confirmation_caller,
+                (Destination::Queue(queue.name), queue.created),
+                &[(content, None)],
+            )
+            .await?;
         }
+
         Ok((format!("{}:{}", request.topic_arn, subscription.id), subscription.is_confirmed))
     }
 
-    fn add(self, edit: &mut Edit<'_>, request: &Subscribe) -> Result<Subscription, OpError> {
+    fn add_subscription(
+        self,
+        edit: &mut IdentityEdit<'_>,
+        request: &SubscribeRequest,
+    ) -> Result<Subscription, OpError> {
         let view = edit.view;
         let arn = &request.topic_arn;
         let mut topic = self.get(view, "sns:Subscribe", arn)?;
-        let new = self.new_subscription(view, request)?;
-        let found = topic.subscriptions.iter().find(|known| self.endpoint(known).1 == request.endpoint);
-        let mut subscription = found.cloned().unwrap_or(new);
+        let new_subscription = self.new_subscription(view, request)?;
+        let existing = topic.subscriptions.iter().find(|candidate| self.endpoint(candidate).1 == request.endpoint);
+        let mut subscription = existing.cloned().unwrap_or(new_subscription);
         for (name, value) in &request.attributes {
             self.set_on_subscription(view, arn, &mut subscription, (name, value))?;
         }
-        let full = |message| Err(OpError::Messaging { code: "SubscriptionLimitExceeded", message });
-        match found {
-            Some(found) if *found == subscription || edit.is_repeated => Ok(subscription),
-            Some(_) => Err(invalid("The subscription already exists with different attributes.")),
+
+        let limit_exceeded = |message| Err(OpError::Messaging { code: "SubscriptionLimitExceeded", message });
+        match existing {
+            Some(existing) if *existing == subscription || edit.is_replay => Ok(subscription),
+            Some(_) => Err(invalid_parameter("The subscription already exists with different attributes.")),
             None if topic.subscriptions.len() >= SUBSCRIPTIONS_MAX => {
-                full(format!("A topic can have at most {SUBSCRIPTIONS_MAX} subscriptions."))
+                limit_exceeded(format!("A topic can have at most {SUBSCRIPTIONS_MAX} subscriptions."))
             }
-            None if webhook::is_queue(&subscription.queue)
+            None if webhook::is_webhook_queue(&subscription.queue)
                 && read::queues(view.reader(), edit.account)?.len() >= QUEUES_PER_ACCOUNT_MAX =>
             {
-                full(format!("An account can have at most {QUEUES_PER_ACCOUNT_MAX} queues and webhooks."))
+                limit_exceeded(format!("An account can have at most {QUEUES_PER_ACCOUNT_MAX} queues and webhooks."))
             }
             None => {
                 topic.subscriptions.push(subscription.clone());
-                store(edit, topic).map(|()| subscription)
+                store_topic(edit, topic).map(|()| subscription)
             }
         }
     }
 
-    fn new_subscription(self, view: &IndexView, request: &Subscribe) -> Result<Subscription, OpError> {
-        let Subscribe { topic_arn, protocol, endpoint, .. } = request;
-        // All tries of a request get the same id. The token and the secret are derived from it, so no two endpoints may share one.
+    fn new_subscription(self, view: &IndexView, request: &SubscribeRequest) -> Result<Subscription, OpError> {
+        let SubscribeRequest { topic_arn, protocol, endpoint, .. } = request;
+        // Derive the id from the request id, so that every retry gets the same id. Include the topic and the endpoint,
+        // because the confirmation token and the signing secret are derived from the id and must differ between
+        // endpoints.
         let mut id = MessageId([0; 16]);
         blake3::Hasher::new()
-            .update(format!("{} {topic_arn} {endpoint}", self.caller.request).as_bytes())
+            .update(format!("{} {topic_arn} {endpoint}", self.caller.request_id).as_bytes())
             .finalize_xof()
             .fill(&mut id.0);
+
         let is_confirmed = protocol == "sqs";
-        let mut attributes = vec![(AUTHENTICATED.to_owned(), is_confirmed.to_string())];
+        let mut attributes = vec![(AUTHENTICATED_ATTRIBUTE.to_owned(), is_confirmed.to_string())];
         let queue = match protocol.as_str() {
-            "sqs" => self.link(view, topic_arn, endpoint)?,
+            "sqs" => self.authorise_queue(view, topic_arn, endpoint)?,
             "https" | "http" => {
                 if webhook::allowed_uri(&self.cell.settings.hosts(&WEBHOOK_HOSTS), endpoint)?.scheme_str()
                     != Some(protocol.as_str())
                 {
-                    return Err(invalid(format!("The endpoint must begin with {protocol}:// to match the protocol.")));
+                    return Err(invalid_parameter(format!(
+                        "The endpoint must begin with {protocol}:// to match the protocol."
+                    )));
                 }
+
                 attributes::put(&mut attributes, ENDPOINT, endpoint);
                 format!("{}{id}", webhook::QUEUE_PREFIX)
             }
-            _ => return Err(invalid(format!("The protocol {protocol} is not supported. Use sqs or https."))),
+            _ => return Err(invalid_parameter(format!("The protocol {protocol} is not supported. Use sqs or https."))),
         };
+
         Ok(Subscription { id, queue, is_confirmed, is_raw: false, dead_letter_queue: None, attributes })
     }
 
     /// Checks that the topic may send to a queue, and returns the queue's name.
-    pub(super) fn link(self, view: &IndexView, topic_arn: &str, queue_arn: &str) -> Result<String, OpError> {
+    pub(super) fn authorise_queue(self, view: &IndexView, topic_arn: &str, queue_arn: &str) -> Result<String, OpError> {
         let Self { cell, caller } = self;
         if !queue_arn.starts_with("arn:") {
-            return Err(invalid("A queue must be specified by its ARN, which is in its attribute QueueArn."));
+            return Err(invalid_parameter("A queue must be specified by its ARN, which is in its attribute QueueArn."));
         }
+
         let name = access::name_in_arn(cell, caller.account, Service::Sqs, queue_arn)?;
         let queue = keys::queues::queue(caller.account, name).get(view.reader())?;
         let resource = queue.as_ref().map_or(access::Resource::named(Service::Sqs, name), Into::into);
-        access::authorise_link(cell, caller, Notifier::Sns, topic_arn, resource)?;
-        Ok(queue.ok_or_else(|| invalid(format!("The queue {name} does not exist. Create it first.")))?.name)
+        access::authorise_delivery(cell, caller, Notifier::Sns, topic_arn, resource)?;
+        Ok(queue.ok_or_else(|| invalid_parameter(format!("The queue {name} does not exist. Create it first.")))?.name)
     }
 
-    /// The subscription that a token confirms. An anonymous caller needs only the token, and cannot tell a wrong token from a missing topic.
+    /// Returns the id of the subscription that a token confirms. An anonymous caller needs only the token, and cannot
+    /// tell a wrong token from a missing topic.
     pub async fn check_token(self, topic_arn: &str, token: &str) -> Result<MessageId, OpError> {
         let Self { cell, caller } = self;
         let view = cell.view(caller).await?;
         let topic = self.topic_to_confirm(&view, topic_arn)?;
-        // The comparison of two hashes takes constant time.
-        let token = blake3::Hash::from_hex(token).map_err(|_| wrong_token())?;
-        let id = view.account_key(caller.account)?.ok_or_else(wrong_token)?.id;
-        let key = cell.stored_key(caller, &view, caller.account, id).await?;
-        Ok(topic.subscriptions.iter().find(|known| webhook::token(&key, known) == token).ok_or_else(wrong_token)?.id)
+
+        // Parse the token as a `blake3::Hash`, whose comparison takes constant time and so prevents timing attacks.
+        let token = blake3::Hash::from_hex(token).map_err(|_| invalid_token())?;
+        let account_key_id = view.account_key(caller.account)?.ok_or_else(invalid_token)?.id;
+        let key = cell.stored_key(caller, &view, caller.account, account_key_id).await?;
+        Ok(topic
+            .subscriptions
+            .iter()
+            .find(|candidate| webhook::confirmation_token(&key, candidate) == token)
+            .ok_or_else(invalid_token)?
+            .id)
     }
 
     fn topic_to_confirm(self, view: &IndexView, arn: &str) -> Result<Topic, OpError> {
@@ -157,47 +188,52 @@ impl Topics<'_> {
         if caller.requester.identity != bulkhead_policy::Caller::Anonymous {
             return self.get(view, "sns:ConfirmSubscription", arn);
         }
-        let name = access::name_in_arn(cell, caller.account, Service::Sns, arn).map_err(|_| wrong_token())?;
-        keys::queues::topic(caller.account, name).get(view.reader())?.ok_or_else(wrong_token)
+        let name = access::name_in_arn(cell, caller.account, Service::Sns, arn).map_err(|_| invalid_token())?;
+        keys::queues::topic(caller.account, name).get(view.reader())?.ok_or_else(invalid_token)
     }
 
-    /// Returns the subscription's ARN.
+    /// Confirms the subscription that the token belongs to, and returns the subscription's ARN.
     pub async fn confirm(self, topic_arn: &str, token: &str) -> Result<String, OpError> {
         let id = self.check_token(topic_arn, token).await?;
         let is_signed = self.caller.requester.identity != bulkhead_policy::Caller::Anonymous;
         identities::change(self.cell, self.caller, |edit| {
             let mut topic = self.topic_to_confirm(edit.view, topic_arn)?;
-            let subscription = topic.subscriptions.iter_mut().find(|known| known.id == id).ok_or_else(wrong_token)?;
+            let subscription =
+                topic.subscriptions.iter_mut().find(|candidate| candidate.id == id).ok_or_else(invalid_token)?;
             let arn = format!("{topic_arn}:{}", subscription.id);
             if !subscription.is_confirmed {
                 subscription.is_confirmed = true;
-                attributes::put(&mut subscription.attributes, AUTHENTICATED, &is_signed.to_string());
-                store(edit, topic)?;
+                attributes::put(&mut subscription.attributes, AUTHENTICATED_ATTRIBUTE, &is_signed.to_string());
+                store_topic(edit, topic)?;
             }
+
             Ok(arn)
         })
         .await
     }
 
-    /// Also deletes the undelivered messages of a webhook. Succeeds if the subscription does not exist.
+    /// Deletes a subscription and, for a webhook, its undelivered messages. Succeeds if the subscription does not
+    /// exist.
     pub async fn unsubscribe(self, arn: &str) -> Result<(), OpError> {
         identities::change(self.cell, self.caller, |edit| {
-            let topic = self.find(edit.view, "sns:Unsubscribe", topic_of(arn)?)?;
-            let Some((at, mut topic)) = topic.as_ref().and_then(|topic| position(topic, arn)).zip(topic) else {
+            let topic = self.find(edit.view, "sns:Unsubscribe", parse_topic_arn(arn)?)?;
+            let Some((index, mut topic)) = topic.as_ref().and_then(|topic| subscription_index(topic, arn)).zip(topic)
+            else {
                 return match arn.split(':').collect::<Vec<_>>()[..] {
                     [.., name, id] if arn.len() <= ARN_BYTES_MAX => {
-                        edit.override_unsent(requests::unsubscribed(name, id))
+                        edit.override_unsent_writes(requests::for_unsubscribe(name, id))
                     }
                     _ => Ok(()),
                 };
             };
-            delete_hidden_queue(edit, topic.subscriptions.remove(at));
-            store(edit, topic)
+
+            delete_hidden_queue(edit, topic.subscriptions.remove(index));
+            store_topic(edit, topic)
         })
         .await
     }
 
-    /// A page of the subscriptions of one topic or of all, and the token of the next page.
+    /// Returns a page of the subscriptions of one topic or of all topics, and the token of the next page.
     pub async fn subscriptions(
         self,
         topic_arn: Option<&str>,
@@ -208,44 +244,53 @@ impl Topics<'_> {
                 let view = self.cell.view(self.caller).await?;
                 vec![self.get(&view, "sns:ListSubscriptionsByTopic", arn)?]
             }
-            None => self.all("sns:ListSubscriptions").await?,
+            None => self.all_topics("sns:ListSubscriptions").await?,
         };
-        if token.is_some_and(|token| topic_of(token).is_err()) {
-            return Err(invalid("NextToken is not valid. Use the value from the previous page."));
+
+        if token.is_some_and(|token| parse_topic_arn(token).is_err()) {
+            return Err(invalid_parameter("NextToken is not valid. Use the value from the previous page."));
         }
-        let all =
+
+        let entries =
             topics.iter().flat_map(|topic| topic.subscriptions.iter().map(move |subscription| (topic, subscription)));
-        let mut by_arn: BTreeMap<_, _> = all.map(|entry| (self.subscription_arn(entry.0, entry.1), entry)).collect();
-        let mut rest = by_arn.split_off(token.unwrap_or_default()).into_iter();
-        let page = rest.by_ref().take(LISTED_MAX).map(|(arn, (topic, subscription))| {
+        let mut by_arn: BTreeMap<_, _> =
+            entries.map(|entry| (self.subscription_arn(entry.0, entry.1), entry)).collect();
+        let mut remaining_entries = by_arn.split_off(token.unwrap_or_default()).into_iter();
+        let page = remaining_entries.by_ref().take(LISTED_MAX).map(|(arn, (topic, subscription))| {
             self.summary(if subscription.is_confirmed { &arn } else { "PendingConfirmation" }, topic, subscription)
         });
-        Ok((page.collect(), rest.next().map(|(arn, _)| arn)))
+        Ok((page.collect(), remaining_entries.next().map(|(arn, _)| arn)))
     }
 
     pub async fn subscription_attributes(self, arn: &str) -> Result<BTreeMap<String, String>, OpError> {
         let view = self.cell.view(self.caller).await?;
         let account = self.caller.account;
-        let topic = self.get(&view, "sns:GetSubscriptionAttributes", topic_of(arn)?)?;
-        let subscription = &topic.subscriptions[position(&topic, arn).ok_or_else(not_found)?];
-        let mut derived = Vec::from(self.summary(arn, &topic, subscription));
-        derived.push(("PendingConfirmation", (!subscription.is_confirmed).to_string()));
-        derived.push(("RawMessageDelivery", subscription.is_raw.to_string()));
-        if webhook::is_queue(&subscription.queue) {
+        let topic = self.get(&view, "sns:GetSubscriptionAttributes", parse_topic_arn(arn)?)?;
+        let subscription = &topic.subscriptions[subscription_index(&topic, arn).ok_or_else(not_found)?];
+        let mut derived_attributes = Vec::from(self.summary(arn, &topic, subscription));
+        derived_attributes.push(("PendingConfirmation", (!subscription.is_confirmed).to_string()));
+        derived_attributes.push(("RawMessageDelivery", subscription.is_raw.to_string()));
+
+        if webhook::is_webhook_queue(&subscription.queue) {
             let key = self.cell.account_key(self.caller, account).await?;
             let queue = keys::queues::queue(account, &subscription.queue).get(view.reader())?.ok_or_else(not_found)?;
             let backlog = keys::queues::backlog(account, queue.id).get(view.reader())?.unwrap_or_default();
             let activity = keys::queues::activity(account, &queue.name).get(view.reader())?.unwrap_or_default();
             let policy = serde_json::to_string(&DeliveryPolicy::effective(&topic, subscription)?);
-            derived.extend([
+
+            derived_attributes.extend([
                 ("EffectiveDeliveryPolicy", policy.map_err(|error| OpError::Internal(error.to_string()))?),
-                ("BulkheadSigningSecret", format!("whsec_{}", STANDARD.encode(webhook::secret(&key, subscription)))),
+                (
+                    "BulkheadSigningSecret",
+                    format!("whsec_{}", STANDARD.encode(webhook::signing_secret(&key, subscription))),
+                ),
                 ("BulkheadPendingMessages", backlog.messages.to_string()),
                 ("BulkheadDroppedMessages", activity.dropped.to_string()),
                 ("BulkheadExpiredMessages", activity.expired.to_string()),
             ]);
         }
-        Ok(derived
+
+        Ok(derived_attributes
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
             .chain(subscription.attributes.clone())
@@ -253,15 +298,20 @@ impl Topics<'_> {
     }
 
     pub async fn set_subscription_attribute(self, arn: &str, name: &str, value: &str) -> Result<(), OpError> {
-        let topic_arn = topic_of(arn)?;
+        let topic_arn = parse_topic_arn(arn)?;
         self.update("sns:SetSubscriptionAttributes", topic_arn, |edit, topic| {
-            let at = position(topic, arn).ok_or_else(not_found)?;
-            self.set_on_subscription(edit.view, topic_arn, &mut topic.subscriptions[at], (name, value))?;
+            let index = subscription_index(topic, arn).ok_or_else(not_found)?;
+            self.set_on_subscription(edit.view, topic_arn, &mut topic.subscriptions[index], (name, value))?;
             if name == "RedrivePolicy" {
-                let Subscription { queue, dead_letter_queue, .. } = &topic.subscriptions[at];
+                let Subscription { queue, dead_letter_queue, .. } = &topic.subscriptions[index];
                 let scope = format!("topic {}", topic.name);
-                edit.override_unsent(requests::dead_letters_set(scope, Some(queue), dead_letter_queue.as_deref()))?;
+                edit.override_unsent_writes(requests::for_dead_letter_queue_set(
+                    scope,
+                    Some(queue),
+                    dead_letter_queue.as_deref(),
+                ))?;
             }
+
             Ok(())
         })
         .await
@@ -278,7 +328,7 @@ impl Topics<'_> {
         ]
     }
 
-    /// The protocol and the endpoint.
+    /// Returns the subscription's protocol and endpoint.
     fn endpoint(self, subscription: &Subscription) -> (&'static str, String) {
         match attributes::get(&subscription.attributes, ENDPOINT) {
             Some(url) => (if url.starts_with("https:") { "https" } else { "http" }, url.to_owned()),
@@ -287,13 +337,15 @@ impl Topics<'_> {
     }
 }
 
-/// The topic's ARN in that of a subscription.
-fn topic_of(arn: &str) -> Result<&str, OpError> {
+/// Returns the topic ARN that is part of a subscription ARN.
+fn parse_topic_arn(arn: &str) -> Result<&str, OpError> {
     let parts = arn.rsplit_once(':').filter(|_| arn.split(':').count() == 7);
-    Ok(parts.ok_or_else(|| invalid("SubscriptionArn must have the form arn:aws:sns:REGION:ACCOUNT:TOPIC:ID."))?.0)
+    Ok(parts
+        .ok_or_else(|| invalid_parameter("SubscriptionArn must have the form arn:aws:sns:REGION:ACCOUNT:TOPIC:ID."))?
+        .0)
 }
 
-fn position(topic: &Topic, arn: &str) -> Option<usize> {
+fn subscription_index(topic: &Topic, arn: &str) -> Option<usize> {
     topic.subscriptions.iter().position(|subscription| arn.ends_with(&format!(":{}", subscription.id)))
 }
 

@@ -1,9 +1,9 @@
-//! Creates, changes and deletes topics, and publishes to them.
+//! Creates, changes and deletes SNS topics, and publishes to them.
 
-use super::{Topics, attributes, delete_hidden_queue, invalid, store};
+use super::{Topics, attributes, delete_hidden_queue, invalid_parameter, store_topic};
 use crate::{
     OpError,
-    context::off_thread,
+    context::run_blocking,
     identities::{self, IdentityError},
     queues::{
         self,
@@ -26,98 +26,115 @@ use bulkhead_cell_limits::{
 use std::collections::BTreeMap;
 
 impl Topics<'_> {
-    /// Returns the ARN. An existing topic is accepted if it has these attributes and tags.
+    /// Creates a topic and returns its ARN. Also succeeds if the topic already exists with these attributes and tags.
     pub async fn create(self, name: &str, attributes: &Tags, tags: &Tags) -> Result<String, OpError> {
         if name.strip_suffix(".fifo").is_some() {
-            return Err(invalid("FIFO topics are not supported. Create a standard topic, without the suffix .fifo."));
+            return Err(invalid_parameter(
+                "FIFO topics are not supported. Create a standard topic, without the suffix .fifo.",
+            ));
         }
+
         if !(1..=TOPIC_NAME_BYTES_MAX).contains(&name.len())
             || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
         {
-            return Err(invalid(format!(
+            return Err(invalid_parameter(format!(
                 "A topic name must be 1 to {TOPIC_NAME_BYTES_MAX} letters, digits, hyphens or underscores."
             )));
         }
+
         identities::change(self.cell, self.caller, |edit| {
-            let found = keys::queues::topic(edit.account, name).get(edit.view.reader())?;
-            self.authorise("sns:CreateTopic", name, found.as_ref())?;
-            let mut topic = found.clone().unwrap_or_else(|| Topic {
+            let existing = keys::queues::topic(edit.account, name).get(edit.view.reader())?;
+            self.authorise("sns:CreateTopic", name, existing.as_ref())?;
+            let mut topic = existing.clone().unwrap_or_else(|| Topic {
                 name: name.to_owned(),
                 created: edit.time,
                 subscriptions: Vec::new(),
                 attributes: Tags::new(),
                 tags: Tags::new(),
             });
+
             if !tags.is_empty() {
-                self.authorise("sns:TagResource", name, found.as_ref())?;
+                self.authorise("sns:TagResource", name, existing.as_ref())?;
                 add_tags(&mut topic, tags)?;
             }
+
             attributes
                 .iter()
                 .try_for_each(|(name, value)| attributes::set_on_topic(edit.view, &mut topic, name, value))?;
-            match found {
-                Some(found) if found == topic || edit.is_repeated => Ok(()),
-                Some(_) => Err(invalid("The topic already exists with different attributes or tags.")),
+
+            match existing {
+                Some(existing) if existing == topic || edit.is_replay => Ok(()),
+                Some(_) => Err(invalid_parameter("The topic already exists with different attributes or tags.")),
                 None if read::topics(edit.view.reader(), edit.account)?.len() >= TOPICS_PER_ACCOUNT_MAX => {
                     let message = format!("An account can have at most {TOPICS_PER_ACCOUNT_MAX} topics.");
                     Err(OpError::Messaging { code: "TopicLimitExceeded", message })
                 }
-                None => store(edit, topic),
+                None => store_topic(edit, topic),
             }
         })
         .await?;
+
         Ok(self.arn(name))
     }
 
-    /// Also deletes the undelivered messages of webhooks. Succeeds if the topic does not exist.
+    /// Deletes a topic and the undelivered messages of its webhooks. Succeeds if the topic does not exist.
     pub async fn delete(self, arn: &str) -> Result<(), OpError> {
         identities::change(self.cell, self.caller, |edit| {
-            if edit.is_repeated {
+            if edit.is_replay {
                 return Ok(());
             }
+
             if let Some(topic) = self.find(edit.view, "sns:DeleteTopic", arn)? {
                 topic.subscriptions.into_iter().for_each(|subscription| delete_hidden_queue(edit, subscription));
                 edit.changes.push(IdentityChange::Topic { name: topic.name, topic: None });
             }
-            edit.override_unsent(requests::deleted(&format!("topic {}", arn.rsplit(':').next().unwrap_or(arn))))
+
+            edit.override_unsent_writes(requests::for_resource_deleted(&format!(
+                "topic {}",
+                arn.rsplit(':').next().unwrap_or(arn)
+            )))
         })
         .await
     }
 
     /// Returns the ARNs of all topics.
     pub async fn list(self) -> Result<Vec<String>, OpError> {
-        Ok(self.all("sns:ListTopics").await?.iter().map(|topic| self.arn(&topic.name)).collect())
+        Ok(self.all_topics("sns:ListTopics").await?.iter().map(|topic| self.arn(&topic.name)).collect())
     }
 
-    pub(super) async fn all(self, action: &str) -> Result<Vec<Topic>, OpError> {
+    pub(super) async fn all_topics(self, action: &str) -> Result<Vec<Topic>, OpError> {
         self.authorise(action, "*", None)?;
         let view = self.cell.view(self.caller).await?;
         let account = self.caller.account;
-        off_thread(self.cell, move || Ok(read::topics(view.reader(), account)?)).await
+        run_blocking(self.cell, move || Ok(read::topics(view.reader(), account)?)).await
     }
 
     pub async fn attributes(self, arn: &str) -> Result<BTreeMap<String, String>, OpError> {
         let view = self.cell.view(self.caller).await?;
         let owner = self.caller.account;
         let topic = self.get(&view, "sns:GetTopicAttributes", arn)?;
-        // Terraform expects every topic to have a policy. This one has the same effect as none.
-        let policy = access::shown_policy(&view, &topic.attributes)?.unwrap_or_else(|| {
+
+        // Report a default policy if the topic has none, because Terraform expects every topic to have one. The default
+        // has the same effect as no policy.
+        let policy = access::render_policy(&view, &topic.attributes)?.unwrap_or_else(|| {
             let grant = format!(r#""Effect":"Allow","Principal":{{"AWS":"arn:aws:iam::{owner}:root"}},"Action":"SNS:*","Resource":"{arn}""#);
             format!(r#"{{"Version":"2012-10-17","Statement":[{{"Sid":"Owner",{grant}}}]}}"#)
         });
-        let confirmed = topic.subscriptions.iter().filter(|subscription| subscription.is_confirmed).count();
-        let derived = [
+
+        let confirmed_count = topic.subscriptions.iter().filter(|subscription| subscription.is_confirmed).count();
+        let derived_attributes = [
             (POLICY, policy),
             ("TopicArn", arn.to_owned()),
             ("Owner", owner.to_string()),
             ("DisplayName", attributes::get(&topic.attributes, "DisplayName").unwrap_or_default().to_owned()),
-            ("SubscriptionsConfirmed", confirmed.to_string()),
-            ("SubscriptionsPending", (topic.subscriptions.len() - confirmed).to_string()),
+            ("SubscriptionsConfirmed", confirmed_count.to_string()),
+            ("SubscriptionsPending", (topic.subscriptions.len() - confirmed_count).to_string()),
             ("SubscriptionsDeleted", "0".to_owned()),
         ];
-        let mut shown = BTreeMap::from_iter(topic.attributes);
-        shown.extend(derived.map(|(name, value)| (name.to_owned(), value)));
-        Ok(shown)
+
+        let mut all_attributes = BTreeMap::from_iter(topic.attributes);
+        all_attributes.extend(derived_attributes.map(|(name, value)| (name.to_owned(), value)));
+        Ok(all_attributes)
     }
 
     pub async fn set_attribute(self, arn: &str, name: &str, value: &str) -> Result<(), OpError> {
@@ -148,7 +165,7 @@ impl Topics<'_> {
     pub async fn tag(self, arn: &str, tags: &Tags) -> Result<(), OpError> {
         self.update("sns:TagResource", arn, |edit, topic| {
             add_tags(topic, tags)?;
-            edit.override_unsent(requests::tags_set(&format!("topic {}", topic.name), tags))
+            edit.override_unsent_writes(requests::for_tags_set(&format!("topic {}", topic.name), tags))
         })
         .await
     }
@@ -156,13 +173,13 @@ impl Topics<'_> {
     pub async fn untag(self, arn: &str, keys: &[String]) -> Result<(), OpError> {
         self.update("sns:UntagResource", arn, |edit, topic| {
             identities::remove_tags(&mut topic.tags, keys);
-            edit.override_unsent(requests::tags_removed(&format!("topic {}", topic.name), keys))
+            edit.override_unsent_writes(requests::for_tags_removed(&format!("topic {}", topic.name), keys))
         })
         .await
     }
 
     /// Builds a message for [`Self::publish`], and validates it.
-    pub fn message(mut content: Content, subject: Option<String>) -> Result<Content, OpError> {
+    pub fn build_message(mut content: Content, subject: Option<String>) -> Result<Content, OpError> {
         content.check(MESSAGE_BYTES_MAX)?;
         if let Some(subject) = subject {
             attributes::check_subject(SUBJECT, &subject)?;
@@ -174,24 +191,25 @@ impl Topics<'_> {
     /// Stores every message for every confirmed subscription, in one command.
     pub async fn publish(self, arn: &str, messages: Vec<Content>) -> Result<Vec<MessageId>, OpError> {
         let topic = self.get(&self.cell.view(self.caller).await?, "sns:Publish", arn)?;
-        let bytes: usize = messages.iter().map(Content::size).sum();
-        if bytes > MESSAGE_BYTES_MAX {
+        let total_bytes: usize = messages.iter().map(Content::size).sum();
+        if total_bytes > MESSAGE_BYTES_MAX {
             let message =
-                format!("The messages of the batch have {bytes} bytes. The limit is {MESSAGE_BYTES_MAX} bytes.");
+                format!("The messages of the batch have {total_bytes} bytes. The limit is {MESSAGE_BYTES_MAX} bytes.");
             return Err(OpError::Messaging { code: "BatchRequestTooLong", message });
         }
+
         let messages: Vec<_> = messages.into_iter().map(|content| (content, None)).collect();
         queues::send(self.cell, self.caller, (Destination::Topic(topic.name), topic.created), &messages).await
     }
 }
 
 fn add_tags(topic: &mut Topic, tags: &Tags) -> Result<(), OpError> {
-    let before = topic.tags.clone();
+    let old_tags = topic.tags.clone();
     identities::merge_tags(&mut topic.tags, tags.clone());
     topic.tags.sort();
-    identities::check_tags(&before, &topic.tags).map_err(|error| match error {
-        OpError::Identity(why @ IdentityError::LimitExceeded { .. }) => {
-            OpError::Messaging { code: "TagLimitExceeded", message: why.to_string() }
+    identities::check_tags(&old_tags, &topic.tags).map_err(|error| match error {
+        OpError::Identity(error @ IdentityError::LimitExceeded { .. }) => {
+            OpError::Messaging { code: "TagLimitExceeded", message: error.to_string() }
         }
         other => other,
     })

@@ -1,12 +1,12 @@
 //! Creates, changes, lists and deletes queues.
 
-use super::{Sqs, attributes::settings, error, fifo, redrive::ALLOW_POLICY};
+use super::{Sqs, attributes::settings, fifo_unsupported, redrive::ALLOW_POLICY, sqs_error};
 use crate::{
     OpError,
-    identities::{self, Edit, check_tags, merge_tags, remove_tags},
+    identities::{self, IdentityEdit, check_tags, merge_tags, remove_tags},
     queues::{
         access::{self, Permission, Resource, Service},
-        attributes::{forbidden_character, invalid, is_name},
+        attributes::{forbidden_character, invalid_parameter, is_valid_name},
     },
 };
 use bulkhead_cell_index::{
@@ -16,8 +16,8 @@ use bulkhead_cell_index::{
     version::Tags,
 };
 use bulkhead_cell_limits::{queues::QUEUES_PER_ACCOUNT_MAX, sqs::NAME_BYTES_MAX};
-use bulkhead_model::restrictions::Subject;
-use bulkhead_policy::{Key, TagOf, ValueList};
+use bulkhead_model::restrictions::Restriction;
+use bulkhead_policy::{Key, TagOwner, ValueList};
 use serde_json::Value;
 
 /// A change to an existing queue.
@@ -32,38 +32,43 @@ pub enum Change {
 }
 
 impl Sqs<'_> {
-    /// Succeeds without a change if the queue exists and has the given attributes.
+    /// Creates a queue. Succeeds without a change if the queue exists and has the given attributes.
     pub async fn create(&self, name: &str, attributes: &Tags, tags: &Tags) -> Result<(), OpError> {
         if name.ends_with(".fifo") {
-            return Err(fifo("A name that ends with .fifo"));
+            return Err(fifo_unsupported("A name that ends with .fifo"));
         }
-        if !is_name(name) {
-            return Err(invalid(format!(
+
+        if !is_valid_name(name) {
+            return Err(invalid_parameter(format!(
                 "The queue name must be 1 to {NAME_BYTES_MAX} letters, digits, hyphens or underscores."
             )));
         }
-        self.edit(ValueList::default().with_tags(TagOf::Request, tags), |sqs, edit| {
+
+        self.edit(ValueList::default().with_tags(TagOwner::Request, tags), |sqs, edit| {
             let existing = sqs.find(edit.view, name)?;
             let mut queue =
                 existing.clone().unwrap_or_else(|| Queue::new(name.to_owned(), QueueId(edit.rng.u64()), edit.time));
             sqs.authorise(sqs.action, &queue)?;
             if !tags.is_empty() {
                 sqs.authorise("sqs:TagQueue", &queue)?;
-                tag(&mut queue, tags)?;
+                add_tags(&mut queue, tags)?;
             }
+
             sqs.configure(edit.view, &mut queue, attributes)?;
             if let Some(existing) = existing {
-                return check_same(&existing, &queue);
+                return check_same_settings(&existing, &queue);
             }
+
             sqs.check_dead_letter_queue(edit.view, &queue)?;
             if read::queues(edit.view.reader(), edit.account)?.len() >= QUEUES_PER_ACCOUNT_MAX {
-                return Err(error(
+                return Err(sqs_error(
                     "OverLimit",
                     format!(
                         "The account has reached its limit of {QUEUES_PER_ACCOUNT_MAX} queues. Delete a queue first."
                     ),
                 ));
             }
+
             edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue: Some(queue) });
             Ok(())
         })
@@ -71,35 +76,41 @@ impl Sqs<'_> {
     }
 
     pub async fn change(&self, name: &str, change: &Change) -> Result<(), OpError> {
-        let mut values = ValueList::default();
+        let mut condition_values = ValueList::default();
         if let Change::Tag(tags) = change {
-            values = values.with_tags(TagOf::Request, tags);
+            condition_values = condition_values.with_tags(TagOwner::Request, tags);
         } else if let Change::Untag(keys) = change {
-            values = values.with(&Key::TagKeys, keys);
+            condition_values = condition_values.with(&Key::TagKeys, keys);
         }
-        self.edit(values, |sqs, edit| {
-            let queue = sqs.changed(edit, &sqs.authorised(edit.view, name)?, change)?;
-            let stated = queue.as_ref().map(|queue| stated_attributes(queue, change)).unwrap_or_default();
+
+        self.edit(condition_values, |sqs, edit| {
+            let queue = sqs.apply_change(edit, &sqs.load_authorised(edit.view, name)?, change)?;
+            let restrictions = queue.as_ref().map(|queue| changed_restrictions(queue, change)).unwrap_or_default();
             edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue });
-            edit.override_unsent(stated)
+            edit.override_unsent_writes(restrictions)
         })
         .await
     }
 
-    /// The names with this prefix, in order.
+    /// Returns the names of the queues with this prefix, in order.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, OpError> {
         access::authorise(self.cell, self.caller, self.action, Resource::named(Service::Sqs, "*"))?;
-        let queues = self.all(&self.cell.view(self.caller).await?)?;
+        let queues = self.visible_queues(&self.cell.view(self.caller).await?)?;
         Ok(queues.into_iter().map(|queue| queue.name).filter(|name| name.starts_with(prefix)).collect())
     }
 
-    fn changed(&self, edit: &Edit<'_>, before: &Queue, change: &Change) -> Result<Option<Queue>, OpError> {
-        let mut queue = before.clone();
+    fn apply_change(
+        &self,
+        edit: &IdentityEdit<'_>,
+        old_queue: &Queue,
+        change: &Change,
+    ) -> Result<Option<Queue>, OpError> {
+        let mut queue = old_queue.clone();
         match change {
             Change::Delete => return Ok(None),
             Change::Purge => queue.id = QueueId(edit.rng.u64()),
             Change::SetAttributes(attributes) => self.configure(edit.view, &mut queue, attributes)?,
-            Change::Tag(tags) => tag(&mut queue, tags)?,
+            Change::Tag(tags) => add_tags(&mut queue, tags)?,
             Change::Untag(keys) => remove_tags(&mut queue.tags, keys),
             Change::AddPermission { label, accounts, actions } => {
                 access::add_permission(
@@ -111,73 +122,79 @@ impl Sqs<'_> {
             }
             Change::RemovePermission(label) => access::remove_permission(Service::Sqs, &mut queue.attributes, label)?,
         }
-        if queue.dead_letters != before.dead_letters {
+
+        if queue.redrive_policy != old_queue.redrive_policy {
             self.check_dead_letter_queue(edit.view, &queue)?;
         }
-        if settings(&queue) != settings(before) {
+        if settings(&queue) != settings(old_queue) {
             queue.modified = edit.time;
         }
         Ok(Some(queue))
     }
 
-    /// Decides with additional values for condition keys. A repeated request is not decided again, since its first try may have deleted the queue
-    /// or changed the policy.
+    /// Commits the changes that `decide` adds to the edit. `condition_values` are additional values for the condition
+    /// keys of policies. `decide` is skipped for a retry whose outcome is already recorded, because the first attempt
+    /// may have deleted the queue or changed its policy.
     async fn edit(
         &self,
-        values: ValueList,
-        decide: impl Fn(&Sqs<'_>, &mut Edit<'_>) -> Result<(), OpError>,
+        condition_values: ValueList,
+        decide: impl Fn(&Sqs<'_>, &mut IdentityEdit<'_>) -> Result<(), OpError>,
     ) -> Result<(), OpError> {
-        let sqs = Sqs { caller: &self.caller.with_values(values), ..*self };
-        identities::change(sqs.cell, sqs.caller, |edit| if edit.is_repeated { Ok(()) } else { decide(&sqs, edit) })
-            .await
+        let sqs = Sqs { caller: &self.caller.with_values(condition_values), ..*self };
+        identities::change(sqs.cell, sqs.caller, |edit| if edit.is_replay { Ok(()) } else { decide(&sqs, edit) }).await
     }
 }
 
-fn stated_attributes(queue: &Queue, change: &Change) -> Vec<Subject> {
+fn changed_restrictions(queue: &Queue, change: &Change) -> Vec<Restriction> {
     let resource = format!("queue {}", queue.name);
     match change {
-        Change::Tag(tags) => requests::tags_set(&resource, tags),
-        Change::Untag(keys) => requests::tags_removed(&resource, keys),
+        Change::Tag(tags) => requests::for_tags_set(&resource, tags),
+        Change::Untag(keys) => requests::for_tags_removed(&resource, keys),
         Change::SetAttributes(attributes) => {
             let policy = queue.attributes.iter().find(|(name, _)| name == "Policy").map(|(_, text)| text.as_str());
-            let dead_letters = queue.dead_letters.as_ref().map(|to| to.queue.as_str());
-            let stated = attributes.iter().flat_map(|(name, value)| match name.as_str() {
-                "Policy" => requests::queue_policy_set(&resource, policy.unwrap_or_default()),
-                "RedrivePolicy" => requests::dead_letters_set(resource.clone(), None, dead_letters),
-                "MessageRetentionPeriod" => requests::value_set(&format!("{resource} retention"), value),
-                ALLOW_POLICY if !value.is_empty() => requests::value_set(&resource, value),
+            let dead_letter_queue = queue.redrive_policy.as_ref().map(|policy| policy.queue.as_str());
+            let restrictions = attributes.iter().flat_map(|(name, value)| match name.as_str() {
+                "Policy" => requests::for_queue_policy_set(&resource, policy.unwrap_or_default()),
+                "RedrivePolicy" => requests::for_dead_letter_queue_set(resource.clone(), None, dead_letter_queue),
+                "MessageRetentionPeriod" => requests::for_value_set(&format!("{resource} retention"), value),
+                ALLOW_POLICY if !value.is_empty() => requests::for_value_set(&resource, value),
                 _ => Vec::new(),
             });
-            stated.collect()
+
+            restrictions.collect()
         }
         Change::Delete | Change::Purge | Change::AddPermission { .. } | Change::RemovePermission(_) => Vec::new(),
     }
 }
 
-fn tag(queue: &mut Queue, tags: &Tags) -> Result<(), OpError> {
+fn add_tags(queue: &mut Queue, tags: &Tags) -> Result<(), OpError> {
     for (key, value) in tags {
         if key.to_ascii_lowercase().starts_with("aws:")
             || forbidden_character(key).or(forbidden_character(value)).is_some()
         {
-            return Err(invalid(format!("The tag {key:?} has a control character or the reserved prefix aws:.")));
+            return Err(invalid_parameter(format!(
+                "The tag {key:?} has a control character or the reserved prefix aws:."
+            )));
         }
     }
-    let before = queue.tags.clone();
+
+    let old_tags = queue.tags.clone();
     merge_tags(&mut queue.tags, tags.clone());
-    check_tags(&before, &queue.tags).map_err(|why| invalid(why.to_string()))
+    check_tags(&old_tags, &queue.tags).map_err(|error| invalid_parameter(error.to_string()))
 }
 
-/// Policies are compared as JSON, so their formatting does not matter.
-fn check_same(existing: &Queue, wanted: &Queue) -> Result<(), OpError> {
-    let meaning = |text: &String| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
+/// Checks that an existing queue has the requested settings. Policies are compared as JSON, so their formatting does
+/// not matter.
+fn check_same_settings(existing: &Queue, requested: &Queue) -> Result<(), OpError> {
+    let parse_json = |text: &String| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
     let existing = settings(existing);
-    let wanted = settings(wanted);
+    let requested = settings(requested);
     match existing
         .keys()
-        .chain(wanted.keys())
-        .find(|name| existing.get(*name).map(meaning) != wanted.get(*name).map(meaning))
+        .chain(requested.keys())
+        .find(|name| existing.get(*name).map(parse_json) != requested.get(*name).map(parse_json))
     {
-        Some(name) => Err(error(
+        Some(name) => Err(sqs_error(
             "QueueNameExists",
             format!("The queue already exists with a different {name}. Use SetQueueAttributes to change it."),
         )),

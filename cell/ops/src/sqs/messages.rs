@@ -1,16 +1,17 @@
-//! Sends, receives and deletes messages. A single action is a batch of one, and a batch is one command.
+//! Sends, receives and deletes SQS messages. A request for a single message is handled as a batch with one entry, and
+//! each batch is committed as one command.
 
-use super::{Sqs, error, receipt::ReceiptKey};
+use super::{Sqs, receipt::ReceiptKey, sqs_error};
 use crate::{
     Caller, OpError,
-    context::unexpected,
-    queues::{self, Receive, content::Content, render},
+    context::unexpected_result,
+    queues::{self, ReceiveOptions, content::Content, render},
 };
 use bulkhead_cell_index::{
-    command::Done,
+    command::CommandResponse,
     queue::{
         Destination, Message, MessageId, Queue,
-        command::{QueueCommand, QueueDone},
+        command::{QueueCommand, QueueResponse},
     },
 };
 use bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX;
@@ -21,14 +22,14 @@ use std::time::Duration;
 /// The entries of a batch, or their results in the same order. An entry that has failed keeps its error.
 pub type Entries<T> = Vec<Result<T, OpError>>;
 
-pub struct Received {
+pub struct ReceivedMessage {
     pub handle: String,
     pub message: Message,
     pub content: Content,
 }
 
 impl Sqs<'_> {
-    /// Sends messages, each with its delay.
+    /// Sends messages. Each entry holds the content of a message and an optional delay in seconds.
     pub async fn send(
         &self,
         name: &str,
@@ -36,76 +37,91 @@ impl Sqs<'_> {
     ) -> Result<Entries<MessageId>, OpError> {
         let Self { cell, caller, .. } = *self;
         let queue = self.queue(name).await?;
-        let bytes: usize = entries.iter().flatten().map(|(content, _)| content.size()).sum();
-        if entries.len() > 1 && bytes > MESSAGE_BYTES_MAX {
-            return Err(error(
+        let total_bytes: usize = entries.iter().flatten().map(|(content, _)| content.size()).sum();
+        if entries.len() > 1 && total_bytes > MESSAGE_BYTES_MAX {
+            return Err(sqs_error(
                 "BatchRequestTooLong",
-                format!("The messages of the batch have {bytes} bytes. The limit is {MESSAGE_BYTES_MAX} bytes."),
+                format!("The messages of the batch have {total_bytes} bytes. The limit is {MESSAGE_BYTES_MAX} bytes."),
             ));
         }
-        let (messages, checked) = check_each(entries, |(mut content, delay)| {
+
+        let (messages, check_results) = check_each(entries, |(mut content, delay)| {
             content.check(queue.message_bytes_max as usize)?;
             content.system.extend(caller.requester.identity.value(&Key::UserId).map(|id| ("SenderId".to_owned(), id)));
             Ok((content, delay))
         });
+
         if messages.is_empty() {
-            return Ok(merge(checked, []));
+            return Ok(merge_results(check_results, []));
         }
-        // If MaximumMessageSize changes, a retry has other valid entries than the first try, and must not get its recorded outcome.
-        let failed = checked.iter().fold(0, |bits, entry| (bits << 1) | u128::from(entry.is_err()));
-        let caller = &Caller { request: RequestId(caller.request.0 ^ (failed << 64)), ..caller.clone() };
+
+        // If MaximumMessageSize changes between attempts, a retry may have a different set of valid entries. Mix that
+        // set into the request id, so that such a retry does not get the recorded outcome of the first attempt.
+        let failure_bits = check_results.iter().fold(0, |bits, entry| (bits << 1) | u128::from(entry.is_err()));
+        let caller = &Caller { request_id: RequestId(caller.request_id.0 ^ (failure_bits << 64)), ..caller.clone() };
         let ids = queues::send(cell, caller, (Destination::Queue(queue.name), queue.created), &messages).await?;
-        Ok(merge(checked, ids.into_iter().map(Ok)))
+        Ok(merge_results(check_results, ids.into_iter().map(Ok)))
     }
 
-    /// `None` stands for the queue's own visibility timeout or wait time. `waited` is the part of the wait that earlier tries have used.
+    /// Receives messages. `None` selects the queue's default visibility timeout or wait time. `waited` is the time that
+    /// earlier attempts have already waited.
     pub async fn receive(
         &self,
         name: &str,
-        max: u32,
+        max_messages: u32,
         visibility_seconds: Option<u32>,
         wait_seconds: Option<u32>,
         waited: Duration,
-    ) -> Result<Vec<Received>, OpError> {
+    ) -> Result<Vec<ReceivedMessage>, OpError> {
         let Self { cell, caller, .. } = *self;
         let queue = self.queue(name).await?;
-        // The key comes first, so that an unavailable key does not use up the receives of messages.
+        // Load the key first, so that an unavailable key does not increase the receive counts of messages.
         let key = cell.account_key(caller, caller.account).await?;
         let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.wait_seconds).into());
-        let until = cell.env.clock.now() + wait.saturating_sub(waited);
-        let received = queues::receive(cell, caller, &queue, Receive { max, visibility_seconds, until }).await?;
-        let receipts = ReceiptKey::new(&key, &queue);
-        let open = |(receipt, message)| {
-            Ok(Received { handle: receipts.handle(receipt), content: render::content(cell, &key, &message)?, message })
+        let deadline = cell.env.clock.now() + wait.saturating_sub(waited);
+        let deliveries =
+            queues::receive(cell, caller, &queue, ReceiveOptions { max_messages, visibility_seconds, deadline })
+                .await?;
+        let receipt_key = ReceiptKey::new(&key, &queue);
+
+        let to_received_message = |(receipt, message)| {
+            Ok(ReceivedMessage {
+                handle: receipt_key.encode_handle(receipt),
+                content: render::content(cell, &key, &message)?,
+                message,
+            })
         };
-        received.into_iter().map(open).collect()
+
+        deliveries.into_iter().map(to_received_message).collect()
     }
 
     pub async fn delete(&self, name: &str, handles: Entries<String>) -> Result<Entries<()>, OpError> {
-        let (queue, key) = self.with_receipt_key(name).await?;
-        let (receipts, checked) = check_each(handles, |handle| key.open(&handle));
+        let (queue, key) = self.queue_and_receipt_key(name).await?;
+        let (receipts, check_results) = check_each(handles, |handle| key.decode_handle(&handle));
         if !receipts.is_empty() {
             queues::execute(self.cell, self.caller, QueueCommand::Delete { queue: (&queue).into(), receipts }).await?;
         }
-        Ok(checked)
+        Ok(check_results)
     }
 
-    /// Takes receipt handles with their new timeouts in seconds.
+    /// Changes the visibility timeouts of messages. Each entry is a receipt handle and its new timeout in seconds.
     pub async fn change_visibility(&self, name: &str, entries: Entries<(String, u32)>) -> Result<Entries<()>, OpError> {
-        let (queue, key) = self.with_receipt_key(name).await?;
-        let (changes, checked) = check_each(entries, |(handle, seconds)| Ok((key.open(&handle)?, seconds)));
+        let (queue, key) = self.queue_and_receipt_key(name).await?;
+        let (changes, check_results) =
+            check_each(entries, |(handle, seconds)| Ok((key.decode_handle(&handle)?, seconds)));
         if changes.is_empty() {
-            return Ok(checked);
+            return Ok(check_results);
         }
+
         match self.execute_once(QueueCommand::ChangeVisibility { queue: (&queue).into(), changes }).await? {
-            Done::Queue(QueueDone::Changed(results)) => {
-                Ok(merge(checked, results.into_iter().map(|result| result.map_err(OpError::from))))
+            CommandResponse::Queue(QueueResponse::Changed(results)) => {
+                Ok(merge_results(check_results, results.into_iter().map(|result| result.map_err(OpError::from))))
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_result(&other)),
         }
     }
 
-    async fn with_receipt_key(&self, name: &str) -> Result<(Queue, ReceiptKey), OpError> {
+    async fn queue_and_receipt_key(&self, name: &str) -> Result<(Queue, ReceiptKey), OpError> {
         let queue = self.queue(name).await?;
         let key = ReceiptKey::new(&self.cell.account_key(self.caller, self.caller.account).await?, &queue);
         Ok((queue, key))
@@ -114,14 +130,18 @@ impl Sqs<'_> {
 
 /// Returns the entries that pass `check`, and the result of the check for every entry.
 fn check_each<T, U>(entries: Entries<T>, check: impl Fn(T) -> Result<U, OpError>) -> (Vec<U>, Entries<()>) {
-    let mut valid = Vec::with_capacity(entries.len());
-    let checked = entries.into_iter().map(|entry| entry.and_then(&check).map(|entry| valid.push(entry))).collect();
-    (valid, checked)
+    let mut valid_entries = Vec::with_capacity(entries.len());
+    let check_results =
+        entries.into_iter().map(|entry| entry.and_then(&check).map(|entry| valid_entries.push(entry))).collect();
+    (valid_entries, check_results)
 }
 
-/// Gives each entry that passed its check the next of the `results`.
-fn merge<T>(checked: Entries<()>, results: impl IntoIterator<Item = Result<T, OpError>>) -> Entries<T> {
+/// Assigns `results`, in order, to the entries that passed their check. The other entries keep their errors.
+fn merge_results<T>(check_results: Entries<()>, results: impl IntoIterator<Item = Result<T, OpError>>) -> Entries<T> {
     let mut results = results.into_iter();
-    let missing = || Err(OpError::Internal("an entry of a batch has no result".into()));
-    checked.into_iter().map(|entry| entry.and_then(|()| results.next().unwrap_or_else(missing))).collect()
+    let missing_result_error = || Err(OpError::Internal("an entry of a batch has no result".into()));
+    check_results
+        .into_iter()
+        .map(|entry| entry.and_then(|()| results.next().unwrap_or_else(missing_result_error)))
+        .collect()
 }

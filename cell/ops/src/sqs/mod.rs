@@ -1,4 +1,5 @@
-//! The actions of SQS on the standard queues of the caller's account. Errors for clients are [`OpError::Messaging`] or a [`QueueRefusal`].
+//! The actions of SQS on the standard queues of the caller's account. Errors for clients are [`OpError::Messaging`] or
+//! a [`QueueRejection`].
 
 mod attributes;
 mod manage;
@@ -7,22 +8,22 @@ mod receipt;
 mod redrive;
 
 pub use manage::Change;
-pub use messages::{Entries, Received};
+pub use messages::{Entries, ReceivedMessage};
 
 use crate::{
     Caller, NodeContext, OpError,
     queues::{
         access::{self, Service},
-        attributes::is_name,
+        attributes::is_valid_name,
         require_upgrade,
     },
 };
 use bulkhead_cell_index::{
-    command::{Command, Done},
+    command::{Command, CommandResponse},
     keys,
     queue::{
         Queue,
-        command::{QueueCommand, QueueRefusal},
+        command::{QueueCommand, QueueRejection},
         read,
     },
     view::IndexView,
@@ -38,9 +39,10 @@ pub struct Sqs<'r> {
 
 impl<'r> Sqs<'r> {
     /// # Errors
-    /// [`OpError::NotUpgraded`]; [`OpError::AccessDenied`] if the caller does not belong to the account.
+    /// Fails with [`OpError::NotUpgraded`] if the cell does not support queues yet, and with [`OpError::AccessDenied`]
+    /// if the caller does not belong to the account.
     pub async fn new(cell: &'r NodeContext, caller: &'r Caller, action: &'r str) -> Result<Self, OpError> {
-        if !caller.is_of(caller.account) {
+        if !caller.belongs_to(caller.account) {
             return Err(OpError::AccessDenied(None));
         }
         require_upgrade(cell, caller, "SQS").await?;
@@ -53,11 +55,11 @@ impl<'r> Sqs<'r> {
 
     /// Reads a queue from a linearizable view.
     pub async fn queue(&self, name: &str) -> Result<Queue, OpError> {
-        self.authorised(&self.cell.view(self.caller).await?, name)
+        self.load_authorised(&self.cell.view(self.caller).await?, name)
     }
 
-    fn authorised(&self, view: &IndexView, name: &str) -> Result<Queue, OpError> {
-        let queue = self.find(view, name)?.ok_or(QueueRefusal::NoSuchQueue)?;
+    fn load_authorised(&self, view: &IndexView, name: &str) -> Result<Queue, OpError> {
+        let queue = self.find(view, name)?.ok_or(QueueRejection::NoSuchQueue)?;
         self.authorise(self.action, &queue)?;
         Ok(queue)
     }
@@ -66,19 +68,20 @@ impl<'r> Sqs<'r> {
         access::authorise(self.cell, self.caller, action, queue.into())
     }
 
-    /// Never finds a hidden queue, because its name is not valid in SQS.
+    /// Looks up a queue by name. Never returns one of Bulkhead's internal (hidden) queues, because their names are not
+    /// valid SQS names.
     fn find(&self, view: &IndexView, name: &str) -> Result<Option<Queue>, OpError> {
-        Ok(if is_name(name) { keys::queues::queue(self.caller.account, name).get(view.reader())? } else { None })
+        Ok(if is_valid_name(name) { keys::queues::queue(self.caller.account, name).get(view.reader())? } else { None })
     }
 
-    fn all(&self, view: &IndexView) -> Result<Vec<Queue>, OpError> {
+    fn visible_queues(&self, view: &IndexView) -> Result<Vec<Queue>, OpError> {
         Ok(read::queues(view.reader(), self.caller.account)?.into_iter().filter(|queue| !queue.is_hidden()).collect())
     }
 
-    /// Executes a command whose repetition could fail. A retry of the request gets the recorded outcome.
-    async fn execute_once(&self, command: QueueCommand) -> Result<Done, OpError> {
+    /// Executes a command that could fail if it ran twice. A retry of the request gets the recorded outcome.
+    async fn execute_once(&self, command: QueueCommand) -> Result<CommandResponse, OpError> {
         let Self { cell, caller, .. } = *self;
-        cell.execute(caller, caller.request, Command::Queue(caller.account, command), caller.deadline).await
+        cell.execute(caller, caller.request_id, Command::Queue(caller.account, command), caller.deadline).await
     }
 
     fn name_in_arn<'a>(&self, arn: &'a str) -> Result<&'a str, OpError> {
@@ -86,16 +89,16 @@ impl<'r> Sqs<'r> {
     }
 }
 
-/// A client's error with its name in SQS.
-pub fn error(code: &'static str, message: impl Into<String>) -> OpError {
+/// Returns a client error with the given SQS error code.
+pub fn sqs_error(code: &'static str, message: impl Into<String>) -> OpError {
     OpError::Messaging { code, message: message.into() }
 }
 
 /// The error for a parameter or attribute that only FIFO queues have.
-pub fn fifo(what: &str) -> OpError {
-    error(
+pub fn fifo_unsupported(feature: &str) -> OpError {
+    sqs_error(
         "UnsupportedOperation",
-        format!("{what} is not supported, because FIFO queues are not implemented. Use a standard queue."),
+        format!("{feature} is not supported, because FIFO queues are not implemented. Use a standard queue."),
     )
 }
 
@@ -105,7 +108,7 @@ pub fn fuzz(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let _ = (redrive::parse_policy(&text), redrive::parse_allow_policy(&text));
     let key = receipt::ReceiptKey([0; 32]);
-    if let Ok(receipt) = key.open(&text) {
-        assert!(key.handle(receipt).eq_ignore_ascii_case(&text));
+    if let Ok(receipt) = key.decode_handle(&text) {
+        assert!(key.encode_handle(receipt).eq_ignore_ascii_case(&text));
     }
 }

@@ -1,30 +1,31 @@
-//! Receipt handles: a [`Receipt`] followed by its MAC, in hex. The MAC's key depends only on the account's key and on the queue, so a handle is valid
-//! on every node and after a move.
+//! Receipt handles: a [`Receipt`] followed by its MAC, in hex. The MAC's key depends only on the account's key and on
+//! the queue, so a handle is valid on every node and after a move.
 
-use super::error;
-use crate::{OpError, encryption::OpenKey};
+use super::sqs_error;
+use crate::{OpError, encryption::UnwrappedKey};
 use bulkhead_cell_index::queue::{MessageId, Queue, command::Receipt};
 
 pub struct ReceiptKey(pub [u8; 32]);
 
 impl ReceiptKey {
-    /// Ignores the queue's id, so that a consumer gets no error for deleting a message that was purged.
-    pub fn new(key: &OpenKey, queue: &Queue) -> Self {
+    /// Derives the key from the queue's name and creation time. The queue's id is not used, because a purge changes it,
+    /// and a consumer must be able to delete a purged message without an error.
+    pub fn new(key: &UnwrappedKey, queue: &Queue) -> Self {
         let identity = [&queue.created.0.to_be_bytes(), queue.name.as_bytes()].concat();
         Self(key.secret.derive_bytes("authenticates receipt handles", &identity))
     }
 
-    pub fn handle(&self, Receipt { number, id, receives }: Receipt) -> String {
+    pub fn encode_handle(&self, Receipt { number, id, receive_count: receives }: Receipt) -> String {
         let mut bytes = [&number.to_be_bytes()[..], &id.0, &receives.to_be_bytes()].concat();
         let mac = blake3::keyed_hash(&self.0, &bytes);
         bytes.extend(mac.as_bytes());
         hex::encode(bytes)
     }
 
-    pub fn open(&self, handle: &str) -> Result<Receipt, OpError> {
+    pub fn decode_handle(&self, handle: &str) -> Result<Receipt, OpError> {
         let message =
             "The receipt handle is not valid for this queue. Use the ReceiptHandle that ReceiveMessage returned.";
-        self.verify(handle).ok_or_else(|| error("ReceiptHandleIsInvalid", message))
+        self.verify(handle).ok_or_else(|| sqs_error("ReceiptHandleIsInvalid", message))
     }
 
     fn verify(&self, handle: &str) -> Option<Receipt> {
@@ -35,8 +36,9 @@ impl ReceiptKey {
         let receipt = Receipt {
             number: u64::from_be_bytes(*number),
             id: MessageId(*id),
-            receives: u32::from_be_bytes(receives.try_into().ok()?),
+            receive_count: u32::from_be_bytes(receives.try_into().ok()?),
         };
+
         // This comparison takes constant time.
         (blake3::keyed_hash(&self.0, fields) == *mac).then_some(receipt)
     }

@@ -1,22 +1,25 @@
-//! Dead-letter queues and message move tasks. Both move messages later without a caller, so whoever sets them up must be allowed to receive from the
-//! source and to send to the destination.
+//! Dead-letter queues and message move tasks. Both move messages in the background, where there is no caller to
+//! authorise. The caller that configures them must therefore be allowed to receive from the source and to send to the
+//! destination.
 
 use super::{
     Sqs,
-    attributes::{invalid_value, number},
-    error,
+    attributes::{invalid_value, parse_number},
+    sqs_error,
 };
-use crate::{OpError, context::unexpected, queues::attributes::invalid};
+use crate::{OpError, context::unexpected_result, queues::attributes::invalid_parameter};
 use bulkhead_cell_index::{
-    command::Done,
+    command::CommandResponse,
     keys::queues,
     queue::{
         Queue, Redrive,
-        command::{QueueCommand, QueueDone, QueueRefusal},
+        command::{QueueCommand, QueueRejection, QueueResponse},
     },
     view::IndexView,
 };
-use bulkhead_cell_limits::sqs::{RECEIVES, RECEIVES_DEFAULT, REDRIVE_POLICY_BYTES_MAX, REDRIVE_SOURCES_MAX};
+use bulkhead_cell_limits::sqs::{
+    MAX_RECEIVE_COUNT_DEFAULT, MAX_RECEIVE_COUNT_RANGE, REDRIVE_POLICY_BYTES_MAX, REDRIVE_SOURCES_MAX,
+};
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -32,9 +35,10 @@ pub fn parse_policy(text: &str) -> Result<(String, u32), OpError> {
         dead_letter_target_arn: String,
         max_receive_count: Option<Value>,
     }
+
     let Document { dead_letter_target_arn, max_receive_count } = parse(POLICY, text)?;
-    let count = max_receive_count.unwrap_or(RECEIVES_DEFAULT.into()).to_string();
-    Ok((dead_letter_target_arn, number("maxReceiveCount", count.trim_matches('"'), RECEIVES)?))
+    let count = max_receive_count.unwrap_or(MAX_RECEIVE_COUNT_DEFAULT.into()).to_string();
+    Ok((dead_letter_target_arn, parse_number("maxReceiveCount", count.trim_matches('"'), MAX_RECEIVE_COUNT_RANGE)?))
 }
 
 /// Returns the ARNs of the allowed source queues, or `None` if all are allowed.
@@ -45,6 +49,7 @@ pub fn parse_allow_policy(text: &str) -> Result<Option<Vec<String>>, OpError> {
         redrive_permission: String,
         source_queue_arns: Option<Vec<String>>,
     }
+
     let Document { redrive_permission, source_queue_arns } = parse(ALLOW_POLICY, text)?;
     let sources = source_queue_arns.unwrap_or_default();
     match (redrive_permission.as_str(), sources.len()) {
@@ -61,112 +66,135 @@ fn parse<T: DeserializeOwned>(name: &str, text: &str) -> Result<T, OpError> {
     if text.len() > REDRIVE_POLICY_BYTES_MAX || !text.trim_start().starts_with('{') {
         return Err(invalid_value(name, format!("expected a JSON object of at most {REDRIVE_POLICY_BYTES_MAX} bytes")));
     }
-    serde_json::from_str(text).map_err(|why| invalid_value(name, why))
+    serde_json::from_str(text).map_err(|error| invalid_value(name, error))
 }
 
 impl Sqs<'_> {
     /// Checks that `source` may use the dead-letter queue in its redrive policy.
     pub(super) fn check_dead_letter_queue(&self, view: &IndexView, source: &Queue) -> Result<(), OpError> {
-        let Some(name) = source.dead_letters.as_ref().map(|policy| &policy.queue) else { return Ok(()) };
-        let refuse = |why| invalid(format!("Invalid value for {POLICY}: the dead-letter queue {name} {why}."));
+        let Some(name) = source.redrive_policy.as_ref().map(|policy| &policy.queue) else { return Ok(()) };
+        let reject =
+            |reason| invalid_parameter(format!("Invalid value for {POLICY}: the dead-letter queue {name} {reason}."));
         if *name == source.name {
-            return Err(refuse("is the queue itself"));
+            return Err(reject("is the queue itself"));
         }
-        let target = self.find(view, name)?.ok_or_else(|| refuse("does not exist"))?;
+
+        let target = self.find(view, name)?.ok_or_else(|| reject("does not exist"))?;
         self.authorise("sqs:ReceiveMessage", source)?;
         self.authorise("sqs:SendMessage", &target)?;
         if let Some((_, text)) = target.attributes.iter().find(|(name, _)| name == ALLOW_POLICY)
             && parse_allow_policy(text)?.is_some_and(|allowed| !allowed.contains(&self.arn(&source.name)))
         {
-            return Err(refuse("has a RedriveAllowPolicy that does not allow this source queue"));
+            return Err(reject("has a RedriveAllowPolicy that does not allow this source queue"));
         }
+
         Ok(())
     }
 
     /// The names of the queues that use this dead-letter queue, in order.
     pub async fn dead_letter_sources(&self, name: &str) -> Result<Vec<String>, OpError> {
         let view = self.cell.view(self.caller).await?;
-        Ok(self.sources(&view, &self.authorised(&view, name)?)?.into_iter().map(|queue| queue.name).collect())
+        Ok(self.sources(&view, &self.load_authorised(&view, name)?)?.into_iter().map(|queue| queue.name).collect())
     }
 
-    /// Takes ARNs, and returns the task's handle.
+    /// Starts a message move task and returns its handle.
     pub async fn start_move(
         &self,
-        source: &str,
-        destination: Option<&str>,
-        per_second: Option<u32>,
+        source_arn: &str,
+        destination_arn: Option<&str>,
+        messages_per_second: Option<u32>,
     ) -> Result<String, OpError> {
         let command = {
             let view = self.cell.view(self.caller).await?;
-            let queue = self.by_arn(&view, source, &[self.action, "sqs:ReceiveMessage", "sqs:DeleteMessage"])?;
-            let destination = destination
-                .map(|arn| self.by_arn(&view, arn, &["sqs:SendMessage"]))
+            let queue =
+                self.load_by_arn(&view, source_arn, &[self.action, "sqs:ReceiveMessage", "sqs:DeleteMessage"])?;
+            let destination = destination_arn
+                .map(|arn| self.load_by_arn(&view, arn, &["sqs:SendMessage"]))
                 .transpose()?
                 .map(|queue| queue.name);
-            let allowed = match &destination {
-                Some(name) if *name == queue.name => return Err(invalid("DestinationArn must differ from SourceArn.")),
+
+            let allowed_destinations = match &destination {
+                Some(name) if *name == queue.name => {
+                    return Err(invalid_parameter("DestinationArn must differ from SourceArn."));
+                }
                 Some(name) => vec![name.clone()],
                 None => self.writable_sources(&view, &queue)?,
             };
-            QueueCommand::StartRedrive { queue: (&queue).into(), destination, allowed, per_second }
+
+            QueueCommand::StartRedrive {
+                queue: (&queue).into(),
+                destination,
+                allowed_queues: allowed_destinations,
+                per_second: messages_per_second,
+            }
         };
-        Ok(handle(source, &self.redrive(command).await?))
+
+        Ok(task_handle(source_arn, &self.execute_redrive(command).await?))
     }
 
-    /// Returns the number of messages that the task has moved.
+    /// Cancels a message move task, and returns the number of messages that it has moved.
     pub async fn cancel_move(&self, handle: &str) -> Result<u64, OpError> {
-        let parsed = handle.rsplit_once('/').and_then(|(arn, started)| Some((arn, Timestamp(started.parse().ok()?))));
-        let (source, started) = parsed.ok_or(QueueRefusal::NoSuchRedrive)?;
-        let queue = self.by_arn(&self.cell.view(self.caller).await?, source, &[self.action])?;
-        Ok(self.redrive(QueueCommand::CancelRedrive { queue: (&queue).into(), started }).await?.moved)
+        let parsed =
+            handle.rsplit_once('/').and_then(|(arn, started_at)| Some((arn, Timestamp(started_at.parse().ok()?))));
+        let (source_arn, started_at) = parsed.ok_or(QueueRejection::NoSuchRedrive)?;
+        let queue = self.load_by_arn(&self.cell.view(self.caller).await?, source_arn, &[self.action])?;
+        Ok(self
+            .execute_redrive(QueueCommand::CancelRedrive { queue: (&queue).into(), started: started_at })
+            .await?
+            .moved)
     }
 
-    /// The latest task of the queue with this ARN, and its handle.
-    pub async fn last_move(&self, source: &str) -> Result<Option<(Redrive, String)>, OpError> {
+    /// Returns the latest message move task of the queue with this ARN, and the task's handle.
+    pub async fn last_move(&self, source_arn: &str) -> Result<Option<(Redrive, String)>, OpError> {
         let view = self.cell.view(self.caller).await?;
-        let queue = self.by_arn(&view, source, &[self.action])?;
+        let queue = self.load_by_arn(&view, source_arn, &[self.action])?;
         let task = queues::activity(self.caller.account, &queue.name)
             .get(view.reader())?
             .and_then(|activity| activity.redrive);
-        let handle = task.as_ref().map(|task| handle(source, task));
+        let handle = task.as_ref().map(|task| task_handle(source_arn, task));
         Ok(task.zip(handle))
     }
 
-    async fn redrive(&self, command: QueueCommand) -> Result<Redrive, OpError> {
+    async fn execute_redrive(&self, command: QueueCommand) -> Result<Redrive, OpError> {
         match self.execute_once(command).await? {
-            Done::Queue(QueueDone::Redrive(task)) => Ok(task),
-            other => Err(unexpected(&other)),
+            CommandResponse::Queue(QueueResponse::Redrive(task)) => Ok(task),
+            other => Err(unexpected_result(&other)),
         }
     }
 
-    fn by_arn(&self, view: &IndexView, arn: &str, actions: &[&str]) -> Result<Queue, OpError> {
-        let missing = || error("ResourceNotFoundException", format!("The queue {arn} does not exist."));
-        let queue = self.find(view, self.name_in_arn(arn)?)?.ok_or_else(missing)?;
+    fn load_by_arn(&self, view: &IndexView, arn: &str, actions: &[&str]) -> Result<Queue, OpError> {
+        let not_found_error = || sqs_error("ResourceNotFoundException", format!("The queue {arn} does not exist."));
+        let queue = self.find(view, self.name_in_arn(arn)?)?.ok_or_else(not_found_error)?;
         actions.iter().try_for_each(|action| self.authorise(action, &queue))?;
         Ok(queue)
     }
 
-    fn sources(&self, view: &IndexView, of: &Queue) -> Result<Vec<Queue>, OpError> {
-        let is_source = |queue: &Queue| queue.dead_letters.as_ref().is_some_and(|policy| policy.queue == of.name);
-        Ok(self.all(view)?.into_iter().filter(is_source).collect())
+    fn sources(&self, view: &IndexView, dead_letter_queue: &Queue) -> Result<Vec<Queue>, OpError> {
+        let is_source =
+            |queue: &Queue| queue.redrive_policy.as_ref().is_some_and(|policy| policy.queue == dead_letter_queue.name);
+        Ok(self.visible_queues(view)?.into_iter().filter(is_source).collect())
     }
 
     /// The names of the source queues to which the caller may send. Fails if there are none.
-    fn writable_sources(&self, view: &IndexView, of: &Queue) -> Result<Vec<String>, OpError> {
-        let mut refusal =
-            invalid(format!("No queue uses {} as its dead-letter queue. Specify DestinationArn.", of.name));
+    fn writable_sources(&self, view: &IndexView, dead_letter_queue: &Queue) -> Result<Vec<String>, OpError> {
+        let mut last_error = invalid_parameter(format!(
+            "No queue uses {} as its dead-letter queue. Specify DestinationArn.",
+            dead_letter_queue.name
+        ));
+
         let mut names = Vec::new();
-        for source in self.sources(view, of)? {
+        for source in self.sources(view, dead_letter_queue)? {
             match self.authorise("sqs:SendMessage", &source) {
                 Ok(()) => names.push(source.name),
-                Err(denied @ OpError::AccessDenied(_)) => refusal = denied,
+                Err(denied @ OpError::AccessDenied(_)) => last_error = denied,
                 Err(other) => return Err(other),
             }
         }
-        if names.is_empty() { Err(refusal) } else { Ok(names) }
+
+        if names.is_empty() { Err(last_error) } else { Ok(names) }
     }
 }
 
-fn handle(source_arn: &str, task: &Redrive) -> String {
+fn task_handle(source_arn: &str, task: &Redrive) -> String {
     format!("{source_arn}/{}", task.started.0)
 }

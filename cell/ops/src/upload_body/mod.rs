@@ -1,20 +1,23 @@
-//! Stores a request body: splits it into chunks, hashes, encrypts and stores them, and verifies the length and digests that the client stated.
+//! Stores a request body: splits it into chunks, hashes, encrypts and stores them, and verifies the length and digests
+//! that the client declared.
 //!
-//! At most [`CHUNKS_IN_FLIGHT_MAX`] chunks of a body are in memory, each within the node's budget before its first byte arrives. A chunk is
-//! hashed while it is stored, and the next one arrives meanwhile. The bytes are copied once, into the chunk: a slice of the connection's read
-//! buffer would keep the whole buffer alive, which the budget does not count. Until it is hashed, an encrypted chunk is in memory in
-//! both forms, under one share of the budget. After an error the stored chunks are garbage.
+//! At most [`CHUNKS_IN_FLIGHT_MAX`] chunks of a body are in memory, and each reserves its share of the node's memory
+//! budget before its first byte arrives. A chunk is hashed while it is stored, and the next chunk arrives meanwhile.
+//! The bytes are copied once, into the chunk, because a slice of the connection's read buffer would keep the whole
+//! buffer alive, and the budget does not count that buffer. Until an encrypted chunk is hashed, both its plaintext and
+//! its ciphertext are in memory under one share of the budget. After an error the stored chunks are unreferenced and
+//! are freed later.
 
 use super::{
     OpError,
     body::{Body, BodyError, BodyStream},
-    budget::{Budget, Share},
-    digests::{self, Hashing},
-    encryption::blocks::{BlobCipher, ChunkPlace},
+    budget::{Budget, BudgetShare},
+    digests::{self, BodyHasher},
+    encryption::blocks::{BlobCipher, ChunkPosition},
     md5_pool::Md5Pool,
 };
 use bulkhead_cell_index::{
-    command::Refusal,
+    command::Rejection,
     record::{Checksum, Etag},
 };
 use bulkhead_cell_limits::{CHUNKS_IN_FLIGHT_MAX, PART_BYTES_MAX};
@@ -28,17 +31,18 @@ use std::{
     pin::pin,
 };
 
-/// How bodies are split.
+/// Determines whether a body is stored inline, and the size of its chunks otherwise.
 #[derive(Debug, Clone, Copy)]
 pub struct ChunkingPolicy {
-    /// Bodies up to this size are returned whole and not stored as chunks; `None` stores all but empty ones.
+    /// Bodies up to this size are stored inline in the index instead of as chunks. With `None`, only empty bodies are
+    /// inline.
     pub inline_bytes_max: Option<u32>,
     pub chunk_bytes: u32,
 }
 
 /// A complete and verified body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ingested {
+pub struct VerifiedBody {
     pub len: u64,
     pub etag: Etag,
     pub checksum: Option<Checksum>,
@@ -46,189 +50,220 @@ pub struct Ingested {
     pub inline: Option<Bytes>,
 }
 
-/// Reads `body` and gives each chunk, numbered from 0, to `store`. With a cipher, no plain byte leaves this function.
+/// Reads `body` and passes each chunk, numbered from 0, to `store`. If `cipher` is given, the chunks and the inline
+/// body are encrypted.
 ///
 /// # Errors
-/// When the body differs from what was stated or is larger than [`PART_BYTES_MAX`], or a chunk cannot be stored.
+/// Fails if the body does not match its declared length or digests, if it is larger than [`PART_BYTES_MAX`], or if a
+/// chunk cannot be stored.
 pub async fn ingest<S, F>(
     body: Body,
-    cut: ChunkingPolicy,
+    chunking: ChunkingPolicy,
     cipher: Option<&BlobCipher>,
     budget: &Budget,
     md5_pool: &Md5Pool,
     store: S,
-) -> Result<Ingested, OpError>
+) -> Result<VerifiedBody, OpError>
 where
     S: Fn(u32, Bytes) -> F,
     F: Future<Output = Result<(), OpError>> + Send,
 {
-    let Body { stream, len: declared, stated } = body;
-    if let Some(declared) = declared {
-        within_limit(declared)?;
+    let Body { stream, len: declared_len, declared: declared_digests } = body;
+    if let Some(declared_len) = declared_len {
+        check_size_limit(declared_len)?;
     }
-    let algorithm = stated.checksum.as_ref().map(|checksum| checksum.algorithm);
-    let hashing = Hashing::new(md5_pool, algorithm, stated.sha256.is_some());
-    let mut intake = Intake::new(stream, declared, cut.chunk_bytes, cipher, budget);
-    let first = intake.fill().await?.unwrap_or_default();
-    let inline = cut.inline_bytes_max.is_some_and(|max| first.plain.len() <= max as usize) || first.plain.is_empty();
-    let (digested, inline) = if inline && intake.ended().await? {
-        (hashing.add(first.plain).await?.finish().await?, Some(first.stored))
+
+    let algorithm = declared_digests.checksum.as_ref().map(|checksum| checksum.algorithm);
+    let body_hasher = BodyHasher::new(md5_pool, algorithm, declared_digests.sha256.is_some());
+    let mut reader = ChunkReader::new(stream, declared_len, chunking.chunk_bytes, cipher, budget);
+    let first_chunk = reader.next_chunk().await?.unwrap_or_default();
+    let fits_inline = chunking.inline_bytes_max.is_some_and(|max| first_chunk.plaintext.len() <= max as usize)
+        || first_chunk.plaintext.is_empty();
+
+    let (body_digests, inline) = if fits_inline && reader.is_at_end().await? {
+        (body_hasher.add(first_chunk.plaintext).await?.finish().await?, Some(first_chunk.stored))
     } else {
-        (store_chunks(&mut intake, first, hashing, store).await?, None)
+        (store_chunks(&mut reader, first_chunk, body_hasher, store).await?, None)
     };
-    digests::compare(stated, &digested)?;
-    Ok(Ingested { len: intake.received, etag: digested.etag, checksum: digested.checksum, inline })
+
+    digests::compare(declared_digests, &body_digests)?;
+    Ok(VerifiedBody { len: reader.received_bytes, etag: body_digests.etag, checksum: body_digests.checksum, inline })
 }
 
 async fn store_chunks<S, F>(
-    intake: &mut Intake<'_>,
-    first: Chunk,
-    hashing: Hashing<'_>,
+    reader: &mut ChunkReader<'_>,
+    first_chunk: Chunk,
+    body_hasher: BodyHasher<'_>,
     store: S,
-) -> Result<digests::Digested, OpError>
+) -> Result<digests::BodyDigests, OpError>
 where
     S: Fn(u32, Bytes) -> F,
     F: Future<Output = Result<(), OpError>> + Send,
 {
-    let mut hashing = Some(hashing.add(first.plain).await?);
-    let rest = stream::try_unfold((intake, &mut hashing), |(intake, hashing)| async move {
-        let Some(chunk) = intake.fill().await? else { return Ok(None) };
-        let before = hashing.take().expect("put back below, or the stream has ended with an error");
-        *hashing = Some(before.add(chunk.plain).await?);
-        Ok(Some((chunk.stored, (intake, hashing))))
+    let mut body_hasher = Some(body_hasher.add(first_chunk.plaintext).await?);
+    let remaining_chunks = stream::try_unfold((reader, &mut body_hasher), |(reader, body_hasher)| async move {
+        let Some(chunk) = reader.next_chunk().await? else { return Ok(None) };
+        let hasher =
+            body_hasher.take().expect("the hasher is put back after each chunk, and the stream stops after an error");
+        *body_hasher = Some(hasher.add(chunk.plaintext).await?);
+        Ok(Some((chunk.stored, (reader, body_hasher))))
     })
     .boxed();
-    let chunks = stream::once(ready(Ok(first.stored))).chain(rest);
+
+    let chunks = stream::once(ready(Ok(first_chunk.stored))).chain(remaining_chunks);
     chunks
         .zip(stream::iter(0_u32..))
         .map(|(chunk, index): (Result<Bytes, OpError>, u32)| Ok(store(index, chunk?)))
         .try_buffer_unordered(CHUNKS_IN_FLIGHT_MAX)
         .try_for_each(|()| ready(Ok(())))
         .await?;
-    hashing.expect("the stream ended without an error").finish().await
+
+    body_hasher.expect("the stream ended without an error").finish().await
 }
 
-pub(super) fn within_limit(len: u64) -> Result<(), OpError> {
+pub(super) fn check_size_limit(len: u64) -> Result<(), OpError> {
     let max = PART_BYTES_MAX;
-    if len > max { Err(Refusal::EntityTooLarge { len, max }.into()) } else { Ok(()) }
+    if len > max { Err(Rejection::EntityTooLarge { len, max }.into()) } else { Ok(()) }
 }
 
-/// A chunk as the client has sent it, and as it is stored.
+/// A chunk in both its plaintext and its stored form.
 #[derive(Default)]
 struct Chunk {
-    plain: Bytes,
+    plaintext: Bytes,
     stored: Bytes,
 }
 
 /// Reads a body chunk by chunk and enforces its declared length.
-pub(super) struct Intake<'a> {
+pub(super) struct ChunkReader<'a> {
     stream: Fuse<BodyStream>,
-    declared: Option<u64>,
-    received: u64,
+    declared_len: Option<u64>,
+    received_bytes: u64,
     chunk_bytes: u32,
     /// Number of the next chunk.
-    index: u32,
+    next_index: u32,
     cipher: Option<&'a BlobCipher>,
     budget: &'a Budget,
     /// Bytes received beyond the last chunk.
-    rest: Bytes,
+    buffered: Bytes,
 }
 
-impl<'a> Intake<'a> {
+impl<'a> ChunkReader<'a> {
     pub fn new(
         stream: BodyStream,
-        declared: Option<u64>,
+        declared_len: Option<u64>,
         chunk_bytes: u32,
         cipher: Option<&'a BlobCipher>,
         budget: &'a Budget,
     ) -> Self {
-        Self { stream: stream.fuse(), declared, received: 0, chunk_bytes, index: 0, cipher, budget, rest: Bytes::new() }
+        Self {
+            stream: stream.fuse(),
+            declared_len,
+            received_bytes: 0,
+            chunk_bytes,
+            next_index: 0,
+            cipher,
+            budget,
+            buffered: Bytes::new(),
+        }
     }
 
-    pub fn received(&self) -> u64 {
-        self.received
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes
     }
 
-    /// The plain bytes of the next chunk, and whether it is the last.
-    pub async fn next_plain(&mut self) -> Result<Option<(Bytes, bool)>, OpError> {
-        let Some(chunk) = self.fill().await? else { return Ok(None) };
-        Ok(Some((chunk.plain, self.ended().await?)))
+    /// Returns the plaintext of the next chunk, and whether it is the last.
+    pub async fn next_plaintext(&mut self) -> Result<Option<(Bytes, bool)>, OpError> {
+        let Some(chunk) = self.next_chunk().await? else { return Ok(None) };
+        Ok(Some((chunk.plaintext, self.is_at_end().await?)))
     }
 
     /// The next chunk, full unless it is the last; `None` at the end of the body.
-    async fn fill(&mut self) -> Result<Option<Chunk>, OpError> {
-        // Takes no more memory than the declared length has left, so that small bodies take small shares.
-        let left = self.declared.map(|declared| declared - self.received + self.rest.len() as u64);
-        let want = left.map_or(self.chunk_bytes, |left| u32::try_from(left).unwrap_or(u32::MAX).min(self.chunk_bytes));
-        if want == 0 {
-            self.ended().await?;
+    async fn next_chunk(&mut self) -> Result<Option<Chunk>, OpError> {
+        // Reserve no more memory than the rest of the declared length, so that a small body uses little of the budget.
+        let remaining =
+            self.declared_len.map(|declared_len| declared_len - self.received_bytes + self.buffered.len() as u64);
+        let chunk_len = remaining
+            .map_or(self.chunk_bytes, |remaining| u32::try_from(remaining).unwrap_or(u32::MAX).min(self.chunk_bytes));
+        if chunk_len == 0 {
+            self.is_at_end().await?;
             return Ok(None);
         }
-        let share = self.budget.take(want).await?;
-        let want = want as usize;
-        let mut chunk = Vec::with_capacity(want);
+
+        let share = self.budget.take(chunk_len).await?;
+        let chunk_len = chunk_len as usize;
+        let mut chunk = Vec::with_capacity(chunk_len);
         let budget = self.budget;
-        let mut reclaim_requested = pin!(budget.reclaim_requested());
-        // Without a declared length, only reading on tells whether a full chunk is the last.
-        let mut is_last = left == Some(want as u64);
-        while chunk.len() < want || left.is_none() {
-            let more = tokio::select! {
+        let mut reclaim_requested = pin!(budget.wait_for_reclaim());
+
+        // Without a declared length, only a further read reveals whether a full chunk is the last.
+        let mut is_last = remaining == Some(chunk_len as u64);
+        while chunk.len() < chunk_len || remaining.is_none() {
+            let has_more = tokio::select! {
                 biased;
-                more = self.more() => more?,
+                has_more = self.has_more() => has_more?,
                 () = &mut reclaim_requested => return Err(BodyError::TooSlow.into()),
             };
-            is_last |= !more;
-            if !more || chunk.len() == want {
+
+            is_last |= !has_more;
+            if !has_more || chunk.len() == chunk_len {
                 break;
             }
-            let taken = self.rest.len().min(want - chunk.len());
-            chunk.extend_from_slice(&self.rest[..taken]);
-            self.rest.advance(taken);
-            if self.rest.is_empty() {
-                // Even an empty slice would keep its buffer alive.
-                self.rest = Bytes::new();
+
+            let copy_len = self.buffered.len().min(chunk_len - chunk.len());
+            chunk.extend_from_slice(&self.buffered[..copy_len]);
+            self.buffered.advance(copy_len);
+            if self.buffered.is_empty() {
+                // Drop the empty slice, because it would keep the connection's read buffer allocated.
+                self.buffered = Bytes::new();
             }
         }
-        Ok((!chunk.is_empty()).then(|| self.finish(chunk, is_last, share)))
+
+        Ok((!chunk.is_empty()).then(|| self.finish_chunk(chunk, is_last, share)))
     }
 
-    fn finish(&mut self, plain: Vec<u8>, is_last: bool, share: Share) -> Chunk {
-        let len = u32::try_from(plain.len()).expect("at most a chunk");
-        let place = ChunkPlace { index: self.index, len, is_last };
-        self.index += 1;
+    fn finish_chunk(&mut self, plaintext: Vec<u8>, is_last: bool, share: BudgetShare) -> Chunk {
+        let len = u32::try_from(plaintext.len()).expect("at most a chunk");
+        let position = ChunkPosition { index: self.next_index, len, is_last };
+        self.next_index += 1;
+
         let Some(cipher) = self.cipher else {
-            let plain = share.hold(plain);
-            return Chunk { stored: plain.clone(), plain };
+            let plaintext = share.hold(plaintext);
+            return Chunk { stored: plaintext.clone(), plaintext };
         };
-        let encrypted = cipher.encrypt(place, &plain);
-        let [plain, stored] = share.hold_both([plain, encrypted]);
-        Chunk { plain, stored }
+
+        let encrypted = cipher.encrypt(position, &plaintext);
+        let [plaintext, stored] = share.hold_both([plaintext, encrypted]);
+        Chunk { plaintext, stored }
     }
 
-    /// Whether the body has ended. Reads on to find out, which also detects a body longer than declared and reads a trailer.
-    async fn ended(&mut self) -> Result<bool, OpError> {
-        Ok(!self.more().await?)
+    /// Whether the body has ended. This reads ahead, which also detects a body that is longer than declared and
+    /// consumes any trailer.
+    async fn is_at_end(&mut self) -> Result<bool, OpError> {
+        Ok(!self.has_more().await?)
     }
 
-    /// Whether there are bytes in `rest`, reading until there are or the body has ended.
-    async fn more(&mut self) -> Result<bool, OpError> {
-        while self.rest.is_empty() {
-            let Some(piece) = self.stream.next().await else { return self.check_end() };
-            self.rest = piece?;
-            self.received += self.rest.len() as u64;
-            match self.declared {
-                Some(declared) if self.received > declared => return Err(OpError::BodyLongerThanDeclared { declared }),
+    /// Reads until `buffered` has bytes or the body has ended, and returns whether `buffered` has bytes.
+    async fn has_more(&mut self) -> Result<bool, OpError> {
+        while self.buffered.is_empty() {
+            let Some(frame) = self.stream.next().await else { return self.check_length_at_end() };
+            self.buffered = frame?;
+            self.received_bytes += self.buffered.len() as u64;
+            match self.declared_len {
+                Some(declared_len) if self.received_bytes > declared_len => {
+                    return Err(OpError::BodyLongerThanDeclared { declared: declared_len });
+                }
                 Some(_) => {}
-                None => within_limit(self.received)?,
+                None => check_size_limit(self.received_bytes)?,
             }
         }
+
         Ok(true)
     }
 
-    fn check_end(&self) -> Result<bool, OpError> {
-        match self.declared {
-            Some(declared) if self.received < declared => {
-                Err(OpError::IncompleteBody { declared, received: self.received })
+    fn check_length_at_end(&self) -> Result<bool, OpError> {
+        match self.declared_len {
+            Some(declared_len) if self.received_bytes < declared_len => {
+                Err(OpError::IncompleteBody { declared: declared_len, received: self.received_bytes })
             }
             Some(_) | None => Ok(false),
         }

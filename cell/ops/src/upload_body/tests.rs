@@ -1,8 +1,8 @@
-//! Which bodies are stored, and how much of them is in memory.
+//! Tests of which bodies are accepted and stored, and of how much memory they use.
 
 use super::*;
 use crate::{
-    body::{BodyError, ChecksumValue, Stated, StatedChecksum},
+    body::{BodyError, ChecksumValue, DeclaredChecksum, DeclaredDigests},
     error::Digest,
 };
 use bulkhead_cell_index::{
@@ -16,30 +16,32 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-const CHUNK: usize = 4 << 20;
-const INLINE: usize = 16 << 10;
-const CUT: ChunkingPolicy = ChunkingPolicy { inline_bytes_max: Some(INLINE as u32), chunk_bytes: CHUNK as u32 };
+const CHUNK_BYTES: usize = 4 << 20;
+const INLINE_BYTES: usize = 16 << 10;
+const CHUNKING: ChunkingPolicy =
+    ChunkingPolicy { inline_bytes_max: Some(INLINE_BYTES as u32), chunk_bytes: CHUNK_BYTES as u32 };
 
-fn bytes(len: usize) -> Bytes {
-    (0..len).map(|at| (at * 31 % 251) as u8).collect()
+fn patterned_bytes(len: usize) -> Bytes {
+    (0..len).map(|offset| (offset * 31 % 251) as u8).collect()
 }
 
-/// A body of `declared` length, in pieces that do not align with chunks.
-fn body(content: &Bytes, declared: Option<usize>) -> Body {
-    let pieces: Vec<_> = content.chunks(100_003).map(|piece| Ok(content.slice_ref(piece))).collect();
-    let len = declared.map(|declared| declared as u64);
-    Body { stream: Box::pin(stream::iter(pieces)), len, stated: Stated::default() }
+/// Builds a body that arrives in frames whose boundaries do not align with chunks.
+fn body(content: &Bytes, declared_len: Option<usize>) -> Body {
+    let frames: Vec<_> = content.chunks(100_003).map(|frame| Ok(content.slice_ref(frame))).collect();
+    let len = declared_len.map(|declared_len| declared_len as u64);
+    Body { stream: Box::pin(stream::iter(frames)), len, declared: DeclaredDigests::default() }
 }
 
 /// Stores a body and returns the result with the stored chunks, in order.
-async fn take(body: Body, cut: ChunkingPolicy) -> (Result<Ingested, OpError>, Vec<Bytes>) {
+async fn ingest_and_collect(body: Body, chunking: ChunkingPolicy) -> (Result<VerifiedBody, OpError>, Vec<Bytes>) {
     let budget = Budget::new(64 << 20);
     let chunks = Mutex::new(vec![]);
     let store = |index: u32, chunk: Bytes| {
         chunks.lock().push((index, chunk));
         ready(Ok(()))
     };
-    let result = ingest(body, cut, None, &budget, &Md5Pool::default(), store).await;
+
+    let result = ingest(body, chunking, None, &budget, &Md5Pool::default(), store).await;
     let mut chunks = chunks.into_inner();
     chunks.sort_by_key(|(index, _)| *index);
     assert!(chunks.iter().zip(0..).all(|((index, _), expected)| *index == expected));
@@ -47,150 +49,186 @@ async fn take(body: Body, cut: ChunkingPolicy) -> (Result<Ingested, OpError>, Ve
 }
 
 #[tokio::test]
-async fn a_body_of_any_size_is_kept_whole_or_cut_at_chunk_boundaries() {
-    for (len, chunks_expected) in
-        [(0, 0), (1, 0), (INLINE, 0), (INLINE + 1, 1), (CHUNK - 1, 1), (CHUNK, 1), (CHUNK + 1, 2), (3 * CHUNK, 3)]
-    {
-        let content = bytes(len);
-        for declared in [Some(len), None] {
-            let (ingested, chunks) = take(body(&content, declared), CUT).await;
-            let ingested = ingested.expect("an honest body");
+async fn body_is_inlined_or_split_at_chunk_boundaries() {
+    for (len, chunks_expected) in [
+        (0, 0),
+        (1, 0),
+        (INLINE_BYTES, 0),
+        (INLINE_BYTES + 1, 1),
+        (CHUNK_BYTES - 1, 1),
+        (CHUNK_BYTES, 1),
+        (CHUNK_BYTES + 1, 2),
+        (3 * CHUNK_BYTES, 3),
+    ] {
+        let content = patterned_bytes(len);
+        for declared_len in [Some(len), None] {
+            let (result, chunks) = ingest_and_collect(body(&content, declared_len), CHUNKING).await;
+            let verified_body = result.expect("the body is valid");
             assert_eq!(chunks.len(), chunks_expected, "{len} bytes");
-            assert!(chunks.iter().rev().skip(1).all(|chunk| chunk.len() == CHUNK));
-            let kept = ingested.inline.clone().unwrap_or_else(|| chunks.concat().into());
-            assert_eq!((ingested.len, kept == content), (len as u64, true), "{len} bytes");
-            assert_eq!(ingested.etag.md5, <[u8; 16]>::from(md5::Md5::digest(&content)));
+            assert!(chunks.iter().rev().skip(1).all(|chunk| chunk.len() == CHUNK_BYTES));
+            let stored = verified_body.inline.clone().unwrap_or_else(|| chunks.concat().into());
+            assert_eq!((verified_body.len, stored == content), (len as u64, true), "{len} bytes");
+            assert_eq!(verified_body.etag.md5, <[u8; 16]>::from(md5::Md5::digest(&content)));
         }
     }
 }
 
 #[tokio::test]
-async fn a_part_is_always_stored_unless_it_is_empty() {
-    let cut = ChunkingPolicy { inline_bytes_max: None, ..CUT };
-    assert_eq!(take(body(&bytes(1), Some(1)), cut).await.1, [bytes(1)]);
-    let (ingested, chunks) = take(body(&bytes(0), Some(0)), cut).await;
-    assert_eq!((ingested.expect("taken").len, chunks.len()), (0, 0));
+async fn part_is_stored_in_chunks_unless_empty() {
+    let chunking = ChunkingPolicy { inline_bytes_max: None, ..CHUNKING };
+    assert_eq!(ingest_and_collect(body(&patterned_bytes(1), Some(1)), chunking).await.1, [patterned_bytes(1)]);
+    let (result, chunks) = ingest_and_collect(body(&patterned_bytes(0), Some(0)), chunking).await;
+    assert_eq!((result.expect("an empty part is accepted").len, chunks.len()), (0, 0));
 }
 
 #[tokio::test]
-async fn a_body_shorter_or_longer_than_declared_is_refused() {
-    for len in [10, INLINE + 10, CHUNK, 2 * CHUNK] {
-        let content = bytes(len);
-        let (short, _) = take(body(&content, Some(len + 1)), CUT).await;
-        assert!(matches!(short, Err(OpError::IncompleteBody { .. })), "{len}: {short:?}");
-        let (long, _) = take(body(&content, Some(len - 1)), CUT).await;
-        assert!(matches!(long, Err(OpError::BodyLongerThanDeclared { .. })), "{len}: {long:?}");
-        let (long, _) = take(body(&content, Some(0)), CUT).await;
-        assert!(matches!(long, Err(OpError::BodyLongerThanDeclared { .. })), "{len}: {long:?}");
+async fn body_shorter_or_longer_than_declared_is_rejected() {
+    for len in [10, INLINE_BYTES + 10, CHUNK_BYTES, 2 * CHUNK_BYTES] {
+        let content = patterned_bytes(len);
+        let (short_result, _) = ingest_and_collect(body(&content, Some(len + 1)), CHUNKING).await;
+        assert!(matches!(short_result, Err(OpError::IncompleteBody { .. })), "{len}: {short_result:?}");
+        let (long_result, _) = ingest_and_collect(body(&content, Some(len - 1)), CHUNKING).await;
+        assert!(matches!(long_result, Err(OpError::BodyLongerThanDeclared { .. })), "{len}: {long_result:?}");
+        let (long_result, _) = ingest_and_collect(body(&content, Some(0)), CHUNKING).await;
+        assert!(matches!(long_result, Err(OpError::BodyLongerThanDeclared { .. })), "{len}: {long_result:?}");
     }
 }
 
 #[tokio::test]
-async fn a_body_declared_too_large_is_refused_unread() {
-    let stream = stream::poll_fn(|_| panic!("the body is read"));
-    let body = Body { stream: Box::pin(stream), len: Some(PART_BYTES_MAX + 1), stated: Stated::default() };
-    let (refused, _) = take(body, CUT).await;
-    assert!(matches!(refused, Err(OpError::Refused(Refusal::EntityTooLarge { .. }))));
+async fn oversized_body_is_rejected_without_reading() {
+    let stream = stream::poll_fn(|_| panic!("the body must not be read"));
+    let body = Body { stream: Box::pin(stream), len: Some(PART_BYTES_MAX + 1), declared: DeclaredDigests::default() };
+    let (result, _) = ingest_and_collect(body, CHUNKING).await;
+    assert!(matches!(result, Err(OpError::Rejected(Rejection::EntityTooLarge { .. }))));
 }
 
 #[tokio::test]
-async fn a_broken_body_ends_with_its_own_error() {
-    let pieces = [Ok(bytes(CHUNK)), Err(BodyError::SignatureMismatch)];
-    let body = Body { stream: Box::pin(stream::iter(pieces)), len: None, stated: Stated::default() };
-    assert!(matches!(take(body, CUT).await.0, Err(OpError::Body(BodyError::SignatureMismatch))));
+async fn body_stream_error_is_propagated() {
+    let frames = [Ok(patterned_bytes(CHUNK_BYTES)), Err(BodyError::SignatureMismatch)];
+    let body = Body { stream: Box::pin(stream::iter(frames)), len: None, declared: DeclaredDigests::default() };
+    assert!(matches!(ingest_and_collect(body, CHUNKING).await.0, Err(OpError::Body(BodyError::SignatureMismatch))));
 }
 
 #[tokio::test]
-async fn checksums_cover_all_chunks_whichever_thread_computes_them() {
-    let content = bytes(300_000);
-    let cut = ChunkingPolicy { chunk_bytes: 128 << 10, ..CUT };
+async fn checksum_covers_all_chunks_with_or_without_sha256() {
+    let content = patterned_bytes(300_000);
+    let chunking = ChunkingPolicy { chunk_bytes: 128 << 10, ..CHUNKING };
     for algorithm in [ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Sha1] {
         for sha256 in [None, Some(<sha2::Sha256 as sha2::Digest>::digest(&content).into())] {
             let mut expected = Hasher::new(algorithm);
             expected.update(&content);
-            let stated = Stated { md5: None, sha256, checksum: Some(StatedChecksum::unstated(algorithm)) };
-            let ingested = take(Body { stated, ..body(&content, None) }, cut).await.0.expect("an honest body");
-            assert_eq!(ingested.checksum.map(|checksum| checksum.value), Some(expected.finish()), "{algorithm:?}");
+            let declared_digests =
+                DeclaredDigests { md5: None, sha256, checksum: Some(DeclaredChecksum::undeclared(algorithm)) };
+            let verified_body =
+                ingest_and_collect(Body { declared: declared_digests, ..body(&content, None) }, chunking)
+                    .await
+                    .0
+                    .expect("the body is valid");
+
+            assert_eq!(verified_body.checksum.map(|checksum| checksum.value), Some(expected.finish()), "{algorithm:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_wrong_md5_or_checksum_is_refused_wherever_it_is_stated() {
-    let content = bytes(INLINE + 1);
+async fn wrong_digest_in_header_or_trailer_is_rejected() {
+    let content = patterned_bytes(INLINE_BYTES + 1);
     let algorithm = ChecksumAlgorithm::Crc64Nvme;
     let mut hasher = Hasher::new(algorithm);
     hasher.update(&content);
-    let right = Checksum { algorithm, kind: ChecksumKind::FullObject, value: hasher.finish() };
-    let with = |stated| Body { stated, ..body(&content, None) };
-    let checksum = |value| Stated { checksum: Some(StatedChecksum { algorithm, value }), ..Stated::default() };
+
+    let expected_checksum = Checksum { algorithm, kind: ChecksumKind::FullObject, value: hasher.finish() };
+    let body_with = |declared_digests| Body { declared: declared_digests, ..body(&content, None) };
+    let checksum =
+        |value| DeclaredDigests { checksum: Some(DeclaredChecksum { algorithm, value }), ..DeclaredDigests::default() };
     let trailer = |value: Option<Vec<u8>>| ChecksumValue::Trailer(Box::new(move || value));
 
-    for value in
-        [ChecksumValue::Header(right.value.clone()), trailer(Some(right.value.clone())), ChecksumValue::Unstated]
-    {
-        let (ingested, _) = take(with(checksum(value)), CUT).await;
-        assert_eq!(ingested.expect("right").checksum, Some(right.clone()));
+    for value in [
+        ChecksumValue::Header(expected_checksum.value.clone()),
+        trailer(Some(expected_checksum.value.clone())),
+        ChecksumValue::Undeclared,
+    ] {
+        let (result, _) = ingest_and_collect(body_with(checksum(value)), CHUNKING).await;
+        assert_eq!(result.expect("the checksum matches").checksum, Some(expected_checksum.clone()));
     }
+
     for value in [ChecksumValue::Header(vec![0; 8]), trailer(Some(vec![0; 8]))] {
-        let (refused, _) = take(with(checksum(value)), CUT).await;
-        assert!(matches!(refused, Err(OpError::BadDigest(Digest::Checksum(_)))), "{refused:?}");
+        let (result, _) = ingest_and_collect(body_with(checksum(value)), CHUNKING).await;
+        assert!(matches!(result, Err(OpError::BadDigest(Digest::Checksum(_)))), "{result:?}");
     }
-    let (refused, _) = take(with(checksum(trailer(None))), CUT).await;
-    assert!(matches!(refused, Err(OpError::Body(BodyError::Malformed(_)))), "{refused:?}");
-    let (refused, _) = take(with(Stated { md5: Some([0; 16]), ..Stated::default() }), CUT).await;
-    assert!(matches!(refused, Err(OpError::BadDigest(Digest::ContentMd5))), "{refused:?}");
-    let (refused, _) = take(with(Stated { sha256: Some([0; 32]), ..Stated::default() }), CUT).await;
-    assert!(matches!(refused, Err(OpError::BadDigest(Digest::ContentSha256))), "{refused:?}");
+
+    let (result, _) = ingest_and_collect(body_with(checksum(trailer(None))), CHUNKING).await;
+    assert!(matches!(result, Err(OpError::Body(BodyError::Malformed(_)))), "{result:?}");
+    let (result, _) =
+        ingest_and_collect(body_with(DeclaredDigests { md5: Some([0; 16]), ..DeclaredDigests::default() }), CHUNKING)
+            .await;
+    assert!(matches!(result, Err(OpError::BadDigest(Digest::ContentMd5))), "{result:?}");
+
+    let (result, _) = ingest_and_collect(
+        body_with(DeclaredDigests { sha256: Some([0; 32]), ..DeclaredDigests::default() }),
+        CHUNKING,
+    )
+    .await;
+
+    assert!(matches!(result, Err(OpError::BadDigest(Digest::ContentSha256))), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_chunk_that_is_not_stored_fails_the_body() {
+async fn chunk_store_failure_fails_the_upload() {
     let budget = Budget::new(64 << 20);
     let store = |index, _| ready(if index == 1 { Err(OpError::NotExecuted("no replica".into())) } else { Ok(()) });
-    let failed = ingest(body(&bytes(3 * CHUNK), None), CUT, None, &budget, &Md5Pool::default(), store).await;
-    assert!(matches!(failed, Err(OpError::NotExecuted(_))));
+    let result =
+        ingest(body(&patterned_bytes(3 * CHUNK_BYTES), None), CHUNKING, None, &budget, &Md5Pool::default(), store)
+            .await;
+    assert!(matches!(result, Err(OpError::NotExecuted(_))));
 }
 
-/// Chunks of 64 KiB, so that many fit the budget. `store` takes long enough for the body to be read ahead as far as possible.
+/// Uses chunks of 64 KiB, so that many fit the budget. `store` takes long enough for the body to be read ahead as far
+/// as possible.
 #[tokio::test]
-async fn no_more_than_a_few_chunks_of_a_body_are_in_memory() {
-    let chunk = 64 << 10;
-    let cut = ChunkingPolicy { inline_bytes_max: Some(0), chunk_bytes: chunk };
-    let total = 64 * u64::from(chunk);
-    let budget = Budget::new(total);
-    let storing = Arc::new(AtomicUsize::new(0));
-    let peak = AtomicUsize::new(0);
-    let held_most = AtomicUsize::new(0);
+async fn chunks_in_memory_are_bounded() {
+    let chunk_bytes = 64 << 10;
+    let chunking = ChunkingPolicy { inline_bytes_max: Some(0), chunk_bytes };
+    let total_bytes = 64 * u64::from(chunk_bytes);
+    let budget = Budget::new(total_bytes);
+    let stores_in_flight = Arc::new(AtomicUsize::new(0));
+    let peak_stores = AtomicUsize::new(0);
+    let peak_bytes_reserved = AtomicUsize::new(0);
+
     let store = |_, bytes: Bytes| {
-        let storing = storing.clone();
+        let stores_in_flight = stores_in_flight.clone();
         let budget = &budget;
-        peak.fetch_max(storing.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-        let held_most = &held_most;
+        peak_stores.fetch_max(stores_in_flight.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+
+        let peak_bytes_reserved = &peak_bytes_reserved;
         async move {
             for _ in 0..100 {
                 tokio::task::yield_now().await;
             }
-            held_most.fetch_max(total as usize - budget.free(), Ordering::SeqCst);
+            peak_bytes_reserved.fetch_max(total_bytes as usize - budget.free_bytes(), Ordering::SeqCst);
             drop(bytes);
-            storing.fetch_sub(1, Ordering::SeqCst);
+            stores_in_flight.fetch_sub(1, Ordering::SeqCst);
             Ok(())
         }
     };
-    let content = bytes(total as usize);
-    ingest(body(&content, None), cut, None, &budget, &Md5Pool::default(), store).await.expect("stored");
-    let peak = peak.into_inner();
-    let held = held_most.into_inner() / chunk as usize;
-    assert!((2..=CHUNKS_IN_FLIGHT_MAX).contains(&peak), "{peak} chunks were being stored at once");
-    // The hasher may hold one more, which is stored already.
-    assert!(held <= CHUNKS_IN_FLIGHT_MAX + 1, "{held} chunks were in memory");
-    assert_eq!(budget.free() as u64, total, "the budget is whole again");
+
+    let content = patterned_bytes(total_bytes as usize);
+    ingest(body(&content, None), chunking, None, &budget, &Md5Pool::default(), store).await.expect("stored");
+    let peak_stores = peak_stores.into_inner();
+    let chunks_in_memory = peak_bytes_reserved.into_inner() / chunk_bytes as usize;
+    assert!((2..=CHUNKS_IN_FLIGHT_MAX).contains(&peak_stores), "{peak_stores} chunks were being stored at once");
+
+    // The hasher may still hold one chunk that has already been stored.
+    assert!(chunks_in_memory <= CHUNKS_IN_FLIGHT_MAX + 1, "{chunks_in_memory} chunks were in memory");
+    assert_eq!(budget.free_bytes() as u64, total_bytes, "all memory was returned to the budget");
 }
 
 #[tokio::test]
-async fn a_small_body_takes_a_small_share_of_the_budget() {
-    let budget = Budget::undivided(10);
-    let ingested =
-        ingest(body(&bytes(10), Some(10)), CUT, None, &budget, &Md5Pool::default(), |_, _| ready(Ok(()))).await;
-    assert_eq!(ingested.expect("it fits").len, 10);
+async fn small_body_takes_small_share_of_budget() {
+    let budget = Budget::without_reserve(10);
+    let result = ingest(body(&patterned_bytes(10), Some(10)), CHUNKING, None, &budget, &Md5Pool::default(), |_, _| {
+        ready(Ok(()))
+    })
+    .await;
+    assert_eq!(result.expect("the body fits in the budget").len, 10);
 }

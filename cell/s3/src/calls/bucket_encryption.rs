@@ -1,11 +1,12 @@
-//! The encryption configuration of a bucket: the default for new objects, and whether they may have SSE-C.
+//! Handles the encryption configuration of a bucket: the default encryption of new objects, and whether SSE-C is
+//! allowed.
 
 use super::shared::{bucket_settings, change_bucket, no_content};
 use crate::{
-    answer::Answer,
     context::Context,
-    encryption::{AES256, KMS, is_kms, key_name},
+    encryption::{AES256, KMS, is_kms, parse_key_name},
     error::{Code, Error},
+    reply::Reply,
     xml::{Element, Xml, malformed},
 };
 use bulkhead_cell_index::{
@@ -15,24 +16,24 @@ use bulkhead_cell_index::{
 use bulkhead_s3::Call;
 
 const ROOT: &str = "ServerSideEncryptionConfiguration";
-const BY_DEFAULT: &str = "ApplyServerSideEncryptionByDefault";
+const DEFAULT_ELEMENT: &str = "ApplyServerSideEncryptionByDefault";
 
 /// GetBucketEncryption. As in S3, every bucket has a configuration, unless its cell does not encrypt yet.
-pub async fn get(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
     let encryption = bucket_settings(cx, Call::GetBucketEncryption).await?.encryption;
-    if !cx.cell().encrypts() {
+    if !cx.cell().supports_encryption() {
         return Err(Code::ServerSideEncryptionConfigurationNotFoundError.into());
     }
-    Ok(Answer::document(write(&encryption)))
+    Ok(Reply::document(write(&encryption)))
 }
 
-/// PutBucketEncryption. As in S3, a named key need not exist yet.
-pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
+/// PutBucketEncryption. As in S3, the KMS key does not have to exist yet.
+pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
     change_bucket(cx, Call::PutBucketEncryption, read(&cx.document)?).await
 }
 
-/// DeleteBucketEncryption: back to SSE-S3, and no SSE-C.
-pub async fn delete(cx: &mut Context) -> Result<Answer, Error> {
+/// DeleteBucketEncryption: resets the default to SSE-S3 and disallows SSE-C.
+pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
     let BucketEncryption { default, allows_customer_keys } = BucketEncryption::default();
     let change = BucketChange::Encryption { default: Some(default), allows_customer_keys: Some(allows_customer_keys) };
     no_content(change_bucket(cx, Call::DeleteBucketEncryption, change).await)
@@ -43,30 +44,35 @@ pub(super) fn write(encryption: &BucketEncryption) -> String {
         DefaultKey::Account => (AES256, None),
         DefaultKey::Named(key) => (KMS, key.as_deref()),
     };
+
     Xml::document(ROOT, |xml| {
         xml.group("Rule", |xml| {
-            xml.group(BY_DEFAULT, |xml| {
+            xml.group(DEFAULT_ELEMENT, |xml| {
                 xml.text("SSEAlgorithm", algorithm);
-                xml.maybe("KMSMasterKeyID", key);
+                xml.optional_text("KMSMasterKeyID", key);
             });
             xml.value("BucketKeyEnabled", encryption.default.bucket_key);
-            let blocked = if encryption.allows_customer_keys { "NONE" } else { "SSE-C" };
-            xml.group("BlockedEncryptionTypes", |xml| xml.text("EncryptionType", blocked));
+            let blocked_type = if encryption.allows_customer_keys { "NONE" } else { "SSE-C" };
+            xml.group("BlockedEncryptionTypes", |xml| xml.text("EncryptionType", blocked_type));
         });
     })
 }
 
-/// A rule that has only the default, or only the blocked types, leaves the other as it is.
+/// Parses the configuration. A rule that has only the default, or only the blocked types, leaves the other setting
+/// unchanged.
 pub(super) fn read(document: &[u8]) -> Result<BucketChange, Error> {
     let configuration = Element::parse(document, ROOT)?;
-    configuration.has_only(&["Rule"])?;
-    let rule = at_most_one(&configuration, "Rule")?.ok_or_else(|| malformed("there must be one Rule"))?;
-    rule.has_only(&[BY_DEFAULT, "BucketKeyEnabled", "BlockedEncryptionTypes"])?;
+    configuration.allow_only(&["Rule"])?;
+    let rule = optional_child(&configuration, "Rule")?.ok_or_else(|| malformed("there must be one Rule"))?;
+    rule.allow_only(&[DEFAULT_ELEMENT, "BucketKeyEnabled", "BlockedEncryptionTypes"])?;
+
     let bucket_key = rule.get("BucketKeyEnabled")?.map(|text| text.trim().to_ascii_lowercase().parse::<bool>());
     let bucket_key = bucket_key.transpose().map_err(|_| malformed("BucketKeyEnabled must be true or false"))?;
-    let key = at_most_one(rule, BY_DEFAULT)?.map(default_key).transpose()?;
-    let allows_customer_keys = at_most_one(rule, "BlockedEncryptionTypes")?.map(allows_customer_keys).transpose()?;
+    let key = optional_child(rule, DEFAULT_ELEMENT)?.map(parse_default_key).transpose()?;
+    let allows_customer_keys =
+        optional_child(rule, "BlockedEncryptionTypes")?.map(parse_allows_customer_keys).transpose()?;
     let bucket_key = bucket_key.unwrap_or(false);
+
     let default = match (key, allows_customer_keys) {
         (Some(key), _) => Some(DefaultEncryption { key, bucket_key }),
         (None, Some(_)) if !bucket_key => None,
@@ -75,38 +81,40 @@ pub(super) fn read(document: &[u8]) -> Result<BucketChange, Error> {
             return Err(malformed("a Rule needs ApplyServerSideEncryptionByDefault or BlockedEncryptionTypes"));
         }
     };
+
     Ok(BucketChange::Encryption { default, allows_customer_keys })
 }
 
-fn default_key(default: &Element) -> Result<DefaultKey, Error> {
-    default.has_only(&["SSEAlgorithm", "KMSMasterKeyID"])?;
+fn parse_default_key(default: &Element) -> Result<DefaultKey, Error> {
+    default.allow_only(&["SSEAlgorithm", "KMSMasterKeyID"])?;
     let algorithm = default.get("SSEAlgorithm")?.ok_or_else(|| malformed("SSEAlgorithm is missing"))?;
     let is_kms = is_kms(algorithm.trim()).map_err(|error| match error.code {
         Code::NotImplemented => error,
         _ => malformed("SSEAlgorithm must be AES256 or aws:kms"),
     })?;
+
     match default.get("KMSMasterKeyID")?.map(str::trim).filter(|key| !key.is_empty()) {
-        key if is_kms => Ok(DefaultKey::Named(key.map(key_name).transpose()?)),
+        key if is_kms => Ok(DefaultKey::Named(key.map(parse_key_name).transpose()?)),
         None => Ok(DefaultKey::Account),
         Some(_) => {
-            let why = "a KMSMasterKeyID is not applicable if the default sse algorithm is not aws:kms";
-            Err(Error::new(Code::InvalidArgument, why))
+            let reason = "a KMSMasterKeyID is not applicable if the default sse algorithm is not aws:kms";
+            Err(Error::new(Code::InvalidArgument, reason))
         }
     }
 }
 
-fn allows_customer_keys(blocked: &Element) -> Result<bool, Error> {
-    blocked.has_only(&["EncryptionType"])?;
-    match blocked.get("EncryptionType")?.map(|name| name.trim().to_ascii_uppercase()).as_deref() {
+fn parse_allows_customer_keys(blocked_types: &Element) -> Result<bool, Error> {
+    blocked_types.allow_only(&["EncryptionType"])?;
+    match blocked_types.get("EncryptionType")?.map(|name| name.trim().to_ascii_uppercase()).as_deref() {
         Some("NONE") => Ok(true),
         Some("SSE-C") => Ok(false),
         Some(_) | None => Err(malformed("BlockedEncryptionTypes needs one EncryptionType, NONE or SSE-C")),
     }
 }
 
-fn at_most_one<'e>(parent: &'e Element, name: &'e str) -> Result<Option<&'e Element>, Error> {
-    let mut all = parent.all(name);
-    match (all.next(), all.next()) {
+fn optional_child<'e>(parent: &'e Element, name: &'e str) -> Result<Option<&'e Element>, Error> {
+    let mut children = parent.children_named(name);
+    match (children.next(), children.next()) {
         (first, None) => Ok(first),
         (_, Some(_)) => Err(malformed(&format!("there must be only one {name}"))),
     }

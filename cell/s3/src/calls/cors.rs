@@ -2,9 +2,9 @@
 
 use super::shared::{bucket_settings, change_bucket, no_content};
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::{Element, Xml, malformed},
 };
 use bulkhead_cell_index::{
@@ -15,19 +15,19 @@ use bulkhead_cell_limits::{CORS_BYTES_MAX, CORS_RULES_MAX, RULE_ID_CHARACTERS_MA
 use bulkhead_s3::Call;
 
 /// GetBucketCors.
-pub async fn get(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
     let rules = bucket_settings(cx, Call::GetBucketCors).await?.cors;
-    if rules.is_empty() { Err(Code::NoSuchCORSConfiguration.into()) } else { Ok(Answer::document(write(&rules))) }
+    if rules.is_empty() { Err(Code::NoSuchCORSConfiguration.into()) } else { Ok(Reply::document(write(&rules))) }
 }
 
 /// PutBucketCors: replaces all rules.
-pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
     let rules = read(&cx.document)?;
     change_bucket(cx, Call::PutBucketCors, BucketChange::Cors(rules)).await
 }
 
 /// DeleteBucketCors.
-pub async fn delete(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
     no_content(change_bucket(cx, Call::DeleteBucketCors, BucketChange::Cors(CorsRules::new())).await)
 }
 
@@ -41,66 +41,72 @@ pub fn read(document: &[u8]) -> Result<CorsRules, Error> {
     if document.len() > CORS_BYTES_MAX {
         return Err(Code::MaxMessageLengthExceeded.into());
     }
+
     let configuration = Element::parse(document, "CORSConfiguration")?;
-    configuration.has_only(&["CORSRule"])?;
-    let rules = configuration.all("CORSRule").map(rule).collect::<Result<CorsRules, _>>()?;
+    configuration.allow_only(&["CORSRule"])?;
+    let rules = configuration.children_named("CORSRule").map(parse_rule).collect::<Result<CorsRules, _>>()?;
     if !(1..=CORS_RULES_MAX).contains(&rules.len()) {
         return Err(malformed(&format!("there must be 1 to {CORS_RULES_MAX} rules")));
     }
     Ok(rules)
 }
 
-fn rule(rule: &Element) -> Result<CorsRule, Error> {
-    rule.has_only(&["ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader", "MaxAgeSeconds"])?;
-    let wrong = |message: String| Err(Error::new(Code::InvalidRequest, message));
-    let texts = |name| rule.all(name).map(|element| element.text.trim().to_owned()).collect::<Vec<_>>();
-    let read = CorsRule {
+fn parse_rule(rule: &Element) -> Result<CorsRule, Error> {
+    rule.allow_only(&["ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader", "MaxAgeSeconds"])?;
+    let invalid = |message: String| Err(Error::new(Code::InvalidRequest, message));
+    let texts = |name| rule.children_named(name).map(|element| element.text.trim().to_owned()).collect::<Vec<_>>();
+    let parsed_rule = CorsRule {
         id: rule.get("ID")?.map(str::to_owned),
         origins: texts("AllowedOrigin"),
         methods: texts("AllowedMethod"),
         headers: texts("AllowedHeader"),
-        exposed: texts("ExposeHeader"),
+        exposed_headers: texts("ExposeHeader"),
         max_age: match rule.get("MaxAgeSeconds")? {
             None => None,
             Some(text) => Some(text.trim().parse().map_err(|_| malformed("MaxAgeSeconds must be a number"))?),
         },
     };
-    if read.id.as_ref().is_some_and(|id| id.chars().count() > RULE_ID_CHARACTERS_MAX) {
-        return wrong(format!("The ID of a CORS rule cannot be longer than {RULE_ID_CHARACTERS_MAX} characters."));
+
+    if parsed_rule.id.as_ref().is_some_and(|id| id.chars().count() > RULE_ID_CHARACTERS_MAX) {
+        return invalid(format!("The ID of a CORS rule cannot be longer than {RULE_ID_CHARACTERS_MAX} characters."));
     }
-    if read.origins.is_empty() || read.methods.is_empty() {
+    if parsed_rule.origins.is_empty() || parsed_rule.methods.is_empty() {
         return Err(malformed("a CORSRule needs an AllowedOrigin and an AllowedMethod"));
     }
-    if let Some(method) = read.methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
-        return wrong(format!("Found unsupported HTTP method in CORS config. Unsupported method is {method}"));
+    if let Some(method) = parsed_rule.methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
+        return invalid(format!("Found unsupported HTTP method in CORS config. Unsupported method is {method}"));
     }
-    for (name, texts) in [("AllowedOrigin", &read.origins), ("AllowedHeader", &read.headers)] {
+
+    for (name, texts) in [("AllowedOrigin", &parsed_rule.origins), ("AllowedHeader", &parsed_rule.headers)] {
         if let Some(text) = texts.iter().find(|text| text.matches('*').count() > 1) {
-            return wrong(format!("{name} \"{text}\" can not have more than one wildcard."));
+            return invalid(format!("{name} \"{text}\" can not have more than one wildcard."));
         }
     }
-    if let Some(text) = read.exposed.iter().find(|text| text.contains('*')) {
-        return wrong(format!(
+
+    if let Some(text) = parsed_rule.exposed_headers.iter().find(|text| text.contains('*')) {
+        return invalid(format!(
             "ExposeHeader \"{text}\" contains wildcard. We currently do not support wildcard for ExposeHeader."
         ));
     }
-    Ok(read)
+
+    Ok(parsed_rule)
 }
 
-/// Writes the document as the client stated it.
+/// Writes the rules in the form in which the client sent them.
 pub fn write(rules: &[CorsRule]) -> String {
     Xml::document("CORSConfiguration", |xml| {
         for rule in rules {
             xml.group("CORSRule", |xml| {
-                xml.maybe("ID", rule.id.as_deref());
+                xml.optional_text("ID", rule.id.as_deref());
                 for (name, texts) in [
                     ("AllowedMethod", &rule.methods),
                     ("AllowedOrigin", &rule.origins),
                     ("AllowedHeader", &rule.headers),
-                    ("ExposeHeader", &rule.exposed),
+                    ("ExposeHeader", &rule.exposed_headers),
                 ] {
                     texts.iter().for_each(|text| xml.text(name, text));
                 }
+
                 if let Some(seconds) = rule.max_age {
                     xml.value("MaxAgeSeconds", seconds);
                 }
@@ -114,12 +120,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_come_back_as_they_were_stated_and_impossible_ones_are_refused() {
+    fn rules_round_trip_and_invalid_rules_are_rejected() {
         let document = |rule: &str| format!("<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>");
-        let whole = "<ID>a</ID><AllowedMethod>GET</AllowedMethod><AllowedMethod>PUT</AllowedMethod><AllowedOrigin>https://*.example</AllowedOrigin>\
+        let full_rule = "<ID>a</ID><AllowedMethod>GET</AllowedMethod><AllowedMethod>PUT</AllowedMethod><AllowedOrigin>https://*.example</AllowedOrigin>\
                      <AllowedHeader>*</AllowedHeader><ExposeHeader>ETag</ExposeHeader><MaxAgeSeconds>60</MaxAgeSeconds>";
-        let written = write(&read(document(whole).as_bytes()).expect("valid"));
-        assert!(written.contains(whole), "{written}");
+        let xml = write(&read(document(full_rule).as_bytes()).expect("valid"));
+        assert!(xml.contains(full_rule), "{xml}");
+
         let origin = "<AllowedOrigin>*</AllowedOrigin>";
         for (rule, code) in [
             (origin.to_owned(), Code::MalformedXML),
@@ -133,6 +140,7 @@ mod tests {
         ] {
             assert_eq!(read(document(&rule).as_bytes()).expect_err("refused").code, code, "{rule}");
         }
+
         assert_eq!(read(b"<CORSConfiguration/>").expect_err("empty").code, Code::MalformedXML);
     }
 }

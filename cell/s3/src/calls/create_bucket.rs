@@ -1,33 +1,34 @@
-//! CreateBucket
+//! Handles the S3 CreateBucket call.
 
 use super::{
     acl,
-    shared::{DEFAULT_REGION, bucket_exists},
-    tags::{self, Tagged},
+    shared::{DEFAULT_REGION, require_bucket},
+    tags::{self, TagTarget},
 };
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::Element,
 };
 use bulkhead_cell_index::{
     access::Ownership,
-    command::{BucketChange, Refusal},
+    command::{BucketChange, Rejection},
     version::Tags,
 };
 use bulkhead_cell_ops::{OpError, create_bucket};
 use http::{StatusCode, header};
 
-/// The longest location constraint.
+/// The maximum length of a location constraint.
 const REGION_BYTES_MAX: usize = 32;
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     let (location, tags) = if cx.document.is_empty() {
         (None, Tags::new())
     } else {
-        configuration(&Element::parse(&cx.document, "CreateBucketConfiguration")?)?
+        parse_configuration(&Element::parse(&cx.document, "CreateBucketConfiguration")?)?
     };
+
     let mut changes = Vec::new();
     if cx.head.text("x-amz-bucket-object-lock-enabled")?.is_some_and(|text| text.eq_ignore_ascii_case("true")) {
         changes.extend([BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }]);
@@ -35,29 +36,35 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     if !tags.is_empty() {
         changes.push(BucketChange::Tags(tags));
     }
+
     if let Some(name) = cx.head.text("x-amz-object-ownership")? {
-        match acl::ownership(name)? {
+        match acl::parse_ownership(name)? {
             Ownership::Enforced => {}
             ownership @ Ownership::Preferred => changes.push(BucketChange::Ownership(ownership)),
         }
     }
-    let grants = acl::in_headers(&cx.head, cx.account()?)?;
+
+    let grants = acl::grants_from_headers(&cx.head, cx.account()?)?;
     changes.extend(grants.filter(|grants| !grants.is_empty()).map(BucketChange::Acl));
-    let is_plain = changes.is_empty();
-    let asked = create_bucket::Request { bucket: cx.bucket(), location: location.clone(), changes };
-    match create_bucket::run(cx.cell(), &cx.caller()?, asked).await {
+    let has_default_settings = changes.is_empty();
+    let request = create_bucket::Request { bucket: cx.bucket(), location: location.clone(), changes };
+    match create_bucket::run(cx.cell(), &cx.caller()?, request).await {
         Ok(()) => {}
-        // Success, but only in us-east-1, as in S3.
-        Err(OpError::Refused(Refusal::BucketAlreadyOwnedByYou))
-            if is_plain && cx.front.region == DEFAULT_REGION && bucket_exists(cx).await?.location == location => {}
-        Err(OpError::AclsOff) => return Err(Code::InvalidBucketAclWithObjectOwnership.into()),
+        // As in S3, recreating one's own bucket succeeds only in us-east-1.
+        Err(OpError::Rejected(Rejection::BucketAlreadyOwnedByYou))
+            if has_default_settings
+                && cx.api.region == DEFAULT_REGION
+                && require_bucket(cx).await?.location == location => {}
+        Err(OpError::AclsDisabled) => return Err(Code::InvalidBucketAclWithObjectOwnership.into()),
         Err(error) => return Err(error.into()),
     }
-    Ok(Answer::empty(StatusCode::OK).with(header::LOCATION, format!("/{}", cx.bucket())))
+
+    Ok(Reply::empty(StatusCode::OK).with_header(header::LOCATION, format!("/{}", cx.bucket())))
 }
 
-/// Parses the location constraint and the tags. Operators name their own regions, so any name that is well formed is stored and returned.
-pub(super) fn configuration(configuration: &Element) -> Result<(Option<String>, Tags), Error> {
+/// Parses the location constraint and the tags. Any well-formed region name is accepted, because operators choose the
+/// names of their regions.
+pub(super) fn parse_configuration(configuration: &Element) -> Result<(Option<String>, Tags), Error> {
     const CONSTRAINT: &str = "LocationConstraint";
     if let Some(other) =
         configuration.children.iter().find(|child| ![CONSTRAINT, "Tags"].contains(&child.name.as_str()))
@@ -65,11 +72,17 @@ pub(super) fn configuration(configuration: &Element) -> Result<(Option<String>, 
         let message = format!("{} is not implemented for CreateBucket.", other.name);
         return Err(Error::new(Code::NotImplemented, message));
     }
-    let tags = configuration.all("Tags").flat_map(|tags| tags.all("Tag")).map(tags::tag).collect::<Result<_, _>>()?;
-    let tags = tags::check(tags, Tagged::Bucket)?;
+
+    let tags = configuration
+        .children_named("Tags")
+        .flat_map(|tags| tags.children_named("Tag"))
+        .map(tags::parse_tag)
+        .collect::<Result<_, _>>()?;
+
+    let tags = tags::check(tags, TagTarget::Bucket)?;
     let Some(region) = configuration.get(CONSTRAINT)?.map(str::trim) else { return Ok((None, tags)) };
-    let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
-    if !(1..=REGION_BYTES_MAX).contains(&region.len()) || !region.bytes().all(allowed) {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
+    if !(1..=REGION_BYTES_MAX).contains(&region.len()) || !region.bytes().all(is_allowed) {
         return Err(Code::InvalidLocationConstraint.into());
     }
     Ok((Some(region.to_owned()), tags))
@@ -80,20 +93,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_location_is_any_name_a_region_could_have() {
+    fn location_accepts_any_well_formed_region_name() {
         let read = |inner: &str| {
             let text = format!("<CreateBucketConfiguration>{inner}</CreateBucketConfiguration>");
-            let read = Element::parse(text.as_bytes(), "CreateBucketConfiguration").expect("well formed");
-            configuration(&read).map(|(location, _)| location)
+            let element = Element::parse(text.as_bytes(), "CreateBucketConfiguration").expect("well formed");
+            parse_configuration(&element).map(|(location, _)| location)
         };
-        let of = |region: &str| read(&format!("<LocationConstraint>{region}</LocationConstraint>"));
-        assert_eq!(read("").expect("nothing is asked for"), None);
+
+        let read_region = |region: &str| read(&format!("<LocationConstraint>{region}</LocationConstraint>"));
+        assert_eq!(read("").expect("an empty configuration is valid"), None);
         for region in ["eu-central-1", "EU"] {
-            assert_eq!(of(region).expect("a region").as_deref(), Some(region));
+            assert_eq!(read_region(region).expect("the region name is valid").as_deref(), Some(region));
         }
-        for bad in ["", "a b", "x/y", &"a".repeat(33)] {
-            assert!(of(bad).is_err(), "{bad}");
+        for invalid_region in ["", "a b", "x/y", &"a".repeat(33)] {
+            assert!(read_region(invalid_region).is_err(), "{invalid_region}");
         }
-        assert_eq!(read("<Bucket/>").expect_err("it would be lost").code, Code::NotImplemented);
+        assert_eq!(read("<Bucket/>").expect_err("an unsupported element is rejected").code, Code::NotImplemented);
     }
 }

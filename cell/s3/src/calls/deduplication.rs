@@ -1,10 +1,10 @@
-//! Whether a bucket deduplicates new objects. S3 has no such calls.
+//! Reads and sets whether a bucket deduplicates new objects. These calls are a Bulkhead extension of S3.
 
 use super::shared::{bucket_settings, change_bucket};
 use crate::{
-    answer::Answer,
     context::Context,
     error::Error,
+    reply::Reply,
     xml::{Element, Xml, malformed},
 };
 use bulkhead_cell_index::command::BucketChange;
@@ -13,19 +13,19 @@ use bulkhead_s3::Call;
 const ROOT: &str = "DeduplicationConfiguration";
 
 /// GetBucketDeduplication.
-pub async fn get(cx: &mut Context) -> Result<Answer, Error> {
-    Ok(Answer::document(write(bucket_settings(cx, Call::GetBucketDeduplication).await?.deduplicates)))
+pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+    Ok(Reply::document(write(bucket_settings(cx, Call::GetBucketDeduplication).await?.deduplicates)))
 }
 
 /// PutBucketDeduplication. Existing objects do not change.
-pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
     let enabled = read(&cx.document)?;
     change_bucket(cx, Call::PutBucketDeduplication, BucketChange::Deduplication { enabled }).await
 }
 
 pub(super) fn read(document: &[u8]) -> Result<bool, Error> {
     let configuration = Element::parse(document, ROOT)?;
-    configuration.has_only(&["Status"])?;
+    configuration.allow_only(&["Status"])?;
     match configuration.get("Status")?.map(str::trim) {
         Some("Enabled") => Ok(true),
         Some("Disabled") => Ok(false),

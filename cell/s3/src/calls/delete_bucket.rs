@@ -1,10 +1,10 @@
-//! DeleteBucket
+//! Handles the S3 DeleteBucket call.
 
-use crate::{answer::Answer, context::Context, error::Error};
+use crate::{context::Context, error::Error, reply::Reply};
 use bulkhead_cell_ops::delete_bucket;
 use http::StatusCode;
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     delete_bucket::run(cx.cell(), &cx.caller()?, delete_bucket::Request { bucket: cx.bucket() }).await?;
-    Ok(Answer::empty(StatusCode::NO_CONTENT))
+    Ok(Reply::empty(StatusCode::NO_CONTENT))
 }

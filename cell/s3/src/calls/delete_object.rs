@@ -1,42 +1,49 @@
-//! DeleteObject
+//! Handles the S3 DeleteObject call.
 
 use super::{
     locks,
-    shared::{version, write_condition},
+    shared::{parse_version_id, parse_write_condition},
 };
 use crate::{
-    answer::Answer,
     context::Context,
     error::Error,
-    head::invalid,
+    head::invalid_header,
     headers::{DELETE_MARKER, VERSION_ID},
+    reply::Reply,
 };
 use bulkhead_cell_index::{
-    command::{DeleteObject, Deleted},
+    command::{DeleteObject, DeleteResult},
     date::parse_http,
 };
 use bulkhead_cell_ops::{delete_object, version_id};
 use http::StatusCode;
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    const MODIFIED: &str = "x-amz-if-match-last-modified-time";
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    const MODIFIED_TIME_HEADER: &str = "x-amz-if-match-last-modified-time";
     let head = &cx.head;
-    let modified = head.text(MODIFIED)?.map(|text| parse_http(text).ok_or_else(|| invalid(MODIFIED))).transpose()?;
+    let modified = head
+        .text(MODIFIED_TIME_HEADER)?
+        .map(|text| parse_http(text).ok_or_else(|| invalid_header(MODIFIED_TIME_HEADER)))
+        .transpose()?;
+
     let object = DeleteObject {
         key: cx.key(),
-        version: version(head.query.get("versionId"))?,
-        condition: write_condition(head)?,
+        version: parse_version_id(head.query.get("versionId"))?,
+        condition: parse_write_condition(head)?,
         modified,
-        len: head.parsed("x-amz-if-match-size")?,
+        len: head.parse_header("x-amz-if-match-size")?,
     };
-    let asked = delete_object::Request { bucket: cx.bucket(), object, bypass: locks::bypass(head)? };
-    let Deleted { version, is_marker } = delete_object::run(cx.cell(), &cx.caller()?, asked).await?;
-    let mut answer = Answer::empty(StatusCode::NO_CONTENT);
+
+    let request =
+        delete_object::Request { bucket: cx.bucket(), object, bypass_governance: locks::bypass_governance(head)? };
+    let DeleteResult { version, is_marker } = delete_object::run(cx.cell(), &cx.caller()?, request).await?;
+    let mut reply = Reply::empty(StatusCode::NO_CONTENT);
     if is_marker {
-        answer = answer.with(DELETE_MARKER, "true");
+        reply = reply.with_header(DELETE_MARKER, "true");
     }
+
     Ok(match version {
-        Some(version) => answer.with(VERSION_ID, version_id::show(version)),
-        None => answer,
+        Some(version) => reply.with_header(VERSION_ID, version_id::format(version)),
+        None => reply,
     })
 }

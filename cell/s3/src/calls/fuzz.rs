@@ -1,15 +1,15 @@
-//! Fuzz targets: documents of requests, and values of headers and parameters.
+//! Fuzz targets for the XML documents of requests, and for the values of headers and parameters.
 
 use super::{
     acl, bucket_encryption, complete_multipart_upload, cors, create_bucket, deduplication, delete_objects,
-    fixed_settings, lifecycle, listen, locks, logging, notifications, public_access,
-    read::range,
+    fixed_settings, lifecycle, listen, locks, logging, notifications, parse_source_name, public_access,
+    read::parse_range,
     replication,
-    shared::{token, untoken},
-    source_name, tags, versioning, website,
+    shared::{decode_token, encode_token},
+    tags, versioning, website,
 };
 use crate::{
-    encryption::read_context,
+    encryption::parse_encryption_context,
     error::Error,
     xml::{Element, Xml},
 };
@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
     command::BucketChange,
     date::{basic_date, document_date, http_date, parse_basic, parse_document, parse_http},
     encryption::BucketEncryption,
-    lifecycle::{Day, Lifecycle, Subject, TransitionMinimum},
+    lifecycle::{Day, FilterInput, Lifecycle, TransitionMinimum},
     version::Tags,
 };
 use bulkhead_cell_ops::{etag, range::resolve, upload_id, version_id};
@@ -26,61 +26,68 @@ use std::fmt::Debug;
 
 const NOW: Timestamp = Timestamp(1_750_000_000_000);
 
-/// Tries each kind of document.
+/// Parses the input as each kind of XML document.
 pub fn documents(input: &[u8]) {
-    comes_back(input, replication::read, replication::write);
-    comes_back(input, notifications::read, notifications::write);
-    comes_back(input, website::read, website::write);
-    comes_back(input, logging::read, |logging| logging::write(logging.as_ref()));
-    comes_back(input, encryption_of_new_bucket, bucket_encryption::write);
-    comes_back(input, deduplication::read, |enabled| deduplication::write(*enabled));
-    comes_back(input, cors::read, |rules| cors::write(rules));
-    comes_back(input, public_access::read, |block| public_access::write(*block));
-    comes_back(input, locks::configuration, |default| locks::write_configuration(*default));
-    comes_back(input, |document| tags::read(document, tags::Tagged::Bucket), write_tags);
-    let _ = super::restore_object::check(input);
-    if let Some(rules) = comes_back(input, lifecycle::read, |rules| lifecycle::write(rules)) {
-        let lifecycle = Lifecycle { revision: 1, rules, minimum: TransitionMinimum::default(), paused: [].into() };
-        let subject = Subject { key: "logs/a", len: 5, tags: &[] };
-        let _ = (lifecycle.expiry(&subject, NOW, Day::default()), lifecycle.marker_expiry("a", NOW, Day::default()));
-        let _ = lifecycle.noncurrent_expiry(&subject, Some(3), NOW, Day::default());
+    assert_round_trip(input, replication::read, replication::write);
+    assert_round_trip(input, notifications::read, notifications::write);
+    assert_round_trip(input, website::read, website::write);
+    assert_round_trip(input, logging::read, |logging| logging::write(logging.as_ref()));
+    assert_round_trip(input, parse_bucket_encryption, bucket_encryption::write);
+    assert_round_trip(input, deduplication::read, |enabled| deduplication::write(*enabled));
+    assert_round_trip(input, cors::read, |rules| cors::write(rules));
+    assert_round_trip(input, public_access::read, |block| public_access::write(*block));
+    assert_round_trip(input, locks::parse_configuration, |default| locks::write_configuration(*default));
+    assert_round_trip(input, |document| tags::read(document, tags::TagTarget::Bucket), write_tags);
+
+    let _ = super::restore_object::validate_request(input);
+    if let Some(rules) = assert_round_trip(input, lifecycle::read, |rules| lifecycle::write(rules)) {
+        let lifecycle =
+            Lifecycle { revision: 1, rules, transition_minimum: TransitionMinimum::default(), paused: [].into() };
+        let filter_input = FilterInput { key: "logs/a", len: 5, tags: &[] };
+        let _ =
+            (lifecycle.expiry(&filter_input, NOW, Day::default()), lifecycle.marker_expiry("a", NOW, Day::default()));
+        let _ = lifecycle.noncurrent_expiry(&filter_input, Some(3), NOW, Day::default());
     }
-    if let Ok(Some(default)) = locks::configuration(input) {
-        assert!(default.from(NOW).until > NOW);
+
+    if let Ok(Some(default)) = locks::parse_configuration(input) {
+        assert!(default.starting_at(NOW).until > NOW);
     }
-    if let Ok(Some(retention)) = locks::retention(input) {
-        let written = locks::write_retention(retention);
-        assert_eq!(locks::retention(written.as_bytes()).ok(), Some(Some(retention)), "{written}");
+
+    if let Ok(Some(retention)) = locks::parse_retention(input) {
+        let text = locks::write_retention(retention);
+        assert_eq!(locks::parse_retention(text.as_bytes()).ok(), Some(Some(retention)), "{text}");
     }
-    let _ = (locks::legal_hold(input), versioning::enabled(input));
+
+    let _ = (locks::parse_legal_hold(input), versioning::parse_enabled(input));
     let _ = (fixed_settings::check_acceleration(input), fixed_settings::check_payer(input));
-    let _ = acl::in_document(input, AccountId::new(AccountId::FIRST).expect("in range"));
+    let _ = acl::grants_from_document(input, AccountId::new(AccountId::FIRST).expect("in range"));
     if let Ok(delete) = Element::parse(input, "Delete") {
-        delete.all("Object").for_each(|object| drop(delete_objects::object(object)));
+        delete.children_named("Object").for_each(|object| drop(delete_objects::parse_object(object)));
     }
     if let Ok(list) = Element::parse(input, "CompleteMultipartUpload") {
-        list.all("Part").for_each(|part| drop(complete_multipart_upload::part(part)));
+        list.children_named("Part").for_each(|part| drop(complete_multipart_upload::parse_part(part)));
     }
     if let Ok(bucket) = Element::parse(input, "CreateBucketConfiguration") {
-        let _ = create_bucket::configuration(&bucket);
+        let _ = create_bucket::parse_configuration(&bucket);
     }
 }
 
-/// What a client has stated must be read in the same way once it is written.
-fn comes_back<T: Debug + PartialEq>(
+/// Parses the input and, if it is valid, asserts that writing the value and parsing it again gives the same value.
+/// Returns that value.
+fn assert_round_trip<T: Debug + PartialEq>(
     input: &[u8],
     read: impl Fn(&[u8]) -> Result<T, Error>,
     write: impl Fn(&T) -> String,
 ) -> Option<T> {
-    let stated = read(input).ok()?;
-    let written = write(&stated);
-    assert_eq!(read(written.as_bytes()).ok().as_ref(), Some(&stated), "{written}");
-    Some(stated)
+    let value = read(input).ok()?;
+    let text = write(&value);
+    assert_eq!(read(text.as_bytes()).ok().as_ref(), Some(&value), "{text}");
+    Some(value)
 }
 
-fn encryption_of_new_bucket(document: &[u8]) -> Result<BucketEncryption, Error> {
+fn parse_bucket_encryption(document: &[u8]) -> Result<BucketEncryption, Error> {
     let BucketChange::Encryption { default, allows_customer_keys } = bucket_encryption::read(document)? else {
-        panic!("another change")
+        panic!("expected an encryption change")
     };
     Ok(BucketEncryption {
         default: default.unwrap_or_default(),
@@ -92,7 +99,8 @@ fn write_tags(tags: &Tags) -> String {
     Xml::document("Tagging", |xml| xml.group("TagSet", |xml| tags::write(xml, tags)))
 }
 
-/// Takes one text, and tries it as a date, a range, an id, a token, an encryption context, the source of a copy and the query of a listener.
+/// Parses the input as a date, a range, an id, a token, an encryption context, a copy source and a
+/// ListenBucketNotification query.
 pub fn header_values(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     if let Some(time) = parse_basic(text) {
@@ -101,11 +109,13 @@ pub fn header_values(input: &[u8]) {
     if let Some(time) = parse_http(text) {
         assert_eq!(parse_http(&http_date(time)), Some(time));
     }
+
     if let Some(time) = parse_document(text) {
-        let written = document_date(time);
-        assert_eq!(parse_document(&written).map(Timestamp::seconds), Some(time.seconds()), "{written}");
+        let text = document_date(time);
+        assert_eq!(parse_document(&text).map(Timestamp::seconds), Some(time.seconds()), "{text}");
     }
-    if let Some(spec) = range(text) {
+
+    if let Some(spec) = parse_range(text) {
         for len in [0, 1, 10, u64::MAX] {
             assert!(
                 resolve(spec, len).is_ok_and(|range| range.start <= range.end && range.end <= len)
@@ -113,17 +123,23 @@ pub fn header_values(input: &[u8]) {
             );
         }
     }
+
     if let Some(tag) = etag::parse(text) {
-        assert_eq!(etag::parse(&etag::show(&tag)), Some(tag));
+        assert_eq!(etag::parse(&etag::format(&tag)), Some(tag));
     }
     if let Some(version) = version_id::parse(text) {
-        assert_eq!(version_id::show(version), text);
+        assert_eq!(version_id::format(version), text);
     }
     if let Ok(upload) = upload_id::parse(text) {
-        assert_eq!(upload_id::show(upload), text);
+        assert_eq!(upload_id::format(upload), text);
     }
-    if let Ok(after) = untoken(text) {
-        assert_eq!(untoken(&token(&after)).ok(), Some(after));
+    if let Ok(last_key) = decode_token(text) {
+        assert_eq!(decode_token(&encode_token(&last_key)).ok(), Some(last_key));
     }
-    let _ = (source_name(text), read_context(text), listen::read(&bulkhead_s3::Query::parse(text)));
+
+    let _ = (
+        parse_source_name(text),
+        parse_encryption_context(text),
+        listen::parse_query(&bulkhead_s3::Query::parse(text)),
+    );
 }

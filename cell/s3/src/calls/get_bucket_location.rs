@@ -1,9 +1,9 @@
-//! GetBucketLocation
+//! Handles the S3 GetBucketLocation call.
 
-use super::shared::bucket_exists;
-use crate::{answer::Answer, context::Context, error::Error, xml::Xml};
+use super::shared::require_bucket;
+use crate::{context::Context, error::Error, reply::Reply, xml::Xml};
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let location = bucket_exists(cx).await?.location.unwrap_or_default();
-    Ok(Answer::document(Xml::document("LocationConstraint", |xml| xml.escape(&location))))
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let location = require_bucket(cx).await?.location.unwrap_or_default();
+    Ok(Reply::document(Xml::document("LocationConstraint", |xml| xml.escape(&location))))
 }

@@ -1,14 +1,15 @@
-//! GetObject
+//! Handles the S3 GetObject call.
 
-use super::read::{Found, asked};
+use super::read::{ReadResult, parse_read_request};
 use crate::{
-    answer::{Answer, Content},
     context::Context,
     error::Error,
+    reply::{Content, Reply},
 };
 use bulkhead_cell_ops::get_object;
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let get_object::Response { head, range, len, body } = get_object::run(cx.cell(), &cx.caller()?, asked(cx)?).await?;
-    Found { object: head, range, len, content: Content::Stream(body) }.answer(&cx.head)
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let get_object::Response { head, range, len, body } =
+        get_object::run(cx.cell(), &cx.caller()?, parse_read_request(cx)?).await?;
+    ReadResult { object: head, range, len, content: Content::Stream(body) }.into_reply(&cx.head)
 }

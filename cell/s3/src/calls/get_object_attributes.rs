@@ -1,12 +1,12 @@
-//! GetObjectAttributes: returns the attributes that the client names.
+//! GetObjectAttributes: returns the attributes that the client requests.
 
-use super::shared::{version, write_checksum};
+use super::shared::{parse_version_id, write_checksum};
 use crate::{
-    answer::Answer,
     context::Context,
     encryption,
     error::{Code, Error},
-    headers::{VERSION_ID, kind_name},
+    headers::{VERSION_ID, checksum_type_name},
+    reply::Reply,
     xml::Xml,
 };
 use bulkhead_cell_index::{
@@ -17,74 +17,86 @@ use bulkhead_cell_limits::LIST_KEYS_MAX;
 use bulkhead_cell_ops::{etag, get_object_attributes, version_id};
 use http::header;
 
-const KNOWN: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
+const ATTRIBUTE_NAMES: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let sent = cx.head.headers.get_all("x-amz-object-attributes").iter();
-    let named: Vec<&str> =
-        sent.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(',')).map(str::trim).collect();
-    if named.is_empty() || named.iter().any(|name| !KNOWN.contains(name)) {
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let header_values = cx.head.headers.get_all("x-amz-object-attributes").iter();
+    let requested_names: Vec<&str> = header_values
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .collect();
+
+    if requested_names.is_empty() || requested_names.iter().any(|name| !ATTRIBUTE_NAMES.contains(name)) {
         return Err(Error::new(
             Code::InvalidArgument,
-            format!("Invalid attribute name specified. Valid names are {}.", KNOWN.join(", ")),
+            format!("Invalid attribute name specified. Valid names are {}.", ATTRIBUTE_NAMES.join(", ")),
         ));
     }
-    let wants = |name| named.contains(&name);
-    let asked = get_object_attributes::Request {
+
+    let is_requested = |name| requested_names.contains(&name);
+    let request = get_object_attributes::Request {
         bucket: cx.bucket(),
         key: cx.key(),
-        version: version(cx.head.query.get("versionId"))?,
-        after_part: cx.head.parsed("x-amz-part-number-marker")?.unwrap_or(0),
-        max_parts: cx.head.parsed("x-amz-max-parts")?.unwrap_or(LIST_KEYS_MAX),
-        customer_key: encryption::CUSTOMER.read(&cx.head)?,
+        version: parse_version_id(cx.head.query.get("versionId"))?,
+        after_part: cx.head.parse_header("x-amz-part-number-marker")?.unwrap_or(0),
+        max_parts: cx.head.parse_header("x-amz-max-parts")?.unwrap_or(LIST_KEYS_MAX),
+        customer_key: encryption::CUSTOMER_KEY_HEADERS.read(&cx.head)?,
     };
-    let after = asked.after_part;
-    let max = asked.max_parts.min(LIST_KEYS_MAX);
-    let found = get_object_attributes::run(cx.cell(), &cx.caller()?, asked).await?;
-    let head = &found.head;
-    let checksum = found.head.checksum.as_ref();
+
+    let part_marker = request.after_part;
+    let max_parts = request.max_parts.min(LIST_KEYS_MAX);
+    let result = get_object_attributes::run(cx.cell(), &cx.caller()?, request).await?;
+    let head = &result.head;
+    let checksum = result.head.checksum.as_ref();
+
     let document = Xml::document("GetObjectAttributesResponse", |xml| {
-        if wants("ETag") {
-            xml.text("ETag", &etag::show(&head.etag));
+        if is_requested("ETag") {
+            xml.text("ETag", &etag::format(&head.etag));
         }
-        if let Some(checksum) = checksum.filter(|_| wants("Checksum")) {
+
+        if let Some(checksum) = checksum.filter(|_| is_requested("Checksum")) {
             xml.group("Checksum", |xml| {
-                // S3 omits `-<parts>` here.
+                // In this call, S3 returns a composite checksum without its `-<part count>` suffix.
                 write_checksum(xml, Some(checksum), None);
-                xml.text("ChecksumType", kind_name(checksum.kind));
+                xml.text("ChecksumType", checksum_type_name(checksum.kind));
             });
         }
-        if let Some(parts) = head.parts.filter(|_| wants("ObjectParts")) {
+
+        if let Some(parts) = head.parts.filter(|_| is_requested("ObjectParts")) {
             xml.group("ObjectParts", |xml| {
                 xml.value("PartsCount", parts);
                 // Parts are listed only if the object has a composite checksum.
                 let Some(checksum) = checksum.filter(|checksum| checksum.kind == ChecksumKind::Composite) else {
                     return;
                 };
-                xml.value("PartNumberMarker", after);
-                xml.value("NextPartNumberMarker", found.parts.last().map_or(after, |part| part.number));
-                xml.value("MaxParts", max);
-                xml.value("IsTruncated", found.next.is_some());
-                for part in &found.parts {
-                    let own = part.checksum.clone().map(|value| Checksum { value, ..*checksum });
+                xml.value("PartNumberMarker", part_marker);
+                xml.value("NextPartNumberMarker", result.parts.last().map_or(part_marker, |part| part.number));
+                xml.value("MaxParts", max_parts);
+                xml.value("IsTruncated", result.next.is_some());
+
+                for part in &result.parts {
+                    let part_checksum = part.checksum.clone().map(|value| Checksum { value, ..*checksum });
                     xml.group("Part", |xml| {
                         xml.value("PartNumber", part.number);
                         xml.value("Size", part.len);
-                        write_checksum(xml, own.as_ref(), None);
+                        write_checksum(xml, part_checksum.as_ref(), None);
                     });
                 }
             });
         }
-        if wants("StorageClass") {
+
+        if is_requested("StorageClass") {
             xml.text("StorageClass", head.headers.class().name());
         }
-        if wants("ObjectSize") {
+        if is_requested("ObjectSize") {
             xml.value("ObjectSize", head.len);
         }
     });
-    let answer = Answer::document(document).with(header::LAST_MODIFIED, http_date(head.modified));
+
+    let reply = Reply::document(document).with_header(header::LAST_MODIFIED, http_date(head.modified));
     Ok(match head.version {
-        Some(version) => answer.with(VERSION_ID, version_id::show(version)),
-        None => answer,
+        Some(version) => reply.with_header(VERSION_ID, version_id::format(version)),
+        None => reply,
     })
 }

@@ -1,10 +1,11 @@
-//! HeadObject
+//! Handles the S3 HeadObject call.
 
-use super::read::{Found, asked, nothing};
-use crate::{answer::Answer, context::Context, error::Error};
+use super::read::{ReadResult, empty_content, parse_read_request};
+use crate::{context::Context, error::Error, reply::Reply};
 use bulkhead_cell_ops::head_object;
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let head_object::Response { head, range, len, .. } = head_object::run(cx.cell(), &cx.caller()?, asked(cx)?).await?;
-    Found { object: head, range, len, content: nothing() }.answer(&cx.head)
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let head_object::Response { head, range, len, .. } =
+        head_object::run(cx.cell(), &cx.caller()?, parse_read_request(cx)?).await?;
+    ReadResult { object: head, range, len, content: empty_content() }.into_reply(&cx.head)
 }

@@ -1,44 +1,54 @@
-//! ListDeletedObjects, an extension of S3 with the parameters of ListObjectsV2.
+//! Handles ListDeletedObjects, a Bulkhead extension of S3 that lists recently deleted objects. It takes the parameters
+//! of ListObjectsV2.
 
 use super::{
-    list_objects::write_facts,
-    shared::{Page, token, untoken},
+    list_objects::write_object_fields,
+    shared::{ListParameters, decode_token, encode_token},
 };
-use crate::{answer::Answer, context::Context, error::Error, xml::Xml};
+use crate::{context::Context, error::Error, reply::Reply, xml::Xml};
 use bulkhead_cell_index::date::exact_date;
 use bulkhead_cell_ops::{list_deleted_objects, list_objects::Request};
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let page = Page::read(&cx.head.query, "max-keys")?;
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let list_parameters = ListParameters::read(&cx.head.query, "max-keys")?;
     let request = Request {
         bucket: cx.bucket(),
-        prefix: page.prefix.clone(),
-        delimiter: page.delimiter.clone(),
-        after: cx.head.query.get("continuation-token").filter(|token| !token.is_empty()).map(untoken).transpose()?,
-        max: page.max,
+        prefix: list_parameters.prefix.clone(),
+        delimiter: list_parameters.delimiter.clone(),
+        after: cx
+            .head
+            .query
+            .get("continuation-token")
+            .filter(|token| !token.is_empty())
+            .map(decode_token)
+            .transpose()?,
+        max: list_parameters.max_entries,
     };
-    let listed = list_deleted_objects::run(cx.cell(), &cx.caller()?, request).await?;
-    Ok(Answer::document(Xml::document("ListDeletedObjectsResult", |xml| {
+
+    let listing = list_deleted_objects::run(cx.cell(), &cx.caller()?, request).await?;
+    Ok(Reply::document(Xml::document("ListDeletedObjectsResult", |xml| {
         xml.text("Name", &cx.bucket());
-        page.write(xml, "MaxKeys");
-        if let Some(window) = listed.window {
+        list_parameters.write(xml, "MaxKeys");
+        if let Some(window) = listing.window {
             xml.group("Window", |xml| {
                 xml.value("Days", window.days);
                 xml.text("Earliest", &exact_date(window.earliest));
                 xml.text("Latest", &exact_date(window.latest));
             });
         }
-        xml.value("IsTruncated", listed.next.is_some());
-        xml.maybe("NextContinuationToken", listed.next.as_deref().map(token).as_deref());
-        for entry in &listed.objects {
+
+        xml.value("IsTruncated", listing.next.is_some());
+        xml.optional_text("NextContinuationToken", listing.next.as_deref().map(encode_token).as_deref());
+        for entry in &listing.objects {
             xml.group("Contents", |xml| {
-                xml.text("Key", &page.name(&entry.object.key));
-                write_facts(xml, &entry.object);
-                xml.text("DeletedAt", &exact_date(entry.deleted));
-                xml.text("ReadableAt", &exact_date(entry.readable));
+                xml.text("Key", &list_parameters.encode(&entry.object.key));
+                write_object_fields(xml, &entry.object);
+                xml.text("DeletedAt", &exact_date(entry.deleted_at));
+                xml.text("ReadableAt", &exact_date(entry.readable_at));
                 xml.text("Alias", &entry.alias);
             });
         }
-        page.write_prefixes(xml, &listed.prefixes);
+
+        list_parameters.write_prefixes(xml, &listing.prefixes);
     })))
 }

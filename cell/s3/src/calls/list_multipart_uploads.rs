@@ -1,20 +1,21 @@
-//! ListMultipartUploads
+//! Handles the S3 ListMultipartUploads call.
 
-use super::shared::{Page, write_method, write_owner};
+use super::shared::{ListParameters, write_checksum_method, write_owner};
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::Xml,
 };
 use bulkhead_cell_index::date::document_date;
 use bulkhead_cell_ops::{list_multipart_uploads, upload_id};
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     let query = &cx.head.query;
-    let page = Page::read(query, "max-uploads")?;
+    let list_parameters = ListParameters::read(query, "max-uploads")?;
     let key_marker = query.get("key-marker").unwrap_or_default();
     let upload_marker = query.get("upload-id-marker").unwrap_or_default();
+
     // S3 ignores an upload id marker without a key marker.
     let after = match (key_marker, upload_marker) {
         ("", _) => None,
@@ -24,32 +25,42 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
             Some((key.to_owned(), Some(upload_id::parse(upload).map_err(invalid)?)))
         }
     };
-    let prefix = page.prefix.clone();
-    let delimiter = page.delimiter.clone();
-    let asked = list_multipart_uploads::Request { bucket: cx.bucket(), prefix, delimiter, after, max: page.max };
-    let listed = list_multipart_uploads::run(cx.cell(), &cx.caller()?, asked).await?;
-    let next = listed.next.filter(|_| page.max > 0);
-    Ok(Answer::document(Xml::document("ListMultipartUploadsResult", |xml| {
+
+    let prefix = list_parameters.prefix.clone();
+    let delimiter = list_parameters.delimiter.clone();
+    let request = list_multipart_uploads::Request {
+        bucket: cx.bucket(),
+        prefix,
+        delimiter,
+        after,
+        max: list_parameters.max_entries,
+    };
+
+    let listing = list_multipart_uploads::run(cx.cell(), &cx.caller()?, request).await?;
+    let next_markers = listing.next.filter(|_| list_parameters.max_entries > 0);
+    Ok(Reply::document(Xml::document("ListMultipartUploadsResult", |xml| {
         xml.text("Bucket", &cx.bucket());
-        xml.text("KeyMarker", &page.name(key_marker));
+        xml.text("KeyMarker", &list_parameters.encode(key_marker));
         xml.text("UploadIdMarker", upload_marker);
-        if let Some((key, upload)) = &next {
-            xml.text("NextKeyMarker", &page.name(key));
-            xml.text("NextUploadIdMarker", &upload.map(upload_id::show).unwrap_or_default());
+        if let Some((key, upload)) = &next_markers {
+            xml.text("NextKeyMarker", &list_parameters.encode(key));
+            xml.text("NextUploadIdMarker", &upload.map(upload_id::format).unwrap_or_default());
         }
-        page.write(xml, "MaxUploads");
-        xml.value("IsTruncated", next.is_some());
-        for entry in &listed.uploads {
+
+        list_parameters.write(xml, "MaxUploads");
+        xml.value("IsTruncated", next_markers.is_some());
+        for entry in &listing.uploads {
             xml.group("Upload", |xml| {
-                xml.text("Key", &page.name(&entry.key));
-                xml.text("UploadId", &upload_id::show(entry.upload));
-                write_owner(xml, "Initiator", &listed.owner);
-                write_owner(xml, "Owner", &listed.owner);
+                xml.text("Key", &list_parameters.encode(&entry.key));
+                xml.text("UploadId", &upload_id::format(entry.upload));
+                write_owner(xml, "Initiator", &listing.owner);
+                write_owner(xml, "Owner", &listing.owner);
                 xml.text("StorageClass", entry.class.name());
                 xml.text("Initiated", &document_date(entry.initiated));
-                write_method(xml, entry.checksum);
+                write_checksum_method(xml, entry.checksum);
             });
         }
-        page.write_prefixes(xml, &listed.prefixes);
+
+        list_parameters.write_prefixes(xml, &listing.prefixes);
     })))
 }

@@ -1,68 +1,77 @@
-//! ListObjectVersions
+//! Handles the S3 ListObjectVersions call.
 
 use super::{
     list_objects::write_class,
-    shared::{Page, version, write_etag, write_method, write_owner},
+    shared::{ListParameters, parse_version_id, write_checksum_method, write_etag, write_owner},
 };
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::Xml,
 };
-use bulkhead_cell_index::{date::document_date, list::ListedVersion, version::VersionName};
+use bulkhead_cell_index::{date::document_date, list::ListedVersion, version::ClientVersionId};
 use bulkhead_cell_ops::{list_object_versions, version_id};
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     let query = &cx.head.query;
-    let page = Page::read(query, "max-keys")?;
+    let list_parameters = ListParameters::read(query, "max-keys")?;
     let key_marker = query.get("key-marker").unwrap_or_default();
     let version_marker = query.get("version-id-marker");
     if version_marker.is_some_and(|marker| !marker.is_empty()) && key_marker.is_empty() {
         let message = "A version-id marker cannot be specified without a key marker.";
         return Err(Error::new(Code::InvalidArgument, message));
     }
-    let asked = list_object_versions::Request {
+
+    let request = list_object_versions::Request {
         bucket: cx.bucket(),
-        prefix: page.prefix.clone(),
-        delimiter: page.delimiter.clone(),
+        prefix: list_parameters.prefix.clone(),
+        delimiter: list_parameters.delimiter.clone(),
         key_marker: Some(key_marker.to_owned()).filter(|marker| !marker.is_empty()),
-        version_marker: version(version_marker.filter(|marker| !marker.is_empty()))?,
-        max: page.max,
+        version_marker: parse_version_id(version_marker.filter(|marker| !marker.is_empty()))?,
+        max: list_parameters.max_entries,
     };
-    let list_object_versions::Response { page: listed, owner } =
-        list_object_versions::run(cx.cell(), &cx.caller()?, asked).await?;
-    Ok(Answer::document(Xml::document("ListVersionsResult", |xml| {
+
+    let list_object_versions::Response { page: listing, owner } =
+        list_object_versions::run(cx.cell(), &cx.caller()?, request).await?;
+    Ok(Reply::document(Xml::document("ListVersionsResult", |xml| {
         xml.text("Name", &cx.bucket());
-        page.write(xml, "MaxKeys");
-        xml.text("KeyMarker", &page.name(key_marker));
+        list_parameters.write(xml, "MaxKeys");
+        xml.text("KeyMarker", &list_parameters.encode(key_marker));
         xml.text("VersionIdMarker", version_marker.unwrap_or_default());
-        if let Some(next) = &listed.next {
-            xml.text("NextKeyMarker", &page.name(&next.key));
-            // By its id even if it is the `null` version, which may be gone when the next page is asked for.
-            xml.maybe("NextVersionIdMarker", next.version.map(|id| version_id::show(VersionName::Id(id))).as_deref());
+        if let Some(next) = &listing.next {
+            xml.text("NextKeyMarker", &list_parameters.encode(&next.key));
+            // Return the internal id even for the `null` version, so that the listing can continue at this position if
+            // that version is deleted before the next page is requested.
+            xml.optional_text(
+                "NextVersionIdMarker",
+                next.version.map(|id| version_id::format(ClientVersionId::Id(id))).as_deref(),
+            );
         }
-        xml.value("IsTruncated", listed.next.is_some());
-        for listed in &listed.versions {
-            xml.group(if listed.head.is_some() { "Version" } else { "DeleteMarker" }, |xml| {
-                write_version(xml, &page, listed);
+
+        xml.value("IsTruncated", listing.next.is_some());
+        for entry in &listing.versions {
+            xml.group(if entry.head.is_some() { "Version" } else { "DeleteMarker" }, |xml| {
+                write_version(xml, &list_parameters, entry);
                 write_owner(xml, "Owner", &owner);
             });
         }
-        page.write_prefixes(xml, &listed.common_prefixes);
+
+        list_parameters.write_prefixes(xml, &listing.common_prefixes);
     })))
 }
 
-fn write_version(xml: &mut Xml, page: &Page, listed: &ListedVersion) {
-    xml.text("Key", &page.name(&listed.key));
-    xml.text("VersionId", &version_id::show(listed.version.name()));
-    xml.value("IsLatest", listed.is_latest);
-    let Some(head) = &listed.head else {
-        return xml.text("LastModified", &document_date(listed.version.id.written()));
+fn write_version(xml: &mut Xml, list_parameters: &ListParameters, entry: &ListedVersion) {
+    xml.text("Key", &list_parameters.encode(&entry.key));
+    xml.text("VersionId", &version_id::format(entry.version.client_version_id()));
+    xml.value("IsLatest", entry.is_latest);
+
+    let Some(head) = &entry.head else {
+        return xml.text("LastModified", &document_date(entry.version.id.written_at()));
     };
     xml.text("LastModified", &document_date(head.modified));
     write_etag(xml, &head.etag);
-    write_method(xml, head.checksum.as_ref().map(|checksum| (checksum.algorithm, checksum.kind)));
+    write_checksum_method(xml, head.checksum.as_ref().map(|checksum| (checksum.algorithm, checksum.kind)));
     xml.value("Size", head.len);
-    write_class(xml, listed.class);
+    write_class(xml, entry.class);
 }

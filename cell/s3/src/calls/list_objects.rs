@@ -1,46 +1,58 @@
-//! ListObjects, and what it shares with ListObjectsV2 and ListObjectVersions.
+//! Handles the S3 ListObjects call. Also contains the code that it shares with ListObjectsV2 and ListObjectVersions.
 
-use super::shared::{Page, write_etag, write_method, write_owner};
-use crate::{answer::Answer, context::Context, error::Error, headers::RESTORED_UNTIL, xml::Xml};
+use super::shared::{ListParameters, write_checksum_method, write_etag, write_owner};
+use crate::{context::Context, error::Error, headers::RESTORED_UNTIL, reply::Reply, xml::Xml};
 use bulkhead_cell_index::{date::document_date, storage_class::StorageClass};
 use bulkhead_cell_ops::{Owner, list_objects};
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let page = Page::read(&cx.head.query, "max-keys")?;
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let list_parameters = ListParameters::read(&cx.head.query, "max-keys")?;
     let marker = cx.head.query.get("marker").unwrap_or_default();
-    let listed = list(cx, &page, Some(marker.to_owned())).await?;
-    Ok(Answer::document(Xml::document("ListBucketResult", |xml| {
+    let listing = list(cx, &list_parameters, Some(marker.to_owned())).await?;
+    Ok(Reply::document(Xml::document("ListBucketResult", |xml| {
         xml.text("Name", &cx.bucket());
-        page.write(xml, "MaxKeys");
-        xml.text("Marker", &page.name(marker));
+        list_parameters.write(xml, "MaxKeys");
+        xml.text("Marker", &list_parameters.encode(marker));
+
         // Without a delimiter S3 sends no NextMarker: clients use the last key.
-        if let Some(next) = listed.next.as_deref().filter(|_| page.delimiter.is_some()) {
-            xml.text("NextMarker", &page.name(next));
+        if let Some(next) = listing.next.as_deref().filter(|_| list_parameters.delimiter.is_some()) {
+            xml.text("NextMarker", &list_parameters.encode(next));
         }
-        xml.value("IsTruncated", listed.next.is_some());
-        listed.objects.iter().for_each(|entry| write_object(xml, &page, entry, Some(&listed.owner)));
-        page.write_prefixes(xml, &listed.prefixes);
+
+        xml.value("IsTruncated", listing.next.is_some());
+        listing.objects.iter().for_each(|entry| write_object(xml, &list_parameters, entry, Some(&listing.owner)));
+        list_parameters.write_prefixes(xml, &listing.prefixes);
     })))
 }
 
-/// The page that follows `after`. With `max-keys=0` it counts as the last one.
-pub async fn list(cx: &Context, page: &Page, after: Option<String>) -> Result<list_objects::Response, Error> {
-    let Page { max, prefix, delimiter, .. } = page;
-    let asked = list_objects::Request {
+/// Lists one page of the keys that sort after `after`. With `max-keys=0`, the listing is never reported as truncated.
+pub async fn list(
+    cx: &Context,
+    list_parameters: &ListParameters,
+    after: Option<String>,
+) -> Result<list_objects::Response, Error> {
+    let ListParameters { max_entries: max, prefix, delimiter, .. } = list_parameters;
+    let request = list_objects::Request {
         bucket: cx.bucket(),
         prefix: prefix.clone(),
         delimiter: delimiter.clone(),
         after: after.filter(|key| !key.is_empty()),
         max: *max,
     };
-    let listed = list_objects::run(cx.cell(), &cx.caller()?, asked).await?;
-    Ok(list_objects::Response { next: listed.next.filter(|_| *max > 0), ..listed })
+
+    let listing = list_objects::run(cx.cell(), &cx.caller()?, request).await?;
+    Ok(list_objects::Response { next: listing.next.filter(|_| *max > 0), ..listing })
 }
 
-pub fn write_object(xml: &mut Xml, page: &Page, entry: &list_objects::Entry, owner: Option<&Owner>) {
+pub fn write_object(
+    xml: &mut Xml,
+    list_parameters: &ListParameters,
+    entry: &list_objects::Entry,
+    owner: Option<&Owner>,
+) {
     xml.group("Contents", |xml| {
-        xml.text("Key", &page.name(&entry.key));
-        write_facts(xml, entry);
+        xml.text("Key", &list_parameters.encode(&entry.key));
+        write_object_fields(xml, entry);
         if let Some(owner) = owner {
             write_owner(xml, "Owner", owner);
         }
@@ -48,10 +60,10 @@ pub fn write_object(xml: &mut Xml, page: &Page, entry: &list_objects::Entry, own
 }
 
 /// Writes a listed object's fields except its key and owner.
-pub fn write_facts(xml: &mut Xml, entry: &list_objects::Entry) {
+pub fn write_object_fields(xml: &mut Xml, entry: &list_objects::Entry) {
     xml.text("LastModified", &document_date(entry.modified));
     write_etag(xml, &entry.etag);
-    write_method(xml, entry.checksum);
+    write_checksum_method(xml, entry.checksum);
     xml.value("Size", entry.len);
     write_class(xml, entry.class);
 }
@@ -74,7 +86,7 @@ mod tests {
     use bulkhead_s3::Query;
 
     #[test]
-    fn a_listed_object_is_written_as_s3_writes_it() {
+    fn listed_object_xml_matches_s3() {
         let owner =
             Owner { account: AccountId::new(AccountId::FIRST).expect("in range"), display_name: "me".to_owned() };
         let entry = list_objects::Entry {
@@ -85,9 +97,10 @@ mod tests {
             checksum: None,
             class: StorageClass::Standard,
         };
-        let page = Page::read(&Query::default(), "max-keys").expect("valid");
-        let xml = Xml::document("ListBucketResult", |xml| write_object(xml, &page, &entry, Some(&owner)));
-        for part in [
+
+        let list_parameters = ListParameters::read(&Query::default(), "max-keys").expect("valid");
+        let xml = Xml::document("ListBucketResult", |xml| write_object(xml, &list_parameters, &entry, Some(&owner)));
+        for expected_fragment in [
             "<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Contents>",
             "<Key>a&amp;b</Key>",
             "<LastModified>1994-11-06T08:49:37.000Z</LastModified>",
@@ -96,7 +109,7 @@ mod tests {
             "<StorageClass>STANDARD</StorageClass>",
             "<DisplayName>me</DisplayName>",
         ] {
-            assert!(xml.contains(part), "{part} is not in {xml}");
+            assert!(xml.contains(expected_fragment), "{expected_fragment} is not in {xml}");
         }
     }
 }

@@ -1,34 +1,37 @@
-//! ListObjectsV2
+//! Handles the S3 ListObjectsV2 call.
 
 use super::{
     list_objects::{list, write_object},
-    shared::{Page, token, untoken},
+    shared::{ListParameters, decode_token, encode_token},
 };
-use crate::{answer::Answer, context::Context, error::Error, xml::Xml};
+use crate::{context::Context, error::Error, reply::Reply, xml::Xml};
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     let query = &cx.head.query;
-    let page = Page::read(query, "max-keys")?;
-    let token_sent = query.get("continuation-token");
+    let list_parameters = ListParameters::read(query, "max-keys")?;
+    let request_token = query.get("continuation-token");
     let start_after = query.get("start-after");
-    let after = match token_sent {
-        // An empty token is that of the first page.
+    let after = match request_token {
+        // An empty token requests the first page.
         None | Some("") => start_after.map(str::to_owned),
-        Some(token) => Some(untoken(token)?),
+        Some(token) => Some(decode_token(token)?),
     };
-    let listed = list(cx, &page, after).await?;
-    let owner = query.get("fetch-owner").is_some_and(|text| text.eq_ignore_ascii_case("true")).then_some(&listed.owner);
-    Ok(Answer::document(Xml::document("ListBucketResult", |xml| {
+
+    let listing = list(cx, &list_parameters, after).await?;
+    let owner =
+        query.get("fetch-owner").is_some_and(|text| text.eq_ignore_ascii_case("true")).then_some(&listing.owner);
+    Ok(Reply::document(Xml::document("ListBucketResult", |xml| {
         xml.text("Name", &cx.bucket());
-        page.write(xml, "MaxKeys");
-        xml.maybe("ContinuationToken", token_sent);
-        xml.maybe("NextContinuationToken", listed.next.as_deref().map(token).as_deref());
+        list_parameters.write(xml, "MaxKeys");
+        xml.optional_text("ContinuationToken", request_token);
+        xml.optional_text("NextContinuationToken", listing.next.as_deref().map(encode_token).as_deref());
         if let Some(start_after) = start_after {
-            xml.text("StartAfter", &page.name(start_after));
+            xml.text("StartAfter", &list_parameters.encode(start_after));
         }
-        xml.value("KeyCount", listed.objects.len() + listed.prefixes.len());
-        xml.value("IsTruncated", listed.next.is_some());
-        listed.objects.iter().for_each(|entry| write_object(xml, &page, entry, owner));
-        page.write_prefixes(xml, &listed.prefixes);
+
+        xml.value("KeyCount", listing.objects.len() + listing.prefixes.len());
+        xml.value("IsTruncated", listing.next.is_some());
+        listing.objects.iter().for_each(|entry| write_object(xml, &list_parameters, entry, owner));
+        list_parameters.write_prefixes(xml, &listing.prefixes);
     })))
 }

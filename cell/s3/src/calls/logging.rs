@@ -1,10 +1,10 @@
-//! Whether the requests to a bucket are logged, and where to.
+//! The access logging configuration of a bucket.
 
 use super::shared::{bucket_settings, change_bucket};
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::{Element, Xml, malformed},
 };
 use bulkhead_cell_index::{
@@ -15,47 +15,51 @@ use bulkhead_cell_limits::journals::LOG_PREFIX_BYTES_MAX;
 use bulkhead_s3::Call;
 
 /// GetBucketLogging.
-pub async fn get(cx: &mut Context) -> Result<Answer, Error> {
-    Ok(Answer::document(write(bucket_settings(cx, Call::GetBucketLogging).await?.logging.as_ref())))
+pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+    Ok(Reply::document(write(bucket_settings(cx, Call::GetBucketLogging).await?.logging.as_ref())))
 }
 
 /// PutBucketLogging. An empty status switches logging off.
-pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
     change_bucket(cx, Call::PutBucketLogging, BucketChange::Logging(read(&cx.document)?)).await
 }
 
 pub(super) fn read(document: &[u8]) -> Result<Option<Logging>, Error> {
     let status = Element::parse(document, "BucketLoggingStatus")?;
-    status.has_only(&["LoggingEnabled"])?;
-    let Some(enabled) = single(&status, "LoggingEnabled")? else { return Ok(None) };
-    enabled.has_only(&["TargetBucket", "TargetPrefix", "TargetGrants", "TargetObjectKeyFormat"])?;
-    if enabled.all("TargetGrants").any(|grants| grants.has_only(&[]).is_err()) {
+    status.allow_only(&["LoggingEnabled"])?;
+    let Some(logging_element) = single_child(&status, "LoggingEnabled")? else { return Ok(None) };
+    logging_element.allow_only(&["TargetBucket", "TargetPrefix", "TargetGrants", "TargetObjectKeyFormat"])?;
+    if logging_element.children_named("TargetGrants").any(|grants| grants.allow_only(&[]).is_err()) {
         return Err(Error::new(
             Code::NotImplemented,
             "TargetGrants is not implemented. Use a bucket policy on the target bucket instead.",
         ));
     }
-    let target = enabled.get("TargetBucket")?.ok_or_else(|| malformed("LoggingEnabled needs a TargetBucket"))?;
-    let prefix = enabled.get("TargetPrefix")?.ok_or_else(|| malformed("LoggingEnabled needs a TargetPrefix"))?;
+
+    let target =
+        logging_element.get("TargetBucket")?.ok_or_else(|| malformed("LoggingEnabled needs a TargetBucket"))?;
+    let prefix =
+        logging_element.get("TargetPrefix")?.ok_or_else(|| malformed("LoggingEnabled needs a TargetPrefix"))?;
     if prefix.len() > LOG_PREFIX_BYTES_MAX {
         let message = format!("TargetPrefix has {} bytes, more than the {LOG_PREFIX_BYTES_MAX} allowed.", prefix.len());
         return Err(Error::new(Code::InvalidArgument, message));
     }
-    let key_format = single(enabled, "TargetObjectKeyFormat")?.map(key_format).transpose()?;
+
+    let key_format = single_child(logging_element, "TargetObjectKeyFormat")?.map(parse_key_format).transpose()?;
     Ok(Some(Logging { target: target.to_owned(), prefix: prefix.to_owned(), key_format }))
 }
 
-/// The child of this name, which must not be repeated.
-pub(super) fn single<'e>(parent: &'e Element, name: &'e str) -> Result<Option<&'e Element>, Error> {
-    Ok(parent.get(name)?.and(parent.all(name).next()))
+/// Returns the child element called `name`, if any. Fails if there is more than one.
+pub(super) fn single_child<'e>(parent: &'e Element, name: &'e str) -> Result<Option<&'e Element>, Error> {
+    Ok(parent.get(name)?.and(parent.children_named(name).next()))
 }
 
-fn key_format(format: &Element) -> Result<KeyFormat, Error> {
-    format.has_only(&["SimplePrefix", "PartitionedPrefix"])?;
-    match (single(format, "SimplePrefix")?, single(format, "PartitionedPrefix")?) {
+fn parse_key_format(format: &Element) -> Result<KeyFormat, Error> {
+    format.allow_only(&["SimplePrefix", "PartitionedPrefix"])?;
+    match (single_child(format, "SimplePrefix")?, single_child(format, "PartitionedPrefix")?) {
         (Some(_), None) => Ok(KeyFormat::Simple),
         (None, Some(partitioned)) => {
-            partitioned.has_only(&["PartitionDateSource"])?;
+            partitioned.allow_only(&["PartitionDateSource"])?;
             match partitioned.get("PartitionDateSource")?.map(str::trim) {
                 Some("EventTime") => Ok(KeyFormat::ByEventTime),
                 Some("DeliveryTime") | None => Ok(KeyFormat::ByDeliveryTime),
@@ -73,11 +77,14 @@ pub(super) fn write(logging: Option<&Logging>) -> String {
             xml.text("TargetBucket", target);
             xml.text("TargetPrefix", prefix);
             let Some(format) = key_format else { return };
-            let by = |xml: &mut Xml, time| xml.group("PartitionedPrefix", |xml| xml.text("PartitionDateSource", time));
+            let write_partitioned = |xml: &mut Xml, date_source| {
+                xml.group("PartitionedPrefix", |xml| xml.text("PartitionDateSource", date_source))
+            };
+
             xml.group("TargetObjectKeyFormat", |xml| match format {
                 KeyFormat::Simple => xml.group("SimplePrefix", |_| {}),
-                KeyFormat::ByEventTime => by(xml, "EventTime"),
-                KeyFormat::ByDeliveryTime => by(xml, "DeliveryTime"),
+                KeyFormat::ByEventTime => write_partitioned(xml, "EventTime"),
+                KeyFormat::ByDeliveryTime => write_partitioned(xml, "DeliveryTime"),
             });
         });
     })
@@ -88,18 +95,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_configuration_that_cannot_be_carried_out_is_refused() {
-        let long = format!("<TargetPrefix>{}</TargetPrefix>", "p".repeat(LOG_PREFIX_BYTES_MAX + 1));
-        for (more, code) in [
+    fn invalid_or_unsupported_configuration_is_rejected() {
+        let long_prefix = format!("<TargetPrefix>{}</TargetPrefix>", "p".repeat(LOG_PREFIX_BYTES_MAX + 1));
+        for (extra_xml, code) in [
             ("", Code::MalformedXML),
-            (&long, Code::InvalidArgument),
+            (&long_prefix, Code::InvalidArgument),
             ("<TargetPrefix/><TargetGrants><Grant/></TargetGrants>", Code::NotImplemented),
             ("<TargetPrefix/><TargetObjectKeyFormat/>", Code::MalformedXML),
             ("<TargetPrefix/></LoggingEnabled><LoggingEnabled>", Code::MalformedXML),
         ] {
-            let enabled = format!("<LoggingEnabled><TargetBucket>t</TargetBucket>{more}</LoggingEnabled>");
+            let enabled = format!("<LoggingEnabled><TargetBucket>t</TargetBucket>{extra_xml}</LoggingEnabled>");
             let document = format!("<BucketLoggingStatus>{enabled}</BucketLoggingStatus>");
-            assert_eq!(read(document.as_bytes()).expect_err(more).code, code, "{more}");
+            assert_eq!(read(document.as_bytes()).expect_err(extra_xml).code, code, "{extra_xml}");
         }
     }
 }

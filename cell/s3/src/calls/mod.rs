@@ -1,6 +1,8 @@
-//! The implemented calls, one file for each subject. A call's function parses the request, runs the call in [`bulkhead_cell_ops`], and writes the response.
+//! The implemented S3 calls, with one file for each call or group of related calls. A handler parses the request, runs
+//! the operation in [`bulkhead_cell_ops`], and writes the response.
 //!
-//! A new call needs a row in the table of [`bulkhead_s3`], a file here, and one in [`bulkhead_cell_ops`] if it does something new.
+//! A new call needs a row in the call table of [`bulkhead_s3`], a file here, and a file in [`bulkhead_cell_ops`] if it
+//! needs a new operation.
 
 mod abort_multipart_upload;
 mod acl;
@@ -35,6 +37,7 @@ mod list_parts;
 mod listen;
 pub mod locks;
 mod logging;
+mod not_implemented;
 mod notifications;
 mod ownership_controls;
 pub mod page;
@@ -49,26 +52,25 @@ mod restore_object;
 mod shared;
 pub mod tags;
 mod transitions;
-mod unbuilt;
 mod upload_part;
 mod upload_part_copy;
 mod versioning;
 mod website;
 
-pub use copy_object::source_name;
-pub use read::object_for;
+pub use copy_object::parse_source_name;
+pub use read::head_object_for_call;
 
-use super::{answer::Answer, context::Context, error::Error, kms, query, sns, sqs};
+use super::{context::Context, error::Error, kms, query, reply::Reply, sns, sqs};
 use bulkhead_s3::Call;
 use futures::{FutureExt as _, future::BoxFuture};
 
-macro_rules! answers {
-    ($($call:ident: $method:ident $on:ident, $class:ident, $work:expr, $body:ident, [$($selector:literal),*], $permission:literal => $file:ident::$answer:ident;)+) => {
-        /// Answers a call with the function that the table names.
-        pub fn answer(call: Call, cx: &mut Context) -> BoxFuture<'_, Result<Answer, Error>> {
-            match call { $(Call::$call => $file::$answer(cx).boxed()),+ }
+macro_rules! dispatcher {
+    ($($call:ident: $method:ident $resource_kind:ident, $class:ident, $work:expr, $body:ident, [$($selector:literal),*], $permission:literal => $file:ident::$handler:ident;)+) => {
+        /// Dispatches a call to its handler in the call table.
+        pub fn dispatch(call: Call, cx: &mut Context) -> BoxFuture<'_, Result<Reply, Error>> {
+            match call { $(Call::$call => $file::$handler(cx).boxed()),+ }
         }
     };
 }
 
-bulkhead_s3::calls!(answers);
+bulkhead_s3::calls!(dispatcher);

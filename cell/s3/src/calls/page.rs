@@ -1,36 +1,39 @@
-//! An object as a page of a website.
+//! Serves an object as a page of a website.
 
-use super::read::{Found, asked, nothing};
+use super::read::{ReadResult, empty_content, parse_read_request};
 use crate::{
-    answer::{Answer, Content},
     context::Context,
     error::Error,
+    reply::{Content, Reply},
 };
 use bulkhead_cell_ops::{get_object, head_object};
 use http::Method;
 
-/// The party that wants the object.
+/// Whether the object to serve was chosen by the client or by the website configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
-    /// The client, perhaps a range of it or only if it has changed.
-    ByClient,
-    /// The website, which sends it instead of what the client asked for.
-    ByWebsite,
+pub enum PageChoice {
+    /// The client requested the object. Its range and conditional headers apply.
+    Client,
+    /// The website configuration serves this object, such as an error document, in place of the requested one. The
+    /// client's range and conditional headers do not apply.
+    Website,
 }
 
-pub async fn object(cx: &Context, key: String, by: Asked) -> Result<Answer, Error> {
-    let asked = match by {
-        Asked::ByClient => get_object::Request { key, ..asked(cx)? },
-        Asked::ByWebsite => get_object::Request { bucket: cx.bucket(), key, ..Default::default() },
+pub async fn serve_object(cx: &Context, key: String, page_choice: PageChoice) -> Result<Reply, Error> {
+    let request = match page_choice {
+        PageChoice::Client => get_object::Request { key, ..parse_read_request(cx)? },
+        PageChoice::Website => get_object::Request { bucket: cx.bucket(), key, ..Default::default() },
     };
+
     let cell = cx.cell();
     let caller = cx.caller()?;
-    let found = if cx.head.method == Method::HEAD {
-        let head_object::Response { head, range, len, .. } = head_object::run(cell, &caller, asked).await?;
-        Found { object: head, range, len, content: nothing() }
+    let read_result = if cx.head.method == Method::HEAD {
+        let head_object::Response { head, range, len, .. } = head_object::run(cell, &caller, request).await?;
+        ReadResult { object: head, range, len, content: empty_content() }
     } else {
-        let get_object::Response { head, range, len, body } = get_object::run(cell, &caller, asked).await?;
-        Found { object: head, range, len, content: Content::Stream(body) }
+        let get_object::Response { head, range, len, body } = get_object::run(cell, &caller, request).await?;
+        ReadResult { object: head, range, len, content: Content::Stream(body) }
     };
-    found.answer(&cx.head)
+
+    read_result.into_reply(&cx.head)
 }

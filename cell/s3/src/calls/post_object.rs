@@ -1,15 +1,15 @@
-//! PostObject: stores the file of an HTML form.
+//! Handles the S3 PostObject call, which uploads a file from an HTML form.
 
-use super::put_object::marks;
+use super::put_object::parse_attributes;
 use crate::{
-    answer::Answer,
-    body::object_bytes,
+    body::object_body,
+    body_declaration::BodyDeclaration,
     context::Context,
     encryption,
     error::{Code, Error},
     head::Head,
-    headers::{content_headers, written},
-    stated::Stated,
+    headers::{content_headers, with_version_headers},
+    reply::Reply,
     xml::Xml,
 };
 use bulkhead_cell_ops::{
@@ -22,38 +22,48 @@ use http::{StatusCode, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::ops::RangeInclusive;
 
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let no_form =
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let missing_form_error =
         || Error::new(Code::PreconditionFailed, "Bucket POST must be of the enclosure-type multipart/form-data");
-    let conditions = cx.form.as_ref().ok_or_else(no_form)?.check(&cx.bucket(), cx.cell().env.clock.wall())?;
-    let stated = Stated::read(&cx.head)?.with_default_checksum();
-    let mut body = object_bytes(cx.body.take(), cx.meter()?, stated, None)?;
-    body.stream = within(body.stream, conditions.bytes);
+    let conditions =
+        cx.form.as_ref().ok_or_else(missing_form_error)?.check(&cx.bucket(), cx.cell().env.clock.wall())?;
+    let declaration = BodyDeclaration::read(&cx.head)?.with_default_checksum();
+    let mut body = object_body(cx.body.take(), cx.meter()?, declaration, None)?;
+    body.stream = enforce_size_range(body.stream, conditions.allowed_bytes);
+
     let headers = content_headers(&cx.head)?;
-    let marks = marks(cx)?;
+    let attributes = parse_attributes(cx)?;
     let condition = Default::default();
-    let encryption = encryption::wanted(&cx.head)?;
-    let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, encryption, body };
-    let put = put_object::run(cx.cell(), &cx.caller()?, asked).await?;
-    let etag = format!("\"{}\"", etag::show(&put.etag));
-    let answer = encryption::shown(stored(cx, &etag).with(header::ETAG, etag), put.encryption.as_ref(), &cx.head);
-    Ok(written(answer, put.version, put.expiry.as_ref()))
+    let encryption = encryption::parse_requested(&cx.head)?;
+    let request =
+        put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, attributes, encryption, body };
+    let result = put_object::run(cx.cell(), &cx.caller()?, request).await?;
+    let etag = format!("\"{}\"", etag::format(&result.etag));
+
+    let reply = encryption::with_encryption_headers(
+        success_reply(cx, &etag).with_header(header::ETAG, etag),
+        result.encryption.as_ref(),
+        &cx.head,
+    );
+
+    Ok(with_version_headers(reply, result.version, result.expiry.as_ref()))
 }
 
-/// The answer that the form asks for: a redirect, or a status with or without a document.
-fn stored(cx: &Context, etag: &str) -> Answer {
+/// Builds the response that the form requests: a redirect, or a status code with or without an XML body.
+fn success_reply(cx: &Context, etag: &str) -> Reply {
     let field = |name| cx.form.as_ref().and_then(|form| form.get(name)).filter(|text| !text.is_empty());
     if let Some(url) = field("success_action_redirect").or(field("redirect")) {
-        let joint = if url.contains('?') { '&' } else { '?' };
+        let separator = if url.contains('?') { '&' } else { '?' };
         let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-        let url = format!("{url}{joint}bucket={}&key={}&etag={}", cx.bucket(), encode(&cx.key()), encode(etag));
-        return Answer::empty(StatusCode::SEE_OTHER).with(header::LOCATION, url);
+        let url = format!("{url}{separator}bucket={}&key={}&etag={}", cx.bucket(), encode(&cx.key()), encode(etag));
+        return Reply::empty(StatusCode::SEE_OTHER).with_header(header::LOCATION, url);
     }
+
     let location = location(&cx.head);
-    let answer = match field("success_action_status") {
-        Some("200") => Answer::empty(StatusCode::OK),
+    let reply = match field("success_action_status") {
+        Some("200") => Reply::empty(StatusCode::OK),
         Some("201") => {
             let document = Xml::in_namespace("PostResponse", None, |xml| {
                 xml.text("Location", &location);
@@ -61,40 +71,44 @@ fn stored(cx: &Context, etag: &str) -> Answer {
                 xml.text("Key", &cx.key());
                 xml.text("ETag", etag);
             });
-            Answer { status: StatusCode::CREATED, ..Answer::document(document) }
+            Reply { status: StatusCode::CREATED, ..Reply::document(document) }
         }
-        // Also for values that S3 does not know.
-        Some(_) | None => Answer::empty(StatusCode::NO_CONTENT),
+        // As in S3, an unrecognized value also results in `204`.
+        Some(_) | None => Reply::empty(StatusCode::NO_CONTENT),
     };
-    answer.with(header::LOCATION, location)
+
+    reply.with_header(header::LOCATION, location)
 }
 
-/// The URL of the object, at the host that the client called.
+/// Returns the object's URL, using the host name from the request.
 fn location(head: &Head) -> String {
     let scheme = if head.headers.contains_key(headers::TLS) { "https" } else { "http" };
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let bucket = head.address.bucket.as_deref().filter(|_| !head.bucket_is_in_host);
-    let key = utf8_percent_encode(head.address.key.as_deref().unwrap_or_default(), PLAIN);
+    let key = utf8_percent_encode(head.address.key.as_deref().unwrap_or_default(), URL_ENCODE_SET);
     let path = bucket.map_or_else(|| key.to_string(), |bucket| format!("{bucket}/{key}"));
     format!("{scheme}://{host}/{path}")
 }
 
-/// Fails if the file has fewer or more bytes than the policy allows. Its length is known only at its end.
-fn within(body: BodyStream, allowed: RangeInclusive<u64>) -> BodyStream {
+/// Wraps the body so that it fails if the file is smaller or larger than the policy allows. The file's length is not
+/// known until it has been read.
+fn enforce_size_range(body: BodyStream, allowed_bytes: RangeInclusive<u64>) -> BodyStream {
     Box::pin(stream::unfold(Some((body, 0)), move |state| {
-        let allowed = allowed.clone();
+        let allowed_bytes = allowed_bytes.clone();
         async move {
-            let (mut body, had) = state?;
+            let (mut body, received_bytes) = state?;
             match body.next().await {
-                Some(Ok(bytes)) if had + bytes.len() as u64 > *allowed.end() => {
-                    Some((Err(BodyError::TooLarge { max: *allowed.end() }), None))
+                Some(Ok(bytes)) if received_bytes + bytes.len() as u64 > *allowed_bytes.end() => {
+                    Some((Err(BodyError::TooLarge { max: *allowed_bytes.end() }), None))
                 }
                 Some(Ok(bytes)) => {
-                    let had = had + bytes.len() as u64;
-                    Some((Ok(bytes), Some((body, had))))
+                    let received_bytes = received_bytes + bytes.len() as u64;
+                    Some((Ok(bytes), Some((body, received_bytes))))
                 }
                 Some(Err(error)) => Some((Err(error), None)),
-                None if had < *allowed.start() => Some((Err(BodyError::TooSmall { min: *allowed.start() }), None)),
+                None if received_bytes < *allowed_bytes.start() => {
+                    Some((Err(BodyError::TooSmall { min: *allowed_bytes.start() }), None))
+                }
                 None => None,
             }
         }
@@ -107,17 +121,17 @@ mod tests {
     use bytes::Bytes;
 
     #[tokio::test]
-    async fn a_file_has_as_many_bytes_as_the_policy_allows() {
-        for (bytes, allowed, expected) in [
+    async fn file_size_must_be_within_policy_range() {
+        for (bytes, allowed_bytes, expected) in [
             (4, 4..=4, Ok(4)),
             (0, 0..=4, Ok(0)),
             (5, 0..=4, Err(BodyError::TooLarge { max: 4 })),
             (3, 4..=9, Err(BodyError::TooSmall { min: 4 })),
         ] {
             let body = stream::iter((0..bytes).map(|_| Ok(Bytes::from_static(b"x"))));
-            let read: Result<Vec<Bytes>, BodyError> =
-                within(Box::pin(body), allowed).collect::<Vec<_>>().await.into_iter().collect();
-            assert_eq!(read.map(|read| read.len()), expected);
+            let result: Result<Vec<Bytes>, BodyError> =
+                enforce_size_range(Box::pin(body), allowed_bytes).collect::<Vec<_>>().await.into_iter().collect();
+            assert_eq!(result.map(|frames| frames.len()), expected);
         }
     }
 }

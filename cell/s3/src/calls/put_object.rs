@@ -1,49 +1,52 @@
-//! PutObject
+//! Handles the S3 PutObject call.
 
-use super::{acl, archive::delta, locks, shared::write_condition, tags};
+use super::{acl, archive::delta, locks, shared::parse_write_condition, tags};
 use crate::{
-    answer::Answer,
+    body_declaration::BodyDeclaration,
     context::Context,
     encryption,
     error::Error,
-    headers::{content_headers, put_checksum, written},
-    stated::Stated,
+    headers::{content_headers, insert_checksum_header, with_version_headers},
+    reply::Reply,
 };
-use bulkhead_cell_index::{record::Checksum, version::Marks};
+use bulkhead_cell_index::{record::Checksum, version::VersionAttributes};
 use bulkhead_cell_ops::{etag, put_object};
 use http::{HeaderName, StatusCode, header};
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let stated = Stated::read(&cx.head)?.with_default_checksum();
-    let (body, undecodable) = delta::object_bytes(cx, stated)?;
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let declaration = BodyDeclaration::read(&cx.head)?.with_default_checksum();
+    let (body, decode_error_slot) = delta::object_body(cx, declaration)?;
     let headers = content_headers(&cx.head)?;
-    let condition = write_condition(&cx.head)?;
-    let marks = marks(cx)?;
-    let encryption = encryption::wanted(&cx.head)?;
-    let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, encryption, body };
-    let put = put_object::run(cx.cell(), &cx.caller()?, asked).await.map_err(|error| undecodable.or(error))?;
-    let answer = stored(&etag::show(&put.etag), put.checksum.as_ref())?;
-    let answer = answer.with(HeaderName::from_static("x-amz-checksum-type"), "FULL_OBJECT");
-    let answer = encryption::shown(answer, put.encryption.as_ref(), &cx.head);
-    Ok(written(answer, put.version, put.expiry.as_ref()))
+    let condition = parse_write_condition(&cx.head)?;
+    let attributes = parse_attributes(cx)?;
+    let encryption = encryption::parse_requested(&cx.head)?;
+    let request =
+        put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, attributes, encryption, body };
+    let result =
+        put_object::run(cx.cell(), &cx.caller()?, request).await.map_err(|error| decode_error_slot.take_or(error))?;
+    let reply = upload_reply(&etag::format(&result.etag), result.checksum.as_ref())?;
+    let reply = reply.with_header(HeaderName::from_static("x-amz-checksum-type"), "FULL_OBJECT");
+    let reply = encryption::with_encryption_headers(reply, result.encryption.as_ref(), &cx.head);
+    Ok(with_version_headers(reply, result.version, result.expiry.as_ref()))
 }
 
-/// The tags, locks and ACL in the headers of a new object.
-pub fn marks(cx: &Context) -> Result<Marks, Error> {
-    Ok(Marks { tags: tags::in_header(&cx.head)?, ..marks_but_tags(cx)? })
+/// Parses the tags, locks and ACL of a new object from the request headers.
+pub fn parse_attributes(cx: &Context) -> Result<VersionAttributes, Error> {
+    Ok(VersionAttributes { tags: tags::from_header(&cx.head)?, ..attributes_without_tags(cx)? })
 }
 
-/// The same without tags. A copy has its own rule for those.
-pub fn marks_but_tags(cx: &Context) -> Result<Marks, Error> {
-    let acl = acl::in_headers(&cx.head, cx.account()?)?.unwrap_or_default();
-    Ok(Marks { acl, ..locks::in_headers(&cx.head)? })
+/// Parses the locks and ACL of a new object, but not its tags. CopyObject uses this, because its tags depend on
+/// `x-amz-tagging-directive`.
+pub fn attributes_without_tags(cx: &Context) -> Result<VersionAttributes, Error> {
+    let acl = acl::grants_from_headers(&cx.head, cx.account()?)?.unwrap_or_default();
+    Ok(VersionAttributes { acl, ..locks::from_headers(&cx.head)? })
 }
 
 /// The response for a stored object or part.
-pub fn stored(etag: &str, checksum: Option<&Checksum>) -> Result<Answer, Error> {
-    let mut answer = Answer::empty(StatusCode::OK).with(header::ETAG, format!("\"{etag}\""));
+pub fn upload_reply(etag: &str, checksum: Option<&Checksum>) -> Result<Reply, Error> {
+    let mut reply = Reply::empty(StatusCode::OK).with_header(header::ETAG, format!("\"{etag}\""));
     if let Some(checksum) = checksum {
-        put_checksum(&mut answer.headers, checksum, None)?;
+        insert_checksum_header(&mut reply.headers, checksum, None)?;
     }
-    Ok(answer)
+    Ok(reply)
 }

@@ -1,15 +1,15 @@
 //! Shared by GetObject and HeadObject: parses the request, and builds the response.
 
-use super::shared::{etags, part_number, version};
+use super::shared::{parse_etags, parse_part_number, parse_version_id};
 use crate::{
-    answer::{Answer, Content},
     context::Context,
     encryption,
     error::{Code, Error},
     head::Head,
     headers::{OptionalHeaders, object_headers},
+    reply::{Content, Reply},
 };
-use bulkhead_cell_index::{command::Refusal, date::parse_http, version::Marks};
+use bulkhead_cell_index::{command::Rejection, date::parse_http, version::VersionAttributes};
 use bulkhead_cell_ops::{
     OpError,
     conditions::{IfRange, ReadConditions},
@@ -23,27 +23,29 @@ use http::{StatusCode, header};
 use std::ops::Range;
 
 /// Parses the address, range, part number and conditions.
-pub fn asked(cx: &Context) -> Result<get_object::Request, Error> {
+pub fn parse_read_request(cx: &Context) -> Result<get_object::Request, Error> {
     let head = &cx.head;
-    let version = version(head.query.get("versionId"))?;
-    let part_number = head.query.get("partNumber").map(part_number).transpose()?;
-    let range = head.headers.get(header::RANGE).and_then(|value| range(value.to_str().ok()?));
+    let version = parse_version_id(head.query.get("versionId"))?;
+    let part_number = head.query.get("partNumber").map(parse_part_number).transpose()?;
+    let range = head.headers.get(header::RANGE).and_then(|value| parse_range(value.to_str().ok()?));
     if range.is_some() && part_number.is_some() {
         let message = "Cannot specify both Range header and partNumber query parameter";
         return Err(Error::new(Code::InvalidRequest, message));
     }
-    let date = |name| head.text(name).map(|text| text.and_then(parse_http));
+
+    let parse_date = |name| head.text(name).map(|text| text.and_then(parse_http));
     let conditions = ReadConditions {
-        if_match: etags(head, "if-match", false)?,
-        if_none_match: etags(head, "if-none-match", true)?,
-        if_modified_since: date("if-modified-since")?,
-        if_unmodified_since: date("if-unmodified-since")?,
-        if_range: match date("if-range")? {
+        if_match: parse_etags(head, "if-match", false)?,
+        if_none_match: parse_etags(head, "if-none-match", true)?,
+        if_modified_since: parse_date("if-modified-since")?,
+        if_unmodified_since: parse_date("if-unmodified-since")?,
+        if_range: match parse_date("if-range")? {
             Some(since) => Some(IfRange::Unmodified(since)),
-            None => etags(head, "if-range", false)?.map(IfRange::Etag),
+            None => parse_etags(head, "if-range", false)?.map(IfRange::Etag),
         },
     };
-    let customer_key = encryption::CUSTOMER.read(head)?;
+
+    let customer_key = encryption::CUSTOMER_KEY_HEADERS.read(head)?;
     Ok(get_object::Request {
         bucket: cx.bucket(),
         key: cx.key(),
@@ -55,25 +57,26 @@ pub fn asked(cx: &Context) -> Result<get_object::Request, Error> {
     })
 }
 
-/// Parses a single byte range. `None` if there are several or it is malformed: the whole object is sent then, as HTTP allows.
-pub(super) fn range(text: &str) -> Option<RangeSpec> {
+/// Parses a single byte range. Returns `None` if the header is malformed or has several ranges. In that case the whole
+/// object is sent, as HTTP allows.
+pub(super) fn parse_range(text: &str) -> Option<RangeSpec> {
     let (unit, range) = text.split_once('=')?;
     let (first, last) = range.trim().split_once('-').filter(|_| unit.trim().eq_ignore_ascii_case("bytes"))?;
-    let number =
+    let parse_offset =
         |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u64>().ok()).flatten();
     match (first, last) {
-        ("", last) => Some(RangeSpec::Suffix { len: number(last)? }),
-        (first, "") => Some(RangeSpec::From { first: number(first)? }),
+        ("", last) => Some(RangeSpec::Suffix { len: parse_offset(last)? }),
+        (first, "") => Some(RangeSpec::From { first: parse_offset(first)? }),
         (first, last) => {
-            let first = number(first)?;
-            let last = number(last)?;
+            let first = parse_offset(first)?;
+            let last = parse_offset(last)?;
             (first <= last).then_some(RangeSpec::Span { first, last })
         }
     }
 }
 
-/// The object to answer with, with or without its bytes.
-pub struct Found {
+/// The object to return in the response, with or without its data.
+pub struct ReadResult {
     pub object: ObjectHead,
     /// Set if the response is partial.
     pub range: Option<Range<u64>>,
@@ -81,52 +84,60 @@ pub struct Found {
     pub content: Content,
 }
 
-impl Found {
-    pub fn answer(self, request: &Head) -> Result<Answer, Error> {
-        let part = request.query.has("partNumber");
-        let mode = request.text("x-amz-checksum-mode")?.is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"));
-        // Clients verify the body with the checksum, so it must cover exactly the body.
-        let wanted = OptionalHeaders { checksum: mode && (self.len == self.object.len || part), part };
-        let headers = object_headers(&self.object, wanted, request)?;
-        let answer = Answer { status: StatusCode::OK, headers, content: self.content };
-        let answer = answer.with(header::CONTENT_LENGTH, http::HeaderValue::from(self.len));
-        let Some(range) = self.range.filter(|range| !range.is_empty()) else { return Ok(answer) };
-        let text = format!("bytes {}-{}/{}", range.start, range.end - 1, self.object.len);
-        Ok(Answer { status: StatusCode::PARTIAL_CONTENT, ..answer.with(header::CONTENT_RANGE, text) })
+impl ReadResult {
+    pub fn into_reply(self, request: &Head) -> Result<Reply, Error> {
+        let is_part_request = request.query.has("partNumber");
+        let is_checksum_requested =
+            request.text("x-amz-checksum-mode")?.is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"));
+
+        // Clients verify the body against the checksum, so send it only if the body is the whole object or one whole
+        // part.
+        let optional_headers = OptionalHeaders {
+            include_checksum: is_checksum_requested && (self.len == self.object.len || is_part_request),
+            is_part_request,
+        };
+
+        let headers = object_headers(&self.object, optional_headers, request)?;
+        let reply = Reply { status: StatusCode::OK, headers, content: self.content };
+        let reply = reply.with_header(header::CONTENT_LENGTH, http::HeaderValue::from(self.len));
+        let Some(range) = self.range.filter(|range| !range.is_empty()) else { return Ok(reply) };
+        let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, self.object.len);
+        Ok(Reply { status: StatusCode::PARTIAL_CONTENT, ..reply.with_header(header::CONTENT_RANGE, content_range) })
     }
 }
 
-/// The request's object without its bytes. For calls that read a setting of it.
-pub async fn object(cx: &Context) -> Result<head_object::Response, Error> {
-    object_for(cx, cx.call()?).await
+/// Looks up the metadata of the request's object, for calls that read one of its settings.
+pub async fn object_metadata(cx: &Context) -> Result<head_object::Response, Error> {
+    head_object_for_call(cx, cx.call()?).await
 }
 
-/// The same for another call than the request's.
-pub async fn object_for(cx: &Context, call: Call) -> Result<head_object::Response, Error> {
-    let version = version(cx.head.query.get("versionId"))?;
-    let asked = get_object::Request { bucket: cx.bucket(), key: cx.key(), version, ..Default::default() };
-    match head_object::look(cx.cell(), &cx.caller()?, call, asked).await {
-        Ok(found) => Ok(found),
-        // A delete marker has no settings, also if it is not named.
-        Err(OpError::Refused(Refusal::IsMarker { version, .. })) => {
-            Err(OpError::from(Refusal::IsMarker { version, is_current: false }).into())
+/// Looks up the metadata of the request's object, authorizing the lookup as `call` instead of the request's own call.
+pub async fn head_object_for_call(cx: &Context, call: Call) -> Result<head_object::Response, Error> {
+    let version = parse_version_id(cx.head.query.get("versionId"))?;
+    let request = get_object::Request { bucket: cx.bucket(), key: cx.key(), version, ..Default::default() };
+    match head_object::run_as(cx.cell(), &cx.caller()?, call, request).await {
+        Ok(response) => Ok(response),
+        // Report a delete marker as if the request had specified its version id, even if the marker is the current
+        // version.
+        Err(OpError::Rejected(Rejection::IsMarker { version, .. })) => {
+            Err(OpError::from(Rejection::IsMarker { version, is_current: false }).into())
         }
         Err(error) => Err(error.into()),
     }
 }
 
-/// The locks of the request's object, if its bucket has object lock.
-pub async fn locked_object(cx: &Context) -> Result<Marks, Error> {
-    let object = object(cx).await?;
+/// Returns the attributes, including locks, of the request's object. Fails if Object Lock is not enabled on the bucket.
+pub async fn lock_attributes(cx: &Context) -> Result<VersionAttributes, Error> {
+    let object = object_metadata(cx).await?;
     if object.bucket.mode.object_lock.is_none() {
-        return Err(OpError::from(Refusal::NoObjectLock).into());
+        return Err(OpError::from(Rejection::NoObjectLock).into());
     }
-    Ok(object.head.marks)
+    Ok(object.head.attributes)
 }
 
 /// An empty body.
-pub fn nothing() -> Content {
-    Content::Whole(Bytes::new())
+pub fn empty_content() -> Content {
+    Content::Buffered(Bytes::new())
 }
 
 #[cfg(test)]
@@ -137,7 +148,7 @@ mod tests {
     use bulkhead_model::Timestamp;
 
     #[test]
-    fn one_range_counts_and_everything_else_is_ignored() {
+    fn only_a_single_valid_byte_range_is_parsed() {
         for (text, expected) in [
             ("bytes=0-4", Some(RangeSpec::Span { first: 0, last: 4 })),
             ("Bytes=3-", Some(RangeSpec::From { first: 3 })),
@@ -149,11 +160,11 @@ mod tests {
             ("lines=0-1", None),
             ("0-1", None),
         ] {
-            assert_eq!(range(text), expected, "{text}");
+            assert_eq!(parse_range(text), expected, "{text}");
         }
     }
 
-    fn answer(range: Option<Range<u64>>, len: u64, mode: &str) -> Answer {
+    fn build_reply(range: Option<Range<u64>>, len: u64, checksum_mode: &str) -> Reply {
         let checksum =
             Checksum { algorithm: ChecksumAlgorithm::Crc32, kind: ChecksumKind::FullObject, value: vec![0, 0, 0, 1] };
         let object = ObjectHead {
@@ -165,32 +176,30 @@ mod tests {
             headers: ContentHeaders::default(),
             parts: None,
             version: None,
-            marks: Marks::default(),
+            attributes: VersionAttributes::default(),
             expiry: None,
             encryption: None,
         };
-        let request = head("GET", "/b/k", &[("x-amz-checksum-mode", mode)]);
-        Found { object, range, len, content: nothing() }.answer(&request).expect("valid")
+
+        let request = head("GET", "/b/k", &[("x-amz-checksum-mode", checksum_mode)]);
+        ReadResult { object, range, len, content: empty_content() }.into_reply(&request).expect("valid")
     }
 
     #[test]
-    fn a_whole_object_is_200_with_its_checksum_if_that_is_wanted() {
+    fn full_read_returns_200_with_checksum_if_requested() {
         for (mode, expected) in [("enabled", true), ("ENABLED", true), ("other", false)] {
-            let answer = answer(None, 10, mode);
-            assert_eq!(
-                (answer.status, answer.headers[header::CONTENT_LENGTH].as_bytes()),
-                (StatusCode::OK, &b"10"[..])
-            );
-            assert_eq!(answer.headers.contains_key("x-amz-checksum-crc32"), expected, "{mode}");
-            assert!(!answer.headers.contains_key(header::CONTENT_RANGE));
+            let reply = build_reply(None, 10, mode);
+            assert_eq!((reply.status, reply.headers[header::CONTENT_LENGTH].as_bytes()), (StatusCode::OK, &b"10"[..]));
+            assert_eq!(reply.headers.contains_key("x-amz-checksum-crc32"), expected, "{mode}");
+            assert!(!reply.headers.contains_key(header::CONTENT_RANGE));
         }
     }
 
     #[test]
-    fn a_range_is_206_and_says_which_without_the_checksum_of_the_whole() {
-        let answer = answer(Some(2..5), 3, "ENABLED");
-        assert_eq!(answer.status, StatusCode::PARTIAL_CONTENT);
-        assert_eq!(answer.headers[header::CONTENT_RANGE], "bytes 2-4/10");
-        assert!(!answer.headers.contains_key("x-amz-checksum-crc32"));
+    fn range_read_returns_206_without_object_checksum() {
+        let reply = build_reply(Some(2..5), 3, "ENABLED");
+        assert_eq!(reply.status, StatusCode::PARTIAL_CONTENT);
+        assert_eq!(reply.headers[header::CONTENT_RANGE], "bytes 2-4/10");
+        assert!(!reply.headers.contains_key("x-amz-checksum-crc32"));
     }
 }

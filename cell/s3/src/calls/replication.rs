@@ -1,14 +1,14 @@
-//! The replication configuration of a bucket, in both of S3's versions.
+//! The replication configuration of a bucket, in both versions of S3's schema (V1 and V2).
 
 use super::{
     lifecycle,
     shared::{bucket_settings, change_bucket, no_content},
 };
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
-    headers::class_named,
+    headers::parse_storage_class,
+    reply::Reply,
     xml::{Element, Xml, malformed},
 };
 use bulkhead_cell_index::{
@@ -22,21 +22,21 @@ use bulkhead_model::names::check_bucket_name;
 use bulkhead_s3::Call;
 use std::collections::BTreeSet;
 
-const BUCKET_ARN: &str = "arn:aws:s3:::";
+const BUCKET_ARN_PREFIX: &str = "arn:aws:s3:::";
 
 /// GetBucketReplication.
-pub async fn get(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
     let replication = bucket_settings(cx, Call::GetBucketReplication).await?.replication;
-    Ok(Answer::document(write(&replication.ok_or(Code::ReplicationConfigurationNotFoundError)?)))
+    Ok(Reply::document(write(&replication.ok_or(Code::ReplicationConfigurationNotFoundError)?)))
 }
 
-/// PutBucketReplication: replaces all rules. They count for versions that are written from now on.
-pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
+/// PutBucketReplication: replaces all rules. The new rules apply to versions that are written from now on.
+pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
     change_bucket(cx, Call::PutBucketReplication, BucketChange::Replication(Some(read(&cx.document)?))).await
 }
 
 /// DeleteBucketReplication.
-pub async fn delete(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
     no_content(change_bucket(cx, Call::DeleteBucketReplication, BucketChange::Replication(None)).await)
 }
 
@@ -44,44 +44,46 @@ pub(super) fn read(document: &[u8]) -> Result<Replication, Error> {
     if document.len() > LIFECYCLE_BYTES_MAX {
         return Err(Code::MaxMessageLengthExceeded.into());
     }
+
     let configuration = Element::parse(document, "ReplicationConfiguration")?;
-    configuration.has_only(&["Role", "Rule"])?;
+    configuration.allow_only(&["Role", "Rule"])?;
     let role = configuration.get("Role")?.ok_or_else(|| malformed("the Role is missing"))?.to_owned();
-    let rules = configuration.all("Rule").zip(1..).map(|(rule, number)| self::rule(rule, number));
+    let rules = configuration.children_named("Rule").zip(1..).map(|(rule, number)| self::parse_rule(rule, number));
     let rules = rules.collect::<Result<Vec<_>, _>>()?;
     if !(1..=LIFECYCLE_RULES_MAX).contains(&rules.len()) {
         return Err(malformed(&format!("there must be 1 to {LIFECYCLE_RULES_MAX} rules")));
     }
+
     let destinations: BTreeSet<_> = rules.iter().map(|rule| &rule.destination.bucket).collect();
     if destinations.len() > DESTINATIONS_MAX {
-        return Err(refused(&format!("The rules can specify at most {DESTINATIONS_MAX} destination buckets.")));
+        return Err(invalid_request(&format!("The rules can specify at most {DESTINATIONS_MAX} destination buckets.")));
     }
-    for (at, rule) in rules.iter().enumerate() {
-        rules[..at].iter().try_for_each(|other| check_pair(rule, other))?;
+    for (index, rule) in rules.iter().enumerate() {
+        rules[..index].iter().try_for_each(|other| check_rules_compatible(rule, other))?;
     }
     Ok(Replication { role, rules })
 }
 
-fn refused(message: &str) -> Error {
+fn invalid_request(message: &str) -> Error {
     Error::new(Code::InvalidRequest, message.to_owned())
 }
 
-fn is_first_version(rule: &Rule) -> bool {
+fn is_v1_rule(rule: &Rule) -> bool {
     rule.filter.form == FilterForm::RulePrefix
 }
 
-fn check_pair(rule: &Rule, other: &Rule) -> Result<(), Error> {
-    let [own, others] = [rule, other].map(|rule| rule.filter.prefix.as_deref().unwrap_or_default());
-    match (is_first_version(rule), is_first_version(other)) {
+fn check_rules_compatible(rule: &Rule, other: &Rule) -> Result<(), Error> {
+    let [rule_prefix, other_prefix] = [rule, other].map(|rule| rule.filter.prefix.as_deref().unwrap_or_default());
+    match (is_v1_rule(rule), is_v1_rule(other)) {
         _ if rule.id == other.id => Err(Error::new(Code::InvalidArgument, "Rule Id must be unique")),
-        (true, false) | (false, true) => Err(refused("If any rule has a Filter, all rules must have one.")),
+        (true, false) | (false, true) => Err(invalid_request("If any rule has a Filter, all rules must have one.")),
         (true, true) if rule.destination.bucket != other.destination.bucket => {
-            Err(refused("Rules without a Filter must all have the same destination bucket."))
+            Err(invalid_request("Rules without a Filter must all have the same destination bucket."))
         }
-        (true, true) if own.starts_with(others) || others.starts_with(own) => {
-            Err(refused(&format!("Found overlapping prefixes '{own}' and '{others}'")))
+        (true, true) if rule_prefix.starts_with(other_prefix) || other_prefix.starts_with(rule_prefix) => {
+            Err(invalid_request(&format!("Found overlapping prefixes '{rule_prefix}' and '{other_prefix}'")))
         }
-        (false, false) if rule.priority == other.priority => Err(refused("Found duplicate priority.")),
+        (false, false) if rule.priority == other.priority => Err(invalid_request("Found duplicate priority.")),
         (true, true) | (false, false) => Ok(()),
     }
 }
@@ -95,92 +97,119 @@ fn is_enabled(element: &Element) -> Result<bool, Error> {
     }
 }
 
-/// The status of the child of this name, if there is one.
-fn switch(parent: Option<&Element>, name: &str) -> Result<Option<bool>, Error> {
-    parent.and_then(|parent| parent.all(name).next()).map(is_enabled).transpose()
+/// Returns whether the child element `name` is enabled, or `None` if there is no such child.
+fn child_status(parent: Option<&Element>, name: &str) -> Result<Option<bool>, Error> {
+    parent.and_then(|parent| parent.children_named(name).next()).map(is_enabled).transpose()
 }
 
-fn unbuilt(what: &str) -> Error {
-    Error::new(Code::NotImplemented, format!("{what} is not implemented."))
+fn not_implemented(feature: &str) -> Error {
+    Error::new(Code::NotImplemented, format!("{feature} is not implemented."))
 }
 
-fn rule(rule: &Element, number: usize) -> Result<Rule, Error> {
-    const MARKERS: &str = "DeleteMarkerReplication";
+fn parse_rule(rule: &Element, number: usize) -> Result<Rule, Error> {
+    const MARKER_REPLICATION: &str = "DeleteMarkerReplication";
     const CRITERIA: &str = "SourceSelectionCriteria";
-    const EXISTING: &str = "ExistingObjectReplication";
-    rule.has_only(&["ID", "Priority", "Prefix", "Filter", "Status", "Destination", MARKERS, CRITERIA, EXISTING])?;
+    const EXISTING_OBJECT_REPLICATION: &str = "ExistingObjectReplication";
+    rule.allow_only(&[
+        "ID",
+        "Priority",
+        "Prefix",
+        "Filter",
+        "Status",
+        "Destination",
+        MARKER_REPLICATION,
+        CRITERIA,
+        EXISTING_OBJECT_REPLICATION,
+    ])?;
+
     let id = rule.get("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{number}"), str::to_owned);
     if id.chars().count() > RULE_ID_CHARACTERS_MAX {
         return Err(Error::new(Code::InvalidArgument, "ID length should not exceed allowed limit of 255"));
     }
-    let criteria = rule.all(CRITERIA).next();
-    criteria.map_or(Ok(()), |criteria| criteria.has_only(&["SseKmsEncryptedObjects", "ReplicaModifications"]))?;
-    let disables = |parent, name| match switch(parent, name)? {
-        Some(true) => Err(unbuilt(name)),
-        stated => Ok(stated.is_some()),
+
+    let criteria = rule.children_named(CRITERIA).next();
+    criteria.map_or(Ok(()), |criteria| criteria.allow_only(&["SseKmsEncryptedObjects", "ReplicaModifications"]))?;
+    let is_explicitly_disabled = |parent, name| match child_status(parent, name)? {
+        Some(true) => Err(not_implemented(name)),
+        setting => Ok(setting.is_some()),
     };
-    let priority = |text: &str| text.trim().parse().map_err(|_| malformed("Priority must be a non-negative integer"));
-    let read = Rule {
+
+    let parse_priority =
+        |text: &str| text.trim().parse().map_err(|_| malformed("Priority must be a non-negative integer"));
+    let parsed_rule = Rule {
         id,
-        priority: rule.get("Priority")?.map(priority).transpose()?,
+        priority: rule.get("Priority")?.map(parse_priority).transpose()?,
         is_enabled: is_enabled(rule)?,
-        // Terraform leaves out the empty prefix of a rule of the first version.
-        filter: match rule.all("Prefix").chain(rule.all("Filter")).next() {
-            Some(_) => lifecycle::filter(rule)?,
+        // Terraform omits the prefix of a V1 rule if it is empty.
+        filter: match rule.children_named("Prefix").chain(rule.children_named("Filter")).next() {
+            Some(_) => lifecycle::parse_filter(rule)?,
             None => Filter { form: FilterForm::RulePrefix, prefix: Some(String::new()), ..Filter::default() },
         },
-        markers: switch(Some(rule), MARKERS)?,
-        named_keys: switch(criteria, "SseKmsEncryptedObjects")?,
-        disables: (disables(criteria, "ReplicaModifications")?, disables(Some(rule), EXISTING)?),
-        destination: destination(
-            rule.all("Destination").next().ok_or_else(|| malformed("a Rule needs a Destination"))?,
+        replicates_markers: child_status(Some(rule), MARKER_REPLICATION)?,
+        replicates_kms_objects: child_status(criteria, "SseKmsEncryptedObjects")?,
+        disabled_options: (
+            is_explicitly_disabled(criteria, "ReplicaModifications")?,
+            is_explicitly_disabled(Some(rule), EXISTING_OBJECT_REPLICATION)?,
+        ),
+        destination: parse_destination(
+            rule.children_named("Destination").next().ok_or_else(|| malformed("a Rule needs a Destination"))?,
         )?,
     };
-    let is_first = is_first_version(&read);
-    let has_key = read.destination.key.is_some();
-    Err(match read.markers {
-        _ if read.filter.larger_than.or(read.filter.smaller_than).is_some() => {
+
+    let is_v1 = is_v1_rule(&parsed_rule);
+    let has_replica_kms_key = parsed_rule.destination.key.is_some();
+    Err(match parsed_rule.replicates_markers {
+        _ if parsed_rule.filter.larger_than.or(parsed_rule.filter.smaller_than).is_some() => {
             malformed("a replication Filter cannot specify object sizes")
         }
-        Some(_) if is_first => refused("DeleteMarkerReplication cannot be used in a rule without a Filter."),
-        None if !is_first => refused("DeleteMarkerReplication must be specified in a rule with a Filter."),
-        Some(true) if !read.filter.tags.is_empty() => {
-            refused("Delete marker replication is not supported if any Tag filter is specified.")
+        Some(_) if is_v1 => invalid_request("DeleteMarkerReplication cannot be used in a rule without a Filter."),
+        None if !is_v1 => invalid_request("DeleteMarkerReplication must be specified in a rule with a Filter."),
+        Some(true) if !parsed_rule.filter.tags.is_empty() => {
+            invalid_request("Delete marker replication is not supported if any Tag filter is specified.")
         }
-        _ if has_key != (read.named_keys == Some(true)) => {
-            refused("ReplicaKmsKeyID must be specified if, and only if, SseKmsEncryptedObjects is enabled.")
+        _ if has_replica_kms_key != (parsed_rule.replicates_kms_objects == Some(true)) => {
+            invalid_request("ReplicaKmsKeyID must be specified if, and only if, SseKmsEncryptedObjects is enabled.")
         }
-        Some(_) | None => return Ok(read),
+        Some(_) | None => return Ok(parsed_rule),
     })
 }
 
-fn destination(destination: &Element) -> Result<Destination, Error> {
-    const OWNER: &str = "AccessControlTranslation";
+fn parse_destination(destination: &Element) -> Result<Destination, Error> {
+    const ACCESS_CONTROL_TRANSLATION: &str = "AccessControlTranslation";
     const ENCRYPTION: &str = "EncryptionConfiguration";
-    if let Some(name) = ["ReplicationTime", "Metrics"].into_iter().find(|name| destination.all(name).next().is_some()) {
-        return Err(unbuilt(name));
+    if let Some(name) =
+        ["ReplicationTime", "Metrics"].into_iter().find(|name| destination.children_named(name).next().is_some())
+    {
+        return Err(not_implemented(name));
     }
-    destination.has_only(&["Bucket", "Account", "StorageClass", OWNER, ENCRYPTION])?;
-    let wrong = |why: &'static str| Error::new(Code::InvalidArgument, why);
-    let bucket = destination.get("Bucket")?.and_then(|arn| arn.strip_prefix(BUCKET_ARN));
+
+    destination.allow_only(&["Bucket", "Account", "StorageClass", ACCESS_CONTROL_TRANSLATION, ENCRYPTION])?;
+    let invalid_argument = |reason: &'static str| Error::new(Code::InvalidArgument, reason);
+    let bucket = destination.get("Bucket")?.and_then(|arn| arn.strip_prefix(BUCKET_ARN_PREFIX));
     let bucket = bucket.filter(|name| check_bucket_name(name).is_ok());
-    let account = |text: &str| text.parse().map_err(|_| wrong("The Account of a Destination must have twelve digits."));
-    let class = destination.get("StorageClass")?.map(class_named).transpose()?;
-    let child = |name, field| destination.all(name).next().map_or(Ok(None), |child| child.get(field));
-    let owner = child(OWNER, "Owner")?;
+    let parse_account = |text: &str| {
+        text.parse().map_err(|_| invalid_argument("The Account of a Destination must have twelve digits."))
+    };
+    let class = destination.get("StorageClass")?.map(parse_storage_class).transpose()?;
+    let nested_text =
+        |name, field| destination.children_named(name).next().map_or(Ok(None), |nested_text| nested_text.get(field));
+    let owner = nested_text(ACCESS_CONTROL_TRANSLATION, "Owner")?;
     if owner.is_some_and(|owner| owner != "Destination") {
         return Err(malformed("the Owner of an AccessControlTranslation must be Destination"));
     }
+
     Ok(Destination {
-        bucket: bucket.ok_or_else(|| wrong("The Bucket of a Destination must be arn:aws:s3:::NAME."))?.to_owned(),
-        account: destination.get("Account")?.map(account).transpose()?,
-        key: child(ENCRYPTION, "ReplicaKmsKeyID")?.map(str::to_owned),
+        bucket: bucket
+            .ok_or_else(|| invalid_argument("The Bucket of a Destination must be arn:aws:s3:::NAME."))?
+            .to_owned(),
+        account: destination.get("Account")?.map(parse_account).transpose()?,
+        key: nested_text(ENCRYPTION, "ReplicaKmsKeyID")?.map(str::to_owned),
         class,
-        names_owner: owner.is_some(),
+        overrides_owner: owner.is_some(),
     })
 }
 
-/// Writes the document as the client stated it.
+/// Writes the configuration in the form in which the client sent it.
 pub(super) fn write(replication: &Replication) -> String {
     Xml::document("ReplicationConfiguration", |xml| {
         xml.text("Role", &replication.role);
@@ -189,28 +218,30 @@ pub(super) fn write(replication: &Replication) -> String {
 }
 
 fn write_rule(xml: &mut Xml, rule: &Rule) {
-    let status = |xml: &mut Xml, is_on| xml.text("Status", if is_on { "Enabled" } else { "Disabled" });
-    let switch = |xml: &mut Xml, name, stated: Option<bool>| {
-        stated.into_iter().for_each(|is_on| xml.group(name, |xml| status(xml, is_on)));
+    let write_status = |xml: &mut Xml, is_enabled| xml.text("Status", if is_enabled { "Enabled" } else { "Disabled" });
+    let write_status_element = |xml: &mut Xml, name, setting: Option<bool>| {
+        setting.into_iter().for_each(|is_enabled| xml.group(name, |xml| write_status(xml, is_enabled)));
     };
     xml.text("ID", &rule.id);
     rule.priority.into_iter().for_each(|priority| xml.value("Priority", priority));
     lifecycle::write_filter(xml, &rule.filter);
-    status(xml, rule.is_enabled);
-    switch(xml, "DeleteMarkerReplication", rule.markers);
-    switch(xml, "ExistingObjectReplication", rule.disables.1.then_some(false));
-    if rule.named_keys.is_some() || rule.disables.0 {
+    write_status(xml, rule.is_enabled);
+    write_status_element(xml, "DeleteMarkerReplication", rule.replicates_markers);
+    write_status_element(xml, "ExistingObjectReplication", rule.disabled_options.1.then_some(false));
+
+    if rule.replicates_kms_objects.is_some() || rule.disabled_options.0 {
         xml.group("SourceSelectionCriteria", |xml| {
-            switch(xml, "SseKmsEncryptedObjects", rule.named_keys);
-            switch(xml, "ReplicaModifications", rule.disables.0.then_some(false));
+            write_status_element(xml, "SseKmsEncryptedObjects", rule.replicates_kms_objects);
+            write_status_element(xml, "ReplicaModifications", rule.disabled_options.0.then_some(false));
         });
     }
-    let Destination { bucket, account, key, class, names_owner } = &rule.destination;
+
+    let Destination { bucket, account, key, class, overrides_owner } = &rule.destination;
     xml.group("Destination", |xml| {
-        xml.text("Bucket", &format!("{BUCKET_ARN}{bucket}"));
+        xml.text("Bucket", &format!("{BUCKET_ARN_PREFIX}{bucket}"));
         account.iter().for_each(|account| xml.value("Account", account));
-        xml.maybe("StorageClass", class.map(StorageClass::name));
-        if *names_owner {
+        xml.optional_text("StorageClass", class.map(StorageClass::name));
+        if *overrides_owner {
             xml.group("AccessControlTranslation", |xml| xml.text("Owner", "Destination"));
         }
         key.iter().for_each(|key| xml.group("EncryptionConfiguration", |xml| xml.text("ReplicaKmsKeyID", key)));
@@ -220,56 +251,82 @@ fn write_rule(xml: &mut Xml, rule: &Rule) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_index::{lifecycle::Subject, replication::Selected};
+    use bulkhead_cell_index::{lifecycle::FilterInput, replication::ReplicationCandidate};
 
-    const ON: &str = "<DeleteMarkerReplication><Status>Enabled</Status></DeleteMarkerReplication>";
-    const OFF: &str = "<DeleteMarkerReplication><Status>Disabled</Status></DeleteMarkerReplication>";
-    const TAG: &str = "<Filter><Tag><Key>k</Key><Value>v</Value></Tag></Filter>";
+    const MARKERS_ENABLED: &str = "<DeleteMarkerReplication><Status>Enabled</Status></DeleteMarkerReplication>";
+    const MARKERS_DISABLED: &str = "<DeleteMarkerReplication><Status>Disabled</Status></DeleteMarkerReplication>";
+    const TAG_FILTER: &str = "<Filter><Tag><Key>k</Key><Value>v</Value></Tag></Filter>";
 
-    /// Rules, each with its destination.
-    fn rules(rules: &[(&str, &str)]) -> Result<Replication, Error> {
-        let one = |(fields, to): &(&str, &str)| {
+    /// Parses a configuration built from pairs of rule XML and destination bucket.
+    fn parse_rules(rules: &[(&str, &str)]) -> Result<Replication, Error> {
+        let rule_xml = |(fields, destination): &(&str, &str)| {
             format!(
-                "<Rule><Status>Enabled</Status>{fields}<Destination><Bucket>{BUCKET_ARN}{to}</Bucket></Destination></Rule>"
+                "<Rule><Status>Enabled</Status>{fields}<Destination><Bucket>{BUCKET_ARN_PREFIX}{destination}</Bucket></Destination></Rule>"
             )
         };
-        let rules: String = rules.iter().map(one).collect();
-        read(format!("<ReplicationConfiguration><Role>r</Role>{rules}</ReplicationConfiguration>").as_bytes())
+        let rules_xml: String = rules.iter().map(rule_xml).collect();
+        read(format!("<ReplicationConfiguration><Role>r</Role>{rules_xml}</ReplicationConfiguration>").as_bytes())
     }
 
     #[test]
-    fn the_rule_with_the_highest_priority_decides_for_its_destination() {
-        let all = format!("<Priority>1</Priority><Filter/>{ON}");
-        let logs = format!("<Priority>3</Priority><Filter><Prefix>logs/</Prefix></Filter>{OFF}");
-        let tagged = format!("<Priority>2</Priority>{TAG}{OFF}");
-        let stated = rules(&[(&all, "one"), (&logs, "one"), (&tagged, "two")]).expect("valid");
-        assert_eq!(read(write(&stated).as_bytes()).ok().as_ref(), Some(&stated));
-        let to =
-            |version| stated.destinations(version).iter().map(|to| to.bucket.clone()).collect::<Vec<_>>().join(" ");
-        let object =
-            |tags, has_named_key| Selected::Object { subject: Subject { key: "logs/a", len: 1, tags }, has_named_key };
+    fn highest_priority_rule_applies_per_destination() {
+        let catch_all_rule = format!("<Priority>1</Priority><Filter/>{MARKERS_ENABLED}");
+        let logs_rule = format!("<Priority>3</Priority><Filter><Prefix>logs/</Prefix></Filter>{MARKERS_DISABLED}");
+        let tagged_rule = format!("<Priority>2</Priority>{TAG_FILTER}{MARKERS_DISABLED}");
+        let configuration =
+            parse_rules(&[(&catch_all_rule, "one"), (&logs_rule, "one"), (&tagged_rule, "two")]).expect("valid");
+        assert_eq!(read(write(&configuration).as_bytes()).ok().as_ref(), Some(&configuration));
+
+        let destinations_for = |version| {
+            configuration
+                .destinations(version)
+                .iter()
+                .map(|destination| destination.bucket.clone())
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+
+        let object = |tags, has_named_key| ReplicationCandidate::Object {
+            filter_input: FilterInput { key: "logs/a", len: 1, tags },
+            has_named_key,
+        };
+
         let tags = [("k".to_owned(), "v".to_owned())];
-        assert_eq!([to(object(&[], false)), to(object(&tags, false)), to(object(&tags, true))], ["one", "one two", ""]);
-        assert_eq!([to(Selected::Marker { key: "a" }), to(Selected::Marker { key: "logs/a" })], ["one", ""]);
+        assert_eq!(
+            [
+                destinations_for(object(&[], false)),
+                destinations_for(object(&tags, false)),
+                destinations_for(object(&tags, true))
+            ],
+            ["one", "one two", ""]
+        );
+
+        assert_eq!(
+            [
+                destinations_for(ReplicationCandidate::Marker { key: "a" }),
+                destinations_for(ReplicationCandidate::Marker { key: "logs/a" })
+            ],
+            ["one", ""]
+        );
     }
 
     #[test]
-    fn rules_that_s3_refuses_or_that_cannot_be_carried_out_are_refused() {
-        let second = format!("<Filter/>{OFF}");
-        let existing = "<ExistingObjectReplication><Status>Enabled</Status></ExistingObjectReplication>";
-        let kms = "<SourceSelectionCriteria><SseKmsEncryptedObjects><Status>Enabled</Status></SseKmsEncryptedObjects></SourceSelectionCriteria>";
-        for (stated, code) in [
+    fn invalid_or_unsupported_rules_are_rejected() {
+        let v2_rule = format!("<Filter/>{MARKERS_DISABLED}");
+        let existing_objects_xml = "<ExistingObjectReplication><Status>Enabled</Status></ExistingObjectReplication>";
+        let kms_xml = "<SourceSelectionCriteria><SseKmsEncryptedObjects><Status>Enabled</Status></SseKmsEncryptedObjects></SourceSelectionCriteria>";
+        for (rule_specs, code) in [
             (&[("<Filter/>", "one")][..], Code::InvalidRequest),
-            (&[(&format!("<Prefix/>{ON}"), "one")], Code::InvalidRequest),
-            (&[(&format!("{TAG}{ON}"), "one")], Code::InvalidRequest),
-            (&[(&format!("{second}{kms}"), "one")], Code::InvalidRequest),
-            (&[(&second, "one"), (&second, "two")], Code::InvalidRequest),
+            (&[(&format!("<Prefix/>{MARKERS_ENABLED}"), "one")], Code::InvalidRequest),
+            (&[(&format!("{TAG_FILTER}{MARKERS_ENABLED}"), "one")], Code::InvalidRequest),
+            (&[(&format!("{v2_rule}{kms_xml}"), "one")], Code::InvalidRequest),
+            (&[(&v2_rule, "one"), (&v2_rule, "two")], Code::InvalidRequest),
             (&[("<Prefix>a</Prefix>", "one"), ("<Prefix>ab</Prefix>", "one")], Code::InvalidRequest),
-            (&[(&format!("{second}{existing}"), "one")], Code::NotImplemented),
-            (&[(&second, "NO")], Code::InvalidArgument),
+            (&[(&format!("{v2_rule}{existing_objects_xml}"), "one")], Code::NotImplemented),
+            (&[(&v2_rule, "NO")], Code::InvalidArgument),
             (&[], Code::MalformedXML),
         ] {
-            assert_eq!(rules(stated).expect_err("refused").code, code, "{stated:?}");
+            assert_eq!(parse_rules(rule_specs).expect_err("refused").code, code, "{rule_specs:?}");
         }
     }
 }

@@ -1,12 +1,14 @@
-//! ListTagsForResource of the S3 Control API, with which Terraform reads a bucket's tags.
+//! ListTagsForResource, TagResource and UntagResource of the S3 Control API. Terraform uses this API to read a bucket's
+//! tags.
 //!
-//! The path of its calls is `/v20180820/tags/<ARN>`, which looks like the address of an object, and the host may begin with the account's id.
+//! The path of these calls is `/v20180820/tags/<ARN>`, which looks like the address of an object. The host name may
+//! begin with the account id.
 
-use super::tags::{self, Tagged};
+use super::tags::{self, TagTarget};
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::{Element, Xml, malformed},
 };
 use bulkhead_cell_index::{command::BucketChange, version::Tags};
@@ -18,46 +20,47 @@ use percent_encoding::percent_decode_str;
 const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 
 /// ListTagsForResource.
-pub async fn list(cx: &mut Context) -> Result<Answer, Error> {
-    let bucket = tagged(cx)?;
+pub async fn list(cx: &mut Context) -> Result<Reply, Error> {
+    let bucket = bucket_from_arn(cx)?;
     let settings = bucket_settings::run(cx.cell(), &cx.caller()?, Call::ListTagsForResource, &bucket).await?;
     let document = Xml::in_namespace("ListTagsForResourceResult", Some(NAMESPACE), |xml| {
         xml.group("Tags", |xml| tags::write(xml, &settings.tags));
     });
-    Ok(Answer::document(document))
+    Ok(Reply::document(document))
 }
 
-/// The bucket in the ARN of the path.
-pub fn tagged(cx: &Context) -> Result<String, Error> {
+/// Returns the bucket named by the ARN in the request path.
+pub fn bucket_from_arn(cx: &Context) -> Result<String, Error> {
     let message = "S3 Control is supported only for bucket tags.";
-    bucket_of(cx.head.uri.path()).ok_or_else(|| Error::new(Code::NotImplemented, message))
+    parse_bucket_path(cx.head.uri.path()).ok_or_else(|| Error::new(Code::NotImplemented, message))
 }
 
-fn bucket_of(path: &str) -> Option<String> {
+fn parse_bucket_path(path: &str) -> Option<String> {
     let resource = percent_decode_str(path.strip_prefix("/v20180820/tags/")?).decode_utf8().ok()?;
     resource.strip_prefix("arn:aws:s3:::").map(str::to_owned)
 }
 
-/// TagResource of the S3 Control API: adds tags to a bucket, and replaces those of the same key.
-pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
+/// TagResource of the S3 Control API: adds tags to a bucket, replacing existing tags with the same keys.
+pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
     let request = Element::parse(&cx.document, "TagResourceRequest")?;
-    let list = request.all("Tags").next().ok_or_else(|| malformed("TagResourceRequest needs Tags"))?;
-    let put = tags::check(list.all("Tag").map(tags::tag).collect::<Result<Tags, _>>()?, Tagged::Bucket)?;
-    merge(cx, Call::TagResource, BucketChange::MergeTags { put, remove: Vec::new() }).await
+    let list = request.children_named("Tags").next().ok_or_else(|| malformed("TagResourceRequest needs Tags"))?;
+    let new_tags =
+        tags::check(list.children_named("Tag").map(tags::parse_tag).collect::<Result<Tags, _>>()?, TagTarget::Bucket)?;
+    change_tags(cx, Call::TagResource, BucketChange::MergeTags { put: new_tags, remove: Vec::new() }).await
 }
 
-/// Changes the tags of the bucket in the path.
-pub async fn merge(cx: &Context, call: Call, change: BucketChange) -> Result<Answer, Error> {
-    let asked = change_bucket::Request { call, bucket: tagged(cx)?, change };
-    change_bucket::run(cx.cell(), &cx.caller()?, asked).await?;
-    Ok(Answer::empty(StatusCode::NO_CONTENT))
+/// Changes the tags of the bucket whose ARN is in the request path.
+pub async fn change_tags(cx: &Context, call: Call, change: BucketChange) -> Result<Reply, Error> {
+    let request = change_bucket::Request { call, bucket: bucket_from_arn(cx)?, change };
+    change_bucket::run(cx.cell(), &cx.caller()?, request).await?;
+    Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
 /// UntagResource of the S3 Control API: removes tags of a bucket by their keys.
-pub async fn remove(cx: &mut Context) -> Result<Answer, Error> {
-    let named = cx.head.query.iter().filter(|(name, _)| *name == "tagKeys").map(|(_, key)| key.to_owned());
-    let change = BucketChange::MergeTags { put: Vec::new(), remove: named.collect() };
-    merge(cx, Call::UntagResource, change).await
+pub async fn remove(cx: &mut Context) -> Result<Reply, Error> {
+    let tag_keys = cx.head.query.iter().filter(|(name, _)| *name == "tagKeys").map(|(_, key)| key.to_owned());
+    let change = BucketChange::MergeTags { put: Vec::new(), remove: tag_keys.collect() };
+    change_tags(cx, Call::UntagResource, change).await
 }
 
 #[cfg(test)]
@@ -65,9 +68,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_buckets_have_tags_here() {
-        assert_eq!(bucket_of("/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aphotos").as_deref(), Some("photos"));
-        assert_eq!(bucket_of("/v20180820/tags/arn:aws:s3:us-east-1:1:accesspoint/a"), None);
-        assert_eq!(bucket_of("/photos/tags/arn:aws:s3:::photos"), None);
+    fn only_bucket_arns_are_accepted() {
+        assert_eq!(parse_bucket_path("/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aphotos").as_deref(), Some("photos"));
+        assert_eq!(parse_bucket_path("/v20180820/tags/arn:aws:s3:us-east-1:1:accesspoint/a"), None);
+        assert_eq!(parse_bucket_path("/photos/tags/arn:aws:s3:::photos"), None);
     }
 }

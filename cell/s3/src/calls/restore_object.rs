@@ -1,37 +1,41 @@
-//! RestoreObject. Every object is online, so the response is S3's for an object that has been restored already.
+//! RestoreObject. Every object is always online, so the call responds as S3 does for an object that has already been
+//! restored.
 
-use super::{logging::single, shared::change_object};
+use super::{logging::single_child, shared::change_object};
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::{Element, malformed},
 };
 use bulkhead_cell_index::command::ObjectChange;
 use bulkhead_s3::Call;
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    check(&cx.document)?;
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    validate_request(&cx.document)?;
     change_object(cx, Call::RestoreObject, ObjectChange::Restore).await
 }
 
 /// Validates the optional `<RestoreRequest>`. Its days and tier have no effect.
-pub(super) fn check(document: &[u8]) -> Result<(), Error> {
+pub(super) fn validate_request(document: &[u8]) -> Result<(), Error> {
     if document.is_empty() {
         return Ok(());
     }
+
     let request = Element::parse(document, "RestoreRequest")?;
-    if ["Type", "SelectParameters", "OutputLocation"].iter().any(|name| request.all(name).next().is_some()) {
+    if ["Type", "SelectParameters", "OutputLocation"].iter().any(|name| request.children_named(name).next().is_some()) {
         return Err(Error::new(
             Code::NotImplemented,
             "Restores with a query or an output location are not implemented.",
         ));
     }
-    request.has_only(&["Days", "GlacierJobParameters", "Tier", "Description"])?;
+
+    request.allow_only(&["Days", "GlacierJobParameters", "Tier", "Description"])?;
     if request.get("Days")?.is_some_and(|days| !days.trim().parse::<i32>().is_ok_and(|days| days > 0)) {
         return Err(Error::new(Code::InvalidArgument, "'Days' must be a positive integer"));
     }
-    match single(&request, "GlacierJobParameters")?.unwrap_or(&request).get("Tier")?.map(str::trim) {
+
+    match single_child(&request, "GlacierJobParameters")?.unwrap_or(&request).get("Tier")?.map(str::trim) {
         None | Some("Standard" | "Bulk" | "Expedited") => Ok(()),
         Some(_) => Err(malformed("Tier must be Standard, Bulk or Expedited")),
     }

@@ -1,19 +1,19 @@
-//! Parsing of requests and writing of XML that several calls share.
+//! Helpers that several S3 call handlers share, for parsing requests and writing XML responses.
 
 use crate::{
-    answer::Answer,
+    body_declaration::{decode_checksum, parse_algorithm},
     context::Context,
     error::{Code, Error},
     head::Head,
-    headers::{checksum_text, kind_name, written},
-    stated::{algorithm, value_of},
+    headers::{checksum_text, checksum_type_name, with_version_headers},
+    reply::Reply,
     xml::{Element, Xml},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bulkhead_cell_index::{
     command::{BucketChange, Condition, EtagMatch, ObjectChange},
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag},
-    version::VersionName,
+    version::ClientVersionId,
 };
 use bulkhead_cell_limits::{LIST_KEYS_MAX, PART_NUMBER_MAX};
 use bulkhead_cell_ops::{
@@ -28,10 +28,11 @@ use std::borrow::Cow;
 /// The region of a bucket that was created without a location constraint.
 pub const DEFAULT_REGION: &str = "us-east-1";
 
-/// Fails unless the bucket exists and the caller may make the call. For calls that read a setting which no bucket has.
-pub async fn bucket_exists(cx: &Context) -> Result<head_bucket::Response, Error> {
-    let asked = head_bucket::Request { call: cx.call()?, bucket: cx.bucket() };
-    Ok(head_bucket::run(cx.cell(), &cx.caller()?, asked).await?)
+/// Fails unless the bucket exists and the caller may make the call. Used by calls that read a setting that Bulkhead
+/// does not store.
+pub async fn require_bucket(cx: &Context) -> Result<head_bucket::Response, Error> {
+    let request = head_bucket::Request { call: cx.call()?, bucket: cx.bucket() };
+    Ok(head_bucket::run(cx.cell(), &cx.caller()?, request).await?)
 }
 
 /// The settings of the request's bucket.
@@ -39,30 +40,31 @@ pub async fn bucket_settings(cx: &Context, call: Call) -> Result<bucket_settings
     Ok(bucket_settings::run(cx.cell(), &cx.caller()?, call, &cx.bucket()).await?)
 }
 
-/// Changes a setting of the request's bucket. The future is boxed, so that it is not compiled again for each call.
-pub fn change_bucket(cx: &Context, call: Call, change: BucketChange) -> BoxFuture<'_, Result<Answer, Error>> {
+/// Changes a setting of the request's bucket. The future is boxed so that its code is not duplicated in every handler
+/// that awaits it.
+pub fn change_bucket(cx: &Context, call: Call, change: BucketChange) -> BoxFuture<'_, Result<Reply, Error>> {
     Box::pin(async move {
-        let asked = change_bucket::Request { call, bucket: cx.bucket(), change };
-        change_bucket::run(cx.cell(), &cx.caller()?, asked).await?;
-        Ok(Answer::empty(StatusCode::OK))
+        let request = change_bucket::Request { call, bucket: cx.bucket(), change };
+        change_bucket::run(cx.cell(), &cx.caller()?, request).await?;
+        Ok(Reply::empty(StatusCode::OK))
     })
 }
 
 /// Changes tags or locks of the request's object.
-pub async fn change_object(cx: &Context, call: Call, change: ObjectChange) -> Result<Answer, Error> {
-    let version = version(cx.head.query.get("versionId"))?;
-    let asked = change_object::Request { call, bucket: cx.bucket(), key: cx.key(), version, change };
-    let changed = change_object::run(cx.cell(), &cx.caller()?, asked).await?;
-    Ok(written(Answer::empty(StatusCode::OK), changed, None))
+pub async fn change_object(cx: &Context, call: Call, change: ObjectChange) -> Result<Reply, Error> {
+    let version = parse_version_id(cx.head.query.get("versionId"))?;
+    let request = change_object::Request { call, bucket: cx.bucket(), key: cx.key(), version, change };
+    let changed_version = change_object::run(cx.cell(), &cx.caller()?, request).await?;
+    Ok(with_version_headers(Reply::empty(StatusCode::OK), changed_version, None))
 }
 
-/// The same answer with status `204`.
-pub fn no_content(answer: Result<Answer, Error>) -> Result<Answer, Error> {
-    answer.map(|answer| Answer { status: StatusCode::NO_CONTENT, ..answer })
+/// Changes the status of a successful response to `204`.
+pub fn no_content(reply: Result<Reply, Error>) -> Result<Reply, Error> {
+    reply.map(|reply| Reply { status: StatusCode::NO_CONTENT, ..reply })
 }
 
 /// Reads a version id.
-pub fn version(id: Option<&str>) -> Result<Option<VersionName>, Error> {
+pub fn parse_version_id(id: Option<&str>) -> Result<Option<ClientVersionId>, Error> {
     match id {
         None => Ok(None),
         Some("") => Err(Error::new(Code::InvalidArgument, "Version id cannot be the empty string")),
@@ -73,7 +75,7 @@ pub fn version(id: Option<&str>) -> Result<Option<VersionName>, Error> {
     }
 }
 
-pub fn part_number(text: &str) -> Result<u16, Error> {
+pub fn parse_part_number(text: &str) -> Result<u16, Error> {
     let number = text.parse().ok().filter(|number| (1..=PART_NUMBER_MAX).contains(number));
     number.ok_or_else(|| {
         let message = format!("Part number must be an integer between 1 and {PART_NUMBER_MAX}, inclusive");
@@ -81,84 +83,91 @@ pub fn part_number(text: &str) -> Result<u16, Error> {
     })
 }
 
-/// Parses the ETags of a condition: one, several or `*`. Weak ones match only if `weak` is set, as it is for `If-None-Match`.
-pub fn etags(head: &Head, name: &'static str, weak: bool) -> Result<Option<EtagMatch>, Error> {
+/// Parses the ETags in a conditional header: one, several or `*`. Weak ETags match only if `allow_weak` is set, as it
+/// is for `If-None-Match`.
+pub fn parse_etags(head: &Head, name: &'static str, allow_weak: bool) -> Result<Option<EtagMatch>, Error> {
     let Some(text) = head.text(name)? else { return Ok(None) };
     if text.trim() == "*" {
         return Ok(Some(EtagMatch::Any));
     }
-    let one = |tag: &str| {
+
+    let parse_tag = |tag: &str| {
         let tag = tag.trim();
         match tag.strip_prefix("W/") {
-            Some(tag) => etag::parse(tag).filter(|_| weak),
+            Some(tag) => etag::parse(tag).filter(|_| allow_weak),
             None => etag::parse(tag),
         }
     };
-    Ok(Some(EtagMatch::OneOf(text.split(',').filter_map(one).collect())))
+
+    Ok(Some(EtagMatch::OneOf(text.split(',').filter_map(parse_tag).collect())))
 }
 
 /// Parses the conditions on a write.
-pub fn write_condition(head: &Head) -> Result<Condition, Error> {
-    Ok(Condition { if_match: etags(head, "if-match", false)?, if_none_match: etags(head, "if-none-match", true)? })
+pub fn parse_write_condition(head: &Head) -> Result<Condition, Error> {
+    Ok(Condition {
+        if_match: parse_etags(head, "if-match", false)?,
+        if_none_match: parse_etags(head, "if-none-match", true)?,
+    })
 }
 
-/// The algorithm that a header names.
-pub fn algorithm_in(head: &Head, name: &'static str) -> Result<Option<ChecksumAlgorithm>, Error> {
+/// Parses the checksum algorithm in the header `name`.
+pub fn checksum_algorithm_header(head: &Head, name: &'static str) -> Result<Option<ChecksumAlgorithm>, Error> {
     let Some(text) = head.text(name)? else { return Ok(None) };
-    algorithm(text).map(Some).ok_or_else(|| {
-        let all = checksum::ALL.map(checksum::name).join(", ");
+    parse_algorithm(text).map(Some).ok_or_else(|| {
+        let supported_names = checksum::ALL.map(checksum::name).join(", ");
         let message = format!(
-            "Checksum algorithm provided is unsupported. Please try again with any of the valid types: [{all}]"
+            "Checksum algorithm provided is unsupported. Please try again with any of the valid types: \
+             [{supported_names}]"
         );
         Error::new(Code::InvalidRequest, message)
     })
 }
 
-/// `x-amz-checksum-type`
-pub fn kind_in(head: &Head) -> Result<Option<ChecksumKind>, Error> {
+/// Parses the `x-amz-checksum-type` header.
+pub fn checksum_type_header(head: &Head) -> Result<Option<ChecksumKind>, Error> {
     const NAME: &str = "x-amz-checksum-type";
     let Some(text) = head.text(NAME)? else { return Ok(None) };
     let kinds = [ChecksumKind::FullObject, ChecksumKind::Composite];
-    let kind = kinds.into_iter().find(|kind| kind_name(*kind).eq_ignore_ascii_case(text));
-    kind.map(Some).ok_or_else(|| crate::head::invalid(NAME))
+    let kind = kinds.into_iter().find(|kind| checksum_type_name(*kind).eq_ignore_ascii_case(text));
+    kind.map(Some).ok_or_else(|| crate::head::invalid_header(NAME))
 }
 
 /// The name of a checksum's XML element, such as `ChecksumCRC32`.
-fn element_of(algorithm: ChecksumAlgorithm) -> String {
+fn checksum_element_name(algorithm: ChecksumAlgorithm) -> String {
     format!("Checksum{}", checksum::name(algorithm))
 }
 
 pub fn write_checksum(xml: &mut Xml, checksum: Option<&Checksum>, parts: Option<u32>) {
     if let Some(checksum) = checksum {
-        xml.text(&element_of(checksum.algorithm), &checksum_text(checksum, parts));
+        xml.text(&checksum_element_name(checksum.algorithm), &checksum_text(checksum, parts));
     }
 }
 
 /// Writes the algorithm and type of an object's checksum.
-pub fn write_method(xml: &mut Xml, method: Option<(ChecksumAlgorithm, ChecksumKind)>) {
+pub fn write_checksum_method(xml: &mut Xml, method: Option<(ChecksumAlgorithm, ChecksumKind)>) {
     if let Some((algorithm, kind)) = method {
         xml.text("ChecksumAlgorithm", checksum::name(algorithm));
-        xml.text("ChecksumType", kind_name(kind));
+        xml.text("ChecksumType", checksum_type_name(kind));
     }
 }
 
-/// The checksum in an XML element.
-pub fn checksum_of(element: &Element) -> Result<Option<(ChecksumAlgorithm, Vec<u8>)>, Error> {
+/// Parses the checksum among the children of an XML element.
+pub fn parse_checksum(element: &Element) -> Result<Option<(ChecksumAlgorithm, Vec<u8>)>, Error> {
     for algorithm in checksum::ALL {
-        let name = element_of(algorithm);
+        let name = checksum_element_name(algorithm);
         if let Some(text) = element.get(&name)? {
             let invalid = || Error::new(Code::InvalidRequest, format!("Value for {name} is invalid."));
-            return Ok(Some((algorithm, value_of(algorithm, text).ok_or_else(invalid)?)));
+            return Ok(Some((algorithm, decode_checksum(algorithm, text).ok_or_else(invalid)?)));
         }
     }
     Ok(None)
 }
 
 pub fn write_etag(xml: &mut Xml, etag: &Etag) {
-    xml.value("ETag", format_args!("\"{}\"", etag::show(etag)));
+    xml.value("ETag", format_args!("\"{}\"", etag::format(etag)));
 }
 
-/// Writes the owner, who is also the initiator of every upload.
+/// Writes the bucket's owner as the element `name`. The owner is also reported as the `Initiator` of every upload.
 pub fn write_owner(xml: &mut Xml, name: &str, owner: &Owner) {
     xml.group(name, |xml| {
         xml.text("ID", &owner.account.canonical_id());
@@ -167,50 +176,57 @@ pub fn write_owner(xml: &mut Xml, name: &str, owner: &Owner) {
 }
 
 /// The request parameters that all listings share.
-pub struct Page {
-    /// Names in the response are URL-encoded (`encoding-type=url`).
-    is_encoded: bool,
-    pub max: usize,
+pub struct ListParameters {
+    /// Whether keys and prefixes in the response are URL-encoded (`encoding-type=url`).
+    is_url_encoded: bool,
+    pub max_entries: usize,
     pub prefix: String,
     pub delimiter: Option<String>,
 }
 
-/// The characters that `encoding-type=url` does not encode.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+/// The characters that `encoding-type=url` escapes: everything except unreserved characters and `/`.
+const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 
-impl Page {
-    /// Parses the parameters. `size` is the name of the one for the page size.
-    pub fn read(query: &Query, size: &str) -> Result<Self, Error> {
-        let is_encoded = match query.get("encoding-type") {
+impl ListParameters {
+    /// Parses the parameters. `size_parameter` is the name of the page size parameter, such as `max-keys`.
+    pub fn read(query: &Query, size_parameter: &str) -> Result<Self, Error> {
+        let is_url_encoded = match query.get("encoding-type") {
             None => false,
             Some(text) if text.eq_ignore_ascii_case("url") => true,
             Some(_) => return Err(Error::new(Code::InvalidArgument, "Invalid Encoding Method specified in Request")),
         };
+
         let text = |name| query.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
-        let max = page_size(query, size)?;
-        Ok(Self { is_encoded, max, prefix: text("prefix").unwrap_or_default(), delimiter: text("delimiter") })
+        let max_entries = page_size(query, size_parameter)?;
+        Ok(Self {
+            is_url_encoded,
+            max_entries,
+            prefix: text("prefix").unwrap_or_default(),
+            delimiter: text("delimiter"),
+        })
     }
 
-    /// A name for the response, encoded if the client wants it so.
-    pub fn name<'t>(&self, text: &'t str) -> Cow<'t, str> {
-        if self.is_encoded { utf8_percent_encode(text, PLAIN).into() } else { text.into() }
+    /// Returns a key or prefix for the response, URL-encoded if the client requested that.
+    pub fn encode<'t>(&self, text: &'t str) -> Cow<'t, str> {
+        if self.is_url_encoded { utf8_percent_encode(text, URL_ENCODE_SET).into() } else { text.into() }
     }
 
-    /// Writes the parameters into the response.
-    pub fn write(&self, xml: &mut Xml, size: &str) {
-        xml.text("Prefix", &self.name(&self.prefix));
+    /// Writes the parameters into the response. `size_element` is the name of the element for the page size, such as
+    /// `MaxKeys`.
+    pub fn write(&self, xml: &mut Xml, size_element: &str) {
+        xml.text("Prefix", &self.encode(&self.prefix));
         if let Some(delimiter) = &self.delimiter {
-            xml.text("Delimiter", &self.name(delimiter));
+            xml.text("Delimiter", &self.encode(delimiter));
         }
-        xml.value(size, self.max);
-        if self.is_encoded {
+        xml.value(size_element, self.max_entries);
+        if self.is_url_encoded {
             xml.text("EncodingType", "url");
         }
     }
 
     pub fn write_prefixes(&self, xml: &mut Xml, prefixes: &[String]) {
         for prefix in prefixes {
-            xml.group("CommonPrefixes", |xml| xml.text("Prefix", &self.name(prefix)));
+            xml.group("CommonPrefixes", |xml| xml.text("Prefix", &self.encode(prefix)));
         }
     }
 }
@@ -218,22 +234,22 @@ impl Page {
 /// Parses `max-keys` or a similar parameter. [`LIST_KEYS_MAX`] is the default, and larger values are capped to it.
 pub fn page_size(query: &Query, name: &str) -> Result<usize, Error> {
     let Some(text) = query.get(name) else { return Ok(LIST_KEYS_MAX) };
-    let wrong = |message| Error::new(Code::InvalidArgument, message);
+    let invalid_argument = |message| Error::new(Code::InvalidArgument, message);
     match text.parse::<i32>() {
-        Err(_) => Err(wrong(format!("Provided {name} not an integer or within integer range"))),
-        Ok(asked) => usize::try_from(asked)
-            .map(|asked| asked.min(LIST_KEYS_MAX))
-            .map_err(|_| wrong(format!("Argument {name} must be an integer between 0 and {}", i32::MAX))),
+        Err(_) => Err(invalid_argument(format!("Provided {name} not an integer or within integer range"))),
+        Ok(requested_size) => usize::try_from(requested_size)
+            .map(|requested_size| requested_size.min(LIST_KEYS_MAX))
+            .map_err(|_| invalid_argument(format!("Argument {name} must be an integer between 0 and {}", i32::MAX))),
     }
 }
 
-/// Encodes a name or key as an opaque continuation token.
-pub fn token(after: &str) -> String {
-    URL_SAFE_NO_PAD.encode(after)
+/// Encodes the last bucket name or key of a page as an opaque continuation token.
+pub fn encode_token(last_name: &str) -> String {
+    URL_SAFE_NO_PAD.encode(last_name)
 }
 
 /// Decodes a continuation token.
-pub fn untoken(token: &str) -> Result<String, Error> {
+pub fn decode_token(token: &str) -> Result<String, Error> {
     let bytes = URL_SAFE_NO_PAD.decode(token).ok().filter(|bytes| !bytes.is_empty());
     bytes
         .and_then(|bytes| String::from_utf8(bytes).ok())
@@ -244,9 +260,9 @@ pub fn untoken(token: &str) -> Result<String, Error> {
 pub fn write_error(xml: &mut Xml, key: &str, version: Option<&str>, error: Error) {
     xml.group("Error", |xml| {
         xml.text("Key", key);
-        xml.maybe("VersionId", version);
+        xml.optional_text("VersionId", version);
         xml.text("Code", error.code.name());
-        xml.readable("Message", &error.message);
+        xml.sanitized_text("Message", &error.message);
     });
 }
 
@@ -256,16 +272,16 @@ mod tests {
     use crate::head::tests::head;
 
     #[test]
-    fn a_token_is_opaque_and_comes_back() {
+    fn continuation_token_round_trips() {
         let key = "a key/with ü and \u{1}";
-        assert_eq!(untoken(&token(key)).expect("ours"), key);
-        for bad in ["", "not a token!", "_w"] {
-            assert!(untoken(bad).is_err(), "{bad}");
+        assert_eq!(decode_token(&encode_token(key)).expect("an encoded token can be decoded"), key);
+        for invalid_token in ["", "not a token!", "_w"] {
+            assert!(decode_token(invalid_token).is_err(), "{invalid_token}");
         }
     }
 
     #[test]
-    fn a_page_has_at_most_a_thousand_keys_and_not_fewer_than_none() {
+    fn page_size_is_capped_at_1000_and_not_negative() {
         for (query, expected) in [
             ("", Some(1_000)),
             ("max-keys=0", Some(0)),
@@ -278,22 +294,25 @@ mod tests {
     }
 
     #[test]
-    fn url_encoding_leaves_slashes_and_hides_the_rest() {
-        let page = |query| Page::read(&Query::parse(query), "max-keys").expect("valid");
-        assert_eq!(page("encoding-type=URL").name("a/b c+ü\u{1}"), "a/b%20c%2B%C3%BC%01");
-        assert_eq!(page("").name("a b"), "a b");
-        assert!(Page::read(&Query::parse("encoding-type=base64"), "max-keys").is_err());
+    fn url_encoding_escapes_special_characters_except_slash() {
+        let parse_parameters = |query| ListParameters::read(&Query::parse(query), "max-keys").expect("valid");
+        assert_eq!(parse_parameters("encoding-type=URL").encode("a/b c+ü\u{1}"), "a/b%20c%2B%C3%BC%01");
+        assert_eq!(parse_parameters("").encode("a b"), "a b");
+        assert!(ListParameters::read(&Query::parse("encoding-type=base64"), "max-keys").is_err());
     }
 
     #[test]
-    fn a_tag_that_no_object_can_have_matches_nothing_and_a_weak_one_where_that_is_allowed() {
-        let own = Etag { md5: [0xab; 16], parts: None };
+    fn invalid_etags_never_match_and_weak_etags_match_if_allowed() {
+        let object_etag = Etag { md5: [0xab; 16], parts: None };
         let hex = "ab".repeat(16);
-        let read =
-            |text: &str, weak| etags(&head("GET", "/b/k", &[("if-match", text)]), "if-match", weak).expect("text");
+        let read = |text: &str, allow_weak| {
+            parse_etags(&head("GET", "/b/k", &[("if-match", text)]), "if-match", allow_weak)
+                .expect("the header is valid text")
+        };
+
         assert_eq!(read("*", false), Some(EtagMatch::Any));
-        assert_eq!(read(&format!("\"strange\", \"{hex}\""), false), Some(EtagMatch::OneOf(vec![own])));
+        assert_eq!(read(&format!("\"strange\", \"{hex}\""), false), Some(EtagMatch::OneOf(vec![object_etag])));
         assert_eq!(read(&format!("W/\"{hex}\""), false), Some(EtagMatch::OneOf(vec![])));
-        assert_eq!(read(&format!("W/\"{hex}\""), true), Some(EtagMatch::OneOf(vec![own])));
+        assert_eq!(read(&format!("W/\"{hex}\""), true), Some(EtagMatch::OneOf(vec![object_etag])));
     }
 }

@@ -1,15 +1,16 @@
-//! Tags in headers and documents, with S3's limits.
+//! Handles the tagging calls for buckets and objects. Parses tags in headers and XML documents, and enforces S3's
+//! limits on them.
 
 use super::{
-    read::object,
+    read::object_metadata,
     shared::{bucket_settings, change_bucket, change_object, no_content},
 };
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
     head::Head,
     headers::VERSION_ID,
+    reply::Reply,
     xml::{self, Element, Xml, malformed},
 };
 use bulkhead_cell_index::{
@@ -21,104 +22,107 @@ use bulkhead_cell_ops::version_id;
 use bulkhead_s3::{Call, Query};
 
 /// GetBucketTagging.
-pub async fn get_of_bucket(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn get_bucket_tags(cx: &mut Context) -> Result<Reply, Error> {
     let tags = bucket_settings(cx, Call::GetBucketTagging).await?.tags;
     if tags.is_empty() {
         return Err(Code::NoSuchTagSet.into());
     }
-    Ok(Answer::document(Xml::document("Tagging", |xml| xml.group("TagSet", |xml| write(xml, &tags)))))
+    Ok(Reply::document(Xml::document("Tagging", |xml| xml.group("TagSet", |xml| write(xml, &tags)))))
 }
 
 /// PutBucketTagging: replaces all tags.
-pub async fn put_of_bucket(cx: &mut Context) -> Result<Answer, Error> {
-    let tags = read(&cx.document, Tagged::Bucket)?;
+pub async fn put_bucket_tags(cx: &mut Context) -> Result<Reply, Error> {
+    let tags = read(&cx.document, TagTarget::Bucket)?;
     no_content(change_bucket(cx, Call::PutBucketTagging, BucketChange::Tags(tags)).await)
 }
 
 /// DeleteBucketTagging.
-pub async fn delete_of_bucket(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn delete_bucket_tags(cx: &mut Context) -> Result<Reply, Error> {
     no_content(change_bucket(cx, Call::DeleteBucketTagging, BucketChange::Tags(Vec::new())).await)
 }
 
 /// GetObjectTagging.
-pub async fn get_of_object(cx: &mut Context) -> Result<Answer, Error> {
-    let head = object(cx).await?.head;
-    let answer = Answer::document(Xml::document("Tagging", |xml| {
-        xml.group("TagSet", |xml| write(xml, &head.marks.tags));
+pub async fn get_object_tags(cx: &mut Context) -> Result<Reply, Error> {
+    let head = object_metadata(cx).await?.head;
+    let reply = Reply::document(Xml::document("Tagging", |xml| {
+        xml.group("TagSet", |xml| write(xml, &head.attributes.tags));
     }));
     Ok(match head.version {
-        Some(version) => answer.with(VERSION_ID, version_id::show(version)),
-        None => answer,
+        Some(version) => reply.with_header(VERSION_ID, version_id::format(version)),
+        None => reply,
     })
 }
 
 /// PutObjectTagging: replaces all tags of a version.
-pub async fn put_of_object(cx: &mut Context) -> Result<Answer, Error> {
-    let tags = read(&cx.document, Tagged::Object)?;
+pub async fn put_object_tags(cx: &mut Context) -> Result<Reply, Error> {
+    let tags = read(&cx.document, TagTarget::Object)?;
     change_object(cx, Call::PutObjectTagging, ObjectChange::Tags(tags)).await
 }
 
 /// DeleteObjectTagging.
-pub async fn delete_of_object(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn delete_object_tags(cx: &mut Context) -> Result<Reply, Error> {
     no_content(change_object(cx, Call::DeleteObjectTagging, ObjectChange::Tags(Vec::new())).await)
 }
 
-/// What has the tags.
+/// The kind of resource that the tags belong to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tagged {
+pub enum TagTarget {
     Bucket,
     Object,
 }
 
-/// Reads `<Tagging><TagSet><Tag>…`.
-pub fn read(document: &[u8], of: Tagged) -> Result<Tags, Error> {
+/// Parses and validates the tags in a `<Tagging>` document.
+pub fn read(document: &[u8], target: TagTarget) -> Result<Tags, Error> {
     if document.is_empty() {
         return Err(Code::MissingRequestBodyError.into());
     }
     let tagging = Element::parse(document, "Tagging")?;
-    tagging.has_only(&["TagSet"])?;
-    let set = tagging.all("TagSet").next().ok_or_else(|| malformed("Tagging needs a TagSet"))?;
-    set.has_only(&["Tag"])?;
-    check(set.all("Tag").map(tag).collect::<Result<_, _>>()?, of)
+    tagging.allow_only(&["TagSet"])?;
+    let tag_set = tagging.children_named("TagSet").next().ok_or_else(|| malformed("Tagging needs a TagSet"))?;
+    tag_set.allow_only(&["Tag"])?;
+    check(tag_set.children_named("Tag").map(parse_tag).collect::<Result<_, _>>()?, target)
 }
 
 /// Reads one `<Tag>`.
-pub fn tag(tag: &Element) -> Result<(String, String), Error> {
-    tag.has_only(&["Key", "Value"])?;
+pub fn parse_tag(tag: &Element) -> Result<(String, String), Error> {
+    tag.allow_only(&["Key", "Value"])?;
     match (tag.get("Key")?, tag.get("Value")?) {
         (Some(key), Some(value)) => Ok((key.to_owned(), value.to_owned())),
         (_, _) => Err(malformed("a Tag needs Key and Value")),
     }
 }
 
-/// Reads `x-amz-tagging`, which is encoded like a query: a tag needs no value.
-pub fn in_header(head: &Head) -> Result<Tags, Error> {
+/// Parses `x-amz-tagging`, which is encoded like a query string. A tag's value is optional.
+pub fn from_header(head: &Head) -> Result<Tags, Error> {
     let text = head.text("x-amz-tagging")?.unwrap_or_default();
     let tags = Query::parse(text);
     let names = || tags.iter().map(|(key, _)| key);
-    if let Some((_, key)) = names().enumerate().find(|(at, key)| key.is_empty() || names().take(*at).any(|k| k == *key))
+    if let Some((_, key)) =
+        names().enumerate().find(|(index, key)| key.is_empty() || names().take(*index).any(|k| k == *key))
     {
-        let why = if key.is_empty() {
+        let reason = if key.is_empty() {
             "A tag key must not be empty.".to_owned()
         } else {
             format!("The tag {key:?} is repeated.")
         };
-        return Err(Error::new(Code::InvalidArgument, format!("The header x-amz-tagging is invalid. {why}")));
+        return Err(Error::new(Code::InvalidArgument, format!("The header x-amz-tagging is invalid. {reason}")));
     }
-    check(tags.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(), Tagged::Object)
+
+    check(tags.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(), TagTarget::Object)
 }
 
-/// Checks number, lengths and characters of tags.
-pub fn check(tags: Tags, of: Tagged) -> Result<Tags, Error> {
-    let max = if of == Tagged::Object { OBJECT_TAGS_MAX } else { BUCKET_TAGS_MAX };
+/// Checks the number of tags, and the lengths and characters of their keys and values.
+pub fn check(tags: Tags, target: TagTarget) -> Result<Tags, Error> {
+    let max = if target == TagTarget::Object { OBJECT_TAGS_MAX } else { BUCKET_TAGS_MAX };
     if tags.len() > max {
-        let what = if of == Tagged::Object { "Object tags" } else { "Bucket tag count" };
-        return Err(Error::new(Code::BadRequest, format!("{what} cannot be greater than {max}")));
+        let subject = if target == TagTarget::Object { "Object tags" } else { "Bucket tag count" };
+        return Err(Error::new(Code::BadRequest, format!("{subject} cannot be greater than {max}")));
     }
+
     let invalid = |message: String| Err(Error::new(Code::InvalidTag, message));
     let is_space = |c: char| c.is_whitespace() && xml::is_allowed(c);
     let is_allowed = |c: char| c.is_alphanumeric() || is_space(c) || "+-=._:/@".contains(c);
-    for (at, (key, value)) in tags.iter().enumerate() {
+    for (index, (key, value)) in tags.iter().enumerate() {
         if !(1..=TAG_KEY_CHARACTERS_MAX).contains(&key.chars().count()) || !key.chars().all(is_allowed) {
             return invalid(format!("The TagKey you have provided is invalid: {key:?}"));
         }
@@ -128,10 +132,11 @@ pub fn check(tags: Tags, of: Tagged) -> Result<Tags, Error> {
         if key.starts_with("aws:") {
             return invalid("System tags cannot be added/updated by requester".to_owned());
         }
-        if tags[..at].iter().any(|(other, _)| other == key) {
+        if tags[..index].iter().any(|(other, _)| other == key) {
             return invalid(format!("Cannot provide multiple Tags with the same key: {key:?}"));
         }
     }
+
     Ok(tags)
 }
 
@@ -150,9 +155,9 @@ mod tests {
     use super::*;
     use crate::head::tests::head;
 
-    fn read_set(tags: &str) -> Result<Tags, Code> {
+    fn parse_tag_set(tags: &str) -> Result<Tags, Code> {
         let document = format!("<Tagging><TagSet>{tags}</TagSet></Tagging>");
-        read(document.as_bytes(), Tagged::Object).map_err(|error| error.code)
+        read(document.as_bytes(), TagTarget::Object).map_err(|error| error.code)
     }
 
     fn tag(key: &str, value: &str) -> String {
@@ -161,15 +166,15 @@ mod tests {
 
     #[test]
     fn tags_are_read_in_their_order() {
-        let tags = read_set(&(tag("b", "1 é") + &tag("a", ""))).expect("valid");
+        let tags = parse_tag_set(&(tag("b", "1 é") + &tag("a", ""))).expect("valid");
         assert_eq!(tags, [("b".to_owned(), "1 é".to_owned()), ("a".to_owned(), String::new())]);
-        let sent = head("PUT", "/b/k", &[("x-amz-tagging", "a%20b=c%2Fd&e=")]);
-        let tags = in_header(&sent).expect("valid");
+        let request = head("PUT", "/b/k", &[("x-amz-tagging", "a%20b=c%2Fd&e=")]);
+        let tags = from_header(&request).expect("valid");
         assert_eq!(tags, [("a b".to_owned(), "c/d".to_owned()), ("e".to_owned(), String::new())]);
     }
 
     #[test]
-    fn a_header_names_each_tag_once_with_or_without_a_value() {
+    fn header_requires_unique_keys_and_allows_missing_values() {
         for (text, expected) in [
             ("a&b=1", Ok(2)),
             ("&", Ok(0)),
@@ -179,16 +184,16 @@ mod tests {
             ("a=%7B%7D", Err(Code::InvalidTag)),
             ("a=%0B", Err(Code::InvalidTag)),
         ] {
-            let read = in_header(&head("PUT", "/b/k", &[("x-amz-tagging", text)]));
-            assert_eq!(read.map(|tags| tags.len()).map_err(|error| error.code), expected, "{text}");
+            let result = from_header(&head("PUT", "/b/k", &[("x-amz-tagging", text)]));
+            assert_eq!(result.map(|tags| tags.len()).map_err(|error| error.code), expected, "{text}");
         }
     }
 
     #[test]
-    fn a_tag_that_s3_refuses_is_refused_with_its_code() {
-        let eleven: String = (0..11).map(|n| tag(&n.to_string(), "")).collect();
+    fn invalid_tags_are_rejected_with_s3_error_codes() {
+        let eleven_tags: String = (0..11).map(|n| tag(&n.to_string(), "")).collect();
         for (tags, code) in [
-            (eleven, Code::BadRequest),
+            (eleven_tags, Code::BadRequest),
             (tag("a", "1") + &tag("a", "2"), Code::InvalidTag),
             (tag("", "1"), Code::InvalidTag),
             (tag("a", "{}"), Code::InvalidTag),
@@ -197,8 +202,9 @@ mod tests {
             (tag("k", &"v".repeat(257)), Code::InvalidTag),
             ("<Tag><Key>a</Key></Tag>".to_owned(), Code::MalformedXML),
         ] {
-            assert_eq!(read_set(&tags), Err(code), "{tags}");
+            assert_eq!(parse_tag_set(&tags), Err(code), "{tags}");
         }
-        assert!(read_set(&(tag(&"k".repeat(128), &"v".repeat(256)))).is_ok());
+
+        assert!(parse_tag_set(&(tag(&"k".repeat(128), &"v".repeat(256)))).is_ok());
     }
 }

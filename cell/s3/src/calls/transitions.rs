@@ -1,6 +1,7 @@
-//! The transitions in a lifecycle rule. S3's minimum numbers of days for some classes are not enforced.
+//! Parses and writes the storage class transitions of a lifecycle rule. S3 requires a minimum number of days for some
+//! classes; Bulkhead does not.
 
-use super::lifecycle::{midnight, newer_versions};
+use super::lifecycle::{parse_midnight_date, parse_newer_versions};
 use crate::{
     error::{Code, Error},
     xml::{Element, Xml, malformed},
@@ -11,15 +12,15 @@ use bulkhead_cell_index::{
     transition::{Schedule, Transition},
 };
 
-pub const CURRENT: &str = "Transition";
-pub const NONCURRENT: &str = "NoncurrentVersionTransition";
+pub const CURRENT_ELEMENT: &str = "Transition";
+pub const NONCURRENT_ELEMENT: &str = "NoncurrentVersionTransition";
 
 /// Reads the transitions of a `<Rule>`. Each class can occur once for current and once for noncurrent versions.
 pub fn read(rule: &Element) -> Result<Vec<Transition>, Error> {
     let mut transitions = Vec::<Transition>::new();
-    for action in rule.all(CURRENT).chain(rule.all(NONCURRENT)) {
-        let is_current = action.name == CURRENT;
-        let schedule = if is_current { current(action)? } else { noncurrent(action)? };
+    for action in rule.children_named(CURRENT_ELEMENT).chain(rule.children_named(NONCURRENT_ELEMENT)) {
+        let is_current = action.name == CURRENT_ELEMENT;
+        let schedule = if is_current { parse_current(action)? } else { parse_noncurrent(action)? };
         let class = target_class(action)?;
         if transitions.iter().any(|other| other.class == class && other.schedule.is_for_current() == is_current) {
             let message = format!("'StorageClass' must be different for each {} of a rule", action.name);
@@ -27,26 +28,27 @@ pub fn read(rule: &Element) -> Result<Vec<Transition>, Error> {
         }
         transitions.push(Transition { schedule, class });
     }
+
     Ok(transitions)
 }
 
-fn current(action: &Element) -> Result<Schedule, Error> {
-    action.has_only(&["Days", "Date", "StorageClass"])?;
-    match (days(action, "Days")?, action.get("Date")?) {
+fn parse_current(action: &Element) -> Result<Schedule, Error> {
+    action.allow_only(&["Days", "Date", "StorageClass"])?;
+    match (parse_days(action, "Days")?, action.get("Date")?) {
         (Some(days), None) => Ok(Schedule::Days(days)),
-        (None, Some(date)) => midnight(date).map(Schedule::Date),
+        (None, Some(date)) => parse_midnight_date(date).map(Schedule::Date),
         (Some(_), Some(_)) | (None, None) => Err(malformed("a Transition needs either Days or Date")),
     }
 }
 
-fn noncurrent(action: &Element) -> Result<Schedule, Error> {
-    action.has_only(&["NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"])?;
-    let days = days(action, "NoncurrentDays")?.ok_or_else(|| malformed("NoncurrentDays is missing"))?;
-    Ok(Schedule::Noncurrent { days, keep: newer_versions(action)? })
+fn parse_noncurrent(action: &Element) -> Result<Schedule, Error> {
+    action.allow_only(&["NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"])?;
+    let days = parse_days(action, "NoncurrentDays")?.ok_or_else(|| malformed("NoncurrentDays is missing"))?;
+    Ok(Schedule::Noncurrent { days, keep: parse_newer_versions(action)? })
 }
 
-/// Unlike an expiration, a transition can have zero days.
-fn days(action: &Element, name: &str) -> Result<Option<u32>, Error> {
+/// Parses a number of days. Unlike an expiration, a transition can have zero days.
+fn parse_days(action: &Element, name: &str) -> Result<Option<u32>, Error> {
     let Some(text) = action.get(name)? else { return Ok(None) };
     let days = text.trim().parse::<i32>().ok().and_then(|days| u32::try_from(days).ok());
     days.map(Some).ok_or_else(|| {
@@ -57,7 +59,7 @@ fn days(action: &Element, name: &str) -> Result<Option<u32>, Error> {
 fn target_class(action: &Element) -> Result<StorageClass, Error> {
     let name = action.get("StorageClass")?.ok_or_else(|| malformed("StorageClass is missing"))?;
     let is_target = |class: &StorageClass| class.coldness() > StorageClass::Standard.coldness();
-    StorageClass::named(name.trim()).filter(is_target).ok_or_else(|| {
+    StorageClass::from_name(name.trim()).filter(is_target).ok_or_else(|| {
         let targets: Vec<_> = StorageClass::ALL.into_iter().filter(is_target).map(StorageClass::name).collect();
         let message = format!("The storage class is not valid for a transition. Use one of {}.", targets.join(", "));
         Error::new(Code::InvalidStorageClass, message)
@@ -66,7 +68,7 @@ fn target_class(action: &Element) -> Result<StorageClass, Error> {
 
 pub fn write(xml: &mut Xml, transitions: &[Transition]) {
     for &Transition { schedule, class } in transitions {
-        xml.group(if schedule.is_for_current() { CURRENT } else { NONCURRENT }, |xml| {
+        xml.group(if schedule.is_for_current() { CURRENT_ELEMENT } else { NONCURRENT_ELEMENT }, |xml| {
             match schedule {
                 Schedule::Days(days) => xml.value("Days", days),
                 Schedule::Date(date) => xml.text("Date", &document_date(date)),
@@ -77,6 +79,7 @@ pub fn write(xml: &mut Xml, transitions: &[Transition]) {
                     }
                 }
             }
+
             xml.text("StorageClass", class.name());
         });
     }

@@ -1,22 +1,28 @@
-//! UploadPart
+//! Handles the S3 UploadPart call.
 
-use super::{archive::delta, put_object::stored, shared::part_number};
-use crate::{answer::Answer, context::Context, encryption, error::Error, stated::Stated};
+use super::{archive::delta, put_object::upload_reply, shared::parse_part_number};
+use crate::{body_declaration::BodyDeclaration, context::Context, encryption, error::Error, reply::Reply};
 use bulkhead_cell_index::record::UploadId;
 use bulkhead_cell_ops::{etag, upload_id, upload_part};
 
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let (upload, number) = part(cx)?;
-    let stated = Stated::read(&cx.head)?;
-    let (body, undecodable) = delta::object_bytes(cx, stated)?;
-    let encryption = encryption::wanted(&cx.head)?;
-    let asked = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload, number, encryption, body };
-    let put = upload_part::run(cx.cell(), &cx.caller()?, asked).await.map_err(|error| undecodable.or(error))?;
-    Ok(encryption::shown(stored(&etag::show(&put.etag), put.checksum.as_ref())?, put.encryption.as_ref(), &cx.head))
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let (upload, number) = parse_upload_and_part(cx)?;
+    let declaration = BodyDeclaration::read(&cx.head)?;
+    let (body, decode_error_slot) = delta::object_body(cx, declaration)?;
+    let encryption = encryption::parse_requested(&cx.head)?;
+    let request = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload, number, encryption, body };
+    let result =
+        upload_part::run(cx.cell(), &cx.caller()?, request).await.map_err(|error| decode_error_slot.take_or(error))?;
+
+    Ok(encryption::with_encryption_headers(
+        upload_reply(&etag::format(&result.etag), result.checksum.as_ref())?,
+        result.encryption.as_ref(),
+        &cx.head,
+    ))
 }
 
 /// Parses the upload id and part number in the query.
-pub fn part(cx: &Context) -> Result<(UploadId, u16), Error> {
-    let number = part_number(cx.head.query.get("partNumber").unwrap_or_default())?;
+pub fn parse_upload_and_part(cx: &Context) -> Result<(UploadId, u16), Error> {
+    let number = parse_part_number(cx.head.query.get("partNumber").unwrap_or_default())?;
     Ok((upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default())?, number))
 }

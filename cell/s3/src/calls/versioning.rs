@@ -1,37 +1,38 @@
-//! Whether a bucket keeps versions.
+//! The versioning configuration of a bucket.
 
 use super::shared::{bucket_settings, change_bucket};
 use crate::{
-    answer::Answer,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::{Element, Xml, malformed},
 };
 use bulkhead_cell_index::{command::BucketChange, version::Versioning};
 use bulkhead_s3::Call;
 
 /// GetBucketVersioning.
-pub async fn get(cx: &mut Context) -> Result<Answer, Error> {
+pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
     let status = match bucket_settings(cx, Call::GetBucketVersioning).await?.mode.versioning {
         Versioning::Never => None,
         Versioning::Enabled => Some("Enabled"),
         Versioning::Suspended => Some("Suspended"),
     };
-    Ok(Answer::document(Xml::document("VersioningConfiguration", |xml| xml.maybe("Status", status))))
+    Ok(Reply::document(Xml::document("VersioningConfiguration", |xml| xml.optional_text("Status", status))))
 }
 
 /// PutBucketVersioning.
-pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
-    let enabled = enabled(&cx.document)?;
+pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
+    let enabled = parse_enabled(&cx.document)?;
     change_bucket(cx, Call::PutBucketVersioning, BucketChange::Versioning { enabled }).await
 }
 
-pub(super) fn enabled(document: &[u8]) -> Result<bool, Error> {
+pub(super) fn parse_enabled(document: &[u8]) -> Result<bool, Error> {
     let configuration = Element::parse(document, "VersioningConfiguration")?;
-    configuration.has_only(&["Status", "MfaDelete"])?;
+    configuration.allow_only(&["Status", "MfaDelete"])?;
     if configuration.get("MfaDelete")?.is_some_and(|text| text.trim() != "Disabled") {
         return Err(Error::new(Code::NotImplemented, "MfaDelete is not implemented."));
     }
+
     match configuration.get("Status")?.map(str::trim) {
         Some("Enabled") => Ok(true),
         Some("Suspended") => Ok(false),
@@ -48,8 +49,9 @@ mod tests {
     fn versioning_is_enabled_or_suspended() {
         let read = |inner: &str| {
             let document = format!("<VersioningConfiguration>{inner}</VersioningConfiguration>");
-            enabled(document.as_bytes()).map_err(|error| error.code)
+            parse_enabled(document.as_bytes()).map_err(|error| error.code)
         };
+
         for (inner, expected) in [
             ("<Status>Enabled</Status>", Ok(true)),
             ("<MfaDelete>Disabled</MfaDelete><Status>Suspended</Status>", Ok(false)),

@@ -1,6 +1,6 @@
-//! Fuzz targets: uploads by form, and the policies of forms.
+//! Fuzz targets for HTML form uploads (PostObject) and their POST policies.
 
-use super::{Form, header_of, parts};
+use super::{Form, field_to_header, parts};
 use crate::signature::RequestSignature;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_model::Timestamp;
@@ -10,19 +10,20 @@ use http_body_util::{BodyExt as _, Full};
 
 const NOW: Timestamp = Timestamp(1_750_000_000_000);
 
-/// Takes the body of a form whose parts are separated by `--b`.
+/// Parses the input as the body of a multipart form with the boundary `b`.
 pub fn forms(input: &[u8]) {
     let body = Full::new(Bytes::copy_from_slice(input)).map_err(|never| match never {}).boxed();
     let Ok(parts) = block_on(parts::read(body, "b".into())) else { return };
     if let Ok(file) = block_on(parts.file.collect()) {
         assert!(file.to_bytes().len() < input.len());
     }
-    parts.fields.iter().for_each(|(name, value)| drop(header_of(name, value)));
+    parts.fields.iter().for_each(|(name, value)| drop(field_to_header(name, value)));
     let form = Form { fields: parts.fields };
-    let _ = (form.check("photos", NOW), form.get("policy").map(|policy| RequestSignature::of_form(&form, policy)));
+    let _ = (form.check("photos", NOW), form.get("policy").map(|policy| RequestSignature::from_form(&form, policy)));
 }
 
-/// Takes a line for each field, an empty one, and the policy before its encoding. Whatever the policy allows, it must have named.
+/// Checks that a policy allows only the fields that it lists. The input consists of one `name=value` line per field, an
+/// empty line, and the policy before base64 encoding.
 pub fn form_policies(input: &[u8]) {
     let Some((fields, policy)) = std::str::from_utf8(input).ok().and_then(|text| text.split_once("\n\n")) else {
         return;
@@ -33,10 +34,11 @@ pub fn form_policies(input: &[u8]) {
     if form.get("policy") != Some(&BASE64.encode(policy)) || form.check("photos", NOW).is_err() {
         return;
     }
-    let unnamed = "a field that no policy names, since nobody would think of it";
-    form.fields.push((unnamed.to_owned(), String::new()));
+
+    let unlisted_field = "a field that no policy names, since nobody would think of it";
+    form.fields.push((unlisted_field.to_owned(), String::new()));
     assert!(
-        policy.contains(unnamed) || form.check("photos", NOW).is_err(),
-        "a field is free that the policy does not name"
+        policy.contains(unlisted_field) || form.check("photos", NOW).is_err(),
+        "a field that the policy does not list was accepted"
     );
 }

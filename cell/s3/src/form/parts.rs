@@ -5,7 +5,7 @@ use crate::{
     error::{Code, Error},
 };
 use bulkhead_cell_limits::{FORM_BYTES_MAX, FORM_FIELDS_MAX};
-use bulkhead_service::http::Boxed;
+use bulkhead_service::http::BoxError;
 use bytes::Bytes;
 use futures::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use http_body::Frame;
@@ -20,97 +20,103 @@ use std::{
     task::{Context, Poll},
 };
 
-pub struct Parts {
-    /// Those in front of the file. Names are in lower case.
+pub struct FormParts {
+    /// The fields that precede the file. Names are in lower case.
     pub fields: Vec<(String, String)>,
     pub file_name: String,
-    /// Reads from the client as it is read.
+    /// The file's data, which is streamed from the client on demand.
     pub file: Incoming,
 }
 
-/// Reads everything in front of the file.
+/// Reads all fields that precede the file.
 ///
 /// # Errors
-/// When there is no file, or too much in front of it.
-pub fn read(body: Incoming, boundary: String) -> BoxFuture<'static, Result<Parts, Error>> {
+/// Fails if there is no file, or if the fields before it are too many or too large.
+pub fn read(body: Incoming, boundary: String) -> BoxFuture<'static, Result<FormParts, Error>> {
     async move {
-        let frames = Frames::new(body);
-        let is_at_file = Arc::new(AtomicBool::new(false));
-        let frames = Frames { is_at_file: Arc::clone(&is_at_file), ..frames };
-        let mut parts = Multipart::new(frames, boundary);
+        let frames = LimitedFrames::new(body);
+        let has_reached_file = Arc::new(AtomicBool::new(false));
+        let frames = LimitedFrames { has_reached_file: Arc::clone(&has_reached_file), ..frames };
+        let mut multipart = Multipart::new(frames, boundary);
         let mut fields = Vec::new();
-        while let Some(field) = parts.next_field().await.map_err(|error| malformed(&error))? {
+
+        while let Some(field) = multipart.next_field().await.map_err(|error| malformed(&error))? {
             let name = field.name().unwrap_or_default().to_ascii_lowercase();
             if name == "file" {
-                is_at_file.store(true, Ordering::Relaxed);
-                // Browsers of old send the whole path.
-                let name =
+                has_reached_file.store(true, Ordering::Relaxed);
+                // Old browsers send the whole path, so keep only its last component.
+                let file_name =
                     field.file_name().unwrap_or_default().rsplit(['/', '\\']).next().unwrap_or_default().to_owned();
-                return Ok(Parts { fields, file_name: name, file: file(field) });
+                return Ok(FormParts { fields, file_name, file: file_body(field) });
             }
+
             if fields.len() == FORM_FIELDS_MAX {
                 return Err(Error::new(
                     Code::InvalidArgument,
                     format!("A form can have at most {FORM_FIELDS_MAX} fields."),
                 ));
             }
+
             fields.push((name, field.text().await.map_err(|error| malformed(&error))?));
         }
+
         Err(Error::new(Code::InvalidArgument, "POST requires exactly one file upload per request."))
     }
     .boxed()
 }
 
 fn malformed(error: &multer::Error) -> Error {
-    let why = match error {
-        multer::Error::StreamReadFailed(why) => why.to_string(),
+    let reason = match error {
+        multer::Error::StreamReadFailed(reason) => reason.to_string(),
         other => other.to_string(),
     };
-    Error::new(Code::InvalidRequest, format!("The body is not a valid file upload form: {why}."))
+    Error::new(Code::InvalidRequest, format!("The body is not a valid file upload form: {reason}."))
 }
 
-fn file(field: Field<'static>) -> Incoming {
-    let frames = field.map(|chunk| chunk.map(Frame::data).map_err(|error| Boxed::from(error.to_string())));
+fn file_body(field: Field<'static>) -> Incoming {
+    let frames = field.map(|chunk| chunk.map(Frame::data).map_err(|error| BoxError::from(error.to_string())));
     BodyExt::boxed(StreamBody::new(frames))
 }
 
-/// The body as the parser reads it: one frame each time it asks, because it would take all that the client sends, and no more than
-/// [`FORM_BYTES_MAX`] in front of the file.
-struct Frames {
-    frames: Pin<Box<dyn Stream<Item = Result<Bytes, Boxed>> + Send>>,
-    has_given: bool,
-    given: usize,
-    is_at_file: Arc<AtomicBool>,
+/// Feeds the body to the multipart parser. It yields one frame per poll, because the parser would otherwise buffer
+/// everything that the client sends. At most [`FORM_BYTES_MAX`] bytes may precede the file.
+struct LimitedFrames {
+    frames: Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send>>,
+    has_just_yielded: bool,
+    bytes_yielded: usize,
+    has_reached_file: Arc<AtomicBool>,
 }
 
-impl Frames {
+impl LimitedFrames {
     fn new(body: Incoming) -> Self {
         let frames = stream::unfold(body, async |mut body| {
             let frame = body.frame().await?;
             Some((frame.map(|frame| frame.into_data().unwrap_or_default()), body))
         });
-        Self { frames: Box::pin(frames), has_given: false, given: 0, is_at_file: Arc::default() }
+        Self { frames: Box::pin(frames), has_just_yielded: false, bytes_yielded: 0, has_reached_file: Arc::default() }
     }
 }
 
-impl Stream for Frames {
-    type Item = Result<Bytes, Boxed>;
+impl Stream for LimitedFrames {
+    type Item = Result<Bytes, BoxError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if std::mem::take(&mut self.has_given) {
+        if std::mem::take(&mut self.has_just_yielded) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let polled = self.frames.poll_next_unpin(cx);
-        if let Poll::Ready(Some(Ok(bytes))) = &polled {
-            self.has_given = true;
-            self.given += bytes.len();
-            // A frame may have the beginning of the file too.
-            if self.given - bytes.len() > FORM_BYTES_MAX && !self.is_at_file.load(Ordering::Relaxed) {
+
+        let poll_result = self.frames.poll_next_unpin(cx);
+        if let Poll::Ready(Some(Ok(bytes))) = &poll_result {
+            self.has_just_yielded = true;
+            self.bytes_yielded += bytes.len();
+            // The latest frame is not counted, because it may already contain the start of the file.
+            if self.bytes_yielded - bytes.len() > FORM_BYTES_MAX && !self.has_reached_file.load(Ordering::Relaxed) {
                 return Poll::Ready(Some(Err(format!("more than {FORM_BYTES_MAX} bytes come before the file").into())));
             }
         }
-        polled
+
+        poll_result
     }
 }
 
@@ -128,22 +134,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_file_comes_as_it_was_sent_after_the_fields() {
-        let file = "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"C:\\dir\\a.txt\"\r\nContent-Type: text/plain\r\n\r\n\
-                    hello\r\n--b\r\nContent-Disposition: form-data; name=\"submit\"\r\n\r\nUpload\r\n--b--\r\n";
-        let parts = read(body(format!("{}{file}", part("Key", "a/${filename}"))), "b".into()).await.expect("a form");
+    async fn fields_and_file_are_parsed_unchanged() {
+        let file = "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"C:\\dir\\a.txt\"\r\nContent-Type: \
+            text/plain\r\n\r\nhello\r\n--b\r\nContent-Disposition: form-data; \
+            name=\"submit\"\r\n\r\nUpload\r\n--b--\r\n";
+        let parts =
+            read(body(format!("{}{file}", part("Key", "a/${filename}"))), "b".into()).await.expect("the form is valid");
         assert_eq!((parts.fields, parts.file_name), (vec![("key".into(), "a/${filename}".into())], "a.txt".into()));
-        assert_eq!(parts.file.collect().await.expect("whole").to_bytes(), "hello");
+        assert_eq!(parts.file.collect().await.expect("the file is complete").to_bytes(), "hello");
     }
 
     #[tokio::test]
-    async fn a_form_without_a_file_is_refused_and_so_is_too_much_in_front_of_it() {
-        let none = read(body(format!("{}--b--\r\n", part("key", "a"))), "b".into()).await;
-        assert!(none.is_err_and(|error| error.message.contains("exactly one file")));
-        let long = "x".repeat(FORM_BYTES_MAX);
-        let frames: Vec<Result<Frame<Bytes>, Boxed>> =
-            [part("a", &long), part("b", &long), part("c", &long)].map(|text| Ok(Frame::data(text.into()))).into();
-        let long = read(BodyExt::boxed(StreamBody::new(stream::iter(frames))), "b".into()).await;
-        assert!(long.is_err_and(|error| error.message.contains("before the file")));
+    async fn missing_file_or_oversized_fields_are_rejected() {
+        let missing_file_result = read(body(format!("{}--b--\r\n", part("key", "a"))), "b".into()).await;
+        assert!(missing_file_result.is_err_and(|error| error.message.contains("exactly one file")));
+        let long_value = "x".repeat(FORM_BYTES_MAX);
+        let frames: Vec<Result<Frame<Bytes>, BoxError>> =
+            [part("a", &long_value), part("b", &long_value), part("c", &long_value)]
+                .map(|text| Ok(Frame::data(text.into())))
+                .into();
+
+        let oversized_result = read(BodyExt::boxed(StreamBody::new(stream::iter(frames))), "b".into()).await;
+        assert!(oversized_result.is_err_and(|error| error.message.contains("before the file")));
     }
 }

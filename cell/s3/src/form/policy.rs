@@ -1,4 +1,4 @@
-//! The policy of a form: until when it is valid, and what each field may be.
+//! The POST policy of a form: its expiry time and the allowed values of each field.
 
 use super::Form;
 use crate::error::{Code, Error};
@@ -16,95 +16,105 @@ struct Document {
     conditions: Vec<Value>,
 }
 
-/// What a policy demands of an upload.
+/// The constraints that a policy places on the uploaded file.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Conditions {
-    /// Bytes that the file may have.
-    pub bytes: RangeInclusive<u64>,
+pub struct FileConstraints {
+    /// The allowed range of the file's size.
+    pub allowed_bytes: RangeInclusive<u64>,
 }
 
-/// Fields that a policy need not name.
-const FREE: [&str; 5] = ["policy", "signature", "awsaccesskeyid", "x-amz-signature", "bucket"];
+/// Fields that a policy does not have to list.
+const EXEMPT_FIELDS: [&str; 5] = ["policy", "signature", "awsaccesskeyid", "x-amz-signature", "bucket"];
 
-enum Test<'p> {
+enum Matcher<'p> {
     Equals(&'p str),
     StartsWith(&'p str),
 }
 
 impl Form {
-    /// Checks the fields against the policy. Without one, nothing is demanded: the caller is nobody, and needs permission from the bucket.
+    /// Checks the fields against the policy. A form without a policy passes this check. Such a request is anonymous, so
+    /// the bucket must allow anonymous uploads.
     ///
     /// # Errors
-    /// `AccessDenied` with the first condition that does not hold.
-    pub fn check(&self, bucket: &str, now: Timestamp) -> Result<Conditions, Error> {
-        let mut bytes = 0..=PART_BYTES_MAX;
-        let Some(policy) = self.get("policy") else { return Ok(Conditions { bytes }) };
-        let invalid = |why: &str| Error::new(Code::InvalidPolicyDocument, format!("Invalid Policy: {why}"));
+    /// Fails with `AccessDenied`, reporting the first condition that is not satisfied.
+    pub fn check(&self, bucket: &str, now: Timestamp) -> Result<FileConstraints, Error> {
+        let mut allowed_bytes = 0..=PART_BYTES_MAX;
+        let Some(policy) = self.get("policy") else { return Ok(FileConstraints { allowed_bytes }) };
+        let invalid = |reason: &str| Error::new(Code::InvalidPolicyDocument, format!("Invalid Policy: {reason}"));
         let json =
             BASE64.decode(policy.split_ascii_whitespace().collect::<String>()).map_err(|_| invalid("not base64."))?;
         let document: Document = serde_json::from_slice(&json).map_err(|error| invalid(&error.to_string()))?;
-        let denied = |why: String| Error::new(Code::AccessDenied, format!("Invalid according to Policy: {why}"));
+        let denied_error =
+            |reason: String| Error::new(Code::AccessDenied, format!("Invalid according to Policy: {reason}"));
         let expiration =
             parse_document(&document.expiration).ok_or_else(|| invalid("the expiration is not a valid date."))?;
         if now > expiration {
-            return Err(denied("Policy expired.".into()));
+            return Err(denied_error("Policy expired.".into()));
         }
-        let mut named = Vec::new();
+
+        let mut covered_fields = Vec::new();
         for condition in &document.conditions {
-            if let Some([Value::String(name), Value::Number(least), Value::Number(most)]) = list(condition)
+            if let Some([Value::String(name), Value::Number(min_bytes), Value::Number(max_bytes)]) = as_list(condition)
                 && name.eq_ignore_ascii_case("content-length-range")
             {
-                let (Some(least), Some(most)) = (least.as_u64(), most.as_u64()) else {
+                let (Some(min_bytes), Some(max_bytes)) = (min_bytes.as_u64(), max_bytes.as_u64()) else {
                     return Err(invalid("content-length-range needs two sizes."));
                 };
-                bytes = least..=most.min(PART_BYTES_MAX);
+                allowed_bytes = min_bytes..=max_bytes.min(PART_BYTES_MAX);
                 continue;
             }
-            let (name, test) =
-                read(condition).ok_or_else(|| invalid(&format!("{condition} is not a valid condition.")))?;
+
+            let (name, matcher) =
+                parse_condition(condition).ok_or_else(|| invalid(&format!("{condition} is not a valid condition.")))?;
             let name = name.to_ascii_lowercase();
             let value = if name == "bucket" { bucket } else { self.get(&name).unwrap_or_default() };
-            let holds = match test {
-                Test::Equals(wanted) => value == wanted,
-                // Browsers take any type of such a list for the file's, so each must be allowed.
-                Test::StartsWith(wanted) if name == "content-type" => {
-                    value.split(',').all(|one| one.trim_start().starts_with(wanted))
+            let is_satisfied = match matcher {
+                Matcher::Equals(expected) => value == expected,
+                // A browser may use any entry of a comma-separated list as the file's type, so each entry must be
+                // allowed.
+                Matcher::StartsWith(expected) if name == "content-type" => {
+                    value.split(',').all(|content_type| content_type.trim_start().starts_with(expected))
                 }
-                Test::StartsWith(wanted) => value.starts_with(wanted),
+                Matcher::StartsWith(expected) => value.starts_with(expected),
             };
-            if !holds {
-                return Err(denied(format!("Policy Condition failed: {condition}")));
+
+            if !is_satisfied {
+                return Err(denied_error(format!("Policy Condition failed: {condition}")));
             }
-            named.push(name);
+            covered_fields.push(name);
         }
-        // Otherwise a form for one bucket would write into all others too.
-        if !named.iter().any(|name| name == "bucket") {
-            return Err(denied("Extra input fields: bucket".into()));
+
+        // The policy must restrict the bucket. Otherwise a form for one bucket could be used to write to any other.
+        if !covered_fields.iter().any(|name| name == "bucket") {
+            return Err(denied_error("Extra input fields: bucket".into()));
         }
-        let is_free = |name: &str| FREE.contains(&name) || name.starts_with("x-ignore-");
-        let extra = self.fields.iter().map(|(name, _)| name).find(|name| !is_free(name) && !named.contains(name));
-        match extra {
-            Some(name) => Err(denied(format!("Extra input fields: {name}"))),
-            None => Ok(Conditions { bytes }),
+
+        let is_exempt = |name: &str| EXEMPT_FIELDS.contains(&name) || name.starts_with("x-ignore-");
+        let extra_field =
+            self.fields.iter().map(|(name, _)| name).find(|name| !is_exempt(name) && !covered_fields.contains(name));
+        match extra_field {
+            Some(name) => Err(denied_error(format!("Extra input fields: {name}"))),
+            None => Ok(FileConstraints { allowed_bytes }),
         }
     }
 }
 
-fn list(condition: &Value) -> Option<&[Value]> {
+fn as_list(condition: &Value) -> Option<&[Value]> {
     condition.as_array().map(Vec::as_slice)
 }
 
 /// Reads `{"name": "value"}`, `["eq", "$name", "value"]` or `["starts-with", "$name", "value"]`.
-fn read(condition: &Value) -> Option<(&str, Test<'_>)> {
+fn parse_condition(condition: &Value) -> Option<(&str, Matcher<'_>)> {
     if let Some(fields) = condition.as_object() {
         let (name, value) = fields.iter().next().filter(|_| fields.len() == 1)?;
-        return Some((name, Test::Equals(value.as_str()?)));
+        return Some((name, Matcher::Equals(value.as_str()?)));
     }
-    let [Value::String(test), Value::String(name), Value::String(value)] = list(condition)? else { return None };
+
+    let [Value::String(matcher), Value::String(name), Value::String(value)] = as_list(condition)? else { return None };
     let name = name.strip_prefix('$')?;
-    match test.to_ascii_lowercase().as_str() {
-        "eq" => Some((name, Test::Equals(value))),
-        "starts-with" => Some((name, Test::StartsWith(value))),
+    match matcher.to_ascii_lowercase().as_str() {
+        "eq" => Some((name, Matcher::Equals(value))),
+        "starts-with" => Some((name, Matcher::StartsWith(value))),
         _ => None,
     }
 }
@@ -113,7 +123,7 @@ fn read(condition: &Value) -> Option<(&str, Test<'_>)> {
 mod tests {
     use super::*;
 
-    fn check(conditions: &str, fields: &[(&str, &str)]) -> Result<Conditions, Error> {
+    fn check(conditions: &str, fields: &[(&str, &str)]) -> Result<FileConstraints, Error> {
         let policy = format!(r#"{{"expiration": "2030-01-01T00:00:00Z", "conditions": [{conditions}]}}"#);
         let policy = ("policy".to_owned(), BASE64.encode(policy));
         let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -122,26 +132,30 @@ mod tests {
     }
 
     #[test]
-    fn every_field_must_be_what_the_policy_says() {
-        const KEY: &str = r#"["starts-with", "$Key", "user/"], {"bucket": "photos"}"#;
-        let sizes = r#"["content-length-range", 1, 100]"#;
-        let upload = [("key", "user/a"), ("x-ignore-a", "b")];
-        assert_eq!(check(&format!("{KEY}, {sizes}"), &upload).expect("allowed").bytes, 1..=100);
-        for (conditions, key, part) in [
-            (KEY.to_owned(), "other/a", "Condition failed"),
+    fn every_field_must_satisfy_the_policy() {
+        const KEY_CONDITIONS: &str = r#"["starts-with", "$Key", "user/"], {"bucket": "photos"}"#;
+        let size_condition = r#"["content-length-range", 1, 100]"#;
+        let upload_fields = [("key", "user/a"), ("x-ignore-a", "b")];
+        assert_eq!(
+            check(&format!("{KEY_CONDITIONS}, {size_condition}"), &upload_fields).expect("allowed").allowed_bytes,
+            1..=100
+        );
+
+        for (conditions, key, expected_text) in [
+            (KEY_CONDITIONS.to_owned(), "other/a", "Condition failed"),
             (r#"{"bucket": "other"}, ["eq", "$key", "a"]"#.to_owned(), "a", "Condition failed"),
             (r#"{"bucket": "photos"}"#.to_owned(), "a", "Extra input fields: key"),
             (r#"["like", "$key", "a"]"#.to_owned(), "a", "is not a valid condition"),
             (r#"["eq", "$key", "a"]"#.to_owned(), "a", "Extra input fields: bucket"),
         ] {
-            let error = check(&conditions, &[("key", key)]).expect_err(part);
-            assert!(error.message.contains(part), "{}", error.message);
+            let error = check(&conditions, &[("key", key)]).expect_err(expected_text);
+            assert!(error.message.contains(expected_text), "{}", error.message);
         }
     }
 
     #[test]
-    fn each_content_type_of_a_list_must_begin_as_demanded() {
-        for (wanted, types, is_allowed) in [
+    fn every_listed_content_type_must_match_prefix() {
+        for (required_prefix, content_types, is_allowed) in [
             ("image/", "image/png", true),
             ("image/", "image/png, image/gif", true),
             ("image/", "image/png,text/html", false),
@@ -150,13 +164,18 @@ mod tests {
             ("", "text/html", true),
             ("", "", true),
         ] {
-            let conditions = format!(r#"{{"bucket": "photos"}}, ["starts-with", "$Content-Type", "{wanted}"]"#);
-            assert_eq!(check(&conditions, &[("content-type", types)]).is_ok(), is_allowed, "{types:?} for {wanted:?}");
+            let conditions =
+                format!(r#"{{"bucket": "photos"}}, ["starts-with", "$Content-Type", "{required_prefix}"]"#);
+            assert_eq!(
+                check(&conditions, &[("content-type", content_types)]).is_ok(),
+                is_allowed,
+                "{content_types:?} for {required_prefix:?}"
+            );
         }
     }
 
     #[test]
-    fn a_policy_expires() {
+    fn expired_policy_is_rejected() {
         let form = |expiration: &str| {
             let policy = format!(r#"{{"expiration": "{expiration}", "conditions": [{{"bucket": "b"}}]}}"#);
             let policy = BASE64.encode(policy);

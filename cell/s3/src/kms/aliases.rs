@@ -1,25 +1,25 @@
-//! The actions on aliases.
+//! The KMS actions on key aliases.
 
 use super::{
-    Outcome, date, nothing,
-    request::{Request, need},
+    ActionResult, date, empty_result,
+    request::{Request, required},
 };
-use bulkhead_cell_ops::{OpError, kms::Keys};
+use bulkhead_cell_ops::{OpError, kms::KeyEditor};
 use serde_json::json;
 
-pub fn create(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.create_alias(name(request)?, target(request)?).map(nothing)
+pub fn create(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.create_alias(alias_name(request)?, target_key_id(request)?).map(empty_result)
 }
 
-pub fn update(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.update_alias(name(request)?, target(request)?).map(nothing)
+pub fn update(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.update_alias(alias_name(request)?, target_key_id(request)?).map(empty_result)
 }
 
-pub fn delete(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.delete_alias(name(request)?).map(nothing)
+pub fn delete(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.delete_alias(alias_name(request)?).map(empty_result)
 }
 
-pub fn list(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn list(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     let entries = keys.aliases(request.key_id.as_deref())?.into_iter().map(|alias| {
         let entry = json!({
             "AliasName": alias.name,
@@ -30,13 +30,14 @@ pub fn list(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
         });
         (alias.name, entry)
     });
+
     request.page("Aliases", entries.collect())
 }
 
-fn name(request: &Request) -> Result<&str, OpError> {
-    need("AliasName", request.alias_name.as_deref())
+fn alias_name(request: &Request) -> Result<&str, OpError> {
+    required("AliasName", request.alias_name.as_deref())
 }
 
-fn target(request: &Request) -> Result<&str, OpError> {
-    need("TargetKeyId", request.target_key_id.as_deref())
+fn target_key_id(request: &Request) -> Result<&str, OpError> {
+    required("TargetKeyId", request.target_key_id.as_deref())
 }

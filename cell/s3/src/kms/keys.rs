@@ -1,77 +1,79 @@
-//! The actions that create, describe and list keys, and change their state.
+//! The KMS actions that create, describe and list keys, and change their state.
 
 use super::{
-    Outcome, date, nothing,
-    request::{Request, need},
+    ActionResult, date, empty_result,
+    request::{Request, required},
 };
 use bulkhead_cell_index::named_key::{KeyState, NamedKey};
-use bulkhead_cell_ops::kms::{Keys, KmsError, NewKey};
+use bulkhead_cell_ops::kms::{KeyEditor, KmsError, NewKey};
 use serde_json::{Value, json};
 
-/// The only kind of key, its only use, and the only source of its secret.
-const SPEC: &str = "SYMMETRIC_DEFAULT";
-const USAGE: &str = "ENCRYPT_DECRYPT";
-const ORIGIN: &str = "AWS_KMS";
+/// The only supported key spec, key usage and key material origin.
+const KEY_SPEC: &str = "SYMMETRIC_DEFAULT";
+const KEY_USAGE: &str = "ENCRYPT_DECRYPT";
+const KEY_ORIGIN: &str = "AWS_KMS";
 
-pub fn create(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn create(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     for (name, value, allowed) in [
-        ("KeySpec", request.key_spec.as_deref(), SPEC),
-        ("CustomerMasterKeySpec", request.customer_master_key_spec.as_deref(), SPEC),
-        ("KeyUsage", request.key_usage.as_deref(), USAGE),
-        ("Origin", request.origin.as_deref(), ORIGIN),
+        ("KeySpec", request.key_spec.as_deref(), KEY_SPEC),
+        ("CustomerMasterKeySpec", request.customer_master_key_spec.as_deref(), KEY_SPEC),
+        ("KeyUsage", request.key_usage.as_deref(), KEY_USAGE),
+        ("Origin", request.origin.as_deref(), KEY_ORIGIN),
         ("MultiRegion", (request.multi_region == Some(true)).then_some("true"), "false"),
     ] {
         if let Some(value) = value.filter(|value| *value != allowed) {
             return Err(KmsError::Unsupported(format!("{name} {value} is not implemented. Use {allowed}.")).into());
         }
     }
+
     let key = keys.create(NewKey {
         description: request.description.as_deref().unwrap_or_default(),
         policy: request.policy.as_deref(),
-        may_lock_out: request.may_lock_out(),
+        may_lock_out: request.bypasses_lockout_check(),
         tags: request.tags().unwrap_or_default(),
     })?;
+
     Ok(metadata(keys, &key))
 }
 
-pub fn describe(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn describe(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     Ok(metadata(keys, &keys.key_by_any_name(request.key()?)?))
 }
 
-pub fn list(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn list(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     let entries =
         keys.ids()?.into_iter().map(|id| (id.to_string(), json!({ "KeyId": id.to_string(), "KeyArn": keys.arn(id) })));
     request.page("Keys", entries.collect())
 }
 
-pub fn update_description(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.set_description(request.key()?, need("Description", request.description.as_deref())?).map(nothing)
+pub fn update_description(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.set_description(request.key()?, required("Description", request.description.as_deref())?).map(empty_result)
 }
 
-pub fn enable(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.set_enabled(request.key()?, true).map(nothing)
+pub fn enable(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.set_enabled(request.key()?, true).map(empty_result)
 }
 
-pub fn disable(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.set_enabled(request.key()?, false).map(nothing)
+pub fn disable(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.set_enabled(request.key()?, false).map(empty_result)
 }
 
-pub fn schedule_deletion(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn schedule_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     let key = keys.schedule_deletion(request.key()?, request.pending_window_in_days)?;
-    let mut answer = json!({ "KeyId": keys.arn(key.id), "KeyState": state_name(key.state) });
+    let mut response = json!({ "KeyId": keys.arn(key.id), "KeyState": state_name(key.state) });
     if let KeyState::PendingDeletion(deletion) = key.state {
-        answer["DeletionDate"] = date(deletion.at);
-        answer["PendingWindowInDays"] = deletion.days.into();
+        response["DeletionDate"] = date(deletion.waiting_ends_at);
+        response["PendingWindowInDays"] = deletion.days.into();
     }
-    Ok(answer)
+    Ok(response)
 }
 
-pub fn cancel_deletion(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn cancel_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     let key = keys.cancel_deletion(request.key()?)?;
     Ok(json!({ "KeyId": keys.arn(key.id) }))
 }
 
-fn metadata(keys: &Keys<'_, '_>, key: &NamedKey) -> Value {
+fn metadata(keys: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
     let mut metadata = json!({
         "AWSAccountId": keys.account().to_string(),
         "KeyId": key.id.to_string(),
@@ -81,15 +83,16 @@ fn metadata(keys: &Keys<'_, '_>, key: &NamedKey) -> Value {
         "Enabled": key.state == KeyState::Enabled,
         "KeyState": state_name(key.state),
         "KeyManager": if keys.is_managed(key.id) { "AWS" } else { "CUSTOMER" },
-        "KeySpec": SPEC,
-        "CustomerMasterKeySpec": SPEC,
-        "EncryptionAlgorithms": [SPEC],
-        "KeyUsage": USAGE,
-        "Origin": ORIGIN,
+        "KeySpec": KEY_SPEC,
+        "CustomerMasterKeySpec": KEY_SPEC,
+        "EncryptionAlgorithms": [KEY_SPEC],
+        "KeyUsage": KEY_USAGE,
+        "Origin": KEY_ORIGIN,
         "MultiRegion": false,
     });
+
     if let KeyState::PendingDeletion(deletion) = key.state {
-        metadata["DeletionDate"] = date(deletion.due());
+        metadata["DeletionDate"] = date(deletion.due_at());
     }
     json!({ "KeyMetadata": metadata })
 }

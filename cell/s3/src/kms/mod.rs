@@ -1,7 +1,7 @@
-//! The protocol of KMS: a header names the action, and requests, answers and errors are JSON.
+//! The KMS protocol. A header specifies the action, and requests, responses and errors are JSON.
 //!
-//! The table of actions is in [`bulkhead_s3::kms`]. They are signed for the service `kms`, and concern the signer's own account. The other files translate
-//! between JSON and [`bulkhead_cell_ops::kms`].
+//! The table of actions is in [`bulkhead_s3::kms`]. Requests are signed for the service `kms` and apply to the signer's
+//! own account. The other files translate between JSON and [`bulkhead_cell_ops::kms`].
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
@@ -11,36 +11,36 @@ mod request;
 mod settings;
 
 use super::{
-    answer::{Answer, Content},
     changes::Subject,
     context::Context,
     error::{Code, Error},
+    reply::{Content, Reply},
 };
 use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
 use bulkhead_cell_ops::{
     OpError,
-    kms::{Keys, manage},
+    kms::{KeyEditor, manage},
 };
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{Key, TagOf, ValueList};
-use bulkhead_s3::kms::{self, CONTENT_TYPE, REQUEST_ID, TARGET, TARGET_PREFIX};
+use bulkhead_policy::{Key, TagOwner, ValueList};
+use bulkhead_s3::kms::{self, CONTENT_TYPE, REQUEST_ID_HEADER, TARGET_HEADER, TARGET_PREFIX};
 use http::{HeaderName, StatusCode, header};
 use request::Request;
 use serde_json::{Value, json};
 
-/// The content of an answer.
-type Outcome = Result<Value, OpError>;
+/// The JSON body of a response, or an error.
+type ActionResult = Result<Value, OpError>;
 
 struct Action {
     name: &'static str,
-    /// Its name in policies.
+    /// The action's name in policies.
     permission: &'static str,
     parameters: &'static [&'static str],
-    run: fn(&Request, &mut Keys<'_, '_>) -> Outcome,
+    run: fn(&Request, &mut KeyEditor<'_, '_>) -> ActionResult,
 }
 
 macro_rules! rows {
-    (built { $($name:ident: [$($parameter:ident)+] => $file:ident::$run:ident;)+ } unbuilt $others:tt) => {
+    (implemented { $($name:ident: [$($parameter:ident)+] => $file:ident::$run:ident;)+ } unimplemented $others:tt) => {
         static ACTIONS: &[Action] = &[$(Action {
             name: stringify!($name),
             permission: concat!("kms:", stringify!($name)),
@@ -52,31 +52,34 @@ macro_rules! rows {
 
 bulkhead_s3::kms_actions!(rows);
 
-/// Executes the action that the request names.
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let action = Action::find(cx.head.text(TARGET)?.unwrap_or_default())?;
+/// Executes the action that the request specifies.
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let action = Action::find(cx.head.text(TARGET_HEADER)?.unwrap_or_default())?;
     let request = Request::parse(action, &cx.document)?;
     cx.subject = action.subject(&request, None);
-    let tags = ValueList::default().with_tags(TagOf::Request, &request.tags().unwrap_or_default());
-    let caller = cx.caller()?.with_values(tags.with(&Key::TagKeys, request.tag_keys.iter().flatten()));
+    let condition_values = ValueList::default().with_tags(TagOwner::Request, &request.tags().unwrap_or_default());
+    let caller = cx.caller()?.with_values(condition_values.with(&Key::TagKeys, request.tag_keys.iter().flatten()));
     let result = manage(cx.cell(), &caller, action.permission, |keys| (action.run)(&request, keys)).await?;
     cx.subject = action.subject(&request, result["KeyMetadata"]["KeyId"].as_str());
-    Ok(document(StatusCode::OK, &result, &cx.id.to_string()))
+    Ok(json_reply(StatusCode::OK, &result, &cx.id.to_string()))
 }
 
-/// An error as clients of this protocol read it. They decide by its name. The status stays where routers decide by it.
-pub fn refusal(error: Error, id: &str) -> Answer {
+/// Formats an error for KMS clients, which identify an error by its name. `409` becomes `400`, as in KMS. Other
+/// statuses are preserved, because routers use them to decide whether to retry.
+pub fn error_reply(error: Error, request_id: &str) -> Reply {
     let status =
         if error.code.status() == StatusCode::CONFLICT { StatusCode::BAD_REQUEST } else { error.code.status() };
     let name = kms::error_name(error.code.name());
-    let mut answer = document(status, &json!({ "__type": name, "message": error.message }), id);
-    answer.headers.extend(error.headers);
-    answer
+    let mut reply = json_reply(status, &json!({ "__type": name, "message": error.message }), request_id);
+    reply.headers.extend(error.headers);
+    reply
 }
 
-fn document(status: StatusCode, content: &Value, id: &str) -> Answer {
-    let answer = Answer { content: Content::Whole(content.to_string().into()), ..Answer::empty(status) };
-    answer.with(header::CONTENT_TYPE, CONTENT_TYPE).with(HeaderName::from_static(REQUEST_ID), id)
+fn json_reply(status: StatusCode, content: &Value, request_id: &str) -> Reply {
+    let reply = Reply { content: Content::Buffered(content.to_string().into()), ..Reply::empty(status) };
+    reply
+        .with_header(header::CONTENT_TYPE, CONTENT_TYPE)
+        .with_header(HeaderName::from_static(REQUEST_ID_HEADER), request_id)
 }
 
 impl Action {
@@ -85,40 +88,48 @@ impl Action {
         if let Some(action) = ACTIONS.iter().find(|action| action.name == name) {
             return Ok(action);
         }
-        let built = ACTIONS.iter().map(|action| action.name).collect::<Vec<_>>().join(", ");
+
+        let supported = ACTIONS.iter().map(|action| action.name).collect::<Vec<_>>().join(", ");
         Err(if kms::ACTIONS.iter().any(|action| action.name() == name) {
             Error::new(
                 Code::UnsupportedOperationException,
-                format!("The action {name} is not implemented. Supported actions: {built}."),
+                format!("The action {name} is not implemented. Supported actions: {supported}."),
             )
         } else {
-            let message =
-                format!("Unknown action {target:?}. X-Amz-Target must be {TARGET_PREFIX} followed by one of {built}.");
+            let message = format!(
+                "Unknown action {target:?}. X-Amz-Target must be {TARGET_PREFIX} followed by one of {supported}."
+            );
             Error::new(Code::UnknownOperationException, message)
         })
     }
 
-    /// The request's subject in the journal of changes. `created` is the id of a new key.
-    fn subject(&self, request: &Request, created: Option<&str>) -> Subject {
+    /// Describes the key or alias that the request changes, for the node's change journal. `created_key_id` is the id
+    /// of a newly created key.
+    fn subject(&self, request: &Request, created_key_id: Option<&str>) -> Subject {
         if ["Describe", "Get", "List"].iter().any(|verb| self.name.starts_with(verb)) {
             return Subject::Address;
         }
+
         let names = [
-            ("KeyId", request.key_id.as_deref().or(created)),
+            ("KeyId", request.key_id.as_deref().or(created_key_id)),
             ("AliasName", request.alias_name.as_deref()),
             ("TargetKeyId", request.target_key_id.as_deref()),
         ];
+
         let names: Vec<_> = names.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect();
-        Subject::Identities { action: self.name.into(), names: names.join(" ").chars().take(LOGGED_TEXT_MAX).collect() }
+        Subject::Identities {
+            action: self.name.into(),
+            resource_names: names.join(" ").chars().take(LOGGED_TEXT_MAX).collect(),
+        }
     }
 }
 
-/// The answer of an action that returns nothing.
-fn nothing((): ()) -> Value {
+/// Returns the response body of an action that has no result.
+fn empty_result((): ()) -> Value {
     json!({})
 }
 
-/// A time as KMS writes it: seconds since 1970.
+/// Converts a time to the KMS format: seconds since 1970.
 fn date(time: Timestamp) -> Value {
     time.seconds().into()
 }

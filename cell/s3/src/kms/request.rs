@@ -1,19 +1,19 @@
 //! The parameters of a request to KMS.
 
-use super::{Action, Outcome};
+use super::{Action, ActionResult};
 use crate::error::{Code, Error};
 use bulkhead_cell_index::version::Tags;
 use bulkhead_cell_limits::named_keys::{PAGE_ENTRIES, PAGE_ENTRIES_DEFAULT};
 use bulkhead_cell_ops::{
     OpError,
     identities::IdentityError,
-    kms::{KmsError, in_range},
+    kms::{KmsError, require_in_range},
 };
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The parameters of all actions. A request has only those that the table lists for its action.
+/// The parameters of all KMS actions. A request may have only those that the action table lists for its action.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Request {
@@ -46,7 +46,8 @@ struct Tag {
 
 impl Request {
     /// # Errors
-    /// When the body is no JSON object, or has a parameter twice, of the wrong type or of another action.
+    /// Fails if the body is not a JSON object, or if a parameter is repeated, has the wrong type or belongs to another
+    /// action.
     pub(super) fn parse(action: &Action, body: &[u8]) -> Result<Self, Error> {
         let malformed = |error| {
             Error::new(
@@ -54,52 +55,59 @@ impl Request {
                 format!("The request is not valid JSON for {}: {error}.", action.name),
             )
         };
+
         let body = if body.is_empty() { b"{}" } else { body };
-        let given: BTreeMap<String, Option<IgnoredAny>> = serde_json::from_slice(body).map_err(malformed)?;
-        // A null is the same as no value.
+        let parameters: BTreeMap<String, Option<IgnoredAny>> = serde_json::from_slice(body).map_err(malformed)?;
+        // A parameter whose value is null is treated as absent.
         if let Some((name, _)) =
-            given.iter().find(|(name, value)| value.is_some() && !action.parameters.contains(&name.as_str()))
+            parameters.iter().find(|(name, value)| value.is_some() && !action.parameters.contains(&name.as_str()))
         {
-            let (action, allowed) = (action.name, action.parameters.join(", "));
-            let message = format!("The parameter {name} is not implemented. {action} takes {allowed}.");
+            let allowed_parameters = action.parameters.join(", ");
+            let action = action.name;
+            let message = format!("The parameter {name} is not implemented. {action} takes {allowed_parameters}.");
             return Err(Error::new(Code::ValidationError, message));
         }
+
         serde_json::from_slice(body).map_err(malformed)
     }
 
-    /// The name of the key that the action is for.
+    /// Returns the required `KeyId` parameter, which identifies the key that the action applies to.
     pub fn key(&self) -> Result<&str, OpError> {
-        need("KeyId", self.key_id.as_deref())
+        required("KeyId", self.key_id.as_deref())
     }
 
     pub fn tags(&self) -> Option<Tags> {
         Some(self.tags.as_ref()?.iter().map(|tag| (tag.tag_key.clone(), tag.tag_value.clone())).collect())
     }
 
-    pub fn may_lock_out(&self) -> bool {
+    pub fn bypasses_lockout_check(&self) -> bool {
         self.bypass_policy_lockout_safety_check == Some(true)
     }
 
-    /// The page of `entries` that the request asks for, as the list `field`. Entries are in the order of their names, and a marker is the last name in hex.
-    pub fn page(&self, field: &str, mut entries: BTreeMap<String, Value>) -> Outcome {
+    /// Returns the requested page of `entries` as a list named `field`. Entries are sorted by name, and the marker is
+    /// the page's last name in hex.
+    pub fn page(&self, field: &str, mut entries: BTreeMap<String, Value>) -> ActionResult {
         let limit =
-            self.limit.map_or(Ok(PAGE_ENTRIES_DEFAULT), |limit| in_range("Limit", limit, PAGE_ENTRIES))? as usize;
+            self.limit.map_or(Ok(PAGE_ENTRIES_DEFAULT), |limit| require_in_range("Limit", limit, PAGE_ENTRIES))?
+                as usize;
         if let Some(marker) = &self.marker {
-            let after = hex::decode(marker).ok().filter(|after| !after.is_empty()).ok_or(KmsError::InvalidMarker)?;
-            entries.retain(|name, _| name.as_bytes() > after.as_slice());
+            let last_name =
+                hex::decode(marker).ok().filter(|last_name| !last_name.is_empty()).ok_or(KmsError::InvalidMarker)?;
+            entries.retain(|name, _| name.as_bytes() > last_name.as_slice());
         }
-        let next = entries.keys().nth(limit - 1).filter(|_| entries.len() > limit).map(hex::encode);
+
+        let next_marker = entries.keys().nth(limit - 1).filter(|_| entries.len() > limit).map(hex::encode);
         let mut page =
-            json!({ field: entries.into_values().take(limit).collect::<Vec<_>>(), "Truncated": next.is_some() });
-        if let Some(next) = next {
-            page["NextMarker"] = next.into();
+            json!({ field: entries.into_values().take(limit).collect::<Vec<_>>(), "Truncated": next_marker.is_some() });
+        if let Some(next_marker) = next_marker {
+            page["NextMarker"] = next_marker.into();
         }
         Ok(page)
     }
 }
 
-/// A parameter that the action cannot do without.
-pub fn need<T>(name: &str, value: Option<T>) -> Result<T, OpError> {
+/// Returns the value of a required parameter, or an error if it is missing.
+pub fn required<T>(name: &str, value: Option<T>) -> Result<T, OpError> {
     value.ok_or_else(|| IdentityError::Invalid(format!("The parameter {name} is missing.")).into())
 }
 
@@ -108,23 +116,23 @@ mod tests {
     use super::{super::ACTIONS, *};
 
     #[test]
-    fn every_parameter_of_the_table_is_read() {
+    fn every_parameter_in_action_table_is_parsed() {
         for action in ACTIONS {
             for parameter in action.parameters {
-                // No parameter is an object, so one that is read makes this fail.
-                let refused =
+                // No parameter accepts an object, so parsing fails if the parameter is actually deserialized.
+                let error =
                     Request::parse(action, json!({ *parameter: {} }).to_string().as_bytes()).expect_err(parameter);
-                assert_eq!(refused.code, Code::SerializationException, "{parameter}");
+                assert_eq!(error.code, Code::SerializationException, "{parameter}");
             }
         }
     }
 
     #[test]
-    fn pages_have_each_entry_once() {
-        let action = Action::find("TrentService.ListKeys").expect("built");
+    fn pagination_returns_each_entry_once() {
+        let action = Action::find("TrentService.ListKeys").expect("ListKeys is implemented");
         for limit in 1..=4 {
             let mut marker = Value::Null;
-            let mut seen = Vec::new();
+            let mut listed_names = Vec::new();
             loop {
                 let request =
                     Request::parse(action, json!({ "Limit": limit, "Marker": marker }).to_string().as_bytes());
@@ -132,13 +140,14 @@ mod tests {
                 let page = request.expect("valid").page("Names", entries).expect("valid");
                 let names = page["Names"].as_array().expect("a list");
                 assert!((1..=limit).contains(&names.len()), "{page}");
-                seen.extend(names.clone());
+                listed_names.extend(names.clone());
                 marker = page["NextMarker"].clone();
                 if page["Truncated"] == false {
                     break;
                 }
             }
-            assert_eq!(seen, ["a", "b", "ä"]);
+
+            assert_eq!(listed_names, ["a", "b", "ä"]);
         }
     }
 }

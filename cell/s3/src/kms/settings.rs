@@ -1,65 +1,67 @@
-//! The actions on the rotation, the policy and the tags of a key.
+//! The KMS actions on the rotation, the policy and the tags of a key.
 
 use super::{
-    Outcome, date, nothing,
-    request::{Request, need},
+    ActionResult, date, empty_result,
+    request::{Request, required},
 };
 use bulkhead_cell_index::named_key::KeyState;
-use bulkhead_cell_ops::kms::{Keys, KmsError};
+use bulkhead_cell_ops::kms::{KeyEditor, KmsError};
 use serde_json::json;
 
 /// The name of a key's only policy.
 const POLICY_NAME: &str = "default";
 
-pub fn enable_rotation(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.enable_rotation(request.key()?, request.rotation_period_in_days).map(nothing)
+pub fn enable_rotation(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.enable_rotation(request.key()?, request.rotation_period_in_days).map(empty_result)
 }
 
-pub fn disable_rotation(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.disable_rotation(request.key()?).map(nothing)
+pub fn disable_rotation(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.disable_rotation(request.key()?).map(empty_result)
 }
 
-/// A key that waits for its deletion shows no rotation, but keeps the setting.
-pub fn rotation_status(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+/// GetKeyRotationStatus. For a key that is pending deletion, rotation is reported as disabled, although the setting is
+/// kept.
+pub fn rotation_status(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     let key = keys.key(request.key()?)?;
     let rotation = key.rotation.filter(|_| !matches!(key.state, KeyState::PendingDeletion(_)));
-    let mut answer = json!({ "KeyId": keys.arn(key.id), "KeyRotationEnabled": rotation.is_some() });
+    let mut response = json!({ "KeyId": keys.arn(key.id), "KeyRotationEnabled": rotation.is_some() });
     if let Some(rotation) = rotation {
-        answer["RotationPeriodInDays"] = rotation.days.into();
-        answer["NextRotationDate"] = date(rotation.next(keys.day));
+        response["RotationPeriodInDays"] = rotation.days.into();
+        response["NextRotationDate"] = date(rotation.next_due_at(keys.day_length));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-pub fn rotate(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn rotate(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     let key = keys.rotate(request.key()?)?;
     Ok(json!({ "KeyId": keys.arn(key.id) }))
 }
 
-pub fn get_policy(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn get_policy(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     check_policy_name(request)?;
     Ok(json!({ "Policy": keys.policy(request.key()?)?, "PolicyName": POLICY_NAME }))
 }
 
-pub fn put_policy(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn put_policy(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     check_policy_name(request)?;
-    keys.put_policy(request.key()?, need("Policy", request.policy.as_deref())?, request.may_lock_out()).map(nothing)
+    keys.put_policy(request.key()?, required("Policy", request.policy.as_deref())?, request.bypasses_lockout_check())
+        .map(empty_result)
 }
 
-pub fn list_policies(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn list_policies(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     keys.key(request.key()?)?;
     request.page("PolicyNames", [(POLICY_NAME.into(), POLICY_NAME.into())].into())
 }
 
-pub fn tag(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.tag(request.key()?, need("Tags", request.tags())?).map(nothing)
+pub fn tag(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.tag(request.key()?, required("Tags", request.tags())?).map(empty_result)
 }
 
-pub fn untag(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
-    keys.untag(request.key()?, need("TagKeys", request.tag_keys.as_deref())?).map(nothing)
+pub fn untag(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+    keys.untag(request.key()?, required("TagKeys", request.tag_keys.as_deref())?).map(empty_result)
 }
 
-pub fn list_tags(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
+pub fn list_tags(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     let tags = keys.key(request.key()?)?.tags.into_iter();
     request.page("Tags", tags.map(|(key, value)| (key.clone(), json!({ "TagKey": key, "TagValue": value }))).collect())
 }

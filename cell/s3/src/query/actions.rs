@@ -1,5 +1,5 @@
-//! The implemented actions of IAM and STS: each with the resource that policies allow it on, and the function that executes it. Their table is in
-//! [`mod@bulkhead_s3::actions`].
+//! The implemented IAM and STS actions, each with the kind of resource on which it is authorized and the function that
+//! executes it. The table of actions is in [`mod@bulkhead_s3::actions`].
 
 use super::{
     conditions, credentials, federation, form::Form, identities, managed, policies, providers, roles, sessions, write,
@@ -10,19 +10,19 @@ use crate::{
 };
 use bulkhead_cell_index::{
     identity::IdentityKind::{self, Group, Role, User},
-    restrictions::LATER_NAME,
+    restrictions::LATER_NAME_TAG,
     seal::CellKey,
 };
-use bulkhead_cell_ops::{Caller, OpError, authorise::authorise_in_account, identities::Edit};
+use bulkhead_cell_ops::{Caller, OpError, authorise::authorise_in_account, identities::IdentityEdit};
 use bulkhead_policy::Identity as Signer;
 
-/// The content of an answer. `None` if the action returns nothing, which is not the same as an empty result.
+/// The XML result of an action. `None` means that the action returns nothing, which differs from an empty result.
 pub type Outcome = Result<Option<String>, OpError>;
 
-/// What an action concerns, for policies.
+/// The kind of resource on which an action is authorized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum On {
-    /// The caller itself. Everybody may ask it.
+pub enum ResourceKind {
+    /// The caller itself. No permission is required.
     Caller,
     Account,
     User,
@@ -32,12 +32,12 @@ pub enum On {
     Users,
     Groups,
     Roles,
-    /// The user of an access key.
+    /// The user who owns the access key in the request.
     Key,
     Policy,
     /// An identity provider.
     Provider,
-    /// Somebody to whom the caller wants to give credentials.
+    /// A federated user for whom the caller requests credentials.
     FederatedUser,
     /// A role that the caller wants to assume.
     Trust,
@@ -45,23 +45,23 @@ pub enum On {
     SignIn,
     /// An object that the caller wants to share.
     SharedObject,
-    /// The session in `AccessKeyId`, or else the caller's own.
+    /// The session given by `AccessKeyId`, or the caller's own session if that parameter is absent.
     Session,
 }
 
 pub struct Action {
-    /// Its name in policies, such as `iam:CreateUser`.
+    /// The action's name in policies, such as `iam:CreateUser`.
     permission: &'static str,
-    on: On,
-    /// Executes it.
-    pub run: fn(&Form, &mut Edit<'_>, &CellKey) -> Outcome,
+    resource_kind: ResourceKind,
+    /// Executes the action.
+    pub run: fn(&Form, &mut IdentityEdit<'_>, &CellKey) -> Outcome,
 }
 
 macro_rules! rows {
-    (built { $($service:ident $name:ident: $on:ident => $file:ident::$run:ident $(($with:tt))?;)+ } unbuilt $others:tt) => {
+    (implemented { $($service:ident $name:ident: $resource_kind:ident => $file:ident::$run:ident $(($with:tt))?;)+ } unimplemented $others:tt) => {
         static ACTIONS: &[Action] = &[$(Action {
             permission: concat!(stringify!($service), ":", stringify!($name)),
-            on: On::$on,
+            resource_kind: ResourceKind::$resource_kind,
             run: rows!(@run $file::$run $($with)?),
         }),+];
     };
@@ -72,14 +72,14 @@ macro_rules! rows {
 bulkhead_s3::actions!(rows);
 
 /// # Errors
-/// `InvalidAction` with the name of the action.
+/// Fails with `InvalidAction` if no action has this name.
 pub fn find(name: &str) -> Result<&'static Action, Error> {
-    let unknown = || Error::new(Code::InvalidAction, format!("The action {name} is not implemented."));
-    ACTIONS.iter().find(|action| action.name() == name).ok_or_else(unknown)
+    let unknown_action_error = || Error::new(Code::InvalidAction, format!("The action {name} is not implemented."));
+    ACTIONS.iter().find(|action| action.name() == name).ok_or_else(unknown_action_error)
 }
 
-/// Whether requests for this service have actions.
-pub fn is_known(service: &str) -> bool {
+/// Whether any action belongs to this service.
+pub fn is_known_service(service: &str) -> bool {
     ACTIONS.iter().any(|action| action.service() == service)
 }
 
@@ -93,93 +93,108 @@ impl Action {
     }
 
     /// # Errors
-    /// [`OpError::AccessDenied`].
-    pub fn authorise(&self, caller: &Caller, form: &Form, edit: &Edit<'_>) -> Result<(), OpError> {
-        if matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Federated { .. })) && self.on != On::Caller {
+    /// Fails with [`OpError::AccessDenied`] if the caller may not perform the action.
+    pub fn authorise(&self, caller: &Caller, form: &Form, edit: &IdentityEdit<'_>) -> Result<(), OpError> {
+        if matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Federated { .. }))
+            && self.resource_kind != ResourceKind::Caller
+        {
             let message =
                 "Credentials from GetFederationToken cannot call any IAM or STS action except GetCallerIdentity.";
             return Err(OpError::AccessDenied(Some(message.into())));
         }
-        let is_for_role = matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Session { .. }));
-        if self.service() == "iam" && !form.has_permissions_of_key() && !is_for_role {
-            // Otherwise whoever finds temporary credentials could make lasting ones.
+
+        let is_role_session = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Session { .. }));
+        if self.service() == "iam" && !form.has_permissions_of_key() && !is_role_session {
+            // Otherwise anyone who obtains temporary credentials could create permanent ones.
             let message = "Credentials from GetSessionToken cannot call IAM.";
             return Err(OpError::AccessDenied(Some(message.into())));
         }
-        let caller = &caller.with_values(conditions::values(self.on, form, edit)?);
+
+        let caller = &caller.with_values(conditions::condition_values(self.resource_kind, form, edit)?);
         // Tags can grant access, so setting them always needs a permission of its own.
-        let tagging = conditions::tag_permission(form).filter(|_| !form.tags().is_empty());
-        let mut permissions = [self.permission].into_iter().chain(tagging).chain(form.session.permissions());
-        let arns = match self.on {
-            On::Caller => return Ok(()),
-            On::Trust => return permissions.try_for_each(|action| roles::check_trust(caller, action, form, edit)),
-            On::SignIn => {
+        let tag_permission = conditions::tag_permission(form).filter(|_| !form.tags().is_empty());
+        let mut permissions =
+            [self.permission].into_iter().chain(tag_permission).chain(form.new_session_tags.permissions());
+
+        let arns = match self.resource_kind {
+            ResourceKind::Caller => return Ok(()),
+            ResourceKind::Trust => {
+                return permissions.try_for_each(|action| roles::check_trust(caller, action, form, edit));
+            }
+            ResourceKind::SignIn => {
                 return form.permanent_key().and_then(|_| sessions::authorise(caller, form, self.permission, "*"));
             }
-            On::SharedObject => {
+            ResourceKind::SharedObject => {
                 return sessions::authorise(caller, form, self.permission, &form.shared_object()?.arn());
             }
-            On::Session if form.given("AccessKeyId").is_none() => return Ok(()),
-            On::Account | On::Session => vec!["*".to_owned()],
-            On::User => arns_of(form, edit, User)?,
-            On::Group => arns_of(form, edit, Group)?,
-            On::Role => arns_of(form, edit, Role)?,
-            On::Users => vec![arn_of_all(form, edit, User)],
-            On::Groups => vec![arn_of_all(form, edit, Group)],
-            On::Roles => vec![arn_of_all(form, edit, Role)],
-            On::Key => arns_of_holder(form, edit)?,
-            On::Policy => managed::arns_of(form, edit)?,
-            On::Provider => providers::arns_of(form, edit)?,
-            On::FederatedUser => vec![federation::user(form, edit)?.arn()],
+            ResourceKind::Session if form.get_allowing_empty("AccessKeyId").is_none() => return Ok(()),
+            ResourceKind::Account | ResourceKind::Session => vec!["*".to_owned()],
+            ResourceKind::User => identity_arns(form, edit, User)?,
+            ResourceKind::Group => identity_arns(form, edit, Group)?,
+            ResourceKind::Role => identity_arns(form, edit, Role)?,
+            ResourceKind::Users => vec![path_prefix_arn(form, edit, User)],
+            ResourceKind::Groups => vec![path_prefix_arn(form, edit, Group)],
+            ResourceKind::Roles => vec![path_prefix_arn(form, edit, Role)],
+            ResourceKind::Key => key_holder_arns(form, edit)?,
+            ResourceKind::Policy => managed::requested_arns(form, edit)?,
+            ResourceKind::Provider => providers::requested_arns(form, edit)?,
+            ResourceKind::FederatedUser => vec![federation::federated_user(form, edit)?.arn()],
         };
+
         permissions.try_for_each(|action| arns.iter().try_for_each(|arn| authorise_in_account(caller, action, arn)))
     }
 }
 
-/// The ARN of the user, group or role in question, and the one that it will have. A rename needs permission for both names.
-fn arns_of(form: &Form, edit: &Edit<'_>, kind: IdentityKind) -> Result<Vec<String>, OpError> {
-    let name = if kind == User { form.user().unwrap_or_default() } else { identities::name(form, kind)? };
-    let found = edit.view.identity(edit.account, kind, name)?;
-    let (name, path) = match &found {
-        Some(found) => (found.name.as_str(), found.path.as_str()),
+/// Returns the current ARN of the request's user, group or role, and its new ARN if it is being renamed. A rename needs
+/// permission for both names.
+fn identity_arns(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Result<Vec<String>, OpError> {
+    let name = if kind == User { form.user().unwrap_or_default() } else { identities::identity_name(form, kind)? };
+    let identity = edit.view.identity(edit.account, kind, name)?;
+    let (name, path) = match &identity {
+        Some(identity) => (identity.name.as_str(), identity.path.as_str()),
         None => (name, form.get("Path").unwrap_or("/")),
     };
+
     let arn = |path, name| write::arn(edit.account, write::kind_name(kind), path, name);
     let new_path = form.get("NewPath");
-    let mut new: Vec<&str> = ["NewUserName", "NewGroupName"].into_iter().filter_map(|new| form.get(new)).collect();
-    if new.is_empty() && new_path.is_some() {
-        new.push(name);
+    let mut new_names: Vec<&str> =
+        ["NewUserName", "NewGroupName"].into_iter().filter_map(|new| form.get(new)).collect();
+    if new_names.is_empty() && new_path.is_some() {
+        new_names.push(name);
     }
-    let renamed = new.into_iter().map(|new| arn(new_path.unwrap_or(path), new));
-    let later = found.as_ref().and_then(|found| later_name(&found.tags));
-    Ok([arn(path, name)].into_iter().chain(renamed).chain(later.map(|name| arn(path, name))).collect())
+
+    let new_arns = new_names.into_iter().map(|new| arn(new_path.unwrap_or(path), new));
+    let former_name = identity.as_ref().and_then(|identity| name_before_recovery(&identity.tags));
+    Ok([arn(path, name)].into_iter().chain(new_arns).chain(former_name.map(|name| arn(path, name))).collect())
 }
 
-/// All users, groups or roles below the path in question, as in `arn:aws:iam::123456789012:user/`.
-fn arn_of_all(form: &Form, edit: &Edit<'_>, kind: IdentityKind) -> String {
+/// Returns the ARN for all users, groups or roles below the requested path, as in `arn:aws:iam::123456789012:user/`.
+fn path_prefix_arn(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> String {
     write::arn(edit.account, write::kind_name(kind), form.get("PathPrefix").unwrap_or("/"), "")
 }
 
-/// The holder of the access key in question. Only who may see all users learns that there is no such key.
-fn arns_of_holder(form: &Form, edit: &Edit<'_>) -> Result<Vec<String>, OpError> {
-    let Ok((holder, _)) = edit.last_used(form.need("AccessKeyId")?) else {
-        return Ok(vec![arn_of_all(form, edit, User)]);
+/// Returns the ARNs of the user who owns the access key in the request. If the key does not exist, returns the ARN for
+/// all users, so that only a caller with permission on all users learns that it is missing.
+fn key_holder_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String>, OpError> {
+    let Ok((holder, _)) = edit.last_used(form.required("AccessKeyId")?) else {
+        return Ok(vec![path_prefix_arn(form, edit, User)]);
     };
     let Some(user) = holder else { return Ok(vec![Signer::Root(edit.account).arn()]) };
     let user = edit.identity(User, &user)?;
-    let names = [user.name.as_str()].into_iter().chain(later_name(&user.tags));
+    let names = [user.name.as_str()].into_iter().chain(name_before_recovery(&user.tags));
     Ok(names.map(|name| write::arn(edit.account, write::kind_name(User), &user.path, name)).collect())
 }
 
-/// The name that a recovery has taken from an identity.
-fn later_name(tags: &[(String, String)]) -> Option<&str> {
-    tags.iter().find(|(key, _)| key == LATER_NAME).map(|(_, name)| name.as_str())
+/// Returns the name that a user or group had been renamed to before a recovery undid the rename. The recovery stores
+/// this name in a tag. Managing the identity requires permission for that name too.
+fn name_before_recovery(tags: &[(String, String)]) -> Option<&str> {
+    tags.iter().find(|(key, _)| key == LATER_NAME_TAG).map(|(_, name)| name.as_str())
 }
 
-pub fn nothing() -> Outcome {
+pub fn no_result() -> Outcome {
     Ok(None)
 }
 
-pub fn document(write: impl FnOnce(&mut Xml)) -> Outcome {
+pub fn xml_result(write: impl FnOnce(&mut Xml)) -> Outcome {
     Ok(Some(Xml::fragment(write)))
 }

@@ -1,49 +1,59 @@
-//! The values of condition keys in requests to IAM and STS.
+//! The values of policy condition keys in requests to IAM and STS.
 //!
-//! A parameter has a value only if the action uses it. Otherwise a client could satisfy a condition with a parameter that has no effect.
+//! A request parameter sets a condition key only if the action uses that parameter. Otherwise a client could satisfy a
+//! condition with a parameter that has no effect.
 
-use super::{actions::On, form::Form, managed};
+use super::{actions::ResourceKind, form::Form, managed};
 use bulkhead_cell_index::identity::IdentityKind::{Role, User};
 use bulkhead_cell_ops::{
     OpError,
-    identities::{Edit, IdentityError},
+    identities::{IdentityEdit, IdentityError},
 };
-use bulkhead_policy::{Key, TagOf, ValueList};
+use bulkhead_policy::{Key, TagOwner, ValueList};
 
-/// The values of a request and of the resource that it concerns.
-pub fn values(on: On, form: &Form, edit: &Edit<'_>) -> Result<ValueList, OpError> {
-    let values = of_request(on, form);
+/// Returns the condition values of a request and of its resource.
+pub fn condition_values(
+    resource_kind: ResourceKind,
+    form: &Form,
+    edit: &IdentityEdit<'_>,
+) -> Result<ValueList, OpError> {
+    let values = request_values(resource_kind, form);
     if tag_permission(form).is_some() {
         return Ok(values);
     }
-    let of_identity = |kind, name: &str| edit.identity(kind, name).map(|found| (TagOf::Identity, found.tags));
-    let found = match on {
-        On::User => of_identity(User, form.user().unwrap_or_default()),
-        On::Role => of_identity(Role, form.need("RoleName")?),
-        On::Trust => of_identity(Role, form.role_in_arn()?),
-        On::Key => {
-            edit.last_used(form.need("AccessKeyId")?).and_then(|(user, _)| of_identity(User, &user.unwrap_or_default()))
+
+    let identity_tags =
+        |kind, name: &str| edit.identity(kind, name).map(|resource| (TagOwner::Identity, resource.tags));
+    let resource_tags = match resource_kind {
+        ResourceKind::User => identity_tags(User, form.user().unwrap_or_default()),
+        ResourceKind::Role => identity_tags(Role, form.required("RoleName")?),
+        ResourceKind::Trust => identity_tags(Role, form.role_in_arn()?),
+        ResourceKind::Key => edit
+            .last_used(form.required("AccessKeyId")?)
+            .and_then(|(user, _)| identity_tags(User, &user.unwrap_or_default())),
+        ResourceKind::Policy => {
+            managed::requested_policy(form, edit).map(|resource| (TagOwner::Resource, resource.tags))
         }
-        On::Policy => managed::policy_of(form, edit).map(|found| (TagOf::Resource, found.tags)),
-        On::Provider => {
-            edit.provider(form.need("OpenIDConnectProviderArn")?).map(|found| (TagOf::Resource, found.tags))
-        }
-        On::Caller
-        | On::Account
-        | On::Session
-        | On::Group
-        | On::Users
-        | On::Groups
-        | On::Roles
-        | On::FederatedUser
-        | On::SignIn
-        | On::SharedObject => {
+        ResourceKind::Provider => edit
+            .provider(form.required("OpenIDConnectProviderArn")?)
+            .map(|resource| (TagOwner::Resource, resource.tags)),
+        ResourceKind::Caller
+        | ResourceKind::Account
+        | ResourceKind::Session
+        | ResourceKind::Group
+        | ResourceKind::Users
+        | ResourceKind::Groups
+        | ResourceKind::Roles
+        | ResourceKind::FederatedUser
+        | ResourceKind::SignIn
+        | ResourceKind::SharedObject => {
             return Ok(values);
         }
     };
-    match found {
-        Ok((of, tags)) => Ok(values.with_tags(of, &tags)),
-        // The action reports this, if the caller is allowed to know.
+
+    match resource_tags {
+        Ok((tag_source, tags)) => Ok(values.with_tags(tag_source, &tags)),
+        // The action itself reports the missing resource if the caller is authorised.
         Err(OpError::Identity(IdentityError::NoSuchEntity(_))) => Ok(values),
         Err(error) => Err(error),
     }
@@ -60,20 +70,23 @@ pub fn tag_permission(form: &Form) -> Option<&'static str> {
     }
 }
 
-/// The values of the request alone.
-pub fn of_request(on: On, form: &Form) -> ValueList {
+/// Returns the condition values of the request, without those of its resource.
+pub fn request_values(resource_kind: ResourceKind, form: &Form) -> ValueList {
     let values = ValueList::default();
     let action = form.action();
-    let session = &form.session;
-    if on == On::Trust {
+    let session = &form.new_session_tags;
+    if resource_kind == ResourceKind::Trust {
         values
-            .with_tags(TagOf::Request, &session.tags)
+            .with_tags(TagOwner::Request, &session.tags)
             .with(&Key::TransitiveTagKeys, &session.transitive)
             .with(&Key::RequestedSourceIdentity, &session.source_identity)
             .with(&Key::RoleSessionName, form.get("RoleSessionName"))
             .with(&Key::ExternalId, form.get("ExternalId"))
-    } else if on == On::FederatedUser || action.starts_with("Tag") || tag_permission(form).is_some() {
-        values.with_tags(TagOf::Request, &form.tags())
+    } else if resource_kind == ResourceKind::FederatedUser
+        || action.starts_with("Tag")
+        || tag_permission(form).is_some()
+    {
+        values.with_tags(TagOwner::Request, &form.tags())
     } else if action.starts_with("Untag") {
         values.with(&Key::TagKeys, form.tag_keys())
     } else if action.starts_with("Attach") || action.starts_with("Detach") {

@@ -1,80 +1,85 @@
-//! The actions on access keys, and on credentials that nobody has here.
+//! The actions on access keys, and on kinds of credentials that Bulkhead does not support.
 
 use super::{
-    actions::{Outcome, document, nothing},
+    actions::{Outcome, no_result, xml_result},
     form::Form,
     write,
 };
 use bulkhead_cell_index::{date::document_date, identity::IdentityKind::User, seal::CellKey};
-use bulkhead_cell_ops::identities::{Edit, IdentityError};
+use bulkhead_cell_ops::identities::{IdentityEdit, IdentityError};
 
-pub fn create_key(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
-    let made = edit.create_key(form.user()?, None, cell_key)?;
-    document(|xml| {
+pub fn create_key(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
+    let new_key = edit.create_key(form.user()?, None, cell_key)?;
+    xml_result(|xml| {
         xml.group("AccessKey", |xml| {
-            write::key(xml, &made.id, &made.key);
-            xml.text("SecretAccessKey", &made.secret);
+            write::key(xml, &new_key.id, &new_key.key);
+            xml.text("SecretAccessKey", &new_key.secret);
         });
     })
 }
 
-pub fn list_keys(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+pub fn list_keys(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let user = edit.identity(User, form.user()?)?;
-    let (page, next) = form.page(edit.keys_of(&user.name)?, |(id, _)| id.as_str())?;
-    document(|xml| {
+    let (page, next_marker) = form.page(edit.user_keys(&user.name)?, |(id, _)| id.as_str())?;
+    xml_result(|xml| {
         write::members(xml, "AccessKeyMetadata", &page, |xml, (id, key)| write::key(xml, id, key));
-        write::page_end(xml, next.as_deref());
+        write::page_end(xml, next_marker.as_deref());
     })
 }
 
-pub fn update_key(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let is_active = match form.need("Status")? {
+pub fn update_key(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let is_active = match form.required("Status")? {
         "Active" => true,
         "Inactive" => false,
         other => {
             return Err(IdentityError::Invalid(format!("Status is {other} and must be Active or Inactive.")).into());
         }
     };
-    edit.change_key(form.user()?, form.need("AccessKeyId")?, Some(is_active))?;
-    nothing()
+
+    edit.change_key(form.user()?, form.required("AccessKeyId")?, Some(is_active))?;
+    no_result()
 }
 
-pub fn delete_key(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    edit.change_key(form.user()?, form.need("AccessKeyId")?, None)?;
-    nothing()
+pub fn delete_key(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    edit.change_key(form.user()?, form.required("AccessKeyId")?, None)?;
+    no_result()
 }
 
-pub fn last_used(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let (user, last) = edit.last_used(form.need("AccessKeyId")?)?;
-    document(|xml| {
-        xml.maybe("UserName", user.as_deref());
+pub fn last_used(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let (user, last_use) = edit.last_used(form.required("AccessKeyId")?)?;
+    xml_result(|xml| {
+        xml.optional_text("UserName", user.as_deref());
         xml.group("AccessKeyLastUsed", |xml| {
-            // IAM has no date for a key that was never used.
-            xml.maybe("LastUsedDate", last.as_ref().map(|last| document_date(last.time)).as_deref());
-            xml.text("ServiceName", last.as_ref().map_or("N/A", |last| &last.service));
-            xml.text("Region", last.as_ref().map_or("N/A", |last| &last.region));
+            // Like AWS IAM, omit the date if the key was never used.
+            xml.optional_text(
+                "LastUsedDate",
+                last_use.as_ref().map(|last_use| document_date(last_use.time)).as_deref(),
+            );
+            xml.text("ServiceName", last_use.as_ref().map_or("N/A", |last_use| &last_use.service));
+            xml.text("Region", last_use.as_ref().map_or("N/A", |last_use| &last_use.region));
         });
     })
 }
 
-/// A list of something that neither users nor the root user have. Clients ask for it before they delete a user.
-pub fn list_none(form: &Form, edit: &mut Edit<'_>, element: &str) -> Outcome {
+/// Returns an empty list for a kind of credential that neither users nor the root user can have. Clients request these
+/// lists before they delete a user.
+pub fn list_empty_for_user(form: &Form, edit: &mut IdentityEdit<'_>, element: &str) -> Outcome {
     if let Ok(user) = form.user() {
         edit.identity(User, user)?;
     }
-    list_none_of_account(form, edit, element)
+    list_empty_for_account(form, edit, element)
 }
 
-/// A list of something that nobody in the account has.
-pub fn list_none_of_account(_: &Form, _: &mut Edit<'_>, element: &str) -> Outcome {
-    document(|xml| {
+/// Returns an empty list for a kind of resource that an account cannot have.
+pub fn list_empty_for_account(_: &Form, _: &mut IdentityEdit<'_>, element: &str) -> Outcome {
+    xml_result(|xml| {
         xml.group(element, |_| {});
         write::page_end(xml, None);
     })
 }
 
-/// Users have no passwords.
-pub fn no_login_profile(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+/// Always reports that the login profile does not exist, because users have no passwords.
+pub fn no_login_profile(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let user = edit.identity(User, form.user()?)?.name;
     Err(IdentityError::NoSuchEntity(format!("Login Profile for User {user}")).into())
 }

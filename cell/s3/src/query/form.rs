@@ -1,4 +1,4 @@
-//! The form of a request: the action, its parameters, and the page of a listing.
+//! The form-encoded parameters of an IAM or STS request, including its action and pagination.
 
 use crate::{
     error::{Code, Error},
@@ -10,7 +10,7 @@ use bulkhead_cell_ops::{
     identities::{
         IdentityError,
         attributes::SessionTags,
-        provided::is_provided,
+        aws_managed::is_aws_managed,
         purpose::{Purpose, SharedObject},
         sessions::{Holder, Session},
     },
@@ -21,8 +21,9 @@ use bulkhead_s3::Query;
 use http::Uri;
 use std::{collections::HashSet, sync::Arc};
 
-/// The parameters that some action has. Others would be ignored, and could matter.
-const KNOWN: [&str; 36] = [
+/// The parameters that at least one action uses. Any other parameter is rejected, because ignoring it could change the
+/// meaning of the request.
+const KNOWN_PARAMETERS: [&str; 36] = [
     "AccessKeyId",
     "Action",
     "AllUsers",
@@ -61,79 +62,94 @@ const KNOWN: [&str; 36] = [
     "WebIdentityToken",
 ];
 
-/// Entries of a page unless the client wants fewer.
-const PAGE: usize = 1_000;
+/// The number of entries per page, unless the client requests fewer.
+const PAGE_ENTRIES_MAX: usize = 1_000;
 
 pub struct Form {
     fields: Query,
     caller: Caller,
     /// The access key that signed the request; `None` for temporary credentials.
-    key: Option<AccessKeyId>,
-    /// The tags of the session that the request creates, including inherited ones. Set by [`super::answer`].
-    pub session: SessionTags,
-    /// The session whose credentials signed the request. Set by [`super::answer`].
+    access_key: Option<AccessKeyId>,
+    /// The tags of the session that the request creates, including inherited ones. Set by [`super::handle`].
+    pub new_session_tags: SessionTags,
+    /// The session whose credentials signed the request. Set by [`super::handle`].
     pub signing_session: Option<Arc<Session>>,
-    /// The caller with the request's condition values, for actions that evaluate policies. Set by [`super::answer`].
+    /// The caller with the request's condition values, for actions that evaluate policies. Set by [`super::handle`].
     pub requester: Option<bulkhead_cell_ops::Caller>,
 }
 
 impl Form {
-    /// Reads the parameters in a request's URL and in its body.
+    /// Parses the parameters in a request's URL and body.
     ///
     /// # Errors
-    /// `InvalidRequest` when the body is not text.
-    pub fn parse(uri: &Uri, body: &[u8], caller: Caller, key: Option<AccessKeyId>) -> Result<Self, Error> {
+    /// Fails with `InvalidRequest` if the body is not UTF-8.
+    pub fn parse(uri: &Uri, body: &[u8], caller: Caller, access_key: Option<AccessKeyId>) -> Result<Self, Error> {
         let body = std::str::from_utf8(body).map_err(|_| Code::InvalidRequest)?;
         let fields = Query::with_form(uri.query().unwrap_or_default(), body.as_bytes());
-        Ok(Self { fields, caller, key, session: SessionTags::default(), signing_session: None, requester: None })
+        Ok(Self {
+            fields,
+            caller,
+            access_key,
+            new_session_tags: SessionTags::default(),
+            signing_session: None,
+            requester: None,
+        })
     }
 
-    /// The permanent access key that has signed the request, or that its session acts for.
+    /// The permanent access key that signed the request, or on whose behalf the signing session acts.
     pub fn source_key(&self) -> Option<&AccessKeyId> {
         match self.signing_session.as_ref().map(|session| &session.holder) {
             Some(Holder::Key(key) | Holder::Federated { key, .. }) => Some(key),
-            Some(Holder::Role { .. }) | None => self.key.as_ref(),
+            Some(Holder::Role { .. }) | None => self.access_key.as_ref(),
         }
     }
 
-    /// Refuses parameters that an action of `service` would ignore, and characters that no answer could have. A parameter without a value, such as an
-    /// empty list, asks for nothing.
+    /// Rejects parameters that an action of `service` would ignore, and characters that an XML response cannot contain.
+    /// A parameter without a value, such as an empty list, has no effect and is accepted.
     ///
     /// # Errors
-    /// `ValidationError` with the name of the first.
+    /// Fails with `ValidationError`, reporting the first invalid parameter.
     pub fn check(&self, service: &str) -> Result<(), Error> {
-        // Presigned URLs have their signature among the parameters.
-        const LISTS: [&str; 5] =
+        // `X-Amz-` is allowed because presigned URLs carry their signature in such parameters.
+        const LIST_PREFIXES: [&str; 5] =
             ["Tags.member.", "TagKeys.member.", "X-Amz-", "ClientIDList.member.", "ThumbprintList.member."];
-        let wrong = |message: String| Err(Error::new(Code::ValidationError, message));
-        let session = self.session_parameters();
+
+        let invalid_error = |message: String| Err(Error::new(Code::ValidationError, message));
+        let session_parameters = self.session_parameters();
         for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
-            let is_common = KNOWN.contains(&name) || LISTS.iter().any(|list| name.starts_with(list));
+            let is_common = KNOWN_PARAMETERS.contains(&name) || LIST_PREFIXES.iter().any(|list| name.starts_with(list));
             let is_session_tag = service == "sts" && name.starts_with("Tags.member.");
-            if (is_session_tag || !is_common) && !session.contains(name) {
-                return wrong(format!("The parameter {name} is not implemented."));
+            if (is_session_tag || !is_common) && !session_parameters.contains(name) {
+                return invalid_error(format!("The parameter {name} is not implemented."));
             }
-            // An object key may contain any character, and no result repeats it.
+
+            // `Key` is exempt: an object key may contain any character, and it is never written to the XML response.
             if let Some(character) = value.chars().find(|c| name != "Key" && !xml::is_allowed(*c)) {
                 let code = u32::from(character);
-                return wrong(format!("The value of {name} has the character U+{code:04X}, which XML does not allow."));
+                return invalid_error(format!(
+                    "The value of {name} has the character U+{code:04X}, which XML does not allow."
+                ));
             }
         }
+
         Ok(())
     }
 
-    /// The names of the parameters that the action reads for a new session. A list ends at its first gap.
+    /// Returns the names of the session-related parameters that this action reads. List members after a gap in the
+    /// numbering are not read, so they are not included.
     fn session_parameters(&self) -> HashSet<String> {
         let SessionTags { tags, transitive, .. } = self.session_tags();
-        let tags = (1..=tags.len()).flat_map(|at| ["Key", "Value"].map(|field| format!("Tags.member.{at}.{field}")));
-        let transitive = (1..=transitive.len()).map(|at| format!("TransitiveTagKeys.member.{at}"));
-        let others: &[&str] = match self.action() {
+        let tags =
+            (1..=tags.len()).flat_map(|index| ["Key", "Value"].map(|field| format!("Tags.member.{index}.{field}")));
+        let transitive = (1..=transitive.len()).map(|index| format!("TransitiveTagKeys.member.{index}"));
+        let action_parameters: &[&str] = match self.action() {
             "AssumeRole" => &["ExternalId", "SourceIdentity"],
             "GetShareCredentials" => &["Bucket", "Key"],
             "ListRolesForWebIdentity" => &["AccountId"],
             _ => &[],
         };
-        tags.chain(transitive).chain(others.iter().copied().map(str::to_owned)).collect()
+
+        tags.chain(transitive).chain(action_parameters.iter().copied().map(str::to_owned)).collect()
     }
 
     /// The session tags in the parameters, not validated yet.
@@ -154,29 +170,29 @@ impl Form {
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.given(name).filter(|text| !text.is_empty())
+        self.get_allowing_empty(name).filter(|text| !text.is_empty())
     }
 
-    /// The same for a parameter that may be empty.
-    pub fn given(&self, name: &str) -> Option<&str> {
+    /// Returns a parameter's value even if it is empty.
+    pub fn get_allowing_empty(&self, name: &str) -> Option<&str> {
         self.fields.get(name)
     }
 
     /// # Errors
-    /// `Invalid` when the parameter is missing.
-    pub fn need(&self, name: &str) -> Result<&str, OpError> {
-        let missing = || IdentityError::Invalid(format!("The parameter {name} is missing."));
-        Ok(self.get(name).ok_or_else(missing)?)
+    /// Fails with `Invalid` if the parameter is missing.
+    pub fn required(&self, name: &str) -> Result<&str, OpError> {
+        let missing_error = || IdentityError::Invalid(format!("The parameter {name} is missing."));
+        Ok(self.get(name).ok_or_else(missing_error)?)
     }
 
-    /// The user in question: the caller itself if none is named.
+    /// Returns the user that the request applies to, which defaults to the caller.
     ///
     /// # Errors
-    /// `Invalid` when the root user names none.
+    /// Fails with `Invalid` if `UserName` is missing and the caller is not an IAM user.
     pub fn user(&self) -> Result<&str, OpError> {
         match (self.get("UserName"), &self.caller) {
             (Some(name), _) => Ok(name),
-            (None, Caller::Known(Identity::User { name, .. })) => Ok(name),
+            (None, Caller::Authenticated(Identity::User { name, .. })) => Ok(name),
             (None, _) => {
                 let message = "UserName is missing. The keys of the root user are managed with `bulkhead key`.";
                 Err(IdentityError::Invalid(message.into()).into())
@@ -188,119 +204,125 @@ impl Form {
         &self.caller
     }
 
-    /// The access key that signed the request.
+    /// Returns the access key that signed the request.
     ///
     /// # Errors
-    /// `AccessDenied` for temporary credentials.
+    /// Fails with `AccessDenied` for temporary credentials.
     pub fn permanent_key(&self) -> Result<&AccessKeyId, OpError> {
         let message = || format!("{} cannot be called with temporary credentials.", self.action());
-        self.key.as_ref().ok_or_else(|| OpError::AccessDenied(Some(message().into())))
+        self.access_key.as_ref().ok_or_else(|| OpError::AccessDenied(Some(message().into())))
     }
 
-    /// Whether the request is signed with an access key, or with a sign-in session that stands in for one.
+    /// Whether the request is signed with an access key, or with a sign-in session that has the same permissions as its
+    /// key.
     pub fn has_permissions_of_key(&self) -> bool {
-        self.key.is_some() || self.signing_session.as_ref().is_some_and(|session| session.purpose == Purpose::SignIn)
+        self.access_key.is_some()
+            || self.signing_session.as_ref().is_some_and(|session| session.purpose == Purpose::SignIn)
     }
 
     /// # Errors
-    /// `Invalid` if the request has this parameter.
-    pub fn reject(&self, name: &str) -> Result<(), OpError> {
+    /// Fails with `Invalid` if the request has this parameter.
+    pub fn reject_parameter(&self, name: &str) -> Result<(), OpError> {
         let error = || IdentityError::Invalid(format!("{} does not accept the {name} parameter.", self.action()));
         self.get(name).map_or(Ok(()), |_| Err(error().into()))
     }
 
-    /// The object in a GetShareCredentials request.
+    /// Returns the object in a GetShareCredentials request.
     ///
     /// # Errors
-    /// `Invalid`
+    /// Fails with `Invalid` if a parameter is missing or malformed.
     pub fn shared_object(&self) -> Result<SharedObject, OpError> {
-        SharedObject::new(self.need("Bucket")?, self.need("Key")?, self.get("VersionId"))
+        SharedObject::new(self.required("Bucket")?, self.required("Key")?, self.get("VersionId"))
     }
 
-    /// A length of time in seconds.
+    /// Parses a duration in seconds.
     ///
     /// # Errors
-    /// `Invalid` when it is no number.
+    /// Fails with `Invalid` if the value is not a number.
     pub fn seconds(&self, name: &str, default: u32) -> Result<u32, OpError> {
         let Some(text) = self.get(name) else { return Ok(default) };
-        let wrong = || IdentityError::Invalid(format!("{name} is {text} and must be a number of seconds."));
-        Ok(text.parse().map_err(|_| wrong())?)
+        let invalid_error = || IdentityError::Invalid(format!("{name} is {text} and must be a number of seconds."));
+        Ok(text.parse().map_err(|_| invalid_error())?)
     }
 
-    /// The name in the ARN of a role. Whether there is a role with this ARN is another question.
+    /// Returns the role name in `RoleArn`. Does not check that the role exists.
     ///
     /// # Errors
-    /// `Invalid` when it is no such ARN.
+    /// Fails with `Invalid` if the value is not the ARN of a role.
     pub fn role_in_arn(&self) -> Result<&str, OpError> {
-        let arn = self.need("RoleArn")?;
-        let wrong = || IdentityError::Invalid(format!("{arn} is not the ARN of a role."));
-        Ok(name_in_arn(arn, ":role/").ok_or_else(wrong)?)
+        let arn = self.required("RoleArn")?;
+        let invalid_error = || IdentityError::Invalid(format!("{arn} is not the ARN of a role."));
+        Ok(name_in_arn(arn, ":role/").ok_or_else(invalid_error)?)
     }
 
     pub fn is_true(&self, name: &str) -> bool {
         self.get(name).is_some_and(|text| text.eq_ignore_ascii_case("true"))
     }
 
-    /// The name in the ARN of a managed policy; for one of AWS's it is the whole ARN. Whether there is a policy with this ARN is another question.
+    /// Returns the policy name in `PolicyArn`, or the whole ARN for an AWS managed policy. Does not check that the
+    /// policy exists.
     ///
     /// # Errors
-    /// `Invalid` when it is no such ARN.
+    /// Fails with `Invalid` if the value is not the ARN of a policy.
     pub fn policy_name(&self) -> Result<&str, OpError> {
-        let arn = self.need("PolicyArn")?;
-        if is_provided(arn) {
+        let arn = self.required("PolicyArn")?;
+        if is_aws_managed(arn) {
             return Ok(arn);
         }
-        let wrong = || IdentityError::Invalid(format!("{arn} is not the ARN of a policy."));
-        Ok(name_in_arn(arn, ":policy/").ok_or_else(wrong)?)
+        let invalid_error = || IdentityError::Invalid(format!("{arn} is not the ARN of a policy."));
+        Ok(name_in_arn(arn, ":policy/").ok_or_else(invalid_error)?)
     }
 
-    /// The number in a version such as `v3`.
+    /// Returns the number in a version id such as `v3`.
     ///
     /// # Errors
-    /// `Invalid`
+    /// Fails with `Invalid` if the id is missing or malformed.
     pub fn version(&self) -> Result<u32, OpError> {
-        let text = self.need("VersionId")?;
-        let wrong = || IdentityError::Invalid(format!("{text} is not a valid policy version ID, such as v1."));
-        Ok(text.strip_prefix('v').and_then(|number| number.parse().ok()).ok_or_else(wrong)?)
+        let text = self.required("VersionId")?;
+        let invalid_error = || IdentityError::Invalid(format!("{text} is not a valid policy version ID, such as v1."));
+        Ok(text.strip_prefix('v').and_then(|number| number.parse().ok()).ok_or_else(invalid_error)?)
     }
 
-    /// `Tags.member.1.Key` and so on.
+    /// Returns the tags in `Tags.member.1.Key`, `Tags.member.1.Value` and so on.
     pub fn tags(&self) -> Tags {
-        let of = |at: usize| {
-            let field = |name| self.fields.get(&format!("Tags.member.{at}.{name}"));
+        let tag_at = |index: usize| {
+            let field = |name| self.fields.get(&format!("Tags.member.{index}.{name}"));
             Some((field("Key")?.to_owned(), field("Value").unwrap_or_default().to_owned()))
         };
-        (1..).map_while(of).collect()
+        (1..).map_while(tag_at).collect()
     }
 
-    /// `TagKeys.member.1` and so on.
+    /// Returns the tag keys in `TagKeys.member.1` and so on.
     pub fn tag_keys(&self) -> Vec<String> {
         self.list("TagKeys")
     }
 
-    /// A list of texts, as in `ClientIDList.member.1`.
+    /// Returns a list of strings, as in `ClientIDList.member.1`.
     pub fn list(&self, name: &str) -> Vec<String> {
-        (1..).map_while(|at| self.fields.get(&format!("{name}.member.{at}")).map(str::to_owned)).collect()
+        (1..).map_while(|index| self.fields.get(&format!("{name}.member.{index}")).map(str::to_owned)).collect()
     }
 
-    /// The entries of the page that the client wants, and the marker of the next page. `name` gives the order and the marker.
+    /// Returns the entries of the requested page and the marker of the next page. `sort_key` returns an entry's sort
+    /// key, which is also used as the marker.
     ///
     /// # Errors
-    /// `Invalid` for an impossible `MaxItems`.
-    pub fn page<T>(&self, all: Vec<T>, name: impl Fn(&T) -> &str) -> Result<(Vec<T>, Option<String>), OpError> {
-        let max =
-            match self.get("MaxItems") {
-                None => PAGE,
-                Some(text) => text.parse().ok().filter(|max| (1..=PAGE).contains(max)).ok_or_else(|| {
-                    IdentityError::Invalid(format!("MaxItems is {text} and must be from 1 to {PAGE}."))
-                })?,
-            };
-        let after = self.get("Marker");
-        let mut left: Vec<T> = all.into_iter().filter(|entry| after.is_none_or(|after| name(entry) > after)).collect();
-        let more = left.len() > max;
-        left.truncate(max);
-        let next = left.last().filter(|_| more).map(|entry| name(entry).to_owned());
-        Ok((left, next))
+    /// Fails with `Invalid` if `MaxItems` is out of range.
+    pub fn page<T>(&self, entries: Vec<T>, sort_key: impl Fn(&T) -> &str) -> Result<(Vec<T>, Option<String>), OpError> {
+        let max = match self.get("MaxItems") {
+            None => PAGE_ENTRIES_MAX,
+            Some(text) => text.parse().ok().filter(|max| (1..=PAGE_ENTRIES_MAX).contains(max)).ok_or_else(|| {
+                IdentityError::Invalid(format!("MaxItems is {text} and must be from 1 to {PAGE_ENTRIES_MAX}."))
+            })?,
+        };
+
+        let marker = self.get("Marker");
+        let mut page: Vec<T> =
+            entries.into_iter().filter(|entry| marker.is_none_or(|marker| sort_key(entry) > marker)).collect();
+        let has_more = page.len() > max;
+        page.truncate(max);
+
+        let next_marker = page.last().filter(|_| has_more).map(|entry| sort_key(entry).to_owned());
+        Ok((page, next_marker))
     }
 }
 

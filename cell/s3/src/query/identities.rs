@@ -1,7 +1,7 @@
-//! The actions on users and groups, and those that roles have too.
+//! The actions on users and groups, some of which also apply to roles.
 
 use super::{
-    actions::{Outcome, document, nothing},
+    actions::{Outcome, no_result, xml_result},
     form::Form,
     write,
 };
@@ -17,138 +17,143 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_ops::{
     OpError,
-    identities::{Edit, attributes::is_same_key},
+    identities::{IdentityEdit, attributes::is_same_key},
 };
 use bulkhead_policy::Identity as Signer;
 
-/// The name of the user, group or role in question.
+/// Returns the name of the user, group or role in the request.
 ///
 /// # Errors
-/// `Invalid` when the parameter is missing.
-pub fn name(form: &Form, kind: IdentityKind) -> Result<&str, OpError> {
+/// Fails with `Invalid` if the parameter is missing.
+pub fn identity_name(form: &Form, kind: IdentityKind) -> Result<&str, OpError> {
     match kind {
         User => form.user(),
-        Group => form.need("GroupName"),
-        Role => form.need("RoleName"),
+        Group => form.required("GroupName"),
+        Role => form.required("RoleName"),
     }
 }
 
-pub fn get_user(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+pub fn get_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let account = edit.account;
     if form.get("UserName").is_none()
-        && let bulkhead_policy::Caller::Known(root @ Signer::Root(_)) = form.caller()
+        && let bulkhead_policy::Caller::Authenticated(root @ Signer::Root(_)) = form.caller()
     {
-        let created = edit.view.account(account)?.map(|_| edit.time).unwrap_or_default();
-        return document(|xml| {
+        let created_at = edit.view.account(account)?.map(|_| edit.time).unwrap_or_default();
+        return xml_result(|xml| {
             xml.group("User", |xml| {
                 xml.text("Path", "/");
                 xml.value("UserId", account);
                 xml.text("Arn", &root.arn());
-                xml.text("CreateDate", &document_date(created));
+                xml.text("CreateDate", &document_date(created_at));
             });
         });
     }
+
     let user = edit.identity(User, form.user()?)?;
-    document(|xml| xml.group("User", |xml| write::identity(xml, account, User, &user)))
+    xml_result(|xml| xml.group("User", |xml| write::identity(xml, account, User, &user)))
 }
 
-pub fn create(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
     let (name, element) =
-        if kind == User { (form.need("UserName")?, "User") } else { (form.need("GroupName")?, "Group") };
-    let made = edit.create(kind, name, form.get("Path").unwrap_or("/"), form.tags())?;
-    document(|xml| xml.group(element, |xml| write::identity(xml, edit.account, kind, &made)))
+        if kind == User { (form.required("UserName")?, "User") } else { (form.required("GroupName")?, "Group") };
+    let identity = edit.create(kind, name, form.get("Path").unwrap_or("/"), form.tags())?;
+    xml_result(|xml| xml.group(element, |xml| write::identity(xml, edit.account, kind, &identity)))
 }
 
-pub fn rename(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
-    let new = if kind == User { "NewUserName" } else { "NewGroupName" };
-    edit.rename(kind, name(form, kind)?, form.get(new), form.get("NewPath"))?;
-    nothing()
+pub fn rename(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+    let new_name_parameter = if kind == User { "NewUserName" } else { "NewGroupName" };
+    edit.rename(kind, identity_name(form, kind)?, form.get(new_name_parameter), form.get("NewPath"))?;
+    no_result()
 }
 
-pub fn delete(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
-    edit.delete(kind, name(form, kind)?)?;
-    nothing()
+pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+    edit.delete(kind, identity_name(form, kind)?)?;
+    no_result()
 }
 
-pub fn list(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
     let prefix = form.get("PathPrefix").unwrap_or("/");
-    let mut all = edit.view.identities(edit.account, kind)?;
-    all.retain(|one| one.path.starts_with(prefix));
-    edit.show_trust(&mut all)?;
+    let mut identities = edit.view.identities(edit.account, kind)?;
+    identities.retain(|identity| identity.path.starts_with(prefix));
+    edit.render_trust_policies(&mut identities)?;
+
     let element = match kind {
         User => "Users",
         Group => "Groups",
         Role => "Roles",
     };
-    Ok(Some(listed(form, edit, element, kind, all)?))
+
+    Ok(Some(page_xml(form, edit, element, kind, identities)?))
 }
 
-/// A page of identities.
-fn listed(
+/// Returns the XML for the requested page of `identities`.
+fn page_xml(
     form: &Form,
-    edit: &Edit<'_>,
+    edit: &IdentityEdit<'_>,
     element: &str,
     kind: IdentityKind,
-    mut all: Vec<Identity>,
+    mut identities: Vec<Identity>,
 ) -> Result<String, OpError> {
-    all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    let (page, next) = form.page(all, |one| &one.name)?;
+    identities.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let (page, next_marker) = form.page(identities, |identity| &identity.name)?;
     Ok(Xml::fragment(|xml| {
-        write::members(xml, element, &page, |xml, one| write::identity(xml, edit.account, kind, one));
-        write::page_end(xml, next.as_deref());
+        write::members(xml, element, &page, |xml, identity| write::identity(xml, edit.account, kind, identity));
+        write::page_end(xml, next_marker.as_deref());
     }))
 }
 
-pub fn tag(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
     let tags = form.tags();
-    let identity = edit.change(kind, name(form, kind)?, |identity| {
-        identity.tags.retain(|(key, _)| !tags.iter().any(|(other, _)| replaces(other, key)));
+    let identity = edit.change(kind, identity_name(form, kind)?, |identity| {
+        identity.tags.retain(|(key, _)| !tags.iter().any(|(other, _)| replaces_tag(other, key)));
         identity.tags.extend(tags.clone());
         Ok(())
     })?;
-    edit.override_unsent(requests::tags_set(&identity.id, &tags))?;
-    nothing()
+    edit.override_unsent_writes(requests::for_tags_set(&identity.id, &tags))?;
+    no_result()
 }
 
-pub fn untag(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
     let keys = form.tag_keys();
-    let identity = edit.change(kind, name(form, kind)?, |identity| {
-        identity.tags.retain(|(key, _)| !keys.iter().any(|other| replaces(other, key)));
+    let identity = edit.change(kind, identity_name(form, kind)?, |identity| {
+        identity.tags.retain(|(key, _)| !keys.iter().any(|other| replaces_tag(other, key)));
         Ok(())
     })?;
-    edit.override_unsent(requests::tags_removed(&identity.id, &keys))?;
-    nothing()
+    edit.override_unsent_writes(requests::for_tags_removed(&identity.id, &keys))?;
+    no_result()
 }
 
-/// Whether setting or removing the tag `key` replaces the `stored` one.
-fn replaces(key: &str, stored: &str) -> bool {
-    is_same_key(key, stored) || bulkhead_policy::earlier::original(stored).is_some_and(|other| is_same_key(key, other))
+/// Whether setting or removing the tag `key` also removes the stored tag `stored_key`. That is the case if the keys are
+/// the same, or if `stored_key` holds an earlier value of the tag `key`.
+fn replaces_tag(key: &str, stored_key: &str) -> bool {
+    is_same_key(key, stored_key)
+        || bulkhead_policy::earlier_tags::original_key(stored_key).is_some_and(|other| is_same_key(key, other))
 }
 
-pub fn list_tags(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
-    let identity = edit.identity(kind, name(form, kind)?)?;
-    document(|xml| {
+pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+    let identity = edit.identity(kind, identity_name(form, kind)?)?;
+    xml_result(|xml| {
         write::tags(xml, &identity.tags);
         write::page_end(xml, None);
     })
 }
 
-pub fn list_groups_for_user(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+pub fn list_groups_for_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let user = edit.identity(User, form.user()?)?;
     let groups = user.groups.iter().map(|name| edit.identity(Group, name)).collect::<Result<_, _>>()?;
-    Ok(Some(listed(form, edit, "Groups", Group, groups)?))
+    Ok(Some(page_xml(form, edit, "Groups", Group, groups)?))
 }
 
-pub fn get_group(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let group = edit.identity(Group, form.need("GroupName")?)?;
-    let members = listed(form, edit, "Users", User, edit.members(&group.name)?)?;
-    document(|xml| {
+pub fn get_group(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let group = edit.identity(Group, form.required("GroupName")?)?;
+    let members = page_xml(form, edit, "Users", User, edit.members(&group.name)?)?;
+    xml_result(|xml| {
         xml.group("Group", |xml| write::identity(xml, edit.account, Group, &group));
         xml.raw(&members);
     })
 }
 
-pub fn set_member(form: &Form, edit: &mut Edit<'_>, is_member: bool) -> Outcome {
-    edit.set_member(form.need("GroupName")?, form.need("UserName")?, is_member)?;
-    nothing()
+pub fn set_member(form: &Form, edit: &mut IdentityEdit<'_>, is_member: bool) -> Outcome {
+    edit.set_member(form.required("GroupName")?, form.required("UserName")?, is_member)?;
+    no_result()
 }

@@ -1,7 +1,7 @@
-//! The query protocol of IAM and STS: a form or a URL names an action and its parameters, and the answer is XML.
+//! The query protocol of IAM and STS. A form or a URL specifies an action and its parameters, and the response is XML.
 //!
-//! [`actions`] finds and authorises them; the other files execute them. They are signed for the service `iam` or `sts`, and concern the signer's own
-//! account.
+//! [`actions`] finds and authorises actions, and the other files execute them. Requests are signed for the service
+//! `iam` or `sts`, and apply to the signer's own account.
 
 mod actions;
 mod conditions;
@@ -16,15 +16,15 @@ mod roles;
 mod sessions;
 mod write;
 
-pub use actions::is_known;
+pub use actions::is_known_service;
 pub use form::Form;
 
 use super::{
-    answer::Answer,
     body::Incoming,
     changes::Subject,
     context::Context,
     error::{Code, Error},
+    reply::Reply,
     xml::Xml,
 };
 use bulkhead_cell_limits::{FORM_TIMEOUT, QUERY_BYTES_MAX};
@@ -39,56 +39,62 @@ use std::sync::Arc;
 const NAMESPACE_IAM: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
 const NAMESPACE_STS: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 
-/// Executes the action that the request names.
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let mut form = Form::parse(&cx.head.uri, &cx.document, cx.identity.clone(), cx.signed_by.clone())?;
+/// Executes the action that the request specifies.
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+    let mut form = Form::parse(&cx.head.uri, &cx.document, cx.identity.clone(), cx.access_key_id.clone())?;
     let action = actions::find(form.action())?;
     form.check(action.service())?;
-    cx.subject = Subject::of_query(&form);
+    cx.subject = Subject::from_query(&form);
     if action.service() == "sts" {
-        let requested = cx.token_tags.take().unwrap_or_else(|| form.session_tags());
-        form.session = requested.inherit(&cx.policies.attributes.session)?;
+        let requested_tags = cx.token_tags.take().unwrap_or_else(|| form.session_tags());
+        form.new_session_tags = requested_tags.inherit(&cx.policies.attributes.session)?;
     }
+
     let caller = cx.caller()?;
-    let cell_key = cx.front.keys.cell_key().clone();
+    let cell_key = cx.api.keys.cell_key().clone();
     form.signing_session = cx.session.clone();
     form.requester = Some(caller.clone());
+
     let result = change(cx.cell(), &caller, |edit| {
         action.authorise(&caller, &form, edit)?;
         (action.run)(&form, edit, &cell_key)
     });
+
     let result = result.await?;
     let name = form.action();
     let id = cx.id.to_string();
     let namespace = if action.service() == "sts" { NAMESPACE_STS } else { NAMESPACE_IAM };
-    let answer = Xml::in_namespace(&format!("{name}Response"), Some(namespace), |xml| {
+    let response_xml = Xml::in_namespace(&format!("{name}Response"), Some(namespace), |xml| {
         if let Some(result) = result {
             xml.group(&format!("{name}Result"), |xml| xml.raw(&result));
         }
         xml.group("ResponseMetadata", |xml| xml.text("RequestId", &id));
     });
-    Ok(Answer::document(answer).with(header::CONTENT_TYPE, "text/xml"))
+
+    Ok(Reply::document(response_xml).with_header(header::CONTENT_TYPE, "text/xml"))
 }
 
-/// An error as clients of this protocol read it.
-pub fn refusal(error: Error, id: &str) -> Answer {
-    let is_unknown = matches!(error.code, Code::InvalidAccessKeyId | Code::InvalidToken);
-    let (status, code, message) = if is_unknown {
+/// Formats an error for IAM and STS clients.
+pub fn error_reply(error: Error, id: &str) -> Reply {
+    let is_unknown_credential = matches!(error.code, Code::InvalidAccessKeyId | Code::InvalidToken);
+    let (status, code, message) = if is_unknown_credential {
         (StatusCode::FORBIDDEN, "InvalidClientTokenId", "The security token included in the request is invalid.")
     } else {
         (error.code.status(), error.code.name(), &*error.message)
     };
+
     let document = Xml::in_namespace("ErrorResponse", Some(NAMESPACE_IAM), |xml| {
         xml.group("Error", |xml| {
             xml.text("Type", if status.is_server_error() { "Receiver" } else { "Sender" });
             xml.text("Code", code);
-            xml.readable("Message", message);
+            xml.sanitized_text("Message", message);
         });
         xml.text("RequestId", id);
     });
-    let mut answer = Answer { status, ..Answer::document(document) }.with(header::CONTENT_TYPE, "text/xml");
-    answer.headers.extend(error.headers);
-    answer
+
+    let mut reply = Reply { status, ..Reply::document(document) }.with_header(header::CONTENT_TYPE, "text/xml");
+    reply.headers.extend(error.headers);
+    reply
 }
 
 /// Fuzz target: the form of an action.
@@ -98,13 +104,14 @@ pub fn fuzz(input: &[u8]) {
     let _ = (
         form.tags(),
         form.tag_keys(),
-        form.session_tags().inherit(&form.session).is_ok(),
+        form.session_tags().inherit(&form.new_session_tags).is_ok(),
         form.user().is_ok(),
         form.role_in_arn().is_ok(),
         form.policy_name().is_ok(),
         form.version(),
         form.shared_object().is_ok(),
     );
+
     let _ = (
         form.check("iam").is_ok(),
         form.check("sts").is_ok(),
@@ -113,36 +120,46 @@ pub fn fuzz(input: &[u8]) {
     );
 }
 
-/// Reads the form before its signature is verified: clients state no digest of it, so the signature covers the one that is computed here. Whoever has all
-/// parameters in the URL sends no form. The bytes stay in the request too.
-pub async fn take_form(cx: &mut Context) -> Result<Bytes, Error> {
-    let reading = Arc::clone(&cx.front.queries).try_acquire_owned();
-    let Ok(_reading) = reading else { return Err(Error::from(Code::SlowDown).retry_after(1)) };
-    take_body(cx, QUERY_BYTES_MAX, |bytes| bytes).await
+/// Reads the form before the signature is verified. Clients do not send a digest of the form, so the signature is
+/// checked against the digest computed here. A client that puts all parameters in the URL sends no form. The bytes also
+/// remain available as the request body.
+pub async fn read_form(cx: &mut Context) -> Result<Bytes, Error> {
+    let permit = Arc::clone(&cx.api.query_permits).try_acquire_owned();
+    let Ok(_permit) = permit else { return Err(Error::from(Code::SlowDown).retry_after(1)) };
+    read_body(cx, QUERY_BYTES_MAX, |bytes| bytes).await
 }
 
-/// The same for a body of up to `max` bytes, for which the caller has reserved memory. `hold` ties the reservation to the bytes.
-pub async fn take_body(cx: &mut Context, max: usize, hold: impl FnOnce(Bytes) -> Bytes) -> Result<Bytes, Error> {
+/// Like [`read_form`], but for a body of up to `max_bytes` for which the caller has reserved memory.
+/// `attach_reservation` ties the reservation to the bytes.
+pub async fn read_body(
+    cx: &mut Context,
+    max_bytes: usize,
+    attach_reservation: impl FnOnce(Bytes) -> Bytes,
+) -> Result<Bytes, Error> {
     let bytes = match cx.body.take() {
         None => Bytes::new(),
         Some(body) => {
-            let read = tokio::time::timeout(FORM_TIMEOUT, collect(body, max)).await;
-            let read = read.map_err(|_| Error::from(Code::RequestTimeout))?;
-            hold(read.ok_or_else(|| Error::new(Code::MaxMessageLengthExceeded, "The request is too large."))?)
+            let result = tokio::time::timeout(FORM_TIMEOUT, collect(body, max_bytes)).await;
+            let body_bytes = result.map_err(|_| Error::from(Code::RequestTimeout))?;
+            attach_reservation(
+                body_bytes.ok_or_else(|| Error::new(Code::MaxMessageLengthExceeded, "The request is too large."))?,
+            )
         }
     };
+
     let digest = HeaderValue::try_from(hex::encode(Sha256::digest(&bytes))).map_err(|_| Code::InternalError)?;
     cx.head_mut()?.headers.insert("x-amz-content-sha256", digest);
-    cx.body = (!bytes.is_empty()).then(|| whole(bytes.clone()));
+    cx.body = (!bytes.is_empty()).then(|| body_from_bytes(bytes.clone()));
     Ok(bytes)
 }
 
-/// The whole body; `None` if it is too large or breaks off. Boxed, because the compiler cannot see otherwise that the future may change threads.
-fn collect(body: Incoming, max: usize) -> BoxFuture<'static, Option<Bytes>> {
-    let read = Limited::new(body, max).collect();
-    read.map(|read| read.ok().map(Collected::to_bytes)).boxed()
+/// Returns the whole body, or `None` if it is too large or truncated. The future is boxed because the compiler cannot
+/// otherwise prove that it is `Send`.
+fn collect(body: Incoming, max_bytes: usize) -> BoxFuture<'static, Option<Bytes>> {
+    let collect_future = Limited::new(body, max_bytes).collect();
+    collect_future.map(|result| result.ok().map(Collected::to_bytes)).boxed()
 }
 
-fn whole(bytes: Bytes) -> Incoming {
-    Full::new(bytes).map_err(|never| match never {}).boxed()
+fn body_from_bytes(bytes: Bytes) -> Incoming {
+    Full::new(bytes).map_err(|infallible| match infallible {}).boxed()
 }

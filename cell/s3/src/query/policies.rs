@@ -1,9 +1,9 @@
-//! The policies of users, groups and roles: their own, and the managed ones that they have.
+//! The actions on the inline policies and attached managed policies of users, groups and roles.
 
 use super::{
-    actions::{Outcome, document, nothing},
+    actions::{Outcome, no_result, xml_result},
     form::Form,
-    identities::name,
+    identities::identity_name,
     managed, write,
 };
 use bulkhead_cell_index::{
@@ -12,17 +12,19 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_ops::{
     OpError,
-    identities::{Edit, IdentityError, provided},
+    identities::{IdentityEdit, IdentityError, aws_managed},
 };
 use bulkhead_policy::{Caller, Identity};
 
-/// The denials that a recovery has added may come from any group or policy, so the permission to edit this identity
-/// is not enough to remove them.
-fn check_editable(form: &Form, edit: &Edit<'_>, kind: IdentityKind) -> Result<(), OpError> {
-    if form.need("PolicyName")? != DENIALS_POLICY || matches!(form.caller(), Caller::Known(Identity::Root(_))) {
+/// Allows only the root user to change the inline policy that holds the denials added by a recovery. These denials may
+/// come from any group or policy, so the permission to edit this identity is not enough to remove them.
+fn check_editable(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Result<(), OpError> {
+    if form.required("PolicyName")? != DENIALS_POLICY
+        || matches!(form.caller(), Caller::Authenticated(Identity::Root(_)))
+    {
         return Ok(());
     }
-    if edit.identity(kind, name(form, kind)?)?.policies.iter().all(|policy| policy.name != DENIALS_POLICY) {
+    if edit.identity(kind, identity_name(form, kind)?)?.policies.iter().all(|policy| policy.name != DENIALS_POLICY) {
         return Ok(());
     }
 
@@ -31,68 +33,69 @@ fn check_editable(form: &Form, edit: &Edit<'_>, kind: IdentityKind) -> Result<()
     Err(OpError::AccessDenied(Some(message.into())))
 }
 
-pub fn put_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+pub fn put_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
     check_editable(form, edit, kind)?;
-    edit.put_policy(kind, name(form, kind)?, form.need("PolicyName")?, form.need("PolicyDocument")?)?;
-    nothing()
+    edit.put_policy(kind, identity_name(form, kind)?, form.required("PolicyName")?, form.required("PolicyDocument")?)?;
+    no_result()
 }
 
-pub fn get_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
-    let of = edit.identity(kind, name(form, kind)?)?;
-    let wanted = form.need("PolicyName")?;
-    let missing = || IdentityError::NoSuchEntity(format!("policy with name {wanted}"));
-    let policy = of.policies.iter().find(|policy| policy.name == wanted).ok_or_else(missing)?;
-    document(|xml| {
+pub fn get_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+    let identity = edit.identity(kind, identity_name(form, kind)?)?;
+    let policy_name = form.required("PolicyName")?;
+    let missing_error = || IdentityError::NoSuchEntity(format!("policy with name {policy_name}"));
+    let policy = identity.policies.iter().find(|policy| policy.name == policy_name).ok_or_else(missing_error)?;
+    xml_result(|xml| {
         let element = match kind {
             User => "UserName",
             Group => "GroupName",
             Role => "RoleName",
         };
-        xml.text(element, &of.name);
+        xml.text(element, &identity.name);
         xml.text("PolicyName", &policy.name);
-        xml.text("PolicyDocument", &write::encoded(&policy.document));
+        xml.text("PolicyDocument", &write::url_encode(&policy.document));
     })
 }
 
-pub fn delete_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+pub fn delete_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
     check_editable(form, edit, kind)?;
-    edit.delete_policy(kind, name(form, kind)?, form.need("PolicyName")?)?;
-    nothing()
+    edit.delete_policy(kind, identity_name(form, kind)?, form.required("PolicyName")?)?;
+    no_result()
 }
 
-pub fn list_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
-    let names = edit.identity(kind, name(form, kind)?)?.policies.into_iter().map(|policy| policy.name).collect();
-    let (page, next) = form.page(names, |name: &String| name)?;
-    document(|xml| {
+pub fn list_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+    let names =
+        edit.identity(kind, identity_name(form, kind)?)?.policies.into_iter().map(|policy| policy.name).collect();
+    let (page, next_marker) = form.page(names, |name: &String| name)?;
+    xml_result(|xml| {
         xml.group("PolicyNames", |xml| page.iter().for_each(|name| xml.text("member", name)));
-        write::page_end(xml, next.as_deref());
+        write::page_end(xml, next_marker.as_deref());
     })
 }
 
-pub fn attach(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+pub fn attach(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
     set_attached(form, edit, kind, true)
 }
 
-pub fn detach(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+pub fn detach(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
     set_attached(form, edit, kind, false)
 }
 
-fn set_attached(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind, is_attached: bool) -> Outcome {
-    let policy = managed::policy_of(form, edit)?;
-    edit.attach(kind, name(form, kind)?, &policy.name, is_attached)?;
-    nothing()
+fn set_attached(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind, is_attached: bool) -> Outcome {
+    let policy = managed::requested_policy(form, edit)?;
+    edit.set_policy_attached(kind, identity_name(form, kind)?, &policy.name, is_attached)?;
+    no_result()
 }
 
-pub fn list_attached(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
-    let mut names = edit.identity(kind, name(form, kind)?)?.attached;
+pub fn list_attached(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+    let mut names = edit.identity(kind, identity_name(form, kind)?)?.attached;
     names.sort_unstable();
-    let (page, next) = form.page(names, |name: &String| name)?;
+    let (page, next_marker) = form.page(names, |name: &String| name)?;
     let policies = page.iter().map(|name| edit.managed_policy(name)).collect::<Result<Vec<_>, _>>()?;
-    document(|xml| {
+    xml_result(|xml| {
         write::members(xml, "AttachedPolicies", &policies, |xml, policy| {
-            xml.text("PolicyName", provided::short_name(&policy.name));
+            xml.text("PolicyName", aws_managed::short_name(&policy.name));
             xml.text("PolicyArn", &write::policy_arn(edit.account, policy));
         });
-        write::page_end(xml, next.as_deref());
+        write::page_end(xml, next_marker.as_deref());
     })
 }

@@ -1,7 +1,7 @@
 //! The actions on identity providers.
 
 use super::{
-    actions::{Outcome, document, nothing},
+    actions::{Outcome, no_result, xml_result},
     form::Form,
     write,
 };
@@ -10,113 +10,117 @@ use bulkhead_cell_index::{date::document_date, identity::IdentityProvider, restr
 use bulkhead_cell_ops::{
     OpError,
     identities::{
-        Edit, merge_tags,
+        IdentityEdit, merge_tags,
         providers::{provider_arn, provider_name},
         remove_tags,
     },
 };
 
-/// The parameter that names a provider.
-const ARN: &str = "OpenIDConnectProviderArn";
+/// The parameter that identifies a provider.
+const ARN_PARAMETER: &str = "OpenIDConnectProviderArn";
 
-/// The ARNs of the providers in question, for policies: that of a new one, and one that the request names.
+/// Returns the ARNs on which a provider action is authorized: that of a new provider given by `Url`, and that of an
+/// existing provider.
 ///
 /// # Errors
-/// `Invalid` when the request names none.
-pub fn arns_of(form: &Form, edit: &Edit<'_>) -> Result<Vec<String>, OpError> {
-    let new = form.get("Url").map(|url| provider_arn(edit.account, provider_name(url)));
-    let known = if new.is_none() { Some(form.need(ARN)?) } else { form.get(ARN) };
-    Ok(new.into_iter().chain(known.map(str::to_owned)).collect())
+/// Fails with `Invalid` if the request specifies neither.
+pub fn requested_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String>, OpError> {
+    let new_arn = form.get("Url").map(|url| provider_arn(edit.account, provider_name(url)));
+    let existing_arn = if new_arn.is_none() { Some(form.required(ARN_PARAMETER)?) } else { form.get(ARN_PARAMETER) };
+    Ok(new_arn.into_iter().chain(existing_arn.map(str::to_owned)).collect())
 }
 
-pub fn create(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let clients = form.list("ClientIDList");
     let thumbprints = form.list("ThumbprintList");
-    let made = edit.create_provider(form.need("Url")?, clients, thumbprints, form.tags())?;
-    document(|xml| {
-        xml.text(ARN, &provider_arn(edit.account, provider_name(&made.issuer)));
-        tags(xml, &made);
+    let provider = edit.create_provider(form.required("Url")?, clients, thumbprints, form.tags())?;
+    xml_result(|xml| {
+        xml.text(ARN_PARAMETER, &provider_arn(edit.account, provider_name(&provider.issuer)));
+        write_tags(xml, &provider);
     })
 }
 
-pub fn get(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let provider = edit.provider(form.need(ARN)?)?;
-    document(|xml| {
-        // IAM leaves out https://.
+pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let provider = edit.provider(form.required(ARN_PARAMETER)?)?;
+    xml_result(|xml| {
+        // AWS IAM returns the URL without the `https://` prefix.
         xml.text("Url", provider_name(&provider.issuer));
-        texts(xml, "ClientIDList", &provider.clients);
-        texts(xml, "ThumbprintList", &provider.thumbprints);
+        write_string_list(xml, "ClientIDList", &provider.clients);
+        write_string_list(xml, "ThumbprintList", &provider.thumbprints);
         xml.text("CreateDate", &document_date(provider.created));
-        tags(xml, &provider);
+        write_tags(xml, &provider);
     })
 }
 
-pub fn list(_: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let all = edit.view.identity_providers(edit.account)?;
-    document(|xml| {
-        write::members(xml, "OpenIDConnectProviderList", &all, |xml, one| {
-            xml.text("Arn", &provider_arn(edit.account, provider_name(&one.issuer)));
+pub fn list(_: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let providers = edit.view.identity_providers(edit.account)?;
+    xml_result(|xml| {
+        write::members(xml, "OpenIDConnectProviderList", &providers, |xml, provider| {
+            xml.text("Arn", &provider_arn(edit.account, provider_name(&provider.issuer)));
         });
     })
 }
 
-pub fn delete(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    edit.delete_provider(form.need(ARN)?)?;
-    nothing()
+pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    edit.delete_provider(form.required(ARN_PARAMETER)?)?;
+    no_result()
 }
 
-pub fn add_client(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let client = form.need("ClientID")?;
-    edit.change_provider(form.need(ARN)?, |provider| {
-        if provider.clients.iter().all(|known| known != client) {
+pub fn add_client(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let client = form.required("ClientID")?;
+    edit.change_provider(form.required(ARN_PARAMETER)?, |provider| {
+        if provider.clients.iter().all(|existing| existing != client) {
             provider.clients.push(client.to_owned());
         }
     })?;
-    nothing()
+    no_result()
 }
 
-pub fn remove_client(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let client = form.need("ClientID")?;
-    edit.change_provider(form.need(ARN)?, |provider| provider.clients.retain(|known| known != client))?;
-    nothing()
+pub fn remove_client(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let client = form.required("ClientID")?;
+    edit.change_provider(form.required(ARN_PARAMETER)?, |provider| {
+        provider.clients.retain(|existing| existing != client)
+    })?;
+    no_result()
 }
 
-pub fn update_thumbprints(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+pub fn update_thumbprints(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let thumbprints = form.list("ThumbprintList");
-    edit.change_provider(form.need(ARN)?, |provider| provider.thumbprints = thumbprints)?;
-    nothing()
+    edit.change_provider(form.required(ARN_PARAMETER)?, |provider| provider.thumbprints = thumbprints)?;
+    no_result()
 }
 
-pub fn tag(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    edit.change_provider(form.need(ARN)?, |provider| merge_tags(&mut provider.tags, form.tags()))?;
-    edit.override_unsent(requests::tags_set(&scope(form, edit)?, &form.tags()))?;
-    nothing()
+pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    edit.change_provider(form.required(ARN_PARAMETER)?, |provider| merge_tags(&mut provider.tags, form.tags()))?;
+    edit.override_unsent_writes(requests::for_tags_set(&restriction_scope(form, edit)?, &form.tags()))?;
+    no_result()
 }
 
-pub fn untag(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let keys = form.tag_keys();
-    edit.change_provider(form.need(ARN)?, |provider| remove_tags(&mut provider.tags, &keys))?;
-    edit.override_unsent(requests::tags_removed(&scope(form, edit)?, &keys))?;
-    nothing()
+    edit.change_provider(form.required(ARN_PARAMETER)?, |provider| remove_tags(&mut provider.tags, &keys))?;
+    edit.override_unsent_writes(requests::for_tags_removed(&restriction_scope(form, edit)?, &keys))?;
+    no_result()
 }
 
-/// The scope of the provider's restrictions.
-fn scope(form: &Form, edit: &Edit<'_>) -> Result<String, OpError> {
-    Ok(format!("provider {}", provider_name(&edit.provider(form.need(ARN)?)?.issuer)))
+/// Returns the name that identifies this provider in restrictions, which record reductions of access so that they can
+/// be reapplied after a recovery.
+fn restriction_scope(form: &Form, edit: &IdentityEdit<'_>) -> Result<String, OpError> {
+    Ok(format!("provider {}", provider_name(&edit.provider(form.required(ARN_PARAMETER)?)?.issuer)))
 }
 
-pub fn list_tags(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let provider = edit.provider(form.need(ARN)?)?;
-    document(|xml| {
-        tags(xml, &provider);
+pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let provider = edit.provider(form.required(ARN_PARAMETER)?)?;
+    xml_result(|xml| {
+        write_tags(xml, &provider);
         write::page_end(xml, None);
     })
 }
 
-fn tags(xml: &mut Xml, of: &IdentityProvider) {
-    write::tags(xml, &of.tags);
+fn write_tags(xml: &mut Xml, provider: &IdentityProvider) {
+    write::tags(xml, &provider.tags);
 }
 
-fn texts(xml: &mut Xml, name: &str, all: &[String]) {
-    xml.group(name, |xml| all.iter().for_each(|one| xml.text("member", one)));
+fn write_string_list(xml: &mut Xml, name: &str, items: &[String]) {
+    xml.group(name, |xml| items.iter().for_each(|item| xml.text("member", item)));
 }

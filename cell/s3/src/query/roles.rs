@@ -1,7 +1,7 @@
-//! The actions on roles alone, and those of STS.
+//! The IAM actions that apply only to roles, and the STS actions.
 
 use super::{
-    actions::{Outcome, document, nothing},
+    actions::{Outcome, no_result, xml_result},
     form::Form,
     write,
 };
@@ -20,19 +20,20 @@ use bulkhead_cell_ops::{
     Caller, OpError,
     authorise::authorise_role,
     identities::{
-        Edit, IdentityError,
+        IdentityEdit, IdentityError,
         sessions::{Holder, NewSession, RoleSource},
     },
 };
 use bulkhead_policy::Identity as Signer;
 
-/// Whether the caller may assume the role in the request.
+/// Checks that the caller may assume the role in the request.
 ///
 /// # Errors
-/// `AccessDenied`, also for a role that does not exist: its names are for the account only.
-pub fn check_trust(caller: &Caller, action: &str, form: &Form, edit: &Edit<'_>) -> Result<(), OpError> {
+/// Fails with `AccessDenied`, even if the role does not exist, so that role names are not disclosed outside the
+/// account.
+pub fn check_trust(caller: &Caller, action: &str, form: &Form, edit: &IdentityEdit<'_>) -> Result<(), OpError> {
     let name = form.role_in_arn()?;
-    let arn = form.need("RoleArn")?;
+    let arn = form.required("RoleArn")?;
     let role = edit.view.identity(edit.account, IdentityKind::Role, name)?;
     let role = role.filter(|role| write::arn(edit.account, "role", &role.path, &role.name) == arn);
     authorise_role(
@@ -43,126 +44,141 @@ pub fn check_trust(caller: &Caller, action: &str, form: &Form, edit: &Edit<'_>) 
     )
 }
 
-pub fn who(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let bulkhead_policy::Caller::Known(identity) = form.caller() else { return Err(OpError::AccessDenied(None)) };
-    document(|xml| {
+pub fn get_caller_identity(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let bulkhead_policy::Caller::Authenticated(identity) = form.caller() else {
+        return Err(OpError::AccessDenied(None));
+    };
+    xml_result(|xml| {
         xml.text("Arn", &identity.arn());
-        xml.maybe("UserId", identity.user_id().as_deref());
+        xml.optional_text("UserId", identity.user_id().as_deref());
         xml.value("Account", edit.account);
     })
 }
 
-pub fn create(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let role = Role {
-        trust: form.need("AssumeRolePolicyDocument")?.to_owned(),
+        trust: form.required("AssumeRolePolicyDocument")?.to_owned(),
         description: form.get("Description").map(str::to_owned),
         session_seconds_max: form.seconds("MaxSessionDuration", ROLE_SESSION_SECONDS_MIN)?,
     };
-    let mut made = edit.create_role(form.need("RoleName")?, form.get("Path").unwrap_or("/"), form.tags(), role)?;
-    edit.show_trust([&mut made])?;
-    document(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &made)))
+
+    let mut new_role =
+        edit.create_role(form.required("RoleName")?, form.get("Path").unwrap_or("/"), form.tags(), role)?;
+    edit.render_trust_policies([&mut new_role])?;
+    xml_result(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &new_role)))
 }
 
-pub fn get(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let mut role = edit.identity(IdentityKind::Role, form.need("RoleName")?)?;
-    edit.show_trust([&mut role])?;
-    document(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &role)))
+pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let mut role = edit.identity(IdentityKind::Role, form.required("RoleName")?)?;
+    edit.render_trust_policies([&mut role])?;
+    xml_result(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &role)))
 }
 
-pub fn update(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+pub fn update(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     let seconds = form.seconds("MaxSessionDuration", 0)?;
-    let changed = edit.change_role(form.need("RoleName")?, |role| {
-        if let Some(description) = form.given("Description") {
-            role.description = some_text(description);
+    let updated_role = edit.change_role(form.required("RoleName")?, |role| {
+        if let Some(description) = form.get_allowing_empty("Description") {
+            role.description = non_empty(description);
         }
         if form.get("MaxSessionDuration").is_some() {
             role.session_seconds_max = seconds;
         }
     })?;
+
     if form.get("MaxSessionDuration").is_some() {
-        edit.override_unsent(requests::session_duration_set(&changed.id, seconds))?;
+        edit.override_unsent_writes(requests::for_session_duration_set(&updated_role.id, seconds))?;
     }
 
-    // Unlike those of other changes, the answer has a result, which is empty.
-    document(|_| {})
+    // Unlike other updates, UpdateRole responds with an empty result element.
+    xml_result(|_| {})
 }
 
-pub fn update_description(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let missing = || IdentityError::Invalid("The parameter Description is missing.".into());
-    let description = form.given("Description").ok_or_else(missing)?;
-    let mut changed = edit.change_role(form.need("RoleName")?, |role| role.description = some_text(description))?;
-    edit.show_trust([&mut changed])?;
-    document(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &changed)))
+pub fn update_description(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    let missing_error = || IdentityError::Invalid("The parameter Description is missing.".into());
+    let description = form.get_allowing_empty("Description").ok_or_else(missing_error)?;
+    let mut updated_role =
+        edit.change_role(form.required("RoleName")?, |role| role.description = non_empty(description))?;
+    edit.render_trust_policies([&mut updated_role])?;
+    xml_result(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &updated_role)))
 }
 
-/// An empty description is none.
-fn some_text(text: &str) -> Option<String> {
+/// Converts an empty description to `None`.
+fn non_empty(text: &str) -> Option<String> {
     Some(text.to_owned()).filter(|text| !text.is_empty())
 }
 
-pub fn update_trust(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    edit.change_trust(form.need("RoleName")?, form.need("PolicyDocument")?)?;
-    nothing()
+pub fn update_trust(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    edit.change_trust(form.required("RoleName")?, form.required("PolicyDocument")?)?;
+    no_result()
 }
 
-/// There are no instance profiles. Terraform asks for them before it deletes a role.
-pub fn list_instance_profiles(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    edit.identity(IdentityKind::Role, form.need("RoleName")?)?;
-    document(|xml| {
+/// Returns an empty list, because Bulkhead has no instance profiles. Terraform requests them before it deletes a role.
+pub fn list_instance_profiles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+    edit.identity(IdentityKind::Role, form.required("RoleName")?)?;
+    xml_result(|xml| {
         xml.group("InstanceProfiles", |_| {});
         write::page_end(xml, None);
     })
 }
 
-pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
+pub fn assume(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
     let name = form.role_in_arn()?;
-    let session = form.need("RoleSessionName")?;
+    let session_name = form.required("RoleSessionName")?;
     let role = edit.identity(IdentityKind::Role, name)?;
     let seconds = form.seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
-    let is_chained = matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Session { .. }));
+    let is_chained = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Session { .. }));
+
     if is_chained && seconds > CHAINED_SESSION_SECONDS_MAX {
         let message = format!(
             "DurationSeconds is {seconds} and must be at most {CHAINED_SESSION_SECONDS_MAX} when roles are chained."
         );
         return Err(IdentityError::Invalid(message).into());
     }
-    let person = form.signing_session.as_ref().and_then(|parent| parent.person.as_deref());
-    let attributes = (form.get("Policy"), None, &form.session);
+
+    let audit_subject = form.signing_session.as_ref().and_then(|parent| parent.person.as_deref());
+    let attributes = (form.get("Policy"), None, &form.new_session_tags);
     let source = form.source_key().map(|key| RoleSource { key, session: form.signing_session.as_deref() });
-    let made = edit.assume_role(name, (session, person), attributes, source, seconds, cell_key)?;
+    let new_session = edit.assume_role(name, (session_name, audit_subject), attributes, source, seconds, cell_key)?;
     let path = role.path;
-    let session = session.to_owned();
-    let signer = Signer::Session { account: edit.account, path, role: role.name, id: Some(role.id), session };
-    document(|xml| {
-        credentials(xml, &made);
+    let session_name = session_name.to_owned();
+    let signer =
+        Signer::Session { account: edit.account, path, role: role.name, id: Some(role.id), session: session_name };
+
+    xml_result(|xml| {
+        write_credentials(xml, &new_session);
         xml.group("AssumedRoleUser", |xml| {
-            xml.maybe("AssumedRoleId", signer.user_id().as_deref());
+            xml.optional_text("AssumedRoleId", signer.user_id().as_deref());
             xml.text("Arn", &signer.arn());
         });
     })
 }
 
-pub fn session(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
+pub fn session(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
     let holder = Holder::Key(form.permanent_key()?.clone());
-    form.reject("Policy")?;
+    form.reject_parameter("Policy")?;
     let session = edit.new_session(holder, session_seconds(form)?, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
-    let made = edit.issue(session, cell_key)?;
-    document(|xml| credentials(xml, &made))
+    let new_session = edit.issue(session, cell_key)?;
+    xml_result(|xml| write_credentials(xml, &new_session))
 }
 
-/// The duration of a session that is requested with an access key. Sessions of the root user are shortened.
+/// Returns the duration of a session that is requested with an access key. For the root user, a valid duration is
+/// capped at `ROOT_SESSION_SECONDS_MAX`.
 pub fn session_seconds(form: &Form) -> Result<u32, OpError> {
-    let asked = form.seconds("DurationSeconds", SESSION_SECONDS_MAX)?;
-    let is_root = matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Root(_)));
-    Ok(if is_root && asked <= USER_SESSION_SECONDS_MAX { asked.min(ROOT_SESSION_SECONDS_MAX) } else { asked })
+    let requested_seconds = form.seconds("DurationSeconds", SESSION_SECONDS_MAX)?;
+    let is_root = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Root(_)));
+    Ok(if is_root && requested_seconds <= USER_SESSION_SECONDS_MAX {
+        requested_seconds.min(ROOT_SESSION_SECONDS_MAX)
+    } else {
+        requested_seconds
+    })
 }
 
-pub fn credentials(xml: &mut Xml, made: &NewSession) {
+pub fn write_credentials(xml: &mut Xml, new_session: &NewSession) {
     xml.group("Credentials", |xml| {
-        xml.text("AccessKeyId", made.session.key.as_str());
-        xml.text("SecretAccessKey", &made.secret);
-        xml.text("SessionToken", &made.token);
-        xml.text("Expiration", &document_date(made.session.expires));
+        xml.text("AccessKeyId", new_session.session.key.as_str());
+        xml.text("SecretAccessKey", &new_session.secret);
+        xml.text("SessionToken", &new_session.token);
+        xml.text("Expiration", &document_date(new_session.session.expires));
     });
-    xml.maybe("SourceIdentity", made.session.tags.source_identity.as_deref());
+    xml.optional_text("SourceIdentity", new_session.session.tags.source_identity.as_deref());
 }

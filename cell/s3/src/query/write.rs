@@ -1,4 +1,4 @@
-//! Users, groups, roles, policies and keys as XML.
+//! Writes IAM users, groups, roles, policies and access keys as XML.
 
 use crate::xml::Xml;
 use bulkhead_cell_index::{
@@ -6,7 +6,7 @@ use bulkhead_cell_index::{
     identity::{Identity, IdentityKind, ManagedPolicy, PolicyVersion, UserKey},
     version::Tags,
 };
-use bulkhead_cell_ops::identities::provided;
+use bulkhead_cell_ops::identities::aws_managed;
 use bulkhead_model::{AccessKeyId, AccountId};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -14,11 +14,15 @@ pub fn arn(account: AccountId, kind: &str, path: &str, name: &str) -> String {
     format!("arn:aws:iam::{account}:{kind}{path}{name}")
 }
 
-pub fn policy_arn(account: AccountId, of: &ManagedPolicy) -> String {
-    if provided::is_provided(&of.name) { of.name.clone() } else { arn(account, "policy", &of.path, &of.name) }
+pub fn policy_arn(account: AccountId, managed_policy: &ManagedPolicy) -> String {
+    if aws_managed::is_aws_managed(&managed_policy.name) {
+        managed_policy.name.clone()
+    } else {
+        arn(account, "policy", &managed_policy.path, &managed_policy.name)
+    }
 }
 
-/// The part of an identity's ARN that says what it is.
+/// Returns the resource type in an identity's ARN.
 pub fn kind_name(kind: IdentityKind) -> &'static str {
     match kind {
         IdentityKind::User => "user",
@@ -27,25 +31,28 @@ pub fn kind_name(kind: IdentityKind) -> &'static str {
     }
 }
 
-/// The fields of a user, a group or a role.
-pub fn identity(xml: &mut Xml, account: AccountId, kind: IdentityKind, of: &Identity) {
-    let (name, id) = match kind {
+/// Writes the fields of a user, a group or a role.
+pub fn identity(xml: &mut Xml, account: AccountId, kind: IdentityKind, entity: &Identity) {
+    let (name_element, id_element) = match kind {
         IdentityKind::User => ("UserName", "UserId"),
         IdentityKind::Group => ("GroupName", "GroupId"),
         IdentityKind::Role => ("RoleName", "RoleId"),
     };
-    xml.text("Path", &of.path);
-    xml.text(name, &of.name);
-    xml.text(id, &of.id);
-    xml.text("Arn", &arn(account, kind_name(kind), &of.path, &of.name));
-    xml.text("CreateDate", &document_date(of.created));
-    if let Some(role) = &of.role {
-        xml.text("AssumeRolePolicyDocument", &encoded(&role.trust));
-        xml.maybe("Description", role.description.as_deref());
+
+    xml.text("Path", &entity.path);
+    xml.text(name_element, &entity.name);
+    xml.text(id_element, &entity.id);
+    xml.text("Arn", &arn(account, kind_name(kind), &entity.path, &entity.name));
+    xml.text("CreateDate", &document_date(entity.created));
+
+    if let Some(role) = &entity.role {
+        xml.text("AssumeRolePolicyDocument", &url_encode(&role.trust));
+        xml.optional_text("Description", role.description.as_deref());
         xml.value("MaxSessionDuration", role.session_seconds_max);
     }
-    if !of.tags.is_empty() {
-        tags(xml, &of.tags);
+
+    if !entity.tags.is_empty() {
+        tags(xml, &entity.tags);
     }
 }
 
@@ -56,53 +63,54 @@ pub fn tags(xml: &mut Xml, tags: &Tags) {
     });
 }
 
-/// The fields of a managed policy. `holders` is the number of users, groups and roles that have it.
-pub fn policy(xml: &mut Xml, account: AccountId, of: &ManagedPolicy, holders: usize) {
-    xml.text("PolicyName", provided::short_name(&of.name));
-    xml.text("PolicyId", &of.id);
-    xml.text("Arn", &policy_arn(account, of));
-    xml.text("Path", &of.path);
-    xml.value("DefaultVersionId", format_args!("v{}", of.default));
-    xml.value("AttachmentCount", holders);
+/// Writes the fields of a managed policy. `attachment_count` is the number of users, groups and roles to which it is
+/// attached.
+pub fn policy(xml: &mut Xml, account: AccountId, managed_policy: &ManagedPolicy, attachment_count: usize) {
+    xml.text("PolicyName", aws_managed::short_name(&managed_policy.name));
+    xml.text("PolicyId", &managed_policy.id);
+    xml.text("Arn", &policy_arn(account, managed_policy));
+    xml.text("Path", &managed_policy.path);
+    xml.value("DefaultVersionId", format_args!("v{}", managed_policy.default_version));
+    xml.value("AttachmentCount", attachment_count);
     xml.value("PermissionsBoundaryUsageCount", 0);
     xml.value("IsAttachable", true);
-    xml.maybe("Description", of.description.as_deref());
-    xml.text("CreateDate", &document_date(of.created));
-    xml.text("UpdateDate", &document_date(of.updated));
-    if !of.tags.is_empty() {
-        tags(xml, &of.tags);
+    xml.optional_text("Description", managed_policy.description.as_deref());
+    xml.text("CreateDate", &document_date(managed_policy.created));
+    xml.text("UpdateDate", &document_date(managed_policy.updated));
+    if !managed_policy.tags.is_empty() {
+        tags(xml, &managed_policy.tags);
     }
 }
 
-pub fn version(xml: &mut Xml, of: &PolicyVersion, default: u32, with_document: bool) {
+pub fn version(xml: &mut Xml, policy_version: &PolicyVersion, default_version: u32, with_document: bool) {
     if with_document {
-        xml.text("Document", &encoded(&of.document));
+        xml.text("Document", &url_encode(&policy_version.document));
     }
-    xml.value("VersionId", format_args!("v{}", of.number));
-    xml.value("IsDefaultVersion", of.number == default);
-    xml.text("CreateDate", &document_date(of.created));
+    xml.value("VersionId", format_args!("v{}", policy_version.number));
+    xml.value("IsDefaultVersion", policy_version.number == default_version);
+    xml.text("CreateDate", &document_date(policy_version.created));
 }
 
-/// Clients decode policy documents like text of a URL.
-pub fn encoded(document: &str) -> String {
+/// URL-encodes a policy document, as clients expect.
+pub fn url_encode(document: &str) -> String {
     utf8_percent_encode(document, NON_ALPHANUMERIC).to_string()
 }
 
-/// The fields of an access key without its secret.
-pub fn key(xml: &mut Xml, id: &AccessKeyId, of: &UserKey) {
-    xml.text("UserName", &of.user);
+/// Writes the fields of an access key, without its secret.
+pub fn key(xml: &mut Xml, id: &AccessKeyId, user_key: &UserKey) {
+    xml.text("UserName", &user_key.user);
     xml.text("AccessKeyId", id.as_str());
-    xml.text("Status", if of.is_active { "Active" } else { "Inactive" });
-    xml.text("CreateDate", &document_date(of.created));
+    xml.text("Status", if user_key.is_active { "Active" } else { "Inactive" });
+    xml.text("CreateDate", &document_date(user_key.created));
 }
 
-/// A list: each entry is a `<member>`.
-pub fn members<T>(xml: &mut Xml, name: &str, all: &[T], write: impl Fn(&mut Xml, &T)) {
-    xml.group(name, |xml| all.iter().for_each(|one| xml.group("member", |xml| write(xml, one))));
+/// Writes a list in which each entry is a `<member>`.
+pub fn members<T>(xml: &mut Xml, name: &str, items: &[T], write: impl Fn(&mut Xml, &T)) {
+    xml.group(name, |xml| items.iter().for_each(|item| xml.group("member", |xml| write(xml, item))));
 }
 
-/// The end of a page.
-pub fn page_end(xml: &mut Xml, next: Option<&str>) {
-    xml.value("IsTruncated", next.is_some());
-    xml.maybe("Marker", next);
+/// Writes the pagination elements at the end of a page.
+pub fn page_end(xml: &mut Xml, next_marker: Option<&str>) {
+    xml.value("IsTruncated", next_marker.is_some());
+    xml.optional_text("Marker", next_marker);
 }

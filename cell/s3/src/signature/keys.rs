@@ -1,28 +1,29 @@
 //! Looks up the holder and the secret of an access key.
 //!
-//! The node's own view of the index may be stale, so a key that it does not have is looked up again in a linearizable view before it is refused.
-//! Valid credentials are cached for [`CREDENTIAL_LOOK`]: without that, refusals and small reads would cost a seventh more. The cache keeps secrets
-//! encrypted, since decrypting one takes only two microseconds.
+//! The node's local view of the index may be stale, so a key that is missing there is looked up again in a linearizable
+//! view before it is rejected. Valid credentials are cached for [`CREDENTIAL_CACHE_TTL`]. Without the cache, rejections
+//! and small reads would cost a seventh more. The cache keeps secrets encrypted, since decrypting one takes only two
+//! microseconds.
 
-use super::DerivedKey;
+use super::SigningKeyCache;
 use crate::error::{Code, Error};
 use bulkhead_cell_index::{
-    identity::{Identity as Member, IdentityKind, UserKey},
+    identity::{Identity as StoredIdentity, IdentityKind, UserKey},
     index::IndexHandle,
     record::Credential,
     seal::CellKey,
     view::IndexView,
 };
-use bulkhead_cell_limits::{CREDENTIAL_LOOK, CREDENTIALS_KEPT_MAX};
+use bulkhead_cell_limits::{CREDENTIAL_CACHE_TTL, CREDENTIALS_CACHED_MAX};
 use bulkhead_cell_ops::{
     OpError,
-    caller::OwnPolicies,
+    caller::CallerPolicies,
     identities::{
         self,
         attributes::Attributes,
         sessions::{Holder, Session},
     },
-    policies::ParsedPolicies,
+    policies::PolicyCache,
 };
 use bulkhead_model::{AccessKeyId, AccountId, Timestamp};
 use bulkhead_policy::{Caller, Identity, WebIdentity};
@@ -33,21 +34,21 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// The access keys of the cell.
+/// Looks up and caches the access keys of this cell's accounts.
 pub struct Keys {
     index: IndexHandle,
-    key: CellKey,
-    policies: ParsedPolicies,
-    recent: Mutex<HashMap<AccessKeyId, Seen>>,
+    cell_key: CellKey,
+    policies: PolicyCache,
+    cache: Mutex<HashMap<AccessKeyId, CacheEntry>>,
 }
 
-/// The credentials that a request names.
+/// The credentials that a request presents.
 #[derive(Debug, Clone, Copy)]
-pub struct Named<'r> {
+pub struct RequestCredentials<'r> {
     pub key: &'r str,
-    /// The session token, if they are temporary.
+    /// The session token, if the credentials are temporary.
     pub token: Option<&'r str>,
-    /// The account of the key according to the router. Another cell may serve it.
+    /// The account that owns the key, according to the router. The account may be served by another cell.
     pub account: Option<AccountId>,
 }
 
@@ -55,86 +56,92 @@ pub struct Named<'r> {
 pub struct Signer {
     pub credential: Credential,
     pub identity: Caller,
-    pub policies: OwnPolicies,
-    /// Who has assumed the role with the token of an identity provider.
-    pub web: Option<Arc<WebIdentity>>,
+    pub policies: CallerPolicies,
+    /// The identity that assumed the role with a token from an identity provider.
+    pub web_identity: Option<Arc<WebIdentity>>,
     /// The content of the session token, if the credentials are temporary.
     pub session: Option<Arc<Session>>,
-    pub derived: DerivedKey,
-    /// Whether this use of the key was noted.
-    pub is_noted: AtomicBool,
+    pub derived_key: SigningKeyCache,
+    /// Whether the key's last-used time has been updated since this entry was loaded.
+    pub is_use_recorded: AtomicBool,
 }
 
 impl Signer {
-    fn new(credential: Credential, identity: Caller, policies: OwnPolicies) -> Self {
-        let derived = DerivedKey::default();
-        let is_noted = AtomicBool::default();
-        Self { credential, identity, policies, web: None, session: None, derived, is_noted }
+    fn new(credential: Credential, identity: Caller, policies: CallerPolicies) -> Self {
+        let derived_key = SigningKeyCache::default();
+        let is_use_recorded = AtomicBool::default();
+        Self { credential, identity, policies, web_identity: None, session: None, derived_key, is_use_recorded }
     }
 }
 
 /// A valid credential with its holder, and when it was looked up.
-type Seen = (Instant, Arc<Signer>);
+type CacheEntry = (Instant, Arc<Signer>);
 
 impl Keys {
-    /// `key` decrypts the secrets.
-    pub fn new(index: IndexHandle, key: CellKey, policies: ParsedPolicies) -> Self {
-        Self { index, key, policies, recent: Mutex::default() }
+    /// `cell_key` decrypts the secrets.
+    pub fn new(index: IndexHandle, cell_key: CellKey, policies: PolicyCache) -> Self {
+        Self { index, cell_key, policies, cache: Mutex::default() }
     }
 
-    /// Encrypts and decrypts secrets.
+    /// The key that encrypts and decrypts secrets.
     pub fn cell_key(&self) -> &CellKey {
-        &self.key
+        &self.cell_key
     }
 
-    /// The account of a cached access key.
-    pub fn recent_account(&self, key: &str, now: Instant) -> Option<AccountId> {
-        recent(&self.recent.lock(), &key.parse().ok()?, now).map(|signer| signer.credential.account)
+    /// Returns the account that owns an access key, if the key is in the cache.
+    pub fn cached_account(&self, key: &str, now: Instant) -> Option<AccountId> {
+        cache_get(&self.cache.lock(), &key.parse().ok()?, now).map(|signer| signer.credential.account)
     }
 
-    /// The holder and the secret of credentials. `time` is the wall clock, for temporary ones.
+    /// Returns the holder and the secret of the credentials. `wall_time` is used to check expiry.
     ///
     /// # Errors
-    /// When the key does not exist, has expired or is disabled, or its account is suspended.
+    /// Fails if the key does not exist, has expired or is disabled, or if its account is suspended.
     pub async fn find(
         &self,
-        Named { key, token, account }: Named<'_>,
-        time: Timestamp,
+        RequestCredentials { key, token, account }: RequestCredentials<'_>,
+        wall_time: Timestamp,
         now: Instant,
         deadline: Instant,
     ) -> Result<(Arc<Signer>, String), Error> {
         let key = key.parse::<AccessKeyId>().map_err(|_| Code::InvalidAccessKeyId)?;
         if let Some(token) = token {
-            let opened = match self.open_session(&self.index.local(), &key, token)? {
-                // The node's own view may lack an account that has just arrived.
+            let session_and_secret = match self.open_session(&self.index.local(), &key, token)? {
+                // The node's local view may not yet have an account that has just moved to this cell.
                 None => self.open_session(&self.index.read(deadline).await.map_err(OpError::from)?, &key, token)?,
-                opened => opened,
+                session_and_secret => session_and_secret,
             };
-            let (session, secret) = opened.ok_or(Code::InvalidToken)?;
-            let holder = self.session(&key, session.clone(), time, deadline).await?;
+            let (session, secret) = session_and_secret.ok_or(Code::InvalidToken)?;
+            let holder = self.session_signer(&key, session.clone(), wall_time, deadline).await?;
             return Ok((Arc::new(Signer { session: Some(Arc::new(session)), ..holder }), secret));
         }
-        let kept = recent(&self.recent.lock(), &key, now);
-        let signer = match kept {
+
+        let cached = cache_get(&self.cache.lock(), &key, now);
+        let signer = match cached {
             Some(signer) => signer,
             None => {
-                let before = self.index.local();
-                let Some(found) = self.look_up(&key, deadline).await? else {
+                let view_before_lookup = self.index.local();
+                let Some(loaded_signer) = self.look_up(&key, deadline).await? else {
                     return Err(match account {
-                        Some(account) if !self.serves(account) => Error::new(Code::AccessDenied, OF_ANOTHER_CELL),
+                        Some(account) if !self.serves(account) => {
+                            Error::new(Code::AccessDenied, CROSS_CELL_SIGNATURE_MESSAGE)
+                        }
                         _ => Code::InvalidAccessKeyId.into(),
                     });
                 };
-                let found = Arc::new(found);
-                self.may_ask(&key, found.credential.account, time)?;
-                // A copy may lack revocations.
-                if !before.is_withheld(found.credential.account).map_err(OpError::from)? {
-                    keep(&mut self.recent.lock(), key.clone(), Arc::clone(&found), now);
+
+                let loaded_signer = Arc::new(loaded_signer);
+                self.check_usable(&key, loaded_signer.credential.account, wall_time)?;
+                // Do not cache the key if this cell was not serving the account when the lookup started. Such an
+                // inactive copy of the account may be missing revocations.
+                if !view_before_lookup.is_withheld(loaded_signer.credential.account).map_err(OpError::from)? {
+                    cache_insert(&mut self.cache.lock(), key.clone(), Arc::clone(&loaded_signer), now);
                 }
-                found
+                loaded_signer
             }
         };
-        let secret = self.key.open(&key, &signer.credential).map_err(|error| {
+
+        let secret = self.cell_key.open(&key, &signer.credential).map_err(|error| {
             tracing::error!(access_key = %key, %error, "a stored secret cannot be decrypted");
             Error::from(Code::InternalError)
         })?;
@@ -143,176 +150,198 @@ impl Keys {
 
     /// Whether this cell serves the account.
     fn serves(&self, account: AccountId) -> bool {
-        self.index.local().epoch(account).is_ok_and(|found| found.is_some())
+        self.index.local().epoch(account).is_ok_and(|epoch| epoch.is_some())
     }
 
-    /// Refuses suspended accounts and disabled keys, by the node's own view, which may be slightly stale.
-    fn may_ask(&self, key: &AccessKeyId, account: AccountId, time: Timestamp) -> Result<(), Error> {
+    /// Rejects suspended accounts and disabled keys, using the node's local view, which may be slightly stale.
+    fn check_usable(&self, key: &AccessKeyId, account: AccountId, wall_time: Timestamp) -> Result<(), Error> {
         let view = self.index.local();
         let settings = view.account_settings(account).map_err(OpError::from)?;
-        if settings.suspended && !purges(key, account) {
+        if settings.suspended && !is_purge_key(key, account) {
             return Err(Error::new(Code::AccessDenied, "The account is suspended"));
         }
+
         let user_key = view.user_key(key).map_err(OpError::from)?;
-        let disabled = settings.disabled_keys.contains(key).then_some(DISABLED);
-        let why = disabled.or_else(|| user_key.and_then(|key| why_unusable(&key, time)));
-        why.map_or(Ok(()), |why| Err(Error::new(Code::AccessDenied, why)))
+        let disabled_message = settings.disabled_keys.contains(key).then_some(DISABLED_MESSAGE);
+        let reason = disabled_message.or_else(|| user_key.and_then(|key| unusable_reason(&key, wall_time)));
+        reason.map_or(Ok(()), |reason| Err(Error::new(Code::AccessDenied, reason)))
     }
 
-    /// The session of a token, and the secret of its key. Sessions from before accounts could move are sealed with the cell's key.
+    /// Decrypts a session token, and returns the session and the secret of its key. Sessions issued before accounts
+    /// could move are encrypted with the cell key.
     fn open_session(
         &self,
         view: &IndexView,
         key: &AccessKeyId,
         token: &str,
     ) -> Result<Option<(Session, String)>, OpError> {
-        let open = |sealer: &CellKey| {
-            Session::open(token, sealer)
+        let open = |sealing_key: &CellKey| {
+            Session::open(token, sealing_key)
                 .filter(|session| session.key == *key)
-                .map(|session| (session, sealer.secret_of(key)))
+                .map(|session| (session, sealing_key.user_key_secret(key)))
         };
         let Some(account) = key.account() else { return Ok(None) };
-        Ok(open(&CellKey::new(self.key.of_account(view.reader(), account)?)).or_else(|| open(&self.key)))
+        Ok(open(&CellKey::new(self.cell_key.account_secret(view.reader(), account)?)).or_else(|| open(&self.cell_key)))
     }
 
-    /// The holder of temporary credentials, with the rights that it has now.
-    async fn session(
+    /// Returns the holder of temporary credentials, with the holder's current permissions.
+    async fn session_signer(
         &self,
         key: &AccessKeyId,
         session: Session,
-        time: Timestamp,
+        wall_time: Timestamp,
         deadline: Instant,
     ) -> Result<Signer, Error> {
-        if session.expires <= time {
+        if session.expires <= wall_time {
             return Err(Code::ExpiredToken.into());
         }
+
         let account = session.account;
-        let limit = session.policy.as_deref().map(|policy| self.policies.of_identity(policy)).transpose()?;
-        let found = match &session.holder {
-            Holder::Key(parent) => {
-                let found = self.look_up(parent, deadline).await?;
-                self.may_ask(parent, account, time)?;
-                found
+        let session_policy =
+            session.policy.as_deref().map(|policy| self.policies.identity_policy(policy)).transpose()?;
+        let parent_signer = match &session.holder {
+            Holder::Key(parent_key) => {
+                let parent_signer = self.look_up(parent_key, deadline).await?;
+                self.check_usable(parent_key, account, wall_time)?;
+                parent_signer
             }
-            Holder::Federated { key: parent, name } => {
-                let mut found = self.look_up(parent, deadline).await?;
-                self.may_ask(parent, account, time)?;
-                if let Some(signer) = &mut found {
-                    // The root user needs no policies, but its federated users have only this one.
-                    if signer.identity == Caller::Known(Identity::Root(account)) {
-                        signer.policies.identity = limit.iter().cloned().collect();
+            Holder::Federated { key: parent_key, name } => {
+                let mut parent_signer = self.look_up(parent_key, deadline).await?;
+                self.check_usable(parent_key, account, wall_time)?;
+                if let Some(signer) = &mut parent_signer {
+                    // The root user needs no policies, so its federated users get the session policy as their only
+                    // identity policy.
+                    if signer.identity == Caller::Authenticated(Identity::Root(account)) {
+                        signer.policies.identity = session_policy.iter().cloned().collect();
                     }
-                    signer.identity = Caller::Known(Identity::Federated { account, name: name.clone() });
+                    signer.identity = Caller::Authenticated(Identity::Federated { account, name: name.clone() });
                 }
-                found
+
+                parent_signer
             }
             Holder::Role { name, id, session } => {
-                let found = match self.role(&self.index.local(), account, (name, id), session)? {
-                    // The node's own view may lack a role that was just made.
-                    None => self.role(
+                let signer = match self.role_signer(&self.index.local(), account, (name, id), session)? {
+                    // The node's local view may not have a role that was just created.
+                    None => self.role_signer(
                         &self.index.read(deadline).await.map_err(OpError::from)?,
                         account,
                         (name, id),
                         session,
                     )?,
-                    found => found,
+                    signer => signer,
                 };
-                self.may_ask(key, account, time)?;
-                found
+
+                self.check_usable(key, account, wall_time)?;
+                signer
             }
         };
+
         if session.is_revoked(&self.index.local())? {
             return Err(Code::InvalidToken.into());
         }
-        let issued = Some(session.issued());
-        // Its user or role was deleted.
-        let mut found = found.filter(|signer| signer.credential.account == account).ok_or(Code::InvalidToken)?;
-        found.policies.session = limit;
-        found.web = session.web.map(Arc::new);
-        let attributes = Arc::make_mut(&mut found.policies.attributes);
-        attributes.issued = issued;
+
+        let issued_at = Some(session.issued_at());
+        // If there is no signer, the session's user or role has been deleted.
+        let mut signer =
+            parent_signer.filter(|signer| signer.credential.account == account).ok_or(Code::InvalidToken)?;
+        signer.policies.session = session_policy;
+        signer.web_identity = session.web_identity.map(Arc::new);
+
+        let attributes = Arc::make_mut(&mut signer.policies.attributes);
+        attributes.issued = issued_at;
         attributes.session = session.tags;
-        Ok(found)
+        Ok(signer)
     }
 
-    /// The holder of a session of a role, unless the role is gone or was made anew.
-    fn role(
+    /// Returns the holder of a role session, or `None` if the role has been deleted or re-created.
+    fn role_signer(
         &self,
         view: &IndexView,
         account: AccountId,
         (name, id): (&str, &str),
-        session: &str,
+        session_name: &str,
     ) -> Result<Option<Signer>, OpError> {
         let role = view.identity(account, IdentityKind::Role, name)?.filter(|role| role.id == id);
         let Some(role) = role else { return Ok(None) };
-        let policies = self.policies_of(view, account, &role)?;
+        let policies = self.load_policies(view, account, &role)?;
         let path = role.path;
         let id = Some(role.id);
-        let session = session.to_owned();
-        let identity = Identity::Session { account, path, role: role.name, id, session };
+        let session_name = session_name.to_owned();
+        let identity = Identity::Session { account, path, role: role.name, id, session: session_name };
         let credential = Credential { account, sealed_secret: Vec::new() };
-        Ok(Some(Signer::new(credential, Caller::Known(identity), policies)))
+        Ok(Some(Signer::new(credential, Caller::Authenticated(identity), policies)))
     }
 
-    fn policies_of(&self, view: &IndexView, account: AccountId, of: &Member) -> Result<OwnPolicies, OpError> {
-        let policies = identities::policies_of(view, account, of)?;
+    fn load_policies(
+        &self,
+        view: &IndexView,
+        account: AccountId,
+        stored_identity: &StoredIdentity,
+    ) -> Result<CallerPolicies, OpError> {
+        let policies = identities::effective_policies(view, account, stored_identity)?;
         let identity =
-            policies.iter().map(|policy| self.policies.of_identity(&policy.document)).collect::<Result<_, _>>()?;
-        let attributes = Arc::new(Attributes { tags: of.tags.clone(), ..Attributes::default() });
+            policies.iter().map(|policy| self.policies.identity_policy(&policy.document)).collect::<Result<_, _>>()?;
+        let attributes = Arc::new(Attributes { tags: stored_identity.tags.clone(), ..Attributes::default() });
         let sources = policies.into_iter().map(|policy| policy.source).collect();
-        Ok(OwnPolicies { identity, attributes, sources, ..OwnPolicies::default() })
+        Ok(CallerPolicies { identity, attributes, sources, ..CallerPolicies::default() })
     }
 
     async fn look_up(&self, key: &AccessKeyId, deadline: Instant) -> Result<Option<Signer>, OpError> {
-        if let Some(known) = self.signer(&self.index.local(), key)? {
-            return Ok(Some(known));
+        if let Some(signer) = self.signer_in_view(&self.index.local(), key)? {
+            return Ok(Some(signer));
         }
         let view = self.index.read(deadline).await?;
-        self.signer(&view, key)
+        self.signer_in_view(&view, key)
     }
 
-    fn signer(&self, view: &IndexView, key: &AccessKeyId) -> Result<Option<Signer>, OpError> {
+    fn signer_in_view(&self, view: &IndexView, key: &AccessKeyId) -> Result<Option<Signer>, OpError> {
         let Some(credential) = view.credential(key)? else { return Ok(None) };
         let account = credential.account;
         let Some(UserKey { user, .. }) = view.user_key(key)? else {
-            let identity = Caller::Known(Identity::Root(account));
-            return Ok(Some(Signer::new(credential, identity, OwnPolicies::default())));
+            let identity = Caller::Authenticated(Identity::Root(account));
+            return Ok(Some(Signer::new(credential, identity, CallerPolicies::default())));
         };
+
         let Some(user) = view.identity(account, IdentityKind::User, &user)? else { return Ok(None) };
-        let policies = self.policies_of(view, account, &user)?;
-        let identity = Caller::Known(Identity::User { account, path: user.path, name: user.name, id: user.id });
+        let policies = self.load_policies(view, account, &user)?;
+        let identity = Caller::Authenticated(Identity::User { account, path: user.path, name: user.name, id: user.id });
         Ok(Some(Signer::new(credential, identity, policies)))
     }
 }
 
-/// Other signatures come without a voucher.
-const OF_ANOTHER_CELL: &str = "The access key and the bucket are in different cells. Such requests require Signature Version 4, in the \
- Authorization header or a presigned URL.";
+/// The error message for a request that is signed with a key from another cell and cannot be verified here. The router
+/// can have the key's own cell confirm the caller's identity only for Signature Version 4.
+const CROSS_CELL_SIGNATURE_MESSAGE: &str = "The access key and the bucket are in different cells. Such requests \
+    require Signature Version 4, in the Authorization header or a presigned URL.";
 
-/// Whether the control plane deletes the data of the account with this key. It does so while the account is suspended.
-fn purges(key: &AccessKeyId, account: AccountId) -> bool {
-    *key == AccessKeyId::of_purge(account)
+/// Whether this is the key with which the control plane purges the account's data. The purge runs while the account is
+/// suspended.
+fn is_purge_key(key: &AccessKeyId, account: AccountId) -> bool {
+    *key == AccessKeyId::for_purge(account)
 }
 
-const DISABLED: &str = "The access key is disabled";
+const DISABLED_MESSAGE: &str = "The access key is disabled";
 
-/// Why requests signed with a user's key are refused; `None` if they are not.
-fn why_unusable(key: &UserKey, time: Timestamp) -> Option<&'static str> {
-    let has_expired = key.expires.is_some_and(|expires| expires <= time);
-    if key.is_active { has_expired.then_some("The access key has expired") } else { Some(DISABLED) }
+/// Returns the reason why requests signed with a user's key are rejected, or `None` if the key is usable.
+fn unusable_reason(key: &UserKey, wall_time: Timestamp) -> Option<&'static str> {
+    let has_expired = key.expires.is_some_and(|expires| expires <= wall_time);
+    if key.is_active { has_expired.then_some("The access key has expired") } else { Some(DISABLED_MESSAGE) }
 }
 
-fn recent(kept: &HashMap<AccessKeyId, Seen>, key: &AccessKeyId, now: Instant) -> Option<Arc<Signer>> {
-    kept.get(key).filter(|(seen, _)| now < *seen + CREDENTIAL_LOOK).map(|(_, signer)| Arc::clone(signer))
+fn cache_get(cache: &HashMap<AccessKeyId, CacheEntry>, key: &AccessKeyId, now: Instant) -> Option<Arc<Signer>> {
+    cache
+        .get(key)
+        .filter(|(cached_at, _)| now < *cached_at + CREDENTIAL_CACHE_TTL)
+        .map(|(_, signer)| Arc::clone(signer))
 }
 
 /// Caches a credential. A full cache drops its expired entries; if there are none, the credential is not cached.
-fn keep(kept: &mut HashMap<AccessKeyId, Seen>, key: AccessKeyId, signer: Arc<Signer>, now: Instant) {
-    if kept.len() >= CREDENTIALS_KEPT_MAX {
-        kept.retain(|_, (seen, _)| now < *seen + CREDENTIAL_LOOK);
+fn cache_insert(cache: &mut HashMap<AccessKeyId, CacheEntry>, key: AccessKeyId, signer: Arc<Signer>, now: Instant) {
+    if cache.len() >= CREDENTIALS_CACHED_MAX {
+        cache.retain(|_, (cached_at, _)| now < *cached_at + CREDENTIAL_CACHE_TTL);
     }
-    if kept.len() < CREDENTIALS_KEPT_MAX || kept.contains_key(&key) {
-        kept.insert(key, (now, signer));
+    if cache.len() < CREDENTIALS_CACHED_MAX || cache.contains_key(&key) {
+        cache.insert(key, (now, signer));
     }
 }
 
@@ -321,40 +350,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_refused_once_it_is_disabled_or_has_expired() {
+    fn disabled_or_expired_key_is_rejected() {
         let key = |is_active, expires: Option<u64>| UserKey {
             user: "bob".into(),
             created: Timestamp(1),
             is_active,
             expires: expires.map(Timestamp),
         };
+
         for (key, is_usable) in [
             (key(true, None), true),
             (key(true, Some(6)), true),
             (key(true, Some(5)), false),
             (key(false, None), false),
         ] {
-            assert_eq!(why_unusable(&key, Timestamp(5)).is_none(), is_usable, "{key:?}");
+            assert_eq!(unusable_reason(&key, Timestamp(5)).is_none(), is_usable, "{key:?}");
         }
     }
 
     #[test]
-    fn a_credential_is_looked_up_again_before_long_and_no_more_are_kept_than_there_is_room_for() {
-        let mut kept = HashMap::new();
+    fn credential_cache_expires_and_is_bounded() {
+        let mut cache = HashMap::new();
         let now = bulkhead_service::env::Clock::system().now();
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let credential = Credential { account, sealed_secret: Vec::new() };
-        let identity = Caller::Known(Identity::Root(account));
-        let credential = Arc::new(Signer::new(credential, identity, OwnPolicies::default()));
-        let key = |at: usize| format!("AKIA{at:016}").parse::<AccessKeyId>().expect("a key's form");
-        for at in 0..=CREDENTIALS_KEPT_MAX {
-            keep(&mut kept, key(at), Arc::clone(&credential), now);
+        let identity = Caller::Authenticated(Identity::Root(account));
+        let signer = Arc::new(Signer::new(credential, identity, CallerPolicies::default()));
+        let key = |index: usize| format!("AKIA{index:016}").parse::<AccessKeyId>().expect("valid access key id");
+        for index in 0..=CREDENTIALS_CACHED_MAX {
+            cache_insert(&mut cache, key(index), Arc::clone(&signer), now);
         }
-        assert!(recent(&kept, &key(0), now).is_some());
-        assert!(recent(&kept, &key(CREDENTIALS_KEPT_MAX), now).is_none(), "the cache is unbounded");
-        let later = now + CREDENTIAL_LOOK;
-        assert!(recent(&kept, &key(0), later).is_none(), "a credential never expires");
-        keep(&mut kept, key(CREDENTIALS_KEPT_MAX), credential, later);
-        assert!(recent(&kept, &key(CREDENTIALS_KEPT_MAX), later).is_some(), "expired credentials keep new ones out");
+
+        assert!(cache_get(&cache, &key(0), now).is_some());
+        assert!(cache_get(&cache, &key(CREDENTIALS_CACHED_MAX), now).is_none(), "the cache exceeded its maximum size");
+        let later = now + CREDENTIAL_CACHE_TTL;
+        assert!(cache_get(&cache, &key(0), later).is_none(), "the cached credential should have expired");
+        cache_insert(&mut cache, key(CREDENTIALS_CACHED_MAX), signer, later);
+        assert!(
+            cache_get(&cache, &key(CREDENTIALS_CACHED_MAX), later).is_some(),
+            "an expired entry should have been evicted for the new one"
+        );
     }
 }

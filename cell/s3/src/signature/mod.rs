@@ -1,12 +1,13 @@
 //! Verifies the signature of a request: version 4 in a header or in the query, version 2 in the query only.
 //!
-//! [`RequestSignature::read`] parses the signature, [`RequestSignature::check_time`] checks its date, and [`RequestSignature::verify`] compares it. Only the last needs the secret.
+//! [`RequestSignature::read`] parses the signature, [`RequestSignature::check_time`] checks its date, and
+//! [`RequestSignature::verify`] compares it with the expected value. Only the last step needs the secret.
 
 pub mod keys;
 mod v2;
 mod v4;
 
-pub use v4::{DerivedKey, Scope, SigningKey};
+pub use v4::{Scope, SigningKey, SigningKeyCache};
 
 use super::{
     error::{Code, Error},
@@ -31,37 +32,38 @@ pub struct RequestSignature {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Version {
-    /// The end of its validity, in seconds since 1970.
-    Two { expires: String },
-    Four {
+    /// `expires` is the expiry time in seconds since 1970.
+    SigV2 { expires: String },
+    SigV4 {
         scope: Scope,
         date: Timestamp,
         signed_headers: Vec<String>,
         /// Seconds of validity; only for a signature in the query.
-        valid: Option<u64>,
+        valid_seconds: Option<u64>,
     },
-    /// The signature of a form's policy, which says how long it is valid. Without a scope it has version 2.
+    /// The signature of the policy in a browser POST upload form. The policy itself contains the expiry time. `scope`
+    /// is `None` for a version 2 signature.
     Form { scope: Option<(Scope, Timestamp)>, policy: String },
 }
 
 impl RequestSignature {
-    /// Parses the signature of a request; `None` if it is not signed.
+    /// Parses the signature of a request. Returns `None` if the request is not signed.
     ///
     /// # Errors
-    /// The S3 error for the first fault.
+    /// Fails with the S3 error for the first problem found.
     pub fn read(headers: &HeaderMap, query: &Query) -> Result<Option<Self>, Error> {
-        let in_query = ["X-Amz-Signature", "X-Amz-Algorithm"].into_iter().any(|name| query.has(name));
-        let in_query_2 = ["AWSAccessKeyId", "Signature"].into_iter().any(|name| query.has(name));
-        let in_header = headers.get(header::AUTHORIZATION);
-        match (in_header, in_query, in_query_2) {
+        let has_v4_query = ["X-Amz-Signature", "X-Amz-Algorithm"].into_iter().any(|name| query.has(name));
+        let has_v2_query = ["AWSAccessKeyId", "Signature"].into_iter().any(|name| query.has(name));
+        let authorization = headers.get(header::AUTHORIZATION);
+        match (authorization, has_v4_query, has_v2_query) {
             (None, false, false) => Ok(None),
             (Some(value), false, false) => Self::from_header(value.to_str().unwrap_or_default(), headers).map(Some),
             (None, true, false) => Self::from_query(query, headers).map(Some),
-            (None, false, true) => Self::from_query_2(query).map(Some),
+            (None, false, true) => Self::from_query_v2(query).map(Some),
             _ => Err(Error::new(
                 Code::InvalidArgument,
-                "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string parameter \
-                 or the Authorization header should be specified",
+                "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string \
+                 parameter or the Authorization header should be specified",
             )),
         }
     }
@@ -76,58 +78,72 @@ impl RequestSignature {
                 Error::new(Code::InvalidArgument, "Unsupported Authorization Type")
             });
         };
+
         let field = |name: &str| {
             let mut fields = fields.split(',').filter_map(|field| field.trim().split_once('='));
-            fields.find(|(found, _)| *found == name).map(|(_, value)| value).ok_or(Code::AuthorizationHeaderMalformed)
+            fields
+                .find(|(field_name, _)| *field_name == name)
+                .map(|(_, value)| value)
+                .ok_or(Code::AuthorizationHeaderMalformed)
         };
+
         let scope = Scope::parse(field("Credential")?).ok_or(Code::AuthorizationHeaderMalformed)?;
-        let said = |name| headers.get(name).and_then(|value| value.to_str().ok());
-        let date = said("x-amz-date").or(said("date"));
+        let header_text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+        let date = header_text("x-amz-date").or(header_text("date"));
         let date = date.and_then(|text| parse_basic(text).or_else(|| parse_http(text))).ok_or_else(|| {
             Error::new(Code::AccessDenied, "AWS authentication requires a valid Date or x-amz-date header")
         })?;
         let signed_headers = v4::split_headers(field("SignedHeaders")?);
-        Self::four(scope, date, signed_headers, None, field("Signature")?, headers)
+        Self::new_v4(scope, date, signed_headers, None, field("Signature")?, headers)
     }
 
     fn from_query(query: &Query, headers: &HeaderMap) -> Result<Self, Error> {
-        let bad = |message: String| Error::new(Code::AuthorizationQueryParametersError, message);
+        let invalid_error = |message: String| Error::new(Code::AuthorizationQueryParametersError, message);
         let required = |name: &str| {
-            let missing = || bad(format!("Query-string authentication version 4 needs the parameter {name}."));
-            query.get(name).ok_or_else(missing)
+            let missing_error =
+                || invalid_error(format!("Query-string authentication version 4 needs the parameter {name}."));
+            query.get(name).ok_or_else(missing_error)
         };
+
         if required("X-Amz-Algorithm")? != ALGORITHM {
-            return Err(bad("X-Amz-Algorithm only supports AWS4-HMAC-SHA256".into()));
+            return Err(invalid_error("X-Amz-Algorithm only supports AWS4-HMAC-SHA256".into()));
         }
+
         let scope = Scope::parse(required("X-Amz-Credential")?);
-        let scope = scope.ok_or_else(|| bad("Error parsing the X-Amz-Credential parameter".into()))?;
+        let scope = scope.ok_or_else(|| invalid_error("Error parsing the X-Amz-Credential parameter".into()))?;
         let date = parse_basic(required("X-Amz-Date")?);
-        let date =
-            date.ok_or_else(|| bad("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"".into()))?;
-        let valid = match required("X-Amz-Expires")?.parse::<i64>() {
-            Err(_) => return Err(bad("X-Amz-Expires should be a number".into())),
-            Ok(seconds) if seconds < 1 => return Err(bad("X-Amz-Expires must be positive".into())),
+        let date = date.ok_or_else(|| {
+            invalid_error("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"".into())
+        })?;
+
+        let valid_seconds = match required("X-Amz-Expires")?.parse::<i64>() {
+            Err(_) => return Err(invalid_error("X-Amz-Expires should be a number".into())),
+            Ok(seconds) if seconds < 1 => return Err(invalid_error("X-Amz-Expires must be positive".into())),
             Ok(seconds) if seconds > PRESIGN_SECONDS_MAX => {
                 let max = PRESIGN_SECONDS_MAX;
-                return Err(bad(format!(
-                    "X-Amz-Expires must be less than a week (in seconds); that is, the given X-Amz-Expires must be less than {max} seconds"
+                return Err(invalid_error(format!(
+                    "X-Amz-Expires must be less than a week (in seconds); that is, the given X-Amz-Expires must be \
+                     less than {max} seconds"
                 )));
             }
             Ok(seconds) => seconds.unsigned_abs(),
         };
+
         let signed_headers = v4::split_headers(required("X-Amz-SignedHeaders")?);
-        Self::four(scope, date, signed_headers, Some(valid), required("X-Amz-Signature")?, headers)
+        Self::new_v4(scope, date, signed_headers, Some(valid_seconds), required("X-Amz-Signature")?, headers)
     }
 
-    fn four(
+    fn new_v4(
         scope: Scope,
         date: Timestamp,
         signed_headers: Vec<String>,
-        valid: Option<u64>,
+        valid_seconds: Option<u64>,
         signature: &str,
         headers: &HeaderMap,
     ) -> Result<Self, Error> {
-        if !["s3", "sqs", "sns", kms::SERVICE].contains(&scope.service.as_str()) && !query::is_known(&scope.service) {
+        if !["s3", "sqs", "sns", kms::SERVICE].contains(&scope.service.as_str())
+            && !query::is_known_service(&scope.service)
+        {
             return Err(Error::new(
                 Code::AuthorizationHeaderMalformed,
                 format!(
@@ -136,27 +152,30 @@ impl RequestSignature {
                 ),
             ));
         }
-        // Otherwise a signing key, which is made for one day, would be good for ever.
+
+        // The dates must match. Otherwise a signing key that was derived for one day would be valid forever.
         let day = &basic_date(date)[..8];
         if scope.date != day {
-            let code = if valid.is_some() {
+            let code = if valid_seconds.is_some() {
                 Code::AuthorizationQueryParametersError
             } else {
                 Code::AuthorizationHeaderMalformed
             };
+
             let message = format!(
                 "Invalid credential date \"{}\". This date is not the same as X-Amz-Date: \"{day}\".",
                 scope.date
             );
             return Err(Error::new(code, message));
         }
-        all_signed(&signed_headers, headers)?;
+
+        require_signed_headers(&signed_headers, headers)?;
         let access_key = scope.access_key.clone();
-        let version = Version::Four { scope, date, signed_headers, valid };
+        let version = Version::SigV4 { scope, date, signed_headers, valid_seconds };
         Ok(Self { access_key, signature: signature.to_owned(), version })
     }
 
-    fn from_query_2(query: &Query) -> Result<Self, Error> {
+    fn from_query_v2(query: &Query) -> Result<Self, Error> {
         let (Some(key), Some(expires), Some(signature)) =
             (query.get("AWSAccessKeyId"), query.get("Expires"), query.get("Signature"))
         else {
@@ -165,37 +184,42 @@ impl RequestSignature {
                 "Query-string authentication requires the Signature, Expires and AWSAccessKeyId parameters",
             ));
         };
-        let version = Version::Two { expires: expires.to_owned() };
+
+        let version = Version::SigV2 { expires: expires.to_owned() };
         Ok(Self { access_key: key.to_owned(), signature: signature.to_owned(), version })
     }
 
-    /// The signature of a form's policy.
+    /// Parses the signature of the policy in a browser POST upload form.
     ///
     /// # Errors
-    /// `InvalidArgument` when a field for it is missing or malformed.
-    pub fn of_form(form: &Form, policy: &str) -> Result<Self, Error> {
-        let bad = |message: String| Error::new(Code::InvalidArgument, message);
-        let need =
-            |name: &str| form.get(name).ok_or_else(|| bad(format!("Bucket POST must contain a field named '{name}'.")));
+    /// Fails with `InvalidArgument` if a signature field is missing or malformed.
+    pub fn from_form(form: &Form, policy: &str) -> Result<Self, Error> {
+        let invalid_error = |message: String| Error::new(Code::InvalidArgument, message);
+        let required_field = |name: &str| {
+            form.get(name).ok_or_else(|| invalid_error(format!("Bucket POST must contain a field named '{name}'.")))
+        };
         if let (None, Some(key)) = (form.get("x-amz-algorithm"), form.get("awsaccesskeyid")) {
             let access_key = key.to_owned();
-            let signature = need("signature")?.to_owned();
+            let signature = required_field("signature")?.to_owned();
             return Ok(Self {
                 access_key,
                 signature,
                 version: Version::Form { scope: None, policy: policy.to_owned() },
             });
         }
-        if need("x-amz-algorithm")? != ALGORITHM {
-            return Err(bad(format!("x-amz-algorithm must be {ALGORITHM}")));
+
+        if required_field("x-amz-algorithm")? != ALGORITHM {
+            return Err(invalid_error(format!("x-amz-algorithm must be {ALGORITHM}")));
         }
-        let scope = Scope::parse(need("x-amz-credential")?).filter(|scope| scope.service == "s3");
-        let date = parse_basic(need("x-amz-date")?);
-        let signed = scope.zip(date).filter(|(scope, date)| scope.date == basic_date(*date)[..8]);
-        let (scope, date) =
-            signed.ok_or_else(|| bad("The date in x-amz-credential does not match x-amz-date.".into()))?;
+
+        let scope = Scope::parse(required_field("x-amz-credential")?).filter(|scope| scope.service == "s3");
+        let date = parse_basic(required_field("x-amz-date")?);
+        let scope_and_date = scope.zip(date).filter(|(scope, date)| scope.date == basic_date(*date)[..8]);
+        let (scope, date) = scope_and_date
+            .ok_or_else(|| invalid_error("The date in x-amz-credential does not match x-amz-date.".into()))?;
         let access_key = scope.access_key.clone();
-        let signature = need("x-amz-signature")?.to_owned();
+        let signature = required_field("x-amz-signature")?.to_owned();
+
         Ok(Self {
             access_key,
             signature,
@@ -206,126 +230,152 @@ impl RequestSignature {
     /// The service that the request was signed for.
     pub fn service(&self) -> &str {
         match &self.version {
-            Version::Two { .. } | Version::Form { .. } => "s3",
-            Version::Four { scope, .. } => &scope.service,
+            Version::SigV2 { .. } | Version::Form { .. } => "s3",
+            Version::SigV4 { scope, .. } => &scope.service,
         }
     }
 
     /// The credential scope of the signature; `None` for version 2 and forms.
     pub fn scope(&self) -> Option<&Scope> {
         match &self.version {
-            Version::Four { scope, .. } => Some(scope),
-            Version::Two { .. } | Version::Form { .. } => None,
+            Version::SigV4 { scope, .. } => Some(scope),
+            Version::SigV2 { .. } | Version::Form { .. } => None,
         }
     }
 
     /// Whether the signature lists this header among its signed headers.
     pub fn covers(&self, header: &str) -> bool {
         match &self.version {
-            Version::Four { signed_headers, .. } => signed_headers.iter().any(|name| name == header),
-            Version::Two { .. } | Version::Form { .. } => false,
+            Version::SigV4 { signed_headers, .. } => signed_headers.iter().any(|name| name == header),
+            Version::SigV2 { .. } | Version::Form { .. } => false,
         }
     }
 
-    /// Checks that the signature has not expired and its date is not in the future, by the cell's clock.
+    /// Checks, using the cell's clock, that the signature has not expired and that its date is not in the future.
     ///
     /// # Errors
-    /// `AccessDenied` or `RequestTimeTooSkewed`
+    /// Fails with `AccessDenied` or `RequestTimeTooSkewed`.
     pub fn check_time(&self, now: Timestamp) -> Result<(), Error> {
         let now = now.seconds();
-        let skew = u64::from(CLOCK_SKEW_SECONDS_MAX);
-        let expired = || Error::new(Code::AccessDenied, "Request has expired");
+        let max_skew_seconds = u64::from(CLOCK_SKEW_SECONDS_MAX);
+        let expired_error = || Error::new(Code::AccessDenied, "Request has expired");
         match &self.version {
-            Version::Two { expires } => match expires.parse::<u64>() {
+            Version::SigV2 { expires } => match expires.parse::<u64>() {
                 Ok(expires) if now <= expires => Ok(()),
-                Ok(_) => Err(expired()),
+                Ok(_) => Err(expired_error()),
                 Err(_) => Err(Error::new(Code::AccessDenied, "Invalid date (should be seconds since epoch)")),
             },
-            // Its policy is checked when the signature is verified.
+            // A form's expiry is checked later, as part of its policy.
             Version::Form { .. } => Ok(()),
-            Version::Four { date, valid: None, .. } if now.abs_diff(date.seconds()) <= skew => Ok(()),
-            Version::Four { date, valid: Some(valid), .. } if now + skew >= date.seconds() => {
-                if now <= date.seconds() + valid { Ok(()) } else { Err(expired()) }
+            Version::SigV4 { date, valid_seconds: None, .. } if now.abs_diff(date.seconds()) <= max_skew_seconds => {
+                Ok(())
             }
-            Version::Four { .. } => Err(Code::RequestTimeTooSkewed.into()),
+            Version::SigV4 { date, valid_seconds: Some(valid_seconds), .. }
+                if now + max_skew_seconds >= date.seconds() =>
+            {
+                if now <= date.seconds() + valid_seconds {
+                    Ok(())
+                } else {
+                    Err(expired_error())
+                }
+            }
+            Version::SigV4 { .. } => Err(Code::RequestTimeTooSkewed.into()),
         }
     }
 
-    /// Verifies the signature with `secret`, to which `known` belongs. Returns the key for the signatures of the body's chunks; `None` for version 2.
+    /// Verifies the signature with `secret`. `derived_key` must be the cache for that secret. Returns the key for the
+    /// signatures of the body's chunks, or `None` for version 2.
     ///
     /// # Errors
-    /// `SignatureDoesNotMatch`, and `InvalidRequest` when the request has no `x-amz-content-sha256`.
-    pub fn verify(&self, secret: &str, known: &DerivedKey, head: &Head) -> Result<Option<SigningKey>, Error> {
+    /// Fails with `SignatureDoesNotMatch`, or with `InvalidRequest` if the request has no `x-amz-content-sha256`.
+    pub fn verify(
+        &self,
+        secret: &str,
+        derived_key: &SigningKeyCache,
+        head: &Head,
+    ) -> Result<Option<SigningKey>, Error> {
         match &self.version {
-            Version::Two { expires } => {
-                let is_right = v2::verify(secret, head, expires, &self.signature);
-                if is_right { Ok(None) } else { Err(Code::SignatureDoesNotMatch.into()) }
+            Version::SigV2 { expires } => {
+                let is_valid = v2::verify(secret, head, expires, &self.signature);
+                if is_valid { Ok(None) } else { Err(Code::SignatureDoesNotMatch.into()) }
             }
             Version::Form { scope, policy } => {
-                let is_right = match scope {
-                    Some((scope, date)) => {
-                        SigningKey::new(known.get(secret, scope), scope, *date).signs(policy, &self.signature)
-                    }
-                    None => v2::signs(secret, policy, &self.signature),
+                let is_valid = match scope {
+                    Some((scope, date)) => SigningKey::new(derived_key.get(secret, scope), scope, *date)
+                        .verify_text(policy, &self.signature),
+                    None => v2::verify_text(secret, policy, &self.signature),
                 };
-                if is_right { Ok(None) } else { Err(Code::SignatureDoesNotMatch.into()) }
+                if is_valid { Ok(None) } else { Err(Code::SignatureDoesNotMatch.into()) }
             }
-            Version::Four { scope, .. } => self.verify_with(known.get(secret, scope), head).map(Some),
+            Version::SigV4 { scope, .. } => self.verify_with(derived_key.get(secret, scope), head).map(Some),
         }
     }
 
-    /// Verifies a signature of version 4 with the signing key of its scope, and returns the key for the signatures of the body's chunks.
+    /// Verifies a version 4 signature with the signing key of its scope, and returns the key for the signatures of the
+    /// body's chunks.
     ///
     /// # Errors
-    /// As [`Self::verify`].
+    /// Fails in the same cases as [`Self::verify`].
     pub fn verify_with(&self, key: [u8; 32], head: &Head) -> Result<SigningKey, Error> {
-        let Version::Four { scope, date, signed_headers, valid } = &self.version else {
+        let Version::SigV4 { scope, date, signed_headers, valid_seconds } = &self.version else {
             return Err(Code::SignatureDoesNotMatch.into());
         };
-        let is_of_s3 = scope.service == "s3";
-        let payload = payload(head, valid.is_some() && is_of_s3, signed_headers)?;
+        let is_s3 = scope.service == "s3";
+        let signed_hash = payload_hash(head, valid_seconds.is_some() && is_s3, signed_headers)?;
         let verify = |method: &str| {
-            v4::verify(SigningKey::new(key, scope, *date), (method, head), signed_headers, payload, &self.signature)
+            v4::verify(SigningKey::new(key, scope, *date), (method, head), signed_headers, signed_hash, &self.signature)
         };
-        // boto3 signs URLs of IAM and STS for POST, and they are fetched with GET. Both do the same.
+
+        // boto3 signs IAM and STS URLs for POST, but they are fetched with GET. Both methods have the same effect.
         verify(head.method.as_str())
-            .or_else(|error| if valid.is_some() && !is_of_s3 { verify("POST") } else { Err(error) })
+            .or_else(|error| if valid_seconds.is_some() && !is_s3 { verify("POST") } else { Err(error) })
     }
 }
 
-/// The payload hash that was signed. The user of a presigned URL may send `x-amz-content-sha256`, which was not known when the URL was signed.
-fn payload<'h>(head: &'h Head, is_in_query: bool, signed_headers: &[String]) -> Result<&'h str, Error> {
-    const NAME: &str = "x-amz-content-sha256";
+/// Returns the payload hash that was signed. For a presigned URL, an unsigned `x-amz-content-sha256` header is ignored,
+/// because the hash was not known when the URL was signed.
+fn payload_hash<'h>(head: &'h Head, is_in_query: bool, signed_headers: &[String]) -> Result<&'h str, Error> {
+    const HASH_HEADER: &str = "x-amz-content-sha256";
     const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
-    let is_signed = head.query.has("X-Amz-Content-Sha256") || signed_headers.iter().any(|name| name == NAME);
+    let is_signed = head.query.has("X-Amz-Content-Sha256") || signed_headers.iter().any(|name| name == HASH_HEADER);
     if is_in_query && !is_signed {
         return Ok(UNSIGNED);
     }
-    let Some(text) = head.text(NAME)? else {
-        return Err(Error::new(Code::InvalidRequest, format!("Missing required header for this request: {NAME}")));
+
+    let Some(text) = head.text(HASH_HEADER)? else {
+        return Err(Error::new(
+            Code::InvalidRequest,
+            format!("Missing required header for this request: {HASH_HEADER}"),
+        ));
     };
+
     let is_hash = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     if is_hash || text == UNSIGNED || text.starts_with("STREAMING-") {
         return Ok(text);
     }
+
     let message = "x-amz-content-sha256 must be UNSIGNED-PAYLOAD, STREAMING-UNSIGNED-PAYLOAD-TRAILER, \
-                   STREAMING-AWS4-HMAC-SHA256-PAYLOAD, STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid sha256 value.";
+        STREAMING-AWS4-HMAC-SHA256-PAYLOAD, STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid sha256 value.";
     Err(Error::new(Code::InvalidArgument, message))
 }
 
 /// The host and every `x-amz-` header must be signed, or a third party could add a header to a request.
-fn all_signed(signed: &[String], headers: &HeaderMap) -> Result<(), Error> {
-    let is_signed = |name: &str| signed.iter().any(|header| header == name);
-    // The payload's hash is part of what is signed, whether or not its header is.
-    let must_be = |name: &&str| name.starts_with("x-amz-") && *name != "x-amz-content-sha256" && !is_signed(name);
-    let mut unsigned: Vec<&str> = headers.keys().map(|name| name.as_str()).filter(must_be).collect();
+fn require_signed_headers(signed_headers: &[String], headers: &HeaderMap) -> Result<(), Error> {
+    let is_signed = |name: &str| signed_headers.iter().any(|header| header == name);
+    // The payload hash is always covered by the signature, even if its header is not listed as signed.
+    let is_unsigned_amz_header =
+        |name: &&str| name.starts_with("x-amz-") && *name != "x-amz-content-sha256" && !is_signed(name);
+    let mut unsigned_headers: Vec<&str> =
+        headers.keys().map(|name| name.as_str()).filter(is_unsigned_amz_header).collect();
     if !is_signed("host") {
-        unsigned.push("host");
+        unsigned_headers.push("host");
     }
-    if unsigned.is_empty() {
+    if unsigned_headers.is_empty() {
         return Ok(());
     }
-    let message = format!("There were headers present in the request which were not signed: {}", unsigned.join(", "));
+
+    let message =
+        format!("There were headers present in the request which were not signed: {}", unsigned_headers.join(", "));
     Err(Error::new(Code::AccessDenied, message))
 }
 

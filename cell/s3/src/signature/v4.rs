@@ -1,11 +1,11 @@
-//! Signature version 4: what is signed, and with which key.
+//! Signature version 4: builds the canonical request and derives the signing key.
 
 use crate::{
     error::{Code, Error},
     head::Head,
 };
 use bulkhead_cell_index::date::basic_date;
-use bulkhead_cell_limits::REGION_BYTES_KEPT_MAX;
+use bulkhead_cell_limits::CACHED_REGION_BYTES_MAX;
 use bulkhead_model::Timestamp;
 use hmac::{Hmac, KeyInit, Mac};
 use http::HeaderMap;
@@ -16,9 +16,9 @@ use sha2::{Digest, Sha256};
 /// The only supported algorithm.
 pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
-/// The characters that canonical text does not encode.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-const PLAIN_IN_PATH: &AsciiSet = &PLAIN.remove(b'/');
+/// The characters that are percent-encoded in the canonical request: all except the unreserved ones.
+const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const PATH_ENCODE_SET: &AsciiSet = &ENCODE_SET.remove(b'/');
 
 /// A credential scope, such as `20260101/us-east-1/s3/aws4_request`, and the access key id in front of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,8 +34,8 @@ impl Scope {
     pub fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split('/').map(str::to_owned);
         let [access_key, date, region, service] = [fields.next()?, fields.next()?, fields.next()?, fields.next()?];
-        let is_whole = fields.next().as_deref() == Some("aws4_request") && fields.next().is_none();
-        is_whole.then_some(Self { access_key, date, region, service })
+        let is_complete = fields.next().as_deref() == Some("aws4_request") && fields.next().is_none();
+        is_complete.then_some(Self { access_key, date, region, service })
     }
 }
 
@@ -46,21 +46,21 @@ pub fn split_headers(value: &str) -> Vec<String> {
     names
 }
 
-/// The last signing key that was derived from a secret. Most requests of a client have the same scope, and deriving the key takes most of the time of
-/// verifying a signature.
+/// Caches the signing key that was last derived from a secret. Most requests of a client have the same scope, and
+/// deriving the key takes most of the time of verifying a signature.
 #[derive(Default)]
-pub struct DerivedKey(Mutex<Option<(Scope, [u8; 32])>>);
+pub struct SigningKeyCache(Mutex<Option<(Scope, [u8; 32])>>);
 
-impl DerivedKey {
-    /// The signing key for a scope. `secret` is the one that this belongs to.
+impl SigningKeyCache {
+    /// Returns the signing key for a scope. `secret` must be the secret that this cache belongs to.
     pub fn get(&self, secret: &str, scope: &Scope) -> [u8; 32] {
-        if scope.region.len() > REGION_BYTES_KEPT_MAX {
+        if scope.region.len() > CACHED_REGION_BYTES_MAX {
             return derive(secret, scope);
         }
-        let known = &mut *self.0.lock();
-        match known {
-            Some((of, key)) if of == scope => *key,
-            _ => known.insert((scope.clone(), derive(secret, scope))).1,
+        let cached = &mut *self.0.lock();
+        match cached {
+            Some((cached_scope, key)) if cached_scope == scope => *key,
+            _ => cached.insert((scope.clone(), derive(secret, scope))).1,
         }
     }
 }
@@ -76,77 +76,84 @@ fn derive(secret: &str, scope: &Scope) -> [u8; 32] {
 #[derive(Clone)]
 pub struct SigningKey {
     key: [u8; 32],
-    /// `x-amz-date` of the request, and its scope.
+    /// The request's `x-amz-date` and credential scope, as they appear in the string to sign.
     context: String,
 }
 
 impl SigningKey {
-    /// `key` was derived for the scope.
+    /// `key` must have been derived for `scope`.
     pub fn new(key: [u8; 32], scope: &Scope, date: Timestamp) -> Self {
         let context = format!("{}\n{}/{}/{}/aws4_request", basic_date(date), scope.date, scope.region, scope.service);
         Self { key, context }
     }
 
-    /// Whether `signature` covers `text` alone, as that of a form's policy does.
-    pub fn signs(&self, text: &str, signature: &str) -> bool {
-        let mut stated = [0; 32];
+    /// Whether `signature` is valid for `text` alone, without the request context. Used for the policy of a form.
+    pub fn verify_text(&self, text: &str, signature: &str) -> bool {
+        let mut decoded = [0; 32];
         let mac = mac(&self.key).chain_update(text.as_bytes());
-        hex::decode_to_slice(signature, &mut stated).is_ok() && mac.verify_slice(&stated).is_ok()
+        hex::decode_to_slice(signature, &mut decoded).is_ok() && mac.verify_slice(&decoded).is_ok()
     }
 
-    /// Whether `signature` covers `text` and the algorithm name `what`.
-    pub fn verify(&self, what: &str, text: &str, signature: &str) -> bool {
+    /// Whether `signature` is valid for `algorithm`, the request context and `text`.
+    pub fn verify(&self, algorithm: &str, text: &str, signature: &str) -> bool {
         let mut mac = mac(&self.key);
-        for part in [what, "\n", &self.context, "\n", text] {
+        for part in [algorithm, "\n", &self.context, "\n", text] {
             mac.update(part.as_bytes());
         }
-        let mut stated = [0; 32];
-        hex::decode_to_slice(signature, &mut stated).is_ok() && mac.verify_slice(&stated).is_ok()
+        let mut decoded = [0; 32];
+        hex::decode_to_slice(signature, &mut decoded).is_ok() && mac.verify_slice(&decoded).is_ok()
     }
 }
 
-/// Verifies the signature of a request with this method, and returns the key.
+/// Verifies the signature of a request for the given method, and returns the key.
 ///
 /// # Errors
-/// `SignatureDoesNotMatch`
+/// Fails with `SignatureDoesNotMatch` if the signature is not valid.
 pub fn verify(
     key: SigningKey,
     (method, head): (&str, &Head),
     signed_headers: &[String],
-    payload: &str,
+    payload_hash: &str,
     signature: &str,
 ) -> Result<SigningKey, Error> {
     let path = head.uri.path();
-    let canonical = percent_encode(&percent_decode_str(path).collect::<Vec<u8>>(), PLAIN_IN_PATH).to_string();
-    let is_right = |path: &str, order| {
-        let request = hex::encode(request((method, head), (path, &query(head, order)), signed_headers, payload));
-        key.verify(ALGORITHM, &request, signature)
+    let canonical_path = percent_encode(&percent_decode_str(path).collect::<Vec<u8>>(), PATH_ENCODE_SET).to_string();
+    let is_valid = |path: &str, order| {
+        let request_hash = hex::encode(canonical_request_hash(
+            (method, head),
+            (path, &canonical_query(head, order)),
+            signed_headers,
+            payload_hash,
+        ));
+        key.verify(ALGORITHM, &request_hash, signature)
     };
+
     // Some clients sign the path as they send it, though it has characters that should be encoded.
-    if is_right(&canonical, ValueOrder::Sorted) || (path != canonical && is_right(path, ValueOrder::Sorted)) {
+    if is_valid(&canonical_path, ValueOrder::Sorted) || (path != canonical_path && is_valid(path, ValueOrder::Sorted)) {
         return Ok(key);
     }
+
     // MinIO's Go client, and therefore `mc watch`, does not sort the values of this repeated parameter.
-    if head.query.has("events") && is_right(&canonical, ValueOrder::AsSent) {
+    if head.query.has("events") && is_valid(&canonical_path, ValueOrder::AsSent) {
         return Ok(key);
     }
     Err(Code::SignatureDoesNotMatch.into())
 }
 
 /// The hash of the canonical request.
-fn request(
+fn canonical_request_hash(
     (method, head): (&str, &Head),
     (path, query): (&str, &str),
     signed_headers: &[String],
-    payload: &str,
+    payload_hash: &str,
 ) -> [u8; 32] {
     let mut hash = Sha256::new();
     let mut add = |parts: &[&[u8]]| parts.iter().for_each(|part| hash.update(part));
     add(&[method.as_bytes(), b"\n", path.as_bytes(), b"\n", query.as_bytes(), b"\n"]);
     for name in signed_headers {
-        add(&[name.as_bytes(), b":", &value(&head.headers, name), b"\n"]);
+        add(&[name.as_bytes(), b":", &canonical_header_value(&head.headers, name), b"\n"]);
     }
-    add(&[b"\n", signed_headers.join(";").as_bytes(), b"\n", payload.as_bytes()]);
+    add(&[b"\n", signed_headers.join(";").as_bytes(), b"\n", payload_hash.as_bytes()]);
     hash.finalize().into()
 }
 
@@ -158,33 +165,37 @@ enum ValueOrder {
 }
 
 /// The query parameters except the signature, encoded and sorted by name.
-fn query(head: &Head, order: ValueOrder) -> String {
-    let encode = |text: &str| percent_encode(text.as_bytes(), PLAIN).to_string();
-    let signed = head.query.iter().filter(|(name, _)| *name != "X-Amz-Signature");
-    let mut pairs: Vec<(String, String)> = signed.map(|(name, value)| (encode(name), encode(value))).collect();
+fn canonical_query(head: &Head, order: ValueOrder) -> String {
+    let encode = |text: &str| percent_encode(text.as_bytes(), ENCODE_SET).to_string();
+    let signed_parameters = head.query.iter().filter(|(name, _)| *name != "X-Amz-Signature");
+    let mut pairs: Vec<(String, String)> =
+        signed_parameters.map(|(name, value)| (encode(name), encode(value))).collect();
     match order {
         ValueOrder::Sorted => pairs.sort_unstable(),
         ValueOrder::AsSent => pairs.sort_by(|(a, _), (b, _)| a.cmp(b)),
     }
+
     let pairs: Vec<String> = pairs.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
     pairs.join("&")
 }
 
 /// All values of a header, trimmed and with repeated spaces collapsed.
-fn value(headers: &HeaderMap, name: &str) -> Vec<u8> {
-    let mut all = Vec::new();
-    for (at, value) in headers.get_all(name).iter().enumerate() {
-        if at > 0 {
-            all.push(b',');
+fn canonical_header_value(headers: &HeaderMap, name: &str) -> Vec<u8> {
+    let mut joined = Vec::new();
+    for (index, value) in headers.get_all(name).iter().enumerate() {
+        if index > 0 {
+            joined.push(b',');
         }
+
         let mut words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-        all.extend_from_slice(words.next().unwrap_or_default());
+        joined.extend_from_slice(words.next().unwrap_or_default());
         for word in words {
-            all.push(b' ');
-            all.extend_from_slice(word);
+            joined.push(b' ');
+            joined.extend_from_slice(word);
         }
     }
-    all
+
+    joined
 }
 
 fn mac(key: &[u8]) -> Hmac<Sha256> {
@@ -200,20 +211,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stranger_cannot_fill_the_memory_with_the_region_that_it_names() {
-        let known = DerivedKey::default();
-        let scope = Scope { region: "r".repeat(REGION_BYTES_KEPT_MAX + 1), ..Scope::default() };
-        assert_eq!(known.get("secret", &scope), derive("secret", &scope));
-        assert!(known.0.lock().is_none());
+    fn key_for_oversized_region_is_not_cached() {
+        let cache = SigningKeyCache::default();
+        let scope = Scope { region: "r".repeat(CACHED_REGION_BYTES_MAX + 1), ..Scope::default() };
+        assert_eq!(cache.get("secret", &scope), derive("secret", &scope));
+        assert!(cache.0.lock().is_none());
     }
 
     #[test]
-    fn a_key_that_was_derived_for_one_scope_signs_nothing_in_another() {
-        let known = DerivedKey::default();
+    fn cached_key_is_not_reused_for_another_scope() {
+        let cache = SigningKeyCache::default();
         for scope in ["k/20130524/us-east-1/s3/aws4_request", "k/20130525/us-east-1/s3/aws4_request"] {
             let scope = Scope::parse(scope).expect("a scope");
             for _ in 0..2 {
-                assert_eq!(known.get("secret", &scope), derive("secret", &scope), "{scope:?}");
+                assert_eq!(cache.get("secret", &scope), derive("secret", &scope), "{scope:?}");
             }
         }
     }

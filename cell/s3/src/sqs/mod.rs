@@ -1,24 +1,24 @@
 //! SQS over HTTP, in its JSON protocol and its query protocol.
 //!
-//! [`request`] parses both into one type. [`queues`] and [`messages`] execute that with [`bulkhead_cell_ops::sqs`] and build the result as JSON, which
-//! [`response`] converts to XML for the query protocol.
+//! [`request`] parses both protocols into one request type. [`queues`] and [`messages`] execute the request with
+//! [`bulkhead_cell_ops::sqs`] and build the result as JSON, which [`response`] converts to XML for the query protocol.
 
 mod messages;
 mod queues;
 mod request;
 mod response;
 
-pub use response::refusal;
+pub use response::error_reply;
 
-use super::{answer::Answer, changes::Subject, context::Context, error::Error, parameters::Parameters};
+use super::{changes::Subject, context::Context, error::Error, parameters::Parameters, reply::Reply};
 use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
 use bulkhead_cell_ops::sqs::Sqs;
 use bulkhead_model::headers;
 use bulkhead_s3::messaging::json_action;
 use request::{Operation, Request};
 
-/// Executes the action that the request names.
-pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
+/// Executes the action that the request specifies.
+pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     let (action, parameters) = match json_action(&cx.head.headers) {
         Some(action) => (action.to_owned(), Parameters::from_json(&cx.document)?),
         None => {
@@ -26,23 +26,26 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
             (parameters.text("Action")?.unwrap_or_default(), parameters)
         }
     };
+
     let caller = cx.caller()?;
     let Request { target: (kind, target), operation } =
         Request::parse(&action, parameters, cx.head.uri.path(), caller.account)?;
     if matches!(operation, Operation::Queues(_)) && !action.starts_with("Get") && !action.starts_with("List") {
-        let names = format!("{kind}={target}").chars().take(LOGGED_TEXT_MAX).collect();
-        cx.subject = Subject::Identities { action: action.clone(), names };
+        let journaled_parameters = format!("{kind}={target}").chars().take(LOGGED_TEXT_MAX).collect();
+        cx.subject = Subject::Identities { action: action.clone(), resource_names: journaled_parameters };
     }
+
     let permission = format!("sqs:{}", action.trim_end_matches("Batch"));
     let sqs = Sqs::new(cx.cell(), &caller, &permission).await?;
     let result = match operation {
         Operation::Messages(operation) => messages::run(&sqs, &target, operation, cx.waited).await?,
         Operation::Queues(operation) => {
             let scheme = if cx.head.headers.contains_key(headers::TLS) { "https" } else { "http" };
-            let base = format!("{scheme}://{}/{}", cx.head.text("host")?.unwrap_or_default(), caller.account);
-            Box::pin(queues::run(&sqs, &target, operation, &base)).await?
+            let base_url = format!("{scheme}://{}/{}", cx.head.text("host")?.unwrap_or_default(), caller.account);
+            Box::pin(queues::run(&sqs, &target, operation, &base_url)).await?
         }
     };
+
     Ok(response::success(&action, &result, &cx.head, &cx.id.to_string()))
 }
 
@@ -61,7 +64,7 @@ pub fn fuzz(input: &[u8]) {
             {
                 assert!(
                     content.body.chars().all(crate::xml::is_allowed),
-                    "the query protocol cannot return the message"
+                    "an accepted message has a character that XML does not allow"
                 );
             }
         }

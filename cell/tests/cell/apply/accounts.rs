@@ -1,15 +1,15 @@
-//! Accounts, access keys and routing epochs.
+//! Tests the index commands for accounts, access keys, quotas and routing epochs.
 
 use super::put_small;
 use bulkhead_cell_index::{
-    command::{CapacityDimension, Command, Envelope, Refusal, SetAccount},
+    command::{CapacityDimension, Command, Envelope, Rejection, SetAccount},
     record::{Account, Credential, LimitsRecord, Settings},
-    testing::{World, account, create_bucket, delete_bucket, put_account},
+    testing::{TestIndex, account, create_bucket, delete_bucket, put_account},
 };
 use bulkhead_cell_limits::KEYS_PER_ACCOUNT_MAX;
 use bulkhead_model::{
     AccessKeyId, AccountLimits, Epoch,
-    api::control_plane::{Figures, Quota},
+    api::control_plane::{Quota, Stats},
     blueprint::Capacity,
 };
 
@@ -22,102 +22,113 @@ fn put_key(n: u64, owner: u64) -> Command {
 }
 
 #[test]
-fn an_account_beyond_capacity_is_refused_and_a_known_one_is_not() {
-    let mut world = World::with(Capacity::holding(1, 1, 2));
-    let full = Refusal::CellFull { what: CapacityDimension::Accounts, used: 2, max: 2 };
-    assert_eq!(world.refused(put_account(3, 1)), full);
-    world.must(put_account(1, 1));
-    world.must(Command::DeleteAccount { account: account(1) });
-    world.must(put_account(3, 1));
+fn full_cell_rejects_new_accounts_but_updates_existing() {
+    let mut test_index = TestIndex::with_capacity(Capacity::storage_only(1, 1, 2));
+    let expected = Rejection::CellFull { dimension: CapacityDimension::Accounts, used: 2, max: 2 };
+    assert_eq!(test_index.run_rejected(put_account(3, 1)), expected);
+    test_index.run_ok(put_account(1, 1));
+    test_index.run_ok(Command::DeleteAccount { account: account(1) });
+    test_index.run_ok(put_account(3, 1));
 }
 
 #[test]
-fn an_account_s_epoch_never_goes_back() {
-    let mut world = World::new();
-    world.must(put_account(1, 5));
-    assert_eq!(world.refused(put_account(1, 4)), Refusal::Moved { current: Epoch(5) });
+fn account_epoch_never_decreases() {
+    let mut test_index = TestIndex::new();
+    test_index.run_ok(put_account(1, 5));
+    assert_eq!(test_index.run_rejected(put_account(1, 4)), Rejection::Moved { current: Epoch(5) });
 }
 
 #[test]
-fn an_account_with_buckets_stays() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    assert_eq!(world.refused(Command::DeleteAccount { account: account(1) }), Refusal::AccountNotEmpty { buckets: 1 });
-    world.must(delete_bucket(bucket, "b"));
-    world.must(Command::DeleteAccount { account: account(1) });
-    world.must(Command::DeleteAccount { account: account(1) });
-    assert_eq!(world.view().account(account(1)).expect("memory"), None);
+fn account_with_buckets_cannot_be_deleted() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    assert_eq!(
+        test_index.run_rejected(Command::DeleteAccount { account: account(1) }),
+        Rejection::AccountNotEmpty { buckets: 1 }
+    );
+
+    test_index.run_ok(delete_bucket(bucket, "b"));
+    test_index.run_ok(Command::DeleteAccount { account: account(1) });
+    test_index.run_ok(Command::DeleteAccount { account: account(1) });
+    assert_eq!(test_index.view().account(account(1)).expect("in-memory read"), None);
 }
 
 #[test]
-fn an_account_takes_its_access_keys_along() {
-    let mut world = World::new();
-    world.must(put_key(1, 1));
-    world.must(put_key(2, 2));
-    world.must(Command::DeleteAccount { account: account(1) });
-    assert_eq!(world.view().credential(&key(1)).expect("memory"), None);
-    assert!(world.view().credential(&key(2)).expect("memory").is_some());
+fn deleting_account_deletes_its_access_keys() {
+    let mut test_index = TestIndex::new();
+    test_index.run_ok(put_key(1, 1));
+    test_index.run_ok(put_key(2, 2));
+    test_index.run_ok(Command::DeleteAccount { account: account(1) });
+    assert_eq!(test_index.view().credential(&key(1)).expect("in-memory read"), None);
+    assert!(test_index.view().credential(&key(2)).expect("in-memory read").is_some());
 }
 
 #[test]
-fn an_access_key_belongs_to_one_account() {
-    let mut world = World::new();
-    world.must(put_key(1, 1));
-    assert_eq!(world.refused(put_key(1, 2)), Refusal::KeyOfAnotherAccount);
-    let theirs = Command::DeleteCredential { key: key(1), account: account(2) };
-    assert_eq!(world.refused(theirs), Refusal::KeyOfAnotherAccount);
-    assert_eq!(world.refused(put_key(9, 9)), Refusal::NoSuchAccount);
+fn access_key_belongs_to_one_account() {
+    let mut test_index = TestIndex::new();
+    test_index.run_ok(put_key(1, 1));
+    assert_eq!(test_index.run_rejected(put_key(1, 2)), Rejection::KeyOfAnotherAccount);
+
+    let delete_by_other_account = Command::DeleteCredential { key: key(1), account: account(2) };
+    assert_eq!(test_index.run_rejected(delete_by_other_account), Rejection::KeyOfAnotherAccount);
+    assert_eq!(test_index.run_rejected(put_key(9, 9)), Rejection::NoSuchAccount);
     for _ in 0..2 {
-        world.must(Command::DeleteCredential { key: key(1), account: account(1) });
+        test_index.run_ok(Command::DeleteCredential { key: key(1), account: account(1) });
     }
 }
 
 #[test]
-fn an_account_has_a_bounded_number_of_access_keys() {
-    let mut world = World::new();
+fn access_keys_per_account_are_limited() {
+    let mut test_index = TestIndex::new();
     for n in 0..KEYS_PER_ACCOUNT_MAX {
-        world.must(put_key(n, 1));
+        test_index.run_ok(put_key(n, 1));
     }
-    let full = Refusal::TooManyKeys { used: KEYS_PER_ACCOUNT_MAX, max: KEYS_PER_ACCOUNT_MAX };
-    assert_eq!(world.refused(put_key(1_000, 1)), full);
-    world.must(put_key(0, 1));
-    world.must(Command::DeleteCredential { key: key(0), account: account(1) });
-    world.must(put_key(1_000, 1));
+
+    let expected = Rejection::TooManyKeys { used: KEYS_PER_ACCOUNT_MAX, max: KEYS_PER_ACCOUNT_MAX };
+    assert_eq!(test_index.run_rejected(put_key(1_000, 1)), expected);
+    test_index.run_ok(put_key(0, 1));
+    test_index.run_ok(Command::DeleteCredential { key: key(0), account: account(1) });
+    test_index.run_ok(put_key(1_000, 1));
 }
 
 #[test]
-fn a_command_routed_under_another_epoch_does_nothing() {
-    let mut world = World::new();
-    let before = world.view().cell_usage().expect("memory");
+fn command_with_wrong_epoch_has_no_effect() {
+    let mut test_index = TestIndex::new();
+    let before = test_index.view().cell_usage().expect("in-memory read");
     for (account, epoch, current) in [(account(1), 2, Epoch(1)), (account(9), 1, Epoch(0))] {
         let command = create_bucket("b", 1, 1);
-        let routed = Some((account, Epoch(epoch)));
-        let envelope = Envelope { time: world.time, request: None, routed, cause: None, command };
-        assert_eq!(world.apply(&envelope), Err(Refusal::Moved { current }));
+        let routed_epoch = Some((account, Epoch(epoch)));
+        let envelope = Envelope { time: test_index.time, request: None, routed_epoch, cause: None, command };
+        assert_eq!(test_index.apply(&envelope), Err(Rejection::Moved { current }));
     }
-    assert_eq!(world.view().cell_usage().expect("memory"), before);
-    let routed = Some((account(1), Epoch(1)));
-    let envelope = Envelope { time: world.time, request: None, routed, cause: None, command: create_bucket("b", 1, 1) };
-    assert!(world.apply(&envelope).is_ok());
+
+    assert_eq!(test_index.view().cell_usage().expect("in-memory read"), before);
+    let routed_epoch = Some((account(1), Epoch(1)));
+    let envelope =
+        Envelope { time: test_index.time, request: None, routed_epoch, cause: None, command: create_bucket("b", 1, 1) };
+    assert!(test_index.apply(&envelope).is_ok());
 }
 
 #[test]
-fn limits_hold_for_an_account_that_is_here_and_the_latest_change_wins() {
-    let mut world = World::new();
-    let put = |n: u64, version: u64, writes: u64| {
+fn limits_require_account_and_latest_version_wins() {
+    let mut test_index = TestIndex::new();
+    let put_limits = |n: u64, version: u64, writes: u64| {
         let limits = AccountLimits { write_requests: Some(writes), ..AccountLimits::default() };
         Command::PutLimits { account: account(n), limits: LimitsRecord { limits, version } }
     };
-    let writes = |world: &World| world.view().account_limits(account(1)).expect("memory").limits.write_requests;
-    world.must(put_account(1, 1));
-    world.must(put(1, 2, 60));
-    world.must(put(1, 1, 50));
-    assert_eq!(writes(&world), Some(60), "an older change that comes late changes nothing");
-    world.must(put_account(1, 2));
-    assert_eq!(writes(&world), Some(60), "an account that is put again keeps its limits");
-    world.must(Command::DeleteAccount { account: account(1) });
-    assert_eq!(world.refused(put(1, 3, 70)), Refusal::NoSuchAccount);
-    assert_eq!(writes(&world), None);
+
+    let writes = |test_index: &TestIndex| {
+        test_index.view().account_limits(account(1)).expect("in-memory read").limits.write_requests
+    };
+    test_index.run_ok(put_account(1, 1));
+    test_index.run_ok(put_limits(1, 2, 60));
+    test_index.run_ok(put_limits(1, 1, 50));
+    assert_eq!(writes(&test_index), Some(60), "a delayed older version must not replace the limits");
+    test_index.run_ok(put_account(1, 2));
+    assert_eq!(writes(&test_index), Some(60), "putting the account again must keep its limits");
+    test_index.run_ok(Command::DeleteAccount { account: account(1) });
+    assert_eq!(test_index.run_rejected(put_limits(1, 3, 70)), Rejection::NoSuchAccount);
+    assert_eq!(writes(&test_index), None);
 }
 
 fn put_settings(n: u64, settings: Settings) -> Command {
@@ -125,69 +136,76 @@ fn put_settings(n: u64, settings: Settings) -> Command {
 }
 
 #[test]
-fn an_account_gets_exactly_its_quota_and_what_frees_as_much_as_it_takes_has_room() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
+fn quota_is_exact_and_allows_same_size_overwrite() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
     let bytes = Some(10);
     let objects = Some(2);
     let buckets = Some(1);
-    world.must(put_settings(1, Settings { bytes, objects, buckets, version: 1, ..Settings::default() }));
-    put_small(&mut world, bucket, "a", 1, 10);
-    let second = world.small(bucket, "b", 1, 1);
-    let full = Refusal::AccountFull { what: CapacityDimension::Bytes, used: 10, max: 10 };
-    assert_eq!(world.refused(Command::PutObject(second)), full);
-    put_small(&mut world, bucket, "a", 1, 10);
-    assert_eq!(world.refused(create_bucket("c", 1, 2)), Refusal::TooManyBuckets { used: 1, max: 1 });
-    world.bucket("theirs", 2);
+    test_index.run_ok(put_settings(1, Settings { bytes, objects, buckets, version: 1, ..Settings::default() }));
+    put_small(&mut test_index, bucket, "a", 1, 10);
+
+    let second_put = test_index.inline_put(bucket, "b", 1, 1);
+    let expected = Rejection::AccountFull { dimension: CapacityDimension::Bytes, used: 10, max: 10 };
+    assert_eq!(test_index.run_rejected(Command::PutObject(second_put)), expected);
+    put_small(&mut test_index, bucket, "a", 1, 10);
+    assert_eq!(test_index.run_rejected(create_bucket("c", 1, 2)), Rejection::TooManyBuckets { used: 1, max: 1 });
+    test_index.bucket("theirs", 2);
 }
 
 #[test]
-fn what_is_reserved_and_not_held_yet_is_known_and_a_default_quota_reserves_nothing() {
-    let mut world = World::new();
-    let theirs = world.bucket("b", 1);
-    let others = world.bucket("c", 2);
-    for (bucket, n, size) in [(theirs, 1, 10), (others, 2, 30)] {
-        put_small(&mut world, bucket, "a", n, size);
+fn unused_reservation_ignores_accounts_with_default_quota() {
+    let mut test_index = TestIndex::new();
+    let first_bucket = test_index.bucket("b", 1);
+    let second_bucket = test_index.bucket("c", 2);
+    for (bucket, n, size) in [(first_bucket, 1, 10), (second_bucket, 2, 30)] {
+        put_small(&mut test_index, bucket, "a", n, size);
     }
-    let default = Quota { bytes: Some(100), objects: Some(5), buckets: None };
+
+    let default_quota = Quota { bytes: Some(100), objects: Some(5), buckets: None };
     for (version, bytes, objects, expected) in [
         (1, None, None, (0, 0)),
         (2, Some(100), Some(5), (0, 0)),
         (3, Some(50), Some(5), (40, 0)),
         (4, Some(4), Some(9), (0, 8)),
     ] {
-        world.must(put_settings(1, Settings { bytes, objects, version, ..Settings::default() }));
-        let held = world.view().reserved_unused(&default).expect("memory");
-        assert_eq!((held.bytes, held.objects), expected, "{bytes:?} {objects:?}");
+        test_index.run_ok(put_settings(1, Settings { bytes, objects, version, ..Settings::default() }));
+        let unused = test_index.view().reserved_unused(&default_quota).expect("in-memory read");
+        assert_eq!((unused.bytes, unused.objects), expected, "{bytes:?} {objects:?}");
     }
-    // A reservation counts instead of the quota.
+
+    // If the account has an explicit reservation, it is used instead of the quota.
     for (version, reserved, expected) in [(5, (0, 0), (0, 0)), (6, (25, 1), (15, 0))] {
-        let reserved = Some(Figures { bytes: reserved.0, objects: reserved.1, ..Figures::default() });
-        world.must(put_settings(1, Settings { bytes: Some(50), reserved, version, ..Settings::default() }));
-        let held = world.view().reserved_unused(&default).expect("memory");
-        assert_eq!((held.bytes, held.objects), expected, "{reserved:?}");
+        let reserved = Some(Stats { bytes: reserved.0, objects: reserved.1, ..Stats::default() });
+        test_index.run_ok(put_settings(1, Settings { bytes: Some(50), reserved, version, ..Settings::default() }));
+        let unused = test_index.view().reserved_unused(&default_quota).expect("in-memory read");
+        assert_eq!((unused.bytes, unused.objects), expected, "{reserved:?}");
     }
 }
 
 #[test]
-fn settings_hold_for_an_account_that_is_here_and_the_latest_change_wins() {
-    let mut world = World::new();
-    let suspended = |suspended, version| put_settings(1, Settings { suspended, version, ..Settings::default() });
-    world.must(suspended(true, 2));
-    world.must(suspended(false, 1));
-    assert!(world.view().account_settings(account(1)).expect("memory").suspended);
-    assert_eq!(world.refused(put_settings(9, Settings::default())), Refusal::NoSuchAccount);
-    world.must(Command::DeleteAccount { account: account(1) });
-    world.must(put_account(1, 1));
-    assert!(!world.view().account_settings(account(1)).expect("memory").suspended, "they go with the account");
+fn settings_require_account_and_latest_version_wins() {
+    let mut test_index = TestIndex::new();
+    let set_suspended =
+        |set_suspended, version| put_settings(1, Settings { suspended: set_suspended, version, ..Settings::default() });
+    test_index.run_ok(set_suspended(true, 2));
+    test_index.run_ok(set_suspended(false, 1));
+    assert!(test_index.view().account_settings(account(1)).expect("in-memory read").suspended);
+    assert_eq!(test_index.run_rejected(put_settings(9, Settings::default())), Rejection::NoSuchAccount);
+    test_index.run_ok(Command::DeleteAccount { account: account(1) });
+    test_index.run_ok(put_account(1, 1));
+    assert!(
+        !test_index.view().account_settings(account(1)).expect("in-memory read").suspended,
+        "they go with the account"
+    );
 }
 
 #[test]
-fn a_document_is_applied_as_a_whole_and_a_late_one_undoes_nothing() {
-    let document = |version, creates, new_key: u64, deleted_keys| {
+fn set_account_is_atomic_and_stale_version_reverts_nothing() {
+    let set_account = |version, may_create, new_key: u64, deleted_keys| {
         Command::SetAccount(Box::new(SetAccount {
             account: account(3),
-            creates,
+            may_create,
             record: Account { display_name: "n".into(), email: "n@example.org".into(), epoch: Epoch(1) },
             limits: LimitsRecord { version, ..LimitsRecord::default() },
             settings: Settings { bytes: Some(version), version, ..Settings::default() },
@@ -195,27 +213,34 @@ fn a_document_is_applied_as_a_whole_and_a_late_one_undoes_nothing() {
             deleted_keys,
         }))
     };
-    let mut world = World::new();
-    world.must(put_key(1, 1));
-    assert_eq!(world.refused(document(1, true, 1, Vec::new())), Refusal::KeyOfAnotherAccount);
-    assert_eq!(world.refused(document(1, false, 2, Vec::new())), Refusal::NoSuchAccount, "no half of it was made");
-    world.must(document(1, true, 2, Vec::new()));
-    world.must(document(3, false, 3, vec![key(2)]));
-    world.must(document(2, false, 4, Vec::new()));
-    let view = world.view();
+
+    let mut test_index = TestIndex::new();
+    test_index.run_ok(put_key(1, 1));
+    assert_eq!(test_index.run_rejected(set_account(1, true, 1, Vec::new())), Rejection::KeyOfAnotherAccount);
+    assert_eq!(
+        test_index.run_rejected(set_account(1, false, 2, Vec::new())),
+        Rejection::NoSuchAccount,
+        "the rejected command must not have created the account"
+    );
+
+    test_index.run_ok(set_account(1, true, 2, Vec::new()));
+    test_index.run_ok(set_account(3, false, 3, vec![key(2)]));
+    test_index.run_ok(set_account(2, false, 4, Vec::new()));
+
+    let view = test_index.view();
     assert_eq!(view.account_settings(account(3)).expect("readable").bytes, Some(3));
     assert_eq!(view.account_limits(account(3)).expect("readable").version, 3);
     assert_eq!([2, 3, 4].map(|n| view.credential(&key(n)).expect("readable").is_some()), [false, true, true]);
 }
 
 #[test]
-fn a_full_cell_takes_probes_and_counts_nothing_of_them() {
-    let mut world = World::with(Capacity::holding(1, 1, 2));
-    let before = world.view().cell_usage().expect("readable");
-    let probes = bulkhead_model::AccountId::PROBE.value() - bulkhead_model::AccountId::FIRST;
-    world.must(put_account(probes, 1));
-    let bucket = world.bucket("probes", probes);
-    put_small(&mut world, bucket, "key", 1, 100);
-    assert_eq!(world.view().cell_usage().expect("readable"), before);
-    assert_eq!(world.view().reserved_buckets().expect("readable"), [], "no certification clears it away");
+fn full_cell_accepts_probes_without_counting_usage() {
+    let mut test_index = TestIndex::with_capacity(Capacity::storage_only(1, 1, 2));
+    let before = test_index.view().cell_usage().expect("readable");
+    let probe_account = bulkhead_model::AccountId::PROBE.value() - bulkhead_model::AccountId::FIRST;
+    test_index.run_ok(put_account(probe_account, 1));
+    let bucket = test_index.bucket("probes", probe_account);
+    put_small(&mut test_index, bucket, "key", 1, 100);
+    assert_eq!(test_index.view().cell_usage().expect("readable"), before);
+    assert_eq!(test_index.view().reserved_buckets().expect("readable"), [], "no certification clears it away");
 }

@@ -1,121 +1,138 @@
-//! Buckets, the claims on their names, and the rows that deleted buckets leave.
+//! Tests bucket creation and deletion, claims (numbered reservations of bucket names), and the cleanup after a bucket
+//! is deleted.
+//!
+//! Settling a claim reports whether its bucket exists. If it does not, the claim is fenced: it can no longer create the
+//! bucket.
 
 use super::put_small;
 use bulkhead_cell_index::{
     bookkeeping::OutboxMessage,
-    command::{Command, Done, Refusal},
+    command::{Command, CommandResponse, Rejection},
     keys,
-    testing::{World, account, audit, create_bucket, create_upload, delete, delete_bucket, upload, usage},
+    testing::{TestIndex, account, audit, create_bucket, create_upload, delete, delete_bucket, upload, usage},
 };
 use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
 use bulkhead_model::ClaimId;
 
-fn settle(name: &str, claim: u64) -> Command {
+fn settle_claim(name: &str, claim: u64) -> Command {
     Command::SettleClaim { name: name.into(), claim: ClaimId(claim) }
 }
 
 #[test]
-fn a_name_is_taken_once() {
-    let mut world = World::new();
-    world.bucket("b", 1);
-    assert_eq!(world.refused(create_bucket("b", 1, 2)), Refusal::BucketAlreadyOwnedByYou);
-    assert_eq!(world.refused(create_bucket("b", 2, 2)), Refusal::BucketAlreadyExists);
-    assert_eq!(world.refused(create_bucket("c", 9, 2)), Refusal::NoSuchAccount);
+fn duplicate_bucket_name_is_rejected() {
+    let mut test_index = TestIndex::new();
+    test_index.bucket("b", 1);
+    assert_eq!(test_index.run_rejected(create_bucket("b", 1, 2)), Rejection::BucketAlreadyOwnedByYou);
+    assert_eq!(test_index.run_rejected(create_bucket("b", 2, 2)), Rejection::BucketAlreadyExists);
+    assert_eq!(test_index.run_rejected(create_bucket("c", 9, 2)), Rejection::NoSuchAccount);
 }
 
 #[test]
-fn a_bucket_with_objects_stays_and_an_empty_one_leaves_a_message() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    put_small(&mut world, bucket, "k", 1, 3);
-    assert_eq!(world.refused(delete_bucket(bucket, "b")), Refusal::BucketNotEmpty);
-    world.must(delete(bucket, &["k"]));
-    assert_eq!(world.must(delete_bucket(bucket, "b")), Done::BucketDeleted);
-    assert_eq!(world.refused(delete_bucket(bucket, "b")), Refusal::NoSuchBucket);
+fn only_empty_bucket_is_deleted_and_its_name_released() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    put_small(&mut test_index, bucket, "k", 1, 3);
+    assert_eq!(test_index.run_rejected(delete_bucket(bucket, "b")), Rejection::BucketNotEmpty);
+    test_index.run_ok(delete(bucket, &["k"]));
+    assert_eq!(test_index.run_ok(delete_bucket(bucket, "b")), CommandResponse::BucketDeleted);
+    assert_eq!(test_index.run_rejected(delete_bucket(bucket, "b")), Rejection::NoSuchBucket);
+
     let message = OutboxMessage::ReleaseName { name: "b".into(), claim: ClaimId(1) };
-    assert_eq!(world.view().messages(10).expect("memory"), vec![(1, message)]);
+    assert_eq!(test_index.view().outbox_messages(10).expect("in-memory read"), vec![(1, message)]);
     for _ in 0..2 {
-        world.must(Command::OutboxDone { sequence: 1 });
+        test_index.run_ok(Command::AcknowledgeOutbox { sequence: 1 });
     }
-    assert_eq!(world.view().messages(10).expect("memory"), vec![]);
-    audit::audit(&world.store);
+
+    assert_eq!(test_index.view().outbox_messages(10).expect("in-memory read"), vec![]);
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn a_created_again_bucket_shares_nothing_with_its_predecessor() {
-    let mut world = World::new();
-    let first = world.bucket("b", 1);
-    world.must(delete_bucket(first, "b"));
-    let Done::BucketCreated { bucket } = world.must(create_bucket("b", 2, 2)) else { panic!("not created") };
-    assert_ne!(first, bucket);
-    assert_eq!(world.refused(delete_bucket(first, "b")), Refusal::NoSuchBucket);
+fn recreated_bucket_gets_new_id() {
+    let mut test_index = TestIndex::new();
+    let first_bucket = test_index.bucket("b", 1);
+    test_index.run_ok(delete_bucket(first_bucket, "b"));
+    let CommandResponse::BucketCreated { bucket } = test_index.run_ok(create_bucket("b", 2, 2)) else {
+        panic!("not created")
+    };
+    assert_ne!(first_bucket, bucket);
+    assert_eq!(test_index.run_rejected(delete_bucket(first_bucket, "b")), Rejection::NoSuchBucket);
 }
 
 #[test]
-fn a_claim_that_was_settled_as_absent_creates_nothing_for_ever() {
-    let mut world = World::new();
-    assert_eq!(world.must(settle("b", 5)), Done::ClaimSettled { exists: false });
+fn claim_settled_as_absent_is_fenced_permanently() {
+    let mut test_index = TestIndex::new();
+    assert_eq!(test_index.run_ok(settle_claim("b", 5)), CommandResponse::ClaimSettled { exists: false });
     for claim in [4, 5] {
-        assert_eq!(world.refused(create_bucket("b", 1, claim)), Refusal::ClaimFenced);
+        assert_eq!(test_index.run_rejected(create_bucket("b", 1, claim)), Rejection::ClaimFenced);
     }
-    world.must(create_bucket("b", 1, 6));
-    assert_eq!(world.must(settle("b", 6)), Done::ClaimSettled { exists: true });
-    assert_eq!(world.must(settle("b", 5)), Done::ClaimSettled { exists: false });
+    test_index.run_ok(create_bucket("b", 1, 6));
+    assert_eq!(test_index.run_ok(settle_claim("b", 6)), CommandResponse::ClaimSettled { exists: true });
+    assert_eq!(test_index.run_ok(settle_claim("b", 5)), CommandResponse::ClaimSettled { exists: false });
 }
 
 #[test]
-fn an_older_claim_does_not_lower_the_fence() {
-    let mut world = World::new();
-    world.must(settle("b", 5));
-    world.must(settle("b", 3));
-    assert_eq!(world.refused(create_bucket("b", 1, 4)), Refusal::ClaimFenced);
+fn older_claim_does_not_lower_fence() {
+    let mut test_index = TestIndex::new();
+    test_index.run_ok(settle_claim("b", 5));
+    test_index.run_ok(settle_claim("b", 3));
+    assert_eq!(test_index.run_rejected(create_bucket("b", 1, 4)), Rejection::ClaimFenced);
 }
 
 #[test]
-fn the_claim_of_a_deleted_bucket_is_given_up() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    world.must(delete_bucket(bucket, "b"));
-    assert_eq!(world.refused(create_bucket("b", 1, 1)), Refusal::ClaimFenced);
-    assert_eq!(world.must(settle("b", 1)), Done::ClaimSettled { exists: false });
+fn claim_of_deleted_bucket_is_fenced() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    test_index.run_ok(delete_bucket(bucket, "b"));
+    assert_eq!(test_index.run_rejected(create_bucket("b", 1, 1)), Rejection::ClaimFenced);
+    assert_eq!(test_index.run_ok(settle_claim("b", 1)), CommandResponse::ClaimSettled { exists: false });
 }
 
 #[test]
-fn an_account_has_a_bounded_number_of_buckets() {
-    let mut world = World::new();
+fn buckets_per_account_are_limited() {
+    let mut test_index = TestIndex::new();
     let max = bulkhead_cell_limits::BUCKETS_PER_ACCOUNT_MAX;
     for n in 0..max {
-        world.bucket(&format!("b{n}"), 1);
+        test_index.bucket(&format!("b{n}"), 1);
     }
-    assert_eq!(world.refused(create_bucket("one-more", 1, 1)), Refusal::TooManyBuckets { used: max, max });
-    world.bucket("one-more", 2);
+    assert_eq!(test_index.run_rejected(create_bucket("one-more", 1, 1)), Rejection::TooManyBuckets { used: max, max });
+    test_index.bucket("one-more", 2);
 }
 
 #[test]
-fn the_uploads_of_a_deleted_bucket_are_cleared_away_a_few_rows_per_command() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
+fn uploads_of_deleted_bucket_are_removed_incrementally() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
     let rows = 3 * DROPPED_ROWS_PER_COMMAND as u64;
     for n in 0..rows / 2 {
-        world.must(create_upload(bucket, "k", upload(n)));
-        let part = world.part(bucket, "k", upload(n), 1, 1, 10);
-        world.must(part);
+        test_index.run_ok(create_upload(bucket, "k", upload(n)));
+        let part = test_index.part(bucket, "k", upload(n), 1, 1, 10);
+        test_index.run_ok(part);
     }
-    world.must(delete_bucket(bucket, "b"));
-    let totals = world.view().account_totals(account(1)).expect("memory");
+
+    test_index.run_ok(delete_bucket(bucket, "b"));
+    let totals = test_index.view().account_totals(account(1)).expect("in-memory read");
     assert_eq!((totals.usage, totals.uploads), (usage(0, 0), 0));
-    let mut garbage = 0;
+
+    let mut previous_garbage_rows = 0;
     for _ in 0..4 {
-        world.reopen();
-        let now = world.store.len(keys::garbage::FAMILY);
-        assert!(now - garbage <= DROPPED_ROWS_PER_COMMAND);
-        garbage = now;
+        test_index.open_new_epoch();
+        let garbage_rows = test_index.store.len(keys::garbage::FAMILY);
+        assert!(garbage_rows - previous_garbage_rows <= DROPPED_ROWS_PER_COMMAND);
+        previous_garbage_rows = garbage_rows;
     }
-    assert_eq!(garbage as u64, rows / 2);
+
+    assert_eq!(previous_garbage_rows as u64, rows / 2);
     for family in [keys::parts::FAMILY, keys::uploads::FAMILY] {
-        assert!(world.store.is_empty(family), "{}", family.name);
+        assert!(test_index.store.is_empty(family), "{}", family.name);
     }
-    assert_eq!(world.store.len(keys::blobs::FAMILY), garbage, "what was named is released");
-    assert_eq!(keys::meta::cell().get(&world.store).expect("memory").expect("written").dropped, 0);
-    audit::audit(&world.store);
+
+    assert_eq!(
+        test_index.store.len(keys::blobs::FAMILY),
+        previous_garbage_rows,
+        "every part's blob must have been released"
+    );
+
+    assert_eq!(keys::meta::cell().get(&test_index.store).expect("in-memory read").expect("written").deleted_buckets, 0);
+    audit::audit(&test_index.store);
 }

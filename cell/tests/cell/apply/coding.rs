@@ -1,52 +1,60 @@
-//! The phases of erasure coding, and what may be freed in each.
+//! Tests the phases of erasure coding, and which data may be freed in each phase.
+//!
+//! A blob is first stored as full copies. `MarkCoded` records that its shards have been written, and `DropCopies`
+//! allows the copies to be freed.
 
 use super::put_large;
 use bulkhead_cell_index::{
-    bytes::{
-        Bytes,
-        Verdict::{self, Free, Kept, Needed},
-    },
     coding::{
         self,
         CodingCommand::{self, Dequeue, DropCopies, MarkCoded},
-        CodingUsage, Due, Queue,
+        CodingDueTime, CodingUsage, Queue,
     },
     command::Command,
     keys,
+    liveness::{
+        BlobLiveness,
+        Verdict::{self, Free, Kept, Needed},
+    },
     record::{BlobId, BucketId},
-    testing::{MIB, START, World, audit::audit, delete},
+    testing::{MIB, START, TestIndex, audit::audit, delete},
 };
 use bulkhead_model::erasure::{Erasure, Scheme};
 use std::time::Duration;
 
-const GRACE: Duration = Duration::from_secs(60);
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
-fn store(world: &mut World, len: u64) -> (BucketId, BlobId) {
-    let bucket = world.bucket("bucket", 1);
-    let put = world.large(bucket, "k", 1, len);
+fn store_object(test_index: &mut TestIndex, len: u64) -> (BucketId, BlobId) {
+    let bucket = test_index.bucket("bucket", 1);
+    let put = test_index.large_put(bucket, "k", 1, len);
     let blob = put.layout.first_blob().expect("one segment");
-    world.must(Command::PutObject(put));
+    test_index.run_ok(Command::PutObject(put));
     (bucket, blob)
 }
 
-fn run(world: &mut World, command: CodingCommand) {
-    world.must(Command::Coding(command));
-    audit(&world.store);
+fn run_and_audit(test_index: &mut TestIndex, command: CodingCommand) {
+    test_index.run_ok(Command::Coding(command));
+    audit(&test_index.store);
 }
 
-/// The verdicts on copies and shards, and the cell's raw MiB.
-fn state(world: &World, blob: BlobId) -> (Verdict, Verdict, u64) {
-    let verdicts = Bytes::new(world.view(), GRACE).and_then(|bytes| bytes.verdicts(blob)).expect("memory");
-    let usage = coding::usage(&world.store).expect("memory");
+/// Returns the garbage collection verdicts for the blob's copies and shards, and the cell's raw usage in MiB.
+fn verdicts_and_usage(test_index: &TestIndex, blob: BlobId) -> (Verdict, Verdict, u64) {
+    let verdicts = BlobLiveness::new(test_index.view(), GRACE_PERIOD)
+        .and_then(|blob_liveness| blob_liveness.verdicts(blob))
+        .expect("in-memory read");
+    let usage = coding::usage(&test_index.store).expect("in-memory read");
     (verdicts.copies, verdicts.shards, usage.raw_bytes(Scheme::FivePlusFour) / MIB)
 }
 
 #[test]
-fn copies_become_free_only_by_both_commands_in_order_and_then_stay_free() {
-    let mut world = World::coded(Erasure::default());
-    let (_, blob) = store(&mut world, 5 * MIB);
-    let due = START.plus(Duration::from_secs(86_400));
-    assert_eq!(keys::coding::due(blob).get(&world.store).expect("memory"), Some(Due(due)));
+fn copies_are_freed_only_after_mark_coded_then_drop_copies() {
+    let mut test_index = TestIndex::with_erasure(Erasure::default());
+    let (_, blob) = store_object(&mut test_index, 5 * MIB);
+    let due_at = START.plus(Duration::from_secs(86_400));
+    assert_eq!(
+        keys::coding::due_time(blob).get(&test_index.store).expect("in-memory read"),
+        Some(CodingDueTime(due_at))
+    );
     for (command, expected) in [
         (DropCopies(vec![blob]), (Needed, Kept, 15)),
         (MarkCoded(vec![blob, blob]), (Needed, Needed, 24)),
@@ -54,48 +62,51 @@ fn copies_become_free_only_by_both_commands_in_order_and_then_stay_free() {
         (DropCopies(vec![blob, blob]), (Free, Needed, 9)),
         (MarkCoded(vec![blob]), (Free, Needed, 9)),
     ] {
-        world.time = world.time.plus(GRACE);
-        world.reopen();
-        run(&mut world, command.clone());
-        assert_eq!(state(&world, blob), expected, "after {command:?}");
+        test_index.time = test_index.time.plus(GRACE_PERIOD);
+        test_index.open_new_epoch();
+        run_and_audit(&mut test_index, command.clone());
+        assert_eq!(verdicts_and_usage(&test_index, blob), expected, "after {command:?}");
     }
-    let dropped = |world: &World| Queue::Dropped.page(&world.store, Queue::start(), 9).expect("memory");
-    let since = dropped(&world)[0].0;
-    run(&mut world, Dequeue(vec![(since, blob)]));
-    assert_eq!((dropped(&world).len(), state(&world, blob)), (0, (Free, Needed, 9)));
+
+    let dropped_queue =
+        |test_index: &TestIndex| Queue::Dropped.page(&test_index.store, Queue::start(), 9).expect("in-memory read");
+    let dropped_at = dropped_queue(&test_index)[0].0;
+    run_and_audit(&mut test_index, Dequeue(vec![(dropped_at, blob)]));
+    assert_eq!((dropped_queue(&test_index).len(), verdicts_and_usage(&test_index, blob)), (0, (Free, Needed, 9)));
 }
 
 #[test]
-fn a_blob_deleted_in_any_phase_keeps_that_phase_for_readers_and_then_leaves_nothing() {
+fn deleted_blob_keeps_coding_phase_until_grace_period_ends() {
     for (steps, expected) in [(0, (Kept, Kept, 15)), (1, (Kept, Kept, 24)), (2, (Free, Kept, 9))] {
-        let mut world = World::coded(Erasure::default());
-        let (bucket, blob) = store(&mut world, 5 * MIB);
+        let mut test_index = TestIndex::with_erasure(Erasure::default());
+        let (bucket, blob) = store_object(&mut test_index, 5 * MIB);
         let commands = [MarkCoded(vec![blob]), DropCopies(vec![blob])];
-        commands[..steps].iter().for_each(|command| run(&mut world, command.clone()));
-        world.must(delete(bucket, &["k"]));
-        commands.iter().for_each(|command| run(&mut world, command.clone()));
-        assert_eq!(state(&world, blob), expected);
-        assert_eq!(keys::coding::blob(blob).get(&world.store).expect("memory").is_some(), steps > 0);
+        commands[..steps].iter().for_each(|command| run_and_audit(&mut test_index, command.clone()));
+        test_index.run_ok(delete(bucket, &["k"]));
+        commands.iter().for_each(|command| run_and_audit(&mut test_index, command.clone()));
+        assert_eq!(verdicts_and_usage(&test_index, blob), expected);
+        assert_eq!(keys::coding::blob(blob).get(&test_index.store).expect("in-memory read").is_some(), steps > 0);
 
-        world.time = START.plus(GRACE);
-        world.reopen();
-        world.must(Command::ExpireGarbage { rows: vec![(START, blob)] });
-        commands.iter().for_each(|command| run(&mut world, command.clone()));
-        assert_eq!(state(&world, blob), (Free, Free, 0));
-        assert_eq!(coding::usage(&world.store).expect("memory"), CodingUsage::default());
+        test_index.time = START.plus(GRACE_PERIOD);
+        test_index.open_new_epoch();
+        test_index.run_ok(Command::ExpireGarbage { rows: vec![(START, blob)] });
+        commands.iter().for_each(|command| run_and_audit(&mut test_index, command.clone()));
+        assert_eq!(verdicts_and_usage(&test_index, blob), (Free, Free, 0));
+        assert_eq!(coding::usage(&test_index.store).expect("in-memory read"), CodingUsage::default());
     }
 }
 
 #[test]
 fn small_blobs_and_replicated_cells_are_never_coded() {
-    for (mut world, len, is_counted) in [(World::coded(Erasure::default()), MIB - 1, true), (World::new(), MIB, false)]
+    for (mut test_index, len, is_counted) in
+        [(TestIndex::with_erasure(Erasure::default()), MIB - 1, true), (TestIndex::new(), MIB, false)]
     {
-        let (bucket, blob) = store(&mut world, len);
-        run(&mut world, MarkCoded(vec![blob]));
-        run(&mut world, DropCopies(vec![blob]));
-        assert_eq!(state(&world, blob).0, Needed);
-        put_large(&mut world, bucket, "k", 2, len);
-        audit(&world.store);
-        assert_eq!(keys::coding::usage().get(&world.store).expect("memory").is_some(), is_counted);
+        let (bucket, blob) = store_object(&mut test_index, len);
+        run_and_audit(&mut test_index, MarkCoded(vec![blob]));
+        run_and_audit(&mut test_index, DropCopies(vec![blob]));
+        assert_eq!(verdicts_and_usage(&test_index, blob).0, Needed);
+        put_large(&mut test_index, bucket, "k", 2, len);
+        audit(&test_index.store);
+        assert_eq!(keys::coding::usage().get(&test_index.store).expect("in-memory read").is_some(), is_counted);
     }
 }

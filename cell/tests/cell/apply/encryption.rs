@@ -1,17 +1,17 @@
-//! Keys of accounts, root keys, and encrypted objects.
+//! Tests the index commands for account keys, root keys and encrypted objects.
 
 use super::{locked_bucket, put_large};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
-    command::{BucketChange, Command, DeleteObject, Done, ObjectChange, PutObject, Refusal},
+    command::{BucketChange, Command, CommandResponse, DeleteObject, ObjectChange, PutObject, Rejection},
     encryption::{
         AccountKey, AccountKeyId, DefaultEncryption, DefaultKey, EncryptObject, Encryption, KeyCommand, KeyKind,
         RootKeyName, RootKeys,
     },
     keys,
     record::{BlobId, BucketId, Layout, Object},
-    testing::{MIB, World, account, create_upload, delete_bucket, upload},
-    version::{Retention, RetentionMode, VersionName},
+    testing::{MIB, TestIndex, account, create_upload, delete_bucket, upload},
+    version::{ClientVersionId, Retention, RetentionMode},
 };
 use bulkhead_model::Timestamp;
 
@@ -23,159 +23,180 @@ pub fn key(id: u8, wrapped_by: &str) -> AccountKey {
     AccountKey { id: AccountKeyId([id; 8]), root: root(wrapped_by), wrapped: wrapped_by.as_bytes().to_vec().into() }
 }
 
-pub fn create(n: u64, key: AccountKey) -> Command {
+pub fn create_key(n: u64, key: AccountKey) -> Command {
     Command::Key(KeyCommand::Create { account: account(n), key })
 }
 
-pub fn by_key(id: u8) -> Encryption {
+pub fn account_key_encryption(id: u8) -> Encryption {
     Encryption::new(AccountKeyId([id; 8]), KeyKind::Account)
 }
 
-fn stored(world: &World, n: u64) -> Option<AccountKey> {
-    world.view().account_key(account(n)).expect("memory")
+fn stored_key(test_index: &TestIndex, n: u64) -> Option<AccountKey> {
+    test_index.view().account_key(account(n)).expect("in-memory read")
 }
 
-fn encrypted(world: &mut World, bucket: BucketId, id: u8, len: u64) -> PutObject {
-    PutObject { encryption: Some(by_key(id)), ..world.large(bucket, "k", 1, len) }
+fn encrypted_put(test_index: &mut TestIndex, bucket: BucketId, id: u8, len: u64) -> PutObject {
+    PutObject { encryption: Some(account_key_encryption(id)), ..test_index.large_put(bucket, "k", 1, len) }
 }
 
-/// A world whose first account has key 1, and a bucket with object lock.
-fn locking() -> (World, BucketId) {
-    let mut world = World::new();
-    let bucket = locked_bucket(&mut world, "one", 1);
-    world.must(create(1, key(1, "a")));
-    (world, bucket)
+/// Returns an index in which account 1 has key 1 and a bucket with object lock.
+fn index_with_locked_bucket() -> (TestIndex, BucketId) {
+    let mut test_index = TestIndex::new();
+    let bucket = locked_bucket(&mut test_index, "one", 1);
+    test_index.run_ok(create_key(1, key(1, "a")));
+    (test_index, bucket)
 }
 
-fn lock(world: &mut World, bucket: BucketId) -> Timestamp {
-    let retention = Retention::new(RetentionMode::Compliance, Timestamp(world.time.0 + 60_000));
-    let change = ObjectChange::Retention { retention: Some(retention), bypass: false };
-    world.must(Command::ChangeObject { bucket, key: "k".into(), version: None, change });
+fn lock_object(test_index: &mut TestIndex, bucket: BucketId) -> Timestamp {
+    let retention = Retention::new(RetentionMode::Compliance, Timestamp(test_index.time.0 + 60_000));
+    let change = ObjectChange::Retention { retention: Some(retention), bypass_governance: false };
+    test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change });
     retention.until
 }
 
-fn current(world: &World, bucket: BucketId) -> Object {
-    world.view().object(bucket, "k").expect("memory").expect("it was put")
+fn current_object(test_index: &TestIndex, bucket: BucketId) -> Object {
+    test_index.view().object(bucket, "k").expect("in-memory read").expect("it was put")
 }
 
 #[test]
-fn the_key_of_an_account_is_never_replaced_by_another() {
-    let (mut world, _) = locking();
-    world.must(create(1, key(2, "a")));
-    world.must(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(2, "a")), (account(2), key(3, "a"))])));
-    assert_eq!((stored(&world, 1), stored(&world, 2)), (Some(key(1, "a")), None));
-    assert_eq!(world.refused(create(3, key(4, "a"))), Refusal::NoSuchAccount);
+fn account_key_is_never_replaced() {
+    let (mut test_index, _) = index_with_locked_bucket();
+    test_index.run_ok(create_key(1, key(2, "a")));
+    test_index.run_ok(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(2, "a")), (account(2), key(3, "a"))])));
+    assert_eq!((stored_key(&test_index, 1), stored_key(&test_index, 2)), (Some(key(1, "a")), None));
+    assert_eq!(test_index.run_rejected(create_key(3, key(4, "a"))), Rejection::NoSuchAccount);
 }
 
 #[test]
-fn bytes_that_another_key_has_encrypted_are_refused() {
-    let (mut world, bucket) = locking();
-    let keyless = world.bucket("two", 2);
-    for (bucket, id) in [(bucket, 2), (keyless, 1)] {
-        let put = encrypted(&mut world, bucket, id, 5);
-        assert_eq!(world.refused(Command::PutObject(put)), Refusal::KeysChanged);
+fn data_encrypted_with_wrong_key_is_rejected() {
+    let (mut test_index, bucket) = index_with_locked_bucket();
+    let bucket_without_key = test_index.bucket("two", 2);
+    for (bucket, id) in [(bucket, 2), (bucket_without_key, 1)] {
+        let put = encrypted_put(&mut test_index, bucket, id, 5);
+        assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::KeysChanged);
         let mut create = create_upload(bucket, "k", upload(1));
         if let Command::CreateUpload { encryption, .. } = &mut create {
-            *encryption = Some(by_key(id));
+            *encryption = Some(account_key_encryption(id));
         }
-        assert_eq!(world.refused(create), Refusal::KeysChanged);
+        assert_eq!(test_index.run_rejected(create), Rejection::KeysChanged);
     }
 }
 
 #[test]
-fn a_write_that_has_missed_the_buckets_default_key_is_refused() {
-    let (mut world, bucket) = locking();
+fn write_unaware_of_bucket_default_key_is_rejected() {
+    let (mut test_index, bucket) = index_with_locked_bucket();
     let default = Some(DefaultEncryption { key: DefaultKey::Named(None), bucket_key: false });
     let change = BucketChange::Encryption { default, allows_customer_keys: None };
-    let unaware = |world: &mut World| PutObject { assumes_no_default_key: true, ..encrypted(world, bucket, 1, 5) };
-    let before = unaware(&mut world);
-    world.must(Command::PutObject(before));
-    world.must(Command::ChangeBucket { bucket, change });
-    for put in [unaware(&mut world), world.large(bucket, "k", 1, 5)] {
-        assert_eq!(world.refused(Command::PutObject(put)), Refusal::KeysChanged);
+    let put_without_default_key = |test_index: &mut TestIndex| PutObject {
+        assumes_no_default_key: true,
+        ..encrypted_put(test_index, bucket, 1, 5)
+    };
+
+    let put_before_change = put_without_default_key(&mut test_index);
+    test_index.run_ok(Command::PutObject(put_before_change));
+    test_index.run_ok(Command::ChangeBucket { bucket, change });
+    for put in [put_without_default_key(&mut test_index), test_index.large_put(bucket, "k", 1, 5)] {
+        assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::KeysChanged);
     }
-    let asks_for_it = encrypted(&mut world, bucket, 1, 5);
-    world.must(Command::PutObject(asks_for_it));
+
+    let explicitly_encrypted = encrypted_put(&mut test_index, bucket, 1, 5);
+    test_index.run_ok(Command::PutObject(explicitly_encrypted));
 }
 
 #[test]
-fn objects_and_usage_have_plain_lengths_and_blobs_stored_ones() {
-    let (mut world, bucket) = locking();
-    let put = encrypted(&mut world, bucket, 1, 4 * MIB + 1);
+fn usage_counts_plaintext_and_blobs_count_ciphertext() {
+    let (mut test_index, bucket) = index_with_locked_bucket();
+    let put = encrypted_put(&mut test_index, bucket, 1, 4 * MIB + 1);
     let blob = put.layout.first_blob().expect("one segment");
-    world.must(Command::PutObject(put));
-    let usage = world.view().bucket_usage(bucket).expect("memory").expect("it exists");
-    assert_eq!((current(&world, bucket).len, usage.bytes), (4 * MIB + 1, 4 * MIB + 1));
-    let named =
-        BlobState::Named { bucket, key: "k".into(), len: 4 * MIB + 1 + 65 * 16, chunk_bytes: (4 << 20) + 64 * 16 };
-    assert_eq!(keys::blobs::row(blob).get(&world.store).expect("memory"), Some(named));
-    let without_tag = PutObject { encryption: Some(by_key(1)), ..world.small(bucket, "small", 1, 5) };
-    assert_eq!(world.refused(Command::PutObject(without_tag)), Refusal::BadDigest);
+    test_index.run_ok(Command::PutObject(put));
+
+    let usage = test_index.view().bucket_usage(bucket).expect("in-memory read").expect("it exists");
+    assert_eq!((current_object(&test_index, bucket).len, usage.bytes), (4 * MIB + 1, 4 * MIB + 1));
+    let expected_state =
+        BlobState::Referenced { bucket, key: "k".into(), len: 4 * MIB + 1 + 65 * 16, chunk_bytes: (4 << 20) + 64 * 16 };
+    assert_eq!(keys::blobs::row(blob).get(&test_index.store).expect("in-memory read"), Some(expected_state));
+
+    let put_without_auth_tag =
+        PutObject { encryption: Some(account_key_encryption(1)), ..test_index.inline_put(bucket, "small", 1, 5) };
+    assert_eq!(test_index.run_rejected(Command::PutObject(put_without_auth_tag)), Rejection::BadDigest);
 }
 
 #[test]
-fn the_key_goes_with_its_account_but_not_while_a_version_is_locked() {
-    let (mut world, bucket) = locking();
-    let put = encrypted(&mut world, bucket, 1, 5);
-    world.must(Command::PutObject(put));
-    let until = lock(&mut world, bucket);
-    let version = Some(current(&world, bucket).version().name());
+fn account_key_is_deleted_only_after_locks_expire() {
+    let (mut test_index, bucket) = index_with_locked_bucket();
+    let put = encrypted_put(&mut test_index, bucket, 1, 5);
+    test_index.run_ok(Command::PutObject(put));
+
+    let retain_until = lock_object(&mut test_index, bucket);
+    let version = Some(current_object(&test_index, bucket).version().client_version_id());
     let objects = vec![DeleteObject { key: "k".into(), version, ..DeleteObject::default() }];
-    let purge = |world: &mut World| {
-        world.must(Command::DeleteObjects { bucket, objects: objects.clone(), bypass: true });
-        let _ = world.run(delete_bucket(bucket, "one"));
-        world.run(Command::DeleteAccount { account: account(1) })
+    let purge = |test_index: &mut TestIndex| {
+        test_index.run_ok(Command::DeleteObjects { bucket, objects: objects.clone(), bypass_governance: true });
+        let _ = test_index.run(delete_bucket(bucket, "one"));
+        test_index.run(Command::DeleteAccount { account: account(1) })
     };
-    assert_eq!(purge(&mut world), Err(Refusal::AccountNotEmpty { buckets: 1 }));
-    assert_eq!(stored(&world, 1), Some(key(1, "a")));
-    world.time = until;
-    assert_eq!((purge(&mut world), stored(&world, 1)), (Ok(Done::Ok), None));
+
+    assert_eq!(purge(&mut test_index), Err(Rejection::AccountNotEmpty { buckets: 1 }));
+    assert_eq!(stored_key(&test_index, 1), Some(key(1, "a")));
+    test_index.time = retain_until;
+    assert_eq!((purge(&mut test_index), stored_key(&test_index, 1)), (Ok(CommandResponse::Ok), None));
 }
 
 #[test]
-fn a_root_key_is_needed_until_it_is_retired_and_wraps_nothing_new() {
-    let (mut world, _) = locking();
-    let roots = |world: &World| world.view().root_keys().expect("memory").expect("the first key has set it");
-    world.must(Command::Key(KeyCommand::UseRoot(root("b"))));
-    assert_eq!(world.refused(create(2, key(2, "a"))), Refusal::KeysChanged);
-    world.must(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "b"))])));
-    assert_eq!(stored(&world, 1), Some(key(1, "b")));
-    // A leader that was replaced reports the end of a rotation which another one has followed.
-    let earlier = roots(&world).revision;
-    world.must(Command::Key(KeyCommand::UseRoot(root("c"))));
-    assert_eq!(world.refused(Command::Key(KeyCommand::Retire { revision: earlier })), Refusal::KeysChanged);
-    let late = Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "b"))]));
-    assert_eq!(world.refused(late), Refusal::KeysChanged);
-    assert_eq!(roots(&world), RootKeys { current: root("c"), retiring: vec![root("b"), root("a")], revision: 3 });
-    world.must(Command::Key(KeyCommand::Retire { revision: 3 }));
-    assert_eq!(roots(&world).retiring, []);
+fn old_root_key_cannot_wrap_new_keys_and_is_kept_until_retired() {
+    let (mut test_index, _) = index_with_locked_bucket();
+    let roots = |test_index: &TestIndex| {
+        test_index.view().root_keys().expect("in-memory read").expect("the first key has set it")
+    };
+    test_index.run_ok(Command::Key(KeyCommand::UseRoot(root("b"))));
+    assert_eq!(test_index.run_rejected(create_key(2, key(2, "a"))), Rejection::KeysChanged);
+    test_index.run_ok(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "b"))])));
+    assert_eq!(stored_key(&test_index, 1), Some(key(1, "b")));
+
+    // A former leader reports the end of a rotation after a newer rotation has started.
+    let earlier_revision = roots(&test_index).revision;
+    test_index.run_ok(Command::Key(KeyCommand::UseRoot(root("c"))));
+    assert_eq!(
+        test_index.run_rejected(Command::Key(KeyCommand::Retire { revision: earlier_revision })),
+        Rejection::KeysChanged
+    );
+
+    let stale_rewrap = Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "b"))]));
+    assert_eq!(test_index.run_rejected(stale_rewrap), Rejection::KeysChanged);
+    assert_eq!(roots(&test_index), RootKeys { current: root("c"), retiring: vec![root("b"), root("a")], revision: 3 });
+    test_index.run_ok(Command::Key(KeyCommand::Retire { revision: 3 }));
+    assert_eq!(roots(&test_index).retiring, []);
 }
 
 #[test]
-fn an_old_version_is_encrypted_in_place_unless_it_was_replaced() {
-    let (mut world, bucket) = locking();
-    put_large(&mut world, bucket, "k", 1, 5);
-    lock(&mut world, bucket);
-    let before = current(&world, bucket);
-    let version = before.version().name();
-    let replaces = before.layout.first_blob();
-    let encrypt = |world: &mut World, version, replaces, len| {
+fn existing_version_is_encrypted_in_place_unless_replaced() {
+    let (mut test_index, bucket) = index_with_locked_bucket();
+    put_large(&mut test_index, bucket, "k", 1, 5);
+    lock_object(&mut test_index, bucket);
+
+    let before = current_object(&test_index, bucket);
+    let version = before.version().client_version_id();
+    let replaced_blob = before.layout.first_blob();
+    let encrypt = |test_index: &mut TestIndex, version, replaced_blob, len| {
         let key = "k".into();
-        let layout = Layout::Segments(world.segments(len));
-        let encryption = by_key(1);
-        let command = EncryptObject { bucket, key, version, replaces, layout, body: None, encryption };
-        world.run(Command::EncryptObject(Box::new(command)))
+        let layout = Layout::Segments(test_index.new_segments(len));
+        let encryption = account_key_encryption(1);
+        let command = EncryptObject { bucket, key, version, replaces: replaced_blob, layout, body: None, encryption };
+        test_index.run(Command::EncryptObject(Box::new(command)))
     };
-    let other = Some(world.blob());
-    assert_eq!(encrypt(&mut world, version, other, 5), Err(Refusal::NoSuchVersion));
-    assert_eq!(encrypt(&mut world, VersionName::Null, replaces, 5), Err(Refusal::NoSuchVersion));
-    assert_eq!(encrypt(&mut world, version, replaces, 4), Err(Refusal::BadDigest));
-    assert_eq!(current(&world, bucket), before);
-    world.time = Timestamp(world.time.0 + 1);
-    assert_eq!(encrypt(&mut world, version, replaces, 5), Ok(Done::Ok));
-    let after = current(&world, bucket);
-    assert_eq!(after, Object { layout: after.layout.clone(), encryption: Some(by_key(1)), ..before });
-    let state = |blob: Option<BlobId>| keys::blobs::row(blob.expect("a blob")).get(&world.store).expect("memory");
-    assert!(matches!(state(replaces), Some(BlobState::Released { .. })));
-    assert!(matches!(state(after.layout.first_blob()), Some(BlobState::Named { len: 21, .. })));
+
+    let other_blob = Some(test_index.new_blob_id());
+    assert_eq!(encrypt(&mut test_index, version, other_blob, 5), Err(Rejection::NoSuchVersion));
+    assert_eq!(encrypt(&mut test_index, ClientVersionId::Null, replaced_blob, 5), Err(Rejection::NoSuchVersion));
+    assert_eq!(encrypt(&mut test_index, version, replaced_blob, 4), Err(Rejection::BadDigest));
+    assert_eq!(current_object(&test_index, bucket), before);
+    test_index.time = Timestamp(test_index.time.0 + 1);
+    assert_eq!(encrypt(&mut test_index, version, replaced_blob, 5), Ok(CommandResponse::Ok));
+
+    let after = current_object(&test_index, bucket);
+    assert_eq!(after, Object { layout: after.layout.clone(), encryption: Some(account_key_encryption(1)), ..before });
+    let state =
+        |blob: Option<BlobId>| keys::blobs::row(blob.expect("a blob")).get(&test_index.store).expect("in-memory read");
+    assert!(matches!(state(replaced_blob), Some(BlobState::Released { .. })));
+    assert!(matches!(state(after.layout.first_blob()), Some(BlobState::Referenced { len: 21, .. })));
 }

@@ -1,86 +1,103 @@
-//! Upload epochs: which blobs may still be referenced.
+//! Tests upload epochs. A node writes blobs during an epoch, and a blob can be committed only while its epoch is open.
 
 use bulkhead_cell_index::{
-    command::{Command, Done, Refusal},
+    command::{Command, CommandResponse, Rejection},
     record::UploadEpoch,
-    testing::World,
+    testing::TestIndex,
 };
 use bulkhead_cell_limits::EPOCHS_PER_NODE_MAX;
 use bulkhead_model::NodeId;
 
-fn opened(done: &Done) -> UploadEpoch {
-    match done {
-        Done::EpochOpened { epoch } => *epoch,
-        other => panic!("opening an epoch says which, not {other:?}"),
+fn opened_epoch(response: &CommandResponse) -> UploadEpoch {
+    match response {
+        CommandResponse::EpochOpened { epoch } => *epoch,
+        other => panic!("expected EpochOpened, got {other:?}"),
     }
 }
 
-fn rotate(world: &mut World, node: u64, to: UploadEpoch, keep: &[UploadEpoch]) -> UploadEpoch {
-    opened(&world.must(Command::RotateEpoch { node: NodeId(node), to, keep: keep.to_vec() }))
+fn rotate(
+    test_index: &mut TestIndex,
+    node: u64,
+    last_epoch_to_close: UploadEpoch,
+    keep: &[UploadEpoch],
+) -> UploadEpoch {
+    opened_epoch(&test_index.run_ok(Command::RotateEpoch {
+        node: NodeId(node),
+        to: last_epoch_to_close,
+        keep: keep.to_vec(),
+    }))
 }
 
-fn open_now(world: &World) -> Vec<u64> {
-    let open = world.view().open_epochs().expect("memory");
+fn open_epochs(test_index: &TestIndex) -> Vec<u64> {
+    let open = test_index.view().open_epochs().expect("in-memory read");
     open.into_iter().map(|(epoch, _)| epoch.0).collect()
 }
 
 #[test]
-fn a_rotation_keeps_what_is_still_written_under_and_closes_the_rest() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    let first = world.epoch;
-    let slow = world.large(bucket, "slow", 1, 100);
-    let second = rotate(&mut world, 1, first, &[first]);
-    world.epoch = second;
-    let drained = world.large(bucket, "late", 1, 100);
-    let third = rotate(&mut world, 1, second, &[first]);
-    assert_eq!(open_now(&world), [first.0, third.0]);
-    world.must(Command::PutObject(slow));
-    let refusal = world.refused(Command::PutObject(drained));
-    assert!(matches!(refusal, Refusal::EpochClosed { blob } if blob.epoch == second), "{refusal:?}");
+fn rotation_keeps_epochs_in_use_and_closes_the_rest() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    let first_epoch = test_index.epoch;
+    let slow_put = test_index.large_put(bucket, "slow", 1, 100);
+    let second_epoch = rotate(&mut test_index, 1, first_epoch, &[first_epoch]);
+    test_index.epoch = second_epoch;
+
+    let late_put = test_index.large_put(bucket, "late", 1, 100);
+    let third_epoch = rotate(&mut test_index, 1, second_epoch, &[first_epoch]);
+    assert_eq!(open_epochs(&test_index), [first_epoch.0, third_epoch.0]);
+    test_index.run_ok(Command::PutObject(slow_put));
+
+    let rejection = test_index.run_rejected(Command::PutObject(late_put));
+    assert!(matches!(rejection, Rejection::EpochClosed { blob } if blob.epoch == second_epoch), "{rejection:?}");
 }
 
 #[test]
-fn a_late_rotation_does_not_close_what_was_opened_after_it_was_proposed() {
-    let mut world = World::new();
-    let first = world.epoch;
-    let second = rotate(&mut world, 1, first, &[first]);
-    let late = rotate(&mut world, 1, first, &[]);
-    assert_eq!(open_now(&world), [second.0, late.0]);
+fn delayed_rotation_does_not_close_newer_epochs() {
+    let mut test_index = TestIndex::new();
+    let first_epoch = test_index.epoch;
+    let second_epoch = rotate(&mut test_index, 1, first_epoch, &[first_epoch]);
+    let delayed_epoch = rotate(&mut test_index, 1, first_epoch, &[]);
+    assert_eq!(open_epochs(&test_index), [second_epoch.0, delayed_epoch.0]);
 }
 
 #[test]
-fn nodes_close_only_their_own_and_a_new_life_closes_all_of_the_former() {
-    let mut world = World::new();
-    let other = opened(&world.must(Command::OpenEpoch { node: NodeId(2) }));
-    let first = world.epoch;
-    let mine = rotate(&mut world, 1, first, &[first]);
-    rotate(&mut world, 2, mine, &[]);
-    assert_eq!(open_now(&world), [first.0, mine.0, mine.0 + 1], "{other:?} is closed, those of node 1 are not");
-    let reborn = opened(&world.must(Command::OpenEpoch { node: NodeId(1) }));
-    assert_eq!(open_now(&world), [mine.0 + 1, reborn.0]);
+fn node_closes_only_own_epochs_and_restart_closes_all_of_them() {
+    let mut test_index = TestIndex::new();
+    let node_2_epoch = opened_epoch(&test_index.run_ok(Command::OpenEpoch { node: NodeId(2) }));
+    let first_epoch = test_index.epoch;
+    let node_1_epoch = rotate(&mut test_index, 1, first_epoch, &[first_epoch]);
+    rotate(&mut test_index, 2, node_1_epoch, &[]);
+
+    assert_eq!(
+        open_epochs(&test_index),
+        [first_epoch.0, node_1_epoch.0, node_1_epoch.0 + 1],
+        "{node_2_epoch:?} is closed, those of node 1 are not"
+    );
+
+    let epoch_after_restart = opened_epoch(&test_index.run_ok(Command::OpenEpoch { node: NodeId(1) }));
+    assert_eq!(open_epochs(&test_index), [node_1_epoch.0 + 1, epoch_after_restart.0]);
 }
 
 #[test]
-fn an_epoch_can_be_closed_from_outside_and_stays_closed() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    let late = world.large(bucket, "k", 1, 100);
-    let epoch = world.epoch;
+fn explicitly_closed_epoch_stays_closed() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    let late_put = test_index.large_put(bucket, "k", 1, 100);
+    let epoch = test_index.epoch;
     for _ in 0..2 {
-        assert_eq!(world.must(Command::CloseEpochs { epochs: vec![epoch] }), Done::Ok);
+        assert_eq!(test_index.run_ok(Command::CloseEpochs { epochs: vec![epoch] }), CommandResponse::Ok);
     }
-    assert!(matches!(world.refused(Command::PutObject(late)), Refusal::EpochClosed { .. }));
+    assert!(matches!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::EpochClosed { .. }));
 }
 
 #[test]
-fn a_node_never_has_more_epochs_than_allowed() {
-    let mut world = World::new();
-    let mut kept = vec![world.epoch];
+fn open_epochs_per_node_are_limited() {
+    let mut test_index = TestIndex::new();
+    let mut epochs = vec![test_index.epoch];
     for _ in 0..EPOCHS_PER_NODE_MAX + 5 {
-        let newest = *kept.last().expect("there is one");
-        kept.push(rotate(&mut world, 1, newest, &kept));
+        let newest = *epochs.last().expect("the list is not empty");
+        epochs.push(rotate(&mut test_index, 1, newest, &epochs));
     }
-    assert_eq!(open_now(&world).len(), EPOCHS_PER_NODE_MAX);
-    assert_eq!(open_now(&world).last(), kept.last().map(|epoch| &epoch.0), "the oldest are closed");
+    assert_eq!(open_epochs(&test_index).len(), EPOCHS_PER_NODE_MAX);
+    assert_eq!(open_epochs(&test_index).last(), epochs.last().map(|epoch| &epoch.0), "the oldest are closed");
 }

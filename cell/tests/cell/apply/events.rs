@@ -1,71 +1,73 @@
-//! Bucket notifications: which changes have events, and the leases of listeners.
+//! Tests bucket notifications: which changes emit events, and the leases of listeners. A listener is a client that
+//! receives a bucket's events through a temporary queue for as long as it renews its lease.
 
 use super::{
     bucket_id,
-    moves::{Copier, order, target},
+    moves::{Copier, order, target_cell},
     put_small,
-    replicas::replicated,
-    rewinds::{expires, set_rules},
-    unsent::keep,
+    replicas::replicated_bucket,
+    rewinds::{set_rules, try_expire},
+    unsent::store_unsent,
     versioned_bucket,
 };
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Envelope, Refusal},
+    command::{BucketChange, Command, Envelope, Rejection},
     feed::RowChange,
     format,
     identity::IdentityChange,
     keys::{self, tags::AccountTag},
-    notification::{Filter, Kind, ListenCommand, Notifications, Rule, StatedRule},
-    queue::{Body, Destination, Message, Queue, QueueId, command::QueueRefusal, read},
+    move_state::ImportPage,
+    notification::{Filter, Kind, ListenCommand, Notifications, OriginalRule, Rule},
+    queue::{Body, Destination, Message, Queue, QueueId, command::QueueRejection, read},
     record::{BucketId, Layout, Object, Settings},
-    replication::{self, Received, ReplicationCommand, Settlement, Status},
-    residence::Page,
+    replication::{self, IncomingVersion, ReplicationCommand, Status, StatusUpdate},
     testing::{
-        START, World, account, delete, delete_bucket,
-        undo::{go_back, logged, moment, whole},
+        START, TestIndex, account, delete, delete_bucket,
+        undo::{advance_time, run_rewind, whole_account, with_undo_log},
     },
-    version::{Marks, VersionId},
+    version::{VersionAttributes, VersionId},
 };
 use bulkhead_cell_limits::notifications::{LISTENER_LEASE, LISTENERS_PER_ACCOUNT_MAX};
 use bulkhead_model::{Epoch, blueprint::Capacity};
-use bulkhead_moves::Order;
-use bulkhead_replica::{Machine as _, Mutation};
+use bulkhead_raft_store::{Machine as _, Mutation};
+use bulkhead_transfer::Order;
 
-fn everything() -> Filter {
+fn all_events_filter() -> Filter {
     Filter { kinds: Kind::ALL.to_vec(), ..Filter::default() }
 }
 
-fn add_rule(world: &mut World, bucket: BucketId) {
+fn add_rule(test_index: &mut TestIndex, bucket: BucketId) {
     let rule = Rule {
         id: "r".into(),
         destination: Destination::Queue("q".into()),
-        filter: everything(),
-        stated: StatedRule::default(),
+        filter: all_events_filter(),
+        original: OriginalRule::default(),
     };
     let change = BucketChange::Notifications { rules: Notifications(vec![rule]), sends_test: false };
-    world.must(Command::ChangeBucket { bucket, change });
+    test_index.run_ok(Command::ChangeBucket { bucket, change });
 }
 
 /// Sends all events of a bucket to a new queue.
-pub(super) fn subscribe(world: &mut World, bucket: BucketId) {
-    let revision = world.view().identities_revision(account(1)).expect("memory");
+pub(super) fn subscribe(test_index: &mut TestIndex, bucket: BucketId) {
+    let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
     let changes =
         vec![IdentityChange::Queue { name: "q".into(), queue: Some(Queue::new("q".into(), QueueId(1), START)) }];
-    world.must(Command::ChangeIdentities { account: account(1), revision, changes });
-    add_rule(world, bucket);
+    test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
+    add_rule(test_index, bucket);
 }
 
 /// The type and key of each stored event. Panics unless their sequencers increase.
-pub(super) fn events(world: &World) -> Vec<String> {
+pub(super) fn events(test_index: &TestIndex) -> Vec<String> {
     let mut events = Vec::new();
-    let mut last = 0;
+    let mut last_sequencer = 0;
     for (_, message) in
-        read::rows::<Message>(&world.store, &[AccountTag::Message as u8], &[], usize::MAX).expect("memory")
+        read::rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX).expect("in-memory read")
     {
-        let Body::Event(event) = message.body else { panic!("nobody has sent a message") };
-        assert!(std::mem::replace(&mut last, event.sequencer) < event.sequencer);
+        let Body::Event(event) = message.body else { panic!("the queue should contain only events") };
+        assert!(std::mem::replace(&mut last_sequencer, event.sequencer) < event.sequencer);
         events.extend(event.object.map(|object| format!("{:?} {}", object.kind, object.key)));
     }
+
     events
 }
 
@@ -74,144 +76,168 @@ fn listen(id: u64, command: ListenCommand) -> Command {
 }
 
 #[test]
-fn repeated_and_refused_commands_have_no_events() {
-    let mut world = World::with(Capacity::holding(1 << 30, 1_000, 100));
-    let bucket = world.bucket("one", 1);
-    subscribe(&mut world, bucket);
-    let put = Command::PutObject(world.small(bucket, "a", 1, 5));
-    assert_eq!(world.run_as(7, put.clone()), world.run_as(7, put));
-    let too_large = world.large(bucket, "b", 1, 2 << 30);
-    world.refused(Command::PutObject(too_large));
-    world.must(delete(bucket, &["missing", "a", "a"]));
-    assert_eq!(events(&world), ["Put a", "Deleted a"]);
+fn retried_and_rejected_commands_emit_no_events() {
+    let mut test_index = TestIndex::with_capacity(Capacity::storage_only(1 << 30, 1_000, 100));
+    let bucket = test_index.bucket("one", 1);
+    subscribe(&mut test_index, bucket);
+
+    let put = Command::PutObject(test_index.inline_put(bucket, "a", 1, 5));
+    assert_eq!(test_index.run_with_request_id(7, put.clone()), test_index.run_with_request_id(7, put));
+    let too_large = test_index.large_put(bucket, "b", 1, 2 << 30);
+    test_index.run_rejected(Command::PutObject(too_large));
+    test_index.run_ok(delete(bucket, &["missing", "a", "a"]));
+    assert_eq!(events(&test_index), ["Put a", "Deleted a"]);
 }
 
 #[test]
 fn lifecycle_rules_have_their_own_event_types() {
     for (is_versioned, expected) in [(false, "Expired a"), (true, "ExpiredByMarker a")] {
-        let mut world = World::new();
-        let bucket = if is_versioned { versioned_bucket(&mut world, "one", 1) } else { world.bucket("one", 1) };
-        subscribe(&mut world, bucket);
-        put_small(&mut world, bucket, "a", 1, 5);
-        set_rules(&mut world, bucket, &["a"]);
-        assert!(expires(&mut world, "one", "a"));
-        assert_eq!(events(&world), ["Put a", expected]);
+        let mut test_index = TestIndex::new();
+        let bucket =
+            if is_versioned { versioned_bucket(&mut test_index, "one", 1) } else { test_index.bucket("one", 1) };
+        subscribe(&mut test_index, bucket);
+        put_small(&mut test_index, bucket, "a", 1, 5);
+        set_rules(&mut test_index, bucket, &["a"]);
+        assert!(try_expire(&mut test_index, "one", "a"));
+        assert_eq!(events(&test_index), ["Put a", expected]);
     }
 }
 
 #[test]
-fn replicas_restores_merges_and_failures_have_one_event_however_often_they_are_retried() {
-    let mut world = World::new();
-    let bucket = replicated(&mut world);
-    put_small(&mut world, bucket, "a", 1, 5);
-    subscribe(&mut world, bucket);
-    let object = world.view().object(bucket, "a").expect("memory").expect("it was written");
-    let mut copy = || format::encode(&Object { layout: Layout::Segments(world.segments(5)), ..object.clone() }).into();
+fn retried_replication_restore_and_merge_emit_one_event_each() {
+    let mut test_index = TestIndex::new();
+    let bucket = replicated_bucket(&mut test_index);
+    put_small(&mut test_index, bucket, "a", 1, 5);
+    subscribe(&mut test_index, bucket);
+
+    let object = test_index.view().object(bucket, "a").expect("in-memory read").expect("it was written");
+    let mut copy_object =
+        || format::encode(&Object { layout: Layout::Segments(test_index.new_segments(5)), ..object.clone() }).into();
     let receive =
         |key: &str, version| Command::Replica(ReplicationCommand::Receive { bucket, key: key.into(), version });
     let version = object.version().id;
-    let revision = replication::revision(&Marks::default());
-    let versions = vec![Settlement { key: "a".into(), version, revision, status: Some(Status::Failed) }];
+    let revision = replication::revision(&VersionAttributes::default());
+    let versions = vec![StatusUpdate { key: "a".into(), version, revision, status: Some(Status::Failed) }];
+
     let commands = [
-        receive("replica", Received::Version { object: copy(), body: None }),
-        receive("replica", Received::Marker(VersionId::new(START, 9))),
-        receive("restored", Received::Restored { object: copy(), body: None, began: START }),
-        Command::Replica(ReplicationCommand::Settle { bucket, versions }),
-        keep(&mut world, ("one", "merged"), &object, None),
+        receive("replica", IncomingVersion::ReplicaKeepingHold { object: copy_object(), body: None }),
+        receive("replica", IncomingVersion::Marker(VersionId::new(START, 9))),
+        receive("restored", IncomingVersion::Restored { object: copy_object(), body: None, started_at: START }),
+        Command::Replica(ReplicationCommand::UpdateStatus { bucket, versions }),
+        store_unsent(&mut test_index, ("one", "merged"), &object, None),
     ];
+
     for command in commands {
-        world.must(command.clone());
-        world.must(command);
+        test_index.run_ok(command.clone());
+        test_index.run_ok(command);
     }
+
     assert_eq!(
-        events(&world),
+        events(&test_index),
         ["Put replica", "MarkerCreated replica", "Put restored", "ReplicationFailed a", "Put merged"]
     );
 }
 
 #[test]
-fn a_rewind_keeps_the_rules_and_has_events() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("one", 1);
-    put_small(&mut world, bucket, "a", 1, 5);
-    let then = moment(&mut world);
-    world.must(delete(bucket, &["a"]));
-    put_small(&mut world, bucket, "b", 1, 5);
-    world.must(Command::ChangeBucket { bucket, change: BucketChange::Tags(vec![("t".into(), "v".into())]) });
-    subscribe(&mut world, bucket);
-    go_back(&mut world, whole(then));
-    assert_eq!(events(&world), ["Put a", "Deleted b"]);
+fn rewind_keeps_notification_rules_and_emits_events() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("one", 1);
+    put_small(&mut test_index, bucket, "a", 1, 5);
+
+    let rewind_point = advance_time(&mut test_index);
+    test_index.run_ok(delete(bucket, &["a"]));
+    put_small(&mut test_index, bucket, "b", 1, 5);
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Tags(vec![("t".into(), "v".into())]) });
+    subscribe(&mut test_index, bucket);
+    run_rewind(&mut test_index, whole_account(rewind_point));
+    assert_eq!(events(&test_index), ["Put a", "Deleted b"]);
 }
 
 #[test]
-fn an_import_has_no_events_and_its_rules_apply_even_without_their_queue() {
+fn import_emits_no_events_and_rules_apply_without_queue() {
     for has_queue in [true, false] {
-        let mut world = World::new();
-        let mut other = target();
-        let bucket = world.bucket("one", 1);
-        put_small(&mut world, bucket, "old", 1, 5);
+        let mut test_index = TestIndex::new();
+        let mut destination = target_cell();
+        let bucket = test_index.bucket("one", 1);
+        put_small(&mut test_index, bucket, "old", 1, 5);
         if has_queue {
-            subscribe(&mut world, bucket)
+            subscribe(&mut test_index, bucket)
         } else {
-            add_rule(&mut world, bucket)
+            add_rule(&mut test_index, bucket)
         }
-        Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
-        other.must(order(Order::Activate { began: Epoch(1), epoch: Epoch(2) }, 0));
-        other.must(delete(bucket_id(&other, "one"), &["old"]));
-        let lost = keys::queues::activity(account(1), "").get(&other.store).expect("memory").unwrap_or_default();
-        assert_eq!((events(&other).len(), lost.dropped), if has_queue { (1, 0) } else { (0, 1) });
+
+        Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+        destination.run_ok(order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+        destination.run_ok(delete(bucket_id(&destination, "one"), &["old"]));
+
+        let activity =
+            keys::queues::activity(account(1), "").get(&destination.store).expect("in-memory read").unwrap_or_default();
+        assert_eq!((events(&destination).len(), activity.dropped), if has_queue { (1, 0) } else { (0, 1) });
     }
 }
 
 #[test]
-fn older_builds_never_meet_the_new_rows() {
+fn notification_rows_are_never_exposed_to_older_builds() {
     for has_rules in [false, true] {
-        let mut world = World::new();
-        let bucket = world.bucket("one", 1);
+        let mut test_index = TestIndex::new();
+        let bucket = test_index.bucket("one", 1);
         if has_rules {
-            add_rule(&mut world, bucket);
+            add_rule(&mut test_index, bucket);
         }
-        let envelope =
-            Envelope { time: START, request: None, routed: None, cause: None, command: delete_bucket(bucket, "one") };
-        let mutations = world.index.apply(&world.store, &format::encode(&envelope)).expect("memory").mutations;
+
+        let envelope = Envelope {
+            time: START,
+            request: None,
+            routed_epoch: None,
+            cause: None,
+            command: delete_bucket(bucket, "one"),
+        };
+
+        let mutations =
+            test_index.index.apply(&test_index.store, &format::encode(&envelope)).expect("in-memory read").mutations;
         let row = keys::buckets::notifications(bucket);
         assert_eq!(mutations.contains(&Mutation::Delete { family: row.family, key: row.key }), has_rules);
     }
+
     let rules = keys::buckets::notifications(BucketId(1));
     let message = keys::queues::message(account(1), 1);
     for (family, key) in [(rules.family, rules.key), (message.family, message.key)] {
         let rows = vec![RowChange { family: family.index, key: key.into(), value: None }];
-        assert_eq!(Page { rows, ..Page::default() }.formats().max(), Some(format::V14));
+        assert_eq!(ImportPage { rows, ..ImportPage::default() }.formats().max(), Some(format::V14));
     }
 }
 
 #[test]
-fn listeners_are_bounded_and_end_with_their_leases() {
-    let mut world = World::new();
-    let bucket = world.bucket("one", 1);
-    let open = |id| listen(id, ListenCommand::Open(bucket, everything()));
-    (0..LISTENERS_PER_ACCOUNT_MAX).for_each(|id| drop(world.must(open(id))));
-    assert_eq!(world.refused(open(99)), Refusal::TooManyFollowers { max: LISTENERS_PER_ACCOUNT_MAX });
-    world.time = START.plus(LISTENER_LEASE);
-    world.must(listen(0, ListenCommand::Renew));
-    world.must(Command::Tick { after: 0 });
-    assert_eq!(world.refused(listen(1, ListenCommand::Renew)), Refusal::Queue(QueueRefusal::NoSuchQueue));
-    put_small(&mut world, bucket, "a", 1, 5);
-    world.must(listen(0, ListenCommand::Close));
-    put_small(&mut world, bucket, "b", 1, 5);
-    assert_eq!(events(&world), ["Put a"]);
-    assert_eq!(read::queues(&world.store, account(1)).expect("memory"), []);
+fn listeners_are_bounded_and_expire_with_their_leases() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("one", 1);
+    let open = |id| listen(id, ListenCommand::Open(bucket, all_events_filter()));
+    (0..LISTENERS_PER_ACCOUNT_MAX).for_each(|id| drop(test_index.run_ok(open(id))));
+    assert_eq!(test_index.run_rejected(open(99)), Rejection::TooManyFeedConsumers { max: LISTENERS_PER_ACCOUNT_MAX });
+    test_index.time = START.plus(LISTENER_LEASE);
+    test_index.run_ok(listen(0, ListenCommand::Renew));
+    test_index.run_ok(Command::Tick { after: 0 });
+    assert_eq!(test_index.run_rejected(listen(1, ListenCommand::Renew)), Rejection::Queue(QueueRejection::NoSuchQueue));
+    put_small(&mut test_index, bucket, "a", 1, 5);
+    test_index.run_ok(listen(0, ListenCommand::Close));
+    put_small(&mut test_index, bucket, "b", 1, 5);
+    assert_eq!(events(&test_index), ["Put a"]);
+    assert_eq!(read::queues(&test_index.store, account(1)).expect("in-memory read"), []);
 }
 
 #[test]
-fn a_lagging_listener_loses_its_lease_before_the_quota_is_used_up() {
-    let mut world = World::new();
-    let bucket = world.bucket("one", 1);
-    world.must(Command::PutSettings {
+fn lagging_listener_loses_lease_before_quota_is_exhausted() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("one", 1);
+    test_index.run_ok(Command::PutSettings {
         account: account(1),
         settings: Settings { version: 1, bytes: Some(20_000), ..Settings::default() },
     });
-    world.must(listen(0, ListenCommand::Open(bucket, everything())));
-    put_small(&mut world, bucket, &"k".repeat(1_000), 1, 5);
-    assert!(matches!(world.refused(listen(0, ListenCommand::Renew)), Refusal::Queue(QueueRefusal::AccountFull { .. })));
+
+    test_index.run_ok(listen(0, ListenCommand::Open(bucket, all_events_filter())));
+    put_small(&mut test_index, bucket, &"k".repeat(1_000), 1, 5);
+    assert!(matches!(
+        test_index.run_rejected(listen(0, ListenCommand::Renew)),
+        Rejection::Queue(QueueRejection::AccountFull { .. })
+    ));
 }

@@ -1,104 +1,120 @@
-//! Change feeds and digests: who gets which entries, and how long.
+//! Tests change feeds and bucket digests: which entries each feed consumer receives, and how long the entries are kept.
 
 use super::put_small;
 use bulkhead_cell_index::{
-    command::{Command, Done, Refusal},
+    command::{Command, CommandResponse, Rejection},
     copy,
     digest::BucketDigest,
     feed::{self, FeedCommand, FeedPage},
     format, keys,
-    testing::{World, account},
+    testing::{TestIndex, account},
 };
-use bulkhead_cell_limits::feeds::{FEED_BYTES_MAX, FEED_KEPT};
+use bulkhead_cell_limits::feeds::{FEED_BYTES_MAX, FEED_CONSUMER_IDLE_TIMEOUT};
 use bulkhead_model::Timestamp;
 use std::collections::BTreeMap;
 
-pub(super) fn follow(world: &mut World, n: u64, follower: &str) -> u64 {
-    match world.must(Command::Feed(FeedCommand::Follow { account: account(n), follower: follower.into() })) {
-        Done::Following { next } => next,
-        other => panic!("following says from where, not {other:?}"),
+pub(super) fn register_consumer(test_index: &mut TestIndex, account_number: u64, consumer: &str) -> u64 {
+    match test_index
+        .run_ok(Command::Feed(FeedCommand::AddConsumer { account: account(account_number), consumer: consumer.into() }))
+    {
+        CommandResponse::ConsumerAdded { next: next_position } => next_position,
+        other => panic!("expected Following, got {other:?}"),
     }
 }
 
-pub(super) fn read(world: &World, n: u64, next: u64) -> FeedPage {
-    feed::read(&world.store, account(n), next, usize::MAX).expect("memory")
+pub(super) fn read(test_index: &TestIndex, account_number: u64, next_position: u64) -> FeedPage {
+    feed::read(&test_index.store, account(account_number), next_position, usize::MAX).expect("in-memory read")
 }
 
-/// Digests of all buckets of an account, by name. Adds them up first where that is not done.
-pub(super) fn digests(world: &mut World, n: u64) -> BTreeMap<String, BucketDigest> {
-    let buckets = copy::buckets(&world.store, account(n)).expect("memory");
+/// Returns the digests of an account's buckets by name, computing any that are incomplete.
+pub(super) fn digests(test_index: &mut TestIndex, account_number: u64) -> BTreeMap<String, BucketDigest> {
+    let buckets = copy::buckets(&test_index.store, account(account_number)).expect("in-memory read");
     let mut digest = |id| {
-        while world.must(Command::Feed(FeedCommand::Sum { bucket: id })) != (Done::Summed { is_complete: true }) {}
-        feed::digest(&world.store, id).expect("memory").expect("it is kept")
+        while test_index.run_ok(Command::Feed(FeedCommand::ExtendDigest { bucket: id }))
+            != (CommandResponse::DigestProgress { is_complete: true })
+        {}
+        feed::digest(&test_index.store, id).expect("in-memory read").expect("it is kept")
     };
     buckets.into_iter().map(|(name, bucket)| (name, digest(bucket.id))).collect()
 }
 
 #[test]
-fn an_account_that_nobody_follows_has_no_feed_and_others_are_not_in_it() {
-    let mut world = World::new();
-    let mine = world.bucket("mine", 1);
-    let theirs = world.bucket("theirs", 2);
-    let next = follow(&mut world, 1, "f");
-    let first = world.small(mine, "k", 1, 3);
-    let other = world.small(theirs, "k", 1, 3);
-    world.must(Command::PutObject(other));
-    assert_eq!(read(&world, 1, next), FeedPage::Entries(Vec::new()));
-    world.must(Command::PutObject(first));
-    let FeedPage::Entries(entries) = read(&world, 1, next) else { panic!("it was read from its beginning") };
-    let key = keys::objects::row(mine, "k").key;
-    assert_eq!(entries.iter().map(|(_, entry)| entry.rows[0].key.to_vec()).collect::<Vec<_>>(), [key]);
-    assert_eq!(read(&world, 2, 1), FeedPage::Behind);
-}
+fn feed_contains_only_changes_of_its_account() {
+    let mut test_index = TestIndex::new();
+    let followed_bucket = test_index.bucket("mine", 1);
+    let other_bucket = test_index.bucket("theirs", 2);
+    let next_position = register_consumer(&mut test_index, 1, "f");
+    let followed_put = test_index.inline_put(followed_bucket, "k", 1, 3);
+    let other_put = test_index.inline_put(other_bucket, "k", 1, 3);
+    test_index.run_ok(Command::PutObject(other_put));
+    assert_eq!(read(&test_index, 1, next_position), FeedPage::Entries(Vec::new()));
+    test_index.run_ok(Command::PutObject(followed_put));
 
-#[test]
-fn entries_go_when_all_have_read_them_and_the_feed_with_its_last_follower() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    let slow = follow(&mut world, 1, "slow");
-    let fast = follow(&mut world, 1, "fast");
-    assert_eq!(slow, fast);
-    for tag in 1..=3 {
-        put_small(&mut world, bucket, "k", tag, 3);
-    }
-    let has_read = |follower: &str, next| {
-        Command::Feed(FeedCommand::Read { account: account(1), follower: follower.into(), next })
+    let FeedPage::Entries(entries) = read(&test_index, 1, next_position) else {
+        panic!("the feed should still have its first entry")
     };
-    world.must(has_read("fast", fast + 3));
-    assert!(matches!(read(&world, 1, slow), FeedPage::Entries(entries) if entries.len() == 3), "one has not read them");
-    world.must(has_read("slow", slow + 2));
-    assert_eq!(read(&world, 1, slow + 1), FeedPage::Behind);
-    assert!(matches!(read(&world, 1, slow + 2), FeedPage::Entries(entries) if entries.len() == 1));
-    digests(&mut world, 1);
-
-    for follower in ["slow", "fast"] {
-        world.must(Command::Feed(FeedCommand::Unfollow { account: account(1), follower: follower.into() }));
-    }
-    let cell = keys::meta::cell().get(&world.store).expect("memory").expect("it exists");
-    assert_eq!((cell.feeds, keys::feeds::feed(account(1)).get(&world.store).expect("memory")), (0, None));
-    assert_eq!(feed::digest(&world.store, bucket).expect("memory"), None);
-    assert_eq!(world.refused(Command::Feed(FeedCommand::Sum { bucket })), Refusal::NotFollowed);
+    let key = keys::objects::row(followed_bucket, "k").key;
+    assert_eq!(entries.iter().map(|(_, entry)| entry.rows[0].key.to_vec()).collect::<Vec<_>>(), [key]);
+    assert_eq!(read(&test_index, 2, 1), FeedPage::Behind);
 }
 
 #[test]
-fn a_feed_is_bounded_in_bytes_and_time_and_says_so_to_who_fell_behind() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    let next = follow(&mut world, 1, "f");
+fn read_entries_are_trimmed_and_feed_is_deleted_with_last_consumer() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    let slow_position = register_consumer(&mut test_index, 1, "slow");
+    let fast_position = register_consumer(&mut test_index, 1, "fast");
+    assert_eq!(slow_position, fast_position);
+    for etag_byte in 1..=3 {
+        put_small(&mut test_index, bucket, "k", etag_byte, 3);
+    }
+
+    let acknowledge = |consumer: &str, next_position| {
+        Command::Feed(FeedCommand::Acknowledge { account: account(1), consumer: consumer.into(), next: next_position })
+    };
+    test_index.run_ok(acknowledge("fast", fast_position + 3));
+    assert!(
+        matches!(read(&test_index, 1, slow_position), FeedPage::Entries(entries) if entries.len() == 3),
+        "the slow consumer has not read the entries yet"
+    );
+
+    test_index.run_ok(acknowledge("slow", slow_position + 2));
+    assert_eq!(read(&test_index, 1, slow_position + 1), FeedPage::Behind);
+    assert!(matches!(read(&test_index, 1, slow_position + 2), FeedPage::Entries(entries) if entries.len() == 1));
+    digests(&mut test_index, 1);
+
+    for consumer in ["slow", "fast"] {
+        test_index
+            .run_ok(Command::Feed(FeedCommand::RemoveConsumer { account: account(1), consumer: consumer.into() }));
+    }
+    let cell = keys::meta::cell().get(&test_index.store).expect("in-memory read").expect("it exists");
+    assert_eq!((cell.feeds, keys::feeds::feed(account(1)).get(&test_index.store).expect("in-memory read")), (0, None));
+    assert_eq!(feed::digest(&test_index.store, bucket).expect("in-memory read"), None);
+    assert_eq!(test_index.run_rejected(Command::Feed(FeedCommand::ExtendDigest { bucket })), Rejection::NoChangeFeed);
+}
+
+#[test]
+fn feed_is_bounded_and_reports_lagging_consumers() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    let next_position = register_consumer(&mut test_index, 1, "f");
     let row = keys::feeds::feed(account(1));
-    put_small(&mut world, bucket, "k", 1, 3);
-    // As if the feed were nearly full.
-    let mut feed = row.get(&world.store).expect("memory").expect("it is followed");
+    put_small(&mut test_index, bucket, "k", 1, 3);
+
+    // Simulate a feed that has reached its size limit.
+    let mut feed = row.get(&test_index.store).expect("in-memory read").expect("it is followed");
     feed.bytes += FEED_BYTES_MAX - feed.bytes;
+
     let family = row.family;
     let key = row.key.clone();
     let value = format::encode(&feed);
-    world.store.write(vec![bulkhead_replica::Mutation::Put { family, key, value }]);
-    put_small(&mut world, bucket, "k", 2, 3);
-    assert_eq!(read(&world, 1, next), FeedPage::Behind);
-    assert!(matches!(read(&world, 1, next + 1), FeedPage::Entries(entries) if entries.len() == 1));
+    test_index.store.write(vec![bulkhead_raft_store::Mutation::Put { family, key, value }]);
+    put_small(&mut test_index, bucket, "k", 2, 3);
+    assert_eq!(read(&test_index, 1, next_position), FeedPage::Behind);
+    assert!(matches!(read(&test_index, 1, next_position + 1), FeedPage::Entries(entries) if entries.len() == 1));
 
-    world.time = Timestamp(world.time.0 + u64::try_from(FEED_KEPT.as_millis()).expect("a day") + 1);
-    world.must(Command::Tick { after: 0 });
-    assert_eq!(row.get(&world.store).expect("memory"), None, "its only follower was silent for too long");
+    test_index.time =
+        Timestamp(test_index.time.0 + u64::try_from(FEED_CONSUMER_IDLE_TIMEOUT.as_millis()).expect("a day") + 1);
+    test_index.run_ok(Command::Tick { after: 0 });
+    assert_eq!(row.get(&test_index.store).expect("in-memory read"), None, "its only follower was silent for too long");
 }

@@ -1,51 +1,53 @@
-//! Random histories compared with a small model: same results, exact usage, and the same state on every replica.
+//! Compares random command histories with a reference model. The results and the usage must match, and all replicas
+//! must reach the same state.
 
 use bulkhead_cell_index::{
-    command::{Command, Condition, DeleteObject, Done, Envelope, EtagMatch, Outcome, PutObject},
+    command::{Command, CommandResponse, Condition, DeleteObject, Envelope, EtagMatch, Outcome, PutObject},
     record::{BucketId, Etag},
     testing::{
-        MIB, START, World, abort, account, audit, complete, create_bucket, create_upload, delete_bucket, etag, upload,
-        usage,
+        MIB, START, TestIndex, abort_upload, account, audit, complete_upload, create_bucket, create_upload,
+        delete_bucket, etag, upload, usage,
     },
 };
 use bulkhead_model::{NodeId, RequestId, Timestamp};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-const NAMES: [&str; 2] = ["one", "two"];
+const BUCKET_NAMES: [&str; 2] = ["one", "two"];
 const KEYS: [&str; 4] = ["a", "a/b", "a/c", "\u{0}b"];
 
-/// One step: small numbers that pick names, keys and sizes.
+/// One step of a history. `bucket_index` and `key` are indexes into [`BUCKET_NAMES`] and [`KEYS`]. `etag_byte` is the
+/// byte from which a test ETag is built.
 #[derive(Debug, Clone)]
 pub enum Step {
-    CreateBucket { name: usize, owner: u64 },
-    DeleteBucket { name: usize },
-    Put { name: usize, key: usize, len: u64, tag: u8, large: bool, fresh: bool },
-    Delete { name: usize, keys: Vec<usize>, tag: Option<u8> },
-    CreateUpload { name: usize, key: usize, upload: u64 },
-    PutPart { name: usize, key: usize, upload: u64, number: u16, len: u64, tag: u8 },
-    Complete { name: usize, key: usize, upload: u64, skip: u16 },
-    Abort { name: usize, key: usize, upload: u64 },
-    Reopen,
+    CreateBucket { bucket_index: usize, owner: u64 },
+    DeleteBucket { bucket_index: usize },
+    Put { bucket_index: usize, key: usize, len: u64, etag_byte: u8, is_large: bool, only_if_absent: bool },
+    Delete { bucket_index: usize, keys: Vec<usize>, etag_byte: Option<u8> },
+    CreateUpload { bucket_index: usize, key: usize, upload: u64 },
+    PutPart { bucket_index: usize, key: usize, upload: u64, number: u16, len: u64, etag_byte: u8 },
+    Complete { bucket_index: usize, key: usize, upload: u64, skipped_part: u16 },
+    Abort { bucket_index: usize, key: usize, upload: u64 },
+    OpenNewEpoch,
 }
 
 pub fn step() -> impl Strategy<Value = Step> {
-    let name = || 0..NAMES.len();
+    let bucket_index = || 0..BUCKET_NAMES.len();
     let key = || 0..KEYS.len();
-    let up = || 0..2u64;
+    let upload_number = || 0..2u64;
     prop_oneof![
-        1 => (name(), 1..=2u64).prop_map(|(name, owner)| Step::CreateBucket { name, owner }),
-        1 => name().prop_map(|name| Step::DeleteBucket { name }),
-        5 => (name(), key(), 0..50u64, 1..4u8, any::<bool>(), any::<bool>())
-            .prop_map(|(name, key, len, tag, large, fresh)| Step::Put { name, key, len, tag, large, fresh }),
-        3 => (name(), prop::collection::vec(key(), 1..4), prop::option::of(1..4u8))
-            .prop_map(|(name, keys, tag)| Step::Delete { name, keys, tag }),
-        2 => (name(), key(), up()).prop_map(|(name, key, upload)| Step::CreateUpload { name, key, upload }),
-        6 => (name(), key(), up(), 1..4u16, prop_oneof![Just(0), Just(9), Just(5 * MIB)], 1..4u8)
-            .prop_map(|(name, key, upload, number, len, tag)| Step::PutPart { name, key, upload, number, len, tag }),
-        2 => (name(), key(), up(), 0..4u16).prop_map(|(name, key, upload, skip)| Step::Complete { name, key, upload, skip }),
-        1 => (name(), key(), up()).prop_map(|(name, key, upload)| Step::Abort { name, key, upload }),
-        1 => Just(Step::Reopen),
+        1 => (bucket_index(), 1..=2u64).prop_map(|(bucket_index, owner)| Step::CreateBucket { bucket_index, owner }),
+        1 => bucket_index().prop_map(|bucket_index| Step::DeleteBucket { bucket_index }),
+        5 => (bucket_index(), key(), 0..50u64, 1..4u8, any::<bool>(), any::<bool>())
+            .prop_map(|(bucket_index, key, len, etag_byte, is_large, only_if_absent)| Step::Put { bucket_index, key, len, etag_byte, is_large, only_if_absent }),
+        3 => (bucket_index(), prop::collection::vec(key(), 1..4), prop::option::of(1..4u8))
+            .prop_map(|(bucket_index, keys, etag_byte)| Step::Delete { bucket_index, keys, etag_byte }),
+        2 => (bucket_index(), key(), upload_number()).prop_map(|(bucket_index, key, upload)| Step::CreateUpload { bucket_index, key, upload }),
+        6 => (bucket_index(), key(), upload_number(), 1..4u16, prop_oneof![Just(0), Just(9), Just(5 * MIB)], 1..4u8)
+            .prop_map(|(bucket_index, key, upload, number, len, etag_byte)| Step::PutPart { bucket_index, key, upload, number, len, etag_byte }),
+        2 => (bucket_index(), key(), upload_number(), 0..4u16).prop_map(|(bucket_index, key, upload, skipped_part)| Step::Complete { bucket_index, key, upload, skipped_part }),
+        1 => (bucket_index(), key(), upload_number()).prop_map(|(bucket_index, key, upload)| Step::Abort { bucket_index, key, upload }),
+        1 => Just(Step::OpenNewEpoch),
     ]
 }
 
@@ -55,7 +57,7 @@ type Parts = BTreeMap<u16, (u64, u8)>;
 struct Bucket {
     id: Option<BucketId>,
     owner: u64,
-    /// Length and ETag.
+    /// The length and ETag of each object, by its index in [`KEYS`].
     objects: BTreeMap<usize, (u64, Etag)>,
     uploads: BTreeMap<(usize, u64), Parts>,
 }
@@ -63,134 +65,169 @@ struct Bucket {
 #[derive(Debug, Default)]
 pub(super) struct Model {
     buckets: [Bucket; 2],
-    claims: u64,
+    last_claim: u64,
 }
 
 impl Model {
     /// The command of a step, and whether the model expects it to succeed.
-    pub fn take(&mut self, world: &mut World, step: &Step) -> (Command, bool) {
+    pub fn next_command(&mut self, test_index: &mut TestIndex, step: &Step) -> (Command, bool) {
         match *step {
-            Step::CreateBucket { name, owner } => {
-                self.claims += 1;
-                (create_bucket(NAMES[name], owner, self.claims), self.buckets[name].id.is_none())
+            Step::CreateBucket { bucket_index, owner } => {
+                self.last_claim += 1;
+                (
+                    create_bucket(BUCKET_NAMES[bucket_index], owner, self.last_claim),
+                    self.buckets[bucket_index].id.is_none(),
+                )
             }
-            Step::DeleteBucket { name } => {
-                let bucket = &mut self.buckets[name];
+            Step::DeleteBucket { bucket_index } => {
+                let bucket = &mut self.buckets[bucket_index];
                 let id = bucket.id.unwrap_or(BucketId(0));
-                let done = bucket.id.is_some() && bucket.objects.is_empty();
-                if done {
+                let should_succeed = bucket.id.is_some() && bucket.objects.is_empty();
+                if should_succeed {
                     *bucket = Bucket::default();
                 }
-                (delete_bucket(id, NAMES[name]), done)
+                (delete_bucket(id, BUCKET_NAMES[bucket_index]), should_succeed)
             }
-            Step::Put { name, key, len, tag, large, fresh } => {
-                let bucket = &mut self.buckets[name];
+            Step::Put { bucket_index, key, len, etag_byte, is_large, only_if_absent } => {
+                let bucket = &mut self.buckets[bucket_index];
                 let id = bucket.id.unwrap_or(BucketId(0));
-                let object =
-                    if large { world.large(id, KEYS[key], tag, len) } else { world.small(id, KEYS[key], tag, len) };
-                let if_none_match = fresh.then_some(EtagMatch::Any);
+                let object = if is_large {
+                    test_index.large_put(id, KEYS[key], etag_byte, len)
+                } else {
+                    test_index.inline_put(id, KEYS[key], etag_byte, len)
+                };
+
+                let if_none_match = only_if_absent.then_some(EtagMatch::Any);
                 let condition = Condition { if_match: None, if_none_match };
-                let done = bucket.id.is_some() && !(fresh && bucket.objects.contains_key(&key));
-                if done {
-                    bucket.objects.insert(key, (len, etag(tag)));
+                let should_succeed = bucket.id.is_some() && !(only_if_absent && bucket.objects.contains_key(&key));
+                if should_succeed {
+                    bucket.objects.insert(key, (len, etag(etag_byte)));
                 }
-                (Command::PutObject(PutObject { condition, ..object }), done)
+                (Command::PutObject(PutObject { condition, ..object }), should_succeed)
             }
-            Step::Delete { name, ref keys, tag } => {
-                let bucket = &mut self.buckets[name];
-                let if_match = tag.map(|tag| EtagMatch::OneOf(vec![etag(tag)]));
+            Step::Delete { bucket_index, ref keys, etag_byte } => {
+                let bucket = &mut self.buckets[bucket_index];
+                let if_match = etag_byte.map(|etag_byte| EtagMatch::OneOf(vec![etag(etag_byte)]));
                 let condition = Condition { if_match, if_none_match: None };
                 let object = |key: &usize| DeleteObject {
                     key: KEYS[*key].into(),
                     condition: condition.clone(),
                     ..DeleteObject::default()
                 };
+
                 let objects = keys.iter().map(object).collect();
                 for key in keys {
-                    if bucket.objects.get(key).is_some_and(|(_, own)| tag.is_none_or(|tag| etag(tag) == *own)) {
+                    if bucket.objects.get(key).is_some_and(|(_, stored_etag)| {
+                        etag_byte.is_none_or(|etag_byte| etag(etag_byte) == *stored_etag)
+                    }) {
                         bucket.objects.remove(key);
                     }
                 }
+
                 (
-                    Command::DeleteObjects { bucket: bucket.id.unwrap_or(BucketId(0)), objects, bypass: false },
+                    Command::DeleteObjects {
+                        bucket: bucket.id.unwrap_or(BucketId(0)),
+                        objects,
+                        bypass_governance: false,
+                    },
                     bucket.id.is_some(),
                 )
             }
-            Step::Reopen => (Command::OpenEpoch { node: NodeId(1) }, true),
-            ref other => self.take_upload(world, other),
+            Step::OpenNewEpoch => (Command::OpenEpoch { node: NodeId(1) }, true),
+            ref other => self.next_upload_command(test_index, other),
         }
     }
 
-    fn take_upload(&mut self, world: &mut World, step: &Step) -> (Command, bool) {
+    fn next_upload_command(&mut self, test_index: &mut TestIndex, step: &Step) -> (Command, bool) {
         match *step {
-            Step::CreateUpload { name, key, upload: up } => {
-                let bucket = &mut self.buckets[name];
+            Step::CreateUpload { bucket_index, key, upload: upload_number } => {
+                let bucket = &mut self.buckets[bucket_index];
                 if bucket.id.is_some() {
-                    bucket.uploads.entry((key, up)).or_default();
+                    bucket.uploads.entry((key, upload_number)).or_default();
                 }
-                (create_upload(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload(up)), bucket.id.is_some())
+                (create_upload(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload(upload_number)), bucket.id.is_some())
             }
-            Step::PutPart { name, key, upload: up, number, len, tag } => {
-                let bucket = &mut self.buckets[name];
-                let command = world.part(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload(up), number, tag, len);
-                let parts = bucket.uploads.get_mut(&(key, up));
-                let done = parts.is_some();
-                parts.map(|parts| parts.insert(number, (len, tag)));
-                (command, done)
+            Step::PutPart { bucket_index, key, upload: upload_number, number, len, etag_byte } => {
+                let bucket = &mut self.buckets[bucket_index];
+                let command = test_index.part(
+                    bucket.id.unwrap_or(BucketId(0)),
+                    KEYS[key],
+                    upload(upload_number),
+                    number,
+                    etag_byte,
+                    len,
+                );
+
+                let parts = bucket.uploads.get_mut(&(key, upload_number));
+                let should_succeed = parts.is_some();
+                parts.map(|parts| parts.insert(number, (len, etag_byte)));
+                (command, should_succeed)
             }
-            Step::Complete { name, key, upload: up, skip } => {
-                let bucket = &mut self.buckets[name];
+            Step::Complete { bucket_index, key, upload: upload_number, skipped_part } => {
+                let bucket = &mut self.buckets[bucket_index];
                 let id = bucket.id.unwrap_or(BucketId(0));
-                let parts = bucket.uploads.get(&(key, up)).cloned();
-                let mut listed: Vec<_> = parts.clone().unwrap_or_default().into_iter().collect();
-                listed.retain(|(number, _)| *number != skip);
-                let fits = listed.iter().rev().skip(1).all(|(_, (len, _))| *len >= 5 * MIB);
-                let done = parts.is_some() && !listed.is_empty() && fits;
-                let tags: Vec<_> = listed.iter().map(|(number, (_, tag))| (*number, *tag)).collect();
-                if done {
-                    bucket.uploads.remove(&(key, up));
-                    let md5s = tags.iter().flat_map(|(_, tag)| [*tag; 16]).collect::<Vec<_>>();
+                let parts = bucket.uploads.get(&(key, upload_number)).cloned();
+                let mut listed_parts: Vec<_> = parts.clone().unwrap_or_default().into_iter().collect();
+                listed_parts.retain(|(number, _)| *number != skipped_part);
+
+                let has_valid_sizes = listed_parts.iter().rev().skip(1).all(|(_, (len, _))| *len >= 5 * MIB);
+                let should_succeed = parts.is_some() && !listed_parts.is_empty() && has_valid_sizes;
+                let part_etags: Vec<_> =
+                    listed_parts.iter().map(|(number, (_, etag_byte))| (*number, *etag_byte)).collect();
+                if should_succeed {
+                    bucket.uploads.remove(&(key, upload_number));
+                    let md5s = part_etags.iter().flat_map(|(_, etag_byte)| [*etag_byte; 16]).collect::<Vec<_>>();
                     let md5 = <md5::Md5 as md5::Digest>::digest(md5s).into();
-                    let len = listed.iter().map(|(_, (len, _))| len).sum();
-                    bucket.objects.insert(key, (len, Etag { md5, parts: u32::try_from(tags.len()).ok() }));
+                    let len = listed_parts.iter().map(|(_, (len, _))| len).sum();
+                    bucket.objects.insert(key, (len, Etag { md5, parts: u32::try_from(part_etags.len()).ok() }));
                 }
-                (Command::CompleteUpload(complete(id, KEYS[key], upload(up), &tags)), done)
+
+                (
+                    Command::CompleteUpload(complete_upload(id, KEYS[key], upload(upload_number), &part_etags)),
+                    should_succeed,
+                )
             }
-            Step::Abort { name, key, upload: up } => {
-                let bucket = &mut self.buckets[name];
-                let done = bucket.uploads.remove(&(key, up)).is_some();
-                (abort(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload(up)), done)
+            Step::Abort { bucket_index, key, upload: upload_number } => {
+                let bucket = &mut self.buckets[bucket_index];
+                let should_succeed = bucket.uploads.remove(&(key, upload_number)).is_some();
+                (abort_upload(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload(upload_number)), should_succeed)
             }
             ref other => unreachable!("{other:?} is not about uploads"),
         }
     }
 
-    /// Takes over what only the index knows: ids.
-    pub(super) fn learn(&mut self, world: &mut World, step: &Step, outcome: &Outcome) {
+    /// Copies the ids that the index has assigned into the model.
+    pub(super) fn record_ids(&mut self, test_index: &mut TestIndex, step: &Step, outcome: &Outcome) {
         match (step, outcome) {
-            (Step::CreateBucket { name, owner }, Ok(Done::BucketCreated { bucket })) => {
-                self.buckets[*name] = Bucket { id: Some(*bucket), owner: *owner, ..Bucket::default() };
+            (Step::CreateBucket { bucket_index, owner }, Ok(CommandResponse::BucketCreated { bucket })) => {
+                self.buckets[*bucket_index] = Bucket { id: Some(*bucket), owner: *owner, ..Bucket::default() };
             }
-            (Step::Reopen, Ok(Done::EpochOpened { epoch })) => world.epoch = *epoch,
+            (Step::OpenNewEpoch, Ok(CommandResponse::EpochOpened { epoch })) => test_index.epoch = *epoch,
             (_, Ok(_) | Err(_)) => {}
         }
     }
 
-    fn compare(&self, world: &World) {
-        for (name, bucket) in NAMES.iter().zip(&self.buckets) {
-            let found = world.view().bucket(name).expect("memory");
-            assert_eq!(found.as_ref().map(|found| found.id), bucket.id, "{name}");
+    fn assert_matches(&self, test_index: &TestIndex) {
+        for (bucket_name, bucket) in BUCKET_NAMES.iter().zip(&self.buckets) {
+            let stored = test_index.view().bucket(bucket_name).expect("in-memory read");
+            assert_eq!(stored.as_ref().map(|stored| stored.id), bucket.id, "{bucket_name}");
             let Some(id) = bucket.id else { continue };
-            assert_eq!(found.map(|found| found.owner), Some(account(bucket.owner)));
+            assert_eq!(stored.map(|stored| stored.owner), Some(account(bucket.owner)));
+
             let mut bytes = 0;
-            for (at, key) in KEYS.iter().enumerate() {
-                let object = world.view().object(id, key).expect("memory");
-                assert_eq!(object.map(|object| (object.len, object.etag)), bucket.objects.get(&at).copied(), "{key:?}");
-                bytes += bucket.objects.get(&at).map_or(0, |(len, _)| *len);
+            for (index, key) in KEYS.iter().enumerate() {
+                let object = test_index.view().object(id, key).expect("in-memory read");
+                assert_eq!(
+                    object.map(|object| (object.len, object.etag)),
+                    bucket.objects.get(&index).copied(),
+                    "{key:?}"
+                );
+                bytes += bucket.objects.get(&index).map_or(0, |(len, _)| *len);
             }
+
             bytes += bucket.uploads.values().flat_map(Parts::values).map(|(len, _)| len).sum::<u64>();
             let expected = Some(usage(bytes, bucket.objects.len() as u64));
-            assert_eq!(world.view().bucket_usage(id).expect("memory"), expected, "{name}");
+            assert_eq!(test_index.view().bucket_usage(id).expect("in-memory read"), expected, "{bucket_name}");
         }
     }
 }
@@ -199,29 +236,29 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn a_history_gives_the_model_s_answers_exact_usage_and_the_same_state_twice(
+    fn random_history_matches_model_and_is_deterministic(
         steps in prop::collection::vec(step(), 1..60),
-        clocks in prop::collection::vec(0..2_000u64, 60),
+        clock_offsets_ms in prop::collection::vec(0..2_000u64, 60),
     ) {
-        let mut world = World::new();
-        let mut twin = World::new();
+        let mut test_index = TestIndex::new();
+        let mut second_replica = TestIndex::new();
         let mut model = Model::default();
-        for (at, step) in steps.iter().enumerate() {
-            let (command, expected) = model.take(&mut world, step);
-            let time = Timestamp(START.0 + clocks[at]);
-            let envelope = Envelope { time, request: Some(RequestId(at as u128)), routed: None, cause: None, command };
-            let outcome = world.apply(&envelope);
-            prop_assert_eq!(outcome.is_ok(), expected, "{:?} gave {:?}", step, outcome);
-            model.learn(&mut world, step, &outcome);
-            prop_assert_eq!(&twin.apply(&envelope), &outcome);
-            let before = world.store.clone();
+        for (index, step) in steps.iter().enumerate() {
+            let (command, should_succeed) = model.next_command(&mut test_index, step);
+            let time = Timestamp(START.0 + clock_offsets_ms[index]);
+            let envelope = Envelope { time, request: Some(RequestId(index as u128)), routed_epoch: None, cause: None, command };
+            let outcome = test_index.apply(&envelope);
+            prop_assert_eq!(outcome.is_ok(), should_succeed, "{:?} gave {:?}", step, outcome);
+            model.record_ids(&mut test_index, step, &outcome);
+            prop_assert_eq!(&second_replica.apply(&envelope), &outcome);
+            let before = test_index.store.clone();
             if outcome.is_ok() {
-                prop_assert_eq!(world.apply(&envelope), outcome);
-                prop_assert_eq!(&world.store, &before);
+                prop_assert_eq!(test_index.apply(&envelope), outcome);
+                prop_assert_eq!(&test_index.store, &before);
             }
-            model.compare(&world);
-            audit::audit(&world.store);
+            model.assert_matches(&test_index);
+            audit::audit(&test_index.store);
         }
-        prop_assert_eq!(&world.store, &twin.store);
+        prop_assert_eq!(&test_index.store, &second_replica.store);
     }
 }

@@ -1,112 +1,114 @@
-//! Usage by the hour equals a sum that is made by hand, to the byte and millisecond.
+//! Tests that metered hourly usage equals an independent calculation, to the byte and millisecond.
 
 use super::{put_large, put_small};
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, DeleteObject, Done},
+    command::{BucketChange, Command, CommandResponse, DeleteObject},
     keys::metering as rows,
     metering::{HOUR_MS, Hour, MeterCommand, MeteredTraffic, usage},
     record::BucketId,
-    testing::{World, account, create_bucket, delete, delete_bucket, put_account},
-    version::VersionName,
+    testing::{TestIndex, account, create_bucket, delete, delete_bucket, put_account},
+    version::ClientVersionId,
 };
 use bulkhead_model::{
     Timestamp,
-    api::usage::{Traffic, UsedBucket},
+    api::usage::{BucketUsageReport, Traffic},
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-const DAY: u64 = 24;
+const HOURS_PER_DAY: u64 = 24;
 const BUCKETS: [(&str, u64); 4] = [("one", 1), ("two", 1), ("three", 2), ("four", 3)];
 
-/// Bytes of a bucket since a time, for all of its life.
-type Life = Vec<(u64, u64)>;
+/// A bucket's size over its lifetime, as pairs of start time and bytes.
+type SizeHistory = Vec<(u64, u64)>;
 
-/// Bytes times milliseconds between two times.
-fn area(life: &Life, from: u64, to: u64) -> u128 {
-    let ends = life.iter().skip(1).map(|(at, _)| *at).chain([u64::MAX]);
-    let held = |((begins, bytes), ends): (&(u64, u64), u64)| {
-        u128::from(*bytes) * u128::from(ends.min(to).saturating_sub((*begins).max(from)))
+/// Integrates the bucket's size from `from` to `to`, in byte-milliseconds.
+fn byte_milliseconds(history: &SizeHistory, from: u64, to: u64) -> u128 {
+    let end_ms = history.iter().skip(1).map(|(start_ms, _)| *start_ms).chain([u64::MAX]);
+    let interval_usage = |((start_ms, bytes), end_ms): (&(u64, u64), u64)| {
+        u128::from(*bytes) * u128::from(end_ms.min(to).saturating_sub((*start_ms).max(from)))
     };
-    life.iter().zip(ends).map(held).sum()
+    history.iter().zip(end_ms).map(interval_usage).sum()
 }
 
-fn of_bucket<'u>(used: &'u [UsedBucket], name: &str) -> Option<&'u UsedBucket> {
-    used.iter().find(|used| used.bucket.as_deref() == Some(name))
+fn find_usage<'u>(bucket_usage: &'u [BucketUsageReport], name: &str) -> Option<&'u BucketUsageReport> {
+    bucket_usage.iter().find(|bucket_usage| bucket_usage.bucket.as_deref() == Some(name))
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn a_month_of_writes_and_deletions_gives_the_sum_made_by_hand(
-        before in 0..5_000_000_000_u64,
+    fn metered_byte_hours_match_reference_calculation(
+        initial_bytes in 0..5_000_000_000_u64,
         steps in prop::collection::vec((0..4_usize, 0..3_usize, 0..5_000_u64, 0..90_000_000_u64, 0..12_u8), 1..80),
     ) {
-        let mut world = World::new();
-        world.must(put_account(3, 1));
+        let mut test_index = TestIndex::new();
+        test_index.run_ok(put_account(3, 1));
         let mut deletions: BTreeMap<&str, u128> = BTreeMap::new();
-        let mut lives: BTreeMap<&str, Life> = BTreeMap::new();
-        let mut held: BTreeMap<(usize, usize), u64> = BTreeMap::new();
-        // What is there already counts from the start.
-        let first = world.bucket("one", 1);
-        put_large(&mut world, first, "old", 1, before);
-        held.insert((0, 9), before);
-        world.time.0 += 123_456;
-        world.must(Command::Meter(MeterCommand::Start));
-        let began = world.time.0;
-        lives.insert("one", vec![(began, before)]);
-        for (claim, (bucket, key, len, wait, what)) in (2..).zip(steps) {
-            world.time.0 += wait;
+        let mut histories: BTreeMap<&str, SizeHistory> = BTreeMap::new();
+        let mut object_sizes: BTreeMap<(usize, usize), u64> = BTreeMap::new();
+        // Data that already exists is counted from the start of metering.
+        let first_bucket = test_index.bucket("one", 1);
+        put_large(&mut test_index, first_bucket, "old", 1, initial_bytes);
+        object_sizes.insert((0, 9), initial_bytes);
+        test_index.time.0 += 123_456;
+        test_index.run_ok(Command::Meter(MeterCommand::Start));
+        let started_at = test_index.time.0;
+        histories.insert("one", vec![(started_at, initial_bytes)]);
+        for (claim, (bucket, key, len, wait_ms, action)) in (2..).zip(steps) {
+            test_index.time.0 += wait_ms;
             let (name, owner) = BUCKETS[bucket];
-            let text = format!("k{key}");
-            let id = match world.view().bucket(name).expect("memory") {
-                Some(found) => found.id,
-                None => match world.must(create_bucket(name, owner, claim)) {
-                    Done::BucketCreated { bucket } => bucket,
-                    other => panic!("creating a bucket says which, not {other:?}"),
+            let object_key = format!("k{key}");
+            let id = match test_index.view().bucket(name).expect("in-memory read") {
+                Some(existing) => existing.id,
+                None => match test_index.run_ok(create_bucket(name, owner, claim)) {
+                    CommandResponse::BucketCreated { bucket } => bucket,
+                    other => panic!("expected BucketCreated, got {other:?}"),
                 },
             };
-            match what {
+            match action {
                 0 => {
                     // Deletes the whole bucket.
-                    world.must(delete(id, &["k0", "k1", "k2", "old"]));
-                    world.must(delete_bucket(id, name));
+                    test_index.run_ok(delete(id, &["k0", "k1", "k2", "old"]));
+                    test_index.run_ok(delete_bucket(id, name));
                     *deletions.entry(name).or_default() += 1;
-                    held.retain(|(of, _), _| *of != bucket);
+                    object_sizes.retain(|(bucket_index, _), _| *bucket_index != bucket);
                 }
                 1..=3 => {
-                    world.must(delete(id, &[&text]));
-                    held.remove(&(bucket, key));
+                    test_index.run_ok(delete(id, &[&object_key]));
+                    object_sizes.remove(&(bucket, key));
                 }
                 _ => {
-                    put_large(&mut world, id, &text, 1, len);
-                    held.insert((bucket, key), len);
+                    put_large(&mut test_index, id, &object_key, 1, len);
+                    object_sizes.insert((bucket, key), len);
                 }
             }
-            let bytes = held.iter().filter(|((of, _), _)| *of == bucket).map(|(_, len)| len).sum();
-            lives.entry(name).or_default().push((world.time.0, bytes));
+            let bytes = object_sizes.iter().filter(|((bucket_index, _), _)| *bucket_index == bucket).map(|(_, len)| len).sum();
+            histories.entry(name).or_default().push((test_index.time.0, bytes));
         }
-        world.time.0 += 3 * HOUR_MS;
-        world.must(Command::Tick { after: 0 });
+        test_index.time.0 += 3 * HOUR_MS;
+        test_index.run_ok(Command::Tick { after: 0 });
 
-        let start = Hour::of(Timestamp(began));
-        let end = Hour(Hour::of(world.time).0 + 1);
+        let start = Hour::containing(Timestamp(started_at));
+        let end = Hour(Hour::containing(test_index.time).0 + 1);
         let hours: Vec<_> = (start.0..=end.0).map(Hour).collect();
-        let days: Vec<_> = hours.iter().copied().step_by(usize::try_from(DAY).expect("small")).chain([end]).collect();
+        let days: Vec<_> = hours.iter().copied().step_by(usize::try_from(HOURS_PER_DAY).expect("small")).chain([end]).collect();
         for bounds in [hours, days, vec![start, end]] {
-            let used = [1, 2, 3].map(|n| usage(&world.store, account(n), &bounds).expect("memory")).concat();
-            for (name, life) in &lives {
-                // A bucket that was deleted and made again is another one of the same name.
-                let same: Vec<_> = used.iter().filter(|used| used.bucket.as_deref() == Some(name)).collect();
-                for (at, bounds) in bounds.windows(2).enumerate() {
-                    let from = bounds[0].begins().0;
-                    let to = bounds[1].begins().0.min(world.time.0);
-                    let expected = area(life, from, to) / u128::from(HOUR_MS);
-                    let counted: u64 = same.iter().map(|used| used.periods[at].byte_hours).sum();
-                    // Each bucket's sum is rounded down.
-                    let off = expected.abs_diff(u128::from(counted));
-                    prop_assert!(off <= deletions.get(name).copied().unwrap_or(0), "{name}, period {at}: {counted}, not {expected}");
+            let bucket_usage = [1, 2, 3].map(|n| usage(&test_index.store, account(n), &bounds).expect("in-memory read")).concat();
+            for (name, history) in &histories {
+                // A bucket that was deleted and re-created appears as a separate bucket with the same name.
+                let same_name_buckets: Vec<_> = bucket_usage.iter().filter(|bucket_usage| bucket_usage.bucket.as_deref() == Some(name)).collect();
+                for (period_index, bounds) in bounds.windows(2).enumerate() {
+                    let from = bounds[0].start_time().0;
+                    let to = bounds[1].start_time().0.min(test_index.time.0);
+                    let expected = byte_milliseconds(history, from, to) / u128::from(HOUR_MS);
+                    let metered_byte_hours: u64 = same_name_buckets.iter().map(|bucket_usage| bucket_usage.periods[period_index].byte_hours).sum();
+                    // Each re-creation of the bucket can add an error of one, because each bucket's sum is rounded down
+                    // separately.
+                    let difference = expected.abs_diff(u128::from(metered_byte_hours));
+                    prop_assert!(difference <= deletions.get(name).copied().unwrap_or(0), "{name}, period \
+                        {period_index}: {metered_byte_hours}, not {expected}");
                 }
             }
         }
@@ -114,55 +116,86 @@ proptest! {
 }
 
 #[test]
-fn requests_are_added_up_by_bucket_and_hour_and_old_hours_are_forgotten() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    let now = Hour::of(world.time);
+fn traffic_is_summed_per_bucket_and_hour_and_expires() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    let current_hour = Hour::containing(test_index.time);
     let traffic = MeteredTraffic { requests: [1, 2, 3, 4], errors: 5, faults: 2, bytes_in: 6, bytes_out: 7 };
     let report =
         |hour, bucket| Command::Meter(MeterCommand::Traffic { hour, rows: vec![(account(1), bucket, traffic)] });
-    for (hour, bucket) in [(now, bucket), (now, bucket), (now, BucketId(0)), (Hour(now.0 + 1), bucket)] {
-        world.must(report(hour, bucket));
+
+    for (hour, bucket) in [
+        (current_hour, bucket),
+        (current_hour, bucket),
+        (current_hour, BucketId(0)),
+        (Hour(current_hour.0 + 1), bucket),
+    ] {
+        test_index.run_ok(report(hour, bucket));
     }
-    let bounds = [now, Hour(now.0 + 1), Hour(now.0 + 2)];
-    let used = usage(&world.store, account(1), &bounds).expect("memory");
-    let of = |used: &[UsedBucket], name, at: usize| of_bucket(used, name).map(|used| used.periods[at].traffic);
-    let once = Traffic { reads: 1, writes: 2, lists: 3, deletes: 4, errors: 5, faults: 2, bytes_in: 6, bytes_out: 7 };
-    let mut twice = once;
-    twice.add(&once);
-    assert_eq!((of(&used, "b", 0), of(&used, "b", 1)), (Some(twice), Some(once)));
+
+    let bounds = [current_hour, Hour(current_hour.0 + 1), Hour(current_hour.0 + 2)];
+    let bucket_usage = usage(&test_index.store, account(1), &bounds).expect("in-memory read");
+    let traffic_of = |bucket_usage: &[BucketUsageReport], name, period: usize| {
+        find_usage(bucket_usage, name).map(|bucket_usage| bucket_usage.periods[period].traffic)
+    };
+    let single_report =
+        Traffic { reads: 1, writes: 2, lists: 3, deletes: 4, errors: 5, faults: 2, bytes_in: 6, bytes_out: 7 };
+    let mut two_reports = single_report;
+    two_reports.add(&single_report);
     assert_eq!(
-        used.iter().filter(|used| used.bucket.is_none()).map(|used| used.periods[0].traffic).collect::<Vec<_>>(),
-        [once]
+        (traffic_of(&bucket_usage, "b", 0), traffic_of(&bucket_usage, "b", 1)),
+        (Some(two_reports), Some(single_report))
     );
 
-    let expire = Command::Meter(MeterCommand::Expire { before: Hour(now.0 + 1), from: Vec::new() });
-    assert_eq!(world.must(expire), Done::Expiring { from: None });
-    let left = |hour| rows::traffic(account(1), bucket, hour).get(&world.store).expect("memory").is_some();
-    assert_eq!((left(now), left(Hour(now.0 + 1))), (false, true));
+    assert_eq!(
+        bucket_usage
+            .iter()
+            .filter(|bucket_usage| bucket_usage.bucket.is_none())
+            .map(|bucket_usage| bucket_usage.periods[0].traffic)
+            .collect::<Vec<_>>(),
+        [single_report]
+    );
+
+    let expire = Command::Meter(MeterCommand::Expire { before: Hour(current_hour.0 + 1), from: Vec::new() });
+    assert_eq!(test_index.run_ok(expire), CommandResponse::ExpiryProgress { from: None });
+    let has_traffic_row =
+        |hour| rows::traffic(account(1), bucket, hour).get(&test_index.store).expect("in-memory read").is_some();
+    assert_eq!((has_traffic_row(current_hour), has_traffic_row(Hour(current_hour.0 + 1))), (false, true));
 }
 
 #[test]
-fn old_versions_from_before_are_counted_once_while_they_change() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    let put = |world: &mut World, key: &str| {
-        put_small(world, bucket, key, 1, 1);
+fn preexisting_versions_are_counted_once_despite_changes() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    let put = |test_index: &mut TestIndex, key: &str| {
+        put_small(test_index, bucket, key, 1, 1);
     };
-    ["a", "z"].iter().for_each(|key| put(&mut world, key));
-    world.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
-    (0..1_501).for_each(|_| put(&mut world, "m"));
-    world.must(Command::Meter(MeterCommand::Start));
-    world.time.0 += 1;
-    assert_eq!(world.must(Command::Meter(MeterCommand::CountVersions)), Done::Summed { is_complete: false });
-    // In front of the counted rows and behind them: an old version and a marker each.
-    world.must(delete(bucket, &["a", "z"]));
-    assert_eq!(world.must(Command::Meter(MeterCommand::CountVersions)), Done::Summed { is_complete: true });
-    let first = Hour::of(world.time);
-    world.time.0 += HOUR_MS;
-    let objects = vec![DeleteObject { key: "z".into(), version: Some(VersionName::Null), ..DeleteObject::default() }];
-    world.must(Command::DeleteObjects { bucket, objects, bypass: false });
-    let used = usage(&world.store, account(1), &[first, Hour(first.0 + 1), Hour(first.0 + 2)]).expect("memory");
-    let counts: Vec<_> = used[0].periods.iter().map(|period| (period.objects, period.versions)).collect();
+    ["a", "z"].iter().for_each(|key| put(&mut test_index, key));
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    (0..1_501).for_each(|_| put(&mut test_index, "m"));
+    test_index.run_ok(Command::Meter(MeterCommand::Start));
+    test_index.time.0 += 1;
+    assert_eq!(
+        test_index.run_ok(Command::Meter(MeterCommand::CountVersions)),
+        CommandResponse::DigestProgress { is_complete: false }
+    );
+
+    // Add an old version and a delete marker both before and after the position that counting has reached.
+    test_index.run_ok(delete(bucket, &["a", "z"]));
+    assert_eq!(
+        test_index.run_ok(Command::Meter(MeterCommand::CountVersions)),
+        CommandResponse::DigestProgress { is_complete: true }
+    );
+
+    let first_hour = Hour::containing(test_index.time);
+    test_index.time.0 += HOUR_MS;
+    let objects =
+        vec![DeleteObject { key: "z".into(), version: Some(ClientVersionId::Null), ..DeleteObject::default() }];
+    test_index.run_ok(Command::DeleteObjects { bucket, objects, bypass_governance: false });
+
+    let bucket_usage =
+        usage(&test_index.store, account(1), &[first_hour, Hour(first_hour.0 + 1), Hour(first_hour.0 + 2)])
+            .expect("in-memory read");
+    let counts: Vec<_> = bucket_usage[0].periods.iter().map(|period| (period.objects, period.versions)).collect();
     assert_eq!(counts, [(1_505, 1_504), (1_504, 1_503)]);
 }

@@ -1,4 +1,4 @@
-//! `apply` against a store in memory: each subject's behaviour, and properties of random histories.
+//! Tests `apply` against an in-memory store: the behaviour of each feature, and properties of random histories.
 
 mod accounts;
 mod buckets;
@@ -15,7 +15,7 @@ mod moves;
 mod named_keys;
 mod objects;
 mod queues;
-mod replays;
+mod recorded_outcomes;
 mod replica_locks;
 mod replicas;
 mod restrictions;
@@ -32,43 +32,43 @@ mod versions;
 mod versions_model;
 
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Done},
+    command::{BucketChange, Command, CommandResponse},
+    move_state::MoveCommand,
     record::BucketId,
-    residence::MoveCommand,
-    testing::{World, audit::audit},
+    testing::{TestIndex, audit::audit},
 };
 
-fn bucket_id(world: &World, name: &str) -> BucketId {
-    world.view().bucket(name).expect("memory").expect("it exists").id
+fn bucket_id(test_index: &TestIndex, name: &str) -> BucketId {
+    test_index.view().bucket(name).expect("in-memory read").expect("it exists").id
 }
 
-fn versioned_bucket(world: &mut World, name: &str, owner: u64) -> BucketId {
-    let bucket = world.bucket(name, owner);
-    world.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+fn versioned_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
+    let bucket = test_index.bucket(name, owner);
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
     bucket
 }
 
 /// Creates a bucket with object lock and no default retention.
-fn locked_bucket(world: &mut World, name: &str, owner: u64) -> BucketId {
-    let bucket = versioned_bucket(world, name, owner);
-    world.must(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default: None } });
+fn locked_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
+    let bucket = versioned_bucket(test_index, name, owner);
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default: None } });
     bucket
 }
 
 /// Stores an object whose body is inline.
-fn put_small(world: &mut World, bucket: BucketId, key: &str, tag: u8, len: u64) -> Done {
-    let put = world.small(bucket, key, tag, len);
-    world.must(Command::PutObject(put))
+fn put_small(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8, len: u64) -> CommandResponse {
+    let put = test_index.inline_put(bucket, key, etag_byte, len);
+    test_index.run_ok(Command::PutObject(put))
 }
 
 /// Stores an object whose body is in chunks.
-fn put_large(world: &mut World, bucket: BucketId, key: &str, tag: u8, len: u64) -> Done {
-    let put = world.large(bucket, key, tag, len);
-    world.must(Command::PutObject(put))
+fn put_large(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8, len: u64) -> CommandResponse {
+    let put = test_index.large_put(bucket, key, etag_byte, len);
+    test_index.run_ok(Command::PutObject(put))
 }
 
-/// Runs the sweep that follows a move, then audits the store.
-fn sweep(world: &mut World) {
-    (0..10).for_each(|_| drop(world.must(Command::Move(MoveCommand::Sweep))));
-    audit(&world.store);
+/// Removes the rows of deleted buckets, as the background job does after a move, and then audits the store.
+fn sweep(test_index: &mut TestIndex) {
+    (0..10).for_each(|_| drop(test_index.run_ok(Command::Move(MoveCommand::Sweep))));
+    audit(&test_index.store);
 }

@@ -1,192 +1,228 @@
-//! The orders of a move in the index: what a fence refuses, what a kept copy needs, and what a discarded one leaves.
+//! Tests the index's part in moving an account between cells: the commands that a fence rejects, the data that a kept
+//! copy needs, and the cleanup of a discarded copy.
 
 use super::{
     bucket_id,
-    encryption::{by_key, create, key},
+    encryption::{account_key_encryption, create_key, key},
     feeds::digests,
     versioned_bucket,
 };
-use bulkhead_cell_admin::moves::{export, origins::Reusable, proof, translate};
+use bulkhead_cell_admin::moves::{digests, export, origins::ReusableBlobs, translate};
 use bulkhead_cell_index::{
-    command::{Command, Done, Envelope, ObjectChange, PutObject, Refusal},
+    command::{Command, CommandResponse, Envelope, ObjectChange, PutObject, Rejection},
     keys,
-    residence::{self, MoveCommand, NOT_SERVED},
+    move_state::{self, MoveCommand, NOT_SERVED},
     seal::CellKey,
-    testing::{START, World, account, audit, create_bucket, delete, put_account},
+    testing::{START, TestIndex, account, audit, create_bucket, delete, put_account},
 };
 use bulkhead_model::{ClaimId, Epoch};
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Order,
-    call::{Proof, Terms},
+    call::{AccountDigests, OrderParams},
 };
 
-pub(super) const FOLLOWER: &str = "copy";
+pub(super) const FEED_CONSUMER: &str = "copy";
 
 pub(super) fn cell_key() -> CellKey {
     CellKey::new([7; 32])
 }
 
-/// A cell without account 1, whose ids of buckets and blobs differ from those of a new one.
-pub fn target() -> World {
-    let mut world = World::new();
-    world.must(Command::DeleteAccount { account: account(1) });
-    world.bucket("of another account", 2);
-    world.reopen();
-    // As between real cells, no id of a blob recurs in the source, even if that opens the same epoch.
+/// Returns a cell without account 1, whose bucket and blob ids differ from those of a new cell.
+pub fn target_cell() -> TestIndex {
+    let mut test_index = TestIndex::new();
+    test_index.run_ok(Command::DeleteAccount { account: account(1) });
+    test_index.bucket("of another account", 2);
+    test_index.open_new_epoch();
+
+    // Skip many blob ids, so that none of this cell's ids also occurs in the source, even if the source opens the same
+    // epoch.
     for _ in 0..10_000 {
-        world.blob();
+        test_index.new_blob_id();
     }
-    world
+    test_index
 }
 
-pub(super) fn proof(world: &mut World) -> Proof {
-    digests(world, 1);
-    proof::of(&world.store, account(1), &cell_key()).expect("the digests are complete")
+pub(super) fn account_digests(test_index: &mut TestIndex) -> AccountDigests {
+    digests(test_index, 1);
+    digests::compute(&test_index.store, account(1), &cell_key()).expect("the digests are complete")
 }
 
 pub(super) fn order(order: Order, served_from: u64) -> Command {
-    let terms = Terms { follower: FOLLOWER.into(), claims: ClaimId(10), served_from };
-    Command::Move(MoveCommand::Order { account: account(1), order, terms })
+    let parameters = OrderParams {
+        feed_consumer: FEED_CONSUMER.into(),
+        last_claim_id: ClaimId(10),
+        first_served_entry: served_from,
+    };
+    Command::Move(MoveCommand::Order { account: account(1), order, parameters })
 }
 
-/// Carries the pages of account 1 from one index to another. Both have the same keys, so no secret is sealed anew.
+/// Copies the pages of account 1 from one index to another. Both use the same keys, so no secret is re-encrypted.
 pub(super) struct Copier {
-    began: Epoch,
-    /// Blobs whose bytes had to be brought.
-    brought: usize,
-    /// False for a target with format 13.
-    pub may_share: bool,
+    first_epoch: Epoch,
+    /// The number of blobs whose data had to be copied.
+    copied_blobs: usize,
+    /// Whether the copy may reuse blobs that the target already has. `false` simulates a target that still uses format
+    /// 13.
+    pub may_reuse_blobs: bool,
 }
 
 impl Copier {
-    pub fn begin(from: &mut World, to: &mut World, epoch: u64, keeps: Option<Epoch>) -> Self {
-        to.must(order(Order::Prepare { began: Epoch(epoch), keeps }, 0));
-        from.must(Command::Move(MoveCommand::Follow { account: account(1), follower: FOLLOWER.into() }));
-        Self { began: Epoch(epoch), brought: 0, may_share: true }
+    pub fn start(from: &mut TestIndex, to: &mut TestIndex, epoch: u64, kept_epoch: Option<Epoch>) -> Self {
+        to.run_ok(order(Order::Prepare { start_epoch: Epoch(epoch), kept_copy: kept_epoch }, 0));
+        from.run_ok(Command::Move(MoveCommand::Follow { account: account(1), follower: FEED_CONSUMER.into() }));
+        Self { first_epoch: Epoch(epoch), copied_blobs: 0, may_reuse_blobs: true }
     }
 
-    /// The import of the next page, and whether that is the last.
-    pub(super) fn next(&mut self, from: &World, to: &mut World) -> (Command, bool) {
-        let known = residence::of(&to.store, account(1)).expect("memory");
-        let found = export::page(&from.store, account(1), FOLLOWER, known.position).expect("it is followed");
-        let fresh = (0..translate::blobs(&found.parcel).expect("its own page")).map(|_| to.blob()).collect();
-        let reusable = self.may_share.then(|| Reusable::new(account(1), [].into()));
-        let translated = translate::page(&to.store, found.parcel, fresh, reusable).expect("a whole page");
-        self.brought += translated.wanted.len();
-        let began = self.began;
-        let step = known.step + 1;
+    /// Returns the import command for the next page, and whether that page is the last.
+    pub(super) fn next_import(&mut self, from: &TestIndex, to: &mut TestIndex) -> (Command, bool) {
+        let move_state = move_state::load(&to.store, account(1)).expect("in-memory read");
+        let exported = export::page(&from.store, account(1), FEED_CONSUMER, move_state.position)
+            .expect("the feed consumer is registered");
+        let new_blobs = (0..translate::max_new_ids(&exported.transfer_page).expect("the exported page is valid"))
+            .map(|_| to.new_blob_id())
+            .collect();
+        let reusable = self.may_reuse_blobs.then(|| ReusableBlobs::new(account(1), [].into()));
+        let translated = translate::translate_page(&to.store, exported.transfer_page, new_blobs, reusable)
+            .expect("the exported page is valid");
+        self.copied_blobs += translated.needed_blobs.len();
+
+        let first_epoch = self.first_epoch;
+        let step = move_state.step + 1;
         let page = Box::new(translated.page);
-        let import = if self.may_share {
-            MoveCommand::ImportShared { account: account(1), began, step, page }
+        let import = if self.may_reuse_blobs {
+            MoveCommand::ImportShared { account: account(1), first_epoch, step, page }
         } else {
-            MoveCommand::Import { account: account(1), began, step, page }
+            MoveCommand::Import { account: account(1), first_epoch, step, page }
         };
-        (Command::Move(import), found.is_last)
+
+        (Command::Move(import), exported.is_last)
     }
 
-    /// Imports the next page, twice. Returns whether it was the last.
-    pub fn page(&mut self, from: &World, to: &mut World) -> bool {
-        let (import, is_last) = self.next(from, to);
-        assert_eq!((to.run(import.clone()), to.run(import)), (Ok(Done::Ok), Ok(Done::Ok)));
+    /// Imports the next page, and repeats the command to check that it is idempotent. Returns whether the page was the
+    /// last.
+    pub fn copy_page(&mut self, from: &TestIndex, to: &mut TestIndex) -> bool {
+        let (import, is_last) = self.next_import(from, to);
+        assert_eq!((to.run(import.clone()), to.run(import)), (Ok(CommandResponse::Ok), Ok(CommandResponse::Ok)));
         is_last
     }
 
-    pub(super) fn catch_up(&mut self, from: &World, to: &mut World) {
-        assert!((0..1_000).any(|_| self.page(from, to)), "the copy does not end");
+    pub(super) fn catch_up(&mut self, from: &TestIndex, to: &mut TestIndex) {
+        assert!((0..1_000).any(|_| self.copy_page(from, to)), "the copy did not catch up");
     }
 
-    /// Does the rest of a move that was never given up.
-    fn finish(mut self, from: &mut World, to: &mut World) -> usize {
-        let epoch = self.began;
-        from.must(order(Order::Fence { epoch }, 0));
+    /// Completes a move that was never aborted. Returns the number of copied blobs.
+    fn finish(mut self, from: &mut TestIndex, to: &mut TestIndex) -> usize {
+        let epoch = self.first_epoch;
+        from.run_ok(order(Order::Fence { epoch }, 0));
         self.catch_up(from, to);
-        assert_eq!(proof(from).difference(&proof(to)), None);
-        to.must(order(Order::Activate { began: epoch, epoch: Epoch(epoch.0 + 1) }, 0));
-        let served_from = residence::of(&to.store, account(1)).expect("memory").served_from;
-        from.must(order(Order::Keep { epoch }, served_from));
-        self.brought
+        assert_eq!(account_digests(from).difference(&account_digests(to)), None);
+        to.run_ok(order(Order::Activate { start_epoch: epoch, epoch: Epoch(epoch.0 + 1) }, 0));
+        let served_from = move_state::load(&to.store, account(1)).expect("in-memory read").served_from;
+        from.run_ok(order(Order::Keep { epoch }, served_from));
+        self.copied_blobs
     }
 }
 
-fn put(world: &mut World, name: &str, key: &str) {
-    let bucket = bucket_id(world, name);
-    let put = PutObject { encryption: Some(by_key(1)), ..world.large(bucket, key, 1, 9) };
-    world.must(Command::PutObject(put));
+fn put(test_index: &mut TestIndex, name: &str, key: &str) {
+    let bucket = bucket_id(test_index, name);
+    let put = PutObject { encryption: Some(account_key_encryption(1)), ..test_index.large_put(bucket, key, 1, 9) };
+    test_index.run_ok(Command::PutObject(put));
 }
 
-/// A source whose account has ten objects in a bucket with versions.
-fn source() -> World {
-    let mut world = World::new();
-    world.must(create(1, key(1, "root")));
-    versioned_bucket(&mut world, "one", 1);
-    (0..10).for_each(|n| put(&mut world, "one", &n.to_string()));
-    world
+/// Returns a source cell whose account has ten objects in a versioned bucket.
+fn source_cell() -> TestIndex {
+    let mut test_index = TestIndex::new();
+    test_index.run_ok(create_key(1, key(1, "root")));
+    versioned_bucket(&mut test_index, "one", 1);
+    (0..10).for_each(|n| put(&mut test_index, "one", &n.to_string()));
+    test_index
 }
 
 #[test]
-fn a_fenced_account_and_a_copy_are_changed_by_nobody() {
-    let mut world = source();
-    let mut other = target();
-    Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
-    world.must(order(Order::Fence { epoch: Epoch(1) }, 0));
-    let moved = Err(Refusal::Moved { current: NOT_SERVED });
-    for cell in [&mut world, &mut other] {
+fn fenced_account_and_copy_reject_all_writes() {
+    let mut test_index = source_cell();
+    let mut destination = target_cell();
+    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    test_index.run_ok(order(Order::Fence { epoch: Epoch(1) }, 0));
+
+    let moved_error = Err(Rejection::Moved { current: NOT_SERVED });
+    for cell in [&mut test_index, &mut destination] {
         let deletion = delete(bucket_id(cell, "one"), &["0"]);
         for epoch in [1, 2] {
-            let routed = Some((account(1), Epoch(epoch)));
+            let routed_epoch = Some((account(1), Epoch(epoch)));
             assert_eq!(
-                cell.apply(&Envelope { time: START, request: None, routed, cause: None, command: deletion.clone() }),
-                moved
+                cell.apply(&Envelope {
+                    time: START,
+                    request: None,
+                    routed_epoch,
+                    cause: None,
+                    command: deletion.clone()
+                }),
+                moved_error
             );
         }
+
         for command in [deletion, create_bucket("two", 1, 20), put_account(1, 1)] {
-            assert_eq!(cell.run(command), moved, "jobs and the control plane name no epoch");
+            assert_eq!(cell.run(command), moved_error, "commands without a routing epoch must be rejected too");
         }
         cell.bucket("of a neighbour", 2);
     }
-    world.must(order(Order::Resume { epoch: Epoch(3) }, 0));
-    assert!(matches!(world.refused(order(Order::Fence { epoch: Epoch(1) }, 0)), Refusal::Presence(_)), "it is late");
-    put(&mut world, "one", "again");
+
+    test_index.run_ok(order(Order::Resume { epoch: Epoch(3) }, 0));
+    assert!(
+        matches!(test_index.run_rejected(order(Order::Fence { epoch: Epoch(1) }, 0)), Rejection::Presence(_)),
+        "a fence for an earlier epoch must be rejected"
+    );
+    put(&mut test_index, "one", "again");
 }
 
 #[test]
-fn a_move_back_brings_only_the_bytes_that_were_written_meanwhile() {
-    let mut world = source();
-    let mut other = target();
-    assert_eq!(Copier::begin(&mut world, &mut other, 1, None).finish(&mut world, &mut other), 10);
-    // The objects that become old versions or get tags keep their bytes.
-    put(&mut other, "one", "0");
-    let bucket = bucket_id(&other, "one");
+fn move_back_copies_only_newly_written_blobs() {
+    let mut test_index = source_cell();
+    let mut destination = target_cell();
+    assert_eq!(Copier::start(&mut test_index, &mut destination, 1, None).finish(&mut test_index, &mut destination), 10);
+
+    // Objects that become noncurrent versions or are tagged keep their blobs.
+    put(&mut destination, "one", "0");
+    let bucket = bucket_id(&destination, "one");
     let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
-    other.must(Command::ChangeObject { bucket, key: "1".into(), version: None, change });
-    other.must(delete(bucket, &["2"]));
-    assert_eq!(Copier::begin(&mut other, &mut world, 2, Some(Epoch(1))).finish(&mut other, &mut world), 1);
-    audit::audit(&world.store);
+    destination.run_ok(Command::ChangeObject { bucket, key: "1".into(), version: None, change });
+    destination.run_ok(delete(bucket, &["2"]));
+    assert_eq!(
+        Copier::start(&mut destination, &mut test_index, 2, Some(Epoch(1))).finish(&mut destination, &mut test_index),
+        1
+    );
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn a_discarded_copy_leaves_no_rows_and_releases_no_bucket_name() {
-    let mut world = source();
-    let mut other = target();
-    Copier::begin(&mut world, &mut other, 1, None).finish(&mut world, &mut other);
-    world.must(order(Order::Discard { began: Epoch(1) }, 0));
-    (0..10).for_each(|_| drop(world.must(Command::Move(MoveCommand::Sweep))));
-    audit::audit(&world.store);
-    let left = [keys::objects::FAMILY, keys::versions::FAMILY, keys::outbox::FAMILY].map(|of| world.store.len(of));
-    assert_eq!(left, [0; 3]);
-    assert_eq!(world.view().account_key(account(1)).expect("memory"), None);
-    let late = order(Order::Prepare { began: Epoch(1), keeps: None }, 0);
-    assert!(matches!(world.refused(late), Refusal::Presence(_)));
+fn discarded_copy_leaves_no_rows_and_releases_no_bucket_name() {
+    let mut test_index = source_cell();
+    let mut destination = target_cell();
+    Copier::start(&mut test_index, &mut destination, 1, None).finish(&mut test_index, &mut destination);
+    test_index.run_ok(order(Order::Discard { start_epoch: Epoch(1) }, 0));
+    (0..10).for_each(|_| drop(test_index.run_ok(Command::Move(MoveCommand::Sweep))));
+    audit::audit(&test_index.store);
+
+    let remaining_rows = [keys::objects::FAMILY, keys::versions::FAMILY, keys::outbox::FAMILY]
+        .map(|family| test_index.store.len(family));
+    assert_eq!(remaining_rows, [0; 3]);
+    assert_eq!(test_index.view().account_key(account(1)).expect("in-memory read"), None);
+
+    let stale_order = order(Order::Prepare { start_epoch: Epoch(1), kept_copy: None }, 0);
+    assert!(matches!(test_index.run_rejected(stale_order), Rejection::Presence(_)));
 }
 
 #[test]
-fn a_claim_from_before_the_move_creates_no_bucket_and_a_copy_holds_no_name() {
-    let mut world = source();
-    let mut other = target();
-    Copier::begin(&mut world, &mut other, 1, None).finish(&mut world, &mut other);
-    assert_eq!(other.refused(create_bucket("two", 1, 10)), Refusal::ClaimFenced);
-    other.must(create_bucket("two", 1, 11));
-    // A newer claim shows that the account has deleted its bucket in the other cell.
-    assert_eq!(world.refused(create_bucket("one", 2, 1)), Refusal::BucketAlreadyExists);
-    world.must(create_bucket("one", 2, 12));
+fn pre_move_claims_are_fenced_and_newer_claim_takes_name_from_copy() {
+    let mut test_index = source_cell();
+    let mut destination = target_cell();
+    Copier::start(&mut test_index, &mut destination, 1, None).finish(&mut test_index, &mut destination);
+    assert_eq!(destination.run_rejected(create_bucket("two", 1, 10)), Rejection::ClaimFenced);
+    destination.run_ok(create_bucket("two", 1, 11));
+
+    // The kept copy gives up a bucket name only to a newer claim, which proves that the moved account has since deleted
+    // its bucket.
+    assert_eq!(test_index.run_rejected(create_bucket("one", 2, 1)), Rejection::BucketAlreadyExists);
+    test_index.run_ok(create_bucket("one", 2, 12));
 }

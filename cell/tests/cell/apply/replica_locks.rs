@@ -1,4 +1,4 @@
-//! What the source of a replica can and cannot do to the replica's locks.
+//! Tests which changes S3 replication may make to the retention and legal hold of a replicated version.
 
 use super::locked_bucket;
 use bulkhead_cell_index::{
@@ -6,36 +6,37 @@ use bulkhead_cell_index::{
     format,
     list::ListQuery,
     record::{BucketId, Object},
-    replication::{Received, ReplicationCommand},
-    testing::{START, World, audit},
-    version::{Marks, Retention, RetentionMode, Version, VersionId},
+    replication::{IncomingVersion, ReplicationCommand},
+    testing::{START, TestIndex, audit},
+    version::{Retention, RetentionMode, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::Timestamp;
 
 /// A bucket with object lock that receives one version.
 struct Destination {
-    world: World,
+    test_index: TestIndex,
     bucket: BucketId,
-    /// Sends the command of format 13.
-    is_old: bool,
+    /// Whether to use the replication command of format 13.
+    uses_format_13: bool,
 }
 
 impl Destination {
     fn new() -> Self {
-        let mut world = World::new();
-        let bucket = locked_bucket(&mut world, "vault", 2);
-        Self { world, bucket, is_old: false }
+        let mut test_index = TestIndex::new();
+        let bucket = locked_bucket(&mut test_index, "vault", 2);
+        Self { test_index, bucket, uses_format_13: false }
     }
 
-    /// Delivers the version with these marks, and returns those of the replica.
-    fn receive(&mut self, marks: Marks) -> Marks {
-        let PutObject { len, etag, headers, layout, body, .. } = self.world.small(self.bucket, "k", 1, 5);
+    /// Delivers the version with these attributes, and returns the attributes of the replica.
+    fn receive(&mut self, attributes: VersionAttributes) -> VersionAttributes {
+        let PutObject { len, etag, headers, layout, body, .. } = self.test_index.inline_put(self.bucket, "k", 1, 5);
         let modified = START;
         let version = Some(Version { id: VersionId::new(START, 1), is_null: false });
         let checksum = None;
         let parts = Vec::new();
         let encryption = None;
         let replication = None;
+
         let object = Object {
             len,
             etag,
@@ -45,62 +46,86 @@ impl Destination {
             layout,
             parts,
             version,
-            marks,
+            attributes,
             encryption,
             replication,
             manifest: None,
         };
+
         let object = format::encode(&object).into();
-        let version = if self.is_old { Received::Replica { object, body } } else { Received::Version { object, body } };
-        self.world.must(Command::Replica(ReplicationCommand::Receive {
+        let version = if self.uses_format_13 {
+            IncomingVersion::Replica { object, body }
+        } else {
+            IncomingVersion::ReplicaKeepingHold { object, body }
+        };
+
+        self.test_index.run_ok(Command::Replica(ReplicationCommand::Receive {
             bucket: self.bucket,
             key: "k".into(),
             version,
         }));
-        self.world.view().object(self.bucket, "k").expect("memory").expect("it was received").marks
+
+        self.test_index.view().object(self.bucket, "k").expect("in-memory read").expect("it was received").attributes
     }
 
     fn change(&mut self, change: ObjectChange) {
-        self.world.must(Command::ChangeObject { bucket: self.bucket, key: "k".into(), version: None, change });
+        self.test_index.run_ok(Command::ChangeObject { bucket: self.bucket, key: "k".into(), version: None, change });
     }
 }
 
-fn held(legal_hold: bool) -> Marks {
-    Marks { legal_hold, ..Marks::default() }
+fn with_legal_hold(legal_hold: bool) -> VersionAttributes {
+    VersionAttributes { legal_hold, ..VersionAttributes::default() }
 }
 
 #[test]
-fn the_source_cannot_remove_the_owners_legal_hold_or_shorten_a_retention() {
-    let until = |ms| Some(Retention { mode: RetentionMode::Governance, until: Timestamp(START.0 + ms) });
-    let mut vault = Destination::new();
-    vault.receive(held(false));
-    vault.change(ObjectChange::LegalHold(true));
-    vault.change(ObjectChange::Retention { retention: until(5_000), bypass: false });
-    for (legal_hold, retention, expected) in
-        [(false, None, until(5_000)), (true, until(1_000), until(5_000)), (false, until(9_000), until(9_000))]
-    {
-        let source = Marks { tags: vec![("t".into(), format!("{retention:?}"))], legal_hold, retention, ..held(false) };
-        assert_eq!(vault.receive(source.clone()), Marks { legal_hold: true, retention: expected, ..source });
+fn source_cannot_remove_destination_hold_or_shorten_retention() {
+    let retention_for = |ms| Some(Retention { mode: RetentionMode::Governance, until: Timestamp(START.0 + ms) });
+    let mut destination = Destination::new();
+    destination.receive(with_legal_hold(false));
+    destination.change(ObjectChange::LegalHold(true));
+    destination.change(ObjectChange::Retention { retention: retention_for(5_000), bypass_governance: false });
+
+    for (legal_hold, retention, expected) in [
+        (false, None, retention_for(5_000)),
+        (true, retention_for(1_000), retention_for(5_000)),
+        (false, retention_for(9_000), retention_for(9_000)),
+    ] {
+        let source_attributes = VersionAttributes {
+            tags: vec![("t".into(), format!("{retention:?}"))],
+            legal_hold,
+            retention,
+            ..with_legal_hold(false)
+        };
+
+        assert_eq!(
+            destination.receive(source_attributes.clone()),
+            VersionAttributes { legal_hold: true, retention: expected, ..source_attributes }
+        );
     }
 }
 
 #[test]
-fn the_source_removes_its_own_legal_hold_unless_the_owner_has_placed_one_too() {
-    let mut vault = Destination::new();
-    for on in [true, true, false, true] {
-        assert_eq!(vault.receive(held(on)), held(on));
+fn source_removes_own_hold_unless_destination_also_placed_one() {
+    let mut destination = Destination::new();
+    for legal_hold in [true, true, false, true] {
+        assert_eq!(destination.receive(with_legal_hold(legal_hold)), with_legal_hold(legal_hold));
     }
-    let listed = vault.world.view().list_objects(vault.bucket, &ListQuery { max_keys: 1, ..ListQuery::default() });
-    assert_eq!(listed.expect("a held replica can be listed").objects.len(), 1);
-    vault.change(ObjectChange::LegalHold(true));
-    assert_eq!(vault.receive(held(false)), held(true));
-    audit::audit(&vault.world.store);
+
+    let listing = destination
+        .test_index
+        .view()
+        .list_objects(destination.bucket, &ListQuery { max_keys: 1, ..ListQuery::default() });
+
+    assert_eq!(listing.expect("a replica with a legal hold can be listed").objects.len(), 1);
+    destination.change(ObjectChange::LegalHold(true));
+    assert_eq!(destination.receive(with_legal_hold(false)), with_legal_hold(true));
+    audit::audit(&destination.test_index.store);
 }
 
 #[test]
-fn a_replica_of_format_13_keeps_its_meaning() {
-    let mut vault = Destination { is_old: true, ..Destination::new() };
-    vault.receive(held(false));
-    vault.change(ObjectChange::LegalHold(true));
-    assert_eq!(vault.receive(held(false)), held(false));
+fn format_13_command_still_overwrites_legal_hold() {
+    let mut destination = Destination { uses_format_13: true, ..Destination::new() };
+    destination.receive(with_legal_hold(false));
+    destination.change(ObjectChange::LegalHold(true));
+    assert_eq!(destination.receive(with_legal_hold(false)), with_legal_hold(false));
 }

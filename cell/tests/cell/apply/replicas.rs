@@ -1,87 +1,103 @@
-//! Replication by bucket: which versions wait, and where replicas take their places.
+//! Tests bucket replication: which versions are queued, and how replicas are ordered among a key's versions.
 
 use super::{
     bucket_id,
-    moves::{Copier, target},
+    moves::{Copier, target_cell},
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command, ObjectChange, PutObject},
     format,
-    history::{self, Found},
+    history::{self, StoredVersion},
     keys::{self, replication as queues},
     record::{BucketId, Object},
-    replication::{self, Received, ReplicationCommand, Settlement, Status},
-    testing::{START, World, audit, delete, replication::rules},
-    version::{Marks, Version, VersionId, VersionName},
+    replication::{self, IncomingVersion, ReplicationCommand, Status, StatusUpdate},
+    testing::{START, TestIndex, audit, delete, replication::rules},
+    version::{ClientVersionId, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::Timestamp;
-use bulkhead_replica::Reader as _;
+use bulkhead_raft_store::Reader as _;
 
-pub(super) fn replicated(world: &mut World) -> BucketId {
-    let bucket = world.bucket("one", 1);
+pub(super) fn replicated_bucket(test_index: &mut TestIndex) -> BucketId {
+    let bucket = test_index.bucket("one", 1);
     for change in [BucketChange::Versioning { enabled: true }, BucketChange::Replication(Some(rules()))] {
-        world.must(Command::ChangeBucket { bucket, change });
+        test_index.run_ok(Command::ChangeBucket { bucket, change });
     }
     bucket
 }
 
-/// The keys in the queue of pending versions, and in that of failed ones.
-pub(super) fn waiting(world: &World) -> [Vec<String>; 2] {
-    let bucket = bucket_id(world, "one");
+/// Returns the keys in the replication queues of bucket `one`: first the pending versions, then the failed ones.
+pub(super) fn queued_keys(test_index: &TestIndex) -> [Vec<String>; 2] {
+    let bucket = bucket_id(test_index, "one");
     [false, true].map(|has_failed| {
-        let prefix = queues::queue(bucket, has_failed);
-        let mut cursor = world.store.cursor(keys::replays::FAMILY);
-        let mut found = Vec::new();
-        cursor.seek(&prefix).expect("memory");
-        while let Some((place, _)) = keys::within(&*cursor, &prefix) {
-            found.push(queues::version(place).expect("its own key").0);
-            cursor.advance().expect("memory");
+        let prefix = queues::queue_prefix(bucket, has_failed);
+        let mut cursor = test_index.store.cursor(keys::replays::FAMILY);
+        let mut queued = Vec::new();
+        cursor.seek(&prefix).expect("in-memory read");
+        while let Some((row_key, _)) = keys::entry_with_prefix(&*cursor, &prefix) {
+            queued.push(queues::parse_version(row_key).expect("the queue key is valid").0);
+            cursor.advance().expect("in-memory read");
         }
-        found
+        queued
     })
 }
 
 #[test]
-fn a_version_waits_until_it_is_settled_as_it_is_now_wherever_its_account_goes() {
-    let mut world = World::new();
-    let mut other = target();
-    let bucket = replicated(&mut world);
+fn version_stays_queued_until_its_latest_revision_is_replicated() {
+    let mut test_index = TestIndex::new();
+    let mut destination = target_cell();
+    let bucket = replicated_bucket(&mut test_index);
     let mut put = |key| {
-        let put = world.small(bucket, key, 1, 5);
-        world.must(Command::PutObject(put)).and_version().1.expect("the bucket has versions")
+        let put = test_index.inline_put(bucket, key, 1, 5);
+        test_index.run_ok(Command::PutObject(put)).split_version().1.expect("the bucket has versions")
     };
-    let [first, _, tagged, failed] = ["a1", "b", "a2", "a3"].map(&mut put);
-    let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
-    world.must(Command::ChangeObject { bucket, key: "a2".into(), version: None, change });
-    world.must(delete(bucket, &["a1", "b"]));
-    assert_eq!(waiting(&world), [vec!["a1", "a1", "a2", "a3"], vec![]]);
 
-    let revision = replication::revision(&Marks::default());
-    let versions =
-        [("a1", first, Status::Completed), ("a2", tagged, Status::Completed), ("a3", failed, Status::Failed)];
-    let versions =
-        versions.map(|(key, version, status)| Settlement { key: key.into(), version, revision, status: Some(status) });
-    world.must(Command::Replica(ReplicationCommand::Settle { bucket, versions: versions.into() }));
-    assert_eq!(waiting(&world), [vec!["a1", "a2"], vec!["a3"]], "the marker, and the version whose tags have changed");
-    Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
-    assert_eq!(waiting(&other), waiting(&world));
+    let [first_version, _, tagged_version, failed_version] = ["a1", "b", "a2", "a3"].map(&mut put);
+    let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
+    test_index.run_ok(Command::ChangeObject { bucket, key: "a2".into(), version: None, change });
+    test_index.run_ok(delete(bucket, &["a1", "b"]));
+    assert_eq!(queued_keys(&test_index), [vec!["a1", "a1", "a2", "a3"], vec![]]);
+
+    let revision = replication::revision(&VersionAttributes::default());
+    let versions = [
+        ("a1", first_version, Status::Completed),
+        ("a2", tagged_version, Status::Completed),
+        ("a3", failed_version, Status::Failed),
+    ];
+
+    let versions = versions.map(|(key, version, status)| StatusUpdate {
+        key: key.into(),
+        version,
+        revision,
+        status: Some(status),
+    });
+
+    test_index.run_ok(Command::Replica(ReplicationCommand::UpdateStatus { bucket, versions: versions.into() }));
+    assert_eq!(
+        queued_keys(&test_index),
+        [vec!["a1", "a2"], vec!["a3"]],
+        "the delete marker and the retagged version must still be pending"
+    );
+
+    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    assert_eq!(queued_keys(&destination), queued_keys(&test_index));
 }
 
 #[test]
-fn replicas_take_their_places_by_their_ids_in_any_order_and_only_once() {
+fn replicas_are_ordered_by_id_and_deduplicated() {
     let id = |number| VersionId::new(Timestamp(START.0 - 10 + number), number);
-    for arrivals in [[1, 2, 3, 1], [3, 2, 1, 3], [2, 3, 1, 2], [1, 3, 2, 2]] {
-        let mut world = World::new();
-        let bucket = replicated(&mut world);
-        for number in arrivals {
-            let PutObject { len, etag, headers, layout, body, .. } = world.small(bucket, "a", 1, 5);
+    for arrival_order in [[1, 2, 3, 1], [3, 2, 1, 3], [2, 3, 1, 2], [1, 3, 2, 2]] {
+        let mut test_index = TestIndex::new();
+        let bucket = replicated_bucket(&mut test_index);
+        for number in arrival_order {
+            let PutObject { len, etag, headers, layout, body, .. } = test_index.inline_put(bucket, "a", 1, 5);
             let version = Some(Version { id: id(number), is_null: false });
-            let modified = id(number).written();
+            let modified = id(number).written_at();
             let checksum = None;
             let parts = Vec::new();
-            let marks = Marks::default();
+            let attributes = VersionAttributes::default();
             let encryption = None;
             let replication = Some(Status::Pending);
+
             let object = Object {
                 len,
                 etag,
@@ -91,32 +107,37 @@ fn replicas_take_their_places_by_their_ids_in_any_order_and_only_once() {
                 layout,
                 parts,
                 version,
-                marks,
+                attributes,
                 encryption,
                 replication,
                 manifest: None,
             };
+
             let version = if number == 2 {
-                Received::Marker(id(2))
+                IncomingVersion::Marker(id(2))
             } else {
-                Received::Replica { object: format::encode(&object).into(), body }
+                IncomingVersion::Replica { object: format::encode(&object).into(), body }
             };
-            world.must(Command::Replica(ReplicationCommand::Receive { bucket, key: "a".into(), version }));
+
+            test_index.run_ok(Command::Replica(ReplicationCommand::Receive { bucket, key: "a".into(), version }));
         }
-        let found = [1, 2, 3]
-            .map(|number| history::find(&world.store, bucket, "a", VersionName::Id(id(number))).expect("memory"));
+
+        let versions = [1, 2, 3].map(|number| {
+            history::find(&test_index.store, bucket, "a", ClientVersionId::Id(id(number))).expect("in-memory read")
+        });
         assert!(
             matches!(
-                found,
+                versions,
                 [
-                    Some(Found::Old(_)),
-                    Some(Found::Marker(_)),
-                    Some(Found::Current(Object { replication: Some(Status::Replica), .. }))
+                    Some(StoredVersion::Noncurrent(_)),
+                    Some(StoredVersion::Marker(_)),
+                    Some(StoredVersion::Current(Object { replication: Some(Status::Replica), .. }))
                 ]
             ),
-            "{arrivals:?}"
+            "{arrival_order:?}"
         );
-        assert_eq!(waiting(&world), [Vec::<String>::new(), Vec::new()], "replicas are not replicated");
-        audit::audit(&world.store);
+
+        assert_eq!(queued_keys(&test_index), [Vec::<String>::new(), Vec::new()], "replicas are not replicated");
+        audit::audit(&test_index.store);
     }
 }

@@ -1,34 +1,35 @@
-//! Access that was withdrawn stays withdrawn when an account goes back in time.
+//! Tests that revoked access stays revoked when an account returns to an earlier state, through a rewind or the
+//! activation of an outdated copy. A restriction is the record of such a revocation.
 
-use super::moves::{Copier, target};
+use super::moves::{Copier, target_cell};
 use bulkhead_cell_index::{
     command::Command,
     gate::Gate,
     identity::{Identity, IdentityChange, IdentityKind::User, NamedPolicy},
     restrictions::{self, RestrictCommand},
     testing::{
-        World, account,
-        undo::{go_back, logged, moment, whole},
+        TestIndex, account,
+        undo::{advance_time, run_rewind, whole_account, with_undo_log},
     },
 };
 use bulkhead_model::{
     ClaimId, Epoch, Timestamp,
     api::cell::Activation,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 
-const GET: &str = r#"{"Action":"s3:GetObject","Effect":"Allow","Resource":"*"}"#;
-const PUT: &str = r#"{"Action":"s3:PutObject","Effect":"Allow","Resource":"*"}"#;
-const ALL: &str = r#"{"Action":["s3:*"],"Effect":"Allow","Resource":"*"}"#;
-const DENY: &str = r#"{"Action":"s3:GetObject","Effect":"Deny","Resource":"*"}"#;
+const ALLOW_GET: &str = r#"{"Action":"s3:GetObject","Effect":"Allow","Resource":"*"}"#;
+const ALLOW_PUT: &str = r#"{"Action":"s3:PutObject","Effect":"Allow","Resource":"*"}"#;
+const ALLOW_ALL: &str = r#"{"Action":["s3:*"],"Effect":"Allow","Resource":"*"}"#;
+const DENY_GET: &str = r#"{"Action":"s3:GetObject","Effect":"Deny","Resource":"*"}"#;
 
 type Statements = &'static [&'static str];
 
-fn set_statements(world: &mut World, statements: &[&str]) {
-    set_statements_of(world, "app", statements);
+fn set_statements(test_index: &mut TestIndex, statements: &[&str]) {
+    set_user_statements(test_index, "app", statements);
 }
 
-fn set_statements_of(world: &mut World, name: &str, statements: &[&str]) {
+fn set_user_statements(test_index: &mut TestIndex, name: &str, statements: &[&str]) {
     let document = format!(r#"{{"Statement":[{}]}}"#, statements.join(","));
     let user = Identity {
         name: name.into(),
@@ -41,77 +42,84 @@ fn set_statements_of(world: &mut World, name: &str, statements: &[&str]) {
         groups: Vec::new(),
         role: None,
     };
+
     let changes = vec![IdentityChange::Identity { kind: User, name: name.into(), identity: Some(user) }];
-    let revision = world.view().identities_revision(account(1)).expect("memory");
-    world.must(Command::ChangeIdentities { account: account(1), revision, changes });
+    let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
+    test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
 }
 
-fn statements(world: &World) -> Vec<&'static str> {
-    let user = world.view().identity(account(1), User, "app").expect("memory").expect("it exists");
+fn statements(test_index: &TestIndex) -> Vec<&'static str> {
+    let user = test_index.view().identity(account(1), User, "app").expect("in-memory read").expect("it exists");
     let is_present = |statement: &&str| user.policies.iter().any(|policy| policy.document.contains(statement));
-    [GET, PUT, ALL, DENY].into_iter().filter(is_present).collect()
+    [ALLOW_GET, ALLOW_PUT, ALLOW_ALL, DENY_GET].into_iter().filter(is_present).collect()
 }
 
-fn record(world: &World) -> Restrictions {
-    restrictions::of(&world.store, account(1)).expect("memory")
+fn recorded_restrictions(test_index: &TestIndex) -> Restrictions {
+    restrictions::load(&test_index.store, account(1)).expect("in-memory read")
 }
 
-fn copy_of(world: &mut World) -> World {
-    let mut copy = target();
-    Copier::begin(world, &mut copy, 1, None).catch_up(world, &mut copy);
+fn make_copy(test_index: &mut TestIndex) -> TestIndex {
+    let mut copy = target_cell();
+    Copier::start(test_index, &mut copy, 1, None).catch_up(test_index, &mut copy);
     copy
 }
 
-fn activate(copy: &mut World, restrictions: Restrictions) {
-    let activation =
-        Activation { began: Epoch(1), epoch: Epoch(2), claims: ClaimId(10), restrictions, pauses_deliveries: false };
-    copy.must(Command::Restrict(account(1), RestrictCommand::Activate { activation, day_ms: 1 }));
+fn activate(copy: &mut TestIndex, restrictions: Restrictions) {
+    let activation = Activation {
+        copy_epoch: Epoch(1),
+        epoch: Epoch(2),
+        last_claim: ClaimId(10),
+        restrictions,
+        pauses_deliveries: false,
+    };
+    copy.run_ok(Command::Restrict(account(1), RestrictCommand::Activate { activation, day_ms: 1 }));
 }
 
 #[test]
 fn outdated_copy_loses_only_the_access_that_was_withdrawn() {
     let cases: [(&str, &[Statements], Statements); 8] = [
-        ("widened for a while", &[&[GET, ALL], &[GET]], &[GET]),
-        ("widened twice", &[&[ALL], &[GET], &[ALL], &[]], &[]),
-        ("removed", &[&[GET]], &[GET]),
-        ("widened", &[&[ALL]], &[GET, PUT]),
-        ("widened and then removed", &[&[ALL], &[]], &[]),
-        ("granted again", &[&[], &[GET, PUT]], &[GET, PUT]),
-        ("denied", &[&[GET, PUT, DENY]], &[GET, PUT, DENY]),
-        ("denied for a while", &[&[GET, PUT, DENY], &[GET, PUT]], &[GET, PUT]),
+        ("widened for a while", &[&[ALLOW_GET, ALLOW_ALL], &[ALLOW_GET]], &[ALLOW_GET]),
+        ("widened twice", &[&[ALLOW_ALL], &[ALLOW_GET], &[ALLOW_ALL], &[]], &[]),
+        ("removed", &[&[ALLOW_GET]], &[ALLOW_GET]),
+        ("widened", &[&[ALLOW_ALL]], &[ALLOW_GET, ALLOW_PUT]),
+        ("widened and then removed", &[&[ALLOW_ALL], &[]], &[]),
+        ("granted again", &[&[], &[ALLOW_GET, ALLOW_PUT]], &[ALLOW_GET, ALLOW_PUT]),
+        ("denied", &[&[ALLOW_GET, ALLOW_PUT, DENY_GET]], &[ALLOW_GET, ALLOW_PUT, DENY_GET]),
+        ("denied for a while", &[&[ALLOW_GET, ALLOW_PUT, DENY_GET], &[ALLOW_GET, ALLOW_PUT]], &[ALLOW_GET, ALLOW_PUT]),
     ];
-    for (case, changes, expected) in cases {
-        let mut world = World::new();
-        set_statements(&mut world, &[GET, PUT]);
-        let mut copy = copy_of(&mut world);
-        changes.iter().for_each(|statements| set_statements(&mut world, statements));
 
-        activate(&mut copy, record(&world));
+    for (case, changes, expected) in cases {
+        let mut test_index = TestIndex::new();
+        set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
+        let mut copy = make_copy(&mut test_index);
+        changes.iter().for_each(|statements| set_statements(&mut test_index, statements));
+
+        activate(&mut copy, recorded_restrictions(&test_index));
 
         assert_eq!(statements(&copy), expected, "{case}");
     }
 }
 
 #[test]
-fn narrowed_statement_comes_back_narrowed() {
-    let mut world = World::new();
-    set_statements(&mut world, &[ALL]);
-    let mut copy = copy_of(&mut world);
-    set_statements(&mut world, &[GET, PUT]);
-    set_statements(&mut world, &[GET]);
+fn narrowed_statement_stays_narrowed_in_activated_copy() {
+    let mut test_index = TestIndex::new();
+    set_statements(&mut test_index, &[ALLOW_ALL]);
+    let mut copy = make_copy(&mut test_index);
+    set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
+    set_statements(&mut test_index, &[ALLOW_GET]);
 
-    activate(&mut copy, record(&world));
+    activate(&mut copy, recorded_restrictions(&test_index));
 
-    assert_eq!(statements(&copy), [GET]);
+    assert_eq!(statements(&copy), [ALLOW_GET]);
 }
 
 #[test]
-fn copy_that_is_older_than_the_record_of_withdrawals_keeps_no_grant() {
-    let mut world = World::new();
-    set_statements(&mut world, &[GET]);
-    let mut copy = copy_of(&mut world);
+fn copy_older_than_withdrawal_record_keeps_no_grants() {
+    let mut test_index = TestIndex::new();
+    set_statements(&mut test_index, &[ALLOW_GET]);
+    let mut copy = make_copy(&mut test_index);
     let mut restrictions = Restrictions::default();
-    restrictions.impose(Subject::Forgotten, Timestamp(5));
+    restrictions.impose(Restriction::Forgotten, Timestamp(5));
 
     activate(&mut copy, restrictions);
 
@@ -119,114 +127,116 @@ fn copy_that_is_older_than_the_record_of_withdrawals_keeps_no_grant() {
 }
 
 #[test]
-fn suspension_applies_from_the_activation_on_and_stops_jobs() {
-    let mut copy = copy_of(&mut World::new());
-    let may_act = |world: &World| Gate::default().may_act(&world.store, account(1)).expect("memory");
+fn suspension_applies_at_activation_and_stops_jobs() {
+    let mut copy = make_copy(&mut TestIndex::new());
+    let may_run_jobs =
+        |test_index: &TestIndex| Gate::default().may_act(&test_index.store, account(1)).expect("in-memory read");
     let mut restrictions = Restrictions::default();
-    restrictions.impose(Subject::Suspension, Timestamp(5));
+    restrictions.impose(Restriction::Suspension, Timestamp(5));
 
     activate(&mut copy, restrictions.clone());
-    assert!(!may_act(&copy));
+    assert!(!may_run_jobs(&copy));
 
-    restrictions.lift(Subject::Suspension);
-    copy.must(Command::Restrict(account(1), RestrictCommand::Merge(restrictions)));
-    assert!(may_act(&copy));
+    restrictions.lift(Restriction::Suspension);
+    copy.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(restrictions)));
+    assert!(may_run_jobs(&copy));
 }
 
 #[test]
 fn rewind_restores_withdrawn_access_only_on_request() {
-    let mut world = logged(World::new());
-    set_statements(&mut world, &[GET, PUT]);
-    let before = moment(&mut world);
-    set_statements(&mut world, &[GET, DENY]);
-    go_back(&mut world, whole(before));
+    let mut test_index = with_undo_log(TestIndex::new());
+    set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
+    let rewind_point = advance_time(&mut test_index);
+    set_statements(&mut test_index, &[ALLOW_GET, DENY_GET]);
+    run_rewind(&mut test_index, whole_account(rewind_point));
 
-    for (restores_access, expected) in [(false, [GET, DENY]), (true, [GET, PUT])] {
-        world.must(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
-        assert_eq!(statements(&world), expected);
+    for (restores_access, expected) in [(false, [ALLOW_GET, DENY_GET]), (true, [ALLOW_GET, ALLOW_PUT])] {
+        test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
+        assert_eq!(statements(&test_index), expected);
     }
-    let marker = Subject::Denial { scope: "revoked permissions".into(), what: "1".into() };
-    assert_eq!(Vec::from_iter(record(&world).imposed()), [&marker]);
-    assert_eq!(restrictions::withdrawn(&world.store, account(1)).expect("memory"), []);
+    let marker = Restriction::Denial { scope: "revoked permissions".into(), description: "1".into() };
+    assert_eq!(Vec::from_iter(recorded_restrictions(&test_index).imposed()), [&marker]);
+    assert_eq!(restrictions::withdrawn_items(&test_index.store, account(1)).expect("in-memory read"), []);
 }
 
 #[test]
-fn copy_of_a_deleted_account_is_closed_from_its_activation() {
-    let mut copy = copy_of(&mut World::new());
+fn copy_of_deleted_account_is_blocked_on_activation() {
+    let mut copy = make_copy(&mut TestIndex::new());
     let mut restrictions = Restrictions::default();
-    restrictions.impose(Subject::Deletion, Timestamp(5));
+    restrictions.impose(Restriction::Deletion, Timestamp(5));
 
     activate(&mut copy, restrictions);
 
-    assert!(!Gate::default().may_act(&copy.store, account(1)).expect("memory"));
+    assert!(!Gate::default().may_act(&copy.store, account(1)).expect("in-memory read"));
 }
 
 #[test]
-fn rewind_does_not_repeat_a_withdrawal_from_between_a_loss_and_its_target() {
-    let mut world = logged(World::new());
-    let mut loss = Restrictions::default();
-    loss.impose(Subject::LostReplicas(Timestamp(0)), Timestamp(1));
-    world.must(Command::Restrict(account(1), RestrictCommand::Merge(loss)));
-    for statements in [&[ALL][..], &[], &[GET]] {
-        set_statements(&mut world, statements);
-        moment(&mut world);
+fn rewind_ignores_withdrawal_between_replica_loss_and_target() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let mut replica_loss = Restrictions::default();
+    replica_loss.impose(Restriction::LostReplicas(Timestamp(0)), Timestamp(1));
+    test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(replica_loss)));
+    for statements in [&[ALLOW_ALL][..], &[], &[ALLOW_GET]] {
+        set_statements(&mut test_index, statements);
+        advance_time(&mut test_index);
     }
-    let before = moment(&mut world);
-    set_statements(&mut world, &[GET, PUT]);
 
-    go_back(&mut world, whole(before));
+    let rewind_point = advance_time(&mut test_index);
+    set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
 
-    assert_eq!(statements(&world), [GET]);
+    run_rewind(&mut test_index, whole_account(rewind_point));
+
+    assert_eq!(statements(&test_index), [ALLOW_GET]);
 }
 
 #[test]
-fn restoring_access_leaves_a_withdrawal_that_was_confirmed_after_an_earlier_rewind() {
-    let mut world = logged(World::new());
+fn restoring_access_keeps_previously_confirmed_withdrawal() {
+    let mut test_index = with_undo_log(TestIndex::new());
     for (name, restores_access) in [("app", false), ("other", true)] {
-        set_statements_of(&mut world, name, &[GET, PUT]);
-        let before = moment(&mut world);
-        set_statements_of(&mut world, name, &[GET]);
-        go_back(&mut world, whole(before));
+        set_user_statements(&mut test_index, name, &[ALLOW_GET, ALLOW_PUT]);
+        let rewind_point = advance_time(&mut test_index);
+        set_user_statements(&mut test_index, name, &[ALLOW_GET]);
+        run_rewind(&mut test_index, whole_account(rewind_point));
 
-        world.must(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
+        test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
     }
 
-    assert_eq!(statements(&world), [GET]);
+    assert_eq!(statements(&test_index), [ALLOW_GET]);
 }
 
 #[test]
-fn statement_that_two_cells_have_narrowed_comes_back_without_either_part() {
+fn statement_narrowed_in_two_cells_loses_both_actions() {
     let allow = |actions: &str| format!(r#"{{"Action":[{actions}],"Effect":"Allow","Resource":"*"}}"#);
-    let mut world = World::new();
-    set_statements(&mut world, &[&allow(r#""s3:First","s3:Second","s3:Kept""#)]);
-    let mut backup = copy_of(&mut world);
-    let mut standby = copy_of(&mut world);
-    set_statements(&mut world, &[&allow(r#""s3:Second","s3:Kept""#)]);
+    let mut test_index = TestIndex::new();
+    set_statements(&mut test_index, &[&allow(r#""s3:First","s3:Second","s3:Kept""#)]);
+    let mut backup = make_copy(&mut test_index);
+    let mut standby = make_copy(&mut test_index);
+    set_statements(&mut test_index, &[&allow(r#""s3:Second","s3:Kept""#)]);
     activate(&mut standby, Restrictions::default());
     set_statements(&mut standby, &[&allow(r#""s3:First","s3:Kept""#)]);
 
-    standby.must(Command::Restrict(account(1), RestrictCommand::Merge(record(&world))));
-    activate(&mut backup, record(&standby));
+    standby.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(recorded_restrictions(&test_index))));
+    activate(&mut backup, recorded_restrictions(&standby));
 
     for copy in [&standby, &backup] {
-        let user = copy.view().identity(account(1), User, "app").expect("memory").expect("it exists");
+        let user = copy.view().identity(account(1), User, "app").expect("in-memory read").expect("it exists");
         let is_allowed = |action: &&str| user.policies.iter().any(|policy| policy.document.contains(action));
         assert_eq!(Vec::from_iter(["First", "Second", "Kept"].into_iter().filter(is_allowed)), ["Kept"]);
     }
 }
 
 #[test]
-fn late_revocation_applies_to_a_statement_that_was_edited_since() {
-    const BOTH: &str = r#"{"Action":["s3:GetObject","s3:PutObject"],"Effect":"Allow","Resource":"*"}"#;
+fn late_revocation_applies_to_edited_statement() {
+    const ALLOW_GET_AND_PUT: &str = r#"{"Action":["s3:GetObject","s3:PutObject"],"Effect":"Allow","Resource":"*"}"#;
     const EDITED: &str = r#"{"Action":["s3:PutObject","s3:GetObject","sqs:*"],"Effect":"Allow","Resource":"*"}"#;
-    let mut world = World::new();
-    set_statements(&mut world, &[BOTH]);
-    let mut copy = copy_of(&mut world);
-    set_statements(&mut world, &[GET]);
+    let mut test_index = TestIndex::new();
+    set_statements(&mut test_index, &[ALLOW_GET_AND_PUT]);
+    let mut copy = make_copy(&mut test_index);
+    set_statements(&mut test_index, &[ALLOW_GET]);
     activate(&mut copy, Restrictions::default());
     set_statements(&mut copy, &[EDITED]);
 
-    copy.must(Command::Restrict(account(1), RestrictCommand::Merge(record(&world))));
+    copy.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(recorded_restrictions(&test_index))));
 
-    assert_eq!(statements(&copy), [GET]);
+    assert_eq!(statements(&copy), [ALLOW_GET]);
 }

@@ -1,36 +1,37 @@
-//! Returning to an earlier state: lifecycle rules, key deletions, replication, and cancelling.
+//! Tests how a rewind (returning an account to an earlier time) affects lifecycle rules, scheduled key deletions and
+//! replication, and how a rewind is cancelled.
 
 use super::{
     bucket_id,
-    encryption::{by_key, create, key},
-    moves::{Copier, order, proof, target},
+    encryption::{account_key_encryption, create_key, key},
+    moves::{Copier, account_digests, order, target_cell},
     put_small,
-    replicas::{replicated, waiting},
+    replicas::{queued_keys, replicated_bucket},
 };
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Done, Expired, ExpiredItem, PutObject, Refusal},
+    command::{BucketChange, Command, CommandResponse, ExpirationOutcome, ExpirationTarget, PutObject, Rejection},
     encryption::{Encryption, KeyKind, NamedKeyUse},
     identity::IdentityChange,
     keys,
     lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
+    move_state,
     named_key::{Deletion, KeyState, NamedKey},
     record::BucketId,
-    residence,
     rewind::{self, RewindCommand},
     testing::{
-        self, START, World, account, audit, delete_bucket, etag,
+        self, START, TestIndex, account, audit, delete_bucket, etag,
         replication::rules,
-        undo::{DAY, begin, finish, go_back, last, logged, moment, whole},
+        undo::{DAY, advance_time, finish_rewind, last_rewind, run_rewind, start_rewind, whole_account, with_undo_log},
     },
     undo::UndoCommand,
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_moves::{Order, call::Terms};
+use bulkhead_transfer::{Order, call::OrderParams};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Gives the bucket one rule for each prefix, with the prefix as its id.
-pub(super) fn set_rules(world: &mut World, bucket: BucketId, prefixes: &[&str]) {
+pub(super) fn set_rules(test_index: &mut TestIndex, bucket: BucketId, prefixes: &[&str]) {
     let rule = |prefix: &&str| Rule {
         id: (*prefix).into(),
         is_enabled: true,
@@ -40,232 +41,290 @@ pub(super) fn set_rules(world: &mut World, bucket: BucketId, prefixes: &[&str]) 
         abort_uploads_days: None,
         transitions: Vec::new(),
     };
+
     let rules = prefixes.iter().map(rule).collect();
     let minimum = TransitionMinimum::All128K;
-    world.must(Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } });
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } });
 }
 
-fn paused(world: &World, name: &str) -> Vec<String> {
-    world.view().lifecycle(bucket_id(world, name)).expect("memory").expect("it has rules").paused.into_iter().collect()
+fn paused_rules(test_index: &TestIndex, name: &str) -> Vec<String> {
+    test_index
+        .view()
+        .lifecycle(bucket_id(test_index, name))
+        .expect("in-memory read")
+        .expect("it has rules")
+        .paused
+        .into_iter()
+        .collect()
 }
 
-/// Whether the bucket's present rules delete this object when a pass finds it due.
-pub(super) fn expires(world: &mut World, name: &str, key: &str) -> bool {
-    let bucket = bucket_id(world, name);
-    let view = world.view();
-    let revision = view.lifecycle(bucket).expect("memory").expect("it has rules").revision;
-    let version = view.object(bucket, key).expect("memory").expect("it exists").version().id;
-    let items = vec![Expired::Current { key: key.into(), version }];
-    world.must(Command::Expire { bucket, revision, items }) != Done::Expired(vec![ExpiredItem::Changed])
+/// Whether the bucket's current rules delete this object when a lifecycle pass finds it due.
+pub(super) fn try_expire(test_index: &mut TestIndex, name: &str, key: &str) -> bool {
+    let bucket = bucket_id(test_index, name);
+    let view = test_index.view();
+    let revision = view.lifecycle(bucket).expect("in-memory read").expect("it has rules").revision;
+    let version = view.object(bucket, key).expect("in-memory read").expect("it exists").version().id;
+    let items = vec![ExpirationTarget::Current { key: key.into(), version }];
+    test_index.run_ok(Command::Expire { bucket, revision, items })
+        != CommandResponse::Expired(vec![ExpirationOutcome::Changed])
 }
 
-fn confirm(bucket: Option<&str>) -> Command {
+fn confirm_rules(bucket: Option<&str>) -> Command {
     Command::Rewind(RewindCommand::ConfirmRules { account: account(1), bucket: bucket.map(Into::into) })
 }
 
-fn schedule_deletion(world: &mut World, n: u8, at: Timestamp) {
-    let state = KeyState::PendingDeletion(Deletion { at, days: 7, locked_until: None });
-    world.named_key(1, NamedKey { state, ..testing::named_keys::key(n) });
+fn schedule_deletion(test_index: &mut TestIndex, n: u8, delete_at: Timestamp) {
+    let state = KeyState::PendingDeletion(Deletion { waiting_ends_at: delete_at, days: 7, locked_until: None });
+    test_index.put_named_key(1, NamedKey { state, ..testing::named_keys::key(n) });
 }
 
-fn deletion_date(world: &World, n: u8) -> Timestamp {
-    match world.view().named_key(account(1), testing::named_keys::key(n).id).expect("memory").map(|key| key.state) {
-        Some(KeyState::PendingDeletion(deletion)) => deletion.due(),
+fn deletion_date(test_index: &TestIndex, n: u8) -> Timestamp {
+    match test_index
+        .view()
+        .named_key(account(1), testing::named_keys::key(n).id)
+        .expect("in-memory read")
+        .map(|key| key.state)
+    {
+        Some(KeyState::PendingDeletion(deletion)) => deletion.due_at(),
         other => panic!("the key is not pending deletion: {other:?}"),
     }
 }
 
 #[test]
-fn a_rule_that_a_rewind_brings_back_deletes_nothing_until_it_is_confirmed() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("one", 1);
-    let deleted = world.bucket("deleted", 1);
-    set_rules(&mut world, bucket, &["kept", "removed"]);
-    set_rules(&mut world, deleted, &["all"]);
+fn rule_restored_by_rewind_is_paused_until_confirmed() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("one", 1);
+    let deleted_bucket = test_index.bucket("deleted", 1);
+    set_rules(&mut test_index, bucket, &["kept", "removed"]);
+    set_rules(&mut test_index, deleted_bucket, &["all"]);
     for key in ["kept", "removed"] {
-        put_small(&mut world, bucket, key, 1, 5);
+        put_small(&mut test_index, bucket, key, 1, 5);
     }
-    let then = moment(&mut world);
-    set_rules(&mut world, bucket, &["kept"]);
-    world.must(delete_bucket(deleted, "deleted"));
-    let planned = rewind::rule_changes(&world.store, account(1), "one", then).expect("memory").revived;
-    go_back(&mut world, whole(then));
-    assert_eq!(Vec::from_iter(planned), ["removed"]);
-    assert_eq!([paused(&world, "one"), paused(&world, "deleted")], [["removed"], ["all"]]);
-    assert!(expires(&mut world, "one", "kept") && !expires(&mut world, "one", "removed"));
 
-    assert_eq!(world.refused(confirm(Some("unknown"))), Refusal::NoSuchBucket);
-    world.must(confirm(Some("one")));
-    assert!(expires(&mut world, "one", "removed"));
-    assert_eq!(paused(&world, "deleted"), ["all"]);
-    let again = bucket_id(&world, "deleted");
-    set_rules(&mut world, again, &["all"]);
-    assert!(paused(&world, "deleted").is_empty(), "a new configuration confirms its rules");
+    let rewind_point = advance_time(&mut test_index);
+    set_rules(&mut test_index, bucket, &["kept"]);
+    test_index.run_ok(delete_bucket(deleted_bucket, "deleted"));
+
+    let reactivated_rules = rewind::rule_changes(&test_index.store, account(1), "one", rewind_point)
+        .expect("in-memory read")
+        .reactivated_rules;
+    run_rewind(&mut test_index, whole_account(rewind_point));
+    assert_eq!(Vec::from_iter(reactivated_rules), ["removed"]);
+    assert_eq!([paused_rules(&test_index, "one"), paused_rules(&test_index, "deleted")], [["removed"], ["all"]]);
+    assert!(try_expire(&mut test_index, "one", "kept") && !try_expire(&mut test_index, "one", "removed"));
+
+    assert_eq!(test_index.run_rejected(confirm_rules(Some("unknown"))), Rejection::NoSuchBucket);
+    test_index.run_ok(confirm_rules(Some("one")));
+    assert!(try_expire(&mut test_index, "one", "removed"));
+    assert_eq!(paused_rules(&test_index, "deleted"), ["all"]);
+    let recreated_bucket = bucket_id(&test_index, "deleted");
+    set_rules(&mut test_index, recreated_bucket, &["all"]);
+    assert!(paused_rules(&test_index, "deleted").is_empty(), "a new configuration confirms its rules");
 }
 
 #[test]
-fn a_rewind_restarts_key_deletions_and_makes_none_earlier() {
-    let mut world = logged(World::new());
-    let then = moment(&mut world);
-    let soon = then.plus(DAY);
-    let late = then.plus(30 * DAY);
-    schedule_deletion(&mut world, 1, soon);
-    schedule_deletion(&mut world, 2, late);
-    let revision = world.view().identities_revision(account(1)).expect("memory");
-    let began = go_back(&mut world, whole(then)).began;
-    assert!(deletion_date(&world, 1) >= began.plus(7 * DAY));
-    assert_eq!(deletion_date(&world, 2), late);
+fn rewind_restarts_key_deletion_wait_and_never_shortens_it() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let rewind_point = advance_time(&mut test_index);
+    let early_deadline = rewind_point.plus(DAY);
+    let late_deadline = rewind_point.plus(30 * DAY);
+    schedule_deletion(&mut test_index, 1, early_deadline);
+    schedule_deletion(&mut test_index, 2, late_deadline);
+
+    let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
+    let started_at = run_rewind(&mut test_index, whole_account(rewind_point)).started_at;
+    assert!(deletion_date(&test_index, 1) >= started_at.plus(7 * DAY));
+    assert_eq!(deletion_date(&test_index, 2), late_deadline);
+
     let changes = vec![IdentityChange::NamedKey { id: testing::named_keys::key(1).id, key: None }];
-    let destruction = Command::ChangeIdentities { account: account(1), revision, changes };
-    assert_eq!(world.refused(destruction), Refusal::IdentitiesChanged);
+    let destroy_key = Command::ChangeIdentities { account: account(1), revision, changes };
+    assert_eq!(test_index.run_rejected(destroy_key), Rejection::IdentitiesChanged);
 }
 
-/// A source and its complete copy, with a lifecycle rule and a key whose deletion is due by now.
-fn source_and_copy() -> (World, World) {
-    let mut world = World::new();
-    let mut copy = target();
-    let bucket = world.bucket("one", 1);
-    set_rules(&mut world, bucket, &["k"]);
-    put_small(&mut world, bucket, "k", 1, 5);
-    schedule_deletion(&mut world, 1, START.plus(7 * DAY));
-    Copier::begin(&mut world, &mut copy, 1, None).catch_up(&world, &mut copy);
+/// Returns a source and its complete copy. Both have a lifecycle rule, and a KMS key whose deletion is already due by
+/// the copy's clock.
+fn source_and_copy() -> (TestIndex, TestIndex) {
+    let mut test_index = TestIndex::new();
+    let mut copy = target_cell();
+    let bucket = test_index.bucket("one", 1);
+    set_rules(&mut test_index, bucket, &["k"]);
+    put_small(&mut test_index, bucket, "k", 1, 5);
+    schedule_deletion(&mut test_index, 1, START.plus(7 * DAY));
+    Copier::start(&mut test_index, &mut copy, 1, None).catch_up(&test_index, &mut copy);
     copy.time = START.plus(10 * DAY);
-    (world, copy)
+    (test_index, copy)
 }
 
 #[test]
-fn an_outdated_copy_is_activated_with_paused_rules_and_restarted_key_deletions() {
-    let (mut world, mut copy) = source_and_copy();
-    let began = Epoch(1);
+fn activating_stale_copy_pauses_rules_and_restarts_key_deletion() {
+    let (mut test_index, mut copy) = source_and_copy();
+    let first_epoch = Epoch(1);
     let epoch = Epoch(2);
-    let terms = Terms::default();
-    let activate =
-        Command::Rewind(RewindCommand::Activate { account: account(1), began, epoch, terms, day_ms: DAY_MS });
-    copy.must(activate.clone());
+    let parameters = OrderParams::default();
+    let activate = Command::Rewind(RewindCommand::Activate {
+        account: account(1),
+        first_epoch,
+        epoch,
+        parameters,
+        day_ms: DAY_MS,
+    });
+
+    copy.run_ok(activate.clone());
     assert_eq!(deletion_date(&copy, 1), START.plus(17 * DAY));
-    assert!(!expires(&mut copy, "one", "k"));
+    assert!(!try_expire(&mut copy, "one", "k"));
 
-    // The first cell returns, and follows from where the copy was activated.
-    let served_from = residence::of(&copy.store, account(1)).expect("memory").served_from;
-    world.time = copy.time;
-    world.must(order(Order::Fence { epoch: began }, 0));
-    world.must(order(Order::Keep { epoch: began }, served_from));
-    Copier::begin(&mut copy, &mut world, 2, Some(began)).catch_up(&copy, &mut world);
-    assert_eq!(proof(&mut copy).difference(&proof(&mut world)), None);
-    assert_eq!(paused(&world, "one"), ["k"]);
-    assert!(matches!(world.refused(confirm(None)), Refusal::Moved { .. }), "a copy cannot be changed");
+    // The original cell comes back and becomes a copy of the new one, starting from the point at which the new one was
+    // activated.
+    let served_from = move_state::load(&copy.store, account(1)).expect("in-memory read").served_from;
+    test_index.time = copy.time;
+    test_index.run_ok(order(Order::Fence { epoch: first_epoch }, 0));
+    test_index.run_ok(order(Order::Keep { epoch: first_epoch }, served_from));
+    Copier::start(&mut copy, &mut test_index, 2, Some(first_epoch)).catch_up(&copy, &mut test_index);
+    assert_eq!(account_digests(&mut copy).difference(&account_digests(&mut test_index)), None);
+    assert_eq!(paused_rules(&test_index, "one"), ["k"]);
+    assert!(
+        matches!(test_index.run_rejected(confirm_rules(None)), Rejection::Moved { .. }),
+        "a copy cannot be changed"
+    );
 
-    copy.must(confirm(None));
+    copy.run_ok(confirm_rules(None));
     copy.time = START.plus(11 * DAY);
-    copy.must(activate);
+    copy.run_ok(activate);
     assert_eq!(deletion_date(&copy, 1), START.plus(17 * DAY), "a repeated activation changes nothing");
-    assert!(expires(&mut copy, "one", "k"));
+    assert!(try_expire(&mut copy, "one", "k"));
 }
 
 #[test]
-fn a_move_changes_neither_rules_nor_key_deletions() {
+fn move_changes_neither_rules_nor_key_deletions() {
     let (_, mut copy) = source_and_copy();
-    copy.must(order(Order::Activate { began: Epoch(1), epoch: Epoch(2) }, 0));
+    copy.run_ok(order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
     assert_eq!(deletion_date(&copy, 1), START.plus(7 * DAY));
-    assert!(expires(&mut copy, "one", "k"));
+    assert!(try_expire(&mut copy, "one", "k"));
 }
 
-/// Rewinds a bucket to a moment before it had replication rules or objects. Returns whether it still has its rules, and the versions that wait.
-fn rewind_replicated(is_guarded: bool) -> (bool, Vec<String>) {
-    let mut world = logged(World::new());
-    let bucket = replicated(&mut world);
-    let change = |world: &mut World, change| world.must(Command::ChangeBucket { bucket, change });
-    change(&mut world, BucketChange::Replication(None));
-    let then = moment(&mut world);
-    put_small(&mut world, bucket, "a", 1, 5);
-    change(&mut world, BucketChange::Replication(Some(rules())));
-    change(&mut world, BucketChange::Tags(vec![("t".into(), "v".into())]));
-    if is_guarded {
-        begin(&mut world, whole(then)).expect("within the window");
+/// Rewinds a bucket to a time before it had replication rules or objects. Returns whether it still has its rules, and
+/// the keys queued for replication.
+fn rewind_replicated(uses_current_format: bool) -> (bool, Vec<String>) {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = replicated_bucket(&mut test_index);
+    let change = |test_index: &mut TestIndex, change| test_index.run_ok(Command::ChangeBucket { bucket, change });
+    change(&mut test_index, BucketChange::Replication(None));
+
+    let rewind_point = advance_time(&mut test_index);
+    put_small(&mut test_index, bucket, "a", 1, 5);
+    change(&mut test_index, BucketChange::Replication(Some(rules())));
+    change(&mut test_index, BucketChange::Tags(vec![("t".into(), "v".into())]));
+    if uses_current_format {
+        start_rewind(&mut test_index, whole_account(rewind_point)).expect("within the window");
     } else {
-        world.must(Command::Undo(UndoCommand::BeginRewind { account: account(1), id: 0, target: whole(then) }));
+        test_index.run_ok(Command::Undo(UndoCommand::BeginRewind {
+            account: account(1),
+            id: 0,
+            target: whole_account(rewind_point),
+        }));
     }
-    assert_eq!(finish(&mut world).counts.deleted, 1);
-    assert_eq!(world.view().bucket_tags(bucket).expect("memory"), []);
-    let [pending, _] = waiting(&world);
-    (keys::buckets::replication(bucket).get(&world.store).expect("memory").is_some(), pending)
+
+    assert_eq!(finish_rewind(&mut test_index).counts.deleted, 1);
+    assert_eq!(test_index.view().bucket_tags(bucket).expect("in-memory read"), []);
+    let [pending, _] = queued_keys(&test_index);
+    (keys::buckets::replication(bucket).get(&test_index.store).expect("in-memory read").is_some(), pending)
 }
 
 #[test]
-fn a_rewind_keeps_replication_rules_and_replicates_its_deletions() {
+fn rewind_keeps_replication_rules_and_replicates_deletions() {
     assert_eq!(rewind_replicated(true), (true, vec!["a".to_owned()]));
 }
 
 #[test]
-fn a_rewind_of_format_12_keeps_its_meaning() {
+fn format_12_rewind_still_reverts_replication_rules() {
     assert_eq!(rewind_replicated(false), (false, Vec::new()));
 }
 
 #[test]
-fn a_rewind_skips_and_reports_an_object_whose_kms_key_is_destroyed() {
-    let mut world = logged(World::new());
-    world.must(create(1, key(1, "root")));
-    let bucket = world.bucket("one", 1);
-    world.named_key(1, testing::named_keys::key(2));
-    // Neither the managed key nor a destroyed one has a row.
+fn rewind_skips_and_reports_object_with_destroyed_kms_key() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    test_index.run_ok(create_key(1, key(1, "root")));
+    let bucket = test_index.bucket("one", 1);
+    test_index.put_named_key(1, testing::named_keys::key(2));
+
+    // Only the second KMS key has a row in the index. The service-managed key never has one, and the destroyed key has
+    // lost it.
     let names = ["managed", "named", "destroyed"];
     for (name, n) in names.into_iter().zip(1..) {
-        let named =
+        let key_use =
             NamedKeyUse { key: testing::named_keys::key(n).id, version: 0, context: [].into(), bucket_key: false };
-        let encryption = Some(Encryption { kind: KeyKind::Named(Box::new(named)), ..by_key(1) });
-        let put = PutObject { encryption, ..world.large(bucket, name, 1, 9) };
-        world.must(Command::PutObject(put));
+        let encryption = Some(Encryption { kind: KeyKind::Named(Box::new(key_use)), ..account_key_encryption(1) });
+        let put = PutObject { encryption, ..test_index.large_put(bucket, name, 1, 9) };
+        test_index.run_ok(Command::PutObject(put));
     }
-    let then = moment(&mut world);
+
+    let rewind_point = advance_time(&mut test_index);
     for key in names {
-        put_small(&mut world, bucket, key, 2, 5);
+        put_small(&mut test_index, bucket, key, 2, 5);
     }
-    let rewind = go_back(&mut world, whole(then));
+
+    let rewind = run_rewind(&mut test_index, whole_account(rewind_point));
     assert_eq!(rewind.failures, [r#"object "destroyed" of bucket one: its KMS key has been destroyed"#]);
-    let tag = |key| world.view().object(bucket, key).expect("memory").expect("it exists").etag.md5[0];
-    assert_eq!((names.map(tag), rewind.counts.restored), ([1, 1, 2], 2));
+    let etag_byte =
+        |key| test_index.view().object(bucket, key).expect("in-memory read").expect("it exists").etag.md5[0];
+    assert_eq!((names.map(etag_byte), rewind.counts.restored), ([1, 1, 2], 2));
 }
 
 #[test]
-fn a_cancelled_rewind_stops_reports_what_it_changed_and_can_be_undone() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("one", 1);
+fn cancelled_rewind_reports_progress_and_can_be_undone() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("one", 1);
     let keys: Vec<String> = (0..100).map(|n| format!("{n:03}")).collect();
     for key in &keys {
-        put_small(&mut world, bucket, key, 1, 5);
+        put_small(&mut test_index, bucket, key, 1, 5);
     }
-    let then = moment(&mut world);
-    for key in &keys {
-        put_small(&mut world, bucket, key, 2, 5);
-    }
-    let next_step = |world: &World| {
-        let known = last(world).expect("it has begun");
-        let page = rewind::plan(&world.store, account(1), &known.target, &known.position).expect("memory").page;
-        Command::Undo(UndoCommand::Rewind { account: account(1), id: known.id, step: known.step, page })
-    };
-    let reverted = |world: &World| {
-        let view = world.view();
-        keys.iter().filter(|key| view.object(bucket, key).expect("memory").expect("it exists").etag == etag(1)).count()
-    };
-    let cancel = |id| Command::Rewind(RewindCommand::Cancel { account: account(1), id });
-    begin(&mut world, whole(then)).expect("within the window");
-    world.must(cancel(7));
-    // Identities, the bucket's settings, and the first page of objects.
-    for _ in 0..3 {
-        world.must(next_step(&world));
-    }
-    let planned = next_step(&world);
-    for command in [cancel(0), planned, cancel(0)] {
-        world.must(command);
-    }
-    let cancelled = last(&world).expect("it has begun");
-    assert!(cancelled.is_cancelled && cancelled.ended.is_some());
-    assert_eq!((cancelled.counts.restored, cancelled.counts.failed, reverted(&world)), (64, 1, 64));
-    assert_eq!(cancelled.failures, [r#"everything from key "064" of bucket one on: the restore was cancelled"#]);
-    assert_eq!(keys::undo::rewinding(account(1)).get(&world.store).expect("memory"), None);
 
-    let undone = go_back(&mut world, whole(cancelled.began));
-    world.must(cancel(undone.id));
-    assert_eq!((reverted(&world), last(&world)), (0, Some(undone)));
-    audit::audit(&world.store);
+    let rewind_point = advance_time(&mut test_index);
+    for key in &keys {
+        put_small(&mut test_index, bucket, key, 2, 5);
+    }
+
+    let next_step = |test_index: &TestIndex| {
+        let rewind_state = last_rewind(test_index).expect("the rewind has started");
+        let page = rewind::plan(&test_index.store, account(1), &rewind_state.target, &rewind_state.position)
+            .expect("in-memory read")
+            .page;
+        Command::Undo(UndoCommand::Rewind { account: account(1), id: rewind_state.id, step: rewind_state.step, page })
+    };
+
+    let reverted_count = |test_index: &TestIndex| {
+        let view = test_index.view();
+        keys.iter()
+            .filter(|key| view.object(bucket, key).expect("in-memory read").expect("it exists").etag == etag(1))
+            .count()
+    };
+
+    let cancel = |id| Command::Rewind(RewindCommand::Cancel { account: account(1), id });
+    start_rewind(&mut test_index, whole_account(rewind_point)).expect("within the window");
+    test_index.run_ok(cancel(7));
+
+    // The three steps rewind the identities, the bucket's settings and the first page of objects.
+    for _ in 0..3 {
+        test_index.run_ok(next_step(&test_index));
+    }
+
+    let planned_step = next_step(&test_index);
+    for command in [cancel(0), planned_step, cancel(0)] {
+        test_index.run_ok(command);
+    }
+
+    let cancelled_rewind = last_rewind(&test_index).expect("the rewind has started");
+    assert!(cancelled_rewind.is_cancelled && cancelled_rewind.ended_at.is_some());
+    assert_eq!(
+        (cancelled_rewind.counts.restored, cancelled_rewind.counts.failed, reverted_count(&test_index)),
+        (64, 1, 64)
+    );
+
+    assert_eq!(cancelled_rewind.failures, [r#"everything from key "064" of bucket one on: the restore was cancelled"#]);
+    assert_eq!(keys::undo::rewinding(account(1)).get(&test_index.store).expect("in-memory read"), None);
+
+    let reverse_rewind = run_rewind(&mut test_index, whole_account(cancelled_rewind.started_at));
+    test_index.run_ok(cancel(reverse_rewind.id));
+    assert_eq!((reverted_count(&test_index), last_rewind(&test_index)), (0, Some(reverse_rewind)));
+    audit::audit(&test_index.store);
 }

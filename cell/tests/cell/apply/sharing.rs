@@ -1,79 +1,93 @@
-//! Blobs that several objects reference.
+//! Tests deduplication, in which several objects reference the same pack (a blob of deduplicated data).
 
-use super::encryption::{by_key, create, key};
+use super::encryption::{account_key_encryption, create_key, key};
 use bulkhead_cell_index::{
-    command::{Command, PutObject, Refusal},
+    command::{Command, PutObject, Rejection},
     keys,
     manifest::{Manifest, Run},
     record::{BlobId, BucketId, Layout, Segment},
     sharing::{self, References, ShareCommand},
-    testing::{MIB, World, account, audit::audit, delete, put},
+    testing::{MIB, TestIndex, account, audit::audit, delete, put},
 };
 
-const HINT: u64 = 7;
+const PIECE_HINT: u64 = 7;
 
-/// Each account has one bucket. The object `first` of account 1 uses half of a pack.
-fn packed() -> (World, [BucketId; 2], Segment) {
-    let mut world = World::new();
-    let buckets = [world.bucket("one", 1), world.bucket("two", 2)];
-    world.must(create(1, key(1, "a")));
-    world.must(create(2, key(1, "a")));
-    let pack = world.segments(2 * MIB)[0];
-    world.must(put_run(buckets[0], "first", (pack, 0), Some(pack.blob)));
-    (world, buckets, pack)
+/// Returns an index in which each of two accounts has one bucket. The object `first` of account 1 uses half of a pack.
+fn index_with_pack() -> (TestIndex, [BucketId; 2], Segment) {
+    let mut test_index = TestIndex::new();
+    let buckets = [test_index.bucket("one", 1), test_index.bucket("two", 2)];
+    test_index.run_ok(create_key(1, key(1, "a")));
+    test_index.run_ok(create_key(2, key(1, "a")));
+    let pack = test_index.new_segments(2 * MIB)[0];
+    test_index.run_ok(put_from_pack(buckets[0], "first", (pack, 0), Some(pack.blob)));
+    (test_index, buckets, pack)
 }
 
-/// Puts an object that consists of 1 MiB of a pack.
-fn put_run(bucket: BucketId, key: &str, (pack, offset): (Segment, u64), new: Option<BlobId>) -> Command {
-    let plain = put(bucket, key, 1, MIB, Layout::Segments(vec![pack]), None);
+/// Returns a command that puts an object whose data is 1 MiB of `pack`, starting at `offset`. `new_pack` is set if this
+/// upload wrote the pack.
+fn put_from_pack(bucket: BucketId, key: &str, (pack, offset): (Segment, u64), new_pack: Option<BlobId>) -> Command {
+    let base_put = put(bucket, key, 1, MIB, Layout::Segments(vec![pack]), None);
     Command::Share(ShareCommand::PutObject {
-        put: Box::new(PutObject { encryption: Some(by_key(1)), ..plain }),
+        put: Box::new(PutObject { encryption: Some(account_key_encryption(1)), ..base_put }),
         manifest: Some(Box::new(Manifest { pieces: vec![32], runs: vec![Run { source: Some(0), offset, len: MIB }] })),
-        references: References { new: new.into_iter().map(|blob| (blob, vec![HINT])).collect(), source: None },
+        references: References {
+            new: new_pack.into_iter().map(|blob| (blob, vec![PIECE_HINT])).collect(),
+            source: None,
+        },
     })
 }
 
-fn is_found(world: &World, n: u64) -> bool {
-    audit(&world.store);
-    sharing::hinted(&world.store, account(n), HINT).expect("memory").is_some()
+fn is_pack_indexed(test_index: &TestIndex, account_number: u64) -> bool {
+    audit(&test_index.store);
+    sharing::find_pack_by_fingerprint(&test_index.store, account(account_number), PIECE_HINT)
+        .expect("in-memory read")
+        .is_some()
 }
 
 #[test]
-fn a_pack_is_released_with_its_last_reference_and_never_revived() {
-    let (mut world, [bucket, _], pack) = packed();
-    world.must(put_run(bucket, "second", (pack, MIB), None));
-    world.must(delete(bucket, &["first"]));
+fn pack_is_released_with_last_reference_and_never_reused() {
+    let (mut test_index, [bucket, _], pack) = index_with_pack();
+    test_index.run_ok(put_from_pack(bucket, "second", (pack, MIB), None));
+    test_index.run_ok(delete(bucket, &["first"]));
+
     // The new object replaces the only other reference.
-    world.must(put_run(bucket, "second", (pack, 0), None));
-    assert!(is_found(&world, 1));
-    world.must(delete(bucket, &["second"]));
-    assert!(!is_found(&world, 1));
-    assert_eq!(world.refused(put_run(bucket, "late", (pack, 0), None)), Refusal::NotShared);
-    world.reopen();
-    world.must(Command::ExpireGarbage { rows: vec![(world.time, pack.blob)] });
-    assert_eq!(world.refused(put_run(bucket, "late", (pack, 0), None)), Refusal::NotShared);
-    assert_eq!(keys::sharing::blob(pack.blob).get(&world.store).expect("memory"), None);
-    assert_eq!(keys::sharing::hint(account(1), HINT).get(&world.store).expect("memory"), None);
+    test_index.run_ok(put_from_pack(bucket, "second", (pack, 0), None));
+    assert!(is_pack_indexed(&test_index, 1));
+    test_index.run_ok(delete(bucket, &["second"]));
+    assert!(!is_pack_indexed(&test_index, 1));
+    assert_eq!(test_index.run_rejected(put_from_pack(bucket, "late", (pack, 0), None)), Rejection::NotShareable);
+    test_index.open_new_epoch();
+    test_index.run_ok(Command::ExpireGarbage { rows: vec![(test_index.time, pack.blob)] });
+    assert_eq!(test_index.run_rejected(put_from_pack(bucket, "late", (pack, 0), None)), Rejection::NotShareable);
+    assert_eq!(keys::sharing::blob(pack.blob).get(&test_index.store).expect("in-memory read"), None);
+    assert_eq!(
+        keys::sharing::pack_by_fingerprint(account(1), PIECE_HINT).get(&test_index.store).expect("in-memory read"),
+        None
+    );
 }
 
 #[test]
-fn a_manifest_cannot_reference_the_blobs_of_another_account() {
-    let (mut world, [own, other], pack) = packed();
-    let whole = world.segments(2 * MIB);
-    let plain = put(own, "whole", 1, 2 * MIB, Layout::Segments(whole.clone()), None);
-    world.must(Command::PutObject(PutObject { encryption: Some(by_key(1)), ..plain }));
-    for blob in [pack, whole[0]] {
-        assert_eq!(world.refused(put_run(other, "k", (blob, 0), None)), Refusal::NotShared);
+fn manifest_cannot_reference_blobs_of_another_account() {
+    let (mut test_index, [own_bucket, other_bucket], pack) = index_with_pack();
+    let segments = test_index.new_segments(2 * MIB);
+    let base_put = put(own_bucket, "whole", 1, 2 * MIB, Layout::Segments(segments.clone()), None);
+    test_index.run_ok(Command::PutObject(PutObject { encryption: Some(account_key_encryption(1)), ..base_put }));
+    for blob in [pack, segments[0]] {
+        assert_eq!(test_index.run_rejected(put_from_pack(other_bucket, "k", (blob, 0), None)), Rejection::NotShareable);
     }
-    assert!(!is_found(&world, 2));
+    assert!(!is_pack_indexed(&test_index, 2));
 }
 
 #[test]
-fn a_run_must_lie_within_its_pack() {
-    let (mut world, [bucket, _], pack) = packed();
+fn referenced_range_must_lie_within_its_pack() {
+    let (mut test_index, [bucket, _], pack) = index_with_pack();
     for offset in [MIB + 1, u64::MAX] {
-        assert_eq!(world.refused(put_run(bucket, "k", (pack, offset), None)), Refusal::BadDigest);
+        assert_eq!(test_index.run_rejected(put_from_pack(bucket, "k", (pack, offset), None)), Rejection::BadDigest);
     }
-    let longer = Segment { len: 3 * MIB, ..pack };
-    assert_eq!(world.refused(put_run(bucket, "k", (longer, 2 * MIB), None)), Refusal::NotShared);
+
+    let longer_pack = Segment { len: 3 * MIB, ..pack };
+    assert_eq!(
+        test_index.run_rejected(put_from_pack(bucket, "k", (longer_pack, 2 * MIB), None)),
+        Rejection::NotShareable
+    );
 }

@@ -1,104 +1,124 @@
-//! Standbys: a copy that is behind is whole after any page, its feed outlasts any silence, and what it lacks can be listed.
+//! Tests standbys, which are continuously updated copies of an account. A lagging copy is consistent after every page,
+//! its change feed is kept however long the copy is inactive, and the writes that it is missing can be listed.
 
 use super::{
-    moves::{Copier, FOLLOWER, order, proof, target},
+    moves::{Copier, FEED_CONSUMER, account_digests, order, target_cell},
     put_small, versioned_bucket,
 };
-use bulkhead_cell_admin::moves::standby::unsent;
+use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
     command::{Command, Envelope, ObjectChange},
     feed,
-    history::{self, Found},
+    history::{self, StoredVersion},
+    move_state::{self, MoveCommand},
     record::BucketId,
-    residence::{self, MoveCommand},
-    testing::{START, World, account, audit, delete},
-    version::{VersionId, VersionName},
+    testing::{START, TestIndex, account, audit, delete},
+    version::{ClientVersionId, VersionId},
 };
-use bulkhead_cell_limits::feeds::FEED_KEPT;
+use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
 use bulkhead_model::Epoch;
-use bulkhead_moves::{Order, Presence};
+use bulkhead_transfer::{Order, Presence};
 
-fn put(world: &mut World, bucket: BucketId, key: &str) -> VersionId {
-    put_small(world, bucket, key, 1, 5).and_version().1.expect("the bucket has versions")
+fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str) -> VersionId {
+    put_small(test_index, bucket, key, 1, 5).split_version().1.expect("the bucket has versions")
 }
 
 #[test]
-fn a_copy_that_is_behind_never_loses_a_version_that_it_had() {
-    let mut world = World::new();
-    let mut other = target();
-    let bucket = versioned_bucket(&mut world, "one", 1);
+fn lagging_copy_never_loses_a_version() {
+    let mut test_index = TestIndex::new();
+    let mut destination = target_cell();
+    let bucket = versioned_bucket(&mut test_index, "one", 1);
     let keys: Vec<_> = (0..700).map(|n| format!("k{n}")).collect();
-    let first: Vec<_> = keys.iter().map(|key| put(&mut world, bucket, key)).collect();
-    let mut copier = Copier::begin(&mut world, &mut other, 1, None);
-    copier.catch_up(&world, &mut other);
-    // The feed names each current object long before it is replaced. Then few commands hide them all.
+    let first_versions: Vec<_> = keys.iter().map(|key| put(&mut test_index, bucket, key)).collect();
+    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    copier.catch_up(&test_index, &mut destination);
+
+    // Tag every object, so that the feed has an entry for it long before the entry that replaces it. A few commands
+    // then add delete markers for all of the objects.
     for key in &keys {
         let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
-        world.must(Command::ChangeObject { bucket, key: key.clone(), version: None, change });
-    }
-    keys.iter().step_by(2).for_each(|key| _ = put(&mut world, bucket, key));
-    for some in keys.chunks(250) {
-        world.must(delete(bucket, &some.iter().map(String::as_str).collect::<Vec<_>>()));
+        test_index.run_ok(Command::ChangeObject { bucket, key: key.clone(), version: None, change });
     }
 
-    let copy = other.view().bucket("one").expect("memory").expect("copied").id;
+    keys.iter().step_by(2).for_each(|key| _ = put(&mut test_index, bucket, key));
+    for batch in keys.chunks(250) {
+        test_index.run_ok(delete(bucket, &batch.iter().map(String::as_str).collect::<Vec<_>>()));
+    }
+
+    let copy_bucket = destination.view().bucket("one").expect("in-memory read").expect("copied").id;
     let mut pages = 0;
-    while !copier.page(&world, &mut other) {
+    while !copier.copy_page(&test_index, &mut destination) {
         pages += 1;
-        audit::audit(&other.store);
-        for (key, version) in keys.iter().zip(&first) {
-            let found = history::find(&other.store, copy, key, VersionName::Id(*version)).expect("memory");
-            let is_old = history::old(&other.store, copy, key, *version).expect("memory").is_some();
+        audit::audit(&destination.store);
+        for (key, version) in keys.iter().zip(&first_versions) {
+            let stored_version = history::find(&destination.store, copy_bucket, key, ClientVersionId::Id(*version))
+                .expect("in-memory read");
+            let is_noncurrent = history::find_noncurrent(&destination.store, copy_bucket, key, *version)
+                .expect("in-memory read")
+                .is_some();
             assert!(
-                matches!((&found, is_old), (Some(Found::Current(_)), false) | (Some(Found::Old(_)), _)),
-                "{key} after page {pages}: {found:?}"
+                matches!(
+                    (&stored_version, is_noncurrent),
+                    (Some(StoredVersion::Current(_)), false) | (Some(StoredVersion::Noncurrent(_)), _)
+                ),
+                "{key} after page {pages}: {stored_version:?}"
             );
         }
     }
+
     assert!(pages > 4, "{pages} pages");
-    assert_eq!(proof(&mut world).difference(&proof(&mut other)), None);
+    assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
 }
 
 #[test]
-fn a_cell_that_was_down_for_days_names_what_it_had_not_sent() {
-    let mut world = World::new();
-    let mut other = target();
-    let bucket = versioned_bucket(&mut world, "one", 1);
-    world.must(Command::Move(MoveCommand::Pin { account: account(1), follower: FOLLOWER.into() }));
-    let mut copier = Copier::begin(&mut world, &mut other, 1, None);
-    put(&mut world, bucket, "sent");
-    copier.catch_up(&world, &mut other);
-    put(&mut world, bucket, "new");
-    world.must(delete(bucket, &["sent"]));
-    let time = START.plus(FEED_KEPT * 3);
+fn unsent_writes_are_listed_after_days_of_downtime() {
+    let mut test_index = TestIndex::new();
+    let mut destination = target_cell();
+    let bucket = versioned_bucket(&mut test_index, "one", 1);
+    test_index.run_ok(Command::Move(MoveCommand::Pin { account: account(1), follower: FEED_CONSUMER.into() }));
+
+    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    put(&mut test_index, bucket, "sent");
+    copier.catch_up(&test_index, &mut destination);
+    put(&mut test_index, bucket, "new");
+    test_index.run_ok(delete(bucket, &["sent"]));
+
+    let time = START.plus(FEED_CONSUMER_IDLE_TIMEOUT * 3);
     let command = Command::Tick { after: 0 };
-    world.apply(&Envelope { time, request: None, routed: None, cause: None, command }).expect("a tick");
-    world.must(order(Order::Fence { epoch: Epoch(1) }, 0));
+    test_index.apply(&Envelope { time, request: None, routed_epoch: None, cause: None, command }).expect("a tick");
+    test_index.run_ok(order(Order::Fence { epoch: Epoch(1) }, 0));
 
-    let position = residence::of(&other.store, account(1)).expect("memory").position;
-    let listed = unsent(&world.store, account(1), position).expect("the feed is kept").changes;
-    let listed: Vec<_> = listed.iter().map(|change| (change.what.as_str(), change.name.as_deref())).collect();
-    assert_eq!(listed, [("object written", Some("new")), ("object deleted", Some("sent"))]);
+    let position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
+    let changes = unsent_changes(&test_index.store, account(1), position).expect("the feed has the entries").changes;
+    let changes: Vec<_> = changes.iter().map(|change| (change.description.as_str(), change.name.as_deref())).collect();
+    assert_eq!(changes, [("object written", Some("new")), ("object deleted", Some("sent"))]);
 }
 
 #[test]
-fn a_forgotten_copy_begins_again_at_its_epoch_and_a_late_order_spares_the_new_one() {
-    let mut world = World::new();
-    let mut other = target();
-    let bucket = versioned_bucket(&mut world, "one", 1);
-    put(&mut world, bucket, "k");
-    let forget = |step| Command::Move(MoveCommand::Forget { account: account(1), step });
-    let presence = |world: &World| residence::of(&world.store, account(1)).expect("memory").presence;
-    world.must(forget(0));
-    assert_eq!(presence(&world), Presence::Serving { epoch: Epoch(1) });
-    Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
-    other.must(forget(0));
-    assert_eq!(presence(&other), Presence::Copy { began: Epoch(1) });
-    other.must(forget(1));
+fn deleted_copy_restarts_and_stale_delete_is_ignored() {
+    let mut test_index = TestIndex::new();
+    let mut destination = target_cell();
+    let bucket = versioned_bucket(&mut test_index, "one", 1);
+    put(&mut test_index, bucket, "k");
+
+    let delete_copy = |step| Command::Move(MoveCommand::DeleteCopy { account: account(1), step });
+    let presence =
+        |test_index: &TestIndex| move_state::load(&test_index.store, account(1)).expect("in-memory read").presence;
+    test_index.run_ok(delete_copy(0));
+    assert_eq!(presence(&test_index), Presence::Serving { epoch: Epoch(1) });
+    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    destination.run_ok(delete_copy(0));
+    assert_eq!(presence(&destination), Presence::Copy { start_epoch: Epoch(1) });
+    destination.run_ok(delete_copy(1));
+
     assert_eq!(
-        (other.view().bucket("one").expect("memory"), feed::next(&other.store, account(1)).expect("memory")),
+        (
+            destination.view().bucket("one").expect("in-memory read"),
+            feed::next_entry_number(&destination.store, account(1)).expect("in-memory read")
+        ),
         (None, None)
     );
-    Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
-    assert_eq!(proof(&mut world).difference(&proof(&mut other)), None);
+
+    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
 }

@@ -1,24 +1,26 @@
-//! What a cell reports to a directory that is being recovered: tombstones and copies.
+//! Tests the tombstones (records of deletions) and the account copies that a cell reports when the control plane's
+//! directory is being recovered. A cell writes tombstones only after the control plane has stored fleet metadata
+//! (notes) in it.
 
-use super::moves::{Copier, order, target};
+use super::moves::{Copier, order, target_cell};
 use bulkhead_cell_index::{
     command::Command,
     holdings,
+    move_state::MoveCommand,
     record::Credential,
     recovery,
-    residence::MoveCommand,
     seal::CellKey,
-    testing::{World, account, delete_bucket},
+    testing::{TestIndex, account, delete_bucket},
 };
 use bulkhead_model::{
     AccessKeyId, ClaimId, Epoch,
     api::{cell::CopyKind, control_plane::Quota},
-    tombstone::{Deleted, Tombstone},
+    tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_moves::Order;
+use bulkhead_transfer::Order;
 
-fn tombstones(world: &World, after: &str) -> Vec<Tombstone> {
-    recovery::tombstones(&world.store, after, 10).expect("memory")
+fn tombstones(test_index: &TestIndex, after: &str) -> Vec<Tombstone> {
+    recovery::tombstones(&test_index.store, after, 10).expect("in-memory read")
 }
 
 fn credential(key: &AccessKeyId) -> Credential {
@@ -26,52 +28,65 @@ fn credential(key: &AccessKeyId) -> Credential {
 }
 
 #[test]
-fn deletions_leave_tombstones_once_the_control_plane_has_stored_its_notes() {
-    let mut world = World::new();
-    world.must(Command::DeleteAccount { account: account(2) });
-    assert_eq!(tombstones(&world, ""), [], "older builds must make the same mutations");
+fn deletions_leave_tombstones_once_fleet_notes_are_stored() {
+    let mut test_index = TestIndex::new();
+    test_index.run_ok(Command::DeleteAccount { account: account(2) });
+    assert_eq!(tombstones(&test_index, ""), [], "without notes, the index must change as in older builds");
 
-    world.must(Command::PutFleetNotes("{}".into()));
-    let uncopied = world.bucket("uncopied", 1);
-    let copied = world.bucket("copied", 1);
-    world.must(delete_bucket(uncopied, "uncopied"));
-    world.must(Command::Move(MoveCommand::Pin { account: account(1), follower: "copy in c3".into() }));
-    world.refused(Command::DeleteAccount { account: account(1) });
-    assert_eq!(tombstones(&world, ""), []);
+    test_index.run_ok(Command::PutFleetNotes("{}".into()));
+    let bucket_without_standby = test_index.bucket("uncopied", 1);
+    let bucket_with_standby = test_index.bucket("copied", 1);
+    test_index.run_ok(delete_bucket(bucket_without_standby, "uncopied"));
+    test_index.run_ok(Command::Move(MoveCommand::Pin { account: account(1), follower: "copy in c3".into() }));
+    test_index.run_rejected(Command::DeleteAccount { account: account(1) });
+    assert_eq!(tombstones(&test_index, ""), []);
 
     let key: AccessKeyId = "BKAAAAAAAAAAAAAAAAAA".parse().expect("twenty characters");
-    world.must(Command::PutCredential { key: key.clone(), credential: credential(&key) });
-    world.must(Command::DeleteCredential { key: key.clone(), account: account(1) });
-    world.must(delete_bucket(copied, "copied"));
-    world.must(Command::DeleteAccount { account: account(1) });
-    let expected = [Deleted::Account, Deleted::Bucket { name: "copied".into(), claim: ClaimId(1) }, Deleted::Key(key)]
-        .map(|what| Tombstone { account: account(1), what, epoch: Epoch(1) });
-    assert_eq!(tombstones(&world, ""), expected);
-    assert_eq!(tombstones(&world, &expected[0].path()), expected[1..]);
+    test_index.run_ok(Command::PutCredential { key: key.clone(), credential: credential(&key) });
+    test_index.run_ok(Command::DeleteCredential { key: key.clone(), account: account(1) });
+    test_index.run_ok(delete_bucket(bucket_with_standby, "copied"));
+    test_index.run_ok(Command::DeleteAccount { account: account(1) });
+
+    let expected = [
+        DeletedResource::Account,
+        DeletedResource::Bucket { name: "copied".into(), claim: ClaimId(1) },
+        DeletedResource::Key(key),
+    ]
+    .map(|resource| Tombstone { account: account(1), resource, epoch: Epoch(1) });
+
+    assert_eq!(tombstones(&test_index, ""), expected);
+    assert_eq!(tombstones(&test_index, &expected[0].path()), expected[1..]);
 }
 
 #[test]
-fn a_cell_lists_its_copies_with_their_epochs_and_sources() {
-    let listed = |world: &World| {
-        let copies = recovery::copies(&world.store, &Quota::default(), None, 10).expect("memory");
+fn cell_lists_copies_with_their_epochs_and_sources() {
+    let describe_copy = |test_index: &TestIndex| {
+        let copies = recovery::copies(&test_index.store, &Quota::default(), None, 10).expect("in-memory read");
         let [copy] = copies.as_slice() else { panic!("{copies:?}") };
-        (copy.account.epoch.0, copy.kind, copy.follows.as_ref().map(ToString::to_string), copy.is_complete)
+        (copy.account.epoch.0, copy.kind, copy.source_cell.as_ref().map(ToString::to_string), copy.is_complete)
     };
-    let mut world = World::new();
-    let mut other = target();
-    let mut copier = Copier::begin(&mut world, &mut other, 1, None);
-    assert_eq!(listed(&other), (1, CopyKind::Restore, None, false), "its follower is no cell");
-    other.must(Command::Move(MoveCommand::Pin { account: account(1), follower: "copy in c1".into() }));
-    copier.catch_up(&world, &mut other);
-    assert_eq!(listed(&other), (1, CopyKind::Standby, Some("c1".into()), true));
-    world.must(order(Order::Fence { epoch: Epoch(1) }, 0));
-    assert_eq!(listed(&world), (1, CopyKind::Fenced, None, true));
-    world.must(order(Order::Keep { epoch: Epoch(1) }, 0));
-    assert_eq!(listed(&world), (1, CopyKind::Move, None, true));
-    other.must(order(Order::Activate { began: Epoch(1), epoch: Epoch(2) }, 0));
+
+    let mut test_index = TestIndex::new();
+    let mut destination = target_cell();
+    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
     assert_eq!(
-        holdings::sum(&other.store).expect("memory").last_claim,
+        describe_copy(&destination),
+        (1, CopyKind::Restore, None, false),
+        "the copy's feed consumer does not refer to a cell"
+    );
+
+    destination.run_ok(Command::Move(MoveCommand::Pin { account: account(1), follower: "copy in c1".into() }));
+    copier.catch_up(&test_index, &mut destination);
+    assert_eq!(describe_copy(&destination), (1, CopyKind::Standby, Some("c1".into()), true));
+    test_index.run_ok(order(Order::Fence { epoch: Epoch(1) }, 0));
+    assert_eq!(describe_copy(&test_index), (1, CopyKind::Fenced, None, true));
+    test_index.run_ok(order(Order::Keep { epoch: Epoch(1) }, 0));
+    assert_eq!(describe_copy(&test_index), (1, CopyKind::Move, None, true));
+    destination.run_ok(order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+
+    assert_eq!(
+        holdings::sum(&destination.store).expect("in-memory read").last_claim,
         ClaimId(10),
-        "the account refuses earlier claims"
+        "activation must record the last claim, so that earlier ones are rejected"
     );
 }

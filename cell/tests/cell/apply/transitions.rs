@@ -1,36 +1,36 @@
-//! Lifecycle transitions with locks, replication, rewinds, moves and erasure coding.
+//! Tests how lifecycle transitions interact with locks, replication, rewinds, moves and erasure coding.
 
 use super::{
     bucket_id,
-    encryption::{by_key, create, key},
+    encryption::{account_key_encryption, create_key, key},
     events::{events, subscribe},
     locked_bucket,
-    moves::{Copier, target},
+    moves::{Copier, target_cell},
     put_large,
-    replicas::replicated,
+    replicas::replicated_bucket,
 };
-use bulkhead_cell_admin::moves::standby::unsent;
+use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
-    coding::Due,
-    command::{BucketChange, Command, Done, ExpiredItem, ObjectChange, PutObject},
+    coding::CodingDueTime,
+    command::{BucketChange, Command, CommandResponse, ExpirationOutcome, ObjectChange, PutObject},
     keys,
     lifecycle::{Filter, Rule, TransitionMinimum},
+    move_state,
     record::{BucketId, Layout, Object},
-    residence,
     storage_class::StorageClass,
     testing::{
-        World, account,
+        TestIndex, account,
         audit::audit,
-        undo::{go_back, logged, moment, size, whole},
+        undo::{advance_time, log_size, run_rewind, whole_account, with_undo_log},
     },
     transition::{DueTransition, Schedule, Transition},
 };
 use bulkhead_model::erasure::Erasure;
 
-const LEN: u64 = 1 << 20;
+const OBJECT_BYTES: u64 = 1 << 20;
 const COLD: StorageClass = StorageClass::Glacier;
 
-fn set_rule(world: &mut World, bucket: BucketId, filter: Filter) {
+fn set_rule(test_index: &mut TestIndex, bucket: BucketId, filter: Filter) {
     let transitions = vec![Transition { schedule: Schedule::Days(0), class: COLD }];
     let rule = Rule {
         id: "cold".into(),
@@ -41,103 +41,144 @@ fn set_rule(world: &mut World, bucket: BucketId, filter: Filter) {
         abort_uploads_days: None,
         transitions,
     };
+
     let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::All128K };
-    world.must(Command::ChangeBucket { bucket, change });
+    test_index.run_ok(Command::ChangeBucket { bucket, change });
 }
 
-fn object(world: &World, key: &str) -> Object {
-    world.view().object(bucket_id(world, "one"), key).expect("memory").expect("it exists")
+fn object(test_index: &TestIndex, key: &str) -> Object {
+    test_index.view().object(bucket_id(test_index, "one"), key).expect("in-memory read").expect("it exists")
 }
 
-fn change(world: &mut World, key: &str, change: ObjectChange) {
-    world.must(Command::ChangeObject { bucket: bucket_id(world, "one"), key: key.into(), version: None, change });
+fn change_object(test_index: &mut TestIndex, key: &str, change_object: ObjectChange) {
+    test_index.run_ok(Command::ChangeObject {
+        bucket: bucket_id(test_index, "one"),
+        key: key.into(),
+        version: None,
+        change: change_object,
+    });
 }
 
-/// Plans the transition of an object, and submits it after `meanwhile`. Returns whether it was applied.
-fn transition(world: &mut World, key: &str, meanwhile: impl FnOnce(&mut World)) -> bool {
-    let bucket = bucket_id(world, "one");
-    let version = object(world, key).version().id;
-    let revision = world.view().lifecycle(bucket).expect("memory").expect("it has rules").revision;
+/// Plans the transition of an object, runs `concurrent_change`, and then submits the transition. Returns whether it was
+/// applied.
+fn try_transition(test_index: &mut TestIndex, key: &str, concurrent_change: impl FnOnce(&mut TestIndex)) -> bool {
+    let bucket = bucket_id(test_index, "one");
+    let version = object(test_index, key).version().id;
+    let revision = test_index.view().lifecycle(bucket).expect("in-memory read").expect("it has rules").revision;
     let items = vec![DueTransition { key: key.into(), version, is_current: true, class: COLD, rule: 0 }];
-    meanwhile(world);
-    world.must(Command::Transition { bucket, revision, items }) != Done::Expired(vec![ExpiredItem::Changed])
+    concurrent_change(test_index);
+    test_index.run_ok(Command::Transition { bucket, revision, items })
+        != CommandResponse::Expired(vec![ExpirationOutcome::Changed])
 }
 
 #[test]
-fn a_transition_changes_only_the_class_and_a_rewind_leaves_it_alone() {
-    let mut world = logged(World::new());
-    let bucket = locked_bucket(&mut world, "one", 1);
-    put_large(&mut world, bucket, "k", 1, LEN);
-    set_rule(&mut world, bucket, Filter::default());
-    subscribe(&mut world, bucket);
-    let then = moment(&mut world);
-    change(&mut world, "k", ObjectChange::LegalHold(true));
-    moment(&mut world);
-    let before = object(&world, "k");
-    let undo_log = size(&world, 1);
-    assert!(transition(&mut world, "k", |_| {}));
-    assert!(!transition(&mut world, "k", |_| {}), "a retry changes nothing");
-    change(&mut world, "k", ObjectChange::Restore);
-    assert_eq!(size(&world, 1), undo_log);
-    go_back(&mut world, whole(then));
-    assert_eq!(object(&world, "k"), Object { headers: before.headers.with_class(COLD), ..before });
-    assert_eq!(events(&world), ["Transitioned k", "RestoreRequested k", "RestoreCompleted k"]);
-    audit(&world.store);
+fn transition_changes_only_class_and_survives_rewind() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = locked_bucket(&mut test_index, "one", 1);
+    put_large(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
+    set_rule(&mut test_index, bucket, Filter::default());
+    subscribe(&mut test_index, bucket);
+
+    let rewind_point = advance_time(&mut test_index);
+    change_object(&mut test_index, "k", ObjectChange::LegalHold(true));
+    advance_time(&mut test_index);
+
+    let before = object(&test_index, "k");
+    let undo_size = log_size(&test_index, 1);
+    assert!(try_transition(&mut test_index, "k", |_| {}));
+    assert!(!try_transition(&mut test_index, "k", |_| {}), "a retry changes nothing");
+    change_object(&mut test_index, "k", ObjectChange::Restore);
+    assert_eq!(log_size(&test_index, 1), undo_size);
+    run_rewind(&mut test_index, whole_account(rewind_point));
+    assert_eq!(object(&test_index, "k"), Object { headers: before.headers.with_class(COLD), ..before });
+    assert_eq!(events(&test_index), ["Transitioned k", "RestoreRequested k", "RestoreCompleted k"]);
+    audit(&test_index.store);
 }
 
 #[test]
-fn a_transition_skips_versions_that_changed_or_wait_for_replication() {
-    let mut world = World::new();
-    let bucket = replicated(&mut world);
-    set_rule(&mut world, bucket, Filter::default());
+fn transition_skips_changed_or_unreplicated_versions() {
+    let mut test_index = TestIndex::new();
+    let bucket = replicated_bucket(&mut test_index);
+    set_rule(&mut test_index, bucket, Filter::default());
     for key in ["a", "k"] {
-        put_large(&mut world, bucket, key, 1, LEN);
+        put_large(&mut test_index, bucket, key, 1, OBJECT_BYTES);
     }
-    assert!(!transition(&mut world, "a", |_| {}), "not replicated yet");
-    assert!(!transition(&mut world, "k", |world| drop(put_large(world, bucket, "k", 2, LEN))), "overwritten");
+
+    assert!(!try_transition(&mut test_index, "a", |_| {}), "not replicated yet");
+    assert!(
+        !try_transition(&mut test_index, "k", |test_index| drop(put_large(test_index, bucket, "k", 2, OBJECT_BYTES))),
+        "overwritten"
+    );
+
     let tags = vec![("cold".to_owned(), "yes".to_owned())];
-    change(&mut world, "k", ObjectChange::Tags(tags.clone()));
-    let tagged = Filter { tags, ..Filter::default() };
-    assert!(!transition(&mut world, "k", |world| set_rule(world, bucket, tagged)), "other rules");
-    assert!(!transition(&mut world, "k", |world| change(world, "k", ObjectChange::Tags(Vec::new()))), "other tags");
-    assert_eq!(object(&world, "k").headers.class(), StorageClass::Standard);
+    change_object(&mut test_index, "k", ObjectChange::Tags(tags.clone()));
+    let tag_filter = Filter { tags, ..Filter::default() };
+    assert!(
+        !try_transition(&mut test_index, "k", |test_index| set_rule(test_index, bucket, tag_filter)),
+        "the rules changed after planning"
+    );
+
+    assert!(
+        !try_transition(&mut test_index, "k", |test_index| change_object(
+            test_index,
+            "k",
+            ObjectChange::Tags(Vec::new())
+        )),
+        "the tags changed after planning"
+    );
+
+    assert_eq!(object(&test_index, "k").headers.class(), StorageClass::Standard);
 }
 
 #[test]
-fn a_transition_reaches_a_copy_without_its_data_and_is_no_unsent_write() {
-    let mut from = World::new();
-    let mut to = target();
-    let bucket = from.bucket("one", 1);
-    set_rule(&mut from, bucket, Filter::default());
-    // Only an encrypted blob has an identity across cells.
-    from.must(create(1, key(1, "root")));
-    let put = PutObject { encryption: Some(by_key(1)), ..from.large(bucket, "k", 1, LEN) };
-    from.must(Command::PutObject(put));
-    subscribe(&mut from, bucket);
-    let mut copier = Copier::begin(&mut from, &mut to, 2, None);
-    copier.catch_up(&from, &mut to);
-    let copied = object(&to, "k");
-    let position = residence::of(&to.store, account(1)).expect("memory").position;
-    assert!(transition(&mut from, "k", |_| {}));
-    let changes = unsent(&from.store, account(1), position).expect("the feed is kept").changes;
-    assert_eq!(changes.iter().map(|change| &change.what).collect::<Vec<_>>(), ["message written"], "only its event");
-    copier.catch_up(&from, &mut to);
-    assert_eq!(object(&to, "k"), Object { headers: copied.headers.with_class(COLD), ..copied });
+fn transition_is_copied_without_data_and_is_not_an_unsent_write() {
+    let mut source = TestIndex::new();
+    let mut destination = target_cell();
+    let bucket = source.bucket("one", 1);
+    set_rule(&mut source, bucket, Filter::default());
+
+    // Encrypt the object, because the copy can recognize and reuse only encrypted blobs.
+    source.run_ok(create_key(1, key(1, "root")));
+    let put =
+        PutObject { encryption: Some(account_key_encryption(1)), ..source.large_put(bucket, "k", 1, OBJECT_BYTES) };
+    source.run_ok(Command::PutObject(put));
+    subscribe(&mut source, bucket);
+
+    let mut copier = Copier::start(&mut source, &mut destination, 2, None);
+    copier.catch_up(&source, &mut destination);
+    let copied_object = object(&destination, "k");
+    let position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
+    assert!(try_transition(&mut source, "k", |_| {}));
+
+    let changes = unsent_changes(&source.store, account(1), position).expect("the feed has the entries").changes;
+    assert_eq!(
+        changes.iter().map(|change| &change.description).collect::<Vec<_>>(),
+        ["message written"],
+        "only the transition's notification is an unsent write"
+    );
+
+    copier.catch_up(&source, &mut destination);
+    assert_eq!(object(&destination, "k"), Object { headers: copied_object.headers.with_class(COLD), ..copied_object });
 }
 
 #[test]
-fn a_transition_makes_the_data_due_for_coding() {
-    let mut world = World::coded(Erasure::default());
-    let bucket = world.bucket("one", 1);
-    set_rule(&mut world, bucket, Filter::default());
-    put_large(&mut world, bucket, "k", 1, LEN);
-    let Layout::Segments(segments) = object(&world, "k").layout else { panic!("the object is not inline") };
-    let is_due = |world: &World| {
-        let Due(due) = keys::coding::due(segments[0].blob).get(&world.store).expect("memory").expect("it is queued");
-        due <= world.view().time().expect("memory")
+fn transition_makes_data_due_for_erasure_coding() {
+    let mut test_index = TestIndex::with_erasure(Erasure::default());
+    let bucket = test_index.bucket("one", 1);
+    set_rule(&mut test_index, bucket, Filter::default());
+    put_large(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
+
+    let Layout::Segments(segments) = object(&test_index, "k").layout else { panic!("the object is not inline") };
+    let is_due = |test_index: &TestIndex| {
+        let CodingDueTime(due_at) = keys::coding::due_time(segments[0].blob)
+            .get(&test_index.store)
+            .expect("in-memory read")
+            .expect("it is queued");
+        due_at <= test_index.view().time().expect("in-memory read")
     };
-    assert!(!is_due(&world));
-    assert!(transition(&mut world, "k", |_| {}));
-    assert!(is_due(&world));
-    audit(&world.store);
+
+    assert!(!is_due(&test_index));
+    assert!(try_transition(&mut test_index, "k", |_| {}));
+    assert!(is_due(&test_index));
+    audit(&test_index.store);
 }

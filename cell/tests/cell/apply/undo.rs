@@ -1,256 +1,321 @@
-//! Undo logs and rewinds: an account is seen, and comes back, as it was at any moment.
+//! Tests undo logs and rewinds. An account can be viewed as it was at any earlier time, and can be returned to that
+//! state.
 
 use super::{
     histories::{Model, step},
-    imports::change_something,
+    imports::apply_random_change,
     locked_bucket,
-    moves::{Copier, proof, target},
+    moves::{Copier, account_digests, target_cell},
     put_large, sweep, versioned_bucket,
 };
 use bulkhead_cell_index::{
-    command::{Command, DeleteObject, Done, ObjectChange, Refusal},
+    command::{Command, CommandResponse, DeleteObject, ObjectChange, Rejection},
     identity::{Identity, IdentityChange, IdentityKind, UserKey},
     list::ListQuery,
     past::PastBucket,
     record::{BucketId, Credential, Etag, Layout},
     restrictions::RestrictCommand,
-    rewind::Target,
+    rewind::RewindScope,
     testing::{
-        MIB, START, World, account, delete,
-        undo::{DAY, SECOND, begin, finish, forget, go_back, logged, moment, size, whole},
+        MIB, START, TestIndex, account, delete,
+        undo::{
+            DAY, SECOND, advance_time, expire_due_records, finish_rewind, log_size, run_rewind, start_rewind,
+            whole_account, with_undo_log,
+        },
     },
     undo::{self, DiskShortage, UndoCommand, UndoSize},
-    version::{Tags, VersionName},
+    version::{ClientVersionId, Tags},
     view::IndexView,
 };
 use bulkhead_model::{
     AccessKeyId,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_replica::MemoryStore;
+use bulkhead_raft_store::MemoryStore;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 type Objects = BTreeMap<String, (Etag, Layout, Tags)>;
 
 fn objects(view: &IndexView<MemoryStore>, bucket: BucketId) -> Objects {
-    let page = view.list_objects(bucket, &ListQuery { max_keys: 5_000, ..ListQuery::default() }).expect("memory");
+    let page =
+        view.list_objects(bucket, &ListQuery { max_keys: 5_000, ..ListQuery::default() }).expect("in-memory read");
     let read = |key: String| {
-        let object = view.object(bucket, &key).expect("memory").expect("it is listed");
-        (key, (object.etag, object.layout, object.marks.tags))
+        let object = view.object(bucket, &key).expect("in-memory read").expect("it is listed");
+        (key, (object.etag, object.layout, object.attributes.tags))
     };
-    page.objects.into_iter().map(|listed| read(listed.key)).collect()
+    page.objects.into_iter().map(|entry| read(entry.key)).collect()
 }
 
 /// The objects, tags and policy of each bucket of account 1.
-fn buckets(world: &World) -> BTreeMap<String, (Objects, Tags, Option<String>)> {
-    let view = world.view();
-    let all = bulkhead_cell_index::copy::buckets(&world.store, account(1)).expect("memory");
-    let of = |id| {
-        (objects(&view, id), view.bucket_tags(id).expect("memory"), view.bucket_access(id).expect("memory").policy)
+fn buckets(test_index: &TestIndex) -> BTreeMap<String, (Objects, Tags, Option<String>)> {
+    let view = test_index.view();
+    let all_buckets = bulkhead_cell_index::copy::buckets(&test_index.store, account(1)).expect("in-memory read");
+    let bucket_state = |id| {
+        (
+            objects(&view, id),
+            view.bucket_tags(id).expect("in-memory read"),
+            view.bucket_access(id).expect("memory").policy,
+        )
     };
-    all.into_iter().map(|(name, bucket)| (name, of(bucket.id))).collect()
+    all_buckets.into_iter().map(|(name, bucket)| (name, bucket_state(bucket.id))).collect()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn an_account_is_seen_and_rewound_as_it_was_at_any_moment_and_then_moves(
+    fn account_can_be_viewed_and_rewound_at_any_time_then_moved(
         steps in prop::collection::vec((step(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), any::<bool>()), 1..60),
-        wanted in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
+        rewind_indexes in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
     ) {
-        let mut world = logged(World::new());
+        let mut test_index = with_undo_log(TestIndex::new());
         let mut model = Model::default();
-        let mut moments = vec![(moment(&mut world), buckets(&world))];
-        for (step, then, time_passes) in &steps {
-            let (command, _) = model.take(&mut world, step);
-            let outcome = world.run(command);
-            model.learn(&mut world, step, &outcome);
-            then.iter().for_each(|then| change_something(&mut world, *then));
-            moments.extend(time_passes.then(|| (moment(&mut world), buckets(&world))));
+        let mut snapshots = vec![(advance_time(&mut test_index), buckets(&test_index))];
+        for (step, extra_change, advances_time) in &steps {
+            let (command, _) = model.next_command(&mut test_index, step);
+            let outcome = test_index.run(command);
+            model.record_ids(&mut test_index, step, &outcome);
+            extra_change.iter().for_each(|extra_change| apply_random_change(&mut test_index, *extra_change));
+            snapshots.extend(advances_time.then(|| (advance_time(&mut test_index), buckets(&test_index))));
         }
-        for index in wanted {
-            moments.push((moment(&mut world), buckets(&world)));
-            for (name, bucket) in bulkhead_cell_index::copy::buckets(&world.store, account(1)).expect("memory") {
-                for (at, then) in &moments {
-                    let past = PastBucket { account: account(1), name: name.clone(), id: Some(bucket.id), at: *at };
-                    let then = then.get(&name).map(|(objects, ..)| objects.clone()).unwrap_or_default();
-                    prop_assert_eq!(objects(&world.view().with_past(past), bucket.id), then);
+        for index in rewind_indexes {
+            snapshots.push((advance_time(&mut test_index), buckets(&test_index)));
+            for (name, bucket) in bulkhead_cell_index::copy::buckets(&test_index.store, account(1)).expect("in-memory read") {
+                for (time, past_state) in &snapshots {
+                    let past = PastBucket { account: account(1), name: name.clone(), id: Some(bucket.id), time: *time };
+                    let past_state = past_state.get(&name).map(|(objects, ..)| objects.clone()).unwrap_or_default();
+                    prop_assert_eq!(objects(&test_index.view().with_past(past), bucket.id), past_state);
                 }
             }
-            let (at, mut then) = index.get(&moments).clone();
-            let is_taken = |name: &str| world.view().bucket(name).expect("memory").is_some_and(|of| of.owner != account(1));
-            let all = then.len();
-            then.retain(|name, _| !is_taken(name));
-            let rewind = go_back(&mut world, whole(at));
-            prop_assert_eq!(rewind.failures.len(), all - then.len(), "{:?}", rewind.failures);
-            let mut now = buckets(&world);
-            now.retain(|name, (objects, ..)| then.contains_key(name) || !objects.is_empty());
-            prop_assert_eq!(now, then);
-            sweep(&mut world);
+            let (time, mut past_state) = index.get(&snapshots).clone();
+            let is_taken = |name: &str| test_index.view().bucket(name).expect("in-memory read").is_some_and(|bucket| bucket.owner != account(1));
+            let bucket_count = past_state.len();
+            past_state.retain(|name, _| !is_taken(name));
+            let rewind = run_rewind(&mut test_index, whole_account(time));
+            prop_assert_eq!(rewind.failures.len(), bucket_count - past_state.len(), "{:?}", rewind.failures);
+            let mut current_state = buckets(&test_index);
+            current_state.retain(|name, (objects, ..)| past_state.contains_key(name) || !objects.is_empty());
+            prop_assert_eq!(current_state, past_state);
+            sweep(&mut test_index);
         }
-        let mut other = target();
-        other.time = moment(&mut world).plus(DAY);
-        Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
-        sweep(&mut other);
-        prop_assert_eq!(proof(&mut world).difference(&proof(&mut other)), None);
-        let present = buckets(&world);
-        world.time = world.time.plus(8 * DAY);
-        forget(&mut world, None);
-        sweep(&mut world);
-        prop_assert_eq!((size(&world, 1), size(&world, 2), buckets(&world)), (UndoSize::default(), UndoSize::default(), present));
+        let mut destination = target_cell();
+        destination.time = advance_time(&mut test_index).plus(DAY);
+        Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+        sweep(&mut destination);
+        prop_assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
+        let state_before_expiry = buckets(&test_index);
+        test_index.time = test_index.time.plus(8 * DAY);
+        expire_due_records(&mut test_index, None);
+        sweep(&mut test_index);
+        prop_assert_eq!((log_size(&test_index, 1), log_size(&test_index, 2), buckets(&test_index)), (UndoSize::default(), UndoSize::default(), state_before_expiry));
     }
 }
 
-fn etags(world: &World, bucket: BucketId) -> Vec<(String, u8)> {
-    objects(&world.view(), bucket).into_iter().map(|(key, (etag, ..))| (key, etag.md5[0])).collect()
+fn etags(test_index: &TestIndex, bucket: BucketId) -> Vec<(String, u8)> {
+    objects(&test_index.view(), bucket).into_iter().map(|(key, (etag, ..))| (key, etag.md5[0])).collect()
 }
 
 #[test]
-fn a_rewind_of_a_prefix_takes_many_pages_leaves_newer_writes_and_can_be_undone() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("b", 1);
+fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("b", 1);
     let keys: Vec<String> = (0..1_200).map(|n| format!("p/{n:04}")).chain(["q".into()]).collect();
     for key in &keys {
-        put_large(&mut world, bucket, key, 1, MIB);
+        put_large(&mut test_index, bucket, key, 1, MIB);
     }
-    assert_eq!(size(&world, 1), UndoSize { bytes: 0, records: 1 }, "only the bucket: new objects need no record");
-    let good = moment(&mut world);
-    for key in &keys {
-        put_large(&mut world, bucket, key, 2, MIB);
-    }
-    assert_eq!(size(&world, 1).bytes, 1_201 * MIB);
-    let target = |at| Target { at, bucket: Some("b".into()), prefix: Some("p/".into()) };
-    begin(&mut world, target(good)).expect("within the window");
-    assert_eq!(begin(&mut world, target(good)), Err(Refusal::RewindRuns));
-    put_large(&mut world, bucket, "p/0700", 3, MIB);
-    world.time = world.time.plus(8 * DAY);
-    world.must(Command::Undo(UndoCommand::Forget { account: account(1), to: world.time, is_early: true }));
-    let rewind = finish(&mut world);
-    let others: Vec<_> = etags(&world, bucket).into_iter().filter(|(_, tag)| *tag != 1).collect();
+
     assert_eq!(
-        (rewind.counts.restored, rewind.counts.compared, others),
+        log_size(&test_index, 1),
+        UndoSize { bytes: 0, records: 1 },
+        "only the bucket's creation is recorded; new objects need no record"
+    );
+
+    let rewind_point = advance_time(&mut test_index);
+    for key in &keys {
+        put_large(&mut test_index, bucket, key, 2, MIB);
+    }
+
+    assert_eq!(log_size(&test_index, 1).bytes, 1_201 * MIB);
+    let target = |time| RewindScope { at: time, bucket: Some("b".into()), prefix: Some("p/".into()) };
+    start_rewind(&mut test_index, target(rewind_point)).expect("within the window");
+    assert_eq!(start_rewind(&mut test_index, target(rewind_point)), Err(Rejection::RewindInProgress));
+    put_large(&mut test_index, bucket, "p/0700", 3, MIB);
+    test_index.time = test_index.time.plus(8 * DAY);
+
+    test_index.run_ok(Command::Undo(UndoCommand::ExpireRecords {
+        account: account(1),
+        to: test_index.time,
+        is_early: true,
+    }));
+
+    let rewind = finish_rewind(&mut test_index);
+    let unreverted: Vec<_> = etags(&test_index, bucket).into_iter().filter(|(_, etag_byte)| *etag_byte != 1).collect();
+    assert_eq!(
+        (rewind.counts.restored, rewind.counts.compared, unreverted),
         (1_199, 1_200, vec![("p/0700".into(), 3), ("q".into(), 2)])
     );
-    world.must(Command::Undo(UndoCommand::SetDays { account: account(1), days: Some(30) }));
-    go_back(&mut world, target(rewind.began));
-    assert!(etags(&world, bucket).iter().all(|(_, tag)| *tag == 2));
+
+    test_index.run_ok(Command::Undo(UndoCommand::SetDays { account: account(1), days: Some(30) }));
+    run_rewind(&mut test_index, target(rewind.started_at));
+    assert!(etags(&test_index, bucket).iter().all(|(_, etag_byte)| *etag_byte == 2));
 }
 
 #[test]
-fn a_locked_version_stays_and_its_rewound_copy_is_not_locked() {
-    let mut world = logged(World::new());
-    let bucket = locked_bucket(&mut world, "b", 1);
-    let held = |world: &mut World, key: &str, tag| {
-        put_large(world, bucket, key, tag, MIB);
-        world.must(Command::ChangeObject {
+fn rewind_keeps_locked_version_and_restores_unlocked_copy() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = locked_bucket(&mut test_index, "b", 1);
+    let put_with_legal_hold = |test_index: &mut TestIndex, key: &str, etag_byte| {
+        put_large(test_index, bucket, key, etag_byte, MIB);
+        test_index.run_ok(Command::ChangeObject {
             bucket,
             key: key.into(),
             version: None,
             change: ObjectChange::LegalHold(true),
         });
-        world.view().object(bucket, key).expect("memory").expect("just written")
+        test_index.view().object(bucket, key).expect("in-memory read").expect("just written")
     };
-    let first = held(&mut world, "a", 1);
-    let good = moment(&mut world);
-    let later = [("a", first.clone()), ("a", held(&mut world, "a", 2)), ("new", held(&mut world, "new", 3))];
-    assert_eq!(size(&world, 1).bytes, 0, "versions have all the bytes");
-    go_back(&mut world, whole(good));
-    let restored = world.view().object(bucket, "a").expect("memory").expect("restored");
+
+    let first_version = put_with_legal_hold(&mut test_index, "a", 1);
+    let rewind_point = advance_time(&mut test_index);
+    let locked_versions = [
+        ("a", first_version.clone()),
+        ("a", put_with_legal_hold(&mut test_index, "a", 2)),
+        ("new", put_with_legal_hold(&mut test_index, "new", 3)),
+    ];
+
+    assert_eq!(log_size(&test_index, 1).bytes, 0, "old versions still hold the data, so the undo log holds none");
+    run_rewind(&mut test_index, whole_account(rewind_point));
+    let restored = test_index.view().object(bucket, "a").expect("in-memory read").expect("restored");
     assert_eq!(
-        (etags(&world, bucket), restored.layout, restored.marks.legal_hold),
-        (vec![("a".into(), 1)], first.layout, false)
+        (etags(&test_index, bucket), restored.layout, restored.attributes.legal_hold),
+        (vec![("a".into(), 1)], first_version.layout, false)
     );
-    for (key, object) in later {
-        let found = bulkhead_cell_index::history::find(&world.store, bucket, key, VersionName::Id(object.version().id));
-        assert_eq!(found.expect("memory").and_then(|found| found.object()), Some(object));
+
+    for (key, object) in locked_versions {
+        let stored_version = bulkhead_cell_index::history::find(
+            &test_index.store,
+            bucket,
+            key,
+            ClientVersionId::Id(object.version().id),
+        );
+        assert_eq!(
+            stored_version.expect("in-memory read").and_then(|stored_version| stored_version.object()),
+            Some(object)
+        );
     }
 }
 
 #[test]
-fn an_object_that_was_below_a_delete_marker_is_not_seen_at_that_moment() {
-    let mut world = logged(World::new());
-    let bucket = versioned_bucket(&mut world, "b", 1);
-    put_large(&mut world, bucket, "k", 1, MIB);
-    let Done::VersionsDeleted(deleted) = world.must(delete(bucket, &["k"])) else { panic!("it has versions") };
-    let hidden = moment(&mut world);
+fn rewind_hides_object_that_had_a_delete_marker() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = versioned_bucket(&mut test_index, "b", 1);
+    put_large(&mut test_index, bucket, "k", 1, MIB);
+
+    let CommandResponse::VersionsDeleted(deleted) = test_index.run_ok(delete(bucket, &["k"])) else {
+        panic!("expected VersionsDeleted")
+    };
+    let hidden_at = advance_time(&mut test_index);
     let marker =
         DeleteObject { key: "k".into(), version: deleted[0].clone().expect("deleted").version, ..Default::default() };
-    world.must(Command::DeleteObjects { bucket, objects: vec![marker], bypass: false });
-    assert_eq!(etags(&world, bucket).len(), 1);
-    go_back(&mut world, whole(hidden));
-    assert_eq!(etags(&world, bucket), []);
+    test_index.run_ok(Command::DeleteObjects { bucket, objects: vec![marker], bypass_governance: false });
+    assert_eq!(etags(&test_index, bucket).len(), 1);
+    run_rewind(&mut test_index, whole_account(hidden_at));
+    assert_eq!(etags(&test_index, bucket), []);
 }
 
 #[test]
-fn no_moment_is_offered_whose_records_are_gone_or_were_never_written() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    let theirs = world.bucket("theirs", 2);
-    let before = moment(&mut world);
-    let is_refused = |world: &mut World, at| begin(world, whole(at)) == Err(Refusal::OutsideUndoLog);
-    assert!(is_refused(&mut world, before), "it is switched off");
-    let mut world = logged(world);
-    world.must(Command::Undo(UndoCommand::SetDefault { days: 0, settings: 1 }));
-    let first = moment(&mut world);
-    let soon = world.time.plus(SECOND);
-    assert!(is_refused(&mut world, before) && is_refused(&mut world, soon));
-    for (bucket, times) in [(bucket, 4), (theirs, 2)] {
-        for tag in 0..times {
-            put_large(&mut world, bucket, "k", tag, MIB);
-            moment(&mut world);
+fn rewind_outside_undo_log_is_rejected() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    let other_bucket = test_index.bucket("theirs", 2);
+    let before_enabling = advance_time(&mut test_index);
+    let is_rejected = |test_index: &mut TestIndex, time| {
+        start_rewind(test_index, whole_account(time)) == Err(Rejection::OutsideUndoLog)
+    };
+    assert!(is_rejected(&mut test_index, before_enabling), "the undo log is disabled");
+
+    let mut test_index = with_undo_log(test_index);
+    test_index.run_ok(Command::Undo(UndoCommand::SetDefault { days: 0, settings_version: 1 }));
+    let first_point = advance_time(&mut test_index);
+    let future_time = test_index.time.plus(SECOND);
+    assert!(is_rejected(&mut test_index, before_enabling) && is_rejected(&mut test_index, future_time));
+
+    for (bucket, writes) in [(bucket, 4), (other_bucket, 2)] {
+        for etag_byte in 0..writes {
+            put_large(&mut test_index, bucket, "k", etag_byte, MIB);
+            advance_time(&mut test_index);
         }
     }
+
     assert_eq!(
-        undo::refuses(&world.store, account(1), first, world.time).expect("memory"),
+        undo::rejection_reason(&test_index.store, account(1), first_point, test_index.time).expect("in-memory read"),
         None,
         "stale settings change nothing"
     );
-    forget(&mut world, Some(UndoSize { bytes: 3 * MIB, records: u64::MAX }));
-    assert_eq!((size(&world, 1).bytes, size(&world, 2).bytes), (2 * MIB, MIB), "a full cell shortens the largest log");
-    assert!(is_refused(&mut world, first));
-    let last = moment(&mut world);
+
+    expire_due_records(&mut test_index, Some(UndoSize { bytes: 3 * MIB, records: u64::MAX }));
+    assert_eq!(
+        (log_size(&test_index, 1).bytes, log_size(&test_index, 2).bytes),
+        (2 * MIB, MIB),
+        "a full cell shortens the largest log"
+    );
+
+    assert!(is_rejected(&mut test_index, first_point));
+    let last_point = advance_time(&mut test_index);
     for days in [Some(0), None] {
-        world.must(Command::Undo(UndoCommand::SetDays { account: account(1), days }));
+        test_index.run_ok(Command::Undo(UndoCommand::SetDays { account: account(1), days }));
     }
-    assert!(is_refused(&mut world, last), "it was switched off since");
+    assert!(is_rejected(&mut test_index, last_point), "the undo log was disabled after this point");
 }
 
 #[test]
-fn full_disks_take_what_they_lack_from_the_largest_log_and_then_wait_for_the_space() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("b", 1);
-    let theirs = world.bucket("theirs", 2);
-    for (bucket, times) in [(theirs, 1), (bucket, 30)] {
-        for tag in 0..=times {
-            put_large(&mut world, bucket, "k", tag, MIB);
-            moment(&mut world);
+fn disk_shortage_trims_largest_log_then_waits_for_space() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("b", 1);
+    let other_bucket = test_index.bucket("theirs", 2);
+    for (bucket, overwrites) in [(other_bucket, 1), (bucket, 30)] {
+        for etag_byte in 0..=overwrites {
+            put_large(&mut test_index, bucket, "k", etag_byte, MIB);
+            advance_time(&mut test_index);
         }
     }
-    // Ten steps of the job, during which no space returns.
-    let shortage = |world: &mut World, bytes| {
+
+    // Runs ten steps of the job that trims undo logs, while the disk stays short of `bytes`. Returns the sizes of both
+    // accounts' logs in MiB.
+    let run_with_shortage = |test_index: &mut TestIndex, bytes| {
         let shortage = DiskShortage { bytes, delay: DAY };
         let mut limit = None;
         for _ in 0..10 {
-            limit = undo::disk_limit(&world.store, world.time, shortage, limit).expect("memory");
-            forget(world, limit.map(|bytes| UndoSize { bytes, records: u64::MAX }));
-            moment(world);
+            limit = undo::disk_limit(&test_index.store, test_index.time, shortage, limit).expect("in-memory read");
+            expire_due_records(test_index, limit.map(|bytes| UndoSize { bytes, records: u64::MAX }));
+            advance_time(test_index);
         }
-        (size(world, 1).bytes / MIB, size(world, 2).bytes / MIB)
+        (log_size(test_index, 1).bytes / MIB, log_size(test_index, 2).bytes / MIB)
     };
-    assert_eq!(shortage(&mut world, 32 * MIB), (30, 1), "all logs together cannot end this shortage");
-    assert_eq!(shortage(&mut world, MIB + 1), (28, 1));
-    assert_eq!(shortage(&mut world, MIB + 1), (28, 1), "a new leader waits too");
-    world.time = world.time.plus(DAY);
-    assert_eq!(shortage(&mut world, MIB), (27, 1), "the space has not been enough");
-    sweep(&mut world);
+
+    assert_eq!(
+        run_with_shortage(&mut test_index, 32 * MIB),
+        (30, 1),
+        "no log is trimmed if deleting all of them would not end the shortage"
+    );
+
+    assert_eq!(run_with_shortage(&mut test_index, MIB + 1), (28, 1));
+    assert_eq!(
+        run_with_shortage(&mut test_index, MIB + 1),
+        (28, 1),
+        "a new leader must also wait for the trimmed space to be reclaimed"
+    );
+
+    test_index.time = test_index.time.plus(DAY);
+    assert_eq!(run_with_shortage(&mut test_index, MIB), (27, 1), "trimming resumes if the shortage outlasts the delay");
+    sweep(&mut test_index);
 }
 
 #[test]
-fn users_come_back_without_their_keys_and_newer_ones_go_with_theirs() {
-    let mut world = logged(World::new());
-    let change = |world: &mut World, name: &str, id: Option<&str>, key: u8| {
+fn rewind_restores_users_without_keys_and_deletes_newer_users() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let set_user = |test_index: &mut TestIndex, name: &str, id: Option<&str>, key: u8| {
         let identity = id.map(|id| Identity {
             name: name.into(),
             id: id.into(),
@@ -262,44 +327,49 @@ fn users_come_back_without_their_keys_and_newer_ones_go_with_theirs() {
             groups: Vec::new(),
             role: None,
         });
+
         let value = id.map(|_| {
             let credential = Credential { account: account(1), sealed_secret: Vec::new() };
             (credential, UserKey { user: name.into(), created: START, is_active: true, expires: None })
         });
+
         let changes = vec![
             IdentityChange::Identity { kind: IdentityKind::User, name: name.into(), identity },
-            IdentityChange::Key { key: AccessKeyId::of_user(account(1), key.into()), value },
+            IdentityChange::Key { key: AccessKeyId::for_user(account(1), key.into()), value },
         ];
-        let revision = world.view().identities_revision(account(1)).expect("memory");
-        world.must(Command::ChangeIdentities { account: account(1), revision, changes });
+
+        let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
+        test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
     };
-    change(&mut world, "Ada", Some("first"), 1);
-    change(&mut world, "Bob", Some("stays"), 2);
-    let good = moment(&mut world);
-    change(&mut world, "Ada", None, 1);
-    change(&mut world, "Ada", Some("second"), 3);
-    change(&mut world, "Eve", Some("new"), 4);
-    assert_eq!(go_back(&mut world, whole(good)).counts.identities, 2);
-    let users = world.view().identities(account(1), IdentityKind::User).expect("memory");
+
+    set_user(&mut test_index, "Ada", Some("first"), 1);
+    set_user(&mut test_index, "Bob", Some("stays"), 2);
+    let rewind_point = advance_time(&mut test_index);
+    set_user(&mut test_index, "Ada", None, 1);
+    set_user(&mut test_index, "Ada", Some("second"), 3);
+    set_user(&mut test_index, "Eve", Some("new"), 4);
+    assert_eq!(run_rewind(&mut test_index, whole_account(rewind_point)).counts.identities, 2);
+
+    let users = test_index.view().identities(account(1), IdentityKind::User).expect("in-memory read");
     assert_eq!(users.into_iter().map(|user| user.id).collect::<Vec<_>>(), ["first", "stays"]);
-    let keys = bulkhead_cell_index::copy::access_keys(&world.store, account(1), &[], 10).expect("memory");
-    assert_eq!(keys, [AccessKeyId::of_user(account(1), 2)]);
+    let keys = bulkhead_cell_index::copy::access_keys(&test_index.store, account(1), &[], 10).expect("in-memory read");
+    assert_eq!(keys, [AccessKeyId::for_user(account(1), 2)]);
 }
 
 #[test]
 fn undo_log_does_not_expire_while_its_account_is_suspended() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("b", 1);
-    put_large(&mut world, bucket, "k", 1, MIB);
-    let before = moment(&mut world);
-    put_large(&mut world, bucket, "k", 2, MIB);
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("b", 1);
+    put_large(&mut test_index, bucket, "k", 1, MIB);
+    let rewind_point = advance_time(&mut test_index);
+    put_large(&mut test_index, bucket, "k", 2, MIB);
     let mut restrictions = Restrictions::default();
-    restrictions.impose(Subject::Suspension, world.time);
-    world.must(Command::Restrict(account(1), RestrictCommand::Merge(restrictions)));
+    restrictions.impose(Restriction::Suspension, test_index.time);
+    test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(restrictions)));
 
-    world.time = world.time.plus(DAY * 400);
-    forget(&mut world, None);
+    test_index.time = test_index.time.plus(DAY * 400);
+    expire_due_records(&mut test_index, None);
 
-    assert_eq!(size(&world, 1).bytes, MIB);
-    assert!(begin(&mut world, whole(before)).is_ok());
+    assert_eq!(log_size(&test_index, 1).bytes, MIB);
+    assert!(start_rewind(&mut test_index, whole_account(rewind_point)).is_ok());
 }

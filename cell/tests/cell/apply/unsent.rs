@@ -1,230 +1,293 @@
-//! Versions that a failover left behind: which are found, how long they are kept, and what a merge may replace.
+//! Tests for unsent writes, which a cell acknowledged but had not copied to the standby before a failover: how they are
+//! found, how long they are kept, and which objects a merge may replace.
+//!
+//! `deposed` is the cell that lost the account in the failover, and `serving` is the cell that took it over. The
+//! serving cell keeps unsent writes in a hidden bucket until they are merged.
 
 use super::{
     locked_bucket,
-    moves::{Copier, FOLLOWER, order, target},
+    moves::{Copier, FEED_CONSUMER, order, target_cell},
     put_large,
 };
-use bulkhead_cell_admin::moves::rescue::search;
+use bulkhead_cell_admin::moves::unsent_writes::search;
 use bulkhead_cell_index::{
-    command::{Command, DeleteObject, Done, Expired, ExpiredItem, ObjectChange, Refusal},
+    command::{Command, CommandResponse, DeleteObject, ExpirationOutcome, ExpirationTarget, ObjectChange, Rejection},
     format,
-    history::{self, Found},
+    history::{self, StoredVersion},
     holdings,
-    lifecycle::{Day, Subject},
+    lifecycle::{Day, FilterInput},
+    move_state,
     record::{BucketId, Layout, Object, Settings},
-    replication::{Received, ReplicationCommand},
-    residence,
+    replication::{IncomingVersion, ReplicationCommand},
     restrictions::RestrictCommand,
     rewind,
-    testing::{START, World, account, audit, delete, etag},
-    unsent::{self, Kept, Origin},
-    version::{Marks, Retention, RetentionMode, VersionName},
+    testing::{START, TestIndex, account, audit, delete, etag},
+    unsent::{self, UnsentOrigin, UnsentVersion},
+    version::{ClientVersionId, Retention, RetentionMode, VersionAttributes},
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_moves::{Order, call, rescue::Search};
+use bulkhead_transfer::{Order, call, unsent_writes::SearchCursor};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Writes an object a second after the last one.
-fn write(world: &mut World, bucket: BucketId, key: &str, tag: u8) -> Object {
-    world.time = world.time.plus(SECOND);
-    put_large(world, bucket, key, tag, 9);
-    current(world, bucket, key).expect("it was written")
+fn write(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8) -> Object {
+    test_index.time = test_index.time.plus(SECOND);
+    put_large(test_index, bucket, key, etag_byte, 9);
+    current_object(test_index, bucket, key).expect("it was written")
 }
 
-fn current(world: &World, bucket: BucketId, key: &str) -> Option<Object> {
-    world.view().object(bucket, key).expect("memory")
+fn current_object(test_index: &TestIndex, bucket: BucketId, key: &str) -> Option<Object> {
+    test_index.view().object(bucket, key).expect("in-memory read")
 }
 
-fn hidden(world: &World) -> Option<BucketId> {
-    unsent::bucket(&world.store, account(1)).expect("memory").map(|bucket| bucket.id)
+fn unsent_bucket(test_index: &TestIndex) -> Option<BucketId> {
+    unsent::hidden_bucket(&test_index.store, account(1)).expect("in-memory read").map(|bucket| bucket.id)
 }
 
-/// Keeps an object of another cell, twice. Returns the command that merges it.
-pub(super) fn keep(
-    world: &mut World,
+/// Stores an object from another cell as an unsent version, twice to simulate a retry. Returns the command that merges
+/// it.
+pub(super) fn store_unsent(
+    test_index: &mut TestIndex,
     (bucket, key): (&str, &str),
     object: &Object,
-    failed_over: Option<Timestamp>,
+    failed_over_at: Option<Timestamp>,
 ) -> Command {
     let version = object.version();
     let modified = object.modified;
-    let origin = Origin { version, modified, failed_over, has_lost_key: false, replica: None };
-    let id = Kept { bucket: bucket.into(), key: key.into(), origin }.id();
+    let origin = UnsentOrigin { version, modified, failed_over_at, has_lost_key: false, replica: None };
+    let id = UnsentVersion { bucket: bucket.into(), key: key.into(), origin }.id();
     for _ in 0..2 {
-        world.must(Command::Replica(ReplicationCommand::OpenUnsent { account: account(1) }));
-        let object = Object { layout: Layout::Segments(world.segments(object.len)), ..object.clone() };
-        let version = Received::Unsent { object: format::encode(&object).into(), body: None };
-        let bucket = hidden(world).expect("it was opened");
-        world.must(Command::Replica(ReplicationCommand::Receive { bucket, key: id.clone(), version }));
+        test_index.run_ok(Command::Replica(ReplicationCommand::CreateUnsentBucket { account: account(1) }));
+        let object = Object { layout: Layout::Segments(test_index.new_segments(object.len)), ..object.clone() };
+        let version = IncomingVersion::Unsent { object: format::encode(&object).into(), body: None };
+        let bucket = unsent_bucket(test_index).expect("the hidden bucket exists");
+        test_index.run_ok(Command::Replica(ReplicationCommand::Receive { bucket, key: id.clone(), version }));
     }
-    Command::Replica(ReplicationCommand::MergeUnsent { bucket: hidden(world).expect("it was opened"), id })
+
+    Command::Replica(ReplicationCommand::MergeUnsent {
+        bucket: unsent_bucket(test_index).expect("the hidden bucket exists"),
+        id,
+    })
 }
 
-fn compliance(until: Timestamp) -> Marks {
-    Marks { retention: Some(Retention { mode: RetentionMode::Compliance, until }), ..Marks::default() }
+fn compliance_lock(until: Timestamp) -> VersionAttributes {
+    VersionAttributes {
+        retention: Some(Retention { mode: RetentionMode::Compliance, until }),
+        ..VersionAttributes::default()
+    }
 }
 
-/// The keys of the versions that `home` lacks.
-fn lacking(old: &World, home: &World, from: Search) -> Vec<String> {
+/// Returns the keys of the versions that `deposed` has and `serving` is missing.
+fn missing_keys(deposed: &TestIndex, serving: &TestIndex, from: SearchCursor) -> Vec<String> {
     let mut next = Some(from);
     let mut keys = Vec::new();
     while let Some(from) = next {
-        let page = search::candidates(&old.view(), account(1), from, None).expect("it is fenced");
-        let found = search::lacking(&home.view(), account(1), page.found).expect("it is served");
-        keys.extend(found.iter().filter_map(|one| one.name.split(['/', ' ']).nth(1).map(String::from)));
+        let page = search::candidates(&deposed.view(), account(1), from, None)
+            .expect("the account is fenced in the deposed cell");
+        let missing = search::filter_missing(&serving.view(), account(1), page.candidates)
+            .expect("the account is active in the serving cell");
+        keys.extend(missing.iter().filter_map(|candidate| candidate.name.split(['/', ' ']).nth(1).map(String::from)));
         next = page.next;
     }
+
     keys.sort();
     keys.dedup();
     keys
 }
 
 #[test]
-fn unsent_versions_and_locks_are_found_with_the_feed_and_without_it() {
-    let mut old = World::new();
-    let mut home = target();
-    let bucket = locked_bucket(&mut old, "one", 1);
+fn unsent_versions_and_locks_are_found_with_or_without_feed() {
+    let mut deposed = TestIndex::new();
+    let mut serving = target_cell();
+    let bucket = locked_bucket(&mut deposed, "one", 1);
     for key in ["held", "removed", "sent"] {
-        write(&mut old, bucket, key, 1);
+        write(&mut deposed, bucket, key, 1);
     }
-    home.time = old.time;
-    Copier::begin(&mut old, &mut home, 1, None).catch_up(&old, &mut home);
-    let position = call::encode(&residence::of(&home.store, account(1)).expect("memory").position);
-    let mut expected: Vec<_> = (0..600).map(|n| format!("k{n:03}")).collect();
-    expected.iter().for_each(|key| drop(write(&mut old, bucket, key, 2)));
-    let change = ObjectChange::LegalHold(true);
-    old.must(Command::ChangeObject { bucket, key: "held".into(), version: None, change });
-    old.must(delete(bucket, &["removed"]));
-    old.must(order(Order::Fence { epoch: Epoch(1) }, 0));
 
-    home.must(order(Order::Activate { began: Epoch(1), epoch: Epoch(2) }, 0));
-    let there = home.view().bucket("one").expect("memory").expect("it was copied").id;
-    let version = current(&home, there, "removed").map(|object| object.version().name());
+    serving.time = deposed.time;
+    Copier::start(&mut deposed, &mut serving, 1, None).catch_up(&deposed, &mut serving);
+    let position = call::encode(&move_state::load(&serving.store, account(1)).expect("in-memory read").position);
+    let mut expected: Vec<_> = (0..600).map(|n| format!("k{n:03}")).collect();
+    expected.iter().for_each(|key| drop(write(&mut deposed, bucket, key, 2)));
+
+    let change = ObjectChange::LegalHold(true);
+    deposed.run_ok(Command::ChangeObject { bucket, key: "held".into(), version: None, change });
+    deposed.run_ok(delete(bucket, &["removed"]));
+    deposed.run_ok(order(Order::Fence { epoch: Epoch(1) }, 0));
+
+    serving.run_ok(order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    let serving_bucket = serving.view().bucket("one").expect("in-memory read").expect("it was copied").id;
+    let version =
+        current_object(&serving, serving_bucket, "removed").map(|object| object.version().client_version_id());
     let objects = vec![DeleteObject { key: "removed".into(), version, ..DeleteObject::default() }];
-    home.must(Command::DeleteObjects { bucket: there, objects, bypass: false });
+    serving.run_ok(Command::DeleteObjects { bucket: serving_bucket, objects, bypass_governance: false });
 
     expected.insert(0, "held".into());
-    assert_eq!(lacking(&old, &home, Search::Feed(position.clone())), expected);
+    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::Feed(position.clone())), expected);
     // Without the feed, a version that was deleted since the failover looks like one that was never sent.
     expected.push("removed".into());
-    assert_eq!(lacking(&old, &home, Search::ALL), expected);
-    let follower = FOLLOWER.into();
-    old.must(Command::Feed(bulkhead_cell_index::feed::FeedCommand::Unfollow { account: account(1), follower }));
-    assert_eq!(lacking(&old, &home, Search::Feed(position)), expected);
+    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::ALL), expected);
 
-    keep(&mut home, ("one", "k000"), &current(&old, bucket, "k000").expect("it was written"), None);
-    expected.remove(1);
-    assert_eq!(lacking(&old, &home, Search::ALL), expected);
-}
+    let follower = FEED_CONSUMER.into();
+    deposed.run_ok(Command::Feed(bulkhead_cell_index::feed::FeedCommand::RemoveConsumer {
+        account: account(1),
+        consumer: follower,
+    }));
+    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::Feed(position)), expected);
 
-#[test]
-fn a_merged_version_takes_its_place_in_the_history_with_its_locks_whatever_the_quota() {
-    let mut old = World::new();
-    let mut home = World::new();
-    let first = locked_bucket(&mut old, "one", 1);
-    let bucket = locked_bucket(&mut home, "one", 1);
-    let marks = Marks { legal_hold: true, tags: vec![("t".into(), "v".into())], ..compliance(START.plus(DAY)) };
-    let [alone, older] = ["alone", "both"].map(|key| Object { marks: marks.clone(), ..write(&mut old, first, key, 1) });
-    home.time = old.time;
-    let newer = write(&mut home, bucket, "both", 2);
-    let weak = write(&mut home, bucket, "weak", 3);
-    let settings = Settings { bytes: Some(1), version: 1, ..Settings::default() };
-    home.must(Command::PutSettings { account: account(1), settings });
-
-    let strong = Object { marks: Marks { tags: Vec::new(), ..marks.clone() }, ..weak.clone() };
-    let all = [("alone", &alone), ("both", &older), ("weak", &strong)];
-    for merge in all.map(|(key, object)| keep(&mut home, ("one", key), object, None)) {
-        home.must(merge.clone());
-        home.must(merge);
-        audit::audit(&home.store);
-    }
-    for (key, object) in all {
-        let found = history::find(&home.store, bucket, key, VersionName::Id(object.version().id)).expect("memory");
-        let found = found.and_then(Found::object).expect("it was merged");
-        assert_eq!(Object { layout: object.layout.clone(), ..found }, *object);
-    }
-    assert_eq!(current(&home, bucket, "both"), Some(newer));
-    let totals = home.view().account_totals(account(1)).expect("memory");
-    assert_eq!((hidden(&home), totals.buckets, totals.usage.objects), (None, 1, 4));
-}
-
-#[test]
-fn a_merge_replaces_only_an_object_from_before_the_failover_and_only_in_the_accounts_own_bucket() {
-    let mut old = World::new();
-    let mut home = World::new();
-    let first = old.bucket("one", 1);
-    let bucket = home.bucket("one", 1);
-    home.bucket("taken", 2);
-    write(&mut home, bucket, "before", 1);
-    let failed_over = Some(home.time.plus(SECOND));
-    write(&mut home, bucket, "after", 1);
-    // The first cell was only cut off, and went on serving.
-    old.time = home.time;
-    let unsent = write(&mut old, first, "k", 2);
-    let worm = locked_bucket(&mut old, "worm", 1);
-    let versioned = write(&mut old, worm, "k", 2);
-    home.time = old.time;
-    for (place, object, failed_over, refusal) in [
-        (("one", "after"), &unsent, failed_over, Refusal::PreconditionFailed),
-        (("one", "before"), &unsent, None, Refusal::PreconditionFailed),
-        (("one", "new"), &versioned, failed_over, Refusal::NoSuchVersion),
-        (("taken", "k"), &unsent, failed_over, Refusal::NoSuchBucket),
-        (("deleted", "k"), &unsent, failed_over, Refusal::NoSuchBucket),
-    ] {
-        let merge = keep(&mut home, place, object, failed_over);
-        assert_eq!(home.refused(merge), refusal, "{place:?}");
-    }
-    for key in ["before", "absent"] {
-        let merge = keep(&mut home, ("one", key), &unsent, failed_over);
-        home.must(merge);
-    }
-    let tags = ["after", "before", "absent"].map(|key| current(&home, bucket, key).map(|object| object.etag));
-    assert_eq!(tags, [1, 2, 2].map(|tag| Some(etag(tag))));
-    let kept = home.view().bucket_state(hidden(&home).expect("five are left")).expect("memory");
-    assert_eq!(kept.map(|state| state.usage.objects), Some(5));
-    audit::audit(&home.store);
-}
-
-#[test]
-fn a_kept_version_is_hidden_and_expires_once_confirmed_unless_it_is_locked() {
-    let mut old = World::new();
-    let mut home = World::new();
-    let first = locked_bucket(&mut old, "one", 1);
-    let object = write(&mut old, first, "k", 1);
-    home.time = old.time.plus(100 * DAY);
-    let kept_at = home.time;
-    let held = Marks { legal_hold: true, ..Marks::default() };
-    let ids = [("free", Marks::default()), ("locked", compliance(kept_at.plus(40 * DAY))), ("held", held)].map(
-        |(key, marks)| match keep(&mut home, ("one", key), &Object { marks, ..object.clone() }, None) {
-            Command::Replica(ReplicationCommand::MergeUnsent { id, .. }) => id,
-            other => panic!("{other:?} is no merge"),
-        },
+    store_unsent(
+        &mut serving,
+        ("one", "k000"),
+        &current_object(&deposed, bucket, "k000").expect("it was written"),
+        None,
     );
-    let bucket = hidden(&home).expect("it was opened");
-    let name = home.view().bucket_state(bucket).expect("memory").expect("it exists").name;
-    assert_eq!(home.view().bucket(&name).expect("memory"), None);
-    assert_eq!(holdings::buckets(&home.store, "", 10).expect("memory"), []);
-    assert_eq!(rewind::next_bucket(&home.store, account(1), "").expect("memory"), None);
+    expected.remove(1);
+    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::ALL), expected);
+}
 
-    for named in [None, Some(name)] {
-        assert!(!home.view().lifecycle(bucket).expect("memory").expect("it has a rule").paused.is_empty());
-        home.must(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: named, restores_access: false }));
+#[test]
+fn merge_keeps_version_order_and_locks_and_ignores_quota() {
+    let mut deposed = TestIndex::new();
+    let mut serving = TestIndex::new();
+    let deposed_bucket = locked_bucket(&mut deposed, "one", 1);
+    let bucket = locked_bucket(&mut serving, "one", 1);
+    let attributes = VersionAttributes {
+        legal_hold: true,
+        tags: vec![("t".into(), "v".into())],
+        ..compliance_lock(START.plus(DAY))
+    };
+
+    let [sole_version, older_version] = ["alone", "both"]
+        .map(|key| Object { attributes: attributes.clone(), ..write(&mut deposed, deposed_bucket, key, 1) });
+    serving.time = deposed.time;
+
+    let newer_version = write(&mut serving, bucket, "both", 2);
+    let unlocked_version = write(&mut serving, bucket, "weak", 3);
+    let settings = Settings { bytes: Some(1), version: 1, ..Settings::default() };
+    serving.run_ok(Command::PutSettings { account: account(1), settings });
+
+    let locked_copy =
+        Object { attributes: VersionAttributes { tags: Vec::new(), ..attributes.clone() }, ..unlocked_version.clone() };
+    let versions = [("alone", &sole_version), ("both", &older_version), ("weak", &locked_copy)];
+    for merge in versions.map(|(key, object)| store_unsent(&mut serving, ("one", key), object, None)) {
+        serving.run_ok(merge.clone());
+        serving.run_ok(merge);
+        audit::audit(&serving.store);
     }
-    let rules = home.view().lifecycle(bucket).expect("memory").expect("it has a rule");
-    let stored = current(&home, bucket, &ids[0]).expect("it is kept");
-    let due = rules.expiry(&Subject { key: &ids[0], len: 9, tags: &[] }, stored.modified, Day::default());
-    assert!(due.is_some_and(|(at, _)| (kept_at.plus(30 * DAY)..=kept_at.plus(31 * DAY)).contains(&at)));
-    let freed = ExpiredItem::Done { freed: 9 };
-    let gone = ExpiredItem::Changed;
-    let locked = ExpiredItem::Locked;
-    for (days, expected) in [(31, [freed, locked, locked]), (41, [gone, freed, locked])] {
-        home.time = kept_at.plus(days * DAY);
-        let items = ids.iter().map(|key| Expired::Current { key: key.clone(), version: stored.version().id }).collect();
-        let done = home.must(Command::Expire { bucket, revision: rules.revision, items });
-        assert_eq!(done, Done::Expired(expected.to_vec()));
+
+    for (key, object) in versions {
+        let stored_version = history::find(&serving.store, bucket, key, ClientVersionId::Id(object.version().id))
+            .expect("in-memory read");
+        let merged_object = stored_version.and_then(StoredVersion::object).expect("it was merged");
+        assert_eq!(Object { layout: object.layout.clone(), ..merged_object }, *object);
+    }
+
+    assert_eq!(current_object(&serving, bucket, "both"), Some(newer_version));
+    let totals = serving.view().account_totals(account(1)).expect("in-memory read");
+    assert_eq!((unsent_bucket(&serving), totals.buckets, totals.usage.objects), (None, 1, 4));
+}
+
+#[test]
+fn merge_replaces_only_pre_failover_objects_in_own_bucket() {
+    let mut deposed = TestIndex::new();
+    let mut serving = TestIndex::new();
+    let deposed_bucket = deposed.bucket("one", 1);
+    let bucket = serving.bucket("one", 1);
+    serving.bucket("taken", 2);
+    write(&mut serving, bucket, "before", 1);
+
+    let failed_over_at = Some(serving.time.plus(SECOND));
+    write(&mut serving, bucket, "after", 1);
+    // The deposed cell was only partitioned, so it continued to accept writes after the failover.
+    deposed.time = serving.time;
+
+    let unsent_object = write(&mut deposed, deposed_bucket, "k", 2);
+    let worm_bucket = locked_bucket(&mut deposed, "worm", 1);
+    let versioned_object = write(&mut deposed, worm_bucket, "k", 2);
+    serving.time = deposed.time;
+    for (location, object, failed_over_at, rejection) in [
+        (("one", "after"), &unsent_object, failed_over_at, Rejection::PreconditionFailed),
+        (("one", "before"), &unsent_object, None, Rejection::PreconditionFailed),
+        (("one", "new"), &versioned_object, failed_over_at, Rejection::NoSuchVersion),
+        (("taken", "k"), &unsent_object, failed_over_at, Rejection::NoSuchBucket),
+        (("deleted", "k"), &unsent_object, failed_over_at, Rejection::NoSuchBucket),
+    ] {
+        let merge = store_unsent(&mut serving, location, object, failed_over_at);
+        assert_eq!(serving.run_rejected(merge), rejection, "{location:?}");
+    }
+
+    for key in ["before", "absent"] {
+        let merge = store_unsent(&mut serving, ("one", key), &unsent_object, failed_over_at);
+        serving.run_ok(merge);
+    }
+
+    let etags =
+        ["after", "before", "absent"].map(|key| current_object(&serving, bucket, key).map(|object| object.etag));
+    assert_eq!(etags, [1, 2, 2].map(|etag_byte| Some(etag(etag_byte))));
+
+    let bucket_state =
+        serving.view().bucket_state(unsent_bucket(&serving).expect("five are left")).expect("in-memory read");
+    assert_eq!(bucket_state.map(|state| state.usage.objects), Some(5));
+    audit::audit(&serving.store);
+}
+
+#[test]
+fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
+    let mut deposed = TestIndex::new();
+    let mut serving = TestIndex::new();
+    let deposed_bucket = locked_bucket(&mut deposed, "one", 1);
+    let object = write(&mut deposed, deposed_bucket, "k", 1);
+    serving.time = deposed.time.plus(100 * DAY);
+
+    let stored_at = serving.time;
+    let legal_hold = VersionAttributes { legal_hold: true, ..VersionAttributes::default() };
+    let ids = [
+        ("free", VersionAttributes::default()),
+        ("locked", compliance_lock(stored_at.plus(40 * DAY))),
+        ("held", legal_hold),
+    ]
+    .map(|(key, attributes)| {
+        match store_unsent(&mut serving, ("one", key), &Object { attributes, ..object.clone() }, None) {
+            Command::Replica(ReplicationCommand::MergeUnsent { id, .. }) => id,
+            other => panic!("expected MergeUnsent, got {other:?}"),
+        }
+    });
+
+    let bucket = unsent_bucket(&serving).expect("it was opened");
+    let name = serving.view().bucket_state(bucket).expect("in-memory read").expect("it exists").name;
+    assert_eq!(serving.view().bucket(&name).expect("in-memory read"), None);
+    assert_eq!(holdings::buckets(&serving.store, "", 10).expect("in-memory read"), []);
+    assert_eq!(rewind::next_bucket(&serving.store, account(1), "").expect("in-memory read"), None);
+
+    for bucket_name in [None, Some(name)] {
+        assert!(!serving.view().lifecycle(bucket).expect("in-memory read").expect("it has a rule").paused.is_empty());
+        serving.run_ok(Command::Restrict(
+            account(1),
+            RestrictCommand::Confirm { bucket: bucket_name, restores_access: false },
+        ));
+    }
+
+    let rules = serving.view().lifecycle(bucket).expect("in-memory read").expect("it has a rule");
+    let stored_object = current_object(&serving, bucket, &ids[0]).expect("it is kept");
+    let expiry = rules.expiry(&FilterInput { key: &ids[0], len: 9, tags: &[] }, stored_object.modified, Day::default());
+    assert!(
+        expiry
+            .is_some_and(|(expires_at, _)| (stored_at.plus(30 * DAY)..=stored_at.plus(31 * DAY)).contains(&expires_at))
+    );
+
+    let freed = ExpirationOutcome::Applied { freed_bytes: 9 };
+    let already_deleted = ExpirationOutcome::Changed;
+    let locked = ExpirationOutcome::Locked;
+    for (days, expected) in [(31, [freed, locked, locked]), (41, [already_deleted, freed, locked])] {
+        serving.time = stored_at.plus(days * DAY);
+        let items = ids
+            .iter()
+            .map(|key| ExpirationTarget::Current { key: key.clone(), version: stored_object.version().id })
+            .collect();
+        let result = serving.run_ok(Command::Expire { bucket, revision: rules.revision, items });
+        assert_eq!(result, CommandResponse::Expired(expected.to_vec()));
     }
 }

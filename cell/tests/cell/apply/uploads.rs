@@ -1,123 +1,126 @@
-//! Multipart uploads from begin to end.
+//! Tests for multipart uploads, from creation to completion or abort.
 
 use super::put_large;
 use bulkhead_cell_index::{
-    command::{Command, Done, Refusal},
+    command::{Command, CommandResponse, Rejection},
     keys,
     record::{BucketId, Layout, Usage},
-    testing::{MIB, World, abort, audit, complete, create_upload, upload, usage},
+    testing::{MIB, TestIndex, abort_upload, audit, complete_upload, create_upload, upload, usage},
 };
 
 /// A bucket with an upload of three parts, the last one small.
-fn three_parts() -> (World, BucketId) {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    world.must(create_upload(bucket, "k", upload(1)));
+fn upload_with_three_parts() -> (TestIndex, BucketId) {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    test_index.run_ok(create_upload(bucket, "k", upload(1)));
     for (number, len) in [(1, 5 * MIB), (2, 6 * MIB), (3, 1)] {
-        let part = world.part(bucket, "k", upload(1), number, u8::try_from(number).expect("small"), len);
-        world.must(part);
+        let part = test_index.part(bucket, "k", upload(1), number, u8::try_from(number).expect("small"), len);
+        test_index.run_ok(part);
     }
-    (world, bucket)
+    (test_index, bucket)
 }
 
-fn bucket_usage(world: &World, bucket: BucketId) -> Usage {
-    world.view().bucket_usage(bucket).expect("memory").expect("it exists")
+fn bucket_usage(test_index: &TestIndex, bucket: BucketId) -> Usage {
+    test_index.view().bucket_usage(bucket).expect("in-memory read").expect("it exists")
 }
 
 #[test]
 fn parts_count_as_bytes_and_become_one_object() {
-    let (mut world, bucket) = three_parts();
-    assert_eq!(bucket_usage(&world, bucket), usage(11 * MIB + 1, 0));
-    let done = world.must(Command::CompleteUpload(complete(bucket, "k", upload(1), &[(1, 1), (2, 2), (3, 3)])));
-    let Done::UploadCompleted { etag, len, parts, .. } = done else { panic!("not completed") };
+    let (mut test_index, bucket) = upload_with_three_parts();
+    assert_eq!(bucket_usage(&test_index, bucket), usage(11 * MIB + 1, 0));
+    let result =
+        test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(1, 1), (2, 2), (3, 3)])));
+    let CommandResponse::UploadCompleted { etag, len, parts, .. } = result else { panic!("not completed") };
     assert_eq!((etag.parts, len, parts.len()), (Some(3), 11 * MIB + 1, 3));
-    assert_eq!(bucket_usage(&world, bucket), usage(11 * MIB + 1, 1));
-    let object = world.view().object(bucket, "k").expect("memory").expect("completed");
+    assert_eq!(bucket_usage(&test_index, bucket), usage(11 * MIB + 1, 1));
+
+    let object = test_index.view().object(bucket, "k").expect("in-memory read").expect("completed");
     let Layout::Segments(segments) = object.layout else { panic!("parts are segments") };
     assert_eq!(segments.iter().map(|segment| segment.len).collect::<Vec<_>>(), [5 * MIB, 6 * MIB, 1]);
     assert_eq!(object.headers.content_type.as_deref(), Some("text/plain"));
-    assert!(world.store.is_empty(keys::parts::FAMILY) && world.store.is_empty(keys::uploads::FAMILY));
-    assert!(world.store.is_empty(keys::garbage::FAMILY));
-    audit::audit(&world.store);
+    assert!(test_index.store.is_empty(keys::parts::FAMILY) && test_index.store.is_empty(keys::uploads::FAMILY));
+    assert!(test_index.store.is_empty(keys::garbage::FAMILY));
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn a_part_left_out_of_the_list_is_released() {
-    let (mut world, bucket) = three_parts();
-    world.must(Command::CompleteUpload(complete(bucket, "k", upload(1), &[(1, 1), (3, 3)])));
-    assert_eq!(bucket_usage(&world, bucket), usage(5 * MIB + 1, 1));
-    assert_eq!(world.store.len(keys::garbage::FAMILY), 1);
-    audit::audit(&world.store);
+fn part_omitted_from_completion_is_released() {
+    let (mut test_index, bucket) = upload_with_three_parts();
+    test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(1, 1), (3, 3)])));
+    assert_eq!(bucket_usage(&test_index, bucket), usage(5 * MIB + 1, 1));
+    assert_eq!(test_index.store.len(keys::garbage::FAMILY), 1);
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn a_refused_completion_leaves_the_upload_as_it_was() {
-    let (mut world, bucket) = three_parts();
-    let before = world.store.clone();
-    for (listed, refusal) in [
-        (&[(2, 2), (1, 1)][..], Refusal::InvalidPartOrder),
-        (&[(1, 1), (1, 1)], Refusal::InvalidPartOrder),
-        (&[(1, 1), (4, 4)], Refusal::InvalidPart { number: 4 }),
-        (&[(1, 9)], Refusal::InvalidPart { number: 1 }),
-        (&[], Refusal::InvalidPart { number: 0 }),
+fn rejected_completion_leaves_upload_unchanged() {
+    let (mut test_index, bucket) = upload_with_three_parts();
+    let before = test_index.store.clone();
+    for (listed_parts, rejection) in [
+        (&[(2, 2), (1, 1)][..], Rejection::InvalidPartOrder),
+        (&[(1, 1), (1, 1)], Rejection::InvalidPartOrder),
+        (&[(1, 1), (4, 4)], Rejection::InvalidPart { number: 4 }),
+        (&[(1, 9)], Rejection::InvalidPart { number: 1 }),
+        (&[], Rejection::InvalidPart { number: 0 }),
     ] {
-        let command = Command::CompleteUpload(complete(bucket, "k", upload(1), listed));
-        assert_eq!(world.refused(command), refusal, "{listed:?}");
-        assert_eq!(world.store, before);
+        let command = Command::CompleteUpload(complete_upload(bucket, "k", upload(1), listed_parts));
+        assert_eq!(test_index.run_rejected(command), rejection, "{listed_parts:?}");
+        assert_eq!(test_index.store, before);
     }
-    let unknown = Command::CompleteUpload(complete(bucket, "k", upload(2), &[(1, 1)]));
-    assert_eq!(world.refused(unknown), Refusal::NoSuchUpload);
+
+    let unknown_upload = Command::CompleteUpload(complete_upload(bucket, "k", upload(2), &[(1, 1)]));
+    assert_eq!(test_index.run_rejected(unknown_upload), Rejection::NoSuchUpload);
 }
 
 #[test]
-fn a_completed_upload_is_answered_again_from_the_record() {
-    let (mut world, bucket) = three_parts();
-    let command = Command::CompleteUpload(complete(bucket, "k", upload(1), &[(1, 1)]));
-    let first = world.run_as(7, command.clone());
-    assert!(first.is_ok());
-    assert_eq!(world.run_as(7, command.clone()), first);
-    assert_eq!(world.run_as(8, command), Err(Refusal::NoSuchUpload));
+fn retried_completion_returns_recorded_outcome() {
+    let (mut test_index, bucket) = upload_with_three_parts();
+    let command = Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(1, 1)]));
+    let first_outcome = test_index.run_with_request_id(7, command.clone());
+    assert!(first_outcome.is_ok());
+    assert_eq!(test_index.run_with_request_id(7, command.clone()), first_outcome);
+    assert_eq!(test_index.run_with_request_id(8, command), Err(Rejection::NoSuchUpload));
 }
 
 #[test]
-fn a_part_that_is_uploaded_again_replaces_the_first() {
-    let (mut world, bucket) = three_parts();
-    let again = world.part(bucket, "k", upload(1), 2, 9, 7 * MIB);
-    world.must(again);
-    assert_eq!(bucket_usage(&world, bucket), usage(12 * MIB + 1, 0));
-    assert_eq!(world.store.len(keys::garbage::FAMILY), 1);
-    let old = Command::CompleteUpload(complete(bucket, "k", upload(1), &[(2, 2)]));
-    assert_eq!(world.refused(old), Refusal::InvalidPart { number: 2 });
-    audit::audit(&world.store);
+fn reuploaded_part_replaces_previous_part() {
+    let (mut test_index, bucket) = upload_with_three_parts();
+    let replacement = test_index.part(bucket, "k", upload(1), 2, 9, 7 * MIB);
+    test_index.run_ok(replacement);
+    assert_eq!(bucket_usage(&test_index, bucket), usage(12 * MIB + 1, 0));
+    assert_eq!(test_index.store.len(keys::garbage::FAMILY), 1);
+    let stale_completion = Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(2, 2)]));
+    assert_eq!(test_index.run_rejected(stale_completion), Rejection::InvalidPart { number: 2 });
+    audit::audit(&test_index.store);
 }
 
 #[test]
 fn completing_over_an_object_releases_it() {
-    let (mut world, bucket) = three_parts();
-    put_large(&mut world, bucket, "k", 1, 100);
-    world.must(Command::CompleteUpload(complete(bucket, "k", upload(1), &[(1, 1)])));
-    assert_eq!(bucket_usage(&world, bucket), usage(5 * MIB, 1));
-    audit::audit(&world.store);
+    let (mut test_index, bucket) = upload_with_three_parts();
+    put_large(&mut test_index, bucket, "k", 1, 100);
+    test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(1, 1)])));
+    assert_eq!(bucket_usage(&test_index, bucket), usage(5 * MIB, 1));
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn an_aborted_upload_leaves_garbage_and_nothing_else() {
-    let (mut world, bucket) = three_parts();
-    assert_eq!(world.must(abort(bucket, "k", upload(1))), Done::Ok);
-    assert_eq!(bucket_usage(&world, bucket), usage(0, 0));
-    assert_eq!(world.store.len(keys::garbage::FAMILY), 3);
-    assert_eq!(world.refused(abort(bucket, "k", upload(1))), Refusal::NoSuchUpload);
-    let late = world.part(bucket, "k", upload(1), 1, 1, 5);
-    assert_eq!(world.refused(late), Refusal::NoSuchUpload);
-    audit::audit(&world.store);
+fn aborted_upload_leaves_only_garbage() {
+    let (mut test_index, bucket) = upload_with_three_parts();
+    assert_eq!(test_index.run_ok(abort_upload(bucket, "k", upload(1))), CommandResponse::Ok);
+    assert_eq!(bucket_usage(&test_index, bucket), usage(0, 0));
+    assert_eq!(test_index.store.len(keys::garbage::FAMILY), 3);
+    assert_eq!(test_index.run_rejected(abort_upload(bucket, "k", upload(1))), Rejection::NoSuchUpload);
+    let late_part = test_index.part(bucket, "k", upload(1), 1, 1, 5);
+    assert_eq!(test_index.run_rejected(late_part), Rejection::NoSuchUpload);
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn uploads_of_one_key_do_not_touch_each_other() {
-    let (mut world, bucket) = three_parts();
-    world.must(create_upload(bucket, "k", upload(2)));
-    world.must(create_upload(bucket, "k\0", upload(1)));
-    world.must(abort(bucket, "k", upload(1)));
-    assert!(world.view().upload(bucket, "k", upload(2)).expect("memory").is_some());
-    assert!(world.view().upload(bucket, "k\0", upload(1)).expect("memory").is_some());
+fn uploads_of_same_key_are_independent() {
+    let (mut test_index, bucket) = upload_with_three_parts();
+    test_index.run_ok(create_upload(bucket, "k", upload(2)));
+    test_index.run_ok(create_upload(bucket, "k\0", upload(1)));
+    test_index.run_ok(abort_upload(bucket, "k", upload(1)));
+    assert!(test_index.view().upload(bucket, "k", upload(2)).expect("in-memory read").is_some());
+    assert!(test_index.view().upload(bucket, "k\0", upload(1)).expect("in-memory read").is_some());
 }

@@ -1,279 +1,336 @@
-//! Versions, delete markers, locks, tags and lifecycle rules.
+//! Tests versions, delete markers, object locks, tags and lifecycle rules.
 
 use super::{put_small, versioned_bucket};
 use bulkhead_cell_index::{
     command::{
-        BucketChange, CapacityDimension, Command, Condition, DeleteObject, Deleted, Done, EtagMatch, Expired,
-        ExpiredItem, ModeConflict, ObjectChange, PutObject, Refusal,
+        BucketChange, CapacityDimension, Command, CommandResponse, Condition, DeleteObject, DeleteResult, EtagMatch,
+        ExpirationOutcome, ExpirationTarget, ModeConflict, ObjectChange, PutObject, Rejection,
     },
-    history::Found,
+    history::StoredVersion,
     keys,
     lifecycle::{Expiration, Filter, NoncurrentExpiration, Rule, TransitionMinimum},
     list::{ListQuery, VersionsQuery},
     record::{BucketId, Settings},
-    testing::{START, World, account, audit, delete, delete_bucket, etag, usage},
-    version::{DefaultRetention, Marks, Period, Retention, RetentionMode, VersionId, VersionName},
+    testing::{START, TestIndex, account, audit, delete, delete_bucket, etag, usage},
+    version::{ClientVersionId, DefaultRetention, Period, Retention, RetentionMode, VersionAttributes, VersionId},
 };
 use bulkhead_model::Timestamp;
 
-const DAY: u64 = 24 * 60 * 60 * 1000;
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-pub(super) fn versioning(bucket: BucketId, enabled: bool) -> Command {
+pub(super) fn set_versioning(bucket: BucketId, enabled: bool) -> Command {
     Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled } }
 }
 
-pub(super) fn delete_version(bucket: BucketId, key: &str, version: Option<VersionName>, bypass: bool) -> Command {
+pub(super) fn delete_version(bucket: BucketId, key: &str, version: Option<ClientVersionId>, bypass: bool) -> Command {
     let object = DeleteObject { key: key.into(), version, ..DeleteObject::default() };
-    Command::DeleteObjects { bucket, objects: vec![object], bypass }
+    Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: bypass }
 }
 
-/// A world with a versioned bucket.
-fn versioned() -> (World, BucketId) {
-    let mut world = World::new();
-    let bucket = versioned_bucket(&mut world, "b", 1);
-    (world, bucket)
+/// Returns an index with a versioned bucket.
+fn index_with_versioned_bucket() -> (TestIndex, BucketId) {
+    let mut test_index = TestIndex::new();
+    let bucket = versioned_bucket(&mut test_index, "b", 1);
+    (test_index, bucket)
 }
 
 /// Puts an object, and returns its version id if there is one.
-fn put(world: &mut World, bucket: BucketId, key: &str, tag: u8) -> Option<VersionId> {
-    put_small(world, bucket, key, tag, tag.into()).and_version().1
+fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8) -> Option<VersionId> {
+    put_small(test_index, bucket, key, etag_byte, etag_byte.into()).split_version().1
 }
 
-fn deleted(world: &mut World, command: Command) -> Result<Deleted, Refusal> {
-    match world.must(command) {
-        Done::VersionsDeleted(mut outcomes) => outcomes.remove(0),
-        Done::ObjectsDeleted(mut outcomes) => outcomes.remove(0).map(|()| Deleted::default()),
-        other => panic!("a deletion says what it did, not {other:?}"),
+fn run_delete(test_index: &mut TestIndex, command: Command) -> Result<DeleteResult, Rejection> {
+    match test_index.run_ok(command) {
+        CommandResponse::VersionsDeleted(mut outcomes) => outcomes.remove(0),
+        CommandResponse::ObjectsDeleted(mut outcomes) => outcomes.remove(0).map(|()| DeleteResult::default()),
+        other => panic!("expected the result of a deletion, got {other:?}"),
     }
 }
 
-/// The tag of the current object, with which it was put.
-fn current(world: &World, bucket: BucketId, key: &str) -> Option<u8> {
-    world.view().object(bucket, key).expect("memory").map(|object| object.etag.md5[0])
+/// Returns the `etag_byte` with which the current object was written.
+fn current_etag_byte(test_index: &TestIndex, bucket: BucketId, key: &str) -> Option<u8> {
+    test_index.view().object(bucket, key).expect("in-memory read").map(|object| object.etag.md5[0])
 }
 
-fn read(world: &World, key: &str, version: Option<VersionName>) -> Option<Found> {
-    let bucket = world.view().bucket("b").expect("memory").expect("it exists");
-    world.view().version(&bucket, key, version).expect("memory")
+fn read(test_index: &TestIndex, key: &str, version: Option<ClientVersionId>) -> Option<StoredVersion> {
+    let bucket = test_index.view().bucket("b").expect("in-memory read").expect("it exists");
+    test_index.view().version(&bucket, key, version).expect("in-memory read")
 }
 
-fn tag_of(found: Option<Found>) -> Option<u8> {
-    found.and_then(Found::object).map(|object| object.etag.md5[0])
-}
-
-#[test]
-fn every_write_makes_a_version_and_a_deletion_a_marker_that_can_be_taken_away() {
-    let (mut world, bucket) = versioned();
-    let first = put(&mut world, bucket, "k", 1).expect("an id");
-    let second = put(&mut world, bucket, "k", 2).expect("an id");
-    assert!(first < second);
-    assert_eq!(tag_of(read(&world, "k", Some(VersionName::Id(first)))), Some(1));
-    let marker = deleted(&mut world, delete(bucket, &["k"])).expect("never refused");
-    assert!(marker.is_marker && current(&world, bucket, "k").is_none());
-    assert!(matches!(read(&world, "k", None), Some(Found::Marker(version)) if Some(version.name()) == marker.version));
-    assert_eq!(world.view().bucket_usage(bucket).expect("memory"), Some(usage(3, 3)), "every version counts once");
-    assert_eq!(world.refused(delete_bucket(bucket, "b")), Refusal::BucketNotEmpty);
-
-    assert_eq!(deleted(&mut world, delete_version(bucket, "k", marker.version, false)), Ok(marker));
-    assert_eq!(current(&world, bucket, "k"), Some(2), "the version below the marker is current again");
-    let gone = deleted(&mut world, delete_version(bucket, "k", Some(VersionName::Id(second)), false)).expect("no lock");
-    assert_eq!((gone.is_marker, current(&world, bucket, "k")), (false, Some(1)));
-    let again = deleted(&mut world, delete_version(bucket, "k", Some(VersionName::Id(second)), false));
-    assert_eq!(again, Ok(gone), "what is gone can be deleted again");
-    assert!(deleted(&mut world, delete_version(bucket, "k", Some(VersionName::Id(first)), false)).is_ok());
-    world.must(delete_bucket(bucket, "b"));
-    audit::audit(&world.store);
+fn etag_byte_of(stored_version: Option<StoredVersion>) -> Option<u8> {
+    stored_version.and_then(StoredVersion::object).map(|object| object.etag.md5[0])
 }
 
 #[test]
-fn the_object_from_before_versioning_stays_readable_as_null() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    assert_eq!(put(&mut world, bucket, "k", 1), None);
-    world.must(versioning(bucket, true));
-    put(&mut world, bucket, "k", 2);
-    assert_eq!(tag_of(read(&world, "k", Some(VersionName::Null))), Some(1));
-    assert!(deleted(&mut world, delete_version(bucket, "k", Some(VersionName::Null), false)).is_ok());
-    assert_eq!((read(&world, "k", Some(VersionName::Null)), current(&world, bucket, "k")), (None, Some(2)));
-    audit::audit(&world.store);
+fn put_adds_version_and_delete_adds_removable_marker() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    let first_version = put(&mut test_index, bucket, "k", 1).expect("an id");
+    let second_version = put(&mut test_index, bucket, "k", 2).expect("an id");
+    assert!(first_version < second_version);
+    assert_eq!(etag_byte_of(read(&test_index, "k", Some(ClientVersionId::Id(first_version)))), Some(1));
+
+    let marker = run_delete(&mut test_index, delete(bucket, &["k"])).expect("never refused");
+    assert!(marker.is_marker && current_etag_byte(&test_index, bucket, "k").is_none());
+    assert!(
+        matches!(read(&test_index, "k", None), Some(StoredVersion::Marker(version)) if Some(version.client_version_id()) == marker.version)
+    );
+
+    assert_eq!(
+        test_index.view().bucket_usage(bucket).expect("in-memory read"),
+        Some(usage(3, 3)),
+        "every version counts once"
+    );
+    assert_eq!(test_index.run_rejected(delete_bucket(bucket, "b")), Rejection::BucketNotEmpty);
+
+    assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", marker.version, false)), Ok(marker));
+    assert_eq!(current_etag_byte(&test_index, bucket, "k"), Some(2), "the version below the marker is current again");
+    let deletion =
+        run_delete(&mut test_index, delete_version(bucket, "k", Some(ClientVersionId::Id(second_version)), false))
+            .expect("no lock");
+    assert_eq!((deletion.is_marker, current_etag_byte(&test_index, bucket, "k")), (false, Some(1)));
+
+    let second_deletion =
+        run_delete(&mut test_index, delete_version(bucket, "k", Some(ClientVersionId::Id(second_version)), false));
+    assert_eq!(second_deletion, Ok(deletion), "deleting a deleted version must succeed with the same result");
+    assert!(
+        run_delete(&mut test_index, delete_version(bucket, "k", Some(ClientVersionId::Id(first_version)), false))
+            .is_ok()
+    );
+
+    test_index.run_ok(delete_bucket(bucket, "b"));
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn a_suspended_bucket_has_one_null_version_of_a_key_through_all_changes() {
-    let (mut world, bucket) = versioned();
-    let kept = put(&mut world, bucket, "k", 1);
-    for (tag, null) in [(2, 3), (4, 5)] {
-        world.must(versioning(bucket, false));
-        assert_eq!(put(&mut world, bucket, "k", tag), None, "no version id while versioning is suspended");
-        assert_eq!(put(&mut world, bucket, "k", null), None);
-        world.must(versioning(bucket, true));
-        put(&mut world, bucket, "k", 9);
-        assert_eq!(tag_of(read(&world, "k", Some(VersionName::Null))), Some(null));
-        audit::audit(&world.store);
+fn pre_versioning_object_is_readable_as_null_version() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    assert_eq!(put(&mut test_index, bucket, "k", 1), None);
+    test_index.run_ok(set_versioning(bucket, true));
+    put(&mut test_index, bucket, "k", 2);
+    assert_eq!(etag_byte_of(read(&test_index, "k", Some(ClientVersionId::Null))), Some(1));
+    assert!(run_delete(&mut test_index, delete_version(bucket, "k", Some(ClientVersionId::Null), false)).is_ok());
+    assert_eq!(
+        (read(&test_index, "k", Some(ClientVersionId::Null)), current_etag_byte(&test_index, bucket, "k")),
+        (None, Some(2))
+    );
+    audit::audit(&test_index.store);
+}
+
+#[test]
+fn suspended_bucket_keeps_one_null_version_per_key() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    let first_version = put(&mut test_index, bucket, "k", 1);
+    for (etag_byte, second_etag_byte) in [(2, 3), (4, 5)] {
+        test_index.run_ok(set_versioning(bucket, false));
+        assert_eq!(put(&mut test_index, bucket, "k", etag_byte), None, "no version id while versioning is suspended");
+        assert_eq!(put(&mut test_index, bucket, "k", second_etag_byte), None);
+        test_index.run_ok(set_versioning(bucket, true));
+        put(&mut test_index, bucket, "k", 9);
+        assert_eq!(etag_byte_of(read(&test_index, "k", Some(ClientVersionId::Null))), Some(second_etag_byte));
+        audit::audit(&test_index.store);
     }
-    assert_eq!(tag_of(read(&world, "k", kept.map(VersionName::Id))), Some(1));
-    world.must(versioning(bucket, false));
+
+    assert_eq!(etag_byte_of(read(&test_index, "k", first_version.map(ClientVersionId::Id))), Some(1));
+    test_index.run_ok(set_versioning(bucket, false));
     for _ in 0..2 {
-        let marker = deleted(&mut world, delete(bucket, &["k"]));
-        assert_eq!(marker, Ok(Deleted { version: Some(VersionName::Null), is_marker: true }));
+        let marker = run_delete(&mut test_index, delete(bucket, &["k"]));
+        assert_eq!(marker, Ok(DeleteResult { version: Some(ClientVersionId::Null), is_marker: true }));
     }
-    let versions = world.view().bucket_usage(bucket).expect("memory").expect("it exists").objects;
-    assert_eq!(versions, 4, "one marker took the place of the null version: with it the first one and two nines");
-    audit::audit(&world.store);
+
+    let versions = test_index.view().bucket_usage(bucket).expect("in-memory read").expect("it exists").objects;
+    assert_eq!(versions, 4, "expected three regular versions and one null delete marker");
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn a_marker_is_made_for_a_key_that_never_existed_and_a_failed_condition_makes_none() {
-    let (mut world, bucket) = versioned();
-    let marker = deleted(&mut world, delete(bucket, &["never"])).expect("never refused");
+fn delete_of_absent_key_adds_marker_but_failed_condition_does_not() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    let marker = run_delete(&mut test_index, delete(bucket, &["never"])).expect("never refused");
     assert!(marker.is_marker && marker.version.is_some());
-    put(&mut world, bucket, "k", 1);
-    let before = world.store.clone();
+    put(&mut test_index, bucket, "k", 1);
+
+    let before = test_index.store.clone();
     let if_match = Some(EtagMatch::OneOf(vec![etag(9)]));
     let condition = Condition { if_match, if_none_match: None };
     let object = DeleteObject { key: "k".into(), condition: condition.clone(), ..DeleteObject::default() };
-    let refused = deleted(&mut world, Command::DeleteObjects { bucket, objects: vec![object], bypass: false });
-    assert_eq!(refused, Err(Refusal::PreconditionFailed));
-    let second = PutObject { condition, ..world.large(bucket, "k", 2, 100) };
-    assert_eq!(world.refused(Command::PutObject(second)), Refusal::PreconditionFailed);
-    assert_eq!(world.store, before, "a failed write changes nothing");
+    let result =
+        run_delete(&mut test_index, Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: false });
+    assert_eq!(result, Err(Rejection::PreconditionFailed));
+
+    let second_put = PutObject { condition, ..test_index.large_put(bucket, "k", 2, 100) };
+    assert_eq!(test_index.run_rejected(Command::PutObject(second_put)), Rejection::PreconditionFailed);
+    assert_eq!(test_index.store, before, "a failed write changes nothing");
 }
 
 #[test]
-fn a_write_that_fails_late_leaves_the_null_version_that_it_would_have_replaced() {
-    let (mut world, bucket) = versioned();
-    world.must(versioning(bucket, false));
-    put(&mut world, bucket, "k", 1);
-    let late = world.large(bucket, "k", 2, 100);
-    world.reopen();
-    let before = world.store.clone();
-    assert!(matches!(world.refused(Command::PutObject(late)), Refusal::EpochClosed { .. }));
-    assert_eq!(world.store, before);
+fn write_in_closed_epoch_keeps_existing_null_version() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    test_index.run_ok(set_versioning(bucket, false));
+    put(&mut test_index, bucket, "k", 1);
+    let late_put = test_index.large_put(bucket, "k", 2, 100);
+    test_index.open_new_epoch();
+    let before = test_index.store.clone();
+    assert!(matches!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::EpochClosed { .. }));
+    assert_eq!(test_index.store, before);
 }
 
 #[test]
-fn a_named_version_has_its_own_conditions() {
-    let (mut world, bucket) = versioned();
-    let old = put(&mut world, bucket, "k", 1).map(VersionName::Id);
-    put(&mut world, bucket, "k", 2);
-    for (len, expected) in [(2, Err(Refusal::PreconditionFailed)), (1, Ok(Deleted { version: old, is_marker: false }))]
+fn delete_conditions_apply_to_specified_version() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    let old = put(&mut test_index, bucket, "k", 1).map(ClientVersionId::Id);
+    put(&mut test_index, bucket, "k", 2);
+    for (len, expected) in
+        [(2, Err(Rejection::PreconditionFailed)), (1, Ok(DeleteResult { version: old, is_marker: false }))]
     {
         let if_match = Some(EtagMatch::OneOf(vec![etag(1)]));
         let condition = Condition { if_match, if_none_match: None };
         let object =
-            DeleteObject { key: "k".into(), version: old, condition, modified: Some(world.time), len: Some(len) };
-        let command = Command::DeleteObjects { bucket, objects: vec![object], bypass: false };
-        assert_eq!(deleted(&mut world, command), expected);
+            DeleteObject { key: "k".into(), version: old, condition, modified: Some(test_index.time), len: Some(len) };
+        let command = Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: false };
+        assert_eq!(run_delete(&mut test_index, command), expected);
     }
 }
 
 #[test]
-fn all_versions_of_a_key_go_in_one_command_whatever_their_order() {
-    for newest_first in [true, false] {
-        let (mut world, bucket) = versioned();
-        let mut versions: Vec<_> = (1..5).map(|tag| put(&mut world, bucket, "k", tag).map(VersionName::Id)).collect();
-        versions.push(deleted(&mut world, delete(bucket, &["k"])).expect("never refused").version);
-        if newest_first {
+fn one_command_deletes_all_versions_in_any_order() {
+    for is_newest_first in [true, false] {
+        let (mut test_index, bucket) = index_with_versioned_bucket();
+        let mut versions: Vec<_> =
+            (1..5).map(|etag_byte| put(&mut test_index, bucket, "k", etag_byte).map(ClientVersionId::Id)).collect();
+        versions.push(run_delete(&mut test_index, delete(bucket, &["k"])).expect("never refused").version);
+        if is_newest_first {
             versions.reverse();
         }
+
         let object = |version| DeleteObject { key: "k".into(), version, ..Default::default() };
         let objects = versions.into_iter().map(object).collect();
-        world.must(Command::DeleteObjects { bucket, objects, bypass: false });
-        assert_eq!(world.view().bucket_usage(bucket).expect("memory"), Some(usage(0, 0)));
-        assert!(world.store.is_empty(keys::versions::FAMILY) && world.store.is_empty(keys::objects::FAMILY));
+        test_index.run_ok(Command::DeleteObjects { bucket, objects, bypass_governance: false });
+        assert_eq!(test_index.view().bucket_usage(bucket).expect("in-memory read"), Some(usage(0, 0)));
+        assert!(test_index.store.is_empty(keys::versions::FAMILY) && test_index.store.is_empty(keys::objects::FAMILY));
     }
 }
 
 #[test]
-fn a_full_account_can_delete_and_not_make_markers_of_nothing() {
-    let (mut world, bucket) = versioned();
+fn full_account_can_delete_but_not_add_markers_for_absent_keys() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
     let settings = Settings { objects: Some(1), version: 1, ..Settings::default() };
-    world.must(Command::PutSettings { account: account(1), settings });
-    put(&mut world, bucket, "k", 1);
-    assert!(deleted(&mut world, delete(bucket, &["k"])).is_ok());
-    let again = deleted(&mut world, delete(bucket, &["k"])).expect("the marker is there");
-    assert!(again.is_marker);
-    let full = Refusal::AccountFull { what: CapacityDimension::Objects, used: 2, max: 1 };
-    assert_eq!(deleted(&mut world, delete(bucket, &["other"])), Err(full));
-    assert_eq!(world.view().bucket_usage(bucket).expect("memory"), Some(usage(1, 2)));
+    test_index.run_ok(Command::PutSettings { account: account(1), settings });
+    put(&mut test_index, bucket, "k", 1);
+    assert!(run_delete(&mut test_index, delete(bucket, &["k"])).is_ok());
+
+    let second_deletion = run_delete(&mut test_index, delete(bucket, &["k"])).expect("the marker is there");
+    assert!(second_deletion.is_marker);
+    let account_full = Rejection::AccountFull { dimension: CapacityDimension::Objects, used: 2, max: 1 };
+    assert_eq!(run_delete(&mut test_index, delete(bucket, &["other"])), Err(account_full));
+    assert_eq!(test_index.view().bucket_usage(bucket).expect("in-memory read"), Some(usage(1, 2)));
 }
 
-fn lock(bucket: BucketId, default: Option<DefaultRetention>) -> Command {
+fn enable_object_lock(bucket: BucketId, default: Option<DefaultRetention>) -> Command {
     Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default } }
 }
 
-fn retain(bucket: BucketId, version: Option<VersionId>, retention: Option<Retention>, bypass: bool) -> Command {
-    let change = ObjectChange::Retention { retention, bypass };
-    Command::ChangeObject { bucket, key: "k".into(), version: version.map(VersionName::Id), change }
+fn set_retention(bucket: BucketId, version: Option<VersionId>, retention: Option<Retention>, bypass: bool) -> Command {
+    let change = ObjectChange::Retention { retention, bypass_governance: bypass };
+    Command::ChangeObject { bucket, key: "k".into(), version: version.map(ClientVersionId::Id), change }
 }
 
 #[test]
-fn a_locked_version_outlives_everything_but_its_date() {
-    let (mut world, bucket) = versioned();
-    world.must(lock(bucket, Some(DefaultRetention { mode: RetentionMode::Compliance, period: Period::Days(1) })));
-    let version = put(&mut world, bucket, "k", 1);
-    let until = Timestamp(START.0 + DAY);
-    let locked = Err(Refusal::Locked { until: Some(until) });
-    let name = version.map(VersionName::Id);
-    assert!(deleted(&mut world, delete(bucket, &["k"])).is_ok(), "a marker hides it");
-    assert!(put(&mut world, bucket, "k", 2).is_some(), "a new version may be put above it");
-    assert_eq!(deleted(&mut world, delete_version(bucket, "k", name, true)), locked);
-    assert_eq!(world.refused(versioning(bucket, false)), Refusal::BucketMode(ModeConflict::SuspendedUnderLock));
-    assert_eq!(world.refused(retain(bucket, version, None, true)), Refusal::Locked { until: Some(until) });
-    world.must(lock(bucket, None));
-    // A proposer with an old clock does not set the time back, and one with the right clock ends the lock.
-    world.time = Timestamp(until.0 - 1);
-    assert_eq!(deleted(&mut world, delete_version(bucket, "k", name, false)), locked);
-    world.time = until;
-    assert!(deleted(&mut world, delete_version(bucket, "k", name, false)).is_ok());
-    audit::audit(&world.store);
+fn locked_version_cannot_be_deleted_until_retention_ends() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    test_index.run_ok(enable_object_lock(
+        bucket,
+        Some(DefaultRetention { mode: RetentionMode::Compliance, period: Period::Days(1) }),
+    ));
+
+    let version = put(&mut test_index, bucket, "k", 1);
+    let until = Timestamp(START.0 + DAY_MS);
+    let locked = Err(Rejection::Locked { until: Some(until) });
+    let version_id = version.map(ClientVersionId::Id);
+    assert!(run_delete(&mut test_index, delete(bucket, &["k"])).is_ok(), "a marker hides it");
+    assert!(put(&mut test_index, bucket, "k", 2).is_some(), "a new version may be put above it");
+    assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, true)), locked);
+    assert_eq!(
+        test_index.run_rejected(set_versioning(bucket, false)),
+        Rejection::BucketMode(ModeConflict::SuspendedUnderLock)
+    );
+
+    assert_eq!(
+        test_index.run_rejected(set_retention(bucket, version, None, true)),
+        Rejection::Locked { until: Some(until) }
+    );
+
+    test_index.run_ok(enable_object_lock(bucket, None));
+    // The lock expires exactly at `until`, according to the time in the command.
+    test_index.time = Timestamp(until.0 - 1);
+    assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, false)), locked);
+    test_index.time = until;
+    assert!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, false)).is_ok());
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn locks_need_a_bucket_with_object_lock_and_that_needs_versioning() {
-    let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    assert_eq!(world.refused(lock(bucket, None)), Refusal::BucketMode(ModeConflict::LockWithoutVersioning));
-    let marks = Marks { legal_hold: true, ..Marks::default() };
-    let object = world.small(bucket, "k", 1, 1);
-    assert_eq!(world.refused(Command::PutObject(PutObject { marks: marks.clone(), ..object })), Refusal::NoObjectLock);
-    put(&mut world, bucket, "k", 1);
-    assert_eq!(world.refused(retain(bucket, None, None, false)), Refusal::NoObjectLock);
-    world.must(versioning(bucket, true));
-    world.must(lock(bucket, None));
-    let object = world.small(bucket, "k", 2, 1);
-    let held = world.must(Command::PutObject(PutObject { marks, ..object })).and_version().1;
-    let refused = deleted(&mut world, delete_version(bucket, "k", held.map(VersionName::Id), true));
-    assert_eq!(refused, Err(Refusal::Locked { until: None }));
+fn locks_require_object_lock_which_requires_versioning() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.bucket("b", 1);
+    assert_eq!(
+        test_index.run_rejected(enable_object_lock(bucket, None)),
+        Rejection::BucketMode(ModeConflict::LockWithoutVersioning)
+    );
+
+    let attributes = VersionAttributes { legal_hold: true, ..VersionAttributes::default() };
+    let object = test_index.inline_put(bucket, "k", 1, 1);
+    assert_eq!(
+        test_index.run_rejected(Command::PutObject(PutObject { attributes: attributes.clone(), ..object })),
+        Rejection::NoObjectLock
+    );
+
+    put(&mut test_index, bucket, "k", 1);
+    assert_eq!(test_index.run_rejected(set_retention(bucket, None, None, false)), Rejection::NoObjectLock);
+    test_index.run_ok(set_versioning(bucket, true));
+    test_index.run_ok(enable_object_lock(bucket, None));
+
+    let object = test_index.inline_put(bucket, "k", 2, 1);
+    let held_version = test_index.run_ok(Command::PutObject(PutObject { attributes, ..object })).split_version().1;
+    let result = run_delete(&mut test_index, delete_version(bucket, "k", held_version.map(ClientVersionId::Id), true));
+    assert_eq!(result, Err(Rejection::Locked { until: None }));
+
     let release = ObjectChange::LegalHold(false);
-    world.must(Command::ChangeObject { bucket, key: "k".into(), version: None, change: release });
-    assert!(deleted(&mut world, delete_version(bucket, "k", held.map(VersionName::Id), false)).is_ok());
+    test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change: release });
+    assert!(
+        run_delete(&mut test_index, delete_version(bucket, "k", held_version.map(ClientVersionId::Id), false)).is_ok()
+    );
 }
 
 #[test]
-fn tags_are_changed_on_the_version_that_is_named() {
-    let (mut world, bucket) = versioned();
-    let old = put(&mut world, bucket, "k", 1);
-    put(&mut world, bucket, "k", 2);
-    let tag = |version: Option<VersionId>, value: &str| {
+fn tag_change_applies_to_specified_version() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    let old = put(&mut test_index, bucket, "k", 1);
+    put(&mut test_index, bucket, "k", 2);
+
+    let set_tag = |version: Option<VersionId>, value: &str| {
         let change = ObjectChange::Tags(vec![("a".into(), value.into())]);
-        Command::ChangeObject { bucket, key: "k".into(), version: version.map(VersionName::Id), change }
+        Command::ChangeObject { bucket, key: "k".into(), version: version.map(ClientVersionId::Id), change }
     };
-    world.must(tag(old, "old"));
-    world.must(tag(None, "new"));
-    let tags = |version: Option<VersionId>| {
-        let object = read(&world, "k", version.map(VersionName::Id)).and_then(Found::object).expect("it exists");
-        object.marks.tags[0].1.clone()
+
+    test_index.run_ok(set_tag(old, "old"));
+    test_index.run_ok(set_tag(None, "new"));
+    let tag_value = |version: Option<VersionId>| {
+        let object = read(&test_index, "k", version.map(ClientVersionId::Id))
+            .and_then(StoredVersion::object)
+            .expect("it exists");
+        object.attributes.tags[0].1.clone()
     };
-    assert_eq!((tags(old), tags(None)), ("old".to_owned(), "new".to_owned()));
-    assert_eq!(world.refused(tag(Some(VersionId(5)), "x")), Refusal::NoSuchVersion);
-    deleted(&mut world, delete(bucket, &["k"])).expect("never refused");
-    assert!(matches!(world.refused(tag(None, "x")), Refusal::IsMarker { is_current: false, .. }));
-    audit::audit(&world.store);
+
+    assert_eq!((tag_value(old), tag_value(None)), ("old".to_owned(), "new".to_owned()));
+    assert_eq!(test_index.run_rejected(set_tag(Some(VersionId(5)), "x")), Rejection::NoSuchVersion);
+    run_delete(&mut test_index, delete(bucket, &["k"])).expect("never refused");
+    assert!(matches!(test_index.run_rejected(set_tag(None, "x")), Rejection::IsMarker { is_current: false, .. }));
+    audit::audit(&test_index.store);
 }
 
 /// A rule that deletes current and noncurrent objects after a day.
-fn one_rule(id: &str) -> Rule {
+fn one_day_rule(id: &str) -> Rule {
     Rule {
         id: id.into(),
         is_enabled: true,
@@ -285,64 +342,92 @@ fn one_rule(id: &str) -> Rule {
     }
 }
 
-fn rules(bucket: BucketId, count: usize) -> Command {
-    let rule = |n: usize| one_rule(&n.to_string());
+fn put_lifecycle_rules(bucket: BucketId, count: usize) -> Command {
+    let rule = |n: usize| one_day_rule(&n.to_string());
     let change = BucketChange::Lifecycle { rules: (0..count).map(rule).collect(), minimum: TransitionMinimum::All128K };
     Command::ChangeBucket { bucket, change }
 }
 
-fn expire(world: &mut World, bucket: BucketId, revision: u64, item: Expired) -> ExpiredItem {
-    match world.must(Command::Expire { bucket, revision, items: vec![item] }) {
-        Done::Expired(outcomes) => outcomes[0],
-        other => panic!("an expiry says what it did, not {other:?}"),
+fn expire(test_index: &mut TestIndex, bucket: BucketId, revision: u64, item: ExpirationTarget) -> ExpirationOutcome {
+    match test_index.run_ok(Command::Expire { bucket, revision, items: vec![item] }) {
+        CommandResponse::Expired(outcomes) => outcomes[0],
+        other => panic!("expected Expired, got {other:?}"),
     }
 }
 
 #[test]
-fn a_rule_deletes_only_what_it_was_applied_to_and_nothing_once_it_is_withdrawn() {
-    let (mut world, bucket) = versioned();
-    world.must(rules(bucket, 1));
-    let version = put(&mut world, bucket, "k", 1).expect("an id");
+fn expiry_requires_matching_version_and_rule_revision() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    test_index.run_ok(put_lifecycle_rules(bucket, 1));
+    let version = put(&mut test_index, bucket, "k", 1).expect("an id");
     let key = "k".to_owned();
-    let other = VersionId(version.0 + 1);
-    let current = |version| Expired::Current { key: key.clone(), version };
-    assert_eq!(expire(&mut world, bucket, 1, current(other)), ExpiredItem::Changed);
-    assert_eq!(expire(&mut world, bucket, 2, current(version)), ExpiredItem::Changed, "other rules");
-    world.must(rules(bucket, 0));
-    assert_eq!(expire(&mut world, bucket, 1, current(version)), ExpiredItem::Changed, "withdrawn");
-    world.must(rules(bucket, 2));
-    assert_eq!(expire(&mut world, bucket, 1, current(version)), ExpiredItem::Changed, "replaced");
-    assert_eq!(expire(&mut world, bucket, 3, current(version)), ExpiredItem::Done { freed: 0 }, "by a marker");
-    let noncurrent = Expired::Noncurrent { key: key.clone(), version };
-    assert_eq!(expire(&mut world, bucket, 3, noncurrent), ExpiredItem::Done { freed: 1 });
-    let Some(Found::Marker(marker)) = read(&world, "k", None) else { panic!("a marker is left") };
-    let alone = Expired::Marker { key: key.clone(), version: marker.id };
-    assert_eq!(expire(&mut world, bucket, 3, alone.clone()), ExpiredItem::Done { freed: 0 });
-    assert_eq!(expire(&mut world, bucket, 3, alone), ExpiredItem::Changed);
-    assert_eq!(world.view().bucket_usage(bucket).expect("memory"), Some(usage(0, 0)));
-    audit::audit(&world.store);
+    let wrong_version = VersionId(version.0 + 1);
+    let current_target = |version| ExpirationTarget::Current { key: key.clone(), version };
+    assert_eq!(expire(&mut test_index, bucket, 1, current_target(wrong_version)), ExpirationOutcome::Changed);
+
+    assert_eq!(
+        expire(&mut test_index, bucket, 2, current_target(version)),
+        ExpirationOutcome::Changed,
+        "the rule revision does not match"
+    );
+
+    test_index.run_ok(put_lifecycle_rules(bucket, 0));
+    assert_eq!(
+        expire(&mut test_index, bucket, 1, current_target(version)),
+        ExpirationOutcome::Changed,
+        "the rules were deleted"
+    );
+
+    test_index.run_ok(put_lifecycle_rules(bucket, 2));
+    assert_eq!(
+        expire(&mut test_index, bucket, 1, current_target(version)),
+        ExpirationOutcome::Changed,
+        "the rules were replaced"
+    );
+
+    assert_eq!(
+        expire(&mut test_index, bucket, 3, current_target(version)),
+        ExpirationOutcome::Applied { freed_bytes: 0 },
+        "expiry adds a delete marker and frees nothing"
+    );
+
+    let noncurrent = ExpirationTarget::Noncurrent { key: key.clone(), version };
+    assert_eq!(expire(&mut test_index, bucket, 3, noncurrent), ExpirationOutcome::Applied { freed_bytes: 1 });
+    let Some(StoredVersion::Marker(marker)) = read(&test_index, "k", None) else { panic!("a marker is left") };
+    let lone_marker = ExpirationTarget::Marker { key: key.clone(), version: marker.id };
+    assert_eq!(expire(&mut test_index, bucket, 3, lone_marker.clone()), ExpirationOutcome::Applied { freed_bytes: 0 });
+    assert_eq!(expire(&mut test_index, bucket, 3, lone_marker), ExpirationOutcome::Changed);
+    assert_eq!(test_index.view().bucket_usage(bucket).expect("in-memory read"), Some(usage(0, 0)));
+    audit::audit(&test_index.store);
 }
 
 #[test]
-fn a_marker_above_versions_and_a_locked_version_do_not_expire() {
-    let (mut world, bucket) = versioned();
-    world.must(lock(bucket, Some(DefaultRetention { mode: RetentionMode::Governance, period: Period::Days(1) })));
-    world.must(rules(bucket, 1));
-    let version = put(&mut world, bucket, "k", 1).expect("an id");
-    deleted(&mut world, delete(bucket, &["k"])).expect("never refused");
-    let Some(Found::Marker(marker)) = read(&world, "k", None) else { panic!("a marker hides it") };
-    let marker = Expired::Marker { key: "k".into(), version: marker.id };
-    assert_eq!(expire(&mut world, bucket, 1, marker), ExpiredItem::Changed);
-    let noncurrent = Expired::Noncurrent { key: "k".into(), version };
-    assert_eq!(expire(&mut world, bucket, 1, noncurrent), ExpiredItem::Locked);
+fn locked_version_and_marker_that_hides_versions_do_not_expire() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    test_index.run_ok(enable_object_lock(
+        bucket,
+        Some(DefaultRetention { mode: RetentionMode::Governance, period: Period::Days(1) }),
+    ));
+
+    test_index.run_ok(put_lifecycle_rules(bucket, 1));
+    let version = put(&mut test_index, bucket, "k", 1).expect("an id");
+    run_delete(&mut test_index, delete(bucket, &["k"])).expect("never refused");
+
+    let Some(StoredVersion::Marker(marker)) = read(&test_index, "k", None) else { panic!("a marker hides it") };
+    let marker = ExpirationTarget::Marker { key: "k".into(), version: marker.id };
+    assert_eq!(expire(&mut test_index, bucket, 1, marker), ExpirationOutcome::Changed);
+
+    let noncurrent = ExpirationTarget::Noncurrent { key: "k".into(), version };
+    assert_eq!(expire(&mut test_index, bucket, 1, noncurrent), ExpirationOutcome::Locked);
 }
 
 #[test]
-fn a_client_that_deletes_page_by_page_sees_every_version() {
-    let (mut world, bucket) = versioned();
-    for tag in 1..=7 {
-        put(&mut world, bucket, "k", tag);
+fn listing_returns_every_version_while_pages_are_deleted() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    for etag_byte in 1..=7 {
+        put(&mut test_index, bucket, "k", etag_byte);
     }
+
     let mut marker = None;
     let mut deletions = 0;
     loop {
@@ -352,49 +437,61 @@ fn a_client_that_deletes_page_by_page_sees_every_version() {
             max_versions: 2,
             ..VersionsQuery::default()
         };
-        let page = world.view().list_versions(bucket, &query).expect("memory");
-        for (at, listed) in page.versions.iter().enumerate() {
-            assert_eq!(listed.is_latest, at == 0, "the newest of what is left");
-            deleted(&mut world, delete_version(bucket, "k", Some(listed.version.name()), false)).expect("no lock");
+
+        let page = test_index.view().list_versions(bucket, &query).expect("in-memory read");
+        for (index, entry) in page.versions.iter().enumerate() {
+            assert_eq!(entry.is_latest, index == 0, "the first entry is the newest remaining version");
+            run_delete(&mut test_index, delete_version(bucket, "k", Some(entry.version.client_version_id()), false))
+                .expect("no lock");
             deletions += 1;
         }
+
         let Some(next) = page.next else { break };
-        marker = next.version.map(VersionName::Id);
+        marker = next.version.map(ClientVersionId::Id);
     }
+
     assert_eq!(deletions, 7);
-    world.must(delete_bucket(bucket, "b"));
+    test_index.run_ok(delete_bucket(bucket, "b"));
 }
 
 #[test]
-fn a_rule_that_no_longer_selects_an_object_does_not_delete_it() {
-    let (mut world, bucket) = versioned();
-    let tag = |value: &str| vec![("tmp".to_owned(), value.to_owned())];
-    let filter = Filter { tags: tag("1"), ..Filter::default() };
-    let rule = Rule { filter, ..one_rule("r") };
+fn rule_does_not_delete_object_that_no_longer_matches() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
+    let tmp_tags = |value: &str| vec![("tmp".to_owned(), value.to_owned())];
+    let filter = Filter { tags: tmp_tags("1"), ..Filter::default() };
+    let rule = Rule { filter, ..one_day_rule("r") };
     let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::All128K };
-    world.must(Command::ChangeBucket { bucket, change });
-    let object = world.small(bucket, "k", 1, 1);
-    let marks = Marks { tags: tag("1"), ..Marks::default() };
-    let version = world.must(Command::PutObject(PutObject { marks, ..object })).and_version().1.expect("an id");
-    let change = ObjectChange::Tags(tag("0"));
-    world.must(Command::ChangeObject { bucket, key: "k".into(), version: None, change });
-    let item = Expired::Current { key: "k".into(), version };
-    assert_eq!(expire(&mut world, bucket, 1, item), ExpiredItem::Changed);
-    assert_eq!(current(&world, bucket, "k"), Some(1));
+    test_index.run_ok(Command::ChangeBucket { bucket, change });
+
+    let object = test_index.inline_put(bucket, "k", 1, 1);
+    let attributes = VersionAttributes { tags: tmp_tags("1"), ..VersionAttributes::default() };
+    let version =
+        test_index.run_ok(Command::PutObject(PutObject { attributes, ..object })).split_version().1.expect("an id");
+    let change = ObjectChange::Tags(tmp_tags("0"));
+    test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change });
+
+    let item = ExpirationTarget::Current { key: "k".into(), version };
+    assert_eq!(expire(&mut test_index, bucket, 1, item), ExpirationOutcome::Changed);
+    assert_eq!(current_etag_byte(&test_index, bucket, "k"), Some(1));
 }
 
 #[test]
-fn a_listing_of_objects_never_meets_markers_or_old_versions() {
-    let (mut world, bucket) = versioned();
+fn object_listing_does_not_scan_markers_or_old_versions() {
+    let (mut test_index, bucket) = index_with_versioned_bucket();
     for n in 0..500 {
         let key = format!("gone/{n}");
-        put(&mut world, bucket, &key, 1);
-        deleted(&mut world, delete(bucket, &[&key])).expect("never refused");
+        put(&mut test_index, bucket, &key, 1);
+        run_delete(&mut test_index, delete(bucket, &[&key])).expect("never refused");
     }
-    put(&mut world, bucket, "z", 1);
-    let page = world.view().list_objects(bucket, &ListQuery { max_keys: 10, ..ListQuery::default() }).expect("memory");
-    assert_eq!((page.objects.len(), page.touched), (1, 2));
+
+    put(&mut test_index, bucket, "z", 1);
+    let page = test_index
+        .view()
+        .list_objects(bucket, &ListQuery { max_keys: 10, ..ListQuery::default() })
+        .expect("in-memory read");
+    assert_eq!((page.objects.len(), page.visited_entries), (1, 2));
+
     let query = VersionsQuery { delimiter: Some("/"), max_versions: 10, ..VersionsQuery::default() };
-    let page = world.view().list_versions(bucket, &query).expect("memory");
-    assert_eq!((page.common_prefixes, page.versions.len(), page.touched), (vec!["gone/".to_owned()], 1, 3));
+    let page = test_index.view().list_versions(bucket, &query).expect("in-memory read");
+    assert_eq!((page.common_prefixes, page.versions.len(), page.visited_entries), (vec!["gone/".to_owned()], 1, 3));
 }

@@ -1,15 +1,16 @@
-//! Random histories of versioned buckets compared with a naive model of S3's rules: one list of versions per key.
+//! Compares random histories of versioned buckets with a naive model of S3's rules, which keeps one list of versions
+//! per key.
 
 use super::{
     put_small,
-    versions::{delete_version, versioning},
+    versions::{delete_version, set_versioning},
 };
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Done, ObjectChange},
+    command::{BucketChange, Command, CommandResponse, ObjectChange},
     list::VersionsQuery,
     record::BucketId,
-    testing::{World, audit, delete},
-    version::{Retention, RetentionMode, VersionName},
+    testing::{TestIndex, audit, delete},
+    version::{ClientVersionId, Retention, RetentionMode},
 };
 use bulkhead_model::Timestamp;
 use proptest::prelude::*;
@@ -25,19 +26,19 @@ enum Step {
     },
     Put {
         key: usize,
-        tag: u8,
+        etag_byte: u8,
     },
     Delete {
         key: usize,
     },
-    /// Deletes the version at this place of the key's list, or one that does not exist.
+    /// Deletes the version at this index in the key's list, or a nonexistent version if the index is out of range.
     DeleteObject {
         key: usize,
-        at: usize,
+        index: usize,
     },
     Lock {
         key: usize,
-        at: usize,
+        index: usize,
     },
     Wait,
 }
@@ -46,116 +47,129 @@ fn step() -> impl Strategy<Value = Step> {
     let key = || 0..KEYS.len();
     prop_oneof![
         2 => any::<bool>().prop_map(|enabled| Step::Versioning { enabled }),
-        8 => (key(), 1..9_u8).prop_map(|(key, tag)| Step::Put { key, tag }),
+        8 => (key(), 1..9_u8).prop_map(|(key, etag_byte)| Step::Put { key, etag_byte }),
         4 => key().prop_map(|key| Step::Delete { key }),
-        6 => (key(), 0..5_usize).prop_map(|(key, at)| Step::DeleteObject { key, at }),
-        2 => (key(), 0..5_usize).prop_map(|(key, at)| Step::Lock { key, at }),
+        6 => (key(), 0..5_usize).prop_map(|(key, index)| Step::DeleteObject { key, index }),
+        2 => (key(), 0..5_usize).prop_map(|(key, index)| Step::Lock { key, index }),
         1 => Just(Step::Wait),
     ]
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Modelled {
-    name: VersionName,
+struct ModelVersion {
+    version_id: ClientVersionId,
     /// `None` is a delete marker.
-    tag: Option<u8>,
-    locked_until: u64,
+    etag_byte: Option<u8>,
+    locked_until_ms: u64,
 }
 
-/// The rules of S3, as simply as possible.
+/// A minimal model of S3's versioning rules.
 #[derive(Debug, Default)]
 struct Model {
-    /// `None`: versioning was never enabled.
-    enabled: Option<bool>,
+    /// `None` if versioning was never enabled.
+    versioning_enabled: Option<bool>,
     has_lock: bool,
-    /// The newest first.
-    keys: BTreeMap<usize, Vec<Modelled>>,
+    /// The versions of each key, newest first.
+    keys: BTreeMap<usize, Vec<ModelVersion>>,
 }
 
 impl Model {
-    /// Puts a version or marker on top. `name` is that of the outcome.
-    fn add(&mut self, key: usize, name: VersionName, tag: Option<u8>) {
+    /// Adds a version or delete marker as the newest entry. `version_id` is the id that the command returned.
+    fn add(&mut self, key: usize, version_id: ClientVersionId, etag_byte: Option<u8>) {
         let versions = self.keys.entry(key).or_default();
-        if self.enabled != Some(true) {
-            versions.retain(|version| version.name != VersionName::Null);
+        if self.versioning_enabled != Some(true) {
+            versions.retain(|version| version.version_id != ClientVersionId::Null);
         }
-        versions.insert(0, Modelled { name, tag, locked_until: 0 });
+        versions.insert(0, ModelVersion { version_id, etag_byte, locked_until_ms: 0 });
     }
 
-    fn name(&self, key: usize, at: usize) -> VersionName {
-        let version = self.keys.get(&key).and_then(|versions| versions.get(at));
-        version.map_or(VersionName::Id(bulkhead_cell_index::version::VersionId(at as u128)), |version| version.name)
+    fn version_id(&self, key: usize, index: usize) -> ClientVersionId {
+        let version = self.keys.get(&key).and_then(|versions| versions.get(index));
+        version.map_or(ClientVersionId::Id(bulkhead_cell_index::version::VersionId(index as u128)), |version| {
+            version.version_id
+        })
     }
 
-    /// Runs the step in both, and compares the outcomes.
-    fn take(&mut self, world: &mut World, bucket: BucketId, step: &Step) -> Result<(), TestCaseError> {
+    /// Applies the step to both the model and the index, and compares the outcomes.
+    fn apply_step(&mut self, test_index: &mut TestIndex, bucket: BucketId, step: &Step) -> Result<(), TestCaseError> {
         match *step {
             Step::Versioning { enabled } => {
-                let outcome = world.run(versioning(bucket, enabled));
+                let outcome = test_index.run(set_versioning(bucket, enabled));
                 prop_assert_eq!(outcome.is_ok(), enabled || !self.has_lock);
                 if outcome.is_ok() {
-                    self.enabled = Some(enabled);
+                    self.versioning_enabled = Some(enabled);
                 }
             }
-            Step::Put { key, tag } => {
-                let version = put_small(world, bucket, KEYS[key], tag, tag.into()).and_version().1;
-                prop_assert_eq!(version.is_some(), self.enabled == Some(true));
-                self.add(key, version.map_or(VersionName::Null, VersionName::Id), Some(tag));
+            Step::Put { key, etag_byte } => {
+                let version = put_small(test_index, bucket, KEYS[key], etag_byte, etag_byte.into()).split_version().1;
+                prop_assert_eq!(version.is_some(), self.versioning_enabled == Some(true));
+                self.add(key, version.map_or(ClientVersionId::Null, ClientVersionId::Id), Some(etag_byte));
             }
-            Step::Delete { key } => match world.must(delete(bucket, &[KEYS[key]])) {
-                Done::ObjectsDeleted(_) => {
-                    prop_assert_eq!(self.enabled, None);
+            Step::Delete { key } => match test_index.run_ok(delete(bucket, &[KEYS[key]])) {
+                CommandResponse::ObjectsDeleted(_) => {
+                    prop_assert_eq!(self.versioning_enabled, None);
                     self.keys.remove(&key);
                 }
-                Done::VersionsDeleted(outcomes) => {
+                CommandResponse::VersionsDeleted(outcomes) => {
                     let deleted = outcomes[0].clone().expect("markers are never refused");
-                    self.add(key, deleted.version.expect("a marker has a name"), None);
+                    self.add(key, deleted.version.expect("a delete marker has a version id"), None);
                 }
                 other => panic!("{other:?}"),
             },
-            Step::DeleteObject { key, at } => {
-                let name = self.name(key, at);
-                let now = world.time.0;
+            Step::DeleteObject { key, index } => {
+                let version_id = self.version_id(key, index);
+                let now = test_index.time.0;
                 let versions = self.keys.entry(key).or_default();
-                let is_free = versions.iter().all(|version| version.name != name || version.locked_until <= now);
-                let done = world.must(delete_version(bucket, KEYS[key], Some(name), false));
-                let is_ok = match done {
-                    Done::ObjectsDeleted(outcomes) => outcomes[0].is_ok(),
-                    Done::VersionsDeleted(outcomes) => outcomes[0].is_ok(),
+                let is_deletable =
+                    versions.iter().all(|version| version.version_id != version_id || version.locked_until_ms <= now);
+                let result = test_index.run_ok(delete_version(bucket, KEYS[key], Some(version_id), false));
+
+                let is_ok = match result {
+                    CommandResponse::ObjectsDeleted(outcomes) => outcomes[0].is_ok(),
+                    CommandResponse::VersionsDeleted(outcomes) => outcomes[0].is_ok(),
                     other => panic!("{other:?}"),
                 };
-                prop_assert_eq!(is_ok, is_free);
-                if is_free {
-                    versions.retain(|version| version.name != name);
+
+                prop_assert_eq!(is_ok, is_deletable);
+                if is_deletable {
+                    versions.retain(|version| version.version_id != version_id);
                 }
             }
-            Step::Lock { key, at } => self.lock(world, bucket, (key, at))?,
-            Step::Wait => world.time = Timestamp(world.time.0 + LOCK_MS / 2),
+            Step::Lock { key, index } => self.lock(test_index, bucket, (key, index))?,
+            Step::Wait => test_index.time = Timestamp(test_index.time.0 + LOCK_MS / 2),
         }
+
         Ok(())
     }
 
-    fn lock(&mut self, world: &mut World, bucket: BucketId, (key, at): (usize, usize)) -> Result<(), TestCaseError> {
-        if self.enabled != Some(true) {
+    fn lock(
+        &mut self,
+        test_index: &mut TestIndex,
+        bucket: BucketId,
+        (key, index): (usize, usize),
+    ) -> Result<(), TestCaseError> {
+        if self.versioning_enabled != Some(true) {
             return Ok(());
         }
-        world.must(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default: None } });
+
+        test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default: None } });
         self.has_lock = true;
-        let name = self.name(key, at);
-        let until = world.time.0 + LOCK_MS;
+        let version_id = self.version_id(key, index);
+        let until = test_index.time.0 + LOCK_MS;
         let retention = Some(Retention { mode: RetentionMode::Compliance, until: Timestamp(until) });
-        let change = ObjectChange::Retention { retention, bypass: false };
-        let command = Command::ChangeObject { bucket, key: KEYS[key].into(), version: Some(name), change };
-        let found = self.keys.entry(key).or_default().iter_mut().find(|version| version.name == name);
-        let found = found.filter(|version| version.tag.is_some());
-        prop_assert_eq!(world.run(command).is_ok(), found.is_some());
-        if let Some(found) = found {
-            found.locked_until = until;
+        let change = ObjectChange::Retention { retention, bypass_governance: false };
+        let command = Command::ChangeObject { bucket, key: KEYS[key].into(), version: Some(version_id), change };
+        let model_version =
+            self.keys.entry(key).or_default().iter_mut().find(|version| version.version_id == version_id);
+        let model_version = model_version.filter(|version| version.etag_byte.is_some());
+        prop_assert_eq!(test_index.run(command).is_ok(), model_version.is_some());
+        if let Some(model_version) = model_version {
+            model_version.locked_until_ms = until;
         }
         Ok(())
     }
 
-    fn compare(&self, world: &World, bucket: BucketId) -> Result<(), TestCaseError> {
+    fn assert_matches(&self, test_index: &TestIndex, bucket: BucketId) -> Result<(), TestCaseError> {
         let mut listed = Vec::new();
         let mut marker = None;
         loop {
@@ -166,28 +180,36 @@ impl Model {
                 max_versions: 2,
                 ..VersionsQuery::default()
             };
-            let page = world.view().list_versions(bucket, &query).expect("memory");
+
+            let page = test_index.view().list_versions(bucket, &query).expect("in-memory read");
             listed.extend(page.versions);
             let Some(next) = page.next else { break };
-            marker = Some((next.key, VersionName::Id(next.version.expect("there are no common prefixes"))));
+            marker = Some((next.key, ClientVersionId::Id(next.version.expect("there are no common prefixes"))));
         }
-        let shown = listed.iter().map(|listed| {
+
+        let actual = listed.iter().map(|entry| {
             (
-                listed.key.as_str(),
-                listed.version.name(),
-                listed.is_latest,
-                listed.head.as_ref().map(|head| head.etag.md5[0]),
+                entry.key.as_str(),
+                entry.version.client_version_id(),
+                entry.is_latest,
+                entry.head.as_ref().map(|head| head.etag.md5[0]),
             )
         });
+
         let expected = self.keys.iter().flat_map(|(key, versions)| {
-            versions.iter().enumerate().map(|(at, version)| (KEYS[*key], version.name, at == 0, version.tag))
+            versions
+                .iter()
+                .enumerate()
+                .map(|(index, version)| (KEYS[*key], version.version_id, index == 0, version.etag_byte))
         });
-        prop_assert_eq!(shown.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+
+        prop_assert_eq!(actual.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
         for (key, versions) in &self.keys {
-            let object = world.view().object(bucket, KEYS[*key]).expect("memory");
-            let tag = versions.first().and_then(|version| version.tag);
-            prop_assert_eq!(object.map(|object| object.etag.md5[0]), tag, "{:?}", KEYS[*key]);
+            let object = test_index.view().object(bucket, KEYS[*key]).expect("in-memory read");
+            let etag_byte = versions.first().and_then(|version| version.etag_byte);
+            prop_assert_eq!(object.map(|object| object.etag.md5[0]), etag_byte, "{:?}", KEYS[*key]);
         }
+
         Ok(())
     }
 }
@@ -197,13 +219,13 @@ proptest! {
 
     #[test]
     fn versions_follow_the_rules_of_s3(steps in prop::collection::vec(step(), 1..40)) {
-        let mut world = World::new();
-        let bucket = world.bucket("b", 1);
+        let mut test_index = TestIndex::new();
+        let bucket = test_index.bucket("b", 1);
         let mut model = Model::default();
         for step in &steps {
-            model.take(&mut world, bucket, step)?;
-            model.compare(&world, bucket)?;
-            audit::audit(&world.store);
+            model.apply_step(&mut test_index, bucket, step)?;
+            model.assert_matches(&test_index, bucket)?;
+            audit::audit(&test_index.store);
         }
     }
 }

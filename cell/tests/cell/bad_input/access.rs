@@ -1,196 +1,249 @@
-//! Access to a bucket by others than its owner: policies, public access blocks, anonymous requests and CORS.
+//! Tests for access to a bucket by callers other than its owner: policies, public access blocks, anonymous requests and
+//! CORS.
 
 use super::{
-    client::{Answer, Ask, Client},
-    expect, md5_of, ok,
+    assert_error,
+    client::{Client, TestRequest, TestResponse},
+    md5_base64, ok,
 };
 
-const PAGE: &str = "https://app.example";
+const ALLOWED_ORIGIN: &str = "https://app.example";
 
-fn ask(method: &'static str, target: &str) -> Ask {
-    Ask::new(method, &format!("/open{target}"))
+fn bucket_request(method: &'static str, target: &str) -> TestRequest {
+    TestRequest::new(method, &format!("/open{target}"))
 }
 
 /// Sends a request without a signature.
-async fn anonymous(client: &Client, method: &str, target: &str, headers: &str) -> Answer {
+async fn send_anonymous(client: &Client, method: &str, target: &str, headers: &str) -> TestResponse {
     let head = format!("{method} /open{target} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}\r\n");
-    client.raw(head.as_bytes()).await
+    client.send_raw(head.as_bytes()).await
 }
 
-/// A statement about all objects of the bucket.
+/// Returns a policy statement that covers the bucket and all its objects.
 fn statement(effect: &str, action: &str, condition: &str) -> String {
     format!(
         r#"{{"Effect":"{effect}","Principal":"*","Action":"{action}","Resource":["arn:aws:s3:::open","arn:aws:s3:::open/*"]{condition}}}"#
     )
 }
 
-fn policy(statements: &[String]) -> Ask {
-    ask("PUT", "?policy").body(format!(r#"{{"Version":"2012-10-17","Statement":[{}]}}"#, statements.join(",")))
+fn policy(statements: &[String]) -> TestRequest {
+    bucket_request("PUT", "?policy")
+        .body(format!(r#"{{"Version":"2012-10-17","Statement":[{}]}}"#, statements.join(",")))
 }
 
-pub async fn all(client: &Client) {
-    ok(client.send(ask("PUT", "")).await);
-    ok(client.send(ask("PUT", "/page").body("hello")).await);
-    blocks(client).await;
-    everyone(client).await;
-    acls(client).await;
-    conditions(client).await;
-    origins(client).await;
-    forms(client).await;
+pub async fn run_all(client: &Client) {
+    ok(client.send(bucket_request("PUT", "")).await);
+    ok(client.send(bucket_request("PUT", "/page").body("hello")).await);
+    check_public_access_block(client).await;
+    check_anonymous_access(client).await;
+    check_acls(client).await;
+    check_deny_conditions(client).await;
+    check_cors(client).await;
+    check_form_uploads(client).await;
 }
 
-/// A new bucket blocks public access, and takes no policy that allows it.
-async fn blocks(client: &Client) {
-    let public = policy(&[statement("Allow", "s3:GetObject", "")]);
-    let block = ok(client.send(ask("GET", "?publicAccessBlock")).await);
+/// A new bucket blocks public access and rejects a policy that allows it.
+async fn check_public_access_block(client: &Client) {
+    let public_policy = policy(&[statement("Allow", "s3:GetObject", "")]);
+    let block = ok(client.send(bucket_request("GET", "?publicAccessBlock")).await);
     assert_eq!(block.text().matches(">true<").count(), 4);
-    expect(&client.send(public.clone()).await, 403, "AccessDenied");
-    expect(&client.send(ask("GET", "?policy")).await, 404, "NoSuchBucketPolicy");
-    expect(&anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
+    assert_error(&client.send(public_policy.clone()).await, 403, "AccessDenied");
+    assert_error(&client.send(bucket_request("GET", "?policy")).await, 404, "NoSuchBucketPolicy");
+    assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
 
-    assert_eq!(client.send(ask("DELETE", "?publicAccessBlock")).await.status, 204);
-    expect(&client.send(ask("GET", "?publicAccessBlock")).await, 404, "NoSuchPublicAccessBlockConfiguration");
-    ok(client.send(ask("GET", "?ownershipControls")).await);
-    assert_eq!(client.send(ask("DELETE", "?ownershipControls")).await.status, 204);
-    expect(&client.send(ask("GET", "?ownershipControls")).await, 404, "OwnershipControlsNotFoundError");
-    assert_eq!(client.send(public.clone()).await.status, 204);
-    assert_eq!(client.send(ask("GET", "?policy")).await.body, public.body);
-    assert_eq!(ok(client.send(ask("GET", "?policyStatus")).await).element("IsPublic").as_deref(), Some("true"));
+    assert_eq!(client.send(bucket_request("DELETE", "?publicAccessBlock")).await.status, 204);
+    assert_error(
+        &client.send(bucket_request("GET", "?publicAccessBlock")).await,
+        404,
+        "NoSuchPublicAccessBlockConfiguration",
+    );
 
-    // The block closes a bucket whose policy is there already.
-    let restrict = "<PublicAccessBlockConfiguration><RestrictPublicBuckets>true</RestrictPublicBuckets></PublicAccessBlockConfiguration>";
-    ok(client.send(ask("PUT", "?publicAccessBlock").body(restrict)).await);
-    expect(&anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
-    ok(client.send(ask("GET", "/page")).await);
-    assert_eq!(client.send(ask("DELETE", "?publicAccessBlock")).await.status, 204);
+    ok(client.send(bucket_request("GET", "?ownershipControls")).await);
+    assert_eq!(client.send(bucket_request("DELETE", "?ownershipControls")).await.status, 204);
+    assert_error(
+        &client.send(bucket_request("GET", "?ownershipControls")).await,
+        404,
+        "OwnershipControlsNotFoundError",
+    );
+
+    assert_eq!(client.send(public_policy.clone()).await.status, 204);
+    assert_eq!(client.send(bucket_request("GET", "?policy")).await.body, public_policy.body);
+    assert_eq!(
+        ok(client.send(bucket_request("GET", "?policyStatus")).await).element("IsPublic").as_deref(),
+        Some("true")
+    );
+
+    // A public access block also restricts a bucket that already has a public policy.
+    let restrict_body = "<PublicAccessBlockConfiguration><RestrictPublicBuckets>true</RestrictPublicBuckets></PublicAccessBlockConfiguration>";
+    ok(client.send(bucket_request("PUT", "?publicAccessBlock").body(restrict_body)).await);
+    assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
+    ok(client.send(bucket_request("GET", "/page")).await);
+    assert_eq!(client.send(bucket_request("DELETE", "?publicAccessBlock")).await.status, 204);
 }
 
-/// Everyone may do what the policy allows, and nothing else.
-async fn everyone(client: &Client) {
-    assert_eq!(ok(anonymous(client, "GET", "/page", "").await).body, b"hello");
-    expect(&anonymous(client, "PUT", "/page", "content-length: 0\r\n").await, 403, "AccessDenied");
-    expect(&anonymous(client, "DELETE", "/page", "").await, 403, "AccessDenied");
-    expect(&anonymous(client, "GET", "?list-type=2", "").await, 403, "AccessDenied");
-    expect(&anonymous(client, "GET", "/page?versionId=null", "").await, 403, "AccessDenied");
-    expect(&anonymous(client, "GET", "/page?response-expires=x", "").await, 400, "InvalidRequest");
-    // A missing object is answered with 403 to a caller who may not list the bucket.
-    expect(&anonymous(client, "GET", "/other", "").await, 403, "AccessDenied");
+/// Anonymous callers may do only what the policy allows.
+async fn check_anonymous_access(client: &Client) {
+    assert_eq!(ok(send_anonymous(client, "GET", "/page", "").await).body, b"hello");
+    assert_error(&send_anonymous(client, "PUT", "/page", "content-length: 0\r\n").await, 403, "AccessDenied");
+    assert_error(&send_anonymous(client, "DELETE", "/page", "").await, 403, "AccessDenied");
+    assert_error(&send_anonymous(client, "GET", "?list-type=2", "").await, 403, "AccessDenied");
+    assert_error(&send_anonymous(client, "GET", "/page?versionId=null", "").await, 403, "AccessDenied");
+    assert_error(&send_anonymous(client, "GET", "/page?response-expires=x", "").await, 400, "InvalidRequest");
+
+    // A caller who may not list the bucket gets 403 for a missing object.
+    assert_error(&send_anonymous(client, "GET", "/other", "").await, 403, "AccessDenied");
     ok(client.send(policy(&[statement("Allow", "s3:GetObject", ""), statement("Allow", "s3:ListBucket", "")])).await);
-    expect(&anonymous(client, "GET", "/other", "").await, 404, "NoSuchKey");
+    assert_error(&send_anonymous(client, "GET", "/other", "").await, 404, "NoSuchKey");
+
     let body = "<Delete><Object><Key>page</Key></Object></Delete>";
-    let delete = format!("content-md5: {}\r\ncontent-length: {}\r\n\r\n{body}", md5_of(body), body.len());
-    expect(&anonymous(client, "POST", "?delete", &delete).await, 403, "AccessDenied");
-    ok(client.send(ask("GET", "/page")).await);
-    // The policy itself is never open to others.
+    let delete_headers_and_body =
+        format!("content-md5: {}\r\ncontent-length: {}\r\n\r\n{body}", md5_base64(body), body.len());
+    assert_error(&send_anonymous(client, "POST", "?delete", &delete_headers_and_body).await, 403, "AccessDenied");
+    ok(client.send(bucket_request("GET", "/page")).await);
+
+    // Only the owner can read or delete the policy.
     ok(client.send(policy(&[statement("Allow", "s3:*", "")])).await);
-    ok(anonymous(client, "GET", "?list-type=2", "").await);
-    expect(&anonymous(client, "GET", "?policy", "").await, 403, "AccessDenied");
-    expect(&anonymous(client, "DELETE", "?policy", "").await, 403, "AccessDenied");
+    ok(send_anonymous(client, "GET", "?list-type=2", "").await);
+    assert_error(&send_anonymous(client, "GET", "?policy", "").await, 403, "AccessDenied");
+    assert_error(&send_anonymous(client, "DELETE", "?policy", "").await, 403, "AccessDenied");
 }
 
-/// ACLs count once they are switched on, and only as far as public access is not blocked.
-async fn acls(client: &Client) {
-    let public = |ask: Ask| ask.header("x-amz-acl", "public-read");
-    let put = ask("PUT", "/listed").body("hello");
-    let own = ask("PUT", "/page?acl").header("x-amz-acl", "private");
-    assert_eq!(client.send(ask("DELETE", "?policy")).await.status, 204);
-    expect(&client.send(public(put.clone())).await, 400, "AccessControlListNotSupported");
-    expect(&client.send(public(ask("PUT", "?acl"))).await, 400, "AccessControlListNotSupported");
-    expect(&client.send(public(Ask::new("PUT", "/with-acl"))).await, 400, "InvalidBucketAclWithObjectOwnership");
-    ok(client.send(own.clone()).await);
+/// ACLs take effect only when they are enabled, and only to the extent that public access is not blocked.
+async fn check_acls(client: &Client) {
+    let with_public_acl = |request: TestRequest| request.header("x-amz-acl", "public-read");
+    let put = bucket_request("PUT", "/listed").body("hello");
+    let private_acl = bucket_request("PUT", "/page?acl").header("x-amz-acl", "private");
+    assert_eq!(client.send(bucket_request("DELETE", "?policy")).await.status, 204);
+    assert_error(&client.send(with_public_acl(put.clone())).await, 400, "AccessControlListNotSupported");
 
-    let controls = |ownership: &str| {
+    assert_error(
+        &client.send(with_public_acl(bucket_request("PUT", "?acl"))).await,
+        400,
+        "AccessControlListNotSupported",
+    );
+
+    assert_error(
+        &client.send(with_public_acl(TestRequest::new("PUT", "/with-acl"))).await,
+        400,
+        "InvalidBucketAclWithObjectOwnership",
+    );
+
+    ok(client.send(private_acl.clone()).await);
+
+    let put_ownership = |ownership: &str| {
         let rule = format!("<Rule><ObjectOwnership>{ownership}</ObjectOwnership></Rule>");
-        ask("PUT", "?ownershipControls").body(format!("<OwnershipControls>{rule}</OwnershipControls>"))
+        bucket_request("PUT", "?ownershipControls").body(format!("<OwnershipControls>{rule}</OwnershipControls>"))
     };
-    expect(&client.send(controls("ObjectWriter")).await, 501, "NotImplemented");
-    ok(client.send(controls("BucketOwnerPreferred")).await);
-    let shown = ok(client.send(ask("GET", "?ownershipControls")).await);
-    assert_eq!(shown.element("ObjectOwnership").as_deref(), Some("BucketOwnerPreferred"));
-    ok(client.send(public(put.clone())).await);
-    assert_eq!(ok(anonymous(client, "GET", "/listed", "").await).body, b"hello");
-    expect(&anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
-    expect(&anonymous(client, "GET", "/listed?acl", "").await, 403, "AccessDenied");
-    expect(&anonymous(client, "DELETE", "/listed", "").await, 403, "AccessDenied");
-    expect(&anonymous(client, "GET", "?list-type=2", "").await, 403, "AccessDenied");
-    ok(client.send(public(ask("PUT", "?acl"))).await);
-    ok(anonymous(client, "GET", "?list-type=2", "").await);
-    let listed = ok(client.send(ask("GET", "/listed?acl")).await);
-    assert!(listed.text().contains("AllUsers"));
-    let wait = ask("PUT", "/page?acl").body(listed.body.clone());
-    ok(client.send(wait).await);
-    ok(anonymous(client, "GET", "/page", "").await);
-    ok(client.send(own).await);
-    expect(&anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
 
-    let block = |name: &str| {
+    assert_error(&client.send(put_ownership("ObjectWriter")).await, 501, "NotImplemented");
+    ok(client.send(put_ownership("BucketOwnerPreferred")).await);
+    let controls_response = ok(client.send(bucket_request("GET", "?ownershipControls")).await);
+    assert_eq!(controls_response.element("ObjectOwnership").as_deref(), Some("BucketOwnerPreferred"));
+    ok(client.send(with_public_acl(put.clone())).await);
+    assert_eq!(ok(send_anonymous(client, "GET", "/listed", "").await).body, b"hello");
+    assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
+    assert_error(&send_anonymous(client, "GET", "/listed?acl", "").await, 403, "AccessDenied");
+    assert_error(&send_anonymous(client, "DELETE", "/listed", "").await, 403, "AccessDenied");
+    assert_error(&send_anonymous(client, "GET", "?list-type=2", "").await, 403, "AccessDenied");
+    ok(client.send(with_public_acl(bucket_request("PUT", "?acl"))).await);
+    ok(send_anonymous(client, "GET", "?list-type=2", "").await);
+
+    let acl_response = ok(client.send(bucket_request("GET", "/listed?acl")).await);
+    assert!(acl_response.text().contains("AllUsers"));
+    let put_acl = bucket_request("PUT", "/page?acl").body(acl_response.body.clone());
+    ok(client.send(put_acl).await);
+    ok(send_anonymous(client, "GET", "/page", "").await);
+    ok(client.send(private_acl).await);
+    assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
+
+    let put_block = |name: &str| {
         let inner = format!("<{name}>true</{name}>");
-        ask("PUT", "?publicAccessBlock")
+        bucket_request("PUT", "?publicAccessBlock")
             .body(format!("<PublicAccessBlockConfiguration>{inner}</PublicAccessBlockConfiguration>"))
     };
-    ok(client.send(block("IgnorePublicAcls")).await);
-    expect(&anonymous(client, "GET", "/listed", "").await, 403, "AccessDenied");
-    ok(client.send(block("BlockPublicAcls")).await);
-    ok(anonymous(client, "GET", "/listed", "").await);
-    expect(&client.send(public(put)).await, 403, "AccessDenied");
-    assert_eq!(client.send(ask("DELETE", "?publicAccessBlock")).await.status, 204);
-    // Switched off, the ACLs of objects stay and have no effect.
-    ok(client.send(ask("PUT", "?acl").header("x-amz-acl", "private")).await);
-    ok(client.send(controls("BucketOwnerEnforced")).await);
-    expect(&anonymous(client, "GET", "/listed", "").await, 403, "AccessDenied");
+
+    ok(client.send(put_block("IgnorePublicAcls")).await);
+    assert_error(&send_anonymous(client, "GET", "/listed", "").await, 403, "AccessDenied");
+    ok(client.send(put_block("BlockPublicAcls")).await);
+    ok(send_anonymous(client, "GET", "/listed", "").await);
+    assert_error(&client.send(with_public_acl(put)).await, 403, "AccessDenied");
+    assert_eq!(client.send(bucket_request("DELETE", "?publicAccessBlock")).await.status, 204);
+
+    // When ACLs are disabled, objects keep their ACLs but they have no effect.
+    ok(client.send(bucket_request("PUT", "?acl").header("x-amz-acl", "private")).await);
+    ok(client.send(put_ownership("BucketOwnerEnforced")).await);
+    assert_error(&send_anonymous(client, "GET", "/listed", "").await, 403, "AccessDenied");
 }
 
-/// A denial binds the owner too, who can always replace the policy.
-async fn conditions(client: &Client) {
-    let elsewhere = r#","Condition":{"NotIpAddress":{"aws:SourceIp":"192.0.2.0/24"}}"#;
-    let all = [statement("Allow", "s3:GetObject", ""), statement("Deny", "s3:*", elsewhere)];
-    ok(client.send(policy(&all)).await);
-    let from = |address: &str| format!("x-bulkhead-client: {address}\r\n");
-    ok(anonymous(client, "GET", "/page", &from("192.0.2.7")).await);
-    expect(&anonymous(client, "GET", "/page", &from("198.51.100.1")).await, 403, "AccessDenied");
-    let denied = client.send(ask("GET", "/page").header("x-bulkhead-client", "198.51.100.1")).await;
-    expect(&denied, 403, "AccessDenied");
-    let message = denied.element("Message").unwrap_or_default();
+/// An explicit deny also applies to the owner, but the owner can always replace the policy.
+async fn check_deny_conditions(client: &Client) {
+    let other_address_condition = r#","Condition":{"NotIpAddress":{"aws:SourceIp":"192.0.2.0/24"}}"#;
+    let statements = [statement("Allow", "s3:GetObject", ""), statement("Deny", "s3:*", other_address_condition)];
+    ok(client.send(policy(&statements)).await);
+
+    let client_header = |address: &str| format!("x-bulkhead-client: {address}\r\n");
+    ok(send_anonymous(client, "GET", "/page", &client_header("192.0.2.7")).await);
+    assert_error(&send_anonymous(client, "GET", "/page", &client_header("198.51.100.1")).await, 403, "AccessDenied");
+
+    let denied_response = client.send(bucket_request("GET", "/page").header("x-bulkhead-client", "198.51.100.1")).await;
+    assert_error(&denied_response, 403, "AccessDenied");
+    let message = denied_response.element("Message").unwrap_or_default();
     assert!(message.contains("s3:GetObject") && message.contains("explicit deny"), "{message}");
-    assert_eq!(client.send(ask("DELETE", "?policy")).await.status, 204);
-    expect(&anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
-    expect(&client.send(policy(&[statement("Allow", "s3:Fly", "")])).await, 400, "MalformedPolicy");
+    assert_eq!(client.send(bucket_request("DELETE", "?policy")).await.status, 204);
+    assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
+    assert_error(&client.send(policy(&[statement("Allow", "s3:Fly", "")])).await, 400, "MalformedPolicy");
 }
 
-/// Pages of an allowed origin see answers, also errors. Others do not.
-async fn origins(client: &Client) {
+/// Responses to an allowed origin carry CORS headers, even error responses. Responses to other origins do not.
+async fn check_cors(client: &Client) {
     let preflight = |origin: &str| {
         format!("origin: {origin}\r\naccess-control-request-method: PUT\r\naccess-control-request-headers: x-a\r\n")
     };
-    expect(&anonymous(client, "OPTIONS", "/page", &preflight(PAGE)).await, 403, "AccessForbidden");
-    expect(&client.send(ask("GET", "?cors")).await, 404, "NoSuchCORSConfiguration");
+    assert_error(&send_anonymous(client, "OPTIONS", "/page", &preflight(ALLOWED_ORIGIN)).await, 403, "AccessForbidden");
+    assert_error(&client.send(bucket_request("GET", "?cors")).await, 404, "NoSuchCORSConfiguration");
+
     let rules = format!(
-        "<CORSConfiguration><CORSRule><AllowedOrigin>{PAGE}</AllowedOrigin><AllowedMethod>PUT</AllowedMethod><AllowedMethod>GET</AllowedMethod>\
+        "<CORSConfiguration><CORSRule><AllowedOrigin>{ALLOWED_ORIGIN}</AllowedOrigin><AllowedMethod>PUT</AllowedMethod><AllowedMethod>GET</AllowedMethod>\
          <AllowedHeader>*</AllowedHeader><ExposeHeader>ETag</ExposeHeader></CORSRule></CORSConfiguration>"
     );
-    ok(client.send(ask("PUT", "?cors").body(rules)).await);
-    let allowed = ok(anonymous(client, "OPTIONS", "/page", &preflight(PAGE)).await);
-    assert_eq!(allowed.header("access-control-allow-origin"), Some(PAGE));
-    assert_eq!(allowed.header("access-control-allow-headers"), Some("x-a"));
-    expect(&anonymous(client, "OPTIONS", "/page", &preflight("https://other.example")).await, 403, "AccessForbidden");
 
-    let page = ok(client.send(ask("GET", "/page").header("origin", PAGE)).await);
+    ok(client.send(bucket_request("PUT", "?cors").body(rules)).await);
+    let preflight_response = ok(send_anonymous(client, "OPTIONS", "/page", &preflight(ALLOWED_ORIGIN)).await);
+    assert_eq!(preflight_response.header("access-control-allow-origin"), Some(ALLOWED_ORIGIN));
+    assert_eq!(preflight_response.header("access-control-allow-headers"), Some("x-a"));
+    assert_error(
+        &send_anonymous(client, "OPTIONS", "/page", &preflight("https://other.example")).await,
+        403,
+        "AccessForbidden",
+    );
+
+    let page = ok(client.send(bucket_request("GET", "/page").header("origin", ALLOWED_ORIGIN)).await);
     assert_eq!(page.header("access-control-expose-headers"), Some("ETag"));
-    let refused = anonymous(client, "GET", "/page", &format!("origin: {PAGE}\r\n")).await;
-    assert_eq!((refused.status, refused.header("access-control-allow-origin")), (403, Some(PAGE)));
-    let other = client.send(ask("GET", "/page").header("origin", "https://other.example")).await;
-    assert_eq!((other.status, other.header("access-control-allow-origin")), (200, None));
-    assert_eq!(client.send(ask("DELETE", "?cors")).await.status, 204);
-    expect(&anonymous(client, "OPTIONS", "/page", &preflight(PAGE)).await, 403, "AccessForbidden");
+    let rejected_response = send_anonymous(client, "GET", "/page", &format!("origin: {ALLOWED_ORIGIN}\r\n")).await;
+    assert_eq!(
+        (rejected_response.status, rejected_response.header("access-control-allow-origin")),
+        (403, Some(ALLOWED_ORIGIN))
+    );
+
+    let other_origin_response =
+        client.send(bucket_request("GET", "/page").header("origin", "https://other.example")).await;
+    assert_eq!(
+        (other_origin_response.status, other_origin_response.header("access-control-allow-origin")),
+        (200, None)
+    );
+
+    assert_eq!(client.send(bucket_request("DELETE", "?cors")).await.status, 204);
+    assert_error(&send_anonymous(client, "OPTIONS", "/page", &preflight(ALLOWED_ORIGIN)).await, 403, "AccessForbidden");
 }
 
-/// A form uploads what its signed policy allows.
-async fn forms(client: &Client) {
+/// A POST form upload succeeds only if its signed policy allows it.
+async fn check_form_uploads(client: &Client) {
     let post = async |policy: &str, fields: &[(&str, &str)], file: &str| {
-        let policy =
-            |own: &str| format!(r#"{{"expiration": "2100-01-01T00:00:00Z", "conditions": [{own}, {policy}]}}"#);
-        let signed = client.sign_form(policy);
-        let fields = signed.iter().map(|(name, value)| (*name, value.as_str())).chain(fields.iter().copied());
+        let policy = |signing_conditions: &str| {
+            format!(r#"{{"expiration": "2100-01-01T00:00:00Z", "conditions": [{signing_conditions}, {policy}]}}"#)
+        };
+        let signature_fields = client.sign_form(policy);
+        let fields = signature_fields.iter().map(|(name, value)| (*name, value.as_str())).chain(fields.iter().copied());
         let part = |(name, value)| format!("--b\r\ncontent-disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n");
         let fields: String = fields.map(part).collect();
         let file = format!(
@@ -199,31 +252,38 @@ async fn forms(client: &Client) {
         let body = [fields, file].concat();
         let head =
             format!("content-type: multipart/form-data; boundary=b\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-        anonymous(client, "POST", "", &head).await
+        send_anonymous(client, "POST", "", &head).await
     };
+
     let policy = r#"{"bucket": "open"}, ["starts-with", "$key", "up/"], ["starts-with", "$Content-Type", "text/"], ["content-length-range", 1, 5]"#;
     let fields = [("key", "up/${filename}"), ("Content-Type", "text/plain")];
-    let uploaded = post(policy, &fields, "hello").await;
+    let upload_response = post(policy, &fields, "hello").await;
     assert_eq!(
-        (uploaded.status, uploaded.header("location")),
+        (upload_response.status, upload_response.header("location")),
         (204, Some("http://x/open/up/a%20b.txt")),
-        "{uploaded:?}"
+        "{upload_response:?}"
     );
-    let read = ok(client.send(ask("GET", "/up/a%20b.txt")).await);
-    assert_eq!((read.header("content-type"), read.body.as_slice()), (Some("text/plain"), &b"hello"[..]));
 
-    expect(&post(policy, &fields, "hello!").await, 400, "EntityTooLarge");
-    expect(&post(policy, &fields, "").await, 400, "EntityTooSmall");
-    expect(&post(policy, &[("key", "other"), fields[1]], "hello").await, 403, "AccessDenied");
-    expect(&post(policy, &[fields[0], fields[1], ("x-amz-meta-a", "b")], "hello").await, 403, "AccessDenied");
-    let redirect =
+    let get_response = ok(client.send(bucket_request("GET", "/up/a%20b.txt")).await);
+    assert_eq!(
+        (get_response.header("content-type"), get_response.body.as_slice()),
+        (Some("text/plain"), &b"hello"[..])
+    );
+
+    assert_error(&post(policy, &fields, "hello!").await, 400, "EntityTooLarge");
+    assert_error(&post(policy, &fields, "").await, 400, "EntityTooSmall");
+    assert_error(&post(policy, &[("key", "other"), fields[1]], "hello").await, 403, "AccessDenied");
+    assert_error(&post(policy, &[fields[0], fields[1], ("x-amz-meta-a", "b")], "hello").await, 403, "AccessDenied");
+
+    let redirect_policy =
         r#"{"bucket": "open"}, {"key": "up/x"}, ["eq", "$success_action_redirect", "https://app.example/done"]"#;
     let fields = [("key", "up/x"), ("success_action_redirect", "https://app.example/done")];
-    let sent = post(redirect, &fields, "hello").await;
+    let redirect_response = post(redirect_policy, &fields, "hello").await;
     assert_eq!(
-        (sent.status, sent.header("location")),
+        (redirect_response.status, redirect_response.header("location")),
         (303, Some("https://app.example/done?bucket=open&key=up%2Fx&etag=%225d41402abc4b2a76b9719d911017c592%22"))
     );
-    let no_form = client.send(ask("POST", "").body("hello")).await;
-    expect(&no_form, 412, "PreconditionFailed");
+
+    let non_form_response = client.send(bucket_request("POST", "").body("hello")).await;
+    assert_error(&non_form_response, 412, "PreconditionFailed");
 }

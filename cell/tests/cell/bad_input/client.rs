@@ -12,19 +12,19 @@ use tokio::{
 
 /// A request to be signed.
 #[derive(Clone)]
-pub struct Ask {
+pub struct TestRequest {
     pub method: &'static str,
     /// Path and query, encoded.
     pub target: String,
     pub headers: Vec<(&'static str, String)>,
     pub body: Vec<u8>,
     /// The value of `x-amz-content-sha256`, if it is not the digest of the body.
-    pub payload: Option<&'static str>,
+    pub payload_hash: Option<&'static str>,
 }
 
-impl Ask {
+impl TestRequest {
     pub fn new(method: &'static str, target: &str) -> Self {
-        Self { method, target: target.to_owned(), headers: Vec::new(), body: Vec::new(), payload: None }
+        Self { method, target: target.to_owned(), headers: Vec::new(), body: Vec::new(), payload_hash: None }
     }
 
     pub fn header(mut self, name: &'static str, value: &str) -> Self {
@@ -37,24 +37,24 @@ impl Ask {
         self
     }
 
-    pub fn payload(mut self, stated: &'static str) -> Self {
-        self.payload = Some(stated);
+    pub fn payload_hash(mut self, payload_hash: &'static str) -> Self {
+        self.payload_hash = Some(payload_hash);
         self
     }
 }
 
 /// A response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     /// The value of a header. `name` is in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+        self.headers.iter().find(|(header_name, _)| header_name == name).map(|(_, value)| value.as_str())
     }
 
     pub fn text(&self) -> String {
@@ -81,12 +81,14 @@ impl Answer {
         if head.starts_with("HTTP/1.1 100") {
             return Self::parse(&bytes[head_end + 4..]);
         }
+
         let mut lines = head.lines();
         let status = lines.next().and_then(|line| line.split(' ').nth(1)).and_then(|status| status.parse().ok());
         let headers: Vec<_> = lines
             .filter_map(|line| line.split_once(':'))
             .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
             .collect();
+
         let body = bytes[head_end + 4..].to_vec();
         Self { status: status.expect("a status line"), headers, body }
     }
@@ -99,7 +101,7 @@ pub struct Client {
     pub address: SocketAddr,
     pub access_key: String,
     pub secret: String,
-    /// The error of this client's clock.
+    /// The offset of this client's clock from the true time.
     pub skew: Duration,
     /// The service that requests are signed for.
     pub service: &'static str,
@@ -107,13 +109,13 @@ pub struct Client {
 
 impl Client {
     /// Signs and sends a request.
-    pub async fn send(&self, ask: Ask) -> Answer {
-        let head = self.signed_head(&ask, ask.body.len());
-        self.raw(&[head.as_bytes(), &ask.body].concat()).await
+    pub async fn send(&self, request: TestRequest) -> TestResponse {
+        let head = self.signed_head(&request, request.body.len());
+        self.send_raw(&[head.as_bytes(), &request.body].concat()).await
     }
 
-    /// Sends bytes and reads until the connection ends.
-    pub async fn raw(&self, bytes: &[u8]) -> Answer {
+    /// Sends bytes and reads until the connection closes.
+    pub async fn send_raw(&self, bytes: &[u8]) -> TestResponse {
         exchange(self.address, bytes).await
     }
 
@@ -123,13 +125,13 @@ impl Client {
     }
 
     /// Sends bytes, closes the sending half of the connection, and reads the response, if any.
-    pub async fn raw_cut(&self, bytes: &[u8]) -> Option<Answer> {
+    pub async fn send_raw_and_half_close(&self, bytes: &[u8]) -> Option<TestResponse> {
         let mut stream = TcpStream::connect(self.address).await.expect("the node listens");
         stream.write_all(bytes).await.expect("the node reads");
         stream.shutdown().await.expect("half a connection can be closed");
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer).await;
-        (!answer.is_empty()).then(|| Answer::parse(&answer))
+        let mut response_bytes = Vec::new();
+        let _ = stream.read_to_end(&mut response_bytes).await;
+        (!response_bytes.is_empty()).then(|| TestResponse::parse(&response_bytes))
     }
 
     fn signing_key(&self) -> SigningKey {
@@ -142,33 +144,37 @@ impl Client {
         signer.signing_key(self.service, now.into())
     }
 
-    /// The head of a signed request that announces `content_length` bytes.
-    pub fn signed_head(&self, ask: &Ask, content_length: usize) -> String {
+    /// Returns the head of a signed request that declares a body of `content_length` bytes.
+    pub fn signed_head(&self, request: &TestRequest, content_length: usize) -> String {
         let key = self.signing_key();
-        let payload = ask.payload.map_or_else(|| hex::encode(Sha256::digest(&ask.body)), str::to_owned);
-        let mut headers = ask.headers.clone();
+        let payload_hash =
+            request.payload_hash.map_or_else(|| hex::encode(Sha256::digest(&request.body)), str::to_owned);
+        let mut headers = request.headers.clone();
         headers.push(("host", self.address.to_string()));
         headers.push(("x-amz-date", key.date.clone()));
-        headers.push(("x-amz-content-sha256", payload.clone()));
+        headers.push(("x-amz-content-sha256", payload_hash.clone()));
         headers.sort_unstable();
-        let (path, query) = ask.target.split_once('?').unwrap_or((&ask.target, ""));
-        let one_space = |value: &str| value.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
+
+        let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
+        let collapse_spaces =
+            |value: &str| value.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
         let authorization = key.authorization(&CanonicalRequest {
-            method: ask.method,
+            method: request.method,
             path,
             query: &canonical_query(query),
-            headers: &headers.iter().map(|(name, value)| (*name, one_space(value))).collect::<Vec<_>>(),
-            payload_hash: &payload,
+            headers: &headers.iter().map(|(name, value)| (*name, collapse_spaces(value))).collect::<Vec<_>>(),
+            payload_hash: &payload_hash,
         });
+
         let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         format!(
             "{} {} HTTP/1.1\r\n{lines}authorization: {authorization}\r\n\
              content-length: {content_length}\r\nconnection: close\r\n\r\n",
-            ask.method, ask.target
+            request.method, request.target
         )
     }
 
-    /// A presigned target, valid for `seconds`.
+    /// Returns the path and query of a presigned URL that is valid for `seconds`.
     pub fn presign(&self, method: &str, path: &str, seconds: i64) -> String {
         let key = self.signing_key();
         let date = &key.date;
@@ -177,23 +183,26 @@ impl Client {
             "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&X-Amz-Date={date}&X-Amz-Expires={seconds}\
              &X-Amz-SignedHeaders=host"
         );
+
         let headers = &[("host", self.address.to_string())];
         let request = CanonicalRequest { method, path, query: &query, headers, payload_hash: "UNSIGNED-PAYLOAD" };
         format!("{path}?{query}&X-Amz-Signature={}", key.sign_request(&request))
     }
 
-    /// The fields that sign a form's policy, with the conditions that they need. `policy` makes the document from those conditions.
+    /// Returns the form fields that sign a POST policy. `policy` receives the conditions that these fields require and
+    /// returns the policy document.
     pub fn sign_form(&self, policy: impl FnOnce(&str) -> String) -> Vec<(&'static str, String)> {
         use base64::{Engine as _, engine::general_purpose::STANDARD};
         let key = self.signing_key();
         let date = key.date.clone();
         let credential = key.credential.clone();
-        let own = format!(
+        let signing_conditions = format!(
             r#"{{"x-amz-algorithm": "AWS4-HMAC-SHA256"}}, {{"x-amz-credential": "{credential}"}}, {{"x-amz-date": "{date}"}}"#
         );
-        let policy = STANDARD.encode(policy(&own));
+        let policy = STANDARD.encode(policy(&signing_conditions));
         let signature = key.sign_text(&policy);
         let algorithm = "AWS4-HMAC-SHA256".to_owned();
+
         vec![
             ("x-amz-algorithm", algorithm),
             ("x-amz-credential", credential),
@@ -204,14 +213,14 @@ impl Client {
     }
 }
 
-/// Sends bytes and reads until the connection ends.
-pub async fn exchange(address: SocketAddr, bytes: &[u8]) -> Answer {
+/// Sends bytes and reads until the connection closes.
+pub async fn exchange(address: SocketAddr, bytes: &[u8]) -> TestResponse {
     let mut stream = TcpStream::connect(address).await.expect("the node listens");
-    // A node may answer and close before it has read everything.
+    // A node may respond and close the connection before it has read the whole request.
     let _ = stream.write_all(bytes).await;
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer).await;
-    Answer::parse(&answer)
+    let mut response_bytes = Vec::new();
+    let _ = stream.read_to_end(&mut response_bytes).await;
+    TestResponse::parse(&response_bytes)
 }
 
 /// One connection for several requests.
@@ -222,25 +231,26 @@ pub struct Connection {
 
 impl Connection {
     /// Signs and sends a request, and reads its response.
-    pub async fn send(&mut self, ask: Ask) -> Answer {
-        let head = self.client.signed_head(&ask, ask.body.len()).replace("connection: close\r\n", "");
-        let bodiless = ask.method == "HEAD";
-        self.stream.write_all(&[head.as_bytes(), &ask.body].concat()).await.expect("the connection is open");
-        let mut answer = Vec::new();
-        while !is_whole(&answer, bodiless) {
-            let read = self.stream.read_buf(&mut answer).await.expect("the connection is open");
-            assert!(read > 0, "the connection was closed after {:?}", String::from_utf8_lossy(&answer));
+    pub async fn send(&mut self, request: TestRequest) -> TestResponse {
+        let head = self.client.signed_head(&request, request.body.len()).replace("connection: close\r\n", "");
+        let is_head = request.method == "HEAD";
+        self.stream.write_all(&[head.as_bytes(), &request.body].concat()).await.expect("the connection is open");
+
+        let mut response_bytes = Vec::new();
+        while !is_complete_response(&response_bytes, is_head) {
+            let bytes_read = self.stream.read_buf(&mut response_bytes).await.expect("the connection is open");
+            assert!(bytes_read > 0, "the connection was closed after {:?}", String::from_utf8_lossy(&response_bytes));
         }
-        Answer::parse(&answer)
+        TestResponse::parse(&response_bytes)
     }
 }
 
-/// Whether `bytes` hold a head and as much of a body as it announces.
-fn is_whole(bytes: &[u8], bodiless: bool) -> bool {
+/// Returns whether `bytes` contains a response head and the whole body that it declares.
+fn is_complete_response(bytes: &[u8], is_head: bool) -> bool {
     let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return false };
     let head = String::from_utf8_lossy(&bytes[..end]).to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-    bodiless || bytes.len() >= end + 4 + length.unwrap_or(0)
+    is_head || bytes.len() >= end + 4 + length.unwrap_or(0)
 }
 
 fn canonical_query(query: &str) -> String {

@@ -1,6 +1,6 @@
 //! A cell of three nodes on loopback with one account, and a fake control plane for bucket names.
 
-use super::client::{Answer, Client, exchange};
+use super::client::{Client, TestResponse, exchange};
 use axum::{Json, Router, routing::post};
 use bulkhead_cell::{
     config::{Config, File},
@@ -9,8 +9,8 @@ use bulkhead_cell::{
 use bulkhead_model::{
     AccountId, AccountLimits, Blueprint, NodeId,
     api::{
-        cell::{Form, Member, PutAccount, PutKey, PutLimits, PutSettings},
-        control_plane::Claimed,
+        cell::{FormGroup, Member, PutAccount, PutKey, PutLimits, PutSettings},
+        control_plane::ClaimResponse,
     },
 };
 use bulkhead_service::{
@@ -39,41 +39,45 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Cluster {
     pub env: Env,
     pub s3: Vec<SocketAddr>,
-    admin: Admin,
-    nodes: Vec<(Admin, Node)>,
-    _data: TempDir,
+    admin: AdminClient,
+    nodes: Vec<(AdminClient, Node)>,
+    _data_dir: TempDir,
 }
 
 impl Cluster {
     /// Starts a cell and waits until every node is ready.
     pub async fn start() -> Self {
         let env = Env::system();
-        let data = tempfile::tempdir().expect("a temporary directory");
-        let names = fake_names(&env).await;
+        let data_dir = tempfile::tempdir().expect("a temporary directory");
+        let control_plane = start_fake_control_plane(&env).await;
         let configs: Vec<Config> = ["az-a", "az-b", "az-c"]
             .into_iter()
             .enumerate()
-            .map(|(at, az)| config(data.path(), at as u64 + 1, az, names))
+            .map(|(index, az)| config(data_dir.path(), index as u64 + 1, az, control_plane))
             .collect();
+
         let mut nodes = Vec::new();
         for config in &configs {
             // Each node has its own environment, so that it can be stopped alone.
-            let started = Node::start(config.clone(), Env::system(), Metrics::detached()).await;
-            let started = started.unwrap_or_else(|error| panic!("node {}: {error}", config.file.node));
-            nodes.push((Admin { env: env.clone(), address: config.file.admin }, started));
+            let result = Node::start(config.clone(), Env::system(), Metrics::detached()).await;
+            let node = result.unwrap_or_else(|error| panic!("node {}: {error}", config.file.node));
+            nodes.push((AdminClient { env: env.clone(), address: config.file.admin }, node));
         }
+
         let members = configs.iter().map(|config| Member {
             node: config.file.node,
             az: config.file.az.clone(),
             peer: config.file.peer,
         });
-        let admin = Admin { env: env.clone(), address: configs[0].file.admin };
-        admin.call("POST", "/admin/v1/form", &Form { members: members.collect() }).await;
+
+        let admin = AdminClient { env: env.clone(), address: configs[0].file.admin };
+        admin.call_until_ok("POST", "/admin/v1/form", &FormGroup { members: members.collect() }).await;
         for (admin, _) in &nodes {
-            admin.call("GET", "/readyz", &()).await;
+            admin.call_until_ok("GET", "/readyz", &()).await;
         }
+
         let s3 = configs.iter().map(|config| config.file.s3).collect();
-        let cluster = Self { env, s3, admin, nodes, _data: data };
+        let cluster = Self { env, s3, admin, nodes, _data_dir: data_dir };
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         cluster.put_account(account).await;
         cluster.put_key(account, ACCESS_KEY).await;
@@ -87,34 +91,35 @@ impl Cluster {
             email: "tester@example.com".to_owned(),
             epoch: Default::default(),
         };
-        self.admin.call("PUT", &format!("/admin/v1/accounts/{account}"), &record).await;
+        self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}"), &record).await;
     }
 
     /// Creates an access key of an account, and returns a client that uses it.
     pub async fn put_key(&self, account: AccountId, key: &str) -> Client {
         let secret = PutKey { secret_access_key: SECRET.to_owned() };
-        self.admin.call("PUT", &format!("/admin/v1/accounts/{account}/keys/{key}"), &secret).await;
+        self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}/keys/{key}"), &secret).await;
         Client { access_key: key.to_owned(), ..self.client(0) }
     }
 
     /// Sets quota, suspension and disabled keys of an account.
     pub async fn put_settings(&self, account: AccountId, settings: &PutSettings) {
-        self.admin.call("PUT", &format!("/admin/v1/accounts/{account}/settings"), settings).await;
+        self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}/settings"), settings).await;
     }
 
-    /// Stops all nodes but the first, and returns why that one is not ready.
-    pub async fn leave_one(&mut self) -> String {
+    /// Stops all nodes except the first, and returns the reason that the first node reports for not being ready.
+    pub async fn stop_all_but_first(&mut self) -> String {
         for (_, node) in self.nodes.drain(1..) {
             node.stop(TIMEOUT).await;
         }
+
         let (admin, _) = &self.nodes[0];
         let deadline = self.env.clock.now() + TIMEOUT;
         loop {
-            let answer = admin.send("GET", "/readyz", "").await;
-            if answer.status == 503 {
-                return answer.text();
+            let response = admin.send("GET", "/readyz", "").await;
+            if response.status == 503 {
+                return response.text();
             }
-            assert!(self.env.clock.now() < deadline, "a node without a majority says that it is ready");
+            assert!(self.env.clock.now() < deadline, "a node without a majority still reports that it is ready");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -123,14 +128,14 @@ impl Cluster {
     pub async fn put_limits(&self, limits: AccountLimits, version: u64) {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let path = format!("/admin/v1/accounts/{account}/limits");
-        self.admin.call("PUT", &path, &PutLimits { limits, version }).await;
+        self.admin.call_until_ok("PUT", &path, &PutLimits { limits, version }).await;
     }
 
     /// A client of one of the nodes, with the account's key.
-    pub fn client(&self, node: usize) -> Client {
+    pub fn client(&self, node_index: usize) -> Client {
         Client {
             env: self.env.clone(),
-            address: self.s3[node],
+            address: self.s3[node_index],
             access_key: ACCESS_KEY.to_owned(),
             secret: SECRET.to_owned(),
             skew: time::Duration::ZERO,
@@ -143,36 +148,37 @@ fn token() -> Token {
     Token::new(&"t".repeat(32)).expect("long enough")
 }
 
-/// An address for a node. It stays bound, without listening, until the process exits: the kernel may assign a released port again at once.
+/// Reserves a loopback address for a node. The socket stays bound, without listening, until the process exits. If it
+/// were closed, the kernel could give the port to another socket before the node binds it.
 fn free_address() -> SocketAddr {
     static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
-    let port = TcpSocket::new_v4().expect("a socket");
-    port.set_reuseaddr(true).expect("the node may listen on the same port");
-    port.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-    let address = port.local_addr().expect("an address");
-    RESERVED.lock().expect("no panic").push(port);
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).expect("the node may listen on the same port");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    let address = socket.local_addr().expect("an address");
+    RESERVED.lock().expect("no panic").push(socket);
     address
 }
 
-/// A node below `data` that listens on loopback.
-pub fn config(data: &Path, node: u64, az: &str, names: SocketAddr) -> Config {
-    let unread = std::path::PathBuf::new;
+/// Returns the configuration of a node that stores its data under `data_dir` and listens on loopback.
+pub fn config(data_dir: &Path, node: u64, az: &str, control_plane: SocketAddr) -> Config {
+    let unused_path = std::path::PathBuf::new;
     let file = File {
         cell: "c1".parse().expect("a cell id"),
         node: NodeId(node),
         az: az.parse().expect("an AZ"),
-        data: data.join(node.to_string()),
+        data: data_dir.join(node.to_string()),
         s3: free_address(),
         admin: free_address(),
         peer: free_address(),
-        blueprint: unread(),
-        admin_token_file: unread(),
-        peer_token_file: unread(),
+        blueprint: unused_path(),
+        admin_token_file: unused_path(),
+        peer_token_file: unused_path(),
         disks: Vec::new(),
-        cell_key_file: unread(),
+        cell_key_file: unused_path(),
         root_keys_file: None,
-        control_plane: vec![names],
-        control_plane_token_file: unread(),
+        control_plane: vec![control_plane],
+        control_plane_token_file: unused_path(),
         region: "eu-test-1".to_owned(),
         domains: vec!["s3.test".to_owned()],
         drills: false,
@@ -181,6 +187,7 @@ pub fn config(data: &Path, node: u64, az: &str, names: SocketAddr) -> Config {
         tls: None,
         plain_http: false,
     };
+
     let blueprint =
         Blueprint::parse(include_str!("../../../../blueprints/dev.toml")).expect("the dev blueprint is valid");
     Config {
@@ -188,43 +195,45 @@ pub fn config(data: &Path, node: u64, az: &str, names: SocketAddr) -> Config {
         blueprint,
         admin_token: token(),
         peer_token: token(),
-        endpoint_problem: None,
+        endpoint_error: None,
         control_plane_token: token(),
         cell_key: [7; 32],
     }
 }
 
 /// A fake control plane that grants every claim on a bucket name.
-async fn fake_names(env: &Env) -> SocketAddr {
-    static CLAIM: AtomicU64 = AtomicU64::new(1);
-    let claim = || async { Json(Claimed { claim: bulkhead_model::ClaimId(CLAIM.fetch_add(1, Ordering::Relaxed)) }) };
+async fn start_fake_control_plane(env: &Env) -> SocketAddr {
+    static NEXT_CLAIM_ID: AtomicU64 = AtomicU64::new(1);
+    let claim = || async {
+        Json(ClaimResponse { claim: bulkhead_model::ClaimId(NEXT_CLAIM_ID.fetch_add(1, Ordering::Relaxed)) })
+    };
     let routes = Router::new().route("/v1/buckets", post(claim));
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let running = http::serve(env, any, Options::new("names"), routes).await.expect("loopback");
-    running.address
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    let server = http::serve(env, any_port, Options::new("names"), routes).await.expect("loopback");
+    server.address
 }
 
-struct Admin {
+struct AdminClient {
     env: Env,
     address: SocketAddr,
 }
 
-impl Admin {
-    async fn call(&self, method: &str, target: &str, body: &impl serde::Serialize) {
+impl AdminClient {
+    async fn call_until_ok(&self, method: &str, target: &str, body: &impl serde::Serialize) {
         let body = serde_json::to_string(body).expect("serializable");
         let deadline = self.env.clock.now() + TIMEOUT;
         loop {
-            let answer = self.send(method, target, &body).await;
-            if answer.status < 300 {
+            let response = self.send(method, target, &body).await;
+            if response.status < 300 {
                 return;
             }
-            let late = self.env.clock.now() >= deadline;
-            assert!(!late, "{method} {target}: {} {}", answer.status, answer.text());
+            let timed_out = self.env.clock.now() >= deadline;
+            assert!(!timed_out, "{method} {target}: {} {}", response.status, response.text());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    async fn send(&self, method: &str, target: &str, body: &str) -> Answer {
+    async fn send(&self, method: &str, target: &str, body: &str) -> TestResponse {
         let head = format!(
             "{method} {target} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\ncontent-type: application/json\r\n\
              content-length: {}\r\nconnection: close\r\n\r\n",

@@ -1,8 +1,9 @@
-//! A node whose disk was filled to the last byte. Its disk is a loop device on a file, which only root can mount.
+//! Tests that a node restarts on a completely full disk. The disk is a loop device on a file, which only root can
+//! mount.
 
 use super::cluster::config;
 use bulkhead_cell::node::Node;
-use bulkhead_cell_limits::{DISK_RESERVE_BYTES, START_ROOM_AMPLE_BYTES};
+use bulkhead_cell_limits::{DISK_RESERVE_BYTES, STARTUP_RESERVE_AMPLE_BYTES};
 use bulkhead_service::{Env, telemetry::Metrics};
 use rustix::{
     fs::{FallocateFlags, fallocate},
@@ -22,16 +23,17 @@ struct Disk(PathBuf);
 impl Disk {
     fn mount(dir: &Path, bytes: u64) -> Option<Self> {
         let image = dir.join("image");
-        let point = dir.join("disk");
-        // Sparse: the file takes only as much space as is written to it.
+        let mount_point = dir.join("disk");
+        // The image is a sparse file, so it takes only as much space as is written to it.
         File::create(&image).and_then(|file| file.set_len(bytes)).expect("a file");
-        std::fs::create_dir(&point).expect("a directory");
+        std::fs::create_dir(&mount_point).expect("a directory");
+
         let run = |program: &str, arguments: &[&Path]| {
             Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success())
         };
-        let is_there = run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), &image])
-            && run("mount", &["-o".as_ref(), "loop".as_ref(), &image, &point]);
-        is_there.then_some(Self(point))
+        let is_mounted = run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), &image])
+            && run("mount", &["-o".as_ref(), "loop".as_ref(), &image, &mount_point]);
+        is_mounted.then_some(Self(mount_point))
     }
 
     fn has_open_store(&self) -> bool {
@@ -42,77 +44,79 @@ impl Disk {
 
     /// Uses up all free space.
     fn fill(&self) {
-        let file = File::create(self.0.join("filler")).expect("a name takes no space");
-        let mut at = 0;
-        let mut step = 1 << 30;
-        while step >= 4096 {
-            match fallocate(&file, FallocateFlags::empty(), at, step) {
-                Ok(()) => at += step,
-                Err(Errno::NOSPC) => step /= 2,
+        let file = File::create(self.0.join("filler")).expect("creating an empty file needs no free blocks");
+        let mut offset = 0;
+        let mut step_bytes = 1 << 30;
+        while step_bytes >= 4096 {
+            match fallocate(&file, FallocateFlags::empty(), offset, step_bytes) {
+                Ok(()) => offset += step_bytes,
+                Err(Errno::NOSPC) => step_bytes /= 2,
                 Err(error) => panic!("{error}"),
             }
         }
-        let mut last = File::create(self.0.join("last")).expect("a name takes no space");
-        let written = last.write_all(&[1; 4096]).and_then(|()| last.sync_all());
-        assert!(written.is_err(), "there is still free space");
+
+        let mut last_file = File::create(self.0.join("last")).expect("creating an empty file needs no free blocks");
+        let write_result = last_file.write_all(&[1; 4096]).and_then(|()| last_file.sync_all());
+        assert!(write_result.is_err(), "there is still free space");
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        let unmounted = Command::new("umount").arg("--lazy").arg(&self.0).status();
-        if !unmounted.is_ok_and(|status| status.success()) {
+        let umount_status = Command::new("umount").arg("--lazy").arg(&self.0).status();
+        if !umount_status.is_ok_and(|status| status.success()) {
             eprintln!("{} is still mounted", self.0.display());
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_is_full_starts_again() {
+async fn node_restarts_on_full_disk() {
     restart_on_full_disk(512 << 20).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_scaled_start_room_restarts_on_a_full_disk() {
-    restart_on_full_disk(2 * START_ROOM_AMPLE_BYTES).await;
+async fn node_with_scaled_startup_reserve_restarts_on_full_disk() {
+    restart_on_full_disk(2 * STARTUP_RESERVE_AMPLE_BYTES).await;
 }
 
 async fn restart_on_full_disk(bytes_beyond_reserve: u64) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let nobody = ([127, 0, 0, 1], 9).into();
-    let mut config = config(dir.path(), 1, "az-a", nobody);
+    let unreachable_control_plane = ([127, 0, 0, 1], 9).into();
+    let mut config = config(dir.path(), 1, "az-a", unreachable_control_plane);
     let bytes = DISK_RESERVE_BYTES + config.blueprint.sizes.extent_bytes + bytes_beyond_reserve;
     let Some(disk) = Disk::mount(dir.path(), bytes) else {
-        // `eprintln!` would be captured by the test harness.
-        let skipped = "SKIPPED: a disk can be mounted by root only, with mkfs.ext4 and loop devices\n";
-        std::io::Write::write_all(&mut std::io::stderr(), skipped.as_bytes()).expect("writable");
+        // Write to stderr directly, because the test harness would capture and hide `eprintln!`.
+        let skip_message = "SKIPPED: a disk can be mounted by root only, with mkfs.ext4 and loop devices\n";
+        std::io::Write::write_all(&mut std::io::stderr(), skip_message.as_bytes()).expect("writable");
         return;
     };
+
     config.file.data = disk.0.join("data");
-    for life in 1..=3 {
+    for attempt in 1..=3 {
         let env = Env::system();
-        let started = Node::start(config.clone(), env, Metrics::detached()).await;
-        let node = started.unwrap_or_else(|error| panic!("in life {life}: {error:?}"));
-        if life == 1 {
-            let reserved = config.file.data.join("start-room");
-            until("space is reserved", || reserved.metadata().is_ok_and(|file| file.len() > 0)).await;
+        let result = Node::start(config.clone(), env, Metrics::detached()).await;
+        let node = result.unwrap_or_else(|error| panic!("start {attempt} failed: {error:?}"));
+        if attempt == 1 {
+            let reserve_file = config.file.data.join("start-room");
+            wait_until("space is reserved", || reserve_file.metadata().is_ok_and(|file| file.len() > 0)).await;
         }
 
         node.stop(Duration::from_secs(10)).await;
         // Unlike the exit of a process, stopping a node closes its stores in the background.
-        until("the stores are closed", || !disk.has_open_store()).await;
-        if life == 1 {
+        wait_until("the stores are closed", || !disk.has_open_store()).await;
+        if attempt == 1 {
             disk.fill();
         }
     }
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let mut interval = tokio::time::interval(Duration::from_millis(20));
     let polling = async {
         while !condition() {
             interval.tick().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), polling).await.expect(what);
+    tokio::time::timeout(Duration::from_secs(60), polling).await.expect(description);
 }

@@ -1,133 +1,150 @@
-//! The principals in policies of buckets and roles, and how long sessions last.
+//! Tests for principals in bucket policies and trust policies, and for session durations.
 
 use super::{
-    client::{Answer, Ask, Client},
-    expect,
-    identities::{as_user, encoded, iam, ok, refused, soon_allowed, soon_refused, with_session},
+    assert_error,
+    client::{Client, TestRequest, TestResponse},
+    identities::{
+        as_user, assert_rejected, iam, ok, percent_encode, retry_until_allowed, retry_until_rejected, with_session,
+    },
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use time::{Duration, OffsetDateTime, format_description::well_known::Rfc3339};
 
-fn trust(field: &str, who: &str) -> String {
-    format!(r#"{{"Statement":{{"Effect":"Allow","{field}":{{"AWS":"{who}"}},"Action":"sts:AssumeRole"}}}}"#)
+fn trust_policy(field: &str, principal: &str) -> String {
+    format!(r#"{{"Statement":{{"Effect":"Allow","{field}":{{"AWS":"{principal}"}},"Action":"sts:AssumeRole"}}}}"#)
 }
 
-/// The policy of bucket `names`.
-fn policy(effect: &str, field: &str, who: &str, more: &str) -> Ask {
+/// Returns a request that sets the policy of the bucket `names`.
+fn policy(effect: &str, field: &str, principal: &str, extra_fields: &str) -> TestRequest {
     let resource = r#"["arn:aws:s3:::names","arn:aws:s3:::names/*"]"#;
-    Ask::new("PUT", "/names?policy").body(format!(
-        r#"{{"Statement":{{"Effect":"{effect}","{field}":{{"AWS":"{who}"}},"Action":"s3:*","Resource":{resource}{more}}}}}"#
+    TestRequest::new("PUT", "/names?policy").body(format!(
+        r#"{{"Statement":{{"Effect":"{effect}","{field}":{{"AWS":"{principal}"}},"Action":"s3:*","Resource":{resource}{extra_fields}}}}}"#
     ))
 }
 
-async fn sts(client: &Client, form: &str) -> Answer {
+async fn sts(client: &Client, form: &str) -> TestResponse {
     let client = Client { service: "sts", ..client.clone() };
-    client.send(Ask::new("POST", "/").body(format!("Version=2011-06-15&{form}"))).await
+    client.send(TestRequest::new("POST", "/").body(format!("Version=2011-06-15&{form}"))).await
 }
 
-pub async fn all(root: &Client) {
-    assert_eq!(root.send(Ask::new("PUT", "/names")).await.status, 200);
-    assert_eq!(root.send(Ask::new("PUT", "/names/a").body("x")).await.status, 200);
+pub async fn run_all(root: &Client) {
+    assert_eq!(root.send(TestRequest::new("PUT", "/names")).await.status, 200);
+    assert_eq!(root.send(TestRequest::new("PUT", "/names/a").body("x")).await.status, 200);
     let account = ok(iam(root, "GetUser", &[]).await).element("UserId").expect("the root user has the account's id");
-    a_new_user_of_the_same_name_is_another(root, &account).await;
-    whom_no_policy_can_name(root, &account).await;
-    a_role_has_an_id_in_its_sessions(root, &account).await;
-    assert_eq!(root.send(Ask::new("DELETE", "/names?policy")).await.status, 204);
-    assert_eq!(root.send(Ask::new("DELETE", "/names/a")).await.status, 204);
-    assert_eq!(root.send(Ask::new("DELETE", "/names")).await.status, 204);
+    check_recreated_user_is_new_principal(root, &account).await;
+    check_invalid_principals_are_rejected(root, &account).await;
+    check_role_id_and_session_duration(root, &account).await;
+    assert_eq!(root.send(TestRequest::new("DELETE", "/names?policy")).await.status, 204);
+    assert_eq!(root.send(TestRequest::new("DELETE", "/names/a")).await.status, 204);
+    assert_eq!(root.send(TestRequest::new("DELETE", "/names")).await.status, 204);
 }
 
-async fn a_new_user_of_the_same_name_is_another(root: &Client, account: &str) {
-    let name = [("UserName", "carl")];
-    let id = ok(iam(root, "CreateUser", &name).await).element("UserId").expect("a user has an id");
+async fn check_recreated_user_is_new_principal(root: &Client, account: &str) {
+    let user_name = [("UserName", "carl")];
+    let id = ok(iam(root, "CreateUser", &user_name).await).element("UserId").expect("a user has an id");
     let carl = as_user(root, "carl").await;
     let arn = format!("arn:aws:iam::{account}:user/carl");
-    let get = Ask::new("GET", "/names/a");
-    let read_policy = Ask::new("GET", "/names?policy");
+    let get = TestRequest::new("GET", "/names/a");
+    let read_policy = TestRequest::new("GET", "/names?policy");
     let allow = policy("Allow", "Principal", &arn, "");
     assert_eq!(root.send(allow.clone()).await.status, 204);
     ok(carl.send(get.clone()).await);
     assert_eq!(root.send(read_policy.clone()).await.body, allow.body);
-    let document = trust("Principal", &arn);
-    let role = [("RoleName", "carls"), ("AssumeRolePolicyDocument", document.as_str())];
-    let trusted = |answer: Answer| ok(answer).element("AssumeRolePolicyDocument");
-    let shown = |who: &str| Some(utf8_percent_encode(&trust("Principal", who), NON_ALPHANUMERIC).to_string());
-    assert_eq!(trusted(iam(root, "CreateRole", &role).await), shown(&arn));
 
-    ok(iam(root, "UpdateUser", &[name[0], ("NewPath", "/x/")]).await);
-    let moved = arn.replace("user/", "user/x/");
-    assert_eq!(root.send(read_policy.clone()).await.body, policy("Allow", "Principal", &moved, "").body);
-    assert_eq!(trusted(iam(root, "GetRole", &role[..1]).await), shown(&moved));
+    let document = trust_policy("Principal", &arn);
+    let role = [("RoleName", "carls"), ("AssumeRolePolicyDocument", document.as_str())];
+    let trust_policy_in = |response: TestResponse| ok(response).element("AssumeRolePolicyDocument");
+    let encoded_policy = |principal: &str| {
+        Some(utf8_percent_encode(&trust_policy("Principal", principal), NON_ALPHANUMERIC).to_string())
+    };
+    assert_eq!(trust_policy_in(iam(root, "CreateRole", &role).await), encoded_policy(&arn));
+
+    ok(iam(root, "UpdateUser", &[user_name[0], ("NewPath", "/x/")]).await);
+    let new_arn = arn.replace("user/", "user/x/");
+    assert_eq!(root.send(read_policy.clone()).await.body, policy("Allow", "Principal", &new_arn, "").body);
+    assert_eq!(trust_policy_in(iam(root, "GetRole", &role[..1]).await), encoded_policy(&new_arn));
     ok(carl.send(get.clone()).await);
 
-    ok(iam(root, "DeleteAccessKey", &[name[0], ("AccessKeyId", &carl.access_key)]).await);
-    ok(iam(root, "DeleteUser", &name).await);
-    ok(iam(root, "CreateUser", &name).await);
-    let other = as_user(root, "carl").await;
-    expect(&other.send(get).await, 403, "AccessDenied");
+    ok(iam(root, "DeleteAccessKey", &[user_name[0], ("AccessKeyId", &carl.access_key)]).await);
+    ok(iam(root, "DeleteUser", &user_name).await);
+    ok(iam(root, "CreateUser", &user_name).await);
+
+    let new_carl = as_user(root, "carl").await;
+    assert_error(&new_carl.send(get).await, 403, "AccessDenied");
     assert_eq!(root.send(read_policy).await.body, policy("Allow", "Principal", &id, "").body);
-    assert_eq!(trusted(iam(root, "ListRoles", &[]).await), shown(&id));
+    assert_eq!(trust_policy_in(iam(root, "ListRoles", &[]).await), encoded_policy(&id));
     ok(iam(root, "DeleteRole", &role[..1]).await);
-    ok(iam(root, "DeleteAccessKey", &[name[0], ("AccessKeyId", &other.access_key)]).await);
-    ok(iam(root, "DeleteUser", &name).await);
+    ok(iam(root, "DeleteAccessKey", &[user_name[0], ("AccessKeyId", &new_carl.access_key)]).await);
+    ok(iam(root, "DeleteUser", &user_name).await);
 }
 
-async fn whom_no_policy_can_name(root: &Client, account: &str) {
-    let nobody = format!("arn:aws:iam::{account}:user/nobody");
-    let own = format!("arn:aws:iam::{account}:root");
-    for (effect, field, who) in [
-        ("Deny", "Principal", nobody.as_str()),
+async fn check_invalid_principals_are_rejected(root: &Client, account: &str) {
+    let unknown_user = format!("arn:aws:iam::{account}:user/nobody");
+    let root_arn = format!("arn:aws:iam::{account}:root");
+    for (effect, field, principal) in [
+        ("Deny", "Principal", unknown_user.as_str()),
         ("Deny", "Principal", "AIDAAAAAAAAAAAAAAAAAA"),
-        ("Allow", "NotPrincipal", &own),
+        ("Allow", "NotPrincipal", &root_arn),
     ] {
-        expect(&root.send(policy(effect, field, who, "")).await, 400, "MalformedPolicy");
+        assert_error(&root.send(policy(effect, field, principal, "")).await, 400, "MalformedPolicy");
     }
-    for (field, who) in [("Principal", &nobody), ("NotPrincipal", &own)] {
-        let role = [("RoleName", "nobodys"), ("AssumeRolePolicyDocument", &trust(field, who))];
-        refused(&iam(root, "CreateRole", &role).await, 400, "MalformedPolicyDocument");
+
+    for (field, principal) in [("Principal", &unknown_user), ("NotPrincipal", &root_arn)] {
+        let role = [("RoleName", "nobodys"), ("AssumeRolePolicyDocument", &trust_policy(field, principal))];
+        assert_rejected(&iam(root, "CreateRole", &role).await, 400, "MalformedPolicyDocument");
     }
 }
 
-/// A bucket can be closed to all but a role. A session that a role begins lasts an hour.
-async fn a_role_has_an_id_in_its_sessions(root: &Client, account: &str) {
+/// A bucket policy can deny access to everyone except one role. A session created by role chaining lasts at most an
+/// hour.
+async fn check_role_id_and_session_duration(root: &Client, account: &str) {
     ok(iam(root, "CreateUser", &[("UserName", "dora")]).await);
     let dora = as_user(root, "dora").await;
-    let document = trust("Principal", account);
+    let document = trust_policy("Principal", account);
     let role = [("RoleName", "only"), ("AssumeRolePolicyDocument", document.as_str()), ("MaxSessionDuration", "43200")];
-    let made = ok(iam(root, "CreateRole", &role).await);
-    let text = |element| made.element(element).expect("a role has it");
-    let all = r#"{"Statement":{"Effect":"Allow","Action":["s3:*","sts:AssumeRole"],"Resource":"*"}}"#;
-    let own = [("RoleName", "only"), ("PolicyName", "all"), ("PolicyDocument", all)];
-    let own_policy = [("UserName", "dora"), own[1], own[2]];
-    ok(iam(root, "PutRolePolicy", &own).await);
-    ok(iam(root, "PutUserPolicy", &own_policy).await);
-    soon_allowed(&dora, Ask::new("GET", "/names/a")).await;
+    let response = ok(iam(root, "CreateRole", &role).await);
+    let text = |element| response.element(element).expect("the response has this element");
+    let allow_all = r#"{"Statement":{"Effect":"Allow","Action":["s3:*","sts:AssumeRole"],"Resource":"*"}}"#;
+    let role_policy = [("RoleName", "only"), ("PolicyName", "all"), ("PolicyDocument", allow_all)];
+    let user_policy = [("UserName", "dora"), role_policy[1], role_policy[2]];
+    ok(iam(root, "PutRolePolicy", &role_policy).await);
+    ok(iam(root, "PutUserPolicy", &user_policy).await);
+    retry_until_allowed(&dora, TestRequest::new("GET", "/names/a")).await;
 
     let assume = |seconds: u32| {
-        format!("Action=AssumeRole&RoleSessionName=job&RoleArn={}&DurationSeconds={seconds}", encoded(&text("Arn")))
+        format!(
+            "Action=AssumeRole&RoleSessionName=job&RoleArn={}&DurationSeconds={seconds}",
+            percent_encode(&text("Arn"))
+        )
     };
+
     let (session, with_token) = with_session(&dora, ok(sts(&dora, &assume(43_200)).await));
-    let but = format!(r#","Condition":{{"StringNotLike":{{"aws:userid":["{}:*","{account}"]}}}}"#, text("RoleId"));
-    assert_eq!(root.send(policy("Deny", "Principal", "*", &but)).await.status, 204);
-    ok(session.send(with_token(Ask::new("GET", "/names/a"))).await);
-    expect(&soon_refused(&dora, Ask::new("GET", "/names/a")).await, 403, "AccessDenied");
+    let except_role_condition =
+        format!(r#","Condition":{{"StringNotLike":{{"aws:userid":["{}:*","{account}"]}}}}"#, text("RoleId"));
+    assert_eq!(root.send(policy("Deny", "Principal", "*", &except_role_condition)).await.status, 204);
+    ok(session.send(with_token(TestRequest::new("GET", "/names/a"))).await);
+    assert_error(&retry_until_rejected(&dora, TestRequest::new("GET", "/names/a")).await, 403, "AccessDenied");
 
-    let chained = Client { service: "sts", ..session };
-    let chain = async |seconds| chained.send(with_token(Ask::new("POST", "/").body(assume(seconds)))).await;
-    refused(&chain(3_601).await, 400, "ValidationError");
-    ok(chain(3_600).await);
-    let lasts = async |client: &Client, seconds: u32| {
-        let made = ok(sts(client, &format!("Action=GetSessionToken&DurationSeconds={seconds}")).await);
-        let expires = OffsetDateTime::parse(&made.element("Expiration").expect("an end"), &Rfc3339).expect("a date");
-        expires - OffsetDateTime::from(std::time::SystemTime::from(client.env.clock.wall()))
+    let session_sts_client = Client { service: "sts", ..session };
+    let assume_again =
+        async |seconds| session_sts_client.send(with_token(TestRequest::new("POST", "/").body(assume(seconds)))).await;
+    assert_rejected(&assume_again(3_601).await, 400, "ValidationError");
+    ok(assume_again(3_600).await);
+
+    let session_duration = async |client: &Client, seconds: u32| {
+        let response = ok(sts(client, &format!("Action=GetSessionToken&DurationSeconds={seconds}")).await);
+        let expires_at =
+            OffsetDateTime::parse(&response.element("Expiration").expect("an end"), &Rfc3339).expect("a date");
+        expires_at - OffsetDateTime::from(std::time::SystemTime::from(client.env.clock.wall()))
     };
-    assert!(lasts(&dora, 129_600).await > Duration::hours(35));
-    refused(&sts(&dora, "Action=GetSessionToken&DurationSeconds=129601").await, 400, "ValidationError");
-    assert!(lasts(root, 43_200).await <= Duration::hours(1));
 
-    ok(iam(root, "DeleteUserPolicy", &own_policy[..2]).await);
-    ok(iam(root, "DeleteAccessKey", &[own_policy[0], ("AccessKeyId", &dora.access_key)]).await);
-    ok(iam(root, "DeleteUser", &own_policy[..1]).await);
-    ok(iam(root, "DeleteRolePolicy", &own[..2]).await);
-    ok(iam(root, "DeleteRole", &own[..1]).await);
+    assert!(session_duration(&dora, 129_600).await > Duration::hours(35));
+    assert_rejected(&sts(&dora, "Action=GetSessionToken&DurationSeconds=129601").await, 400, "ValidationError");
+    assert!(session_duration(root, 43_200).await <= Duration::hours(1));
+
+    ok(iam(root, "DeleteUserPolicy", &user_policy[..2]).await);
+    ok(iam(root, "DeleteAccessKey", &[user_policy[0], ("AccessKeyId", &dora.access_key)]).await);
+    ok(iam(root, "DeleteUser", &user_policy[..1]).await);
+    ok(iam(root, "DeleteRolePolicy", &role_policy[..2]).await);
+    ok(iam(root, "DeleteRole", &role_policy[..1]).await);
 }

@@ -1,171 +1,236 @@
-//! Versions, locks, tags and lifecycle rules over HTTP: the headers and documents of each call, and S3's errors.
+//! Tests for versions, locks, tags and lifecycle rules over HTTP: the headers, documents and S3 errors of each call.
 
 use super::{
-    client::{Answer, Ask, Client},
-    expect, ok,
+    assert_error,
+    client::{Client, TestRequest, TestResponse},
+    ok,
 };
 
-const UNTIL: &str = "2035-01-01T00:00:00.000Z";
+const RETAIN_UNTIL: &str = "2035-01-01T00:00:00.000Z";
 
-fn ask(method: &'static str, target: &str) -> Ask {
-    Ask::new(method, &format!("/versions{target}"))
+fn bucket_request(method: &'static str, target: &str) -> TestRequest {
+    TestRequest::new(method, &format!("/versions{target}"))
 }
 
 fn document(root: &str, inner: &str) -> String {
     format!("<{root} xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{inner}</{root}>")
 }
 
-fn version(answer: &Answer) -> String {
-    answer.header("x-amz-version-id").expect("a version id").to_owned()
+fn version(response: &TestResponse) -> String {
+    response.header("x-amz-version-id").expect("a version id").to_owned()
 }
 
-pub async fn all(client: &Client) {
-    let locked = ask("PUT", "").header("x-amz-bucket-object-lock-enabled", "true");
-    created_once_all_nodes_read_the_format(client, locked).await;
-    let status = ok(client.send(ask("GET", "?versioning")).await).text();
+pub async fn run_all(client: &Client) {
+    let create_request = bucket_request("PUT", "").header("x-amz-bucket-object-lock-enabled", "true");
+    create_bucket_after_format_upgrade(client, create_request).await;
+    let status = ok(client.send(bucket_request("GET", "?versioning")).await).text();
     assert!(status.contains("<Status>Enabled</Status>"), "{status}");
-    versions(client).await;
-    locks(client).await;
-    tags(client).await;
-    lifecycle(client).await;
+    check_versions(client).await;
+    check_locks(client).await;
+    check_tags(client).await;
+    check_lifecycle(client).await;
 }
 
-/// A cell that was just formed raises its format within seconds. Until then new calls are answered with `503`, which clients repeat.
-async fn created_once_all_nodes_read_the_format(client: &Client, create: Ask) {
-    let created = async {
+/// A newly formed cell upgrades its data format within seconds. Until then, calls that need the new format return
+/// `503`, which clients retry.
+async fn create_bucket_after_format_upgrade(client: &Client, create: TestRequest) {
+    let until_available = async {
         loop {
-            let answer = client.send(create.clone()).await;
-            if answer.status != 503 {
-                return answer;
+            let response = client.send(create.clone()).await;
+            if response.status != 503 {
+                return response;
             }
         }
     };
-    ok(tokio::time::timeout(std::time::Duration::from_secs(60), created).await.expect("the format is raised"));
+
+    ok(tokio::time::timeout(std::time::Duration::from_secs(60), until_available)
+        .await
+        .expect("the cell upgrades its data format"));
 }
 
-async fn versions(client: &Client) {
-    let first = version(&ok(client.send(ask("PUT", "/k").body("one")).await));
-    let second = version(&ok(client.send(ask("PUT", "/k").body("two")).await));
-    let read = ok(client.send(ask("GET", &format!("/k?versionId={first}"))).await);
-    assert_eq!((read.text().as_str(), version(&read)), ("one", first.clone()));
-    let marker = ok(client.send(ask("DELETE", "/k")).await);
+async fn check_versions(client: &Client) {
+    let first_version = version(&ok(client.send(bucket_request("PUT", "/k").body("one")).await));
+    let second_version = version(&ok(client.send(bucket_request("PUT", "/k").body("two")).await));
+    let get_response = ok(client.send(bucket_request("GET", &format!("/k?versionId={first_version}"))).await);
+    assert_eq!((get_response.text().as_str(), version(&get_response)), ("one", first_version.clone()));
+
+    let marker = ok(client.send(bucket_request("DELETE", "/k")).await);
     assert_eq!((marker.status, marker.header("x-amz-delete-marker")), (204, Some("true")));
-    let behind = client.send(ask("GET", "/k")).await;
-    expect(&behind, 404, "NoSuchKey");
-    assert_eq!((behind.header("x-amz-delete-marker"), version(&behind)), (Some("true"), version(&marker)));
-    let named = client.send(ask("GET", &format!("/k?versionId={}", version(&marker)))).await;
-    expect(&named, 405, "MethodNotAllowed");
-    assert_eq!((named.header("x-amz-delete-marker"), named.header("allow")), (Some("true"), Some("DELETE")));
-    expect(&client.send(ask("GET", &format!("/k?versionId={}", "0".repeat(32)))).await, 404, "NoSuchVersion");
-    expect(&client.send(ask("GET", "/k?versionId=null")).await, 404, "NoSuchVersion");
-
-    let listed = ok(client.send(ask("GET", "?versions&max-keys=2")).await).text();
-    let markers = listed.matches("<DeleteMarker>").count();
-    let versions = listed.matches("<Version>").count();
-    assert_eq!((markers, versions), (1, 1), "{listed}");
-    assert!(
-        listed.contains("<IsTruncated>true</IsTruncated>")
-            && listed.contains(&format!("<NextVersionIdMarker>{second}"))
+    let hidden_response = client.send(bucket_request("GET", "/k")).await;
+    assert_error(&hidden_response, 404, "NoSuchKey");
+    assert_eq!(
+        (hidden_response.header("x-amz-delete-marker"), version(&hidden_response)),
+        (Some("true"), version(&marker))
     );
-    let rest = ask("GET", &format!("?versions&key-marker=k&version-id-marker={second}"));
-    let listed = ok(client.send(rest).await).text();
-    assert!(listed.contains(&first) && !listed.contains(&format!("<VersionId>{second}")), "{listed}");
 
-    let copy = ask("PUT", "/copy").header("x-amz-copy-source", &format!("versions/k?versionId={first}"));
-    assert_eq!(ok(client.send(copy).await).header("x-amz-copy-source-version-id"), Some(first.as_str()));
-    assert_eq!(client.send(ask("GET", "/copy")).await.text(), "one");
-    let undelete = ok(client.send(ask("DELETE", &format!("/k?versionId={}", version(&marker)))).await);
-    assert_eq!((undelete.header("x-amz-delete-marker"), version(&undelete)), (Some("true"), version(&marker)));
-    assert_eq!(client.send(ask("GET", "/k")).await.text(), "two");
-    let wrong = ask("DELETE", "/k").header("x-amz-if-match-size", "9");
-    expect(&client.send(wrong).await, 412, "PreconditionFailed");
+    let marker_response = client.send(bucket_request("GET", &format!("/k?versionId={}", version(&marker)))).await;
+    assert_error(&marker_response, 405, "MethodNotAllowed");
+    assert_eq!(
+        (marker_response.header("x-amz-delete-marker"), marker_response.header("allow")),
+        (Some("true"), Some("DELETE"))
+    );
+
+    assert_error(
+        &client.send(bucket_request("GET", &format!("/k?versionId={}", "0".repeat(32)))).await,
+        404,
+        "NoSuchVersion",
+    );
+
+    assert_error(&client.send(bucket_request("GET", "/k?versionId=null")).await, 404, "NoSuchVersion");
+
+    let listing = ok(client.send(bucket_request("GET", "?versions&max-keys=2")).await).text();
+    let markers = listing.matches("<DeleteMarker>").count();
+    let versions = listing.matches("<Version>").count();
+    assert_eq!((markers, versions), (1, 1), "{listing}");
+    assert!(
+        listing.contains("<IsTruncated>true</IsTruncated>")
+            && listing.contains(&format!("<NextVersionIdMarker>{second_version}"))
+    );
+
+    let next_page = bucket_request("GET", &format!("?versions&key-marker=k&version-id-marker={second_version}"));
+    let listing = ok(client.send(next_page).await).text();
+    assert!(
+        listing.contains(&first_version) && !listing.contains(&format!("<VersionId>{second_version}")),
+        "{listing}"
+    );
+
+    let copy =
+        bucket_request("PUT", "/copy").header("x-amz-copy-source", &format!("versions/k?versionId={first_version}"));
+    assert_eq!(ok(client.send(copy).await).header("x-amz-copy-source-version-id"), Some(first_version.as_str()));
+    assert_eq!(client.send(bucket_request("GET", "/copy")).await.text(), "one");
+
+    let undelete_response =
+        ok(client.send(bucket_request("DELETE", &format!("/k?versionId={}", version(&marker)))).await);
+    assert_eq!(
+        (undelete_response.header("x-amz-delete-marker"), version(&undelete_response)),
+        (Some("true"), version(&marker))
+    );
+
+    assert_eq!(client.send(bucket_request("GET", "/k")).await.text(), "two");
+    let wrong_size = bucket_request("DELETE", "/k").header("x-amz-if-match-size", "9");
+    assert_error(&client.send(wrong_size).await, 412, "PreconditionFailed");
 }
 
-async fn locks(client: &Client) {
+async fn check_locks(client: &Client) {
     let put = |mode: &str, until: &str| {
-        let put = ask("PUT", "/locked").body("kept").header("x-amz-object-lock-mode", mode);
+        let put = bucket_request("PUT", "/locked").body("kept").header("x-amz-object-lock-mode", mode);
         put.header("x-amz-object-lock-retain-until-date", until)
     };
-    expect(&client.send(put("COMPLIANCE", "2020-01-01T00:00:00Z")).await, 400, "InvalidArgument");
-    let stored = version(&ok(client.send(put("GOVERNANCE", UNTIL)).await));
-    let head = ok(client.send(ask("HEAD", "/locked")).await);
+
+    assert_error(&client.send(put("COMPLIANCE", "2020-01-01T00:00:00Z")).await, 400, "InvalidArgument");
+    let version_id = version(&ok(client.send(put("GOVERNANCE", RETAIN_UNTIL)).await));
+    let head = ok(client.send(bucket_request("HEAD", "/locked")).await);
     assert_eq!(head.header("x-amz-object-lock-mode"), Some("GOVERNANCE"));
-    assert_eq!(head.header("x-amz-object-lock-retain-until-date"), Some(UNTIL));
-    let target = format!("/locked?versionId={stored}");
-    let refused = client.send(ask("DELETE", &target)).await;
-    expect(&refused, 403, "AccessDenied");
-    assert!(refused.text().contains("01 Jan 2035"), "{}", refused.text());
-    let hold = |status: &str| {
+    assert_eq!(head.header("x-amz-object-lock-retain-until-date"), Some(RETAIN_UNTIL));
+
+    let target = format!("/locked?versionId={version_id}");
+    let rejected_response = client.send(bucket_request("DELETE", &target)).await;
+    assert_error(&rejected_response, 403, "AccessDenied");
+    assert!(rejected_response.text().contains("01 Jan 2035"), "{}", rejected_response.text());
+
+    let put_legal_hold = |status: &str| {
         let body = document("LegalHold", &format!("<Status>{status}</Status>"));
-        ask("PUT", &format!("/locked?legal-hold&versionId={stored}")).body(body)
+        bucket_request("PUT", &format!("/locked?legal-hold&versionId={version_id}")).body(body)
     };
-    ok(client.send(hold("ON")).await);
-    let bypass = || ask("DELETE", &target).header("x-amz-bypass-governance-retention", "true");
-    expect(&client.send(bypass()).await, 403, "AccessDenied");
-    ok(client.send(hold("OFF")).await);
-    let longer =
+
+    ok(client.send(put_legal_hold("ON")).await);
+    let delete_with_bypass = || bucket_request("DELETE", &target).header("x-amz-bypass-governance-retention", "true");
+    assert_error(&client.send(delete_with_bypass()).await, 403, "AccessDenied");
+    ok(client.send(put_legal_hold("OFF")).await);
+
+    let longer_retention =
         document("Retention", "<Mode>GOVERNANCE</Mode><RetainUntilDate>2036-01-01T00:00:00Z</RetainUntilDate>");
-    ok(client.send(ask("PUT", &format!("/locked?retention&versionId={stored}")).body(longer)).await);
-    let shown = ok(client.send(ask("GET", "/locked?retention")).await).text();
-    assert!(shown.contains("<RetainUntilDate>2036-01-01T00:00:00.000Z</RetainUntilDate>"), "{shown}");
-    let none = document("Retention", "");
-    expect(&client.send(ask("PUT", "/locked?retention").body(none)).await, 403, "AccessDenied");
-    ok(client.send(bypass()).await);
+    ok(client
+        .send(bucket_request("PUT", &format!("/locked?retention&versionId={version_id}")).body(longer_retention))
+        .await);
+
+    let response = ok(client.send(bucket_request("GET", "/locked?retention")).await).text();
+    assert!(response.contains("<RetainUntilDate>2036-01-01T00:00:00.000Z</RetainUntilDate>"), "{response}");
+    let empty_retention = document("Retention", "");
+    assert_error(
+        &client.send(bucket_request("PUT", "/locked?retention").body(empty_retention)).await,
+        403,
+        "AccessDenied",
+    );
+
+    ok(client.send(delete_with_bypass()).await);
 
     let suspend = document("VersioningConfiguration", "<Status>Suspended</Status>");
-    expect(&client.send(ask("PUT", "?versioning").body(suspend)).await, 409, "InvalidBucketState");
+    assert_error(&client.send(bucket_request("PUT", "?versioning").body(suspend)).await, 409, "InvalidBucketState");
     let rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
     let configuration =
         document("ObjectLockConfiguration", &format!("<ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}"));
-    ok(client.send(ask("PUT", "?object-lock").body(configuration)).await);
-    assert!(ok(client.send(ask("GET", "?object-lock")).await).text().contains(rule));
-    expect(&client.send(Ask::new("GET", "/bucket?object-lock")).await, 404, "ObjectLockConfigurationNotFoundError");
-    expect(&client.send(Ask::new("GET", "/bucket/kept?retention")).await, 400, "InvalidRequest");
+    ok(client.send(bucket_request("PUT", "?object-lock").body(configuration)).await);
+    assert!(ok(client.send(bucket_request("GET", "?object-lock")).await).text().contains(rule));
+
+    assert_error(
+        &client.send(TestRequest::new("GET", "/bucket?object-lock")).await,
+        404,
+        "ObjectLockConfigurationNotFoundError",
+    );
+
+    assert_error(&client.send(TestRequest::new("GET", "/bucket/kept?retention")).await, 400, "InvalidRequest");
 }
 
-async fn tags(client: &Client) {
+async fn check_tags(client: &Client) {
     let tagging = |tags: &str| document("Tagging", &format!("<TagSet>{tags}</TagSet>"));
     let tag = |key: &str, value: &str| format!("<Tag><Key>{key}</Key><Value>{value}</Value></Tag>");
-    let stored = version(&ok(client.send(ask("PUT", "/tagged").header("x-amz-tagging", "a=1&b=2").body("x")).await));
-    let head = ok(client.send(ask("HEAD", "/tagged")).await);
+    let version_id =
+        version(&ok(client.send(bucket_request("PUT", "/tagged").header("x-amz-tagging", "a=1&b=2").body("x")).await));
+    let head = ok(client.send(bucket_request("HEAD", "/tagged")).await);
     assert_eq!(head.header("x-amz-tagging-count"), Some("2"));
-    ok(client.send(ask("PUT", "/tagged?tagging").body(tagging(&tag("c", "3")))).await);
-    let read = ok(client.send(ask("GET", "/tagged?tagging")).await);
-    assert!(read.text().contains(&format!("<TagSet>{}</TagSet>", tag("c", "3"))), "{}", read.text());
-    assert_eq!(version(&read), stored);
-    let eleven: String = (0..11).map(|n| tag(&n.to_string(), "")).collect();
-    expect(&client.send(ask("PUT", "/tagged?tagging").body(tagging(&eleven))).await, 400, "BadRequest");
-    assert_eq!(ok(client.send(ask("DELETE", "/tagged?tagging")).await).status, 204);
-    assert!(ok(client.send(ask("GET", "/tagged?tagging")).await).text().contains("<TagSet></TagSet>"));
+    ok(client.send(bucket_request("PUT", "/tagged?tagging").body(tagging(&tag("c", "3")))).await);
 
-    expect(&client.send(ask("GET", "?tagging")).await, 404, "NoSuchTagSet");
-    assert_eq!(ok(client.send(ask("PUT", "?tagging").body(tagging(&tag("team", "a")))).await).status, 204);
-    assert!(ok(client.send(ask("GET", "?tagging")).await).text().contains(&tag("team", "a")));
-    let control =
-        |method| Ask::new(method, "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aversions").header("x-amz-account-id", "1");
-    let added = document("TagResourceRequest", &format!("<Tags>{}</Tags>", tag("env", "b")));
-    ok(client.send(control("POST").body(added)).await);
-    let both = ok(client.send(control("GET")).await).text();
-    assert!(both.contains(&tag("team", "a")) && both.contains(&tag("env", "b")), "{both}");
+    let get_response = ok(client.send(bucket_request("GET", "/tagged?tagging")).await);
+    assert!(get_response.text().contains(&format!("<TagSet>{}</TagSet>", tag("c", "3"))), "{}", get_response.text());
+    assert_eq!(version(&get_response), version_id);
+
+    let too_many_tags: String = (0..11).map(|n| tag(&n.to_string(), "")).collect();
+    assert_error(
+        &client.send(bucket_request("PUT", "/tagged?tagging").body(tagging(&too_many_tags))).await,
+        400,
+        "BadRequest",
+    );
+
+    assert_eq!(ok(client.send(bucket_request("DELETE", "/tagged?tagging")).await).status, 204);
+    assert!(ok(client.send(bucket_request("GET", "/tagged?tagging")).await).text().contains("<TagSet></TagSet>"));
+
+    assert_error(&client.send(bucket_request("GET", "?tagging")).await, 404, "NoSuchTagSet");
+    assert_eq!(ok(client.send(bucket_request("PUT", "?tagging").body(tagging(&tag("team", "a")))).await).status, 204);
+    assert!(ok(client.send(bucket_request("GET", "?tagging")).await).text().contains(&tag("team", "a")));
+
+    let control_request = |method| {
+        TestRequest::new(method, "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aversions").header("x-amz-account-id", "1")
+    };
+    let tag_request_body = document("TagResourceRequest", &format!("<Tags>{}</Tags>", tag("env", "b")));
+    ok(client.send(control_request("POST").body(tag_request_body)).await);
+
+    let tag_list = ok(client.send(control_request("GET")).await).text();
+    assert!(tag_list.contains(&tag("team", "a")) && tag_list.contains(&tag("env", "b")), "{tag_list}");
 }
 
-async fn lifecycle(client: &Client) {
-    expect(&client.send(ask("GET", "?lifecycle")).await, 404, "NoSuchLifecycleConfiguration");
+async fn check_lifecycle(client: &Client) {
+    assert_error(&client.send(bucket_request("GET", "?lifecycle")).await, 404, "NoSuchLifecycleConfiguration");
     let rule = "<Rule><ID>old</ID><Filter><Prefix>logs/</Prefix></Filter><Status>Enabled</Status><Expiration><Days>3</Days></Expiration></Rule>";
-    let rules = |rules: &str| ask("PUT", "?lifecycle").body(document("LifecycleConfiguration", rules));
-    let moved = rule.replace("Expiration", "Transition");
-    expect(&client.send(rules(&moved)).await, 400, "MalformedXML");
-    expect(&client.send(rules(&[rule, rule].concat())).await, 400, "InvalidArgument");
+    let rules = |rules: &str| bucket_request("PUT", "?lifecycle").body(document("LifecycleConfiguration", rules));
+    let transition_rule = rule.replace("Expiration", "Transition");
+    assert_error(&client.send(rules(&transition_rule)).await, 400, "MalformedXML");
+    assert_error(&client.send(rules(&[rule, rule].concat())).await, 400, "InvalidArgument");
     ok(client.send(rules(rule)).await);
-    let shown = ok(client.send(ask("GET", "?lifecycle")).await);
-    assert!(shown.text().contains(rule), "{}", shown.text());
-    let minimum = shown.header("x-amz-transition-default-minimum-object-size");
+
+    let response = ok(client.send(bucket_request("GET", "?lifecycle")).await);
+    assert!(response.text().contains(rule), "{}", response.text());
+    let minimum = response.header("x-amz-transition-default-minimum-object-size");
     assert_eq!(minimum, Some("all_storage_classes_128K"));
-    for answer in [client.send(ask("PUT", "/logs/a").body("x")).await, client.send(ask("HEAD", "/logs/a")).await] {
-        let expiration = answer.header("x-amz-expiration").expect("a rule selects it");
+    for response in [
+        client.send(bucket_request("PUT", "/logs/a").body("x")).await,
+        client.send(bucket_request("HEAD", "/logs/a")).await,
+    ] {
+        let expiration = response.header("x-amz-expiration").expect("a lifecycle rule matches the object");
         assert!(expiration.ends_with("00:00:00 GMT\", rule-id=\"old\""), "{expiration}");
     }
-    assert_eq!(ok(client.send(ask("HEAD", "/k")).await).header("x-amz-expiration"), None);
-    assert_eq!(ok(client.send(ask("DELETE", "?lifecycle")).await).status, 204);
-    expect(&client.send(ask("GET", "?lifecycle")).await, 404, "NoSuchLifecycleConfiguration");
+
+    assert_eq!(ok(client.send(bucket_request("HEAD", "/k")).await).header("x-amz-expiration"), None);
+    assert_eq!(ok(client.send(bucket_request("DELETE", "?lifecycle")).await).status, 204);
+    assert_error(&client.send(bucket_request("GET", "?lifecycle")).await, 404, "NoSuchLifecycleConfiguration");
 }

@@ -1,4 +1,5 @@
-//! The indexes of three nodes in one process, each with its own directory, port and wall clock.
+//! A test cluster that runs the indexes of three nodes in one process, each with its own directory, port and wall
+//! clock.
 
 use bulkhead_cell_index::{
     apply::Index,
@@ -8,10 +9,10 @@ use bulkhead_cell_index::{
     testing::{self, START, put_account},
 };
 use bulkhead_model::{NodeId, RequestId, Timestamp, api::cell::Member, blueprint::Capacity};
-use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
-    http::{Options, Running, serve},
+    http::{Options, ServerHandle, serve},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tempfile::TempDir;
@@ -20,8 +21,8 @@ use tokio::{net::TcpSocket, time::Instant};
 /// The timeout of every step.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(5);
-pub const HOUR: u64 = 3_600_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+pub const HOUR_MS: u64 = 3_600_000;
 
 #[expect(clippy::disallowed_methods, reason = "these tests run in real time")]
 pub fn now() -> Instant {
@@ -37,11 +38,11 @@ pub struct Node {
     pub env: Env,
     member: Member,
     dir: TempDir,
-    server: Running,
+    server: ServerHandle,
 }
 
 /// A node that is not running.
-pub struct Down {
+pub struct StoppedNode {
     member: Member,
     dir: TempDir,
     time: Timestamp,
@@ -50,86 +51,92 @@ pub struct Down {
 pub struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     capacity: Capacity,
-    starts: u64,
+    start_count: u64,
     /// Bound but not listening, so that the kernel gives a node's port to no other test while the node is down.
-    ports: Vec<TcpSocket>,
+    reserved_sockets: Vec<TcpSocket>,
 }
 
 impl Cluster {
-    /// A formed cell with one account.
-    pub async fn formed(capacity: Capacity) -> Self {
-        let mut cluster = Self { nodes: BTreeMap::new(), capacity, starts: 0, ports: Vec::new() };
+    /// Starts three nodes, forms their Raft group and creates one account.
+    pub async fn start_and_form(capacity: Capacity) -> Self {
+        let mut cluster = Self { nodes: BTreeMap::new(), capacity, start_count: 0, reserved_sockets: Vec::new() };
         for id in 1..=3 {
-            let port = TcpSocket::new_v4().expect("a socket");
-            port.set_reuseaddr(true).expect("the node may listen on the same port");
-            port.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-            let peer = port.local_addr().expect("an address");
-            cluster.ports.push(port);
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.set_reuseaddr(true).expect("the node may listen on the same port");
+            socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+            let peer = socket.local_addr().expect("an address");
+            cluster.reserved_sockets.push(socket);
             let az = format!("az-{id}").parse().expect("a label");
             let member = Member { node: NodeId(id), az, peer };
-            cluster.start(Down { member, dir: TempDir::new().expect("a directory"), time: START }).await;
+            cluster.start(StoppedNode { member, dir: TempDir::new().expect("a directory"), time: START }).await;
         }
+
         let members: Vec<Member> = cluster.nodes.values().map(|node| node.member.clone()).collect();
         cluster.nodes[&1].index.replica().form(&members).await.expect("formed");
         for node in cluster.nodes.values() {
             assert!(node.index.replica().wait_ready(deadline()).await);
         }
-        cluster.run(1, None, put_account(0, 1)).await.expect("there is room");
+
+        cluster.run(1, None, put_account(0, 1)).await.expect("the cell has capacity for the account");
         cluster
     }
 
-    pub async fn start(&mut self, down: Down) {
-        self.starts += 1;
-        let env = Env::for_tests(down.member.node.0 + 100 * self.starts);
-        env.clock.set_wall(down.time);
+    pub async fn start(&mut self, stopped: StoppedNode) {
+        self.start_count += 1;
+        let env = Env::for_tests(stopped.member.node.0 + 100 * self.start_count);
+        env.clock.set_wall(stopped.time);
+
         let config = ReplicaConfig {
-            dir: down.dir.path().to_owned(),
-            node: down.member.node,
-            az: down.member.az.clone(),
-            peer: down.member.peer,
+            dir: stopped.dir.path().to_owned(),
+            node: stopped.member.node,
+            az: stopped.member.az.clone(),
+            peer_address: stopped.member.peer,
             cache_bytes: 8 << 20,
             resources: Default::default(),
             checkpoint_log_bytes: 1 << 20,
             peer_token: None,
-            wire: Default::default(),
+            transport_security: Default::default(),
         };
-        let until = deadline();
+
+        let retry_deadline = deadline();
         let replica = loop {
             // The previous replica may still be closing its files.
             match Replica::open(config.clone(), Arc::new(Index::new(self.capacity.clone())), env.clone()).await {
                 Ok(replica) => break replica,
-                Err(error) => assert!(now() < until, "{error}"),
+                Err(error) => assert!(now() < retry_deadline, "{error}"),
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
+
         let server = loop {
-            match serve(&env, down.member.peer, Options::new("peer"), replica.peer_api()).await {
+            match serve(&env, stopped.member.peer, Options::new("peer"), replica.peer_api()).await {
                 Ok(server) => break server,
-                Err(error) => assert!(now() < until, "{error}"),
+                Err(error) => assert!(now() < retry_deadline, "{error}"),
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
-        let Down { member, dir, time: _ } = down;
+
+        let StoppedNode { member, dir, time: _ } = stopped;
         let index = IndexHandle::new(replica, env.clone(), member.node);
         self.nodes.insert(member.node.0, Node { index, env, member, dir, server });
     }
 
     /// Stops a node without notice to the others.
-    pub async fn kill(&mut self, id: u64) -> Down {
+    pub async fn kill(&mut self, id: u64) -> StoppedNode {
         let node = self.nodes.remove(&id).expect("a running node");
         let time = node.env.clock.wall();
         node.index.replica().shutdown().await;
         drop((node.index, node.server));
-        assert!(node.env.tasks.shutdown(TIMEOUT).await, "a task does not stop");
-        Down { member: node.member, dir: node.dir, time }
+        assert!(node.env.tasks.shutdown(TIMEOUT).await, "a task did not stop");
+        StoppedNode { member: node.member, dir: node.dir, time }
     }
 
     pub async fn restart_all(&mut self) {
-        let mut down = Vec::new();
+        let mut stopped = Vec::new();
         for id in 1..=3 {
-            down.push(self.kill(id).await);
+            stopped.push(self.kill(id).await);
         }
-        for node in down {
+        for node in stopped {
             self.start(node).await;
         }
         for node in self.nodes.values() {
@@ -144,41 +151,57 @@ impl Cluster {
     }
 
     pub async fn leader(&self) -> u64 {
-        let found = async {
+        let find_leader = async {
             loop {
                 if let Some((id, _)) = self.nodes.iter().find(|(_, node)| node.index.replica().is_leader()) {
                     return *id;
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(TIMEOUT, found).await.expect("there is a leader in time")
+
+        tokio::time::timeout(TIMEOUT, find_leader).await.expect("there is a leader in time")
     }
 
-    /// Runs a command through a node, stamped with that node's clock, until its outcome is known.
+    /// Runs a command through a node, with a timestamp from that node's clock, and retries until the outcome is known.
     pub async fn run(&self, node: u64, request: Option<u128>, command: Command) -> Outcome {
         let node = &self.nodes[&node];
         let request = request.map(RequestId);
-        let until = deadline();
+        let retry_deadline = deadline();
         loop {
-            let envelope =
-                Envelope { time: node.env.clock.wall(), request, routed: None, cause: None, command: command.clone() };
-            match node.index.submit(envelope, until).await {
+            let envelope = Envelope {
+                time: node.env.clock.wall(),
+                request,
+                routed_epoch: None,
+                cause: None,
+                command: command.clone(),
+            };
+
+            match node.index.submit(envelope, retry_deadline).await {
                 Ok(outcome) => return outcome,
-                Err(SubmitError::NotExecuted(why)) => assert!(now() < until, "{why}"),
-                // The connection to a dying leader leaves the outcome open. With a request id a retry is safe.
-                Err(SubmitError::Unknown(why)) if request.is_some() => assert!(now() < until, "{why}"),
+                Err(SubmitError::NotExecuted(error)) => assert!(now() < retry_deadline, "{error}"),
+                // If the leader dies during the request, the outcome is unknown. A retry is safe if the command has a
+                // request id.
+                Err(SubmitError::Unknown(error)) if request.is_some() => assert!(now() < retry_deadline, "{error}"),
                 Err(error) => panic!("{error}"),
             }
-            tokio::time::sleep(LOOK).await;
+
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// A command that puts `len` bytes, which are part of the command.
-pub async fn put(cluster: &Cluster, bucket: BucketId, key: &str, tag: u8, len: u64, condition: Condition) -> Command {
+/// Returns a command that puts an inline object of `len` bytes.
+pub async fn put(
+    cluster: &Cluster,
+    bucket: BucketId,
+    key: &str,
+    etag_byte: u8,
+    len: u64,
+    condition: Condition,
+) -> Command {
     let lease = cluster.nodes[&1].index.lease_blob(deadline()).await.expect("an epoch opens");
-    let body = vec![tag; usize::try_from(len).expect("small")];
-    let put = testing::put(bucket, key, tag, len, Layout::Inline(lease.blob()), Some(body.into()));
+    let body = vec![etag_byte; usize::try_from(len).expect("small")];
+    let put = testing::put(bucket, key, etag_byte, len, Layout::Inline(lease.blob()), Some(body.into()));
     Command::PutObject(PutObject { condition, ..put })
 }

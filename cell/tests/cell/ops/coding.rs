@@ -1,15 +1,15 @@
-//! The coding jobs, one step at a time, on nine nodes that each hold one shard of a chunk.
+//! Tests that run the erasure coding jobs one step at a time, on nine nodes that each hold one shard of a chunk.
 
 use super::{
-    harness::{TestCell, bytes, delete_request, until},
+    harness::{TestCell, delete_request, test_data, wait_until},
     jobs::context,
 };
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::command::Condition;
 use bulkhead_cell_jobs::{
     Context, Job,
-    coding::{Coder, Copies, IndexLayouts},
-    garbage::Garbage,
+    coding::{Coder, CopyReclaimer, IndexLayouts},
+    garbage::GarbageCollector,
     repair::Repair,
 };
 use bulkhead_cell_ops::delete_object;
@@ -22,67 +22,79 @@ use std::{sync::Arc, time::Duration};
 const SCHEME: Scheme = Scheme::FivePlusFour;
 
 /// The ids of the copies and of the shards on all nodes, sorted.
-fn records(cell: &TestCell) -> (Vec<ChunkId>, Vec<ChunkId>) {
-    let mut all: Vec<_> = cell.nodes.iter().flat_map(|node| node.cell.chunks.local().page(None, 1_000)).collect();
-    all.sort_unstable();
-    all.into_iter().partition(|id| id.as_shard().is_none())
+fn stored_chunk_ids(cell: &TestCell) -> (Vec<ChunkId>, Vec<ChunkId>) {
+    let mut chunk_ids: Vec<_> =
+        cell.nodes.iter().flat_map(|node| node.context.chunks.local().list_page(None, 1_000)).collect();
+    chunk_ids.sort_unstable();
+    chunk_ids.into_iter().partition(|id| id.as_shard().is_none())
 }
 
-fn lose(cell: &TestCell, id: ChunkId) {
+fn delete_chunk(cell: &TestCell, id: ChunkId) {
     for node in &cell.nodes {
-        node.cell.chunks.local().free(&[id]);
+        node.context.chunks.local().free(&[id]);
     }
 }
 
-/// Runs a step of a new job on each node, twice so that all act on the leader's decisions. Returns the errors.
+/// Runs one step of a new job on every node, in two rounds, so that all nodes act in the second round on what the
+/// leader decided in the first. Returns the errors.
 async fn step_all<J: Job>(cell: &TestCell, job: impl Fn(Context) -> J) -> Vec<String> {
     let mut errors = Vec::new();
     for node in cell.nodes.iter().chain(&cell.nodes) {
-        node.cell.index.read(cell.caller(1).deadline).await.expect("caught up");
+        node.context.index.read(cell.caller(1).deadline).await.expect("caught up");
         let cx = context(node);
-        cx.figures.scheme.get_or_init(|| SCHEME);
+        cx.stats.scheme.get_or_init(|| SCHEME);
         errors.extend(job(cx).step().await.err().map(|error| error.to_string()));
     }
     errors
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_are_freed_only_after_the_grace_period_and_while_every_shard_exists() {
+async fn copies_are_freed_only_after_grace_period_if_all_shards_exist() {
     let cell = TestCell::start_coded(Erasure { scheme: SCHEME, after_seconds: 0, blob_bytes_min: 1 }).await;
     for node in &cell.nodes {
-        node.cell.chunks.set_layouts(Arc::new(IndexLayouts(node.cell.index.clone())));
+        node.context.chunks.set_layouts(Arc::new(IndexLayouts(node.context.index.clone())));
     }
+
     cell.bucket("bucket").await;
-    let body = bytes(cell.node(0).cut.chunk_bytes as usize * 3 / 2);
+    let body = test_data(cell.node(0).chunking.chunk_bytes as usize * 3 / 2);
     cell.put(0, "damaged", body.clone()).await.expect("stored");
-    until("all copies are made", &cell.nodes[0], || records(&cell).0.len() == 6).await;
-    let lost = records(&cell).0[5];
-    lose(&cell, lost);
+    wait_until("all copies are made", &cell.nodes[0], || stored_chunk_ids(&cell).0.len() == 6).await;
+
+    let lost_chunk = stored_chunk_ids(&cell).0[5];
+    delete_chunk(&cell, lost_chunk);
     cell.put(0, "intact", body.clone()).await.expect("stored");
-    until("all copies are made", &cell.nodes[0], || records(&cell).0.len() == 9).await;
+    wait_until("all copies are made", &cell.nodes[0], || stored_chunk_ids(&cell).0.len() == 9).await;
 
     let coder = |cx: Context| Coder::new(cx.clone(), cx.chunks.node(), RawBudget::new(SCHEME, 1 << 40), 1 << 30);
     let errors = step_all(&cell, coder).await;
-    assert!(!errors.is_empty() && errors.iter().all(|error| error.contains(&lost.to_string())), "{errors:?}");
-    step_all(&cell, |cx| Copies::new(Context { grace: Duration::from_secs(3_600), ..cx }, SCHEME)).await;
-    let (copies, shards) = records(&cell);
+    assert!(!errors.is_empty() && errors.iter().all(|error| error.contains(&lost_chunk.to_string())), "{errors:?}");
+    step_all(&cell, |cx| CopyReclaimer::new(Context { grace: Duration::from_secs(3_600), ..cx }, SCHEME)).await;
+    let (copies, shards) = stored_chunk_ids(&cell);
     assert_eq!((copies.len(), shards.len()), (9, 27), "the grace period has not passed");
 
-    lose(&cell, *shards.iter().rfind(|shard| shard.blob != lost.blob).expect("coded"));
-    step_all(&cell, |cx| Copies::new(cx, SCHEME)).await;
-    assert_eq!(records(&cell).0, copies, "a shard is missing");
+    delete_chunk(&cell, *shards.iter().rfind(|shard| shard.blob != lost_chunk.blob).expect("coded"));
+    step_all(&cell, |cx| CopyReclaimer::new(cx, SCHEME)).await;
+    assert_eq!(stored_chunk_ids(&cell).0, copies, "a shard is missing");
     step_all(&cell, |cx| Repair::new(cx, None)).await;
-    step_all(&cell, |cx| Copies::new(cx, SCHEME)).await;
-    assert_eq!(records(&cell), (vec![ChunkId { index: 0, ..lost }; 3], shards), "only the uncoded blob has copies");
+    step_all(&cell, |cx| CopyReclaimer::new(cx, SCHEME)).await;
+
+    assert_eq!(
+        stored_chunk_ids(&cell),
+        (vec![ChunkId { index: 0, ..lost_chunk }; 3], shards),
+        "only the uncoded blob has copies"
+    );
+
     assert_eq!(cell.get(4, "intact").await.expect("readable"), body);
 
     for key in ["damaged", "intact"] {
         let request = delete_request(key, Condition::default());
         delete_object::run(cell.node(0), &cell.caller(1), request).await.expect("deleted");
     }
+
     for _ in 0..2 {
         cell.node(0).index.rotate_epoch(cell.caller(1).deadline).await.expect("rotated");
     }
-    step_all(&cell, Garbage::new).await;
-    assert_eq!(records(&cell), (Vec::new(), Vec::new()), "the shards of a partly coded blob are garbage too");
+
+    step_all(&cell, GarbageCollector::new).await;
+    assert_eq!(stored_chunk_ids(&cell), (Vec::new(), Vec::new()), "the shards of a partly coded blob are garbage too");
 }

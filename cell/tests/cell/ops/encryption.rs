@@ -1,17 +1,18 @@
-//! Encryption at rest: what lies in the files, what a changed chunk does, rotation of the root key, and objects from before.
+//! Tests for encryption at rest: file contents, swapped chunks, rotation of the root key, and objects written before
+//! encryption was supported.
 
-use super::harness::{CELL_KEY, TestCell, bytes, collect, get_request, put_request, until};
+use super::harness::{CELL_KEY, TestCell, collect_body, get_request, put_request, test_data, wait_until};
 use bulkhead_cell_index::{
     command::Command,
-    format::FORMAT_OF_ENCRYPTION,
-    index::Origin,
+    format::ENCRYPTION_MIN_FORMAT,
+    index::RequestOrigin,
     record::{Layout, Object, Segment},
     testing::{self, account},
 };
-use bulkhead_cell_jobs::{Job as _, old_objects::EncryptOldObjects, root_keys::KeepRootKeys};
+use bulkhead_cell_jobs::{Job as _, old_objects::OldObjectEncryption, root_keys::RootKeyMaintenance};
 use bulkhead_cell_ops::{
     OpError,
-    data_keys::{Method, RequestedEncryption, Shown},
+    data_keys::{EncryptionMethod, RequestedEncryption, ResponseEncryption},
     encryption::{Keyring, roots::RootKey},
     get_object, put_object,
     range::{RangeSpec, chunk_id},
@@ -20,13 +21,13 @@ use bulkhead_service::env::Rng;
 use bytes::Bytes;
 use std::path::Path;
 
-const BLOCK: usize = 64 << 10;
+const BLOCK_BYTES: usize = 64 << 10;
 
-async fn started() -> (TestCell, usize) {
+async fn start_cell() -> (TestCell, usize) {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
-    let chunk = cell.node(0).cut.chunk_bytes as usize;
-    (cell, chunk)
+    let chunk_bytes = cell.node(0).chunking.chunk_bytes as usize;
+    (cell, chunk_bytes)
 }
 
 async fn object(cell: &TestCell, key: &str) -> Object {
@@ -35,36 +36,43 @@ async fn object(cell: &TestCell, key: &str) -> Object {
     view.object(bucket.id, key).expect("readable").expect("it was put")
 }
 
-/// Stores an object as builds from before encryption did.
-async fn put_plain(cell: &TestCell, key: &str, body: Bytes) {
+/// Stores an object unencrypted, as older builds did.
+async fn put_unencrypted(cell: &TestCell, key: &str, body: Bytes) {
     let node = cell.node(0);
     let deadline = cell.caller(1).deadline;
     let lease = node.index.lease_blob(deadline).await.expect("an open epoch");
     let blob = lease.blob();
     let len = body.len() as u64;
-    let chunk_bytes = node.cut.chunk_bytes;
+    let chunk_bytes = node.chunking.chunk_bytes;
     let is_inline = len < 1_000;
     for (index, chunk) in (0..).zip(body.chunks(chunk_bytes as usize)).filter(|_| !is_inline) {
         node.chunks.put(chunk_id(blob, index), account(1), body.slice_ref(chunk), deadline).await.expect("stored");
     }
+
     let bucket = node.index.local().bucket("bucket").expect("readable").expect("it was made").id;
     let segments = vec![Segment { blob, len, chunk_bytes }];
     let layout = if is_inline { Layout::Inline(blob) } else { Layout::Segments(segments) };
     let put = testing::put(bucket, key, 9, len, layout, is_inline.then_some(body));
-    node.index.execute(Origin::default(), Command::PutObject(put), deadline).await.expect("executed").expect("stored");
+    node.index
+        .execute(RequestOrigin::default(), Command::PutObject(put), deadline)
+        .await
+        .expect("executed")
+        .expect("stored");
 }
 
-/// `len` bytes that repeat a random marker, and the marker. Compression leaves its first occurrence as it is.
-fn marked(seed: u64, len: usize) -> (Bytes, [u8; 16]) {
+/// Returns `len` bytes that repeat a random marker, together with the marker. Compression leaves the marker's first
+/// occurrence unchanged.
+fn body_with_marker(seed: u64, len: usize) -> (Bytes, [u8; 16]) {
     let marker = Rng::from_seed(seed).u128().to_be_bytes();
     (marker.into_iter().cycle().take(len).collect(), marker)
 }
 
-/// Whether a file below `directory` has the marker. Extents are mostly zeros, so only their first MiBs are read.
-fn is_in_files(directory: &Path, marker: &[u8; 16]) -> bool {
+/// Returns whether any file under `directory` contains the marker. Extents are mostly zeros, so only the first few MiB
+/// of each file are read.
+fn files_contain(directory: &Path, marker: &[u8; 16]) -> bool {
     std::fs::read_dir(directory).expect("readable").map(|entry| entry.expect("readable").path()).any(|path| {
         if path.is_dir() {
-            return is_in_files(&path, marker);
+            return files_contain(&path, marker);
         }
         let mut content = Vec::new();
         let file = std::fs::File::open(&path).expect("readable");
@@ -74,34 +82,55 @@ fn is_in_files(directory: &Path, marker: &[u8; 16]) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_file_has_a_plain_byte_of_a_new_object() {
-    let (cell, chunk) = started().await;
-    for (seed, len) in [(1, 100), (2, chunk + 100)] {
-        let (body, marker) = marked(seed, len);
-        assert_eq!(cell.put(0, "new", body.clone()).await.expect("stored").encryption, Some(Shown::Account));
+async fn new_objects_leave_no_plaintext_in_files() {
+    let (cell, chunk_bytes) = start_cell().await;
+    for (seed, len) in [(1, 100), (2, chunk_bytes + 100)] {
+        let (body, marker) = body_with_marker(seed, len);
+        assert_eq!(
+            cell.put(0, "new", body.clone()).await.expect("stored").encryption,
+            Some(ResponseEncryption::Account)
+        );
+
         assert_eq!(cell.get(1, "new").await.expect("readable"), body);
-        assert!(!is_in_files(cell.directory(), &marker), "{len} bytes");
-        put_plain(&cell, "old", body).await;
-        assert!(is_in_files(cell.directory(), &marker), "the search finds what is not encrypted");
+        assert!(!files_contain(cell.directory(), &marker), "{len} bytes");
+        put_unencrypted(&cell, "old", body).await;
+        assert!(files_contain(cell.directory(), &marker), "the search must find unencrypted data");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ranges_of_an_encrypted_object_count_plain_bytes() {
-    let (cell, chunk) = started().await;
-    for (len, is_declared) in [(2 * chunk, true), (2 * chunk, false), (chunk + BLOCK + 1, false), (1_000, true)] {
-        let body = bytes(len);
-        let mut request = put_request("k", bytes(len));
-        request.body.len = request.body.len.filter(|_| is_declared);
+async fn ranges_of_encrypted_object_use_plaintext_offsets() {
+    let (cell, chunk_bytes) = start_cell().await;
+    for (len, is_len_declared) in
+        [(2 * chunk_bytes, true), (2 * chunk_bytes, false), (chunk_bytes + BLOCK_BYTES + 1, false), (1_000, true)]
+    {
+        let body = test_data(len);
+        let mut request = put_request("k", test_data(len));
+        request.body.len = request.body.len.filter(|_| is_len_declared);
         assert_eq!(put_object::run(cell.node(0), &cell.caller(1), request).await.expect("stored").len, len as u64);
-        let edges = [0, 1, BLOCK - 1, BLOCK, BLOCK + 16, chunk - 1, chunk, chunk + BLOCK, len - 1];
+
+        let edges = [
+            0,
+            1,
+            BLOCK_BYTES - 1,
+            BLOCK_BYTES,
+            BLOCK_BYTES + 16,
+            chunk_bytes - 1,
+            chunk_bytes,
+            chunk_bytes + BLOCK_BYTES,
+            len - 1,
+        ];
+
         for (first, last) in edges.into_iter().flat_map(|first| [first, first + 17, len].map(|last| (first, last))) {
             let range = Some(RangeSpec::Span { first: first as u64, last: last as u64 });
-            let read =
+            let result =
                 get_object::run(cell.node(1), &cell.caller(1), get_object::Request { range, ..get_request("k") }).await;
-            match read {
-                Ok(read) => {
-                    assert!(collect(read.body).await == body[first..len.min(last + 1)], "{first} to {last} of {len}")
+            match result {
+                Ok(response) => {
+                    assert!(
+                        collect_body(response.body).await == body[first..len.min(last + 1)],
+                        "{first} to {last} of {len}"
+                    )
                 }
                 Err(error) => assert!(first >= len, "{first} to {last} of {len}: {error}"),
             }
@@ -110,96 +139,117 @@ async fn ranges_of_an_encrypted_object_count_plain_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_chunk_of_another_object_is_not_served_although_its_crcs_are_right() {
-    let (cell, _) = started().await;
+async fn swapped_chunk_with_valid_crcs_fails_decryption() {
+    let (cell, _) = start_cell().await;
     let mut chunks = Vec::new();
     for key in ["one", "other"] {
-        cell.put(0, key, bytes(BLOCK)).await.expect("stored");
+        cell.put(0, key, test_data(BLOCK_BYTES)).await.expect("stored");
         chunks.push(chunk_id(object(&cell, key).await.layout.first_blob().expect("a segment"), 0));
     }
+
     for node in &cell.nodes {
-        until("all copies are made", node, || node.cell.chunks.local().page(None, 10).len() == 2).await;
-        node.cell.chunks.local().free(&chunks[..1]);
+        wait_until("all copies are made", node, || node.context.chunks.local().list_page(None, 10).len() == 2).await;
+        node.context.chunks.local().free(&chunks[..1]);
     }
+
     let store = &cell.node(0).chunks;
     let deadline = cell.caller(1).deadline;
-    let other = store.get(chunks[1], 0..BLOCK as u32 + 16, deadline).await.expect("stored");
-    store.put(chunks[0], account(1), other, deadline).await.expect("stored");
-    assert!(matches!(cell.get(0, "one").await, Err(OpError::Internal(why)) if why.contains("cannot be decrypted")));
+    let other_chunk = store.get(chunks[1], 0..BLOCK_BYTES as u32 + 16, deadline).await.expect("stored");
+    store.put(chunks[0], account(1), other_chunk, deadline).await.expect("stored");
+    assert!(
+        matches!(cell.get(0, "one").await, Err(OpError::Internal(reason)) if reason.contains("cannot be decrypted"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_root_key_changes_once_all_nodes_have_the_new_one() {
-    let (cell, _) = started().await;
-    cell.put(0, "k", bytes(100)).await.expect("stored");
-    let old = RootKey::of_bytes(CELL_KEY, None).name;
-    let new = RootKey::of_bytes([0xab; 32], None).name;
+async fn root_key_rotates_once_all_nodes_have_new_key() {
+    let (cell, _) = start_cell().await;
+    cell.put(0, "k", test_data(100)).await.expect("stored");
+    let old_root = RootKey::from_bytes(CELL_KEY, None).name;
+    let new_root = RootKey::from_bytes([0xab; 32], None).name;
     std::fs::write(cell.directory().join("new.key"), "ab".repeat(32)).expect("writable");
+
     let file = |n: usize| cell.directory().join(format!("root-keys-{n}.toml"));
     let job = |n| {
-        KeepRootKeys::new(
+        RootKeyMaintenance::new(
             cell.node(n).keyring.clone(),
             (file(n), CELL_KEY),
             cell.node(n).index.clone(),
             cell.node(n).env.clone(),
         )
     };
+
     let mut jobs: Vec<_> = (0..3).map(job).collect();
-    let mut settle = async || {
+    let mut run_jobs = async || {
         for _ in 0..6 {
             for (node, job) in cell.nodes.iter().zip(&mut jobs) {
-                job.step().await.expect("its keys work");
-                node.hear().await;
+                job.step().await.expect("the node's root keys are valid");
+                node.exchange_reports().await;
             }
         }
+
         let view = cell.node(0).index.read(cell.caller(1).deadline).await.expect("a view");
         (
             view.root_keys().expect("readable").expect("set"),
             view.account_key(account(1)).expect("readable").expect("made"),
         )
     };
-    // The leader has it first.
-    let leader = cell.nodes.iter().position(|node| node.leads()).expect("a leader");
-    for (turn, n) in (leader..leader + 3).enumerate() {
+
+    // The leader receives the new key first.
+    let leader = cell.nodes.iter().position(|node| node.is_leader()).expect("a leader");
+    for (already_updated_nodes, n) in (leader..leader + 3).enumerate() {
         std::fs::write(file(n % 3), "[[key]]\nfile = 'new.key'").expect("writable");
-        let (roots, key) = settle().await;
-        let expected = if turn < 2 { &old } else { &new };
-        assert_eq!((&roots.current, roots.retiring.len(), &key.root), (expected, 0, expected), "{turn}");
+        let (root_keys, key) = run_jobs().await;
+        let expected = if already_updated_nodes < 2 { &old_root } else { &new_root };
+        assert_eq!(
+            (&root_keys.current, root_keys.retiring.len(), &key.root),
+            (expected, 0, expected),
+            "{already_updated_nodes}"
+        );
     }
-    let (roots, key) = settle().await;
-    // A node that starts anew needs the new key, and not the old one.
-    let fresh = Keyring::of_cell_key(CELL_KEY);
-    assert!(fresh.check(Some(&roots)).is_err() && fresh.open(account(1), &key).await.is_err());
-    assert!(Keyring::of_cell_key([0xab; 32]).open(account(1), &key).await.is_ok());
+
+    let (root_keys, key) = run_jobs().await;
+    // A newly started node needs the new key, but not the old one.
+    let new_keyring = Keyring::from_cell_key(CELL_KEY);
+    assert!(new_keyring.check(Some(&root_keys)).is_err() && new_keyring.open(account(1), &key).await.is_err());
+    assert!(Keyring::from_cell_key([0xab; 32]).open(account(1), &key).await.is_ok());
     std::fs::remove_file(file(0)).expect("it was written");
-    let refused = jobs[0].step().await.expect_err("the key is needed").to_string();
-    assert!(refused.contains(&new.0) && cell.node(0).keyring.check(Some(&roots)).is_ok(), "{refused}");
-    assert_eq!(cell.get(2, "k").await.expect("readable"), bytes(100));
+
+    let error = jobs[0].step().await.expect_err("the key is needed").to_string();
+    assert!(error.contains(&new_root.0) && cell.node(0).keyring.check(Some(&root_keys)).is_ok(), "{error}");
+    assert_eq!(cell.get(2, "k").await.expect("readable"), test_data(100));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_from_before_claim_no_encryption_until_the_job_has_rewritten_them() {
-    let (cell, chunk) = started().await;
-    let sizes = [("empty", 0), ("inline", 500), ("large", chunk + BLOCK + 1)];
+async fn old_objects_report_no_encryption_until_rewritten() {
+    let (cell, chunk_bytes) = start_cell().await;
+    let sizes = [("empty", 0), ("inline", 500), ("large", chunk_bytes + BLOCK_BYTES + 1)];
     let mut before = Vec::new();
     for (key, len) in sizes {
-        put_plain(&cell, key, bytes(len)).await;
+        put_unencrypted(&cell, key, test_data(len)).await;
         before.push(object(&cell, key).await);
     }
-    let check = async |expected: Option<Shown>| {
+
+    let check = async |expected: Option<ResponseEncryption>| {
         for (key, len) in sizes {
-            let read = get_object::run(cell.node(1), &cell.caller(1), get_request(key)).await.expect("readable");
-            assert_eq!((&read.head.encryption, collect(read.body).await), (&expected, bytes(len)), "{key}");
+            let response = get_object::run(cell.node(1), &cell.caller(1), get_request(key)).await.expect("readable");
+            assert_eq!(
+                (&response.head.encryption, collect_body(response.body).await),
+                (&expected, test_data(len)),
+                "{key}"
+            );
         }
     };
+
     check(None).await;
-    let mut job = EncryptOldObjects::new(cell.node(0).clone());
+    let mut job = OldObjectEncryption::new(cell.node(0).clone());
     let mut steps = 0;
     while job.advance().await.expect("encrypted").is_some() {
         steps += 1;
-        assert!(steps < 10, "the pass does not end");
+        assert!(steps < 10, "the encryption pass did not finish");
     }
-    check(Some(Shown::Account)).await;
+
+    check(Some(ResponseEncryption::Account)).await;
     for ((key, _), before) in sizes.into_iter().zip(before) {
         let after = object(&cell, key).await;
         assert_eq!(Object { layout: before.layout.clone(), encryption: None, ..after }, before);
@@ -207,12 +257,12 @@ async fn objects_from_before_claim_no_encryption_until_the_job_has_rewritten_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cell_with_an_older_node_takes_writes_and_promises_no_encryption() {
-    let cell = TestCell::start_with_older_node(FORMAT_OF_ENCRYPTION - 1).await;
+async fn cell_with_older_node_accepts_only_unencrypted_writes() {
+    let cell = TestCell::start_with_older_node(ENCRYPTION_MIN_FORMAT - 1).await;
     cell.bucket("bucket").await;
-    assert_eq!(cell.put(0, "k", bytes(100)).await.expect("stored").encryption, None);
-    assert_eq!(cell.get(2, "k").await.expect("readable"), bytes(100));
-    let encryption = RequestedEncryption { method: Some(Method::Account), bucket_key: None };
-    let asks = put_object::Request { encryption, ..put_request("k", bytes(5)) };
-    assert!(matches!(put_object::run(cell.node(0), &cell.caller(1), asks).await, Err(OpError::NotUpgraded(_))));
+    assert_eq!(cell.put(0, "k", test_data(100)).await.expect("stored").encryption, None);
+    assert_eq!(cell.get(2, "k").await.expect("readable"), test_data(100));
+    let encryption = RequestedEncryption { method: Some(EncryptionMethod::Account), bucket_key: None };
+    let request = put_object::Request { encryption, ..put_request("k", test_data(5)) };
+    assert!(matches!(put_object::run(cell.node(0), &cell.caller(1), request).await, Err(OpError::NotUpgraded(_))));
 }

@@ -1,7 +1,7 @@
-//! A cell keeps serving after it lost a node, or while its disks are full.
+//! Tests how a cell responds to requests after losing nodes, or while its disks are full.
 
-use super::harness::{EXTENT_BYTES, TestCell, bytes};
-use bulkhead_cell_admission::{poison::Poison, rates::Limiter};
+use super::harness::{EXTENT_BYTES, TestCell, test_data};
+use bulkhead_cell_admission::{poison::Quarantine, rates::Limiter};
 use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_cell_index::seal::CellKey;
 use bulkhead_cell_limits::DISK_RESERVE_BYTES;
@@ -15,11 +15,12 @@ use http_body_util::Empty;
 use std::{sync::Arc, time::Duration};
 use tower::ServiceExt as _;
 
-/// Retries a call under the same request id, like a router, while it was not executed or its outcome is unknown.
-async fn persist<T, F: Future<Output = Result<T, OpError>>>(call: impl Fn() -> F) -> T {
+/// Retries a call with the same request id, as a router does, as long as the call was not executed or its outcome is
+/// unknown.
+async fn retry_until_executed<T, F: Future<Output = Result<T, OpError>>>(call: impl Fn() -> F) -> T {
     for _ in 0..100 {
         match call().await {
-            Ok(done) => return done,
+            Ok(value) => return value,
             Err(OpError::NotExecuted(_) | OpError::Unknown(_)) => tokio::time::sleep(Duration::from_millis(100)).await,
             Err(other) => panic!("{other}"),
         }
@@ -28,106 +29,120 @@ async fn persist<T, F: Future<Output = Result<T, OpError>>>(call: impl Fn() -> F
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_and_reads_go_on_without_the_leader() {
+async fn writes_and_reads_continue_after_leader_stops() {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
-    let bodies = [bytes(100), bytes(5 << 20)];
+    let bodies = [test_data(100), test_data(5 << 20)];
     for (n, body) in bodies.iter().enumerate() {
         cell.put(n, &format!("before/{n}"), body.clone()).await.expect("stored");
     }
-    let leader = cell.nodes.iter().position(|node| node.leads()).expect("a formed cell has a leader");
+
+    let leader = cell.nodes.iter().position(|node| node.is_leader()).expect("a formed cell has a leader");
     cell.nodes[leader].stop().await;
     for (n, body) in bodies.iter().enumerate() {
         let survivor = leader + 1 + n;
-        let after = format!("after/{n}");
+        let new_key = format!("after/{n}");
         let caller = cell.caller(1);
-        persist(|| cell.put_as(&caller, survivor, &after, body.clone())).await;
-        for key in [format!("before/{n}"), after] {
-            assert!(persist(|| cell.get(survivor, &key)).await == *body, "{key} differs");
+        retry_until_executed(|| cell.put_as(&caller, survivor, &new_key, body.clone())).await;
+        for key in [format!("before/{n}"), new_key] {
+            assert!(retry_until_executed(|| cell.get(survivor, &key)).await == *body, "{key} differs");
         }
     }
 }
 
 /// The S3 API of the first node.
-fn first_door(cell: &TestCell) -> bulkhead_cell_s3::Service {
+fn first_node_service(cell: &TestCell) -> bulkhead_cell_s3::Service {
     let node = NodeId(1);
     let clock = cell.nodes[0].env.clock.clone();
-    let limiter = Limiter::new(Arc::new(|_| Limits::none()), clock.clone());
-    let gates = Protection { limiter, poison: Poison::forgetful(node, clock) };
-    let identity = bulkhead_cell_s3::Identity {
+    let limiter = Limiter::new(Arc::new(|_| Limits::unlimited()), clock.clone());
+    let protection = Protection { limiter, quarantine: Quarantine::without_persistence(node, clock) };
+    let identity = bulkhead_cell_s3::NodeIdentity {
         cell: "c1".parse().expect("a label"),
         node,
         region: "here".into(),
         domains: vec![],
     };
-    let fleet_key = bulkhead_cell_s3::FleetKey::new(&Token::new(&"t".repeat(32)).expect("long enough"));
-    bulkhead_cell_s3::service(cell.node(0).clone(), CellKey::new([7; 32]), fleet_key, gates, &identity)
+
+    let fleet_key = bulkhead_cell_s3::VoucherKey::new(&Token::new(&"t".repeat(32)).expect("long enough"));
+    bulkhead_cell_s3::service(cell.node(0).clone(), CellKey::new([7; 32]), fleet_key, protection, &identity)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_most_nodes_everybody_is_told_so_long_before_the_deadline() {
+async fn requests_fail_fast_without_quorum() {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
-    cell.put(0, "before", bytes(100)).await.expect("stored");
+    cell.put(0, "before", test_data(100)).await.expect("stored");
     for node in &cell.nodes[1..] {
         node.stop().await;
     }
+
     let clock = &cell.nodes[0].env.clock;
-    let begun = clock.now();
-    let (small, large, read) =
-        tokio::join!(cell.put(0, "small", bytes(100)), cell.put(0, "large", bytes(1 << 20)), cell.get(0, "before"));
+    let started_at = clock.now();
+    let (small, large, read) = tokio::join!(
+        cell.put(0, "small", test_data(100)),
+        cell.put(0, "large", test_data(1 << 20)),
+        cell.get(0, "before")
+    );
+
     assert!(matches!(small, Err(OpError::Unknown(_) | OpError::NotExecuted(_))), "{small:?}");
     assert!(matches!(large, Err(OpError::NoQuorum | OpError::NotExecuted(_) | OpError::Unknown(_))), "{large:?}");
     assert!(matches!(read, Err(OpError::NotExecuted(_))), "{read:?}");
-    // A new request is refused at once.
+
+    // A new request is rejected immediately.
     let request = Request::get("/bucket/before").header(header::HOST, "here").body(Empty::<Bytes>::new());
-    let answer = first_door(&cell).oneshot(request.expect("a request")).await.expect("never fails");
-    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
+    let response = first_node_service(&cell).oneshot(request.expect("a request")).await.expect("never fails");
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
     for name in [header::RETRY_AFTER.as_str(), headers::NOT_EXECUTED, headers::NO_QUORUM] {
-        assert!(answer.headers().contains_key(name), "{name}");
+        assert!(response.headers().contains_key(name), "{name}");
     }
-    let took = clock.now() - begun;
-    assert!(took < Duration::from_secs(8), "{took:?}");
+
+    let elapsed = clock.now() - started_at;
+    assert!(elapsed < Duration::from_secs(8), "{elapsed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_rides_in_the_index_is_refused_while_the_disk_is_full_too_and_taken_again_afterwards() {
-    const RESERVE: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
-    let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE)).collect();
-    let cell = TestCell::start_on(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
+async fn inline_writes_are_rejected_only_while_disks_are_full() {
+    const RESERVE_BYTES: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
+    let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE_BYTES)).collect();
+    let cell = TestCell::start_with_disks(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
     cell.bucket("bucket").await;
-    cell.put(0, "before", bytes(100)).await.expect("there is room");
-    let space = async |bytes| {
-        disks.iter().for_each(|disk| disk.set_space(bytes));
+    cell.put(0, "before", test_data(100)).await.expect("the disks have free space");
+
+    let set_space = async |bytes| {
+        disks.iter().for_each(|disk| disk.set_capacity(bytes));
         for n in 0..3 {
-            cell.nodes[n].hear().await;
+            cell.nodes[n].exchange_reports().await;
         }
     };
-    space(RESERVE - 1).await;
+
+    set_space(RESERVE_BYTES - 1).await;
     for (n, len) in [(0, 0), (1, 100), (2, 10_000)] {
-        let refused = cell.put(n, "full", bytes(len)).await.map(|_| ());
-        assert!(matches!(refused, Err(OpError::DiskFull)), "{len} bytes: {refused:?}");
+        let result = cell.put(n, "full", test_data(len)).await.map(|_| ());
+        assert!(matches!(result, Err(OpError::DiskFull)), "{len} bytes: {result:?}");
     }
-    assert_eq!(cell.get(1, "before").await.expect("reads go on"), bytes(100));
-    space(RESERVE).await;
-    cell.put(0, "after", bytes(100)).await.expect("there is room again");
+
+    assert_eq!(cell.get(1, "before").await.expect("reads continue"), test_data(100));
+    set_space(RESERVE_BYTES).await;
+    cell.put(0, "after", test_data(100)).await.expect("the disks have free space again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_disks_refuse_new_messages_and_let_consumers_empty_the_queue() {
-    const RESERVE: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
-    let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE)).collect();
-    let cell = TestCell::start_on(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
+async fn full_disks_reject_new_messages_and_let_consumers_empty_the_queue() {
+    const RESERVE_BYTES: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
+    let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE_BYTES)).collect();
+    let cell = TestCell::start_with_disks(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
     let callers = [1; 3].map(|account| cell.caller(account));
-    let request = async |n: usize| Sqs::new(cell.node(0), &callers[n], "sqs:*").await.expect("the cell has queues");
+    let sqs_for_caller =
+        async |n: usize| Sqs::new(cell.node(0), &callers[n], "sqs:*").await.expect("the cell has queues");
     let message = || vec![Ok((Content { body: "work".into(), ..Content::default() }, None))];
-    request(0).await.create("jobs", &Vec::new(), &Vec::new()).await.expect("a new name");
-    request(1).await.send("jobs", message()).await.expect("there is room");
+    sqs_for_caller(0).await.create("jobs", &Vec::new(), &Vec::new()).await.expect("a new name");
+    sqs_for_caller(1).await.send("jobs", message()).await.expect("the disks have free space");
 
-    disks.iter().for_each(|disk| disk.set_space(RESERVE - 1));
-    cell.nodes[0].hear().await;
-    request(1).await.send("jobs", message()).await.expect("a retry gets the recorded outcome");
-    let sqs = request(2).await;
+    disks.iter().for_each(|disk| disk.set_capacity(RESERVE_BYTES - 1));
+    cell.nodes[0].exchange_reports().await;
+    sqs_for_caller(1).await.send("jobs", message()).await.expect("a retry gets the recorded outcome");
+
+    let sqs = sqs_for_caller(2).await;
     assert!(matches!(sqs.send("jobs", message()).await, Err(OpError::DiskFull)));
     let received = sqs.receive("jobs", 10, Some(0), None, Duration::ZERO).await.expect("receives continue");
     let handles = received.into_iter().map(|message| Ok(message.handle)).collect();
@@ -136,18 +151,18 @@ async fn full_disks_refuse_new_messages_and_let_consumers_empty_the_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_go_on_while_one_disk_is_full_and_end_before_most_are() {
-    const RESERVE: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
-    let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE)).collect();
-    let cell = TestCell::start_on(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
+async fn writes_continue_with_one_full_disk_and_stop_with_two() {
+    const RESERVE_BYTES: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
+    let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE_BYTES)).collect();
+    let cell = TestCell::start_with_disks(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
     cell.bucket("bucket").await;
-    for (full, is_refused) in [(1, false), (2, true), (0, false)] {
+    for (full_disks, is_rejected) in [(1, false), (2, true), (0, false)] {
         for (n, disk) in disks.iter().enumerate() {
-            disk.set_space(if n < full { RESERVE - 1 } else { RESERVE });
+            disk.set_capacity(if n < full_disks { RESERVE_BYTES - 1 } else { RESERVE_BYTES });
         }
-        cell.nodes[2].hear().await;
-        let put = cell.put(2, "k", bytes(100)).await.map(|_| ());
-        assert_eq!(matches!(put, Err(OpError::DiskFull)), is_refused, "with {full} full: {put:?}");
-        assert_eq!(put.is_ok(), !is_refused, "with {full} full: {put:?}");
+        cell.nodes[2].exchange_reports().await;
+        let result = cell.put(2, "k", test_data(100)).await.map(|_| ());
+        assert_eq!(matches!(result, Err(OpError::DiskFull)), is_rejected, "with {full_disks} full: {result:?}");
+        assert_eq!(result.is_ok(), !is_rejected, "with {full_disks} full: {result:?}");
     }
 }

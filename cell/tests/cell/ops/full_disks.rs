@@ -1,8 +1,8 @@
-//! A cell whose disks are as full as a blueprint allows keeps accepting writes.
+//! Tests that a cell keeps accepting writes when its disks are as full as a blueprint allows.
 
 use super::{
-    harness::{TestCell, bytes, delete_request, until},
-    jobs::look_after,
+    harness::{TestCell, delete_request, test_data, wait_until},
+    jobs::start_maintenance_jobs,
 };
 use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_cell_limits::DISK_RESERVE_BYTES;
@@ -11,46 +11,56 @@ use bulkhead_model::blueprint::sizing::FILLED_PERCENT_MAX;
 use std::sync::Arc;
 
 const EXTENT_BYTES: u64 = 1 << 20;
-/// The space beyond the reserve, which is negligible on a real disk.
-const SPACE: u64 = 64 * EXTENT_BYTES;
+/// The disk space beyond the reserve. Only this space is filled to the blueprint's limit, because on a real disk the
+/// reserve is negligible.
+const USABLE_BYTES: u64 = 64 * EXTENT_BYTES;
 const OBJECT_BYTES: usize = 60_000;
-/// Each round replaces one object in this many.
+/// Each round replaces one out of this many objects.
 const STRIDE: usize = 20;
-/// Together more than the free space, although every extent stays over 70% live.
+/// Enough rounds to replace more data than fits in the free space, while every extent stays over 70% live. Compaction
+/// must therefore reclaim space from nearly full extents.
 const ROUNDS: usize = 4;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scattered_deletes_make_room_on_disks_that_are_85_percent_full() {
-    let disk = |node| Arc::new(FaultyDisk::new(node, DISK_RESERVE_BYTES + EXTENT_BYTES + SPACE));
+async fn scattered_deletes_free_space_on_disks_85_percent_full() {
+    let disk = |node| Arc::new(FaultyDisk::new(node, DISK_RESERVE_BYTES + EXTENT_BYTES + USABLE_BYTES));
     let cell = TestCell::start_with_extents(EXTENT_BYTES, |node, _| disk(node)).await;
     cell.bucket("bucket").await;
-    cell.nodes.iter().for_each(|node| drop(look_after(node)));
+    cell.nodes.iter().for_each(|node| drop(start_maintenance_jobs(node)));
+
     let mut keys = Vec::new();
-    let source = bytes(2 * OBJECT_BYTES);
+    let source = test_data(2 * OBJECT_BYTES);
     let body = |key: usize| source.slice(key..key + OBJECT_BYTES);
-    let live = || cell.node(0).chunks.local().disks()[0].live_bytes();
-    while live() < SPACE * FILLED_PERCENT_MAX / 100 {
-        cell.put(0, &keys.len().to_string(), body(keys.len())).await.expect("the disks have room");
+    let live_bytes = || cell.node(0).chunks.local().disks()[0].live_bytes();
+    while live_bytes() < USABLE_BYTES * FILLED_PERCENT_MAX / 100 {
+        cell.put(0, &keys.len().to_string(), body(keys.len())).await.expect("the disks have free space");
         keys.push(keys.len());
     }
+
     for round in 0..ROUNDS {
-        let replaced: Vec<_> = (round * STRIDE / ROUNDS..keys.len()).step_by(STRIDE).collect();
-        for &at in &replaced {
-            let request = delete_request(&keys[at].to_string(), Default::default());
+        let replaced_indexes: Vec<_> = (round * STRIDE / ROUNDS..keys.len()).step_by(STRIDE).collect();
+        for &index in &replaced_indexes {
+            let request = delete_request(&keys[index].to_string(), Default::default());
             delete_object::run(cell.node(0), &cell.caller(1), request).await.expect("deleted");
         }
-        // Chunks are freed only after their epoch is closed.
+
+        // Close the upload epoch, because chunks are freed only after the epoch in which they were written is closed.
         cell.node(0).index.rotate_epoch(cell.caller(1).deadline).await.expect("a leader");
         for node in &cell.nodes {
-            let needed = DISK_RESERVE_BYTES + 3 * EXTENT_BYTES + (replaced.len() * OBJECT_BYTES) as u64;
-            until("compaction makes room", node, || node.cell.chunks.local().figures().free_bytes >= Some(needed))
-                .await;
+            let required_free_bytes =
+                DISK_RESERVE_BYTES + 3 * EXTENT_BYTES + (replaced_indexes.len() * OBJECT_BYTES) as u64;
+            wait_until("compaction makes room", node, || {
+                node.context.chunks.local().stats().free_bytes >= Some(required_free_bytes)
+            })
+            .await;
         }
-        for at in replaced {
-            keys[at] += keys.len();
-            cell.put(0, &keys[at].to_string(), body(keys[at])).await.expect("the deleted space is free again");
+
+        for index in replaced_indexes {
+            keys[index] += keys.len();
+            cell.put(0, &keys[index].to_string(), body(keys[index])).await.expect("the deleted space is free again");
         }
     }
+
     for key in keys {
         assert!(cell.get(key % 3, &key.to_string()).await.expect("readable") == body(key), "object {key}");
     }

@@ -15,7 +15,7 @@ use bulkhead_cell_index::{
     apply::Index,
     command::{Command, Condition, DeleteObject, EtagMatch},
     format::NEWEST,
-    index::{IndexHandle, Origin},
+    index::{IndexHandle, RequestOrigin},
     record::Account,
     testing::account,
 };
@@ -27,13 +27,13 @@ use bulkhead_model::{
     AccountId, Blueprint, ClaimId, Epoch, NodeId, RequestId,
     api::{
         cell::Member,
-        control_plane::{ClaimBucket, Claimed},
+        control_plane::{ClaimBucket, ClaimResponse},
         error::ApiError,
     },
     blueprint::Redundancy,
     erasure::Erasure,
 };
-use bulkhead_replica::{Applied, Family, Machine, Reader, Replica, ReplicaConfig, StoreError};
+use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, Replica, ReplicaConfig, StoreError};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -51,19 +51,19 @@ const TOKEN: &str = "a-token-that-only-these-tests-know";
 pub const CELL_KEY: [u8; 32] = [7; 32];
 /// Small, since extents are preallocated and a test fills few of them.
 pub const EXTENT_BYTES: u64 = 32 << 20;
-/// Only a broken test takes that long.
+/// Only a broken test reaches this timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` holds.
-pub async fn until(what: &str, node: &TestNode, condition: impl Fn() -> bool) {
+pub async fn wait_until(description: &str, node: &TestNode, condition: impl Fn() -> bool) {
     let deadline = node.env.clock.now() + TIMEOUT;
     while !condition() {
-        assert!(node.env.clock.now() < deadline, "{what}");
+        assert!(node.env.clock.now() < deadline, "{description}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// A formed cell with two accounts.
+/// A running cell whose nodes have formed a Raft group. It has two accounts.
 pub struct TestCell {
     pub nodes: Vec<TestNode>,
     env: Env,
@@ -72,19 +72,19 @@ pub struct TestCell {
 
 /// One node, with its own environment, so that it can be stopped alone.
 pub struct TestNode {
-    pub cell: NodeContext,
+    pub context: NodeContext,
     pub env: Env,
     member: Member,
     replica: Replica,
 }
 
-/// An index that says it reads no format above `format`.
-struct Reading {
+/// An index that reports `format` as the newest format that it can read.
+struct FormatLimitedIndex {
     index: Index,
     format: u8,
 }
 
-impl Machine for Reading {
+impl Machine for FormatLimitedIndex {
     fn families(&self) -> &'static [Family] {
         self.index.families()
     }
@@ -93,7 +93,7 @@ impl Machine for Reading {
         self.format
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.index.apply(view, command)
     }
 }
@@ -105,35 +105,35 @@ fn real_disk(_node: u64, directory: &std::path::Path) -> Arc<dyn Disk> {
 impl TestCell {
     /// Starts and forms a cell, and creates the accounts.
     pub async fn start() -> Self {
-        Self::start_of(3).await
+        Self::start_with_nodes(3).await
     }
 
-    /// The same with `nodes` nodes, spread over the AZs in turn.
-    pub async fn start_of(nodes: u64) -> Self {
-        Self::begin(nodes, NEWEST, EXTENT_BYTES, None, real_disk).await
+    /// Like `start`, but with `node_count` nodes, assigned to the AZs round-robin.
+    pub async fn start_with_nodes(node_count: u64) -> Self {
+        Self::start_with_options(node_count, NEWEST, EXTENT_BYTES, None, real_disk).await
     }
 
-    /// A cell of three nodes, whose last reads no format above `format`, as an older build.
+    /// Starts a cell of three nodes. The last node simulates an older build that reads no format above `format`.
     pub async fn start_with_older_node(format: u8) -> Self {
-        Self::begin(3, format, EXTENT_BYTES, None, real_disk).await
+        Self::start_with_options(3, format, EXTENT_BYTES, None, real_disk).await
     }
 
     /// A cell of three nodes. `disk` returns the disk for the chunks of each node.
-    pub async fn start_on(disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
+    pub async fn start_with_disks(disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
         Self::start_with_extents(EXTENT_BYTES, disk).await
     }
 
     pub async fn start_with_extents(extent_bytes: u64, disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
-        Self::begin(3, NEWEST, extent_bytes, None, disk).await
+        Self::start_with_options(3, NEWEST, extent_bytes, None, disk).await
     }
 
     /// A cell with one node for each shard, and small chunks.
     pub async fn start_coded(erasure: Erasure) -> Self {
-        Self::begin(erasure.scheme.total() as u64, NEWEST, 2 << 20, Some(erasure), real_disk).await
+        Self::start_with_options(erasure.scheme.total_shards() as u64, NEWEST, 2 << 20, Some(erasure), real_disk).await
     }
 
-    async fn begin(
-        count: u64,
+    async fn start_with_options(
+        node_count: u64,
         format: u8,
         extent_bytes: u64,
         erasure: Option<Erasure>,
@@ -143,20 +143,23 @@ impl TestCell {
         blueprint.redundancy = erasure.map_or(blueprint.redundancy, Redundancy::Erasure);
         blueprint.sizes.extent_bytes = extent_bytes;
         blueprint.sizes.chunk_bytes = blueprint.sizes.chunk_bytes.min(extent_bytes as u32 / 4);
+
         let env = Env::system();
         let dir = TempDir::new().expect("a temporary directory");
-        let names = control_plane(&env).await;
+        let control_plane_address = start_fake_control_plane(&env).await;
         let mut nodes = Vec::new();
-        for n in 1..=count {
+        for n in 1..=node_count {
             let disk = disk(n, &dir.path().join(n.to_string()).join("chunks"));
-            let format = if n == count { format } else { NEWEST };
-            nodes.push(TestNode::start(n, format, &dir, disk, &blueprint, names).await);
+            let format = if n == node_count { format } else { NEWEST };
+            nodes.push(TestNode::start(n, format, &dir, disk, &blueprint, control_plane_address).await);
         }
+
         let members: Vec<_> = nodes.iter().map(|node| node.member.clone()).collect();
         nodes[0].replica.form(&members).await.expect("fresh nodes form a group");
         for node in &nodes {
-            node.cell.chunks.set_topology(Topology::new(members.clone()));
+            node.context.chunks.set_topology(Topology::new(members.clone()));
         }
+
         let cell = Self { nodes, env, dir };
         cell.wait_ready(format).await;
         for n in 1..=2 {
@@ -170,16 +173,16 @@ impl TestCell {
         self.dir.path()
     }
 
-    /// A caller with a fresh request id.
+    /// Returns the root user of account `n` as a caller, with a new request id.
     pub fn caller(&self, n: u64) -> Caller {
         let request = RequestId(self.env.rng.u128());
         let deadline = self.env.clock.now() + TIMEOUT;
         Caller::internal(account(n), Requester::root(account(n)), request, deadline)
     }
 
-    /// Node `n`, modulo the number of nodes, for the calls.
+    /// Returns the context of node `n`, modulo the number of nodes, for running operations.
     pub fn node(&self, n: usize) -> &NodeContext {
-        &self.nodes[n % self.nodes.len()].cell
+        &self.nodes[n % self.nodes.len()].context
     }
 
     /// Creates a bucket of the first account.
@@ -207,16 +210,16 @@ impl TestCell {
     /// Reads an object through node `n`.
     pub async fn get(&self, n: usize, key: &str) -> Result<Bytes, OpError> {
         let response = get_object::run(self.node(n), &self.caller(1), get_request(key)).await?;
-        let body = collect(response.body).await;
+        let body = collect_body(response.body).await;
         assert_eq!(body.len() as u64, response.len);
         Ok(body)
     }
 
     async fn wait_ready(&self, format: u8) {
         let deadline = self.env.clock.now() + TIMEOUT;
-        while !self.nodes.iter().all(|node| node.replica.status().ready && node.version() == format) {
-            // The nodes learn sooner which formats all of them read.
-            futures::future::join_all(self.nodes.iter().map(TestNode::hear)).await;
+        while !self.nodes.iter().all(|node| node.replica.status().ready && node.format_version() == format) {
+            // Exchanging reports now lets the nodes agree on a data format sooner.
+            futures::future::join_all(self.nodes.iter().map(TestNode::exchange_reports)).await;
             assert!(self.env.clock.now() < deadline, "the cell is not ready");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -227,7 +230,7 @@ impl TestCell {
             Account { display_name: format!("{account}"), email: format!("{account}@example.org"), epoch: Epoch(1) };
         let command = Command::PutAccount { account, record };
         let deadline = self.env.clock.now() + TIMEOUT;
-        let outcome = self.node(0).index.execute(Origin::default(), command, deadline).await;
+        let outcome = self.node(0).index.execute(RequestOrigin::default(), command, deadline).await;
         outcome.expect("executed").expect("a new account");
     }
 }
@@ -239,7 +242,7 @@ impl TestNode {
         dir: &TempDir,
         disk: Arc<dyn Disk>,
         blueprint: &Blueprint,
-        names: SocketAddr,
+        control_plane_address: SocketAddr,
     ) -> Self {
         let env = Env::system();
         let sizes = &blueprint.sizes;
@@ -247,54 +250,58 @@ impl TestNode {
         let az = blueprint.topology.azs[(n as usize - 1) % 3].clone();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let peer = listener.local_addr().expect("bound");
-        let data = dir.path().join(n.to_string());
+        let data_dir = dir.path().join(n.to_string());
         let token = Token::new(TOKEN).expect("long enough");
+
         let config = ReplicaConfig {
-            dir: data.join("index"),
+            dir: data_dir.join("index"),
             node,
             az: az.clone(),
-            peer,
+            peer_address: peer,
             cache_bytes: sizes.index_cache_bytes,
             resources: Default::default(),
             checkpoint_log_bytes: sizes.checkpoint_log_bytes,
             peer_token: Some(token.clone()),
-            wire: Default::default(),
+            transport_security: Default::default(),
         };
+
         let index = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
-        let machine = Arc::new(Reading { index, format });
+        let machine = Arc::new(FormatLimitedIndex { index, format });
         let replica = Replica::open(config, machine, env.clone()).await.expect("a fresh replica");
-        let config = bulkhead_cell::node::chunk_store(node, sizes);
-        let remote = peer::PeerClient::new(Client::new(Some(&token), None), env.clock.clone());
-        let chunks = ChunkStore::open(config, disk, Arc::new(remote), env.clone()).await.expect("fresh");
-        replica.report(Arc::new(chunks.clone()));
+        let config = bulkhead_cell::node::chunk_store_config(node, sizes);
+        let peer_client = peer::PeerClient::new(Client::new(Some(&token), None), env.clock.clone());
+        let chunks = ChunkStore::open(config, disk, Arc::new(peer_client), env.clone()).await.expect("fresh");
+        replica.add_report_part(Arc::new(chunks.clone()));
+
         let index = IndexHandle::new(replica.clone(), env.clone(), node);
-        let endpoints = Endpoints::new(Client::new(Some(&token), None), &[names]);
-        let names = names::Names::new(endpoints, env.clock.clone());
+        let endpoints = Endpoints::new(Client::new(Some(&token), None), &[control_plane_address]);
+        let name_client = names::NameClient::new(endpoints, env.clock.clone());
         let chunk_routes = peer::routes(chunks.clone(), env.clock.clone(), Arc::new([token]));
         serve(&env, listener, replica.peer_api().merge(chunk_routes));
-        let keyring = Keyring::of_cell_key(CELL_KEY);
-        replica.report(Arc::new(keyring.clone()));
-        let cell = NodeContext::new(index, chunks, names, keyring, env.clone(), sizes);
-        Self { cell, env, member: Member { node, az, peer }, replica }
+
+        let keyring = Keyring::from_cell_key(CELL_KEY);
+        replica.add_report_part(Arc::new(keyring.clone()));
+        let context = NodeContext::new(index, chunks, name_client, keyring, env.clone(), sizes);
+        Self { context, env, member: Member { node, az, peer }, replica }
     }
 
     /// Tells the node to place chunks on `nodes`.
-    pub fn knows(&self, nodes: &[TestNode]) {
-        self.cell.chunks.set_topology(Topology::new(nodes.iter().map(|node| node.member.clone()).collect()));
+    pub fn set_topology(&self, nodes: &[TestNode]) {
+        self.context.chunks.set_topology(Topology::new(nodes.iter().map(|node| node.member.clone()).collect()));
     }
 
     /// The newest format that all nodes of the group read.
-    pub fn version(&self) -> u8 {
+    pub fn format_version(&self) -> u8 {
         self.replica.version()
     }
 
-    /// Hears from the other nodes, as it does once a second.
-    pub async fn hear(&self) {
+    /// Exchanges status reports with the other nodes now. A running node does this once a second.
+    pub async fn exchange_reports(&self) {
         self.replica.report_now().await;
     }
 
-    /// Whether this node leads.
-    pub fn leads(&self) -> bool {
+    /// Returns whether this node is the leader.
+    pub fn is_leader(&self) -> bool {
         self.replica.is_leader()
     }
 
@@ -306,12 +313,13 @@ impl TestNode {
 }
 
 /// A fake control plane. A name belongs to the account that claims it first, until that claim is released.
-async fn control_plane(env: &Env) -> SocketAddr {
-    let names = Arc::new(Mutex::new(Claims::default()));
+async fn start_fake_control_plane(env: &Env) -> SocketAddr {
+    let claims = Arc::new(Mutex::new(Claims::default()));
     let api = Router::new()
         .route("/v1/buckets", post(claim_name))
         .route("/v1/buckets/{bucket}", delete(release_name))
-        .with_state(names);
+        .with_state(claims);
+
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     serve(env, listener, api);
@@ -320,38 +328,38 @@ async fn control_plane(env: &Env) -> SocketAddr {
 
 #[derive(Default)]
 struct Claims {
-    last: u64,
-    taken: HashMap<String, (AccountId, ClaimId)>,
+    last_id: u64,
+    owners: HashMap<String, (AccountId, ClaimId)>,
 }
 
-type Names = Arc<Mutex<Claims>>;
+type SharedClaims = Arc<Mutex<Claims>>;
 
 async fn claim_name(
-    State(names): State<Names>,
+    State(claims): State<SharedClaims>,
     Json(claim): Json<ClaimBucket>,
-) -> Result<Json<Claimed>, (StatusCode, Json<ApiError>)> {
-    let mut names = names.lock();
-    names.last += 1;
-    let next = ClaimId(names.last);
-    let (owner, id) = *names.taken.entry(claim.bucket).or_insert((claim.account, next));
+) -> Result<Json<ClaimResponse>, (StatusCode, Json<ApiError>)> {
+    let mut claims = claims.lock();
+    claims.last_id += 1;
+    let new_claim_id = ClaimId(claims.last_id);
+    let (owner, id) = *claims.owners.entry(claim.bucket).or_insert((claim.account, new_claim_id));
     if owner == claim.account {
-        Ok(Json(Claimed { claim: id }))
+        Ok(Json(ClaimResponse { claim: id }))
     } else {
         Err((StatusCode::CONFLICT, Json(ApiError::new("conflict", "taken"))))
     }
 }
 
 #[derive(serde::Deserialize)]
-struct Release {
+struct ReleaseQuery {
     claim: ClaimId,
 }
 
 async fn release_name(
-    State(names): State<Names>,
+    State(claims): State<SharedClaims>,
     Path(bucket): Path<String>,
-    Query(release): Query<Release>,
+    Query(release): Query<ReleaseQuery>,
 ) -> StatusCode {
-    names.lock().taken.retain(|name, (_, claim)| *name != bucket || *claim != release.claim);
+    claims.lock().owners.retain(|name, (_, claim)| *name != bucket || *claim != release.claim);
     StatusCode::NO_CONTENT
 }
 
@@ -359,18 +367,18 @@ fn serve(env: &Env, listener: TcpListener, api: Router) {
     let stopping = env.tasks.stopping();
     env.tasks.spawn("test server", async move {
         tokio::select! {
-            served = axum::serve(listener, api) => served.expect("the listener works"),
+            result = axum::serve(listener, api) => result.expect("the listener works"),
             () = stopping.cancelled() => {}
         }
     });
 }
 
-/// Bytes that differ from chunk to chunk.
-pub fn bytes(len: usize) -> Bytes {
-    (0..len).map(|at| (at / 7 + at % 251) as u8).collect()
+/// Returns `len` bytes of test data that differ from chunk to chunk.
+pub fn test_data(len: usize) -> Bytes {
+    (0..len).map(|offset| (offset / 7 + offset % 251) as u8).collect()
 }
 
-pub async fn collect(body: bulkhead_cell_ops::download_body::ReadStream) -> Bytes {
+pub async fn collect_body(body: bulkhead_cell_ops::download_body::ReadStream) -> Bytes {
     body.try_collect::<Vec<Bytes>>().await.expect("readable to the end").concat().into()
 }
 
@@ -387,10 +395,10 @@ pub fn get_request(key: &str) -> get_object::Request {
 /// A DELETE of the current object in the bucket `bucket`.
 pub fn delete_request(key: &str, condition: Condition) -> delete_object::Request {
     let object = DeleteObject { key: key.into(), version: None, condition, modified: None, len: None };
-    delete_object::Request { bucket: "bucket".into(), object, bypass: false }
+    delete_object::Request { bucket: "bucket".into(), object, bypass_governance: false }
 }
 
-/// The condition that there is no object of this key.
+/// Returns a precondition that requires the key not to exist.
 pub fn if_absent() -> Condition {
     Condition { if_match: None, if_none_match: Some(EtagMatch::Any) }
 }

@@ -1,208 +1,240 @@
-//! The background jobs for chunks: lost copies are restored, and garbage is freed.
+//! Tests the background jobs for chunks: lost copies are repaired, and garbage is freed.
 
-use super::harness::{TestCell, TestNode, bytes, delete_request, until};
+use super::harness::{TestCell, TestNode, delete_request, test_data, wait_until};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::testing::account;
 use bulkhead_cell_jobs::{
-    Context, Job as _, census::Census, compact::Compaction, figures::Figures, pace::Tenants, repair::Repair,
+    Context, Job as _, census::Census, compact::Compaction, pace::TenantLoad, repair::Repair, stats::JobStats,
 };
 use bulkhead_cell_ops::{Caller, delete_object};
-use bulkhead_service::settings::Live;
+use bulkhead_service::settings::LiveSettings;
 use std::{sync::Arc, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Two and a half chunks, whatever the chunk size of the blueprint.
-fn len(cell: &TestCell) -> usize {
-    cell.nodes[0].cell.cut.chunk_bytes as usize * 5 / 2
+/// Returns an object size of two and a half chunks.
+fn object_len(cell: &TestCell) -> usize {
+    cell.nodes[0].context.chunking.chunk_bytes as usize * 5 / 2
 }
 
-/// The context for the jobs of a node, without a grace period for released bytes.
+/// Returns the context for a node's jobs, with no grace period, so that unreferenced chunks are freed at once.
 pub fn context(node: &TestNode) -> Context {
-    let figures = Arc::<Figures>::default();
-    let cell = &node.cell;
+    let stats = Arc::<JobStats>::default();
+    let cell = &node.context;
     let env = node.env.clone();
     let index = cell.index.clone();
     let chunks = cell.chunks.clone();
-    let tenants = Tenants::new(cell.admission.clone(), chunks.clone(), env.clock.clone());
-    let settings = Live::default();
+    let tenant_load = TenantLoad::new(cell.admission.clone(), chunks.clone(), env.clock.clone());
+    let settings = LiveSettings::default();
     let grace = Duration::ZERO;
-    Context { index, chunks, figures, tenants, settings, env, grace }
+    Context { index, chunks, stats, tenant_load, settings, env, grace }
 }
 
-/// Starts census, repair and compaction on a node.
-pub fn look_after(node: &TestNode) -> Arc<Figures> {
+/// Starts the census (which compares a node's chunks with the index), repair and compaction jobs on a node.
+pub fn start_maintenance_jobs(node: &TestNode) -> Arc<JobStats> {
     let cx = context(node);
-    let runner = bulkhead_cell_jobs::runner(node.cell.admission.clone(), node.env.clone());
-    let figures = Arc::clone(&cx.figures);
+    let runner = bulkhead_cell_jobs::create_runner(node.context.admission.clone(), node.env.clone());
+    let stats = Arc::clone(&cx.stats);
     runner.start(Census::new(cx.clone(), Duration::from_millis(100)));
     runner.start(Compaction::new(cx.clone()));
     runner.start(Repair::new(cx, None));
-    figures
+    stats
 }
 
-fn held(node: &TestNode) -> Vec<ChunkId> {
-    node.cell.chunks.local().page(None, 1_000)
+fn stored_chunks(node: &TestNode) -> Vec<ChunkId> {
+    node.context.chunks.local().list_page(None, 1_000)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_that_were_lost_are_found_and_made_anew() {
+async fn lost_copies_are_detected_and_repaired() {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
     for n in 0..3 {
-        cell.put(n, &format!("object/{n}"), bytes(len(&cell) + n)).await.expect("stored");
+        cell.put(n, &format!("object/{n}"), test_data(object_len(&cell) + n)).await.expect("stored");
     }
     for node in &cell.nodes {
-        until("all copies are made", node, || held(node).len() == 9).await;
+        wait_until("all copies are made", node, || stored_chunks(node).len() == 9).await;
     }
-    // Node 1 loses all its chunks, and node 2 one of them, which has a single copy left.
-    let all = held(&cell.nodes[0]);
-    cell.nodes[0].cell.chunks.local().free(&all);
-    cell.nodes[1].cell.chunks.local().free(&all[..1]);
 
-    // The other nodes start later, because they may still have queued some of these copies for repair.
-    let figures = look_after(&cell.nodes[0]);
-    until("the first node has repaired itself", &cell.nodes[0], || {
-        held(&cell.nodes[0]) == all && figures.snapshot().repair.copies >= 9
+    // Node 1 loses all its chunks. Node 2 loses one chunk, which then has only one copy.
+    let all_chunks = stored_chunks(&cell.nodes[0]);
+    cell.nodes[0].context.chunks.local().free(&all_chunks);
+    cell.nodes[1].context.chunks.local().free(&all_chunks[..1]);
+
+    // Start the other nodes' jobs later, because those nodes may still have some of these copies queued for repair, and
+    // node 1 must be shown to repair itself.
+    let stats = start_maintenance_jobs(&cell.nodes[0]);
+    wait_until("the first node has repaired itself", &cell.nodes[0], || {
+        stored_chunks(&cell.nodes[0]) == all_chunks && stats.snapshot().repair.copies >= 9
     })
     .await;
+
     for node in &cell.nodes[1..] {
-        look_after(node);
+        start_maintenance_jobs(node);
     }
 
     for node in &cell.nodes {
-        until("the copies are back", node, || held(node) == all && node.cell.chunks.repairs().is_empty()).await;
+        wait_until("the copies are back", node, || {
+            stored_chunks(node) == all_chunks && node.context.chunks.repair_queue().is_empty()
+        })
+        .await;
     }
-    assert_eq!(figures.snapshot().freed.bytes, 0);
-    for chunk in all {
+
+    assert_eq!(stats.snapshot().freed.bytes, 0);
+    for chunk in all_chunks {
         let deadline = cell.nodes[0].env.clock.now() + TIMEOUT;
-        let health = cell.nodes[0].cell.chunks.local().verify(chunk, deadline).await;
-        assert!(matches!(health, Ok(bulkhead_cell_chunks::Health::Whole { .. })), "{chunk}: {health:?}");
+        let health = cell.nodes[0].context.chunks.local().verify(chunk, deadline).await;
+        assert!(matches!(health, Ok(bulkhead_cell_chunks::CopyHealth::Intact { .. })), "{chunk}: {health:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_census_that_waits_for_repair_counts_the_missing_bytes_and_queues_last_copies() {
+async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
-    cell.put(0, "object", bytes(len(&cell) * 2)).await.expect("stored");
+    cell.put(0, "object", test_data(object_len(&cell) * 2)).await.expect("stored");
     for node in &cell.nodes {
-        until("all copies are made", node, || held(node).len() == 5).await;
+        wait_until("all copies are made", node, || stored_chunks(node).len() == 5).await;
     }
+
     let cx = context(&cell.nodes[0]);
-    let all = held(&cell.nodes[0]);
-    cx.chunks.local().free(&all);
-    cell.nodes[1].cell.chunks.local().free(&all[3..4]);
+    let all_chunks = stored_chunks(&cell.nodes[0]);
+    cx.chunks.local().free(&all_chunks);
+    cell.nodes[1].context.chunks.local().free(&all_chunks[3..4]);
+
     let mut census = Census::new(cx.clone(), TIMEOUT).with_queue_max(0);
     for _ in 0..3 {
         census.step().await.expect("the index is readable");
     }
-    assert_eq!(cx.chunks.repairs().list().iter().map(|copy| copy.chunk).collect::<Vec<_>>(), [all[3]]);
+
+    assert_eq!(cx.chunks.repair_queue().list().iter().map(|copy| copy.chunk).collect::<Vec<_>>(), [all_chunks[3]]);
     Repair::new(cx.clone(), None).step().await.expect("repaired");
-    let bytes_left = cx.figures.repair_outlook(&cx.chunks, cx.env.clock.now()).bytes_left.expect("counted");
-    assert_eq!(bytes_left / u64::from(cell.nodes[0].cell.cut.chunk_bytes), 4);
-    assert_eq!(cx.figures.missing_copies(&cx.chunks), None, "an empty queue does not make the node complete");
+    let remaining_bytes = cx.stats.repair_estimate(&cx.chunks, cx.env.clock.now()).bytes_left.expect("counted");
+    assert_eq!(remaining_bytes / u64::from(cell.nodes[0].context.chunking.chunk_bytes), 4);
+    assert_eq!(cx.stats.missing_copies(&cx.chunks), None, "the number of missing copies must be unknown, not zero");
 
     census.with_queue_max(1).step().await.expect("the index is readable");
-    assert_eq!(cx.figures.missing_copies(&cx.chunks), Some(4));
+    assert_eq!(cx.stats.missing_copies(&cx.chunks), Some(4));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_deleted_or_never_named_is_freed_and_nothing_else() {
+async fn only_deleted_and_uncommitted_chunks_are_freed() {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
     let deadline = cell.nodes[0].env.clock.now() + TIMEOUT;
     for key in ["kept", "deleted"] {
-        cell.put(0, key, bytes(len(&cell))).await.expect("stored");
+        cell.put(0, key, test_data(object_len(&cell))).await.expect("stored");
     }
-    // One upload that is abandoned, and one that goes on.
-    let index = &cell.nodes[0].cell.index;
-    let [broken, slow] = [index.lease_blob(deadline).await, index.lease_blob(deadline).await].map(|l| l.expect("open"));
-    for lease in [&broken, &slow] {
+
+    // Start two uploads: one is abandoned, and the other stays in progress.
+    let index = &cell.nodes[0].context.index;
+    let [abandoned_lease, slow_lease] =
+        [index.lease_blob(deadline).await, index.lease_blob(deadline).await].map(|lease| lease.expect("open"));
+    for lease in [&abandoned_lease, &slow_lease] {
         let chunk = ChunkId { blob: lease.blob().into(), index: 0 };
-        cell.nodes[0].cell.chunks.put(chunk, account(1), bytes(1_000), deadline).await.expect("stored");
+        cell.nodes[0].context.chunks.put(chunk, account(1), test_data(1_000), deadline).await.expect("stored");
     }
-    drop(broken);
+
+    drop(abandoned_lease);
     let caller: Caller = cell.caller(1);
     let request = delete_request("deleted", Default::default());
     delete_object::run(cell.node(1), &caller, request).await.expect("deleted");
     for node in &cell.nodes {
-        until("all copies are made", node, || held(node).len() == 8).await;
-        look_after(node);
+        wait_until("all copies are made", node, || stored_chunks(node).len() == 8).await;
+        start_maintenance_jobs(node);
     }
+
     // All chunks belong to one epoch, which the slow upload keeps open.
     for _ in 0..2 {
         index.rotate_epoch(deadline).await.expect("a leader");
     }
+
     let view = index.read(deadline).await.expect("a leader");
-    assert!(view.epoch_is_open(slow.blob().epoch).expect("readable"));
-    assert!(cell.nodes.iter().all(|node| held(node).len() == 8));
-    drop(slow);
+    assert!(view.is_epoch_open(slow_lease.blob().epoch).expect("readable"));
+    assert!(cell.nodes.iter().all(|node| stored_chunks(node).len() == 8));
+    drop(slow_lease);
     index.rotate_epoch(deadline).await.expect("a leader");
     for node in &cell.nodes {
-        until("garbage is freed", node, || held(node).len() == 3).await;
+        wait_until("garbage is freed", node, || stored_chunks(node).len() == 3).await;
     }
-    assert_eq!(cell.get(2, "kept").await.expect("readable"), bytes(len(&cell)));
+    assert_eq!(cell.get(2, "kept").await.expect("readable"), test_data(object_len(&cell)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_only_copy_is_found_where_the_chunk_was_before_the_nodes_changed() {
-    let cell = TestCell::start_of(4).await;
-    cell.nodes.iter().for_each(|node| node.knows(&cell.nodes[..3]));
+async fn repair_finds_last_copy_at_its_location_before_topology_change() {
+    let cell = TestCell::start_with_nodes(4).await;
+    cell.nodes.iter().for_each(|node| node.set_topology(&cell.nodes[..3]));
     cell.bucket("bucket").await;
     for n in 0..4 {
-        cell.put(n, &format!("object/{n}"), bytes(len(&cell))).await.expect("stored");
+        cell.put(n, &format!("object/{n}"), test_data(object_len(&cell))).await.expect("stored");
     }
     for node in &cell.nodes[..3] {
-        until("all copies are made", node, || held(node).len() == 12).await;
+        wait_until("all copies are made", node, || stored_chunks(node).len() == 12).await;
     }
-    cell.nodes.iter().for_each(|node| node.knows(&cell.nodes));
-    let [first, second, third, fourth] = &cell.nodes[..] else { panic!("four") };
-    let moved: Vec<_> = held(first).into_iter().filter(|chunk| !first.cell.chunks.is_placed_here(*chunk)).collect();
-    assert!(!moved.is_empty());
-    for node in [second, third] {
-        node.cell.chunks.local().free(&moved);
+
+    cell.nodes.iter().for_each(|node| node.set_topology(&cell.nodes));
+    let [node_1, node_2, node_3, node_4] = &cell.nodes[..] else { panic!("the cell has four nodes") };
+    let moved_chunks: Vec<_> =
+        stored_chunks(node_1).into_iter().filter(|chunk| !node_1.context.chunks.is_placed_here(*chunk)).collect();
+    assert!(!moved_chunks.is_empty());
+    for node in [node_2, node_3] {
+        node.context.chunks.local().free(&moved_chunks);
     }
-    cell.nodes.iter().for_each(|node| drop(look_after(node)));
-    for node in [second, third, fourth] {
-        until("the node has the chunks again", node, || moved.iter().all(|chunk| held(node).contains(chunk))).await;
+
+    cell.nodes.iter().for_each(|node| drop(start_maintenance_jobs(node)));
+    for node in [node_2, node_3, node_4] {
+        wait_until("the node has the chunks again", node, || {
+            moved_chunks.iter().all(|chunk| stored_chunks(node).contains(chunk))
+        })
+        .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_that_are_to_be_on_another_node_of_the_az_go_once_they_are_there() {
-    let cell = TestCell::start_of(4).await;
-    let [first, second, third, fourth] = &cell.nodes[..] else { panic!("four") };
-    // Chunk ids are random, and an extent is compacted only if 30% of it go. With 12 objects, one run in a hundred has no such extent.
-    let objects = 48;
+async fn relocated_copies_are_freed_once_new_node_has_them() {
+    let cell = TestCell::start_with_nodes(4).await;
+    let [node_1, node_2, node_3, node_4] = &cell.nodes[..] else { panic!("the cell has four nodes") };
+    // Use many objects, because chunk ids are random and an extent is compacted only if 30% of it is freed. With 12
+    // objects, one run in a hundred would have no such extent.
+    let object_count = 48;
     for node in &cell.nodes {
-        node.knows(&cell.nodes[..3]);
+        node.set_topology(&cell.nodes[..3]);
     }
+
     cell.bucket("bucket").await;
-    for n in 0..objects {
-        cell.put(n, &format!("object/{n}"), bytes(len(&cell))).await.expect("stored");
+    for n in 0..object_count {
+        cell.put(n, &format!("object/{n}"), test_data(object_len(&cell))).await.expect("stored");
     }
-    let chunks = objects * 3;
-    for node in [first, second, third] {
-        until("all copies are made", node, || held(node).len() == chunks).await;
+
+    let chunk_count = object_count * 3;
+    for node in [node_1, node_2, node_3] {
+        wait_until("all copies are made", node, || stored_chunks(node).len() == chunk_count).await;
     }
-    let all = held(first);
+    let all_chunks = stored_chunks(node_1);
 
     // Node 4 is in the AZ of node 1, so about half of the chunks of node 1 now belong on node 4.
     for node in &cell.nodes {
-        node.knows(&cell.nodes);
+        node.set_topology(&cell.nodes);
     }
-    let (stay, go): (Vec<_>, Vec<_>) = all.iter().copied().partition(|chunk| first.cell.chunks.is_placed_here(*chunk));
-    assert!(stay.len() > chunks / 5 && go.len() > chunks / 5, "{} stay, {} go", stay.len(), go.len());
-    let figures: Vec<_> = cell.nodes.iter().map(look_after).collect();
-    until("the copies are on node 4", fourth, || held(fourth) == go).await;
-    until("the copies are gone from node 1", first, || held(first) == stay).await;
-    until("their space is freed", first, || figures[0].snapshot().removed.extents > 0).await;
-    assert_eq!(figures[0].snapshot().removed.rescued, 0);
-    for node in [second, third] {
-        assert_eq!(held(node), all);
+
+    let (staying_chunks, moving_chunks): (Vec<_>, Vec<_>) =
+        all_chunks.iter().copied().partition(|chunk| node_1.context.chunks.is_placed_here(*chunk));
+    assert!(
+        staying_chunks.len() > chunk_count / 5 && moving_chunks.len() > chunk_count / 5,
+        "{} stay, {} go",
+        staying_chunks.len(),
+        moving_chunks.len()
+    );
+
+    let stats: Vec<_> = cell.nodes.iter().map(start_maintenance_jobs).collect();
+    wait_until("the copies are on node 4", node_4, || stored_chunks(node_4) == moving_chunks).await;
+    wait_until("the copies are gone from node 1", node_1, || stored_chunks(node_1) == staying_chunks).await;
+    wait_until("their space is freed", node_1, || stats[0].snapshot().removal_stats.extents > 0).await;
+    assert_eq!(stats[0].snapshot().removal_stats.rescued_records, 0);
+    for node in [node_2, node_3] {
+        assert_eq!(stored_chunks(node), all_chunks);
     }
-    for n in 0..objects {
-        assert_eq!(cell.get(n, &format!("object/{n}")).await.expect("readable"), bytes(len(&cell)));
+    for n in 0..object_count {
+        assert_eq!(cell.get(n, &format!("object/{n}")).await.expect("readable"), test_data(object_len(&cell)));
     }
 }

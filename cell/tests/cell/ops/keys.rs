@@ -1,40 +1,46 @@
-//! The last use of an access key is recorded for all nodes, and goes with the key.
+//! Tests that the last use of an access key is visible to all nodes, and is deleted with the key.
 
-use super::harness::{TestCell, until};
+use super::harness::{TestCell, wait_until};
 use bulkhead_cell_index::{
-    command::Command, format::NEWEST, identity::KeyUse, index::Origin, seal::CellKey, testing::account,
+    command::Command, format::NEWEST, identity::KeyUse, index::RequestOrigin, seal::CellKey, testing::account,
 };
-use bulkhead_cell_limits::KEY_USE_EVERY;
+use bulkhead_cell_limits::KEY_USE_RESOLUTION;
 use bulkhead_model::{AccessKeyId, Timestamp};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_use_of_a_key_is_recorded_once_an_hour_until_the_key_is_deleted() {
+async fn last_key_use_is_recorded_hourly_until_key_is_deleted() {
     let cell = TestCell::start().await;
     let node = cell.node(0);
     let env = &cell.nodes[0].env;
-    // Until all nodes have said that they read the format, the group takes no such command.
-    until("the group's format is raised", &cell.nodes[0], || node.index.replica().version() >= NEWEST).await;
+
+    // The Raft group accepts this command only after all nodes have reported that they can read its format.
+    wait_until("the group's format is raised", &cell.nodes[0], || node.index.replica().version() >= NEWEST).await;
     let execute = async |command| {
         let deadline = env.clock.now() + Duration::from_secs(60);
-        node.index.execute(Origin::default(), command, deadline).await.expect("a majority").expect("valid");
+        node.index.execute(RequestOrigin::default(), command, deadline).await.expect("a majority").expect("valid");
     };
-    let recorded = async |key: &AccessKeyId| {
+
+    let last_use_time = async |key: &AccessKeyId| {
         let view = cell.node(1).index.read(env.clock.now() + Duration::from_secs(60)).await.expect("a majority");
-        view.key_use(key).expect("readable").map(|last| last.time)
+        view.key_use(key).expect("readable").map(|last_use| last_use.time)
     };
-    let [own, unknown] = ["AKIAIOSFODNN7EXAMPLE", "AKIAOTHEROTHEROTHER0"].map(|key| key.parse().expect("a key id"));
-    let credential = CellKey::new([7; 32]).seal(&env.rng, account(1), &own, "secret");
-    execute(Command::PutCredential { key: own.clone(), credential }).await;
-    let hour = |hours: u32| Timestamp(1_000_000).plus(KEY_USE_EVERY * hours);
-    let soon = Timestamp(hour(0).0 + 1);
-    for (used, expected) in [(hour(0), hour(0)), (soon, hour(0)), (hour(1), hour(1))] {
-        for key in [&own, &unknown] {
-            node.key_uses.note(key, KeyUse { time: used, region: "here".into(), service: "s3".into() });
+
+    let [known_key, unknown_key] =
+        ["AKIAIOSFODNN7EXAMPLE", "AKIAOTHEROTHEROTHER0"].map(|key| key.parse().expect("a key id"));
+    let credential = CellKey::new([7; 32]).seal(&env.rng, account(1), &known_key, "secret");
+    execute(Command::PutCredential { key: known_key.clone(), credential }).await;
+
+    let hour = |hours: u32| Timestamp(1_000_000).plus(KEY_USE_RESOLUTION * hours);
+    let within_first_hour = Timestamp(hour(0).0 + 1);
+    for (used_at, expected) in [(hour(0), hour(0)), (within_first_hour, hour(0)), (hour(1), hour(1))] {
+        for key in [&known_key, &unknown_key] {
+            node.key_uses.record_use(key, KeyUse { time: used_at, region: "here".into(), service: "s3".into() });
         }
-        node.key_uses.record(&node.index, env).await;
-        assert_eq!((recorded(&own).await, recorded(&unknown).await), (Some(expected), None));
+        node.key_uses.flush(&node.index, env).await;
+        assert_eq!((last_use_time(&known_key).await, last_use_time(&unknown_key).await), (Some(expected), None));
     }
-    execute(Command::DeleteCredential { key: own.clone(), account: account(1) }).await;
-    assert_eq!(recorded(&own).await, None);
+
+    execute(Command::DeleteCredential { key: known_key.clone(), account: account(1) }).await;
+    assert_eq!(last_use_time(&known_key).await, None);
 }

@@ -1,17 +1,18 @@
-//! Listings, read page by page.
+//! Tests paginated object listings.
 
-use super::harness::{TestCell, bytes};
+use super::harness::{TestCell, test_data};
 use bulkhead_cell_ops::list_objects::{self, Request};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_put_together_are_the_whole_listing() {
+async fn concatenated_pages_equal_full_listing() {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
     let keys = ["a", "b/1", "b/2", "b/c/3", "b0", "c/", "c/1", "d", "é"];
     for (n, key) in keys.iter().enumerate() {
-        cell.put(n, key, bytes(n)).await.expect("stored");
+        cell.put(n, key, test_data(n)).await.expect("stored");
     }
-    let all = |prefix: &str, delimiter: Option<&str>, max| {
+
+    let list_all = |prefix: &str, delimiter: Option<&str>, max| {
         let mut request = Request {
             bucket: "bucket".into(),
             prefix: prefix.into(),
@@ -19,29 +20,32 @@ async fn pages_put_together_are_the_whole_listing() {
             after: None,
             max,
         };
+
         let cell = &cell;
         async move {
-            let mut found = vec![];
+            let mut entries = vec![];
             for page in 0.. {
-                let listed =
+                let listing =
                     list_objects::run(cell.node(page), &cell.caller(1), request.clone()).await.expect("listed");
-                assert!(listed.objects.len() + listed.prefixes.len() <= max);
-                found.extend(listed.objects.into_iter().map(|object| object.key));
-                found.extend(listed.prefixes);
-                match listed.next {
+                assert!(listing.objects.len() + listing.prefixes.len() <= max);
+                entries.extend(listing.objects.into_iter().map(|object| object.key));
+                entries.extend(listing.prefixes);
+                match listing.next {
                     Some(next) => request.after = Some(next),
                     None => break,
                 }
             }
-            found.sort();
-            found
+
+            entries.sort();
+            entries
         }
     };
+
     for max in [1, 2, 3, 100] {
-        assert_eq!(all("", None, max).await, keys);
-        assert_eq!(all("", Some("/"), max).await, ["a", "b/", "b0", "c/", "d", "é"]);
-        assert_eq!(all("b/", Some("/"), max).await, ["b/1", "b/2", "b/c/"]);
-        assert_eq!(all("b", None, max).await, ["b/1", "b/2", "b/c/3", "b0"]);
-        assert_eq!(all("x", Some("/"), max).await, [""; 0]);
+        assert_eq!(list_all("", None, max).await, keys);
+        assert_eq!(list_all("", Some("/"), max).await, ["a", "b/", "b0", "c/", "d", "é"]);
+        assert_eq!(list_all("b/", Some("/"), max).await, ["b/1", "b/2", "b/c/"]);
+        assert_eq!(list_all("b", None, max).await, ["b/1", "b/2", "b/c/3", "b0"]);
+        assert_eq!(list_all("x", Some("/"), max).await, [""; 0]);
     }
 }

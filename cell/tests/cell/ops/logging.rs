@@ -1,4 +1,4 @@
-//! Access logs reach their target once, however often the node crashes, and no other bucket.
+//! Tests that access logs are delivered exactly once, and only to their target bucket, however often the node crashes.
 
 use super::harness::TestCell;
 use bulkhead_cell_index::{
@@ -11,13 +11,14 @@ use bulkhead_model::Timestamp;
 use std::{sync::Arc, time::Duration};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn access_logs_are_delivered_once_whenever_the_node_crashes_and_only_to_their_owner() {
+async fn access_logs_are_delivered_once_to_owner_despite_crashes() {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
     let dir = tempfile::tempdir().expect("a directory");
-    let open = || Arc::new(Journals::new(dir.path(), &[7; 32]));
-    let journals = open();
-    let at = Timestamp(86_400_000 + 5_000);
+    let open_journals = || Arc::new(Journals::new(dir.path(), &[7; 32]));
+    let journals = open_journals();
+    let timestamp = Timestamp(86_400_000 + 5_000);
+
     for (owner, target, key_format, line) in [
         (1, "bucket", None, "first"),
         (1, "deleted", None, "dropped"),
@@ -26,21 +27,25 @@ async fn access_logs_are_delivered_once_whenever_the_node_crashes_and_only_to_th
         (1, "bucket", None, "second"),
     ] {
         let logging = Logging { target: target.into(), prefix: "p/".into(), key_format };
-        let entry = AccessEntry { at, owner: account(owner), bucket: "source".into(), logging, line: line.into() };
-        journals.access.journal.append(at, &entry);
+        let entry =
+            AccessEntry { at: timestamp, owner: account(owner), bucket: "source".into(), logging, line: line.into() };
+        journals.access_logs.journal.append(timestamp, &entry);
     }
+
     for steps in 1..10 {
-        let mut job = LogDelivery::new(cell.node(0).clone(), open(), "here".into());
+        let mut job = LogDelivery::new(cell.node(0).clone(), open_journals(), "here".into());
         for _ in 0..steps {
             job.step().await.expect("the cell is up");
         }
     }
-    assert_eq!(journals.access.journal.files().expect("readable"), []);
+
+    assert_eq!(journals.access_logs.journal.files().expect("readable"), []);
     let partitioned = format!("p/{}/here/source/1970/01/02/1970-01-02-00-00-00", account(1));
     for (key, lines) in [("p/1970-01-02-00-00-05", "first\nsecond\n"), (&partitioned, "partitioned\n")] {
         let key = format!("{key}-{}", hex::encode_upper(&blake3::hash(lines.as_bytes()).as_bytes()[..8]));
         assert_eq!(cell.get(1, &key).await.expect("delivered"), lines);
     }
+
     let view = cell.node(0).index.read(cell.nodes[0].env.clock.now() + Duration::from_secs(60)).await;
     assert_eq!(view.expect("a majority").cell_usage().expect("readable").objects, 2);
 }

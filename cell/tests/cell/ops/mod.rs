@@ -1,5 +1,5 @@
-//! Tests of the calls on a whole cell: three nodes in one process, each with its replica, its chunks and its peer server, and a fake control plane
-//! for bucket names.
+//! Tests of the operations on a whole cell. Three nodes run in one process, each with its replica, chunk store and peer
+//! server. A fake control plane grants bucket names.
 
 mod buckets;
 mod coding;

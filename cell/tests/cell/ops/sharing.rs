@@ -1,34 +1,34 @@
-//! Deduplication and copies by reference, in situations that a client cannot arrange.
+//! Tests deduplication and copies by reference, in situations that a client cannot set up.
 
-use super::harness::{TestCell, delete_request, until};
+use super::harness::{TestCell, delete_request, wait_until};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, Condition},
-    index::Origin,
+    index::RequestOrigin,
     keys,
     record::Object,
 };
 use bulkhead_cell_limits::dedup::BATCH_BYTES;
 use bulkhead_cell_ops::{
-    body::{Body, Stated},
+    body::{Body, DeclaredDigests},
     copy_object, delete_object, put_object,
 };
 use bulkhead_service::Env;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 
-fn random(len: usize) -> Bytes {
+fn random_bytes(len: usize) -> Bytes {
     let mut bytes = vec![0; len];
     Env::for_tests(1).rng.fill(&mut bytes);
     bytes.into()
 }
 
-async fn record(cell: &TestCell, key: &str) -> Object {
+async fn object_record(cell: &TestCell, key: &str) -> Object {
     let view = cell.node(0).index.read(cell.caller(1).deadline).await.expect("a quorum");
     let bucket = view.bucket("bucket").expect("readable").expect("the bucket exists");
     view.object(bucket.id, key).expect("readable").expect("the object exists")
 }
 
-async fn deduplicating() -> TestCell {
+async fn start_deduplicating_cell() -> TestCell {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
     let node = cell.node(0);
@@ -36,43 +36,47 @@ async fn deduplicating() -> TestCell {
     let view = node.index.read(caller.deadline).await.expect("a quorum");
     let bucket = view.bucket("bucket").expect("readable").expect("the bucket exists").id;
     let command = Command::ChangeBucket { bucket, change: BucketChange::Deduplication { enabled: true } };
-    node.index.execute(Origin::default(), command, caller.deadline).await.expect("executed").expect("accepted");
+    node.index.execute(RequestOrigin::default(), command, caller.deadline).await.expect("executed").expect("accepted");
+
     let setting = || keys::buckets::deduplication(bucket).get(node.index.local().reader()).expect("readable");
-    until("the node applies the setting", &cell.nodes[0], || setting().is_some()).await;
+    wait_until("the node applies the setting", &cell.nodes[0], || setting().is_some()).await;
     cell
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_stores_its_bytes_again_if_their_pack_is_released_meanwhile() {
-    let cell = deduplicating().await;
-    let data = random(4 * BATCH_BYTES as usize);
+async fn upload_rewrites_bytes_if_matched_pack_is_released() {
+    let cell = start_deduplicating_cell().await;
+    let data = random_bytes(4 * BATCH_BYTES as usize);
     cell.put(0, "old", data.clone()).await.expect("stored");
-    assert!(record(&cell, "old").await.manifest.is_some());
-    // The first batches have been matched by the time that the last byte is requested.
+    assert!(object_record(&cell, "old").await.manifest.is_some());
+
+    // Delete the old object when the upload asks for its last byte. By then, the first batches have been matched to the
+    // old object's pack.
     let node = cell.node(0).clone();
     let caller = cell.caller(1);
-    let last = data.slice(data.len() - 1..);
-    let end = stream::once(async move {
+    let last_byte = data.slice(data.len() - 1..);
+    let final_byte_stream = stream::once(async move {
         delete_object::run(&node, &caller, delete_request("old", Condition::default())).await.expect("deleted");
-        Ok(last)
+        Ok(last_byte)
     });
-    let stream = stream::iter([Ok(data.slice(..data.len() - 1))]).chain(end).boxed();
-    let body = Body { stream, len: Some(data.len() as u64), stated: Stated::default() };
+
+    let stream = stream::iter([Ok(data.slice(..data.len() - 1))]).chain(final_byte_stream).boxed();
+    let body = Body { stream, len: Some(data.len() as u64), declared: DeclaredDigests::default() };
     let request = put_object::Request::new("bucket".into(), "new".into(), body);
     put_object::run(cell.node(0), &cell.caller(1), request).await.expect("stored");
-    assert_eq!(record(&cell, "new").await.manifest, None);
+    assert_eq!(object_record(&cell, "new").await.manifest, None);
     assert!(cell.get(1, "new").await.expect("readable") == data);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_shares_bytes_only_when_every_node_reads_the_format() {
+async fn copy_shares_bytes_only_if_all_nodes_support_the_format() {
     for (cell, is_shared) in [(TestCell::start_with_older_node(13).await, false), (TestCell::start().await, true)] {
         cell.bucket("bucket").await;
-        cell.put(0, "source", random(100_000)).await.expect("stored");
+        cell.put(0, "source", random_bytes(100_000)).await.expect("stored");
         let source = copy_object::Source { bucket: "bucket".into(), key: "source".into(), ..Default::default() };
         let copy = copy_object::Request { source, bucket: "bucket".into(), key: "copy".into(), ..Default::default() };
         copy_object::run(cell.node(0), &cell.caller(1), copy).await.expect("copied");
-        assert_eq!(record(&cell, "copy").await.layout == record(&cell, "source").await.layout, is_shared);
-        assert!(cell.get(2, "copy").await.expect("readable") == random(100_000));
+        assert_eq!(object_record(&cell, "copy").await.layout == object_record(&cell, "source").await.layout, is_shared);
+        assert!(cell.get(2, "copy").await.expect("readable") == random_bytes(100_000));
     }
 }

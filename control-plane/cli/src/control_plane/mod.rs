@@ -1,4 +1,5 @@
-//! `bulkhead control-plane`: saves and recovers the directory, and replaces control plane nodes.
+//! `bulkhead control-plane`: saves and recovers the directory (the control plane's database), and replaces control
+//! plane nodes.
 
 mod recover;
 mod replace;
@@ -11,13 +12,13 @@ use bulkhead_control_plane::{
     recovery::snapshot::{DirectorySnapshot, SnapshotError},
 };
 use bulkhead_hosting::{
-    bootstrap::{BootstrapMode, CellAt},
-    home::Home,
+    bootstrap::{BootstrapMode, CellNodeAddress},
+    host_dir::HostDir,
 };
 use bulkhead_model::text::count;
 use bulkhead_service::{config, durable};
 use clap::Subcommand;
-pub use recover::config_of;
+pub use recover::config_path;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
@@ -57,8 +58,8 @@ pub enum Command {
         #[arg(long)]
         finish: bool,
         /// Admin address of a node that the recovery cannot find, such as c1=10.64.0.11:9001. Specify it once per node.
-        #[arg(long, value_name = "CELL=ADDRESS", value_parser = recover::cell_at)]
-        node: Vec<CellAt>,
+        #[arg(long, value_name = "CELL=ADDRESS", value_parser = recover::parse_cell_address)]
+        node: Vec<CellNodeAddress>,
     },
     /// List the background jobs of each control plane node.
     ///
@@ -76,71 +77,83 @@ impl Command {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
             Self::Begin { config } => {
-                let config: Config = config::load(&config).map_err(|error| CliError::Refused(error.to_string()))?;
-                BootstrapMode::NewFleet.state(&config.data)?;
+                let config: Config = config::load(&config).map_err(|error| CliError::Failed(error.to_string()))?;
+                BootstrapMode::NewFleet.save(&config.data)?;
                 Ok(Output::done(format!(
                     "The control plane in {} will create a new fleet when it starts.",
                     config.data.display()
                 )))
             }
-            Self::Jobs => crate::jobs::of_control_plane(&settings.connect()?).await,
+            Self::Jobs => crate::jobs::list_control_plane_jobs(&settings.connect()?).await,
             Self::Backup { file } => backup(&settings.connect()?, file).await,
-            Self::Recover(recover) if Home::is_at(&settings.data) && recover.config.is_none() => Err(CliError::Refused(
-                "the host agent manages this control plane; follow \"The control plane is lost\" in docs/operators/servers.md".into(),
-            )),
-            Self::ReplaceNode(_) if Home::is_at(&settings.data) => Err(CliError::Refused(
+            Self::Recover(recover) if HostDir::exists_at(&settings.data) && recover.config.is_none() => {
+                Err(CliError::Failed(
+                    "the host agent manages this control plane; follow \"The control plane is lost\" in \
+                     docs/operators/servers.md"
+                        .into(),
+                ))
+            }
+            Self::ReplaceNode(_) if HostDir::exists_at(&settings.data) => Err(CliError::Failed(
                 "the host agent manages this control plane; replace the node with `bulkhead host remove NAME`, then \
-                 `bulkhead host invite --control-plane`".into(),
+                 `bulkhead host invite --control-plane`"
+                    .into(),
             )),
             Self::Recover(recover) => recover.run(settings).await,
-            Self::Recovery { finish, node } => recovery(&settings.connect()?, finish, &node).await,
+            Self::Recovery { finish, node } => update_and_show_recovery(&settings.connect()?, finish, &node).await,
             Self::ReplaceNode(replace) => replace.run(settings).await,
         }
     }
 }
 
 async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
-    let temporary = file.with_extension("part");
-    let failed = |why| SnapshotError::File { file: file.clone(), why };
-    api.download(recovery::SNAPSHOT.target(), &temporary).await?;
+    let temp_file = file.with_extension("part");
+    let file_error = |error| SnapshotError::File { file: file.clone(), reason: error };
+    api.download(recovery::SNAPSHOT.target(), &temp_file).await?;
+
     // Verify the snapshot before giving it its final name.
-    let copy = DirectorySnapshot::open(&temporary)?;
-    durable::publish(&temporary, &file).map_err(failed)?;
-    let records = count(copy.rows, "record");
-    let fleet = copy.header.fleet;
+    let snapshot = DirectorySnapshot::open(&temp_file)?;
+    durable::publish(&temp_file, &file).map_err(file_error)?;
+
+    let records = count(snapshot.row_count, "record");
+    let fleet = snapshot.header.fleet;
     let text = format!("Saved and verified a snapshot of fleet {fleet} ({records}) in {}.\n", file.display());
-    Ok(Output::new(text, &copy.header))
+    Ok(Output::new(text, &snapshot.header))
 }
 
-async fn recovery(api: &Connection, finish: bool, nodes: &[CellAt]) -> Result<Output, CliError> {
+async fn update_and_show_recovery(
+    api: &Connection,
+    finish: bool,
+    nodes: &[CellNodeAddress],
+) -> Result<Output, CliError> {
     for node in nodes {
         let _: Recovery = api.send(recovery::ADD_NODE, node).await?;
     }
-    let known: Recovery = if finish { api.call(recovery::FINISH).await? } else { api.call(recovery::SHOW).await? };
-    Ok(Output::of(text, &known))
+    let status: Recovery = if finish { api.call(recovery::FINISH).await? } else { api.call(recovery::SHOW).await? };
+    Ok(Output::formatted(recovery_text, &status))
 }
 
-/// The state of a recovery in words.
-fn text(known: &Recovery) -> String {
-    let mut text = match known.whole {
+/// Describes the state of a recovery.
+fn recovery_text(status: &Recovery) -> String {
+    let mut text = match status.is_complete {
         true => "The directory is consistent with the cells.\n".to_owned(),
-        false if known.publishes => "The recovery is on hold. Tenants are served and accounts can fail \
-         over, but nothing is created, moved or deleted until it finishes.\n"
+        false if status.publishes_routes => "The recovery is on hold. Tenants are served and accounts can fail over, \
+            but nothing is created, moved or deleted until it finishes.\n"
             .to_owned(),
         false => "The directory is being compared with the cells. Tenants are served, but no buckets, accounts or \
-         cells can be created yet.\n"
+            cells can be created yet.\n"
             .to_owned(),
     };
-    for waits in &known.waits_for {
-        text.push_str(&format!("Waiting: {waits}\n"));
+
+    for condition in &status.waits_for {
+        text.push_str(&format!("Waiting: {condition}\n"));
     }
-    for conflict in &known.conflicts {
+    for conflict in &status.conflicts {
         text.push_str(&format!("Conflict to resolve: {conflict}\n"));
     }
     text
 }
 
-/// When a snapshot was taken, for messages.
-fn taken(copy: &DirectorySnapshot) -> String {
-    time(copy.header.taken)
+/// Formats the time at which a snapshot was taken.
+fn snapshot_time(snapshot: &DirectorySnapshot) -> String {
+    time(snapshot.header.taken_at)
 }

@@ -1,7 +1,10 @@
-//! `bulkhead control-plane recover`: checks the preconditions, sets each node's bootstrap mode and starts the local
-//! nodes.
+//! `bulkhead control-plane recover`: rebuilds the control plane's lost database (the directory) from a snapshot or from
+//! the cells.
+//!
+//! The command checks the preconditions, records how each node is to initialize its database (its bootstrap mode), and
+//! starts the local nodes.
 
-use super::{Settings, taken, text};
+use super::{Settings, recovery_text, snapshot_time};
 use crate::{CliError, Output, endpoints::recovery, limits::RECOVER_WAIT_SECONDS};
 use bulkhead_api::Recovery;
 use bulkhead_control_plane::{
@@ -12,7 +15,7 @@ use bulkhead_control_plane::{
     },
 };
 use bulkhead_hosting::{
-    bootstrap::{self, BootstrapError, BootstrapMode, CellAt},
+    bootstrap::{self, BootstrapError, BootstrapMode, CellNodeAddress},
     limits::POLL_PAUSE,
     run_file::{Role, RunFile},
 };
@@ -21,12 +24,12 @@ use bulkhead_model::{
     api::cell::NodeStatus,
     text::{count, duration},
 };
-use bulkhead_service::{client::Client, config, env::Clock, tls::Mutual};
+use bulkhead_service::{client::Client, config, env::Clock, tls::MutualTls};
 use clap::Args;
 use http::Method;
 use std::{collections::BTreeMap, fs, io::Write as _, net::TcpStream, path::PathBuf, time::Duration};
 
-const ASK: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub struct Recover {
@@ -39,8 +42,8 @@ pub struct Recover {
     #[arg(long)]
     from_cells: bool,
     /// Admin address of a cell node on another machine, such as c1=10.64.0.11:9001. Specify it once per node.
-    #[arg(long, value_name = "CELL=ADDRESS", value_parser = cell_at, requires = "from_cells")]
-    node: Vec<CellAt>,
+    #[arg(long, value_name = "CELL=ADDRESS", value_parser = parse_cell_address, requires = "from_cells")]
+    node: Vec<CellNodeAddress>,
     /// Configuration file of a control plane that is started by a service manager.
     ///
     /// Run the command on every control plane machine, then start the services. By default, the command recovers and
@@ -52,71 +55,84 @@ pub struct Recover {
     wait: u64,
 }
 
-pub(super) fn cell_at(text: &str) -> Result<CellAt, String> {
-    let parsed =
-        text.split_once('=').and_then(|(cell, admin)| Some((cell.parse().ok()?, crate::node::address(admin).ok()?)));
+pub(super) fn parse_cell_address(text: &str) -> Result<CellNodeAddress, String> {
+    let parsed = text
+        .split_once('=')
+        .and_then(|(cell, admin)| Some((cell.parse().ok()?, crate::node::parse_address(admin).ok()?)));
     let (cell, admin) = parsed.ok_or("expected a cell and an admin address, such as c1=10.64.0.11:9001")?;
-    Ok(CellAt { cell, admin })
+    Ok(CellNodeAddress { cell, admin })
 }
 
 impl Recover {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
-        let mut runs = settings.processes().list()?;
-        runs.retain(|run| run.role == Role::ControlPlane);
-        let files = match &self.config {
+        let mut run_files = settings.processes().list()?;
+        run_files.retain(|run| run.role == Role::ControlPlane);
+        let config_files = match &self.config {
             Some(file) => vec![file.clone()],
-            None => runs.iter().filter_map(config_of).collect(),
+            None => run_files.iter().filter_map(config_path).collect(),
         };
-        if files.is_empty() {
+
+        if config_files.is_empty() {
             let data = settings.data.display();
-            return Err(CliError::Refused(format!(
-                "no control plane found in {data}; specify its data directory with --data, or its configuration file with --config"
+            return Err(CliError::Failed(format!(
+                "no control plane found in {data}; specify its data directory with --data, or its configuration file \
+                 with --config"
             )));
         }
-        let configs = files.iter().map(|file| config::load(file)).collect::<Result<Vec<Config>, _>>();
-        let configs = configs.map_err(|error| CliError::Refused(error.to_string()))?;
-        let copy = self.file.as_deref().map(DirectorySnapshot::open).transpose()?;
-        check(&configs, &runs)?;
-        if let Some(copy) = &copy {
-            same_fleet(copy.header.fleet, settings).await?;
+
+        let configs = config_files.iter().map(|file| config::load(file)).collect::<Result<Vec<Config>, _>>();
+        let configs = configs.map_err(|error| CliError::Failed(error.to_string()))?;
+        let snapshot = self.file.as_deref().map(DirectorySnapshot::open).transpose()?;
+        check_preconditions(&configs, &run_files)?;
+        if let Some(snapshot) = &snapshot {
+            check_same_fleet(snapshot.header.fleet, settings).await?;
         }
         for config in &configs {
-            self.begin(config)?;
+            self.set_bootstrap_mode(config)?;
         }
-        let from = match &copy {
-            Some(copy) => format!("the snapshot of {} ({})", taken(copy), count(copy.rows, "record")),
+
+        let source = match &snapshot {
+            Some(snapshot) => {
+                format!("the snapshot of {} ({})", snapshot_time(snapshot), count(snapshot.row_count, "record"))
+            }
             None => "the cells".into(),
         };
+
         if self.config.is_some() {
             return Ok(Output::done(format!(
-                "The directory will be recovered from {from} when the control plane starts. Run this command on the \
+                "The directory will be recovered from {source} when the control plane starts. Run this command on the \
                  other control plane machines, start all of them, and check `bulkhead control-plane recovery`."
             )));
         }
-        for run in runs {
-            settings.processes().start_again(run)?;
+
+        for run in run_files {
+            settings.processes().start_even_if_held(run)?;
         }
-        eprintln!("Started the control plane. Recovering the directory from {from}.");
+
+        eprintln!("Started the control plane. Recovering the directory from {source}.");
         self.watch(settings).await
     }
 
     /// Sets a node's bootstrap mode. The node that forms the Raft group loads the directory, and the others join it.
-    fn begin(&self, config: &Config) -> Result<(), CliError> {
-        let beginning = match (&self.file, config.forms_group()) {
+    fn set_bootstrap_mode(&self, config: &Config) -> Result<(), CliError> {
+        let mode = match (&self.file, config.forms_group()) {
             (_, false) => BootstrapMode::Join,
             (None, true) => BootstrapMode::Cells { nodes: self.node.clone() },
             (Some(file), true) => {
-                let data = &config.data;
-                let to = bootstrap::copy(&config.data);
-                let copied = |to: &mut dyn std::io::Write| {
-                    let copied = fs::File::open(file).and_then(|mut from| std::io::copy(&mut from, to));
-                    copied.map(drop).map_err(|why| SnapshotError::File { file: file.clone(), why })
+                let data_dir = &config.data;
+                let destination = bootstrap::snapshot_path(&config.data);
+                let copy_snapshot = |destination: &mut dyn std::io::Write| {
+                    let result =
+                        fs::File::open(file).and_then(|mut source_file| std::io::copy(&mut source_file, destination));
+                    result.map(drop).map_err(|error| SnapshotError::File { file: file.clone(), reason: error })
                 };
-                snapshots::save(data, &to, copied)?;
+
+                snapshots::save(data_dir, &destination, copy_snapshot)?;
                 BootstrapMode::Copy
             }
         };
-        Ok(beginning.state(&config.data)?)
+
+        Ok(mode.save(&config.data)?)
     }
 
     /// Waits for the recovery to finish and prints what is blocking it.
@@ -124,67 +140,74 @@ impl Recover {
         let clock = Clock::system();
         let api = settings.connect()?;
         let deadline = clock.now() + Duration::from_secs(self.wait);
-        let mut told = Vec::new();
+        let mut reported_conditions = Vec::new();
         loop {
-            let known: Result<Recovery, CliError> = api.call(recovery::SHOW).await;
-            match known {
-                Ok(known) if known.whole => return Ok(Output::of(text, &known)),
-                Ok(known) if known.waits_for != told && clock.now() < deadline => {
-                    known.waits_for.iter().for_each(|waits| eprintln!("Waiting: {waits}"));
-                    told = known.waits_for;
+            let status: Result<Recovery, CliError> = api.call(recovery::SHOW).await;
+            match status {
+                Ok(status) if status.is_complete => return Ok(Output::formatted(recovery_text, &status)),
+                Ok(status) if status.waits_for != reported_conditions && clock.now() < deadline => {
+                    status.waits_for.iter().for_each(|condition| eprintln!("Waiting: {condition}"));
+                    reported_conditions = status.waits_for;
                 }
                 Ok(_) | Err(_) if clock.now() < deadline => {}
                 Err(error) => return Err(error),
-                Ok(known) => {
-                    let waited = duration(Duration::from_secs(self.wait));
-                    let why = format!(
-                        "the recovery is still running after {waited}, so its result is not known yet. {}",
-                        text(&known)
+                Ok(status) => {
+                    let wait_time = duration(Duration::from_secs(self.wait));
+                    let message = format!(
+                        "the recovery is still running after {wait_time}, so its result is not known yet. {}",
+                        recovery_text(&status)
                     );
-                    return Err(CliError::Refused(why));
+                    return Err(CliError::Failed(message));
                 }
             }
+
             std::io::stderr().flush().unwrap_or_default();
             tokio::time::sleep(POLL_PAUSE).await;
         }
     }
 }
 
-/// The configuration file in a process's command line.
-pub fn config_of(run: &RunFile) -> Option<PathBuf> {
-    let at = run.argv.iter().position(|argument| argument == "--config")?;
-    run.argv.get(at + 1).map(PathBuf::from)
+/// Returns the value of `--config` in a process's command line.
+pub fn config_path(run: &RunFile) -> Option<PathBuf> {
+    let index = run.argv.iter().position(|argument| argument == "--config")?;
+    run.argv.get(index + 1).map(PathBuf::from)
 }
 
 /// Fails if the control plane is running or still has its directory. Called before anything is written.
-fn check(configs: &[Config], runs: &[RunFile]) -> Result<(), CliError> {
-    let running = runs.iter().find(|run| run.is_alive()).map(|run| run.name.clone());
-    let answers = |config: &&Config| TcpStream::connect_timeout(&config.api, ASK).is_ok();
-    let running = running.or_else(|| configs.iter().find(answers).map(|config| format!("at {}", config.api)));
-    if let Some(name) = running {
-        return Err(CliError::Refused(format!(
+fn check_preconditions(configs: &[Config], run_files: &[RunFile]) -> Result<(), CliError> {
+    let running_node = run_files.iter().find(|run| run.is_alive()).map(|run| run.name.clone());
+    let is_listening = |config: &&Config| TcpStream::connect_timeout(&config.api, PROBE_TIMEOUT).is_ok();
+    let running_node =
+        running_node.or_else(|| configs.iter().find(is_listening).map(|config| format!("at {}", config.api)));
+    if let Some(name) = running_node {
+        return Err(CliError::Failed(format!(
             "cannot recover because the control plane is running ({name}) and its directory is newer than any \
              snapshot. If only one node has lost its data, use `bulkhead control-plane replace-node`"
         )));
     }
-    let has_data = configs.iter().find(|config| bootstrap::directory(&config.data).exists());
-    has_data.map_or(Ok(()), |config| Err(BootstrapError::HasData { data: config.data.clone() }.into()))
+
+    let config_with_data = configs.iter().find(|config| bootstrap::database_path(&config.data).exists());
+    config_with_data.map_or(Ok(()), |config| Err(BootstrapError::HasData { data: config.data.clone() }.into()))
 }
 
 /// Rejects a snapshot of another fleet. Only cells on this machine can be checked.
-async fn same_fleet(copy: FleetId, settings: &Settings) -> Result<(), CliError> {
+async fn check_same_fleet(snapshot_fleet: FleetId, settings: &Settings) -> Result<(), CliError> {
     let mut tokens = BTreeMap::new();
     for run in settings.processes().list()?.into_iter().filter(|run| run.role == Role::Cell && run.is_alive()) {
         let (Some(cell), Some(admin)) = (run.cell, run.addresses.get("admin")) else { continue };
         let file = settings.data.join("cells").join(cell.as_str()).join("admin.token");
         let token = tokens.entry(cell.clone()).or_insert_with(|| config::read_token(&file).ok()).clone();
-        let client = Client::new(token.as_ref(), settings.mutual()?.as_ref().map(Mutual::client));
-        let asked = client.json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, ASK).await;
-        if let Some(fleet) = asked.ok().and_then(|status| status.fleet).filter(|fleet| *fleet != copy) {
-            return Err(CliError::Refused(format!(
-                "the snapshot is of fleet {copy}, but cell {cell} belongs to fleet {fleet}; use a snapshot of that fleet. Nothing was changed"
+        let client = Client::new(token.as_ref(), settings.mutual_tls()?.as_ref().map(MutualTls::client));
+        let response =
+            client.json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, PROBE_TIMEOUT).await;
+
+        if let Some(fleet) = response.ok().and_then(|status| status.fleet).filter(|fleet| *fleet != snapshot_fleet) {
+            return Err(CliError::Failed(format!(
+                "the snapshot is of fleet {snapshot_fleet}, but cell {cell} belongs to fleet {fleet}; use a snapshot \
+                 of that fleet. Nothing was changed"
             )));
         }
     }
+
     Ok(())
 }

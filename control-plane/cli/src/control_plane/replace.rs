@@ -1,14 +1,15 @@
-//! `bulkhead control-plane replace-node`. The new node gets a new id and, by default, the old node's addresses.
+//! `bulkhead control-plane replace-node`: replaces a control plane node that has lost its data. The new node gets a new
+//! id and, by default, the old node's addresses.
 
 use super::Settings;
-use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS, question::Yes};
+use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS, prompt::Confirmation};
 use bulkhead_api::Status;
 use bulkhead_control_plane::config::Config;
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapMode},
     files::replace,
     limits::POLL_PAUSE,
-    process::End,
+    process::StopMode,
     run_file::{Role, RunFile},
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member};
@@ -24,25 +25,25 @@ use std::{
 #[derive(Debug, Args)]
 pub struct ReplaceNode {
     /// Name or number of the lost node, such as control-plane-2 or 2.
-    #[arg(value_parser = number)]
+    #[arg(value_parser = parse_node_number)]
     node: u64,
     /// Name or number of the new node, which must not have been used before.
     ///
     /// Required if the control plane runs on several machines. First start the new node with --join and with this
     /// number in its configuration.
-    #[arg(long, value_parser = number, requires_all = ["az", "peer"])]
+    #[arg(long, value_parser = parse_node_number, requires_all = ["az", "peer"])]
     new: Option<u64>,
     /// Availability zone of the new node.
     #[arg(long, requires = "new")]
     az: Option<Az>,
     /// Peer address of the new node, such as 10.64.0.12:9003.
-    #[arg(long, value_parser = crate::node::address::<SocketAddr>, requires = "new")]
+    #[arg(long, value_parser = crate::node::parse_address::<SocketAddr>, requires = "new")]
     peer: Option<SocketAddr>,
     #[command(flatten)]
-    yes: Yes,
+    yes: Confirmation,
 }
 
-fn number(text: &str) -> Result<u64, &'static str> {
+fn parse_node_number(text: &str) -> Result<u64, &'static str> {
     let number = text.strip_prefix("control-plane-").unwrap_or(text);
     number.parse().map_err(|_| "expected a node name or number, such as control-plane-2 or 2")
 }
@@ -50,21 +51,26 @@ fn number(text: &str) -> Result<u64, &'static str> {
 impl ReplaceNode {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         let old = NodeId(self.node);
-        self.yes.ask(&format!("This permanently replaces control-plane-{old} with a new node."))?;
+        self.yes.confirm(&format!("This permanently replaces control-plane-{old} with a new node."))?;
         let new = match (self.new, self.az, self.peer) {
             (Some(node), Some(az), Some(peer)) => Member { node: NodeId(node), az, peer },
-            (_, _, _) => begin_here(settings, old).await?,
+            (_, _, _) => start_local_replacement(settings, old).await?,
         };
+
         let api = settings.connect()?;
         let clock = Clock::system();
         let deadline = clock.now() + Duration::from_secs(RECOVER_WAIT_SECONDS);
-        // A replacement that has removed the old node leaves an even number of voters, or has added the new one.
+
+        // Detects a mistyped node number, so that the loop below does not retry until the deadline. A replacement that
+        // is in progress is not mistaken for one: it has either removed the old node, which leaves an even number of
+        // voters, or has added the new one.
         let is_mistyped = |Status { nodes, leader, .. }| {
             leader.is_some() && nodes.len() % 2 == 1 && !nodes.contains(&old) && !nodes.contains(&new.node)
         };
+
         // Retry, because only the leader can change the membership, and it makes one change at a time.
         let status: Status = loop {
-            match api.send(membership::REPLACE_NODE.of(&old), &new).await {
+            match api.send(membership::REPLACE_NODE.with_ids(&old), &new).await {
                 Ok(status) => break status,
                 Err(error) if clock.now() >= deadline || api.call(membership::STATUS).await.is_ok_and(is_mistyped) => {
                     return Err(error);
@@ -72,6 +78,7 @@ impl ReplaceNode {
                 Err(_) => tokio::time::sleep(POLL_PAUSE).await,
             }
         };
+
         let text =
             format!("Replaced control-plane-{old} with control-plane-{}, which is copying the directory.\n", new.node);
         Ok(Output::new(text, &status))
@@ -79,59 +86,64 @@ impl ReplaceNode {
 }
 
 /// Starts the new node on this machine, with the configuration of the old one.
-async fn begin_here(settings: &Settings, old: NodeId) -> Result<Member, CliError> {
+async fn start_local_replacement(settings: &Settings, old: NodeId) -> Result<Member, CliError> {
     let processes = settings.processes();
-    let mut runs = processes.list()?;
-    runs.retain(|run| run.role == Role::ControlPlane);
-    let files: Vec<PathBuf> = runs.iter().filter_map(super::config_of).collect();
-    let known = runs.iter().zip(&files).find(|(run, _)| run.node == old);
-    let Some((run, file)) = known.filter(|_| runs.len() == files.len()) else {
-        return Err(CliError::Refused(format!(
+    let mut run_files = processes.list()?;
+    run_files.retain(|run| run.role == Role::ControlPlane);
+
+    let config_files: Vec<PathBuf> = run_files.iter().filter_map(super::config_path).collect();
+    let old_node = run_files.iter().zip(&config_files).find(|(run, _)| run.node == old);
+    let Some((run, file)) = old_node.filter(|_| run_files.len() == config_files.len()) else {
+        return Err(CliError::Failed(format!(
             "control-plane-{old} does not run on this machine; specify the new node with --new, --az and --peer"
         )));
     };
-    let config: Config = config::load(file).map_err(|error| CliError::Refused(error.to_string()))?;
-    if bootstrap::directory(&config.data).exists() {
+
+    let config: Config = config::load(file).map_err(|error| CliError::Failed(error.to_string()))?;
+    if bootstrap::database_path(&config.data).exists() {
         let data = config.data.display();
-        return Err(CliError::Refused(format!(
-            "control-plane-{old} still has its data in {data}; start it with `bulkhead node start {}`, or move the data away if it is damaged",
+        return Err(CliError::Failed(format!(
+            "control-plane-{old} still has its data in {data}; start it with `bulkhead node start {}`, or move the \
+             data away if it is damaged",
             run.name
         )));
     }
-    let last = members_of(&files)?.iter().map(|member| member.node.0).max();
-    let new = NodeId(last.unwrap_or(old.0) + 1);
-    for file in &files {
-        rename(file, old, new)?;
+
+    let highest_id = load_members(&config_files)?.iter().map(|member| member.node.0).max();
+    let new = NodeId(highest_id.unwrap_or(old.0) + 1);
+    for file in &config_files {
+        change_node_id(file, old, new)?;
     }
     if run.is_alive() {
-        processes.end(&run.name, End::Kill, &Clock::system()).await?;
+        processes.stop_mode(&run.name, StopMode::Kill, &Clock::system()).await?;
     }
-    BootstrapMode::Join.state(&config.data)?;
+
+    BootstrapMode::Join.save(&config.data)?;
     processes.forget(&run.name)?;
-    let successor =
+    let new_run_file =
         RunFile { name: format!("control-plane-{new}"), node: new, instance: None, held: false, ..run.clone() };
-    processes.start_again(successor)?;
+    processes.start_even_if_held(new_run_file)?;
     Ok(Member { node: new, az: config.az, peer: config.peer })
 }
 
-fn members_of(files: &[PathBuf]) -> Result<Vec<Member>, CliError> {
-    let mut all = Vec::new();
-    for file in files {
-        let config: Config = config::load(file).map_err(|error| CliError::Refused(error.to_string()))?;
-        all.extend(config.members);
+fn load_members(config_files: &[PathBuf]) -> Result<Vec<Member>, CliError> {
+    let mut members = Vec::new();
+    for file in config_files {
+        let config: Config = config::load(file).map_err(|error| CliError::Failed(error.to_string()))?;
+        members.extend(config.members);
     }
-    Ok(all)
+    Ok(members)
 }
 
 /// Changes a node's id in a configuration file, both in `node` and in `members`.
-fn rename(file: &Path, old: NodeId, new: NodeId) -> Result<(), CliError> {
-    let failed = |why: String| CliError::Refused(format!("{}: {why}", file.display()));
-    let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-    let mut config: toml::Table = toml::from_str(&text).map_err(|error| failed(error.to_string()))?;
-    let number =
-        |node: NodeId| i64::try_from(node.0).map(toml::Value::Integer).map_err(|error| failed(error.to_string()));
-    let old = number(old)?;
-    let new = number(new)?;
+fn change_node_id(file: &Path, old: NodeId, new: NodeId) -> Result<(), CliError> {
+    let file_error = |reason: String| CliError::Failed(format!("{}: {reason}", file.display()));
+    let text = fs::read_to_string(file).map_err(|error| file_error(error.to_string()))?;
+    let mut config: toml::Table = toml::from_str(&text).map_err(|error| file_error(error.to_string()))?;
+    let to_toml_integer =
+        |node: NodeId| i64::try_from(node.0).map(toml::Value::Integer).map_err(|error| file_error(error.to_string()));
+    let old = to_toml_integer(old)?;
+    let new = to_toml_integer(new)?;
     let members = config.get_mut("members").and_then(toml::Value::as_array_mut).into_iter().flatten();
     for member in members.filter_map(toml::Value::as_table_mut).filter(|member| member.get("node") == Some(&old)) {
         member.insert("node".into(), new.clone());
@@ -139,7 +151,7 @@ fn rename(file: &Path, old: NodeId, new: NodeId) -> Result<(), CliError> {
     if config.get("node") == Some(&old) {
         config.insert("node".into(), new);
     }
-    Ok(replace(file, &toml::to_string(&config).map_err(|error| failed(error.to_string()))?)?)
+    Ok(replace(file, &toml::to_string(&config).map_err(|error| file_error(error.to_string()))?)?)
 }
 
 #[cfg(test)]
@@ -147,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_specified_by_name_or_number() {
-        assert_eq!(["control-plane-2", "2", "c1-2"].map(|text| number(text).ok()), [Some(2), Some(2), None]);
+    fn node_is_specified_by_name_or_number() {
+        assert_eq!(["control-plane-2", "2", "c1-2"].map(|text| parse_node_number(text).ok()), [Some(2), Some(2), None]);
     }
 }

@@ -1,29 +1,32 @@
-//! `bulkhead host check` and `bulkhead host join`, which run on the new machine.
+//! `bulkhead host check` and `bulkhead host join`: check a new machine and enrol it in a fleet as a host. Both commands
+//! run on that machine.
 
-use super::system::{self, as_owner};
-use crate::{CliError, Output, endpoints::hosts, limits::ENROLMENT_PATIENCE, node, question::Yes};
+use super::system::{self, run_as_agent_user};
+use crate::{CliError, Output, endpoints::hosts, limits::ENROLMENT_TIMEOUT, node, prompt::Confirmation};
 use bulkhead_agent::{
-    check::{self, Checked, Place},
+    check::{self, CheckReport, HostPlacement},
     machine,
 };
 use bulkhead_control_plane::{
     http::endpoint::{Call, Endpoint},
     limits::API_TIMEOUT,
-    provision::hosts::rules::REMOVED,
+    provision::hosts::rules::HOST_REMOVED_MESSAGE,
     secrets,
 };
 use bulkhead_hosting::{
     builds,
-    error::{HostError, at},
-    files::{private_dir, replace, write_once},
-    home::{self, Home, Identity},
+    error::{HostError, with_path},
+    files::{create_private_dir, replace, write_if_missing},
+    host_dir::{self, HostDir, HostIdentity},
     limits::POLL_PAUSE,
-    wire::{AskTerms, Duty, Enrol, Enrolled, Machine, Roles, Secret, Terms, ports},
+    protocol::{
+        Duty, EnrolRequest, EnrolResponse, JoinRequirements, JoinRequirementsRequest, Machine, Roles, Secret, ports,
+    },
 };
 use bulkhead_model::HostName;
 use bulkhead_service::{
     build,
-    client::{Client, ClientError, Endpoints, may_ask_another},
+    client::{Client, ClientError, Endpoints, may_try_next_address},
     env::{Clock, Rng},
     tls,
 };
@@ -38,7 +41,7 @@ use std::{
 #[derive(Debug, Args)]
 pub struct Join {
     /// IP addresses of the control plane, separated by commas.
-    #[arg(long, required = true, value_delimiter = ',', value_name = "ADDRESS", value_parser = node::address::<IpAddr>)]
+    #[arg(long, required = true, value_delimiter = ',', value_name = "ADDRESS", value_parser = node::parse_address::<IpAddr>)]
     control_plane: Vec<IpAddr>,
     /// Invitation token from `bulkhead host invite`.
     #[arg(long)]
@@ -56,14 +59,14 @@ pub struct Join {
     #[arg(long)]
     wipe: bool,
     #[command(flatten)]
-    yes: Yes,
+    yes: Confirmation,
 }
 
 #[derive(Debug, Args)]
 pub struct Check {
     /// IP addresses of the control plane, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "ADDRESS", requires_all = ["token", "fingerprint"])]
-    #[arg(value_parser = node::address::<IpAddr>)]
+    #[arg(value_parser = node::parse_address::<IpAddr>)]
     control_plane: Vec<IpAddr>,
     /// Invitation token from `bulkhead host invite`. The token remains valid.
     #[arg(long, requires = "control_plane")]
@@ -85,243 +88,299 @@ pub struct EnrolmentClient {
 
 impl EnrolmentClient {
     pub fn new(addresses: &[IpAddr], invitation: String, fingerprint: &str) -> Result<Self, CliError> {
-        let all: Vec<_> = addresses.iter().map(|address| SocketAddr::new(*address, ports::ENROLMENT)).collect();
-        let endpoints = Endpoints::new(Client::new(None, Some(tls::with_pinned_root(fingerprint)?)), &all);
+        let socket_addresses: Vec<_> =
+            addresses.iter().map(|address| SocketAddr::new(*address, ports::ENROLMENT)).collect();
+        let endpoints = Endpoints::new(Client::new(None, Some(tls::with_pinned_root(fingerprint)?)), &socket_addresses);
         Ok(Self { addresses: addresses.to_vec(), endpoints, invitation: Secret(invitation) })
     }
 
-    async fn call<Q: Serialize, A: DeserializeOwned>(&self, to: Endpoint<Q, A>, question: &Q) -> Result<A, CliError> {
-        let Call { method, path, .. } = to.call;
+    async fn call<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        endpoint: Endpoint<Q, A>,
+        request: &Q,
+    ) -> Result<A, CliError> {
+        let Call { method, path, .. } = endpoint.call;
         let clock = Clock::system();
-        let deadline = clock.now() + ENROLMENT_PATIENCE;
+        let deadline = clock.now() + ENROLMENT_TIMEOUT;
         let error = loop {
-            match self.endpoints.repeatable(method.clone(), path, Some(question), API_TIMEOUT).await {
-                Ok(answer) => return Ok(answer),
+            match self.endpoints.json_idempotent(method.clone(), path, Some(request), API_TIMEOUT).await {
+                Ok(response) => return Ok(response),
                 Err(error @ ClientError::Untrusted(_)) => break error,
-                Err(error) if !may_ask_another(true, &error) || clock.now() >= deadline => {
+                Err(error) if !may_try_next_address(true, &error) || clock.now() >= deadline => {
                     break error;
                 }
                 Err(_) => tokio::time::sleep(POLL_PAUSE * 5).await,
             }
         };
-        let at = self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+
+        let address_list = self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let port = ports::ENROLMENT;
-        Err(CliError::Refused(match error {
-            ClientError::Refused { error, .. } => error.message,
+        Err(CliError::Failed(match error {
+            ClientError::Rejected { error, .. } => error.message,
             error @ ClientError::Untrusted(_) => format!(
-                "could not verify the control plane at {at} ({error}), so the token was not sent. Check that you \
-                 copied the whole fingerprint, and that this machine's clock is correct (sudo timedatectl set-ntp true)"
+                "could not verify the control plane at {address_list} ({error}), so the token was not sent. Check that \
+                 you copied the whole fingerprint, and that this machine's clock is correct (sudo timedatectl set-ntp \
+                 true)"
             ),
             error => format!(
-                "cannot reach the control plane at {at} ({error}); check that it is running and that the firewall allows port {port}"
+                "cannot reach the control plane at {address_list} ({error}); check that it is running and that the \
+                 firewall allows port {port}"
             ),
         }))
     }
 
-    /// The terms that the machine has to meet, and how many milliseconds the control plane's clock is ahead.
-    async fn terms(&self, home: &Home) -> Result<(Terms, i64), CliError> {
-        let ask = AskTerms { invitation: self.invitation.clone(), token: home::text(&home.token())?.map(Secret) };
-        let terms = self.call(hosts::TERMS, &ask).await?;
-        let ahead = terms.now.0.checked_signed_diff(Clock::system().machine().0).unwrap_or(i64::MAX);
-        Ok((terms, ahead))
+    /// Returns the requirements that the machine must meet, and the number of milliseconds by which the control plane's
+    /// clock is ahead.
+    async fn fetch_requirements(&self, host_dir: &HostDir) -> Result<(JoinRequirements, i64), CliError> {
+        let request = JoinRequirementsRequest {
+            invitation: self.invitation.clone(),
+            token: host_dir::read_text(&host_dir.token_file())?.map(Secret),
+        };
+        let requirements = self.call(hosts::JOIN_REQUIREMENTS, &request).await?;
+        let clock_offset_ms =
+            requirements.now.0.checked_signed_diff(Clock::system().machine_time().0).unwrap_or(i64::MAX);
+        Ok((requirements, clock_offset_ms))
     }
 
-    /// Enrols the machine and stores its credentials. The identity is written last, because it lets the agent start.
+    /// Enrols the machine and stores its credentials. The identity file is written last, because the host agent starts
+    /// as soon as that file exists.
     pub async fn enrol(
         &self,
-        home: &Home,
+        host_dir: &HostDir,
         name: &HostName,
         address: IpAddr,
         machine: Machine,
-    ) -> Result<Identity, CliError> {
-        let program = builds::own_program()?;
-        let (token, key) = as_owner(home, || {
-            let credentials = credentials(home, name)?;
-            builds::install_own(home, program)?;
+    ) -> Result<HostIdentity, CliError> {
+        let program = builds::open_own_program()?;
+        let (token, key) = run_as_agent_user(host_dir, || {
+            let credentials = load_or_create_credentials(host_dir, name)?;
+            builds::install_own(host_dir, program)?;
             Ok(credentials)
         })?;
-        let enrol = Enrol {
+
+        let request = EnrolRequest {
             invitation: self.invitation.clone(),
             name: name.clone(),
             address,
             token,
             public_key: hex::encode(key.public_key_raw()),
-            build: build::own().into(),
+            build: build::current().into(),
             machine,
-            runs_control_plane: home.orders()?.and_then(|orders| orders.control_plane_node),
+            runs_control_plane: host_dir.orders()?.and_then(|orders| orders.control_plane_node),
         };
-        let Enrolled { az, certificate, ca, secrets, control_plane, region, domains } =
-            self.call(hosts::ENROL, &enrol).await?;
-        let opens_endpoint = home.identity()?.is_none_or(|earlier| earlier.opens_endpoint);
-        let identity = Identity { name: name.clone(), az, address, control_plane, region, domains, opens_endpoint };
-        as_owner(home, || {
-            replace(&home.tls().certificate, &certificate)?;
-            replace(&home.tls().ca, &ca)?;
-            secrets.iter().try_for_each(|(which, secret)| replace(&home.secret(*which), &secret.0))?;
-            Ok(home.save_identity(&identity)?)
+
+        let EnrolResponse { az, certificate, ca, secrets, control_plane, region, domains } =
+            self.call(hosts::ENROL, &request).await?;
+        let opens_endpoint = host_dir.identity()?.is_none_or(|previous_identity| previous_identity.opens_endpoint);
+        let identity = HostIdentity { name: name.clone(), az, address, control_plane, region, domains, opens_endpoint };
+        run_as_agent_user(host_dir, || {
+            replace(&host_dir.tls().certificate, &certificate)?;
+            replace(&host_dir.tls().ca, &ca)?;
+            secrets.iter().try_for_each(|(kind, secret)| replace(&host_dir.secret_file(*kind), &secret.0))?;
+            Ok(host_dir.save_identity(&identity)?)
         })?;
+
         Ok(identity)
     }
 }
 
-/// The host's token and key, which are made on the first call.
-pub fn credentials(home: &Home, name: &HostName) -> Result<(Secret, KeyPair), CliError> {
-    private_dir(&home.file("tls"))?;
-    let token = home::text(&home.token())?.filter(|token| token.starts_with(&format!("{name}.")));
+/// Returns the host's token and key, creating them on the first call.
+pub fn load_or_create_credentials(host_dir: &HostDir, name: &HostName) -> Result<(Secret, KeyPair), CliError> {
+    create_private_dir(&host_dir.file("tls"))?;
+    let token = host_dir::read_text(&host_dir.token_file())?.filter(|token| token.starts_with(&format!("{name}.")));
     let token = token.unwrap_or_else(|| format!("{name}.{}", secrets::token(&Rng::from_os())));
-    replace(&home.token(), &token)?;
-    let file = home.tls().key;
-    let new = KeyPair::generate()?.serialize_pem();
-    write_once(&file, || new)?;
-    Ok((Secret(token), KeyPair::from_pem(&fs::read_to_string(&file).map_err(at(&file))?)?))
+    replace(&host_dir.token_file(), &token)?;
+    let key_file = host_dir.tls().key;
+    let new_key = KeyPair::generate()?.serialize_pem();
+    write_if_missing(&key_file, || new_key)?;
+    Ok((Secret(token), KeyPair::from_pem(&fs::read_to_string(&key_file).map_err(with_path(&key_file))?)?))
 }
 
-/// Resolves `given`, or finds the local address that routes to `other`. Also returns the address as it was written.
-pub fn address(given: Option<&str>, other: Option<IpAddr>) -> Result<Option<(IpAddr, String)>, CliError> {
-    let refused = |why: String| {
-        CliError::Refused(format!("{why}; specify this machine's address with --address (see `ip -brief address`)"))
+/// Resolves the `specified` address or, if there is none, finds the local address that routes to `peer`. Returns the IP
+/// address and the text from which it was resolved.
+pub fn resolve_address(specified: Option<&str>, peer: Option<IpAddr>) -> Result<Option<(IpAddr, String)>, CliError> {
+    let address_error = |error: String| {
+        CliError::Failed(format!("{error}; specify this machine's address with --address (see `ip -brief address`)"))
     };
-    match (given, other) {
-        (Some(given), _) => {
-            let found = (given, 0)
+    match (specified, peer) {
+        (Some(specified), _) => {
+            let socket_address = (specified, 0)
                 .to_socket_addrs()
-                .map(|mut all| all.next())
-                .map_err(|why| refused(format!("{given}: {why}")))?;
-            Ok(found.map(|found| (found.ip(), given.to_owned())))
+                .map(|mut resolved| resolved.next())
+                .map_err(|error| address_error(format!("{specified}: {error}")))?;
+            Ok(socket_address.map(|socket_address| (socket_address.ip(), specified.to_owned())))
         }
-        (None, Some(other)) => {
-            let own = machine::address_towards(other)
-                .map_err(|why| refused(format!("there is no route to {other} ({why})")))?;
-            Ok(Some((own, own.to_string())))
+        (None, Some(peer_address)) => {
+            let local_address = machine::address_towards(peer_address)
+                .map_err(|error| address_error(format!("there is no route to {peer_address} ({error})")))?;
+            Ok(Some((local_address, local_address.to_string())))
         }
         (None, None) => Ok(None),
     }
 }
 
-/// The specified name, or the machine's hostname.
-pub fn name(given: Option<HostName>) -> Result<HostName, CliError> {
-    let own = || machine::name().parse().map_err(|why| CliError::Refused(format!("{why}; specify a name with --name")));
-    given.map_or_else(own, Ok)
+/// Returns the specified name, or the machine's hostname.
+pub fn name_or_hostname(specified: Option<HostName>) -> Result<HostName, CliError> {
+    let hostname =
+        || machine::name().parse().map_err(|error| CliError::Failed(format!("{error}; specify a name with --name")));
+    specified.map_or_else(hostname, Ok)
 }
 
 /// Checks the machine and prints the result.
 ///
 /// # Errors
 /// Fails if any check fails.
-pub fn demand(home: &Home, place: Place<'_>) -> Result<Machine, CliError> {
-    let checked = examine(home, place)?;
-    eprint!("{}", checked.text());
-    match checked.has_failed() {
+pub fn require_checks_pass(host_dir: &HostDir, placement: HostPlacement<'_>) -> Result<Machine, CliError> {
+    let report = run_checks(host_dir, placement)?;
+    eprint!("{}", report.text());
+    match report.has_failed() {
         true => {
-            Err(CliError::Refused("nothing was changed. Fix the checks marked FAILED and run the command again".into()))
+            Err(CliError::Failed("nothing was changed. Fix the checks marked FAILED and run the command again".into()))
         }
-        false => Ok(checked.machine),
+        false => Ok(report.machine),
     }
 }
 
-fn examine(home: &Home, place: Place<'_>) -> Result<Checked, CliError> {
-    as_owner(home, || Ok(check::run(home, place, &Clock::system())?))
+fn run_checks(host_dir: &HostDir, placement: HostPlacement<'_>) -> Result<CheckReport, CliError> {
+    run_as_agent_user(host_dir, || Ok(check::run(host_dir, placement, &Clock::system())?))
 }
 
 impl Check {
-    pub async fn run(self, home: &Home) -> Result<Output, CliError> {
-        let terms = match self.token.zip(self.fingerprint) {
-            Some((token, fingerprint)) => {
-                Some(EnrolmentClient::new(&self.control_plane, token, &fingerprint)?.terms(home).await?)
-            }
+    pub async fn run(self, host_dir: &HostDir) -> Result<Output, CliError> {
+        let fetched_requirements = match self.token.zip(self.fingerprint) {
+            Some((token, fingerprint)) => Some(
+                EnrolmentClient::new(&self.control_plane, token, &fingerprint)?.fetch_requirements(host_dir).await?,
+            ),
             None => None,
         };
-        let address = address(self.address.as_deref(), self.control_plane.first().copied())?;
-        let place = Place {
-            address: address.as_ref().map(|(address, given)| (*address, given.as_str())),
-            roles: terms.as_ref().map_or(Roles { control_plane: true, router: true }, |(terms, _)| terms.roles),
-            terms: terms.as_ref().map(|(terms, ahead)| (terms, *ahead)),
+
+        let address = resolve_address(self.address.as_deref(), self.control_plane.first().copied())?;
+        let placement = HostPlacement {
+            address: address.as_ref().map(|(address, specified)| (*address, specified.as_str())),
+            roles: fetched_requirements
+                .as_ref()
+                .map_or(Roles { control_plane: true, router: true }, |(join_requirements, _)| join_requirements.roles),
+            requirements: fetched_requirements
+                .as_ref()
+                .map(|(join_requirements, clock_offset_ms)| (join_requirements, *clock_offset_ms)),
         };
-        let checked = examine(home, place)?;
-        let unchecked = if terms.is_some() {
+
+        let report = run_checks(host_dir, placement)?;
+        let skipped_checks_hint = if fetched_requirements.is_some() {
             ""
         } else {
             "To check the clock, build and network too, add the options printed by `bulkhead host invite`.\n"
         };
-        Ok(Output::new(checked.text(), &checked).and(unchecked).ending_with(checked.has_failed().into()))
+
+        Ok(Output::new(report.text(), &report)
+            .append_text(skipped_checks_hint)
+            .with_exit_status(report.has_failed().into()))
     }
 }
 
 impl Join {
-    pub async fn run(self, home: &Home) -> Result<Output, CliError> {
-        let known = home.identity()?.filter(|_| !self.wipe);
-        if let Some(known) = &known {
-            self.may_join_again(home, known)?;
+    pub async fn run(self, host_dir: &HostDir) -> Result<Output, CliError> {
+        let existing_identity = host_dir.identity()?.filter(|_| !self.wipe);
+        if let Some(existing_identity) = &existing_identity {
+            self.check_can_rejoin(host_dir, existing_identity)?;
         }
+
         let client = EnrolmentClient::new(&self.control_plane, self.token, &self.fingerprint)?;
-        let (terms, ahead) = client.terms(home).await?;
-        let name = name(self.name.or(known.as_ref().map(|known| known.name.clone())))?;
-        let given = self.address.or(known.as_ref().map(|known| known.address.to_string()));
-        let found = address(given.as_deref(), self.control_plane.first().copied())?;
-        let (address, given) =
-            found.ok_or_else(|| CliError::Refused("--address does not resolve to an IP address".into()))?;
-        if let Some(known) =
-            known.filter(|known| (&known.name, &known.az, known.address) != (&name, &terms.az, address))
-        {
-            return Err(CliError::Refused(format!(
-                "this machine is host {0} in {1} at {2} already. To change that, run `bulkhead host remove {0}` and join again with --wipe",
-                known.name, known.az, known.address
+        let (join_requirements, clock_offset_ms) = client.fetch_requirements(host_dir).await?;
+        let name = name_or_hostname(
+            self.name.or(existing_identity.as_ref().map(|existing_identity| existing_identity.name.clone())),
+        )?;
+        let specified_address =
+            self.address.or(existing_identity.as_ref().map(|existing_identity| existing_identity.address.to_string()));
+        let resolved = resolve_address(specified_address.as_deref(), self.control_plane.first().copied())?;
+        let (address, address_text) =
+            resolved.ok_or_else(|| CliError::Failed("--address does not resolve to an IP address".into()))?;
+
+        if let Some(existing_identity) = existing_identity.filter(|existing_identity| {
+            (&existing_identity.name, &existing_identity.az, existing_identity.address)
+                != (&name, &join_requirements.az, address)
+        }) {
+            return Err(CliError::Failed(format!(
+                "this machine is host {0} in {1} at {2} already. To change that, run `bulkhead host remove {0}` and \
+                 join again with --wipe",
+                existing_identity.name, existing_identity.az, existing_identity.address
             )));
         }
-        let machine =
-            demand(home, Place { address: Some((address, &given)), roles: terms.roles, terms: Some((&terms, ahead)) })?;
+
+        let machine = require_checks_pass(
+            host_dir,
+            HostPlacement {
+                address: Some((address, &address_text)),
+                roles: join_requirements.roles,
+                requirements: Some((&join_requirements, clock_offset_ms)),
+            },
+        )?;
+
         if self.wipe {
-            self.yes.ask("This permanently deletes the previous fleet's data on this machine.")?;
-            wipe(home)?;
+            self.yes.confirm("This permanently deletes the previous fleet's data on this machine.")?;
+            wipe(host_dir)?;
         }
-        let identity = client.enrol(home, &name, address, machine).await?;
-        system::start_agent(home)?;
+
+        let identity = client.enrol(host_dir, &name, address, machine).await?;
+        system::start_agent(host_dir)?;
         Ok(Output::new(format!("This machine is host {name} in {}, at {address}.\n", identity.az), &identity))
     }
 
-    /// A host may join again after a lost response, or after the control plane has lost its directory.
-    fn may_join_again(&self, home: &Home, known: &Identity) -> Result<(), CliError> {
-        let ca = home::text(&home.tls().ca)?.as_deref().and_then(tls::fingerprint);
-        if ca.is_some_and(|ca| !ca.eq_ignore_ascii_case(&self.fingerprint)) {
-            return Err(CliError::Refused(format!(
-                "this machine is host {} of another fleet. Remove it there, then join with --wipe, which deletes its data",
-                known.name
+    /// Checks that this host may join again, which is needed after a lost response or after the control plane has lost
+    /// its directory.
+    fn check_can_rejoin(&self, host_dir: &HostDir, existing_identity: &HostIdentity) -> Result<(), CliError> {
+        let ca_fingerprint = host_dir::read_text(&host_dir.tls().ca)?.as_deref().and_then(tls::fingerprint);
+        if ca_fingerprint.is_some_and(|ca_fingerprint| !ca_fingerprint.eq_ignore_ascii_case(&self.fingerprint)) {
+            return Err(CliError::Failed(format!(
+                "this machine is host {} of another fleet. Remove it there, then join with --wipe, which deletes its \
+                 data",
+                existing_identity.name
             )));
         }
-        match home.orders()?.is_some_and(|orders| orders.duty == Duty::Leave) {
-            true => Err(CliError::Refused(REMOVED.into())),
+
+        match host_dir.orders()?.is_some_and(|orders| orders.duty == Duty::Leave) {
+            true => Err(CliError::Failed(HOST_REMOVED_MESSAGE.into())),
             false => Ok(()),
         }
     }
 }
 
 /// Deletes all data of a previous fleet. Fails if any of its processes is running.
-fn wipe(home: &Home) -> Result<(), CliError> {
-    let running: Vec<_> =
-        home.processes().list()?.into_iter().filter(|run| run.is_alive()).map(|run| run.name).collect();
-    if !running.is_empty() {
-        return Err(CliError::Refused(format!(
+fn wipe(host_dir: &HostDir) -> Result<(), CliError> {
+    let running_processes: Vec<_> = host_dir
+        .processes()
+        .list()?
+        .into_iter()
+        .filter(|process| process.is_alive())
+        .map(|process| process.name)
+        .collect();
+
+    if !running_processes.is_empty() {
+        return Err(CliError::Failed(format!(
             "cannot wipe this machine while its processes are running. Remove the host from its fleet or, if that \
              fleet no longer exists, run: sudo bulkhead node stop {}",
-            running.join(" ")
+            running_processes.join(" ")
         )));
     }
-    if !Home::is_at(&home.dir) {
+
+    if !HostDir::exists_at(&host_dir.dir) {
         return Ok(());
     }
-    system::stop_agent(home)?;
-    as_owner(home, || {
-        let nodes = home.nodes()?;
-        let disks = home.disks()?;
-        let on_disks = disks.iter().flat_map(|disk| nodes.iter().map(|node| disk.join(node.name())));
+
+    system::stop_agent(host_dir)?;
+    run_as_agent_user(host_dir, || {
+        let nodes = host_dir.nodes()?;
+        let disks = host_dir.disks()?;
+        let node_dirs = disks.iter().flat_map(|disk| nodes.iter().map(|node| disk.join(node.name())));
+
         // The identity is deleted last, so that an interrupted wipe can be retried.
-        let last = home.file("host.json");
-        let stays = [home.file("disks"), home.file("lost+found"), last.clone()];
-        let own = home::entries(&home.dir)?.into_iter().filter(|entry| !stays.contains(entry));
+        let identity_file = host_dir.file("host.json");
+        let preserved = [host_dir.file("disks"), host_dir.file("lost+found"), identity_file.clone()];
+        let host_dir_entries = host_dir::entries(&host_dir.dir)?.into_iter().filter(|entry| !preserved.contains(entry));
         let remove = |path: std::path::PathBuf| -> Result<(), HostError> {
-            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            home::absent_is_none(removed).map(drop).map_err(at(&path))
+            let result = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            host_dir::not_found_as_none(result).map(drop).map_err(with_path(&path))
         };
-        Ok(on_disks.chain(own).chain([last]).try_for_each(remove)?)
+        Ok(node_dirs.chain(host_dir_entries).chain([identity_file]).try_for_each(remove)?)
     })
 }

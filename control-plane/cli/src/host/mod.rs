@@ -8,19 +8,19 @@ use super::{
     CliError, Connection, Output, Settings,
     operation::Wait,
     output::{table, time},
-    question::Yes,
+    prompt::Confirmation,
     replace,
 };
 use crate::{
     endpoints::{cells, hosts},
     limits::INVITATION_SECONDS,
-    progress::{Amount, Progress},
+    progress::{Progress, ProgressAmount},
 };
-use bulkhead_control_plane::{directory::record::hosts::WorkerRole, hosts::endpoints::Invite};
+use bulkhead_control_plane::{directory::record::hosts::WorkerRole, hosts::endpoints::InviteRequest};
 use bulkhead_hosting::{
-    home::Home,
+    host_dir::HostDir,
     limits::REPORT_INTERVAL,
-    wire::{Host, HostState, Invited, Roles, WORKER},
+    protocol::{Host, HostState, InviteResponse, Roles, WORKER},
 };
 use bulkhead_model::{
     Az, HostName,
@@ -38,7 +38,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead host invite --az a")]
     Invite {
         /// Availability zone of the machine: a, b or c. Put machines that can fail together in the same zone.
-        #[arg(long, value_parser = az)]
+        #[arg(long, value_parser = parse_az)]
         az: Az,
         /// Also run a control plane node on the host. The host receives the fleet's keys.
         #[arg(long)]
@@ -101,65 +101,72 @@ pub enum Command {
         /// Name of the host, as shown by `bulkhead host list`.
         host: HostName,
         #[command(flatten)]
-        yes: Yes,
+        yes: Confirmation,
         #[command(flatten)]
         wait: Wait,
     },
 }
 
 /// Expands `a` to `az-a`, the form that the built-in blueprints use.
-fn az(text: &str) -> Result<Az, String> {
+fn parse_az(text: &str) -> Result<Az, String> {
     let name = if text.len() == 1 { format!("az-{text}") } else { text.to_owned() };
     name.parse().map_err(|error: bulkhead_model::ids::InvalidId| error.to_string())
 }
 
 impl Command {
-    /// Whether the command works on a machine that may not be a host yet.
+    /// Returns whether the command is meant for a machine that may not have joined a fleet yet.
     pub fn is_for_new_machines(&self) -> bool {
         matches!(self, Self::Join(_) | Self::Check(_))
     }
 
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
-            Self::Join(join) => join.run(&Home::new(&settings.data)?).await,
-            Self::Check(check) => check.run(&Home::new(&settings.data)?).await,
+            Self::Join(join) => join.run(&HostDir::new(&settings.data)?).await,
+            Self::Check(check) => check.run(&HostDir::new(&settings.data)?).await,
             Self::Invite { az, control_plane, router, worker, worker_region, seconds } => {
                 let worker = worker.then_some(WorkerRole { region: worker_region });
-                let invite = Invite { az, roles: Roles { control_plane, router }, seconds, worker };
-                let invited = settings.connect()?.send(hosts::INVITE, &invite).await?;
-                let line = join_line(&invited);
-                let until = time(invited.expires_at);
+                let request = InviteRequest { az, roles: Roles { control_plane, router }, seconds, worker };
+                let invitation = settings.connect()?.send(hosts::INVITE, &request).await?;
+                let command_line = join_command(&invitation);
+                let expiry = time(invitation.expires_at);
+
                 Ok(Output::new(
                     format!(
-                        "Install the package on the new machine, then run this there before {until}:\n\n  {line}\n"
+                        "Install the package on the new machine, then run this there before {expiry}:\n\n  \
+                         {command_line}\n"
                     ),
-                    &invited,
+                    &invitation,
                 ))
             }
-            Self::List => Ok(listed(&settings.connect()?.call(hosts::LIST).await?)),
+            Self::List => Ok(hosts_output(&settings.connect()?.call(hosts::LIST).await?)),
             Self::Drain { host, until_back, wait } => drain(&settings.connect()?, &host, until_back, wait).await,
             Self::Resume { host, wait } => {
                 let api = settings.connect()?;
-                api.call(hosts::RESUME.of(&host)).await?;
-                Ok(listed(&until(&api, wait, |all| is_not(all, &host, &[HostState::Serving])).await?))
+                api.call(hosts::RESUME.with_ids(&host)).await?;
+                Ok(hosts_output(
+                    &poll_until(&api, wait, |hosts| progress_unless_in_state(hosts, &host, &[HostState::Serving]))
+                        .await?,
+                ))
             }
-            Self::Remove { host, yes, wait } => remove(&settings.connect()?, &host, yes, wait).await,
+            Self::Remove { host, yes: confirmation, wait } => {
+                remove(&settings.connect()?, &host, confirmation, wait).await
+            }
         }
     }
 }
 
-fn join_line(invited: &Invited) -> String {
-    let addresses: Vec<_> = invited.control_plane.iter().map(ToString::to_string).collect();
+fn join_command(invitation: &InviteResponse) -> String {
+    let addresses: Vec<_> = invitation.control_plane.iter().map(ToString::to_string).collect();
     let addresses = addresses.join(",");
-    let token = &invited.token.0;
-    let fingerprint = &invited.fingerprint;
+    let token = &invitation.token.0;
+    let fingerprint = &invitation.fingerprint;
     format!("sudo bulkhead host join --control-plane {addresses} --token {token} --fingerprint {fingerprint}")
 }
 
-fn state(state: HostState) -> &'static str {
-    match state {
+fn state_label(state_label: HostState) -> &'static str {
+    match state_label {
         HostState::Serving => "serving",
-        HostState::Silent => "silent",
+        HostState::Unreachable => "silent",
         HostState::Waiting => "waiting",
         HostState::Starting => "starting",
         HostState::Stopping => "stopping",
@@ -167,103 +174,116 @@ fn state(state: HostState) -> &'static str {
     }
 }
 
-fn listed(all: &[Host]) -> Output {
-    let row = |host: &Host| {
+fn hosts_output(hosts: &[Host]) -> Output {
+    let format_row = |host: &Host| {
         let worker = host.report.as_ref().and_then(|report| report.process(WORKER)).map(|_| WORKER);
         let roles =
             [host.roles.control_plane.then_some("control-plane"), host.roles.router.then_some("router"), worker];
-        let runs: Vec<_> =
+        let processes: Vec<_> =
             roles.into_iter().flatten().map(str::to_owned).chain(host.nodes.iter().map(|node| node.name())).collect();
+
         [
             host.name.to_string(),
             host.az.to_string(),
             host.address.to_string(),
-            state(host.state).into(),
-            runs.join(", "),
+            state_label(host.state).into(),
+            processes.join(", "),
             host.report.as_ref().map(|report| bytes(report.free_bytes)).unwrap_or_default(),
             host.build.clone(),
             host.waits_for.join("; "),
         ]
     };
+
     let headings = ["host", "az", "address", "state", "runs", "free", "build", "details"];
-    Output::new(table(headings, all.iter().map(row), "There are no hosts. Add one with `bulkhead host invite`."), &all)
+    Output::new(
+        table(headings, hosts.iter().map(format_row), "There are no hosts. Add one with `bulkhead host invite`."),
+        &hosts,
+    )
 }
 
-/// A host and what it waits for, in a line.
-fn progress(host: &Host) -> String {
-    let details: String = host.waits_for.iter().map(|what| format!("; {what}")).collect();
-    format!("{} is {}{details}", host.name, state(host.state))
+/// Describes a host's state and the conditions that it is waiting for, in one line.
+fn describe_progress(host: &Host) -> String {
+    let details: String = host.waits_for.iter().map(|condition| format!("; {condition}")).collect();
+    format!("{} is {}{details}", host.name, state_label(host.state))
 }
 
-/// The progress of a host, unless it is in one of these states.
-fn is_not(all: &[Host], name: &HostName, states: &[HostState]) -> Option<String> {
-    all.iter().find(|host| host.name == *name && !states.contains(&host.state)).map(progress)
+/// Returns the progress line of a host, or `None` if the host is in one of these states.
+fn progress_unless_in_state(hosts: &[Host], name: &HostName, states: &[HostState]) -> Option<String> {
+    hosts.iter().find(|host| host.name == *name && !states.contains(&host.state)).map(describe_progress)
 }
 
-/// Polls the hosts until `waits_for` returns `None`, printing each new status. Tolerates control plane restarts.
-async fn until(
+/// Polls the hosts until `pending_status` returns `None`, printing each new status. Tolerates control plane restarts.
+async fn poll_until(
     api: &Connection,
     wait: Wait,
-    waits_for: impl Fn(&[Host]) -> Option<String>,
+    pending_status: impl Fn(&[Host]) -> Option<String>,
 ) -> Result<Vec<Host>, CliError> {
     let clock = Clock::system();
-    let mut told = String::new();
+    let mut last_status = String::new();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let mut display = Progress::start();
+    let mut progress_display = Progress::start();
     loop {
-        let what = match api.call(hosts::LIST).await {
-            Ok(all) => match waits_for(&all) {
-                Some(what) if wait.wait > 0 => what,
-                Some(_) | None => return Ok(all),
+        let status = match api.call(hosts::LIST).await {
+            Ok(hosts) => match pending_status(&hosts) {
+                Some(status) if wait.wait > 0 => status,
+                Some(_) | None => return Ok(hosts),
             },
             Err(error @ CliError::Unauthorized { .. }) => return Err(error),
-            Err(CliError::Unreachable { .. } | CliError::Unknown { .. }) => "the control plane is unreachable".into(),
+            Err(CliError::Unreachable { .. } | CliError::OutcomeUnknown { .. }) => {
+                "the control plane is unreachable".into()
+            }
             Err(error) => error.to_string(),
         };
+
         if clock.now() >= deadline {
-            return Err(CliError::Refused(format!(
-                "timed out after {}: {what}. Run the command again to keep waiting",
+            return Err(CliError::Failed(format!(
+                "timed out after {}: {status}. Run the command again to keep waiting",
                 duration(Duration::from_secs(wait.wait))
             )));
         }
-        display.draw(&what, Amount::Unknown);
-        if what != told {
-            display.log(clock.machine(), &what);
-            told = what;
+
+        progress_display.draw(&status, ProgressAmount::Unknown);
+        if status != last_status {
+            progress_display.log(clock.machine_time(), &status);
+            last_status = status;
         }
         tokio::time::sleep(REPORT_INTERVAL).await;
     }
 }
 
 async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: Wait) -> Result<Output, CliError> {
-    api.call(hosts::DRAIN.of(&name)).await?;
-    let all = until(api, wait, |all| is_not(all, name, &[HostState::Drained])).await?;
-    if let Some(progress) = is_not(&all, name, &[HostState::Drained]) {
-        return Ok(Output::done(progress));
+    api.call(hosts::DRAIN.with_ids(&name)).await?;
+    let hosts = poll_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Drained])).await?;
+    if let Some(progress_line) = progress_unless_in_state(&hosts, name, &[HostState::Drained]) {
+        return Ok(Output::done(progress_line));
     }
-    let drained = format!("{name} is drained. Reboot it or run `bulkhead host resume {name}` to return it to service.");
+
+    let drained_message =
+        format!("{name} is drained. Reboot it or run `bulkhead host resume {name}` to return it to service.");
     if !until_back {
-        return Ok(Output::done(drained));
+        return Ok(Output::done(drained_message));
     }
-    eprintln!("{drained}");
-    until(api, wait, |all| is_not(all, name, &[HostState::Serving])).await?;
+
+    eprintln!("{drained_message}");
+    poll_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Serving])).await?;
     Ok(Output::done(format!("{name} is back, and all its processes are ready.")))
 }
 
-async fn remove(api: &Connection, name: &HostName, yes: Yes, wait: Wait) -> Result<Output, CliError> {
-    let host = api.call(hosts::SHOW.of(name)).await?;
-    let shown = listed(std::slice::from_ref(&host)).render(false);
-    yes.ask(&format!("{shown}This removes host {name} from the fleet."))?;
+async fn remove(api: &Connection, name: &HostName, confirmation: Confirmation, wait: Wait) -> Result<Output, CliError> {
+    let host = api.call(hosts::SHOW.with_ids(name)).await?;
+    let host_table = hosts_output(std::slice::from_ref(&host)).render(false);
+    confirmation.confirm(&format!("{host_table}This removes host {name} from the fleet."))?;
     for node in &host.nodes {
-        let cell = api.call(cells::SHOW.of(&node.cell)).await?;
+        let cell = api.call(cells::SHOW.with_ids(&node.cell)).await?;
         if bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
-            let replaced = replace::run(api, &node.cell, node.node.node, false, wait.wait).await?;
-            eprint!("{}", replaced.render(false));
+            let replace_output = replace::run(api, &node.cell, node.node.node, false, wait.wait).await?;
+            eprint!("{}", replace_output.render(false));
         }
     }
-    api.call(hosts::REMOVE.of(name)).await?;
-    let control_plane =
+
+    api.call(hosts::REMOVE.with_ids(name)).await?;
+    let control_plane_hint =
         format!(" Replace its control plane node with `bulkhead host invite --az {} --control-plane`.", host.az);
-    let control_plane = if host.roles.control_plane { &control_plane } else { "" };
-    Ok(Output::done(format!("Removed {name}. If it is running, it will stop its processes.{control_plane}")))
+    let control_plane_hint = if host.roles.control_plane { &control_plane_hint } else { "" };
+    Ok(Output::done(format!("Removed {name}. If it is running, it will stop its processes.{control_plane_hint}")))
 }

@@ -1,4 +1,4 @@
-//! The account that `dev up` creates, and reuses when it is repeated.
+//! The account that `dev up` creates on its first run and reuses on later runs.
 
 use super::{
     configs::REGION,
@@ -22,57 +22,69 @@ pub struct DevAccount {
     pub is_suspended: bool,
 }
 
-/// The account with its credentials: those in `dev.env` if the account still has that key, else new ones, which replace them.
-pub async fn prepare(layout: &Layout, api: &Connection) -> Result<DevAccount, CliError> {
-    let is_there = |account: &Account| {
+/// Finds or creates the `dev` account and returns its credentials. The key in `dev.env` is reused if the account still
+/// has it. Otherwise a new key is created and written to `dev.env`.
+pub async fn find_or_create(layout: &Layout, api: &Connection) -> Result<DevAccount, CliError> {
+    let is_dev_account = |account: &Account| {
         account.email == EMAIL
             && matches!(account.state, AccountState::Active | AccountState::Suspended | AccountState::Deleted)
     };
-    let mut known = api.accounts().await?.into_iter().find(is_there);
-    if let Some(deleted) = known.take_if(|account| account.state == AccountState::Deleted) {
-        known = Some(api.call(accounts::UNDELETE.of(&deleted.account_id)).await?);
+
+    let mut existing_account = api.accounts().await?.into_iter().find(is_dev_account);
+    if let Some(deleted_account) = existing_account.take_if(|account| account.state == AccountState::Deleted) {
+        existing_account = Some(api.call(accounts::UNDELETE.with_ids(&deleted_account.account_id)).await?);
     }
-    let is_suspended = known.as_ref().is_some_and(|account| account.state == AccountState::Suspended);
+
+    let is_suspended = existing_account.as_ref().is_some_and(|account| account.state == AccountState::Suspended);
     let file = layout.file("dev.env");
-    let credentials = match known {
+    let credentials = match existing_account {
         None => create(api).await?,
         Some(account) => {
-            let saved = fs::read_to_string(&file).ok().and_then(|text| env_file::parse(&text));
-            match saved {
-                Some(saved) if is_key_of(api, account.account_id, &saved).await? => saved,
-                Some(_) | None => another_key(api, account.account_id).await?,
+            let saved_credentials = fs::read_to_string(&file).ok().and_then(|text| env_file::parse(&text));
+            match saved_credentials {
+                Some(saved_credentials) if account_has_key(api, account.account_id, &saved_credentials).await? => {
+                    saved_credentials
+                }
+                Some(_) | None => create_key(api, account.account_id).await?,
             }
         }
     };
+
     replace(&file, &env_file::render(layout.router_s3(), REGION, &credentials))?;
     Ok(DevAccount { credentials, is_suspended })
 }
 
 async fn create(api: &Connection) -> Result<Credentials, CliError> {
-    let body = CreateAccount {
+    let request = CreateAccount {
         name: NAME.into(),
         email: EMAIL.into(),
         limits: AccountLimits::default(),
         quota: Quota::default(),
         reserve: Reservation::default(),
-        // The machine belongs to the developer, who may fill it.
+        // The machine belongs to the developer, so the account may use all of its storage.
         unlimited: vec![Dimension::Bytes, Dimension::Objects],
         regions: Vec::new(),
-        apart: None,
+        anti_affinity_group: None,
     };
-    let created = api.send(accounts::CREATE, &body).await?;
-    let CreatedAccount { access_key_id, secret_access_key, .. } = created;
+
+    let created_account = api.send(accounts::CREATE, &request).await?;
+    let CreatedAccount { access_key_id, secret_access_key, .. } = created_account;
     Ok(Credentials { access_key_id: access_key_id.to_string(), secret_access_key })
 }
 
-async fn is_key_of(api: &Connection, account: AccountId, saved: &Credentials) -> Result<bool, CliError> {
-    let keys = api.call(accounts::LIST_KEYS.of(&account)).await?;
-    Ok(keys.iter().any(|key| key.access_key_id.as_str() == saved.access_key_id))
+async fn account_has_key(
+    api: &Connection,
+    account: AccountId,
+    saved_credentials: &Credentials,
+) -> Result<bool, CliError> {
+    let keys = api.call(accounts::LIST_KEYS.with_ids(&account)).await?;
+    Ok(keys.iter().any(|key| key.access_key_id.as_str() == saved_credentials.access_key_id))
 }
 
-/// Creates another key: without `dev.env` the secret of the first one is lost.
-async fn another_key(api: &Connection, account: AccountId) -> Result<Credentials, CliError> {
-    let created = api.call(accounts::CREATE_KEY.of(&account)).await?;
-    let CreatedKey { access_key_id, secret_access_key, .. } = created;
+/// Creates a new access key. This is needed when `dev.env` has no usable key, because the secret of an existing key
+/// cannot be retrieved.
+async fn create_key(api: &Connection, account: AccountId) -> Result<Credentials, CliError> {
+    let created_key = api.call(accounts::CREATE_KEY.with_ids(&account)).await?;
+    let CreatedKey { access_key_id, secret_access_key, .. } = created_key;
     Ok(Credentials { access_key_id: access_key_id.to_string(), secret_access_key })
 }

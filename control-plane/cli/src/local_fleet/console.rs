@@ -25,9 +25,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Serialize)]
 pub struct ConsoleLink {
     pub url: String,
-    /// The same as `url` if no session could be created.
+    /// The console's URL with the sessions in its fragment. Equal to `url` if no session could be created.
     pub link: String,
-    /// The reasons why the link lacks a session.
+    /// Explains each session that could not be included in the link.
     pub warnings: Vec<String>,
 }
 
@@ -39,14 +39,14 @@ struct Sessions {
     operator: Option<CreatedSession>,
 }
 
-/// Read from the XML of STS, and written as JSON for the browser.
+/// Temporary credentials, which are read from the XML response of STS and written as JSON for the browser.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all(deserialize = "PascalCase", serialize = "camelCase"))]
 struct TenantSession {
     access_key_id: String,
     secret_access_key: String,
     session_token: String,
-    #[serde(rename(deserialize = "Expiration"), deserialize_with = "milliseconds")]
+    #[serde(rename(deserialize = "Expiration"), deserialize_with = "deserialize_unix_millis")]
     expires: i64,
 }
 
@@ -65,18 +65,19 @@ struct SignInResult {
 /// `dev console`: prints a new link.
 ///
 /// # Errors
-/// When the fleet does not exist or its console does not respond.
+/// Fails if the fleet does not exist or its console does not respond.
 pub async fn console(settings: &Settings) -> Result<Output, CliError> {
     let layout = Layout::resolve(&settings.data, None)?;
-    let router = settings.processes().find(&layout.router().name)?.filter(|run| run.is_alive());
-    let Some(s3) = router.and_then(|run| run.addresses.get("s3").copied()) else {
+    let router = settings.processes().find(&layout.router().name)?.filter(|process| process.is_alive());
+    let Some(s3_address) = router.and_then(|process| process.addresses.get("s3").copied()) else {
         let data = layout.data.display();
-        return Err(CliError::Refused(format!(
+        return Err(CliError::Failed(format!(
             "no router is running in {data}; start the fleet with `bulkhead dev up`"
         )));
     };
-    let layout = layout.on(&[s3.ip()]);
-    check_listener(&layout).await.map_err(CliError::Refused)?;
+
+    let layout = layout.with_hosts(&[s3_address.ip()]);
+    check_listener(&layout).await.map_err(CliError::Failed)?;
     let link = sign_in(&layout, &settings.connect()?).await;
     for warning in &link.warnings {
         eprintln!("Warning: {warning}");
@@ -84,8 +85,8 @@ pub async fn console(settings: &Settings) -> Result<Output, CliError> {
     Ok(Output::new(link.link.clone(), &link))
 }
 
-/// The link that `dev up` prints. Failures become warnings, because the fleet is usable without the console.
-pub async fn link(layout: &Layout, api: &Connection) -> ConsoleLink {
+/// Creates the link that `dev up` prints. Failures become warnings, because the fleet is usable without the console.
+pub async fn create_link(layout: &Layout, api: &Connection) -> ConsoleLink {
     match check_listener(layout).await {
         Ok(()) => sign_in(layout, api).await,
         Err(warning) => ConsoleLink { url: url(layout), link: url(layout), warnings: vec![warning] },
@@ -112,9 +113,14 @@ async fn sign_in(layout: &Layout, api: &Connection) -> ConsoleLink {
     let tenant = tenant_session(layout).await;
     let operator = api.send(CREATE_SESSION, &CreateSession { id_token: None }).await;
     let sessions = Sessions {
-        tenant: tenant.map_err(|why| warnings.push(format!("the link does not sign in as account dev: {why}"))).ok(),
-        operator: operator.map_err(|why| warnings.push(format!("the link does not sign in as operator: {why}"))).ok(),
+        tenant: tenant
+            .map_err(|error| warnings.push(format!("the link does not sign in as account dev: {error}")))
+            .ok(),
+        operator: operator
+            .map_err(|error| warnings.push(format!("the link does not sign in as operator: {error}")))
+            .ok(),
     };
+
     let mut link = url(layout);
     if sessions.tenant.is_some() || sessions.operator.is_some() {
         let json = serde_json::to_vec(&sessions).expect("sessions contain only strings and numbers");
@@ -124,26 +130,30 @@ async fn sign_in(layout: &Layout, api: &Connection) -> ConsoleLink {
 }
 
 async fn tenant_session(layout: &Layout) -> Result<TenantSession, Box<dyn Error + Send + Sync>> {
-    let saved = fs::read_to_string(layout.file("dev.env")).map_err(|why| format!("cannot read dev.env: {why}"))?;
+    let env_text =
+        fs::read_to_string(layout.file("dev.env")).map_err(|error| format!("cannot read dev.env: {error}"))?;
     let Credentials { access_key_id, secret_access_key } =
-        env_file::parse(&saved).ok_or("dev.env has no access key")?;
+        env_file::parse(&env_text).ok_or("dev.env has no access key")?;
     let signer = Signer { region: REGION.into(), access_key_id, secret_access_key };
     let client = Client::new(None, None);
     let router = layout.router_s3();
     let request = Request::sts("Action=GetSignInSession&Version=2011-06-15")
         .header("content-type", "application/x-www-form-urlencoded");
     let response = request.send(&signer, &client, router, Clock::system().wall(), TIMEOUT).await?;
+
     if !response.status().is_success() {
-        // The router and the cell nest the message differently.
+        // Search for the `Message` element instead of parsing the document, because the router and the cell nest it
+        // differently.
         let document = String::from_utf8_lossy(response.body());
         let message = document.split("<Message>").nth(1).and_then(|rest| rest.split('<').next());
         return Err(format!("{} ({})", message.unwrap_or("STS rejected the request"), response.status()).into());
     }
+
     let parsed: SignInResponse = responses::parse(response.body()).ok_or("the response of STS is malformed")?;
     Ok(parsed.get_sign_in_session_result.credentials)
 }
 
-fn milliseconds<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+fn deserialize_unix_millis<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
     let time = OffsetDateTime::parse(&String::deserialize(deserializer)?, &Rfc3339);
     Ok(time.map_err(serde::de::Error::custom)?.unix_timestamp() * 1000)
 }

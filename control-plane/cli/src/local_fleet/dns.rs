@@ -1,8 +1,9 @@
-//! `dev up --dns`: the DNS server of a local fleet. The fleet has one if its configuration file exists.
+//! `dev up --dns`: configures the DNS server of a local fleet. The existence of `dns.toml` records that the fleet has
+//! one.
 
 use super::{DevError, layout::Layout};
 use bulkhead_hosting::{
-    files::{private_dir, replace, to_toml},
+    files::{create_private_dir, replace, to_toml},
     process::Processes,
     run_file::Role,
 };
@@ -35,25 +36,30 @@ pub fn configure(layout: &Layout, is_requested: bool) -> Result<(), DevError> {
         if !is_requested {
             return Ok(());
         }
-        // The control plane reads its zone only when it starts.
+
+        // DNS cannot be added to a running fleet, because the control plane reads its zone configuration only at
+        // startup.
         let processes = Processes::new(layout.file("run")).list()?;
-        if processes.iter().any(|run| run.role == Role::ControlPlane && run.is_alive()) {
+        if processes.iter().any(|process| process.role == Role::ControlPlane && process.is_alive()) {
             return Err(DevError::RunsWithoutDns { data: layout.data.clone() });
         }
     }
+
     let config = Config {
         data: layout.file("dns-1"),
         listen: [layout.dns_listen()],
         admin: layout.dns_admin(),
-        control_plane: layout.apis(),
+        control_plane: layout.api_addresses(),
         control_plane_token_file: layout.file("machine.token"),
         tls: layout.tls(),
     };
-    private_dir(&layout.data)?;
+
+    create_private_dir(&layout.data)?;
     Ok(replace(&layout.file("dns.toml"), &to_toml(&config))?)
 }
 
-/// A paragraph for the output of `dev up`. Empty if the fleet has no DNS server.
+/// Returns a paragraph for the output of `dev up` that explains how to query the DNS server. Returns an empty string if
+/// the fleet has none.
 pub fn hint(layout: &Layout) -> String {
     let ip = layout.dns_listen().ip();
     let port = layout.dns_listen().port();

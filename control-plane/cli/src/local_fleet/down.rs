@@ -2,30 +2,36 @@
 
 use crate::{CliError, Output};
 use bulkhead_control_plane::provision::certifications;
-use bulkhead_hosting::process::{End, Processes};
+use bulkhead_hosting::process::{Processes, StopMode};
 use bulkhead_model::text::count;
 use bulkhead_service::env::Clock;
 use std::path::Path;
 
-/// Stops the control plane, then the router, then the cells. Each process finishes its requests first. The data is kept.
+/// Stops the control plane, then the router, then the cells. Each process finishes its requests first. The data is
+/// kept.
 ///
 /// # Errors
-/// When a process does not end.
-pub async fn down(data: &Path) -> Result<Output, CliError> {
-    let processes = Processes::new(data.join("run"));
+/// Fails if a process does not exit.
+pub async fn down(data_dir: &Path) -> Result<Output, CliError> {
+    let processes = Processes::new(data_dir.join("run"));
     let clock = Clock::system();
-    let mut roles = processes.list()?;
-    roles.retain(|run| run.is_alive());
-    let stopped = roles.len();
-    // The list is sorted by role: control plane and routers, which start and use the cells, end before them.
-    while let Some(role) = roles.first().map(|run| run.role) {
-        let now: Vec<_> = roles.extract_if(.., |run| run.role == role).map(|run| run.name).collect();
-        futures::future::try_join_all(now.iter().map(|name| processes.end(name, End::Stop, &clock))).await?;
+    let mut running_processes = processes.list()?;
+    running_processes.retain(|process| process.is_alive());
+
+    let stopped_count = running_processes.len();
+    // Stop one role at a time. The list is sorted by role, so the control plane (which would restart cell nodes) and
+    // the routers (which send them requests) are stopped before the cells.
+    while let Some(role) = running_processes.first().map(|process| process.role) {
+        let names: Vec<_> =
+            running_processes.extract_if(.., |process| process.role == role).map(|process| process.name).collect();
+        futures::future::try_join_all(names.iter().map(|name| processes.stop_mode(name, StopMode::Graceful, &clock)))
+            .await?;
     }
-    let certifications = certifications::end_all(&data.join("cells"), &clock).await?;
-    let stopped = stopped + certifications;
-    Ok(Output::done(match stopped {
-        0 => format!("The fleet in {} is not running.", data.display()),
-        _ => format!("Stopped {}. The data is kept in {}.", count(stopped, "process"), data.display()),
+
+    let stopped_load_test_count = certifications::stop_all(&data_dir.join("cells"), &clock).await?;
+    let stopped_count = stopped_count + stopped_load_test_count;
+    Ok(Output::done(match stopped_count {
+        0 => format!("The fleet in {} is not running.", data_dir.display()),
+        _ => format!("Stopped {}. The data is kept in {}.", count(stopped_count, "process"), data_dir.display()),
     }))
 }

@@ -10,7 +10,7 @@ pub struct Credentials {
     pub secret_access_key: String,
 }
 
-/// The file's text. The values need no quotes: they have no characters that are special to a shell.
+/// Returns the file's text. The values need no quotes, because they contain no characters that are special to a shell.
 pub fn render(endpoint: SocketAddr, region: &str, credentials: &Credentials) -> String {
     format!(
         "# Settings of the local fleet for S3 tools. Use as: . dev.env\n\
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_read_back_and_every_assignment_is_there() {
+    fn env_file_has_all_variables_and_round_trips_credentials() {
         let credentials = Credentials { access_key_id: "BKEXAMPLE".into(), secret_access_key: "s3cret".into() };
         let text = render("127.0.0.1:9000".parse().expect("an address"), "us-east-1", &credentials);
         for line in [
@@ -49,8 +49,9 @@ mod tests {
             "export AWS_REGION=us-east-1",
             "export AWS_DEFAULT_REGION=us-east-1",
         ] {
-            assert!(text.lines().any(|have| have == line), "{line} is not in\n{text}");
+            assert!(text.lines().any(|actual| actual == line), "{line} is not in\n{text}");
         }
+
         assert!(parse(&text) == Some(credentials));
         assert!(parse("export AWS_ACCESS_KEY_ID=x\n").is_none());
         assert!(parse("\u{feff}export AWS_ACCESS_KEY_ID=x\r\nexport AWS_SECRET_ACCESS_KEY=y\r\n").is_some());

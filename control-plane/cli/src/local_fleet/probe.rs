@@ -1,4 +1,4 @@
-//! One signed S3 request through the router, to check that clients are served.
+//! Sends one signed S3 request through the router to check that the fleet serves clients.
 
 use super::env_file::Credentials;
 use bulkhead_control_plane::s3::{Request, Signer};
@@ -9,7 +9,7 @@ use std::{net::SocketAddr, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Lists the account's buckets. Any answer but `200` is an error with its status and body.
+/// Lists the account's buckets. Any status other than `200` is returned as an error that includes the status and body.
 pub async fn list_buckets(
     router: SocketAddr,
     region: &str,
@@ -20,11 +20,12 @@ pub async fn list_buckets(
     let client = Client::new(None, None);
     let Credentials { access_key_id, secret_access_key } = credentials.clone();
     let signer = Signer { region: region.to_owned(), access_key_id, secret_access_key };
-    let sent = Request::new(Method::GET, "", "").send(&signer, &client, router, now, TIMEOUT).await;
-    let answer = sent.map_err(|error| error.to_string())?;
-    if answer.status() == StatusCode::OK {
+    let result = Request::new(Method::GET, "", "").send(&signer, &client, router, now, TIMEOUT).await;
+    let response = result.map_err(|error| error.to_string())?;
+    if response.status() == StatusCode::OK {
         return Ok(());
     }
-    let body = String::from_utf8_lossy(answer.body());
-    Err(format!("{}: {}", answer.status(), body.chars().take(300).collect::<String>()))
+
+    let body = String::from_utf8_lossy(response.body());
+    Err(format!("{}: {}", response.status(), body.chars().take(300).collect::<String>()))
 }

@@ -2,28 +2,28 @@
 
 use super::{
     DevError, account, certificates,
-    configs::{self, Choice, REGION},
+    configs::{self, ConfigOptions, REGION},
     console::{self, ConsoleLink},
-    dns,
+    data_dir, dns,
     env_file::Credentials,
     layout::Layout,
-    moved, place, probe, upgrade, worker,
+    probe, relocation, upgrade, worker,
 };
 use crate::{
     CliError, Connection, Output, Wait,
     endpoints::{cells, rollouts},
-    limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX},
+    limits::{DEV_READY_TIMEOUT, DEV_STAMP_TIMEOUT, NODE_EXITS_MAX},
 };
 use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
 use bulkhead_control_plane::{
     directory::rules::cell,
-    limits::USAGE_FRESH,
+    limits::USAGE_AGE_MAX,
     provision::local::{plan, programs},
 };
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     limits::POLL_PAUSE,
-    process::{Hold, Processes, Spec, log_tail},
+    process::{HoldPolicy, ProcessSpec, Processes, log_tail},
     run_file::{Role, RunFile},
 };
 use bulkhead_model::Timestamp;
@@ -32,7 +32,7 @@ use bulkhead_service::{
     auth::Token,
     client::{Client, full},
     config,
-    tls::Mutual,
+    tls::MutualTls,
 };
 use clap::{
     Args,
@@ -49,95 +49,116 @@ use std::{
 
 const CELLS: [&str; 2] = ["c1", "c2"];
 const BLUEPRINT: &str = "dev";
-/// Another cell is stamped when less than half a cell is free, so that new accounts have room until it is ready.
+/// The default minimum of free capacity, as a percentage of one cell. Below it, the control plane creates another cell.
+/// Half a cell leaves enough capacity for new accounts until the new cell is ready.
 const FLOOR_PERCENT: u64 = 50;
 /// The timeout of one readiness request.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Starts the processes below `data` that do not run, stamps the cells that do not exist, and waits until clients are served.
+/// Starts the processes under `data` that are not running, stamps (creates) the missing cells, and waits until the
+/// fleet serves clients.
 ///
 /// # Errors
-/// [`CliError`] gives the cause and what to do.
-pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
-    place::check(data)?;
+/// Fails with a [`CliError`] that explains the cause and the next step.
+pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
+    data_dir::check(data)?;
     let env = Env::system();
-    let _alone = place::alone(data, &env.clock).await?;
-    let layout = Layout::resolve(data, wanted.port)?.on(&wanted.hosts).of(wanted.control_planes)?;
-    let blueprints = configs::blueprints(wanted.blueprints.as_deref())?;
-    let uncertified = wanted.uncertified || (!wanted.certified && configs::is_uncertified(&layout));
-    let certifies = (!uncertified).then_some("bulkhead-loadtest");
-    for binary in ["bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"].into_iter().chain(certifies) {
+    let _lock = data_dir::lock_exclusively(data, &env.clock).await?;
+    let layout =
+        Layout::resolve(data, options.port)?.with_hosts(&options.hosts).with_control_planes(options.control_planes)?;
+    let blueprints = configs::resolve_blueprint_dir(options.blueprints.as_deref())?;
+    let uncertified = options.uncertified || (!options.certified && configs::is_uncertified(&layout));
+    let loadtest_binary = (!uncertified).then_some("bulkhead-loadtest");
+
+    for binary in ["bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"].into_iter().chain(loadtest_binary) {
         let file = layout.binaries.join(binary);
         if !file.is_file() {
             return Err(DevError::NoBinary { file }.into());
         }
     }
-    // No further cells by default for tests: their fleets have little room, and they count the cells.
-    let floor_percent = wanted.floor.unwrap_or(if uncertified { 0 } else { FLOOR_PERCENT });
-    make_certificates(&layout, &wanted, &env)?;
-    place::not_elsewhere(&layout, &env.clock).await?;
-    moved::adopt(&layout)?;
-    dns::configure(&layout, wanted.dns)?;
-    let choice = Choice { uncertified, floor_percent, public: wanted.public };
-    configs::write(&layout, blueprints.as_deref(), choice, &env.rng)?;
-    for one in layout.control_planes() {
-        BootstrapMode::check(&layout.file(&one.files)).map_err(DevError::from)?;
+
+    // Uncertified fleets (those that skip the load test) are used by tests. By default they create no additional cells,
+    // because tests have little disk space and check the number of cells.
+    let floor_percent = options.floor.unwrap_or(if uncertified { 0 } else { FLOOR_PERCENT });
+    make_certificates(&layout, &options, &env)?;
+    data_dir::check_not_running_elsewhere(&layout, &env.clock).await?;
+    relocation::update_paths(&layout)?;
+    dns::configure(&layout, options.dns)?;
+
+    let config_options = ConfigOptions { uncertified, floor_percent, public: options.public };
+    configs::write(&layout, blueprints.as_deref(), config_options, &env.rng)?;
+    for node in layout.control_planes() {
+        BootstrapMode::check(&layout.file(&node.file_stem)).map_err(DevError::from)?;
     }
-    let mutual = layout.tls().map(|files| Mutual::open(&files, &[], &env.clock)).transpose()?;
-    let fleet = Fleet { processes: Processes::new(layout.file("run")), layout, mutual, env };
-    fleet.start_known_cells()?;
+
+    let mutual_tls = layout.tls().map(|files| MutualTls::open(&files, &[], &env.clock)).transpose()?;
+    let fleet = Fleet { processes: Processes::new(layout.file("run")), layout, mutual_tls, env };
+    fleet.start_existing_cells()?;
+
     let control_planes = fleet.layout.control_planes();
-    let mut specs: Vec<Spec> = control_planes.iter().map(|one| fleet.layout.control_plane(one)).collect();
+    let mut specs: Vec<ProcessSpec> = control_planes.iter().map(|node| fleet.layout.control_plane(node)).collect();
     specs.extend([fleet.layout.router()].into_iter().chain(fleet.layout.dns()));
     if fleet.processes.find(worker::NAME)?.is_some() {
         specs.push(worker::configure(&fleet.layout, &fleet.processes)?);
     }
+
     // Check all ports first, so that a conflict does not leave only some of these processes running.
-    specs.iter().try_for_each(|spec| fleet.has_ports(spec))?;
+    specs.iter().try_for_each(|spec| fleet.check_ports_free(spec))?;
     for spec in specs {
-        fleet.processes.start(&upgrade::with_its_build(&fleet.layout, &fleet.processes, spec).await?, Hold::Lift)?;
+        fleet
+            .processes
+            .start(&upgrade::with_assigned_build(&fleet.layout, &fleet.processes, spec).await?, HoldPolicy::Override)?;
     }
-    fleet.control_plane_ready().await?;
+
+    fleet.wait_for_control_plane().await?;
     let api = fleet.connect()?;
-    let names = if wanted.one_cell { &CELLS[..1] } else { &CELLS[..] };
-    let mut cells = stamp_cells(&api, names, wanted.blueprint.as_deref()).await?;
-    // Waits only for the nodes of these cells: others may have failed, or are being removed.
-    let nodes: Vec<SocketAddr> = cells.iter().flat_map(|cell| &cell.nodes).map(|node| node.admin).collect();
-    for run in fleet.cell_processes()? {
-        if let Some(admin) = run.addresses.get("admin").filter(|admin| nodes.contains(admin)) {
-            fleet.node_ready(&run, *admin).await?;
+    let cell_names = if options.one_cell { &CELLS[..1] } else { &CELLS[..] };
+    let mut cells = stamp_cells(&api, cell_names, options.blueprint.as_deref()).await?;
+
+    // Wait only for the nodes of these cells, because other nodes may have failed or may be in the process of being
+    // removed.
+    let admin_addresses: Vec<SocketAddr> = cells.iter().flat_map(|cell| &cell.nodes).map(|node| node.admin).collect();
+    for process in fleet.cell_processes()? {
+        if let Some(admin) = process.addresses.get("admin").filter(|admin| admin_addresses.contains(admin)) {
+            fleet.wait_for_node(&process, *admin).await?;
         }
     }
-    if upgrade::is_new(&fleet.layout)? {
-        cells = fleet.upgrade(&api, names, cells).await?;
+
+    if upgrade::is_new_build(&fleet.layout)? {
+        cells = fleet.upgrade(&api, cell_names, cells).await?;
     }
-    let account::DevAccount { credentials, is_suspended } = account::prepare(&fleet.layout, &api).await?;
-    fleet.ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
+
+    let account::DevAccount { credentials, is_suspended } = account::find_or_create(&fleet.layout, &api).await?;
+    fleet.wait_until_ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
     if let Some(dns) = fleet.layout.dns() {
-        fleet.ready(&dns, fleet.layout.dns_admin()).await?;
+        fleet.wait_until_ready(&dns, fleet.layout.dns_admin()).await?;
     }
+
     if is_suspended {
         eprintln!("Warning: S3 was not checked, because account dev is suspended; run `bulkhead account resume dev`.");
     } else {
-        fleet.serves(&credentials).await?;
+        fleet.wait_until_serving(&credentials).await?;
     }
-    fleet.worker_ready(&api).await?;
-    let console = console::link(&fleet.layout, &api).await;
-    Ok(report(&fleet.layout, &credentials, &cells, console))
+
+    fleet.ensure_worker_ready(&api).await?;
+    let console = console::create_link(&fleet.layout, &api).await;
+    Ok(format_report(&fleet.layout, &credentials, &cells, console))
 }
 
-fn make_certificates(layout: &Layout, wanted: &UpOptions, env: &Env) -> Result<(), CliError> {
-    if wanted.mutual_tls {
-        certificates::make(layout, &env.clock)?;
+fn make_certificates(layout: &Layout, options: &UpOptions, env: &Env) -> Result<(), CliError> {
+    if options.mutual_tls {
+        certificates::create(layout, &env.clock)?;
     }
-    if wanted.tls && certificates::for_clients(&layout.data).is_none() {
+
+    if options.tls && certificates::find_for_s3(&layout.data).is_none() {
         let router = Processes::new(layout.file("run")).find(&layout.router().name)?;
-        if router.is_some_and(|run| run.is_alive()) {
+        if router.is_some_and(|process| process.is_alive()) {
             return Err(DevError::RunsWithoutTls { data: layout.data.clone() }.into());
         }
-        certificates::make_for_clients(layout, &env.clock)?;
+        certificates::create_for_s3(layout, &env.clock)?;
     }
+
     Ok(())
 }
 
@@ -172,7 +193,8 @@ pub struct UpOptions {
     pub uncertified: bool,
     /// Require certification again after --uncertified.
     ///
-    /// If the fleet is running, stop it with `bulkhead dev down` first. Cells without a certificate stop accepting new accounts.
+    /// If the fleet is running, stop it with `bulkhead dev down` first. Cells without a certificate stop accepting new
+    /// accounts.
     #[arg(long, overrides_with = "uncertified")]
     pub certified: bool,
     /// Create another cell when free capacity falls below this percentage of one cell.
@@ -211,80 +233,88 @@ pub struct UpOptions {
 struct Fleet {
     layout: Layout,
     processes: Processes,
-    /// For calls to the fleet's processes, if they use mutual TLS.
-    mutual: Option<Mutual>,
+    /// The credentials for calls to the fleet's processes, if they use mutual TLS.
+    mutual_tls: Option<MutualTls>,
     env: Env,
 }
 
 impl Fleet {
     fn cell_processes(&self) -> Result<Vec<RunFile>, CliError> {
-        Ok(self.processes.list()?.into_iter().filter(|run| run.role == Role::Cell).collect())
+        Ok(self.processes.list()?.into_iter().filter(|process| process.role == Role::Cell).collect())
     }
 
-    /// Starts the nodes of all cells that were stamped before. They need no control plane.
-    fn start_known_cells(&self) -> Result<(), CliError> {
-        for run in self.cell_processes()? {
-            self.processes.start_again(upgrade::with_its_program(&self.layout, run))?;
+    /// Starts the nodes of all existing cells. Cell nodes can start without the control plane.
+    fn start_existing_cells(&self) -> Result<(), CliError> {
+        for process in self.cell_processes()? {
+            self.processes.start_even_if_held(upgrade::with_assigned_program(&self.layout, process))?;
         }
         Ok(())
     }
 
-    async fn control_plane_ready(&self) -> Result<(), CliError> {
-        for one in self.layout.control_planes() {
-            self.ready(&self.layout.control_plane(&one), one.api).await?;
+    async fn wait_for_control_plane(&self) -> Result<(), CliError> {
+        for node in self.layout.control_planes() {
+            self.wait_until_ready(&self.layout.control_plane(&node), node.api).await?;
         }
         Ok(())
     }
 
     /// Adds the transfer worker if the fleet has none yet, and waits until it has reached the control plane.
-    async fn worker_ready(&self, api: &Connection) -> Result<(), CliError> {
+    async fn ensure_worker_ready(&self, api: &Connection) -> Result<(), CliError> {
         let spec = worker::configure(&self.layout, &self.processes)?;
         if self.processes.find(worker::NAME)?.is_none() {
-            // After a rollback, a build without the role could not read the worker's run file.
+            // Do not add the worker while the rollout can still be rolled back, because an older build that has no
+            // worker role could not read the worker's process record.
             let rollout = api.call(rollouts::STATUS).await?.rollout;
-            if rollout.is_some_and(|rollout| rollout.has_new_format && rollout.on_trial().is_some()) {
+            if rollout.is_some_and(|rollout| rollout.has_new_format && rollout.trial_build().is_some()) {
                 return Ok(());
             }
+
             if !Path::new(&spec.argv[0]).is_file() {
                 eprintln!("Warning: {} is missing, so the control plane runs transfers itself.", spec.argv[0]);
                 return Ok(());
             }
-            self.processes.start(&spec, Hold::Lift)?;
+            self.processes.start(&spec, HoldPolicy::Override)?;
         }
-        self.ready(&spec, spec.addresses["admin"]).await
+
+        self.wait_until_ready(&spec, spec.addresses["admin"]).await
     }
 
     /// Upgrades the fleet to this build and returns the updated cells.
-    async fn upgrade(&self, api: &Connection, names: &[&str], cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
-        // A control plane from before rollouts cannot lead one, so it is upgraded first.
-        if !api.offers(&rollouts::STATUS.call).await? {
-            for one in self.layout.control_planes() {
-                let name = self.layout.control_plane(&one).name;
-                programs::switch(&self.processes, &name, &self.layout.binaries, &self.env.clock).await?;
-                self.control_plane_ready().await?;
+    async fn upgrade(&self, api: &Connection, cell_names: &[&str], cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
+        // A control plane that predates rollouts cannot run one, so it is upgraded first.
+        if !api.supports(&rollouts::STATUS.call).await? {
+            for node in self.layout.control_planes() {
+                let name = self.layout.control_plane(&node).name;
+                programs::switch_build(&self.processes, &name, &self.layout.binaries, &self.env.clock).await?;
+                self.wait_for_control_plane().await?;
             }
         }
+
         if !upgrade::upgrade(&self.layout, api).await? {
             return Ok(cells);
         }
-        let is_open = |cell: &Cell| !matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
-        // A cell that was closed for its build opens within seconds. One that stays closed is shown with its reason.
-        let deadline = self.env.clock.now() + USAGE_FRESH;
+
+        let has_valid_certificate =
+            |cell: &Cell| !matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
+        // A cell is closed to new accounts until its new build is accepted as certified, which normally takes a few
+        // seconds. Wait for that. If a cell stays closed, the output shows the reason.
+        let deadline = self.env.clock.now() + USAGE_AGE_MAX;
+
         loop {
-            let cells = stamp_cells(api, names, None).await?;
-            if cells.iter().all(is_open) || self.env.clock.now() > deadline {
+            let cells = stamp_cells(api, cell_names, None).await?;
+            if cells.iter().all(has_valid_certificate) || self.env.clock.now() > deadline {
                 return Ok(cells);
             }
             tokio::time::sleep(POLL_PAUSE).await;
         }
     }
 
-    /// Checks that the ports of a process are free, unless it runs already.
-    fn has_ports(&self, spec: &Spec) -> Result<(), CliError> {
-        let runs = self.processes.find(&spec.name)?.is_some_and(|run| run.is_alive());
-        if !runs {
-            let taken = spec.addresses.values().find(|address| !plan::is_free(address.port()));
-            if let Some(address) = taken {
+    /// Checks that the ports of a process are free, unless the process is already running.
+    fn check_ports_free(&self, spec: &ProcessSpec) -> Result<(), CliError> {
+        let is_running = self.processes.find(&spec.name)?.is_some_and(|process| process.is_alive());
+        if !is_running {
+            let busy_address = spec.addresses.values().find(|address| !plan::is_free(address.port()));
+            if let Some(address) = busy_address {
                 return Err(DevError::PortInUse { port: address.port() }.into());
             }
         }
@@ -294,116 +324,130 @@ impl Fleet {
     fn connect(&self) -> Result<Connection, CliError> {
         let file = self.layout.file("admin.token");
         let token = config::read_token(&file).map_err(CliError::NoToken)?;
-        Ok(Connection::new(self.client(Some(&token)), self.layout.apis(), &file))
+        Ok(Connection::new(self.client(Some(&token)), self.layout.api_addresses(), &file))
     }
 
     fn client(&self, token: Option<&Token>) -> Client {
-        Client::new(token, self.mutual.as_ref().map(Mutual::client))
+        Client::new(token, self.mutual_tls.as_ref().map(MutualTls::client))
     }
 
-    /// Waits until a process that nothing restarts reports that it is ready, or ends.
-    async fn ready(&self, spec: &Spec, address: SocketAddr) -> Result<(), CliError> {
-        let ended = async {
-            while self.processes.find(&spec.name)?.is_some_and(|run| run.is_alive()) {
+    /// Waits until a process reports that it is ready. Fails if the process exits, because nothing restarts it.
+    async fn wait_until_ready(&self, spec: &ProcessSpec, address: SocketAddr) -> Result<(), CliError> {
+        let wait_for_exit = async {
+            while self.processes.find(&spec.name)?.is_some_and(|process| process.is_alive()) {
                 tokio::time::sleep(POLL_PAUSE).await;
             }
-            Err(DevError::Ended { name: spec.name.clone(), why: log_tail(&spec.log) }.into())
+            Err(DevError::ProcessExited { name: spec.name.clone(), log_tail: log_tail(&spec.log) }.into())
         };
+
         tokio::select! {
-            ready = self.ready_at(&spec.name, &spec.log, address) => ready,
-            ended = ended => ended,
+            ready = self.poll_readiness(&spec.name, &spec.log, address) => ready,
+            exited = wait_for_exit => exited,
         }
     }
 
-    /// Waits until a node of a cell reports that it is ready, or has ended too often.
-    async fn node_ready(&self, node: &RunFile, admin: SocketAddr) -> Result<(), CliError> {
-        let ended = async {
-            let mut ended = BTreeSet::new();
-            while ended.len() < NODE_ENDS_MAX {
+    /// Waits until a cell node reports that it is ready. Fails if the node exits too many times.
+    async fn wait_for_node(&self, node: &RunFile, admin: SocketAddr) -> Result<(), CliError> {
+        let wait_for_repeated_exits = async {
+            let mut exited_pids = BTreeSet::new();
+            while exited_pids.len() < NODE_EXITS_MAX {
                 tokio::time::sleep(POLL_PAUSE).await;
-                let instance = self.processes.find(&node.name)?.and_then(|run| run.instance);
-                ended.extend(instance.filter(|instance| !instance.is_alive()).map(|instance| instance.pid));
+                let instance = self.processes.find(&node.name)?.and_then(|process| process.instance);
+                exited_pids.extend(instance.filter(|instance| !instance.is_alive()).map(|instance| instance.pid));
             }
-            Err(DevError::Ended { name: node.name.clone(), why: log_tail(&node.log) }.into())
+            Err(DevError::ProcessExited { name: node.name.clone(), log_tail: log_tail(&node.log) }.into())
         };
+
         tokio::select! {
-            ready = self.ready_at(&node.name, &node.log, admin) => ready,
-            ended = ended => ended,
+            ready = self.poll_readiness(&node.name, &node.log, admin) => ready,
+            exited = wait_for_repeated_exits => exited,
         }
     }
 
-    /// Waits until a process reports that it is ready.
-    async fn ready_at(&self, name: &str, log: &Path, address: SocketAddr) -> Result<(), CliError> {
-        let seconds = DEV_TIMEOUT.as_secs();
+    /// Polls `/readyz` at `address` until the process is ready or the timeout elapses.
+    async fn poll_readiness(&self, name: &str, log: &Path, address: SocketAddr) -> Result<(), CliError> {
+        let seconds = DEV_READY_TIMEOUT.as_secs();
         let client = self.client(None);
-        let ready = self.wait(|| is_ready(&client, address)).await;
-        let fail = |why| DevError::NotReady { name: name.into(), seconds, why, log: log.into() };
-        Ok(ready.map_err(fail)?)
+        let result = self.retry_until_timeout(|| check_ready(&client, address)).await;
+        let not_ready = |reason| DevError::NotReady { name: name.into(), seconds, reason, log: log.into() };
+        Ok(result.map_err(not_ready)?)
     }
 
-    async fn serves(&self, credentials: &Credentials) -> Result<(), CliError> {
+    async fn wait_until_serving(&self, credentials: &Credentials) -> Result<(), CliError> {
         let router = self.layout.router_s3();
         let now = || -> Timestamp { self.env.clock.wall() };
-        let served = self.wait(|| probe::list_buckets(router, REGION, credentials, now())).await;
-        Ok(served.map_err(|why| DevError::NotServing { seconds: DEV_TIMEOUT.as_secs(), why })?)
+        let result = self.retry_until_timeout(|| probe::list_buckets(router, REGION, credentials, now())).await;
+        Ok(result.map_err(|reason| DevError::NotServing { seconds: DEV_READY_TIMEOUT.as_secs(), reason })?)
     }
 
-    /// Repeats `ask` until it succeeds or [`DEV_TIMEOUT`] is over, and then returns its last error.
-    async fn wait<F: Future<Output = Result<(), String>>>(&self, ask: impl Fn() -> F) -> Result<(), String> {
-        let deadline = self.env.clock.now() + DEV_TIMEOUT;
+    /// Retries `attempt` until it succeeds. Returns its last error once [`DEV_READY_TIMEOUT`] has elapsed.
+    async fn retry_until_timeout<F: Future<Output = Result<(), String>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<(), String> {
+        let deadline = self.env.clock.now() + DEV_READY_TIMEOUT;
         loop {
-            match ask().await {
+            match attempt().await {
                 Ok(()) => return Ok(()),
-                Err(why) if self.env.clock.now() > deadline => return Err(why),
+                Err(error) if self.env.clock.now() > deadline => return Err(error),
                 Err(_) => tokio::time::sleep(POLL_PAUSE).await,
             }
         }
     }
 }
 
-async fn is_ready(client: &Client, address: SocketAddr) -> Result<(), String> {
+async fn check_ready(client: &Client, address: SocketAddr) -> Result<(), String> {
     let request = client.request(Method::GET, address, "/readyz", full("")).map_err(|error| error.to_string())?;
-    let answer = client.call(request, ASK_TIMEOUT, ANSWER_BYTES_MAX).await.map_err(|error| error.to_string())?;
-    if answer.status() == StatusCode::OK {
+    let response =
+        client.call(request, READINESS_TIMEOUT, RESPONSE_BYTES_MAX).await.map_err(|error| error.to_string())?;
+    if response.status() == StatusCode::OK {
         return Ok(());
     }
-    Err(String::from_utf8_lossy(answer.body()).trim().to_owned())
+    Err(String::from_utf8_lossy(response.body()).trim().to_owned())
 }
 
-/// An existing fleet keeps its blueprint, even if the first `dev up` was interrupted.
-async fn blueprint_of_cells(api: &Connection, wanted: Option<&str>) -> Result<String, CliError> {
-    let all: Vec<Cell> = api.call(cells::LIST).await?;
-    let existing = all.into_iter().find(|one| CELLS.contains(&one.cell.as_str()));
-    match (existing.map(|cell| cell.blueprint), wanted) {
-        (Some(existing), Some(wanted)) if existing != wanted => Err(CliError::Refused(format!(
+/// Selects the blueprint for new cells. An existing fleet keeps its blueprint, even if the first `dev up` was
+/// interrupted.
+async fn select_blueprint(api: &Connection, requested: Option<&str>) -> Result<String, CliError> {
+    let all_cells: Vec<Cell> = api.call(cells::LIST).await?;
+    let existing = all_cells.into_iter().find(|cell| CELLS.contains(&cell.cell.as_str()));
+    match (existing.map(|cell| cell.blueprint), requested) {
+        (Some(existing), Some(requested)) if existing != requested => Err(CliError::Failed(format!(
             "this fleet was created with blueprint {existing}; add a cell with `bulkhead cell stamp --name NAME \
-             --blueprint {wanted}`, or create another fleet with --data and --port"
+             --blueprint {requested}`, or create another fleet with --data and --port"
         ))),
         (Some(existing), _) => Ok(existing),
-        (None, _) => Ok(wanted.unwrap_or(BLUEPRINT).into()),
+        (None, _) => Ok(requested.unwrap_or(BLUEPRINT).into()),
     }
 }
 
-/// Stamps the cells at the same time, which is mostly waiting, and prints each step. Their certifications run one after the other.
-async fn stamp_cells(api: &Connection, names: &[&str], wanted: Option<&str>) -> Result<Vec<Cell>, CliError> {
-    let blueprint = blueprint_of_cells(api, wanted).await?;
+/// Creates the cells that do not exist yet, and prints each step. The cells are created concurrently, because most of
+/// the time is spent waiting, but their load tests run one at a time.
+async fn stamp_cells(
+    api: &Connection,
+    cell_names: &[&str],
+    requested_blueprint: Option<&str>,
+) -> Result<Vec<Cell>, CliError> {
+    let blueprint = select_blueprint(api, requested_blueprint).await?;
     let stamp = async |name: &str| -> Result<Cell, CliError> {
-        let known: Result<Cell, CliError> = api.call(cells::SHOW.of(&name)).await;
-        if let Ok(cell) = known
+        let existing: Result<Cell, CliError> = api.call(cells::SHOW.with_ids(&name)).await;
+        if let Ok(cell) = existing
             && !cell::is_being_stamped(&cell.state)
             && !matches!(cell.state, CellState::Failed { .. })
         {
             return Ok(cell);
         }
-        let label = name.parse().expect("the names of the dev cells are labels");
-        let wanted = StampCell { name: label, blueprint: blueprint.clone(), region: None, blueprint_text: None };
-        let begun = api.send(cells::STAMP, &wanted).await?;
+
+        let cell_id = name.parse().expect("the names of the dev cells are valid");
+        let request = StampCell { name: cell_id, blueprint: blueprint.clone(), region: None, blueprint_text: None };
+        let operation = api.send(cells::STAMP, &request).await?;
         let hint =
             format!("\nRun the same command again to continue, or inspect the cell with `bulkhead cell show {name}`.");
-        crate::watch(api, begun, Wait { wait: DEV_STAMP_WAIT.as_secs() }, &hint).await?;
-        api.call(cells::SHOW.of(&name)).await
+        crate::watch(api, operation, Wait { wait: DEV_STAMP_TIMEOUT.as_secs() }, &hint).await?;
+        api.call(cells::SHOW.with_ids(&name)).await
     };
-    futures::future::try_join_all(names.iter().map(|name| stamp(name))).await
+
+    futures::future::try_join_all(cell_names.iter().map(|name| stamp(name))).await
 }
 
 /// The JSON output of `dev up`.
@@ -427,39 +471,41 @@ struct TlsReport {
     ca: PathBuf,
 }
 
-fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell], console: ConsoleLink) -> Output {
+fn format_report(layout: &Layout, credentials: &Credentials, cells: &[Cell], console: ConsoleLink) -> Output {
     let endpoint = format!("http://{}", layout.router_s3());
     let env_file = layout.file("dev.env");
-    let tls = certificates::for_clients(&layout.data).map(|made| TlsReport {
+    let tls = certificates::find_for_s3(&layout.data).map(|files| TlsReport {
         endpoint: format!("https://localhost:{}", layout.router_s3_tls().port()),
-        ca: made.ca,
+        ca: files.ca,
     });
-    let over_tls = tls.as_ref().map_or_else(String::new, |tls| {
+
+    let tls_hint = tls.as_ref().map_or_else(String::new, |tls| {
         format!(
             "To connect over HTTPS:\n  AWS_CA_BUNDLE={ca} aws --endpoint-url {} s3 ls\n\n",
             tls.endpoint,
             ca = tls.ca.display()
         )
     });
-    let dns = dns::hint(layout);
+
+    let dns_hint = dns::hint(layout);
     let warnings: String = console.warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
-    let people = format!(
-        "Bulkhead is up: {}, one router, {} {}.\n{}\n  \
-         endpoint           {endpoint}\n  access key id      {}\n  secret access key  {}\n  region             {REGION}\n\n\
-         Try:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 cp README.md s3://first-bucket/\n\n\
-         {over_tls}{dns}To list the fleet's processes:\n  bulkhead --data {} node list\n\n\
-         To open the web console:\n  {}\n{warnings}",
-        if layout.control_planes == 1 { "one control plane" } else { "a control plane of three nodes" },
+    let text = format!(
+        "Bulkhead is up: {}, one router, {} {}.\n{}\n  endpoint           {endpoint}\n  access key id      {}\n  \
+         secret access key  {}\n  region             {REGION}\n\nTry:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 \
+         cp README.md s3://first-bucket/\n\n{tls_hint}{dns_hint}To list the fleet's processes:\n  bulkhead --data {} \
+         node list\n\nTo open the web console:\n  {}\n{warnings}",
+        if layout.control_plane_count == 1 { "one control plane" } else { "a control plane of three nodes" },
         if cells.len() == 1 { "cell" } else { "cells" },
         cells.iter().map(|cell| cell.cell.as_str()).collect::<Vec<_>>().join(" and "),
-        certified(cells),
+        format_cell_certificates(cells),
         credentials.access_key_id,
         credentials.secret_access_key,
         env_file.display(),
         layout.data.display(),
         console.link,
     );
-    let programs = Report {
+
+    let json_report = Report {
         endpoint,
         access_key_id: &credentials.access_key_id,
         secret_access_key: &credentials.secret_access_key,
@@ -469,18 +515,25 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell], console: C
         console,
         cells,
     };
-    Output::new(people, &programs)
+
+    Output::new(text, &json_report)
 }
 
-fn certified(cells: &[Cell]) -> String {
-    let line = |cell: &Cell| {
-        format!("  {}: {}; certificate {}\n", cell.cell, state(cell), crate::certificate(&cell.certificate))
+fn format_cell_certificates(cells: &[Cell]) -> String {
+    let format_line = |cell: &Cell| {
+        format!(
+            "  {}: {}; certificate {}\n",
+            cell.cell,
+            format_cell_state(cell),
+            crate::format_certificate(&cell.certificate)
+        )
     };
-    cells.iter().map(line).collect()
+
+    cells.iter().map(format_line).collect()
 }
 
-fn state(cell: &Cell) -> String {
-    cell.refuses
+fn format_cell_state(cell: &Cell) -> String {
+    cell.closed_reason
         .clone()
-        .map_or_else(|| "open to new accounts".to_owned(), |why| format!("closed to new accounts ({why})"))
+        .map_or_else(|| "open to new accounts".to_owned(), |reason| format!("closed to new accounts ({reason})"))
 }

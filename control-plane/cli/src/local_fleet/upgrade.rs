@@ -4,71 +4,87 @@ use super::{DevError, layout::Layout};
 use crate::{
     CliError, Connection, Wait,
     endpoints::rollouts,
-    limits::{DEV_STAMP_WAIT, DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
+    limits::{DEV_STAMP_TIMEOUT, DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
     rollout,
 };
-use bulkhead_control_plane::directory::record::rollout::Pace;
+use bulkhead_control_plane::directory::record::rollout::RolloutPace;
 use bulkhead_hosting::{
     files,
     limits::CONFIG_CHECK_TIMEOUT,
-    process::{Processes, Spec},
+    process::{ProcessSpec, Processes},
     run_file::RunFile,
 };
 use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};
 use tokio::time::timeout;
 
-/// The file that records the build of the last `dev up`. Running the same build again does not undo a later `bulkhead rollout`.
-const LAST_BUILD: &str = "build";
+/// The file that records which build last ran `dev up`. If the same build runs it again, no upgrade is started, so that
+/// the result of a manual `bulkhead rollout` is not undone.
+const LAST_BUILD_FILE: &str = "build";
 
-/// A process starts with the build that a rollout has given it, and otherwise with the programs beside this one.
-pub fn with_its_program(layout: &Layout, run: RunFile) -> RunFile {
-    if is_kept(layout, &run) { run } else { run.with_program_in(&layout.binaries) }
+/// Returns `run_file` (the record of a process) with the program that the process should run: the build that a rollout
+/// assigned to it, or else the binary next to this executable.
+pub fn with_assigned_program(layout: &Layout, run_file: RunFile) -> RunFile {
+    if uses_rollout_build(layout, &run_file) { run_file } else { run_file.with_program_in(&layout.binaries) }
 }
 
-/// The same for a router or a control plane, unless that build cannot read the configuration that this one has written.
-pub async fn with_its_build(layout: &Layout, processes: &Processes, spec: Spec) -> Result<Spec, CliError> {
-    let Some(run) = processes.find(&spec.name)?.filter(|run| is_kept(layout, run) && !run.is_alive()) else {
+/// Like [`with_assigned_program`], but for a router or a control plane. The assigned build is not used if it cannot
+/// read the configuration that this build has written.
+pub async fn with_assigned_build(
+    layout: &Layout,
+    processes: &Processes,
+    spec: ProcessSpec,
+) -> Result<ProcessSpec, CliError> {
+    let Some(run_file) =
+        processes.find(&spec.name)?.filter(|run_file| uses_rollout_build(layout, run_file) && !run_file.is_alive())
+    else {
         return Ok(spec);
     };
-    let argv: Vec<String> = run.argv.into_iter().take(1).chain(spec.argv.iter().skip(1).cloned()).collect();
-    let mut check = tokio::process::Command::new(&argv[0]);
-    check.args(&argv[1..]).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
-    if matches!(timeout(CONFIG_CHECK_TIMEOUT, check.output()).await, Ok(Ok(said)) if said.status.success()) {
-        return Ok(Spec { argv, ..spec });
+
+    let argv: Vec<String> = run_file.argv.into_iter().take(1).chain(spec.argv.iter().skip(1).cloned()).collect();
+    let mut config_check = tokio::process::Command::new(&argv[0]);
+    config_check.args(&argv[1..]).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
+    if matches!(timeout(CONFIG_CHECK_TIMEOUT, config_check.output()).await, Ok(Ok(output)) if output.status.success()) {
+        return Ok(ProcessSpec { argv, ..spec });
     }
+
     eprintln!("Upgrading {} immediately, because its previous build cannot read the new configuration.", spec.name);
     Ok(spec)
 }
 
-fn is_kept(layout: &Layout, run: &RunFile) -> bool {
-    run.starts_below(&layout.file("builds")) && Path::new(&run.argv[0]).is_file()
+fn uses_rollout_build(layout: &Layout, run_file: &RunFile) -> bool {
+    run_file.has_program_under(&layout.file("builds")) && Path::new(&run_file.argv[0]).is_file()
 }
 
-/// Whether this is the first `dev up` of this build here.
-pub fn is_new(layout: &Layout) -> Result<bool, DevError> {
-    let file = layout.file(LAST_BUILD);
+/// Whether this is the first time that this build runs `dev up` for this fleet.
+pub fn is_new_build(layout: &Layout) -> Result<bool, DevError> {
+    let file = layout.file(LAST_BUILD_FILE);
     match fs::read_to_string(&file) {
-        Ok(last) => Ok(last != build::own()),
+        Ok(last_build) => Ok(last_build != build::current()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(why) => Err(DevError::File { file, why }),
+        Err(reason) => Err(DevError::File { file, error: reason }),
     }
 }
 
-/// Rolls this build out, unless the fleet runs it and it is proven. Returns whether it did.
+/// Rolls out this build, unless the fleet already runs it and it is proven (known to work for every blueprint). Returns
+/// whether a rollout was needed.
 pub async fn upgrade(layout: &Layout, api: &Connection) -> Result<bool, CliError> {
     let status = api.call(rollouts::STATUS).await?;
-    let is_needed = status.builds.keys().any(|build| build != build::own()) || !status.unproven.is_empty();
+    let is_needed = status.builds.keys().any(|build| build != build::current()) || !status.unproven.is_empty();
     if is_needed {
-        eprintln!("Upgrading the fleet to build {}.", build::own());
-        let pace = Pace { bake_seconds: DEV_WAVE_SECONDS, requests: DEV_WAVE_REQUESTS, finishes: true };
+        eprintln!("Upgrading the fleet to build {}.", build::current());
+        let pace =
+            RolloutPace { bake_seconds: DEV_WAVE_SECONDS, requests: DEV_WAVE_REQUESTS, finishes_automatically: true };
         let status =
-            rollout::start(api, &layout.binaries, pace, false, Wait { wait: DEV_STAMP_WAIT.as_secs() }).await?;
-        if let Some(rollout) = status.rollout.filter(|rollout| rollout.is_under_way()) {
-            let why = format!("the upgrade has not finished ({}); check `bulkhead rollout status`", rollout.progress);
-            return Err(CliError::Refused(why));
+            rollout::start(api, &layout.binaries, pace, false, Wait { wait: DEV_STAMP_TIMEOUT.as_secs() }).await?;
+
+        if let Some(rollout) = status.rollout.filter(|rollout| rollout.is_in_progress()) {
+            let reason =
+                format!("the upgrade has not finished ({}); check `bulkhead rollout status`", rollout.progress);
+            return Err(CliError::Failed(reason));
         }
     }
-    files::replace(&layout.file(LAST_BUILD), build::own())?;
+
+    files::replace(&layout.file(LAST_BUILD_FILE), build::current())?;
     Ok(is_needed)
 }

@@ -1,10 +1,10 @@
-//! The transfer worker of a local fleet.
+//! Configures a local fleet's transfer worker, the process that copies data for moves, standbys and backups.
 
 use super::{DevError, configs, layout::Layout};
 use bulkhead_control_plane::provision::local::plan;
 use bulkhead_hosting::{
     files::{replace, to_toml},
-    process::{Processes, Spec},
+    process::{ProcessSpec, Processes},
 };
 use bulkhead_service::tls::TlsConfig;
 use serde::Serialize;
@@ -24,20 +24,23 @@ struct Config {
 }
 
 /// Writes the worker's configuration. A worker that has run before keeps its port.
-pub fn configure(layout: &Layout, processes: &Processes) -> Result<Spec, DevError> {
-    let known = processes.find(NAME)?.and_then(|run| run.addresses.get("admin").map(SocketAddr::port));
-    let assigned: Vec<_> = processes.list()?.into_iter().flat_map(|run| run.addresses.into_values()).collect();
-    let is_free = |port: &u16| assigned.iter().all(|address| address.port() != *port) && plan::is_free(*port);
-    let port = known.or_else(|| layout.worker_ports().find(is_free));
+pub fn configure(layout: &Layout, processes: &Processes) -> Result<ProcessSpec, DevError> {
+    let previous_port = processes.find(NAME)?.and_then(|process| process.addresses.get("admin").map(SocketAddr::port));
+    let assigned_addresses: Vec<_> =
+        processes.list()?.into_iter().flat_map(|process| process.addresses.into_values()).collect();
+    let is_free = |port: &u16| assigned_addresses.iter().all(|address| address.port() != *port) && plan::is_free(*port);
+    let port = previous_port.or_else(|| layout.worker_ports().find(is_free));
     let admin = SocketAddr::new(layout.host, port.ok_or(DevError::PortInUse { port: u16::MAX })?);
+
     let config = Config {
         name: NAME,
         admin,
-        control_plane: layout.apis(),
+        control_plane: layout.api_addresses(),
         token_file: layout.file("worker.token"),
-        plain_http: configs::is_plain(layout),
+        plain_http: configs::allows_plain_http(layout),
         tls: layout.tls(),
     };
+
     replace(&layout.file("worker.toml"), &to_toml(&config))?;
     Ok(layout.worker(admin))
 }

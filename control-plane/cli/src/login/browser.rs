@@ -7,14 +7,14 @@ use crate::{
 use axum::{Router, extract::Query, routing::get};
 use bulkhead_service::{
     Env, auth,
-    http::{self as serving, Options, Running},
+    http::{self as http_server, Options, ServerHandle},
 };
 use http::StatusCode;
 use serde::Deserialize;
 use std::{net::Ipv4Addr, process::Stdio};
 use tokio::{process::Command, sync::mpsc, time::timeout};
 
-const OPENER: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+const DEFAULT_OPEN_COMMAND: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
 
 /// The parameters of the redirect.
 #[derive(Deserialize)]
@@ -27,26 +27,28 @@ pub struct Redirect {
 }
 
 pub struct Listener {
-    server: Running,
+    server: ServerHandle,
     redirects: mpsc::Receiver<Redirect>,
 }
 
 impl Listener {
-    /// Any web page can send requests to the port, so a request without this `state` has no effect on the login.
+    /// Starts listening for the redirect. Any web page can send requests to this port, so requests that do not carry
+    /// the expected OAuth `state` are rejected and do not affect the login.
     pub async fn start(env: &Env, port: Option<u16>, state: String) -> Result<Self, CliError> {
         let (sender, redirects) = mpsc::channel(1);
         let callback = move |Query(redirect): Query<Redirect>| {
-            let is_expected = auth::equal(redirect.state.as_bytes(), state.as_bytes());
+            let is_expected = auth::constant_time_eq(redirect.state.as_bytes(), state.as_bytes());
             std::future::ready(if is_expected && sender.try_send(redirect).is_ok() {
                 (StatusCode::OK, "You can close this tab and return to the terminal.\n")
             } else {
                 (StatusCode::BAD_REQUEST, "This page belongs to another login. Open the URL shown in the terminal.\n")
             })
         };
+
         let address = (Ipv4Addr::LOCALHOST, port.unwrap_or(0)).into();
         let routes: Router = Router::new().route("/callback", get(callback));
-        let server = serving::serve(env, address, Options::new("login"), routes).await;
-        let server = server.map_err(|error| CliError::Refused(format!("cannot listen on {address}: {error}")))?;
+        let server = http_server::serve(env, address, Options::new("login"), routes).await;
+        let server = server.map_err(|error| CliError::Failed(format!("cannot listen on {address}: {error}")))?;
         Ok(Self { server, redirects })
     }
 
@@ -56,20 +58,22 @@ impl Listener {
 
     pub async fn wait(mut self) -> Result<Redirect, CliError> {
         let redirect = timeout(LOGIN_TIMEOUT, self.redirects.recv()).await;
-        // Lets the browser receive its page, but does not wait for connections that it has opened in advance.
+        // Stop the server gracefully so that the browser receives the last page. The timeout is needed because browsers
+        // keep idle, preopened connections.
         let _ = timeout(LOGIN_PAGE_TIMEOUT, self.server.stop()).await;
         redirect.ok().flatten().ok_or_else(|| {
             let minutes = LOGIN_TIMEOUT.as_secs() / 60;
-            CliError::Refused(format!("the sign-in was not completed within {minutes} minutes; run the command again"))
+            CliError::Failed(format!("the sign-in was not completed within {minutes} minutes; run the command again"))
         })
     }
 }
 
 /// Starts `$BROWSER` or the desktop's default browser, and does not wait for it.
 pub fn open(url: &str) {
-    let program = std::env::var_os("BROWSER").filter(|name| !name.is_empty()).unwrap_or_else(|| OPENER.into());
+    let program =
+        std::env::var_os("BROWSER").filter(|name| !name.is_empty()).unwrap_or_else(|| DEFAULT_OPEN_COMMAND.into());
     let mut command = Command::new(&program);
-    // In its own process group, the browser survives Ctrl-C.
+    // Start the browser in its own process group, so that Ctrl-C in the terminal does not kill it.
     command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
     if let Err(error) = command.spawn() {
         eprintln!("Cannot start {}: {error}. Open the URL yourself.", program.display());

@@ -2,7 +2,7 @@
 
 use crate::{
     CliError,
-    limits::{API_ANSWER_BYTES_MAX, CONSOLE_TIMEOUT},
+    limits::{API_RESPONSE_BYTES_MAX, CONSOLE_TIMEOUT},
 };
 use bulkhead_model::api::error::{ApiError, UNKNOWN};
 use bulkhead_service::{
@@ -30,13 +30,13 @@ impl FromStr for ConsoleUrl {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let invalid = "specify a URL without a path, such as https://console.example.org";
-        let uri: Uri = text.parse().map_err(|_| invalid)?;
+        let error_message = "specify a URL without a path, such as https://console.example.org";
+        let uri: Uri = text.parse().map_err(|_| error_message)?;
         match (uri.scheme_str(), uri.authority(), uri.path()) {
             (Some(scheme @ ("http" | "https")), Some(host), "/") if !text.contains(['@', '?']) => {
                 Ok(Self(format!("{scheme}://{host}").to_ascii_lowercase()))
             }
-            _ => Err(invalid),
+            _ => Err(error_message),
         }
     }
 }
@@ -52,8 +52,8 @@ impl ConsoleUrl {
         self.0.starts_with("https:")
     }
 
-    /// Whether requests leave this machine unencrypted.
-    pub fn is_exposed(&self) -> bool {
+    /// Returns whether the URL uses plain HTTP to reach a host other than this machine.
+    pub fn is_unencrypted_remote(&self) -> bool {
         let is_local = |host: &str| {
             host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
         };
@@ -65,26 +65,26 @@ impl ConsoleUrl {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ConsoleAddress {
     pub url: ConsoleUrl,
-    /// An absolute path.
+    /// The absolute path of the CA certificates to trust, or `None` to use the system's.
     ca_bundle: Option<PathBuf>,
 }
 
 impl ConsoleAddress {
-    /// Sends no request.
+    /// Creates a client for the console without sending any request.
     pub fn connect(self) -> Result<Console, CliError> {
-        let roots = || self.ca_bundle.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
-        let roots = self.url.has_tls().then(roots).transpose()?;
-        Ok(Console { address: self, pool: Pool::new(Connector::outside(roots), None) })
+        let load_roots = || self.ca_bundle.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
+        let roots = self.url.has_tls().then(load_roots).transpose()?;
+        Ok(Console { address: self, pool: Pool::new(Connector::external(roots), None) })
     }
 
-    /// The beginning of the command that signs in here.
+    /// Returns the start of the command that signs in to this console.
     pub fn login_command(&self) -> String {
         let ca_bundle = self.ca_bundle.as_ref().map(|file| format!(" --ca-bundle {file:?}"));
         format!("bulkhead login --console {}{}", self.url, ca_bundle.unwrap_or_default())
     }
 }
 
-/// Follows no redirects and does not retry.
+/// A client for a console. It follows no redirects and does not retry.
 pub struct Console {
     pub address: ConsoleAddress,
     pool: Pool<Body>,
@@ -93,7 +93,7 @@ pub struct Console {
 impl Console {
     pub fn new(url: ConsoleUrl, ca_bundle: Option<&Path>) -> Result<Self, CliError> {
         let ca_bundle = ca_bundle.map(std::path::absolute).transpose();
-        let ca_bundle = ca_bundle.map_err(|error| CliError::Refused(format!("--ca-bundle is invalid: {error}")))?;
+        let ca_bundle = ca_bundle.map_err(|error| CliError::Failed(format!("--ca-bundle is invalid: {error}")))?;
         ConsoleAddress { url, ca_bundle }.connect()
     }
 
@@ -106,18 +106,18 @@ impl Console {
         let pool = self.pool.clone();
         let uri = format!("{}{path}", self.address.url).parse::<Uri>();
         Box::pin(async move {
-            *request.uri_mut() = uri.map_err(|error| ClientError::Unusable(error.to_string()))?;
+            *request.uri_mut() = uri.map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
             let response = pool.request(request).await.map_err(|error| ClientError::from_pool(&error))?;
-            Ok(response.map(boxed))
+            Ok(response.map(box_body))
         })
     }
 
-    /// Returns the whole response, with any status.
+    /// Sends the request and returns the complete response, regardless of its status.
     pub fn call(&self, path: &str, request: Request<Body>) -> BoxFuture<'static, Result<Response<Bytes>, ClientError>> {
-        let sending = self.send(path, request);
+        let response_future = self.send(path, request);
         let response = tokio::time::timeout(CONSOLE_TIMEOUT, async move {
-            let (head, body) = sending.await?.into_parts();
-            Ok(Response::from_parts(head, client::whole(body, API_ANSWER_BYTES_MAX).await?))
+            let (head, body) = response_future.await?.into_parts();
+            Ok(Response::from_parts(head, client::collect_body(body, API_RESPONSE_BYTES_MAX).await?))
         });
         response.map(|outcome| outcome.unwrap_or(Err(ClientError::TimedOut(CONSOLE_TIMEOUT)))).boxed()
     }
@@ -127,14 +127,15 @@ impl Console {
     }
 
     pub async fn post<A: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<A, ClientError> {
-        let body = serde_json::to_string(body).expect("plain data");
+        let body = serde_json::to_string(body).expect("request bodies always serialize");
         read_json(&self.call(path, post_request("application/json", body)).await?)
     }
 
-    /// Describes a failed request. `step` completes the words "cannot ...".
-    pub fn failure(&self, step: &str, error: &ClientError) -> CliError {
+    /// Describes a failed request as "cannot `action` at URL". `action` is a verb phrase such as "complete the
+    /// sign-in".
+    pub fn request_error(&self, action: &str, error: &ClientError) -> CliError {
         let advice = if matches!(error, ClientError::Untrusted(_)) { "; specify the CA with --ca-bundle" } else { "" };
-        CliError::Refused(format!("cannot {step} at {}: {error}{advice}", self.address.url))
+        CliError::Failed(format!("cannot {action} at {}: {error}{advice}", self.address.url))
     }
 }
 
@@ -145,22 +146,22 @@ pub fn post_request(content_type: &'static str, body: String) -> Request<Body> {
     request
 }
 
-fn boxed(body: client::ResponseBody<Body>) -> Body {
+fn box_body(body: client::ResponseBody<Body>) -> Body {
     body.map_err(Box::<dyn Error + Send + Sync>::from).boxed_unsync()
 }
 
 fn read_json<A: DeserializeOwned>(response: &Response<Bytes>) -> Result<A, ClientError> {
     if !response.status().is_success() {
-        return Err(refusal(response));
+        return Err(parse_rejection(response));
     }
     serde_json::from_slice(response.body()).map_err(|error| ClientError::Malformed(error.to_string()))
 }
 
-/// The error in a response of the console itself.
-pub fn refusal(response: &Response<Bytes>) -> ClientError {
-    let unknown = |_| ApiError::new(UNKNOWN, "the response is not from a Bulkhead console; check --console");
-    ClientError::Refused {
+/// Extracts the error from a response that the console itself generated.
+pub fn parse_rejection(response: &Response<Bytes>) -> ClientError {
+    let unknown_error = |_| ApiError::new(UNKNOWN, "the response is not from a Bulkhead console; check --console");
+    ClientError::Rejected {
         status: response.status(),
-        error: serde_json::from_slice(response.body()).unwrap_or_else(unknown),
+        error: serde_json::from_slice(response.body()).unwrap_or_else(unknown_error),
     }
 }

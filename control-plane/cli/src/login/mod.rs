@@ -10,7 +10,7 @@ mod store;
 mod sts;
 mod tenant;
 
-use crate::{CliError, Output, Settings, question};
+use crate::{CliError, Output, Settings, prompt};
 use bulkhead_model::{AccountId, text::count};
 use bulkhead_service::Env;
 use clap::{ArgGroup, Args};
@@ -61,12 +61,13 @@ impl Login {
         if let Some(account) = self.account.filter(|_| self.credential_process) {
             return tenant::credential_process(&env, &store, &self, account).await;
         }
-        if self.console.is_exposed() {
+        if self.console.is_unencrypted_remote() {
             eprintln!("Warning: {} does not use TLS. Others on the network can read your credentials.", self.console);
         }
+
         let console = Console::new(self.console.clone(), self.ca_bundle.as_deref())?;
-        let area = if self.account.is_some() { "tenant" } else { "operator" };
-        let provider = choose("provider", self.provider.as_deref(), &provider::names(&console, area).await?)?;
+        let user_kind = if self.account.is_some() { "tenant" } else { "operator" };
+        let provider = choose("provider", self.provider.as_deref(), &provider::list_names(&console, user_kind).await?)?;
         let tokens = provider::sign_in(&env, &console, &provider, &self).await?;
         match self.account {
             Some(account) => tenant::log_in(&store, &console, (account, self.role.as_deref()), provider, tokens).await,
@@ -85,42 +86,48 @@ pub struct Logout {
 impl Logout {
     pub async fn run(self) -> Result<Output, CliError> {
         let store = Store::require()?;
-        let mut locked = store.lock().await?;
+        let mut locked_store = store.lock().await?;
         let is_selected = |url: &ConsoleUrl| self.console.as_ref().is_none_or(|selected| selected == url);
-        let tenants: Vec<_> = locked.logins.tenants.extract_if(.., |login| is_selected(&login.console.url)).collect();
-        let operator = locked.logins.operator.take_if(|login| is_selected(&login.console.url));
-        locked.save()?;
+        let tenant_logins: Vec<_> =
+            locked_store.logins.tenants.extract_if(.., |login| is_selected(&login.console.url)).collect();
+        let operator_login = locked_store.logins.operator.take_if(|login| is_selected(&login.console.url));
+        locked_store.save()?;
 
         let mut revocations = Vec::new();
-        for login in tenants {
+        for login in tenant_logins {
             revocations.push(login.credentials.revoke(login.console, Env::system().clock.wall()).await);
         }
-        if let Some(login) = operator {
+        if let Some(login) = operator_login {
             revocations.push(operator::revoke(login).await);
         }
         for error in revocations.iter().filter_map(|result| result.as_ref().err()) {
             eprintln!("Warning: a session stays valid until it expires: {error}");
         }
+
         Ok(Output::done(match revocations.len() {
             0 => "There is no saved login to remove.".to_owned(),
-            removed => format!("Removed {} from this machine.", count(removed, "login")),
+            removed_count => format!("Removed {} from this machine.", count(removed_count, "login")),
         }))
     }
 }
 
-/// The value of `--{flag}` if it is among the `offered` ones; otherwise the only offer, or the user's choice.
-fn choose(flag: &str, given: Option<&str>, offered: &[String]) -> Result<String, CliError> {
-    let list = offered.join(", ");
-    let chosen = match (given, offered) {
-        (Some(given), _) => given.to_owned(),
-        (None, [only]) => only.clone(),
-        (None, [first, ..]) if question::is_terminal() => {
-            question::value(&format!("Which {flag} ({list})?"), first.clone())?
+/// Returns the value of `--{flag}` if it is in `choices`. Without the flag, returns the only choice or prompts the user
+/// to choose.
+fn choose(flag: &str, specified: Option<&str>, choices: &[String]) -> Result<String, CliError> {
+    let choice_list = choices.join(", ");
+    let selection = match (specified, choices) {
+        (Some(specified), _) => specified.to_owned(),
+        (None, [only_choice]) => only_choice.clone(),
+        (None, [first, ..]) if prompt::is_terminal() => {
+            prompt::read_value(&format!("Which {flag} ({choice_list})?"), first.clone())?
         }
-        (None, _) => return Err(CliError::Refused(format!("specify --{flag} with one of: {list}"))),
+        (None, _) => return Err(CliError::Failed(format!("specify --{flag} with one of: {choice_list}"))),
     };
-    if offered.contains(&chosen) {
-        return Ok(chosen);
+
+    if choices.contains(&selection) {
+        return Ok(selection);
     }
-    Err(CliError::Refused(format!("the {flag} {chosen} is not available to you; specify --{flag} with one of: {list}")))
+    Err(CliError::Failed(format!(
+        "the {flag} {selection} is not available to you; specify --{flag} with one of: {choice_list}"
+    )))
 }

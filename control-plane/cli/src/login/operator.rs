@@ -1,7 +1,7 @@
 //! An operator's login: obtains a session, and sends later commands through the console that issued it.
 
 use super::{
-    console::{Console, post_request, refusal},
+    console::{Console, parse_rejection, post_request},
     provider::Tokens,
     store::{OperatorLogin, Store},
 };
@@ -20,7 +20,7 @@ use std::{
 };
 
 /// The path below which the console forwards requests to the control plane.
-const FORWARDER: &str = "/api/operator";
+const FORWARDING_PATH: &str = "/api/operator";
 
 pub(super) async fn log_in(
     store: &Store,
@@ -29,42 +29,45 @@ pub(super) async fn log_in(
     settings: &Settings,
 ) -> Result<Output, CliError> {
     let request = CreateSession { id_token: Some(tokens.id_token) };
-    let session = console.post::<CreatedSession>(&format!("{FORWARDER}/v1/sessions"), &request).await;
-    let session = session.map_err(|error| console.failure("sign in as an operator", &error))?;
+    let session = console.post::<CreatedSession>(&format!("{FORWARDING_PATH}/v1/sessions"), &request).await;
+    let session = session.map_err(|error| console.request_error("sign in as an operator", &error))?;
     let url = &console.address.url;
     let CreatedSession { name, role, expires, .. } = &session;
     let text = format!("Signed in to {url} as {name} with the role {role} until {}.\n", time(*expires));
-    let output = Output::new(text, &Report { name, role: *role, expires: *expires });
-    let mut locked = store.lock().await?;
-    locked.logins.operator = Some(OperatorLogin { console: console.address.clone(), session });
-    locked.save()?;
+    let output = Output::new(text, &LoginReport { name, role: *role, expires: *expires });
+    let mut locked_store = store.lock().await?;
+    locked_store.logins.operator = Some(OperatorLogin { console: console.address.clone(), session });
+    locked_store.save()?;
+
     if settings.selects_fleet() {
         eprintln!(
             "Warning: commands do not use this session while --endpoint, --token-file, --data, their environment \
              variables or a local data directory select a fleet, as is the case here."
         );
     }
+
     Ok(output)
 }
 
 pub(super) async fn revoke(OperatorLogin { console, session }: OperatorLogin) -> Result<(), CliError> {
     let mut request = post_request("application/json", String::new());
     let bearer = HeaderValue::try_from(format!("Bearer {}", session.token));
-    request.headers_mut().insert(AUTHORIZATION, bearer.map_err(|error| CliError::Refused(error.to_string()))?);
+    request.headers_mut().insert(AUTHORIZATION, bearer.map_err(|error| CliError::Failed(error.to_string()))?);
 
     let console = console.connect()?;
-    let error = match console.call(&format!("{FORWARDER}/v1/sessions/sign-out"), request).await {
+    let error = match console.call(&format!("{FORWARDING_PATH}/v1/sessions/sign-out"), request).await {
         Ok(response) if response.status().is_success() || response.status() == StatusCode::UNAUTHORIZED => {
             return Ok(());
         }
-        Ok(response) => refusal(&response),
+        Ok(response) => parse_rejection(&response),
         Err(error) => error,
     };
-    Err(console.failure("revoke it", &error))
+
+    Err(console.request_error("revoke it", &error))
 }
 
 #[derive(serde::Serialize)]
-struct Report<'r> {
+struct LoginReport<'r> {
     name: &'r str,
     role: Role,
     expires: Timestamp,
@@ -73,7 +76,7 @@ struct Report<'r> {
 /// The saved session of an operator.
 #[derive(Debug, Clone)]
 pub struct OperatorSession {
-    /// Sends every request to the session's console, whichever address the request has.
+    /// Sends every request to the session's console, regardless of the request's address.
     pub client: Client,
     pub file: PathBuf,
     console: String,
@@ -81,42 +84,43 @@ pub struct OperatorSession {
 }
 
 impl OperatorSession {
-    /// `None` if no operator has signed in.
+    /// Loads the saved session. Returns `None` if no operator has signed in.
     pub fn load() -> Result<Option<Self>, CliError> {
-        static ANNOUNCED: Once = Once::new();
+        static CONSOLE_URL_PRINTED: Once = Once::new();
         let Some(store) = Store::find() else { return Ok(None) };
         let Some(OperatorLogin { console: address, session }) = store.read()?.operator else { return Ok(None) };
         let console = address.url.to_string();
         let login_command = format!("{} --operator", address.login_command());
         let token = Token::new(&session.token)
-            .map_err(|error| CliError::LoginNeeded { why: error.to_string(), command: login_command.clone() })?;
-        // Nothing on the command line shows which fleet the command affects.
-        ANNOUNCED.call_once(|| eprintln!("Using {console} as {}", session.name));
-        let client = Client::over(Arc::new(Forwarder(address.connect()?)), Some(&token));
+            .map_err(|error| CliError::LoginNeeded { reason: error.to_string(), command: login_command.clone() })?;
+
+        // Print the console's URL, because the command line does not show which fleet the command affects.
+        CONSOLE_URL_PRINTED.call_once(|| eprintln!("Using {console} as {}", session.name));
+        let client = Client::with_transport(Arc::new(ConsoleTransport(address.connect()?)), Some(&token));
         Ok(Some(Self { client, file: store.file(), console, login_command }))
     }
 
-    pub fn failure(&self, error: ClientError) -> CliError {
+    pub fn to_cli_error(&self, error: ClientError) -> CliError {
         let console = self.console.clone();
         match error {
-            ClientError::Refused { status: StatusCode::UNAUTHORIZED, .. } => CliError::LoginNeeded {
-                why: "your operator session has ended".into(),
+            ClientError::Rejected { status: StatusCode::UNAUTHORIZED, .. } => CliError::LoginNeeded {
+                reason: "your operator session has ended".into(),
                 command: self.login_command.clone(),
             },
-            ClientError::Refused {
+            ClientError::Rejected {
                 status: status @ (StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT), ..
-            } => CliError::Unknown { addresses: console, why: status.to_string() },
-            ClientError::Unreachable(why) => CliError::ConsoleUnreachable { console, why },
+            } => CliError::OutcomeUnknown { addresses: console, reason: status.to_string() },
+            ClientError::Unreachable(reason) => CliError::ConsoleUnreachable { console, reason },
             other => CliError::from_call(&[console], &self.file, other),
         }
     }
 }
 
-struct Forwarder(Console);
+struct ConsoleTransport(Console);
 
-impl Transport for Forwarder {
-    fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
-        let path = format!("{FORWARDER}{}", request.uri().path_and_query().map_or("/", |path| path.as_str()));
+impl Transport for ConsoleTransport {
+    fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
+        let path = format!("{FORWARDING_PATH}{}", request.uri().path_and_query().map_or("/", |path| path.as_str()));
         self.0.send(&path, request)
     }
 }

@@ -34,109 +34,120 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    /// The claims of the ID token, not verified.
+    /// Parses the claims of the ID token without verifying its signature.
     pub fn claims(&self) -> Result<Claims, CliError> {
-        let invalid = |error| CliError::Refused(format!("the identity provider returned an unusable token: {error}"));
-        Ok(Token::parse(&self.id_token).map_err(invalid)?.claims)
+        let invalid_token_error =
+            |error| CliError::Failed(format!("the identity provider returned an unusable token: {error}"));
+        Ok(Token::parse(&self.id_token).map_err(invalid_token_error)?.claims)
     }
 }
 
-/// The names of the console's identity providers for `area`, which is `tenant` or `operator`. There is at least one.
-pub async fn names(console: &Console, area: &str) -> Result<Vec<String>, CliError> {
+/// Lists the names of the console's identity providers for `user_kind`, which is `tenant` or `operator`. Fails if there
+/// are none.
+pub async fn list_names(console: &Console, user_kind: &str) -> Result<Vec<String>, CliError> {
     #[derive(Deserialize)]
     struct Config {
-        providers: Vec<Named>,
+        providers: Vec<ProviderEntry>,
     }
+
     #[derive(Deserialize)]
-    struct Named {
+    struct ProviderEntry {
         name: String,
-        only: Option<String>,
+        #[serde(rename = "only")]
+        restricted_to: Option<String>,
     }
+
     let config = console.get::<Config>("/api/config").await;
-    let mut config = config.map_err(|error| console.failure("read the console's configuration", &error))?;
-    config.providers.retain(|provider| provider.only.as_ref().is_none_or(|only| only == area));
+    let mut config = config.map_err(|error| console.request_error("read the console's configuration", &error))?;
+    config
+        .providers
+        .retain(|provider| provider.restricted_to.as_ref().is_none_or(|restricted_to| restricted_to == user_kind));
+
     if config.providers.is_empty() {
         let url = &console.address.url;
-        return Err(CliError::Refused(format!(
-            "{url} has no identity provider for {area}s; ask an operator to configure one"
+        return Err(CliError::Failed(format!(
+            "{url} has no identity provider for {user_kind}s; ask an operator to configure one"
         )));
     }
+
     Ok(config.providers.into_iter().map(|provider| provider.name).collect())
 }
 
-/// Lets the user sign in with a browser.
+/// Signs the user in through a browser.
 pub async fn sign_in(env: &Env, console: &Console, name: &str, options: &Login) -> Result<Tokens, CliError> {
-    let provider = console.get::<Provider>(&path_of(name)).await;
-    let mut provider = provider.map_err(|error| console.failure("look up the identity provider", &error))?;
+    let provider = console.get::<Provider>(&provider_path(name)).await;
+    let mut provider = provider.map_err(|error| console.request_error("look up the identity provider", &error))?;
     if options.operator {
-        // Operator sessions are not renewed.
+        // Operator sessions are never renewed, so do not request a refresh token.
         provider.scopes.retain(|scope| scope != OFFLINE_ACCESS);
     }
-    let random = || format!("{:032x}{:032x}", env.rng.u128(), env.rng.u128());
-    let state = random();
-    let nonce = random();
-    let verifier = random();
+
+    let random_string = || format!("{:032x}{:032x}", env.rng.u128(), env.rng.u128());
+    let state = random_string();
+    let nonce = random_string();
+    let verifier = random_string();
     let listener = Listener::start(env, options.port, state.clone()).await?;
     let redirect_uri = listener.redirect_uri();
+
     let url = provider.authorization_url([
         ("redirect_uri", &redirect_uri),
         ("state", &state),
         ("nonce", &nonce),
         ("code_challenge", &BASE64URL.encode(Sha256::digest(&verifier))),
     ])?;
+
     eprintln!("To sign in, open this URL in a browser on this machine:\n\n  {url}\n");
     if !options.no_browser {
         browser::open(&url);
     }
-    let code = provider.code_in(listener.wait().await?)?;
+
+    let code = provider.authorization_code(listener.wait().await?)?;
     let grant = BTreeMap::from([("code", code), ("code_verifier", verifier), ("redirect_uri", redirect_uri)]);
-    let tokens = console.post::<Tokens>(&format!("{}/token", path_of(name)), &grant).await;
-    let tokens = tokens.map_err(|error| console.failure("complete the sign-in", &error))?;
+    let tokens = console.post::<Tokens>(&format!("{}/token", provider_path(name)), &grant).await;
+    let tokens = tokens.map_err(|error| console.request_error("complete the sign-in", &error))?;
     let claims = tokens.claims()?;
     let is_for_client = claims.issuer == provider.issuer && claims.values("aud").contains(&provider.client_id);
     if !is_for_client || claims.values("nonce") != [nonce] {
-        return Err(CliError::Refused("the ID token was issued for another login; run the command again".into()));
+        return Err(CliError::Failed("the ID token was issued for another login; run the command again".into()));
     }
     Ok(tokens)
 }
 
-/// Exchanges a refresh token. The provider may replace it, and then refuses the old one.
+/// Exchanges a refresh token for new tokens. The provider may rotate the refresh token, and then rejects the old one.
 pub async fn refresh(console: &Console, name: &str, refresh_token: &str) -> Result<Tokens, ClientError> {
-    console.post(&format!("{}/token", path_of(name)), &BTreeMap::from([("refresh_token", refresh_token)])).await
+    console.post(&format!("{}/token", provider_path(name)), &BTreeMap::from([("refresh_token", refresh_token)])).await
 }
 
-fn path_of(provider: &str) -> String {
+fn provider_path(provider: &str) -> String {
     format!("/api/sso/{}", utf8_percent_encode(provider, NON_ALPHANUMERIC))
 }
 
 impl Provider {
     fn authorization_url(&self, parameters: [(&str, &str); 4]) -> Result<String, CliError> {
         let endpoint = &self.authorization_endpoint;
-        // The URL becomes the argument of a program that would also open files.
+        // The URL is passed to a program that would also open local files, so only HTTP and HTTPS are accepted.
         if !endpoint.parse().is_ok_and(|uri: http::Uri| matches!(uri.scheme_str(), Some("http" | "https"))) {
-            return Err(CliError::Refused(format!("the identity provider's sign-in URL is invalid: {endpoint:?}")));
+            return Err(CliError::Failed(format!("the identity provider's sign-in URL is invalid: {endpoint:?}")));
         }
+
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs([("response_type", "code"), ("code_challenge_method", "S256")]).extend_pairs(parameters);
         query.append_pair("client_id", &self.client_id).append_pair("scope", &self.scopes.join(" "));
         if self.scopes.iter().any(|scope| scope == OFFLINE_ACCESS) {
-            // Required by section 11 of OpenID Connect Core.
+            // Section 11 of OpenID Connect Core requires `prompt=consent` when a refresh token is requested.
             query.append_pair("prompt", "consent");
         }
         Ok(format!("{endpoint}{}{}", if endpoint.contains('?') { '&' } else { '?' }, query.finish()))
     }
 
-    fn code_in(&self, redirect: Redirect) -> Result<String, CliError> {
-        // RFC 9207: the code of one provider must not be sent to another.
+    fn authorization_code(&self, redirect: Redirect) -> Result<String, CliError> {
+        // Check the issuer (RFC 9207), so that an authorization code from one provider is never sent to another.
         if redirect.iss.is_some_and(|issuer| issuer != self.issuer) {
-            return Err(CliError::Refused(format!(
-                "the sign-in was answered by a provider other than {}",
-                self.issuer
-            )));
+            return Err(CliError::Failed(format!("the sign-in was answered by a provider other than {}", self.issuer)));
         }
         redirect.code.ok_or_else(|| {
-            let why = redirect.error_description.or(redirect.error).unwrap_or_else(|| "no reason was given".into());
-            CliError::Refused(format!("the identity provider refused the sign-in: {}", why.escape_debug()))
+            let reason = redirect.error_description.or(redirect.error).unwrap_or_else(|| "no reason was given".into());
+            CliError::Failed(format!("the identity provider refused the sign-in: {}", reason.escape_debug()))
         })
     }
 }

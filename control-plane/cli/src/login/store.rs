@@ -5,7 +5,7 @@
 use super::{console::ConsoleAddress, sts::RoleCredentials};
 use crate::{
     CliError,
-    limits::{LOGIN_LOCK_PAUSE, LOGIN_LOCK_TIMEOUT},
+    limits::{LOGIN_LOCK_RETRY_INTERVAL, LOGIN_LOCK_TIMEOUT},
 };
 use bulkhead_api::CreatedSession;
 use bulkhead_model::AccountId;
@@ -21,7 +21,7 @@ use std::{
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Logins {
-    /// At most one for each console, account and role.
+    /// The tenant logins. There is at most one for each combination of console, account and role.
     pub tenants: Vec<TenantLogin>,
     pub operator: Option<OperatorLogin>,
 }
@@ -56,15 +56,16 @@ pub struct LockedStore<'s> {
 }
 
 impl Store {
-    /// `None` if the user has no home directory.
+    /// Locates the store. Returns `None` if the user has no home directory.
     pub fn find() -> Option<Self> {
-        let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")))?;
-        Some(Self { dir: state.join("bulkhead") })
+        let path_from_env = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        let state_dir =
+            path_from_env("XDG_STATE_HOME").or_else(|| Some(path_from_env("HOME")?.join(".local/state")))?;
+        Some(Self { dir: state_dir.join("bulkhead") })
     }
 
     pub fn require() -> Result<Self, CliError> {
-        Self::find().ok_or_else(|| CliError::Refused("cannot locate saved logins; set HOME or XDG_STATE_HOME".into()))
+        Self::find().ok_or_else(|| CliError::Failed("cannot locate saved logins; set HOME or XDG_STATE_HOME".into()))
     }
 
     pub fn file(&self) -> PathBuf {
@@ -73,19 +74,19 @@ impl Store {
 
     pub fn read(&self) -> Result<Logins, CliError> {
         match fs::read(self.file()) {
-            // The parser's message could quote a secret.
+            // The parser's error is discarded, because its message could contain a secret.
             Ok(bytes) => serde_json::from_slice(&bytes)
-                .map_err(|_| self.failure("the file is damaged; delete it and run `bulkhead login` again")),
+                .map_err(|_| self.file_error("the file is damaged; delete it and run `bulkhead login` again")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Logins::default()),
-            Err(error) => Err(self.failure(error)),
+            Err(error) => Err(self.file_error(error)),
         }
     }
 
     pub async fn lock(&self) -> Result<LockedStore<'_>, CliError> {
-        let locked = tokio::time::timeout(LOGIN_LOCK_TIMEOUT, self.wait_for_lock()).await;
-        let locked =
-            locked.map_err(|_| self.failure("another `bulkhead login` has locked the file; stop it and retry"))?;
-        let lock = locked.map_err(|error| self.failure(error))?;
+        let lock_result = tokio::time::timeout(LOGIN_LOCK_TIMEOUT, self.wait_for_lock()).await;
+        let lock_result = lock_result
+            .map_err(|_| self.file_error("another `bulkhead login` has locked the file; stop it and retry"))?;
+        let lock = lock_result.map_err(|error| self.file_error(error))?;
         Ok(LockedStore { logins: self.read()?, store: self, _lock: lock })
     }
 
@@ -95,29 +96,29 @@ impl Store {
         loop {
             match lock.try_lock() {
                 Ok(()) => return Ok(lock),
-                Err(TryLockError::WouldBlock) => tokio::time::sleep(LOGIN_LOCK_PAUSE).await,
+                Err(TryLockError::WouldBlock) => tokio::time::sleep(LOGIN_LOCK_RETRY_INTERVAL).await,
                 Err(TryLockError::Error(error)) => return Err(error),
             }
         }
     }
 
-    fn failure(&self, why: impl Display) -> CliError {
-        CliError::Refused(format!("cannot use {}: {why}", self.file().display()))
+    fn file_error(&self, reason: impl Display) -> CliError {
+        CliError::Failed(format!("cannot use {}: {reason}", self.file().display()))
     }
 }
 
 impl LockedStore<'_> {
     pub fn save(&self) -> Result<(), CliError> {
-        let bytes = serde_json::to_vec_pretty(&self.logins).map_err(|error| self.store.failure(error))?;
-        durable::replace(&self.store.file(), 0o600, &bytes).map_err(|error| self.store.failure(error))
+        let bytes = serde_json::to_vec_pretty(&self.logins).map_err(|error| self.store.file_error(error))?;
+        durable::replace(&self.store.file(), 0o600, &bytes).map_err(|error| self.store.file_error(error))
     }
 
     /// Saves a tenant's login in place of any earlier one for the same role.
     pub fn save_tenant(&mut self, login: &TenantLogin) -> Result<(), CliError> {
-        let is_same = |other: &TenantLogin| {
+        let is_same_role = |other: &TenantLogin| {
             other.console.url == login.console.url && other.account == login.account && other.role == login.role
         };
-        self.logins.tenants.retain(|other| !is_same(other));
+        self.logins.tenants.retain(|other| !is_same_role(other));
         self.logins.tenants.push(login.clone());
         self.save()
     }

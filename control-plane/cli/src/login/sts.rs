@@ -1,6 +1,6 @@
-//! The STS actions of a login, sent through the console.
+//! The AWS Security Token Service (STS) actions that a login uses. They are sent through the fleet's web console.
 
-use super::console::{Console, ConsoleAddress, post_request, refusal};
+use super::console::{Console, ConsoleAddress, parse_rejection, post_request};
 use crate::CliError;
 use bulkhead_control_plane::s3::{Request, Signer};
 use bulkhead_model::{AccountId, Timestamp, api::error::ApiError};
@@ -18,7 +18,7 @@ pub struct Role {
     pub max_session_duration: u32,
 }
 
-/// STS and `credential_process` use the same field names.
+/// The temporary credentials of a role. STS and `credential_process` use the same field names.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct RoleCredentials {
@@ -29,9 +29,9 @@ pub struct RoleCredentials {
 }
 
 impl RoleCredentials {
-    pub fn are_valid_for(&self, time: Duration, now: Timestamp) -> bool {
-        let needed = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(now.0) + time;
-        OffsetDateTime::parse(&self.expiration, &Rfc3339).is_ok_and(|expires| needed < expires)
+    pub fn are_valid_for(&self, duration: Duration, now: Timestamp) -> bool {
+        let required_until = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(now.0) + duration;
+        OffsetDateTime::parse(&self.expiration, &Rfc3339).is_ok_and(|expires| required_until < expires)
     }
 
     pub async fn revoke(self, console: ConsoleAddress, now: Timestamp) -> Result<(), CliError> {
@@ -44,15 +44,15 @@ impl RoleCredentials {
         let request = Request::sts(form).session_token(Some(session_token));
 
         let console = console.connect()?;
-        let failed = |error| console.failure("revoke it", &error);
-        // The console forwards requests with this host.
-        let mut signed = request.signed_headers(&signer, "console.invalid", now).map_err(failed)?;
-        signed.remove(HOST);
-        send(&console, form.into(), signed).await.map(drop).map_err(failed)
+        let revoke_error = |error| console.request_error("revoke it", &error);
+        // The console sets this `Host` header when it forwards the request, so the signature must cover this value.
+        let mut signed_headers = request.signed_headers(&signer, "console.invalid", now).map_err(revoke_error)?;
+        signed_headers.remove(HOST);
+        send(&console, form.into(), signed_headers).await.map(drop).map_err(revoke_error)
     }
 }
 
-/// Calls STS on behalf of the subject of an ID token.
+/// Calls STS as the user whom an ID token identifies.
 pub struct Sts<'s> {
     pub console: &'s Console,
     pub id_token: &'s str,
@@ -109,16 +109,18 @@ async fn send(console: &Console, form: String, headers: HeaderMap) -> Result<Str
     let mut request = post_request("application/x-www-form-urlencoded", form);
     request.headers_mut().extend(headers);
     request.headers_mut().insert("x-console-target", HeaderValue::from_static("/"));
+
     let response = console.call("/api/s3", request).await?;
     let status = response.status();
     let text = String::from_utf8_lossy(response.body());
     if status.is_success() {
         return Ok(text.into_owned());
     }
+
     Err(match quick_xml::de::from_str::<Document<ErrorDetails>>(&text) {
         Ok(Document { content }) => {
-            ClientError::Refused { status, error: ApiError::new(&content.code, content.message) }
+            ClientError::Rejected { status, error: ApiError::new(&content.code, content.message) }
         }
-        Err(_) => refusal(&response),
+        Err(_) => parse_rejection(&response),
     })
 }

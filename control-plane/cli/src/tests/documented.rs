@@ -8,45 +8,47 @@ use std::{
 };
 
 /// Commands that the executable handles before it parses its arguments.
-const INTERNAL: [&str; 2] = ["about", "pages"];
+const INTERNAL_COMMANDS: [&str; 2] = ["about", "pages"];
 
-fn pages(dir: &Path) -> Vec<PathBuf> {
+fn markdown_files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("readable").path());
-    let files = entries.flat_map(|path| if path.is_dir() { pages(&path) } else { vec![path] });
+    let files = entries.flat_map(|path| if path.is_dir() { markdown_files(&path) } else { vec![path] });
     files.filter(|file| file.extension().is_some_and(|extension| extension == "md")).collect()
 }
 
 /// The inline code spans of a page, and the lines of its code blocks.
-fn code(page: &str) -> Vec<String> {
-    let mut found = Vec::new();
+fn code_snippets(page: &str) -> Vec<String> {
+    let mut snippets = Vec::new();
     for (index, part) in page.split("```").enumerate() {
         if index % 2 == 0 {
-            found.extend(part.split('`').skip(1).step_by(2).map(str::to_owned));
+            snippets.extend(part.split('`').skip(1).step_by(2).map(str::to_owned));
         } else if !part.starts_with("mermaid") {
-            found.extend(part.replace("\\\n", " ").lines().map(str::to_owned));
+            snippets.extend(part.replace("\\\n", " ").lines().map(str::to_owned));
         }
     }
-    found
+
+    snippets
 }
 
 /// The arguments of each `bulkhead` command in a line of shell code.
 fn invocations(line: &str) -> Vec<Vec<&str>> {
-    let mut found = Vec::new();
+    let mut argument_lists = Vec::new();
     for command in line.split('#').next().unwrap_or_default().split(['|', ';', '&', '(', ')']) {
         let command = command.trim_start().trim_start_matches("sudo -u bulkhead ");
         let is_prefix =
             |word: &&str| word.contains('=') || ["$", "!", "sudo", "if", "until", "while", "do", "then"].contains(word);
         let mut words = command.split_whitespace().skip_while(is_prefix);
         if words.next().is_some_and(|program| program == "bulkhead" || program.ends_with("/bulkhead")) {
-            found.push(words.collect());
+            argument_lists.push(words.collect());
         }
     }
-    found
+
+    argument_lists
 }
 
-/// The first unknown subcommand or flag. Values and placeholders are not checked.
+/// Returns the first unknown subcommand or flag in `words`. Values and placeholders are not checked.
 fn unknown_word<'a>(mut command: &Command, words: &[&'a str]) -> Option<&'a str> {
-    let mut is_value = false;
+    let mut next_is_flag_value = false;
     for &word in words {
         let word = word.trim_matches(['[', ']']);
         if let Some(flag) = word.strip_prefix("--") {
@@ -54,26 +56,27 @@ fn unknown_word<'a>(mut command: &Command, words: &[&'a str]) -> Option<&'a str>
             let has_name =
                 |arg: &&Arg| arg.get_long() == Some(name) || arg.get_all_aliases().unwrap_or_default().contains(&name);
             let Some(arg) = command.get_arguments().find(has_name) else { return Some(word) };
-            is_value = arg.get_action().takes_values() && !flag.contains('=');
-        } else if !std::mem::take(&mut is_value) && command.has_subcommands() {
+            next_is_flag_value = arg.get_action().takes_values() && !flag.contains('=');
+        } else if !std::mem::take(&mut next_is_flag_value) && command.has_subcommands() {
             let Some(subcommand) = command.find_subcommand(word) else {
-                let is_literal = word.starts_with(|letter: char| letter.is_ascii_lowercase());
-                return (is_literal && !INTERNAL.contains(&word)).then_some(word);
+                let looks_like_subcommand = word.starts_with(|letter: char| letter.is_ascii_lowercase());
+                return (looks_like_subcommand && !INTERNAL_COMMANDS.contains(&word)).then_some(word);
             };
             command = subcommand;
         }
     }
+
     None
 }
 
-fn mistakes(root: &Command, page: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for line in code(page) {
+fn find_mistakes(root: &Command, page: &str) -> Vec<String> {
+    let mut errors = Vec::new();
+    for line in code_snippets(page) {
         for words in invocations(&line) {
-            found.extend(unknown_word(root, &words).map(|word| format!("{word} in `bulkhead {}`", words.join(" "))));
+            errors.extend(unknown_word(root, &words).map(|word| format!("{word} in `bulkhead {}`", words.join(" "))));
         }
     }
-    found
+    errors
 }
 
 fn parser() -> Command {
@@ -85,20 +88,20 @@ fn parser() -> Command {
 #[test]
 fn documented_commands_and_flags_exist() {
     let root = parser();
-    let mut files = pages(Path::new("../../docs"));
-    let mut unknown = Vec::new();
+    let mut files = markdown_files(Path::new("../../docs"));
+    let mut mistakes = Vec::new();
     assert!(files.len() > 20, "only {} pages", files.len());
     files.push("../../README.md".into());
     for file in files {
         let page = fs::read_to_string(&file).expect("readable");
-        unknown.extend(mistakes(&root, &page).iter().map(|mistake| format!("{}: {mistake}", file.display())));
+        mistakes.extend(find_mistakes(&root, &page).iter().map(|mistake| format!("{}: {mistake}", file.display())));
     }
-    assert!(unknown.is_empty(), "unknown subcommands or flags: {unknown:#?}");
+    assert!(mistakes.is_empty(), "unknown subcommands or flags: {mistakes:#?}");
 }
 
 #[test]
 fn mistakes_are_found_in_spans_and_blocks() {
     let page =
         "`bulkhead key lost`, `bulkhead --data dir fleet | jq --tab`\n```sh\nx=$(bulkhead fleet \\\n --wide)\n```";
-    assert_eq!(mistakes(&parser(), page), ["lost in `bulkhead key lost`", "--wide in `bulkhead fleet --wide`"]);
+    assert_eq!(find_mistakes(&parser(), page), ["lost in `bulkhead key lost`", "--wide in `bulkhead fleet --wide`"]);
 }

@@ -1,6 +1,6 @@
 //! Tests of the help pages as the executable prints them.
 
-use super::{assert_snapshot, leaves};
+use super::{assert_snapshot, collect_subcommands};
 use crate::{Arguments, help};
 use clap::{CommandFactory as _, FromArgMatches as _, error::ErrorKind};
 use std::path::Path;
@@ -12,7 +12,7 @@ const PAGE_LINES_MAX: usize = 40;
 /// The output of `--help` for every command, with the command's path. The first page is the overview.
 fn pages() -> Vec<(String, String)> {
     let mut commands = vec![("bulkhead".to_owned(), Arguments::command())];
-    leaves(&Arguments::command(), "bulkhead", &mut commands);
+    collect_subcommands(&Arguments::command(), "bulkhead", &mut commands);
 
     let mut parser = help::compact(Arguments::command()).term_width(COLUMNS);
     let mut pages = Vec::new();
@@ -50,10 +50,10 @@ fn every_command_is_in_exactly_one_group() {
     let mut commands: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
     commands.sort_unstable();
 
-    let mut grouped: Vec<&str> = help::GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
-    grouped.sort_unstable();
+    let mut grouped_commands: Vec<&str> = help::GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    grouped_commands.sort_unstable();
 
-    assert_eq!(grouped, commands);
+    assert_eq!(grouped_commands, commands);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use bulkhead_control_plane::provision::local::plan::loopback;
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_service::{
     Env,
-    http::{self as serving, Options},
+    http::{self as http_server, Options},
 };
 use clap::Parser as _;
 use http::{StatusCode, Uri};
@@ -29,12 +29,13 @@ struct Fixture {
 }
 
 impl Fixture {
-    async fn serving(routes: Router) -> Self {
+    async fn with_routes(routes: Router) -> Self {
         let env = Env::for_tests(1);
         let data = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(data.path().join("admin.token"), "t".repeat(64)).expect("writable");
+
         let address =
-            serving::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port").address;
+            http_server::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port").address;
         let settings = Settings {
             data: data.path().to_owned(),
             endpoint: Some(format!("http://{address}")),
@@ -44,10 +45,11 @@ impl Fixture {
             tls_key: None,
             idempotency_key: None,
         };
+
         Self { settings, _env: env, _data: data }
     }
 
-    /// The exit status and output of a command. Ignores `BULKHEAD_*` environment variables.
+    /// Runs a command and returns its exit status and output. Ignores `BULKHEAD_*` environment variables.
     async fn run(&self, line: &str) -> (u8, String) {
         let mut arguments = Arguments::try_parse_from(["bulkhead"].into_iter().chain(line.split(' '))).expect(line);
         arguments.settings = self.settings.clone();
@@ -61,26 +63,27 @@ impl Fixture {
 }
 
 async fn respond(uri: Uri, Query(query): Query<BTreeMap<String, String>>) -> (StatusCode, Json<Value>) {
-    let all: Value = serde_json::from_str(include_str!("responses.json")).expect("valid JSON");
+    let responses: Value = serde_json::from_str(include_str!("responses.json")).expect("valid JSON");
     let path = uri.path().trim_start_matches("/v1/").replace("team-a", "123456789012");
     let body = match path.as_str() {
-        _ if query.get("after").is_some_and(|after| after != "0") => &all["last page"][path.as_str()],
-        "accounts/123456789012" | "accounts/123456789012/quota" => &all["accounts"][0],
-        "accounts/210987654321" => &all["accounts"][1],
-        "accounts/123456789012/usage" => &all["cells/c1/usage"],
-        "cells/c1" => &all["cells"][0],
-        path => &all[path],
+        _ if query.get("after").is_some_and(|after| after != "0") => &responses["last page"][path.as_str()],
+        "accounts/123456789012" | "accounts/123456789012/quota" => &responses["accounts"][0],
+        "accounts/210987654321" => &responses["accounts"][1],
+        "accounts/123456789012/usage" => &responses["cells/c1/usage"],
+        "cells/c1" => &responses["cells"][0],
+        path => &responses[path],
     };
+
     let is_error = body.is_null() || body.get("code").is_some();
     (if is_error { StatusCode::BAD_REQUEST } else { StatusCode::OK }, Json(body.clone()))
 }
 
 #[tokio::test]
 async fn outputs_match_their_snapshot() {
-    let fixture = Fixture::serving(Router::new().fallback(respond)).await;
+    let fixture = Fixture::with_routes(Router::new().fallback(respond)).await;
     let mut text = String::new();
-    let mut wrong_status = Vec::new();
-    for (line, expected) in [
+    let mut status_mismatches = Vec::new();
+    for (line, expected_status) in [
         ("fleet", 0),
         ("status", 0),
         ("health", 1),
@@ -103,36 +106,38 @@ async fn outputs_match_their_snapshot() {
     ] {
         let (status, output) = fixture.run(line).await;
         text.push_str(&format!("$ bulkhead {line}\n{output}\n"));
-        if status != expected {
-            wrong_status.push((line, status, output));
+        if status != expected_status {
+            status_mismatches.push((line, status, output));
         }
     }
-    assert!(wrong_status.is_empty(), "{wrong_status:#?}");
+
+    assert!(status_mismatches.is_empty(), "{status_mismatches:#?}");
     assert_snapshot("outputs.txt", &text);
 }
 
-/// A log of 1,200 entries, of which the first 600 are internal.
+/// Serves an audit log of 1,200 entries, of which the first 600 are the control plane's internal steps.
 async fn long_audit_log(Query(query): Query<BTreeMap<String, String>>) -> Json<Vec<AuditEntry>> {
     let after: u64 = query["after"].parse().expect("a number");
     let entry = |sequence: u64| AuditEntry {
         sequence,
         at: Timestamp(0),
-        who: if sequence <= 600 { "control-plane" } else { "admin" }.into(),
-        what: "AdvanceCell".into(),
+        author: if sequence <= 600 { "control-plane" } else { "admin" }.into(),
+        action: "AdvanceCell".into(),
         command: String::new(),
         target: "cell c1".into(),
         before: None,
         after: None,
     };
+
     Json((after + 1..=1_200).take(500).map(entry).collect())
 }
 
 #[tokio::test]
 async fn hidden_audit_entries_do_not_shorten_a_page() {
-    let fixture = Fixture::serving(Router::new().route("/v1/audit", get(long_audit_log))).await;
-    let (_, first) = fixture.run("audit").await;
-    assert_eq!(first.matches("admin").count(), 500);
-    assert!(first.contains("600 internal steps hidden") && first.ends_with("--after 1100\n"), "{first}");
+    let fixture = Fixture::with_routes(Router::new().route("/v1/audit", get(long_audit_log))).await;
+    let (_, first_page) = fixture.run("audit").await;
+    assert_eq!(first_page.matches("admin").count(), 500);
+    assert!(first_page.contains("600 internal steps hidden") && first_page.ends_with("--after 1100\n"), "{first_page}");
     assert_eq!(fixture.run("audit --after 1100").await.1.matches("admin").count(), 100);
     for line in ["audit --json", "audit --all", "audit --who control-plane"] {
         assert_eq!(fixture.run(line).await.1.matches("control-plane").count(), 500, "{line}");
@@ -141,18 +146,20 @@ async fn hidden_audit_entries_do_not_shorten_a_page() {
 
 #[tokio::test]
 async fn name_lookups_are_bounded_and_fall_back_to_the_id() {
-    let requests = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&requests);
-    let counting = move |uri: Uri, query: Query<BTreeMap<String, String>>| {
+    let request_count = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&request_count);
+    let counting_handler = move |uri: Uri, query: Query<BTreeMap<String, String>>| {
         counter.fetch_add(1, Ordering::Relaxed);
         respond(uri, query)
     };
-    let fixture = Fixture::serving(Router::new().fallback(counting)).await;
+
+    let fixture = Fixture::with_routes(Router::new().fallback(counting_handler)).await;
     let api = fixture.settings.connect().expect("a token");
     assert_eq!(api.with_names("cell c1 is down").await, "cell c1 is down");
-    assert_eq!(requests.load(Ordering::Relaxed), 0);
+    assert_eq!(request_count.load(Ordering::Relaxed), 0);
+
     let id = |offset: u64| AccountId::new(123_456_789_012 + offset).expect("twelve digits");
     let names = api.names((0..10_000).map(id)).await;
-    assert_eq!([names.of(id(0)), names.of(id(1))], ["team-a (123456789012)", "123456789013"]);
-    assert_eq!(requests.load(Ordering::Relaxed), 2);
+    assert_eq!([names.label_for(id(0)), names.label_for(id(1))], ["team-a (123456789012)", "123456789013"]);
+    assert_eq!(request_count.load(Ordering::Relaxed), 2);
 }

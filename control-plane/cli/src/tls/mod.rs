@@ -1,4 +1,4 @@
-//! `bulkhead tls`: a CA and certificates for mutual TLS. Needs no control plane.
+//! `bulkhead tls`: creates a CA and certificates for mutual TLS. These commands need no control plane.
 
 mod renew;
 
@@ -8,7 +8,7 @@ pub use renew::fuzz;
 use super::{CliError, Output};
 use crate::limits::{AUTHORITY_DAYS, CERTIFICATE_DAYS};
 use bulkhead_control_plane::authority;
-use bulkhead_hosting::files::{private_dir, replace};
+use bulkhead_hosting::files::{create_private_dir, replace};
 use bulkhead_model::text::count;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
@@ -47,7 +47,7 @@ pub enum Command {
         #[arg(long)]
         name: String,
         /// IP addresses of the process, separated by commas. Omit for an operator's certificate.
-        #[arg(long, value_delimiter = ',', value_parser = crate::node::address::<IpAddr>)]
+        #[arg(long, value_delimiter = ',', value_parser = crate::node::parse_address::<IpAddr>)]
         address: Vec<IpAddr>,
         /// Directory to write the certificate and key to.
         #[arg(long, value_name = "DIR")]
@@ -71,39 +71,43 @@ impl Command {
         match self {
             Self::Renew(renew) => renew.run(clock),
             Self::Authority { out, days } => {
-                let key = out.join("ca.key");
-                if key.exists() {
-                    let why = "replacing it would invalidate all of the fleet's certificates; choose another directory";
-                    return Err(CliError::Refused(format!("{} already exists, and {why}", key.display())));
+                let key_file = out.join("ca.key");
+                if key_file.exists() {
+                    let reason =
+                        "replacing it would invalidate all of the fleet's certificates; choose another directory";
+                    return Err(CliError::Failed(format!("{} already exists, and {reason}", key_file.display())));
                 }
-                write(&out, "ca", &authority::found(days, clock)?)?;
+
+                write_key_pair(&out, "ca", &authority::create_ca(days, clock)?)?;
                 Ok(Output::done(format!(
                     "Created a CA in {}. Give every process a copy of ca.crt, and keep ca.key secret.",
                     out.display()
                 )))
             }
-            Self::Issue { authority: of, name, address, out, days } => {
-                let is_name = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-                if name.is_empty() || name.starts_with('.') || !name.chars().all(is_name) || name == "ca" {
-                    let accepted =
-                        "use only letters, digits, '-', '_' and '.', and do not start with '.' or use \"ca\"";
-                    return Err(CliError::Refused(format!("invalid --name {name:?}: {accepted}")));
+            Self::Issue { authority: authority_dir, name, address, out, days } => {
+                let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+                if name.is_empty() || name.starts_with('.') || !name.chars().all(is_name_char) || name == "ca" {
+                    let advice = "use only letters, digits, '-', '_' and '.', and do not start with '.' or use \"ca\"";
+                    return Err(CliError::Failed(format!("invalid --name {name:?}: {advice}")));
                 }
-                let key = of.join("ca.key");
-                let unreadable = |why| {
-                    CliError::Refused(format!(
-                        "{} cannot be read ({why}); create a CA with `bulkhead tls authority`",
-                        key.display()
+
+                let key_file = authority_dir.join("ca.key");
+                let read_error = |reason| {
+                    CliError::Failed(format!(
+                        "{} cannot be read ({reason}); create a CA with `bulkhead tls authority`",
+                        key_file.display()
                     ))
                 };
+
                 let hosts: Vec<String> = address.iter().map(ToString::to_string).collect();
-                let pem = fs::read_to_string(&key).map_err(unreadable)?;
-                let pair = authority::issue(pem.trim_start_matches('\u{feff}'), &name, &hosts, days, clock)?;
-                write(&out, &name, &pair)?;
-                let out = out.join(&name);
+                let pem = fs::read_to_string(&key_file).map_err(read_error)?;
+                let certified_key = authority::issue(pem.trim_start_matches('\u{feff}'), &name, &hosts, days, clock)?;
+                write_key_pair(&out, &name, &certified_key)?;
+
+                let output_stem = out.join(&name);
                 Ok(Output::done(format!(
                     "Created {0}.crt and {0}.key, valid for {1}.",
-                    out.display(),
+                    output_stem.display(),
                     count(days, "day")
                 )))
             }
@@ -111,66 +115,74 @@ impl Command {
     }
 }
 
-fn write(out: &Path, name: &str, pair: &authority::Pair) -> Result<(), CliError> {
-    private_dir(out)?;
-    replace(&out.join(format!("{name}.key")), &pair.key)?;
-    Ok(replace(&out.join(format!("{name}.crt")), &pair.certificate)?)
+fn write_key_pair(out_dir: &Path, name: &str, certified_key: &authority::CertifiedKey) -> Result<(), CliError> {
+    create_private_dir(out_dir)?;
+    replace(&out_dir.join(format!("{name}.key")), &certified_key.key)?;
+    Ok(replace(&out_dir.join(format!("{name}.crt")), &certified_key.certificate)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_service::tls::{Mutual, TlsConfig};
+    use bulkhead_service::tls::{MutualTls, TlsConfig};
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_process_starts_with_what_the_fleets_ca_has_issued_for_its_address_and_no_other() {
+    fn issued_certificate_is_valid_only_for_its_address() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let ca = dir.path().join("ca");
         let out = dir.path().join("tls");
         let clock = Clock::system();
-        let found = || Command::Authority { out: ca.clone(), days: 2 }.run(&clock);
-        found().expect("nothing is there");
-        assert!(found().expect_err("it would replace a CA").to_string().contains("already exists"));
+        let create_ca = || Command::Authority { out: ca.clone(), days: 2 }.run(&clock);
+        create_ca().expect("the directory has no CA yet");
+        assert!(create_ca().expect_err("it would replace a CA").to_string().contains("already exists"));
+
         let issue = |name: &str| {
             let address = vec!["10.1.1.1".parse().expect("an address")];
             Command::Issue { authority: ca.clone(), name: name.into(), address, out: out.clone(), days: 1 }.run(&clock)
         };
+
         issue("c1-1").expect("issued");
         assert!(issue("../c1").expect_err("a path").to_string().contains("invalid --name"));
         let files = TlsConfig { certificate: out.join("c1-1.crt"), key: out.join("c1-1.key"), ca: ca.join("ca.crt") };
-        let open = |address: &str| Mutual::open(&files, &[address.parse().expect("an address")], &clock);
-        open("10.1.1.1:9000").expect("it is its own");
+        let open = |address: &str| MutualTls::open(&files, &[address.parse().expect("an address")], &clock);
+        open("10.1.1.1:9000").expect("the certificate is valid for its own address");
         assert!(open("10.1.1.2:9000").is_err());
         issue("c1-1").expect("renewed");
-        open("10.1.1.1:9000").expect("it is renewed");
+        open("10.1.1.1:9000").expect("the reissued certificate is valid");
     }
 
     #[test]
-    fn a_machine_that_terraform_makes_signs_for_itself_what_its_process_starts_with() {
+    fn terraform_machine_issues_its_own_valid_certificate() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let ca = dir.path().join("ca");
         let etc = dir.path().join("etc");
         let clock = Clock::system();
-        Command::Authority { out: ca.clone(), days: 2 }.run(&clock).expect("nothing is there");
+        Command::Authority { out: ca.clone(), days: 2 }.run(&clock).expect("the directory has no CA yet");
         fs::create_dir(&etc).and_then(|()| fs::write(etc.join("config.toml"), "")).expect("writable");
+
         let script = "../../terraform/modules/machine/certificate.sh";
-        // Stands in for Secrets Manager, which holds certificate and key in one secret, as the documentation says.
-        let secret = "aws() { cat \"$CA/ca.crt\" \"$CA/ca.key\"; }; export -f aws; bash \"$0\" \"$@\"";
+        // Mocks Secrets Manager, which stores the certificate and the key in one secret, as documented.
+        let mock_script = "aws() { cat \"$CA/ca.crt\" \"$CA/ca.key\"; }; export -f aws; bash \"$0\" \"$@\"";
         for _ in 0..2 {
-            let mut made = std::process::Command::new("bash");
-            made.args(["-c", secret, script, "eu-west-1", "arn", "10.1.1.1"]).arg(&etc).env("CA", &ca);
-            assert!(made.status().expect("bash is there").success(), "what it said is above");
+            let mut command = std::process::Command::new("bash");
+            command.args(["-c", mock_script, script, "eu-west-1", "arn", "10.1.1.1"]).arg(&etc).env("CA", &ca);
+            assert!(command.status().expect("bash is there").success(), "what it said is above");
         }
-        let table = include_str!("../../../../terraform/modules/machine/tls.toml");
-        let table = table.replace("/etc/bulkhead", &etc.display().to_string());
-        let files: BTreeMap<String, TlsConfig> = toml::from_str(&table).expect("a table");
-        let open = |address: &str| Mutual::open(&files["tls"], &[address.parse().expect("an address")], &clock);
-        open("10.1.1.1:9000").expect("it is its own");
+
+        let tls_toml = include_str!("../../../../terraform/modules/machine/tls.toml");
+        let tls_toml = tls_toml.replace("/etc/bulkhead", &etc.display().to_string());
+        let files: BTreeMap<String, TlsConfig> = toml::from_str(&tls_toml).expect("a table");
+        let open = |address: &str| MutualTls::open(&files["tls"], &[address.parse().expect("an address")], &clock);
+        open("10.1.1.1:9000").expect("the certificate is valid for its own address");
         assert!(open("10.1.1.2:9000").is_err());
-        let key = fs::read_to_string(ca.join("ca.key")).expect("it was made");
-        let left = fs::read_dir(&etc).expect("readable").map(|entry| entry.expect("readable").path());
-        let left: Vec<_> = left.map(|file| fs::read_to_string(file).expect("a file")).collect();
-        assert!(left.len() == 3 && left.iter().all(|text| !text.contains(key.trim())), "the CA's key is in a file");
+
+        let key = fs::read_to_string(ca.join("ca.key")).expect("the CA key exists");
+        let remaining_files = fs::read_dir(&etc).expect("readable").map(|entry| entry.expect("readable").path());
+        let remaining_files: Vec<_> = remaining_files.map(|file| fs::read_to_string(file).expect("a file")).collect();
+        assert!(
+            remaining_files.len() == 3 && remaining_files.iter().all(|text| !text.contains(key.trim())),
+            "the CA's key is in a file"
+        );
     }
 }

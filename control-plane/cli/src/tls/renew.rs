@@ -7,7 +7,7 @@ use bulkhead_model::Timestamp;
 use bulkhead_service::{
     durable,
     env::Clock,
-    tls::{expiry::date, x509::Certificate},
+    tls::{expiry::format_date, x509::Certificate},
 };
 use clap::Args;
 use pem::{EncodeConfig, LineEnding, Pem};
@@ -45,145 +45,160 @@ pub struct Renew {
 struct Outcome {
     file: PathBuf,
     verdict: Verdict,
-    /// When the certificate in the file expires now.
+    /// The expiry time of the certificate that is now in the file.
     expires_at: Option<Timestamp>,
-    why: Option<String>,
+    #[serde(rename = "why")]
+    reason: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Verdict {
     Renewed,
-    /// The certificate is valid for longer than asked for.
+    /// The certificate does not expire within the requested period.
     Valid,
-    /// This CA has not issued it to a process.
+    /// The certificate is not a process certificate issued by this CA.
     Foreign,
     Failed,
 }
 
 impl Renew {
     /// # Errors
-    /// When the CA has expired, or a certificate that is due was not renewed. The others are renewed all the same.
+    /// Fails if the CA has expired, or if a certificate that is due was not renewed. The other certificates are still
+    /// renewed.
     pub fn run(self, clock: &Clock) -> Result<Output, CliError> {
         let signer = Signer::open(&self.authority, clock)?;
         let mut outcomes = Vec::new();
         for path in &self.paths {
-            let unreadable = |why: io::Error| CliError::Refused(format!("{} cannot be read: {why}", path.display()));
-            for file in files(path).map_err(unreadable)? {
+            let read_error =
+                |reason: io::Error| CliError::Failed(format!("{} cannot be read: {reason}", path.display()));
+            for file in certificate_files(path).map_err(read_error)? {
                 let text = fs::read_to_string(&file);
-                // A directory may have files with other content, such as keys.
-                if path.is_dir() && text.as_ref().is_ok_and(|text| section(text).is_none()) {
+                // When searching a directory, skip files that contain no certificate, such as keys.
+                if path.is_dir() && text.as_ref().is_ok_and(|text| first_certificate(text).is_none()) {
                     continue;
                 }
                 outcomes.push(self.renew(&signer, file, text, clock));
             }
         }
-        let text: String = outcomes.iter().map(Outcome::line).collect();
-        let count = |verdict| outcomes.iter().filter(|one| one.verdict == verdict).count();
-        let failed = count(Verdict::Failed);
-        if failed > 0 {
-            return Err(CliError::Refused(format!(
-                "{text}could not renew {failed} of {}",
+
+        let text: String = outcomes.iter().map(Outcome::format_line).collect();
+        let count_with_verdict = |verdict| outcomes.iter().filter(|outcome| outcome.verdict == verdict).count();
+        let failed_count = count_with_verdict(Verdict::Failed);
+        if failed_count > 0 {
+            return Err(CliError::Failed(format!(
+                "{text}could not renew {failed_count} of {}",
                 bulkhead_model::text::count(outcomes.len(), "certificate")
             )));
         }
-        if count(Verdict::Foreign) == outcomes.len() {
+
+        if count_with_verdict(Verdict::Foreign) == outcomes.len() {
             let ca = self.authority.display();
-            return Err(CliError::Refused(format!(
+            return Err(CliError::Failed(format!(
                 "{text}nothing was renewed: found no certificate issued by the CA in {ca}"
             )));
         }
+
         Ok(Output::new(text, &outcomes))
     }
 
     fn renew(&self, signer: &Signer, file: PathBuf, text: io::Result<String>, clock: &Clock) -> Outcome {
-        let outcome = |verdict, expires_at, why| Outcome { file: file.clone(), verdict, expires_at, why };
-        let failed = |why: String| outcome(Verdict::Failed, None, Some(why));
+        let outcome = |verdict, expires_at, reason| Outcome { file: file.clone(), verdict, expires_at, reason };
+        let failure = |reason: String| outcome(Verdict::Failed, None, Some(reason));
         let mut text = match text {
             Ok(text) => text,
-            Err(why) => return failed(why.to_string()),
+            Err(reason) => return failure(reason.to_string()),
         };
-        let Some((place, der)) = section(&text) else { return failed("no certificate found".into()) };
-        let Ok(old) = Certificate::parse(&der) else { return failed("invalid certificate".into()) };
-        if let Err(why) = signer.has_issued(&der, &old) {
-            return outcome(Verdict::Foreign, Some(old.expires_at), Some(why));
+
+        let Some((range, der)) = first_certificate(&text) else { return failure("no certificate found".into()) };
+        let Ok(old) = Certificate::parse(&der) else { return failure("invalid certificate".into()) };
+        if let Err(reason) = signer.check_issued(&der, &old) {
+            return outcome(Verdict::Foreign, Some(old.expires_at), Some(reason));
         }
-        let due = clock.machine().plus(Duration::from_hours(24) * self.within);
-        if !self.all && old.expires_at > due {
+
+        let renewal_cutoff = clock.machine_time().plus(Duration::from_hours(24) * self.within);
+        if !self.all && old.expires_at > renewal_cutoff {
             return outcome(Verdict::Valid, Some(old.expires_at), None);
         }
+
         let (new, expires_at) = match signer.renew(&old, self.days, clock) {
             Ok(renewed) => renewed,
-            Err(why) => return Outcome { expires_at: Some(old.expires_at), ..failed(why.to_string()) },
+            Err(reason) => return Outcome { expires_at: Some(old.expires_at), ..failure(reason.to_string()) },
         };
-        let lines = EncodeConfig::new().set_line_ending(LineEnding::LF);
-        text.replace_range(place, pem::encode_config(&Pem::new("CERTIFICATE", new), lines).trim_end());
-        match exchange(&file, &text) {
+
+        let pem_config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+        text.replace_range(range, pem::encode_config(&Pem::new("CERTIFICATE", new), pem_config).trim_end());
+        match replace_file(&file, &text) {
             Ok(()) => outcome(Verdict::Renewed, Some(expires_at), None),
-            Err(why) => Outcome { expires_at: Some(old.expires_at), ..failed(why.to_string()) },
+            Err(reason) => Outcome { expires_at: Some(old.expires_at), ..failure(reason.to_string()) },
         }
     }
 }
 
 impl Outcome {
-    fn line(&self) -> String {
-        let until = self.expires_at.map(|at| format!("valid until {}", date(at))).unwrap_or_default();
-        let why = self.why.as_deref().unwrap_or_default();
-        let said = match self.verdict {
-            Verdict::Renewed => format!("renewed, {until}"),
-            Verdict::Valid => format!("skipped, {until}"),
-            Verdict::Foreign => format!("skipped, not issued to a process by this CA ({why})"),
-            Verdict::Failed if until.is_empty() => format!("FAILED: {why}"),
-            Verdict::Failed => format!("FAILED, {until}: {why}"),
+    fn format_line(&self) -> String {
+        let validity =
+            self.expires_at.map(|expires_at| format!("valid until {}", format_date(expires_at))).unwrap_or_default();
+        let reason = self.reason.as_deref().unwrap_or_default();
+        let status = match self.verdict {
+            Verdict::Renewed => format!("renewed, {validity}"),
+            Verdict::Valid => format!("skipped, {validity}"),
+            Verdict::Foreign => format!("skipped, not issued to a process by this CA ({reason})"),
+            Verdict::Failed if validity.is_empty() => format!("FAILED: {reason}"),
+            Verdict::Failed => format!("FAILED, {validity}: {reason}"),
         };
-        format!("{}: {said}\n", self.file.display())
+
+        format!("{}: {status}\n", self.file.display())
     }
 }
 
-/// The file itself, or the files of a directory that may have certificates, by name.
-fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
+/// Returns `path` if it is a file. For a directory, returns the files that may contain certificates, sorted by name.
+fn certificate_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     if !fs::metadata(path)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
+
     let files: io::Result<Vec<PathBuf>> = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect();
     let mut files = files?;
     files.retain(|file| {
         file.extension().is_some_and(|extension| extension == "crt" || extension == "pem") && file.is_file()
     });
+
     files.sort();
     Ok(files)
 }
 
-/// The first certificate of a PEM file, which is that of the process, and its place. Behind it may be those of CAs, or the key.
-fn section(text: &str) -> Option<(Range<usize>, Vec<u8>)> {
+/// Returns the byte range and DER encoding of the first certificate in a PEM file, which is the process's own. CA
+/// certificates or the key may follow it.
+fn first_certificate(text: &str) -> Option<(Range<usize>, Vec<u8>)> {
     const END: &str = "-----END CERTIFICATE-----";
     let from = text.find("-----BEGIN CERTIFICATE-----")?;
-    let place = from..from + text[from..].find(END)? + END.len();
-    let der = pem::parse(&text[place.clone()]).ok()?.into_contents();
-    Some((place, der))
+    let range = from..from + text[from..].find(END)? + END.len();
+    let der = pem::parse(&text[range.clone()]).ok()?.into_contents();
+    Some((range, der))
 }
 
-/// Fuzz target: a PEM file, or a certificate in DER. What is in one is issued again.
+/// Fuzz target that accepts a PEM file or a DER certificate, and reissues the certificate if it parses.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    let found = std::str::from_utf8(input).ok().and_then(section);
-    let der = found.map_or_else(|| input.to_vec(), |(_, der)| der);
+    let pem_certificate = std::str::from_utf8(input).ok().and_then(first_certificate);
+    let der = pem_certificate.map_or_else(|| input.to_vec(), |(_, der)| der);
     let Ok(certificate) = Certificate::parse(&der) else { return };
     let _ = certificate.is_self_signed();
     let dates = (Timestamp(1_000), Timestamp(2_000));
-    let again = certificate.reissue([1; 16], dates, |_| Ok::<_, ()>(vec![0; 64])).expect("it is signed");
-    assert_eq!(Certificate::parse(&again).map(|again| again.expires_at), Ok(dates.1));
+    let reissued = certificate.reissue([1; 16], dates, |_| Ok::<_, ()>(vec![0; 64])).expect("it is signed");
+    assert_eq!(Certificate::parse(&reissued).map(|reissued| reissued.expires_at), Ok(dates.1));
 }
 
-/// Atomically replaces a file. Owner and permissions stay, or else its process could not read it any more.
-fn exchange(file: &Path, content: &str) -> io::Result<()> {
-    // The target of a link is replaced, not the link.
+/// Atomically replaces a file. Preserves its owner and permissions, so that the process that uses it can still read it.
+fn replace_file(file: &Path, content: &str) -> io::Result<()> {
+    // Resolve symbolic links, so that the link's target is replaced and the link is kept.
     let file = file.canonicalize()?;
-    let before = fs::metadata(&file)?;
-    durable::replace_with(&file, durable::PRIVATE, |new| {
-        new.write_all(content.as_bytes())?;
-        fchown(&*new, Some(before.uid()), Some(before.gid()))?;
-        new.set_permissions(before.permissions())
+    let old_metadata = fs::metadata(&file)?;
+    durable::replace_with(&file, durable::PRIVATE_MODE, |new_file| {
+        new_file.write_all(content.as_bytes())?;
+        fchown(&*new_file, Some(old_metadata.uid()), Some(old_metadata.gid()))?;
+        new_file.set_permissions(old_metadata.permissions())
     })
 }
 
@@ -191,19 +206,19 @@ fn exchange(file: &Path, content: &str) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::tls::Command;
-    use bulkhead_service::tls::{Mutual, TlsConfig};
+    use bulkhead_service::tls::{MutualTls, TlsConfig};
     use std::os::unix::fs::PermissionsExt as _;
     use tempfile::TempDir;
 
     const DAY: Duration = Duration::from_hours(24);
 
-    /// A directory with CAs and certificates, and the time.
-    struct Rig {
+    /// A temporary directory for CAs and certificates, and a manual clock.
+    struct Fixture {
         dir: TempDir,
         clock: Clock,
     }
 
-    impl Rig {
+    impl Fixture {
         fn new() -> Self {
             let dir = tempfile::tempdir().expect("a temporary directory");
             Self { dir, clock: Clock::manual(Timestamp(1_772_323_200_000)) }
@@ -213,7 +228,7 @@ mod tests {
             self.dir.path().join(name)
         }
 
-        fn found(&self, ca: &str, days: u32) {
+        fn create_ca(&self, ca: &str, days: u32) {
             Command::Authority { out: self.path(ca), days }.run(&self.clock).expect("a new CA");
         }
 
@@ -225,105 +240,117 @@ mod tests {
             issue.run(&self.clock).expect("issued");
         }
 
-        fn pass(&self, days: u32) {
-            self.clock.set_wall(self.clock.machine().plus(DAY * days));
+        fn advance_days(&self, days: u32) {
+            self.clock.set_wall(self.clock.machine_time().plus(DAY * days));
         }
 
         fn renew(&self, ca: &str, path: &str, all: bool) -> Result<String, String> {
             let authority = self.path(ca);
             let paths = vec![self.path(path)];
             let renew = Renew { authority, paths, within: 30, all, days: 90 };
-            let said = renew.run(&self.clock).map(|output| output.render(false)).map_err(|error| error.to_string());
-            let here = format!("{}/", self.dir.path().display());
-            said.map(|said| said.replace(&here, "")).map_err(|said| said.replace(&here, ""))
+            let output = renew.run(&self.clock).map(|output| output.render(false)).map_err(|error| error.to_string());
+            let dir_prefix = format!("{}/", self.dir.path().display());
+            output.map(|output| output.replace(&dir_prefix, "")).map_err(|output| output.replace(&dir_prefix, ""))
         }
 
         fn read(&self, name: &str) -> String {
             fs::read_to_string(self.path(name)).expect("a file")
         }
 
-        /// Starts a process with this certificate.
+        /// Loads the named certificate as a process would at startup.
         fn open(&self, name: &str) -> Result<(), String> {
             let files = TlsConfig {
                 certificate: self.path(&format!("tls/{name}.crt")),
                 key: self.path(&format!("tls/{name}.key")),
                 ca: self.path("ca/ca.crt"),
             };
-            let own = ["10.1.1.1:9000".parse().expect("an address")];
-            Mutual::open(&files, &own, &self.clock).map(|_| ()).map_err(|error| error.to_string())
+            let addresses = ["10.1.1.1:9000".parse().expect("an address")];
+            MutualTls::open(&files, &addresses, &self.clock).map(|_| ()).map_err(|error| error.to_string())
         }
     }
 
     #[test]
-    fn a_certificate_is_renewed_30_days_before_its_end_for_the_same_key_and_addresses() {
-        let rig = Rig::new();
-        rig.found("ca", 3650);
-        rig.found("other", 3650);
-        rig.issue("ca", "c1-1");
-        rig.issue("other", "s3");
-        fs::copy(rig.path("ca/ca.crt"), rig.path("tls/ca.crt")).expect("writable");
-        fs::set_permissions(rig.path("tls/c1-1.crt"), fs::Permissions::from_mode(0o640)).expect("its owner may");
-        let key = rig.read("tls/c1-1.key");
-        let foreign = rig.read("tls/s3.crt");
-        rig.pass(59);
+    fn renewal_starts_30_days_before_expiry_and_keeps_key_and_addresses() {
+        let fixture = Fixture::new();
+        fixture.create_ca("ca", 3650);
+        fixture.create_ca("other", 3650);
+        fixture.issue("ca", "c1-1");
+        fixture.issue("other", "s3");
+        fs::copy(fixture.path("ca/ca.crt"), fixture.path("tls/ca.crt")).expect("writable");
+        fs::set_permissions(fixture.path("tls/c1-1.crt"), fs::Permissions::from_mode(0o640))
+            .expect("the owner can change the permissions");
+
+        let key = fixture.read("tls/c1-1.key");
+        let foreign_certificate = fixture.read("tls/s3.crt");
+        fixture.advance_days(59);
         assert!(
-            rig.renew("ca", "tls/c1-1.crt", false).is_ok_and(|said| said.contains("skipped, valid until 2026-05-30"))
+            fixture
+                .renew("ca", "tls/c1-1.crt", false)
+                .is_ok_and(|output| output.contains("skipped, valid until 2026-05-30"))
         );
-        rig.pass(1);
-        rig.issue("ca", "c1-2");
-        let said = rig.renew("ca", "tls", false).expect("renewed");
-        let lines: Vec<&str> = said.lines().collect();
+
+        fixture.advance_days(1);
+        fixture.issue("ca", "c1-2");
+        let output = fixture.renew("ca", "tls", false).expect("renewed");
+        let lines: Vec<&str> = output.lines().collect();
         assert_eq!(lines[0], "tls/c1-1.crt: renewed, valid until 2026-07-29");
         assert_eq!(lines[1], "tls/c1-2.crt: skipped, valid until 2026-07-29");
-        let foreign_to = "skipped, not issued to a process by this CA";
-        assert_eq!(lines[2], format!("tls/ca.crt: {foreign_to} (it is self-signed)"));
-        assert_eq!(lines[3..], [format!("tls/s3.crt: {foreign_to} (it was issued by another CA)")]);
-        assert!(rig.read("tls/c1-1.key") == key && rig.read("tls/s3.crt") == foreign);
-        let mode = fs::metadata(rig.path("tls/c1-1.crt")).expect("a file").permissions().mode();
+
+        let foreign_message = "skipped, not issued to a process by this CA";
+        assert_eq!(lines[2], format!("tls/ca.crt: {foreign_message} (it is self-signed)"));
+        assert_eq!(lines[3..], [format!("tls/s3.crt: {foreign_message} (it was issued by another CA)")]);
+        assert!(fixture.read("tls/c1-1.key") == key && fixture.read("tls/s3.crt") == foreign_certificate);
+
+        let mode = fs::metadata(fixture.path("tls/c1-1.crt")).expect("a file").permissions().mode();
         assert_eq!(mode & 0o777, 0o640, "its process must still be able to read it");
-        rig.pass(89);
-        rig.open("c1-1").expect("it is valid for 90 days more");
-        rig.pass(2);
-        assert!(rig.open("c1-1").is_err_and(|why| why.contains("expired on 2026-07-29; renew it with")));
+        fixture.advance_days(89);
+        fixture.open("c1-1").expect("the renewed certificate is valid for 90 days");
+        fixture.advance_days(2);
+        assert!(fixture.open("c1-1").is_err_and(|reason| reason.contains("expired on 2026-07-29; renew it with")));
         assert!(
-            rig.renew("ca", "tls/c1-1.crt", false).is_ok_and(|said| said.contains("renewed")),
-            "even after its end"
+            fixture.renew("ca", "tls/c1-1.crt", false).is_ok_and(|output| output.contains("renewed")),
+            "an expired certificate must be renewable"
         );
-        rig.open("c1-1").expect("it is valid again");
+        fixture.open("c1-1").expect("it is valid again");
     }
 
     #[test]
-    fn a_ca_that_has_expired_or_is_about_to_is_named_and_no_certificate_outlives_it() {
-        let rig = Rig::new();
-        rig.found("ca", 100);
-        rig.issue("ca", "c1-1");
-        rig.pass(60);
-        let said = rig.renew("ca", "tls", false).expect("renewed");
-        assert_eq!(said, "tls/c1-1.crt: renewed, valid until 2026-06-09\n");
-        rig.pass(20);
-        let said = rig.renew("ca", "tls", false).expect_err("no later end is possible");
-        assert!(said.contains("the CA in ca/ca.crt expires on 2026-06-09; create a new CA"), "{said}");
-        rig.pass(20);
-        let said = rig.renew("ca", "tls", false).expect_err("the CA has expired");
-        assert!(said.starts_with("the CA in ca/ca.crt expired on 2026-06-09; create a new CA"), "{said}");
+    fn expiring_ca_is_reported_and_no_certificate_outlives_it() {
+        let fixture = Fixture::new();
+        fixture.create_ca("ca", 100);
+        fixture.issue("ca", "c1-1");
+        fixture.advance_days(60);
+
+        let output = fixture.renew("ca", "tls", false).expect("renewed");
+        assert_eq!(output, "tls/c1-1.crt: renewed, valid until 2026-06-09\n");
+        fixture.advance_days(20);
+
+        let output = fixture.renew("ca", "tls", false).expect_err("the certificate cannot outlast the CA");
+        assert!(output.contains("the CA in ca/ca.crt expires on 2026-06-09; create a new CA"), "{output}");
+        fixture.advance_days(20);
+
+        let output = fixture.renew("ca", "tls", false).expect_err("the CA has expired");
+        assert!(output.starts_with("the CA in ca/ca.crt expired on 2026-06-09; create a new CA"), "{output}");
     }
 
     #[test]
-    fn whatever_must_be_renewed_and_is_not_fails_the_command() {
-        let rig = Rig::new();
-        rig.found("ca", 3650);
-        rig.found("other", 3650);
-        rig.issue("ca", "c1-1");
-        let said = rig.renew("other", "tls", true).expect_err("a wrong directory");
-        assert!(said.contains("found no certificate issued by the CA in other"), "{said}");
-        let said = rig.renew("ca", "tls/c1-1.key", true).expect_err("no certificate");
-        assert!(said.contains("tls/c1-1.key: FAILED: no certificate found"), "{said}");
-        assert!(rig.renew("ca", "nothing", true).is_err_and(|said| said.contains("nothing cannot be read")));
-        // The certificate and the key are those of different CAs.
-        fs::copy(rig.path("other/ca.key"), rig.path("ca/ca.key")).expect("writable");
-        let before = rig.read("tls/c1-1.crt");
-        let said = rig.renew("ca", "tls", true).expect_err("a wrong key");
-        assert!(said.contains("ca.key is not the key of"), "{said}");
-        assert_eq!(rig.read("tls/c1-1.crt"), before);
+    fn failed_renewal_fails_the_command() {
+        let fixture = Fixture::new();
+        fixture.create_ca("ca", 3650);
+        fixture.create_ca("other", 3650);
+        fixture.issue("ca", "c1-1");
+
+        let output = fixture.renew("other", "tls", true).expect_err("the certificates were issued by another CA");
+        assert!(output.contains("found no certificate issued by the CA in other"), "{output}");
+        let output = fixture.renew("ca", "tls/c1-1.key", true).expect_err("no certificate");
+        assert!(output.contains("tls/c1-1.key: FAILED: no certificate found"), "{output}");
+        assert!(fixture.renew("ca", "nothing", true).is_err_and(|output| output.contains("nothing cannot be read")));
+
+        // The certificate and the key belong to different CAs.
+        fs::copy(fixture.path("other/ca.key"), fixture.path("ca/ca.key")).expect("writable");
+        let original_certificate = fixture.read("tls/c1-1.crt");
+        let output = fixture.renew("ca", "tls", true).expect_err("a wrong key");
+        assert!(output.contains("ca.key is not the key of"), "{output}");
+        assert_eq!(fixture.read("tls/c1-1.crt"), original_certificate);
     }
 }

@@ -1,14 +1,14 @@
-//! Tests with real processes.
+//! Tests of starting and stopping real processes.
 
-use super::{End, Hold, Processes, Spec, Started};
+use super::{HoldPolicy, ProcessSpec, Processes, StartOutcome, StopMode};
 use crate::run_file::{Instance, Role, RunFile};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
 use std::{collections::BTreeMap, fs};
 use tempfile::TempDir;
 
-fn sleeper(dir: &TempDir) -> (Processes, Spec) {
-    let spec = Spec {
+fn sleep_process_spec(dir: &TempDir) -> (Processes, ProcessSpec) {
+    let spec = ProcessSpec {
         name: "c1-1".into(),
         role: Role::Cell,
         cell: None,
@@ -18,83 +18,94 @@ fn sleeper(dir: &TempDir) -> (Processes, Spec) {
         addresses: BTreeMap::new(),
         log: dir.path().join("logs/c1-1"),
     };
+
     (Processes::new(dir.path().join("run")), spec)
 }
 
-fn temporary() -> TempDir {
+fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
 #[tokio::test]
-async fn a_process_is_started_once_and_found_again_by_whoever_comes_later() {
-    let dir = temporary();
-    let (processes, spec) = sleeper(&dir);
-    assert_eq!(processes.start(&spec, Hold::Respect).expect("started"), Started::Now);
-    let first = processes.get("c1-1").expect("recorded");
-    let later = Processes::new(dir.path().join("run"));
-    assert_eq!(later.start(&spec, Hold::Respect).expect("found"), Started::Already);
-    assert_eq!(later.get("c1-1").expect("recorded"), first);
-    assert!(first.is_alive());
-    later.end("c1-1", End::Kill, &Clock::system()).await.expect("killed");
-    assert!(!first.is_alive());
+async fn process_is_started_once_and_found_again_by_later_caller() {
+    let dir = temp_dir();
+    let (processes, spec) = sleep_process_spec(&dir);
+    assert_eq!(processes.start(&spec, HoldPolicy::Respect).expect("started"), StartOutcome::Started);
+
+    let original = processes.get("c1-1").expect("recorded");
+    let reopened = Processes::new(dir.path().join("run"));
+    assert_eq!(reopened.start(&spec, HoldPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
+    assert_eq!(reopened.get("c1-1").expect("recorded"), original);
+    assert!(original.is_alive());
+    reopened.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    assert!(!original.is_alive());
 }
 
 #[tokio::test]
-async fn a_process_whose_starter_was_killed_before_it_knew_the_pid_is_found_and_ended() {
-    let dir = temporary();
-    let (processes, spec) = sleeper(&dir);
-    processes.start(&spec, Hold::Respect).expect("started");
-    let first = processes.get("c1-1").expect("recorded");
-    processes.save(&RunFile { instance: None, ..first.clone() }).expect("written");
-    assert_eq!(processes.start(&spec, Hold::Respect).expect("found"), Started::Already);
+async fn process_without_recorded_pid_is_found_and_stopped() {
+    let dir = temp_dir();
+    let (processes, spec) = sleep_process_spec(&dir);
+    processes.start(&spec, HoldPolicy::Respect).expect("started");
+
+    let original = processes.get("c1-1").expect("recorded");
+    processes.save(&RunFile { instance: None, ..original.clone() }).expect("written");
+    assert_eq!(processes.start(&spec, HoldPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
+
     // A process with the same command line but another log is not mistaken for this one.
-    let elsewhere = Spec { name: "c1-2".into(), log: dir.path().join("logs/c1-2"), ..spec };
-    processes.start(&elsewhere, Hold::Respect).expect("started");
+    let other_spec = ProcessSpec { name: "c1-2".into(), log: dir.path().join("logs/c1-2"), ..spec };
+    processes.start(&other_spec, HoldPolicy::Respect).expect("started");
+
     let other = processes.get("c1-2").expect("recorded");
-    processes.end("c1-1", End::Kill, &Clock::system()).await.expect("killed");
-    assert!(!first.is_alive() && other.is_alive());
-    processes.end("c1-2", End::Kill, &Clock::system()).await.expect("killed");
+    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    assert!(!original.is_alive() && other.is_alive());
+    processes.stop_mode("c1-2", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
-async fn what_an_operator_stopped_stays_stopped_until_an_operator_starts_it() {
-    let dir = temporary();
-    let (processes, spec) = sleeper(&dir);
-    processes.start(&spec, Hold::Respect).expect("started");
-    processes.end("c1-1", End::Stop, &Clock::system()).await.expect("stopped");
-    assert_eq!(processes.start(&spec, Hold::Respect).expect("looked at"), Started::Held);
-    let run = processes.get("c1-1").expect("recorded");
-    assert!(run.held && !run.is_alive());
-    assert_eq!(processes.start_again(run).expect("started"), Started::Now);
+async fn process_stopped_by_operator_stays_stopped_until_started() {
+    let dir = temp_dir();
+    let (processes, spec) = sleep_process_spec(&dir);
+    processes.start(&spec, HoldPolicy::Respect).expect("started");
+    processes.stop_mode("c1-1", StopMode::Graceful, &Clock::system()).await.expect("stopped");
+    assert_eq!(
+        processes.start(&spec, HoldPolicy::Respect).expect("a held process is not an error"),
+        StartOutcome::Held
+    );
+
+    let run_file = processes.get("c1-1").expect("recorded");
+    assert!(run_file.held && !run_file.is_alive());
+    assert_eq!(processes.start_even_if_held(run_file).expect("started"), StartOutcome::Started);
     assert!(!processes.get("c1-1").expect("recorded").held);
-    processes.end("c1-1", End::Kill, &Clock::system()).await.expect("killed");
+    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
-async fn a_process_that_only_has_the_recorded_pid_is_never_signalled() {
-    let dir = temporary();
-    let (processes, spec) = sleeper(&dir);
-    processes.start(&spec, Hold::Respect).expect("started");
-    let run = processes.get("c1-1").expect("recorded");
-    let own = run.instance.clone().expect("it runs");
-    let earlier = Instance { start_ticks: own.start_ticks - 1, ..own };
-    processes.save(&RunFile { instance: Some(earlier), ..run.clone() }).expect("written");
-    processes.end("c1-1", End::Kill, &Clock::system()).await.expect("nothing to do");
-    assert!(run.is_alive(), "another's process was killed");
-    processes.save(&run).expect("written");
-    processes.end("c1-1", End::Kill, &Clock::system()).await.expect("killed");
+async fn other_process_with_reused_pid_is_never_signalled() {
+    let dir = temp_dir();
+    let (processes, spec) = sleep_process_spec(&dir);
+    processes.start(&spec, HoldPolicy::Respect).expect("started");
+
+    let run_file = processes.get("c1-1").expect("recorded");
+    let instance = run_file.instance.clone().expect("the process is running");
+    let stale_instance = Instance { start_ticks: instance.start_ticks - 1, ..instance };
+    processes.save(&RunFile { instance: Some(stale_instance), ..run_file.clone() }).expect("written");
+    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("nothing to do");
+    assert!(run_file.is_alive(), "a process with a different start time was killed");
+    processes.save(&run_file).expect("written");
+    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
-async fn a_program_that_is_not_there_is_named_and_an_unknown_process_gets_the_list() {
-    let dir = temporary();
-    let (processes, spec) = sleeper(&dir);
-    let absent = Spec { argv: vec!["/nowhere/bulkhead-cell".into()], ..spec.clone() };
-    let error = processes.start(&absent, Hold::Respect).expect_err("absent").to_string();
+async fn errors_name_missing_program_and_list_known_processes() {
+    let dir = temp_dir();
+    let (processes, spec) = sleep_process_spec(&dir);
+    let missing_program = ProcessSpec { argv: vec!["/nowhere/bulkhead-cell".into()], ..spec.clone() };
+    let error = processes.start(&missing_program, HoldPolicy::Respect).expect_err("absent").to_string();
     assert!(error.contains("c1-1 cannot be started (/nowhere/bulkhead-cell)"), "{error}");
-    processes.start(&spec, Hold::Respect).expect("started");
+    processes.start(&spec, HoldPolicy::Respect).expect("started");
+
     let error = processes.get("c9-9").expect_err("unknown").to_string();
     assert!(error.contains("process \"c9-9\" not found") && error.contains("c1-1"), "{error}");
-    processes.end("c1-1", End::Kill, &Clock::system()).await.expect("killed");
-    assert!(fs::metadata(&spec.log).is_ok(), "its output has a log");
+    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    assert!(fs::metadata(&spec.log).is_ok(), "the log file was not created");
 }

@@ -1,4 +1,5 @@
-//! `/v1/audit`: lists changes to the directory, each with its caller and the record before and after.
+//! `/v1/audit`: lists changes to the directory (the control plane's database), each with its caller and the record
+//! before and after the change.
 
 use crate::{
     context::Context,
@@ -8,12 +9,12 @@ use crate::{
         extract::Params,
         names, periods,
     },
-    limits::AUDIT_PER_ANSWER,
+    limits::AUDIT_ENTRIES_PER_RESPONSE,
 };
 use axum::{Json, extract::State};
 use bulkhead_api::AuditEntry;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::Deserialize;
 use serde_json::Value;
 use std::num::NonZeroUsize;
@@ -27,119 +28,138 @@ pub struct AuditQuery {
     #[serde(default)]
     newest_first: bool,
     limit: Option<NonZeroUsize>,
-    who: Option<String>,
-    what: Option<String>,
+    #[serde(rename = "who")]
+    caller: Option<String>,
+    #[serde(rename = "what")]
+    change_name: Option<String>,
     account: Option<String>,
     from: Option<String>,
     to: Option<String>,
 }
 
-/// Selects entries. A field that is `None` matches every entry.
+/// The criteria that an audit entry must match. A field that is `None` matches every entry.
 struct Filter {
     /// Exclusive bounds of the sequence number.
     after: u64,
     before: u64,
-    who: Option<String>,
-    /// Lowercase.
-    what: Option<String>,
+    caller: Option<String>,
+    /// Text that the name of the change must contain, in lower case.
+    change_name: Option<String>,
     account: Option<AccountId>,
     from: Timestamp,
     to: Timestamp,
 }
 
 impl Filter {
-    fn of(wanted: AuditQuery, cx: &Context) -> Result<Self, Failure> {
-        let time = |name, text: Option<String>, default| {
-            text.map_or(Ok(Timestamp(default)), |text| periods::moment(name, &text))
+    fn from_query(query: AuditQuery, cx: &Context) -> Result<Self, Failure> {
+        let parse_time = |name, text: Option<String>, default| {
+            text.map_or(Ok(Timestamp(default)), |text| periods::parse_time(name, &text))
         };
-        let account = wanted.account.map(|name| names::resolve(&cx.directory, &name));
+        let account = query.account.map(|name| names::resolve(&cx.directory, &name));
         Ok(Self {
-            after: wanted.after,
-            before: wanted.before.unwrap_or(u64::MAX),
-            who: wanted.who,
-            what: wanted.what.map(|what| what.to_lowercase()),
+            after: query.after,
+            before: query.before.unwrap_or(u64::MAX),
+            caller: query.caller,
+            change_name: query.change_name.map(|change_name| change_name.to_lowercase()),
             account: account.transpose()?,
-            from: time("from", wanted.from, 0).map_err(Failure::invalid)?,
-            to: time("to", wanted.to, u64::MAX).map_err(Failure::invalid)?,
+            from: parse_time("from", query.from, 0).map_err(Failure::invalid)?,
+            to: parse_time("to", query.to, u64::MAX).map_err(Failure::invalid)?,
         })
     }
 
-    fn wants(&self, record: &AuditRecord) -> bool {
-        // Keys, claims and operations name their account in their record.
-        let is_about = |account: AccountId| {
+    fn matches(&self, record: &AuditRecord) -> bool {
+        // Search the text of the target and of both records, because keys, bucket name claims and operations also
+        // contain the id of their account.
+        let mentions_account = |account: AccountId| {
             let id = account.to_string();
             [Some(&record.target), record.before.as_ref(), record.after.as_ref()]
                 .into_iter()
                 .flatten()
                 .any(|text| text.contains(&id))
         };
-        self.who.as_ref().is_none_or(|who| *who == record.who)
-            && self.what.as_ref().is_none_or(|what| {
-                // The command line shows `InviteHost` as `invite host`.
-                name(record).to_lowercase().contains(&what.replace(' ', "")) || in_words(record).contains(what)
+
+        self.caller.as_ref().is_none_or(|caller| *caller == record.caller)
+            && self.change_name.as_ref().is_none_or(|change_name| {
+                // Ignore spaces in the search text, because the CLI displays the action `InviteHost` as `invite host`.
+                action_name(record).to_lowercase().contains(&change_name.replace(' ', ""))
+                    || describe_change(record).contains(change_name)
             })
-            && self.account.is_none_or(is_about)
+            && self.account.is_none_or(mentions_account)
             && (self.from..self.to).contains(&record.at)
     }
 }
 
-pub async fn list(State(cx): State<Context>, Params(wanted): Params<AuditQuery>) -> Reply<Vec<AuditEntry>> {
-    let limit = wanted.limit.map_or(AUDIT_PER_ANSWER, |limit| limit.get().min(AUDIT_PER_ANSWER));
-    let search = if wanted.newest_first { newest } else { oldest };
-    let filter = Filter::of(wanted, &cx)?;
+pub async fn list(State(cx): State<Context>, Params(query): Params<AuditQuery>) -> Reply<Vec<AuditEntry>> {
+    let limit = query.limit.map_or(AUDIT_ENTRIES_PER_RESPONSE, |limit| limit.get().min(AUDIT_ENTRIES_PER_RESPONSE));
+    let search = if query.newest_first { search_newest_first } else { search_oldest_first };
+    let filter = Filter::from_query(query, &cx)?;
     let view = cx.directory.view().await?;
     let mut entries = search(&view, &filter, limit)?;
     entries.truncate(limit);
-    let shown = entries.into_iter().map(|(sequence, record)| AuditEntry {
+
+    let response = entries.into_iter().map(|(sequence, record)| AuditEntry {
         sequence,
         at: record.at,
-        what: name(&record),
-        command: in_words(&record),
-        who: record.who,
+        action: action_name(&record),
+        command: describe_change(&record),
+        author: record.caller,
         target: record.target,
         before: record.before,
         after: record.after,
     });
-    Ok(Json(shown.collect()))
+
+    Ok(Json(response.collect()))
 }
 
-/// Searches forwards until at least `count` entries match.
-fn oldest(view: &dyn Reader, filter: &Filter, count: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
+/// Searches forwards until at least `limit` entries match or the log ends.
+fn search_oldest_first(
+    view: &dyn Reader,
+    filter: &Filter,
+    limit: usize,
+) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
     let mut entries = Vec::new();
     let mut after = filter.after;
-    while entries.len() < count {
-        let mut page = read::audit(view, after, AUDIT_PER_ANSWER)?;
+    while entries.len() < limit {
+        let mut page = read::audit(view, after, AUDIT_ENTRIES_PER_RESPONSE)?;
         page.retain(|(sequence, _)| *sequence < filter.before);
-        let Some((last, _)) = page.last() else { break };
-        after = *last;
-        entries.extend(page.into_iter().filter(|(_, record)| filter.wants(record)));
+        let Some((last_sequence, _)) = page.last() else { break };
+        after = *last_sequence;
+        entries.extend(page.into_iter().filter(|(_, record)| filter.matches(record)));
     }
+
     Ok(entries)
 }
 
 /// Searches backwards. Sequence numbers are consecutive, so an empty range means that all older entries have expired.
-fn newest(view: &dyn Reader, filter: &Filter, count: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
+fn search_newest_first(
+    view: &dyn Reader,
+    filter: &Filter,
+    limit: usize,
+) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
     let mut entries = Vec::new();
-    let mut last = directory::read::counters(view)?.last_audit.min(filter.before.saturating_sub(1));
-    while entries.len() < count {
-        let after = last.saturating_sub(AUDIT_PER_ANSWER as u64).max(filter.after);
-        let mut page = read::audit(view, after, AUDIT_PER_ANSWER)?;
-        page.retain(|(sequence, _)| *sequence <= last);
+    let mut last_sequence = directory::read::counters(view)?.last_audit.min(filter.before.saturating_sub(1));
+    while entries.len() < limit {
+        let after = last_sequence.saturating_sub(AUDIT_ENTRIES_PER_RESPONSE as u64).max(filter.after);
+        let mut page = read::audit(view, after, AUDIT_ENTRIES_PER_RESPONSE)?;
+        page.retain(|(sequence, _)| *sequence <= last_sequence);
         if page.is_empty() {
             break;
         }
-        last = after;
-        entries.extend(page.into_iter().rev().filter(|(_, record)| filter.wants(record)));
+        last_sequence = after;
+        entries.extend(page.into_iter().rev().filter(|(_, record)| filter.matches(record)));
     }
+
     Ok(entries)
 }
 
-/// The name of a change, normally that of its directory command. `MoveAccount` covers three changes, so it is named after the
-/// account's new state. Doing this on read also covers existing entries.
-fn name(entry: &AuditRecord) -> String {
-    if entry.what != "MoveAccount" {
-        return entry.what.clone();
+/// Returns the name of a change, which is normally the name of its directory command. `MoveAccount` covers three
+/// different changes, so it is named after the account's new state. The name is derived on read so that this also
+/// applies to existing entries.
+fn action_name(entry: &AuditRecord) -> String {
+    if entry.action != "MoveAccount" {
+        return entry.action.clone();
     }
+
     let after: Value = entry.after.as_deref().and_then(|after| serde_json::from_str(after).ok()).unwrap_or_default();
     let name = match after["state"].as_str() {
         Some("suspended") => "SuspendAccount",
@@ -147,15 +167,17 @@ fn name(entry: &AuditRecord) -> String {
         Some("purging") => "PurgeAccount",
         Some(_) | None => "MoveAccount",
     };
+
     name.to_owned()
 }
 
-/// The command of `bulkhead` that makes a change, or what the control plane did, in words.
-fn in_words(entry: &AuditRecord) -> String {
-    let after = |text| entry.after.as_deref().is_some_and(|after| after.contains(text));
-    let by_operator = entry.who != directory::caller::ITSELF;
-    let name = name(entry);
-    let words = match name.as_str() {
+/// Returns the `bulkhead` command that makes a change, or a short description of an action of the control plane.
+fn describe_change(entry: &AuditRecord) -> String {
+    let new_record_contains =
+        |text| entry.after.as_deref().is_some_and(|new_record_contains| new_record_contains.contains(text));
+    let is_by_operator = entry.caller != directory::caller::INTERNAL_CALLER;
+    let name = action_name(entry);
+    let description = match name.as_str() {
         "CreateAccount" | "PlaceAccount" | "ActivateAccount" => "account create",
         "BeginDeleteAccount" | "ForgetAccount" => "account delete",
         "CancelDeletion" => "(not deleted: the account has queued messages)",
@@ -169,8 +191,8 @@ fn in_words(entry: &AuditRecord) -> String {
         "LimitsInForce" | "SettingsInForce" => "(confirmed by the cell)",
         "CreateKey" | "ActivateKey" => "key create",
         "BeginDeleteKey" | "ForgetKey" => "key delete",
-        "SwitchKey" if after(r#""disabled":true"#) => "key disable",
-        "SwitchKey" if after(r#""disabled":false"#) => "key enable",
+        "SwitchKey" if new_record_contains(r#""disabled":true"#) => "key disable",
+        "SwitchKey" if new_record_contains(r#""disabled":false"#) => "key enable",
         "SwitchKey" => "(a key was disabled or enabled)",
         "CreateUser" => "user create",
         "DeleteUser" => "user delete",
@@ -179,11 +201,11 @@ fn in_words(entry: &AuditRecord) -> String {
         "StampCell" | "RequestCell" | "PlanCell" | "WaiveCertificate" => "cell stamp",
         "ResumeCell" => "cell resume",
         "CertifyCell" => "cell certify",
-        "AdvanceCell" if by_operator && after(r#""state":"active""#) => "cell open",
-        "AdvanceCell" if by_operator && after(r#""state":"draining""#) => "cell drain",
-        "AdvanceCell" if by_operator && after(r#""state":{"closed""#) => "cell close",
+        "AdvanceCell" if is_by_operator && new_record_contains(r#""state":"active""#) => "cell open",
+        "AdvanceCell" if is_by_operator && new_record_contains(r#""state":"draining""#) => "cell drain",
+        "AdvanceCell" if is_by_operator && new_record_contains(r#""state":{"closed""#) => "cell close",
         "AdvanceCell" | "MoveCell" => "(the cell's next state)",
-        "DismantleCell" if after(r#""forget":false"#) => "cell retire",
+        "DismantleCell" if new_record_contains(r#""forget":false"#) => "cell retire",
         "DismantleCell" | "ForgetCell" => "cell teardown",
         "WriteOffCell" | "WriteOffAccounts" | "WriteOffBuckets" => "cell write-off",
         "ReplaceNode" | "PlanReplacement" | "MoveReplacement" | "RestartReplacement" | "FinishReplacement" => {
@@ -203,5 +225,6 @@ fn in_words(entry: &AuditRecord) -> String {
         "Recover" => "(compared with the cells)",
         other => other,
     };
-    words.to_owned()
+
+    description.to_owned()
 }

@@ -1,4 +1,5 @@
-//! `/v1/audit/requests`: searches the journals of cell nodes for changes made by tenants.
+//! `/v1/audit/requests`: searches the request journals of cell nodes for changes made by tenants. Periods that could
+//! not be searched are reported as gaps.
 
 use crate::{
     context::Context,
@@ -8,7 +9,7 @@ use crate::{
         extract::Params,
         names, periods,
     },
-    limits::{CELLS_SEARCHED_AT_ONCE, OPERATIONS_KEPT},
+    limits::{CONCURRENT_CELL_SEARCHES, OPERATIONS_KEPT},
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{CellState, OperationKind};
@@ -16,15 +17,17 @@ use bulkhead_model::{
     AccountId, CellId, Epoch,
     api::audit::{FindChanges, FoundChanges},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use futures::future::join_all;
 use serde::Deserialize;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestsQuery {
-    who: Option<String>,
-    what: Option<String>,
+    #[serde(rename = "who")]
+    caller: Option<String>,
+    #[serde(rename = "what")]
+    action: Option<String>,
     account: Option<String>,
     bucket: Option<String>,
     object: Option<String>,
@@ -34,50 +37,66 @@ pub struct RequestsQuery {
 
 pub async fn find(
     State(cx): State<Context>,
-    Params(RequestsQuery { who, what, account, bucket, object, from, to }): Params<RequestsQuery>,
+    Params(RequestsQuery { caller, action, account, bucket, object, from, to }): Params<RequestsQuery>,
 ) -> Reply<FoundChanges> {
-    let time = |name, text: Option<String>| {
-        text.map(|text| periods::moment(name, &text)).transpose().map_err(Failure::invalid)
+    let parse_time = |name, text: Option<String>| {
+        text.map(|text| periods::parse_time(name, &text)).transpose().map_err(Failure::invalid)
     };
     let account = account.map(|name| names::resolve(&cx.directory, &name)).transpose()?;
-    let wanted = FindChanges { from: time("from", from)?, to: time("to", to)?, account, who, what, bucket, object };
-    let cells = cells(&cx.directory.view().await?, account)?;
-    let mut all = FoundChanges::default();
-    let (running, gone): (Vec<_>, Vec<_>) = cells.into_iter().partition(|(_, record)| cell::runs(&record.state));
-    for some in running.chunks(CELLS_SEARCHED_AT_ONCE) {
-        for found in join_all(some.iter().map(|(cell, _)| cx.cells.changes(cell, &wanted))).await {
-            all.merge(found?);
+    let request = FindChanges {
+        from: parse_time("from", from)?,
+        to: parse_time("to", to)?,
+        account,
+        caller,
+        action,
+        bucket,
+        object,
+    };
+
+    let cells = cells_to_search(&cx.directory.view().await?, account)?;
+    let mut results = FoundChanges::default();
+    let (running_cells, stopped_cells): (Vec<_>, Vec<_>) =
+        cells.into_iter().partition(|(_, record)| cell::should_run(&record.state));
+    for batch in running_cells.chunks(CONCURRENT_CELL_SEARCHES) {
+        for cell_result in join_all(batch.iter().map(|(cell, _)| cx.cells.search_journals(cell, &request))).await {
+            results.merge(cell_result?);
         }
     }
-    let searched_from = wanted.from.max(all.more_before);
-    for (id, record) in gone.iter().filter(|(_, record)| searched_from <= Some(record.since)) {
+
+    let searched_from = request.from.max(results.more_before);
+    for (id, record) in stopped_cells.iter().filter(|(_, record)| searched_from <= Some(record.since)) {
         let state = cell::name(&record.state);
-        let since = cell::time(record.since);
-        all.gaps.push(format!("cell {id} was not searched: it has been {state} since {since}"));
+        let since = cell::format_time(record.since);
+        results.gaps.push(format!("cell {id} was not searched: it has been {state} since {since}"));
     }
+
     for (_, operation) in read::operations(&cx.directory.local_view(), OPERATIONS_KEPT as usize)? {
-        let ended = operation.steps.last().map_or(operation.began, |step| step.at);
+        let finished_at = operation.steps.last().map_or(operation.started_at, |step| step.at);
         if operation.kind == OperationKind::ReplaceNode
-            && searched_from <= Some(ended)
-            && running.iter().any(|(id, _)| id.as_str() == operation.target)
+            && searched_from <= Some(finished_at)
+            && running_cells.iter().any(|(id, _)| id.as_str() == operation.target)
         {
-            all.gaps.push(format!(
+            results.gaps.push(format!(
                 "a node of cell {} was replaced at {}, and its entries are lost",
                 operation.target,
-                cell::time(ended)
+                cell::format_time(finished_at)
             ));
         }
     }
-    Ok(Json(all))
+
+    Ok(Json(results))
 }
 
-/// The cells that may have served the requests. Entries stay in the cell that wrote them, so only an account that has never
-/// changed its cell narrows the
-/// search. A bucket does not: its name may have had an owner in another cell.
-fn cells(view: &dyn Reader, account: Option<AccountId>) -> Result<Vec<(CellId, Cell)>, StoreError> {
+/// Returns the cells that may have served the requests. Journal entries stay in the cell that wrote them, so the search
+/// is limited to one cell only for an account that has never moved (its epoch is still 1). A bucket filter does not
+/// limit it, because the name may once have belonged to an account in another cell.
+fn cells_to_search(view: &dyn Reader, account: Option<AccountId>) -> Result<Vec<(CellId, Cell)>, StoreError> {
     let record = account.map(|account| read::account(view, account)).transpose()?.flatten();
-    let only = record.filter(|record| record.epoch == Epoch(1)).map(|record| record.cell);
-    let has_served = |of: &Cell| !cell::is_being_stamped(&of.state) && !matches!(of.state, CellState::Failed { .. });
-    let is_wanted = |(id, of): &(CellId, Cell)| only.as_ref().map_or_else(|| has_served(of), |only| only == id);
-    Ok(read::cells(view)?.into_iter().filter(is_wanted).collect())
+    let only_cell = record.filter(|record| record.epoch == Epoch(1)).map(|record| record.cell);
+    let has_served =
+        |record: &Cell| !cell::is_being_stamped(&record.state) && !matches!(record.state, CellState::Failed { .. });
+    let is_relevant = |(id, record): &(CellId, Cell)| {
+        only_cell.as_ref().map_or_else(|| has_served(record), |only_cell| only_cell == id)
+    };
+    Ok(read::cells(view)?.into_iter().filter(is_relevant).collect())
 }

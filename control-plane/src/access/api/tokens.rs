@@ -2,12 +2,12 @@
 
 use crate::{
     context::Context,
-    directory::{caller::FIRST_TOKEN, command::Command, read},
+    directory::{caller::INITIAL_TOKEN_NAME, command::Command, read},
     http::{
         access::digest,
         error::{Failure, Reply},
         extract::Body,
-        sessions::sso::PERSON,
+        sessions::sso::PERSON_PREFIX,
     },
     limits::sessions::REVOKED_SESSIONS_MAX,
     secrets,
@@ -17,66 +17,75 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_api::{CreateToken, CreatedToken, Role, Token};
-use bulkhead_model::{CellId, restrictions::Subject};
+use bulkhead_model::{CellId, restrictions::Restriction};
 use http::StatusCode;
 
 pub async fn create(
     State(cx): State<Context>,
-    Body(wanted): Body<CreateToken>,
+    Body(request): Body<CreateToken>,
 ) -> Result<(StatusCode, Json<CreatedToken>), Failure> {
-    // A token's name is a label, like a cell's.
-    let accepted = || {
+    // Token names follow the same label syntax as cell names.
+    let invalid_name = || {
         Failure::invalid(format!(
             "{:?} is not a valid token name; use 1 to 32 characters of a-z, 0-9 and '-'",
-            wanted.name
+            request.name
         ))
     };
-    let name: CellId = wanted.name.parse().map_err(|_| accepted())?;
-    if [FIRST_TOKEN, "machine", crate::directory::caller::ITSELF].contains(&name.as_str()) {
+
+    let name: CellId = request.name.parse().map_err(|_| invalid_name())?;
+    if [INITIAL_TOKEN_NAME, "machine", crate::directory::caller::INTERNAL_CALLER].contains(&name.as_str()) {
         return Err(Failure::invalid(format!("the token name {name} is reserved; choose another name")));
     }
+
     let token = secrets::token(&cx.env.rng);
     let digest = digest(token.as_bytes());
-    cx.directory.propose(Command::CreateToken { name: name.to_string(), role: wanted.role, digest }).await?;
-    Ok((StatusCode::CREATED, Json(CreatedToken { name: name.to_string(), role: wanted.role, token })))
+    cx.directory.propose(Command::CreateToken { name: name.to_string(), role: request.role, digest }).await?;
+    Ok((StatusCode::CREATED, Json(CreatedToken { name: name.to_string(), role: request.role, token })))
 }
 
 /// The admin token in this node's configuration.
 #[derive(Clone)]
-pub struct FirstToken {
+pub struct InitialToken {
     pub digest: String,
 }
 
-pub async fn list(State(cx): State<Context>, Extension(first): Extension<FirstToken>) -> Reply<Vec<Token>> {
+pub async fn list(State(cx): State<Context>, Extension(initial_token): Extension<InitialToken>) -> Reply<Vec<Token>> {
     let view = cx.directory.view().await?;
-    let shown = read::tokens(&view)?.into_iter().map(|(name, record)| Token {
+    let tokens = read::tokens(&view)?.into_iter().map(|(name, record)| Token {
         name,
         role: record.role,
         created_at: record.created,
     });
+
     let created_at = read::fleet(&view)?.map(|fleet| fleet.since).unwrap_or_default();
-    let is_valid = !read::is_revoked(&view, &first.digest)?;
-    Ok(Json(shown.chain(is_valid.then(|| Token { name: FIRST_TOKEN.into(), role: Role::Admin, created_at })).collect()))
+    let is_valid = !read::is_revoked(&view, &initial_token.digest)?;
+    Ok(Json(
+        tokens
+            .chain(is_valid.then(|| Token { name: INITIAL_TOKEN_NAME.into(), role: Role::Admin, created_at }))
+            .collect(),
+    ))
 }
 
 pub async fn revoke(
     State(cx): State<Context>,
-    Extension(first): Extension<FirstToken>,
+    Extension(initial_token): Extension<InitialToken>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {
-    if name.starts_with(PERSON) {
-        return super::sessions::revoke(&cx, Subject::Operator(name), REVOKED_SESSIONS_MAX).await;
+    if name.starts_with(PERSON_PREFIX) {
+        return super::sessions::revoke(&cx, Restriction::Operator(name), REVOKED_SESSIONS_MAX).await;
     }
+
     let command = match name.as_str() {
-        FIRST_TOKEN if crate::directory::caller::name() == FIRST_TOKEN => {
+        INITIAL_TOKEN_NAME if crate::directory::caller::name() == INITIAL_TOKEN_NAME => {
             return Err(Failure::conflict(
                 "the initial token cannot revoke itself, because that could lock you out. Create another token with \
                  `bulkhead token create --name NAME --role admin`, then use it to revoke this one",
             ));
         }
-        FIRST_TOKEN => Command::RevokeFirstToken { digest: first.digest },
+        INITIAL_TOKEN_NAME => Command::RevokeFirstToken { digest: initial_token.digest },
         _ => Command::RevokeToken { name },
     };
+
     cx.directory.propose(command).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,6 +1,7 @@
 //! `/v1/accounts/{account}/users` and `/access`: an account's users and their permissions.
 //!
-//! Users and policies are stored in the account's cell. The cell applies the rules of the IAM API, and this module forwards its errors.
+//! Users and policies are stored in the account's cell. The cell applies the rules of the IAM API, and this module
+//! forwards its errors.
 
 use crate::{
     accounts::plan::restrictions,
@@ -8,7 +9,7 @@ use crate::{
     context::Context,
     directory::{
         caller,
-        command::{Command, Refusal},
+        command::{Command, Rejection},
         format, read,
     },
     http::{
@@ -24,7 +25,7 @@ use bulkhead_api::{CreateUser, CreateUserKey};
 use bulkhead_model::{
     AccountId, CellId,
     api::{
-        cell::{AccessExplained, CreatedUserKey, ExplainAccess, User, UserChange, UserKey, UsersChanged},
+        cell::{AccessExplanation, CreatedUserKey, ExplainAccess, User, UserChange, UserChangeResult, UserKey},
         error::UNKNOWN,
     },
 };
@@ -33,15 +34,15 @@ use http::StatusCode;
 pub async fn explain_access(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(question): Body<ExplainAccess>,
-) -> Reply<AccessExplained> {
-    let (account, cell) = home(&cx, &account).await?;
-    cx.cells.explain_access(&cell, account, &question).await.map(Json).map_err(refused)
+    Body(request): Body<ExplainAccess>,
+) -> Reply<AccessExplanation> {
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    cx.cells.explain_access(&cell, account, &request).await.map(Json).map_err(to_failure)
 }
 
 pub async fn list_users(State(cx): State<Context>, Path(account): Path<String>) -> Reply<Vec<User>> {
-    let (account, cell) = home(&cx, &account).await?;
-    cx.cells.users(&cell, account).await.map(Json).map_err(refused)
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    cx.cells.users(&cell, account).await.map(Json).map_err(to_failure)
 }
 
 pub async fn create_user(
@@ -49,9 +50,9 @@ pub async fn create_user(
     Path(account): Path<String>,
     Body(CreateUser { name }): Body<CreateUser>,
 ) -> Result<(StatusCode, Json<User>), Failure> {
-    match change(&cx, &account, UserChange::CreateUser { user: name }).await? {
-        UsersChanged::User(user) => Ok((StatusCode::CREATED, Json(user))),
-        UsersChanged::Key(_) | UsersChanged::Deleted => Err(unexpected()),
+    match apply_user_change(&cx, &account, UserChange::CreateUser { user: name }).await? {
+        UserChangeResult::User(user) => Ok((StatusCode::CREATED, Json(user))),
+        UserChangeResult::Key(_) | UserChangeResult::Deleted => Err(unexpected_response()),
     }
 }
 
@@ -59,18 +60,18 @@ pub async fn delete_user(
     State(cx): State<Context>,
     Path((account, user)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
-    change(&cx, &account, UserChange::DeleteUser { user }).await.map(|_| StatusCode::NO_CONTENT)
+    apply_user_change(&cx, &account, UserChange::DeleteUser { user }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
 pub async fn list_keys(state: State<Context>, Path((account, name)): Path<(String, String)>) -> Reply<Vec<UserKey>> {
     let Json(users) = list_users(state, Path(account.clone())).await?;
     let user = users.into_iter().find(|user| user.name.eq_ignore_ascii_case(&name));
-    let missing = || {
+    let not_found = || {
         Failure::not_found(format!(
             "account {account} has no user {name}; list its users with `bulkhead user list {account}`"
         ))
     };
-    Ok(Json(user.ok_or_else(missing)?.keys))
+    Ok(Json(user.ok_or_else(not_found)?.keys))
 }
 
 pub async fn create_key(
@@ -78,9 +79,9 @@ pub async fn create_key(
     Path((account, user)): Path<(String, String)>,
     Body(CreateUserKey { valid_seconds }): Body<CreateUserKey>,
 ) -> Result<(StatusCode, Json<CreatedUserKey>), Failure> {
-    match change(&cx, &account, UserChange::CreateKey { user, valid_seconds }).await? {
-        UsersChanged::Key(key) => Ok((StatusCode::CREATED, Json(key))),
-        UsersChanged::User(_) | UsersChanged::Deleted => Err(unexpected()),
+    match apply_user_change(&cx, &account, UserChange::CreateKey { user, valid_seconds }).await? {
+        UserChangeResult::Key(key) => Ok((StatusCode::CREATED, Json(key))),
+        UserChangeResult::User(_) | UserChangeResult::Deleted => Err(unexpected_response()),
     }
 }
 
@@ -88,28 +89,31 @@ pub async fn delete_key(
     State(cx): State<Context>,
     Path((account, user, key)): Path<(String, String, String)>,
 ) -> Result<StatusCode, Failure> {
-    change(&cx, &account, UserChange::DeleteKey { user, key }).await.map(|_| StatusCode::NO_CONTENT)
+    apply_user_change(&cx, &account, UserChange::DeleteKey { user, key }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
-/// Has the cell change the users of an account, and notes that in the audit log.
-async fn change(cx: &Context, account: &str, change: UserChange) -> Result<UsersChanged, Failure> {
-    let (account, cell) = home(cx, account).await?;
-    let changed = cx.cells.change_users(&cell, account, change.clone()).await.map_err(refused)?;
+/// Sends a change of an account's users to its cell, and records the change in the audit log.
+async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> Result<UserChangeResult, Failure> {
+    let (account, cell) = resolve_account_cell(cx, account).await?;
+    let result = cx.cells.change_users(&cell, account, change.clone()).await.map_err(to_failure)?;
     tracing::info!(%account, who = caller::name(), ?change, "users changed");
-    let (what, user) = match change {
+
+    let (change_name, user) = match change {
         UserChange::CreateUser { user } => ("CreateUser", user),
         UserChange::DeleteUser { user } => ("DeleteUser", user),
         UserChange::CreateKey { user, .. } => ("CreateUserKey", user),
         UserChange::DeleteKey { user, .. } => ("DeleteUserKey", user),
     };
+
     let mut target = format!("user {user} of account {account}");
-    // A recovery disables the key if the caller's token turns out to have been revoked.
-    if let UsersChanged::Key(key) = &changed {
+    // Record the key's id. If the control plane is later recovered and finds that the caller's token had been revoked,
+    // it uses this entry to disable the key.
+    if let UserChangeResult::Key(key) = &result {
         target = format!("key {} of {target}", key.access_key_id);
     }
-    audit(cx, what, target).await;
+    audit(cx, change_name, target).await;
 
-    if matches!(changed, UsersChanged::Deleted) {
+    if matches!(result, UserChangeResult::Deleted) {
         restrictions::synchronize(&cx.directory, &cx.cells, account, &cell).await.map_err(|error| {
             Failure::failed(format!(
                 "the deletion is in effect, but only cell {cell} has recorded it so far: {error}; repeat it if the \
@@ -117,41 +121,44 @@ async fn change(cx: &Context, account: &str, change: UserChange) -> Result<Users
             ))
         })?;
     }
-    Ok(changed)
+
+    Ok(result)
 }
 
-/// Notes a change that a cell has made. A failure is only logged: the answer may have the only copy of a secret.
-pub async fn audit(cx: &Context, what: &str, target: String) {
+/// Adds an audit log entry for a change that a cell has made. A failure is only logged, because returning an error
+/// could discard the only copy of a new secret.
+pub async fn audit(cx: &Context, change_name: &str, target: String) {
     if cx.directory.replica().version() >= format::V8
         && let Err(error) =
-            cx.directory.propose(Command::NoteChange { what: what.into(), target: target.clone() }).await
+            cx.directory.propose(Command::NoteChange { action: change_name.into(), target: target.clone() }).await
     {
-        tracing::error!(what, target, %error, "this change may be missing from the audit log");
+        tracing::error!(what = change_name, target, %error, "this change may be missing from the audit log");
     }
 }
 
-fn unexpected() -> Failure {
+fn unexpected_response() -> Failure {
     Failure::failed("the cell sent an unexpected response; check whether the change was applied before you retry")
 }
 
-/// The account with this id, and its cell.
-pub async fn home(cx: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
+/// Returns the parsed account id and the account's cell.
+pub async fn resolve_account_cell(cx: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
     let account: AccountId = extract::id(account)?;
     let record = read::account(&cx.directory.view().await?, account)?;
-    Ok((account, record.ok_or(Refusal::NoSuchAccount(account))?.cell))
+    Ok((account, record.ok_or(Rejection::NoSuchAccount(account))?.cell))
 }
 
-/// A refusal of the cell in its own words: it is about what the caller asked for.
-pub fn refused(error: CellError) -> Failure {
+/// Converts a cell error to an API failure. A rejection keeps the cell's message, because it concerns the caller's
+/// request.
+pub fn to_failure(error: CellError) -> Failure {
     match error {
-        // A node that does not know the call answers without a code.
-        CellError::Refused { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => Failure::conflict(
+        // A node that does not support the call responds without an error code.
+        CellError::Rejected { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => Failure::conflict(
             format!("cell {cell} runs a build that does not support this request; upgrade the cell first"),
         ),
-        CellError::Refused { status: StatusCode::NOT_FOUND, why, .. } => Failure::not_found(why),
-        CellError::Refused { status: StatusCode::BAD_REQUEST, why, .. } => Failure::invalid(why),
-        CellError::Refused { status: StatusCode::CONFLICT, why, .. } => Failure::conflict(why),
-        CellError::Refused { status: StatusCode::UNPROCESSABLE_ENTITY, why, .. } => Failure::refused(why),
+        CellError::Rejected { status: StatusCode::NOT_FOUND, reason, .. } => Failure::not_found(reason),
+        CellError::Rejected { status: StatusCode::BAD_REQUEST, reason, .. } => Failure::invalid(reason),
+        CellError::Rejected { status: StatusCode::CONFLICT, reason, .. } => Failure::conflict(reason),
+        CellError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, reason, .. } => Failure::rejected(reason),
         other => other.into(),
     }
 }
@@ -160,7 +167,7 @@ pub fn refused(error: CellError) -> Failure {
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
-    use crate::testing::{ADMIN, World};
+    use crate::testing::{ADMIN_TOKEN, World};
     use bulkhead_model::{
         AccessKeyId, Timestamp,
         api::{
@@ -171,17 +178,17 @@ mod tests {
     use http::Method;
     use serde_json::json;
 
-    async fn account(world: &World) -> String {
+    async fn create_account_path(world: &World) -> String {
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
-        format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"))
+        let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"))
     }
 
     #[tokio::test]
-    async fn users_are_changed_in_the_cell_and_a_secret_is_in_one_answer_only() {
+    async fn user_changes_reach_the_cell_and_secret_is_returned_only_once() {
         let world = World::start().await;
-        let users = format!("{}/users", account(&world).await);
-        let ada = User {
+        let users_path = format!("{}/users", create_account_path(&world).await);
+        let user = User {
             name: "a@b".into(),
             arn: "arn".into(),
             created_at: Timestamp(1),
@@ -194,53 +201,65 @@ mod tests {
                 last_used_at: None,
             }],
         };
-        let made = CreatedUserKey {
+
+        let created_key = CreatedUserKey {
             user: "a@b".into(),
             access_key_id: key(),
             secret_access_key: "s3cret".into(),
             expires_at: None,
         };
+
         let create_key = UserChange::CreateKey { user: "a@b".into(), valid_seconds: Some(60) };
-        let (keys, one) = (format!("{users}/a%40b/keys"), format!("{users}/a%40b/keys/{}", key()));
-        let user = format!("{users}/a%40b");
+        let keys_path = format!("{users_path}/a%40b/keys");
+        let key_path = format!("{users_path}/a%40b/keys/{}", key());
+        let user_path = format!("{users_path}/a%40b");
         let name = || "a@b".to_owned();
-        for (method, path, answer, status, change) in [
-            (Method::POST, &users, UsersChanged::User(ada.clone()), 201, UserChange::CreateUser { user: name() }),
-            (Method::POST, &keys, UsersChanged::Key(made), 201, create_key),
+        for (method, path, response, status, change) in [
+            (
+                Method::POST,
+                &users_path,
+                UserChangeResult::User(user.clone()),
+                201,
+                UserChange::CreateUser { user: name() },
+            ),
+            (Method::POST, &keys_path, UserChangeResult::Key(created_key), 201, create_key),
             (
                 Method::DELETE,
-                &one,
-                UsersChanged::Deleted,
+                &key_path,
+                UserChangeResult::Deleted,
                 204,
                 UserChange::DeleteKey { user: name(), key: key().to_string() },
             ),
-            (Method::DELETE, &user, UsersChanged::Deleted, 204, UserChange::DeleteUser { user: name() }),
+            (Method::DELETE, &user_path, UserChangeResult::Deleted, 204, UserChange::DeleteUser { user: name() }),
         ] {
-            world.cell.lock().users_changed = Some(answer);
+            world.cell.lock().change_users_response = Some(response);
             let headers = [("idempotency-key", path.as_str())];
-            let ask = async || {
+            let send = async || {
                 let body = match path {
-                    path if *path == users => Some(json!({ "name": "a@b" })),
-                    path if *path == keys => Some(json!({ "valid_seconds": 60 })),
+                    path if *path == users_path => Some(json!({ "name": "a@b" })),
+                    path if *path == keys_path => Some(json!({ "valid_seconds": 60 })),
                     _ => None,
                 };
-                world.call_with(ADMIN, &headers, method.clone(), path, body).await
+                world.call_with(ADMIN_TOKEN, &headers, method.clone(), path, body).await
             };
-            let (found, body) = ask().await;
-            assert_eq!(found.as_u16(), status, "{path}: {body}");
-            let last = world.cell.lock().changed_users.pop().expect("the cell was asked");
-            assert_eq!(last.change, change);
-            if *path == keys {
+
+            let (actual_status, body) = send().await;
+            assert_eq!(actual_status.as_u16(), status, "{path}: {body}");
+            let last_request = world.cell.lock().change_users_requests.pop().expect("the cell received the request");
+            assert_eq!(last_request.change, change);
+            if *path == keys_path {
                 assert_eq!(body["secret_access_key"], "s3cret");
-                assert_eq!(ask().await.1["secret_access_key"], "", "a repetition has no secret");
+                assert_eq!(send().await.1["secret_access_key"], "", "a retry must not return the secret");
             }
         }
-        world.cell.lock().users = vec![ada.clone()];
-        let (_, listed) = world.call(Method::GET, &users, None).await;
-        assert_eq!(serde_json::from_value::<Vec<User>>(listed).ok(), Some(vec![ada.clone()]));
-        let (_, listed) = world.call(Method::GET, &keys, None).await;
-        assert_eq!(serde_json::from_value::<Vec<UserKey>>(listed).ok(), Some(ada.keys));
-        assert_eq!(world.call(Method::GET, &format!("{users}/eve/keys"), None).await.0, StatusCode::NOT_FOUND);
+
+        world.cell.lock().users = vec![user.clone()];
+        let (_, listing) = world.call(Method::GET, &users_path, None).await;
+        assert_eq!(serde_json::from_value::<Vec<User>>(listing).ok(), Some(vec![user.clone()]));
+
+        let (_, listing) = world.call(Method::GET, &keys_path, None).await;
+        assert_eq!(serde_json::from_value::<Vec<UserKey>>(listing).ok(), Some(user.keys));
+        assert_eq!(world.call(Method::GET, &format!("{users_path}/eve/keys"), None).await.0, StatusCode::NOT_FOUND);
     }
 
     fn key() -> AccessKeyId {
@@ -248,44 +267,49 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_question_about_access_reaches_the_cell_and_its_refusals_come_back_in_its_words() {
+    async fn explain_access_reaches_the_cell_and_forwards_its_errors() {
         let world = World::start().await;
-        let path = format!("{}/access", account(&world).await);
-        let question = ExplainAccess {
+        let path = format!("{}/access", create_account_path(&world).await);
+        let request = ExplainAccess {
             requester: Requester::User("bob".into()),
             action: "s3:GetObject".into(),
             resource: Some("b/k".into()),
-            with: [("aws:SourceIp".to_owned(), vec!["192.0.2.1".to_owned()])].into(),
+            condition_values: [("aws:SourceIp".to_owned(), vec!["192.0.2.1".to_owned()])].into(),
         };
+
         let token = Some(json!({ "name": "viewer", "role": "read-only" }));
-        let (_, created) = world.call(Method::POST, "/v1/tokens", token).await;
-        let token = created["token"].as_str().expect("a token");
-        let ask = async || {
-            let body = serde_json::to_value(&question).expect("plain values");
+        let (_, response) = world.call(Method::POST, "/v1/tokens", token).await;
+        let token = response["token"].as_str().expect("a token");
+        let send = async || {
+            let body = serde_json::to_value(&request).expect("plain values");
             world.call_as(Some(token), Method::POST, &path, Some(body)).await
         };
-        let explained = AccessExplained {
+
+        let explanation = AccessExplanation {
             allowed: true,
             decided_by: AccessReason::RootUser,
             blocked_by: Vec::new(),
-            not_given: Vec::new(),
+            missing_condition_keys: Vec::new(),
         };
-        world.cell.lock().access = Some(Ok(explained.clone()));
-        let (status, body) = ask().await;
-        assert_eq!((status, serde_json::from_value(body).ok()), (StatusCode::OK, Some(explained)));
-        assert_eq!(world.cell.lock().asked, std::slice::from_ref(&question));
-        for (refusal, expected, says) in [
+
+        world.cell.lock().access = Some(Ok(explanation.clone()));
+        let (status, body) = send().await;
+        assert_eq!((status, serde_json::from_value(body).ok()), (StatusCode::OK, Some(explanation)));
+        assert_eq!(world.cell.lock().access_queries, std::slice::from_ref(&request));
+        for (rejection, expected, expected_message) in [
             (Some((StatusCode::NOT_FOUND, "no user bob")), StatusCode::NOT_FOUND, "no user bob"),
             (Some((StatusCode::BAD_REQUEST, "no such key")), StatusCode::BAD_REQUEST, "no such key"),
             (None, StatusCode::CONFLICT, "upgrade the cell"),
         ] {
-            world.cell.lock().access = refusal.map(|(status, why)| Err((status, ApiError::new("refused", why))));
-            let (status, body) = ask().await;
+            world.cell.lock().access =
+                rejection.map(|(status, reason)| Err((status, ApiError::new("refused", reason))));
+            let (status, body) = send().await;
             assert_eq!(status, expected, "{body}");
-            assert!(body["message"].as_str().is_some_and(|why| why.contains(says)), "{body}");
+            assert!(body["message"].as_str().is_some_and(|reason| reason.contains(expected_message)), "{body}");
         }
-        let question = serde_json::to_value(&question).expect("plain values");
-        let (status, body) = world.call(Method::POST, "/v1/accounts/999999999999/access", Some(question)).await;
+
+        let request = serde_json::to_value(&request).expect("plain values");
+        let (status, body) = world.call(Method::POST, "/v1/accounts/999999999999/access", Some(request)).await;
         assert_eq!(status, StatusCode::NOT_FOUND, "{body}");
     }
 }

@@ -1,10 +1,11 @@
-//! `/v1/accounts/{account}/keys`. A key is reserved, written into the cell, then activated. Only the response to its creation has the secret.
+//! `/v1/accounts/{account}/keys`: manages an account's root access keys. A new key is reserved, written into the cell,
+//! and then activated. The secret appears only in the response that creates the key.
 
 use crate::{
     accounts::plan::deliver,
     context::Context,
     directory::{
-        command::{Command, Refusal},
+        command::{Command, Rejection},
         read,
         record::KeyState,
     },
@@ -29,8 +30,8 @@ pub async fn create(
     State(cx): State<Context>,
     Id(account): Id<AccountId>,
 ) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
-    let created = another(&cx, account).await?;
-    Ok((StatusCode::CREATED, Json(created)))
+    let created_key = create_key(&cx, account).await?;
+    Ok((StatusCode::CREATED, Json(created_key)))
 }
 
 /// Creates a key that replaces another. The old key is disabled once the new one works, and may be enabled again.
@@ -40,86 +41,98 @@ pub async fn rotate(
 ) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
     let account: AccountId = extract::id(&account)?;
     let key: AccessKeyId = extract::id(&key)?;
-    let known = read::key(&cx.directory.view().await?, &key)?;
-    if known.is_none_or(|known| known.account != account || known.state != KeyState::Active) {
-        return Err(Refusal::NoSuchKey { account, key }.into());
+    let record = read::key(&cx.directory.view().await?, &key)?;
+    if record.is_none_or(|record| record.account != account || record.state != KeyState::Active) {
+        return Err(Rejection::NoSuchKey { account, key }.into());
     }
-    let mut created = another(&cx, account).await?;
+
+    let mut created_key = create_key(&cx, account).await?;
     // The response must carry the new secret even if disabling the old key fails.
     if let Err(error) = cx.directory.propose(Command::SwitchKey { account, key: key.clone(), disabled: true }).await {
-        created.not_disabled =
+        created_key.old_key_error =
             Some(format!("{key} may still be enabled: {error}. Run `bulkhead key disable {account} {key}`"));
-    } else if super::settle(&cx, account).await.is_err() {
-        created.not_disabled = Some(format!("{key} remains valid until its cell is reachable and disables it"));
+    } else if super::deliver_now(&cx, account).await.is_err() {
+        created_key.old_key_error = Some(format!("{key} remains valid until its cell is reachable and disables it"));
     }
-    Ok((StatusCode::CREATED, Json(created)))
+
+    Ok((StatusCode::CREATED, Json(created_key)))
 }
 
-/// Finds the owner of a key: by the directory, or by the account in the id of a user's key.
+/// Finds the owner of a key. A root key is looked up in the directory (the control plane's database). A user's key id
+/// embeds its account id, so that account's cell is queried.
 pub async fn find(State(cx): State<Context>, Id(id): Id<AccessKeyId>) -> Reply<KeyOwner> {
-    let unknown = || Failure::not_found(format!("access key {id} not found"));
+    let not_found = || Failure::not_found(format!("access key {id} not found"));
     let view = cx.directory.view().await?;
-    let known = read::key(&view, &id)?;
-    let account_id = known.as_ref().map(|known| known.account).or_else(|| id.account()).ok_or_else(unknown)?;
-    let account = read::account(&view, account_id)?.ok_or_else(unknown)?;
+    let record = read::key(&view, &id)?;
+    let account_id = record.as_ref().map(|record| record.account).or_else(|| id.account()).ok_or_else(not_found)?;
+    let account = read::account(&view, account_id)?.ok_or_else(not_found)?;
     drop(view);
-    let (user, disabled) = match known {
-        Some(known) => (None, known.disabled),
+
+    let (user, disabled) = match record {
+        Some(record) => (None, record.disabled),
         None => {
             let users = cx.cells.users(&account.cell, account_id).await?;
             let mut keys = users.iter().flat_map(|user| user.keys.iter().map(move |key| (user, key)));
-            let (user, key) = keys.find(|(_, key)| key.access_key_id == id).ok_or_else(unknown)?;
+            let (user, key) = keys.find(|(_, key)| key.access_key_id == id).ok_or_else(not_found)?;
             (Some(user.name.clone()), key.disabled)
         }
     };
+
     let display_name = account.display_name;
     let email = account.email;
     Ok(Json(KeyOwner { access_key_id: id, account_id, display_name, email, user, disabled }))
 }
 
 pub async fn disable(state: State<Context>, path: Path<(String, String)>) -> Reply<Vec<Key>> {
-    switch(state, path, true).await
+    set_disabled(state, path, true).await
 }
 
 pub async fn enable(state: State<Context>, path: Path<(String, String)>) -> Reply<Vec<Key>> {
-    switch(state, path, false).await
+    set_disabled(state, path, false).await
 }
 
-async fn switch(State(cx): State<Context>, Path((of, key)): Path<(String, String)>, disabled: bool) -> Reply<Vec<Key>> {
-    let account: AccountId = extract::id(&of)?;
+async fn set_disabled(
+    State(cx): State<Context>,
+    Path((account_id, key)): Path<(String, String)>,
+    disabled: bool,
+) -> Reply<Vec<Key>> {
+    let account: AccountId = extract::id(&account_id)?;
     let key: AccessKeyId = extract::id(&key)?;
     cx.directory.propose(Command::SwitchKey { account, key, disabled }).await?;
-    super::settle(&cx, account).await?;
+    super::deliver_now(&cx, account).await?;
     list(State(cx), Id(account)).await
 }
 
-async fn another(cx: &Context, account: AccountId) -> Result<CreatedKey, Failure> {
+async fn create_key(cx: &Context, account: AccountId) -> Result<CreatedKey, Failure> {
     let key = secrets::access_key_id(&cx.env.rng);
     let secret = secrets::secret(&cx.env.rng);
     cx.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
-    let new = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    if let Err(error) = deliver::deliver(&cx.directory, &cx.cells, account, Some(new)).await {
+
+    let new_key = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
+    if let Err(error) = deliver::deliver(&cx.directory, &cx.cells, account, Some(new_key)).await {
         let message = format!("{error}; the incomplete key will be removed within two minutes, so create another key");
-        return Err(Failure::unknown(message));
+        return Err(Failure::outcome_unknown(message));
     }
+
     cx.directory.propose(Command::ActivateKey { key: key.clone() }).await?;
     tracing::info!(%account, %key, "access key created");
-    Ok(CreatedKey { account_id: account, access_key_id: key, secret_access_key: secret, not_disabled: None })
+    Ok(CreatedKey { account_id: account, access_key_id: key, secret_access_key: secret, old_key_error: None })
 }
 
 pub async fn list(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec<Key>> {
     let view = cx.directory.view().await?;
-    let account = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
-    let mut shown = Vec::new();
+    let account = read::account(&view, id)?.ok_or(Rejection::NoSuchAccount(id))?;
+    let mut keys = Vec::new();
     for access_key_id in account.keys {
         let record = read::key(&view, &access_key_id)?;
         if let Some(record) = record.filter(|record| record.state == KeyState::Active) {
             let created_at = record.created;
             let disabled = record.disabled;
-            shown.push(Key { access_key_id, account_id: id, created_at, disabled });
+            keys.push(Key { access_key_id, account_id: id, created_at, disabled });
         }
     }
-    Ok(Json(shown))
+
+    Ok(Json(keys))
 }
 
 pub async fn delete(
@@ -131,8 +144,8 @@ pub async fn delete(
     cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
     match deliver::deliver(&cx.directory, &cx.cells, account, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
-        Err(error) => {
-            Err(Failure::unknown(format!("{error}; the deletion is recorded and will be finished in the background")))
-        }
+        Err(error) => Err(Failure::outcome_unknown(format!(
+            "{error}; the deletion is recorded and will be finished in the background"
+        ))),
     }
 }

@@ -4,7 +4,7 @@ use crate::{
     context::Context,
     directory::{read, record},
     http::{error::Reply, extract::Params},
-    limits::ACCOUNTS_PER_ANSWER,
+    limits::ACCOUNTS_PER_RESPONSE,
 };
 use axum::{Json, extract::State};
 use bulkhead_api::Account;
@@ -22,25 +22,28 @@ pub struct ListQuery {
 }
 
 pub async fn list(State(cx): State<Context>, Params(query): Params<ListQuery>) -> Reply<Vec<Account>> {
-    let limit = query.limit.map_or(ACCOUNTS_PER_ANSWER, |limit| limit.get().min(ACCOUNTS_PER_ANSWER));
+    let limit = query.limit.map_or(ACCOUNTS_PER_RESPONSE, |limit| limit.get().min(ACCOUNTS_PER_RESPONSE));
     let view = cx.directory.view().await?;
     let search = query.search.to_lowercase();
-    let mut found = Vec::new();
+    let mut matching_accounts = Vec::new();
     let mut after = query.after;
-    while found.len() < limit {
-        let page = read::accounts_after(&view, after, ACCOUNTS_PER_ANSWER)?;
-        let Some((last, _)) = page.last() else { break };
-        after = Some(*last);
-        found.extend(page.into_iter().filter(|(id, account)| matches(&search, *id, account)));
-        // A search may read every account.
+
+    while matching_accounts.len() < limit {
+        let page = read::accounts_after(&view, after, ACCOUNTS_PER_RESPONSE)?;
+        let Some((last_id, _)) = page.last() else { break };
+        after = Some(*last_id);
+        matching_accounts.extend(page.into_iter().filter(|(id, account)| matches(&search, *id, account)));
+        // Yield to other tasks, because a search may read every account.
         tokio::task::yield_now().await;
     }
-    let shown = found.into_iter().take(limit).map(|(id, account)| super::shown(&view, id, account));
-    Ok(Json(shown.collect::<Result<_, _>>()?))
+
+    let accounts =
+        matching_accounts.into_iter().take(limit).map(|(id, account)| super::to_api_account(&view, id, account));
+    Ok(Json(accounts.collect::<Result<_, _>>()?))
 }
 
-fn matches(lowercase: &str, id: AccountId, account: &record::Account) -> bool {
-    [&account.display_name, &account.email].iter().any(|text| text.to_lowercase().contains(lowercase))
-        || account.cell.as_str() == lowercase
-        || id.to_string() == lowercase
+fn matches(lowercase_search: &str, id: AccountId, account: &record::Account) -> bool {
+    [&account.display_name, &account.email].iter().any(|text| text.to_lowercase().contains(lowercase_search))
+        || account.cell.as_str() == lowercase_search
+        || id.to_string() == lowercase_search
 }

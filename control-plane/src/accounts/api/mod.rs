@@ -1,7 +1,8 @@
-//! `/v1/accounts`. An account is created in three steps, and a crash may interrupt each.
+//! `/v1/accounts`: creates, reads, changes and deletes accounts.
 //!
-//! Reserve in the directory (`Creating`) → write account and key into the cell → activate (`Active`). [`super::controller`] undoes an interrupted
-//! creation: nobody has received its secret.
+//! An account is created in three steps, any of which a crash may interrupt. It is reserved in the directory, the
+//! control plane's database (`Creating`), written into its cell together with its key, and then activated (`Active`).
+//! [`super::controller`] undoes an interrupted creation, which is safe because no client has received the secret.
 
 pub mod deletions;
 pub mod identities;
@@ -18,7 +19,7 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
-        command::{Command, Refusal},
+        command::{Command, Rejection},
         format, read, record,
         rules::account,
     },
@@ -27,11 +28,11 @@ use crate::{
         extract::{Body, Id},
         routes::Routes,
     },
-    placement::{self, plan::Reserved},
+    placement::{self, plan::ReservedAccount},
     secrets,
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{Account, CreateAccount, CreatedAccount, Explained};
+use bulkhead_api::{Account, CreateAccount, CreatedAccount, PlacementExplanation};
 use bulkhead_model::{
     AccountId, AccountLimits,
     api::{
@@ -39,14 +40,14 @@ use bulkhead_model::{
         control_plane::{AccountState, Quota},
     },
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use http::StatusCode;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::CREATE, create)
         .add(endpoints::LIST, listing::list)
-        .add(endpoints::PRINCIPAL_IDS, principals::ids)
+        .add(endpoints::PRINCIPAL_IDS, principals::resolve_ids)
         .add(endpoints::SHOW, show)
         .add(endpoints::URLS, list_urls)
         .add(endpoints::EXPLAIN, explain)
@@ -76,147 +77,163 @@ pub fn routes(routes: Routes) -> Routes {
 
 pub async fn create(
     State(cx): State<Context>,
-    Body(wanted): Body<CreateAccount>,
+    Body(request): Body<CreateAccount>,
 ) -> Result<(StatusCode, Json<CreatedAccount>), Failure> {
-    account::check_name(&wanted.name)?;
-    account::check_email(&wanted.email)?;
-    wanted.limits.validate()?;
-    wanted.quota.validate().map_err(Failure::invalid)?;
-    wanted.reserve.validate(&wanted.quota).map_err(Failure::invalid)?;
-    placement::plan::check(&wanted)?;
-    cx.relies_on_directory().await?;
-    let Reserved { account, key, cell, quota } = placement::plan::reserve(&cx, &wanted).await?;
+    account::check_name(&request.name)?;
+    account::check_email(&request.email)?;
+    request.limits.validate()?;
+    request.quota.validate().map_err(Failure::invalid)?;
+    request.reserve.validate(&request.quota).map_err(Failure::invalid)?;
+    placement::plan::validate_request(&request)?;
+    cx.require_directory_not_on_hold().await?;
+
+    let ReservedAccount { account, key, cell, quota } = placement::plan::reserve(&cx, &request).await?;
     let secret = secrets::secret(&cx.env.rng);
-    let first = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    let delivery = deliver::deliver(&cx.directory, &cx.cells, account, Some(first));
-    let (delivered, endpoints) = tokio::join!(delivery, urls::of_account(&cx, account, &cell));
-    if let Err(error) = delivered {
-        return Err(give_up(&cx, account, error).await);
+    let first_key = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
+    let delivery = deliver::deliver(&cx.directory, &cx.cells, account, Some(first_key));
+    let (delivery_result, endpoints) = tokio::join!(delivery, urls::for_account(&cx, account, &cell));
+    if let Err(error) = delivery_result {
+        return Err(abort_creation(&cx, account, error).await);
     }
+
     if let Err(error) = cx.directory.propose(Command::ActivateAccount { account, key: key.clone() }).await {
-        let look = format!(
-            "if `bulkhead account show {account}` reports the account as active, create a key with `bulkhead key create {account}`"
+        let advice = format!(
+            "if `bulkhead account show {account}` reports the account as active, create a key with `bulkhead key \
+             create {account}`"
         );
-        return Err(Failure::unknown(format!(
-            "{error}; {look}; otherwise the account will be removed within two minutes"
+        return Err(Failure::outcome_unknown(format!(
+            "{error}; {advice}; otherwise the account will be removed within two minutes"
         )));
     }
+
     tracing::info!(%account, %cell, "account created");
-    let created = CreatedAccount {
+    let created_account = CreatedAccount {
         account_id: account,
         canonical_id: account.canonical_id(),
-        display_name: wanted.name,
-        email: wanted.email,
+        display_name: request.name,
+        email: request.email,
         cell,
         access_key_id: key,
         secret_access_key: secret,
         quota,
         endpoints,
     };
-    Ok((StatusCode::CREATED, Json(created)))
+
+    Ok((StatusCode::CREATED, Json(created_account)))
 }
 
-/// Undoes a creation at once if the cell certainly did nothing. Leaves it to the controller if a write may still reach the cell.
-async fn give_up(cx: &Context, account: AccountId, error: CellError) -> Failure {
+/// Undoes a creation immediately if the cell has certainly not applied it. If a write may still reach the cell, the
+/// controller undoes the creation later.
+async fn abort_creation(cx: &Context, account: AccountId, error: CellError) -> Failure {
     match &error {
         CellError::Unknown { .. } | CellError::Directory(_) => {
             let message = format!(
                 "{error}; the incomplete account will be removed within two minutes, or when its cell is reachable \
                  again. Retry then, or use another email address"
             );
-            return Failure::unknown(message);
+            return Failure::outcome_unknown(message);
         }
         CellError::Unreachable { .. }
         | CellError::Untrusted { .. }
-        | CellError::Refused { .. }
+        | CellError::Rejected { .. }
         | CellError::Token(_) => {}
     }
+
     if let Err(error) = cx.directory.propose(Command::BeginDeleteAccount { account }).await {
         tracing::warn!(%account, %error, "the incomplete account will be removed in the background");
     }
+
     cx.wake.notify_waiters();
-    // Not `unavailable`: a client would repeat that at another control-plane node, which would find the email address taken.
+    // Do not return `unavailable`: the client would retry at another control plane node, which would report that the
+    // email address is already in use.
     Failure::failed(format!("{error}; the incomplete account is being removed, so try again later"))
 }
 
 pub async fn show(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
     let view = cx.directory.view().await?;
-    let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
-    let account = shown(&view, id, record)?;
-    Ok(Json(Account { endpoints: urls::of_account(&cx, id, &account.cell).await, ..account }))
+    let record = read::account(&view, id)?.ok_or_else(|| plan::not_found_error(&view, id))?;
+    let account = to_api_account(&view, id, record)?;
+    Ok(Json(Account { endpoints: urls::for_account(&cx, id, &account.cell).await, ..account }))
 }
 
 async fn list_urls(cx: State<Context>, id: Id<AccountId>) -> Reply<Vec<String>> {
     Ok(Json(show(cx, id).await?.0.endpoints))
 }
 
-/// Replaces the limits of an account, whatever its cell can serve. They are recorded first; if the cell does not confirm now, the controller sends them later.
+/// Replaces the limits of an account, regardless of its cell's capacity. The limits are recorded first. If the cell
+/// does not confirm them now, the controller sends them later.
 pub async fn set_limits(
     State(cx): State<Context>,
     Id(id): Id<AccountId>,
     Body(limits): Body<AccountLimits>,
 ) -> Reply<Account> {
     limits.validate()?;
-    let command = if cx.directory.reads(format::V7).await {
+    let command = if cx.directory.supports_format(format::V7).await {
         Command::CapRequests { account: id, limits }
     } else {
-        // A control-plane node runs an older build. A noisy tenant must not have to wait for its upgrade.
+        // Some control plane node runs an older build, so use the older command. Throttling a noisy tenant must not
+        // have to wait for that node's upgrade.
         Command::SetLimits { account: id, limits }
     };
-    change(cx, id, command).await
+
+    apply_change(cx, id, command).await
 }
 
-/// Replaces the quota of an account. Recorded first, like limits.
+/// Replaces the quota of an account. As with limits, the quota is recorded before it is sent to the cell.
 pub async fn set_quota(State(cx): State<Context>, Id(id): Id<AccountId>, Body(quota): Body<Quota>) -> Reply<Account> {
     quota.validate().map_err(Failure::invalid)?;
-    change(cx, id, Command::CapStorage { account: id, quota }).await
+    apply_change(cx, id, Command::CapStorage { account: id, quota }).await
 }
 
 pub async fn suspend(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
-    change(cx, id, Command::MoveAccount { account: id, to: AccountState::Suspended }).await
+    apply_change(cx, id, Command::MoveAccount { account: id, to: AccountState::Suspended }).await
 }
 
 pub async fn resume(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
-    change(cx, id, Command::MoveAccount { account: id, to: AccountState::Active }).await
+    apply_change(cx, id, Command::MoveAccount { account: id, to: AccountState::Active }).await
 }
 
 /// Records a change, sends it to the account's cell, and returns the changed account.
-async fn change(cx: Context, id: AccountId, command: Command) -> Reply<Account> {
-    // The cell would ignore a change that is based on an old version of the account.
-    cx.relies_on_routing().await?;
+async fn apply_change(cx: Context, id: AccountId, command: Command) -> Reply<Account> {
+    // Reject changes until a recovered directory has been compared with the cells. Its version of the account may be
+    // outdated, and the cell would then ignore the change.
+    cx.require_trusted_directory().await?;
     cx.directory.propose(command).await?;
-    settle(&cx, id).await?;
+    deliver_now(&cx, id).await?;
     show(State(cx), Id(id)).await
 }
 
-/// Sends the recorded account to its cell now. When that fails, the error says that the controller will send it.
-pub async fn settle(cx: &Context, account: AccountId) -> Result<(), Failure> {
+/// Sends the directory's current state of the account to its cell immediately. On failure, the error explains that the
+/// controller will send it later.
+pub async fn deliver_now(cx: &Context, account: AccountId) -> Result<(), Failure> {
     deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(|error| {
-        Failure::unknown(format!("{error}; the change is recorded and will be applied when the cell is reachable"))
+        Failure::outcome_unknown(format!(
+            "{error}; the change is recorded and will be applied when the cell is reachable"
+        ))
     })
 }
 
-pub async fn explain(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Explained> {
-    let record = read::account(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
-    let record::Account { cell, regions, apart, placed, .. } = record;
-    Ok(Json(Explained { account_id: id, cell, regions, apart, placed }))
+pub async fn explain(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<PlacementExplanation> {
+    let record = read::account(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?;
+    let record::Account { cell, regions, anti_affinity_group, placement, .. } = record;
+    Ok(Json(PlacementExplanation { account_id: id, cell, regions, anti_affinity_group, placement }))
 }
 
 pub async fn delete(State(cx): State<Context>, Id(id): Id<AccountId>) -> Result<StatusCode, Failure> {
-    cx.relies_on_directory().await?;
-    super::plan::unsent::check_none_kept(&cx, id).await?;
+    cx.require_directory_not_on_hold().await?;
+    super::plan::unsent::check_no_unsent_writes(&cx, id).await?;
     super::plan::queues::check_empty(&cx, id).await?;
     cx.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
     match deliver::deliver(&cx.directory, &cx.cells, id, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
-        Err(error @ CellError::Refused { status: StatusCode::CONFLICT, .. }) => Err(error.into()),
-        Err(error) => {
-            Err(Failure::unknown(format!("{error}; the deletion is recorded and will be finished in the background")))
-        }
+        Err(error @ CellError::Rejected { status: StatusCode::CONFLICT, .. }) => Err(error.into()),
+        Err(error) => Err(Failure::outcome_unknown(format!(
+            "{error}; the deletion is recorded and will be finished in the background"
+        ))),
     }
 }
 
-fn shown(view: &dyn Reader, id: AccountId, record: record::Account) -> Result<Account, StoreError> {
+fn to_api_account(view: &dyn Reader, id: AccountId, record: record::Account) -> Result<Account, StoreError> {
     let deletion = if record.state == AccountState::Deleted { super::read::deletion(view, id)? } else { None };
     Ok(Account {
         account_id: id,
@@ -233,7 +250,7 @@ fn shown(view: &dyn Reader, id: AccountId, record: record::Account) -> Result<Ac
         quota: record.quota,
         reserved: record.reserved.into(),
         regions: record.regions,
-        apart: record.apart,
+        anti_affinity_group: record.anti_affinity_group,
         buckets: record.buckets,
         restorable_until: deletion.map(|deletion| deletion.until),
         endpoints: Vec::new(),

@@ -3,7 +3,7 @@
 use crate::{
     cell_client::CellError,
     context::Context,
-    directory::{command::Refusal, read},
+    directory::{command::Rejection, read},
     http::{
         error::{Failure, Reply},
         extract::{Body, Id},
@@ -14,17 +14,17 @@ use bulkhead_model::AccountId;
 use http::{Method, StatusCode};
 use std::collections::BTreeMap;
 
-pub async fn ids(
+pub async fn resolve_ids(
     State(cx): State<Context>,
     Id(id): Id<AccountId>,
     Body(arns): Body<Vec<String>>,
 ) -> Reply<BTreeMap<String, String>> {
-    cx.relies_on_directory().await?;
-    let cell = read::account(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?.cell;
-    match cx.cells.of_account(&cell, id, (Method::POST, "principals"), Some(&arns)).await {
-        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
+    cx.require_directory_not_on_hold().await?;
+    let cell = read::account(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
+    match cx.cells.call_account(&cell, id, (Method::POST, "principals"), Some(&arns)).await {
+        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
             Err(Failure::not_found(format!("cell {cell} runs a build without this call")))
         }
-        ids => Ok(Json(ids?)),
+        result => Ok(Json(result?)),
     }
 }

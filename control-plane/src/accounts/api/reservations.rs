@@ -3,9 +3,9 @@
 use crate::{
     context::Context,
     directory::{
-        command::{Command, Refusal},
+        command::{Command, Rejection},
         read,
-        record::Account as Record,
+        record::Account as AccountRecord,
     },
     http::{
         error::{Failure, Reply},
@@ -16,31 +16,44 @@ use axum::extract::State;
 use bulkhead_api::Account;
 use bulkhead_model::{
     AccountId,
-    api::control_plane::{Figures, Reservation},
+    api::control_plane::{Reservation, Stats},
 };
 
-/// Replaces what is reserved for an account, if its cell has that much. Recorded first, like limits.
-pub async fn set(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Body<Reservation>) -> Reply<Account> {
-    let known = read::account(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
-    wanted.validate(&known.quota).map_err(Failure::invalid)?;
-    let others = others(&cx, id, &known).await?;
-    super::change(cx, id, Command::SetReservation { account: id, reserved: wanted.into(), others }).await
+/// Replaces an account's reservation if its cell has enough capacity. As with limits, the reservation is recorded
+/// before it is sent to the cell.
+pub async fn set(
+    State(cx): State<Context>,
+    Id(id): Id<AccountId>,
+    Body(reservation): Body<Reservation>,
+) -> Reply<Account> {
+    let account = read::account(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?;
+    reservation.validate(&account.quota).map_err(Failure::invalid)?;
+    let other_accounts_usage = usage_of_other_accounts(&cx, id, &account).await?;
+    super::apply_change(
+        cx,
+        id,
+        Command::SetReservation { account: id, reserved: reservation.into(), other_accounts_usage },
+    )
+    .await
 }
 
-/// What the other accounts of its cell hold and have reserved, as last measured. Their requests are not counted: they vary, and a busy cell is shared by weight.
-async fn others(cx: &Context, id: AccountId, known: &Record) -> Result<Figures, Failure> {
-    let Some(cell) = cx.directory.local_cell(&known.cell)? else { return Ok(Figures::default()) };
-    if cx.watch.of(&known.cell).is_none() {
-        cx.watch.look(&cx.cells, &known.cell, &cell).await;
+/// Returns the storage that the other accounts in the cell use or have reserved, as last measured. Request rates are
+/// not counted, because they fluctuate and an overloaded cell divides its capacity among accounts by weight.
+async fn usage_of_other_accounts(cx: &Context, id: AccountId, account: &AccountRecord) -> Result<Stats, Failure> {
+    let Some(cell) = cx.directory.local_cell(&account.cell)? else { return Ok(Stats::default()) };
+    if cx.watch.latest(&account.cell).is_none() {
+        cx.watch.observe(&cx.cells, &account.cell, &cell).await;
     }
-    let own = cx.cells.usage(&known.cell, id).await?;
-    let all = cx.watch.figures(&known.cell, &cell);
-    let has = known.reserved;
-    let bytes = own.bytes.max(has.bytes);
-    let objects = own.objects.max(has.objects);
-    Ok(Figures {
-        bytes: all.bytes.saturating_sub(bytes),
-        objects: all.objects.saturating_sub(objects),
-        ..Figures::default()
+
+    let own_usage = cx.cells.usage(&account.cell, id).await?;
+    let cell_total = cx.watch.used_capacity(&account.cell, &cell);
+    let reserved = account.reserved;
+    let own_bytes = own_usage.bytes.max(reserved.bytes);
+    let own_objects = own_usage.objects.max(reserved.objects);
+
+    Ok(Stats {
+        bytes: cell_total.bytes.saturating_sub(own_bytes),
+        objects: cell_total.objects.saturating_sub(own_objects),
+        ..Stats::default()
     })
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     directory::{
-        command::{Command, CreateAccount, Done, Refusal},
+        command::{Command, CommandResult, CreateAccount, Rejection},
         keys, read,
         record::Account,
     },
@@ -16,96 +16,124 @@ use bulkhead_model::{
 
 const WEEK_SECONDS: u64 = 7 * 24 * 60 * 60;
 
-/// A cell with an account that has a bucket, a second key and a quota.
+/// Returns a fleet with one cell and one account, which has a bucket, a second key and a quota.
 fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
-    fleet.who = Some("ci".into());
+    fleet.caller = Some("ci".into());
     fleet.time = Timestamp(1_000);
+
     let quota = Quota { bytes: Some(700), ..Quota::default() };
-    fleet.ok(Command::SetQuota { account: account(1), quota });
-    fleet.ok(Command::CreateKey { account: account(1), key: key(2) });
-    fleet.ok(Command::ActivateKey { key: key(2) });
-    fleet.ok(Command::SwitchKey { account: account(1), key: key(2), disabled: true });
-    fleet.ok(Command::ClaimBucket { bucket: "photos".into(), account: account(1) });
+    fleet.apply_ok(Command::SetQuota { account: account(1), quota });
+    fleet.apply_ok(Command::CreateKey { account: account(1), key: key(2) });
+    fleet.apply_ok(Command::ActivateKey { key: key(2) });
+    fleet.apply_ok(Command::SwitchKey { account: account(1), key: key(2), disabled: true });
+    fleet.apply_ok(Command::ClaimBucket { bucket: "photos".into(), account: account(1) });
     fleet
 }
 
-fn record(fleet: &Fleet) -> Account {
+fn account_record(fleet: &Fleet) -> Account {
     read::account(&fleet.store, account(1)).expect("readable").expect("it is there")
 }
 
-fn delete() -> Command {
+fn soft_delete_command() -> Command {
     Command::SoftDeleteAccount { account: account(1), keep_seconds: WEEK_SECONDS }
 }
 
 #[test]
-fn a_deleted_account_keeps_what_it_has_and_is_restored_to_the_state_it_had() {
-    for was in [AccountState::Active, AccountState::Suspended] {
+fn deleted_account_keeps_records_and_undelete_restores_its_state() {
+    for previous_state in [AccountState::Active, AccountState::Suspended] {
         let mut fleet = fleet();
-        fleet.ok(Command::MoveAccount { account: account(1), to: was });
-        let before = record(&fleet);
-        let published = fleet.store.len(keys::CHANGES);
-        let home = read::cell(&fleet.store, &cell("c1")).expect("readable");
-        let Ok(Done::Operation { operation }) = fleet.apply(delete()) else { panic!("it is not deleted") };
+        fleet.apply_ok(Command::MoveAccount { account: account(1), to: previous_state });
+        let before = account_record(&fleet);
+        let published_count = fleet.store.len(keys::CHANGES);
+        let cell_before = read::cell(&fleet.store, &cell("c1")).expect("readable");
+        let Ok(CommandResult::Operation { operation }) = fleet.apply(soft_delete_command()) else {
+            panic!("the soft deletion did not return an operation")
+        };
         let operation = read::operation(&fleet.store, operation).expect("readable").expect("kept");
         assert_eq!(operation.state, OperationState::Succeeded);
-        assert!(operation.steps[0].what.contains("until 1970-01-08T00:00:01Z"), "{:?}", operation.steps);
+        assert!(operation.steps[0].description.contains("until 1970-01-08T00:00:01Z"), "{:?}", operation.steps);
 
         let same_email = CreateAccount { email: "a1@example.com".into(), key: key(3), ..new_account(2, &["c1"]) };
-        let taken = fleet.apply(Command::CreateAccount(same_email)).expect_err("the address is taken").to_string();
-        assert!(taken.contains("bulkhead account undelete"), "{taken}");
-        let refused = fleet.apply(Command::ClaimBucket { bucket: "films".into(), account: account(1) });
-        assert!(matches!(refused, Err(Refusal::AccountNotActive { .. })), "{refused:?}");
+        let error = fleet.apply(Command::CreateAccount(same_email)).expect_err("the address is taken").to_string();
+        assert!(error.contains("bulkhead account undelete"), "{error}");
+
+        let result = fleet.apply(Command::ClaimBucket { bucket: "films".into(), account: account(1) });
+        assert!(matches!(result, Err(Rejection::AccountNotActive { .. })), "{result:?}");
         for to in [AccountState::Active, AccountState::Suspended] {
-            let refused = fleet.apply(Command::MoveAccount { account: account(1), to });
-            assert!(matches!(refused, Err(Refusal::IllegalAccountMove { .. })), "{refused:?}");
+            let result = fleet.apply(Command::MoveAccount { account: account(1), to });
+            assert!(matches!(result, Err(Rejection::IllegalAccountMove { .. })), "{result:?}");
         }
-        assert_eq!(read::cell(&fleet.store, &cell("c1")).expect("readable"), home, "its capacity stays reserved");
-        assert_eq!(fleet.store.len(keys::CHANGES), published, "routers go on to send its requests to its cell");
+
+        assert_eq!(
+            read::cell(&fleet.store, &cell("c1")).expect("readable"),
+            cell_before,
+            "its capacity stays reserved"
+        );
+
+        assert_eq!(
+            fleet.store.len(keys::CHANGES),
+            published_count,
+            "routers must keep sending the account's requests to its cell"
+        );
 
         fleet.time = Timestamp(5_000);
-        fleet.ok(Command::UndeleteAccount { account: account(1) });
-        let mut after = record(&fleet);
-        assert_eq!((after.state, after.since), (was, Timestamp(5_000)));
-        assert_eq!(after.settings_version, before.settings_version + 2, "the cell is told twice");
+        fleet.apply_ok(Command::UndeleteAccount { account: account(1) });
+        let mut after = account_record(&fleet);
+        assert_eq!((after.state, after.since), (previous_state, Timestamp(5_000)));
+        assert_eq!(
+            after.settings_version,
+            before.settings_version + 2,
+            "the deletion and the undeletion each increase the settings version"
+        );
+
         after.since = before.since;
         after.operation = before.operation;
         after.settings_version = before.settings_version;
         assert_eq!(after, before);
-        let again = fleet.apply(Command::UndeleteAccount { account: account(1) });
-        assert_eq!(again, Err(Refusal::AccountNotDeleted { account: account(1), state: was }));
+
+        let second_undelete = fleet.apply(Command::UndeleteAccount { account: account(1) });
+        assert_eq!(second_undelete, Err(Rejection::AccountNotDeleted { account: account(1), state: previous_state }));
     }
 }
 
 #[test]
-fn a_deleted_account_is_purged_when_its_time_is_over_and_not_if_it_was_restored() {
+fn deleted_account_is_purged_after_retention_unless_undeleted() {
     let mut fleet = fleet();
     let purge = Command::PurgeDeletedAccount { account: account(1) };
-    fleet.ok(delete());
-    let until = crate::accounts::read::deletion(&fleet.store, account(1)).expect("readable").expect("deleted").until;
-    fleet.time = Timestamp(until.0 - 1);
-    fleet.ok(delete());
-    fleet.ok(purge.clone());
-    assert_eq!(record(&fleet).state, AccountState::Deleted);
-    fleet.time = until;
-    fleet.ok(Command::UndeleteAccount { account: account(1) });
-    fleet.ok(purge.clone());
-    assert_eq!(record(&fleet).state, AccountState::Active);
-    fleet.ok(delete());
-    fleet.ok(purge.clone());
-    assert_eq!(record(&fleet).state, AccountState::Deleted, "it was deleted again, for another week");
-    fleet.time = Timestamp(until.0 + WEEK_SECONDS * 1_000);
-    fleet.ok(purge);
-    assert_eq!(record(&fleet).state, AccountState::Purging);
+    fleet.apply_ok(soft_delete_command());
+
+    let restorable_until =
+        crate::accounts::read::deletion(&fleet.store, account(1)).expect("readable").expect("deleted").until;
+    fleet.time = Timestamp(restorable_until.0 - 1);
+    fleet.apply_ok(soft_delete_command());
+    fleet.apply_ok(purge.clone());
+    assert_eq!(account_record(&fleet).state, AccountState::Deleted);
+    fleet.time = restorable_until;
+    fleet.apply_ok(Command::UndeleteAccount { account: account(1) });
+    fleet.apply_ok(purge.clone());
+    assert_eq!(account_record(&fleet).state, AccountState::Active);
+    fleet.apply_ok(soft_delete_command());
+    fleet.apply_ok(purge.clone());
+
+    assert_eq!(
+        account_record(&fleet).state,
+        AccountState::Deleted,
+        "a second deletion must start a new retention period"
+    );
+
+    fleet.time = Timestamp(restorable_until.0 + WEEK_SECONDS * 1_000);
+    fleet.apply_ok(purge);
+    assert_eq!(account_record(&fleet).state, AccountState::Purging);
     assert_eq!(crate::accounts::read::deletion(&fleet.store, account(1)).expect("readable"), None);
     assert!(fleet.apply(Command::UndeleteAccount { account: account(1) }).is_err());
 }
 
 #[test]
-fn a_deleted_account_without_buckets_can_be_deleted_at_once() {
+fn soft_deleted_account_without_buckets_can_be_removed_immediately() {
     let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
-    fleet.ok(delete());
-    fleet.ok(Command::BeginDeleteAccount { account: account(1) });
-    fleet.ok(Command::ForgetAccount { account: account(1) });
+    fleet.apply_ok(soft_delete_command());
+    fleet.apply_ok(Command::BeginDeleteAccount { account: account(1) });
+    fleet.apply_ok(Command::ForgetAccount { account: account(1) });
     assert_eq!((fleet.store.len(keys::DELETIONS), fleet.store.len(keys::EMAILS)), (0, 0));
 }

@@ -3,41 +3,48 @@
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::Done,
-        keys::Unsettled,
+        command::CommandResult,
+        keys::PendingItem,
         read,
     },
     placement,
 };
 use bulkhead_model::{AccountId, AccountLimits};
 
-/// Replaces an account's limits, and hands them to the controller until the cell has them. Setting equal limits changes nothing. Reserves the rates too, as
-/// all versions before 7.
-pub fn set(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Decision {
-    let mut record = set.require_active_account(id)?;
+/// Replaces an account's limits and marks them as pending, so that the controller sends them to the cell. Setting the
+/// same limits again changes nothing.
+///
+/// This is the command for database formats before version 7, in which a limit also reserves that request rate in the
+/// cell.
+pub fn set_limits(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Decision {
+    let mut record = changes.require_active_account(id)?;
     if record.limits != limits {
-        let wanted = record.reserves_with(&limits, &record.quota);
+        let reservation = record.legacy_reservation_with(&limits, &record.quota);
         record.limits = limits;
         record.limits_version += 1;
-        placement::apply::reserve(set, &mut record, wanted)?;
-        set.put_account(id, &record)?;
-        set.unsettled(&Unsettled::Limits(id));
+        placement::apply::reserve(changes, &mut record, reservation)?;
+        changes.put_account(id, &record)?;
+        changes.mark_pending(&PendingItem::Limits(id));
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-/// Records the version of the limits that the cell has. Older versions are ignored. If the limits changed in the meantime, the account stays unsettled.
-pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Decision {
-    let Some(mut record) = read::account(set.view, id)? else {
-        set.settled(&Unsettled::Limits(id));
-        return Ok(Done::Ok);
+/// Records the version of the limits that the cell has applied. Older versions are ignored. If the limits have changed
+/// since, the account stays pending.
+pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Decision {
+    let Some(mut record) = read::account(changes.view, id)? else {
+        changes.clear_pending(&PendingItem::Limits(id));
+        return Ok(CommandResult::Ok);
     };
+
     if version > record.limits_in_cell {
         record.limits_in_cell = version;
-        set.put_account(id, &record)?;
+        changes.put_account(id, &record)?;
     }
+
     if record.limits_in_cell >= record.limits_version {
-        set.settled(&Unsettled::Limits(id));
+        changes.clear_pending(&PendingItem::Limits(id));
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }

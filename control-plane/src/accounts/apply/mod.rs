@@ -1,4 +1,5 @@
-//! Accounts: placed in a cell, activated once the cell has them, removed once the cell has deleted them.
+//! Applies account commands. An account is placed in a cell, activated once the cell has stored it, and removed once
+//! the cell has deleted it.
 
 pub mod deletions;
 #[cfg(test)]
@@ -13,8 +14,8 @@ pub mod settings;
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{CreateAccount, Done, Refusal},
-        keys::Unsettled,
+        command::{CommandResult, CreateAccount, Rejection},
+        keys::PendingItem,
         read,
         record::{Account, Cell, Key, KeyState},
         rules::account,
@@ -26,170 +27,190 @@ use bulkhead_api::OperationState;
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
     api::control_plane::AccountState,
-    routing::{Change, Home},
+    routing::{AccountRoute, Change},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
 const _: () = assert!(KEYS_PER_ACCOUNT_MAX >= 1);
 
-/// Reserves id, email address, key and a place in the candidate with the most headroom.
-pub fn create(set: &mut ChangeSet<'_>, create: CreateAccount) -> Decision {
-    let unique = account::unique_email(&create.email);
-    check_unused(set, &unique, create.account, &create.key)?;
-    let (cell, mut home) = best(set, &create.candidates)?.ok_or(Refusal::NoRoom)?;
-    home.accounts += 1;
-    set.reserve(&cell, &home);
-    set.put_email(&unique, create.account);
-    set.put_key(
+/// Reserves the account's id, email address and first key, and places the account in the candidate cell with the most
+/// free capacity.
+pub fn create(changes: &mut ChangeSet<'_>, create: CreateAccount) -> Decision {
+    let normalized_email = account::normalize_email(&create.email);
+    check_unused(changes, &normalized_email, create.account, &create.key)?;
+    let (cell, mut cell_record) = best_candidate(changes, &create.candidates)?.ok_or(Rejection::NoRoom)?;
+    cell_record.accounts += 1;
+    changes.put_cell_reservation(&cell, &cell_record);
+    changes.put_email(&normalized_email, create.account);
+    changes.put_key(
         &create.key,
-        &Key { account: create.account, state: KeyState::Creating, created: set.time(), disabled: false },
+        &Key { account: create.account, state: KeyState::Creating, created: changes.time(), disabled: false },
     )?;
+
     let record = Account {
         keys: vec![create.key],
         limits: create.limits,
         limits_version: u64::from(!create.limits.is_default()),
-        ..Account::new(create.display_name, create.email, cell.clone(), set.time())
+        ..Account::new(create.display_name, create.email, cell.clone(), changes.time())
     };
-    set.put_account(create.account, &record)?;
-    set.unsettled(&Unsettled::Account(create.account));
-    set.meta.accounts += 1;
-    Ok(Done::AccountPlaced { cell, epoch: record.epoch })
+
+    changes.put_account(create.account, &record)?;
+    changes.mark_pending(&PendingItem::Account(create.account));
+    changes.meta.accounts += 1;
+    Ok(CommandResult::AccountPlaced { cell, epoch: record.epoch })
 }
 
-fn best(set: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Option<(CellId, Cell)>, StoreError> {
-    let mut eligible = Vec::new();
+fn best_candidate(changes: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Option<(CellId, Cell)>, StoreError> {
+    let mut eligible_cells = Vec::new();
     for id in candidates {
-        if let Some(cell) = read::cell(set.view, id)?.filter(Cell::was_eligible) {
-            eligible.push((id.clone(), cell));
+        if let Some(cell) = read::cell(changes.view, id)?.filter(Cell::is_eligible_v1) {
+            eligible_cells.push((id.clone(), cell));
         }
     }
-    let loads: Vec<_> = eligible.iter().map(|(_, cell)| cell.first_load()).collect();
-    Ok(placement::rules::choose(&loads).map(|position| eligible.swap_remove(position)))
+    let loads: Vec<_> = eligible_cells.iter().map(|(_, cell)| cell.v1_load()).collect();
+    Ok(placement::rules::choose(&loads).map(|position| eligible_cells.swap_remove(position)))
 }
 
-/// Activates an account and its first key, and publishes both to routers. May be repeated.
-pub fn activate(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
-    let mut record = set.require_account(id)?;
+/// Activates an account and its first key, and publishes both to routers. Idempotent.
+pub fn activate(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
+    let mut record = changes.require_account(id)?;
     if record.state == AccountState::Active {
-        return Ok(Done::Ok);
+        return Ok(CommandResult::Ok);
     }
-    let Some(first) = read::key(set.view, &key)?.filter(|first| first.account == id) else {
-        return Err(Refusal::NoSuchKey { account: id, key }.into());
+
+    let Some(first_key) = read::key(changes.view, &key)?.filter(|first_key| first_key.account == id) else {
+        return Err(Rejection::NoSuchKey { account: id, key }.into());
     };
-    change_state(set, id, &mut record, AccountState::Active)?;
+    change_state(changes, id, &mut record, AccountState::Active)?;
+
     // The cell received these settings together with the account and the key.
     record.limits_in_cell = record.limits_version;
     record.settings_in_cell = record.settings_version;
-    set.put_key(&key, &Key { state: KeyState::Active, ..first })?;
-    set.put_account(id, &record)?;
-    set.settled(&Unsettled::Account(id));
-    set.publish(&Change::Account { account: id, home: Home { cell: record.cell, epoch: record.epoch } });
-    set.publish(&Change::Key { key, account: id });
-    Ok(Done::Ok)
+    changes.put_key(&key, &Key { state: KeyState::Active, ..first_key })?;
+    changes.put_account(id, &record)?;
+    changes.clear_pending(&PendingItem::Account(id));
+    changes.publish(&Change::Account { account: id, home: AccountRoute { cell: record.cell, epoch: record.epoch } });
+    changes.publish(&Change::Key { key, account: id });
+    Ok(CommandResult::Ok)
 }
 
-/// Starts deleting an account without buckets; from now on none can be created. May be repeated.
-pub fn begin_delete(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
-    let mut record = set.require_account(id)?;
+/// Starts deleting an account that has no buckets, and prevents new buckets from being created. Idempotent.
+pub fn start_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+    let mut record = changes.require_account(id)?;
     if record.state == AccountState::Deleting {
-        return Ok(Done::Ok);
+        return Ok(CommandResult::Ok);
     }
     if record.buckets > 0 {
-        return Err(Refusal::AccountNotEmpty { account: id, buckets: record.buckets }.into());
+        return Err(Rejection::AccountNotEmpty { account: id, buckets: record.buckets }.into());
     }
-    let was = record.state;
-    change_state(set, id, &mut record, AccountState::Deleting)?;
-    if was == AccountState::Deleted {
-        set.delete_deletion(id);
+
+    let previous_state = record.state;
+    change_state(changes, id, &mut record, AccountState::Deleting)?;
+    if previous_state == AccountState::Deleted {
+        changes.delete_deletion(id);
     }
-    set.put_account(id, &record)?;
-    set.unsettled(&Unsettled::Account(id));
-    if account::is_routed(was) {
-        unpublish(set, id, &record)?;
+
+    changes.put_account(id, &record)?;
+    changes.mark_pending(&PendingItem::Account(id));
+    if account::is_routed(previous_state) {
+        unpublish(changes, id, &record)?;
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-/// Routes an account again after its cell has refused the deletion. The earlier state is not recorded, so the account is suspended. May be repeated.
-pub fn cancel_delete(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
-    let mut record = set.require_account(id)?;
+/// Adds an account back to the routing table after its cell has rejected the deletion. The state before the deletion
+/// was not recorded, so the account becomes suspended. Idempotent.
+pub fn cancel_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+    let mut record = changes.require_account(id)?;
     if record.state != AccountState::Deleting {
-        return Ok(Done::Ok);
+        return Ok(CommandResult::Ok);
     }
-    let why = "the account still has queued messages, so it is suspended instead; purge it again".to_owned();
-    set.note_operation(record.operation, None, OperationState::Failed { why })?;
-    set.settled(&Unsettled::Account(id));
+
+    let reason = "the account still has queued messages, so it is suspended instead; purge it again".to_owned();
+    changes.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
+    changes.clear_pending(&PendingItem::Account(id));
     record.state = AccountState::Suspended;
-    record.since = set.time();
-    settings::changed(set, id, &mut record)?;
-    set.publish(&Change::Account { account: id, home: Home { cell: record.cell, epoch: record.epoch } });
+    record.since = changes.time();
+    settings::store_changed_settings(changes, id, &mut record)?;
+    changes.publish(&Change::Account { account: id, home: AccountRoute { cell: record.cell, epoch: record.epoch } });
+
     for key in record.keys {
-        if read::key(set.view, &key)?.is_some_and(|key| key.state == KeyState::Active) {
-            set.publish(&Change::Key { key, account: id });
+        if read::key(changes.view, &key)?.is_some_and(|key| key.state == KeyState::Active) {
+            changes.publish(&Change::Key { key, account: id });
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
 /// Removes the account and its active keys from the routing table.
-pub fn unpublish(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
+pub fn unpublish(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
-        if read::key(set.view, key)?.is_some_and(|key| key.state == KeyState::Active) {
-            set.publish(&Change::KeyGone { key: key.clone() });
+        if read::key(changes.view, key)?.is_some_and(|key| key.state == KeyState::Active) {
+            changes.publish(&Change::KeyGone { key: key.clone() });
         }
     }
-    set.publish(&Change::AccountGone { account: id });
+    changes.publish(&Change::AccountGone { account: id });
     Ok(())
 }
 
-/// Removes the records of an account that its cell has deleted. May be repeated.
-pub fn forget(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
-    let Some(record) = read::account(set.view, id)? else { return Ok(Done::Ok) };
+/// Removes the records of an account after its cell has deleted the account. Idempotent.
+pub fn forget(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+    let Some(record) = read::account(changes.view, id)? else { return Ok(CommandResult::Ok) };
     if record.state != AccountState::Deleting {
-        return Err(Refusal::AccountNotDeleting { account: id, state: record.state }.into());
+        return Err(Rejection::AccountNotDeleting { account: id, state: record.state }.into());
     }
-    if let Some(mut cell) = read::cell(set.view, &record.cell)? {
-        leave(&mut cell, &record);
-        set.reserve(&record.cell, &cell);
+
+    if let Some(mut cell) = read::cell(changes.view, &record.cell)? {
+        release_capacity(&mut cell, &record);
+        changes.put_cell_reservation(&record.cell, &cell);
     }
-    let done = Some("the account is deleted".to_owned());
-    set.note_operation(record.operation, done, OperationState::Succeeded)?;
-    remove(set, id, &record)?;
-    Ok(Done::Ok)
+
+    let final_step = Some("the account is deleted".to_owned());
+    changes.update_operation(record.operation, final_step, OperationState::Succeeded)?;
+    remove(changes, id, &record)?;
+    Ok(CommandResult::Ok)
 }
 
-/// Gives back what an account takes of its cell.
-pub fn leave(cell: &mut Cell, record: &Account) {
+/// Releases an account's reservation in its cell, and decrements the cell's account count.
+pub fn release_capacity(cell: &mut Cell, record: &Account) {
     cell.accounts = cell.accounts.saturating_sub(1);
     cell.reserved = cell.reserved.zip(record.reserved, u64::saturating_sub);
 }
 
-/// Removes an account's own records. The record of its cell stays as it is.
-pub fn remove(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
+/// Removes an account's own records. The cell's record is not changed.
+pub fn remove(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
-        set.delete_key(key)?;
-        set.settled(&Unsettled::Key(key.clone()));
+        changes.delete_key(key)?;
+        changes.clear_pending(&PendingItem::Key(key.clone()));
     }
-    if let Some(group) = &record.apart {
-        set.delete_apart(group, &record.cell);
+
+    if let Some(group) = &record.anti_affinity_group {
+        changes.delete_anti_affinity(group, &record.cell);
     }
     if record.state == AccountState::Deleted {
-        set.delete_deletion(id);
+        changes.delete_deletion(id);
     }
-    set.delete_email(&account::unique_email(&record.email));
-    set.delete_account(id)?;
-    set.settled(&Unsettled::Account(id));
-    set.settled(&Unsettled::Limits(id));
-    set.settled(&Unsettled::Settings(id));
-    set.meta.accounts = set.meta.accounts.saturating_sub(1);
+
+    changes.delete_email(&account::normalize_email(&record.email));
+    changes.delete_account(id)?;
+    changes.clear_pending(&PendingItem::Account(id));
+    changes.clear_pending(&PendingItem::Limits(id));
+    changes.clear_pending(&PendingItem::Settings(id));
+    changes.meta.accounts = changes.meta.accounts.saturating_sub(1);
     Ok(())
 }
 
-fn change_state(set: &ChangeSet<'_>, id: AccountId, record: &mut Account, to: AccountState) -> Result<(), Refusal> {
-    if !account::may_become(record.state, to) {
-        return Err(Refusal::AccountNotActive { account: id, state: record.state });
+fn change_state(
+    changes: &ChangeSet<'_>,
+    id: AccountId,
+    record: &mut Account,
+    to: AccountState,
+) -> Result<(), Rejection> {
+    if !account::is_valid_transition(record.state, to) {
+        return Err(Rejection::AccountNotActive { account: id, state: record.state });
     }
     record.state = to;
-    record.since = set.time();
+    record.since = changes.time();
     Ok(())
 }

@@ -1,63 +1,75 @@
-//! Limits, quotas and reservations, since format 7. Limits and quotas cap an account's usage; a reservation sets capacity aside for the account.
+//! Applies changes to limits, quotas and reservations in database format 7 and later. Limits and quotas cap an
+//! account's usage; a reservation sets capacity aside for the account.
 
-use super::settings::{changed, check_settled};
+use super::settings::{check_modifiable, store_changed_settings};
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal},
-        keys::Unsettled,
+        command::{CommandResult, Rejection},
+        keys::PendingItem,
     },
     placement,
 };
 use bulkhead_model::{
     AccountId, AccountLimits,
-    api::control_plane::{Figures, Quota},
+    api::control_plane::{Quota, Stats},
 };
 
-/// Replaces an account's limits, and hands them to the controller until the cell has them. Setting equal limits changes nothing.
-pub fn cap_requests(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Decision {
-    let mut record = set.require_account(id)?;
-    check_settled(id, &record)?;
+/// Replaces an account's limits and marks them as pending, so that the controller sends them to the cell. Setting the
+/// same limits again changes nothing.
+pub fn cap_requests(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Decision {
+    let mut record = changes.require_account(id)?;
+    check_modifiable(id, &record)?;
     if record.limits != limits {
         record.limits = limits;
         record.limits_version += 1;
-        set.put_account(id, &record)?;
-        set.unsettled(&Unsettled::Limits(id));
+        changes.put_account(id, &record)?;
+        changes.mark_pending(&PendingItem::Limits(id));
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-/// Replaces an account's quota. Existing data above the quota stays; only growth is refused. What is reserved beyond the quota could never be used, and is
-/// given back.
-pub fn cap_storage(set: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Decision {
-    let mut record = set.require_account(id)?;
-    check_settled(id, &record)?;
+/// Replaces an account's quota. Existing data above the quota stays, and only growth is rejected. Any reservation above
+/// the quota could never be used, so it is released.
+pub fn cap_storage(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Decision {
+    let mut record = changes.require_account(id)?;
+    check_modifiable(id, &record)?;
     if record.quota != quota {
-        let has = record.reserved;
-        let bytes = quota.bytes.unwrap_or(u64::MAX);
-        let objects = quota.objects.unwrap_or(u64::MAX);
-        let usable = Figures { bytes: has.bytes.min(bytes), objects: has.objects.min(objects), ..has };
+        let current = record.reserved;
+        let quota_bytes = quota.bytes.unwrap_or(u64::MAX);
+        let quota_objects = quota.objects.unwrap_or(u64::MAX);
+        let usable_reservation =
+            Stats { bytes: current.bytes.min(quota_bytes), objects: current.objects.min(quota_objects), ..current };
         record.quota = quota;
-        placement::apply::reserve(set, &mut record, usable)?;
-        changed(set, id, &mut record)?;
+        placement::apply::reserve(changes, &mut record, usable_reservation)?;
+        store_changed_settings(changes, id, &mut record)?;
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-/// Replaces what is reserved for an account. `others` is what the other accounts of its cell hold and have reserved, as last measured; what the directory
-/// says they have reserved now counts if it is more.
-pub fn set(set: &mut ChangeSet<'_>, id: AccountId, wanted: Figures, others: Figures) -> Decision {
-    let mut record = set.require_account(id)?;
-    check_settled(id, &record)?;
-    let cell = set.require_cell(&record.cell)?;
-    let has = record.reserved;
-    let load = cell.load(others.zip(has, u64::saturating_add));
-    if let Some(why) = load.refuses_instead(has, wanted) {
-        return Err(Refusal::CannotReserve { account: id, cell: record.cell, why }.into());
+/// Replaces an account's reservation if its cell has enough capacity. `other_accounts_usage` is the capacity that the
+/// other accounts in the cell use or have reserved, as last measured. If their currently recorded reservations are
+/// larger, those are used instead.
+pub fn set_reservation(
+    changes: &mut ChangeSet<'_>,
+    id: AccountId,
+    requested: Stats,
+    other_accounts_usage: Stats,
+) -> Decision {
+    let mut record = changes.require_account(id)?;
+    check_modifiable(id, &record)?;
+    let cell = changes.require_cell(&record.cell)?;
+    let current = record.reserved;
+    let load = cell.load(other_accounts_usage.zip(current, u64::saturating_add));
+    if let Some(reason) = load.increase_rejection_reason(current, requested) {
+        return Err(Rejection::CannotReserve { account: id, cell: record.cell, reason }.into());
     }
-    if wanted != has {
-        placement::apply::reserve(set, &mut record, wanted)?;
-        changed(set, id, &mut record)?;
+
+    if requested != current {
+        placement::apply::reserve(changes, &mut record, requested)?;
+        store_changed_settings(changes, id, &mut record)?;
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }

@@ -1,18 +1,23 @@
-//! Keeps the directory's accounts, keys and tokens in agreement with its copies of `Restrictions`.
+//! Records restrictions in the directory (the control plane's database), and makes its accounts, keys and tokens comply
+//! with them.
+//!
+//! A restriction records that access was withdrawn, for example by a suspension or a token revocation, so that
+//! restoring older state does not grant the access again. A [`Restriction`] identifies one restriction. It is *imposed*
+//! (added) at a certain time, and may be *lifted* (removed) later.
 
 use super::{
-    revoked_tokens::{self, TokenMarker, initial_token},
+    revoked_tokens::{self, TokenMarker, initial_token_marker},
     settings,
 };
 use crate::{
     accounts::command::MergeRestrictions,
     directory::{
         change_set::{ChangeSet, Decision},
-        command::Done,
+        command::CommandResult,
         format::{self, V13},
-        keys::{self, Unsettled},
+        keys::{self, PendingItem},
         read,
-        record::{Account, Cell, Key, KeyState, gone::StoredRestrictions},
+        record::{Account, Cell, Key, KeyState, deleted_or_lost::StoredRestrictions},
         rules::{account::is_settled, cell},
     },
 };
@@ -20,155 +25,182 @@ use bulkhead_api::CellState;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::control_plane::AccountState,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
     routing::Change,
 };
-use bulkhead_replica::{Mutation, StoreError};
+use bulkhead_raft_store::{Mutation, StoreError};
 use std::collections::BTreeMap;
 
-pub fn merge(set: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
-    set.is_import = true;
-    let known = read::restrictions(set.view, command.account)?;
-    let mut merged = known.merge(&command.restrictions);
+pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
+    changes.is_import = true;
+    let stored = read::restrictions(changes.view, command.account)?;
+    let mut merged = stored.merge(&command.restrictions);
     if let Some(account) = command.account {
-        restrict_account(set, account, &merged, command.needs_delivery)?;
+        restrict_account(changes, account, &merged, command.needs_delivery)?;
     } else {
-        publish_expulsions(set, &known, &merged)?;
-        let misuse = revoked_tokens::revoke(set, &known, &merged)?;
+        publish_expulsions(changes, &stored, &merged)?;
+        let misuse = revoked_tokens::revoke(changes, &stored, &merged)?;
         for name in misuse.tokens {
-            merged.impose(Subject::MisusedToken(name), set.time());
-        }
-        for (account, subjects) in misuse.withdrawals {
-            let mut restrictions = read::restrictions(set.view, Some(account))?;
-            subjects.into_iter().for_each(|subject| restrictions.impose(subject, set.time()));
-            merge(set, MergeRestrictions { account: Some(account), restrictions, needs_delivery: true })?;
+            merged.impose(Restriction::MisusedToken(name), changes.time());
         }
 
-        // A written-off cell may report the revocation long after the recovery has ended.
-        let needs_review = merged.imposed().any(|subject| matches!(subject, Subject::MisusedToken(_)));
-        if needs_review && !read::is_on_hold(set.view)? {
-            set.hold_for_review()?;
+        for (account, new_restrictions) in misuse.withdrawals {
+            let mut restrictions = read::restrictions(changes.view, Some(account))?;
+            new_restrictions.into_iter().for_each(|restriction| restrictions.impose(restriction, changes.time()));
+            merge(changes, MergeRestrictions { account: Some(account), restrictions, needs_delivery: true })?;
+        }
+
+        // If a revoked token was used, put the directory on hold, which blocks deletions until an operator has reviewed
+        // the changes. It may not be on hold any more, because a cell that was declared lost can report the revocation
+        // long after the recovery has finished.
+        let needs_review = merged.imposed().any(|restriction| matches!(restriction, Restriction::MisusedToken(_)));
+        if needs_review && !read::is_on_hold(changes.view)? {
+            changes.hold_for_review()?;
         }
     }
 
-    if merged != known {
-        set.put(keys::META, keys::restrictions(command.account), &StoredRestrictions(merged));
+    if merged != stored {
+        changes.put(keys::META, keys::restrictions(command.account), &StoredRestrictions(merged));
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-/// Takes newly expelled nodes out of the routing table.
-fn publish_expulsions(set: &mut ChangeSet<'_>, known: &Restrictions, merged: &Restrictions) -> Decision<()> {
-    for (id, record) in read::cells(set.view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)) {
+/// Removes from the routing table the nodes that a cell recovery has newly expelled (excluded from their cell).
+fn publish_expulsions(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restrictions) -> Decision<()> {
+    for (id, record) in read::cells(changes.view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)) {
         let nodes = cell::routes(&id, record.nodes.clone(), merged);
-        if nodes != cell::routes(&id, record.nodes, known) {
-            set.publish(&Change::Cell { cell: id, nodes });
+        if nodes != cell::routes(&id, record.nodes, stored) {
+            changes.publish(&Change::Cell { cell: id, nodes });
         }
     }
     Ok(())
 }
 
 fn restrict_account(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     id: AccountId,
     restrictions: &Restrictions,
     needs_delivery: bool,
 ) -> Decision<()> {
-    let Some(before) = read::account(set.view, id)?.filter(|known| is_settled(known.state)) else { return Ok(()) };
-    let mut account = Account { regions: restrictions.regions(before.regions.clone()), ..before.clone() };
-    // A recovery also suspends accounts that may have been deleted, so a lifted entry resumes nothing here.
-    if account.state == AccountState::Active && restrictions.imposed().any(Subject::closes_account) {
+    let Some(before) = read::account(changes.view, id)?.filter(|account| is_settled(account.state)) else {
+        return Ok(());
+    };
+    let mut account = Account { regions: restrictions.apply_to_regions(before.regions.clone()), ..before.clone() };
+
+    // Only suspend here, and never resume when a restriction is lifted. A recovery may have suspended the account for
+    // another reason: that it may have been deleted.
+    if account.state == AccountState::Active && restrictions.imposed().any(Restriction::closes_account) {
         account.state = AccountState::Suspended;
-        account.since = set.time();
+        account.since = changes.time();
     }
-    // The account was undeleted or restored after the directory's snapshot, so it must not be purged.
-    if account.state == AccountState::Deleted && restrictions.is_imposed(&Subject::Deletion) == Some(false) {
-        set.delete_deletion(id);
+
+    // A lifted deletion means that the account was undeleted or restored after the snapshot from which the directory
+    // was recovered. Cancel the pending purge.
+    if account.state == AccountState::Deleted && restrictions.is_imposed(&Restriction::Deletion) == Some(false) {
+        changes.delete_deletion(id);
         account.state = AccountState::Suspended;
-        account.since = set.time();
+        account.since = changes.time();
     }
 
     let mut has_new_settings = account.state != before.state;
     for key in &before.keys {
-        let Some(record) = read::key(set.view, key)? else { continue };
-        if restrictions.get(&Subject::DeletedKey(key.clone())).is_some() {
-            super::keys::begin_delete(set, id, key.clone())?;
-        } else if restrictions.is_imposed(&Subject::DisabledKey(key.clone())) == Some(!record.disabled) {
-            set.put_key(key, &Key { disabled: !record.disabled, ..record })?;
+        let Some(record) = read::key(changes.view, key)? else { continue };
+        if restrictions.get(&Restriction::DeletedKey(key.clone())).is_some() {
+            super::keys::start_delete(changes, id, key.clone())?;
+        } else if restrictions.is_imposed(&Restriction::DisabledKey(key.clone())) == Some(!record.disabled) {
+            changes.put_key(key, &Key { disabled: !record.disabled, ..record })?;
             has_new_settings = true;
         }
     }
 
     if has_new_settings {
-        settings::changed(set, id, &mut account)?;
+        settings::store_changed_settings(changes, id, &mut account)?;
     } else if account != before {
-        set.put_account(id, &account)?;
+        changes.put_account(id, &account)?;
     }
+
     if needs_delivery {
-        set.unsettled(&Unsettled::Settings(id));
+        changes.mark_pending(&PendingItem::Settings(id));
     }
     Ok(())
 }
 
-/// The subjects to impose (true) or lift.
-type Changes = Vec<(Subject, bool)>;
+/// The restrictions to add (true) or remove (false).
+type RestrictionChanges = Vec<(Restriction, bool)>;
 
-/// Derives restrictions from the records that a command has changed.
-pub fn track(set: &mut ChangeSet<'_>) -> Result<(), StoreError> {
-    if set.format < V13 || set.is_import {
+/// Adds and removes restrictions to reflect the records that the current command has changed. For example, suspending
+/// an account adds a suspension.
+pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreError> {
+    if changes.format < V13 || changes.is_import {
         return Ok(());
     }
-    let mut all = BTreeMap::<_, Changes>::new();
-    for mutation in set.mutations() {
-        if let Some((account, changes)) = changes_in(set, mutation)?.filter(|(_, changes)| !changes.is_empty()) {
-            all.entry(account).or_default().extend(changes);
+
+    let mut changes_by_account = BTreeMap::<_, RestrictionChanges>::new();
+    for mutation in changes.mutations() {
+        if let Some((account, restriction_changes)) = restriction_changes_in(changes, mutation)?
+            .filter(|(_, restriction_changes)| !restriction_changes.is_empty())
+        {
+            changes_by_account.entry(account).or_default().extend(restriction_changes);
         }
     }
 
-    for (account, changes) in all {
-        // The other changes are already waiting for their delivery to the cell.
-        if let Some(id) = account.filter(|_| changes.iter().any(|(subject, _)| matches!(subject, Subject::Region(_)))) {
-            set.unsettled(&Unsettled::Settings(id));
+    for (account, restriction_changes) in changes_by_account {
+        // Mark the account as pending so that a region change is sent to its cell. The commands for other kinds of
+        // change have already done so.
+        if let Some(id) = account.filter(|_| {
+            restriction_changes.iter().any(|(restriction, _)| matches!(restriction, Restriction::Region(_)))
+        }) {
+            changes.mark_pending(&PendingItem::Settings(id));
         }
-        let known = latest(set, account)?;
-        let mut changed = known.clone();
-        changes.into_iter().for_each(|(subject, is_imposed)| changed.set(subject, is_imposed, set.time()));
-        if changed != known {
-            set.put(keys::META, keys::restrictions(account), &StoredRestrictions(known.merge(&changed)));
+
+        let stored = latest_restrictions(changes, account)?;
+        let mut updated = stored.clone();
+        restriction_changes
+            .into_iter()
+            .for_each(|(restriction, is_imposed)| updated.set(restriction, is_imposed, changes.time()));
+        if updated != stored {
+            changes.put(keys::META, keys::restrictions(account), &StoredRestrictions(stored.merge(&updated)));
         }
     }
+
     Ok(())
 }
 
-/// Handles a command that repeats a restriction. A directory on hold may not know that it was lifted in between.
-pub(super) fn repeat(set: &mut ChangeSet<'_>, id: AccountId, subject: Subject) -> Decision<()> {
-    if set.format < V13 || !read::is_on_hold(set.view)? {
+/// Records a restriction again, with the current time, when a command finds it already in effect. This matters only
+/// while the directory is on hold after a recovery: the restriction may have been lifted after the snapshot, and the
+/// newer time keeps that lift from overriding the command.
+pub(super) fn reimpose(changes: &mut ChangeSet<'_>, id: AccountId, restriction: Restriction) -> Decision<()> {
+    if changes.format < V13 || !read::is_on_hold(changes.view)? {
         return Ok(());
     }
 
-    let mut restrictions = read::restrictions(set.view, Some(id))?;
-    restrictions.impose(subject, set.time());
-    set.put(keys::META, keys::restrictions(Some(id)), &StoredRestrictions(restrictions));
+    let mut restrictions = read::restrictions(changes.view, Some(id))?;
+    restrictions.impose(restriction, changes.time());
+    changes.put(keys::META, keys::restrictions(Some(id)), &StoredRestrictions(restrictions));
 
-    let mut account = set.require_account(id)?;
-    Ok(settings::changed(set, id, &mut account)?)
+    let mut account = changes.require_account(id)?;
+    Ok(settings::store_changed_settings(changes, id, &mut account)?)
 }
 
-/// The restrictions including those that this command has stored.
-fn latest(set: &ChangeSet<'_>, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
-    let wanted = keys::restrictions(account);
-    for mutation in set.mutations() {
+/// Returns the restrictions, including those that the current command has stored.
+fn latest_restrictions(changes: &ChangeSet<'_>, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
+    let target_key = keys::restrictions(account);
+    for mutation in changes.mutations() {
         if let Mutation::Put { family, key, value } = mutation
             && *family == keys::META
-            && *key == wanted
+            && *key == target_key
         {
             return Ok(format::decode::<StoredRestrictions>(value)?.0);
         }
     }
-    read::restrictions(set.view, account)
+
+    read::restrictions(changes.view, account)
 }
 
-fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option<AccountId>, Changes)>, StoreError> {
+fn restriction_changes_in(
+    changes: &ChangeSet<'_>,
+    mutation: &Mutation,
+) -> Result<Option<(Option<AccountId>, RestrictionChanges)>, StoreError> {
     let (family, key, value) = match mutation {
         Mutation::Put { family, key, value } => (*family, key, Some(value.as_slice())),
         Mutation::Delete { family, key } => (*family, key, None),
@@ -177,71 +209,76 @@ fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option
     let name = String::from_utf8_lossy(key);
 
     Ok(if family == keys::ACCOUNTS {
-        let id = read::account_key(key)?;
+        let id = read::parse_account_key(key)?;
         let after: Option<Account> = value.map(format::decode).transpose()?;
-        read::account(set.view, id)?.map(|before| (Some(id), account_changes(&before, after.as_ref())))
+        read::account(changes.view, id)?.map(|before| (Some(id), account_changes(&before, after.as_ref())))
     } else if family == keys::KEYS {
-        let id = read::text_id("an access key", key)?;
+        let id = read::parse_text_id("an access key", key)?;
         let after: Option<Key> = value.map(format::decode).transpose()?;
-        let before = read::key(set.view, &id)?.filter(|before| before.state == KeyState::Active);
+        let before = read::key(changes.view, &id)?.filter(|before| before.state == KeyState::Active);
         before.map(|before| (Some(before.account), Vec::from_iter(key_change(id, &before, after.as_ref()))))
     } else if family == keys::CELLS {
         let after: Option<Cell> = value.map(format::decode).transpose()?;
         let is_new = after.is_some_and(|after| after.state == CellState::Requested);
-        if is_new { Some((None, earlier_expulsions(set, &name)?)) } else { None }
+        if is_new { Some((None, earlier_expulsions(changes, &name)?)) } else { None }
     } else if family == keys::TOKENS && value.is_none() {
-        read::token(set.view, &name)?.map(|token| {
-            let marker = TokenMarker::new(&name, &token, set.time()).subject();
-            (None, vec![(Subject::Token(token.digest), true), (marker, true)])
+        read::token(changes.view, &name)?.map(|token| {
+            let marker = TokenMarker::new(&name, &token, changes.time()).to_restriction();
+            (None, vec![(Restriction::Token(token.digest), true), (marker, true)])
         })
     } else if let Some(digest) = name.strip_prefix(keys::REMOVED_HOSTS).filter(|_| family == keys::META) {
-        Some((None, vec![(Subject::Token(digest.into()), true)]))
+        Some((None, vec![(Restriction::Token(digest.into()), true)]))
     } else {
-        let digest = name.strip_prefix(keys::REVOKED).filter(|_| family == keys::META);
-        digest.map(|digest| (None, vec![(Subject::Token(digest.into()), true), (initial_token(), true)]))
+        let digest = name.strip_prefix(keys::REVOKED_TOKENS).filter(|_| family == keys::META);
+        digest.map(|digest| (None, vec![(Restriction::Token(digest.into()), true), (initial_token_marker(), true)]))
     })
 }
 
-/// Lifts the expulsions from an earlier cell with this name, because a new cell reuses the ids of the nodes.
-fn earlier_expulsions(set: &ChangeSet<'_>, name: &str) -> Result<Changes, StoreError> {
-    let all = read::restrictions(set.view, None)?;
-    let is_of_cell =
-        |subject: &&Subject| matches!(subject, Subject::ExpelledNode { cell, .. } if cell.as_str() == name);
-    Ok(all.imposed().filter(is_of_cell).map(|subject| (subject.clone(), false)).collect())
+/// Returns changes that lift the node expulsions of an earlier cell with this name, because a new cell reuses the node
+/// ids.
+fn earlier_expulsions(changes: &ChangeSet<'_>, name: &str) -> Result<RestrictionChanges, StoreError> {
+    let restrictions = read::restrictions(changes.view, None)?;
+    let is_expulsion_from_cell = |restriction: &&Restriction| matches!(restriction, Restriction::ExpelledNode { cell, .. } if cell.as_str() == name);
+    Ok(restrictions.imposed().filter(is_expulsion_from_cell).map(|restriction| (restriction.clone(), false)).collect())
 }
 
-fn account_changes(before: &Account, after: Option<&Account>) -> Changes {
+fn account_changes(before: &Account, after: Option<&Account>) -> RestrictionChanges {
     let was_suspended = before.state == AccountState::Suspended;
     let Some(after) = after else {
-        // The suspension of a written-off account may be older than this format.
-        return Changes::from_iter(was_suspended.then_some((Subject::Suspension, true)));
+        // The account's record is being removed, for example because its cell was declared lost. Record its suspension
+        // now, because a suspension from before format 13 has no restriction.
+        return RestrictionChanges::from_iter(was_suspended.then_some((Restriction::Suspension, true)));
     };
 
-    let mut changes = Changes::from_iter(deletion_change(before.state, after.state));
+    let mut restriction_changes = RestrictionChanges::from_iter(deletion_change(before.state, after.state));
     if after.state == if was_suspended { AccountState::Active } else { AccountState::Suspended } {
-        changes.push((Subject::Suspension, !was_suspended));
+        restriction_changes.push((Restriction::Suspension, !was_suspended));
     }
-    // Without entries, an account stays in the region of its cell.
+
+    // Record the allowed regions when they change, and when an account is created with several. A single region needs
+    // no entry, because an account without entries is limited to the region of its cell.
     let is_created = before.state == AccountState::Creating && after.state == AccountState::Active;
     if before.regions != after.regions || is_created && after.regions.len() > 1 {
         let regions = before.regions.iter().chain(&after.regions);
-        changes.extend(regions.map(|region| (Subject::Region(region.clone()), !after.regions.contains(region))));
+        restriction_changes
+            .extend(regions.map(|region| (Restriction::Region(region.clone()), !after.regions.contains(region))));
     }
-    changes
+
+    restriction_changes
 }
 
-fn deletion_change(before: AccountState, after: AccountState) -> Option<(Subject, bool)> {
+fn deletion_change(before: AccountState, after: AccountState) -> Option<(Restriction, bool)> {
     if before == after || before == AccountState::Creating {
         return None;
     }
     let is_deleted = matches!(after, AccountState::Deleted | AccountState::Deleting | AccountState::Purging);
-    Some((Subject::Deletion, is_deleted))
+    Some((Restriction::Deletion, is_deleted))
 }
 
-fn key_change(id: AccessKeyId, before: &Key, after: Option<&Key>) -> Option<(Subject, bool)> {
+fn key_change(id: AccessKeyId, before: &Key, after: Option<&Key>) -> Option<(Restriction, bool)> {
     match after {
-        Some(after) if after.state == KeyState::Deleting => Some((Subject::DeletedKey(id), true)),
-        Some(after) => (before.disabled != after.disabled).then_some((Subject::DisabledKey(id), after.disabled)),
-        None => before.disabled.then_some((Subject::DisabledKey(id), true)),
+        Some(after) if after.state == KeyState::Deleting => Some((Restriction::DeletedKey(id), true)),
+        Some(after) => (before.disabled != after.disabled).then_some((Restriction::DisabledKey(id), after.disabled)),
+        None => before.disabled.then_some((Restriction::DisabledKey(id), true)),
     }
 }

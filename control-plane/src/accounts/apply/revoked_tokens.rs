@@ -1,7 +1,11 @@
-//! Deletes the tokens whose revocation a recovered directory had forgotten, and finds what they have done meanwhile.
+//! Handles API tokens whose revocation was lost when the directory (the control plane's database) was recovered from an
+//! older state.
+//!
+//! Such a token was valid again for a while. This module deletes it, finds the changes that it made after its
+//! revocation, and returns restrictions (records of withdrawn access) that undo the access granted by those changes.
 
 use crate::directory::{
-    caller::FIRST_TOKEN,
+    caller::INITIAL_TOKEN_NAME,
     change_set::ChangeSet,
     keys, read,
     record::{Account, AuditRecord, Key, TokenRecord},
@@ -9,9 +13,9 @@ use crate::directory::{
 use bulkhead_api::Role;
 use bulkhead_model::{
     AccessKeyId, AccountId, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,166 +24,188 @@ pub struct Misuse {
     /// The names of the tokens that made changes after their revocation.
     pub tokens: BTreeSet<String>,
     /// The restrictions that withdraw the access which those changes granted.
-    pub withdrawals: BTreeMap<AccountId, BTreeSet<Subject>>,
+    pub withdrawals: BTreeMap<AccountId, BTreeSet<Restriction>>,
 }
 
-/// Accompanies the digest of a revoked initial token, which has no record by which a recovery could recognise it.
-pub fn initial_token() -> Subject {
-    Subject::Token("initial".into())
+/// Returns the restriction that is stored alongside the digest when the initial admin token is revoked. That token has
+/// no record in the directory, so a recovery could not otherwise tell that the digest belongs to it.
+pub fn initial_token_marker() -> Restriction {
+    Restriction::Token("initial".into())
 }
 
-/// Accompanies each revocation of a token, so that repeating the revocation in a recovered directory does not hide the
-/// time of the first one.
+/// Details that are stored with each token revocation. If the token is revoked again in a recovered directory, the
+/// marker preserves the time of the first revocation.
 #[derive(Serialize, Deserialize)]
 pub struct TokenMarker {
     name: String,
     digest: String,
     is_admin: bool,
-    at: Timestamp,
+    #[serde(rename = "at")]
+    revoked_at: Timestamp,
 }
 
 impl TokenMarker {
-    pub fn new(name: &str, token: &TokenRecord, at: Timestamp) -> Self {
-        Self { name: name.into(), digest: token.digest.clone(), is_admin: token.role == Role::Admin, at }
+    pub fn new(name: &str, token: &TokenRecord, revoked_at: Timestamp) -> Self {
+        Self { name: name.into(), digest: token.digest.clone(), is_admin: token.role == Role::Admin, revoked_at }
     }
 
-    pub fn subject(&self) -> Subject {
-        Subject::Token(serde_json::to_string(self).expect("plain data"))
+    pub fn to_restriction(&self) -> Restriction {
+        Restriction::Token(serde_json::to_string(self).expect("plain data"))
     }
 }
 
-pub fn revoke(set: &mut ChangeSet<'_>, known: &Restrictions, merged: &Restrictions) -> Result<Misuse, StoreError> {
-    let tokens = read::tokens(set.view)?;
-    let mut revoked = BTreeMap::new();
+pub fn revoke(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restrictions) -> Result<Misuse, StoreError> {
+    let tokens = read::tokens(changes.view)?;
+    let mut revocation_times = BTreeMap::new();
     let mut admin_revocations = Vec::new();
-    for (subject, entry) in merged.newer_than(known).entries() {
-        if let Some((name, is_admin)) = caller_without_record(set.view, known, subject)? {
-            revoked.insert(name, entry.imposed);
+    for (restriction, entry) in merged.newer_than(stored).entries() {
+        if let Some((name, is_admin)) = caller_without_record(changes.view, stored, restriction)? {
+            revocation_times.insert(name, entry.imposed);
             admin_revocations.extend(is_admin.then_some(entry.imposed));
         }
     }
+
     for (name, token) in &tokens {
-        if let Some(entry) = merged.get(&Subject::Token(token.digest.clone())) {
-            revoked.insert(name.clone(), entry.imposed);
+        if let Some(entry) = merged.get(&Restriction::Token(token.digest.clone())) {
+            revocation_times.insert(name.clone(), entry.imposed);
             admin_revocations.extend((token.role == Role::Admin).then_some(entry.imposed));
         }
     }
 
-    let misuse = if revoked.is_empty() { Misuse::default() } else { find_misuse(set.view, &mut revoked)? };
+    let misuse =
+        if revocation_times.is_empty() { Misuse::default() } else { find_misuse(changes.view, &mut revocation_times)? };
 
-    // An admin token that was valid again may have been used to create others.
+    // Delete the revoked tokens. Also delete every token that was created after an admin token's revocation, because
+    // that admin token may have created it.
     for (name, token) in tokens {
-        let is_revoked = revoked.contains_key(&name) || merged.get(&Subject::Token(token.digest)).is_some();
-        if is_revoked || admin_revocations.iter().any(|at| *at < token.created) {
-            set.delete_token(&name)?;
+        let is_revoked =
+            revocation_times.contains_key(&name) || merged.get(&Restriction::Token(token.digest)).is_some();
+        if is_revoked || admin_revocations.iter().any(|revoked_at| *revoked_at < token.created) {
+            changes.delete_token(&name)?;
         }
     }
-    // A host that still has nodes in this directory keeps its record, but its token is refused.
-    for (name, host) in read::hosts::hosts(set.view)? {
-        let is_unused = host.running().next().is_none() && host.control_plane.is_none();
-        if is_unused && merged.get(&Subject::Token(host.token_digest.clone())).is_some() {
-            set.remove_host(&name, &host);
-            set.delete(keys::META, keys::worker_role(&name));
+
+    // Remove hosts whose token was revoked. A host that still runs nodes keeps its record, although its token is
+    // rejected.
+    for (name, host) in read::hosts::hosts(changes.view)? {
+        let is_unused = host.running_nodes().next().is_none() && host.control_plane.is_none();
+        if is_unused && merged.get(&Restriction::Token(host.token_digest.clone())).is_some() {
+            changes.remove_host(&name, &host);
+            changes.delete(keys::META, keys::worker_role(&name));
         }
     }
-    // The first token is in a file, and has no record to delete.
-    for subject in merged.imposed() {
-        if let Subject::Token(digest) = subject
-            && parse::<TokenMarker>(Some(digest)).is_none()
+
+    // Add every revoked digest to the deny list. This is the only way to revoke the initial admin token, which is
+    // stored in a file and has no record to delete.
+    for restriction in merged.imposed() {
+        if let Restriction::Token(digest) = restriction
+            && parse_json::<TokenMarker>(Some(digest)).is_none()
         {
-            set.put(keys::META, keys::revoked(digest), &());
+            changes.put(keys::META, keys::revoked_token(digest), &());
         }
     }
 
     Ok(misuse)
 }
 
-/// If this directory may have accepted a caller despite a revocation, and has no record of that caller, returns the
-/// caller's name and whether it is known to be an admin.
+/// Identifies the caller that `revocation` refers to, if the caller has no token record and may have been accepted
+/// after the revocation. Returns the caller's name and whether the caller is known to be an admin.
 fn caller_without_record(
     view: &dyn Reader,
-    known: &Restrictions,
-    revocation: &Subject,
+    stored: &Restrictions,
+    revocation: &Restriction,
 ) -> Result<Option<(String, bool)>, StoreError> {
     Ok(match revocation {
-        Subject::Token(_) if *revocation == initial_token() => Some((FIRST_TOKEN.into(), true)),
-        Subject::Token(text) => parse::<TokenMarker>(Some(text))
+        Restriction::Token(_) if *revocation == initial_token_marker() => Some((INITIAL_TOKEN_NAME.into(), true)),
+        Restriction::Token(text) => parse_json::<TokenMarker>(Some(text))
             .filter(|marker| {
-                known.get(&Subject::Token(marker.digest.clone())).is_some_and(|own| own.imposed > marker.at)
+                stored
+                    .get(&Restriction::Token(marker.digest.clone()))
+                    .is_some_and(|entry| entry.imposed > marker.revoked_at)
             })
             .map(|marker| (marker.name, marker.is_admin)),
-        Subject::Operator(name) if read::is_on_hold(view)? => Some((name.clone(), false)),
+        Restriction::Operator(name) if read::is_on_hold(view)? => Some((name.clone(), false)),
         _ => None,
     })
 }
 
-/// `revoked` has the time of each token's revocation. Adds the tokens that those have created.
-fn find_misuse(view: &dyn Reader, revoked: &mut BTreeMap<String, Timestamp>) -> Result<Misuse, StoreError> {
+/// Finds the changes that tokens made after their revocation. `revocation_times` maps each token to its revocation
+/// time, and is extended with the tokens that the revoked tokens created.
+fn find_misuse(view: &dyn Reader, revocation_times: &mut BTreeMap<String, Timestamp>) -> Result<Misuse, StoreError> {
     let mut misuse = Misuse::default();
-    let changes = read::audit(view, 0, usize::MAX)?;
-    // The entries that show a token's changes may have been trimmed.
-    if let Some((_, oldest)) = changes.first().filter(|(number, _)| *number > 1) {
-        misuse.tokens.extend(revoked.iter().filter(|(_, at)| **at < oldest.at).map(|(name, _)| name.clone()));
+    let audit_entries = read::audit(view, 0, usize::MAX)?;
+    // If the audit log has been trimmed, the entries for a token that was revoked before the oldest remaining entry may
+    // be missing. Assume that such a token was misused.
+    if let Some((_, oldest)) = audit_entries.first().filter(|(sequence, _)| *sequence > 1) {
+        misuse.tokens.extend(
+            revocation_times.iter().filter(|(_, revoked_at)| **revoked_at < oldest.at).map(|(name, _)| name.clone()),
+        );
     }
 
-    for (_, change) in changes {
-        let created = change.target.strip_prefix("token ").filter(|_| change.after.is_some());
-        let Some(&revoked_at) = revoked.get(&change.who).filter(|at| **at < change.at) else {
-            // Somebody else has given the name to a new token.
-            revoked.retain(|name, at| created != Some(name) || change.at <= *at);
+    for (_, change) in audit_entries {
+        let created_token = change.target.strip_prefix("token ").filter(|_| change.after.is_some());
+        let Some(&revoked_at) = revocation_times.get(&change.caller).filter(|revoked_at| **revoked_at < change.at)
+        else {
+            // This change was not made by a revoked token. If it creates a new token with the name of a revoked one,
+            // stop treating that name as revoked.
+            revocation_times.retain(|name, revoked_at| created_token != Some(name) || change.at <= *revoked_at);
             continue;
         };
 
-        if let Some(name) = created {
-            revoked.insert(name.to_owned(), revoked_at);
+        if let Some(name) = created_token {
+            revocation_times.insert(name.to_owned(), revoked_at);
         }
+
         let withdrawal = root_key_withdrawal(&change)
             .or_else(|| user_key_withdrawal(&change))
             .or_else(|| account_withdrawals(&change));
-        if let Some((account, subjects)) = withdrawal {
-            misuse.withdrawals.entry(account).or_default().extend(subjects);
+        if let Some((account, restrictions)) = withdrawal {
+            misuse.withdrawals.entry(account).or_default().extend(restrictions);
         }
-        misuse.tokens.insert(change.who);
+        misuse.tokens.insert(change.caller);
     }
+
     Ok(misuse)
 }
 
-/// Suspends the account that was changed in any way, and undoes the addition of regions.
-fn account_withdrawals(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
+/// Returns restrictions that suspend an account that was changed in any way, and that remove any added regions.
+fn account_withdrawals(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let id = change.target.rsplit_once("account ")?.1.split(' ').next()?.parse().ok()?;
-    let mut subjects = vec![Subject::Suspension];
+    let mut restrictions = vec![Restriction::Suspension];
 
-    let records = parse::<Account>(change.before.as_deref()).zip(parse::<Account>(change.after.as_deref()));
+    let records = parse_json::<Account>(change.before.as_deref()).zip(parse_json::<Account>(change.after.as_deref()));
     if let Some((before, after)) = records {
-        subjects
-            .extend(after.regions.into_iter().filter(|region| !before.regions.contains(region)).map(Subject::Region));
+        restrictions.extend(
+            after.regions.into_iter().filter(|region| !before.regions.contains(region)).map(Restriction::Region),
+        );
     }
-    Some((id, subjects))
+    Some((id, restrictions))
 }
 
-/// Disables a root access key that was created or enabled.
-fn root_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
+/// Returns restrictions that disable a root access key that was created or enabled.
+fn root_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let id = change.target.strip_prefix("key ")?.parse().ok()?;
-    let before: Option<Key> = parse(change.before.as_deref());
-    let after: Key = parse(change.after.as_deref())?;
+    let before: Option<Key> = parse_json(change.before.as_deref());
+    let after: Key = parse_json(change.after.as_deref())?;
 
     let is_granted = !after.disabled && before.is_none_or(|before| before.disabled);
     is_granted.then(|| (after.account, key_withdrawals(id)))
 }
 
-/// Disables an access key that was created for a user.
-fn user_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
+/// Returns restrictions that disable an access key that was created for a user.
+fn user_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let (id, _) = change.target.strip_prefix("key ")?.split_once(" of user ")?;
     let id: AccessKeyId = id.parse().ok()?;
     Some((id.account()?, key_withdrawals(id)))
 }
 
-/// The key may have created other credentials or changed policies, so the account is suspended as well.
-fn key_withdrawals(key: AccessKeyId) -> Vec<Subject> {
-    vec![Subject::DisabledKey(key), Subject::Suspension]
+/// Returns restrictions that disable the key. They also suspend the account, because the key may have been used to
+/// create other credentials or change policies.
+fn key_withdrawals(key: AccessKeyId) -> Vec<Restriction> {
+    vec![Restriction::DisabledKey(key), Restriction::Suspension]
 }
 
-fn parse<T: DeserializeOwned>(record: Option<&str>) -> Option<T> {
+fn parse_json<T: DeserializeOwned>(record: Option<&str>) -> Option<T> {
     serde_json::from_str(record?).ok()
 }
 
@@ -193,36 +219,36 @@ mod tests {
         transfers::standbys::command::StandbyCommand,
     };
     use bulkhead_model::api::control_plane::AccountState;
-    use bulkhead_replica::Mutation;
+    use bulkhead_raft_store::Mutation;
 
-    /// A directory at time 20 whose token `former` was revoked at time 10 without its knowledge.
+    /// Returns a directory at time 20 that has no record that the token `former` was revoked at time 10.
     fn fleet() -> Fleet {
         let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
-        fleet.who = Some("other".into());
-        fleet.ok(Command::CreateToken { name: "former".into(), role: Role::Admin, digest: "digest".into() });
-        fleet.ok(StandbyCommand::SetRegions { account: account(1), regions: vec!["near".into()] });
-        fleet.ok(Command::SoftDeleteAccount { account: account(1), keep_seconds: 60 });
+        fleet.caller = Some("other".into());
+        fleet.apply_ok(Command::CreateToken { name: "former".into(), role: Role::Admin, digest: "digest".into() });
+        fleet.apply_ok(StandbyCommand::SetRegions { account: account(1), regions: vec!["near".into()] });
+        fleet.apply_ok(Command::SoftDeleteAccount { account: account(1), keep_seconds: 60 });
         fleet.time = Timestamp(20);
         fleet
     }
 
-    /// Returns whether the token is reported as misused.
+    /// Imports the revocation of the token `former`, and returns whether the token is then reported as misused.
     fn import_revocation(fleet: &mut Fleet) -> bool {
         let mut restrictions = Restrictions::default();
-        restrictions.impose(Subject::Token("digest".into()), Timestamp(10));
-        fleet.who = Some("the recovery".into());
-        fleet.ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
+        restrictions.impose(Restriction::Token("digest".into()), Timestamp(10));
+        fleet.caller = Some("the recovery".into());
+        fleet.apply_ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
 
-        let known = read::restrictions(&fleet.store, None).expect("readable");
-        known.is_imposed(&Subject::MisusedToken("former".into())) == Some(true)
+        let stored = read::restrictions(&fleet.store, None).expect("readable");
+        stored.is_imposed(&Restriction::MisusedToken("former".into())) == Some(true)
     }
 
     #[test]
     fn undeletion_and_added_region_are_undone() {
         let mut fleet = fleet();
-        fleet.who = Some("former".into());
-        fleet.ok(Command::UndeleteAccount { account: account(1) });
-        fleet.ok(StandbyCommand::SetRegions { account: account(1), regions: vec!["near".into(), "far".into()] });
+        fleet.caller = Some("former".into());
+        fleet.apply_ok(Command::UndeleteAccount { account: account(1) });
+        fleet.apply_ok(StandbyCommand::SetRegions { account: account(1), regions: vec!["near".into(), "far".into()] });
 
         assert!(import_revocation(&mut fleet));
 
@@ -231,13 +257,13 @@ mod tests {
     }
 
     #[test]
-    fn misuse_starts_a_hold_that_cannot_be_lifted_before_the_review() {
+    fn misuse_starts_hold_that_cannot_be_lifted_before_review() {
         let mut fleet = fleet();
-        fleet.who = Some("former".into());
-        fleet.ok(Command::UndeleteAccount { account: account(1) });
+        fleet.caller = Some("former".into());
+        fleet.apply_ok(Command::UndeleteAccount { account: account(1) });
 
         assert!(import_revocation(&mut fleet));
-        fleet.ok(DisasterCommand::Hold(HoldCommand::LiftHold));
+        fleet.apply_ok(DisasterCommand::Hold(HoldCommand::LiftHold));
 
         assert!(read::is_on_hold(&fleet.store).expect("readable"));
     }
@@ -256,10 +282,11 @@ mod tests {
         assert!(!import_revocation(&mut fleet()));
 
         let mut fleet = fleet();
-        let early = read::audit(&fleet.store, 0, usize::MAX).expect("readable");
-        fleet.ok(Command::UndeleteAccount { account: account(1) });
-        let trim = |(number, _): (u64, _)| Mutation::Delete { family: keys::AUDIT, key: keys::number(number) };
-        fleet.store.write(early.into_iter().map(trim).collect::<Vec<_>>());
+        let early_entries = read::audit(&fleet.store, 0, usize::MAX).expect("readable");
+        fleet.apply_ok(Command::UndeleteAccount { account: account(1) });
+        let delete_entry =
+            |(sequence, _): (u64, _)| Mutation::Delete { family: keys::AUDIT, key: keys::number(sequence) };
+        fleet.store.write(early_entries.into_iter().map(delete_entry).collect::<Vec<_>>());
 
         assert!(import_revocation(&mut fleet));
     }

@@ -1,11 +1,12 @@
-//! Quota, suspension and disabled keys of an account. They are recorded here first; the controller then sends them to the account's cell.
+//! Quota, suspension and disabled keys of an account. They are recorded here first; the controller then sends them to
+//! the account's cell.
 
 use super::restrictions;
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal},
-        keys::Unsettled,
+        command::{CommandResult, Rejection},
+        keys::PendingItem,
         read,
         record::{Account, Key, KeyState},
         rules::account,
@@ -16,103 +17,124 @@ use bulkhead_api::OperationKind;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::control_plane::{AccountState, Quota},
-    restrictions::Subject,
+    restrictions::Restriction,
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-/// Replaces an account's quota. Existing data above the quota stays; only growth is refused. Reserves the quota too, as all versions before 7.
-pub fn set_quota(set: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Decision {
-    let mut record = set.require_account(id)?;
-    check_settled(id, &record)?;
+/// Replaces an account's quota. Existing data above the quota stays, and only growth is rejected.
+///
+/// This is the command for database formats before version 7, in which a quota also reserves that capacity in the cell.
+pub fn set_quota(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Decision {
+    let mut record = changes.require_account(id)?;
+    check_modifiable(id, &record)?;
     if record.quota != quota {
-        let wanted = record.reserves_with(&record.limits, &quota);
+        let reservation = record.legacy_reservation_with(&record.limits, &quota);
         record.quota = quota;
-        placement::apply::reserve(set, &mut record, wanted)?;
-        changed(set, id, &mut record)?;
+        placement::apply::reserve(changes, &mut record, reservation)?;
+        store_changed_settings(changes, id, &mut record)?;
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-/// Suspends, resumes or starts to purge an account. May be repeated.
-pub fn move_account(set: &mut ChangeSet<'_>, id: AccountId, to: AccountState) -> Decision {
-    let mut record = set.require_account(id)?;
-    let purges = to == AccountState::Purging;
+/// Suspends, resumes or starts to purge an account. Idempotent.
+pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: AccountState) -> Decision {
+    let mut record = changes.require_account(id)?;
+    let is_purge = to == AccountState::Purging;
     if record.state == to {
         if to == AccountState::Suspended {
-            restrictions::repeat(set, id, Subject::Suspension)?;
+            restrictions::reimpose(changes, id, Restriction::Suspension)?;
         }
-        return Ok(record.operation.filter(|_| purges).map_or(Done::Ok, |operation| Done::Operation { operation }));
+        return Ok(record
+            .operation
+            .filter(|_| is_purge)
+            .map_or(CommandResult::Ok, |operation| CommandResult::Operation { operation }));
     }
-    let is_plain = matches!(to, AccountState::Active | AccountState::Suspended | AccountState::Purging);
-    if record.state == AccountState::Creating || !is_plain || !account::may_become(record.state, to) {
-        return Err(Refusal::IllegalAccountMove { account: id, state: record.state, to }.into());
+
+    let is_allowed_target = matches!(to, AccountState::Active | AccountState::Suspended | AccountState::Purging);
+    if record.state == AccountState::Creating || !is_allowed_target || !account::is_valid_transition(record.state, to) {
+        return Err(Rejection::IllegalAccountMove { account: id, state: record.state, to }.into());
     }
     if record.state == AccountState::Deleted {
-        set.delete_deletion(id);
+        changes.delete_deletion(id);
     }
+
     record.state = to;
-    record.since = set.time();
-    let mut done = Done::Ok;
-    if purges {
-        let operation =
-            set.begin_operation(OperationKind::PurgeAccount, id.to_string(), "blocked the account's access keys")?;
+    record.since = changes.time();
+    let mut outcome = CommandResult::Ok;
+    if is_purge {
+        let operation = changes.start_operation(
+            OperationKind::PurgeAccount,
+            id.to_string(),
+            "blocked the account's access keys",
+        )?;
         record.operation = Some(operation);
-        set.unsettled(&Unsettled::Account(id));
-        done = Done::Operation { operation };
+        changes.mark_pending(&PendingItem::Account(id));
+        outcome = CommandResult::Operation { operation };
     }
-    changed(set, id, &mut record)?;
-    Ok(done)
+
+    store_changed_settings(changes, id, &mut record)?;
+    Ok(outcome)
 }
 
-/// Disables or enables a key. May be repeated.
-pub fn switch_key(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId, disabled: bool) -> Decision {
-    let mut record = set.require_account(id)?;
-    let Some(known) = read::key(set.view, &key)?.filter(|known| known.account == id) else {
-        return Err(Refusal::NoSuchKey { account: id, key }.into());
+/// Disables or enables a key. Idempotent.
+pub fn set_key_disabled(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId, disabled: bool) -> Decision {
+    let mut record = changes.require_account(id)?;
+    let Some(key_record) = read::key(changes.view, &key)?.filter(|key_record| key_record.account == id) else {
+        return Err(Rejection::NoSuchKey { account: id, key }.into());
     };
-    if known.state != KeyState::Active {
-        return Err(Refusal::KeyGone(key).into());
+    if key_record.state != KeyState::Active {
+        return Err(Rejection::KeyGone(key).into());
     }
-    check_settled(id, &record)?;
-    if known.disabled != disabled {
-        set.put_key(&key, &Key { disabled, ..known })?;
-        changed(set, id, &mut record)?;
+
+    check_modifiable(id, &record)?;
+    if key_record.disabled != disabled {
+        changes.put_key(&key, &Key { disabled, ..key_record })?;
+        store_changed_settings(changes, id, &mut record)?;
     } else if disabled {
-        restrictions::repeat(set, id, Subject::DisabledKey(key))?;
+        restrictions::reimpose(changes, id, Restriction::DisabledKey(key))?;
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-/// Records the version of the settings that the cell has. If they changed in the meantime, the account stays unsettled.
-pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Decision {
-    let Some(mut record) = read::account(set.view, id)? else {
-        set.settled(&Unsettled::Settings(id));
-        return Ok(Done::Ok);
+/// Records the version of the settings that the cell has applied. If the settings have changed since, the account stays
+/// pending.
+pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Decision {
+    let Some(mut record) = read::account(changes.view, id)? else {
+        changes.clear_pending(&PendingItem::Settings(id));
+        return Ok(CommandResult::Ok);
     };
+
     if version > record.settings_in_cell {
         record.settings_in_cell = version;
-        set.put_account(id, &record)?;
+        changes.put_account(id, &record)?;
     }
+
     if record.settings_in_cell >= record.settings_version {
-        set.settled(&Unsettled::Settings(id));
+        changes.clear_pending(&PendingItem::Settings(id));
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-/// Stores an account whose settings changed, and hands them to the controller until the cell has them.
-pub(super) fn changed(set: &mut ChangeSet<'_>, id: AccountId, record: &mut Account) -> Result<(), StoreError> {
+/// Stores an account whose settings changed and marks them as pending, so that the controller sends them to the cell.
+pub(super) fn store_changed_settings(
+    changes: &mut ChangeSet<'_>,
+    id: AccountId,
+    record: &mut Account,
+) -> Result<(), StoreError> {
     record.settings_version += 1;
-    set.put_account(id, record)?;
-    set.unsettled(&Unsettled::Settings(id));
+    changes.put_account(id, record)?;
+    changes.mark_pending(&PendingItem::Settings(id));
     Ok(())
 }
 
-/// Refuses if the account's settings cannot be changed in its present state.
-pub(super) fn check_settled(id: AccountId, record: &Account) -> Result<(), Refusal> {
+/// Fails if the account's settings cannot be changed in its current state.
+pub(super) fn check_modifiable(id: AccountId, record: &Account) -> Result<(), Rejection> {
     match record.state {
         AccountState::Active | AccountState::Suspended => Ok(()),
         state @ (AccountState::Creating | AccountState::Deleting | AccountState::Purging | AccountState::Deleted) => {
-            Err(Refusal::AccountNotActive { account: id, state })
+            Err(Rejection::AccountNotActive { account: id, state })
         }
     }
 }

@@ -7,63 +7,69 @@ pub mod restrictions;
 #[cfg(test)]
 mod tests;
 
-use super::plan::deliver::{deliver, home};
+use super::plan::deliver::{deliver, owning_cell};
 use crate::{
     cell_client::{CellError, Cells},
     context::{
         Context,
-        rounds::{PerCell, Round},
+        rounds::{PerCellController, Round},
     },
-    directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::KeyState},
+    directory::{Directory, DirectoryError, command::Command, keys::PendingItem, read, record::KeyState},
     limits::CREATION_GRACE,
 };
 use bulkhead_model::{AccessKeyId, AccountId, Timestamp, api::control_plane::AccountState};
 use futures::FutureExt as _;
 use std::collections::BTreeMap;
 
-/// The controller of accounts and their keys.
-pub struct SettleAccounts(pub Context);
+/// The background job that finishes or rolls back pending changes to accounts and their keys.
+pub struct AccountReconciler(pub Context);
 
-impl PerCell for SettleAccounts {
+impl PerCellController for AccountReconciler {
     const NAME: &'static str = "accounts";
 
-    fn round(&mut self) -> Result<Round, DirectoryError> {
-        let things = self.0.directory.local_unsettled()?;
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+        let pending_items = self.0.directory.local_pending()?;
         let view = self.0.directory.local_view();
-        let mut due = BTreeMap::<_, Vec<_>>::new();
-        for thing in things {
-            if let Some(cell) = home(&view, &thing)? {
-                due.entry(cell).or_default().push(thing);
+        let mut items_by_cell = BTreeMap::<_, Vec<_>>::new();
+        for item in pending_items {
+            if let Some(cell) = owning_cell(&view, &item)? {
+                items_by_cell.entry(cell).or_default().push(item);
             }
         }
-        Ok(due.into_iter().map(|(cell, things)| (cell, settle(self.0.clone(), things).map(Ok).boxed())).collect())
+
+        Ok(items_by_cell
+            .into_iter()
+            .map(|(cell, pending_items)| (cell, reconcile(self.0.clone(), pending_items).map(Ok).boxed()))
+            .collect())
     }
 }
 
-/// Works on the unsettled accounts and keys of one cell. Failures are left for the next round, as are all further items if the cell does not answer.
-async fn settle(cx: Context, things: Vec<Unsettled>) {
+/// Processes the pending accounts and keys of one cell. Failed items are retried in the next round, as are all
+/// remaining items if the cell does not respond.
+async fn reconcile(cx: Context, pending_items: Vec<PendingItem>) {
     let directory = &cx.directory;
     let cells = &cx.cells;
     let now = cx.env.clock.wall();
-    for thing in things {
-        let settled = match &thing {
-            Unsettled::Account(account) => settle_account(directory, cells, *account, now).await,
-            Unsettled::Key(key) => settle_key(directory, cells, key, now).await,
-            Unsettled::Limits(account) | Unsettled::Settings(account) => {
+    for item in pending_items {
+        let result = match &item {
+            PendingItem::Account(account) => reconcile_account(directory, cells, *account, now).await,
+            PendingItem::Key(key) => reconcile_key(directory, cells, key, now).await,
+            PendingItem::Limits(account) | PendingItem::Settings(account) => {
                 deliver(directory, cells, *account, None).await
             }
-            Unsettled::Bucket(_) => Ok(()),
+            PendingItem::Bucket(_) => Ok(()),
         };
-        if let Err(error) = settled {
-            tracing::warn!(?thing, %error, "failed to finish a pending change; will retry");
-            if error.silent_cell().is_some() {
+
+        if let Err(error) = result {
+            tracing::warn!(thing = ?item, %error, "failed to finish a pending change; will retry");
+            if error.unresponsive_cell().is_some() {
                 return;
             }
         }
     }
 }
 
-async fn settle_account(
+async fn reconcile_account(
     directory: &Directory,
     cells: &Cells,
     account: AccountId,
@@ -84,7 +90,12 @@ async fn settle_account(
     }
 }
 
-async fn settle_key(directory: &Directory, cells: &Cells, key: &AccessKeyId, now: Timestamp) -> Result<(), CellError> {
+async fn reconcile_key(
+    directory: &Directory,
+    cells: &Cells,
+    key: &AccessKeyId,
+    now: Timestamp,
+) -> Result<(), CellError> {
     let record = read::key(&directory.view().await?, key).map_err(DirectoryError::from)?;
     let Some(record) = record else { return Ok(()) };
     match record.state {

@@ -1,12 +1,13 @@
-//! Fetches the restrictions that tenants impose, so that they survive the loss of their cell.
+//! Copies restrictions (records of access that a tenant has withdrawn) from cells to the directory (the control plane's
+//! database), so that they survive the loss of a cell.
 
 use crate::{
     accounts::plan::restrictions::collect,
     context::{
         Context,
-        rounds::{PerCell, Round},
+        rounds::{PerCellController, Round},
     },
-    directory::{DirectoryError, format::V13, keys::Unsettled, read},
+    directory::{DirectoryError, format::V13, keys::PendingItem, read},
 };
 use bulkhead_model::{AccountId, CellId, restrictions::Restrictions};
 use futures::FutureExt as _;
@@ -14,66 +15,74 @@ use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::Instant;
 
-type Delivered = Mutex<BTreeMap<AccountId, Restrictions>>;
+type DeliveredRestrictions = Mutex<BTreeMap<AccountId, Restrictions>>;
 
-pub struct CollectRestrictions {
+pub struct RestrictionCollector {
     cx: Context,
-    /// The time of the report that was last acted on.
-    handled: BTreeMap<CellId, Instant>,
-    /// The restrictions that each account's cell has received during the directory's recovery.
-    delivered: Arc<Delivered>,
+    /// For each cell, the time of the last report that was processed.
+    last_processed_reports: BTreeMap<CellId, Instant>,
+    /// The restrictions that have been sent to each account's cell while the directory is on hold (being recovered), so
+    /// that they are not sent again.
+    delivered: Arc<DeliveredRestrictions>,
 }
 
-impl CollectRestrictions {
+impl RestrictionCollector {
     pub fn new(cx: Context) -> Self {
-        Self { cx, handled: BTreeMap::new(), delivered: Arc::default() }
+        Self { cx, last_processed_reports: BTreeMap::new(), delivered: Arc::default() }
     }
 
-    /// The accounts with new restrictions, by cell. The controller of accounts does not deliver them during a hold.
-    fn undelivered(&self) -> Result<BTreeMap<CellId, Vec<AccountId>>, DirectoryError> {
+    /// Returns the accounts whose cell has not received their latest restrictions, grouped by cell. The result is empty
+    /// unless the directory is on hold after a recovery, because the account controller sends restrictions at all other
+    /// times.
+    fn undelivered_accounts(&self) -> Result<BTreeMap<CellId, Vec<AccountId>>, DirectoryError> {
         let view = self.cx.directory.local_view();
-        let mut due = BTreeMap::<_, Vec<_>>::new();
+        let mut accounts_by_cell = BTreeMap::<_, Vec<_>>::new();
         if !read::is_on_hold(&view)? {
             self.delivered.lock().clear();
-            return Ok(due);
+            return Ok(accounts_by_cell);
         }
 
-        for unsettled in self.cx.directory.local_unsettled()? {
-            let account = match unsettled {
-                Unsettled::Settings(account) => Some(account),
-                Unsettled::Key(key) => read::key(&view, &key)?.map(|key| key.account),
-                Unsettled::Account(_) | Unsettled::Limits(_) | Unsettled::Bucket(_) => None,
+        for item in self.cx.directory.local_pending()? {
+            let account = match item {
+                PendingItem::Settings(account) => Some(account),
+                PendingItem::Key(key) => read::key(&view, &key)?.map(|key| key.account),
+                PendingItem::Account(_) | PendingItem::Limits(_) | PendingItem::Bucket(_) => None,
             };
+
             if let Some(account) = account
                 && let Some(record) = read::account(&view, account)?
                 && self.delivered.lock().get(&account) != Some(&read::restrictions(&view, Some(account))?)
             {
-                due.entry(record.cell).or_default().push(account);
+                accounts_by_cell.entry(record.cell).or_default().push(account);
             }
         }
-        Ok(due)
+
+        Ok(accounts_by_cell)
     }
 }
 
-impl PerCell for CollectRestrictions {
+impl PerCellController for RestrictionCollector {
     const NAME: &'static str = "restrictions";
     const RUNS_ON_HOLD: bool = true;
 
-    fn round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
         let cells = self.cx.directory.local_cells()?;
-        self.handled.retain(|cell, _| cells.contains_key(cell));
+        self.last_processed_reports.retain(|cell, _| cells.contains_key(cell));
 
         let mut round = Round::new();
-        let mut undelivered = self.undelivered()?;
+        let mut undelivered = self.undelivered_accounts()?;
         for cell in cells.keys().filter(|_| self.cx.directory.replica().version() >= V13) {
             let Some(report) = self.cx.watch.report(cell) else { continue };
-            let Some(pending) = report.pending() else { continue };
-            let accounts = [pending.unreported.clone(), undelivered.remove(cell).unwrap_or_default()].concat();
-            if !accounts.is_empty() && self.handled.insert(cell.clone(), report.asked) != Some(report.asked) {
+            let Some(pending_accounts) = report.pending() else { continue };
+            let accounts = [pending_accounts.unreported.clone(), undelivered.remove(cell).unwrap_or_default()].concat();
+            if !accounts.is_empty()
+                && self.last_processed_reports.insert(cell.clone(), report.polled_at) != Some(report.polled_at)
+            {
                 let work = collect_all(self.cx.clone(), cell.clone(), accounts, Arc::clone(&self.delivered));
                 round.extend([(cell.clone(), work.boxed())]);
             }
         }
+
         Ok(round)
     }
 }
@@ -82,19 +91,20 @@ async fn collect_all(
     cx: Context,
     cell: CellId,
     accounts: Vec<AccountId>,
-    delivered: Arc<Delivered>,
+    delivered: Arc<DeliveredRestrictions>,
 ) -> Result<(), DirectoryError> {
     for account in accounts {
-        let known = read::restrictions(&cx.directory.local_view(), Some(account))?;
+        let restrictions = read::restrictions(&cx.directory.local_view(), Some(account))?;
         match collect(&cx.directory, &cx.cells, account, &cell, false).await {
-            Ok(()) => drop(delivered.lock().insert(account, known)),
+            Ok(()) => drop(delivered.lock().insert(account, restrictions)),
             Err(error) => {
                 tracing::warn!(%account, %cell, %error, "cannot collect the account's restrictions; will retry");
-                if error.silent_cell().is_some() {
+                if error.unresponsive_cell().is_some() {
                     break;
                 }
             }
         }
     }
+
     Ok(())
 }

@@ -1,20 +1,21 @@
-//! Tests that the controllers finish what a crash leaves behind: one test for each point at which a process may die.
+//! Tests that the controllers finish work that a crash interrupted, with one test for each point at which a process may
+//! crash.
 
 use crate::{
-    buckets::controller::SettleClaims,
+    buckets::controller::ClaimReconciler,
     context::rounds::run_once,
     directory::{
         command::{Command, CreateAccount},
-        keys::Unsettled,
+        keys::PendingItem,
         read,
     },
-    limits::{CLAIM_PENDING, CREATION_GRACE},
+    limits::{CREATION_GRACE, PENDING_CLAIM_TIMEOUT},
     testing::World,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch,
     api::control_plane::AccountState,
-    tombstone::{Deleted, Tombstone},
+    tombstone::{DeletedResource, Tombstone},
 };
 use http::StatusCode;
 use std::time::Duration;
@@ -29,165 +30,178 @@ fn key(n: u64) -> AccessKeyId {
     format!("BK{n:018}").parse().expect("20 characters")
 }
 
-async fn reserve(world: &World) {
-    let create = CreateAccount {
+async fn reserve_account(world: &World) {
+    let command = CreateAccount {
         account: account(),
         display_name: "Ada".into(),
         email: "ada@example.com".into(),
-        candidates: vec!["c1".parse().expect("a label")],
+        candidates: vec!["c1".parse().expect("a valid cell name")],
         key: key(1),
         limits: AccountLimits::default(),
     };
-    world.propose(Command::CreateAccount(create)).await;
+
+    world.propose(Command::CreateAccount(command)).await;
 }
 
-async fn active_account(world: &World) {
-    reserve(world).await;
+async fn create_active_account(world: &World) {
+    reserve_account(world).await;
     world.propose(Command::ActivateAccount { account: account(), key: key(1) }).await;
 }
 
-async fn settle_accounts(world: &World) {
-    run_once(&mut super::SettleAccounts(world.cx.clone())).await.expect("readable");
+async fn run_account_controller(world: &World) {
+    run_once(&mut super::AccountReconciler(world.cx.clone())).await.expect("readable");
 }
 
-async fn settle_claims(world: &World) {
-    run_once(&mut SettleClaims::new(world.cx.clone())).await.expect("readable");
+async fn run_claim_controller(world: &World) {
+    run_once(&mut ClaimReconciler::new(world.cx.clone())).await.expect("readable");
 }
 
-fn state(world: &World) -> Option<AccountState> {
+fn account_state(world: &World) -> Option<AccountState> {
     let record = read::account(&world.cx.directory.local_view(), account()).expect("readable");
     record.map(|record| record.state)
 }
 
-fn unsettled(world: &World) -> Vec<Unsettled> {
-    read::unsettled(&world.cx.directory.local_view(), &[], 10).expect("readable")
+fn pending_items(world: &World) -> Vec<PendingItem> {
+    read::pending(&world.cx.directory.local_view(), &[], 10).expect("readable")
 }
 
 #[tokio::test]
-async fn a_creation_that_died_at_any_point_is_undone_after_the_grace_and_not_before() {
-    for writes in 0..=2 {
+async fn interrupted_creation_is_undone_only_after_grace_period() {
+    for completed_writes in 0..=2 {
         let world = World::start().await;
-        reserve(&world).await;
-        if writes >= 1 {
+        reserve_account(&world).await;
+        if completed_writes >= 1 {
             world.cell.lock().accounts.insert(account());
         }
-        if writes >= 2 {
+        if completed_writes >= 2 {
             world.cell.lock().keys.insert(key(1), "s".repeat(40));
         }
-        world.pass(CREATION_GRACE - SECOND);
-        settle_accounts(&world).await;
-        assert_eq!(state(&world), Some(AccountState::Creating), "after {writes} writes");
-        world.pass(SECOND);
-        settle_accounts(&world).await;
-        assert_eq!(state(&world), None, "after {writes} writes");
+
+        world.advance_clock(CREATION_GRACE - SECOND);
+        run_account_controller(&world).await;
+        assert_eq!(account_state(&world), Some(AccountState::Creating), "after {completed_writes} writes");
+        world.advance_clock(SECOND);
+        run_account_controller(&world).await;
+        assert_eq!(account_state(&world), None, "after {completed_writes} writes");
         assert!(world.cell.lock().accounts.is_empty() && world.cell.lock().keys.is_empty());
-        assert!(unsettled(&world).is_empty());
-        reserve(&world).await;
+        assert!(pending_items(&world).is_empty());
+        reserve_account(&world).await;
     }
 }
 
 #[tokio::test]
-async fn a_deletion_that_died_is_finished_also_when_the_cell_is_away_at_first() {
+async fn interrupted_deletion_finishes_after_cell_recovers() {
     let world = World::start().await;
-    active_account(&world).await;
+    create_active_account(&world).await;
     world.cell.lock().accounts.insert(account());
     world.propose(Command::BeginDeleteAccount { account: account() }).await;
-    world.cell.lock().broken = Some(StatusCode::FORBIDDEN);
-    settle_accounts(&world).await;
-    assert_eq!(state(&world), Some(AccountState::Deleting));
-    world.cell.lock().broken = None;
-    settle_accounts(&world).await;
-    assert_eq!(state(&world), None);
+    world.cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
+    run_account_controller(&world).await;
+    assert_eq!(account_state(&world), Some(AccountState::Deleting));
+    world.cell.lock().forced_status = None;
+    run_account_controller(&world).await;
+    assert_eq!(account_state(&world), None);
     assert!(world.cell.lock().accounts.is_empty());
 }
 
 #[tokio::test]
-async fn a_key_that_died_in_creation_or_deletion_is_gone_everywhere() {
+async fn interrupted_key_creation_or_deletion_removes_key_everywhere() {
     let world = World::start().await;
-    active_account(&world).await;
+    create_active_account(&world).await;
     world.cell.lock().keys.extend([(key(2), "s".repeat(40)), (key(3), "s".repeat(40))]);
     for n in [2, 3] {
         world.propose(Command::CreateKey { account: account(), key: key(n) }).await;
     }
+
     world.propose(Command::ActivateKey { key: key(3) }).await;
     world.propose(Command::BeginDeleteKey { account: account(), key: key(3) }).await;
-    world.pass(CREATION_GRACE);
-    settle_accounts(&world).await;
-    assert!(world.cell.lock().keys.is_empty() && unsettled(&world).is_empty());
+    world.advance_clock(CREATION_GRACE);
+    run_account_controller(&world).await;
+    assert!(world.cell.lock().keys.is_empty() && pending_items(&world).is_empty());
+
     let record = read::account(&world.cx.directory.local_view(), account()).expect("readable").expect("active");
     assert_eq!(record.keys, [key(1)]);
 }
 
 #[tokio::test]
-async fn limits_that_the_cell_did_not_get_are_brought_to_it_and_the_latest_ones_hold() {
+async fn undelivered_limits_are_retried_and_latest_version_wins() {
     let world = World::start().await;
-    active_account(&world).await;
+    create_active_account(&world).await;
     world.cell.lock().accounts.insert(account());
-    world.cell.lock().broken = Some(StatusCode::SERVICE_UNAVAILABLE);
-    for writes in [50, 60] {
-        let limits = AccountLimits { write_requests: Some(writes), ..AccountLimits::default() };
+    world.cell.lock().forced_status = Some(StatusCode::SERVICE_UNAVAILABLE);
+    for write_limit in [50, 60] {
+        let limits = AccountLimits { write_requests: Some(write_limit), ..AccountLimits::default() };
         world.propose(Command::SetLimits { account: account(), limits }).await;
     }
-    world.cell.lock().broken = Some(StatusCode::FORBIDDEN);
-    settle_accounts(&world).await;
-    assert_eq!(unsettled(&world), [Unsettled::Limits(account())]);
-    world.cell.lock().broken = None;
-    settle_accounts(&world).await;
-    let put = world.cell.lock().limits.get(&account()).copied().expect("told");
-    assert_eq!((put.version, put.limits.write_requests), (2, Some(60)));
+
+    world.cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
+    run_account_controller(&world).await;
+    assert_eq!(pending_items(&world), [PendingItem::Limits(account())]);
+    world.cell.lock().forced_status = None;
+    run_account_controller(&world).await;
+
+    let delivered_limits = world.cell.lock().limits.get(&account()).copied().expect("the cell received the limits");
+    assert_eq!((delivered_limits.version, delivered_limits.limits.write_requests), (2, Some(60)));
     let record = read::account(&world.cx.directory.local_view(), account()).expect("readable").expect("there");
     assert_eq!((record.limits_version, record.limits_in_cell), (2, 2));
-    assert!(unsettled(&world).is_empty());
+    assert!(pending_items(&world).is_empty());
 }
 
 #[tokio::test]
-async fn a_pending_claim_is_committed_when_the_bucket_exists_and_released_when_it_never_will() {
+async fn pending_claim_is_committed_if_bucket_exists_else_released() {
     let world = World::start().await;
-    active_account(&world).await;
+    create_active_account(&world).await;
     for bucket in ["photos", "films"] {
         world.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
     }
+
     world.cell.lock().buckets.insert("photos".into());
-    world.pass(CLAIM_PENDING - SECOND);
-    settle_claims(&world).await;
-    assert!(world.cell.lock().settled.is_empty(), "a young claim may still be at work");
-    world.pass(SECOND);
-    settle_claims(&world).await;
+    world.advance_clock(PENDING_CLAIM_TIMEOUT - SECOND);
+    run_claim_controller(&world).await;
+    assert!(
+        world.cell.lock().settle_requests.is_empty(),
+        "a recent claim must not be checked, because the bucket creation may still be running"
+    );
+
+    world.advance_clock(SECOND);
+    run_claim_controller(&world).await;
     let view = world.cx.directory.local_view();
     let photos = read::bucket(&view, "photos").expect("readable").expect("kept");
     assert_eq!((photos.claim, photos.committed), (ClaimId(1), true));
     assert_eq!(read::bucket(&view, "films").expect("readable"), None);
-    assert!(unsettled(&world).is_empty());
-    settle_claims(&world).await;
-    assert_eq!(world.cell.lock().settled.len(), 2, "what is settled is not asked about again");
+    assert!(pending_items(&world).is_empty());
+    run_claim_controller(&world).await;
+    assert_eq!(world.cell.lock().settle_requests.len(), 2, "a resolved claim must not be checked again");
 }
 
 #[tokio::test]
-async fn a_claim_stays_pending_while_its_cell_does_not_answer() {
+async fn claim_stays_pending_while_its_cell_does_not_respond() {
     let world = World::start().await;
-    active_account(&world).await;
+    create_active_account(&world).await;
     world.propose(Command::ClaimBucket { bucket: "photos".into(), account: account() }).await;
-    world.cell.lock().broken = Some(StatusCode::NOT_FOUND);
-    world.pass(CLAIM_PENDING);
-    settle_claims(&world).await;
+    world.cell.lock().forced_status = Some(StatusCode::NOT_FOUND);
+    world.advance_clock(PENDING_CLAIM_TIMEOUT);
+    run_claim_controller(&world).await;
     assert!(read::bucket(&world.cx.directory.local_view(), "photos").expect("readable").is_some());
 }
 
 #[tokio::test]
 async fn pending_claim_of_a_deleted_bucket_is_released_with_its_tombstone() {
     let world = World::start().await;
-    active_account(&world).await;
+    create_active_account(&world).await;
     for bucket in ["deleted", "never-created"] {
         world.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
     }
-    let what = Deleted::Bucket { name: "deleted".into(), claim: ClaimId(1) };
-    world.cell.lock().tombstones = Some(vec![Tombstone { account: account(), what, epoch: Epoch(1) }]);
-    world.pass(CLAIM_PENDING);
-    settle_claims(&world).await;
+
+    let deleted_bucket = DeletedResource::Bucket { name: "deleted".into(), claim: ClaimId(1) };
+    world.cell.lock().tombstones =
+        Some(vec![Tombstone { account: account(), resource: deleted_bucket, epoch: Epoch(1) }]);
+    world.advance_clock(PENDING_CLAIM_TIMEOUT);
+    run_claim_controller(&world).await;
 
     let view = world.cx.directory.local_view();
     let is_deleted =
         |bucket| read::tombstones::is_bucket_deleted(&view, account(), bucket, Epoch(1)).expect("readable");
     assert_eq!([("deleted", ClaimId(1)), ("never-created", ClaimId(2))].map(is_deleted), [true, false]);
-    assert!(unsettled(&world).is_empty());
+    assert!(pending_items(&world).is_empty());
 }

@@ -1,4 +1,4 @@
-//! Checks and steps that the API and the controllers share.
+//! Operations on accounts that both the API handlers and the background controllers use.
 
 pub mod deliver;
 pub mod locks;
@@ -9,32 +9,32 @@ pub mod unsent;
 pub mod urls;
 
 use crate::{
-    directory::{command::Refusal, read},
+    directory::{command::Rejection, read},
     http::error::Failure,
 };
 use bulkhead_api::CellState;
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_replica::Reader;
+use bulkhead_raft_store::Reader;
 
-/// Refuses to undelete an account whose cell is being written off.
+/// Fails if the account's cell is being written off (declared permanently lost), in which case the account cannot be
+/// undeleted.
 pub fn check_not_written_off(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<(), Failure> {
     let is_lost = read::cell(view, cell)?.is_some_and(|record| record.state == CellState::Lost);
-    if is_lost { Err(written_off(account, cell)) } else { Ok(()) }
+    if is_lost { Err(written_off_error(account, cell)) } else { Ok(()) }
 }
 
-/// Why there is no such account.
-pub fn missing(view: &dyn Reader, account: AccountId) -> Failure {
-    match read::written_off(view, account) {
-        Ok(Some(record)) => written_off(account, &record.cell),
-        Ok(None) => Refusal::NoSuchAccount(account).into(),
+/// Returns the error for an account that does not exist. If the account was lost with its cell, the message says so.
+pub fn not_found_error(view: &dyn Reader, account: AccountId) -> Failure {
+    match read::written_off_account(view, account) {
+        Ok(Some(record)) => written_off_error(account, &record.cell),
+        Ok(None) => Rejection::NoSuchAccount(account).into(),
         Err(error) => error.into(),
     }
 }
 
-fn written_off(account: AccountId, cell: &CellId) -> Failure {
+fn written_off_error(account: AccountId, cell: &CellId) -> Failure {
     Failure::not_found(format!(
         "account {account} was written off with its cell {cell} and can only be restored from a backup. List its \
-         backups with `bulkhead backup list {account}`, and see what was lost with `bulkhead cell written-off \
-         {cell}`"
+         backups with `bulkhead backup list {account}`, and see what was lost with `bulkhead cell written-off {cell}`"
     ))
 }

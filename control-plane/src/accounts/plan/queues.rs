@@ -1,4 +1,5 @@
-//! Refuses to delete an account with queued messages before the attempt interrupts its requests.
+//! Checks for queued messages before an account's deletion starts. The cell would reject the deletion too, but only
+//! after the account's requests had been interrupted.
 
 use crate::{
     context::Context,
@@ -8,20 +9,24 @@ use crate::{
 };
 use bulkhead_model::{AccountId, text};
 
-/// Refuses if the cell reports messages. The cell checks again in the command that deletes the account, so no answer is needed here.
+/// Fails if the cell reports queued messages. The cell checks again when it deletes the account, so this check passes
+/// if the cell does not respond.
 pub async fn check_empty(cx: &Context, id: AccountId) -> Result<(), Failure> {
     let record = read::account(&cx.directory.view().await?, id)?;
-    // In the other cases the directory refuses, or the account was never usable, or its deletion has begun.
+    // Check only an account that is in service and has no buckets. Any other account has buckets (so the deletion is
+    // rejected anyway), was never usable, or is already being deleted.
     let Some(record) = record.filter(|record| record.buckets == 0 && account::is_routed(record.state)) else {
         return Ok(());
     };
+
     if let Ok(Ok(Some(messages @ 1..))) =
-        tokio::time::timeout(MESSAGE_CHECK_TIMEOUT, cx.cells.messages(&record.cell, id)).await
+        tokio::time::timeout(MESSAGE_CHECK_TIMEOUT, cx.cells.queued_message_count(&record.cell, id)).await
     {
         return Err(Failure::conflict(format!(
             "account {id} still has {}; empty its queues, or add --purge to delete them with the account",
             text::count(messages, "queued message")
         )));
     }
+
     Ok(())
 }

@@ -1,4 +1,7 @@
-//! Exchanges an account's restrictions between the directory and cells.
+//! Exchanges an account's restrictions between the directory (the control plane's database) and cells.
+//!
+//! A restriction records withdrawn access or lost changes, so that returning the account to an older state does not
+//! grant the access again. A restriction is *imposed* (added) at a certain time, and may be *lifted* (removed) later.
 
 use crate::{
     accounts::command::MergeRestrictions,
@@ -8,103 +11,113 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
-    restrictions::{Entry, Restrictions, Subject},
-    tombstone::{Deleted, Tombstone},
+    restrictions::{Restriction, RestrictionState, Restrictions},
+    tombstone::{DeletedResource, Tombstone},
 };
 
-/// Merges the restrictions that were found in the cell `source` or in a backup, and returns all that are known.
+/// Merges restrictions that were found in the cell `source` or in a backup into the directory, and returns the merged
+/// set.
 pub async fn import(
     directory: &Directory,
     account: AccountId,
     source: Option<&CellId>,
-    found: &Restrictions,
+    incoming: &Restrictions,
 ) -> Result<Restrictions, DirectoryError> {
     let view = directory.view().await?;
-    let known = read::restrictions(&view, Some(account))?;
-    let is_home = read::account(&view, account)?.is_some_and(|record| Some(&record.cell) == source);
+    let stored = read::restrictions(&view, Some(account))?;
+    let is_from_current_cell = read::account(&view, account)?.is_some_and(|record| Some(&record.cell) == source);
     drop(view);
 
-    // Even without new entries, the account's record may have come from an older state.
-    let merged = known.merge(found);
+    // Propose the merge even if there are no new entries, because the account's record may have been recovered from an
+    // older state.
+    let merged = stored.merge(incoming);
     if !merged.is_empty() && directory.replica().version() >= V13 {
-        let restrictions = found.newer_than(&known);
-        let needs_delivery = if is_home { merged != *found } else { !restrictions.is_empty() };
+        let restrictions = incoming.newer_than(&stored);
+        let needs_delivery = if is_from_current_cell { merged != *incoming } else { !restrictions.is_empty() };
         directory.propose(MergeRestrictions { account: Some(account), restrictions, needs_delivery }).await?;
     }
+
     Ok(merged)
 }
 
-/// Records restrictions that follow from no change of the directory's records.
+/// Imposes restrictions explicitly. Most restrictions are instead derived automatically from changes to the directory's
+/// records.
 pub async fn impose(
     directory: &Directory,
     account: AccountId,
-    subjects: Vec<Subject>,
+    new_restrictions: Vec<Restriction>,
     now: Timestamp,
 ) -> Result<(), DirectoryError> {
     let mut entries = Restrictions::default();
-    subjects.into_iter().for_each(|subject| entries.impose(subject, now));
+    new_restrictions.into_iter().for_each(|restriction| entries.impose(restriction, now));
     import(directory, account, None, &entries).await.map(drop)
 }
 
-/// Lets an account serve requests again that an operator brings back although it is known to have been deleted.
+/// Lifts the restriction that marks an account as deleted, so that the account can serve requests after an operator has
+/// restored it.
 pub async fn lift_deletion(directory: &Directory, account: AccountId) -> Result<(), DirectoryError> {
     let mut restrictions = read::restrictions(&directory.view().await?, Some(account))?;
-    restrictions.lift(Subject::Deletion);
+    restrictions.lift(Restriction::Deletion);
     import(directory, account, None, &restrictions).await.map(drop)
 }
 
-/// Suspends the accounts that have failed over because the directory lacked their tombstones. A cell keeps no
-/// restrictions of a purged account.
+/// Suspends accounts that had been purged but were brought back by a failover, because the directory was missing their
+/// tombstones (deletion records). Tombstones are the only evidence, since a cell keeps no restrictions for a purged
+/// account.
 pub async fn suspend_purged_accounts(
     directory: &Directory,
     tombstones: &[Tombstone],
     now: Timestamp,
 ) -> Result<(), DirectoryError> {
-    for tombstone in tombstones.iter().filter(|tombstone| tombstone.what == Deleted::Account) {
+    for tombstone in tombstones.iter().filter(|tombstone| tombstone.resource == DeletedResource::Account) {
         let Tombstone { account, epoch, .. } = *tombstone;
         let view = directory.view().await?;
-        let is_known = read::tombstones::account(&view, account)?.is_some_and(|known| known.epoch >= epoch);
-        let is_served = read::account(&view, account)?.is_some_and(|known| known.epoch > epoch);
-        let has_failed_over = read::moves::failovers(&view, account)?.iter().any(|(_, one)| one.epoch >= epoch);
+        let has_tombstone = read::tombstones::account(&view, account)?.is_some_and(|record| record.epoch >= epoch);
+        let is_served = read::account(&view, account)?.is_some_and(|record| record.epoch > epoch);
+        let has_failed_over =
+            read::moves::failovers(&view, account)?.iter().any(|(_, failover)| failover.epoch >= epoch);
         drop(view);
 
-        if !is_known && is_served && has_failed_over {
-            impose(directory, account, vec![Subject::Deletion], now).await?;
+        if !has_tombstone && is_served && has_failed_over {
+            impose(directory, account, vec![Restriction::Deletion], now).await?;
             directory.add_tombstones(vec![tombstone.clone()]).await?;
         }
     }
+
     Ok(())
 }
 
-/// Gives the directory and the account's own cell the entries that only the other has.
+/// Exchanges restrictions between the directory and the account's own cell, so that both have all entries.
 pub async fn synchronize(
     directory: &Directory,
     cells: &Cells,
     account: AccountId,
-    home: &CellId,
+    current_cell: &CellId,
 ) -> Result<(), CellError> {
-    let held = cells.restrictions(home, account).await?;
-    let merged = import(directory, account, Some(home), &held).await?;
-    if merged != held {
-        cells.merge_restrictions(home, account, &merged).await?;
+    let cell_restrictions = cells.restrictions(current_cell, account).await?;
+    let merged = import(directory, account, Some(current_cell), &cell_restrictions).await?;
+    if merged != cell_restrictions {
+        cells.merge_restrictions(current_cell, account, &merged).await?;
     }
     Ok(())
 }
 
-/// The entries of another cell that the account's own cell has neither `applied` nor room for. A deposed cell that was
-/// cut off may have imposed some after the failover, and those count as imposed just before it.
-fn dropped(held: &Restrictions, applied: &Restrictions, is_deposed: bool) -> Restrictions {
-    let losses = applied.entries().filter(|(subject, _)| matches!(subject, Subject::LostReplicas(_)));
-    let last_loss = losses.map(|(_, entry)| entry.imposed).max().filter(|_| is_deposed);
+/// Returns the entries of `cell_restrictions` that the account's own cell dropped from `applied` for lack of space.
+///
+/// If the entries come from a deposed cell (one that lost the account in a failover), it may have imposed some of them
+/// after the failover while it was partitioned. Those are backdated to the time of the failover.
+fn dropped_entries(cell_restrictions: &Restrictions, applied: &Restrictions, is_deposed: bool) -> Restrictions {
+    let losses = applied.entries().filter(|(restriction, _)| matches!(restriction, Restriction::LostReplicas(_)));
+    let last_loss_at = losses.map(|(_, entry)| entry.imposed).max().filter(|_| is_deposed);
 
-    let backdated = held.entries().map(|(subject, entry)| {
-        let imposed = last_loss.map_or(entry.imposed, |loss| loss.min(entry.imposed));
-        (subject.clone(), Entry { imposed, ..*entry })
+    let backdated_entries = cell_restrictions.entries().map(|(restriction, entry)| {
+        let imposed_at = last_loss_at.map_or(entry.imposed, |lost_at| lost_at.min(entry.imposed));
+        (restriction.clone(), RestrictionState { imposed: imposed_at, ..*entry })
     });
-    Restrictions::from(Vec::from_iter(backdated)).unknown_to(applied)
+    Restrictions::from(Vec::from_iter(backdated_entries)).missing_from(applied)
 }
 
-/// Saves the restrictions that any cell has of an account, and passes them on to the account's own cell.
+/// Imports an account's restrictions from `cell`, and forwards them to the account's own cell.
 pub async fn collect(
     directory: &Directory,
     cells: &Cells,
@@ -112,67 +125,73 @@ pub async fn collect(
     cell: &CellId,
     is_deposed: bool,
 ) -> Result<(), CellError> {
-    let held = cells.restrictions(cell, account).await?;
-    let merged = import(directory, account, Some(cell), &held).await?;
+    let cell_restrictions = cells.restrictions(cell, account).await?;
+    let merged = import(directory, account, Some(cell), &cell_restrictions).await?;
     let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
     if let Some(record) = record.filter(|record| record.cell != *cell && !merged.is_empty()) {
         cells.merge_restrictions(&record.cell, account, &merged).await?;
-        // A cell cannot take them during a move or before its upgrade. `cell` then reports them again.
+        // Check that the account's cell has stored them, which it cannot do during a move or before it is upgraded. If
+        // it has not, skip the acknowledgement below, so that `cell` reports them again later.
         let applied = cells.restrictions(&record.cell, account).await?;
         if !merged.newer_than(&applied).is_empty() {
             return Ok(());
         }
 
-        // A full record drops old entries, but the account's rows must still comply with them.
-        let dropped = dropped(&held, &applied, is_deposed);
-        if !dropped.is_empty() {
-            cells.merge_restrictions(&record.cell, account, &dropped).await?;
+        // A cell drops old entries when its record is full, but must still apply them to the account's data. Send those
+        // entries separately.
+        let dropped_entries = dropped_entries(&cell_restrictions, &applied, is_deposed);
+        if !dropped_entries.is_empty() {
+            cells.merge_restrictions(&record.cell, account, &dropped_entries).await?;
         }
     }
 
-    // This tells the cell that the directory has them.
+    // This acknowledges to the cell that the directory has stored the restrictions.
     if directory.replica().version() >= V13 {
         cells.merge_restrictions(cell, account, &merged).await?;
     }
     Ok(())
 }
 
-/// Prepares a restore from the bucket `source` into `destination`, whose objects may then have outdated tags.
-pub async fn pass_on_tag_changes(
+/// Prepares to restore objects from the bucket `source` into `destination`. The backed-up objects may have outdated
+/// tags, so the restrictions on the tags in `source` are extended to `destination`.
+pub async fn propagate_tag_changes(
     cx: &Context,
     account: AccountId,
-    home: &CellId,
+    current_cell: &CellId,
     source: &str,
     destination: &str,
 ) -> Result<(), CellError> {
     let mut entries = Restrictions::default();
-    for subject in cx.cells.restrictions(home, account).await?.imposed() {
-        if let Subject::ObjectTags { bucket, epoch } = subject
+    for restriction in cx.cells.restrictions(current_cell, account).await?.imposed() {
+        if let Restriction::ObjectTags { bucket, epoch } = restriction
             && bucket == source
         {
-            entries.impose(Subject::ObjectTags { bucket: destination.into(), epoch: *epoch }, cx.env.clock.wall());
-        } else if let Subject::LostChanges { .. } = subject {
-            // The backup may be older than a missing change of any epoch.
-            entries.impose(Subject::copy(source, destination, Epoch(u64::MAX)), cx.env.clock.wall());
+            entries.impose(Restriction::ObjectTags { bucket: destination.into(), epoch: *epoch }, cx.env.clock.wall());
+        } else if let Restriction::LostChanges { .. } = restriction {
+            // The account has lost changes, which may have included tag changes. Their epoch is unknown, so restrict
+            // the objects of all epochs.
+            entries.impose(Restriction::for_copy(source, destination, Epoch(u64::MAX)), cx.env.clock.wall());
         }
     }
 
     if !entries.is_empty() {
         import(&cx.directory, account, None, &entries).await?;
-        synchronize(&cx.directory, &cx.cells, account, home).await?;
+        synchronize(&cx.directory, &cx.cells, account, current_cell).await?;
     }
     Ok(())
 }
 
-/// The point from which an account lacks changes.
+/// Describes where an account's history was cut off: changes after `since`, or after `position` in a cell's change
+/// feed, were lost.
 pub struct Loss {
     pub since: Timestamp,
-    /// The cell whose feed has the `position`, if it is known.
+    /// The cell to whose change feed `position` refers, if it is known.
     pub cell: Option<CellId>,
     pub position: u64,
 }
 
-/// Has the sources of the account's replicas repeat their deliveries, and protects the copies that are further ahead.
+/// Records that an account has lost changes. As a result, buckets that replicate into the account resend their objects,
+/// and copies that have read further in the change feed are protected from deletion.
 pub async fn record_loss(
     directory: &Directory,
     account: AccountId,
@@ -181,31 +200,32 @@ pub async fn record_loss(
 ) -> Result<(), DirectoryError> {
     if directory.replica().version() >= V13 {
         let mut restrictions = Restrictions::default();
-        restrictions.impose(Subject::LostReplicas(since), now);
-        restrictions.impose(Subject::LostChanges { cell, position }, now);
+        restrictions.impose(Restriction::LostReplicas(since), now);
+        restrictions.impose(Restriction::LostChanges { cell, position }, now);
         directory.propose(MergeRestrictions { account: Some(account), restrictions, needs_delivery: false }).await?;
     }
     Ok(())
 }
 
-/// Records that all unsent writes of the `deposed` cell have been saved.
-pub async fn record_rescue(
+/// Records that all unsent writes of `deposed_cell`, which lost the account in a failover, have been saved.
+pub async fn record_writes_saved(
     directory: &Directory,
     cells: &Cells,
     account: AccountId,
-    deposed: &CellId,
+    deposed_cell: &CellId,
 ) -> Result<(), CellError> {
-    let known = read::restrictions(&directory.view().await?, Some(account)).map_err(DirectoryError::from)?;
-    let mut lifted = known.clone();
-    for subject in known.imposed() {
-        if matches!(subject, Subject::LostChanges { cell: Some(cell), .. } if cell == deposed) {
-            lifted.lift(subject.clone());
+    let stored = read::restrictions(&directory.view().await?, Some(account)).map_err(DirectoryError::from)?;
+    let mut updated = stored.clone();
+    for restriction in stored.imposed() {
+        if matches!(restriction, Restriction::LostChanges { cell: Some(cell), .. } if cell == deposed_cell) {
+            updated.lift(restriction.clone());
         }
     }
 
-    // A recovered cell may have lost writes that it had sent to another copy.
-    if lifted != known && cells.latest_recovery(deposed).await?.is_none() {
-        import(directory, account, None, &lifted).await?;
+    // Keep the loss recorded if the deposed cell has been recovered from an older index, because it may then be missing
+    // writes that it had sent to another copy.
+    if updated != stored && cells.latest_recovery(deposed_cell).await?.is_none() {
+        import(directory, account, None, &updated).await?;
     }
     Ok(())
 }
@@ -215,15 +235,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revocation_after_the_failover_applies_although_the_record_is_full() {
-        let revocation = Subject::RoleSessions("role".into());
-        let mut held = Restrictions::default();
-        held.impose(revocation.clone(), Timestamp(30));
+    fn revocation_after_failover_applies_even_if_record_is_full() {
+        let revocation = Restriction::RoleSessions("role".into());
+        let mut cell_restrictions = Restrictions::default();
+        cell_restrictions.impose(revocation.clone(), Timestamp(30));
         let mut applied = Restrictions::default();
-        applied.impose(Subject::LostReplicas(Timestamp(10)), Timestamp(20));
-        applied.impose(Subject::Forgotten, Timestamp(40));
+        applied.impose(Restriction::LostReplicas(Timestamp(10)), Timestamp(20));
+        applied.impose(Restriction::Forgotten, Timestamp(40));
 
-        assert!(dropped(&held, &applied, false).is_empty(), "a standby has it from the account's cell");
-        assert_eq!(dropped(&held, &applied, true).unknown_to(&applied).is_imposed(&revocation), Some(true));
+        assert!(
+            dropped_entries(&cell_restrictions, &applied, false).is_empty(),
+            "a standby's entries are not resent, because they came from the account's cell"
+        );
+        assert_eq!(
+            dropped_entries(&cell_restrictions, &applied, true).missing_from(&applied).is_imposed(&revocation),
+            Some(true)
+        );
     }
 }

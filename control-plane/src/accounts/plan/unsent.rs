@@ -1,25 +1,27 @@
-//! Reads an account's unsent writes after a failover.
+//! Reads an account's unsent writes: writes that a cell acknowledged but had not copied to the standby before a
+//! failover.
 
 use crate::{
     accounts::plan::lost_changes::may_be_ahead,
     context::Context,
     directory::{
-        command::Refusal,
+        command::Rejection,
         read,
-        record::{gone::Rescue, moves::Phase},
+        record::{deleted_or_lost::WriteRecoveryState, moves::StandbyPhase},
     },
     http::error::Failure,
 };
-use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion, restrictions::Subject};
-use bulkhead_moves::{Link, call, rescue};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion, restrictions::Restriction};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{CellClient, call, unsent_writes};
 
-/// Refuses to delete an account that has no buckets, but may have unsent writes. Its cell would refuse only after the directory has begun.
-pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Failure> {
+/// Rejects the deletion of an account that may have unsent writes. The account's cell would reject it too, but only
+/// after the deletion had started.
+pub async fn check_no_unsent_writes(cx: &Context, account: AccountId) -> Result<(), Failure> {
     if let Some(cell) = cell_with_lost_writes(cx, account).await? {
         return Err(Failure::conflict(format!(
-            "cell {cell} may have unsent writes of account {account}; see `bulkhead health`, or add --purge to \
-             delete them with the account"
+            "cell {cell} may have unsent writes of account {account}; see `bulkhead health`, or add --purge to delete \
+             them with the account"
         )));
     }
 
@@ -31,36 +33,42 @@ pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Fai
     }
 
     let has_failed_over = !read::moves::failovers(&cx.directory.view().await?, account)?.is_empty();
-    // If the cell does not answer now, its own refusal protects the versions.
-    if has_failed_over && page(cx, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {
+    // Ignore an error from the cell here. The versions are still protected, because the cell rejects the deletion later
+    // if it has any.
+    if has_failed_over && list_page(cx, account, String::new()).await.is_ok_and(|(versions, _)| !versions.is_empty()) {
         return Err(Failure::conflict(format!(
-            "account {account} has unsent writes from a failover; list them with `bulkhead account unsent \
-             {account}`, or add --purge to delete them with the account"
+            "account {account} has unsent writes from a failover; list them with `bulkhead account unsent {account}`, \
+             or add --purge to delete them with the account"
         )));
     }
+
     Ok(())
 }
 
-/// A cell that has lost changes of the account, and whose writes have been neither saved nor given up.
+/// Returns a written-off (permanently lost) cell that may have changes of the account, and whose writes have been
+/// neither saved nor discarded.
 fn unsaved_written_off_cell(view: &dyn Reader, account: AccountId) -> Result<Option<CellId>, StoreError> {
-    let mut cells = Vec::from_iter(read::written_off(view, account)?.map(|record| record.cell));
-    for subject in read::restrictions(view, Some(account))?.imposed() {
-        if let Subject::LostChanges { cell, .. } = subject {
+    let mut cells = Vec::from_iter(read::written_off_account(view, account)?.map(|record| record.cell));
+    for restriction in read::restrictions(view, Some(account))?.imposed() {
+        if let Restriction::LostChanges { cell, .. } = restriction {
             cells.extend(cell.clone());
         }
     }
 
-    let mut unsaved = read::written_off_cells(view)?;
-    unsaved.retain(|(cell, record)| cells.contains(cell) && !matches!(record.rescue, Rescue::Saved | Rescue::Ended));
-    Ok(unsaved.pop().map(|(cell, _)| cell))
+    let mut unsaved_cells = read::written_off_cells(view)?;
+    unsaved_cells.retain(|(cell, record)| {
+        cells.contains(cell)
+            && !matches!(record.write_recovery, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
+    });
+    Ok(unsaved_cells.pop().map(|(cell, _)| cell))
 }
 
-/// A deposed cell, or one whose copy may have writes that the account has lost.
+/// Returns a cell that lost the account in a failover, or whose copy may have writes that the account has lost.
 pub async fn cell_with_lost_writes(cx: &Context, account: AccountId) -> Result<Option<CellId>, Failure> {
     let copies = read::moves::copies(&cx.directory.view().await?, account)?;
     let has_losses = has_unsaved_losses(&cx.directory.view().await?, account)?;
     for (cell, copy) in copies {
-        if copy.phase() == Some(Phase::Deposed) || has_losses && may_be_ahead(cx, account, &cell).await? {
+        if copy.phase() == Some(StandbyPhase::Deposed) || has_losses && may_be_ahead(cx, account, &cell).await? {
             return Ok(Some(cell));
         }
     }
@@ -68,25 +76,34 @@ pub async fn cell_with_lost_writes(cx: &Context, account: AccountId) -> Result<O
 }
 
 pub fn has_unsaved_losses(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(read::restrictions(view, Some(account))?.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. })))
+    Ok(read::restrictions(view, Some(account))?
+        .imposed()
+        .any(|restriction| matches!(restriction, Restriction::LostChanges { .. })))
 }
 
-pub async fn page(cx: &Context, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {
-    home(cx, account).await?.call(&rescue::Call::List { after }.into()).await.map_err(failed)
+pub async fn list_page(cx: &Context, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {
+    client_for_current_cell(cx, account)
+        .await?
+        .call(&unsent_writes::Call::List { after }.into())
+        .await
+        .map_err(to_api_failure)
 }
 
-pub async fn home(cx: &Context, account: AccountId) -> Result<Link, Failure> {
-    let known = read::account(&cx.directory.view().await?, account)?.ok_or(Refusal::NoSuchAccount(account))?;
-    link(cx, &known.cell, account).await
+pub async fn client_for_current_cell(cx: &Context, account: AccountId) -> Result<CellClient, Failure> {
+    let record = read::account(&cx.directory.view().await?, account)?.ok_or(Rejection::NoSuchAccount(account))?;
+    client_for_cell(cx, &record.cell, account).await
 }
 
-pub async fn link(cx: &Context, cell: &CellId, account: AccountId) -> Result<Link, Failure> {
-    cx.cells.link(cell, account).await?.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))
+pub async fn client_for_cell(cx: &Context, cell: &CellId, account: AccountId) -> Result<CellClient, Failure> {
+    cx.cells
+        .transfer_client(cell, account)
+        .await?
+        .ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))
 }
 
-pub fn failed(failure: call::Failure) -> Failure {
+pub fn to_api_failure(failure: call::Failure) -> Failure {
     match failure {
-        call::Failure::Transient(why) => Failure::unavailable(why),
-        call::Failure::Permanent(why) => Failure::conflict(why),
+        call::Failure::Transient(reason) => Failure::unavailable(reason),
+        call::Failure::Permanent(reason) => Failure::conflict(reason),
     }
 }

@@ -1,80 +1,81 @@
-//! Bucket names: claimed, committed, released. The rules are in [`super::rules`].
+//! Applies the commands that claim, commit and release bucket names. The rules are in [`super::rules`].
 
 #[cfg(test)]
 mod tests;
 
-use super::rules::{self, Verdict};
+use super::rules::{self, ClaimOutcome};
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal},
-        keys::{self, Unsettled},
+        command::{CommandResult, Rejection},
+        keys::{self, PendingItem},
         read,
         record::Bucket,
     },
     limits::CLAIMS_PER_ACCOUNT_MAX,
 };
 use bulkhead_model::{AccountId, ClaimId, routing::Change};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
 /// Claims a free name for an account. If the account has the name already, returns the existing claim.
-pub fn claim(set: &mut ChangeSet<'_>, name: String, id: AccountId) -> Decision {
-    let mut account = set.require_active_account(id)?;
-    let held = read::bucket(set.view, &name)?.map(|bucket| bucket.held());
-    match rules::claim(held, id) {
-        Verdict::Repeated(claim) => Ok(Done::Claimed { claim }),
-        Verdict::Taken => Err(Refusal::BucketTaken.into()),
-        Verdict::Granted if account.buckets >= CLAIMS_PER_ACCOUNT_MAX => {
-            let buckets = account.buckets;
+pub fn claim(changes: &mut ChangeSet<'_>, name: String, id: AccountId) -> Decision {
+    let mut account = changes.require_active_account(id)?;
+    let holder = read::bucket(changes.view, &name)?.map(|bucket| bucket.holder());
+    match rules::claim(holder, id) {
+        ClaimOutcome::AlreadyOwned(claim) => Ok(CommandResult::Claimed { claim }),
+        ClaimOutcome::Taken => Err(Rejection::BucketTaken.into()),
+        ClaimOutcome::Granted if account.buckets >= CLAIMS_PER_ACCOUNT_MAX => {
+            let bucket_count = account.buckets;
             let max = CLAIMS_PER_ACCOUNT_MAX;
-            Err(Refusal::TooManyBuckets { account: id, buckets, max }.into())
+            Err(Rejection::TooManyBuckets { account: id, buckets: bucket_count, max }.into())
         }
-        Verdict::Granted => {
-            if read::tombstones::lost_bucket_owner(set.view, &name)?.is_some() {
-                set.delete(keys::META, keys::reserved_name(&name));
+        ClaimOutcome::Granted => {
+            if read::tombstones::lost_bucket_owner(changes.view, &name)?.is_some() {
+                changes.delete(keys::META, keys::reserved_name(&name));
             }
-            set.meta.last_claim.0 += 1;
-            let claim = set.meta.last_claim;
-            set.put_bucket(&name, &Bucket { account: id, claim, committed: false, claimed: set.time() });
-            set.unsettled(&Unsettled::Bucket(name.clone()));
-            set.publish(&Change::Bucket { bucket: name, account: id });
+
+            changes.meta.last_claim.0 += 1;
+            let claim = changes.meta.last_claim;
+            changes.put_bucket(&name, &Bucket { account: id, claim, committed: false, claimed_at: changes.time() });
+            changes.mark_pending(&PendingItem::Bucket(name.clone()));
+            changes.publish(&Change::Bucket { bucket: name, account: id });
             account.buckets += 1;
-            set.count_buckets(id, &account);
-            set.meta.buckets += 1;
-            Ok(Done::Claimed { claim })
+            changes.put_account_bucket_count(id, &account);
+            changes.meta.buckets += 1;
+            Ok(CommandResult::Claimed { claim })
         }
     }
 }
 
-/// Records that the cell has the bucket. A message about an earlier claim changes nothing.
-pub fn commit(set: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Decision {
-    let Some(bucket) = current(set, &name, claim)? else { return Ok(Done::Ok) };
+/// Records that the cell has created the bucket. Does nothing if `claim` is not the name's current claim.
+pub fn commit(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Decision {
+    let Some(bucket) = bucket_with_claim(changes, &name, claim)? else { return Ok(CommandResult::Ok) };
     if !bucket.committed {
-        set.put_bucket(&name, &Bucket { committed: true, ..bucket });
-        set.settled(&Unsettled::Bucket(name));
+        changes.put_bucket(&name, &Bucket { committed: true, ..bucket });
+        changes.clear_pending(&PendingItem::Bucket(name));
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-/// Frees a name. A message about an earlier claim changes nothing.
-pub fn release(set: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Decision {
-    let Some(bucket) = current(set, &name, claim)? else { return Ok(Done::Ok) };
-    if let Some(mut account) = read::account(set.view, bucket.account)? {
+/// Frees a name. Does nothing if `claim` is not the name's current claim.
+pub fn release(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Decision {
+    let Some(bucket) = bucket_with_claim(changes, &name, claim)? else { return Ok(CommandResult::Ok) };
+    if let Some(mut account) = read::account(changes.view, bucket.account)? {
         account.buckets = account.buckets.saturating_sub(1);
-        set.count_buckets(bucket.account, &account);
+        changes.put_account_bucket_count(bucket.account, &account);
     }
-    free(set, name);
-    Ok(Done::Ok)
+    free(changes, name);
+    Ok(CommandResult::Ok)
 }
 
-/// Removes a name, and tells routers.
-pub fn free(set: &mut ChangeSet<'_>, name: String) {
-    set.delete_bucket(&name);
-    set.settled(&Unsettled::Bucket(name.clone()));
-    set.publish(&Change::BucketGone { bucket: name });
-    set.meta.buckets = set.meta.buckets.saturating_sub(1);
+/// Removes a name and notifies the routers.
+pub fn free(changes: &mut ChangeSet<'_>, name: String) {
+    changes.delete_bucket(&name);
+    changes.clear_pending(&PendingItem::Bucket(name.clone()));
+    changes.publish(&Change::BucketGone { bucket: name });
+    changes.meta.buckets = changes.meta.buckets.saturating_sub(1);
 }
 
-fn current(set: &ChangeSet<'_>, name: &str, claim: ClaimId) -> Result<Option<Bucket>, StoreError> {
-    Ok(read::bucket(set.view, name)?.filter(|bucket| rules::concerns(Some(bucket.held()), claim)))
+fn bucket_with_claim(changes: &ChangeSet<'_>, name: &str, claim: ClaimId) -> Result<Option<Bucket>, StoreError> {
+    Ok(read::bucket(changes.view, name)?.filter(|bucket| rules::is_current_claim(Some(bucket.holder()), claim)))
 }

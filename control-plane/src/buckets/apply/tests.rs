@@ -1,11 +1,12 @@
-//! Two accounts race for one bucket name, with crashes between any two steps: the name never has two owners.
+//! Checks that a bucket name never has two owners when two accounts race for it, with crashes between any two steps.
 //!
-//! The directory is the real one. The cells are modelled by the one rule that they guarantee: a claim that was settled as absent, or whose bucket was
-//! deleted, never creates a bucket again.
+//! The test uses the real directory (the control plane's database). The cells are modelled by the one rule that they
+//! guarantee: once a cell has reported that a claim has no bucket, or has deleted the claim's bucket, it never creates
+//! a bucket under that claim.
 
 use crate::{
     directory::{
-        command::{Command, Done},
+        command::{Command, CommandResult},
         read,
     },
     machine::tests::{Fleet, account},
@@ -16,25 +17,25 @@ use std::collections::VecDeque;
 
 const NAME: &str = "photos";
 
-/// What the cell of one account has recorded about the name.
+/// The state of the name in one account's cell.
 #[derive(Debug, Default)]
-struct Cell {
+struct CellModel {
     bucket: Option<ClaimId>,
     /// Claims up to this one can no longer create a bucket.
-    fenced: ClaimId,
+    fenced_up_to: ClaimId,
     outbox: VecDeque<ClaimId>,
 }
 
-impl Cell {
+impl CellModel {
     fn create(&mut self, claim: ClaimId) {
-        if claim > self.fenced && self.bucket.is_none() {
+        if claim > self.fenced_up_to && self.bucket.is_none() {
             self.bucket = Some(claim);
         }
     }
 
     fn delete(&mut self) {
         if let Some(claim) = self.bucket.take() {
-            self.fenced = self.fenced.max(claim);
+            self.fenced_up_to = self.fenced_up_to.max(claim);
             self.outbox.push_back(claim);
         }
     }
@@ -43,84 +44,86 @@ impl Cell {
         if self.bucket == Some(claim) {
             return true;
         }
-        self.fenced = self.fenced.max(claim);
+        self.fenced_up_to = self.fenced_up_to.max(claim);
         false
     }
 }
 
-/// One step of one account. The process that runs a flow may crash between any two steps: the remaining steps then come much later or never.
+/// One step of one account's bucket creation or deletion. A crash is modelled by running the remaining steps much later
+/// or never.
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    /// A creator claims the name in the directory, and remembers the claim.
+    /// A bucket creation request claims the name in the directory, and stores the claim.
     Claim,
-    /// A creator that has a claim, perhaps an old one, creates the bucket in the cell.
+    /// A request that has a claim, perhaps an old one, creates the bucket in the cell.
     Create {
-        remembered: usize,
+        history_index: usize,
     },
     Delete,
-    /// The cell's outbox tells the directory. The entry is removed only when the directory has answered.
+    /// The cell's outbox notifies the directory. The entry is removed only when the directory has responded.
     Release {
-        answer_lost: bool,
+        is_response_lost: bool,
     },
-    /// The controller asks the cell about the claim that the directory has, and remembers the answer.
-    Ask,
-    /// The controller sends the remembered answer to the directory, perhaps much later and perhaps twice.
-    Tell {
-        remembered: usize,
+    /// The controller queries the cell about the directory's current claim, and stores the response.
+    QueryCell,
+    /// The controller sends a stored response to the directory, perhaps much later and perhaps twice.
+    ReportToDirectory {
+        history_index: usize,
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => Just(Step::Claim),
-        3 => (0..8usize).prop_map(|remembered| Step::Create { remembered }),
+        3 => (0..8usize).prop_map(|history_index| Step::Create { history_index }),
         2 => Just(Step::Delete),
-        2 => any::<bool>().prop_map(|answer_lost| Step::Release { answer_lost }),
-        2 => Just(Step::Ask),
-        2 => (0..8usize).prop_map(|remembered| Step::Tell { remembered }),
+        2 => any::<bool>().prop_map(|is_response_lost| Step::Release { is_response_lost }),
+        2 => Just(Step::QueryCell),
+        2 => (0..8usize).prop_map(|history_index| Step::ReportToDirectory { history_index }),
     ]
 }
 
 #[derive(Default)]
 struct Tenant {
-    cell: Cell,
+    cell: CellModel,
     claims: Vec<ClaimId>,
-    answers: Vec<(ClaimId, bool)>,
+    responses: Vec<(ClaimId, bool)>,
 }
 
-fn take(fleet: &mut Fleet, n: u64, tenant: &mut Tenant, step: Step) {
+fn apply_step(fleet: &mut Fleet, account_index: u64, tenant: &mut Tenant, step: Step) {
     let bucket = || NAME.to_owned();
     match step {
         Step::Claim => {
-            let claimed = fleet.apply(Command::ClaimBucket { bucket: bucket(), account: account(n) });
-            if let Ok(Done::Claimed { claim }) = claimed {
+            let result = fleet.apply(Command::ClaimBucket { bucket: bucket(), account: account(account_index) });
+            if let Ok(CommandResult::Claimed { claim }) = result {
                 tenant.claims.push(claim);
             }
         }
-        Step::Create { remembered } => {
-            if let Some(&claim) = tenant.claims.iter().rev().nth(remembered) {
+        Step::Create { history_index } => {
+            if let Some(&claim) = tenant.claims.iter().rev().nth(history_index) {
                 tenant.cell.create(claim);
             }
         }
         Step::Delete => tenant.cell.delete(),
-        Step::Release { answer_lost } => {
+        Step::Release { is_response_lost } => {
             if let Some(&claim) = tenant.cell.outbox.front() {
-                fleet.ok(Command::ReleaseBucket { bucket: bucket(), claim });
-                if !answer_lost {
+                fleet.apply_ok(Command::ReleaseBucket { bucket: bucket(), claim });
+                if !is_response_lost {
                     tenant.cell.outbox.pop_front();
                 }
             }
         }
-        Step::Ask => {
-            let held = read::bucket(&fleet.store, NAME).expect("readable");
-            if let Some(held) = held.filter(|held| held.account == account(n) && !held.committed) {
-                let exists = tenant.cell.settle(held.claim);
-                tenant.answers.push((held.claim, exists));
+        Step::QueryCell => {
+            let record = read::bucket(&fleet.store, NAME).expect("readable");
+            if let Some(record) = record.filter(|record| record.account == account(account_index) && !record.committed)
+            {
+                let exists = tenant.cell.settle(record.claim);
+                tenant.responses.push((record.claim, exists));
             }
         }
-        Step::Tell { remembered } => match tenant.answers.iter().rev().nth(remembered) {
-            Some(&(claim, true)) => fleet.ok(Command::CommitBucket { bucket: bucket(), claim }),
-            Some(&(claim, false)) => fleet.ok(Command::ReleaseBucket { bucket: bucket(), claim }),
+        Step::ReportToDirectory { history_index } => match tenant.responses.iter().rev().nth(history_index) {
+            Some(&(claim, true)) => fleet.apply_ok(Command::CommitBucket { bucket: bucket(), claim }),
+            Some(&(claim, false)) => fleet.apply_ok(Command::ReleaseBucket { bucket: bucket(), claim }),
             None => {}
         },
     }
@@ -130,15 +133,15 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn a_bucket_name_never_has_two_owners(steps in vec((0..2usize, step()), 1..120)) {
+    fn a_bucket_name_never_has_two_owners(steps in vec((0..2usize, step_strategy()), 1..120)) {
         let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(0).with_account(1);
         let mut tenants = [Tenant::default(), Tenant::default()];
         for (n, step) in steps {
-            take(&mut fleet, n as u64, &mut tenants[n], step);
-            let held = read::bucket(&fleet.store, NAME).expect("readable");
+            apply_step(&mut fleet, n as u64, &mut tenants[n], step);
+            let record = read::bucket(&fleet.store, NAME).expect("readable");
             for (n, tenant) in tenants.iter().enumerate() {
                 if tenant.cell.bucket.is_some() {
-                    let owner = held.as_ref().map(|held| held.account);
+                    let owner = record.as_ref().map(|record| record.account);
                     prop_assert_eq!(owner, Some(account(n as u64)), "a bucket without its name");
                 }
             }
@@ -146,22 +149,22 @@ proptest! {
     }
 
     #[test]
-    fn whatever_happened_settling_frees_the_name_or_confirms_the_bucket(steps in vec((0..2usize, step()), 1..60)) {
+    fn settling_always_frees_the_name_or_confirms_the_bucket(steps in vec((0..2usize, step_strategy()), 1..60)) {
         let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(0).with_account(1);
         let mut tenants = [Tenant::default(), Tenant::default()];
         for (n, step) in steps {
-            take(&mut fleet, n as u64, &mut tenants[n], step);
+            apply_step(&mut fleet, n as u64, &mut tenants[n], step);
         }
         for (n, tenant) in tenants.iter_mut().enumerate() {
             while !tenant.cell.outbox.is_empty() {
-                take(&mut fleet, n as u64, tenant, Step::Release { answer_lost: false });
+                apply_step(&mut fleet, n as u64, tenant, Step::Release { is_response_lost: false });
             }
-            take(&mut fleet, n as u64, tenant, Step::Ask);
-            take(&mut fleet, n as u64, tenant, Step::Tell { remembered: 0 });
+            apply_step(&mut fleet, n as u64, tenant, Step::QueryCell);
+            apply_step(&mut fleet, n as u64, tenant, Step::ReportToDirectory { history_index: 0 });
         }
-        let held = read::bucket(&fleet.store, NAME).expect("readable");
+        let record = read::bucket(&fleet.store, NAME).expect("readable");
         let exists = tenants.iter().any(|tenant| tenant.cell.bucket.is_some());
-        prop_assert_eq!(held.is_some(), exists);
-        prop_assert!(held.is_none_or(|held| held.committed));
+        prop_assert_eq!(record.is_some(), exists);
+        prop_assert!(record.is_none_or(|record| record.committed));
     }
 }

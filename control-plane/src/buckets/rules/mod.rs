@@ -1,11 +1,12 @@
 //! Ownership of bucket names. The namespace is global: a name is claimed here before the bucket is created in a cell.
 //!
-//! ```text
-//!  (free) ─► Pending ─► Committed ─► (free)
-//!               └──────────────────────┘  settled: the cell has no bucket under this claim and never will
-//! ```
-//! Invariant: from a claim until the decision to release it, no other account gets the name. A release names its claim, so a late release never frees
-//! a later claim. The cell fences a claim before it is released.
+//! A claim makes a free name pending. It is committed once the cell has the bucket, and is released when the bucket is
+//! deleted. A pending claim is also released once the cell confirms that it has no bucket under that claim and will
+//! never create one.
+//!
+//! Invariant: from a claim until the decision to release it, no other account gets the name. A release identifies its
+//! claim, so a late release never frees a later claim. The cell fences a claim (rejects any later use of it) before the
+//! claim is released.
 
 #[cfg(test)]
 mod model;
@@ -20,34 +21,34 @@ pub struct ClaimHolder {
     pub claim: ClaimId,
 }
 
-/// The answer to a claim.
+/// The result of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ClaimOutcome {
     /// The name was free; the account gets it under a new claim.
     Granted,
     /// The account has the name already, under this claim.
-    Repeated(ClaimId),
+    AlreadyOwned(ClaimId),
     /// Another account has the name.
     Taken,
 }
 
-/// Decides a claim of a name by `account`.
-pub fn claim(held: Option<ClaimHolder>, account: AccountId) -> Verdict {
-    match held {
-        None => Verdict::Granted,
-        Some(held) if held.account == account => Verdict::Repeated(held.claim),
-        Some(_) => Verdict::Taken,
+/// Evaluates a claim of a name by `account`.
+pub fn claim(holder: Option<ClaimHolder>, account: AccountId) -> ClaimOutcome {
+    match holder {
+        None => ClaimOutcome::Granted,
+        Some(holder) if holder.account == account => ClaimOutcome::AlreadyOwned(holder.claim),
+        Some(_) => ClaimOutcome::Taken,
     }
 }
 
 /// Whether a commit or release of `claim` applies to the name's present holder.
-pub fn concerns(held: Option<ClaimHolder>, claim: ClaimId) -> bool {
-    held.is_some_and(|held| held.claim == claim)
+pub fn is_current_claim(holder: Option<ClaimHolder>, claim: ClaimId) -> bool {
+    holder.is_some_and(|holder| holder.claim == claim)
 }
 
 impl Bucket {
     /// The account and the claim that hold the name.
-    pub fn held(&self) -> ClaimHolder {
+    pub fn holder(&self) -> ClaimHolder {
         ClaimHolder { account: self.account, claim: self.claim }
     }
 }
@@ -61,18 +62,18 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_granted_once_and_repeated_to_its_holder() {
-        let held = Some(ClaimHolder { account: account(1), claim: ClaimId(7) });
-        assert_eq!(claim(None, account(1)), Verdict::Granted);
-        assert_eq!(claim(held, account(1)), Verdict::Repeated(ClaimId(7)));
-        assert_eq!(claim(held, account(2)), Verdict::Taken);
+    fn name_is_granted_once_and_reclaim_returns_the_same_claim() {
+        let holder = Some(ClaimHolder { account: account(1), claim: ClaimId(7) });
+        assert_eq!(claim(None, account(1)), ClaimOutcome::Granted);
+        assert_eq!(claim(holder, account(1)), ClaimOutcome::AlreadyOwned(ClaimId(7)));
+        assert_eq!(claim(holder, account(2)), ClaimOutcome::Taken);
     }
 
     #[test]
-    fn a_late_message_about_an_earlier_claim_concerns_nobody() {
-        let held = Some(ClaimHolder { account: account(1), claim: ClaimId(7) });
-        assert!(concerns(held, ClaimId(7)));
-        assert!(!concerns(held, ClaimId(6)));
-        assert!(!concerns(None, ClaimId(7)));
+    fn late_message_about_an_earlier_claim_is_ignored() {
+        let holder = Some(ClaimHolder { account: account(1), claim: ClaimId(7) });
+        assert!(is_current_claim(holder, ClaimId(7)));
+        assert!(!is_current_claim(holder, ClaimId(6)));
+        assert!(!is_current_claim(None, ClaimId(7)));
     }
 }

@@ -1,11 +1,13 @@
-//! Writes [checkpoints](Checkpoint), which reveal that a cell was started from older snapshots of its disks.
+//! Periodically writes a [`Checkpoint`], which is a timestamp, both to each cell and to the control plane's database.
+//! If a cell is later started from older snapshots of its disks, it lacks the latest checkpoint, which reveals the
+//! rollback.
 
 use crate::{
     cell_client::{CellError, summary::CellReport},
     cell_recovery::{command::RecordCheckpoint, plan::expelled},
     context::{
         Context,
-        rounds::{PerCell, Round},
+        rounds::{PerCellController, Round},
     },
     directory::{DirectoryError, format::V13, read, rules::cell},
     limits::CHECKPOINT_SPACING,
@@ -15,30 +17,30 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::Instant;
 
-pub struct WriteCheckpoints {
+pub struct CheckpointWriter {
     cx: Context,
     attempts: BTreeMap<CellId, Attempt>,
 }
 
-/// The state of a cell's log and its recorded checkpoint before the last attempt.
+/// The last attempt to write a cell's checkpoint, with the cell's Raft state and recorded checkpoint just before it.
 struct Attempt {
-    at: Instant,
+    started_at: Instant,
     term: u64,
-    applied: u64,
-    recorded: Timestamp,
+    applied_index: u64,
+    recorded_checkpoint: Timestamp,
 }
 
-impl WriteCheckpoints {
+impl CheckpointWriter {
     pub fn new(cx: Context) -> Self {
         Self { cx, attempts: BTreeMap::new() }
     }
 }
 
-impl PerCell for WriteCheckpoints {
+impl PerCellController for CheckpointWriter {
     const NAME: &'static str = "checkpoints";
     const RUNS_ON_HOLD: bool = true;
 
-    fn round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
         let mut round = Round::new();
         let view = self.cx.directory.local_view();
         let cells = self.cx.directory.local_cells()?;
@@ -48,53 +50,65 @@ impl PerCell for WriteCheckpoints {
 
         for (id, _) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
             let Some(report) = self.cx.watch.report(id) else { continue };
-            let serving = report.nodes.iter().flat_map(|node| &node.status).filter(|node| node.serves == Some(true));
-            let Some(newest) = serving.max_by_key(|node| node.applied) else {
+            let serving_nodes =
+                report.nodes.iter().flat_map(|node| &node.status).filter(|node| node.serves == Some(true));
+            let Some(most_advanced_node) = serving_nodes.max_by_key(|node| node.applied) else {
                 self.attempts.remove(id);
                 continue;
             };
 
-            let recorded = read::checkpoint(&view, id)?;
-            let is_due = self.attempts.get(id).is_none_or(|last| {
-                let may_have_restarted = newest.term != last.term || newest.applied < last.applied;
-                let has_only_checkpoint = recorded > last.recorded && newest.applied == last.applied + 1;
-                may_have_restarted || !has_only_checkpoint && report.asked >= last.at + interval
+            let recorded_checkpoint = read::last_checkpoint_at(&view, id)?;
+            let is_due = self.attempts.get(id).is_none_or(|last_attempt| {
+                let may_have_restarted = most_advanced_node.term != last_attempt.term
+                    || most_advanced_node.applied < last_attempt.applied_index;
+                let is_idle_since_checkpoint = recorded_checkpoint > last_attempt.recorded_checkpoint
+                    && most_advanced_node.applied == last_attempt.applied_index + 1;
+                may_have_restarted
+                    || !is_idle_since_checkpoint && report.polled_at >= last_attempt.started_at + interval
             });
+
             if is_due {
-                let attempt =
-                    Attempt { at: self.cx.env.clock.now(), term: newest.term, applied: newest.applied, recorded };
+                let attempt = Attempt {
+                    started_at: self.cx.env.clock.now(),
+                    term: most_advanced_node.term,
+                    applied_index: most_advanced_node.applied,
+                    recorded_checkpoint,
+                };
                 self.attempts.insert(id.clone(), attempt);
-                round.push((id.clone(), step(self.cx.clone(), id.clone(), report).boxed()));
+                round.push((id.clone(), write_and_track_failures(self.cx.clone(), id.clone(), report).boxed()));
             }
         }
+
         Ok(round)
     }
 
-    fn begin_term(&mut self) {
+    fn start_term(&mut self) {
         self.cx.health.failed_checkpoints.lock().clear();
     }
 }
 
-async fn step(cx: Context, cell: CellId, report: Arc<CellReport>) -> Result<(), DirectoryError> {
-    // Expelled nodes must not receive the checkpoint in place of the survivors.
-    let written = expelled::record(&cx, &cell, &report).and_then(|()| write(&cx, &cell)).await;
+async fn write_and_track_failures(cx: Context, cell: CellId, report: Arc<CellReport>) -> Result<(), DirectoryError> {
+    // Record any nodes that a recovery has expelled first, so that the checkpoint is sent to the surviving nodes and
+    // not to them.
+    let result = expelled::record_expelled(&cx, &cell, &report).and_then(|()| write_checkpoint(&cx, &cell)).await;
 
-    let mut failed = cx.health.failed_checkpoints.lock();
-    if let Err(error) = written {
+    let mut failed_checkpoints = cx.health.failed_checkpoints.lock();
+    if let Err(error) = result {
         tracing::warn!(%cell, %error, "cannot write a checkpoint; will retry");
-        let failures = failed.entry(cell).or_default();
+        let failures = failed_checkpoints.entry(cell).or_default();
         failures.count = failures.count.saturating_add(1);
         failures.last_error = error.to_string();
     } else {
-        failed.remove(&cell);
+        failed_checkpoints.remove(&cell);
     }
+
     Ok(())
 }
 
-pub(super) async fn write(cx: &Context, cell: &CellId) -> Result<(), CellError> {
+pub(super) async fn write_checkpoint(cx: &Context, cell: &CellId) -> Result<(), CellError> {
     let cells = cx.directory.local_cells().map_err(DirectoryError::from)?;
     let Some(created) = cells.get(cell).map(|record| record.created) else { return Ok(()) };
-    let previous = read::checkpoint(&cx.directory.local_view(), cell).map_err(DirectoryError::from)?;
+    let previous = read::last_checkpoint_at(&cx.directory.local_view(), cell).map_err(DirectoryError::from)?;
     let at = cx.env.clock.wall().max(Timestamp(previous.0 + 1));
 
     if cx.directory.replica().version() >= V13 && cx.cells.write_checkpoint(cell, &Checkpoint { previous, at }).await? {

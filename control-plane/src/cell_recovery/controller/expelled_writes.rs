@@ -1,14 +1,15 @@
-//! Saves the writes that only expelled nodes have, as unsent writes of their accounts.
+//! Saves the writes that exist only on nodes that a cell recovery has expelled (excluded from the cell). They are
+//! copied to their account's current cell as *unsent writes*, which an operator can review and merge.
 //!
-//! Each node is searched on its own, because any of them may have the newest log. A saved account is not searched
-//! again, since that would bring back what its tenant has deleted in the meantime.
+//! Each node is searched separately, because any of them may have the newest log. An account whose writes were saved is
+//! not searched again, since that would restore data that its tenant has deleted in the meantime.
 
 use crate::{
     accounts::plan::restrictions,
     cell_recovery::{command::RecordExpelledWrites, plan::expelled},
     context::{
         Context,
-        rounds::{PerCell, Round},
+        rounds::{PerCellController, Round},
     },
     directory::{
         DirectoryError, read,
@@ -18,45 +19,49 @@ use crate::{
         },
         rules::cell,
     },
-    limits::standbys::{RESCUE_RETRY_PAUSE, STALL_REASON_CHARS_MAX, UNSAVED_ACCOUNTS_MAX},
+    limits::standbys::{STALL_REASON_CHARS_MAX, UNSAVED_ACCOUNTS_MAX, UNSENT_COPY_RETRY_PAUSE},
     transfers::standbys::controller::copy_unsent,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_api::CellNode;
-use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStatus, restrictions::Subject, text};
-use bulkhead_moves::{
-    Link,
-    rescue::{Call, Candidates, ExpelledIndex, Rescue, Search},
+use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStatus, restrictions::Restriction, text};
+use bulkhead_transfer::{
+    CellClient,
+    unsent_writes::{Call, Candidates, ExpelledIndex, SearchCursor, UnsentWriteSearch},
 };
 use futures::FutureExt as _;
 
-pub struct SaveExpelledWrites(pub Context);
+pub struct ExpelledWritesSaver(pub Context);
 
-impl PerCell for SaveExpelledWrites {
+impl PerCellController for ExpelledWritesSaver {
     const NAME: &'static str = "expelled nodes";
 
-    fn round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
         let cx = &self.0;
         let cells = cx.directory.local_cells()?;
 
         let mut round = Round::new();
-        for (id, record) in cells.iter().filter(|(_, record)| cell::runs(&record.state)) {
+        for (id, record) in cells.iter().filter(|(_, record)| cell::should_run(&record.state)) {
             let Some(report) = cx.watch.report(id) else { continue };
             let has_returned = |node: &&CellNode| report.status_of(node.node).is_some_and(NodeStatus::is_expelled);
-            let returned: Vec<_> = record.nodes.iter().filter(has_returned).cloned().collect();
-            if !returned.is_empty() {
-                round.push((id.clone(), step(cx.clone(), id.clone(), Cell::clone(record), returned).boxed()));
+            let returned_nodes: Vec<_> = record.nodes.iter().filter(has_returned).cloned().collect();
+            if !returned_nodes.is_empty() {
+                round.push((
+                    id.clone(),
+                    save_nodes(cx.clone(), id.clone(), Cell::clone(record), returned_nodes).boxed(),
+                ));
             }
         }
+
         Ok(round)
     }
 }
 
-async fn step(cx: Context, id: CellId, cell: Cell, returned: Vec<CellNode>) -> Result<(), DirectoryError> {
+async fn save_nodes(cx: Context, id: CellId, cell: Cell, returned_nodes: Vec<CellNode>) -> Result<(), DirectoryError> {
     let mut has_failed = false;
-    for node in &returned {
-        let known = read::expelled_writes(&cx.directory.view().await?, &id, node.node)?;
-        let accounts = match &known {
+    for node in &returned_nodes {
+        let recorded_state = read::expelled_writes(&cx.directory.view().await?, &id, node.node)?;
+        let accounts = match &recorded_state {
             None | Some(ExpelledWrites::Saved) => continue,
             Some(ExpelledWrites::Pending) => None,
             Some(ExpelledWrites::Failed { accounts, .. }) => accounts.clone(),
@@ -64,7 +69,7 @@ async fn step(cx: Context, id: CellId, cell: Cell, returned: Vec<CellNode>) -> R
 
         let writes = save_node(&cx, &id, node, accounts).boxed().await;
         has_failed |= writes != ExpelledWrites::Saved;
-        if known.as_ref() != Some(&writes) {
+        if recorded_state.as_ref() != Some(&writes) {
             tracing::info!(cell = %id, node = %node.node, ?writes, "searched an expelled node for writes");
             let record = ExpelledNode { cell_created: cell.created, writes };
             cx.directory.propose(RecordExpelledWrites { cell: id.clone(), node: node.node, record }).await?;
@@ -72,48 +77,51 @@ async fn step(cx: Context, id: CellId, cell: Cell, returned: Vec<CellNode>) -> R
     }
 
     if has_failed {
-        cx.env.clock.pause(RESCUE_RETRY_PAUSE).await;
+        cx.env.clock.pause(UNSENT_COPY_RETRY_PAUSE).await;
     }
     Ok(())
 }
 
-/// Saves `accounts`, or all accounts of the node. One that cannot be saved does not hold up the others.
+/// Saves the writes of `accounts`, or of all accounts on the node. An account that cannot be saved does not block the
+/// others.
 async fn save_node(cx: &Context, cell: &CellId, node: &CellNode, accounts: Option<Vec<AccountId>>) -> ExpelledWrites {
-    let index = match open(cx, cell, node).await {
+    let index = match open_index(cx, cell, node).await {
         Ok(index) => index,
-        Err(error) => return failed(accounts, &error),
+        Err(error) => return failed_state(accounts, &error),
     };
 
-    let mut unsaved = Vec::new();
+    let mut unsaved_accounts = Vec::new();
     let mut first_error = None;
     for account in accounts.unwrap_or(index.accounts) {
         if let Err(error) = save_account(cx, cell, node, account, index.last_change).boxed().await {
-            unsaved.push(account);
+            unsaved_accounts.push(account);
             first_error.get_or_insert(error.context(format!("account {account}")));
         }
     }
 
     let Some(mut error) = first_error else { return ExpelledWrites::Saved };
-    if unsaved.len() > 1 {
-        error = error.context(format!("{} accounts are affected", unsaved.len()));
+    if unsaved_accounts.len() > 1 {
+        error = error.context(format!("{} accounts are affected", unsaved_accounts.len()));
     }
-    failed((unsaved.len() <= UNSAVED_ACCOUNTS_MAX).then_some(unsaved), &error)
+    failed_state((unsaved_accounts.len() <= UNSAVED_ACCOUNTS_MAX).then_some(unsaved_accounts), &error)
 }
 
-fn failed(accounts: Option<Vec<AccountId>>, error: &anyhow::Error) -> ExpelledWrites {
-    ExpelledWrites::Failed { accounts, why: format!("{error:#}").chars().take(STALL_REASON_CHARS_MAX).collect() }
+fn failed_state(accounts: Option<Vec<AccountId>>, error: &anyhow::Error) -> ExpelledWrites {
+    ExpelledWrites::Failed { accounts, reason: format!("{error:#}").chars().take(STALL_REASON_CHARS_MAX).collect() }
 }
 
-async fn open(cx: &Context, cell: &CellId, node: &CellNode) -> anyhow::Result<ExpelledIndex> {
+async fn open_index(cx: &Context, cell: &CellId, node: &CellNode) -> anyhow::Result<ExpelledIndex> {
     let index = cx.cells.expelled_index(cell, node.node).await?;
     let index = index.context("the node's build cannot send them; restart it with the current build")?;
 
-    // The revocations decide which KMS keys are saved, and which grants a merged version keeps.
+    // Import the node's revocations first, because they determine which KMS keys are saved and which grants a merged
+    // version keeps.
     expelled::import_restrictions(cx, cell, node).await?;
     Ok(index)
 }
 
-/// Succeeds only if the account's cell has confirmed all versions and messages of the node.
+/// Copies one account's writes from the expelled node. Succeeds only if the account's cell has confirmed all of the
+/// node's versions and messages.
 async fn save_account(
     cx: &Context,
     cell: &CellId,
@@ -121,13 +129,13 @@ async fn save_account(
     account: AccountId,
     last_change: Timestamp,
 ) -> anyhow::Result<()> {
-    let source = cx.cells.expelled_link(cell, node.node, account).await?;
+    let source = cx.cells.expelled_node_client(cell, node.node, account).await?;
 
     let view = cx.directory.view().await?;
     let record = read::account(&view, account)?;
-    let is_purged = read::tombstones::purged(&view, account)?.is_some();
+    let is_purged = read::tombstones::purged_account(&view, account)?.is_some();
     let expulsion =
-        read::restrictions(&view, None)?.get(&Subject::ExpelledNode { cell: cell.clone(), node: node.node });
+        read::restrictions(&view, None)?.get(&Restriction::ExpelledNode { cell: cell.clone(), node: node.node });
     let failovers = read::moves::failovers(&view, account)?;
     drop(view);
 
@@ -135,33 +143,43 @@ async fn save_account(
         ensure!(is_purged, "no cell serves the account; restore it from a backup");
         return check_unlocked(&source).await;
     };
-    let home = cx.cells.link(&record.cell, account).await?.context("its cell is out of service")?;
-    restrictions::synchronize(&cx.directory, &cx.cells, account, &home.cell).await?;
+    let target = cx.cells.transfer_client(&record.cell, account).await?.context("its cell is out of service")?;
+    restrictions::synchronize(&cx.directory, &cx.cells, account, &target.cell).await?;
 
-    // A merge must not replace an object that the node never had. The node may have run on after a failover or after
-    // its expulsion.
+    // Find the time at which the node's history diverged from the account's, so that a merge does not replace an object
+    // that the node never had. Use the earliest of the failover, the expulsion and the node's last change, because the
+    // node may have kept running after the first two.
     let failovers = failovers.iter().filter(|(from, _)| from == cell && record.cell != *cell);
     let diverged_at = failovers
-        .map(|(_, failover)| failover.at)
+        .map(|(_, failover)| failover.failed_over_at)
         .chain(expulsion.map(|entry| entry.imposed))
         .fold(Timestamp(last_change.0 + 1), Timestamp::min);
 
-    let pass = Rescue { deposed: &source, home: &home, search: Some(Search::ALL), failed_over: Some(diverged_at) };
-    if let Some((count, first)) = copy_unsent(cx, pass).await? {
-        bail!("{} cannot be copied; the first is {first}", text::count(count, "write"));
+    let recovery = UnsentWriteSearch {
+        deposed: &source,
+        serving: &target,
+        cursor: Some(SearchCursor::ALL),
+        failed_over_at: Some(diverged_at),
+    };
+
+    if let Some((count, first_failure)) = copy_unsent(cx, recovery).await? {
+        bail!("{} cannot be copied; the first is {first_failure}", text::count(count, "write"));
     }
     Ok(())
 }
 
-/// A purge has seen only the locks of the cell that served the account.
-async fn check_unlocked(source: &Link) -> anyhow::Result<()> {
-    let mut search = Some(Search::ALL);
-    while let Some(from) = search {
-        let Candidates { found, next } = source.call(&Call::Candidates { from, failed_over: None }.into()).await?;
-        if let Some(locked) = found.iter().find(|candidate| candidate.is_locked) {
-            bail!("the account was purged, but {} is locked on this node", locked.name);
+/// Fails if the node has a locked version of a purged account. The purge checked only the locks in the cell that served
+/// the account.
+async fn check_unlocked(source: &CellClient) -> anyhow::Result<()> {
+    let mut next_cursor = Some(SearchCursor::ALL);
+    while let Some(from) = next_cursor {
+        let Candidates { candidates, next } =
+            source.call(&Call::Candidates { from, failed_over_at: None }.into()).await?;
+        if let Some(locked_version) = candidates.iter().find(|candidate| candidate.is_locked) {
+            bail!("the account was purged, but {} is locked on this node", locked_version.name);
         }
-        search = next;
+        next_cursor = next;
     }
+
     Ok(())
 }

@@ -1,4 +1,9 @@
-//! Checks the accounts of a recovered cell against the directory and their copies, and returns them to service.
+//! Checks the accounts of a recovered cell against the directory (the control plane's database) and their copies in
+//! other cells, and returns them to service.
+//!
+//! "The index" is the cell's surviving metadata database, which may be missing recent changes. An account's epoch
+//! increases each time the account changes cells. An account is "fenced" if the cell stores it but rejects its
+//! requests. The directory is "on hold" while it is itself being recovered.
 
 use super::copies;
 use crate::{
@@ -7,7 +12,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::moves::{CopyState, Phase, Purpose},
+        record::moves::{CopyState, MovePurpose, StandbyPhase},
         rules::account::is_settled,
     },
     transfers::{
@@ -19,11 +24,11 @@ use bulkhead_model::{
     AccountId, CellId, Epoch,
     api::cell::{IndexRecovery, UncheckedAccount},
 };
-use bulkhead_moves::{
-    Event, Link, Move, Order, Presence, Step,
-    call::{Call, Failure, Holdings, Status, Terms},
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
+    CellClient, Event, Move, Order, Presence, Step,
+    call::{Call, Failure, Holdings, OrderParams, Status},
 };
-use bulkhead_replica::{Reader, StoreError};
 use std::collections::BTreeSet;
 
 #[derive(Debug, thiserror::Error)]
@@ -42,56 +47,78 @@ pub enum CheckError {
 pub enum Verdict {
     /// The cell serves the account at this epoch.
     Serve(Epoch),
-    /// The account stays as it is. It belongs to another cell, or a move or the directory's recovery will activate it.
-    Leave,
-    /// The directory does not know the account's epoch yet. Its recovery will serve the account.
+    /// The account is left unchanged. It belongs to another cell, or a move or the directory's recovery will activate
+    /// it.
+    NoAction,
+    /// The cell has a later epoch for the account than the directory. The directory's recovery will return the account
+    /// to service.
     Ahead,
-    /// The account was moving here, and the index lacks some of it.
+    /// The account was moving to this cell, and the index is missing some of its data.
     IncompleteArrival(Move),
-    /// A move out of the cell has switched, and must be finished.
+    /// A move out of the cell has switched to its target, and must be finished.
     Departing(Move),
-    /// A move back relies on what the cell has kept of the account, and must be cancelled.
+    /// A move back to this cell relies on the copy that the cell kept after an earlier move. That copy may now be
+    /// outdated, so the move must be cancelled.
     Returning(Move),
-    /// The account has left after the index's last change, at which it had this epoch.
+    /// The account left the cell after the index's last change. The epoch is the one that the account had at that
+    /// change.
     Departed(Epoch),
-    /// The index has missed the account's arrival at this epoch, so it may also lack older data. There is no other copy.
+    /// The index has no record of the account's arrival at this epoch, so it may also be missing older data. There is
+    /// no other copy.
     Incomplete(Epoch),
     /// The account waits for an operator, for this reason.
     Blocked(String),
 }
 
-/// The accounts that the cell has marked as unchecked, and those that it should have but lacks.
-pub async fn pending(cx: &Context, cell: &CellId) -> Result<Vec<UncheckedAccount>, CheckError> {
+/// Returns the accounts that the cell has marked as unchecked, and those that the directory assigns to the cell but
+/// that are missing from its index.
+pub async fn pending_accounts(cx: &Context, cell: &CellId) -> Result<Vec<UncheckedAccount>, CheckError> {
     let view = cx.directory.view().await?;
-    let home = cell.clone();
+    let cell_id = cell.clone();
     let read_expected = move || {
-        let mut expected = BTreeSet::new();
-        read::each_account(&view, |id, account| {
-            expected.extend((account.cell == home && is_settled(account.state)).then_some(id));
+        let mut expected_accounts = BTreeSet::new();
+        read::for_each_account(&view, |id, account| {
+            expected_accounts.extend((account.cell == cell_id && is_settled(account.state)).then_some(id));
         })?;
-        // A directory on hold may list accounts that have since been moved or deleted.
-        Ok(if read::is_on_hold(&view)? { BTreeSet::new() } else { expected })
+        // Expect no accounts while the directory is on hold, because it may list accounts that have since been moved or
+        // deleted.
+        Ok(if read::is_on_hold(&view)? { BTreeSet::new() } else { expected_accounts })
     };
-    let mut missing = cx.directory.long_read(read_expected).await?;
+
+    let mut missing_accounts = cx.directory.read_blocking(read_expected).await?;
 
     let mut pending = cx.cells.unchecked_accounts(cell).await?;
-    let held = cx.cells.held_accounts(cell).await?;
-    for account in pending.iter().map(|unchecked| unchecked.account).chain(held.iter().map(|held| held.account)) {
-        missing.remove(&account);
+    let held_accounts = cx.cells.held_accounts(cell).await?;
+    for account in pending
+        .iter()
+        .map(|unchecked_account| unchecked_account.account)
+        .chain(held_accounts.iter().map(|held_account| held_account.account))
+    {
+        missing_accounts.remove(&account);
     }
-    let absent = |account| UncheckedAccount { account, feed_end: 0, followers: Vec::new(), was_resident: false };
-    pending.extend(missing.into_iter().map(absent));
+
+    let absent_account =
+        |account| UncheckedAccount { account, feed_end: 0, feed_consumers: Vec::new(), was_resident: false };
+    pending.extend(missing_accounts.into_iter().map(absent_account));
     Ok(pending)
 }
 
-async fn link(cx: &Context, cell: &CellId, account: AccountId) -> Result<Link, CheckError> {
-    Ok(cx.cells.link(cell, account).await?.ok_or_else(|| Failure::Permanent(format!("cell {cell} was written off")))?)
+async fn require_transfer_client(cx: &Context, cell: &CellId, account: AccountId) -> Result<CellClient, CheckError> {
+    Ok(cx
+        .cells
+        .transfer_client(cell, account)
+        .await?
+        .ok_or_else(|| Failure::Permanent(format!("cell {cell} was written off")))?)
 }
 
-/// Decides about one account, and changes nothing.
-pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) -> Result<Verdict, CheckError> {
-    let account = unchecked.account;
-    let status = link(cx, cell, account).await?.status().await?;
+/// Decides how to handle one account, without changing anything.
+pub async fn evaluate(
+    cx: &Context,
+    cell: &CellId,
+    unchecked_account: &UncheckedAccount,
+) -> Result<Verdict, CheckError> {
+    let account = unchecked_account.account;
+    let status = require_transfer_client(cx, cell, account).await?.status().await?;
     let view = cx.directory.view().await?;
     let record = read::account(&view, account)?;
 
@@ -99,130 +126,154 @@ pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) ->
         && read::is_on_hold(&view)?
         && record.as_ref().is_none_or(|record| record.epoch < epoch)
     {
-        let newer = copies::find_newer(cx, cell, unchecked, true).await?;
-        return Ok(newer.map_or(Verdict::Ahead, Verdict::Blocked));
+        let newer_copy_reason = copies::find_newer(cx, cell, unchecked_account, true).await?;
+        return Ok(newer_copy_reason.map_or(Verdict::Ahead, Verdict::Blocked));
     }
 
-    let Some(record) = record else { return Ok(Verdict::Leave) };
-    let running = read::moves::running(&view, account)?.map(|running| running.state);
-    let (home, epoch) = running.as_ref().map_or((&record.cell, record.epoch), |running| running.home());
-    let arrival = running.as_ref().filter(|running| matches!(running.step, Step::Switched { .. }));
+    let Some(record) = record else { return Ok(Verdict::NoAction) };
+    let running_move = read::moves::running_move(&view, account)?.map(|running_move| running_move.state);
+    let (current_cell, epoch) =
+        running_move.as_ref().map_or((&record.cell, record.epoch), |running_move| running_move.current_owner());
+    let arrival = running_move.as_ref().filter(|running_move| matches!(running_move.step, Step::Switched { .. }));
 
-    if home != cell {
-        return Ok(judge_departure(&view, cell, unchecked, status.presence, epoch)?);
+    if current_cell != cell {
+        return Ok(evaluate_departure(&view, cell, unchecked_account, status.presence, epoch)?);
     }
 
     match (status.presence, arrival) {
         (Presence::Serving { .. }, _) => return Ok(Verdict::Serve(epoch)),
-        (Presence::Fenced { epoch: own }, _) if own > epoch => return Ok(Verdict::Leave),
+        (Presence::Fenced { epoch: cell_epoch }, _) if cell_epoch > epoch => return Ok(Verdict::NoAction),
         (Presence::Copy { .. } | Presence::Absent { .. }, Some(arrival)) => {
-            return judge_arrival(cx, unchecked, arrival, &status).await;
+            return evaluate_arrival(cx, unchecked_account, arrival, &status).await;
         }
-        (Presence::Copy { .. }, None) if read::is_on_hold(&view)? => return Ok(Verdict::Leave),
+        (Presence::Copy { .. }, None) if read::is_on_hold(&view)? => return Ok(Verdict::NoAction),
         (Presence::Fenced { .. } | Presence::Copy { .. } | Presence::Absent { .. }, _) => {}
     }
 
-    // Positions in the feed can be compared only if the index has seen the account's last change of epoch.
+    // Positions in the change feed can be compared only if the index has the account at its current epoch.
     let has_current_feed = status.presence == Presence::Fenced { epoch: record.epoch };
-    if let Some(why) = copies::find_newer(cx, cell, unchecked, has_current_feed).await? {
-        return Ok(Verdict::Blocked(why));
+    if let Some(reason) = copies::find_newer(cx, cell, unchecked_account, has_current_feed).await? {
+        return Ok(Verdict::Blocked(reason));
     }
 
-    // All data of an account that was created here is newer than the index.
+    // An account at epoch 1 was created in this cell. If the index does not have it, all its data is newer than the
+    // index, so no older data can be missing.
     let is_new = epoch == Epoch(1);
     let is_complete = is_new || matches!(status.presence, Presence::Fenced { .. });
     Ok(if is_complete { Verdict::Serve(epoch) } else { Verdict::Incomplete(epoch) })
 }
 
-/// Decides about an account that another cell serves at `epoch`.
-fn judge_departure(
+/// Evaluates an account that another cell serves at `epoch`.
+fn evaluate_departure(
     view: &dyn Reader,
     cell: &CellId,
-    unchecked: &UncheckedAccount,
+    unchecked_account: &UncheckedAccount,
     presence: Presence,
     epoch: Epoch,
 ) -> Result<Verdict, StoreError> {
-    let account = unchecked.account;
+    let account = unchecked_account.account;
     let copy = read::moves::copy(view, account, cell)?;
-    // The account stays fenced until the unsent writes of a failover are saved.
-    if !unchecked.was_resident || copy.as_ref().is_some_and(|copy| copy.phase() == Some(Phase::Deposed)) {
-        return Ok(Verdict::Leave);
+    // Do nothing if this cell was not serving the account, or lost it in a failover. In the latter case the account
+    // stays fenced until the writes that never reached the standby are saved.
+    if !unchecked_account.was_resident || copy.as_ref().is_some_and(|copy| copy.phase() == Some(StandbyPhase::Deposed))
+    {
+        return Ok(Verdict::NoAction);
     }
 
     let is_on_hold = read::is_on_hold(view)?;
-    Ok(match (read::moves::running(view, account)?, presence) {
-        (Some(running), _) if running.state.from == *cell && running.purpose != Purpose::Failover => {
-            Verdict::Departing(running.state)
+    Ok(match (read::moves::running_move(view, account)?, presence) {
+        (Some(running_move), _)
+            if running_move.state.from == *cell && running_move.purpose != MovePurpose::Failover =>
+        {
+            Verdict::Departing(running_move.state)
         }
-        (Some(running), Presence::Copy { .. }) if running.state.to == *cell && !is_on_hold => {
-            Verdict::Returning(running.state)
+        (Some(running_move), Presence::Copy { .. }) if running_move.state.to == *cell && !is_on_hold => {
+            Verdict::Returning(running_move.state)
         }
-        // The directory may have forgotten a failover. Its recovery deposes the cell.
-        (_, Presence::Fenced { .. }) if is_on_hold && copy.is_none() => Verdict::Leave,
-        (Some(running), _) if [&running.state.from, &running.state.to].contains(&cell) => Verdict::Leave,
-        (_, Presence::Fenced { epoch: own } | Presence::Copy { began: own }) if own < epoch => Verdict::Departed(own),
-        _ => Verdict::Leave,
+        // The directory may have lost the record of a failover. Leave the account fenced: the directory's recovery will
+        // record that this cell lost it.
+        (_, Presence::Fenced { .. }) if is_on_hold && copy.is_none() => Verdict::NoAction,
+        (Some(running_move), _) if [&running_move.state.from, &running_move.state.to].contains(&cell) => {
+            Verdict::NoAction
+        }
+        (_, Presence::Fenced { epoch: cell_epoch } | Presence::Copy { start_epoch: cell_epoch })
+            if cell_epoch < epoch =>
+        {
+            Verdict::Departed(cell_epoch)
+        }
+        _ => Verdict::NoAction,
     })
 }
 
-/// The source of a move. `None` in a failover, and if the source was written off.
-async fn fenced_source(cx: &Context, account: AccountId, arrival: &Move) -> Result<Option<Link>, CheckError> {
-    let running = read::moves::running(&cx.directory.local_view(), account)?;
-    let is_failover = running.is_some_and(|running| running.purpose == Purpose::Failover);
-    Ok(cx.cells.link(&arrival.from, account).await?.filter(|_| !is_failover))
+/// Returns a client for the source cell of a move. Returns `None` if the move is a failover, or if the source cell was
+/// declared lost.
+async fn fenced_source(cx: &Context, account: AccountId, arrival: &Move) -> Result<Option<CellClient>, CheckError> {
+    let running_move = read::moves::running_move(&cx.directory.local_view(), account)?;
+    let is_failover = running_move.is_some_and(|running_move| running_move.purpose == MovePurpose::Failover);
+    Ok(cx.cells.transfer_client(&arrival.from, account).await?.filter(|_| !is_failover))
 }
 
-/// A move was decided, but the index has not activated the copy. A source that is still fenced has all of the account.
-async fn judge_arrival(
+/// Evaluates an account whose move to this cell was committed, but whose copy is not activated in the index. The copy
+/// is complete if it has read the whole change feed of the source, which has all of the account's data while it is
+/// still fenced.
+async fn evaluate_arrival(
     cx: &Context,
-    unchecked: &UncheckedAccount,
+    unchecked_account: &UncheckedAccount,
     arrival: &Move,
-    target: &Status,
+    target_status: &Status,
 ) -> Result<Verdict, CheckError> {
-    let account = unchecked.account;
+    let account = unchecked_account.account;
     let from = &arrival.from;
     let Some(source) = fenced_source(cx, account, arrival).await? else {
-        let is_partial = unchecked.was_resident
-            || matches!(target.presence, Presence::Absent { .. })
-            || link(cx, &arrival.to, account).await?.call(&Call::IsProvisional).await?;
-        return Ok(if is_partial { Verdict::IncompleteArrival(arrival.clone()) } else { Verdict::Leave });
+        let is_partial = unchecked_account.was_resident
+            || matches!(target_status.presence, Presence::Absent { .. })
+            || require_transfer_client(cx, &arrival.to, account).await?.call(&Call::IsProvisional).await?;
+        return Ok(if is_partial { Verdict::IncompleteArrival(arrival.clone()) } else { Verdict::NoAction });
     };
+
     Ok(match source.status().await {
-        Ok(status) if matches!(status.presence, Presence::Fenced { .. }) && target.read_to == Some(status.feed_end) => {
-            Verdict::Leave
+        Ok(status)
+            if matches!(status.presence, Presence::Fenced { .. })
+                && target_status.next_feed_entry == Some(status.feed_end) =>
+        {
+            Verdict::NoAction
         }
         Ok(_) => Verdict::IncompleteArrival(arrival.clone()),
         Err(_) => Verdict::Blocked(format!("it was moving here from cell {from}, which does not respond")),
     })
 }
 
-/// Ends a move without activating its target. The source becomes a kept copy, to which the account can fail over.
-pub async fn end_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Result<(), CheckError> {
+/// Finishes a move without activating its target. The source cell keeps its data as a copy, to which the account can
+/// fail over.
+pub async fn abort_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Result<(), CheckError> {
     if let Some(source) = fenced_source(cx, account, arrival).await? {
-        source.order(Order::Keep { epoch: arrival.epoch }, Terms::default()).await?;
+        source.order(Order::Keep { epoch: arrival.epoch }, OrderParams::default()).await?;
     }
-    moves::plan::record(cx, account, arrival.epoch, Event::Finish { pause_ms: None }).await?;
+    moves::plan::record_event(cx, account, arrival.epoch, Event::Finish { pause_ms: None }).await?;
     Ok(())
 }
 
-/// Finishes a move out of the cell. The controller of moves does not run while the directory is on hold.
+/// Finishes a move out of the cell. This is done here because the controller of moves does not run while the directory
+/// is on hold.
 pub async fn finish_departure(cx: &Context, account: AccountId, departure: &Move) -> Result<(), CheckError> {
-    let Step::Switched { claims } = departure.step else { return Ok(()) };
-    if let Some(target) = cx.cells.link(&departure.to, account).await? {
-        let activate = Order::Activate { began: departure.began, epoch: departure.home().1 };
-        target.order(activate, Terms { claims, ..Terms::default() }).await?;
+    let Step::Switched { last_claim_id: claims } = departure.step else { return Ok(()) };
+    if let Some(target) = cx.cells.transfer_client(&departure.to, account).await? {
+        let activate_order = Order::Activate { start_epoch: departure.start_epoch, epoch: departure.current_owner().1 };
+        target.order(activate_order, OrderParams { last_claim_id: claims, ..OrderParams::default() }).await?;
     }
-    moves::plan::record(cx, account, departure.epoch, Event::Finish { pause_ms: None }).await?;
+    moves::plan::record_event(cx, account, departure.epoch, Event::Finish { pause_ms: None }).await?;
     Ok(())
 }
 
-pub async fn cancel_return(cx: &Context, account: AccountId, running: &Move) -> Result<(), CheckError> {
-    let gives_up = Some(format!("cell {} was recovered from an older index; start the move again", running.to));
-    moves::plan::record(cx, account, running.epoch, Event::Retreat { gives_up }).await?;
+pub async fn cancel_return(cx: &Context, account: AccountId, running_move: &Move) -> Result<(), CheckError> {
+    let abort_reason =
+        Some(format!("cell {} was recovered from an older index; start the move again", running_move.to));
+    moves::plan::record_event(cx, account, running_move.epoch, Event::Abort { fatal_error: abort_reason }).await?;
     Ok(())
 }
 
-/// Turns what is left of a departed account into a stale copy, which is deleted or rebuilt like any other.
+/// Turns the remaining data of an account that has left the cell into a stale copy, which is later deleted or rebuilt
+/// like any other stale copy.
 pub async fn keep_as_stale_copy(
     cx: &Context,
     cell: &CellId,
@@ -232,77 +283,98 @@ pub async fn keep_as_stale_copy(
     let copy = read::moves::copy(&cx.directory.view().await?, account, cell)?;
     if let Some(copy) = copy {
         let cell = cell.clone();
-        let trouble = Some("its cell was recovered from an older index".to_owned());
+        let last_error = Some("its cell was recovered from an older index".to_owned());
         if let Some(phase) = copy.phase() {
-            let seen = (copy.began, phase);
-            let note = StandbyCommand::NoteStandby { account, cell, seen, to: Phase::Clearing, in_sync: None, trouble };
-            cx.directory.propose(note).await?;
+            let expected = (copy.first_epoch, phase);
+            let command = StandbyCommand::NoteStandby {
+                account,
+                cell,
+                expected,
+                to: StandbyPhase::Clearing,
+                in_sync: None,
+                last_error,
+            };
+
+            cx.directory.propose(command).await?;
         } else {
-            let note = MoveCommand::NoteCopy { account, cell, began: copy.began, state: CopyState::Stale, trouble };
-            cx.directory.propose(note).await?;
+            let command = MoveCommand::NoteCopy {
+                account,
+                cell,
+                copy_epoch: copy.first_epoch,
+                state: CopyState::Stale,
+                last_error,
+            };
+            cx.directory.propose(command).await?;
         }
     }
 
-    link(cx, cell, account).await?.order(Order::Keep { epoch }, Terms::default()).await?;
+    require_transfer_client(cx, cell, account).await?.order(Order::Keep { epoch }, OrderParams::default()).await?;
     Ok(())
 }
 
-/// Applies the restrictions that the surviving index has missed.
-pub async fn restrict(
+/// Records that the account has lost changes, and sends the cell the restrictions (records of withdrawn access) that
+/// are missing from the surviving index.
+pub async fn apply_missing_restrictions(
     cx: &Context,
     cell: &CellId,
-    unchecked: &UncheckedAccount,
+    unchecked_account: &UncheckedAccount,
     recovery: &IndexRecovery,
 ) -> Result<(), CheckError> {
-    let account = unchecked.account;
+    let account = unchecked_account.account;
     copies::import_last_backup(cx, cell, account).await?;
 
-    // If the index has missed the account's arrival, the loss goes beyond this cell's feed. A directory on hold cannot
-    // rule that out.
+    // Attribute the loss to this cell's change feed only if the index has recorded the account's arrival. Otherwise
+    // changes from earlier cells may be lost too. While the directory is on hold, its epoch may be outdated, so the
+    // arrival cannot be confirmed.
     let epoch = read::account(&cx.directory.local_view(), account)?.map(|record| record.epoch);
-    let has_arrived = match link(cx, cell, account).await?.status().await?.presence {
-        Presence::Serving { epoch: own } | Presence::Fenced { epoch: own } => Some(own) >= epoch,
+    let has_arrived = match require_transfer_client(cx, cell, account).await?.status().await?.presence {
+        Presence::Serving { epoch: cell_epoch } | Presence::Fenced { epoch: cell_epoch } => Some(cell_epoch) >= epoch,
         Presence::Absent { .. } | Presence::Copy { .. } => false,
     };
-    let feed = (has_arrived && !read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
-    let loss = restrictions::Loss { since: recovery.last_change, cell: feed, position: unchecked.feed_end };
+
+    let feed_cell = (has_arrived && !read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
+    let loss =
+        restrictions::Loss { since: recovery.last_change, cell: feed_cell, position: unchecked_account.feed_end };
     restrictions::record_loss(&cx.directory, account, loss, recovery.at).await?;
     Ok(restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?)
 }
 
-/// Serves the account with the directory's restrictions, and makes its keys and bucket names agree with the directory.
+/// Returns the account to service with the directory's restrictions, and makes its keys and bucket names consistent
+/// with the directory.
 pub async fn serve(
     cx: &Context,
     cell: &CellId,
-    unchecked: &UncheckedAccount,
+    unchecked_account: &UncheckedAccount,
     epoch: Epoch,
     recovery: &IndexRecovery,
 ) -> Result<(), CheckError> {
-    let account = unchecked.account;
-    restrict(cx, cell, unchecked, recovery).await?;
-    let link = link(cx, cell, account).await?;
-    let held_keys = match link.status().await?.presence {
+    let account = unchecked_account.account;
+    apply_missing_restrictions(cx, cell, unchecked_account, recovery).await?;
+    let cell_client = require_transfer_client(cx, cell, account).await?;
+    let held_keys = match cell_client.status().await?.presence {
         Presence::Absent { .. } => Vec::new(),
         Presence::Serving { .. } | Presence::Fenced { .. } | Presence::Copy { .. } => {
-            link.call::<Holdings>(&Call::Holdings).await?.account.keys
+            cell_client.call::<Holdings>(&Call::Holdings).await?.account.keys
         }
     };
 
     let view = cx.directory.view().await?;
     let record = read::account(&view, account)?.filter(|record| record.cell == *cell);
     let record = record.ok_or_else(|| Failure::Transient("the account has left the cell".into()))?;
-    let mut document = deliver::document(&view, &record, None)?;
+    let mut document = deliver::account_document(&view, &record, None)?;
     document.epoch = epoch;
+
     for key in held_keys {
         if read::tombstones::is_key_deleted(&view, account, &key)? {
             document.deleted_keys.push(key);
         }
     }
+
     let last_claim = read::meta(&view)?.last_claim;
     drop(view);
     cx.cells.resume_account(cell, account, &document).await?;
 
-    let held = link.call(&Call::Holdings).await?;
-    names::adopt(cx, cell, &held).await?;
-    Ok(names::release(cx, &link, held, (last_claim, recovery.at)).await?)
+    let holdings = cell_client.call(&Call::Holdings).await?;
+    names::import_into_directory(cx, cell, &holdings).await?;
+    Ok(names::release(cx, &cell_client, holdings, (last_claim, recovery.at)).await?)
 }

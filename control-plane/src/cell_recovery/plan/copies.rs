@@ -7,111 +7,132 @@ use crate::{
     limits::CELL_CALL_DEADLINE,
     transfers::{
         backups::{self, command::BackupCommand},
-        moves::plan::position,
+        moves::plan::copy_feed_position,
     },
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};
-use bulkhead_moves::{Presence, Step, call};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{Presence, Step, call};
 
-/// Returns why the account must wait for an operator, if one of its copies may be newer.
+/// Returns the reason that the account must wait for an operator, if one of its copies may be newer than the recovered
+/// cell.
 pub(super) async fn find_newer(
     cx: &Context,
     cell: &CellId,
-    unchecked: &UncheckedAccount,
+    unchecked_account: &UncheckedAccount,
     has_current_feed: bool,
 ) -> Result<Option<String>, CellError> {
-    let account = unchecked.account;
-    let others = candidates(&cx.directory.view().await?, unchecked, has_current_feed).map_err(DirectoryError::from)?;
-    let running = read::moves::running(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
-    let first_move = running.map(|record| record.state).filter(|running| running.keeps.is_none());
+    let account = unchecked_account.account;
+    let candidate_cells =
+        candidates(&cx.directory.view().await?, unchecked_account, has_current_feed).map_err(DirectoryError::from)?;
+    let running_move = read::moves::running_move(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
+    let move_without_kept_copy =
+        running_move.map(|record| record.state).filter(|running_move| running_move.kept_copy.is_none());
 
-    for (other, discard) in others {
-        let Some(link) = cx.cells.link(&other, account).await?.filter(|_| other != *cell) else { continue };
-        // An incomplete copy cannot serve the account.
-        if let Some(running) = first_move.as_ref().filter(|running| running.to == other)
-            && position(&link, &[Some(running.began)]).await == Ok(None)
+    for (copy_cell, discard_command) in candidate_cells {
+        let Some(copy_client) = cx.cells.transfer_client(&copy_cell, account).await?.filter(|_| copy_cell != *cell)
+        else {
+            continue;
+        };
+
+        // Skip the target of a running move if its copy is incomplete, because it could not serve the account.
+        if let Some(running_move) = move_without_kept_copy.as_ref().filter(|running_move| running_move.to == copy_cell)
+            && copy_feed_position(&copy_client, &[Some(running_move.start_epoch)]).await == Ok(None)
         {
             continue;
         }
 
-        let is_comparable = has_current_feed && unchecked.followers.contains(&link.follower());
-        let finding = match link.status().await {
-            Ok(status) if discard.is_none() && !matches!(status.presence, Presence::Copy { .. }) => continue,
-            Ok(status) if is_comparable && status.read_to <= Some(unchecked.feed_end) => continue,
+        let is_comparable =
+            has_current_feed && unchecked_account.feed_consumers.contains(&copy_client.feed_consumer_name());
+        let finding = match copy_client.status().await {
+            Ok(status) if discard_command.is_none() && !matches!(status.presence, Presence::Copy { .. }) => continue,
+            Ok(status) if is_comparable && status.next_feed_entry <= Some(unchecked_account.feed_end) => continue,
             Ok(_) if is_comparable => "is newer than the recovered cell",
             Ok(_) => "may be newer than the recovered cell",
             Err(_) => "does not respond, and may be newer than the recovered cell",
         };
 
-        let Some(discard) = discard else {
+        let Some(discard_command) = discard_command else {
             return Ok(Some(format!(
-                "its copy in cell {other} {finding}. Start that cell and try again, or write it off if it is lost"
+                "its copy in cell {copy_cell} {finding}. Start that cell and try again, or write it off if it is lost"
             )));
         };
+
         return Ok(Some(format!(
-            "its copy in cell {other} {finding}. To use that copy, run `bulkhead account failover {account} --to \
-             {other} --force`. To discard it, run `bulkhead account {discard}`"
+            "its copy in cell {copy_cell} {finding}. To use that copy, run `bulkhead account failover {account} --to \
+             {copy_cell} --force`. To discard it, run `bulkhead account {discard_command}`"
         )));
     }
+
     Ok(None)
 }
 
-/// The cells that may have a newer copy, each with the command that discards it. A directory on hold may have no record
-/// of some of the feed's followers.
+/// Returns the cells that may have a newer copy, each with the CLI command that discards the copy.
+///
+/// While the control plane's database is itself being recovered (on hold), it may have no record of some copies. Cells
+/// that were reading the account's change feed are then included too, without a command.
 fn candidates(
     view: &dyn Reader,
-    unchecked: &UncheckedAccount,
+    unchecked_account: &UncheckedAccount,
     has_current_feed: bool,
 ) -> Result<Vec<(CellId, Option<String>)>, StoreError> {
-    let account = unchecked.account;
-    let mut all = Vec::new();
+    let account = unchecked_account.account;
+    let mut cells = Vec::new();
     for (cell, record) in read::moves::copies(view, account)? {
         if record.state == CopyState::Following || !has_current_feed && record.state == CopyState::Stale {
-            let discard = match record.standby {
+            let discard_command = match record.standby {
                 Some(_) => format!("standby remove {account} {cell}"),
                 None => format!("moves release {account} --force"),
             };
-            all.push((cell, Some(discard)));
+            cells.push((cell, Some(discard_command)));
         }
     }
 
-    if let Some(running) = read::moves::running(view, account)?.map(|record| record.state) {
-        // The target of a move or a switchover has no record of its copy. A cancelled move cannot end until the
-        // account is served again, and its copy is compared before it is deleted.
-        if !matches!(running.step, Step::Switched { .. } | Step::Resuming { gives_up: Some(_) }) {
-            all.push((running.to, Some(format!("moves cancel {account}"))));
+    if let Some(running_move) = read::moves::running_move(view, account)?.map(|record| record.state) {
+        // Include the target of a running move, which has no copy record. Exclude a move that has already switched
+        // cells. Also exclude a cancelled move: it cannot finish until the account is served again, and its copy is
+        // checked for lost writes before it is deleted.
+        if !matches!(running_move.step, Step::Switched { .. } | Step::Resuming { fatal_error: Some(_) }) {
+            cells.push((running_move.to, Some(format!("moves cancel {account}"))));
         }
     } else if read::is_on_hold(view)? {
         for (cell, _) in read::cells(view)? {
-            if unchecked.followers.contains(&call::follower(&cell))
+            if unchecked_account.feed_consumers.contains(&call::feed_consumer_name(&cell))
                 && read::moves::copy(view, account, &cell)?.is_none()
             {
-                all.push((cell, None));
+                cells.push((cell, None));
             }
         }
     }
-    Ok(all)
+
+    Ok(cells)
 }
 
-/// Tells a directory on hold about the account's last backup and its restrictions. If the target cannot be read,
-/// a controller imports the restrictions later.
+/// While the control plane's database is being recovered (on hold), imports the account's last backup and the
+/// restrictions (records of withdrawn access) stored with it. If the backup target cannot be read, a controller imports
+/// the restrictions later.
 pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: AccountId) -> Result<(), CellError> {
     if !read::is_on_hold(&cx.directory.view().await?).map_err(DirectoryError::from)? {
         return Ok(());
     }
-    let Some(target) = backups::plan::target::current(cx, cell).await? else { return Ok(()) };
+    let Some(target) = backups::plan::target::current_target(cx, cell).await? else { return Ok(()) };
 
-    let stored =
+    let last_backup =
         tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(backups::plan::target::last_backup(cx, target, account)))
             .await;
-    match stored {
+    match last_backup {
         Ok(Ok(Some((point, _)))) => {
-            // No backup was due at this time, so the schedule does not change.
-            let never = Timestamp::default();
+            // Pass a due time that matches no scheduled backup, so that recording this backup does not change the
+            // schedule.
+            let no_due_time = Timestamp::default();
             backups::plan::propose(
                 cx,
-                BackupCommand::NoteBackup { account, seen: never, ended: Ok(point), next: never },
+                BackupCommand::NoteBackup {
+                    account,
+                    expected_due: no_due_time,
+                    result: Ok(point),
+                    next_due: no_due_time,
+                },
             )
             .await?;
         }
@@ -119,5 +140,6 @@ pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: Acc
         Ok(Err(error)) => tracing::warn!(%account, %error, "cannot read the account's last backup"),
         Err(_) => tracing::warn!(%account, "timed out reading the account's last backup"),
     }
+
     Ok(())
 }

@@ -1,4 +1,7 @@
-//! Keeps the nodes that a recovery has expelled out of service, and saves the revocations that only they have.
+//! Handles the nodes that were expelled when a cell was recovered from the loss of its Raft majority.
+//!
+//! An expelled node may start again with its old index. It must be kept out of service, and any restrictions (such as
+//! revoked keys) that exist only in that index must be copied to the directory.
 
 use crate::{
     accounts::{command::MergeRestrictions, plan::restrictions},
@@ -9,27 +12,34 @@ use crate::{
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 
-/// The expelled nodes may be a majority, and may start again while all survivors are down.
-pub async fn record(cx: &Context, cell: &CellId, report: &CellReport) -> Result<(), CellError> {
+/// Records the expelled nodes in the directory. They may form a majority of the old Raft group, so if they restart
+/// while all surviving nodes are down, only this record keeps them out of service.
+pub async fn record_expelled(cx: &Context, cell: &CellId, report: &CellReport) -> Result<(), CellError> {
     let Some(recovery) = report.recovery().filter(|_| cx.directory.replica().version() >= V13) else { return Ok(()) };
-    let known = fleet_restrictions(cx)?;
-    let mut restrictions = known.clone();
-    for &node in recovery.expelled.iter().filter(|node| !known.is_expelled(cell, **node)) {
-        restrictions.impose(Subject::ExpelledNode { cell: cell.clone(), node }, cx.env.clock.wall());
+    let stored = fleet_restrictions(cx)?;
+    let mut restrictions = stored.clone();
+    for &node in recovery.expelled.iter().filter(|node| !stored.is_expelled(cell, **node)) {
+        restrictions.impose(Restriction::ExpelledNode { cell: cell.clone(), node }, cx.env.clock.wall());
     }
 
-    if restrictions != known {
-        let restrictions = restrictions.newer_than(&known);
+    if restrictions != stored {
+        let restrictions = restrictions.newer_than(&stored);
         cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
     }
     Ok(())
 }
 
-/// An expelled node normally learns that from a survivor, but may reach none of them.
-pub async fn inform(cx: &Context, cell: &CellId, nodes: &[CellNode], report: &CellReport) -> Result<(), CellError> {
+/// Notifies running nodes that they are expelled. A node normally learns this from a survivor, but may be unable to
+/// reach any.
+pub async fn notify_expelled(
+    cx: &Context,
+    cell: &CellId,
+    nodes: &[CellNode],
+    report: &CellReport,
+) -> Result<(), CellError> {
     let restrictions = fleet_restrictions(cx)?;
     for node in nodes {
         let is_expelled = restrictions.is_expelled(cell, node.node)
@@ -38,10 +48,11 @@ pub async fn inform(cx: &Context, cell: &CellId, nodes: &[CellNode], report: &Ce
             cx.cells.expel(cell, node.admin, &[node.node]).await?;
         }
     }
+
     Ok(())
 }
 
-/// Adds the revocations in an expelled node's index to the directory, which delivers them to the accounts' cells.
+/// Copies the restrictions from an expelled node's index to the directory, which delivers them to the accounts' cells.
 pub async fn import_restrictions(cx: &Context, cell: &CellId, node: &CellNode) -> Result<(), CellError> {
     let mut after = None;
     loop {
@@ -49,10 +60,11 @@ pub async fn import_restrictions(cx: &Context, cell: &CellId, node: &CellNode) -
         let Some(last) = page.last() else { return Ok(()) };
         after = Some(last.account);
 
-        for held in page {
-            // The changes that lifted restrictions are lost, so those restrictions still apply.
-            let imposed = held.restrictions.filter(|_, entry| !entry.is_lifted);
-            restrictions::import(&cx.directory, held.account, None, &imposed).await?;
+        for entry in page {
+            // Import only restrictions that are in force. A removal that only this node recorded was lost in the
+            // recovery, so that restriction still applies.
+            let active_restrictions = entry.restrictions.filter(|_, entry| !entry.is_lifted);
+            restrictions::import(&cx.directory, entry.account, None, &active_restrictions).await?;
         }
     }
 }

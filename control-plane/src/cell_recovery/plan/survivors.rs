@@ -1,4 +1,5 @@
-//! Finds the nodes that still have an index, and makes the newest one that of the cell.
+//! Finds the nodes of a cell that still have an index (the survivors), and makes the newest of those indexes the cell's
+//! index.
 
 use crate::{cell_client::CellError, context::Context, directory::record::Cell, http::error::Failure};
 use bulkhead_api::{CellNode, CellRecoveryPlan};
@@ -23,36 +24,38 @@ pub struct Survey<'a> {
     survivors: Vec<Survivor>,
 }
 
-/// The cell's nodes, including the new one of a replacement.
+/// Returns the cell's nodes, including the new node of a replacement in progress.
 fn all_nodes(cell: &Cell) -> impl Iterator<Item = &CellNode> {
     let joining = cell.replacement.iter().filter_map(|replacement| replacement.planned.as_ref());
     cell.nodes.iter().chain(joining.filter(|new| !cell.nodes.contains(new)))
 }
 
 /// Returns `None` if the node is down or has lost its index.
-async fn examine(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option<Survivor>, Failure> {
+async fn probe_node(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option<Survivor>, Failure> {
     let status = match cx.cells.status(id, node.admin).await {
         Ok(status) if status.cell == *id && status.node == node.node && !status.wiped => status,
-        Ok(_) | Err(CellError::Unreachable { .. } | CellError::Unknown { silent: true, .. }) => return Ok(None),
+        Ok(_) | Err(CellError::Unreachable { .. } | CellError::Unknown { no_response: true, .. }) => return Ok(None),
         Err(error) => {
             let node = node.node;
             return Err(Failure::conflict(format!("cannot examine node {id}-{node}: {error}; fix it, or stop it")));
         }
     };
+
     let index = match cx.cells.index_copy(id, node.admin).await {
-        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
+        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
             let node = node.node;
             return Err(Failure::conflict(format!("the build of node {id}-{node} cannot recover a cell; upgrade it")));
         }
         index => index?,
     };
+
     Ok(index.log_end.is_some().then(|| Survivor { node: node.clone(), status, index }))
 }
 
 impl<'a> Survey<'a> {
-    pub async fn take(cx: &Context, id: &'a CellId, cell: &'a Cell) -> Result<Self, Failure> {
-        let examinations: Vec<_> = all_nodes(cell).map(|node| examine(cx, id, node)).collect();
-        let mut survivors: Vec<_> = try_join_all(examinations).await?.into_iter().flatten().collect();
+    pub async fn collect(cx: &Context, id: &'a CellId, cell: &'a Cell) -> Result<Self, Failure> {
+        let probes: Vec<_> = all_nodes(cell).map(|node| probe_node(cx, id, node)).collect();
+        let mut survivors: Vec<_> = try_join_all(probes).await?.into_iter().flatten().collect();
         if survivors.is_empty() {
             return Err(Failure::conflict(format!(
                 "no running node of cell {id} has a usable index. Start every node whose index disk is readable. If \
@@ -60,7 +63,10 @@ impl<'a> Survey<'a> {
                  recovery has expelled, so that the write-off can save their data"
             )));
         }
-        survivors.sort_by_key(|one| std::cmp::Reverse((one.index.log_end, !one.index.is_damaged, one.node.node)));
+
+        survivors.sort_by_key(|survivor| {
+            std::cmp::Reverse((survivor.index.log_end, !survivor.index.is_damaged, survivor.node.node))
+        });
         Ok(Self { id, cell, survivors })
     }
 
@@ -76,10 +82,12 @@ impl<'a> Survey<'a> {
         {
             return None;
         }
-        let groups = self.survivors.iter().flat_map(|one| one.status.members.iter().chain(&one.status.learners));
-        let known: BTreeSet<_> =
-            groups.map(|member| member.node).chain(self.cell.nodes.iter().map(|node| node.node)).collect();
-        let expelled = known.into_iter().filter(|node| !self.has_survived(*node)).collect();
+
+        let group_members =
+            self.survivors.iter().flat_map(|survivor| survivor.status.members.iter().chain(&survivor.status.learners));
+        let known_nodes: BTreeSet<_> =
+            group_members.map(|member| member.node).chain(self.cell.nodes.iter().map(|node| node.node)).collect();
+        let expelled = known_nodes.into_iter().filter(|node| !self.has_survived(*node)).collect();
         Some(CellRecoveryPlan { source: source.node.node, last_change: source.index.last_change, expelled })
     }
 
@@ -87,37 +95,41 @@ impl<'a> Survey<'a> {
         2 * voters.iter().filter(|voter| self.has_survived(**voter)).count() > voters.len()
     }
 
-    /// Carries out a plan of this survey.
+    /// Executes the plan that [`Self::plan`] returned for this survey.
     pub async fn recover(self, cx: &Context, expelled: Vec<NodeId>) -> Result<(), Failure> {
         let id = self.id;
         for survivor in &self.survivors {
             cx.cells.expel(id, survivor.node.admin, &expelled).await?;
         }
 
-        // Only now can no expelled node change the survivors' logs.
-        let mut isolated = Self::take(cx, id, self.cell).await?;
-        isolated.survivors.retain(|survivor| self.has_survived(survivor.node.node));
-        if isolated.survivors.len() < self.survivors.len() {
+        // Query the nodes again. Until the calls above, an expelled node could still append to the survivors' Raft
+        // logs, so the first survey may be out of date.
+        let mut new_survey = Self::collect(cx, id, self.cell).await?;
+        new_survey.survivors.retain(|survivor| self.has_survived(survivor.node.node));
+        if new_survey.survivors.len() < self.survivors.len() {
             return Err(Failure::conflict("a surviving node has stopped responding; start it, and retry"));
         }
 
-        let term = isolated.survivors.iter().map(|survivor| survivor.status.term + 1).max().unwrap_or_default();
-        let request = RecoverIndex { term, members: isolated.members(), expelled, at: cx.env.clock.wall() };
-        Ok(cx.cells.recover_index(id, isolated.survivors[0].node.admin, &request).await?)
+        let term = new_survey.survivors.iter().map(|survivor| survivor.status.term + 1).max().unwrap_or_default();
+        let request = RecoverIndex { term, members: new_survey.members(), expelled, at: cx.env.clock.wall() };
+        Ok(cx.cells.recover_index(id, new_survey.survivors[0].node.admin, &request).await?)
     }
 
-    /// The nodes that get the slots. The new node of a replacement may have taken over before the directory knew.
+    /// Returns the members of the recovered Raft group, one for each slot of the cell. If the new node of a replacement
+    /// has already taken over, it is used even though the directory has not recorded that yet.
     fn members(&self) -> Vec<Member> {
         let source = &self.survivors[0].status;
         let has_slot = |node: NodeId| source.members.iter().any(|member| member.node == node);
-        let finished = self.cell.replacement.as_ref().filter(|replacement| {
+        let finished_replacement = self.cell.replacement.as_ref().filter(|replacement| {
             replacement.new == source.node || has_slot(replacement.new) && replacement.old != source.node
         });
-        let member = |node: &CellNode| {
-            let successor = finished.filter(|replacement| replacement.old == node.node);
-            let holder = successor.and_then(|replacement| replacement.planned.as_ref()).unwrap_or(node);
-            Member { node: holder.node, az: holder.az.clone(), peer: holder.peer }
+
+        let to_member = |node: &CellNode| {
+            let successor = finished_replacement.filter(|replacement| replacement.old == node.node);
+            let slot_holder = successor.and_then(|replacement| replacement.planned.as_ref()).unwrap_or(node);
+            Member { node: slot_holder.node, az: slot_holder.az.clone(), peer: slot_holder.peer }
         };
-        self.cell.nodes.iter().map(member).collect()
+
+        self.cell.nodes.iter().map(to_member).collect()
     }
 }

@@ -1,14 +1,14 @@
 //! `/v1/cells/{cell}/nodes/{node}/disks`: adds, replaces and removes disks.
 //!
-//! The node checks the new disk and stores the change.
-//! The control plane, which sees all nodes, checks that the old disk holds no last copy.
+//! The node validates the new disk and stores the change. The control plane, which can query all nodes, checks that the
+//! old disk does not hold the last copy of any chunk.
 
 use crate::{
-    accounts::api::identities::{audit, refused},
+    accounts::api::identities::{audit, to_failure},
     cell_client::CellError,
     cells::{
-        plan::copies,
-        rules::disks::{is_within_margin, may_give_up},
+        plan::fetch_chunk_reports,
+        rules::disks::{check_disk_removable, tolerates_failed_disks},
     },
     context::Context,
     http::{
@@ -28,40 +28,44 @@ use bulkhead_model::{
 
 type NodePath = Path<(String, u64)>;
 
-pub async fn add(State(cx): State<Context>, path: NodePath, Body(wanted): Body<AddDisk>) -> Reply<NodeDisk> {
-    let owner = Owner::find(cx, path).await?;
-    let added = owner.cx.cells.add_disk(&owner.cell, owner.node.admin, &wanted).await;
-    owner.record("AddDisk", &wanted.path, added).await.map(Json)
+pub async fn add(State(cx): State<Context>, path: NodePath, Body(request): Body<AddDisk>) -> Reply<NodeDisk> {
+    let owner = DiskOwner::find(cx, path).await?;
+    let result = owner.cx.cells.add_disk(&owner.cell, owner.node.admin, &request).await;
+    owner.audit_change("AddDisk", &request.path, result).await.map(Json)
 }
 
-pub async fn replace(State(cx): State<Context>, path: NodePath, Body(wanted): Body<ReplaceDisk>) -> Reply<NodeDisk> {
-    Owner::find(cx, path).await?.replace(&wanted, false).await.map(Json)
+pub async fn replace(State(cx): State<Context>, path: NodePath, Body(request): Body<ReplaceDisk>) -> Reply<NodeDisk> {
+    DiskOwner::find(cx, path).await?.replace(&request, false).await.map(Json)
 }
 
 pub async fn replace_lost(
     State(cx): State<Context>,
     path: NodePath,
-    Body(wanted): Body<ReplaceDisk>,
+    Body(request): Body<ReplaceDisk>,
 ) -> Reply<NodeDisk> {
-    Owner::find(cx, path).await?.replace(&wanted, true).await.map(Json)
+    DiskOwner::find(cx, path).await?.replace(&request, true).await.map(Json)
 }
 
-pub async fn remove(State(cx): State<Context>, path: NodePath, Body(wanted): Body<RemoveDisk>) -> Reply<NodeDisk> {
-    Owner::find(cx, path).await?.remove(&wanted, false).await.map(Json)
+pub async fn remove(State(cx): State<Context>, path: NodePath, Body(request): Body<RemoveDisk>) -> Reply<NodeDisk> {
+    DiskOwner::find(cx, path).await?.remove(&request, false).await.map(Json)
 }
 
-pub async fn remove_lost(State(cx): State<Context>, path: NodePath, Body(wanted): Body<RemoveDisk>) -> Reply<NodeDisk> {
-    Owner::find(cx, path).await?.remove(&wanted, true).await.map(Json)
+pub async fn remove_lost(
+    State(cx): State<Context>,
+    path: NodePath,
+    Body(request): Body<RemoveDisk>,
+) -> Reply<NodeDisk> {
+    DiskOwner::find(cx, path).await?.remove(&request, true).await.map(Json)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Change {
+enum DiskChange {
     Replacement,
     Removal,
 }
 
 /// The node whose disks change.
-struct Owner {
+struct DiskOwner {
     cx: Context,
     cell: CellId,
     node: CellNode,
@@ -70,92 +74,115 @@ struct Owner {
     nodes: Vec<CellNode>,
 }
 
-impl Owner {
+impl DiskOwner {
     async fn find(cx: Context, Path((cell, node)): NodePath) -> Result<Self, Failure> {
         let cell: CellId = extract::id(&cell)?;
-        let nodes = super::record(&cx, &cell).await?.nodes;
+        let nodes = super::read_cell_record(&cx, &cell).await?.nodes;
         let name = format!("{cell}-{node}");
-        let unknown = || Failure::not_found(format!("there is no node {name}; run `bulkhead disk list {cell}`"));
-        let node = nodes.iter().find(|one| one.node.0 == node).cloned().ok_or_else(unknown)?;
+        let not_found_error =
+            || Failure::not_found(format!("there is no node {name}; run `bulkhead disk list {cell}`"));
+        let node = nodes.iter().find(|entry| entry.node.0 == node).cloned().ok_or_else(not_found_error)?;
         Ok(Self { cx, cell, node, name, nodes })
     }
 
-    async fn replace(&self, wanted: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
-        let call = || self.cx.cells.replace_disk(&self.cell, self.node.admin, wanted);
-        let result = self.give_up(&wanted.disk, Change::Replacement, is_lost, call).await?;
-        let disks = format!("{} with {}", wanted.disk, wanted.with.as_deref().unwrap_or("a new disk"));
-        self.record(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disks, result).await
+    async fn replace(&self, request: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
+        let call = || self.cx.cells.replace_disk(&self.cell, self.node.admin, request);
+        let result = self.retire_disk(&request.disk, DiskChange::Replacement, is_lost, call).await?;
+        let disks = format!("{} with {}", request.disk, request.new_mount_point.as_deref().unwrap_or("a new disk"));
+        self.audit_change(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disks, result).await
     }
 
-    async fn remove(&self, wanted: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
-        let call = || self.cx.cells.remove_disk(&self.cell, self.node.admin, wanted);
-        let result = self.give_up(&wanted.disk, Change::Removal, is_lost, call).await?;
-        self.record(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &wanted.disk, result).await
+    async fn remove(&self, request: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
+        let call = || self.cx.cells.remove_disk(&self.cell, self.node.admin, request);
+        let result = self.retire_disk(&request.disk, DiskChange::Removal, is_lost, call).await?;
+        self.audit_change(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &request.disk, result).await
     }
 
-    /// A disk in service takes two calls, and the first only takes it offline. Concurrent changes on other nodes
-    /// therefore see each other before any disk is given up. Returns the result of the last call.
-    async fn give_up<F: Future<Output = Result<NodeDisk, CellError>>>(
+    /// Retires a disk by running `call`, and returns the result of the last call.
+    ///
+    /// A disk that is in service needs two calls. The first only takes the disk offline, which can be undone, and the
+    /// last-copy check is then repeated. This way, the check sees concurrent disk changes on other nodes before any
+    /// data is given up.
+    async fn retire_disk<F: Future<Output = Result<NodeDisk, CellError>>>(
         &self,
         disk: &str,
-        change: Change,
+        change: DiskChange,
         is_lost: bool,
         call: impl Fn() -> F,
     ) -> Result<F::Output, Failure> {
         for _ in 0..2 {
             if !is_lost {
-                self.check_copies(disk, change).await?;
+                self.check_no_last_copy(disk, change).await?;
             }
+
             match call().await {
-                Ok(old) if old.state == NodeDiskState::Offline => self.record("TakeDiskOffline", disk, Ok(old)).await?,
+                Ok(old_disk) if old_disk.state == NodeDiskState::Offline => {
+                    self.audit_change("TakeDiskOffline", disk, Ok(old_disk)).await?
+                }
                 result => return Ok(result),
             };
         }
+
         Err(Failure::conflict(format!("disk {disk} returned to service meanwhile; retry")))
     }
 
-    async fn check_copies(&self, disk: &str, change: Change) -> Result<(), Failure> {
+    async fn check_no_last_copy(&self, disk: &str, change: DiskChange) -> Result<(), Failure> {
         let Self { cx, cell, name, nodes, .. } = self;
-        let all = copies(&cx.cells, cell, nodes).await?;
-        let silent = || Failure::unavailable(format!("node {name} does not answer; start it and retry"));
-        let owner = all.iter().find(|one| one.node == self.node.node && one.disks.is_some()).ok_or_else(silent)?;
+        let chunk_reports = fetch_chunk_reports(&cx.cells, cell, nodes).await?;
+        let unreachable_error = || Failure::unavailable(format!("node {name} does not answer; start it and retry"));
+        let owner = chunk_reports
+            .iter()
+            .find(|entry| entry.node == self.node.node && entry.disks.is_some())
+            .ok_or_else(unreachable_error)?;
+
         let paths = [disk.into(), std::path::Path::new(disk).join(name)];
-        let mut out = owner.disks.iter().flatten().filter(|one| !one.state.is_in_service());
-        let outage = out.find(|one| paths.contains(&one.path.as_str().into())).map(|one| one.state);
-        // An offline disk can be returned to service, so its replacement can wait.
-        if change == Change::Replacement
-            && owner.disks_short > 0
-            && outage.is_some_and(|state| state != NodeDiskState::Offline)
+        let mut out_of_service_disks = owner.disks.iter().flatten().filter(|entry| !entry.state.is_in_service());
+        let out_of_service_state =
+            out_of_service_disks.find(|entry| paths.contains(&entry.path.as_str().into())).map(|entry| entry.state);
+
+        // A node that is short of disks cannot finish repair until a failed disk is replaced, so allow the replacement
+        // if enough shards remain. An offline disk gets no such exception, because it can be returned to service.
+        if change == DiskChange::Replacement
+            && owner.missing_disks > 0
+            && out_of_service_state.is_some_and(|state| state != NodeDiskState::Offline)
         {
-            let record = super::record(cx, cell).await?;
-            let erasure = cx.provisioner.blueprint(cell, &record)?.erasure();
-            if erasure.is_some_and(|erasure| is_within_margin(erasure.scheme, &all)) {
+            let cell_record = super::read_cell_record(cx, cell).await?;
+            let erasure = cx.provisioner.blueprint(cell, &cell_record)?.erasure();
+            if erasure.is_some_and(|erasure| tolerates_failed_disks(erasure.scheme, &chunk_reports)) {
                 return Ok(());
             }
         }
-        may_give_up(cell, owner, outage.is_none(), &all).map_err(|why| {
+
+        check_disk_removable(cell, owner, out_of_service_state.is_none(), &chunk_reports).map_err(|reason| {
             Failure::conflict(format!(
-                "disk {disk} is still needed, because it may hold the last copy of some data: {why}. Keep the disk, \
+                "disk {disk} is still needed, because it may hold the last copy of some data: {reason}. Keep the disk, \
                  check `bulkhead health` and retry. If its data is permanently lost, add --lost"
             ))
         })
     }
 
-    /// Adds an audit entry for a change that was made, or may have been.
-    async fn record(&self, what: &str, disk: &str, answer: Result<NodeDisk, CellError>) -> Result<NodeDisk, Failure> {
+    /// Adds an audit entry if the node made the change or the outcome is unknown, and converts `result` to an API
+    /// result.
+    async fn audit_change(
+        &self,
+        change_name: &str,
+        disk: &str,
+        result: Result<NodeDisk, CellError>,
+    ) -> Result<NodeDisk, Failure> {
         let name = &self.name;
-        match answer {
-            Ok(changed) => {
-                audit(&self.cx, what, format!("disk {disk} on node {name}")).await;
-                Ok(changed)
+        match result {
+            Ok(changed_disk) => {
+                audit(&self.cx, change_name, format!("disk {disk} on node {name}")).await;
+                Ok(changed_disk)
             }
-            Err(CellError::Unknown { why, .. }) => {
-                audit(&self.cx, what, format!("disk {disk} on node {name} (unconfirmed)")).await;
+            Err(CellError::Unknown { reason, .. }) => {
+                audit(&self.cx, change_name, format!("disk {disk} on node {name} (unconfirmed)")).await;
                 Err(Failure::failed(format!(
-                    "node {name} did not confirm the change: {why}. Check `bulkhead disk list {name}` before you retry"
+                    "node {name} did not confirm the change: {reason}. Check `bulkhead disk list {name}` before you \
+                     retry"
                 )))
             }
-            Err(error) => Err(refused(error)),
+            Err(error) => Err(to_failure(error)),
         }
     }
 }

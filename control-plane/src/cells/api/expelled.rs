@@ -1,39 +1,44 @@
-//! Refuses to remove an expelled node that may have the only copy of some writes, or of their chunks.
+//! Prevents the removal of an expelled node that may have the only copy of some writes, or of their chunks.
+//!
+//! A node is expelled if its cell was recovered without it. It may hold acknowledged writes that the recovered cell
+//! lacks, and these are "unsaved" until they have been copied off the node.
 
 use crate::{context::Context, directory::read, http::error::Failure};
 use bulkhead_model::{CellId, NodeId};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-/// `is_lost` means that the operator has given up the data of the nodes that do not answer.
+/// Fails if replacing `node` could lose unsaved writes. `is_lost` means that the operator accepts losing the data of
+/// unreachable nodes.
 pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<(), Failure> {
     let view = cx.directory.view().await?;
     if read::expelled_writes(&view, id, node)?.is_none() {
         return Ok(());
     }
-    let unsaved = nodes_with_unsaved_writes(&view, id)?;
+    let unsaved_nodes = nodes_with_unsaved_writes(&view, id)?;
     drop(view);
 
-    let Some(advice) = advice_for(cx, id, node, is_lost).await? else { return Ok(()) };
-    if unsaved.contains(&node) {
+    let Some(advice) = advice_for_saving(cx, id, node, is_lost).await? else { return Ok(()) };
+    if unsaved_nodes.contains(&node) {
         return Err(unsaved_writes_error(id, node, advice));
     }
 
-    for other in unsaved {
-        if advice_for(cx, id, other, is_lost).await?.is_some() {
+    for other in unsaved_nodes {
+        if advice_for_saving(cx, id, other, is_lost).await?.is_some() {
             return Err(Failure::conflict(format!(
                 "node {id}-{node} may have chunks of the unsaved writes of the expelled node {id}-{other}. Save or \
                  give up those writes first; see `bulkhead health`"
             )));
         }
     }
+
     Ok(())
 }
 
 /// Checks that removing the whole cell deletes no unsaved writes.
 pub async fn check_all_saved(cx: &Context, id: &CellId) -> Result<(), Failure> {
-    let unsaved = nodes_with_unsaved_writes(&cx.directory.view().await?, id)?;
-    for node in unsaved {
-        if let Some(advice) = advice_for(cx, id, node, false).await? {
+    let unsaved_nodes = nodes_with_unsaved_writes(&cx.directory.view().await?, id)?;
+    for node in unsaved_nodes {
+        if let Some(advice) = advice_for_saving(cx, id, node, false).await? {
             return Err(unsaved_writes_error(id, node, advice));
         }
     }
@@ -41,13 +46,13 @@ pub async fn check_all_saved(cx: &Context, id: &CellId) -> Result<(), Failure> {
 }
 
 fn nodes_with_unsaved_writes(view: &dyn Reader, id: &CellId) -> Result<Vec<NodeId>, StoreError> {
-    let mut unsaved = Vec::new();
+    let mut unsaved_nodes = Vec::new();
     for member in read::cell(view, id)?.into_iter().flat_map(|cell| cell.nodes) {
         if read::has_unsaved_writes(view, id, member.node)? {
-            unsaved.push(member.node);
+            unsaved_nodes.push(member.node);
         }
     }
-    Ok(unsaved)
+    Ok(unsaved_nodes)
 }
 
 fn unsaved_writes_error(id: &CellId, node: NodeId, advice: &str) -> Failure {
@@ -57,8 +62,14 @@ fn unsaved_writes_error(id: &CellId, node: NodeId, advice: &str) -> Failure {
     ))
 }
 
-/// How to save the writes of an expelled node. `None` if it has lost its index, or the operator gives it up.
-async fn advice_for(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<Option<&'static str>, Failure> {
+/// Returns advice on saving the writes of an expelled node, or `None` if the node has lost its index or the operator
+/// has declared it lost.
+async fn advice_for_saving(
+    cx: &Context,
+    id: &CellId,
+    node: NodeId,
+    is_lost: bool,
+) -> Result<Option<&'static str>, Failure> {
     Ok(match cx.cells.status(id, cx.cells.address_of(id, node)?).await {
         Ok(status) if status.applied == 0 => None,
         Ok(_) => Some("Wait until `bulkhead health` reports that they are saved"),

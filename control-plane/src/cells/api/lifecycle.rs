@@ -13,10 +13,10 @@ use bulkhead_model::{CellId, api::cell::CellLifecycle};
 use http::StatusCode;
 
 pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellLifecycle> {
-    super::record(&cx, &id).await?;
+    super::read_cell_record(&cx, &id).await?;
     match cx.cells.lifecycle(&id).await {
-        Ok(shown) => Ok(Json(shown)),
-        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Err(Failure::conflict(format!(
+        Ok(report) => Ok(Json(report)),
+        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Err(Failure::conflict(format!(
             "cell {id} runs a build that does not support lifecycle rules; upgrade the cell first"
         ))),
         Err(error) => Err(error.into()),
@@ -31,12 +31,14 @@ mod tests {
     use http::Method;
 
     #[tokio::test]
-    async fn a_cell_s_report_is_passed_on_and_a_cell_that_does_not_exist_has_none() {
+    async fn lifecycle_report_is_forwarded_and_unknown_cell_is_not_found() {
         let world = World::start().await;
         let account = "123456789012".parse().expect("twelve digits");
-        let bucket = BucketLifecycle { bucket: "b".into(), account, began: None, ended: None, rules: Vec::new() };
-        let lifecycle = CellLifecycle { pass: None, buckets: vec![bucket], left_out: 3 };
+        let bucket =
+            BucketLifecycle { bucket: "b".into(), account, started_at: None, finished_at: None, rules: Vec::new() };
+        let lifecycle = CellLifecycle { pass: None, buckets: vec![bucket], omitted_buckets: 3 };
         world.cell.lock().lifecycle = lifecycle.clone();
+
         let (status, body) = world.call(Method::GET, "/v1/cells/c1/lifecycle", None).await;
         assert_eq!(status, StatusCode::OK, "{body}");
         assert_eq!(serde_json::from_value::<CellLifecycle>(body).expect("a report"), lifecycle);

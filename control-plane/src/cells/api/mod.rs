@@ -1,4 +1,5 @@
-//! `/v1/cells`: requests are recorded here and carried out by [`super::controller`]; the caller watches the operation.
+//! `/v1/cells`: the cell management API. Handlers record requests in the directory, and [`super::controller`] executes
+//! them. The caller polls the resulting operation.
 
 mod disks;
 mod expelled;
@@ -8,11 +9,11 @@ mod trace;
 
 use super::endpoints;
 use crate::{
-    cell_client::{CellError, disks::compare},
+    cell_client::{CellError, disks::compare_disk_latencies},
     context::Context,
     directory::{
         DirectoryError,
-        command::{Command, DisasterCommand, Refusal},
+        command::{Command, DisasterCommand, Rejection},
         read, record,
         rules::cell,
     },
@@ -24,7 +25,7 @@ use crate::{
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
     operations::{self, api::Accepted},
     placement::plan::{
-        cells::{down, refuses, vouched},
+        cells::{down_reason, rejection_reason, to_api_certificate},
         headroom,
     },
     provision::ProvisionError,
@@ -68,99 +69,109 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REPLACE_LOST_NODE, replace_lost)
 }
 
-pub async fn stamp(State(cx): State<Context>, Body(wanted): Body<StampCell>) -> Result<Accepted, Failure> {
-    cell::check_name(&wanted.name).map_err(Failure::invalid)?;
-    cx.relies_on_directory().await?;
-    let region = region(&cx, &wanted.name, wanted.region).await?;
+pub async fn stamp(State(cx): State<Context>, Body(request): Body<StampCell>) -> Result<Accepted, Failure> {
+    cell::check_name(&request.name).map_err(Failure::invalid)?;
+    cx.require_directory_not_on_hold().await?;
+    let region = resolve_region(&cx, &request.name, request.region).await?;
     if region.is_empty() || region.len() > LABEL_CHARS_MAX || !region.bytes().all(|b| b.is_ascii_graphic()) {
-        let accepted =
+        let message =
             format!("a region name must have 1 to {LABEL_CHARS_MAX} visible ASCII characters, such as eu-west");
-        return Err(Failure::invalid(accepted));
+        return Err(Failure::invalid(message));
     }
-    let blueprint = blueprint(&cx, &wanted.name, &wanted.blueprint, wanted.blueprint_text.as_deref()).await?;
+
+    let blueprint =
+        resolve_blueprint(&cx, &request.name, &request.blueprint, request.blueprint_text.as_deref()).await?;
     if !cx.certifier.waives(&blueprint.name) && !blueprint.is_certifiable() {
         return Err(Failure::invalid(format!(
-            "blueprint {} declares no rates or objectives, so its cells cannot be certified; add [capacity] and [slo] as in blueprints/dev.toml",
+            "blueprint {} declares no rates or objectives, so its cells cannot be certified; add [capacity] and [slo] \
+             as in blueprints/dev.toml",
             blueprint.name
         )));
     }
+
     let command = Command::RequestCell {
-        cell: wanted.name,
+        cell: request.name,
         blueprint_hash: blueprint.hash(),
-        capacity: headroom::figures(&blueprint.capacity),
-        blueprint: wanted.blueprint,
+        capacity: headroom::declared_capacity(&blueprint.capacity),
+        blueprint: request.blueprint,
         region,
     };
-    let done = cx.directory.propose(command).await?;
-    operations::api::accepted(&cx, done).await
+
+    let outcome = cx.directory.propose(command).await?;
+    operations::api::accepted(&cx, outcome).await
 }
 
-/// The region for a cell. A cell that exists keeps its region.
-async fn region(cx: &Context, cell: &CellId, wanted: Option<String>) -> Result<String, Failure> {
-    let known = read::cell(&cx.directory.view().await?, cell)?.map(|known| known.region);
-    // A cell from version 1 has no region.
-    let known = known.filter(|region| !region.is_empty());
-    match (known, wanted) {
-        (Some(known), Some(wanted)) if known != wanted => Err(Failure::conflict(format!(
-            "cell {cell} is in {known} and cannot move to {wanted}; choose another name, or specify region {known}"
+/// Returns the region for a cell. An existing cell keeps its region.
+async fn resolve_region(cx: &Context, cell: &CellId, requested: Option<String>) -> Result<String, Failure> {
+    let existing = read::cell(&cx.directory.view().await?, cell)?.map(|existing| existing.region);
+    // A cell that was created in directory format 1 has no region.
+    let existing = existing.filter(|region| !region.is_empty());
+    match (existing, requested) {
+        (Some(existing), Some(requested)) if existing != requested => Err(Failure::conflict(format!(
+            "cell {cell} is in {existing} and cannot move to {requested}; choose another name, or specify region \
+             {existing}"
         ))),
-        (Some(known), _) => Ok(known),
-        (None, Some(wanted)) => Ok(wanted),
+        (Some(existing), _) => Ok(existing),
+        (None, Some(requested)) => Ok(requested),
         (None, None) => Ok(cx.provisioner.region().to_owned()),
     }
 }
 
 /// Retries stamping a failed cell.
 pub async fn resume(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
-    let done = cx.directory.propose(Command::ResumeCell { cell }).await?;
-    operations::api::accepted(&cx, done).await
+    let outcome = cx.directory.propose(Command::ResumeCell { cell }).await?;
+    operations::api::accepted(&cx, outcome).await
 }
 
-/// Removes a cell that never took an account; its name may be used again.
+/// Removes a cell that never had an account. Its name may be used again.
 pub async fn teardown(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
     dismantle(&cx, cell, true).await
 }
 
-/// Removes a drained cell; its name stays taken.
+/// Removes a drained cell. Its name cannot be reused.
 pub async fn retire(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
     dismantle(&cx, cell, false).await
 }
 
-async fn dismantle(cx: &Context, cell: CellId, forget: bool) -> Result<Accepted, Failure> {
-    cx.relies_on_directory().await?;
+async fn dismantle(cx: &Context, cell: CellId, delete_record: bool) -> Result<Accepted, Failure> {
+    cx.require_directory_not_on_hold().await?;
     expelled::check_all_saved(cx, &cell).await?;
-    let done = cx.directory.propose(Command::DismantleCell { cell, forget }).await?;
-    operations::api::accepted(cx, done).await
+    let outcome = cx.directory.propose(Command::DismantleCell { cell, forget: delete_record }).await?;
+    operations::api::accepted(cx, outcome).await
 }
 
 pub async fn close(State(cx): State<Context>, Id(cell): Id<CellId>) -> Reply<Cell> {
-    advance(cx, cell, CellState::Closed { by: ClosedBy::Operator }, "closed by an operator").await
+    transition_cell(cx, cell, CellState::Closed { by: ClosedBy::Operator }, "closed by an operator").await
 }
 
-/// A cell that is full or has no valid certificate closes again at once.
+/// Opens a cell to new accounts. A cell that is full or has no valid certificate closes again immediately.
 pub async fn open(State(cx): State<Context>, Id(cell): Id<CellId>) -> Reply<Cell> {
-    advance(cx, cell, CellState::Active, "opened by an operator").await
+    transition_cell(cx, cell, CellState::Active, "opened by an operator").await
 }
 
-pub async fn advance(cx: Context, id: CellId, to: CellState, note: &str) -> Reply<Cell> {
-    let record = record(&cx, &id).await?;
-    let command = Command::AdvanceCell { cell: id.clone(), seen: record.since, to, note: note.into() };
+pub async fn transition_cell(cx: Context, id: CellId, to: CellState, note: &str) -> Reply<Cell> {
+    let record = read_cell_record(&cx, &id).await?;
+    let command = Command::AdvanceCell { cell: id.clone(), expected_since: record.since, to, note: note.into() };
     cx.directory.propose(command).await?;
     cx.wake.notify_waiters();
     show(State(cx), Id(id)).await
 }
 
-/// The signed document, byte for byte.
+/// Returns the signed certificate document, byte for byte.
 pub async fn certificate(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Response, Failure> {
-    record(&cx, &id).await?;
-    let found = read::certificate(&cx.directory.view().await?, &id)?;
-    let found = found.ok_or_else(|| Failure::not_found(format!(
-            "cell {id} has no certificate; one is issued during stamping, or you can add one with `bulkhead cell certify {id} --certificate FILE`"
-        )))?;
-    Ok(([(header::CONTENT_TYPE, "application/json")], found.document).into_response())
+    read_cell_record(&cx, &id).await?;
+    let certificate = read::certificate(&cx.directory.view().await?, &id)?;
+    let certificate = certificate.ok_or_else(|| {
+        Failure::not_found(format!(
+            "cell {id} has no certificate; one is issued during stamping, or you can add one with `bulkhead cell \
+             certify {id} --certificate FILE`"
+        ))
+    })?;
+
+    Ok(([(header::CONTENT_TYPE, "application/json")], certificate.document).into_response())
 }
 
-/// Stores a certificate from another run of the load test, if the gate admits it.
+/// Stores a certificate from another run of the load test, if the certifier accepts it.
 pub async fn put_certificate(State(cx): State<Context>, Id(id): Id<CellId>, document: Bytes) -> Reply<Cell> {
     if document.len() > CERTIFICATE_BYTES_MAX {
         return Err(Failure::invalid(format!(
@@ -169,28 +180,36 @@ pub async fn put_certificate(State(cx): State<Context>, Id(id): Id<CellId>, docu
             text::bytes(CERTIFICATE_BYTES_MAX as u64)
         )));
     }
-    let record = record(&cx, &id).await?;
+
+    let record = read_cell_record(&cx, &id).await?;
     if cell::is_being_stamped(&record.state) {
         let state = cell::name(&record.state);
         return Err(Failure::conflict(format!(
             "cell {id} is {state}; it will be certified and opened automatically as part of stamping"
         )));
     }
+
     let blueprint = cx.provisioner.blueprint(&id, &record).map_err(Failure::failed)?;
-    let build = build(&cx, &id, &record).await?;
+    let build = query_build(&cx, &id, &record).await?;
     drop(cx.directory.view().await?);
-    let judged = cx.certifier.judge(&cx.directory, &id, &record, &blueprint.certification, &document, &build)?;
-    let certified = judged.map_err(|error| Failure::refused(error.to_string()))?.certified;
+
+    let evaluation = cx.certifier.evaluate(&cx.directory, &id, &record, &blueprint.certification, &document, &build)?;
+    let certificate_summary = evaluation.map_err(|error| Failure::rejected(error.to_string()))?.certificate_summary;
     let document = String::from_utf8(document.to_vec()).map_err(Failure::invalid)?;
-    cx.directory.propose(Command::CertifyCell { cell: id.clone(), certified, document }).await?;
+    cx.directory.propose(Command::CertifyCell { cell: id.clone(), certificate_summary, document }).await?;
     show(State(cx), Id(id)).await
 }
 
-/// The build that all nodes of a cell run, asked now.
-async fn build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<String, Failure> {
-    let asked = cx.env.clock.now();
-    cx.watch.look(&cx.cells, id, record).await;
-    match cx.watch.of(id).filter(|seen| seen.at >= asked && seen.whole).map(|seen| seen.build) {
+/// Queries the nodes of a cell and returns the build that all of them run.
+async fn query_build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<String, Failure> {
+    let requested_at = cx.env.clock.now();
+    cx.watch.observe(&cx.cells, id, record).await;
+    match cx
+        .watch
+        .latest(id)
+        .filter(|observation| observation.observed_at >= requested_at && observation.all_responded)
+        .map(|observation| observation.build)
+    {
         Some(Ok(build)) => Ok(build),
         Some(Err(builds)) => Err(Failure::conflict(format!("the nodes of cell {id} run different builds: {builds}"))),
         None => Err(Failure::unavailable(format!(
@@ -199,55 +218,67 @@ async fn build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<Strin
     }
 }
 
-pub async fn record(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> {
+pub async fn read_cell_record(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> {
     let record = read::cell(&cx.directory.view().await?, id)?;
-    Ok(record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
+    Ok(record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
 }
 
-/// The blueprint of a new cell: that of other cells with this name, else the `text` that was sent, else a file.
-async fn blueprint(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
-    // A blueprint's name is a label, so it cannot be a path to another directory.
+/// Returns the blueprint for a new cell. If other cells already use a blueprint called `name`, that one is returned.
+/// Otherwise the submitted `text` is used, or else the blueprint file of that name.
+async fn resolve_blueprint(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
+    // Parse the name as a DNS label, so that it cannot be used for path traversal when the file is loaded.
     let label: CellId = name
         .parse()
         .map_err(|_| Failure::invalid(format!("invalid blueprint name {name:?}; use a name such as dev")))?;
     let view = cx.directory.view().await?;
-    let known = cx.provisioner.blueprints.in_use(name, &view, &read::cells(&view)?);
-    // A cell that has failed goes on with its own, which may have been sent.
-    let own = read::cell(&view, cell)?
-        .filter(|own| own.blueprint == name && !cx.provisioner.blueprints.names().iter().any(|known| known == name));
-    let own = own.map(|own| read::blueprint(&view, &own.blueprint_hash)).transpose()?.flatten().map(|own| own.text);
+    let existing = cx.provisioner.blueprints.in_use(name, &view, &read::cells(&view)?);
+
+    // When a failed cell is stamped again, reuse its stored blueprint. There may be no file, because the blueprint may
+    // have been submitted as text.
+    let stored = read::cell(&view, cell)?.filter(|stored| {
+        stored.blueprint == name && !cx.provisioner.blueprints.names().iter().any(|file_name| file_name == name)
+    });
+
+    let stored = stored
+        .map(|stored| read::blueprint(&view, &stored.blueprint_hash))
+        .transpose()?
+        .flatten()
+        .map(|stored| stored.text);
+
     drop(view);
-    let sent = text.or(own.as_deref()).map(Blueprint::parse).transpose().map_err(Failure::invalid)?;
-    match (known.map_err(Failure::conflict)?, sent) {
-        (Some(known), Some(sent)) if text.is_some() && known != sent => {
+    let submitted = text.or(stored.as_deref()).map(Blueprint::parse).transpose().map_err(Failure::invalid)?;
+    match (existing.map_err(Failure::conflict)?, submitted) {
+        (Some(existing), Some(submitted)) if text.is_some() && existing != submitted => {
             return Err(Failure::conflict(format!(
                 "existing cells use a different blueprint named {name}; give the changed blueprint a new name"
             )));
         }
-        (Some(known), _) => return Ok(known),
-        (None, Some(sent)) if sent.name != name => {
-            return Err(Failure::invalid(format!("the blueprint is named {}, not {name}", sent.name)));
+        (Some(existing), _) => return Ok(existing),
+        (None, Some(submitted)) if submitted.name != name => {
+            return Err(Failure::invalid(format!("the blueprint is named {}, not {name}", submitted.name)));
         }
-        (None, Some(sent)) => {
-            check_new(cx, &sent).await?;
-            cx.directory.propose(Command::KeepBlueprint { hash: sent.hash(), text: to_toml(&sent) }).await?;
-            return Ok(sent);
+        (None, Some(submitted)) => {
+            check_new_blueprint(cx, &submitted).await?;
+            cx.directory.propose(Command::KeepBlueprint { hash: submitted.hash(), text: to_toml(&submitted) }).await?;
+            return Ok(submitted);
         }
         (None, None) => {}
     }
-    let fresh = cx.provisioner.blueprints.fresh(label.as_str());
-    let fresh = fresh.map_err(|error| match error {
+
+    let from_file = cx.provisioner.blueprints.load_current(label.as_str());
+    let from_file = from_file.map_err(|error| match error {
         ProvisionError::NoBlueprint { .. } => Failure::not_found(error),
         other => Failure::invalid(other),
     })?;
-    check_new(cx, &fresh).await?;
-    Ok(fresh)
+
+    check_new_blueprint(cx, &from_file).await?;
+    Ok(from_file)
 }
 
 /// Checks a blueprint that no cell uses yet.
-async fn check_new(cx: &Context, blueprint: &Blueprint) -> Result<(), Failure> {
+async fn check_new_blueprint(cx: &Context, blueprint: &Blueprint) -> Result<(), Failure> {
     blueprint.check_feasible().map_err(Failure::invalid)?;
-    if blueprint.has_newer_keys() && !cx.directory.reads(crate::directory::format::V12).await {
+    if blueprint.requires_directory_format_12() && !cx.directory.supports_format(crate::directory::format::V12).await {
         return Err(Failure::unavailable(format!(
             "blueprint {} uses keys that older builds cannot read; finish upgrading the control plane first",
             blueprint.name
@@ -256,7 +287,7 @@ async fn check_new(cx: &Context, blueprint: &Blueprint) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts a replacement. The controller carries it out.
+/// Starts a node replacement, which the controller then executes.
 pub async fn replace(
     State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
@@ -265,62 +296,73 @@ pub async fn replace(
     let node = NodeId(node);
     expelled::check_saved(&cx, &id, node, false).await?;
     match cx.directory.propose(Command::ReplaceNode { cell: id.clone(), node }).await {
-        // This node is itself the new one of a replacement.
-        Err(DirectoryError::Refused(Refusal::ReplacementUnderWay { new, .. })) if new == node => {
-            is_dead(&cx, &id, node).await?;
+        // This node is itself the new node of a replacement in progress.
+        Err(DirectoryError::Rejected(Rejection::ReplacementUnderWay { new, .. })) if new == node => {
+            check_node_is_down(&cx, &id, node).await?;
             cx.directory.propose(Command::RestartReplacement { cell: id.clone(), node }).await?
         }
-        begun => begun?,
+        result => result?,
     };
     cx.wake.notify_waiters();
     Ok((StatusCode::ACCEPTED, show(State(cx), Id(id)).await?))
 }
 
-/// Starts the replacement of a node whose data is gone, even if it may have held the last copy of a chunk.
+/// Starts the replacement of a node whose data is lost, even if it may have held the last copy of a chunk.
 pub async fn replace_lost(
     State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
     let id: CellId = extract::id(&cell)?;
     let node = NodeId(node);
-    let record = record(&cx, &id).await?;
-    let status = async |node| {
-        let known = record.nodes.iter().find(|known| known.node == node)?;
-        cx.cells.status(&id, known.admin).await.ok().filter(|status| status.node == node && !status.wiped)
+    let record = read_cell_record(&cx, &id).await?;
+    let fetch_intact_status = async |node| {
+        let cell_node = record.nodes.iter().find(|cell_node| cell_node.node == node)?;
+        cx.cells.status(&id, cell_node.admin).await.ok().filter(|status| status.node == node && !status.wiped)
     };
-    if status(node).await.is_some() {
+
+    if fetch_intact_status(node).await.is_some() {
         return Err(Failure::conflict(format!(
             "node {id}-{node} is not lost: it is running and has its data. Replace it without --lost"
         )));
     }
+
     expelled::check_saved(&cx, &id, node, true).await?;
-    if let Some(other) = record.replacement.as_ref().filter(|one| one.old != node && one.step == ReplaceStep::Swapping)
+    if let Some(other) = record
+        .replacement
+        .as_ref()
+        .filter(|replacement| replacement.old != node && replacement.step == ReplaceStep::Swapping)
     {
-        // Once the voters may have changed, the other replacement must reach its next step, which records them.
-        let is_unchanged = status(other.old)
-            .await
-            .is_some_and(|old| old.ready && old.learners.iter().any(|learner| learner.node == other.new));
-        if !is_unchanged {
+        // Replacing the lost node abandons the other replacement, which is safe only if that one has not changed the
+        // Raft voters yet. Otherwise it must first reach its next step, which records the new voters.
+        let are_voters_unchanged = fetch_intact_status(other.old).await.is_some_and(|old_status| {
+            old_status.ready && old_status.learners.iter().any(|learner| learner.node == other.new)
+        });
+
+        if !are_voters_unchanged {
             return Err(Failure::conflict(format!(
-                "node {id}-{} is leaving the cell, and this step cannot be interrupted. Wait for it to finish. If \
-                 that node has also lost its data, replace it with --lost first",
+                "node {id}-{} is leaving the cell, and this step cannot be interrupted. Wait for it to finish. If that \
+                 node has also lost its data, replace it with --lost first",
                 other.old
             )));
         }
     }
+
     cx.directory.propose(DisasterCommand::ReplaceLostNode { cell: id.clone(), node }).await?;
     cx.wake.notify_waiters();
     Ok((StatusCode::ACCEPTED, show(State(cx), Id(id)).await?))
 }
 
-/// Refuses to give up a new node that answers: the cell may need it for its majority.
-async fn is_dead(cx: &Context, id: &CellId, node: NodeId) -> Result<(), Failure> {
+/// Fails if the new node of a replacement still responds, because the cell may need it for its majority.
+async fn check_node_is_down(cx: &Context, id: &CellId, node: NodeId) -> Result<(), Failure> {
     let Some(cell) = cx.directory.local_cell(id)? else { return Ok(()) };
     let planned = cell.replacement.as_ref().and_then(|replacement| replacement.planned.as_ref());
-    let Some(known) = cell.nodes.iter().chain(planned).find(|known| known.node == node) else { return Ok(()) };
-    if cx.cells.status(id, known.admin).await.is_err() {
+    let Some(cell_node) = cell.nodes.iter().chain(planned).find(|cell_node| cell_node.node == node) else {
+        return Ok(());
+    };
+    if cx.cells.status(id, cell_node.admin).await.is_err() {
         return Ok(());
     }
+
     Err(Failure::conflict(format!(
         "node {id}-{node} is running and is replacing another node. Wait for it to finish (see `bulkhead cell show \
          {id}`), or stop the node first to abandon it"
@@ -329,48 +371,48 @@ async fn is_dead(cx: &Context, id: &CellId, node: NodeId) -> Result<(), Failure>
 
 pub async fn list(State(cx): State<Context>) -> Reply<Vec<Cell>> {
     let cells = read::cells(&cx.directory.view().await?)?;
-    Ok(Json(cells.into_iter().map(|(id, record)| shown(&cx, id, record)).collect()))
+    Ok(Json(cells.into_iter().map(|(id, record)| to_api_cell(&cx, id, record)).collect()))
 }
 
 pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell> {
-    let record = record(&cx, &id).await?;
-    Ok(Json(shown(&cx, id, record)))
+    let record = read_cell_record(&cx, &id).await?;
+    Ok(Json(to_api_cell(&cx, id, record)))
 }
 
-/// Chunk storage of a cell, from all its nodes.
+/// Returns the chunk storage reports of all nodes of a cell.
 pub async fn storage(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellStorage> {
-    let record = record(&cx, &id).await?;
+    let record = read_cell_record(&cx, &id).await?;
     let is_in_service = matches!(record.state, CellState::Active | CellState::Closed { .. } | CellState::Draining);
-    let answers = match cx.cells.storage(&id, &record.nodes).await {
-        // The admin token is created and removed together with the cell's files.
+    let responses = match cx.cells.storage(&id, &record.nodes).await {
+        // A cell that is not provisioned yet, or was removed, has no admin token. Report no nodes instead of an error.
         Err(CellError::Token(_)) if !is_in_service => Vec::new(),
-        answers => answers?,
+        responses => responses?,
     };
-    Ok(Json(CellStorage { nodes: compare(answers) }))
+    Ok(Json(CellStorage { nodes: compare_disk_latencies(responses) }))
 }
 
-/// Load of a cell, from all its nodes.
+/// Returns the load reports of all nodes of a cell.
 pub async fn load(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellLoad> {
-    let record = record(&cx, &id).await?;
+    let record = read_cell_record(&cx, &id).await?;
     Ok(Json(cx.cells.load(&id, &record.nodes).await?))
 }
 
-/// Background jobs of a cell, from all its nodes.
+/// Returns the background jobs of all nodes of a cell.
 pub async fn jobs(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Vec<CellNodeJobs>> {
-    let record = record(&cx, &id).await?;
+    let record = read_cell_record(&cx, &id).await?;
     Ok(Json(cx.cells.jobs(&id, &record.nodes).await?))
 }
 
-fn shown(cx: &Context, id: CellId, record: record::Cell) -> Cell {
+fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Cell {
     let capacity = record.capacity();
-    let refuses = refuses(cx, &id, &record);
-    let down = down(cx, &id, &record);
+    let closed_reason = rejection_reason(cx, &id, &record);
+    let reason_if_down = down_reason(cx, &id, &record);
     Cell {
         roles: cx.watch.roles(&id),
         cell: id,
-        down,
-        certificate: vouched(&record.vouched),
-        refuses,
+        down_reason: reason_if_down,
+        certificate: to_api_certificate(&record.certificate),
+        closed_reason,
         capacity,
         region: record.region(cx.provisioner.region()).into(),
         operation: record.operation,
@@ -393,7 +435,7 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn a_cell_without_nodes_or_an_admin_token_can_be_shown() {
+    async fn cell_without_nodes_or_admin_token_has_empty_reports() {
         let world = World::start().await;
         let stamp = json!({ "name": "c9", "blueprint": "dev" });
         assert_eq!(world.call(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::ACCEPTED);

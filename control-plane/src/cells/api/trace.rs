@@ -13,10 +13,12 @@ use bulkhead_model::CellId;
 use http::header;
 
 pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Response, Failure> {
-    super::record(&cx, &id).await?;
+    super::read_cell_record(&cx, &id).await?;
     let certificate = read::certificate(&cx.directory.view().await?, &id)?;
     let certificate = certificate.ok_or_else(|| Failure::not_found(format!("cell {id} has no certificate")))?;
-    // The code `unavailable` makes clients try the other nodes.
+
+    // Only the control-plane node that ran the load test has the measurements. Return `unavailable`, so that the client
+    // tries the other nodes.
     let trace = cx.provisioner.certifications.trace(&id, &certificate.document)?.ok_or_else(|| {
         Failure::unavailable(format!("the measurements of cell {id} are kept only on the machine that certified it"))
     })?;

@@ -1,10 +1,11 @@
-//! Cell commands of format 1. A cell is recorded before it is provisioned, and published to routers when it becomes active.
+//! Applies the cell commands of directory format 1. A cell is recorded before it is provisioned, and published to
+//! routers when it becomes active.
 //!
-//! `stamp` and `change_state` belong to format 1, so their behaviour must not change. Format 2 uses [`life`].
+//! `stamp` and `change_state` belong to format 1, so their behaviour must not change. Format 2 uses [`lifecycle`].
 
-pub mod life;
+pub mod lifecycle;
 #[cfg(test)]
-mod life_tests;
+mod lifecycle_tests;
 pub mod replacements;
 #[cfg(test)]
 mod replacements_tests;
@@ -12,7 +13,7 @@ mod replacements_tests;
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal},
+        command::{CommandResult, Rejection},
         read,
         record::Cell,
         rules::cell,
@@ -21,7 +22,7 @@ use crate::{
 };
 use bulkhead_api::{CellNode, CellState, OperationState};
 use bulkhead_model::{CellId, routing::Change};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
 /// Records a cell to be stamped. A failed cell with the same blueprint is retried, with the same addresses.
 pub fn stamp(
@@ -35,60 +36,69 @@ pub fn stamp(
         if cell.blueprint_hash != blueprint_hash {
             let blueprint = cell.blueprint;
             let blueprint_hash = cell.blueprint_hash;
-            return Err(Refusal::CellExists { cell: id, blueprint, blueprint_hash }.into());
+            return Err(Rejection::CellExists { cell: id, blueprint, blueprint_hash }.into());
         }
-        if cell::v1::may_become(&cell.state, &CellState::Provisioning) {
+
+        if cell::v1::is_valid_transition(&cell.state, &CellState::Provisioning) {
             cell.state = CellState::Provisioning;
             cell.since = set.time();
             set.put_cell(&id, &cell)?;
         }
-        return Ok(Done::Ok);
+
+        return Ok(CommandResult::Ok);
     }
+
     if set.meta.cells >= CELLS_MAX {
-        return Err(Refusal::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }.into());
+        return Err(Rejection::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }.into());
     }
+
     let cell = Cell::new(blueprint, blueprint_hash, CellState::Provisioning, capacity, set.time());
     set.put_cell(&id, &cell)?;
     set.meta.cells += 1;
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-/// Records the addresses of a cell's nodes, once: a restarted provisioner must find the same processes.
+/// Records the addresses of a cell's nodes. They cannot change afterwards, because a restarted provisioner must find
+/// the same processes.
 pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Decision {
     let mut cell = set.require_cell(&id)?;
     if cell.nodes == nodes {
-        return Ok(Done::Ok);
+        return Ok(CommandResult::Ok);
     }
     if !cell.nodes.is_empty() {
-        return Err(Refusal::CellPlanned(id).into());
+        return Err(Rejection::CellPlanned(id).into());
     }
+
     cell.last_node = nodes.iter().map(|node| node.node).max().unwrap_or(cell.last_node);
     cell.nodes = nodes;
     set.put_cell(&id, &cell)?;
-    let planned =
+
+    let node_list =
         cell.nodes.iter().map(|node| format!("node {id}-{} in {}", node.node, node.az)).collect::<Vec<_>>().join(", ");
-    set.note_operation(cell.operation, Some(format!("assigned addresses: {planned}")), OperationState::Running)?;
-    Ok(Done::Ok)
+    set.update_operation(cell.operation, Some(format!("assigned addresses: {node_list}")), OperationState::Running)?;
+    Ok(CommandResult::Ok)
 }
 
-/// Moves a cell to another state. May be repeated.
+/// Moves a cell to another state. Idempotent.
 pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Decision {
     let mut cell = set.require_cell(&id)?;
     if cell.state == to {
-        return Ok(Done::Ok);
+        return Ok(CommandResult::Ok);
     }
-    if !cell::v1::may_become(&cell.state, &to) {
+
+    if !cell::v1::is_valid_transition(&cell.state, &to) {
         let from = cell::name(&cell.state).into();
         let to = cell::name(&to).into();
-        return Err(Refusal::IllegalCellMove { cell: id, from, to }.into());
+        return Err(Rejection::IllegalCellMove { cell: id, from, to }.into());
     }
+
     cell.state = to;
     cell.since = set.time();
     set.put_cell(&id, &cell)?;
     if cell.state == CellState::Active {
         publish(set, id, cell.nodes)?;
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
 /// Publishes the S3 addresses of a cell's nodes to routers.

@@ -2,7 +2,7 @@
 
 use crate::{
     directory::{
-        command::{Command, DisasterCommand, Refusal},
+        command::{Command, DisasterCommand, Rejection},
         keys,
     },
     machine::tests::Fleet,
@@ -41,65 +41,71 @@ fn fleet() -> Fleet {
     let mut fleet = Fleet::default();
     let blueprint = "dev".into();
     let blueprint_hash = "h1".into();
-    fleet.ok(Command::StampCell { cell: c1(), blueprint, blueprint_hash, capacity: 10 });
-    fleet.ok(Command::PlanCell { cell: c1(), nodes: vec![node(1), node(2), node(3)] });
-    assert!(matches!(fleet.apply(replace(1)), Err(Refusal::CellNotActive { .. })));
+    fleet.apply_ok(Command::StampCell { cell: c1(), blueprint, blueprint_hash, capacity: 10 });
+    fleet.apply_ok(Command::PlanCell { cell: c1(), nodes: vec![node(1), node(2), node(3)] });
+    assert!(matches!(fleet.apply(replace(1)), Err(Rejection::CellNotActive { .. })));
     for to in [CellState::Forming, CellState::Active] {
-        fleet.ok(Command::MoveCell { cell: c1(), to });
+        fleet.apply_ok(Command::MoveCell { cell: c1(), to });
     }
     fleet
 }
 
-fn ids(fleet: &Fleet) -> Vec<u64> {
+fn node_ids(fleet: &Fleet) -> Vec<u64> {
     fleet.cell("c1").nodes.iter().map(|node| node.node.0).collect()
 }
 
 #[test]
-fn a_node_is_replaced_step_by_step_and_every_step_may_be_repeated() {
+fn replacement_steps_are_ordered_and_idempotent() {
     let mut fleet = fleet();
-    let published = fleet.store.len(keys::CHANGES);
+    let change_count = fleet.store.len(keys::CHANGES);
     for _ in 0..2 {
-        fleet.ok(replace(2));
+        fleet.apply_ok(replace(2));
     }
+
     assert!(
-        matches!(fleet.apply(advance(4, ReplaceStep::Swapping)), Err(Refusal::NoSuchReplacement { .. })),
-        "no plan"
+        matches!(fleet.apply(advance(4, ReplaceStep::Swapping)), Err(Rejection::NoSuchReplacement { .. })),
+        "the new node has not been planned yet"
     );
+
     for _ in 0..2 {
-        fleet.ok(plan(4));
+        fleet.apply_ok(plan(4));
     }
-    let elsewhere = CellNode { s3: ([127, 0, 0, 1], 9).into(), ..node(4) };
-    let replanned = fleet.apply(Command::PlanReplacement { cell: c1(), node: elsewhere });
-    assert!(matches!(replanned, Err(Refusal::NoSuchReplacement { .. })), "it is planned once");
-    assert!(fleet.apply(advance(4, ReplaceStep::Repairing)).is_err(), "a step is left out");
+
+    let with_other_address = CellNode { s3: ([127, 0, 0, 1], 9).into(), ..node(4) };
+    let replanned = fleet.apply(Command::PlanReplacement { cell: c1(), node: with_other_address });
+    assert!(matches!(replanned, Err(Rejection::NoSuchReplacement { .. })), "the planned addresses cannot change");
+    assert!(fleet.apply(advance(4, ReplaceStep::Repairing)).is_err(), "steps cannot be skipped");
     assert!(fleet.apply(finish(4)).is_err());
-    assert_eq!(ids(&fleet), [1, 2, 3]);
+    assert_eq!(node_ids(&fleet), [1, 2, 3]);
+
     for to in [ReplaceStep::Swapping, ReplaceStep::Repairing] {
         for _ in 0..2 {
-            fleet.ok(advance(4, to));
+            fleet.apply_ok(advance(4, to));
         }
     }
-    assert_eq!(ids(&fleet), [1, 4, 3]);
-    assert_eq!(fleet.store.len(keys::CHANGES), published + 1, "routers hear of it once");
+
+    assert_eq!(node_ids(&fleet), [1, 4, 3]);
+    assert_eq!(fleet.store.len(keys::CHANGES), change_count + 1, "the new node is published to routers once");
     for _ in 0..2 {
-        fleet.ok(finish(4));
+        fleet.apply_ok(finish(4));
     }
     assert_eq!(fleet.cell("c1").replacement, None);
 }
 
 #[test]
-fn a_cell_spares_one_node_at_a_time_and_an_id_is_never_used_again() {
+fn nodes_are_replaced_one_at_a_time_and_ids_are_not_reused() {
     let mut fleet = fleet();
-    fleet.ok(replace(3));
-    assert!(matches!(fleet.apply(replace(1)), Err(Refusal::ReplacementUnderWay { .. })));
-    fleet.ok(plan(4));
+    fleet.apply_ok(replace(3));
+    assert!(matches!(fleet.apply(replace(1)), Err(Rejection::ReplacementUnderWay { .. })));
+    fleet.apply_ok(plan(4));
     for to in [ReplaceStep::Swapping, ReplaceStep::Repairing] {
-        fleet.ok(advance(4, to));
-        assert!(matches!(fleet.apply(replace(1)), Err(Refusal::ReplacementUnderWay { .. })));
+        fleet.apply_ok(advance(4, to));
+        assert!(matches!(fleet.apply(replace(1)), Err(Rejection::ReplacementUnderWay { .. })));
     }
-    fleet.ok(finish(4));
-    assert!(matches!(fleet.apply(replace(3)), Err(Refusal::NoSuchNode { .. })));
-    fleet.ok(replace(4));
+
+    fleet.apply_ok(finish(4));
+    assert!(matches!(fleet.apply(replace(3)), Err(Rejection::NoSuchNode { .. })));
+    fleet.apply_ok(replace(4));
     assert_eq!(fleet.cell("c1").replacement.map(|replacement| replacement.new), Some(NodeId(5)));
 }
 
@@ -108,53 +114,69 @@ fn restart(number: u64) -> Command {
 }
 
 /// The old and the new node of the replacement in progress.
-fn pair(fleet: &Fleet) -> Option<(u64, u64)> {
+fn old_and_new_ids(fleet: &Fleet) -> Option<(u64, u64)> {
     fleet.cell("c1").replacement.map(|replacement| (replacement.old.0, replacement.new.0))
 }
 
 #[test]
-fn a_new_node_that_dies_is_followed_by_another_wherever_the_replacement_was() {
+fn replacement_restarts_with_another_node_from_any_step() {
     let mut fleet = fleet();
-    assert!(matches!(fleet.apply(restart(4)), Err(Refusal::NoSuchReplacement { .. })), "none is under way");
-    fleet.ok(replace(1));
-    assert!(matches!(fleet.apply(restart(1)), Err(Refusal::NoSuchReplacement { .. })), "it is not the new one");
-    fleet.ok(restart(4));
-    assert_eq!(pair(&fleet), Some((1, 5)), "before it was planned");
-    fleet.ok(plan(5));
-    fleet.ok(advance(5, ReplaceStep::Swapping));
-    fleet.ok(restart(5));
-    let begun_again = fleet.cell("c1").replacement.expect("under way");
-    assert_eq!((begun_again.new, begun_again.planned, begun_again.step), (NodeId(6), None, ReplaceStep::Joining));
-    assert!(matches!(fleet.apply(plan(5)), Err(Refusal::NoSuchReplacement { .. })), "node 5 takes no place any more");
-    fleet.ok(plan(6));
+    assert!(
+        matches!(fleet.apply(restart(4)), Err(Rejection::NoSuchReplacement { .. })),
+        "no replacement is in progress"
+    );
+
+    fleet.apply_ok(replace(1));
+    assert!(matches!(fleet.apply(restart(1)), Err(Rejection::NoSuchReplacement { .. })), "node 1 is not the new node");
+    fleet.apply_ok(restart(4));
+    assert_eq!(old_and_new_ids(&fleet), Some((1, 5)), "restarted before the new node was planned");
+    fleet.apply_ok(plan(5));
+    fleet.apply_ok(advance(5, ReplaceStep::Swapping));
+    fleet.apply_ok(restart(5));
+
+    let restarted = fleet.cell("c1").replacement.expect("under way");
+    assert_eq!((restarted.new, restarted.planned, restarted.step), (NodeId(6), None, ReplaceStep::Joining));
+    assert!(matches!(fleet.apply(plan(5)), Err(Rejection::NoSuchReplacement { .. })), "node 5 was abandoned");
+    fleet.apply_ok(plan(6));
     for to in [ReplaceStep::Swapping, ReplaceStep::Repairing] {
-        fleet.ok(advance(6, to));
+        fleet.apply_ok(advance(6, to));
     }
-    fleet.ok(restart(6));
-    assert_eq!((pair(&fleet), ids(&fleet)), (Some((6, 7)), vec![6, 2, 3]), "it had the place, and is replaced itself");
-    fleet.ok(plan(7));
+
+    fleet.apply_ok(restart(6));
+    assert_eq!(
+        (old_and_new_ids(&fleet), node_ids(&fleet)),
+        (Some((6, 7)), vec![6, 2, 3]),
+        "node 6 had become a member, so it is now the node to replace"
+    );
+
+    fleet.apply_ok(plan(7));
     for to in [ReplaceStep::Swapping, ReplaceStep::Repairing] {
-        fleet.ok(advance(7, to));
+        fleet.apply_ok(advance(7, to));
     }
-    fleet.ok(finish(7));
-    assert_eq!((pair(&fleet), ids(&fleet)), (None, vec![7, 2, 3]));
+
+    fleet.apply_ok(finish(7));
+    assert_eq!((old_and_new_ids(&fleet), node_ids(&fleet)), (None, vec![7, 2, 3]));
 }
 
 #[test]
-fn a_lost_node_is_replaced_in_place_of_the_replacement_that_waits_for_it() {
+fn replacing_lost_node_supersedes_blocked_replacement() {
     let mut fleet = fleet();
-    let lose = |number| DisasterCommand::ReplaceLostNode { cell: c1(), node: NodeId(number) };
-    let lost =
+    let replace_lost = |number| DisasterCommand::ReplaceLostNode { cell: c1(), node: NodeId(number) };
+    let lost_node_id =
         |fleet: &Fleet| crate::directory::read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.0);
-    assert!(matches!(fleet.apply(lose(9)), Err(Refusal::NoSuchNode { .. })));
-    fleet.ok(replace(1));
-    assert_eq!(lost(&fleet), None);
-    fleet.ok(lose(1));
-    assert_eq!((pair(&fleet), lost(&fleet)), (Some((1, 4)), Some(1)));
+    assert!(matches!(fleet.apply(replace_lost(9)), Err(Rejection::NoSuchNode { .. })));
+    fleet.apply_ok(replace(1));
+    assert_eq!(lost_node_id(&fleet), None);
+    fleet.apply_ok(replace_lost(1));
+    assert_eq!((old_and_new_ids(&fleet), lost_node_id(&fleet)), (Some((1, 4)), Some(1)));
     for command in [plan(4), advance(4, ReplaceStep::Swapping), advance(4, ReplaceStep::Repairing)] {
-        fleet.ok(command);
+        fleet.apply_ok(command);
     }
-    fleet.ok(lose(2));
-    fleet.ok(lose(2));
-    assert_eq!((pair(&fleet), lost(&fleet), ids(&fleet)), (Some((2, 5)), Some(2), vec![4, 2, 3]));
+
+    fleet.apply_ok(replace_lost(2));
+    fleet.apply_ok(replace_lost(2));
+    assert_eq!(
+        (old_and_new_ids(&fleet), lost_node_id(&fleet), node_ids(&fleet)),
+        (Some((2, 5)), Some(2), vec![4, 2, 3])
+    );
 }

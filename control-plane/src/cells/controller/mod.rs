@@ -1,7 +1,7 @@
 //! Moves cells through their lifecycle, and keeps their processes running.
 //!
-//! Each pass reads a cell's state and its nodes' answers, decides one step ([`stamping::decide`]), takes it and then records it. After a crash or a change
-//! of leader, the next pass finds the same situation and continues.
+//! Each pass reads a cell's state and the status of its nodes, decides on one step ([`stamping::decide`]), executes the
+//! step and then records it. After a crash or a change of leader, the next pass finds the same situation and continues.
 
 mod replacements;
 #[cfg(test)]
@@ -10,37 +10,37 @@ mod replacements_tests;
 pub mod tests;
 
 use super::rules::{
-    stamping::{self, Facts, Step, Trial},
-    troubles::Troubles,
+    failures::FailureTracker,
+    stamping::{self, CertificationStatus, StampingInput, Step},
 };
 use crate::{
     cell_client::{CellError, Cells},
     certification::{Certifier, gate},
     context::{
         Context,
-        observation::NodesSeen,
-        rounds::{PerCell, Round},
+        observation::NodeObservation,
+        rounds::{PerCellController, Round},
     },
     directory::{
         Directory, DirectoryError,
-        command::{Command, Refusal},
+        command::{Command, Rejection},
         read,
-        record::{Cell, gone::Rescue},
+        record::{Cell, deleted_or_lost::WriteRecoveryState},
         rules::cell,
     },
-    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND, standbys::WRITTEN_OFF_REMOVAL},
+    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND, standbys::WRITTEN_OFF_REMOVAL_TIMEOUT},
     provision::{
         ProvisionError, Provisioner,
-        certifications::Attempt,
-        local::Local,
-        nodes::{Of, Progress},
+        certifications::AttemptState,
+        local::LocalProvisioner,
+        nodes::{CellRef, Progress},
     },
 };
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{
     CellId, Timestamp,
-    api::cell::{Form, HeldAccount, Member},
+    api::cell::{FormGroup, HeldAccount, Member},
 };
 use bulkhead_service::{Env, fail_point::FailPoint, jobs::Job};
 use futures::{FutureExt as _, future::join_all};
@@ -53,7 +53,7 @@ use std::{
     time::Duration,
 };
 
-/// Why a step failed.
+/// The error of a failed lifecycle step.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StepError {
     #[error(transparent)]
@@ -64,83 +64,100 @@ pub(super) enum StepError {
     Directory(#[from] DirectoryError),
 }
 
-/// The controller of cells.
+/// The controller that drives the lifecycle of every cell.
 #[derive(Clone)]
-pub struct CellKeeper {
+pub struct CellController {
     pub(super) directory: Directory,
     pub(super) cells: Cells,
     pub(super) provisioner: Provisioner,
     pub(super) certifier: Certifier,
     pub(super) env: Env,
-    /// When this node began to lead. The deadline of a step starts here at the earliest: without a leader nothing was done.
-    started: Timestamp,
-    troubles: Arc<Mutex<Troubles>>,
+    /// The time at which this node became leader. Step timeouts start no earlier than this, because no work is done
+    /// without a leader.
+    leader_since: Timestamp,
+    failures: Arc<Mutex<FailureTracker>>,
     /// Hashes of the blueprints that are known to be stored both in the directory and on this machine, by cell.
-    kept: Arc<Mutex<BTreeMap<CellId, String>>>,
-    /// Held while nodes are planned: two cells must not get the same ports or hosts.
-    planning: Arc<tokio::sync::Mutex<()>>,
-    rounds: usize,
+    stored_blueprints: Arc<Mutex<BTreeMap<CellId, String>>>,
+    /// Held while nodes are planned, so that two cells do not get the same ports or hosts.
+    planning_lock: Arc<tokio::sync::Mutex<()>>,
+    round_count: usize,
 }
 
-impl PerCell for CellKeeper {
+impl PerCellController for CellController {
     const NAME: &'static str = "cells";
     const RUNS_ON_HOLD: bool = true;
 
-    fn round(&mut self) -> Result<Round, DirectoryError> {
-        if let Some(Err(error)) = self.provisioner.local().map(Local::keep_routers_running) {
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+        if let Some(Err(error)) = self.provisioner.local().map(LocalProvisioner::keep_routers_running) {
             tracing::warn!(%error, "failed to restart a local router");
         }
+
         let cells = self.directory.local_cells()?;
         let is_on_hold = read::is_on_hold(&self.directory.local_view())?;
-        let keeper = Arc::new(self.clone());
-        let busy = self.certifying(&cells);
-        self.rounds = self.rounds.wrapping_add(1);
-        // While a recovery waits for cells, those in service are kept running, and none is stamped or removed.
-        let due =
-            in_round(&cells, self.rounds).filter(|(_, cell)| !is_on_hold || cell::may_be_written_off(&cell.state));
-        let steps = due.map(|(id, cell)| {
-            let busy = busy.clone().filter(|other| other != id);
-            (id.clone(), Arc::clone(&keeper).advance(id.clone(), cell.clone(), busy).map(Ok).boxed())
+        let controller = Arc::new(self.clone());
+        let certifying_cell = self.current_certifying_cell(&cells);
+        self.round_count = self.round_count.wrapping_add(1);
+
+        // While a recovered directory is on hold, cells in service are kept running, but no cell is stamped or removed.
+        let due_cells = cells_in_round(&cells, self.round_count)
+            .filter(|(_, cell)| !is_on_hold || cell::may_be_written_off(&cell.state));
+        let steps = due_cells.map(|(id, cell)| {
+            let certifying_cell = certifying_cell.clone().filter(|other| other != id);
+            (id.clone(), Arc::clone(&controller).advance(id.clone(), cell.clone(), certifying_cell).map(Ok).boxed())
         });
         Ok(steps.collect())
     }
 
-    fn begin_term(&mut self) {
-        self.started = self.env.clock.wall();
+    fn start_term(&mut self) {
+        self.leader_since = self.env.clock.wall();
     }
 }
 
-impl CellKeeper {
+impl CellController {
     pub fn new(directory: Directory, cells: Cells, provisioner: Provisioner, certifier: Certifier, env: Env) -> Self {
-        let started = env.clock.wall();
-        let (troubles, kept, planning) = Default::default();
-        Self { directory, cells, provisioner, certifier, env, started, troubles, kept, planning, rounds: 0 }
+        let leader_since = env.clock.wall();
+        let (failures, stored_blueprints, planning_lock) = Default::default();
+        Self {
+            directory,
+            cells,
+            provisioner,
+            certifier,
+            env,
+            leader_since,
+            failures,
+            stored_blueprints,
+            planning_lock,
+            round_count: 0,
+        }
     }
 
-    /// Takes one step for a cell.
-    async fn advance(self: Arc<Self>, id: CellId, cell: Cell, busy: Option<CellId>) {
-        if let Err(error) = self.keep_blueprint(&id, &cell).await {
+    /// Executes one lifecycle step for a cell.
+    async fn advance(self: Arc<Self>, id: CellId, cell: Cell, certifying_cell: Option<CellId>) {
+        if let Err(error) = self.store_blueprint(&id, &cell).await {
             tracing::warn!(cell = %id, %error, "the cell's blueprint could not be stored yet");
         }
+
         let result = if matches!(cell.state, CellState::Requested | CellState::Provisioning) && cell.nodes.is_empty() {
-            self.plan(&id, &cell).await
-        } else if let Some(replacement) = cell.replacement.as_ref().filter(|_| cell::runs(&cell.state)) {
+            self.plan_nodes(&id, &cell).await
+        } else if let Some(replacement) = cell.replacement.as_ref().filter(|_| cell::should_run(&cell.state)) {
             self.replace(&id, &cell, replacement).await
         } else {
-            self.step(&id, &cell, busy).await
+            self.step(&id, &cell, certifying_cell).await
         };
-        self.report(&id, &cell, result).await;
+
+        self.handle_step_result(&id, &cell, result).await;
     }
 
-    /// Stores a cell's blueprint in the directory and on this machine. Another machine that leads later may have a different file of that name, and only the
-    /// cell's own blueprint can replace or remove its nodes.
-    async fn keep_blueprint(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
+    /// Stores a cell's blueprint in the directory and on this machine. A later leader may have a different file of the
+    /// same name, and nodes can only be replaced or removed with the cell's original blueprint.
+    async fn store_blueprint(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         let hash = &cell.blueprint_hash;
-        if cell.state == CellState::Retired || hash.is_empty() || self.kept.lock().get(id) == Some(hash) {
+        if cell.state == CellState::Retired || hash.is_empty() || self.stored_blueprints.lock().get(id) == Some(hash) {
             return Ok(());
         }
-        let known = read::blueprint(&self.directory.local_view(), hash).map_err(DirectoryError::from)?;
-        let text = match known {
+
+        let stored = read::blueprint(&self.directory.local_view(), hash).map_err(DirectoryError::from)?;
+        let text = match stored {
             Some(record) => record.text,
             None => {
                 let text = to_toml(&self.provisioner.blueprint(id, cell)?);
@@ -148,155 +165,184 @@ impl CellKeeper {
                 text
             }
         };
-        self.provisioner.blueprints.keep_text(id, &text)?;
-        self.kept.lock().insert(id.clone(), hash.clone());
+
+        self.provisioner.blueprints.save_copy_text(id, &text)?;
+        self.stored_blueprints.lock().insert(id.clone(), hash.clone());
         Ok(())
     }
 
-    /// Records a step that was taken. After a crash before or after this, the next pass continues.
-    pub(super) async fn record(&self, command: Command) -> Result<(), DirectoryError> {
-        FailPoint::CellStepTaken.pass();
+    /// Records a completed step. If the process crashes before or after this call, the next pass continues.
+    pub(super) async fn record_step(&self, command: Command) -> Result<(), DirectoryError> {
+        FailPoint::CellStepTaken.hit();
         match self.directory.propose(command).await {
-            // The cell changed since this pass read it; the next pass sees how.
-            Ok(_) | Err(DirectoryError::Refused(Refusal::CellMoved { .. })) => {}
+            // The cell has changed since this pass read it. The next pass reads the new state.
+            Ok(_) | Err(DirectoryError::Rejected(Rejection::CellMoved { .. })) => {}
             Err(error) => return Err(error),
         }
-        FailPoint::CellStepRecorded.pass();
+        FailPoint::CellStepRecorded.hit();
         Ok(())
     }
 
-    async fn move_on(&self, id: &CellId, cell: &Cell, to: CellState, note: String) -> Result<(), DirectoryError> {
+    async fn transition_to(&self, id: &CellId, cell: &Cell, to: CellState, note: String) -> Result<(), DirectoryError> {
         tracing::info!(cell = %id, ?to, note, "cell state changed");
-        self.record(Command::AdvanceCell { cell: id.clone(), seen: cell.since, to, note }).await
+        self.record_step(Command::AdvanceCell { cell: id.clone(), expected_since: cell.since, to, note }).await
     }
 
-    /// Handles the result of a step. An error of the provisioner fails a cell that is being stamped; any other step is retried.
-    async fn report(&self, id: &CellId, cell: &Cell, result: Result<(), StepError>) {
+    /// Handles the result of a step. A provisioner error fails a cell that is being stamped (created). All other errors
+    /// are retried.
+    async fn handle_step_result(&self, id: &CellId, cell: &Cell, result: Result<(), StepError>) {
         let mut failure = result.err();
         if let Some(error) = &failure {
             tracing::warn!(cell = %id, %error, "a cell lifecycle step failed");
         }
+
         if let Some(StepError::Provision(error)) = &failure
             && !matches!(error, ProvisionError::Directory(_))
             && cell::is_being_stamped(&cell.state)
         {
             failure = self.fail(id, cell, error.to_string()).await.err();
         }
+
         let failure = failure.map(|error| error.to_string());
-        let told = self.troubles.lock().count(id, failure.as_deref());
-        let Some(step) = told else { return };
-        if let Err(error) = self.note_once(cell, &step).await {
+        let message = self.failures.lock().record_pass(id, failure.as_deref());
+        let Some(step) = message else { return };
+        if let Err(error) = self.record_progress_once(cell, &step).await {
             tracing::warn!(cell = %id, %error, step, "failed to record a step in the cell's operation");
         }
     }
 
     /// Waits until no other cell is being planned, and returns the ports in use.
-    async fn begin_planning(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, BTreeSet<u16>), DirectoryError> {
-        let turn = self.planning.lock().await;
-        Ok((turn, ports(&read::cells(&self.directory.view().await?)?)))
+    async fn lock_planning(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, BTreeSet<u16>), DirectoryError> {
+        let guard = self.planning_lock.lock().await;
+        Ok((guard, ports_in_use(&read::cells(&self.directory.view().await?)?)))
     }
 
-    async fn plan(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
-        let (_turn, taken) = self.begin_planning().await?;
-        let nodes = match self.provisioner.plan(Of { id, cell }, &taken).await? {
+    async fn plan_nodes(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
+        let (_guard, used_ports) = self.lock_planning().await?;
+        let nodes = match self.provisioner.plan(CellRef { id, cell }, &used_ports).await? {
             Progress::Done(nodes) => nodes,
-            Progress::Waits(what) => return Ok(self.note_once(cell, &what).await?),
+            Progress::Pending(reason) => return Ok(self.record_progress_once(cell, &reason).await?),
         };
-        self.record(Command::PlanCell { cell: id.clone(), nodes }).await?;
+        self.record_step(Command::PlanCell { cell: id.clone(), nodes }).await?;
         Ok(())
     }
 
-    async fn step(&self, id: &CellId, cell: &Cell, busy: Option<CellId>) -> Result<(), StepError> {
+    async fn step(&self, id: &CellId, cell: &Cell, certifying_cell: Option<CellId>) -> Result<(), StepError> {
         if cell::is_being_stamped(&cell.state) && cell.state != CellState::Requested {
-            self.provisioner.prepare(Of { id, cell }, &cell.nodes)?;
+            self.provisioner.prepare(CellRef { id, cell }, &cell.nodes)?;
         }
-        if cell::runs(&cell.state) {
+        if cell::should_run(&cell.state) {
             self.keep_running(id, cell).await?;
         }
-        // A stopped node could not be rescued, and would be removed with its data.
-        if cell.state == CellState::Lost && self.is_needed(id, cell).await?.is_some() {
+
+        // Do not stop the nodes of a lost cell while they may hold data. Writes cannot be recovered from a stopped
+        // node, and would be deleted when the node is removed.
+        if cell.state == CellState::Lost && self.removal_blocker(id, cell).await?.is_some() {
             return Ok(());
         }
+
         if matches!(cell.state, CellState::Failed { .. } | CellState::Lost) {
-            // Somebody may have started the processes by hand.
-            return Ok(self.provisioner.nodes.stop(Of { id, cell }).await?);
+            // Stop the nodes on every pass, because an operator may have started the processes manually.
+            return Ok(self.provisioner.nodes.stop(CellRef { id, cell }).await?);
         }
+
         if !cell::is_being_stamped(&cell.state) && !matches!(cell.state, CellState::Dismantling { .. }) {
             return Ok(());
         }
-        let looks = cell::runs(&cell.state);
-        let seen = join_all(cell.nodes.iter().filter(|_| looks).map(|node| self.look(id, node))).await;
+
+        let should_poll = cell::should_run(&cell.state);
+        let observations =
+            join_all(cell.nodes.iter().filter(|_| should_poll).map(|node| self.observe_node(id, node))).await;
         let now = self.env.clock.wall();
-        let age = Duration::from_millis(now.0.saturating_sub(cell.since.max(self.started).0));
-        let trial = self.trial(id, cell, busy)?;
-        let step = stamping::decide(&Facts {
+        let time_in_state = Duration::from_millis(now.0.saturating_sub(cell.since.max(self.leader_since).0));
+        let certification = self.certification_status(id, cell, certifying_cell)?;
+
+        let step = stamping::decide(&StampingInput {
             cell: id,
             state: &cell.state,
-            seen: &seen,
-            trial,
-            age,
-            patience: self.provisioner.nodes.patience(),
+            observations: &observations,
+            certification,
+            time_in_state,
+            timeout: self.provisioner.nodes.startup_timeout(),
         });
-        self.take(id, cell, step).await
+
+        self.execute_step(id, cell, step).await
     }
 
-    async fn take(&self, id: &CellId, cell: &Cell, step: Step) -> Result<(), StepError> {
+    async fn execute_step(&self, id: &CellId, cell: &Cell, step: Step) -> Result<(), StepError> {
         match step {
-            Step::Wait(what) => tracing::debug!(cell = %id, what, "waits"),
-            Step::Form => self.form(id, cell).await?,
-            Step::BeginTrial { build } => self.begin_trial(id, cell, &build).await?,
-            Step::Judge { document, build } => self.judge(id, cell, document, &build).await?,
-            Step::Waive => self.record(Command::WaiveCertificate { cell: id.clone(), seen: cell.since }).await?,
-            Step::Move(CellState::Failed { why }) => self.fail(id, cell, why).await?,
-            Step::Move(to) => {
+            Step::Wait(reason) => tracing::debug!(cell = %id, what = reason, "waits"),
+            Step::FormRaftGroup => self.form_raft_group(id, cell).await?,
+            Step::StartCertification { build } => self.start_certification(id, cell, &build).await?,
+            Step::EvaluateCertificate { document, build } => {
+                self.evaluate_certificate(id, cell, document, &build).await?
+            }
+            Step::WaiveCertification => {
+                self.record_step(Command::WaiveCertificate { cell: id.clone(), expected_since: cell.since }).await?
+            }
+            Step::TransitionTo(CellState::Failed { why: reason }) => self.fail(id, cell, reason).await?,
+            Step::TransitionTo(to) => {
                 let note = match &to {
                     CellState::Provisioning => "provisioning: starting the nodes",
                     CellState::Forming => "all nodes are running; forming the Raft group",
                     CellState::Certifying => "all nodes are ready",
                     _ => cell::name(&to),
                 };
-                self.move_on(id, cell, to.clone(), note.into()).await?;
+                self.transition_to(id, cell, to.clone(), note.into()).await?;
             }
             Step::Remove => self.remove(id, cell).await?,
         }
+
         Ok(())
     }
 
-    /// Starts the certification of a cell. The first cell of its blueprint and build is also filled with real objects, if the profile does that.
-    async fn begin_trial(&self, id: &CellId, cell: &Cell, build: &str) -> Result<(), StepError> {
+    /// Starts the certification of a cell. For the first cell of a blueprint and build, the load test also fills the
+    /// cell with real objects, if the certification profile requires it.
+    async fn start_certification(&self, id: &CellId, cell: &Cell, build: &str) -> Result<(), StepError> {
         let profile = self.provisioner.blueprint(id, cell)?.certification.profile;
         let view = self.directory.view().await?;
-        let is_first = self.certifier.is_first(&view, id, cell, build).map_err(DirectoryError::from)?;
+        let is_first = self.certifier.is_first_to_be_certified(&view, id, cell, build).map_err(DirectoryError::from)?;
         drop(view);
-        self.provisioner.certifications.begin(id, cell, profile, is_first, &self.env.clock).await?;
+        self.provisioner.certifications.start(id, cell, profile, is_first, &self.env.clock).await?;
+
         let note = format!("certification started with profile {profile}");
         tracing::info!(cell = %id, is_first, note);
-        FailPoint::CellStepTaken.pass();
-        self.note(cell, note).await?;
-        FailPoint::CellStepRecorded.pass();
+        FailPoint::CellStepTaken.hit();
+        self.record_progress(cell, note).await?;
+        FailPoint::CellStepRecorded.hit();
         Ok(())
     }
 
-    /// Marks a cell as failed and stops its processes. No tenant has data there.
-    async fn fail(&self, id: &CellId, cell: &Cell, why: String) -> Result<(), StepError> {
+    /// Marks a cell as failed and stops its processes. This is safe because a cell that is still being stamped holds no
+    /// tenant data.
+    async fn fail(&self, id: &CellId, cell: &Cell, reason: String) -> Result<(), StepError> {
         self.provisioner.certifications.stop(id, &self.env.clock).await?;
-        self.provisioner.nodes.stop(Of { id, cell }).await?;
-        let note = format!("failed: {why}");
-        self.move_on(id, cell, CellState::Failed { why }, note).await?;
+        self.provisioner.nodes.stop(CellRef { id, cell }).await?;
+        let note = format!("failed: {reason}");
+        self.transition_to(id, cell, CellState::Failed { why: reason }, note).await?;
         Ok(())
     }
 
-    /// Checks the document of a certification: opens the cell, or marks it as failed.
-    async fn judge(&self, id: &CellId, cell: &Cell, document: String, build: &str) -> Result<(), StepError> {
+    /// Verifies a certificate, then either opens the cell or marks it as failed.
+    async fn evaluate_certificate(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        document: String,
+        build: &str,
+    ) -> Result<(), StepError> {
         let blueprint = self.provisioner.blueprint(id, cell)?;
         drop(self.directory.view().await?);
-        let judged =
-            self.certifier.judge(&self.directory, id, cell, &blueprint.certification, document.as_bytes(), build);
-        match judged.map_err(DirectoryError::from)? {
-            Ok(gate::Admitted { certified, remarks }) => {
-                remarks.iter().for_each(|remark| tracing::warn!(cell = %id, remark, "a result differs too much from the reference certificate"));
-                tracing::info!(cell = %id, digest = certified.digest, "the certificate is valid");
-                self.record(Command::CertifyCell { cell: id.clone(), certified, document }).await?;
+        let verdict =
+            self.certifier.evaluate(&self.directory, id, cell, &blueprint.certification, document.as_bytes(), build);
+        match verdict.map_err(DirectoryError::from)? {
+            Ok(gate::AcceptedCertificate { certificate_summary, warnings }) => {
+                warnings.iter().for_each(|warning| {
+                    tracing::warn!(cell = %id, remark = warning, "a result differs too much from the reference \
+                        certificate")
+                });
+                tracing::info!(cell = %id, digest = certificate_summary.digest, "the certificate is valid");
+                self.record_step(Command::CertifyCell { cell: id.clone(), certificate_summary, document }).await?;
                 Ok(())
             }
             Err(error) => self.fail(id, cell, error.to_string()).await,
@@ -304,163 +350,197 @@ impl CellKeeper {
     }
 
     async fn remove(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
-        if let Some(why) = self.is_needed(id, cell).await? {
-            return Ok(self.note_once(cell, &format!("not removed: {why}")).await?);
+        if let Some(reason) = self.removal_blocker(id, cell).await? {
+            return Ok(self.record_progress_once(cell, &format!("not removed: {reason}")).await?);
         }
-        if let Progress::Waits(what) = self.provisioner.dismantle(Of { id, cell }, &self.env.clock).await? {
-            return Ok(self.note_once(cell, &what).await?);
+        if let Progress::Pending(reason) = self.provisioner.dismantle(CellRef { id, cell }, &self.env.clock).await? {
+            return Ok(self.record_progress_once(cell, &reason).await?);
         }
+
         self.cells.forget(id);
         if cell.state == (CellState::Dismantling { forget: true }) {
             tracing::info!(cell = %id, "cell removed");
-            self.record(Command::ForgetCell { cell: id.clone() }).await?;
+            self.record_step(Command::ForgetCell { cell: id.clone() }).await?;
         } else {
-            self.move_on(id, cell, CellState::Retired, "removed the cell's processes and data".into()).await?;
+            self.transition_to(id, cell, CellState::Retired, "removed the cell's processes and data".into()).await?;
         }
+
         Ok(())
     }
 
-    /// Why the cell's nodes must not be removed: one that answers belongs to another fleet, or holds accounts. The directory knows of none there, so it has
-    /// forgotten them.
-    async fn is_needed(&self, id: &CellId, cell: &Cell) -> Result<Option<String>, ProvisionError> {
-        let rescue = read::written_off_cell(&self.directory.local_view(), id)?.map(|known| known.rescue);
-        let rescue = rescue.as_ref();
-        let started = self.provisioner.nodes.known_nodes()?;
-        // The node of a host that has just returned may still be starting.
-        let has_late_host = self.provisioner.hosts().is_some()
-            && started.iter().any(|(known, _)| known == id)
-            && self.env.clock.wall() > cell.since.plus(WRITTEN_OFF_REMOVAL);
-        if matches!(rescue, Some(Rescue::Running(_))) || rescue == Some(&Rescue::Waiting) && has_late_host {
+    /// Returns the reason why the cell's nodes must not be removed, if any: a node may have unsaved writes, belongs to
+    /// another fleet, or holds accounts. The directory lists no accounts in this cell, so an account on a node is one
+    /// that the directory has lost.
+    async fn removal_blocker(&self, id: &CellId, cell: &Cell) -> Result<Option<String>, ProvisionError> {
+        let recovery_state =
+            read::written_off_cell(&self.directory.local_view(), id)?.map(|record| record.write_recovery);
+        let recovery_state = recovery_state.as_ref();
+        let started_nodes = self.provisioner.nodes.known_nodes()?;
+
+        // A host that has just come back online may still be starting its node.
+        let may_have_starting_node = self.provisioner.hosts().is_some()
+            && started_nodes.iter().any(|(cell_id, _)| cell_id == id)
+            && self.env.clock.wall() > cell.since.plus(WRITTEN_OFF_REMOVAL_TIMEOUT);
+        if matches!(recovery_state, Some(WriteRecoveryState::Running(_)))
+            || recovery_state == Some(&WriteRecoveryState::Waiting) && may_have_starting_node
+        {
             return Ok(Some(format!(
-                "some nodes may have writes to save; to give those up, run `bulkhead cell write-off {id} --discard-writes`"
+                "some nodes may have writes to save; to give those up, run `bulkhead cell write-off {id} \
+                 --discard-writes`"
             )));
         }
-        let started = started.into_iter().filter(|(known, _)| known == id).map(|(_, node)| node);
+
+        let started_in_cell = started_nodes.into_iter().filter(|(cell_id, _)| cell_id == id).map(|(_, node)| node);
         let nodes: BTreeMap<SocketAddr, CellNode> =
-            started.chain(cell.nodes.iter().cloned()).map(|node| (node.admin, node)).collect();
-        let answers = join_all(nodes.into_values().map(|node| async move {
+            started_in_cell.chain(cell.nodes.iter().cloned()).map(|node| (node.admin, node)).collect();
+        let blocker_checks = join_all(nodes.into_values().map(|node| async move {
             let status = self.cells.status(id, node.admin).await;
-            // A node that was never in a group holds nothing.
+            // A node that has never been in a Raft group holds no data.
             if !status.as_ref().is_ok_and(|status| status.cell == *id && !status.members.is_empty()) {
                 return status.err().filter(CellError::is_of_another_fleet).map(|error| error.to_string());
             }
-            if let Some(rescue) = rescue {
+
+            if let Some(recovery_state) = recovery_state {
                 let has_data = status.is_ok_and(|status| status.applied > 0);
-                let why = format!("node {id}-{} has returned with data; see `bulkhead health`", node.node);
-                return (has_data && !matches!(rescue, Rescue::Saved | Rescue::Ended) && cell.nodes.contains(&node))
-                    .then_some(why);
+                let reason = format!("node {id}-{} has returned with data; see `bulkhead health`", node.node);
+                return (has_data
+                    && !matches!(recovery_state, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
+                    && cell.nodes.contains(&node))
+                .then_some(reason);
             }
-            let held = self.cells.accounts_at(id, node.admin).await.and_then(|held| self.not_written_off(held));
-            match held {
-                Ok(held) if held.is_empty() => None,
-                Ok(held) => {
+
+            let accounts = self
+                .cells
+                .accounts_on_node(id, node.admin)
+                .await
+                .and_then(|accounts| self.exclude_written_off(accounts));
+
+            match accounts {
+                Ok(accounts) if accounts.is_empty() => None,
+                Ok(accounts) => {
                     let node = node.node;
-                    let account = held[0].account;
-                    let count = held.len();
+                    let account = accounts[0].account;
+                    let count = accounts.len();
                     Some(format!(
                         "node {id}-{node} holds accounts that are missing from the directory (at least {count}, \
                          including {account}); add them with `bulkhead control-plane recover --from-cells`"
                     ))
                 }
-                Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => None,
+                Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => None,
                 Err(error) => Some(format!("cannot list the accounts on node {id}-{}: {error}", node.node)),
             }
         }));
-        Ok(answers.await.into_iter().flatten().next())
+
+        Ok(blocker_checks.await.into_iter().flatten().next())
     }
 
-    /// Leaves out accounts that were given up with their cell.
-    fn not_written_off(&self, mut held: Vec<HeldAccount>) -> Result<Vec<HeldAccount>, CellError> {
+    /// Filters out the accounts that were written off together with their cell.
+    fn exclude_written_off(&self, mut accounts: Vec<HeldAccount>) -> Result<Vec<HeldAccount>, CellError> {
         let view = self.directory.local_view();
-        let mut known = BTreeSet::new();
-        for account in held.iter().map(|held| held.account) {
-            known.extend(read::written_off(&view, account).map_err(DirectoryError::from)?.map(|_| account));
+        let mut written_off = BTreeSet::new();
+        for account in accounts.iter().map(|entry| entry.account) {
+            written_off
+                .extend(read::written_off_account(&view, account).map_err(DirectoryError::from)?.map(|_| account));
         }
-        held.retain(|held| !known.contains(&held.account));
-        Ok(held)
+        accounts.retain(|entry| !written_off.contains(&entry.account));
+        Ok(accounts)
     }
 
-    /// Records a step that takes several passes, unless it is the last one recorded.
-    pub(super) async fn note_once(&self, cell: &Cell, step: &str) -> Result<(), DirectoryError> {
+    /// Adds a step to the cell's operation unless it is already the last one, so that a step that spans several passes
+    /// appears once.
+    pub(super) async fn record_progress_once(&self, cell: &Cell, step: &str) -> Result<(), DirectoryError> {
         let Some(operation) = cell.operation else { return Ok(()) };
-        let known = read::operation(&self.directory.local_view(), operation)?;
-        if known.is_some_and(|known| known.steps.last().is_some_and(|last| last.what == step)) {
+        let record = read::operation(&self.directory.local_view(), operation)?;
+        if record.is_some_and(|record| record.steps.last().is_some_and(|last| last.description == step)) {
             return Ok(());
         }
-        self.note(cell, step.to_owned()).await
+        self.record_progress(cell, step.to_owned()).await
     }
 
-    async fn note(&self, cell: &Cell, step: String) -> Result<(), DirectoryError> {
+    async fn record_progress(&self, cell: &Cell, step: String) -> Result<(), DirectoryError> {
         let Some(operation) = cell.operation else { return Ok(()) };
         let state = bulkhead_api::OperationState::Running;
         self.directory.propose(Command::NoteOperation { operation, step: Some(step), state }).await.map(|_| ())
     }
 
-    /// The cell whose certification uses the machine alone: the one that runs, or else the first that waits.
-    fn certifying(&self, cells: &BTreeMap<CellId, Cell>) -> Option<CellId> {
-        let mut waiting = cells.iter().filter(|(_, cell)| cell.state == CellState::Certifying);
-        let first = waiting.clone().min_by_key(|(id, cell)| (cell.since, *id)).map(|(id, _)| id.clone());
-        let running =
-            waiting.find(|(id, cell)| matches!(self.provisioner.certifications.of(id, cell), Ok(Attempt::Running)));
-        running.map(|(id, _)| id.clone()).or(first)
+    /// Returns the cell that may run its load test now. Only one test runs on this machine at a time, so this is the
+    /// cell whose test is running, or else the cell that has waited longest.
+    fn current_certifying_cell(&self, cells: &BTreeMap<CellId, Cell>) -> Option<CellId> {
+        let mut certifying_cells = cells.iter().filter(|(_, cell)| cell.state == CellState::Certifying);
+        let longest_waiting =
+            certifying_cells.clone().min_by_key(|(id, cell)| (cell.since, *id)).map(|(id, _)| id.clone());
+        let running = certifying_cells.find(|(id, cell)| {
+            matches!(self.provisioner.certifications.attempt_state(id, cell), Ok(AttemptState::Running))
+        });
+        running.map(|(id, _)| id.clone()).or(longest_waiting)
     }
 
-    fn trial(&self, id: &CellId, cell: &Cell, busy: Option<CellId>) -> Result<Trial, ProvisionError> {
+    fn certification_status(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        certifying_cell: Option<CellId>,
+    ) -> Result<CertificationStatus, ProvisionError> {
         if cell.state != CellState::Certifying {
-            return Ok(Trial::NotBegun);
+            return Ok(CertificationStatus::NotStarted);
         }
         if self.certifier.waives(&cell.blueprint) {
-            return Ok(Trial::Waived);
+            return Ok(CertificationStatus::Waived);
         }
-        Ok(match self.provisioner.certifications.of(id, cell)? {
-            Attempt::NotBegun => busy.map_or(Trial::NotBegun, Trial::OfAnother),
-            Attempt::Running => Trial::Running,
-            Attempt::Document(document) => Trial::Document(document),
-            Attempt::Failed(why) => Trial::Failed(why),
+
+        Ok(match self.provisioner.certifications.attempt_state(id, cell)? {
+            AttemptState::NotStarted => {
+                certifying_cell.map_or(CertificationStatus::NotStarted, CertificationStatus::WaitingForOtherCell)
+            }
+            AttemptState::Running => CertificationStatus::Running,
+            AttemptState::Certified(document) => CertificationStatus::Certified(document),
+            AttemptState::Failed(reason) => CertificationStatus::Failed(reason),
         })
     }
 
     async fn keep_running(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         for node in &cell.nodes {
-            self.provisioner.nodes.keep_running(Of { id, cell }, node).await?;
+            self.provisioner.nodes.keep_running(CellRef { id, cell }, node).await?;
         }
         Ok(())
     }
 
-    async fn look(&self, id: &CellId, node: &CellNode) -> NodesSeen {
+    async fn observe_node(&self, id: &CellId, node: &CellNode) -> NodeObservation {
         match self.cells.status(id, node.admin).await {
             Ok(status) if status.cell != *id || status.node != node.node => {
                 let cell = &status.cell;
-                let number = status.node;
-                NodesSeen::Stranger(format!(
-                    "found node {cell}-{number} at {}, but expected node {id}-{}",
+                let node_id = status.node;
+                NodeObservation::WrongNode(format!(
+                    "found node {cell}-{node_id} at {}, but expected node {id}-{}",
                     node.admin, node.node
                 ))
             }
-            Ok(status) if status.ready => NodesSeen::Ready { build: status.build },
-            Ok(status) => NodesSeen::WaitsFor(status.waits_for),
-            Err(error) => NodesSeen::Silent(error.to_string()),
+            Ok(status) if status.ready => NodeObservation::Ready { build: status.build },
+            Ok(status) => NodeObservation::WaitingFor(status.waits_for),
+            Err(error) => NodeObservation::Unreachable(error.to_string()),
         }
     }
 
-    async fn form(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
-        let member = |node: &CellNode| Member { node: node.node, az: node.az.clone(), peer: node.peer };
-        let body = Form { members: cell.nodes.iter().map(member).collect() };
-        let Some(mut asked) = cell.nodes.first() else { return Ok(()) };
-        // If an earlier attempt formed the group of voters, only its leader can add the learners.
-        if cell.nodes[1..].iter().any(|node| node.az == asked.az) {
-            let leader = self.cells.status(id, asked.admin).await?.leader;
-            asked = cell.nodes.iter().find(|node| Some(node.node) == leader).unwrap_or(asked);
+    async fn form_raft_group(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
+        let to_member = |node: &CellNode| Member { node: node.node, az: node.az.clone(), peer: node.peer };
+        let body = FormGroup { members: cell.nodes.iter().map(to_member).collect() };
+        let Some(mut target_node) = cell.nodes.first() else { return Ok(()) };
+
+        // With several nodes per AZ, some nodes join as learners. If an earlier attempt has already formed the group of
+        // voters, only its leader can add them, so send the request to the leader.
+        if cell.nodes[1..].iter().any(|node| node.az == target_node.az) {
+            let leader = self.cells.status(id, target_node.admin).await?.leader;
+            target_node = cell.nodes.iter().find(|node| Some(node.node) == leader).unwrap_or(target_node);
         }
-        Ok(self.cells.form(id, asked.admin, &body).await?)
+        Ok(self.cells.form_raft_group(id, target_node.admin, &body).await?)
     }
 }
 
-/// Stops this machine's certifications once another node leads. The new leader sees only its own and starts again, and two certifications at a time would
-/// distort each other's measurements.
-pub struct LeaveCertifications(pub Context);
+/// Stops this machine's certifications once another node is leader. The new leader cannot see them and starts its own,
+/// and two concurrent certifications would distort each other's measurements.
+pub struct CertificationCanceller(pub Context);
 
-impl Job for LeaveCertifications {
+impl Job for CertificationCanceller {
     const NAME: &'static str = "certifications";
     const RETRY_MAX: Duration = RECONCILE_INTERVAL;
     type Error = ProvisionError;
@@ -469,29 +549,36 @@ impl Job for LeaveCertifications {
         let cx = &self.0;
         let replica = self.0.directory.replica();
         if replica.status().leader.is_some() && !replica.is_leader() {
-            let ended = cx.provisioner.certifications.end_all(&cx.env.clock).await?;
-            if ended > 0 {
-                tracing::info!(ended, "stopped certifications because another node is now the leader");
+            let stopped_count = cx.provisioner.certifications.stop_all(&cx.env.clock).await?;
+            if stopped_count > 0 {
+                tracing::info!(ended = stopped_count, "stopped certifications because another node is now the leader");
             }
         }
+
         Ok(RECONCILE_INTERVAL)
     }
 }
 
-/// The cells that take a step in a round. In a large fleet, cells that only have to be kept running take turns.
-fn in_round(cells: &BTreeMap<CellId, Cell>, round: usize) -> impl Iterator<Item = (&CellId, &Cell)> {
-    let turns = cells.len().div_ceil(STEADY_CELLS_PER_ROUND);
+/// Returns the cells that take a step in this round. In a large fleet, cells that only need to be kept running are
+/// spread over several rounds.
+fn cells_in_round(cells: &BTreeMap<CellId, Cell>, round: usize) -> impl Iterator<Item = (&CellId, &Cell)> {
+    let rounds_per_cycle = cells.len().div_ceil(STEADY_CELLS_PER_ROUND);
     let is_steady = |cell: &Cell| {
         cell.replacement.is_none()
             && (cell::is_routed(&cell.state) || matches!(cell.state, CellState::Draining | CellState::Retired))
     };
-    let due = cells.iter().enumerate().filter(move |(at, (_, cell))| at % turns == round % turns || !is_steady(cell));
-    due.map(|(_, cell)| cell)
+
+    let due_cells = cells
+        .iter()
+        .enumerate()
+        .filter(move |(index, (_, cell))| index % rounds_per_cycle == round % rounds_per_cycle || !is_steady(cell));
+    due_cells.map(|(_, cell)| cell)
 }
 
-/// The ports in use by all cells.
-fn ports(cells: &[(CellId, Cell)]) -> BTreeSet<u16> {
-    let planned = |cell: &Cell| cell.replacement.iter().flat_map(|r| r.planned.clone()).collect::<Vec<_>>();
-    let nodes = cells.iter().flat_map(|(_, cell)| cell.nodes.iter().cloned().chain(planned(cell)));
+/// Returns the ports in use by all cells.
+fn ports_in_use(cells: &[(CellId, Cell)]) -> BTreeSet<u16> {
+    let planned_nodes =
+        |cell: &Cell| cell.replacement.iter().flat_map(|replacement| replacement.planned.clone()).collect::<Vec<_>>();
+    let nodes = cells.iter().flat_map(|(_, cell)| cell.nodes.iter().cloned().chain(planned_nodes(cell)));
     nodes.flat_map(|node| [node.s3, node.admin, node.peer]).map(|address| address.port()).collect()
 }

@@ -1,218 +1,261 @@
-//! Replaces nodes: each pass takes one step and records it, so that the next leader can continue.
+//! Replaces the nodes of a cell. Each pass executes one step and records it, so that the next leader can continue.
 
-use super::{CellKeeper, StepError};
+use super::{CellController, StepError};
 use crate::{
-    cells::rules::replacement::{Action, Seen},
+    cells::rules::replacement::{Action, ReplacementObservation},
     directory::{DirectoryError, command::Command, read, record::Cell},
-    limits::TROUBLE_AFTER,
-    provision::nodes::{Of, Progress},
+    limits::REPORT_FAILURE_AFTER,
+    provision::nodes::{CellRef, Progress},
 };
 use bulkhead_api::{CellNode, OperationState, ReplaceStep, Replacement};
 use bulkhead_model::{
     CellId, NodeId,
     api::cell::{Member, NodeStatus, ScrubRequest, Voters},
-    error_text::{CANNOT_GO_ON, VERIFYING},
+    error_text::{BLOCKED_STEP_PREFIX, VERIFYING_STEP_PREFIX},
 };
 use futures::future::join_all;
 
-impl CellKeeper {
-    /// Takes one step of a replacement.
+impl CellController {
+    /// Executes one step of a replacement.
     pub(super) async fn replace(&self, id: &CellId, cell: &Cell, replacement: &Replacement) -> Result<(), StepError> {
         self.keep_running(id, cell).await?;
         let Some(new) = &replacement.planned else { return self.plan_replacement(id, cell, replacement).await };
-        self.provisioner.prepare(Of { id, cell }, std::slice::from_ref(new))?;
-        self.provisioner.nodes.keep_running(Of { id, cell }, new).await?;
+        self.provisioner.prepare(CellRef { id, cell }, std::slice::from_ref(new))?;
+        self.provisioner.nodes.keep_running(CellRef { id, cell }, new).await?;
 
         let old = cell.nodes.iter().find(|node| node.node == replacement.old);
-        let stays = |node: &&CellNode| node.node != replacement.old && node.node != new.node;
-        let stay: Vec<&CellNode> = cell.nodes.iter().filter(stays).chain([new]).collect();
-        let lost = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
-        let is_old_lost = lost == Some(replacement.old);
+        let is_remaining = |node: &&CellNode| node.node != replacement.old && node.node != new.node;
+        let remaining_nodes: Vec<&CellNode> = cell.nodes.iter().filter(is_remaining).chain([new]).collect();
+        let lost_node = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
+        let is_old_lost = lost_node == Some(replacement.old);
         let scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
         let step = replacement.step;
-        let protects_shards = scheme.is_some() && !is_old_lost;
-        // The order matters: a bad shard is first unverified, then missing, and then possibly lost instead.
-        let verified = if protects_shards && step == ReplaceStep::Joining {
-            self.scrub(id, &stay, new.node).await
+        let must_protect_shards = scheme.is_some() && !is_old_lost;
+
+        // Query scrub progress, then missing copies, then lost chunks. A bad shard passes through those stages in that
+        // order, so another order of queries could overlook it.
+        let verified_nodes = if must_protect_shards && step == ReplaceStep::Joining {
+            self.scrub(id, &remaining_nodes, new.node).await
         } else {
             Vec::new()
         };
-        let asked = stay.iter().map(|node| async { (node.node, self.ask(id, node).await) });
-        let (nodes, old_says) = futures::future::join(join_all(asked), async {
+
+        let status_requests =
+            remaining_nodes.iter().map(|node| async { (node.node, self.fetch_status(id, node).await) });
+        let (node_statuses, old_status) = futures::future::join(join_all(status_requests), async {
             match old {
-                Some(old) => self.ask(id, old).await,
+                Some(old) => self.fetch_status(id, old).await,
                 None => None,
             }
         })
         .await;
-        if self.keeps_expelled(id, cell, old_says.as_ref()).await? {
+
+        if self.must_keep_expelled_node(id, cell, old_status.as_ref()).await? {
             return Ok(());
         }
-        let old_runs = self.provisioner.nodes.may_run(Of { id, cell }, replacement.old, old_says.is_some())?;
-        let has_lost_chunks = if protects_shards && step == ReplaceStep::Repairing {
-            self.has_lost_chunks(id, cell, &nodes).await?
+
+        let is_old_running =
+            self.provisioner.nodes.may_be_running(CellRef { id, cell }, replacement.old, old_status.is_some())?;
+        let has_lost_chunks = if must_protect_shards && step == ReplaceStep::Repairing {
+            self.has_lost_chunks(id, cell, &node_statuses).await?
         } else {
             None
         };
-        let seen = Seen {
+
+        let observation = ReplacementObservation {
             old: replacement.old,
             new,
             step,
-            old_runs,
+            is_old_running,
             is_old_lost,
-            nodes: &nodes,
-            old_says: old_says.as_ref(),
+            nodes: &node_statuses,
+            old_status: old_status.as_ref(),
             scheme,
-            verified: &verified,
+            verified_nodes: &verified_nodes,
             has_lost_chunks,
         };
-        self.act(id, cell, replacement, &seen).await
+
+        self.execute_next_action(id, cell, replacement, &observation).await
     }
 
-    /// Whether the replacement must wait, because the old node was declared lost but has returned with unsaved writes.
-    async fn keeps_expelled(&self, id: &CellId, cell: &Cell, old: Option<&NodeStatus>) -> Result<bool, DirectoryError> {
+    /// Returns whether the replacement must wait because the old node was declared lost but has come back with unsaved
+    /// writes.
+    async fn must_keep_expelled_node(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        old: Option<&NodeStatus>,
+    ) -> Result<bool, DirectoryError> {
         let Some(node) = old.filter(|old| old.applied > 0).map(|old| old.node) else { return Ok(false) };
         if !read::has_unsaved_writes(&self.directory.local_view(), id, node)? {
             return Ok(false);
         }
 
-        let what = format!("waiting until the writes of node {id}-{node} are saved; stop that node to give them up");
-        self.note_once(cell, &what).await?;
+        let message = format!("waiting until the writes of node {id}-{node} are saved; stop that node to give them up");
+        self.record_progress_once(cell, &message).await?;
         Ok(true)
     }
 
-    /// Asks the nodes to verify their chunks before `new` takes over. Returns those that have finished.
+    /// Asks the nodes to verify their chunks before the node `new` takes over. Returns the nodes that have finished.
     async fn scrub(&self, id: &CellId, nodes: &[&CellNode], new: NodeId) -> Vec<NodeId> {
         let request = ScrubRequest { new_node: new };
-        let answers = join_all(nodes.iter().map(|node| self.cells.scrub(id, node.admin, &request))).await;
-        let mut verified = Vec::new();
-        for (node, answer) in nodes.iter().zip(answers) {
-            match answer {
-                Ok(answer) => verified.extend(answer.finished.then_some(node.node)),
+        let responses = join_all(nodes.iter().map(|node| self.cells.scrub(id, node.admin, &request))).await;
+        let mut verified_nodes = Vec::new();
+        for (node, response) in nodes.iter().zip(responses) {
+            match response {
+                Ok(response) => verified_nodes.extend(response.finished.then_some(node.node)),
                 Err(error) => tracing::debug!(cell = %id, node = %node.node, %error, "cannot request a scrub"),
             }
         }
-        verified
+
+        verified_nodes
     }
 
-    /// Whether a node that is up has found no source for a chunk of a live object.
-    /// `None` during repair, or if one does not answer.
+    /// Returns whether a running node is unable to rebuild a chunk of an object that still exists. Returns `None` while
+    /// repair is in progress, or if a node does not respond.
     async fn has_lost_chunks(
         &self,
         id: &CellId,
         cell: &Cell,
-        nodes: &[(NodeId, Option<NodeStatus>)],
+        node_statuses: &[(NodeId, Option<NodeStatus>)],
     ) -> Result<Option<bool>, StepError> {
-        let mut up = Vec::new();
-        for status in nodes.iter().filter_map(|(_, says)| says.as_ref()).filter(|status| !status.wiped) {
+        let mut running_nodes = Vec::new();
+        for status in node_statuses.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.wiped) {
             if status.missing_copies != Some(0) {
                 return Ok(None);
             }
-            up.extend(cell.nodes.iter().find(|node| node.node == status.node).cloned());
+            running_nodes.extend(cell.nodes.iter().find(|node| node.node == status.node).cloned());
         }
-        for answer in self.cells.storage(id, &up).await? {
-            let Ok(storage) = answer.storage else { return Ok(None) };
-            up.retain(|node| node.node != answer.node || storage.without_source > 0);
+
+        for response in self.cells.storage(id, &running_nodes).await? {
+            let Ok(storage) = response.storage else { return Ok(None) };
+            running_nodes.retain(|node| node.node != response.node || storage.without_source > 0);
         }
-        Ok(Some(!up.is_empty() && !self.cells.has_lost_only_deleted(id, &up).await?))
+        Ok(Some(!running_nodes.is_empty() && !self.cells.has_lost_only_deleted_objects(id, &running_nodes).await?))
     }
 
     async fn plan_replacement(&self, id: &CellId, cell: &Cell, replacement: &Replacement) -> Result<(), StepError> {
-        // A node that was removed from the group without knowing it would count itself as a copy, so it is stopped first.
-        self.provisioner.nodes.end_given_up(Of { id, cell }).await?;
+        // Stop the new nodes of abandoned replacements first. A node that does not know that it was removed from the
+        // Raft group would still count its own chunks as valid copies.
+        self.provisioner.nodes.stop_abandoned_replacements(CellRef { id, cell }).await?;
         if let Some(old) = cell.nodes.iter().find(|node| node.node == replacement.old) {
-            let (_turn, taken) = self.begin_planning().await?;
-            let node = match self.provisioner.nodes.plan_one(Of { id, cell }, replacement.new, old, &taken).await? {
+            let (_guard, used_ports) = self.lock_planning().await?;
+            let node = match self
+                .provisioner
+                .nodes
+                .plan_replacement(CellRef { id, cell }, replacement.new, old, &used_ports)
+                .await?
+            {
                 Progress::Done(node) => node,
-                Progress::Waits(what) => return Ok(self.note_once(cell, &what).await?),
+                Progress::Pending(message) => return Ok(self.record_progress_once(cell, &message).await?),
             };
+
             self.directory.propose(Command::PlanReplacement { cell: id.clone(), node }).await?;
         }
+
         Ok(())
     }
 
-    async fn act(&self, id: &CellId, cell: &Cell, replacement: &Replacement, seen: &Seen<'_>) -> Result<(), StepError> {
-        let new = seen.new;
-        let action = seen.decide();
-        let admin_of = |node: NodeId| {
-            cell.nodes.iter().chain([new]).find(|known| known.node == node).map_or(new.admin, |known| known.admin)
+    async fn execute_next_action(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        replacement: &Replacement,
+        observation: &ReplacementObservation<'_>,
+    ) -> Result<(), StepError> {
+        let new = observation.new;
+        let action = observation.decide();
+        let admin_address = |node: NodeId| {
+            cell.nodes.iter().chain([new]).find(|member| member.node == node).map_or(new.admin, |member| member.admin)
         };
         tracing::debug!(cell = %id, old = %replacement.old, new = %new.node, ?action, "a node is being replaced");
+
         match action {
             Action::Wait(_)
             | Action::WaitFor(_)
             | Action::WaitForScrub
             | Action::WaitForShards
             | Action::KeepOldData => {
-                if replacement.since.plus(TROUBLE_AFTER) <= self.env.clock.wall()
-                    && let Some(what) = advice(id, seen.old, &action)
+                if replacement.since.plus(REPORT_FAILURE_AFTER) <= self.env.clock.wall()
+                    && let Some(message) = waiting_message(id, observation.old, &action)
                 {
-                    self.note_once(cell, &what).await?;
+                    self.record_progress_once(cell, &message).await?;
                 }
             }
             Action::Add { leader } => {
                 let member = Member { node: new.node, az: new.az.clone(), peer: new.peer };
-                self.cells.add_member(id, admin_of(leader), &member).await?;
+                self.cells.add_member(id, admin_address(leader), &member).await?;
             }
             Action::SetVoters { leader, voters } => {
-                self.cells.set_voters(id, admin_of(leader), &Voters { voters }).await?;
+                self.cells.set_voters(id, admin_address(leader), &Voters { voters }).await?;
             }
-            Action::StopOld => self.provisioner.nodes.retire(Of { id, cell }, replacement.old).await?,
+            Action::StopOld => self.provisioner.nodes.retire(CellRef { id, cell }, replacement.old).await?,
             Action::Move(to) => {
                 tracing::info!(cell = %id, old = %replacement.old, new = %new.node, ?to, "next step of a node replacement");
                 self.directory.propose(Command::MoveReplacement { cell: id.clone(), node: new.node, to }).await?;
             }
             Action::Finish => {
-                if let Progress::Waits(what) = self.provisioner.nodes.release(Of { id, cell }, replacement.old).await? {
-                    return Ok(self.note_once(cell, &what).await?);
+                if let Progress::Pending(message) =
+                    self.provisioner.nodes.release(CellRef { id, cell }, replacement.old).await?
+                {
+                    return Ok(self.record_progress_once(cell, &message).await?);
                 }
+
                 tracing::info!(cell = %id, old = %replacement.old, new = %new.node, "node replacement finished");
-                let down = seen.down();
-                if let Some(operation) = cell.operation.filter(|_| !down.is_empty()) {
-                    // Otherwise the last step would say that the cell is whole.
-                    let step =
-                        Some(format!("node {id}-{} has all its chunks; still down: {}", new.node, listed(id, &down)));
+                let down_nodes = observation.down_nodes();
+                if let Some(operation) = cell.operation.filter(|_| !down_nodes.is_empty()) {
+                    // List the nodes that are still down. Otherwise the operation's final message would suggest that
+                    // the cell is fully healthy.
+                    let step = Some(format!(
+                        "node {id}-{} has all its chunks; still down: {}",
+                        new.node,
+                        format_nodes(id, &down_nodes)
+                    ));
+
                     let state = OperationState::Succeeded;
                     self.directory.propose(Command::NoteOperation { operation, step, state }).await?;
                 }
+
                 self.directory.propose(Command::FinishReplacement { cell: id.clone(), node: new.node }).await?;
             }
         }
+
         Ok(())
     }
 
-    /// The status of a node; `None` when it does not answer, or another node answers at its address.
-    async fn ask(&self, id: &CellId, node: &CellNode) -> Option<NodeStatus> {
+    /// Returns the status of a node, or `None` if it does not respond or a different node responds at its address.
+    async fn fetch_status(&self, id: &CellId, node: &CellNode) -> Option<NodeStatus> {
         let status = self.cells.status(id, node.admin).await.ok()?;
         (status.cell == *id && status.node == node.node).then_some(status)
     }
 }
 
-/// The message that tells an operator why the replacement of `old` is waiting.
-fn advice(id: &CellId, old: NodeId, action: &Action) -> Option<String> {
-    let declare_lost = |node: NodeId| format!("run: bulkhead node replace {id}-{node} --lost");
+/// Returns the message that tells an operator why the replacement of `old` is waiting.
+fn waiting_message(id: &CellId, old: NodeId, action: &Action) -> Option<String> {
+    let declare_lost_hint = |node: NodeId| format!("run: bulkhead node replace {id}-{node} --lost");
     match action {
-        Action::WaitFor(down) => Some(format!(
-            "{CANNOT_GO_ON} without {}, which may be needed for a majority or hold the last copy of a chunk. \
+        Action::WaitFor(down_nodes) => Some(format!(
+            "{BLOCKED_STEP_PREFIX} without {}, which may be needed for a majority or hold the last copy of a chunk. \
              Start each node, or if its data is lost, {}",
-            listed(id, down),
-            declare_lost(down[0])
+            format_nodes(id, down_nodes),
+            declare_lost_hint(down_nodes[0])
         )),
         Action::WaitForScrub => Some(format!(
-            "{VERIFYING} (see `bulkhead cell jobs {id}`). To rebuild at once if the old node's data is lost, {}",
-            declare_lost(old)
+            "{VERIFYING_STEP_PREFIX} (see `bulkhead cell jobs {id}`). To rebuild at once if the old node's data is \
+             lost, {}",
+            declare_lost_hint(old)
         )),
         Action::WaitForShards => Some(format!(
-            "{CANNOT_GO_ON} because other nodes are down or lack shards, so those on node {id}-{old} may be needed. \
-             Start stopped nodes, return disks to service, and wait for repair (see `bulkhead health`). To give up \
-             the node's shards, {}",
-            declare_lost(old)
+            "{BLOCKED_STEP_PREFIX} because other nodes are down or lack shards, so those on node {id}-{old} may be \
+             needed. Start stopped nodes, return disks to service, and wait for repair (see `bulkhead health`). To \
+             give up the node's shards, {}",
+            declare_lost_hint(old)
         )),
         Action::KeepOldData => Some(format!(
-            "{CANNOT_GO_ON} because some chunks cannot be rebuilt, and the disks of node {id}-{old} may hold their \
-             shards. Overwrite or delete the versions that `bulkhead cell damaged {id}` lists. To finish anyway and \
-             give up the node's data, {}",
-            declare_lost(old)
+            "{BLOCKED_STEP_PREFIX} because some chunks cannot be rebuilt, and the disks of node {id}-{old} may hold \
+             their shards. Overwrite or delete the versions that `bulkhead cell damaged {id}` lists. To finish anyway \
+             and give up the node's data, {}",
+            declare_lost_hint(old)
         )),
         Action::Wait(_)
         | Action::Add { .. }
@@ -223,6 +266,6 @@ fn advice(id: &CellId, old: NodeId, action: &Action) -> Option<String> {
     }
 }
 
-fn listed(cell: &CellId, nodes: &[NodeId]) -> String {
+fn format_nodes(cell: &CellId, nodes: &[NodeId]) -> String {
     nodes.iter().map(|node| format!("node {cell}-{node}")).collect::<Vec<_>>().join(", ")
 }

@@ -1,6 +1,6 @@
-//! Tests of node replacement one step at a time: the leading process may die after any step.
+//! Tests of node replacement. The controller is restarted after every step, because the leader may crash at any point.
 
-use super::tests::{c2, end_all, local, one_life, record, stamp};
+use super::tests::{c2, cell_record, kill_all, local_provisioner, run_fresh_controller_once, stamp};
 use crate::{directory::command::Command, provision::Provisioner, testing::World};
 use axum::{
     Json, Router,
@@ -18,25 +18,25 @@ use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use std::{net::SocketAddr, sync::Arc};
 
-/// The group of all simulated nodes.
-struct Group {
+/// The Raft group that all mock nodes share.
+struct MockRaftGroup {
     leader: u64,
     term: u64,
     voters: Vec<u64>,
     learners: Vec<u64>,
-    missing: u64,
-    /// Nodes that no longer answer.
-    dead: Vec<u64>,
+    missing_copies: u64,
+    /// Nodes that no longer respond.
+    dead_nodes: Vec<u64>,
 }
 
-type Shared = Arc<Mutex<Group>>;
+type SharedGroup = Arc<Mutex<MockRaftGroup>>;
 
 fn member(node: u64) -> Member {
     let az = "az-a".parse().expect("a label");
     Member { node: NodeId(node), az, peer: ([127, 0, 0, 1], 1).into() }
 }
 
-fn status(node: u64, group: &Group) -> NodeStatus {
+fn status(node: u64, group: &MockRaftGroup) -> NodeStatus {
     NodeStatus {
         cell: c2(),
         node: NodeId(node),
@@ -53,7 +53,7 @@ fn status(node: u64, group: &Group) -> NodeStatus {
         learners: group.learners.iter().copied().map(member).collect(),
         roles: Vec::new(),
         wiped: false,
-        missing_copies: Some(group.missing),
+        missing_copies: Some(group.missing_copies),
         usage: CellUsage::default(),
         fleet: None,
         region: None,
@@ -61,7 +61,7 @@ fn status(node: u64, group: &Group) -> NodeStatus {
     }
 }
 
-async fn add(State((node, group)): State<(u64, Shared)>, Json(member): Json<Member>) -> StatusCode {
+async fn add_member(State((node, group)): State<(u64, SharedGroup)>, Json(member): Json<Member>) -> StatusCode {
     let mut group = group.lock();
     if group.leader != node {
         return StatusCode::CONFLICT;
@@ -70,141 +70,166 @@ async fn add(State((node, group)): State<(u64, Shared)>, Json(member): Json<Memb
     StatusCode::NO_CONTENT
 }
 
-async fn set_voters(State((node, group)): State<(u64, Shared)>, Json(body): Json<Voters>) -> StatusCode {
+async fn set_voters(State((node, group)): State<(u64, SharedGroup)>, Json(body): Json<Voters>) -> StatusCode {
     let mut group = group.lock();
     let voters: Vec<u64> = body.voters.iter().map(|node| node.0).collect();
     if group.leader != node {
         return StatusCode::CONFLICT;
     }
+
     if !voters.contains(&node) {
         group.leader = voters[0];
-        group.term = group.term + 1;
+        group.term += 1;
         return StatusCode::CONFLICT;
     }
+
     group.learners.retain(|learner| !voters.contains(learner));
     group.voters = voters;
-    group.missing = 1;
+    group.missing_copies = 1;
     StatusCode::NO_CONTENT
 }
 
-/// Answers as a node of the group at address `at`.
-async fn pretend(world: &World, node: u64, group: &Shared, at: SocketAddr) -> CellNode {
-    let seen = Arc::clone(group);
-    let says = move || {
-        let group = seen.lock();
-        let is_dead = group.dead.contains(&node);
+/// Starts a mock node of the group that listens on `address`.
+async fn spawn_mock_node(world: &World, node: u64, group: &SharedGroup, address: SocketAddr) -> CellNode {
+    let shared_group = Arc::clone(group);
+    let status_handler = move || {
+        let group = shared_group.lock();
+        let is_dead = group.dead_nodes.contains(&node);
         std::future::ready(if is_dead { Err(StatusCode::SERVICE_UNAVAILABLE) } else { Ok(Json(status(node, &group))) })
     };
+
     let routes = Router::new()
-        .route("/admin/v1/status", get(says))
-        .route("/admin/v1/members", post(add))
+        .route("/admin/v1/status", get(status_handler))
+        .route("/admin/v1/members", post(add_member))
         .route("/admin/v1/voters", put(set_voters))
         .with_state((node, Arc::clone(group)));
-    let running = server::serve(&world.cx.env, at, Options::new("node"), routes).await.expect("a free port");
+
+    let running_server =
+        server::serve(&world.cx.env, address, Options::new("node"), routes).await.expect("a free port");
     let az = format!("az-{node}").parse().expect("a label");
-    CellNode { node: NodeId(node), az, s3: at, admin: running.address, peer: at }
+    CellNode { node: NodeId(node), az, s3: address, admin: running_server.address, peer: address }
 }
 
-/// Brings a cell of nodes 1 to 3 to the state in which its processes run.
-async fn active(world: &World, local: &Provisioner) -> Shared {
-    let group = Group { leader: 1, term: 1, voters: vec![1, 2, 3], learners: Vec::new(), missing: 0, dead: Vec::new() };
+/// Stamps a cell with nodes 1 to 3 and waits until its processes are running.
+async fn start_active_cell(world: &World, provisioner: &Provisioner) -> SharedGroup {
+    let group = MockRaftGroup {
+        leader: 1,
+        term: 1,
+        voters: vec![1, 2, 3],
+        learners: Vec::new(),
+        missing_copies: 0,
+        dead_nodes: Vec::new(),
+    };
+
     let group = Arc::new(Mutex::new(group));
     let mut nodes = Vec::new();
     for node in 1..=3 {
-        nodes.push(pretend(world, node, &group, ([127, 0, 0, 1], 0).into()).await);
+        nodes.push(spawn_mock_node(world, node, &group, ([127, 0, 0, 1], 0).into()).await);
     }
+
     stamp(world, nodes).await;
-    while record(world).state != CellState::Active {
-        one_life(world, local).await;
+    while cell_record(world).state != CellState::Active {
+        run_fresh_controller_once(world, provisioner).await;
     }
-    one_life(world, local).await;
+
+    run_fresh_controller_once(world, provisioner).await;
     group
 }
 
 #[tokio::test]
-async fn a_replacement_that_dies_after_every_step_comes_to_its_end() {
+async fn replacement_finishes_despite_restart_after_every_step() {
     let world = World::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let local = local(dir.path(), &world);
-    let group = active(&world, &local).await;
+    let provisioner = local_provisioner(dir.path(), &world);
+    let group = start_active_cell(&world, &provisioner).await;
     let processes = Processes::new(dir.path().join("run"));
-    let alive = |name: &str| processes.find(name).expect("readable").is_some_and(|run| run.is_alive());
-    assert!(alive("c2-1") && alive("c2-3"));
+    let is_alive = |name: &str| processes.find(name).expect("readable").is_some_and(|process| process.is_alive());
+    assert!(is_alive("c2-1") && is_alive("c2-3"));
 
     world.propose(Command::ReplaceNode { cell: c2(), node: NodeId(1) }).await;
-    one_life(&world, &local).await;
-    let planned = record(&world).replacement.and_then(|replacement| replacement.planned).expect("planned first");
+    run_fresh_controller_once(&world, &provisioner).await;
+    let planned = cell_record(&world)
+        .replacement
+        .and_then(|replacement| replacement.planned)
+        .expect("the first pass plans the new node");
     assert_eq!((planned.node, planned.az.as_str()), (NodeId(4), "az-1"));
-    pretend(&world, 4, &group, planned.admin).await;
+    spawn_mock_node(&world, 4, &group, planned.admin).await;
 
-    let mut lives = 0;
-    while record(&world).nodes.iter().all(|node| node.node != NodeId(4)) {
-        one_life(&world, &local).await;
-        lives += 1;
-        assert!(lives < 20, "{:?}", record(&world).replacement);
+    let mut passes = 0;
+    while cell_record(&world).nodes.iter().all(|node| node.node != NodeId(4)) {
+        run_fresh_controller_once(&world, &provisioner).await;
+        passes += 1;
+        assert!(passes < 20, "{:?}", cell_record(&world).replacement);
         // The old node stops only after it has handed over leadership.
-        assert!(alive("c2-1") || group.lock().leader != 1);
+        assert!(is_alive("c2-1") || group.lock().leader != 1);
     }
+
     assert_eq!(group.lock().voters, [2, 3, 4]);
-    assert!(!alive("c2-1") && alive("c2-4"));
+    assert!(!is_alive("c2-1") && is_alive("c2-4"));
     for _ in 0..3 {
-        one_life(&world, &local).await;
-        assert!(record(&world).replacement.is_some(), "a copy is missing");
+        run_fresh_controller_once(&world, &provisioner).await;
+        assert!(cell_record(&world).replacement.is_some(), "the replacement waits while a chunk copy is missing");
     }
-    group.lock().missing = 0;
-    one_life(&world, &local).await;
-    assert_eq!(record(&world).replacement, None);
+
+    group.lock().missing_copies = 0;
+    run_fresh_controller_once(&world, &provisioner).await;
+    assert_eq!(cell_record(&world).replacement, None);
     assert!(processes.find("c2-1").expect("readable").is_none(), "its process is forgotten");
-    one_life(&world, &local).await;
-    assert!(!alive("c2-1") && alive("c2-4"));
-    assert!(world.cells_dir().join("c2/1").exists(), "its directory is an operator's to delete");
-    end_all(&processes, &world).await;
+    run_fresh_controller_once(&world, &provisioner).await;
+    assert!(!is_alive("c2-1") && is_alive("c2-4"));
+    assert!(world.cells_dir().join("c2/1").exists(), "the old node's directory is left for an operator to delete");
+    kill_all(&processes, &world).await;
 }
 
 #[tokio::test]
-async fn a_new_node_that_dies_does_not_block_the_next_replacement() {
+async fn dead_new_node_does_not_block_next_replacement() {
     let world = World::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let local = local(dir.path(), &world);
-    let group = active(&world, &local).await;
+    let provisioner = local_provisioner(dir.path(), &world);
+    let group = start_active_cell(&world, &provisioner).await;
     let processes = Processes::new(dir.path().join("run"));
-    let alive = |name: &str| processes.find(name).expect("readable").is_some_and(|run| run.is_alive());
+    let is_alive = |name: &str| processes.find(name).expect("readable").is_some_and(|process| process.is_alive());
+
     let replace = async |node: u64| {
         let path = format!("/v1/cells/c2/nodes/{node}/replace");
-        let (status, answer) = world.call(Method::POST, &path, None).await;
-        assert_eq!(status, StatusCode::ACCEPTED, "{answer}");
-        answer["replacement"]["new"].as_u64()
+        let (status, response) = world.call(Method::POST, &path, None).await;
+        assert_eq!(status, StatusCode::ACCEPTED, "{response}");
+        response["replacement"]["new"].as_u64()
     };
 
-    // The process runs, but the node never answers.
+    // The process of the new node 4 runs, but no mock node is started for it, so it never responds.
     assert_eq!(replace(1).await, Some(4));
     for _ in 0..3 {
-        one_life(&world, &local).await;
+        run_fresh_controller_once(&world, &provisioner).await;
     }
-    assert!(alive("c2-4"));
-    assert_eq!(replace(4).await, Some(5), "another is to take the place of node 1");
-    one_life(&world, &local).await;
+
+    assert!(is_alive("c2-4"));
+    assert_eq!(replace(4).await, Some(5), "node 5 now replaces node 1");
+    run_fresh_controller_once(&world, &provisioner).await;
     assert!(processes.find("c2-4").expect("readable").is_none(), "nobody starts it again");
-    let planned = record(&world).replacement.and_then(|replacement| replacement.planned).expect("planned");
-    pretend(&world, 5, &group, planned.admin).await;
-    for lives in 0.. {
-        assert!(lives < 20, "{:?}", record(&world).replacement);
-        one_life(&world, &local).await;
-        if record(&world).nodes.iter().any(|node| node.node == NodeId(5)) {
+
+    let planned = cell_record(&world).replacement.and_then(|replacement| replacement.planned).expect("planned");
+    spawn_mock_node(&world, 5, &group, planned.admin).await;
+    for passes in 0.. {
+        assert!(passes < 20, "{:?}", cell_record(&world).replacement);
+        run_fresh_controller_once(&world, &provisioner).await;
+        if cell_record(&world).nodes.iter().any(|node| node.node == NodeId(5)) {
             break;
         }
     }
+
     assert_eq!(group.lock().voters, [2, 3, 5]);
 
-    // This node dies once it is a member, before the copies are complete.
+    // Node 5 dies after it has become a member, but before it has copied all its chunks.
     let path = "/v1/cells/c2/nodes/5/replace";
-    let (status, refused) = world.call(Method::POST, path, None).await;
-    assert!(status == StatusCode::CONFLICT && refused["message"].to_string().contains("is running"), "{refused}");
-    group.lock().dead.push(5);
+    let (status, response) = world.call(Method::POST, path, None).await;
+    assert!(status == StatusCode::CONFLICT && response["message"].to_string().contains("is running"), "{response}");
+    group.lock().dead_nodes.push(5);
     assert_eq!(replace(5).await, Some(6));
-    one_life(&world, &local).await;
+    run_fresh_controller_once(&world, &provisioner).await;
     assert!(processes.find("c2-1").expect("readable").is_none(), "of node 1 nothing is left to be done");
-    let begun_again = record(&world).replacement.expect("under way");
-    assert_eq!((begun_again.old, begun_again.new), (NodeId(5), NodeId(6)));
-    end_all(&processes, &world).await;
+
+    let restarted = cell_record(&world).replacement.expect("under way");
+    assert_eq!((restarted.old, restarted.new), (NodeId(5), NodeId(6)));
+    kill_all(&processes, &world).await;
 }

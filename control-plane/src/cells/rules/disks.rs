@@ -1,75 +1,95 @@
-//! Decides whether a node may give up a disk without losing the last copy of a chunk, and whether a cell
-//! can spare an AZ. Pure.
+//! Pure rules that decide whether a disk can be removed without losing the last copy of a chunk, and whether a cell can
+//! run without one AZ.
 
-use super::margin::{Gap, is_decodable};
+use super::margin::{ShardGap, is_decodable};
 use bulkhead_model::{Az, CellId, NodeId, api::cell::NodeDisk, erasure::Scheme, text::count};
 
 /// A node's report of the chunks that it should hold.
 #[derive(Debug, Clone)]
-pub struct Copies {
+pub struct ChunkReport {
     pub node: NodeId,
     pub az: Az,
-    /// Copies that repair has yet to make. `None` if the node did not answer, or is still counting.
-    pub missing: Option<u64>,
-    /// Chunks for which repair has found no source.
-    pub without_source: u64,
+    /// The number of copies that repair has yet to make. `None` if the node did not respond, or is still counting.
+    pub missing_copies: Option<u64>,
+    /// The number of chunks that repair cannot restore, because it has found no intact copy to read from.
+    pub chunks_without_source: u64,
     /// `None` if the node did not report its disks.
     pub disks: Option<Vec<NodeDisk>>,
     /// The number of disks that the node must be given before it can rebuild all its shards.
-    pub disks_short: usize,
-    /// The node lacks nothing except the shards for which it has no disk.
+    pub missing_disks: usize,
+    /// Whether the node has all its chunks, except the shards for which it has no disk.
     pub is_settled: bool,
     /// `None` if the node reports no erasure coding.
     pub scheme: Option<Scheme>,
 }
 
-impl Copies {
-    fn gap(&self) -> Gap {
-        if self.missing == Some(0) {
-            Gap::None
-        } else if self.is_settled && self.disks_short > 0 {
-            Gap::Disks(self.disks_short)
+impl ChunkReport {
+    fn shard_gap(&self) -> ShardGap {
+        if self.missing_copies == Some(0) {
+            ShardGap::None
+        } else if self.is_settled && self.missing_disks > 0 {
+            ShardGap::Disks(self.missing_disks)
         } else {
-            Gap::All
+            ShardGap::All
         }
     }
 }
 
-/// Whether the failed disks of a coded cell are within its margin. Nodes without a spare disk cannot repair their
-/// shards, so under [`may_give_up`] alone, two such nodes would wait for each other forever.
-pub fn is_within_margin(scheme: Scheme, all: &[Copies]) -> bool {
-    // Chunks that are not coded need one AZ that has all its whole copies.
-    let is_complete = |az: &Az| all.iter().all(|node| node.az != *az || node.gap() != Gap::All);
-    all.iter().all(|node| node.without_source == 0)
-        && all.iter().any(|node| is_complete(&node.az))
-        && is_decodable(scheme, all.iter().map(|node| (&node.az, node.gap())))
+/// Returns whether all chunks of an erasure-coded cell remain readable without its failed disks.
+///
+/// This is a weaker condition than [`check_disk_removable`], which requires repair to have finished. A node without a
+/// spare disk cannot finish repair, so under that rule alone, two such nodes would block each other's disk replacement
+/// forever.
+pub fn tolerates_failed_disks(scheme: Scheme, reports: &[ChunkReport]) -> bool {
+    // Chunks that are not erasure-coded need one AZ that has all its replicas.
+    let is_complete = |az: &Az| reports.iter().all(|node| node.az != *az || node.shard_gap() != ShardGap::All);
+    reports.iter().all(|node| node.chunks_without_source == 0)
+        && reports.iter().any(|node| is_complete(&node.az))
+        && is_decodable(scheme, reports.iter().map(|node| (&node.az, node.shard_gap())))
 }
 
-/// Whether the other AZs have finished their repairs, and coded chunks stay readable without this one. If the caller
-/// does not know the scheme, the one that the nodes report applies.
-pub fn can_spare_az(scheme: Option<Scheme>, az: &Az, all: &[Copies]) -> bool {
-    if all.iter().any(|node| node.az != *az && node.gap() == Gap::All) {
+/// Returns whether the other AZs have finished their repairs, and erasure-coded chunks stay readable without `az`. If
+/// `scheme` is `None`, the scheme that the nodes report is used.
+pub fn can_stop_az(scheme: Option<Scheme>, az: &Az, reports: &[ChunkReport]) -> bool {
+    if reports.iter().any(|node| node.az != *az && node.shard_gap() == ShardGap::All) {
         return false;
     }
-    let Some(scheme) = scheme.or_else(|| all.iter().find_map(|node| node.scheme)) else { return true };
-    is_decodable(scheme, all.iter().map(|node| (&node.az, if node.az == *az { Gap::All } else { node.gap() })))
+    let Some(scheme) = scheme.or_else(|| reports.iter().find_map(|node| node.scheme)) else { return true };
+    is_decodable(
+        scheme,
+        reports.iter().map(|node| (&node.az, if node.az == *az { ShardGap::All } else { node.shard_gap() })),
+    )
 }
 
-/// `owner` may give up a disk if it has all its chunks without that disk, or if the other AZs have all of theirs.
+/// Checks that a disk of the node `owner` can be removed: either that node has all its chunks without the disk, or the
+/// other AZs have all of theirs.
 ///
 /// # Errors
-/// The reason why the disk may hold a last copy.
-pub fn may_give_up(cell: &CellId, owner: &Copies, is_in_service: bool, all: &[Copies]) -> Result<(), String> {
-    if let Some(node) = all.iter().find(|node| node.without_source > 0) {
-        return Err(format!("node {cell}-{} finds no copy of {}", node.node, count(node.without_source, "chunk")));
+/// Returns the reason why the disk may hold the last copy of a chunk.
+pub fn check_disk_removable(
+    cell: &CellId,
+    owner: &ChunkReport,
+    is_in_service: bool,
+    reports: &[ChunkReport],
+) -> Result<(), String> {
+    if let Some(node) = reports.iter().find(|node| node.chunks_without_source > 0) {
+        return Err(format!(
+            "node {cell}-{} finds no copy of {}",
+            node.node,
+            count(node.chunks_without_source, "chunk")
+        ));
     }
-    if !is_in_service && owner.missing == Some(0) {
+
+    if !is_in_service && owner.missing_copies == Some(0) {
         return Ok(());
     }
-    all.iter().filter(|other| other.az != owner.az).try_for_each(|Copies { node, missing, .. }| match missing {
-        Some(0) => Ok(()),
-        Some(missing) => Err(format!("node {cell}-{node} lacks {}", count(missing, "chunk"))),
-        None => Err(format!("node {cell}-{node} has not confirmed that it has all its chunks")),
+
+    reports.iter().filter(|other| other.az != owner.az).try_for_each(|ChunkReport { node, missing_copies, .. }| {
+        match missing_copies {
+            Some(0) => Ok(()),
+            Some(missing_copies) => Err(format!("node {cell}-{node} lacks {}", count(missing_copies, "chunk"))),
+            None => Err(format!("node {cell}-{node} has not confirmed that it has all its chunks")),
+        }
     })
 }
 
@@ -77,23 +97,25 @@ pub fn may_give_up(cell: &CellId, owner: &Copies, is_in_service: bool, all: &[Co
 mod tests {
     use super::*;
 
-    /// Three nodes that are each short of some disks, or do not answer.
-    fn short_of(disks: [Option<usize>; 3]) -> Vec<Copies> {
-        let copies = |(node, short): (u64, Option<usize>)| Copies {
+    /// Returns reports of three nodes, each of which is missing the given number of disks, or does not respond
+    /// (`None`).
+    fn reports_with_missing_disks(disks: [Option<usize>; 3]) -> Vec<ChunkReport> {
+        let make_report = |(node, missing_disks): (u64, Option<usize>)| ChunkReport {
             node: NodeId(node),
             az: format!("az-{node}").parse().expect("a label"),
-            missing: short.map(|short| short as u64 * 100),
-            without_source: 0,
+            missing_copies: missing_disks.map(|missing_disks| missing_disks as u64 * 100),
+            chunks_without_source: 0,
             disks: None,
-            disks_short: short.unwrap_or(0),
-            is_settled: short.is_some(),
+            missing_disks: missing_disks.unwrap_or(0),
+            is_settled: missing_disks.is_some(),
             scheme: None,
         };
-        (1..).zip(disks).map(copies).collect()
+
+        (1..).zip(disks).map(make_report).collect()
     }
 
     #[test]
-    fn failed_disks_of_several_nodes_are_replaced_only_within_the_margin() {
+    fn failed_disks_are_tolerated_only_if_enough_shards_remain() {
         for (disks, is_allowed) in [
             ([Some(2), Some(2), Some(0)], true),
             ([Some(1), None, Some(0)], true),
@@ -101,41 +123,41 @@ mod tests {
             ([Some(2), Some(1), Some(1)], true),
             ([Some(2), Some(2), Some(1)], false),
         ] {
-            let mut all = short_of(disks);
-            assert_eq!(is_within_margin(Scheme::FivePlusFour, &all), is_allowed, "{disks:?}");
-            all[0].without_source = 1;
-            assert!(!is_within_margin(Scheme::FivePlusFour, &all));
+            let mut reports = reports_with_missing_disks(disks);
+            assert_eq!(tolerates_failed_disks(Scheme::FivePlusFour, &reports), is_allowed, "{disks:?}");
+            reports[0].chunks_without_source = 1;
+            assert!(!tolerates_failed_disks(Scheme::FivePlusFour, &reports));
         }
     }
 
     #[test]
-    fn a_node_that_is_still_repairing_may_lack_all_its_shards() {
-        let mut all = short_of([Some(2), Some(1), Some(0)]);
-        all[1].is_settled = false;
-        assert!(!is_within_margin(Scheme::FivePlusFour, &all));
-        assert!(!can_spare_az(Some(Scheme::FivePlusFour), &all[0].az, &all));
+    fn repairing_node_counts_as_missing_all_its_shards() {
+        let mut reports = reports_with_missing_disks([Some(2), Some(1), Some(0)]);
+        reports[1].is_settled = false;
+        assert!(!tolerates_failed_disks(Scheme::FivePlusFour, &reports));
+        assert!(!can_stop_az(Some(Scheme::FivePlusFour), &reports[0].az, &reports));
     }
 
     #[test]
-    fn an_az_is_not_stopped_while_another_is_repairing() {
-        let mut all = short_of([Some(0); 3]);
-        for missing in [None, Some(1)] {
-            all[1].missing = missing;
-            assert!(!can_spare_az(None, &all[0].az, &all));
-            assert!(can_spare_az(None, &all[1].az, &all));
+    fn az_is_not_stopped_while_another_is_repairing() {
+        let mut reports = reports_with_missing_disks([Some(0); 3]);
+        for missing_copies in [None, Some(1)] {
+            reports[1].missing_copies = missing_copies;
+            assert!(!can_stop_az(None, &reports[0].az, &reports));
+            assert!(can_stop_az(None, &reports[1].az, &reports));
         }
     }
 
     #[test]
-    fn without_a_blueprint_the_reported_scheme_applies() {
-        let mut all = short_of([Some(0), Some(2), Some(0)]);
-        assert!(can_spare_az(None, &all[0].az, &all));
-        all[2].scheme = Some(Scheme::FivePlusFour);
-        assert!(!can_spare_az(None, &all[0].az, &all));
+    fn reported_scheme_applies_without_blueprint() {
+        let mut reports = reports_with_missing_disks([Some(0), Some(2), Some(0)]);
+        assert!(can_stop_az(None, &reports[0].az, &reports));
+        reports[2].scheme = Some(Scheme::FivePlusFour);
+        assert!(!can_stop_az(None, &reports[0].az, &reports));
     }
 
     #[test]
-    fn an_az_is_stopped_only_if_the_others_have_enough_shards() {
+    fn az_is_stopped_only_if_other_azs_have_enough_shards() {
         for (scheme, disks, is_allowed) in [
             (Scheme::FivePlusFour, [Some(2), Some(1), Some(0)], true),
             (Scheme::FivePlusFour, [Some(0), Some(1), Some(1)], false),
@@ -143,14 +165,14 @@ mod tests {
             (Scheme::FourPlusTwo, [Some(1), Some(0), Some(0)], true),
             (Scheme::FourPlusTwo, [Some(0), Some(1), Some(0)], false),
         ] {
-            let all = short_of(disks);
-            assert_eq!(can_spare_az(Some(scheme), &all[0].az, &all), is_allowed, "{scheme}: {disks:?}");
+            let reports = reports_with_missing_disks(disks);
+            assert_eq!(can_stop_az(Some(scheme), &reports[0].az, &reports), is_allowed, "{scheme}: {disks:?}");
         }
     }
 
     #[test]
-    fn a_disk_is_given_up_only_if_its_chunks_are_known_to_have_other_copies() {
-        for (missing, without_source, is_in_service, is_allowed) in [
+    fn disk_is_removable_only_if_other_copies_are_confirmed() {
+        for (missing_copies, chunks_without_source, is_in_service, is_allowed) in [
             ([Some(0), None, None], 0, false, true),
             ([None, Some(0), Some(0)], 0, false, true),
             ([Some(0), Some(0), Some(0)], 0, true, true),
@@ -159,22 +181,23 @@ mod tests {
             ([None, None, Some(0)], 0, false, false),
             ([Some(0), Some(0), Some(0)], 1, false, false),
         ] {
-            let copies = |(node, missing)| {
+            let make_report = |(node, missing_copies)| {
                 let az = format!("az-{node}").parse().expect("a label");
-                Copies {
+                ChunkReport {
                     node: NodeId(node),
                     az,
-                    missing,
-                    without_source,
+                    missing_copies,
+                    chunks_without_source,
                     disks: None,
-                    disks_short: 0,
+                    missing_disks: 0,
                     is_settled: false,
                     scheme: None,
                 }
             };
-            let all: Vec<_> = (1..).zip(missing).map(copies).collect();
-            let verdict = may_give_up(&"c1".parse().expect("a label"), &all[0], is_in_service, &all);
-            assert_eq!(verdict.is_ok(), is_allowed, "{all:?}, in service: {is_in_service}");
+
+            let reports: Vec<_> = (1..).zip(missing_copies).map(make_report).collect();
+            let verdict = check_disk_removable(&"c1".parse().expect("a label"), &reports[0], is_in_service, &reports);
+            assert_eq!(verdict.is_ok(), is_allowed, "{reports:?}, in service: {is_in_service}");
         }
     }
 }

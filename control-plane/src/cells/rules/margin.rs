@@ -1,29 +1,32 @@
-//! Decides whether the chunks of a coded cell have enough shards without some of its nodes and disks. Pure.
+//! Pure rules that decide whether the chunks of an erasure-coded cell have enough shards without some of its nodes and
+//! disks.
 
 use bulkhead_model::{Az, erasure::Scheme};
 use std::collections::BTreeMap;
 
-/// The shards of one chunk that a node may be unable to supply.
+/// How many of its shards of any one chunk a node may be unable to supply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gap {
+pub enum ShardGap {
     None,
-    /// One shard for each of this many disks.
+    /// The node lacks this many disks, and so may lack up to this many shards of a chunk.
     Disks(usize),
     All,
 }
 
-/// Whether even the worst-placed chunk can be decoded. `nodes` must list every node of the cell.
-pub fn is_decodable<'a>(scheme: Scheme, nodes: impl Iterator<Item = (&'a Az, Gap)>) -> bool {
-    let mut azs = BTreeMap::<&Az, Vec<Gap>>::new();
+/// Returns whether every chunk can be decoded, even one that has a shard on each unavailable disk. `nodes` must list
+/// every node of the cell.
+pub fn is_decodable<'a>(scheme: Scheme, nodes: impl Iterator<Item = (&'a Az, ShardGap)>) -> bool {
+    let mut azs = BTreeMap::<&Az, Vec<ShardGap>>::new();
     nodes.for_each(|(az, gap)| azs.entry(az).or_default().push(gap));
-    let available = azs.values().map(|gaps| {
-        let per_node = scheme.per_az().div_ceil(gaps.len());
-        let lost = gaps.iter().map(|gap| match gap {
-            Gap::None => 0,
-            Gap::Disks(disks) => per_node.min(*disks),
-            Gap::All => per_node,
+    let available_per_az = azs.values().map(|gaps| {
+        let shards_per_node = scheme.shards_per_az().div_ceil(gaps.len());
+        let lost_shards = gaps.iter().map(|gap| match gap {
+            ShardGap::None => 0,
+            ShardGap::Disks(disks) => shards_per_node.min(*disks),
+            ShardGap::All => shards_per_node,
         });
-        scheme.per_az().saturating_sub(lost.sum())
+        scheme.shards_per_az().saturating_sub(lost_shards.sum())
     });
-    available.sum::<usize>() >= scheme.data()
+
+    available_per_az.sum::<usize>() >= scheme.data_shards()
 }

@@ -1,9 +1,9 @@
-//! The next step of a cell or of a replacement. Pure.
+//! Pure rules that decide the next step of a cell or of a node replacement.
 
 pub mod disks;
+pub mod failures;
 pub mod margin;
 pub mod replacement;
 #[cfg(test)]
 mod replacement_shard_tests;
 pub mod stamping;
-pub mod troubles;

@@ -1,18 +1,19 @@
-//! The steps by which a new node replaces another. Pure.
+//! Pure rules for the steps by which a new node replaces another.
 //!
-//! ```text
-//!  Joining ─► Swapping ─► Repairing ─► (done)
-//!     ▲          │            │
-//!     └──────────┴────────────┘  the new node is abandoned: another replaces it
-//! ```
-//! A node id is never reused, because a node may have voted under it. The old node is stopped only when the new one has caught up, and before it leaves
-//! the group: a node that was removed without knowing it would still count itself as a copy.
+//! A replacement has three steps. In `Joining`, the new node catches up as a Raft learner. In `Swapping`, it takes the
+//! old node's place in the Raft group. In `Repairing`, it copies its chunks. If the new node is abandoned at any step,
+//! another new node starts again at `Joining`.
 //!
-//! Other nodes may be down, as after the loss of an AZ. Each AZ holds one copy of every chunk, so a node that does not answer is not needed while some AZ is
-//! complete: all of its nodes answer and lack nothing. In a coded cell, such nodes must also hold enough shards.
+//! A node id is never reused, because Raft votes may have been cast under it. The old node is stopped after the new one
+//! has caught up, but before the old one leaves the group. A running node that does not know that it was removed would
+//! still count its own chunks as valid copies.
 //!
-//! Shards are rebuilt without the old node. Joining therefore ends only when the other nodes of a coded cell have
-//! verified their shards and repaired enough of them.
+//! Other nodes may be down, for example after the loss of an AZ. Each AZ holds one copy of every chunk, so an
+//! unresponsive node is not needed as long as some AZ is complete, meaning that all its nodes respond and have all
+//! their chunks. In an erasure-coded cell, the nodes that have all their chunks must also hold enough shards.
+//!
+//! The old node's shards are not copied, but rebuilt from those of the other nodes. In an erasure-coded cell, `Joining`
+//! therefore finishes only when the other nodes have verified their shards and repaired enough of them.
 
 use bulkhead_api::{CellNode, ReplaceStep};
 use bulkhead_model::{
@@ -23,48 +24,48 @@ use bulkhead_model::{
 };
 use std::collections::BTreeSet;
 
-use super::margin::{Gap, is_decodable};
-use crate::limits::CAUGHT_UP_ENTRIES;
+use super::margin::{ShardGap, is_decodable};
+use crate::limits::CAUGHT_UP_LAG_ENTRIES_MAX;
 
 /// Whether a replacement may go from one step to another.
-pub fn may_become(from: ReplaceStep, to: ReplaceStep) -> bool {
+pub fn is_valid_transition(from: ReplaceStep, to: ReplaceStep) -> bool {
     match (from, to) {
         (ReplaceStep::Joining, ReplaceStep::Swapping) | (ReplaceStep::Swapping, ReplaceStep::Repairing) => true,
         (ReplaceStep::Joining | ReplaceStep::Swapping | ReplaceStep::Repairing, _) => false,
     }
 }
 
-/// Known state of a cell in which `old` is replaced.
+/// The observed state of a cell in which node `old` is being replaced.
 #[derive(Debug, Clone)]
-pub struct Seen<'a> {
+pub struct ReplacementObservation<'a> {
     pub old: NodeId,
     pub new: &'a CellNode,
     pub step: ReplaceStep,
-    /// Whether the old node's process runs.
-    pub old_runs: bool,
-    /// An operator has declared that the old node's data is gone.
+    /// Whether the old node's process is running.
+    pub is_old_running: bool,
+    /// Whether an operator has declared that the old node's data is lost.
     pub is_old_lost: bool,
-    /// The remaining nodes, the new one included, with their status if they answer.
+    /// The nodes that remain after the replacement, including the new one, each with its status if it responds.
     pub nodes: &'a [(NodeId, Option<NodeStatus>)],
-    /// The old node's status, if it answers.
-    pub old_says: Option<&'a NodeStatus>,
-    /// `None` if the cell only replicates.
+    /// The old node's status, if it responds.
+    pub old_status: Option<&'a NodeStatus>,
+    /// The erasure coding scheme, or `None` if the cell only replicates.
     pub scheme: Option<Scheme>,
     /// The nodes that had finished a scrub for this replacement before they reported their status.
-    pub verified: &'a [NodeId],
+    pub verified_nodes: &'a [NodeId],
     /// Whether a node that is up knows of a chunk that cannot be rebuilt. `None` if unknown.
     pub has_lost_chunks: Option<bool>,
 }
 
-/// The next action.
+/// The next action of a node replacement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     Wait(String),
-    /// Like `Wait`, but an operator may have to act: these nodes are down, and may be needed.
+    /// Wait for these nodes, which are down and may be needed. An operator may have to start or replace them.
     WaitFor(Vec<NodeId>),
     /// Some nodes have not verified their shards yet.
     WaitForScrub,
-    /// The old node does not serve, and the others may have too few shards without its disks.
+    /// The old node is not serving, and the other nodes may have too few shards without its disks.
     WaitForShards,
     /// Some chunks cannot be rebuilt, and the old node's disks may have their shards.
     KeepOldData,
@@ -82,162 +83,181 @@ pub enum Action {
     Finish,
 }
 
-impl Seen<'_> {
+impl ReplacementObservation<'_> {
     /// Decides the next action.
     pub fn decide(&self) -> Action {
         match self.step {
-            ReplaceStep::Joining => self.joining(),
-            ReplaceStep::Swapping => self.swapping(),
-            ReplaceStep::Repairing => self.repairing(),
+            ReplaceStep::Joining => self.decide_joining(),
+            ReplaceStep::Swapping => self.decide_swapping(),
+            ReplaceStep::Repairing => self.decide_repairing(),
         }
     }
 
-    fn joining(&self) -> Action {
-        let Some(new) = self.says(self.new.node) else { return wait("the new node does not answer yet") };
+    fn decide_joining(&self) -> Action {
+        let Some(new) = self.status_of(self.new.node) else { return wait("the new node does not answer yet") };
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
         let is_new = |member: &Member| member.node == self.new.node;
         if !leader.learners.iter().chain(&leader.members).any(is_new) {
             return Action::Add { leader: leader.node };
         }
-        let behind = leader.applied.saturating_sub(new.applied);
-        if behind > CAUGHT_UP_ENTRIES {
-            return Action::Wait(format!("the new node is {} behind", text::count(behind, "entry")));
+
+        let lag_entries = leader.applied.saturating_sub(new.applied);
+        if lag_entries > CAUGHT_UP_LAG_ENTRIES_MAX {
+            return Action::Wait(format!("the new node is {} behind", text::count(lag_entries, "entry")));
         }
-        if self.protects_shards() {
-            if self.staying().any(|status| !self.verified.contains(&status.node)) {
+
+        if self.must_protect_shards() {
+            if self.surviving_nodes().any(|status| !self.verified_nodes.contains(&status.node)) {
                 return Action::WaitForScrub;
             }
+
             if !self.has_all_data(leader) {
-                if !self.old_serves() {
+                if !self.is_old_serving() {
                     return Action::WaitForShards;
                 }
-                return self.wait_for_down().unwrap_or_else(|| wait("shards are missing"));
+                return self.wait_for_down_nodes().unwrap_or_else(|| wait("shards are missing"));
             }
         }
+
         Action::Move(ReplaceStep::Swapping)
     }
 
-    fn swapping(&self) -> Action {
+    fn decide_swapping(&self) -> Action {
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
-        if self.is_swapped(leader) {
-            // Somebody may have started the old node again by hand.
-            return if self.old_runs { Action::StopOld } else { Action::Move(ReplaceStep::Repairing) };
+        if self.has_new_membership(leader) {
+            // An operator may have restarted the old node manually.
+            return if self.is_old_running { Action::StopOld } else { Action::Move(ReplaceStep::Repairing) };
         }
-        if self.protects_shards() && !self.old_serves() && !self.has_all_data(leader) {
+
+        if self.must_protect_shards() && !self.is_old_serving() && !self.has_all_data(leader) {
             return Action::WaitForShards;
         }
-        if !self.old_runs {
-            return self.swap(leader);
+        if !self.is_old_running {
+            return self.swap_action(leader);
         }
-        let wait = match self.old_says {
-            // A serving node is not stopped while the cell needs it or its copies.
-            Some(old) if !old.wiped => {
-                self.wait_for_down().or_else(|| self.not_ready()).or_else(|| lacking(self.staying()))
-            }
-            // A node that does not answer may still vote, and may hold the last copy of a chunk.
+
+        let wait_action = match self.old_status {
+            // The old node is serving. Stop it only when all other nodes are up, ready and have all their chunks.
+            Some(old) if !old.wiped => self
+                .wait_for_down_nodes()
+                .or_else(|| self.wait_for_readiness())
+                .or_else(|| wait_for_missing_copies(self.surviving_nodes())),
+            // The old node does not respond and may hold the last copy of a chunk. Wait for it, unless it was declared
+            // lost.
             None if !self.is_old_lost && !self.has_all_data(leader) => {
-                Some(Action::WaitFor([self.old].into_iter().chain(self.down()).collect()))
+                Some(Action::WaitFor([self.old].into_iter().chain(self.down_nodes()).collect()))
             }
-            Some(_) | None if self.has_majority(leader) => self.not_ready(),
-            Some(_) | None => self.wait_for_down(),
+            Some(_) | None if self.has_majority(leader) => self.wait_for_readiness(),
+            Some(_) | None => self.wait_for_down_nodes(),
         };
-        // A leader that is removed from the voters hands over first, which saves an election.
-        wait.unwrap_or_else(|| if leader.node == self.old { self.swap(leader) } else { Action::StopOld })
+
+        // If the old node is the leader, change the voters before stopping it. It then hands over leadership, which
+        // avoids an election.
+        wait_action.unwrap_or_else(|| if leader.node == self.old { self.swap_action(leader) } else { Action::StopOld })
     }
 
-    fn repairing(&self) -> Action {
+    fn decide_repairing(&self) -> Action {
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
-        // A leader reports a change before it is committed, so its successor may not have it.
-        if !self.is_swapped(leader) {
-            return self.swap(leader);
+        // A leader reports a membership change before it is committed, so the change can be lost when the leader
+        // changes. If so, request it again.
+        if !self.has_new_membership(leader) {
+            return self.swap_action(leader);
         }
-        if let Some(wait) = self.not_ready() {
-            return wait;
+        if let Some(wait_action) = self.wait_for_readiness() {
+            return wait_action;
         }
-        let is_spared = !self.down().contains(&self.new.node) && self.has_all_data(leader);
-        if !is_spared && let Some(wait) = self.wait_for_down() {
-            return wait;
+
+        let can_skip_down_nodes = !self.down_nodes().contains(&self.new.node) && self.has_all_data(leader);
+        if !can_skip_down_nodes && let Some(wait_action) = self.wait_for_down_nodes() {
+            return wait_action;
         }
-        if self.old_runs {
+        if self.is_old_running {
             return Action::StopOld;
         }
-        if !self.up().all(|status| self.is_swapped(status)) {
+        if !self.running_nodes().all(|status| self.has_new_membership(status)) {
             return wait("some nodes do not know the new member yet");
         }
-        lacking(self.up()).unwrap_or_else(|| match self.has_lost_chunks {
-            None if self.protects_shards() => wait("the cell has not reported yet whether chunks are lost"),
-            Some(true) if self.protects_shards() => Action::KeepOldData,
+
+        wait_for_missing_copies(self.running_nodes()).unwrap_or_else(|| match self.has_lost_chunks {
+            None if self.must_protect_shards() => wait("the cell has not reported yet whether chunks are lost"),
+            Some(true) if self.must_protect_shards() => Action::KeepOldData,
             Some(_) | None => Action::Finish,
         })
     }
 
-    /// Whether the old node may have shards that no operator has given up.
-    fn protects_shards(&self) -> bool {
+    /// Returns whether the old node may hold shards that an operator has not declared lost.
+    fn must_protect_shards(&self) -> bool {
         self.scheme.is_some() && !self.is_old_lost
     }
 
-    fn old_serves(&self) -> bool {
-        self.old_runs && self.old_says.is_some_and(|old| !old.wiped)
+    fn is_old_serving(&self) -> bool {
+        self.is_old_running && self.old_status.is_some_and(|old| !old.wiped)
     }
 
     /// The nodes that are up, other than the new one.
-    fn staying(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.up().filter(|status| status.node != self.new.node)
+    fn surviving_nodes(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.running_nodes().filter(|status| status.node != self.new.node)
     }
 
-    fn wanted(&self) -> BTreeSet<NodeId> {
+    fn desired_members(&self) -> BTreeSet<NodeId> {
         self.nodes.iter().map(|(node, _)| *node).collect()
     }
 
     /// Whether a node reports exactly the remaining nodes as the members.
-    fn is_swapped(&self, status: &NodeStatus) -> bool {
-        self.wanted() == status.members.iter().map(|member| member.node).collect()
+    fn has_new_membership(&self, status: &NodeStatus) -> bool {
+        self.desired_members() == status.members.iter().map(|member| member.node).collect()
     }
 
-    fn swap(&self, leader: &NodeStatus) -> Action {
-        Action::SetVoters { leader: leader.node, voters: self.wanted().into_iter().collect() }
+    fn swap_action(&self, leader: &NodeStatus) -> Action {
+        Action::SetVoters { leader: leader.node, voters: self.desired_members().into_iter().collect() }
     }
 
-    /// The remaining nodes that do not answer, or have lost their data.
-    pub fn down(&self) -> Vec<NodeId> {
-        let is_down = |says: &Option<NodeStatus>| says.as_ref().is_none_or(|status| status.wiped);
-        self.nodes.iter().filter(|(_, says)| is_down(says)).map(|(node, _)| *node).collect()
+    /// Returns the remaining nodes that do not respond or have lost their data.
+    pub fn down_nodes(&self) -> Vec<NodeId> {
+        let is_down = |status: &Option<NodeStatus>| status.as_ref().is_none_or(|status| status.wiped);
+        self.nodes.iter().filter(|(_, status)| is_down(status)).map(|(node, _)| *node).collect()
     }
 
     /// The remaining nodes that are not down.
-    fn up(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.nodes.iter().filter_map(|(_, says)| says.as_ref()).filter(|status| !status.wiped)
+    fn running_nodes(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.wiped)
     }
 
-    fn wait_for_down(&self) -> Option<Action> {
-        Some(self.down()).filter(|down| !down.is_empty()).map(Action::WaitFor)
+    fn wait_for_down_nodes(&self) -> Option<Action> {
+        Some(self.down_nodes()).filter(|down_nodes| !down_nodes.is_empty()).map(Action::WaitFor)
     }
 
     /// Whether the new node is up, and the other voters that are up are a majority both before and after the swap.
     fn has_majority(&self, leader: &NodeStatus) -> bool {
-        let learners = leader.roles.iter().filter(|role| !role.votes).count();
-        let others = self.up().filter(|status| status.node != self.new.node && leader.votes(status.node)).count();
-        !self.down().contains(&self.new.node) && others * 2 > self.nodes.len().saturating_sub(learners)
+        let learner_count = leader.roles.iter().filter(|role| !role.votes).count();
+        let other_voters_up =
+            self.running_nodes().filter(|status| status.node != self.new.node && leader.votes(status.node)).count();
+        !self.down_nodes().contains(&self.new.node)
+            && other_voters_up * 2 > self.nodes.len().saturating_sub(learner_count)
     }
 
     /// Whether the remaining nodes of some AZ hold every replicated chunk, and every coded chunk has enough shards.
     fn has_all_data(&self, leader: &NodeStatus) -> bool {
-        let lacks_nothing =
-            |member: &Member| self.up().any(|status| status.node == member.node && status.missing_copies == Some(0));
+        let has_all_chunks = |member: &Member| {
+            self.running_nodes().any(|status| status.node == member.node && status.missing_copies == Some(0))
+        };
+
         // While the old and the new node are both members, they share one slot.
-        let has_old = leader.members.iter().any(|one| one.node == self.old);
-        let slots = leader.members.iter().filter(|one| !has_old || one.node != self.new.node);
-        let gaps = slots.map(|one| (&one.az, if lacks_nothing(one) { Gap::None } else { Gap::All }));
+        let has_old = leader.members.iter().any(|member| member.node == self.old);
+        let slots = leader.members.iter().filter(|member| !has_old || member.node != self.new.node);
+        let gaps =
+            slots.map(|member| (&member.az, if has_all_chunks(member) { ShardGap::None } else { ShardGap::All }));
+
         self.scheme.is_none_or(|scheme| is_decodable(scheme, gaps))
             && leader
                 .members
                 .iter()
-                .any(|one| leader.members.iter().filter(|other| other.az == one.az).all(lacks_nothing))
+                .any(|member| leader.members.iter().filter(|other| other.az == member.az).all(has_all_chunks))
     }
 
-    /// Waits for the first node that is up and not ready, if there is one.
-    fn not_ready(&self) -> Option<Action> {
-        let status = self.up().find(|status| !status.ready)?;
+    /// Returns a wait action for the first node that is up but not ready, if there is one.
+    fn wait_for_readiness(&self) -> Option<Action> {
+        let status = self.running_nodes().find(|status| !status.ready)?;
         Some(Action::Wait(format!(
             "node {}-{} is waiting for {}",
             status.cell,
@@ -246,19 +266,20 @@ impl Seen<'_> {
         )))
     }
 
-    fn says(&self, node: NodeId) -> Option<&NodeStatus> {
-        self.nodes.iter().find(|(known, _)| *known == node).and_then(|(_, says)| says.as_ref())
+    fn status_of(&self, node: NodeId) -> Option<&NodeStatus> {
+        self.nodes.iter().find(|(id, _)| *id == node).and_then(|(_, status)| status.as_ref())
     }
 
-    /// The status of the node that leads. Only a node's claim about itself counts, and the latest term wins.
+    /// Returns the leader's status. Only a node that reports itself as leader is considered, and the highest term wins.
     fn leader(&self) -> Option<&NodeStatus> {
-        let all = self.nodes.iter().filter_map(|(_, says)| says.as_ref()).chain(self.old_says);
-        all.filter(|status| status.leader == Some(status.node)).max_by_key(|status| status.term)
+        let statuses = self.nodes.iter().filter_map(|(_, status)| status.as_ref()).chain(self.old_status);
+        statuses.filter(|status| status.leader == Some(status.node)).max_by_key(|status| status.term)
     }
 }
 
-/// Waits while copies are missing. An unknown number counts as missing: stopping another node could remove the last copy.
-fn lacking<'s>(mut nodes: impl Iterator<Item = &'s NodeStatus>) -> Option<Action> {
+/// Waits while chunk copies are missing. An unknown count is treated as nonzero, because stopping another node could
+/// remove the last copy.
+fn wait_for_missing_copies<'s>(mut nodes: impl Iterator<Item = &'s NodeStatus>) -> Option<Action> {
     match nodes.try_fold(0_u64, |sum, status| Some(sum + status.missing_copies?)) {
         None => Some(wait("the cell has not reported yet whether copies are missing")),
         Some(0) => None,
@@ -266,8 +287,8 @@ fn lacking<'s>(mut nodes: impl Iterator<Item = &'s NodeStatus>) -> Option<Action
     }
 }
 
-fn wait(why: &str) -> Action {
-    Action::Wait(why.into())
+fn wait(reason: &str) -> Action {
+    Action::Wait(reason.into())
 }
 
 #[cfg(test)]
@@ -284,14 +305,14 @@ pub mod tests {
 
     fn member(node: u64) -> Member {
         let az = ["az-c", "az-a", "az-b"][node as usize % 3].parse().expect("a label");
-        Member { node: NodeId(node), az, peer: any() }
+        Member { node: NodeId(node), az, peer: any_address() }
     }
 
     fn az() -> Az {
         "az-a".parse().expect("a label")
     }
 
-    fn any() -> SocketAddr {
+    fn any_address() -> SocketAddr {
         ([127, 0, 0, 1], 1).into()
     }
 
@@ -321,198 +342,247 @@ pub mod tests {
         }
     }
 
-    fn decide(step: ReplaceStep, old_runs: bool, says: [Option<NodeStatus>; 3], old: Option<NodeStatus>) -> Action {
-        let new = CellNode { node: NEW, az: az(), s3: any(), admin: any(), peer: any() };
-        let nodes: Vec<_> = [NodeId(2), NodeId(3), NEW].into_iter().zip(says).collect();
-        Seen {
+    fn decide(
+        step: ReplaceStep,
+        is_old_running: bool,
+        statuses: [Option<NodeStatus>; 3],
+        old: Option<NodeStatus>,
+    ) -> Action {
+        let new = CellNode { node: NEW, az: az(), s3: any_address(), admin: any_address(), peer: any_address() };
+        let nodes: Vec<_> = [NodeId(2), NodeId(3), NEW].into_iter().zip(statuses).collect();
+        ReplacementObservation {
             old: OLD,
             new: &new,
             step,
-            old_runs,
+            is_old_running,
             is_old_lost: false,
             nodes: &nodes,
-            old_says: old.as_ref(),
+            old_status: old.as_ref(),
             scheme: None,
-            verified: &[],
+            verified_nodes: &[],
             has_lost_chunks: None,
         }
         .decide()
     }
 
     #[test]
-    fn the_new_node_is_added_and_swapped_in_only_once_it_has_caught_up() {
+    fn new_node_is_swapped_in_only_after_catching_up() {
         let leader = status(2, 2, &[1, 2, 3], &[]);
         let learner = status(4, 2, &[], &[]);
-        let silent = decide(ReplaceStep::Joining, false, [Some(leader.clone()), None, None], None);
-        assert!(matches!(silent, Action::Wait(_)));
-        let add = decide(ReplaceStep::Joining, false, [Some(leader), None, Some(learner.clone())], None);
-        assert_eq!(add, Action::Add { leader: NodeId(2) });
-        let knows = status(2, 2, &[1, 2, 3], &[4]);
-        let far = NodeStatus { applied: 5_000 - CAUGHT_UP_ENTRIES - 1, ..learner.clone() };
-        let behind = decide(ReplaceStep::Joining, true, [Some(knows.clone()), None, Some(far)], None);
-        assert!(matches!(behind, Action::Wait(_)));
-        let caught_up = decide(ReplaceStep::Joining, true, [Some(knows), None, Some(learner)], None);
-        assert_eq!(caught_up, Action::Move(ReplaceStep::Swapping));
+        let action = decide(ReplaceStep::Joining, false, [Some(leader.clone()), None, None], None);
+        assert!(matches!(action, Action::Wait(_)));
+
+        let action = decide(ReplaceStep::Joining, false, [Some(leader), None, Some(learner.clone())], None);
+        assert_eq!(action, Action::Add { leader: NodeId(2) });
+        let leader_with_learner = status(2, 2, &[1, 2, 3], &[4]);
+        let lagging_learner = NodeStatus { applied: 5_000 - CAUGHT_UP_LAG_ENTRIES_MAX - 1, ..learner.clone() };
+        let action =
+            decide(ReplaceStep::Joining, true, [Some(leader_with_learner.clone()), None, Some(lagging_learner)], None);
+        assert!(matches!(action, Action::Wait(_)));
+
+        let action = decide(ReplaceStep::Joining, true, [Some(leader_with_learner), None, Some(learner)], None);
+        assert_eq!(action, Action::Move(ReplaceStep::Swapping));
     }
 
     #[test]
-    fn an_old_node_that_leads_hands_over_then_stops_then_leaves() {
-        let wanted = vec![NodeId(2), NodeId(3), NEW];
-        let says = |leader: u64| [2, 3, 4].map(|node| Some(status(node, leader, &[1, 2, 3], &[4])));
-        let leading = status(1, 1, &[1, 2, 3], &[4]);
-        let first = decide(ReplaceStep::Swapping, true, says(1), Some(leading));
-        assert_eq!(first, Action::SetVoters { leader: OLD, voters: wanted.clone() });
+    fn old_leader_hands_over_then_stops_then_leaves() {
+        let expected_voters = vec![NodeId(2), NodeId(3), NEW];
+        let statuses = |leader: u64| [2, 3, 4].map(|node| Some(status(node, leader, &[1, 2, 3], &[4])));
+        let old_as_leader = status(1, 1, &[1, 2, 3], &[4]);
+        let action = decide(ReplaceStep::Swapping, true, statuses(1), Some(old_as_leader));
+        assert_eq!(action, Action::SetVoters { leader: OLD, voters: expected_voters.clone() });
+
         let successor = || Some(status(2, 2, &[1, 2, 3], &[4]));
-        let spared = decide(ReplaceStep::Swapping, true, [successor(), None, None], None);
-        assert!(matches!(spared, Action::WaitFor(_)), "two are silent: the old one is needed");
-        assert_eq!(decide(ReplaceStep::Swapping, true, says(2), None), Action::StopOld);
-        let lacks = says(2).map(|says| says.map(|says| NodeStatus { missing_copies: Some(5), ..says }));
-        let following = status(1, 2, &[1, 2, 3], &[4]);
-        let spared = decide(ReplaceStep::Swapping, true, lacks.clone(), Some(following.clone()));
-        assert!(matches!(spared, Action::Wait(_)), "it may have the last copies");
-        let wiped = NodeStatus { wiped: true, ..following };
-        assert_eq!(decide(ReplaceStep::Swapping, true, lacks, Some(wiped)), Action::StopOld);
-        let then = decide(ReplaceStep::Swapping, false, [successor(), None, None], None);
-        assert_eq!(then, Action::SetVoters { leader: NodeId(2), voters: wanted });
-        let done = Some(status(2, 2, &[2, 3, 4], &[]));
-        let moved = decide(ReplaceStep::Swapping, false, [done.clone(), None, None], None);
-        assert_eq!(moved, Action::Move(ReplaceStep::Repairing));
-        assert_eq!(decide(ReplaceStep::Swapping, true, [done, None, None], None), Action::StopOld);
+        let action = decide(ReplaceStep::Swapping, true, [successor(), None, None], None);
+        assert!(matches!(action, Action::WaitFor(_)), "two nodes are unreachable, so the old node is still needed");
+        assert_eq!(decide(ReplaceStep::Swapping, true, statuses(2), None), Action::StopOld);
+
+        let with_missing_copies =
+            statuses(2).map(|status| status.map(|status| NodeStatus { missing_copies: Some(5), ..status }));
+        let old_as_follower = status(1, 2, &[1, 2, 3], &[4]);
+        let action = decide(ReplaceStep::Swapping, true, with_missing_copies.clone(), Some(old_as_follower.clone()));
+        assert!(matches!(action, Action::Wait(_)), "the old node may have the last copies");
+
+        let wiped = NodeStatus { wiped: true, ..old_as_follower };
+        assert_eq!(decide(ReplaceStep::Swapping, true, with_missing_copies, Some(wiped)), Action::StopOld);
+        let action = decide(ReplaceStep::Swapping, false, [successor(), None, None], None);
+        assert_eq!(action, Action::SetVoters { leader: NodeId(2), voters: expected_voters });
+
+        let swapped_leader = Some(status(2, 2, &[2, 3, 4], &[]));
+        let action = decide(ReplaceStep::Swapping, false, [swapped_leader.clone(), None, None], None);
+        assert_eq!(action, Action::Move(ReplaceStep::Repairing));
+        assert_eq!(decide(ReplaceStep::Swapping, true, [swapped_leader, None, None], None), Action::StopOld);
     }
 
     #[test]
-    fn a_replacement_is_over_when_every_node_is_ready_and_no_copy_is_missing() {
-        let all = |missing| {
+    fn replacement_finishes_when_nodes_are_ready_and_no_copy_is_missing() {
+        let statuses = |missing| {
             [2, 3, 4].map(|node| Some(NodeStatus { missing_copies: missing, ..status(node, 2, &[2, 3, 4], &[]) }))
         };
-        assert!(matches!(decide(ReplaceStep::Repairing, false, all(Some(1)), None), Action::Wait(_)));
-        assert_eq!(decide(ReplaceStep::Repairing, false, all(Some(0)), None), Action::Finish);
-        assert!(matches!(decide(ReplaceStep::Repairing, false, all(None), None), Action::Wait(_)), "nobody knows");
-        let [two, three, _] = all(Some(0));
-        assert_eq!(decide(ReplaceStep::Repairing, false, [two, three, None], None), Action::WaitFor(vec![NEW]));
+        assert!(matches!(decide(ReplaceStep::Repairing, false, statuses(Some(1)), None), Action::Wait(_)));
+        assert_eq!(decide(ReplaceStep::Repairing, false, statuses(Some(0)), None), Action::Finish);
+        assert!(
+            matches!(decide(ReplaceStep::Repairing, false, statuses(None), None), Action::Wait(_)),
+            "the number of missing copies is unknown"
+        );
+
+        let [node_2, node_3, _] = statuses(Some(0));
+        assert_eq!(decide(ReplaceStep::Repairing, false, [node_2, node_3, None], None), Action::WaitFor(vec![NEW]));
     }
 
-    /// Node 10 replaces node 1, which does not answer, in a cell of nine. Nodes 1, 4, 7 and 10 are in the same AZ.
-    fn of_nine(step: ReplaceStep, is_old_lost: bool, change: impl Fn(NodeStatus) -> Option<NodeStatus>) -> Action {
-        of_nine_with(None, step, is_old_lost, change)
+    /// Decides the next action in a cell of nine nodes, where node 10 replaces the unresponsive node 1. Nodes 1, 4, 7
+    /// and 10 are in the same AZ.
+    fn decide_for_nine_nodes(
+        step: ReplaceStep,
+        is_old_lost: bool,
+        change: impl Fn(NodeStatus) -> Option<NodeStatus>,
+    ) -> Action {
+        decide_for_nine_nodes_with_scheme(None, step, is_old_lost, change)
     }
 
-    fn of_nine_with(
+    fn decide_for_nine_nodes_with_scheme(
         scheme: Option<Scheme>,
         step: ReplaceStep,
         is_old_lost: bool,
         change: impl Fn(NodeStatus) -> Option<NodeStatus>,
     ) -> Action {
-        let is_swapped = step == ReplaceStep::Repairing;
-        let voters: Vec<u64> = if is_swapped { (2..=10).collect() } else { (1..=9).collect() };
+        let is_swap_done = step == ReplaceStep::Repairing;
+        let voters: Vec<u64> = if is_swap_done { (2..=10).collect() } else { (1..=9).collect() };
         let nodes: Vec<_> = (2..=10).map(|node| (NodeId(node), change(status(node, 9, &voters, &[])))).collect();
-        let new = CellNode { node: NodeId(10), az: az(), s3: any(), admin: any(), peer: any() };
-        Seen {
+        let new = CellNode { node: NodeId(10), az: az(), s3: any_address(), admin: any_address(), peer: any_address() };
+        ReplacementObservation {
             old: OLD,
             new: &new,
             step,
-            old_runs: !is_swapped,
+            is_old_running: !is_swap_done,
             is_old_lost,
             nodes: &nodes,
-            old_says: None,
+            old_status: None,
             scheme,
-            verified: &[],
+            verified_nodes: &[],
             has_lost_chunks: None,
         }
         .decide()
     }
 
-    fn without(down: &[u64]) -> impl Fn(NodeStatus) -> Option<NodeStatus> {
-        move |status| (!down.contains(&status.node.0)).then_some(status)
+    fn with_nodes_down(down_nodes: &[u64]) -> impl Fn(NodeStatus) -> Option<NodeStatus> {
+        move |status| (!down_nodes.contains(&status.node.0)).then_some(status)
     }
 
     #[test]
-    fn a_node_is_replaced_while_others_are_down_if_one_az_is_complete() {
-        for down in [&[4, 7][..], &[2], &[4, 2]] {
-            assert_eq!(of_nine(ReplaceStep::Swapping, false, without(down)), Action::StopOld, "{down:?}");
-            assert_eq!(of_nine(ReplaceStep::Repairing, false, without(down)), Action::Finish, "{down:?}");
+    fn replacement_continues_with_nodes_down_if_one_az_is_complete() {
+        for down_nodes in [&[4, 7][..], &[2], &[4, 2]] {
+            assert_eq!(
+                decide_for_nine_nodes(ReplaceStep::Swapping, false, with_nodes_down(down_nodes)),
+                Action::StopOld,
+                "{down_nodes:?}"
+            );
+
+            assert_eq!(
+                decide_for_nine_nodes(ReplaceStep::Repairing, false, with_nodes_down(down_nodes)),
+                Action::Finish,
+                "{down_nodes:?}"
+            );
         }
-        let wiped = |status: NodeStatus| match status.node.0 {
+
+        let with_node_4_wiped = |status: NodeStatus| match status.node.0 {
             4 => Some(NodeStatus { wiped: true, ready: false, missing_copies: None, ..status }),
             _ => Some(status),
         };
-        assert_eq!(of_nine(ReplaceStep::Repairing, false, wiped), Action::Finish);
-        let copying = |status: NodeStatus| {
+
+        assert_eq!(decide_for_nine_nodes(ReplaceStep::Repairing, false, with_node_4_wiped), Action::Finish);
+        let with_new_node_copying = |status: NodeStatus| {
             let missing_copies = Some(u64::from(status.node.0 == 10));
-            without(&[4, 7])(NodeStatus { missing_copies, ..status })
+            with_nodes_down(&[4, 7])(NodeStatus { missing_copies, ..status })
         };
-        assert!(matches!(of_nine(ReplaceStep::Repairing, false, copying), Action::Wait(_)));
+        assert!(matches!(decide_for_nine_nodes(ReplaceStep::Repairing, false, with_new_node_copying), Action::Wait(_)));
     }
 
     #[test]
-    fn a_silent_node_that_may_hold_the_last_copy_is_kept_until_it_is_declared_lost() {
-        let ids = |nodes: &[u64]| Action::WaitFor(nodes.iter().copied().map(NodeId).collect());
-        assert_eq!(of_nine(ReplaceStep::Swapping, false, without(&[2, 3])), ids(&[1, 2, 3]));
-        assert_eq!(of_nine(ReplaceStep::Swapping, true, without(&[2, 3])), Action::StopOld);
-        assert_eq!(of_nine(ReplaceStep::Repairing, true, without(&[2, 3, 4])), ids(&[2, 3, 4]));
+    fn node_with_possible_last_copy_is_kept_until_declared_lost() {
+        let wait_for = |nodes: &[u64]| Action::WaitFor(nodes.iter().copied().map(NodeId).collect());
+        assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, false, with_nodes_down(&[2, 3])), wait_for(&[1, 2, 3]));
+        assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, true, with_nodes_down(&[2, 3])), Action::StopOld);
+        assert_eq!(
+            decide_for_nine_nodes(ReplaceStep::Repairing, true, with_nodes_down(&[2, 3, 4])),
+            wait_for(&[2, 3, 4])
+        );
+
         for missing_copies in [Some(1), None] {
-            let lacking = |status| Some(NodeStatus { missing_copies, ..status });
-            assert_eq!(of_nine(ReplaceStep::Swapping, false, lacking), ids(&[1]));
-            assert_eq!(of_nine(ReplaceStep::Swapping, true, lacking), Action::StopOld);
+            let with_missing_copies = |status| Some(NodeStatus { missing_copies, ..status });
+            assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, false, with_missing_copies), wait_for(&[1]));
+            assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, true, with_missing_copies), Action::StopOld);
         }
-        assert_eq!(of_nine(ReplaceStep::Swapping, true, without(&[2, 4, 5, 7])), ids(&[2, 4, 5, 7]), "it has a vote");
+
+        assert_eq!(
+            decide_for_nine_nodes(ReplaceStep::Swapping, true, with_nodes_down(&[2, 4, 5, 7])),
+            wait_for(&[2, 4, 5, 7]),
+            "the old node's vote is needed for a majority"
+        );
     }
 
     #[test]
-    fn a_silent_node_of_a_coded_cell_is_kept_unless_the_others_have_enough_shards() {
-        for (scheme, lacking, is_stopped) in [
+    fn unresponsive_node_is_kept_unless_others_have_enough_shards() {
+        for (scheme, incomplete_nodes, is_stopped) in [
             (Scheme::FivePlusFour, &[4, 7, 2][..], true),
             (Scheme::FivePlusFour, &[4, 7, 2, 5], false),
             (Scheme::NinePlusSix, &[4, 7], true),
             (Scheme::NinePlusSix, &[4, 7, 2], false),
             (Scheme::FourPlusTwo, &[4, 2], false),
         ] {
-            let action = of_nine_with(Some(scheme), ReplaceStep::Swapping, false, |status| {
-                Some(NodeStatus { missing_copies: Some(lacking.contains(&status.node.0).into()), ..status })
+            let action = decide_for_nine_nodes_with_scheme(Some(scheme), ReplaceStep::Swapping, false, |status| {
+                Some(NodeStatus { missing_copies: Some(incomplete_nodes.contains(&status.node.0).into()), ..status })
             });
-            assert_eq!(action == Action::StopOld, is_stopped, "{scheme}, {lacking:?}: {action:?}");
+            assert_eq!(action == Action::StopOld, is_stopped, "{scheme}, {incomplete_nodes:?}: {action:?}");
         }
     }
 
     #[test]
     fn only_voters_count_towards_the_majority() {
-        let decide = |voters: [u64; 3], down: &[u64]| {
+        let decide = |voters: [u64; 3], down_nodes: &[u64]| {
             let role = |node| MemberRole { node: NodeId(node), slot: node, votes: voters.contains(&node) };
             let with_roles = |status| NodeStatus { roles: (1..=9).map(role).collect(), ..status };
-            of_nine(ReplaceStep::Swapping, false, |status| without(down)(with_roles(status)))
+            decide_for_nine_nodes(ReplaceStep::Swapping, false, |status| {
+                with_nodes_down(down_nodes)(with_roles(status))
+            })
         };
-        assert_eq!(decide([1, 2, 9], &[2]), Action::WaitFor(vec![NodeId(2)]), "the silent node may still vote");
+
+        assert_eq!(decide([1, 2, 9], &[2]), Action::WaitFor(vec![NodeId(2)]), "the unreachable node is a voter");
         assert_eq!(decide([1, 2, 9], &[4, 5, 7, 8]), Action::StopOld);
         assert_eq!(decide([4, 2, 9], &[2]), Action::StopOld, "the old node is a learner");
     }
 
     #[test]
-    fn a_swap_that_was_lost_with_its_leader_is_repeated() {
-        let unknown_to = |node: u64| {
-            of_nine(ReplaceStep::Repairing, false, |status| {
+    fn swap_lost_in_leader_change_is_retried() {
+        let decide_with_stale_node = |node: u64| {
+            decide_for_nine_nodes(ReplaceStep::Repairing, false, |status| {
                 let members = if status.node.0 == node { 1..=9 } else { 2..=10 };
                 Some(NodeStatus { members: members.map(member).collect(), ..status })
             })
         };
-        assert_eq!(unknown_to(9), Action::SetVoters { leader: NodeId(9), voters: (2..=10).map(NodeId).collect() });
-        assert!(matches!(unknown_to(2), Action::Wait(_)));
+
+        assert_eq!(
+            decide_with_stale_node(9),
+            Action::SetVoters { leader: NodeId(9), voters: (2..=10).map(NodeId).collect() }
+        );
+        assert!(matches!(decide_with_stale_node(2), Action::Wait(_)));
     }
 
     #[test]
-    fn a_leader_of_an_earlier_term_is_not_asked() {
-        let past = status(3, 3, &[1, 2, 3], &[]);
-        let present = status(2, 2, &[1, 2, 3], &[4]);
-        let present = NodeStatus { term: 2, ..present };
-        let decided = decide(ReplaceStep::Swapping, false, [Some(present), Some(past), None], None);
-        assert!(matches!(decided, Action::SetVoters { leader: NodeId(2), .. }), "{decided:?}");
+    fn leader_of_earlier_term_is_ignored() {
+        let old_leader = status(3, 3, &[1, 2, 3], &[]);
+        let new_leader = status(2, 2, &[1, 2, 3], &[4]);
+        let new_leader = NodeStatus { term: 2, ..new_leader };
+        let action = decide(ReplaceStep::Swapping, false, [Some(new_leader), Some(old_leader), None], None);
+        assert!(matches!(action, Action::SetVoters { leader: NodeId(2), .. }), "{action:?}");
     }
 
     #[test]
-    fn only_the_drawn_moves_are_legal() {
+    fn only_transitions_to_next_step_are_valid() {
         let steps = [ReplaceStep::Joining, ReplaceStep::Swapping, ReplaceStep::Repairing];
         for (i, from) in steps.into_iter().enumerate() {
             for (j, to) in steps.into_iter().enumerate() {
-                assert_eq!(may_become(from, to), j == i + 1, "{from:?} to {to:?}");
+                assert_eq!(is_valid_transition(from, to), j == i + 1, "{from:?} to {to:?}");
             }
         }
     }

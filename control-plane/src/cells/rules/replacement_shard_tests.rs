@@ -1,28 +1,30 @@
-//! Tests of the conditions under which node 4 replaces node 1 in a coded cell of three.
+//! Tests of the conditions under which node 4 replaces node 1 in an erasure-coded cell of three nodes.
 
-use super::replacement::{Action, Seen, tests::status};
+use super::replacement::{Action, ReplacementObservation, tests::status};
 use bulkhead_api::{CellNode, ReplaceStep};
 use bulkhead_model::{NodeId, api::cell::NodeStatus, erasure::Scheme};
 
-/// Calls `check` with a verified cell in which the old node serves until it has left, and node 3 lacks `missing` shards.
-fn with_cell(step: ReplaceStep, missing: u64, check: impl FnOnce(Seen<'_>)) {
-    let old_runs = step != ReplaceStep::Repairing;
-    let says = |node| NodeStatus {
-        missing_copies: Some(if node == 3 { missing } else { 0 }),
-        ..if old_runs { status(node, 2, &[1, 2, 3], &[4]) } else { status(node, 2, &[2, 3, 4], &[]) }
+/// Calls `check` with the observation of a cell whose shards have been verified. The old node serves until it leaves
+/// the Raft group, and node 3 is missing `missing_shards` shards.
+fn with_cell(step: ReplaceStep, missing_shards: u64, check: impl FnOnce(ReplacementObservation<'_>)) {
+    let is_old_running = step != ReplaceStep::Repairing;
+    let status_of = |node| NodeStatus {
+        missing_copies: Some(if node == 3 { missing_shards } else { 0 }),
+        ..if is_old_running { status(node, 2, &[1, 2, 3], &[4]) } else { status(node, 2, &[2, 3, 4], &[]) }
     };
-    let old = says(1);
-    let any = ([127, 0, 0, 1], 1).into();
-    check(Seen {
+
+    let old = status_of(1);
+    let any_address = ([127, 0, 0, 1], 1).into();
+    check(ReplacementObservation {
         old: old.node,
-        new: &CellNode { node: NodeId(4), az: old.az.clone(), s3: any, admin: any, peer: any },
+        new: &CellNode { node: NodeId(4), az: old.az.clone(), s3: any_address, admin: any_address, peer: any_address },
         step,
-        old_runs,
+        is_old_running,
         is_old_lost: false,
-        nodes: &[2, 3, 4].map(|node| (NodeId(node), Some(says(node)))),
-        old_says: old_runs.then_some(&old),
+        nodes: &[2, 3, 4].map(|node| (NodeId(node), Some(status_of(node)))),
+        old_status: is_old_running.then_some(&old),
         scheme: Some(Scheme::FivePlusFour),
-        verified: &[NodeId(2), NodeId(3)],
+        verified_nodes: &[NodeId(2), NodeId(3)],
         has_lost_chunks: Some(false),
     });
 }
@@ -30,41 +32,46 @@ fn with_cell(step: ReplaceStep, missing: u64, check: impl FnOnce(Seen<'_>)) {
 #[test]
 fn shards_are_verified_and_repaired_before_the_swap() {
     let swap = Action::Move(ReplaceStep::Swapping);
-    with_cell(ReplaceStep::Joining, 0, |seen| {
-        assert_eq!(seen.decide(), swap);
-        let unverified = Seen { verified: &[NodeId(2)], ..seen };
+    with_cell(ReplaceStep::Joining, 0, |observation| {
+        assert_eq!(observation.decide(), swap);
+        let unverified = ReplacementObservation { verified_nodes: &[NodeId(2)], ..observation };
         assert_eq!(unverified.decide(), Action::WaitForScrub);
-        assert_eq!(Seen { is_old_lost: true, ..unverified }.decide(), swap);
+        assert_eq!(ReplacementObservation { is_old_lost: true, ..unverified }.decide(), swap);
     });
-    with_cell(ReplaceStep::Joining, 1, |seen| {
-        assert!(matches!(seen.decide(), Action::Wait(_)));
-        assert_eq!(Seen { old_says: None, ..seen }.decide(), Action::WaitForShards);
+
+    with_cell(ReplaceStep::Joining, 1, |observation| {
+        assert!(matches!(observation.decide(), Action::Wait(_)));
+        assert_eq!(ReplacementObservation { old_status: None, ..observation }.decide(), Action::WaitForShards);
     });
 }
 
 #[test]
-fn a_stopped_or_wiped_node_stays_a_member_while_its_shards_may_be_needed() {
+fn stopped_or_wiped_node_stays_member_while_shards_may_be_needed() {
     let wiped = NodeStatus { wiped: true, ..status(1, 2, &[], &[]) };
     let swap = Action::SetVoters { leader: NodeId(2), voters: [2, 3, 4].map(NodeId).into() };
-    for (old_runs, old_says, next) in [(false, None, swap), (true, Some(&wiped), Action::StopOld)] {
-        with_cell(ReplaceStep::Swapping, 0, |seen| {
-            assert_eq!(Seen { old_runs, old_says, verified: &[], ..seen }.decide(), next);
+    for (is_old_running, old_status, expected_action) in [(false, None, swap), (true, Some(&wiped), Action::StopOld)] {
+        with_cell(ReplaceStep::Swapping, 0, |observation| {
+            assert_eq!(
+                ReplacementObservation { is_old_running, old_status, verified_nodes: &[], ..observation }.decide(),
+                expected_action
+            );
         });
-        with_cell(ReplaceStep::Swapping, 1, |seen| {
-            let seen = Seen { old_runs, old_says, ..seen };
-            assert_eq!(seen.decide(), Action::WaitForShards);
-            assert_eq!(Seen { is_old_lost: true, ..seen }.decide(), next);
+
+        with_cell(ReplaceStep::Swapping, 1, |observation| {
+            let observation = ReplacementObservation { is_old_running, old_status, ..observation };
+            assert_eq!(observation.decide(), Action::WaitForShards);
+            assert_eq!(ReplacementObservation { is_old_lost: true, ..observation }.decide(), expected_action);
         });
     }
 }
 
 #[test]
-fn the_old_data_is_kept_while_chunks_may_be_lost() {
-    with_cell(ReplaceStep::Repairing, 0, |seen| {
-        assert_eq!(seen.decide(), Action::Finish);
-        assert!(matches!(Seen { has_lost_chunks: None, ..seen }.decide(), Action::Wait(_)));
-        let damaged = Seen { has_lost_chunks: Some(true), ..seen };
+fn old_data_is_kept_while_chunks_may_be_lost() {
+    with_cell(ReplaceStep::Repairing, 0, |observation| {
+        assert_eq!(observation.decide(), Action::Finish);
+        assert!(matches!(ReplacementObservation { has_lost_chunks: None, ..observation }.decide(), Action::Wait(_)));
+        let damaged = ReplacementObservation { has_lost_chunks: Some(true), ..observation };
         assert_eq!(damaged.decide(), Action::KeepOldData);
-        assert_eq!(Seen { is_old_lost: true, ..damaged }.decide(), Action::Finish);
+        assert_eq!(ReplacementObservation { is_old_lost: true, ..damaged }.decide(), Action::Finish);
     });
 }

@@ -1,7 +1,7 @@
-//! The next step for a cell that is being stamped or removed. Pure.
+//! Pure rules that decide the next step for a cell that is being stamped (created from a blueprint) or removed.
 
 use crate::{
-    context::observation::{NodesSeen, one_build},
+    context::observation::{NodeObservation, common_build},
     directory::rules::cell,
     limits::CERTIFICATION_DEADLINE,
 };
@@ -11,74 +11,78 @@ use std::time::Duration;
 
 /// State of a cell's certification.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Trial {
-    /// The configuration requires none.
+pub enum CertificationStatus {
+    /// The configuration waives certification for this cell.
     Waived,
-    /// Not begun: the certification of this other cell is using the machine alone.
-    OfAnother(CellId),
-    NotBegun,
+    /// Not started, because the certification of the given cell has exclusive use of the machine.
+    WaitingForOtherCell(CellId),
+    NotStarted,
     Running,
-    /// Finished with this document.
-    Document(String),
-    /// Finished without a document.
+    /// The load test finished and produced this certificate document.
+    Certified(String),
+    /// The load test failed for this reason.
     Failed(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// What the cell waits for.
+    /// Wait for the described condition.
     Wait(String),
-    Move(CellState),
-    Form,
+    TransitionTo(CellState),
+    FormRaftGroup,
     /// Certify the cell, whose nodes run this build.
-    BeginTrial {
+    StartCertification {
         build: String,
     },
-    /// Check the document, then open the cell or mark it as failed.
-    Judge {
+    /// Verify the certificate document, then either open the cell or mark it as failed.
+    EvaluateCertificate {
         document: String,
         build: String,
     },
-    Waive,
-    /// Stop its processes and remove its files.
+    WaiveCertification,
+    /// Stop the cell's processes and remove its files.
     Remove,
 }
 
-/// Known state of a cell.
+/// The observed state of a cell, from which [`decide`] chooses the next step.
 #[derive(Debug, Clone)]
-pub struct Facts<'a> {
+pub struct StampingInput<'a> {
     pub cell: &'a CellId,
     pub state: &'a CellState,
-    /// The answers of its nodes, in order.
-    pub seen: &'a [NodesSeen],
-    pub trial: Trial,
-    /// Time since the cell entered its state, or since this process took over.
-    pub age: Duration,
-    /// How long the nodes may take to answer, and to form their group.
-    pub patience: Duration,
+    /// One observation for each of the cell's nodes, in order.
+    pub observations: &'a [NodeObservation],
+    pub certification: CertificationStatus,
+    /// Time since the cell entered its state or since this process became leader, whichever is shorter.
+    pub time_in_state: Duration,
+    /// How long the nodes may take to respond and to form their Raft group.
+    pub timeout: Duration,
 }
 
 /// Decides the next step.
-pub fn decide(facts: &Facts<'_>) -> Step {
-    let Facts { state, seen, age, patience, .. } = facts;
+pub fn decide(input: &StampingInput<'_>) -> Step {
+    let StampingInput { state, observations, time_in_state, timeout, .. } = input;
     if cell::is_being_stamped(state)
-        && let Some(NodesSeen::Stranger(who)) = seen.iter().find(|seen| matches!(seen, NodesSeen::Stranger(_)))
+        && let Some(NodeObservation::WrongNode(description)) =
+            observations.iter().find(|observation| matches!(observation, NodeObservation::WrongNode(_)))
     {
-        return fail(who.clone());
+        return fail(description.clone());
     }
-    let answers = seen.iter().all(|seen| !matches!(seen, NodesSeen::Silent(_)));
-    let ready = seen.iter().all(|seen| matches!(seen, NodesSeen::Ready { .. }));
-    let late = age > patience;
+
+    let all_responded = observations.iter().all(|observation| !matches!(observation, NodeObservation::Unreachable(_)));
+    let all_ready = observations.iter().all(|observation| matches!(observation, NodeObservation::Ready { .. }));
+    let is_timed_out = time_in_state > timeout;
     match state {
-        CellState::Requested => Step::Move(CellState::Provisioning),
-        CellState::Provisioning if answers => Step::Move(CellState::Forming),
-        CellState::Forming if ready => Step::Move(CellState::Certifying),
-        CellState::Provisioning | CellState::Forming if late => {
-            fail(format!("timed out after {}: {}", text::duration(*patience), summary(facts.cell, seen)))
-        }
-        CellState::Forming if answers => Step::Form,
-        CellState::Provisioning | CellState::Forming => Step::Wait(summary(facts.cell, seen)),
-        CellState::Certifying => certifying(facts, ready),
+        CellState::Requested => Step::TransitionTo(CellState::Provisioning),
+        CellState::Provisioning if all_responded => Step::TransitionTo(CellState::Forming),
+        CellState::Forming if all_ready => Step::TransitionTo(CellState::Certifying),
+        CellState::Provisioning | CellState::Forming if is_timed_out => fail(format!(
+            "timed out after {}: {}",
+            text::duration(*timeout),
+            describe_unready_nodes(input.cell, observations)
+        )),
+        CellState::Forming if all_responded => Step::FormRaftGroup,
+        CellState::Provisioning | CellState::Forming => Step::Wait(describe_unready_nodes(input.cell, observations)),
+        CellState::Certifying => decide_certifying(input, all_ready),
         CellState::Dismantling { .. } => Step::Remove,
         CellState::Active
         | CellState::Closed { .. }
@@ -89,50 +93,63 @@ pub fn decide(facts: &Facts<'_>) -> Step {
     }
 }
 
-fn certifying(facts: &Facts<'_>, ready: bool) -> Step {
-    let Facts { seen, trial, age, .. } = facts;
-    match trial {
-        Trial::Waived => Step::Waive,
-        Trial::Failed(why) => fail(format!("certification failed: {why}")),
-        Trial::Running if *age > CERTIFICATION_DEADLINE => {
+fn decide_certifying(input: &StampingInput<'_>, all_ready: bool) -> Step {
+    let StampingInput { observations, certification, time_in_state, .. } = input;
+    match certification {
+        CertificationStatus::Waived => Step::WaiveCertification,
+        CertificationStatus::Failed(reason) => fail(format!("certification failed: {reason}")),
+        CertificationStatus::Running if *time_in_state > CERTIFICATION_DEADLINE => {
             fail(format!("certification timed out after {}", text::duration(CERTIFICATION_DEADLINE)))
         }
-        Trial::Running => Step::Wait("its certification".into()),
-        Trial::OfAnother(cell) => {
+        CertificationStatus::Running => Step::Wait("its certification".into()),
+        CertificationStatus::WaitingForOtherCell(cell) => {
             Step::Wait(format!("the certification of {cell}, which needs exclusive use of the machine"))
         }
         // All nodes must be ready, and run the same build, when certification begins and when its document is checked.
-        Trial::NotBegun if ready => with_build(seen, |build| Step::BeginTrial { build }),
-        Trial::Document(document) if ready => {
-            with_build(seen, |build| Step::Judge { document: document.clone(), build })
+        CertificationStatus::NotStarted if all_ready => {
+            with_build(observations, |build| Step::StartCertification { build })
         }
-        Trial::NotBegun | Trial::Document(_) if *age > CERTIFICATION_DEADLINE => {
-            fail(format!("not ready after {}: {}", text::duration(CERTIFICATION_DEADLINE), summary(facts.cell, seen)))
+        CertificationStatus::Certified(document) if all_ready => {
+            with_build(observations, |build| Step::EvaluateCertificate { document: document.clone(), build })
         }
-        Trial::NotBegun | Trial::Document(_) => Step::Wait(summary(facts.cell, seen)),
+        CertificationStatus::NotStarted | CertificationStatus::Certified(_)
+            if *time_in_state > CERTIFICATION_DEADLINE =>
+        {
+            fail(format!(
+                "not ready after {}: {}",
+                text::duration(CERTIFICATION_DEADLINE),
+                describe_unready_nodes(input.cell, observations)
+            ))
+        }
+        CertificationStatus::NotStarted | CertificationStatus::Certified(_) => {
+            Step::Wait(describe_unready_nodes(input.cell, observations))
+        }
     }
 }
 
-fn with_build(seen: &[NodesSeen], step: impl FnOnce(String) -> Step) -> Step {
-    match one_build(seen) {
+fn with_build(observations: &[NodeObservation], step: impl FnOnce(String) -> Step) -> Step {
+    match common_build(observations) {
         Ok(build) => step(build),
         Err(builds) => fail(format!("its nodes run different builds: {builds}")),
     }
 }
 
-fn fail(why: String) -> Step {
-    Step::Move(CellState::Failed { why })
+fn fail(reason: String) -> Step {
+    Step::TransitionTo(CellState::Failed { why: reason })
 }
 
-/// The reason of each node that is not ready.
-pub fn summary(cell: &CellId, seen: &[NodesSeen]) -> String {
-    let one = |(index, seen): (usize, &NodesSeen)| match seen {
-        NodesSeen::Silent(why) => Some(format!("node {cell}-{} does not answer ({why})", index + 1)),
-        NodesSeen::Stranger(who) => Some(who.clone()),
-        NodesSeen::WaitsFor(what) => Some(format!("node {cell}-{} is waiting for {}", index + 1, what.join(", "))),
-        NodesSeen::Ready { .. } => None,
+/// Describes why each node that is not ready is waiting.
+pub fn describe_unready_nodes(cell: &CellId, observations: &[NodeObservation]) -> String {
+    let describe = |(index, observation): (usize, &NodeObservation)| match observation {
+        NodeObservation::Unreachable(reason) => Some(format!("node {cell}-{} does not answer ({reason})", index + 1)),
+        NodeObservation::WrongNode(description) => Some(description.clone()),
+        NodeObservation::WaitingFor(conditions) => {
+            Some(format!("node {cell}-{} is waiting for {}", index + 1, conditions.join(", ")))
+        }
+        NodeObservation::Ready { .. } => None,
     };
-    seen.iter().enumerate().filter_map(one).collect::<Vec<_>>().join("; ")
+
+    observations.iter().enumerate().filter_map(describe).collect::<Vec<_>>().join("; ")
 }
 
 #[cfg(test)]
@@ -146,81 +163,118 @@ mod tests {
         "c1".parse().expect("a label")
     }
 
-    fn silent() -> NodesSeen {
-        NodesSeen::Silent("refused".into())
+    fn unreachable() -> NodeObservation {
+        NodeObservation::Unreachable("refused".into())
     }
 
-    fn waits() -> NodesSeen {
-        NodesSeen::WaitsFor(vec!["a leader".into()])
+    fn waiting() -> NodeObservation {
+        NodeObservation::WaitingFor(vec!["a leader".into()])
     }
 
-    fn ready() -> NodesSeen {
-        NodesSeen::Ready { build: "1".into() }
+    fn ready() -> NodeObservation {
+        NodeObservation::Ready { build: "1".into() }
     }
 
-    fn step(state: &CellState, seen: &[NodesSeen], trial: Trial, age: Duration) -> Step {
-        decide(&Facts { cell: &c1(), state, seen, trial, age, patience: CELL_STEP_DEADLINE })
+    fn step(
+        state: &CellState,
+        observations: &[NodeObservation],
+        certification: CertificationStatus,
+        time_in_state: Duration,
+    ) -> Step {
+        decide(&StampingInput {
+            cell: &c1(),
+            state,
+            observations,
+            certification,
+            time_in_state,
+            timeout: CELL_STEP_DEADLINE,
+        })
     }
 
     #[test]
-    fn a_cell_moves_on_only_when_all_its_nodes_do() {
-        let young = SECOND;
-        let old = CELL_STEP_DEADLINE + SECOND;
-        let wait = |seen: &[NodesSeen]| Step::Wait(summary(&c1(), seen));
+    fn cell_advances_only_when_all_nodes_have_advanced() {
+        let within_timeout = SECOND;
+        let past_timeout = CELL_STEP_DEADLINE + SECOND;
+        let wait = |observations: &[NodeObservation]| Step::Wait(describe_unready_nodes(&c1(), observations));
         let table = [
-            (CellState::Requested, vec![], young, Step::Move(CellState::Provisioning)),
-            (CellState::Provisioning, vec![ready(), silent()], young, wait(&[ready(), silent()])),
-            (CellState::Provisioning, vec![waits(), waits()], young, Step::Move(CellState::Forming)),
-            (CellState::Provisioning, vec![waits(), waits()], old, Step::Move(CellState::Forming)),
-            (CellState::Forming, vec![waits(), waits()], young, Step::Form),
-            (CellState::Forming, vec![ready(), waits()], young, Step::Form),
-            (CellState::Forming, vec![ready(), silent()], young, wait(&[ready(), silent()])),
-            (CellState::Forming, vec![ready(), ready()], old, Step::Move(CellState::Certifying)),
-            (CellState::Active, vec![silent()], old, Step::Wait("nothing".into())),
-            (CellState::Dismantling { forget: true }, vec![silent()], old, Step::Remove),
+            (CellState::Requested, vec![], within_timeout, Step::TransitionTo(CellState::Provisioning)),
+            (CellState::Provisioning, vec![ready(), unreachable()], within_timeout, wait(&[ready(), unreachable()])),
+            (
+                CellState::Provisioning,
+                vec![waiting(), waiting()],
+                within_timeout,
+                Step::TransitionTo(CellState::Forming),
+            ),
+            (CellState::Provisioning, vec![waiting(), waiting()], past_timeout, Step::TransitionTo(CellState::Forming)),
+            (CellState::Forming, vec![waiting(), waiting()], within_timeout, Step::FormRaftGroup),
+            (CellState::Forming, vec![ready(), waiting()], within_timeout, Step::FormRaftGroup),
+            (CellState::Forming, vec![ready(), unreachable()], within_timeout, wait(&[ready(), unreachable()])),
+            (CellState::Forming, vec![ready(), ready()], past_timeout, Step::TransitionTo(CellState::Certifying)),
+            (CellState::Active, vec![unreachable()], past_timeout, Step::Wait("nothing".into())),
+            (CellState::Dismantling { forget: true }, vec![unreachable()], past_timeout, Step::Remove),
         ];
-        for (state, seen, age, expected) in table {
-            assert_eq!(step(&state, &seen, Trial::NotBegun, age), expected, "{state:?} {seen:?}");
+
+        for (state, observations, time_in_state, expected) in table {
+            assert_eq!(
+                step(&state, &observations, CertificationStatus::NotStarted, time_in_state),
+                expected,
+                "{state:?} {observations:?}"
+            );
         }
     }
 
     #[test]
-    fn a_cell_that_takes_too_long_fails_with_the_cause() {
-        let seen = [ready(), NodesSeen::Silent("connection refused".into())];
-        let why = "timed out after 1m 30s: node c1-2 does not answer (connection refused)".into();
-        let late = step(&CellState::Provisioning, &seen, Trial::NotBegun, CELL_STEP_DEADLINE + SECOND);
-        assert_eq!(late, Step::Move(CellState::Failed { why }));
+    fn timed_out_cell_fails_with_cause() {
+        let observations = [ready(), NodeObservation::Unreachable("connection refused".into())];
+        let reason = "timed out after 1m 30s: node c1-2 does not answer (connection refused)".into();
+        let next_step =
+            step(&CellState::Provisioning, &observations, CertificationStatus::NotStarted, CELL_STEP_DEADLINE + SECOND);
+        assert_eq!(next_step, Step::TransitionTo(CellState::Failed { why: reason }));
     }
 
     #[test]
-    fn a_stranger_at_a_nodes_address_fails_the_cell_at_once() {
-        let seen = [NodesSeen::Stranger("node 1 of cell c9 answers".into())];
-        let failed = Step::Move(CellState::Failed { why: "node 1 of cell c9 answers".into() });
+    fn wrong_node_at_address_fails_cell_immediately() {
+        let observations = [NodeObservation::WrongNode("node 1 of cell c9 answers".into())];
+        let failed = Step::TransitionTo(CellState::Failed { why: "node 1 of cell c9 answers".into() });
         for state in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
-            assert_eq!(step(&state, &seen, Trial::Running, Duration::ZERO), failed);
+            assert_eq!(step(&state, &observations, CertificationStatus::Running, Duration::ZERO), failed);
         }
     }
 
     #[test]
-    fn a_cell_is_judged_once_its_certification_has_ended_and_its_nodes_are_back_and_alike() {
+    fn certificate_is_evaluated_once_all_nodes_are_ready_on_one_build() {
         let state = CellState::Certifying;
-        let document = || Trial::Document("d".into());
-        let other = NodesSeen::Ready { build: "2".into() };
-        let failed = |why: &str| Step::Move(CellState::Failed { why: why.into() });
-        let judge = Step::Judge { document: "d".into(), build: "1".into() };
+        let document = || CertificationStatus::Certified("d".into());
+        let other_build = NodeObservation::Ready { build: "2".into() };
+        let failed = |reason: &str| Step::TransitionTo(CellState::Failed { why: reason.into() });
+        let evaluate = Step::EvaluateCertificate { document: "d".into(), build: "1".into() };
+
         let table = [
-            (vec![ready(), ready()], Trial::NotBegun, Step::BeginTrial { build: "1".into() }),
-            (vec![ready(), silent()], Trial::NotBegun, Step::Wait(summary(&c1(), &[ready(), silent()]))),
-            // The certification stops nodes itself.
-            (vec![ready(), silent()], Trial::Running, Step::Wait("its certification".into())),
-            (vec![ready(), silent()], document(), Step::Wait(summary(&c1(), &[ready(), silent()]))),
-            (vec![ready(), ready()], document(), judge),
-            (vec![ready(), other], document(), failed("its nodes run different builds: 1, 2")),
-            (vec![ready()], Trial::Failed("w".into()), failed("certification failed: w")),
-            (vec![ready()], Trial::Waived, Step::Waive),
+            (vec![ready(), ready()], CertificationStatus::NotStarted, Step::StartCertification { build: "1".into() }),
+            (
+                vec![ready(), unreachable()],
+                CertificationStatus::NotStarted,
+                Step::Wait(describe_unready_nodes(&c1(), &[ready(), unreachable()])),
+            ),
+            // A node may be unreachable during certification, because the load test stops nodes on purpose.
+            (vec![ready(), unreachable()], CertificationStatus::Running, Step::Wait("its certification".into())),
+            (
+                vec![ready(), unreachable()],
+                document(),
+                Step::Wait(describe_unready_nodes(&c1(), &[ready(), unreachable()])),
+            ),
+            (vec![ready(), ready()], document(), evaluate),
+            (vec![ready(), other_build], document(), failed("its nodes run different builds: 1, 2")),
+            (vec![ready()], CertificationStatus::Failed("w".into()), failed("certification failed: w")),
+            (vec![ready()], CertificationStatus::Waived, Step::WaiveCertification),
         ];
-        for (seen, trial, expected) in table {
-            assert_eq!(step(&state, &seen, trial.clone(), SECOND), expected, "{seen:?} {trial:?}");
+
+        for (observations, certification, expected) in table {
+            assert_eq!(
+                step(&state, &observations, certification.clone(), SECOND),
+                expected,
+                "{observations:?} {certification:?}"
+            );
         }
     }
 }

@@ -1,13 +1,15 @@
-//! The certificate gate: a cell accepts accounts only with a certificate that is valid for its blueprint and build. Pure.
+//! The certificate gate: pure rules under which a cell accepts accounts only with a certificate (a signed load test
+//! result) that is valid for its blueprint and build.
 //!
-//! [`certificate::verify`] checks the signature, validity period, blueprint, build, cell and profile, then each result against its threshold. A full
-//! certification must also be within a band around the blueprint's reference. Quick certifications run on shared machines, so their deviations are
-//! only reported.
+//! [`certificate::verify`] checks the signature, validity period, blueprint, build, cell and profile, then each result
+//! against its threshold. The results of a full certification must also be within a tolerance band around those of the
+//! blueprint's reference certificate. Quick certifications run on shared machines, so their deviations are only
+//! reported.
 //!
-//! A cell with tenants cannot be certified again, so its certificate stays valid for its machines regardless of age. After an upgrade, the new build
-//! must have been proven in some cell with the same blueprint ([`vouched`]).
+//! A cell with tenants cannot be certified again, so its certificate stays valid for its machines regardless of age.
+//! After an upgrade, the new build must have been proven in some cell with the same blueprint ([`check_still_valid`]).
 
-use crate::directory::record::Certified;
+use crate::directory::record::CertificateSummary;
 use bulkhead_api::certificate::{self, Certificate, Expectations, ParseError, Reference, Statement, VerifyingKey};
 use bulkhead_model::{
     CellId, Timestamp,
@@ -15,9 +17,9 @@ use bulkhead_model::{
 };
 use sha2::{Digest as _, Sha256};
 
-/// What the certificate of a cell must match.
+/// The values that the certificate of a cell must match.
 #[derive(Debug, Clone, Copy)]
-pub struct Demand<'a> {
+pub struct CertificateRequirements<'a> {
     pub cell: &'a CellId,
     pub blueprint_hash: &'a str,
     /// The blueprint's requirements.
@@ -31,77 +33,95 @@ pub struct Demand<'a> {
     pub reference: Option<&'a Statement>,
 }
 
-/// Why a certificate does not open a cell.
+/// The reason that a certificate is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum GateError {
     #[error(transparent)]
     Unreadable(#[from] ParseError),
     #[error("the certificate is not valid: {0}")]
-    Refused(#[from] certificate::Refusal),
+    Rejected(#[from] certificate::VerifyError),
     #[error(
         "its certificate is for another build, {found}; its nodes run {running}, which is not yet certified for this \
          blueprint; run `bulkhead rollout start --build {running}` or `bulkhead cell stamp`"
     )]
-    UntriedBuild { found: String, running: String },
+    UnprovenBuild { found: String, running: String },
 }
 
 /// A valid certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Admitted {
-    pub certified: Certified,
-    /// Figures outside the band around the reference, where the band does not decide.
-    pub remarks: Vec<String>,
+pub struct AcceptedCertificate {
+    pub certificate_summary: CertificateSummary,
+    /// Results outside the tolerance band around the reference certificate, for profiles that do not enforce the band.
+    pub warnings: Vec<String>,
 }
 
-/// Checks a certificate.
+/// Verifies a certificate against `requirements`.
 ///
 /// # Errors
-/// [`GateError`] with the first failed check.
-pub fn admit(document: &[u8], demand: &Demand<'_>) -> Result<Admitted, GateError> {
+/// Returns a [`GateError`] for the first check that fails.
+pub fn verify(document: &[u8], requirements: &CertificateRequirements<'_>) -> Result<AcceptedCertificate, GateError> {
     let certificate = Certificate::parse(document)?;
-    let band_percent = demand.certification.band_percent;
-    let reference = demand.reference.map(|statement| Reference { statement, band_percent });
-    let decides = demand.certification.profile == Profile::Full;
+    let band_percent = requirements.certification.band_percent;
+    let reference = requirements.reference.map(|statement| Reference { statement, band_percent });
+    let enforces_band = requirements.certification.profile == Profile::Full;
     let expected = Expectations {
-        blueprint_hash: demand.blueprint_hash,
-        build: demand.build,
-        now: demand.now,
-        key: demand.key,
-        cell: Some(demand.cell),
-        profile: demand.certification.profile,
-        reference: reference.filter(|_| decides),
+        blueprint_hash: requirements.blueprint_hash,
+        build: requirements.build,
+        now: requirements.now,
+        key: requirements.key,
+        cell: Some(requirements.cell),
+        profile: requirements.certification.profile,
+        reference: reference.filter(|_| enforces_band),
     };
+
     certificate::verify(&certificate, &expected)?;
     let statement = &certificate.statement;
-    let outside = reference.filter(|_| !decides).map(|reference| certificate::outside_band(statement, &reference));
-    let remarks = outside.unwrap_or_default().iter().map(ToString::to_string).collect();
-    let certified = Certified {
+    let deviations =
+        reference.filter(|_| !enforces_band).map(|reference| certificate::band_violations(statement, &reference));
+    let warnings = deviations.unwrap_or_default().iter().map(ToString::to_string).collect();
+
+    let certificate_summary = CertificateSummary {
         blueprint_hash: statement.blueprint_hash.clone(),
         build: statement.build.clone(),
         digest: hex::encode(Sha256::digest(document)),
         issued: statement.issued,
         expires: statement.expires,
     };
-    Ok(Admitted { certified, remarks })
+
+    Ok(AcceptedCertificate { certificate_summary, warnings })
 }
 
-/// Whether a cell that this certificate has opened may still take accounts. `is_proven` says whether the build of its nodes is proven for its blueprint.
+/// Checks that a cell that was opened with this certificate may still accept accounts. `is_proven` is whether the build
+/// on its nodes has already worked in some cell with the same blueprint.
 ///
 /// # Errors
-/// [`GateError`] with the first reason against it.
-pub fn vouched(document: &str, demand: &Demand<'_>, is_proven: bool) -> Result<(), GateError> {
-    let judge = |build: &str| admit(document.as_bytes(), &Demand { build, ..*demand });
-    let found = match judge(demand.build) {
+/// Returns a [`GateError`] for the first check that fails.
+pub fn check_still_valid(
+    document: &str,
+    requirements: &CertificateRequirements<'_>,
+    is_proven: bool,
+) -> Result<(), GateError> {
+    let check_for_build =
+        |build: &str| verify(document.as_bytes(), &CertificateRequirements { build, ..*requirements });
+    let certified_build = match check_for_build(requirements.build) {
         Ok(_) => return Ok(()),
-        Err(GateError::Refused(certificate::Refusal::OtherBuild { found, .. })) => found,
+        Err(GateError::Rejected(certificate::VerifyError::OtherBuild { actual: certified_build, .. })) => {
+            certified_build
+        }
         Err(error) => return Err(error),
     };
-    judge(&found)?;
-    if is_proven { Ok(()) } else { Err(GateError::UntriedBuild { found, running: demand.build.into() }) }
+
+    check_for_build(&certified_build)?;
+    if is_proven {
+        Ok(())
+    } else {
+        Err(GateError::UnprovenBuild { found: certified_build, running: requirements.build.into() })
+    }
 }
 
-/// Reads the statement of an admitted certificate, as the reference for others; `None` when it cannot be parsed.
-pub fn reference(document: &str) -> Option<Statement> {
+/// Returns the statement of an accepted certificate, for use as the reference for other cells. Returns `None` if the
+/// document cannot be parsed.
+pub fn parse_statement(document: &str) -> Option<Statement> {
     Certificate::parse(document.as_bytes()).ok().map(|certificate| certificate.statement)
 }
 

@@ -1,7 +1,9 @@
-//! Tests of the gate: each changes one property of a certificate that is otherwise admitted.
+//! Tests of certificate verification. Each test changes one property of an otherwise valid certificate.
 
 use super::*;
-use bulkhead_api::certificate::{BANDED, CERTIFICATE_VERSION, Criterion, Machine, PhaseFigures, SigningKey, Threshold};
+use bulkhead_api::certificate::{
+    BANDED_METRICS, CERTIFICATE_VERSION, Criterion, Machine, PhaseMeasurements, SigningKey, Threshold,
+};
 use bulkhead_model::certification::Phase;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,14 +13,15 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A statement in which every phase passed.
 pub fn statement(cell: &CellId, blueprint_hash: &str, build: &str, issued: Timestamp) -> Statement {
-    let mut phases: Vec<PhaseFigures> = Vec::new();
-    for (phase, figure) in BANDED {
-        let figures = BTreeMap::from([(figure.to_owned(), 1_000)]);
-        match phases.iter_mut().find(|known| known.phase == phase) {
-            Some(known) => known.figures.extend(figures),
-            None => phases.push(PhaseFigures { phase, began_ms: 0, lasted_ms: 1, figures }),
+    let mut phases: Vec<PhaseMeasurements> = Vec::new();
+    for (phase, metric) in BANDED_METRICS {
+        let stats = BTreeMap::from([(metric.to_owned(), 1_000)]);
+        match phases.iter_mut().find(|existing| existing.phase == phase) {
+            Some(existing) => existing.measurements.extend(stats),
+            None => phases.push(PhaseMeasurements { phase, started_ms: 0, duration_ms: 1, measurements: stats }),
         }
     }
+
     let machine = Machine {
         cpus: 2,
         cpu_model: "some".into(),
@@ -26,6 +29,7 @@ pub fn statement(cell: &CellId, blueprint_hash: &str, build: &str, issued: Times
         kernel: "6.1".into(),
         shared_with_load_test: true,
     };
+
     Statement {
         version: CERTIFICATE_VERSION,
         blueprint: "dev".into(),
@@ -42,7 +46,7 @@ pub fn statement(cell: &CellId, blueprint_hash: &str, build: &str, issued: Times
 }
 
 /// The statement, signed with the key that the tests trust.
-pub fn signed(statement: Statement) -> String {
+pub fn signed_document(statement: Statement) -> String {
     statement.sign(&SigningKey::from_seed(&SEED)).to_json()
 }
 
@@ -50,64 +54,89 @@ fn cell() -> CellId {
     "c1".parse().expect("a label")
 }
 
-fn good() -> Statement {
+fn valid_statement() -> Statement {
     statement(&cell(), "h1", "0.1.0", NOW.minus(DAY))
 }
 
-fn judge(document: &str, certification: &Certification, reference: Option<&Statement>) -> Result<Admitted, GateError> {
+fn evaluate(
+    document: &str,
+    certification: &Certification,
+    reference: Option<&Statement>,
+) -> Result<AcceptedCertificate, GateError> {
     let cell = cell();
-    let key = SigningKey::from_seed(&SEED).verifying();
+    let key = SigningKey::from_seed(&SEED).verifying_key();
     let blueprint_hash = "h1";
     let build = "0.1.0";
-    let demand = Demand { cell: &cell, blueprint_hash, certification, build, now: NOW, key: &key, reference };
-    admit(document.as_bytes(), &demand)
+    let requirements =
+        CertificateRequirements { cell: &cell, blueprint_hash, certification, build, now: NOW, key: &key, reference };
+    verify(document.as_bytes(), &requirements)
 }
 
-fn quick() -> Certification {
+fn quick_certification() -> Certification {
     Certification { profile: Profile::Quick, ..Certification::default() }
 }
 
-fn why(document: &str) -> String {
-    judge(document, &quick(), None).expect_err("refused").to_string()
+fn rejection_reason(document: &str) -> String {
+    evaluate(document, &quick_certification(), None).expect_err("refused").to_string()
 }
 
 #[test]
-fn a_certificate_that_holds_opens_the_cell_and_one_that_is_anything_else_says_what() {
-    let admitted = judge(&signed(good()), &quick(), None).expect("it holds");
-    assert_eq!((admitted.certified.build.as_str(), admitted.remarks.len()), ("0.1.0", 0));
+fn valid_certificate_is_accepted_and_invalid_ones_give_a_reason() {
+    let accepted_certificate =
+        evaluate(&signed_document(valid_statement()), &quick_certification(), None).expect("the certificate is valid");
+    assert_eq!(
+        (accepted_certificate.certificate_summary.build.as_str(), accepted_certificate.warnings.len()),
+        ("0.1.0", 0)
+    );
+
     let cases: [(Statement, &str); 6] = [
-        (Statement { expires: NOW, ..good() }, "it expired 0s ago"),
-        (Statement { issued: NOW.plus(DAY), ..good() }, "in the future"),
-        (Statement { blueprint_hash: "h2".into(), ..good() }, "for another blueprint, dev (h2); expected h1"),
-        (Statement { build: "0.0.9".into(), ..good() }, "for another build, 0.0.9; expected 0.1.0"),
-        (Statement { cell: "c2".parse().expect("a label"), ..good() }, "for another cell, c2; expected c1"),
-        (Statement { criteria: good().criteria.into_iter().skip(1).collect(), ..good() }, "no checks ran in phase"),
+        (Statement { expires: NOW, ..valid_statement() }, "it expired 0s ago"),
+        (Statement { issued: NOW.plus(DAY), ..valid_statement() }, "in the future"),
+        (
+            Statement { blueprint_hash: "h2".into(), ..valid_statement() },
+            "for another blueprint, dev (h2); expected h1",
+        ),
+        (Statement { build: "0.0.9".into(), ..valid_statement() }, "for another build, 0.0.9; expected 0.1.0"),
+        (Statement { cell: "c2".parse().expect("a label"), ..valid_statement() }, "for another cell, c2; expected c1"),
+        (
+            Statement { criteria: valid_statement().criteria.into_iter().skip(1).collect(), ..valid_statement() },
+            "no checks ran in phase",
+        ),
     ];
+
     for (statement, reason) in cases {
-        let why = why(&signed(statement));
-        assert!(why.contains(reason), "{why}");
+        let actual_reason = rejection_reason(&signed_document(statement));
+        assert!(actual_reason.contains(reason), "{actual_reason}");
     }
-    assert!(why("not JSON").contains("this is not a certificate"));
+    assert!(rejection_reason("not JSON").contains("this is not a certificate"));
 }
 
 #[test]
-fn a_certificate_that_was_tampered_with_or_that_a_stranger_signed_is_refused() {
-    let tampered = signed(Statement { build: "0.0.9".into(), ..good() }).replace("0.0.9", "0.1.0");
-    assert!(why(&tampered).contains("tampered with"), "{}", why(&tampered));
-    let verdict = Criterion::new(Phase::ALL[0], "failed requests", 9, Threshold::AtMost(0));
-    let failed = Statement { criteria: good().criteria.into_iter().chain([verdict]).collect(), ..good() };
-    assert!(why(&signed(failed)).contains("is 9, but must be at most 0"));
-    let stranger = good().sign(&SigningKey::from_seed(&[8; 32])).to_json();
-    assert!(why(&stranger).contains("is signed with the key"), "{}", why(&stranger));
+fn tampered_failed_or_wrongly_signed_certificate_is_rejected() {
+    let tampered = signed_document(Statement { build: "0.0.9".into(), ..valid_statement() }).replace("0.0.9", "0.1.0");
+    assert!(rejection_reason(&tampered).contains("tampered with"), "{}", rejection_reason(&tampered));
+    let failed_criterion = Criterion::new(Phase::ALL[0], "failed requests", 9, Threshold::AtMost(0));
+    let failed = Statement {
+        criteria: valid_statement().criteria.into_iter().chain([failed_criterion]).collect(),
+        ..valid_statement()
+    };
+
+    assert!(rejection_reason(&signed_document(failed)).contains("is 9, but must be at most 0"));
+    let signed_with_other_key = valid_statement().sign(&SigningKey::from_seed(&[8; 32])).to_json();
+    assert!(
+        rejection_reason(&signed_with_other_key).contains("is signed with the key"),
+        "{}",
+        rejection_reason(&signed_with_other_key)
+    );
 }
 
 #[test]
-fn a_proven_build_opens_a_cell_that_was_certified_with_another() {
-    let own = cell();
-    let key = SigningKey::from_seed(&SEED).verifying();
-    let certification = quick();
-    let demand = Demand {
-        cell: &own,
+fn proven_build_opens_cell_certified_with_another_build() {
+    let cell_id = cell();
+    let key = SigningKey::from_seed(&SEED).verifying_key();
+    let certification = quick_certification();
+    let requirements = CertificateRequirements {
+        cell: &cell_id,
         blueprint_hash: "h1",
         certification: &certification,
         build: "0.2.0",
@@ -115,33 +144,53 @@ fn a_proven_build_opens_a_cell_that_was_certified_with_another() {
         key: &key,
         reference: None,
     };
-    let judge = |own, is_proven| vouched(&signed(own), &demand, is_proven).map_err(|error| error.to_string());
-    assert_eq!(judge(good(), true), Ok(()));
-    assert_eq!(judge(Statement { build: "0.2.0".into(), ..good() }, false), Ok(()), "it was tried with it itself");
-    let untried = judge(good(), false).expect_err("nobody tried it");
-    assert!(
-        untried.contains("is for another build, 0.1.0;") && untried.contains("0.2.0, which is not yet certified"),
-        "{untried}"
+
+    let evaluate = |statement, is_proven| {
+        check_still_valid(&signed_document(statement), &requirements, is_proven).map_err(|error| error.to_string())
+    };
+    assert_eq!(evaluate(valid_statement(), true), Ok(()));
+    assert_eq!(
+        evaluate(Statement { build: "0.2.0".into(), ..valid_statement() }, false),
+        Ok(()),
+        "the certificate is for the running build"
     );
-    // A proof is about the build only.
-    let expired = judge(Statement { expires: NOW, ..good() }, true).expect_err("its own is over");
-    assert!(expired.contains("it expired"), "{expired}");
-    let foreign = judge(Statement { cell: "c2".parse().expect("a label"), ..good() }, true).expect_err("it has none");
-    assert!(foreign.contains("for another cell"), "{foreign}");
+
+    let error = evaluate(valid_statement(), false).expect_err("the running build is not proven");
+    assert!(
+        error.contains("is for another build, 0.1.0;") && error.contains("0.2.0, which is not yet certified"),
+        "{error}"
+    );
+
+    // A proven build only replaces the build check. All other checks still apply.
+    let error =
+        evaluate(Statement { expires: NOW, ..valid_statement() }, true).expect_err("the certificate has expired");
+    assert!(error.contains("it expired"), "{error}");
+
+    let error = evaluate(Statement { cell: "c2".parse().expect("a label"), ..valid_statement() }, true)
+        .expect_err("it has none");
+    assert!(error.contains("for another cell"), "{error}");
 }
 
 #[test]
-fn the_band_decides_of_full_certifications_and_is_told_of_quick_ones() {
-    let mut slow = good();
-    for phase in &mut slow.phases {
-        phase.figures.values_mut().for_each(|figure| *figure = 2_000);
+fn band_is_enforced_for_full_profile_and_only_reported_for_quick() {
+    let mut slow_statement = valid_statement();
+    for phase in &mut slow_statement.phases {
+        phase.measurements.values_mut().for_each(|value| *value = 2_000);
     }
-    let quick_one = judge(&signed(slow.clone()), &quick(), Some(&good())).expect("the band does not decide");
-    assert_eq!(quick_one.remarks.len(), BANDED.len(), "{:?}", quick_one.remarks);
+
+    let accepted = evaluate(&signed_document(slow_statement.clone()), &quick_certification(), Some(&valid_statement()))
+        .expect("the quick profile does not enforce the band");
+    assert_eq!(accepted.warnings.len(), BANDED_METRICS.len(), "{:?}", accepted.warnings);
+
     let full = Certification { profile: Profile::Full, ..Certification::default() };
-    let slow = Statement { profile: Profile::Full, ..slow };
-    let refused = judge(&signed(slow), &full, Some(&good())).expect_err("outside the band").to_string();
-    assert!(refused.contains("outside the band"), "{refused}");
-    let too_little = judge(&signed(good()), &full, None).expect_err("only quick").to_string();
-    assert!(too_little.contains("profile"), "{too_little}");
+    let slow_statement = Statement { profile: Profile::Full, ..slow_statement };
+    let error = evaluate(&signed_document(slow_statement), &full, Some(&valid_statement()))
+        .expect_err("outside the band")
+        .to_string();
+    assert!(error.contains("outside the band"), "{error}");
+
+    let error = evaluate(&signed_document(valid_statement()), &full, None)
+        .expect_err("a quick certificate does not satisfy the full profile")
+        .to_string();
+    assert!(error.contains("profile"), "{error}");
 }

@@ -1,26 +1,29 @@
-//! Starts a [generation](crate::directory::record::generation) of version numbers.
+//! Starts a new [generation](crate::directory::record::generation): a range of routing and settings version numbers
+//! above all earlier ones.
 
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::Done,
+        command::CommandResult,
         keys, read,
         record::generation::Generation,
     },
     limits::GENERATION_VERSIONS,
 };
 
-pub fn begin(set: &mut ChangeSet<'_>) -> Decision {
-    let number = set.time().seconds().max(set.meta.routing_version / GENERATION_VERSIONS + 1);
-    let counter = read::settings_version(set.view)?;
+pub fn start(changes: &mut ChangeSet<'_>) -> Decision {
+    let generation_number = changes.time().seconds().max(changes.meta.routing_version / GENERATION_VERSIONS + 1);
+    let settings_counter = read::settings_version(changes.view)?;
     let generation = Generation {
-        first: number * GENERATION_VERSIONS,
-        settings_counter: counter.0,
-        settings_version: read::generation(set.view)?.published(counter),
+        first_routing_version: generation_number * GENERATION_VERSIONS,
+        settings_counter: settings_counter.0,
+        settings_version: read::generation(changes.view)?.published_version(settings_counter),
     };
-    set.put_or_delete(keys::GENERATION_KEY.into(), Some(&generation));
-    set.meta.routing_version = generation.first;
-    // No change leads from an earlier generation to this one, so every router checks its whole table.
-    set.clear_changes()?;
-    Ok(Done::Ok)
+
+    changes.put_or_delete(keys::GENERATION_KEY.into(), Some(&generation));
+    changes.meta.routing_version = generation.first_routing_version;
+    // Routers cannot update incrementally across generations. Delete the stored routing changes, so that every router
+    // checks its whole table.
+    changes.clear_changes()?;
+    Ok(CommandResult::Ok)
 }

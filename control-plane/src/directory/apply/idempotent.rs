@@ -1,31 +1,34 @@
-//! Requests with an idempotency key, which are executed once, and their responses.
+//! Stores requests that have an idempotency key, and their responses, so that each request is executed once.
 
 use crate::directory::{
     change_set::{ChangeSet, Decision},
-    command::{Done, Refusal},
+    command::{CommandResult, Rejection},
     read,
-    record::{Answered, Idempotent},
+    record::{IdempotentRequest, StoredResponse},
 };
 
-/// Stores a new request. For a known one, returns the response.
-pub fn begin(set: &mut ChangeSet<'_>, key: String, request: String) -> Decision {
-    match read::idempotent(set.view, &key)? {
-        Some(known) if known.request != request => Err(Refusal::IdempotencyMismatch(key).into()),
-        Some(known) => Ok(Done::Again { answer: known.answer }),
+/// Stores a new request. If the key already exists, returns the stored response.
+pub fn start(changes: &mut ChangeSet<'_>, key: String, request_digest: String) -> Decision {
+    match read::idempotent_request(changes.view, &key)? {
+        Some(existing) if existing.request_digest != request_digest => Err(Rejection::IdempotencyMismatch(key).into()),
+        Some(existing) => Ok(CommandResult::Again { response: existing.response }),
         None => {
-            set.begin_idempotent(key, request)?;
-            Ok(Done::First)
+            changes.start_idempotent_request(key, request_digest)?;
+            Ok(CommandResult::First)
         }
     }
 }
 
-/// Stores a response. `None` forgets the request, so that it may be repeated.
-pub fn finish(set: &mut ChangeSet<'_>, key: String, answer: Option<Answered>) -> Decision {
-    if let Some(known) = read::idempotent(set.view, &key)? {
-        match answer {
-            Some(answer) => set.put_idempotent(&key, &Idempotent { answer: Some(answer), ..known }),
-            None => set.delete_idempotent(&key),
+/// Stores a response. `None` deletes the request, so that it can be retried.
+pub fn finish(changes: &mut ChangeSet<'_>, key: String, response: Option<StoredResponse>) -> Decision {
+    if let Some(existing) = read::idempotent_request(changes.view, &key)? {
+        match response {
+            Some(response) => {
+                changes.put_idempotent_request(&key, &IdempotentRequest { response: Some(response), ..existing })
+            }
+            None => changes.delete_idempotent_request(&key),
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }

@@ -1,4 +1,4 @@
-//! Commands that belong to no single subject.
+//! Applies the directory commands that do not belong to one feature module.
 
 pub mod generation;
 pub mod idempotent;

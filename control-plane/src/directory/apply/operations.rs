@@ -1,23 +1,29 @@
-//! Operations that are not tied to a change of a cell's state, such as purges.
+//! Applies the commands that start and update operations, which are the progress records of long-running work such as a
+//! purge. The operations of a cell's lifecycle are updated by the cell commands instead.
 
 use crate::directory::{
     change_set::{ChangeSet, Decision},
-    command::{Done, Refusal},
+    command::{CommandResult, Rejection},
     read,
 };
 use bulkhead_api::{OperationKind, OperationState};
 
 /// Starts an operation.
-pub fn begin(set: &mut ChangeSet<'_>, kind: OperationKind, target: String) -> Decision {
-    let operation = set.begin_operation(kind, target, "begun")?;
-    Ok(Done::Operation { operation })
+pub fn start(changes: &mut ChangeSet<'_>, kind: OperationKind, target: String) -> Decision {
+    let operation = changes.start_operation(kind, target, "begun")?;
+    Ok(CommandResult::Operation { operation })
 }
 
-/// Adds a step, or ends the operation. An operation that has ended does not change.
-pub fn note(set: &mut ChangeSet<'_>, operation: u64, step: Option<String>, state: OperationState) -> Decision {
-    if read::operation(set.view, operation)?.is_none() {
-        return Err(Refusal::NoSuchOperation(operation).into());
+/// Adds a step, or finishes the operation. A finished operation does not change.
+pub fn record_step(
+    changes: &mut ChangeSet<'_>,
+    operation: u64,
+    step: Option<String>,
+    state: OperationState,
+) -> Decision {
+    if read::operation(changes.view, operation)?.is_none() {
+        return Err(Rejection::NoSuchOperation(operation).into());
     }
-    set.note_operation(Some(operation), step, state)?;
-    Ok(Done::Ok)
+    changes.update_operation(Some(operation), step, state)?;
+    Ok(CommandResult::Ok)
 }

@@ -1,20 +1,24 @@
-//! Records deletions. The proposer adds the tombstone after the cell has confirmed the deletion, and before the directory forgets the record.
+//! Stores tombstones, which record deletions. The proposer adds a tombstone after the cell has confirmed the deletion,
+//! and before the directory deletes the record.
 
 use crate::directory::{
     change_set::{ChangeSet, Decision},
-    command::Done,
+    command::CommandResult,
     keys, read,
-    record::gone::StoredTombstone,
+    record::deleted_or_lost::StoredTombstone,
 };
 use bulkhead_model::tombstone::Tombstone;
 
-pub fn add(set: &mut ChangeSet<'_>, all: Vec<Tombstone>) -> Decision {
-    for new in all {
-        if read::tombstones::of(set.view, new.account, &new.what)?.is_none_or(|known| new.supersedes(&known)) {
+pub fn add(changes: &mut ChangeSet<'_>, tombstones: Vec<Tombstone>) -> Decision {
+    for new in tombstones {
+        if read::tombstones::latest(changes.view, new.account, &new.resource)?
+            .is_none_or(|existing| new.supersedes(&existing))
+        {
             let key = keys::tombstone(&new.path());
-            let at = set.time();
-            set.put_or_delete(key, Some(&StoredTombstone { tombstone: new, at }));
+            let recorded_at = changes.time();
+            changes.put_or_delete(key, Some(&StoredTombstone { tombstone: new, recorded_at }));
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }

@@ -1,10 +1,10 @@
-//! Wakes the work on one account when the directory changes something that the work depends on.
+//! Wakes the background work for one account when a directory record that the work depends on changes.
 
 use super::Listeners;
 use crate::directory::{format, keys, read, record::Cell};
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::AccountId;
-use bulkhead_replica::Family;
+use bulkhead_raft_store::Family;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
@@ -18,15 +18,16 @@ pub struct AccountWatch {
 impl AccountWatch {
     pub(in crate::directory) fn new(listeners: Arc<Listeners>, account: AccountId) -> Self {
         let changes = {
-            let mut watched = listeners.accounts.lock();
-            let (watches, sender) = watched.accounts.entry(account).or_default();
-            *watches += 1;
+            let mut watchers = listeners.accounts.lock();
+            let (watch_count, sender) = watchers.accounts.entry(account).or_default();
+            *watch_count += 1;
             sender.subscribe()
         };
         Self { account, listeners, changes }
     }
 
-    /// Completes if something has changed since the watch was created or this call last completed. Cancel-safe, and may complete spuriously.
+    /// Completes if something has changed since the watch was created or this call last completed. Cancel-safe, and may
+    /// complete spuriously.
     pub async fn changed(&mut self) {
         self.changes.changed().await.expect("the sender is kept while a watch exists");
     }
@@ -36,7 +37,7 @@ impl Drop for AccountWatch {
     fn drop(&mut self) {
         let accounts = &mut self.listeners.accounts.lock().accounts;
         match accounts.get_mut(&self.account) {
-            Some((watches, _)) if *watches > 1 => *watches -= 1,
+            Some((watch_count, _)) if *watch_count > 1 => *watch_count -= 1,
             _ => drop(accounts.remove(&self.account)),
         }
     }
@@ -45,31 +46,33 @@ impl Drop for AccountWatch {
 type Row<'a> = (Family, &'a [u8], Option<&'a [u8]>);
 
 #[derive(Default)]
-pub(super) struct Watched {
-    /// Each with the number of its watches.
+pub(super) struct AccountWatchers {
+    /// The watched accounts, each with its number of watches.
     accounts: BTreeMap<AccountId, (usize, watch::Sender<()>)>,
-    /// As last written. Every new account rewrites its cell's record, which must not wake all other accounts.
+    /// The last written state and nodes of each cell. Every new account rewrites its cell's record, which must not wake
+    /// all other accounts.
     cells: BTreeMap<Vec<u8>, (CellState, Vec<CellNode>)>,
 }
 
-impl Watched {
-    pub(super) fn written(&mut self, rows: &[Row<'_>]) {
-        let mut concerns_all = false;
+impl AccountWatchers {
+    pub(super) fn on_rows_written(&mut self, rows: &[Row<'_>]) {
+        let mut affects_all_accounts = false;
         for &(family, key, value) in rows {
             if family == keys::CELLS {
-                concerns_all |= self.has_cell_changed(key, value);
+                affects_all_accounts |= self.has_cell_changed(key, value);
             } else if family == keys::META && is_fleet_wide(key) {
-                concerns_all = true;
+                affects_all_accounts = true;
             } else if let Some((_, sender)) = account_of(family, key).and_then(|account| self.accounts.get(&account)) {
                 sender.send_replace(());
             }
         }
-        if concerns_all {
+
+        if affects_all_accounts {
             self.wake_all();
         }
     }
 
-    pub(super) fn replaced(&mut self) {
+    pub(super) fn on_state_replaced(&mut self) {
         self.cells.clear();
         self.wake_all();
     }
@@ -80,7 +83,8 @@ impl Watched {
 
     fn has_cell_changed(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
         let before = self.cells.remove(key);
-        // A record that does not decode is reported by the work that reads it.
+        // Treat a record that was deleted or cannot be decoded as changed. The woken work reads the record and reports
+        // any error.
         let Some(Ok(cell)) = value.map(format::decode::<Cell>) else { return true };
         before.as_ref() != Some(&*self.cells.entry(key.to_vec()).or_insert((cell.state, cell.nodes)))
     }
@@ -93,9 +97,9 @@ fn is_fleet_wide(key: &[u8]) -> bool {
 /// The account that a row belongs to. In [`keys::META`] the keys of such rows are `KIND/ACCOUNT` or `KIND/ACCOUNT/...`.
 fn account_of(family: Family, key: &[u8]) -> Option<AccountId> {
     if family == keys::META {
-        read::text_id("an account", key.split(|byte| *byte == b'/').nth(1)?).ok()
+        read::parse_text_id("an account", key.split(|byte| *byte == b'/').nth(1)?).ok()
     } else if [keys::ACCOUNTS, keys::DELETIONS, keys::WRITTEN_OFF].contains(&family) {
-        read::account_key(key.get(..8)?).ok()
+        read::parse_account_key(key.get(..8)?).ok()
     } else {
         None
     }

@@ -1,7 +1,8 @@
-//! Tells background work which rows of this node's directory have changed, so that its cost does not grow with the size of the fleet.
+//! Notifies background work of the rows that have changed in this node's directory, so that the work need not rescan
+//! tables that grow with the fleet.
 //!
-//! Nothing is stored. A change is reported before its proposer or a linearizable read continues, so whatever is read here after
-//! [`Directory::view`] is at least as new as that view.
+//! The notifications are kept only in memory. Each is delivered before the proposal or linearizable read that includes
+//! the change returns, so data read through this module after [`Directory::view`] is at least as new as that view.
 
 mod accounts;
 #[cfg(test)]
@@ -11,7 +12,7 @@ pub use accounts::AccountWatch;
 
 use super::Directory;
 use crate::limits::TRACKED_KEYS_MAX;
-use bulkhead_replica::{Family, Observer, Reader, StoreError};
+use bulkhead_raft_store::{Family, Observer, Reader, StoreError};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,19 +22,19 @@ use std::{
 /// The trackers and watches of one directory.
 #[derive(Default)]
 pub(super) struct Listeners {
-    tables: Mutex<Vec<Weak<Table>>>,
-    accounts: Mutex<accounts::Watched>,
+    tables: Mutex<Vec<Weak<TrackedTable>>>,
+    accounts: Mutex<accounts::AccountWatchers>,
 }
 
-struct Table {
+struct TrackedTable {
     family: Family,
     prefix: &'static str,
-    /// `None` when every row must be read again.
-    changed: Mutex<Option<BTreeSet<Vec<u8>>>>,
+    /// The keys that were written since the last update. `None` if every row must be read again.
+    changed_keys: Mutex<Option<BTreeSet<Vec<u8>>>>,
 }
 
 impl Listeners {
-    fn tables(&self) -> Vec<Arc<Table>> {
+    fn tables(&self) -> Vec<Arc<TrackedTable>> {
         let mut tables = self.tables.lock();
         tables.retain(|table| table.strong_count() > 0);
         tables.iter().filter_map(Weak::upgrade).collect()
@@ -41,103 +42,108 @@ impl Listeners {
 }
 
 impl Observer for Listeners {
-    fn written(&self, rows: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>) {
+    fn on_rows_written(&self, rows: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>) {
         let rows: Vec<_> = rows.collect();
         for table in self.tables() {
-            let mut changed = table.changed.lock();
-            let Some(keys) = changed.as_mut() else { continue };
-            let own = rows
+            let mut changed_keys = table.changed_keys.lock();
+            let Some(keys) = changed_keys.as_mut() else { continue };
+            let matching_rows = rows
                 .iter()
                 .filter(|(family, key, _)| *family == table.family && key.starts_with(table.prefix.as_bytes()));
-            keys.extend(own.map(|(_, key, _)| key.to_vec()));
-            changed.take_if(|keys| keys.len() > TRACKED_KEYS_MAX);
+            keys.extend(matching_rows.map(|(_, key, _)| key.to_vec()));
+            changed_keys.take_if(|keys| keys.len() > TRACKED_KEYS_MAX);
         }
-        self.accounts.lock().written(&rows);
+
+        self.accounts.lock().on_rows_written(&rows);
     }
 
-    fn replaced(&self) {
+    fn on_state_replaced(&self) {
         for table in self.tables() {
-            *table.changed.lock() = None;
+            *table.changed_keys.lock() = None;
         }
-        self.accounts.lock().replaced();
+        self.accounts.lock().on_state_replaced();
     }
 }
 
 /// A change to a table, as reported by [`Tracker::update`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// Forget all rows. Every row of the table follows.
+    /// The receiver must discard all rows. Every row of the table is reported next.
     Reset,
-    /// The key lacks the table's prefix. The value is `None` if the row does not exist.
+    /// One row. The key excludes the table's prefix. The value is `None` if the row does not exist.
     Row { key: &'a [u8], value: Option<&'a [u8]> },
 }
 
-/// Follows a table: the rows of one family whose keys begin with a prefix. Always use it with the same directory.
+/// Tracks changes to a table, which consists of the rows of one family whose keys start with a prefix. Always use it
+/// with the same directory.
 pub struct Tracker {
-    table: Arc<Table>,
+    table: Arc<TrackedTable>,
     is_listening: bool,
 }
 
 impl Tracker {
     pub fn new(family: Family, prefix: &'static str) -> Self {
-        Self { table: Arc::new(Table { family, prefix, changed: Mutex::new(None) }), is_listening: false }
+        Self { table: Arc::new(TrackedTable { family, prefix, changed_keys: Mutex::new(None) }), is_listening: false }
     }
 
-    /// Whether a row was written since the last call of this method or of [`Tracker::update`]. True at first. Read the table afterwards.
+    /// Returns whether a row was written since the last call of this method or of [`Tracker::update`]. The first call
+    /// returns true. Read the table after this call, not before.
     pub fn take_changed(&mut self, directory: &Directory) -> bool {
-        self.take(directory).is_none_or(|keys| !keys.is_empty())
+        self.take_changed_keys(directory).is_none_or(|keys| !keys.is_empty())
     }
 
     /// Makes the next call report the whole table.
     pub fn reset(&mut self) {
-        *self.table.changed.lock() = None;
+        *self.table.changed_keys.lock() = None;
     }
 
-    /// Reports the rows that were written since the last call. Reports the whole table at first, after an error, after a checkpoint was
-    /// installed, and when more than [`TRACKED_KEYS_MAX`] rows have changed.
+    /// Reports the rows that were written since the last call. Reports the whole table on the first call, after an
+    /// error, after a checkpoint was installed, and when more than [`TRACKED_KEYS_MAX`] rows have changed.
     pub fn update(
         &mut self,
         directory: &Directory,
-        mut see: impl FnMut(Change<'_>) -> Result<(), StoreError>,
+        mut visit: impl FnMut(Change<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        // The view must be taken after the keys, or it could lack one of their changes.
-        let outcome = match self.take(directory) {
+        // Take the changed keys first and the view second. In the other order, a key could be taken whose change is not
+        // in the view, and that change would be lost.
+        let outcome = match self.take_changed_keys(directory) {
             Some(keys) if keys.is_empty() => Ok(()),
-            Some(keys) => self.table.read_rows(&directory.local_view(), &keys, &mut see),
-            None => self.table.read_all(&directory.local_view(), &mut see),
+            Some(keys) => self.table.read_rows(&directory.local_view(), &keys, &mut visit),
+            None => self.table.read_all(&directory.local_view(), &mut visit),
         };
         outcome.inspect_err(|_| self.reset())
     }
 
-    fn take(&mut self, directory: &Directory) -> Option<BTreeSet<Vec<u8>>> {
+    fn take_changed_keys(&mut self, directory: &Directory) -> Option<BTreeSet<Vec<u8>>> {
         if !std::mem::replace(&mut self.is_listening, true) {
             directory.listeners.tables.lock().push(Arc::downgrade(&self.table));
         }
-        self.table.changed.lock().replace(BTreeSet::new())
+        self.table.changed_keys.lock().replace(BTreeSet::new())
     }
 }
 
-type See<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<(), StoreError>;
+type Visitor<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<(), StoreError>;
 
-impl Table {
-    fn read_rows(&self, view: &dyn Reader, keys: &BTreeSet<Vec<u8>>, see: See<'_>) -> Result<(), StoreError> {
+impl TrackedTable {
+    fn read_rows(&self, view: &dyn Reader, keys: &BTreeSet<Vec<u8>>, visit: Visitor<'_>) -> Result<(), StoreError> {
         for key in keys {
             let value = view.get(self.family, key)?;
-            see(Change::Row { key: key.split_at(self.prefix.len()).1, value: value.as_deref() })?;
+            visit(Change::Row { key: key.split_at(self.prefix.len()).1, value: value.as_deref() })?;
         }
         Ok(())
     }
 
-    fn read_all(&self, view: &dyn Reader, see: See<'_>) -> Result<(), StoreError> {
-        see(Change::Reset)?;
+    fn read_all(&self, view: &dyn Reader, visit: Visitor<'_>) -> Result<(), StoreError> {
+        visit(Change::Reset)?;
         let mut cursor = view.cursor(self.family);
         cursor.seek(self.prefix.as_bytes())?;
         while let Some((key, value)) = cursor.entry()
             && let Some(key) = key.strip_prefix(self.prefix.as_bytes())
         {
-            see(Change::Row { key, value: Some(value) })?;
+            visit(Change::Row { key, value: Some(value) })?;
             cursor.advance()?;
         }
+
         Ok(())
     }
 }
@@ -145,35 +151,37 @@ impl Table {
 type Parse<T> = fn(&[u8]) -> Result<T, StoreError>;
 
 /// The decoded rows of a table, in memory.
-pub struct Cached<K, V> {
+pub struct CachedTable<K, V> {
     tracker: Tracker,
-    key: Parse<K>,
-    value: Parse<Option<V>>,
+    parse_key: Parse<K>,
+    parse_value: Parse<Option<V>>,
     rows: Arc<BTreeMap<K, V>>,
 }
 
-impl<K: Ord + Clone, V: Clone> Cached<K, V> {
-    /// Rows for which `value` returns `None` are left out.
-    pub fn new(tracker: Tracker, key: Parse<K>, value: Parse<Option<V>>) -> Self {
-        Self { tracker, key, value, rows: Arc::default() }
+impl<K: Ord + Clone, V: Clone> CachedTable<K, V> {
+    /// Rows for which `parse_value` returns `None` are omitted.
+    pub fn new(tracker: Tracker, parse_key: Parse<K>, parse_value: Parse<Option<V>>) -> Self {
+        Self { tracker, parse_key, parse_value, rows: Arc::default() }
     }
 
-    /// The current rows. A change copies the map if an earlier result is still in use.
+    /// Returns the current rows. If rows have changed while an earlier result is still in use, the map is copied.
     pub fn get(&mut self, directory: &Directory) -> Result<Arc<BTreeMap<K, V>>, StoreError> {
         self.tracker.update(directory, |change| {
             match change {
                 Change::Reset => self.rows = Arc::default(),
                 Change::Row { key, value } => {
-                    let key = (self.key)(key)?;
+                    let key = (self.parse_key)(key)?;
                     let rows = Arc::make_mut(&mut self.rows);
-                    match value.map(self.value).transpose()?.flatten() {
+                    match value.map(self.parse_value).transpose()?.flatten() {
                         Some(value) => rows.insert(key, value),
                         None => rows.remove(&key),
                     };
                 }
             }
+
             Ok(())
         })?;
+
         Ok(Arc::clone(&self.rows))
     }
 }
@@ -192,18 +200,18 @@ impl<K, T> Default for Schedule<K, T> {
 
 impl<K: Ord + Clone, T: Ord + Copy> Schedule<K, T> {
     /// Sets the time of an item, or removes the item.
-    pub fn set(&mut self, item: K, due: Option<T>) {
-        if let Some(before) = self.times.remove(&item) {
-            self.order.remove(&(before, item.clone()));
+    pub fn set(&mut self, item: K, due_at: Option<T>) {
+        if let Some(old_due_at) = self.times.remove(&item) {
+            self.order.remove(&(old_due_at, item.clone()));
         }
-        if let Some(due) = due {
-            self.times.insert(item.clone(), due);
-            self.order.insert((due, item));
+        if let Some(due_at) = due_at {
+            self.times.insert(item.clone(), due_at);
+            self.order.insert((due_at, item));
         }
     }
 
     /// The items that are due at `now`, earliest first.
     pub fn due(&self, now: T) -> impl Iterator<Item = &K> {
-        self.order.iter().take_while(move |(due, _)| *due <= now).map(|(_, item)| item)
+        self.order.iter().take_while(move |(due_at, _)| *due_at <= now).map(|(_, item)| item)
     }
 }

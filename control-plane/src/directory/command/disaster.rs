@@ -1,4 +1,5 @@
-//! Commands that prepare for the loss of a node, a cell or the directory, and that recover from it. Since version 12. The formats are frozen.
+//! Commands that prepare for the loss of a node, a cell or the directory, and that recover from such a loss. Added in
+//! format 12. Their encodings must not change.
 
 use super::{CommandSet, hold::HoldCommand, variant_name};
 use crate::directory::format::V12;
@@ -10,15 +11,16 @@ use std::collections::BTreeSet;
 pub enum DisasterCommand {
     /// Starts a new [generation](crate::directory::record::generation) of version numbers.
     BeginGeneration,
-    /// Replaces a node whose data is gone, without waiting for it. Takes the place of the replacement of another node.
+    /// Replaces a node whose data is lost, without waiting for that node. Supersedes a running replacement of another
+    /// node.
     ReplaceLostNode {
         cell: CellId,
         node: NodeId,
     },
-    /// Records deletions, each with a path of its own. Skips those of which a later one is recorded.
+    /// Records deletions, each with a distinct path. A tombstone is skipped if a later one is already recorded.
     AddTombstones(Vec<Tombstone>),
     Hold(HoldCommand),
-    /// As [`super::Command::WriteOffAccounts`], and also records which of the accounts had been deleted.
+    /// Like [`super::Command::WriteOffAccounts`], but also records which of the accounts had been deleted.
     WriteOffAccounts {
         cell: CellId,
         accounts: BTreeSet<AccountId>,
@@ -26,13 +28,15 @@ pub enum DisasterCommand {
     /// Fails a purge that cannot finish, and leaves the account suspended.
     FailPurge {
         account: AccountId,
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
-    /// Ends the drain of an empty cell, unless a restore is filling the cell.
+    /// Finishes the drain of an empty cell, unless a restore is filling the cell.
     FinishDrain {
         cell: CellId,
     },
-    /// Cancels a deletion that the cell refused because of queued messages, and leaves the account suspended.
+    /// Cancels the deletion of an account, and leaves the account suspended. Used when the cell rejects the deletion
+    /// because the account still has queued messages.
     CancelDeletion {
         account: AccountId,
     },

@@ -1,15 +1,16 @@
-//! The envelope of a command in the log: its time, its caller and the tag of its command set.
+//! The envelope of a command in the Raft log: its time, its caller and the tag of its command set.
 
 use super::Command;
 use crate::directory::format::{self, NEWEST, Record, V2};
 use bulkhead_model::Timestamp;
-use bulkhead_replica::later_fields;
+use bulkhead_raft_store::later_fields;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt::{self, Debug};
 
-/// The commands of one subject, as an enum. [`crate::machine`] dispatches on the tag.
+/// An enum of the commands of one feature, such as hosts or backups. [`crate::machine`] dispatches on the tag.
 pub trait CommandSet: Serialize + DeserializeOwned + Debug + Send + Sync + 'static {
-    /// The number that precedes each command in the log. It never changes. [`Command`] has none, because its variants are the numbers 0 to 58.
+    /// The number that identifies this command set, written before each of its commands in the log. It must never
+    /// change. [`Command`] has no tag: its variant indexes, 0 to 58, appear in that position instead.
     const TAG: Option<u32>;
 
     /// The oldest format that has this command.
@@ -26,70 +27,72 @@ pub fn variant_name(value: &impl Debug) -> String {
     format!("{value:?}").split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default().to_owned()
 }
 
-/// A command as the log has it.
+/// A command as it is stored in the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "C: CommandSet")]
 pub struct Envelope<C = Command> {
-    /// The proposer's wall time. The directory's time never goes back.
+    /// The proposer's wall-clock time. The directory's time never goes backwards.
     pub time: Timestamp,
     #[serde(with = "tagged")]
     pub command: C,
     /// The caller, for the audit log. `None` in format 1.
-    pub who: Option<String>,
+    #[serde(rename = "who")]
+    pub caller: Option<String>,
 }
 
 impl<C: CommandSet> Record for Envelope<C> {
-    const WHAT: &'static str = "command";
-    const NEWEST: u8 = NEWEST;
+    const TYPE_NAME: &'static str = "command";
+    const NEWEST_FORMAT: u8 = NEWEST;
 
-    later_fields! { |envelope| envelope.command.version(); who: V2 }
+    later_fields! { |envelope| envelope.command.version(); caller: V2 }
 }
 
-/// Postcard writes a tag and a command exactly as it writes a variant with that number.
+/// Encodes a command preceded by its tag. In postcard, this gives the same bytes as an enum variant whose index is the
+/// tag.
 mod tagged {
     use super::CommandSet;
     use serde::{Deserialize, Deserializer, Serialize as _, Serializer, de::Error as _};
 
-    pub fn serialize<C: CommandSet, S: Serializer>(command: &C, to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<C: CommandSet, S: Serializer>(command: &C, serializer: S) -> Result<S::Ok, S::Error> {
         match C::TAG {
-            Some(tag) => (tag, command).serialize(to),
-            None => command.serialize(to),
+            Some(tag) => (tag, command).serialize(serializer),
+            None => command.serialize(serializer),
         }
     }
 
-    pub fn deserialize<'de, C: CommandSet, D: Deserializer<'de>>(from: D) -> Result<C, D::Error> {
-        let Some(expected) = C::TAG else { return C::deserialize(from) };
-        let (tag, command) = <(u32, C)>::deserialize(from)?;
+    pub fn deserialize<'de, C: CommandSet, D: Deserializer<'de>>(deserializer: D) -> Result<C, D::Error> {
+        let Some(expected) = C::TAG else { return C::deserialize(deserializer) };
+        let (tag, command) = <(u32, C)>::deserialize(deserializer)?;
         if tag == expected { Ok(command) } else { Err(D::Error::custom("the command is of another subject")) }
     }
 }
 
-/// The first number of the command in an encoded [`Envelope`]; `None` if it is too short to have one.
+/// Returns the tag of the command in an encoded [`Envelope`], or `None` if the envelope is too short to have one.
 pub fn tag(envelope: &[u8]) -> Option<u32> {
     let ((_time, tag), _) = postcard::take_from_bytes::<(Timestamp, u32)>(envelope.get(1..)?).ok()?;
     Some(tag)
 }
 
-type Seal = Box<dyn FnOnce(Timestamp, Option<String>) -> Vec<u8> + Send + Sync>;
+type EncodeFn = Box<dyn FnOnce(Timestamp, Option<String>) -> Vec<u8> + Send + Sync>;
 
-/// A command of any subject that is about to be proposed.
+/// A command of any command set that is about to be proposed.
 pub struct Proposal {
     /// The oldest format that has the command.
     pub version: u8,
-    seal: Seal,
+    encode_fn: EncodeFn,
 }
 
 impl Proposal {
     /// The encoded [`Envelope`].
-    pub fn encode(self, time: Timestamp, who: Option<String>) -> Vec<u8> {
-        (self.seal)(time, who)
+    pub fn encode(self, time: Timestamp, caller: Option<String>) -> Vec<u8> {
+        (self.encode_fn)(time, caller)
     }
 }
 
 impl<C: CommandSet> From<C> for Proposal {
     fn from(command: C) -> Self {
         let version = command.version();
-        Self { version, seal: Box::new(move |time, who| format::encode(&Envelope { time, command, who })) }
+        Self { version, encode_fn: Box::new(move |time, caller| format::encode(&Envelope { time, command, caller })) }
     }
 }
 

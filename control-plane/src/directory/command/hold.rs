@@ -1,4 +1,5 @@
-//! Commands of a recovery that waits for cells, since version 12. The formats are frozen. All are refused unless the directory is on hold.
+//! Commands for a recovered directory that is on hold, that is, waiting until every cell has responded or been written
+//! off. They are rejected at any other time. Added in format 12. Their encodings must not change.
 
 use super::recovery::AdoptedCell;
 use crate::directory::record::moves::CopyRecord;
@@ -8,14 +9,33 @@ use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldCommand {
-    /// Records the cells that the recovery waits for. The hold then outlasts `--finish`.
-    AwaitCells { unheard: BTreeSet<CellId> },
-    /// Every cell has answered or is written off.
+    /// Records the cells that the recovery waits for. The hold then continues even after
+    /// `control-plane recovery --finish`.
+    AwaitCells {
+        #[serde(rename = "unheard")]
+        awaited_cells: BTreeSet<CellId>,
+    },
+    /// Ends the hold, because every cell has responded or has been written off.
     LiftHold,
-    /// Replaces the record of a cell that is not in service, or of which only the name is known. An empty blueprint hash records only the name, and the nodes.
+    /// Replaces the record of a cell that is not in service, or of which only the name is known. With an empty
+    /// blueprint hash, only the name and the nodes are recorded.
     RecordCell(AdoptedCell),
-    /// Records that an account has left its cell for one that does not answer. Does nothing unless the account is still at epoch `seen`.
-    RelocateAccount { account: AccountId, seen: Epoch, to: CellId, epoch: Epoch },
-    /// Records a copy as its cell has reported it. Does nothing unless the account is still at epoch `seen`, or still unknown.
-    RecordCopy { account: AccountId, seen: Option<Epoch>, cell: CellId, copy: CopyRecord },
+    /// Records that an account has moved to a cell that does not respond. Does nothing unless the account is still at
+    /// `expected_epoch`.
+    RelocateAccount {
+        account: AccountId,
+        #[serde(rename = "seen")]
+        expected_epoch: Epoch,
+        to: CellId,
+        epoch: Epoch,
+    },
+    /// Records a copy of an account that `cell` has reported. Does nothing unless the account is still at
+    /// `expected_epoch`, where `None` means that the directory has no record of the account.
+    RecordCopy {
+        account: AccountId,
+        #[serde(rename = "seen")]
+        expected_epoch: Option<Epoch>,
+        cell: CellId,
+        copy: CopyRecord,
+    },
 }

@@ -1,11 +1,11 @@
-//! Commands about hosts.
+//! Directory commands for hosts, which are the servers that have joined the fleet.
 
 use super::{CommandSet, variant_name};
 use crate::directory::{
     format::{V10, V12},
-    record::hosts::{DesiredState, HostRecord, Turn, WorkerRole},
+    record::hosts::{DesiredState, HostRecord, RestartPermit, WorkerRole},
 };
-use bulkhead_hosting::wire::{NodeRef, Roles};
+use bulkhead_hosting::protocol::{NodeRef, Roles};
 use bulkhead_model::{Az, HostName};
 use serde::{Deserialize, Serialize};
 
@@ -15,9 +15,10 @@ pub enum HostCommand {
         digest: String,
         az: Az,
         roles: Roles,
-        seconds: u64,
+        #[serde(rename = "seconds")]
+        lifetime_seconds: u64,
     },
-    /// Uses an invitation up. May be repeated by the same host.
+    /// Enrols a host and consumes its invitation. The same host may retry this.
     EnrolHost {
         invitation: String,
         name: HostName,
@@ -26,27 +27,29 @@ pub enum HostCommand {
     RemoveHost {
         name: HostName,
     },
-    /// Places a node on a host, or changes what becomes of it. `None` forgets a node that is removed.
+    /// Places a node on a host, or changes the node's desired state. `None` deletes the entry of a removed node.
     PlaceNode {
         name: HostName,
         node: NodeRef,
         desired: Option<DesiredState>,
     },
-    /// Refused if the host's turn is not `from` any more, or a host of another AZ is out.
+    /// Changes a host's restart permit, which says whether its processes may be stopped. Rejected if the permit is no
+    /// longer `from`, or if a host of another AZ is out of service.
     TurnHost {
         name: HostName,
-        from: Turn,
-        to: Turn,
+        from: RestartPermit,
+        to: RestartPermit,
     },
-    /// Like `InviteHost`, with the worker role and a higher limit.
+    /// Like `InviteHost`, but with the worker role and a higher limit on the number of hosts.
     InviteHostV12 {
         digest: String,
         az: Az,
         roles: Roles,
-        seconds: u64,
+        #[serde(rename = "seconds")]
+        lifetime_seconds: u64,
         worker: Option<WorkerRole>,
     },
-    /// Like `EnrolHost`, with a higher limit.
+    /// Like `EnrolHost`, but with a higher limit on the number of hosts.
     EnrolHostV12 {
         invitation: String,
         name: HostName,

@@ -1,19 +1,21 @@
-//! Commands: everything that can change the directory. One node proposes a command, and every replica applies it. Formats are frozen.
+//! Commands are the only way to change the directory. One node proposes a command, and every replica applies it. Their
+//! encodings must not change.
 //!
-//! The proposer adds the time, new ids and the placement candidates; `apply` decides. The commands of formats 1 to 8 share the enum [`Command`], which takes
-//! no more variants. Later ones belong to a [`CommandSet`] of their subject.
+//! The proposer supplies the time, new ids and the placement candidates, and `apply` makes the decision. The commands
+//! of formats 1 to 8 share the enum [`Command`], to which no variants may be added. Later commands belong to the
+//! [`CommandSet`] of their feature.
 
 pub use disaster::DisasterCommand;
 
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V12};
-use super::record::{Answered, Certified};
-use bulkhead_api::{CellNode, CellState, OperationKind, OperationState, ReplaceStep, Role, Target};
+use super::record::{CertificateSummary, StoredResponse};
+use bulkhead_api::{CellNode, CellState, OperationKind, OperationState, ReplaceStep, Role, SettingTarget};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
-    api::control_plane::{AccountState, Figures, Quota},
+    api::control_plane::{AccountState, Quota, Stats},
     settings::SettingValue,
 };
-use probes::ProbeNote;
+use probes::ProbeResults;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -27,19 +29,19 @@ pub mod recovery;
 pub mod workers;
 
 pub use envelope::{CommandSet, Envelope, Proposal, tag, variant_name};
-pub use outcome::{Done, Outcome, Refusal};
+pub use outcome::{CommandResult, Outcome, Rejection};
 pub use recovery::RecoveryStep;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates an account with its first key, and reserves a place in the best of `candidates`.
+    /// Creates an account with its first key, and reserves capacity in the best of `candidates`.
     CreateAccount(CreateAccount),
-    /// The cell has the account and its first key.
+    /// Records that the cell has created the account and its first key.
     ActivateAccount {
         account: AccountId,
         key: AccessKeyId,
     },
-    /// Starts deleting an account. Refused while the account has buckets.
+    /// Starts deleting an account. Rejected while the account has buckets.
     BeginDeleteAccount {
         account: AccountId,
     },
@@ -51,7 +53,7 @@ pub enum Command {
         account: AccountId,
         key: AccessKeyId,
     },
-    /// The cell has the key.
+    /// Records that the cell has created the key.
     ActivateKey {
         key: AccessKeyId,
     },
@@ -63,14 +65,14 @@ pub enum Command {
     ForgetKey {
         key: AccessKeyId,
     },
-    /// Records a cell to be stamped. May be repeated; a repetition retries a failed cell.
+    /// Records a cell to be stamped. Idempotent, except that proposing it again retries a failed cell.
     StampCell {
         cell: CellId,
         blueprint: String,
         blueprint_hash: String,
         capacity: u64,
     },
-    /// Records the addresses of a cell's nodes, once.
+    /// Records the addresses of a cell's nodes. They cannot change afterwards.
     PlanCell {
         cell: CellId,
         nodes: Vec<CellNode>,
@@ -83,33 +85,35 @@ pub enum Command {
         bucket: String,
         account: AccountId,
     },
-    /// Confirms that the cell has the bucket under this claim.
+    /// Confirms that the cell has created the bucket under this claim, which is a numbered reservation of the bucket
+    /// name.
     CommitBucket {
         bucket: String,
         claim: ClaimId,
     },
-    /// Frees the name: the cell does not have the bucket under this claim and never will.
+    /// Releases a bucket name, because the cell has not created the bucket under this claim and never will.
     ReleaseBucket {
         bucket: String,
         claim: ClaimId,
     },
-    /// Starts replacing a node by one with a new id. May be repeated while the replacement runs.
+    /// Starts replacing a node with one that has a new id. Idempotent while the replacement runs.
     ReplaceNode {
         cell: CellId,
         node: NodeId,
     },
-    /// Records the addresses of the new node, once.
+    /// Records the addresses of the new node. They cannot change afterwards.
     PlanReplacement {
         cell: CellId,
         node: CellNode,
     },
-    /// Moves the replacement by this node to its next step. With [`ReplaceStep::Repairing`] the new node is a member in the old one's place.
+    /// Advances the replacement whose new node is `node`. From [`ReplaceStep::Repairing`] on, the new node is a member
+    /// instead of the old one.
     MoveReplacement {
         cell: CellId,
         node: NodeId,
         to: ReplaceStep,
     },
-    /// Ends a replacement: all chunks have their copies again.
+    /// Finishes a replacement, once all chunks have their copies again.
     FinishReplacement {
         cell: CellId,
         node: NodeId,
@@ -124,49 +128,54 @@ pub enum Command {
         account: AccountId,
         version: u64,
     },
-    // From here on: version 2.
-    /// Records a cell to be stamped. May be repeated.
+    // The following commands were added in version 2.
+    /// Records a cell to be stamped. Idempotent.
     RequestCell {
         cell: CellId,
         blueprint: String,
         blueprint_hash: String,
         region: String,
-        capacity: Figures,
+        capacity: Stats,
     },
     /// Retries stamping a failed cell, with the same addresses.
     ResumeCell {
         cell: CellId,
     },
-    /// Moves a cell to its next state, unless its state changed since `seen`.
+    /// Moves a cell to its next state, unless its state has changed since `expected_since`.
     AdvanceCell {
         cell: CellId,
-        /// When the cell entered the state on which the proposer decided.
-        seen: Timestamp,
+        /// The time at which the cell entered the state that the proposer observed.
+        #[serde(rename = "seen")]
+        expected_since: Timestamp,
         to: CellState,
         /// The step to record in the cell's operation.
         note: String,
     },
-    /// Stores a verified certificate of a cell, and opens the cell if it only lacked that.
+    /// Stores a verified certificate of a cell, and opens the cell if it was only waiting for the certificate.
     CertifyCell {
         cell: CellId,
-        certified: Certified,
+        #[serde(rename = "certified")]
+        certificate_summary: CertificateSummary,
         document: String,
     },
     /// Opens a cell without a certificate, because the configuration requires none.
     WaiveCertificate {
         cell: CellId,
-        seen: Timestamp,
+        #[serde(rename = "seen")]
+        expected_since: Timestamp,
     },
-    /// Starts removing a cell. `forget` frees its name; otherwise the cell is retired.
+    /// Starts removing a cell. With `forget`, its record is then deleted, which frees its name. Otherwise the cell is
+    /// retired.
     DismantleCell {
         cell: CellId,
         forget: bool,
     },
-    /// Removes the record of a cell whose processes and data are gone.
+    /// Removes the record of a cell whose processes and data were removed.
     ForgetCell {
         cell: CellId,
     },
-    /// Like `CreateAccount`, but compares all dimensions of capacity, and only cells that are certified or need no certificate take the account.
+    /// Like `CreateAccount`, but compares all dimensions of capacity, and only considers cells that are certified or
+    /// need no certificate.
     PlaceAccount(PlaceAccount),
     SetQuota {
         account: AccountId,
@@ -191,7 +200,7 @@ pub enum Command {
         kind: OperationKind,
         target: String,
     },
-    /// Adds a step to an operation, or ends it.
+    /// Adds a step to an operation, or finishes the operation.
     NoteOperation {
         operation: u64,
         step: Option<String>,
@@ -210,98 +219,114 @@ pub enum Command {
         key: String,
         request: String,
     },
-    /// Stores the response to a request. `None` forgets the request, so that it may be repeated.
+    /// Stores the response to a request. `None` deletes the request, so that it can be retried.
     FinishIdempotent {
         key: String,
-        answer: Option<Answered>,
+        #[serde(rename = "answer")]
+        response: Option<StoredResponse>,
     },
-    // From here on: version 3.
+    // The following commands were added in version 3.
     /// Starts a rollout of a setting.
     SetSetting(SetSetting),
-    /// Gives the rollout to the next cell, of which `ready` nodes are ready. `None` skips a cell that no longer exists.
+    /// Extends the rollout to the next cell, which has `ready_nodes` ready nodes. `None` skips a cell that no longer
+    /// exists.
     StepSetting {
         setting: String,
-        /// The setting's version on which the proposer decided.
-        seen: u64,
-        ready: Option<u64>,
+        /// The version of the setting that the proposer observed.
+        #[serde(rename = "seen")]
+        expected_version: u64,
+        #[serde(rename = "ready")]
+        ready_nodes: Option<u64>,
     },
-    /// Ends a rollout that has reached every cell.
+    /// Finishes a rollout that has reached every cell.
     FinishSetting {
         setting: String,
-        seen: u64,
+        #[serde(rename = "seen")]
+        expected_version: u64,
     },
     /// Rolls back the current rollout, or else the last change.
     RollBackSetting {
         setting: String,
-        expected: Option<u64>,
-        /// The reason of an automatic rollback; `None` when a caller asked for it.
-        why: Option<String>,
+        #[serde(rename = "expected")]
+        expected_version: Option<u64>,
+        /// The reason for an automatic rollback, or `None` if a caller requested the rollback.
+        #[serde(rename = "why")]
+        reason: Option<String>,
     },
-    /// Stores the text of a blueprint that cells were requested with. The file of that name may change later, or differ on another machine.
+    /// Stores the text of a blueprint that cells were requested with. The file of that name may change later, or differ
+    /// on another machine.
     KeepBlueprint {
         hash: String,
         text: String,
     },
-    // From here on: version 5.
-    /// Like `PlaceAccount`, with default quotas. What the quota leaves out is taken from the default of the chosen candidate; no capacity is reserved for
-    /// defaults.
+    // The following commands were added in version 5.
+    /// Like `PlaceAccount`, with default quotas. Limits that the quota does not set are taken from the default of the
+    /// chosen candidate. No capacity is reserved for defaults.
     PlaceAccountWithin {
-        place: PlaceAccount,
+        #[serde(rename = "place")]
+        placement: PlaceAccount,
         /// One default for each candidate.
         defaults: Vec<Quota>,
     },
-    // From here on: version 6.
-    /// Gives up the new node of a replacement, and starts again with another new node.
+    // The following commands were added in version 6.
+    /// Abandons the new node of a replacement, and starts again with another new node.
     RestartReplacement {
         cell: CellId,
         node: NodeId,
     },
-    // From here on: version 7.
-    /// Gives the fleet its identity, or takes over what copies and cells know and the directory lacks.
+    // The following commands were added in version 7.
+    /// Sets the fleet's identity, or imports records from snapshots and cells that are missing from the directory.
     Recover(RecoveryStep),
-    /// Like `PlaceAccountWithin`, but reserves `reserved`, whatever limits and quota are set. All candidates are in a region that the account may be in.
+    /// Like `PlaceAccountWithin`, but reserves `reserved` regardless of the limits and the quota. All candidates are in
+    /// regions that the account allows.
     PlaceAccountReserving {
-        place: PlaceAccount,
+        #[serde(rename = "place")]
+        placement: PlaceAccount,
         defaults: Vec<Quota>,
-        reserved: Figures,
+        reserved: Stats,
     },
-    /// Like `SetLimits`, but leaves the reservation as it is.
+    /// Like `SetLimits`, but does not change the account's reserved capacity.
     CapRequests {
         account: AccountId,
         limits: AccountLimits,
     },
-    /// Like `SetQuota`, but leaves the reservation as it is, unless the quota is lower.
+    /// Like `SetQuota`, but does not change the account's reserved capacity, unless the new quota is lower than the
+    /// reservation.
     CapStorage {
         account: AccountId,
         quota: Quota,
     },
-    /// Replaces what is reserved for an account, if its cell has that much. `others` is what the other accounts of the cell hold and have reserved, as last
-    /// measured.
+    /// Replaces an account's reservation, if its cell has enough capacity. `other_accounts_usage` is the last measured
+    /// usage and reservations of the cell's other accounts.
     SetReservation {
         account: AccountId,
-        reserved: Figures,
-        others: Figures,
+        reserved: Stats,
+        #[serde(rename = "others")]
+        other_accounts_usage: Stats,
     },
-    /// Deletes an account with its data, which is kept for a while, so that the account can be undeleted.
+    /// Marks an account as deleted. Its data is kept for `keep_seconds`, during which the account can be undeleted.
     SoftDeleteAccount {
         account: AccountId,
         keep_seconds: u64,
     },
-    /// Undeletes a deleted account to the state it had.
+    /// Undeletes an account and returns it to its previous state.
     UndeleteAccount {
         account: AccountId,
     },
-    /// Starts to purge a deleted account whose time is over. Does nothing if the account was undeleted meanwhile.
+    /// Starts purging a deleted account whose retention period has ended. Does nothing if the account has been
+    /// undeleted in the meantime.
     PurgeDeletedAccount {
         account: AccountId,
     },
-    /// Writes off a cell whose data is lost: routers forget it at once. Its accounts and their bucket names follow.
+    /// Writes off a cell whose data is lost, and removes it from the routing table immediately. Later commands write
+    /// off its accounts and bucket names.
     WriteOffCell {
         cell: CellId,
-        /// The number of lost accounts and buckets, as the cell's operation tells it.
+        /// The step for the cell's operation, which gives the number of lost accounts and buckets.
         note: String,
     },
-    /// Moves some accounts of a written-off cell to the list of written-off accounts, and frees their keys and email addresses.
+    /// Moves some accounts of a written-off cell to the list of written-off accounts, and frees their keys and email
+    /// addresses.
     WriteOffAccounts {
         cell: CellId,
         accounts: BTreeSet<AccountId>,
@@ -311,39 +336,43 @@ pub enum Command {
         cell: CellId,
         buckets: BTreeSet<String>,
     },
-    // From here on: version 8.
+    // The following commands were added in version 8.
     /// Adds an audit entry for a change that the directory has no record of.
     NoteChange {
-        what: String,
+        #[serde(rename = "what")]
+        action: String,
         target: String,
     },
-    /// Refuses the admin token of the configuration as long as it has this digest.
+    /// Revokes the admin token from the configuration for as long as it has this digest.
     RevokeFirstToken {
         digest: String,
     },
-    /// Adds results of probes to those of a cell.
+    /// Adds probe results to a cell's totals.
     NoteProbes {
         cell: CellId,
-        note: ProbeNote,
+        #[serde(rename = "note")]
+        results: ProbeResults,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetSetting {
     pub setting: String,
-    pub target: Target,
+    pub target: SettingTarget,
     /// `None` removes the configured value.
     pub to: Option<SettingValue>,
-    /// The setting's version on which the change was decided; `None` skips the check.
-    pub expected: Option<u64>,
+    /// The version of the setting that the caller observed. `None` skips the check.
+    #[serde(rename = "expected")]
+    pub expected_version: Option<u64>,
     pub bake_seconds: u64,
 }
 
-/// A cell that may take the account, with its last measured usage.
+/// A cell that may accept the account, with its last measured usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
     pub cell: CellId,
-    pub seen: Figures,
+    #[serde(rename = "seen")]
+    pub usage: Stats,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -355,11 +384,13 @@ pub struct PlaceAccount {
     pub limits: AccountLimits,
     pub quota: Quota,
     pub regions: Vec<String>,
-    pub apart: Option<String>,
-    /// In the order of the hash ring.
+    #[serde(rename = "apart")]
+    pub anti_affinity_group: Option<String>,
+    /// The candidate cells, in the order of the hash ring.
     pub candidates: Vec<Candidate>,
-    /// The other cells, each with the reason why it is no candidate. Recorded with the account.
-    pub left_out: Vec<(CellId, String)>,
+    /// The other cells, each with the reason why it is not a candidate. Recorded with the account.
+    #[serde(rename = "left_out")]
+    pub excluded_cells: Vec<(CellId, String)>,
 }
 
 impl CommandSet for Command {
@@ -429,17 +460,18 @@ impl CommandSet for Command {
         }
     }
 
-    /// The command's name in the audit log. Later forms of a command keep the name of the first.
+    /// The command's name in the audit log. A variant that supersedes an older one is logged under the older name.
     fn name(&self) -> String {
-        let own = variant_name(self);
-        let name = match own.as_str() {
+        let variant = variant_name(self);
+        let name = match variant.as_str() {
             "PlaceAccountWithin" | "PlaceAccountReserving" => "PlaceAccount",
             "UndeleteAccount" => "RestoreAccount",
             "CapRequests" => "SetLimits",
             "CapStorage" => "SetQuota",
             "RevokeFirstToken" => "RevokeToken",
-            own => own,
+            variant => variant,
         };
+
         name.to_owned()
     }
 }
@@ -449,7 +481,7 @@ pub struct CreateAccount {
     pub account: AccountId,
     pub display_name: String,
     pub email: String,
-    /// In the order of the hash ring.
+    /// The candidate cells, in the order of the hash ring.
     pub candidates: Vec<CellId>,
     pub key: AccessKeyId,
     pub limits: AccountLimits,

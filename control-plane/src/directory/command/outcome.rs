@@ -1,7 +1,7 @@
-//! The results of commands and the reasons for refusing them. Formats are frozen.
+//! The results of directory commands and the reasons for rejecting them. Their encodings must not change.
 
 use crate::directory::{
-    record::Answered,
+    record::StoredResponse,
     rules::{account, cell},
 };
 use bulkhead_model::{
@@ -9,11 +9,11 @@ use bulkhead_model::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The result of a command, or why it was refused.
-pub type Outcome = Result<Done, Refusal>;
+/// The result of a command, or the reason why it was rejected.
+pub type Outcome = Result<CommandResult, Rejection>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Done {
+pub enum CommandResult {
     Ok,
     AccountPlaced {
         cell: CellId,
@@ -22,38 +22,39 @@ pub enum Done {
     Claimed {
         claim: ClaimId,
     },
-    // From here on: version 2.
+    // The following variants were added in version 2.
     /// The operation that shows the progress of the work.
     Operation {
         operation: u64,
     },
-    /// The request is new.
+    /// The idempotency key has not been used before.
     First,
-    /// The request was made before. `answer` is its response, or `None` when that is unknown.
+    /// The same request was made before. Holds its response, or `None` if the response is unknown.
     Again {
-        answer: Option<Answered>,
+        #[serde(rename = "answer")]
+        response: Option<StoredResponse>,
     },
-    // From here on: version 3.
+    // The following variants were added in version 3.
     /// The new version of the setting.
     Setting {
         version: u64,
     },
 }
 
-/// Why a command was refused and changed nothing. The text is shown to the caller.
+/// The reason why a command was rejected without changing anything. The text is shown to the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[error("account id {0} is already in use")]
     AccountIdTaken(AccountId),
     #[error("the access key id is already in use")]
     KeyIdTaken,
-    #[error("the email address belongs to account {account}; {}", account::holds_email(*.state))]
+    #[error("the email address belongs to account {account}; {}", account::email_in_use_advice(*.state))]
     EmailTaken { account: AccountId, state: AccountState },
     #[error("no active cell has room for another account; stamp one with `bulkhead cell stamp`")]
     NoRoom,
     #[error("account {0} not found; list accounts with `bulkhead account list`")]
     NoSuchAccount(AccountId),
-    #[error("account {account} is {state:?}, but this operation requires an active account{}", account::way_back(*.state))]
+    #[error("account {account} is {state:?}, but this operation requires an active account{}", account::undelete_hint(*.state))]
     AccountNotActive { account: AccountId, state: AccountState },
     #[error("account {account} is {state:?} and is not being deleted")]
     AccountNotDeleting { account: AccountId, state: AccountState },
@@ -70,12 +71,13 @@ pub enum Refusal {
     #[error("cell {0} not found; list cells with `bulkhead cell list`")]
     NoSuchCell(CellId),
     #[error(
-        "cell {cell} already exists with blueprint {blueprint} ({blueprint_hash}), which cannot be changed; choose another name"
+        "cell {cell} already exists with blueprint {blueprint} ({blueprint_hash}), which cannot be changed; choose \
+         another name"
     )]
     CellExists { cell: CellId, blueprint: String, blueprint_hash: String },
     #[error("the fleet has reached the limit on cells ({cells} of {max}); retire one first")]
     TooManyCells { cells: u64, max: u64 },
-    #[error("cell {cell} is {from}, but must be {} to become {to}", cell::before(.to))]
+    #[error("cell {cell} is {from}, but must be {} to become {to}", cell::valid_source_states(.to))]
     IllegalCellMove { cell: CellId, from: String, to: String },
     #[error("cell {0} already has addresses assigned")]
     CellPlanned(CellId),
@@ -84,9 +86,9 @@ pub enum Refusal {
     #[error("node {cell}-{node} not found; list the cell's nodes with `bulkhead cell show {cell}`")]
     NoSuchNode { cell: CellId, node: NodeId },
     #[error(
-        "node {cell}-{old} is being replaced by node {cell}-{new}, and a cell can replace only one node at a time. \
-         If node {cell}-{new} has failed, replace it. If the replacement is waiting for a node that has lost its \
-         data, replace that node with --lost"
+        "node {cell}-{old} is being replaced by node {cell}-{new}, and a cell can replace only one node at a time. If \
+         node {cell}-{new} has failed, replace it. If the replacement is waiting for a node that has lost its data, \
+         replace that node with --lost"
     )]
     ReplacementUnderWay { cell: CellId, old: NodeId, new: NodeId },
     #[error("node {cell}-{node} is not at a replacement step that allows this change")]
@@ -95,19 +97,32 @@ pub enum Refusal {
     BucketTaken,
     #[error("account {account} has reached the limit on buckets ({buckets} of {max}); delete a bucket first")]
     TooManyBuckets { account: AccountId, buckets: u64, max: u64 },
-    // From here on: version 2.
+    // The following variants were added in version 2.
     #[error("cell {cell} has changed to {state} in the meantime")]
     CellMoved { cell: CellId, state: String },
     #[error("cell {cell} still has {}; empty it with `bulkhead cell drain {cell}`", text::count(.accounts, "account"))]
     CellHasAccounts { cell: CellId, accounts: u64 },
-    #[error("cell {cell} is {state}; it must be {accepted}")]
-    CellCannot { cell: CellId, state: String, accepted: String },
+    #[error("cell {cell} is {state}; it must be {accepted_states}")]
+    CellCannot {
+        cell: CellId,
+        state: String,
+        #[serde(rename = "accepted")]
+        accepted_states: String,
+    },
     #[error(
-        "cell {cell} cannot be opened: {why}; add a valid certificate with `bulkhead cell certify {cell} --certificate FILE`"
+        "cell {cell} cannot be opened: {reason}; add a valid certificate with `bulkhead cell certify {cell} \
+         --certificate FILE`"
     )]
-    CellUnvouched { cell: CellId, why: String },
-    #[error("no cell can accept this account: {why}")]
-    NoCellFits { why: String },
+    CellUnvouched {
+        cell: CellId,
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    #[error("no cell can accept this account: {reason}")]
+    NoCellFits {
+        #[serde(rename = "why")]
+        reason: String,
+    },
     #[error("operation {0} not found; list recent operations with `bulkhead operation list`")]
     NoSuchOperation(u64),
     #[error("token {0} already exists; revoke it first, or choose another name")]
@@ -119,16 +134,18 @@ pub enum Refusal {
     #[error("idempotency key {0} was already used for a different request; use a new key")]
     IdempotencyMismatch(String),
     #[error(
-        "account {account} is {state:?}, but must be {} to become {to:?}{}", account::before(*.to), account::way_back(*.state)
+        "account {account} is {state:?}, but must be {} to become {to:?}{}", account::valid_source_states(*.to), account::undelete_hint(*.state)
     )]
     IllegalAccountMove { account: AccountId, state: AccountState, to: AccountState },
-    // From here on: version 3.
+    // The following variants were added in version 3.
     #[error(
-        "{setting} is at version {version}, but the change expects version {expected}; review the current value and retry"
+        "{setting} is at version {version}, but the change expects version {expected}; review the current value and \
+         retry"
     )]
     SettingStale { setting: String, expected: u64, version: u64 },
     #[error(
-        "a change to {setting} is in progress and has reached {reached} of {}; wait, or undo it with `bulkhead setting rollback {setting}`",
+        "a change to {setting} is in progress and has reached {reached} of {}; wait, or undo it with `bulkhead setting \
+         rollback {setting}`",
         text::count(.cells, "cell")
     )]
     SettingUnderWay { setting: String, reached: u64, cells: u64 },
@@ -137,37 +154,63 @@ pub enum Refusal {
     #[error("{0} has no earlier value to roll back to; change it with `bulkhead setting set {0}`")]
     NothingToRollBack(String),
     #[error(
-        "the setting would have separate values for {targets} cells, but the limit is {max}; set it for the whole fleet instead"
+        "the setting would have separate values for {targets} cells, but the limit is {max}; set it for the whole \
+         fleet instead"
     )]
     TooManyTargets { targets: u64, max: u64 },
-    // From here on: version 7.
+    // The following variants were added in version 7.
     #[error(
         "the directory already belongs to fleet {0}; recovery from a snapshot or from cells requires an empty directory"
     )]
     FleetKnown(FleetId),
     #[error("the directory is not being recovered")]
     NotRecovering,
-    #[error("cell {cell} cannot reserve this capacity for account {account}: {why}")]
-    CannotReserve { account: AccountId, cell: CellId, why: String },
+    #[error("cell {cell} cannot reserve this capacity for account {account}: {reason}")]
+    CannotReserve {
+        account: AccountId,
+        cell: CellId,
+        #[serde(rename = "why")]
+        reason: String,
+    },
     #[error("account {account} is {state:?}; only a deleted account can be undeleted")]
     AccountNotDeleted { account: AccountId, state: AccountState },
-    // From here on: version 9.
-    #[error("account {account} cannot move: {why}")]
-    CannotMove { account: AccountId, why: String },
-    // From here on: version 10.
+    // The following variants were added in version 9.
+    #[error("account {account} cannot move: {reason}")]
+    CannotMove {
+        account: AccountId,
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    // The following variants were added in version 10.
     #[error("host {0} not found; list hosts with `bulkhead host list`")]
     NoSuchHost(HostName),
-    #[error("{why}")]
-    Host { why: String },
-    #[error("{why}")]
-    Rollout { why: String },
-    // From here on: version 11.
-    #[error("account {account}: {why}")]
-    Standby { account: AccountId, why: String },
-    #[error("{why}")]
-    Backup { why: String },
-    // From here on: version 12.
-    /// For every later command that does not fit the state of the directory.
-    #[error("{why}")]
-    Conflict { why: String },
+    #[error("{reason}")]
+    Host {
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    #[error("{reason}")]
+    Rollout {
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    // The following variants were added in version 11.
+    #[error("account {account}: {reason}")]
+    Standby {
+        account: AccountId,
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    #[error("{reason}")]
+    Backup {
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    // The following variants were added in version 12.
+    /// The general rejection for all later commands that conflict with the state of the directory.
+    #[error("{reason}")]
+    Conflict {
+        #[serde(rename = "why")]
+        reason: String,
+    },
 }

@@ -1,15 +1,15 @@
-//! The results of probes as the leader reports them.
+//! The results of probes (synthetic requests to cells), as the leader records them in the directory.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
+pub struct ProbeCounts {
     pub requests: u64,
     pub failed: u64,
     pub slow: u64,
 }
 
-impl Counts {
+impl ProbeCounts {
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -20,11 +20,11 @@ impl Counts {
     }
 }
 
-/// The probes of a cell since the last note.
+/// The results of a cell's probes since they were last recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProbeNote {
-    pub counts: Counts,
-    /// A failed or slow request of the last round.
+pub struct ProbeResults {
+    pub counts: ProbeCounts,
+    /// A description of a failed or slow request in the last round.
     pub symptom: Option<String>,
     pub cause: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! Commands that set the fleet's identity and rebuild the directory from snapshots and cells. Formats are frozen.
+//! Commands that set the fleet's identity and rebuild the directory from snapshots and cells. Their encodings must not
+//! change.
 
 use crate::limits::RECORD_BYTES_MAX_V11;
 use bulkhead_api::CellNode;
@@ -6,40 +7,48 @@ use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
     api::{
         cell::HeldAccount,
-        control_plane::{Figures, Quota},
+        control_plane::{Quota, Stats},
     },
 };
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryStep {
-    /// Gives the directory the identity of its fleet, unless it has one.
+    /// Founds the fleet by setting its identity, unless the directory already has one.
     Found { fleet: FleetId },
-    /// Begins to fill an empty directory: from the copy with this hash, or else from the cells alone.
-    Begin { fleet: FleetId, copy: Option<String> },
-    /// Takes over rows of the copy.
+    /// Starts filling an empty directory from the snapshot with this hash, or from the cells alone if `snapshot_hash`
+    /// is `None`.
+    Begin {
+        fleet: FleetId,
+        #[serde(rename = "copy")]
+        snapshot_hash: Option<String>,
+    },
+    /// Imports rows of the snapshot.
     Import { rows: Vec<ImportedRow> },
-    /// All rows of the copy are there.
+    /// Records that all rows of the snapshot have been imported.
     FinishImport,
-    /// Cells hold what the directory lacks: older data was put back.
+    /// Marks the directory as out of date and starts a recovery. Proposed when the cells hold records that are missing
+    /// from the directory, because older data was restored.
     Doubt,
-    /// Records a cell that the directory lacks, or knows in an earlier state.
+    /// Records a cell that is missing from the directory, or that the directory has in an earlier state.
     AdoptCell(AdoptedCell),
-    /// Takes over accounts of a cell, and newer keys, limits and settings of those that are known. Leaves out what belongs to others.
+    /// Imports the accounts of a cell. For accounts that already exist, imports newer keys, limits and settings. Skips
+    /// anything that belongs to another account or cell.
     AdoptAccounts { cell: CellId, accounts: Vec<AdoptedAccount> },
-    /// Takes over buckets. Leaves out names that belong to others.
+    /// Imports buckets. Skips names that belong to other accounts.
     AdoptBuckets { buckets: Vec<AdoptedBucket> },
     /// Removes bucket names that the cells do not have. Only during a recovery.
     DropBuckets { buckets: Vec<(String, ClaimId)> },
     /// Removes access keys and accounts that the cells do not have. Only during a recovery.
     DropAccounts { keys: Vec<AccessKeyId>, accounts: Vec<AccountId> },
-    /// The directory agrees with its cells: ends a recovery. No claim up to the latest that a cell has seen is given out again.
+    /// Finishes a recovery, because the directory agrees with its cells. `last_claim` is the highest id of a bucket
+    /// name reservation that any cell has seen. Ids up to it are never issued again.
     Trust { last_claim: ClaimId },
-    /// A router knows a later version of the routing table: goes on from there.
+    /// Advances the routing table's version, because a router already has a later one.
     SkipVersions { to: u64 },
 }
 
-/// A record of a copy, as it is stored.
+/// A record of a snapshot, in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportedRow {
     /// The index of its family in [`crate::directory::keys::FAMILIES`].
@@ -61,16 +70,16 @@ pub struct AdoptedCell {
     pub blueprint: String,
     pub blueprint_hash: String,
     pub region: String,
-    pub capacity: Figures,
+    pub capacity: Stats,
     pub nodes: Vec<CellNode>,
     /// Node ids up to this one may have been used.
     pub last_node: NodeId,
     pub created: Timestamp,
-    /// The configuration requires no certificate.
+    /// Whether the configuration exempts the cell from needing a certificate.
     pub waived: bool,
 }
 
-/// An account as its cell has it.
+/// An account as its cell reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdoptedAccount {
     pub account: AccountId,
@@ -81,13 +90,13 @@ pub struct AdoptedAccount {
     pub limits: AccountLimits,
     pub limits_version: u64,
     pub quota: Quota,
-    pub reserved: Figures,
+    pub reserved: Stats,
     pub suspended: bool,
     pub disabled_keys: Vec<AccessKeyId>,
     pub settings_version: u64,
 }
 
-/// A bucket as its cell has it.
+/// A bucket as its cell reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdoptedBucket {
     pub bucket: String,
@@ -95,19 +104,19 @@ pub struct AdoptedBucket {
     pub claim: ClaimId,
 }
 
-pub fn adopted(held: &HeldAccount, keys: Vec<AccessKeyId>) -> AdoptedAccount {
+pub fn to_adopted_account(account: &HeldAccount, keys: Vec<AccessKeyId>) -> AdoptedAccount {
     AdoptedAccount {
-        account: held.account,
-        display_name: held.display_name.clone(),
-        email: held.email.clone(),
-        epoch: held.epoch,
+        account: account.account,
+        display_name: account.display_name.clone(),
+        email: account.email.clone(),
+        epoch: account.epoch,
         keys,
-        limits: held.limits,
-        limits_version: held.limits_version,
-        quota: held.quota,
-        reserved: held.reserved,
-        suspended: held.suspended,
-        disabled_keys: held.disabled_keys.clone(),
-        settings_version: held.settings_version,
+        limits: account.limits,
+        limits_version: account.limits_version,
+        quota: account.quota,
+        reserved: account.reserved,
+        suspended: account.suspended,
+        disabled_keys: account.disabled_keys.clone(),
+        settings_version: account.settings_version,
     }
 }

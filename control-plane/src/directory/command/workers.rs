@@ -1,4 +1,4 @@
-//! Directory commands for transfer workers. Formats are frozen.
+//! Directory commands for transfer workers. Their encodings must not change.
 
 use super::CommandSet;
 use crate::directory::{
@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 pub enum WorkerCommand {
     /// Stores the record of a worker. A worker that is down and has been removed is not added again.
     NoteWorker { name: String, record: WorkerRecord },
-    /// Succeeds even if there is no such worker.
+    /// Removes the record of a worker. Succeeds even if there is no such worker.
     RemoveWorker { name: String },
-    /// Replaces the previous record.
+    /// Replaces the record of stalled replication jobs.
     NoteStalledReplication(StalledReplication),
 }
 

@@ -1,56 +1,57 @@
 //! Typed reads of backups and restores, on any [`Reader`].
 
-use super::{get, text_id, within};
+use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
     record::backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 pub fn plan(view: &dyn Reader) -> Result<BackupPlan, StoreError> {
     Ok(get(view, keys::META, keys::BACKUP_PLAN_KEY)?.unwrap_or_default())
 }
 
-/// When the target or one of its options was last set.
-pub fn target_changed(view: &dyn Reader) -> Result<Timestamp, StoreError> {
-    let TargetChanged(at) = get(view, keys::META, keys::TARGET_CHANGED_KEY)?.unwrap_or_default();
-    Ok(at.max(plan(view)?.since))
+/// When the backup target or one of its options was last set.
+pub fn target_changed_at(view: &dyn Reader) -> Result<Timestamp, StoreError> {
+    let TargetChanged(changed_at) = get(view, keys::META, keys::TARGET_CHANGED_KEY)?.unwrap_or_default();
+    Ok(changed_at.max(plan(view)?.since))
 }
 
-/// The restore or drill of an account that is under way.
-pub fn restoring(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    get(view, keys::META, &keys::of_account(keys::RUNNING_RESTORES, account))
+/// Returns the account's restore or restore drill that is in progress.
+pub fn running_restore(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
+    get(view, keys::META, &keys::account_record(keys::RUNNING_RESTORES, account))
 }
 
-pub fn all_restoring(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
-    within(view, keys::RUNNING_RESTORES, |rest| text_id("a restore", rest))
+pub fn running_restores(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
+    scan_prefix(view, keys::RUNNING_RESTORES, |key_suffix| parse_text_id("a restore", key_suffix))
 }
 
-/// Whether a restore or a drill is filling this cell. Its copy is not counted among the cell's accounts.
+/// Whether a restore or a restore drill is writing into this cell. The account that it creates is not included in the
+/// cell's account count.
 pub fn is_restoring_into(view: &dyn Reader, cell: &CellId) -> Result<bool, StoreError> {
-    Ok(all_restoring(view)?.iter().any(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell)))
+    Ok(running_restores(view)?.iter().any(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell)))
 }
 
-/// The one that is under way, or else the last one.
+/// Returns the account's running restore or drill, or else the last finished one.
 pub fn latest_restore(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    let ended = || get(view, keys::META, &keys::of_account(keys::ENDED_RESTORES, account));
-    restoring(view, account)?.map_or_else(ended, |found| Ok(Some(found)))
+    let last_finished = || get(view, keys::META, &keys::account_record(keys::FINISHED_RESTORES, account));
+    running_restore(view, account)?.map_or_else(last_finished, |record| Ok(Some(record)))
 }
 
 /// Whether a restore or a drill has a copy of the account in this cell.
 pub fn has_copy(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
-    Ok(restoring(view, account)?.and_then(|record| record.copy).is_some_and(|(of, _)| of == *cell))
+    Ok(running_restore(view, account)?.and_then(|record| record.copy).is_some_and(|(copy_cell, _)| copy_cell == *cell))
 }
 
 /// When backups were last started, or zero if they never were.
-pub fn last_start(view: &dyn Reader) -> Result<Timestamp, StoreError> {
-    let ScheduleChanged(at) = get(view, keys::META, keys::BACKUPS_STARTED_KEY)?.unwrap_or_default();
-    Ok(at)
+pub fn last_started_at(view: &dyn Reader) -> Result<Timestamp, StoreError> {
+    let ScheduleChanged(started_at) = get(view, keys::META, keys::BACKUPS_STARTED_KEY)?.unwrap_or_default();
+    Ok(started_at)
 }
 
 /// When backups were last stopped, or zero if they never were.
-pub fn last_stop(view: &dyn Reader) -> Result<Timestamp, StoreError> {
-    let ScheduleChanged(at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
-    Ok(at)
+pub fn last_stopped_at(view: &dyn Reader) -> Result<Timestamp, StoreError> {
+    let ScheduleChanged(stopped_at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
+    Ok(stopped_at)
 }

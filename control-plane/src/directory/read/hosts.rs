@@ -1,19 +1,19 @@
 //! Typed reads of hosts and invitations, on any [`Reader`].
 
-use super::{get, text_id, within};
+use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
     record::hosts::{HostRecord, RemovedHost, WorkerRole},
 };
 use bulkhead_model::HostName;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 pub fn host(view: &dyn Reader, name: &HostName) -> Result<Option<HostRecord>, StoreError> {
     get(view, keys::META, &keys::host(name))
 }
 
 pub fn hosts(view: &dyn Reader) -> Result<Vec<(HostName, HostRecord)>, StoreError> {
-    within(view, keys::HOSTS, |rest| text_id("a host", rest))
+    scan_prefix(view, keys::HOSTS, |key_suffix| parse_text_id("a host", key_suffix))
 }
 
 /// The worker role from a host's invitation.
@@ -22,10 +22,10 @@ pub fn worker_role(view: &dyn Reader, name: &HostName) -> Result<Option<WorkerRo
 }
 
 /// The removed host that had the token with this digest.
-pub fn removed(view: &dyn Reader, digest: &str) -> Result<Option<RemovedHost>, StoreError> {
+pub fn removed_host(view: &dyn Reader, digest: &str) -> Result<Option<RemovedHost>, StoreError> {
     get(view, keys::META, &keys::removed_host(digest))
 }
 
-pub fn all_removed(view: &dyn Reader) -> Result<Vec<(String, RemovedHost)>, StoreError> {
-    within(view, keys::REMOVED_HOSTS, |rest| text_id("a removed host", rest))
+pub fn removed_hosts(view: &dyn Reader) -> Result<Vec<(String, RemovedHost)>, StoreError> {
+    scan_prefix(view, keys::REMOVED_HOSTS, |key_suffix| parse_text_id("a removed host", key_suffix))
 }

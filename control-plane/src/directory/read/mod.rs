@@ -11,29 +11,29 @@ use super::{
     keys,
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-        Idempotent, Key, Meta, OperationRecord, TokenRecord,
+        IdempotentRequest, Key, Meta, OperationRecord, TokenRecord,
+        deleted_or_lost::{LastCheckpoint, StoredRestrictions, WrittenOffAccount, WrittenOffCell},
         expelled::{ExpelledNode, ExpelledWrites},
         fleet::{Fleet, Hold, Recovery},
-        gone::{LastCheckpoint, StoredRestrictions, WrittenOff, WrittenOffCell},
         lost_node::LostNode,
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, NodeId, Timestamp, restrictions::Restrictions, restrictions::Subject,
+    AccessKeyId, AccountId, CellId, NodeId, Timestamp, restrictions::Restriction, restrictions::Restrictions,
 };
-use bulkhead_replica::{Family, Reader, StoreError};
+use bulkhead_raft_store::{Family, Reader, StoreError};
 
 pub fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
     Ok(view.get(family, key)?.map(|bytes| format::decode(&bytes)).transpose()?)
 }
 
-/// The last node of a cell that was declared lost.
+/// Returns the node that was most recently declared lost in a cell.
 pub fn lost_node(view: &dyn Reader, id: &CellId) -> Result<Option<NodeId>, StoreError> {
-    let created = cell(view, id)?.map(|cell| cell.created);
+    let created_at = cell(view, id)?.map(|cell| cell.created);
     let lost: Option<LostNode> = get(view, keys::META, &keys::lost_node(id))?;
-    Ok(lost.filter(|lost| Some(lost.cell_created) == created).map(|lost| lost.node))
+    Ok(lost.filter(|lost| Some(lost.cell_created) == created_at).map(|lost| lost.node))
 }
 
 /// The last rollout of a build.
@@ -41,7 +41,7 @@ pub fn rollout(view: &dyn Reader) -> Result<Option<BuildRollout>, StoreError> {
     get(view, keys::META, keys::ROLLOUT_KEY)
 }
 
-pub fn proofs(view: &dyn Reader) -> Result<Proofs, StoreError> {
+pub fn proven_builds(view: &dyn Reader) -> Result<Proofs, StoreError> {
     Ok(get(view, keys::META, keys::PROOFS_KEY)?.unwrap_or_default())
 }
 
@@ -53,61 +53,69 @@ pub fn scan<T>(
     max: usize,
     mut read: impl FnMut(&[u8], &[u8]) -> Result<T, StoreError>,
 ) -> Result<Vec<T>, StoreError> {
-    let mut found = Vec::new();
+    let mut records = Vec::new();
     let mut cursor = view.cursor(family);
     cursor.seek(from)?;
     while let Some((key, value)) = cursor.entry() {
-        if found.len() == max {
+        if records.len() == max {
             break;
         }
-        found.push(read(key, value)?);
+        records.push(read(key, value)?);
         cursor.advance()?;
     }
-    Ok(found)
+
+    Ok(records)
 }
 
 /// All records in [`keys::META`] whose keys begin with `prefix`, each with the id in the rest of its key.
-pub fn within<K, T: Record>(
+pub fn scan_prefix<K, T: Record>(
     view: &dyn Reader,
     prefix: &str,
-    id: impl Fn(&[u8]) -> Result<K, StoreError>,
+    parse_id: impl Fn(&[u8]) -> Result<K, StoreError>,
 ) -> Result<Vec<(K, T)>, StoreError> {
-    first_within(view, prefix, usize::MAX, id)
+    scan_prefix_up_to(view, prefix, usize::MAX, parse_id)
 }
 
-pub fn first_within<K, T: Record>(
+pub fn scan_prefix_up_to<K, T: Record>(
     view: &dyn Reader,
     prefix: &str,
     max: usize,
-    id: impl Fn(&[u8]) -> Result<K, StoreError>,
+    parse_id: impl Fn(&[u8]) -> Result<K, StoreError>,
 ) -> Result<Vec<(K, T)>, StoreError> {
     let mut cursor = view.cursor(keys::META);
-    let mut found = Vec::new();
+    let mut records = Vec::new();
     cursor.seek(prefix.as_bytes())?;
-    while found.len() < max
+    while records.len() < max
         && let Some((key, value)) = cursor.entry()
-        && let Some(rest) = key.strip_prefix(prefix.as_bytes())
+        && let Some(key_suffix) = key.strip_prefix(prefix.as_bytes())
     {
-        found.push((id(rest)?, format::decode(value)?));
+        records.push((parse_id(key_suffix)?, format::decode(value)?));
         cursor.advance()?;
     }
-    Ok(found)
+
+    Ok(records)
 }
 
 /// Parses an id from a key that holds its text.
-pub fn text_id<T: std::str::FromStr<Err: std::fmt::Display>>(what: &'static str, key: &[u8]) -> Result<T, StoreError> {
-    let text = std::str::from_utf8(key).map_err(|error| StoreError::Corrupt { what, why: error.to_string() })?;
-    text.parse().map_err(|error: T::Err| StoreError::Corrupt { what, why: error.to_string() })
+pub fn parse_text_id<T: std::str::FromStr<Err: std::fmt::Display>>(
+    record_kind: &'static str,
+    key: &[u8],
+) -> Result<T, StoreError> {
+    let text = std::str::from_utf8(key)
+        .map_err(|error| StoreError::Corrupt { subject: record_kind, reason: error.to_string() })?;
+    text.parse().map_err(|error: T::Err| StoreError::Corrupt { subject: record_kind, reason: error.to_string() })
 }
 
-pub fn big_endian(what: &'static str, key: &[u8]) -> Result<u64, StoreError> {
-    let bytes = key.try_into().map_err(|_| StoreError::Corrupt { what, why: format!("{} bytes, not 8", key.len()) })?;
+pub fn parse_big_endian(record_kind: &'static str, key: &[u8]) -> Result<u64, StoreError> {
+    let bytes = key
+        .try_into()
+        .map_err(|_| StoreError::Corrupt { subject: record_kind, reason: format!("{} bytes, not 8", key.len()) })?;
     Ok(u64::from_be_bytes(bytes))
 }
 
-pub fn account_key(key: &[u8]) -> Result<AccountId, StoreError> {
-    let value = big_endian("account key", key)?;
-    AccountId::new(value).map_err(|error| StoreError::Corrupt { what: "account key", why: error.to_string() })
+pub fn parse_account_key(key: &[u8]) -> Result<AccountId, StoreError> {
+    let value = parse_big_endian("account key", key)?;
+    AccountId::new(value).map_err(|error| StoreError::Corrupt { subject: "account key", reason: error.to_string() })
 }
 
 /// The directory's counters; all zero in an empty directory.
@@ -115,24 +123,25 @@ pub fn meta(view: &dyn Reader) -> Result<Meta, StoreError> {
     Ok(get(view, keys::META, keys::META_KEY)?.unwrap_or_default())
 }
 
-/// The fleet that the directory belongs to; `None` in an empty directory, and until one of an earlier format has got its identity.
+/// Returns the fleet that the directory belongs to. Returns `None` for an empty directory, and for a directory of an
+/// earlier format that has no identity yet.
 pub fn fleet(view: &dyn Reader) -> Result<Option<Fleet>, StoreError> {
     get(view, keys::META, keys::FLEET_KEY)
 }
 
-/// The cells that a recovery waits for.
+/// Returns the hold record, which lists the cells that a recovery is waiting for.
 pub fn hold(view: &dyn Reader) -> Result<Option<Hold>, StoreError> {
     get(view, keys::META, keys::HOLD_KEY)
 }
 
-/// Whether the directory may be behind the cells. Nothing may be deleted, given away or resumed then.
+/// Returns whether the directory may be behind the cells, in which case nothing may be deleted, reassigned or resumed.
 pub fn is_on_hold(view: &dyn Reader) -> Result<bool, StoreError> {
     Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != Recovery::Done) || hold(view)?.is_some())
 }
 
-/// Whether a revoked token has made changes that no operator has reviewed yet.
+/// Whether a token made changes after it was revoked, and no operator has reviewed them yet.
 pub fn is_review_pending(view: &dyn Reader) -> Result<bool, StoreError> {
-    Ok(restrictions(view, None)?.imposed().any(|subject| matches!(subject, Subject::MisusedToken(_))))
+    Ok(restrictions(view, None)?.imposed().any(|restriction| matches!(restriction, Restriction::MisusedToken(_))))
 }
 
 /// An account.
@@ -140,30 +149,31 @@ pub fn account(view: &dyn Reader, id: AccountId) -> Result<Option<Account>, Stor
     get(view, keys::ACCOUNTS, &keys::account(id))
 }
 
-/// An account without recorded regions stays in that of its cell. `own` is the control plane's region.
-pub fn allowed_regions(view: &dyn Reader, account: &Account, own: &str) -> Result<Vec<String>, StoreError> {
+/// Returns the regions that an account may be in. An account without recorded regions stays in the region of its cell.
+/// `default_region` is the control plane's region.
+pub fn allowed_regions(view: &dyn Reader, account: &Account, default_region: &str) -> Result<Vec<String>, StoreError> {
     if !account.regions.is_empty() {
         return Ok(account.regions.clone());
     }
-    Ok(Vec::from_iter(cell(view, &account.cell)?.map(|home| home.region(own).to_owned())))
+    Ok(Vec::from_iter(cell(view, &account.cell)?.map(|cell| cell.region(default_region).to_owned())))
 }
 
-/// Calls `see` with every account. Nothing is collected: there may be a million.
-pub fn each_account(view: &dyn Reader, mut see: impl FnMut(AccountId, Account)) -> Result<(), StoreError> {
-    let all = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {
-        see(account_key(key)?, format::decode(value)?);
+/// Calls `visit` with every account. The accounts are not collected, because there may be a million.
+pub fn for_each_account(view: &dyn Reader, mut visit: impl FnMut(AccountId, Account)) -> Result<(), StoreError> {
+    let result = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {
+        visit(parse_account_key(key)?, format::decode(value)?);
         Ok(())
     });
-    all.map(drop)
+    result.map(drop)
 }
 
-/// Calls `see` with every bucket name.
-pub fn each_bucket(view: &dyn Reader, mut see: impl FnMut(String, Bucket)) -> Result<(), StoreError> {
-    let all = scan(view, keys::BUCKETS, &[], usize::MAX, |key, value| {
-        see(text_id("bucket", key)?, format::decode(value)?);
+/// Calls `visit` with every bucket name.
+pub fn for_each_bucket(view: &dyn Reader, mut visit: impl FnMut(String, Bucket)) -> Result<(), StoreError> {
+    let result = scan(view, keys::BUCKETS, &[], usize::MAX, |key, value| {
+        visit(parse_text_id("bucket", key)?, format::decode(value)?);
         Ok(())
     });
-    all.map(drop)
+    result.map(drop)
 }
 
 /// Up to `max` accounts with an id above `after`, in the order of their ids.
@@ -172,16 +182,18 @@ pub fn accounts_after(
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<(AccountId, Account)>, StoreError> {
-    scan(view, keys::ACCOUNTS, &behind(after), max, |key, value| Ok((account_key(key)?, format::decode(value)?)))
+    scan(view, keys::ACCOUNTS, &key_after(after), max, |key, value| {
+        Ok((parse_account_key(key)?, format::decode(value)?))
+    })
 }
 
-pub fn behind(after: Option<AccountId>) -> Vec<u8> {
+pub fn key_after(after: Option<AccountId>) -> Vec<u8> {
     after.map_or_else(Vec::new, |after| after.value().saturating_add(1).to_be_bytes().to_vec())
 }
 
 /// The account that holds an email address, given in its normalised form.
-pub fn email(view: &dyn Reader, unique: &str) -> Result<Option<AccountId>, StoreError> {
-    Ok(get(view, keys::EMAILS, unique.as_bytes())?.map(|EmailHolder(account)| account))
+pub fn email(view: &dyn Reader, normalized_email: &str) -> Result<Option<AccountId>, StoreError> {
+    Ok(get(view, keys::EMAILS, normalized_email.as_bytes())?.map(|EmailHolder(account)| account))
 }
 
 /// An access key.
@@ -195,7 +207,7 @@ pub fn bucket(view: &dyn Reader, name: &str) -> Result<Option<Bucket>, StoreErro
 }
 
 /// An account whose cell was written off.
-pub fn written_off(view: &dyn Reader, id: AccountId) -> Result<Option<WrittenOff>, StoreError> {
+pub fn written_off_account(view: &dyn Reader, id: AccountId) -> Result<Option<WrittenOffAccount>, StoreError> {
     get(view, keys::WRITTEN_OFF, &keys::account(id))
 }
 
@@ -206,21 +218,21 @@ pub fn cell(view: &dyn Reader, id: &CellId) -> Result<Option<Cell>, StoreError> 
 
 /// All cells, in the order of their names.
 pub fn cells(view: &dyn Reader) -> Result<Vec<(CellId, Cell)>, StoreError> {
-    scan(view, keys::CELLS, &[], usize::MAX, |key, value| Ok((text_id("cell", key)?, format::decode(value)?)))
+    scan(view, keys::CELLS, &[], usize::MAX, |key, value| Ok((parse_text_id("cell", key)?, format::decode(value)?)))
 }
 
-/// Up to `max` unsettled items of all kinds, in key order, starting after the key `after`.
-pub fn unsettled(view: &dyn Reader, after: &[u8], max: usize) -> Result<Vec<keys::Unsettled>, StoreError> {
+/// Returns up to `max` pending items of all kinds, in key order, starting after the key `after`.
+pub fn pending(view: &dyn Reader, after: &[u8], max: usize) -> Result<Vec<keys::PendingItem>, StoreError> {
     let from = [after, &[0]].concat();
-    scan(view, keys::UNSETTLED, &from, max, |key, _| unsettled_key(key))
+    scan(view, keys::PENDING, &from, max, |key, _| parse_pending_key(key))
 }
 
-pub fn unsettled_key(key: &[u8]) -> Result<keys::Unsettled, StoreError> {
-    let why = || format!("unknown kind: {}", String::from_utf8_lossy(key));
-    keys::Unsettled::decode(key).ok_or_else(|| StoreError::Corrupt { what: "unsettled key", why: why() })
+pub fn parse_pending_key(key: &[u8]) -> Result<keys::PendingItem, StoreError> {
+    let reason = || format!("unknown kind: {}", String::from_utf8_lossy(key));
+    keys::PendingItem::decode(key).ok_or_else(|| StoreError::Corrupt { subject: "unsettled key", reason: reason() })
 }
 
-/// The counters that version 2 added; all zero before the first is counted.
+/// Returns the counters that version 2 added. They are all zero until one is first incremented.
 pub fn counters(view: &dyn Reader) -> Result<Counters, StoreError> {
     Ok(get(view, keys::META, keys::COUNTERS_KEY)?.unwrap_or_default())
 }
@@ -236,8 +248,8 @@ pub fn blueprint(view: &dyn Reader, hash: &str) -> Result<Option<BlueprintRecord
 }
 
 /// Whether an anti-affinity group has an account in a cell.
-pub fn is_apart(view: &dyn Reader, group: &str, cell: &CellId) -> Result<bool, StoreError> {
-    Ok(get::<()>(view, keys::APART, &keys::apart(group, cell))?.is_some())
+pub fn has_group_member(view: &dyn Reader, group: &str, cell: &CellId) -> Result<bool, StoreError> {
+    Ok(get::<()>(view, keys::ANTI_AFFINITY, &keys::anti_affinity(group, cell))?.is_some())
 }
 
 /// An operation.
@@ -249,7 +261,7 @@ pub fn operation(view: &dyn Reader, number: u64) -> Result<Option<OperationRecor
 pub fn operations(view: &dyn Reader, max: usize) -> Result<Vec<(u64, OperationRecord)>, StoreError> {
     let from = counters(view)?.last_operation.saturating_sub(max as u64) + 1;
     scan(view, keys::OPERATIONS, &keys::number(from), max, |key, value| {
-        Ok((big_endian("operation key", key)?, format::decode(value)?))
+        Ok((parse_big_endian("operation key", key)?, format::decode(value)?))
     })
 }
 
@@ -260,16 +272,16 @@ pub fn token(view: &dyn Reader, name: &str) -> Result<Option<TokenRecord>, Store
 
 /// All API tokens, in the order of their names.
 pub fn tokens(view: &dyn Reader) -> Result<Vec<(String, TokenRecord)>, StoreError> {
-    scan(view, keys::TOKENS, &[], usize::MAX, |key, value| Ok((text_id("token", key)?, format::decode(value)?)))
+    scan(view, keys::TOKENS, &[], usize::MAX, |key, value| Ok((parse_text_id("token", key)?, format::decode(value)?)))
 }
 
 /// The record of a request by its idempotency key.
-pub fn idempotent(view: &dyn Reader, key: &str) -> Result<Option<Idempotent>, StoreError> {
+pub fn idempotent_request(view: &dyn Reader, key: &str) -> Result<Option<IdempotentRequest>, StoreError> {
     get(view, keys::IDEMPOTENT, &keys::idempotent(key))
 }
 
-/// The idempotency key that was stored as the `number`th, if it is still kept.
-pub fn idempotent_number(view: &dyn Reader, number: u64) -> Result<Option<String>, StoreError> {
+/// Returns the idempotency key with this sequence number, if it is still retained.
+pub fn idempotency_key_by_number(view: &dyn Reader, number: u64) -> Result<Option<String>, StoreError> {
     Ok(get(view, keys::IDEMPOTENT, &keys::idempotent_number(number))?.map(|IdempotencyKey(key)| key))
 }
 
@@ -284,13 +296,13 @@ pub fn generation(view: &dyn Reader) -> Result<super::record::generation::Genera
 }
 
 /// Whether a controller must still finish this item.
-pub fn is_unsettled(view: &dyn Reader, thing: &keys::Unsettled) -> Result<bool, StoreError> {
-    Ok(view.get(keys::UNSETTLED, &thing.encode())?.is_some())
+pub fn is_pending(view: &dyn Reader, item: &keys::PendingItem) -> Result<bool, StoreError> {
+    Ok(view.get(keys::PENDING, &item.encode())?.is_some())
 }
 
 /// Whether the configuration's admin token with this digest is revoked.
 pub fn is_revoked(view: &dyn Reader, digest: &str) -> Result<bool, StoreError> {
-    Ok(view.get(keys::META, &keys::revoked(digest))?.is_some())
+    Ok(view.get(keys::META, &keys::revoked_token(digest))?.is_some())
 }
 
 /// The restrictions of an account, or with `None` those of the fleet.
@@ -299,19 +311,20 @@ pub fn restrictions(view: &dyn Reader, account: Option<AccountId>) -> Result<Res
     Ok(stored.map(|StoredRestrictions(restrictions)| restrictions).unwrap_or_default())
 }
 
-/// Zero if the cell has no checkpoint yet.
-pub fn checkpoint(view: &dyn Reader, id: &CellId) -> Result<Timestamp, StoreError> {
-    let created = cell(view, id)?.map(|record| record.created);
+/// Returns the time of a cell's last checkpoint, or zero if it has none yet.
+pub fn last_checkpoint_at(view: &dyn Reader, id: &CellId) -> Result<Timestamp, StoreError> {
+    let created_at = cell(view, id)?.map(|record| record.created);
     let stored: Option<LastCheckpoint> = get(view, keys::META, &keys::checkpoint(id))?;
-    Ok(stored.filter(|last| Some(last.created) == created).map(|last| last.at).unwrap_or_default())
+    Ok(stored.filter(|last| Some(last.cell_created) == created_at).map(|last| last.committed_at).unwrap_or_default())
 }
 
-/// `None` unless a recovery has expelled the node, and the node has not been replaced.
+/// Returns the progress of saving the writes of a node that was expelled when its cell was recovered without it.
+/// Returns `None` if the node was not expelled, or has been replaced.
 pub fn expelled_writes(view: &dyn Reader, id: &CellId, node: NodeId) -> Result<Option<ExpelledWrites>, StoreError> {
     if !restrictions(view, None)?.is_expelled(id, node) {
         return Ok(None);
     }
-    let Some(cell) = cell(view, id)?.filter(|cell| cell.nodes.iter().any(|known| known.node == node)) else {
+    let Some(cell) = cell(view, id)?.filter(|cell| cell.nodes.iter().any(|cell_node| cell_node.node == node)) else {
         return Ok(None);
     };
 
@@ -330,12 +343,12 @@ pub fn written_off_cell(view: &dyn Reader, cell: &CellId) -> Result<Option<Writt
 }
 
 pub fn written_off_cells(view: &dyn Reader) -> Result<Vec<(CellId, WrittenOffCell)>, StoreError> {
-    within(view, keys::WRITTEN_OFF_CELLS, |rest| text_id("a written-off cell", rest))
+    scan_prefix(view, keys::WRITTEN_OFF_CELLS, |key_suffix| parse_text_id("a written-off cell", key_suffix))
 }
 
 /// Up to `max` entries of the audit log after `after`, oldest first.
 pub fn audit(view: &dyn Reader, after: u64, max: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
     scan(view, keys::AUDIT, &keys::number(after.saturating_add(1)), max, |key, value| {
-        Ok((big_endian("audit key", key)?, format::decode(value)?))
+        Ok((parse_big_endian("audit key", key)?, format::decode(value)?))
     })
 }

@@ -1,18 +1,18 @@
 //! Reads the records of transfer workers.
 
-use super::{get, text_id, within};
+use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
     record::workers::{StalledReplication, WorkerRecord},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
 pub fn worker(view: &dyn Reader, name: &str) -> Result<Option<WorkerRecord>, StoreError> {
     get(view, keys::META, &keys::worker(name))
 }
 
 pub fn all(view: &dyn Reader) -> Result<Vec<(String, WorkerRecord)>, StoreError> {
-    within(view, keys::WORKERS, |rest| text_id("a transfer worker", rest))
+    scan_prefix(view, keys::WORKERS, |key_suffix| parse_text_id("a transfer worker", key_suffix))
 }
 
 pub fn stalled_replication(view: &dyn Reader) -> Result<StalledReplication, StoreError> {

@@ -1,8 +1,9 @@
-//! The progress of saving the writes of a node that a recovery has expelled.
+//! The progress of saving the writes of an expelled node. A node is expelled when its cell is recovered without it, and
+//! may hold writes that the recovered cell lacks.
 
 use crate::directory::format::V13;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::records;
+use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,12 +15,13 @@ pub struct ExpelledNode {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExpelledWrites {
-    /// No search of the node has finished.
+    /// No scan of the node for unsaved writes has finished yet.
     Pending,
     Failed {
-        /// The accounts that are left. `None` stands for all accounts.
+        /// The accounts whose writes remain to be saved. `None` means all accounts.
         accounts: Option<Vec<AccountId>>,
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     /// The accounts' cells have confirmed all of the node's writes.
     Saved,

@@ -1,4 +1,4 @@
-//! The identity of the fleet, since version 7.
+//! Records of the fleet's identity and of the directory's recovery. Added in format 7.
 
 use bulkhead_model::{CellId, FleetId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -8,30 +8,36 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
     pub id: FleetId,
-    /// When the directory got the identity.
+    /// When the directory was assigned this identity.
     pub since: Timestamp,
     pub recovery: Recovery,
 }
 
+/// The progress of a recovery of the directory.
+///
 /// ```text
 ///  Importing ─► Comparing ─► Done
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Recovery {
-    /// The directory is whole.
+    /// No recovery is in progress.
     Done,
-    /// The rows of a copy are being read into it.
+    /// The rows of a snapshot are being imported.
     Importing {
-        /// Hex SHA-256 of the copy. After a crash only the same copy may be read on.
-        copy: String,
+        /// Hex SHA-256 of the snapshot. After a crash, the import can only continue with the same snapshot.
+        #[serde(rename = "copy")]
+        snapshot_hash: String,
     },
-    /// The directory was made from a copy or from the cells, and is compared with what the cells hold.
+    /// The directory was rebuilt from a snapshot or from the cells, and is being compared with the contents of the
+    /// cells.
     Comparing,
 }
 
-/// Exists while a recovery waits for cells, also after `control-plane recovery --finish`. Since version 12.
+/// A hold, during which nothing is deleted. The record exists while a recovery waits for cells, even after
+/// `control-plane recovery --finish`. Since version 12.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// The cells that have neither answered nor been written off.
-    pub unheard: BTreeSet<CellId>,
+    /// The cells that have neither responded nor been written off.
+    #[serde(rename = "unheard")]
+    pub awaited_cells: BTreeSet<CellId>,
 }

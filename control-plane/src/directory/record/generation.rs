@@ -1,7 +1,7 @@
 //! Generations of the version numbers that routers and cells see, since format 12.
 //!
-//! A directory restored to an earlier state would reuse version numbers. Each generation therefore starts at a number derived from the clock, which
-//! is higher than any version in the lost history.
+//! A directory restored to an earlier state would reuse version numbers. Each generation therefore starts at a number
+//! derived from the clock, which is higher than any version in the lost history.
 
 use super::setting::SettingsVersion;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     /// The first version of the routing table in this generation.
-    pub first: u64,
+    #[serde(rename = "first")]
+    pub first_routing_version: u64,
     /// The change counter of the settings when the generation started.
     pub settings_counter: u64,
     /// The version under which those settings are published.
@@ -18,11 +19,12 @@ pub struct Generation {
 }
 
 impl Generation {
-    /// The version under which routers and cells receive the settings.
+    /// Returns the version number under which routers and cells receive the settings.
     ///
-    /// The version enters this generation only with the next change. Until then, a process keeps settings that are newer than a recovered directory,
-    /// so a restore alone shortens no retention period.
-    pub fn published(&self, SettingsVersion(counter): SettingsVersion) -> u64 {
-        if counter == self.settings_counter { self.settings_version } else { self.first + counter }
+    /// The number jumps into this generation's range only when a setting is next changed. Until then, a process that
+    /// has newer settings than a recovered directory keeps them. This prevents a restore of the directory from
+    /// shortening a retention period by itself.
+    pub fn published_version(&self, SettingsVersion(counter): SettingsVersion) -> u64 {
+        if counter == self.settings_counter { self.settings_version } else { self.first_routing_version + counter }
     }
 }

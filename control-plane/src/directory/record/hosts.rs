@@ -1,8 +1,9 @@
-//! Records of hosts and of their invitations. They hold digests of tokens, and no secret.
+//! Records of hosts (servers that have joined the fleet) and their invitations. They hold digests of tokens, but no
+//! secrets.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use bulkhead_hosting::wire::{Machine, NodeRef, Roles};
+use bulkhead_hosting::protocol::{Machine, NodeRef, Roles};
 use bulkhead_model::{Az, CellId, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,14 +16,15 @@ pub struct HostRecord {
     pub token_digest: String,
     pub public_key: String,
     pub machine: Machine,
-    /// The id of its node of the control plane.
+    /// The id of the host's control plane node, if it has one.
     pub control_plane: Option<NodeId>,
     pub router: bool,
-    /// The build with which it joined. Its processes run it until the first rollout.
+    /// The build with which the host joined. Its processes run this build until the first rollout.
     pub build: String,
-    pub turn: Turn,
+    #[serde(rename = "turn")]
+    pub restart_permit: RestartPermit,
     /// The host's nodes, all of one cell.
-    pub nodes: Vec<Placed>,
+    pub nodes: Vec<PlacedNode>,
     /// Counts the changes of this record.
     pub version: u64,
 }
@@ -32,17 +34,20 @@ impl HostRecord {
         Roles { control_plane: self.control_plane.is_some(), router: self.router }
     }
 
-    pub fn placed(&self, cell: &CellId, node: NodeId) -> Option<&Placed> {
-        self.nodes.iter().find(|placed| placed.node.cell == *cell && placed.node.node.node == node)
+    pub fn placed_node(&self, cell: &CellId, node: NodeId) -> Option<&PlacedNode> {
+        self.nodes.iter().find(|placed_node| placed_node.node.cell == *cell && placed_node.node.node.node == node)
     }
 
-    /// The nodes that are to run.
-    pub fn running(&self) -> impl Iterator<Item = &NodeRef> {
-        self.nodes.iter().filter(|placed| placed.desired == DesiredState::Run).map(|placed| &placed.node)
+    /// Returns the nodes whose desired state is to run.
+    pub fn running_nodes(&self) -> impl Iterator<Item = &NodeRef> {
+        self.nodes
+            .iter()
+            .filter(|placed_node| placed_node.desired == DesiredState::Run)
+            .map(|placed_node| &placed_node.node)
     }
 }
 
-/// Whether a host's processes may be interrupted. Hosts have turns in one AZ at a time.
+/// Whether a host's processes may be stopped or restarted. Permits are granted in one AZ at a time.
 ///
 /// ```text
 ///  None ─► AwaitsDrain ─► Drained ─► Restarting ─► None
@@ -50,36 +55,37 @@ impl HostRecord {
 ///    └───────────────────────────────────┘
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Turn {
+pub enum RestartPermit {
     None,
     AwaitsDrain,
-    /// Until the machine has another boot id, or an operator ends it.
+    /// The host stays drained until its boot id differs from `boot_id`, or an operator ends the drain.
     Drained {
-        boot: String,
+        #[serde(rename = "boot")]
+        boot_id: String,
     },
-    /// Until all its processes are up to date and ready.
+    /// The host is restarting until all its processes are up to date and ready.
     Restarting,
 }
 
-impl Turn {
+impl RestartPermit {
     /// Whether the host's processes may be down.
-    pub fn is_out(&self) -> bool {
+    pub fn is_out_of_service(&self) -> bool {
         matches!(self, Self::Drained { .. } | Self::Restarting)
     }
 
-    pub fn may_become(&self, to: &Self) -> bool {
+    pub fn can_transition_to(&self, to: &Self) -> bool {
         match self {
             Self::None => matches!(to, Self::AwaitsDrain | Self::Restarting),
             Self::AwaitsDrain => matches!(to, Self::None | Self::Drained { .. }),
             Self::Drained { .. } => *to == Self::Restarting,
-            // A host that does not become ready may need a drain.
+            // A host that does not become ready after a restart can be drained for maintenance.
             Self::Restarting => matches!(to, Self::None | Self::Drained { .. }),
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Placed {
+pub struct PlacedNode {
     pub node: NodeRef,
     #[serde(rename = "wish")]
     pub desired: DesiredState,
@@ -89,17 +95,18 @@ pub struct Placed {
 pub enum DesiredState {
     Run,
     Stop,
-    /// The entry goes once the host has deleted the node.
+    /// The entry is removed once the host has deleted the node.
     Remove,
 }
 
-/// A host that was removed. If it comes back, it is told to stop.
+/// A host that was removed. If it reconnects, it is told to stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedHost {
     pub address: IpAddr,
 }
 
-/// The role of running a transfer worker. Stored separately, because [`Roles`] and [`HostRecord`] are part of released commands.
+/// The role of running a transfer worker. Stored separately, because [`Roles`] and [`HostRecord`] are part of released
+/// commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkerRole {
@@ -107,4 +114,4 @@ pub struct WorkerRole {
     pub region: Option<String>,
 }
 
-bulkhead_replica::records! { crate::directory::format::V12; WorkerRole => "worker role of a host"; }
+bulkhead_raft_store::records! { crate::directory::format::V12; WorkerRole => "worker role of a host"; }

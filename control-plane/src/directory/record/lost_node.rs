@@ -1,11 +1,11 @@
-//! The last node of a cell that was declared lost.
+//! The record of the node that was most recently declared lost in a cell.
 
 use crate::directory::format::V12;
 use bulkhead_model::Timestamp;
-use bulkhead_replica::records;
+use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 
-/// A node whose data an operator has declared gone, so that its replacement does not wait for it.
+/// A node whose data an operator has declared lost, so that its replacement does not wait for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostNode {
     /// Distinguishes the cell from a later one of the same name.

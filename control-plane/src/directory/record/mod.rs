@@ -1,23 +1,24 @@
-//! The records of the directory. None holds a secret.
+//! The records of the directory. None of them holds a secret.
 //!
-//! Written through [`super::format`]; fields and variants may only be added together with a new format version.
+//! They are written through [`super::format`]. Fields and variants may only be added together with a new format
+//! version.
 
 use super::rules::load::{self, Load, SOFT_LIMITS};
 use bulkhead_api::{
-    CellNode, CellState, ClosedBy, OperationKind, OperationState, OperationStep, Placed, Replacement, Role,
+    CellNode, CellState, ClosedBy, OperationKind, OperationState, OperationStep, PlacementDecision, Replacement, Role,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::{AccountState, Figures, Quota},
+    api::control_plane::{AccountState, Quota, Stats},
     routing::Change,
 };
 use serde::{Deserialize, Serialize};
 
 pub mod backups;
+pub mod deleted_or_lost;
 pub mod expelled;
 pub mod fleet;
 pub mod generation;
-pub mod gone;
 pub mod hosts;
 pub mod lost_node;
 pub mod moves;
@@ -25,7 +26,7 @@ pub mod rollout;
 pub mod setting;
 pub mod workers;
 
-/// A tenant and its place: cell, epoch, and what is reserved there.
+/// A tenant's account and its placement: the cell, the epoch, and the capacity reserved in the cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     pub display_name: String,
@@ -36,7 +37,7 @@ pub struct Account {
     pub created: Timestamp,
     /// When `state` was entered.
     pub since: Timestamp,
-    /// Bucket names that the account holds, pending claims included.
+    /// The number of bucket names that the account holds, including pending claims.
     pub buckets: u64,
     pub keys: Vec<AccessKeyId>,
     pub limits: AccountLimits,
@@ -45,13 +46,16 @@ pub struct Account {
     /// The latest version of `limits` that the cell has confirmed.
     pub limits_in_cell: u64,
     pub quota: Quota,
-    /// Capacity reserved for the account in its cell. `accounts` is 0: [`Cell::accounts`] counts the account.
-    pub reserved: Figures,
+    /// Capacity reserved for the account in its cell. Its `accounts` field is 0, because [`Cell::accounts`] counts the
+    /// account.
+    pub reserved: Stats,
     /// Regions that the account may be placed in; empty for any.
     pub regions: Vec<String>,
     /// Anti-affinity group: accounts of one group never share a cell.
-    pub apart: Option<String>,
-    pub placed: Option<Placed>,
+    #[serde(rename = "apart")]
+    pub anti_affinity_group: Option<String>,
+    #[serde(rename = "placed")]
+    pub placement: Option<PlacementDecision>,
     /// The latest operation on the account.
     pub operation: Option<u64>,
     /// Counts the changes of quota, suspension and disabled keys; 0 when there were none.
@@ -61,7 +65,7 @@ pub struct Account {
 }
 
 impl Account {
-    /// An account that its cell does not have yet, without keys, limits and reservations.
+    /// Creates the record of an account that its cell has not created yet. It has no keys, limits or reservations.
     pub fn new(display_name: String, email: String, cell: CellId, created: Timestamp) -> Self {
         Self {
             display_name,
@@ -77,33 +81,35 @@ impl Account {
             limits_version: 0,
             limits_in_cell: 0,
             quota: Quota::default(),
-            reserved: Figures::default(),
+            reserved: Stats::default(),
             regions: Vec::new(),
-            apart: None,
-            placed: None,
+            anti_affinity_group: None,
+            placement: None,
             operation: None,
             settings_version: 0,
             settings_in_cell: 0,
         }
     }
 
-    /// Capacity that a change of limits or quota reserved before version 7. An unchanged part of the quota keeps its present reservation: a quota
-    /// that came from the defaults has none.
-    pub fn reserves_with(&self, limits: &AccountLimits, quota: &Quota) -> Figures {
-        let wanted = reserves(limits, quota);
-        let was = &self.quota;
-        let has = &self.reserved;
-        let bytes = if quota.bytes == was.bytes { has.bytes } else { wanted.bytes };
-        let objects = if quota.objects == was.objects { has.objects } else { wanted.objects };
-        Figures { bytes, objects, ..wanted }
+    /// Returns the account's reservation after a change to `limits` and `quota`, under the rules before format 7, in
+    /// which limits and quotas implied a reservation. An unchanged quota value keeps its current reservation, because a
+    /// value that came from the defaults must not start to reserve capacity.
+    pub fn legacy_reservation_with(&self, limits: &AccountLimits, quota: &Quota) -> Stats {
+        let requested = legacy_reservation(limits, quota);
+        let old_quota = &self.quota;
+        let old_reservation = &self.reserved;
+        let bytes = if quota.bytes == old_quota.bytes { old_reservation.bytes } else { requested.bytes };
+        let objects = if quota.objects == old_quota.objects { old_reservation.objects } else { requested.objects };
+        Stats { bytes, objects, ..requested }
     }
 }
 
-/// Capacity that these limits and this quota reserved before version 7. `accounts` is 0.
-pub fn reserves(limits: &AccountLimits, quota: &Quota) -> Figures {
+/// Returns the capacity that these limits and this quota reserve under the rules before format 7. The `accounts` field
+/// is 0.
+pub fn legacy_reservation(limits: &AccountLimits, quota: &Quota) -> Stats {
     let rates = [limits.read_requests, limits.write_requests, limits.list_requests, limits.delete_requests];
     let requests = rates.into_iter().flatten().fold(0_u64, u64::saturating_add);
-    Figures { accounts: 0, bytes: quota.bytes.unwrap_or(0), objects: quota.objects.unwrap_or(0), requests }
+    Stats { accounts: 0, bytes: quota.bytes.unwrap_or(0), objects: quota.objects.unwrap_or(0), requests }
 }
 
 /// An access key without its secret.
@@ -112,12 +118,14 @@ pub struct Key {
     pub account: AccountId,
     pub state: KeyState,
     pub created: Timestamp,
-    /// Requests signed with the key are refused.
+    /// Whether requests signed with the key are rejected.
     pub disabled: bool,
 }
 
+/// The state of an access key.
+///
 /// ```text
-///  Creating ─► Active ─► Deleting ─► (gone)
+///  Creating ─► Active ─► Deleting ─► (removed)
 ///      └──────────────────────┘  a creation that failed half-way is undone
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,12 +140,13 @@ pub enum KeyState {
 pub struct Bucket {
     pub account: AccountId,
     pub claim: ClaimId,
-    /// The cell has confirmed that the bucket exists.
+    /// Whether the cell has confirmed that the bucket exists.
     pub committed: bool,
-    pub claimed: Timestamp,
+    #[serde(rename = "claimed")]
+    pub claimed_at: Timestamp,
 }
 
-/// A cell, its capacity and what is reserved of it.
+/// A cell, with its declared and reserved capacity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cell {
     /// The blueprint's name.
@@ -145,41 +154,48 @@ pub struct Cell {
     pub blueprint_hash: String,
     /// Number of accounts that the blueprint allows.
     pub capacity: u64,
-    /// Accounts placed in the cell, those being created or deleted included, and copies of accounts.
+    /// The number of accounts in the cell, including accounts that are being created or deleted, and copies of
+    /// accounts.
     pub accounts: u64,
     pub state: CellState,
     /// Empty until the addresses are planned.
     pub nodes: Vec<CellNode>,
     /// The highest node id ever used in the cell. Node ids are never reused.
     pub last_node: NodeId,
-    /// At most one at a time: until all chunks have their copies again, the cell cannot spare another node.
+    /// The running node replacement. There is at most one, because the cell cannot lose another node until all chunks
+    /// have their copies again.
     pub replacement: Option<Replacement>,
     pub created: Timestamp,
     /// When `state` was entered.
     pub since: Timestamp,
     pub region: String,
-    /// Capacity that the blueprint declares beside accounts. A cell from version 1 has none on record.
-    pub declared: Figures,
+    /// The capacity that the blueprint declares in dimensions other than accounts. Not recorded for a cell from
+    /// version 1.
+    #[serde(rename = "declared")]
+    pub declared_capacity: Stats,
     /// Capacity reserved by the accounts. The number of accounts is in [`Cell::accounts`].
-    pub reserved: Figures,
-    pub vouched: Vouched,
+    pub reserved: Stats,
+    #[serde(rename = "vouched")]
+    pub certificate: CertificateStatus,
     /// The latest operation on the cell.
     pub operation: Option<u64>,
 }
 
-/// What allows a cell to take accounts.
+/// Whether a cell has the certificate or waiver that it needs to accept accounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Vouched {
+pub enum CertificateStatus {
     #[default]
-    Nothing,
+    #[serde(rename = "Nothing")]
+    Missing,
     /// The configuration requires no certificate.
     Waived,
-    By(Certified),
+    #[serde(rename = "By")]
+    Certified(CertificateSummary),
 }
 
 /// Data of a verified certificate. The document itself is a [`CertificateRecord`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Certified {
+pub struct CertificateSummary {
     pub blueprint_hash: String,
     pub build: String,
     /// Hex SHA-256 of the document.
@@ -189,7 +205,7 @@ pub struct Certified {
 }
 
 impl Cell {
-    /// A cell in this state, without nodes and accounts. Only its number of accounts is limited.
+    /// Creates a cell without nodes or accounts. Only its number of accounts is limited.
     pub fn new(blueprint: String, blueprint_hash: String, state: CellState, capacity: u64, created: Timestamp) -> Self {
         Self {
             blueprint,
@@ -203,53 +219,55 @@ impl Cell {
             created,
             since: created,
             region: String::new(),
-            declared: Figures::default(),
-            reserved: Figures::default(),
-            vouched: Vouched::Nothing,
+            declared_capacity: Stats::default(),
+            reserved: Stats::default(),
+            certificate: CertificateStatus::Missing,
             operation: None,
         }
     }
 
-    /// Whether a recovery knows only the cell's name, and perhaps its nodes, because the cell has not answered yet.
+    /// Returns whether a recovery knows only the cell's name, and perhaps its nodes, because the cell has not responded
+    /// yet.
     pub fn is_placeholder(&self) -> bool {
         self.blueprint_hash.is_empty() && super::rules::cell::is_routed(&self.state)
     }
 
-    /// Its region. A cell from version 1 has none on record: it is in that of the configuration, `own`.
-    pub fn region<'a>(&'a self, own: &'a str) -> &'a str {
-        if self.region.is_empty() { own } else { &self.region }
+    /// Returns the cell's region. A cell from version 1 has none on record, and is in `default_region`.
+    pub fn region<'a>(&'a self, default_region: &'a str) -> &'a str {
+        if self.region.is_empty() { default_region } else { &self.region }
     }
 
-    /// The number of accounts against the capacity, which is all that version 1 placed by.
-    pub fn first_load(&self) -> load::AccountLoad {
+    /// Returns the number of accounts and the account capacity, which were the only inputs to placement in version 1.
+    pub fn v1_load(&self) -> load::AccountLoad {
         load::AccountLoad { accounts: self.accounts, capacity: self.capacity }
     }
 
-    /// Whether the cell takes another account by the rules of version 1.
-    pub fn was_eligible(&self) -> bool {
-        self.state == CellState::Active && self.first_load().has_room()
+    /// Whether the cell accepts another account under the rules of version 1.
+    pub fn is_eligible_v1(&self) -> bool {
+        self.state == CellState::Active && self.v1_load().has_capacity()
     }
 
     /// Capacity that the blueprint declares, as far as it is recorded.
-    pub fn capacity(&self) -> Figures {
-        Figures { accounts: self.capacity, ..self.declared }
+    pub fn capacity(&self) -> Stats {
+        Stats { accounts: self.capacity, ..self.declared_capacity }
     }
 
-    /// Used capacity: in each dimension the larger of what is reserved and what was measured (`seen`).
-    pub fn used(&self, seen: Figures) -> Figures {
-        let reserved = Figures { accounts: self.accounts, ..self.reserved };
-        reserved.zip(Figures { accounts: 0, ..seen }, u64::max)
+    /// Returns the used capacity: in each dimension, the larger of the reserved and the `measured` value.
+    pub fn used(&self, measured: Stats) -> Stats {
+        let reserved = Stats { accounts: self.accounts, ..self.reserved };
+        reserved.zip(Stats { accounts: 0, ..measured }, u64::max)
     }
 
     /// Used and declared capacity, for placement.
-    pub fn load(&self, seen: Figures) -> Load {
-        Load { used: self.used(seen), capacity: self.capacity(), soft: SOFT_LIMITS }
+    pub fn load(&self, measured: Stats) -> Load {
+        Load { used: self.used(measured), capacity: self.capacity(), soft_limits: SOFT_LIMITS }
     }
 
-    /// Why the cell takes no new account at `now`; `None` when it does. Remaining capacity is not considered.
-    pub fn closed(&self, now: Timestamp) -> Option<String> {
+    /// Returns the reason why the cell accepts no new accounts at `now`, or `None` if it accepts them. Remaining
+    /// capacity is not considered.
+    pub fn closed_reason(&self, now: Timestamp) -> Option<String> {
         match &self.state {
-            CellState::Active => self.unvouched(now),
+            CellState::Active => self.invalid_certificate_reason(now),
             CellState::Closed { by: ClosedBy::Operator } => Some("an operator closed it".into()),
             CellState::Closed { by } => Some(by.to_string()),
             CellState::Failed { .. }
@@ -264,28 +282,34 @@ impl Cell {
         }
     }
 
-    /// The proof that the cell's certificate gives of its build.
+    /// Returns the record that proves, based on the cell's certificate, that its build works with its blueprint.
+    /// Returns `None` if the cell has no certificate.
     pub fn proof(&self, id: &bulkhead_model::CellId) -> Option<rollout::Proof> {
-        let Vouched::By(Certified { blueprint_hash, build, digest, issued, .. }) = self.vouched.clone() else {
+        let CertificateStatus::Certified(CertificateSummary { blueprint_hash, build, digest, issued, .. }) =
+            self.certificate.clone()
+        else {
             return None;
         };
-        Some(rollout::Proof { build, blueprint_hash, cell: id.clone(), at: issued, certificate: Some(digest) })
+        Some(rollout::Proof { build, blueprint_hash, cell: id.clone(), proven_at: issued, certificate: Some(digest) })
     }
 
-    /// Why the cell has no valid certificate at `now`; `None` when it has one or needs none.
-    pub fn unvouched(&self, now: Timestamp) -> Option<String> {
-        match &self.vouched {
-            Vouched::Waived => None,
-            Vouched::Nothing => Some("it has no certificate".into()),
-            Vouched::By(certified) if certified.blueprint_hash != self.blueprint_hash => {
-                let theirs = &certified.blueprint_hash;
-                let ours = &self.blueprint_hash;
-                Some(format!("its certificate is for blueprint {theirs}, but the cell uses {ours}"))
+    /// Returns the reason why the cell has no valid certificate at `now`, or `None` if it has one or needs none.
+    pub fn invalid_certificate_reason(&self, now: Timestamp) -> Option<String> {
+        match &self.certificate {
+            CertificateStatus::Waived => None,
+            CertificateStatus::Missing => Some("it has no certificate".into()),
+            CertificateStatus::Certified(certificate_summary)
+                if certificate_summary.blueprint_hash != self.blueprint_hash =>
+            {
+                let certified_hash = &certificate_summary.blueprint_hash;
+                let cell_hash = &self.blueprint_hash;
+                Some(format!("its certificate is for blueprint {certified_hash}, but the cell uses {cell_hash}"))
             }
-            Vouched::By(certified) if certified.expires <= now => {
-                Some(format!("its certificate expired at {}", super::rules::cell::time(certified.expires)))
-            }
-            Vouched::By(_) => None,
+            CertificateStatus::Certified(certificate_summary) if certificate_summary.expires <= now => Some(format!(
+                "its certificate expired at {}",
+                super::rules::cell::format_time(certificate_summary.expires)
+            )),
+            CertificateStatus::Certified(_) => None,
         }
     }
 }
@@ -299,7 +323,7 @@ pub struct CertificateRecord {
 /// The blueprint that a cell was requested with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlueprintRecord {
-    /// TOML.
+    /// The blueprint in TOML.
     pub text: String,
 }
 
@@ -310,16 +334,21 @@ pub struct OperationRecord {
     pub target: String,
     pub state: OperationState,
     pub steps: Vec<OperationStep>,
-    pub began: Timestamp,
-    pub by: String,
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
+    #[serde(rename = "by")]
+    pub started_by: String,
 }
 
-/// One change, with the record before and after as JSON: for people, since members that run different builds may write it differently.
+/// One audited change, with the record before and after as JSON. The JSON is only for display, because members that run
+/// different builds may format it differently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
     pub at: Timestamp,
-    pub who: String,
-    pub what: String,
+    #[serde(rename = "who")]
+    pub caller: String,
+    #[serde(rename = "what")]
+    pub action: String,
     pub target: String,
     pub before: Option<String>,
     pub after: Option<String>,
@@ -347,17 +376,20 @@ pub struct IdempotencyKey(pub String);
 
 /// A request with an idempotency key, which is executed once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Idempotent {
+pub struct IdempotentRequest {
     /// Hex SHA-256 of caller, method, path and body.
-    pub request: String,
-    pub began: Timestamp,
+    #[serde(rename = "request")]
+    pub request_digest: String,
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
     /// `None` while the outcome is unknown.
-    pub answer: Option<Answered>,
+    #[serde(rename = "answer")]
+    pub response: Option<StoredResponse>,
 }
 
 /// The response to the request, without secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answered {
+pub struct StoredResponse {
     pub status: u16,
     pub body: String,
 }
@@ -367,7 +399,7 @@ pub struct Answered {
 pub struct Meta {
     /// Version of the routing table; counts its changes.
     pub routing_version: u64,
-    /// The latest claim id that was given out.
+    /// The latest id that was issued for a claim, which is a reservation of a bucket name.
     pub last_claim: ClaimId,
     /// The time of the last command, made monotonic.
     pub time: Timestamp,
@@ -381,6 +413,6 @@ pub struct Meta {
 pub struct Counters {
     pub last_operation: u64,
     pub last_audit: u64,
-    /// Counts the requests stored by idempotency key, those since forgotten included.
+    /// The number of requests ever stored by idempotency key, including those that have since been deleted.
     pub last_idempotent: u64,
 }

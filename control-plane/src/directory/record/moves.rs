@@ -1,94 +1,113 @@
-//! Records of moves between cells, of the copies that they leave, and of cells that are being drained.
+//! Records of account moves between cells, of the copies that moves leave behind, and of cells that are being drained.
 
 use crate::limits::{backups::EPOCHS_SKIPPED, standbys::EPOCHS_SKIPPED_ON_HOLD};
-use bulkhead_api::InSync;
-use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::Figures, error_text};
-use bulkhead_moves::Move;
+use bulkhead_api::SyncPoint;
+use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::Stats, error_text};
+use bulkhead_transfer::Move;
 use serde::{Deserialize, Serialize};
 
 /// The latest move of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveRecord {
     pub state: Move,
-    /// The room that the target keeps for the account until the move is decided.
-    pub room: Figures,
-    pub began: Timestamp,
-    /// When the step was entered.
+    /// The capacity that the target cell reserves for the account until the move is committed or abandoned.
+    #[serde(rename = "room")]
+    pub reserved: Stats,
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
+    /// When the move entered its current step.
     pub since: Timestamp,
-    pub by: String,
-    /// Why the move does not go on.
-    pub trouble: Option<String>,
+    #[serde(rename = "by")]
+    pub started_by: String,
+    /// The error that is blocking the move, if any.
+    #[serde(rename = "trouble")]
+    pub last_error: Option<String>,
     pub expected_pause_ms: Option<u64>,
-    pub purpose: Purpose,
+    pub purpose: MovePurpose,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
+pub enum MovePurpose {
     #[default]
     Move,
     /// The target is a standby, and the source becomes one.
     Switchover,
-    /// The same without the source, which is fenced when it answers again.
+    /// Like a switchover, but without the source, which is fenced when it responds again.
     Failover,
 }
 
-/// A copy of an account in a cell that does not serve it. It counts among that cell's accounts.
+/// A copy of an account in a cell that does not serve the account. The copy counts towards that cell's number of
+/// accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRecord {
-    /// See [`bulkhead_moves::Presence::Copy`].
-    pub began: Epoch,
-    /// When it is deleted, if the account's bytes are all found then.
-    pub until: Timestamp,
+    /// The account's epoch when the copy was created. See [`bulkhead_transfer::Presence::Copy`].
+    #[serde(rename = "began")]
+    pub first_epoch: Epoch,
+    /// The time at which the copy is deleted, provided that the cell that serves the account then has all of its data.
+    #[serde(rename = "until")]
+    pub expires_at: Timestamp,
     pub state: CopyState,
-    /// Why the copy does not follow, or is not deleted.
-    pub trouble: Option<String>,
-    /// Set if the copy follows for good. Then `until` does not count.
+    /// The error that prevents the copy from being kept up to date or from being deleted.
+    #[serde(rename = "trouble")]
+    pub last_error: Option<String>,
+    /// Set if the copy is a standby, which is kept up to date permanently. `expires_at` is then ignored.
     pub standby: Option<Standby>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
-    pub phase: Phase,
-    pub in_sync: Option<InSync>,
+    pub phase: StandbyPhase,
+    #[serde(rename = "in_sync")]
+    pub sync_point: Option<SyncPoint>,
 }
 
 /// ```text
 ///  Deposed ─► Clearing ─► Copying ─► Following
-///     │          ▲           ▲           │       digests differ, the feed is gone, or the account has moved
+///     │          ▲           ▲           │       digests differ, the feed is lost, or the account has moved
 ///     │          └───────────┼───────────┘
-///     └──────────────────────┘  nothing was unsent
+///     └──────────────────────┘  no unsent writes
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
-    /// The cell may still believe that it serves the account.
+pub enum StandbyPhase {
+    /// The cell lost the account in a failover, but may not know that yet.
     Deposed,
     /// The cell is deleting its earlier copy of the account.
     Clearing,
     Copying,
-    /// The digests were equal once, so the account can fail over.
+    /// The copy is being kept up to date. Its digest has matched the account's at least once, so the account can fail
+    /// over to it.
     Following,
 }
 
 impl CopyRecord {
-    pub fn of_standby(began: Epoch, phase: Phase, in_sync: Option<InSync>) -> Self {
-        let state = if phase == Phase::Following { CopyState::Following } else { CopyState::Stale };
-        Self { began, until: Timestamp::default(), state, trouble: None, standby: Some(Standby { phase, in_sync }) }
+    pub fn for_standby(first_epoch: Epoch, phase: StandbyPhase, sync_point: Option<SyncPoint>) -> Self {
+        let state = if phase == StandbyPhase::Following { CopyState::Following } else { CopyState::Stale };
+        Self {
+            first_epoch,
+            expires_at: Timestamp::default(),
+            state,
+            last_error: None,
+            standby: Some(Standby { phase, sync_point }),
+        }
     }
 
-    /// Whether the account, now at `epoch`, was lost and brought back after this copy began. If so, the copy may have data that the account lacks.
+    /// Returns whether the account, now at `epoch`, was lost and restored after this copy was created. If so, the copy
+    /// may have data that is missing from the account.
     ///
-    /// The evidence is the gap that a restore leaves in the epochs, because the cells remember it even if the directory is lost. The larger gaps left by
-    /// failovers during a recovery do not count.
+    /// Restoring a lost account advances its epoch by `EPOCHS_SKIPPED`, so the loss is detected from the difference
+    /// between the epochs. This works even if the directory was lost too, because the cells store the epochs. A
+    /// failover during a recovery advances the epoch by the much larger `EPOCHS_SKIPPED_ON_HOLD`, which the modulo
+    /// cancels out.
     pub fn predates_loss(&self, epoch: Epoch) -> bool {
-        (epoch.0.saturating_sub(self.began.0) + EPOCHS_SKIPPED / 2) % EPOCHS_SKIPPED_ON_HOLD > EPOCHS_SKIPPED
+        (epoch.0.saturating_sub(self.first_epoch.0) + EPOCHS_SKIPPED / 2) % EPOCHS_SKIPPED_ON_HOLD > EPOCHS_SKIPPED
     }
 
-    pub fn needs_decision(&self) -> bool {
-        self.trouble.as_deref().is_some_and(error_text::needs_decision)
+    pub fn needs_operator_decision(&self) -> bool {
+        self.last_error.as_deref().is_some_and(error_text::needs_decision)
     }
 
-    /// The phase of a standby that is wanted.
-    pub fn phase(&self) -> Option<Phase> {
+    /// Returns the phase if the copy is a standby and is not marked as unwanted.
+    pub fn phase(&self) -> Option<StandbyPhase> {
         self.standby.filter(|_| self.state != CopyState::Unwanted).map(|standby| standby.phase)
     }
 }
@@ -97,25 +116,28 @@ impl CopyRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRecord {
     pub to: CellId,
-    /// The last epoch that the first cell may have served.
+    /// The last epoch that the source cell may have served.
     pub epoch: Epoch,
-    pub at: Timestamp,
-    pub in_sync: Option<InSync>,
-    /// How far the standby was, once it serves.
+    #[serde(rename = "at")]
+    pub failed_over_at: Timestamp,
+    #[serde(rename = "in_sync")]
+    pub sync_point: Option<SyncPoint>,
+    /// The change feed position that the standby had reached. Set once the standby serves the account.
     pub position: Option<Vec<u8>>,
-    /// Stored [`crate::transfers::standbys::record::UnsentPage`]s.
+    /// The number of stored [`crate::transfers::standbys::record::UnsentPage`]s.
     pub pages: u32,
-    /// Once they are listed: the number of unsent changes, and why the list is not complete.
-    pub unsent: Option<(u64, Option<String>)>,
+    /// The number of unsent changes and, if the list is incomplete, the reason. Set once the changes have been listed.
+    #[serde(rename = "unsent")]
+    pub unsent_summary: Option<(u64, Option<String>)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyState {
-    /// A move back goes on from this copy.
+    /// The copy is kept up to date, so a move back to this cell can start from it.
     Following,
-    /// The copy has the account as it once was.
+    /// The copy holds an earlier state of the account.
     Stale,
-    /// Nobody needs it: it is deleted without an inspection.
+    /// The copy is no longer needed. It is deleted without checking whether it has data that the account lacks.
     Unwanted,
 }
 
@@ -127,11 +149,11 @@ pub struct Drain {
 
 #[cfg(test)]
 mod tests {
-    use super::{CopyRecord, EPOCHS_SKIPPED, EPOCHS_SKIPPED_ON_HOLD, Epoch, Phase};
+    use super::{CopyRecord, EPOCHS_SKIPPED, EPOCHS_SKIPPED_ON_HOLD, Epoch, StandbyPhase};
 
     #[test]
-    fn only_the_gap_left_by_a_restore_shows_a_loss() {
-        let copy = CopyRecord::of_standby(Epoch(5), Phase::Following, None);
+    fn only_epoch_gap_from_restore_indicates_loss() {
+        let copy = CopyRecord::for_standby(Epoch(5), StandbyPhase::Following, None);
         for epoch in [3, 5, 40, EPOCHS_SKIPPED_ON_HOLD + 3, 2 * EPOCHS_SKIPPED_ON_HOLD + 40] {
             assert!(!copy.predates_loss(Epoch(epoch)), "{epoch}");
             assert!(copy.predates_loss(Epoch(epoch + EPOCHS_SKIPPED)), "{epoch}");

@@ -1,4 +1,5 @@
-//! The records of the last rollout of a build, and of the builds that are proven. The API shows them as they are.
+//! The records of the last rollout of a build, and of the builds that are proven to work with a blueprint. The API
+//! returns them unchanged.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -11,37 +12,43 @@ use std::{collections::BTreeMap, fmt};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BuildRollout {
     pub build: String,
-    pub pace: Pace,
-    /// The build writes a format that the one before does not read.
+    pub pace: RolloutPace,
+    /// Whether the build writes a format that the previous build cannot read.
     pub has_new_format: bool,
     pub state: RolloutState,
-    /// The waves that have not ended, the current one first.
+    /// The waves that have not finished, starting with the current one.
     pub waves: Vec<Wave>,
-    /// The build of each process when the rollout began, and that of most nodes.
-    pub before: BTreeMap<String, String>,
-    pub usual: String,
+    /// The build of each process when the rollout started.
+    #[serde(rename = "before")]
+    pub builds_before: BTreeMap<String, String>,
+    #[serde(rename = "usual")]
+    pub previous_build: String,
     /// The processes that were given the build, in order.
-    pub reached: Vec<Reached>,
-    /// The one restart that is under way.
+    #[serde(rename = "reached")]
+    pub updated_processes: Vec<UpdatedProcess>,
+    /// The restart that is in progress, if any.
     pub restart: Option<Restart>,
-    /// How long the last restarts took, also those of earlier rollouts.
+    /// The durations of the most recent restarts, including those of earlier rollouts.
     pub restart_seconds: Vec<u64>,
     /// The current step or wait, for operators.
     pub progress: String,
-    /// The operation that has its steps.
+    /// The operation that records the rollout's steps.
     pub operation: u64,
     /// Counts the changes of this record.
     pub version: u64,
 }
 
-/// When a wave ends, and the rollout.
+/// The conditions for finishing a wave and the whole rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Pace {
+#[schemars(rename = "Pace")]
+pub struct RolloutPace {
     pub bake_seconds: u64,
-    /// Requests of each kind that the new build must have answered.
+    /// The number of requests of each kind that the new build must have served.
     pub requests: u64,
-    /// New formats are written after the last wave, without `rollout finish`.
-    pub finishes: bool,
+    /// Whether the rollout finishes automatically after the last wave, so that new formats are written without
+    /// `rollout finish`.
+    #[serde(rename = "finishes")]
+    pub finishes_automatically: bool,
 }
 
 /// ```text
@@ -54,24 +61,27 @@ pub struct Pace {
 pub enum RolloutState {
     Running,
     Paused,
-    /// Every process has the build, and writes the old formats.
+    /// Every process runs the build, but still writes the old formats.
     Done,
     Finished,
     RollingBack {
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     RolledBack {
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Wave {
-    /// A cell like another is stamped with the build, certified and removed.
+    /// A temporary cell, modelled on an existing cell, is stamped with the build, certified and removed.
     NewCell {
         cell: CellId,
-        like: CellId,
+        #[serde(rename = "like")]
+        template_cell: CellId,
     },
     /// One node is compared with the others of its cell.
     FirstNode {
@@ -85,32 +95,37 @@ pub enum Wave {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Reached {
+#[schemars(rename = "Reached")]
+pub struct UpdatedProcess {
     pub process: String,
-    /// As it was first seen with the build. Another instance in the same boot means that it has crashed.
+    /// The first instance that was observed running the build. A different instance in the same boot means that the
+    /// process has crashed.
     pub instance: Option<Instance>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Restart {
     pub process: String,
-    /// The instance that is to end.
-    pub of: Option<Instance>,
+    /// The instance that the restart replaces.
+    #[serde(rename = "of")]
+    pub instance: Option<Instance>,
     pub since: Timestamp,
 }
 
-/// A build did on a blueprint what is expected of it. The record outlives the cell.
+/// Evidence that a build has worked as expected with a blueprint. The record is kept after the cell is removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Proof {
     pub build: String,
     pub blueprint_hash: String,
     pub cell: CellId,
-    pub at: Timestamp,
-    /// The digest of the certificate. Without one, the build has passed a wave of a rollout in the cell, which shows nothing about capacity.
+    #[serde(rename = "at")]
+    pub proven_at: Timestamp,
+    /// The digest of the certificate. Without one, the build has passed a wave of a rollout in the cell, which shows
+    /// nothing about capacity.
     pub certificate: Option<String>,
 }
 
-/// The oldest first.
+/// All proofs, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proofs(pub Vec<Proof>);
 
@@ -119,45 +134,46 @@ impl Proofs {
         self.0.iter().find(|proof| proof.build == build && proof.blueprint_hash == blueprint_hash)
     }
 
-    /// Whether a proof says more than is known.
-    pub fn lack(&self, proof: &Proof) -> bool {
-        let known = self.find(&proof.build, &proof.blueprint_hash);
-        known.is_none_or(|known| known.certificate.is_none() && proof.certificate.is_some())
+    /// Returns whether `proof` is new, or adds a certificate to an existing proof that has none.
+    pub fn would_add(&self, proof: &Proof) -> bool {
+        let existing = self.find(&proof.build, &proof.blueprint_hash);
+        existing.is_none_or(|existing| existing.certificate.is_none() && proof.certificate.is_some())
     }
 }
 
 impl BuildRollout {
-    /// Whether it still restarts processes.
-    pub fn is_under_way(&self) -> bool {
+    /// Returns whether the rollout may still restart processes.
+    pub fn is_in_progress(&self) -> bool {
         matches!(self.state, RolloutState::Running | RolloutState::Paused | RolloutState::RollingBack { .. })
     }
 
-    /// The build that must not write new formats yet.
-    pub fn on_trial(&self) -> Option<&str> {
+    /// Returns the build that is on trial: it can still be rolled back, so it must not write new formats yet.
+    pub fn trial_build(&self) -> Option<&str> {
         (self.state != RolloutState::Finished).then_some(&self.build)
     }
 
-    /// Whether a cell is there only to be certified with the build.
-    pub fn tries(&self, id: &CellId) -> bool {
-        self.is_under_way() && matches!(self.waves.first(), Some(Wave::NewCell { cell, .. }) if cell == id)
+    /// Returns whether a cell exists only to be certified with the build.
+    pub fn is_trial_cell(&self, id: &CellId) -> bool {
+        self.is_in_progress() && matches!(self.waves.first(), Some(Wave::NewCell { cell, .. }) if cell == id)
     }
 
     pub fn has_reached(&self, process: &str) -> bool {
-        self.reached.iter().any(|reached| reached.process == process)
+        self.updated_processes.iter().any(|updated_process| updated_process.process == process)
     }
 
-    pub fn restarts(&self, process: &str) -> bool {
+    pub fn is_restarting(&self, process: &str) -> bool {
         self.restart.as_ref().is_some_and(|restart| restart.process == process)
     }
 
-    /// The build that a process is to run. `cell` is that of a node.
+    /// Returns the build that a process should run. If the process is a cell node, `cell` is its cell.
     pub fn build_of(&self, process: &str, cell: Option<&CellId>) -> &str {
-        // Until then a new cell gets the old build: it would begin with the new format, and could not go back.
-        let is_everywhere = self.state == RolloutState::Finished;
-        if is_everywhere || self.has_reached(process) || cell.is_some_and(|cell| self.tries(cell)) {
+        // Until the rollout is finished, a new cell gets the old build. Otherwise it would start with the new format,
+        // and could not be rolled back.
+        let is_finished = self.state == RolloutState::Finished;
+        if is_finished || self.has_reached(process) || cell.is_some_and(|cell| self.is_trial_cell(cell)) {
             return &self.build;
         }
-        self.before.get(process).unwrap_or(&self.usual)
+        self.builds_before.get(process).unwrap_or(&self.previous_build)
     }
 }
 

@@ -2,13 +2,13 @@
 
 use crate::directory::format::V12;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::records;
+use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerRecord {
-    /// `None` for a worker that runs beside the control plane.
+    /// `None` for a worker that runs on the same machine as the control plane.
     pub region: Option<String>,
     pub admin: SocketAddr,
     pub build: String,
@@ -19,7 +19,8 @@ pub struct WorkerRecord {
 pub struct StalledReplication {
     pub accounts: u64,
     /// The first few accounts, each with its error.
-    pub listed: Vec<(AccountId, String)>,
+    #[serde(rename = "listed")]
+    pub account_errors: Vec<(AccountId, String)>,
 }
 
 records! { V12; WorkerRecord => "transfer worker", StalledReplication => "stalled replication"; }

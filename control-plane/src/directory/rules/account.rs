@@ -4,20 +4,23 @@ use crate::limits::{EMAIL_BYTES_MAX, NAME_CHARS_MAX};
 use bulkhead_model::{AccountId, api::control_plane::AccountState};
 use bulkhead_service::env::Rng;
 
-/// Why a name or an email address is refused, and what is accepted.
+/// An invalid name or email address. The message states the accepted form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAccount {
     #[error(
-        "a name must have 1 to {NAME_CHARS_MAX} characters, with no control characters and no leading or trailing spaces"
+        "a name must have 1 to {NAME_CHARS_MAX} characters, with no control characters and no leading or trailing \
+         spaces"
     )]
     Name,
     #[error(
-        "an email address must have the form name@domain, with exactly one '@', no spaces, and at most {EMAIL_BYTES_MAX} bytes"
+        "an email address must have the form name@domain, with exactly one '@', no spaces, and at most \
+         {EMAIL_BYTES_MAX} bytes"
     )]
     Email,
 }
 
-/// Whether routers know an account. A suspended or deleted account stays routed: its cell refuses the requests and gives the reason.
+/// Returns whether the account is in the routing table. A suspended or deleted account stays routed, so that its cell
+/// can reject the requests and give the reason.
 pub fn is_routed(state: AccountState) -> bool {
     match state {
         AccountState::Active | AccountState::Suspended | AccountState::Purging | AccountState::Deleted => true,
@@ -25,7 +28,8 @@ pub fn is_routed(state: AccountState) -> bool {
     }
 }
 
-/// Whether neither a creation nor a deletion of the account is under way. Those end by themselves.
+/// Returns whether the account is neither being created nor being deleted. Those transitional states finish without an
+/// operator.
 pub fn is_settled(state: AccountState) -> bool {
     match state {
         AccountState::Active | AccountState::Suspended | AccountState::Deleted => true,
@@ -36,41 +40,46 @@ pub fn is_settled(state: AccountState) -> bool {
 /// Checks a display name.
 ///
 /// # Errors
-/// [`InvalidAccount::Name`].
+/// Returns [`InvalidAccount::Name`] if the name is invalid.
 pub fn check_name(name: &str) -> Result<(), InvalidAccount> {
-    let fits = (1..=NAME_CHARS_MAX).contains(&name.chars().count());
-    let clean = name == name.trim() && !name.chars().any(char::is_control);
-    if fits && clean { Ok(()) } else { Err(InvalidAccount::Name) }
+    let has_valid_length = (1..=NAME_CHARS_MAX).contains(&name.chars().count());
+    let has_valid_chars = name == name.trim() && !name.chars().any(char::is_control);
+    if has_valid_length && has_valid_chars { Ok(()) } else { Err(InvalidAccount::Name) }
 }
 
-/// Checks an email address, but only for what would break the directory: only a delivered mail proves an address.
+/// Checks an email address, but only for problems that would break the directory. Only a delivered message can prove
+/// that an address exists.
 ///
 /// # Errors
-/// [`InvalidAccount::Email`].
+/// Returns [`InvalidAccount::Email`] if the address is invalid.
 pub fn check_email(email: &str) -> Result<(), InvalidAccount> {
-    let clean = !email.chars().any(|c| c.is_whitespace() || c.is_control());
+    let has_valid_chars = !email.chars().any(|c| c.is_whitespace() || c.is_control());
     match email.split_once('@') {
-        Some((local, domain)) if !local.is_empty() && !domain.is_empty() && !domain.contains('@') => {
-            if clean && email.len() <= EMAIL_BYTES_MAX { Ok(()) } else { Err(InvalidAccount::Email) }
+        Some((local_part, domain)) if !local_part.is_empty() && !domain.is_empty() && !domain.contains('@') => {
+            if has_valid_chars && email.len() <= EMAIL_BYTES_MAX {
+                Ok(())
+            } else {
+                Err(InvalidAccount::Email)
+            }
         }
         Some(_) | None => Err(InvalidAccount::Email),
     }
 }
 
 /// The normalised form under which an email address is unique.
-pub fn unique_email(email: &str) -> String {
+pub fn normalize_email(email: &str) -> String {
     email.to_lowercase()
 }
 
 /// A random account id. The caller must check that it is free.
 pub fn random_id(rng: &Rng) -> AccountId {
-    let value = AccountId::FIRST + rng.below(AccountId::RESERVED - AccountId::FIRST);
+    let value = AccountId::FIRST + rng.below(AccountId::FIRST_RESERVED - AccountId::FIRST);
     AccountId::new(value).expect("a value between FIRST and RESERVED has twelve digits")
 }
 
-/// Whether an account may go from one state to another. See [`AccountState`] for the drawing. A deleted account comes back only by being undeleted, to the
-/// state it had.
-pub fn may_become(from: AccountState, to: AccountState) -> bool {
+/// Returns whether an account may go from one state to another. See [`AccountState`] for the diagram. Undeleting is not
+/// covered here: it is the only way to return a deleted account to its previous state.
+pub fn is_valid_transition(from: AccountState, to: AccountState) -> bool {
     use AccountState::{Active, Creating, Deleted, Deleting, Purging, Suspended};
     match (from, to) {
         (Creating, Active | Deleting) => true,
@@ -83,7 +92,7 @@ pub fn may_become(from: AccountState, to: AccountState) -> bool {
 }
 
 /// Why the email address of an account in this state cannot be reused now, and what to do instead.
-pub fn holds_email(state: AccountState) -> &'static str {
+pub fn email_in_use_advice(state: AccountState) -> &'static str {
     match state {
         AccountState::Active | AccountState::Suspended => "use that account or another address",
         AccountState::Creating => {
@@ -91,17 +100,18 @@ pub fn holds_email(state: AccountState) -> &'static str {
              provided that its cell is reachable. Use another address, or try again later"
         }
         AccountState::Purging | AccountState::Deleting => {
-            "that account is being deleted, which requires its cell to be reachable. Use another address, or try again later"
+            "that account is being deleted, which requires its cell to be reachable. Use another address, or try again \
+             later"
         }
         AccountState::Deleted => {
-            "that account is deleted, but `bulkhead account undelete` can still bring it back. Use another address, \
-             or purge the account with `bulkhead account delete --purge --now`"
+            "that account is deleted, but `bulkhead account undelete` can still bring it back. Use another address, or \
+             purge the account with `bulkhead account delete --purge --now`"
         }
     }
 }
 
-/// The end of a message that refuses something because of this state: how to bring the account back.
-pub fn way_back(state: AccountState) -> &'static str {
+/// Returns the suffix for a rejection message that explains how to bring back an account in this state.
+pub fn undelete_hint(state: AccountState) -> &'static str {
     match state {
         AccountState::Deleted => "; run `bulkhead account undelete` first",
         AccountState::Creating
@@ -113,10 +123,14 @@ pub fn way_back(state: AccountState) -> &'static str {
 }
 
 /// The states from which an account can become `to`, for error messages.
-pub fn before(to: AccountState) -> String {
+pub fn valid_source_states(to: AccountState) -> String {
     use AccountState::{Active, Creating, Deleted, Deleting, Purging, Suspended};
-    let all = [Creating, Active, Suspended, Deleted, Purging, Deleting].into_iter();
-    all.filter(|from| may_become(*from, to)).map(|from| format!("{from:?}")).collect::<Vec<_>>().join(" or ")
+    let states = [Creating, Active, Suspended, Deleted, Purging, Deleting].into_iter();
+    states
+        .filter(|from| is_valid_transition(*from, to))
+        .map(|from| format!("{from:?}"))
+        .collect::<Vec<_>>()
+        .join(" or ")
 }
 
 #[cfg(test)]
@@ -129,6 +143,7 @@ mod tests {
         for name in ["a", "Ada Lovelace", longest.as_str()] {
             assert_eq!(check_name(name), Ok(()), "{name:?}");
         }
+
         let too_long = "a".repeat(NAME_CHARS_MAX + 1);
         for name in ["", " ", " a", "a\n", "a\u{0}b", too_long.as_str()] {
             assert_eq!(check_name(name), Err(InvalidAccount::Name), "{name:?}");
@@ -136,6 +151,7 @@ mod tests {
         for email in ["a@b", "ada+s3@example.com"] {
             assert_eq!(check_email(email), Ok(()), "{email:?}");
         }
+
         let too_long = format!("{}@example.com", "a".repeat(EMAIL_BYTES_MAX));
         for email in ["", "@", "a@", "@b", "a@b@c", "a b@c", "a@b\n", "ada", too_long.as_str()] {
             assert_eq!(check_email(email), Err(InvalidAccount::Email), "{email:?}");
@@ -143,9 +159,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_drawn_moves_are_legal_and_none_leads_back_to_an_account() {
+    fn only_documented_account_transitions_are_valid() {
         use AccountState::{Active, Creating, Deleted, Deleting, Purging, Suspended};
-        let legal = [
+        let valid_transitions = [
             (Creating, Active),
             (Creating, Deleting),
             (Active, Suspended),
@@ -160,14 +176,20 @@ mod tests {
             (Deleted, Deleting),
             (Purging, Deleting),
         ];
-        let all = [Creating, Active, Suspended, Deleted, Purging, Deleting];
-        for from in all {
-            for to in all {
-                assert_eq!(may_become(from, to), legal.contains(&(from, to)), "{from:?} to {to:?}");
+
+        let states = [Creating, Active, Suspended, Deleted, Purging, Deleting];
+        for from in states {
+            for to in states {
+                assert_eq!(
+                    is_valid_transition(from, to),
+                    valid_transitions.contains(&(from, to)),
+                    "{from:?} to {to:?}"
+                );
             }
         }
+
         assert_eq!(
-            (before(Suspended).as_str(), before(Purging).as_str()),
+            (valid_source_states(Suspended).as_str(), valid_source_states(Purging).as_str()),
             ("Active", "Active or Suspended or Deleted")
         );
     }

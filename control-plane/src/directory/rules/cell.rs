@@ -1,37 +1,39 @@
 //! The lifecycle of a cell and its legal transitions. [`CellState`] has the diagram.
 //!
-//! Each transition is recorded before the next step begins, so that work resumes there after a crash. A cell becomes `Active` in two ways only: with a
-//! verified certificate, or because the configuration requires none.
+//! Each transition is recorded before the next step begins, so that work resumes there after a crash. A cell becomes
+//! `Active` in two ways only: with a verified certificate, or because the configuration requires none.
 
 use bulkhead_api::{CellNode, CellState, ClosedBy};
 use bulkhead_model::{CellId, restrictions::Restrictions, routing::NodeRoute};
 
-pub use bulkhead_api::dates::time;
+pub use bulkhead_api::dates::format_time;
 
 /// A name that a new cell may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a cell cannot be named router or control-plane, because those names are reserved for other processes")]
 pub struct ReservedName;
 
-/// The nodes to which routers send requests. `restrictions` are those of the fleet.
+/// Returns the nodes to which routers send requests. `restrictions` must be the fleet-wide restrictions.
 pub fn routes(id: &CellId, nodes: Vec<CellNode>, restrictions: &Restrictions) -> Vec<NodeRoute> {
-    let current = nodes.into_iter().filter(|node| !restrictions.is_expelled(id, node.node));
-    current.map(|node| NodeRoute { node: node.node, az: node.az, s3: node.s3 }).collect()
+    let serving_nodes = nodes.into_iter().filter(|node| !restrictions.is_expelled(id, node.node));
+    serving_nodes.map(|node| NodeRoute { node: node.node, az: node.az, s3: node.s3 }).collect()
 }
 
 /// Checks the name of a new cell.
 ///
 /// # Errors
-/// [`ReservedName`].
+/// Returns [`ReservedName`] if the name belongs to another kind of process.
 pub fn check_name(cell: &CellId) -> Result<(), ReservedName> {
     if matches!(cell.as_str(), "router" | "control-plane") { Err(ReservedName) } else { Ok(()) }
 }
 
-/// Whether a cell may change from one state to another. A cell that was never active opens by [`may_be_opened`] instead.
-pub fn may_become(from: &CellState, to: &CellState) -> bool {
+/// Whether a cell may change from one state to another. For the first activation of a cell, see [`may_be_opened`]
+/// instead.
+pub fn is_valid_transition(from: &CellState, to: &CellState) -> bool {
     use CellState::{
         Active, Certifying, Closed, Dismantling, Draining, Failed, Forming, Lost, Provisioning, Requested, Retired,
     };
+
     match (from, to) {
         (Requested, Provisioning | Failed { .. }) => true,
         (Provisioning, Forming | Failed { .. }) => true,
@@ -39,11 +41,12 @@ pub fn may_become(from: &CellState, to: &CellState) -> bool {
         (Certifying, Failed { .. }) => true,
         (Failed { .. }, Provisioning) => true,
         (Active, Closed { .. } | Draining) => true,
-        // The reason of a closed cell may change, but neither a soft limit nor a certificate replaces an operator's decision.
+        // The reason for closing a cell may change, except that an operator's decision is never replaced by an
+        // automatic reason (a soft limit or an invalid certificate).
         (Closed { by: ClosedBy::Operator }, Closed { .. }) => false,
         (Closed { .. }, Active | Draining | Closed { .. }) => true,
         (Dismantling { forget: false }, Retired) => true,
-        // Nothing leads back: a cell that is written off never serves again.
+        // A cell that is written off never serves again.
         (Lost, Dismantling { forget: false }) => true,
         (
             Requested
@@ -63,18 +66,32 @@ pub fn may_become(from: &CellState, to: &CellState) -> bool {
 }
 
 /// The states from which a cell can enter the state named `to`, for error messages.
-pub fn before(to: &str) -> String {
+pub fn valid_source_states(to: &str) -> String {
     use CellState::{
         Active, Certifying, Closed, Dismantling, Draining, Failed, Forming, Provisioning, Requested, Retired,
     };
-    let by_hand = || Closed { by: ClosedBy::Operator };
-    let all = || {
-        let removed = Dismantling { forget: false };
+
+    let closed_by_operator = || Closed { by: ClosedBy::Operator };
+    let all_states = || {
+        let dismantling = Dismantling { forget: false };
         let failed = Failed { why: String::new() };
-        [Requested, Provisioning, Forming, Certifying, Active, by_hand(), Draining, removed, Retired, failed]
+        [
+            Requested,
+            Provisioning,
+            Forming,
+            Certifying,
+            Active,
+            closed_by_operator(),
+            Draining,
+            dismantling,
+            Retired,
+            failed,
+        ]
     };
-    let leads = |from: &CellState| all().iter().any(|next| name(next) == to && may_become(from, next));
-    all().iter().filter(|from| leads(from)).map(name).collect::<Vec<_>>().join(" or ")
+
+    let can_reach_target =
+        |from: &CellState| all_states().iter().any(|next| name(next) == to && is_valid_transition(from, next));
+    all_states().iter().filter(|from| can_reach_target(from)).map(name).collect::<Vec<_>>().join(" or ")
 }
 
 /// Whether a certificate, or a configuration that requires none, opens a cell in this state to accounts.
@@ -87,15 +104,16 @@ pub fn may_be_certified(state: &CellState) -> bool {
     matches!(state, CellState::Certifying | CellState::Active | CellState::Closed { .. })
 }
 
-/// Whether a cell in this state may be removed: forgotten if it was never active, retired once it is drained.
-pub fn may_be_dismantled(from: &CellState, forget: bool) -> bool {
+/// Whether a cell in this state may be removed. A cell that was never active must be removed with `delete_record`,
+/// which frees its name. A drained cell must be removed without it, and is then retired.
+pub fn may_be_dismantled(from: &CellState, delete_record: bool) -> bool {
     match from {
         CellState::Failed { .. }
         | CellState::Requested
         | CellState::Provisioning
         | CellState::Forming
-        | CellState::Certifying => forget,
-        CellState::Draining => !forget,
+        | CellState::Certifying => delete_record,
+        CellState::Draining => !delete_record,
         CellState::Active
         | CellState::Closed { .. }
         | CellState::Dismantling { .. }
@@ -104,18 +122,20 @@ pub fn may_be_dismantled(from: &CellState, forget: bool) -> bool {
     }
 }
 
-/// Whether a cell in this state may be written off because its data is lost. One that was never active has no tenants' data: it is torn down.
+/// Returns whether a cell in this state may be written off because its data is lost. A cell that was never active has
+/// no tenant data, and is torn down instead.
 pub fn may_be_written_off(from: &CellState) -> bool {
     matches!(from, CellState::Active | CellState::Closed { .. } | CellState::Draining)
 }
 
-/// Whether a cell that has this state in an old snapshot of the directory may have been opened to accounts since.
+/// Whether this state, found in an old snapshot of the directory, may be out of date because the cell has since been
+/// opened to accounts.
 pub fn may_be_outdated(state: &CellState) -> bool {
     may_be_dismantled(state, true) || matches!(state, CellState::Dismantling { forget: true })
 }
 
 /// Whether the cell's processes should run.
-pub fn runs(state: &CellState) -> bool {
+pub fn should_run(state: &CellState) -> bool {
     match state {
         CellState::Provisioning
         | CellState::Forming
@@ -131,7 +151,7 @@ pub fn runs(state: &CellState) -> bool {
     }
 }
 
-/// Whether routers know the cell.
+/// Returns whether the cell is in the routing table.
 pub fn is_routed(state: &CellState) -> bool {
     matches!(state, CellState::Active | CellState::Closed { .. })
 }
@@ -163,12 +183,13 @@ pub fn name(state: &CellState) -> &'static str {
     }
 }
 
-/// Transitions of version 1. Its commands must keep their behaviour.
+/// The transitions of directory format 1. The commands of that format must keep their behaviour, so these must not
+/// change.
 pub mod v1 {
     use super::CellState;
 
     /// Whether a cell could go from one state to another.
-    pub fn may_become(from: &CellState, to: &CellState) -> bool {
+    pub fn is_valid_transition(from: &CellState, to: &CellState) -> bool {
         match (from, to) {
             (CellState::Provisioning, CellState::Forming | CellState::Failed { .. })
             | (CellState::Forming, CellState::Active | CellState::Failed { .. })
@@ -183,7 +204,7 @@ mod tests {
     use super::*;
 
     fn states() -> Vec<CellState> {
-        let why = || "w".to_owned();
+        let reason = || "w".to_owned();
         vec![
             CellState::Requested,
             CellState::Provisioning,
@@ -191,20 +212,20 @@ mod tests {
             CellState::Certifying,
             CellState::Active,
             CellState::Closed { by: ClosedBy::Operator },
-            CellState::Closed { by: ClosedBy::SoftLimit { why: why() } },
-            CellState::Closed { by: ClosedBy::Certificate { why: why() } },
+            CellState::Closed { by: ClosedBy::SoftLimit { why: reason() } },
+            CellState::Closed { by: ClosedBy::Certificate { why: reason() } },
             CellState::Draining,
             CellState::Dismantling { forget: true },
             CellState::Dismantling { forget: false },
             CellState::Retired,
-            CellState::Failed { why: why() },
+            CellState::Failed { why: reason() },
             CellState::Lost,
         ]
     }
 
     #[test]
-    fn only_the_drawn_moves_are_legal() {
-        let legal = [
+    fn only_documented_cell_transitions_are_valid() {
+        let valid_transitions = [
             (0, 1),
             (0, 12),
             (1, 2),
@@ -232,53 +253,58 @@ mod tests {
             (10, 11),
             (13, 10),
         ];
+
         for (i, from) in states().iter().enumerate() {
             for (j, to) in states().iter().enumerate() {
-                assert_eq!(may_become(from, to), legal.contains(&(i, j)), "{from:?} to {to:?}");
+                assert_eq!(is_valid_transition(from, to), valid_transitions.contains(&(i, j)), "{from:?} to {to:?}");
             }
         }
     }
 
     #[test]
-    fn who_asks_for_a_move_that_is_not_legal_is_told_from_where_it_is() {
+    fn error_message_lists_valid_source_states() {
         let table = [("active", "closed"), ("closed", "active"), ("draining", "active or closed")];
         for (to, from) in table {
-            assert_eq!(before(to), from, "to {to}");
+            assert_eq!(valid_source_states(to), from, "to {to}");
         }
     }
 
     #[test]
-    fn no_plain_move_makes_a_cell_active_that_never_was() {
+    fn plain_transition_never_activates_new_cell() {
         for from in states() {
-            let opens = may_become(&from, &CellState::Active);
-            assert!(!opens || matches!(from, CellState::Closed { .. }), "{from:?}");
+            let can_activate = is_valid_transition(&from, &CellState::Active);
+            assert!(!can_activate || matches!(from, CellState::Closed { .. }), "{from:?}");
         }
-        let opened: Vec<_> = states().iter().map(may_be_opened).collect();
-        assert_eq!(opened.iter().filter(|may| **may).count(), 2);
+        let can_open: Vec<_> = states().iter().map(may_be_opened).collect();
+        assert_eq!(can_open.iter().filter(|allowed| **allowed).count(), 2);
     }
 
     #[test]
-    fn a_cell_that_may_hold_something_is_never_forgotten_and_only_a_drained_one_is_retired() {
+    fn opened_cell_is_never_forgotten_and_retires_only_if_drained() {
         for state in states() {
-            let held = is_routed(&state) || state == CellState::Draining || state == CellState::Retired;
-            assert!(!held || !may_be_dismantled(&state, true), "{state:?}");
+            let may_hold_data = is_routed(&state) || state == CellState::Draining || state == CellState::Retired;
+            assert!(!may_hold_data || !may_be_dismantled(&state, true), "{state:?}");
             assert_eq!(may_be_dismantled(&state, false), state == CellState::Draining, "{state:?}");
         }
     }
 
     #[test]
-    fn what_may_have_had_tenants_may_be_written_off_and_then_serves_nobody() {
-        let written_off: Vec<_> = states().iter().map(may_be_written_off).collect();
-        assert_eq!(written_off.iter().filter(|may| **may).count(), 5);
-        assert!(!runs(&CellState::Lost) && !is_routed(&CellState::Lost) && !may_be_opened(&CellState::Lost));
+    fn only_opened_cells_can_be_written_off_and_then_never_serve() {
+        let can_write_off: Vec<_> = states().iter().map(may_be_written_off).collect();
+        assert_eq!(can_write_off.iter().filter(|allowed| **allowed).count(), 5);
+        assert!(!should_run(&CellState::Lost) && !is_routed(&CellState::Lost) && !may_be_opened(&CellState::Lost));
     }
 
     #[test]
-    fn version_1_goes_on_to_mean_what_it_meant() {
-        let legal = [(1, 2), (1, 12), (2, 4), (2, 12), (12, 1)];
+    fn version_1_transitions_are_unchanged() {
+        let valid_transitions = [(1, 2), (1, 12), (2, 4), (2, 12), (12, 1)];
         for (i, from) in states().iter().enumerate() {
             for (j, to) in states().iter().enumerate() {
-                assert_eq!(v1::may_become(from, to), legal.contains(&(i, j)), "{from:?} to {to:?}");
+                assert_eq!(
+                    v1::is_valid_transition(from, to),
+                    valid_transitions.contains(&(i, j)),
+                    "{from:?} to {to:?}"
+                );
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The states of accounts and cells, and the load of a cell. Pure.
+//! Pure rules for the states of accounts and cells, and for the load of a cell.
 
 pub mod account;
 pub mod cell;

@@ -7,12 +7,12 @@ use crate::{
         caller::{self, Caller},
         command::hosts::HostCommand,
         format, read,
-        record::hosts::{HostRecord, Turn},
+        record::hosts::{HostRecord, RestartPermit},
     },
     hosts::{
-        endpoints::{ENROL, TERMS},
+        endpoints::{ENROL, JOIN_REQUIREMENTS},
         record::Invitation,
-        rules::usable,
+        rules::check_invitation,
     },
     http::{
         access::digest,
@@ -27,7 +27,9 @@ use axum::{
     routing::post,
 };
 use bulkhead_api::Role;
-use bulkhead_hosting::wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms};
+use bulkhead_hosting::protocol::{
+    EnrolRequest, EnrolResponse, FleetSecret, JoinRequirements, JoinRequirementsRequest, Secret,
+};
 use bulkhead_model::NodeId;
 use bulkhead_service::{auth::Token, build};
 use std::collections::BTreeMap;
@@ -36,38 +38,46 @@ use std::collections::BTreeMap;
 const PUBLIC_KEY_BYTES: usize = 65;
 
 impl Context {
-    pub fn enrolment(self) -> Router {
-        let calls = Router::new().route(TERMS.call.path, post(terms)).route(ENROL.call.path, post(enrol));
-        calls.layer(DefaultBodyLimit::max(ENROLMENT_BYTES_MAX)).with_state(self)
+    pub fn enrolment_routes(self) -> Router {
+        let routes = Router::new()
+            .route(JOIN_REQUIREMENTS.call.path, post(join_requirements))
+            .route(ENROL.call.path, post(enrol));
+        routes.layer(DefaultBodyLimit::max(ENROLMENT_BYTES_MAX)).with_state(self)
     }
 }
 
 async fn invitation(cx: &Context, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
-    let known = crate::hosts::read::invitation(&cx.directory.view().await?, &digest(invitation.0.as_bytes()))?;
-    let by = token.map(|token| digest(token.0.as_bytes()));
-    usable(known, by.as_deref(), cx.env.clock.wall()).map_err(Failure::forbidden)
+    let record = crate::hosts::read::invitation(&cx.directory.view().await?, &digest(invitation.0.as_bytes()))?;
+    let token_digest = token.map(|token| digest(token.0.as_bytes()));
+    check_invitation(record, token_digest.as_deref(), cx.env.clock.wall()).map_err(Failure::forbidden)
 }
 
-async fn terms(State(cx): State<Context>, Body(ask): Body<AskTerms>) -> Reply<Terms> {
-    let Invitation { az, roles, .. } = invitation(&cx, &ask.invitation, ask.token.as_ref()).await?;
-    let all = hosts(&cx)?.seen(&cx.directory.local_view())?;
-    let others = all.into_iter().filter(|host| host.record.az != az && host.report.is_some());
-    let others: BTreeMap<_, _> = others.map(|host| (host.record.az, host.record.address)).collect();
-    let now = cx.env.clock.machine();
-    let build = build::own().into();
-    Ok(Json(Terms { az, roles, now, build, others: others.into_iter().collect() }))
+async fn join_requirements(
+    State(cx): State<Context>,
+    Body(request): Body<JoinRequirementsRequest>,
+) -> Reply<JoinRequirements> {
+    let Invitation { az, roles, .. } = invitation(&cx, &request.invitation, request.token.as_ref()).await?;
+    let all_hosts = hosts(&cx)?.with_reports(&cx.directory.local_view())?;
+    let other_azs = all_hosts.into_iter().filter(|host| host.record.az != az && host.report.is_some());
+    let other_azs: BTreeMap<_, _> = other_azs.map(|host| (host.record.az, host.record.address)).collect();
+    let now = cx.env.clock.machine_time();
+    let build = build::current().into();
+    Ok(Json(JoinRequirements { az, roles, now, build, other_hosts: other_azs.into_iter().collect() }))
 }
 
-async fn enrol(State(cx): State<Context>, Body(enrol): Body<Enrol>) -> Reply<Enrolled> {
+async fn enrol(State(cx): State<Context>, Body(enrol): Body<EnrolRequest>) -> Reply<EnrolResponse> {
     let Invitation { az, roles, .. } = invitation(&cx, &enrol.invitation, Some(&enrol.token)).await?;
     let hosts = hosts(&cx)?;
-    check(&enrol).map_err(Failure::invalid)?;
-    let Enrol { invitation, name, address, token, public_key, build, machine, runs_control_plane } = enrol;
-    let group = cx.directory.replica().status();
-    let recorded =
+    validate_request(&enrol).map_err(Failure::invalid)?;
+
+    let EnrolRequest { invitation, name, address, token, public_key, build, machine, runs_control_plane } = enrol;
+    let raft_status = cx.directory.replica().status();
+    let recorded_ids =
         read::hosts::hosts(&cx.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane);
-    let last = group.members.iter().chain(&group.learners).map(|member| member.node).chain(recorded).max();
-    let node = runs_control_plane.unwrap_or(NodeId(last.map_or(1, |last| last.0 + 1)));
+    let highest_id =
+        raft_status.members.iter().chain(&raft_status.learners).map(|member| member.node).chain(recorded_ids).max();
+    let node = runs_control_plane.unwrap_or(NodeId(highest_id.map_or(1, |highest_id| highest_id.0 + 1)));
+
     let record = HostRecord {
         az: az.clone(),
         address,
@@ -77,34 +87,37 @@ async fn enrol(State(cx): State<Context>, Body(enrol): Body<Enrol>) -> Reply<Enr
         control_plane: roles.control_plane.then_some(node),
         router: roles.router,
         build,
-        turn: Turn::None,
+        restart_permit: RestartPermit::None,
         nodes: Vec::new(),
         version: 1,
     };
-    // Everything that can fail comes before the invitation is used up.
+
+    // Do everything that can fail before the invitation is consumed.
     let secrets = FleetSecret::for_roles(roles).iter().map(|secret| Ok((*secret, hosts.secret(*secret)?)));
-    let enrolled = Enrolled {
+    let enrol_response = EnrolResponse {
         az,
-        certificate: hosts.certificate(&name, &record)?,
-        ca: hosts.ca()?,
+        certificate: hosts.issue_certificate(&name, &record)?,
+        ca: hosts.ca_certificate()?,
         secrets: secrets.collect::<Result<_, Failure>>()?,
         control_plane: hosts.control_plane(),
         region: hosts.config.region.clone(),
         domains: hosts.config.domains.clone(),
     };
-    let caller = Caller { name: format!("{}{name}", crate::http::access::HOST), role: Role::ReadOnly };
+
+    let caller = Caller { name: format!("{}{name}", crate::http::access::HOST_CALLER_PREFIX), role: Role::ReadOnly };
     let invitation = digest(invitation.0.as_bytes());
     let record = Box::new(record);
     let command = match cx.directory.replica().version() >= format::V12 {
         true => HostCommand::EnrolHostV12 { invitation, name, record },
         false => HostCommand::EnrolHost { invitation, name, record },
     };
+
     caller::scope(caller, cx.directory.propose(command)).await?;
-    Ok(Json(enrolled))
+    Ok(Json(enrol_response))
 }
 
-fn check(enrol: &Enrol) -> Result<(), String> {
-    let Enrol { name, address, token, public_key, build, machine, .. } = enrol;
+fn validate_request(request: &EnrolRequest) -> Result<(), String> {
+    let EnrolRequest { name, address, token, public_key, build, machine, .. } = request;
     let secret = token.0.strip_prefix(&format!("{name}."));
     if secret.is_none_or(|secret| Token::new(secret).is_err()) {
         return Err(format!("token must be `{name}.` followed by a secret"));
@@ -118,11 +131,13 @@ fn check(enrol: &Enrol) -> Result<(), String> {
     if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
         return Err(format!("other machines cannot connect to {address}; specify another address with --address"));
     }
-    if build != build::own() {
+
+    if build != build::current() {
         return Err(format!(
             "the machine has build {build}, but the control plane runs {}; install the same package",
-            build::own()
+            build::current()
         ));
     }
+
     Ok(())
 }

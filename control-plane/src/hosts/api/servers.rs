@@ -1,21 +1,21 @@
-//! `/v1/servers`: called by the supervisors on machines created by Terraform.
+//! `/v1/servers`: called by the supervisors, which run and upgrade the server process on machines created by Terraform.
 
 use crate::{
     context::Context,
     directory::{caller, format},
     http::{
-        access::WORKERS,
+        access::WORKER_CALLER,
         error::{Failure, Reply},
         extract::Body,
     },
     provision::{long_poll, terraform::programs::Supervisors},
-    rollouts::api::program,
+    rollouts::api::download_program,
 };
 use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_hosting::wire::{Server, ServerOrders, ServerReport};
+use bulkhead_hosting::protocol::{Server, ServerOrders, ServerReport};
 
 fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
     cx.provisioner
@@ -25,20 +25,29 @@ fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
 
 pub async fn report(State(cx): State<Context>, Body(mut report): Body<ServerReport>) -> Reply<ServerOrders> {
     let server = report.server.clone();
-    let known = report.known_tag.take();
+    let known_tag = report.known_tag.take();
     let is_worker = matches!(server, Server::Worker { .. });
-    if caller::name() == WORKERS && !is_worker {
+    if caller::name() == WORKER_CALLER && !is_worker {
         return Err(Failure::forbidden("the workers' token can report only on workers"));
     }
-    // Until then, the worker could be given a build that lacks the role.
+
+    // Until the fleet has finished upgrading to format 12, the worker could be told to run a build that does not
+    // support the worker role.
     if is_worker && cx.directory.replica().version() < format::V12 {
         return Err(Failure::conflict(super::WORKERS_NEED_UPGRADE));
     }
+
     let supervisors = supervisors(&cx)?;
-    supervisors.hear(report);
-    if let Some(known) = known {
-        cx.env.tasks.stopping().run_until_cancelled(supervisors.wait_for_orders(&server, &known)).await.transpose()?;
+    supervisors.record_report(report);
+    if let Some(known_tag) = known_tag {
+        cx.env
+            .tasks
+            .stopping()
+            .run_until_cancelled(supervisors.wait_for_orders(&server, &known_tag))
+            .await
+            .transpose()?;
     }
+
     // The orders must include every change that was committed before this request.
     drop(cx.directory.view().await?);
     let orders = supervisors.orders(&server)?;
@@ -47,5 +56,5 @@ pub async fn report(State(cx): State<Context>, Body(mut report): Body<ServerRepo
 
 pub async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
     supervisors(&cx)?;
-    program(&cx, &build).await
+    download_program(&cx, &build).await
 }

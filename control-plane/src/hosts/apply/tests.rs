@@ -1,4 +1,4 @@
-//! Tests of hosts in the directory, and of the decisions about them.
+//! Tests of host records in the directory, and of the decisions to restart or drain hosts.
 
 use crate::{
     accounts::command::MergeRestrictions,
@@ -7,17 +7,17 @@ use crate::{
         read,
         record::{
             Cell,
-            hosts::{DesiredState, HostRecord, Placed, Turn, WorkerRole},
+            hosts::{DesiredState, HostRecord, PlacedNode, RestartPermit, WorkerRole},
         },
     },
     hosts::rules::fit,
-    limits::hosts::{HOSTS_MAX, SILENT_AFTER},
+    limits::hosts::{HOSTS_MAX, UNREACHABLE_AFTER},
     machine::tests::Fleet,
     provision::{
         blueprints::built_in,
         hosts::{
-            rules::{Seen, choose},
-            turns::{self, Next},
+            restart_permits::{self, PermitDecision},
+            rules::{ObservedHost, choose_hosts},
         },
         reports::Reports,
     },
@@ -25,7 +25,7 @@ use crate::{
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::{
     files::to_toml,
-    wire::{Host, HostState, Machine, NodeRef, ProcessReport, Report, Roles},
+    protocol::{Host, HostReport, HostState, Machine, NodeRef, ProcessReport, Roles},
 };
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp};
 
@@ -40,7 +40,7 @@ fn name(n: u8) -> HostName {
     format!("h{n}").parse().expect("a label")
 }
 
-pub fn record(n: u8) -> HostRecord {
+pub fn host_record(n: u8) -> HostRecord {
     HostRecord {
         az: az(n),
         address: [10, 0, 0, n].into(),
@@ -56,149 +56,191 @@ pub fn record(n: u8) -> HostRecord {
         control_plane: None,
         router: false,
         build: "1".into(),
-        turn: Turn::None,
+        restart_permit: RestartPermit::None,
         nodes: Vec::new(),
         version: 1,
     }
 }
 
 pub fn node(cell: &str, n: u8) -> NodeRef {
-    let at = ([10, 0, 0, n], 9010).into();
-    let node = CellNode { node: NodeId(n.into()), az: az(n), s3: at, admin: at, peer: at };
-    NodeRef { cell: cell.parse().expect("a label"), requested: Timestamp(5), node }
+    let address = ([10, 0, 0, n], 9010).into();
+    let node = CellNode { node: NodeId(n.into()), az: az(n), s3: address, admin: address, peer: address };
+    NodeRef { cell: cell.parse().expect("a label"), cell_created: Timestamp(5), node }
 }
 
 impl Fleet {
-    fn host(&mut self, command: HostCommand) -> Result<(), String> {
-        self.apply(command).map(drop).map_err(|refusal| refusal.to_string())
+    fn apply_host_command(&mut self, command: HostCommand) -> Result<(), String> {
+        self.apply(command).map(drop).map_err(|rejection| rejection.to_string())
     }
 
     fn invite(&mut self, digest: &str) {
-        self.host(HostCommand::InviteHost { digest: digest.into(), az: az(1), roles: Roles::default(), seconds: 60 })
-            .expect("invited");
+        self.apply_host_command(HostCommand::InviteHost {
+            digest: digest.into(),
+            az: az(1),
+            roles: Roles::default(),
+            lifetime_seconds: 60,
+        })
+        .expect("invited");
     }
 
-    fn enrol(&mut self, invitation: &str, n: u8, record: HostRecord) -> Result<(), String> {
-        self.host(HostCommand::EnrolHost { invitation: invitation.into(), name: name(n), record: Box::new(record) })
+    fn enrol(&mut self, invitation: &str, n: u8, host_record: HostRecord) -> Result<(), String> {
+        self.apply_host_command(HostCommand::EnrolHost {
+            invitation: invitation.into(),
+            name: name(n),
+            record: Box::new(host_record),
+        })
     }
 
     pub fn with_hosts(count: u8) -> Self {
         let mut fleet = Self::default();
         for n in 1..=count {
             fleet.invite(&n.to_string());
-            fleet.enrol(&n.to_string(), n, record(n)).expect("a new machine");
+            fleet.enrol(&n.to_string(), n, host_record(n)).expect("a new machine");
         }
         fleet
     }
 
-    pub fn turn(&mut self, n: u8, from: Turn, to: Turn) -> Result<(), String> {
-        self.host(HostCommand::TurnHost { name: name(n), from, to })
+    pub fn change_permit(&mut self, n: u8, from: RestartPermit, to: RestartPermit) -> Result<(), String> {
+        self.apply_host_command(HostCommand::TurnHost { name: name(n), from, to })
     }
 }
 
 #[track_caller]
-pub fn says(result: Result<(), String>, words: &str) {
-    assert!(result.as_ref().is_err_and(|why| why.contains(words)), "{result:?}");
+pub fn assert_error_contains(result: Result<(), String>, expected: &str) {
+    assert!(result.as_ref().is_err_and(|reason| reason.contains(expected)), "{result:?}");
 }
 
 #[test]
-fn an_invitation_admits_one_machine_once_and_in_time() {
+fn invitation_admits_one_machine_before_it_expires() {
     let mut fleet = Fleet::with_hosts(1);
-    assert_eq!(fleet.enrol("1", 1, record(1)), Ok(()), "its answer was lost");
-    says(fleet.enrol("1", 2, record(2)), "already been used");
-    says(fleet.enrol("1", 2, HostRecord { token_digest: "t1".into(), ..record(2) }), "already been used");
-    says(fleet.enrol("none", 2, record(2)), "unknown invitation token");
+    assert_eq!(fleet.enrol("1", 1, host_record(1)), Ok(()), "a retry after a lost response succeeds");
+    assert_error_contains(fleet.enrol("1", 2, host_record(2)), "already been used");
+    assert_error_contains(
+        fleet.enrol("1", 2, HostRecord { token_digest: "t1".into(), ..host_record(2) }),
+        "already been used",
+    );
+
+    assert_error_contains(fleet.enrol("none", 2, host_record(2)), "unknown invitation token");
     fleet.invite("2");
-    says(fleet.enrol("2", 1, record(2)), "choose another --name");
-    says(
-        fleet.enrol("2", 2, HostRecord { address: record(1).address, ..record(2) }),
+    assert_error_contains(fleet.enrol("2", 1, host_record(2)), "choose another --name");
+    assert_error_contains(
+        fleet.enrol("2", 2, HostRecord { address: host_record(1).address, ..host_record(2) }),
         "host h1 already has the address",
     );
-    says(fleet.enrol("2", 2, HostRecord { machine: record(1).machine, ..record(2) }), "If it is a clone");
+
+    assert_error_contains(
+        fleet.enrol("2", 2, HostRecord { machine: host_record(1).machine, ..host_record(2) }),
+        "If it is a clone",
+    );
+
     fleet.time = Timestamp(60_001);
-    says(fleet.enrol("2", 2, record(2)), "token expired at");
-    fleet.host(HostCommand::RemoveHost { name: name(1) }).expect("it has no node");
+    assert_error_contains(fleet.enrol("2", 2, host_record(2)), "token expired at");
+    fleet.apply_host_command(HostCommand::RemoveHost { name: name(1) }).expect("the host has no node");
     fleet.invite("3");
-    says(fleet.enrol("3", 1, record(1)), "--wipe");
+    assert_error_contains(fleet.enrol("3", 1, host_record(1)), "--wipe");
 }
 
 #[test]
-fn a_host_never_runs_two_nodes_and_is_not_removed_with_one() {
+fn host_runs_at_most_one_node_and_is_removable_only_if_empty() {
     let mut fleet = Fleet::with_hosts(1);
     let place =
         |cell, n, desired| HostCommand::PlaceNode { name: name(1), node: node(cell, n), desired: Some(desired) };
-    fleet.host(place("c1", 1, DesiredState::Run)).expect("it is free");
-    says(fleet.host(place("c1", 4, DesiredState::Run)), "already has node c1-1");
-    says(fleet.host(HostCommand::RemoveHost { name: name(1) }), "node replace c1-1");
-    fleet.host(place("c1", 1, DesiredState::Stop)).expect("placed");
-    says(fleet.host(place("c2", 1, DesiredState::Run)), "already has node c1-1");
-    fleet.host(place("c1", 4, DesiredState::Run)).expect("in the place of the stopped one");
-    says(fleet.host(place("c1", 1, DesiredState::Run)), "runs another node");
+    fleet.apply_host_command(place("c1", 1, DesiredState::Run)).expect("the host is free");
+    assert_error_contains(fleet.apply_host_command(place("c1", 4, DesiredState::Run)), "already has node c1-1");
+    assert_error_contains(fleet.apply_host_command(HostCommand::RemoveHost { name: name(1) }), "node replace c1-1");
+    fleet.apply_host_command(place("c1", 1, DesiredState::Stop)).expect("placed");
+    assert_error_contains(fleet.apply_host_command(place("c2", 1, DesiredState::Run)), "already has node c1-1");
+    fleet
+        .apply_host_command(place("c1", 4, DesiredState::Run))
+        .expect("a new node may replace a stopped node of the same cell");
+    assert_error_contains(fleet.apply_host_command(place("c1", 1, DesiredState::Run)), "runs another node");
 }
 
 #[test]
-fn hosts_of_two_azs_are_never_out_together() {
+fn hosts_of_two_azs_are_never_out_of_service_together() {
     let mut fleet = Fleet::with_hosts(4);
-    fleet.turn(1, Turn::None, Turn::Restarting).expect("nobody is out");
-    says(fleet.turn(2, Turn::None, Turn::Restarting), "host h1 in another AZ");
-    fleet.turn(4, Turn::None, Turn::AwaitsDrain).expect("it only asks");
-    fleet.turn(4, Turn::AwaitsDrain, Turn::Drained { boot: "b".into() }).expect("the same AZ");
+    fleet.change_permit(1, RestartPermit::None, RestartPermit::Restarting).expect("no host is out of service");
+    assert_error_contains(
+        fleet.change_permit(2, RestartPermit::None, RestartPermit::Restarting),
+        "host h1 in another AZ",
+    );
+
+    fleet
+        .change_permit(4, RestartPermit::None, RestartPermit::AwaitsDrain)
+        .expect("requesting a drain does not take the host out of service");
+    fleet
+        .change_permit(4, RestartPermit::AwaitsDrain, RestartPermit::Drained { boot_id: "b".into() })
+        .expect("the same AZ");
 }
 
-/// Hosts 1 to 3, each with a ready node of the cell whose configuration has changed.
-pub fn serving() -> (Vec<Seen>, Cell) {
-    let seen = |n| {
+/// Returns hosts 1 to 3 and their cell. Each host runs a ready node whose configuration is outdated.
+pub fn serving_hosts() -> (Vec<ObservedHost>, Cell) {
+    let observed_host = |n| {
         let process =
             ProcessReport { name: format!("c1-{n}"), is_ready: true, is_outdated: true, ..Default::default() };
-        let report = Report { version: 1, processes: vec![process], ..Report::default() };
-        let nodes = vec![Placed { node: node("c1", n), desired: DesiredState::Run }];
-        Seen { name: name(n), record: HostRecord { nodes, ..record(n) }, report: Some(report) }
+        let report = HostReport { version: 1, processes: vec![process], ..HostReport::default() };
+        let nodes = vec![PlacedNode { node: node("c1", n), desired: DesiredState::Run }];
+        ObservedHost { name: name(n), record: HostRecord { nodes, ..host_record(n) }, report: Some(report) }
     };
+
     let nodes = (1..=3).map(|n| node("c1", n).node).collect();
     (
-        (1..=3).map(seen).collect(),
+        (1..=3).map(observed_host).collect(),
         Cell { nodes, ..Cell::new("b".into(), "h".into(), CellState::Active, 1, Timestamp(5)) },
     )
 }
 
 #[test]
-fn a_host_has_its_turn_only_while_its_cell_can_spare_it_and_until_its_node_is_ready() {
-    let next = |change: fn(&mut [Seen], &mut Cell)| {
-        let (mut hosts, mut cell) = serving();
+fn host_restarts_only_if_cell_tolerates_it_and_waits_for_its_node() {
+    let decide_after = |change: fn(&mut [ObservedHost], &mut Cell)| {
+        let (mut hosts, mut cell) = serving_hosts();
         change(&mut hosts, &mut cell);
-        turns::Fleet::new(&hosts, &[("c1".parse().expect("a label"), cell)], 1).next(&hosts[0])
+        restart_permits::FleetState::new(&hosts, &[("c1".parse().expect("a label"), cell)], 1).decide(&hosts[0])
     };
-    fn not_ready(host: &mut Seen) {
+
+    fn mark_not_ready(host: &mut ObservedHost) {
         host.report.iter_mut().for_each(|report| report.processes[0].is_ready = false);
     }
-    let waits = |what: &str| Next::Waits(what.into());
-    assert_eq!(next(|_, _| ()), Next::Turn(Turn::Restarting));
-    assert_eq!(next(|hosts, _| not_ready(&mut hosts[1])), waits("node c1-2 to be ready"));
-    assert_eq!(next(|hosts, _| hosts[2].report = None), waits("node c1-3 to be ready"));
-    assert_eq!(next(|hosts, _| hosts[2].record.turn = Turn::Restarting), waits("host h3 to return to service"));
-    assert_eq!(next(|_, cell| cell.state = CellState::Certifying), waits("cell c1 to be certified"));
-    assert_eq!(next(|hosts, _| hosts[0].record.turn = Turn::Restarting), Next::Turn(Turn::None));
-    let old_report = next(|hosts, _| (hosts[0].record.turn, hosts[0].record.version) = (Turn::Restarting, 2));
-    assert_eq!(old_report, waits("the host to apply its new configuration"));
-    let starting = next(|hosts, _| {
-        hosts[0].record.turn = Turn::Restarting;
-        not_ready(&mut hosts[0]);
+
+    let waits_for = |condition: &str| PermitDecision::Wait(condition.into());
+    assert_eq!(decide_after(|_, _| ()), PermitDecision::ChangeTo(RestartPermit::Restarting));
+    assert_eq!(decide_after(|hosts, _| mark_not_ready(&mut hosts[1])), waits_for("node c1-2 to be ready"));
+    assert_eq!(decide_after(|hosts, _| hosts[2].report = None), waits_for("node c1-3 to be ready"));
+    assert_eq!(
+        decide_after(|hosts, _| hosts[2].record.restart_permit = RestartPermit::Restarting),
+        waits_for("host h3 to return to service")
+    );
+
+    assert_eq!(decide_after(|_, cell| cell.state = CellState::Certifying), waits_for("cell c1 to be certified"));
+    assert_eq!(
+        decide_after(|hosts, _| hosts[0].record.restart_permit = RestartPermit::Restarting),
+        PermitDecision::ChangeTo(RestartPermit::None)
+    );
+
+    let stale_report_decision = decide_after(|hosts, _| {
+        (hosts[0].record.restart_permit, hosts[0].record.version) = (RestartPermit::Restarting, 2)
     });
-    assert_eq!(starting, waits("c1-1 to be ready"));
+    assert_eq!(stale_report_decision, waits_for("the host to apply its new configuration"));
+
+    let starting_decision = decide_after(|hosts, _| {
+        hosts[0].record.restart_permit = RestartPermit::Restarting;
+        mark_not_ready(&mut hosts[0]);
+    });
+    assert_eq!(starting_decision, waits_for("c1-1 to be ready"));
 }
 
 #[test]
-fn a_fitted_blueprint_is_valid_and_fits_the_machines_that_it_was_made_for() {
+fn fitted_blueprint_is_valid_and_fits_its_machines() {
     let small = Blueprint::parse(built_in("small").expect("it comes with the program")).expect("valid");
     for (free_bytes, memory_bytes, cores, syncs_per_second) in
         [(8 * GIB, GIB, 1, 10), (931 * GIB, 16 * GIB, 4, 900), (200 << 40, 1 << 40, 128, 50_000)]
     {
-        let machine = Machine { cores, memory_bytes, syncs_per_second, ..record(1).machine };
-        let report = Some(Report { free_bytes, ..Report::default() });
+        let machine = Machine { cores, memory_bytes, syncs_per_second, ..host_record(1).machine };
+        let report = Some(HostReport { free_bytes, ..HostReport::default() });
         let host = |n| Host {
             name: name(n),
             az: az(n),
-            address: record(n).address,
+            address: host_record(n).address,
             roles: Roles::default(),
             state: HostState::Serving,
             waits_for: Vec::new(),
@@ -207,44 +249,49 @@ fn a_fitted_blueprint_is_valid_and_fits_the_machines_that_it_was_made_for() {
             machine: machine.clone(),
             report: report.clone(),
         };
+
         let fitted = fit::propose("fit", &[1, 2, 3].map(host), None).expect("a host in each AZ");
         assert!(Blueprint::parse(&to_toml(&fitted)).expect("valid").is_certifiable());
         assert!(fitted.disk_space() > free_bytes / 2, "most of the disk is used");
-        let seen = [Seen {
+
+        let observed_hosts = [ObservedHost {
             name: name(1),
-            record: HostRecord { machine: machine.clone(), ..record(1) },
+            record: HostRecord { machine: machine.clone(), ..host_record(1) },
             report: report.clone(),
         }];
-        assert_eq!(choose(&seen, &az(1), &fitted, 1).map(|free| free.len()), Ok(1));
-        assert_eq!(choose(&seen, &az(1), &small, 1).is_ok(), cores >= 4);
-        assert!(fit::propose("fit", &[1, 2].map(host), None).is_err_and(|why| why.contains("--az az-c")));
+
+        assert_eq!(choose_hosts(&observed_hosts, &az(1), &fitted, 1).map(|free| free.len()), Ok(1));
+        assert_eq!(choose_hosts(&observed_hosts, &az(1), &small, 1).is_ok(), cores >= 4);
+        assert!(fit::propose("fit", &[1, 2].map(host), None).is_err_and(|reason| reason.contains("--az az-c")));
     }
 }
 
 #[test]
-fn only_the_command_of_format_12_enrols_more_than_512_hosts() {
+fn only_format_12_command_enrols_more_than_512_hosts() {
     let mut fleet = Fleet::default();
     for n in 0..=512_u32 {
         let invitation = n.to_string();
         let name: HostName = format!("h{n}").parse().expect("a label");
         let address = n.to_be_bytes().into();
         let machine = Machine::default();
-        let record = Box::new(HostRecord { address, machine, token_digest: n.to_string(), ..record(1) });
+        let host_record = Box::new(HostRecord { address, machine, token_digest: n.to_string(), ..host_record(1) });
         fleet.invite(&invitation);
         if n == 512 {
-            says(fleet.enrol(&invitation, 1, (*record).clone()), "limit of 512 hosts");
+            assert_error_contains(fleet.enrol(&invitation, 1, (*host_record).clone()), "limit of 512 hosts");
         }
-        fleet.host(HostCommand::EnrolHostV12 { invitation, name, record }).expect("enrolled");
+        fleet
+            .apply_host_command(HostCommand::EnrolHostV12 { invitation, name, record: host_record })
+            .expect("enrolled");
     }
 }
 
 #[test]
-fn the_worker_role_keeps_its_encoding() {
+fn worker_role_encoding_is_stable() {
     let role = WorkerRole { region: Some("r".into()) };
     assert_eq!(hex::encode(crate::directory::format::encode(&role)), "0c010172");
     let digest = "d".into();
     let worker = Some(role);
-    let invite = HostCommand::InviteHostV12 { digest, az: az(1), roles: Roles::default(), seconds: 9, worker };
+    let invite = HostCommand::InviteHostV12 { digest, az: az(1), roles: Roles::default(), lifetime_seconds: 9, worker };
     assert_eq!(
         hex::encode(postcard::to_extend(&invite, Vec::new()).expect("plain data")),
         "05016404617a2d6100000901010172"
@@ -252,36 +299,43 @@ fn the_worker_role_keeps_its_encoding() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_host_of_the_largest_fleet_is_heard_and_can_have_its_turn() {
-    let reports = Reports::new(SILENT_AFTER, bulkhead_service::Env::for_tests(1).clock.clone());
-    let mut all = Vec::new();
+async fn every_host_of_largest_fleet_can_report_and_restart() {
+    let reports = Reports::new(UNREACHABLE_AFTER, bulkhead_service::Env::for_tests(1).clock.clone());
+    let mut all_hosts = Vec::new();
     let mut cells = Vec::new();
     for id in (0..HOSTS_MAX / 3).map(|n| format!("c{n}")) {
-        let (hosts, cell) = serving();
-        for (Seen { mut record, report, .. }, n) in hosts.into_iter().zip(1..=3) {
+        let (hosts, cell) = serving_hosts();
+        for (ObservedHost { record: mut host_record, report, .. }, n) in hosts.into_iter().zip(1..=3) {
             let name: HostName = format!("{id}-{n}").parse().expect("a label");
             let mut report = report.expect("serving");
-            (record.nodes[0].node, report.processes[0].name) = (node(&id, n), name.to_string());
-            reports.hear(name.clone(), report);
-            all.push(Seen { report: reports.of(&name), name, record });
+            (host_record.nodes[0].node, report.processes[0].name) = (node(&id, n), name.to_string());
+            reports.record(name.clone(), report);
+            all_hosts.push(ObservedHost { report: reports.get(&name), name, record: host_record });
         }
+
         cells.push((id.parse().expect("a label"), cell));
     }
-    let fleet = turns::Fleet::new(&all, &cells, 1);
-    assert!(all.iter().all(|host| fleet.next(host) == Next::Turn(Turn::Restarting)));
-    all[0].record.turn = Turn::Restarting;
-    let fleet = turns::Fleet::new(&all, &cells, 1);
-    assert!(all[1..].iter().all(|host| fleet.next(host) == Next::Waits("host c0-1 to return to service".into())));
+
+    let fleet = restart_permits::FleetState::new(&all_hosts, &cells, 1);
+    assert!(all_hosts.iter().all(|host| fleet.decide(host) == PermitDecision::ChangeTo(RestartPermit::Restarting)));
+    all_hosts[0].record.restart_permit = RestartPermit::Restarting;
+
+    let fleet = restart_permits::FleetState::new(&all_hosts, &cells, 1);
+    assert!(
+        all_hosts[1..]
+            .iter()
+            .all(|host| fleet.decide(host) == PermitDecision::Wait("host c0-1 to return to service".into()))
+    );
 }
 
 #[test]
-fn removed_host_does_not_come_back_with_an_older_directory() {
+fn host_removal_survives_restoring_an_older_directory() {
     let [mut older, mut newer] = [2, 2].map(Fleet::with_hosts);
-    newer.host(HostCommand::RemoveHost { name: name(2) }).expect("unused");
+    newer.apply_host_command(HostCommand::RemoveHost { name: name(2) }).expect("unused");
     let restrictions = read::restrictions(&newer.store, None).expect("readable");
 
-    older.ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
+    older.apply_ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
 
     assert_eq!(read::hosts::hosts(&older.store).expect("readable").len(), 1);
-    assert!(read::is_revoked(&older.store, &record(2).token_digest).expect("readable"));
+    assert!(read::is_revoked(&older.store, &host_record(2).token_digest).expect("readable"));
 }

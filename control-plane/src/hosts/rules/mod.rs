@@ -1,27 +1,32 @@
-//! Whether an invitation may be used, and which blueprint fits the hosts. Pure.
+//! Pure rules that decide whether an invitation may be used, and which blueprint fits the hosts.
 
 pub mod fit;
 
 use super::record::Invitation;
-use crate::provision::hosts::rules::USED;
+use crate::provision::hosts::rules::INVITATION_USED_MESSAGE;
 use bulkhead_model::Timestamp;
 
-/// An invitation, if the machine with this token may use it.
+/// Returns the invitation if the machine with this token may use it.
 ///
 /// # Errors
-/// Why it may not.
-pub fn usable(
+/// Returns the reason if the invitation is unknown, already used or expired.
+pub fn check_invitation(
     invitation: Option<Invitation>,
     token_digest: Option<&str>,
     now: Timestamp,
 ) -> Result<Invitation, String> {
-    let another = "create a new token with `bulkhead host invite`";
+    let advice = "create a new token with `bulkhead host invite`";
     match invitation {
-        None => Err(format!("unknown invitation token; check that you copied the whole line, or {another}")),
-        Some(known) if known.used_by.as_deref().is_some_and(|by| Some(by) != token_digest) => Err(USED.into()),
-        Some(known) if known.expires < now => {
-            Err(format!("this token expired at {}; {another}", crate::directory::rules::cell::time(known.expires)))
+        None => Err(format!("unknown invitation token; check that you copied the whole line, or {advice}")),
+        Some(invitation)
+            if invitation.used_by.as_deref().is_some_and(|used_by_digest| Some(used_by_digest) != token_digest) =>
+        {
+            Err(INVITATION_USED_MESSAGE.into())
         }
-        Some(known) => Ok(known),
+        Some(invitation) if invitation.expires < now => Err(format!(
+            "this token expired at {}; {advice}",
+            crate::directory::rules::cell::format_time(invitation.expires)
+        )),
+        Some(invitation) => Ok(invitation),
     }
 }

@@ -1,7 +1,8 @@
 //! Operator sessions: short-lived bearer tokens, issued in exchange for an API token or an ID token.
 //!
-//! A session token is `session:PAYLOAD.MAC`. Only revocations are stored, so every node can issue and check sessions without a
-//! quorum. The payload records why the session was granted, and that reason is checked again on every request.
+//! A session token is `session:PAYLOAD.MAC`. Only revocations are stored, so every node can issue and check sessions
+//! without a quorum. The payload records why the session was granted, and that reason is checked again on every
+//! request.
 
 pub mod sso;
 
@@ -11,7 +12,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_api::{CreatedSession, Role};
 use bulkhead_model::{
     Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 use bulkhead_oidc::{AllowedHosts, TokenError, Verifier};
 use bulkhead_service::{Env, auth::Token, env::Clock};
@@ -21,17 +22,18 @@ use sso::{Membership, SsoConfig};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The beginning of every session token.
-pub const PREFIX: &str = "session:";
+/// The prefix of every session token.
+pub const TOKEN_PREFIX: &str = "session:";
 
-/// Encoded as JSON. The console reads all fields but `grant` to show whose session a sign-in link contains.
+/// The payload of a session token, encoded as JSON. The console reads all fields except `grant` to display the owner of
+/// the session in a sign-in link.
 #[derive(Serialize, Deserialize)]
 struct Payload {
     name: String,
     role: Role,
     expires: Timestamp,
     grant: Grant,
-    /// Zero in the sessions of older builds.
+    /// Zero in sessions that older builds issued.
     #[serde(default)]
     issued: Timestamp,
 }
@@ -58,19 +60,20 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// The keys are derived from the peer token, which only control plane nodes have. A single node without one uses
-    /// random keys, so a restart ends its sessions. The admin token is unsuitable: its holders could forge sessions
-    /// even after it is revoked.
-    pub fn new(peer_token: Option<&Token>, minutes: u64, sso: Option<SsoConfig>, env: &Env) -> Self {
-        let root = match peer_token {
+    /// Creates the session service. Its keys are derived from the peer token, which only control plane nodes have. A
+    /// single node without a peer token uses random keys, so a restart ends its sessions. The keys are not derived from
+    /// the admin token, because its holders could then forge sessions even after it is revoked.
+    pub fn new(peer_token: Option<&Token>, lifetime_minutes: u64, sso: Option<SsoConfig>, env: &Env) -> Self {
+        let root_key = match peer_token {
             Some(token) => hmac::Key::new(HMAC_SHA256, token.as_bytes()),
             None => hmac::Key::new(HMAC_SHA256, crate::secrets::token(&env.rng).as_bytes()),
         };
-        let derive = |purpose: &str| hmac::Key::new(HMAC_SHA256, hmac::sign(&root, purpose.as_bytes()).as_ref());
+
+        let derive = |purpose: &str| hmac::Key::new(HMAC_SHA256, hmac::sign(&root_key, purpose.as_bytes()).as_ref());
         Self {
             signing_key: derive("operator session signature v1"),
             fingerprint_key: derive("operator session fingerprint v1"),
-            lifetime: Duration::from_secs(minutes * 60),
+            lifetime: Duration::from_secs(lifetime_minutes * 60),
             sso,
             verifier: Verifier::new(env.clone()),
             clock: env.clock.clone(),
@@ -82,50 +85,57 @@ impl Sessions {
         self.issue(caller, Grant::Token { fingerprint: self.fingerprint(digest) })
     }
 
-    /// Verifies an ID token, and issues a session to the person that it names.
+    /// Verifies an ID token, and issues a session to the person that it identifies.
     pub async fn for_id_token(&self, id_token: &str, deadline: Instant) -> Result<CreatedSession, Failure> {
         let sso = self.sso.as_ref().ok_or_else(|| {
-            Failure::refused("single sign-on is not enabled for operators; configure [sso] on the control plane")
+            Failure::rejected("single sign-on is not enabled for operators; configure [sso] on the control plane")
         })?;
         let token = bulkhead_oidc::Token::parse(id_token)?;
-        // The issuer is checked first, so that callers cannot choose the URL that is fetched.
+
+        // Check the issuer before the signature. Verification fetches keys from the issuer's URL, and callers must not
+        // be able to choose that URL.
         sso.check_issuer_and_audience(&token.claims)?;
         token.claims.check_time(self.clock.wall())?;
         self.verifier.verify(None, &AllowedHosts::AnySecure, &token, deadline).await?;
+
         let (caller, membership) = sso.identify(&token.claims)?;
         Ok(self.issue(caller, Grant::Sso(membership)))
     }
 
-    /// Authenticates a session token. `digest_of` looks up the API token with a given name, unless it is revoked.
-    pub fn caller(
+    /// Authenticates a session token. `token_digest` returns the digest of the API token with a given name, unless that
+    /// token is revoked.
+    pub fn authenticate(
         &self,
         token: &str,
         revocations: &Restrictions,
-        digest_of: impl FnOnce(&str) -> Result<Option<String>, Failure>,
+        token_digest: impl FnOnce(&str) -> Result<Option<String>, Failure>,
     ) -> Result<Caller, Failure> {
-        let ended = |why: &str| Failure::unauthenticated(format!("{why}; sign in again"));
+        let session_error = |reason: &str| Failure::unauthenticated(format!("{reason}; sign in again"));
         let Payload { name, role, expires, grant, issued } =
-            self.open(token).ok_or_else(|| ended("the session is invalid"))?;
+            self.verify_payload(token).ok_or_else(|| session_error("the session is invalid"))?;
         if expires <= self.clock.wall() {
-            return Err(ended("the session has expired"));
+            return Err(session_error("the session has expired"));
         }
-        if revocations.get(&revocation(token)).is_some()
-            || revocations.get(&Subject::Operator(name.clone())).is_some_and(|entry| issued <= entry.imposed)
+
+        if revocations.get(&session_revocation(token)).is_some()
+            || revocations.get(&Restriction::Operator(name.clone())).is_some_and(|entry| issued <= entry.imposed)
         {
-            return Err(ended("the session was revoked"));
+            return Err(session_error("the session was revoked"));
         }
+
         match grant {
             Grant::Token { fingerprint } => {
-                if digest_of(&name)?.is_none_or(|digest| self.fingerprint(&digest) != fingerprint) {
-                    return Err(ended("the session's token was revoked"));
+                if token_digest(&name)?.is_none_or(|digest| self.fingerprint(&digest) != fingerprint) {
+                    return Err(session_error("the session's token was revoked"));
                 }
             }
             Grant::Sso(membership) => {
                 if !self.sso.as_ref().is_some_and(|sso| sso.grants(&membership, role)) {
-                    return Err(ended("single sign-on no longer grants the session's role"));
+                    return Err(session_error("single sign-on no longer grants the session's role"));
                 }
             }
         }
+
         Ok(Caller { name, role })
     }
 
@@ -135,25 +145,26 @@ impl Sessions {
         let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, grant, issued });
         let payload = BASE64.encode(payload.expect("the payload has only string keys"));
         let mac = BASE64.encode(hmac::sign(&self.signing_key, payload.as_bytes()));
-        CreatedSession { token: format!("{PREFIX}{payload}.{mac}"), name, role, expires }
+        CreatedSession { token: format!("{TOKEN_PREFIX}{payload}.{mac}"), name, role, expires }
     }
 
     /// Parses the payload, but only after its MAC is verified.
-    fn open(&self, token: &str) -> Option<Payload> {
-        let (payload, mac) = token.strip_prefix(PREFIX)?.split_once('.')?;
+    fn verify_payload(&self, token: &str) -> Option<Payload> {
+        let (payload, mac) = token.strip_prefix(TOKEN_PREFIX)?.split_once('.')?;
         hmac::verify(&self.signing_key, payload.as_bytes(), &BASE64.decode(mac).ok()?).ok()?;
         serde_json::from_slice(&BASE64.decode(payload).ok()?).ok()
     }
 
-    /// Keyed, so that the holder of a session cannot test guesses of the API token.
+    /// Returns a keyed hash of an API token's digest. The key prevents the holder of a session from testing guesses of
+    /// the API token.
     fn fingerprint(&self, digest: &str) -> String {
         BASE64.encode(hmac::sign(&self.fingerprint_key, digest.as_bytes()))
     }
 }
 
-/// The restriction that revokes one session.
-pub fn revocation(token: &str) -> Subject {
-    Subject::OperatorSession(super::access::digest(token.as_bytes()))
+/// Returns the restriction that revokes this session.
+pub fn session_revocation(token: &str) -> Restriction {
+    Restriction::OperatorSession(super::access::digest(token.as_bytes()))
 }
 
 impl From<TokenError> for Failure {

@@ -14,11 +14,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The beginning of a person's caller name. The names of tokens, hosts and machines never contain a colon.
-pub const PERSON: &str = "sso:";
+/// The prefix of a person's caller name. The names of tokens, hosts and machines never contain a colon.
+pub const PERSON_PREFIX: &str = "sso:";
 /// Characters that are escaped in a person's name. `/` separates the caller's name from an idempotency key.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'/').add(b':');
-const EMAIL: &str = "email";
+const EMAIL_CLAIM: &str = "email";
 
 /// The identity provider of operators.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
@@ -39,7 +39,7 @@ pub struct SsoConfig {
 }
 
 fn default_name_claim() -> String {
-    EMAIL.into()
+    EMAIL_CLAIM.into()
 }
 
 fn default_groups_claim() -> String {
@@ -64,43 +64,48 @@ impl SsoConfig {
             ("groups_claim", self.groups_claim.is_empty()),
             ("roles", self.roles.is_empty()),
         ];
+
         match required.into_iter().find(|(_, is_empty)| *is_empty) {
             Some((key, _)) => Err(format!("sso.{key} must not be empty")),
             None => Ok(()),
         }
     }
 
-    /// Stricter than STS, which ignores `aud` if there is an `azp`: a token that the client has obtained for another
-    /// service must not let that service sign in here.
+    /// Checks the issuer and the audience of an ID token. This is stricter than STS, which ignores `aud` if there is an
+    /// `azp`: a token that the client has obtained for another service must not let that service sign in here.
     pub(super) fn check_issuer_and_audience(&self, claims: &Claims) -> Result<(), Failure> {
         if claims.issuer != self.issuer {
             let message = format!("the ID token's issuer {:?} is not the control plane's sso.issuer", claims.issuer);
             return Err(Failure::unauthenticated(message));
         }
+
         let audiences = claims.values("aud");
-        let party = claims.values("azp");
-        let issued_to = if party.is_empty() { &audiences } else { &party };
+        let authorized_party = claims.values("azp");
+        let issued_to = if authorized_party.is_empty() { &audiences } else { &authorized_party };
         if !audiences.contains(&self.client_id) || *issued_to != [self.client_id.as_str()] {
             return Err(Failure::unauthenticated(format!(
                 "the ID token was not issued for the control plane's sso.client_id: aud is {audiences:?} and azp is \
-                 {party:?}"
+                 {authorized_party:?}"
             )));
         }
+
         Ok(())
     }
 
     /// The name and the highest role of the person in a verified ID token.
     pub(super) fn identify(&self, claims: &Claims) -> Result<(Caller, Membership), Failure> {
-        let name = self.name(claims)?;
+        let name = self.caller_name(claims)?;
         let claim = self.groups_claim.clone();
         let mut groups = claims.values(&claim);
         let Some(role) = self.highest_role(&groups) else {
-            let found = if groups.is_empty() { "is missing or empty".into() } else { format!("contains {groups:?}") };
+            let claim_state =
+                if groups.is_empty() { "is missing or empty".into() } else { format!("contains {groups:?}") };
             return Err(Failure::forbidden(format!(
-                "no operator role is mapped to the groups of {name}: the claim {claim:?} {found}. Ask an \
+                "no operator role is mapped to the groups of {name}: the claim {claim:?} {claim_state}. Ask an \
                  administrator to add you to a group in sso.roles"
             )));
         };
+
         groups.retain(|group| self.roles.get(group) == Some(&role));
         groups.truncate(SESSION_GROUPS_MAX);
         let membership = Membership { issuer: self.issuer.clone(), client_id: self.client_id.clone(), claim, groups };
@@ -118,15 +123,16 @@ impl SsoConfig {
         groups.iter().filter_map(|group| self.roles.get(group).copied()).max()
     }
 
-    fn name(&self, claims: &Claims) -> Result<String, Failure> {
-        let is_trusted = self.name_claim != EMAIL || claims.values("email_verified") == ["true"];
-        let (kind, name) = match claims.all().get(&self.name_claim).and_then(|value| value.as_str()) {
+    fn caller_name(&self, claims: &Claims) -> Result<String, Failure> {
+        let is_trusted = self.name_claim != EMAIL_CLAIM || claims.values("email_verified") == ["true"];
+        let (name_prefix, name) = match claims.raw().get(&self.name_claim).and_then(|value| value.as_str()) {
             Some(name) if is_trusted && !name.is_empty() => ("", name),
             Some(_) | None => ("sub:", claims.subject.as_str()),
         };
+
         if name.len() > PERSON_NAME_BYTES_MAX {
-            return Err(Failure::refused(format!("the name in the ID token exceeds {PERSON_NAME_BYTES_MAX} bytes")));
+            return Err(Failure::rejected(format!("the name in the ID token exceeds {PERSON_NAME_BYTES_MAX} bytes")));
         }
-        Ok(format!("{PERSON}{kind}{}", utf8_percent_encode(name, ESCAPED)))
+        Ok(format!("{PERSON_PREFIX}{name_prefix}{}", utf8_percent_encode(name, ESCAPED)))
     }
 }

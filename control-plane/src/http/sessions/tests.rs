@@ -1,11 +1,12 @@
-//! Tests of who gets a session, under which name, and when it ends. The identity provider is a server on loopback.
+//! Tests of which callers get a session, under which name, and when the session expires or is revoked. The identity
+//! provider is a server on loopback.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::*;
 use crate::{
     limits::sessions::{SESSION_MINUTES, SIGN_IN_BYTES_MAX},
-    testing::{ADMIN, MACHINE, World},
+    testing::{ADMIN_TOKEN, MACHINE_TOKEN, World},
 };
 use axum::{Json, Router, routing::get};
 use http::{Method, StatusCode};
@@ -17,9 +18,9 @@ use serde_json::{Value, json};
 
 /// Creates a token or a session, and returns its secret.
 async fn create(world: &World, bearer: &str, path: &str, body: Value) -> String {
-    let (status, created) = world.call_as(Some(bearer), Method::POST, path, Some(body)).await;
-    assert_eq!(status, StatusCode::CREATED, "{created}");
-    created["token"].as_str().expect("a token").to_owned()
+    let (status, response) = world.call_as(Some(bearer), Method::POST, path, Some(body)).await;
+    assert_eq!(status, StatusCode::CREATED, "{response}");
+    response["token"].as_str().expect("a token").to_owned()
 }
 
 async fn status(world: &World, bearer: &str, method: Method, path: &str) -> u16 {
@@ -27,32 +28,33 @@ async fn status(world: &World, bearer: &str, method: Method, path: &str) -> u16 
 }
 
 #[tokio::test]
-async fn a_session_has_the_role_of_its_token_and_ends_when_the_token_is_revoked() {
+async fn session_has_role_of_its_token_and_ends_when_token_is_revoked() {
     let world = World::start().await;
-    let token = create(&world, ADMIN, "/v1/tokens", json!({ "name": "ci", "role": "read-only" })).await;
+    let token = create(&world, ADMIN_TOKEN, "/v1/tokens", json!({ "name": "ci", "role": "read-only" })).await;
     let session = create(&world, &token, "/v1/sessions", json!({})).await;
     assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 200);
     assert_eq!(status(&world, &session, Method::POST, "/v1/cells/c1/close").await, 403);
-    assert_eq!(status(&world, ADMIN, Method::DELETE, "/v1/tokens/ci").await, 204);
-    assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 401);
-    let namesake = create(&world, ADMIN, "/v1/tokens", json!({ "name": "ci", "role": "admin" })).await;
+    assert_eq!(status(&world, ADMIN_TOKEN, Method::DELETE, "/v1/tokens/ci").await, 204);
     assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 401);
 
-    let first = create(&world, ADMIN, "/v1/sessions", json!({})).await;
-    assert_eq!(status(&world, &first, Method::DELETE, "/v1/tokens/admin").await, 409);
-    assert_eq!(status(&world, &namesake, Method::DELETE, "/v1/tokens/admin").await, 204);
-    assert_eq!(status(&world, &first, Method::GET, "/v1/accounts").await, 401);
+    let same_name_token = create(&world, ADMIN_TOKEN, "/v1/tokens", json!({ "name": "ci", "role": "admin" })).await;
+    assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 401);
+
+    let admin_session = create(&world, ADMIN_TOKEN, "/v1/sessions", json!({})).await;
+    assert_eq!(status(&world, &admin_session, Method::DELETE, "/v1/tokens/admin").await, 409);
+    assert_eq!(status(&world, &same_name_token, Method::DELETE, "/v1/tokens/admin").await, 204);
+    assert_eq!(status(&world, &admin_session, Method::GET, "/v1/accounts").await, 401);
 }
 
 #[tokio::test]
-async fn a_session_expires_and_cannot_renew_itself() {
+async fn session_expires_and_cannot_renew_itself() {
     let world = World::start().await;
-    let session = create(&world, ADMIN, "/v1/sessions", json!({})).await;
+    let session = create(&world, ADMIN_TOKEN, "/v1/sessions", json!({})).await;
     assert_eq!(status(&world, &session, Method::POST, "/v1/sessions").await, 403);
     assert_eq!(status(&world, &session, Method::POST, "/v1/tokens").await, 403);
-    world.pass(Duration::from_secs(SESSION_MINUTES * 60 - 1));
+    world.advance_clock(Duration::from_secs(SESSION_MINUTES * 60 - 1));
     assert_eq!(status(&world, &session, Method::GET, "/v1/tokens").await, 200);
-    world.pass(Duration::from_secs(1));
+    world.advance_clock(Duration::from_secs(1));
     assert_eq!(status(&world, &session, Method::GET, "/v1/tokens").await, 401);
 }
 
@@ -61,13 +63,13 @@ async fn machines_and_malformed_requests_get_no_session() {
     let world = World::start().await;
     for (bearer, body, expected) in [
         (None, json!({}), 401),
-        (Some(MACHINE), json!({}), 401),
-        (Some(ADMIN), json!({ "id_token": "x" }), 400),
+        (Some(MACHINE_TOKEN), json!({}), 401),
+        (Some(ADMIN_TOKEN), json!({ "id_token": "x" }), 400),
         (None, json!({ "id_token": "x" }), 422),
         (None, json!({ "id_token": "x".repeat(SIGN_IN_BYTES_MAX) }), 400),
     ] {
-        let (status, answer) = world.call_as(bearer, Method::POST, "/v1/sessions", Some(body)).await;
-        assert_eq!(status, expected, "{answer}");
+        let (status, response) = world.call_as(bearer, Method::POST, "/v1/sessions", Some(body)).await;
+        assert_eq!(status, expected, "{response}");
     }
 }
 
@@ -93,13 +95,14 @@ impl Provider {
             .route("/keys", get(Json(keys)));
         let env = Env::for_tests(1);
         env.tasks.spawn("issuer", async move { axum::serve(listener, routes).await.expect("it serves") });
+
         let roles = json!({ "staff": "read-only", "on-call": "operator" });
         let config = json!({ "issuer": issuer, "client_id": "console", "roles": roles });
         Self { env, key, config: serde_json::from_value(config).expect("valid") }
     }
 
-    /// A control plane node whose peer token is made from `secret`.
-    fn node(&self, secret: &str, sso: Option<SsoConfig>) -> Sessions {
+    /// Returns the session service of a control plane node whose peer token is derived from `secret`.
+    fn sessions_of_node(&self, secret: &str, sso: Option<SsoConfig>) -> Sessions {
         Sessions::new(Some(&Token::new(&secret.repeat(32)).expect("long enough")), 60, sso, &self.env)
     }
 
@@ -110,16 +113,19 @@ impl Provider {
             "iss": self.config.issuer, "aud": "console", "iat": now, "exp": now + 60, "sub": "1042",
             "email": "analyst@example.org", "email_verified": true, "groups": ["team-a", "staff", "on-call"],
         });
+
         claims.as_object_mut().expect("an object").extend(changes.as_object().cloned().expect("an object"));
-        let signed = format!("{}.{}", BASE64.encode(r#"{"alg":"ES256"}"#), BASE64.encode(claims.to_string()));
-        let signature = BASE64.encode(self.key.sign(&SystemRandom::new(), signed.as_bytes()).expect("signed"));
+        let signing_input = format!("{}.{}", BASE64.encode(r#"{"alg":"ES256"}"#), BASE64.encode(claims.to_string()));
+        let signature = BASE64.encode(self.key.sign(&SystemRandom::new(), signing_input.as_bytes()).expect("signed"));
         let deadline = self.env.clock.now() + Duration::from_secs(60);
-        self.node("a", Some(self.config.clone())).for_id_token(&format!("{signed}.{signature}"), deadline).await
+        self.sessions_of_node("a", Some(self.config.clone()))
+            .for_id_token(&format!("{signing_input}.{signature}"), deadline)
+            .await
     }
 }
 
 #[tokio::test]
-async fn a_person_gets_the_highest_mapped_role_and_an_unambiguous_name() {
+async fn person_gets_highest_mapped_role_and_unambiguous_name() {
     let provider = Provider::start().await;
     for (changes, name, role) in [
         (json!({}), "sso:analyst@example.org", Role::Operator),
@@ -136,7 +142,7 @@ async fn a_person_gets_the_highest_mapped_role_and_an_unambiguous_name() {
 }
 
 #[tokio::test]
-async fn an_id_token_is_refused_with_the_reason() {
+async fn invalid_id_token_is_rejected_with_reason() {
     let provider = Provider::start().await;
     let other = Provider::start().await;
     let wrong_issuer = Provider { config: provider.config.clone(), env: other.env, key: other.key };
@@ -158,24 +164,30 @@ async fn an_id_token_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_session_is_valid_on_every_node_while_the_mapping_grants_its_role() {
+async fn session_is_valid_on_every_node_while_mapping_grants_its_role() {
     let provider = Provider::start().await;
     let session = provider.sign_in(json!({})).await.expect("signed in");
     let role = |secret, sso| {
-        provider.node(secret, sso).caller(&session.token, &Default::default(), |_| Ok(None)).ok().map(|who| who.role)
+        provider
+            .sessions_of_node(secret, sso)
+            .authenticate(&session.token, &Default::default(), |_| Ok(None))
+            .ok()
+            .map(|caller| caller.role)
     };
-    let same = || provider.config.clone();
-    let mapping = |group: &str, role| Some(SsoConfig { roles: [(group.to_owned(), role)].into(), ..same() });
-    assert_eq!(role("a", Some(same())), Some(Role::Operator));
+
+    let unchanged = || provider.config.clone();
+    let mapping = |group: &str, role| Some(SsoConfig { roles: [(group.to_owned(), role)].into(), ..unchanged() });
+    assert_eq!(role("a", Some(unchanged())), Some(Role::Operator));
     assert_eq!(role("a", mapping("on-call", Role::Admin)), Some(Role::Operator));
-    assert_eq!(role("b", Some(same())), None, "another peer token");
+    assert_eq!(role("b", Some(unchanged())), None, "another peer token");
+
     for changed in [
         None,
         mapping("on-call", Role::ReadOnly),
         mapping("team-b", Role::Operator),
-        Some(SsoConfig { issuer: "https://id.example.org".into(), ..same() }),
-        Some(SsoConfig { client_id: "other".into(), ..same() }),
-        Some(SsoConfig { groups_claim: "roles".into(), ..same() }),
+        Some(SsoConfig { issuer: "https://id.example.org".into(), ..unchanged() }),
+        Some(SsoConfig { client_id: "other".into(), ..unchanged() }),
+        Some(SsoConfig { groups_claim: "roles".into(), ..unchanged() }),
     ] {
         assert_eq!(role("a", changed.clone()), None, "{changed:?}");
     }

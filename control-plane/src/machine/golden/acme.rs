@@ -1,14 +1,14 @@
 //! Golden bytes of the routers' ACME state, which version 12 added.
 
-use super::Lines;
+use super::GoldenLines;
 use crate::acme::{command::AcmeCommand, record::AcmeRecord};
 use bulkhead_model::Timestamp;
 
 #[test]
-fn acme_states_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines::default();
-    lines.add("AcmeRecord", &AcmeRecord { sealed: "b".into(), written: Timestamp(300) });
-    let replace = AcmeCommand::ReplaceAcmeState { id: "i".into(), seen: Some("a".into()), sealed: "b".into() };
-    lines.command("ReplaceAcmeState", replace);
-    lines.assert_pinned(include_str!("acme.txt"));
+fn acme_state_encoding_matches_release() {
+    let mut lines = GoldenLines::default();
+    lines.add("AcmeRecord", &AcmeRecord { encrypted_state: "b".into(), written_at: Timestamp(300) });
+    let replace = AcmeCommand::ReplaceAcmeState { id: "i".into(), expected: Some("a".into()), sealed: "b".into() };
+    lines.add_command("ReplaceAcmeState", replace);
+    lines.assert_matches(include_str!("acme.txt"));
 }

@@ -1,12 +1,12 @@
-//! Golden bytes of generations, which version 12 added.
+//! Golden bytes of generations of version numbers, which version 12 added.
 
-use super::Lines;
+use super::GoldenLines;
 use crate::directory::{command::DisasterCommand, record::generation::Generation};
 
 #[test]
-fn generations_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines::default();
-    lines.add("Generation", &Generation { first: 300, settings_counter: 2, settings_version: 7 });
-    lines.command("BeginGeneration", DisasterCommand::BeginGeneration);
-    lines.assert_pinned(include_str!("generation.txt"));
+fn generation_encoding_matches_release() {
+    let mut lines = GoldenLines::default();
+    lines.add("Generation", &Generation { first_routing_version: 300, settings_counter: 2, settings_version: 7 });
+    lines.add_command("BeginGeneration", DisasterCommand::BeginGeneration);
+    lines.assert_matches(include_str!("generation.txt"));
 }

@@ -1,10 +1,10 @@
 //! Golden tests of every persisted format: a format that changes without a new version number fails here.
 //!
-//! Each line of `golden/v1.txt` to `v8.txt` holds a name and the hex bytes. Lines are added for new records, never changed. Values that fit
-//! version 1 are still written in it: see [`crate::directory::format`].
+//! Each line of a `golden/*.txt` file holds a name and the hex bytes. Lines are added for new records, and never
+//! changed. Values that fit version 1 are still written in that version: see [`crate::directory::format`].
 
 use crate::directory::{
-    command::{Command, CommandSet, CreateAccount, Done, Envelope, Outcome, Refusal},
+    command::{Command, CommandResult, CommandSet, CreateAccount, Envelope, Outcome, Rejection},
     format::{Record, decode, encode},
     record::{Account, Bucket, Cell, EmailHolder, Key, KeyState, Meta, PublishedChange},
 };
@@ -12,7 +12,7 @@ use bulkhead_api::{CellNode, CellState, ReplaceStep, Replacement};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
     api::control_plane::AccountState,
-    routing::{Change, Home, NodeRoute},
+    routing::{AccountRoute, Change, NodeRoute},
 };
 use std::{fmt::Debug, net::SocketAddr};
 
@@ -29,8 +29,14 @@ fn cell() -> CellId {
 }
 
 fn node() -> CellNode {
-    let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    CellNode { node: NodeId(3), az: "az-a".parse().expect("a label"), s3: at(9_100), admin: at(9_101), peer: at(9_102) }
+    let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
+    CellNode {
+        node: NodeId(3),
+        az: "az-a".parse().expect("a label"),
+        s3: address(9_100),
+        admin: address(9_101),
+        peer: address(9_102),
+    }
 }
 
 fn replacement() -> Replacement {
@@ -50,6 +56,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let cell = cell();
     let claim = ClaimId(7);
     let bucket = || "abc".to_owned();
+
     let create = CreateAccount {
         account,
         display_name: "n".into(),
@@ -58,6 +65,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         key: key.clone(),
         limits: limits(),
     };
+
     let stamp =
         Command::StampCell { cell: cell.clone(), blueprint: "dev".into(), blueprint_hash: "h".into(), capacity: 300 };
     vec![
@@ -87,37 +95,38 @@ fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-fn refusals() -> Vec<(&'static str, Refusal)> {
+fn rejections() -> Vec<(&'static str, Rejection)> {
     let account = account();
     let key = key();
     let cell = cell();
     let text = || "t".to_owned();
-    let exists = Refusal::CellExists { cell: cell.clone(), blueprint: text(), blueprint_hash: text() };
-    let under_way = Refusal::ReplacementUnderWay { cell: cell.clone(), old: NodeId(1), new: NodeId(4) };
+    let cell_exists = Rejection::CellExists { cell: cell.clone(), blueprint: text(), blueprint_hash: text() };
+    let replacement_in_progress = Rejection::ReplacementUnderWay { cell: cell.clone(), old: NodeId(1), new: NodeId(4) };
+
     vec![
-        ("AccountIdTaken", Refusal::AccountIdTaken(account)),
-        ("KeyIdTaken", Refusal::KeyIdTaken),
-        ("EmailTaken", Refusal::EmailTaken { account, state: AccountState::Deleting }),
-        ("NoRoom", Refusal::NoRoom),
-        ("NoSuchAccount", Refusal::NoSuchAccount(account)),
-        ("AccountNotActive", Refusal::AccountNotActive { account, state: AccountState::Creating }),
-        ("AccountNotDeleting", Refusal::AccountNotDeleting { account, state: AccountState::Active }),
-        ("AccountNotEmpty", Refusal::AccountNotEmpty { account, buckets: 2 }),
-        ("TooManyKeys", Refusal::TooManyKeys { account, keys: 2, max: 2 }),
-        ("NoSuchKey", Refusal::NoSuchKey { account, key: key.clone() }),
-        ("KeyGone", Refusal::KeyGone(key.clone())),
-        ("KeyNotDeleting", Refusal::KeyNotDeleting(key)),
-        ("NoSuchCell", Refusal::NoSuchCell(cell.clone())),
-        ("CellExists", exists),
-        ("TooManyCells", Refusal::TooManyCells { cells: 2, max: 2 }),
-        ("IllegalCellMove", Refusal::IllegalCellMove { cell: cell.clone(), from: text(), to: text() }),
-        ("CellPlanned", Refusal::CellPlanned(cell.clone())),
-        ("CellNotActive", Refusal::CellNotActive { cell: cell.clone(), state: text() }),
-        ("NoSuchNode", Refusal::NoSuchNode { cell: cell.clone(), node: NodeId(9) }),
-        ("ReplacementUnderWay", under_way),
-        ("NoSuchReplacement", Refusal::NoSuchReplacement { cell, node: NodeId(9) }),
-        ("BucketTaken", Refusal::BucketTaken),
-        ("TooManyBuckets", Refusal::TooManyBuckets { account, buckets: 2, max: 2 }),
+        ("AccountIdTaken", Rejection::AccountIdTaken(account)),
+        ("KeyIdTaken", Rejection::KeyIdTaken),
+        ("EmailTaken", Rejection::EmailTaken { account, state: AccountState::Deleting }),
+        ("NoRoom", Rejection::NoRoom),
+        ("NoSuchAccount", Rejection::NoSuchAccount(account)),
+        ("AccountNotActive", Rejection::AccountNotActive { account, state: AccountState::Creating }),
+        ("AccountNotDeleting", Rejection::AccountNotDeleting { account, state: AccountState::Active }),
+        ("AccountNotEmpty", Rejection::AccountNotEmpty { account, buckets: 2 }),
+        ("TooManyKeys", Rejection::TooManyKeys { account, keys: 2, max: 2 }),
+        ("NoSuchKey", Rejection::NoSuchKey { account, key: key.clone() }),
+        ("KeyGone", Rejection::KeyGone(key.clone())),
+        ("KeyNotDeleting", Rejection::KeyNotDeleting(key)),
+        ("NoSuchCell", Rejection::NoSuchCell(cell.clone())),
+        ("CellExists", cell_exists),
+        ("TooManyCells", Rejection::TooManyCells { cells: 2, max: 2 }),
+        ("IllegalCellMove", Rejection::IllegalCellMove { cell: cell.clone(), from: text(), to: text() }),
+        ("CellPlanned", Rejection::CellPlanned(cell.clone())),
+        ("CellNotActive", Rejection::CellNotActive { cell: cell.clone(), state: text() }),
+        ("NoSuchNode", Rejection::NoSuchNode { cell: cell.clone(), node: NodeId(9) }),
+        ("ReplacementUnderWay", replacement_in_progress),
+        ("NoSuchReplacement", Rejection::NoSuchReplacement { cell, node: NodeId(9) }),
+        ("BucketTaken", Rejection::BucketTaken),
+        ("TooManyBuckets", Rejection::TooManyBuckets { account, buckets: 2, max: 2 }),
     ]
 }
 
@@ -128,10 +137,11 @@ fn changes() -> Vec<(&'static str, Change)> {
     let bucket = || "abc".to_owned();
     let node = node();
     let route = NodeRoute { node: node.node, az: node.az, s3: node.s3 };
+
     vec![
         ("Cell", Change::Cell { cell: cell.clone(), nodes: vec![route] }),
         ("CellGone", Change::CellGone { cell: cell.clone() }),
-        ("Account", Change::Account { account, home: Home { cell, epoch: Epoch(1) } }),
+        ("Account", Change::Account { account, home: AccountRoute { cell, epoch: Epoch(1) } }),
         ("AccountGone", Change::AccountGone { account }),
         ("Bucket", Change::Bucket { bucket: bucket(), account }),
         ("BucketGone", Change::BucketGone { bucket: bucket() }),
@@ -140,11 +150,12 @@ fn changes() -> Vec<(&'static str, Change)> {
     ]
 }
 
-/// Encodes each sample, checks that it decodes to itself, and adds its line.
+/// The lines of a golden file, built from sample values. Adding a sample encodes it and checks that it decodes to the
+/// same value.
 #[derive(Default)]
-struct Lines(Vec<String>);
+struct GoldenLines(Vec<String>);
 
-impl Lines {
+impl GoldenLines {
     fn add<T: Record + PartialEq + Debug>(&mut self, name: &str, sample: &T) {
         let bytes = encode(sample);
         assert_eq!(decode::<T>(&bytes).as_ref().ok(), Some(sample), "{name}");
@@ -152,22 +163,22 @@ impl Lines {
     }
 
     /// Adds a command with a fixed time and caller.
-    fn command(&mut self, name: &str, command: impl CommandSet + PartialEq) {
-        self.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, who: Some("ci".into()) });
+    fn add_command(&mut self, name: &str, command: impl CommandSet + PartialEq) {
+        self.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, caller: Some("ci".into()) });
     }
 
     #[track_caller]
     fn assert_version(&self, version: u8) {
         let prefix = format!(" {version:02x}");
-        assert!(self.0.iter().all(|line| line.contains(&prefix)), "it is written in version {version}");
+        assert!(self.0.iter().all(|line| line.contains(&prefix)), "every sample is written in version {version}");
     }
 
     #[track_caller]
-    fn assert_pinned(&self, pinned: &str) {
-        assert_eq!(self.0, pinned.lines().collect::<Vec<_>>(), "now:\n{}\n", self.0.join("\n"));
+    fn assert_matches(&self, expected: &str) {
+        assert_eq!(self.0, expected.lines().collect::<Vec<_>>(), "now:\n{}\n", self.0.join("\n"));
     }
 
-    fn records(&mut self) {
+    fn add_v1_records(&mut self) {
         let created = Timestamp(300);
         let since = Timestamp(301);
         let record = Account {
@@ -185,10 +196,12 @@ impl Lines {
             limits_in_cell: 2,
             ..Account::new(String::new(), String::new(), cell(), created)
         };
+
         self.add("Account", &record);
         self.add("Email", &EmailHolder(account()));
         self.add("Key", &Key { account: account(), state: KeyState::Active, created, disabled: false });
-        self.add("Bucket", &Bucket { account: account(), claim: ClaimId(7), committed: true, claimed: created });
+        self.add("Bucket", &Bucket { account: account(), claim: ClaimId(7), committed: true, claimed_at: created });
+
         let record = Cell {
             blueprint: "dev".into(),
             blueprint_hash: "h".into(),
@@ -202,6 +215,7 @@ impl Lines {
             since,
             ..Cell::new(String::new(), String::new(), CellState::Active, 0, created)
         };
+
         self.add("Cell", &record);
         self.add("Unsettled", &());
         let last_claim = ClaimId(7);
@@ -211,24 +225,29 @@ impl Lines {
 }
 
 #[test]
-fn everything_the_directory_stores_has_the_bytes_it_was_released_with() {
-    let mut lines = Lines::default();
-    lines.records();
+fn version_1_encodings_match_release() {
+    let mut lines = GoldenLines::default();
+    lines.add_v1_records();
     for (name, change) in changes() {
         lines.add(&format!("Change.{name}"), &PublishedChange(change));
     }
     for (name, command) in commands() {
-        lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, who: None });
+        lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, caller: None });
     }
-    let placed = Done::AccountPlaced { cell: cell(), epoch: Epoch(1) };
-    for (name, done) in [("Ok", Done::Ok), ("AccountPlaced", placed), ("Claimed", Done::Claimed { claim: ClaimId(7) })]
-    {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Ok(done));
+
+    let placed = CommandResult::AccountPlaced { cell: cell(), epoch: Epoch(1) };
+    for (name, result) in [
+        ("Ok", CommandResult::Ok),
+        ("AccountPlaced", placed),
+        ("Claimed", CommandResult::Claimed { claim: ClaimId(7) }),
+    ] {
+        lines.add(&format!("Outcome.{name}"), &Outcome::Ok(result));
     }
-    for (name, refusal) in refusals() {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Err(refusal));
+
+    for (name, rejection) in rejections() {
+        lines.add(&format!("Outcome.{name}"), &Outcome::Err(rejection));
     }
-    lines.assert_pinned(include_str!("v1.txt"));
+    lines.assert_matches(include_str!("v1.txt"));
 }
 
 mod acme;

@@ -1,52 +1,62 @@
-//! Golden bytes of the tombstones and the hold of a recovery, which version 12 added.
+//! Golden bytes of tombstones and of the recovery hold (the state in which a recovered directory waits for cells),
+//! which version 12 added.
 
-use super::{Lines, account, cell, key};
+use super::{GoldenLines, account, cell, key};
 use crate::directory::{
     command::{DisasterCommand, hold::HoldCommand, recovery::AdoptedCell},
     record::{
+        deleted_or_lost::StoredTombstone,
         fleet::Hold,
-        gone::StoredTombstone,
-        moves::{CopyRecord, Phase},
+        moves::{CopyRecord, StandbyPhase},
     },
 };
 use bulkhead_model::{
     ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::Figures,
-    tombstone::{Deleted, Tombstone},
+    api::control_plane::Stats,
+    tombstone::{DeletedResource, Tombstone},
 };
 
 #[test]
-fn tombstones_and_holds_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines::default();
-    let tombstone = |what| Tombstone { account: account(), what, epoch: Epoch(2) };
-    let bucket = Deleted::Bucket { name: "abc".into(), claim: ClaimId(7) };
-    for (name, what) in [("Account", Deleted::Account), ("Key", Deleted::Key(key())), ("Bucket", bucket)] {
-        lines.add(&format!("Tombstone.{name}"), &StoredTombstone { tombstone: tombstone(what), at: Timestamp(300) });
+fn tombstone_and_hold_encodings_match_release() {
+    let mut lines = GoldenLines::default();
+    let tombstone = |resource| Tombstone { account: account(), resource, epoch: Epoch(2) };
+    let bucket = DeletedResource::Bucket { name: "abc".into(), claim: ClaimId(7) };
+    for (name, resource) in
+        [("Account", DeletedResource::Account), ("Key", DeletedResource::Key(key())), ("Bucket", bucket)]
+    {
+        lines.add(
+            &format!("Tombstone.{name}"),
+            &StoredTombstone { tombstone: tombstone(resource), recorded_at: Timestamp(300) },
+        );
     }
-    lines.add("Hold", &Hold { unheard: [cell()].into() });
-    lines.command("AddTombstones", DisasterCommand::AddTombstones(vec![tombstone(Deleted::Account)]));
+
+    lines.add("Hold", &Hold { awaited_cells: [cell()].into() });
+    lines.add_command("AddTombstones", DisasterCommand::AddTombstones(vec![tombstone(DeletedResource::Account)]));
     let account = account();
     let epoch = Epoch(2);
-    let copy = CopyRecord::of_standby(Epoch(1), Phase::Following, None);
+    let copy = CopyRecord::for_standby(Epoch(1), StandbyPhase::Following, None);
+
     let placeholder = AdoptedCell {
         cell: cell(),
         blueprint: String::new(),
         blueprint_hash: String::new(),
         region: String::new(),
-        capacity: Figures::default(),
+        capacity: Stats::default(),
         nodes: Vec::new(),
         last_node: NodeId(9),
         created: Timestamp(300),
         waived: false,
     };
+
     for (name, command) in [
-        ("AwaitCells", HoldCommand::AwaitCells { unheard: [cell()].into() }),
+        ("AwaitCells", HoldCommand::AwaitCells { awaited_cells: [cell()].into() }),
         ("LiftHold", HoldCommand::LiftHold),
         ("RecordCell", HoldCommand::RecordCell(placeholder)),
-        ("RelocateAccount", HoldCommand::RelocateAccount { account, seen: Epoch(1), to: cell(), epoch }),
-        ("RecordCopy", HoldCommand::RecordCopy { account, seen: Some(epoch), cell: cell(), copy }),
+        ("RelocateAccount", HoldCommand::RelocateAccount { account, expected_epoch: Epoch(1), to: cell(), epoch }),
+        ("RecordCopy", HoldCommand::RecordCopy { account, expected_epoch: Some(epoch), cell: cell(), copy }),
     ] {
-        lines.command(name, DisasterCommand::Hold(command));
+        lines.add_command(name, DisasterCommand::Hold(command));
     }
-    lines.assert_pinned(include_str!("v12_recovery.txt"));
+
+    lines.assert_matches(include_str!("v12_recovery.txt"));
 }

@@ -1,92 +1,105 @@
 //! Golden bytes of the formats that version 10 added.
 
-use super::Lines;
+use super::GoldenLines;
 use crate::{
     directory::{
-        command::{Outcome, Refusal, hosts::HostCommand},
+        command::{Outcome, Rejection, hosts::HostCommand},
         record::{
-            hosts::{DesiredState, HostRecord, Placed, RemovedHost, Turn},
-            rollout::{BuildRollout, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
+            hosts::{DesiredState, HostRecord, PlacedNode, RemovedHost, RestartPermit},
+            rollout::{BuildRollout, Proof, Proofs, Restart, RolloutState as State, UpdatedProcess, Wave},
         },
     },
     hosts::{
-        apply::tests::{node, record},
+        apply::tests::{host_record, node},
         record::Invitation,
     },
     rollouts::{command::RolloutCommand, rules::tests::rollout},
 };
-use bulkhead_hosting::{run_file::Instance, wire::Roles};
+use bulkhead_hosting::{protocol::Roles, run_file::Instance};
 use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
 
 #[test]
-fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
-    let mut lines = Lines::default();
+fn version_10_encodings_match_release() {
+    let mut lines = GoldenLines::default();
     let roles = Roles { control_plane: true, router: false };
     let name = || "h1".parse::<HostName>().expect("a label");
     let nodes = [DesiredState::Run, DesiredState::Stop, DesiredState::Remove]
-        .map(|desired| Placed { node: node("c1", 2), desired })
+        .map(|desired| PlacedNode { node: node("c1", 2), desired })
         .into();
-    let turn = Turn::Drained { boot: "b".into() };
-    let host = HostRecord { control_plane: Some(NodeId(3)), nodes, turn, ..record(1) };
+    let permit = RestartPermit::Drained { boot_id: "b".into() };
+    let host = HostRecord { control_plane: Some(NodeId(3)), nodes, restart_permit: permit, ..host_record(1) };
     lines.add("HostRecord", &host);
     lines.add(
         "Invitation",
-        &Invitation { az: record(1).az, roles, expires: Timestamp(300), used_by: Some("t".into()), worker: None },
+        &Invitation { az: host_record(1).az, roles, expires: Timestamp(300), used_by: Some("t".into()), worker: None },
     );
+
     lines.add("RemovedHost", &RemovedHost { address: host.address });
     for (name, command) in [
-        ("InviteHost", HostCommand::InviteHost { digest: "d".into(), az: host.az, roles, seconds: 300 }),
-        ("EnrolHost", HostCommand::EnrolHost { invitation: "d".into(), name: name(), record: Box::new(record(1)) }),
+        ("InviteHost", HostCommand::InviteHost { digest: "d".into(), az: host.az, roles, lifetime_seconds: 300 }),
+        (
+            "EnrolHost",
+            HostCommand::EnrolHost { invitation: "d".into(), name: name(), record: Box::new(host_record(1)) },
+        ),
         ("RemoveHost", HostCommand::RemoveHost { name: name() }),
         ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), desired: Some(DesiredState::Stop) }),
-        ("TurnHost", HostCommand::TurnHost { name: name(), from: Turn::AwaitsDrain, to: Turn::Restarting }),
+        (
+            "TurnHost",
+            HostCommand::TurnHost { name: name(), from: RestartPermit::AwaitsDrain, to: RestartPermit::Restarting },
+        ),
     ] {
-        lines.command(name, command);
+        lines.add_command(name, command);
     }
-    lines.add("Outcome.NoSuchHost", &Outcome::Err(Refusal::NoSuchHost(name())));
-    lines.add("Outcome.Host", &Outcome::Err(Refusal::Host { why: "w".into() }));
-    of_rollouts(&mut lines);
+
+    lines.add("Outcome.NoSuchHost", &Outcome::Err(Rejection::NoSuchHost(name())));
+    lines.add("Outcome.Host", &Outcome::Err(Rejection::Host { reason: "w".into() }));
+    add_rollouts(&mut lines);
     lines.assert_version(10);
-    lines.assert_pinned(include_str!("v10.txt"));
+    lines.assert_matches(include_str!("v10.txt"));
 }
 
-fn of_rollouts(lines: &mut Lines) {
+fn add_rollouts(lines: &mut GoldenLines) {
     let cell = || "c1".parse::<CellId>().expect("a label");
     let process = || "c1-1".to_owned();
-    let why = || "w".to_owned();
-    let first = [Wave::NewCell { cell: cell(), like: cell() }, Wave::FirstNode { cell: cell(), process: process() }];
-    let others = [Wave::Cells(vec![cell()]), Wave::OtherCells, Wave::Routers, Wave::ControlPlane];
+    let reason = || "w".to_owned();
+    let first_waves =
+        [Wave::NewCell { cell: cell(), template_cell: cell() }, Wave::FirstNode { cell: cell(), process: process() }];
+    let other_waves = [Wave::Cells(vec![cell()]), Wave::OtherCells, Wave::Routers, Wave::ControlPlane];
     let instance = Some(Instance { pid: 7, start_ticks: 8, boot: "b".into() });
-    let whole = BuildRollout {
-        reached: vec![Reached { process: process(), instance: instance.clone() }],
-        restart: Some(Restart { process: process(), of: instance, since: Timestamp(300) }),
+
+    let full_rollout = BuildRollout {
+        updated_processes: vec![UpdatedProcess { process: process(), instance: instance.clone() }],
+        restart: Some(Restart { process: process(), instance, since: Timestamp(300) }),
         restart_seconds: vec![4],
-        ..rollout(first.into_iter().chain(others).collect())
+        ..rollout(first_waves.into_iter().chain(other_waves).collect())
     };
-    lines.add("BuildRollout", &whole);
+
+    lines.add("BuildRollout", &full_rollout);
     for (name, state) in [
         ("Paused", State::Paused),
         ("Done", State::Done),
         ("Finished", State::Finished),
-        ("RollingBack", State::RollingBack { why: why() }),
-        ("RolledBack", State::RolledBack { why: why() }),
+        ("RollingBack", State::RollingBack { reason: reason() }),
+        ("RolledBack", State::RolledBack { reason: reason() }),
     ] {
         lines.add(&format!("BuildRollout.{name}"), &BuildRollout { state, ..rollout(Vec::new()) });
     }
-    let at = Timestamp(300);
+
+    let proven_at = Timestamp(300);
     let certificate = Some("d".into());
-    let proof = Proof { build: "2".into(), blueprint_hash: "h".into(), cell: cell(), at, certificate };
+    let proof = Proof { build: "2".into(), blueprint_hash: "h".into(), cell: cell(), proven_at, certificate };
     lines.add("Proofs", &Proofs(vec![proof.clone()]));
     for (name, command) in [
         ("StartRollout", RolloutCommand::StartRollout(Box::new(rollout(Vec::new())))),
-        ("StepRollout", RolloutCommand::StepRollout { next: Box::new(rollout(Vec::new())), step: Some(why()) }),
+        ("StepRollout", RolloutCommand::StepRollout { next: Box::new(rollout(Vec::new())), step: Some(reason()) }),
         ("PauseRollout", RolloutCommand::PauseRollout),
         ("ResumeRollout", RolloutCommand::ResumeRollout),
         ("RollBackRollout", RolloutCommand::RollBackRollout),
         ("FinishRollout", RolloutCommand::FinishRollout),
         ("ProveBuild", RolloutCommand::ProveBuild(proof)),
     ] {
-        lines.command(name, command);
+        lines.add_command(name, command);
     }
-    lines.add("Outcome.Rollout", &Outcome::Err(Refusal::Rollout { why: why() }));
+
+    lines.add("Outcome.Rollout", &Outcome::Err(Rejection::Rollout { reason: reason() }));
 }

@@ -1,12 +1,12 @@
 //! Golden bytes of the formats that version 11 added.
 
-use super::{Lines, cell};
+use super::{GoldenLines, cell};
 use crate::{
     directory::{
-        command::{CommandSet as _, Outcome, Refusal},
+        command::{CommandSet as _, Outcome, Rejection},
         record::{
             backups::{BackupPlan, RestoreRecord},
-            moves::{CopyRecord, FailoverRecord, MoveRecord, Phase, Purpose},
+            moves::{CopyRecord, FailoverRecord, MovePurpose, MoveRecord, StandbyPhase},
         },
     },
     transfers::{
@@ -15,70 +15,84 @@ use crate::{
     },
 };
 use bulkhead_api::{
-    AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, InSync, RestoreOutcome, Restored,
+    AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreKind, RestoreOutcome, SyncPoint,
 };
 use bulkhead_model::{
     AccountId, Epoch, Timestamp,
-    api::control_plane::{Figures, UnsentChange},
+    api::control_plane::{Stats, UnsentChange},
 };
-use bulkhead_moves::Move;
+use bulkhead_transfer::Move;
 
-const AT: Timestamp = Timestamp(300);
+const TIME: Timestamp = Timestamp(300);
 
 fn text(text: &str) -> Option<String> {
     Some(text.into())
 }
 
-fn add_standbys(lines: &mut Lines, account: AccountId) {
-    let in_sync = Some(InSync { position: 1, at: AT });
+fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
+    let sync_point = Some(SyncPoint { position: 1, at: TIME });
     let epoch = Epoch(2);
-    let room = Figures { accounts: 1, bytes: 2, objects: 3, requests: 4 };
-    for phase in [Phase::Deposed, Phase::Clearing, Phase::Copying, Phase::Following] {
-        lines.add(&format!("CopyRecord.{phase:?}"), &CopyRecord::of_standby(epoch, phase, in_sync));
+    let reserved = Stats { accounts: 1, bytes: 2, objects: 3, requests: 4 };
+    for phase in [StandbyPhase::Deposed, StandbyPhase::Clearing, StandbyPhase::Copying, StandbyPhase::Following] {
+        lines.add(&format!("CopyRecord.{phase:?}"), &CopyRecord::for_standby(epoch, phase, sync_point));
     }
-    for purpose in [Purpose::Switchover, Purpose::Failover] {
+
+    for purpose in [MovePurpose::Switchover, MovePurpose::Failover] {
         let state = Move::new(cell(), cell(), epoch, None);
         let record = MoveRecord {
             state,
-            room,
-            began: AT,
-            since: AT,
-            by: "ci".into(),
-            trouble: None,
+            reserved,
+            started_at: TIME,
+            since: TIME,
+            started_by: "ci".into(),
+            last_error: None,
             expected_pause_ms: None,
             purpose,
         };
+
         lines.add(&format!("MoveRecord.{purpose:?}"), &record);
     }
+
     let position = Some(vec![1]);
-    let unsent = Some((3, text("w")));
-    lines.add("FailoverRecord", &FailoverRecord { to: cell(), epoch, at: AT, in_sync, position, pages: 4, unsent });
-    let changes =
-        vec![UnsentChange { at: AT, what: "w".into(), bucket: text("b"), name: text("n"), version: text("v") }];
+    let unsent_summary = Some((3, text("w")));
+    lines.add(
+        "FailoverRecord",
+        &FailoverRecord { to: cell(), epoch, failed_over_at: TIME, sync_point, position, pages: 4, unsent_summary },
+    );
+
+    let changes = vec![UnsentChange {
+        at: TIME,
+        description: "w".into(),
+        bucket: text("b"),
+        name: text("n"),
+        version: text("v"),
+    }];
+
     lines.add("UnsentPage", &UnsentPage(changes.clone()));
     for command in [
         StandbyCommand::SetRegions { account, regions: vec!["r".into()] },
-        StandbyCommand::AddStandby { account, cell: cell(), seen: room, holds: Figures::default() },
+        StandbyCommand::AddStandby { account, cell: cell(), observed_load: reserved, stored_usage: Stats::default() },
         StandbyCommand::RemoveStandby { account, cell: cell() },
         StandbyCommand::NoteStandby {
             account,
             cell: cell(),
-            seen: (epoch, Phase::Copying),
-            to: Phase::Following,
-            in_sync,
-            trouble: text("t"),
+            expected: (epoch, StandbyPhase::Copying),
+            to: StandbyPhase::Following,
+            in_sync: sync_point,
+            last_error: text("t"),
         },
         StandbyCommand::FailOver { account, to: cell() },
         StandbyCommand::NoteFailover { account, from: cell(), epoch, position: vec![1] },
         StandbyCommand::NoteUnsent { account, from: cell(), epoch, page: 1, changes },
-        StandbyCommand::EndUnsent { account, from: cell(), epoch, changes: 1, why: text("w") },
+        StandbyCommand::EndUnsent { account, from: cell(), epoch, change_count: 1, reason: text("w") },
     ] {
-        lines.command(&command.name(), command);
+        lines.add_command(&command.name(), command);
     }
-    lines.add("Outcome.Standby", &Outcome::Err(Refusal::Standby { account, why: "w".into() }));
+
+    lines.add("Outcome.Standby", &Outcome::Err(Rejection::Standby { account, reason: "w".into() }));
 }
 
-fn add_backups(lines: &mut Lines, account: AccountId) {
+fn add_backups(lines: &mut GoldenLines, account: AccountId) {
     let target = BackupTarget {
         to: "t".into(),
         key_file: "k".into(),
@@ -87,71 +101,78 @@ fn add_backups(lines: &mut Lines, account: AccountId) {
         signing_region: "s".into(),
         region: text("r"),
         compliance: true,
-        every_hours: 2,
+        interval_hours: 2,
         full_days: 3,
         keep_days: 4,
         drill_days: 5,
         drill_cell: Some(cell()),
     };
-    let point = BackupPoint { at: AT, chain: "c".into(), index: 1, cell: cell(), objects: 2, bytes: 3, written: 4 };
+
+    let point =
+        BackupPoint { at: TIME, chain: "c".into(), index: 1, cell: cell(), objects: 2, bytes: 3, written_bytes: 4 };
     let outcome = RestoreOutcome {
         objects: 1,
         bytes: 2,
-        failed: text("f"),
-        trouble: text("t"),
-        left_out: 3,
-        named: vec!["n".into()],
+        failure_reason: text("f"),
+        last_error: text("t"),
+        skipped_count: 3,
+        skipped_examples: vec!["n".into()],
     };
-    let restore = |what| BackupRestore {
+
+    let restore = |kind| BackupRestore {
         account_id: account,
         point: point.clone(),
-        what,
+        kind,
         skip_damaged: true,
-        began: Timestamp(1),
-        ended: Some(AT),
+        started_at: Timestamp(1),
+        finished_at: Some(TIME),
         outcome: outcome.clone(),
     };
+
     let scopes = vec![BackupScope::Account(account), BackupScope::Cell(cell()), BackupScope::All];
-    let last_drill = Some((AT, text("w")));
-    let last_good_drill = Some(restore(Restored::Drill { to: None }));
+    let last_drill = Some((TIME, text("w")));
+    let last_good_drill = Some(restore(RestoreKind::Drill { to: None }));
     lines.add(
         "BackupPlan",
-        &BackupPlan { target: Some(target.clone()), since: AT, scopes, revision: 1, last_drill, last_good_drill },
+        &BackupPlan { target: Some(target.clone()), since: TIME, scopes, revision: 1, last_drill, last_good_drill },
     );
-    let backup = AccountBackup { account_id: account, last: Some(point.clone()), due: AT, why: text("w") };
+
+    let backup = AccountBackup { account_id: account, last: Some(point.clone()), due: TIME, last_error: text("w") };
     lines.add("BackupRecord", &BackupRecord { backup, is_stopped: true, is_unusable: false });
     lines.add(
         "RestoreRecord",
         &RestoreRecord {
-            restore: restore(Restored::Account { to: Some(cell()) }),
+            restore: restore(RestoreKind::Account { to: Some(cell()) }),
             copy: Some((cell(), Epoch(2))),
             keeps_locks: false,
         },
     );
-    let objects =
-        restore(Restored::Objects { bucket: "b".into(), prefix: "p".into(), is_one_key: true, into: "i".into() });
+
+    let object_restore =
+        restore(RestoreKind::Objects { bucket: "b".into(), prefix: "p".into(), is_one_key: true, into: "i".into() });
     for command in [
         BackupCommand::SetBackupTarget(target),
-        BackupCommand::SetBackupScope { scope: BackupScope::All, is_wanted: true },
+        BackupCommand::SetBackupScope { scope: BackupScope::All, is_enabled: true },
         BackupCommand::StartBackups { accounts: vec![account] },
         BackupCommand::StopBackups { accounts: vec![account] },
-        BackupCommand::NoteBackup { account, seen: Timestamp(1), ended: Ok(point), next: AT },
+        BackupCommand::NoteBackup { account, expected_due: Timestamp(1), result: Ok(point), next_due: TIME },
         BackupCommand::ForgetBackups { account },
-        BackupCommand::BeginRestore { restore: objects, copy: None },
-        BackupCommand::NoteRestore { account, began: AT, outcome, ends: true },
-        BackupCommand::RefuseDrill { why: "w".into() },
+        BackupCommand::BeginRestore { restore: object_restore, copy: None },
+        BackupCommand::NoteRestore { account, started_at: TIME, outcome, is_final: true },
+        BackupCommand::RefuseDrill { reason: "w".into() },
     ] {
-        lines.command(&command.name(), command);
+        lines.add_command(&command.name(), command);
     }
-    lines.add("Outcome.Backup", &Outcome::Err(Refusal::Backup { why: "w".into() }));
+
+    lines.add("Outcome.Backup", &Outcome::Err(Rejection::Backup { reason: "w".into() }));
 }
 
 #[test]
-fn everything_that_version_11_brought_has_the_bytes_it_was_released_with() {
-    let mut lines = Lines::default();
+fn version_11_encodings_match_release() {
+    let mut lines = GoldenLines::default();
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     add_standbys(&mut lines, account);
     add_backups(&mut lines, account);
     lines.assert_version(11);
-    lines.assert_pinned(include_str!("v11.txt"));
+    lines.assert_matches(include_str!("v11.txt"));
 }

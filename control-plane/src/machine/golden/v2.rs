@@ -1,35 +1,37 @@
 //! Golden bytes of the formats that version 2 added.
 
-use super::{Lines, account, cell, key, limits, node};
+use super::{GoldenLines, account, cell, key, limits, node};
 use crate::directory::{
-    command::{Candidate, Command, Done, Outcome, PlaceAccount, Refusal},
+    command::{Candidate, Command, CommandResult, Outcome, PlaceAccount, Rejection},
     record::{
-        Account, Answered, AuditRecord, Cell, CertificateRecord, Certified, Counters, IdempotencyKey, Idempotent, Key,
-        KeyState, OperationRecord, TokenRecord, Vouched,
+        Account, AuditRecord, Cell, CertificateRecord, CertificateStatus, CertificateSummary, Counters, IdempotencyKey,
+        IdempotentRequest, Key, KeyState, OperationRecord, StoredResponse, TokenRecord,
     },
 };
-use bulkhead_api::{CellState, ClosedBy, Considered, OperationKind, OperationState, OperationStep, Placed, Role};
+use bulkhead_api::{
+    CellState, ClosedBy, OperationKind, OperationState, OperationStep, PlacementCandidate, PlacementDecision, Role,
+};
 use bulkhead_model::{
     Epoch, NodeId, Timestamp,
-    api::control_plane::{AccountState, Dimension, Figures, Quota},
+    api::control_plane::{AccountState, Dimension, Quota, Stats},
 };
 
-pub(super) fn figures() -> Figures {
-    Figures { accounts: 1, bytes: 300, objects: 3, requests: 4 }
+pub(super) fn stats() -> Stats {
+    Stats { accounts: 1, bytes: 300, objects: 3, requests: 4 }
 }
 
 pub(super) fn quota() -> Quota {
     Quota { bytes: Some(300), objects: None, buckets: Some(2) }
 }
 
-fn certified() -> Certified {
+fn certificate_summary() -> CertificateSummary {
     let blueprint_hash = "h".into();
     let build = "0.1.0".into();
     let digest = "d".into();
-    Certified { blueprint_hash, build, digest, issued: Timestamp(300), expires: Timestamp(301) }
+    CertificateSummary { blueprint_hash, build, digest, issued: Timestamp(300), expires: Timestamp(301) }
 }
 
-pub(super) fn place() -> PlaceAccount {
+pub(super) fn place_account() -> PlaceAccount {
     PlaceAccount {
         account: account(),
         display_name: "n".into(),
@@ -38,9 +40,9 @@ pub(super) fn place() -> PlaceAccount {
         limits: limits(),
         quota: quota(),
         regions: vec!["eu".into()],
-        apart: Some("g".into()),
-        candidates: vec![Candidate { cell: cell(), seen: figures() }],
-        left_out: vec![(cell(), "w".into())],
+        anti_affinity_group: Some("g".into()),
+        candidates: vec![Candidate { cell: cell(), usage: stats() }],
+        excluded_cells: vec![(cell(), "w".into())],
     }
 }
 
@@ -49,18 +51,22 @@ fn commands() -> Vec<(&'static str, Command)> {
     let key = key();
     let cell = cell();
     let name = || "n".to_owned();
-    let answer = Some(Answered { status: 201, body: "b".into() });
+    let response = Some(StoredResponse { status: 201, body: "b".into() });
+
     let request = Command::RequestCell {
         cell: cell.clone(),
         blueprint: "dev".into(),
         blueprint_hash: "h".into(),
         region: "eu".into(),
-        capacity: figures(),
+        capacity: stats(),
     };
-    let advance = |to| Command::AdvanceCell { cell: cell.clone(), seen: Timestamp(300), to, note: name() };
-    let certify = Command::CertifyCell { cell: cell.clone(), certified: certified(), document: "d".into() };
-    let note =
+
+    let advance = |to| Command::AdvanceCell { cell: cell.clone(), expected_since: Timestamp(300), to, note: name() };
+    let certify =
+        Command::CertifyCell { cell: cell.clone(), certificate_summary: certificate_summary(), document: "d".into() };
+    let record_step =
         Command::NoteOperation { operation: 7, step: Some(name()), state: OperationState::Failed { why: name() } };
+
     vec![
         ("RequestCell", request),
         ("ResumeCell", Command::ResumeCell { cell: cell.clone() }),
@@ -73,50 +79,56 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("AdvanceCell.SoftLimit", advance(CellState::Closed { by: ClosedBy::SoftLimit { why: name() } })),
         ("AdvanceCell.Certificate", advance(CellState::Closed { by: ClosedBy::Certificate { why: name() } })),
         ("CertifyCell", certify),
-        ("WaiveCertificate", Command::WaiveCertificate { cell: cell.clone(), seen: Timestamp(300) }),
+        ("WaiveCertificate", Command::WaiveCertificate { cell: cell.clone(), expected_since: Timestamp(300) }),
         ("DismantleCell", Command::DismantleCell { cell: cell.clone(), forget: true }),
         ("ForgetCell", Command::ForgetCell { cell }),
-        ("PlaceAccount", Command::PlaceAccount(place())),
+        ("PlaceAccount", Command::PlaceAccount(place_account())),
         ("SetQuota", Command::SetQuota { account, quota: quota() }),
         ("MoveAccount.Suspended", Command::MoveAccount { account, to: AccountState::Suspended }),
         ("MoveAccount.Purging", Command::MoveAccount { account, to: AccountState::Purging }),
         ("SwitchKey", Command::SwitchKey { account, key, disabled: true }),
         ("SettingsInForce", Command::SettingsInForce { account, version: 3 }),
         ("BeginOperation", Command::BeginOperation { kind: OperationKind::ReplaceNode, target: name() }),
-        ("NoteOperation", note),
+        ("NoteOperation", record_step),
         ("CreateToken", Command::CreateToken { name: name(), role: Role::Operator, digest: "d".into() }),
         ("RevokeToken", Command::RevokeToken { name: name() }),
         ("BeginIdempotent", Command::BeginIdempotent { key: name(), request: "r".into() }),
-        ("FinishIdempotent", Command::FinishIdempotent { key: name(), answer }),
+        ("FinishIdempotent", Command::FinishIdempotent { key: name(), response }),
     ]
 }
 
-fn refusals() -> Vec<(&'static str, Refusal)> {
+fn rejections() -> Vec<(&'static str, Rejection)> {
     let account = account();
     let cell = cell();
     let text = || "t".to_owned();
     vec![
-        ("CellMoved", Refusal::CellMoved { cell: cell.clone(), state: text() }),
-        ("CellHasAccounts", Refusal::CellHasAccounts { cell: cell.clone(), accounts: 2 }),
-        ("CellCannot", Refusal::CellCannot { cell: cell.clone(), state: text(), accepted: text() }),
-        ("CellUnvouched", Refusal::CellUnvouched { cell, why: text() }),
-        ("NoCellFits", Refusal::NoCellFits { why: text() }),
-        ("NoSuchOperation", Refusal::NoSuchOperation(7)),
-        ("TokenExists", Refusal::TokenExists(text())),
-        ("NoSuchToken", Refusal::NoSuchToken(text())),
-        ("TooManyTokens", Refusal::TooManyTokens { tokens: 2, max: 2 }),
-        ("IdempotencyMismatch", Refusal::IdempotencyMismatch(text())),
+        ("CellMoved", Rejection::CellMoved { cell: cell.clone(), state: text() }),
+        ("CellHasAccounts", Rejection::CellHasAccounts { cell: cell.clone(), accounts: 2 }),
+        ("CellCannot", Rejection::CellCannot { cell: cell.clone(), state: text(), accepted_states: text() }),
+        ("CellUnvouched", Rejection::CellUnvouched { cell, reason: text() }),
+        ("NoCellFits", Rejection::NoCellFits { reason: text() }),
+        ("NoSuchOperation", Rejection::NoSuchOperation(7)),
+        ("TokenExists", Rejection::TokenExists(text())),
+        ("NoSuchToken", Rejection::NoSuchToken(text())),
+        ("TooManyTokens", Rejection::TooManyTokens { tokens: 2, max: 2 }),
+        ("IdempotencyMismatch", Rejection::IdempotencyMismatch(text())),
         (
             "IllegalAccountMove",
-            Refusal::IllegalAccountMove { account, state: AccountState::Purging, to: AccountState::Active },
+            Rejection::IllegalAccountMove { account, state: AccountState::Purging, to: AccountState::Active },
         ),
     ]
 }
 
-pub(super) fn suspended(created: Timestamp, since: Timestamp) -> Account {
-    let considered =
-        Considered { cell: cell(), scarcest: Dimension::Bytes, free_permille: 500, refused: Some("w".into()) };
-    let placed = Placed { at: created, considered: vec![considered], left_out: vec![(cell(), "w".into())] };
+pub(super) fn suspended_account(created: Timestamp, since: Timestamp) -> Account {
+    let placement_candidate = PlacementCandidate {
+        cell: cell(),
+        scarcest: Dimension::Bytes,
+        free_permille: 500,
+        rejection_reason: Some("w".into()),
+    };
+
+    let placement_decision =
+        PlacementDecision { at: created, candidates: vec![placement_candidate], excluded: vec![(cell(), "w".into())] };
     Account {
         display_name: "n".into(),
         email: "n@e".into(),
@@ -131,17 +143,17 @@ pub(super) fn suspended(created: Timestamp, since: Timestamp) -> Account {
         limits_version: 3,
         limits_in_cell: 2,
         quota: quota(),
-        reserved: figures(),
+        reserved: stats(),
         regions: vec!["eu".into()],
-        apart: Some("g".into()),
-        placed: Some(placed),
+        anti_affinity_group: Some("g".into()),
+        placement: Some(placement_decision),
         operation: Some(7),
         settings_version: 2,
         settings_in_cell: 1,
     }
 }
 
-pub(super) fn certifying(vouched: Vouched) -> Cell {
+pub(super) fn certifying_cell(certificate: CertificateStatus) -> Cell {
     Cell {
         blueprint: "dev".into(),
         blueprint_hash: "h".into(),
@@ -154,61 +166,74 @@ pub(super) fn certifying(vouched: Vouched) -> Cell {
         created: Timestamp(300),
         since: Timestamp(301),
         region: "eu".into(),
-        declared: figures(),
-        reserved: figures(),
-        vouched,
+        declared_capacity: stats(),
+        reserved: stats(),
+        certificate,
         operation: Some(7),
     }
 }
 
-fn records(lines: &mut Lines) {
+fn add_records(lines: &mut GoldenLines) {
     let created = Timestamp(300);
     let since = Timestamp(301);
-    lines.add("Account", &suspended(created, since));
+    lines.add("Account", &suspended_account(created, since));
     lines.add("Key", &Key { account: account(), state: KeyState::Active, created, disabled: true });
-    for (name, vouched) in [("Cell.Waived", Vouched::Waived), ("Cell.By", Vouched::By(certified()))] {
-        lines.add(name, &certifying(vouched));
+    for (name, certificate) in
+        [("Cell.Waived", CertificateStatus::Waived), ("Cell.By", CertificateStatus::Certified(certificate_summary()))]
+    {
+        lines.add(name, &certifying_cell(certificate));
     }
+
     lines.add("Certificate", &CertificateRecord { document: "d".into() });
-    let step = OperationStep { at: created, what: "w".into() };
+    let step = OperationStep { at: created, description: "w".into() };
     for (name, kind, state) in [
         ("Operation.StampCell", OperationKind::StampCell, OperationState::Running),
         ("Operation.DismantleCell", OperationKind::DismantleCell, OperationState::Succeeded),
         ("Operation.PurgeAccount", OperationKind::PurgeAccount, OperationState::Failed { why: "w".into() }),
     ] {
         let target = "c1".into();
-        let by = "ci".into();
-        lines.add(name, &OperationRecord { kind, target, state, steps: vec![step.clone()], began: created, by });
+        let started_by = "ci".into();
+        lines.add(
+            name,
+            &OperationRecord { kind, target, state, steps: vec![step.clone()], started_at: created, started_by },
+        );
     }
-    let who = "ci".into();
-    let what = "SetLimits".into();
+
+    let caller = "ci".into();
+    let action = "SetLimits".into();
     let target = "t".into();
     let before = None;
     let after = Some("{}".into());
-    lines.add("Audit", &AuditRecord { at: created, who, what, target, before, after });
+    lines.add("Audit", &AuditRecord { at: created, caller, action, target, before, after });
     lines.add("Token", &TokenRecord { role: Role::ReadOnly, digest: "d".into(), created });
-    let answer = Some(Answered { status: 201, body: "b".into() });
-    lines.add("Idempotent", &Idempotent { request: "r".into(), began: created, answer });
+
+    let response = Some(StoredResponse { status: 201, body: "b".into() });
+    lines.add("Idempotent", &IdempotentRequest { request_digest: "r".into(), started_at: created, response });
     lines.add("IdempotentNumber", &IdempotencyKey("k".into()));
     lines.add("Counters", &Counters { last_operation: 1, last_audit: 2, last_idempotent: 3 });
 }
 
 #[test]
-fn everything_that_version_2_brought_has_the_bytes_it_was_released_with() {
-    let mut lines = Lines::default();
-    records(&mut lines);
+fn version_2_encodings_match_release() {
+    let mut lines = GoldenLines::default();
+    add_records(&mut lines);
     for (name, command) in commands() {
-        lines.command(name, command);
+        lines.add_command(name, command);
     }
-    let answer = Some(Answered { status: 201, body: "b".into() });
-    for (name, done) in
-        [("Operation", Done::Operation { operation: 7 }), ("First", Done::First), ("Again", Done::Again { answer })]
-    {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Ok(done));
+
+    let response = Some(StoredResponse { status: 201, body: "b".into() });
+    for (name, result) in [
+        ("Operation", CommandResult::Operation { operation: 7 }),
+        ("First", CommandResult::First),
+        ("Again", CommandResult::Again { response }),
+    ] {
+        lines.add(&format!("Outcome.{name}"), &Outcome::Ok(result));
     }
-    for (name, refusal) in refusals() {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Err(refusal));
+
+    for (name, rejection) in rejections() {
+        lines.add(&format!("Outcome.{name}"), &Outcome::Err(rejection));
     }
+
     lines.assert_version(2);
-    lines.assert_pinned(include_str!("v2.txt"));
+    lines.assert_matches(include_str!("v2.txt"));
 }

@@ -1,13 +1,13 @@
 //! Golden bytes of the formats that version 4 added.
 
-use super::Lines;
+use super::GoldenLines;
 use crate::directory::{command::Command, record::BlueprintRecord};
 
 #[test]
-fn everything_that_version_4_brought_has_the_bytes_it_was_released_with() {
-    let mut lines = Lines::default();
+fn version_4_encodings_match_release() {
+    let mut lines = GoldenLines::default();
     lines.add("Blueprint", &BlueprintRecord { text: "t".into() });
-    lines.command("KeepBlueprint", Command::KeepBlueprint { hash: "h".into(), text: "t".into() });
+    lines.add_command("KeepBlueprint", Command::KeepBlueprint { hash: "h".into(), text: "t".into() });
     lines.assert_version(4);
-    lines.assert_pinned(include_str!("v4.txt"));
+    lines.assert_matches(include_str!("v4.txt"));
 }

@@ -1,15 +1,18 @@
 //! Golden bytes of the formats that version 5 added.
 
 use super::{
-    Lines,
-    v2::{place, quota},
+    GoldenLines,
+    v2::{place_account, quota},
 };
 use crate::directory::command::Command;
 
 #[test]
-fn everything_that_version_5_brought_has_the_bytes_it_was_released_with() {
-    let mut lines = Lines::default();
-    lines.command("PlaceAccountWithin", Command::PlaceAccountWithin { place: place(), defaults: vec![quota()] });
+fn version_5_encodings_match_release() {
+    let mut lines = GoldenLines::default();
+    lines.add_command(
+        "PlaceAccountWithin",
+        Command::PlaceAccountWithin { placement: place_account(), defaults: vec![quota()] },
+    );
     lines.assert_version(5);
-    lines.assert_pinned(include_str!("v5.txt"));
+    lines.assert_matches(include_str!("v5.txt"));
 }

@@ -1,13 +1,13 @@
 //! Golden bytes of the formats that version 6 added.
 
-use super::{Lines, cell};
+use super::{GoldenLines, cell};
 use crate::directory::command::Command;
 use bulkhead_model::NodeId;
 
 #[test]
-fn everything_that_version_6_brought_has_the_bytes_it_was_released_with() {
-    let mut lines = Lines::default();
-    lines.command("RestartReplacement", Command::RestartReplacement { cell: cell(), node: NodeId(4) });
+fn version_6_encodings_match_release() {
+    let mut lines = GoldenLines::default();
+    lines.add_command("RestartReplacement", Command::RestartReplacement { cell: cell(), node: NodeId(4) });
     lines.assert_version(6);
-    lines.assert_pinned(include_str!("v6.txt"));
+    lines.assert_matches(include_str!("v6.txt"));
 }

@@ -1,27 +1,27 @@
 //! Golden bytes of the formats that version 7 added.
 
 use super::{
-    Lines, account, cell, key, limits, node,
-    v2::{certifying, figures, place, quota, suspended},
+    GoldenLines, account, cell, key, limits, node,
+    v2::{certifying_cell, place_account, quota, stats, suspended_account},
 };
 use crate::{
     accounts::record::Deletion,
     directory::{
         command::{
-            Command, Outcome, RecoveryStep, Refusal,
+            Command, Outcome, RecoveryStep, Rejection,
             recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
         },
         record::{
-            Account, Cell, Vouched,
+            Account, Cell, CertificateStatus,
+            deleted_or_lost::WrittenOffAccount,
             fleet::{Fleet, Recovery},
-            gone::WrittenOff,
         },
     },
 };
 use bulkhead_api::CellState;
 use bulkhead_model::{
     ClaimId, Epoch, FleetId, NodeId, Timestamp,
-    api::control_plane::{AccountState, Figures},
+    api::control_plane::{AccountState, Stats},
 };
 
 const FLEET: FleetId = FleetId(0xAB);
@@ -32,12 +32,13 @@ fn steps() -> Vec<(&'static str, RecoveryStep)> {
         blueprint: "dev".into(),
         blueprint_hash: "h".into(),
         region: "eu".into(),
-        capacity: Figures { accounts: 1, bytes: 2, objects: 3, requests: 4 },
+        capacity: Stats { accounts: 1, bytes: 2, objects: 3, requests: 4 },
         nodes: vec![node()],
         last_node: NodeId(9),
         created: Timestamp(300),
         waived: true,
     };
+
     let adopted_account = AdoptedAccount {
         account: account(),
         display_name: "n".into(),
@@ -47,15 +48,16 @@ fn steps() -> Vec<(&'static str, RecoveryStep)> {
         limits: limits(),
         limits_version: 3,
         quota: quota(),
-        reserved: figures(),
+        reserved: stats(),
         suspended: true,
         disabled_keys: vec![key()],
         settings_version: 4,
     };
+
     let adopted_bucket = AdoptedBucket { bucket: "abc".into(), account: account(), claim: ClaimId(7) };
     vec![
         ("Found", RecoveryStep::Found { fleet: FLEET }),
-        ("Begin", RecoveryStep::Begin { fleet: FLEET, copy: Some("d".into()) }),
+        ("Begin", RecoveryStep::Begin { fleet: FLEET, snapshot_hash: Some("d".into()) }),
         ("Import", RecoveryStep::Import { rows: vec![ImportedRow { family: 3, key: vec![1], value: vec![1, 2] }] }),
         ("FinishImport", RecoveryStep::FinishImport),
         ("Doubt", RecoveryStep::Doubt),
@@ -71,12 +73,15 @@ fn steps() -> Vec<(&'static str, RecoveryStep)> {
 
 fn reservations() -> Vec<(&'static str, Command)> {
     let account = account();
-    let reserved = figures();
+    let reserved = stats();
     vec![
-        ("PlaceAccountReserving", Command::PlaceAccountReserving { place: place(), defaults: vec![quota()], reserved }),
+        (
+            "PlaceAccountReserving",
+            Command::PlaceAccountReserving { placement: place_account(), defaults: vec![quota()], reserved },
+        ),
         ("CapRequests", Command::CapRequests { account, limits: limits() }),
         ("CapStorage", Command::CapStorage { account, quota: quota() }),
-        ("SetReservation", Command::SetReservation { account, reserved, others: figures() }),
+        ("SetReservation", Command::SetReservation { account, reserved, other_accounts_usage: stats() }),
     ]
 }
 
@@ -95,39 +100,48 @@ fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn everything_that_version_7_brought_has_the_bytes_it_was_released_with() {
-    let mut lines = Lines::default();
+fn version_7_encodings_match_release() {
+    let mut lines = GoldenLines::default();
     for (name, recovery) in [
         ("Done", Recovery::Done),
-        ("Importing", Recovery::Importing { copy: "d".into() }),
+        ("Importing", Recovery::Importing { snapshot_hash: "d".into() }),
         ("Comparing", Recovery::Comparing),
     ] {
         lines.add(&format!("Fleet.{name}"), &Fleet { id: FLEET, since: Timestamp(300), recovery });
     }
+
     let steps = steps().into_iter().map(|(name, step)| (format!("Recover.{name}"), Command::Recover(step)));
     let reservations = reservations().into_iter().map(|(name, command)| (name.to_owned(), command));
     for (name, command) in steps.chain(reservations) {
-        lines.command(&name, command);
+        lines.add_command(&name, command);
     }
-    let cannot = Refusal::CannotReserve { account: account(), cell: cell(), why: "w".into() };
-    for (name, refusal) in [
-        ("FleetKnown", Refusal::FleetKnown(FLEET)),
-        ("NotRecovering", Refusal::NotRecovering),
-        ("CannotReserve", cannot),
+
+    let cannot_reserve = Rejection::CannotReserve { account: account(), cell: cell(), reason: "w".into() };
+    for (name, rejection) in [
+        ("FleetKnown", Rejection::FleetKnown(FLEET)),
+        ("NotRecovering", Rejection::NotRecovering),
+        ("CannotReserve", cannot_reserve),
     ] {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Err(refusal));
+        lines.add(&format!("Outcome.{name}"), &Outcome::Err(rejection));
     }
-    let at = Timestamp(300);
-    let until = Timestamp(301);
-    lines.add("Account.Deleted", &Account { state: AccountState::Deleted, ..suspended(at, until) });
-    lines.add("Cell.Lost", &Cell { state: CellState::Lost, ..certifying(Vouched::Waived) });
-    lines.add("Deletion", &Deletion { until, was: AccountState::Suspended });
-    lines.add("WrittenOff", &WrittenOff { cell: cell(), display_name: "n".into(), email: "n@e".into(), at });
+
+    let deleted_at = Timestamp(300);
+    let kept_until = Timestamp(301);
+    lines
+        .add("Account.Deleted", &Account { state: AccountState::Deleted, ..suspended_account(deleted_at, kept_until) });
+    lines.add("Cell.Lost", &Cell { state: CellState::Lost, ..certifying_cell(CertificateStatus::Waived) });
+    lines.add("Deletion", &Deletion { until: kept_until, previous_state: AccountState::Suspended });
+    lines.add(
+        "WrittenOff",
+        &WrittenOffAccount { cell: cell(), display_name: "n".into(), email: "n@e".into(), written_off_at: deleted_at },
+    );
+
     for (name, command) in commands() {
-        lines.command(name, command);
+        lines.add_command(name, command);
     }
-    let refusal = Refusal::AccountNotDeleted { account: account(), state: AccountState::Active };
-    lines.add("Outcome.AccountNotDeleted", &Outcome::Err(refusal));
+
+    let rejection = Rejection::AccountNotDeleted { account: account(), state: AccountState::Active };
+    lines.add("Outcome.AccountNotDeleted", &Outcome::Err(rejection));
     lines.assert_version(7);
-    lines.assert_pinned(include_str!("v7.txt"));
+    lines.assert_matches(include_str!("v7.txt"));
 }

@@ -1,6 +1,6 @@
 //! Golden bytes of transfer workers, which version 12 added.
 
-use super::Lines;
+use super::GoldenLines;
 use crate::directory::{
     command::workers::WorkerCommand,
     record::workers::{StalledReplication, WorkerRecord},
@@ -8,16 +8,17 @@ use crate::directory::{
 use bulkhead_model::{AccountId, Timestamp};
 
 #[test]
-fn workers_have_the_bytes_they_were_released_with() {
-    let mut lines = Lines::default();
+fn worker_encodings_match_release() {
+    let mut lines = GoldenLines::default();
     let admin = ([127, 0, 0, 1], 1).into();
     let record = WorkerRecord { region: Some("r".into()), admin, build: "b".into(), down_since: Some(Timestamp(300)) };
     lines.add("WorkerRecord", &record);
-    lines.command("NoteWorker", WorkerCommand::NoteWorker { name: "w".into(), record });
-    lines.command("RemoveWorker", WorkerCommand::RemoveWorker { name: "w".into() });
+    lines.add_command("NoteWorker", WorkerCommand::NoteWorker { name: "w".into(), record });
+    lines.add_command("RemoveWorker", WorkerCommand::RemoveWorker { name: "w".into() });
+
     let account = AccountId::new(123_456_789_012).expect("in range");
-    let stalled = StalledReplication { accounts: 2, listed: vec![(account, "w".into())] };
+    let stalled = StalledReplication { accounts: 2, account_errors: vec![(account, "w".into())] };
     lines.add("StalledReplication", &stalled);
-    lines.command("NoteStalledReplication", WorkerCommand::NoteStalledReplication(stalled));
-    lines.assert_pinned(include_str!("workers.txt"));
+    lines.add_command("NoteStalledReplication", WorkerCommand::NoteStalledReplication(stalled));
+    lines.assert_matches(include_str!("workers.txt"));
 }

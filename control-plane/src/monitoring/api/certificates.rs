@@ -10,19 +10,22 @@ pub async fn report(
     peer: Option<Extension<Peer>>,
     Body(mut report): Body<ReportTlsCertificates>,
 ) {
-    // A router that listens on all addresses does not know at which one it is called.
-    if let (Process::Router { admin }, Some(Extension(Peer(from)))) = (&mut report.process, peer)
+    // A router that listens on all addresses does not know at which one it can be reached, so use the source address of
+    // this connection.
+    if let (Process::Router { admin }, Some(Extension(Peer(peer_address)))) = (&mut report.process, peer)
         && admin.ip().is_unspecified()
     {
-        admin.set_ip(from.ip());
+        admin.set_ip(peer_address.ip());
     }
-    if let (Some(s3), Some(Extension(Peer(from)))) = (&mut report.s3, peer) {
+
+    if let (Some(s3), Some(Extension(Peer(peer_address)))) = (&mut report.s3, peer) {
         if s3.ip().is_unspecified() {
-            s3.set_ip(from.ip());
-        } else if s3.ip().is_loopback() && !from.ip().is_loopback() {
-            // The router serves a proxy on its own machine, and cannot be probed from here.
+            s3.set_ip(peer_address.ip());
+        } else if s3.ip().is_loopback() && !peer_address.ip().is_loopback() {
+            // The router listens only for a proxy on its own machine, so it cannot be probed from here.
             report.s3 = None;
         }
     }
-    cx.expiries.take(report);
+
+    cx.tls_expiry_tracker.record_report(report);
 }

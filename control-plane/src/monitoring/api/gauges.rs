@@ -1,4 +1,4 @@
-//! Gauges of the fleet that are read at each scrape, so that a removed cell has none.
+//! Fleet gauges that are computed at each scrape, so that the gauges of a removed cell disappear.
 
 use super::slo;
 use crate::{
@@ -7,12 +7,12 @@ use crate::{
     limits::OPERATIONS_CHECKED,
 };
 use bulkhead_api::OperationState;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_service::telemetry::Metrics;
 use metrics::gauge;
 
 pub fn with_gauges(metrics: Metrics, cx: Context) -> Metrics {
-    metrics.sampling(move || {
+    metrics.with_sampler(move || {
         if let Err(error) = sample(&cx) {
             tracing::error!(%error, "cannot read the fleet's gauges");
         }
@@ -24,22 +24,28 @@ fn sample(cx: &Context) -> Result<(), StoreError> {
     let now = cx.env.clock.wall();
     let mut cells = read::cells(&view)?;
     cells.retain(|(_, record)| cell::is_routed(&record.state));
-    for (probed, (id, record)) in slo::of_cells(&view, &cells, now)?.into_iter().zip(cells) {
-        let name = ("cell", id.to_string());
+    for (cell_slo, (id, record)) in slo::cell_slos(&view, &cells, now)?.into_iter().zip(cells) {
+        let cell_label = ("cell", id.to_string());
         let is_down = cx.watch.outage(&id).is_some();
-        let ready = cx.watch.of(&id).filter(|_| !is_down).map_or(0, |seen| seen.ready);
-        let labels = [name.clone()];
+        let ready_nodes = cx.watch.latest(&id).filter(|_| !is_down).map_or(0, |observation| observation.ready_nodes);
+        let labels = [cell_label.clone()];
         gauge!("bulkhead_cell_nodes", &labels).set(record.nodes.len() as f64);
-        gauge!("bulkhead_cell_nodes_ready", &labels).set(ready as f64);
+        gauge!("bulkhead_cell_nodes_ready", &labels).set(ready_nodes as f64);
         gauge!("bulkhead_cell_down", &labels).set(u8::from(is_down));
-        for (outcome, budget) in [("failed", probed.availability), ("slow", probed.latency)] {
-            let labels = [name.clone(), ("outcome", outcome.to_owned())];
+
+        for (outcome, budget) in [("failed", cell_slo.availability), ("slow", cell_slo.latency)] {
+            let labels = [cell_label.clone(), ("outcome", outcome.to_owned())];
             gauge!("bulkhead_slo_allowed_ratio", &labels).set(budget.allowed);
-            budget.left.into_iter().for_each(|left| gauge!("bulkhead_slo_budget_left_ratio", &labels).set(left));
+            budget
+                .remaining
+                .into_iter()
+                .for_each(|remaining| gauge!("bulkhead_slo_budget_left_ratio", &labels).set(remaining));
         }
     }
+
     let operations = read::operations(&view, OPERATIONS_CHECKED)?;
-    let failed = operations.iter().filter(|(_, one)| matches!(one.state, OperationState::Failed { .. }));
-    gauge!("bulkhead_control_plane_failed_operations").set(failed.count() as f64);
+    let failed_operations =
+        operations.iter().filter(|(_, operation)| matches!(operation.state, OperationState::Failed { .. }));
+    gauge!("bulkhead_control_plane_failed_operations").set(failed_operations.count() as f64);
     Ok(())
 }

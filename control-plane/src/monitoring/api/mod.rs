@@ -16,15 +16,15 @@ use bulkhead_api::health::Health;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
-        .add(endpoints::ACCOUNT_USAGE, usage::of_account)
-        .add(endpoints::CELL_USAGE, usage::of_cell)
+        .add(endpoints::ACCOUNT_USAGE, usage::get_account_usage)
+        .add(endpoints::CELL_USAGE, usage::get_cell_usage)
         .add(endpoints::HEALTH, show)
-        .add(endpoints::SLO, slo::of_fleet)
-        .add(endpoints::ACCOUNT_SLO, slo::of_account)
+        .add(endpoints::SLO, slo::get_fleet_slo)
+        .add(endpoints::ACCOUNT_SLO, slo::get_account_slo)
         .add(endpoints::TARGETS, targets::list)
         .add(endpoints::REPORT_CERTIFICATES, certificates::report)
 }
 
 pub async fn show(State(cx): State<Context>) -> Reply<Health> {
-    Ok(Json(plan::look(&cx).await?))
+    Ok(Json(plan::check_health(&cx).await?))
 }

@@ -2,54 +2,57 @@
 
 use crate::{
     context::Context,
-    directory::{command::Refusal, read, record::Cell, rules::cell},
+    directory::{command::Rejection, read, record::Cell, rules::cell},
     http::{error::Reply, extract::Id},
     monitoring::{read::objectives, record::window_start},
 };
 use axum::{Json, extract::State};
 use bulkhead_api::slo::{AccountSlo, Budget, CellSlo, SloReport};
-use bulkhead_model::{AccountId, CellId, Timestamp, api::usage::AskUsage};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::usage::UsageRequest};
+use bulkhead_raft_store::{Reader, StoreError};
 use std::collections::{BTreeMap, btree_map::Entry};
 
-pub async fn of_fleet(State(cx): State<Context>) -> Reply<SloReport> {
+pub async fn get_fleet_slo(State(cx): State<Context>) -> Reply<SloReport> {
     let view = cx.directory.view().await?;
     let now = cx.env.clock.wall();
-    let cells = of_cells(&view, &read::cells(&view)?, now)?;
+    let cells = cell_slos(&view, &read::cells(&view)?, now)?;
     Ok(Json(SloReport { from: window_start(now), to: now, cells, account: None }))
 }
 
-pub async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<SloReport> {
+pub async fn get_account_slo(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<SloReport> {
     let view = cx.directory.view().await?;
     let now = cx.env.clock.wall();
-    let record = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
-    let home = read::cell(&view, &record.cell)?.ok_or_else(|| Refusal::NoSuchCell(record.cell.clone()))?;
-    let probed = of_cell(&view, &record.cell, &home, now)?;
-    let allowed = objectives(&view, &home)?.failures_allowed();
+    let record = read::account(&view, id)?.ok_or(Rejection::NoSuchAccount(id))?;
+    let cell_record = read::cell(&view, &record.cell)?.ok_or_else(|| Rejection::NoSuchCell(record.cell.clone()))?;
+    let cell_report = cell_slo(&view, &record.cell, &cell_record, now)?;
+    let allowed_failure_ratio = objectives(&view, &cell_record)?.failures_allowed();
     drop(view);
+
     let from = window_start(now);
     let next_hour = Timestamp((now.0 + 1).next_multiple_of(3_600_000));
-    let used = cx.cells.used_by(&record.cell, id, &AskUsage { bounds: vec![from, next_hour] }).await?;
-    let traffic = used.sum().first().map(|period| period.traffic).unwrap_or_default();
-    let availability = Budget::new(allowed, traffic.requests(), traffic.faults);
+    let usage =
+        cx.cells.account_usage_history(&record.cell, id, &UsageRequest { bounds: vec![from, next_hour] }).await?;
+    let traffic = usage.sum().first().map(|period| period.traffic).unwrap_or_default();
+    let availability = Budget::new(allowed_failure_ratio, traffic.requests(), traffic.faults);
     let account = AccountSlo { account_id: id, display_name: record.display_name, availability };
-    Ok(Json(SloReport { from, to: now, cells: vec![probed], account: Some(account) }))
+    Ok(Json(SloReport { from, to: now, cells: vec![cell_report], account: Some(account) }))
 }
 
-/// The budgets of the cells that routers know. Each blueprint is parsed once.
-pub fn of_cells(view: &dyn Reader, cells: &[(CellId, Cell)], now: Timestamp) -> Result<Vec<CellSlo>, StoreError> {
-    let mut parsed = BTreeMap::new();
+/// Returns the error budgets of the cells in the routing table. Each blueprint is parsed once.
+pub fn cell_slos(view: &dyn Reader, cells: &[(CellId, Cell)], now: Timestamp) -> Result<Vec<CellSlo>, StoreError> {
+    let mut objectives_by_blueprint = BTreeMap::new();
     let mut reports = Vec::new();
     for (id, record) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
-        let slo = match parsed.entry(&record.blueprint_hash) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(objectives(view, record)?),
+        let slo = match objectives_by_blueprint.entry(&record.blueprint_hash) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(objectives(view, record)?),
         };
-        reports.push(crate::monitoring::read::probed(view, id)?.report(id.clone(), slo, now));
+        reports.push(crate::monitoring::read::probe_history(view, id)?.report(id.clone(), slo, now));
     }
+
     Ok(reports)
 }
 
-pub fn of_cell(view: &dyn Reader, id: &CellId, cell: &Cell, now: Timestamp) -> Result<CellSlo, StoreError> {
-    Ok(crate::monitoring::read::probed(view, id)?.report(id.clone(), &objectives(view, cell)?, now))
+pub fn cell_slo(view: &dyn Reader, id: &CellId, cell: &Cell, now: Timestamp) -> Result<CellSlo, StoreError> {
+    Ok(crate::monitoring::read::probe_history(view, id)?.report(id.clone(), &objectives(view, cell)?, now))
 }

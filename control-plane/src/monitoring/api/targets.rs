@@ -14,22 +14,25 @@ pub async fn list(State(cx): State<Context>) -> Reply<Vec<MetricsTarget>> {
         targets: vec![address.to_string()],
         labels: labels.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
     };
+
     let role = |role: &str| ("role", role.to_owned());
-    let mut all: Vec<_> = cx.apis.iter().map(|address| target(*address, &[role("control-plane")])).collect();
-    for (process, _) in cx.expiries.heard() {
+    let mut targets: Vec<_> = cx.apis.iter().map(|address| target(*address, &[role("control-plane")])).collect();
+    for (process, _) in cx.tls_expiry_tracker.last_report_times() {
         if let Process::Router { admin } = process {
-            all.push(target(admin, &[role("router")]));
+            targets.push(target(admin, &[role("router")]));
         }
     }
+
     for (id, record) in read::cells(&cx.directory.view().await?)? {
-        for node in record.nodes.iter().filter(|_| cell::runs(&record.state)) {
+        for node in record.nodes.iter().filter(|_| cell::should_run(&record.state)) {
             let labels =
                 [role("cell"), ("cell", id.to_string()), ("node", node.node.to_string()), ("az", node.az.to_string())];
-            all.push(target(node.admin, &labels));
+            targets.push(target(node.admin, &labels));
         }
     }
+
     for (_, worker) in read::workers::all(&cx.directory.local_view())? {
-        all.push(target(worker.admin, &[role("worker")]));
+        targets.push(target(worker.admin, &[role("worker")]));
     }
-    Ok(Json(all))
+    Ok(Json(targets))
 }

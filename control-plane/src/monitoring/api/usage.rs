@@ -2,7 +2,7 @@
 
 use crate::{
     context::Context,
-    directory::{command::Refusal, read},
+    directory::{command::Rejection, read},
     http::{
         error::{Failure, Reply},
         extract::Id,
@@ -15,11 +15,12 @@ use axum::{
 };
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
-    api::usage::{AskUsage, By, UsageReport},
+    api::usage::{Granularity, UsageReport, UsageRequest},
 };
 use serde::Deserialize;
 
-/// Nodes report requests within this time, even if their cell was without a leader for a while.
+/// Usage figures that are older than this no longer change. Nodes report their requests within this time, even if their
+/// cell was without a leader for a while.
 const FINAL_AFTER_MS: u64 = 2 * 3_600_000;
 
 #[derive(Deserialize)]
@@ -28,45 +29,47 @@ pub struct UsageQuery {
     from: Option<String>,
     to: Option<String>,
     #[serde(default)]
-    by: By,
+    #[serde(rename = "by")]
+    granularity: Granularity,
     after: Option<AccountId>,
 }
 
 impl UsageQuery {
-    fn ask(&self, now: Timestamp) -> Result<AskUsage, Failure> {
-        let read = |name, text: &Option<String>| text.as_deref().map(|text| periods::parse(name, text)).transpose();
-        let bounds = read("from", &self.from).and_then(|from| {
-            let to = read("to", &self.to)?;
-            periods::bounds(from, to, self.by, now)
+    fn to_request(&self, now: Timestamp) -> Result<UsageRequest, Failure> {
+        let parse =
+            |name, text: &Option<String>| text.as_deref().map(|text| periods::parse_hour(name, text)).transpose();
+        let bounds = parse("from", &self.from).and_then(|from| {
+            let to = parse("to", &self.to)?;
+            periods::period_boundaries(from, to, self.granularity, now)
         });
-        Ok(AskUsage { bounds: bounds.map_err(Failure::invalid)? })
+        Ok(UsageRequest { bounds: bounds.map_err(Failure::invalid)? })
     }
 }
 
-pub async fn of_account(
+pub async fn get_account_usage(
     State(cx): State<Context>,
     Id(id): Id<AccountId>,
-    Query(wanted): Query<UsageQuery>,
+    Query(query): Query<UsageQuery>,
 ) -> Reply<UsageReport> {
     let now = cx.env.clock.wall();
-    let ask = wanted.ask(now)?;
+    let request = query.to_request(now)?;
     let record = read::account(&cx.directory.view().await?, id)?;
-    let record = record.ok_or(Refusal::NoSuchAccount(id))?;
-    let used = cx.cells.used_by(&record.cell, id, &ask).await?;
-    Ok(Json(UsageReport { final_until: final_until(now), accounts: vec![used] }))
+    let record = record.ok_or(Rejection::NoSuchAccount(id))?;
+    let usage = cx.cells.account_usage_history(&record.cell, id, &request).await?;
+    Ok(Json(UsageReport { final_until: final_until(now), accounts: vec![usage] }))
 }
 
-/// Accounts of a cell in the order of their ids, some at a time.
-pub async fn of_cell(
+/// Returns one page of the usage of a cell's accounts, in the order of their ids.
+pub async fn get_cell_usage(
     State(cx): State<Context>,
     Id(id): Id<CellId>,
-    Query(wanted): Query<UsageQuery>,
+    Query(query): Query<UsageQuery>,
 ) -> Reply<UsageReport> {
     let now = cx.env.clock.wall();
-    let ask = wanted.ask(now)?;
-    let known = read::cell(&cx.directory.view().await?, &id)?;
-    known.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
-    let accounts = cx.cells.used_by_all(&id, wanted.after, &ask).await?;
+    let request = query.to_request(now)?;
+    let record = read::cell(&cx.directory.view().await?, &id)?;
+    record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
+    let accounts = cx.cells.usage_history_page(&id, query.after, &request).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts }))
 }
 

@@ -1,29 +1,29 @@
-//! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell, through two routers and
-//! through one node's endpoint, and records the results in the directory.
+//! Probes, which are synthetic client requests. The leader writes, reads, lists and deletes an object in each cell,
+//! through two routers and through one node's endpoint, and records the results in the directory.
 
 use super::{
-    rotation::{Rotation, RouterRotation},
-    stagger,
+    rotation::{EndpointRotation, RouterRotation},
+    stagger_delay,
 };
 use crate::{
     cell_client::CellError,
-    context::{Context, workers::Pool},
+    context::{Context, workers::WorkerPool},
     directory::{
         DirectoryError,
         command::{
             Command,
-            probes::{Counts, ProbeNote},
+            probes::{ProbeCounts, ProbeResults},
         },
         format,
         record::Cell,
         rules::cell,
     },
-    limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY, RECONCILE_INTERVAL, ROUTERS_PER_PROBE},
+    limits::{BREACH_TEXT_MAX, PROBE_RECORD_INTERVAL, PROBE_TIMEOUT, RECONCILE_INTERVAL, ROUTERS_PER_PROBE},
     monitoring::read::objectives,
-    rollouts::known_answers::TestObject,
+    rollouts::synthetic_load::TestObject,
     s3::{Signer, responses},
 };
-use bulkhead_api::health::{Health, Kind, Problem};
+use bulkhead_api::health::{Health, Problem, ProblemKind};
 use bulkhead_model::{CellId, certification::Slo, comparison, error_text::ProblemSubject, probe};
 use bulkhead_service::client::Client;
 use bytes::Bytes;
@@ -38,54 +38,59 @@ use std::{
 use tokio::time::Instant;
 
 /// The controller of probes. Each cell has a worker, so that no cell waits for another.
-pub struct Probes {
-    every: Duration,
+pub struct ProbeController {
+    interval: Duration,
     client: Client,
 }
 
-impl Probes {
-    pub fn new(every: Duration) -> Self {
-        Self { every, client: Client::new(None, None) }
+impl ProbeController {
+    pub fn new(interval: Duration) -> Self {
+        Self { interval, client: Client::new(None, None) }
     }
 }
 
-impl Pool for Probes {
+impl WorkerPool for ProbeController {
     const NAME: &'static str = "probes";
     const RUNS_ON_HOLD: bool = true;
     type Work = CellId;
     type Error = DirectoryError;
 
-    fn due(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
-        if cx.expiries.routers().is_empty() || cx.directory.replica().version() < format::V8 {
+    fn due_work(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
+        if cx.tls_expiry_tracker.routers().is_empty() || cx.directory.replica().version() < format::V8 {
             return Ok(Vec::new());
         }
         let cells = cx.directory.local_cells()?;
-        let new = cells.iter().filter(|(id, record)| cell::is_routed(&record.state) && !running.contains(*id));
-        Ok(new.map(|(id, _)| id.clone()).collect())
+        let unprobed_cells =
+            cells.iter().filter(|(id, record)| cell::is_routed(&record.state) && !running.contains(*id));
+        Ok(unprobed_cells.map(|(id, _)| id.clone()).collect())
     }
 
     fn worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), DirectoryError>> {
-        Box::pin(keep_probing(cx, self.client.clone(), cell, self.every))
+        Box::pin(keep_probing(cx, self.client.clone(), cell, self.interval))
     }
 }
 
-async fn keep_probing(cx: Context, client: Client, id: CellId, every: Duration) -> Result<(), DirectoryError> {
-    let (position, cells) = cx.directory.local_cells().map(|all| (all.range(..id.clone()).count(), all.len()))?;
-    cx.env.clock.pause(stagger(position, cells, every)).await;
-    let Some(first) = cx.directory.local_cell(&id)? else { return Ok(()) };
-    let mut prober = Prober::new(cx.clone(), client, id.clone(), &first)?;
-    prober.routers.next = position * ROUTERS_PER_PROBE;
-    // A new cell with the same name has another secret.
-    let is_probed = |now: &Cell| cell::is_routed(&now.state) && now.created == first.created;
+async fn keep_probing(cx: Context, client: Client, id: CellId, interval: Duration) -> Result<(), DirectoryError> {
+    let (position, cell_count) =
+        cx.directory.local_cells().map(|all_cells| (all_cells.range(..id.clone()).count(), all_cells.len()))?;
+    cx.env.clock.pause(stagger_delay(position, cell_count, interval)).await;
+
+    let Some(initial_record) = cx.directory.local_cell(&id)? else { return Ok(()) };
+    let mut prober = Prober::new(cx.clone(), client, id.clone(), &initial_record)?;
+    prober.router_rotation.next_index = position * ROUTERS_PER_PROBE;
+
+    // Stop if the cell is replaced by a new one of the same name, because the new cell has a different probe key.
+    let is_probed = |current: &Cell| cell::is_routed(&current.state) && current.created == initial_record.created;
     while cx.directory.local_cells()?.get(&id).is_some_and(is_probed) {
-        let routers = cx.expiries.routers();
-        let began = cx.env.clock.now();
+        let routers = cx.tls_expiry_tracker.routers();
+        let started_at = cx.env.clock.now();
         if routers.is_empty() {
             break;
         }
-        prober.round(&routers).await;
-        cx.env.clock.pause(every.saturating_sub(cx.env.clock.now() - began).max(RECONCILE_INTERVAL)).await;
+        prober.run_round(&routers).await;
+        cx.env.clock.pause(interval.saturating_sub(cx.env.clock.now() - started_at).max(RECONCILE_INTERVAL)).await;
     }
+
     Ok(())
 }
 
@@ -96,74 +101,96 @@ struct Prober {
     cell: CellId,
     objectives: Slo,
     signer: Option<Signer>,
-    /// Whether the cell has refused the key during this round.
+    /// Whether the cell has rejected the probe account's access key during this round.
     is_denied: AtomicBool,
-    rotation: Rotation,
-    routers: RouterRotation,
-    /// The results that the directory does not have yet.
-    unnoted: ProbeNote,
-    /// When the last note was made, if nothing was wrong in it.
-    noted_well: Option<Instant>,
+    endpoint_rotation: EndpointRotation,
+    router_rotation: RouterRotation,
+    /// The results that have not been written to the directory yet.
+    unrecorded_results: ProbeResults,
+    /// The time of the last write to the directory, if that write reported no problem.
+    last_healthy_write: Option<Instant>,
 }
 
-/// How a request ended, the worst last.
+/// The outcome of a request, ordered from best to worst.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Outcome {
+enum ProbeOutcome {
     Good,
     Slow(String),
-    /// A router failed again out of turn. Counting that would charge the error budget more than the router's share of the traffic.
+    /// A failing router got an extra probe in addition to its turn in the rotation, and still fails. The result is not
+    /// counted, because the router would then use more of the error budget than its share of the traffic.
     StillFailing(String),
     Failed(String),
 }
 
-/// The requests of a probe, by their names in metrics.
-const STEPS: [&str; 4] = ["put", "get", "list", "delete"];
+/// The four requests of a probe, as they are named in metrics.
+const OPERATION_NAMES: [&str; 4] = ["put", "get", "list", "delete"];
 
-fn has_failed(outcomes: &[Outcome]) -> bool {
-    outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed(_)))
+fn has_failed(outcomes: &[ProbeOutcome]) -> bool {
+    outcomes.iter().any(|outcome| matches!(outcome, ProbeOutcome::Failed(_)))
 }
 
 impl Prober {
     fn new(cx: Context, client: Client, cell: CellId, record: &Cell) -> Result<Self, DirectoryError> {
         let objectives = objectives(&cx.directory.local_view(), record)?;
-        let (is_denied, rotation, routers, unnoted) = Default::default();
-        Ok(Self { cx, client, cell, objectives, signer: None, is_denied, rotation, routers, unnoted, noted_well: None })
+        let (is_denied, endpoint_rotation, router_rotation, unrecorded_results) = Default::default();
+        Ok(Self {
+            cx,
+            client,
+            cell,
+            objectives,
+            signer: None,
+            is_denied,
+            endpoint_rotation,
+            router_rotation,
+            unrecorded_results,
+            last_healthy_write: None,
+        })
     }
 
-    async fn round(&mut self, routers: &[SocketAddr]) {
-        let (routers, out_of_turn) = self.routers.choose(routers);
+    async fn run_round(&mut self, routers: &[SocketAddr]) {
+        let (routers, extra_router) = self.router_rotation.choose(routers);
         let outcomes = match self.signer().await {
             Ok(signer) => {
-                let mut rotation = std::mem::take(&mut self.rotation);
-                let all: Vec<_> = routers.iter().copied().chain(out_of_turn).collect();
-                let routed = join_all(all.iter().map(|router| self.probe(&signer, *router)));
-                let (mut routed, direct) = join(routed, self.probe_endpoint(&signer, &mut rotation)).await;
-                self.rotation = rotation;
-                self.routers.failing = routed.iter().position(|outcomes| has_failed(outcomes)).map(|at| all[at]);
-                let repeated = match routed.drain(routers.len()..).flatten().max() {
-                    Some(Outcome::Failed(why)) => Some(Outcome::StillFailing(why)),
+                let mut rotation = std::mem::take(&mut self.endpoint_rotation);
+                let all_routers: Vec<_> = routers.iter().copied().chain(extra_router).collect();
+                let router_outcomes = join_all(all_routers.iter().map(|router| self.probe(&signer, *router)));
+                let (mut router_outcomes, endpoint_outcomes) =
+                    join(router_outcomes, self.probe_endpoint(&signer, &mut rotation)).await;
+                self.endpoint_rotation = rotation;
+                self.router_rotation.failing =
+                    router_outcomes.iter().position(|outcomes| has_failed(outcomes)).map(|index| all_routers[index]);
+
+                let extra_probe_outcome = match router_outcomes.drain(routers.len()..).flatten().max() {
+                    Some(ProbeOutcome::Failed(reason)) => Some(ProbeOutcome::StillFailing(reason)),
                     Some(_) | None => None,
                 };
-                routed.into_iter().flatten().chain(direct).chain(repeated).collect()
+                router_outcomes.into_iter().flatten().chain(endpoint_outcomes).chain(extra_probe_outcome).collect()
             }
-            // The cell runs an older build.
-            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return,
-            Err(error) => (0..routers.len() * STEPS.len()).map(|_| Outcome::Failed(error.to_string())).collect(),
+            // The cell runs an older build that does not support probes.
+            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return,
+            Err(error) => {
+                (0..routers.len() * OPERATION_NAMES.len()).map(|_| ProbeOutcome::Failed(error.to_string())).collect()
+            }
         };
-        // A cell that was recovered from an older index may lack the account, and creates it when asked for the key.
+
+        // After a 403 response, request the probe key again in the next round. A cell that was recovered from an older
+        // index may have lost the probe account, and recreates it on that request.
         if std::mem::take(self.is_denied.get_mut()) {
             self.signer = None;
         }
-        self.note(outcomes).await;
+        self.record_round(outcomes).await;
     }
 
-    /// Stays with an endpoint for as long as it fails, so that its failures form one breach.
-    async fn probe_endpoint(&self, signer: &Signer, rotation: &mut Rotation) -> Vec<Outcome> {
+    /// Probes one node's endpoint. The rotation stays on an endpoint for as long as it fails, so that its failures form
+    /// one SLO breach.
+    async fn probe_endpoint(&self, signer: &Signer, rotation: &mut EndpointRotation) -> Vec<ProbeOutcome> {
         let outcomes = match rotation.current(&self.cx, &self.cell, &self.client, signer).await {
             Ok(Some(address)) => self.probe(signer, address).await,
-            // Clients are not directed to a node that is down, and the health check reports it.
+            // Do not count a node that is down. Clients are not directed to it, and the health check already reports
+            // it.
             Ok(None) | Err(_) => Vec::new(),
         };
+
         if !has_failed(&outcomes) {
             rotation.advance();
         }
@@ -175,67 +202,86 @@ impl Prober {
             return Ok(signer.clone());
         }
         let secret_access_key = self.cx.cells.probe_key(&self.cell).await?.secret_access_key;
-        Ok(self.signer.insert(Signer::of_probes(secret_access_key)).clone())
+        Ok(self.signer.insert(Signer::for_probes(secret_access_key)).clone())
     }
 
-    /// Makes the requests at one address. Those after a failure count as failed, so that a bad round weighs
-    /// as much as a good one.
-    async fn probe(&self, signer: &Signer, address: SocketAddr) -> Vec<Outcome> {
+    /// Sends the requests to one address. The requests after a failure also count as failed, so that a failed round has
+    /// the same weight as a successful one.
+    async fn probe(&self, signer: &Signer, address: SocketAddr) -> Vec<ProbeOutcome> {
         let clock = &self.cx.env.clock;
         let bucket = probe::bucket(&self.cell);
-        let key = address.to_string().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        let key = address.to_string().replace(|character: char| !character.is_ascii_alphanumeric(), "-");
         let content = format!("{:032x}", self.cx.env.rng.u128()).repeat(32);
         let object = TestObject::new(&bucket, &key, content);
         let Slo { put_p99_ms, get_p99_ms, list_p99_ms, .. } = self.objectives;
         let objectives = [put_p99_ms, get_p99_ms, list_p99_ms, put_p99_ms];
         let deadline = clock.now() + PROBE_TIMEOUT;
         let mut outcomes = Vec::new();
-        for ((kind, step), p99_ms) in comparison::Kind::ALL.into_iter().zip(STEPS).zip(objectives) {
-            let began = clock.now();
-            let answer = object.request(kind).send(signer, &self.client, address, clock.wall(), deadline - began).await;
-            let took = clock.now() - began;
-            if answer.as_ref().is_ok_and(|answer| answer.status() == StatusCode::FORBIDDEN) {
+
+        for ((kind, step), p99_ms) in comparison::Kind::ALL.into_iter().zip(OPERATION_NAMES).zip(objectives) {
+            let started_at = clock.now();
+            let response =
+                object.request(kind).send(signer, &self.client, address, clock.wall(), deadline - started_at).await;
+            let elapsed = clock.now() - started_at;
+            if response.as_ref().is_ok_and(|response| response.status() == StatusCode::FORBIDDEN) {
                 self.is_denied.store(true, Ordering::Relaxed);
             }
+
             metrics::histogram!("bulkhead_probe_seconds", "cell" => self.cell.to_string(), "operation" => step)
-                .record(took);
-            if let Err(why) = answer.map_err(|error| error.to_string()).and_then(|answer| check(&answer, &object, kind))
+                .record(elapsed);
+            if let Err(reason) = response
+                .map_err(|error| error.to_string())
+                .and_then(|response| check_response(&response, &object, kind))
             {
-                outcomes.resize_with(STEPS.len(), || Outcome::Failed(format!("{step} through {address}: {why}")));
+                outcomes.resize_with(OPERATION_NAMES.len(), || {
+                    ProbeOutcome::Failed(format!("{step} through {address}: {reason}"))
+                });
                 break;
             }
-            let is_slow = p99_ms > 0 && took > Duration::from_millis(p99_ms);
+
+            let is_slow = p99_ms > 0 && elapsed > Duration::from_millis(p99_ms);
             outcomes.push(if is_slow {
-                Outcome::Slow(format!("{step} through {address} took {} ms", took.as_millis()))
+                ProbeOutcome::Slow(format!("{step} through {address} took {} ms", elapsed.as_millis()))
             } else {
-                Outcome::Good
+                ProbeOutcome::Good
             });
         }
+
         outcomes
     }
 
-    /// Counts a round. The directory learns at once when something goes wrong, and when that ends.
-    async fn note(&mut self, outcomes: Vec<Outcome>) {
-        let count = |is: fn(&&Outcome) -> bool| outcomes.iter().filter(is).count() as u64;
-        let failed = count(|one| matches!(one, Outcome::Failed(_)));
-        let slow = count(|one| matches!(one, Outcome::Slow(_)));
-        let repeated = count(|one| matches!(one, Outcome::StillFailing(_)));
-        // The directory recognises an uncounted failure only from format 12, and only in a note without slow requests.
-        let is_recognised =
-            slow + self.unnoted.counts.slow == 0 && self.cx.directory.replica().version() >= format::V12;
-        let uncounted = if is_recognised { repeated } else { 0 };
+    /// Records the outcomes of a round. They are written to the directory immediately when a problem starts and when it
+    /// ends.
+    async fn record_round(&mut self, outcomes: Vec<ProbeOutcome>) {
+        let count = |predicate: fn(&&ProbeOutcome) -> bool| outcomes.iter().filter(predicate).count() as u64;
+        let failed = count(|outcome| matches!(outcome, ProbeOutcome::Failed(_)));
+        let slow = count(|outcome| matches!(outcome, ProbeOutcome::Slow(_)));
+        let still_failing = count(|outcome| matches!(outcome, ProbeOutcome::StillFailing(_)));
+
+        // A `StillFailing` outcome is normally stored as a symptom without any failed request. The directory interprets
+        // that as a failure only from format 12, and only if the results have no slow requests. Otherwise, count it as
+        // an ordinary failed request.
+        let can_omit_extra_failures =
+            slow + self.unrecorded_results.counts.slow == 0 && self.cx.directory.replica().version() >= format::V12;
+        let uncounted = if can_omit_extra_failures { still_failing } else { 0 };
         let requests = outcomes.len() as u64 - uncounted;
-        let failed = failed + repeated - uncounted;
+        let failed = failed + still_failing - uncounted;
         for (outcome, count) in [("good", requests - failed - slow), ("slow", slow), ("failed", failed)] {
             metrics::counter!("bulkhead_probe_requests_total", "cell" => self.cell.to_string(), "outcome" => outcome)
                 .increment(count);
         }
-        self.unnoted.counts = self.unnoted.counts.plus(Counts { requests, failed, slow });
-        let short = |text: String| text.chars().take(BREACH_TEXT_MAX).collect::<String>();
+
+        self.unrecorded_results.counts = self.unrecorded_results.counts.plus(ProbeCounts { requests, failed, slow });
+        let truncate = |text: String| text.chars().take(BREACH_TEXT_MAX).collect::<String>();
         let symptom = match outcomes.into_iter().max() {
-            Some(Outcome::Slow(what) | Outcome::StillFailing(what) | Outcome::Failed(what)) => Some(short(what)),
-            Some(Outcome::Good) | None => None,
+            Some(
+                ProbeOutcome::Slow(description)
+                | ProbeOutcome::StillFailing(description)
+                | ProbeOutcome::Failed(description),
+            ) => Some(truncate(description)),
+            Some(ProbeOutcome::Good) | None => None,
         };
+
         if let Some(symptom) = symptom {
             let cause = self
                 .cx
@@ -243,33 +289,41 @@ impl Prober {
                 .latest
                 .lock()
                 .as_ref()
-                .and_then(|health| cause(health, &self.cell, failed + repeated > 0));
-            self.unnoted.symptom = Some(symptom);
-            self.unnoted.cause = cause.map(short);
+                .and_then(|health| likely_cause(health, &self.cell, failed + still_failing > 0));
+
+            self.unrecorded_results.symptom = Some(symptom);
+            self.unrecorded_results.cause = cause.map(truncate);
         }
+
         let now = self.cx.env.clock.now();
-        let is_well = self.unnoted.symptom.is_none();
-        if is_well && self.noted_well.is_some_and(|at| now < at + PROBES_NOTED_EVERY) {
+        let is_healthy = self.unrecorded_results.symptom.is_none();
+        if is_healthy && self.last_healthy_write.is_some_and(|written_at| now < written_at + PROBE_RECORD_INTERVAL) {
             return;
         }
-        let note = Command::NoteProbes { cell: self.cell.clone(), note: self.unnoted.clone() };
-        self.noted_well = None;
-        match self.cx.directory.propose(note).await {
-            Ok(_) => (self.unnoted, self.noted_well) = (ProbeNote::default(), is_well.then_some(now)),
-            // They may be counted twice, which is better than a breach that is never recorded.
+
+        let command = Command::NoteProbes { cell: self.cell.clone(), results: self.unrecorded_results.clone() };
+        self.last_healthy_write = None;
+        match self.cx.directory.propose(command).await {
+            Ok(_) => {
+                (self.unrecorded_results, self.last_healthy_write) =
+                    (ProbeResults::default(), is_healthy.then_some(now))
+            }
+            // Keep the results for the next round. If this write did succeed, they are counted twice, which is better
+            // than never recording a breach.
             Err(error) => {
-                tracing::warn!(cell = %self.cell, %error, "failed to record probe results; will retry in the next round")
+                tracing::warn!(cell = %self.cell, %error, "failed to record probe results; will retry in the next \
+                    round")
             }
         }
     }
 }
 
-/// An answer must be a success, and have what was just written.
-fn check(answer: &Response<Bytes>, object: &TestObject, kind: comparison::Kind) -> Result<(), String> {
-    if !answer.status().is_success() {
-        return Err(format!("{} {}", answer.status().as_u16(), responses::error(answer.body()).code));
+/// Checks that a response is a success and contains the data that was just written.
+fn check_response(response: &Response<Bytes>, object: &TestObject, kind: comparison::Kind) -> Result<(), String> {
+    if !response.status().is_success() {
+        return Err(format!("{} {}", response.status().as_u16(), responses::parse_error(response.body()).code));
     }
-    if object.is_right(kind, answer.body()) {
+    if object.is_correct(kind, response.body()) {
         Ok(())
     } else {
         Err("the response does not contain the data that was just written".into())
@@ -277,23 +331,25 @@ fn check(answer: &Response<Bytes>, object: &TestObject, kind: comparison::Kind) 
 }
 
 /// The worst problem that can explain failed or slow probes of a cell.
-fn cause(health: &Health, cell: &CellId, has_failed: bool) -> Option<String> {
-    let is_of_cell = |subject: &str| match ProblemSubject::from_text(subject) {
+fn likely_cause(health: &Health, cell: &CellId, has_failed: bool) -> Option<String> {
+    let concerns_cell = |subject: &str| match ProblemSubject::from_text(subject) {
         ProblemSubject::Cell(name) | ProblemSubject::Node { cell: name } => name == cell.as_str(),
         ProblemSubject::Other => false,
     };
-    let explains = |problem: &&Problem| match problem.kind {
-        Kind::RouterDown => has_failed,
-        Kind::CellDown
-        | Kind::NodeDown
-        | Kind::NodeWaits
-        | Kind::DiskFull
-        | Kind::DiskSlow
-        | Kind::DiskFailed
-        | Kind::ClockApart => is_of_cell(&problem.subject),
+
+    let is_explanation = |problem: &&Problem| match problem.kind {
+        ProblemKind::RouterDown => has_failed,
+        ProblemKind::CellDown
+        | ProblemKind::NodeDown
+        | ProblemKind::NodeWaits
+        | ProblemKind::DiskFull
+        | ProblemKind::DiskSlow
+        | ProblemKind::DiskFailed
+        | ProblemKind::ClockApart => concerns_cell(&problem.subject),
         _ => false,
     };
-    health.problems.iter().find(explains).map(|problem| format!("{}: {}", problem.subject, problem.what))
+
+    health.problems.iter().find(is_explanation).map(|problem| format!("{}: {}", problem.subject, problem.description))
 }
 
 #[cfg(test)]
@@ -302,83 +358,91 @@ mod tests {
     use crate::testing::World;
 
     async fn prober(world: &World, cell: &str) -> Prober {
-        assert!(world.cx.directory.reads(format::V8).await);
+        assert!(world.cx.directory.supports_format(format::V8).await);
         let client = Client::new(None, None);
         let id = cell.parse().expect("a label");
         Prober::new(world.cx.clone(), client, id, &world.record(cell)).expect("readable")
     }
 
     #[tokio::test]
-    async fn a_cell_that_has_never_answered_fails_its_probes() {
+    async fn cell_that_never_responded_fails_its_probes() {
         let world = World::start().await;
         std::fs::remove_file(world.cells_dir().join("c1/admin.token")).expect("removable");
         let mut prober = prober(&world, "c1").await;
-        prober.round(&[([127, 0, 0, 1], 0).into()]).await;
-        let probed = crate::monitoring::read::probed(&world.cx.directory.view().await.expect("a view"), &prober.cell)
-            .expect("readable");
-        assert_eq!(probed.breaches.iter().map(|breach| breach.failed).collect::<Vec<_>>(), [4]);
+        prober.run_round(&[([127, 0, 0, 1], 0).into()]).await;
+        let history =
+            crate::monitoring::read::probe_history(&world.cx.directory.view().await.expect("a view"), &prober.cell)
+                .expect("readable");
+        assert_eq!(history.breaches.iter().map(|breach| breach.failed).collect::<Vec<_>>(), [4]);
     }
 
     #[tokio::test]
-    async fn key_is_requested_again_after_the_cell_has_refused_it() {
+    async fn key_is_requested_again_after_the_cell_has_rejected_it() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let router = listener.local_addr().expect("an address");
         let server = axum::serve(listener, axum::Router::new().fallback(async || StatusCode::FORBIDDEN));
         let world = World::start().await;
         let mut prober = prober(&world, "c1").await;
-        prober.signer = Some(Signer::of_probes("secret".into()));
+        prober.signer = Some(Signer::for_probes("secret".into()));
 
         let routers = [router];
         tokio::select! {
-            ended = server.into_future() => panic!("the server has stopped: {ended:?}"),
-            () = prober.round(&routers) => {}
+            result = server.into_future() => panic!("the server has stopped: {result:?}"),
+            () = prober.run_round(&routers) => {}
         }
 
         assert!(prober.signer.is_none());
     }
 
     #[tokio::test]
-    async fn a_round_uses_two_of_many_routers_and_remembers_one_that_failed() {
+    async fn round_uses_two_routers_and_remembers_failing_one() {
         let world = World::start().await;
         let mut prober = prober(&world, "c1").await;
-        prober.signer = Some(Signer::of_probes("secret".into()));
+        prober.signer = Some(Signer::for_probes("secret".into()));
         let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
-        prober.round(&routers).await;
-        let probed = crate::monitoring::read::probed(&world.cx.directory.local_view(), &prober.cell).expect("readable");
-        assert_eq!((probed.breaches[0].failed, prober.routers.failing), (8, Some(routers[0])));
+        prober.run_round(&routers).await;
+        let history =
+            crate::monitoring::read::probe_history(&world.cx.directory.local_view(), &prober.cell).expect("readable");
+        assert_eq!((history.breaches[0].failed, prober.router_rotation.failing), (8, Some(routers[0])));
     }
 
     #[tokio::test]
-    async fn a_router_that_fails_out_of_turn_continues_the_breach_without_using_the_budget() {
+    async fn extra_probe_of_failing_router_extends_breach_without_using_budget() {
         let world = World::start().await;
-        assert!(world.cx.directory.reads(format::V12).await);
+        assert!(world.cx.directory.supports_format(format::V12).await);
         let mut prober = prober(&world, "c1").await;
         let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
-        prober.signer = Some(Signer::of_probes("secret".into()));
-        prober.routers.failing = Some(routers[2]);
-        prober.round(&routers).await;
-        for (other, failed) in [(Outcome::Good, 8), (Outcome::Slow("slow".into()), 9)] {
-            prober.note(vec![other, Outcome::StillFailing("503".into())]).await;
-            let probed =
-                crate::monitoring::read::probed(&world.cx.directory.local_view(), &prober.cell).expect("readable");
-            let [breach] = &probed.breaches[..] else { panic!("{probed:?}") };
-            assert_eq!((breach.failed, probed.failing), (failed, Some(breach.from)));
+        prober.signer = Some(Signer::for_probes("secret".into()));
+        prober.router_rotation.failing = Some(routers[2]);
+        prober.run_round(&routers).await;
+
+        for (other_outcome, failed) in [(ProbeOutcome::Good, 8), (ProbeOutcome::Slow("slow".into()), 9)] {
+            prober.record_round(vec![other_outcome, ProbeOutcome::StillFailing("503".into())]).await;
+            let history = crate::monitoring::read::probe_history(&world.cx.directory.local_view(), &prober.cell)
+                .expect("readable");
+            let [breach] = &history.breaches[..] else { panic!("{history:?}") };
+            assert_eq!((breach.failed, history.failing_since), (failed, Some(breach.from)));
         }
     }
 
     #[tokio::test]
-    async fn a_failure_that_could_not_be_recorded_is_recorded_with_the_next_round() {
-        let down = World::start().await;
-        let up = World::start().await;
-        let mut prober = prober(&down, "c1").await;
-        down.cx.directory.replica().shutdown().await;
-        prober.note(vec![Outcome::Failed("503".into())]).await;
-        prober.cx = up.cx.clone();
-        prober.note(vec![Outcome::Good]).await;
-        let probed = crate::monitoring::read::probed(&up.cx.directory.view().await.expect("a view"), &prober.cell)
-            .expect("readable");
+    async fn unrecorded_failure_is_recorded_with_next_round() {
+        let stopped_world = World::start().await;
+        let running_world = World::start().await;
+        let mut prober = prober(&stopped_world, "c1").await;
+        stopped_world.cx.directory.replica().shutdown().await;
+        prober.record_round(vec![ProbeOutcome::Failed("503".into())]).await;
+        prober.cx = running_world.cx.clone();
+        prober.record_round(vec![ProbeOutcome::Good]).await;
+
+        let history = crate::monitoring::read::probe_history(
+            &running_world.cx.directory.view().await.expect("a view"),
+            &prober.cell,
+        )
+        .expect("readable");
+
         assert_eq!(
-            probed.breaches.iter().map(|breach| (breach.failed, &*breach.symptom)).collect::<Vec<_>>(),
+            history.breaches.iter().map(|breach| (breach.failed, &*breach.symptom)).collect::<Vec<_>>(),
             [(1, "503")]
         );
     }

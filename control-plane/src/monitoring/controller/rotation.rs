@@ -1,20 +1,23 @@
-//! Chooses the routers and the endpoint through which a cell is probed, so that the cost of a round is the same in any fleet.
+//! Chooses the routers and the cell endpoint through which a cell is probed, so that the cost of a round is the same in
+//! any fleet.
 
 use crate::{
-    cell_client::CellError, context::Context, limits::ROUTERS_PER_PROBE, rollouts::known_answers::responds, s3::Signer,
+    cell_client::CellError, context::Context, limits::ROUTERS_PER_PROBE, rollouts::synthetic_load::is_responding,
+    s3::Signer,
 };
 use bulkhead_model::{CellId, NodeId, probe};
 use bulkhead_service::client::Client;
 use std::{collections::BTreeMap, net::SocketAddr};
 
 #[derive(Debug, Default)]
-pub struct Rotation {
-    turn: usize,
-    /// The endpoints that have ever responded. Others may be behind a firewall, and must not use the error budget.
-    reached: BTreeMap<NodeId, SocketAddr>,
+pub struct EndpointRotation {
+    position: usize,
+    /// The endpoints that have ever responded. Other endpoints may be behind a firewall, and must not consume the error
+    /// budget.
+    reachable: BTreeMap<NodeId, SocketAddr>,
 }
 
-impl Rotation {
+impl EndpointRotation {
     /// The address of the current node's endpoint, if it is ready and has ever responded.
     pub async fn current(
         &mut self,
@@ -24,40 +27,43 @@ impl Rotation {
         signer: &Signer,
     ) -> Result<Option<SocketAddr>, CellError> {
         let nodes = cx.directory.local_cell(cell)?.map(|record| record.nodes).unwrap_or_default();
-        self.reached.retain(|known, _| nodes.iter().any(|node| node.node == *known));
-        let Some(node) = nodes.get(self.turn % nodes.len().max(1)) else { return Ok(None) };
+        self.reachable.retain(|id, _| nodes.iter().any(|node| node.node == *id));
+        let Some(node) = nodes.get(self.position % nodes.len().max(1)) else { return Ok(None) };
         let Some(address) = cx.cells.plain_endpoint(cell, node.admin).await? else { return Ok(None) };
-        let was_reached = self.reached.get(&node.node) == Some(&address);
-        if !was_reached && !responds(client, signer, address, &probe::bucket(cell), &cx.env).await {
+        let was_reached = self.reachable.get(&node.node) == Some(&address);
+        if !was_reached && !is_responding(client, signer, address, &probe::bucket(cell), &cx.env).await {
             return Ok(None);
         }
-        self.reached.insert(node.node, address);
+
+        self.reachable.insert(node.node, address);
         Ok(Some(address))
     }
 
     pub fn advance(&mut self) {
-        self.turn = self.turn.wrapping_add(1);
+        self.position = self.position.wrapping_add(1);
     }
 }
 
 /// Chooses two routers for each round.
 #[derive(Debug, Default)]
 pub struct RouterRotation {
-    pub next: usize,
-    /// Also probed out of turn until it recovers, so that its failures form one breach.
+    pub next_index: usize,
+    /// A router whose last probe failed. It gets an extra probe in every round until it recovers, so that its failures
+    /// are recorded as one continuous SLO breach.
     pub failing: Option<SocketAddr>,
 }
 
 impl RouterRotation {
-    /// The routers whose turn it is, and the failing router if it is not one of them.
+    /// Returns the next routers in the rotation, and the failing router if it is not one of them.
     pub fn choose(&mut self, routers: &[SocketAddr]) -> (Vec<SocketAddr>, Option<SocketAddr>) {
-        let from_next = routers.iter().copied().cycle().skip(self.next % routers.len().max(1));
-        let mut chosen: Vec<_> = from_next.take(ROUTERS_PER_PROBE).collect();
-        // Two probes through one address would use the same object.
+        let rotated_routers = routers.iter().copied().cycle().skip(self.next_index % routers.len().max(1));
+        let mut chosen: Vec<_> = rotated_routers.take(ROUTERS_PER_PROBE).collect();
+        // With a single router, probe it only once. Two concurrent probes through one address would use the same object
+        // key.
         chosen.dedup();
-        self.next = self.next.wrapping_add(chosen.len());
-        let out_of_turn = self.failing.filter(|router| routers.contains(router) && !chosen.contains(router));
-        (chosen, out_of_turn)
+        self.next_index = self.next_index.wrapping_add(chosen.len());
+        let extra_router = self.failing.filter(|router| routers.contains(router) && !chosen.contains(router));
+        (chosen, extra_router)
     }
 }
 
@@ -67,20 +73,20 @@ mod tests {
 
     #[test]
     fn probes_use_two_routers_in_rotation_and_keep_one_that_fails() {
-        let all = [0, 1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let addresses = [0, 1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mut rotation = RouterRotation::default();
         for (routers, failing, expected) in [
             (5, None, &[0, 1][..]),
             (5, None, &[2, 3]),
             (5, None, &[4, 0]),
-            (5, Some(all[2]), &[1, 2]),
-            (5, Some(all[2]), &[3, 4, 2]),
-            (1, Some(all[2]), &[0]),
+            (5, Some(addresses[2]), &[1, 2]),
+            (5, Some(addresses[2]), &[3, 4, 2]),
+            (1, Some(addresses[2]), &[0]),
             (0, None, &[]),
         ] {
             rotation.failing = failing;
-            let (chosen, out_of_turn) = rotation.choose(&all[..routers]);
-            assert_eq!(chosen.iter().chain(&out_of_turn).map(SocketAddr::port).collect::<Vec<_>>(), expected);
+            let (chosen, extra_router) = rotation.choose(&addresses[..routers]);
+            assert_eq!(chosen.iter().chain(&extra_router).map(SocketAddr::port).collect::<Vec<_>>(), expected);
         }
     }
 }

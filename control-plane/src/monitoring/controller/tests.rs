@@ -1,24 +1,24 @@
-//! Tests of observations, and of the health check's indexes.
+//! Tests of cell observation, and of the indexes that the health check keeps.
 
-use super::{ObserveCells, cells, look};
+use super::{CellObserverJob, cells, check_health};
 use crate::{
     cell_client::disks,
     cells::rules::replacement::tests::status,
     directory::{
         format,
-        record::{Cell, moves::Phase},
+        record::{Cell, moves::StandbyPhase},
     },
     limits::REQUEST_DEADLINE,
     testing::World,
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
 };
 use axum::{Json, Router, response::IntoResponse as _};
-use bulkhead_api::{CellNode, health::Kind};
+use bulkhead_api::{CellNode, health::ProblemKind};
 use bulkhead_model::{
     AccountId, CellId, Epoch, NodeId, Timestamp,
     api::{
         cell::{CellSummary, NodeJobs, NodeSummary},
-        control_plane::Figures,
+        control_plane::Stats,
     },
 };
 use bulkhead_service::{
@@ -44,7 +44,7 @@ fn summary(node: u64) -> NodeSummary {
             r#"{"node": 1, "isolation": true, "limit_units": 1, "held_units": 0, "queued": 0, "admitted": 0,
             "refused": {}, "accounts": []}"#,
         ),
-        storage: disks::tests::answer(node, 0, 0).storage.expect("present"),
+        storage: disks::tests::node_response(node, 0, 0).storage.expect("present"),
         jobs: NodeJobs { node: NodeId(node), now: Timestamp(0), jobs: Vec::new(), queues: None },
         endpoint: parse(r#"{"cell": "c1", "node": 1, "ready": true}"#),
         replication_revision: None,
@@ -56,114 +56,132 @@ fn summary(node: u64) -> NodeSummary {
 }
 
 #[derive(Default)]
-struct Nodes {
+struct MockNodes {
     /// The nodes in a summary. Empty for a build without summaries.
-    summarised: Vec<u64>,
-    unreachable: Vec<u64>,
-    /// The calls for a summary or a status.
+    summarised_nodes: Vec<u64>,
+    unreachable_nodes: Vec<u64>,
+    /// The summary and status calls that the nodes have received.
     calls: Vec<String>,
 }
 
-async fn three_nodes(world: &World, shared: &Arc<Mutex<Nodes>>) -> Cell {
+async fn spawn_three_nodes(world: &World, mock_nodes: &Arc<Mutex<MockNodes>>) -> Cell {
     let mut record = world.record("c1");
-    let first = record.nodes.remove(0);
+    let template_node = record.nodes.remove(0);
     for node in 1..=3 {
-        let shared = Arc::clone(shared);
+        let mock_nodes = Arc::clone(mock_nodes);
         let routes = Router::new().fallback(async move |uri: Uri| {
-            let mut nodes = shared.lock();
+            let mut nodes = mock_nodes.lock();
             let call = uri.path().trim_start_matches("/admin/v1/");
             nodes.calls.extend(matches!(call, "summary" | "status").then(|| format!("{call} {node}")));
             match call {
-                _ if nodes.unreachable.contains(&node) => StatusCode::BAD_GATEWAY.into_response(),
+                _ if nodes.unreachable_nodes.contains(&node) => StatusCode::BAD_GATEWAY.into_response(),
                 "status" => Json(summary(node).status).into_response(),
-                "summary" if !nodes.summarised.is_empty() => {
-                    Json(CellSummary { nodes: nodes.summarised.iter().copied().map(summary).collect() }).into_response()
+                "summary" if !nodes.summarised_nodes.is_empty() => {
+                    Json(CellSummary { nodes: nodes.summarised_nodes.iter().copied().map(summary).collect() })
+                        .into_response()
                 }
                 _ => StatusCode::NOT_FOUND.into_response(),
             }
         });
-        let running = serve(&world.cx.env, ([127, 0, 0, 1], 0).into(), Options::new("node"), routes).await;
+
+        let server = serve(&world.cx.env, ([127, 0, 0, 1], 0).into(), Options::new("node"), routes).await;
         record.nodes.push(CellNode {
             node: NodeId(node),
-            admin: running.expect("a free port").address,
-            ..first.clone()
+            admin: server.expect("a free port").address,
+            ..template_node.clone()
         });
     }
+
     record
 }
 
 #[tokio::test]
-async fn a_summary_is_one_call_and_only_a_direct_call_shows_that_a_node_is_down() {
+async fn summary_takes_one_call_and_down_node_is_confirmed_directly() {
     let world = World::start().await;
-    let shared = Arc::default();
+    let mock_nodes = Arc::default();
     let cell = id("c1");
-    let record = three_nodes(&world, &shared).await;
-    for (turn, summarised, unreachable, calls, silent) in [
+    let record = spawn_three_nodes(&world, &mock_nodes).await;
+    for (round, summarised_nodes, unreachable_nodes, calls, nodes_down) in [
         (0, vec![1, 2, 3], vec![], "summary 1", 0),
         (1, vec![1, 2], vec![], "status 3, summary 2", 0),
         (2, vec![], vec![], "status 1, status 2, status 3, summary 3", 0),
-        // Only its peers reach node 1.
+        // Node 1 is reachable only from its peers.
         (0, vec![1, 2, 3], vec![1], "status 1, status 2, status 3, summary 1", 1),
         (0, vec![1, 2, 3], vec![1], "status 1, summary 2", 1),
         (0, vec![1, 2, 3], vec![1, 2, 3], "status 1, status 2, status 3, summary 2", 3),
         (0, vec![1, 2, 3], vec![2, 3], "status 1, status 1, status 2, status 3", 2),
     ] {
-        *shared.lock() = Nodes { summarised, unreachable, calls: Vec::new() };
-        cells::observe(&world.cx, &cell, &record, turn).await;
-        shared.lock().calls.sort();
-        assert_eq!(shared.lock().calls.join(", "), calls);
-        let found = cells::of_cell(&world.cx, &cell, &record, true);
-        let count = |kind| found.iter().filter(|one| one.kind == kind).count();
-        assert_eq!((count(Kind::NodeDown), count(Kind::CellDown) == 1), (silent, silent == 3), "{calls}");
+        *mock_nodes.lock() = MockNodes { summarised_nodes, unreachable_nodes, calls: Vec::new() };
+        cells::observe(&world.cx, &cell, &record, round).await;
+        mock_nodes.lock().calls.sort();
+        assert_eq!(mock_nodes.lock().calls.join(", "), calls);
+
+        let detected = cells::cell_problems(&world.cx, &cell, &record, true);
+        let count = |kind| detected.iter().filter(|problem| problem.kind == kind).count();
+        assert_eq!(
+            (count(ProblemKind::NodeDown), count(ProblemKind::CellDown) == 1),
+            (nodes_down, nodes_down == 3),
+            "{calls}"
+        );
     }
 }
 
-async fn problems(world: &World, kind: Kind) -> Vec<String> {
-    let problems = look(&world.cx).await.expect("readable").problems;
-    problems.into_iter().filter(|one| one.kind == kind).map(|one| one.subject).collect()
+async fn problems(world: &World, kind: ProblemKind) -> Vec<String> {
+    let problems = check_health(&world.cx).await.expect("readable").problems;
+    problems.into_iter().filter(|problem| problem.kind == kind).map(|problem| problem.subject).collect()
 }
 
 #[tokio::test]
-async fn a_hung_cell_delays_neither_health_nor_the_observation_of_other_cells() {
+async fn hung_cell_delays_neither_health_check_nor_other_observations() {
     let mut world = World::start().await;
-    let hung = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    world.admin = hung.local_addr().expect("bound");
+    let hung_listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    world.admin = hung_listener.local_addr().expect("bound");
     world.add_cell("c0", "us-east-1", 100).await;
-    assert!(problems(&world, Kind::HealthUnknown).await.contains(&"cell c0".into()));
-    let mut job = ObserveCells::new(world.cx.clone());
-    let mut seen = Vec::new();
-    let began = world.cx.env.clock.now();
-    while seen.len() < 2 {
-        assert_eq!(world.cx.watch.outage(&id("c0")), None, "c1 has waited for the timeout of c0");
-        assert!(world.cx.env.clock.now() < began + REQUEST_DEADLINE);
+    assert!(problems(&world, ProblemKind::HealthUnknown).await.contains(&"cell c0".into()));
+
+    let mut job = CellObserverJob::new(world.cx.clone());
+    let mut report_times = Vec::new();
+    let started_at = world.cx.env.clock.now();
+    while report_times.len() < 2 {
+        assert_eq!(world.cx.watch.outage(&id("c0")), None, "the observation of c1 was delayed until c0 timed out");
+        assert!(world.cx.env.clock.now() < started_at + REQUEST_DEADLINE);
         job.step().await.expect("readable");
-        seen.extend(world.cx.watch.report(&id("c1")).map(|report| report.asked).filter(|asked| *asked >= began));
-        seen.dedup();
+        report_times.extend(
+            world
+                .cx
+                .watch
+                .report(&id("c1"))
+                .map(|report| report.polled_at)
+                .filter(|queried_at| *queried_at >= started_at),
+        );
+
+        report_times.dedup();
     }
 }
 
-async fn with_account() -> (World, AccountId) {
+async fn start_world_with_account() -> (World, AccountId) {
     let world = World::start().await;
-    assert!(world.cx.directory.reads(format::V12).await);
+    assert!(world.cx.directory.supports_format(format::V12).await);
     let body = parse(r#"{"name": "a", "email": "a@example.com"}"#);
-    let (_, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
-    (world, parse(&created["account_id"].to_string()))
+    let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+    (world, parse(&response["account_id"].to_string()))
 }
 
 #[tokio::test]
-async fn a_backup_becomes_late_with_time_or_a_new_plan_although_its_record_is_unchanged() {
-    let (world, account) = with_account().await;
-    let every = |hours: u32| {
+async fn unchanged_backup_becomes_overdue_with_time_or_new_plan() {
+    let (world, account) = start_world_with_account().await;
+    let backup_every = |hours: u32| {
         BackupCommand::SetBackupTarget(parse(&format!(
             r#"{{"to": "", "key_file": "", "signing_region": "", "compliance": false,
             "every_hours": {hours}, "full_days": 30, "keep_days": 30, "drill_days": 0}}"#
         )))
     };
-    world.propose(every(24)).await;
-    for (command, hours, late) in [
+
+    world.propose(backup_every(24)).await;
+    for (command, hours, overdue_count) in [
         (Some(BackupCommand::StartBackups { accounts: vec![account] }), 2, 0),
-        (Some(every(1)), 0, 1),
-        (Some(every(3)), 0, 0),
+        (Some(backup_every(1)), 0, 1),
+        (Some(backup_every(3)), 0, 0),
         (None, 2, 1),
         (Some(BackupCommand::StopBackups { accounts: vec![account] }), 0, 0),
         (Some(BackupCommand::StartBackups { accounts: vec![account] }), 0, 0),
@@ -172,25 +190,33 @@ async fn a_backup_becomes_late_with_time_or_a_new_plan_although_its_record_is_un
         if let Some(command) = command.clone() {
             world.propose(command).await;
         }
-        world.pass(Duration::from_hours(hours));
-        assert_eq!(problems(&world, Kind::AccountBackupOld).await.len(), late, "{command:?}");
+        world.advance_clock(Duration::from_hours(hours));
+        assert_eq!(problems(&world, ProblemKind::AccountBackupOld).await.len(), overdue_count, "{command:?}");
     }
 }
 
 #[tokio::test]
-async fn health_follows_a_standby_until_it_can_take_over() {
-    let (world, account) = with_account().await;
-    let none = Figures::default();
+async fn health_reports_standby_until_it_can_take_over() {
+    let (world, account) = start_world_with_account().await;
+    let zero = Stats::default();
     world.add_cell("c2", "us-east-1", 100).await;
-    world.propose(StandbyCommand::AddStandby { account, cell: id("c2"), seen: none, holds: none }).await;
-    for (from, to, behind) in [(Phase::Clearing, Phase::Copying, 1), (Phase::Copying, Phase::Following, 0)] {
+    world
+        .propose(StandbyCommand::AddStandby { account, cell: id("c2"), observed_load: zero, stored_usage: zero })
+        .await;
+
+    for (from, to, behind_count) in
+        [(StandbyPhase::Clearing, StandbyPhase::Copying, 1), (StandbyPhase::Copying, StandbyPhase::Following, 0)]
+    {
         let cell = id("c2");
-        let seen = (Epoch(1), from);
-        world.propose(StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble: None }).await;
-        assert_eq!(problems(&world, Kind::StandbyBehind).await.len(), behind);
+        let expected = (Epoch(1), from);
+        world
+            .propose(StandbyCommand::NoteStandby { account, cell, expected, to, in_sync: None, last_error: None })
+            .await;
+        assert_eq!(problems(&world, ProblemKind::StandbyBehind).await.len(), behind_count);
     }
+
     world.cell.lock().unready = true;
     cells::observe(&world.cx, &id("c1"), &world.record("c1"), 0).await;
-    let worst = look(&world.cx).await.expect("readable").problems.remove(0);
-    assert!(worst.help.ends_with("--to c2"), "{worst:?}");
+    let worst_problem = check_health(&world.cx).await.expect("readable").problems.remove(0);
+    assert!(worst_problem.help.ends_with("--to c2"), "{worst_problem:?}");
 }

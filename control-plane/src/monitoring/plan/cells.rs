@@ -4,105 +4,146 @@ use crate::{
     cell_client::{
         CellError,
         damage::damaged_objects,
-        disks::{Answer, compare},
+        disks::{NodeStorageResponse, compare_disk_latencies},
         summary::CellReport,
     },
     context::Context,
     directory::{read, record::Cell, rules::cell},
-    monitoring::rules::{self, Found, NodeAnswers},
+    monitoring::rules::{self, DetectedProblem, NodeReports},
 };
 use bulkhead_model::CellId;
 use futures::future::join;
 use std::sync::Arc;
 
-/// Usage during certification says nothing about usage afterwards.
+/// Returns whether a cell is observed. A cell that is being stamped (created) is not, because its usage during
+/// certification is unrelated to its later usage.
 pub fn is_observed(record: &Cell) -> bool {
-    cell::runs(&record.state) && !cell::is_being_stamped(&record.state)
+    cell::should_run(&record.state) && !cell::is_being_stamped(&record.state)
 }
 
-/// Asks a cell for the state of its nodes, and stores the result. `turn` selects the node that is asked first.
-pub async fn observe(cx: &Context, id: &CellId, record: &Cell, turn: usize) {
-    let mut report = cx.cells.report(id, &record.nodes, turn, cx.watch.report(id).as_deref()).await;
-    cx.watch.note_report(id, &report);
+/// Queries a cell for the state of its nodes, and stores the result. `round` selects the node that is queried first.
+pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
+    let mut report = cx.cells.report(id, &record.nodes, round, cx.watch.report(id).as_deref()).await;
+    cx.watch.record_report(id, &report);
     if report.has_lost_chunks() {
-        let nodes: Vec<_> = record.nodes.iter().filter(|node| !report.is_silent(node.node)).cloned().collect();
+        let nodes: Vec<_> = record.nodes.iter().filter(|node| !report.is_unresponsive(node.node)).cloned().collect();
         let is_replicated = cx.provisioner.blueprint(id, record).is_ok_and(|blueprint| blueprint.erasure().is_none());
-        let coded = if is_replicated { &[] } else { &nodes[..] };
-        let (lost, unavailable) = join(cx.cells.lost_chunks(id, &nodes), cx.cells.unavailable_chunks(id, coded)).await;
-        // If the nodes cannot be asked, their counts of unreadable chunks are reported instead.
+        let coded_nodes = if is_replicated { &[] } else { &nodes[..] };
+        let (lost, unavailable) =
+            join(cx.cells.lost_chunks(id, &nodes), cx.cells.unavailable_chunks(id, coded_nodes)).await;
+
+        // If these queries fail, the lists stay empty, and the health check reports each node's count of unreadable
+        // chunks instead of the affected objects.
         report.damaged = damaged_objects(lost.unwrap_or_default());
         report.unavailable = damaged_objects(unavailable.unwrap_or_default());
     }
-    cx.watch.keep_report(id, report);
+
+    cx.watch.store_report(id, report);
 }
 
-/// The last report of a cell, if it covers the cell's present nodes.
+/// Returns the last report of a cell, if it covers the cell's current nodes.
 pub fn current_report(cx: &Context, id: &CellId, record: &Cell) -> Option<Arc<CellReport>> {
     cx.watch
         .report(id)
-        .filter(|report| report.nodes.iter().map(|one| one.node).eq(record.nodes.iter().map(|one| one.node)))
+        .filter(|report| report.nodes.iter().map(|node| node.node).eq(record.nodes.iter().map(|node| node.node)))
 }
 
-pub fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> Vec<Found> {
-    let down = cx.watch.outage(id).map(|outage| outage.why);
-    let builds = cx.watch.of(id).and_then(|seen| seen.build.err());
-    let mut found = rules::of_cell(id, record, down.as_deref(), builds.as_deref());
-    // Only the leader writes checkpoints, and a cell that is down is reported as such.
-    if down.is_none() && cx.directory.replica().is_leader() {
-        found.extend(cx.health.failed_checkpoints.lock().get(id).and_then(|failed| rules::of_checkpoints(id, failed)));
+pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> Vec<DetectedProblem> {
+    let outage_reason = cx.watch.outage(id).map(|outage| outage.reason);
+    let differing_builds = cx.watch.latest(id).and_then(|observation| observation.build.err());
+    let mut all_problems = rules::check_cell(id, record, outage_reason.as_deref(), differing_builds.as_deref());
+
+    // Report failed checkpoints only on the leader, which writes them, and not for a cell that is already reported as
+    // down.
+    if outage_reason.is_none() && cx.directory.replica().is_leader() {
+        all_problems.extend(
+            cx.health
+                .failed_checkpoints
+                .lock()
+                .get(id)
+                .and_then(|failed_checkpoints| rules::check_checkpoints(id, failed_checkpoints)),
+        );
     }
+
     let Some(report) = current_report(cx, id, record) else {
-        found.push(rules::unknown(&format!("cell {id}"), "the status of its nodes has not been collected yet"));
-        return found;
+        all_problems
+            .push(rules::health_unknown(&format!("cell {id}"), "the status of its nodes has not been collected yet"));
+        return all_problems;
     };
-    // Every node surveys the queues, but one that is cut off has an old index.
-    let surveys = report
-        .nodes
-        .iter()
-        .filter_map(|one| Some((one.status.as_ref().ok()?.applied, one.jobs.as_ref()?.queues.as_ref()?)));
-    if let Some((_, survey)) = surveys.max_by_key(|(applied, _)| *applied) {
-        found.extend(rules::of_queues(id, survey));
+
+    // Every node reports on the cell's queues, but a partitioned node has a stale index, so use the node that has
+    // applied the most entries.
+    let queue_reports = report.nodes.iter().filter_map(|node_report| {
+        Some((node_report.status.as_ref().ok()?.applied, node_report.jobs.as_ref()?.queues.as_ref()?))
+    });
+    if let Some((_, queue_report)) = queue_reports.max_by_key(|(applied, _)| *applied) {
+        all_problems.extend(rules::queue_problems(id, queue_report));
     }
-    let disks =
-        report.nodes.iter().map(|one| Answer { node: one.node, storage: one.storage.clone().ok_or_else(String::new) });
-    for (one, disks) in report.nodes.iter().zip(compare(disks.collect())) {
-        let status = one.status.as_ref().cloned().map_err(|error| match error {
-            CellError::Unreachable { why, .. } | CellError::Unknown { why, .. } => why.clone(),
+
+    let disks = report.nodes.iter().map(|node_report| NodeStorageResponse {
+        node: node_report.node,
+        storage: node_report.storage.clone().ok_or_else(String::new),
+    });
+
+    for (node_report, disks) in report.nodes.iter().zip(compare_disk_latencies(disks.collect())) {
+        let status = node_report.status.as_ref().cloned().map_err(|error| match error {
+            CellError::Unreachable { reason, .. } | CellError::Unknown { reason, .. } => reason.clone(),
             other => other.to_string(),
         });
-        let expelled = read::expelled_writes(&cx.directory.local_view(), id, one.node).unwrap_or_else(|error| {
-            found.push(rules::unknown(&format!("node {id}-{}", one.node), error.to_string()));
-            None
-        });
-        let said = NodeAnswers {
-            node: one.node,
+
+        let expelled_writes =
+            read::expelled_writes(&cx.directory.local_view(), id, node_report.node).unwrap_or_else(|error| {
+                all_problems.push(rules::health_unknown(&format!("node {id}-{}", node_report.node), error.to_string()));
+                None
+            });
+
+        let node = NodeReports {
+            node: node_report.node,
             status,
             storage: disks.storage,
-            slow: disks.slow,
-            jobs: one.jobs.clone(),
-            expelled,
+            slow_operations: disks.slow,
+            jobs: node_report.jobs.clone(),
+            expelled_writes,
         };
-        let is_replaced = record.replacement.as_ref().is_some_and(|replacement| replacement.old == one.node);
-        let problems = rules::of_node(id, &said, is_replaced, report.asked_at);
-        match &one.endpoint {
-            // If all routers are down, that is reported once and not for every node.
-            Ok(Some(status)) if has_routers || status.problem.is_some() => found.extend(rules::of_endpoint(status)),
+
+        let is_being_replaced =
+            record.replacement.as_ref().is_some_and(|replacement| replacement.old == node_report.node);
+        let problems = rules::node_problems(id, &node, is_being_replaced, report.polled_at_wall);
+        match &node_report.endpoint {
+            // If all routers are down, skip an endpoint whose only problem is that it cannot reach a router. That
+            // outage is reported once, and not for every node.
+            Ok(Some(status)) if has_routers || status.problem.is_some() => {
+                all_problems.extend(rules::check_endpoint(status))
+            }
             Err(error) if problems.is_empty() => {
-                let what = format!("the node does not report the status of its endpoint: {error}");
-                found.push(rules::unknown(&format!("node {id}-{}", one.node), what));
+                let description = format!("the node does not report the status of its endpoint: {error}");
+                all_problems.push(rules::health_unknown(&format!("node {id}-{}", node_report.node), description));
             }
             Ok(_) | Err(_) => {}
         }
-        found.extend(problems);
-        found.extend(one.index_damage.as_deref().map(|damage| rules::of_index(id, one.node, damage)));
+
+        all_problems.extend(problems);
+        all_problems.extend(
+            node_report.index_damage.as_deref().map(|damage| rules::index_damage_problem(id, node_report.node, damage)),
+        );
     }
-    // Routers retry the requests that a node refuses because it is not ready.
-    let ready = report.nodes.iter().filter(|one| one.status.as_ref().is_ok_and(|status| status.ready));
-    found.extend(rules::of_requests(id, &Vec::from_iter(ready.flat_map(|one| &one.requests))));
-    found.extend(report.recovery().filter(|recovery| !recovery.is_finished).map(|_| rules::of_unchecked_accounts(id)));
-    found.extend(report.recovery().and_then(|recovery| rules::of_rollback(id, recovery, report.asked_at)));
-    found.extend(report.pending().into_iter().flat_map(rules::decisions::of_accounts));
-    rules::mark_voters(id, &cx.watch.roles(id), &mut found);
-    rules::list_damaged(id, &report.damaged, &report.unavailable, &mut found);
-    found
+
+    // Count only ready nodes, because routers retry the requests that a node rejects while it is not ready.
+    let ready_nodes =
+        report.nodes.iter().filter(|node_report| node_report.status.as_ref().is_ok_and(|status| status.ready));
+    all_problems.extend(rules::request_failure_problem(
+        id,
+        &Vec::from_iter(ready_nodes.flat_map(|node_report| &node_report.requests)),
+    ));
+
+    all_problems.extend(
+        report.recovery().filter(|recovery| !recovery.is_finished).map(|_| rules::unchecked_accounts_problem(id)),
+    );
+
+    all_problems
+        .extend(report.recovery().and_then(|recovery| rules::check_disk_rollback(id, recovery, report.polled_at_wall)));
+    all_problems.extend(report.pending().into_iter().flat_map(rules::decisions::pending_account_problems));
+    rules::mark_voters(id, &cx.watch.roles(id), &mut all_problems);
+    rules::list_damaged(id, &report.damaged, &report.unavailable, &mut all_problems);
+    all_problems
 }

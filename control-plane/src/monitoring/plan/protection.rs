@@ -1,7 +1,8 @@
-//! Finds the problems of backups, drills, standbys and kept copies without scanning their tables.
+//! Finds the problems of backups, restore drills, standbys and the copies kept after moves, without scanning their
+//! tables.
 
 use crate::{
-    context::health::{BackupIndex, CopyIndex, Protection},
+    context::health::{BackupIndex, CopyIndex, ProtectionIndexes},
     directory::{
         Directory,
         changes::{Change, Schedule},
@@ -9,163 +10,207 @@ use crate::{
         record::{
             Account,
             backups::BackupPlan,
-            moves::{CopyRecord, CopyState, Phase},
+            moves::{CopyRecord, CopyState, StandbyPhase},
         },
     },
     limits::PROBLEMS_MAX,
     monitoring::rules::{
-        self, Found, Spare,
-        protection::{self, Coverage},
+        self, DetectedProblem, FailoverCandidate,
+        protection::{self, BackupCoverage},
     },
     transfers::backups::{self, record::BackupRecord},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
-/// Problems of backups and drills. Also sets their gauge.
-pub fn of_backups(
-    known: &mut Protection,
+/// Returns the problems of backups and restore drills. Also sets the gauge for the age of the oldest backup.
+pub fn backup_problems(
+    indexes: &mut ProtectionIndexes,
     directory: &Directory,
     now: Timestamp,
-) -> Result<(Vec<Found>, Coverage), StoreError> {
+) -> Result<(Vec<DetectedProblem>, BackupCoverage), StoreError> {
     let plan = read::backups::plan(&directory.local_view())?;
-    index_backups(known, directory, &plan)?;
+    index_backups(indexes, directory, &plan)?;
     let view = directory.local_view();
-    let index = &known.backups.1;
-    let mut found = Vec::new();
-    for account in index.late.due(now).take(PROBLEMS_MAX) {
+    let index = &indexes.backups.1;
+    let mut problems = Vec::new();
+    for account in index.overdue_at.due(now).take(PROBLEMS_MAX) {
         let record = backups::read::backup(&view, *account)?;
-        found.extend(record.and_then(|record| protection::of_backup(&plan, &record, now)));
+        problems.extend(record.and_then(|record| protection::backup_problem(&plan, &record, now)));
     }
-    let oldest = earliest(&index.last).map(|account| backups::read::backup(&view, *account)).transpose()?;
+
+    let oldest = earliest(&index.last_backup_at).map(|account| backups::read::backup(&view, *account)).transpose()?;
     let oldest = oldest.flatten().and_then(|record| Some(record.backup.last?.at));
-    metrics::gauge!("bulkhead_control_plane_account_backup_age_seconds").set(age(oldest, now));
-    found.extend(protection::of_drills(&plan, oldest.is_some(), now));
-    let mut failed = BTreeSet::new();
-    for table in &mut known.failed_restores {
-        failed.extend(table.get(directory)?.keys().copied());
+    metrics::gauge!("bulkhead_control_plane_account_backup_age_seconds").set(age_seconds(oldest, now));
+    problems.extend(protection::drill_schedule_problem(&plan, oldest.is_some(), now));
+
+    let mut failed_accounts = BTreeSet::new();
+    for table in &mut indexes.failed_restores {
+        failed_accounts.extend(table.get(directory)?.keys().copied());
     }
-    for account in failed.intersection(&index.selected) {
-        let last = backups::read::last_drill(&view, *account)?;
-        found.extend(last.and_then(|last| protection::of_failed_drill(&plan, &last.restore)));
+
+    for account in failed_accounts.intersection(&index.selected_accounts) {
+        let last_drill = backups::read::last_drill(&view, *account)?;
+        problems.extend(last_drill.and_then(|last_drill| protection::failed_drill_problem(&plan, &last_drill.restore)));
     }
-    let coverage = Coverage::new(&plan, read::meta(&view)?.accounts, index.selected.len(), index.backed_up.len());
-    found.extend(coverage.problem());
-    Ok((found, coverage))
+
+    let coverage = BackupCoverage::new(
+        &plan,
+        read::meta(&view)?.accounts,
+        index.selected_accounts.len(),
+        index.backed_up_accounts.len(),
+    );
+
+    problems.extend(coverage.problem());
+    Ok((problems, coverage))
 }
 
-fn index_backups(known: &mut Protection, directory: &Directory, plan: &BackupPlan) -> Result<(), StoreError> {
-    let (tracker, index) = &mut known.backups;
-    let basis = Some((plan.since, plan.target.as_ref().map(|target| target.every_hours)));
-    if index.plan != basis {
+fn index_backups(indexes: &mut ProtectionIndexes, directory: &Directory, plan: &BackupPlan) -> Result<(), StoreError> {
+    let (tracker, index) = &mut indexes.backups;
+    let plan_key = Some((plan.since, plan.target.as_ref().map(|target| target.interval_hours)));
+    if index.plan != plan_key {
         tracker.reset();
     }
+
     tracker.update(directory, |change| {
         let Change::Row { key, value } = change else {
-            *index = BackupIndex { plan: basis, ..BackupIndex::default() };
+            *index = BackupIndex { plan: plan_key, ..BackupIndex::default() };
             return Ok(());
         };
-        let account: AccountId = read::text_id("a backup", key)?;
+
+        let account: AccountId = read::parse_text_id("a backup", key)?;
         let record = value.map(format::decode::<BackupRecord>).transpose()?;
-        let last = record.as_ref().and_then(|record| Some(record.backup.last.as_ref()?.at));
-        index.late.set(account, record.as_ref().and_then(|record| protection::backup_deadline(plan, record)));
-        index.last.set(account, last);
-        index.selected.remove(&account);
-        index.backed_up.remove(&account);
+        let last_backup_at = record.as_ref().and_then(|record| Some(record.backup.last.as_ref()?.at));
+        index.overdue_at.set(account, record.as_ref().and_then(|record| protection::backup_deadline(plan, record)));
+        index.last_backup_at.set(account, last_backup_at);
+        index.selected_accounts.remove(&account);
+        index.backed_up_accounts.remove(&account);
+
         if let Some(record) = record.filter(|record| !record.is_stopped) {
-            index.selected.insert(account);
-            index.backed_up.extend((!record.is_unusable && last >= Some(plan.since)).then_some(account));
+            index.selected_accounts.insert(account);
+            index
+                .backed_up_accounts
+                .extend((!record.is_unusable && last_backup_at >= Some(plan.since)).then_some(account));
         }
+
         Ok(())
     })
 }
 
-/// Problems of standbys and kept copies. Also sets their gauge.
-pub fn of_copies(known: &mut Protection, directory: &Directory, now: Timestamp) -> Result<Vec<Found>, StoreError> {
-    index_copies(known, directory)?;
+/// Returns the problems of standbys and kept copies. Also sets the gauge for the longest time since a standby was in
+/// sync.
+pub fn copy_problems(
+    indexes: &mut ProtectionIndexes,
+    directory: &Directory,
+    now: Timestamp,
+) -> Result<Vec<DetectedProblem>, StoreError> {
+    index_copies(indexes, directory)?;
     let view = directory.local_view();
-    let index = &known.copies.1;
-    let mut found = Vec::new();
-    for (account, cell) in index.late.due(now).take(PROBLEMS_MAX) {
+    let index = &indexes.copies.1;
+    let mut problems = Vec::new();
+    for (account, cell) in index.overdue_at.due(now).take(PROBLEMS_MAX) {
         if let Some(copy) = read::moves::copy(&view, *account, cell)? {
-            found.extend(rules::of_copy(*account, cell, &copy, now));
-            found.extend(protection::of_standby(*account, cell, &copy, index.drained.contains(cell), now));
+            problems.extend(rules::copy_problem(*account, cell, &copy, now));
+            problems.extend(protection::standby_problem(
+                *account,
+                cell,
+                &copy,
+                index.drained_cells.contains(cell),
+                now,
+            ));
         }
     }
+
     let oldest =
-        earliest(&index.in_sync).map(|(account, cell)| read::moves::copy(&view, *account, cell)).transpose()?;
-    let oldest = oldest.flatten().and_then(|copy| Some(copy.standby?.in_sync?.at));
-    metrics::gauge!("bulkhead_control_plane_standby_sync_age_seconds").set(age(oldest, now));
-    Ok(found)
+        earliest(&index.last_in_sync_at).map(|(account, cell)| read::moves::copy(&view, *account, cell)).transpose()?;
+    let oldest = oldest.flatten().and_then(|copy| Some(copy.standby?.sync_point?.at));
+    metrics::gauge!("bulkhead_control_plane_standby_sync_age_seconds").set(age_seconds(oldest, now));
+    Ok(problems)
 }
 
-fn index_copies(known: &mut Protection, directory: &Directory) -> Result<(), StoreError> {
-    let (tracker, index) = &mut known.copies;
-    let drained: BTreeSet<_> =
+fn index_copies(indexes: &mut ProtectionIndexes, directory: &Directory) -> Result<(), StoreError> {
+    let (tracker, index) = &mut indexes.copies;
+    let drained_cells: BTreeSet<_> =
         read::moves::drains(&directory.local_view())?.into_iter().map(|(cell, _)| cell).collect();
-    if index.drained != drained {
+    if index.drained_cells != drained_cells {
         tracker.reset();
     }
+
     tracker.update(directory, |change| {
         let Change::Row { key, value } = change else {
-            *index = CopyIndex { drained: drained.clone(), ..CopyIndex::default() };
+            *index = CopyIndex { drained_cells: drained_cells.clone(), ..CopyIndex::default() };
             return Ok(());
         };
-        let id = read::moves::copy_id(key)?;
+
+        let id = read::moves::parse_copy_id(key)?;
         let copy = value.map(format::decode::<CopyRecord>).transpose()?;
         let (account, cell) = id.clone();
-        let deadline =
-            copy.as_ref().and_then(|copy| protection::copy_deadline(account, &cell, copy, drained.contains(&cell)));
-        index.late.set(id.clone(), deadline);
-        index.in_sync.set(id, copy.as_ref().and_then(|copy| Some(copy.standby?.in_sync?.at)));
-        let mut spares = index.spares.remove(&account).unwrap_or_default();
-        spares.cells.retain(|(other, _)| *other != cell);
-        spares.cells.extend(copy.filter(follows).map(|copy| (cell, copy.standby.is_some())));
-        spares.cells.sort();
-        if !spares.cells.is_empty() {
-            spares.home = read::account(&directory.local_view(), account)?.map(|record| record.cell);
-            index.spares.insert(account, spares);
+        let deadline = copy
+            .as_ref()
+            .and_then(|copy| protection::copy_deadline(account, &cell, copy, drained_cells.contains(&cell)));
+        index.overdue_at.set(id.clone(), deadline);
+        index.last_in_sync_at.set(id, copy.as_ref().and_then(|copy| Some(copy.standby?.sync_point?.at)));
+
+        let mut failover_targets = index.failover_targets.remove(&account).unwrap_or_default();
+        failover_targets.cells.retain(|(other, _)| *other != cell);
+        failover_targets.cells.extend(copy.filter(is_following).map(|copy| (cell, copy.standby.is_some())));
+        failover_targets.cells.sort();
+        if !failover_targets.cells.is_empty() {
+            failover_targets.current_cell = read::account(&directory.local_view(), account)?.map(|record| record.cell);
+            index.failover_targets.insert(account, failover_targets);
         }
         Ok(())
     })?;
-    if index.spares.is_empty() {
+
+    if index.failover_targets.is_empty() {
         return Ok(());
     }
-    known.accounts.update(directory, |change| {
+
+    indexes.accounts.update(directory, |change| {
         if let Change::Row { key, value } = change
-            && let Some(spares) = index.spares.get_mut(&read::account_key(key)?)
+            && let Some(failover_targets) = index.failover_targets.get_mut(&read::parse_account_key(key)?)
         {
-            spares.home = value.map(format::decode::<Account>).transpose()?.map(|record| record.cell);
+            failover_targets.current_cell = value.map(format::decode::<Account>).transpose()?.map(|record| record.cell);
         }
         Ok(())
     })
 }
 
-/// A copy that a move has left has no phase.
-fn follows(copy: &CopyRecord) -> bool {
-    copy.state == CopyState::Following && matches!(copy.phase(), None | Some(Phase::Following))
+/// Returns whether a copy is complete and is being kept up to date with its account. The phase is `None` for a copy
+/// that was kept after a move.
+fn is_following(copy: &CopyRecord) -> bool {
+    copy.state == CopyState::Following && matches!(copy.phase(), None | Some(StandbyPhase::Following))
 }
 
 /// The copies to which the accounts of the given cells can fail over.
-pub fn spares(known: &Protection, homes: &BTreeSet<CellId>) -> Vec<Spare> {
-    let mut found = Vec::new();
-    if homes.is_empty() {
-        return found;
+pub fn failover_candidates(indexes: &ProtectionIndexes, failed_cells: &BTreeSet<CellId>) -> Vec<FailoverCandidate> {
+    let mut candidates = Vec::new();
+    if failed_cells.is_empty() {
+        return candidates;
     }
-    for (&account, spares) in &known.copies.1.spares {
-        if let Some(home) = spares.home.as_ref().filter(|home| homes.contains(*home)) {
-            let spare = |(cell, is_standby)| Spare { account, home: home.clone(), cell, is_standby };
-            found.extend(spares.cells.iter().cloned().map(spare));
+
+    for (&account, failover_targets) in &indexes.copies.1.failover_targets {
+        if let Some(current_cell) =
+            failover_targets.current_cell.as_ref().filter(|current_cell| failed_cells.contains(*current_cell))
+        {
+            let to_candidate = |(cell, is_standby)| FailoverCandidate {
+                account,
+                current_cell: current_cell.clone(),
+                cell,
+                is_standby,
+            };
+            candidates.extend(failover_targets.cells.iter().cloned().map(to_candidate));
         }
     }
-    found
+
+    candidates
 }
 
 fn earliest<K: Ord + Clone>(times: &Schedule<K, Timestamp>) -> Option<&K> {
     times.due(Timestamp(u64::MAX)).next()
 }
 
-fn age(at: Option<Timestamp>, now: Timestamp) -> f64 {
-    at.map_or(0, |at| now.seconds().saturating_sub(at.seconds())) as f64
+fn age_seconds(time: Option<Timestamp>, now: Timestamp) -> f64 {
+    time.map_or(0, |time| now.seconds().saturating_sub(time.seconds())) as f64
 }

@@ -1,47 +1,53 @@
 //! Detects problems that affect a whole cell, and low capacity in a region.
 
-use super::{Found, outage, warning};
+use super::{DetectedProblem, outage, warning};
 use crate::{
     context::health::FailedCheckpoints,
-    directory::{record::Cell, rules::cell::time},
-    limits::{HEADROOM_LOW_PERCENT, JOB_FAILURES_SHOWN, ROLLBACK_REPORTED},
-    monitoring::record::Probed,
+    directory::{record::Cell, rules::cell::format_time},
+    limits::{DISK_ROLLBACK_REPORT_DURATION, HEADROOM_LOW_PERCENT, JOB_FAILURES_BEFORE_REPORT},
+    monitoring::record::ProbeHistory,
 };
 use bulkhead_api::{
     CellState, ClosedBy,
-    health::{Kind, Severity},
+    health::{ProblemKind, Severity},
 };
 use bulkhead_model::{
     CellId, Timestamp,
     api::cell::{IndexRecovery, MemberRole},
 };
 
-/// Problems of a cell as a whole. `down` says why none of its nodes serves requests.
-pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str>) -> Vec<Found> {
+/// Returns the problems of a cell as a whole. `outage_reason` is set if none of its nodes is serving requests.
+pub fn check_cell(
+    id: &CellId,
+    cell: &Cell,
+    outage_reason: Option<&str>,
+    differing_builds: Option<&str>,
+) -> Vec<DetectedProblem> {
     let subject = format!("cell {id}");
-    let mut found = Vec::new();
-    if let Some(why) = down {
+    let mut problems = Vec::new();
+    if let Some(reason) = outage_reason {
         let help = format!("find the stopped nodes with `bulkhead cell show {id}`, and start them");
-        found.push(outage(
-            Kind::CellDown,
+        problems.push(outage(
+            ProblemKind::CellDown,
             &subject,
-            format!("not serving requests: {why}"),
+            format!("not serving requests: {reason}"),
             "all requests to the cell fail",
             help,
         ));
     }
+
     match &cell.state {
-        CellState::Failed { why } => found.push(warning(
-            Kind::CellFailed,
+        CellState::Failed { why: reason } => problems.push(warning(
+            ProblemKind::CellFailed,
             &subject,
-            format!("stamping failed: {why}"),
+            format!("stamping failed: {reason}"),
             "none; the cell has no accounts",
             format!("retry with `bulkhead cell resume {id}`, or remove the cell with `bulkhead cell teardown {id}`"),
         )),
-        CellState::Closed { by: ClosedBy::Certificate { why } } => found.push(warning(
-            Kind::CellClosed,
+        CellState::Closed { by: ClosedBy::Certificate { why: reason } } => problems.push(warning(
+            ProblemKind::CellClosed,
             &subject,
-            format!("closed to new accounts: {why}"),
+            format!("closed to new accounts: {reason}"),
             "none",
             format!("bulkhead cell certify {id} --certificate FILE"),
         )),
@@ -56,91 +62,125 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
         | CellState::Retired
         | CellState::Lost => {}
     }
-    // Until its first census, a new node does not know which chunks it lacks.
+
+    // Report the replacement itself as missing copies. The new node cannot report them until it has compared its disks
+    // with the index.
     if let Some(replacement) = &cell.replacement {
-        let what = format!("node {id}-{} is being replaced", replacement.old);
+        let description = format!("node {id}-{} is being replaced", replacement.old);
         let help = format!("wait; `bulkhead cell show {id}` shows the progress");
-        found.push(warning(Kind::CopiesMissing, &subject, what, "none while the other nodes are running", help));
-    }
-    if let Some(builds) = builds {
-        let help = "check `bulkhead rollout status`; if no rollout is running, run `bulkhead rollout start`";
-        found.push(warning(
-            Kind::BuildsDiffer,
+        problems.push(warning(
+            ProblemKind::CopiesMissing,
             &subject,
-            format!("its nodes run different builds: {builds}"),
+            description,
+            "none while the other nodes are running",
+            help,
+        ));
+    }
+
+    if let Some(differing_builds) = differing_builds {
+        let help = "check `bulkhead rollout status`; if no rollout is running, run `bulkhead rollout start`";
+        problems.push(warning(
+            ProblemKind::BuildsDiffer,
+            &subject,
+            format!("its nodes run different builds: {differing_builds}"),
             "none",
             help,
         ));
     }
-    found
+
+    problems
 }
 
-/// A recovered cell that does not serve all its accounts yet.
-pub fn of_unchecked_accounts(id: &CellId) -> Found {
-    let what = "out of service until the cell's recovery has checked them";
+/// Reports a recovered cell that does not serve all its accounts yet.
+pub fn unchecked_accounts_problem(id: &CellId) -> DetectedProblem {
+    let description = "out of service until the cell's recovery has checked them";
     let help = format!("bulkhead cell recover {id}");
-    outage(Kind::RequestsFail, &format!("some accounts of cell {id}"), what, "their requests fail", help)
+    outage(ProblemKind::RequestsFail, &format!("some accounts of cell {id}"), description, "their requests fail", help)
 }
 
-/// A recent recovery that no operator has asked for.
-pub fn of_rollback(id: &CellId, recovery: &IndexRecovery, now: Timestamp) -> Option<Found> {
-    (recovery.expelled.is_empty() && now < recovery.at.plus(ROLLBACK_REPORTED)).then(|| {
-        let impact = format!("their changes after {} may be missing", time(recovery.last_change));
+/// Reports a recent recovery of the cell that no operator requested. Such a recovery expels no nodes, and happens when
+/// the nodes were started from older snapshots of their disks.
+pub fn check_disk_rollback(id: &CellId, recovery: &IndexRecovery, now: Timestamp) -> Option<DetectedProblem> {
+    (recovery.expelled.is_empty() && now < recovery.at.plus(DISK_ROLLBACK_REPORT_DURATION)).then(|| {
+        let impact = format!("their changes after {} may be missing", format_time(recovery.last_change));
         let help = format!("bulkhead cell recover {id}");
-        warning(Kind::CellFailed, &format!("cell {id}"), "its nodes were started from older disks", &impact, help)
+        warning(
+            ProblemKind::CellFailed,
+            &format!("cell {id}"),
+            "its nodes were started from older disks",
+            &impact,
+            help,
+        )
     })
 }
 
-pub fn of_checkpoints(id: &CellId, failed: &FailedCheckpoints) -> Option<Found> {
-    (failed.count >= JOB_FAILURES_SHOWN).then(|| {
+pub fn check_checkpoints(id: &CellId, failures: &FailedCheckpoints) -> Option<DetectedProblem> {
+    (failures.count >= JOB_FAILURES_BEFORE_REPORT).then(|| {
         warning(
-            Kind::JobFails,
+            ProblemKind::JobFails,
             &format!("checkpoints of cell {id}"),
-            format!("they cannot be written: {}", failed.last_error),
+            format!("they cannot be written: {}", failures.last_error),
             "none, but a start from older disk snapshots could lose changes unnoticed",
             "check that the cell and the directory accept writes",
         )
     })
 }
 
-/// Points out which of the nodes that are down are voters, in a cell that also has learners.
-pub fn mark_voters(cell: &CellId, roles: &[MemberRole], found: &mut [Found]) {
+/// Adds a note to the problems of voters that are down, in a cell that also has learners.
+pub fn mark_voters(cell: &CellId, roles: &[MemberRole], problems: &mut [DetectedProblem]) {
     let voters: Vec<_> = roles.iter().filter(|role| role.votes).map(|role| format!("{cell}-{}", role.node)).collect();
     if voters.len() == roles.len() {
         return;
     }
-    for one in found.iter_mut().filter(|one| matches!(one.kind, Kind::NodeDown | Kind::NodeWiped)) {
-        if voters.iter().any(|name| one.subject == format!("node {name}")) {
-            one.what += &format!("; it is a voter, and the cell needs a majority of {}", voters.join(", "));
+
+    for problem in
+        problems.iter_mut().filter(|problem| matches!(problem.kind, ProblemKind::NodeDown | ProblemKind::NodeWiped))
+    {
+        if voters.iter().any(|name| problem.subject == format!("node {name}")) {
+            problem.description += &format!("; it is a voter, and the cell needs a majority of {}", voters.join(", "));
         }
     }
 }
 
-/// A cell whose probes fail, unless one of the problems in `found` says why.
-pub fn of_probes(cell: &CellId, probed: &Probed, found: &[Found], now: Timestamp) -> Option<Found> {
+/// Reports a cell whose probes fail, unless one of the known `problems` already explains the failures.
+pub fn check_probes(
+    cell: &CellId,
+    history: &ProbeHistory,
+    problems: &[DetectedProblem],
+    now: Timestamp,
+) -> Option<DetectedProblem> {
     let subject = format!("cell {cell}");
-    let explains = |one: &Found| {
-        one.severity == Severity::Outage
-            && one.kind != Kind::RequestsFail
-            && (one.subject == subject || one.kind == Kind::RouterDown)
+    let is_explanation = |problem: &DetectedProblem| {
+        problem.severity == Severity::Outage
+            && problem.kind != ProblemKind::RequestsFail
+            && (problem.subject == subject || problem.kind == ProblemKind::RouterDown)
     };
-    let breach = probed.outage(now).filter(|_| !found.iter().any(explains))?;
-    let what = format!("probes are failing: {}", breach.symptom);
+
+    let breach = history.outage(now).filter(|_| !problems.iter().any(is_explanation))?;
+    let description = format!("probes are failing: {}", breach.symptom);
     let help = "check `bulkhead slo` and the log of that router or node";
-    if probed.days.values().all(|day| day.failed == day.requests) {
+    if history.days.values().all(|day| day.failed == day.requests) {
         let help = "allow the control plane to reach the routers' s3 port, or set probe_seconds = 0";
-        return Some(warning(Kind::ProbesFail, &subject, what, "not known; no probe has ever succeeded", help));
+        return Some(warning(
+            ProblemKind::ProbesFail,
+            &subject,
+            description,
+            "not known; no probe has ever succeeded",
+            help,
+        ));
     }
-    Some(outage(Kind::ProbesFail, &subject, what, "requests fail in the same way as the probes", help))
+
+    Some(outage(ProblemKind::ProbesFail, &subject, description, "requests fail in the same way as the probes", help))
 }
 
-/// A region that will soon have no room for new accounts. `floor` is where its next cell is stamped; 0 stamps none.
-pub fn of_headroom(region: &str, percent: u64, floor: u64, next: &str) -> Option<Found> {
-    let what = format!("free capacity is down to {percent}% of one cell");
-    let tenants = if percent == 0 { "new accounts are refused" } else { "none yet" };
-    let help = if floor == 0 { "bulkhead cell stamp --name NAME" } else { next };
-    (percent < floor.max(HEADROOM_LOW_PERCENT))
-        .then(|| warning(Kind::HeadroomLow, &format!("region {region}"), what, tenants, help))
+/// Reports a region that will soon have no capacity for new accounts. `percent` is its free capacity as a percentage of
+/// one cell. `floor_percent` is the level at which another cell is created automatically, or 0 if that is disabled.
+pub fn check_headroom(region: &str, percent: u64, floor_percent: u64, next_step: &str) -> Option<DetectedProblem> {
+    let description = format!("free capacity is down to {percent}% of one cell");
+    let impact = if percent == 0 { "new accounts are refused" } else { "none yet" };
+    let help = if floor_percent == 0 { "bulkhead cell stamp --name NAME" } else { next_step };
+    (percent < floor_percent.max(HEADROOM_LOW_PERCENT))
+        .then(|| warning(ProblemKind::HeadroomLow, &format!("region {region}"), description, impact, help))
 }
 
 #[cfg(test)]
@@ -150,30 +190,36 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 
     #[test]
-    fn failing_probes_are_an_outage_of_their_own_only_if_nothing_explains_them() {
-        use crate::directory::command::probes::{Counts, ProbeNote};
+    fn failing_probes_are_reported_only_if_no_other_outage_explains_them() {
+        use crate::directory::command::probes::{ProbeCounts, ProbeResults};
         let cell = "c1".parse().expect("a label");
-        let mut probed = Probed::default();
-        for at in [NOW.minus(crate::limits::PROBES_FAIL_AFTER), NOW] {
-            probed.add(
-                at,
-                ProbeNote {
-                    counts: Counts { requests: 4, failed: 4, slow: 0 },
+        let mut history = ProbeHistory::default();
+        for time in [NOW.minus(crate::limits::PROBE_FAILURE_REPORT_AFTER), NOW] {
+            history.add(
+                time,
+                ProbeResults {
+                    counts: ProbeCounts { requests: 4, failed: 4, slow: 0 },
                     symptom: Some("503".into()),
                     cause: None,
                 },
             );
         }
-        let beside =
-            |down| of_probes(&cell, &probed, &[outage(Kind::CellDown, down, "", "", "")], NOW).map(|one| one.kind);
-        assert_eq!((beside("cell c1"), beside("cell c2")), (None, Some(Kind::ProbesFail)));
+
+        let with_outage_of = |subject| {
+            check_probes(&cell, &history, &[outage(ProblemKind::CellDown, subject, "", "", "")], NOW)
+                .map(|problem| problem.kind)
+        };
+        assert_eq!((with_outage_of("cell c1"), with_outage_of("cell c2")), (None, Some(ProblemKind::ProbesFail)));
     }
 
     #[test]
-    fn headroom_is_a_problem_before_it_is_gone() {
-        assert_eq!(of_headroom("eu", HEADROOM_LOW_PERCENT, 0, ""), None);
-        let low = of_headroom("eu", 40, 50, "stamp another cell now").expect("it is below the floor");
-        assert_eq!((low.tenants.as_str(), low.help.as_str()), ("none yet", "stamp another cell now"));
-        assert_eq!(of_headroom("eu", 0, 0, "").expect("there is none").tenants, "new accounts are refused");
+    fn low_headroom_is_reported_before_it_reaches_zero() {
+        assert_eq!(check_headroom("eu", HEADROOM_LOW_PERCENT, 0, ""), None);
+        let low = check_headroom("eu", 40, 50, "stamp another cell now").expect("the headroom is below the floor");
+        assert_eq!((low.tenant_impact.as_str(), low.help.as_str()), ("none yet", "stamp another cell now"));
+        assert_eq!(
+            check_headroom("eu", 0, 0, "").expect("zero headroom is a problem").tenant_impact,
+            "new accounts are refused"
+        );
     }
 }

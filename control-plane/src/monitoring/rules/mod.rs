@@ -1,4 +1,4 @@
-//! Derives the fleet's problems from the status reports of its processes. Pure.
+//! Pure rules that derive the fleet's problems from the status reports of its processes.
 //!
 //! A process that does not respond is never considered healthy.
 
@@ -17,48 +17,63 @@ mod requests;
 pub mod slo;
 mod workers;
 
-pub use cell_endpoints::of_endpoint;
-pub use cells::{mark_voters, of_cell, of_checkpoints, of_headroom, of_probes, of_rollback, of_unchecked_accounts};
+pub use cell_endpoints::check_endpoint;
+pub use cells::{
+    check_cell, check_checkpoints, check_disk_rollback, check_headroom, check_probes, mark_voters,
+    unchecked_accounts_problem,
+};
 pub use damage::list_damaged;
-pub use failover::{Spare, down_cell, suggest_failover};
-pub use nodes::{NodeAnswers, of_index, of_node};
-pub use operations::{of_copy, of_move, of_operation, of_rollout};
-pub use processes::{of_backup, of_certificates, of_host, of_processes};
-pub use queues::of_queues;
-pub use requests::of_requests;
-pub use workers::{of_replication, of_worker};
+pub use failover::{FailoverCandidate, down_cell, suggest_failover};
+pub use nodes::{NodeReports, index_damage_problem, node_problems};
+pub use operations::{copy_problem, move_problem, operation_problem, rollout_problem};
+pub use processes::{certificate_problems, host_problem, process_problems, snapshot_problem};
+pub use queues::queue_problems;
+pub use requests::request_failure_problem;
+pub use workers::{stalled_replication_problems, worker_problem};
 
-use bulkhead_api::health::{Kind, Severity};
+use bulkhead_api::health::{ProblemKind, Severity};
 use bulkhead_model::text;
 
-/// A problem that somebody can fix.
+/// A problem that an operator or a tenant can fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct DetectedProblem {
     pub severity: Severity,
-    pub kind: Kind,
+    pub kind: ProblemKind,
     pub subject: String,
-    pub what: String,
-    pub tenants: String,
+    pub description: String,
+    pub tenant_impact: String,
     pub help: String,
 }
 
-/// What tenants notice while the other copies do their work.
-const NOTHING_YET: &str = "none while the other nodes are running";
+/// The impact on tenants while the other nodes still serve the data.
+const NO_IMPACT_YET: &str = "none while the other nodes are running";
 
-fn warning(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, help: impl Into<String>) -> Found {
+fn warning(
+    kind: ProblemKind,
+    subject: &str,
+    description: impl Into<String>,
+    tenant_impact: &str,
+    help: impl Into<String>,
+) -> DetectedProblem {
     let subject = subject.to_owned();
-    let what = what.into();
-    let tenants = tenants.to_owned();
-    Found { severity: Severity::Warning, kind, subject, what, tenants, help: help.into() }
+    let description = description.into();
+    let tenant_impact = tenant_impact.to_owned();
+    DetectedProblem { severity: Severity::Warning, kind, subject, description, tenant_impact, help: help.into() }
 }
 
-fn outage(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, help: impl Into<String>) -> Found {
-    Found { severity: Severity::Outage, ..warning(kind, subject, what, tenants, help) }
+fn outage(
+    kind: ProblemKind,
+    subject: &str,
+    description: impl Into<String>,
+    tenant_impact: &str,
+    help: impl Into<String>,
+) -> DetectedProblem {
+    DetectedProblem { severity: Severity::Outage, ..warning(kind, subject, description, tenant_impact, help) }
 }
 
-/// A recovery of the directory that has not ended, or that has left conflicts.
-pub fn of_recovery(is_on_hold: bool, is_review_pending: bool, conflicts: usize) -> Option<Found> {
-    let (what, tenants) = match (is_on_hold, conflicts) {
+/// Reports a recovery of the directory that has not finished, or that has left conflicts.
+pub fn recovery_problem(is_on_hold: bool, is_review_pending: bool, conflict_count: usize) -> Option<DetectedProblem> {
+    let (description, tenant_impact) = match (is_on_hold, conflict_count) {
         (true, _) if is_review_pending => (
             "a revoked token has made changes; backups are paused until you review them".to_owned(),
             "buckets cannot be created, and the accounts that the token changed are suspended",
@@ -66,19 +81,26 @@ pub fn of_recovery(is_on_hold: bool, is_review_pending: bool, conflicts: usize) 
         (true, _) => ("being recovered; backups are paused".to_owned(), "buckets cannot be created"),
         (false, 0) => return None,
         (false, _) => (
-            format!("{} with the cells", text::count(conflicts, "conflict")),
+            format!("{} with the cells", text::count(conflict_count, "conflict")),
             "some buckets or accounts may be unreachable",
         ),
     };
-    Some(warning(Kind::ControlPlaneDown, "directory", what, tenants, "bulkhead control-plane recovery"))
+
+    Some(warning(
+        ProblemKind::ControlPlaneDown,
+        "directory",
+        description,
+        tenant_impact,
+        "bulkhead control-plane recovery",
+    ))
 }
 
-/// Something that could not be found out.
-pub fn unknown(subject: &str, what: impl Into<String>) -> Found {
+/// Reports that the health of `subject` could not be determined.
+pub fn health_unknown(subject: &str, description: impl Into<String>) -> DetectedProblem {
     warning(
-        Kind::HealthUnknown,
+        ProblemKind::HealthUnknown,
         subject,
-        what,
+        description,
         "not known",
         "wait a few seconds; if this persists, check the log of that process",
     )

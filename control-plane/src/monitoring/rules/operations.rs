@@ -1,53 +1,59 @@
-//! Operations, rollouts and moves that make no progress.
+//! Detects operations and account moves that make no progress, and rollouts that were rolled back.
 
-use super::{Found, outage, warning};
+use super::{DetectedProblem, outage, warning};
 use crate::{
     directory::record::{
         OperationRecord,
         moves::{CopyRecord, MoveRecord},
         rollout::{BuildRollout, RolloutState},
     },
-    limits::{BAKE_SECONDS_MAX, OPERATION_STUCK, TROUBLE_AFTER, rollouts::ROLLBACK_SHOWN},
+    limits::{BAKE_SECONDS_MAX, OPERATION_STUCK_AFTER, REPORT_FAILURE_AFTER, rollouts::ROLLBACK_REPORT_DURATION},
 };
-use bulkhead_api::{OperationKind, OperationState, health::Kind};
+use bulkhead_api::{OperationKind, OperationState, health::ProblemKind};
 use bulkhead_model::{AccountId, CellId, Timestamp, error_text::StepKind, text};
-use bulkhead_moves::{Move, Step};
+use bulkhead_transfer::{Move, Step};
 use std::time::Duration;
 
-/// Operations that have stopped moving, or say that they cannot go on.
-pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Option<Found> {
-    let last = operation.steps.last().map_or(operation.began, |step| step.at);
-    let at = operation.steps.last().map_or("", |step| step.what.as_str());
-    // A wave may be watched for a day.
-    let bake = if operation.kind == OperationKind::RollOut { BAKE_SECONDS_MAX } else { 0 };
-    let patience = OPERATION_STUCK + Duration::from_secs(bake);
-    let has_failed = StepKind::from_text(at) == StepKind::Blocked;
-    let has_stopped = last.plus(patience) < now;
-    (operation.state == OperationState::Running && (has_failed || has_stopped)).then(|| {
-        let minutes = now.0.saturating_sub(last.0) / 60_000;
-        let what = if has_failed {
-            format!("the operation {at}")
+/// Reports an operation that has stopped making progress, or whose last step states that it cannot continue.
+pub fn operation_problem(id: u64, operation: &OperationRecord, now: Timestamp) -> Option<DetectedProblem> {
+    let last_step_at = operation.steps.last().map_or(operation.started_at, |step| step.at);
+    let last_step = operation.steps.last().map_or("", |step| step.description.as_str());
+    // The observation period (bake) after a rollout's wave can last up to a day.
+    let bake_seconds = if operation.kind == OperationKind::RollOut { BAKE_SECONDS_MAX } else { 0 };
+    let timeout = OPERATION_STUCK_AFTER + Duration::from_secs(bake_seconds);
+    let is_blocked = StepKind::from_text(last_step) == StepKind::Blocked;
+    let is_stalled = last_step_at.plus(timeout) < now;
+
+    (operation.state == OperationState::Running && (is_blocked || is_stalled)).then(|| {
+        let minutes = now.0.saturating_sub(last_step_at.0) / 60_000;
+        let description = if is_blocked {
+            format!("the operation {last_step}")
         } else {
-            format!("no progress for {}; last step: {at}", text::count(minutes, "minute"))
+            format!("no progress for {}; last step: {last_step}", text::count(minutes, "minute"))
         };
+
         warning(
-            Kind::OperationStuck,
+            ProblemKind::OperationStuck,
             &format!("operation {id} on {}", operation.target),
-            what,
+            description,
             "none",
             format!("bulkhead operation show {id}"),
         )
     })
 }
 
-/// A build that was taken back, for a day or until the next rollout.
-pub fn of_rollout(rollout: &BuildRollout, operation: Option<&OperationRecord>, now: Timestamp) -> Option<Found> {
-    let (what, tenants) = match &rollout.state {
-        RolloutState::RollingBack { why } => {
-            (format!("being rolled back: {why}"), "requests may be affected until the rollback finishes")
+/// Reports a build that was rolled back. The problem is shown for a day or until the next rollout.
+pub fn rollout_problem(
+    rollout: &BuildRollout,
+    operation: Option<&OperationRecord>,
+    now: Timestamp,
+) -> Option<DetectedProblem> {
+    let (description, tenant_impact) = match &rollout.state {
+        RolloutState::RollingBack { reason } => {
+            (format!("being rolled back: {reason}"), "requests may be affected until the rollback finishes")
         }
-        RolloutState::RolledBack { why } if now < operation?.steps.last()?.at.plus(ROLLBACK_SHOWN) => {
-            (format!("rolled back: {why}"), "none")
+        RolloutState::RolledBack { reason } if now < operation?.steps.last()?.at.plus(ROLLBACK_REPORT_DURATION) => {
+            (format!("rolled back: {reason}"), "none")
         }
         RolloutState::RolledBack { .. }
         | RolloutState::Running
@@ -55,24 +61,33 @@ pub fn of_rollout(rollout: &BuildRollout, operation: Option<&OperationRecord>, n
         | RolloutState::Done
         | RolloutState::Finished => return None,
     };
-    Some(warning(Kind::BuildTakenBack, &format!("build {}", rollout.build), what, tenants, "bulkhead rollout status"))
+
+    Some(warning(
+        ProblemKind::BuildTakenBack,
+        &format!("build {}", rollout.build),
+        description,
+        tenant_impact,
+        "bulkhead rollout status",
+    ))
 }
 
-/// A move that does not go on. From its fence until it is settled, the account is not served.
-pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Option<Found> {
+/// Reports a move that makes no progress. The account is not served from the time it is fenced until the move finishes
+/// or is undone.
+pub fn move_problem(account: AccountId, record: &MoveRecord, now: Timestamp) -> Option<DetectedProblem> {
     let Move { from, to, step, .. } = &record.state;
-    let trouble = record.trouble.as_deref();
+    let last_error = record.last_error.as_deref();
     let subject = format!("move of account {account} from {from} to {to}");
     let help = "bulkhead account moves";
-    let what = format!("the move cannot go on: {}", trouble.unwrap_or("no worker is running it"));
+    let description = format!("the move cannot go on: {}", last_error.unwrap_or("no worker is running it"));
+
     match step {
-        Step::Copying => trouble.map(|_| warning(Kind::OperationStuck, &subject, what, "none", help)),
+        Step::Copying => last_error.map(|_| warning(ProblemKind::OperationStuck, &subject, description, "none", help)),
         Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => {
-            (record.since.plus(TROUBLE_AFTER) < now).then(|| {
+            (record.since.plus(REPORT_FAILURE_AFTER) < now).then(|| {
                 outage(
-                    Kind::OperationStuck,
+                    ProblemKind::OperationStuck,
                     &subject,
-                    what,
+                    description,
                     "the account's requests may be refused with SlowDown",
                     help,
                 )
@@ -82,21 +97,27 @@ pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Optio
     }
 }
 
-/// A kept copy or a removed standby that needs a decision, or cannot be deleted.
-pub fn of_copy(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<Found> {
-    let trouble = record.trouble.as_ref().filter(|_| record.phase().is_none())?;
+/// Reports an account's kept copy or removed standby that needs an operator's decision or cannot be deleted.
+pub fn copy_problem(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<DetectedProblem> {
+    let last_error = record.last_error.as_ref().filter(|_| record.phase().is_none())?;
     let subject = format!("copy of account {account} in {cell}");
-    if record.needs_decision() {
+    if record.needs_operator_decision() {
         let impact = "the account may lack writes that this copy has";
-        return Some(warning(Kind::OperationStuck, &subject, trouble.clone(), impact, "bulkhead account moves"));
+        return Some(warning(
+            ProblemKind::OperationStuck,
+            &subject,
+            last_error.clone(),
+            impact,
+            "bulkhead account moves",
+        ));
     }
 
-    let is_overdue = record.until.plus(OPERATION_STUCK) < now;
-    let what = is_overdue.then(|| format!("expired, but not deleted yet: {trouble}"))?;
+    let is_overdue = record.expires_at.plus(OPERATION_STUCK_AFTER) < now;
+    let description = is_overdue.then(|| format!("expired, but not deleted yet: {last_error}"))?;
     Some(warning(
-        Kind::OperationStuck,
+        ProblemKind::OperationStuck,
         &subject,
-        what,
+        description,
         "none, unless an object is unreadable",
         "bulkhead account moves",
     ))
@@ -110,20 +131,23 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 
     #[test]
-    fn an_operation_is_stuck_when_its_last_step_is_old() {
+    fn operation_is_stuck_when_last_step_is_old() {
         let operation = |at| OperationRecord {
             kind: OperationKind::StampCell,
             target: "c3".into(),
             state: OperationState::Running,
-            steps: vec![OperationStep { at, what: "forming".into() }],
-            began: Timestamp(0),
-            by: String::new(),
+            steps: vec![OperationStep { at, description: "forming".into() }],
+            started_at: Timestamp(0),
+            started_by: String::new(),
         };
-        assert_eq!(of_operation(7, &operation(NOW), NOW), None);
-        let stuck = of_operation(7, &operation(NOW.minus(OPERATION_STUCK * 2)), NOW).expect("it does not move");
-        assert!(stuck.what.contains("forming"), "{stuck:?}");
+
+        assert_eq!(operation_problem(7, &operation(NOW), NOW), None);
+        let stuck = operation_problem(7, &operation(NOW.minus(OPERATION_STUCK_AFTER * 2)), NOW)
+            .expect("the operation has made no progress");
+        assert!(stuck.description.contains("forming"), "{stuck:?}");
+
         let mut failing = operation(NOW);
-        failing.steps[0].what = "cannot go on: no disk".into();
-        assert!(of_operation(7, &failing, NOW).is_some_and(|stuck| stuck.what.contains("no disk")));
+        failing.steps[0].description = "cannot go on: no disk".into();
+        assert!(operation_problem(7, &failing, NOW).is_some_and(|stuck| stuck.description.contains("no disk")));
     }
 }

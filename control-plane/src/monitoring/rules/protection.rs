@@ -1,134 +1,142 @@
-//! Whether standbys, backups and drills are as recent as they should be. Pure.
+//! Checks whether standbys, backups and restore drills are as recent as they should be. Performs no I/O.
 
-use super::Found;
+use super::DetectedProblem;
 use crate::{
     directory::{
         record::{
             backups::BackupPlan,
-            moves::{CopyRecord, Phase},
+            moves::{CopyRecord, StandbyPhase},
         },
-        rules::cell::time,
+        rules::cell::format_time,
     },
-    limits::{OPERATION_STUCK, standbys::IN_SYNC_OLD},
+    limits::{OPERATION_STUCK_AFTER, standbys::OUT_OF_SYNC_AFTER},
     transfers::backups::record::BackupRecord,
 };
 use bulkhead_api::{
     BackupRestore,
-    health::{Kind, Severity},
+    health::{ProblemKind, Severity},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, text};
 use bulkhead_worker::backups::archive::days;
 use std::time::Duration;
 
-fn warning(kind: Kind, subject: String, what: String, help: &str) -> Found {
-    let tenants = "none, unless their cell is lost".into();
-    Found { severity: Severity::Warning, kind, subject, what, tenants, help: help.into() }
+fn warning(kind: ProblemKind, subject: String, description: String, help: &str) -> DetectedProblem {
+    let tenant_impact = "none, unless their cell is lost".into();
+    DetectedProblem { severity: Severity::Warning, kind, subject, description, tenant_impact, help: help.into() }
 }
 
-/// A standby that could not take over, or would lose much.
-pub fn of_standby(
+/// Reports a standby that could not take over, or that would lose many writes if it did.
+pub fn standby_problem(
     account: AccountId,
     cell: &CellId,
     copy: &CopyRecord,
     is_drained: bool,
     now: Timestamp,
-) -> Option<Found> {
-    let in_sync = copy.standby?.in_sync.map(|in_sync| in_sync.at);
-    let (what, help) = match (copy.phase()?, &copy.trouble) {
-        (Phase::Deposed, Some(trouble)) => (
-            format!("unsent writes have not been collected from this cell since the failover: {trouble}"),
+) -> Option<DetectedProblem> {
+    let last_synced_at = copy.standby?.sync_point.map(|sync_point| sync_point.at);
+    let (description, help) = match (copy.phase()?, &copy.last_error) {
+        (StandbyPhase::Deposed, Some(error)) => (
+            format!("unsent writes have not been collected from this cell since the failover: {error}"),
             "start that cell, or write it off and add another standby; see `bulkhead account unsent`",
         ),
-        (Phase::Deposed, None) => (
+        (StandbyPhase::Deposed, None) => (
             "its cell has not answered since the failover".into(),
             "start that cell, or write it off and add another standby",
         ),
-        (_, Some(trouble)) => (format!("not replicating: {trouble}"), "bulkhead account standby"),
-        (Phase::Clearing | Phase::Copying, None) => {
+        (_, Some(error)) => (format!("not replicating: {error}"), "bulkhead account standby"),
+        (StandbyPhase::Clearing | StandbyPhase::Copying, None) => {
             ("the initial copy is still running, so failover is not possible yet".into(), "wait")
         }
-        (Phase::Following, None) if is_drained => (
+        (StandbyPhase::Following, None) if is_drained => (
             "its cell is being drained".into(),
             "add another standby with `bulkhead account standby add`, then remove this one",
         ),
-        (Phase::Following, None) => {
-            let last = in_sync.filter(|at| at.plus(IN_SYNC_OLD) < now)?;
-            (format!("last in sync at {}", time(last)), "bulkhead account standby")
+        (StandbyPhase::Following, None) => {
+            let synced_at = last_synced_at.filter(|at| at.plus(OUT_OF_SYNC_AFTER) < now)?;
+            (format!("last in sync at {}", format_time(synced_at)), "bulkhead account standby")
         }
     };
 
-    let mut problem = warning(Kind::StandbyBehind, format!("standby of account {account} in {cell}"), what, help);
-    if copy.phase() == Some(Phase::Deposed) {
-        problem.tenants = "their last writes and revocations before the failover may be missing".into();
+    let mut problem =
+        warning(ProblemKind::StandbyBehind, format!("standby of account {account} in {cell}"), description, help);
+    if copy.phase() == Some(StandbyPhase::Deposed) {
+        problem.tenant_impact = "their last writes and revocations before the failover may be missing".into();
     }
     Some(problem)
 }
 
-/// A backup that has failed, is unusable, or is a whole interval late.
-pub fn of_backup(
+/// Reports a backup that has failed, is unusable, or is a whole interval late.
+pub fn backup_problem(
     plan: &BackupPlan,
     BackupRecord { backup, is_stopped, is_unusable }: &BackupRecord,
     now: Timestamp,
-) -> Option<Found> {
-    let every = Duration::from_secs(u64::from(plan.target.as_ref().filter(|_| !is_stopped)?.every_hours) * 3_600);
-    let last = backup
-        .last
-        .as_ref()
-        .map_or_else(|| "no backup exists yet".into(), |last| format!("the last backup was at {}", time(last.at)));
-    let what = match &backup.why {
-        Some(why) => format!("{last}; the latest attempt failed: {why}"),
+) -> Option<DetectedProblem> {
+    let interval = Duration::from_secs(u64::from(plan.target.as_ref().filter(|_| !is_stopped)?.interval_hours) * 3_600);
+    let last_backup_text = backup.last.as_ref().map_or_else(
+        || "no backup exists yet".into(),
+        |last| format!("the last backup was at {}", format_time(last.at)),
+    );
+
+    let description = match &backup.last_error {
+        Some(reason) => format!("{last_backup_text}; the latest attempt failed: {reason}"),
         None if *is_unusable => "a backup is missing or damaged, and its replacement has not finished".into(),
-        None if backup.due.plus(every) < now => format!("{last}, and the next has been due since {}", time(backup.due)),
-        // `backup start` resets both the failure and the due time.
-        None if backup.last.as_ref().is_some_and(|last| last.at.plus(2 * every) < now) => last,
+        None if backup.due.plus(interval) < now => {
+            format!("{last_backup_text}, and the next has been due since {}", format_time(backup.due))
+        }
+        // Also check the age of the last backup. `backup start` resets both the error and the due time, which would
+        // otherwise hide an old backup.
+        None if backup.last.as_ref().is_some_and(|last| last.at.plus(2 * interval) < now) => last_backup_text,
         None => return None,
     };
+
     Some(warning(
-        Kind::AccountBackupOld,
+        ProblemKind::AccountBackupOld,
         format!("backups of account {}", backup.account_id),
-        what,
+        description,
         "bulkhead backup list",
     ))
 }
 
-/// The time after which [`of_backup`] reports this record, if ever.
+/// Returns the time after which [`backup_problem`] reports this record, if it ever does.
 pub fn backup_deadline(plan: &BackupPlan, record: &BackupRecord) -> Option<Timestamp> {
-    let every = Duration::from_hours(plan.target.as_ref().filter(|_| !record.is_stopped)?.every_hours.into());
-    let always = of_backup(plan, record, Timestamp(0)).map(|_| Timestamp(0));
-    let old = record.backup.last.as_ref().map(|last| last.at.plus(2 * every));
-    [always, old, Some(record.backup.due.plus(every))].into_iter().flatten().min()
+    let interval = Duration::from_hours(plan.target.as_ref().filter(|_| !record.is_stopped)?.interval_hours.into());
+    let immediate_deadline = backup_problem(plan, record, Timestamp(0)).map(|_| Timestamp(0));
+    let age_deadline = record.backup.last.as_ref().map(|last| last.at.plus(2 * interval));
+    [immediate_deadline, age_deadline, Some(record.backup.due.plus(interval))].into_iter().flatten().min()
 }
 
-/// The time after which [`of_standby`] or [`super::of_copy`] reports this record, if ever.
+/// Returns the time after which [`standby_problem`] or [`super::copy_problem`] reports this record, if one of them ever
+/// does.
 pub fn copy_deadline(account: AccountId, cell: &CellId, copy: &CopyRecord, is_drained: bool) -> Option<Timestamp> {
     match copy.phase().and(copy.standby) {
-        Some(_) if of_standby(account, cell, copy, is_drained, Timestamp(0)).is_some() => Some(Timestamp(0)),
-        Some(standby) => standby.in_sync.map(|in_sync| in_sync.at.plus(IN_SYNC_OLD)),
-        None if copy.needs_decision() => Some(Timestamp(0)),
-        None => copy.trouble.as_ref().map(|_| copy.until.plus(OPERATION_STUCK)),
+        Some(_) if standby_problem(account, cell, copy, is_drained, Timestamp(0)).is_some() => Some(Timestamp(0)),
+        Some(standby) => standby.sync_point.map(|sync_point| sync_point.at.plus(OUT_OF_SYNC_AFTER)),
+        None if copy.needs_operator_decision() => Some(Timestamp(0)),
+        None => copy.last_error.as_ref().map(|_| copy.expires_at.plus(OPERATION_STUCK_AFTER)),
     }
 }
 
 /// How many accounts have a backup in the current target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Coverage {
+pub struct BackupCoverage {
     has_target: bool,
-    /// The accounts of the fleet.
+    /// The number of accounts in the fleet.
     accounts: u64,
-    /// Those for which backups were started.
+    /// The number of accounts for which backups were started.
     selected: u64,
-    /// Those of them that have a usable backup in the target.
+    /// The number of selected accounts that have a usable backup in the target.
     backed_up: u64,
 }
 
-impl Coverage {
+impl BackupCoverage {
     pub fn new(plan: &BackupPlan, accounts: u64, selected: usize, backed_up: usize) -> Self {
         Self { has_target: plan.target.is_some(), accounts, selected: selected as u64, backed_up: backed_up as u64 }
     }
 
-    /// A target that no account uses, or accounts that still wait for their first backup. To select only some accounts is the operator's choice.
-    pub fn problem(self) -> Option<Found> {
-        let (what, help) = if !self.has_target || self.accounts == 0 {
+    /// Reports a target that no account uses, or accounts that are still waiting for their first backup. Backing up
+    /// only some accounts is the operator's choice and is not a problem.
+    pub fn problem(self) -> Option<DetectedProblem> {
+        let (description, help) = if !self.has_target || self.accounts == 0 {
             return None;
         } else if self.selected == 0 {
             ("a target is set, but no account is backed up".to_owned(), "bulkhead backup start --all")
@@ -142,12 +150,14 @@ impl Coverage {
         } else {
             return None;
         };
-        Some(warning(Kind::AccountBackupMissing, "backups".into(), what, help))
+
+        Some(warning(ProblemKind::AccountBackupMissing, "backups".into(), description, help))
     }
 
     pub fn summary(self) -> String {
         if self.has_target {
-            // The record of a purged account stays until its next backup is due.
+            // Cap the count at the number of accounts, because the backup record of a purged account stays until its
+            // next backup is due.
             format!("{} of {} backed up", self.backed_up.min(self.accounts), text::count(self.accounts, "account"))
         } else {
             "no account is backed up, because no target is set".into()
@@ -155,27 +165,40 @@ impl Coverage {
     }
 }
 
-/// A drill that has failed, or none for a day longer than planned.
-pub fn of_drills(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option<Found> {
-    let every = plan.target.as_ref().map(|target| target.drill_days).filter(|every| *every > 0 && has_backups)?;
-    let good = plan.last_good_drill.as_ref().and_then(|drill| drill.ended);
-    let last = good
-        .map_or_else(|| "no drill has succeeded".into(), |at| format!("the last successful drill was at {}", time(at)));
-    let what = match &plan.last_drill {
-        Some((_, Some(why))) => format!("{last}; the latest drill failed: {why}"),
-        Some((_, None)) | None if good.unwrap_or(plan.since).plus(days(every + 1)) < now => last,
+/// Reports that the latest restore drill (a test restore of a backup) failed, or that a successful drill is more than a
+/// day overdue.
+pub fn drill_schedule_problem(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option<DetectedProblem> {
+    let interval_days = plan
+        .target
+        .as_ref()
+        .map(|target| target.drill_days)
+        .filter(|interval_days| *interval_days > 0 && has_backups)?;
+
+    let last_success_at = plan.last_good_drill.as_ref().and_then(|drill| drill.finished_at);
+    let last_success_text = last_success_at.map_or_else(
+        || "no drill has succeeded".into(),
+        |at| format!("the last successful drill was at {}", format_time(at)),
+    );
+
+    let description = match &plan.last_drill {
+        Some((_, Some(reason))) => format!("{last_success_text}; the latest drill failed: {reason}"),
+        Some((_, None)) | None if last_success_at.unwrap_or(plan.since).plus(days(interval_days + 1)) < now => {
+            last_success_text
+        }
         Some((_, None)) | None => return None,
     };
-    Some(warning(Kind::DrillOld, "drills".into(), what, "bulkhead backup drill ACCOUNT"))
+
+    Some(warning(ProblemKind::DrillOld, "drills".into(), description, "bulkhead backup drill ACCOUNT"))
 }
 
-/// An account whose last drill in the current target has failed. A good drill of another account says nothing about it.
-pub fn of_failed_drill(plan: &BackupPlan, last: &BackupRestore) -> Option<Found> {
-    let why = last.outcome.failed.as_ref().filter(|_| last.began >= plan.since)?;
-    let account = last.account_id;
-    let what = format!("the latest drill failed: {why}");
+/// Reports an account whose last drill in the current target has failed. A successful drill of another account does not
+/// clear the problem.
+pub fn failed_drill_problem(plan: &BackupPlan, last_drill: &BackupRestore) -> Option<DetectedProblem> {
+    let reason = last_drill.outcome.failure_reason.as_ref().filter(|_| last_drill.started_at >= plan.since)?;
+    let account = last_drill.account_id;
+    let description = format!("the latest drill failed: {reason}");
     let help = format!("bulkhead backup drill {account}");
-    Some(warning(Kind::DrillOld, format!("drills of account {account}"), what, &help))
+    Some(warning(ProblemKind::DrillOld, format!("drills of account {account}"), description, &help))
 }
 
 #[cfg(test)]
@@ -184,17 +207,20 @@ mod tests {
     use bulkhead_api::{AccountBackup, BackupPoint};
 
     #[test]
-    fn starting_a_backup_does_not_hide_that_the_last_one_is_old() {
+    fn starting_backup_does_not_hide_old_last_backup() {
         let target = r#"{"to": "", "key_file": "", "signing_region": "", "compliance": false,
             "every_hours": 24, "full_days": 30, "keep_days": 30, "drill_days": 0}"#;
         let plan = BackupPlan { target: serde_json::from_str(target).expect("a target"), ..BackupPlan::default() };
         let is_reported_after = |age| {
             let at = Timestamp(1);
             let cell = "c1".parse().expect("a label");
-            let last = Some(BackupPoint { at, chain: String::new(), index: 0, cell, objects: 0, bytes: 0, written: 0 });
-            let backup = AccountBackup { account_id: AccountId::PROBE, last, due: at.plus(age), why: None };
-            of_backup(&plan, &BackupRecord { backup, is_stopped: false, is_unusable: false }, at.plus(age)).is_some()
+            let last =
+                Some(BackupPoint { at, chain: String::new(), index: 0, cell, objects: 0, bytes: 0, written_bytes: 0 });
+            let backup = AccountBackup { account_id: AccountId::PROBE, last, due: at.plus(age), last_error: None };
+            backup_problem(&plan, &BackupRecord { backup, is_stopped: false, is_unusable: false }, at.plus(age))
+                .is_some()
         };
+
         assert_eq!([1, 3].map(days).map(is_reported_after), [false, true]);
     }
 }

@@ -1,8 +1,8 @@
-//! Full queues and lost messages. A tenant can cause both, so they are never more than warnings.
+//! Detects full message queues and lost messages. A tenant can cause both, so they are only reported as warnings.
 
-use super::{Found, warning};
-use crate::directory::rules::cell::time;
-use bulkhead_api::health::Kind;
+use super::{DetectedProblem, warning};
+use crate::directory::rules::cell::format_time;
+use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{
     CellId,
     api::{
@@ -12,44 +12,66 @@ use bulkhead_model::{
     text::{bytes, count},
 };
 
-const REFUSED: &str = "sending messages fails; uploads succeed, but their events are dropped at twice the quota";
-const LOST: &str = "these messages will never be delivered; objects are not affected";
+const QUEUES_FULL_IMPACT: &str =
+    "sending messages fails; uploads succeed, but their events are dropped at twice the quota";
+const MESSAGES_LOST_IMPACT: &str = "these messages will never be delivered; objects are not affected";
 
-pub fn of_queues(cell: &CellId, survey: &QueueSurvey) -> Vec<Found> {
-    let mut found: Vec<_> = survey.problems.iter().map(of_queue).collect();
-    let others = format!("other queues in cell {cell}");
+pub fn queue_problems(cell: &CellId, survey: &QueueSurvey) -> Vec<DetectedProblem> {
+    let mut problems: Vec<_> = survey.problems.iter().map(queue_problem).collect();
+    let other_queues = format!("other queues in cell {cell}");
     if survey.usage.is_full() {
         let help = format!(
             "find the largest queues with `bulkhead usage --cell {cell}`; have them emptied, or move their accounts"
         );
-        found.push(warning(Kind::QueuesFull, &format!("cell {cell}"), full(survey.usage), REFUSED, help));
+        problems.push(warning(
+            ProblemKind::QueuesFull,
+            &format!("cell {cell}"),
+            describe_usage(survey.usage),
+            QUEUES_FULL_IMPACT,
+            help,
+        ));
     }
+
     if survey.more_full > 0 {
-        let what = format!("the queues of {} are full", count(survey.more_full, "more account"));
-        found.push(warning(Kind::QueuesFull, &others, what, REFUSED, format!("bulkhead usage --cell {cell}")));
+        let description = format!("the queues of {} are full", count(survey.more_full, "more account"));
+        problems.push(warning(
+            ProblemKind::QueuesFull,
+            &other_queues,
+            description,
+            QUEUES_FULL_IMPACT,
+            format!("bulkhead usage --cell {cell}"),
+        ));
     }
+
     if survey.more_losses > 0 {
-        let what = format!("{} of lost messages", count(survey.more_losses, "more report"));
-        found.push(warning(Kind::MessagesLost, &others, what, LOST, "fix the listed queues first"));
+        let description = format!("{} of lost messages", count(survey.more_losses, "more report"));
+        problems.push(warning(
+            ProblemKind::MessagesLost,
+            &other_queues,
+            description,
+            MESSAGES_LOST_IMPACT,
+            "fix the listed queues first",
+        ));
     }
-    found
+
+    problems
 }
 
-fn full(used: QueueUsage) -> String {
-    format!("its queues hold {}, and their quota is {}", bytes(used.bytes), bytes(used.quota_bytes))
+fn describe_usage(usage: QueueUsage) -> String {
+    format!("its queues hold {}, and their quota is {}", bytes(usage.bytes), bytes(usage.quota_bytes))
 }
 
-fn of_queue(QueueProblem { account, queue, fault }: &QueueProblem) -> Found {
-    let owner = format!("account {account}");
-    let (total, last, why, help) = match *fault {
-        QueueFault::Full(used) => {
+fn queue_problem(QueueProblem { account, queue, fault }: &QueueProblem) -> DetectedProblem {
+    let account_subject = format!("account {account}");
+    let (total, last_lost_at, reason, help) = match *fault {
+        QueueFault::Full(usage) => {
             let largest = if queue.is_empty() { "being purged" } else { queue };
             let help = "ask the tenant to consume or purge the messages, or raise the account's byte quota";
             return warning(
-                Kind::QueuesFull,
-                &owner,
-                format!("{}; the largest is {largest}", full(used)),
-                REFUSED,
+                ProblemKind::QueuesFull,
+                &account_subject,
+                format!("{}; the largest is {largest}", describe_usage(usage)),
+                QUEUES_FULL_IMPACT,
                 help,
             );
         }
@@ -57,7 +79,8 @@ fn of_queue(QueueProblem { account, queue, fault }: &QueueProblem) -> Found {
             total,
             last,
             "dropped because the destination does not exist or denies the sender",
-            "ask the tenant to recreate the queue or topic, to allow the sender in its policy, or to remove its notification or subscription",
+            "ask the tenant to recreate the queue or topic, to allow the sender in its policy, or to remove its \
+             notification or subscription",
         ),
         QueueFault::Dropped { total, last } => (
             total,
@@ -72,12 +95,13 @@ fn of_queue(QueueProblem { account, queue, fault }: &QueueProblem) -> Found {
             "ask the tenant to fix the endpoint, and check that its host is still allowed",
         ),
     };
-    let subject = if queue.is_empty() { owner } else { format!("queue {queue} of {owner}") };
+
+    let subject = if queue.is_empty() { account_subject } else { format!("queue {queue} of {account_subject}") };
     warning(
-        Kind::MessagesLost,
+        ProblemKind::MessagesLost,
         &subject,
-        format!("{} {why}, most recently at {}", count(total, "message"), time(last)),
-        LOST,
+        format!("{} {reason}, most recently at {}", count(total, "message"), format_time(last_lost_at)),
+        MESSAGES_LOST_IMPACT,
         help,
     )
 }

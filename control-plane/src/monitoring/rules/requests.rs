@@ -1,8 +1,8 @@
 //! Detects an outage from the outcomes of tenants' requests, whatever its cause.
 
-use super::{Found, outage};
+use super::{DetectedProblem, outage};
 use crate::limits::{REQUESTS_FAIL_INTERVALS, REQUESTS_FAIL_MIN, REQUESTS_FAIL_PERCENT};
-use bulkhead_api::health::Kind;
+use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{
     CellId,
     api::cell::{RequestCounts, RequestGroup},
@@ -12,32 +12,45 @@ use std::collections::BTreeMap;
 const GROUPS: [(RequestGroup, &str); 3] =
     [(RequestGroup::Reads, "reads"), (RequestGroup::Uploads, "uploads"), (RequestGroup::Others, "other requests")];
 
-/// `counts` come from all nodes of the cell that are ready.
-pub fn of_requests(cell: &CellId, counts: &[&RequestCounts]) -> Option<Found> {
-    let failures: Vec<_> = GROUPS.into_iter().filter_map(|(group, name)| describe(group, name, counts)).collect();
+/// Reports persistent request failures in a cell. `counts` come from all nodes of the cell that are ready.
+pub fn request_failure_problem(cell: &CellId, counts: &[&RequestCounts]) -> Option<DetectedProblem> {
+    let failures: Vec<_> =
+        GROUPS.into_iter().filter_map(|(group, name)| describe_failures(group, name, counts)).collect();
     if failures.is_empty() {
         return None;
     }
-    let tenants = "requests within the accounts' limits fail";
+    let tenant_impact = "requests within the accounts' limits fail";
     let help = format!("check the other problems, `bulkhead fleet` and `bulkhead cell load {cell}`");
-    Some(outage(Kind::RequestsFail, &format!("cell {cell}"), failures.join("; "), tenants, help))
+    Some(outage(ProblemKind::RequestsFail, &format!("cell {cell}"), failures.join("; "), tenant_impact, help))
 }
 
-fn describe(group: RequestGroup, name: &str, counts: &[&RequestCounts]) -> Option<String> {
+fn describe_failures(group: RequestGroup, name: &str, counts: &[&RequestCounts]) -> Option<String> {
     let mut intervals = BTreeMap::<u64, Vec<&RequestCounts>>::new();
-    for of_node in counts.iter().filter(|counts| counts.group == group) {
-        intervals.entry(of_node.interval).or_default().push(of_node);
+    for node_counts in counts.iter().filter(|counts| counts.group == group) {
+        intervals.entry(node_counts.interval).or_default().push(node_counts);
     }
-    let latest: Vec<_> = intervals.into_values().rev().take(REQUESTS_FAIL_INTERVALS).collect();
-    let failed = |counts: &[&RequestCounts]| counts.iter().map(|counts| counts.failed).sum::<u64>();
-    let total = |counts: &[&RequestCounts]| counts.iter().map(|counts| counts.total).sum::<u64>();
-    if latest.iter().any(|interval| failed(interval) * 100 < total(interval) * REQUESTS_FAIL_PERCENT) {
+
+    let latest_intervals: Vec<_> = intervals.into_values().rev().take(REQUESTS_FAIL_INTERVALS).collect();
+    let count_failed = |counts: &[&RequestCounts]| counts.iter().map(|counts| counts.failed).sum::<u64>();
+    let count_total = |counts: &[&RequestCounts]| counts.iter().map(|counts| counts.total).sum::<u64>();
+    if latest_intervals
+        .iter()
+        .any(|interval| count_failed(interval) * 100 < count_total(interval) * REQUESTS_FAIL_PERCENT)
+    {
         return None;
     }
 
-    let all = latest.concat();
-    let error = all.iter().find_map(|counts| counts.error.as_ref()).filter(|_| failed(&all) >= REQUESTS_FAIL_MIN)?;
-    Some(format!("{} of the last {} {name} failed ({error})", failed(&all), total(&all)))
+    let recent_counts = latest_intervals.concat();
+    let error = recent_counts
+        .iter()
+        .find_map(|counts| counts.error.as_ref())
+        .filter(|_| count_failed(&recent_counts) >= REQUESTS_FAIL_MIN)?;
+
+    Some(format!(
+        "{} of the last {} {name} failed ({error})",
+        count_failed(&recent_counts),
+        count_total(&recent_counts)
+    ))
 }
 
 #[cfg(test)]
@@ -63,7 +76,7 @@ mod tests {
             };
             let uploads: Vec<_> = uploads.iter().map(upload_counts).collect();
             let counts: Vec<_> = uploads.iter().chain([&reads]).collect();
-            assert_eq!(of_requests(&cell, &counts).is_some(), expected, "{case}");
+            assert_eq!(request_failure_problem(&cell, &counts).is_some(), expected, "{case}");
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Problems of transfer workers.
+//! Detects disconnected transfer workers and stalled bucket replication.
 
-use super::{Found, warning};
+use super::{DetectedProblem, warning};
 use crate::directory::record::workers::{StalledReplication, WorkerRecord};
-use bulkhead_api::health::Kind;
+use bulkhead_api::health::ProblemKind;
 
-pub fn of_worker(name: &str, record: &WorkerRecord) -> Option<Found> {
+pub fn worker_problem(name: &str, record: &WorkerRecord) -> Option<DetectedProblem> {
     record.down_since.map(|_| {
         warning(
-            Kind::WorkerDown,
+            ProblemKind::WorkerDown,
             &format!("worker {name}"),
             "not connected to the control plane",
             "standbys, replication and backups fall behind unless another worker takes over",
@@ -16,14 +16,14 @@ pub fn of_worker(name: &str, record: &WorkerRecord) -> Option<Found> {
     })
 }
 
-pub fn of_replication(stalled: &StalledReplication) -> impl Iterator<Item = Found> {
-    let is_partial = stalled.accounts > stalled.listed.len() as u64;
-    let total = if is_partial { format!(" (one of {} accounts)", stalled.accounts) } else { String::new() };
-    stalled.listed.iter().map(move |(account, why)| {
+pub fn stalled_replication_problems(stalled: &StalledReplication) -> impl Iterator<Item = DetectedProblem> {
+    let is_partial = stalled.accounts > stalled.account_errors.len() as u64;
+    let total_suffix = if is_partial { format!(" (one of {} accounts)", stalled.accounts) } else { String::new() };
+    stalled.account_errors.iter().map(move |(account, reason)| {
         warning(
-            Kind::JobFails,
+            ProblemKind::JobFails,
             &format!("account {account}"),
-            format!("bucket replication is stalled{total}: {why}"),
+            format!("bucket replication is stalled{total_suffix}: {reason}"),
             "new versions stay PENDING",
             "bulkhead worker list",
         )

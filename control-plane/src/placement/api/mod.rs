@@ -23,45 +23,48 @@ pub fn routes(routes: Routes) -> Routes {
 
 pub async fn show(State(cx): State<Context>) -> Reply<Fleet> {
     let view = cx.directory.view().await?;
-    let all = read::cells(&view)?;
-    let (regions, headroom) = headroom(&cx, &view, &all)?;
-    let configured = &cx.headroom.blueprint;
-    let scarcest = regions::scarcest(&regions, configured).map(|(region, percent)| {
-        let (decisive, _) = region.decisive(configured);
-        let its = headroom.iter().find(|one| one.region == region.name && one.blueprint == decisive);
-        (percent, its.map(|one| one.next.clone()).unwrap_or_default())
+    let cell_records = read::cells(&view)?;
+    let (regions, headroom) = headroom(&cx, &view, &cell_records)?;
+    let configured_blueprint = &cx.headroom.blueprint;
+    let scarcest_region = regions::scarcest(&regions, configured_blueprint).map(|(region, percent)| {
+        let (deciding_blueprint, _) = region.deciding_blueprint(configured_blueprint);
+        let region_headroom =
+            headroom.iter().find(|entry| entry.region == region.name && entry.blueprint == deciding_blueprint);
+        (percent, region_headroom.map(|entry| entry.next_action.clone()).unwrap_or_default())
     });
-    let (headroom_percent, next) = scarcest.unwrap_or_default();
+
+    let (headroom_percent, next_step) = scarcest_region.unwrap_or_default();
     let floor_percent = Some(cx.headroom.floor_percent).filter(|floor| *floor > 0);
     let drains = read::moves::drains(&view)?;
-    let is_drained = |id: &CellId| drains.iter().any(|(drained, _)| drained == id);
-    let cells = all.into_iter().map(|(id, record)| one(&cx, is_drained(&id), id, record)).collect();
-    Ok(Json(Fleet { cells, headroom_percent, floor_percent, next, headroom }))
+    let is_drained = |id: &CellId| drains.iter().any(|(drained_cell, _)| drained_cell == id);
+    let cells = cell_records.into_iter().map(|(id, record)| fleet_cell(&cx, is_drained(&id), id, record)).collect();
+    Ok(Json(Fleet { cells, headroom_percent, floor_percent, next_action: next_step, headroom }))
 }
 
-fn one(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {
-    let seen = cx.watch.of(&id);
-    let load = record.load(cx.watch.figures(&id, &record));
-    let down = cells::down(cx, &id, &record);
-    let dimension = |dimension: Dimension| FleetDimension {
-        dimension,
-        used: load.used.get(dimension),
-        capacity: load.capacity.get(dimension),
-        soft_limit: load.soft_limit(dimension),
+fn fleet_cell(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {
+    let observation = cx.watch.latest(&id);
+    let load = record.load(cx.watch.used_capacity(&id, &record));
+    let down_reason = cells::down_reason(cx, &id, &record);
+    let to_fleet_dimension = |to_fleet_dimension: Dimension| FleetDimension {
+        dimension: to_fleet_dimension,
+        used: load.used.get(to_fleet_dimension),
+        capacity: load.capacity.get(to_fleet_dimension),
+        soft_limit: load.soft_limit(to_fleet_dimension),
     };
-    let build = seen.as_ref().map(|seen| seen.build.clone().unwrap_or_else(|builds| builds));
+
+    let build = observation.as_ref().map(|observation| observation.build.clone().unwrap_or_else(|builds| builds));
     FleetCell {
-        next: match &down {
-            Some(why) => format!("resume service when a majority of its nodes is running: {why}"),
+        next_action: match &down_reason {
+            Some(reason) => format!("resume service when a majority of its nodes is running: {reason}"),
             None if is_drained => format!("finish draining (accounts and copies left: {})", record.accounts),
-            None => next(&record, cells::refuses(cx, &id, &record)),
+            None => next_step(&record, cells::rejection_reason(cx, &id, &record)),
         },
-        certificate: cells::vouched(&record.vouched),
+        certificate: cells::to_api_certificate(&record.certificate),
         build,
-        ready: seen.as_ref().filter(|_| down.is_none()).map_or(0, |seen| seen.ready),
-        down,
+        ready: observation.as_ref().filter(|_| down_reason.is_none()).map_or(0, |observation| observation.ready_nodes),
+        down_reason,
         nodes: record.nodes.len() as u64,
-        dimensions: Dimension::ALL.map(dimension).to_vec(),
+        dimensions: Dimension::ALL.map(to_fleet_dimension).to_vec(),
         drain_running: is_drained,
         cell: id,
         region: record.region(cx.provisioner.region()).into(),
@@ -70,15 +73,15 @@ fn one(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) -> Flee
     }
 }
 
-/// The next automatic step for a cell.
-fn next(record: &record::Cell, refuses: Option<String>) -> String {
-    match (&record.state, refuses) {
-        (CellState::Failed { why }, _) => format!("nothing until it is resumed or torn down: {why}"),
+/// Describes the next automatic step for a cell.
+fn next_step(record: &record::Cell, rejection_reason: Option<String>) -> String {
+    match (&record.state, rejection_reason) {
+        (CellState::Failed { why: reason }, _) => format!("nothing until it is resumed or torn down: {reason}"),
         (CellState::Active, None) => "accept new accounts".into(),
-        (CellState::Active, Some(why)) => format!("close to new accounts: {why}"),
+        (CellState::Active, Some(reason)) => format!("close to new accounts: {reason}"),
         (CellState::Closed { by: ClosedBy::Operator }, _) => "nothing: an operator closed it".into(),
-        (CellState::Closed { by: ClosedBy::SoftLimit { .. } }, Some(why)) => {
-            format!("reopen when it has room: {why}")
+        (CellState::Closed { by: ClosedBy::SoftLimit { .. } }, Some(reason)) => {
+            format!("reopen when it has room: {reason}")
         }
         (CellState::Closed { by: by @ ClosedBy::Certificate { .. } }, _) => {
             format!("reopen when it has a valid certificate: {by}")

@@ -1,33 +1,34 @@
-//! Closes a cell to new accounts at a soft limit or without a valid certificate, opens it again, and stamps the next cell before the fleet runs out of
-//! room.
+//! Maintains headroom, the free capacity of a region's cells. Closes a cell to new accounts when it reaches a soft
+//! limit or has no valid certificate, reopens it later, and stamps (creates) another cell before the fleet runs out of
+//! capacity.
 
 #[cfg(test)]
 mod tests;
 
 use super::{
-    plan::headroom::{attempts, by_region, count, figures, is_stuck},
+    plan::headroom::{by_region, count_blocked_stamp, count_cells, declared_capacity, stamp_attempts},
     rules::{
-        headroom::{self, CellHeadroom, Need},
+        headroom::{self, CellHeadroom, StampDecision},
         regions::{self, Region},
     },
 };
 use crate::{
     certification::Certifier,
-    context::{Context, config::HeadroomConfig, controller::Controller, watch::Watch},
+    context::{Context, config::HeadroomConfig, controller::Controller, watch::CellWatch},
     directory::{
         Directory, DirectoryError,
         command::Command,
         format, read,
-        record::{Cell, Vouched, rollout::Proofs},
+        record::{Cell, CertificateStatus, rollout::Proofs},
         rules::cell,
     },
-    limits::{CERTIFICATE_VERIFIED_FOR, USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
+    limits::{CERTIFICATE_VERIFICATION_TTL, USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
     provision::Provisioner,
     rollouts::command::RolloutCommand,
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{CellId, Timestamp};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use bulkhead_service::{env::Clock, jobs::Job};
 use parking_lot::Mutex;
 use std::{
@@ -36,76 +37,88 @@ use std::{
     time::Duration,
 };
 
-/// The controller of headroom.
+/// The controller that maintains headroom.
 #[derive(Clone)]
-pub struct Headroom {
+pub struct HeadroomController {
     pub directory: Directory,
     pub provisioner: Provisioner,
     pub certifier: Certifier,
-    pub watch: Watch,
+    pub watch: CellWatch,
     pub config: HeadroomConfig,
     pub clock: Clock,
-    verified: Arc<Mutex<Verified>>,
+    certificate_cache: Arc<Mutex<VerifiedCertificates>>,
 }
 
-/// The cells whose certificates were found valid, each with its record and build at that time. Verifying every signature in
-/// every pass would keep the leader of a large fleet busy.
+/// A cache of the cells whose certificates were found valid, each with its record and build at that time. Without it,
+/// verifying every signature in every pass would keep the leader of a large fleet busy.
 #[derive(Default)]
-struct Verified {
-    until: Timestamp,
-    proofs: Proofs,
+struct VerifiedCertificates {
+    expires_at: Timestamp,
+    proven_builds: Proofs,
     cells: BTreeMap<CellId, (Cell, Option<String>)>,
 }
 
-impl Job for Headroom {
+impl Job for HeadroomController {
     const NAME: &'static str = "headroom";
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        self.pass().await.map(|()| USAGE_INTERVAL)
+        self.check_cells().await.map(|()| USAGE_INTERVAL)
     }
 }
 
-impl Controller for Headroom {
-    const IS_WOKEN: bool = false;
+impl Controller for HeadroomController {
+    const WAKES_ON_CHANGE: bool = false;
 }
 
-/// Keeps the gauges of headroom current. Runs on every node, with the labels that it last set.
-pub struct MeasureHeadroom(pub Headroom, pub BTreeSet<(String, String)>);
+/// The job that updates the headroom gauges. It runs on every node. The second field holds the (region, blueprint)
+/// labels of the gauges that it set last time.
+pub struct HeadroomGaugeJob(pub HeadroomController, pub BTreeSet<(String, String)>);
 
-impl Job for MeasureHeadroom {
+impl Job for HeadroomGaugeJob {
     const NAME: &'static str = "headroom gauges";
     type Error = StoreError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        self.0.measure(&mut self.1).map(|()| USAGE_INTERVAL)
+        self.0.update_gauges(&mut self.1).map(|()| USAGE_INTERVAL)
     }
 }
 
-impl Headroom {
+impl HeadroomController {
     pub fn new(cx: &Context) -> Self {
         let Context { directory, provisioner, certifier, watch, headroom, env, .. } = cx.clone();
-        Self { directory, provisioner, certifier, watch, config: headroom, clock: env.clock, verified: Arc::default() }
+        Self {
+            directory,
+            provisioner,
+            certifier,
+            watch,
+            config: headroom,
+            clock: env.clock,
+            certificate_cache: Arc::default(),
+        }
     }
 
-    /// Sets the gauges, on every node of the control plane: they would end with a leader's term otherwise. `known` has the regions and blueprints of the last
-    /// call; one that is gone has no headroom any more, not even 0.
-    pub fn measure(&self, known: &mut BTreeSet<(String, String)>) -> Result<(), StoreError> {
+    /// Sets the headroom gauges. Every control plane node does this, so that the gauges do not disappear when the
+    /// leader changes. `previous_labels` has the regions and blueprints of the last call. The gauge of one that no
+    /// longer exists is set to NaN, because 0 would mean that it is full.
+    pub fn update_gauges(&self, previous_labels: &mut BTreeSet<(String, String)>) -> Result<(), StoreError> {
         let view = self.directory.local_view();
-        let mut now = BTreeSet::new();
-        let set = |(region, blueprint): &(String, String), percent| {
+        let mut current_labels = BTreeSet::new();
+        let set_gauge = |(region, blueprint): &(String, String), percent| {
             let labels = [("region", region.clone()), ("blueprint", blueprint.clone())];
             metrics::gauge!("bulkhead_control_plane_headroom_percent", &labels).set(percent);
         };
+
         for region in self.by_region(&view, &read::cells(&view)?)? {
             for (blueprint, percent) in region.blueprints() {
                 let labels = (region.name.clone(), blueprint.to_owned());
-                set(&labels, percent as f64);
-                now.insert(labels);
+                set_gauge(&labels, percent as f64);
+                current_labels.insert(labels);
             }
         }
-        known.difference(&now).for_each(|gone| set(gone, f64::NAN));
-        *known = now;
+
+        previous_labels.difference(&current_labels).for_each(|removed_labels| set_gauge(removed_labels, f64::NAN));
+        *previous_labels = current_labels;
         Ok(())
     }
 
@@ -114,71 +127,87 @@ impl Headroom {
     }
 
     /// Checks every cell once, and stamps another if needed.
-    pub async fn pass(&self) -> Result<(), DirectoryError> {
+    pub async fn check_cells(&self) -> Result<(), DirectoryError> {
         let cells = read::cells(&self.directory.view().await?)?;
-        self.keep_proofs(&cells).await?;
-        self.expire_verified()?;
+        self.record_proofs(&cells).await?;
+        self.expire_certificate_cache()?;
         for (id, cell) in &cells {
             tokio::task::coop::consume_budget().await;
-            let step = self.follow(id, cell)?;
-            let next = step.as_ref().map_or(&cell.state, |(to, _)| to);
-            // Before the change of state: a cell does not open on an expired certificate.
-            if !matches!(next, CellState::Closed { by: ClosedBy::Certificate { .. } })
-                && let Some(command) = self.renewal(id, cell)?
+            let transition = self.next_state(id, cell)?;
+            let target_state = transition.as_ref().map_or(&cell.state, |(to, _)| to);
+
+            // Renew the certificate before changing the state, so that a cell does not open with an expired
+            // certificate.
+            if !matches!(target_state, CellState::Closed { by: ClosedBy::Certificate { .. } })
+                && let Some(command) = self.renewal_command(id, cell)?
             {
-                tracing::info!(cell = %id, "extending the certificate, because a cell with tenants cannot be certified again");
+                tracing::info!(cell = %id, "extending the certificate, because a cell with tenants cannot be certified \
+                    again");
                 if let Err(error) = self.directory.propose(command).await {
                     tracing::warn!(cell = %id, %error, "failed to record the certificate extension");
                 }
             }
-            if let Some((to, note)) = step {
+
+            if let Some((to, note)) = transition {
                 tracing::warn!(cell = %id, ?to, note, "opening or closing the cell to new accounts");
-                let command = Command::AdvanceCell { cell: id.clone(), seen: cell.since, to, note };
+                let command = Command::AdvanceCell { cell: id.clone(), expected_since: cell.since, to, note };
                 if let Err(error) = self.directory.propose(command).await {
                     tracing::warn!(cell = %id, %error, "failed to record the cell's new state");
                 }
             }
         }
+
         self.stamp_next().await
     }
 
-    /// Records what certificates prove about their builds, however they came into the directory.
-    async fn keep_proofs(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
-        let has_proofs = self.directory.replica().version() >= format::V10;
-        let mut proofs = read::proofs(&self.directory.local_view())?;
-        for proof in cells.iter().filter(|_| has_proofs).filter_map(|(id, cell)| cell.proof(id)) {
-            if proofs.lack(&proof) {
+    /// Records each build that has been proven by a cell's certificate, regardless of how the certificate entered the
+    /// directory.
+    async fn record_proofs(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
+        let supports_proofs = self.directory.replica().version() >= format::V10;
+        let mut proofs = read::proven_builds(&self.directory.local_view())?;
+        for proof in cells.iter().filter(|_| supports_proofs).filter_map(|(id, cell)| cell.proof(id)) {
+            if proofs.would_add(&proof) {
                 self.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
-                proofs = read::proofs(&self.directory.local_view())?;
+                proofs = read::proven_builds(&self.directory.local_view())?;
             }
         }
+
         Ok(())
     }
 
-    /// The new state of a cell and the reason; `None` when it stays. An invalid certificate takes precedence over a soft limit.
-    fn follow(&self, id: &CellId, cell: &Cell) -> Result<Option<(CellState, String)>, DirectoryError> {
+    /// Returns the new state of a cell and the reason, or `None` if the state does not change. An invalid certificate
+    /// takes precedence over a soft limit.
+    fn next_state(&self, id: &CellId, cell: &Cell) -> Result<Option<(CellState, String)>, DirectoryError> {
         if !cell::is_routed(&cell.state) {
             return Ok(None);
         }
-        let seen = self.watch.of(id);
-        // A cell opens only on known figures: one observation gives no rates yet.
-        let is_known = seen.as_ref().is_some_and(|seen| seen.again && seen.whole && seen.build.is_ok());
-        if matches!(cell.state, CellState::Closed { .. }) && !is_known {
+
+        let observation = self.watch.latest(id);
+        // A cell reopens only when its usage is known, and request rates cannot be computed from a single observation.
+        let is_fully_observed = observation.as_ref().is_some_and(|observation| {
+            observation.has_previous && observation.all_responded && observation.build.is_ok()
+        });
+        if matches!(cell.state, CellState::Closed { .. }) && !is_fully_observed {
             return Ok(None);
         }
-        // While a cell is upgraded node by node, its build is not checked; it is once all nodes run the same.
-        let build = seen.filter(|seen| seen.whole).and_then(|seen| seen.build.ok());
-        let unvouched = self.unvouched(id, cell, build)?;
-        Ok(match (&cell.state, unvouched) {
+
+        // Check the certificate against the running build only if all nodes run the same one. They differ while the
+        // cell is being upgraded node by node.
+        let build =
+            observation.filter(|observation| observation.all_responded).and_then(|observation| observation.build.ok());
+        let certificate_problem = self.certificate_problem(id, cell, build)?;
+
+        Ok(match (&cell.state, certificate_problem) {
             (CellState::Closed { by: ClosedBy::Operator | ClosedBy::Certificate { .. } }, Some(_)) => None,
-            (_, Some(why)) => {
-                Some((CellState::Closed { by: ClosedBy::Certificate { why: why.clone() } }, format!("closed: {why}")))
-            }
+            (_, Some(reason)) => Some((
+                CellState::Closed { by: ClosedBy::Certificate { why: reason.clone() } },
+                format!("closed: {reason}"),
+            )),
             (CellState::Closed { by: ClosedBy::Certificate { .. } }, None) => {
                 Some((CellState::Active, "open: its certificate is valid".into()))
             }
             (state, None) => {
-                let to = headroom::follow(state, &cell.load(self.watch.figures(id, cell)));
+                let to = headroom::next_state(state, &cell.load(self.watch.used_capacity(id, cell)));
                 to.map(|to| {
                     let note = match &to {
                         CellState::Closed { by } => format!("closed: {by}"),
@@ -190,35 +219,48 @@ impl Headroom {
         })
     }
 
-    fn expire_verified(&self) -> Result<(), StoreError> {
-        let proofs = read::proofs(&self.directory.local_view())?;
+    fn expire_certificate_cache(&self) -> Result<(), StoreError> {
+        let proofs = read::proven_builds(&self.directory.local_view())?;
         let now = self.clock.wall();
-        let mut verified = self.verified.lock();
-        if verified.proofs != proofs || now >= verified.until {
-            *verified = Verified { until: now.plus(CERTIFICATE_VERIFIED_FOR), proofs, cells: BTreeMap::new() };
+        let mut cache = self.certificate_cache.lock();
+        if cache.proven_builds != proofs || now >= cache.expires_at {
+            *cache = VerifiedCertificates {
+                expires_at: now.plus(CERTIFICATE_VERIFICATION_TTL),
+                proven_builds: proofs,
+                cells: BTreeMap::new(),
+            };
         }
+
         Ok(())
     }
 
-    /// Like [`Certifier::unvouched`], but does not repeat a recent successful check.
-    fn unvouched(&self, id: &CellId, cell: &Cell, build: Option<String>) -> Result<Option<String>, StoreError> {
-        let mut verified = self.verified.lock();
-        let lasts = matches!(&cell.vouched, Vouched::By(certified) if certified.expires > verified.until);
-        if lasts && verified.cells.get(id).is_some_and(|known| known.0 == *cell && known.1 == build) {
+    /// Like [`Certifier::invalid_certificate_reason`], but does not repeat a recent successful check.
+    fn certificate_problem(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        build: Option<String>,
+    ) -> Result<Option<String>, StoreError> {
+        let mut cache = self.certificate_cache.lock();
+        let outlasts_cache = matches!(&cell.certificate, CertificateStatus::Certified(certificate_summary) if certificate_summary.expires > cache.expires_at);
+        if outlasts_cache && cache.cells.get(id).is_some_and(|cached| cached.0 == *cell && cached.1 == build) {
             return Ok(None);
         }
-        let why = self.certifier.unvouched(&self.directory.local_view(), id, cell, build.as_deref())?;
-        if why.is_none() {
-            verified.cells.insert(id.clone(), (cell.clone(), build));
+
+        let reason =
+            self.certifier.invalid_certificate_reason(&self.directory.local_view(), id, cell, build.as_deref())?;
+        if reason.is_none() {
+            cache.cells.insert(id.clone(), (cell.clone(), build));
         }
-        Ok(why)
+        Ok(reason)
     }
 
-    /// Extends the certificate of a cell with tenants before it expires.
-    fn renewal(&self, id: &CellId, cell: &Cell) -> Result<Option<Command>, DirectoryError> {
+    /// Returns the command that extends the certificate of a cell with tenants before it expires.
+    fn renewal_command(&self, id: &CellId, cell: &Cell) -> Result<Option<Command>, DirectoryError> {
         let view = self.directory.local_view();
-        let Some(command) = self.certifier.renewal(&view, id, cell)? else { return Ok(None) };
-        let is_valid = cell::is_routed(&cell.state) && self.certifier.unvouched(&view, id, cell, None)?.is_none();
+        let Some(command) = self.certifier.renewal_command(&view, id, cell)? else { return Ok(None) };
+        let is_valid =
+            cell::is_routed(&cell.state) && self.certifier.invalid_certificate_reason(&view, id, cell, None)?.is_none();
         Ok(is_valid.then_some(command))
     }
 
@@ -228,86 +270,106 @@ impl Headroom {
         if *floor_percent == 0 {
             return Ok(());
         }
+
         let view = self.directory.view().await?;
         let cells = read::cells(&view)?;
-        if self.awaits_proof(&view, &cells)? {
+        if self.may_rollout_reopen_cell(&view, &cells)? {
             return Ok(());
         }
-        let all = self.by_region(&view, &cells)?;
-        for (region, need) in regions::needs(&all, blueprint, *floor_percent, count(&cells) < *cells_max) {
-            match need {
-                Need::Nothing | Need::Wait => {}
-                Need::Retry => match self.retry(&view, &cells, &region.name)? {
+
+        let all_regions = self.by_region(&view, &cells)?;
+        for (region, stamp_decision) in
+            regions::stamp_decisions(&all_regions, blueprint, *floor_percent, count_cells(&cells) < *cells_max)
+        {
+            match stamp_decision {
+                StampDecision::Sufficient | StampDecision::Wait => {}
+                StampDecision::Retry => match self.cell_to_retry(&view, &cells, &region.name)? {
                     Some(cell) => {
                         tracing::info!(%cell, region = region.name, "headroom is low; retrying the failed cell");
                         self.directory.propose(Command::ResumeCell { cell }).await?;
                     }
-                    None => is_stuck(region),
+                    None => count_blocked_stamp(region),
                 },
-                Need::Return | Need::Blocked | Need::AtMost => is_stuck(region),
-                Need::Stamp => {
-                    if let Some(command) = self.next_cell(&view, &cells, region) {
+                StampDecision::WaitForDownCell | StampDecision::Blocked | StampDecision::AtCellLimit => {
+                    count_blocked_stamp(region)
+                }
+                StampDecision::Stamp => {
+                    if let Some(command) = self.next_cell_command(&view, &cells, region) {
                         self.directory.propose(command).await?;
                     }
                 }
             }
         }
+
         Ok(())
     }
 
-    /// Whether a cell is closed for its build, and a rollout may open it soon. Another cell would only make the fleet larger.
-    fn awaits_proof(&self, view: &dyn Reader, cells: &[(CellId, Cell)]) -> Result<bool, StoreError> {
-        let is_rolling = read::rollout(view)?.is_some_and(|rollout| rollout.is_under_way());
+    /// Whether a cell is closed because of its build and a rollout may reopen it soon. Stamping another cell would then
+    /// enlarge the fleet unnecessarily.
+    fn may_rollout_reopen_cell(&self, view: &dyn Reader, cells: &[(CellId, Cell)]) -> Result<bool, StoreError> {
+        let is_rollout_running = read::rollout(view)?.is_some_and(|rollout| rollout.is_in_progress());
         Ok(cells.iter().any(|(id, cell)| {
-            let runs = self.watch.of(id).and_then(|seen| seen.build.ok());
-            let has_other_build = runs.zip(cell.proof(id)).is_some_and(|(runs, own)| runs != own.build);
+            let running_build = self.watch.latest(id).and_then(|observation| observation.build.ok());
+            let has_other_build =
+                running_build.zip(cell.proof(id)).is_some_and(|(running_build, proof)| running_build != proof.build);
             let is_closed = matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
-            is_closed && has_other_build && (is_rolling || self.clock.wall() < cell.since.plus(UNPROVEN_GRACE))
+            is_closed && has_other_build && (is_rollout_running || self.clock.wall() < cell.since.plus(UNPROVEN_GRACE))
         }))
     }
 
-    /// The request for the next cell, in this region; `None` without a valid blueprint.
-    fn next_cell(&self, view: &dyn Reader, cells: &[(CellId, Cell)], region: &Region) -> Option<Command> {
+    /// Returns the command that requests the next cell in this region, or `None` if there is no valid blueprint.
+    fn next_cell_command(&self, view: &dyn Reader, cells: &[(CellId, Cell)], region: &Region) -> Option<Command> {
         let name = next_name(cells);
         let blueprints = &self.provisioner.blueprints;
-        let wanted = &self.config.blueprint;
-        let known = blueprints.in_use(wanted, view, cells);
-        let found = known.and_then(|known| known.map_or_else(|| blueprints.feasible(wanted), Ok));
-        let blueprint = match found {
+        let blueprint_name = &self.config.blueprint;
+        let existing_blueprint = blueprints.in_use(blueprint_name, view, cells);
+        let result = existing_blueprint.and_then(|existing_blueprint| {
+            existing_blueprint.map_or_else(|| blueprints.load_feasible(blueprint_name), Ok)
+        });
+
+        let blueprint = match result {
             Ok(blueprint) => blueprint,
             Err(error) => {
                 tracing::error!(%error, "headroom is low, but the next cell cannot be stamped");
                 return None;
             }
         };
-        if blueprint.has_newer_keys() && self.directory.replica().version() < format::V12 {
+
+        if blueprint.requires_directory_format_12() && self.directory.replica().version() < format::V12 {
             tracing::warn!("headroom is low, but the blueprint cannot be stamped until the control plane is upgraded");
             return None;
         }
-        let (_, percent) = region.decisive(wanted);
+
+        let (_, percent) = region.deciding_blueprint(blueprint_name);
         let floor = self.config.floor_percent;
         let region = region.name.clone();
         tracing::info!(cell = %name, region, percent, floor, "headroom is low; stamping the next cell");
         Some(Command::RequestCell {
             cell: name,
             blueprint_hash: blueprint.hash(),
-            capacity: figures(&blueprint.capacity),
+            capacity: declared_capacity(&blueprint.capacity),
             blueprint: blueprint.name,
             region,
         })
     }
 
-    /// A failed cell of a region that is due for another attempt.
-    fn retry(&self, view: &dyn Reader, cells: &[(CellId, Cell)], region: &str) -> Result<Option<CellId>, StoreError> {
+    /// Returns a failed cell of the region that is due for another attempt.
+    fn cell_to_retry(
+        &self,
+        view: &dyn Reader,
+        cells: &[(CellId, Cell)],
+        region: &str,
+    ) -> Result<Option<CellId>, StoreError> {
         let is_failed = |cell: &Cell| matches!(cell.state, CellState::Failed { .. });
-        let is_there = |cell: &Cell| cell.region(self.provisioner.region()) == region;
-        for (id, cell) in cells.iter().filter(|(_, cell)| is_failed(cell) && is_there(cell)) {
-            let attempts = attempts(view, id, cell)?;
-            let due = cell.since.plus(headroom::retry_pause(attempts));
-            if headroom::failed(attempts) == CellHeadroom::Failed && due <= self.clock.wall() {
+        let is_in_region = |cell: &Cell| cell.region(self.provisioner.region()) == region;
+        for (id, cell) in cells.iter().filter(|(_, cell)| is_failed(cell) && is_in_region(cell)) {
+            let attempts = stamp_attempts(view, id, cell)?;
+            let retry_at = cell.since.plus(headroom::retry_backoff(attempts));
+            if headroom::after_failed_attempts(attempts) == CellHeadroom::Failed && retry_at <= self.clock.wall() {
                 return Ok(Some(id.clone()));
             }
         }
+
         Ok(None)
     }
 }

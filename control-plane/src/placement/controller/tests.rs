@@ -1,14 +1,14 @@
-//! Tests of headroom: cells close and open by themselves, and the next cell is stamped in time.
+//! Tests that the headroom controller closes and reopens cells, and stamps (creates) another cell in time.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use super::Headroom;
+use super::HeadroomController;
 use crate::{
-    certification::gate::tests::{signed, statement},
+    certification::gate::tests::{signed_document, statement},
     context::config::HeadroomConfig,
     directory::{format, read},
     limits::STAMP_ATTEMPTS,
-    placement::rules::{headroom::retry_pause, regions::Region},
+    placement::rules::{headroom::retry_backoff, regions::Region},
     testing::World,
 };
 use bulkhead_api::{CellState, ClosedBy};
@@ -19,322 +19,368 @@ use std::{collections::BTreeSet, time::Duration};
 
 const GIB: u64 = 1 << 30;
 
-fn headroom(world: &World, floor_percent: u64, cells_max: u64) -> Headroom {
+fn new_controller(world: &World, floor_percent: u64, cells_max: u64) -> HeadroomController {
     let cx = &world.cx;
-    Headroom {
+    HeadroomController {
         directory: cx.directory.clone(),
         provisioner: cx.provisioner.clone(),
         certifier: cx.certifier.clone(),
         watch: cx.watch.clone(),
-        verified: Default::default(),
+        certificate_cache: Default::default(),
         config: HeadroomConfig { floor_percent, cells_max, blueprint: "dev".into() },
         clock: cx.env.clock.clone(),
     }
 }
 
 /// Sets the usage that the simulated cell reports, and observes it.
-async fn holds(world: &World, bytes: u64) {
+async fn set_used_bytes(world: &World, bytes: u64) {
     world.cell.lock().usage = CellUsage { bytes, ..CellUsage::default() };
     let cell = "c1".parse().expect("a label");
-    world.cx.watch.look(&world.cx.cells, &cell, &world.record("c1")).await;
+    world.cx.watch.observe(&world.cx.cells, &cell, &world.record("c1")).await;
 }
 
-async fn create(world: &World, n: usize) -> (StatusCode, Value) {
+async fn create_account(world: &World, n: usize) -> (StatusCode, Value) {
     let body = json!({ "name": "a", "email": format!("a{n}@example.com") });
     world.call(Method::POST, "/v1/accounts", Some(body)).await
 }
 
 #[tokio::test]
-async fn a_cell_that_is_seen_to_be_full_takes_nobody_and_opens_when_it_is_seen_to_be_well_below() {
+async fn full_cell_closes_and_reopens_well_below_soft_limit() {
     let world = World::start().await;
-    let follow = headroom(&world, 0, 8);
-    holds(&world, 14 * GIB).await;
-    let (status, refused) = create(&world, 1).await;
-    assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "before anybody has closed it: {refused}");
-    follow.pass().await.expect("readable");
-    let closed = world.record("c1").state;
-    assert!(
-        matches!(&closed, CellState::Closed { by: ClosedBy::SoftLimit { why } } if why.contains("GiB used")),
-        "{closed:?}"
+    let controller = new_controller(&world, 0, 8);
+    set_used_bytes(&world, 14 * GIB).await;
+
+    let (status, response) = create_account(&world, 1).await;
+    assert_eq!(
+        status,
+        StatusCode::SERVICE_UNAVAILABLE,
+        "a full cell rejects accounts even before it is closed: {response}"
     );
+
+    controller.check_cells().await.expect("readable");
+    let closed_state = world.record("c1").state;
+    assert!(
+        matches!(&closed_state, CellState::Closed { by: ClosedBy::SoftLimit { why: reason } } if reason.contains("GiB used")),
+        "{closed_state:?}"
+    );
+
     let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
     assert!(
         fleet["cells"][0]["next"].as_str().is_some_and(|next| next.starts_with("reopen when it has room")),
         "{fleet}"
     );
-    holds(&world, 13 * GIB).await;
-    follow.pass().await.expect("readable");
-    assert_eq!(world.record("c1").state, closed, "it would open and close with every object");
+
+    set_used_bytes(&world, 13 * GIB).await;
+    controller.check_cells().await.expect("readable");
+    assert_eq!(world.record("c1").state, closed_state, "the cell stays closed just below the soft limit");
+
     let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
     let next = fleet["cells"][0]["next"].as_str().unwrap_or_default();
-    assert!(next.contains("it uses 13.0 GiB"), "what it uses now: {next}");
-    holds(&world, 12 * GIB).await;
-    follow.pass().await.expect("readable");
+    assert!(next.contains("it uses 13.0 GiB"), "the message gives the current usage: {next}");
+    set_used_bytes(&world, 12 * GIB).await;
+    controller.check_cells().await.expect("readable");
     assert_eq!(world.record("c1").state, CellState::Active);
-    assert_eq!(create(&world, 2).await.0, StatusCode::CREATED);
+    assert_eq!(create_account(&world, 2).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
-async fn a_cell_that_serves_nobody_is_down_gets_no_account_and_counts_for_nothing_until_it_is_back() {
-    for seen_before in [true, false] {
+async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
+    for is_observed_first in [true, false] {
         let world = World::start().await;
-        let follow = headroom(&world, 50, 8);
-        let cells = || read::cells(&world.cx.directory.local_view()).expect("readable").len();
-        let shown = async || world.call(Method::GET, "/v1/fleet", None).await.1;
-        if seen_before {
-            holds(&world, 0).await;
-            let fleet = shown().await;
+        let controller = new_controller(&world, 50, 8);
+        let cell_count = || read::cells(&world.cx.directory.local_view()).expect("readable").len();
+        let get_fleet = async || world.call(Method::GET, "/v1/fleet", None).await.1;
+        if is_observed_first {
+            set_used_bytes(&world, 0).await;
+            let fleet = get_fleet().await;
             assert_eq!((&fleet["headroom_percent"], &fleet["cells"][0]["down"]), (&json!(100), &Value::Null));
         }
+
         world.cell.lock().unready = true;
-        if seen_before {
-            holds(&world, 0).await;
+        if is_observed_first {
+            set_used_bytes(&world, 0).await;
         }
-        let (status, refused) = create(&world, 1).await;
-        assert_eq!((status, &refused["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{refused}");
-        let why = "c1: it is down: node c1-1 is waiting for a majority";
-        assert!(refused["message"].as_str().is_some_and(|message| message.contains(why)), "{refused}");
-        let fleet = shown().await;
+
+        let (status, response) = create_account(&world, 1).await;
+        assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
+        let reason = "c1: it is down: node c1-1 is waiting for a majority";
+        assert!(response["message"].as_str().is_some_and(|message| message.contains(reason)), "{response}");
+
+        let fleet = get_fleet().await;
         assert_eq!((&fleet["headroom_percent"], &fleet["cells"][0]["ready"]), (&json!(0), &json!(0)), "{fleet}");
         assert_eq!(fleet["cells"][0]["down"], "node c1-1 is waiting for a majority");
-        follow.pass().await.expect("readable");
-        assert_eq!((cells(), world.record("c1").state), (1, CellState::Active), "it may be back in a moment");
+        controller.check_cells().await.expect("readable");
+        assert_eq!(
+            (cell_count(), world.record("c1").state),
+            (1, CellState::Active),
+            "a short outage neither adds a cell nor closes one"
+        );
+
         world.cell.lock().unready = false;
-        holds(&world, 0).await;
-        assert_eq!(shown().await["headroom_percent"], 100);
-        assert_eq!(create(&world, 1).await.0, StatusCode::CREATED, "nothing was left behind under the address");
+        set_used_bytes(&world, 0).await;
+        assert_eq!(get_fleet().await["headroom_percent"], 100);
+        assert_eq!(
+            create_account(&world, 1).await.0,
+            StatusCode::CREATED,
+            "the failed attempt did not reserve the email address"
+        );
     }
 }
 
 #[tokio::test]
-async fn commands_notice_that_a_cell_has_returned_since_the_last_observation() {
+async fn commands_notice_cell_that_returned_since_last_observation() {
     let world = World::start().await;
     let cell = "c1".parse().expect("a label");
     let restart = async || {
         world.cell.lock().unready = true;
-        holds(&world, 0).await;
+        set_used_bytes(&world, 0).await;
         world.cell.lock().unready = false;
         assert!(world.cx.watch.outage(&cell).is_some());
     };
+
     restart().await;
-    let (status, created) = create(&world, 1).await;
-    assert_eq!(status, StatusCode::CREATED, "{created}");
+    let (status, account) = create_account(&world, 1).await;
+    assert_eq!(status, StatusCode::CREATED, "{account}");
+
     // The simulated cell cannot transfer accounts, so these commands fail at a later step.
     for command in ["move", "failover"] {
         restart().await;
-        let path = format!("/v1/accounts/{}/{command}", created["account_id"].as_str().expect("an id"));
-        let (_, answer) = world.call(Method::POST, &path, Some(json!({}))).await;
-        assert_eq!(world.cx.watch.outage(&cell), None, "{command}: {answer}");
+        let path = format!("/v1/accounts/{}/{command}", account["account_id"].as_str().expect("an id"));
+        let (_, response) = world.call(Method::POST, &path, Some(json!({}))).await;
+        assert_eq!(world.cx.watch.outage(&cell), None, "{command}: {response}");
     }
 }
 
 #[tokio::test]
-async fn a_cell_that_has_just_lost_its_majority_gets_no_account_and_keeps_no_address() {
+async fn cell_without_majority_gets_no_account_and_email_stays_free() {
     let world = World::start().await;
-    holds(&world, 0).await;
-    world.cell.lock().cut_off = true;
-    let (status, refused) = create(&world, 1).await;
-    assert_eq!((status, &refused["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{refused}");
+    set_used_bytes(&world, 0).await;
+    world.cell.lock().has_lost_quorum = true;
+
+    let (status, response) = create_account(&world, 1).await;
+    assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
     assert!(
-        refused["message"].as_str().is_some_and(|message| message.contains("c1: it is not serving requests")),
-        "{refused}"
+        response["message"].as_str().is_some_and(|message| message.contains("c1: it is not serving requests")),
+        "{response}"
     );
-    world.cell.lock().cut_off = false;
-    assert_eq!(create(&world, 1).await.0, StatusCode::CREATED);
+
+    world.cell.lock().has_lost_quorum = false;
+    assert_eq!(create_account(&world, 1).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
-async fn what_accounts_have_reserved_and_what_others_hold_is_added_up() {
+async fn used_capacity_includes_stored_bytes_and_unused_reservations() {
     let world = World::start().await;
     let body = json!({ "name": "a", "email": "a@example.com", "quota": { "bytes": 6 * GIB } });
     assert_eq!(world.call(Method::POST, "/v1/accounts", Some(body)).await.0, StatusCode::CREATED);
-    for (held, reserved_unused, used) in [(9, Some(5), 14), (9, Some(0), 9), (9, None, 9), (2, Some(4), 6)] {
+    for (stored_gib, reserved_unused, used_gib) in [(9, Some(5), 14), (9, Some(0), 9), (9, None, 9), (2, Some(4), 6)] {
         let reserved_unused = reserved_unused.map(|gib| StorageAmount { bytes: gib * GIB, objects: 0 });
-        world.cell.lock().usage = CellUsage { bytes: held * GIB, reserved_unused, ..CellUsage::default() };
+        world.cell.lock().usage = CellUsage { bytes: stored_gib * GIB, reserved_unused, ..CellUsage::default() };
         let cell = "c1".parse().expect("a label");
-        world.cx.watch.look(&world.cx.cells, &cell, &world.record("c1")).await;
+        world.cx.watch.observe(&world.cx.cells, &cell, &world.record("c1")).await;
         let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
-        assert_eq!(fleet["cells"][0]["dimensions"][1]["used"], used * GIB, "{held} {reserved_unused:?}");
-        let (status, answer) = create(&world, usize::from(used == 9)).await;
-        assert_eq!(status == StatusCode::SERVICE_UNAVAILABLE, used == 14, "{answer}");
+        assert_eq!(fleet["cells"][0]["dimensions"][1]["used"], used_gib * GIB, "{stored_gib} {reserved_unused:?}");
+        let (status, response) = create_account(&world, usize::from(used_gib == 9)).await;
+        assert_eq!(status == StatusCode::SERVICE_UNAVAILABLE, used_gib == 14, "{response}");
     }
 }
 
 #[tokio::test]
-async fn a_cell_that_runs_another_build_is_closed_until_a_cell_is_certified_with_it() {
+async fn cell_with_other_build_is_closed_until_build_is_certified() {
     let world = World::start().await;
-    let follow = headroom(&world, 0, 8);
-    follow.pass().await.expect("readable");
+    let controller = new_controller(&world, 0, 8);
+    controller.check_cells().await.expect("readable");
     world.cell.lock().build = Some("0.2.0".into());
-    holds(&world, 0).await;
-    follow.pass().await.expect("readable");
-    let closed = world.record("c1").state;
-    let is_why =
-        |why: &str| why.contains("is for another build, 0.1.0;") && why.contains("0.2.0, which is not yet certified");
-    assert!(matches!(&closed, CellState::Closed { by: ClosedBy::Certificate { why } } if is_why(why)), "{closed:?}");
-    let (status, refused) = create(&world, 1).await;
+    set_used_bytes(&world, 0).await;
+    controller.check_cells().await.expect("readable");
+
+    let closed_state = world.record("c1").state;
+    let is_expected_reason = |reason: &str| {
+        reason.contains("is for another build, 0.1.0;") && reason.contains("0.2.0, which is not yet certified")
+    };
+    assert!(
+        matches!(&closed_state, CellState::Closed { by: ClosedBy::Certificate { why: reason } } if is_expected_reason(reason)),
+        "{closed_state:?}"
+    );
+
+    let (status, response) = create_account(&world, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(refused["message"].as_str().is_some_and(|why| why.contains("`bulkhead cell stamp`")), "{refused}");
+    assert!(response["message"].as_str().is_some_and(|reason| reason.contains("`bulkhead cell stamp`")), "{response}");
     world.cell.lock().build = None;
-    holds(&world, 0).await;
-    follow.pass().await.expect("readable");
-    assert_eq!(world.record("c1").state, CellState::Active, "its own build is back");
+    set_used_bytes(&world, 0).await;
+    controller.check_cells().await.expect("readable");
+    assert_eq!(world.record("c1").state, CellState::Active, "the cell runs its certified build again");
 
     // Both cells run the new build, and the second was certified with it.
     world.cell.lock().build = Some("0.2.0".into());
     world.add_cell("c2", "us-east-1", 100).await;
-    let (c2, hash) = ("c2".parse().expect("a label"), world.record("c2").blueprint_hash);
-    world.certify("c2", &signed(statement(&c2, &hash, "0.2.0", world.cx.env.clock.wall()))).await;
-    holds(&world, 0).await;
-    follow.pass().await.expect("readable");
+    let c2 = "c2".parse().expect("a label");
+    let hash = world.record("c2").blueprint_hash;
+    world.certify("c2", &signed_document(statement(&c2, &hash, "0.2.0", world.cx.env.clock.wall()))).await;
+    set_used_bytes(&world, 0).await;
+    controller.check_cells().await.expect("readable");
     assert_eq!(world.record("c1").state, CellState::Active);
 }
 
 #[tokio::test]
-async fn a_cell_that_was_not_looked_at_yet_is_before_an_account_goes_there() {
+async fn unobserved_cell_is_observed_before_placement() {
     let world = World::start().await;
     world.cell.lock().build = Some("0.2.0".into());
-    let (status, refused) = create(&world, 1).await;
+    let (status, response) = create_account(&world, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(refused["message"].as_str().is_some_and(|why| why.contains("is for another build, 0.1.0;")), "{refused}");
-}
-
-#[tokio::test]
-async fn time_ends_the_certificate_of_an_empty_cell_and_not_of_one_with_tenants() {
-    let world = World::start().await;
-    let follow = headroom(&world, 0, 8);
-    world.add_cell("c2", "us-east-1", 100).await;
-    let (status, created) = create(&world, 1).await;
-    assert_eq!(status, StatusCode::CREATED);
-    let (home, empty) = if created["cell"] == "c1" { ("c1", "c2") } else { ("c2", "c1") };
-    for days in [29, 1, 89, 40, 60] {
-        world.pass(Duration::from_hours(24 * days));
-        follow.pass().await.expect("readable");
-        assert_eq!(world.record(home).state, CellState::Active, "{days} days later");
-    }
-    let closed = world.record(empty).state;
     assert!(
-        matches!(&closed, CellState::Closed { by: ClosedBy::Certificate { why } } if why.contains("expired")),
-        "it could be tried again: {closed:?}"
+        response["message"].as_str().is_some_and(|reason| reason.contains("is for another build, 0.1.0;")),
+        "{response}"
     );
-    let (status, created) = create(&world, 2).await;
-    assert_eq!((status, &created["cell"]), (StatusCode::CREATED, &json!(home)));
 }
 
 #[tokio::test]
-async fn a_cell_with_tenants_that_was_closed_while_its_certificate_ended_opens_again_and_only_for_a_build_that_was_tried()
- {
+async fn certificate_expires_for_empty_cell_but_not_for_cell_with_tenants() {
     let world = World::start().await;
-    let follow = headroom(&world, 0, 8);
-    assert_eq!(create(&world, 1).await.0, StatusCode::CREATED);
+    let controller = new_controller(&world, 0, 8);
+    world.add_cell("c2", "us-east-1", 100).await;
+
+    let (status, account) = create_account(&world, 1).await;
+    assert_eq!(status, StatusCode::CREATED);
+    let (tenant_cell, empty_cell) = if account["cell"] == "c1" { ("c1", "c2") } else { ("c2", "c1") };
+    for days in [29, 1, 89, 40, 60] {
+        world.advance_clock(Duration::from_hours(24 * days));
+        controller.check_cells().await.expect("readable");
+        assert_eq!(world.record(tenant_cell).state, CellState::Active, "{days} days later");
+    }
+
+    let closed_state = world.record(empty_cell).state;
+    assert!(
+        matches!(&closed_state, CellState::Closed { by: ClosedBy::Certificate { why: reason } } if reason.contains("expired")),
+        "an empty cell can be certified again, so its certificate expires: {closed_state:?}"
+    );
+
+    let (status, account) = create_account(&world, 2).await;
+    assert_eq!((status, &account["cell"]), (StatusCode::CREATED, &json!(tenant_cell)));
+}
+
+#[tokio::test]
+async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
+    let world = World::start().await;
+    let controller = new_controller(&world, 0, 8);
+    assert_eq!(create_account(&world, 1).await.0, StatusCode::CREATED);
     world.cell.lock().build = Some("0.2.0".into());
-    holds(&world, 0).await;
-    follow.pass().await.expect("readable");
-    let closed = world.record("c1").state;
-    assert!(matches!(closed, CellState::Closed { by: ClosedBy::Certificate { .. } }), "{closed:?}");
+    set_used_bytes(&world, 0).await;
+    controller.check_cells().await.expect("readable");
+
+    let closed_state = world.record("c1").state;
+    assert!(matches!(closed_state, CellState::Closed { by: ClosedBy::Certificate { .. } }), "{closed_state:?}");
     for hours in [29 * 24 + 12, 24] {
-        world.pass(Duration::from_hours(hours));
-        follow.pass().await.expect("readable");
-        assert_eq!(world.record("c1").state, closed, "what its nodes run is not known now");
+        world.advance_clock(Duration::from_hours(hours));
+        controller.check_cells().await.expect("readable");
+        assert_eq!(world.record("c1").state, closed_state, "the cell stays closed while its build is unknown");
     }
+
     world.cell.lock().build = None;
-    holds(&world, 0).await;
-    holds(&world, 0).await;
-    follow.pass().await.expect("readable");
+    set_used_bytes(&world, 0).await;
+    set_used_bytes(&world, 0).await;
+    controller.check_cells().await.expect("readable");
     assert_eq!(world.record("c1").state, CellState::Active);
-    assert_eq!(create(&world, 2).await.0, StatusCode::CREATED);
+    assert_eq!(create_account(&world, 2).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
-async fn what_an_operator_closed_stays_closed_whatever_is_seen() {
+async fn cell_closed_by_operator_stays_closed_at_any_usage() {
     let world = World::start().await;
-    let follow = headroom(&world, 0, 8);
-    let by = || CellState::Closed { by: ClosedBy::Operator };
-    world.advance("c1", by()).await;
+    let controller = new_controller(&world, 0, 8);
+    let closed_by_operator = || CellState::Closed { by: ClosedBy::Operator };
+    world.set_cell_state("c1", closed_by_operator()).await;
     for bytes in [0, 20 * GIB, 0] {
-        holds(&world, bytes).await;
-        follow.pass().await.expect("readable");
-        assert_eq!(world.record("c1").state, by());
+        set_used_bytes(&world, bytes).await;
+        controller.check_cells().await.expect("readable");
+        assert_eq!(world.record("c1").state, closed_by_operator());
     }
 }
 
 #[tokio::test]
-async fn the_next_cell_is_requested_when_headroom_is_short_once_and_not_beyond_the_most() {
+async fn low_headroom_requests_one_cell_up_to_the_maximum() {
     let world = World::start().await;
-    let follow = headroom(&world, 50, 2);
-    holds(&world, 7 * GIB).await;
-    follow.pass().await.expect("readable");
-    let cells = async |world: &World| {
-        let (_, listed) = world.call(Method::GET, "/v1/cells", None).await;
-        listed
+    let controller = new_controller(&world, 50, 2);
+    set_used_bytes(&world, 7 * GIB).await;
+    controller.check_cells().await.expect("readable");
+
+    let list_cells = async |world: &World| {
+        let (_, response) = world.call(Method::GET, "/v1/cells", None).await;
+        response
             .as_array()
             .expect("cells")
             .iter()
             .map(|cell| cell["cell"].as_str().expect("a name").to_owned())
             .collect::<Vec<_>>()
     };
-    assert_eq!(cells(&world).await, ["c1"], "half of what it gives away is left");
-    holds(&world, 8 * GIB).await;
+
+    assert_eq!(list_cells(&world).await, ["c1"], "headroom is still 50%");
+    set_used_bytes(&world, 8 * GIB).await;
     for _ in 0..3 {
-        follow.pass().await.expect("readable");
+        controller.check_cells().await.expect("readable");
     }
-    assert_eq!(cells(&world).await, ["c1", "c2"]);
+
+    assert_eq!(list_cells(&world).await, ["c1", "c2"]);
     assert_eq!(world.record("c2").state, CellState::Requested);
-    world.advance("c2", CellState::Failed { why: "w".into() }).await;
-    follow.pass().await.expect("readable");
-    assert_eq!(cells(&world).await, ["c1", "c2"], "that one is tried again first");
-    assert_eq!(create(&world, 1).await.0, StatusCode::CREATED, "nobody was refused meanwhile");
+    world.set_cell_state("c2", CellState::Failed { why: "w".into() }).await;
+    controller.check_cells().await.expect("readable");
+    assert_eq!(list_cells(&world).await, ["c1", "c2"], "the failed cell is retried before another is created");
+    assert_eq!(create_account(&world, 1).await.0, StatusCode::CREATED, "the existing cell still accepts accounts");
 }
 
 #[tokio::test]
-async fn a_cell_that_fails_is_tried_again_after_a_pause_and_then_another_and_no_third() {
+async fn failed_stamps_are_retried_and_stop_after_two_cells() {
     let world = World::start().await;
-    let follow = headroom(&world, 200, 8);
-    let fail = async |cell: &str| world.advance(cell, CellState::Failed { why: "w".into() }).await;
-    let look = async || {
-        follow.pass().await.expect("readable");
+    let controller = new_controller(&world, 200, 8);
+    let fail = async |cell: &str| world.set_cell_state(cell, CellState::Failed { why: "w".into() }).await;
+    let run_and_count_cells = async || {
+        controller.check_cells().await.expect("readable");
         read::cells(&world.cx.directory.local_view()).expect("readable").len()
     };
-    holds(&world, 0).await;
-    for (cell, cells) in [("c2", 2), ("c3", 3)] {
-        assert_eq!(look().await, cells);
+
+    set_used_bytes(&world, 0).await;
+    for (cell, expected_count) in [("c2", 2), ("c3", 3)] {
+        assert_eq!(run_and_count_cells().await, expected_count);
         for attempt in 1..STAMP_ATTEMPTS {
             fail(cell).await;
-            world.pass(retry_pause(attempt) - Duration::from_secs(1));
-            look().await;
+            world.advance_clock(retry_backoff(attempt) - Duration::from_secs(1));
+            run_and_count_cells().await;
             assert!(matches!(world.record(cell).state, CellState::Failed { .. }), "{cell}, {attempt}: too early");
-            world.pass(Duration::from_secs(1));
-            look().await;
+            world.advance_clock(Duration::from_secs(1));
+            run_and_count_cells().await;
             assert_eq!(world.record(cell).state, CellState::Provisioning, "{cell}, {attempt}");
         }
+
         fail(cell).await;
-        world.pass(Duration::from_secs(24 * 60 * 60));
+        world.advance_clock(Duration::from_secs(24 * 60 * 60));
     }
-    assert_eq!(look().await, 3, "it is not the machines");
+
+    assert_eq!(run_and_count_cells().await, 3, "no more cells are created after two were abandoned");
 }
 
 #[tokio::test]
-async fn a_closed_cell_of_which_nothing_is_known_stays_closed() {
+async fn closed_cell_stays_closed_until_observed_twice() {
     let world = World::start().await;
-    let follow = headroom(&world, 0, 8);
-    let closed = || CellState::Closed { by: ClosedBy::Certificate { why: "it ran another build".into() } };
-    world.advance("c1", closed()).await;
-    follow.pass().await.expect("readable");
-    assert_eq!(world.record("c1").state, closed(), "nobody has looked at it");
-    holds(&world, 0).await;
-    follow.pass().await.expect("readable");
-    assert_eq!(world.record("c1").state, closed(), "one look shows no rate");
-    holds(&world, 0).await;
-    follow.pass().await.expect("readable");
+    let controller = new_controller(&world, 0, 8);
+    let closed_state = || CellState::Closed { by: ClosedBy::Certificate { why: "it ran another build".into() } };
+    world.set_cell_state("c1", closed_state()).await;
+    controller.check_cells().await.expect("readable");
+    assert_eq!(world.record("c1").state, closed_state(), "the cell has not been observed yet");
+    set_used_bytes(&world, 0).await;
+    controller.check_cells().await.expect("readable");
+    assert_eq!(world.record("c1").state, closed_state(), "one observation gives no request rate");
+    set_used_bytes(&world, 0).await;
+    controller.check_cells().await.expect("readable");
     assert_eq!(world.record("c1").state, CellState::Active);
 }
 
 #[tokio::test]
-async fn a_region_without_room_gets_its_next_cell_whatever_other_regions_have() {
+async fn full_region_gets_next_cell_regardless_of_other_regions() {
     let world = World::start().await;
-    let mut follow = headroom(&world, 50, 8);
+    let mut controller = new_controller(&world, 50, 8);
     world.add_cell("c2", "eu-west", 100).await;
-    world.advance("c1", CellState::Closed { by: ClosedBy::Operator }).await;
+    world.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
+
     let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
     let rows = json!([
         { "region": "eu-west", "blueprint": "dev", "percent": 100, "next": "nothing: automatic stamping is off" },
@@ -343,47 +389,58 @@ async fn a_region_without_room_gets_its_next_cell_whatever_other_regions_have() 
     assert_eq!((&fleet["headroom_percent"], &fleet["headroom"]), (&json!(0), &rows));
 
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-    let shown = recorder.handle();
-    let mut known = BTreeSet::new();
-    let mut measure = |follow: &Headroom| {
-        metrics::with_local_recorder(&recorder, || follow.measure(&mut known)).expect("readable");
-        let text = shown.render();
-        let one = |region| {
+    let metrics_handle = recorder.handle();
+    let mut previous_labels = BTreeSet::new();
+    let mut measure = |controller: &HeadroomController| {
+        metrics::with_local_recorder(&recorder, || controller.update_gauges(&mut previous_labels)).expect("readable");
+        let text = metrics_handle.render();
+        let gauge_for = |region| {
             let name = format!("bulkhead_control_plane_headroom_percent{{region=\"{region}\",blueprint=\"dev\"}} ");
             text.lines().find_map(|line| line.strip_prefix(&name).map(str::to_owned))
         };
-        (one("eu-west"), one("us-east-1"))
+        (gauge_for("eu-west"), gauge_for("us-east-1"))
     };
-    assert_eq!(measure(&follow), (Some("100".into()), Some("0".into())));
+
+    assert_eq!(measure(&controller), (Some("100".into()), Some("0".into())));
 
     for _ in 0..2 {
-        follow.pass().await.expect("readable");
+        controller.check_cells().await.expect("readable");
     }
+
     assert_eq!((world.record("c3").region.as_str(), world.record("c3").state), ("us-east-1", CellState::Requested));
     assert_eq!(read::cells(&world.cx.directory.local_view()).expect("readable").len(), 3, "one is enough");
-    world.advance("c2", CellState::Draining).await;
-    follow.config.floor_percent = 0;
-    assert_eq!(measure(&follow), (Some("NaN".into()), Some("100".into())), "a region that is given up is not short");
+    world.set_cell_state("c2", CellState::Draining).await;
+    controller.config.floor_percent = 0;
+    assert_eq!(
+        measure(&controller),
+        (Some("NaN".into()), Some("100".into())),
+        "a region without cells reports NaN instead of 0"
+    );
 }
 
 #[tokio::test]
-async fn a_coded_cell_that_is_filled_by_small_objects_gets_no_accounts() {
+async fn erasure_coded_cell_full_of_small_objects_gets_no_accounts() {
     let world = World::start().await;
     world.cell.lock().usage = CellUsage { bytes: 9 * GIB, replication_overhead: Some(6 * GIB), ..CellUsage::default() };
-    world.cx.watch.look(&world.cx.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
-    assert_eq!(create(&world, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
+    world.cx.watch.observe(&world.cx.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
+    assert_eq!(create_account(&world, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
 }
 
 #[tokio::test]
-async fn a_blueprint_with_newer_keys_is_stamped_only_after_the_control_plane_is_upgraded() {
+async fn blueprint_with_newer_keys_requires_upgraded_control_plane() {
     for (version, is_stamped) in [(format::V11, false), (format::V12, true)] {
         let world = World::start_at_format(version).await;
-        let coded = include_str!("../../../../blueprints/dev-coded.toml");
-        std::fs::write(world.dir.path().join("dev-coded.toml"), coded).expect("writable");
-        let mut follow = headroom(&world, 50, 8);
+        let coded_blueprint = include_str!("../../../../blueprints/dev-coded.toml");
+        std::fs::write(world.dir.path().join("dev-coded.toml"), coded_blueprint).expect("writable");
+
+        let mut controller = new_controller(&world, 50, 8);
         let view = world.cx.directory.local_view();
-        assert!(follow.next_cell(&view, &[], &Region::default()).is_some(), "dev has no newer keys");
-        follow.config.blueprint = "dev-coded".into();
-        assert_eq!(follow.next_cell(&view, &[], &Region::default()).is_some(), is_stamped, "format {version}");
+        assert!(controller.next_cell_command(&view, &[], &Region::default()).is_some(), "dev has no newer keys");
+        controller.config.blueprint = "dev-coded".into();
+        assert_eq!(
+            controller.next_cell_command(&view, &[], &Region::default()).is_some(),
+            is_stamped,
+            "format {version}"
+        );
     }
 }

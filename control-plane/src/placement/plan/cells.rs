@@ -5,41 +5,44 @@ use crate::{
     directory::{record, rules::cell},
 };
 use bulkhead_api::{CellCertificate, CellState, ClosedBy};
-use bulkhead_model::{CellId, api::control_plane::Figures};
+use bulkhead_model::{CellId, api::control_plane::Stats};
 
-/// Why a cell takes no accounts at all: it is closed or down. For a full cell the reason has the present usage.
-pub fn closed(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
+/// Returns why a cell accepts no accounts at all: it is closed or down. For a full cell, the reason includes the
+/// current usage.
+pub fn closed_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     if let CellState::Closed { by: ClosedBy::SoftLimit { .. } } = record.state {
-        return Some(record.load(cx.watch.figures(id, record)).waits_for_room());
+        return Some(record.load(cx.watch.used_capacity(id, record)).describe_reopen_condition());
     }
-    let closed = record.closed(cx.env.clock.wall());
-    closed.or_else(|| down(cx, id, record).map(|why| format!("it is down: {why}")))
+    let closed_reason = record.closed_reason(cx.env.clock.wall());
+    closed_reason.or_else(|| down_reason(cx, id, record).map(|reason| format!("it is down: {reason}")))
 }
 
-/// Why a cell that should serve requests does not, and how to start it; `None` while it serves.
-pub fn down(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
+/// Returns why a cell that should serve requests does not, and how to start it. Returns `None` while it serves
+/// requests.
+pub fn down_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let outage = cx.watch.outage(id).filter(|_| cell::is_routed(&record.state))?;
-    let silent = outage.silent.filter(|_| cx.provisioner.local().is_some());
-    let start = silent.map(|node| format!(" (`bulkhead node start {id}-{node}`)")).unwrap_or_default();
-    Some(outage.why + &start)
+    let unreachable_node = outage.unreachable_node.filter(|_| cx.provisioner.local().is_some());
+    let start_hint = unreachable_node.map(|node| format!(" (`bulkhead node start {id}-{node}`)")).unwrap_or_default();
+    Some(outage.reason + &start_hint)
 }
 
-/// Why a cell refuses even an account without reservations.
-pub fn refuses(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
-    let one = Figures { accounts: 1, ..Figures::default() };
-    closed(cx, id, record).or_else(|| record.load(cx.watch.figures(id, record)).refuses(one))
+/// Returns why a cell rejects even an account without reservations.
+pub fn rejection_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
+    let one_account = Stats { accounts: 1, ..Stats::default() };
+    closed_reason(cx, id, record)
+        .or_else(|| record.load(cx.watch.used_capacity(id, record)).rejection_reason(one_account))
 }
 
-/// The certificate of a cell as the API shows it.
-pub fn vouched(vouched: &record::Vouched) -> CellCertificate {
-    match vouched {
-        record::Vouched::Nothing => CellCertificate::None,
-        record::Vouched::Waived => CellCertificate::Waived,
-        record::Vouched::By(certified) => CellCertificate::Held {
-            build: certified.build.clone(),
-            digest: certified.digest.clone(),
-            issued_at: certified.issued,
-            expires_at: certified.expires,
+/// Converts the certificate of a cell to its API representation.
+pub fn to_api_certificate(certificate_status: &record::CertificateStatus) -> CellCertificate {
+    match certificate_status {
+        record::CertificateStatus::Missing => CellCertificate::None,
+        record::CertificateStatus::Waived => CellCertificate::Waived,
+        record::CertificateStatus::Certified(certificate_summary) => CellCertificate::Held {
+            build: certificate_summary.build.clone(),
+            digest: certificate_summary.digest.clone(),
+            issued_at: certificate_summary.issued,
+            expires_at: certificate_summary.expires,
         },
     }
 }

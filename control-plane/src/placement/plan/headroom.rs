@@ -1,98 +1,124 @@
-//! The headroom of each region.
+//! Calculates the headroom of each region: the free capacity of its cells, as a percentage of one cell.
 
 use crate::{
-    context::{Context, config::HeadroomConfig, watch::Watch},
+    context::{Context, config::HeadroomConfig, watch::CellWatch},
     directory::{
         read,
         record::{self, Cell},
         rules::cell,
     },
-    limits::{OPERATIONS_KEPT, OUTAGE_LASTING},
+    limits::{OPERATIONS_KEPT, PROLONGED_OUTAGE_AFTER},
     placement::rules::{
         self,
-        headroom::{CellHeadroom, Need},
+        headroom::{CellHeadroom, StampDecision},
         regions::{self, Region, RegionCell},
     },
 };
 use bulkhead_api::{BlueprintHeadroom, CellState, OperationKind};
-use bulkhead_model::{CellId, Timestamp, api::control_plane::Figures, blueprint::Capacity};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::Stats, blueprint::Capacity};
+use bulkhead_raft_store::{Reader, StoreError};
 
-/// The regions, and the headroom of each region and blueprint with the next automatic step there.
+/// Returns the regions, and the headroom and next automatic step for each region and blueprint.
 pub fn headroom(
     cx: &Context,
     view: &dyn Reader,
-    all: &[(CellId, record::Cell)],
+    cell_records: &[(CellId, record::Cell)],
 ) -> Result<(Vec<Region>, Vec<BlueprintHeadroom>), StoreError> {
-    let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured } = &cx.headroom;
-    let regions = by_region(view, all, &cx.watch, cx.env.clock.wall(), cx.provisioner.region(), configured)?;
+    let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured_blueprint } = &cx.headroom;
+    let regions =
+        by_region(view, cell_records, &cx.watch, cx.env.clock.wall(), cx.provisioner.region(), configured_blueprint)?;
     let mut rows = Vec::new();
-    let cells = count(all);
-    for (region, need) in regions::needs(&regions, configured, *floor, cells < *cells_max) {
-        let (decisive, _) = region.decisive(configured);
+    let cell_count = count_cells(cell_records);
+
+    for (region, stamp_decision) in
+        regions::stamp_decisions(&regions, configured_blueprint, *floor, cell_count < *cells_max)
+    {
+        let (deciding_blueprint, _) = region.deciding_blueprint(configured_blueprint);
         for (blueprint, percent) in region.blueprints() {
-            let next = match need {
+            let next_step = match stamp_decision {
                 _ if *floor == 0 => "nothing: automatic stamping is off".to_owned(),
-                _ if blueprint != decisive => {
-                    format!("nothing: automatic stamping in this region is based on {decisive}")
+                _ if blueprint != deciding_blueprint => {
+                    format!("nothing: automatic stamping in this region is based on {deciding_blueprint}")
                 }
-                Need::Nothing => format!("stamp another cell when headroom falls below {floor}% of one cell"),
-                Need::Wait => "wait for the cell that is being stamped".to_owned(),
-                Need::Return => {
-                    let minutes = OUTAGE_LASTING.as_secs() / 60;
+                StampDecision::Sufficient => {
+                    format!("stamp another cell when headroom falls below {floor}% of one cell")
+                }
+                StampDecision::Wait => "wait for the cell that is being stamped".to_owned(),
+                StampDecision::WaitForDownCell => {
+                    let minutes = PROLONGED_OUTAGE_AFTER.as_secs() / 60;
                     format!("stamp another cell if the one that is down stays down for {minutes} minutes")
                 }
-                Need::Stamp => "stamp another cell now".to_owned(),
-                Need::Retry => "retry the failed cell after a pause".to_owned(),
-                Need::Blocked => "nothing until a failed cell is resumed or torn down".to_owned(),
-                Need::AtMost => format!("nothing: the limit on cells has been reached ({cells} of {cells_max})"),
+                StampDecision::Stamp => "stamp another cell now".to_owned(),
+                StampDecision::Retry => "retry the failed cell after a pause".to_owned(),
+                StampDecision::Blocked => "nothing until a failed cell is resumed or torn down".to_owned(),
+                StampDecision::AtCellLimit => {
+                    format!("nothing: the limit on cells has been reached ({cell_count} of {cells_max})")
+                }
             };
-            rows.push(BlueprintHeadroom { region: region.name.clone(), blueprint: blueprint.into(), percent, next });
+
+            rows.push(BlueprintHeadroom {
+                region: region.name.clone(),
+                blueprint: blueprint.into(),
+                percent,
+                next_action: next_step,
+            });
         }
     }
+
     Ok((regions, rows))
 }
 
-/// The regions of the fleet with the headroom of their cells. `own` is that of the configuration, and `blueprint` the configured one.
+/// Returns the regions of the fleet with the headroom of their cells. `default_region` and `blueprint` come from the
+/// configuration.
 pub fn by_region(
     view: &dyn Reader,
     cells: &[(CellId, Cell)],
-    watch: &Watch,
+    watch: &CellWatch,
     now: Timestamp,
-    own: &str,
+    default_region: &str,
     blueprint: &str,
 ) -> Result<Vec<Region>, StoreError> {
-    let mut standings = Vec::new();
-    for (id, cell) in cells.iter().filter(|(_, cell)| !is_gone(&cell.state) && cell.state != CellState::Draining) {
+    let mut region_cells = Vec::new();
+    for (id, cell) in
+        cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state) && cell.state != CellState::Draining)
+    {
         let headroom = match &cell.state {
-            CellState::Failed { .. } => rules::headroom::failed(attempts(view, id, cell)?),
-            state if cell::is_being_stamped(state) => CellHeadroom::Coming,
-            _ if cell.closed(now).is_some() => CellHeadroom::Closed,
+            CellState::Failed { .. } => rules::headroom::after_failed_attempts(stamp_attempts(view, id, cell)?),
+            state if cell::is_being_stamped(state) => CellHeadroom::BeingStamped,
+            _ if cell.closed_reason(now).is_some() => CellHeadroom::Closed,
             _ => {
-                let percent = cell.load(watch.figures(id, cell)).scarcest().permille() / 10;
+                let percent = cell.load(watch.used_capacity(id, cell)).scarcest().permille() / 10;
                 match watch.outage(id) {
-                    Some(outage) => CellHeadroom::Down { back: if outage.lasting { 0 } else { percent } },
+                    Some(outage) => {
+                        CellHeadroom::Down { percent_on_return: if outage.is_prolonged { 0 } else { percent } }
+                    }
                     None => CellHeadroom::Open { percent },
                 }
             }
         };
-        standings.push(RegionCell { region: cell.region(own).into(), blueprint: cell.blueprint.clone(), headroom });
+
+        region_cells.push(RegionCell {
+            region: cell.region(default_region).into(),
+            blueprint: cell.blueprint.clone(),
+            headroom,
+        });
     }
-    Ok(Region::all(standings, own, blueprint))
+
+    Ok(Region::from_cells(region_cells, default_region, blueprint))
 }
 
 /// Number of cells that count towards the configured maximum.
-pub fn count(cells: &[(CellId, Cell)]) -> u64 {
-    cells.iter().filter(|(_, cell)| !is_gone(&cell.state)).count() as u64
+pub fn count_cells(cells: &[(CellId, Cell)]) -> u64 {
+    cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state)).count() as u64
 }
 
-fn is_gone(state: &CellState) -> bool {
+fn is_decommissioned(state: &CellState) -> bool {
     matches!(state, CellState::Dismantling { .. } | CellState::Retired | CellState::Lost)
 }
 
-/// Capacity that a blueprint declares.
-pub fn figures(capacity: &Capacity) -> Figures {
-    Figures {
+/// Returns the capacity that a blueprint declares.
+pub fn declared_capacity(capacity: &Capacity) -> Stats {
+    Stats {
         accounts: capacity.accounts,
         bytes: capacity.bytes,
         objects: capacity.objects,
@@ -100,16 +126,18 @@ pub fn figures(capacity: &Capacity) -> Figures {
     }
 }
 
-/// Number of attempts to stamp a cell, as far as operations are kept.
-pub fn attempts(view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<u32, StoreError> {
-    let all = read::operations(view, OPERATIONS_KEPT as usize)?;
-    let of_it = all.iter().filter(|(_, one)| {
-        one.kind == OperationKind::StampCell && one.target == id.as_str() && one.began >= cell.created
+/// Counts the attempts to stamp a cell among the operations that are still retained.
+pub fn stamp_attempts(view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<u32, StoreError> {
+    let operations = read::operations(view, OPERATIONS_KEPT as usize)?;
+    let stamps_of_cell = operations.iter().filter(|(_, operation)| {
+        operation.kind == OperationKind::StampCell
+            && operation.target == id.as_str()
+            && operation.started_at >= cell.created
     });
-    Ok(u32::try_from(of_it.count()).unwrap_or(u32::MAX))
+    Ok(u32::try_from(stamps_of_cell.count()).unwrap_or(u32::MAX))
 }
 
-/// Counts a check that found headroom short and could not stamp a cell.
-pub fn is_stuck(region: &Region) {
+/// Increments the metric of checks that found too little headroom but could not stamp a cell.
+pub fn count_blocked_stamp(region: &Region) {
     metrics::counter!("bulkhead_control_plane_headroom_stuck_total", "region" => region.name.clone()).increment(1);
 }

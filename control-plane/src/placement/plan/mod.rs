@@ -1,4 +1,5 @@
-//! Placement of a new account: selects the cells that may take it, computes its quota in each, and has the directory choose and reserve.
+//! Plans the placement of a new account. Selects the candidate cells, computes the account's quota in each, and
+//! proposes the command with which the directory chooses a cell and reserves capacity.
 
 pub mod cells;
 pub mod headroom;
@@ -8,27 +9,27 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        command::{self, Candidate, Command, Done, Refusal},
+        command::{self, Candidate, Command, CommandResult, Rejection},
         format, read, record,
         rules::{account, cell},
     },
     http::error::Failure,
-    limits::{LABEL_CHARS_MAX, LEFT_OUT_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
+    limits::{EXCLUDED_CELLS_LISTED_MAX, LABEL_CHARS_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
     secrets,
 };
 use bulkhead_api::CreateAccount;
 use bulkhead_model::{
     AccessKeyId, AccountId, Blueprint, CellId,
-    api::control_plane::{Dimension, Figures, Quota, Reservation},
+    api::control_plane::{Dimension, Quota, Reservation, Stats},
 };
-use bulkhead_replica::View;
+use bulkhead_raft_store::View;
 use futures::future::join_all;
 use std::collections::BTreeSet;
 
-const RESERVE_LESS: &str = "; use `--reserve-bytes` and `--reserve-objects` to reserve less than the quota";
+const RESERVE_LESS_HINT: &str = "; use `--reserve-bytes` and `--reserve-objects` to reserve less than the quota";
 
-/// A reserved place in a cell.
-pub struct Reserved {
+/// The ids and the cell that were reserved for a new account.
+pub struct ReservedAccount {
     pub account: AccountId,
     pub key: AccessKeyId,
     pub cell: CellId,
@@ -36,274 +37,326 @@ pub struct Reserved {
     pub quota: Quota,
 }
 
-/// Reserves ids and a place. Retries a few times, because a random id may be taken and candidates may fill up.
-pub async fn reserve(cx: &Context, wanted: &CreateAccount) -> Result<Reserved, Failure> {
-    let mut last = Refusal::NoCellFits { why: "the fleet has no cells; stamp one with `bulkhead cell stamp`".into() };
+/// Reserves ids and capacity in a cell. Retries a few times, because a random id may be in use and candidates may fill
+/// up.
+pub async fn reserve(cx: &Context, request: &CreateAccount) -> Result<ReservedAccount, Failure> {
+    let mut last_rejection =
+        Rejection::NoCellFits { reason: "the fleet has no cells; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
         let account = account::random_id(&cx.env.rng);
         let key = secrets::access_key_id(&cx.env.rng);
-        let Candidates { near, defaults, left_out, regions } = candidates(cx, account, wanted).await?;
-        let place = command::PlaceAccount {
+        let Candidates { nearest, defaults, excluded_cells, regions } = find_candidates(cx, account, request).await?;
+        let placement = command::PlaceAccount {
             account,
-            display_name: wanted.name.clone(),
-            email: wanted.email.clone(),
+            display_name: request.name.clone(),
+            email: request.email.clone(),
             key: key.clone(),
-            limits: wanted.limits,
-            quota: wanted.quota,
-            regions: wanted.regions.clone(),
-            apart: wanted.apart.clone(),
-            candidates: near.clone(),
-            left_out,
+            limits: request.limits,
+            quota: request.quota,
+            regions: request.regions.clone(),
+            anti_affinity_group: request.anti_affinity_group.clone(),
+            candidates: nearest.clone(),
+            excluded_cells,
         };
-        match propose(cx, wanted, place, regions, defaults.clone()).await {
-            Ok((Done::AccountPlaced { cell, .. }, has_defaults)) => {
-                let position = near.iter().position(|near| near.cell == cell).filter(|_| has_defaults);
-                let default = position.and_then(|at| defaults.get(at)).copied().unwrap_or_default();
-                return Ok(Reserved { account, key, cell, quota: wanted.quota.or(default) });
+
+        match propose(cx, request, placement, regions, defaults.clone()).await {
+            Ok((CommandResult::AccountPlaced { cell, .. }, has_defaults)) => {
+                let position = nearest.iter().position(|candidate| candidate.cell == cell).filter(|_| has_defaults);
+                let default_quota = position.and_then(|index| defaults.get(index)).copied().unwrap_or_default();
+                return Ok(ReservedAccount { account, key, cell, quota: request.quota.or(default_quota) });
             }
             Ok((
-                Done::Ok
-                | Done::Claimed { .. }
-                | Done::Operation { .. }
-                | Done::Setting { .. }
-                | Done::First
-                | Done::Again { .. },
+                CommandResult::Ok
+                | CommandResult::Claimed { .. }
+                | CommandResult::Operation { .. }
+                | CommandResult::Setting { .. }
+                | CommandResult::First
+                | CommandResult::Again { .. },
                 _,
             )) => {
                 return Err(Failure::failed("the directory returned an unexpected result"));
             }
-            // No candidates at all: another attempt would find the same.
-            Err(error @ DirectoryError::Refused(Refusal::NoCellFits { .. })) if near.is_empty() => {
+            // There were no candidates at all, so another attempt would fail in the same way.
+            Err(error @ DirectoryError::Rejected(Rejection::NoCellFits { .. })) if nearest.is_empty() => {
                 return Err(error.into());
             }
-            Err(DirectoryError::Refused(
-                refusal @ (Refusal::NoCellFits { .. } | Refusal::AccountIdTaken(_) | Refusal::KeyIdTaken),
-            )) => last = refusal,
+            Err(DirectoryError::Rejected(
+                rejection @ (Rejection::NoCellFits { .. } | Rejection::AccountIdTaken(_) | Rejection::KeyIdTaken),
+            )) => last_rejection = rejection,
             Err(error) => return Err(error.into()),
         }
     }
-    Err(last.into())
+
+    Err(last_rejection.into())
 }
 
-/// Capacity to reserve for a new account: as it says, and else its quota of bytes and objects. So what it was told that it may store is there.
-fn reservation(wanted: &CreateAccount) -> Figures {
-    let reserve = wanted.reserve;
-    let quota = wanted.quota;
+/// Returns the capacity to reserve for a new account: the requested reservation, or otherwise its quota of bytes and
+/// objects. This guarantees that the account can store as much as its quota allows.
+fn reservation(request: &CreateAccount) -> Stats {
+    let reserve = request.reserve;
+    let quota = request.quota;
     let bytes = reserve.bytes.or(quota.bytes);
     let objects = reserve.objects.or(quota.objects);
     Reservation { bytes, objects, ..reserve }.into()
 }
 
-/// Proposes the placement, and returns whether the account got default quotas. It gets none until every control-plane node can read the command that has
-/// them. Until all read version 7, limits and quota are reserved, and nothing else can be.
+/// Proposes the placement with the newest command that all control plane nodes can read. Returns the result, and
+/// whether the account got default quotas.
+///
+/// Default quotas require format 5. Explicit reservations require format 7; before that, the account's limits and quota
+/// are reserved instead.
 async fn propose(
     cx: &Context,
-    wanted: &CreateAccount,
-    place: command::PlaceAccount,
+    request: &CreateAccount,
+    placement: command::PlaceAccount,
     regions: Vec<String>,
     defaults: Vec<Quota>,
-) -> Result<(Done, bool), DirectoryError> {
-    if !wanted.reserve.is_default() || cx.directory.reads(format::V7).await {
-        let place = command::PlaceAccount { regions, ..place };
-        let reserved = reservation(wanted);
-        let command = Command::PlaceAccountReserving { place, defaults, reserved };
+) -> Result<(CommandResult, bool), DirectoryError> {
+    if !request.reserve.is_default() || cx.directory.supports_format(format::V7).await {
+        let placement = command::PlaceAccount { regions, ..placement };
+        let reserved = reservation(request);
+        let command = Command::PlaceAccountReserving { placement, defaults, reserved };
         return Ok((cx.directory.propose(command).await?, true));
     }
-    if !cx.directory.reads(format::V5).await {
-        tracing::warn!(account = %place.account, "no default quota was set, because a control plane node runs an older build");
-        return Ok((cx.directory.propose(Command::PlaceAccount(place)).await?, false));
+
+    if !cx.directory.supports_format(format::V5).await {
+        tracing::warn!(account = %placement.account, "no default quota was set, because a control plane node runs an \
+            older build");
+        return Ok((cx.directory.propose(Command::PlaceAccount(placement)).await?, false));
     }
-    Ok((cx.directory.propose(Command::PlaceAccountWithin { place, defaults }).await?, true))
+
+    Ok((cx.directory.propose(Command::PlaceAccountWithin { placement, defaults }).await?, true))
 }
 
 /// The candidates for an account.
 struct Candidates {
-    /// In the order of the hash ring.
-    near: Vec<Candidate>,
+    /// The nearest eligible cells, in the order of the hash ring.
+    nearest: Vec<Candidate>,
     /// The default quota in each candidate.
     defaults: Vec<Quota>,
-    /// The other cells, each with the reason why it is no candidate.
-    left_out: Vec<(CellId, String)>,
-    /// The regions in which the account may be.
+    /// The other cells, each with the reason why it is not a candidate.
+    excluded_cells: Vec<(CellId, String)>,
+    /// The regions in which the account may be placed.
     regions: Vec<String>,
 }
 
-/// Finds the candidates: the nearest eligible cells on the hash ring. Their certificates are verified here, signature included: that a cell was opened
-/// once is not enough.
-async fn candidates(cx: &Context, account: AccountId, wanted: &CreateAccount) -> Result<Candidates, Failure> {
+/// Finds the candidates: the nearest eligible cells on the hash ring. Their certificates, including the signatures, are
+/// verified here, because a cell's open state alone does not prove that its certificate is still valid.
+async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccount) -> Result<Candidates, Failure> {
     let view = cx.directory.view().await?;
-    let wants = Figures { accounts: 1, ..reservation(wanted) };
-    let known = read::cells(&view)?;
-    let regions = regions_of(cx, wanted, &known)?;
-    refuse_if_too_large(&known, wants)?;
-    let sort_cells = || {
+    let required = Stats { accounts: 1, ..reservation(request) };
+    let cell_records = read::cells(&view)?;
+    let regions = allowed_regions(cx, request, &cell_records)?;
+    reject_if_too_large(&cell_records, required)?;
+
+    let partition_cells = || {
         let mut eligible = Vec::new();
-        let mut left_out = Vec::new();
-        // Said once: it is the same for all cells.
-        let mut hint = Some(RESERVE_LESS);
-        for (id, cell) in &known {
-            let apart = match &wanted.apart {
-                Some(group) if read::is_apart(&view, group, id)? => {
+        let mut excluded_cells = Vec::new();
+        // The hint is the same for all cells, so it is given only once.
+        let mut hint = Some(RESERVE_LESS_HINT);
+        for (id, cell) in &cell_records {
+            let group_conflict = match &request.anti_affinity_group {
+                Some(group) if read::has_group_member(&view, group, id)? => {
                     Some(format!("it already has an account in anti-affinity group {group}"))
                 }
                 Some(_) | None => None,
             };
-            let why = cells::closed(cx, id, cell)
-                .or_else(|| elsewhere(cell.region(cx.provisioner.region()), &regions, wanted))
-                .or(apart)
+
+            let reason = cells::closed_reason(cx, id, cell)
+                .or_else(|| region_mismatch(cell.region(cx.provisioner.region()), &regions, request))
+                .or(group_conflict)
                 .or_else(|| {
-                    cell.load(Figures::default()).exceeds_share(wants).map(|why| why + hint.take().unwrap_or_default())
+                    cell.load(Stats::default())
+                        .share_rejection_reason(required)
+                        .map(|reason| reason + hint.take().unwrap_or_default())
                 })
-                .or_else(|| cell.load(cx.watch.figures(id, cell)).refuses(wants));
-            match why {
-                Some(why) => left_out.push((id.clone(), why)),
+                .or_else(|| cell.load(cx.watch.used_capacity(id, cell)).rejection_reason(required));
+
+            match reason {
+                Some(reason) => excluded_cells.push((id.clone(), reason)),
                 None => eligible.push(id.clone()),
             }
         }
-        Ok::<_, Failure>((eligible, left_out))
+
+        Ok::<_, Failure>((eligible, excluded_cells))
     };
-    let (mut eligible, mut left_out) = sort_cells()?;
-    // A cell that is down must not delay accounts that fit elsewhere.
+
+    let (mut eligible, mut excluded_cells) = partition_cells()?;
+    // Query the cells that were down again only if no other cell is eligible. The query can take seconds, and must not
+    // delay accounts that fit elsewhere.
     if eligible.is_empty() {
-        cx.watch.recheck(&cx.cells, &known, |_| true).await;
-        (eligible, left_out) = sort_cells()?;
+        cx.watch.recheck(&cx.cells, &cell_records, |_| true).await;
+        (eligible, excluded_cells) = partition_cells()?;
     }
-    let mut near = rules::candidates(account, &eligible);
+
+    let mut nearest = rules::candidates(account, &eligible);
     loop {
-        let unfit = unfit(cx, &view, &known, &near).await?;
-        if unfit.is_empty() {
+        let unusable = find_unusable_cells(cx, &view, &cell_records, &nearest).await?;
+        if unusable.is_empty() {
             break;
         }
-        eligible.retain(|id| !unfit.iter().any(|(other, _)| other == id));
-        left_out.extend(unfit);
-        near = rules::candidates(account, &eligible);
+        eligible.retain(|id| !unusable.iter().any(|(other, _)| other == id));
+        excluded_cells.extend(unusable);
+        nearest = rules::candidates(account, &eligible);
     }
-    let far = eligible.into_iter().filter(|id| !near.contains(id));
-    left_out.extend(far.map(|id| (id, "other cells come first on the hash ring".to_owned())));
-    left_out.truncate(LEFT_OUT_MAX);
+
+    let remaining_cells = eligible.into_iter().filter(|id| !nearest.contains(id));
+    excluded_cells.extend(remaining_cells.map(|id| (id, "other cells come first on the hash ring".to_owned())));
+    excluded_cells.truncate(EXCLUDED_CELLS_LISTED_MAX);
+
     let mut candidates = Vec::new();
     let mut defaults = Vec::new();
-    for id in near {
-        let Some((_, cell)) = known.iter().find(|(known, _)| *known == id) else { continue };
-        defaults.push(default_quota(cx, &view, &id, cell, wanted)?);
-        candidates.push(Candidate { seen: cx.watch.figures(&id, cell), cell: id });
+    for id in nearest {
+        let Some((_, cell)) = cell_records.iter().find(|(cell_id, _)| *cell_id == id) else { continue };
+        defaults.push(default_quota(cx, &view, &id, cell, request)?);
+        candidates.push(Candidate { usage: cx.watch.used_capacity(&id, cell), cell: id });
     }
-    Ok(Candidates { near: candidates, defaults, left_out, regions })
+
+    Ok(Candidates { nearest: candidates, defaults, excluded_cells, regions })
 }
 
-/// Refuses a reservation that no cell allows one account, however empty: another cell like them would not help.
-fn refuse_if_too_large(known: &[(CellId, record::Cell)], wants: Figures) -> Result<(), Refusal> {
-    let serving = known.iter().filter(|(_, cell)| cell::is_in_service(&cell.state));
-    let all: Option<Vec<_>> = serving.map(|(_, cell)| cell.load(Figures::default()).exceeds_share(wants)).collect();
-    let Some(why) = all.and_then(|mut all| all.pop()) else { return Ok(()) };
-    Err(Refusal::NoCellFits {
-        why: format!("{why}{RESERVE_LESS}; a larger reservation requires a cell with a larger blueprint"),
+/// Rejects a reservation that exceeds the per-account share of every cell, even an empty one. Stamping another such
+/// cell would not help.
+fn reject_if_too_large(cell_records: &[(CellId, record::Cell)], required: Stats) -> Result<(), Rejection> {
+    let serving_cells = cell_records.iter().filter(|(_, cell)| cell::is_in_service(&cell.state));
+    let reasons: Option<Vec<_>> =
+        serving_cells.map(|(_, cell)| cell.load(Stats::default()).share_rejection_reason(required)).collect();
+    let Some(reason) = reasons.and_then(|mut reasons| reasons.pop()) else { return Ok(()) };
+    Err(Rejection::NoCellFits {
+        reason: format!("{reason}{RESERVE_LESS_HINT}; a larger reservation requires a cell with a larger blueprint"),
     })
 }
 
-/// The regions in which an account may be: those that it names, or else one of the fleet's.
-fn regions_of(cx: &Context, wanted: &CreateAccount, known: &[(CellId, record::Cell)]) -> Result<Vec<String>, Failure> {
-    if !wanted.regions.is_empty() {
-        return Ok(wanted.regions.clone());
+/// Returns the regions in which an account may be placed: those in the request, or otherwise one region of the fleet.
+fn allowed_regions(
+    cx: &Context,
+    request: &CreateAccount,
+    cell_records: &[(CellId, record::Cell)],
+) -> Result<Vec<String>, Failure> {
+    if !request.regions.is_empty() {
+        return Ok(request.regions.clone());
     }
-    let own = cx.provisioner.region();
-    let has_cells: BTreeSet<&str> =
-        known.iter().filter(|(_, cell)| cell::is_in_service(&cell.state)).map(|(_, cell)| cell.region(own)).collect();
-    let home = regions::home(own, &has_cells).map_err(Failure::refused)?;
-    Ok(vec![home.to_owned()])
+
+    let default_region = cx.provisioner.region();
+    let regions_with_cells: BTreeSet<&str> = cell_records
+        .iter()
+        .filter(|(_, cell)| cell::is_in_service(&cell.state))
+        .map(|(_, cell)| cell.region(default_region))
+        .collect();
+
+    let region = regions::default_account_region(default_region, &regions_with_cells).map_err(Failure::rejected)?;
+    Ok(vec![region.to_owned()])
 }
 
-/// Why a cell's region rules it out; `None` when it does not.
-fn elsewhere(region: &str, regions: &[String], wanted: &CreateAccount) -> Option<String> {
-    let is_named = !wanted.regions.is_empty();
-    let hint = || if is_named { String::new() } else { format!(" (allow it with `--region {region}`)") };
-    (!regions.iter().any(|one| one == region)).then(|| format!("it is in {region}{}", hint()))
+/// Returns why a cell's region rules the cell out, or `None` if it does not.
+fn region_mismatch(region: &str, regions: &[String], request: &CreateAccount) -> Option<String> {
+    let has_explicit_regions = !request.regions.is_empty();
+    let hint = || if has_explicit_regions { String::new() } else { format!(" (allow it with `--region {region}`)") };
+    (!regions.iter().any(|allowed| allowed == region)).then(|| format!("it is in {region}{}", hint()))
 }
 
-/// The default quota of a new account in a cell. It is at least what is reserved.
+/// Returns the default quota of a new account in a cell. It is at least as large as the reservation.
 fn default_quota(
     cx: &Context,
     view: &View,
     id: &CellId,
     cell: &record::Cell,
-    wanted: &CreateAccount,
+    request: &CreateAccount,
 ) -> Result<Quota, Failure> {
-    let kept = read::blueprint(view, &cell.blueprint_hash)?.and_then(|kept| Blueprint::parse(&kept.text).ok());
-    let blueprint = kept.or_else(|| cx.provisioner.blueprint(id, cell).ok());
+    let stored_blueprint = read::blueprint(view, &cell.blueprint_hash)?
+        .and_then(|stored_blueprint| Blueprint::parse(&stored_blueprint.text).ok());
+    let blueprint = stored_blueprint.or_else(|| cx.provisioner.blueprint(id, cell).ok());
     let capacity = cell.capacity();
-    let all =
-        blueprint.map(|blueprint| blueprint.account_quota).unwrap_or_default().of(capacity.bytes, capacity.objects);
-    let unless = |dimension, default: Option<u64>| {
-        let default = default.filter(|_| !wanted.unlimited.contains(&dimension));
-        default.map(|default| default.max(reservation(wanted).get(dimension)))
+    let blueprint_quota = blueprint
+        .map(|blueprint| blueprint.account_quota)
+        .unwrap_or_default()
+        .for_capacity(capacity.bytes, capacity.objects);
+
+    let default_unless_unlimited = |dimension, default: Option<u64>| {
+        let default = default.filter(|_| !request.unlimited.contains(&dimension));
+        default.map(|default| default.max(reservation(request).get(dimension)))
     };
+
     Ok(Quota {
-        bytes: unless(Dimension::Bytes, all.bytes),
-        objects: unless(Dimension::Objects, all.objects),
+        bytes: default_unless_unlimited(Dimension::Bytes, blueprint_quota.bytes),
+        objects: default_unless_unlimited(Dimension::Objects, blueprint_quota.objects),
         buckets: None,
     })
 }
 
-/// The cells without a valid certificate for their present build, or that do not serve, each with the reason. Cells without a recent observation are observed
-/// first, all at once.
-pub async fn unfit(
+/// Returns the cells that have no valid certificate for their current build or do not serve requests, each with the
+/// reason. Cells without a recent observation are first observed concurrently.
+pub async fn find_unusable_cells(
     cx: &Context,
     view: &View,
-    known: &[(CellId, record::Cell)],
-    of: &[CellId],
+    cell_records: &[(CellId, record::Cell)],
+    selected: &[CellId],
 ) -> Result<Vec<(CellId, String)>, Failure> {
-    let of = || known.iter().filter(|(id, _)| of.contains(id));
-    let unseen = of().filter(|(id, _)| cx.watch.of(id).is_none());
-    join_all(unseen.map(|(id, cell)| cx.watch.look(&cx.cells, id, cell))).await;
-    let is_rolling = read::rollout(view)?.is_some_and(|rollout| rollout.is_under_way());
-    let mut unfit = Vec::new();
-    let mut fit = Vec::new();
-    for (id, cell) in of() {
-        let why = match (cells::closed(cx, id, cell), cx.watch.of(id).map(|seen| seen.build)) {
-            (Some(closed), _) => Some(closed),
-            (None, Some(Ok(build))) => cx.certifier.unvouched(view, id, cell, Some(&build))?,
-            // A rollout watches such a cell, and may do so for hours.
-            (None, Some(Err(_))) if is_rolling => cx.certifier.unvouched(view, id, cell, None)?,
-            (None, Some(Err(builds))) => Some(format!("its nodes run different builds: {builds}")),
-            (None, None) => Some("none of its nodes answers".into()),
-        };
-        match why {
-            Some(why) => unfit.push((id.clone(), why)),
-            None => fit.push(id),
+    let selected = || cell_records.iter().filter(|(id, _)| selected.contains(id));
+    let unobserved = selected().filter(|(id, _)| cx.watch.latest(id).is_none());
+    join_all(unobserved.map(|(id, cell)| cx.watch.observe(&cx.cells, id, cell))).await;
+
+    let is_rollout_running = read::rollout(view)?.is_some_and(|rollout| rollout.is_in_progress());
+    let mut unusable = Vec::new();
+    let mut usable = Vec::new();
+    for (id, cell) in selected() {
+        let reason =
+            match (cells::closed_reason(cx, id, cell), cx.watch.latest(id).map(|observation| observation.build)) {
+                (Some(reason), _) => Some(reason),
+                (None, Some(Ok(build))) => cx.certifier.invalid_certificate_reason(view, id, cell, Some(&build))?,
+                // During a rollout, a cell's nodes can run different builds for hours. Skip the build check then,
+                // because the rollout monitors the cell.
+                (None, Some(Err(_))) if is_rollout_running => {
+                    cx.certifier.invalid_certificate_reason(view, id, cell, None)?
+                }
+                (None, Some(Err(builds))) => Some(format!("its nodes run different builds: {builds}")),
+                (None, None) => Some("none of its nodes answers".into()),
+            };
+
+        match reason {
+            Some(reason) => unusable.push((id.clone(), reason)),
+            None => usable.push(id),
         }
     }
-    // A cell that has just lost its majority could not finish creating the account.
-    let served = join_all(fit.iter().map(|id| cx.cells.serves(id))).await;
-    for (id, served) in fit.into_iter().zip(served) {
-        unfit.extend(served.err().map(|error| (id.clone(), format!("it is not serving requests: {error}"))));
+
+    // Check that each remaining cell serves requests right now. A cell that has lost its majority since the last
+    // observation could not create the account.
+    let results = join_all(usable.iter().map(|id| cx.cells.check_serving(id))).await;
+    for (id, result) in usable.into_iter().zip(results) {
+        unusable.extend(result.err().map(|error| (id.clone(), format!("it is not serving requests: {error}"))));
     }
-    Ok(unfit)
+    Ok(unusable)
 }
 
 /// Validates the placement options of a new account.
-pub fn check(wanted: &CreateAccount) -> Result<(), Failure> {
-    for dimension in &wanted.unlimited {
-        let said = match dimension {
-            Dimension::Bytes => wanted.quota.bytes,
-            Dimension::Objects => wanted.quota.objects,
+pub fn validate_request(request: &CreateAccount) -> Result<(), Failure> {
+    for dimension in &request.unlimited {
+        let quota_value = match dimension {
+            Dimension::Bytes => request.quota.bytes,
+            Dimension::Objects => request.quota.objects,
             Dimension::Accounts | Dimension::Requests => {
                 return Err(Failure::invalid(format!("unlimited accepts bytes and objects, not {dimension}")));
             }
         };
-        if let Some(said) = said {
+
+        if let Some(quota_value) = quota_value {
             return Err(Failure::invalid(format!(
-                "quota.{dimension} is {said}, but {dimension} is also listed as unlimited; specify only one of the two"
+                "quota.{dimension} is {quota_value}, but {dimension} is also listed as unlimited; specify only one of \
+                 the two"
             )));
         }
     }
+
     let is_label =
         |text: &str| !text.is_empty() && text.len() <= LABEL_CHARS_MAX && text.bytes().all(|b| b.is_ascii_graphic());
-    if wanted.regions.len() > REGIONS_MAX || !wanted.regions.iter().all(|region| is_label(region)) {
+    if request.regions.len() > REGIONS_MAX || !request.regions.iter().all(|region| is_label(region)) {
         return Err(Failure::invalid(format!(
-            "an account can have at most {REGIONS_MAX} regions, each with 1 to {LABEL_CHARS_MAX} visible ASCII characters"
+            "an account can have at most {REGIONS_MAX} regions, each with 1 to {LABEL_CHARS_MAX} visible ASCII \
+             characters"
         )));
     }
-    match &wanted.apart {
+
+    match &request.anti_affinity_group {
         Some(group) if !is_label(group) => Err(Failure::invalid(format!(
             "the group name in apart must have 1 to {LABEL_CHARS_MAX} visible ASCII characters"
         ))),

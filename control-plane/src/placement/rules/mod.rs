@@ -1,7 +1,9 @@
-//! Placement of a new account: a hash ring gives candidates, and the one with the most headroom is chosen.
+//! Placement of a new account: a hash ring gives candidate cells, and the one with the most free capacity (headroom) is
+//! chosen.
 //!
-//! The proposer computes the candidates and sends them in the command, so that replicas of different builds cannot disagree. Only the comparison of
-//! headroom happens inside `apply`. The ring must not change by accident: see the golden vectors.
+//! The node that proposes the command computes the candidates and includes them, so that replicas of different builds
+//! cannot disagree. Only the comparison of headroom happens inside `apply`. The test `ring_matches_golden_vectors`
+//! guards against accidental changes to the ring.
 
 pub mod headroom;
 pub mod regions;
@@ -13,7 +15,8 @@ use crate::{
 use bulkhead_model::{AccountId, CellId};
 use consistent_hash::{DefaultHash, Node, StaticHashRing};
 
-/// The hash ring of some cells. Building it takes milliseconds for hundreds of cells, so it is kept while the cells stay the same.
+/// A consistent hash ring of cells. Building it takes milliseconds for hundreds of cells, so it is cached while the
+/// cells stay the same.
 #[derive(Debug)]
 pub struct Ring {
     cells: Vec<CellId>,
@@ -21,13 +24,13 @@ pub struct Ring {
 }
 
 impl Ring {
-    pub fn of(eligible: &[CellId]) -> Self {
+    pub fn new(eligible: &[CellId]) -> Self {
         let points = eligible.iter().map(|cell| Node::new(cell.clone()).quantity(RING_POINTS));
         Self { cells: eligible.to_vec(), ring: StaticHashRing::new(DefaultHash, points) }
     }
 
     /// Whether the ring was built from these cells, in this order.
-    pub fn is_of(&self, eligible: &[CellId]) -> bool {
+    pub fn is_built_from(&self, eligible: &[CellId]) -> bool {
         self.cells == eligible
     }
 
@@ -40,14 +43,15 @@ impl Ring {
 
 /// Like [`Ring::candidates`], for a single use.
 pub fn candidates(account: AccountId, eligible: &[CellId]) -> Vec<CellId> {
-    Ring::of(eligible).candidates(account)
+    Ring::new(eligible).candidates(account)
 }
 
-/// The position of the candidate with room and the most headroom; the earlier one when equal. `None` when none has room.
+/// Returns the position of the candidate that has free capacity and the most headroom, or the earlier one in a tie.
+/// Returns `None` if all candidates are full.
 pub fn choose(candidates: &[AccountLoad]) -> Option<usize> {
     let mut best: Option<(usize, AccountLoad)> = None;
-    for (position, &load) in candidates.iter().enumerate().filter(|(_, load)| load.has_room()) {
-        if best.is_none_or(|(_, leader)| load.has_more_headroom_than(leader)) {
+    for (position, &load) in candidates.iter().enumerate().filter(|(_, load)| load.has_capacity()) {
+        if best.is_none_or(|(_, best_load)| load.has_more_headroom_than(best_load)) {
             best = Some((position, load));
         }
     }
@@ -67,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_never_changes_by_accident() {
+    fn ring_matches_golden_vectors() {
         let accounts = [100_000_000_000, 123_456_789_012, 555_555_555_555, 999_999_999_999];
         let chosen = accounts.map(|id| {
             let chosen = candidates(account(id), &fleet(8));
@@ -77,10 +81,10 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_that_is_kept_answers_as_a_new_one() {
-        let ring = Ring::of(&fleet(8));
+    fn cached_ring_gives_same_candidates_as_new_ring() {
+        let ring = Ring::new(&fleet(8));
         let fleet = fleet(8);
-        assert!(ring.is_of(&fleet) && !ring.is_of(&fleet[1..]));
+        assert!(ring.is_built_from(&fleet) && !ring.is_built_from(&fleet[1..]));
         for id in 0..200 {
             let id = account(AccountId::FIRST + id * 4_321_987);
             assert_eq!(ring.candidates(id), candidates(id, &fleet), "account {id}");
@@ -88,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cell_takes_candidates_over_but_never_reorders_the_others() {
+    fn new_cell_does_not_reorder_other_candidates() {
         let before = fleet(8);
         let after = fleet(9);
         for id in 0..200 {
@@ -101,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cell_with_the_most_headroom_wins_and_a_tie_keeps_the_order_of_the_ring() {
+    fn cell_with_most_headroom_wins_and_ties_keep_ring_order() {
         let load = |accounts, capacity| AccountLoad { accounts, capacity };
         let table: [(&[AccountLoad], Option<usize>); 6] = [
             (&[], None),
@@ -112,6 +116,7 @@ mod tests {
             // 10 of 700 used is more headroom than 5 of 70, although more accounts are reserved.
             (&[load(5, 100), load(10, 1_000), load(700, 1_000)], Some(1)),
         ];
+
         for (loads, expected) in table {
             assert_eq!(choose(loads), expected, "{loads:?}");
         }

@@ -1,16 +1,16 @@
-//! The records of hosts, grouped by what they run, so that periodic work does not read all hosts.
+//! An in-memory index of the host records, grouped by role and cell, so that periodic work does not read all hosts.
 
-use super::{Hosts, rules::Seen};
+use super::{Hosts, rules::ObservedHost};
 use crate::directory::{
     read,
-    record::hosts::{HostRecord, Placed},
+    record::hosts::{HostRecord, PlacedNode},
 };
 use bulkhead_model::{CellId, HostName};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::{collections::BTreeMap, sync::Arc};
 
 #[derive(Default)]
-pub struct Index {
+pub struct HostIndex {
     /// Increases when the record of any host changes.
     pub version: u64,
     pub routers: Vec<(HostName, HostRecord)>,
@@ -19,31 +19,38 @@ pub struct Index {
 }
 
 impl Hosts {
-    /// The index of this node's directory. Rebuilt only after a host's record has changed.
-    pub fn index(&self) -> Result<Arc<Index>, StoreError> {
-        let mut locked = self.index.lock();
-        let (tracker, index) = &mut *locked;
+    /// Returns the host index for this node's copy of the directory. It is rebuilt only after a host's record has
+    /// changed.
+    pub fn index(&self) -> Result<Arc<HostIndex>, StoreError> {
+        let mut guard = self.index.lock();
+        let (tracker, index) = &mut *guard;
         if tracker.take_changed(&self.directory) {
-            let mut new = Index { version: index.version + 1, ..Index::default() };
+            let mut rebuilt = HostIndex { version: index.version + 1, ..HostIndex::default() };
             for host in read::hosts::hosts(&self.directory.local_view()).inspect_err(|_| tracker.reset())? {
                 let (_, record) = &host;
-                new.routers.extend(record.router.then(|| host.clone()));
-                new.control_planes.extend(record.control_plane.map(|_| host.clone()));
-                if let Some(placed) = record.nodes.first() {
-                    new.cells.entry(placed.node.cell.clone()).or_default().push(host);
+                rebuilt.routers.extend(record.router.then(|| host.clone()));
+                rebuilt.control_planes.extend(record.control_plane.map(|_| host.clone()));
+                if let Some(placed_node) = record.nodes.first() {
+                    rebuilt.cells.entry(placed_node.node.cell.clone()).or_default().push(host);
                 }
             }
-            *index = Arc::new(new);
+
+            *index = Arc::new(rebuilt);
         }
+
         Ok(Arc::clone(index))
     }
 
-    pub fn with_report(&self, (name, record): &(HostName, HostRecord)) -> Seen {
-        Seen { name: name.clone(), record: record.clone(), report: self.reports.of(name) }
+    pub fn with_report(&self, (name, record): &(HostName, HostRecord)) -> ObservedHost {
+        ObservedHost { name: name.clone(), record: record.clone(), report: self.reports.get(name) }
     }
 
-    /// The hosts that have a matching node of a cell.
-    pub(super) fn of_cell(&self, cell: &CellId, matches: impl Fn(&Placed) -> bool) -> Result<Vec<Seen>, StoreError> {
+    /// Returns the hosts that have a node of `cell` for which `matches` is true.
+    pub(super) fn hosts_of_cell(
+        &self,
+        cell: &CellId,
+        matches: impl Fn(&PlacedNode) -> bool,
+    ) -> Result<Vec<ObservedHost>, StoreError> {
         let index = self.index()?;
         let hosts = index.cells.get(cell).into_iter().flatten();
         Ok(hosts.filter(|(_, record)| record.nodes.iter().any(&matches)).map(|host| self.with_report(host)).collect())

@@ -1,7 +1,7 @@
-//! The provisioner `hosts`: places each node of a cell on a machine of its own, whose agent runs it.
+//! The provisioner `hosts`: places each node of a cell on its own host, where the host's agent runs it.
 //!
-//! The provisioner only writes desired states into the directory. Hosts fetch them as orders from any node of the control plane, and report to all of them; reports are kept in
-//! memory.
+//! The provisioner only writes desired states into the directory. Each host fetches its desired state (its "orders")
+//! from any control plane node, and sends status reports to all of them. Reports are kept only in memory.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -9,31 +9,32 @@ pub mod index;
 mod nodes;
 mod orders;
 mod programs;
+pub mod restart_permits;
 pub mod rules;
 #[cfg(test)]
 mod tests;
-pub mod turns;
 
 use super::{ProvisionError, blueprints::Blueprints, long_poll::LongPoll, reports::Reports};
 use crate::{
     directory::{Directory, changes::Tracker, command::hosts::HostCommand, keys, read, record::hosts::DesiredState},
-    limits::hosts::SILENT_AFTER,
+    limits::hosts::UNREACHABLE_AFTER,
 };
 use bulkhead_hosting::{
-    home::Home,
-    wire::{Host, NodeRef, Report},
+    host_dir::HostDir,
+    protocol::{Host, HostReport, NodeRef},
 };
 use bulkhead_model::{CellId, HostName};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
-use rules::Seen;
+use rules::ObservedHost;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 use tokio::time::Instant;
 
-/// Instead of `[provision.local]`: the nodes of cells run on hosts (docs/operators/servers.md). `bulkhead-host` writes this.
+/// Runs the nodes of cells on hosts, as an alternative to `[provision.local]`. See docs/operators/servers.md.
+/// `bulkhead-host` writes this section.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HostsConfig {
@@ -51,8 +52,8 @@ pub struct HostsConfig {
 }
 
 impl HostsConfig {
-    pub fn home(&self) -> Home {
-        Home { dir: self.dir.clone() }
+    pub fn host_dir(&self) -> HostDir {
+        HostDir { dir: self.dir.clone() }
     }
 }
 
@@ -60,49 +61,57 @@ pub struct Hosts {
     pub config: HostsConfig,
     directory: Directory,
     blueprints: Blueprints,
-    pub reports: Reports<HostName, Report>,
-    /// The hosts whose turn is delayed because a cell needs their data, as of the last check.
+    pub reports: Reports<HostName, HostReport>,
+    /// The hosts whose drain or restart is delayed because a cell needs their data, as of the last check.
     pub needed_for_data: Mutex<Vec<(HostName, CellId)>>,
-    /// The cached value of [`bulkhead_hosting::wire::Orders::routers_are_unrestricted`], with its time.
+    /// The cached value of [`bulkhead_hosting::protocol::Orders::routers_are_unrestricted`], with the time at which it
+    /// was computed.
     unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
-    /// The cached list of hosts that need attention.
-    pub troubled: Mutex<Option<(Revision, Vec<Host>)>>,
-    index: Mutex<(Tracker, Arc<index::Index>)>,
-    long_poll: LongPoll<orders::Shared>,
+    /// The cached list of hosts that are not serving or report a problem, with the revision for which it is valid.
+    pub hosts_needing_attention: Mutex<Option<(HostsRevision, Vec<Host>)>>,
+    index: Mutex<(Tracker, Arc<index::HostIndex>)>,
+    long_poll: LongPoll<orders::SharedInputs>,
     clock: Clock,
 }
 
-/// The version of the index, the number of changed reports, and the number of hosts that report.
-pub type Revision = (u64, u64, usize);
+/// The cache key for data derived from hosts: the version of the host index, the number of report changes, and the
+/// number of hosts that are reporting.
+pub type HostsRevision = (u64, u64, usize);
 
 impl Hosts {
     pub fn new(config: HostsConfig, directory: Directory, blueprints: Blueprints, clock: Clock) -> Self {
         Self {
             config,
-            troubled: Mutex::default(),
+            hosts_needing_attention: Mutex::default(),
             index: Mutex::new((Tracker::new(keys::META, keys::HOSTS), Arc::default())),
             long_poll: LongPoll::new(directory.clone()),
             directory,
             blueprints,
-            reports: Reports::new(SILENT_AFTER, clock.clone()),
+            reports: Reports::new(UNREACHABLE_AFTER, clock.clone()),
             needed_for_data: Mutex::default(),
             unrestricted_routers: Mutex::default(),
             clock,
         }
     }
 
-    /// All hosts with their reports.
-    pub fn seen(&self, view: &dyn Reader) -> Result<Vec<Seen>, StoreError> {
-        let seen = |(name, record)| Seen { report: self.reports.of(&name), name, record };
-        Ok(read::hosts::hosts(view)?.into_iter().map(seen).collect())
+    /// Returns all hosts with their reports.
+    pub fn with_reports(&self, view: &dyn Reader) -> Result<Vec<ObservedHost>, StoreError> {
+        let attach_report = |(name, record)| ObservedHost { report: self.reports.get(&name), name, record };
+        Ok(read::hosts::hosts(view)?.into_iter().map(attach_report).collect())
     }
 
-    /// As this node has them. The leader has all that it wrote, and `apply` checks again.
-    fn all(&self) -> Result<Vec<Seen>, StoreError> {
-        self.seen(&self.directory.local_view())
+    /// Returns all hosts from this node's copy of the directory, which may be stale. This is safe because the leader
+    /// sees all its own writes, and `apply` validates each command again.
+    fn local_hosts(&self) -> Result<Vec<ObservedHost>, StoreError> {
+        self.with_reports(&self.directory.local_view())
     }
 
-    async fn desire(&self, host: &Seen, node: &NodeRef, desired: Option<DesiredState>) -> Result<(), ProvisionError> {
+    async fn set_desired_state(
+        &self,
+        host: &ObservedHost,
+        node: &NodeRef,
+        desired: Option<DesiredState>,
+    ) -> Result<(), ProvisionError> {
         let command = HostCommand::PlaceNode { name: host.name.clone(), node: node.clone(), desired };
         Ok(self.directory.propose(command).await.map(drop)?)
     }
@@ -110,20 +119,22 @@ impl Hosts {
     /// Forgets the nodes that their hosts have removed, which frees those hosts.
     ///
     /// # Errors
-    /// When the directory cannot be changed.
-    pub async fn forget_removed(&self, hosts: &[Seen]) -> Result<(), ProvisionError> {
+    /// Fails if the directory cannot be changed.
+    pub async fn forget_removed(&self, hosts: &[ObservedHost]) -> Result<(), ProvisionError> {
         for host in hosts {
-            let Some(report) = host.current() else { continue };
-            let is_gone = |node: &NodeRef| report.nodes.iter().all(|kept| kept.name() != node.name());
-            for placed in host
+            let Some(report) = host.current_report() else { continue };
+            let is_removed =
+                |node: &NodeRef| report.nodes.iter().all(|reported_node| reported_node.name() != node.name());
+            for placed_node in host
                 .record
                 .nodes
                 .iter()
-                .filter(|placed| placed.desired == DesiredState::Remove && is_gone(&placed.node))
+                .filter(|placed_node| placed_node.desired == DesiredState::Remove && is_removed(&placed_node.node))
             {
-                self.desire(host, &placed.node, None).await?;
+                self.set_desired_state(host, &placed_node.node, None).await?;
             }
         }
+
         Ok(())
     }
 }

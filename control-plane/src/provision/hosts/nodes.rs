@@ -1,218 +1,277 @@
-//! Translates cell lifecycle steps into desired states for hosts.
+//! Provisions cell nodes on hosts (servers that have joined the fleet). Each step of a cell's lifecycle sets the
+//! desired state of nodes in the directory, and the agent on each host carries it out.
 
 use super::{
     Hosts,
-    rules::{Seen, choose, node_on},
-    turns::is_ready,
+    restart_permits::is_ready,
+    rules::{ObservedHost, allocate_node, choose_hosts},
 };
 use crate::{
     directory::{
         DirectoryError, read,
-        record::hosts::{DesiredState, Placed, Turn},
+        record::hosts::{DesiredState, PlacedNode, RestartPermit},
     },
     limits::CELL_STEP_DEADLINE,
     provision::{
         ProvisionError,
-        local::Local,
-        nodes::{Nodes, Of, Progress},
+        local::LocalProvisioner,
+        nodes::{CellRef, NodeProvisioner, Progress},
     },
 };
 use async_trait::async_trait;
 use bulkhead_api::CellNode;
-use bulkhead_hosting::wire::NodeRef;
+use bulkhead_hosting::protocol::NodeRef;
 use bulkhead_model::{Blueprint, CellId, NodeId};
 use std::{collections::BTreeSet, time::Duration};
 
-const UNHEARD: &str = "the hosts have not all reported yet";
+const WAITING_FOR_REPORTS: &str = "the hosts have not all reported yet";
 
-/// The host that has a node, and the desired state for it.
-fn find<'h>(hosts: &'h [Seen], cell: &CellId, node: NodeId) -> Option<(&'h Seen, &'h Placed)> {
-    hosts.iter().find_map(|host| Some((host, host.record.placed(cell, node)?)))
+/// Returns the host of a node, together with the node's placement record.
+fn find_node<'h>(hosts: &'h [ObservedHost], cell: &CellId, node: NodeId) -> Option<(&'h ObservedHost, &'h PlacedNode)> {
+    hosts.iter().find_map(|host| Some((host, host.record.placed_node(cell, node)?)))
 }
 
 impl Hosts {
-    async fn place(&self, of: Of<'_>, host: &Seen, node: NodeId) -> Result<CellNode, ProvisionError> {
-        let node = node_on(&host.record, node);
+    async fn place_node(
+        &self,
+        target: CellRef<'_>,
+        host: &ObservedHost,
+        node: NodeId,
+    ) -> Result<CellNode, ProvisionError> {
+        let node = allocate_node(&host.record, node);
         let node = node.ok_or_else(|| ProvisionError::NoHost(format!("host {} has no ports left", host.name)))?;
-        let placed = NodeRef { cell: of.id.clone(), requested: of.cell.created, node };
-        self.desire(host, &placed, Some(DesiredState::Run)).await?;
-        Ok(placed.node)
+        let node_ref = NodeRef { cell: target.id.clone(), cell_created: target.cell.created, node };
+        self.set_desired_state(host, &node_ref, Some(DesiredState::Run)).await?;
+        Ok(node_ref.node)
     }
 
-    /// Changes the desired state for those nodes of a cell that `applies` names. A removal stays.
-    async fn wish_for(
+    /// Changes the desired state of the cell's nodes for which `is_selected` returns true. A node that is marked for
+    /// removal keeps that state.
+    async fn set_desired_state_where(
         &self,
         cell: &CellId,
         desired: DesiredState,
-        applies: impl Fn(NodeId) -> bool,
+        is_selected: impl Fn(NodeId) -> bool,
     ) -> Result<(), ProvisionError> {
         let is_written_off = read::written_off_cell(&self.directory.local_view(), cell)?.is_some();
-        for host in self.of_cell(cell, |placed| applies(placed.node.node.node))? {
-            // A disconnected host must not delete its node on its return, before the node's writes are saved.
+        for host in self.hosts_of_cell(cell, |placed| is_selected(placed.node.node.node))? {
+            // Leave the nodes of a written-off cell unchanged on an unreachable host. Otherwise the host would delete
+            // them when it reconnects, although they may hold writes that have not been recovered yet.
             if is_written_off && host.report.is_none() {
                 continue;
             }
-            let of_cell =
-                host.record.nodes.iter().filter(|placed| placed.node.cell == *cell && applies(placed.node.node.node));
-            for placed in
-                of_cell.filter(|placed| ![desired, DesiredState::Remove].contains(&placed.desired)).collect::<Vec<_>>()
+
+            let cell_nodes = host
+                .record
+                .nodes
+                .iter()
+                .filter(|placed| placed.node.cell == *cell && is_selected(placed.node.node.node));
+
+            for placed in cell_nodes
+                .filter(|placed| ![desired, DesiredState::Remove].contains(&placed.desired))
+                .collect::<Vec<_>>()
             {
-                self.desire(&host, &placed.node, Some(desired)).await?;
+                self.set_desired_state(&host, &placed.node, Some(desired)).await?;
             }
         }
+
         Ok(())
     }
 
-    fn lacks<T>(&self, why: String) -> Result<Progress<T>, ProvisionError> {
-        if self.reports.has_listened() { Err(ProvisionError::NoHost(why)) } else { Ok(Progress::Waits(UNHEARD.into())) }
+    fn no_host_available<T>(&self, reason: String) -> Result<Progress<T>, ProvisionError> {
+        if self.reports.is_report_grace_period_over() {
+            Err(ProvisionError::NoHost(reason))
+        } else {
+            Ok(Progress::Pending(WAITING_FOR_REPORTS.into()))
+        }
     }
 }
 
-/// A host whose node of this cell is broken, and that can take the next one itself: three servers have no spare. Its old node is stopped for that, so all
-/// other nodes must be ready, unless the old one `is_lost`.
-fn in_place<'h>(hosts: &'h [Seen], of: Of<'_>, old: &CellNode, is_lost: bool) -> Option<&'h Seen> {
-    let works = |node: &CellNode| hosts.iter().any(|host| is_ready(host, &Local::process_name(of.id, node.node)));
-    if !is_lost && !of.cell.nodes.iter().all(|node| works(node) != (node.node == old.node)) {
+/// Finds a host on which the replacement node can take the place of the broken `old` node. This is needed because a
+/// fleet of three servers has no spare host. The old node must be stopped first, so it must be the cell's only node
+/// that is not ready, unless `is_lost` says that it has been declared lost.
+fn find_host_for_in_place_replacement<'h>(
+    hosts: &'h [ObservedHost],
+    target: CellRef<'_>,
+    old: &CellNode,
+    is_lost: bool,
+) -> Option<&'h ObservedHost> {
+    let is_working = |node: &CellNode| {
+        hosts.iter().any(|host| is_ready(host, &LocalProvisioner::process_name(target.id, node.node)))
+    };
+    if !is_lost && !target.cell.nodes.iter().all(|node| is_working(node) != (node.node == old.node)) {
         return None;
     }
+
     hosts.iter().find(|host| {
-        let is_done = |placed: &Placed| {
-            placed.node.cell == *of.id && (placed.desired == DesiredState::Stop || placed.node.node.node == old.node)
+        let is_replaceable = |placed: &PlacedNode| {
+            placed.node.cell == *target.id
+                && (placed.desired == DesiredState::Stop || placed.node.node.node == old.node)
         };
-        let is_there = host.record.az == old.az && host.record.turn == Turn::None && host.report.is_some();
-        is_there && !host.record.nodes.is_empty() && host.record.nodes.iter().all(is_done)
+        let is_available =
+            host.record.az == old.az && host.record.restart_permit == RestartPermit::None && host.report.is_some();
+        is_available && !host.record.nodes.is_empty() && host.record.nodes.iter().all(is_replaceable)
     })
 }
 
 #[async_trait]
-impl Nodes for Hosts {
-    fn patience(&self) -> Duration {
+impl NodeProvisioner for Hosts {
+    fn startup_timeout(&self) -> Duration {
         CELL_STEP_DEADLINE
     }
 
     async fn plan(
         &self,
-        of: Of<'_>,
+        target: CellRef<'_>,
         blueprint: &Blueprint,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let hosts = self.all()?;
+        let hosts = self.local_hosts()?;
         let azs = &blueprint.topology.azs;
         let mut nodes = Vec::new();
-        let mut chosen = Vec::new();
-        let mut lacking = Vec::new();
-        for (first, az) in (1..).zip(azs) {
+        let mut placements = Vec::new();
+        let mut shortage_reasons = Vec::new();
+
+        for (first_node_number, az) in (1..).zip(azs) {
             let mut unplaced = Vec::new();
-            for node in (first..=u64::from(blueprint.nodes())).step_by(azs.len()).map(NodeId) {
-                // An earlier pass may have placed some.
-                match find(&hosts, of.id, node) {
+            for node in (first_node_number..=u64::from(blueprint.node_count())).step_by(azs.len()).map(NodeId) {
+                // An earlier pass may already have placed some of the nodes.
+                match find_node(&hosts, target.id, node) {
                     Some((_, placed)) => nodes.push(placed.node.node.clone()),
                     None => unplaced.push(node),
                 }
             }
-            match choose(&hosts, az, blueprint, unplaced.len()) {
-                Ok(free) => chosen.extend(free.into_iter().zip(unplaced)),
-                Err(why) => lacking.push(why),
+
+            match choose_hosts(&hosts, az, blueprint, unplaced.len()) {
+                Ok(free_hosts) => placements.extend(free_hosts.into_iter().zip(unplaced)),
+                Err(reason) => shortage_reasons.push(reason),
             }
         }
-        if !lacking.is_empty() {
-            return self.lacks(lacking.join(". "));
+
+        if !shortage_reasons.is_empty() {
+            return self.no_host_available(shortage_reasons.join(". "));
         }
-        for (host, node) in chosen {
-            nodes.push(self.place(of, host, node).await?);
+        for (host, node) in placements {
+            nodes.push(self.place_node(target, host, node).await?);
         }
+
         nodes.sort_by_key(|node| node.node);
         Ok(Progress::Done(nodes))
     }
 
-    async fn plan_one(
+    async fn plan_replacement(
         &self,
-        of: Of<'_>,
+        target: CellRef<'_>,
         new: NodeId,
         old: &CellNode,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
-        let hosts = self.all()?;
-        let blueprint = self.blueprints.of(of.id, &of.cell.blueprint, &of.cell.blueprint_hash)?;
-        if let Some((_, placed)) = find(&hosts, of.id, new) {
+        let hosts = self.local_hosts()?;
+        let blueprint = self.blueprints.for_cell(target.id, &target.cell.blueprint, &target.cell.blueprint_hash)?;
+        if let Some((_, placed)) = find_node(&hosts, target.id, new) {
             return Ok(Progress::Done(placed.node.node.clone()));
         }
-        let lost = read::lost_node(&self.directory.local_view(), of.id).map_err(DirectoryError::from)?;
-        let host = match (choose(&hosts, &old.az, &blueprint, 1), in_place(&hosts, of, old, lost == Some(old.node))) {
-            (Ok(free), _) => free[0],
-            (Err(_), Some(host)) if self.reports.has_listened() => {
-                self.wish_for(of.id, DesiredState::Stop, |node| host.record.placed(of.id, node).is_some()).await?;
+
+        let lost_node = read::lost_node(&self.directory.local_view(), target.id).map_err(DirectoryError::from)?;
+        let host = match (
+            choose_hosts(&hosts, &old.az, &blueprint, 1),
+            find_host_for_in_place_replacement(&hosts, target, old, lost_node == Some(old.node)),
+        ) {
+            (Ok(free_hosts), _) => free_hosts[0],
+            (Err(_), Some(host)) if self.reports.is_report_grace_period_over() => {
+                self.set_desired_state_where(target.id, DesiredState::Stop, |node| {
+                    host.record.placed_node(target.id, node).is_some()
+                })
+                .await?;
                 host
             }
-            (Err(why), _) => return self.lacks(why),
+            (Err(reason), _) => return self.no_host_available(reason),
         };
-        self.place(of, host, new).await.map(Progress::Done)
+
+        self.place_node(target, host, new).await.map(Progress::Done)
     }
 
-    /// The agent writes the files.
-    fn prepare(&self, _: Of<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
+    /// Does nothing, because the agent on each host writes its nodes' files.
+    fn prepare(&self, _: CellRef<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
         Ok(())
     }
 
-    async fn keep_running(&self, of: Of<'_>, node: &CellNode) -> Result<(), ProvisionError> {
-        let hosts = self.of_cell(of.id, |placed| placed.node.node.node == node.node)?;
-        let hosts = if hosts.is_empty() { self.all()? } else { hosts };
-        let is_old = of.cell.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
-        let unwished = match find(&hosts, of.id, node.node) {
+    async fn keep_running(&self, target: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError> {
+        let hosts = self.hosts_of_cell(target.id, |placed| placed.node.node.node == node.node)?;
+        let hosts = if hosts.is_empty() { self.local_hosts()? } else { hosts };
+        let is_being_replaced =
+            target.cell.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
+        let to_start = match find_node(&hosts, target.id, node.node) {
             Some((host, placed)) => (placed.desired == DesiredState::Stop).then_some((host, &placed.node)),
-            // The directory was lost, and has the cell from what its nodes say.
+            // No host record lists the node. This happens if the directory was lost and the cell's record was rebuilt
+            // from its nodes, so look for the node in the hosts' reports.
             None => hosts.iter().find_map(|host| {
-                Some((host, host.report.as_ref()?.nodes.iter().find(|kept| kept.cell == *of.id && kept.node == *node)?))
+                Some((
+                    host,
+                    host.report
+                        .as_ref()?
+                        .nodes
+                        .iter()
+                        .find(|reported| reported.cell == *target.id && reported.node == *node)?,
+                ))
             }),
         };
-        match unwished {
-            Some((host, placed)) if !is_old => self.desire(host, placed, Some(DesiredState::Run)).await,
+
+        match to_start {
+            Some((host, placed)) if !is_being_replaced => {
+                self.set_desired_state(host, placed, Some(DesiredState::Run)).await
+            }
             Some(_) | None => Ok(()),
         }
     }
 
-    fn may_run(&self, of: Of<'_>, node: NodeId, answers: bool) -> Result<bool, ProvisionError> {
-        let hosts = self.of_cell(of.id, |placed| placed.node.node.node == node)?;
-        let Some((host, placed)) = find(&hosts, of.id, node) else { return Ok(answers) };
-        // A silent host stops the node as soon as it is back. Until then routers do not know the node any more.
-        let may_run = match host.current() {
+    fn may_be_running(&self, target: CellRef<'_>, node: NodeId, is_responding: bool) -> Result<bool, ProvisionError> {
+        let hosts = self.hosts_of_cell(target.id, |placed| placed.node.node.node == node)?;
+        let Some((host, placed)) = find_node(&hosts, target.id, node) else { return Ok(is_responding) };
+        // After the grace period, treat a node on an unreachable host as stopped. The host stops the node as soon as it
+        // reconnects, and by then routers no longer send it requests.
+        let may_run = match host.current_report() {
             Some(report) => report.process(&placed.node.name()).is_some_and(|process| process.running.is_some()),
-            None => host.report.is_some() || !self.reports.has_listened(),
+            None => host.report.is_some() || !self.reports.is_report_grace_period_over(),
         };
-        Ok(answers || placed.desired == DesiredState::Run || may_run)
+        Ok(is_responding || placed.desired == DesiredState::Run || may_run)
     }
 
-    async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
-        self.wish_for(of.id, DesiredState::Stop, |placed| placed == node).await
+    async fn retire(&self, target: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {
+        self.set_desired_state_where(target.id, DesiredState::Stop, |placed| placed == node).await
     }
 
-    /// With it go the nodes of replacements that were given up.
-    async fn release(&self, of: Of<'_>, _: NodeId) -> Result<Progress<()>, ProvisionError> {
-        self.wish_for(of.id, DesiredState::Remove, |node| !of.has(node)).await.map(Progress::Done)
+    /// Also removes the nodes of abandoned replacements.
+    async fn release(&self, target: CellRef<'_>, _: NodeId) -> Result<Progress<()>, ProvisionError> {
+        self.set_desired_state_where(target.id, DesiredState::Remove, |node| !target.has_node(node))
+            .await
+            .map(Progress::Done)
     }
 
-    async fn end_given_up(&self, of: Of<'_>) -> Result<(), ProvisionError> {
-        self.wish_for(of.id, DesiredState::Stop, |node| !of.has(node)).await
+    async fn stop_abandoned_replacements(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
+        self.set_desired_state_where(target.id, DesiredState::Stop, |node| !target.has_node(node)).await
     }
 
-    async fn stop(&self, of: Of<'_>) -> Result<(), ProvisionError> {
-        self.wish_for(of.id, DesiredState::Stop, |_| true).await
+    async fn stop(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
+        self.set_desired_state_where(target.id, DesiredState::Stop, |_| true).await
     }
 
-    async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
-        self.wish_for(of.id, DesiredState::Remove, |_| true).await?;
-        self.forget_removed(&self.of_cell(of.id, |_| true)?).await?;
-        let left = self.of_cell(of.id, |_| true)?;
-        Ok(match left.iter().find(|host| host.report.is_none() && self.reports.has_listened()) {
-            Some(Seen { name, .. }) => {
-                Progress::Waits(format!("host {name} is not reporting; start it, or run `bulkhead host remove {name}`"))
+    async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
+        self.set_desired_state_where(target.id, DesiredState::Remove, |_| true).await?;
+        self.forget_removed(&self.hosts_of_cell(target.id, |_| true)?).await?;
+        let remaining = self.hosts_of_cell(target.id, |_| true)?;
+        Ok(match remaining.iter().find(|host| host.report.is_none() && self.reports.is_report_grace_period_over()) {
+            Some(ObservedHost { name, .. }) => Progress::Pending(format!(
+                "host {name} is not reporting; start it, or run `bulkhead host remove {name}`"
+            )),
+            None => {
+                Progress::from_option(remaining.is_empty().then_some(()), "the hosts are removing the cell's nodes")
             }
-            None => Progress::of(left.is_empty().then_some(()), "the hosts are removing the cell's nodes"),
         })
     }
 
     fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
-        let reported = self.all()?.into_iter().filter_map(|host| host.report).flat_map(|report| report.nodes);
-        Ok(reported.map(|kept| (kept.cell, kept.node)).collect())
+        let reported = self.local_hosts()?.into_iter().filter_map(|host| host.report).flat_map(|report| report.nodes);
+        Ok(reported.map(|reported| (reported.cell, reported.node)).collect())
     }
 }

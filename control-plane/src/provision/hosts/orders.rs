@@ -1,35 +1,37 @@
-//! Builds a host's orders from its record, and issues its TLS certificate.
+//! Builds a host's orders (the desired state that its agent carries out) from its record, and issues its TLS
+//! certificate.
 
 use super::{Hosts, programs};
 use crate::{
     authority,
     directory::{
         format, read,
-        record::hosts::{DesiredState, HostRecord, Turn, WorkerRole},
+        record::hosts::{DesiredState, HostRecord, RestartPermit, WorkerRole},
     },
     limits::hosts::CERTIFICATE_DAYS,
     provision::{
         ProvisionError,
         long_poll::tag,
-        tokens::{self, derive},
+        tokens::{self, derive_cell_secret},
     },
 };
 use bulkhead_api::CellState;
 use bulkhead_hosting::{
     files::to_toml,
     limits::REPORT_INTERVAL,
-    wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeRef, NodeSetup, Orders, Secret, WorkerSetup},
+    protocol::{Builds, Duty, FleetSecret, NodeAction, NodeOrder, NodeRef, NodeSetup, Orders, Secret, WorkerSetup},
 };
 use bulkhead_model::HostName;
-use bulkhead_replica::Reader;
+use bulkhead_raft_store::Reader;
 use bulkhead_service::auth::Token;
 use std::{fs, net::IpAddr, path::Path};
 
-/// The version of the index, the control plane's addresses, the directory's format, and whether routers are unrestricted.
-pub(super) type Shared = (u64, Vec<IpAddr>, u8, Option<bool>);
+/// The inputs that the orders of all hosts share: the version of the host index, the control plane's addresses, the
+/// directory's format version, and whether routers are unrestricted (serve only plain HTTP, on all addresses).
+pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>);
 
-fn text(file: &Path) -> Result<String, ProvisionError> {
-    let text = fs::read_to_string(file).map_err(|why| ProvisionError::File { file: file.to_owned(), why })?;
+fn read_text(file: &Path) -> Result<String, ProvisionError> {
+    let text = fs::read_to_string(file).map_err(|reason| ProvisionError::File { file: file.to_owned(), reason })?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
@@ -39,25 +41,31 @@ impl Hosts {
         self.directory.replica().status().members.iter().map(|member| member.peer.ip()).collect()
     }
 
+    /// Builds the current orders of a host.
+    ///
     /// # Errors
-    /// When the directory or a file cannot be read. The same holds for all calls below.
+    /// Fails if the directory or a file cannot be read. The same applies to all methods below.
     pub fn orders(&self, view: &dyn Reader, name: &HostName, host: &HostRecord) -> Result<Orders, ProvisionError> {
         let rollout = self.long_poll.rollout()?;
         let mut nodes = Vec::new();
-        for placed in &host.nodes {
-            let action = match placed.desired {
-                DesiredState::Run => self.setup(view, &placed.node)?.map(|setup| Action::Run(Box::new(setup))),
-                DesiredState::Stop => Some(Action::Stop),
-                DesiredState::Remove => Some(Action::Remove),
+        for placed_node in &host.nodes {
+            let action = match placed_node.desired {
+                DesiredState::Run => {
+                    self.node_setup(view, &placed_node.node)?.map(|setup| NodeAction::Run(Box::new(setup)))
+                }
+                DesiredState::Stop => Some(NodeAction::Stop),
+                DesiredState::Remove => Some(NodeAction::Remove),
             };
-            nodes.extend(action.map(|action| NodeOrder { node: placed.node.clone(), action }));
+            nodes.extend(action.map(|action| NodeOrder { node: placed_node.node.clone(), action }));
         }
-        let worker = self.worker(view, name, host)?;
-        let duty = match &host.turn {
-            Turn::None | Turn::AwaitsDrain => Duty::Serve,
-            Turn::Restarting => Duty::Restart,
-            Turn::Drained { boot } => Duty::Rest { boot: boot.clone() },
+
+        let worker = self.worker_setup(view, name, host)?;
+        let duty = match &host.restart_permit {
+            RestartPermit::None | RestartPermit::AwaitsDrain => Duty::Serve,
+            RestartPermit::Restarting => Duty::Restart,
+            RestartPermit::Drained { boot_id } => Duty::StopUntilReboot { boot: boot_id.clone() },
         };
+
         Ok(Orders {
             version: host.version,
             duty,
@@ -72,21 +80,24 @@ impl Hosts {
         })
     }
 
-    /// Waits until the host's orders no longer have the tag `known`, or the next report is due.
-    pub async fn wait_for_orders(&self, name: &HostName, known: &str) -> Result<(), ProvisionError> {
-        let shared = || {
+    /// Waits until the host's orders no longer have the tag `known_tag`, or until the next report is due.
+    pub async fn wait_for_orders(&self, name: &HostName, known_tag: &str) -> Result<(), ProvisionError> {
+        let shared_inputs = || {
             let format = self.directory.replica().version();
             Ok((self.index()?.version, self.control_plane(), format, self.routers_are_unrestricted()?))
         };
+
         let is_unchanged = || {
             let view = self.directory.local_view();
             let Some(host) = read::hosts::host(&view, name)? else { return Ok(false) };
-            Ok(tag(&self.orders(&view, name, &host)?) == known)
+            Ok(tag(&self.orders(&view, name, &host)?) == known_tag)
         };
-        self.long_poll.wait(shared, is_unchanged).await
+
+        self.long_poll.wait(shared_inputs, is_unchanged).await
     }
 
-    /// No host runs a worker before format 12, because until then the fleet can roll back to a build without the role.
+    /// Returns the host's worker role, if any. No host runs a worker before format 12, because until then the fleet can
+    /// roll back to a build without the role.
     pub(super) fn worker_role(
         &self,
         view: &dyn Reader,
@@ -97,44 +108,49 @@ impl Hosts {
         Ok(role.filter(|_| self.directory.replica().version() >= format::V12))
     }
 
-    fn worker(
+    fn worker_setup(
         &self,
         view: &dyn Reader,
         name: &HostName,
         host: &HostRecord,
     ) -> Result<Option<WorkerSetup>, ProvisionError> {
         let Some(WorkerRole { region }) = self.worker_role(view, name, host)? else { return Ok(None) };
-        let token = tokens::of_worker(&self.config.home().secret(FleetSecret::FleetKey), &host.token_digest)?;
+        let token =
+            tokens::worker_token(&self.config.host_dir().secret_file(FleetSecret::FleetKey), &host.token_digest)?;
         Ok(Some(WorkerSetup { region, token: Secret(token) }))
     }
 
-    /// The token of a host's worker. `None` unless the host exists and has the role.
+    /// Returns the token of a host's transfer worker, or `None` unless the host exists and has the worker role.
     pub fn worker_token(&self, name: &str) -> Result<Option<Token>, ProvisionError> {
         let (Ok(name), view) = (name.parse::<HostName>(), self.directory.local_view()) else { return Ok(None) };
         let Some(host) = read::hosts::host(&view, &name)? else { return Ok(None) };
-        Ok(self.worker(&view, &name, &host)?.map(|setup| Token::new(&setup.token.0).expect("64 hex digits")))
+        Ok(self.worker_setup(&view, &name, &host)?.map(|setup| Token::new(&setup.token.0).expect("64 hex digits")))
     }
 
-    /// One restricted router settles the question. Otherwise every router's host must have reported.
+    /// Returns whether all routers are unrestricted, which means that they serve only plain HTTP, on all addresses. The
+    /// result is false as soon as one router is restricted. Otherwise it is known only if the host of every router has
+    /// reported.
     fn routers_are_unrestricted(&self) -> Result<Option<bool>, ProvisionError> {
-        // Every host asks, and the answer requires reading the reports of all routers.
+        // Cached, because every host needs the result and computing it reads the reports of all routers.
         let mut cached = self.unrestricted_routers.lock();
         let now = self.clock.now();
-        if let Some((_, answer)) = cached.filter(|(at, _)| now < *at + REPORT_INTERVAL) {
-            return Ok(answer);
+        if let Some((_, unrestricted)) = cached.filter(|(cached_at, _)| now < *cached_at + REPORT_INTERVAL) {
+            return Ok(unrestricted);
         }
-        let reported: Vec<_> =
-            self.index()?.routers.iter().map(|(name, _)| self.reports.of(name)?.router_is_unrestricted).collect();
-        let answer = match reported.contains(&Some(false)) {
+
+        let router_reports: Vec<_> =
+            self.index()?.routers.iter().map(|(name, _)| self.reports.get(name)?.router_is_unrestricted).collect();
+        let unrestricted = match router_reports.contains(&Some(false)) {
             true => Some(false),
-            false => reported.into_iter().reduce(Option::and).flatten(),
+            false => router_reports.into_iter().reduce(Option::and).flatten(),
         };
-        *cached = Some((now, answer));
-        Ok(answer)
+
+        *cached = Some((now, unrestricted));
+        Ok(unrestricted)
     }
 
-    /// The orders of a host that was removed.
-    pub fn dismissal(&self) -> Orders {
+    /// Returns the orders for a host that was removed, which tell it to leave the fleet.
+    pub fn leave_orders(&self) -> Orders {
         Orders {
             version: 0,
             duty: Duty::Leave,
@@ -149,38 +165,48 @@ impl Hosts {
         }
     }
 
-    fn setup(&self, view: &dyn Reader, node: &NodeRef) -> Result<Option<NodeSetup>, ProvisionError> {
+    fn node_setup(&self, view: &dyn Reader, node: &NodeRef) -> Result<Option<NodeSetup>, ProvisionError> {
         let Some(cell) = read::cell(view, &node.cell)? else { return Ok(None) };
         let blueprint = match read::blueprint(view, &cell.blueprint_hash)? {
             Some(record) => record.text,
-            None => to_toml(&self.blueprints.of(&node.cell, &cell.blueprint, &cell.blueprint_hash)?),
+            None => to_toml(&self.blueprints.for_cell(&node.cell, &cell.blueprint, &cell.blueprint_hash)?),
         };
-        let key = self.config.home().secret(FleetSecret::FleetKey);
-        let secret = |purpose| derive(&key, &node.cell, purpose).map(Secret);
+
+        let fleet_key_file = self.config.host_dir().secret_file(FleetSecret::FleetKey);
+        let derive_secret = |purpose| derive_cell_secret(&fleet_key_file, &node.cell, purpose).map(Secret);
         Ok(Some(NodeSetup {
             region: cell.region(&self.config.region).into(),
             blueprint,
-            admin_token: secret("admin")?,
-            peer_token: secret("peer")?,
-            key: secret("key")?,
-            is_certified_now: cell.state == CellState::Certifying,
+            admin_token: derive_secret("admin")?,
+            peer_token: derive_secret("peer")?,
+            key: derive_secret("key")?,
+            is_certifying: cell.state == CellState::Certifying,
         }))
     }
 
     pub fn secret(&self, secret: FleetSecret) -> Result<Secret, ProvisionError> {
-        text(&self.config.home().secret(secret)).map(Secret)
+        read_text(&self.config.host_dir().secret_file(secret)).map(Secret)
     }
 
     /// The certificate of the fleet's CA.
-    pub fn ca(&self) -> Result<String, ProvisionError> {
-        text(&self.config.home().tls().ca)
+    pub fn ca_certificate(&self) -> Result<String, ProvisionError> {
+        read_text(&self.config.host_dir().tls().ca)
     }
 
-    /// A certificate for a host's key and address. That of the CA follows it, for machines that know only its fingerprint.
-    pub fn certificate(&self, name: &HostName, host: &HostRecord) -> Result<String, ProvisionError> {
-        let signer = self.secret(FleetSecret::CaKey)?;
+    /// Issues a certificate for a host's key and address. The CA's certificate is appended for machines that know only
+    /// its fingerprint.
+    pub fn issue_certificate(&self, name: &HostName, host: &HostRecord) -> Result<String, ProvisionError> {
+        let ca_key = self.secret(FleetSecret::CaKey)?;
         let key = hex::decode(&host.public_key).unwrap_or_default();
-        let issued = authority::certify(&signer.0, name.as_str(), host.address, &key, CERTIFICATE_DAYS, &self.clock);
-        Ok(issued? + &self.ca()?)
+        let certificate = authority::issue_for_public_key(
+            &ca_key.0,
+            name.as_str(),
+            host.address,
+            &key,
+            CERTIFICATE_DAYS,
+            &self.clock,
+        );
+
+        Ok(certificate? + &self.ca_certificate()?)
     }
 }

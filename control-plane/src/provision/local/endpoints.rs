@@ -1,5 +1,5 @@
-//! Cell endpoints of a local fleet. DNS answers carry no port, so all nodes use the same ports, each on its own
-//! loopback address.
+//! Configures the cell endpoints (S3 listeners to which clients connect directly) of a fleet on one machine. A DNS
+//! response carries no port, so all nodes use the same ports, each on its own loopback address.
 
 use crate::provision::ProvisionError;
 use bulkhead_hosting::{endpoint_file, files::to_toml};
@@ -12,7 +12,7 @@ use std::{
 };
 use toml::toml;
 
-/// Debian uses 127.0.1.1 for the machine's host name.
+/// The first address of the endpoints. It skips 127.0.1.1, which Debian uses for the machine's host name.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 2, 0);
 /// Offsets from the router's port. The control plane uses the same ports, but only on 127.0.0.1.
 const HTTP_OFFSET: u16 = 5;
@@ -27,7 +27,7 @@ pub struct LocalEndpoints {
     pub certificate: Option<TlsFiles>,
 }
 
-/// The address of the node whose internal S3 port is `offset` above the router's port.
+/// Returns the endpoint address of the node whose internal S3 port is `offset` above the router's port.
 pub fn address(offset: u16) -> Ipv4Addr {
     Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + u32::from(offset))
 }
@@ -35,11 +35,15 @@ pub fn address(offset: u16) -> Ipv4Addr {
 /// Writes the endpoint file of the node with the internal address `s3`, or removes it if the fleet has no endpoints.
 ///
 /// # Errors
-/// When a file cannot be read or written.
-pub fn configure(cells: &Path, config: &Path, s3: SocketAddr) -> Result<(), ProvisionError> {
-    let shared = endpoint_file::read(cells)?.map(|text| toml::from_str::<LocalEndpoints>(&text)).transpose();
-    let invalid = |why| ProvisionError::File { file: endpoint_file::path(cells), why: io::Error::other(why) };
-    Ok(endpoint_file::write(config, shared.map_err(invalid)?.map(|shared| shared.for_node(s3)).as_deref())?)
+/// Fails if a file cannot be read or written.
+pub fn configure(cells_dir: &Path, config_path: &Path, s3: SocketAddr) -> Result<(), ProvisionError> {
+    let settings = endpoint_file::read(cells_dir)?.map(|text| toml::from_str::<LocalEndpoints>(&text)).transpose();
+    let invalid_file_error =
+        |reason| ProvisionError::File { file: endpoint_file::path(cells_dir), reason: io::Error::other(reason) };
+    Ok(endpoint_file::write(
+        config_path,
+        settings.map_err(invalid_file_error)?.map(|settings| settings.for_node(s3)).as_deref(),
+    )?)
 }
 
 impl LocalEndpoints {
@@ -51,15 +55,17 @@ impl LocalEndpoints {
             listen = (listen(HTTP_OFFSET))
             website_domains = (self.website_domains)
         };
+
         if let Some(files) = self.certificate {
             let tls = toml! {
                 listen = (listen(HTTPS_OFFSET))
                 [[certificates]]
-                certificate = (bulkhead_hosting::process::text(&files.certificate))
-                key = (bulkhead_hosting::process::text(&files.key))
+                certificate = (bulkhead_hosting::process::path_to_string(&files.certificate))
+                key = (bulkhead_hosting::process::path_to_string(&files.key))
             };
             endpoint.insert("tls".into(), tls.into());
         }
+
         to_toml(&toml::Table::from_iter([("endpoint".into(), endpoint.into())]))
     }
 }

@@ -1,11 +1,12 @@
 //! The files of a local cell: blueprint, tokens, key, and a configuration for each node.
 //!
-//! Secrets are generated once, readable by their owner only, and never overwritten. The other files are rewritten as a whole.
+//! Secrets are generated once, readable by their owner only, and never overwritten. The other files are rewritten as a
+//! whole.
 
 use super::{LocalConfig, endpoints};
 use crate::{provision::ProvisionError, secrets};
 use bulkhead_api::CellNode;
-use bulkhead_hosting::files::{NodeConfig, Telemetry, private_dir, replace, to_toml, write_once};
+use bulkhead_hosting::files::{NodeConfig, Telemetry, create_private_dir, replace, to_toml, write_if_missing};
 use bulkhead_model::{Blueprint, CellId, NodeId, Timestamp};
 use bulkhead_service::{env::Rng, tls::TlsConfig};
 use std::{
@@ -16,86 +17,92 @@ use std::{
 
 /// The settings of the fleet that go into the configuration of every node.
 #[derive(Debug, Clone)]
-pub struct Surroundings {
+pub struct FleetNodeSettings {
     /// The API addresses of the control plane.
     pub control_plane: Vec<SocketAddr>,
     /// The file with the token that cells present to the control plane.
     pub machine_token_file: PathBuf,
-    /// The certificate of the control plane: nodes on the same machine use it too.
+    /// The control plane's TLS files. The nodes run on the same machine, so they use the same certificate.
     pub tls: Option<TlsConfig>,
     pub rng: Rng,
 }
 
 /// The path of the cell's own copy of its blueprint, which never changes.
-pub fn blueprint_file(cells: &Path, cell: &CellId) -> PathBuf {
-    cells.join(cell.as_str()).join("blueprint.toml")
+pub fn blueprint_file(cells_dir: &Path, cell: &CellId) -> PathBuf {
+    cells_dir.join(cell.as_str()).join("blueprint.toml")
 }
 
 /// The directory with a node's configuration, data and log.
-pub fn node_dir(cells: &Path, cell: &CellId, node: NodeId) -> PathBuf {
-    cells.join(cell.as_str()).join(node.to_string())
+pub fn node_dir(cells_dir: &Path, cell: &CellId, node: NodeId) -> PathBuf {
+    cells_dir.join(cell.as_str()).join(node.to_string())
 }
 
-/// Writes the configurations of `nodes`, and the cell's secrets unless they exist. May be repeated.
+/// Writes the configurations of `nodes`, and the cell's secrets unless they exist. Safe to retry.
 pub(super) fn write_cell(
     config: &LocalConfig,
-    surroundings: &Surroundings,
+    fleet_settings: &FleetNodeSettings,
     cell: &CellId,
     blueprint: &Blueprint,
     nodes: &[CellNode],
 ) -> Result<(), ProvisionError> {
-    let home = config.dir.join(cell.as_str());
-    private_dir(&home)?;
+    let cell_dir = config.dir.join(cell.as_str());
+    create_private_dir(&cell_dir)?;
     let blueprint_file = blueprint_file(&config.dir, cell);
-    let secret = |name: &str| {
-        let file = home.join(name);
-        write_once(&file, || secrets::token(&surroundings.rng)).map(|()| file)
+    let ensure_secret = |name: &str| {
+        let file = cell_dir.join(name);
+        write_if_missing(&file, || secrets::token(&fleet_settings.rng)).map(|()| file)
     };
-    let key = home.join("cell.key");
-    if is_key_lost(&home, &key).map_err(|why| failed(&home, why))? {
-        return Err(ProvisionError::KeyLost { file: key });
+
+    let key_file = cell_dir.join("cell.key");
+    if is_key_lost(&cell_dir, &key_file).map_err(|reason| file_error(&cell_dir, reason))? {
+        return Err(ProvisionError::KeyLost { file: key_file });
     }
-    let admin = secret("admin.token")?;
-    let peer = secret("peer.token")?;
-    let key = secret("cell.key")?;
-    let further_disks = blueprint.data_disks() - u32::from(!blueprint.has_index_disk());
+
+    let admin_token_file = ensure_secret("admin.token")?;
+    let peer_token_file = ensure_secret("peer.token")?;
+    let key_file = ensure_secret("cell.key")?;
+    let extra_disks = blueprint.data_disks() - u32::from(!blueprint.has_index_disk());
     for node in nodes {
         let dir = node_dir(&config.dir, cell, node.node);
-        private_dir(&dir)?;
+        create_private_dir(&dir)?;
         let text = to_toml(&NodeConfig {
             cell,
             node: node.node,
             az: node.az.as_str(),
             data: dir.join("data"),
-            disks: (1..=further_disks).map(|disk| dir.join("disks").join(disk.to_string())).collect(),
+            disks: (1..=extra_disks).map(|disk| dir.join("disks").join(disk.to_string())).collect(),
             s3: node.s3,
             admin: node.admin,
             peer: node.peer,
             blueprint: blueprint_file.clone(),
-            admin_token_file: admin.clone(),
-            peer_token_file: peer.clone(),
-            cell_key_file: key.clone(),
-            control_plane: &surroundings.control_plane,
-            control_plane_token_file: &surroundings.machine_token_file,
+            admin_token_file: admin_token_file.clone(),
+            peer_token_file: peer_token_file.clone(),
+            cell_key_file: key_file.clone(),
+            control_plane: &fleet_settings.control_plane,
+            control_plane_token_file: &fleet_settings.machine_token_file,
             region: &config.region,
             domains: &config.domains,
-            // Other addresses than loopback are in networks of this machine too.
-            plain_http: !node.s3.ip().is_loopback() && surroundings.tls.is_none(),
+            // Plain HTTP is safe here: in a local fleet, even non-loopback addresses belong to networks within this
+            // machine.
+            plain_http: !node.s3.ip().is_loopback() && fleet_settings.tls.is_none(),
             telemetry: Telemetry { otlp_endpoint: config.otlp_endpoint.as_deref() },
-            tls: surroundings.tls.as_ref(),
+            tls: fleet_settings.tls.as_ref(),
         });
+
         let file = dir.join("config.toml");
         replace(&file, &text)?;
         endpoints::configure(&config.dir, &file, node.s3)?;
     }
+
     Ok(())
 }
 
-/// Whether a node has an index although the key that encrypts it is missing.
-fn is_key_lost(home: &Path, key: &Path) -> io::Result<bool> {
-    if !key.try_exists()? {
-        for node in entries(home)? {
-            if entries(&node.path().join("data"))?.iter().any(|entry| entry.file_name() == "index") {
+/// Returns whether the cell's key file is missing although a node already has an index that was encrypted with that
+/// key.
+fn is_key_lost(cell_dir: &Path, key_file: &Path) -> io::Result<bool> {
+    if !key_file.try_exists()? {
+        for node_entry in entries(cell_dir)? {
+            if entries(&node_entry.path().join("data"))?.iter().any(|entry| entry.file_name() == "index") {
                 return Ok(true);
             }
         }
@@ -103,35 +110,38 @@ fn is_key_lost(home: &Path, key: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Marks the directory of a cell with the time at which the cell was requested, which tells it from every other cell of that name.
+/// Marks the directory of a cell with the time at which the cell was requested, which distinguishes it from every other
+/// cell of that name.
 ///
 /// # Errors
-/// [`ProvisionError::OtherCell`] when it belongs to another cell. With `is_new`, one without a mark that has data does too: older builds left no mark.
-pub fn claim(home: &Path, requested: Timestamp, is_new: bool) -> Result<(), ProvisionError> {
-    let mark = home.join("requested");
-    match fs::read_to_string(&mark) {
-        Ok(text) if text.trim() == requested.0.to_string() => Ok(()),
+/// Returns [`ProvisionError::OtherCell`] if the directory belongs to another cell. With `is_new`, an unmarked directory
+/// that has data also counts as another cell's, because older builds wrote no marker.
+pub fn claim_cell_dir(cell_dir: &Path, requested_at: Timestamp, is_new: bool) -> Result<(), ProvisionError> {
+    let marker_file = cell_dir.join("requested");
+    match fs::read_to_string(&marker_file) {
+        Ok(text) if text.trim() == requested_at.0.to_string() => Ok(()),
         Err(error)
             if error.kind() == io::ErrorKind::NotFound
-                && !(is_new && has_data(home).map_err(|why| failed(home, why))?) =>
+                && !(is_new && has_data(cell_dir).map_err(|reason| file_error(cell_dir, reason))?) =>
         {
-            private_dir(home)?;
-            Ok(replace(&mark, &format!("{}\n", requested.0))?)
+            create_private_dir(cell_dir)?;
+            Ok(replace(&marker_file, &format!("{}\n", requested_at.0))?)
         }
-        Err(why) if why.kind() != io::ErrorKind::NotFound => Err(failed(&mark, why)),
-        Ok(_) | Err(_) => Err(ProvisionError::OtherCell { home: home.into() }),
+        Err(reason) if reason.kind() != io::ErrorKind::NotFound => Err(file_error(&marker_file, reason)),
+        Ok(_) | Err(_) => Err(ProvisionError::OtherCell { cell_dir: cell_dir.into() }),
     }
 }
 
-/// The time in the mark that [`claim`] has written; `None` if it cannot be read.
-pub fn requested(home: &Path) -> Option<Timestamp> {
-    fs::read_to_string(home.join("requested")).ok()?.trim().parse().ok().map(Timestamp)
+/// Returns the time in the marker file that [`claim_cell_dir`] wrote, or `None` if it cannot be read.
+pub fn requested_at(cell_dir: &Path) -> Option<Timestamp> {
+    fs::read_to_string(cell_dir.join("requested")).ok()?.trim().parse().ok().map(Timestamp)
 }
 
-/// Whether a node has ever run below this directory. An empty file system may be mounted for the data of a node before its first start.
-fn has_data(home: &Path) -> io::Result<bool> {
-    for node in entries(home)? {
-        if entries(&node.path().join("data"))?.iter().any(|entry| entry.file_name() != "lost+found") {
+/// Whether a node has ever run in this directory. An empty file system, which may be mounted before a node's first
+/// start, does not count as data.
+fn has_data(cell_dir: &Path) -> io::Result<bool> {
+    for node_entry in entries(cell_dir)? {
+        if entries(&node_entry.path().join("data"))?.iter().any(|entry| entry.file_name() != "lost+found") {
             return Ok(true);
         }
     }
@@ -147,8 +157,8 @@ fn entries(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
     }
 }
 
-fn failed(file: &Path, why: io::Error) -> ProvisionError {
-    ProvisionError::File { file: file.to_owned(), why }
+fn file_error(file: &Path, reason: io::Error) -> ProvisionError {
+    ProvisionError::File { file: file.to_owned(), reason }
 }
 
 #[cfg(test)]
@@ -158,27 +168,32 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_cell_writes_only_into_a_directory_of_its_own() {
+    fn cell_writes_only_into_its_own_directory() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let home = dir.path().join("c1");
+        let cell_dir = dir.path().join("c1");
         for _ in 0..2 {
-            claim(&home, Timestamp(5), true).expect("new, then its own");
+            claim_cell_dir(&cell_dir, Timestamp(5), true).expect("the same cell can claim its directory twice");
         }
-        let error = claim(&home, Timestamp(6), true).expect_err("another cell's").to_string();
+
+        let error = claim_cell_dir(&cell_dir, Timestamp(6), true)
+            .expect_err("the directory belongs to another cell")
+            .to_string();
         assert!(error.contains("--from-cells"), "{error}");
-        fs::remove_file(home.join("requested")).expect("written");
-        fs::create_dir_all(home.join("1/data/lost+found")).expect("writable");
-        claim(&home, Timestamp(5), true).expect("an empty file system is mounted for its data");
-        fs::remove_file(home.join("requested")).expect("written");
-        fs::create_dir(home.join("1/data/index")).expect("writable");
-        assert!(claim(&home, Timestamp(5), true).is_err(), "a new cell has no data");
-        fs::remove_dir_all(home.join("1")).expect("writable");
-        fs::create_dir(home.join("1")).expect("writable");
-        std::os::unix::fs::symlink("data", home.join("1/data")).expect("writable");
-        let unread = claim(&home, Timestamp(5), true).expect_err("what cannot be read may be data");
-        assert!(matches!(unread, ProvisionError::File { .. }), "{unread}");
-        claim(&home, Timestamp(5), false).expect("a cell that an older build made");
-        assert!(claim(&home, Timestamp(6), false).is_err());
+        fs::remove_file(cell_dir.join("requested")).expect("written");
+        fs::create_dir_all(cell_dir.join("1/data/lost+found")).expect("writable");
+        claim_cell_dir(&cell_dir, Timestamp(5), true).expect("an empty file system is mounted for its data");
+        fs::remove_file(cell_dir.join("requested")).expect("written");
+        fs::create_dir(cell_dir.join("1/data/index")).expect("writable");
+        assert!(claim_cell_dir(&cell_dir, Timestamp(5), true).is_err(), "a new cell has no data");
+        fs::remove_dir_all(cell_dir.join("1")).expect("writable");
+        fs::create_dir(cell_dir.join("1")).expect("writable");
+        std::os::unix::fs::symlink("data", cell_dir.join("1/data")).expect("writable");
+
+        let read_error =
+            claim_cell_dir(&cell_dir, Timestamp(5), true).expect_err("an unreadable directory may contain data");
+        assert!(matches!(read_error, ProvisionError::File { .. }), "{read_error}");
+        claim_cell_dir(&cell_dir, Timestamp(5), false).expect("a cell that an older build made");
+        assert!(claim_cell_dir(&cell_dir, Timestamp(6), false).is_err());
     }
 
     #[test]
@@ -194,7 +209,8 @@ mod tests {
             domains: vec!["localhost".into()],
             otlp_endpoint: None,
         };
-        let surroundings = Surroundings {
+
+        let fleet_settings = FleetNodeSettings {
             control_plane: vec!["127.0.0.1:9002".parse().expect("an address")],
             machine_token_file: dir.path().join("machine.token"),
             tls: Some(TlsConfig {
@@ -204,21 +220,24 @@ mod tests {
             }),
             rng: Rng::from_seed(1),
         };
+
         let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
         let nodes = super::super::plan::nodes(&blueprint, 9100, &[], |_| true).expect("ports");
         let cell: CellId = "c1".parse().expect("a label");
-        let write = || write_cell(&config, &surroundings, &cell, &blueprint, &nodes).expect("writable");
+        let write = || write_cell(&config, &fleet_settings, &cell, &blueprint, &nodes).expect("writable");
         write();
-        let secret = config.dir.join("c1/cell.key");
-        let before = fs::read_to_string(&secret).expect("written");
+
+        let key_file = config.dir.join("c1/cell.key");
+        let original_key = fs::read_to_string(&key_file).expect("written");
         write();
-        assert_eq!(fs::read_to_string(&secret).expect("written"), before);
-        assert_eq!(before.len(), 64);
-        assert_eq!(fs::metadata(&secret).expect("written").permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_to_string(&key_file).expect("written"), original_key);
+        assert_eq!(original_key.len(), 64);
+        assert_eq!(fs::metadata(&key_file).expect("written").permissions().mode() & 0o777, 0o600);
         fs::create_dir_all(config.dir.join("c1/2/data/index")).expect("writable");
-        fs::remove_file(&secret).expect("written");
-        let lost = write_cell(&config, &surroundings, &cell, &blueprint, &nodes);
-        assert!(matches!(lost, Err(ProvisionError::KeyLost { .. })) && !secret.exists(), "{lost:?}");
+        fs::remove_file(&key_file).expect("written");
+
+        let result = write_cell(&config, &fleet_settings, &cell, &blueprint, &nodes);
+        assert!(matches!(result, Err(ProvisionError::KeyLost { .. })) && !key_file.exists(), "{result:?}");
         let text = fs::read_to_string(config.dir.join("c1/2/config.toml")).expect("written");
         for line in [
             "cell = \"c1\"",

@@ -1,6 +1,7 @@
-//! The local provisioner: runs each node of a cell as a detached process of this machine.
+//! The local provisioner, which runs each node of a cell as a detached process on this machine.
 //!
-//! The processes outlive the control plane that started them, which finds them again by their run files. There is no other state.
+//! The processes outlive the control plane that started them. It finds them again through their run files, which record
+//! each process's PID and command line. There is no other state.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -12,14 +13,14 @@ pub mod programs;
 use super::{
     ProvisionError,
     blueprints::Blueprints,
-    nodes::{Nodes, Of, Progress},
+    nodes::{CellRef, NodeProvisioner, Progress},
 };
 use crate::{directory::Directory, limits::CELL_STEP_DEADLINE};
 use async_trait::async_trait;
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::{
-    process::{self, End, Processes, Spec, Started, addresses, text},
-    restarts::Restarts,
+    process::{self, ProcessSpec, Processes, StartOutcome, StopMode, addresses, path_to_string},
+    restarts::RestartBackoff,
     run_file::{Role, RunFile},
 };
 use bulkhead_model::{Blueprint, CellId, NodeId};
@@ -41,8 +42,8 @@ pub struct LocalConfig {
     pub binaries: PathBuf,
     /// Lowest port to assign to nodes. Ports that are in use are skipped.
     pub port_base: u16,
-    /// Local addresses, assigned round-robin to each cell's nodes. For tests that put every node into its own network; by
-    /// default all listen on the loopback interface.
+    /// Local addresses, assigned round-robin to each cell's nodes. For tests that put every node into its own network;
+    /// by default all listen on the loopback interface.
     #[serde(default)]
     pub hosts: Vec<IpAddr>,
     /// The region that cells report to S3 clients.
@@ -56,39 +57,42 @@ pub struct LocalConfig {
 }
 
 /// The local provisioner.
-pub struct Local {
+pub struct LocalProvisioner {
     config: LocalConfig,
     processes: Processes,
-    surroundings: files::Surroundings,
-    restarts: Mutex<Restarts>,
+    fleet_settings: files::FleetNodeSettings,
+    restarts: Mutex<RestartBackoff>,
     directory: Directory,
     env: Env,
 }
 
-impl Local {
-    /// `surroundings` goes into the configuration of every node.
-    pub fn new(config: LocalConfig, surroundings: files::Surroundings, directory: Directory, env: Env) -> Self {
+impl LocalProvisioner {
+    /// `fleet_settings` goes into the configuration of every node.
+    pub fn new(config: LocalConfig, fleet_settings: files::FleetNodeSettings, directory: Directory, env: Env) -> Self {
         let processes = Processes::new(config.run.clone());
-        Self { config, processes, surroundings, restarts: Mutex::default(), directory, env }
+        Self { config, processes, fleet_settings, restarts: Mutex::default(), directory, env }
     }
 
-    /// Starts the routers and transfer workers of this machine that have ended, unless an operator stopped them.
+    /// Restarts the routers and transfer workers of this machine that have exited, unless an operator stopped them.
     ///
     /// # Errors
-    /// When one cannot be started.
+    /// Fails if a process cannot be started.
     pub fn keep_routers_running(&self) -> Result<(), ProvisionError> {
-        for run in self.processes.list()?.into_iter().filter(|run| matches!(run.role, Role::Router | Role::Worker)) {
-            let name = run.name.clone();
+        for run_file in
+            self.processes.list()?.into_iter().filter(|run_file| matches!(run_file.role, Role::Router | Role::Worker))
+        {
+            let name = run_file.name.clone();
             let now = self.env.clock.now();
-            if run.is_alive() {
-                self.restarts.lock().alive(&name, now);
-            } else if !run.held
+            if run_file.is_alive() {
+                self.restarts.lock().record_alive(&name, now);
+            } else if !run_file.held
                 && self.restarts.lock().may_start(&name, now)
-                && self.processes.revive(run)? == Started::Now
+                && self.processes.restart_unless_held(run_file)? == StartOutcome::Started
             {
                 tracing::warn!(name, "restarted the process after it exited");
             }
         }
+
         Ok(())
     }
 
@@ -97,137 +101,162 @@ impl Local {
         format!("{cell}-{node}")
     }
 
-    /// The processes of a cell's nodes, replaced ones included.
-    fn runs(&self, cell: &CellId) -> Result<Vec<RunFile>, ProvisionError> {
-        Ok(self.processes.list()?.into_iter().filter(|run| run.cell.as_ref() == Some(cell)).collect())
+    /// Returns the run files of a cell's nodes, including nodes that have been replaced.
+    fn run_files(&self, cell: &CellId) -> Result<Vec<RunFile>, ProvisionError> {
+        Ok(self.processes.list()?.into_iter().filter(|run_file| run_file.cell.as_ref() == Some(cell)).collect())
     }
 
-    fn spec(&self, cell: &CellId, node: &CellNode) -> Result<Spec, ProvisionError> {
-        let home = files::node_dir(&self.config.dir, cell, node.node);
-        let binary = self.programs_of(&Self::process_name(cell, node.node), cell)?.join("bulkhead-cell");
-        Ok(Spec {
+    fn spec(&self, cell: &CellId, node: &CellNode) -> Result<ProcessSpec, ProvisionError> {
+        let node_dir = files::node_dir(&self.config.dir, cell, node.node);
+        let binary = self.program_dir(&Self::process_name(cell, node.node), cell)?.join("bulkhead-cell");
+        Ok(ProcessSpec {
             name: Self::process_name(cell, node.node),
             role: Role::Cell,
             cell: Some(cell.clone()),
             az: Some(node.az.clone()),
             node: node.node,
-            argv: vec![text(&binary), "--config".into(), text(&home.join("config.toml"))],
+            argv: vec![path_to_string(&binary), "--config".into(), path_to_string(&node_dir.join("config.toml"))],
             addresses: addresses([("s3", node.s3), ("admin", node.admin), ("peer", node.peer)]),
-            log: home.join("log"),
+            log: node_dir.join("log"),
         })
     }
 }
 
 #[async_trait]
-impl Nodes for Local {
-    fn patience(&self) -> Duration {
+impl NodeProvisioner for LocalProvisioner {
+    fn startup_timeout(&self) -> Duration {
         CELL_STEP_DEADLINE
     }
 
     async fn plan(
         &self,
-        _: Of<'_>,
+        _: CellRef<'_>,
         blueprint: &Blueprint,
-        taken: &BTreeSet<u16>,
+        used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let is_free = |port| !taken.contains(&port) && plan::is_free(port);
+        let is_free = |port| !used_ports.contains(&port) && plan::is_free(port);
         plan::nodes(blueprint, self.config.port_base, &self.config.hosts, is_free).map(Progress::Done)
     }
 
-    async fn plan_one(
+    async fn plan_replacement(
         &self,
-        _: Of<'_>,
+        _: CellRef<'_>,
         new: NodeId,
         old: &CellNode,
-        taken: &BTreeSet<u16>,
+        used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
-        let is_free = |port| !taken.contains(&port) && plan::is_free(port);
+        let is_free = |port| !used_ports.contains(&port) && plan::is_free(port);
         plan::node(new, old.az.clone(), self.config.port_base, &self.config.hosts, is_free).map(Progress::Done)
     }
 
-    fn prepare(&self, Of { id, cell }: Of<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        files::claim(&self.config.dir.join(id.as_str()), cell.created, cell.state == CellState::Provisioning)?;
-        // Records of version 1 have no region: such cells are in that of the configuration.
+    fn prepare(&self, CellRef { id, cell }: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
+        files::claim_cell_dir(&self.config.dir.join(id.as_str()), cell.created, cell.state == CellState::Provisioning)?;
+        // Cell records in format version 1 have no region, so use the configured region for them.
         let config = LocalConfig { region: cell.region(&self.config.region).into(), ..self.config.clone() };
-        let blueprint = Blueprints::new(config.dir.clone(), None).of(id, &cell.blueprint, &cell.blueprint_hash)?;
-        files::write_cell(&config, &self.surroundings, id, &blueprint, nodes)
+        let blueprint =
+            Blueprints::new(config.dir.clone(), None).for_cell(id, &cell.blueprint, &cell.blueprint_hash)?;
+        files::write_cell(&config, &self.fleet_settings, id, &blueprint, nodes)
     }
 
-    async fn keep_running(&self, Of { id, cell }: Of<'_>, node: &CellNode) -> Result<(), ProvisionError> {
+    async fn keep_running(&self, CellRef { id, cell }: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError> {
         let name = Self::process_name(id, node.node);
         let now = self.env.clock.now();
-        let run = self.processes.find(&name)?;
-        if run.as_ref().is_some_and(RunFile::is_alive) {
+        let run_file = self.processes.find(&name)?;
+        if run_file.as_ref().is_some_and(RunFile::is_alive) {
             let mut restarts = self.restarts.lock();
-            restarts.alive(&name, now);
+            restarts.record_alive(&name, now);
             if cell.state == CellState::Certifying {
-                restarts.forgive(&name);
+                restarts.reset(&name);
             }
             return Ok(());
         }
+
         // The first start does not count as a restart.
-        let due = run.is_none() || self.restarts.lock().may_start(&name, now);
-        if due && self.processes.start(&self.spec(id, node)?, process::Hold::Respect)? == Started::Now {
+        let may_start = run_file.is_none() || self.restarts.lock().may_start(&name, now);
+        if may_start
+            && self.processes.start(&self.spec(id, node)?, process::HoldPolicy::Respect)? == StartOutcome::Started
+        {
             tracing::info!(cell = %id, node = %node.node, "node process started");
             metrics::counter!("bulkhead_control_plane_processes_started_total", "cell" => id.to_string()).increment(1);
         }
+
         Ok(())
     }
 
-    fn may_run(&self, of: Of<'_>, node: NodeId, _: bool) -> Result<bool, ProvisionError> {
-        Ok(self.processes.find(&Self::process_name(of.id, node))?.is_some_and(|run| run.is_alive()))
+    fn may_be_running(&self, target: CellRef<'_>, node: NodeId, _: bool) -> Result<bool, ProvisionError> {
+        Ok(self.processes.find(&Self::process_name(target.id, node))?.is_some_and(|run_file| run_file.is_alive()))
     }
 
-    /// The process is held, so that it is not restarted.
-    async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
-        let name = Self::process_name(of.id, node);
+    /// Stops the process and marks it as held, so that it is not restarted.
+    async fn retire(&self, target: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {
+        let name = Self::process_name(target.id, node);
         match self.processes.find(&name)? {
-            Some(run) if run.is_alive() || !run.held => {
-                Ok(self.processes.end(&name, End::Stop, &self.env.clock).await?)
+            Some(run_file) if run_file.is_alive() || !run_file.held => {
+                Ok(self.processes.stop_mode(&name, StopMode::Graceful, &self.env.clock).await?)
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Its directory is kept for an operator to delete.
-    async fn release(&self, of: Of<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
-        Ok(self.processes.forget(&Self::process_name(of.id, node)).map(Progress::Done)?)
+    /// Removes the node's run file. Its directory is kept for an operator to delete.
+    async fn release(&self, target: CellRef<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
+        Ok(self.processes.forget(&Self::process_name(target.id, node)).map(Progress::Done)?)
     }
 
-    async fn end_given_up(&self, of: Of<'_>) -> Result<(), ProvisionError> {
-        for run in self.runs(of.id)?.into_iter().filter(|run| run.role == Role::Cell && !of.has(run.node)) {
-            self.retire(of, run.node).await?;
-            self.release(of, run.node).await?;
+    async fn stop_abandoned_replacements(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
+        for run_file in self
+            .run_files(target.id)?
+            .into_iter()
+            .filter(|run_file| run_file.role == Role::Cell && !target.has_node(run_file.node))
+        {
+            self.retire(target, run_file.node).await?;
+            self.release(target, run_file.node).await?;
         }
+
         Ok(())
     }
 
-    async fn stop(&self, of: Of<'_>) -> Result<(), ProvisionError> {
-        for node in &of.cell.nodes {
-            if let Some(run) = self.processes.find(&Self::process_name(of.id, node.node))? {
-                run.signal(rustix::process::Signal::TERM)?;
+    async fn stop(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
+        for node in &target.cell.nodes {
+            if let Some(run_file) = self.processes.find(&Self::process_name(target.id, node.node))? {
+                run_file.signal(rustix::process::Signal::TERM)?;
             }
         }
         Ok(())
     }
 
-    /// The nodes' directories lie in that of the cell, which the caller removes.
-    async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
-        for run in self.runs(of.id)? {
-            if run.is_alive() {
-                self.processes.end(&run.name, End::Kill, &self.env.clock).await?;
+    /// Kills the nodes and removes their run files. Their directories are inside the cell's directory, which the caller
+    /// removes.
+    async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
+        for run_file in self.run_files(target.id)? {
+            if run_file.is_alive() {
+                self.processes.stop_mode(&run_file.name, StopMode::Kill, &self.env.clock).await?;
             }
-            self.processes.forget(&run.name)?;
+            self.processes.forget(&run_file.name)?;
         }
         Ok(Progress::Done(()))
     }
 
     fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
-        let node = |run: RunFile| {
-            let at = |listener: &str| run.addresses.get(listener).copied();
-            let node = CellNode { node: run.node, az: run.az?, s3: at("s3")?, admin: at("admin")?, peer: at("peer")? };
-            Some((run.cell?, node))
+        let to_cell_node = |run_file: RunFile| {
+            let address_of = |listener: &str| run_file.addresses.get(listener).copied();
+            let node = CellNode {
+                node: run_file.node,
+                az: run_file.az?,
+                s3: address_of("s3")?,
+                admin: address_of("admin")?,
+                peer: address_of("peer")?,
+            };
+
+            Some((run_file.cell?, node))
         };
-        Ok(self.processes.list()?.into_iter().filter(|run| run.role == Role::Cell).filter_map(node).collect())
+
+        Ok(self
+            .processes
+            .list()?
+            .into_iter()
+            .filter(|run_file| run_file.role == Role::Cell)
+            .filter_map(to_cell_node)
+            .collect())
     }
 }

@@ -1,62 +1,77 @@
-//! Rollouts on a single machine. As on a host, builds are stored in `builds/` next to the run files.
+//! Carries out rollouts for a fleet on a single machine. Builds are installed in `builds/`, next to the directory of
+//! run files (the files that record each process's PID and command line).
 
-use super::Local;
+use super::LocalProvisioner;
 use crate::{
     directory::{read, record::rollout::BuildRollout},
-    limits::rollouts::SWITCH_WATCHED,
+    limits::rollouts::SWITCH_WATCH_DURATION,
     provision::{
         ProvisionError,
-        programs::{Group, Process, Programs},
+        rollouts::{Process, ProcessGroup, RolloutProvisioner},
     },
 };
 use async_trait::async_trait;
 use bulkhead_hosting::{
     builds,
-    home::Home,
+    host_dir::HostDir,
     limits::POLL_PAUSE,
-    process::{End, Hold, Processes, Spec, addresses, text},
+    process::{HoldPolicy, ProcessSpec, Processes, StopMode, addresses, path_to_string},
     run_file::{Role, RunFile},
 };
 use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::env::Clock;
 use std::path::{Path, PathBuf};
 
-impl Local {
-    fn builds(&self) -> Home {
-        Home { dir: self.home() }
+impl LocalProvisioner {
+    fn host_layout(&self) -> HostDir {
+        HostDir { dir: self.home() }
     }
 
-    /// The directory with the programs that a node is to start with.
-    pub(super) fn programs_of(&self, name: &str, cell: &CellId) -> Result<PathBuf, ProvisionError> {
+    /// Returns the directory of the programs with which a node should start.
+    pub(super) fn program_dir(&self, name: &str, cell: &CellId) -> Result<PathBuf, ProvisionError> {
         let rollout = read::rollout(&self.directory.local_view())?;
-        let kept =
-            rollout.map(|rollout| builds::dir(&self.builds(), rollout.build_of(name, Some(cell)))).transpose()?;
-        Ok(kept.filter(|dir| dir.is_dir()).unwrap_or_else(|| self.config.binaries.clone()))
+        let installed_dir =
+            rollout.map(|rollout| builds::dir(&self.host_layout(), rollout.build_of(name, Some(cell)))).transpose()?;
+        Ok(installed_dir.filter(|dir| dir.is_dir()).unwrap_or_else(|| self.config.binaries.clone()))
     }
 
-    /// Keeps the programs that run, to go back to: their files may have been replaced already. From now on processes start with these copies.
-    async fn keep_programs(&self) -> Result<(), ProvisionError> {
-        let home = self.builds();
+    /// Installs copies of the running programs so that a rollback is possible, because their files may already have
+    /// been replaced. From now on the processes start from these copies.
+    async fn install_running_programs(&self) -> Result<(), ProvisionError> {
+        let host_dir = self.host_layout();
         let processes = self.processes.clone();
-        let keep = move || -> Result<(), ProvisionError> {
-            for run in processes.list()?.into_iter().filter(|run| !run.starts_below(&home.file("builds"))) {
-                let Some(running) = run.running() else { continue };
-                if builds::install_running(&home, &running)? {
-                    let dir = builds::dir(&home, &running.build)?;
-                    builds::add_names(&dir)?;
-                    processes.set_programs(&run.name, &dir)?;
+        let install = move || -> Result<(), ProvisionError> {
+            for run_file in
+                processes.list()?.into_iter().filter(|run_file| !run_file.has_program_under(&host_dir.file("builds")))
+            {
+                let Some(running) = run_file.inspect_running() else { continue };
+                if builds::install_running(&host_dir, &running)? {
+                    let dir = builds::dir(&host_dir, &running.build)?;
+                    builds::link_program_names(&dir)?;
+                    processes.set_program_dir(&run_file.name, &dir)?;
                 }
             }
+
             Ok(())
         };
-        let kept = self.env.tasks.blocking(keep).await;
-        kept.map_err(|why| ProvisionError::File { file: self.home(), why: std::io::Error::other(why) })?
+
+        let result = self.env.tasks.blocking(install).await;
+        result.map_err(|reason| ProvisionError::File { file: self.home(), reason: std::io::Error::other(reason) })?
     }
 
-    /// A process cannot restart itself, so a helper does, from the program that is known to work.
-    fn switch_self(&self, run: &RunFile, to: &Path) -> Result<(), ProvisionError> {
-        let argv = ["/proc/self/exe", "node", "switch", &text(&self.config.run), &run.name, &text(to)];
-        let helper = Spec {
+    /// Restarts this control plane process with the build in `build_dir`. A process cannot restart itself, so a helper
+    /// process does it. The helper runs the current program, which is known to work.
+    fn switch_self(&self, run_file: &RunFile, build_dir: &Path) -> Result<(), ProvisionError> {
+        let argv = [
+            "/proc/self/exe",
+            "node",
+            "switch",
+            &path_to_string(&self.config.run),
+            &run_file.name,
+            &path_to_string(build_dir),
+        ];
+
+        let helper = ProcessSpec {
             name: "switch".into(),
             role: Role::ControlPlane,
             cell: None,
@@ -64,112 +79,133 @@ impl Local {
             node: NodeId(0),
             argv: argv.map(String::from).into(),
             addresses: addresses([]),
-            log: run.log.clone(),
+            log: run_file.log.clone(),
         };
-        Ok(Processes::new(self.home().join("switch")).start(&helper, Hold::Lift).map(drop)?)
+
+        Ok(Processes::new(self.home().join("switch")).start(&helper, HoldPolicy::Override).map(drop)?)
     }
 }
 
 #[async_trait]
-impl Programs for Local {
+impl RolloutProvisioner for LocalProvisioner {
     fn home(&self) -> PathBuf {
         self.config.run.parent().unwrap_or(&self.config.run).to_owned()
     }
 
-    fn has_listened(&self) -> bool {
+    fn is_report_grace_period_over(&self) -> bool {
         true
     }
 
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
-        let has_build = builds::list(&self.builds())?.iter().any(|known| known == build);
-        let process = |run: RunFile| {
-            let group = match run.role {
-                Role::Cell => Group::Cell(run.cell.clone()?),
-                Role::Router => Group::Routers,
-                Role::Worker => Group::Workers,
-                Role::ControlPlane => Group::ControlPlane,
+        let has_build = builds::list(&self.host_layout())?.iter().any(|installed| installed == build);
+        let to_process = |run_file: RunFile| {
+            let group = match run_file.role {
+                Role::Cell => ProcessGroup::Cell(run_file.cell.clone()?),
+                Role::Router => ProcessGroup::Routers,
+                Role::Worker => ProcessGroup::Workers,
+                Role::ControlPlane => ProcessGroup::ControlPlane,
                 Role::Dns | Role::Certification => return None,
             };
+
             Some(Process {
                 group,
-                node: run.node,
-                admin: *run.addresses.get("admin").or(run.addresses.get("api"))?,
-                s3: run.addresses.get("s3").copied(),
-                running: run.running(),
-                started_with: run.started_with().map(str::to_owned),
-                stopped: run.stopped.clone(),
-                is_excused: run.held,
+                node: run_file.node,
+                admin: *run_file.addresses.get("admin").or(run_file.addresses.get("api"))?,
+                s3: run_file.addresses.get("s3").copied(),
+                running: run_file.inspect_running(),
+                started_with: run_file.program_dir_name().map(str::to_owned),
+                stopped: run_file.stopped.clone(),
+                is_expected_down: run_file.held,
                 has_build,
                 is_ready: false,
-                is_whole: false,
+                has_all_chunk_replicas: false,
                 is_leader: false,
-                name: run.name,
+                name: run_file.name,
             })
         };
-        Ok(self.processes.list()?.into_iter().filter_map(process).collect())
+
+        Ok(self.processes.list()?.into_iter().filter_map(to_process).collect())
     }
 
-    async fn follow(&self, rollout: &BuildRollout) -> Result<(), ProvisionError> {
-        let home = self.builds();
-        builds::set_on_trial(&home, rollout.on_trial())?;
-        if !rollout.is_under_way() {
-            let needed = rollout.before.values().chain([&rollout.build]).map(String::as_str);
-            return Ok(builds::prune(&home, &needed.collect::<Vec<_>>())?);
+    async fn apply_rollout(&self, rollout: &BuildRollout) -> Result<(), ProvisionError> {
+        let host_dir = self.host_layout();
+        builds::set_on_trial(&host_dir, rollout.trial_build())?;
+        if !rollout.is_in_progress() {
+            let needed_builds = rollout.builds_before.values().chain([&rollout.build]).map(String::as_str);
+            return Ok(builds::prune(&host_dir, &needed_builds.collect::<Vec<_>>())?);
         }
-        self.keep_programs().await?;
+
+        self.install_running_programs().await?;
         let Some(restart) = &rollout.restart else { return Ok(()) };
-        let Some(run) = self.processes.find(&restart.process)? else { return Ok(()) };
-        let build = rollout.build_of(&run.name, run.cell.as_ref());
-        let to = builds::dir(&home, build)?;
-        let running = run.running();
+        let Some(run_file) = self.processes.find(&restart.process)? else { return Ok(()) };
+        let build = rollout.build_of(&run_file.name, run_file.cell.as_ref());
+        let build_dir = builds::dir(&host_dir, build)?;
+        let running = run_file.inspect_running();
+
         match running {
             Some(running) if running.build == build => Ok(()),
-            // Its helper has started the old build again, and the next step will say so.
+            // The new build failed, and the helper process has restarted the old one. Do not switch again: the
+            // rollout's next step reports the failure.
             Some(running)
-                if run.role == Role::ControlPlane
-                    && rollout.has_reached(&run.name)
-                    && restart.of.as_ref().is_some_and(|of| *of != running.instance) =>
+                if run_file.role == Role::ControlPlane
+                    && rollout.has_reached(&run_file.name)
+                    && restart.instance.as_ref().is_some_and(|instance| *instance != running.instance) =>
             {
                 Ok(())
             }
-            Some(running) if running.instance.pid == std::process::id() => self.switch_self(&run, &to),
+            Some(running) if running.instance.pid == std::process::id() => self.switch_self(&run_file, &build_dir),
             Some(_) | None => {
-                self.restarts.lock().forgive(&run.name);
-                switch(&self.processes, &run.name, &to, &self.env.clock).await
+                self.restarts.lock().reset(&run_file.name);
+                switch_build(&self.processes, &run_file.name, &build_dir, &self.env.clock).await
             }
         }
     }
 }
 
-/// Restarts a process with the program of its name in the directory `to`. One that an operator stopped only starts with it later.
+/// Restarts a process with the program of the same name in `build_dir`. A process that an operator stopped stays
+/// stopped, and uses that program at its next start.
 ///
 /// # Errors
-/// When it does not end, or cannot be started.
-pub async fn switch(processes: &Processes, name: &str, to: &Path, clock: &Clock) -> Result<(), ProvisionError> {
-    // First, so that whoever starts the process from now on takes the new program.
-    let run = processes.set_programs(name, to)?;
-    run.end(End::Stop, clock).await?;
-    Ok(processes.revive(run).map(drop)?)
+/// Fails if the process does not exit or cannot be started.
+pub async fn switch_build(
+    processes: &Processes,
+    name: &str,
+    build_dir: &Path,
+    clock: &Clock,
+) -> Result<(), ProvisionError> {
+    // Update the run file first, so that any start from now on uses the new program.
+    let run_file = processes.set_program_dir(name, build_dir)?;
+    run_file.stop_mode(StopMode::Graceful, clock).await?;
+    Ok(processes.restart_unless_held(run_file).map(drop)?)
 }
 
-/// The same for a process that nobody else looks after: if it ends soon, it gets its old build again. Returns whether it has kept the new one.
+/// Like [`switch_build`], for a process that nothing else supervises. If the process exits soon afterwards, it is
+/// restarted with its old build. Returns whether it has kept the new build.
 ///
 /// # Errors
-/// As [`switch`].
-pub async fn switch_watched(run: &Path, name: &str, to: &Path, clock: &Clock) -> Result<bool, ProvisionError> {
-    let processes = Processes::new(run.to_owned());
-    let old = processes.get(name)?.running().map(|running| to.with_file_name(running.build));
-    let started = switch(&processes, name, to, clock).await;
-    let deadline = clock.now() + SWITCH_WATCHED;
-    let has_ended = |run: RunFile| !run.is_alive() && !run.held && run.starts_below(to);
-    while started.is_ok() && !has_ended(processes.get(name)?) {
+/// Fails like [`switch_build`].
+pub async fn switch_or_roll_back(
+    run_dir: &Path,
+    name: &str,
+    build_dir: &Path,
+    clock: &Clock,
+) -> Result<bool, ProvisionError> {
+    let processes = Processes::new(run_dir.to_owned());
+    let old_build_dir = processes.get(name)?.inspect_running().map(|running| build_dir.with_file_name(running.build));
+    let switch_result = switch_build(&processes, name, build_dir, clock).await;
+    let deadline = clock.now() + SWITCH_WATCH_DURATION;
+    let has_exited =
+        |run_file: RunFile| !run_file.is_alive() && !run_file.held && run_file.has_program_under(build_dir);
+
+    while switch_result.is_ok() && !has_exited(processes.get(name)?) {
         if clock.now() >= deadline {
             return Ok(true);
         }
         tokio::time::sleep(POLL_PAUSE).await;
     }
-    if let Some(old) = old {
-        switch(&processes, name, &old, clock).await?;
+
+    if let Some(old_build_dir) = old_build_dir {
+        switch_build(&processes, name, &old_build_dir, clock).await?;
     }
-    started.map(|()| false)
+    switch_result.map(|()| false)
 }

@@ -1,14 +1,14 @@
 //! The Terraform provisioner: creates a machine for each node of a cell. Each cell has its own Terraform state.
 //!
-//! The desired machines are derived from the cell's record, so runs are idempotent. Active runs are tracked in memory only. After a crash they start
-//! again, and wait for any surviving Terraform process to release its lock.
+//! The desired machines are derived from the cell's record, so runs are idempotent. Active runs are tracked in memory
+//! only. After a crash they start again, and wait for any surviving Terraform process to release its lock.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 mod command;
+mod machines;
 mod nodes;
 pub mod programs;
-mod work;
 
 pub use command::TerraformError;
 
@@ -17,6 +17,7 @@ use crate::limits::TERRAFORM_PAUSE;
 use bulkhead_api::CellNode;
 use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::Env;
+use machines::DesiredMachines;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -26,9 +27,8 @@ use std::{
     sync::Arc,
 };
 use tokio::time::Instant;
-use work::DesiredMachines;
 
-/// Instead of `[provision.local]`: a Terraform module makes a machine for each node of a cell.
+/// Creates a machine for each node of a cell with a Terraform module, as an alternative to `[provision.local]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TerraformConfig {
@@ -46,11 +46,12 @@ pub struct TerraformConfig {
     /// A JSON file with the variables that all cells share.
     #[serde(default)]
     pub variables: Option<PathBuf>,
-    /// Settings of the backend for Terraform states; `{cell}` is replaced by the cell's name. Every control plane node must reach the
-    /// backend, since a new leader continues the work of the old one.
+    /// Settings of the backend for Terraform states; `{cell}` is replaced by the cell's name. Every control plane node
+    /// must reach the backend, since a new leader continues the work of the old one.
     #[serde(default)]
     pub backend: BTreeMap<String, String>,
-    /// A command that prints a cell's admin token; `{cell}` is replaced by the cell's name. Keeps the token out of configuration and state.
+    /// A command that prints a cell's admin token; `{cell}` is replaced by the cell's name. Keeps the token out of
+    /// configuration and state.
     pub admin_token: Vec<String>,
     /// Path to the `terraform` executable.
     #[serde(default = "program")]
@@ -58,7 +59,8 @@ pub struct TerraformConfig {
     /// A directory with Terraform's providers, to use instead of the registry.
     #[serde(default)]
     pub plugins: Option<PathBuf>,
-    /// The directory of this machine's supervisor (`bulkhead-host --supervise`), from which the other machines fetch builds.
+    /// The directory of this machine's supervisor (`bulkhead-host --supervise`), from which the other machines fetch
+    /// builds.
     #[serde(default = "supervisor_dir")]
     pub supervisor_dir: PathBuf,
 }
@@ -73,7 +75,7 @@ fn program() -> PathBuf {
 
 impl TerraformConfig {
     /// # Errors
-    /// Names the wrong setting.
+    /// Fails if a setting is invalid. The message names the setting.
     pub fn validate(&self) -> Result<(), String> {
         if self.admin_token.is_empty() {
             return Err(
@@ -81,12 +83,14 @@ impl TerraformConfig {
                     .into(),
             );
         }
+
         if self.root.is_absolute() {
             return Err(format!(
                 "provision.terraform.root is {}, but must be a path below modules",
                 self.root.display()
             ));
         }
+
         Ok(())
     }
 }
@@ -95,19 +99,19 @@ impl TerraformConfig {
 #[derive(Debug)]
 struct Run {
     /// The machines to create; `None` to destroy all.
-    wanted: Option<DesiredMachines>,
-    ended: Ended,
+    desired: Option<DesiredMachines>,
+    state: RunState,
 }
 
 #[derive(Debug)]
-enum Ended {
-    NotYet,
-    Well(Vec<CellNode>),
-    /// The error, until it was returned once; and when the next attempt may begin.
-    Badly(Option<TerraformError>, Instant),
+enum RunState {
+    Running,
+    Succeeded(Vec<CellNode>),
+    /// The error, which is taken when it is first returned, and the earliest time of the next attempt.
+    Failed(Option<TerraformError>, Instant),
 }
 
-/// The provisioner.
+/// The Terraform provisioner.
 pub struct Terraform {
     config: Arc<TerraformConfig>,
     blueprints: Blueprints,
@@ -121,29 +125,31 @@ impl Terraform {
         Self { config: Arc::new(config), blueprints, runs: Arc::default(), env }
     }
 
-    /// Whether a node may still have a machine. Only `false` after a run without it has succeeded.
+    /// Whether a node may still have a machine. Returns `false` only after a run without that node has succeeded.
     fn may_have_machine(&self, id: &CellId, node: NodeId) -> bool {
         match self.runs.lock().get(id) {
-            Some(Run { wanted: Some(wanted), ended: Ended::Well(_) }) => wanted.has(node),
+            Some(Run { desired: Some(desired), state: RunState::Succeeded(_) }) => desired.has_node(node),
             Some(_) | None => true,
         }
     }
 
-    /// Brings a cell's machines to the desired state and returns the addresses of its nodes; `None` while Terraform is running.
-    fn bring(&self, id: &CellId, wanted: DesiredMachines) -> Result<Option<Vec<CellNode>>, TerraformError> {
+    /// Brings a cell's machines to the desired state and returns the addresses of its nodes; `None` while Terraform is
+    /// running.
+    fn reconcile(&self, id: &CellId, desired: DesiredMachines) -> Result<Option<Vec<CellNode>>, TerraformError> {
         let config = Arc::clone(&self.config);
-        let all = wanted.clone();
-        self.begin(id, Some(wanted), async move { work::make(&config, &all).await })
+        let machines = desired.clone();
+        self.start_or_poll(id, Some(desired), async move { machines::reconcile(&config, &machines).await })
     }
 
-    /// Returns the result of the last run if it had the same goal, or starts a run.
+    /// Returns the result of the last run if it had the same `desired` machines, and otherwise starts `work` as a new
+    /// run. Returns `None` while a run is in progress.
     ///
     /// # Errors
-    /// The error of the last attempt, returned once. Later calls start another attempt, after [`TERRAFORM_PAUSE`].
-    fn begin<F>(
+    /// Returns the error of the last attempt, once. Later calls start another attempt after [`TERRAFORM_PAUSE`].
+    fn start_or_poll<F>(
         &self,
         id: &CellId,
-        wanted: Option<DesiredMachines>,
+        desired: Option<DesiredMachines>,
         work: F,
     ) -> Result<Option<Vec<CellNode>>, TerraformError>
     where
@@ -152,35 +158,38 @@ impl Terraform {
         let mut runs = self.runs.lock();
         let now = self.env.clock.now();
         match runs.get_mut(id) {
-            Some(Run { ended: Ended::NotYet, .. }) => return Ok(None),
-            Some(Run { wanted: was, ended }) if *was == wanted => match ended {
-                Ended::Well(nodes) => return Ok(Some(nodes.clone())),
-                Ended::Badly(why, again) => match why.take() {
-                    Some(why) => return Err(why),
-                    None if now < *again => return Ok(None),
+            Some(Run { state: RunState::Running, .. }) => return Ok(None),
+            Some(Run { desired: previous, state }) if *previous == desired => match state {
+                RunState::Succeeded(nodes) => return Ok(Some(nodes.clone())),
+                RunState::Failed(error, retry_at) => match error.take() {
+                    Some(error) => return Err(error),
+                    None if now < *retry_at => return Ok(None),
                     None => {}
                 },
-                Ended::NotYet => return Ok(None),
+                RunState::Running => return Ok(None),
             },
             Some(_) | None => {}
         }
-        runs.insert(id.clone(), Run { wanted, ended: Ended::NotYet });
+
+        runs.insert(id.clone(), Run { desired, state: RunState::Running });
         drop(runs);
         tracing::info!(cell = %id, "terraform started");
+
         let runs = Arc::clone(&self.runs);
         let id = id.clone();
         let env = self.env.clone();
         self.env.tasks.spawn("terraform", async move {
             // When this process stops, Terraform is left to finish by itself.
-            let Some(ended) = env.tasks.stopping().run_until_cancelled(work).await else { return };
-            tracing::info!(cell = %id, ok = ended.is_ok(), "terraform finished");
+            let Some(result) = env.tasks.stopping().run_until_cancelled(work).await else { return };
+            tracing::info!(cell = %id, ok = result.is_ok(), "terraform finished");
             if let Some(run) = runs.lock().get_mut(&id) {
-                run.ended = match ended {
-                    Ok(nodes) => Ended::Well(nodes),
-                    Err(why) => Ended::Badly(Some(why), env.clock.now() + TERRAFORM_PAUSE),
+                run.state = match result {
+                    Ok(nodes) => RunState::Succeeded(nodes),
+                    Err(error) => RunState::Failed(Some(error), env.clock.now() + TERRAFORM_PAUSE),
                 };
             }
         });
+
         Ok(None)
     }
 }

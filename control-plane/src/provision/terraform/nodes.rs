@@ -1,14 +1,14 @@
-//! Terraform as a provisioner. Machines configure themselves, and restart their own processes.
+//! Implements the node provisioner with Terraform. The machines configure themselves, and restart their own processes.
 
 use super::{
-    Ended, Terraform,
-    work::{self, DesiredMachines},
+    RunState, Terraform,
+    machines::{self, DesiredMachines},
 };
 use crate::{
     limits::MACHINE_STEP_DEADLINE,
     provision::{
         ProvisionError,
-        nodes::{Nodes, Of, Progress},
+        nodes::{CellRef, NodeProvisioner, Progress},
     },
 };
 use async_trait::async_trait;
@@ -17,96 +17,107 @@ use bulkhead_model::{Blueprint, CellId, NodeId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 impl Terraform {
-    fn blueprint(&self, of: Of<'_>) -> Result<Blueprint, ProvisionError> {
-        self.blueprints.of(of.id, &of.cell.blueprint, &of.cell.blueprint_hash)
+    fn blueprint(&self, target: CellRef<'_>) -> Result<Blueprint, ProvisionError> {
+        self.blueprints.for_cell(target.id, &target.cell.blueprint, &target.cell.blueprint_hash)
     }
 }
 
 #[async_trait]
-impl Nodes for Terraform {
-    fn patience(&self) -> Duration {
+impl NodeProvisioner for Terraform {
+    fn startup_timeout(&self) -> Duration {
         MACHINE_STEP_DEADLINE
     }
 
     async fn plan(
         &self,
-        of: Of<'_>,
+        target: CellRef<'_>,
         blueprint: &Blueprint,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let nodes = self.bring(of.id, DesiredMachines::of(of.id, of.cell, blueprint))?;
-        Ok(Progress::of(nodes, "terraform is creating the cell's machines"))
+        let nodes = self.reconcile(target.id, DesiredMachines::for_cell(target.id, target.cell, blueprint))?;
+        Ok(Progress::from_option(nodes, "terraform is creating the cell's machines"))
     }
 
-    async fn plan_one(
+    async fn plan_replacement(
         &self,
-        of: Of<'_>,
+        target: CellRef<'_>,
         new: NodeId,
         old: &CellNode,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
-        let blueprint = self.blueprint(of)?;
-        let mut wanted = DesiredMachines::of(of.id, of.cell, &blueprint).with(&blueprint, new, &old.az);
+        let blueprint = self.blueprint(target)?;
+        let mut desired =
+            DesiredMachines::for_cell(target.id, target.cell, &blueprint).with_node(&blueprint, new, &old.az);
+
         // An earlier replacement that failed may have destroyed the old machine already.
-        if !self.may_have_machine(of.id, old.node) {
-            wanted = wanted.without(&blueprint, old.node);
+        if !self.may_have_machine(target.id, old.node) {
+            desired = desired.without_node(&blueprint, old.node);
         }
-        let node = self.bring(of.id, wanted)?.and_then(|nodes| nodes.into_iter().find(|node| node.node == new));
-        Ok(Progress::of(node, "terraform is creating a machine"))
+
+        let node =
+            self.reconcile(target.id, desired)?.and_then(|nodes| nodes.into_iter().find(|node| node.node == new));
+        Ok(Progress::from_option(node, "terraform is creating a machine"))
     }
 
-    fn prepare(&self, _: Of<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
+    fn prepare(&self, _: CellRef<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
         Ok(())
     }
 
-    async fn keep_running(&self, _: Of<'_>, _: &CellNode) -> Result<(), ProvisionError> {
+    async fn keep_running(&self, _: CellRef<'_>, _: &CellNode) -> Result<(), ProvisionError> {
         Ok(())
     }
 
-    fn may_run(&self, of: Of<'_>, node: NodeId, _: bool) -> Result<bool, ProvisionError> {
-        Ok(self.may_have_machine(of.id, node))
+    fn may_be_running(&self, target: CellRef<'_>, node: NodeId, _: bool) -> Result<bool, ProvisionError> {
+        Ok(self.may_have_machine(target.id, node))
     }
 
     /// Destroys the node's machine.
-    async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
-        let blueprint = self.blueprint(of)?;
-        self.bring(
-            of.id,
-            DesiredMachines::of(of.id, of.cell, &blueprint).without(&blueprint, node).keeping_volume(of.cell),
+    async fn retire(&self, target: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {
+        let blueprint = self.blueprint(target)?;
+        self.reconcile(
+            target.id,
+            DesiredMachines::for_cell(target.id, target.cell, &blueprint)
+                .without_node(&blueprint, node)
+                .keeping_volume(target.cell),
         )?;
         Ok(())
     }
 
-    async fn release(&self, of: Of<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
-        let blueprint = self.blueprint(of)?;
-        let done = self.bring(of.id, DesiredMachines::of(of.id, of.cell, &blueprint).without(&blueprint, node))?;
-        Ok(Progress::of(done.map(drop), "terraform is deleting the old node's volume"))
+    async fn release(&self, target: CellRef<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
+        let blueprint = self.blueprint(target)?;
+        let result = self.reconcile(
+            target.id,
+            DesiredMachines::for_cell(target.id, target.cell, &blueprint).without_node(&blueprint, node),
+        )?;
+        Ok(Progress::from_option(result.map(drop), "terraform is deleting the old node's volume"))
     }
 
-    /// The next run of Terraform for the cell destroys their machines.
-    async fn end_given_up(&self, _: Of<'_>) -> Result<(), ProvisionError> {
+    /// Does nothing, because the next Terraform run for the cell destroys the machines of abandoned replacements.
+    async fn stop_abandoned_replacements(&self, _: CellRef<'_>) -> Result<(), ProvisionError> {
         Ok(())
     }
 
-    /// The machines run on until the cell is torn down.
-    async fn stop(&self, of: Of<'_>) -> Result<(), ProvisionError> {
-        // Forget a failed run, so that a cell that is resumed does not wait for the pause to end.
+    /// Does not stop the machines. They keep running until the cell is torn down.
+    async fn stop(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
+        // Forget a failed run, so that a resumed cell does not wait for the retry delay.
         let mut runs = self.runs.lock();
-        if runs.get(of.id).is_some_and(|run| matches!(run.ended, Ended::Badly(..))) {
-            runs.remove(of.id);
+        if runs.get(target.id).is_some_and(|run| matches!(run.state, RunState::Failed(..))) {
+            runs.remove(target.id);
         }
         Ok(())
     }
 
-    async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
-        let all = DesiredMachines::of(of.id, of.cell, &self.blueprint(of)?);
+    async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
+        let machines = DesiredMachines::for_cell(target.id, target.cell, &self.blueprint(target)?);
         let config = Arc::clone(&self.config);
-        let done = self.begin(of.id, None, async move { work::destroy(&config, &all).await.map(|()| Vec::new()) })?;
-        if done.is_some() {
-            // The name may be used for another cell.
-            self.runs.lock().remove(of.id);
+        let result = self.start_or_poll(target.id, None, async move {
+            machines::destroy(&config, &machines).await.map(|()| Vec::new())
+        })?;
+        if result.is_some() {
+            // Forget the run, because a new cell may reuse the name.
+            self.runs.lock().remove(target.id);
         }
-        Ok(Progress::of(done.map(drop), "terraform is destroying the cell's machines"))
+        Ok(Progress::from_option(result.map(drop), "terraform is destroying the cell's machines"))
     }
 
     fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {

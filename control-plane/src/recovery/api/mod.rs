@@ -12,14 +12,14 @@ use crate::{
     directory::{
         command::{Command, RecoveryStep},
         read,
-        record::fleet::Recovery as Stage,
+        record::fleet::Recovery as RecoveryStage,
     },
     http::{
         error::{Failure, Reply},
         extract,
         routes::Routes,
     },
-    limits::{FINISH_WAIT, NAMED_NODES_MAX, POLL_PAUSE},
+    limits::{OPERATOR_NODES_MAX, POLL_PAUSE, RECOVERY_FINISH_WAIT},
 };
 use axum::{
     Json,
@@ -28,9 +28,9 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_api::Recovery;
-use bulkhead_hosting::bootstrap::CellAt;
-use bulkhead_model::{ClaimId, restrictions::Subject};
-use bulkhead_replica::View;
+use bulkhead_hosting::bootstrap::CellNodeAddress;
+use bulkhead_model::{ClaimId, restrictions::Restriction};
+use bulkhead_raft_store::View;
 use bulkhead_service::build;
 use bytes::Bytes;
 use futures::executor::block_on;
@@ -40,48 +40,49 @@ use tokio::sync::mpsc;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
-        .add(endpoints::AT_STAKE, write_off::at_stake)
-        .add(endpoints::WRITE_OFF, write_off::begin)
+        .add(endpoints::WRITE_OFF_IMPACT, write_off::impact)
+        .add(endpoints::WRITE_OFF, write_off::start)
         .add(endpoints::DISCARD_WRITES, write_off::discard_writes)
         .add(endpoints::WRITTEN_OFF, write_off::list)
-        .add(endpoints::SNAPSHOT, backup)
+        .add(endpoints::SNAPSHOT, download_snapshot)
         .add(endpoints::SHOW, show)
         .add(endpoints::FINISH, finish)
         .add(endpoints::ADD_NODE, add_node)
 }
 
-/// How many pieces of a snapshot are buffered for a slow client.
-const PIECES: usize = 4;
-const PIECE_BYTES: usize = 256 << 10;
+/// The number of frames of a snapshot that are buffered for a slow client.
+const BUFFERED_FRAMES: usize = 4;
+const FRAME_BYTES: usize = 256 << 10;
 
 /// Streams a consistent snapshot of the directory. Clients detect an interrupted download by its missing trailer.
-pub async fn backup(State(cx): State<Context>) -> Result<Response, Failure> {
+pub async fn download_snapshot(State(cx): State<Context>) -> Result<Response, Failure> {
     let view = cx.directory.view().await?;
     read::fleet(&view)?.ok_or_else(|| Failure::unavailable(SnapshotError::NoFleet))?;
-    let (sender, mut pieces) = mpsc::channel::<io::Result<Bytes>>(PIECES);
+    let (sender, mut frames) = mpsc::channel::<io::Result<Bytes>>(BUFFERED_FRAMES);
     let now = cx.env.clock.wall();
-    let write = move || {
-        let mut to = io::BufWriter::with_capacity(PIECE_BYTES, Sending(sender.clone()));
-        if let Err(error) = snapshot::write(&view, build::own(), now, &mut to) {
+    let write_snapshot = move || {
+        let mut writer = io::BufWriter::with_capacity(FRAME_BYTES, ChannelWriter(sender.clone()));
+        if let Err(error) = snapshot::write(&view, build::current(), now, &mut writer) {
             tracing::warn!(%error, "the download of a directory snapshot was interrupted");
-            // This fails if the client has disconnected.
+            // Ignore the result: sending fails only if the client has disconnected.
             drop(block_on(sender.send(Err(io::Error::other(error.to_string())))));
         }
     };
+
     let tasks = cx.env.tasks.clone();
-    cx.env.tasks.spawn("send a snapshot of the directory", async move { drop(tasks.blocking(write).await) });
-    let body = Body::from_stream(futures::stream::poll_fn(move |context| pieces.poll_recv(context)));
+    cx.env.tasks.spawn("send a snapshot of the directory", async move { drop(tasks.blocking(write_snapshot).await) });
+    let body = Body::from_stream(futures::stream::poll_fn(move |context| frames.poll_recv(context)));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
 }
 
-/// Passes what is written on to the response.
-struct Sending(mpsc::Sender<io::Result<Bytes>>);
+/// Forwards written bytes to the response body.
+struct ChannelWriter(mpsc::Sender<io::Result<Bytes>>);
 
-impl Write for Sending {
+impl Write for ChannelWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // `blocking_send` would panic in a simulation, where blocking work runs inside a task.
-        let sent = block_on(self.0.send(Ok(Bytes::copy_from_slice(bytes))));
-        sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let result = block_on(self.0.send(Ok(Bytes::copy_from_slice(bytes))));
+        result.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -94,41 +95,49 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
     let view = cx.directory.view().await?;
     let fleet = read::fleet(&view)?;
     let is_on_hold = read::is_on_hold(&view)?;
-    let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && cx.trust.is_compared();
+    let is_publishing =
+        fleet.as_ref().is_none_or(|fleet| fleet.recovery == RecoveryStage::Done) && cx.trust.is_compared();
     let hold = read::hold(&view)?;
-    let mut waits_for = cx.trust.waits_including(hold.iter().flat_map(|hold| &hold.unheard));
-    if hold.is_some() && !publishes {
-        waits_for.push("to allow failovers without waiting, publish the routing table with `bulkhead control-plane recovery --finish`".into());
+    let mut pending_conditions = cx.trust.waiting_for_including(hold.iter().flat_map(|hold| &hold.awaited_cells));
+
+    if hold.is_some() && !is_publishing {
+        pending_conditions.push(
+            "to allow failovers without waiting, publish the routing table with `bulkhead control-plane recovery \
+             --finish`"
+                .into(),
+        );
     }
+
     Ok(Json(Recovery {
         fleet: fleet.map(|fleet| fleet.id),
-        whole: publishes && !is_on_hold,
-        waits_for,
+        is_complete: is_publishing && !is_on_hold,
+        waits_for: pending_conditions,
         conflicts: cx.trust.conflicts(&view)?,
-        unheard: hold.into_iter().flat_map(|hold| hold.unheard).collect(),
-        publishes,
+        unresponsive_cells: hold.into_iter().flat_map(|hold| hold.awaited_cells).collect(),
+        publishes_routes: is_publishing,
     }))
 }
 
-/// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
-/// Once all cells have been heard, this ends the reports of revoked tokens.
+/// Publishes the routing table although some cells have not responded. The directory stays on hold (nothing is deleted
+/// or assigned) until they respond or are written off. Once all cells have responded, this call instead dismisses the
+/// reports of revoked tokens.
 pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
-    let deadline = cx.env.clock.now() + FINISH_WAIT;
-    // The hold is recorded after all reachable cells have been imported.
+    let deadline = cx.env.clock.now() + RECOVERY_FINISH_WAIT;
+    // Wait until the hold has been recorded, which happens after all reachable cells have been imported.
     let is_comparing = |view: View| Ok::<_, Failure>(read::is_on_hold(&view)? && read::hold(&view)?.is_none());
     while is_comparing(cx.directory.view().await?)? {
         if cx.env.clock.now() >= deadline {
-            let waits = cx.trust.waits().join("; ");
+            let pending = cx.trust.waiting_for().join("; ");
             return Err(Failure::unavailable(format!(
-                "the directory is still being compared with the reachable cells; try again shortly. {waits}"
+                "the directory is still being compared with the reachable cells; try again shortly. {pending}"
             )));
         }
         tokio::time::sleep(POLL_PAUSE).await;
     }
 
     let hold = read::hold(&cx.directory.view().await?)?;
-    let is_published = cx.trust.doubt(&cx.directory)?.is_none();
-    if hold.is_some_and(|hold| !hold.unheard.is_empty() || !is_published) {
+    let is_published = cx.trust.untrusted_reason(&cx.directory)?.is_none();
+    if hold.is_some_and(|hold| !hold.awaited_cells.is_empty() || !is_published) {
         cx.directory.propose(Command::Recover(RecoveryStep::Trust { last_claim: ClaimId(0) })).await?;
     } else {
         dismiss_misused_tokens(&cx).await?;
@@ -137,25 +146,29 @@ pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
 }
 
 async fn dismiss_misused_tokens(cx: &Context) -> Result<(), Failure> {
-    let reported = read::restrictions(&cx.directory.view().await?, None)?
-        .filter(|subject, entry| matches!(subject, Subject::MisusedToken(_)) && !entry.is_lifted);
-    if !reported.is_empty() {
-        let mut restrictions = reported.clone();
-        reported.imposed().for_each(|subject| restrictions.lift(subject.clone()));
+    let misuse_reports = read::restrictions(&cx.directory.view().await?, None)?
+        .filter(|restriction, entry| matches!(restriction, Restriction::MisusedToken(_)) && !entry.is_lifted);
+    if !misuse_reports.is_empty() {
+        let mut restrictions = misuse_reports.clone();
+        misuse_reports.imposed().for_each(|restriction| restrictions.lift(restriction.clone()));
         cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
     }
     Ok(())
 }
 
-/// Has the recovery ask a node that no provisioner knows.
-pub async fn add_node(State(cx): State<Context>, extract::Body(node): extract::Body<CellAt>) -> Reply<Recovery> {
+/// Adds the address of a node that no provisioner knows, so that the recovery queries it.
+pub async fn add_node(
+    State(cx): State<Context>,
+    extract::Body(node): extract::Body<CellNodeAddress>,
+) -> Reply<Recovery> {
     let view = cx.directory.view().await?;
     if read::fleet(&view)?.is_some() && !read::is_on_hold(&view)? {
         return Err(Failure::conflict("cannot add a node address, because no recovery is running"));
     }
+
     drop(view);
-    if !cx.trust.name(node) {
-        return Err(Failure::invalid(format!("a recovery accepts at most {NAMED_NODES_MAX} node addresses")));
+    if !cx.trust.add_operator_node(node) {
+        return Err(Failure::invalid(format!("a recovery accepts at most {OPERATOR_NODES_MAX} node addresses")));
     }
     show(State(cx)).await
 }

@@ -1,142 +1,172 @@
-//! `/v1/cells/{cell}/write-off`: starts the write-off of a cell whose data is lost. [`crate::recovery::controller::write_off`] completes it.
+//! `/v1/cells/{cell}/write-off`: starts a write-off, which declares a cell permanently lost and releases the names that
+//! its accounts held. [`crate::recovery::controller::write_off`] completes it.
 
 use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
-        command::{Command, Refusal},
+        command::{Command, Rejection},
         read, record,
         rules::cell,
     },
     http::{
         error::{Failure, Reply},
-        extract::{After, Id, Params},
+        extract::{Id, PageQuery, Params},
     },
-    limits::{ACCOUNTS_PER_ANSWER, AT_STAKE_SHOWN, WRITTEN_OFF_BUCKETS_PER_ANSWER},
+    limits::{ACCOUNTS_PER_RESPONSE, AFFECTED_ACCOUNTS_LISTED_MAX, WRITTEN_OFF_BUCKETS_PER_RESPONSE},
     operations::{self, api::Accepted},
-    provision::local::Local,
+    provision::local::LocalProvisioner,
     transfers::standbys::command::StandbyCommand,
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{AccountAtStake, AtStake, CellNode, WrittenOffAccount};
+use bulkhead_api::{AffectedAccount, CellNode, WriteOffImpact, WrittenOffAccount};
 use bulkhead_model::{AccountId, CellId, api::cell::StorageAmount, text};
 use futures::future::join_all;
 use http::StatusCode;
 use std::cmp::Reverse;
 
-/// Reports what a write-off would lose.
-pub async fn at_stake(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<AtStake> {
-    let record = known(&cx, &id).await?;
-    look(&cx, id, &record).await.map(Json)
+/// Reports the accounts, buckets and copies that a write-off would lose.
+pub async fn impact(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<WriteOffImpact> {
+    let record = require_cell(&cx, &id).await?;
+    assess_loss(&cx, id, &record).await.map(Json)
 }
 
 /// Writes the cell off, unless one of its nodes still has data.
-pub async fn begin(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Accepted, Failure> {
-    cx.relies_on_routing().await?;
-    let record = known(&cx, &id).await?;
-    let AtStake { not_lost, accounts, buckets, held, .. } = look(&cx, id.clone(), &record).await?;
-    if let Some(why) = not_lost {
-        return Err(Failure::conflict(why));
+pub async fn start(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Accepted, Failure> {
+    cx.require_trusted_directory().await?;
+    let record = require_cell(&cx, &id).await?;
+    let WriteOffImpact { rejection_reason: blocker, accounts, buckets, last_reported_storage: last_size, .. } =
+        assess_loss(&cx, id.clone(), &record).await?;
+    if let Some(reason) = blocker {
+        return Err(Failure::conflict(reason));
     }
-    let held = held.map_or_else(String::new, |held| format!("; last known size: {}", text::bytes(held.bytes)));
+
+    let size = last_size.map_or_else(String::new, |size| format!("; last known size: {}", text::bytes(size.bytes)));
     let mut note =
-        format!("written off with {} and {}{held}", text::count(accounts, "account"), text::count(buckets, "bucket"));
+        format!("written off with {} and {}{size}", text::count(accounts, "account"), text::count(buckets, "bucket"));
     if read::is_on_hold(&cx.directory.view().await?)? {
         note += "; the recovered directory may not know all accounts that had moved here, and they now lack the writes \
-                 of that time; look for backups from this cell with `bulkhead backup list --stored`";
+            of that time; look for backups from this cell with `bulkhead backup list --stored`";
     }
-    let done = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
-    operations::api::accepted(&cx, done).await
+
+    let output = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
+    operations::api::accepted(&cx, output).await
 }
 
 pub async fn discard_writes(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<StatusCode, Failure> {
     if read::written_off_cell(&cx.directory.view().await?, &cell)?.is_none() {
         return Err(Failure::conflict(format!("cell {cell} has not been written off")));
     }
-    cx.directory.propose(StandbyCommand::NoteRescue { cell, rescue: record::gone::Rescue::Ended }).await?;
+    cx.directory
+        .propose(StandbyCommand::NoteRescue { cell, rescue: record::deleted_or_lost::WriteRecoveryState::Discarded })
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The accounts that were written off with a cell.
+/// Lists the accounts that were written off with a cell.
 pub async fn list(
     State(cx): State<Context>,
     Id(id): Id<CellId>,
-    Params(After { after }): Params<After>,
+    Params(PageQuery { after }): Params<PageQuery>,
 ) -> Reply<Vec<WrittenOffAccount>> {
-    known(&cx, &id).await?;
-    let most = (ACCOUNTS_PER_ANSWER, WRITTEN_OFF_BUCKETS_PER_ANSWER);
-    let found = crate::recovery::read::written_off_with(&cx.directory.view().await?, &id, after, most)?;
-    let shown = |(account_id, record, buckets): (AccountId, record::gone::WrittenOff, Vec<String>)| WrittenOffAccount {
-        account_id,
-        display_name: record.display_name,
-        email: record.email,
-        written_off_at: record.at,
-        buckets,
-    };
-    Ok(Json(found.into_iter().map(shown).collect()))
+    require_cell(&cx, &id).await?;
+    let page_limits = (ACCOUNTS_PER_RESPONSE, WRITTEN_OFF_BUCKETS_PER_RESPONSE);
+    let accounts = crate::recovery::read::written_off_accounts(&cx.directory.view().await?, &id, after, page_limits)?;
+    let to_api_account =
+        |(account_id, record, buckets): (AccountId, record::deleted_or_lost::WrittenOffAccount, Vec<String>)| {
+            WrittenOffAccount {
+                account_id,
+                display_name: record.display_name,
+                email: record.email,
+                written_off_at: record.written_off_at,
+                buckets,
+            }
+        };
+
+    Ok(Json(accounts.into_iter().map(to_api_account).collect()))
 }
 
-async fn known(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> {
+async fn require_cell(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> {
     let record = read::cell(&cx.directory.view().await?, id)?;
-    Ok(record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
+    Ok(record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
 }
 
-async fn look(cx: &Context, cell: CellId, record: &record::Cell) -> Result<AtStake, Failure> {
-    // The new node of a replacement may have copied the data already.
-    let joining = record.replacement.iter().filter_map(|replacement| replacement.planned.as_ref());
-    let nodes = record.nodes.iter().chain(joining).filter(|_| cell::may_be_written_off(&record.state));
-    let alive = join_all(nodes.map(|node| why_alive(cx, &cell, node))).await;
-    let not_lost = alive.into_iter().flatten().next().map(|why| format!("cell {cell} is not lost: {why}"));
-    let not_lost = not_lost.or(crate::transfers::standbys::api::could_fail_over(&cx.directory.view().await?, &cell)?);
-    let copies = crate::transfers::standbys::api::copies::at_stake(&cx.directory.view().await?, &cell)?;
+async fn assess_loss(cx: &Context, cell: CellId, record: &record::Cell) -> Result<WriteOffImpact, Failure> {
+    // Also check the new node of a replacement in progress, because it may already have copied the data.
+    let joining_nodes = record.replacement.iter().filter_map(|replacement| replacement.planned.as_ref());
+    let nodes = record.nodes.iter().chain(joining_nodes).filter(|_| cell::may_be_written_off(&record.state));
+    let blockers = join_all(nodes.map(|node| write_off_blocker(cx, &cell, node))).await;
+    let blocker = blockers.into_iter().flatten().next().map(|reason| format!("cell {cell} is not lost: {reason}"));
+    let blocker = blocker.or(crate::transfers::standbys::api::write_off_blocker(&cx.directory.view().await?, &cell)?);
+    let copies = crate::transfers::standbys::api::copies::affected_copies(&cx.directory.view().await?, &cell)?;
     let cells = read::cells(&cx.directory.local_view())?;
     cx.watch.recheck(&cx.cells, &cells, |id| copies.iter().any(|copy| copy.follows && copy.cell == *id)).await;
-    // A copy whose cell is down too must not block the write-off. It can still be served afterwards.
-    let usable = copies.iter().find(|copy| copy.follows && cx.watch.outage(&copy.cell).is_none());
-    let not_lost = not_lost.or(usable.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
+
+    // A copy whose cell is also down must not block the write-off. The account can still fail over to that copy
+    // afterwards.
+    let usable_copy = copies.iter().find(|copy| copy.follows && cx.watch.outage(&copy.cell).is_none());
+    let blocker = blocker.or(usable_copy.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
         let account = copy.account_id;
-        let other = &copy.cell;
+        let copy_cell = &copy.cell;
         format!(
-            "cell {other} has a copy of account {account} of cell {cell}: run `bulkhead account failover --cell {cell}` first, or delete the \
-             copy with `bulkhead account moves release {account} --force`"
+            "cell {copy_cell} has a copy of account {account} of cell {cell}: run `bulkhead account failover --cell \
+             {cell}` first, or delete the copy with `bulkhead account moves release {account} --force`"
         )
     }));
-    let mut accounts = 0;
-    let mut buckets = 0;
-    let mut largest = Vec::new();
+
+    let mut account_count = 0;
+    let mut bucket_count = 0;
+    let mut largest_accounts = Vec::new();
     let mut after = None;
     loop {
-        let batch = read::accounts_after(&cx.directory.view().await?, after, ACCOUNTS_PER_ANSWER)?;
-        let Some((last, _)) = batch.last() else { break };
-        after = Some(*last);
+        let batch = read::accounts_after(&cx.directory.view().await?, after, ACCOUNTS_PER_RESPONSE)?;
+        let Some((last_id, _)) = batch.last() else { break };
+        after = Some(*last_id);
         for (account_id, record) in batch.into_iter().filter(|(_, record)| record.cell == cell) {
-            accounts += 1;
-            buckets += record.buckets;
+            account_count += 1;
+            bucket_count += record.buckets;
             let record::Account { display_name, email, buckets, .. } = record;
-            largest.push(AccountAtStake { account_id, display_name, email, buckets });
+            largest_accounts.push(AffectedAccount { account_id, display_name, email, buckets });
         }
-        largest.sort_by_key(|account| (Reverse(account.buckets), account.account_id));
-        largest.truncate(AT_STAKE_SHOWN);
+
+        largest_accounts.sort_by_key(|account| (Reverse(account.buckets), account.account_id));
+        largest_accounts.truncate(AFFECTED_ACCOUNTS_LISTED_MAX);
     }
-    let held = cx.watch.last_figures(&cell).map(|last| StorageAmount { bytes: last.bytes, objects: last.objects });
-    Ok(AtStake { cell, not_lost, accounts, buckets, held, largest, copies })
+
+    let last_size =
+        cx.watch.last_stats(&cell).map(|stats| StorageAmount { bytes: stats.bytes, objects: stats.objects });
+    Ok(WriteOffImpact {
+        cell,
+        rejection_reason: blocker,
+        accounts: account_count,
+        buckets: bucket_count,
+        last_reported_storage: last_size,
+        largest: largest_accounts,
+        copies,
+    })
 }
 
 /// Returns why this node blocks the write-off, or `None` if it is unreachable or restarted with an empty disk.
-async fn why_alive(cx: &Context, id: &CellId, node: &CellNode) -> Option<String> {
-    let number = node.node;
-    let stop = cx.provisioner.local().map(|_| format!(" (`bulkhead node stop {}`)", Local::process_name(id, number)));
-    let stop = format!("stop this node if you accept losing its data{}", stop.unwrap_or_default());
+async fn write_off_blocker(cx: &Context, id: &CellId, node: &CellNode) -> Option<String> {
+    let node_id = node.node;
+    let stop_hint = cx
+        .provisioner
+        .local()
+        .map(|_| format!(" (`bulkhead node stop {}`)", LocalProvisioner::process_name(id, node_id)));
+
+    let stop_hint = format!("stop this node if you accept losing its data{}", stop_hint.unwrap_or_default());
     match cx.cells.status(id, node.admin).await {
-        Ok(status) if status.cell != *id || status.node != number || status.wiped || status.applied == 0 => None,
+        Ok(status) if status.cell != *id || status.node != node_id || status.wiped || status.applied == 0 => None,
         Ok(_) => Some(format!(
-            "node {number} is running and still has data; start the other nodes, run `bulkhead cell recover {id}`, or {stop}"
+            "node {node_id} is running and still has data; start the other nodes, run `bulkhead cell recover {id}`, or \
+             {stop_hint}"
         )),
-        Err(CellError::Unreachable { .. } | CellError::Unknown { silent: true, .. }) => None,
-        // The token may be lost with the cell's files.
-        Err(CellError::Token(_)) if cx.cells.is_silent(node).await => None,
+        Err(CellError::Unreachable { .. } | CellError::Unknown { no_response: true, .. }) => None,
+        // The admin token may have been lost with the cell's files. In that case, check only whether the node responds
+        // at all.
+        Err(CellError::Token(_)) if cx.cells.is_unresponsive(node).await => None,
         Err(error) => Some(format!(
-            "a process is still listening at {}, the address of node {number}: {error}; {stop}",
+            "a process is still listening at {}, the address of node {node_id}: {error}; {stop_hint}",
             node.admin
         )),
     }
@@ -151,56 +181,68 @@ mod tests {
     use http::Method;
     use serde_json::{Value, json};
 
-    async fn create(world: &World, name: &str) -> String {
+    async fn create_account(world: &World, name: &str) -> String {
         let body = json!({ "name": name, "email": format!("{name}@example.com") });
-        let (status, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
-        assert_eq!(status, StatusCode::CREATED, "{created}");
-        created["account_id"].as_str().expect("an id").to_owned()
+        let (status, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        assert_eq!(status, StatusCode::CREATED, "{response}");
+        response["account_id"].as_str().expect("an id").to_owned()
     }
 
-    fn message(answer: &Value) -> &str {
-        answer["message"].as_str().unwrap_or_default()
+    fn message(response: &Value) -> &str {
+        response["message"].as_str().unwrap_or_default()
     }
 
     #[tokio::test]
-    async fn only_a_cell_of_which_no_node_has_data_is_written_off_and_its_accounts_are_remembered() {
+    async fn write_off_requires_cell_without_data_and_lists_its_accounts() {
         let mut world = World::start().await;
         world.keep_deleted_for_a_week();
-        let ada = create(&world, "ada").await;
-        let eve = create(&world, "eve").await;
-        let account = ada.parse().expect("an id");
+        let ada_id = create_account(&world, "ada").await;
+        let eve_id = create_account(&world, "eve").await;
+        let account = ada_id.parse().expect("an id");
         for bucket in ["photos", "films"] {
             world.propose(Command::ClaimBucket { bucket: bucket.into(), account }).await;
         }
+
         let record = world.record("c1");
-        world.cx.watch.look(&world.cx.cells, &"c1".parse().expect("a label"), &record).await;
-        let (_, at_stake) = world.call(Method::GET, "/v1/cells/c1/write-off", None).await;
-        assert_eq!((&at_stake["accounts"], &at_stake["buckets"]), (&json!(2), &json!(2)), "{at_stake}");
-        assert_eq!((&at_stake["held"]["bytes"], &at_stake["largest"][0]["account_id"]), (&json!(0), &json!(ada)));
-        assert!(at_stake["not_lost"].as_str().is_some_and(|why| why.contains("not lost: node 1")), "{at_stake}");
+        world.cx.watch.observe(&world.cx.cells, &"c1".parse().expect("a label"), &record).await;
+        let (_, impact) = world.call(Method::GET, "/v1/cells/c1/write-off", None).await;
+        assert_eq!((&impact["accounts"], &impact["buckets"]), (&json!(2), &json!(2)), "{impact}");
+        assert_eq!((&impact["held"]["bytes"], &impact["largest"][0]["account_id"]), (&json!(0), &json!(ada_id)));
+        assert!(impact["not_lost"].as_str().is_some_and(|reason| reason.contains("not lost: node 1")), "{impact}");
+
         let write_off = async || world.call(Method::POST, "/v1/cells/c1/write-off", None).await;
-        let (status, refused) = write_off().await;
+        let (status, response) = write_off().await;
         assert_eq!(status, StatusCode::CONFLICT);
-        assert!(message(&refused).contains("node 1 is running and still has data"), "{refused}");
+        assert!(message(&response).contains("node 1 is running and still has data"), "{response}");
 
         world.cell.lock().is_empty = true;
-        assert_eq!(world.call(Method::POST, &format!("/v1/accounts/{eve}/purge"), None).await.0, StatusCode::ACCEPTED);
-        let (status, begun) = write_off().await;
-        assert_eq!((status, &begun["state"]), (StatusCode::ACCEPTED, &json!("running")), "{begun}");
-        let restore = async || world.call(Method::POST, &format!("/v1/accounts/{eve}/restore"), None).await;
+        assert_eq!(
+            world.call(Method::POST, &format!("/v1/accounts/{eve_id}/purge"), None).await.0,
+            StatusCode::ACCEPTED
+        );
+
+        let (status, operation) = write_off().await;
+        assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("running")), "{operation}");
+        let restore = async || world.call(Method::POST, &format!("/v1/accounts/{eve_id}/restore"), None).await;
         assert!(message(&restore().await.1).contains("only be restored from a backup"), "{:?}", restore().await);
-        write_off::pass(&world.cx.directory).await.expect("readable");
-        let (status, gone) = restore().await;
+        write_off::run_pass(&world.cx.directory).await.expect("readable");
+
+        let (status, response) = restore().await;
         assert_eq!(status, StatusCode::NOT_FOUND);
-        assert!(message(&gone).contains("written off with its cell c1"), "{gone}");
+        assert!(message(&response).contains("written off with its cell c1"), "{response}");
         assert_eq!(world.record("c1").state, CellState::Dismantling { forget: false });
         assert_eq!(write_off().await.0, StatusCode::CONFLICT);
 
-        let (_, listed) = world.call(Method::GET, "/v1/cells/c1/written-off", None).await;
-        let of_ada = listed.as_array().expect("accounts").iter().find(|one| one["account_id"] == ada).expect("listed");
-        assert_eq!((&of_ada["email"], &of_ada["buckets"]), (&json!("ada@example.com"), &json!(["films", "photos"])));
-        let (_, rest) =
-            world.call(Method::GET, &format!("/v1/cells/c1/written-off?after={}", ada.max(eve)), None).await;
-        assert_eq!(rest, json!([]));
+        let (_, response) = world.call(Method::GET, "/v1/cells/c1/written-off", None).await;
+        let ada_entry =
+            response.as_array().expect("accounts").iter().find(|entry| entry["account_id"] == ada_id).expect("listed");
+        assert_eq!(
+            (&ada_entry["email"], &ada_entry["buckets"]),
+            (&json!("ada@example.com"), &json!(["films", "photos"]))
+        );
+
+        let (_, next_page) =
+            world.call(Method::GET, &format!("/v1/cells/c1/written-off?after={}", ada_id.max(eve_id)), None).await;
+        assert_eq!(next_page, json!([]));
     }
 }

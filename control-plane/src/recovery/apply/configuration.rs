@@ -1,87 +1,111 @@
-//! Restores the settings, the build, the write-offs and the reserved bucket names that a recovered directory has forgotten.
+//! Restores the settings, the build, the write-offs and the reserved bucket names that are missing from a recovered
+//! directory. They come from the *recovery notes*, a copy of the fleet's configuration that every cell stores.
 
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::Done,
+        command::CommandResult,
         keys, read,
-        record::{Cell, gone::ReservedName, rollout::BuildRollout, setting::SettingsVersion},
+        record::{Cell, deleted_or_lost::ReservedName, rollout::BuildRollout, setting::SettingsVersion},
     },
-    recovery::command::{NotedWriteOff, RestoreConfiguration},
+    recovery::command::{RestoreConfiguration, SavedWriteOff},
     settings::{self, record::SettingRecord},
 };
 use bulkhead_api::{CellState, OperationState, PastValues};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-const NOTE: &str = "recovered from the cells";
+const RECOVERED_NOTE: &str = "recovered from the cells";
 
-/// The part of the command that would change something.
-pub fn newer(view: &dyn Reader, mut noted: RestoreConfiguration) -> Result<Option<RestoreConfiguration>, StoreError> {
-    for setting in std::mem::take(&mut noted.settings) {
-        let known = settings::read::setting(view, &setting.name)?.unwrap_or_default();
-        // A change since the recovery began has a low version.
-        let changed_at = known.history.last().map(|past| past.until).max(known.rollout.map(|rollout| rollout.since));
-        if known.version < setting.version && changed_at < Some(noted.noted_at) {
-            noted.settings.push(setting);
+/// Removes the records that the directory already has in the same or a newer version. Returns the rest of the command,
+/// or `None` if nothing remains.
+pub fn without_outdated(
+    view: &dyn Reader,
+    mut command: RestoreConfiguration,
+) -> Result<Option<RestoreConfiguration>, StoreError> {
+    for setting in std::mem::take(&mut command.settings) {
+        let existing = settings::read::setting(view, &setting.name)?.unwrap_or_default();
+        // Compare the times as well as the versions, because a setting that was changed after the recovery started is
+        // newer but has a low version.
+        let changed_at =
+            existing.history.last().map(|past| past.until).max(existing.rollout.map(|rollout| rollout.since));
+        if existing.version < setting.version && changed_at < Some(command.noted_at) {
+            command.settings.push(setting);
         }
     }
 
-    for (name, account) in std::mem::take(&mut noted.reserved_names) {
+    for (name, account) in std::mem::take(&mut command.reserved_names) {
         if view.get(keys::META, &keys::reserved_name(&name))?.is_none() {
-            noted.reserved_names.push((name, account));
+            command.reserved_names.push((name, account));
         }
     }
 
-    for write_off in std::mem::take(&mut noted.written_off) {
+    for write_off in std::mem::take(&mut command.written_off) {
         if read::cell(view, &write_off.id)?.is_none() {
-            noted.written_off.push(write_off);
+            command.written_off.push(write_off);
         }
     }
 
-    let known = read::rollout(view)?;
-    let operation = known.as_ref().map(|known| read::operation(view, known.operation)).transpose()?.flatten();
-    let is_started_since = operation.is_some_and(|operation| operation.began > noted.noted_at);
-    noted.rollout.take_if(|rollout| is_started_since || known.is_some_and(|known| known.version >= rollout.version));
-    let is_empty = noted.rollout.is_none()
-        && noted.settings.is_empty()
-        && noted.reserved_names.is_empty()
-        && noted.written_off.is_empty();
-    Ok((!is_empty).then_some(noted))
+    let existing = read::rollout(view)?;
+    let operation = existing.as_ref().map(|existing| read::operation(view, existing.operation)).transpose()?.flatten();
+    let is_started_after_notes = operation.is_some_and(|operation| operation.started_at > command.noted_at);
+    command.rollout.take_if(|rollout| {
+        is_started_after_notes || existing.is_some_and(|existing| existing.version >= rollout.version)
+    });
+
+    let is_empty = command.rollout.is_none()
+        && command.settings.is_empty()
+        && command.reserved_names.is_empty()
+        && command.written_off.is_empty();
+    Ok((!is_empty).then_some(command))
 }
 
-pub fn restore(set: &mut ChangeSet<'_>, command: RestoreConfiguration) -> Decision {
+pub fn restore(changes: &mut ChangeSet<'_>, command: RestoreConfiguration) -> Decision {
     let Some(RestoreConfiguration { noted_at, settings, reserved_names, rollout, written_off }) =
-        newer(set.view, command)?
+        without_outdated(changes.view, command)?
     else {
-        return Ok(Done::Ok);
+        return Ok(CommandResult::Ok);
     };
 
     for (name, account) in reserved_names {
-        set.put(keys::META, keys::reserved_name(&name), &ReservedName(account));
+        changes.put(keys::META, keys::reserved_name(&name), &ReservedName(account));
     }
 
-    for NotedWriteOff { id, cell, record } in written_off {
-        set.put_cell(&id, &Cell { state: CellState::Retired, nodes: Vec::new(), operation: None, ..cell })?;
-        set.put(keys::META, keys::written_off_cell(&id), &record);
-        set.meta.cells += 1;
+    for SavedWriteOff { id, cell, record } in written_off {
+        changes.put_cell(&id, &Cell { state: CellState::Retired, nodes: Vec::new(), operation: None, ..cell })?;
+        changes.put(keys::META, keys::written_off_cell(&id), &record);
+        changes.meta.cells += 1;
     }
 
-    let mut version = read::settings_version(set.view)?.0;
-    for noted in settings {
-        let known = settings::read::setting(set.view, &noted.name)?.unwrap_or_default();
-        let history = vec![PastValues { said: known.said, until: noted_at, by: set.who() }];
-        let record =
-            SettingRecord { version: noted.version, said: noted.values, rollout: None, history, note: NOTE.into() };
-        set.put_setting(&noted.name, &record)?;
-        version = version.max(noted.version);
+    let mut version = read::settings_version(changes.view)?.0;
+    for setting in settings {
+        let existing = settings::read::setting(changes.view, &setting.name)?.unwrap_or_default();
+        let history = vec![PastValues { values: existing.configured, until: noted_at, author: changes.caller() }];
+        let record = SettingRecord {
+            version: setting.version,
+            configured: setting.values,
+            rollout: None,
+            history,
+            note: RECOVERED_NOTE.into(),
+        };
+
+        changes.put_setting(&setting.name, &record)?;
+        version = version.max(setting.version);
     }
-    set.put(keys::META, keys::SETTINGS_KEY.into(), &SettingsVersion(version + 1));
+
+    changes.put(keys::META, keys::SETTINGS_KEY.into(), &SettingsVersion(version + 1));
 
     if let Some(rollout) = rollout {
-        let interrupted = read::rollout(set.view)?.filter(BuildRollout::is_under_way).map(|known| known.operation);
-        set.note_operation(interrupted, None, OperationState::Failed { why: format!("a later state was {NOTE}") })?;
-        // The rollout's own operation is lost.
-        set.put_rollout(&BuildRollout { operation: 0, ..rollout });
+        let interrupted_operation =
+            read::rollout(changes.view)?.filter(BuildRollout::is_in_progress).map(|existing| existing.operation);
+        changes.update_operation(
+            interrupted_operation,
+            None,
+            OperationState::Failed { why: format!("a later state was {RECOVERED_NOTE}") },
+        )?;
+
+        // Clear the rollout's operation id, because that operation's record was lost with the old directory.
+        changes.put_rollout(&BuildRollout { operation: 0, ..rollout });
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }

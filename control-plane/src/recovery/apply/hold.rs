@@ -1,9 +1,10 @@
-//! Applies the commands that put the directory on hold, and that record unreachable cells and account copies during a recovery.
+//! Applies the commands that put the directory on hold, and that record unreachable cells and account copies during a
+//! recovery. While the directory is on hold, nothing is deleted and no names are assigned.
 
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal, hold::HoldCommand},
+        command::{CommandResult, Rejection, hold::HoldCommand},
         read,
         record::{Account, Cell, fleet::Hold},
         rules::account::is_routed,
@@ -12,55 +13,69 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::control_plane::Figures,
-    routing::{Change, Home},
+    api::control_plane::Stats,
+    routing::{AccountRoute, Change},
 };
 use std::collections::BTreeMap;
 
-pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Decision {
-    if !read::is_on_hold(set.view)? {
-        return Err(Refusal::NotRecovering.into());
+pub fn run(changes: &mut ChangeSet<'_>, command: HoldCommand) -> Decision {
+    if !read::is_on_hold(changes.view)? {
+        return Err(Rejection::NotRecovering.into());
     }
+
     match command {
-        HoldCommand::AwaitCells { unheard } => set.put_hold(Some(&Hold { unheard }))?,
-        // The misuse of a token may have been found after this command was proposed.
-        HoldCommand::LiftHold if read::is_review_pending(set.view)? => {}
-        HoldCommand::LiftHold => set.put_hold(None)?,
-        HoldCommand::RecordCell(cell) => return super::record_cell(set, cell),
-        HoldCommand::RelocateAccount { account, seen, to, epoch } => return relocate(set, account, seen, (to, epoch)),
-        HoldCommand::RecordCopy { account, seen, cell, copy } => {
-            let mut record = set.require_cell(&cell)?;
-            if read::account(set.view, account)?.map(|known| known.epoch) == seen {
-                record.accounts += u64::from(read::moves::copy(set.view, account, &cell)?.is_none());
-                set.reserve(&cell, &record);
-                set.put_copy(account, &cell, Some(&copy))?;
+        HoldCommand::AwaitCells { awaited_cells } => changes.put_hold(Some(&Hold { awaited_cells }))?,
+        // Keep the hold while an operator must review the misuse of a revoked token. The misuse may have been detected
+        // after this command was proposed.
+        HoldCommand::LiftHold if read::is_review_pending(changes.view)? => {}
+        HoldCommand::LiftHold => changes.put_hold(None)?,
+        HoldCommand::RecordCell(cell) => return super::record_cell(changes, cell),
+        HoldCommand::RelocateAccount { account, expected_epoch, to, epoch } => {
+            return relocate(changes, account, expected_epoch, (to, epoch));
+        }
+        HoldCommand::RecordCopy { account, expected_epoch, cell, copy } => {
+            let mut record = changes.require_cell(&cell)?;
+            if read::account(changes.view, account)?.map(|existing| existing.epoch) == expected_epoch {
+                record.accounts += u64::from(read::moves::copy(changes.view, account, &cell)?.is_none());
+                changes.put_cell_reservation(&cell, &record);
+                changes.put_copy(account, &cell, Some(&copy))?;
             }
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-fn relocate(set: &mut ChangeSet<'_>, id: AccountId, seen: Epoch, (to, epoch): (CellId, Epoch)) -> Decision {
-    let Some(account) = read::account(set.view, id)?.filter(|known| known.epoch == seen) else {
-        return Ok(Done::Ok);
+fn relocate(
+    changes: &mut ChangeSet<'_>,
+    id: AccountId,
+    expected_epoch: Epoch,
+    (to, epoch): (CellId, Epoch),
+) -> Decision {
+    let Some(account) = read::account(changes.view, id)?.filter(|existing| existing.epoch == expected_epoch) else {
+        return Ok(CommandResult::Ok);
     };
-    let mut target = set.require_cell(&to)?;
+    let mut target = changes.require_cell(&to)?;
     target.accounts += 1;
     target.reserved = target.reserved.zip(account.reserved, u64::saturating_add);
+
     let mut cells: BTreeMap<CellId, Cell> = BTreeMap::from([(to.clone(), target)]);
-    let mut freed: Vec<(CellId, Figures)> = moves::apply::overtaken(set, id, &to)?;
-    freed.push((account.cell.clone(), account.reserved));
-    super::free_places(set, &mut cells, freed)?;
+    let mut released_reservations: Vec<(CellId, Stats)> = moves::apply::end_superseded_move(changes, id, &to)?;
+    released_reservations.push((account.cell.clone(), account.reserved));
+    super::release_capacity(changes, &mut cells, released_reservations)?;
     for (cell, record) in &cells {
-        set.reserve(cell, record);
+        changes.put_cell_reservation(cell, record);
     }
-    if let Some(group) = account.apart.as_ref().filter(|_| account.cell != to) {
-        set.delete_apart(group, &account.cell);
-        set.put_apart(group, &to);
+
+    if let Some(group) = account.anti_affinity_group.as_ref().filter(|_| account.cell != to) {
+        changes.delete_anti_affinity(group, &account.cell);
+        changes.put_anti_affinity(group, &to);
     }
+
     if is_routed(account.state) {
-        set.publish(&Change::Account { account: id, home: Home { cell: to.clone(), epoch } });
+        changes.publish(&Change::Account { account: id, home: AccountRoute { cell: to.clone(), epoch } });
     }
-    set.put_account(id, &Account { cell: to, epoch, ..account })?;
-    Ok(Done::Ok)
+
+    changes.put_account(id, &Account { cell: to, epoch, ..account })?;
+    Ok(CommandResult::Ok)
 }

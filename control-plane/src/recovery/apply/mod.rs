@@ -1,7 +1,8 @@
 //! Applies the commands that set the fleet id and import records from a snapshot or from the cells.
 //!
-//! Cells are authoritative for the accounts, keys and bucket names that they store. An import never reassigns a bucket name, access key or email
-//! address. If two accounts claim one, the second claim is skipped and reported as a conflict.
+//! Cells are authoritative for the accounts, keys and bucket names that they store. An import never reassigns a bucket
+//! name, access key or email address. If two accounts claim one, the second claim is skipped and reported as a
+//! conflict.
 
 pub mod configuration;
 pub mod hold;
@@ -17,14 +18,14 @@ use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
         command::{
-            Done, RecoveryStep, Refusal,
+            CommandResult, RecoveryStep, Rejection,
             recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
         },
         format::V13,
-        keys::{self, Unsettled},
+        keys::{self, PendingItem},
         read,
         record::{
-            Account, Bucket, Cell, Key, KeyState, Vouched,
+            Account, Bucket, Cell, CertificateStatus, Key, KeyState,
             fleet::{Fleet, Recovery},
         },
         rules::{account, cell},
@@ -34,221 +35,242 @@ use crate::{
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, FleetId,
-    api::control_plane::{AccountState, Figures},
-    routing::{Change, Home},
+    api::control_plane::{AccountState, Stats},
+    routing::{AccountRoute, Change},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
-pub fn step(set: &mut ChangeSet<'_>, step: RecoveryStep) -> Decision {
-    set.is_import = true;
+pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> Decision {
+    changes.is_import = true;
     match step {
-        RecoveryStep::Found { fleet } => found(set, fleet),
-        RecoveryStep::Begin { fleet, copy } => begin(set, fleet, copy),
-        RecoveryStep::Import { rows } => import(set, rows),
-        RecoveryStep::FinishImport => finish_import(set),
-        RecoveryStep::Doubt => doubt(set),
-        RecoveryStep::AdoptCell(adopted) => adopt_cell(set, adopted),
-        RecoveryStep::AdoptAccounts { cell, accounts } => adopt_accounts(set, &cell, accounts),
-        RecoveryStep::AdoptBuckets { buckets } => adopt_buckets(set, buckets),
-        RecoveryStep::DropBuckets { buckets } => drop_buckets(set, &buckets),
-        RecoveryStep::DropAccounts { keys, accounts } => drop_accounts(set, keys, accounts),
-        RecoveryStep::Trust { last_claim } => trust(set, last_claim),
+        RecoveryStep::Found { fleet } => create_fleet(changes, fleet),
+        RecoveryStep::Begin { fleet, snapshot_hash } => start_recovery(changes, fleet, snapshot_hash),
+        RecoveryStep::Import { rows } => import(changes, rows),
+        RecoveryStep::FinishImport => finish_import(changes),
+        RecoveryStep::Doubt => start_comparison(changes),
+        RecoveryStep::AdoptCell(adopted) => import_cell(changes, adopted),
+        RecoveryStep::AdoptAccounts { cell, accounts } => import_accounts(changes, &cell, accounts),
+        RecoveryStep::AdoptBuckets { buckets } => import_buckets(changes, buckets),
+        RecoveryStep::DropBuckets { buckets } => drop_buckets(changes, &buckets),
+        RecoveryStep::DropAccounts { keys, accounts } => drop_accounts(changes, keys, accounts),
+        RecoveryStep::Trust { last_claim } => finish_comparison(changes, last_claim),
         RecoveryStep::SkipVersions { to } => {
             // Leave a gap in the routing versions, which forces routers to fetch the whole table.
-            set.meta.routing_version = set.meta.routing_version.max(to);
-            Ok(Done::Ok)
+            changes.meta.routing_version = changes.meta.routing_version.max(to);
+            Ok(CommandResult::Ok)
         }
     }
 }
 
-fn found(set: &mut ChangeSet<'_>, id: FleetId) -> Decision {
-    if read::fleet(set.view)?.is_none() {
-        set.put_fleet(&Fleet { id, since: set.time(), recovery: Recovery::Done })?;
+fn create_fleet(changes: &mut ChangeSet<'_>, id: FleetId) -> Decision {
+    if read::fleet(changes.view)?.is_none() {
+        changes.put_fleet(&Fleet { id, since: changes.time(), recovery: Recovery::Done })?;
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
 /// Starts importing into an empty directory. Safe to retry with the same snapshot.
-fn begin(set: &mut ChangeSet<'_>, id: FleetId, copy: Option<String>) -> Decision {
-    let recovery = copy.map_or(Recovery::Comparing, |copy| Recovery::Importing { copy });
-    match read::fleet(set.view)? {
-        Some(known) if known.id == id && known.recovery == recovery => Ok(Done::Ok),
-        Some(known) => Err(Refusal::FleetKnown(known.id).into()),
+fn start_recovery(changes: &mut ChangeSet<'_>, id: FleetId, snapshot_hash: Option<String>) -> Decision {
+    let recovery = snapshot_hash.map_or(Recovery::Comparing, |snapshot_hash| Recovery::Importing { snapshot_hash });
+    match read::fleet(changes.view)? {
+        Some(existing) if existing.id == id && existing.recovery == recovery => Ok(CommandResult::Ok),
+        Some(existing) => Err(Rejection::FleetKnown(existing.id).into()),
         None => {
-            set.put_fleet(&Fleet { id, since: set.time(), recovery })?;
-            Ok(Done::Ok)
+            changes.put_fleet(&Fleet { id, since: changes.time(), recovery })?;
+            Ok(CommandResult::Ok)
         }
     }
 }
 
-fn import(set: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Decision {
-    if !matches!(read::fleet(set.view)?, Some(Fleet { recovery: Recovery::Importing { .. }, .. })) {
-        return Err(Refusal::NotRecovering.into());
+fn import(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Decision {
+    if !matches!(read::fleet(changes.view)?, Some(Fleet { recovery: Recovery::Importing { .. }, .. })) {
+        return Err(Rejection::NotRecovering.into());
     }
-    // The hold of an earlier recovery would let this one be finished before any cell is compared.
+
+    // Do not import the snapshot's hold record. It belongs to an earlier recovery, and would allow this recovery to
+    // finish before any cell is compared.
     for row in rows.into_iter().filter(|row| (row.family, row.key.as_slice()) != (keys::META.index, keys::HOLD_KEY)) {
         let family = keys::FAMILIES.iter().find(|family| family.index == row.family);
-        let unknown =
-            || StoreError::Corrupt { what: "imported row", why: format!("unknown key family {}", row.family) };
-        set.import(*family.ok_or_else(unknown)?, row)?;
+        let unknown_family_error =
+            || StoreError::Corrupt { subject: "imported row", reason: format!("unknown key family {}", row.family) };
+        changes.import(*family.ok_or_else(unknown_family_error)?, row)?;
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-fn finish_import(set: &mut ChangeSet<'_>) -> Decision {
-    match read::fleet(set.view)? {
+fn finish_import(changes: &mut ChangeSet<'_>) -> Decision {
+    match read::fleet(changes.view)? {
         Some(fleet) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
-            set.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
-            Ok(Done::Ok)
+            changes.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
+            Ok(CommandResult::Ok)
         }
-        Some(Fleet { recovery: Recovery::Comparing, .. }) => Ok(Done::Ok),
-        Some(_) | None => Err(Refusal::NotRecovering.into()),
+        Some(Fleet { recovery: Recovery::Comparing, .. }) => Ok(CommandResult::Ok),
+        Some(_) | None => Err(Rejection::NotRecovering.into()),
     }
 }
 
-fn doubt(set: &mut ChangeSet<'_>) -> Decision {
-    if let Some(fleet) = read::fleet(set.view)?.filter(|fleet| fleet.recovery == Recovery::Done) {
-        set.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
+fn start_comparison(changes: &mut ChangeSet<'_>) -> Decision {
+    if let Some(fleet) = read::fleet(changes.view)?.filter(|fleet| fleet.recovery == Recovery::Done) {
+        changes.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-fn trust(set: &mut ChangeSet<'_>, last_claim: ClaimId) -> Decision {
-    match read::fleet(set.view)? {
-        Some(Fleet { recovery: Recovery::Importing { .. }, .. }) => return Err(Refusal::NotRecovering.into()),
+fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> Decision {
+    match read::fleet(changes.view)? {
+        Some(Fleet { recovery: Recovery::Importing { .. }, .. }) => return Err(Rejection::NotRecovering.into()),
         Some(fleet) if fleet.recovery == Recovery::Comparing => {
-            set.put_fleet(&Fleet { recovery: Recovery::Done, ..fleet })?;
-            if read::is_review_pending(set.view)? {
-                set.hold_for_review()?;
+            changes.put_fleet(&Fleet { recovery: Recovery::Done, ..fleet })?;
+            if read::is_review_pending(changes.view)? {
+                changes.hold_for_review()?;
             }
         }
         Some(_) | None => {}
     }
-    set.meta.last_claim = set.meta.last_claim.max(last_claim);
-    Ok(Done::Ok)
+
+    changes.meta.last_claim = changes.meta.last_claim.max(last_claim);
+    Ok(CommandResult::Ok)
 }
 
-/// Records a cell with its current node addresses. A cell that the snapshot shows as being stamped is treated as finished.
-fn adopt_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
-    let known = read::cell(set.view, &adopted.cell)?;
-    if known.is_some_and(|known| cell::is_routed(&known.state) && known.nodes == adopted.nodes) {
-        return Ok(Done::Ok);
+/// Records a discovered cell with its current node addresses. If the snapshot shows the cell as still being stamped
+/// (created), stamping is treated as finished.
+fn import_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
+    let existing = read::cell(changes.view, &adopted.cell)?;
+    if existing.is_some_and(|existing| cell::is_routed(&existing.state) && existing.nodes == adopted.nodes) {
+        return Ok(CommandResult::Ok);
     }
-    put_cell(set, adopted)
+    put_cell(changes, adopted)
 }
 
 /// See [`crate::directory::command::hold::HoldCommand::RecordCell`].
-pub(super) fn record_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
-    let known = read::cell(set.view, &adopted.cell)?;
-    if known.is_none_or(|known| cell::may_be_outdated(&known.state) || known.is_placeholder()) {
-        return put_cell(set, adopted);
+pub(super) fn record_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
+    let existing = read::cell(changes.view, &adopted.cell)?;
+    if existing.is_none_or(|existing| cell::may_be_outdated(&existing.state) || existing.is_placeholder()) {
+        return put_cell(changes, adopted);
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
+fn put_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
     let AdoptedCell { cell: id, blueprint, blueprint_hash, region, capacity, nodes, last_node, created, waived } =
         adopted;
-    let known = read::cell(set.view, &id)?;
-    let fresh = Cell::new(blueprint, blueprint_hash, CellState::Active, capacity.accounts, created);
-    let before = known.as_ref().unwrap_or(&fresh);
+    let existing = read::cell(changes.view, &id)?;
+    let new_record = Cell::new(blueprint, blueprint_hash, CellState::Active, capacity.accounts, created);
+    let previous = existing.as_ref().unwrap_or(&new_record);
+
     let mut record = Cell {
-        accounts: before.accounts,
-        last_node: before.last_node.max(last_node),
-        created: before.created,
-        reserved: before.reserved,
-        vouched: if waived { Vouched::Waived } else { before.vouched.clone() },
+        accounts: previous.accounts,
+        last_node: previous.last_node.max(last_node),
+        created: previous.created,
+        reserved: previous.reserved,
+        certificate: if waived { CertificateStatus::Waived } else { previous.certificate.clone() },
         nodes,
-        since: set.time(),
+        since: changes.time(),
         region,
-        declared: capacity,
-        ..fresh.clone()
+        declared_capacity: capacity,
+        ..new_record.clone()
     };
-    if let Some(why) = record.unvouched(set.time()) {
-        let why =
-            if record.is_placeholder() { "it has not answered since the directory was restored".into() } else { why };
-        record.state = CellState::Closed { by: ClosedBy::Certificate { why } };
+
+    if let Some(reason) = record.invalid_certificate_reason(changes.time()) {
+        let reason = if record.is_placeholder() {
+            "it has not answered since the directory was restored".into()
+        } else {
+            reason
+        };
+        record.state = CellState::Closed { by: ClosedBy::Certificate { why: reason } };
     }
-    set.put_cell(&id, &record)?;
-    set.meta.cells += u64::from(known.is_none());
-    cells::apply::publish(set, id, record.nodes)?;
-    Ok(Done::Ok)
+
+    changes.put_cell(&id, &record)?;
+    changes.meta.cells += u64::from(existing.is_none());
+    cells::apply::publish(changes, id, record.nodes)?;
+    Ok(CommandResult::Ok)
 }
 
 /// Adds missing accounts, and updates existing ones from their cell.
-fn adopt_accounts(set: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedAccount>) -> Decision {
-    let known = set.require_cell(cell)?;
-    let mut home = known.clone();
+fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedAccount>) -> Decision {
+    let original_cell = changes.require_cell(cell)?;
+    let mut updated_cell = original_cell.clone();
     // Reservations to release, by cell.
-    let mut freed: Vec<(CellId, Figures)> = Vec::new();
+    let mut released_reservations: Vec<(CellId, Stats)> = Vec::new();
     for adopted in accounts {
         let id = adopted.account;
         let reserved = adopted.reserved;
-        let known = read::account(set.view, id)?;
-        let is_later =
-            known.as_ref().is_some_and(|known| account::is_settled(known.state) && adopted.epoch > known.epoch);
-        if is_later {
-            freed.extend(moves::apply::overtaken(set, id, cell)?);
+        let existing = read::account(changes.view, id)?;
+        let has_newer_epoch = existing
+            .as_ref()
+            .is_some_and(|existing| account::is_settled(existing.state) && adopted.epoch > existing.epoch);
+        if has_newer_epoch {
+            released_reservations.extend(moves::apply::end_superseded_move(changes, id, cell)?);
         }
-        let (was, is) = match known {
-            Some(known) if known.cell == *cell => (known.reserved, update_account(set, known, adopted)?),
+
+        let (old_reservation, new_reservation) = match existing {
+            Some(existing) if existing.cell == *cell => {
+                (existing.reserved, update_account(changes, existing, adopted)?)
+            }
             // The account moved here after the snapshot was taken.
-            Some(known) if is_later => {
-                freed.push((known.cell.clone(), known.reserved));
-                if let Some(group) = &known.apart {
-                    set.delete_apart(group, &known.cell);
-                    set.put_apart(group, cell);
+            Some(existing) if has_newer_epoch => {
+                released_reservations.push((existing.cell.clone(), existing.reserved));
+                if let Some(group) = &existing.anti_affinity_group {
+                    changes.delete_anti_affinity(group, &existing.cell);
+                    changes.put_anti_affinity(group, cell);
                 }
-                home.accounts += 1;
-                (Figures::default(), update_account(set, Account { cell: cell.clone(), ..known }, adopted)?)
+                updated_cell.accounts += 1;
+                (Stats::default(), update_account(changes, Account { cell: cell.clone(), ..existing }, adopted)?)
             }
-            None if add_account(set, cell, adopted)? => {
-                home.accounts += 1;
-                set.meta.accounts += 1;
-                (Figures::default(), reserved)
+            None if add_account(changes, cell, adopted)? => {
+                updated_cell.accounts += 1;
+                changes.meta.accounts += 1;
+                (Stats::default(), reserved)
             }
-            // Another cell serves the account, or another account has its address.
+            // Skip the account if another cell serves it, or if another account has its email address.
             Some(_) | None => continue,
         };
-        home.reserved = home.reserved.zip(was, u64::saturating_sub).zip(is, u64::saturating_add);
+
+        updated_cell.reserved =
+            updated_cell.reserved.zip(old_reservation, u64::saturating_sub).zip(new_reservation, u64::saturating_add);
     }
-    let mut cells = BTreeMap::from([(cell.clone(), home)]);
-    free_places(set, &mut cells, freed)?;
-    for (id, record) in cells.iter().filter(|(id, record)| *id != cell || **record != known) {
-        set.reserve(id, record);
+
+    let mut cells = BTreeMap::from([(cell.clone(), updated_cell)]);
+    release_capacity(changes, &mut cells, released_reservations)?;
+    for (id, record) in cells.iter().filter(|(id, record)| *id != cell || **record != original_cell) {
+        changes.put_cell_reservation(id, record);
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-/// Subtracts one account and its reservation for each entry of `freed`. Reads any record that `cells` lacks; the caller stores them.
-fn free_places(
-    set: &ChangeSet<'_>,
+/// Subtracts one account and its reservation from the cell of each entry in `released_reservations`. Loads any record
+/// that is missing from `cells`. The caller stores the records.
+fn release_capacity(
+    changes: &ChangeSet<'_>,
     cells: &mut BTreeMap<CellId, Cell>,
-    freed: Vec<(CellId, Figures)>,
+    released_reservations: Vec<(CellId, Stats)>,
 ) -> Result<(), StoreError> {
-    for (id, room) in freed {
+    for (id, reservation) in released_reservations {
         if !cells.contains_key(&id) {
-            cells.extend(read::cell(set.view, &id)?.map(|record| (id.clone(), record)));
+            cells.extend(read::cell(changes.view, &id)?.map(|record| (id.clone(), record)));
         }
         if let Some(record) = cells.get_mut(&id) {
             record.accounts = record.accounts.saturating_sub(1);
-            record.reserved = record.reserved.zip(room, u64::saturating_sub);
+            record.reserved = record.reserved.zip(reservation, u64::saturating_sub);
         }
     }
+
     Ok(())
 }
 
-fn add_account(set: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccount) -> Result<bool, StoreError> {
+fn add_account(changes: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccount) -> Result<bool, StoreError> {
     let id = adopted.account;
-    let unique = account::unique_email(&adopted.email);
-    if read::email(set.view, &unique)?.is_some_and(|holder| holder != id) {
+    let unique_email = account::normalize_email(&adopted.email);
+    if read::email(changes.view, &unique_email)?.is_some_and(|owner| owner != id) {
         return Ok(false);
     }
+
     let record = Account {
         epoch: adopted.epoch,
         state: if adopted.suspended { AccountState::Suspended } else { AccountState::Active },
-        keys: add_keys(set, id, &adopted.keys, &adopted.disabled_keys)?,
+        keys: add_keys(changes, id, &adopted.keys, &adopted.disabled_keys)?,
         limits: adopted.limits,
         limits_version: adopted.limits_version,
         limits_in_cell: adopted.limits_version,
@@ -256,169 +278,209 @@ fn add_account(set: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccount) 
         reserved: adopted.reserved,
         settings_version: adopted.settings_version,
         settings_in_cell: adopted.settings_version,
-        ..Account::new(adopted.display_name, adopted.email, cell.clone(), set.time())
+        ..Account::new(adopted.display_name, adopted.email, cell.clone(), changes.time())
     };
-    set.put_email(&unique, id);
-    set.put_account(id, &record)?;
-    set.publish(&Change::Account { account: id, home: Home { cell: record.cell, epoch: record.epoch } });
+
+    changes.put_email(&unique_email, id);
+    changes.put_account(id, &record)?;
+    changes.publish(&Change::Account { account: id, home: AccountRoute { cell: record.cell, epoch: record.epoch } });
     Ok(true)
 }
 
-/// Returns what is reserved for the account now.
-fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedAccount) -> Result<Figures, StoreError> {
-    if !account::is_settled(known.state) {
-        return Ok(known.reserved);
+/// Updates an existing account from its cell's report, and returns the account's new reservation.
+fn update_account(
+    changes: &mut ChangeSet<'_>,
+    mut existing: Account,
+    adopted: AdoptedAccount,
+) -> Result<Stats, StoreError> {
+    if !account::is_settled(existing.state) {
+        return Ok(existing.reserved);
     }
+
     let id = adopted.account;
-    let before = known.clone();
-    let missing: Vec<_> = adopted.keys.into_iter().filter(|key| !known.keys.contains(key)).collect();
-    let added = add_keys(set, id, &missing, &adopted.disabled_keys)?;
-    known.keys.extend(added);
-    if adopted.limits_version > known.limits_version {
-        known.limits = adopted.limits;
-        (known.limits_version, known.limits_in_cell) = (adopted.limits_version, adopted.limits_version);
+    let original = existing.clone();
+    let missing_keys: Vec<_> = adopted.keys.into_iter().filter(|key| !existing.keys.contains(key)).collect();
+    let added_keys = add_keys(changes, id, &missing_keys, &adopted.disabled_keys)?;
+    existing.keys.extend(added_keys);
+    if adopted.limits_version > existing.limits_version {
+        existing.limits = adopted.limits;
+        (existing.limits_version, existing.limits_in_cell) = (adopted.limits_version, adopted.limits_version);
     }
-    // A restore takes the version of the settings back to that of the backup.
-    let may_be_restored =
-        set.format >= V13 && known.state == AccountState::Deleted && adopted.epoch > known.epoch && is_recovering(set)?;
-    if adopted.settings_version > known.settings_version || may_be_restored {
-        // Keys that were disabled before format 13 have no restriction.
+
+    // An account that was restored from a backup has the backup's settings version, which may be lower than the
+    // directory's. Its settings must still be imported.
+    let may_be_restored = changes.format >= V13
+        && existing.state == AccountState::Deleted
+        && adopted.epoch > existing.epoch
+        && is_recovering(changes)?;
+
+    if adopted.settings_version > existing.settings_version || may_be_restored {
+        // Copy the disabled flag from the cell, because keys that were disabled before format 13 have no restriction
+        // record that could restore it.
         for key in &adopted.disabled_keys {
-            if let Some(record) = read::key(set.view, key)?.filter(|record| set.format >= V13 && record.account == id) {
-                set.put_key(key, &Key { disabled: true, ..record })?;
+            if let Some(record) =
+                read::key(changes.view, key)?.filter(|record| changes.format >= V13 && record.account == id)
+            {
+                changes.put_key(key, &Key { disabled: true, ..record })?;
             }
         }
-        known.quota = adopted.quota;
-        known.reserved = adopted.reserved;
-        (known.settings_version, known.settings_in_cell) = (adopted.settings_version, adopted.settings_version);
+
+        existing.quota = adopted.quota;
+        existing.reserved = adopted.reserved;
+        (existing.settings_version, existing.settings_in_cell) = (adopted.settings_version, adopted.settings_version);
+
         let state = if adopted.suspended { AccountState::Suspended } else { AccountState::Active };
-        if known.state == AccountState::Deleted {
-            // The account may have been undeleted after the snapshot. Suspension also blocks access, but never leads to a purge.
-            set.delete_deletion(id);
+        if existing.state == AccountState::Deleted {
+            // Cancel the scheduled purge, because the account may have been undeleted after the snapshot. If it was in
+            // fact still deleted, it becomes suspended, which also blocks access but never leads to a purge.
+            changes.delete_deletion(id);
         }
-        if known.state != state {
-            known.state = state;
-            known.since = set.time();
-        }
-    }
-    if adopted.epoch > known.epoch {
-        known.epoch = adopted.epoch;
-        set.publish(&Change::Account { account: id, home: Home { cell: known.cell.clone(), epoch: known.epoch } });
-    }
-    if known != before {
-        set.put_account(id, &known)?;
-        // The delivery imposes the restrictions that the cell has missed.
-        if !read::restrictions(set.view, Some(id))?.is_empty() {
-            set.unsettled(&Unsettled::Settings(id));
+
+        if existing.state != state {
+            existing.state = state;
+            existing.since = changes.time();
         }
     }
-    Ok(known.reserved)
+
+    if adopted.epoch > existing.epoch {
+        existing.epoch = adopted.epoch;
+        changes.publish(&Change::Account {
+            account: id,
+            home: AccountRoute { cell: existing.cell.clone(), epoch: existing.epoch },
+        });
+    }
+
+    if existing != original {
+        changes.put_account(id, &existing)?;
+        // Schedule a delivery of the account's settings, which also sends the cell any restrictions that it has missed.
+        if !read::restrictions(changes.view, Some(id))?.is_empty() {
+            changes.mark_pending(&PendingItem::Settings(id));
+        }
+    }
+
+    Ok(existing.reserved)
 }
 
-/// Records keys that no account has, and returns them.
+/// Records the keys that do not belong to another account, and returns them.
 fn add_keys(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     account: AccountId,
     keys: &[AccessKeyId],
     disabled: &[AccessKeyId],
 ) -> Result<Vec<AccessKeyId>, StoreError> {
-    let mut added = Vec::new();
+    let mut added_keys = Vec::new();
     for key in keys {
-        if read::key(set.view, key)?.is_some_and(|known| known.account != account) {
+        if read::key(changes.view, key)?.is_some_and(|existing| existing.account != account) {
             continue;
         }
-        let record = Key { account, state: KeyState::Active, created: set.time(), disabled: disabled.contains(key) };
-        set.put_key(key, &record)?;
-        set.publish(&Change::Key { key: key.clone(), account });
-        added.push(key.clone());
+        let record =
+            Key { account, state: KeyState::Active, created: changes.time(), disabled: disabled.contains(key) };
+        changes.put_key(key, &record)?;
+        changes.publish(&Change::Key { key: key.clone(), account });
+        added_keys.push(key.clone());
     }
-    Ok(added)
+
+    Ok(added_keys)
 }
 
-fn adopt_buckets(set: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> Decision {
-    let mut counts = BTreeMap::new();
+fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> Decision {
+    let mut bucket_counts_by_account = BTreeMap::new();
     for AdoptedBucket { bucket: name, account, claim } in buckets {
-        let known = read::bucket(set.view, &name)?;
-        if known.as_ref().is_some_and(|known| known.account != account) || read::account(set.view, account)?.is_none() {
+        let existing = read::bucket(changes.view, &name)?;
+        if existing.as_ref().is_some_and(|existing| existing.account != account)
+            || read::account(changes.view, account)?.is_none()
+        {
             continue;
         }
-        if known.as_ref().is_some_and(|known| known.committed && known.claim == claim) {
+
+        if existing.as_ref().is_some_and(|existing| existing.committed && existing.claim == claim) {
             continue;
         }
-        set.put_bucket(&name, &Bucket { account, claim, committed: true, claimed: set.time() });
-        set.settled(&Unsettled::Bucket(name.clone()));
-        set.meta.last_claim = set.meta.last_claim.max(claim);
-        if known.is_none() {
-            set.publish(&Change::Bucket { bucket: name, account });
-            set.meta.buckets += 1;
-            *counts.entry(account).or_insert(0_u64) += 1;
+
+        changes.put_bucket(&name, &Bucket { account, claim, committed: true, claimed_at: changes.time() });
+        changes.clear_pending(&PendingItem::Bucket(name.clone()));
+        changes.meta.last_claim = changes.meta.last_claim.max(claim);
+        if existing.is_none() {
+            changes.publish(&Change::Bucket { bucket: name, account });
+            changes.meta.buckets += 1;
+            *bucket_counts_by_account.entry(account).or_insert(0_u64) += 1;
         }
     }
-    for (id, added) in counts {
-        if let Some(mut account) = read::account(set.view, id)? {
-            account.buckets += added;
-            set.count_buckets(id, &account);
+
+    for (id, added_count) in bucket_counts_by_account {
+        if let Some(mut account) = read::account(changes.view, id)? {
+            account.buckets += added_count;
+            changes.put_account_bucket_count(id, &account);
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-fn is_recovering(set: &ChangeSet<'_>) -> Result<bool, StoreError> {
-    Ok(read::fleet(set.view)?.is_some_and(|fleet| fleet.recovery == Recovery::Comparing)
-        || read::hold(set.view)?.is_some())
+fn is_recovering(changes: &ChangeSet<'_>) -> Result<bool, StoreError> {
+    Ok(read::fleet(changes.view)?.is_some_and(|fleet| fleet.recovery == Recovery::Comparing)
+        || read::hold(changes.view)?.is_some())
 }
 
-fn drop_buckets(set: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> Decision {
-    if !is_recovering(set)? {
-        return Err(Refusal::NotRecovering.into());
+fn drop_buckets(changes: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> Decision {
+    if !is_recovering(changes)? {
+        return Err(Rejection::NotRecovering.into());
     }
-    let mut counts = BTreeMap::new();
+
+    let mut bucket_counts_by_account = BTreeMap::new();
     for (name, claim) in buckets {
-        let Some(bucket) = read::bucket(set.view, name)?.filter(|bucket| bucket.claim == *claim) else { continue };
-        buckets::apply::free(set, name.clone());
-        *counts.entry(bucket.account).or_insert(0_u64) += 1;
+        let Some(bucket) = read::bucket(changes.view, name)?.filter(|bucket| bucket.claim == *claim) else { continue };
+        buckets::apply::free(changes, name.clone());
+        *bucket_counts_by_account.entry(bucket.account).or_insert(0_u64) += 1;
     }
-    for (id, removed) in counts {
-        if let Some(mut account) = read::account(set.view, id)? {
-            account.buckets = account.buckets.saturating_sub(removed);
-            set.count_buckets(id, &account);
+
+    for (id, removed_count) in bucket_counts_by_account {
+        if let Some(mut account) = read::account(changes.view, id)? {
+            account.buckets = account.buckets.saturating_sub(removed_count);
+            changes.put_account_bucket_count(id, &account);
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-fn drop_accounts(set: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: Vec<AccountId>) -> Decision {
-    if !is_recovering(set)? {
-        return Err(Refusal::NotRecovering.into());
+fn drop_accounts(changes: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: Vec<AccountId>) -> Decision {
+    if !is_recovering(changes)? {
+        return Err(Rejection::NotRecovering.into());
     }
-    let mut holders: BTreeMap<AccountId, Vec<AccessKeyId>> = BTreeMap::new();
+
+    let mut removed_keys_by_account: BTreeMap<AccountId, Vec<AccessKeyId>> = BTreeMap::new();
     for key in keys {
-        if let Some(record) = read::key(set.view, &key)?.filter(|record| !accounts.contains(&record.account)) {
-            apply::keys::remove(set, &key)?;
-            holders.entry(record.account).or_default().push(key);
+        if let Some(record) = read::key(changes.view, &key)?.filter(|record| !accounts.contains(&record.account)) {
+            apply::keys::remove(changes, &key)?;
+            removed_keys_by_account.entry(record.account).or_default().push(key);
         }
     }
-    for (id, gone) in holders {
-        if let Some(mut account) = read::account(set.view, id)? {
-            account.keys.retain(|key| !gone.contains(key));
-            set.put_account(id, &account)?;
+
+    for (id, removed_keys) in removed_keys_by_account {
+        if let Some(mut account) = read::account(changes.view, id)? {
+            account.keys.retain(|key| !removed_keys.contains(key));
+            changes.put_account(id, &account)?;
         }
     }
-    let mut homes: BTreeMap<CellId, (u64, Figures)> = BTreeMap::new();
+
+    let mut released_by_cell: BTreeMap<CellId, (u64, Stats)> = BTreeMap::new();
     for id in accounts {
-        let Some(record) = read::account(set.view, id)? else { continue };
-        accounts::apply::unpublish(set, id, &record)?;
-        accounts::apply::remove(set, id, &record)?;
-        let (count, reserved) = homes.entry(record.cell.clone()).or_default();
-        *count = *count + 1;
+        let Some(record) = read::account(changes.view, id)? else { continue };
+        accounts::apply::unpublish(changes, id, &record)?;
+        accounts::apply::remove(changes, id, &record)?;
+        let (count, reserved) = released_by_cell.entry(record.cell.clone()).or_default();
+        *count += 1;
         *reserved = reserved.zip(record.reserved, u64::saturating_add);
     }
-    for (id, (count, reserved)) in homes {
-        if let Some(mut cell) = read::cell(set.view, &id)? {
+
+    for (id, (count, reserved)) in released_by_cell {
+        if let Some(mut cell) = read::cell(changes.view, &id)? {
             cell.accounts = cell.accounts.saturating_sub(count);
             cell.reserved = cell.reserved.zip(reserved, u64::saturating_sub);
-            set.reserve(&id, &cell);
+            changes.put_cell_reservation(&id, &cell);
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }

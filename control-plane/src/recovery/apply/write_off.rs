@@ -1,148 +1,176 @@
-//! Applies the write-off of a lost cell: releases its accounts and bucket names, and keeps a list so that their owners can be notified.
+//! Applies the write-off of a lost cell: releases its accounts and bucket names, and keeps a list so that their owners
+//! can be notified.
 //!
-//! The first command removes the cell from the routing table. Accounts are removed next, so that they cannot claim more bucket names, and the names
-//! are released last. Each command is bounded and idempotent.
+//! The first command removes the cell from the routing table. Accounts are removed next, so that they cannot claim more
+//! bucket names, and the names are released last. Each command is bounded and idempotent.
 
 use crate::{
-    accounts::apply::{leave, remove, unpublish},
+    accounts::apply::{release_capacity, remove, unpublish},
     buckets::apply::free,
-    cells::apply::life,
+    cells::apply::lifecycle,
     directory::{
         change_set::{ChangeSet, Decision},
-        command::Done,
+        command::CommandResult,
         format::V13,
         keys, read,
         record::{
             Cell,
-            gone::{Rescue, ReservedName, StoredRestrictions, WrittenOff, WrittenOffCell},
-            moves::Phase,
+            deleted_or_lost::{
+                ReservedName, StoredRestrictions, WriteRecoveryState, WrittenOffAccount, WrittenOffCell,
+            },
+            moves::StandbyPhase,
         },
         rules::{account, cell as rules},
     },
     transfers::backups,
 };
 use bulkhead_api::{CellState, OperationKind, OperationState};
-use bulkhead_model::{AccountId, CellId, api::control_plane::AccountState, restrictions::Subject};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{AccountId, CellId, api::control_plane::AccountState, restrictions::Restriction};
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
 /// Writes off a cell. Safe to retry.
-pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Decision {
-    let mut record = set.require_cell(&id)?;
+pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> Decision {
+    let mut record = changes.require_cell(&id)?;
     if let (CellState::Lost, Some(operation)) = (&record.state, record.operation) {
-        return Ok(Done::Operation { operation });
+        return Ok(CommandResult::Operation { operation });
     }
     if !rules::may_be_written_off(&record.state) {
-        return life::wrong_state(id, &record, "active, closed or draining");
+        return lifecycle::reject_wrong_state(id, &record, "active, closed or draining");
     }
-    // A running operation on the cell ends here.
-    let why = "the cell is written off".to_owned();
-    set.note_operation(record.operation, None, OperationState::Failed { why })?;
-    let operation = set.begin_operation(OperationKind::DismantleCell, id.to_string(), note)?;
+
+    // Fail any operation that is running on the cell.
+    let reason = "the cell is written off".to_owned();
+    changes.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
+
+    let operation = changes.start_operation(OperationKind::DismantleCell, id.to_string(), note)?;
     record.operation = Some(operation);
     record.replacement = None;
-    if set.format >= V13 {
+    if changes.format >= V13 {
         let nodes = record.nodes.clone();
-        set.put(keys::META, keys::written_off_cell(&id), &WrittenOffCell { nodes, rescue: Rescue::Waiting });
-        for ((account, _), copy) in read::moves::all_copies(set.view)?.into_iter().filter(|((_, cell), _)| *cell == id)
+        changes.put(
+            keys::META,
+            keys::written_off_cell(&id),
+            &WrittenOffCell { nodes, write_recovery: WriteRecoveryState::Waiting },
+        );
+
+        for ((account, _), copy) in
+            read::moves::all_copies(changes.view)?.into_iter().filter(|((_, cell), _)| *cell == id)
         {
-            // `health` has already asked for a new standby in place of a deposed one.
-            if copy.phase().is_some_and(|phase| phase != Phase::Deposed) {
-                set.put(keys::META, keys::lost_standby(account, &id), &());
+            // Record the loss of the standby, unless it is a deposed copy (left behind by a failover). For those,
+            // `bulkhead health` has already told the operator to add a new standby.
+            if copy.phase().is_some_and(|phase| phase != StandbyPhase::Deposed) {
+                changes.put(keys::META, keys::lost_standby(account, &id), &());
             }
         }
     }
-    life::enter(set, &id, record, CellState::Lost)?;
-    Ok(Done::Operation { operation })
+
+    lifecycle::enter_state(changes, &id, record, CellState::Lost)?;
+    Ok(CommandResult::Operation { operation })
 }
 
-/// Removes accounts of a written-off cell. Skips those that are gone or in another cell.
-pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountId>) -> Decision {
-    let mut home = lost(set, &id)?;
-    let mut last = None;
-    for account in accounts {
-        let Some(record) = read::account(set.view, account)?.filter(|record| record.cell == id) else { continue };
+/// Removes accounts of a written-off cell. Skips accounts that no longer exist or are in another cell.
+pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTreeSet<AccountId>) -> Decision {
+    let mut cell_record = require_lost_cell(changes, &id)?;
+    let mut last_account = None;
+    for account in account_ids {
+        let Some(record) = read::account(changes.view, account)?.filter(|record| record.cell == id) else { continue };
         if account::is_routed(record.state) {
-            unpublish(set, account, &record)?;
+            unpublish(changes, account, &record)?;
         }
-        let why = format!("its cell {id} is written off");
-        set.note_operation(record.operation, None, OperationState::Failed { why })?;
-        if set.format >= V13 && record.buckets > 0 {
-            record_lost_replicas(set, account)?;
+
+        let reason = format!("its cell {id} is written off");
+        changes.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
+        if changes.format >= V13 && record.buckets > 0 {
+            record_lost_replicas(changes, account)?;
         }
-        if set.format >= V13 {
-            expire_kept_copies(set, account)?;
+        if changes.format >= V13 {
+            expire_kept_copies(changes, account)?;
         }
-        leave(&mut home, &record);
-        remove(set, account, &record)?;
+
+        release_capacity(&mut cell_record, &record);
+        remove(changes, account, &record)?;
         let display_name = record.display_name;
         let email = record.email;
-        let at = set.time();
-        set.put_written_off(account, &WrittenOff { cell: id.clone(), display_name, email, at });
-        last = Some(account);
+        let written_off_at = changes.time();
+        changes.put_written_off_account(
+            account,
+            &WrittenOffAccount { cell: id.clone(), display_name, email, written_off_at },
+        );
+        last_account = Some(account);
     }
-    let done = last.map(|last| format!("wrote off accounts up to {last}"));
-    set.note_operation(home.operation, done, OperationState::Running)?;
-    set.reserve(&id, &home);
-    Ok(Done::Ok)
+
+    let progress = last_account.map(|last_account| format!("wrote off accounts up to {last_account}"));
+    changes.update_operation(cell_record.operation, progress, OperationState::Running)?;
+    changes.put_cell_reservation(&id, &cell_record);
+    Ok(CommandResult::Ok)
 }
 
-/// These copies now stay until an operator uses or releases them, which `health` asks for once they have expired.
-fn expire_kept_copies(set: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
-    for (cell, mut copy) in read::moves::copies(set.view, account)? {
+/// Marks the account's kept copies (left in the source cell after a move) as expired. The copies are not deleted, but
+/// `bulkhead health` now asks the operator to fail over to them or release them.
+fn expire_kept_copies(changes: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
+    for (cell, mut copy) in read::moves::copies(changes.view, account)? {
         if copy.standby.is_none() {
-            copy.until = copy.until.min(set.time());
-            set.put_copy(account, &cell, Some(&copy))?;
+            copy.expires_at = copy.expires_at.min(changes.time());
+            changes.put_copy(account, &cell, Some(&copy))?;
         }
     }
     Ok(())
 }
 
-/// The sources of the account's replicas must not wait for a restore, which may never come.
-fn record_lost_replicas(set: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
-    let last_backup = backups::read::backup(set.view, account)?.and_then(|record| record.backup.last);
-    let mut restrictions = read::restrictions(set.view, Some(account))?;
-    restrictions.impose(Subject::LostReplicas(last_backup.map(|last| last.at).unwrap_or_default()), set.time());
-    set.put(keys::META, keys::restrictions(Some(account)), &StoredRestrictions(restrictions));
+/// Records that the S3 replicas in the account's buckets are lost, so that the source buckets do not wait for a restore
+/// that may never happen.
+fn record_lost_replicas(changes: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
+    let last_backup = backups::read::backup(changes.view, account)?.and_then(|record| record.backup.last);
+    let mut restrictions = read::restrictions(changes.view, Some(account))?;
+    restrictions
+        .impose(Restriction::LostReplicas(last_backup.map(|backup| backup.at).unwrap_or_default()), changes.time());
+    changes.put(keys::META, keys::restrictions(Some(account)), &StoredRestrictions(restrictions));
     Ok(())
 }
 
-/// As [`accounts`], and records which of them had been deleted, so that a restore of the whole cell does not bring them back.
-pub fn accounts_and_deletions(set: &mut ChangeSet<'_>, id: CellId, all: BTreeSet<AccountId>) -> Decision {
-    for &account in &all {
-        if let Some(record) = read::account(set.view, account)?.filter(|record| record.cell == id) {
+/// Like [`remove_accounts`], but also records which of the accounts had been deleted, so that a restore of the whole
+/// cell does not bring them back.
+pub fn remove_accounts_recording_deletions(
+    changes: &mut ChangeSet<'_>,
+    id: CellId,
+    account_ids: BTreeSet<AccountId>,
+) -> Decision {
+    for &account in &account_ids {
+        if let Some(record) = read::account(changes.view, account)?.filter(|record| record.cell == id) {
             let is_deleted =
                 matches!(record.state, AccountState::Deleted | AccountState::Purging | AccountState::Deleting);
-            set.put_or_delete(keys::deleted_when_lost(account), is_deleted.then_some(&()));
+            changes.put_or_delete(keys::deleted_when_lost(account), is_deleted.then_some(&()));
         }
     }
-    accounts(set, id, all)
+    remove_accounts(changes, id, account_ids)
 }
 
 /// Frees bucket names of accounts that were written off with the cell. Skips other names.
-pub fn buckets(set: &mut ChangeSet<'_>, id: CellId, buckets: BTreeSet<String>) -> Decision {
-    let home = lost(set, &id)?;
-    let mut last = None;
-    for name in buckets {
-        let Some(bucket) = read::bucket(set.view, &name)? else { continue };
-        if read::written_off(set.view, bucket.account)?.is_some_and(|record| record.cell == id) {
-            set.put_written_off_bucket(bucket.account, &name);
-            if set.format >= V13 {
-                set.put(keys::META, keys::reserved_name(&name), &ReservedName(bucket.account));
+pub fn release_buckets(changes: &mut ChangeSet<'_>, id: CellId, names: BTreeSet<String>) -> Decision {
+    let cell_record = require_lost_cell(changes, &id)?;
+    let mut last_bucket = None;
+    for name in names {
+        let Some(bucket) = read::bucket(changes.view, &name)? else { continue };
+        if read::written_off_account(changes.view, bucket.account)?.is_some_and(|record| record.cell == id) {
+            changes.put_written_off_bucket(bucket.account, &name);
+            if changes.format >= V13 {
+                changes.put(keys::META, keys::reserved_name(&name), &ReservedName(bucket.account));
             }
-            free(set, name.clone());
-            last = Some(name);
+            free(changes, name.clone());
+            last_bucket = Some(name);
         }
     }
-    let done = last.map(|last| format!("wrote off buckets up to {last}"));
-    set.note_operation(home.operation, done, OperationState::Running)?;
-    Ok(Done::Ok)
+
+    let progress = last_bucket.map(|last_bucket| format!("wrote off buckets up to {last_bucket}"));
+    changes.update_operation(cell_record.operation, progress, OperationState::Running)?;
+    Ok(CommandResult::Ok)
 }
 
-fn lost(set: &ChangeSet<'_>, id: &CellId) -> Decision<Cell> {
-    let record = set.require_cell(id)?;
+fn require_lost_cell(changes: &ChangeSet<'_>, id: &CellId) -> Decision<Cell> {
+    let record = changes.require_cell(id)?;
     if record.state != CellState::Lost {
-        return life::wrong_state(id.clone(), &record, "lost (bulkhead cell write-off)");
+        return lifecycle::reject_wrong_state(id.clone(), &record, "lost (bulkhead cell write-off)");
     }
     Ok(record)
 }

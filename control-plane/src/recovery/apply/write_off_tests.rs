@@ -2,7 +2,7 @@
 
 use crate::{
     directory::{
-        command::{Command, Done, Refusal},
+        command::{Command, CommandResult, Rejection},
         keys, read,
     },
     machine::tests::{Fleet, account, cell, key},
@@ -12,15 +12,16 @@ use bulkhead_model::{ClaimId, Timestamp};
 
 /// Two accounts in c1, one of them deleted, and one in c2. Each has a bucket.
 fn fleet() -> Fleet {
-    let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1).with_account(2).and_cells(&["c2"], 1_000);
-    fleet.who = Some("ci".into());
+    let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1).with_account(2).add_cells(&["c2"], 1_000);
+    fleet.caller = Some("ci".into());
     fleet.time = Timestamp(1_000);
-    fleet.create(3, &["c2"]).expect("there is room");
-    fleet.ok(Command::ActivateAccount { account: account(3), key: key(3) });
+    fleet.create_account(3, &["c2"]).expect("the cell has capacity");
+    fleet.apply_ok(Command::ActivateAccount { account: account(3), key: key(3) });
     for (name, n) in [("photos", 1), ("films", 2), ("books", 3)] {
-        fleet.ok(Command::ClaimBucket { bucket: name.into(), account: account(n) });
+        fleet.apply_ok(Command::ClaimBucket { bucket: name.into(), account: account(n) });
     }
-    fleet.ok(Command::SoftDeleteAccount { account: account(2), keep_seconds: 60 });
+
+    fleet.apply_ok(Command::SoftDeleteAccount { account: account(2), keep_seconds: 60 });
     fleet
 }
 
@@ -29,70 +30,95 @@ fn write_off() -> Command {
 }
 
 #[test]
-fn what_the_accounts_of_a_lost_cell_held_is_free_again_and_their_owners_can_be_told() {
+fn write_off_releases_names_and_lists_their_owners() {
     let mut fleet = fleet();
-    let Ok(Done::Operation { operation }) = fleet.apply(write_off()) else { panic!("it is not written off") };
-    let all = || Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2, 3].map(account).into() };
+    let Ok(CommandResult::Operation { operation }) = fleet.apply(write_off()) else {
+        panic!("the write-off did not start an operation")
+    };
+    let write_off_accounts = || Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2, 3].map(account).into() };
     let names = ["photos", "films", "books"].map(str::to_owned);
-    let names = || Command::WriteOffBuckets { cell: cell("c1"), buckets: names.clone().into() };
-    fleet.ok(names());
-    assert_eq!(fleet.store.len(keys::BUCKETS), 3, "as long as an account is there, it could claim more names");
+    let write_off_buckets = || Command::WriteOffBuckets { cell: cell("c1"), buckets: names.clone().into() };
+    fleet.apply_ok(write_off_buckets());
+    assert_eq!(fleet.store.len(keys::BUCKETS), 3, "names are not released while their account exists");
+
     for _ in 0..2 {
-        fleet.ok(write_off());
-        fleet.ok(all());
-        fleet.ok(names());
+        fleet.apply_ok(write_off());
+        fleet.apply_ok(write_off_accounts());
+        fleet.apply_ok(write_off_buckets());
     }
-    let left = [keys::ACCOUNTS, keys::EMAILS, keys::KEYS, keys::BUCKETS].map(|family| fleet.store.len(family));
-    assert_eq!(left, [1; 4], "only what the account in c2 has");
+
+    let remaining = [keys::ACCOUNTS, keys::EMAILS, keys::KEYS, keys::BUCKETS].map(|family| fleet.store.len(family));
+    assert_eq!(remaining, [1; 4], "only the rows of the account in c2 remain");
     assert_eq!((fleet.cell("c1").accounts, fleet.store.len(keys::DELETIONS)), (0, 0));
+
     let meta = read::meta(&fleet.store).expect("readable");
     assert_eq!((meta.accounts, meta.buckets), (1, 1));
 
-    let most = (10, 10);
-    let listed = crate::recovery::read::written_off_with(&fleet.store, &cell("c1"), None, most).expect("readable");
-    let shown: Vec<_> = listed.iter().map(|(id, record, names)| (*id, record.email.as_str(), names.clone())).collect();
+    let page_limits = (10, 10);
+    let written_off =
+        crate::recovery::read::written_off_accounts(&fleet.store, &cell("c1"), None, page_limits).expect("readable");
+    let rows: Vec<_> =
+        written_off.iter().map(|(id, record, names)| (*id, record.email.as_str(), names.clone())).collect();
     let expected = [(1, "A1@example.com", "photos"), (2, "A2@example.com", "films")];
-    assert_eq!(shown, expected.map(|(n, email, name)| (account(n), email, vec![name.to_owned()])));
-    let page = |after, most| {
-        crate::recovery::read::written_off_with(&fleet.store, &cell("c1"), after, most).expect("readable").len()
+    assert_eq!(rows, expected.map(|(n, email, name)| (account(n), email, vec![name.to_owned()])));
+
+    let page = |after, page_limits| {
+        crate::recovery::read::written_off_accounts(&fleet.store, &cell("c1"), after, page_limits)
+            .expect("readable")
+            .len()
     };
-    assert_eq!((page(None, (1, 10)), page(None, (10, 1)), page(Some(account(1)), most)), (1, 1, 1));
-    assert_eq!(crate::recovery::read::written_off_with(&fleet.store, &cell("c2"), None, most).expect("readable"), []);
+
+    assert_eq!((page(None, (1, 10)), page(None, (10, 1)), page(Some(account(1)), page_limits)), (1, 1, 1));
+    assert_eq!(
+        crate::recovery::read::written_off_accounts(&fleet.store, &cell("c2"), None, page_limits).expect("readable"),
+        []
+    );
 
     let operation = read::operation(&fleet.store, operation).expect("readable").expect("kept");
-    assert_eq!(operation.state, OperationState::Running, "machines and files are left");
-    assert_eq!(fleet.create(1, &["c2"]), Err(Refusal::AccountIdTaken(account(1))), "ids are in policies and lists");
-    fleet.ok(Command::ClaimBucket { bucket: "photos".into(), account: account(3) });
+    assert_eq!(operation.state, OperationState::Running, "machines and files have not been removed yet");
+    assert_eq!(
+        fleet.create_account(1, &["c2"]),
+        Err(Rejection::AccountIdTaken(account(1))),
+        "the id is not reused, because policies and ACLs refer to it"
+    );
+    fleet.apply_ok(Command::ClaimBucket { bucket: "photos".into(), account: account(3) });
 }
 
 #[test]
-fn a_written_off_cell_never_serves_again_however_far_its_write_off_has_come() {
+fn written_off_cell_cannot_be_reactivated_at_any_stage() {
     let mut fleet = fleet();
-    let published = fleet.store.len(keys::CHANGES);
-    fleet.ok(write_off());
-    assert_eq!(fleet.store.len(keys::CHANGES), published + 1, "routers forget it at once");
+    let change_count = fleet.store.len(keys::CHANGES);
+    fleet.apply_ok(write_off());
+    assert_eq!(
+        fleet.store.len(keys::CHANGES),
+        change_count + 1,
+        "the cell is removed from the routing table immediately"
+    );
+
     for to in [CellState::Active, CellState::Draining, CellState::Retired, CellState::Lost] {
         let outcome = fleet.advance_cell("c1", to.clone());
         assert_eq!(outcome.is_ok(), to == CellState::Lost, "{to:?}: {outcome:?}");
     }
-    let early = fleet.advance_cell("c1", CellState::Dismantling { forget: false });
-    assert!(matches!(early, Err(Refusal::CellHasAccounts { accounts: 2, .. })), "{early:?}");
-    assert_eq!(fleet.create(4, &["c1"]), Err(Refusal::NoRoom));
-    fleet.ok(Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2].map(account).into() });
+
+    let early_result = fleet.advance_cell("c1", CellState::Dismantling { forget: false });
+    assert!(matches!(early_result, Err(Rejection::CellHasAccounts { accounts: 2, .. })), "{early_result:?}");
+    assert_eq!(fleet.create_account(4, &["c1"]), Err(Rejection::NoRoom));
+    fleet.apply_ok(Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2].map(account).into() });
     fleet.advance_cell("c1", CellState::Dismantling { forget: false }).expect("it has no accounts");
-    fleet.advance_cell("c1", CellState::Retired).expect("nothing of it is left");
-    let again = fleet.apply(write_off());
-    assert!(matches!(again, Err(Refusal::CellCannot { .. })), "{again:?}");
+    fleet.advance_cell("c1", CellState::Retired).expect("the cell has been dismantled");
+
+    let retry_result = fleet.apply(write_off());
+    assert!(matches!(retry_result, Err(Rejection::CellCannot { .. })), "{retry_result:?}");
 }
 
 #[test]
-fn only_a_lost_cell_loses_its_accounts_and_a_late_release_of_a_name_frees_it_once() {
+fn write_off_requires_lost_cell_and_frees_each_name_once() {
     let mut fleet = fleet();
     let accounts = Command::WriteOffAccounts { cell: cell("c2"), accounts: [account(3)].into() };
-    assert!(matches!(fleet.apply(accounts), Err(Refusal::CellCannot { .. })));
-    fleet.ok(write_off());
-    fleet.ok(Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2].map(account).into() });
-    fleet.ok(Command::ReleaseBucket { bucket: "photos".into(), claim: ClaimId(1) });
-    fleet.ok(Command::WriteOffBuckets { cell: cell("c1"), buckets: ["photos".to_owned()].into() });
+    assert!(matches!(fleet.apply(accounts), Err(Rejection::CellCannot { .. })));
+    fleet.apply_ok(write_off());
+    fleet.apply_ok(Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2].map(account).into() });
+    fleet.apply_ok(Command::ReleaseBucket { bucket: "photos".into(), claim: ClaimId(1) });
+    fleet.apply_ok(Command::WriteOffBuckets { cell: cell("c1"), buckets: ["photos".to_owned()].into() });
     assert_eq!(read::meta(&fleet.store).expect("readable").buckets, 2);
 }

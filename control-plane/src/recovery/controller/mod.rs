@@ -1,45 +1,47 @@
-//! Creates the fleet id, rebuilds an empty directory, and compares the directory with the cells at startup.
+//! Creates the fleet id, rebuilds an empty directory, and compares the directory with the cells at startup. During a
+//! recovery the directory is *on hold*: nothing is deleted and no names are assigned.
 //!
-//! Every control plane node runs these steps before it accepts changes. All steps are idempotent and may run on several nodes concurrently.
+//! Every control plane node runs these steps before it accepts changes. All steps are idempotent and may run on several
+//! nodes concurrently.
 
-pub mod census;
-pub mod members;
-mod roster;
+pub mod comparison;
+mod missing_cells;
+pub mod send_notes;
 pub mod snapshots;
 pub mod write_off;
 #[cfg(test)]
 mod write_off_tests;
 
 use super::{
-    plan::{found, notes},
-    rules::{behind, residence},
+    plan::{discovery, notes},
+    rules::{ownership, rollback_detection},
     snapshot::{DirectorySnapshot, SnapshotError},
 };
 use crate::{
     cell_client::{CellError, Cells},
     certification::Certifier,
-    context::{Context, trust::Trust},
+    context::{Context, trust::DirectoryTrust},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, Proposal, RecoveryStep, SetSetting, hold::HoldCommand},
         format, read,
         record::fleet::{Fleet, Recovery},
     },
-    limits::{COMPARE_PAUSE, CONFLICTS_MAX, IMPORT_BYTES, NEW_UNDO_DAYS, RECONCILE_INTERVAL},
+    limits::{COMPARE_PAUSE, CONFLICTS_MAX, IMPORT_BYTES_PER_COMMAND, NEW_FLEET_UNDO_DAYS, RECONCILE_INTERVAL},
     provision::Provisioner,
     settings,
 };
-use bulkhead_api::Target;
-use bulkhead_hosting::bootstrap::{self, BootstrapError, BootstrapMode, CellAt};
+use bulkhead_api::SettingTarget;
+use bulkhead_hosting::bootstrap::{self, BootstrapError, BootstrapMode, CellNodeAddress};
 use bulkhead_model::{
     CellId, Epoch, FleetId,
     settings::{SettingValue, UNDO_DAYS, Value},
 };
-use bulkhead_moves::{Order, call::Terms};
-use bulkhead_replica::View;
+use bulkhead_raft_store::View;
 use bulkhead_service::{Env, jobs::Job};
-use census::Census;
-use roster::Roster;
+use bulkhead_transfer::{Order, call::OrderParams};
+use comparison::Comparison;
+use missing_cells::CellDiscovery;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -53,335 +55,394 @@ pub enum RecoveryError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error(transparent)]
-    Store(#[from] bulkhead_replica::StoreError),
+    Store(#[from] bulkhead_raft_store::StoreError),
     #[error(transparent)]
-    Copy(#[from] SnapshotError),
+    Snapshot(#[from] SnapshotError),
     #[error(transparent)]
-    BootstrapMode(#[from] BootstrapError),
+    Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
     Cell(#[from] CellError),
     /// The recovery is waiting for this condition.
     #[error("{0}")]
-    Waits(String),
+    Pending(String),
 }
 
 /// Initialises the directory and compares it with the cells.
 #[derive(Clone)]
-pub struct Keeper {
+pub struct Reconciler {
     pub directory: Directory,
     pub cells: Cells,
     pub provisioner: Provisioner,
     pub certifier: Certifier,
-    pub trust: Trust,
+    pub trust: DirectoryTrust,
     /// The data directory of this node.
-    pub data: PathBuf,
-    /// How long the copy that a move has left is kept.
-    pub keep: Duration,
+    pub data_dir: PathBuf,
+    /// How long the kept copy of a move is retained.
+    pub kept_copy_retention: Duration,
     pub env: Env,
 }
 
-/// Runs the [`Keeper`] on every node. Once every cell was compared, it only watches for a recovery that another node begins.
-pub struct ConfirmDirectory {
-    keeper: Keeper,
-    silent: BTreeSet<CellId>,
+/// Runs the [`Reconciler`] on every node. Once every cell has been compared, it only watches for a recovery that
+/// another node starts.
+pub struct RecoveryJob {
+    reconciler: Reconciler,
+    unreachable_cells: BTreeSet<CellId>,
     is_done: bool,
 }
 
-impl ConfirmDirectory {
-    pub fn new(keeper: Keeper) -> Self {
-        Self { keeper, silent: BTreeSet::new(), is_done: false }
+impl RecoveryJob {
+    pub fn new(reconciler: Reconciler) -> Self {
+        Self { reconciler, unreachable_cells: BTreeSet::new(), is_done: false }
     }
 }
 
-impl Job for ConfirmDirectory {
+impl Job for RecoveryJob {
     const NAME: &'static str = "recovery";
     const RETRY_MAX: Duration = RECONCILE_INTERVAL.saturating_mul(2);
     type Error = RecoveryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self { keeper, silent, is_done } = self;
-        let is_idle = *is_done && matches!(keeper.is_on_hold(), Ok(false));
-        let passed = if is_idle { Ok(true) } else { keeper.pass(silent).await };
-        *is_done = matches!(passed, Ok(true)) && silent.is_empty() && keeper.has_identity();
-        let is_compared = passed.inspect_err(|error| keeper.trust.wait(vec![error.to_string()]))?;
+        let Self { reconciler, unreachable_cells, is_done } = self;
+        let is_idle = *is_done && matches!(reconciler.is_on_hold(), Ok(false));
+        let result = if is_idle { Ok(true) } else { reconciler.run_pass(unreachable_cells).await };
+        *is_done = matches!(result, Ok(true)) && unreachable_cells.is_empty() && reconciler.has_fleet_id();
+        let is_compared = result.inspect_err(|error| reconciler.trust.set_waiting_for(vec![error.to_string()]))?;
         Ok(if is_compared { COMPARE_PAUSE } else { RECONCILE_INTERVAL })
     }
 }
 
-impl Keeper {
-    pub fn new(cx: &Context, data: PathBuf) -> Self {
+impl Reconciler {
+    pub fn new(cx: &Context, data_dir: PathBuf) -> Self {
         let Context { directory, cells, provisioner, certifier, trust, moves, env, .. } = cx.clone();
-        Self { directory, cells, provisioner, certifier, trust, data, keep: moves.keep(), env }
+        Self {
+            directory,
+            cells,
+            provisioner,
+            certifier,
+            trust,
+            data_dir,
+            kept_copy_retention: moves.keep_duration(),
+            env,
+        }
     }
 
-    /// A group gets its identity only once all of its nodes run a build that knows it.
-    fn has_identity(&self) -> bool {
+    /// Returns whether the fleet id exists. It is created only once all control plane nodes run a build that supports
+    /// it.
+    fn has_fleet_id(&self) -> bool {
         matches!(read::fleet(&self.directory.local_view()), Ok(Some(_)))
     }
 
-    /// One pass. Returns whether routers may rely on the directory; `silent` are the cells that could not be compared yet.
+    /// Runs one pass. Returns whether routers may rely on the directory. `uncompared_cells` holds the cells that could
+    /// not be compared yet.
     ///
     /// # Errors
-    /// What has to happen first.
-    pub async fn pass(&self, silent: &mut BTreeSet<CellId>) -> Result<bool, RecoveryError> {
-        let Some(fleet) = self.fleet().await? else {
-            // Another control plane node runs a build without fleet ids.
-            self.trust.end(Vec::new());
+    /// Fails if a step fails or has to wait. The error describes the condition that must be met first.
+    pub async fn run_pass(&self, uncompared_cells: &mut BTreeSet<CellId>) -> Result<bool, RecoveryError> {
+        let Some(fleet) = self.get_or_create_fleet().await? else {
+            // Skip the comparison, because another control plane node runs a build without fleet ids.
+            self.trust.finish_comparison(Vec::new());
             return Ok(true);
         };
-        if let Recovery::Importing { copy } = &fleet.recovery {
-            return Err(RecoveryError::Waits(format!("importing snapshot {copy}")));
+
+        if let Recovery::Importing { snapshot_hash } = &fleet.recovery {
+            return Err(RecoveryError::Pending(format!("importing snapshot {snapshot_hash}")));
         }
-        let hosts = self.silent_hosts()?;
-        let roster = self.roster(fleet.id).await?;
-        let before = Arc::new(self.directory.view().await?);
-        let mut census = self.census(&before, silent).await?;
-        *silent = census.silent.keys().cloned().collect();
+
+        let unreported_hosts = self.unreported_hosts()?;
+        let cell_discovery = self.record_missing_cells(fleet.id).await?;
+        let view_before = Arc::new(self.directory.view().await?);
+        let mut comparison = self.compare_with_cells(&view_before, uncompared_cells).await?;
+        *uncompared_cells = comparison.unreachable.keys().cloned().collect();
+
         if self.directory.replica().version() >= format::V13 {
-            for command in notes::forgotten(&*before, &census.reports)? {
+            for command in notes::restore_commands(&*view_before, &comparison.reports)? {
                 self.propose(command).await?;
             }
         }
-        // After each change, the next pass sees the result.
-        if roster.has_changed || census.has_changed {
+
+        // After a change, the comparison is repeated in the next pass.
+        if cell_discovery.has_changed || comparison.has_changed {
             return Ok(false);
         }
-        if read::is_on_hold(&*before)? {
-            let unheard = unheard(&before, &census, roster)?;
-            if self.rebuild(&before, &mut census, unheard.is_empty()).await? {
+
+        if read::is_on_hold(&*view_before)? {
+            let unreachable_cells = unreachable_cells(&view_before, &comparison, cell_discovery)?;
+            if self.rebuild(&view_before, &mut comparison, unreachable_cells.is_empty()).await? {
                 return Ok(false);
             }
-            census.conflicts.extend(notes::conflicts(&*before, &census.reports)?);
-            // A silent host may have a cell that nobody knows. `--finish` accepts that.
-            let hosts = if fleet.recovery == Recovery::Done { Vec::new() } else { hosts };
-            if !unheard.is_empty() || !hosts.is_empty() {
-                return self.hold(&fleet, unheard, hosts, census.conflicts).await;
+
+            comparison.conflicts.extend(notes::conflicts(&*view_before, &comparison.reports)?);
+            // Wait for hosts that have not reported, because they may have an unknown cell. An operator who has run
+            // `--finish` has accepted that risk.
+            let unreported_hosts = if fleet.recovery == Recovery::Done { Vec::new() } else { unreported_hosts };
+            if !unreachable_cells.is_empty() || !unreported_hosts.is_empty() {
+                return self.record_hold(&fleet, unreachable_cells, unreported_hosts, comparison.conflicts).await;
             }
-            if let Some(wait) = self.last_wait(&fleet, &before).await? {
-                let is_published = self.hold(&fleet, BTreeMap::new(), vec![wait.into()], census.conflicts).await?;
-                // Jobs run only once the directory is published. It stays on hold.
+
+            if let Some(blocker) = self.remaining_blocker(&fleet, &view_before).await? {
+                let is_published =
+                    self.record_hold(&fleet, BTreeMap::new(), vec![blocker.into()], comparison.conflicts).await?;
+                // Publish the routing table, because the jobs that can clear the blocker run only after that. The
+                // directory stays on hold.
                 if !is_published {
-                    self.step(RecoveryStep::Trust { last_claim: census.last_claim }).await?;
+                    self.propose_step(RecoveryStep::Trust { last_claim: comparison.last_claim }).await?;
                 }
                 return Ok(is_published);
             }
-            let commands = notes::reapply(&self.directory.view().await?, &census.reports)?;
+
+            let commands = notes::finishing_commands(&self.directory.view().await?, &comparison.reports)?;
             for command in commands {
                 self.propose(command).await?;
             }
         } else if self.is_on_hold()? {
-            // Another node has begun a recovery meanwhile.
+            // Another node has started a recovery in the meantime.
             return Ok(false);
-        } else if self.has_gone_back(&before, &census).await? {
-            return self.doubt().await.map(|()| false);
+        } else if self.is_rolled_back(&view_before, &comparison).await? {
+            return self.start_recovery().await.map(|()| false);
         }
-        self.end(&before, census).await.map(|()| true)
+
+        self.finish(&view_before, comparison).await.map(|()| true)
     }
 
-    /// Why the directory stays on hold although every cell has been heard.
-    async fn last_wait(&self, fleet: &Fleet, before: &View) -> Result<Option<&'static str>, RecoveryError> {
-        // This pass may have imported the revocation. Backups, moves and settings must not follow the token's changes.
+    /// Returns why the directory stays on hold although every cell has responded.
+    async fn remaining_blocker(
+        &self,
+        fleet: &Fleet,
+        view_before: &View,
+    ) -> Result<Option<&'static str>, RecoveryError> {
+        // Read a new view, because this pass may have imported the token's revocation. Backups, moves and settings must
+        // not act on changes that were made with the revoked token.
         if read::is_review_pending(&self.directory.view().await?)? {
             return Ok(Some("an operator must review the changes of a revoked token"));
         }
 
-        Ok(self.awaits_backups(fleet, before)?.then_some(
+        Ok(self.awaits_backups(fleet, view_before)?.then_some(
             "the leader is reading the backup target; if `bulkhead health` reports that it cannot, make the target \
              readable, or set a new one with `bulkhead backup target`",
         ))
     }
 
-    /// Until the backup target was read, another account could claim a bucket name that only a lost cell's backup has.
+    /// Returns whether the hold must continue until the backup target has been read. Otherwise another account could
+    /// claim a bucket name that exists only in a lost cell's backup.
     fn awaits_backups(&self, fleet: &Fleet, view: &View) -> Result<bool, RecoveryError> {
-        let may_lack_names = fleet.recovery == Recovery::Done || !read::written_off_cells(view)?.is_empty();
-        let has_read = self.trust.has_read_backups() && self.directory.replica().is_leader();
-        Ok(may_lack_names && !has_read && read::hold(view)?.is_some())
+        let may_be_missing_bucket_names =
+            fleet.recovery == Recovery::Done || !read::written_off_cells(view)?.is_empty();
+        let has_read_backups = self.trust.has_read_backups() && self.directory.replica().is_leader();
+        Ok(may_be_missing_bucket_names && !has_read_backups && read::hold(view)?.is_some())
     }
 
-    async fn has_gone_back(&self, before: &Arc<View>, census: &Census) -> Result<bool, RecoveryError> {
-        let before = Arc::clone(before);
-        let after = self.directory.view().await?;
-        let reports = Arc::clone(&census.reports);
-        let check =
-            move || Ok(behind::is_behind(&*before, &after, &reports)? || notes::have_later_target(&after, &reports)?);
-        // The recovery that follows needs this format.
-        Ok(self.directory.replica().version() >= format::V12 && self.directory.long_read(check).await?)
+    async fn is_rolled_back(&self, view_before: &Arc<View>, comparison: &Comparison) -> Result<bool, RecoveryError> {
+        let view_before = Arc::clone(view_before);
+        let view_after = self.directory.view().await?;
+        let reports = Arc::clone(&comparison.reports);
+        let check = move || {
+            Ok(rollback_detection::is_directory_behind_cells(&*view_before, &view_after, &reports)?
+                || notes::has_newer_backup_target(&view_after, &reports)?)
+        };
+
+        // Check only from format 12 onwards, because the recovery that a rollback triggers requires that format.
+        Ok(self.directory.replica().version() >= format::V12 && self.directory.read_blocking(check).await?)
     }
 
-    /// Takes over the cells' tombstones and copies, and the cells that they know of. Returns whether anything was changed.
+    /// Imports the cells' tombstones and copies, and the other cells that they know of. Returns whether anything
+    /// changed.
     async fn rebuild(
         &self,
-        before: &Arc<View>,
-        census: &mut Census,
-        are_all_heard: bool,
+        view_before: &Arc<View>,
+        comparison: &mut Comparison,
+        have_all_responded: bool,
     ) -> Result<bool, RecoveryError> {
-        self.take_tombstones(census).await?;
-        for cell in notes::cells(&census.reports) {
-            census.has_changed |= self.expect(&cell, Vec::new()).await?;
+        self.import_tombstones(comparison).await?;
+        for cell in notes::cells_in_service(&comparison.reports) {
+            comparison.has_changed |= self.add_placeholder(&cell, Vec::new()).await?;
         }
-        if census.has_changed {
+        if comparison.has_changed {
             return Ok(true);
         }
-        let view = Arc::clone(before);
-        let reports = Arc::clone(&census.reports);
-        let keep_until = self.env.clock.wall().plus(self.keep);
-        let plan = self.directory.long_read(move || residence::plan(&*view, &reports, keep_until)).await?;
-        census.conflicts.extend(plan.conflicts);
+
+        let view = Arc::clone(view_before);
+        let reports = Arc::clone(&comparison.reports);
+        let keep_until = self.env.clock.wall().plus(self.kept_copy_retention);
+        let plan = self.directory.read_blocking(move || ownership::plan(&*view, &reports, keep_until)).await?;
+        comparison.conflicts.extend(plan.conflicts);
+
         let mut has_changed = !plan.commands.is_empty();
         for cell in &plan.unknown_cells {
-            has_changed |= self.expect(cell, Vec::new()).await?;
+            has_changed |= self.add_placeholder(cell, Vec::new()).await?;
         }
         for command in plan.commands {
             self.propose(command).await?;
         }
-        if has_changed || !are_all_heard {
+        if has_changed || !have_all_responded {
             return Ok(has_changed);
         }
-        for (cell, account, epoch) in &plan.fenced {
-            let Some(link) = self.cells.link(cell, *account).await? else { continue };
-            // Skip the epoch that was reserved for the target, as a cancelled move does.
-            let resumed = link.order(Order::Resume { epoch: Epoch(epoch.0 + 2) }, Terms::default()).await;
-            resumed.map_err(|why| RecoveryError::Waits(format!("cannot resume serving account {account}: {why}")))?;
+
+        for (cell, account, epoch) in &plan.fenced_accounts {
+            let Some(link) = self.cells.transfer_client(cell, *account).await? else { continue };
+            // Resume the fenced account two epochs later, as a cancelled move does. The next epoch was reserved for the
+            // move's target cell.
+            let result = link.order(Order::Resume { epoch: Epoch(epoch.0 + 2) }, OrderParams::default()).await;
+            result.map_err(|reason| {
+                RecoveryError::Pending(format!("cannot resume serving account {account}: {reason}"))
+            })?;
             has_changed = true;
         }
+
         Ok(has_changed)
     }
 
-    /// Records what the recovery waits for.
-    async fn hold(
+    /// Records the conditions that the recovery is waiting for, and returns whether the routing table is published.
+    async fn record_hold(
         &self,
         fleet: &Fleet,
-        unheard: BTreeMap<CellId, String>,
-        other_waits: Vec<String>,
+        unreachable_cells: BTreeMap<CellId, String>,
+        other_blockers: Vec<String>,
         conflicts: Vec<String>,
     ) -> Result<bool, RecoveryError> {
-        let cells = unheard.keys().cloned().collect();
-        let known = read::hold(&self.directory.view().await?)?;
+        let cells = unreachable_cells.keys().cloned().collect();
+        let existing = read::hold(&self.directory.view().await?)?;
         // Nodes may reach different cells, so only the leader updates the list.
-        if known.is_none_or(|known| known.unheard != cells && self.directory.replica().is_leader()) {
-            self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: cells })).await?;
+        if existing.is_none_or(|existing| existing.awaited_cells != cells && self.directory.replica().is_leader()) {
+            self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { awaited_cells: cells })).await?;
         }
-        self.trust.hold(unheard, other_waits, conflicts);
+        self.trust.record_partial_comparison(unreachable_cells, other_blockers, conflicts);
         Ok(fleet.recovery == Recovery::Done)
     }
 
-    /// Ends the comparison, and the recovery if `before` was on hold.
-    async fn end(&self, before: &View, census: Census) -> Result<(), RecoveryError> {
-        let Census { last_claim, mut conflicts, silent, .. } = census;
-        if read::is_on_hold(before)? || last_claim > read::meta(before)?.last_claim {
-            self.step(RecoveryStep::Trust { last_claim }).await?;
+    /// Finishes the comparison, and also the recovery if the directory was on hold in `view_before`.
+    async fn finish(&self, view_before: &View, comparison: Comparison) -> Result<(), RecoveryError> {
+        let Comparison { last_claim, mut conflicts, unreachable: unreachable_cells, .. } = comparison;
+        if read::is_on_hold(view_before)? || last_claim > read::meta(view_before)?.last_claim {
+            self.propose_step(RecoveryStep::Trust { last_claim }).await?;
         }
-        if read::is_on_hold(before)? && read::hold(&self.directory.view().await?)?.is_some() {
+        if read::is_on_hold(view_before)? && read::hold(&self.directory.view().await?)?.is_some() {
             self.propose(DisasterCommand::Hold(HoldCommand::LiftHold)).await?;
         }
+
         conflicts.truncate(CONFLICTS_MAX);
         for conflict in &conflicts {
             tracing::error!(conflict, "the directory conflicts with a cell; see `bulkhead control-plane recovery`");
         }
-        self.trust.set_silent(silent.into_keys().collect());
-        self.trust.end(conflicts);
+
+        self.trust.set_unreachable(unreachable_cells.into_keys().collect());
+        self.trust.finish_comparison(conflicts);
         Ok(())
     }
 
-    /// A host that has not reported may have a cell that the directory lacks.
-    fn silent_hosts(&self) -> Result<Vec<String>, RecoveryError> {
-        let hosts = self.provisioner.hosts().map(|hosts| hosts.seen(&self.directory.local_view())).transpose()?;
-        let silent = hosts.into_iter().flatten().filter(|host| host.report.is_none());
-        Ok(silent.map(|host| format!("host {} is not reporting; start its agent", host.name)).collect())
+    /// Describes the hosts that have not reported. Such a host may have a cell that is missing from the directory.
+    fn unreported_hosts(&self) -> Result<Vec<String>, RecoveryError> {
+        let hosts =
+            self.provisioner.hosts().map(|hosts| hosts.with_reports(&self.directory.local_view())).transpose()?;
+        let unreported = hosts.into_iter().flatten().filter(|host| host.report.is_none());
+        Ok(unreported.map(|host| format!("host {} is not reporting; start its agent", host.name)).collect())
     }
 
-    pub(super) async fn step(&self, step: RecoveryStep) -> Result<(), DirectoryError> {
+    pub(super) async fn propose_step(&self, step: RecoveryStep) -> Result<(), DirectoryError> {
         self.directory.propose(Command::Recover(step)).await.map(drop)
     }
 
     pub(super) async fn propose(&self, command: impl Into<Proposal>) -> Result<(), RecoveryError> {
         let command = command.into();
-        if !self.directory.reads(command.version).await {
-            let why = "a control plane node runs a build that is too old for this recovery; upgrade it";
-            return Err(RecoveryError::Waits(why.into()));
+        if !self.directory.supports_format(command.version).await {
+            let reason = "a control plane node runs a build that is too old for this recovery; upgrade it";
+            return Err(RecoveryError::Pending(reason.into()));
         }
         Ok(self.directory.propose(command).await.map(drop)?)
     }
 
-    /// The identity of the fleet, which is made if there is none. `None` while some node cannot read it.
-    async fn fleet(&self) -> Result<Option<Fleet>, RecoveryError> {
-        let known = read::fleet(&self.directory.view().await?)?;
-        let mode = BootstrapMode::of(&self.data)?;
-        match (known, mode) {
+    /// Returns the fleet's record, and creates it if there is none. Returns `None` while some node's build cannot read
+    /// it.
+    async fn get_or_create_fleet(&self) -> Result<Option<Fleet>, RecoveryError> {
+        let existing = read::fleet(&self.directory.view().await?)?;
+        let mode = BootstrapMode::load(&self.data_dir)?;
+        match (existing, mode) {
             (Some(fleet), Some(BootstrapMode::Copy)) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
-                self.import().await?;
+                self.import_snapshot().await?;
             }
             (Some(fleet), mode) => {
-                // The addresses of `--node` are needed until their cells have answered.
+                // The addresses given with `--node` are needed until their cells have responded.
                 let is_needed = matches!(mode, Some(BootstrapMode::Cells { .. })) && self.is_on_hold()?;
                 if mode.is_some() && !is_needed {
-                    BootstrapMode::done(&self.data)?;
+                    BootstrapMode::clear(&self.data_dir)?;
                 }
                 return Ok(Some(fleet));
             }
-            (None, _) if !self.directory.reads(format::V7).await => return Ok(None),
+            (None, _) if !self.directory.supports_format(format::V7).await => return Ok(None),
             (None, None | Some(BootstrapMode::NewFleet)) => {
-                self.keep_undo_logs().await?;
-                self.step(RecoveryStep::Found { fleet: FleetId(self.env.rng.u128()) }).await?;
+                self.enable_undo_logs().await?;
+                self.propose_step(RecoveryStep::Found { fleet: FleetId(self.env.rng.u128()) }).await?;
             }
             (None, Some(BootstrapMode::Join)) => {
-                return Err(RecoveryError::Waits(
+                return Err(RecoveryError::Pending(
                     "waiting for the first control plane node to initialise the directory".into(),
                 ));
             }
-            (None, Some(BootstrapMode::Copy)) => self.import().await?,
+            (None, Some(BootstrapMode::Copy)) => self.import_snapshot().await?,
             (None, Some(BootstrapMode::Cells { nodes })) => {
                 let fleet = self.fleet_of_cells(&nodes).await?;
-                self.step(RecoveryStep::Begin { fleet, copy: None }).await?;
+                self.propose_step(RecoveryStep::Begin { fleet, snapshot_hash: None }).await?;
             }
         }
+
         Ok(read::fleet(&self.directory.view().await?)?)
     }
 
     /// Enables undo logs in a new fleet. A fleet that already has cells predates fleet ids, and is left unchanged.
-    async fn keep_undo_logs(&self) -> Result<(), RecoveryError> {
+    async fn enable_undo_logs(&self) -> Result<(), RecoveryError> {
         let view = self.directory.view().await?;
         if read::cells(&view)?.is_empty() && settings::read::setting(&view, UNDO_DAYS.name)?.is_none() {
             let setting = UNDO_DAYS.name.into();
-            let to = Some(SettingValue::everyone(Value::Number(NEW_UNDO_DAYS)));
-            let change = SetSetting { setting, target: Target::Fleet, to, expected: None, bake_seconds: 0 };
+            let to = Some(SettingValue::for_all_accounts(Value::Number(NEW_FLEET_UNDO_DAYS)));
+            let change =
+                SetSetting { setting, target: SettingTarget::Fleet, to, expected_version: None, bake_seconds: 0 };
             self.directory.propose(Command::SetSetting(change)).await?;
         }
+
         Ok(())
     }
 
     /// Imports the snapshot into the directory.
-    async fn import(&self) -> Result<(), RecoveryError> {
-        let file = bootstrap::copy(&self.data);
-        let copy = DirectorySnapshot::open(&file)?;
-        let fleet = copy.header.fleet;
-        self.step(RecoveryStep::Begin { fleet, copy: Some(copy.digest.clone()) }).await?;
-        for rows in copy.batches(IMPORT_BYTES)? {
-            self.step(RecoveryStep::Import { rows: rows? }).await?;
+    async fn import_snapshot(&self) -> Result<(), RecoveryError> {
+        let file = bootstrap::snapshot_path(&self.data_dir);
+        let directory_snapshot = DirectorySnapshot::open(&file)?;
+        let fleet = directory_snapshot.header.fleet;
+        self.propose_step(RecoveryStep::Begin { fleet, snapshot_hash: Some(directory_snapshot.digest.clone()) })
+            .await?;
+        for rows in directory_snapshot.batches(IMPORT_BYTES_PER_COMMAND)? {
+            self.propose_step(RecoveryStep::Import { rows: rows? }).await?;
         }
-        self.step(RecoveryStep::FinishImport).await?;
-        tracing::info!(%fleet, rows = copy.rows, "imported the snapshot into the directory");
+
+        self.propose_step(RecoveryStep::FinishImport).await?;
+        tracing::info!(%fleet, rows = directory_snapshot.row_count, "imported the snapshot into the directory");
         Ok(())
     }
 
-    /// The fleet that all cells belong to.
-    async fn fleet_of_cells(&self, named: &[CellAt]) -> Result<FleetId, RecoveryError> {
-        let started = self.provisioner.nodes.known_nodes().map_err(|error| RecoveryError::Waits(error.to_string()))?;
-        let found = found::find(&started, &self.cells, &[named.to_vec(), self.trust.named()].concat()).await;
-        if found.is_empty() {
-            return Err(RecoveryError::Waits(
+    /// Returns the id of the fleet to which all reachable cells belong.
+    async fn fleet_of_cells(&self, operator_nodes: &[CellNodeAddress]) -> Result<FleetId, RecoveryError> {
+        let provisioned =
+            self.provisioner.nodes.known_nodes().map_err(|error| RecoveryError::Pending(error.to_string()))?;
+        let discovered_cells = discovery::discover_cells(
+            &provisioned,
+            &self.cells,
+            &[operator_nodes.to_vec(), self.trust.operator_nodes()].concat(),
+        )
+        .await;
+
+        if discovered_cells.is_empty() {
+            return Err(RecoveryError::Pending(
                 "no cell is reachable; start the cells' nodes, or specify their addresses with `--node CELL=ADDRESS`"
                     .into(),
             ));
         }
-        let fleets: BTreeSet<FleetId> = found.iter().filter_map(|cell| cell.status.fleet).collect();
+
+        let fleets: BTreeSet<FleetId> = discovered_cells.iter().filter_map(|cell| cell.status.fleet).collect();
         match fleets.into_iter().collect::<Vec<_>>().as_slice() {
             // The cells predate fleet ids.
             [] => Ok(FleetId(self.env.rng.u128())),
-            [one] => Ok(*one),
-            several => {
-                let several: Vec<_> = several.iter().map(ToString::to_string).collect();
-                Err(RecoveryError::Waits(format!("the cells belong to different fleets: {}", several.join(", "))))
+            [fleet_id] => Ok(*fleet_id),
+            fleet_ids => {
+                let fleet_ids: Vec<_> = fleet_ids.iter().map(ToString::to_string).collect();
+                Err(RecoveryError::Pending(format!("the cells belong to different fleets: {}", fleet_ids.join(", "))))
             }
         }
     }
@@ -391,39 +452,47 @@ impl Keeper {
     }
 
     /// Records that the directory is behind the cells, so that no node relies on it until it has been recovered.
-    pub(super) async fn doubt(&self) -> Result<(), RecoveryError> {
+    pub(super) async fn start_recovery(&self) -> Result<(), RecoveryError> {
         if !self.is_on_hold()? {
             tracing::warn!(
-                "the directory is behind the cells; starting a recovery, during which no accounts or buckets can be created"
+                "the directory is behind the cells; starting a recovery, during which no accounts or buckets can be \
+                 created"
             );
-            self.step(RecoveryStep::Doubt).await?;
+            self.propose_step(RecoveryStep::Doubt).await?;
         }
         Ok(())
     }
 }
 
-/// The cells that keep the directory on hold, each with what the operator can do.
-fn unheard(view: &View, census: &Census, roster: Roster) -> Result<BTreeMap<CellId, String>, RecoveryError> {
-    let mut unheard = BTreeMap::new();
+/// Returns the cells that keep the directory on hold, each with advice for the operator.
+fn unreachable_cells(
+    view: &View,
+    comparison: &Comparison,
+    cell_discovery: CellDiscovery,
+) -> Result<BTreeMap<CellId, String>, RecoveryError> {
+    let mut unreachable_cells = BTreeMap::new();
     for (id, cell) in read::cells(view)? {
-        let why = match census.silent.get(&id) {
-            Some(why) => why.as_str(),
+        let reason = match comparison.unreachable.get(&id) {
+            Some(reason) => reason.as_str(),
             None if cell.is_placeholder() => "its nodes have not been identified",
             None => continue,
         };
+
         let remedy = match cell.nodes.as_slice() {
             [] => {
                 format!("specify the address of each node with `bulkhead control-plane recovery --node {id}=ADDRESS`")
             }
             [_, ..] => "start its nodes".into(),
         };
+
         let text = format!(
-            "cell {id} does not answer ({why}): {remedy}. If the cell is lost, run `bulkhead cell write-off {id}`"
+            "cell {id} does not answer ({reason}): {remedy}. If the cell is lost, run `bulkhead cell write-off {id}`"
         );
-        unheard.insert(id, text);
+        unreachable_cells.insert(id, text);
     }
-    unheard.extend(roster.incomplete);
-    Ok(unheard)
+
+    unreachable_cells.extend(cell_discovery.incomplete);
+    Ok(unreachable_cells)
 }
 
 #[cfg(test)]

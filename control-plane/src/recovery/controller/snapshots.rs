@@ -3,15 +3,15 @@
 use crate::{
     context::{
         Context,
-        config::{HOUR, SnapshotConfig},
+        config::{HOUR_MILLIS, SnapshotConfig},
     },
     directory::Directory,
     recovery::{
-        read::{PREFIX, SUFFIX, age, times},
+        read::{SNAPSHOT_PREFIX, SNAPSHOT_SUFFIX, newest_snapshot_age, snapshot_times},
         snapshot::{self, SnapshotError},
     },
 };
-use bulkhead_hosting::files::private_dir;
+use bulkhead_hosting::files::create_private_dir;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, build, durable, jobs::Job};
 use std::{
@@ -20,82 +20,88 @@ use std::{
     time::Duration,
 };
 
-const DAY: u64 = 24 * HOUR;
+const DAY_MILLIS: u64 = 24 * HOUR_MILLIS;
 
-/// Takes the snapshots. Every node takes its own, so that they survive the loss of a machine.
-pub struct TakeSnapshots(pub Context, pub SnapshotConfig);
+/// The job that takes snapshots. Every node takes its own, so that they survive the loss of a machine.
+pub struct SnapshotJob(pub Context, pub SnapshotConfig);
 
-impl Job for TakeSnapshots {
+impl Job for SnapshotJob {
     const NAME: &'static str = "snapshots";
     type Error = SnapshotError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let Self(cx, config) = self;
         let now = cx.env.clock.wall();
-        let every = Duration::from_secs(config.every_seconds);
-        let age = age(&config.dir, now).unwrap_or(every);
+        let interval = Duration::from_secs(config.interval_seconds);
+        let age = newest_snapshot_age(&config.dir, now).unwrap_or(interval);
         metrics::gauge!("bulkhead_control_plane_backup_age_seconds").set(age.as_secs_f64());
-        if age < every {
-            return Ok((every - age).min(GAUGE_INTERVAL));
+        if age < interval {
+            return Ok((interval - age).min(GAUGE_INTERVAL));
         }
-        // The first attempts fail until the group is formed and the fleet has its identity.
-        let file = make(config, &cx.directory, &cx.env, now).await?;
+
+        // The first attempts fail until the Raft group is formed and the fleet has its id.
+        let file = take_snapshot(config, &cx.directory, &cx.env, now).await?;
         tracing::info!(file = %file.display(), "took a snapshot of the directory");
-        Ok(every.min(GAUGE_INTERVAL))
+        Ok(interval.min(GAUGE_INTERVAL))
     }
 }
 
-/// The longest pause, so that the gauge shows the age of the last snapshot.
+/// The longest time between steps, so that the gauge of the last snapshot's age stays current.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(10);
 
-async fn make(
+async fn take_snapshot(
     config: &SnapshotConfig,
     directory: &Directory,
     env: &Env,
     now: Timestamp,
 ) -> Result<PathBuf, SnapshotError> {
-    let failed = |why: String| SnapshotError::File { file: config.dir.clone(), why: io::Error::other(why) };
-    let view = directory.view().await.map_err(|error| failed(error.to_string()))?;
+    let file_error =
+        |reason: String| SnapshotError::File { file: config.dir.clone(), reason: io::Error::other(reason) };
+    let view = directory.view().await.map_err(|error| file_error(error.to_string()))?;
     let dir = config.dir.clone();
     let keep_days = config.keep_days;
-    let written = env.tasks.blocking(move || {
-        let file = dir.join(format!("{PREFIX}{}{SUFFIX}", now.0));
-        save(&dir, &file, |to| snapshot::write(&view, build::own(), now, to))?;
-        for old in surplus(times(&dir), now, keep_days) {
-            let old = dir.join(format!("{PREFIX}{}{SUFFIX}", old.0));
-            fs::remove_file(&old).map_err(|why| SnapshotError::File { file: old, why })?;
+
+    let write_task = env.tasks.blocking(move || {
+        let file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", now.0));
+        save(&dir, &file, |writer| snapshot::write(&view, build::current(), now, writer))?;
+        for expired_time in snapshots_to_delete(snapshot_times(&dir), now, keep_days) {
+            let expired_file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", expired_time.0));
+            fs::remove_file(&expired_file).map_err(|reason| SnapshotError::File { file: expired_file, reason })?;
         }
         Ok(file)
     });
-    written.await.map_err(|error| failed(error.to_string()))?
+
+    write_task.await.map_err(|error| file_error(error.to_string()))?
 }
 
-/// Writes a file that appears only when it is whole and on stable storage.
+/// Writes a file that appears only when it is complete and on stable storage.
 ///
 /// # Errors
-/// When it cannot be written.
+/// Fails if the file cannot be written.
 pub fn save(
     dir: &Path,
     file: &Path,
     write: impl FnOnce(&mut dyn io::Write) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
-    let failed = |why: io::Error| SnapshotError::File { file: file.into(), why };
-    private_dir(dir).map_err(|error| failed(io::Error::other(error.to_string())))?;
+    let file_error = |reason: io::Error| SnapshotError::File { file: file.into(), reason };
+    create_private_dir(dir).map_err(|error| file_error(io::Error::other(error.to_string())))?;
     // Always use the same name, so that the next snapshot overwrites an interrupted one.
-    let temporary = dir.join("unfinished");
-    let mut to = io::BufWriter::new(fs::File::create(&temporary).map_err(failed)?);
-    write(&mut to)?;
-    io::Write::flush(&mut to).and_then(|()| durable::publish(&temporary, file)).map_err(failed)
+    let temp_file = dir.join("unfinished");
+    let mut writer = io::BufWriter::new(fs::File::create(&temp_file).map_err(file_error)?);
+    write(&mut writer)?;
+    io::Write::flush(&mut writer).and_then(|()| durable::publish(&temp_file, file)).map_err(file_error)
 }
 
-/// Selects the snapshots to delete: expired ones, and all but the last of each day once they are a day old. The newest is always kept.
-fn surplus(mut times: Vec<Timestamp>, now: Timestamp, keep_days: u64) -> Vec<Timestamp> {
+/// Selects the snapshots to delete: expired ones, and all but the last of each day once they are a day old. The newest
+/// is always kept.
+fn snapshots_to_delete(mut times: Vec<Timestamp>, now: Timestamp, keep_days: u64) -> Vec<Timestamp> {
     times.sort_unstable();
     let newest = times.last().copied();
-    let last_of_its_day = |time: &Timestamp| times.iter().rfind(|other| other.0 / DAY == time.0 / DAY) == Some(time);
+    let is_last_of_its_day =
+        |time: &Timestamp| times.iter().rfind(|other| other.0 / DAY_MILLIS == time.0 / DAY_MILLIS) == Some(time);
     let is_kept = |time: &Timestamp| {
         let age = now.0.saturating_sub(time.0);
-        Some(*time) == newest || age < DAY || (age < keep_days * DAY && last_of_its_day(time))
+        Some(*time) == newest || age < DAY_MILLIS || (age < keep_days * DAY_MILLIS && is_last_of_its_day(time))
     };
     times.iter().copied().filter(|time| !is_kept(time)).collect()
 }
@@ -105,19 +111,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_day_of_copies_is_kept_whole_then_one_a_day_for_weeks() {
-        let now = Timestamp(100 * DAY + DAY / 2);
-        let hourly: Vec<Timestamp> = (0..40 * 24).map(|hours| Timestamp(now.0 - hours * HOUR)).collect();
-        let gone = surplus(hourly.clone(), now, 28);
-        let kept: Vec<u64> = hourly.iter().filter(|time| !gone.contains(time)).map(|time| now.0 - time.0).collect();
-        assert_eq!(kept.iter().filter(|age| **age < DAY).count(), 24);
-        let daily: Vec<u64> = kept.iter().copied().filter(|age| *age >= DAY).collect();
+    fn all_snapshots_are_kept_for_a_day_then_one_per_day() {
+        let now = Timestamp(100 * DAY_MILLIS + DAY_MILLIS / 2);
+        let hourly: Vec<Timestamp> = (0..40 * 24).map(|hours| Timestamp(now.0 - hours * HOUR_MILLIS)).collect();
+        let deleted = snapshots_to_delete(hourly.clone(), now, 28);
+        let kept: Vec<u64> = hourly.iter().filter(|time| !deleted.contains(time)).map(|time| now.0 - time.0).collect();
+        assert_eq!(kept.iter().filter(|age| **age < DAY_MILLIS).count(), 24);
+        let daily: Vec<u64> = kept.iter().copied().filter(|age| *age >= DAY_MILLIS).collect();
         assert!((26..=28).contains(&daily.len()), "{daily:?}");
-        assert!(daily.windows(2).all(|pair| pair[1] - pair[0] == DAY), "{daily:?}");
+        assert!(daily.windows(2).all(|pair| pair[1] - pair[0] == DAY_MILLIS), "{daily:?}");
     }
 
     #[test]
-    fn the_last_copy_is_kept_however_old_it_is() {
-        assert_eq!(surplus(vec![Timestamp(1), Timestamp(2)], Timestamp(400 * DAY), 28), [Timestamp(1)]);
+    fn newest_snapshot_is_kept_regardless_of_age() {
+        assert_eq!(
+            snapshots_to_delete(vec![Timestamp(1), Timestamp(2)], Timestamp(400 * DAY_MILLIS), 28),
+            [Timestamp(1)]
+        );
     }
 }

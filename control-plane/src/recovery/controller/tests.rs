@@ -1,14 +1,14 @@
-//! Tests of the comparison with a simulated cell.
+//! Tests that compare the directory with a simulated cell.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::*;
-use crate::{context::controller::why_idle, recovery::rules::compare::Held, testing::World};
+use crate::{context::controller::idle_reason, recovery::rules::compare::CellHoldings, testing::World};
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{
         cell::{HeldAccount, HeldBucket},
-        control_plane::{Figures, Quota},
+        control_plane::{Quota, Stats},
     },
 };
 use http::{Method, StatusCode};
@@ -28,135 +28,152 @@ fn held_account(n: u64) -> HeldAccount {
         limits: Default::default(),
         limits_version: 0,
         quota: Quota::default(),
-        reserved: Figures::default(),
+        reserved: Stats::default(),
         suspended: false,
         disabled_keys: Vec::new(),
         settings_version: 0,
     }
 }
 
-fn held() -> Held {
+fn holdings() -> CellHoldings {
     let bucket = HeldBucket { bucket: "photos".into(), account: account(1), claim: ClaimId(70) };
-    Held { accounts: vec![held_account(1)], buckets: vec![bucket] }
+    CellHoldings { accounts: vec![held_account(1)], buckets: vec![bucket] }
 }
 
-fn keeper(world: &World) -> Keeper {
+fn reconciler(world: &World) -> Reconciler {
     let cx = &world.cx;
-    Keeper {
+    Reconciler {
         directory: cx.directory.clone(),
         cells: cx.cells.clone(),
         provisioner: cx.provisioner.clone(),
         certifier: cx.certifier.clone(),
         trust: cx.trust.clone(),
-        data: world.cells_dir(),
-        keep: cx.moves.keep(),
+        data_dir: world.cells_dir(),
+        kept_copy_retention: cx.moves.keep_duration(),
         env: cx.env.clone(),
     }
 }
 
-/// Passes until the directory may be relied on.
-async fn settle(keeper: &Keeper) {
-    let mut silent = BTreeSet::new();
+/// Runs passes until the directory can be relied on.
+async fn run_until_trusted(reconciler: &Reconciler) {
+    let mut unreachable = BTreeSet::new();
     for _ in 0..5 {
-        if keeper.pass(&mut silent).await.expect("a pass") {
+        if reconciler.run_pass(&mut unreachable).await.expect("a pass") {
             return;
         }
     }
-    panic!("it is not whole after five passes: {:?}", keeper.trust.waits());
+    panic!("the directory is not trusted after five passes: {:?}", reconciler.trust.waiting_for());
 }
 
-/// Claims a name for a second account, as its cell does.
-async fn claim(world: &World, bucket: &str, n: u64) -> StatusCode {
+/// Claims a bucket name for account `n`, as the account's cell would.
+async fn claim_bucket(world: &World, bucket: &str, n: u64) -> StatusCode {
     let body = json!({ "bucket": bucket, "account": account(n) });
     world.call(Method::POST, "/v1/buckets", Some(body)).await.0
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_went_back_gives_no_name_away_and_takes_over_what_the_cell_holds() {
-    let world = World::start_unconfirmed().await;
-    world.cell.lock().held = Some(held());
-    assert!(world.cx.trust.doubt(&world.cx.directory).expect("readable").is_some(), "nothing is compared yet");
-    let keeper = keeper(&world);
-    assert!(!keeper.pass(&mut BTreeSet::new()).await.expect("a pass"), "it differs");
-    assert_eq!(claim(&world, "photos", 2).await, StatusCode::SERVICE_UNAVAILABLE, "others may differ too");
-    settle(&keeper).await;
-    let accounts = json!({ "name": "Eve", "email": "a1@example.com" });
-    let (status, body) = world.call(Method::POST, "/v1/accounts", Some(accounts)).await;
-    assert_eq!(status, StatusCode::CONFLICT, "the address belongs to the account that was taken over: {body}");
+async fn rolled_back_directory_assigns_no_names_and_imports_cell_holdings() {
+    let world = World::start_before_comparison().await;
+    world.cell.lock().holdings = Some(holdings());
+    assert!(
+        world.cx.trust.untrusted_reason(&world.cx.directory).expect("readable").is_some(),
+        "nothing is compared yet"
+    );
+
+    let reconciler = reconciler(&world);
+    assert!(!reconciler.run_pass(&mut BTreeSet::new()).await.expect("a pass"), "it differs");
+    assert_eq!(claim_bucket(&world, "photos", 2).await, StatusCode::SERVICE_UNAVAILABLE, "other cells may differ too");
+    run_until_trusted(&reconciler).await;
+
+    let request = json!({ "name": "Eve", "email": "a1@example.com" });
+    let (status, body) = world.call(Method::POST, "/v1/accounts", Some(request)).await;
+    assert_eq!(status, StatusCode::CONFLICT, "the email address belongs to the imported account: {body}");
+
     let (_, owner) = world.call(Method::GET, "/v1/buckets/photos", None).await;
     assert_eq!((&owner["account"], &owner["committed"]), (&json!(account(1)), &json!(true)));
-    assert_eq!(claim(&world, "other", 1).await, StatusCode::OK);
-    let (_, new) = world.call(Method::GET, "/v1/buckets/other", None).await;
+    assert_eq!(claim_bucket(&world, "other", 1).await, StatusCode::OK);
+
+    let (_, new_bucket) = world.call(Method::GET, "/v1/buckets/other", None).await;
     assert!(
-        new["claim"].as_u64().is_some_and(|claim| claim > 70),
-        "a claim that the cell has seen is never repeated: {new}"
+        new_bucket["claim"].as_u64().is_some_and(|claim| claim > 70),
+        "a claim id that the cell has seen is never reused: {new_bucket}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recovery_waits_for_every_cell_and_an_ordinary_start_does_not() {
-    let world = World::start_unconfirmed().await;
-    world.cell.lock().broken = Some(StatusCode::SERVICE_UNAVAILABLE);
-    let keeper = keeper(&world);
-    let mut silent = BTreeSet::new();
-    assert!(keeper.pass(&mut silent).await.expect("a pass"), "a cell that is down holds nobody up");
-    assert_eq!(silent.len(), 1, "it is compared later");
+async fn recovery_waits_for_every_cell_but_ordinary_start_does_not() {
+    let world = World::start_before_comparison().await;
+    world.cell.lock().forced_status = Some(StatusCode::SERVICE_UNAVAILABLE);
+    let reconciler = reconciler(&world);
+    let mut unreachable = BTreeSet::new();
+    assert!(reconciler.run_pass(&mut unreachable).await.expect("a pass"), "a cell that is down holds nobody up");
+    assert_eq!(unreachable.len(), 1, "the cell is compared later");
     world.propose(Command::Recover(RecoveryStep::Doubt)).await;
-    assert!(!keeper.pass(&mut silent).await.expect("a pass"));
-    let (_, shown) = world.call(Method::GET, "/v1/recovery", None).await;
-    assert!(shown["whole"] == json!(false) && shown["waits_for"][0].to_string().contains("cell c1"), "{shown}");
-    let (status, shown) = world.call(Method::POST, "/v1/recovery/finish", None).await;
-    assert_eq!((status, &shown["publishes"], &shown["whole"]), (StatusCode::OK, &json!(true), &json!(false)));
-    assert!(keeper.pass(&mut silent).await.expect("a pass"));
+    assert!(!reconciler.run_pass(&mut unreachable).await.expect("a pass"));
 
-    assert_eq!(shown["unheard"], json!(["c1"]));
+    let (_, recovery) = world.call(Method::GET, "/v1/recovery", None).await;
+    assert!(
+        recovery["whole"] == json!(false) && recovery["waits_for"][0].to_string().contains("cell c1"),
+        "{recovery}"
+    );
+
+    let (status, recovery) = world.call(Method::POST, "/v1/recovery/finish", None).await;
+    assert_eq!((status, &recovery["publishes"], &recovery["whole"]), (StatusCode::OK, &json!(true), &json!(false)));
+    assert!(reconciler.run_pass(&mut unreachable).await.expect("a pass"));
+
+    assert_eq!(recovery["unheard"], json!(["c1"]));
     assert_eq!(world.call(Method::GET, "/v1/routing", None).await.0, StatusCode::OK);
-    assert_eq!(claim(&world, "photos", 2).await, StatusCode::SERVICE_UNAVAILABLE, "the silent cell may have that name");
-    let stamp = json!({ "name": "c2", "blueprint": "dev" });
-    assert_eq!(world.call(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::SERVICE_UNAVAILABLE);
-    assert_eq!(why_idle(&world.cx, false), Some("idle: a recovery is waiting for cells"));
-    assert_eq!(why_idle(&world.cx, true), None);
+    assert_eq!(
+        claim_bucket(&world, "photos", 2).await,
+        StatusCode::SERVICE_UNAVAILABLE,
+        "the unreachable cell may have that name"
+    );
 
-    world.cell.lock().held = Some(held());
-    world.cell.lock().broken = None;
+    let stamp_request = json!({ "name": "c2", "blueprint": "dev" });
+    assert_eq!(world.call(Method::POST, "/v1/cells", Some(stamp_request)).await.0, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(idle_reason(&world.cx, false), Some("idle: a recovery is waiting for cells"));
+    assert_eq!(idle_reason(&world.cx, true), None);
+
+    world.cell.lock().holdings = Some(holdings());
+    world.cell.lock().forced_status = None;
     for _ in 0..3 {
-        keeper.pass(&mut silent).await.expect("a pass");
+        reconciler.run_pass(&mut unreachable).await.expect("a pass");
     }
-    assert_eq!(claim(&world, "films", 1).await, StatusCode::SERVICE_UNAVAILABLE, "a backup may have that name");
+    assert_eq!(claim_bucket(&world, "films", 1).await, StatusCode::SERVICE_UNAVAILABLE, "a backup may have that name");
 
     world.cx.trust.set_has_read_backups(true);
-    keeper.pass(&mut silent).await.expect("a pass");
-    let (_, shown) = world.call(Method::GET, "/v1/recovery", None).await;
-    assert_eq!((&shown["whole"], &shown["unheard"]), (&json!(true), &json!([])), "{shown}");
-    assert_eq!(why_idle(&world.cx, false), None);
+    reconciler.run_pass(&mut unreachable).await.expect("a pass");
+    let (_, recovery) = world.call(Method::GET, "/v1/recovery", None).await;
+    assert_eq!((&recovery["whole"], &recovery["unheard"]), (&json!(true), &json!([])), "{recovery}");
+    assert_eq!(idle_reason(&world.cx, false), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_key_and_an_account_leaves_tombstones() {
     let world = World::start().await;
-    assert!(world.cx.directory.reads(format::V12).await);
-    let (_, created) =
+    assert!(world.cx.directory.supports_format(format::V12).await);
+    let (_, account) =
         world.call(Method::POST, "/v1/accounts", Some(json!({ "name": "Ada", "email": "a@example.com" }))).await;
-    let text = |field: &str| created[field].as_str().expect("a string").to_owned();
+    let text = |field: &str| account[field].as_str().expect("a string").to_owned();
     let id = text("account_id").parse().expect("an id");
     let key = text("access_key_id").parse().expect("a key");
     let view = || world.cx.directory.local_view();
     assert!(world.call(Method::DELETE, &format!("/v1/accounts/{id}/keys/{key}"), None).await.0.is_success());
     assert!(read::tombstones::is_key_deleted(&view(), id, &key).expect("readable"));
-    assert_eq!(read::tombstones::purged(&view(), id).expect("readable"), None);
+    assert_eq!(read::tombstones::purged_account(&view(), id).expect("readable"), None);
     assert!(world.call(Method::DELETE, &format!("/v1/accounts/{id}"), None).await.0.is_success());
     assert_eq!(
-        read::tombstones::purged(&view(), id).expect("readable").map(|tombstone| tombstone.epoch),
+        read::tombstones::purged_account(&view(), id).expect("readable").map(|tombstone| tombstone.epoch),
         Some(Epoch(1))
     );
 }
 
 #[tokio::test]
-async fn a_recovery_waits_for_a_large_cell_to_summarise_its_accounts() {
-    let world = World::start_unconfirmed().await;
-    world.propose(Command::Recover(RecoveryStep::Begin { fleet: FleetId(1), copy: None })).await;
-    world.cell.lock().held = Some(held());
-    world.cell.lock().sum_takes = crate::limits::CELL_CALL_DEADLINE + RECONCILE_INTERVAL;
-    keeper(&world).pass(&mut BTreeSet::new()).await.expect("a pass");
+async fn recovery_waits_for_large_cell_to_summarise_its_accounts() {
+    let world = World::start_before_comparison().await;
+    world.propose(Command::Recover(RecoveryStep::Begin { fleet: FleetId(1), snapshot_hash: None })).await;
+    world.cell.lock().holdings = Some(holdings());
+    world.cell.lock().checksum_delay = crate::limits::CELL_CALL_DEADLINE + RECONCILE_INTERVAL;
+    reconciler(&world).run_pass(&mut BTreeSet::new()).await.expect("a pass");
     assert!(read::account(&world.cx.directory.local_view(), account(1)).expect("readable").is_some());
 }

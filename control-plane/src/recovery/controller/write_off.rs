@@ -1,4 +1,5 @@
-//! Completes write-offs: removes the cell's accounts, releases their bucket names, then has the cell dismantled like a retired one.
+//! Completes the write-off of a lost cell: removes the cell's accounts, releases their bucket names, and then marks the
+//! cell for dismantling.
 //!
 //! Each pass starts from the current state of the directory, so a new leader continues where the previous one stopped.
 
@@ -6,10 +7,10 @@ use crate::{
     context::{Context, controller::Controller},
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterCommand, Proposal, Refusal},
+        command::{Command, DisasterCommand, Proposal, Rejection},
         format, read,
     },
-    limits::{RECONCILE_INTERVAL, WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
+    limits::{RECONCILE_INTERVAL, WRITE_OFF_ACCOUNTS_PER_COMMAND, WRITE_OFF_SCAN_BATCH},
 };
 use bulkhead_api::CellState;
 use bulkhead_model::CellId;
@@ -17,64 +18,68 @@ use bulkhead_service::{fail_point::FailPoint, jobs::Job};
 use std::{collections::BTreeSet, time::Duration};
 
 /// The controller of write-offs.
-pub struct WriteOffCells(pub Context);
+pub struct WriteOffController(pub Context);
 
-impl Job for WriteOffCells {
+impl Job for WriteOffController {
     const NAME: &'static str = "write-offs";
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let cx = &self.0;
-        pass(&cx.directory).await.map(|()| RECONCILE_INTERVAL)
+        run_pass(&cx.directory).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 
-impl Controller for WriteOffCells {}
+impl Controller for WriteOffController {}
 
-/// Finishes every cell that is being written off.
+/// Finishes the write-off of every lost cell.
 ///
 /// # Errors
-/// When the directory cannot be read or changed.
-pub async fn pass(directory: &Directory) -> Result<(), DirectoryError> {
+/// Fails if the directory cannot be read or changed.
+pub async fn run_pass(directory: &Directory) -> Result<(), DirectoryError> {
     directory.view().await?;
     let cells = directory.local_cells()?;
     for (id, cell) in cells.iter().filter(|(_, cell)| cell.state == CellState::Lost) {
         remove_accounts(directory, id).await?;
-        // No account is left that could claim another name, so one walk through all names finds every one.
+        // No account is left that could claim another name, so a single scan of all names finds every one.
         free_buckets(directory, id).await?;
-        let seen = cell.since;
+
+        let expected_since = cell.since;
         let to = CellState::Dismantling { forget: false };
         let note = "wrote off the cell's accounts and buckets; removing its remaining machines and files".to_owned();
-        match directory.propose(Command::AdvanceCell { cell: id.clone(), seen, to, note }).await {
+        match directory.propose(Command::AdvanceCell { cell: id.clone(), expected_since, to, note }).await {
             Ok(_) => {
-                FailPoint::CellStepRecorded.pass();
+                FailPoint::CellStepRecorded.hit();
                 tracing::info!(cell = %id, "cell written off");
             }
-            // Another leader was faster.
-            Err(DirectoryError::Refused(Refusal::CellMoved { .. })) => {}
+            // Another leader has already changed the cell's state.
+            Err(DirectoryError::Rejected(Rejection::CellMoved { .. })) => {}
             Err(error) => return Err(error),
         }
     }
+
     Ok(())
 }
 
 async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), DirectoryError> {
     let mut after = None;
     loop {
-        let batch = read::accounts_after(&directory.view().await?, after, WRITE_OFF_SCAN)?;
-        let Some((last, _)) = batch.last() else { return Ok(()) };
-        after = Some(*last);
-        let here = batch.iter().filter(|(_, record)| record.cell == *id).map(|(account, _)| *account);
-        for some in here.collect::<Vec<_>>().chunks(WRITE_OFF_ACCOUNTS) {
+        let batch = read::accounts_after(&directory.view().await?, after, WRITE_OFF_SCAN_BATCH)?;
+        let Some((last_account, _)) = batch.last() else { return Ok(()) };
+        after = Some(*last_account);
+
+        let cell_accounts = batch.iter().filter(|(_, record)| record.cell == *id).map(|(account, _)| *account);
+        for group in cell_accounts.collect::<Vec<_>>().chunks(WRITE_OFF_ACCOUNTS_PER_COMMAND) {
             let cell = id.clone();
-            let accounts = some.iter().copied().collect();
+            let accounts = group.iter().copied().collect();
             let command: Proposal = if directory.replica().version() >= format::V12 {
                 DisasterCommand::WriteOffAccounts { cell, accounts }.into()
             } else {
                 Command::WriteOffAccounts { cell, accounts }.into()
             };
+
             directory.propose(command).await?;
-            FailPoint::CellStepRecorded.pass();
+            FailPoint::CellStepRecorded.hit();
         }
     }
 }
@@ -83,19 +88,21 @@ async fn free_buckets(directory: &Directory, id: &CellId) -> Result<(), Director
     let mut after = String::new();
     loop {
         let view = directory.view().await?;
-        let batch = crate::recovery::read::owners_after(&view, &after, WRITE_OFF_SCAN)?;
-        let Some((last, _)) = batch.last() else { return Ok(()) };
-        after.clone_from(last);
+        let batch = crate::recovery::read::bucket_owners_after(&view, &after, WRITE_OFF_SCAN_BATCH)?;
+        let Some((last_bucket, _)) = batch.last() else { return Ok(()) };
+        after.clone_from(last_bucket);
+
         let mut buckets = BTreeSet::new();
         for (name, account) in batch {
-            if read::written_off(&view, account)?.is_some_and(|record| record.cell == *id) {
+            if read::written_off_account(&view, account)?.is_some_and(|record| record.cell == *id) {
                 buckets.insert(name);
             }
         }
+
         drop(view);
         if !buckets.is_empty() {
             directory.propose(Command::WriteOffBuckets { cell: id.clone(), buckets }).await?;
-            FailPoint::CellStepRecorded.pass();
+            FailPoint::CellStepRecorded.hit();
         }
     }
 }

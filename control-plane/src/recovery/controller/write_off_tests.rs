@@ -2,13 +2,13 @@
 
 use super::write_off;
 use crate::{
-    cells::controller::tests::one_life,
+    cells::controller::tests::run_fresh_controller_once,
     directory::{
         command::{Command, CreateAccount},
         keys, read,
     },
-    limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
-    recovery::rules::compare::Held,
+    limits::{WRITE_OFF_ACCOUNTS_PER_COMMAND, WRITE_OFF_SCAN_BATCH},
+    recovery::rules::compare::CellHoldings,
     testing::World,
 };
 use bulkhead_api::{CellState, OperationState};
@@ -16,7 +16,7 @@ use bulkhead_model::{
     AccountId, AccountLimits, CellId, Epoch,
     api::{cell::HeldAccount, control_plane::Quota},
 };
-use bulkhead_replica::Reader as _;
+use bulkhead_raft_store::Reader as _;
 use futures::{StreamExt as _, stream};
 
 fn c1() -> CellId {
@@ -27,12 +27,12 @@ fn account(n: usize) -> AccountId {
     AccountId::new(AccountId::FIRST + n as u64).expect("in range")
 }
 
-/// Commands at once, so that they share their syncs.
-async fn all(world: &World, commands: impl Iterator<Item = Command>) {
+/// Proposes the commands concurrently, so that they share disk syncs.
+async fn propose_all(world: &World, commands: impl Iterator<Item = Command>) {
     stream::iter(commands).for_each_concurrent(64, |command| world.propose(command)).await;
 }
 
-fn create(n: usize, cell: &str) -> Command {
+fn create_account(n: usize, cell: &str) -> Command {
     Command::CreateAccount(CreateAccount {
         account: account(n),
         display_name: "n".into(),
@@ -43,61 +43,69 @@ fn create(n: usize, cell: &str) -> Command {
     })
 }
 
-/// More accounts and names than one command writes off.
-async fn full() -> World {
+/// Creates more accounts and bucket names than a single command can write off.
+async fn populated_world() -> World {
     let world = World::start().await;
     world.add_cell("c2", "us-east-1", 10_000).await;
     let activate = |n: usize| {
         let key = format!("BK{n:018}").parse().expect("20 characters");
         Command::ActivateAccount { account: account(n), key }
     };
-    all(&world, (0..=WRITE_OFF_ACCOUNTS).map(|n| create(n, "c1"))).await;
-    world.propose(create(1_000, "c2")).await;
-    all(&world, [0, 1, 1_000].into_iter().map(activate)).await;
+
+    propose_all(&world, (0..=WRITE_OFF_ACCOUNTS_PER_COMMAND).map(|n| create_account(n, "c1"))).await;
+    world.propose(create_account(1_000, "c2")).await;
+    propose_all(&world, [0, 1, 1_000].into_iter().map(activate)).await;
+
     let claim = |n: usize| Command::ClaimBucket { bucket: format!("b{n:05}"), account: account([0, 1, 1_000][n % 3]) };
-    all(&world, (0..2 * WRITE_OFF_SCAN).map(claim)).await;
+    propose_all(&world, (0..2 * WRITE_OFF_SCAN_BATCH).map(claim)).await;
     world
 }
 
-fn len(world: &World, family: bulkhead_replica::Family) -> usize {
+fn row_count(world: &World, family: bulkhead_raft_store::Family) -> usize {
     let view = world.cx.directory.local_view();
     let mut cursor = view.cursor(family);
-    let mut len = 0;
+    let mut count = 0;
     cursor.seek(&[]).expect("readable");
     while cursor.entry().is_some() {
-        len += 1;
+        count += 1;
         cursor.advance().expect("readable");
     }
-    len
+    count
 }
 
 #[tokio::test]
-async fn a_write_off_that_died_at_any_point_is_finished_and_touches_no_other_cell() {
-    let world = full().await;
-    let of_c2 = (0..2 * WRITE_OFF_SCAN).filter(|n| n % 3 == 2).count();
+async fn interrupted_write_off_finishes_and_affects_no_other_cell() {
+    let world = populated_world().await;
+    let c2_buckets = (0..2 * WRITE_OFF_SCAN_BATCH).filter(|n| n % 3 == 2).count();
     world.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
-    // An earlier leader died after these.
+
+    // An earlier leader crashed after proposing these commands.
     world.propose(Command::WriteOffAccounts { cell: c1(), accounts: [account(0), account(7)].into() }).await;
     world.propose(Command::WriteOffBuckets { cell: c1(), buckets: ["b00000".to_owned()].into() }).await;
-    write_off::pass(&world.cx.directory).await.expect("readable");
-    assert_eq!([keys::ACCOUNTS, keys::EMAILS, keys::KEYS].map(|family| len(&world, family)), [1; 3]);
-    assert_eq!(len(&world, keys::BUCKETS), of_c2);
-    assert_eq!(len(&world, keys::WRITTEN_OFF), WRITE_OFF_ACCOUNTS + 1 + 2 * WRITE_OFF_SCAN - of_c2);
+    write_off::run_pass(&world.cx.directory).await.expect("readable");
+    assert_eq!([keys::ACCOUNTS, keys::EMAILS, keys::KEYS].map(|family| row_count(&world, family)), [1; 3]);
+    assert_eq!(row_count(&world, keys::BUCKETS), c2_buckets);
+    assert_eq!(
+        row_count(&world, keys::WRITTEN_OFF),
+        WRITE_OFF_ACCOUNTS_PER_COMMAND + 1 + 2 * WRITE_OFF_SCAN_BATCH - c2_buckets
+    );
+
     let record = world.record("c1");
     assert_eq!((record.state, record.accounts), (CellState::Dismantling { forget: false }, 0));
     let view = world.cx.directory.local_view();
     let operation = read::operation(&view, record.operation.expect("it is watched")).expect("readable");
     assert_eq!(operation.expect("kept").state, OperationState::Running, "machines and files are left");
-    write_off::pass(&world.cx.directory).await.expect("nothing is left to do");
+    write_off::run_pass(&world.cx.directory).await.expect("nothing is left to do");
 }
 
 #[tokio::test]
-async fn a_returned_node_is_removed_only_after_its_writes_are_saved_or_given_up() {
+async fn returned_node_is_removed_only_after_writes_are_saved_or_discarded() {
     let world = World::start().await;
-    world.propose(create(1, "c1")).await;
+    world.propose(create_account(1, "c1")).await;
     world.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
-    write_off::pass(&world.cx.directory).await.expect("readable");
-    let held = |n| HeldAccount {
+    write_off::run_pass(&world.cx.directory).await.expect("readable");
+
+    let held_account = |n| HeldAccount {
         account: account(n),
         display_name: "n".into(),
         email: format!("a{n}@example.com"),
@@ -111,11 +119,12 @@ async fn a_returned_node_is_removed_only_after_its_writes_are_saved_or_given_up(
         disabled_keys: Vec::new(),
         settings_version: 0,
     };
-    world.cell.lock().held = Some(Held { accounts: vec![held(1)], buckets: Vec::new() });
-    one_life(&world, &world.cx.provisioner).await;
+
+    world.cell.lock().holdings = Some(CellHoldings { accounts: vec![held_account(1)], buckets: Vec::new() });
+    run_fresh_controller_once(&world, &world.cx.provisioner).await;
     assert_eq!(world.record("c1").state, CellState::Dismantling { forget: false });
 
     assert_eq!(world.call(http::Method::DELETE, "/v1/cells/c1/unsent", None).await.0, 204);
-    one_life(&world, &world.cx.provisioner).await;
+    run_fresh_controller_once(&world, &world.cx.provisioner).await;
     assert_eq!(world.record("c1").state, CellState::Retired);
 }

@@ -1,4 +1,4 @@
-//! Collects what a recovery needs from cells and hosts.
+//! Collects the information that a recovery needs from cells and hosts.
 
-pub mod found;
+pub mod discovery;
 pub mod notes;

@@ -1,5 +1,5 @@
-//! Compares the directory with what the cells hold. Pure.
+//! Compares the directory with the contents of the cells. Performs no I/O.
 
-pub mod behind;
 pub mod compare;
-pub mod residence;
+pub mod ownership;
+pub mod rollback_detection;

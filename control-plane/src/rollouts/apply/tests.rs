@@ -1,29 +1,32 @@
-//! Tests of rollouts and proofs in the directory.
+//! Tests of the directory's records of rollouts and of proven builds.
 
 use crate::{
     directory::{
         command::Command,
         read,
         record::{
-            Certified,
-            hosts::Turn,
-            rollout::{BuildRollout, Proof, Reached, Restart, RolloutState, Wave},
+            CertificateSummary,
+            hosts::RestartPermit,
+            rollout::{BuildRollout, Proof, Restart, RolloutState, UpdatedProcess, Wave},
         },
     },
-    hosts::apply::tests::says,
+    hosts::apply::tests::assert_error_contains,
     machine::tests::Fleet,
     rollouts::{command::RolloutCommand, rules::tests::rollout},
 };
 use bulkhead_api::CellState;
-use bulkhead_model::{CellId, Timestamp, api::control_plane::Figures};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::Stats};
 
 impl Fleet {
-    fn roll(&mut self, command: RolloutCommand) -> Result<(), String> {
-        self.apply(command).map(drop).map_err(|refusal| refusal.to_string())
+    fn apply_rollout(&mut self, command: RolloutCommand) -> Result<(), String> {
+        self.apply(command).map(drop).map_err(|rejection| rejection.to_string())
     }
 
     fn start(&mut self, build: &str, waves: Vec<Wave>) -> Result<(), String> {
-        self.roll(RolloutCommand::StartRollout(Box::new(BuildRollout { build: build.into(), ..rollout(waves) })))
+        self.apply_rollout(RolloutCommand::StartRollout(Box::new(BuildRollout {
+            build: build.into(),
+            ..rollout(waves)
+        })))
     }
 
     fn rollout(&self) -> BuildRollout {
@@ -31,66 +34,92 @@ impl Fleet {
     }
 
     fn step(&mut self, next: BuildRollout) -> Result<(), String> {
-        self.roll(RolloutCommand::StepRollout { next: Box::new(next), step: None })
+        self.apply_rollout(RolloutCommand::StepRollout { next: Box::new(next), step: None })
     }
 }
 
-fn restarting(rollout: BuildRollout) -> BuildRollout {
-    let restart = Some(Restart { process: "c1-1".into(), of: None, since: Timestamp(0) });
-    BuildRollout { restart, reached: vec![Reached { process: "c1-1".into(), instance: None }], ..rollout }
+fn with_restart(rollout: BuildRollout) -> BuildRollout {
+    let restart = Some(Restart { process: "c1-1".into(), instance: None, since: Timestamp(0) });
+    BuildRollout {
+        restart,
+        updated_processes: vec![UpdatedProcess { process: "c1-1".into(), instance: None }],
+        ..rollout
+    }
 }
 
 #[test]
-fn a_build_is_on_trial_until_it_is_finished_and_then_its_format_cannot_be_taken_back() {
+fn build_is_on_trial_until_finished_and_then_cannot_be_rolled_back() {
     let mut fleet = Fleet::default();
-    fleet.start("2", Vec::new()).expect("the first");
-    says(fleet.start("3", Vec::new()), "is under way");
-    says(fleet.roll(RolloutCommand::FinishRollout), "has not reached every process");
+    fleet.start("2", Vec::new()).expect("no other rollout exists");
+    assert_error_contains(fleet.start("3", Vec::new()), "is under way");
+    assert_error_contains(fleet.apply_rollout(RolloutCommand::FinishRollout), "has not reached every process");
+
     let done = BuildRollout { state: RolloutState::Done, ..fleet.rollout() };
-    fleet.roll(RolloutCommand::PauseRollout).expect("it runs");
-    says(fleet.step(done.clone()), "has changed in the meantime");
+    fleet.apply_rollout(RolloutCommand::PauseRollout).expect("the rollout is running");
+    assert_error_contains(fleet.step(done.clone()), "has changed in the meantime");
     fleet.step(BuildRollout { version: fleet.rollout().version, ..done }).expect("the current version");
-    says(fleet.start("3", Vec::new()), "still on trial");
-    assert_eq!(fleet.rollout().build_of("c9-1", None), "1", "a new cell could not go back");
-    assert_eq!(fleet.rollout().on_trial(), Some("2"));
-    fleet.roll(RolloutCommand::FinishRollout).expect("it is done");
-    assert!(fleet.rollout().is_under_way() && fleet.rollout().pace.finishes, "new processes get the build first");
+    assert_error_contains(fleet.start("3", Vec::new()), "still on trial");
+
+    assert_eq!(
+        fleet.rollout().build_of("c9-1", None),
+        "1",
+        "a new cell starts with the previous build, so that a rollback stays possible"
+    );
+
+    assert_eq!(fleet.rollout().trial_build(), Some("2"));
+    fleet.apply_rollout(RolloutCommand::FinishRollout).expect("the rollout has reached every process");
+    assert!(
+        fleet.rollout().is_in_progress() && fleet.rollout().pace.finishes_automatically,
+        "new processes get the build first"
+    );
+
     fleet.step(BuildRollout { state: RolloutState::Finished, ..fleet.rollout() }).expect("the current version");
-    assert_eq!(fleet.rollout().on_trial(), None);
-    says(fleet.roll(RolloutCommand::RollBackRollout), "writes formats that the previous build cannot read");
+    assert_eq!(fleet.rollout().trial_build(), None);
+    assert_error_contains(
+        fleet.apply_rollout(RolloutCommand::RollBackRollout),
+        "writes formats that the previous build cannot read",
+    );
 }
 
 #[test]
-fn a_rollout_and_a_host_never_have_their_turns_together() {
+fn rollout_restart_and_host_restart_exclude_each_other() {
     let mut fleet = Fleet::with_hosts(3);
-    fleet.start("2", Vec::new()).expect("the first");
+    fleet.start("2", Vec::new()).expect("no other rollout exists");
     let before = fleet.rollout();
-    fleet.turn(2, Turn::None, Turn::Restarting).expect("nothing restarts");
-    says(fleet.step(before), "has changed in the meantime");
-    says(fleet.step(restarting(fleet.rollout())), "host h2 is still out of service");
-    fleet.turn(2, Turn::Restarting, Turn::None).expect("it is back");
-    fleet.step(restarting(fleet.rollout())).expect("no host is out");
-    says(fleet.turn(2, Turn::None, Turn::Restarting), "a rollout is currently restarting c1-1");
+    fleet.change_permit(2, RestartPermit::None, RestartPermit::Restarting).expect("no process is restarting");
+    assert_error_contains(fleet.step(before), "has changed in the meantime");
+    assert_error_contains(fleet.step(with_restart(fleet.rollout())), "host h2 is still out of service");
+    fleet.change_permit(2, RestartPermit::Restarting, RestartPermit::None).expect("the host is back in service");
+    fleet.step(with_restart(fleet.rollout())).expect("no host is out of service");
+    assert_error_contains(
+        fleet.change_permit(2, RestartPermit::None, RestartPermit::Restarting),
+        "a rollout is currently restarting c1-1",
+    );
 }
 
 #[test]
-fn the_new_cell_of_a_rollout_never_opens_and_its_proof_outlives_it_and_a_rollback() {
+fn trial_cell_never_opens_and_its_proof_survives_removal_and_rollback() {
     let mut fleet = Fleet::default();
     let cell = "trial-1".parse::<CellId>().expect("a label");
     let id = || cell.clone();
-    fleet.start("2", vec![Wave::NewCell { cell: id(), like: id() }, Wave::Routers]).expect("the first");
+    fleet
+        .start("2", vec![Wave::NewCell { cell: id(), template_cell: id() }, Wave::Routers])
+        .expect("no other rollout exists");
+
     let blueprint = "dev".into();
     let blueprint_hash = "h1".into();
     let region = "eu".into();
-    let request = Command::RequestCell { cell: id(), blueprint, blueprint_hash, region, capacity: Figures::default() };
+    let request = Command::RequestCell { cell: id(), blueprint, blueprint_hash, region, capacity: Stats::default() };
     fleet.apply(request).expect("a new name");
     for to in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
         fleet.advance_cell("trial-1", to).expect("the next state");
     }
+
     let issued = Timestamp(0);
     let expires = Timestamp(u64::MAX);
-    let certified = Certified { blueprint_hash: "h1".into(), build: "2".into(), digest: "d".into(), issued, expires };
-    fleet.apply(Command::CertifyCell { cell: id(), certified, document: "{}".into() }).expect("valid");
+    let certificate_summary =
+        CertificateSummary { blueprint_hash: "h1".into(), build: "2".into(), digest: "d".into(), issued, expires };
+    fleet.apply(Command::CertifyCell { cell: id(), certificate_summary, document: "{}".into() }).expect("valid");
     assert_eq!(
         (fleet.cell("trial-1").state, fleet.rollout().waves),
         (CellState::Dismantling { forget: true }, vec![Wave::Routers])
@@ -98,15 +127,18 @@ fn the_new_cell_of_a_rollout_never_opens_and_its_proof_outlives_it_and_a_rollbac
     fleet.apply(Command::ForgetCell { cell: id() }).expect("it is removed");
 
     for blueprint_hash in ["h1".into(), "h2".into()] {
-        let baked = Proof { build: "2".into(), blueprint_hash, cell: id(), at: issued, certificate: None };
-        fleet.roll(RolloutCommand::ProveBuild(baked)).expect("never refused");
+        let proof_from_bake =
+            Proof { build: "2".into(), blueprint_hash, cell: id(), proven_at: issued, certificate: None };
+        fleet.apply_rollout(RolloutCommand::ProveBuild(proof_from_bake)).expect("a proof is never rejected");
     }
+
     let proofs = |fleet: &Fleet| {
-        let proofs = read::proofs(&fleet.store).expect("readable");
+        let proofs = read::proven_builds(&fleet.store).expect("readable");
         ["h1", "h2"].map(|blueprint| proofs.find("2", blueprint).map(|proof| proof.certificate.is_some()))
     };
+
     assert_eq!(proofs(&fleet), [Some(true), Some(false)]);
-    fleet.step(restarting(fleet.rollout())).expect("the current version");
-    fleet.roll(RolloutCommand::RollBackRollout).expect("it runs");
+    fleet.step(with_restart(fleet.rollout())).expect("the current version");
+    fleet.apply_rollout(RolloutCommand::RollBackRollout).expect("the rollout is running");
     assert_eq!(proofs(&fleet), [Some(true), None]);
 }

@@ -1,5 +1,6 @@
-//! Monitors one wave: collects request counts from routers and cell endpoints, sends synthetic requests if tenant
-//! traffic is too low, and compares the replicas.
+//! Monitors one wave of a rollout during its *bake*, the observation period before the rollout continues. Collects
+//! request statistics from routers and cell endpoints, sends synthetic requests if tenant traffic is too low, and
+//! compares the replicas.
 
 use super::cell_endpoints;
 use crate::{
@@ -7,14 +8,14 @@ use crate::{
     context::Context,
     directory::record::rollout::{BuildRollout, Wave},
     limits::CELL_CALL_DEADLINE,
-    provision::programs::{Group, Process},
+    provision::rollouts::{Process, ProcessGroup},
     rollouts::{
-        known_answers::Load,
         rules::comparison::{Comparison, Verdict},
+        synthetic_load::SyntheticLoad,
     },
 };
 use bulkhead_api::CellNode;
-use bulkhead_model::{CellId, NodeId, api::cell::DiskCondition, comparison::Tally, text::duration};
+use bulkhead_model::{CellId, NodeId, api::cell::DiskCondition, comparison::RequestStats, text::duration};
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
 use http::Method;
@@ -25,44 +26,45 @@ use std::{
 };
 use tokio::time::Instant;
 
-type Tallies = BTreeMap<NodeId, Tally>;
+type StatsByNode = BTreeMap<NodeId, RequestStats>;
 
 pub struct Bake {
-    /// The rollout's operation, and the waves that it has left.
-    of: (u64, usize),
-    until: Instant,
+    /// Identifies the wave by the rollout's operation and the number of remaining waves.
+    wave_key: (u64, usize),
+    ends_at: Instant,
     comparison: Comparison,
     /// The results of synthetic requests to cell endpoints.
-    endpoints: Comparison,
-    /// The tallies of each router and cell endpoint at the last look.
-    counted: BTreeMap<SocketAddr, Tallies>,
-    /// The damaged chunks of each node at the first look.
-    damaged: BTreeMap<NodeId, u64>,
-    load: Option<Load>,
+    endpoint_comparison: Comparison,
+    /// The request statistics of each router and cell endpoint at the last poll.
+    last_stats: BTreeMap<SocketAddr, StatsByNode>,
+    /// The number of damaged chunks on each node at the first poll.
+    initial_damage_counts: BTreeMap<NodeId, u64>,
+    load: Option<SyntheticLoad>,
 }
 
 impl Bake {
-    pub fn begin(rollout: &BuildRollout, clock: &Clock) -> Self {
+    pub fn start(rollout: &BuildRollout, clock: &Clock) -> Self {
         Self {
-            of: (rollout.operation, rollout.waves.len()),
-            until: clock.now() + Duration::from_secs(rollout.pace.bake_seconds),
+            wave_key: (rollout.operation, rollout.waves.len()),
+            ends_at: clock.now() + Duration::from_secs(rollout.pace.bake_seconds),
             comparison: Comparison::default(),
-            endpoints: Comparison::default(),
-            counted: BTreeMap::new(),
-            damaged: BTreeMap::new(),
+            endpoint_comparison: Comparison::default(),
+            last_stats: BTreeMap::new(),
+            initial_damage_counts: BTreeMap::new(),
             load: None,
         }
     }
 
-    pub fn is_of(&self, rollout: &BuildRollout) -> bool {
-        self.of == (rollout.operation, rollout.waves.len())
+    pub fn is_for(&self, rollout: &BuildRollout) -> bool {
+        self.wave_key == (rollout.operation, rollout.waves.len())
     }
 
-    /// Looks once. A build is good only after the bake time, and while all processes of its group are ready.
+    /// Polls the wave once. The verdict is `Good` only after the bake time has passed, and only while all processes of
+    /// the wave's group are ready.
     ///
     /// # Errors
-    /// When the cell does not give the key of its probes.
-    pub async fn look(
+    /// Fails if the cell does not return its probe key.
+    pub async fn poll(
         &mut self,
         cx: &Context,
         rollout: &BuildRollout,
@@ -70,44 +72,51 @@ impl Bake {
         cell: Option<&CellId>,
     ) -> Result<Verdict, CellError> {
         let group = match (cell, rollout.waves.first()) {
-            (None, _) => Group::ControlPlane,
-            (Some(_), Some(Wave::Routers)) => Group::Routers,
-            (Some(cell), _) => Group::Cell(cell.clone()),
+            (None, _) => ProcessGroup::ControlPlane,
+            (Some(_), Some(Wave::Routers)) => ProcessGroup::Routers,
+            (Some(cell), _) => ProcessGroup::Cell(cell.clone()),
         };
+
         let members: Vec<&Process> = processes.iter().filter(|process| process.group == group).collect();
-        let mut unchecked = None;
-        if let Group::Cell(cell) = &group {
-            match self.damage(cx, cell, &members, &rollout.build).await? {
-                Verdict::Worse(why) => return Ok(Verdict::Worse(why)),
-                Verdict::Undecided(why) => unchecked = Some(why),
+        let mut unchecked_reason = None;
+        if let ProcessGroup::Cell(cell) = &group {
+            match self.check_damage(cx, cell, &members, &rollout.build).await? {
+                Verdict::Worse(reason) => return Ok(Verdict::Worse(reason)),
+                Verdict::Undecided(reason) => unchecked_reason = Some(reason),
                 Verdict::Good(_) => {}
             }
-            let tenants = self.of_tenants(cx, cell, processes).await;
-            self.add(
+
+            let tenant_traffic = self.poll_tenant_stats(cx, cell, processes).await;
+            self.add_stats(
                 &rollout.build,
-                members.iter().filter_map(|process| Some((*process, tenants.get(&process.node)?))),
+                members.iter().filter_map(|process| Some((*process, tenant_traffic.get(&process.node)?))),
             );
         }
+
         let mut verdict = match cell {
-            Some(cell) => self.try_out(cx, rollout, &members, cell).await?,
+            Some(cell) => self.run_synthetic_load(cx, rollout, &members, cell).await?,
             None => Verdict::Good("all nodes are ready".into()),
         };
-        let left = self.until.saturating_duration_since(cx.env.clock.now());
+
+        let remaining = self.ends_at.saturating_duration_since(cx.env.clock.now());
         let unready = members.iter().find(|process| !process.is_ready);
-        if let (Verdict::Good(_), Group::Cell(cell), None) = (&verdict, &group, unready) {
-            let objection = cell_endpoints::check(cx, cell, &members, &rollout.build, &mut self.endpoints).await?;
-            verdict = objection.unwrap_or(verdict);
+        if let (Verdict::Good(_), ProcessGroup::Cell(cell), None) = (&verdict, &group, unready) {
+            let endpoint_verdict =
+                cell_endpoints::check(cx, cell, &members, &rollout.build, &mut self.endpoint_comparison).await?;
+            verdict = endpoint_verdict.unwrap_or(verdict);
         }
-        Ok(match (verdict, unready.map(|process| format!("{} is not ready", process.name)).or(unchecked)) {
-            (Verdict::Good(_), Some(why)) => Verdict::Undecided(why),
-            (Verdict::Good(found), None) if !left.is_zero() => {
-                Verdict::Undecided(format!("{} left in this wave; {found}", duration(left + Duration::from_secs(1))))
-            }
+
+        Ok(match (verdict, unready.map(|process| format!("{} is not ready", process.name)).or(unchecked_reason)) {
+            (Verdict::Good(_), Some(reason)) => Verdict::Undecided(reason),
+            (Verdict::Good(summary), None) if !remaining.is_zero() => Verdict::Undecided(format!(
+                "{} left in this wave; {summary}",
+                duration(remaining + Duration::from_secs(1))
+            )),
             (verdict, _) => verdict,
         })
     }
 
-    async fn try_out(
+    async fn run_synthetic_load(
         &mut self,
         cx: &Context,
         rollout: &BuildRollout,
@@ -118,66 +127,80 @@ impl Bake {
             let load = match self.load.take() {
                 Some(load) => load,
                 None => {
-                    let Some(load) = Load::new(cx, cell).await? else { return Ok(self.without_load()) };
+                    let Some(load) = SyntheticLoad::new(cx, cell).await? else {
+                        return Ok(self.verdict_without_load());
+                    };
                     join_all(members.first().map(|process| load.clean_up(process))).await;
                     load
                 }
             };
-            let tallies = self.load.insert(load).run(members).await;
-            match tallies {
-                Ok(tallies) => self.add(&rollout.build, members.iter().copied().zip(&tallies)),
-                Err(wrong) => return Ok(Verdict::Worse(wrong)),
+
+            let stats_by_process = self.load.insert(load).run(members).await;
+            match stats_by_process {
+                Ok(stats_by_process) => self.add_stats(&rollout.build, members.iter().copied().zip(&stats_by_process)),
+                Err(error) => return Ok(Verdict::Worse(error)),
             }
         }
+
         Ok(self.comparison.verdict(rollout.pace.requests))
     }
 
-    /// Judges by tenant traffic alone, for a cell whose format does not support probes until the rollout is finished.
-    fn without_load(&self) -> Verdict {
+    /// Evaluates tenant traffic alone, for a cell whose format does not support probes until the rollout is finished.
+    fn verdict_without_load(&self) -> Verdict {
         match self.comparison.verdict(0) {
-            Verdict::Good(found) => {
-                Verdict::Good(format!("{found}; the cell's format is too old for synthetic requests"))
+            Verdict::Good(summary) => {
+                Verdict::Good(format!("{summary}; the cell's format is too old for synthetic requests"))
             }
             verdict => verdict,
         }
     }
 
-    fn add<'a>(&mut self, build: &str, tallies: impl Iterator<Item = (&'a Process, &'a Tally)>) {
-        let [mut new, mut old, mut followers] = <[Tally; 3]>::default();
-        for (process, tally) in tallies {
-            if process.runs(build) {
-                new.add(tally);
+    fn add_stats<'a>(&mut self, build: &str, stats_by_process: impl Iterator<Item = (&'a Process, &'a RequestStats)>) {
+        let [mut new, mut old, mut followers] = <[RequestStats; 3]>::default();
+        for (process, stats) in stats_by_process {
+            if process.runs_build(build) {
+                new.add(stats);
                 continue;
             }
-            old.add(tally);
+            old.add(stats);
             if !process.is_leader {
-                followers.add(tally);
+                followers.add(stats);
             }
         }
+
         self.comparison.add(&new, &old, &followers);
     }
 
-    /// The requests of tenants since the last look. Each try is counted by the router or cell endpoint that made it.
-    /// A process that does not answer, or is too old to count, adds nothing.
-    async fn of_tenants(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> Tallies {
+    /// Returns the tenants' requests since the last poll. Each attempt is counted by the router or cell endpoint that
+    /// made it. A process that does not respond, or whose build is too old to count requests, adds nothing.
+    async fn poll_tenant_stats(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> StatsByNode {
         let client = cx.cells.s3_client();
         let path = format!("/tallies/{cell}");
-        let groups = [Group::Routers, Group::Cell(cell.clone())];
-        let sources: Vec<_> = processes.iter().filter(|one| groups.contains(&one.group)).map(|one| one.admin).collect();
-        let ask =
-            |source: &SocketAddr| client.json::<(), Tallies>(Method::GET, *source, &path, None, CELL_CALL_DEADLINE);
-        let answers = join_all(sources.iter().map(ask)).await;
-        let mut more = Tallies::new();
-        for (source, now) in sources.into_iter().zip(answers).filter_map(|(source, now)| Some((source, now.ok()?))) {
-            for (node, before) in self.counted.insert(source, now.clone()).unwrap_or_default() {
-                more.entry(node).or_default().add(&now.get(&node).map(|now| now.since(&before)).unwrap_or_default());
+        let groups = [ProcessGroup::Routers, ProcessGroup::Cell(cell.clone())];
+        let sources: Vec<_> =
+            processes.iter().filter(|process| groups.contains(&process.group)).map(|process| process.admin).collect();
+        let fetch =
+            |source: &SocketAddr| client.json::<(), StatsByNode>(Method::GET, *source, &path, None, CELL_CALL_DEADLINE);
+        let responses = join_all(sources.iter().map(fetch)).await;
+        let mut increments = StatsByNode::new();
+
+        for (source, current) in
+            sources.into_iter().zip(responses).filter_map(|(source, current)| Some((source, current.ok()?)))
+        {
+            for (node, previous) in self.last_stats.insert(source, current.clone()).unwrap_or_default() {
+                increments
+                    .entry(node)
+                    .or_default()
+                    .add(&current.get(&node).map(|current| current.since(&previous)).unwrap_or_default());
             }
         }
-        more
+
+        increments
     }
 
-    /// Whether replicas differ, or a node with the build has found a wrong checksum. Undecided if such a node does not answer.
-    async fn damage(
+    /// Checks whether the replicas differ, or whether a node with the new build has found a checksum mismatch. The
+    /// verdict is undecided if such a node does not respond.
+    async fn check_damage(
         &mut self,
         cx: &Context,
         cell: &CellId,
@@ -188,12 +211,17 @@ impl Bake {
         let nodes: Vec<CellNode> = record.map(|record| record.nodes).unwrap_or_default();
         let (replicas, storage) =
             futures::future::try_join(cx.cells.replicas(cell, &nodes), cx.cells.storage(cell, &nodes)).await?;
-        let is_new = |node: NodeId| members.iter().any(|process| process.node == node && process.runs(build));
+        let runs_new_build =
+            |node: NodeId| members.iter().any(|process| process.node == node && process.runs_build(build));
         let failures = replicas.iter().map(|(node, replica)| (*node, replica.as_ref().err()));
-        let mut failures = failures.chain(storage.iter().map(|one| (one.node, one.storage.as_ref().err())));
-        let unchecked = failures.find_map(|(node, why)| {
-            why.filter(|_| is_new(node)).map(|why| format!("node {cell}-{node} could not be checked for damage: {why}"))
+        let mut failures = failures.chain(storage.iter().map(|entry| (entry.node, entry.storage.as_ref().err())));
+
+        let unchecked_reason = failures.find_map(|(node, reason)| {
+            reason
+                .filter(|_| runs_new_build(node))
+                .map(|reason| format!("node {cell}-{node} could not be checked for damage: {reason}"))
         });
+
         let mut digests = BTreeMap::new();
         for (node, replica) in replicas {
             for (index, digest) in replica.map(|replica| replica.digests).unwrap_or_default() {
@@ -210,18 +238,23 @@ impl Bake {
                 }
             }
         }
-        let mut found = storage.into_iter().filter(|one| is_new(one.node)).filter_map(|one| {
-            let storage = one.storage.ok()?;
-            // Repair clears a corrupt chunk between two looks, but its disk stays suspect.
+
+        let mut damage_counts = storage.into_iter().filter(|entry| runs_new_build(entry.node)).filter_map(|entry| {
+            let storage = entry.storage.ok()?;
+            // Count an unhealthy disk as damage too. Repair can clear a corrupt chunk between two polls, but the disk
+            // stays marked as suspect.
             let is_suspect = storage.disk.condition != DiskCondition::Healthy;
-            Some((one.node, storage.corrupt + storage.scrub.damaged + u64::from(is_suspect)))
+            Some((entry.node, storage.corrupt + storage.scrub.damaged + u64::from(is_suspect)))
         });
-        let damaged = found.find(|(node, damaged)| damaged > self.damaged.entry(*node).or_insert(*damaged));
-        if let Some((node, _)) = damaged {
-            let why = format!("node {cell}-{node} reported a checksum mismatch or a disk fault");
-            return Ok(Verdict::Worse(why));
+
+        let newly_damaged = damage_counts.find(|(node, newly_damaged)| {
+            newly_damaged > self.initial_damage_counts.entry(*node).or_insert(*newly_damaged)
+        });
+        if let Some((node, _)) = newly_damaged {
+            let reason = format!("node {cell}-{node} reported a checksum mismatch or a disk fault");
+            return Ok(Verdict::Worse(reason));
         }
-        Ok(unchecked.map_or_else(|| Verdict::Good("no damage".into()), Verdict::Undecided))
+        Ok(unchecked_reason.map_or_else(|| Verdict::Good("no damage".into()), Verdict::Undecided))
     }
 }
 
@@ -231,15 +264,16 @@ mod tests {
     use crate::{rollouts::rules::tests, testing::World};
 
     #[tokio::test]
-    async fn a_node_with_the_new_build_that_cannot_be_checked_for_damage_is_not_good() {
+    async fn upgraded_node_that_cannot_be_checked_for_damage_does_not_pass() {
         let world = World::start().await;
         let cell = "c1".parse().expect("a label");
         let rollout = tests::rollout(vec![Wave::OtherCells]);
-        let node = Process::of_node(&cell, &world.record("c1").nodes[0]);
+        let node = Process::for_node(&cell, &world.record("c1").nodes[0]);
         let node = Process { running: tests::running(&rollout.build, 1), ..node };
-        // The simulated cell answers neither of the two calls.
-        let mut bake = Bake::begin(&rollout, &world.cx.env.clock);
-        let verdict = bake.damage(&world.cx, &cell, &[&node], &rollout.build).await.expect("a verdict");
-        assert!(matches!(&verdict, Verdict::Undecided(why) if why.contains("c1-1")), "{verdict:?}");
+
+        // The simulated cell responds to neither the replica query nor the storage query.
+        let mut bake = Bake::start(&rollout, &world.cx.env.clock);
+        let verdict = bake.check_damage(&world.cx, &cell, &[&node], &rollout.build).await.expect("a verdict");
+        assert!(matches!(&verdict, Verdict::Undecided(reason) if reason.contains("c1-1")), "{verdict:?}");
     }
 }

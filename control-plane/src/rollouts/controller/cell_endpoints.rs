@@ -1,21 +1,24 @@
-//! Tests the cell endpoints of a wave's nodes with synthetic requests.
+//! Tests the cell endpoints (the listeners to which clients connect directly) of a wave's nodes with synthetic
+//! requests.
 //!
-//! The results are compared separately from those of the nodes. During a comparison, an endpoint spreads its requests
-//! over all nodes, so these results would hide differences between the nodes.
+//! These results are evaluated separately from the requests that are sent to the nodes themselves. While builds are
+//! being compared, an endpoint spreads its requests over all nodes, so mixing the results would hide differences
+//! between the nodes.
 
 use crate::{
     cell_client::CellError,
     context::Context,
-    provision::programs::Process,
+    provision::rollouts::Process,
     rollouts::{
-        known_answers::Load,
         rules::comparison::{Comparison, Verdict},
+        synthetic_load::SyntheticLoad,
     },
 };
-use bulkhead_model::{CellId, comparison::Tally};
+use bulkhead_model::{CellId, comparison::RequestStats};
 use futures::future::{join_all, try_join_all};
 
-/// Sends one round through each node's endpoint. Returns `None` if the endpoints do not prevent the wave from passing.
+/// Sends one round of requests through each node's endpoint. Returns `None` if the endpoints do not prevent the wave
+/// from passing.
 pub async fn check(
     cx: &Context,
     cell: &CellId,
@@ -27,43 +30,48 @@ pub async fn check(
     if addresses.iter().all(Option::is_none) {
         return Ok(None);
     }
-    let Some(load) = Load::new(cx, cell).await? else { return Ok(None) };
+
+    let Some(load) = SyntheticLoad::new(cx, cell).await? else { return Ok(None) };
     let load = &load;
     let rounds = nodes.iter().zip(addresses).map(|(node, address)| async move {
-        let tally = match address {
-            Some(address) => load.through_endpoint(node, address).await?,
+        let stats = match address {
+            Some(address) => load.run_through_endpoint(node, address).await?,
             None => None,
         };
-        Ok(Round { node: &node.name, is_new: node.runs(build), is_leader: node.is_leader, tally })
+        Ok(Round { node: &node.name, runs_new_build: node.runs_build(build), is_leader: node.is_leader, stats })
     });
+
     Ok(match join_all(rounds).await.into_iter().collect::<Result<Vec<_>, String>>() {
-        Ok(rounds) => judge(&rounds, comparison),
-        Err(wrong) => Some(Verdict::Worse(wrong)),
+        Ok(rounds) => evaluate(&rounds, comparison),
+        Err(error) => Some(Verdict::Worse(error)),
     })
 }
 
 struct Round<'a> {
     node: &'a str,
-    is_new: bool,
+    runs_new_build: bool,
     is_leader: bool,
     /// `None` if the node has no endpoint that the control plane can reach.
-    tally: Option<Tally>,
+    stats: Option<RequestStats>,
 }
 
-fn judge(rounds: &[Round<'_>], comparison: &mut Comparison) -> Option<Verdict> {
+fn evaluate(rounds: &[Round<'_>], comparison: &mut Comparison) -> Option<Verdict> {
     let sum = |is_included: fn(&&Round<'_>) -> bool| {
-        let mut sum = Tally::default();
-        rounds.iter().filter(is_included).flat_map(|round| &round.tally).for_each(|tally| sum.add(tally));
+        let mut sum = RequestStats::default();
+        rounds.iter().filter(is_included).flat_map(|round| &round.stats).for_each(|stats| sum.add(stats));
         sum
     };
-    let old = sum(|round| !round.is_new);
-    comparison.add(&sum(|round| round.is_new), &old, &sum(|round| !round.is_new && !round.is_leader));
-    if let Verdict::Worse(why) = comparison.verdict(0) {
-        return Some(Verdict::Worse(format!("at the cell endpoint, {why}")));
+
+    let old = sum(|round| !round.runs_new_build);
+    comparison.add(&sum(|round| round.runs_new_build), &old, &sum(|round| !round.runs_new_build && !round.is_leader));
+    if let Verdict::Worse(reason) = comparison.verdict(0) {
+        return Some(Verdict::Worse(format!("at the cell endpoint, {reason}")));
     }
-    // A firewall may block all endpoints, so an unreachable one counts only if those of old nodes respond.
-    let fails = |round: &&Round<'_>| round.tally.as_ref().map_or(old.requests() > 0, |tally| tally.errors > 0);
-    let failing = rounds.iter().filter(|round| round.is_new).find(fails)?;
+
+    // A firewall may block all endpoints, so an unreachable endpoint counts as failing only if the endpoints of the old
+    // nodes respond.
+    let is_failing = |round: &&Round<'_>| round.stats.as_ref().map_or(old.requests() > 0, |stats| stats.errors > 0);
+    let failing = rounds.iter().filter(|round| round.runs_new_build).find(is_failing)?;
     Some(Verdict::Undecided(format!("requests to the endpoint of {} are failing", failing.node)))
 }
 
@@ -74,25 +82,27 @@ mod tests {
     use std::time::Duration;
 
     /// The verdict after some rounds, each with these numbers of errors at a new and an old endpoint.
-    fn verdict(rounds: usize, new: Option<u64>, old: Option<u64>) -> Option<Verdict> {
-        let tally = |errors| {
-            let mut tally = Tally::default();
-            (errors..4).for_each(|_| tally.count(Kind::Read, Duration::ZERO));
-            tally.errors = errors;
-            tally
+    fn verdict(rounds: usize, new_errors: Option<u64>, old_errors: Option<u64>) -> Option<Verdict> {
+        let stats_with_errors = |errors| {
+            let mut stats = RequestStats::default();
+            (errors..4).for_each(|_| stats.record(Kind::Read, Duration::ZERO));
+            stats.errors = errors;
+            stats
         };
-        let both = [(true, new), (false, old)].map(|(is_new, errors)| Round {
+
+        let endpoint_rounds = [(true, new_errors), (false, old_errors)].map(|(runs_new_build, errors)| Round {
             node: "c1-1",
-            is_new,
+            runs_new_build,
             is_leader: false,
-            tally: errors.map(tally),
+            stats: errors.map(stats_with_errors),
         });
+
         let mut comparison = Comparison::default();
-        (0..rounds).fold(None, |_, _| judge(&both, &mut comparison))
+        (0..rounds).fold(None, |_, _| evaluate(&endpoint_rounds, &mut comparison))
     }
 
     #[test]
-    fn a_failing_endpoint_delays_the_wave_and_then_rejects_the_build() {
+    fn failing_endpoint_delays_wave_and_then_rejects_build() {
         for old in [Some(0), None] {
             assert_eq!(verdict(10, Some(0), old), None);
             assert!(matches!(verdict(1, Some(2), old), Some(Verdict::Undecided(_))));
@@ -101,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_endpoint_delays_the_wave_only_if_an_old_one_responds() {
+    fn unreachable_endpoint_delays_wave_only_if_old_endpoint_responds() {
         assert!(matches!(verdict(10, None, Some(0)), Some(Verdict::Undecided(_))));
         assert_eq!(verdict(10, None, None), None);
     }

@@ -1,4 +1,5 @@
-//! Plans the waves of a rollout and decides its next step, without I/O.
+//! Plans the waves (stages) of a rollout and decides its next step, without I/O. After each wave, the upgraded
+//! processes are observed for a period called the *bake*.
 //!
 //! Processes restart one at a time, and only while their peers are ready and fully replicated, so no group loses two
 //! AZs.
@@ -9,18 +10,18 @@ use crate::{
     directory::{
         record::{
             Cell,
-            rollout::{BuildRollout, Reached, Restart, RolloutState, Wave},
+            rollout::{BuildRollout, Restart, RolloutState, UpdatedProcess, Wave},
         },
         rules::cell,
     },
     limits::rollouts::{
-        LEAK_BYTES, LEAK_TIMES, RESTART_PATIENCE_MAX, RESTART_PATIENCE_MIN, RESTART_TIMES, RESTARTS_KEPT,
+        LEAK_BYTES, LEAK_FACTOR, RESTART_TIMEOUT_FACTOR, RESTART_TIMEOUT_MAX, RESTART_TIMEOUT_MIN, RESTARTS_KEPT,
     },
-    provision::programs::{Group, Process},
+    provision::rollouts::{Process, ProcessGroup},
     settings::rules::waves,
 };
 use bulkhead_api::CellState;
-use bulkhead_hosting::wire::{Running, node_name};
+use bulkhead_hosting::protocol::{RunningProcess, node_name};
 use bulkhead_model::{
     CellId, Timestamp,
     text::{bytes, duration},
@@ -31,27 +32,29 @@ use std::{
 };
 
 #[derive(Debug, Clone, Copy)]
-pub struct Facts<'a> {
+pub struct FleetStatus<'a> {
     pub processes: &'a [Process],
     pub cells: &'a [(CellId, Cell)],
-    /// Other work that restarts processes at the moment, or must not be interrupted.
-    pub busy: Option<&'a str>,
+    /// Describes other work that is currently restarting processes or must not be interrupted.
+    pub blocker: Option<&'a str>,
     pub now: Timestamp,
-    /// When this node began to lead. Without a leader nothing was done, so no deadline runs before.
-    pub leading_since: Timestamp,
-    /// The time that the restarting process may need to read its disks. Restarts of emptier nodes do not predict it.
+    /// When this node became the leader. No progress is made without a leader, so deadlines are counted from this time
+    /// at the earliest.
+    pub leader_since: Timestamp,
+    /// The time that the restarting process may need to read its disks. It is added to the timeout, because earlier
+    /// restarts may have been of nodes with less data.
     pub disk_start_time: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Next {
+pub enum RolloutAction {
     Nothing,
     Wait(String),
-    /// Record this, with a step for the operation.
+    /// Store this rollout record, and optionally add a step description to the rollout's operation.
     Change(Box<BuildRollout>, Option<String>),
     Stamp {
         cell: CellId,
-        like: CellId,
+        template: CellId,
     },
     Remove(CellId),
     /// Every process in the wave is upgraded. Monitor them, using this cell for synthetic requests.
@@ -59,77 +62,86 @@ pub enum Next {
 }
 
 /// Whether a cell's nodes take part in rollouts.
-pub fn takes_part(cell: &Cell) -> bool {
-    cell::runs(&cell.state) && !cell::is_being_stamped(&cell.state)
+pub fn participates(cell: &Cell) -> bool {
+    cell::should_run(&cell.state) && !cell::is_being_stamped(&cell.state)
 }
 
-/// The waves for a fleet. `new_cell` names the cell in which to certify the build for a cell's blueprint, if that is needed.
-pub fn plan(cells: &[(CellId, Cell)], mut new_cell: impl FnMut(&Cell) -> Option<CellId>) -> Vec<Wave> {
+/// Plans the waves for a fleet. Given a cell, `trial_cell_name` returns the name of a temporary cell in which to
+/// certify the build for that cell's blueprint, or `None` if no certification is needed.
+pub fn plan(cells: &[(CellId, Cell)], mut trial_cell_name: impl FnMut(&Cell) -> Option<CellId>) -> Vec<Wave> {
     let mut cells: Vec<_> = cells.iter().filter(|(_, cell)| cell::is_routed(&cell.state)).collect();
-    // Small cells first, but a cell without tenants shows little.
+    // Upgrade small cells first, but put cells without tenants last, because they reveal little about a build.
     cells.sort_by_key(|(id, cell)| (cell.accounts == 0, cell.accounts, id));
+
     let mut blueprints = BTreeSet::new();
-    let (first, others): (Vec<_>, Vec<_>) = cells.iter().partition(|(_, cell)| blueprints.insert(&cell.blueprint_hash));
-    let tried = |(like, cell): &&&(CellId, Cell)| Some(Wave::NewCell { cell: new_cell(cell)?, like: like.clone() });
-    let mut waves: Vec<Wave> = first.iter().filter_map(tried).collect();
-    for (id, cell) in first.iter().copied() {
+    let (first_cells, other_cells): (Vec<_>, Vec<_>) =
+        cells.iter().partition(|(_, cell)| blueprints.insert(&cell.blueprint_hash));
+    let trial_wave = |(template, cell): &&&(CellId, Cell)| {
+        Some(Wave::NewCell { cell: trial_cell_name(cell)?, template_cell: template.clone() })
+    };
+    let mut waves: Vec<Wave> = first_cells.iter().filter_map(trial_wave).collect();
+
+    for (id, cell) in first_cells.iter().copied() {
         let process = cell.nodes.last().map(|node| node_name(id, node.node));
         waves.extend(process.map(|process| Wave::FirstNode { cell: id.clone(), process }));
         waves.push(Wave::Cells(vec![id.clone()]));
     }
-    let mut others = others.iter().map(|(id, _)| id.clone());
-    let mut planned = first.len();
-    // The last wave is not listed: it also has the cells that are stamped until then.
-    for end in waves::ends(cells.len()).filter(|end| *end < cells.len()) {
-        let wave: Vec<_> = others.by_ref().take(end.saturating_sub(planned)).collect();
-        planned += wave.len();
+
+    let mut other_cells = other_cells.iter().map(|(id, _)| id.clone());
+    let mut planned_count = first_cells.len();
+    // The cells of the last wave are not listed, because it also includes the cells that are stamped in the meantime.
+    for end in waves::wave_boundaries(cells.len()).filter(|end| *end < cells.len()) {
+        let wave: Vec<_> = other_cells.by_ref().take(end.saturating_sub(planned_count)).collect();
+        planned_count += wave.len();
         waves.extend((!wave.is_empty()).then_some(Wave::Cells(wave)));
     }
+
     waves.extend([Wave::OtherCells, Wave::Routers, Wave::ControlPlane]);
     waves
 }
 
-pub fn next(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
+pub fn next_action(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> RolloutAction {
     match &rollout.state {
-        RolloutState::Done | RolloutState::Finished | RolloutState::RolledBack { .. } => Next::Nothing,
-        RolloutState::RollingBack { why } => back(rollout, facts, why),
+        RolloutState::Done | RolloutState::Finished | RolloutState::RolledBack { .. } => RolloutAction::Nothing,
+        RolloutState::RollingBack { reason } => next_rollback_step(rollout, fleet, reason),
         RolloutState::Running | RolloutState::Paused => {
-            if let Some(why) = harm(rollout, facts) {
-                return turn_back(rollout, why);
+            if let Some(reason) = detect_crash_or_leak(rollout, fleet) {
+                return start_rollback(rollout, reason);
             }
-            match observe(rollout, facts).or_else(|| follow_restart(rollout, facts)) {
-                Some(next) => next,
+
+            match record_instances(rollout, fleet).or_else(|| check_restart(rollout, fleet)) {
+                Some(rollout_action) => rollout_action,
                 None if rollout.state == RolloutState::Paused => {
-                    Next::Wait("waiting for `bulkhead rollout resume`".into())
+                    RolloutAction::Wait("waiting for `bulkhead rollout resume`".into())
                 }
-                None => forward(rollout, facts),
+                None => next_upgrade_step(rollout, fleet),
             }
         }
     }
 }
 
-pub fn turn_back(rollout: &BuildRollout, why: String) -> Next {
-    let step = format!("rolling back: {why}");
-    change(BuildRollout { state: RolloutState::RollingBack { why }, ..rollout.clone() }, step)
+pub fn start_rollback(rollout: &BuildRollout, reason: String) -> RolloutAction {
+    let step = format!("rolling back: {reason}");
+    change(BuildRollout { state: RolloutState::RollingBack { reason }, ..rollout.clone() }, step)
 }
 
 /// Ends the current wave, which has passed.
-pub fn end_wave(rollout: &BuildRollout, found: &str) -> Next {
-    let Some((wave, left)) = rollout.waves.split_first() else { return Next::Nothing };
-    change(BuildRollout { waves: left.into(), ..rollout.clone() }, format!("checks passed for {wave}: {found}"))
+pub fn finish_wave(rollout: &BuildRollout, summary: &str) -> RolloutAction {
+    let Some((wave, remaining)) = rollout.waves.split_first() else { return RolloutAction::Nothing };
+    change(BuildRollout { waves: remaining.into(), ..rollout.clone() }, format!("checks passed for {wave}: {summary}"))
 }
 
-fn change(rollout: BuildRollout, step: String) -> Next {
-    Next::Change(Box::new(BuildRollout { progress: step.clone(), ..rollout }), Some(step))
+fn change(rollout: BuildRollout, step: String) -> RolloutAction {
+    RolloutAction::Change(Box::new(BuildRollout { progress: step.clone(), ..rollout }), Some(step))
 }
 
-/// The position of each process in [`BuildRollout::reached`].
-pub fn order_reached(rollout: &BuildRollout) -> BTreeMap<&str, usize> {
-    rollout.reached.iter().map(|reached| reached.process.as_str()).zip(0..).collect()
+/// Returns the position of each upgraded process in [`BuildRollout::updated_processes`].
+pub fn upgrade_order(rollout: &BuildRollout) -> BTreeMap<&str, usize> {
+    rollout.updated_processes.iter().map(|updated_process| updated_process.process.as_str()).zip(0..).collect()
 }
 
-impl Facts<'_> {
-    fn by_name(&self) -> BTreeMap<&String, &Process> {
+impl FleetStatus<'_> {
+    fn processes_by_name(&self) -> BTreeMap<&String, &Process> {
         self.processes.iter().map(|process| (&process.name, process)).collect()
     }
 
@@ -138,165 +150,207 @@ impl Facts<'_> {
     }
 
     fn cell(&self, id: &CellId) -> Option<&Cell> {
-        self.cells.iter().find(|(known, _)| known == id).map(|(_, cell)| cell)
+        self.cells.iter().find(|(cell_id, _)| cell_id == id).map(|(_, cell)| cell)
     }
 
-    /// A worker does not wait for other workers, because its jobs can resume later.
-    fn peers(&self, of: &Process) -> impl Iterator<Item = &Process> {
-        self.processes
-            .iter()
-            .filter(move |other| of.group != Group::Workers && other.group == of.group && other.name != of.name)
+    /// Returns the other processes in the same group, which must be healthy before `process` restarts. A worker has no
+    /// peers, because its jobs can resume later.
+    fn peers(&self, process: &Process) -> impl Iterator<Item = &Process> {
+        self.processes.iter().filter(move |other| {
+            process.group != ProcessGroup::Workers && other.group == process.group && other.name != process.name
+        })
     }
 
-    /// Why a process cannot be restarted now.
-    fn needs(&self, process: &Process) -> Option<String> {
-        if process.is_excused {
+    /// Returns why a process cannot be restarted now, or `None` if it can.
+    fn restart_blocker(&self, process: &Process) -> Option<String> {
+        if process.is_expected_down {
             return Some(format!("waiting for {}, which is stopped or on an unreachable machine", process.name));
         }
-        self.peers(process).find_map(Process::lacks)
+        self.peers(process).find_map(Process::pending_condition)
     }
 
-    fn restart(&self, process: &Process) -> Option<Restart> {
-        let of = process.running.as_ref().map(|running| running.instance.clone());
-        Some(Restart { process: process.name.clone(), of, since: self.now })
+    fn restart_record(&self, process: &Process) -> Option<Restart> {
+        let instance = process.running.as_ref().map(|running| running.instance.clone());
+        Some(Restart { process: process.name.clone(), instance, since: self.now })
     }
 }
 
-/// A crash or a leak, which stops a rollout without statistics.
-fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
-    // Only nodes of a cell have the same work and the same caches.
-    let mut old = BTreeMap::<&CellId, Vec<&Process>>::new();
-    for process in facts.processes.iter().filter(|process| process.is_ready && !process.runs(&rollout.build)) {
-        if let Group::Cell(cell) = &process.group {
-            old.entry(cell).or_default().push(process);
+/// Detects a crash or a memory leak, either of which stops a rollout without statistical evidence.
+fn detect_crash_or_leak(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<String> {
+    // Memory use is compared only within a cell, whose nodes have the same work and the same caches.
+    let mut old_nodes = BTreeMap::<&CellId, Vec<&Process>>::new();
+    for process in fleet.processes.iter().filter(|process| process.is_ready && !process.runs_build(&rollout.build)) {
+        if let ProcessGroup::Cell(cell) = &process.group {
+            old_nodes.entry(cell).or_default().push(process);
         }
     }
-    let processes = facts.by_name();
-    rollout.reached.iter().find_map(|Reached { process: name, instance }| {
-        let process = processes.get(name).filter(|process| !process.is_excused)?;
-        let first = instance.as_ref().filter(|first| process.stopped.as_ref() != Some(first))?;
-        let now = process.running.as_ref();
-        let Some(now) = now.filter(|now| now.instance == *first || now.instance.boot != first.boot) else {
+
+    let processes = fleet.processes_by_name();
+    rollout.updated_processes.iter().find_map(|UpdatedProcess { process: name, instance }| {
+        let process = processes.get(name).filter(|process| !process.is_expected_down)?;
+        let recorded_instance =
+            instance.as_ref().filter(|recorded_instance| process.stopped.as_ref() != Some(recorded_instance))?;
+        let current = process.running.as_ref();
+        let Some(current) = current.filter(|current| {
+            current.instance == *recorded_instance || current.instance.boot != recorded_instance.boot
+        }) else {
             return Some(format!("{name} has crashed"));
         };
-        let Group::Cell(cell) = &process.group else { return None };
-        let old = old.get(cell)?.iter().filter(|peer| peer.name != *name);
-        let largest = old.filter_map(|peer| Some(peer.running.as_ref()?.memory_bytes)).max()?;
-        let leaks = now.memory_bytes > largest * LEAK_TIMES + LEAK_BYTES;
-        let new = bytes(now.memory_bytes);
-        let old = bytes(largest);
-        leaks.then(|| format!("{name} uses {new} of memory, while nodes with the old build use at most {old}"))
+
+        let ProcessGroup::Cell(cell) = &process.group else { return None };
+        let old_peers = old_nodes.get(cell)?.iter().filter(|peer| peer.name != *name);
+        let max_old_bytes = old_peers.filter_map(|peer| Some(peer.running.as_ref()?.memory_bytes)).max()?;
+        let is_leaking = current.memory_bytes > max_old_bytes * LEAK_FACTOR + LEAK_BYTES;
+        let new_memory = bytes(current.memory_bytes);
+        let old_memory = bytes(max_old_bytes);
+        is_leaking.then(|| {
+            format!("{name} uses {new_memory} of memory, while nodes with the old build use at most {old_memory}")
+        })
     })
 }
 
-/// Records the instances that run the build, so that the next leader notices a crash too.
-fn observe(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
-    let processes = facts.by_name();
-    let seen = |reached: &Reached| {
-        let process =
-            processes.get(&reached.process).filter(|process| !process.is_excused && process.runs(&rollout.build));
-        Reached { instance: process.and_then(|process| Some(process.running.clone()?.instance)), ..reached.clone() }
+/// Records which process instances run the build, so that the next leader can also detect a crash by a changed
+/// instance.
+fn record_instances(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<RolloutAction> {
+    let processes = fleet.processes_by_name();
+    let with_instance = |updated_process: &UpdatedProcess| {
+        let process = processes
+            .get(&updated_process.process)
+            .filter(|process| !process.is_expected_down && process.runs_build(&rollout.build));
+        UpdatedProcess {
+            instance: process.and_then(|process| Some(process.running.clone()?.instance)),
+            ..updated_process.clone()
+        }
     };
-    let reached: Vec<_> = rollout.reached.iter().map(seen).collect();
-    (reached != rollout.reached).then(|| Next::Change(Box::new(BuildRollout { reached, ..rollout.clone() }), None))
+
+    let updated_processes: Vec<_> = rollout.updated_processes.iter().map(with_instance).collect();
+    (updated_processes != rollout.updated_processes)
+        .then(|| RolloutAction::Change(Box::new(BuildRollout { updated_processes, ..rollout.clone() }), None))
 }
 
-fn follow_restart(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
-    let Restart { process: name, of, since } = rollout.restart.as_ref()?;
+fn check_restart(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<RolloutAction> {
+    let Restart { process: name, instance: old_instance, since } = rollout.restart.as_ref()?;
     let mut next = BuildRollout { restart: None, ..rollout.clone() };
-    let Some(process) = facts.process(name) else { return Some(change(next, format!("{name} was removed"))) };
-    let took = Duration::from_millis(facts.now.0.saturating_sub(since.max(&facts.leading_since).0));
-    if process.runs(&rollout.build) && process.is_ready {
-        next.restart_seconds.insert(0, took.as_secs());
+    let Some(process) = fleet.process(name) else { return Some(change(next, format!("{name} was removed"))) };
+    let elapsed = Duration::from_millis(fleet.now.0.saturating_sub(since.max(&fleet.leader_since).0));
+    if process.runs_build(&rollout.build) && process.is_ready {
+        next.restart_seconds.insert(0, elapsed.as_secs());
         next.restart_seconds.truncate(RESTARTS_KEPT);
         return Some(change(next, format!("upgraded {name}")));
     }
-    let usual = rollout.restart_seconds.iter().max().map(|seconds| Duration::from_secs(*seconds) * RESTART_TIMES);
-    let patience = usual.unwrap_or(RESTART_PATIENCE_MAX).clamp(RESTART_PATIENCE_MIN, RESTART_PATIENCE_MAX);
-    let patience = patience + facts.disk_start_time * RESTART_TIMES;
-    let is_another = |running: &Running| of.as_ref().is_some_and(|of| *of != running.instance);
+
+    let typical_timeout =
+        rollout.restart_seconds.iter().max().map(|seconds| Duration::from_secs(*seconds) * RESTART_TIMEOUT_FACTOR);
+    let timeout = typical_timeout.unwrap_or(RESTART_TIMEOUT_MAX).clamp(RESTART_TIMEOUT_MIN, RESTART_TIMEOUT_MAX);
+    let timeout = timeout + fleet.disk_start_time * RESTART_TIMEOUT_FACTOR;
+    let is_new_instance =
+        |running: &RunningProcess| old_instance.as_ref().is_some_and(|old_instance| *old_instance != running.instance);
+
     Some(match &process.running {
-        // A single-node control plane cannot roll itself back, so the process that restarted it does.
+        // A single-node control plane cannot roll itself back, so the helper process that restarted it does. Detect
+        // that here.
         Some(running)
-            if process.group == Group::ControlPlane && running.build != rollout.build && is_another(running) =>
+            if process.group == ProcessGroup::ControlPlane
+                && running.build != rollout.build
+                && is_new_instance(running) =>
         {
-            turn_back(rollout, format!("{name} reverted to its old build; check its log"))
+            start_rollback(rollout, format!("{name} reverted to its old build; check its log"))
         }
-        None if process.started_with.as_ref() == Some(&rollout.build) && !process.is_excused => {
-            turn_back(rollout, format!("{name} exited right after starting; check its log"))
+        None if process.started_with.as_ref() == Some(&rollout.build) && !process.is_expected_down => {
+            start_rollback(rollout, format!("{name} exited right after starting; check its log"))
         }
-        _ if took > patience => turn_back(rollout, format!("{name} is not ready after {}", duration(patience))),
-        _ => Next::Wait(format!("waiting for {name} to be ready")),
+        _ if elapsed > timeout => start_rollback(rollout, format!("{name} is not ready after {}", duration(timeout))),
+        _ => RolloutAction::Wait(format!("waiting for {name} to be ready")),
     })
 }
 
-fn is_in(wave: &Wave, process: &Process) -> bool {
+fn is_in_wave(wave: &Wave, process: &Process) -> bool {
     match (wave, &process.group) {
         (Wave::NewCell { .. }, _) => false,
         (Wave::FirstNode { process: first, .. }, _) => *first == process.name,
-        (Wave::Cells(cells), group) => matches!(group, Group::Cell(cell) if cells.contains(cell)),
-        (Wave::OtherCells, group) => matches!(group, Group::Cell(_)),
-        (Wave::Routers, group) => *group == Group::Routers,
-        (Wave::ControlPlane, group) => *group == Group::ControlPlane,
+        (Wave::Cells(cells), group) => matches!(group, ProcessGroup::Cell(cell) if cells.contains(cell)),
+        (Wave::OtherCells, group) => matches!(group, ProcessGroup::Cell(_)),
+        (Wave::Routers, group) => *group == ProcessGroup::Routers,
+        (Wave::ControlPlane, group) => *group == ProcessGroup::ControlPlane,
     }
 }
 
 /// The processes that the current wave has yet to restart.
-fn pending<'a>(rollout: &BuildRollout, processes: &'a [Process]) -> Vec<&'a Process> {
-    // After the last wave come the workers, and the processes that have joined the fleet meanwhile.
-    let members = processes.iter().filter(|process| rollout.waves.first().is_none_or(|wave| is_in(wave, process)));
-    let reached = order_reached(rollout);
-    members.filter(|process| !process.runs(&rollout.build) && !reached.contains_key(process.name.as_str())).collect()
+fn pending_processes<'a>(rollout: &BuildRollout, processes: &'a [Process]) -> Vec<&'a Process> {
+    // When no wave remains, select all processes that still have the old build: the workers, and those that joined the
+    // fleet during the rollout.
+    let members = processes.iter().filter(|process| rollout.waves.first().is_none_or(|wave| is_in_wave(wave, process)));
+    let upgraded = upgrade_order(rollout);
+    members
+        .filter(|process| !process.runs_build(&rollout.build) && !upgraded.contains_key(process.name.as_str()))
+        .collect()
 }
 
-/// The cells on whose nodes' status the next step depends. Other nodes are not asked, and count as not ready.
-pub fn cells_to_ask(rollout: &BuildRollout, processes: &[Process]) -> BTreeSet<CellId> {
+/// Returns the cells whose node statuses the next step depends on. Other nodes are not queried, and count as not ready.
+pub fn cells_to_query(rollout: &BuildRollout, processes: &[Process]) -> BTreeSet<CellId> {
     let cells_with = |matches: &dyn Fn(&Process) -> bool| -> BTreeSet<CellId> {
-        let cell = |one: &Process| if let Group::Cell(cell) = &one.group { Some(cell.clone()) } else { None };
-        processes.iter().filter(|one| matches(one)).filter_map(cell).collect()
+        let cell =
+            |process: &Process| if let ProcessGroup::Cell(cell) = &process.group { Some(cell.clone()) } else { None };
+        processes.iter().filter(|process| matches(process)).filter_map(cell).collect()
     };
-    let reached = order_reached(rollout);
-    let upgraded = cells_with(&|one| {
-        one.runs(&rollout.build) || rollout.restarts(&one.name) || reached.contains_key(one.name.as_str())
+
+    let upgraded_processes = upgrade_order(rollout);
+    let upgraded_cells = cells_with(&|process| {
+        process.runs_build(&rollout.build)
+            || rollout.is_restarting(&process.name)
+            || upgraded_processes.contains_key(process.name.as_str())
     });
-    // A rollback starts with the nodes that are down, in any cell.
+
+    // A rollback starts with the nodes that are down, in any cell, so all upgraded cells must be queried.
     if matches!(rollout.state, RolloutState::RollingBack { .. }) {
-        return upgraded;
+        return upgraded_cells;
     }
-    let mixed = &upgraded & &cells_with(&|one| !one.runs(&rollout.build));
-    let current = [
-        pending(rollout, processes).first().map(|next| &next.name),
-        rollout.reached.last().map(|last| &last.process),
+
+    let mixed_cells = &upgraded_cells & &cells_with(&|process| !process.runs_build(&rollout.build));
+    let current_processes = [
+        pending_processes(rollout, processes).first().map(|next| &next.name),
+        rollout.updated_processes.last().map(|last| &last.process),
         if let Some(Wave::FirstNode { process, .. }) = rollout.waves.first() { Some(process) } else { None },
     ];
-    &mixed | &cells_with(&|one| rollout.restarts(&one.name) || current.contains(&Some(&one.name)))
+
+    &mixed_cells
+        | &cells_with(&|process| {
+            rollout.is_restarting(&process.name) || current_processes.contains(&Some(&process.name))
+        })
 }
 
-fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
+fn next_upgrade_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> RolloutAction {
     let wave = rollout.waves.first();
-    if let Some(Wave::NewCell { cell, like }) = wave {
-        return new_cell(rollout, facts, cell, like);
+    if let Some(Wave::NewCell { cell, template_cell: template }) = wave {
+        return next_trial_cell_step(rollout, fleet, cell, template);
     }
-    if let Some(busy) = facts.busy {
-        return Next::Wait(format!("waiting for {busy}"));
+    if let Some(blocker) = fleet.blocker {
+        return RolloutAction::Wait(format!("waiting for {blocker}"));
     }
-    let left = pending(rollout, facts.processes);
-    // A process that is down costs nothing. Otherwise a group is finished before the next, with its leader last.
-    let group = left.first().map(|process| &process.group);
-    let left = left.into_iter().filter(|process| Some(&process.group) == group);
-    let is_silent_worker = |process: &Process| process.is_excused && process.group == Group::Workers;
-    if let Some(process) = left.min_by_key(|process| (is_silent_worker(process), process.is_ready, process.is_leader)) {
-        let arrival = (!process.has_build).then(|| format!("waiting for the build to arrive at {}", process.name));
-        if let Some(what) = facts.needs(process).or(arrival) {
-            return Next::Wait(what);
+
+    let remaining = pending_processes(rollout, fleet.processes);
+    // Restarting a process that is already down costs no availability, so it goes first. Otherwise one group is
+    // finished before the next, with its leader last.
+    let group = remaining.first().map(|process| &process.group);
+    let remaining = remaining.into_iter().filter(|process| Some(&process.group) == group);
+    let is_unreachable_worker = |process: &Process| process.is_expected_down && process.group == ProcessGroup::Workers;
+
+    if let Some(process) =
+        remaining.min_by_key(|process| (is_unreachable_worker(process), process.is_ready, process.is_leader))
+    {
+        let awaiting_build =
+            (!process.has_build).then(|| format!("waiting for the build to arrive at {}", process.name));
+        if let Some(reason) = fleet.restart_blocker(process).or(awaiting_build) {
+            return RolloutAction::Wait(reason);
         }
-        let mut next = BuildRollout { restart: facts.restart(process), ..rollout.clone() };
-        next.reached.push(Reached { process: process.name.clone(), instance: None });
+        let mut next = BuildRollout { restart: fleet.restart_record(process), ..rollout.clone() };
+        next.updated_processes.push(UpdatedProcess { process: process.name.clone(), instance: None });
         return change(next, format!("restarting {}", process.name));
     }
+
     match wave {
-        Some(wave) => bake(rollout, facts, wave),
-        None if rollout.has_new_format && !rollout.pace.finishes => change(
+        Some(wave) => next_bake_step(rollout, fleet, wave),
+        None if rollout.has_new_format && !rollout.pace.finishes_automatically => change(
             BuildRollout { state: RolloutState::Done, ..rollout.clone() },
             "every process runs the build; run `bulkhead rollout finish` to enable its new data formats".into(),
         ),
@@ -307,97 +361,128 @@ fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
     }
 }
 
-fn new_cell(rollout: &BuildRollout, facts: &Facts<'_>, id: &CellId, like: &CellId) -> Next {
-    match facts.cell(id).map(|cell| &cell.state) {
-        None if facts.cell(like).is_none() => turn_back(rollout, format!("cell {like} no longer exists")),
-        None => match facts.processes.iter().find(|process| !process.has_build && !process.is_excused) {
-            Some(process) => Next::Wait(format!("waiting for the build to arrive at {}", process.name)),
-            None => Next::Stamp { cell: id.clone(), like: like.clone() },
+fn next_trial_cell_step(
+    rollout: &BuildRollout,
+    fleet: &FleetStatus<'_>,
+    id: &CellId,
+    template: &CellId,
+) -> RolloutAction {
+    match fleet.cell(id).map(|cell| &cell.state) {
+        None if fleet.cell(template).is_none() => start_rollback(rollout, format!("cell {template} no longer exists")),
+        None => match fleet.processes.iter().find(|process| !process.has_build && !process.is_expected_down) {
+            Some(process) => RolloutAction::Wait(format!("waiting for the build to arrive at {}", process.name)),
+            None => RolloutAction::Stamp { cell: id.clone(), template: template.clone() },
         },
         Some(state) if cell::is_being_stamped(state) => {
-            Next::Wait(format!("the new cell {id} is {}", cell::name(state)))
+            RolloutAction::Wait(format!("the new cell {id} is {}", cell::name(state)))
         }
-        Some(CellState::Failed { why }) => turn_back(
+        Some(CellState::Failed { why: reason }) => start_rollback(
             rollout,
             format!(
-                "the new cell {id} has failed: {why}. If the fleet has no room for another cell, use --no-new-cell"
+                "the new cell {id} has failed: {reason}. If the fleet has no room for another cell, use --no-new-cell"
             ),
         ),
-        Some(state) => turn_back(rollout, format!("the new cell {id} is {}", cell::name(state))),
+        Some(state) => start_rollback(rollout, format!("the new cell {id} is {}", cell::name(state))),
     }
 }
 
-fn bake(rollout: &BuildRollout, facts: &Facts<'_>, wave: &Wave) -> Next {
-    let reached = rollout.reached.last().and_then(|last| facts.process(&last.process));
-    let reached = reached.filter(|process| is_in(wave, process));
-    let one = match wave {
-        // The first node is tried even if it ran the build already.
-        Wave::FirstNode { process, .. } => facts.process(process),
-        Wave::NewCell { .. } | Wave::Cells(_) | Wave::OtherCells | Wave::Routers | Wave::ControlPlane => reached,
+fn next_bake_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, wave: &Wave) -> RolloutAction {
+    let last_upgraded = rollout.updated_processes.last().and_then(|last| fleet.process(&last.process));
+    let last_upgraded = last_upgraded.filter(|process| is_in_wave(wave, process));
+    let observed_process = match wave {
+        // The first node is observed even if it already ran the build.
+        Wave::FirstNode { process, .. } => fleet.process(process),
+        Wave::NewCell { .. } | Wave::Cells(_) | Wave::OtherCells | Wave::Routers | Wave::ControlPlane => last_upgraded,
     };
-    let Some(one) = one else {
-        return Next::Change(Box::new(BuildRollout { waves: rollout.waves[1..].into(), ..rollout.clone() }), None);
+
+    let Some(observed_process) = observed_process else {
+        return RolloutAction::Change(
+            Box::new(BuildRollout { waves: rollout.waves[1..].into(), ..rollout.clone() }),
+            None,
+        );
     };
-    // The bake itself looks at readiness: a build that keeps its node from being ready is judged by its errors.
-    if let Some(what) =
-        facts.peers(one).chain([one]).find(|process| process.is_excused).and_then(|one| facts.needs(one))
+
+    // Wait only for processes that are intentionally down, and not for unready ones. The bake checks readiness itself,
+    // so that a build that keeps its node from becoming ready is rejected for its errors.
+    if let Some(reason) = fleet
+        .peers(observed_process)
+        .chain([observed_process])
+        .find(|process| process.is_expected_down)
+        .and_then(|process| fleet.restart_blocker(process))
     {
-        return Next::Wait(what);
+        return RolloutAction::Wait(reason);
     }
-    Next::Bake(match &one.group {
-        Group::Cell(cell) => Some(cell.clone()),
-        Group::Routers => facts.cells.iter().find(|(_, cell)| cell::is_routed(&cell.state)).map(|(id, _)| id.clone()),
-        Group::ControlPlane | Group::Workers => None,
+
+    RolloutAction::Bake(match &observed_process.group {
+        ProcessGroup::Cell(cell) => Some(cell.clone()),
+        ProcessGroup::Routers => {
+            fleet.cells.iter().find(|(_, cell)| cell::is_routed(&cell.state)).map(|(id, _)| id.clone())
+        }
+        ProcessGroup::ControlPlane | ProcessGroup::Workers => None,
     })
 }
 
 /// Rolls back processes that are down first, and then the others in reverse order of their upgrade.
-fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
+fn next_rollback_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, reason: &str) -> RolloutAction {
     if let Some(Wave::NewCell { cell: id, .. }) = rollout.waves.first()
-        && facts.cell(id).is_some_and(|cell| cell::may_be_dismantled(&cell.state, true))
+        && fleet.cell(id).is_some_and(|cell| cell::may_be_dismantled(&cell.state, true))
     {
-        return Next::Remove(id.clone());
+        return RolloutAction::Remove(id.clone());
     }
-    let order = order_reached(rollout);
-    let place = |process: &Process| order.get(process.name.as_str()).copied();
-    let has_it = |process: &&Process| {
+
+    let order = upgrade_order(rollout);
+    let position = |process: &Process| order.get(process.name.as_str()).copied();
+    let has_new_build = |process: &&Process| {
         let is_newer = || {
-            process.runs(&rollout.build)
-                && !process.is_excused
+            process.runs_build(&rollout.build)
+                && !process.is_expected_down
                 && rollout.build_of(&process.name, None) != rollout.build
         };
-        place(process).is_some() || (is_newer() && !rollout.restarts(&process.name))
+        position(process).is_some() || (is_newer() && !rollout.is_restarting(&process.name))
     };
-    let next = facts.processes.iter().filter(has_it).max_by_key(|one| (!one.is_ready, !one.is_whole, place(one)));
+
+    let next_process = fleet
+        .processes
+        .iter()
+        .filter(has_new_build)
+        .max_by_key(|process| (!process.is_ready, !process.has_all_chunk_replicas, position(process)));
+
     let restarting = rollout.restart.as_ref().filter(|restart| !rollout.has_reached(&restart.process));
-    if let Some(process) = restarting.and_then(|restart| facts.process(&restart.process)) {
-        let is_back = process.runs(rollout.build_of(&process.name, None));
-        // Without another one that is down, this one may have no majority.
-        let may_go_on = process.is_ready || next.is_some_and(|next| !next.is_ready);
-        if !(process.is_excused || is_back && may_go_on) {
-            return Next::Wait(format!("waiting for {} to be ready with its old build", process.name));
+    if let Some(process) = restarting.and_then(|restart| fleet.process(&restart.process)) {
+        let has_old_build = process.runs_build(rollout.build_of(&process.name, None));
+        // If another process is down, this one may be unable to become ready for lack of a majority.
+        let may_continue = process.is_ready || next_process.is_some_and(|next_process| !next_process.is_ready);
+        if !(process.is_expected_down || has_old_build && may_continue) {
+            return RolloutAction::Wait(format!("waiting for {} to be ready with its old build", process.name));
         }
     }
-    let mut changed = BuildRollout { restart: None, ..rollout.clone() };
-    let Some(process) = next else {
-        changed.reached.clear();
-        changed.state = RolloutState::RolledBack { why: why.into() };
-        let step = match facts.processes.iter().find(|process| process.is_excused) {
-            Some(away) => {
-                format!("rolled back all reachable processes; run the rollback again when {} is back", away.name)
+
+    let mut next_rollout = BuildRollout { restart: None, ..rollout.clone() };
+    let Some(process) = next_process else {
+        next_rollout.updated_processes.clear();
+        next_rollout.state = RolloutState::RolledBack { reason: reason.into() };
+        let step = match fleet.processes.iter().find(|process| process.is_expected_down) {
+            Some(unreachable) => {
+                format!("rolled back all reachable processes; run the rollback again when {} is back", unreachable.name)
             }
             None => "rolled back every process".into(),
         };
-        return change(changed, step);
+
+        return change(next_rollout, step);
     };
-    // The build may be the reason why a node lacks copies.
-    let is_awaited = |peer: &&Process| !(peer.is_ready && !peer.is_excused && peer.runs(&rollout.build));
-    if let Some(what) = facts.peers(process).filter(is_awaited).find_map(Process::lacks).filter(|_| process.is_ready) {
-        return Next::Wait(what);
+
+    // Do not wait for ready peers that run the new build, because the build may be the reason why they are missing
+    // chunk replicas.
+    let is_awaited = |peer: &&Process| !(peer.is_ready && !peer.is_expected_down && peer.runs_build(&rollout.build));
+    if let Some(reason) =
+        fleet.peers(process).filter(is_awaited).find_map(Process::pending_condition).filter(|_| process.is_ready)
+    {
+        return RolloutAction::Wait(reason);
     }
-    changed.reached.retain(|reached| reached.process != process.name);
-    changed.restart = facts.restart(process);
-    change(changed, format!("restarting {} with its old build", process.name))
+
+    next_rollout.updated_processes.retain(|updated_process| updated_process.process != process.name);
+    next_rollout.restart = fleet.restart_record(process);
+    change(next_rollout, format!("restarting {} with its old build", process.name))
 }
 
 #[cfg(test)]

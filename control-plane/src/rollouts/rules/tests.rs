@@ -1,7 +1,7 @@
 //! Tests of rollouts on a fleet whose processes take two steps to start.
 
 use super::*;
-use crate::{directory::record::rollout::Pace, hosts::apply::tests::node};
+use crate::{directory::record::rollout::RolloutPace, hosts::apply::tests::node};
 use bulkhead_hosting::run_file::Instance;
 use bulkhead_model::{Blueprint, NodeId};
 
@@ -17,13 +17,13 @@ fn cell(name: &str, accounts: u64) -> (CellId, Cell) {
 pub fn rollout(waves: Vec<Wave>) -> BuildRollout {
     BuildRollout {
         build: "2".into(),
-        pace: Pace { bake_seconds: 60, requests: 100, finishes: false },
+        pace: RolloutPace { bake_seconds: 60, requests: 100, finishes_automatically: false },
         has_new_format: true,
         state: RolloutState::Running,
         waves,
-        before: [("c1-1".into(), "1".into())].into(),
-        usual: "1".into(),
-        reached: Vec::new(),
+        builds_before: [("c1-1".into(), "1".into())].into(),
+        previous_build: "1".into(),
+        updated_processes: Vec::new(),
         restart: None,
         restart_seconds: Vec::new(),
         progress: "begun".into(),
@@ -32,9 +32,9 @@ pub fn rollout(waves: Vec<Wave>) -> BuildRollout {
     }
 }
 
-pub fn running(build: &str, pid: u32) -> Option<Running> {
+pub fn running(build: &str, pid: u32) -> Option<RunningProcess> {
     let instance = Instance { pid, start_ticks: 1, boot: "b".into() };
-    Some(Running { build: build.into(), instance, memory_bytes: 100 << 20 })
+    Some(RunningProcess { build: build.into(), instance, memory_bytes: 100 << 20 })
 }
 
 struct World {
@@ -50,12 +50,13 @@ impl World {
     fn new() -> Self {
         let cells = vec![cell("c1", 7), cell("c2", 2)];
         let groups = [
-            ("c1", Group::Cell(id("c1"))),
-            ("c2", Group::Cell(id("c2"))),
-            ("r", Group::Routers),
-            ("p", Group::ControlPlane),
+            ("c1", ProcessGroup::Cell(id("c1"))),
+            ("c2", ProcessGroup::Cell(id("c2"))),
+            ("r", ProcessGroup::Routers),
+            ("p", ProcessGroup::ControlPlane),
         ];
-        let process = |name: &str, group: &Group, n| Process {
+
+        let process = |name: &str, group: &ProcessGroup, n| Process {
             name: format!("{name}-{n}"),
             group: group.clone(),
             node: NodeId(n),
@@ -64,12 +65,13 @@ impl World {
             running: running("1", 0),
             started_with: None,
             stopped: None,
-            is_excused: false,
+            is_expected_down: false,
             has_build: true,
             is_ready: true,
-            is_whole: true,
+            has_all_chunk_replicas: true,
             is_leader: n == 1,
         };
+
         let processes = groups.iter().flat_map(|(name, group)| [1, 2, 3].map(|n| process(name, group, n))).collect();
         Self {
             rollout: rollout(plan(&cells, |_| None)),
@@ -85,232 +87,282 @@ impl World {
         self.processes.iter_mut().find(|process| process.name == name).expect("known")
     }
 
-    /// Also checks that the step does not depend on nodes that are not asked.
-    fn next(&self) -> Next {
-        let asked = cells_to_ask(&self.rollout, &self.processes);
-        let mut seen = self.processes.clone();
-        for node in seen.iter_mut().filter(|one| matches!(&one.group, Group::Cell(cell) if !asked.contains(cell))) {
+    /// Returns the next action, and checks that it does not depend on nodes that are not queried.
+    fn next_action(&self) -> RolloutAction {
+        let queried = cells_to_query(&self.rollout, &self.processes);
+        let mut observed = self.processes.clone();
+        for node in observed
+            .iter_mut()
+            .filter(|process| matches!(&process.group, ProcessGroup::Cell(cell) if !queried.contains(cell)))
+        {
             node.is_ready = false;
-            node.is_whole = false;
+            node.has_all_chunk_replicas = false;
             node.is_leader = false;
         }
-        let next = self.next_with(&seen);
-        assert_eq!(next, self.next_with(&self.processes));
-        next
+
+        let rollout_action = self.next_action_with(&observed);
+        assert_eq!(rollout_action, self.next_action_with(&self.processes));
+        rollout_action
     }
 
-    fn next_with(&self, processes: &[Process]) -> Next {
+    fn next_action_with(&self, processes: &[Process]) -> RolloutAction {
         let cells = &self.cells;
-        next(
+        next_action(
             &self.rollout,
-            &Facts {
+            &FleetStatus {
                 processes,
                 cells,
-                busy: None,
+                blocker: None,
                 now: self.now,
-                leading_since: Timestamp(0),
+                leader_since: Timestamp(0),
                 disk_start_time: self.disk_start_time,
             },
         )
     }
 
-    /// One pass, in which every bake succeeds.
+    /// Runs one pass, in which every bake (observation period) succeeds.
     fn step(&mut self) {
-        let next = match self.next() {
-            Next::Bake(_) => end_wave(&self.rollout, "good"),
-            next => next,
+        let rollout_action = match self.next_action() {
+            RolloutAction::Bake(_) => finish_wave(&self.rollout, "good"),
+            rollout_action => rollout_action,
         };
-        if let Next::Change(next, _) = next {
+
+        if let RolloutAction::Change(next, _) = rollout_action {
             self.rollout = *next;
         }
+
         for process in &mut self.processes {
             let build = self.rollout.build_of(&process.name, None);
-            if self.rollout.restarts(&process.name) && !process.runs(build) {
+            if self.rollout.is_restarting(&process.name) && !process.runs_build(build) {
                 self.restarted.push(process.name.clone());
                 process.running = running(build, self.restarted.len() as u32);
                 process.is_ready = false;
-                process.is_whole = false;
+                process.has_all_chunk_replicas = false;
             } else if process.running.is_some() {
-                // The copies take longer than the decision to go on.
-                process.is_whole |= process.is_ready && self.now.0.is_multiple_of(7);
+                // Restoring a node's replicas takes several steps longer than becoming ready.
+                process.has_all_chunk_replicas |= process.is_ready && self.now.0.is_multiple_of(7);
                 process.is_ready = true;
             }
         }
+
         self.now.0 += 1;
     }
 
-    fn until(&mut self, is_there: impl Fn(&Self) -> bool) {
+    fn run_until(&mut self, condition: impl Fn(&Self) -> bool) {
         for _ in 0..1_000 {
-            if is_there(self) {
+            if condition(self) {
                 return;
             }
-            let before = self.processes.clone();
-            let restarts = self.restarted.len();
+
+            let processes_before = self.processes.clone();
+            let restart_count = self.restarted.len();
             self.step();
-            let restarted = before.iter().find(|one| self.restarted.get(restarts) == Some(&one.name) && one.is_ready);
-            let mut peers = before
+
+            let restarted = processes_before
                 .iter()
-                .filter(|peer| restarted.is_some_and(|one| one.group == peer.group && one.name != peer.name));
-            assert!(peers.all(|peer| peer.is_ready && peer.is_whole), "{restarted:?} was needed");
+                .find(|process| self.restarted.get(restart_count) == Some(&process.name) && process.is_ready);
+            let mut peers = processes_before.iter().filter(|peer| {
+                restarted.is_some_and(|process| process.group == peer.group && process.name != peer.name)
+            });
+            assert!(
+                peers.all(|peer| peer.is_ready && peer.has_all_chunk_replicas),
+                "{restarted:?} was restarted while a peer was unhealthy"
+            );
         }
-        panic!("never got there: {:?}", self.next());
+
+        panic!("the condition was never met: {:?}", self.next_action());
     }
 
-    fn why_back(&self) -> String {
-        match self.next() {
-            Next::Change(ref next, _) if let RolloutState::RollingBack { why } = &next.state => why.clone(),
+    fn rollback_reason(&self) -> String {
+        match self.next_action() {
+            RolloutAction::Change(ref next, _) if let RolloutState::RollingBack { reason } = &next.state => {
+                reason.clone()
+            }
             _ => String::new(),
         }
     }
 
     fn is_baking(&self) -> bool {
-        matches!(self.next(), Next::Bake(_))
+        matches!(self.next_action(), RolloutAction::Bake(_))
     }
 }
 
 #[test]
-fn waves_begin_with_a_small_cell_that_has_tenants_and_grow() {
+fn waves_start_with_small_cell_that_has_tenants_and_grow() {
     let cells: Vec<_> = (0..100).map(|n| cell(&format!("c{n}"), n)).collect();
-    let shown: Vec<_> = plan(&cells, |_| Some(id("trial-1"))).iter().map(ToString::to_string).collect();
-    let expected = "the new cell trial-1, node c1-3, cell c1, 4 more cells, 20 more cells, the other cells, the routers, the control plane";
-    assert_eq!(shown.join(", "), expected);
+    let descriptions: Vec<_> = plan(&cells, |_| Some(id("trial-1"))).iter().map(ToString::to_string).collect();
+    let expected = "the new cell trial-1, node c1-3, cell c1, 4 more cells, 20 more cells, the other cells, the \
+        routers, the control plane";
+    assert_eq!(descriptions.join(", "), expected);
 }
 
 #[test]
-fn a_build_reaches_one_process_after_the_other_and_goes_back_in_reverse() {
+fn processes_upgrade_one_at_a_time_and_roll_back_in_reverse() {
     let mut world = World::new();
-    world.until(|world| !world.rollout.is_under_way());
+    world.run_until(|world| !world.rollout.is_in_progress());
     let order = "c2-3 c2-2 c2-1 c1-2 c1-3 c1-1 r-2 r-3 r-1 p-2 p-3 p-1";
     assert_eq!((world.restarted.join(" ").as_str(), &world.rollout.state), (order, &RolloutState::Done));
-    world.rollout.state = RolloutState::RollingBack { why: "asked".into() };
-    world.until(|world| !world.rollout.is_under_way());
+    world.rollout.state = RolloutState::RollingBack { reason: "asked".into() };
+    world.run_until(|world| !world.rollout.is_in_progress());
     assert!(world.restarted[12..].iter().eq(order.rsplit(' ')), "{:?}", world.restarted);
-    assert!(world.processes.iter().all(|process| process.runs("1")));
+    assert!(world.processes.iter().all(|process| process.runs_build("1")));
 }
 
 #[test]
-fn a_crash_or_a_leak_turns_back_at_once_and_a_stop_or_a_reboot_does_not() {
-    let why = |change: fn(&mut Process)| {
+fn crash_or_leak_causes_rollback_but_stop_or_reboot_does_not() {
+    let reason_after = |change: fn(&mut Process)| {
         let mut world = World::new();
-        world.until(World::is_baking);
+        world.run_until(World::is_baking);
         world.rollout.state = RolloutState::Paused;
         change(world.process("c2-3"));
-        world.why_back()
+        world.rollback_reason()
     };
-    assert_eq!(why(|_| ()), "");
-    assert_eq!(why(|node| node.running = None), "c2-3 has crashed");
-    assert_eq!(why(|node| node.running = running("2", 77)), "c2-3 has crashed", "and was started again");
-    assert!(why(|node| node.running.iter_mut().for_each(|one| one.memory_bytes = 457 << 20)).contains("of memory"));
-    assert_eq!(why(|node| node.running.iter_mut().for_each(|one| one.memory_bytes = 456 << 20)), "");
+
+    assert_eq!(reason_after(|_| ()), "");
+    assert_eq!(reason_after(|node| node.running = None), "c2-3 has crashed");
     assert_eq!(
-        why(|node| (node.stopped, node.running) = (node.running.take().map(|one| one.instance), running("2", 77))),
+        reason_after(|node| node.running = running("2", 77)),
+        "c2-3 has crashed",
+        "a crash is detected even if the process was restarted"
+    );
+
+    assert!(
+        reason_after(|node| node.running.iter_mut().for_each(|running| running.memory_bytes = 457 << 20))
+            .contains("of memory")
+    );
+
+    assert_eq!(reason_after(|node| node.running.iter_mut().for_each(|running| running.memory_bytes = 456 << 20)), "");
+    assert_eq!(
+        reason_after(|node| (node.stopped, node.running) =
+            (node.running.take().map(|process| process.instance), running("2", 77))),
         ""
     );
-    assert_eq!(why(|node| (node.running, node.is_excused) = (None, true)), "");
-    assert_eq!(why(|node| node.running.iter_mut().for_each(|one| one.instance.boot = "next".into())), "");
+
+    assert_eq!(reason_after(|node| (node.running, node.is_expected_down) = (None, true)), "");
+    assert_eq!(
+        reason_after(|node| node.running.iter_mut().for_each(|running| running.instance.boot = "next".into())),
+        ""
+    );
 }
 
 #[test]
-fn a_process_that_is_not_ready_in_three_times_the_usual_time_turns_back() {
+fn restart_that_takes_three_times_as_long_as_usual_causes_rollback() {
     let mut world = World::new();
     world.rollout.restart_seconds = vec![30, 12];
-    world.until(|world| world.rollout.restart.is_some());
+    world.run_until(|world| world.rollout.restart.is_some());
     world.process("c2-3").running = None;
     world.process("c2-3").started_with = Some("2".into());
-    assert!(world.why_back().contains("exited right after starting"));
+    assert!(world.rollback_reason().contains("exited right after starting"));
     world.process("c2-3").started_with = Some("1".into());
     world.now = Timestamp(89_000);
-    assert_eq!(world.next(), Next::Wait("waiting for c2-3 to be ready".into()));
+    assert_eq!(world.next_action(), RolloutAction::Wait("waiting for c2-3 to be ready".into()));
     world.now = Timestamp(91_000);
-    assert_eq!(world.why_back(), "c2-3 is not ready after 1m 30s");
+    assert_eq!(world.rollback_reason(), "c2-3 is not ready after 1m 30s");
 
     let dense = Blueprint::parse(include_str!("../../../../blueprints/dense.toml")).expect("valid");
     world.disk_start_time = dense.disk_start_time();
     world.now = Timestamp(20 * 60_000);
-    assert_eq!(world.why_back(), "", "a node with full spinning disks needs longer");
+    assert_eq!(world.rollback_reason(), "", "a node with full spinning disks needs longer");
     world.now = Timestamp(30 * 60_000);
-    assert!(world.why_back().contains("is not ready"));
+    assert!(world.rollback_reason().contains("is not ready"));
 }
 
 #[test]
-fn a_control_plane_that_comes_back_with_its_old_build_turns_back() {
+fn control_plane_reverting_to_old_build_causes_rollback() {
     let mut world = World::new();
-    world.until(|world| world.rollout.restarts("p-1"));
+    world.run_until(|world| world.rollout.is_restarting("p-1"));
     world.process("p-1").running = running("1", 77);
-    assert!(world.why_back().contains("reverted to its old build"));
+    assert!(world.rollback_reason().contains("reverted to its old build"));
 }
 
 #[test]
-fn a_rollback_waits_for_a_host_in_its_turn_and_not_for_copies_that_the_build_has_missed() {
+fn rollback_waits_for_drained_host_but_not_for_missing_replicas() {
     let mut world = World::new();
-    world.until(|world| world.restarted.len() == 3 && world.is_baking());
-    world.rollout.state = RolloutState::RollingBack { why: "asked".into() };
-    (world.process("c2-2").is_whole, world.process("c2-3").is_whole, world.process("c2-1").is_whole) =
-        (false, false, true);
-    assert!(matches!(world.next(), Next::Change(next, _) if next.restarts("c2-2")), "{:?}", world.next());
-    world.process("c2-1").is_excused = true;
-    assert_eq!(world.next(), Next::Wait("waiting for c2-1 to be ready".into()));
+    world.run_until(|world| world.restarted.len() == 3 && world.is_baking());
+    world.rollout.state = RolloutState::RollingBack { reason: "asked".into() };
+    (
+        world.process("c2-2").has_all_chunk_replicas,
+        world.process("c2-3").has_all_chunk_replicas,
+        world.process("c2-1").has_all_chunk_replicas,
+    ) = (false, false, true);
+
+    assert!(
+        matches!(world.next_action(), RolloutAction::Change(next, _) if next.is_restarting("c2-2")),
+        "{:?}",
+        world.next_action()
+    );
+
+    world.process("c2-1").is_expected_down = true;
+    assert_eq!(world.next_action(), RolloutAction::Wait("waiting for c2-1 to be ready".into()));
 }
 
 #[test]
-fn nodes_that_are_down_go_back_first_and_without_waiting_for_each_other() {
+fn down_nodes_roll_back_first_without_waiting_for_each_other() {
     let mut world = World::new();
-    world.until(|world| world.restarted.len() == 6 && world.is_baking());
-    world.processes.iter_mut().for_each(|process| process.is_whole = true);
+    world.run_until(|world| world.restarted.len() == 6 && world.is_baking());
+    world.processes.iter_mut().for_each(|process| process.has_all_chunk_replicas = true);
     for name in ["c2-3", "c2-1"] {
         let node = world.process(name);
         node.running = None;
         node.is_ready = false;
     }
-    world.until(|world| world.restarted.len() == 7);
-    assert!(matches!(world.next(), Next::Change(next, _) if next.restarts("c2-3")), "c2-1 has no majority yet");
-    world.until(|world| !world.rollout.is_under_way());
+
+    world.run_until(|world| world.restarted.len() == 7);
+    assert!(
+        matches!(world.next_action(), RolloutAction::Change(next, _) if next.is_restarting("c2-3")),
+        "c2-1 has no majority yet"
+    );
+
+    world.run_until(|world| !world.rollout.is_in_progress());
     assert_eq!(world.restarted[6..].join(" "), "c2-1 c2-3 c1-1 c1-3 c1-2 c2-2");
 }
 
 #[test]
-fn a_new_cell_that_fails_is_removed_and_no_other_gets_the_build() {
+fn failed_trial_cell_is_removed_and_no_other_cell_gets_the_build() {
     let mut world = World::new();
     world.rollout.waves = plan(&world.cells, |_| Some(id("trial-1")));
-    assert_eq!(world.next(), Next::Stamp { cell: id("trial-1"), like: id("c2") });
+    assert_eq!(world.next_action(), RolloutAction::Stamp { cell: id("trial-1"), template: id("c2") });
     assert_eq!([id("trial-1"), id("c3")].map(|cell| world.rollout.build_of("n", Some(&cell))), ["2", "1"]);
+
     let (trial, record) = cell("trial-1", 0);
     world.cells.push((trial, Cell { state: CellState::Failed { why: "too slow".into() }, ..record }));
-    assert!(world.why_back().contains("too slow"));
+    assert!(world.rollback_reason().contains("too slow"));
     world.step();
-    assert_eq!((world.next(), world.restarted.len()), (Next::Remove(id("trial-1")), 0));
+    assert_eq!((world.next_action(), world.restarted.len()), (RolloutAction::Remove(id("trial-1")), 0));
 }
 
 #[test]
-fn workers_are_upgraded_last_and_rolled_back_first_without_waiting_for_each_other() {
+fn workers_upgrade_last_and_roll_back_first_without_waiting() {
     let mut world = World::new();
-    let worker = |name: &str| Process { name: name.into(), group: Group::Workers, ..world.processes[1].clone() };
+    let worker = |name: &str| Process { name: name.into(), group: ProcessGroup::Workers, ..world.processes[1].clone() };
     let workers = [worker("w-1"), worker("w-2")];
     world.processes.extend(workers);
-    world.until(|world| world.rollout.waves.is_empty());
+    world.run_until(|world| world.rollout.waves.is_empty());
     for name in ["w-1", "w-2"] {
         world.process(name).is_ready = false;
     }
-    for (is_silent, first) in [(true, "w-2"), (false, "w-1")] {
-        world.process("w-1").is_excused = is_silent;
-        assert!(matches!(world.next(), Next::Change(next, _) if next.restarts(first)));
+
+    for (is_unreachable, first) in [(true, "w-2"), (false, "w-1")] {
+        world.process("w-1").is_expected_down = is_unreachable;
+        assert!(matches!(world.next_action(), RolloutAction::Change(next, _) if next.is_restarting(first)));
     }
+
     (0..20).for_each(|_| world.step());
     assert_eq!(world.rollout.state, RolloutState::Done);
-    world.rollout.state = RolloutState::RollingBack { why: "requested".into() };
+    world.rollout.state = RolloutState::RollingBack { reason: "requested".into() };
     (0..20).for_each(|_| world.step());
     assert_eq!(world.restarted[12..16], ["w-1", "w-2", "w-2", "w-1"]);
 }
 
 #[test]
-fn only_cells_that_are_being_upgraded_or_monitored_are_asked() {
+fn only_cells_being_upgraded_or_monitored_are_queried() {
     let mut world = World::new();
-    let asked = |world: &World| Vec::from_iter(cells_to_ask(&world.rollout, &world.processes));
-    assert_eq!(asked(&world), [id("c2")]);
-    world.until(|world| world.restarted.len() == 6 && world.is_baking());
-    assert_eq!(asked(&world), [id("c1")]);
-    world.until(|world| world.restarted.len() == 7);
-    assert!(asked(&world).is_empty());
+    let queried = |world: &World| Vec::from_iter(cells_to_query(&world.rollout, &world.processes));
+    assert_eq!(queried(&world), [id("c2")]);
+    world.run_until(|world| world.restarted.len() == 6 && world.is_baking());
+    assert_eq!(queried(&world), [id("c1")]);
+    world.run_until(|world| world.restarted.len() == 7);
+    assert!(queried(&world).is_empty());
     world.process("c2-1").running = running("1", 77);
-    assert_eq!(asked(&world), [id("c2")], "the memory of old and new nodes is compared");
+    assert_eq!(queried(&world), [id("c2")], "the memory of old and new nodes is compared");
 }

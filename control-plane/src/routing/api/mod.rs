@@ -1,6 +1,6 @@
-//! `/v1/routing`: the published table and its feed. Called by routers.
+//! `/v1/routing`: the published routing table and its change feed. Called by routers.
 //!
-//! Routers ask for the binary form, which is streamed. JSON is for people, and for small tables.
+//! Routers request the binary form, which is streamed. JSON is meant for manual inspection and for small tables.
 
 pub mod dns;
 
@@ -17,7 +17,7 @@ use crate::{
         extract::{self, Params},
         routes::Routes,
     },
-    limits::{JSON_TABLE_ENTRIES_MAX, PRESENCE_LOST, RECONCILE_INTERVAL, ROUTING_JUMP_MAX},
+    limits::{JSON_TABLE_ENTRIES_MAX, PROCESS_DOWN_AFTER, RECONCILE_INTERVAL, ROUTING_JUMP_MAX},
     routing::publisher::Publisher,
 };
 use axum::{
@@ -55,16 +55,18 @@ pub async fn table(
     Extension(publisher): Extension<Arc<Publisher>>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    cx.relies_on_routing().await?;
+    cx.require_trusted_directory().await?;
     publisher.begin_generation(&cx.directory).await?;
-    publisher.confirm(&cx.directory).await?;
+    publisher.sync_with_leader(&cx.directory).await?;
+
     let table = publisher.table();
-    let accepts = |accepted: &http::HeaderValue| accepted.as_bytes() == binary::CONTENT_TYPE.as_bytes();
-    if headers.get_all(header::ACCEPT).iter().any(accepts) {
-        let pieces = binary::pieces(&table).map(|piece| Ok::<_, Infallible>(Bytes::from(piece)));
-        let body = Body::from_stream(futures::stream::iter(pieces));
+    let is_binary = |value: &http::HeaderValue| value.as_bytes() == binary::CONTENT_TYPE.as_bytes();
+    if headers.get_all(header::ACCEPT).iter().any(is_binary) {
+        let frames = binary::encode(&table).map(|frame| Ok::<_, Infallible>(Bytes::from(frame)));
+        let body = Body::from_stream(futures::stream::iter(frames));
         return Ok(([(header::CONTENT_TYPE, binary::CONTENT_TYPE)], body).into_response());
     }
+
     if table.len() > JSON_TABLE_ENTRIES_MAX {
         let entries = table.len();
         let accept = binary::CONTENT_TYPE;
@@ -72,10 +74,13 @@ pub async fn table(
             "the table has {entries} entries, but JSON is limited to {JSON_TABLE_ENTRIES_MAX}; send `Accept: {accept}`"
         )));
     }
+
     Ok(Json(table).into_response())
 }
 
-/// Also answers while the directory is compared with the cells, because an older directory only has older checkpoints.
+/// Returns the time of the cell's last recorded checkpoint, which a node must have reached before it serves requests.
+/// Unlike the other handlers, this one also responds while the directory is being compared with the cells. That is
+/// safe, because an outdated directory can only return an older checkpoint.
 async fn checkpoint(
     State(cx): State<Context>,
     extract::Body(lookup): extract::Body<CheckpointLookup>,
@@ -83,42 +88,46 @@ async fn checkpoint(
     let view = cx.directory.view().await?;
     let is_in_service = read::cell(&view, &lookup.cell)?.is_some_and(|record| cell::is_routed(&record.state))
         && !read::restrictions(&view, None)?.is_expelled(&lookup.cell, lookup.node);
-    Ok(Json(if is_in_service { read::checkpoint(&view, &lookup.cell)? } else { Timestamp::default() }))
+    Ok(Json(if is_in_service { read::last_checkpoint_at(&view, &lookup.cell)? } else { Timestamp::default() }))
 }
 
-/// Called by cell endpoints, which have no routing table of their own.
+/// Looks up routes for a cell endpoint (a node's listener for direct client connections), which has no routing table of
+/// its own.
 async fn look_up(
     State(cx): State<Context>,
     Extension(publisher): Extension<Arc<Publisher>>,
     extract::Body(lookup): extract::Body<RouteLookup>,
 ) -> Reply<CellRoutes> {
-    cx.relies_on_routing().await?;
+    cx.require_trusted_directory().await?;
     publisher.begin_generation(&cx.directory).await?;
-    publisher.confirm(&cx.directory).await?;
+    publisher.sync_with_leader(&cx.directory).await?;
     if cx.directory.local_cells()?.get(&lookup.cell).is_some_and(|cell| cell.state == bulkhead_api::CellState::Retired)
     {
         cx.health.returned_cells.lock().insert(lookup.cell.clone(), cx.env.clock.now());
     }
-    let since = cx.env.clock.machine().minus(PRESENCE_LOST);
-    let routers = cx.expiries.heard().into_iter().filter_map(|(process, reported)| match process {
-        Process::Router { admin } => (reported >= since).then_some(admin),
-        Process::Node { .. } | Process::ControlPlane { .. } => None,
-    });
+
+    let cutoff = cx.env.clock.machine_time().minus(PROCESS_DOWN_AFTER);
+    let routers =
+        cx.tls_expiry_tracker.last_report_times().into_iter().filter_map(|(process, reported_at)| match process {
+            Process::Router { admin } => (reported_at >= cutoff).then_some(admin),
+            Process::Node { .. } | Process::ControlPlane { .. } => None,
+        });
+
     Ok(Json(CellRoutes { routers: routers.collect(), ..lookup.run(&publisher.table(), true) }))
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct After {
+pub struct VersionQuery {
     after: u64,
 }
 
 async fn digest(
     State(cx): State<Context>,
     Extension(publisher): Extension<Arc<Publisher>>,
-    Params(After { after }): Params<After>,
+    Params(VersionQuery { after }): Params<VersionQuery>,
 ) -> Reply<TableDigest> {
-    cx.relies_on_routing().await?;
+    cx.require_trusted_directory().await?;
     publisher.begin_generation(&cx.directory).await?;
     Ok(Json(publisher.digest(&cx.directory, after).await?))
 }
@@ -127,7 +136,7 @@ async fn digest(
 #[serde(deny_unknown_fields)]
 pub struct FeedQuery {
     after: u64,
-    /// The last response to this router had `is_partial` set.
+    /// Whether the last response to this router had `is_partial` set.
     #[serde(default)]
     partial: bool,
 }
@@ -137,12 +146,12 @@ pub async fn changes(
     Extension(publisher): Extension<Arc<Publisher>>,
     Params(FeedQuery { after, partial }): Params<FeedQuery>,
 ) -> Reply<Changes> {
-    cx.relies_on_routing().await?;
+    cx.require_trusted_directory().await?;
     publisher.begin_generation(&cx.directory).await?;
-    catch_up(&cx, after).await?;
+    advance_version_past_router(&cx, after).await?;
 
-    // A waiting router must neither delay the end of this process nor miss that of a hold. It gets no changes, and
-    // asks again.
+    // End the long poll early if this process is stopping, or periodically during a recovery so that the router notices
+    // when the recovery finishes. The router then gets no changes, and polls again.
     let stopping = cx.env.tasks.stopping();
     let was_on_hold = partial || read::is_on_hold(&cx.directory.local_view())?;
     let changes = tokio::select! {
@@ -151,23 +160,34 @@ pub async fn changes(
         () = stopping.cancelled() => Changes::default(),
         () = cx.env.clock.pause(RECONCILE_INTERVAL), if was_on_hold => Changes::default(),
     };
+
     Ok(Json(Changes { is_partial: read::is_on_hold(&cx.directory.local_view())?, ..changes }))
 }
 
-/// Raises the version of the table above that of a router that knows a later one, because the router would refuse an older table. A new
-/// generation normally does that; this is for a recovery with a clock that is behind, or with a directory format that has no generations.
-async fn catch_up(cx: &Context, router: u64) -> Result<(), Failure> {
-    let own = read::meta(&cx.directory.view().await?)?.routing_version;
-    if router <= own {
+/// Raises the table's version above `router_version` if the router is ahead, because the router would reject an older
+/// table. Normally the version is already higher, because each process start begins a new generation (range) of version
+/// numbers based on the clock. This function covers a recovery with a clock that is behind, or with a directory format
+/// that has no generations.
+async fn advance_version_past_router(cx: &Context, router_version: u64) -> Result<(), Failure> {
+    let current_version = read::meta(&cx.directory.view().await?)?.routing_version;
+    if router_version <= current_version {
         return Ok(());
     }
-    if router - own > ROUTING_JUMP_MAX {
+
+    if router_version - current_version > ROUTING_JUMP_MAX {
         return Err(Failure::invalid(format!(
-            "version {router} does not belong to this fleet's routing table, which is at version {own}"
+            "version {router_version} does not belong to this fleet's routing table, which is at version \
+             {current_version}"
         )));
     }
-    tracing::warn!(router, own, "a router has a newer routing table version; continuing from that version");
-    let step = RecoveryStep::SkipVersions { to: router + 1 };
+
+    tracing::warn!(
+        router = router_version,
+        own = current_version,
+        "a router has a newer routing table version; continuing from that version"
+    );
+
+    let step = RecoveryStep::SkipVersions { to: router_version + 1 };
     cx.directory.propose(Command::Recover(step)).await?;
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Tests that the feed and the snapshot lead to the same table.
 
-use super::{Publisher, snapshot};
+use super::{Publisher, build_table};
 use crate::{
     directory::command::Command,
     machine::tests::{Fleet, account, cell, key},
@@ -24,7 +24,7 @@ fn command() -> impl Strategy<Value = Command> {
         accounts().prop_map(|account| Command::UndeleteAccount { account }),
         accounts().prop_map(|account| Command::PurgeDeletedAccount { account }),
         Just(Command::WriteOffCell { cell: cell("c1"), note: "n".into() }),
-        accounts().prop_map(|one| Command::WriteOffAccounts { cell: cell("c1"), accounts: [one].into() }),
+        accounts().prop_map(|account| Command::WriteOffAccounts { cell: cell("c1"), accounts: [account].into() }),
         names().prop_map(|name| Command::WriteOffBuckets { cell: cell("c1"), buckets: [name].into() }),
         (names(), accounts()).prop_map(|(bucket, account)| Command::ClaimBucket { bucket, account }),
         (names(), claims()).prop_map(|(bucket, claim)| Command::ReleaseBucket { bucket, claim }),
@@ -33,34 +33,35 @@ fn command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn all_changes_from_the_beginning_give_the_table_of_the_records(commands in vec(command(), 0..60)) {
+    fn replaying_all_changes_gives_same_table_as_records(commands in vec(command(), 0..60)) {
         let mut fleet = Fleet::with_cells(&["c1", "c2"], 100).with_account(0).with_account(1).with_account(2);
         for command in commands {
-            // Refused commands change nothing.
+            // Rejected commands change nothing.
             let _ = fleet.apply(command);
         }
-        let mut followed = RoutingTable::default();
+        let mut from_changes = RoutingTable::default();
         for change in read::changes(&fleet.store, 0, usize::MAX).expect("readable").expect("all are kept") {
-            followed.apply(change);
+            from_changes.apply(change);
         }
-        prop_assert_eq!(&followed, &snapshot(&fleet.store).expect("readable"));
+        prop_assert_eq!(&from_changes, &build_table(&fleet.store).expect("readable"));
         let publisher = Publisher::new();
         publisher.refresh(&fleet.store).expect("readable");
         let published = publisher.table();
-        prop_assert_eq!(published.as_ref(), &followed);
+        prop_assert_eq!(published.as_ref(), &from_changes);
     }
 }
 
 #[test]
-fn a_publisher_that_fell_too_far_behind_starts_over_from_the_records() {
+fn publisher_too_far_behind_rebuilds_from_records() {
     let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(0);
     let publisher = Publisher::new();
     publisher.refresh(&fleet.store).expect("readable");
     for n in 1..=crate::limits::CHANGES_KEPT {
-        fleet.ok(Command::ClaimBucket { bucket: "photos".into(), account: account(0) });
-        fleet.ok(Command::ReleaseBucket { bucket: "photos".into(), claim: ClaimId(n) });
+        fleet.apply_ok(Command::ClaimBucket { bucket: "photos".into(), account: account(0) });
+        fleet.apply_ok(Command::ReleaseBucket { bucket: "photos".into(), claim: ClaimId(n) });
     }
+
     assert_eq!(read::changes(&fleet.store, 1, 1).expect("readable"), None);
     publisher.refresh(&fleet.store).expect("readable");
-    assert_eq!(*publisher.table(), snapshot(&fleet.store).expect("readable"));
+    assert_eq!(*publisher.table(), build_table(&fleet.store).expect("readable"));
 }

@@ -1,5 +1,5 @@
-//! Dynamic settings of routers and cells. A value is validated before it is proposed, not here: replicas of different builds know different settings,
-//! but must apply a command alike.
+//! Applies commands that change the dynamic settings of routers and cells. A value is validated before it is proposed,
+//! not here, because replicas of different builds know different settings but must apply a command identically.
 
 #[cfg(test)]
 mod tests;
@@ -8,134 +8,169 @@ use super::{record::SettingRecord, rules};
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal, SetSetting},
+        command::{CommandResult, Rejection, SetSetting},
         keys, read,
         record::Cell,
         rules::cell,
     },
     limits::{SETTING_HISTORY_KEPT, SETTING_TARGETS_MAX},
 };
-use bulkhead_api::{PastValues, Rollout, Target, UpdatedCell};
+use bulkhead_api::{PastValues, Rollout, SettingTarget, UpdatedCell};
 use bulkhead_model::{CellId, settings::SettingValue, text};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-/// Starts a rollout, or applies the change at once if the bake time is 0.
-pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Decision {
-    let SetSetting { setting, target, to, expected, bake_seconds } = change;
-    let mut record = at_version(set, &setting, expected)?;
-    if let Some(Rollout { reached, left, .. }) = &record.rollout {
-        let (reached, cells) = (reached.len() as u64, (reached.len() + left.len()) as u64);
-        return Err(Refusal::SettingUnderWay { setting, reached, cells }.into());
+/// Starts a rollout of a setting, or applies the change at once if the bake time (the observation period after each
+/// wave) is 0.
+pub fn set_setting(changes: &mut ChangeSet<'_>, change: SetSetting) -> Decision {
+    let SetSetting { setting, target, to, expected_version, bake_seconds } = change;
+    let mut record = read_at_version(changes, &setting, expected_version)?;
+    if let Some(Rollout { updated_cells, remaining, .. }) = &record.rollout {
+        let updated_count = updated_cells.len() as u64;
+        let total_count = (updated_cells.len() + remaining.len()) as u64;
+        return Err(Rejection::SettingUnderWay { setting, reached: updated_count, cells: total_count }.into());
     }
-    let targets = rules::said_after(record.said.clone(), &target, to.as_ref());
-    let targets = (targets.waves.len() + targets.cells.len()) as u64;
-    if targets > SETTING_TARGETS_MAX {
-        return Err(Refusal::TooManyTargets { targets, max: SETTING_TARGETS_MAX }.into());
+
+    let new_values = rules::values_after_change(record.configured.clone(), &target, to.as_ref());
+    let target_count = (new_values.waves.len() + new_values.cells.len()) as u64;
+    if target_count > SETTING_TARGETS_MAX {
+        return Err(Rejection::TooManyTargets { targets: target_count, max: SETTING_TARGETS_MAX }.into());
     }
-    let left = cells_of(set, &target, to.is_some())?;
-    let since = set.time();
-    let by = set.who();
+
+    let remaining = rollout_cells(changes, &target, to.is_some())?;
+    let since = changes.time();
+    let author = changes.caller();
     if bake_seconds == 0 {
-        record.note = format!("changed immediately by {by}");
-        settle(set, &mut record, &target, to.as_ref(), by);
+        record.note = format!("changed immediately by {author}");
+        commit_value(changes, &mut record, &target, to.as_ref(), author);
     } else {
-        record.note = format!("started by {by}");
-        record.rollout = Some(Rollout { target, to, reached: Vec::new(), left, bake_seconds, since, by });
+        record.note = format!("started by {author}");
+        record.rollout =
+            Some(Rollout { target, to, updated_cells: Vec::new(), remaining, bake_seconds, since, author });
     }
-    put(set, &setting, record)
+
+    store_record(changes, &setting, record)
 }
 
-/// The cells of a rollout, in order. Cells that do not run are left out: nothing there reads settings.
-fn cells_of(set: &ChangeSet<'_>, target: &Target, must_exist: bool) -> Decision<Vec<CellId>> {
-    let runs = |record: &Cell| cell::runs(&record.state) && !cell::is_being_stamped(&record.state);
-    let named = match target {
-        Target::Fleet => {
-            let all = read::cells(set.view)?.into_iter();
-            return Ok(all.filter(|(_, record)| runs(record)).map(|(id, _)| id).collect());
+/// Returns the cells of a rollout, in order. Cells that are not running are omitted, because they do not read settings.
+fn rollout_cells(changes: &ChangeSet<'_>, target: &SettingTarget, must_exist: bool) -> Decision<Vec<CellId>> {
+    let is_running = |record: &Cell| cell::should_run(&record.state) && !cell::is_being_stamped(&record.state);
+    let listed_cells = match target {
+        SettingTarget::Fleet => {
+            let all_cells = read::cells(changes.view)?.into_iter();
+            return Ok(all_cells.filter(|(_, record)| is_running(record)).map(|(id, _)| id).collect());
         }
-        Target::Wave(wave) => wave.as_slice(),
-        Target::Cell(cell) => std::slice::from_ref(cell),
+        SettingTarget::Wave(wave) => wave.as_slice(),
+        SettingTarget::Cell(cell) => std::slice::from_ref(cell),
     };
+
     let mut cells = Vec::new();
-    for id in named {
-        match read::cell(set.view, id)? {
-            None if must_exist => return Err(Refusal::NoSuchCell(id.clone()).into()),
-            Some(record) if runs(&record) && !cells.contains(id) => cells.push(id.clone()),
-            // The value of a cell that no longer exists can still be removed.
+    for id in listed_cells {
+        match read::cell(changes.view, id)? {
+            None if must_exist => return Err(Rejection::NoSuchCell(id.clone()).into()),
+            Some(record) if is_running(&record) && !cells.contains(id) => cells.push(id.clone()),
+            // An unknown cell is accepted when a value is being removed, so that the value of a deleted cell can be
+            // cleaned up.
             None | Some(_) => {}
         }
     }
+
     Ok(cells)
 }
 
-/// Marks the next cell as reached. `ready: None` skips a cell that no longer exists.
-pub fn step(set: &mut ChangeSet<'_>, setting: String, seen: u64, ready: Option<u64>) -> Decision {
-    let mut record = at_version(set, &setting, Some(seen))?;
-    let Some(rollout) = record.rollout.as_mut().filter(|rollout| !rollout.left.is_empty()) else {
-        return Err(Refusal::NoRollout(setting).into());
+/// Records that the next cell has the new value. `ready_nodes: None` skips a cell that no longer exists.
+pub fn apply_step(
+    changes: &mut ChangeSet<'_>,
+    setting: String,
+    expected_version: u64,
+    ready_nodes: Option<u64>,
+) -> Decision {
+    let mut record = read_at_version(changes, &setting, Some(expected_version))?;
+    let Some(rollout) = record.rollout.as_mut().filter(|rollout| !rollout.remaining.is_empty()) else {
+        return Err(Rejection::NoRollout(setting).into());
     };
-    let cell = rollout.left.remove(0);
-    if let Some(ready) = ready {
+    let cell = rollout.remaining.remove(0);
+
+    if let Some(ready_nodes) = ready_nodes {
         record.note = format!("applied to cell {cell}");
-        rollout.reached.push(UpdatedCell { cell, ready });
-        rollout.since = set.time();
+        rollout.updated_cells.push(UpdatedCell { cell, ready: ready_nodes });
+        rollout.since = changes.time();
     }
-    put(set, &setting, record)
+
+    store_record(changes, &setting, record)
 }
 
-/// Ends a rollout that has reached every cell: its value becomes the configured value of the target.
-pub fn finish(set: &mut ChangeSet<'_>, setting: String, seen: u64) -> Decision {
-    let mut record = at_version(set, &setting, Some(seen))?;
-    let Some(Rollout { target, to, reached, by, .. }) = record.rollout.take_if(|rollout| rollout.left.is_empty())
+/// Finishes a rollout that has reached every cell. Its value becomes the configured value of the target.
+pub fn finish(changes: &mut ChangeSet<'_>, setting: String, expected_version: u64) -> Decision {
+    let mut record = read_at_version(changes, &setting, Some(expected_version))?;
+    let Some(Rollout { target, to, updated_cells, author, .. }) =
+        record.rollout.take_if(|rollout| rollout.remaining.is_empty())
     else {
-        return Err(Refusal::NoRollout(setting).into());
+        return Err(Rejection::NoRollout(setting).into());
     };
-    record.note = format!("changed by {by}, rolled out to {}", text::count(reached.len(), "cell"));
-    settle(set, &mut record, &target, to.as_ref(), by);
-    put(set, &setting, record)
+
+    record.note = format!("changed by {author}, rolled out to {}", text::count(updated_cells.len(), "cell"));
+    commit_value(changes, &mut record, &target, to.as_ref(), author);
+    store_record(changes, &setting, record)
 }
 
 /// Rolls back the current rollout, or else the last change.
-pub fn roll_back(set: &mut ChangeSet<'_>, setting: String, expected: Option<u64>, why: Option<String>) -> Decision {
-    let mut record = at_version(set, &setting, expected)?;
+pub fn roll_back(
+    changes: &mut ChangeSet<'_>,
+    setting: String,
+    expected_version: Option<u64>,
+    reason: Option<String>,
+) -> Decision {
+    let mut record = read_at_version(changes, &setting, expected_version)?;
     if record.rollout.take().is_none() {
-        let Some(was) = record.history.pop() else { return Err(Refusal::NothingToRollBack(setting).into()) };
-        record.said = was.said;
+        let Some(previous) = record.history.pop() else { return Err(Rejection::NothingToRollBack(setting).into()) };
+        record.configured = previous.values;
     }
-    let why = why.map_or_else(|| format!("by {}", set.who()), |why| format!("automatically: {why}"));
-    record.note = format!("rolled back {why}");
-    put(set, &setting, record)
+    let reason = reason.map_or_else(|| format!("by {}", changes.caller()), |reason| format!("automatically: {reason}"));
+    record.note = format!("rolled back {reason}");
+    store_record(changes, &setting, record)
 }
 
-fn settle(set: &ChangeSet<'_>, record: &mut SettingRecord, target: &Target, to: Option<&SettingValue>, by: String) {
-    let after = rules::said_after(record.said.clone(), target, to);
-    let said = std::mem::replace(&mut record.said, after);
-    record.history.push(PastValues { said, until: set.time(), by });
-    let forgotten = record.history.len().saturating_sub(SETTING_HISTORY_KEPT);
-    record.history.drain(..forgotten);
+fn commit_value(
+    changes: &ChangeSet<'_>,
+    record: &mut SettingRecord,
+    target: &SettingTarget,
+    to: Option<&SettingValue>,
+    author: String,
+) {
+    let new_values = rules::values_after_change(record.configured.clone(), target, to);
+    let previous_values = std::mem::replace(&mut record.configured, new_values);
+    record.history.push(PastValues { values: previous_values, until: changes.time(), author });
+    let excess = record.history.len().saturating_sub(SETTING_HISTORY_KEPT);
+    record.history.drain(..excess);
 }
 
-fn put(set: &mut ChangeSet<'_>, setting: &str, mut record: SettingRecord) -> Decision {
-    record.version = set.next_settings_version()?;
-    set.put_setting(setting, &record)?;
-    Ok(Done::Setting { version: record.version })
+fn store_record(changes: &mut ChangeSet<'_>, setting: &str, mut record: SettingRecord) -> Decision {
+    record.version = changes.next_settings_version()?;
+    changes.put_setting(setting, &record)?;
+    Ok(CommandResult::Setting { version: record.version })
 }
 
-/// Reads a setting, and refuses if its version is not the expected one.
-fn at_version(set: &ChangeSet<'_>, setting: &str, expected: Option<u64>) -> Decision<SettingRecord> {
-    let record = super::read::setting(set.view, setting)?.unwrap_or_default();
-    if let Some(expected) = expected.filter(|&expected| expected != record.version) {
-        return Err(Refusal::SettingStale { setting: setting.to_owned(), expected, version: record.version }.into());
+/// Reads a setting, and rejects the command if the setting's version is not the expected one.
+fn read_at_version(changes: &ChangeSet<'_>, setting: &str, expected_version: Option<u64>) -> Decision<SettingRecord> {
+    let record = super::read::setting(changes.view, setting)?.unwrap_or_default();
+    if let Some(expected_version) = expected_version.filter(|&expected_version| expected_version != record.version) {
+        return Err(Rejection::SettingStale {
+            setting: setting.to_owned(),
+            expected: expected_version,
+            version: record.version,
+        }
+        .into());
     }
+
     Ok(record)
 }
 
 impl ChangeSet<'_> {
-    /// The audit entry omits the history: earlier entries have it already.
+    /// Stores a setting and writes an audit entry. The entry omits the history, which earlier entries already contain.
     pub(crate) fn put_setting(&mut self, name: &str, record: &SettingRecord) -> Result<(), StoreError> {
-        let shown = |record: SettingRecord| SettingRecord { history: Vec::new(), ..record };
-        let before = super::read::setting(self.view, name)?.map(shown);
-        self.audit(format!("setting {name}"), before.as_ref(), Some(&shown(record.clone())));
+        let without_history = |record: SettingRecord| SettingRecord { history: Vec::new(), ..record };
+        let before = super::read::setting(self.view, name)?.map(without_history);
+        self.audit(format!("setting {name}"), before.as_ref(), Some(&without_history(record.clone())));
         self.put(keys::SETTINGS, name.into(), record);
         Ok(())
     }

@@ -4,11 +4,11 @@
 mod tests;
 
 use super::{
-    plan::look,
-    rules::{Next, next},
+    plan::cell_health,
+    rules::{NextStep, next_step},
 };
 use crate::{
-    context::{Context, controller::Controller, watch::Watch},
+    context::{Context, controller::Controller, watch::CellWatch},
     directory::{Directory, DirectoryError, command::Command},
     limits::RECONCILE_INTERVAL,
 };
@@ -16,50 +16,56 @@ use bulkhead_model::Timestamp;
 use bulkhead_service::jobs::Job;
 use std::time::Duration;
 
-/// The controller of settings.
-pub struct RollOutSettings(pub Context);
+/// The controller that rolls out settings.
+pub struct SettingsController(pub Context);
 
-impl Job for RollOutSettings {
+impl Job for SettingsController {
     const NAME: &'static str = "settings";
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let cx = &self.0;
-        pass(&cx.directory, &cx.watch, cx.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
+        reconcile(&cx.directory, &cx.watch, cx.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 
-impl Controller for RollOutSettings {}
+impl Controller for SettingsController {}
 
 /// Takes the next step of every rollout.
-pub async fn pass(directory: &Directory, watch: &Watch, now: Timestamp) -> Result<(), DirectoryError> {
-    // The local view may be stale; the directory then refuses the step.
+pub async fn reconcile(directory: &Directory, watch: &CellWatch, now: Timestamp) -> Result<(), DirectoryError> {
+    // The local view may be stale, in which case the directory rejects the step.
     let view = directory.local_view();
     let settings = super::read::settings(&view)?;
-    let under_way: Vec<_> =
+    let in_progress: Vec<_> =
         settings.into_iter().filter_map(|(name, record)| Some((name, record.version, record.rollout?))).collect();
-    if under_way.is_empty() {
+    if in_progress.is_empty() {
         return Ok(());
     }
+
     let cells = directory.local_cells()?;
-    for (setting, seen, rollout) in under_way {
-        let next = next(&rollout, now, |id| look(cells.get(id), id, watch));
-        let Some(command) = command(&setting, seen, next) else { continue };
+    for (setting, expected_version, rollout) in in_progress {
+        let next = next_step(&rollout, now, |id| cell_health(cells.get(id), id, watch));
+        let Some(command) = step_command(&setting, expected_version, next) else { continue };
         tracing::info!(?command, "next step of a setting's rollout");
         if let Err(error) = directory.propose(command).await {
             tracing::warn!(setting, %error, "failed to record a step of a setting's rollout");
         }
     }
+
     Ok(())
 }
 
-fn command(setting: &str, seen: u64, next: Next) -> Option<Command> {
+fn step_command(setting: &str, expected_version: u64, next: NextStep) -> Option<Command> {
     let setting = setting.to_owned();
     match next {
-        Next::Bake | Next::Unseen { .. } => None,
-        Next::Step { ready, .. } => Some(Command::StepSetting { setting, seen, ready: Some(ready) }),
-        Next::Skip { .. } => Some(Command::StepSetting { setting, seen, ready: None }),
-        Next::Finish => Some(Command::FinishSetting { setting, seen }),
-        Next::Back { why } => Some(Command::RollBackSetting { setting, expected: Some(seen), why: Some(why) }),
+        NextStep::Bake | NextStep::WaitForCell { .. } => None,
+        NextStep::Step { ready_nodes: ready, .. } => {
+            Some(Command::StepSetting { setting, expected_version, ready_nodes: Some(ready) })
+        }
+        NextStep::Skip { .. } => Some(Command::StepSetting { setting, expected_version, ready_nodes: None }),
+        NextStep::Finish => Some(Command::FinishSetting { setting, expected_version }),
+        NextStep::RollBack { reason } => {
+            Some(Command::RollBackSetting { setting, expected_version: Some(expected_version), reason: Some(reason) })
+        }
     }
 }

@@ -1,9 +1,11 @@
-//! Divides cells into rollout waves, for both builds and settings. Pure.
+//! Divides cells into rollout waves (the groups that are updated together), for both builds and settings. Performs no
+//! I/O.
 
 use crate::limits::rollouts::WAVE_PERCENTS;
 
-/// The number of cells that have a change at the end of each wave: one, then a growing share of all, then all. Waves of a small fleet may be empty.
-pub fn ends(cells: usize) -> impl Iterator<Item = usize> {
+/// Returns the cumulative number of updated cells at the end of each wave: one cell, then a growing percentage, then
+/// all cells. In a small fleet, some waves may be empty.
+pub fn wave_boundaries(cells: usize) -> impl Iterator<Item = usize> {
     let shares = WAVE_PERCENTS.map(|percent| (cells * percent).div_ceil(100));
     [cells.min(1)].into_iter().chain(shares).chain([cells])
 }

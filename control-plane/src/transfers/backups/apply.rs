@@ -1,210 +1,238 @@
-//! Applies the commands that track backup schedules, backup results and running restores. The backup data itself is in the target.
+//! Applies the commands that track backup schedules, backup results and running restores. The backup data itself is in
+//! the backup target.
 
 use super::{command::BackupCommand, record::BackupRecord};
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal},
+        command::{CommandResult, Rejection},
         format::V13,
         keys, read,
         record::{
             backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
-            gone::ReservedName,
+            deleted_or_lost::ReservedName,
         },
     },
     limits::backups::RESTORES_MAX,
 };
-use bulkhead_api::{AccountBackup, BackupPoint, RestoreOutcome, Restored};
+use bulkhead_api::{AccountBackup, BackupPoint, RestoreKind, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
-    let before = read::backups::plan(set.view)?;
-    let now = set.time();
-    let mut plan = before.clone();
+pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
+    let old_plan = read::backups::plan(changes.view)?;
+    let now = changes.time();
+    let mut plan = old_plan.clone();
     match command {
         BackupCommand::SetBackupTarget(target) => {
-            set.audit("target of backups".into(), before.target.as_ref(), Some(&target));
-            if before.target.as_ref().is_none_or(|before| before.to != target.to) {
+            changes.audit("target of backups".into(), old_plan.target.as_ref(), Some(&target));
+            if old_plan.target.as_ref().is_none_or(|old_target| old_target.to != target.to) {
                 plan.since = now;
                 plan.last_drill = None;
                 plan.last_good_drill = None;
             }
-            if set.format >= V13 {
-                set.put(keys::META, keys::TARGET_CHANGED_KEY.into(), &TargetChanged(now));
+
+            if changes.format >= V13 {
+                changes.put(keys::META, keys::TARGET_CHANGED_KEY.into(), &TargetChanged(now));
             }
+
             plan.target = Some(target);
-            plan.revision = plan.revision + 1;
+            plan.revision += 1;
         }
-        BackupCommand::SetBackupScope { scope, is_wanted } => {
-            record_time(set, if is_wanted { keys::BACKUPS_STARTED_KEY } else { keys::BACKUPS_STOPPED_KEY });
-            plan.scopes.retain(|known| *known != scope);
-            plan.scopes.extend(is_wanted.then_some(scope));
-            set.audit("scopes of backups".into(), Some(&before.scopes), Some(&plan.scopes));
+        BackupCommand::SetBackupScope { scope, is_enabled } => {
+            record_schedule_change_time(
+                changes,
+                if is_enabled { keys::BACKUPS_STARTED_KEY } else { keys::BACKUPS_STOPPED_KEY },
+            );
+            plan.scopes.retain(|existing| *existing != scope);
+            plan.scopes.extend(is_enabled.then_some(scope));
+            changes.audit("scopes of backups".into(), Some(&old_plan.scopes), Some(&plan.scopes));
         }
-        BackupCommand::StartBackups { accounts } => start(set, &mut plan, accounts)?,
+        BackupCommand::StartBackups { accounts } => start_backups(changes, &mut plan, accounts)?,
         BackupCommand::StopBackups { accounts } => {
-            record_time(set, keys::BACKUPS_STOPPED_KEY);
+            record_schedule_change_time(changes, keys::BACKUPS_STOPPED_KEY);
             for account in accounts {
-                if let Some(record) = super::read::backup(set.view, account)? {
-                    set.note_change_of(format!("backups of account {account}"));
-                    put(set, account, Some(&BackupRecord { is_stopped: true, ..record }));
+                if let Some(record) = super::read::backup(changes.view, account)? {
+                    changes.audit_command(format!("backups of account {account}"));
+                    put_backup_record(changes, account, Some(&BackupRecord { is_stopped: true, ..record }));
                 }
             }
             plan.revision += 1;
         }
-        BackupCommand::NoteBackup { account, seen, ended, next } => note(set, account, seen, ended, next)?,
+        BackupCommand::NoteBackup { account, expected_due, result, next_due } => {
+            record_backup_result(changes, account, expected_due, result, next_due)?
+        }
         BackupCommand::ForgetBackups { account } => {
-            let is_stopped = super::read::backup(set.view, account)?.is_some_and(|record| record.is_stopped);
-            if is_stopped || read::account(set.view, account)?.is_none() {
-                put(set, account, None);
+            let is_stopped = super::read::backup(changes.view, account)?.is_some_and(|record| record.is_stopped);
+            if is_stopped || read::account(changes.view, account)?.is_none() {
+                put_backup_record(changes, account, None);
             }
         }
         BackupCommand::BeginRestore { restore, copy } => {
-            return begin(set, RestoreRecord { restore, copy, keeps_locks: false });
+            return start_restore(changes, RestoreRecord { restore, copy, keeps_locks: false });
         }
-        BackupCommand::BeginRestoreWithLocks(restore) => {
-            return begin(set, RestoreRecord { restore, copy: None, keeps_locks: true });
+        BackupCommand::BeginRestoreWithLocks(record) => {
+            return start_restore(changes, RestoreRecord { restore: record, copy: None, keeps_locks: true });
         }
-        BackupCommand::NoteRestore { account, began, outcome, ends } => {
-            note_restore(set, &mut plan, (account, began), outcome, ends)?;
+        BackupCommand::NoteRestore { account, started_at, outcome, is_final } => {
+            record_restore_progress(changes, &mut plan, (account, started_at), outcome, is_final)?;
         }
-        BackupCommand::RefuseDrill { why } => plan.last_drill = Some((now, Some(why))),
+        BackupCommand::RefuseDrill { reason } => plan.last_drill = Some((now, Some(reason))),
         BackupCommand::ReplaceBackup { account } => {
-            if let Some(mut record) = super::read::backup(set.view, account)? {
+            if let Some(mut record) = super::read::backup(changes.view, account)? {
                 record.is_unusable = true;
                 record.backup.due = now;
-                record.backup.why = None;
-                put(set, account, Some(&record));
+                record.backup.last_error = None;
+                put_backup_record(changes, account, Some(&record));
                 plan.revision += 1;
             }
         }
         BackupCommand::KeepDrill { account } => {
-            let drill = super::read::last_drill(set.view, account)?;
-            set.put_or_delete(keys::of_account(keys::KEPT_DRILLS, account), drill.as_ref());
+            let drill = super::read::last_drill(changes.view, account)?;
+            changes.put_or_delete(keys::account_record(keys::PRESERVED_DRILLS, account), drill.as_ref());
         }
         BackupCommand::ReserveNames { account, names } => {
             for name in names {
-                set.put(keys::META, keys::reserved_name(&name), &ReservedName(account));
+                changes.put(keys::META, keys::reserved_name(&name), &ReservedName(account));
             }
         }
     }
-    if plan != before {
-        set.put_or_delete(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
+
+    if plan != old_plan {
+        changes.put_or_delete(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-/// Lets a recovery see whether the directory or the cells know of the latest start or stop.
-fn record_time(set: &mut ChangeSet<'_>, key: &[u8]) {
-    if set.format >= V13 {
-        set.put(keys::META, key.into(), &ScheduleChanged(set.time()));
+/// Records the time of a start or stop, so that a recovery can tell whether the directory or the cells have the latest
+/// change.
+fn record_schedule_change_time(changes: &mut ChangeSet<'_>, key: &[u8]) {
+    if changes.format >= V13 {
+        changes.put(keys::META, key.into(), &ScheduleChanged(changes.time()));
     }
 }
 
-fn put(set: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {
-    set.put_or_delete(keys::of_account(keys::BACKUPS, account), record);
+fn put_backup_record(changes: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {
+    changes.put_or_delete(keys::account_record(keys::BACKUPS, account), record);
 }
 
-fn start(set: &mut ChangeSet<'_>, plan: &mut BackupPlan, accounts: Vec<AccountId>) -> Result<(), StoreError> {
+fn start_backups(
+    changes: &mut ChangeSet<'_>,
+    plan: &mut BackupPlan,
+    accounts: Vec<AccountId>,
+) -> Result<(), StoreError> {
     for account_id in accounts {
-        let known = super::read::backup(set.view, account_id)?;
-        if known.as_ref().is_none_or(|known| known.is_stopped) {
-            set.note_change_of(format!("backups of account {account_id}"));
-            record_time(set, keys::BACKUPS_STARTED_KEY);
+        let existing = super::read::backup(changes.view, account_id)?;
+        if existing.as_ref().is_none_or(|existing| existing.is_stopped) {
+            changes.audit_command(format!("backups of account {account_id}"));
+            record_schedule_change_time(changes, keys::BACKUPS_STARTED_KEY);
         }
-        let is_unusable = known.as_ref().is_some_and(|known| known.is_unusable);
-        let backup =
-            AccountBackup { account_id, last: known.and_then(|known| known.backup.last), due: set.time(), why: None };
-        put(set, account_id, Some(&BackupRecord { backup, is_stopped: false, is_unusable }));
+
+        let is_unusable = existing.as_ref().is_some_and(|existing| existing.is_unusable);
+        let backup = AccountBackup {
+            account_id,
+            last: existing.and_then(|existing| existing.backup.last),
+            due: changes.time(),
+            last_error: None,
+        };
+
+        put_backup_record(changes, account_id, Some(&BackupRecord { backup, is_stopped: false, is_unusable }));
     }
+
     plan.revision += 1;
     Ok(())
 }
 
-fn note(
-    set: &mut ChangeSet<'_>,
+fn record_backup_result(
+    changes: &mut ChangeSet<'_>,
     account: AccountId,
-    seen: Timestamp,
-    ended: Result<BackupPoint, String>,
-    next: Timestamp,
+    expected_due: Timestamp,
+    result: Result<BackupPoint, String>,
+    next_due: Timestamp,
 ) -> Result<(), StoreError> {
-    let Some(mut record) = super::read::backup(set.view, account)? else { return Ok(()) };
+    let Some(mut record) = super::read::backup(changes.view, account)? else { return Ok(()) };
     let backup = &mut record.backup;
-    if backup.due == seen {
-        backup.due = next;
-        backup.why = ended.as_ref().err().cloned();
-        // Setting the marker changes `due`, so this backup began afterwards.
-        record.is_unusable &= ended.is_err();
+    if backup.due == expected_due {
+        backup.due = next_due;
+        backup.last_error = result.as_ref().err().cloned();
+        // A successful backup clears `is_unusable`. This is safe because setting the flag also changes `due`, so a
+        // backup with the expected due time started after the flag was set.
+        record.is_unusable &= result.is_err();
     }
-    backup.last = ended.ok().or(backup.last.take());
-    put(set, account, Some(&record));
+
+    backup.last = result.ok().or(backup.last.take());
+    put_backup_record(changes, account, Some(&record));
     Ok(())
 }
 
-fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Decision {
+fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Decision {
     let id = record.restore.account_id;
-    let account = read::account(set.view, id)?;
-    let running = read::backups::all_restoring(set.view)?;
+    let account = read::account(changes.view, id)?;
+    let running_restores = read::backups::running_restores(changes.view)?;
     let has_account = |cell: &CellId| {
-        let is_target = read::moves::running(set.view, id)?
+        let is_in_move = read::moves::running_move(changes.view, id)?
             .is_some_and(|record| record.state.to == *cell || record.state.from == *cell);
-        let is_home = account.as_ref().is_some_and(|account| account.cell == *cell);
-        Ok::<_, StoreError>(is_target || is_home || read::moves::copy(set.view, id, cell)?.is_some())
+        let is_current_cell = account.as_ref().is_some_and(|account| account.cell == *cell);
+        Ok::<_, StoreError>(is_in_move || is_current_cell || read::moves::copy(changes.view, id, cell)?.is_some())
     };
-    let why = match (&record.restore.what, &record.copy) {
-        _ if running.iter().any(|(of, _)| *of == id) => {
+
+    let reason = match (&record.restore.kind, &record.copy) {
+        _ if running_restores.iter().any(|(restoring_account, _)| *restoring_account == id) => {
             format!(
                 "a restore or drill of account {id} is under way; wait for it, or run `bulkhead backup cancel {id}`"
             )
         }
-        _ if running.len() >= RESTORES_MAX => {
+        _ if running_restores.len() >= RESTORES_MAX => {
             format!("the limit of {RESTORES_MAX} pending restores has been reached; try again later")
         }
-        (Restored::Account { .. }, _) if account.is_some() => format!("account {id} already exists"),
+        (RestoreKind::Account { .. }, _) if account.is_some() => format!("account {id} already exists"),
         (_, Some((cell, _))) if has_account(cell)? => format!("cell {cell} already has account {id} or a copy of it"),
         _ => {
-            record.restore.began = set.time();
+            record.restore.started_at = changes.time();
             let target = if record.keeps_locks { "restore with locks" } else { "restore" };
-            set.audit(
+            changes.audit(
                 format!("{target} of account {id}"),
                 None,
-                Some(&(&record.restore.what, record.restore.point.at)),
+                Some(&(&record.restore.kind, record.restore.point.at)),
             );
-            set.put_or_delete(keys::of_account(keys::RUNNING_RESTORES, id), Some(&record));
-            return Ok(Done::Ok);
+
+            changes.put_or_delete(keys::account_record(keys::RUNNING_RESTORES, id), Some(&record));
+            return Ok(CommandResult::Ok);
         }
     };
-    Err(Refusal::Backup { why }.into())
+
+    Err(Rejection::Backup { reason }.into())
 }
 
-fn note_restore(
-    set: &mut ChangeSet<'_>,
+fn record_restore_progress(
+    changes: &mut ChangeSet<'_>,
     plan: &mut BackupPlan,
-    (account, began): (AccountId, Timestamp),
+    (account, started_at): (AccountId, Timestamp),
     mut outcome: RestoreOutcome,
-    ends: bool,
+    is_final: bool,
 ) -> Result<(), StoreError> {
-    let known = read::backups::restoring(set.view, account)?;
-    let Some(mut record) = known.filter(|record| record.restore.began == began) else { return Ok(()) };
+    let existing = read::backups::running_restore(changes.view, account)?;
+    let Some(mut record) = existing.filter(|record| record.restore.started_at == started_at) else { return Ok(()) };
     let restore = &mut record.restore;
-    let running = keys::of_account(keys::RUNNING_RESTORES, account);
-    if !ends {
-        outcome.failed = restore.outcome.failed.take().or(outcome.failed);
+    let running_key = keys::account_record(keys::RUNNING_RESTORES, account);
+    if !is_final {
+        outcome.failure_reason = restore.outcome.failure_reason.take().or(outcome.failure_reason);
         restore.outcome = outcome;
-        set.put_or_delete(running, Some(&record));
+        changes.put_or_delete(running_key, Some(&record));
         return Ok(());
     }
+
     restore.outcome = outcome;
-    restore.ended = Some(set.time());
-    if matches!(restore.what, Restored::Drill { .. }) {
-        let failed = restore.outcome.failed.as_ref().map(|why| format!("account {account}: {why}"));
-        if failed.is_none() {
+    restore.finished_at = Some(changes.time());
+    if matches!(restore.kind, RestoreKind::Drill { .. }) {
+        let failure = restore.outcome.failure_reason.as_ref().map(|reason| format!("account {account}: {reason}"));
+        if failure.is_none() {
             plan.last_good_drill = Some(restore.clone());
         }
-        plan.last_drill = Some((set.time(), failed));
+        plan.last_drill = Some((changes.time(), failure));
     }
-    set.put_or_delete::<RestoreRecord>(running, None);
-    set.put_or_delete(keys::of_account(keys::ENDED_RESTORES, account), Some(&record));
+
+    changes.put_or_delete::<RestoreRecord>(running_key, None);
+    changes.put_or_delete(keys::account_record(keys::FINISHED_RESTORES, account), Some(&record));
     Ok(())
 }

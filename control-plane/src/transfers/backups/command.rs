@@ -1,4 +1,4 @@
-//! Directory commands for backups and restores. Formats are frozen.
+//! Directory commands for backups and restores. Their encoding is persisted in the Raft log, and must not change.
 
 use crate::directory::{
     command::CommandSet,
@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCommand {
     SetBackupTarget(BackupTarget),
-    /// Says whether new accounts of a cell, or of all, are backed up.
+    /// Sets whether new accounts in one cell, or in all cells, are backed up.
     SetBackupScope {
         scope: BackupScope,
-        is_wanted: bool,
+        #[serde(rename = "is_wanted")]
+        is_enabled: bool,
     },
     /// Schedules an immediate backup of each account.
     StartBackups {
@@ -23,32 +24,40 @@ pub enum BackupCommand {
     StopBackups {
         accounts: Vec<AccountId>,
     },
-    /// Records the end of a backup that was due at `seen`. One that was asked for meanwhile stays due.
+    /// Records the result of a backup that was due at `expected_due`. A backup that was requested in the meantime
+    /// remains due.
     NoteBackup {
         account: AccountId,
-        seen: Timestamp,
-        ended: Result<BackupPoint, String>,
-        next: Timestamp,
+        #[serde(rename = "seen")]
+        expected_due: Timestamp,
+        #[serde(rename = "ended")]
+        result: Result<BackupPoint, String>,
+        #[serde(rename = "next")]
+        next_due: Timestamp,
     },
-    /// Deletes the record of an account that is gone, or whose backups are stopped.
+    /// Deletes the record of an account that no longer exists, or whose backups are stopped.
     ForgetBackups {
         account: AccountId,
     },
-    /// The restore's start time is set to the command's timestamp.
+    /// Starts a restore. Its start time is set to the command's timestamp.
     BeginRestore {
         restore: BackupRestore,
         copy: Option<(CellId, Epoch)>,
     },
-    /// Records the progress of a restore, identified by its start time. A recorded failure is kept unless `ends` is set.
+    /// Records the progress of a restore, identified by its start time. A recorded failure is kept unless `is_final` is
+    /// set.
     NoteRestore {
         account: AccountId,
-        began: Timestamp,
+        #[serde(rename = "began")]
+        started_at: Timestamp,
         outcome: RestoreOutcome,
-        ends: bool,
+        #[serde(rename = "ends")]
+        is_final: bool,
     },
-    /// Records why no drill could begin.
+    /// Records why no drill (test restore) could start.
     RefuseDrill {
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     /// Marks the account's backup as unusable, and makes the next one due now.
     ReplaceBackup {
@@ -58,7 +67,7 @@ pub enum BackupCommand {
     KeepDrill {
         account: AccountId,
     },
-    /// Reserves the names of buckets that only the account's backup has.
+    /// Reserves the names of buckets that exist only in the account's backup, so that no other account can claim them.
     ReserveNames {
         account: AccountId,
         names: Vec<String>,

@@ -2,44 +2,45 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{
-    BackupProgress, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, StoredBackups,
+    BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, Backups, StoredBackups,
 };
 use bulkhead_model::api::control_plane::DamagedObject;
 
 pub const LIST: Endpoint<(), Backups> =
     Endpoint::get("/v1/backups", "Show the backup target and each account's latest backup.");
 pub const SET_TARGET: Endpoint<BackupTarget, Backups> =
-    Endpoint::put("/v1/backups/target", "Set the backup target and schedule.").admin();
+    Endpoint::put("/v1/backups/target", "Set the backup target and schedule.").require_admin();
 pub const TAKE_OVER: Endpoint<(), Backups> =
-    Endpoint::post("/v1/backups/take-over", "Make this fleet the owner of the backup target.").admin();
+    Endpoint::post("/v1/backups/take-over", "Make this fleet the owner of the backup target.").require_admin();
 pub const START: Endpoint<BackupScope, Backups> =
     Endpoint::post("/v1/backups/start", "Back up accounts now and enable their scheduled backups.");
 pub const STOP: Endpoint<BackupScope, Backups> =
-    Endpoint::post("/v1/backups/stop", "Disable scheduled backups of accounts.").admin();
+    Endpoint::post("/v1/backups/stop", "Disable scheduled backups of accounts.").require_admin();
 pub const LIST_STORED: Endpoint<(), Vec<StoredBackups>> =
     Endpoint::get("/v1/backups/stored", "List the backups in the target, one page of accounts at a time.")
         .query(&[("after", "start listing after this account id")]);
-pub const STORED: Endpoint<(), StoredBackups, 1> =
+pub const LIST_STORED_FOR_ACCOUNT: Endpoint<(), StoredBackups, 1> =
     Endpoint::get("/v1/accounts/{account}/backups", "List the account's backups.");
 pub const PROGRESS: Endpoint<(), BackupProgress, 1> = Endpoint::get(
     "/v1/accounts/{account}/backups/progress",
     "Show the progress of a running backup. Only the leader has it.",
 );
-pub const FORGET: Endpoint<(), (), 1> = Endpoint::delete(
+pub const DELETE_ALL: Endpoint<(), (), 1> = Endpoint::delete(
     "/v1/accounts/{account}/backups",
     "Delete all backups of an account. Its scheduled backups must be disabled first.",
 )
-.admin();
-/// The state of a restore includes the keys of tenants' objects.
-pub const BEGIN_RESTORE: Endpoint<BeginBackupRestore, BackupRestore, 1> = Endpoint::post(
+.require_admin();
+/// Requires the admin role, because the state of a restore includes the keys of tenants' objects.
+pub const START_RESTORE: Endpoint<BackupRestoreRequest, BackupRestore, 1> = Endpoint::post(
     "/v1/accounts/{account}/backups/restore",
     "Restore the account or selected objects, or start a drill.",
 )
-.admin();
+.require_admin();
 pub const LAST_RESTORE: Endpoint<(), BackupRestore, 1> =
-    Endpoint::get("/v1/accounts/{account}/backups/restore", "Show the account's latest restore or drill.").admin();
+    Endpoint::get("/v1/accounts/{account}/backups/restore", "Show the account's latest restore or drill.")
+        .require_admin();
 pub const CANCEL_RESTORE: Endpoint<(), BackupRestore, 1> =
-    Endpoint::post("/v1/accounts/{account}/backups/restore/cancel", "Cancel a restore or drill.").admin();
+    Endpoint::post("/v1/accounts/{account}/backups/restore/cancel", "Cancel a restore or drill.").require_admin();
 pub const DAMAGED_OBJECTS: Endpoint<(), Vec<DamagedObject>> = Endpoint::get(
     "/v1/damaged-objects",
     "List objects that are damaged on all nodes of a cell. Skips unreachable cells.",

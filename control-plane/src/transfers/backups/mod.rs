@@ -1,4 +1,4 @@
-//! Backups of accounts, restores and drills, and the repair of chunks that a whole cell has lost.
+//! Backups of accounts, restores, drills (test restores), and the repair of chunks that a whole cell has lost.
 
 pub(crate) mod api;
 pub mod apply;

@@ -2,21 +2,22 @@
 
 use crate::directory::format::{Record, V11, V12};
 use bulkhead_api::AccountBackup;
-use bulkhead_replica::later_fields;
+use bulkhead_raft_store::later_fields;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
     pub backup: AccountBackup,
-    /// Backups are disabled. The record is deleted once the cell has released their change feed.
+    /// Whether backups are disabled. The record is deleted once the backup's change feed consumer has been removed from
+    /// the cell.
     pub is_stopped: bool,
-    /// A restore or a drill found a backup missing or damaged, and no backup that began afterwards has succeeded.
+    /// A restore or a drill found a backup missing or damaged, and no backup that started afterwards has succeeded.
     pub is_unusable: bool,
 }
 
 impl Record for BackupRecord {
-    const WHAT: &'static str = "backups of an account";
-    const NEWEST: u8 = V12;
+    const TYPE_NAME: &'static str = "backups of an account";
+    const NEWEST_FORMAT: u8 = V12;
 
     later_fields! { |_| V11; is_unusable: V12 }
 }

@@ -1,6 +1,6 @@
-//! How the leader reacts when an account with backups is purged or leaves its cell.
+//! Tests of how the leader reacts when an account with backups is purged or leaves its cell.
 
-use super::{command::BackupCommand, controller::stopped, plan::history::Recorder};
+use super::{command::BackupCommand, controller::wait_until_stopped, plan::history::HistoryRecorder};
 use crate::{
     directory::command::{Command, CreateAccount, DisasterCommand, RecoveryStep},
     testing::World,
@@ -8,9 +8,9 @@ use crate::{
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{
     AccountId, AccountLimits, CellId, Epoch, FleetId,
-    tombstone::{Deleted, Tombstone},
+    tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_worker::backups::archive::{Archive, Event};
+use bulkhead_worker::backups::archive::{Archive, HistoryEvent};
 use futures::FutureExt as _;
 use std::{fs, path::Path};
 
@@ -25,6 +25,7 @@ async fn fleet() -> (World, Archive) {
     let world = World::start().await;
     let path = |name: &str| world.dir.path().join(name).to_string_lossy().into_owned();
     fs::write(path("backup.key"), "0f".repeat(32)).expect("writable");
+
     let target = BackupTarget {
         to: path("backup-target"),
         key_file: path("backup.key"),
@@ -33,7 +34,7 @@ async fn fleet() -> (World, Archive) {
         signing_region: "us-east-1".into(),
         region: None,
         compliance: false,
-        every_hours: 24,
+        interval_hours: 24,
         full_days: 30,
         keep_days: 30,
         drill_days: 0,
@@ -53,40 +54,44 @@ async fn fleet() -> (World, Archive) {
         key: format!("BK{:018}", 0).parse().expect("20 characters"),
         limits: AccountLimits::default(),
     };
+
     world.propose(Command::CreateAccount(create)).await;
 
     (world, archive)
 }
 
 #[tokio::test]
-async fn a_purge_is_retried_until_it_is_recorded_and_does_not_delay_other_accounts() {
+async fn failed_purge_record_is_retried_without_delaying_other_accounts() {
     let (world, archive) = fleet().await;
-    let is_purged = async |account| archive.survey(account, Vec::new()).await.expect("listed").stored.purged;
-    let mut recorder = Recorder::default();
+    let is_purged = async |account| archive.list_backups(account, Vec::new()).await.expect("listed").backups.purged;
+    let mut recorder = HistoryRecorder::default();
 
-    archive.record(AccountId::PROBE, &[Event::Started]).await.expect("recorded");
-    let tombstones =
-        [AccountId::PROBE, account()].map(|account| Tombstone { account, what: Deleted::Account, epoch: Epoch(1) });
+    archive.record_events(AccountId::PROBE, &[HistoryEvent::Started]).await.expect("recorded");
+    let tombstones = [AccountId::PROBE, account()].map(|account| Tombstone {
+        account,
+        resource: DeletedResource::Account,
+        epoch: Epoch(1),
+    });
     world.propose(DisasterCommand::AddTombstones(tombstones.into())).await;
     assert!(recorder.update(&world.cx.directory).expect("readable"));
 
-    let files = Path::new(&archive.target.to).join(account().to_string());
-    fs::write(&files, "not a directory").expect("writable");
-    recorder.record(&world.cx).await.expect_err("the first account fails");
+    let account_dir = Path::new(&archive.target.to).join(account().to_string());
+    fs::write(&account_dir, "not a directory").expect("writable");
+    recorder.write_pending(&world.cx).await.expect_err("the first account fails");
     assert!(is_purged(AccountId::PROBE).await);
 
-    fs::remove_file(&files).expect("removable");
-    archive.record(account(), &[Event::Started]).await.expect("recorded");
-    recorder.record(&world.cx).await.expect("recorded");
+    fs::remove_file(&account_dir).expect("removable");
+    archive.record_events(account(), &[HistoryEvent::Started]).await.expect("recorded");
+    recorder.write_pending(&world.cx).await.expect("recorded");
     assert!(is_purged(account()).await);
 }
 
 #[tokio::test]
-async fn the_leader_abandons_the_backup_of_a_cell_that_has_lost_the_account() {
+async fn backup_is_abandoned_when_account_has_left_the_cell() {
     let (world, archive) = fleet().await;
-    let [home, former] = ["c1", "c2"].map(|name| name.parse::<CellId>().expect("a label"));
+    let [current_cell, former_cell] = ["c1", "c2"].map(|name| name.parse::<CellId>().expect("a label"));
     world.propose(BackupCommand::StartBackups { accounts: vec![account()] }).await;
 
-    let outcome = |cell| stopped(&world.cx, account(), cell, &archive.target.to).now_or_never();
-    assert_eq!((outcome(&home), outcome(&former)), (None, Some(Ok(()))));
+    let outcome = |cell| wait_until_stopped(&world.cx, account(), cell, &archive.target.to).now_or_never();
+    assert_eq!((outcome(&current_cell), outcome(&former_cell)), (None, Some(Ok(()))));
 }

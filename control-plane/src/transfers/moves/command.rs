@@ -1,62 +1,67 @@
-//! Directory commands for moves and drains. Formats are frozen.
+//! Directory commands for moves and drains. Their encoding is persisted in the Raft log, and must not change.
 
 use crate::directory::{command::CommandSet, format::V9, record::moves::CopyState};
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
-use bulkhead_moves::Event;
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Stats};
+use bulkhead_transfer::Event;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveCommand {
-    /// Reserves room in `to` and begins a move. `seen` is what was measured there, and `holds` what the account stores.
+    /// Reserves capacity in `to` and starts a move. `observed_load` is the load measured in that cell, and
+    /// `stored_usage` is the amount that the account stores.
     BeginMove {
         account: AccountId,
         to: CellId,
-        seen: Figures,
-        holds: Figures,
+        #[serde(rename = "seen")]
+        observed_load: Stats,
+        #[serde(rename = "holds")]
+        stored_usage: Stats,
     },
     /// Records why a drain cannot move an account.
     RefuseMove {
         account: AccountId,
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
-    /// Does nothing unless [`bulkhead_moves::Move::after`] allows the event. The source keeps its copy for `keep_seconds`.
+    /// Applies an event to a move, if [`bulkhead_transfer::Move::after`] allows it. After the move, the source cell
+    /// keeps its copy for `keep_seconds`.
     AdvanceMove {
         account: AccountId,
-        seen: Epoch,
+        #[serde(rename = "seen")]
+        expected_epoch: Epoch,
         event: Event,
         keep_seconds: u64,
     },
     NoteMove {
         account: AccountId,
-        trouble: Option<String>,
+        #[serde(rename = "trouble")]
+        last_error: Option<String>,
         expected_pause_ms: Option<u64>,
     },
     /// Deletes the records of moves that have ended.
-    ForgetMoves {
-        accounts: Vec<AccountId>,
-    },
-    /// Ignored if the copy has since been replaced. A stale copy never resumes following, and an unwanted copy stays unwanted.
+    ForgetMoves { accounts: Vec<AccountId> },
+    /// Records the state of a copy. Ignored if the copy has since been replaced. A stale copy never resumes following,
+    /// and an unwanted copy stays unwanted.
     NoteCopy {
         account: AccountId,
         cell: CellId,
-        began: Epoch,
+        #[serde(rename = "began")]
+        copy_epoch: Epoch,
         state: CopyState,
-        trouble: Option<String>,
+        #[serde(rename = "trouble")]
+        last_error: Option<String>,
     },
-    /// The cell has deleted this copy.
+    /// Deletes the record of a copy after its cell has deleted the data.
     ForgetCopy {
         account: AccountId,
         cell: CellId,
-        began: Epoch,
+        #[serde(rename = "began")]
+        copy_epoch: Epoch,
     },
-    /// Closes a cell, and has its accounts moved away.
-    BeginDrain {
-        cell: CellId,
-    },
+    /// Closes a cell and starts moving its accounts out.
+    BeginDrain { cell: CellId },
     /// Ends the drain of a cell that is empty, or was opened again.
-    EndDrain {
-        cell: CellId,
-    },
+    EndDrain { cell: CellId },
 }
 
 impl CommandSet for MoveCommand {

@@ -1,11 +1,11 @@
 //! API endpoints for moves and drains, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_api::{AccountMove, BeginMove, Cell, KeptCopy, Moves, ProposedMove};
+use bulkhead_api::{AccountMove, Cell, KeptCopy, MoveRequest, Moves, ProposedMove};
 
 pub const DRAIN: Endpoint<(), Cell, 1> =
     Endpoint::post("/v1/cells/{cell}/drain", "Move all accounts out of the cell, then close it permanently.");
-pub const BEGIN: Endpoint<BeginMove, AccountMove, 1> =
+pub const START: Endpoint<MoveRequest, AccountMove, 1> =
     Endpoint::post("/v1/accounts/{account}/move", "Move the account to another cell. Safe to retry.");
 pub const SHOW: Endpoint<(), AccountMove, 1> =
     Endpoint::get("/v1/accounts/{account}/move", "Show the account's latest move.");
@@ -17,7 +17,7 @@ pub const RELEASE: Endpoint<(), Vec<KeptCopy>, 1> = Endpoint::post(
     "/v1/accounts/{account}/move/release",
     "Delete the account's kept copies after verifying the data in its current cell.",
 )
-.admin()
+.require_admin()
 .query(&[(
     "force",
     "if true, delete kept copies and removed standbys without verification, even if no other copy exists",

@@ -2,21 +2,22 @@
 
 use crate::directory::{
     keys,
-    read::{get, moves::running, text_id, within},
+    read::{get, moves::running_move, parse_text_id, scan_prefix},
     record::moves::MoveRecord,
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 
-pub fn all_ended(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
-    within(view, keys::ENDED_MOVES, |rest| text_id("a move", rest))
+pub fn all_finished(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
+    scan_prefix(view, keys::FINISHED_MOVES, |rest| parse_text_id("a move", rest))
 }
 
-/// The move of an account that is under way, or else the last one.
+/// Returns the account's running move, or else its last one.
 pub fn latest(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
-    running(view, account)?.map_or_else(|| get(view, keys::META, &keys::ended_move(account)), |found| Ok(Some(found)))
+    running_move(view, account)?
+        .map_or_else(|| get(view, keys::META, &keys::finished_move(account)), |record| Ok(Some(record)))
 }
 
 pub fn all_running(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
-    within(view, keys::RUNNING_MOVES, |rest| text_id("a move", rest))
+    scan_prefix(view, keys::RUNNING_MOVES, |rest| parse_text_id("a move", rest))
 }

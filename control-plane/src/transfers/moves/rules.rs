@@ -1,4 +1,4 @@
-//! Decides whether an account may move to a cell, and which moves to propose. Pure.
+//! Decides whether an account may move to a cell, and which moves to propose. Performs no I/O.
 
 use crate::directory::{
     record::{Account, Cell},
@@ -7,13 +7,13 @@ use crate::directory::{
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
-    api::control_plane::{AccountState, Dimension, Figures},
+    api::control_plane::{AccountState, Dimension, Stats},
     text,
 };
-use bulkhead_moves::Move;
+use bulkhead_transfer::Move;
 
-/// Why an account cannot move at all; `None` when it can.
-pub fn cannot_move(account: &Account) -> Option<String> {
+/// Returns the reason why an account cannot move to any cell, or `None` if it can move.
+pub fn move_blocker(account: &Account) -> Option<String> {
     match account.state {
         AccountState::Active | AccountState::Suspended | AccountState::Deleted => None,
         AccountState::Creating => Some("it is being created".into()),
@@ -21,80 +21,86 @@ pub fn cannot_move(account: &Account) -> Option<String> {
     }
 }
 
-/// The refusal of a second move.
-pub fn is_moving(account: AccountId, running: &Move) -> String {
+/// Returns the error message for a second move of an account that is already moving.
+pub fn already_moving_reason(account: AccountId, running_move: &Move) -> String {
     format!(
         "it is already moving to cell {}; to cancel that move, run `bulkhead account moves cancel {account}`",
-        running.to
+        running_move.to
     )
 }
 
-/// The room that an account needs in the target: its size, or its reservation if that is more.
-pub fn room(account: &Account, holds: Figures) -> Figures {
-    Figures { accounts: 0, ..account.reserved.zip(holds, u64::max) }
+/// Returns the capacity that an account needs in the target: its size, or its reservation if that is larger.
+pub fn required_capacity(account: &Account, stored_usage: Stats) -> Stats {
+    Stats { accounts: 0, ..account.reserved.zip(stored_usage, u64::max) }
 }
 
-/// Whether a cell in this state is still to be drained. Opening it ends its drain.
+/// Whether a cell in this state should still be drained. Reopening a cell ends its drain.
 pub fn is_drainable(state: &CellState) -> bool {
     *state == CellState::Closed { by: ClosedBy::Operator }
 }
 
-/// A cell as the target of one account.
-pub struct Target<'t> {
+/// A cell that is being considered as the target for one account.
+pub struct TargetCandidate<'t> {
     pub id: &'t CellId,
     pub cell: &'t Cell,
     /// The cell's measured load.
-    pub seen: Figures,
+    pub observed_load: Stats,
     /// The cell has a copy that follows the account.
     pub has_copy: bool,
     /// The cell has an account of the same anti-affinity group.
-    pub is_apart: bool,
-    pub is_drained: bool,
-    /// The cell has the account as it was before a failover, or a copy for a drill.
-    pub is_taken: bool,
+    pub has_group_member: bool,
+    pub is_draining: bool,
+    /// The cell holds the account's data from before a failover, or a copy for a drill.
+    pub has_conflicting_data: bool,
 }
 
-impl Target<'_> {
-    /// Why the cell does not take the account; `None` when it does.
-    pub fn refuses(&self, account: &Account, room: Figures, now: Timestamp) -> Option<String> {
+impl TargetCandidate<'_> {
+    /// Returns why the cell cannot accept the account, or `None` if it can.
+    pub fn rejection_reason(&self, account: &Account, required: Stats, now: Timestamp) -> Option<String> {
         if *self.id == account.cell {
             return Some("the account is there already".into());
         }
-        if self.is_drained {
+        if self.is_draining {
             return Some("it is being drained".into());
         }
-        if self.is_taken {
+        if self.has_conflicting_data {
             return Some("it still holds the account's data from a failover or a drill".into());
         }
-        if self.is_apart {
+
+        if self.has_group_member {
             return account
-                .apart
+                .anti_affinity_group
                 .as_ref()
                 .map(|group| format!("it already has an account in anti-affinity group {group}"));
         }
+
         // Moving back is allowed even if the cell is closed, because it already stores the account's data.
         if self.has_copy && cell::is_routed(&self.cell.state) {
             return None;
         }
-        self.cell.closed(now).or_else(|| self.cell.load(self.seen).refuses(Figures { accounts: 1, ..room }))
+        self.cell
+            .closed_reason(now)
+            .or_else(|| self.cell.load(self.observed_load).rejection_reason(Stats { accounts: 1, ..required }))
     }
 }
 
-/// Returns the reason to propose a move to `target`, if any. The account must exceed its share, and the target must have more headroom after the move
-/// than the source has now. This prevents moves back and forth.
-pub fn relieves(holds: Figures, source: &Load, target: &Load) -> Option<String> {
-    let is_over =
-        |dimension: &Dimension| source.capacity.get(*dimension) > 0 && holds.get(*dimension) > source.share(*dimension);
-    let dimension = [Dimension::Bytes, Dimension::Objects].into_iter().find(is_over)?;
-    let with_it = Load { used: target.used.zip(holds, u64::saturating_add), ..*target };
-    let show = |amount: u64| {
+/// Returns the reason to propose a move to `target`, if any. The account must exceed the share of a cell that one
+/// account may use, and the target must have more headroom after the move than the source has now. The second condition
+/// prevents moves back and forth.
+pub fn rebalance_reason(stored_usage: Stats, source: &Load, target: &Load) -> Option<String> {
+    let exceeds_share = |dimension: &Dimension| {
+        source.capacity.get(*dimension) > 0 && stored_usage.get(*dimension) > source.max_per_account(*dimension)
+    };
+    let dimension = [Dimension::Bytes, Dimension::Objects].into_iter().find(exceeds_share)?;
+    let target_after_move = Load { used: target.used.zip(stored_usage, u64::saturating_add), ..*target };
+    let format_amount = |amount: u64| {
         if matches!(dimension, Dimension::Bytes) { text::bytes(amount) } else { text::count(amount, "object") }
     };
-    let held = show(holds.get(dimension));
-    let share = show(source.share(dimension));
-    with_it
+    let stored = format_amount(stored_usage.get(dimension));
+    let share = format_amount(source.max_per_account(dimension));
+    target_after_move
         .has_more_headroom_than(source)
-        .then(|| format!("it stores {held}, which exceeds the per-account share of {share}"))
+        .then(|| format!("it stores {stored}, which exceeds the per-account share of {share}"))
 }
 
 #[cfg(test)]
@@ -103,14 +109,24 @@ mod tests {
     use crate::{directory::rules::load::SOFT_LIMITS, limits::ACCOUNT_SHARE_PERCENT};
 
     #[test]
-    fn only_an_account_over_its_share_is_proposed_and_never_back_again() {
-        let bytes = |bytes| Figures { bytes, ..Figures::default() };
-        let cell = |used| Load { used: bytes(used), capacity: bytes(1_000), soft: SOFT_LIMITS };
-        let fair = ACCOUNT_SHARE_PERCENT * 10;
-        let large = ACCOUNT_SHARE_PERCENT * 10 + 1;
-        assert_eq!(relieves(bytes(fair), &cell(fair + 100), &cell(0)), None);
-        assert!(relieves(bytes(large), &cell(large + 100), &cell(0)).is_some());
-        assert_eq!(relieves(bytes(large), &cell(large), &cell(100)), None, "the same move backwards");
-        assert_eq!(relieves(bytes(large), &cell(large), &cell(0)), None, "it has its cell to itself");
+    fn only_oversized_account_is_proposed_and_never_moved_back() {
+        let bytes = |bytes| Stats { bytes, ..Stats::default() };
+        let cell = |used| Load { used: bytes(used), capacity: bytes(1_000), soft_limits: SOFT_LIMITS };
+        let fair_share = ACCOUNT_SHARE_PERCENT * 10;
+        let oversized = ACCOUNT_SHARE_PERCENT * 10 + 1;
+        assert_eq!(rebalance_reason(bytes(fair_share), &cell(fair_share + 100), &cell(0)), None);
+        assert!(rebalance_reason(bytes(oversized), &cell(oversized + 100), &cell(0)).is_some());
+
+        assert_eq!(
+            rebalance_reason(bytes(oversized), &cell(oversized), &cell(100)),
+            None,
+            "moving back gains no headroom"
+        );
+
+        assert_eq!(
+            rebalance_reason(bytes(oversized), &cell(oversized), &cell(0)),
+            None,
+            "the account is alone in its cell"
+        );
     }
 }

@@ -1,14 +1,14 @@
-//! Directory commands for standbys and failovers. Formats are frozen.
+//! Directory commands for standbys and failovers. Their encoding is persisted in the Raft log, and must not change.
 
 use crate::directory::{
     command::CommandSet,
     format::{V11, V12, V13},
-    record::{gone::Rescue, moves::Phase},
+    record::{deleted_or_lost::WriteRecoveryState, moves::StandbyPhase},
 };
-use bulkhead_api::InSync;
+use bulkhead_api::SyncPoint;
 use bulkhead_model::{
     AccountId, CellId, ClaimId, Epoch,
-    api::control_plane::{Figures, UnsentChange},
+    api::control_plane::{Stats, UnsentChange},
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,32 +19,37 @@ pub enum StandbyCommand {
         account: AccountId,
         regions: Vec<String>,
     },
-    /// `seen` is what was measured in the cell, and `holds` what the account stores. Safe to retry.
+    /// Adds a standby. `observed_load` is the load measured in the cell, and `stored_usage` is the amount that the
+    /// account stores. Safe to retry.
     AddStandby {
         account: AccountId,
         cell: CellId,
-        seen: Figures,
-        holds: Figures,
+        #[serde(rename = "seen")]
+        observed_load: Stats,
+        #[serde(rename = "holds")]
+        stored_usage: Stats,
     },
     RemoveStandby {
         account: AccountId,
         cell: CellId,
     },
-    /// Does nothing unless the standby is still the one that was `seen`, in that phase.
+    /// Updates a standby. Does nothing unless it still has the `expected` epoch and phase.
     NoteStandby {
         account: AccountId,
         cell: CellId,
-        seen: (Epoch, Phase),
-        to: Phase,
-        in_sync: Option<InSync>,
-        trouble: Option<String>,
+        #[serde(rename = "seen")]
+        expected: (Epoch, StandbyPhase),
+        to: StandbyPhase,
+        in_sync: Option<SyncPoint>,
+        #[serde(rename = "trouble")]
+        last_error: Option<String>,
     },
     /// Assigns the account to its standby without involving its current cell. Idempotent.
     FailOver {
         account: AccountId,
         to: CellId,
     },
-    /// Records how far the standby was when it began to serve.
+    /// Records the standby's change feed position at the time it started to serve the account.
     NoteFailover {
         account: AccountId,
         from: CellId,
@@ -58,46 +63,55 @@ pub enum StandbyCommand {
         page: u32,
         changes: Vec<UnsentChange>,
     },
-    /// Finishes the list of unsent changes. `why` is set if the list is incomplete.
+    /// Finishes the list of unsent changes. `reason` is set if the list is incomplete.
     EndUnsent {
         account: AccountId,
         from: CellId,
         epoch: Epoch,
-        changes: u64,
-        why: Option<String>,
+        #[serde(rename = "changes")]
+        change_count: u64,
+        #[serde(rename = "why")]
+        reason: Option<String>,
     },
-    /// Like `FailOver`, for the copy that a move has left. With `is_stale` the copy may be any complete one that no longer follows. Format 12.
+    /// Like `FailOver`, but for the kept copy of a move. With `is_stale`, the copy may be any complete copy that no
+    /// longer follows the account. Requires format 12.
     FailOverToCopy {
         account: AccountId,
         to: CellId,
         is_stale: bool,
     },
-    /// Like `AddStandby`, but the proposer checks the fleet's limit, because counting would hold up the log. Format 12.
+    /// Like `AddStandby`, but the proposer checks the fleet's limit, because counting standbys while applying the
+    /// command would delay the Raft log. Requires format 12.
     AddCheckedStandby {
         account: AccountId,
         cell: CellId,
-        seen: Figures,
-        holds: Figures,
+        #[serde(rename = "seen")]
+        observed_load: Stats,
+        #[serde(rename = "holds")]
+        stored_usage: Stats,
     },
-    /// Records newer comparisons of standbys that are following, and whose copies began at these epochs. Format 12.
+    /// Records the latest points at which standbys were verified to match their accounts. An entry is ignored unless
+    /// the standby is still following and its copy started at the given epoch. Requires format 12.
     NoteInSync {
-        standbys: Vec<((AccountId, CellId), (Epoch, InSync))>,
+        standbys: Vec<((AccountId, CellId), (Epoch, SyncPoint))>,
     },
-    /// Does nothing if the rescue has ended. Format 13.
+    /// Records the progress of saving a written-off cell's unsent writes. Does nothing if that work has finished.
+    /// Requires format 13.
     NoteRescue {
         cell: CellId,
-        rescue: Rescue,
+        rescue: WriteRecoveryState,
     },
-    /// Remembers the owner of a bucket that was lost, before its name is released. Format 13.
+    /// Records the owner of a bucket that was lost, before its name is released. Requires format 13.
     ReserveName {
         bucket: String,
         claim: ClaimId,
     },
-    /// Adds a standby of a written-off account, which its returned cell has fenced. Format 13.
+    /// Adds a standby of a written-off account, after its cell has come back and fenced it. Requires format 13.
     AddStandbyOfWrittenOff {
         account: AccountId,
         cell: CellId,
-        began: Epoch,
+        #[serde(rename = "began")]
+        copy_epoch: Epoch,
     },
 }
 

@@ -1,4 +1,4 @@
-//! Standbys in other regions, and failovers to them.
+//! Standbys (continuously updated copies of accounts in other regions), and failovers to them.
 
 pub mod api;
 pub mod apply;

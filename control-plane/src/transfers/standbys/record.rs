@@ -2,7 +2,7 @@
 
 use crate::directory::format::V11;
 use bulkhead_model::api::control_plane::UnsentChange;
-use bulkhead_replica::records;
+use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

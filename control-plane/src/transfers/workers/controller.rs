@@ -10,19 +10,19 @@ use bulkhead_worker::limits::workers::UNATTENDED_AFTER;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
-pub struct TrackWorkers {
+pub struct WorkerTracker {
     cx: Context,
     leading_since: Option<Instant>,
-    last_step: Option<Instant>,
+    last_step_at: Option<Instant>,
 }
 
-impl TrackWorkers {
+impl WorkerTracker {
     pub fn new(cx: Context) -> Self {
-        Self { cx, leading_since: None, last_step: None }
+        Self { cx, leading_since: None, last_step_at: None }
     }
 }
 
-impl Job for TrackWorkers {
+impl Job for WorkerTracker {
     const NAME: &'static str = "workers";
     type Error = DirectoryError;
 
@@ -30,35 +30,39 @@ impl Job for TrackWorkers {
         let Context { directory, dispatcher, env, .. } = &self.cx;
         let now = env.clock.now();
         // After this process was paused, workers need time to poll again before they count as down.
-        if self.last_step.replace(now).is_some_and(|last| now > last + UNATTENDED_AFTER) {
+        if self.last_step_at.replace(now).is_some_and(|previous_step_at| now > previous_step_at + UNATTENDED_AFTER) {
             self.leading_since = None;
         }
-        let is_complete = dispatcher.connections.sweep(*self.leading_since.get_or_insert(now));
+
+        let is_grace_period_over = dispatcher.connections.sweep(*self.leading_since.get_or_insert(now));
         if directory.replica().version() < V12 {
             return Ok(RECONCILE_INTERVAL);
         }
-        let mut absent = BTreeMap::from_iter(read::workers::all(&directory.local_view())?);
-        let mut changed = dispatcher.connections.all();
-        changed.retain(|worker| absent.remove(&worker.name).as_ref() != Some(&worker.record));
-        absent.retain(|_, record| is_complete && record.down_since.is_none());
-        for (name, record) in absent {
+
+        let mut absent_workers = BTreeMap::from_iter(read::workers::all(&directory.local_view())?);
+        let mut changed_workers = dispatcher.connections.all();
+        changed_workers.retain(|worker| absent_workers.remove(&worker.name).as_ref() != Some(&worker.record));
+        absent_workers.retain(|_, record| is_grace_period_over && record.down_since.is_none());
+        for (name, record) in absent_workers {
             tracing::warn!(worker = name, "a transfer worker is down");
             let record = WorkerRecord { down_since: Some(env.clock.wall()), ..record };
             directory.propose(WorkerCommand::NoteWorker { name, record }).await?;
         }
-        for worker in changed {
+
+        for worker in changed_workers {
             tracing::info!(worker = worker.name, "a transfer worker has connected");
             let name = worker.name.clone();
             let record = worker.record.clone();
             directory.propose(WorkerCommand::NoteWorker { name, record }).await?;
         }
+
         Ok(RECONCILE_INTERVAL)
     }
 }
 
-impl Controller for TrackWorkers {
+impl Controller for WorkerTracker {
     const RUNS_ON_HOLD: bool = true;
-    const IS_WOKEN: bool = false;
+    const WAKES_ON_CHANGE: bool = false;
 
     fn suspend(&mut self) {
         self.leading_since = None;

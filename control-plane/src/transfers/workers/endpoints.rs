@@ -1,10 +1,10 @@
-//! Endpoint definitions shared by the server and the CLI.
+//! API endpoints for transfer workers, shared by the server and the CLI.
 
 #![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::Timestamp;
-use bulkhead_worker::wire::{JobReports, POLL_PATH, REPORT_PATH, WorkerOrders, WorkerPoll};
+use bulkhead_worker::messages::{JobReports, POLL_PATH, REPORT_PATH, WorkerOrders, WorkerPoll};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -12,9 +12,11 @@ use std::net::SocketAddr;
 pub const LIST: Endpoint<(), Vec<Worker>> = Endpoint::get("/v1/workers", "List transfer workers.");
 pub const REMOVE: Endpoint<(), (), 1> = Endpoint::delete("/v1/workers/{name}", "Remove a worker that is down.");
 pub const POLL: Endpoint<WorkerPoll, WorkerOrders, 1> =
-    Endpoint::ask(POLL_PATH, "Wait for orders. Requires the worker's token.").anonymous();
+    Endpoint::post_read_only(POLL_PATH, "Wait for orders. Requires the worker's token.").allow_anonymous();
 pub const REPORT: Endpoint<JobReports, (), 1> =
-    Endpoint::ask(REPORT_PATH, "Report the state of jobs. Requires the worker's token.").anonymous().status(204);
+    Endpoint::post_read_only(REPORT_PATH, "Report the state of jobs. Requires the worker's token.")
+        .allow_anonymous()
+        .status(204);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Worker {

@@ -1,20 +1,21 @@
 //! The parts of backups, restores and repairs that handle tenant data. They run on transfer workers.
 //!
-//! A task reports what it finds in the cell or the target as a [`Report`]. A failure of the job itself says nothing about the data.
+//! A task returns any problem that it finds in the cell or the backup target inside a [`Report`]. A [`TaskError`] means
+//! only that the worker could not run the job, and does not indicate damaged data.
 
 use super::archive::{
-    BackupError, ChainHandle, Gaps, SecretsKey,
+    BackupError, ChainHandle, MissingData, SecretsKey,
     damage::Repair,
     reader::{LostBlobs, Reader, Selection},
-    writer::{self, Account, Export},
+    writer::{self, AccountInfo, ExportSource},
 };
 use crate::{
-    limits::backups::{BACKUP_RETRY_PAUSE, BYTES_REPORTED_EVERY, WRITE_RETRY_PAUSE_FIRST},
-    task::{Run, Task, TaskError},
+    limits::backups::{BACKUP_RETRY_PAUSE, BYTES_REPORT_INTERVAL, WRITE_RETRY_PAUSE_FIRST},
+    task::{Task, TaskContext, TaskError},
 };
 use bulkhead_api::{BackupPoint, RestoreOutcome};
 use bulkhead_model::Epoch;
-use bulkhead_moves::damage::LostChunk;
+use bulkhead_transfer::damage::LostChunk;
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,17 +24,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Report<S> {
     pub state: S,
     pub result: Result<(), BackupError>,
-    /// See [`super::archive::Archive::confirm`].
-    pub gaps: Gaps,
+    /// The files that the worker found to be missing or too short. The control plane checks them with
+    /// [`super::archive::Archive::confirm_missing_data`].
+    #[serde(rename = "gaps")]
+    pub missing_data: MissingData,
 }
 
 impl<S> Report<S> {
     fn progress(state: S) -> Self {
-        Self { state, result: Ok(()), gaps: Gaps::new() }
+        Self { state, result: Ok(()), missing_data: MissingData::new() }
     }
 }
 
-type Running<S> = BoxFuture<'static, Result<Report<S>, TaskError>>;
+type TaskFuture<S> = BoxFuture<'static, Result<Report<S>, TaskError>>;
 
 fn decline(error: BackupError) -> TaskError {
     TaskError::Declined(error.to_string())
@@ -44,11 +47,11 @@ fn decline(error: BackupError) -> TaskError {
 pub struct BackUp {
     pub chain: ChainHandle,
     pub secrets: SecretsKey,
-    pub account: Account,
+    pub account: AccountInfo,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Written {
+pub struct BackupState {
     pub bytes: u64,
     pub point: Option<BackupPoint>,
 }
@@ -57,31 +60,44 @@ impl Task for BackUp {
     const KIND: &'static str = "back-up";
     const RUNS_UNATTENDED: bool = true;
     const STORES_DATES: bool = true;
-    type Report = Report<Written>;
+    type Report = Report<BackupState>;
 
-    fn run(self, run: Run<Self::Report>) -> Running<Written> {
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<BackupState> {
         Box::pin(async move {
-            let [link] = run.links()?;
-            let copied = &AtomicU64::new(0);
-            let _memory = run.pace.window.reserve_backup().await;
-            let (archive, _) = self.chain.open(&run.env).await.map_err(decline)?;
+            let [cell_client] = task_context.cell_clients()?;
+            let copied_bytes = &AtomicU64::new(0);
+            let _memory_reservation = task_context.throttle.window.reserve_backup().await;
+            let (archive, _) = self.chain.open(&task_context.env).await.map_err(decline)?;
             archive.check_writable().await.map_err(decline)?;
-            let export = Export { link, account: &self.account, secrets: &self.secrets, pace: &run.pace, copied };
-            let written = |point| Written { bytes: copied.load(Ordering::Relaxed), point };
+
+            let export = ExportSource {
+                cell_client,
+                account: &self.account,
+                secrets: &self.secrets,
+                throttle: &task_context.throttle,
+                copied_bytes,
+            };
+
+            let state_with = |point| BackupState { bytes: copied_bytes.load(Ordering::Relaxed), point };
             let mut pause = WRITE_RETRY_PAUSE_FIRST;
             loop {
                 let mut attempt = writer::write(&archive, &self.chain, &export).boxed();
-                let ended = loop {
+                let result = loop {
                     tokio::select! {
-                        ended = &mut attempt => break ended,
-                        () = run.env.clock.pause(BYTES_REPORTED_EVERY) => (run.report)(Report::progress(written(None))),
+                        result = &mut attempt => break result,
+                        () = task_context.env.clock.pause(BYTES_REPORT_INTERVAL) => (task_context.report)(Report::progress(state_with(None))),
                     }
                 };
-                let report =
-                    Report { state: written(ended.clone().ok()), result: ended.map(drop), gaps: archive.gaps() };
-                let Err(BackupError::Unavailable(why)) = &report.result else { return Ok(report) };
-                tracing::warn!(account = %link.account, why, "the backup was interrupted");
-                (run.report)(report);
+
+                let report = Report {
+                    state: state_with(result.clone().ok()),
+                    result: result.map(drop),
+                    missing_data: archive.missing_data(),
+                };
+
+                let Err(BackupError::Unavailable(error)) = &report.result else { return Ok(report) };
+                tracing::warn!(account = %cell_client.account, why = error, "the backup was interrupted");
+                (task_context.report)(report);
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(BACKUP_RETRY_PAUSE);
             }
@@ -89,7 +105,7 @@ impl Task for BackUp {
     }
 }
 
-/// Reads a chain back, so that older ones can be removed.
+/// Verifies a backup chain by reading it back, so that older chains can be removed.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct VerifyChain {
     pub chain: ChainHandle,
@@ -100,59 +116,69 @@ impl Task for VerifyChain {
     const RUNS_UNATTENDED: bool = false;
     type Report = Report<()>;
 
-    fn run(self, run: Run<Self::Report>) -> Running<()> {
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<()> {
         Box::pin(async move {
-            let (archive, chain) = self.chain.open(&run.env).await.map_err(decline)?;
+            let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
             let result = chain.verify(&archive).await;
-            Ok(Report { state: (), result, gaps: archive.gaps() })
+            Ok(Report { state: (), result, missing_data: archive.missing_data() })
         })
     }
 }
 
-/// Fills the copy `began` from a chain. Stops before a page with damaged blobs, because the control plane must first record what is left out.
+/// Restores a backup chain into the account's copy with epoch `copy_epoch`. Stops before a page (batch of metadata)
+/// with damaged blobs, because the control plane must first record which objects are skipped.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RestoreAccount {
     pub chain: ChainHandle,
     pub secrets: SecretsKey,
-    pub began: Epoch,
+    #[serde(rename = "began")]
+    pub copy_epoch: Epoch,
     /// The outcome so far.
     pub outcome: RestoreOutcome,
-    /// The damage that the control plane has recorded last.
-    pub skip: Option<LostBlobs>,
+    /// The damaged blobs that the control plane recorded most recently.
+    #[serde(rename = "skip")]
+    pub blobs_to_skip: Option<LostBlobs>,
     #[serde(default)]
     pub is_drill: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Restoring {
+pub struct RestoreState {
     pub outcome: RestoreOutcome,
     pub has_found_damage: bool,
     /// Set if the task has stopped before a damaged page.
-    pub lost: Option<LostBlobs>,
+    #[serde(rename = "lost")]
+    pub lost_blobs: Option<LostBlobs>,
 }
 
-impl Restoring {
+impl RestoreState {
     fn progress(outcome: &RestoreOutcome) -> Report<Self> {
-        Report::progress(Self { outcome: outcome.clone(), has_found_damage: false, lost: None })
+        Report::progress(Self { outcome: outcome.clone(), has_found_damage: false, lost_blobs: None })
     }
 }
 
 impl Task for RestoreAccount {
     const KIND: &'static str = "restore-account";
     const RUNS_UNATTENDED: bool = false;
-    type Report = Report<Restoring>;
+    type Report = Report<RestoreState>;
 
-    fn run(self, run: Run<Self::Report>) -> Running<Restoring> {
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<RestoreState> {
         Box::pin(async move {
-            let [link] = run.links()?;
+            let [cell_client] = task_context.cell_clients()?;
             let mut outcome = self.outcome;
-            let (archive, chain) = self.chain.open(&run.env).await.map_err(decline)?;
-            let reader = Reader::new(&archive, &chain, link, run.pace.clone(), self.is_drill);
-            let progress = |outcome: &RestoreOutcome| (run.report)(Restoring::progress(outcome));
-            let ended = reader.import((self.began, &self.secrets), self.skip, &mut outcome, &progress).await;
-            let state =
-                Restoring { outcome, has_found_damage: reader.has_found_damage(), lost: ended.clone().ok().flatten() };
-            Ok(Report { state, result: ended.map(drop), gaps: archive.gaps() })
+            let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
+            let reader = Reader::new(&archive, &chain, cell_client, task_context.throttle.clone(), self.is_drill);
+            let progress = |outcome: &RestoreOutcome| (task_context.report)(RestoreState::progress(outcome));
+            let result =
+                reader.import((self.copy_epoch, &self.secrets), self.blobs_to_skip, &mut outcome, &progress).await;
+
+            let state = RestoreState {
+                outcome,
+                has_found_damage: reader.has_found_damage(),
+                lost_blobs: result.clone().ok().flatten(),
+            };
+
+            Ok(Report { state, result: result.map(drop), missing_data: archive.missing_data() })
         })
     }
 }
@@ -161,52 +187,59 @@ impl Task for RestoreAccount {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RestoreObjects {
     pub chain: ChainHandle,
-    pub wanted: Selection,
+    #[serde(rename = "wanted")]
+    pub selection: Selection,
 }
 
 impl Task for RestoreObjects {
     const KIND: &'static str = "restore-objects";
     const RUNS_UNATTENDED: bool = false;
-    type Report = Report<Restoring>;
+    type Report = Report<RestoreState>;
 
-    fn run(self, run: Run<Self::Report>) -> Running<Restoring> {
-        self.restore(run, false)
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<RestoreState> {
+        self.restore(task_context, false)
     }
 }
 
-/// Also restores retention and legal holds. This is a separate kind of task, so that older workers decline it.
+/// Like [`RestoreObjects`], but also restores retention periods and legal holds. This is a separate kind of task, so
+/// that older workers decline it instead of ignoring the locks.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RestoreLockedObjects(pub RestoreObjects);
 
 impl Task for RestoreLockedObjects {
     const KIND: &'static str = "restore-locked-objects";
     const RUNS_UNATTENDED: bool = false;
-    type Report = Report<Restoring>;
+    type Report = Report<RestoreState>;
 
-    fn run(self, run: Run<Self::Report>) -> Running<Restoring> {
-        self.0.restore(run, true)
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<RestoreState> {
+        self.0.restore(task_context, true)
     }
 }
 
 impl RestoreObjects {
-    fn restore(self, run: Run<Report<Restoring>>, keeps_locks: bool) -> Running<Restoring> {
+    fn restore(
+        self,
+        task_context: TaskContext<Report<RestoreState>>,
+        restores_object_locks: bool,
+    ) -> TaskFuture<RestoreState> {
         Box::pin(async move {
-            let [link] = run.links()?;
+            let [cell_client] = task_context.cell_clients()?;
             let mut outcome = RestoreOutcome::default();
-            let (archive, chain) = self.chain.open(&run.env).await.map_err(decline)?;
-            let reader = Reader::new(&archive, &chain, link, run.pace.clone(), true);
-            let progress = |outcome: &RestoreOutcome| (run.report)(Restoring::progress(outcome));
-            let result = reader.put_back(&self.wanted, keeps_locks, &mut outcome, &progress).await;
-            let state = Restoring { outcome, has_found_damage: reader.has_found_damage(), lost: None };
-            Ok(Report { state, result, gaps: archive.gaps() })
+            let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
+            let reader = Reader::new(&archive, &chain, cell_client, task_context.throttle.clone(), true);
+            let progress = |outcome: &RestoreOutcome| (task_context.report)(RestoreState::progress(outcome));
+            let result = reader.restore_objects(&self.selection, restores_object_locks, &mut outcome, &progress).await;
+            let state = RestoreState { outcome, has_found_damage: reader.has_found_damage(), lost_blobs: None };
+            Ok(Report { state, result, missing_data: archive.missing_data() })
         })
     }
 }
 
-/// Repairs lost chunks in the job's last cell. Reports the ids of those that it has repaired.
+/// Repairs lost chunks in the last of the cells that the job has access to. Reports the ids of the repaired chunks.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RepairChunks {
-    pub lost: Vec<LostChunk>,
+    #[serde(rename = "lost")]
+    pub lost_chunks: Vec<LostChunk>,
     /// The chain to search. Without one, the job's first cell is searched.
     pub chain: Option<ChainHandle>,
 }
@@ -216,19 +249,25 @@ impl Task for RepairChunks {
     const RUNS_UNATTENDED: bool = false;
     type Report = Report<Vec<(u128, u32)>>;
 
-    fn run(self, run: Run<Self::Report>) -> Running<Vec<(u128, u32)>> {
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<Vec<(u128, u32)>> {
         Box::pin(async move {
             let Some(handle) = self.chain else {
-                let [source, link] = run.links()?;
-                let mut repair = Repair { link: link.clone(), lost: self.lost, repaired: Vec::new() };
+                let [source, cell_client] = task_context.cell_clients()?;
+                let mut repair = Repair {
+                    cell_client: cell_client.clone(),
+                    lost_chunks: self.lost_chunks,
+                    repaired_ids: Vec::new(),
+                };
                 let result = repair.search_cell(source).await;
-                return Ok(Report { state: repair.repaired, result, gaps: Gaps::new() });
+                return Ok(Report { state: repair.repaired_ids, result, missing_data: MissingData::new() });
             };
-            let [link] = run.links()?;
-            let (archive, chain) = handle.open(&run.env).await.map_err(decline)?;
-            let mut repair = Repair { link: link.clone(), lost: self.lost, repaired: Vec::new() };
+
+            let [cell_client] = task_context.cell_clients()?;
+            let (archive, chain) = handle.open(&task_context.env).await.map_err(decline)?;
+            let mut repair =
+                Repair { cell_client: cell_client.clone(), lost_chunks: self.lost_chunks, repaired_ids: Vec::new() };
             let result = repair.search_chain(&archive, &chain).await;
-            Ok(Report { state: repair.repaired, result, gaps: archive.gaps() })
+            Ok(Report { state: repair.repaired_ids, result, missing_data: archive.missing_data() })
         })
     }
 }

@@ -1,50 +1,55 @@
-//! Bounds of writing and reading backups.
+//! Limits and timeouts for writing and reading backups. A backup consists of pack files, which hold object data, and
+//! index files, which hold pages (batches of metadata).
 
 use std::time::Duration;
 
 /// A pack is written once it has this size. The last one before an index may be smaller.
 pub const PACK_BYTES: usize = 64 << 20;
-/// An index is written once its pages have this size, or after so long. An interrupted backup goes on from the last one.
+/// An index is written once its pages reach this size, or after [`INDEX_INTERVAL`]. An interrupted backup continues
+/// from the last index.
 pub const INDEX_BYTES: usize = 64 << 20;
-pub const INDEX_EVERY: Duration = Duration::from_secs(60);
-/// Size of the summary in front of an index, and of any one read.
+pub const INDEX_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum size of the summary at the start of an index, and of any single read.
 pub const READ_BYTES_MAX: usize = 32 << 20;
-/// Blobs of at least this size are stored once in a chain, up to so many. Smaller blobs that objects share may take the first half of the places.
-pub const KNOWN_BLOB_BYTES: u64 = 1 << 20;
-pub const KNOWN_BLOBS_MAX: usize = 2 << 20;
-/// Tries of one page. Its objects may be deleted while it is read.
-pub const PAGE_TRIES: usize = 5;
-/// Names in one listing of the target, and requests for them.
-pub const NAMES_MAX: usize = 1 << 20;
+/// Blobs of at least this size are stored only once in a chain (a full backup and its incremental backups). A chain
+/// tracks up to [`DEDUP_BLOBS_MAX`] blobs. Smaller blobs that objects share may use the first half of those entries.
+pub const DEDUP_BLOB_BYTES_MIN: u64 = 1 << 20;
+pub const DEDUP_BLOBS_MAX: usize = 2 << 20;
+/// The number of attempts to back up one page. An attempt can fail if an object is deleted while the page is read.
+pub const PAGE_ATTEMPTS: usize = 5;
+/// The maximum number of names in one listing of the backup target, and the maximum number of requests that one listing
+/// may take.
+pub const LISTED_NAMES_MAX: usize = 1 << 20;
 pub const LIST_REQUESTS_MAX: usize = 4_096;
-/// Timeout of one request to an S3 store, and its tries.
+/// The timeout of one request to an S3 store, the number of attempts, and the pause between attempts.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-pub const STORE_TRIES: u32 = 4;
+pub const STORE_ATTEMPTS: u32 = 4;
 pub const STORE_RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Limits of one request for the credentials of a role.
+/// The timeout and the maximum response size of a request for a role's credentials.
 pub const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 pub const CREDENTIALS_BYTES_MAX: usize = 64 << 10;
 /// Credentials are renewed this long before they expire. EC2 offers new ones at least five minutes ahead.
 pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(4 * 60);
-/// Summaries or pages that are read at once.
-pub const SUMMARIES_AT_ONCE: usize = 16;
-/// Missing or short files that a worker reports for the control plane to check.
-pub const GAPS_MAX: usize = 100;
+/// The number of index summaries or pages that are read concurrently.
+pub const CONCURRENT_SUMMARY_READS: usize = 16;
+/// The maximum number of missing or truncated files that a worker reports for the control plane to check.
+pub const MISSING_FILES_REPORTED_MAX: usize = 100;
 /// Interval at which a backup reports its progress.
-pub const BYTES_REPORTED_EVERY: Duration = Duration::from_millis(500);
+pub const BYTES_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause before a worker continues an interrupted backup by itself. It doubles up to [`BACKUP_RETRY_PAUSE`].
 pub const WRITE_RETRY_PAUSE_FIRST: Duration = Duration::from_secs(1);
-/// Interval between two searches for new accounts and drills, and the pause after a backup that has failed.
-pub const DUE_LOOK: Duration = Duration::from_secs(60);
+/// The interval between checks for new accounts and due restore drills, and the pause after a failed backup.
+pub const DUE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(5 * 60);
 pub const RESTORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Objects that a restore stores at once, and keys that it tells apart in memory.
-pub const OBJECTS_AT_ONCE: usize = 8;
-pub const KEYS_MAX: usize = 10_000_000;
-/// What a restore names of all that it has left out.
-pub const NAMED_MAX: usize = 100;
-/// The longest interval of backups, and the most days of the other settings.
-pub const EVERY_HOURS_MAX: u32 = 7 * 24;
+/// The number of objects that a restore stores concurrently, and the number of distinct keys that it tracks in memory.
+pub const CONCURRENT_OBJECTS: usize = 8;
+pub const RESTORE_KEYS_MAX: usize = 10_000_000;
+/// The maximum number of skipped items that a restore lists by name.
+pub const SKIPPED_ITEMS_LISTED_MAX: usize = 100;
+/// The longest interval between backups, and the maximum of the settings that are given in days.
+pub const INTERVAL_HOURS_MAX: u32 = 7 * 24;
 pub const DAYS_MAX: u32 = 3_650;
-/// The skipped chunks that an index lists. A complete chain with this many is not extended.
+/// The maximum number of damaged, and therefore skipped, chunks that an index file lists. Once a chain with a completed
+/// backup has this many, the next backup is a full backup.
 pub const SKIPPED_CHUNKS_MAX: usize = 4_096;

@@ -1,23 +1,27 @@
-//! Bounds of the tasks of standbys and of replication by bucket.
+//! Limits and timeouts for the tasks that update standbys and replicate buckets.
 
 use std::time::Duration;
 
 /// Pause after a standby has caught up. It doubles while the account does not change.
 pub const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(100);
 pub const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Interval between two comparisons of digests, each with a canary of this size.
-pub const COMPARE_EVERY: Duration = Duration::from_secs(60);
+/// How often a standby's digests are compared with the account's. Each comparison also writes `CANARY_BYTES` of test
+/// data to the standby's cell, to check that it accepts writes.
+pub const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 pub const CANARY_BYTES: usize = 1 << 10;
-/// Interval at which a replication job asks for new versions.
-pub const QUEUES_LOOK: Duration = Duration::from_secs(2);
-/// Destination buckets that a job may learn of from queued versions, in addition to those that its cell lists.
+/// The interval at which a replication job polls for new versions.
+pub const QUEUE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of destination buckets without a route that a replication job reports to the control plane.
 pub const UNLISTED_DESTINATIONS_MAX: usize = 1_024;
-/// Queues of one account that are worked on at once, and versions of one queue.
-pub const QUEUES_AT_ONCE: usize = 8;
-pub const REPLICAS_AT_ONCE: usize = 8;
-/// Versions in a row that a destination may leave without an answer before the rest of a pass goes on without it.
-pub const SILENCES_MAX: usize = 2 * REPLICAS_AT_ONCE;
-/// Pause after a pass that has left versions in their queue. It doubles, up to a bound for pending versions and one for failed ones.
+/// The number of replication queues of one account that are processed concurrently, and the number of concurrent
+/// versions per queue.
+pub const CONCURRENT_QUEUES: usize = 8;
+pub const CONCURRENT_REPLICAS: usize = 8;
+/// After this many consecutive transient failures, a destination is skipped for the rest of the pass over the
+/// replication queue.
+pub const CONSECUTIVE_NO_RESPONSE_MAX: usize = 2 * CONCURRENT_REPLICAS;
+/// The initial pause after a pass that could not replicate all versions in a queue. It doubles, up to separate limits
+/// for pending and for failed versions.
 pub const QUEUE_PAUSE_FIRST: Duration = Duration::from_secs(2);
 pub const PENDING_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub const FAILED_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);

@@ -1,12 +1,13 @@
-//! The tasks that copy a moving account and update its kept copy. Their links are the account's cell and then the copy's cell.
+//! The worker tasks that copy a moving account and update the kept copy, which a move leaves in the source cell. Each
+//! task's first cell client calls the cell that serves the account, and its second calls the cell that holds the copy.
 
 use crate::{
-    limits::{COPY_FOLLOW_EVERY, COPY_RETRY_PAUSE},
-    task::{Run, Task, TaskError},
+    limits::{COPY_FOLLOW_INTERVAL, COPY_RETRY_PAUSE},
+    task::{Task, TaskContext, TaskError},
 };
-use bulkhead_moves::{
+use bulkhead_transfer::{
     copier::{CopyAccount, Progress},
-    kept,
+    kept_copy,
     series::{Interruption, Series},
 };
 use futures::future::BoxFuture;
@@ -17,15 +18,15 @@ impl Task for CopyAccount {
     const RUNS_UNATTENDED: bool = true;
     type Report = Progress;
 
-    fn run(self, run: Run<Progress>) -> BoxFuture<'static, Result<Progress, TaskError>> {
+    fn run(self, task_context: TaskContext<Progress>) -> BoxFuture<'static, Result<Progress, TaskError>> {
         Box::pin(async move {
-            let [source, target] = run.links()?;
-            Ok(self.copy((source, target), &run.pace, &*run.report).await?)
+            let [source, target] = task_context.cell_clients()?;
+            Ok(self.run((source, target), &task_context.throttle, &*task_context.report).await?)
         })
     }
 }
 
-/// Sends changes to the copy that a move has left, until the task fails or is stopped.
+/// Sends changes to the kept copy of a move, until the task fails or is stopped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct UpdateKeptCopy {
     pub series: Series,
@@ -37,23 +38,23 @@ impl Task for UpdateKeptCopy {
     /// The outcome of the last round. Repeated successes are not reported.
     type Report = Result<(), String>;
 
-    fn run(self, run: Run<Self::Report>) -> BoxFuture<'static, Result<Self::Report, TaskError>> {
+    fn run(self, task_context: TaskContext<Self::Report>) -> BoxFuture<'static, Result<Self::Report, TaskError>> {
         Box::pin(async move {
-            let [home, copy] = run.links()?;
+            let [source, copy] = task_context.cell_clients()?;
             let mut is_healthy = false;
             loop {
-                match kept::follow(home, copy, self.series, &run.pace).await {
+                match kept_copy::update(source, copy, self.series, &task_context.throttle).await {
                     Ok(has_caught_up) => {
                         if !std::mem::replace(&mut is_healthy, true) {
-                            (run.report)(Ok(()));
+                            (task_context.report)(Ok(()));
                         }
                         if has_caught_up {
-                            tokio::time::sleep(COPY_FOLLOW_EVERY).await;
+                            tokio::time::sleep(COPY_FOLLOW_INTERVAL).await;
                         }
                     }
-                    Err(Interruption::Retry(why)) => {
+                    Err(Interruption::Retry(reason)) => {
                         is_healthy = false;
-                        (run.report)(Err(why));
+                        (task_context.report)(Err(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;
                     }
                     Err(Interruption::Stop(failure)) => return Err(failure.into()),

@@ -1,19 +1,20 @@
 //! Replicates the queued versions of one account. Runs on a transfer worker until it is stopped.
 //!
-//! Keeps no durable state. A version stays in its cell's queue until every destination has it, so it may be delivered twice.
+//! Keeps no durable state. A version stays in its cell's queue until every destination has it, so it may be delivered
+//! twice.
 
 use crate::{
     limits::standbys::{
-        FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,
-        SILENCES_MAX, UNLISTED_DESTINATIONS_MAX,
+        CONCURRENT_QUEUES, CONCURRENT_REPLICAS, CONSECUTIVE_NO_RESPONSE_MAX, FAILED_PAUSE_MAX, PENDING_PAUSE_MAX,
+        QUEUE_PAUSE_FIRST, QUEUE_POLL_INTERVAL, UNLISTED_DESTINATIONS_MAX,
     },
-    task::{Run, Task, TaskError},
+    task::{Task, TaskContext, TaskError},
 };
 use bulkhead_model::error_text::ErrorCode;
-use bulkhead_moves::{
-    Link,
+use bulkhead_transfer::{
+    CellClient,
     call::{Call, Failure},
-    replication::{self, Outcome, Queue, Queued, Settled},
+    replication::{self, Outcome, Queue, QueuedVersion, VersionOutcome},
     response::CodedFailure,
 };
 use bytes::Bytes;
@@ -26,51 +27,60 @@ use std::{
 };
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-/// The first link of the job leads to the account's cell.
+/// The task that replicates an account's queued versions. The job's first cell client calls the account's cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replicate {
-    /// By the name of the destination bucket.
+    /// The route of each destination, by bucket name.
     pub routes: BTreeMap<String, Route>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Route {
-    /// Positions among the job's links. The link `source` seals secrets to the cell of `target`.
-    Links { source: usize, target: usize },
-    /// Every delivery fails in this way.
-    Closed(Failure),
+    /// Indexes into the job's cell clients. `target` calls the destination bucket's cell. `source` calls the account's
+    /// cell, which encrypts each replica's secrets for the target cell.
+    #[serde(rename = "Links")]
+    CellClients { source: usize, target: usize },
+    /// Every delivery fails with this error.
+    #[serde(rename = "Closed")]
+    Unavailable(Failure),
 }
 
-/// Counts attempts since the task started, so a lost report loses nothing.
+/// The counts of replication attempts. They are cumulative since the task started, so a lost report does not affect the
+/// totals.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replicated {
-    /// Changes when the task is started again.
-    pub run: u64,
+pub struct ReplicationReport {
+    /// A random number that changes when the task is restarted, which resets the counts.
+    #[serde(rename = "run")]
+    pub run_id: u64,
     pub completed: u64,
     pub failed: u64,
     pub postponed: u64,
     /// Destination buckets that have no route.
-    pub unknown: BTreeSet<String>,
+    #[serde(rename = "unknown")]
+    pub unknown_buckets: BTreeSet<String>,
     /// Why the last attempt to list the account's queues failed.
-    pub trouble: Option<String>,
-    /// The cause of that failure. Older workers do not send it.
+    #[serde(rename = "trouble")]
+    pub last_error: Option<String>,
+    /// The error code of `last_error`. Older workers do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<ErrorCode>,
 }
 
-impl Replicated {
+impl ReplicationReport {
     /// Why the last attempt to list the account's queues failed, if it did.
     pub fn error_code(&self) -> Option<ErrorCode> {
-        self.code.or_else(|| self.trouble.as_deref().map(ErrorCode::from_text))
+        self.code.or_else(|| self.last_error.as_deref().map(ErrorCode::from_text))
     }
 
-    /// The attempts that an `earlier` report did not count, by result.
-    pub fn since(&self, earlier: &Self) -> [(&'static str, u64); 3] {
-        let new = |now: u64, before| if self.run == earlier.run { now.saturating_sub(before) } else { now };
+    /// Returns the number of attempts made since the `earlier` report, by result.
+    pub fn attempts_since(&self, earlier: &Self) -> [(&'static str, u64); 3] {
+        let delta = |current: u64, previous| {
+            if self.run_id == earlier.run_id { current.saturating_sub(previous) } else { current }
+        };
         [
-            ("completed", new(self.completed, earlier.completed)),
-            ("failed", new(self.failed, earlier.failed)),
-            ("postponed", new(self.postponed, earlier.postponed)),
+            ("completed", delta(self.completed, earlier.completed)),
+            ("failed", delta(self.failed, earlier.failed)),
+            ("postponed", delta(self.postponed, earlier.postponed)),
         ]
     }
 }
@@ -78,165 +88,193 @@ impl Replicated {
 impl Task for Replicate {
     const KIND: &'static str = "replicate";
     const RUNS_UNATTENDED: bool = true;
-    type Report = Replicated;
+    type Report = ReplicationReport;
 
-    fn run(self, run: Run<Replicated>) -> BoxFuture<'static, Result<Replicated, TaskError>> {
+    fn run(
+        self,
+        task_context: TaskContext<ReplicationReport>,
+    ) -> BoxFuture<'static, Result<ReplicationReport, TaskError>> {
         Box::pin(async move {
-            let is_complete = self.routes.values().all(|route| match route {
-                Route::Links { source, target } => *source.max(target) < run.links.len(),
-                Route::Closed(_) => true,
+            let has_all_cell_clients = self.routes.values().all(|route| match route {
+                Route::CellClients { source, target } => *source.max(target) < task_context.cell_clients.len(),
+                Route::Unavailable(_) => true,
             });
-            if !is_complete || run.links.is_empty() {
+
+            if !has_all_cell_clients || task_context.cell_clients.is_empty() {
                 return Err(TaskError::Declined("the job lacks a cell".into()));
             }
-            let report = Mutex::new(Replicated { run: run.env.rng.u64(), ..Replicated::default() });
-            Replicator { routes: self.routes, run, report }.all_queues().await
+
+            let report =
+                Mutex::new(ReplicationReport { run_id: task_context.env.rng.u64(), ..ReplicationReport::default() });
+            Replicator { routes: self.routes, task_context, report }.process_queues().await
         })
     }
 }
 
-/// How far the work on a queue is.
-struct Pass {
-    after: Bytes,
-    /// When its next page is due.
-    due: Instant,
+/// The progress of one pass over a queue.
+struct QueuePass {
+    cursor: Bytes,
+    /// When the queue's next page is due.
+    due_at: Instant,
     /// The pause after this pass, if it leaves versions in the queue.
     pause: Duration,
-    has_left_some: bool,
-    /// Consecutive timeouts per destination. After [`SILENCES_MAX`], the destination is skipped for the rest of the pass.
-    silent: BTreeMap<String, usize>,
+    has_remaining_versions: bool,
+    /// The number of consecutive transient failures of each destination bucket. After [`CONSECUTIVE_NO_RESPONSE_MAX`],
+    /// the destination is skipped for the rest of the pass.
+    consecutive_failures: BTreeMap<String, usize>,
 }
 
-impl Pass {
-    fn new(due: Instant, pause: Duration) -> Self {
-        Self { after: Bytes::new(), due, pause, has_left_some: false, silent: BTreeMap::new() }
+impl QueuePass {
+    fn new(due_at: Instant, pause: Duration) -> Self {
+        Self {
+            cursor: Bytes::new(),
+            due_at,
+            pause,
+            has_remaining_versions: false,
+            consecutive_failures: BTreeMap::new(),
+        }
     }
 }
 
-/// One page of a queue, as read through each source link that its destinations need.
-type SealedPages = BTreeMap<usize, Result<Vec<Queued>, Failure>>;
+/// The same page of a queue, read through each source cell client, by the client's index. Each copy has its secrets
+/// encrypted for a different destination cell.
+type PagesBySource = BTreeMap<usize, Result<Vec<QueuedVersion>, Failure>>;
 
 struct Replicator {
     routes: BTreeMap<String, Route>,
-    run: Run<Replicated>,
-    report: Mutex<Replicated>,
+    task_context: TaskContext<ReplicationReport>,
+    report: Mutex<ReplicationReport>,
 }
 
 impl Replicator {
-    fn cell(&self) -> &Link {
-        &self.run.links[0]
+    fn cell(&self) -> &CellClient {
+        &self.task_context.cell_clients[0]
     }
 
     /// Processes the queues one page at a time, most overdue first.
-    async fn all_queues(&self) -> ! {
-        let mut waiting = BTreeMap::<Queue, Pass>::new();
-        let mut begun = BTreeSet::new();
-        let mut running = FuturesUnordered::new();
-        let mut asking = FuturesUnordered::new();
-        let mut look = interval(QUEUES_LOOK);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut is_first = true;
+    async fn process_queues(&self) -> ! {
+        let mut waiting_passes = BTreeMap::<Queue, QueuePass>::new();
+        let mut active_queues = BTreeSet::new();
+        let mut running_passes = FuturesUnordered::new();
+        let mut listings = FuturesUnordered::new();
+        let mut list_interval = interval(QUEUE_POLL_INTERVAL);
+        list_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        let mut is_first_listing = true;
         loop {
-            let now = self.run.env.clock.now();
-            let mut due: Vec<_> =
-                waiting.iter().filter(|(_, pass)| pass.due <= now).map(|(queue, pass)| (pass.due, *queue)).collect();
-            due.sort_unstable();
-            for (_, queue) in due.into_iter().take(QUEUES_AT_ONCE - running.len()) {
-                let Some(pass) = waiting.remove(&queue) else { continue };
-                begun.insert(queue);
-                running.push(async move { (queue, self.advance(queue, pass).await) }.boxed());
+            let now = self.task_context.env.clock.now();
+            let mut due_queues: Vec<_> = waiting_passes
+                .iter()
+                .filter(|(_, pass)| pass.due_at <= now)
+                .map(|(queue, pass)| (pass.due_at, *queue))
+                .collect();
+
+            due_queues.sort_unstable();
+            for (_, queue) in due_queues.into_iter().take(CONCURRENT_QUEUES - running_passes.len()) {
+                let Some(pass) = waiting_passes.remove(&queue) else { continue };
+                active_queues.insert(queue);
+                running_passes.push(async move { (queue, self.advance(queue, pass).await) }.boxed());
             }
+
             tokio::select! {
-                Some((queue, pass)) = running.next() => {
-                    begun.remove(&queue);
-                    waiting.extend(pass.map(|pass| (queue, pass)));
+                Some((queue, pass)) = running_passes.next() => {
+                    active_queues.remove(&queue);
+                    waiting_passes.extend(pass.map(|pass| (queue, pass)));
                 }
-                Some(found) = asking.next() => {
-                    self.report_listing(&found, std::mem::take(&mut is_first));
-                    let Ok(mut found): Result<Vec<Queue>, CodedFailure> = found else {
-                        waiting.clear();
+                Some(listing) = listings.next() => {
+                    self.report_listing(&listing, std::mem::take(&mut is_first_listing));
+                    let Ok(mut listing): Result<Vec<Queue>, CodedFailure> = listing else {
+                        waiting_passes.clear();
                         continue;
                     };
                     // Older builds list the queues of all accounts.
-                    found.retain(|queue| queue.account == self.cell().account);
-                    waiting.retain(|queue, _| found.contains(queue));
-                    for queue in found.into_iter().filter(|queue| !begun.contains(queue)) {
-                        waiting.entry(queue).or_insert_with(|| Pass::new(now, QUEUE_PAUSE_FIRST));
+                    listing.retain(|queue| queue.account == self.cell().account);
+                    waiting_passes.retain(|queue, _| listing.contains(queue));
+                    for queue in listing.into_iter().filter(|queue| !active_queues.contains(queue)) {
+                        waiting_passes.entry(queue).or_insert_with(|| QueuePass::new(now, QUEUE_PAUSE_FIRST));
                     }
                 }
-                _ = look.tick() => if asking.is_empty() {
-                    asking.push(self.cell().call_with_code::<Vec<Queue>>(&Call::Queues).boxed());
+                _ = list_interval.tick() => if listings.is_empty() {
+                    listings.push(self.cell().call_with_code::<Vec<Queue>>(&Call::Queues).boxed());
                 }
             }
         }
     }
 
-    /// Also reports the first success, which tells the control plane that an idle job works.
-    fn report_listing(&self, found: &Result<Vec<Queue>, CodedFailure>, is_first: bool) {
-        let trouble = found.as_ref().err().map(CodedFailure::to_string);
+    /// Reports a change in the result of listing the queues. Also reports the first success, which shows the control
+    /// plane that an idle job is healthy.
+    fn report_listing(&self, listing: &Result<Vec<Queue>, CodedFailure>, is_first_listing: bool) {
+        let last_error = listing.as_ref().err().map(CodedFailure::to_string);
         let mut report = self.report.lock();
-        if is_first || report.trouble != trouble {
-            report.trouble = trouble;
-            report.code = found.as_ref().err().map(|failure| failure.code);
-            (self.run.report)(report.clone());
+        if is_first_listing || report.last_error != last_error {
+            report.last_error = last_error;
+            report.code = listing.as_ref().err().map(|failure| failure.code);
+            (self.task_context.report)(report.clone());
         }
     }
 
-    /// Works on the next page of a queue. Returns how to continue; `None` if the queue is empty.
-    async fn advance(&self, queue: Queue, mut pass: Pass) -> Option<Pass> {
-        let has_more = self.page(queue, &mut pass).await.unwrap_or_else(|failure| {
+    /// Processes the next page of a queue. Returns the state from which to continue, or `None` if the queue is empty.
+    async fn advance(&self, queue: Queue, mut pass: QueuePass) -> Option<QueuePass> {
+        let has_more = self.process_page(queue, &mut pass).await.unwrap_or_else(|failure| {
             tracing::warn!(account = %queue.account, %failure, "replication failed and will be retried");
-            pass.has_left_some = true;
+            pass.has_remaining_versions = true;
             false
         });
-        let now = self.run.env.clock.now();
-        let most = if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX };
+
+        let now = self.task_context.env.clock.now();
+        let max_pause = if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX };
         if has_more {
-            return Some(Pass { due: now, ..pass });
+            return Some(QueuePass { due_at: now, ..pass });
         }
-        pass.has_left_some.then(|| Pass::new(now + pass.pause, (pass.pause * 2).min(most)))
+        pass.has_remaining_versions.then(|| QueuePass::new(now + pass.pause, (pass.pause * 2).min(max_pause)))
     }
 
-    /// Returns false at the end of the queue.
-    async fn page(&self, queue: Queue, pass: &mut Pass) -> Result<bool, Failure> {
+    /// Replicates one page of a queue. Returns false at the end of the queue.
+    async fn process_page(&self, queue: Queue, pass: &mut QueuePass) -> Result<bool, Failure> {
         let cell = self.cell().fork();
-        let read = Call::Queued { queue, after: pass.after.clone() };
-        let versions: Vec<Queued> = cell.call(&read).await?;
-        let Some(last) = versions.last().map(|last| last.place.clone()) else { return Ok(false) };
-        let mut pages = SealedPages::from([(0, Ok(versions.clone()))]);
+        let read_call = Call::ReadQueue { queue, after: pass.cursor.clone() };
+        let versions: Vec<QueuedVersion> = cell.call(&read_call).await?;
+        let Some(last_position) = versions.last().map(|last_position| last_position.position.clone()) else {
+            return Ok(false);
+        };
+        let mut pages = PagesBySource::from([(0, Ok(versions.clone()))]);
         for source in self.other_sources(&versions) {
-            pages.insert(source, self.run.links[source].call(&read).await);
+            pages.insert(source, self.task_context.cell_clients[source].call(&read_call).await);
         }
-        let silent = Mutex::new(std::mem::take(&mut pass.silent));
-        let count = versions.len();
-        let one = |version| self.replicate(version, &pages, &silent).boxed();
-        let ended: Vec<_> = stream::iter(versions).map(one).buffer_unordered(REPLICAS_AT_ONCE).collect().await;
-        let settled = self.count(queue, ended);
-        pass.after = last;
-        pass.silent = silent.into_inner();
-        pass.has_left_some = pass.has_left_some || settled.len() < count;
-        if !settled.is_empty() {
-            cell.call::<()>(&Call::Settle { bucket: queue.bucket, versions: settled }).await?;
+
+        let consecutive_failures = Mutex::new(std::mem::take(&mut pass.consecutive_failures));
+        let version_count = versions.len();
+        let replicate_version = |version| self.replicate(version, &pages, &consecutive_failures).boxed();
+        let results: Vec<_> =
+            stream::iter(versions).map(replicate_version).buffer_unordered(CONCURRENT_REPLICAS).collect().await;
+        let status_updates = self.count_results(queue, results);
+        pass.cursor = last_position;
+        pass.consecutive_failures = consecutive_failures.into_inner();
+        pass.has_remaining_versions = pass.has_remaining_versions || status_updates.len() < version_count;
+        if !status_updates.is_empty() {
+            cell.call::<()>(&Call::Settle { bucket: queue.bucket, versions: status_updates }).await?;
         }
         Ok(true)
     }
 
-    /// The source links, other than the first, that the destinations of these versions need.
-    fn other_sources(&self, versions: &[Queued]) -> BTreeSet<usize> {
+    /// Returns the indexes of the source cell clients, other than the first, that the destinations of these versions
+    /// need.
+    fn other_sources(&self, versions: &[QueuedVersion]) -> BTreeSet<usize> {
         let replicas = versions.iter().flat_map(|version| version.replicas.iter().flatten());
         let sources = replicas.filter_map(|(bucket, _)| match self.routes.get(bucket)? {
-            Route::Links { source: 0, .. } | Route::Closed(_) => None,
-            Route::Links { source, .. } => Some(*source),
+            Route::CellClients { source: 0, .. } | Route::Unavailable(_) => None,
+            Route::CellClients { source, .. } => Some(*source),
         });
         sources.collect()
     }
 
-    /// Reports the attempts of a page. Returns the versions whose status changes.
-    fn count(&self, queue: Queue, ended: Vec<(Settled, Option<Failure>)>) -> Vec<Settled> {
-        let mut settled = Vec::new();
+    /// Counts and reports the results of a page's attempts. Returns the versions whose replication status must be
+    /// updated.
+    fn count_results(&self, queue: Queue, results: Vec<(VersionOutcome, Option<Failure>)>) -> Vec<VersionOutcome> {
+        let mut status_updates = Vec::new();
         let mut last_failure = None;
         let mut report = self.report.lock();
-        for (version, failure) in ended {
+        for (version, failure) in results {
             let (outcome, counter) = match &failure {
                 None => (Some(version.outcome), &mut report.completed),
                 Some(Failure::Permanent(_)) => {
@@ -244,56 +282,71 @@ impl Replicator {
                 }
                 Some(Failure::Transient(_)) => (None, &mut report.postponed),
             };
+
             *counter += 1;
-            settled.extend(outcome.map(|outcome| Settled { outcome, ..version }));
+            status_updates.extend(outcome.map(|outcome| VersionOutcome { outcome, ..version }));
             last_failure = failure.or(last_failure);
         }
+
         if let Some(failure) = last_failure {
             tracing::warn!(account = %queue.account, %failure, "some versions failed to replicate and will be retried");
         }
-        (self.run.report)(report.clone());
-        settled
+
+        (self.task_context.report)(report.clone());
+        status_updates
     }
 
-    /// Delivers a version to every destination, even if some fail. A permanent failure takes precedence over a transient one.
+    /// Delivers a version to every destination, even if some fail. A permanent failure takes precedence over a
+    /// transient one.
     async fn replicate(
         &self,
-        version: Queued,
-        pages: &SealedPages,
-        silent: &Mutex<BTreeMap<String, usize>>,
-    ) -> (Settled, Option<Failure>) {
+        version: QueuedVersion,
+        pages: &PagesBySource,
+        consecutive_failures: &Mutex<BTreeMap<String, usize>>,
+    ) -> (VersionOutcome, Option<Failure>) {
         let outcome =
             if version.replicas.as_ref().is_ok_and(Vec::is_empty) { Outcome::Dropped } else { Outcome::Completed };
         let mut failure = version.replicas.as_ref().err().cloned();
         for (bucket, _) in version.replicas.clone().unwrap_or_default() {
-            let delivered = async {
-                if silent.lock().get(&bucket) >= Some(&SILENCES_MAX) {
+            let delivery = async {
+                if consecutive_failures.lock().get(&bucket) >= Some(&CONSECUTIVE_NO_RESPONSE_MAX) {
                     return Err(Failure::Transient(format!("bucket {bucket} is temporarily not accepting replicas")));
                 }
+
                 let (source, target) = self.route(&bucket)?;
-                let replica = sealed_replica(&pages[&source], &version, &bucket)?;
-                replication::deliver(&self.run.links[source], &self.run.links[target], replica, &self.run.pace).await
+                let replica = find_replica(&pages[&source], &version, &bucket)?;
+                replication::deliver(
+                    &self.task_context.cell_clients[source],
+                    &self.task_context.cell_clients[target],
+                    replica,
+                    &self.task_context.throttle,
+                )
+                .await
             };
-            match delivered.await {
-                Ok(()) => drop(silent.lock().remove(&bucket)),
-                Err(Failure::Permanent(why)) => failure = Some(Failure::Permanent(format!("bucket {bucket}: {why}"))),
+
+            match delivery.await {
+                Ok(()) => drop(consecutive_failures.lock().remove(&bucket)),
+                Err(Failure::Permanent(reason)) => {
+                    failure = Some(Failure::Permanent(format!("bucket {bucket}: {reason}")))
+                }
                 Err(transient) => {
-                    *silent.lock().entry(bucket).or_default() += 1;
+                    *consecutive_failures.lock().entry(bucket).or_default() += 1;
                     failure = failure.or(Some(transient));
                 }
             }
         }
-        (Settled { place: version.place, revision: version.revision, outcome }, failure)
+
+        (VersionOutcome { position: version.position, revision: version.revision, outcome }, failure)
     }
 
     fn route(&self, bucket: &str) -> Result<(usize, usize), Failure> {
         match self.routes.get(bucket) {
-            Some(Route::Links { source, target }) => Ok((*source, *target)),
-            Some(Route::Closed(failure)) => Err(failure.clone()),
+            Some(Route::CellClients { source, target }) => Ok((*source, *target)),
+            Some(Route::Unavailable(failure)) => Err(failure.clone()),
             None => {
                 let mut report = self.report.lock();
-                if report.unknown.len() < UNLISTED_DESTINATIONS_MAX {
-                    report.unknown.insert(bucket.to_owned());
+                if report.unknown_buckets.len() < UNLISTED_DESTINATIONS_MAX {
+                    report.unknown_buckets.insert(bucket.to_owned());
                 }
                 Err(Failure::Transient(format!("the control plane has not located bucket {bucket} yet")))
             }
@@ -301,11 +354,19 @@ impl Replicator {
     }
 }
 
-/// Finds the replica of exactly this revision, because the revision is what will be marked as completed.
-fn sealed_replica(page: &Result<Vec<Queued>, Failure>, version: &Queued, bucket: &str) -> Result<Bytes, Failure> {
+/// Finds the encoded replica of `version` for `bucket` in the page. The revision must match exactly, because that
+/// revision is the one that will be marked as replicated.
+fn find_replica(
+    page: &Result<Vec<QueuedVersion>, Failure>,
+    version: &QueuedVersion,
+    bucket: &str,
+) -> Result<Bytes, Failure> {
     let page = page.as_ref().map_err(|failure| Failure::Transient(failure.to_string()))?;
-    let same = page.iter().find(|other| other.place == version.place && other.revision == version.revision);
-    let replica = same.and_then(|same| same.replicas.iter().flatten().find(|(to, _)| to == bucket));
+    let same_revision =
+        page.iter().find(|other| other.position == version.position && other.revision == version.revision);
+    let replica = same_revision.and_then(|same_revision| {
+        same_revision.replicas.iter().flatten().find(|(destination, _)| destination == bucket)
+    });
     replica
         .map(|(_, replica)| replica.clone())
         .ok_or_else(|| Failure::Transient("the queue changed while it was read".into()))

@@ -1,26 +1,29 @@
-//! The tasks that update a standby, and that copy unsent writes after a failover.
+//! The tasks that update a standby (an account's copy in another region), and that copy unsent writes after a failover.
+//! Unsent writes are those that the old cell acknowledged but had not sent to the standby.
 
 use crate::{
     limits::{
         COPY_RETRY_PAUSE,
-        standbys::{CANARY_BYTES, COMPARE_EVERY, FOLLOW_PAUSE_MAX, FOLLOW_PAUSE_MIN},
+        standbys::{CANARY_BYTES, COMPARE_INTERVAL, FOLLOW_PAUSE_MAX, FOLLOW_PAUSE_MIN},
     },
-    task::{Run, Task, TaskError},
+    task::{Task, TaskContext, TaskError},
 };
 use bulkhead_model::Timestamp;
-use bulkhead_moves::{
-    Link,
+use bulkhead_transfer::{
+    CellClient,
     call::{Chunk, Failure, Status},
-    rescue::{Rescue, Search},
     series::{Interruption, Series},
     standby::{self, Digests},
+    unsent_writes::{SearchCursor, UnsentWriteSearch},
 };
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Sends changes from the first link to the standby in the second. Finishes only if their digests differ, so that no later report replaces that one.
+/// Sends changes from the account's cell (the first cell client) to the standby (the second). Runs until it is stopped
+/// or finds that their digests differ. It then finishes, so that no later report can replace the report of the
+/// mismatch.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct UpdateStandby {
     pub series: Series,
@@ -31,11 +34,13 @@ pub enum StandbyReport {
     /// The first round, or the first after a failure, has succeeded.
     Running,
     Stalled(String),
-    /// `after` is the time from the start of the task until just before the account's digest was read.
+    /// The result of a digest comparison. `elapsed` is the time from the start of the task until just before the
+    /// account's digest was read.
     Digests {
         digests: Digests,
         position: u64,
-        after: Duration,
+        #[serde(rename = "after")]
+        elapsed: Duration,
     },
 }
 
@@ -44,27 +49,28 @@ impl Task for UpdateStandby {
     const RUNS_UNATTENDED: bool = true;
     type Report = StandbyReport;
 
-    fn run(self, run: Run<StandbyReport>) -> BoxFuture<'static, Result<StandbyReport, TaskError>> {
+    fn run(self, task_context: TaskContext<StandbyReport>) -> BoxFuture<'static, Result<StandbyReport, TaskError>> {
         Box::pin(async move {
-            let [home, copy] = run.links()?;
+            let [source, copy] = task_context.cell_clients()?;
             let series = self.series;
-            let started = run.env.clock.now();
-            let mut follower = Follower {
-                run: &run,
-                home,
+            let started_at = task_context.env.clock.now();
+            let mut updater = StandbyUpdater {
+                task_context: &task_context,
+                source,
                 copy,
                 series,
-                started,
+                started_at,
                 status: None,
-                compared: None,
+                compared_at: None,
                 pause: FOLLOW_PAUSE_MIN,
             };
+
             loop {
-                match follower.round().await {
+                match updater.run_round().await {
                     Ok(None) => {}
                     Ok(Some(mismatch)) => return Ok(mismatch),
-                    Err(Interruption::Retry(why)) => {
-                        (run.report)(StandbyReport::Stalled(why));
+                    Err(Interruption::Retry(reason)) => {
+                        (task_context.report)(StandbyReport::Stalled(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;
                     }
                     Err(Interruption::Stop(failure)) => return Err(failure.into()),
@@ -74,91 +80,113 @@ impl Task for UpdateStandby {
     }
 }
 
-struct Follower<'a> {
-    run: &'a Run<StandbyReport>,
-    home: &'a Link,
-    copy: &'a Link,
+struct StandbyUpdater<'a> {
+    task_context: &'a TaskContext<StandbyReport>,
+    source: &'a CellClient,
+    copy: &'a CellClient,
     series: Series,
-    started: Instant,
-    /// The copy as it was last seen. `None` at first, and after a failure.
+    started_at: Instant,
+    /// The last known status of the copy. `None` at first, and after a failure.
     status: Option<Status>,
     /// When the digests were last equal.
-    compared: Option<Instant>,
+    compared_at: Option<Instant>,
     pause: Duration,
 }
 
-impl Follower<'_> {
+impl StandbyUpdater<'_> {
     /// Transfers some pages. Returns the final report if the digests differ.
-    async fn round(&mut self) -> Result<Option<StandbyReport>, Interruption> {
-        let Run { env, pace, report, .. } = self.run;
-        let is_first = self.status.is_none();
-        let status = match self.series.status(self.copy, self.status.take()).await {
-            // A permanent failure would have the standby rebuilt, but only this job is over.
-            Err(Interruption::Stop(why)) => return Err(Interruption::Stop(Failure::Transient(why.to_string()))),
+    async fn run_round(&mut self) -> Result<Option<StandbyReport>, Interruption> {
+        let TaskContext { env, throttle, report, .. } = self.task_context;
+        let is_first_round = self.status.is_none();
+        let status = match self.series.checked_status(self.copy, self.status.take()).await {
+            // Report the failure as transient. A permanent failure would cause the standby to be rebuilt, but it is
+            // enough to stop this job.
+            Err(Interruption::Stop(reason)) => return Err(Interruption::Stop(Failure::Transient(reason.to_string()))),
             status => status?,
         };
+
         let now = env.clock.now();
-        let step = status.step;
-        let proves = self.compared.is_none_or(|compared| now >= compared + COMPARE_EVERY);
-        let followed =
-            Box::pin(standby::follow((self.home, self.copy), self.series.began, status, proves, pace)).await?;
-        if let Some(digests) = followed.digests {
-            let differs = digests.difference().is_some();
-            let position = followed.status.read_to.unwrap_or(0);
-            let found = StandbyReport::Digests { digests, position, after: now - self.started };
-            if differs {
-                return Ok(Some(found));
+        let step_before = status.step;
+        let should_compare = self.compared_at.is_none_or(|compared_at| now >= compared_at + COMPARE_INTERVAL);
+        let round_result = Box::pin(standby::update(
+            (self.source, self.copy),
+            self.series.start_epoch,
+            status,
+            should_compare,
+            throttle,
+        ))
+        .await?;
+
+        if let Some(digests) = round_result.digests {
+            let has_mismatch = digests.difference().is_some();
+            let position = round_result.status.next_feed_entry.unwrap_or(0);
+            let digest_report = StandbyReport::Digests { digests, position, elapsed: now - self.started_at };
+            if has_mismatch {
+                return Ok(Some(digest_report));
             }
+
             let mut bytes = vec![0; CANARY_BYTES];
             env.rng.fill(&mut bytes);
-            let written = standby::canary(self.copy, Chunk::new(bytes.into())).await;
-            written.map_err(|why| Interruption::Retry(why.to_string()))?;
-            self.compared = Some(env.clock.now());
-            report(found);
+            let canary_result = standby::check_canary_write(self.copy, Chunk::new(bytes.into())).await;
+            canary_result.map_err(|reason| Interruption::Retry(reason.to_string()))?;
+            self.compared_at = Some(env.clock.now());
+            report(digest_report);
         } else {
-            if is_first {
+            if is_first_round {
                 report(StandbyReport::Running);
             }
-            if followed.has_caught_up {
-                let is_idle = followed.status.step == step && !proves;
+            if round_result.has_caught_up {
+                let is_idle = round_result.status.step == step_before && !should_compare;
                 self.pause = if is_idle { (self.pause * 2).min(FOLLOW_PAUSE_MAX) } else { FOLLOW_PAUSE_MIN };
                 tokio::time::sleep(self.pause).await;
             }
         }
-        self.status = Some(followed.status);
+
+        self.status = Some(round_result.status);
         Ok(None)
     }
 }
 
-/// One page of a [`Rescue`], from the deposed cell in the first link to the serving cell in the second.
+/// Copies one page of unsent writes (see [`UnsentWriteSearch`]) from the cell that lost the account in a failover (the
+/// first cell client) to the cell that now serves it (the second).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CopyUnsent {
-    pub search: Option<Search>,
-    pub failed_over: Option<Timestamp>,
+    pub search: Option<SearchCursor>,
+    #[serde(rename = "failed_over")]
+    pub failed_over_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnsentReport {
     Complete,
-    /// How many writes could not be copied, and why the first one failed.
+    /// The number of writes that could not be copied, and the reason why the first one failed.
     Incomplete {
         count: u64,
-        first: String,
+        #[serde(rename = "first")]
+        first_error: String,
     },
 }
 
 impl Task for CopyUnsent {
     const KIND: &'static str = "unsent-page";
-    /// A stale pass could bring back a version that an operator has merged or deleted.
+    /// A job that continued without the control plane could bring back a version that an operator has merged or
+    /// deleted.
     const RUNS_UNATTENDED: bool = false;
     type Report = UnsentReport;
 
-    fn run(self, run: Run<UnsentReport>) -> BoxFuture<'static, Result<UnsentReport, TaskError>> {
+    fn run(self, task_context: TaskContext<UnsentReport>) -> BoxFuture<'static, Result<UnsentReport, TaskError>> {
         Box::pin(async move {
-            let [deposed, home] = run.links()?;
-            let pass = Rescue { deposed, home, search: self.search, failed_over: self.failed_over };
-            let failed = pass.copy_page(&run.pace).await?;
-            Ok(failed.map_or(UnsentReport::Complete, |(count, first)| UnsentReport::Incomplete { count, first }))
+            let [deposed_client, serving_client] = task_context.cell_clients()?;
+            let pass = UnsentWriteSearch {
+                deposed: deposed_client,
+                serving: serving_client,
+                cursor: self.search,
+                failed_over_at: self.failed_over_at,
+            };
+
+            let failures = pass.copy_page(&task_context.throttle).await?;
+            Ok(failures
+                .map_or(UnsentReport::Complete, |(count, first_error)| UnsentReport::Incomplete { count, first_error }))
         })
     }
 }

@@ -1,15 +1,18 @@
-//! Stores one batch of files: copies the unchanged ones by reference, sends the small ones together, and sends each large one as a delta.
+//! Stores one batch of files of a new archive. Unchanged files are copied on the server from the previous archive,
+//! small files are sent together in one request, and each large file is sent as a delta against data that the server
+//! already has.
 //!
-//! Every write is conditional. Only a resumed run replaces objects, and only while it holds the claim.
+//! Every write is conditional. Only a resumed run replaces objects, and only while it holds the claim (reservation) on
+//! the archive's name.
 
 use super::{
     claim::{self, Claim},
-    matcher::{Account, Matcher},
+    matcher::{AccountPieces, PieceMatcher},
     upload::{Parts, Upload},
 };
 use crate::{
     Bucket, Error, Result,
-    archive::Head,
+    archive::ManifestHead,
     limits::{COPY_ROUNDS_MAX, PART_BYTES, SMALL_FILE_BYTES_MAX},
     manifest::{Entry, Kind},
     pipeline::batches,
@@ -18,7 +21,7 @@ use crate::{
 use bulkhead_pieces::{
     frame::Encoding,
     limits::BATCH_ITEMS_MAX,
-    messages::{Copied, CopyObjects, Outcomes, PutObjects, etags_digest},
+    messages::{CopyObjects, CopyOutcome, Outcomes, PutObjects, etags_digest},
 };
 use bytes::Bytes;
 use std::{
@@ -27,18 +30,18 @@ use std::{
     io::{Cursor, Read, Seek},
 };
 
-pub struct Item {
+pub struct BatchItem {
     /// The entry with the same path in the previous archive.
     pub old: Option<Entry>,
-    /// A file has an ETag once it is stored.
+    /// The entry in the new archive. A file's entry has an ETag once the file is stored.
     pub new: Entry,
-    /// The ETag of the object that an interrupted run left.
-    existing: Option<String>,
+    /// The ETag of the object that an interrupted run stored for this file, if any.
+    existing_etag: Option<String>,
 }
 
-impl Item {
+impl BatchItem {
     pub fn new(old: Option<Entry>, new: Entry) -> Self {
-        Self { old, new, existing: None }
+        Self { old, new, existing_etag: None }
     }
 
     pub fn old_file(&self) -> Option<&Entry> {
@@ -55,68 +58,82 @@ impl Item {
 }
 
 #[derive(Clone, Copy)]
-pub struct Files<'f> {
+pub struct FileStore<'f> {
     pub bucket: &'f Bucket,
     pub claim: &'f Claim,
-    pub account: &'f Account<'f>,
-    pub previous: Option<&'f Head>,
+    pub account_pieces: &'f AccountPieces<'f>,
+    pub previous_archive: Option<&'f ManifestHead>,
 }
 
-impl Files<'_> {
-    pub fn is_unchanged(&self, item: &Item) -> bool {
+impl FileStore<'_> {
+    pub fn is_unchanged(&self, item: &BatchItem) -> bool {
         item.old_file()
-            .zip(self.previous)
+            .zip(self.previous_archive)
             .is_some_and(|(old, head)| tree::is_unchanged(old, &item.new, head.header.started))
     }
 
-    /// Returns the items without the unreadable files.
-    pub fn store(&self, mut tree: Tree, mut items: Vec<Item>) -> Result<Vec<Item>> {
+    /// Stores the files of a batch. Returns the items, omitting those whose file could not be read.
+    pub fn store(&self, mut tree: Tree, mut items: Vec<BatchItem>) -> Result<Vec<BatchItem>> {
         if self.claim.is_resumed {
             self.find_existing(&mut items)?;
         }
-        if let Some(previous) = self.previous {
-            let same = items.iter_mut().filter(|item| item.is_pending() && self.can_copy(&mut tree, previous, item));
-            let (present, absent): (Vec<_>, _) = same.partition(|item| item.existing.is_some());
-            present
+
+        if let Some(previous) = self.previous_archive {
+            let unchanged_items =
+                items.iter_mut().filter(|item| item.is_pending() && self.can_copy(&mut tree, previous, item));
+            let (items_with_object, items_without_object): (Vec<_>, _) =
+                unchanged_items.partition(|item| item.existing_etag.is_some());
+            items_with_object
                 .into_iter()
-                .filter(|item| item.existing.as_deref() == Some(item.old_etag()))
-                .for_each(|item| self.copied(item));
-            self.copy(previous, absent, 0)?;
+                .filter(|item| item.existing_etag.as_deref() == Some(item.old_etag()))
+                .for_each(|item| self.mark_copied(item));
+            self.copy(previous, items_without_object, 0)?;
         }
-        let small =
-            items.iter_mut().filter(|item| item.is_pending()).filter_map(|item| match self.read(&mut tree, item) {
+
+        let small_files = items.iter_mut().filter(|item| item.is_pending()).filter_map(|item| {
+            match self.read_or_upload(&mut tree, item) {
                 Err(Error::File(error)) => {
-                    self.bucket.monitor.problem(&item.new.path, &error);
+                    self.bucket.monitor.report_problem(&item.new.path, &error);
                     None
                 }
-                read => read.map(|bytes| Some((item, bytes?))).transpose(),
-            });
-        batches(small, |(_, bytes)| bytes.len() as u64).try_for_each(|batch| self.put(batch?))?;
+                result => result.map(|bytes| Some((item, bytes?))).transpose(),
+            }
+        });
+
+        batches(small_files, |(_, bytes)| bytes.len() as u64).try_for_each(|batch| self.put(batch?))?;
         items.retain(|item| !item.is_pending());
         Ok(items)
     }
 
-    fn key(&self, item: &Item) -> String {
+    fn key(&self, item: &BatchItem) -> String {
         self.claim.name.key(&item.new.path)
     }
 
-    /// Keys are in the order of their paths, with few exceptions, so one page of a listing covers most of a batch.
-    fn find_existing(&self, items: &mut [Item]) -> Result<()> {
-        let Some(first) = items.iter().find(|item| item.is_pending()).map(|item| self.key(item)) else { return Ok(()) };
+    /// Finds the objects that an interrupted run has stored, and records their ETags. Keys sort like their paths, with
+    /// few exceptions, so one page of a listing covers most of a batch.
+    fn find_existing(&self, items: &mut [BatchItem]) -> Result<()> {
+        let Some(first_key) = items.iter().find(|item| item.is_pending()).map(|item| self.key(item)) else {
+            return Ok(());
+        };
         let listing = self.bucket.listing(&self.claim.name.prefix());
-        let page = listing.query("start-after", &first).query("max-keys", BATCH_ITEMS_MAX).page()?;
-        let listed: BTreeMap<_, _> = page.files.into_iter().map(|object| (object.key, object.e_tag)).collect();
+        let page = listing.query("start-after", &first_key).query("max-keys", BATCH_ITEMS_MAX).page()?;
+        let listed_etags: BTreeMap<_, _> = page.entries.into_iter().map(|object| (object.key, object.e_tag)).collect();
+
         for item in items.iter_mut().filter(|item| item.is_pending()) {
             let key = self.key(item);
-            let is_covered = key > first && (!page.is_truncated || listed.keys().next_back() >= Some(&key));
-            item.existing = if is_covered { listed.get(&key).cloned() } else { self.bucket.etag(&key)? };
+            let is_covered = key > first_key && (!page.is_truncated || listed_etags.keys().next_back() >= Some(&key));
+            item.existing_etag = if is_covered { listed_etags.get(&key).cloned() } else { self.bucket.etag(&key)? };
         }
-        // The objects of a later run must not be mistaken for leftovers.
-        claim::require(self.bucket, &self.claim.name, &self.claim.header).map(drop)
+
+        // Check that this run still holds the claim. Otherwise, the objects could belong to a newer run and must not be
+        // replaced.
+        claim::require_header(self.bucket, &self.claim.name, &self.claim.header).map(drop)
     }
 
-    /// A large file with a new mtime has probably changed, and is not read twice. A read error is reported by the upload.
-    fn can_copy(&self, tree: &mut Tree, previous: &Head, item: &Item) -> bool {
+    /// Returns whether the file can be copied from the previous archive. A large file with a new mtime has probably
+    /// changed, so it is not hashed, to avoid reading it twice. Read errors are ignored here, because the upload
+    /// reports them.
+    fn can_copy(&self, tree: &mut Tree, previous: &ManifestHead, item: &BatchItem) -> bool {
         let Entry { path, size, mtime, .. } = &item.new;
         let has_same_hash = |old: &Entry| {
             old.size == *size
@@ -127,145 +144,163 @@ impl Files<'_> {
             && (self.is_unchanged(item) || item.old_file().is_some_and(has_same_hash))
     }
 
-    fn copied(&self, item: &mut Item) {
+    fn mark_copied(&self, item: &mut BatchItem) {
         if let Some(old) = &item.old {
             item.new.etag = old.etag.clone();
             item.new.blake3 = old.blake3.clone();
-            self.bucket.monitor.done.add(old.size);
+            self.bucket.monitor.done_bytes.add(old.size);
         }
     }
 
-    /// A file stays pending if its previous object is missing, was replaced or cannot be shared.
-    fn copy(&self, previous: &Head, items: Vec<&mut Item>, round: u32) -> Result<()> {
+    /// Copies files from the previous archive by reference. A file stays pending if its previous object is missing, was
+    /// replaced or cannot be shared.
+    fn copy(&self, previous: &ManifestHead, items: Vec<&mut BatchItem>, round: u32) -> Result<()> {
         if items.is_empty() || round == COPY_ROUNDS_MAX {
             return Ok(());
         }
+
         let request = CopyObjects {
             from: previous.name.prefix(),
             to: self.claim.name.prefix(),
             names: items.iter().map(|item| previous.name.relative_key(&item.new.path)).collect(),
             digest: etags_digest(items.iter().map(|item| item.old_etag())),
         };
-        let outcomes = match self.bucket.post("bulkhead-copy", &request, Encoding::Zstd).expecting(None).message() {
-            // An object changed during the request. The next response identifies the object.
-            Err(error) if error.is(&["PreconditionFailed", "NoSuchKey"]) => {
+
+        let outcomes = match self.bucket.post("bulkhead-copy", &request, Encoding::Zstd).if_etag(None).send_and_decode()
+        {
+            // A source object changed during the request. Retry, so that the response identifies that object.
+            Err(error) if error.has_code(&["PreconditionFailed", "NoSuchKey"]) => {
                 return self.copy(previous, items, round + 1);
             }
             Err(error) => return Err(error),
-            Ok(Copied::Nothing(outcomes)) => outcomes.items,
-            Ok(Copied::All) => {
-                items.into_iter().for_each(|item| self.copied(item));
+            Ok(CopyOutcome::Nothing(outcomes)) => outcomes.items,
+            Ok(CopyOutcome::All) => {
+                items.into_iter().for_each(|item| self.mark_copied(item));
                 return Ok(());
             }
         };
-        let mut again = Vec::new();
+
+        let mut retry_items = Vec::new();
         let mut is_busy = false;
-        let mut is_too_large = false;
+        let mut should_split = false;
         for (item, outcome) in items.into_iter().zip(outcomes) {
             match outcome {
-                Ok(etag) if etag == item.old_etag() => again.push(item),
+                Ok(etag) if etag == item.old_etag() => retry_items.push(item),
                 Err(failure) if failure.status >= 500 || failure.code == "BatchTooLarge" => {
                     is_busy = is_busy || failure.status >= 500;
-                    is_too_large = true;
-                    again.push(item);
+                    should_split = true;
+                    retry_items.push(item);
                 }
-                // An earlier try may have succeeded.
+                // The destination exists with the expected ETag, so an earlier attempt has already copied it.
                 Err(failure)
                     if failure.status == 412
                         && self.bucket.etag(&self.key(item))?.as_deref() == Some(item.old_etag()) =>
                 {
-                    self.copied(item);
+                    self.mark_copied(item);
                 }
                 Ok(_) | Err(_) => {}
             }
         }
+
         if is_busy {
             self.bucket.back_off(round);
         }
-        let second = again.split_off(if is_too_large { again.len() / 2 } else { 0 });
-        [again, second].into_iter().try_for_each(|half| self.copy(previous, half, round + 1))
+
+        let second_half = retry_items.split_off(if should_split { retry_items.len() / 2 } else { 0 });
+        [retry_items, second_half].into_iter().try_for_each(|half| self.copy(previous, half, round + 1))
     }
 
-    /// Returns the contents of a small new file, and uploads any other.
-    fn read(&self, tree: &mut Tree, item: &mut Item) -> Result<Option<Bytes>> {
-        let (file, opened) = tree.file(&item.new.path)?;
-        item.new = opened.clone();
-        let small = if opened.size > SMALL_FILE_BYTES_MAX || item.existing.is_some() {
+    /// Returns the contents of a small file that has no object yet, so that the caller can send it in a batch. Uploads
+    /// any other file, and returns `None`.
+    fn read_or_upload(&self, tree: &mut Tree, item: &mut BatchItem) -> Result<Option<Bytes>> {
+        let (file, entry_at_open) = tree.file(&item.new.path)?;
+        item.new = entry_at_open.clone();
+        let small_contents = if entry_at_open.size > SMALL_FILE_BYTES_MAX || item.existing_etag.is_some() {
             self.upload(item, &file)?;
             None
         } else {
-            let mut bytes = Vec::with_capacity(opened.size as usize);
-            (&file).take(opened.size).read_to_end(&mut bytes)?;
+            let mut bytes = Vec::with_capacity(entry_at_open.size as usize);
+            (&file).take(entry_at_open.size).read_to_end(&mut bytes)?;
             item.new.size = bytes.len() as u64;
             item.new.blake3 = blake3::hash(&bytes).to_string();
             Some(bytes.into())
         };
-        if item.new.size != opened.size || has_changed(&file, &opened)? {
-            item.new.stamp = None;
-            self.bucket.monitor.changed_while_read(&opened.path);
+
+        if item.new.size != entry_at_open.size || has_changed(&file, &entry_at_open)? {
+            item.new.inode_and_ctime = None;
+            self.bucket.monitor.report_changed_while_read(&entry_at_open.path);
         }
-        Ok(small)
+        Ok(small_contents)
     }
 
-    fn put(&self, batch: Vec<(&mut Item, Bytes)>) -> Result<()> {
+    fn put(&self, batch: Vec<(&mut BatchItem, Bytes)>) -> Result<()> {
         let request =
             PutObjects { objects: batch.iter().map(|(item, bytes)| (self.key(item), bytes.clone())).collect() };
         let Outcomes::<String> { items } =
-            self.bucket.post("bulkhead-put", &request, Encoding::Zstd).expecting(None).message()?;
+            self.bucket.post("bulkhead-put", &request, Encoding::Zstd).if_etag(None).send_and_decode()?;
+
         let mut outcomes = items.into_iter();
         for (item, bytes) in batch {
             match outcomes.next() {
                 Some(Ok(etag)) if !etag.is_empty() => {
                     item.new.etag = etag;
-                    self.bucket.monitor.done.add(item.new.size);
+                    self.bucket.monitor.done_bytes.add(item.new.size);
                 }
-                // A single upload retries a temporary error, and returns any other.
+                // Fall back to a single upload, which retries a temporary error and returns any other error.
                 Some(_) | None => self.upload(item, Cursor::new(bytes))?,
             }
         }
+
         Ok(())
     }
 
-    fn upload(&self, item: &mut Item, mut contents: impl Read + Seek) -> Result<()> {
+    fn upload(&self, item: &mut BatchItem, mut contents: impl Read + Seek) -> Result<()> {
         let key = self.key(item);
-        let progress = |bytes| self.bucket.monitor.done.add(bytes);
+        let progress = |bytes| self.bucket.monitor.done_bytes.add(bytes);
         let mut parts = Parts::new(&mut contents, item.new.size);
-        let etag = match &item.existing {
+        let etag = match &item.existing_etag {
             Some(etag) if *etag == parts.etag()? => {
                 progress(item.new.size);
                 etag.clone()
             }
-            existing => {
-                // A later run may have adopted the object since the listing.
-                if existing.is_some() {
-                    claim::require(self.bucket, &self.claim.name, &self.claim.header)?;
+            existing_etag => {
+                // Before replacing the object, check that this run still holds the claim. A newer run may have included
+                // the object in its archive since it was listed.
+                if existing_etag.is_some() {
+                    claim::require_header(self.bucket, &self.claim.name, &self.claim.header)?;
                 }
+
                 contents.rewind()?;
                 parts = Parts::new(&mut contents, item.new.size);
-                let old = item.old_file().zip(self.previous).map(|(old, head)| head.name.key(&old.path));
-                let matcher = Matcher::new(self.account, existing.as_ref().map(|_| key.clone()).or(old));
+                let old = item.old_file().zip(self.previous_archive).map(|(old, head)| head.name.key(&old.path));
+                let matcher =
+                    PieceMatcher::new(self.account_pieces, existing_etag.as_ref().map(|_| key.clone()).or(old));
+
                 let upload = Upload {
                     bucket: self.bucket,
                     key: &key,
-                    replaces: existing.as_deref(),
+                    replaced_etag: existing_etag.as_deref(),
                     is_resumed: self.claim.is_resumed,
                 };
+
                 upload
                     .send(&mut parts, &|part| matcher.delta(part), &progress)
-                    .map_err(|error| self.explain(&key, error))?
+                    .map_err(|error| self.explain_conflict(&key, error))?
             }
         };
+
         if etag.is_empty() {
-            return Err(Error::Response("ETag"));
+            return Err(Error::InvalidResponse("ETag"));
         }
+
         item.new.etag = etag;
         item.new.size = parts.hasher.count();
         item.new.blake3 = parts.hasher.finalize().to_string();
         Ok(())
     }
 
-    fn explain(&self, key: &str, error: Error) -> Error {
-        if !error.is(&["PreconditionFailed"]) {
+    fn explain_conflict(&self, key: &str, error: Error) -> Error {
+        if !error.has_code(&["PreconditionFailed"]) {
             return error;
         }
         let url = self.bucket.url(key);
@@ -275,6 +310,6 @@ impl Files<'_> {
     }
 }
 
-fn has_changed(file: &File, opened: &Entry) -> Result<bool> {
-    Ok(tree::describe(file, b"", &opened.path)?.as_ref() != Some(opened))
+fn has_changed(file: &File, entry_at_open: &Entry) -> Result<bool> {
+    Ok(tree::read_entry(file, b"", &entry_at_open.path)?.as_ref() != Some(entry_at_open))
 }

@@ -1,6 +1,7 @@
-//! Finds the pieces of a file that the server already has: first in the file's previous object, then in the rest of the account.
+//! Finds the pieces (content-defined units of deduplication) of a file that the server already has: first in the file's
+//! previous object, then in the rest of the account.
 //!
-//! A lookup that the server refuses only costs bandwidth.
+//! If the server rejects a lookup, the pieces are uploaded instead, which only costs bandwidth.
 
 use super::upload::Part;
 use crate::{Bucket, Result, limits::PIECE_WINDOW_BYTES};
@@ -17,24 +18,31 @@ use http::Method;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-pub struct Account<'b> {
+pub struct AccountPieces<'b> {
     bucket: &'b Bucket,
-    pub key: FingerprintKey,
-    /// Downloaded when it is first needed.
+    pub fingerprint_key: FingerprintKey,
+    /// The server's approximate set of the account's fingerprints, used to skip lookups that cannot match. Downloaded
+    /// when it is first needed.
     filter: Mutex<Option<Filter>>,
 }
 
-impl<'b> Account<'b> {
-    /// Takes the fingerprint key from the piece list of an existing object.
-    pub fn new(bucket: &'b Bucket, object: &str) -> Result<Self> {
-        Ok(Self { bucket, key: FingerprintKey(list(bucket, object, 0)?.key), filter: Mutex::default() })
+impl<'b> AccountPieces<'b> {
+    /// Fetches the account's fingerprint key, which the server returns with the piece list of any object. `object_key`
+    /// must refer to an existing object.
+    pub fn new(bucket: &'b Bucket, object_key: &str) -> Result<Self> {
+        Ok(Self {
+            bucket,
+            fingerprint_key: FingerprintKey(list_pieces(bucket, object_key, 0)?.key),
+            filter: Mutex::default(),
+        })
     }
 
     fn filter(&self) -> Result<Filter> {
         let mut filter = self.filter.lock();
         if filter.is_none() {
-            let response =
-                optional(self.bucket.call(Method::GET, "").query("bulkhead-filter", "").message::<PieceFilter>())?;
+            let response = none_if_rejected(
+                self.bucket.call(Method::GET, "").query("bulkhead-filter", "").send_and_decode::<PieceFilter>(),
+            )?;
             *filter = Some(response.map(|response| response.filter).unwrap_or_default());
         }
         Ok(filter.clone().unwrap_or_default())
@@ -47,79 +55,94 @@ impl<'b> Account<'b> {
             if group.iter().any(|fingerprint| filter.may_contain(*fingerprint)) {
                 let call =
                     self.bucket.post("bulkhead-find", &FindPieces { fingerprints: group.into() }, Encoding::Plain);
-                objects.extend(optional(call.message::<FoundPieces>())?.unwrap_or_default().objects);
+                objects.extend(none_if_rejected(call.send_and_decode::<FoundPieces>())?.unwrap_or_default().objects);
             }
         }
+
         Ok(objects)
     }
 }
 
-fn list(bucket: &Bucket, key: &str, offset: u64) -> Result<PieceList> {
-    bucket.call(Method::GET, key).query("bulkhead-pieces", "").query("offset", offset).message()
+fn list_pieces(bucket: &Bucket, key: &str, offset: u64) -> Result<PieceList> {
+    bucket.call(Method::GET, key).query("bulkhead-pieces", "").query("offset", offset).send_and_decode()
 }
 
-fn optional<T>(lookup: Result<T>) -> Result<Option<T>> {
-    lookup.map(Some).or_else(|error| if error.concerns_one_file() { Ok(None) } else { Err(error) })
+fn none_if_rejected<T>(lookup: Result<T>) -> Result<Option<T>> {
+    lookup.map(Some).or_else(|error| if error.affects_only_one_file() { Ok(None) } else { Err(error) })
 }
 
-pub struct Matcher<'a> {
-    account: &'a Account<'a>,
-    previous: ObjectName,
-    window: Mutex<Window>,
+pub struct PieceMatcher<'a> {
+    account_pieces: &'a AccountPieces<'a>,
+    previous_object: ObjectName,
+    window: Mutex<PieceWindow>,
 }
 
 /// The pieces of the previous object near the current position.
-struct Window {
+struct PieceWindow {
     pieces: HashMap<Fingerprint, Piece>,
-    next_page: Option<u64>,
+    next_page_offset: Option<u64>,
 }
 
-impl<'a> Matcher<'a> {
-    pub fn new(account: &'a Account<'a>, previous: Option<String>) -> Self {
-        let window = Mutex::new(Window { pieces: HashMap::new(), next_page: previous.is_some().then_some(0) });
+impl<'a> PieceMatcher<'a> {
+    pub fn new(account_pieces: &'a AccountPieces<'a>, previous_key: Option<String>) -> Self {
+        let window =
+            Mutex::new(PieceWindow { pieces: HashMap::new(), next_page_offset: previous_key.is_some().then_some(0) });
         Self {
-            account,
-            previous: ObjectName { bucket: account.bucket.name.clone(), key: previous.unwrap_or_default() },
+            account_pieces,
+            previous_object: ObjectName {
+                bucket: account_pieces.bucket.name.clone(),
+                key: previous_key.unwrap_or_default(),
+            },
             window,
         }
     }
 
     pub fn delta(&self, part: &Part) -> Result<DeltaWriter> {
-        let fingerprint = |bytes: &[u8]| (!is_zeros(bytes)).then(|| self.account.key.fingerprint(bytes));
+        let fingerprint =
+            |bytes: &[u8]| (!is_zeros(bytes)).then(|| self.account_pieces.fingerprint_key.fingerprint(bytes));
         let fingerprints: Vec<_> = part.pieces.iter().map(|bytes| fingerprint(bytes)).collect();
-        let mut known = HashMap::new();
-        let mut missing = Vec::new();
+        let mut existing_pieces = HashMap::new();
+        let mut missing_fingerprints = Vec::new();
         let mut window = self.window.lock();
         self.advance(&mut window, part.offset)?;
+
         for fingerprint in fingerprints.iter().flatten() {
             match window.pieces.get(fingerprint) {
-                Some(piece) => known.extend([(*fingerprint, (&self.previous, *piece))]),
-                None => missing.push(*fingerprint),
+                Some(piece) => existing_pieces.extend([(*fingerprint, (&self.previous_object, *piece))]),
+                None => missing_fingerprints.push(*fingerprint),
             }
         }
+
         drop(window);
-        let found = self.account.find(&missing)?;
-        for (object, pieces) in &found {
-            known.extend(pieces.iter().map(|piece| (piece.fingerprint, (object, *piece))));
+        let account_matches = self.account_pieces.find(&missing_fingerprints)?;
+        for (object, pieces) in &account_matches {
+            existing_pieces.extend(pieces.iter().map(|piece| (piece.fingerprint, (object, *piece))));
         }
+
         let mut delta = DeltaWriter::default();
         for (bytes, fingerprint) in part.pieces.iter().zip(fingerprints) {
-            match fingerprint.map(|fingerprint| known.get(&fingerprint)) {
+            match fingerprint.map(|fingerprint| existing_pieces.get(&fingerprint)) {
                 None => delta.zeros(bytes.len() as u64),
                 Some(Some((source, piece))) => delta.reference(source, *piece),
                 Some(None) => delta.literal(bytes),
             }
         }
+
         Ok(delta)
     }
 
-    fn advance(&self, window: &mut Window, position: u64) -> Result<()> {
-        while let Some(offset) = window.next_page.take_if(|offset| *offset < position + PIECE_WINDOW_BYTES) {
-            let Some(page) = optional(list(self.account.bucket, &self.previous.key, offset))? else { break };
+    fn advance(&self, window: &mut PieceWindow, position: u64) -> Result<()> {
+        while let Some(offset) = window.next_page_offset.take_if(|offset| *offset < position + PIECE_WINDOW_BYTES) {
+            let Some(page) =
+                none_if_rejected(list_pieces(self.account_pieces.bucket, &self.previous_object.key, offset))?
+            else {
+                break;
+            };
             window.pieces.retain(|_, piece| piece.offset >= position.saturating_sub(PIECE_WINDOW_BYTES));
             window.pieces.extend(page.pieces.into_iter().map(|piece| (piece.fingerprint, piece)));
-            window.next_page = page.next.filter(|next| *next > offset);
+            window.next_page_offset = page.next.filter(|next| *next > offset);
         }
+
         Ok(())
     }
 }

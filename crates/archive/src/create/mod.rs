@@ -1,4 +1,5 @@
-//! Creates an archive: claims the name, joins the directory with the previous archive, stores the files in batches, and writes the archive manifest last.
+//! Creates an archive: reserves its name, compares the directory with the previous archive, stores the files in
+//! batches, and writes the archive manifest last.
 
 pub(crate) mod claim;
 mod files;
@@ -8,22 +9,22 @@ mod upload;
 
 use crate::{
     Archive, Bucket, Error, RawPath, Result,
-    archive::Head,
+    archive::ManifestHead,
     dedup,
     limits::PREVIOUS_CANDIDATES_MAX,
-    manifest::{Totals, join},
-    names::{MANIFEST_SUFFIX, Name},
-    pipeline::{batches, in_order},
+    manifest::{Totals, join_by_path},
+    names::{ArchiveName, MANIFEST_SUFFIX},
+    pipeline::{batches, process_in_order},
     tree::Tree,
 };
-use files::{Files, Item};
-use matcher::Account;
+use files::{BatchItem, FileStore};
+use matcher::AccountPieces;
 use serde::Serialize;
-use spool::Spool;
+use spool::ManifestSpool;
 use std::{collections::BTreeSet, os::unix::ffi::OsStringExt as _, path::Path};
 
 #[derive(Debug, Serialize)]
-pub struct Created {
+pub struct CreateReport {
     #[serde(flatten)]
     pub totals: Totals,
     /// Files with the same contents as in the previous archive.
@@ -33,37 +34,48 @@ pub struct Created {
     pub resumed: bool,
 }
 
-/// Files that change or cannot be read are reported as problems. Any other failure leaves the archive unfinished.
-pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&str>) -> Result<Created> {
-    let name = Name::new(name)?;
+/// Creates an archive of a directory. Files that change or cannot be read are reported as problems. Any other failure
+/// leaves the archive unfinished.
+pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&str>) -> Result<CreateReport> {
+    let name = ArchiveName::new(name)?;
     let tree = Tree::open(directory)?;
     let monitor = &bucket.monitor;
-    let absolute = std::path::absolute(directory)?.components().collect::<std::path::PathBuf>();
-    let directory = RawPath(absolute.into_os_string().into_vec());
+    let absolute_path = std::path::absolute(directory)?.components().collect::<std::path::PathBuf>();
+    let directory = RawPath(absolute_path.into_os_string().into_vec());
+
     match dedup::is_enabled(bucket) {
-        Ok(false) => monitor
-            .note("Changed files are sent and stored in full until you run `bulkhead dedup enable` on this bucket."),
-        Err(error) if !error.is(&["AccessDenied"]) => return Err(error),
+        Ok(false) => monitor.print_message(
+            "Changed files are sent and stored in full until you run `bulkhead dedup enable` on this bucket.",
+        ),
+        Err(error) if !error.has_code(&["AccessDenied"]) => return Err(error),
         Ok(true) | Err(_) => {}
     }
+
     let previous = match previous {
         Some(previous) => Some(Archive::open(bucket, previous)?),
         None => find_previous(bucket, &name, &directory)?,
     };
-    monitor.total.add(previous.as_ref().map_or(0, |archive| archive.summary.totals.bytes));
-    let mut spool = Spool::new()?;
+
+    monitor.total_bytes.add(previous.as_ref().map_or(0, |archive| archive.summary.totals.bytes));
+    let mut spool = ManifestSpool::new()?;
     let mut unchanged_files = 0;
-    let claim = claim::begin(bucket, &name, directory)?;
-    let account = Account::new(bucket, &name.manifest())?;
-    let files =
-        Files { bucket, claim: &claim, account: &account, previous: previous.as_ref().map(|archive| &archive.head) };
-    let old = previous.as_ref().map(Archive::entries).transpose()?.into_iter().flatten();
-    let items =
-        join(old, tree.walk(monitor)).filter_map(|pair| pair.map(|(old, new)| Some(Item::new(old, new?))).transpose());
-    let size = |item: &Item| if files.is_unchanged(item) { 0 } else { item.new.size };
-    in_order(
+    let claim = claim::acquire(bucket, &name, directory)?;
+    let account_pieces = AccountPieces::new(bucket, &name.manifest_key())?;
+
+    let file_store = FileStore {
+        bucket,
+        claim: &claim,
+        account_pieces: &account_pieces,
+        previous_archive: previous.as_ref().map(|archive| &archive.head),
+    };
+
+    let old_entries = previous.as_ref().map(Archive::entries).transpose()?.into_iter().flatten();
+    let items = join_by_path(old_entries, tree.walk(monitor))
+        .filter_map(|pair| pair.map(|(old, new)| Some(BatchItem::new(old, new?))).transpose());
+    let size = |item: &BatchItem| if file_store.is_unchanged(item) { 0 } else { item.new.size };
+    process_in_order(
         batches(items, size),
-        |batch| files.store(tree.clone(), batch),
+        |batch| file_store.store(tree.clone(), batch),
         |batch| {
             batch.into_iter().try_for_each(|item| {
                 unchanged_files += u64::from(item.old_file().is_some_and(|old| old.blake3 == item.new.blake3));
@@ -71,52 +83,65 @@ pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&s
             })
         },
     )?;
+
     if claim.is_resumed {
         match claim::abort_uploads(bucket, &claim) {
-            Err(error) if error.is(&["AccessDenied"]) => {
-                monitor.note(&format!("Warning: uploads of the interrupted run may remain: {error}"));
+            Err(error) if error.has_code(&["AccessDenied"]) => {
+                monitor.print_message(&format!("Warning: uploads of the interrupted run may remain: {error}"));
             }
-            aborted => aborted?,
+            result => result?,
         }
     }
-    let totals = spool.publish(&files)?;
-    let previous = files.previous.map(|head| bucket.url(&head.name.0));
-    Ok(Created { totals, unchanged_files, sent_bytes: monitor.sent.get(), previous, resumed: claim.is_resumed })
+
+    let totals = spool.publish(&file_store)?;
+    let previous = file_store.previous_archive.map(|head| bucket.url(&head.name.0));
+    Ok(CreateReport {
+        totals,
+        unchanged_files,
+        sent_bytes: monitor.sent_bytes.get(),
+        previous,
+        resumed: claim.is_resumed,
+    })
 }
 
-/// The latest finished archive next to `name`, preferably of the same directory.
-fn find_previous<'b>(bucket: &'b Bucket, name: &Name, directory: &RawPath) -> Result<Option<Archive<'b>>> {
+/// Finds the latest finished archive with the same parent prefix as `name`, preferring one of the same directory.
+fn find_previous<'b>(bucket: &'b Bucket, name: &ArchiveName, directory: &RawPath) -> Result<Option<Archive<'b>>> {
     let parent = name.0.trim_end_matches(|c| c != '/');
-    let mut recent = BTreeSet::new();
-    let mut best = None::<Head>;
+    let mut recent_archives = BTreeSet::new();
+    let mut best = None::<ManifestHead>;
     for object in bucket.listing(parent).query("delimiter", "/").items() {
-        let Some(object) = usable(bucket, parent, object)? else { break };
-        recent.extend(object.key.strip_suffix(MANIFEST_SUFFIX).map(|name| (object.last_modified, name.to_owned())));
-        if recent.len() > PREVIOUS_CANDIDATES_MAX {
-            recent.pop_first();
+        let Some(object) = skip_if_unreadable(bucket, parent, object)? else { break };
+        recent_archives
+            .extend(object.key.strip_suffix(MANIFEST_SUFFIX).map(|name| (object.last_modified, name.to_owned())));
+        if recent_archives.len() > PREVIOUS_CANDIDATES_MAX {
+            recent_archives.pop_first();
         }
     }
-    let rank = |head: &Head| (head.header.directory == *directory, head.header.started);
+
+    let rank = |head: &ManifestHead| (head.header.directory == *directory, head.header.started);
     let mut matched_at = None;
-    for (modified, name) in recent.into_iter().rev() {
-        // Several archives can have the same time in a listing.
-        if matched_at.as_ref().is_some_and(|time| *time != modified) {
+    for (modified_at, name) in recent_archives.into_iter().rev() {
+        // After a match, continue only through archives with the same modification time, because the listing does not
+        // show which of those is newest.
+        if matched_at.as_ref().is_some_and(|time| *time != modified_at) {
             break;
         }
-        let head = usable(bucket, &name, Head::find(bucket, &Name(name.clone())))?.flatten();
+        let head = skip_if_unreadable(bucket, &name, ManifestHead::find(bucket, &ArchiveName(name.clone())))?.flatten();
         best = best.into_iter().chain(head.filter(|head| head.header.summary.is_some())).max_by_key(rank);
-        matched_at = best.as_ref().is_some_and(|head| rank(head).0).then_some(modified);
+        matched_at = best.as_ref().is_some_and(|head| rank(head).0).then_some(modified_at);
     }
-    best.map_or(Ok(None), |head| usable(bucket, &head.name.0.clone(), Archive::load(bucket, head)))
+
+    best.map_or(Ok(None), |head| skip_if_unreadable(bucket, &head.name.0.clone(), Archive::load(bucket, head)))
 }
 
-/// An unreadable old archive must not prevent a new one.
-fn usable<T>(bucket: &Bucket, name: &str, read: Result<T>) -> Result<Option<T>> {
-    match read {
-        Err(error) if error.concerns_one_file() || matches!(error, Error::Manifest(_)) => {
-            bucket
-                .monitor
-                .note(&format!("Skipped {} in the search for the previous archive: {error}", bucket.url(name)));
+/// Skips an unreadable old archive with a message, because it must not prevent the creation of a new one.
+fn skip_if_unreadable<T>(bucket: &Bucket, name: &str, result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.affects_only_one_file() || matches!(error, Error::Manifest(_)) => {
+            bucket.monitor.print_message(&format!(
+                "Skipped {} in the search for the previous archive: {error}",
+                bucket.url(name)
+            ));
             Ok(None)
         }
         other => other.map(Some),

@@ -1,21 +1,22 @@
 //! Collects a new archive manifest in a temporary file, and uploads it as a delta against the previous one.
 //!
-//! The delta references unchanged lines instead of ordinary pieces, because a few scattered changes would touch every piece.
+//! The delta references unchanged lines instead of ordinary deduplication pieces (about 64 KiB each), because a few
+//! scattered changes would touch every piece.
 
 use super::{
     claim,
-    files::Files,
+    files::FileStore,
     upload::{Part, Parts, Upload},
 };
 use crate::{
     Error, Result,
-    limits::{HEADER_BYTES_MAX, REPEAT_BYTES_MIN, REPEATS_MAX},
+    limits::{HEADER_BYTES_MAX, SHARED_RANGE_BYTES_MIN, SHARED_RANGES_MAX},
     manifest::{self, Entry, Header, Kind, Summary, Totals},
 };
 use bulkhead_pieces::{
     PIECE_BYTES_MAX,
     delta::DeltaWriter,
-    limits::{BYTES_PER_STEP, LITERAL_BYTES_MAX, STEPS_FREE},
+    limits::{BASE_STEPS_MAX, BYTES_PER_STEP, LITERAL_BYTES_MAX},
     messages::{ObjectName, Piece},
 };
 use sha2::{Digest as _, Sha256};
@@ -25,61 +26,70 @@ use std::{
     io::{BufWriter, Read as _, Seek as _, Write as _},
 };
 
-/// Lines that both archive manifests have, and their offsets in each.
+/// A range of lines that is identical in the new and the previous archive manifest, with its offset in each.
 #[derive(Clone, Copy)]
-struct Repeat {
-    new: u64,
-    old: u64,
+struct SharedRange {
+    new_offset: u64,
+    old_offset: u64,
     len: u64,
 }
 
-pub struct Spool {
+pub struct ManifestSpool {
     lines: BufWriter<File>,
     len: u64,
     digest: Sha256,
     totals: Totals,
-    repeats: Vec<Repeat>,
+    shared_ranges: Vec<SharedRange>,
     first_file: Option<Entry>,
 }
 
-impl Spool {
+impl ManifestSpool {
     pub fn new() -> Result<Self> {
-        let (len, digest, totals, repeats) = Default::default();
+        let (len, digest, totals, shared_ranges) = Default::default();
         Ok(Self {
-            lines: BufWriter::new(tempfile::tempfile().map_err(Error::Scratch)?),
+            lines: BufWriter::new(tempfile::tempfile().map_err(Error::TempFile)?),
             len,
             digest,
             totals,
-            repeats,
+            shared_ranges,
             first_file: None,
         })
     }
 
     pub fn add(&mut self, entry: Entry, old: Option<Entry>) -> Result<()> {
-        let line = manifest::line(&entry);
-        let new = self.len;
+        let line = manifest::encode_line(&entry);
+        let new_offset = self.len;
         let len = line.len() as u64;
         self.len += len;
         self.totals.add(&entry);
         if entry.kind == Kind::File {
             self.first_file.get_or_insert_with(|| entry.clone());
         }
+
         self.digest.update(&line);
-        if let Some(old) = old.filter(|old| *old == Entry { line: old.line.clone(), ..entry }).map(|old| old.line.start)
+        if let Some(old) = old
+            .filter(|old| *old == Entry { line_range: old.line_range.clone(), ..entry })
+            .map(|old| old.line_range.start)
         {
-            match self.repeats.last_mut() {
-                Some(last) if (last.new + last.len, last.old + last.len) == (new, old) => last.len += len,
-                Some(last) if last.len < REPEAT_BYTES_MIN => *last = Repeat { new, old, len },
-                Some(_) | None => self.repeats.push(Repeat { new, old, len }),
+            match self.shared_ranges.last_mut() {
+                Some(last) if (last.new_offset + last.len, last.old_offset + last.len) == (new_offset, old) => {
+                    last.len += len
+                }
+                Some(last) if last.len < SHARED_RANGE_BYTES_MIN => {
+                    *last = SharedRange { new_offset, old_offset: old, len }
+                }
+                Some(_) | None => self.shared_ranges.push(SharedRange { new_offset, old_offset: old, len }),
             }
-            self.repeats.truncate(REPEATS_MAX);
+
+            self.shared_ranges.truncate(SHARED_RANGES_MAX);
         }
-        self.lines.write_all(&line).map_err(Error::Scratch)
+
+        self.lines.write_all(&line).map_err(Error::TempFile)
     }
 
-    /// Finishes the archive.
-    pub fn publish(mut self, files: &Files<'_>) -> Result<Totals> {
-        let Files { bucket, claim, .. } = *files;
+    /// Uploads the manifest, which marks the archive as finished.
+    pub fn publish(mut self, file_store: &FileStore<'_>) -> Result<Totals> {
+        let FileStore { bucket, claim, .. } = *file_store;
         let problems = bucket.monitor.problems();
         let summary = Summary {
             totals: self.totals,
@@ -88,69 +98,81 @@ impl Spool {
             sha256: hex::encode(self.digest.finalize()),
             first_file: self.first_file.map(|file| (claim.name.relative_key(&file.path), file.etag)),
         };
+
         let header = finished_header(&claim.header, summary);
 
-        let key = claim.name.manifest();
-        let first = manifest::line(&header);
-        self.repeats.iter_mut().for_each(|repeat| repeat.new += first.len() as u64);
-        self.lines.rewind().map_err(Error::Scratch)?;
-        let mut parts = Parts::new(first.as_slice().chain(self.lines.get_ref()), first.len() as u64 + self.len);
-        let upload = Upload { bucket, key: &key, replaces: Some(&claim.etag), is_resumed: false };
-        let written = upload.send(&mut parts, &|part| Ok(delta(files, part, &self.repeats)), &|_| ());
-        claim::confirm(bucket, &claim.name, &header, written)?;
+        let key = claim.name.manifest_key();
+        let header_line = manifest::encode_line(&header);
+        self.shared_ranges.iter_mut().for_each(|range| range.new_offset += header_line.len() as u64);
+        self.lines.rewind().map_err(Error::TempFile)?;
+
+        let mut parts =
+            Parts::new(header_line.as_slice().chain(self.lines.get_ref()), header_line.len() as u64 + self.len);
+        let upload = Upload { bucket, key: &key, replaced_etag: Some(&claim.etag), is_resumed: false };
+        let write_result = upload.send(&mut parts, &|part| Ok(delta(file_store, part, &self.shared_ranges)), &|_| ());
+        claim::confirm_write(bucket, &claim.name, &header, write_result)?;
         Ok(self.totals)
     }
 }
 
-/// Lists only as many unreadable paths as fit, because readers fetch a fixed number of bytes to get the header.
-fn finished_header(claimed: &Header, mut summary: Summary) -> Header {
+/// Builds the header of the finished archive. Drops unreadable paths from the summary until the header fits in the
+/// fixed number of bytes that readers fetch.
+fn finished_header(claim_header: &Header, mut summary: Summary) -> Header {
     loop {
-        let header = Header { summary: Some(summary.clone()), ..claimed.clone() };
-        if manifest::line(&header).len() as u64 <= HEADER_BYTES_MAX || summary.unreadable.pop().is_none() {
+        let header = Header { summary: Some(summary.clone()), ..claim_header.clone() };
+        if manifest::encode_line(&header).len() as u64 <= HEADER_BYTES_MAX || summary.unreadable.pop().is_none() {
             return header;
         }
     }
 }
 
-fn delta(files: &Files<'_>, part: &Part, repeats: &[Repeat]) -> DeltaWriter {
+fn delta(file_store: &FileStore<'_>, part: &Part, shared_ranges: &[SharedRange]) -> DeltaWriter {
     let mut delta = DeltaWriter::default();
-    let mut done = 0;
-    if let Some(previous) = files.previous {
-        let source = ObjectName { bucket: files.bucket.name.clone(), key: previous.name.manifest() };
-        for Repeat { new, old, len } in longest_within(part, repeats) {
-            let start = (new - part.offset) as usize;
-            let mut offset = previous.header_len + old;
-            delta.literal(&part.bytes[done..start]);
-            done = start + len as usize;
-            for bytes in part.bytes[start..done].chunks(PIECE_BYTES_MAX) {
+    let mut encoded_len = 0;
+    if let Some(previous) = file_store.previous_archive {
+        let source = ObjectName { bucket: file_store.bucket.name.clone(), key: previous.name.manifest_key() };
+        for SharedRange { new_offset, old_offset, len } in longest_ranges_in_part(part, shared_ranges) {
+            let start = (new_offset - part.offset) as usize;
+            let mut offset = previous.header_len + old_offset;
+            delta.literal(&part.bytes[encoded_len..start]);
+            encoded_len = start + len as usize;
+            for bytes in part.bytes[start..encoded_len].chunks(PIECE_BYTES_MAX) {
                 delta.reference(
                     &source,
-                    Piece { offset, len: bytes.len() as u32, fingerprint: files.account.key.fingerprint(bytes) },
+                    Piece {
+                        offset,
+                        len: bytes.len() as u32,
+                        fingerprint: file_store.account_pieces.fingerprint_key.fingerprint(bytes),
+                    },
                 );
+
                 offset += bytes.len() as u64;
             }
         }
     }
-    delta.literal(&part.bytes[done..]);
+
+    delta.literal(&part.bytes[encoded_len..]);
     delta
 }
 
-/// As many repeats as the limit on a delta's steps allows, clipped to the part and in order.
-fn longest_within(part: &Part, repeats: &[Repeat]) -> Vec<Repeat> {
+/// Returns the longest shared ranges, clipped to the part and sorted by offset. Returns only as many as the server's
+/// limit on the instructions in a delta allows.
+fn longest_ranges_in_part(part: &Part, shared_ranges: &[SharedRange]) -> Vec<SharedRange> {
     let size = part.bytes.len() as u64;
-    let clip = |repeat: &Repeat| {
-        let start = repeat.new.max(part.offset);
-        let end = (repeat.new + repeat.len).min(part.offset + size);
-        (start + REPEAT_BYTES_MIN <= end).then(|| Repeat {
-            new: start,
-            old: repeat.old + start - repeat.new,
+    let clip = |range: &SharedRange| {
+        let start = range.new_offset.max(part.offset);
+        let end = (range.new_offset + range.len).min(part.offset + size);
+        (start + SHARED_RANGE_BYTES_MIN <= end).then(|| SharedRange {
+            new_offset: start,
+            old_offset: range.old_offset + start - range.new_offset,
             len: end - start,
         })
     };
-    let mut chosen: Vec<_> = repeats.iter().filter_map(clip).collect();
-    let steps = STEPS_FREE + size / BYTES_PER_STEP - size / LITERAL_BYTES_MAX as u64 - 1;
-    chosen.sort_unstable_by_key(|repeat| Reverse(repeat.len));
-    chosen.truncate(steps as usize / 2);
-    chosen.sort_unstable_by_key(|repeat| repeat.new);
-    chosen
+
+    let mut selected: Vec<_> = shared_ranges.iter().filter_map(clip).collect();
+    let max_steps = BASE_STEPS_MAX + size / BYTES_PER_STEP - size / LITERAL_BYTES_MAX as u64 - 1;
+    selected.sort_unstable_by_key(|range| Reverse(range.len));
+    selected.truncate(max_steps as usize / 2);
+    selected.sort_unstable_by_key(|range| range.new_offset);
+    selected
 }

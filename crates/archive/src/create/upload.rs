@@ -1,16 +1,17 @@
-//! Uploads one object as a delta, in parts if it is large. Continues a multipart upload that an interrupted run began.
+//! Uploads one object as a delta against data that the server already has, in parts if it is large. Continues a
+//! multipart upload that an interrupted run started.
 
 use crate::{
     Bucket, Error, Result,
-    bucket::{Call, etag, md5},
+    bucket::{RequestBuilder, etag, md5},
     limits::{PART_BYTES, PARTS_MAX},
-    pipeline::in_order,
+    pipeline::process_in_order,
 };
 use bulkhead_pieces::{
     cut,
     delta::{self, DeltaWriter},
 };
-use bulkhead_s3_client::responses::Entry as Listed;
+use bulkhead_s3_client::responses::Entry as ResponseEntry;
 use bytes::Bytes;
 use http::Method;
 use std::{
@@ -24,43 +25,44 @@ pub struct Part {
     pub pieces: Vec<Bytes>,
 }
 
-/// Splits a stream into one or more parts that end at piece boundaries.
+/// Splits a stream into one or more upload parts. Each part ends at the boundary of a piece, the content-defined unit
+/// of deduplication.
 pub struct Parts<R> {
     stream: Take<R>,
     size: u64,
-    /// The start of the next part, or `None` after the last one.
-    rest: Option<Vec<u8>>,
-    /// Has all parts so far.
+    /// Bytes that were read but belong to the next part, or `None` after the last part.
+    leftover: Option<Vec<u8>>,
+    /// The hash of all parts that have been read so far.
     pub hasher: blake3::Hasher,
 }
 
 impl<R: Read> Parts<R> {
     /// Reads at most `size` bytes.
     pub fn new(stream: R, size: u64) -> Self {
-        Self { stream: stream.take(size), size, rest: Some(Vec::new()), hasher: blake3::Hasher::new() }
+        Self { stream: stream.take(size), size, leftover: Some(Vec::new()), hasher: blake3::Hasher::new() }
     }
 
     /// Reads the stream, and returns the ETag that its upload would have.
     pub fn etag(&mut self) -> Result<String> {
         let digests = self.by_ref().map(|part| Ok(md5(&part?.bytes))).collect::<Result<Vec<_>>>()?;
-        let all = digests.as_flattened();
+        let concatenated_digests = digests.as_flattened();
         Ok(if self.size <= PART_BYTES {
-            hex::encode(all)
+            hex::encode(concatenated_digests)
         } else {
-            format!("{}-{}", hex::encode(md5(all)), digests.len())
+            format!("{}-{}", hex::encode(md5(concatenated_digests)), digests.len())
         })
     }
 
     fn read(&mut self, mut data: Vec<u8>) -> Result<Part> {
-        let wanted = PART_BYTES.max(self.size / PARTS_MAX).min(self.stream.limit());
-        data.reserve_exact(wanted as usize);
-        let read = self.stream.by_ref().take(wanted).read_to_end(&mut data)? as u64;
+        let requested_bytes = PART_BYTES.max(self.size / PARTS_MAX).min(self.stream.limit());
+        data.reserve_exact(requested_bytes as usize);
+        let read_bytes = self.stream.by_ref().take(requested_bytes).read_to_end(&mut data)? as u64;
         let mut data = Bytes::from(data);
-        let is_end = read < wanted || self.stream.limit() == 0;
+        let is_end = read_bytes < requested_bytes || self.stream.limit() == 0;
         let pieces: Vec<_> = cut(&data, is_end).map(|piece| data.slice_ref(piece)).collect();
         let offset = self.hasher.count();
         let bytes = data.split_to(pieces.iter().map(Bytes::len).sum());
-        self.rest = (!is_end).then(|| data.to_vec());
+        self.leftover = (!is_end).then(|| data.to_vec());
         self.hasher.update(&bytes);
         Ok(Part { offset, bytes, pieces })
     }
@@ -70,71 +72,82 @@ impl<R: Read> Iterator for Parts<R> {
     type Item = Result<Part>;
 
     fn next(&mut self) -> Option<Result<Part>> {
-        self.rest.take().map(|rest| self.read(rest))
+        self.leftover.take().map(|rest| self.read(rest))
     }
 }
 
-type Encode<'e> = &'e (dyn Fn(&Part) -> Result<DeltaWriter> + Sync);
+type EncodeFn<'e> = &'e (dyn Fn(&Part) -> Result<DeltaWriter> + Sync);
 
 pub struct Upload<'u> {
     pub bucket: &'u Bucket,
     pub key: &'u str,
     /// The ETag of the object to replace. With `None`, the key must be unused.
-    pub replaces: Option<&'u str>,
+    pub replaced_etag: Option<&'u str>,
     pub is_resumed: bool,
 }
 
 impl Upload<'_> {
     /// Returns the object's ETag. Calls `progress` with the size of each stored part.
-    pub fn send(&self, parts: &mut Parts<impl Read>, encode: Encode<'_>, progress: &dyn Fn(u64)) -> Result<String> {
+    pub fn send(&self, parts: &mut Parts<impl Read>, encode: EncodeFn<'_>, progress: &dyn Fn(u64)) -> Result<String> {
         let call = |method| self.bucket.call(method, self.key);
         if parts.size <= PART_BYTES {
             let part = parts.read(Vec::new())?;
             let digest = md5(&part.bytes);
-            return match put(call(Method::PUT).expecting(self.replaces).content_md5(digest), &part, encode) {
-                // An earlier try may have succeeded.
-                Err(error) if error.is(&["PreconditionFailed"]) => {
+            return match put(call(Method::PUT).if_etag(self.replaced_etag).content_md5(digest), &part, encode) {
+                // If the object already has these contents, an earlier attempt of this request succeeded.
+                Err(error) if error.has_code(&["PreconditionFailed"]) => {
                     self.bucket.etag(self.key)?.filter(|etag| *etag == hex::encode(digest)).ok_or(error)
                 }
                 other => other,
             }
             .inspect(|_| progress(parts.size));
         }
-        let _turn = self.bucket.large_transfer.lock();
-        let (id, stored) = self.begin()?;
-        let mut list = String::new();
+
+        let _guard = self.bucket.large_transfer_lock.lock();
+        let (upload_id, stored_etags) = self.resume_or_start()?;
+        let mut parts_xml = String::new();
         let send = |(number, part): (u32, Part)| {
             let digest = md5(&part.bytes);
-            let etag = match stored.get(&number) {
+            let etag = match stored_etags.get(&number) {
                 Some(etag) if *etag == hex::encode(digest) => etag.clone(),
                 Some(_) | None => put(
-                    call(Method::PUT).query("partNumber", number).query("uploadId", &id).content_md5(digest),
+                    call(Method::PUT).query("partNumber", number).query("uploadId", &upload_id).content_md5(digest),
                     &part,
                     encode,
                 )?,
             };
+
             Ok((format!("<Part><PartNumber>{number}</PartNumber><ETag>\"{etag}\"</ETag></Part>"), part.bytes.len()))
         };
-        let sent = in_order((1..).zip(parts).map(|(number, part)| Ok((number, part?))), send, |(element, len)| {
-            list.push_str(&element);
-            progress(len as u64);
-            Ok(())
-        });
-        // The archive is finished without an unreadable file, so no later run would use these parts.
-        if matches!(sent, Err(Error::File(_))) {
-            self.bucket.abort(self.key, &id)?;
+
+        let result =
+            process_in_order((1..).zip(parts).map(|(number, part)| Ok((number, part?))), send, |(element, len)| {
+                parts_xml.push_str(&element);
+                progress(len as u64);
+                Ok(())
+            });
+
+        // Abort the upload if the file is unreadable. The archive will be finished without the file, so no later run
+        // would use these parts.
+        if matches!(result, Err(Error::File(_))) {
+            self.bucket.abort_upload(self.key, &upload_id)?;
         }
-        sent?;
-        let body = format!("<CompleteMultipartUpload>{list}</CompleteMultipartUpload>");
-        let complete = call(Method::POST).query("uploadId", &id).expecting(self.replaces).body(body);
-        Ok(complete.document::<Listed>("CompleteMultipartUploadResult")?.e_tag.trim_matches('"').into())
+
+        result?;
+        let body = format!("<CompleteMultipartUpload>{parts_xml}</CompleteMultipartUpload>");
+        let complete = call(Method::POST).query("uploadId", &upload_id).if_etag(self.replaced_etag).body(body);
+        Ok(complete
+            .send_and_parse_xml::<ResponseEntry>("CompleteMultipartUploadResult")?
+            .e_tag
+            .trim_matches('"')
+            .into())
     }
 
-    /// Returns the id of a multipart upload, and the ETags of the parts that it already has.
-    fn begin(&self) -> Result<(String, BTreeMap<u32, String>)> {
+    /// Resumes or starts a multipart upload. Returns its id, and the ETags of the parts that it already has.
+    fn resume_or_start(&self) -> Result<(String, BTreeMap<u32, String>)> {
         let Self { bucket, key, .. } = *self;
         if self.is_resumed
-            && let Some(upload) = bucket.uploads(key).page()?.files.into_iter().rfind(|upload| upload.key == key)
+            && let Some(upload) = bucket.uploads(key).page()?.entries.into_iter().rfind(|upload| upload.key == key)
         {
             let parts = bucket.call(Method::GET, key).query("uploadId", upload.upload_id.clone()).items();
             return Ok((
@@ -142,18 +155,19 @@ impl Upload<'_> {
                 parts.map(|part| part.map(|part| (part.part_number, part.e_tag))).collect::<Result<_>>()?,
             ));
         }
-        let upload: Listed =
-            bucket.call(Method::POST, key).query("uploads", "").document("InitiateMultipartUploadResult")?;
+
+        let upload: ResponseEntry =
+            bucket.call(Method::POST, key).query("uploads", "").send_and_parse_xml("InitiateMultipartUploadResult")?;
         Ok((upload.upload_id, BTreeMap::new()))
     }
 }
 
-/// Sends the delta, or the bytes themselves if the server cannot use one of its references.
-fn put(call: Call<'_>, part: &Part, encode: Encode<'_>) -> Result<String> {
-    let sent = call.clone().query(delta::PARAMETER, part.bytes.len()).body(encode(part)?.finish()).send();
-    etag(&match sent {
-        // A refusal in the middle of a body can also arrive as a lost connection.
-        Err(error) if error.concerns_one_file() && !error.is(&["PreconditionFailed"]) => {
+/// Sends the part as a delta. If the server cannot use one of the delta's references, sends the part's bytes instead.
+fn put(call: RequestBuilder<'_>, part: &Part, encode: EncodeFn<'_>) -> Result<String> {
+    let result = call.clone().query(delta::QUERY_PARAMETER, part.bytes.len()).body(encode(part)?.finish()).send();
+    etag(&match result {
+        // Also fall back after a lost connection, which is how a rejection in the middle of the body can appear.
+        Err(error) if error.affects_only_one_file() && !error.has_code(&["PreconditionFailed"]) => {
             call.body(part.bytes.clone()).send()?
         }
         other => other?,

@@ -1,4 +1,4 @@
-//! Requests of tenants that changed something, as the journals of nodes have them.
+//! Audit records of tenant requests that changed something, as stored in each node's request journal.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -6,10 +6,11 @@ use crate::{AccessKeyId, AccountId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Changes in one answer.
-pub const CHANGES_PER_ANSWER: usize = 500;
+/// The maximum number of changes in one response.
+pub const AUDIT_CHANGES_PER_RESPONSE: usize = 500;
 
-/// One change. Nodes store it as a line of JSON, so new fields need defaults.
+/// The audit record of one request that changed something. Nodes store it as a line of JSON, so new fields need
+/// defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Change {
     pub at: Timestamp,
@@ -17,8 +18,10 @@ pub struct Change {
     /// The account whose data or users were changed.
     pub account: AccountId,
     /// The caller's ARN, or `anonymous`.
-    pub who: String,
-    /// If the session began with an identity token, the token's issuer, subject, and email address or user name.
+    #[serde(rename = "who")]
+    pub caller: String,
+    /// If the session was started with an OIDC identity token: the token's issuer, subject, and email address or user
+    /// name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub person: Option<String>,
     /// Absent for temporary credentials.
@@ -26,56 +29,59 @@ pub struct Change {
     pub access_key_id: Option<AccessKeyId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The call of S3, IAM or STS.
+    /// The name of the S3, IAM or STS operation.
     pub action: String,
-    /// The bucket, or the users, groups, roles and policies that the request names.
+    /// The bucket, or the users, groups, roles and policies that the request refers to.
     pub target: String,
-    /// The object's key, if the setting `cell.audit-object-keys` allows it or it was asked for.
+    /// The object's key, if the setting `cell.audit-object-keys` allows recording it or the search specified it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
     /// A keyed hash of the object's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object_hash: Option<String>,
-    /// The request failed or its client left, but it may have been executed.
+    /// The request failed or its client disconnected, but it may have been executed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uncertain: bool,
 }
 
-/// Which changes are wanted. `None` stands for all.
+/// The filter of a search for changes. A field that is `None` matches all changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FindChanges {
     pub from: Option<Timestamp>,
-    /// Not included.
+    /// The end of the time range, exclusive.
     pub to: Option<Timestamp>,
     pub account: Option<AccountId>,
-    /// A part of the caller's ARN or of [`Change::person`], its access key id, or its address.
-    pub who: Option<String>,
-    /// A part of the action's name, in any case.
-    pub what: Option<String>,
+    /// A substring of the caller's ARN or of [`Change::person`], or the caller's access key id or address.
+    #[serde(rename = "who")]
+    pub caller: Option<String>,
+    /// A case-insensitive substring of the action's name.
+    #[serde(rename = "what")]
+    pub action: Option<String>,
     pub bucket: Option<String>,
     pub object: Option<String>,
 }
 
-/// The newest changes that match, in the order of their time.
+/// The newest changes that match a search, sorted by time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FoundChanges {
     pub changes: Vec<Change>,
-    /// Set if the search ended early: ask again with this as `to`.
+    /// Set if more changes may match. To get them, repeat the search with this time as `to`.
     pub more_before: Option<Timestamp>,
-    /// Why changes may be missing, such as a node that does not answer.
+    /// The reasons why changes may be missing, such as a node that does not respond.
     pub gaps: Vec<String>,
 }
 
 impl FoundChanges {
-    /// Adds the result of another search, and keeps the newest changes. Those of one millisecond stay together, so that the next page loses none.
+    /// Merges the result of another search, keeping the newest changes. Changes with the same timestamp are kept or
+    /// dropped together, so that the next page misses none.
     pub fn merge(&mut self, other: Self) {
         self.changes.extend(other.changes);
         self.gaps.extend(other.gaps);
         self.changes.sort_by_key(|change| change.at);
-        let surplus = self.changes.len().saturating_sub(CHANGES_PER_ANSWER);
-        let cut = self.changes.get(surplus).filter(|_| surplus > 0).map(|first| first.at);
-        self.more_before = self.more_before.max(other.more_before).max(cut);
+        let surplus = self.changes.len().saturating_sub(AUDIT_CHANGES_PER_RESPONSE);
+        let cutoff = self.changes.get(surplus).filter(|_| surplus > 0).map(|first| first.at);
+        self.more_before = self.more_before.max(other.more_before).max(cutoff);
         self.changes.retain(|change| Some(change.at) >= self.more_before);
     }
 }

@@ -1,42 +1,42 @@
 //! A cell node's admin API (`/admin/v1/...`, JSON, bearer token). Its users are the control plane and operators.
 //!
-//! | call | body | answer |
+//! | call | body | response |
 //! |---|---|---|
-//! | `POST /admin/v1/form` | [`Form`] | `204`; idempotent |
+//! | `POST /admin/v1/form` | [`FormGroup`] | `204`; idempotent |
 //! | `GET /admin/v1/status` | – | [`NodeStatus`] |
 //! | `GET /admin/v1/summary` | – | [`CellSummary`] |
 //! | `GET /admin/v1/replica` | – | [`NodeReplica`] |
 //! | `GET /admin/v1/recovery/index` | – | [`IndexCopy`] |
 //! | `POST /admin/v1/recovery/expel` | a list of node ids | `204`; idempotent |
-//! | `DELETE /admin/v1/recovery/expel` | – | `204`; the node forgets its own expulsion |
+//! | `DELETE /admin/v1/recovery/expel` | – | `204`; clears the record of this node's expulsion |
 //! | `GET /admin/v1/recovery/restrictions?after=ACCOUNT` | – | `[`[`HeldRestrictions`]`]` from the node's own index |
 //! | `GET /admin/v1/recovery/expelled` | – | the accounts and the last change in an expelled node's index |
 //! | `GET /admin/v1/recovery/expelled/public-key` | – | the key with which an expelled node sends its writes |
 //! | `POST /admin/v1/recovery` | [`RecoverIndex`] | `204` |
 //! | `PUT /admin/v1/recovery/checkpoint` | [`Checkpoint`] | `204`; idempotent |
 //! | `GET /admin/v1/recovery` | – | [`IndexRecovery`] or `null` |
-//! | `GET /admin/v1/holdings/unchecked?after=ACCOUNT` | – | `[`[`UncheckedAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
+//! | `GET /admin/v1/holdings/unchecked?after=ACCOUNT` | – | `[`[`UncheckedAccount`]`]`, up to [`HELD_ACCOUNTS_PER_RESPONSE`] |
 //! | `PUT /admin/v1/recovery/accounts/{account}` | [`AccountDocument`] | `204`; serves the account again |
 //! | `DELETE /admin/v1/recovery/accounts/{account}` | – | `204`; marks the account as checked |
 //! | `POST /admin/v1/recovery/finish` | – | `204`; idempotent |
 //! | `PUT /admin/v1/fleet` | [`JoinFleet`] | `204`; idempotent, or `409` in a cell of another fleet |
 //! | `GET /admin/v1/holdings` | – | [`HoldingsSum`](crate::holdings::HoldingsSum) |
-//! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`HeldAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
-//! | `GET /admin/v1/holdings/buckets?after=NAME` | – | `[`[`HeldBucket`]`]`, up to [`HELD_BUCKETS_PER_ANSWER`] |
-//! | `GET /admin/v1/holdings/copies?after=ACCOUNT` | – | `[`[`HeldCopy`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
-//! | `GET /admin/v1/holdings/tombstones?after=PATH` | – | `[`[`Tombstone`](crate::tombstone::Tombstone)`]`, up to [`HELD_BUCKETS_PER_ANSWER`] |
+//! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`HeldAccount`]`]`, up to [`HELD_ACCOUNTS_PER_RESPONSE`] |
+//! | `GET /admin/v1/holdings/buckets?after=NAME` | – | `[`[`HeldBucket`]`]`, up to [`HELD_BUCKETS_PER_RESPONSE`] |
+//! | `GET /admin/v1/holdings/copies?after=ACCOUNT` | – | `[`[`HeldCopy`]`]`, up to [`HELD_ACCOUNTS_PER_RESPONSE`] |
+//! | `GET /admin/v1/holdings/tombstones?after=PATH` | – | `[`[`Tombstone`](crate::tombstone::Tombstone)`]`, up to [`HELD_BUCKETS_PER_RESPONSE`] |
 //! | `GET /admin/v1/holdings/configuration` | – | [`HeldConfiguration`] |
 //! | `PUT /admin/v1/fleet/notes` | a string | – |
 //! | `POST /admin/v1/public-key` | – | the 32 bytes of the cell's X25519 key, which the first call creates |
-//! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: a few |
+//! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: the few largest accounts |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
 //! | `POST /admin/v1/disks` | [`AddDisk`] | [`NodeDisk`]: the new disk of this node |
-//! | `POST /admin/v1/disks/remove` | [`RemoveDisk`] | [`NodeDisk`]: the disk, as missing. A disk in service is only taken offline |
-//! | `POST /admin/v1/disks/replace` | [`ReplaceDisk`] | [`NodeDisk`]: the new disk. A disk in service is only taken offline, and is the answer |
+//! | `POST /admin/v1/disks/remove` | [`RemoveDisk`] | [`NodeDisk`]: the disk, in the state `missing`. A disk in service is only taken offline |
+//! | `POST /admin/v1/disks/replace` | [`ReplaceDisk`] | [`NodeDisk`]: the new disk. A disk in service is only taken offline, and is returned instead |
 //! | `GET /admin/v1/load` | – | [`NodeLoad`] |
 //! | `GET /admin/v1/jobs` | – | [`NodeJobs`] |
-//! | `POST /admin/v1/changes` | [`FindChanges`](super::audit::FindChanges) | [`FoundChanges`](super::audit::FoundChanges): of this node alone |
-//! | `POST /admin/v1/probe` | – | [`PutKey`]: the secret of the account for [probes](crate::probe), which is created if need be |
+//! | `POST /admin/v1/changes` | [`FindChanges`](super::audit::FindChanges) | [`FoundChanges`](super::audit::FoundChanges): from this node only |
+//! | `POST /admin/v1/probe` | – | [`PutKey`]: the secret of the account for [probes](crate::probe), which is created if necessary |
 //! | `GET /admin/v1/lifecycle` | – | [`CellLifecycle`] |
 //! | `PUT /admin/v1/accounts/{account}/document` | [`AccountDocument`] | `204`; idempotent. `404` while a node runs an older build |
 //! | `PUT /admin/v1/accounts/{account}` | [`PutAccount`] | `204`; idempotent |
@@ -44,24 +44,25 @@
 //! | `PUT /admin/v1/accounts/{account}/limits` | [`PutLimits`] | `204`; idempotent: an older version changes nothing |
 //! | `PUT /admin/v1/accounts/{account}/settings` | [`PutSettings`] | `204`; idempotent: an older version changes nothing |
 //! | `DELETE /admin/v1/accounts/{account}` | – | `204`, or `409` while it has buckets |
-//! | `POST /admin/v1/accounts/{account}/purge` | – | [`AccountPurge`]; repeat it until nothing is left |
+//! | `POST /admin/v1/accounts/{account}/purge` | – | [`AccountPurge`]; call it repeatedly until no buckets remain |
 //! | `POST /admin/v1/accounts/{account}/locks` | [`FindLocks`] | [`AccountLocks`]; changes nothing |
-//! | `POST /admin/v1/accounts/{account}/access` | [`ExplainAccess`] | [`AccessExplained`]; changes nothing |
-//! | `POST /admin/v1/accounts/{account}/move` | a call of a mover | its answer; both are postcard, and defined in `crates/moves` |
+//! | `POST /admin/v1/accounts/{account}/access` | [`ExplainAccess`] | [`AccessExplanation`]; changes nothing |
+//! | `POST /admin/v1/accounts/{account}/move` | a data transfer call | its response; both are postcard, and defined in `crates/transfer` |
 //! | `GET /admin/v1/accounts/{account}/users` | – | `[`[`User`]`]` |
-//! | `POST /admin/v1/accounts/{account}/users` | [`ChangeUsers`] | [`UsersChanged`]; idempotent by the request's id |
+//! | `POST /admin/v1/accounts/{account}/users` | [`ChangeUsers`] | [`UserChangeResult`]; idempotent by the request's id |
 //! | `PUT /admin/v1/accounts/{account}/keys/{key}` | [`PutKey`] | `204`; idempotent |
 //! | `DELETE /admin/v1/accounts/{account}/keys/{key}` | – | `204`; idempotent |
-//! | `GET /admin/v1/quarantine` | – | `[`[`Quarantined`]`]`: what this node refuses |
-//! | `DELETE /admin/v1/quarantine/{shape}` | – | `204`; here at once, on the other nodes within seconds |
-//! | `POST /admin/v1/destinations/check` | [`super::control_plane::CheckDestination`] | [`super::control_plane::DestinationChecked`] |
+//! | `GET /admin/v1/quarantine` | – | `[`[`QuarantinedRequest`]`]`: the requests that this node rejects |
+//! | `DELETE /admin/v1/quarantine/{shape}` | – | `204`; takes effect on this node immediately, and on the other nodes within seconds |
+//! | `POST /admin/v1/destinations/check` | [`super::control_plane::CheckDestination`] | [`super::control_plane::DestinationCheckResult`] |
 //! | `POST /admin/v1/claims/settle` | [`SettleClaim`] | [`ClaimSettled`] |
-//! | `POST /admin/v1/members` | [`Member`] | `204`; idempotent: the node follows without a vote |
-//! | `PUT /admin/v1/voters` | [`Voters`] | `204`; idempotent. `400` if the AZs of a coded cell would change |
+//! | `POST /admin/v1/members` | [`Member`] | `204`; idempotent: adds the node as a learner |
+//! | `PUT /admin/v1/voters` | [`Voters`] | `204`; idempotent. `400` if the AZs of an erasure-coded cell would change |
 //! | `POST /admin/v1/scrub` | [`ScrubRequest`] | [`ScrubProgress`] of this node; idempotent |
 //!
-//! Calls other than `status`, `summary`, `storage`, `scrub`, `load`, `jobs` and those of the quarantine are answered after commit. `members` and `voters` go to the
-//! leader, which every node names in its status; other nodes answer them with `409`. Any node takes the other calls.
+//! Calls other than `status`, `summary`, `storage`, `scrub`, `load`, `jobs` and those of the quarantine respond after
+//! their change is committed. `members` and `voters` must be sent to the leader, which every node reports in its
+//! status; other nodes reject them with `409`. Any node accepts the other calls.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -82,36 +83,36 @@ mod summary;
 mod users;
 
 pub use access::{
-    AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
+    AccessBlock, AccessExplanation, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
-pub use coding::CodingFigures;
+pub use coding::CodingStats;
 pub use disks::{AddDisk, NodeDisk, NodeDiskState, Redundancy, RemoveDisk, ReplaceDisk, ShardDisks};
 pub use document::{AccountDocument, AccountVersion, NewKey};
 pub use holdings::{CopyKind, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy, JoinFleet, LargeAccount};
 pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};
-pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANSWER, RuleOutcome};
+pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_RESPONSE, RuleOutcome};
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;
 pub use queues::{QueueFault, QueueProblem, QueueSurvey};
 pub use recovery::{Checkpoint, IndexCopy, IndexRecovery, LogEnd, RecoverIndex, UncheckedAccount};
 pub use restrictions::{Activation, HeldRestrictions, PendingAccounts, ReplicaLoss, ResendReplicas};
 pub use rewind::{
-    AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
-    RewindCounts, RewindPlan, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
+    BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange, RewindCounts, RewindPlan,
+    RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
 };
 pub use summary::{CellSummary, NodeSummary, RequestCounts, RequestGroup, SUMMARY_PATH};
-pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserKey, UsersChanged};
+pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserChangeResult, UserKey};
 
-use super::control_plane::{Figures, Quota};
+use super::control_plane::{Quota, Stats};
 use crate::{AccessKeyId, AccountId, AccountLimits, Az, CellId, ClaimId, Epoch, FleetId, Limits, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
 
-/// Accounts in one answer about what a cell holds.
-pub const HELD_ACCOUNTS_PER_ANSWER: usize = 500;
-/// Buckets in one answer about what a cell holds.
-pub const HELD_BUCKETS_PER_ANSWER: usize = 5_000;
+/// The maximum number of accounts in one page of a `holdings` listing, which lists what the cell contains.
+pub const HELD_ACCOUNTS_PER_RESPONSE: usize = 500;
+/// The maximum number of buckets in one page of a `holdings` listing.
+pub const HELD_BUCKETS_PER_RESPONSE: usize = 5_000;
 
 /// A member of the cell's Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -119,19 +120,21 @@ pub const HELD_BUCKETS_PER_ANSWER: usize = 5_000;
 pub struct Member {
     pub node: NodeId,
     pub az: Az,
-    /// Its address for the other nodes.
+    /// The address at which the other nodes reach this member.
     pub peer: SocketAddr,
 }
 
-/// Forms the cell's Raft group out of fresh nodes. Sent once, to one node; repeating it with the same members is harmless.
+/// Forms the cell's Raft group out of fresh nodes. Sent once, to one node; retrying it with the same members is
+/// harmless.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Form {
+#[schemars(rename = "Form")]
+pub struct FormGroup {
     pub members: Vec<Member>,
 }
 
-/// Makes exactly these nodes the members, including those without a vote; all others leave the group. A new node
-/// inherits the slot of the node that leaves its AZ, and votes only if that node did.
+/// Sets the complete list of the cell's members, including those without a vote. All other nodes leave the group. A new
+/// node inherits the slot of the node that leaves its AZ, and votes only if that node did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Voters {
@@ -146,12 +149,12 @@ pub struct NodeStatus {
     pub az: Az,
     pub blueprint_hash: String,
     pub build: String,
-    /// The node is ready, and the next node may be restarted.
+    /// Whether the node is ready. A rolling restart waits for this before it restarts the next node.
     pub ready: bool,
-    /// The node serves tenants, which begins a little before it is ready. `None` from older builds.
+    /// Whether the node serves tenants, which starts shortly before it is ready. `None` from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serves: Option<bool>,
-    /// What readiness waits for; empty when the node is ready.
+    /// The conditions that the node is waiting for before it is ready. Empty when the node is ready.
     pub waits_for: Vec<String>,
     pub leader: Option<NodeId>,
     pub term: u64,
@@ -163,10 +166,12 @@ pub struct NodeStatus {
     /// The role of each member. Empty from older builds, in whose cells all members vote.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<MemberRole>,
-    /// The node restarted without its earlier data: it takes no part in the cell and must be replaced under a new id.
+    /// Whether the node restarted without its earlier data. Such a node takes no part in the cell and must be replaced
+    /// under a new id.
     pub wiped: bool,
-    /// Missing chunk copies known to this node. `None` until it has checked everything it should hold since the cell's members last changed.
-    /// Chunks of which no node has a copy do not count. A node replacement waits until every node that answers reports 0.
+    /// The number of missing chunk copies that this node knows of. `None` until it has checked all chunks that it
+    /// should hold since the cell's members last changed. Chunks of which no node has a copy are not counted. A node
+    /// replacement waits until every node that responds reports 0.
     pub missing_copies: Option<u64>,
     pub usage: CellUsage,
     /// The fleet that the cell belongs to; `None` until it has joined one.
@@ -181,7 +186,7 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// Whether the node still has its index, but knows that a recovery has expelled it.
+    /// Whether the node still has its index, but knows that a recovery has removed it from the cell's Raft group.
     pub fn is_expelled(&self) -> bool {
         self.wiped && self.applied > 0
     }
@@ -196,7 +201,7 @@ impl NodeStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberRole {
     pub node: NodeId,
-    /// Decides which of its AZ's chunks the node holds.
+    /// The node's position in its AZ, which determines the chunks that it holds.
     pub slot: u64,
     pub votes: bool,
 }
@@ -206,24 +211,26 @@ pub struct MemberRole {
 pub struct NodeReplica {
     /// The newest format that the cell writes.
     pub format: u8,
-    /// Digests of what the latest blocks of log entries have changed, by the last index of each block. The same on all nodes.
+    /// Digests of the changes made by the latest blocks of log entries, by the last index of each block. They must be
+    /// equal on all nodes.
     pub digests: BTreeMap<u64, u64>,
 }
 
-/// What the cell holds.
+/// The amount of data in the cell.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellUsage {
     pub bytes: u64,
     pub objects: u64,
     pub accounts: u64,
     pub buckets: u64,
-    /// Reserved by accounts and not used yet. `None` from older builds.
+    /// The capacity that accounts have reserved but not used yet. `None` from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved_unused: Option<StorageAmount>,
-    /// Capacity that small objects take in addition to `bytes`, because they are not coded. `None` in replicated cells.
+    /// Capacity that small objects take in addition to `bytes`, because they are not erasure-coded. `None` in
+    /// replicated cells.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_overhead: Option<u64>,
-    /// `bytes` with shared data counted once, if that differs.
+    /// The value of `bytes` with shared data counted once. `None` if the two are equal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
 }
@@ -242,7 +249,7 @@ pub struct StorageAmount {
     pub objects: u64,
 }
 
-/// The tenant load of one node: running, queued and refused requests. Counters begin anew when the process restarts.
+/// The tenant load of one node: running, queued and rejected requests. Counters are reset when the process restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeLoad {
     pub node: NodeId,
@@ -251,25 +258,30 @@ pub struct NodeLoad {
     /// The current concurrency limit in units of work. One unit is the work of a 4 KiB GET.
     pub limit_units: u64,
     /// Units in use.
-    pub held_units: u64,
+    #[serde(rename = "held_units")]
+    pub used_units: u64,
     /// Requests in the admission queue.
     pub queued: u64,
-    /// Admissions since the process began, without those of the control plane's probes. Large requests are admitted piece by piece.
+    /// Admissions since the process started, excluding the control plane's probes. Large requests are admitted in
+    /// several stages.
     pub admitted: u64,
-    /// Requests answered since the process began, without those told to slow down.
+    /// Requests completed since the process started, excluding those rejected with `SlowDown`.
     #[serde(default)]
-    pub answered: u64,
-    /// Requests answered with `5xx` since the process began, without those told to slow down.
+    #[serde(rename = "answered")]
+    pub completed: u64,
+    /// Requests that failed with `5xx` since the process started, excluding those rejected with `SlowDown`.
     #[serde(default)]
     pub failed: u64,
-    /// Refusals since the process began, by reason: one of the queue, or the account limit that was exceeded.
-    pub refused: BTreeMap<String, u64>,
-    /// The accounts that waited longest in the last one to two minutes, then those refused most. Bounded: accounts with few requests may be
-    /// missing.
+    /// Rejections since the process started, by reason. The reason is either a condition of the admission queue, or the
+    /// account limit that was exceeded.
+    #[serde(rename = "refused")]
+    pub rejected: BTreeMap<String, u64>,
+    /// The accounts that waited longest in the last one to two minutes, then those with the most rejections. The list
+    /// is bounded, so accounts with few requests may be missing.
     pub accounts: Vec<AccountLoad>,
 }
 
-/// One account on one node.
+/// The load of one account on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccountLoad {
     pub account: AccountId,
@@ -277,53 +289,57 @@ pub struct AccountLoad {
     pub units: u64,
     /// Total time its requests spent in the queue.
     pub waited_ms: u64,
-    pub refused: u64,
+    #[serde(rename = "refused")]
+    pub rejected: u64,
 }
 
-/// The chunk store of one node: its disk, its extents, and the results of its background jobs. The jobs' counters begin anew when the
-/// process restarts; the progress of scrub does not.
+/// The chunk store of one node: its disk, its extents, and the results of its background jobs. The jobs' counters are
+/// reset when the process restarts, but the progress of the scrub is kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeStorage {
     pub node: NodeId,
     pub az: Az,
-    /// The time in the cell when the node answered; ages are relative to it.
+    /// The cell's time when the node responded. Ages are relative to it.
     pub now: Timestamp,
-    /// What the machine's own clock said. The nodes of a cell agree on the time, so a wrong one shows here only.
+    /// The time of the machine's own clock. The nodes of a cell agree on a common time, so a wrong clock is visible
+    /// only here.
     #[serde(default)]
     pub machine_clock: Option<Timestamp>,
     /// All disks together.
     pub disk: DiskStorage,
-    /// Empty from older builds.
+    /// The individual disks. Empty from older builds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<NodeDisk>,
     /// `None` unless the node stores several shards of a chunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard_disks: Option<ShardDisks>,
-    /// `None` if no copies are missing, and from older builds.
+    /// The remaining repair work. `None` if no copies are missing, and from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<Redundancy>,
     /// `None` in a replicated cell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub coding: Option<CodingFigures>,
+    pub coding: Option<CodingStats>,
     pub chunks: u64,
-    /// The oldest first. If the blueprint declares its disks, a node with thousands of extents sums up those with the
-    /// fewest dead bytes in a last entry.
+    /// The extents, oldest first. If the blueprint declares its disks, a node with thousands of extents combines those
+    /// with the fewest dead bytes into one last entry.
     pub extents: Vec<ExtentStorage>,
     pub trash: TrashStorage,
     /// Copies known to be missing on this node, damaged ones included.
     pub missing: u64,
     /// Chunks whose only record on this node is damaged.
     pub corrupt: u64,
-    /// Missing copies, on any node, that this node is going to make.
+    /// The number of missing copies, on any node, that this node has queued for repair.
     pub repair_backlog: u64,
     /// Chunks in the backlog of which no node has a copy.
     pub without_source: u64,
     pub repaired_copies: u64,
     pub repaired_bytes: u64,
-    /// Chunks found to be garbage and given to compaction, and the bytes of their records.
+    /// The number of unreferenced chunks that were marked for removal by compaction. `freed_bytes` is the size of their
+    /// records.
     pub freed_chunks: u64,
     pub freed_bytes: u64,
-    /// Upload epochs of this node that are open.
+    /// The number of this node's open upload epochs (periods in which it writes blobs). Unreferenced blobs are freed
+    /// only after their epoch closes.
     pub open_epochs: u64,
     pub census: CensusStorage,
     pub scrub: ScrubStorage,
@@ -350,7 +366,8 @@ pub struct TrashStorage {
     pub dead_bytes: u64,
     /// Records in removed extents that have a copy in another extent of the disk.
     pub moved: u64,
-    /// Records that were still needed and were kept. Always 0, unless something is wrong.
+    /// Records in the trash that turned out to be still needed, and were therefore kept. Any value above 0 indicates a
+    /// problem.
     pub rescued: u64,
 }
 
@@ -358,9 +375,9 @@ pub struct TrashStorage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskStorage {
     pub condition: DiskCondition,
-    /// Writes are refused because the reserve is reached.
+    /// Writes are rejected because the free space has dropped to the reserve.
     pub full: bool,
-    /// Bytes that may still be allocated; `None` when the disk does not say.
+    /// Bytes that may still be allocated; `None` if the disk does not report it.
     pub free_bytes: Option<u64>,
     pub reserve_bytes: u64,
     /// Latency of fsyncs and of reads over the last minute.
@@ -373,13 +390,15 @@ pub struct DiskStorage {
 #[serde(rename_all = "snake_case")]
 pub enum DiskCondition {
     Healthy,
-    /// It failed or returned wrong bytes. Reads and writes continue.
+    /// The disk has failed an operation or returned wrong bytes. Reads and writes continue.
     Suspect {
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
-    /// It failed too often. Only reads continue.
+    /// The disk has failed too often. Only reads continue.
     Failed {
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
 }
 
@@ -402,36 +421,42 @@ pub struct ExtentStorage {
 /// The census: a comparison of all chunks on this node with the index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CensusStorage {
-    /// Start of the running census, else of the last one.
-    pub began: Option<Timestamp>,
+    /// The start of the running census, or of the last one if none is running.
+    #[serde(rename = "began")]
+    pub started_at: Option<Timestamp>,
     /// End of the last complete census.
-    pub ended: Option<Timestamp>,
+    #[serde(rename = "ended")]
+    pub finished_at: Option<Timestamp>,
     pub chunks: u64,
     pub freed: u64,
     pub missing: u64,
 }
 
-/// Scrub: reads and verifies every chunk.
+/// The progress of the scrub, which reads and verifies every chunk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScrubStorage {
-    /// Every chunk that existed at this time has been read since.
-    pub whole_since: Option<Timestamp>,
+    /// All chunks that existed at this time have been verified since then.
+    #[serde(rename = "whole_since")]
+    pub verified_since: Option<Timestamp>,
     /// Start of the running pass.
-    pub began: Option<Timestamp>,
+    #[serde(rename = "began")]
+    pub started_at: Option<Timestamp>,
     pub read: u64,
-    pub of: u64,
+    #[serde(rename = "of")]
+    pub total: u64,
     pub damaged: u64,
 }
 
-/// Asks a node to verify all its chunks now, once for each replacement. A node that restarts begins again.
+/// Requests that a node verify all its chunks now. The scrub runs once for each node replacement, and starts again if
+/// the node restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScrubRequest {
-    /// Identifies the replacement.
+    /// The id of the replacement node, which identifies the replacement.
     pub new_node: NodeId,
 }
 
-/// The answer to a [`ScrubRequest`].
+/// The response to a [`ScrubRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScrubProgress {
     /// Every chunk has been read since the first request, and the damaged ones were queued for repair.
@@ -444,7 +469,7 @@ pub struct ScrubProgress {
 pub struct PutAccount {
     pub display_name: String,
     pub email: String,
-    /// The cell refuses an epoch lower than one it has seen for this account.
+    /// The cell rejects an epoch lower than one it has seen for this account.
     pub epoch: Epoch,
 }
 
@@ -453,7 +478,8 @@ pub struct PutAccount {
 #[serde(deny_unknown_fields)]
 pub struct PutLimits {
     pub limits: AccountLimits,
-    /// Counts the changes of this account's limits. When two arrive out of order, the later version wins.
+    /// Increases with each change of this account's limits. If two changes arrive out of order, the higher version
+    /// applies.
     pub version: u64,
 }
 
@@ -462,21 +488,23 @@ pub struct PutLimits {
 #[serde(deny_unknown_fields)]
 pub struct PutSettings {
     pub quota: Quota,
-    /// All its requests are refused.
+    /// All requests of the account are rejected.
     pub suspended: bool,
-    /// Its data is being deleted: all its requests are refused but those of the control plane ([`AccessKeyId::of_purge`]).
+    /// The account's data is being deleted. All its requests are rejected, except those of the control plane
+    /// ([`AccessKeyId::for_purge`]).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub purging: bool,
-    /// Requests signed with these are refused.
+    /// Requests signed with these keys are rejected.
     pub disabled_keys: Vec<AccessKeyId>,
-    /// What the cell keeps for the account. `None` stands for its quota, unless that is the cell's default. Older builds refuse the field.
+    /// The capacity that the cell reserves for the account. `None` means its quota, unless that is the cell's default.
+    /// Older builds reject the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reserved: Option<Figures>,
-    /// Counts the changes. When two arrive out of order, the later version wins.
+    pub reserved: Option<Stats>,
+    /// Increases with each change of these settings. If two changes arrive out of order, the higher version applies.
     pub version: u64,
 }
 
-/// What an account holds.
+/// The amount of data that an account stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccountUsage {
     pub account: AccountId,
@@ -493,7 +521,7 @@ pub struct AccountUsage {
     pub messages: Option<u64>,
 }
 
-/// A credential's secret, in clear; the cell encrypts it before it is stored or replicated.
+/// A secret access key in plaintext. The cell encrypts it before it is stored or replicated.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutKey {
@@ -506,33 +534,36 @@ impl std::fmt::Debug for PutKey {
     }
 }
 
-/// A poison request: it crashed nodes, and is refused for a while.
+/// A quarantined request: it was running when nodes crashed, and is temporarily rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Quarantined {
+#[schemars(rename = "Quarantined")]
+pub struct QuarantinedRequest {
     /// The hash by which the request is recognised, 16 hex digits.
     pub shape: String,
     pub account: AccountId,
     pub operation: String,
-    /// Crashes during which it was in flight.
+    /// The number of crashes during which the request was running.
     #[serde(rename = "deaths")]
     pub crashes: u64,
     pub until: Timestamp,
     pub scope: QuarantineScope,
 }
 
-/// Where a poison request is refused.
+/// The nodes on which a quarantined request is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum QuarantineScope {
-    /// On the node that crashed; other nodes execute it.
+    /// Rejected only on the node that crashed. Other nodes execute it.
     Node,
-    /// Nowhere, but each node executes one such request at a time, because it is unknown which of several caused the crash.
+    /// Not rejected, but each node executes only one such request at a time, because it is unknown which of several
+    /// requests caused the crash.
     Alone,
-    /// On every node.
+    /// Rejected on every node.
     Cell,
 }
 
-/// Asks whether an unconfirmed claim on a bucket name created the bucket.
+/// Queries whether a bucket was created under a claim (an account's numbered reservation of a bucket name) that was
+/// never confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SettleClaim {
@@ -541,8 +572,8 @@ pub struct SettleClaim {
     pub claim: ClaimId,
 }
 
-/// The cell's answer. After `Absent`, a `CreateBucket` that still carries this claim (or an older one) is refused for
-/// ever, so the name may be given away.
+/// The response to a [`SettleClaim`]. After `Absent`, a `CreateBucket` that still carries this claim (or an older one)
+/// is permanently rejected, so the name may be released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClaimSettled {

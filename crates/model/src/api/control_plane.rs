@@ -16,10 +16,10 @@ mod unsent;
 
 pub use acme::{AcmeState, ReplaceAcmeState};
 pub use damage::DamagedObject;
-pub use destinations::{CheckDestination, DestinationChecked};
+pub use destinations::{CheckDestination, DestinationCheckResult};
 pub use dns::DnsZone;
-pub use fleet::{Dimension, Figures, Quota, Reservation};
-pub use settings::SettingsFor;
+pub use fleet::{Dimension, Quota, Reservation, Stats};
+pub use settings::ProcessSettings;
 pub use standbys::UnsentChange;
 pub use tls::{Process, ReportTlsCertificates, TlsCertificate, TlsPurpose};
 pub use unsent::KeptVersion;
@@ -28,9 +28,10 @@ use crate::{AccountId, ClaimId, routing::Versioned};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How long the change feed waits for a change before it answers without one.
+/// How long a long poll for routing changes waits before it returns an empty response.
 pub const FEED_WAIT_SECONDS: u64 = 20;
-/// The header with a write's idempotency key, 1 to 128 visible ASCII characters. Repeated with the same key, a write is executed once.
+/// The header with a write's idempotency key, 1 to 128 visible ASCII characters. A write that is retried with the same
+/// key is executed only once.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// ```text
@@ -48,11 +49,11 @@ pub enum AccountState {
     Creating,
     Active,
     Deleting,
-    /// Its requests are refused; its data stays.
+    /// The account's requests are rejected, and its data is kept.
     Suspended,
-    /// Its data is being deleted, then the account.
+    /// The account's data is being deleted. The account itself is deleted afterwards.
     Purging,
-    /// Its requests are refused, and it can be undeleted. After some days it is purged.
+    /// The account's requests are rejected, and it can be undeleted. After some days it is purged.
     Deleted,
 }
 
@@ -63,19 +64,22 @@ pub struct ClaimBucket {
     pub account: AccountId,
 }
 
-/// The bucket name belongs to the account. Repeating a claim gives the same id while it is unsettled and after it is committed.
+/// Confirms that the bucket name belongs to the account. Retrying a claim returns the same id, both before and after
+/// the claim is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Claimed {
+#[schemars(rename = "Claimed")]
+pub struct ClaimResponse {
     pub claim: ClaimId,
 }
 
-/// The next changes after a version, in order. `reset` says that the feed no longer reaches back that far: fetch the
-/// full table.
+/// The changes of the routing table after a given version, in order. If `reset` is true, the control plane no longer
+/// has changes that old, and the caller must fetch the full table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Changes {
     pub reset: bool,
     pub changes: Vec<Versioned>,
-    /// A recovery of the directory is waiting for cells, so the table may lack their accounts and buckets.
+    /// Whether a recovery of the control plane's directory is still waiting for some cells, in which case the table may
+    /// lack their accounts and buckets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
 }

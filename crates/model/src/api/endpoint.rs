@@ -1,4 +1,5 @@
-//! Cell endpoints: the status that a node reports, and the call with which it checks where accounts are routed.
+//! Messages about cell endpoints, the listeners through which S3 clients connect directly to a cell's nodes: the status
+//! that a node reports, and the call with which it checks where accounts are routed.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -36,14 +37,15 @@ pub struct EndpointStatus {
     pub relay_problem: Option<String>,
 }
 
-/// Asks for the last checkpoint that a node's cell has committed. The result is zero if the node is not in service.
+/// Requests the last checkpoint of a node's cell: a timestamp with which the node detects that it was started from
+/// older disks. The result is zero if the node is not in service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CheckpointLookup {
     pub cell: CellId,
     pub node: NodeId,
 }
 
-/// Asks whether accounts are routed to a cell.
+/// Queries whether accounts are routed to a cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RouteLookup {
     pub cell: CellId,
@@ -68,10 +70,10 @@ pub struct CellRoutes {
 impl RouteLookup {
     /// Looks the accounts up in `table`.
     pub fn run(&self, table: &RoutingTable, is_current: bool) -> CellRoutes {
-        let homes = self.accounts.iter().map(|account| (*account, table.accounts.get(account)));
-        let elsewhere = homes
-            .filter(|(_, home)| home.as_ref().is_none_or(|home| home.cell != self.cell))
-            .map(|(account, home)| (account, home.map(|home| home.epoch)))
+        let routes = self.accounts.iter().map(|account| (*account, table.accounts.get(account)));
+        let elsewhere = routes
+            .filter(|(_, route)| route.as_ref().is_none_or(|route| route.cell != self.cell))
+            .map(|(account, route)| (account, route.map(|route| route.epoch)))
             .collect();
         let nodes = table.cells.get(&self.cell).cloned().unwrap_or_default();
         CellRoutes { version: table.version, is_current, elsewhere, nodes, routers: Vec::new() }

@@ -1,16 +1,18 @@
-//! Fault injection: the part of a node's admin API that certifications and fault tests use.
+//! Fault injection: the part of a node's admin API that certifications and fault tests use. A node accepts faults only
+//! while it has a *mark*, a temporary permission to inject them.
 //!
-//! | call | body | answer |
+//! | call | body | response |
 //! |---|---|---|
-//! | `PUT /admin/v1/drill` | [`Mark`] | `204`; `409` where the node must not be marked |
+//! | `PUT /admin/v1/drill` | [`Mark`] | `204`; `409` if the node must not be marked |
 //! | `GET /admin/v1/drill` | – | [`FaultStatus`] |
-//! | `DELETE /admin/v1/drill` | – | `204`; idempotent: ends every fault and the mark |
-//! | `GET /admin/v1/drill/left` | – | [`Left`] buckets of interrupted certifications |
+//! | `DELETE /admin/v1/drill` | – | `204`; idempotent: clears every fault and the mark |
+//! | `GET /admin/v1/drill/left` | – | each [`LeftoverBucket`] of interrupted certifications |
 //! | `POST /admin/v1/drill/fault` | [`Fault`] | `204`; `409` on a node that is not marked |
 //! | `PUT /admin/v1/drill/ballast` | [`Ballast`] | `204`; `409` on a node that is not marked for certification |
 //!
-//! The node itself enforces this: it refuses faults without a mark, even from the holder of its token. Where a tenant has a bucket, a mark for
-//! certification is refused; once set, it ends only by time or by its owner.
+//! The node itself enforces this: it rejects faults without a mark, even from a caller that has its admin token. A mark
+//! for certification is rejected if a tenant has a bucket in the cell. Once set, a mark lasts until it expires or its
+//! owner removes it.
 
 use crate::{AccountId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -19,29 +21,31 @@ use std::path::PathBuf;
 /// The longest duration of a mark, in seconds.
 pub const MARK_SECONDS_MAX: u64 = 24 * 60 * 60;
 
-/// What a node is marked for. Faults are injected only into marked nodes.
+/// The purpose for which a node is marked. Faults are injected only into marked nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Purpose {
-    /// Certification of a cell that has no tenants yet: it must have no buckets, and until the mark ends only the certification creates any.
+    /// Certification of a cell that has no tenants yet. The cell must have no buckets, and only the certification can
+    /// create any until the mark expires.
     Certify,
-    /// A fault test in a cell that may be broken at any time. Only where the node's configuration or the blueprint `dev` allows it.
+    /// A fault test in a cell that holds no real data. Allowed only by the node's configuration or by the blueprint
+    /// `dev`.
     #[serde(rename = "drill")]
     Test,
 }
 
-/// Marks a node.
+/// Gives a node a temporary permission to inject faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mark {
     pub purpose: Purpose,
-    /// The mark ends by itself after this time. 1 to [`MARK_SECONDS_MAX`].
+    /// The mark expires after this time. 1 to [`MARK_SECONDS_MAX`].
     pub seconds: u64,
 }
 
-/// A leftover bucket of a reserved account, not of a tenant.
+/// A bucket that an interrupted certification left behind. It belongs to a reserved account, not to a tenant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Left {
+pub struct LeftoverBucket {
     pub account: AccountId,
     pub bucket: String,
 }
@@ -51,13 +55,14 @@ pub struct Left {
 pub struct FaultStatus {
     pub purpose: Option<Purpose>,
     pub until: Option<Timestamp>,
-    /// The delay added to every flush. Milliseconds.
+    /// The delay added to every flush, in milliseconds.
     pub flush_delay_ms: u64,
     /// Nodes that this one cannot reach.
-    pub cut_from: Vec<NodeId>,
-    /// The error of its wall clock. Milliseconds.
+    #[serde(rename = "cut_from")]
+    pub partitioned_from: Vec<NodeId>,
+    /// The offset applied to the node's wall clock, in milliseconds.
     pub clock_offset_ms: i64,
-    /// Disk space that the fault takes up, in bytes.
+    /// The disk space used by [`Fault::FillDisk`], in bytes.
     pub filled_bytes: u64,
     /// The disks that are throttled, hung or failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -77,11 +82,11 @@ pub struct DriveStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Fault {
-    /// Kills the process at once, as `kill -9` does. There is no answer.
+    /// Kills the process immediately, as `kill -9` does. No response is sent.
     Kill,
-    /// Freezes the process with its connections open. Milliseconds.
+    /// Freezes the process for this many milliseconds, with its connections open.
     Pause { ms: u64 },
-    /// Delays every flush of chunks and log; 0 ends it. Milliseconds.
+    /// Delays every flush of chunks and of the log by this many milliseconds; 0 clears the fault.
     SlowDisk { ms: u64 },
     /// Limits each chunk disk to this rate and seek time, without a page cache. A rate of 0 ends the limit.
     ThrottleDisks { bytes_per_second: u64, seek_ms: u64 },
@@ -89,26 +94,32 @@ pub enum Fault {
     HangDisk { path: PathBuf },
     /// Fails every call of the chunk store to the disk with this directory.
     FailDisk { path: PathBuf },
-    /// Takes a disk out of service until the fault ends. A node's only disk forgets its chunks instead, like an empty
-    /// replacement. Requires a mark for certification, and a cell without tenants' buckets.
+    /// Takes a disk out of service until the fault is cleared. If it is the node's only disk, it loses its chunks
+    /// instead, as if it had been replaced by an empty one. Requires a mark for certification, and a cell without
+    /// tenants' buckets.
     LoseDisk { path: PathBuf },
-    /// Drops what the node sends to these nodes; an empty list ends it. For a cut in both directions, inject it into those nodes too.
+    /// Drops the messages that the node sends to these nodes; an empty list clears the fault. For a partition in both
+    /// directions, inject it into those nodes too.
     Partition { from: Vec<NodeId> },
-    /// Flips so many bits in the chunk store's files, at positions derived from the seed.
+    /// Flips this many bits in the chunk store's files, at positions derived from the seed.
     Corrupt { bits: u64, seed: u64 },
-    /// Fills the disk until only this much is free. Repeated with more, it frees some.
+    /// Fills the disk until only this many bytes are free. Injecting it again with a larger value frees space.
     FillDisk { leave_bytes: u64 },
-    /// Shifts the wall clock as this process sees it; 0 ends it. Milliseconds.
+    /// Shifts this process's wall clock by this many milliseconds; 0 clears the fault.
     ClockJump { ms: i64 },
-    /// Acknowledges chunks without storing them, like a disk that lies.
+    /// Acknowledges chunks without storing them, like a disk that silently drops writes.
     DropChunks { drop: bool },
-    /// Puts the requests of all accounts into one queue, so that the busiest account gets the most.
+    /// Disables fair queueing: the requests of all accounts share one queue, so the busiest account gets the largest
+    /// share.
     UnfairQueue { unfair: bool },
-    /// Ends every fault that can end: disk faults, cuts, the clock, the filled disk, dropped chunks, the queue.
-    Mend,
+    /// Clears every reversible fault: disk faults, partitions, the clock offset, the filled disk, dropped chunks and
+    /// the unfair queue.
+    #[serde(rename = "mend")]
+    ClearAll,
 }
 
-/// Usage that a cell under certification adds to the real one, to come close to its capacity. Zero ends it.
+/// Simulated usage that a cell under certification adds to its real usage, to come close to its capacity. Zero removes
+/// it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ballast {

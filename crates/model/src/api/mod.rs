@@ -1,4 +1,5 @@
-//! Wire types of Bulkhead's own HTTP APIs, one file per server. All are JSON; unknown fields are refused.
+//! Request and response types of Bulkhead's own HTTP APIs, one file per server. All are JSON; unknown fields are
+//! rejected.
 
 pub mod audit;
 pub mod cell;

@@ -1,4 +1,4 @@
-//! What accounts have used: bytes over time, requests and traffic.
+//! Usage reports of accounts: stored bytes over time, requests and traffic.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -6,26 +6,29 @@ use crate::{AccountId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Asks a cell what accounts have used in the periods between these times, which are whole hours.
+/// Requests the usage of a cell's accounts. `bounds` are the boundaries of consecutive periods, and must be whole
+/// hours.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct AskUsage {
+#[schemars(rename = "AskUsage")]
+pub struct UsageRequest {
     pub bounds: Vec<Timestamp>,
 }
 
 /// The length of a period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum By {
+#[schemars(rename = "By")]
+pub enum Granularity {
     Hour,
     Day,
     Month,
-    /// All of the time in one.
+    /// One period that covers the whole time range.
     #[default]
     Total,
 }
 
-impl By {
+impl Granularity {
     pub fn name(self) -> &'static str {
         match self {
             Self::Hour => "hour",
@@ -38,18 +41,19 @@ impl By {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UsageReport {
-    /// Requests of later hours may still be reported.
+    /// The report is final up to this time. Requests in later hours may not have been counted yet.
     pub final_until: Timestamp,
-    pub accounts: Vec<UsedAccount>,
+    pub accounts: Vec<AccountUsageReport>,
 }
 
-/// What an account has used, bucket by bucket.
+/// The usage of an account, by bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UsedAccount {
+#[schemars(rename = "UsedAccount")]
+pub struct AccountUsageReport {
     pub account_id: AccountId,
     pub display_name: String,
     /// Deleted buckets are included.
-    pub buckets: Vec<UsedBucket>,
+    pub buckets: Vec<BucketUsageReport>,
     /// The current contents of the account's queues, whatever the period. Absent if the account does not use queues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queues: Option<QueueUsage>,
@@ -72,7 +76,7 @@ pub struct Sizes {
 pub struct QueueUsage {
     pub messages: u64,
     pub bytes: u64,
-    /// Senders are refused at this size. Events are dropped at twice this size.
+    /// Senders are rejected at this size. Events are dropped at twice this size.
     pub quota_bytes: u64,
 }
 
@@ -82,12 +86,12 @@ impl QueueUsage {
     }
 }
 
-impl UsedAccount {
-    /// All buckets together, period by period.
-    pub fn sum(&self) -> Vec<UsedPeriod> {
-        let mut sums: Vec<UsedPeriod> = Vec::new();
-        for (at, period) in self.buckets.iter().flat_map(|bucket| bucket.periods.iter().enumerate()) {
-            match sums.get_mut(at) {
+impl AccountUsageReport {
+    /// Returns the total usage of all buckets in each period.
+    pub fn sum(&self) -> Vec<PeriodUsage> {
+        let mut sums: Vec<PeriodUsage> = Vec::new();
+        for (i, period) in self.buckets.iter().flat_map(|bucket| bucket.periods.iter().enumerate()) {
+            match sums.get_mut(i) {
                 Some(sum) => sum.add(period),
                 None => sums.push(*period),
             }
@@ -96,28 +100,30 @@ impl UsedAccount {
     }
 }
 
-/// What one bucket of an account has used.
+/// The usage of one bucket of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UsedBucket {
-    /// `null` for requests that name no bucket of the account.
+#[schemars(rename = "UsedBucket")]
+pub struct BucketUsageReport {
+    /// `null` for requests that refer to no bucket of the account.
     pub bucket: Option<String>,
-    pub periods: Vec<UsedPeriod>,
+    pub periods: Vec<PeriodUsage>,
     /// The bucket's current size. Absent if the bucket is deleted, or if its cell runs a build that does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<Sizes>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UsedPeriod {
+#[schemars(rename = "UsedPeriod")]
+pub struct PeriodUsage {
     pub from: Timestamp,
     pub to: Timestamp,
-    /// What was stored, added up over the period: 3 bytes for 2 hours are 6.
+    /// The stored bytes, summed over the hours of the period: 3 bytes for 2 hours are 6 byte-hours.
     pub byte_hours: u64,
-    /// At the end of the period, or now.
+    /// The stored bytes at the end of the period, or now if the period has not ended.
     pub bytes: u64,
-    /// Every version counts, also a delete marker.
+    /// The number of versions, including delete markers.
     pub objects: u64,
-    /// The old versions and delete markers among them.
+    /// The number of noncurrent versions and delete markers among `objects`.
     pub versions: u64,
     /// Unfinished uploads.
     pub uploads: u64,
@@ -125,19 +131,20 @@ pub struct UsedPeriod {
     pub traffic: Traffic,
 }
 
-impl UsedPeriod {
-    /// Adds what another bucket has used in the same period.
+impl PeriodUsage {
+    /// Adds the usage of another bucket in the same period.
     pub fn add(&mut self, other: &Self) {
         let Self { from: _, to: _, byte_hours, bytes, objects, versions, uploads, traffic } = other;
-        for (sum, more) in [
+        for (sum, addend) in [
             (&mut self.byte_hours, byte_hours),
             (&mut self.bytes, bytes),
             (&mut self.objects, objects),
             (&mut self.versions, versions),
             (&mut self.uploads, uploads),
         ] {
-            *sum = sum.saturating_add(*more);
+            *sum = sum.saturating_add(*addend);
         }
+
         self.traffic.add(traffic);
     }
 
@@ -148,30 +155,30 @@ impl UsedPeriod {
     }
 }
 
-/// Requests that were answered, and the bytes of their bodies.
+/// Completed requests, and the bytes of their bodies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Traffic {
     pub reads: u64,
     pub writes: u64,
     pub lists: u64,
     pub deletes: u64,
-    /// Requests that were answered with an error. The classes above include them.
+    /// Requests that returned an error. The classes above include them.
     pub errors: u64,
-    /// The errors that were the cell's own fault, not the client's or that of a limit.
+    /// The errors that were caused by the cell, and not by the client or a limit.
     pub faults: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
 
 impl Traffic {
-    /// All requests.
+    /// Returns the total number of requests.
     pub fn requests(&self) -> u64 {
         self.reads.saturating_add(self.writes).saturating_add(self.lists).saturating_add(self.deletes)
     }
 
     pub fn add(&mut self, other: &Self) {
         let Self { reads, writes, lists, deletes, errors, faults, bytes_in, bytes_out } = other;
-        for (sum, more) in [
+        for (sum, addend) in [
             (&mut self.reads, reads),
             (&mut self.writes, writes),
             (&mut self.lists, lists),
@@ -181,7 +188,7 @@ impl Traffic {
             (&mut self.bytes_in, bytes_in),
             (&mut self.bytes_out, bytes_out),
         ] {
-            *sum = sum.saturating_add(*more);
+            *sum = sum.saturating_add(*addend);
         }
     }
 }

@@ -1,12 +1,12 @@
-//! The requirements that erasure coding places on a blueprint.
+//! The requirements that erasure coding places on a blueprint (the file that defines a cell).
 
 use super::{Blueprint, BlueprintError, MIB, Redundancy};
 use crate::{erasure::Erasure, raw_space::RawBudget};
 
-const AFTER_SECONDS_MAX: u64 = 365 * 24 * 60 * 60;
+const CODING_DELAY_SECONDS_MAX: u64 = 365 * 24 * 60 * 60;
 
 impl Blueprint {
-    /// `None` for a cell that keeps three copies of everything.
+    /// Returns the erasure coding parameters, or `None` for a cell that keeps three copies of everything.
     pub fn erasure(&self) -> Option<Erasure> {
         match self.redundancy {
             Redundancy::Replicate { .. } => None,
@@ -14,32 +14,36 @@ impl Blueprint {
         }
     }
 
-    /// `None` for a replicated cell, whose raw bytes are proportional to its usage.
+    /// Returns the raw disk capacity that copies and shards may use. Returns `None` for a replicated cell, whose raw
+    /// bytes are proportional to its usage.
     pub fn raw_budget(&self) -> Option<RawBudget> {
         self.erasure().map(|erasure| RawBudget::new(erasure.scheme, self.capacity.bytes))
     }
 
     /// The number of data disks that a node needs to keep its shards of one chunk on different disks.
     pub fn disks_per_node_min(&self) -> u32 {
-        let per_az = self.erasure().map_or(1, |erasure| erasure.scheme.per_az() as u32);
+        let per_az = self.erasure().map_or(1, |erasure| erasure.scheme.shards_per_az() as u32);
         per_az.div_ceil(self.topology.nodes_per_az.max(1))
     }
 
     pub(super) fn validate_erasure(&self, erasure: Erasure) -> Result<(), BlueprintError> {
         let Erasure { scheme, after_seconds, blob_bytes_min } = erasure;
-        let why = "use [redundancy.replicate] for data that should never be coded";
-        self.check("redundancy.erasure.after_seconds", after_seconds, 0, AFTER_SECONDS_MAX, why)?;
-        let why = "the parts of multipart uploads must be large enough to be coded";
-        self.check("redundancy.erasure.blob_bytes_min", blob_bytes_min, 1, 5 * MIB, why)?;
-        let (disks, why) = match self.machine {
+        let reason = "use [redundancy.replicate] for data that should never be coded";
+        self.check_range("redundancy.erasure.after_seconds", after_seconds, 0, CODING_DELAY_SECONDS_MAX, reason)?;
+
+        let reason = "the parts of multipart uploads must be large enough to be coded";
+        self.check_range("redundancy.erasure.blob_bytes_min", blob_bytes_min, 1, 5 * MIB, reason)?;
+        let (disks, reason) = match self.machine {
             Some(_) => (1, "each shard needs its own disk, and a [machine] has one; raise topology.nodes_per_az"),
             None => (self.data_disks(), "each shard needs its own disk; add disks or nodes, or use replication"),
         };
+
         if disks >= self.disks_per_node_min() {
             return Ok(());
         }
-        let found = (disks * self.topology.nodes_per_az).to_string();
-        let allowed = format!("at least {} for the scheme {scheme}", scheme.per_az());
-        Err(self.invalid("the number of data disks in each AZ", found, allowed, why))
+
+        let actual = (disks * self.topology.nodes_per_az).to_string();
+        let allowed = format!("at least {} for the scheme {scheme}", scheme.shards_per_az());
+        Err(self.invalid_error("the number of data disks in each AZ", actual, allowed, reason))
     }
 }

@@ -1,23 +1,27 @@
-//! Limits that a node derives from its blueprint. Each has a minimum, which small cells use.
+//! Limits that a node derives from its blueprint (the file that defines its cell). Each has a minimum, which small
+//! cells use.
 
 use super::{Blueprint, Capacity, GIB, MIB, sizing::INDEX_RECORD_BYTES};
 
-/// The longest time for which a cell keeps the outcome of a write: 15 whole ticks of a minute, and two partial ones.
+/// The longest time for which a cell keeps the result of a write, so that it can return the result again if the write
+/// is retried. Results expire in one-minute steps, and are kept for 15 full minutes and up to two partial ones.
 pub const OUTCOME_SECONDS: u64 = 17 * 60;
-/// The number of outcomes that every cell can keep.
+/// The minimum number of recorded write results that a cell can keep.
 pub const OUTCOMES_MIN: u64 = 4_000_000;
 
 impl Capacity {
-    /// The number of write outcomes that the index keeps for retries. Allows one delete or other write for every PUT.
+    /// Returns the number of write results that the index keeps for retries. Allows for one delete or other write in
+    /// addition to each PUT.
     ///
-    /// Replicas refuse writes by this number, so changing the formula requires a new cell version.
+    /// Replicas reject writes based on this number, so changing the formula requires a new cell version.
     pub fn outcomes_max(&self) -> u64 {
         self.puts_per_second.saturating_mul(2 * OUTCOME_SECONDS).max(OUTCOMES_MIN)
     }
 }
 
 impl Blueprint {
-    /// The number of nodes that vote in a new cell. With five, the index survives any two nodes, as the chunks do.
+    /// The number of nodes that vote in a new cell. With five, the index survives the loss of any two nodes, as the
+    /// chunks do.
     pub fn voters(&self) -> u32 {
         self.topology.voters.unwrap_or(if self.topology.nodes_per_az > 1 { 5 } else { 3 })
     }
@@ -27,7 +31,7 @@ impl Blueprint {
         self.hardware.disks.map_or(self.disks_per_node_min(), |disks| disks.count)
     }
 
-    /// Whether a node keeps chunks off the disk of its index.
+    /// Whether a node has a separate disk for its index, which holds no chunks.
     pub fn has_index_disk(&self) -> bool {
         self.hardware.index_disk_bytes.is_some()
     }
@@ -37,9 +41,11 @@ impl Blueprint {
         (self.hardware.cores.unwrap_or(0) / 4).clamp(2, 16)
     }
 
-    /// Memory for all of RocksDB's memtables: four seconds of writes, but at most a quarter of the size of its cache.
+    /// Returns the memory for all of RocksDB's memtables: four seconds of writes, but at most a quarter of the size of
+    /// its cache.
     ///
-    /// The maximum is the space that a node keeps for recovering them on a full disk.
+    /// The upper limit equals the disk space that a node reserves so that it can recover the memtables when its disk is
+    /// full.
     pub fn index_memtable_bytes(&self) -> u64 {
         (4 * self.index_bytes_per_second()).min(self.sizes.index_cache_bytes / 4).clamp(64 * MIB, 256 * MIB)
     }
@@ -49,13 +55,14 @@ impl Blueprint {
         (10 * self.index_bytes_per_second()).clamp(128 * MIB, 2 * GIB)
     }
 
-    /// The size of each of two buffers: chunks that peers are sending, and third copies that outlive their request.
+    /// Returns the size of each of a node's two buffers for chunk transfers. One holds chunks that peers are sending.
+    /// The other holds third copies that are still being written after their request was acknowledged.
     ///
     /// A buffer holds half a second of the declared traffic, and at least four chunks for each disk.
     pub fn peer_buffer_bytes(&self) -> u64 {
-        let traffic = self.capacity.bytes_per_second / u64::from(self.topology.nodes_per_az.max(1)) / 2;
-        let queued = 4 * u64::from(self.sizes.chunk_bytes) * u64::from(self.data_disks());
-        traffic.max(queued).min(self.sizes.body_budget_bytes / 4).clamp(64 * MIB, 2 * GIB)
+        let traffic_bytes = self.capacity.bytes_per_second / u64::from(self.topology.nodes_per_az.max(1)) / 2;
+        let queued_bytes = 4 * u64::from(self.sizes.chunk_bytes) * u64::from(self.data_disks());
+        traffic_bytes.max(queued_bytes).min(self.sizes.body_budget_bytes / 4).clamp(64 * MIB, 2 * GIB)
     }
 
     /// Bytes that the declared PUTs add to the index if every body is inline.

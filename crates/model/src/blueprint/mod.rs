@@ -1,6 +1,6 @@
 //! A blueprint: the file that defines a cell. All cells of a blueprint are identical, and no cell grows.
 //!
-//! [`Blueprint::hash`] identifies it: a cell remembers the hash it was stamped from.
+//! [`Blueprint::hash`] identifies a blueprint. Each cell records the hash of the blueprint from which it was created.
 
 mod coding;
 pub mod derived;
@@ -34,17 +34,17 @@ pub const SCRUB_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
 /// The blueprints for development. Their cells hold no real data, and allow test features.
 pub const DEV_BLUEPRINTS: [&str; 2] = ["dev", "dev-coded"];
 
-/// Why a blueprint is refused.
+/// The reason why a blueprint is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum BlueprintError {
     #[error("invalid blueprint: {0}")]
     Syntax(#[from] toml::de::Error),
     #[error("invalid blueprint JSON (generate it with `bulkhead blueprint canonical`): {0}")]
     Canonical(#[from] serde_json::Error),
-    #[error("blueprint {name:?}: {what} is {found}, but must be {allowed}: {why}")]
-    Invalid { name: String, what: &'static str, found: String, allowed: String, why: &'static str },
-    #[error("invalid blueprint: {key} is {found:?}, which is {why}")]
-    Size { key: String, found: String, why: &'static str },
+    #[error("blueprint {name:?}: {field} is {actual}, but must be {allowed}: {reason}")]
+    Invalid { name: String, field: &'static str, actual: String, allowed: String, reason: &'static str },
+    #[error("invalid blueprint: {key} is {actual:?}, which is {reason}")]
+    Size { key: String, actual: String, reason: &'static str },
 }
 
 /// A cell's shape, sizes and declared capacity.
@@ -62,19 +62,20 @@ pub struct Blueprint {
     /// Omitted from the canonical form when it has its default, so that older blueprints keep their hashes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub isolation: Isolation,
-    /// Default limits of an account. Omitted likewise.
+    /// The default limits of an account. Omitted from the canonical form when it has its default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub account_limits: Limits,
-    /// Default quota of a new account. Omitted likewise.
+    /// The default quota of a new account. Omitted from the canonical form when it has its default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub account_quota: AccountQuota,
-    /// Latency objectives. Omitted likewise.
+    /// The latency objectives. Omitted from the canonical form when it has its default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slo: Slo,
-    /// How a cell is certified before it takes tenants. Omitted likewise.
+    /// How a cell is certified (load-tested) before it accepts tenants. Omitted from the canonical form when it has its
+    /// default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub certification: Certification,
-    /// The hardware of each node. Omitted likewise.
+    /// The hardware of each node. Omitted from the canonical form when it has its default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hardware: Hardware,
     /// The cloud machine of a node. `None` for cells whose nodes are processes on one machine.
@@ -86,7 +87,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Which AZs, and how many nodes in each.
+/// The cell's AZs, and the number of nodes in each.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
@@ -126,7 +127,8 @@ pub struct Sizes {
     pub checkpoint_log_bytes: u64,
 }
 
-/// Declared capacity: what the cell holds, enforced when a write is applied, and the rates it serves, shown by its certificate.
+/// The declared capacity: the storage limits, which are enforced when a write is applied, and the request rates, which
+/// certification verifies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Capacity {
@@ -137,22 +139,23 @@ pub struct Capacity {
     /// Bytes of bodies in the index, beyond which small bodies are stored as chunks. `None` is unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inline_bytes: Option<u64>,
-    /// All four rates hold at the same time, for all accounts together. 0 is not declared; a cell that declares none cannot be certified.
+    /// The cell sustains all four rates at the same time, for all accounts together. 0 means not declared; a cell that
+    /// declares no rates cannot be certified.
     #[serde(default, skip_serializing_if = "is_default")]
     pub puts_per_second: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub gets_per_second: u64,
-    /// Pages of listings.
+    /// The rate of list requests, each of which returns one page.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lists_per_second: u64,
-    /// Bodies in both directions together.
+    /// The total throughput of request and response bodies.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bytes_per_second: u64,
 }
 
 impl Capacity {
     /// Storage capacity without declared rates.
-    pub const fn holding(bytes: u64, objects: u64, accounts: u64) -> Self {
+    pub const fn storage_only(bytes: u64, objects: u64, accounts: u64) -> Self {
         Self {
             bytes,
             objects,
@@ -171,26 +174,30 @@ impl Capacity {
     }
 }
 
-/// The default quota of a new account. Nothing is reserved for it, so all defaults together may exceed the cell's capacity.
+/// The default quota of a new account. Nothing is reserved for it, so all defaults together may exceed the cell's
+/// capacity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AccountQuota {
-    /// `None` is [`ACCOUNT_QUOTA_PERCENT`] of the cell's capacity.
+    /// `None` means [`ACCOUNT_QUOTA_PERCENT`] of the cell's capacity.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// Likewise.
+    /// `None` means [`ACCOUNT_QUOTA_PERCENT`] of the cell's capacity.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<u64>,
 }
 
-/// The default quota of an account in percent of the cell, where the blueprint has none: a few accounts must not fill a cell.
+/// The default quota of an account as a percentage of the cell, if the blueprint sets none. It keeps a few accounts
+/// from filling a cell.
 pub const ACCOUNT_QUOTA_PERCENT: u64 = 25;
 
 impl AccountQuota {
     /// The quota in a cell of this capacity. A capacity of 0 is unknown and gives no default.
-    pub fn of(self, bytes: u64, objects: u64) -> Quota {
-        let part = |said: Option<u64>, of: u64| said.or((of > 0).then(|| (of * ACCOUNT_QUOTA_PERCENT / 100).max(1)));
-        Quota { bytes: part(self.bytes, bytes), objects: part(self.objects, objects), buckets: None }
+    pub fn for_capacity(self, bytes: u64, objects: u64) -> Quota {
+        let resolve = |configured: Option<u64>, capacity: u64| {
+            configured.or((capacity > 0).then(|| (capacity * ACCOUNT_QUOTA_PERCENT / 100).max(1)))
+        };
+        Quota { bytes: resolve(self.bytes, bytes), objects: resolve(self.objects, objects), buckets: None }
     }
 }
 
@@ -206,7 +213,7 @@ pub struct Background {
     pub census_seconds: u64,
 }
 
-/// Isolation between tenants. Switched off only to show that its tests then fail.
+/// Isolation between tenants. It is disabled only to check that the isolation tests then fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Isolation {
@@ -230,22 +237,23 @@ impl Blueprint {
     /// Parses and validates a blueprint file. Sizes are numbers of bytes, or strings such as `"40TiB"`.
     ///
     /// # Errors
-    /// [`BlueprintError`] names the first field that is wrong and what it may be.
+    /// Returns a [`BlueprintError`] with the first invalid field and its allowed values.
     pub fn parse(text: &str) -> Result<Self, BlueprintError> {
         let mut table: toml::Table = text.parse()?;
-        if blueprint_sizes::to_numbers(&mut table, "")? {
-            return Self::checked(Self::deserialize(table)?);
+        if blueprint_sizes::convert_to_numbers(&mut table, "")? {
+            return Self::validated(Self::deserialize(table)?);
         }
-        // Deserializing the text itself gives errors with line numbers.
-        Self::checked(toml::from_str(text)?)
+        // No size was converted, so deserialize the original text, which gives errors with line numbers.
+        Self::validated(toml::from_str(text)?)
     }
 
-    /// Parses and validates the canonical form. It has the hash of the file that it came from.
+    /// Parses and validates the canonical JSON form. The result has the same hash as the TOML file from which that form
+    /// was generated.
     ///
     /// # Errors
-    /// [`BlueprintError`], as for the file.
+    /// Returns a [`BlueprintError`], as [`Blueprint::parse`] does.
     pub fn parse_canonical(text: &str) -> Result<Self, BlueprintError> {
-        Self::checked(serde_json::from_str(without_bom(text))?)
+        Self::validated(serde_json::from_str(without_bom(text))?)
     }
 
     /// The text that is hashed: JSON without spaces, fields in the order of their declaration.
@@ -258,21 +266,22 @@ impl Blueprint {
         hex::encode(Sha256::digest(self.canonical()))
     }
 
-    /// Whether it declares all rates and objectives, without which no cell can be certified.
+    /// Whether the blueprint declares all rates and objectives, which certification requires.
     pub fn is_certifiable(&self) -> bool {
         let Capacity { puts_per_second, gets_per_second, lists_per_second, bytes_per_second, .. } = self.capacity;
         let Slo { put_p99_ms, get_p99_ms, list_p99_ms, .. } = self.slo;
         let rates = [puts_per_second, gets_per_second, lists_per_second, bytes_per_second];
-        rates.into_iter().chain([put_p99_ms, get_p99_ms, list_p99_ms]).all(|figure| figure > 0)
+        rates.into_iter().chain([put_p99_ms, get_p99_ms, list_p99_ms]).all(|value| value > 0)
     }
 
     /// The default quota of a new account.
     pub fn account_quota(&self) -> Quota {
-        self.account_quota.of(self.capacity.bytes, self.capacity.objects)
+        self.account_quota.for_capacity(self.capacity.bytes, self.capacity.objects)
     }
 
-    /// Whether it has keys or values that builds before directory format 12 reject.
-    pub fn has_newer_keys(&self) -> bool {
+    /// Whether the blueprint has keys or values that are rejected by builds older than format 12 of the control plane's
+    /// directory.
+    pub fn requires_directory_format_12(&self) -> bool {
         !is_default(&self.hardware)
             || self.erasure().is_some()
             || self.topology.voters.is_some()
@@ -285,8 +294,8 @@ impl Blueprint {
         DEV_BLUEPRINTS.contains(&self.name.as_str())
     }
 
-    /// Nodes in all AZs together.
-    pub fn nodes(&self) -> u32 {
+    /// Returns the total number of nodes in all AZs.
+    pub fn node_count(&self) -> u32 {
         self.topology.nodes_per_az * 3
     }
 }

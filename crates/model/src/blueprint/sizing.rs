@@ -3,25 +3,26 @@
 use super::{Blueprint, GIB, MIB, hardware::Disks};
 use std::time::Duration;
 
-/// The share of a disk that live chunks may fill. The rest holds dead records and the reserve for compaction.
+/// The largest share of a disk that live chunks may fill. The rest holds dead records and the reserve for compaction.
 pub const FILLED_PERCENT_MAX: u64 = 85;
-/// The same for the index, and for disks so small that the reserve takes a large part of them.
+/// The share of a disk that the index may fill. It also applies to chunks on disks so small that the reserve takes a
+/// large part of them.
 const FILLED_PERCENT_MIN: u64 = 70;
 /// Bytes that the index keeps for one object, besides an inline body.
 pub const INDEX_RECORD_BYTES: u64 = 1 << 10;
 /// Memory for the location of one chunk, as measured by `make start-time`.
 pub const CHUNK_MEMORY_BYTES: u64 = 90;
-/// Disk space for one recorded outcome.
+/// Disk space for the recorded result of one write, which is kept for retries.
 const OUTCOME_BYTES: u64 = 100;
 /// Memory for one entry of the Raft log.
 const LOG_ENTRY_MEMORY_BYTES: u64 = 100;
-/// Extents of a disk that are open, preallocated or in the trash.
+/// The number of extents per disk that are open, preallocated or waiting to be deleted.
 const WORKING_EXTENTS: u64 = 8;
-/// A starting node reads the header, the trailer and the list of records of each extent.
+/// The seeks per extent when a node starts: it reads the header, the trailer and the list of records.
 const START_SEEKS_PER_EXTENT: u64 = 3;
 /// The share of the spare bandwidth that repair is expected to use.
 const REPAIR_SHARE: f64 = 0.7;
-/// Assumed for repair times if the blueprint declares no rates: a SATA SSD and 10 Gbit/s.
+/// The rates that repair time estimates assume if the blueprint declares none: a SATA SSD and 10 Gbit/s.
 const ASSUMED_DISK_BYTES_PER_SECOND: u64 = 400 * MIB;
 const ASSUMED_NETWORK_BYTES_PER_SECOND: u64 = 1_250_000_000;
 
@@ -52,22 +53,25 @@ impl Blueprint {
         if !self.has_index_disk() {
             return self.index_bytes() * 100 / FILLED_PERCENT_MIN;
         }
-        // A node that receives a checkpoint has two indexes, and cannot borrow space from the chunks.
-        let index = self.index_bytes() + self.capacity.outcomes_max() * OUTCOME_BYTES;
-        2 * (index + self.sizes.checkpoint_log_bytes) + GIB
+        // Allow for two indexes, which a node has while it receives a checkpoint. A separate index disk cannot use the
+        // free space of the data disks.
+        let index_bytes = self.index_bytes() + self.capacity.outcomes_max() * OUTCOME_BYTES;
+        2 * (index_bytes + self.sizes.checkpoint_log_bytes) + GIB
     }
 
     /// Space on all data disks together. Includes the index unless it has a disk of its own.
     pub fn data_space(&self) -> u64 {
-        let live = self.node_chunk_bytes();
-        let reserves = u64::from(self.data_disks()) * (GIB + WORKING_EXTENTS * self.sizes.extent_bytes);
-        let dead = live / 9;
-        let chunks = (live + dead + reserves).clamp(live * 100 / FILLED_PERCENT_MAX, live * 100 / FILLED_PERCENT_MIN);
-        chunks + if self.has_index_disk() { 0 } else { self.index_space() * self.disks_limited_by_index() }
+        let live_bytes = self.node_chunk_bytes();
+        let reserve_bytes = u64::from(self.data_disks()) * (GIB + WORKING_EXTENTS * self.sizes.extent_bytes);
+        let dead_bytes = live_bytes / 9;
+        let chunk_bytes = (live_bytes + dead_bytes + reserve_bytes)
+            .clamp(live_bytes * 100 / FILLED_PERCENT_MAX, live_bytes * 100 / FILLED_PERCENT_MIN);
+        chunk_bytes + if self.has_index_disk() { 0 } else { self.index_space() * self.disks_limited_by_index() }
     }
 
-    /// The number of data disks that lose the space which the index takes on the first one. If a node needs all its
-    /// disks for the shards of one chunk, the others cannot fill further than the first.
+    /// Returns the number of data disks on which as much space is unusable as the index takes on the first disk. If a
+    /// node needs all its disks for the shards of one chunk, none can hold more shards than the first, so all are
+    /// affected.
     pub fn disks_limited_by_index(&self) -> u64 {
         if self.data_disks() == self.disks_per_node_min() { self.data_disks().into() } else { 1 }
     }
@@ -79,12 +83,13 @@ impl Blueprint {
 
     /// Raw bytes in the cell for each usable byte. Counts the declared disks, or else the space that a node needs.
     pub fn raw_per_usable(&self) -> f64 {
-        let index = self.hardware.index_disk_bytes.unwrap_or(0);
-        let node = self.disks().map_or(self.disk_space(), |disks| u64::from(disks.count) * disks.bytes + index);
-        node as f64 * f64::from(self.nodes()) / self.capacity.bytes as f64
+        let index_disk_bytes = self.hardware.index_disk_bytes.unwrap_or(0);
+        let node_bytes =
+            self.disks().map_or(self.disk_space(), |disks| u64::from(disks.count) * disks.bytes + index_disk_bytes);
+        node_bytes as f64 * f64::from(self.node_count()) / self.capacity.bytes as f64
     }
 
-    /// The memory that a node's machine needs for the caches and request bodies, with as much again for everything else.
+    /// The memory that a node's machine needs for the caches and request bodies, doubled to allow for everything else.
     pub fn memory_bytes_min(&self) -> u64 {
         2 * (self.sizes.index_cache_bytes + self.sizes.body_budget_bytes)
     }
@@ -93,17 +98,18 @@ impl Blueprint {
     pub fn memory_bytes(&self) -> u64 {
         let capacity = &self.capacity;
         let sizes = &self.sizes;
-        // Every object may end in a partial chunk.
-        let whole = capacity.bytes / u64::from(sizes.chunk_bytes);
-        let further_shards = self.erasure().map_or(0, |erasure| {
-            let coded = whole + capacity.objects.min(capacity.bytes / erasure.blob_bytes_min);
-            coded * (erasure.scheme.per_az() as u64 - 1)
+        // Count one extra chunk for each object below, because every object may end in a partial chunk.
+        let full_chunks = capacity.bytes / u64::from(sizes.chunk_bytes);
+        let extra_shards = self.erasure().map_or(0, |erasure| {
+            let coded_chunks = full_chunks + capacity.objects.min(capacity.bytes / erasure.blob_bytes_min);
+            coded_chunks * (erasure.scheme.shards_per_az() as u64 - 1)
         });
-        let chunks = self.node_share(whole + capacity.objects + further_shards);
-        let buffers = sizes.body_budget_bytes + 2 * self.peer_buffer_bytes();
-        let hour_of_log = capacity.puts_per_second * 3600 * LOG_ENTRY_MEMORY_BYTES;
-        let index = sizes.index_cache_bytes + self.index_memtable_bytes() + hour_of_log;
-        ((chunks * CHUNK_MEMORY_BYTES + buffers + index) * 5 / 4).max(self.memory_bytes_min())
+
+        let chunks = self.node_share(full_chunks + capacity.objects + extra_shards);
+        let buffer_bytes = sizes.body_budget_bytes + 2 * self.peer_buffer_bytes();
+        let hourly_log_bytes = capacity.puts_per_second * 3600 * LOG_ENTRY_MEMORY_BYTES;
+        let index_memory_bytes = sizes.index_cache_bytes + self.index_memtable_bytes() + hourly_log_bytes;
+        ((chunks * CHUNK_MEMORY_BYTES + buffer_bytes + index_memory_bytes) * 5 / 4).max(self.memory_bytes_min())
     }
 
     /// The time that a full node spends seeking when it starts. Zero for flash and for undeclared disks.
@@ -114,26 +120,30 @@ impl Blueprint {
     }
 
     pub fn repair_times(&self) -> RepairTimes {
-        let assumed = Disks { count: 1, bytes: 0, bytes_per_second: ASSUMED_DISK_BYTES_PER_SECOND, seek_ms: 0 };
-        let disks = self.disks().unwrap_or(assumed);
-        let network = self.hardware.network_bytes_per_second.unwrap_or(ASSUMED_NETWORK_BYTES_PER_SECOND);
-        let spare = |rate: u64, load: f64| rate as f64 * (1.0 - load.min(1.0) / 2.0) * REPAIR_SHARE;
-        let of_disk = spare(self.chunk_bytes_per_second(disks), self.disk_load(disks));
-        let of_network = spare(network, self.network_bytes_per_second() as f64 / network as f64);
-        // Repair reads a chunk's worth of shards, whether it rebuilds one of them or all that the node holds.
-        let time = |bytes: u64, rate: f64, rebuilt: u32| {
-            let rate = rate.min(of_network * f64::from(rebuilt) / self.data_shards());
+        let assumed_disks = Disks { count: 1, bytes: 0, bytes_per_second: ASSUMED_DISK_BYTES_PER_SECOND, seek_ms: 0 };
+        let disks = self.disks().unwrap_or(assumed_disks);
+        let network_rate = self.hardware.network_bytes_per_second.unwrap_or(ASSUMED_NETWORK_BYTES_PER_SECOND);
+        let spare_rate = |rate: u64, load: f64| rate as f64 * (1.0 - load.min(1.0) / 2.0) * REPAIR_SHARE;
+        let disk_repair_rate = spare_rate(self.chunk_bytes_per_second(disks), self.disk_load(disks));
+        let network_repair_rate =
+            spare_rate(network_rate, self.network_bytes_per_second() as f64 / network_rate as f64);
+
+        // Repair must read enough shards to reconstruct the whole chunk, whether it rebuilds one shard or all shards
+        // that the node holds.
+        let repair_time = |bytes: u64, rate: f64, rebuilt_shards: u32| {
+            let rate = rate.min(network_repair_rate * f64::from(rebuilt_shards) / self.data_shards());
             Duration::from_secs((bytes as f64 / rate).ceil() as u64)
         };
+
         RepairTimes {
-            disk: time(self.node_chunk_bytes() / u64::from(disks.count), of_disk, 1),
-            node: time(
+            disk: repair_time(self.node_chunk_bytes() / u64::from(disks.count), disk_repair_rate, 1),
+            node: repair_time(
                 self.node_chunk_bytes() + self.index_bytes(),
-                of_disk * f64::from(disks.count),
+                disk_repair_rate * f64::from(disks.count),
                 self.disks_per_node_min(),
             ),
             disk_bytes_per_second: disks.bytes_per_second,
-            network_bytes_per_second: network,
+            network_bytes_per_second: network_rate,
         }
     }
 
@@ -143,43 +153,52 @@ impl Blueprint {
         let object_bytes = capacity.bytes_per_second / (capacity.puts_per_second + capacity.gets_per_second).max(1);
         let is_inline = object_bytes <= self.sizes.inline_bytes_max.into() && capacity.inline_bytes.is_none();
         let seeks = if is_inline { 0 } else { object_bytes.div_ceil(self.sizes.chunk_bytes.into()) };
-        let seeking = (seeks * disks.seek_ms) as f64 / 1e3;
-        let transfer = object_bytes as f64 / disks.bytes_per_second as f64;
-        let copy = seeking + transfer;
-        let (put, get) = match self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min) {
-            None => (copy, copy),
+        let seek_seconds = (seeks * disks.seek_ms) as f64 / 1e3;
+        let transfer_seconds = object_bytes as f64 / disks.bytes_per_second as f64;
+        let copy_seconds = seek_seconds + transfer_seconds;
+
+        let (put_seconds, get_seconds) = match self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min) {
+            None => (copy_seconds, copy_seconds),
             Some(erasure) => {
-                // The coder reads one of the three copies, writes the shards and reads them back.
-                let shard = seeking + transfer / self.data_shards();
-                (copy + copy / 3.0 + 2.0 * erasure.scheme.per_az() as f64 * shard, self.data_shards() * shard)
+                // Erasure coding reads one of the three copies, writes the shards and reads them back.
+                let shard_seconds = seek_seconds + transfer_seconds / self.data_shards();
+                (
+                    copy_seconds + copy_seconds / 3.0 + 2.0 * erasure.scheme.shards_per_az() as f64 * shard_seconds,
+                    self.data_shards() * shard_seconds,
+                )
             }
         };
+
         // Each remaining AZ stores every PUT and serves half of the GETs.
-        let seconds = capacity.puts_per_second as f64 * put + capacity.gets_per_second as f64 / 2.0 * get;
+        let seconds =
+            capacity.puts_per_second as f64 * put_seconds + capacity.gets_per_second as f64 / 2.0 * get_seconds;
         seconds / f64::from(self.topology.nodes_per_az * disks.count)
     }
 
-    /// The least traffic of a node in its busier direction, at the declared rates while an AZ is down.
+    /// The minimum traffic of a node in its busier direction, at the declared rates while an AZ is down.
     pub(super) fn network_bytes_per_second(&self) -> u64 {
         let puts = self.capacity.puts_per_second;
         let gets = self.capacity.gets_per_second;
         let object_bytes = self.capacity.bytes_per_second / (puts + gets).max(1);
+
         // An AZ receives every PUT. It sends half of the GETs to clients, and half of the PUTs to the other AZ.
-        let copies = object_bytes * puts.max((puts + gets) / 2);
+        let copy_traffic = object_bytes * puts.max((puts + gets) / 2);
         // An AZ also receives two thirds of its new shards, and the shards that it lacks for its half of the GETs.
-        let coded = self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min);
-        let shards = coded.map_or(0, |erasure| {
-            let data = erasure.scheme.data() as u64;
-            let own = erasure.scheme.per_az() as u64;
-            object_bytes / data * (puts * own * 2 / 3 + gets * (data - own) / 2)
+        let erasure_scheme = self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min);
+        let shard_traffic = erasure_scheme.map_or(0, |erasure| {
+            let data_shard_count = erasure.scheme.data_shards() as u64;
+            let shards_per_az = erasure.scheme.shards_per_az() as u64;
+            object_bytes / data_shard_count
+                * (puts * shards_per_az * 2 / 3 + gets * (data_shard_count - shards_per_az) / 2)
         });
-        self.node_share(copies + shards)
+
+        self.node_share(copy_traffic + shard_traffic)
     }
 
     /// The rate of one disk that seeks once for each chunk or shard.
     pub(super) fn chunk_bytes_per_second(&self, disks: Disks) -> u64 {
-        let chunk = f64::from(self.sizes.chunk_bytes) / self.data_shards();
-        (chunk / (chunk / disks.bytes_per_second as f64 + disks.seek_ms as f64 / 1e3)) as u64
+        let record_bytes = f64::from(self.sizes.chunk_bytes) / self.data_shards();
+        (record_bytes / (record_bytes / disks.bytes_per_second as f64 + disks.seek_ms as f64 / 1e3)) as u64
     }
 
     /// The declared data disks, or the volume of the cloud machine.
@@ -189,7 +208,7 @@ impl Blueprint {
 
     /// The number of records that a read of a whole chunk needs.
     fn data_shards(&self) -> f64 {
-        self.erasure().map_or(1.0, |erasure| erasure.scheme.data() as f64)
+        self.erasure().map_or(1.0, |erasure| erasure.scheme.data_shards() as f64)
     }
 
     /// One node's part of the `total` of its AZ.

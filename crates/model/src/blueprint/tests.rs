@@ -1,24 +1,24 @@
-//! Tests of parsing, hashing and validation.
+//! Tests of parsing, hashing and validating blueprints.
 
 use super::*;
 
 const DEV: &str = include_str!("../../../../blueprints/dev.toml");
 
 #[test]
-fn the_dev_blueprint_is_valid() {
+fn dev_blueprint_is_valid() {
     let dev = Blueprint::parse(DEV).expect("valid");
-    assert_eq!((dev.name.as_str(), dev.nodes()), ("dev", 3));
+    assert_eq!((dev.name.as_str(), dev.node_count()), ("dev", 3));
 }
 
 #[test]
-fn the_canonical_form_is_the_same_blueprint_with_the_same_hash() {
+fn canonical_form_round_trips_with_same_hash() {
     for text in [DEV, include_str!("../../../../blueprints/aws-small.toml")] {
         let blueprint = Blueprint::parse(text).expect("valid");
         let canonical = blueprint.canonical();
-        let again = Blueprint::parse_canonical(&canonical).expect("its own form");
-        assert_eq!((again.hash(), again), (hex::encode(Sha256::digest(canonical)), blueprint));
+        let reparsed = Blueprint::parse_canonical(&canonical).expect("the canonical form is valid");
+        assert_eq!((reparsed.hash(), reparsed), (hex::encode(Sha256::digest(canonical)), blueprint));
     }
-    let error = Blueprint::parse_canonical("{}").expect_err("no blueprint").to_string();
+    let error = Blueprint::parse_canonical("{}").expect_err("required fields are missing").to_string();
     assert!(error.contains("missing field"), "{error}");
 }
 
@@ -33,18 +33,20 @@ fn comments_do_not_change_the_hash_and_values_do() {
 }
 
 #[test]
-fn a_blueprint_that_does_not_mention_what_is_new_hashes_as_before() {
+fn omitted_newer_sections_do_not_change_hash() {
     let dev = Blueprint::parse(DEV).expect("valid");
     let canonical = serde_json::to_value(&dev).expect("plain values");
     let fields: Vec<_> = canonical.as_object().expect("fields").keys().map(String::as_str).collect();
-    for new in ["isolation", "account_limits", "account_quota"] {
-        assert!(!fields.contains(&new), "{fields:?}");
+    for newer_section in ["isolation", "account_limits", "account_quota"] {
+        assert!(!fields.contains(&newer_section), "{fields:?}");
     }
-    let mut plain = dev.clone();
-    plain.capacity = Capacity::holding(1 << 30, 10, 10);
-    plain.slo = Slo::default();
-    plain.certification = Certification::default();
-    let canonical = serde_json::to_string(&plain).expect("plain values");
+
+    let mut minimal = dev.clone();
+    minimal.capacity = Capacity::storage_only(1 << 30, 10, 10);
+    minimal.slo = Slo::default();
+    minimal.certification = Certification::default();
+
+    let canonical = serde_json::to_string(&minimal).expect("plain values");
     assert!(!canonical.contains("slo") && !canonical.contains("certification") && !canonical.contains("per_second"));
     let mut other = dev.clone();
     other.account_limits.list_requests += 1;
@@ -52,12 +54,13 @@ fn a_blueprint_that_does_not_mention_what_is_new_hashes_as_before() {
     other = dev.clone();
     other.isolation.enabled = false;
     assert_ne!(dev.hash(), other.hash());
-    let written = toml::to_string(&other).expect("plain values");
-    assert_eq!(Blueprint::parse(&written).expect("for tests"), other);
+
+    let toml_text = toml::to_string(&other).expect("plain values");
+    assert_eq!(Blueprint::parse(&toml_text).expect("the dev blueprint may disable isolation"), other);
 }
 
 #[test]
-fn a_refusal_names_both_numbers_and_the_reason() {
+fn error_reports_value_bounds_and_reason() {
     let text = DEV.replace("nodes_per_az = 1", "nodes_per_az = 17");
     let error = Blueprint::parse(&text).expect_err("too many nodes").to_string();
     assert_eq!(
@@ -67,40 +70,42 @@ fn a_refusal_names_both_numbers_and_the_reason() {
 }
 
 #[test]
-fn an_az_named_twice_is_refused() {
+fn duplicate_az_is_rejected() {
     let text = DEV.replace("az-b", "az-a");
     assert!(Blueprint::parse(&text).is_err());
 }
 
 #[test]
-fn only_a_cell_for_tests_may_be_without_isolation() {
-    let off = format!("{DEV}\n[isolation]\nenabled = false\n");
-    assert!(!Blueprint::parse(&off).expect("for tests").isolation.enabled);
+fn only_dev_blueprint_may_disable_isolation() {
+    let without_isolation = format!("{DEV}\n[isolation]\nenabled = false\n");
+    assert!(!Blueprint::parse(&without_isolation).expect("the dev blueprint may disable isolation").isolation.enabled);
     assert!(Blueprint::parse(DEV).expect("valid").isolation.enabled);
-    assert!(Blueprint::parse(&off.replace("name = \"dev\"", "name = \"small\"")).is_err());
+    assert!(Blueprint::parse(&without_isolation.replace("name = \"dev\"", "name = \"small\"")).is_err());
 }
 
 #[test]
-fn an_account_s_defaults_are_part_of_the_blueprint_and_checked() {
-    let with = |text: &str| Blueprint::parse(&format!("{DEV}\n[account_limits]\n{text}\n"));
-    assert_eq!(with("list_requests = 7").expect("valid").account_limits.list_requests, 7);
-    let error = with("list_requests = 0").expect_err("nobody could list").to_string();
+fn default_account_limits_are_parsed_and_validated() {
+    let parse_with = |text: &str| Blueprint::parse(&format!("{DEV}\n[account_limits]\n{text}\n"));
+    assert_eq!(parse_with("list_requests = 7").expect("valid").account_limits.list_requests, 7);
+    let error = parse_with("list_requests = 0").expect_err("a limit of 0 is invalid").to_string();
     assert!(error.contains("list_requests is 0, but must be 1 to 1000000"), "{error}");
-    assert!(with("lists = 7").is_err());
+    assert!(parse_with("lists = 7").is_err());
 }
 
 #[test]
-fn a_new_account_gets_what_the_blueprint_says_or_a_quarter_of_the_cell() {
+fn default_quota_is_configured_value_or_quarter_of_cell() {
     let dev = Blueprint::parse(DEV).expect("valid");
     let bytes = dev.capacity.bytes;
     let objects = dev.capacity.objects;
     let quota = |bytes, objects| Quota { bytes: Some(bytes), objects: Some(objects), buckets: None };
     assert_eq!(dev.account_quota(), quota(bytes / 4, objects / 4));
-    let with = |text: &str| Blueprint::parse(&format!("{DEV}\n[account_quota]\n{text}\n"));
-    let said = with("bytes = 7").expect("valid");
-    assert_eq!(said.account_quota(), quota(7, objects / 4));
-    assert_eq!(Blueprint::parse_canonical(&said.canonical()).expect("its own form"), said);
-    let error = with("objects = 2000001").expect_err("more than there are").to_string();
+
+    let parse_with = |text: &str| Blueprint::parse(&format!("{DEV}\n[account_quota]\n{text}\n"));
+    let configured = parse_with("bytes = 7").expect("valid");
+    assert_eq!(configured.account_quota(), quota(7, objects / 4));
+    assert_eq!(Blueprint::parse_canonical(&configured.canonical()).expect("the canonical form is valid"), configured);
+
+    let error = parse_with("objects = 2000001").expect_err("the quota exceeds the cell's capacity").to_string();
     assert!(error.contains("account_quota.objects is 2000001, but must be 1 to 2000000"), "{error}");
 }
 
@@ -108,9 +113,10 @@ fn a_new_account_gets_what_the_blueprint_says_or_a_quarter_of_the_cell() {
 fn rates_and_objectives_are_declared_together_and_within_their_bounds() {
     let dev = Blueprint::parse(DEV).expect("valid");
     assert!(dev.is_certifiable());
-    let half = DEV.replace("lists_per_second", "# ");
-    let error = Blueprint::parse(&half).expect_err("no rate of listings").to_string();
+    let incomplete = DEV.replace("lists_per_second", "# ");
+    let error = Blueprint::parse(&incomplete).expect_err("lists_per_second is missing").to_string();
     assert!(error.contains("a cell that declares only some cannot be certified"), "{error}");
+
     let mut other = dev.clone();
     other.certification.band_percent = 0;
     let error = Blueprint::parse(&toml::to_string(&other).expect("plain values")).expect_err("no band").to_string();
@@ -122,13 +128,13 @@ fn rates_and_objectives_are_declared_together_and_within_their_bounds() {
 }
 
 #[test]
-fn a_byte_order_mark_is_ignored() {
+fn byte_order_mark_is_ignored() {
     let dev = Blueprint::parse(DEV).expect("valid");
     assert_eq!(Blueprint::parse(&format!("\u{feff}{DEV}")).expect("valid"), dev);
     assert_eq!(Blueprint::parse_canonical(&format!("\u{feff}{}", dev.canonical())).expect("valid"), dev);
 }
 
 #[test]
-fn unknown_fields_are_refused() {
+fn unknown_fields_are_rejected() {
     assert!(Blueprint::parse(&format!("colour = \"blue\"\n{DEV}")).is_err());
 }

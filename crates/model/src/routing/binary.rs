@@ -1,50 +1,52 @@
-//! The binary form of the routing table, which routers fetch and save. It has a quarter of the JSON's size and is decoded piece by piece;
-//! unchanged shards are shared with the current table.
+//! The binary form of the routing table, which routers fetch and save. It is a quarter of the size of the JSON and is
+//! decoded incrementally. Unchanged shards are shared with the current table.
 //!
 //! ```text
-//! "BHRT" format:u8 version:u64
-//! then sections: kind:u8 shard:u16 length:u32 payload      1 cells (JSON), 2 accounts, 3 buckets, 4 keys: one for each shard
-//! the last one:  kind 0, and the SHA-256 of everything before it
+//! header:       "BHRT" format:u8 version:u64
+//! each section: kind:u8 shard:u16 length:u32 payload
+//! kinds:        1 cells (JSON); 2 accounts, 3 buckets, 4 keys (one section per shard)
+//! last section: kind 0, with the SHA-256 of everything before it
 //! ```
-//! Numbers are little-endian. This is format 1; each later format has its own number and decoder.
+//! Numbers are little-endian. This is format 1. Each later format has its own number and decoder.
 
-use super::{RoutingTable, entry::Malformed, packed::SHARDS};
+use super::{RoutingTable, entry::MalformedTable, packed::SHARDS};
 use sha2::{Digest as _, Sha256};
 
 /// The media type of the table, in requests and responses.
 pub const CONTENT_TYPE: &str = "application/vnd.bulkhead.routing-table";
-/// The largest table that is accepted, in bytes: twice what a million accounts with five million buckets and two million keys need.
+/// The largest table that is accepted, in bytes: twice what a million accounts with five million buckets and two
+/// million keys need.
 pub const TABLE_BYTES_MAX: usize = 512 << 20;
 /// The largest section, in bytes.
 const SECTION_BYTES_MAX: usize = 64 << 20;
-/// A piece ends after the section with which it reaches this size.
-const PIECE_BYTES: usize = 256 << 10;
+/// The encoder ends an output block after the section that brings it to this size.
+const BLOCK_BYTES: usize = 256 << 10;
 
 const MAGIC: &[u8; 4] = b"BHRT";
 const FORMAT: u8 = 1;
-const HEAD: usize = 4 + 1 + 8;
-const SECTION_HEAD: usize = 1 + 2 + 4;
+const HEADER_BYTES: usize = 4 + 1 + 8;
+const SECTION_HEADER_BYTES: usize = 1 + 2 + 4;
 const END: u8 = 0;
 const CELLS: u8 = 1;
 const ACCOUNTS: u8 = 2;
 const BUCKETS: u8 = 3;
 const KEYS: u8 = 4;
 
-/// The table's bytes, in pieces.
-pub struct Pieces {
+/// An iterator over the blocks of the encoded table.
+pub struct Encoder {
     table: RoutingTable,
-    /// The kind and shard that come next; `None` once all are written.
-    next: Option<(u8, usize)>,
+    /// The kind and shard of the next section, or `None` once all sections are written.
+    next_section: Option<(u8, usize)>,
     digest: Sha256,
 }
 
 /// Encodes a copy of the table; later changes are not included.
-pub fn pieces(table: &RoutingTable) -> Pieces {
-    Pieces { table: table.clone(), next: Some((CELLS, 0)), digest: Sha256::new() }
+pub fn encode(table: &RoutingTable) -> Encoder {
+    Encoder { table: table.clone(), next_section: Some((CELLS, 0)), digest: Sha256::new() }
 }
 
-impl Pieces {
-    fn section(&mut self, piece: &mut Vec<u8>, kind: u8, shard: usize) {
+impl Encoder {
+    fn append_section(&mut self, block: &mut Vec<u8>, kind: u8, shard: usize) {
         let cells;
         let payload = match kind {
             CELLS => {
@@ -55,160 +57,174 @@ impl Pieces {
             BUCKETS => self.table.buckets.shard(shard),
             _ => self.table.keys.shard(shard),
         };
+
         if let Some(payload) = payload {
-            let at = piece.len();
-            write_section(piece, kind, shard, payload);
-            self.digest.update(&piece[at..]);
+            let start = block.len();
+            write_section(block, kind, shard, payload);
+            self.digest.update(&block[start..]);
         }
     }
 }
 
-impl Iterator for Pieces {
+impl Iterator for Encoder {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
-        let mut piece = Vec::with_capacity(PIECE_BYTES * 2);
-        if self.next == Some((CELLS, 0)) {
-            piece.extend_from_slice(MAGIC);
-            piece.push(FORMAT);
-            piece.extend_from_slice(&self.table.version.to_le_bytes());
-            self.digest.update(&piece);
+        let mut block = Vec::with_capacity(BLOCK_BYTES * 2);
+        if self.next_section == Some((CELLS, 0)) {
+            block.extend_from_slice(MAGIC);
+            block.push(FORMAT);
+            block.extend_from_slice(&self.table.version.to_le_bytes());
+            self.digest.update(&block);
         }
-        while let Some((kind, shard)) = self.next
-            && piece.len() < PIECE_BYTES
+
+        while let Some((kind, shard)) = self.next_section
+            && block.len() < BLOCK_BYTES
         {
             if kind > KEYS {
                 let digest = std::mem::take(&mut self.digest).finalize();
-                write_section(&mut piece, END, 0, &digest);
-                self.next = None;
+                write_section(&mut block, END, 0, &digest);
+                self.next_section = None;
                 break;
             }
-            self.section(&mut piece, kind, shard);
-            let last = kind == CELLS || shard + 1 == SHARDS;
-            self.next = Some(if last { (kind + 1, 0) } else { (kind, shard + 1) });
+
+            self.append_section(&mut block, kind, shard);
+            let is_last_of_kind = kind == CELLS || shard + 1 == SHARDS;
+            self.next_section = Some(if is_last_of_kind { (kind + 1, 0) } else { (kind, shard + 1) });
         }
-        (!piece.is_empty()).then_some(piece)
+
+        (!block.is_empty()).then_some(block)
     }
 }
 
-fn write_section(piece: &mut Vec<u8>, kind: u8, shard: usize, payload: &[u8]) {
-    piece.push(kind);
-    piece.extend_from_slice(&u16::try_from(shard).unwrap_or(u16::MAX).to_le_bytes());
-    piece.extend_from_slice(&u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes());
-    piece.extend_from_slice(payload);
+fn write_section(block: &mut Vec<u8>, kind: u8, shard: usize, payload: &[u8]) {
+    block.push(kind);
+    block.extend_from_slice(&u16::try_from(shard).unwrap_or(u16::MAX).to_le_bytes());
+    block.extend_from_slice(&u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes());
+    block.extend_from_slice(payload);
 }
 
-/// Decodes a table from pieces of any size, given in order.
+/// Decodes a table from consecutive blocks of any size.
 pub struct Decoder {
     base: RoutingTable,
     table: RoutingTable,
-    /// Bytes that are not decoded yet: less than a section.
-    rest: Vec<u8>,
-    taken: usize,
+    /// Input that has not been decoded yet. It is always less than one section.
+    pending: Vec<u8>,
+    received_bytes: usize,
     digest: Sha256,
-    begun: bool,
+    has_header: bool,
     has_cells: bool,
-    ended: bool,
+    is_complete: bool,
 }
 
 impl Decoder {
-    /// Shares unchanged shards with `base`.
+    /// Creates a decoder whose result shares its unchanged shards with `base`.
     pub fn new(base: &RoutingTable) -> Self {
         let table = RoutingTable {
-            accounts: base.accounts.sibling(),
-            buckets: base.buckets.sibling(),
-            keys: base.keys.sibling(),
+            accounts: base.accounts.empty_with_same_hasher(),
+            buckets: base.buckets.empty_with_same_hasher(),
+            keys: base.keys.empty_with_same_hasher(),
             ..RoutingTable::default()
         };
+
         Self {
             base: base.clone(),
             table,
-            rest: Vec::new(),
-            taken: 0,
+            pending: Vec::new(),
+            received_bytes: 0,
             digest: Sha256::new(),
-            begun: false,
+            has_header: false,
             has_cells: false,
-            ended: false,
+            is_complete: false,
         }
     }
 
-    /// Takes the next bytes.
+    /// Decodes the next block of input.
     ///
     /// # Errors
-    /// [`Malformed`] when they cannot belong to a table.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
-        self.taken += bytes.len();
-        if self.taken > TABLE_BYTES_MAX {
-            return Err(Malformed("it is too large"));
+    /// [`MalformedTable`] if the bytes are not part of a valid table.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), MalformedTable> {
+        self.received_bytes += bytes.len();
+        if self.received_bytes > TABLE_BYTES_MAX {
+            return Err(MalformedTable("it is too large"));
         }
-        let mut rest = std::mem::take(&mut self.rest);
-        rest.extend_from_slice(bytes);
-        let mut read = 0;
-        while let Some(more) = self.step(&rest[read..])? {
-            read += more;
+
+        let mut pending = std::mem::take(&mut self.pending);
+        pending.extend_from_slice(bytes);
+        let mut consumed = 0;
+        while let Some(len) = self.decode_next(&pending[consumed..])? {
+            consumed += len;
         }
-        rest.drain(..read);
-        self.rest = rest;
+
+        pending.drain(..consumed);
+        self.pending = pending;
         Ok(())
     }
 
-    /// The decoded table.
+    /// Returns the decoded table.
     ///
     /// # Errors
-    /// [`Malformed`] when something is missing.
-    pub fn finish(self) -> Result<RoutingTable, Malformed> {
-        if self.ended && self.rest.is_empty() {
+    /// [`MalformedTable`] if the input is truncated or has trailing data.
+    pub fn finish(self) -> Result<RoutingTable, MalformedTable> {
+        if self.is_complete && self.pending.is_empty() {
             Ok(self.table)
         } else {
-            Err(Malformed("it is truncated or has trailing data"))
+            Err(MalformedTable("it is truncated or has trailing data"))
         }
     }
 
-    /// Decodes the head or the next section. Returns its length, or `None` when more bytes are needed.
-    fn step(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
-        if !self.begun {
-            let Some(head) = bytes.first_chunk::<HEAD>() else { return Ok(None) };
-            let [a, b, c, d, format, version @ ..] = *head;
+    /// Decodes the header or the next section. Returns its length, or `None` if more input is needed.
+    fn decode_next(&mut self, bytes: &[u8]) -> Result<Option<usize>, MalformedTable> {
+        if !self.has_header {
+            let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+            let [a, b, c, d, format, version @ ..] = *header;
             if [a, b, c, d] != *MAGIC || format != FORMAT {
-                return Err(Malformed("it is not a routing table, or has an unknown format"));
+                return Err(MalformedTable("it is not a routing table, or has an unknown format"));
             }
+
             self.table.version = u64::from_le_bytes(version);
-            self.begun = true;
-            self.digest = Sha256::new_with_prefix(head);
-            return Ok(Some(HEAD));
+            self.has_header = true;
+            self.digest = Sha256::new_with_prefix(header);
+            return Ok(Some(HEADER_BYTES));
         }
-        let Some([kind, s0, s1, l0, l1, l2, l3]) = bytes.first_chunk::<SECTION_HEAD>().copied() else {
+
+        let Some([kind, s0, s1, l0, l1, l2, l3]) = bytes.first_chunk::<SECTION_HEADER_BYTES>().copied() else {
             return Ok(None);
         };
         let shard = usize::from(u16::from_le_bytes([s0, s1]));
         let len = usize::try_from(u32::from_le_bytes([l0, l1, l2, l3])).unwrap_or(usize::MAX);
-        if self.ended || len > SECTION_BYTES_MAX {
-            return Err(Malformed("a section is too large, or follows the last one"));
+        if self.is_complete || len > SECTION_BYTES_MAX {
+            return Err(MalformedTable("a section is too large, or follows the last one"));
         }
-        let end = SECTION_HEAD + len;
-        let Some(payload) = bytes.get(SECTION_HEAD..end) else { return Ok(None) };
-        self.take(kind, shard, payload)?;
+
+        let end = SECTION_HEADER_BYTES + len;
+        let Some(payload) = bytes.get(SECTION_HEADER_BYTES..end) else { return Ok(None) };
+        self.apply_section(kind, shard, payload)?;
         self.digest.update(&bytes[..end]);
         Ok(Some(end))
     }
 
-    fn take(&mut self, kind: u8, shard: usize, payload: &[u8]) -> Result<(), Malformed> {
+    fn apply_section(&mut self, kind: u8, shard: usize, payload: &[u8]) -> Result<(), MalformedTable> {
         match kind {
-            ACCOUNTS => self.table.accounts.take_shard(shard, payload, &self.base.accounts),
-            BUCKETS => self.table.buckets.take_shard(shard, payload, &self.base.buckets),
-            KEYS => self.table.keys.take_shard(shard, payload, &self.base.keys),
+            ACCOUNTS => self.table.accounts.load_shard(shard, payload, &self.base.accounts),
+            BUCKETS => self.table.buckets.load_shard(shard, payload, &self.base.buckets),
+            KEYS => self.table.keys.load_shard(shard, payload, &self.base.keys),
             CELLS => {
                 self.table.cells =
-                    serde_json::from_slice(payload).map_err(|_| Malformed("its cells cannot be read"))?;
+                    serde_json::from_slice(payload).map_err(|_| MalformedTable("its cells cannot be read"))?;
                 self.has_cells = true;
                 Ok(())
             }
             END if shard == 0 => {
                 let digest = std::mem::take(&mut self.digest).finalize();
-                self.ended = self.has_cells && digest[..] == *payload;
-                if self.ended { Ok(()) } else { Err(Malformed("it is damaged: the SHA-256 checksum does not match")) }
+                self.is_complete = self.has_cells && digest[..] == *payload;
+                if self.is_complete {
+                    Ok(())
+                } else {
+                    Err(MalformedTable("it is damaged: the SHA-256 checksum does not match"))
+                }
             }
-            _ => Err(Malformed("it has a section of an unknown kind")),
+            _ => Err(MalformedTable("it has a section of an unknown kind")),
         }
     }
 }
@@ -218,7 +234,7 @@ mod tests {
     use super::*;
     use crate::{
         AccessKeyId, AccountId, Epoch, NodeId,
-        routing::{Home, NodeRoute},
+        routing::{AccountRoute, NodeRoute},
     };
 
     fn account(n: u64) -> AccountId {
@@ -235,78 +251,82 @@ mod tests {
             az: "az-a".parse().expect("a label"),
             s3: "127.0.0.1:9000".parse().expect("an address"),
         };
-        let home = |n| Home { cell: format!("c{}", n % 7).parse().expect("a label"), epoch: Epoch(n) };
+
+        let account_route = |n| AccountRoute { cell: format!("c{}", n % 7).parse().expect("a label"), epoch: Epoch(n) };
         RoutingTable {
             version: 42,
             cells: [("c1".parse().expect("a label"), vec![route])].into(),
-            accounts: (0..accounts).map(|n| (account(n), home(n))).collect(),
+            accounts: (0..accounts).map(|n| (account(n), account_route(n))).collect(),
             buckets: (0..accounts * 5).map(|n| (format!("bucket-{n}"), account(n / 5))).collect(),
             keys: (0..accounts * 2).map(|n| (key(n), account(n / 2))).collect(),
         }
     }
 
-    fn bytes(table: &RoutingTable) -> Vec<u8> {
-        pieces(table).flatten().collect()
+    fn to_bytes(table: &RoutingTable) -> Vec<u8> {
+        encode(table).flatten().collect()
     }
 
-    fn decode(bytes: &[u8], piece: usize) -> Result<RoutingTable, Malformed> {
+    fn decode(bytes: &[u8], block_len: usize) -> Result<RoutingTable, MalformedTable> {
         let mut decoder = Decoder::new(&RoutingTable::default());
-        bytes.chunks(piece).try_for_each(|piece| decoder.push(piece))?;
+        bytes.chunks(block_len).try_for_each(|block| decoder.push(block))?;
         decoder.finish()
     }
 
     #[test]
-    fn a_table_survives_its_bytes_in_pieces_of_any_size() {
+    fn table_round_trips_with_any_block_size() {
         for accounts in [0, 1, 3_000] {
-            let (table, bytes) = (table(accounts), bytes(&table(accounts)));
-            for piece in [1_000, 65_536, usize::MAX] {
-                assert_eq!(decode(&bytes, piece.min(bytes.len())).expect("whole"), table);
+            let bytes = to_bytes(&table(accounts));
+            let table = table(accounts);
+            for block_len in [1_000, 65_536, usize::MAX] {
+                assert_eq!(decode(&bytes, block_len.min(bytes.len())).expect("the encoded table is valid"), table);
             }
         }
-        assert_eq!(decode(&bytes(&table(2)), 1).expect("whole"), table(2));
+        assert_eq!(decode(&to_bytes(&table(2)), 1).expect("the encoded table is valid"), table(2));
     }
 
     #[test]
-    fn what_is_unchanged_is_shared_with_the_table_that_is_there() {
+    fn unchanged_shards_are_shared_with_base_table() {
         let old = table(3_000);
         let mut new = old.clone();
         new.version += 1;
         new.buckets.insert("another".into(), account(1));
+
         let mut decoder = Decoder::new(&old);
-        decoder.push(&bytes(&new)).expect("whole");
-        let read = decoder.finish().expect("whole");
-        assert_eq!(read, new);
-        let shard = |table: &RoutingTable, at| table.buckets.shard(at).map(<[u8]>::as_ptr);
-        let differing = (0..SHARDS).filter(|&at| shard(&read, at) != shard(&old, at)).count();
-        assert_eq!(differing, 1, "only the changed shard has bytes of its own");
+        decoder.push(&to_bytes(&new)).expect("the encoded table is valid");
+        let decoded = decoder.finish().expect("the encoded table is complete");
+        assert_eq!(decoded, new);
+
+        let shard_ptr = |table: &RoutingTable, index| table.buckets.shard(index).map(<[u8]>::as_ptr);
+        let unshared_count = (0..SHARDS).filter(|&index| shard_ptr(&decoded, index) != shard_ptr(&old, index)).count();
+        assert_eq!(unshared_count, 1, "only the changed shard is not shared");
     }
 
     #[test]
-    fn format_1_has_the_bytes_it_was_released_with() {
+    fn format_1_matches_golden_bytes() {
         let mut table = RoutingTable { version: 7, ..RoutingTable::default() };
-        table.accounts.insert(account(0), Home { cell: "c1".parse().expect("a label"), epoch: Epoch(3) });
+        table.accounts.insert(account(0), AccountRoute { cell: "c1".parse().expect("a label"), epoch: Epoch(3) });
         table.buckets.insert("b".into(), account(0));
         table.keys.insert(key(1), account(0));
         let golden = include_str!("binary_v1.hex").split_whitespace().collect::<String>();
-        assert_eq!(hex::encode(bytes(&table)), golden);
+        assert_eq!(hex::encode(to_bytes(&table)), golden);
         assert_eq!(decode(&hex::decode(golden).expect("hex"), 16).expect("format 1"), table);
     }
 
     #[test]
-    fn a_damaged_or_short_table_is_refused_at_every_byte() {
-        let bytes = bytes(&table(2));
-        for at in 0..bytes.len() {
-            assert!(decode(&bytes[..at], 4_096).is_err(), "cut at {at}");
+    fn corruption_or_truncation_at_any_byte_is_rejected() {
+        let bytes = to_bytes(&table(2));
+        for offset in 0..bytes.len() {
+            assert!(decode(&bytes[..offset], 4_096).is_err(), "cut at {offset}");
             let mut damaged = bytes.clone();
-            damaged[at] ^= 0x10;
-            assert!(decode(&damaged, 4_096).is_err(), "a bit turned over at {at}");
+            damaged[offset] ^= 0x10;
+            assert!(decode(&damaged, 4_096).is_err(), "a bit was flipped at {offset}");
         }
-        assert!(decode(&[&bytes[..], b"x"].concat(), 4_096).is_err(), "more follows");
+        assert!(decode(&[&bytes[..], b"x"].concat(), 4_096).is_err(), "trailing data is rejected");
     }
 
     #[test]
-    fn a_length_from_outside_does_not_reserve_memory() {
-        let mut bytes = bytes(&RoutingTable::default())[..HEAD].to_vec();
+    fn oversized_section_length_is_rejected() {
+        let mut bytes = to_bytes(&RoutingTable::default())[..HEADER_BYTES].to_vec();
         bytes.extend_from_slice(&[BUCKETS, 0, 0, 0xff, 0xff, 0xff, 0xff]);
         assert!(decode(&bytes, 64).is_err());
     }

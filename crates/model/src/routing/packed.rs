@@ -1,15 +1,16 @@
-//! A map for millions of small entries, packed into shards that copies of the map share until one of them changes (copy on write).
+//! A copy-on-write map for millions of small entries. The entries are packed into shards, which copies of the map share
+//! until they are modified.
 //!
-//! The routing table is copied for every published change, so a copy must be cheap: it shares all shards, and a change rewrites only the
-//! shards it touches. Entries are packed without pointers and sorted by key. A hash table with one byte and one offset per slot finds them in
-//! constant time.
+//! The routing table is copied for every published change, so a copy must be cheap: it shares all shards, and a change
+//! rewrites only the shards it touches. Entries are packed without pointers and sorted by key. A hash table with one
+//! byte and one offset per slot finds them in constant time.
 //!
-//! The shard of a key is part of a stored format ([`super::binary`]) and the same in every process. The hash table is not stored; it uses a
-//! secret of this process, because tenants choose the names.
+//! The shard of a key is part of a stored format ([`super::binary`]) and is the same in every process. The hash table
+//! is not stored. It uses a random per-process seed to resist hash flooding, because tenants choose the keys.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::entry::{self, Entry, Malformed, Packable, PackedKey, PackedValue};
+use super::entry::{self, Entry, MalformedTable, Packable, PackedKey, PackedValue};
 use schemars::JsonSchema;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
@@ -26,21 +27,22 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// Shards of a map. With five million entries a shard has about 40 KB, which is cheap to rewrite for one change.
+/// The number of shards in a map. With five million entries, a shard is about 40 KB, which is cheap to rewrite for one
+/// change.
 pub const SHARDS: usize = 4096;
 
 /// The new value of an entry; `None` removes it.
 type Edit = Option<Vec<u8>>;
 
 /// A map from `K` to `V`. Copies share the shards that neither has changed.
-pub struct Packed<K, V> {
+pub struct PackedMap<K, V> {
     shards: Arc<Vec<Option<Arc<Shard>>>>,
     len: usize,
-    secret: RandomState,
-    kind: PhantomData<fn(K) -> V>,
+    hasher: RandomState,
+    marker: PhantomData<fn(K) -> V>,
 }
 
-impl<K, V> Packed<K, V> {
+impl<K, V> PackedMap<K, V> {
     /// The number of entries.
     pub fn len(&self) -> usize {
         self.len
@@ -51,19 +53,19 @@ impl<K, V> Packed<K, V> {
     }
 
     /// Bytes of memory, including those shared with copies.
-    pub fn memory(&self) -> usize {
-        let shards = self.shards.iter().flatten().map(|shard| shard.memory()).sum::<usize>();
-        shards + self.shards.len() * size_of::<Option<Arc<Shard>>>()
+    pub fn memory_bytes(&self) -> usize {
+        let shard_bytes = self.shards.iter().flatten().map(|shard| shard.memory_bytes()).sum::<usize>();
+        shard_bytes + self.shards.len() * size_of::<Option<Arc<Shard>>>()
     }
 
-    fn set(&mut self, at: usize, shard: Option<Arc<Shard>>) {
-        let slot = &mut Arc::make_mut(&mut self.shards)[at];
+    fn set_shard(&mut self, index: usize, shard: Option<Arc<Shard>>) {
+        let slot = &mut Arc::make_mut(&mut self.shards)[index];
         self.len -= slot.as_ref().map_or(0, |shard| shard.len);
         self.len += shard.as_ref().map_or(0, |shard| shard.len);
         *slot = shard;
     }
 
-    /// The SHA-256 of the shards' digests. Reads only the shards that are new since the last call on any copy.
+    /// Returns the SHA-256 of the shards' digests. Each shard caches its digest, so only new shards are hashed.
     pub(super) fn digest(&self) -> [u8; 32] {
         let mut digest = Sha256::new();
         for shard in self.shards.iter().flatten() {
@@ -73,12 +75,12 @@ impl<K, V> Packed<K, V> {
     }
 
     /// The packed entries of a shard; `None` when it is empty.
-    pub(super) fn shard(&self, at: usize) -> Option<&[u8]> {
-        self.shards.get(at)?.as_ref().map(|shard| &*shard.bytes)
+    pub(super) fn shard(&self, index: usize) -> Option<&[u8]> {
+        self.shards.get(index)?.as_ref().map(|shard| &*shard.bytes)
     }
 }
 
-impl<K: PackedKey, V: PackedValue> Packed<K, V> {
+impl<K: PackedKey, V: PackedValue> PackedMap<K, V> {
     /// The value of `key`.
     pub fn get<Q: Packable + ?Sized>(&self, key: &Q) -> Option<V>
     where
@@ -94,11 +96,11 @@ impl<K: PackedKey, V: PackedValue> Packed<K, V> {
         key.with_bytes(|bytes| self.find(bytes).is_some())
     }
 
-    /// Sets one entry. Many are set at once with [`Packed::edit`], or by collecting them.
+    /// Sets one entry. To set many entries, use [`PackedMap::apply_edits`] or `collect`.
     pub fn insert(&mut self, key: K, value: V) {
         let mut edits = Edits::default();
         edits.put(&key, &value);
-        self.edit(edits);
+        self.apply_edits(edits);
     }
 
     pub fn remove<Q: Packable + ?Sized>(&mut self, key: &Q)
@@ -106,40 +108,42 @@ impl<K: PackedKey, V: PackedValue> Packed<K, V> {
         K: Borrow<Q>,
     {
         let mut edits = Edits::default();
-        edits.take_out(key);
-        self.edit(edits);
+        edits.remove(key);
+        self.apply_edits(edits);
     }
 
     /// Applies edits. Rewrites each shard that is touched.
-    pub fn edit(&mut self, edits: Edits) {
-        for (at, edits) in edits.shards {
-            let old = self.shard(at).unwrap_or_default();
+    pub fn apply_edits(&mut self, edits: Edits) {
+        for (index, edits) in edits.shards {
+            let old = self.shard(index).unwrap_or_default();
             let new = entry::merge(old, &edits);
-            let new = (!new.is_empty()).then(|| Arc::new(self.index(new)));
-            self.set(at, new);
+            let new = (!new.is_empty()).then(|| Arc::new(self.build_shard(new)));
+            self.set_shard(index, new);
         }
     }
 
-    /// Adds a stored shard, or shares that of `base` if it is the same.
-    pub(super) fn take_shard(&mut self, at: usize, bytes: &[u8], base: &Self) -> Result<(), Malformed> {
-        if at >= SHARDS || self.shard(at).is_some() || bytes.is_empty() {
-            return Err(Malformed("a shard is numbered wrongly, repeated or empty"));
+    /// Adds a shard from its stored bytes, or shares the shard of `base` if it is identical.
+    pub(super) fn load_shard(&mut self, index: usize, bytes: &[u8], base: &Self) -> Result<(), MalformedTable> {
+        if index >= SHARDS || self.shard(index).is_some() || bytes.is_empty() {
+            return Err(MalformedTable("a shard is numbered wrongly, repeated or empty"));
         }
-        let same = base.shards.get(at).and_then(Option::as_ref).filter(|shard| &*shard.bytes == bytes);
-        let shard = match same {
+
+        let identical_shard = base.shards.get(index).and_then(Option::as_ref).filter(|shard| &*shard.bytes == bytes);
+        let shard = match identical_shard {
             Some(shard) => Arc::clone(shard),
             None => {
-                entry::check::<K, V>(bytes, at)?;
-                Arc::new(self.index(bytes.to_vec()))
+                entry::check::<K, V>(bytes, index)?;
+                Arc::new(self.build_shard(bytes.to_vec()))
             }
         };
-        self.set(at, Some(shard));
+
+        self.set_shard(index, Some(shard));
         Ok(())
     }
 
-    /// An empty map that can share shards with this one, because both hash with the same secret.
-    pub(super) fn sibling(&self) -> Self {
-        Self { secret: self.secret.clone(), ..Self::default() }
+    /// Returns an empty map that can share shards with this one, because both use the same hash seed.
+    pub(super) fn empty_with_same_hasher(&self) -> Self {
+        Self { hasher: self.hasher.clone(), ..Self::default() }
     }
 
     /// All entries, in no particular order.
@@ -149,16 +153,16 @@ impl<K: PackedKey, V: PackedValue> Packed<K, V> {
     }
 
     fn find(&self, key: &[u8]) -> Option<&[u8]> {
-        let shard = self.shards[entry::shard_of(key)].as_ref()?;
-        shard.find(key, self.secret.hash_one(key))
+        let shard = self.shards[entry::shard_index(key)].as_ref()?;
+        shard.find(key, self.hasher.hash_one(key))
     }
 
-    fn index(&self, bytes: Vec<u8>) -> Shard {
-        Shard::new(bytes, |key| self.secret.hash_one(key))
+    fn build_shard(&self, bytes: Vec<u8>) -> Shard {
+        Shard::new(bytes, |key| self.hasher.hash_one(key))
     }
 }
 
-/// Changes of entries, grouped by shard. The last change of a key counts.
+/// A batch of changes, grouped by shard. The last change to a key wins.
 #[derive(Debug, Default)]
 pub struct Edits {
     shards: BTreeMap<usize, BTreeMap<Vec<u8>, Edit>>,
@@ -168,16 +172,16 @@ impl Edits {
     pub fn put<K: Packable + ?Sized, V: PackedValue>(&mut self, key: &K, value: &V) {
         let mut packed = Vec::new();
         value.pack(&mut packed);
-        self.note(key, Some(packed));
+        self.record(key, Some(packed));
     }
 
-    pub fn take_out<K: Packable + ?Sized>(&mut self, key: &K) {
-        self.note(key, None);
+    pub fn remove<K: Packable + ?Sized>(&mut self, key: &K) {
+        self.record(key, None);
     }
 
-    fn note<K: Packable + ?Sized>(&mut self, key: &K, edit: Edit) {
+    fn record<K: Packable + ?Sized>(&mut self, key: &K, edit: Edit) {
         key.with_bytes(|key| {
-            self.shards.entry(entry::shard_of(key)).or_default().insert(key.to_vec(), edit);
+            self.shards.entry(entry::shard_index(key)).or_default().insert(key.to_vec(), edit);
         });
     }
 }
@@ -185,10 +189,11 @@ impl Edits {
 /// Packed entries and their hash table.
 struct Shard {
     bytes: Box<[u8]>,
-    /// For each slot: 0 when it is empty, else the lower seven bits of the key's hash, with the top bit set.
+    /// For each hash table slot: 0 if it is empty, and otherwise the lower seven bits of the key's hash, with the top
+    /// bit set.
     tags: Box<[u8]>,
     /// For each slot in use: the offset of its entry.
-    starts: Box<[u32]>,
+    offsets: Box<[u32]>,
     len: usize,
     digest: OnceLock<[u8; 32]>,
 }
@@ -196,101 +201,105 @@ struct Shard {
 impl Shard {
     fn new(bytes: Vec<u8>, hash: impl Fn(&[u8]) -> u64) -> Self {
         let len = entry::entries(&bytes).count();
-        // A third of the slots stays empty.
+        // A third of the slots stay empty.
         let slots = len + len / 2 + 1;
         let mut tags = vec![0; slots].into_boxed_slice();
-        let mut starts = vec![0; slots].into_boxed_slice();
+        let mut offsets = vec![0; slots].into_boxed_slice();
+
         for entry in entry::entries(&bytes) {
-            let (mut at, tag) = place(hash(entry.key), slots);
-            while tags[at] != 0 {
-                at = (at + 1) % slots;
+            let (mut slot, tag) = slot_and_tag(hash(entry.key), slots);
+            while tags[slot] != 0 {
+                slot = (slot + 1) % slots;
             }
-            (tags[at], starts[at]) = (tag, entry.start);
+            (tags[slot], offsets[slot]) = (tag, entry.start);
         }
-        Self { bytes: bytes.into_boxed_slice(), tags, starts, len, digest: OnceLock::new() }
+
+        Self { bytes: bytes.into_boxed_slice(), tags, offsets, len, digest: OnceLock::new() }
     }
 
     fn find(&self, key: &[u8], hash: u64) -> Option<&[u8]> {
-        let (mut at, tag) = place(hash, self.tags.len());
+        let (mut slot, tag) = slot_and_tag(hash, self.tags.len());
         loop {
-            match self.tags[at] {
+            match self.tags[slot] {
                 0 => return None,
-                found if found == tag => {
-                    let Entry { key: has, value, .. } = entry::at(&self.bytes, self.starts[at])?;
-                    if has == key {
+                slot_tag if slot_tag == tag => {
+                    let Entry { key: entry_key, value, .. } = entry::read_at(&self.bytes, self.offsets[slot])?;
+                    if entry_key == key {
                         return Some(value);
                     }
                 }
                 _ => {}
             }
-            at = (at + 1) % self.tags.len();
+
+            slot = (slot + 1) % self.tags.len();
         }
     }
 
-    fn memory(&self) -> usize {
-        self.bytes.len() + self.tags.len() + self.starts.len() * size_of::<u32>() + size_of::<Self>()
+    fn memory_bytes(&self) -> usize {
+        self.bytes.len() + self.tags.len() + self.offsets.len() * size_of::<u32>() + size_of::<Self>()
     }
 }
 
-/// The first slot to look at, and the tag.
-fn place(hash: u64, slots: usize) -> (usize, u8) {
-    let at = (u128::from(hash) * slots as u128) >> 64;
-    (usize::try_from(at).unwrap_or(0), (hash & 0x7f) as u8 | 0x80)
+/// Returns the first slot to probe and the tag for a hash.
+fn slot_and_tag(hash: u64, slots: usize) -> (usize, u8) {
+    let slot = (u128::from(hash) * slots as u128) >> 64;
+    (usize::try_from(slot).unwrap_or(0), (hash & 0x7f) as u8 | 0x80)
 }
 
-impl<K, V> Default for Packed<K, V> {
+impl<K, V> Default for PackedMap<K, V> {
     fn default() -> Self {
-        Self { shards: Arc::new(vec![None; SHARDS]), len: 0, secret: RandomState::new(), kind: PhantomData }
+        Self { shards: Arc::new(vec![None; SHARDS]), len: 0, hasher: RandomState::new(), marker: PhantomData }
     }
 }
 
-impl<K, V> Clone for Packed<K, V> {
+impl<K, V> Clone for PackedMap<K, V> {
     fn clone(&self) -> Self {
-        Self { shards: Arc::clone(&self.shards), len: self.len, secret: self.secret.clone(), kind: PhantomData }
+        Self { shards: Arc::clone(&self.shards), len: self.len, hasher: self.hasher.clone(), marker: PhantomData }
     }
 }
 
-impl<K, V> PartialEq for Packed<K, V> {
+impl<K, V> PartialEq for PackedMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
-        let same = |(a, b): (&Option<Arc<Shard>>, &Option<Arc<Shard>>)| match (a, b) {
+        let shards_equal = |(a, b): (&Option<Arc<Shard>>, &Option<Arc<Shard>>)| match (a, b) {
             (Some(a), Some(b)) => Arc::ptr_eq(a, b) || a.bytes == b.bytes,
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,
         };
-        self.len == other.len && self.shards.iter().zip(other.shards.iter()).all(same)
+        self.len == other.len && self.shards.iter().zip(other.shards.iter()).all(shards_equal)
     }
 }
 
-impl<K, V> Eq for Packed<K, V> {}
+impl<K, V> Eq for PackedMap<K, V> {}
 
-impl<K, V> fmt::Debug for Packed<K, V> {
+impl<K, V> fmt::Debug for PackedMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} entries", self.len)
     }
 }
 
-impl<K: PackedKey, V: PackedValue> FromIterator<(K, V)> for Packed<K, V> {
-    /// Of several entries with the same key, the last one counts.
+impl<K: PackedKey, V: PackedValue> FromIterator<(K, V)> for PackedMap<K, V> {
+    /// If a key occurs more than once, the last entry wins.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
-        let mut raw = vec![Vec::new(); SHARDS];
-        let mut value = Vec::new();
-        for (key, of) in entries {
-            value.clear();
-            of.pack(&mut value);
-            key.with_bytes(|key| entry::write(&mut raw[entry::shard_of(key)], key, &value));
+        let mut unsorted_shards = vec![Vec::new(); SHARDS];
+        let mut packed_value = Vec::new();
+        for (key, value) in entries {
+            packed_value.clear();
+            value.pack(&mut packed_value);
+            key.with_bytes(|key| entry::write(&mut unsorted_shards[entry::shard_index(key)], key, &packed_value));
         }
+
         let mut packed = Self::default();
-        for (at, raw) in raw.into_iter().enumerate().filter(|(_, raw)| !raw.is_empty()) {
-            let shard = packed.index(entry::sorted(&raw));
-            packed.set(at, Some(Arc::new(shard)));
+        for (index, bytes) in unsorted_shards.into_iter().enumerate().filter(|(_, bytes)| !bytes.is_empty()) {
+            let shard = packed.build_shard(entry::sorted(&bytes));
+            packed.set_shard(index, Some(Arc::new(shard)));
         }
         packed
     }
 }
 
-impl<K: PackedKey + Serialize, V: PackedValue + Serialize> Serialize for Packed<K, V> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let mut map = to.serialize_map(Some(self.len))?;
+impl<K: PackedKey + Serialize, V: PackedValue + Serialize> Serialize for PackedMap<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(self.len))?;
         for (key, value) in self.iter() {
             map.serialize_entry(&key, &value)?;
         }
@@ -299,7 +308,7 @@ impl<K: PackedKey + Serialize, V: PackedValue + Serialize> Serialize for Packed<
 }
 
 /// In JSON, an object with a member for each key.
-impl<K, V: JsonSchema> JsonSchema for Packed<K, V> {
+impl<K, V: JsonSchema> JsonSchema for PackedMap<K, V> {
     fn schema_name() -> std::borrow::Cow<'static, str> {
         format!("MapTo{}", V::schema_name()).into()
     }
@@ -309,31 +318,33 @@ impl<K, V: JsonSchema> JsonSchema for Packed<K, V> {
     }
 }
 
-impl<'de, K: PackedKey + Deserialize<'de>, V: PackedValue + Deserialize<'de>> Deserialize<'de> for Packed<K, V> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Entries<K, V>(PhantomData<(K, V)>);
+impl<'de, K: PackedKey + Deserialize<'de>, V: PackedValue + Deserialize<'de>> Deserialize<'de> for PackedMap<K, V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct MapVisitor<K, V>(PhantomData<(K, V)>);
 
-        impl<'de, K: PackedKey + Deserialize<'de>, V: PackedValue + Deserialize<'de>> Visitor<'de> for Entries<K, V> {
-            type Value = Packed<K, V>;
+        impl<'de, K: PackedKey + Deserialize<'de>, V: PackedValue + Deserialize<'de>> Visitor<'de> for MapVisitor<K, V> {
+            type Value = PackedMap<K, V>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a map")
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-                let mut failed = None;
+                let mut first_error = None;
                 let entries = std::iter::from_fn(|| match map.next_entry().transpose()? {
                     Ok(entry) => Some(entry),
                     Err(error) => {
-                        failed = Some(error);
+                        first_error = Some(error);
                         None
                     }
                 });
+
                 let packed = entries.collect();
-                failed.map_or(Ok(packed), Err)
+                first_error.map_or(Ok(packed), Err)
             }
         }
-        from.deserialize_map(Entries(PhantomData))
+
+        deserializer.deserialize_map(MapVisitor(PhantomData))
     }
 }
 
@@ -343,76 +354,87 @@ mod tests {
     use crate::AccountId;
     use std::collections::HashMap;
 
-    type Names = Packed<String, AccountId>;
+    type BucketMap = PackedMap<String, AccountId>;
 
     fn account(n: u64) -> AccountId {
         AccountId::new(AccountId::FIRST + n).expect("in range")
     }
 
-    fn as_map(names: &Names) -> HashMap<String, AccountId> {
-        names.iter().collect()
+    fn to_hash_map(buckets: &BucketMap) -> HashMap<String, AccountId> {
+        buckets.iter().collect()
     }
 
     #[test]
-    fn it_holds_what_an_ordinary_map_holds() {
-        let mut names = Names::default();
+    fn packed_map_behaves_like_hash_map() {
+        let mut buckets = BucketMap::default();
         let mut expected = HashMap::new();
-        // Few names and many steps, so that entries are overwritten and removed. The sequence is fixed, not random.
-        let mut step = 1_u64;
+        // Use few names and many steps, so that entries are overwritten and removed. The pseudo-random sequence is
+        // deterministic.
+        let mut rng_state = 1_u64;
+
         for n in 0..4_000 {
-            step = step.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let name = format!("bucket-{}", (step >> 33) % 400);
-            if step >> 62 == 0 {
-                names.remove(name.as_str());
+            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let name = format!("bucket-{}", (rng_state >> 33) % 400);
+            if rng_state >> 62 == 0 {
+                buckets.remove(name.as_str());
                 expected.remove(&name);
             } else {
-                names.insert(name.clone(), account(n));
+                buckets.insert(name.clone(), account(n));
                 expected.insert(name, account(n));
             }
         }
+
         assert!(expected.len() > 100);
-        assert_eq!((names.len(), as_map(&names)), (expected.len(), expected.clone()));
+        assert_eq!((buckets.len(), to_hash_map(&buckets)), (expected.len(), expected.clone()));
         for n in 0..400 {
             let name = format!("bucket-{n}");
-            assert_eq!(names.get(name.as_str()), expected.get(&name).copied());
+            assert_eq!(buckets.get(name.as_str()), expected.get(&name).copied());
         }
-        let collected: Names = expected.into_iter().collect();
-        assert_eq!(names, collected);
+
+        let collected: BucketMap = expected.into_iter().collect();
+        assert_eq!(buckets, collected);
     }
 
     #[test]
-    fn a_copy_shares_everything_but_the_shard_that_was_changed() {
-        let before: Names = (0..20_000).map(|n| (format!("bucket-{n}"), account(n))).collect();
+    fn clone_shares_all_unmodified_shards() {
+        let before: BucketMap = (0..20_000).map(|n| (format!("bucket-{n}"), account(n))).collect();
         let mut after = before.clone();
         after.insert("bucket-7".into(), account(1));
+
         let pairs = before.shards.iter().zip(after.shards.iter());
-        let shared = |(a, b): &(&Option<Arc<Shard>>, &Option<Arc<Shard>>)| match (a, b) {
+        let is_shared = |(a, b): &(&Option<Arc<Shard>>, &Option<Arc<Shard>>)| match (a, b) {
             (Some(a), Some(b)) => Arc::ptr_eq(a, b),
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,
         };
-        assert_eq!(pairs.filter(|pair| !shared(pair)).count(), 1);
+
+        assert_eq!(pairs.filter(|pair| !is_shared(pair)).count(), 1);
         assert_eq!((before.get("bucket-7"), after.get("bucket-7")), (Some(account(7)), Some(account(1))));
     }
 
     #[test]
-    fn of_several_changes_of_one_entry_the_last_counts() {
-        let mut names = Names::default();
+    fn last_edit_of_a_key_wins() {
+        let mut buckets = BucketMap::default();
         let mut edits = Edits::default();
         edits.put("a", &account(1));
-        edits.take_out("a");
+        edits.remove("a");
         edits.put("b", &account(1));
         edits.put("b", &account(2));
-        names.edit(edits);
-        assert_eq!((names.len(), names.get("a"), names.get("b")), (1, None, Some(account(2))));
-        let twice: Names = [("b".to_owned(), account(1)), ("b".to_owned(), account(2))].into_iter().collect();
-        assert_eq!(twice, names);
+        buckets.apply_edits(edits);
+        assert_eq!((buckets.len(), buckets.get("a"), buckets.get("b")), (1, None, Some(account(2))));
+
+        let from_duplicates: BucketMap =
+            [("b".to_owned(), account(1)), ("b".to_owned(), account(2))].into_iter().collect();
+        assert_eq!(from_duplicates, buckets);
     }
 
     #[test]
     fn shards_are_filled_evenly() {
-        let names: Names = (0..100_000).map(|n| (format!("photos-{n}"), account(n))).collect();
-        let fullest = names.shards.iter().flatten().map(|shard| shard.len).max();
-        assert!(fullest.is_some_and(|fullest| fullest < 70), "{fullest:?} where 24 are the mean");
+        let buckets: BucketMap = (0..100_000).map(|n| (format!("photos-{n}"), account(n))).collect();
+        let max_shard_len = buckets.shards.iter().flatten().map(|shard| shard.len).max();
+        assert!(
+            max_shard_len.is_some_and(|max_shard_len| max_shard_len < 70),
+            "the largest shard has {max_shard_len:?} entries, but the mean is 24"
+        );
     }
 }

@@ -1,16 +1,16 @@
-//! The hosts that a setting names, such as `token.example.org`, `k8s.example.org:6443` and `http://127.0.0.1:8080`.
+//! Lists of allowed hosts in settings, such as `token.example.org`, `k8s.example.org:6443` and `http://127.0.0.1:8080`.
 
 use std::{
     fmt,
     net::{IpAddr, Ipv6Addr},
 };
 
-/// The most hosts that a setting may name.
+/// The maximum number of hosts in a setting.
 pub const HOSTS_MAX: usize = 50;
-/// The longest name in DNS.
+/// The maximum length of a DNS name.
 const NAME_CHARACTERS_MAX: usize = 253;
-const HTTPS: u16 = 443;
-const HTTP: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+const HTTP_PORT: u16 = 80;
 
 /// Hosts that the processes of a fleet may call. The default is none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,29 +19,32 @@ pub struct Hosts(Vec<Host>);
 /// A host with its port, and whether it is called without TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
-    is_plain: bool,
-    /// In lower case.
+    is_plain_http: bool,
+    /// The host name or IP address, in lower case.
     name: String,
     port: u16,
 }
 
 impl Hosts {
-    /// The word for an empty list.
+    /// The keyword for an empty list.
     pub const NONE: &'static str = "none";
 
-    /// Reads hosts separated by commas. `None` if one of them is none, or would be called without TLS over a network.
+    /// Parses a comma-separated list of hosts. Returns `None` if an entry is invalid, or uses plain HTTP and is not a
+    /// loopback host.
     pub fn parse(text: &str) -> Option<Self> {
         if text == Self::NONE {
             return Some(Self::default());
         }
-        let read = |entry: &str| {
-            let (host, is_plain) = match entry.strip_prefix("http://") {
+
+        let parse_entry = |entry: &str| {
+            let (host, is_plain_http) = match entry.strip_prefix("http://") {
                 Some(host) => (host, true),
                 None => (entry.strip_prefix("https://").unwrap_or(entry), false),
             };
-            Host::read(host, is_plain).filter(|host| !is_plain || host.is_loopback())
+            Host::parse_authority(host, is_plain_http).filter(|host| !is_plain_http || host.is_loopback())
         };
-        let hosts: Vec<_> = text.split(',').map(read).collect::<Option<_>>()?;
+
+        let hosts: Vec<_> = text.split(',').map(parse_entry).collect::<Option<_>>()?;
         (hosts.len() <= HOSTS_MAX).then_some(Self(hosts))
     }
 
@@ -59,45 +62,47 @@ impl Hosts {
 }
 
 impl Host {
-    /// The host of a URL that begins with `https://` or `http://`. `None` if another program could read another host in it.
-    pub fn of(url: &str) -> Option<Self> {
-        let (is_plain, rest) = match url.strip_prefix("https://") {
+    /// Returns the host of a URL that begins with `https://` or `http://`. Returns `None` if the URL is ambiguous,
+    /// meaning that another parser could extract a different host.
+    pub fn from_url(url: &str) -> Option<Self> {
+        let (is_plain_http, rest) = match url.strip_prefix("https://") {
             Some(rest) => (false, rest),
             None => (true, url.strip_prefix("http://")?),
         };
-        Self::read(rest.split(['/', '?', '#']).next()?, is_plain)
+        Self::parse_authority(rest.split(['/', '?', '#']).next()?, is_plain_http)
     }
 
-    fn read(text: &str, is_plain: bool) -> Option<Self> {
+    fn parse_authority(text: &str, is_plain_http: bool) -> Option<Self> {
         let (name, port) = match text.rsplit_once(':') {
             Some((name, port)) if !port.ends_with(']') => {
                 (name, port.parse().ok().filter(|_| port.bytes().all(|byte| byte.is_ascii_digit()))?)
             }
-            _ => (text, if is_plain { HTTP } else { HTTPS }),
+            _ => (text, if is_plain_http { HTTP_PORT } else { HTTPS_PORT }),
         };
+
         let in_brackets = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
         let is_name =
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
         let is_host = is_name || in_brackets.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
         let name = name.to_ascii_lowercase();
-        (is_host && name.len() <= NAME_CHARACTERS_MAX).then_some(Self { is_plain, name, port })
+        (is_host && name.len() <= NAME_CHARACTERS_MAX).then_some(Self { is_plain_http, name, port })
     }
 
-    /// Whether calls to it stay on the machine.
+    /// Whether this is `localhost` or a loopback address.
     fn is_loopback(&self) -> bool {
         let address = self.name.trim_matches(['[', ']']).parse::<IpAddr>();
         self.name == "localhost" || address.is_ok_and(|address| address.is_loopback())
     }
 }
 
-/// As a setting names it.
+/// Formats the host as it is written in a setting.
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { is_plain, name, port } = self;
-        match (is_plain, *port) {
-            (false, HTTPS) => f.write_str(name),
+        let Self { is_plain_http, name, port } = self;
+        match (is_plain_http, *port) {
+            (false, HTTPS_PORT) => f.write_str(name),
             (false, port) => write!(f, "{name}:{port}"),
-            (true, HTTP) => write!(f, "http://{name}"),
+            (true, HTTP_PORT) => write!(f, "http://{name}"),
             (true, port) => write!(f, "http://{name}:{port}"),
         }
     }
@@ -108,8 +113,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_has_hosts_alone_and_calls_without_tls_stay_on_the_machine() {
-        for (text, is_list) in [
+    fn list_accepts_only_hosts_and_plain_http_only_on_loopback() {
+        for (text, is_valid) in [
             ("none", true),
             ("token.example.org", true),
             ("https://token.example.org,K8s.example.org:6443", true),
@@ -121,13 +126,14 @@ mod tests {
             ("*.example.org", false),
             ("", false),
         ] {
-            assert_eq!(Hosts::parse(text).is_some(), is_list, "{text}");
+            assert_eq!(Hosts::parse(text).is_some(), is_valid, "{text}");
         }
+
         assert_eq!(Hosts::parse(&vec!["a"; HOSTS_MAX + 1].join(",")), None);
     }
 
     #[test]
-    fn a_url_is_at_a_host_only_if_nobody_can_read_another_one_in_it() {
+    fn only_unambiguous_urls_of_listed_hosts_are_allowed() {
         let hosts = Hosts::parse("token.example.org,k8s.example.org:6443,http://127.0.0.1:8080").expect("hosts");
         for (url, is_allowed) in [
             ("https://token.example.org/a/b", true),
@@ -143,7 +149,7 @@ mod tests {
             ("https://token.example.org.other.example/", false),
             ("ftp://token.example.org/", false),
         ] {
-            assert_eq!(Host::of(url).is_some_and(|host| hosts.contains(&host)), is_allowed, "{url}");
+            assert_eq!(Host::from_url(url).is_some_and(|host| hosts.contains(&host)), is_allowed, "{url}");
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The value of a setting: a boolean, number or word in JSON; text in binary formats, which are not self-describing.
+//! The value of a setting. It is serialized as a boolean, number or string in JSON, and as text in binary formats,
+//! which are not self-describing.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{borrow::Cow, convert::Infallible, fmt, str::FromStr};
 
-/// A value. A word is never `true`, `false` or a number, so the text form is unambiguous.
+/// A setting's value. A `Choice` is never `true`, `false` or a number, so the text form is unambiguous.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Value {
     Switch(bool),
@@ -58,16 +59,16 @@ impl Serialize for Value {
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if deserializer.is_human_readable() {
-            deserializer.deserialize_any(Visitor)
+            deserializer.deserialize_any(ValueVisitor)
         } else {
-            deserializer.deserialize_str(Visitor)
+            deserializer.deserialize_str(ValueVisitor)
         }
     }
 }
 
-struct Visitor;
+struct ValueVisitor;
 
-impl de::Visitor<'_> for Visitor {
+impl de::Visitor<'_> for ValueVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -7,8 +7,8 @@ use crate::{
     AllowedHosts, Token, TokenError, fetch,
     keys::IssuerKeys,
     limits::{
-        ISSUER_FETCH_EVERY, ISSUER_FETCH_TIMEOUT, ISSUER_FETCHES_MAX, ISSUER_FETCHES_PER_ACCOUNT_MAX,
-        ISSUER_KEYS_FRESH, ISSUER_KEYS_OLD, ISSUER_WAITING_MAX, ISSUERS_KEPT_MAX, ISSUERS_KEPT_PER_ACCOUNT_MAX,
+        CACHED_ISSUERS_MAX, CACHED_ISSUERS_PER_ACCOUNT_MAX, ISSUER_FETCH_INTERVAL, ISSUER_FETCH_TIMEOUT,
+        ISSUER_FETCHES_MAX, ISSUER_FETCHES_PER_ACCOUNT_MAX, ISSUER_KEYS_AGE_MAX, ISSUER_KEYS_TTL, ISSUER_WAITERS_MAX,
     },
 };
 use bulkhead_model::AccountId;
@@ -21,26 +21,26 @@ use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The keys of issuers, by the account that names the issuer.
+/// Verifies tokens, and caches the keys of each issuer for each account that trusts it.
 pub struct Verifier {
     env: Env,
-    kept: Arc<Mutex<HashMap<Named, Issuer>>>,
+    cache: Arc<Mutex<HashMap<CacheKey, CachedIssuer>>>,
 }
 
 /// An account (`None` for the operators' issuer), and the URL of an issuer.
-type Named = (Option<AccountId>, String);
+type CacheKey = (Option<AccountId>, String);
 
-/// What is known of an issuer.
-struct Issuer {
-    /// The last keys, and when they were fetched.
+/// The cached state of an issuer.
+struct CachedIssuer {
+    /// The most recently fetched keys, and when they were fetched.
     keys: Option<(Instant, Arc<IssuerKeys>)>,
-    /// When a fetch ended last, and why it failed.
-    tried: Option<(Instant, Option<TokenError>)>,
+    /// When the last fetch finished, and its error if it failed.
+    last_attempt: Option<(Instant, Option<TokenError>)>,
     fetch: Option<Fetch>,
-    used: Instant,
+    last_used_at: Instant,
 }
 
-/// A fetch under way. It ends when [`Issuer`] has the result.
+/// A fetch in progress. It completes once its result is stored in the [`CachedIssuer`].
 type Fetch = Shared<BoxFuture<'static, ()>>;
 
 /// The next step for a token.
@@ -51,14 +51,14 @@ enum Step {
 
 impl Verifier {
     pub fn new(env: Env) -> Self {
-        Self { env, kept: Arc::default() }
+        Self { env, cache: Arc::default() }
     }
 
     /// Verifies the signature of a token whose issuer is trusted by `account`, or by the operators if that is `None`.
     /// Fetches the issuer's keys if they are not cached.
     ///
     /// # Errors
-    /// [`TokenError`]; `Unreachable` if the keys are not there before `deadline`.
+    /// [`TokenError`]; `Unreachable` if the keys are not available before `deadline`.
     pub async fn verify(
         &self,
         account: Option<AccountId>,
@@ -69,80 +69,101 @@ impl Verifier {
         let issuer = &token.claims.issuer;
         hosts.check(issuer)?;
         loop {
-            let fetch = match self.step((account, issuer.clone()), hosts, token)? {
+            let fetch = match self.next_step((account, issuer.clone()), hosts, token)? {
                 Step::Verify(keys) if keys.verify(token) => return Ok(()),
                 Step::Verify(_) => {
                     return Err(TokenError::Invalid("The ID token provided has an invalid signature.".into()));
                 }
                 Step::Wait(fetch) => fetch,
             };
-            // After a fetch there is no other one for a while, so this ends.
+
+            // The loop terminates, because no new fetch starts for a while after one has finished.
             if timeout_at(deadline, fetch).await.is_err() {
-                return Err(late(issuer));
+                return Err(timeout_error(issuer));
             }
         }
     }
 
-    /// Decides about a token, and begins a fetch if one is needed and there is room for it.
-    fn step(&self, named: Named, hosts: &AllowedHosts, token: &Token) -> Result<Step, TokenError> {
+    /// Decides the next step for a token, and starts a fetch if one is needed and the limits allow it.
+    fn next_step(&self, cache_key: CacheKey, hosts: &AllowedHosts, token: &Token) -> Result<Step, TokenError> {
         let now = self.env.clock.now();
-        let mut kept = self.kept.lock();
-        if let Some(issuer) = kept.get_mut(&named) {
-            issuer.used = now;
-            if let Some(step) = issuer.step(token, now)? {
+        let mut cache = self.cache.lock();
+        if let Some(issuer) = cache.get_mut(&cache_key) {
+            issuer.last_used_at = now;
+            if let Some(step) = issuer.next_step(token, now)? {
                 return Ok(step);
             }
         }
-        if !has_room(&mut kept, &named) {
-            return Err(busy());
+
+        if !admit_fetch(&mut cache, &cache_key) {
+            return Err(busy_error());
         }
-        let fetch = self.fetch(named.clone(), hosts.clone());
-        let issuer = kept.entry(named).or_insert(Issuer { keys: None, tried: None, fetch: None, used: now });
+
+        let fetch = self.spawn_fetch(cache_key.clone(), hosts.clone());
+        let issuer = cache.entry(cache_key).or_insert(CachedIssuer {
+            keys: None,
+            last_attempt: None,
+            fetch: None,
+            last_used_at: now,
+        });
+
         issuer.fetch = Some(fetch.clone());
         Ok(Step::Wait(fetch))
     }
 
-    /// Fetches in a task of its own, so that it ends even if nobody waits any more.
-    fn fetch(&self, named: Named, hosts: AllowedHosts) -> Fetch {
+    /// Fetches in a separate task, so that the fetch finishes even if no request is waiting for it any more.
+    fn spawn_fetch(&self, cache_key: CacheKey, hosts: AllowedHosts) -> Fetch {
         let env = self.env.clone();
-        let kept = Arc::clone(&self.kept);
+        let cache = Arc::clone(&self.cache);
         let work = async move {
-            let fetched = timeout(ISSUER_FETCH_TIMEOUT, fetch::keys(&env, &hosts, &named.1)).await;
-            let fetched = fetched.unwrap_or_else(|_| Err(late(&named.1)));
-            if let Err(error) = &fetched {
-                let account = named.0.map(tracing::field::display);
-                tracing::info!(account, issuer = named.1, %error, "the keys of an identity provider were not fetched");
+            let result = timeout(ISSUER_FETCH_TIMEOUT, fetch::fetch_issuer_keys(&env, &hosts, &cache_key.1)).await;
+            let result = result.unwrap_or_else(|_| Err(timeout_error(&cache_key.1)));
+            if let Err(error) = &result {
+                let account = cache_key.0.map(tracing::field::display);
+                tracing::info!(account, issuer = cache_key.1, %error, "the keys of an identity provider were not \
+                    fetched");
             }
-            if let Some(issuer) = kept.lock().get_mut(&named) {
-                issuer.take(fetched, env.clock.now());
+
+            if let Some(issuer) = cache.lock().get_mut(&cache_key) {
+                issuer.record_fetch(result, env.clock.now());
             }
         };
+
         let fetch = work.boxed().shared();
         self.env.tasks.spawn("keys of an identity provider", fetch.clone());
         fetch
     }
 }
 
-impl Issuer {
-    /// What to do with a token. `None` if the keys must be fetched.
-    fn step(&self, token: &Token, now: Instant) -> Result<Option<Step>, TokenError> {
-        let known = self.keys.as_ref().filter(|(since, keys)| now < *since + ISSUER_KEYS_OLD && keys.has_key_of(token));
-        if let Some((_, keys)) = known.filter(|(since, _)| now < *since + ISSUER_KEYS_FRESH) {
+impl CachedIssuer {
+    /// The next step for a token, or `None` if the keys must be fetched.
+    fn next_step(&self, token: &Token, now: Instant) -> Result<Option<Step>, TokenError> {
+        let usable_keys = self
+            .keys
+            .as_ref()
+            .filter(|(fetched_at, keys)| now < *fetched_at + ISSUER_KEYS_AGE_MAX && keys.has_key_for(token));
+
+        if let Some((_, keys)) = usable_keys.filter(|(fetched_at, _)| now < *fetched_at + ISSUER_KEYS_TTL) {
             return Ok(Some(Step::Verify(Arc::clone(keys))));
         }
+
         if let Some(fetch) = &self.fetch {
-            let has_room = fetch.strong_count().is_none_or(|waiting| waiting < ISSUER_WAITING_MAX);
-            return if has_room { Ok(Some(Step::Wait(fetch.clone()))) } else { Err(busy()) };
+            let can_wait = fetch.strong_count().is_none_or(|waiter_count| waiter_count < ISSUER_WAITERS_MAX);
+            return if can_wait { Ok(Some(Step::Wait(fetch.clone()))) } else { Err(busy_error()) };
         }
-        let Some((_, failure)) = self.tried.as_ref().filter(|(at, _)| now < *at + ISSUER_FETCH_EVERY) else {
+
+        let Some((_, failure)) =
+            self.last_attempt.as_ref().filter(|(attempted_at, _)| now < *attempted_at + ISSUER_FETCH_INTERVAL)
+        else {
             return Ok(None);
         };
-        match (known, failure) {
-            // The issuer does not answer now, but it did not long ago.
+
+        match (usable_keys, failure) {
+            // The issuer is unreachable, but its cached keys are still recent enough.
             (Some((_, keys)), _) => Ok(Some(Step::Verify(Arc::clone(keys)))),
             (None, Some(error)) => Err(error.clone()),
             (None, None) => {
-                let key = token.key.as_deref().unwrap_or("without a name");
+                let key = token.key_id.as_deref().unwrap_or("without a name");
                 Err(TokenError::Invalid(format!(
                     "The identity provider has no key {key} that matches the ID token provided."
                 )))
@@ -150,44 +171,51 @@ impl Issuer {
         }
     }
 
-    /// Takes the result of a fetch.
-    fn take(&mut self, fetched: Result<IssuerKeys, TokenError>, now: Instant) {
+    /// Records the result of a fetch.
+    fn record_fetch(&mut self, result: Result<IssuerKeys, TokenError>, now: Instant) {
         self.fetch = None;
-        match fetched {
-            Ok(keys) => (self.keys, self.tried) = (Some((now, Arc::new(keys))), Some((now, None))),
-            Err(error) => self.tried = Some((now, Some(error))),
+        match result {
+            Ok(keys) => (self.keys, self.last_attempt) = (Some((now, Arc::new(keys))), Some((now, None))),
+            Err(error) => self.last_attempt = Some((now, Some(error))),
         }
     }
 }
 
-/// Whether a fetch for this issuer may begin. Forgets the issuer that was not used for longest if there is no room for a new one.
-fn has_room(kept: &mut HashMap<Named, Issuer>, named: &Named) -> bool {
-    let is_of_account = |other: &Named| other.0 == named.0;
-    let fetches = kept.iter().filter(|(_, issuer)| issuer.fetch.is_some());
-    let (all, own) = fetches.fold((0, 0), |(all, own), (other, _)| (all + 1, own + usize::from(is_of_account(other))));
-    if all >= ISSUER_FETCHES_MAX || own >= ISSUER_FETCHES_PER_ACCOUNT_MAX {
+/// Whether a fetch for this issuer may start. Evicts the least recently used issuer if the cache has no space for a new
+/// one.
+fn admit_fetch(cache: &mut HashMap<CacheKey, CachedIssuer>, cache_key: &CacheKey) -> bool {
+    let is_same_account = |other: &CacheKey| other.0 == cache_key.0;
+    let fetches = cache.iter().filter(|(_, issuer)| issuer.fetch.is_some());
+    let (total, account_count) = fetches.fold((0, 0), |(total, account_count), (other, _)| {
+        (total + 1, account_count + usize::from(is_same_account(other)))
+    });
+    if total >= ISSUER_FETCHES_MAX || account_count >= ISSUER_FETCHES_PER_ACCOUNT_MAX {
         return false;
     }
-    if kept.contains_key(named) {
+    if cache.contains_key(cache_key) {
         return true;
     }
-    let own = kept.keys().filter(|other| is_of_account(other)).count();
-    if own < ISSUERS_KEPT_PER_ACCOUNT_MAX && kept.len() < ISSUERS_KEPT_MAX {
+
+    let account_count = cache.keys().filter(|other| is_same_account(other)).count();
+    if account_count < CACHED_ISSUERS_PER_ACCOUNT_MAX && cache.len() < CACHED_ISSUERS_MAX {
         return true;
     }
-    let idle = kept.iter().filter(|(other, issuer)| {
-        issuer.fetch.is_none() && (own < ISSUERS_KEPT_PER_ACCOUNT_MAX || is_of_account(other))
+
+    let evictable = cache.iter().filter(|(other, issuer)| {
+        issuer.fetch.is_none() && (account_count < CACHED_ISSUERS_PER_ACCOUNT_MAX || is_same_account(other))
     });
-    let Some(oldest) = idle.min_by_key(|(_, issuer)| issuer.used).map(|(other, _)| other.clone()) else { return false };
-    kept.remove(&oldest);
+    let Some(oldest) = evictable.min_by_key(|(_, issuer)| issuer.last_used_at).map(|(other, _)| other.clone()) else {
+        return false;
+    };
+    cache.remove(&oldest);
     true
 }
 
-fn late(issuer: &str) -> TokenError {
+fn timeout_error(issuer: &str) -> TokenError {
     TokenError::Unreachable(format!("The identity provider {issuer} did not answer in time."))
 }
 
-fn busy() -> TokenError {
+fn busy_error() -> TokenError {
     TokenError::Unreachable("Too many requests for identity provider keys are in progress. Please try again.".into())
 }
 

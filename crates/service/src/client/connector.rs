@@ -1,12 +1,13 @@
-//! Opens the connections of a pool: over the network, or over a replacement for it.
+//! Opens the connections of a connection pool, either over the network or through a substitute such as a simulated
+//! network.
 
 use super::{
-    proxy::{Proxy, Tcp},
+    proxy::{Proxy, TcpConnector},
     resolver::Resolver,
 };
 use crate::{
     limits,
-    tls::{self, refusal},
+    tls::{self, rejection},
 };
 use futures::future::BoxFuture;
 use http::Uri;
@@ -29,76 +30,81 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Opens connections in place of a network.
+/// Opens connections in place of the real network.
 pub trait Dial: Send + Sync {
-    /// Opens a connection to the host and port of `to`.
+    /// Opens a connection to the host and port of `uri`.
     ///
     /// # Errors
-    /// When no connection can be opened. Nothing was sent.
-    fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn Line>>>;
+    /// Fails if no connection can be opened. In that case nothing was sent.
+    fn dial(&self, uri: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>>;
 }
 
 /// A connection that a [`Dial`] opened.
-pub trait Line: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+pub trait DialedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Line for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> DialedStream for T {}
 
 /// Opens connections: over TCP with `TCP_NODELAY`, and with TLS for `https`; or through a [`Dial`].
 #[derive(Clone)]
 pub enum Connector {
-    Network { https: HttpsConnector<Tcp>, tls: Arc<rustls::ClientConfig> },
-    Other(Arc<dyn Dial>),
+    Network { https: HttpsConnector<TcpConnector>, tls: Arc<rustls::ClientConfig> },
+    Custom(Arc<dyn Dial>),
 }
 
 impl Connector {
-    /// Over the network, with `tls` for `https`. `received_bytes_max` limits, roughly, the bytes of a connection that the kernel holds before they
-    /// are read. By default the kernel decides, and holds megabytes. Never uses a proxy, so it is only for connections within the fleet.
-    pub fn network(tls: Option<rustls::ClientConfig>, received_bytes_max: Option<usize>) -> Self {
-        Self::through(None, Resolver::Any, tls, received_bytes_max)
+    /// Returns a connector over the network, with `tls` for `https`. `receive_buffer_bytes` sets the size of each
+    /// socket's receive buffer; by default the kernel chooses the size, which can be megabytes. The connector never
+    /// uses a proxy, so it is only for connections within the fleet.
+    pub fn network(tls: Option<rustls::ClientConfig>, receive_buffer_bytes: Option<usize>) -> Self {
+        Self::with_options(None, Resolver::Any, tls, receive_buffer_bytes)
     }
 
-    /// For servers outside the fleet. Honours `HTTPS_PROXY` and `NO_PROXY`.
-    pub fn outside(tls: Option<rustls::ClientConfig>) -> Self {
-        Self::through(Proxy::from_environment(), Resolver::Any, tls, None)
+    /// Returns a connector for servers outside the fleet. It honours `HTTPS_PROXY` and `NO_PROXY`.
+    pub fn external(tls: Option<rustls::ClientConfig>) -> Self {
+        Self::with_options(Proxy::from_environment(), Resolver::Any, tls, None)
     }
 
-    /// The same for hosts whose DNS records a tenant may control. Refuses a name that resolves to this machine or to instance metadata, except
-    /// `localhost`. A proxy resolves names itself, and must apply its own rules.
+    /// Like [`Connector::external`], but for hosts whose DNS records a tenant may control. Rejects a name that resolves
+    /// to this machine or to instance metadata, except `localhost`. A proxy resolves names itself, and must apply its
+    /// own rules.
     pub fn untrusted(tls: Option<rustls::ClientConfig>) -> Self {
-        Self::through(Proxy::from_environment(), Resolver::Checked, tls, None)
+        Self::with_options(Proxy::from_environment(), Resolver::Checked, tls, None)
     }
 
-    fn through(
+    fn with_options(
         proxy: Option<Proxy>,
         resolver: Resolver,
         tls: Option<rustls::ClientConfig>,
-        received_bytes_max: Option<usize>,
+        receive_buffer_bytes: Option<usize>,
     ) -> Self {
-        if let Some(machine) = crate::simulated::current() {
-            return Self::Other(machine);
+        if let Some(simulated_machine) = crate::simulated::current() {
+            return Self::Custom(simulated_machine);
         }
+
         let [direct, to_proxy] = [resolver, Resolver::Any].map(|resolver| {
             let mut tcp = HttpConnector::new_with_resolver(resolver);
             tcp.set_nodelay(true);
             tcp.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
             tcp.enforce_http(false);
-            tcp.set_recv_buffer_size(received_bytes_max);
+            tcp.set_recv_buffer_size(receive_buffer_bytes);
             tcp
         });
-        let tls = tls.unwrap_or_else(tls::no_client);
+
+        let tls = tls.unwrap_or_else(tls::with_no_roots);
         let https = HttpsConnectorBuilder::new()
             .with_tls_config(tls.clone())
             .https_or_http()
             .enable_http1()
-            .wrap_connector(Tcp { direct, to_proxy, proxy: proxy.map(Arc::new) });
+            .wrap_connector(TcpConnector { direct, to_proxy, proxy: proxy.map(Arc::new) });
+
         Self::Network { https, tls: Arc::new(tls) }
     }
 
-    /// Why a connection to `server` failed, if that is because of a certificate.
-    pub(super) fn refusal(&self, error: &(dyn Error + 'static), server: &str) -> Option<String> {
+    /// Returns the reason why a connection to `server` failed, if the cause is a certificate.
+    pub(super) fn certificate_error(&self, error: &(dyn Error + 'static), server: &str) -> Option<String> {
         match self {
-            Self::Network { tls, .. } => refusal::of_call(error, server, tls),
-            Self::Other(_) => None,
+            Self::Network { tls, .. } => rejection::describe_call_failure(error, server, tls),
+            Self::Custom(_) => None,
         }
     }
 }
@@ -107,34 +113,34 @@ impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Network { .. } => "Network",
-            Self::Other(_) => "Other",
+            Self::Custom(_) => "Other",
         })
     }
 }
 
-type Boxed = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 impl tower::Service<Uri> for Connector {
     type Response = Stream;
-    type Error = Boxed;
-    type Future = BoxFuture<'static, Result<Stream, Boxed>>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Stream, BoxError>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Boxed>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         match self {
             Self::Network { https, .. } => https.poll_ready(cx),
-            Self::Other(_) => Poll::Ready(Ok(())),
+            Self::Custom(_) => Poll::Ready(Ok(())),
         }
     }
 
-    fn call(&mut self, to: Uri) -> Self::Future {
+    fn call(&mut self, uri: Uri) -> Self::Future {
         match self {
             Self::Network { https, .. } => {
-                let connecting = https.call(to);
+                let connecting = https.call(uri);
                 Box::pin(async move { Ok(Stream::Network(Box::new(connecting.await?))) })
             }
-            Self::Other(other) => {
-                let connecting = other.dial(&to);
-                Box::pin(async move { Ok(Stream::Other(TokioIo::new(connecting.await?))) })
+            Self::Custom(dialer) => {
+                let connecting = dialer.dial(&uri);
+                Box::pin(async move { Ok(Stream::Custom(TokioIo::new(connecting.await?))) })
             }
         }
     }
@@ -144,14 +150,14 @@ impl tower::Service<Uri> for Connector {
 pub enum Stream {
     /// Boxed, because a TLS stream is large and a pool holds many streams of either kind.
     Network(Box<MaybeHttpsStream<TokioIo<TcpStream>>>),
-    Other(TokioIo<Box<dyn Line>>),
+    Custom(TokioIo<Box<dyn DialedStream>>),
 }
 
 impl Connection for Stream {
     fn connected(&self) -> Connected {
         match self {
             Self::Network(stream) => stream.connected(),
-            Self::Other(_) => Connected::new(),
+            Self::Custom(_) => Connected::new(),
         }
     }
 }
@@ -160,7 +166,7 @@ impl Read for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Network(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Self::Other(line) => Pin::new(line).poll_read(cx, buffer),
+            Self::Custom(stream) => Pin::new(stream).poll_read(cx, buffer),
         }
     }
 }
@@ -169,39 +175,39 @@ impl Write for Stream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Network(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Other(line) => Pin::new(line).poll_write(cx, bytes),
+            Self::Custom(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Network(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Other(line) => Pin::new(line).poll_flush(cx),
+            Self::Custom(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Network(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Other(line) => Pin::new(line).poll_shutdown(cx),
+            Self::Custom(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Network(stream) => stream.is_write_vectored(),
-            Self::Other(line) => line.is_write_vectored(),
+            Self::Custom(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Network(stream) => Pin::new(stream).poll_write_vectored(cx, pieces),
-            Self::Other(line) => Pin::new(line).poll_write_vectored(cx, pieces),
+            Self::Network(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::Custom(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
     }
 }

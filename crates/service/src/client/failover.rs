@@ -13,146 +13,150 @@ use std::{
     time::Duration,
 };
 
-/// Calls one of several addresses, starting with the one that answered last. Cheap to clone.
+/// Calls one of several addresses, starting with the one that responded last. Cheap to clone.
 ///
-/// Tries the next address when nothing was sent. For idempotent calls, such as `GET`, it also does so after a lost connection, a timeout or a
-/// `5xx`. Each address is tried once.
+/// Tries the next address when nothing was sent. For idempotent calls, such as `GET`, it also does so after a lost
+/// connection, a timeout or a `5xx`. Each address is tried once.
 #[derive(Debug, Clone)]
 pub struct Endpoints {
     client: Client,
     addresses: Arc<[SocketAddr]>,
-    preferred: Arc<AtomicUsize>,
+    preferred_index: Arc<AtomicUsize>,
 }
 
 impl Endpoints {
-    /// `addresses` in order of preference; with none, every call is [`ClientError::Unreachable`].
+    /// Creates a client for `addresses`, in order of preference. If the list is empty, every call fails with
+    /// [`ClientError::Unreachable`].
     pub fn new(client: Client, addresses: &[SocketAddr]) -> Self {
-        Self { client, addresses: addresses.into(), preferred: Arc::default() }
+        Self { client, addresses: addresses.into(), preferred_index: Arc::default() }
     }
 
-    /// As [`Client::json`]; `patience` is for each address.
+    /// Like [`Client::json`]; `timeout` applies to each address.
     ///
     /// # Errors
-    /// The error of the last address that was tried.
-    pub async fn json<Q, A>(
+    /// Returns the error of the last address that was tried.
+    pub async fn json<Q, R>(
         &self,
         method: Method,
         path: &str,
-        question: Option<&Q>,
-        patience: Duration,
-    ) -> Result<A, ClientError>
+        body: Option<&Q>,
+        timeout: Duration,
+    ) -> Result<R, ClientError>
     where
         Q: Serialize + ?Sized,
-        A: DeserializeOwned,
+        R: DeserializeOwned,
     {
-        let repeatable = method == Method::GET;
-        self.ask(method, path, question, patience, repeatable).await
+        let is_idempotent = method == Method::GET;
+        self.call_with_failover(method, path, body, timeout, is_idempotent).await
     }
 
-    /// As [`Endpoints::json`], for an idempotent call: one that may have been executed is repeated at the next address. `patience` is divided
-    /// among the addresses, so that one that hangs leaves time for the others.
+    /// Like [`Endpoints::json`], but for an idempotent call: even if it may have been executed, it is retried at the
+    /// next address. `timeout` is divided among the addresses, so that one that hangs leaves time for the others.
     ///
     /// # Errors
-    /// The error of the last address that was tried.
-    pub async fn repeatable<Q, A>(
+    /// Returns the error of the last address that was tried.
+    pub async fn json_idempotent<Q, R>(
         &self,
         method: Method,
         path: &str,
-        question: Option<&Q>,
-        patience: Duration,
-    ) -> Result<A, ClientError>
+        body: Option<&Q>,
+        timeout: Duration,
+    ) -> Result<R, ClientError>
     where
         Q: Serialize + ?Sized,
-        A: DeserializeOwned,
+        R: DeserializeOwned,
     {
-        let addresses = u32::try_from(self.addresses.len()).unwrap_or(u32::MAX).max(1);
-        self.ask(method, path, question, patience / addresses, true).await
+        let address_count = u32::try_from(self.addresses.len()).unwrap_or(u32::MAX).max(1);
+        self.call_with_failover(method, path, body, timeout / address_count, true).await
     }
 
-    /// Sends `question` to every address at the same time, for what each must know itself. `patience` is for each.
+    /// Sends `body` to every address concurrently, for information that each process needs. `timeout` applies to each
+    /// address.
     ///
-    /// Returns the addresses that did not accept it, with their errors.
-    pub async fn to_each<Q>(
+    /// Returns the addresses that did not accept the request, with their errors.
+    pub async fn broadcast<Q>(
         &self,
         method: Method,
         path: &str,
-        question: &Q,
-        patience: Duration,
+        body: &Q,
+        timeout: Duration,
     ) -> Vec<(SocketAddr, ClientError)>
     where
         Q: Serialize + ?Sized,
     {
         let send = async |address: SocketAddr| {
-            let sent = self.client.json::<Q, ()>(method.clone(), address, path, Some(question), patience).await;
-            Some((address, sent.err()?))
+            let result = self.client.json::<Q, ()>(method.clone(), address, path, Some(body), timeout).await;
+            Some((address, result.err()?))
         };
         join_all(self.addresses.iter().copied().map(send)).await.into_iter().flatten().collect()
     }
 
-    async fn ask<Q, A>(
+    async fn call_with_failover<Q, R>(
         &self,
         method: Method,
         path: &str,
-        question: Option<&Q>,
-        patience: Duration,
-        repeatable: bool,
-    ) -> Result<A, ClientError>
+        body: Option<&Q>,
+        timeout: Duration,
+        is_idempotent: bool,
+    ) -> Result<R, ClientError>
     where
         Q: Serialize + ?Sized,
-        A: DeserializeOwned,
+        R: DeserializeOwned,
     {
-        let first = self.preferred.load(Ordering::Relaxed);
-        let mut last = ClientError::Unreachable("no address is configured".into());
-        for step in 0..self.addresses.len() {
-            let index = (first + step) % self.addresses.len();
-            match self.client.json(method.clone(), self.addresses[index], path, question, patience).await {
-                Ok(answer) => {
-                    self.preferred.store(index, Ordering::Relaxed);
-                    return Ok(answer);
+        let first_index = self.preferred_index.load(Ordering::Relaxed);
+        let mut last_error = ClientError::Unreachable("no address is configured".into());
+        for attempt in 0..self.addresses.len() {
+            let index = (first_index + attempt) % self.addresses.len();
+            match self.client.json(method.clone(), self.addresses[index], path, body, timeout).await {
+                Ok(response) => {
+                    self.preferred_index.store(index, Ordering::Relaxed);
+                    return Ok(response);
                 }
-                Err(error) if may_ask_another(repeatable, &error) => last = error,
+                Err(error) if may_try_next_address(is_idempotent, &error) => last_error = error,
                 Err(error) => return Err(error),
             }
         }
-        Err(last)
+
+        Err(last_error)
     }
 
-    /// Gets `path` as the media type `accept`, and returns the response as soon as its head is there. The caller reads the body and limits its
-    /// size. `patience` is for the head, at each address.
+    /// Sends a `GET` for `path` with `accept` as the `Accept` header, and returns the response as soon as its headers
+    /// arrive. The caller reads the body and limits its size. `timeout` applies to the headers, at each address.
     ///
     /// # Errors
-    /// The error of the last address that was tried. [`ClientError::Refused`] for any status but 2xx.
+    /// Returns the error of the last address that was tried, which is [`ClientError::Rejected`] for any status but 2xx.
     pub async fn open(
         &self,
         path: &str,
         accept: &'static str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Response<Body>, ClientError> {
-        let first = self.preferred.load(Ordering::Relaxed);
-        let mut last = ClientError::Unreachable("no address is configured".into());
-        for step in 0..self.addresses.len() {
-            let index = (first + step) % self.addresses.len();
+        let first_index = self.preferred_index.load(Ordering::Relaxed);
+        let mut last_error = ClientError::Unreachable("no address is configured".into());
+        for attempt in 0..self.addresses.len() {
+            let index = (first_index + attempt) % self.addresses.len();
             let mut request = self.client.request(Method::GET, self.addresses[index], path, full(Vec::new()))?;
             request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(accept));
-            match self.client.open(request, patience).await {
-                Ok(answer) => {
-                    self.preferred.store(index, Ordering::Relaxed);
-                    return Ok(answer);
+            match self.client.open(request, timeout).await {
+                Ok(response) => {
+                    self.preferred_index.store(index, Ordering::Relaxed);
+                    return Ok(response);
                 }
-                Err(error) if may_ask_another(true, &error) => last = error,
+                Err(error) if may_try_next_address(true, &error) => last_error = error,
                 Err(error) => return Err(error),
             }
         }
-        Err(last)
+
+        Err(last_error)
     }
 }
 
-/// Whether a failed call may be sent to another address. `repeatable` says that the call is idempotent.
-pub fn may_ask_another(repeatable: bool, error: &ClientError) -> bool {
+/// Returns whether a failed call may be sent to another address.
+pub fn may_try_next_address(is_idempotent: bool, error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable(_) | ClientError::Untrusted(_) => true,
-        ClientError::Lost(_) | ClientError::TimedOut(_) => repeatable,
-        ClientError::Refused { status, .. } => repeatable && status.is_server_error(),
-        ClientError::Unusable(_) | ClientError::Malformed(_) => false,
+        ClientError::ConnectionLost(_) | ClientError::TimedOut(_) => is_idempotent,
+        ClientError::Rejected { status, .. } => is_idempotent && status.is_server_error(),
+        ClientError::InvalidRequest(_) | ClientError::Malformed(_) => false,
     }
 }

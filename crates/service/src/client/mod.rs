@@ -1,20 +1,22 @@
-//! Calls between our own processes: pooled HTTP/1.1, a bearer token, a deadline on every call. [`OutsideClient`] calls other servers.
+//! The HTTP client for calls between Bulkhead's processes: pooled HTTP/1.1, a bearer token, and a deadline on every
+//! call. [`ExternalClient`] calls other servers.
 //!
-//! Never retries a call that may have been executed: [`ClientError`] says what is known, and the caller decides.
+//! The client never retries a call that may have been executed. [`ClientError`] indicates whether that is possible, and
+//! the caller decides.
 
 mod connector;
 mod error;
+mod external;
 mod failover;
-mod outside;
 mod pool;
 mod proxy;
 mod resolver;
 mod transport;
 
-pub use connector::{Connector, Dial, Line, Stream};
+pub use connector::{Connector, Dial, DialedStream, Stream};
 pub use error::ClientError;
-pub use failover::{Endpoints, may_ask_another};
-pub use outside::OutsideClient;
+pub use external::ExternalClient;
+pub use failover::{Endpoints, may_try_next_address};
 pub use pool::{Pool, PoolError, ResponseBody};
 pub use transport::Transport;
 
@@ -37,7 +39,7 @@ use std::{
 };
 use tracing::Span;
 
-/// The body of a request: whole or streamed.
+/// The body of a request: in memory or streamed.
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
 
 /// A body that is in memory.
@@ -45,18 +47,18 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A client for calls to our own processes. Cheap to clone; clones share the pool.
+/// A client for calls to other Bulkhead processes. Cheap to clone; clones share the pool.
 #[derive(Debug, Clone)]
 pub struct Client {
     transport: Arc<dyn Transport>,
     authorization: Option<HeaderValue>,
-    /// The fleet in whose name the calls are made. Clones share it.
+    /// The id of the caller's fleet, which is sent with every call once it is set. Clones share it.
     fleet: Arc<OnceLock<HeaderValue>>,
     scheme: &'static str,
 }
 
 impl Client {
-    /// Presents `token` on every call; speaks TLS when `tls` is given.
+    /// Creates a client that sends `token` with every call, and that uses TLS if `tls` is given.
     pub fn new(token: Option<&Token>, tls: Option<rustls::ClientConfig>) -> Self {
         let scheme = if tls.is_some() { "https" } else { "http" };
         Self {
@@ -67,161 +69,172 @@ impl Client {
         }
     }
 
-    /// Names the caller's fleet on every call, so that a process of another fleet refuses it.
+    /// Sends the caller's fleet id with every call, so that a process of another fleet rejects the call.
     #[must_use]
-    pub fn of_fleet(self, fleet: FleetId) -> Self {
+    pub fn with_fleet(self, fleet: FleetId) -> Self {
         let client = Self { fleet: Arc::default(), ..self };
         client.join_fleet(fleet);
         client
     }
 
-    /// As [`Client::of_fleet`], for this client and all its clones. Does nothing if they already have a fleet.
+    /// Like [`Client::with_fleet`], but for this client and all its clones. Does nothing if they already have a fleet.
     pub fn join_fleet(&self, fleet: FleetId) {
-        self.fleet.get_or_init(|| HeaderValue::try_from(fleet.to_string()).expect("hex digits"));
+        self.fleet.get_or_init(|| HeaderValue::try_from(fleet.to_string()).expect("a fleet id consists of hex digits"));
     }
 
-    /// Presents `token` on every call; `transport` carries the calls, with no network in between.
-    pub fn over(transport: Arc<dyn Transport>, token: Option<&Token>) -> Self {
+    /// Returns a client that presents `token` on every call, and sends the calls through `transport` instead of the
+    /// network.
+    pub fn with_transport(transport: Arc<dyn Transport>, token: Option<&Token>) -> Self {
         Self { transport, authorization: token.map(Token::header), fleet: Arc::default(), scheme: "http" }
     }
 
-    /// A request for [`Client::send`] to `path` (with its query) at `to`.
+    /// Builds a request for [`Client::send`] to `path` (with its query) at `address`.
     ///
     /// # Errors
-    /// [`ClientError::Unusable`] when the path is not valid.
+    /// Returns [`ClientError::InvalidRequest`] if the path is not valid.
     pub fn request(
         &self,
         method: Method,
-        to: SocketAddr,
+        address: SocketAddr,
         path: &str,
         body: Body,
     ) -> Result<Request<Body>, ClientError> {
-        let uri = Uri::builder().scheme(self.scheme).authority(to.to_string()).path_and_query(path);
-        let uri = uri.build().map_err(|error| ClientError::Unusable(format!("{path}: {error}")))?;
+        let uri = Uri::builder().scheme(self.scheme).authority(address.to_string()).path_and_query(path);
+        let uri = uri.build().map_err(|error| ClientError::InvalidRequest(format!("{path}: {error}")))?;
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = uri;
         Ok(request)
     }
 
-    /// Sends a request with this client's token, the deadline and the current span's trace, and returns the answer as soon as its
-    /// head is there, whatever its status. The body of the answer is not covered by `patience`.
+    /// Sends a request with this client's token, the deadline and the current span's trace, and returns the response as
+    /// soon as its headers arrive, whatever its status. `timeout` does not cover the body of the response.
     ///
     /// # Errors
-    /// When there is no answer within `patience`.
-    pub async fn send(&self, mut request: Request<Body>, patience: Duration) -> Result<Response<Body>, ClientError> {
-        let sent = request.headers_mut();
+    /// Fails if there is no response within `timeout`.
+    pub async fn send(&self, mut request: Request<Body>, timeout: Duration) -> Result<Response<Body>, ClientError> {
+        let request_headers = request.headers_mut();
         if let Some(authorization) = &self.authorization {
-            sent.insert(header::AUTHORIZATION, authorization.clone());
+            request_headers.insert(header::AUTHORIZATION, authorization.clone());
         }
         if let Some(fleet) = self.fleet.get() {
-            sent.insert(headers::FLEET, fleet.clone());
+            request_headers.insert(headers::FLEET, fleet.clone());
         }
-        let milliseconds = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-        sent.insert(headers::DEADLINE, HeaderValue::from(milliseconds));
-        trace_context::inject(&Span::current(), sent);
-        let carried = tokio::time::timeout(patience, self.transport.carry(request)).await;
-        carried.unwrap_or(Err(ClientError::TimedOut(patience)))
+
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        request_headers.insert(headers::DEADLINE, HeaderValue::from(timeout_ms));
+        trace_context::inject(&Span::current(), request_headers);
+
+        let result = tokio::time::timeout(timeout, self.transport.send(request)).await;
+        result.unwrap_or(Err(ClientError::TimedOut(timeout)))
     }
 
-    /// Sends a request and reads the whole answer, at most `answer_max` bytes, within `patience`. Any status is an answer.
+    /// Sends a request and reads the whole response, at most `response_bytes_max` bytes, within `timeout`. Returns the
+    /// response whatever its status.
     ///
     /// # Errors
-    /// When the answer is not complete in time.
+    /// Fails if the response is not complete in time.
     pub fn call(
         &self,
         request: Request<Body>,
-        patience: Duration,
-        answer_max: usize,
+        timeout: Duration,
+        response_bytes_max: usize,
     ) -> BoxFuture<'_, Result<Response<Bytes>, ClientError>> {
         Box::pin(async move {
-            let answered = async {
-                let (head, body) = self.send(request, patience).await?.into_parts();
-                Ok(Response::from_parts(head, whole(body, answer_max).await?))
+            let read_response = async {
+                let (head, body) = self.send(request, timeout).await?.into_parts();
+                Ok(Response::from_parts(head, collect_body(body, response_bytes_max).await?))
             };
-            tokio::time::timeout(patience, answered).await.unwrap_or(Err(ClientError::TimedOut(patience)))
+            tokio::time::timeout(timeout, read_response).await.unwrap_or(Err(ClientError::TimedOut(timeout)))
         })
     }
 
-    /// As [`Client::send`], but a refusal is an error.
+    /// Like [`Client::send`], but an error status is returned as an error.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] for any status but 2xx, with the peer's own reason.
+    /// Returns [`ClientError::Rejected`] with the peer's reason for any status but 2xx.
     pub fn open(
         &self,
         request: Request<Body>,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<Response<Body>, ClientError>> {
         Box::pin(async move {
-            let answer = self.send(request, patience).await?;
-            if answer.status().is_success() {
-                return Ok(answer);
+            let response = self.send(request, timeout).await?;
+            if response.status().is_success() {
+                return Ok(response);
             }
-            let (head, body) = answer.into_parts();
-            let reason = tokio::time::timeout(patience, whole(body, limits::REFUSAL_BYTES_MAX)).await;
-            let reason = reason.unwrap_or(Err(ClientError::TimedOut(patience)))?;
+
+            let (head, body) = response.into_parts();
+            let reason = tokio::time::timeout(timeout, collect_body(body, limits::REJECTION_BYTES_MAX)).await;
+            let reason = reason.unwrap_or(Err(ClientError::TimedOut(timeout)))?;
             read_json::<()>(head.status, &reason)
                 .and(Err(ClientError::Malformed("the error response has no details".into())))
         })
     }
 
-    /// Sends `question` as JSON (or nothing) and reads the answer as JSON. An answer without a body (`204`) is read as `null`, so
-    /// `A` may be `()`.
+    /// Sends `payload`, if there is one, as JSON and reads the response as JSON. A response without a body (`204`) is
+    /// read as `null`, so the response type may be `()`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] for any status but 2xx, with the peer's own reason.
-    pub async fn json<Q, A>(
+    /// Returns [`ClientError::Rejected`] with the peer's reason for any status but 2xx.
+    pub async fn json<Q, R>(
         &self,
         method: Method,
-        to: SocketAddr,
+        address: SocketAddr,
         path: &str,
-        question: Option<&Q>,
-        patience: Duration,
-    ) -> Result<A, ClientError>
+        payload: Option<&Q>,
+        timeout: Duration,
+    ) -> Result<R, ClientError>
     where
         Q: Serialize + ?Sized,
-        A: DeserializeOwned,
+        R: DeserializeOwned,
     {
-        let body = match question {
-            Some(question) => serde_json::to_vec(question).map_err(|error| ClientError::Unusable(error.to_string()))?,
+        let body = match payload {
+            Some(payload) => {
+                serde_json::to_vec(payload).map_err(|error| ClientError::InvalidRequest(error.to_string()))?
+            }
             None => Vec::new(),
         };
-        let mut request = self.request(method, to, path, full(body))?;
-        if question.is_some() {
+
+        let mut request = self.request(method, address, path, full(body))?;
+        if payload.is_some() {
             request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        let answer = self.call(request, patience, limits::ANSWER_BYTES_MAX).await?;
-        read_json(answer.status(), answer.body())
+
+        let response = self.call(request, timeout, limits::RESPONSE_BYTES_MAX).await?;
+        read_json(response.status(), response.body())
     }
 }
 
-/// All of a body, at most `max` bytes.
+/// Reads a whole body of at most `bytes_max` bytes.
 ///
 /// # Errors
-/// [`ClientError::Lost`] when there are more, or the connection ends before.
-pub async fn whole(mut body: Body, max: usize) -> Result<Bytes, ClientError> {
-    let announced = hyper::body::Body::size_hint(&body).lower().min(limits::RESPONSE_RESERVE_BYTES_MAX);
-    let mut whole = BytesMut::with_capacity(max.min(announced as usize));
+/// Returns [`ClientError::ConnectionLost`] if the body is larger, or if the connection closes before its end.
+pub async fn collect_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ClientError> {
+    let size_hint = hyper::body::Body::size_hint(&body).lower().min(limits::RESPONSE_RESERVE_BYTES_MAX);
+    let mut buffer = BytesMut::with_capacity(bytes_max.min(size_hint as usize));
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| ClientError::Lost(error.to_string()))?;
+        let frame = frame.map_err(|error| ClientError::ConnectionLost(error.to_string()))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
-        if whole.len() + data.len() > max {
-            return Err(ClientError::Lost(format!("the response has more than {max} bytes")));
+        if buffer.len() + data.len() > bytes_max {
+            return Err(ClientError::ConnectionLost(format!("the response has more than {bytes_max} bytes")));
         }
-        whole.extend_from_slice(&data);
+        buffer.extend_from_slice(&data);
     }
-    Ok(whole.freeze())
+
+    Ok(buffer.freeze())
 }
 
-fn read_json<A: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<A, ClientError> {
+fn read_json<R: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<R, ClientError> {
     if status.is_success() {
         let text = if body.is_empty() { b"null" } else { body };
         return serde_json::from_slice(text).map_err(|error| ClientError::Malformed(error.to_string()));
     }
+
     let error = serde_json::from_slice(body).unwrap_or_else(|_| {
-        let said = String::from_utf8_lossy(&body[..body.len().min(200)]);
-        ApiError::new(UNKNOWN, format!("{status}: {said}"))
+        let excerpt = String::from_utf8_lossy(&body[..body.len().min(200)]);
+        ApiError::new(UNKNOWN, format!("{status}: {excerpt}"))
     });
-    Err(ClientError::Refused { status, error })
+    Err(ClientError::Rejected { status, error })
 }

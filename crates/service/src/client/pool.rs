@@ -1,14 +1,14 @@
 //! A pool of HTTP/1.1 connections.
 //!
-//! The task that sends a request also drives its connection, until the response has ended. If each connection had a task of its own, tasks would have to
-//! wake each other for every request, and small requests would be a tenth slower.
+//! The task that sends a request also drives its connection, until the response has ended. If each connection had a
+//! task of its own, tasks would have to wake each other for every request, and small requests would be a tenth slower.
 
 use super::{Connector, Stream};
 use crate::{
     buffers::{Buffer, Buffers},
     env::Clock,
     limits,
-    tls::refusal,
+    tls::rejection,
 };
 use bytes::Bytes;
 use futures::{
@@ -41,221 +41,239 @@ use std::{
 use tokio::{sync::oneshot, time::Instant};
 use tower::Service as _;
 
-type Boxed = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Why a request has no response.
+/// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum PoolError {
-    /// No connection: nothing was sent.
+    /// No connection could be opened, so nothing was sent.
     #[error("no connection")]
-    Unreachable(#[source] Boxed),
-    /// A certificate was refused, by this process or by the server: nothing was executed.
+    Unreachable(#[source] BoxError),
+    /// A certificate was rejected, by this process or by the server: nothing was executed.
     #[error("{0}")]
     Untrusted(String),
     /// The connection ended: the request may have been executed.
     #[error("the connection was lost")]
-    Lost(#[source] hyper::Error),
+    ConnectionLost(#[source] hyper::Error),
 }
 
-/// The body of a request.
-pub trait SentBody: Body<Data = Bytes, Error: Into<Boxed>> + Send + Unpin + 'static {}
+/// The bounds that the body of a request must meet to be sent through a [`Pool`].
+pub trait PoolRequestBody: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static {}
 
-impl<B: Body<Data = Bytes, Error: Into<Boxed>> + Send + Unpin + 'static> SentBody for B {}
+impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static> PoolRequestBody for B {}
 
-/// Open connections by address. Cheap to clone; clones share the connections.
-pub struct Pool<B: SentBody>(Arc<Shared<B>>);
+/// A pool of open connections, keyed by address. Cheap to clone; clones share the connections.
+pub struct Pool<B: PoolRequestBody>(Arc<Shared<B>>);
 
-struct Shared<B: SentBody> {
+struct Shared<B: PoolRequestBody> {
     connector: Connector,
     buffers: Option<Buffers>,
     clock: Clock,
     hosts: Mutex<Hosts<B>>,
 }
 
-struct Hosts<B: SentBody> {
+struct Hosts<B: PoolRequestBody> {
     by_address: HashMap<Authority, Host<B>>,
     /// When connections that had been idle for too long were last closed.
-    swept: Instant,
+    last_swept_at: Instant,
 }
 
-struct Host<B: SentBody> {
-    /// Connections without a request, and since when. The last used one is the last.
+struct Host<B: PoolRequestBody> {
+    /// The idle connections, each with the time since when it is idle. The most recently used one is last.
     idle: Vec<(Instant, Box<Conn<B>>)>,
-    /// Requests that found none, and are opening one. No more than there are requests under way, whose number the callers limit.
-    waiting: VecDeque<oneshot::Sender<Box<Conn<B>>>>,
+    /// Requests that found no idle connection and are opening one. Bounded by the number of requests in flight, which
+    /// the callers limit.
+    waiters: VecDeque<oneshot::Sender<Box<Conn<B>>>>,
 }
 
-impl<B: SentBody> Pool<B> {
-    /// Without `buffers`, a connection buffers as much as hyper's default.
+impl<B: PoolRequestBody> Pool<B> {
+    /// Creates a pool. Without `buffers`, connections use hyper's default buffer size.
     pub fn new(connector: Connector, buffers: Option<Buffers>) -> Self {
         let clock = Clock::system();
-        let hosts = Mutex::new(Hosts { by_address: HashMap::new(), swept: clock.now() });
+        let hosts = Mutex::new(Hosts { by_address: HashMap::new(), last_swept_at: clock.now() });
         Self(Arc::new(Shared { connector, buffers, clock, hosts }))
     }
 
-    /// Sends a request to the host in its URI and waits for the response to begin. Adds `Host` if it is absent.
+    /// Sends a request to the host in its URI and waits for the response headers. Adds `Host` if it is absent.
     ///
-    /// The connection makes progress only while this or the body of the response is polled. If the body is dropped before its end, and more of it is to
-    /// come, the connection is closed.
+    /// The connection makes progress only while this future or the body of the response is polled. If the body is
+    /// dropped before its end, and more of it is to come, the connection is closed.
     ///
     /// # Errors
-    /// When there is no response. A request that was not yet written when an idle connection turned out to be closed is sent on a new one.
+    /// Fails if there is no response. A request that was not yet written when an idle connection turned out to be
+    /// closed is sent on a new one.
     pub async fn request(&self, mut request: Request<B>) -> Result<Response<ResponseBody<B>>, PoolError> {
-        let to = std::mem::take(request.uri_mut());
-        let Some(address) = to.authority().cloned() else {
+        let uri = std::mem::take(request.uri_mut());
+        let Some(address) = uri.authority().cloned() else {
             return Err(PoolError::Unreachable("the URI has no host".into()));
         };
-        *request.uri_mut() = to.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
+        *request.uri_mut() = uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
+
         if let Entry::Vacant(host) = request.headers_mut().entry(header::HOST) {
             let value =
                 HeaderValue::from_str(address.as_str()).map_err(|error| PoolError::Unreachable(error.into()))?;
             host.insert(value);
         }
-        let (mut conn, mut is_new) = self.0.obtain(&to, &address).await?;
-        // At most twice: only an idle connection is replaced, by a new one.
+
+        let (mut conn, mut is_new) = self.0.acquire(&uri, &address).await?;
+        // The loop runs at most twice, because only a reused connection is replaced, and always by a new one.
         loop {
             match conn.send(request).await {
                 Ok(response) => {
                     let lease = Lease { conn: Some(conn), pool: Arc::clone(&self.0), address };
                     return Ok(response.map(|incoming| ResponseBody::new(incoming, lease)));
                 }
-                // hyper gives back only a request of which it has written nothing.
+                // hyper returns the request only if none of it was written.
                 Err(mut error) => match error.take_message() {
                     Some(unsent) if !is_new => request = unsent,
                     _ => {
-                        // A server that speaks TLS 1.3 refuses a certificate after the client's handshake, but before it reads a request.
+                        // Check for a certificate error here too. A TLS 1.3 server rejects the client's certificate
+                        // only after the client has finished its handshake, but before it reads a request.
                         let error = error.into_error();
-                        return Err(self.0.refusal(&address, &error).unwrap_or(PoolError::Lost(error)));
+                        return Err(self
+                            .0
+                            .certificate_error(&address, &error)
+                            .unwrap_or(PoolError::ConnectionLost(error)));
                     }
                 },
             }
-            (conn, is_new) = (self.0.connect(&to, &address).await?, true);
+
+            (conn, is_new) = (self.0.connect(&uri, &address).await?, true);
         }
     }
 }
 
-impl<B: SentBody> Shared<B> {
-    /// An idle connection or a new one, and whether it is new. Connecting may take long when many do it at once, so the first connection that becomes
-    /// idle meanwhile is used.
-    async fn obtain(&self, to: &Uri, address: &Authority) -> Result<(Box<Conn<B>>, bool), PoolError> {
-        let freed = match self.take(address) {
+impl<B: PoolRequestBody> Shared<B> {
+    /// Returns an idle connection or a new one, and whether it is new. Connecting can be slow when many requests
+    /// connect at once, so if another connection becomes idle first, that one is used instead.
+    async fn acquire(&self, uri: &Uri, address: &Authority) -> Result<(Box<Conn<B>>, bool), PoolError> {
+        let idle_receiver = match self.take_idle(address) {
             Ok(conn) => return Ok((conn, false)),
-            Err(freed) => freed,
+            Err(idle_receiver) => idle_receiver,
         };
-        match select(freed, pin!(self.connect(to, address))).await {
+
+        match select(idle_receiver, pin!(self.connect(uri, address))).await {
             Either::Left((Ok(conn), _)) => Ok((conn, false)),
             Either::Left((Err(_), connecting)) => Ok((connecting.await?, true)),
-            Either::Right((connected, mut freed)) => {
-                if let Ok(conn) = freed.try_recv() {
-                    self.put(address, conn);
+            Either::Right((connect_result, mut idle_receiver)) => {
+                if let Ok(conn) = idle_receiver.try_recv() {
+                    self.release(address, conn);
                 }
-                Ok((connected?, true))
+                Ok((connect_result?, true))
             }
         }
     }
 
-    /// The error for a connection that ended because of a certificate. Logs it too, because many callers only count failures.
-    fn refusal(&self, server: &Authority, error: &(dyn Error + 'static)) -> Option<PoolError> {
-        let why = self.connector.refusal(error, server.as_str())?;
-        refusal::warn(&why, self.clock.now());
-        Some(PoolError::Untrusted(why))
+    /// Returns the error for a connection that failed because of a certificate, or `None` for other failures. Also logs
+    /// it, because many callers only count failures.
+    fn certificate_error(&self, server: &Authority, error: &(dyn Error + 'static)) -> Option<PoolError> {
+        let reason = self.connector.certificate_error(error, server.as_str())?;
+        rejection::warn(&reason, self.clock.now());
+        Some(PoolError::Untrusted(reason))
     }
 
-    async fn connect(&self, to: &Uri, address: &Authority) -> Result<Box<Conn<B>>, PoolError> {
+    async fn connect(&self, uri: &Uri, address: &Authority) -> Result<Box<Conn<B>>, PoolError> {
         let mut connector = self.connector.clone();
         poll_fn(|cx| connector.poll_ready(cx)).await.map_err(PoolError::Unreachable)?;
-        let stream = match connector.call(to.clone()).await {
+        let stream = match connector.call(uri.clone()).await {
             Ok(stream) => stream,
-            Err(error) => return Err(self.refusal(address, &*error).unwrap_or(PoolError::Unreachable(error))),
+            Err(error) => {
+                return Err(self.certificate_error(address, &*error).unwrap_or(PoolError::Unreachable(error)));
+            }
         };
+
         let mut http = http1::Builder::new();
-        let buffer = self.buffers.as_ref().map(Buffers::take);
+        let buffer = self.buffers.as_ref().map(Buffers::acquire);
         if let Some(buffer) = &buffer {
             http.max_buf_size(buffer.bytes);
         }
-        let (sender, connection) = http.handshake(stream).await.map_err(PoolError::Lost)?;
-        Ok(Box::new(Conn { sender, connection: Some(connection), relay: Arc::default(), _buffer: buffer }))
+
+        let (sender, connection) = http.handshake(stream).await.map_err(PoolError::ConnectionLost)?;
+        Ok(Box::new(Conn { sender, connection: Some(connection), wake_proxy: Arc::default(), _buffer: buffer }))
     }
 
-    /// The idle connection that was used last, so that connections that are not needed any more are closed. If there is none, the next one that becomes
-    /// idle will arrive at the receiver.
-    fn take(&self, address: &Authority) -> Result<Box<Conn<B>>, oneshot::Receiver<Box<Conn<B>>>> {
+    /// Takes the most recently used idle connection, so that surplus connections become stale and are closed. If there
+    /// is none, returns a receiver for the next connection that becomes idle.
+    fn take_idle(&self, address: &Authority) -> Result<Box<Conn<B>>, oneshot::Receiver<Box<Conn<B>>>> {
         let now = self.clock.now();
         let mut hosts = self.hosts.lock();
         let host = hosts.host(address);
         match host.idle.pop() {
-            Some((since, conn)) if !is_stale(since, now) => Ok(conn),
-            // If the last used one is stale, all are.
+            Some((idle_since, conn)) if !is_stale(idle_since, now) => Ok(conn),
+            // If the most recently used connection is stale, all of them are.
             _ => {
-                let (free, freed) = oneshot::channel();
-                host.waiting.retain(|waiting| !waiting.is_closed());
-                host.waiting.push_back(free);
-                Err(freed)
+                let (idle_sender, idle_receiver) = oneshot::channel();
+                host.waiters.retain(|waiter| !waiter.is_closed());
+                host.waiters.push_back(idle_sender);
+                Err(idle_receiver)
             }
         }
     }
 
-    fn put(&self, address: &Authority, mut conn: Box<Conn<B>>) {
+    fn release(&self, address: &Authority, mut conn: Box<Conn<B>>) {
         let now = self.clock.now();
         let mut hosts = self.hosts.lock();
         let host = hosts.host(address);
-        while let Some(waiting) = host.waiting.pop_front() {
-            match waiting.send(conn) {
+        while let Some(waiter) = host.waiters.pop_front() {
+            match waiter.send(conn) {
                 Ok(()) => return,
-                Err(unwanted) => conn = unwanted,
+                Err(returned) => conn = returned,
             }
         }
+
         if host.idle.len() < limits::POOL_IDLE_MAX {
             host.idle.push((now, conn));
         }
-        let stale = if is_stale(hosts.swept, now) { hosts.sweep(now) } else { Vec::new() };
+
+        let stale = if is_stale(hosts.last_swept_at, now) { hosts.sweep(now) } else { Vec::new() };
         drop(hosts);
-        // Closing connections takes system calls, for which no other request should wait.
+        // Closing connections requires system calls, so it is done after the lock is released.
         drop(stale);
     }
 }
 
-impl<B: SentBody> Hosts<B> {
+impl<B: PoolRequestBody> Hosts<B> {
     fn host(&mut self, address: &Authority) -> &mut Host<B> {
         if !self.by_address.contains_key(address) {
-            self.by_address.insert(address.clone(), Host { idle: Vec::new(), waiting: VecDeque::new() });
+            self.by_address.insert(address.clone(), Host { idle: Vec::new(), waiters: VecDeque::new() });
         }
         self.by_address.get_mut(address).expect("inserted if it was absent")
     }
 
-    /// Removes the stale connections of all hosts, and hosts without any.
+    /// Removes and returns the stale connections of all hosts. Also removes hosts that have no idle connections and no
+    /// waiters.
     fn sweep(&mut self, now: Instant) -> Vec<(Instant, Box<Conn<B>>)> {
-        self.swept = now;
+        self.last_swept_at = now;
         let mut stale = Vec::new();
         self.by_address.retain(|_, host| {
-            let count = host.idle.partition_point(|(since, _)| is_stale(*since, now));
-            stale.extend(host.idle.drain(..count));
-            !host.idle.is_empty() || !host.waiting.is_empty()
+            let stale_count = host.idle.partition_point(|(idle_since, _)| is_stale(*idle_since, now));
+            stale.extend(host.idle.drain(..stale_count));
+            !host.idle.is_empty() || !host.waiters.is_empty()
         });
         stale
     }
 }
 
-/// Whether the server may be about to close a connection that is idle since then.
-fn is_stale(since: Instant, now: Instant) -> bool {
-    now.saturating_duration_since(since) > limits::POOL_IDLE_TIMEOUT
+/// Returns whether the server may be about to close a connection that has been idle since `idle_since`.
+fn is_stale(idle_since: Instant, now: Instant) -> bool {
+    now.saturating_duration_since(idle_since) > limits::POOL_IDLE_TIMEOUT
 }
 
-/// One connection.
-struct Conn<B: SentBody> {
+/// A pooled HTTP/1.1 connection.
+struct Conn<B: PoolRequestBody> {
     sender: http1::SendRequest<B>,
-    /// `None` when it has ended. Dropping it gives back a request that was not sent.
+    /// `None` once the connection has closed. Dropping the connection hands an unsent request back to the caller.
     connection: Option<http1::Connection<Stream, B>>,
-    relay: Arc<Relay>,
+    wake_proxy: Arc<WakeProxy>,
     _buffer: Option<Buffer>,
 }
 
-impl<B: SentBody> Conn<B> {
+impl<B: PoolRequestBody> Conn<B> {
     async fn send(&mut self, request: Request<B>) -> Result<Response<Incoming>, TrySendError<Request<B>>> {
         let mut response = pin!(self.sender.try_send_request(request));
-        let relay = Arc::clone(&self.relay);
+        let wake_proxy = Arc::clone(&self.wake_proxy);
         poll_fn(|cx| {
-            relay.poll(cx, |cx| {
+            wake_proxy.poll(cx, |cx| {
                 self.advance(cx);
                 response.as_mut().poll(cx)
             })
@@ -263,13 +281,14 @@ impl<B: SentBody> Conn<B> {
         .await
     }
 
-    /// Sends and receives as much as is possible now. An error ends the request, or the body of its response.
+    /// Drives the connection: sends and receives as much as is possible without waiting. An error is reported through
+    /// the pending request or the body of its response.
     fn advance(&mut self, cx: &mut Context<'_>) {
         self.connection.take_if(|connection| Pin::new(connection).poll(cx).is_ready());
     }
 
-    /// Whether it can take another request.
-    fn is_free(&mut self, cx: &mut Context<'_>) -> bool {
+    /// Returns whether the connection can accept another request.
+    fn is_reusable(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.sender.is_ready() {
             self.advance(cx);
         }
@@ -278,41 +297,42 @@ impl<B: SentBody> Conn<B> {
 }
 
 /// The body of a response.
-pub struct ResponseBody<B: SentBody> {
-    /// Dropped before the lease, which only then sees that nobody wants the rest.
+pub struct ResponseBody<B: PoolRequestBody> {
+    /// Keep this field before `lease`. It must be dropped first, so that the connection learns that the rest of the
+    /// body is not needed.
     incoming: Incoming,
     /// `None` when the body has ended.
     lease: Option<Lease<B>>,
 }
 
-/// A connection that belongs to a request until this is dropped.
-struct Lease<B: SentBody> {
-    /// `None` only while this is dropped.
+/// A connection that is in use by one request. Dropping the lease returns the connection to the pool if it is reusable.
+struct Lease<B: PoolRequestBody> {
+    /// `None` only while the lease is being dropped.
     conn: Option<Box<Conn<B>>>,
     pool: Arc<Shared<B>>,
     address: Authority,
 }
 
-impl<B: SentBody> ResponseBody<B> {
+impl<B: PoolRequestBody> ResponseBody<B> {
     fn new(incoming: Incoming, lease: Lease<B>) -> Self {
         let lease = (!incoming.is_end_stream()).then_some(lease);
         Self { incoming, lease }
     }
 }
 
-impl<B: SentBody> Drop for Lease<B> {
+impl<B: PoolRequestBody> Drop for Lease<B> {
     fn drop(&mut self) {
         let Some(mut conn) = self.conn.take() else { return };
-        // Otherwise the idle connection would keep the task alive.
-        conn.relay.task.take();
+        // Remove the task's waker. Otherwise the idle connection would keep the task alive.
+        conn.wake_proxy.task_waker.take();
         // No waker is needed: the next request polls the connection first, and registers its own.
-        if conn.is_free(&mut Context::from_waker(Waker::noop())) {
-            self.pool.put(&self.address, conn);
+        if conn.is_reusable(&mut Context::from_waker(Waker::noop())) {
+            self.pool.release(&self.address, conn);
         }
     }
 }
 
-impl<B: SentBody> Body for ResponseBody<B> {
+impl<B: PoolRequestBody> Body for ResponseBody<B> {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -321,8 +341,8 @@ impl<B: SentBody> Body for ResponseBody<B> {
         let incoming = &mut body.incoming;
         let frame = match &mut body.lease {
             Some(Lease { conn: Some(conn), .. }) => {
-                let relay = Arc::clone(&conn.relay);
-                ready!(relay.poll(cx, |cx| {
+                let wake_proxy = Arc::clone(&conn.wake_proxy);
+                ready!(wake_proxy.poll(cx, |cx| {
                     let frame = Pin::new(&mut *incoming).poll_frame(cx);
                     if frame.is_ready() {
                         return frame;
@@ -333,6 +353,7 @@ impl<B: SentBody> Body for ResponseBody<B> {
             }
             _ => ready!(Pin::new(&mut *incoming).poll_frame(cx)),
         };
+
         if frame.is_none() || body.incoming.is_end_stream() {
             body.lease = None;
         }
@@ -349,64 +370,65 @@ impl<B: SentBody> Body for ResponseBody<B> {
 }
 
 /// The connection is not being polled, so a wake-up goes to the task.
-const AWAY: u8 = 0;
+const NOT_POLLING: u8 = 0;
 /// The connection is being polled.
-const POLLED: u8 = 1;
+const POLLING: u8 = 1;
 /// The connection is being polled, and has to be polled again.
-const AGAIN: u8 = 2;
+const POLL_AGAIN: u8 = 2;
 
-/// Wakes the task that waits for a connection. The connection and the body of its response also wake each other: while the task polls both, it only polls
-/// them once more, and is not scheduled again.
+/// Wakes the task that waits for a connection. The connection and the body of its response also wake each other. If
+/// that happens while the task is polling them, the task polls them once more instead of being scheduled again.
 #[derive(Default)]
-struct Relay {
-    task: AtomicWaker,
+struct WakeProxy {
+    task_waker: AtomicWaker,
     state: AtomicU8,
 }
 
-impl Relay {
+impl WakeProxy {
     fn poll<T>(self: &Arc<Self>, cx: &mut Context<'_>, mut step: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        self.task.register(cx.waker());
+        self.task_waker.register(cx.waker());
         let waker = Waker::from(Arc::clone(self));
-        let mut inner = Context::from_waker(&waker);
-        for _ in 0..limits::POOL_STEPS_MAX {
-            self.state.store(POLLED, Ordering::SeqCst);
-            let polled = step(&mut inner);
-            let woken = self.state.swap(AWAY, Ordering::SeqCst) == AGAIN;
-            // When it is ready, the task will poll again, so a wake-up may be forgotten.
-            if polled.is_ready() || !woken {
-                return polled;
+        let mut proxy_cx = Context::from_waker(&waker);
+        for _ in 0..limits::POOL_CONSECUTIVE_POLLS_MAX {
+            self.state.store(POLLING, Ordering::SeqCst);
+            let result = step(&mut proxy_cx);
+            let was_woken = self.state.swap(NOT_POLLING, Ordering::SeqCst) == POLL_AGAIN;
+            // After a ready result the task will poll again anyway, so a wake-up can be ignored.
+            if result.is_ready() || !was_woken {
+                return result;
             }
         }
+
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 }
 
-impl Wake for Relay {
+impl Wake for WakeProxy {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.state.compare_exchange(POLLED, AGAIN, Ordering::SeqCst, Ordering::SeqCst) == Err(AWAY) {
-            self.task.wake();
+        if self.state.compare_exchange(POLLING, POLL_AGAIN, Ordering::SeqCst, Ordering::SeqCst) == Err(NOT_POLLING) {
+            self.task_waker.wake();
         }
     }
 }
 
-impl<B: SentBody> Clone for Pool<B> {
+impl<B: PoolRequestBody> Clone for Pool<B> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<B: SentBody> fmt::Debug for Pool<B> {
+impl<B: PoolRequestBody> fmt::Debug for Pool<B> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pool").field("connector", &self.0.connector).finish_non_exhaustive()
     }
 }
 
-impl<B: SentBody> fmt::Debug for ResponseBody<B> {
+impl<B: PoolRequestBody> fmt::Debug for ResponseBody<B> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("ResponseBody").field(&self.incoming).finish()
     }

@@ -1,9 +1,10 @@
 //! Opens TCP connections, either directly or through the proxy that `HTTPS_PROXY` and `NO_PROXY` select.
 //!
-//! Only HTTPS uses the proxy, in a `CONNECT` tunnel, so the proxy never sees a request. Loopback and instance metadata are always reached directly.
+//! Only HTTPS uses the proxy, in a `CONNECT` tunnel, so the proxy never sees a request. Loopback and instance metadata
+//! are always reached directly.
 
 use super::{
-    error::with_causes,
+    error::format_with_causes,
     resolver::{Resolver, is_local_address},
 };
 use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
@@ -22,8 +23,8 @@ use std::{
 };
 use tokio::net::TcpStream;
 
-/// Does not quote the value, which may contain a password.
-const INVALID: &str =
+/// The error for an invalid `HTTPS_PROXY`. It omits the variable's value, which may contain a password.
+const INVALID_PROXY_MESSAGE: &str =
     "HTTPS_PROXY must have the form http://[USER:PASSWORD@]HOST:PORT, with a percent-encoded user and password";
 
 pub(super) struct Proxy {
@@ -35,35 +36,42 @@ pub(super) struct Proxy {
 
 impl Proxy {
     pub(super) fn from_environment() -> Option<Self> {
-        let first = |names: [&str; 2]| {
+        let first_nonempty_var = |names: [&str; 2]| {
             let value = names.into_iter().filter_map(std::env::var_os).find(|value| !value.is_empty());
             value.unwrap_or_default().to_string_lossy().into_owned()
         };
-        Self::new(first(["HTTPS_PROXY", "https_proxy"]).trim(), &first(["NO_PROXY", "no_proxy"]))
+        Self::new(
+            first_nonempty_var(["HTTPS_PROXY", "https_proxy"]).trim(),
+            &first_nonempty_var(["NO_PROXY", "no_proxy"]),
+        )
     }
 
-    fn new(url: &str, exempt: &str) -> Option<Self> {
-        // The matcher does not apply `*` to IP addresses, and does not know `*.example.org`.
-        if url.is_empty() || exempt.split(',').any(|entry| entry.trim() == "*") {
+    fn new(url: &str, no_proxy: &str) -> Option<Self> {
+        // Handle `*` here, because the matcher does not apply it to IP addresses. The matcher does not support
+        // `*.example.org` either, so that is rewritten to `.example.org` below.
+        if url.is_empty() || no_proxy.split(',').any(|entry| entry.trim() == "*") {
             return None;
         }
-        let destinations = Matcher::builder().https("proxy.invalid").no(exempt.replace("*.", ".")).build();
+
+        let destinations = Matcher::builder().https("proxy.invalid").no(no_proxy.replace("*.", ".")).build();
         let server = Matcher::builder().https(url).build().intercept(&Uri::from_static("https://any.invalid"));
-        // After an unencoded `@` or `/`, a part of the password would be taken for the host.
+        // Check that the parsed host is the last part of the URL. With an unencoded `@` or `/` in the password, a part
+        // of the password would be mistaken for the host.
         let address = url.rsplit(['@', '/']).find(|part| !part.is_empty());
         let server = server.filter(|server| {
             server.uri().scheme() == Some(&Scheme::HTTP)
-                && server.uri().authority().map(|found| found.as_str()) == address
+                && server.uri().authority().map(|authority| authority.as_str()) == address
         });
         Some(Self { server, destinations })
     }
 
-    fn applies_to(&self, to: &Uri) -> bool {
-        !to.host().is_some_and(is_local) && self.destinations.intercept(to).is_some()
+    fn applies_to(&self, uri: &Uri) -> bool {
+        !uri.host().is_some_and(is_local) && self.destinations.intercept(uri).is_some()
     }
 }
 
-/// Whether the host would mean another machine to the proxy: loopback, link-local addresses, and the IPv6 range of EC2's metadata services.
+/// Returns whether the host would refer to a different machine if the proxy resolved it: loopback, link-local
+/// addresses, and the IPv6 range of EC2's metadata services.
 fn is_local(host: &str) -> bool {
     match host.trim_matches(['[', ']']).parse() {
         Ok(address) => is_local_address(address),
@@ -73,15 +81,15 @@ fn is_local(host: &str) -> bool {
     }
 }
 
-/// The layer of a connector below TLS.
+/// The TCP connector that sits below TLS. It connects either directly or through a proxy tunnel.
 #[derive(Clone)]
-pub struct Tcp {
+pub struct TcpConnector {
     pub(super) direct: HttpConnector<Resolver>,
     pub(super) to_proxy: HttpConnector<Resolver>,
     pub(super) proxy: Option<Arc<Proxy>>,
 }
 
-impl tower::Service<Uri> for Tcp {
+impl tower::Service<Uri> for TcpConnector {
     type Response = TokioIo<TcpStream>;
     type Error = Box<dyn Error + Send + Sync>;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
@@ -90,18 +98,20 @@ impl tower::Service<Uri> for Tcp {
         self.direct.poll_ready(cx).map_err(Into::into)
     }
 
-    fn call(&mut self, to: Uri) -> Self::Future {
-        let Some(proxy) = self.proxy.as_ref().filter(|proxy| proxy.applies_to(&to)) else {
-            return self.direct.call(to).err_into().boxed();
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let Some(proxy) = self.proxy.as_ref().filter(|proxy| proxy.applies_to(&uri)) else {
+            return self.direct.call(uri).err_into().boxed();
         };
-        let Some(server) = &proxy.server else { return std::future::ready(Err(INVALID.into())).boxed() };
+        let Some(server) = &proxy.server else { return std::future::ready(Err(INVALID_PROXY_MESSAGE.into())).boxed() };
         let address = server.uri().clone();
         let mut tunnel = Tunnel::new(address.clone(), self.to_proxy.clone());
         if let Some(authorization) = server.basic_auth() {
             tunnel = tunnel.with_auth(authorization.clone());
         }
-        let failed = move |why: String| format!("the proxy {address} failed: {why}; check HTTPS_PROXY and NO_PROXY");
-        tunnel.call(to).map_err(move |error| failed(with_causes(&error)).into()).boxed()
+
+        let format_error =
+            move |reason: String| format!("the proxy {address} failed: {reason}; check HTTPS_PROXY and NO_PROXY");
+        tunnel.call(uri).map_err(move |error| format_error(format_with_causes(&error)).into()).boxed()
     }
 }
 
@@ -109,9 +119,9 @@ impl tower::Service<Uri> for Tcp {
 mod tests {
     use super::*;
 
-    /// Only evaluates the rules; opens no connection.
-    fn is_proxied(exempt: &str, url: &str) -> bool {
-        Proxy::new("proxy.test:3128", exempt).is_some_and(|proxy| proxy.applies_to(&url.parse().expect("a URL")))
+    /// Returns whether `url` would use the proxy. This only evaluates the rules, and opens no connection.
+    fn is_proxied(no_proxy: &str, url: &str) -> bool {
+        Proxy::new("proxy.test:3128", no_proxy).is_some_and(|proxy| proxy.applies_to(&url.parse().expect("a URL")))
     }
 
     #[test]
@@ -127,23 +137,24 @@ mod tests {
 
     #[test]
     fn no_proxy_exempts_domains_and_networks() {
-        for exempt in ["*", "other.test, corp.test", ".corp.test", "*.corp.test"] {
-            assert!(!is_proxied(exempt, "https://vault.corp.test:8200"), "{exempt}");
+        for no_proxy in ["*", "other.test, corp.test", ".corp.test", "*.corp.test"] {
+            assert!(!is_proxied(no_proxy, "https://vault.corp.test:8200"), "{no_proxy}");
         }
-        for exempt in ["*", "192.0.2.7", "192.0.2.0/24"] {
-            assert!(!is_proxied(exempt, "https://192.0.2.7"), "{exempt}");
+        for no_proxy in ["*", "192.0.2.7", "192.0.2.0/24"] {
+            assert!(!is_proxied(no_proxy, "https://192.0.2.7"), "{no_proxy}");
         }
         assert!(is_proxied("corp.test,192.0.2.0/24", "https://othercorp.test"));
     }
 
     #[test]
-    fn an_invalid_proxy_is_neither_used_nor_bypassed() {
+    fn invalid_proxy_is_neither_used_nor_bypassed() {
         let is_usable = |url| Proxy::new(url, "").expect("a proxy is configured").server.is_some();
         for url in
             ["socks5://p.test:1", "https://p.test", "http://", "a b", "http://u:p@ss@p.test", "http://u:1/2@p.test"]
         {
             assert!(!is_usable(url), "{url}");
         }
+
         for url in ["p.test:3128", "http://p.test/", "http://u:p%40ss@[::1]:3128"] {
             assert!(is_usable(url), "{url}");
         }

@@ -1,4 +1,5 @@
-//! Resolves host names, and optionally checks the result. The connection uses the addresses that were checked, so a second DNS answer cannot replace them.
+//! Resolves host names, and optionally checks the result. The connection uses the addresses that were checked, so a
+//! second DNS answer cannot replace them.
 
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
@@ -12,7 +13,8 @@ use std::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resolver {
     Any,
-    /// Only `localhost` may resolve to loopback, and no name to another [local](is_local_address) address.
+    /// Only `localhost` may resolve to loopback, and no name may resolve to any other [local](is_local_address)
+    /// address.
     Checked,
 }
 

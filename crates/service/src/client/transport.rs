@@ -1,4 +1,4 @@
-//! How a call reaches another process: over pooled connections, or over a simulated network.
+//! The transport that carries calls to other processes: pooled connections or a simulated network.
 
 use super::{Body, ClientError, Pool};
 use futures::future::BoxFuture;
@@ -6,18 +6,18 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use std::{error::Error, fmt};
 
-/// Carries calls to other processes.
+/// Sends calls to other processes.
 pub trait Transport: Send + Sync {
-    /// Carries one call to the address in its URI.
+    /// Sends one call to the address in its URI.
     ///
     /// # Errors
-    /// The kind of error tells whether the call may have been executed.
-    fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>>;
+    /// The kind of error indicates whether the call may have been executed.
+    fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>>;
 }
 
 impl Transport for Pool<Body> {
-    fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
-        if is_lost(&request) {
+    fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
+        if is_dropped_by_fault(&request) {
             return Box::pin(std::future::pending());
         }
 
@@ -29,9 +29,10 @@ impl Transport for Pool<Body> {
     }
 }
 
-/// Whether an injected fault cuts this process off from the request's destination. The call then hangs until it times out.
-fn is_lost(request: &Request<Body>) -> bool {
-    request.uri().authority().is_some_and(|to| crate::faults::injected().loses(to.as_str()))
+/// Returns whether an injected fault cuts this process off from the request's destination. The call then hangs until it
+/// times out.
+fn is_dropped_by_fault(request: &Request<Body>) -> bool {
+    request.uri().authority().is_some_and(|authority| crate::faults::injected().drops_calls_to(authority.as_str()))
 }
 
 fn boxed(error: hyper::Error) -> Box<dyn Error + Send + Sync> {

@@ -1,4 +1,4 @@
-//! The arguments about configuration that all servers have.
+//! The configuration arguments that all servers share.
 
 use super::{Documented, example, problems};
 use std::{
@@ -20,28 +20,32 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// The configuration file, if the arguments ask only for a check.
+    /// Returns the configuration file if `--check` was given.
     pub fn file_to_check(&self) -> Option<&Path> {
         self.config.as_deref().filter(|_| self.check)
     }
 
-    /// The configuration file to start with.
+    /// Returns the configuration file to start with.
     ///
     /// # Errors
-    /// The exit code, when the arguments asked for something else than a start, which is done by then.
+    /// Returns the exit code if the arguments requested a check or an example instead of a start. That action has been
+    /// performed by then.
     pub fn file<T: Documented>(&self) -> Result<&Path, ExitCode> {
         let Some(file) = &self.config else {
             print!("{}", example::<T>());
             return Err(ExitCode::SUCCESS);
         };
+
         if !self.check {
             return Ok(file);
         }
+
         let problems = problems::<T>(file);
         if problems.is_empty() {
             println!("{} is valid", file.display());
             return Err(ExitCode::SUCCESS);
         }
+
         eprintln!("{} cannot be used:", file.display());
         problems.iter().for_each(|problem| eprintln!("  {problem}"));
         Err(ExitCode::FAILURE)

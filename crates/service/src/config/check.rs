@@ -1,89 +1,99 @@
-//! Finds everything that is wrong with a configuration file, not only the first fault.
+//! Finds all problems in a configuration file, not only the first.
 //!
-//! Each key of the file is tried by itself in a sample that is valid, and each key of the sample is left out once. So this needs to know nothing of the
-//! type that it checks.
+//! Each key of the file is substituted on its own into a valid sample configuration, and each key of the sample is
+//! omitted once to find out whether it is required. This module therefore needs no knowledge of the type that it
+//! checks.
 
 use super::{Documented, localhost};
 use std::{fs, path::Path};
 use toml::{Table, Value};
 
-/// Keys whose value is a file that must be readable when the server starts, besides those that end with `_file`.
-const FILES: [&str; 4] = ["certificate", "key", "ca", "blueprint"];
+/// Configuration keys whose value is a file that must be readable when the server starts. Keys that end with `_file`
+/// are checked too.
+const FILE_KEYS: [&str; 4] = ["certificate", "key", "ca", "blueprint"];
 
-/// What is wrong with the file, a line each. Empty if a server of `T` can use it.
+/// Returns the problems in the file, one line each. The result is empty if a server configured by `T` can use the file.
 pub fn problems<T: Documented>(file: &Path) -> Vec<String> {
-    let read = fs::read_to_string(file).map_err(|why| format!("the file cannot be read: {why}"));
-    let mut table = match read.and_then(|text| text.parse::<Table>().map_err(|why| why.to_string())) {
+    let read_result = fs::read_to_string(file).map_err(|error| format!("the file cannot be read: {error}"));
+    let mut table = match read_result.and_then(|text| text.parse::<Table>().map_err(|error| error.to_string())) {
         Ok(table) => table,
-        Err(why) => return vec![why],
+        Err(error) => return vec![error],
     };
+
     localhost::resolve(&mut table);
-    let of_sample = |sample: &&str| {
+    let problems_against_sample = |sample: &&str| {
         let sample: Table = sample.parse().expect("samples are valid");
         let mut problems = Vec::new();
-        compare(&table, &sample, "", &|tried| parse::<T>(tried).map(drop), &mut problems);
+        compare_with_sample(&table, &sample, "", &|candidate| parse::<T>(candidate).map(drop), &mut problems);
         problems
     };
-    // Where a table has several forms, there is a sample of each. The one with the fewest faults is the one that is meant.
-    let mut problems = T::SAMPLES.iter().map(of_sample).min_by_key(Vec::len).unwrap_or_default();
+
+    // If a table has several forms, there is a sample of each. The sample with the fewest problems is assumed to be the
+    // intended form.
+    let mut problems = T::SAMPLES.iter().map(problems_against_sample).min_by_key(Vec::len).unwrap_or_default();
     if problems.is_empty() {
-        let whole = parse::<T>(&table).and_then(|config| config.validate());
-        problems.extend(whole.err());
+        let validation = parse::<T>(&table).and_then(|config| config.validate());
+        problems.extend(validation.err());
     }
-    unreadable(&table, "", &mut problems);
+
+    check_files_readable(&table, "", &mut problems);
     problems
 }
 
 fn parse<T: Documented>(table: &Table) -> Result<T, String> {
     let parsed = T::deserialize(table.clone());
-    // Further lines say where in the text the fault is, and there is no text here.
+    // Keep only the first line. The others give the position of the error in the source text, and there is no source
+    // text here.
     parsed.map_err(|error| error.message().lines().next().unwrap_or_default().to_owned())
 }
 
-/// Adds the faults of `given`, a table whose names begin with `path`. `fits` says whether such a table can be part of the configuration.
-fn compare(
-    given: &Table,
+/// Adds the problems of `table` to `problems`. `path` is the prefix of its key names, such as `tls.`. `check` tests
+/// whether the configuration is valid with a candidate table in this table's place.
+fn compare_with_sample(
+    table: &Table,
     sample: &Table,
     path: &str,
-    fits: &dyn Fn(&Table) -> Result<(), String>,
+    check: &dyn Fn(&Table) -> Result<(), String>,
     problems: &mut Vec<String>,
 ) {
-    let with = |key: &String, value: Value| {
-        let mut tried = sample.clone();
-        tried.insert(key.clone(), value);
-        tried
+    let sample_with = |key: &String, value: Value| {
+        let mut candidate = sample.clone();
+        candidate.insert(key.clone(), value);
+        candidate
     };
-    for (key, value) in given {
-        let Err(why) = fits(&with(key, value.clone())) else { continue };
+
+    for (key, value) in table {
+        let Err(error) = check(&sample_with(key, value.clone())) else { continue };
         match (value, sample.get(key)) {
             (Value::Table(inner), Some(Value::Table(inner_sample))) => {
-                let fits = |tried: &Table| fits(&with(key, Value::Table(tried.clone())));
-                compare(inner, inner_sample, &format!("{path}{key}."), &fits, problems);
+                let check = |candidate: &Table| check(&sample_with(key, Value::Table(candidate.clone())));
+                compare_with_sample(inner, inner_sample, &format!("{path}{key}."), &check, problems);
             }
-            _ => problems.push(format!("{path}{key}: {why}")),
+            _ => problems.push(format!("{path}{key}: {error}")),
         }
     }
-    for key in sample.keys().filter(|key| !given.contains_key(*key)) {
-        let mut tried = sample.clone();
-        tried.remove(key);
-        if fits(&tried).is_err() {
+
+    for key in sample.keys().filter(|key| !table.contains_key(*key)) {
+        let mut candidate = sample.clone();
+        candidate.remove(key);
+        if check(&candidate).is_err() {
             problems.push(format!("{path}{key} is missing"));
         }
     }
 }
 
-/// Adds the files that the configuration names and that cannot be read.
-fn unreadable(table: &Table, path: &str, problems: &mut Vec<String>) {
+/// Adds a problem for each file that the configuration refers to and that cannot be read.
+fn check_files_readable(table: &Table, path: &str, problems: &mut Vec<String>) {
     for (key, value) in table {
         match value {
-            Value::Table(inner) => unreadable(inner, &format!("{path}{key}."), problems),
-            Value::Array(all) => {
-                let tables = all.iter().filter_map(Value::as_table);
-                tables.for_each(|inner| unreadable(inner, &format!("{path}{key}."), problems));
+            Value::Table(inner) => check_files_readable(inner, &format!("{path}{key}."), problems),
+            Value::Array(items) => {
+                let tables = items.iter().filter_map(Value::as_table);
+                tables.for_each(|inner| check_files_readable(inner, &format!("{path}{key}."), problems));
             }
-            Value::String(file) if key.ends_with("_file") || FILES.contains(&key.as_str()) => {
-                if let Err(why) = fs::File::open(file) {
-                    problems.push(format!("{path}{key}: {file} cannot be read: {why}"));
+            Value::String(file) if key.ends_with("_file") || FILE_KEYS.contains(&key.as_str()) => {
+                if let Err(error) = fs::File::open(file) {
+                    problems.push(format!("{path}{key}: {file} cannot be read: {error}"));
                 }
             }
             _ => {}
@@ -120,8 +130,8 @@ mod tests {
 
     impl Validate for Sample {
         fn validate(&self) -> Result<(), String> {
-            let fits = self.limits.as_ref().is_none_or(|limits| limits.least <= limits.most);
-            if fits { Ok(()) } else { Err("least is more than most".into()) }
+            let is_valid = self.limits.as_ref().is_none_or(|limits| limits.least <= limits.most);
+            if is_valid { Ok(()) } else { Err("least is more than most".into()) }
         }
     }
 
@@ -130,26 +140,27 @@ mod tests {
             &["listen = \"0.0.0.0:1\"\nadmin = \"0.0.0.0:2\"\ntoken_file = \"/t\"\n[limits]\nleast = 1\nmost = 2\n"];
     }
 
-    fn found(text: &str) -> Vec<String> {
+    fn problems_in(text: &str) -> Vec<String> {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        let own = file.path().display().to_string();
-        fs::write(file.path(), text.replace("OWN", &own)).expect("writable");
-        problems::<Sample>(file.path()).into_iter().map(|problem| problem.replace(&own, "OWN")).collect()
+        let config_path = file.path().display().to_string();
+        fs::write(file.path(), text.replace("OWN", &config_path)).expect("writable");
+        problems::<Sample>(file.path()).into_iter().map(|problem| problem.replace(&config_path, "OWN")).collect()
     }
 
     #[test]
     fn localhost_and_a_byte_order_mark_pass_the_check_and_load() {
         let text = "\u{feff}listen = 'localhost:9000'\nadmin = '0.0.0.0:2'\ntoken_file = 'OWN'\n";
-        assert_eq!(found(text), Vec::<String>::new());
+        assert_eq!(problems_in(text), Vec::<String>::new());
         let loaded: Sample = crate::config::deserialize(text).expect("valid");
         assert_eq!(loaded.listen.to_string(), "127.0.0.1:9000");
     }
 
     #[test]
-    fn everything_that_is_wrong_is_named_at_once() {
-        let good = "listen = \"0.0.0.0:1\"\nadmin = \"0.0.0.0:2\"\ntoken_file = \"OWN\"\n";
-        assert_eq!(found(good), Vec::<String>::new());
-        let bad = "listen = \"nowhere\"\ncolour = 1\ntoken_file = \"/no/such\"\n[limits]\nleast = \"one\"\nsome = 2\n";
+    fn all_problems_are_reported_at_once() {
+        let valid = "listen = \"0.0.0.0:1\"\nadmin = \"0.0.0.0:2\"\ntoken_file = \"OWN\"\n";
+        assert_eq!(problems_in(valid), Vec::<String>::new());
+        let invalid =
+            "listen = \"nowhere\"\ncolour = 1\ntoken_file = \"/no/such\"\n[limits]\nleast = \"one\"\nsome = 2\n";
         let expected = [
             "colour: unknown field `colour`",
             "limits.least: invalid type: string \"one\"",
@@ -159,12 +170,14 @@ mod tests {
             "admin is missing",
             "token_file: /no/such cannot be read",
         ];
-        let bad = found(bad);
-        assert_eq!(bad.len(), expected.len(), "{bad:#?}");
-        for (problem, start) in bad.iter().zip(expected) {
-            assert!(problem.starts_with(start), "{problem} should begin with {start}");
+
+        let reported_problems = problems_in(invalid);
+        assert_eq!(reported_problems.len(), expected.len(), "{reported_problems:#?}");
+        for (problem, expected_prefix) in reported_problems.iter().zip(expected) {
+            assert!(problem.starts_with(expected_prefix), "{problem} should begin with {expected_prefix}");
         }
-        assert_eq!(found(&format!("{good}[limits]\nleast = 3\nmost = 2\n")), ["least is more than most"]);
-        assert!(found("listen = \n")[0].contains("line 1"), "{:?}", found("listen = \n"));
+
+        assert_eq!(problems_in(&format!("{valid}[limits]\nleast = 3\nmost = 2\n")), ["least is more than most"]);
+        assert!(problems_in("listen = \n")[0].contains("line 1"), "{:?}", problems_in("listen = \n"));
     }
 }

@@ -1,103 +1,111 @@
-//! Writes a configuration file with every key and its meaning: the values are those of a sample, the meanings are the documentation of the code.
+//! Generates an example configuration file with every key and its description. The values come from a sample, and the
+//! descriptions from the doc comments in the code.
 
 use super::Documented;
 use serde_json::Value;
 use std::fmt::Write as _;
 
-const COLUMNS: usize = 100;
+const LINE_WIDTH: usize = 100;
 
-/// What the code says about one key.
-struct Key<'a> {
-    meaning: &'a str,
+/// The description of one key, taken from the schema.
+struct KeyInfo<'a> {
+    description: &'a str,
     is_required: bool,
 }
 
-/// An example with every key of `T`. Behind a `#` are those that may be left out. Of further samples it has only the tables that the first one lacks.
+/// Returns an example with every key of `T`. Optional keys are commented out with `#`. The first sample is included in
+/// full, and the others contribute only the tables that have not appeared yet.
 pub fn example<T: Documented>() -> String {
     let schema = schemars::schema_for!(T).to_value();
     let mut text = String::new();
     let mut headings = Vec::new();
     for (index, sample) in T::SAMPLES.iter().enumerate() {
-        // The keys before the first heading have none.
+        // The keys before the first heading have an empty heading.
         let mut heading = Vec::new();
-        let mut is_new = index == 0;
+        let mut is_new_table = index == 0;
         let mut is_optional = false;
         for line in sample.lines().filter(|line| !line.is_empty()) {
             let title = line.strip_prefix('[').and_then(|line| line.strip_suffix(']'));
             if let Some(title) = title {
                 heading = title.split('.').collect();
-                is_new = !headings.contains(&title);
+                is_new_table = !headings.contains(&title);
                 headings.push(title);
-                let may_be_left_out = |depth| !find(&schema, &schema, &heading[..depth]).is_required;
-                is_optional = index > 0 || (1..=heading.len()).any(may_be_left_out);
+                let is_optional_at = |depth| !find_key(&schema, &schema, &heading[..depth]).is_required;
+                is_optional = index > 0 || (1..=heading.len()).any(is_optional_at);
             }
-            if !is_new {
+
+            if !is_new_table {
                 continue;
             }
+
             let key = line.split(" = ").next().filter(|_| title.is_none());
-            let key = find(&schema, &schema, &heading.iter().copied().chain(key).collect::<Vec<_>>());
+            let key_info = find_key(&schema, &schema, &heading.iter().copied().chain(key).collect::<Vec<_>>());
             text.push_str(if title.is_some() { "\n" } else { "" });
-            wrapped(&mut text, key.meaning);
-            let _ = writeln!(text, "{}{line}", if is_optional || !key.is_required { "#" } else { "" });
+            append_wrapped(&mut text, key_info.description);
+            let _ = writeln!(text, "{}{line}", if is_optional || !key_info.is_required { "#" } else { "" });
         }
     }
+
     text
 }
 
-fn wrapped(text: &mut String, meaning: &str) {
+fn append_wrapped(text: &mut String, description: &str) {
     let mut line = String::from("#");
-    for word in meaning.split_whitespace() {
-        if line.len() + word.len() >= COLUMNS {
+    for word in description.split_whitespace() {
+        if line.len() + word.len() >= LINE_WIDTH {
             let _ = writeln!(text, "{line}");
             line.truncate(1);
         }
         let _ = write!(line, " {word}");
     }
+
     if line.len() > 1 {
         let _ = writeln!(text, "{line}");
     }
 }
 
-/// The key with these names, looked up in `schema`, a part of `root`.
-fn find<'a>(root: &'a Value, schema: &'a Value, names: &[&str]) -> Key<'a> {
-    let nothing = Key { meaning: "", is_required: false };
-    let Some((name, rest)) = names.split_first() else { return nothing };
-    let Some((owner, property)) =
-        forms(root, schema).into_iter().find_map(|form| Some((form, form["properties"].get(*name)?)))
+/// Looks up the key with the path `names` in `schema`, which is a part of `root`.
+fn find_key<'a>(root: &'a Value, schema: &'a Value, names: &[&str]) -> KeyInfo<'a> {
+    let unknown_key = KeyInfo { description: "", is_required: false };
+    let Some((name, rest)) = names.split_first() else { return unknown_key };
+    let Some((parent_schema, property)) =
+        variants(root, schema).into_iter().find_map(|variant| Some((variant, variant["properties"].get(*name)?)))
     else {
-        return nothing;
+        return unknown_key;
     };
+
     if !rest.is_empty() {
-        return find(root, property, rest);
+        return find_key(root, property, rest);
     }
-    let is_required = owner["required"].as_array().is_some_and(|all| all.iter().any(|one| one == name));
-    let own = property["description"].as_str();
-    let of_type = || forms(root, property).into_iter().find_map(|form| form["description"].as_str());
-    Key { meaning: own.or_else(of_type).unwrap_or_default(), is_required }
+
+    let is_required = parent_schema["required"].as_array().is_some_and(|items| items.iter().any(|item| item == name));
+    let own_description = property["description"].as_str();
+    let type_description = || variants(root, property).into_iter().find_map(|variant| variant["description"].as_str());
+    KeyInfo { description: own_description.or_else(type_description).unwrap_or_default(), is_required }
 }
 
-/// The schema behind references, and each alternative if it has several.
-fn forms<'a>(root: &'a Value, schema: &'a Value) -> Vec<&'a Value> {
+/// Resolves references in a schema, and returns each alternative if it has several.
+fn variants<'a>(root: &'a Value, schema: &'a Value) -> Vec<&'a Value> {
     if let Some(name) = schema["$ref"].as_str().and_then(|path| path.strip_prefix("#/$defs/")) {
-        return forms(root, &root["$defs"][name]);
+        return variants(root, &root["$defs"][name]);
     }
     let alternatives = schema["anyOf"].as_array().or(schema["oneOf"].as_array());
-    alternatives.map_or_else(|| vec![schema], |all| all.iter().flat_map(|one| forms(root, one)).collect())
+    alternatives.map_or_else(|| vec![schema], |items| items.iter().flat_map(|item| variants(root, item)).collect())
 }
 
 /// The names of all keys of `T`, such as `tls.key`.
 pub fn keys<T: Documented>() -> Vec<String> {
     let schema = schemars::schema_for!(T).to_value();
     let mut names = Vec::new();
-    collect(&schema, &schema, "", &mut names);
+    collect_keys(&schema, &schema, "", &mut names);
     names
 }
 
-fn collect(root: &Value, schema: &Value, path: &str, names: &mut Vec<String>) {
-    for form in forms(root, schema) {
-        for (name, property) in form["properties"].as_object().into_iter().flatten() {
+fn collect_keys(root: &Value, schema: &Value, path: &str, names: &mut Vec<String>) {
+    for variant in variants(root, schema) {
+        for (name, property) in variant["properties"].as_object().into_iter().flatten() {
             let name = format!("{path}{name}");
-            collect(root, property, &format!("{name}."), names);
+            collect_keys(root, property, &format!("{name}."), names);
             names.push(name);
         }
     }

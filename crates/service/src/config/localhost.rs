@@ -3,33 +3,34 @@
 use toml::{Table, Value};
 
 /// Keys whose value is a socket address or a list of them, in the configuration of any server.
-const ADDRESSES: [&str; 8] = ["admin", "api", "apis", "control_plane", "enrolment", "listen", "peer", "s3"];
+const ADDRESS_KEYS: [&str; 8] = ["admin", "api", "apis", "control_plane", "enrolment", "listen", "peer", "s3"];
 
 /// Replaces `localhost` in every address. Returns whether anything changed.
 pub(super) fn resolve(table: &mut Table) -> bool {
-    let mut changed = false;
+    let mut has_changed = false;
     for (key, value) in table.iter_mut() {
-        changed |= resolve_value(key, value);
+        has_changed |= resolve_value(key, value);
     }
-    changed
+    has_changed
 }
 
 fn resolve_value(key: &str, value: &mut Value) -> bool {
-    let mut changed = false;
+    let mut has_changed = false;
     match value {
-        Value::Table(inner) => changed = resolve(inner),
+        Value::Table(inner) => has_changed = resolve(inner),
         Value::Array(items) => {
             for item in items {
-                changed |= resolve_value(key, item);
+                has_changed |= resolve_value(key, item);
             }
         }
-        Value::String(text) if ADDRESSES.contains(&key) && text.starts_with("localhost:") => {
+        Value::String(text) if ADDRESS_KEYS.contains(&key) && text.starts_with("localhost:") => {
             *text = text.replacen("localhost", "127.0.0.1", 1);
-            changed = true;
+            has_changed = true;
         }
         _ => {}
     }
-    changed
+
+    has_changed
 }
 
 #[cfg(test)]
@@ -39,10 +40,10 @@ mod tests {
     #[test]
     fn localhost_is_replaced_in_addresses_only() {
         let text = "data = 'localhost:1'\ns3 = 'HOST:2'\napis = ['HOST:3', 'HOST:4']\nmembers = [{ peer = 'HOST:5' }]";
-        let with = |host: &str| text.replace("HOST", host).parse::<Table>().expect("valid");
-        let mut table = with("localhost");
+        let table_with_host = |host: &str| text.replace("HOST", host).parse::<Table>().expect("valid");
+        let mut table = table_with_host("localhost");
         assert!(resolve(&mut table));
-        assert_eq!(table, with("127.0.0.1"));
-        assert!(!resolve(&mut with("localhost.example.org")));
+        assert_eq!(table, table_with_host("127.0.0.1"));
+        assert!(!resolve(&mut table_with_host("localhost.example.org")));
     }
 }

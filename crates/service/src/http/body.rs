@@ -1,6 +1,6 @@
-//! The body of a request as handlers see it: bounded waiting, and a record of how far it was read.
+//! The body of a request as handlers see it, with timeouts and a record of how far it was read.
 
-use super::{Boxed, guard::IdleTimeout, http2, pace::MinimumRate};
+use super::{BoxError, guard::IdleTimeout, http2, minimum_rate::MinimumRate};
 use crate::env::Clock;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-/// Why a request's body ended early.
+/// The reason why a request's body ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     #[error("the client sent nothing for {} s", .0.as_secs())]
@@ -24,19 +24,19 @@ pub enum BodyError {
     #[error("the client sends too slowly")]
     TooSlow,
     #[error("the body could not be read: {0}")]
-    Broken(#[source] Boxed),
+    ReadFailed(#[source] BoxError),
 }
 
-/// A frame has arrived, so a client that waited for `100 Continue` has seen it.
+/// Progress flag: a frame has arrived. A client that was waiting for `100 Continue` has therefore received it.
 const RECEIVED: u8 = 1;
-/// Nothing is left to read.
+/// Progress flag: the whole body has been read.
 const ENDED: u8 = 2;
 
 /// How far a handler has read a body. Shared between the body and the connection it came on.
 #[derive(Debug, Clone)]
-pub(super) struct Mark(Arc<AtomicU8>);
+pub(super) struct ReadProgress(Arc<AtomicU8>);
 
-impl Mark {
+impl ReadProgress {
     fn add(&self, bits: u8) {
         self.0.fetch_or(bits, Ordering::Relaxed);
     }
@@ -52,42 +52,51 @@ impl Mark {
 
 /// A request's body. A frame that does not arrive in time is an error.
 pub struct RequestBody {
-    incoming: Either<Incoming, Either<http2::Incoming, BoxBody<Bytes, Boxed>>>,
-    mark: Mark,
-    limit: Duration,
-    patience: IdleTimeout,
-    pace: MinimumRate,
+    incoming: Either<Incoming, Either<http2::Incoming, BoxBody<Bytes, BoxError>>>,
+    progress: ReadProgress,
+    stall_timeout: Duration,
+    idle_timeout: IdleTimeout,
+    minimum_rate: MinimumRate,
 }
 
 impl RequestBody {
-    pub(super) fn new(incoming: Either<Incoming, http2::Incoming>, stall: Duration, pace: MinimumRate) -> Self {
+    pub(super) fn new(
+        incoming: Either<Incoming, http2::Incoming>,
+        stall_timeout: Duration,
+        minimum_rate: MinimumRate,
+    ) -> Self {
         let incoming = match incoming {
             Either::Left(http1) => Either::Left(http1),
             Either::Right(http2) => Either::Right(Either::Left(http2)),
         };
-        Self::of(incoming, stall, pace)
+        Self::from_source(incoming, stall_timeout, minimum_rate)
     }
 
-    fn of(
-        incoming: Either<Incoming, Either<http2::Incoming, BoxBody<Bytes, Boxed>>>,
-        stall: Duration,
-        pace: MinimumRate,
+    fn from_source(
+        incoming: Either<Incoming, Either<http2::Incoming, BoxBody<Bytes, BoxError>>>,
+        stall_timeout: Duration,
+        minimum_rate: MinimumRate,
     ) -> Self {
-        let mark = Mark(Arc::new(AtomicU8::new(if incoming.is_end_stream() { ENDED } else { 0 })));
-        Self { incoming, mark, limit: stall, patience: IdleTimeout::new(stall), pace }
+        let progress = ReadProgress(Arc::new(AtomicU8::new(if incoming.is_end_stream() { ENDED } else { 0 })));
+        Self { incoming, progress, stall_timeout, idle_timeout: IdleTimeout::new(stall_timeout), minimum_rate }
     }
 
-    /// The body of a server's answer, to be sent on. `stall` limits the time without progress.
-    pub fn of_answer<B>(answer: B, stall: Duration, clock: Clock) -> Self
+    /// Wraps the body of another server's response, so that it can be forwarded as a request body. `stall_timeout`
+    /// limits the time without progress.
+    pub fn from_response<B>(response: B, stall_timeout: Duration, clock: Clock) -> Self
     where
-        B: Body<Data = Bytes, Error: Into<Boxed>> + Send + Sync + 'static,
+        B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Sync + 'static,
     {
-        let answer = answer.map_err(Into::into).boxed();
-        Self::of(Either::Right(Either::Right(answer)), stall, MinimumRate::new(clock, stall, 1))
+        let response = response.map_err(Into::into).boxed();
+        Self::from_source(
+            Either::Right(Either::Right(response)),
+            stall_timeout,
+            MinimumRate::new(clock, stall_timeout, 1),
+        )
     }
 
-    pub(super) fn mark(&self) -> Mark {
-        self.mark.clone()
+    pub(super) fn progress(&self) -> ReadProgress {
+        self.progress.clone()
     }
 }
 
@@ -99,22 +108,23 @@ impl Body for RequestBody {
         let this = self.get_mut();
         match Pin::new(&mut this.incoming).poll_frame(cx) {
             Poll::Ready(frame) => {
-                this.patience.reset();
+                this.idle_timeout.reset();
                 if matches!(frame, Some(Ok(_))) {
-                    this.mark.add(RECEIVED);
+                    this.progress.add(RECEIVED);
                 }
                 if frame.is_none() || this.incoming.is_end_stream() {
-                    this.mark.add(ENDED);
+                    this.progress.add(ENDED);
                 }
+
                 let bytes = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len);
-                if this.pace.moved(bytes) && !this.mark.has_ended() {
+                if this.minimum_rate.record_transfer(bytes) && !this.progress.has_ended() {
                     return Poll::Ready(Some(Err(BodyError::TooSlow)));
                 }
-                Poll::Ready(frame.map(|frame| frame.map_err(BodyError::Broken)))
+                Poll::Ready(frame.map(|frame| frame.map_err(BodyError::ReadFailed)))
             }
             Poll::Pending => {
-                this.pace.waits();
-                this.patience.poll_expired(cx).map(|()| Some(Err(BodyError::Stalled(this.limit))))
+                this.minimum_rate.start_waiting();
+                this.idle_timeout.poll_expired(cx).map(|()| Some(Err(BodyError::Stalled(this.stall_timeout))))
             }
         }
     }

@@ -1,18 +1,18 @@
-//! One connection, from its first byte to its close.
+//! Serves one client connection, from its first byte until it closes.
 //!
-//! Decides when a response must close the connection. hyper would keep it open after an early response to a request with
-//! `Expect: 100-continue`, and a client that still waits for the `100` would take the next response for it.
+//! Decides when a response must close the connection. hyper would keep it open after an early response to a request
+//! with `Expect: 100-continue`, and a client that still waits for the `100` would mistake the next response for it.
 
 use super::{
-    Boxed, Options, Peer, RequestBody, TlsVersion,
-    body::Mark,
+    BoxError, Options, Peer, RequestBody, TlsVersion,
+    body::ReadProgress,
     erased::{ErasedHandler, ResponseBody, ResponseFuture},
-    guard::Guard,
+    guard::GuardedStream,
     http2,
-    pace::MinimumRate,
+    minimum_rate::MinimumRate,
     proxy_protocol,
 };
-use crate::{env::Clock, limits, tls::refusal};
+use crate::{env::Clock, limits, tls::rejection};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Either;
 use hyper::{body::Incoming, server::conn::http1, service::Service};
@@ -35,31 +35,35 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-/// The client of a new connection: its peer or, if that is a proxy, the client that the proxy names. `None` if the proxy does not speak the
-/// PROXY protocol, or the server stops.
-pub(super) async fn client(
+/// Identifies the client of a new connection: its peer or, if the peer is a proxy, the client that the proxy reports.
+/// Returns `None` if the proxy does not speak the PROXY protocol, or the server stops.
+pub(super) async fn identify_client(
     stream: &mut TcpStream,
     peer: Peer,
     options: &Options,
     stop: &CancellationToken,
-) -> Option<Client> {
+) -> Option<ClientInfo> {
     if !options.proxies.iter().any(|proxy| proxy.contains(peer.0.ip())) {
-        return Some(Client { peer, tls: None });
+        return Some(ClientInfo { peer, tls: None });
     }
-    let why = match stop.run_until_cancelled(timeout(options.head_patience, proxy_protocol::read(stream))).await? {
-        Ok(Ok(named)) => return Some(Client { peer: named.address.map_or(peer, Peer), tls: named.tls }),
+
+    let reason = match stop.run_until_cancelled(timeout(options.header_timeout, proxy_protocol::read(stream))).await? {
+        Ok(Ok(proxy_header)) => {
+            return Some(ClientInfo { peer: proxy_header.address.map_or(peer, Peer), tls: proxy_header.tls });
+        }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "timed out waiting for the PROXY protocol header".to_owned(),
     };
+
     metrics::counter!("bulkhead_http_proxy_headers_refused_total", "server" => options.name).increment(1);
-    tracing::debug!(server = options.name, proxy = %peer.0, why, "a connection of a proxy was refused");
+    tracing::debug!(server = options.name, proxy = %peer.0, why = reason, "a connection of a proxy was refused");
     None
 }
 
-/// Serves one connection until it ends or, after `stop`, until its request in flight has ended.
+/// Serves one connection until it closes or, once `stop` is cancelled, until its in-flight request has finished.
 pub(super) async fn run(
     stream: TcpStream,
-    client: Client,
+    client: ClientInfo,
     handler: ErasedHandler,
     options: &Options,
     clock: &Clock,
@@ -69,17 +73,19 @@ pub(super) async fn run(
         tracing::debug!(%error, "a connection ended before it was served");
         return;
     }
-    if let Err(error) = keep_little_unsent(&stream) {
-        // Serve it with the kernel's default.
+
+    if let Err(error) = limit_unsent_bytes(&stream) {
+        // This is not fatal. Serve the connection with the kernel's default limit.
         tracing::debug!(server = options.name, %error, "the kernel's unsent bytes could not be limited");
     }
+
     let Some(tls) = &options.tls else {
         return serve(stream, client, handler, options, clock, stop).await;
     };
     match timeout(limits::HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::clone(tls)).accept(stream)).await {
         Ok(Ok(stream)) => {
             let session = stream.get_ref().1;
-            let client = Client { tls: session.protocol_version().and_then(TlsVersion::of), ..client };
+            let client = ClientInfo { tls: session.protocol_version().and_then(TlsVersion::from_rustls), ..client };
             if session.alpn_protocol() == Some(http2::ALPN) {
                 http2::serve(stream, client, handler, options, clock, stop).await;
             } else {
@@ -89,8 +95,8 @@ pub(super) async fn run(
         Ok(Err(error)) => {
             metrics::counter!("bulkhead_http_tls_handshakes_failed_total", "server" => options.name).increment(1);
             tracing::debug!(server = options.name, peer = %client.peer.0, %error, "a TLS handshake failed");
-            if let Some(why) = refusal::of_handshake(&error, client.peer.0.ip()) {
-                refusal::warn(&why, clock.now());
+            if let Some(reason) = rejection::describe_handshake_failure(&error, client.peer.0.ip()) {
+                rejection::warn(&reason, clock.now());
             }
         }
         Err(_) => {
@@ -100,27 +106,28 @@ pub(super) async fn run(
     }
 }
 
-/// Limits the unsent bytes in the kernel: they were read, checked and copied for a client that may never read them.
+/// Limits the unsent bytes in the kernel, to avoid reading, verifying and copying data for a client that may never read
+/// it.
 #[cfg(target_os = "linux")]
-fn keep_little_unsent(stream: &TcpStream) -> io::Result<()> {
+fn limit_unsent_bytes(stream: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(limits::UNSENT_BYTES_MAX)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn keep_little_unsent(_: &TcpStream) -> io::Result<()> {
+fn limit_unsent_bytes(_: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// The other end of a connection, as requests have it in their extensions.
+/// The client's address and TLS version, which are added to the extensions of each request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Client {
+pub(super) struct ClientInfo {
     pub peer: Peer,
     pub tls: Option<TlsVersion>,
 }
 
-impl Client {
-    /// The request, with this client in its extensions.
-    pub fn named_in<B>(self, mut request: Request<B>) -> Request<B> {
+impl ClientInfo {
+    /// Adds the client's address and TLS version to the request's extensions.
+    pub fn attach_to<B>(self, mut request: Request<B>) -> Request<B> {
         request.extensions_mut().insert(self.peer);
         if let Some(tls) = self.tls {
             request.extensions_mut().insert(tls);
@@ -129,10 +136,10 @@ impl Client {
     }
 }
 
-/// As [`run`], on a stream that is ready for HTTP/1.1.
+/// Like [`run`], but on a stream that is ready for HTTP/1.1.
 pub(super) async fn serve<IO>(
     io: IO,
-    client: Client,
+    client: ClientInfo,
     handler: ErasedHandler,
     options: &Options,
     clock: &Clock,
@@ -141,43 +148,48 @@ pub(super) async fn serve<IO>(
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let peer = client.peer;
-    let pace = MinimumRate::new(clock.clone(), options.slow_grace, options.bytes_per_second_min);
-    let guard = Guard::new(io, options.head_patience, options.stall_patience, pace.clone());
-    let service = PerConnection {
+    let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_grace, options.bytes_per_second_min);
+    let guarded_stream = GuardedStream::new(io, options.header_timeout, options.stall_timeout, minimum_rate.clone());
+    let service = ConnectionService {
         handler,
         client,
-        stall: options.stall_patience,
-        pace,
-        ambiguous: guard.ambiguous(),
-        pausable: guard.pausable(),
+        stall_timeout: options.stall_timeout,
+        minimum_rate,
+        is_ambiguous: guarded_stream.ambiguous_flag(),
+        is_pausable: guarded_stream.pausable_flag(),
     };
-    let buffer = options.buffers.take();
+
+    let buffer = options.buffers.acquire();
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        // hyper's limit covers the pause between requests too; the guard has the tighter one for heads.
-        .header_read_timeout(options.idle_patience)
+        // hyper's timeout also covers the idle time between requests; `GuardedStream` enforces the shorter timeout for
+        // request headers.
+        .header_read_timeout(options.idle_timeout)
         .max_header_size(limits::HEAD_BYTES_MAX)
         .max_buf_size(buffer.bytes)
-        .serve_connection(TokioIo::new(guard), service);
-    let ended = tokio::select! {
-        ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => Some(ended),
+        .serve_connection(TokioIo::new(guarded_stream), service);
+
+    let result = tokio::select! {
+        result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => Some(result),
         () = stop.cancelled() => None,
     };
-    let ended = match ended {
-        Some(ended) => ended,
+
+    let result = match result {
+        Some(result) => result,
         None => {
             Pin::new(&mut connection).graceful_shutdown();
-            let mut expired = pin!(sleep(options.drain_patience));
+            let mut drain_timer = pin!(sleep(options.drain_timeout));
             tokio::select! {
-                ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => ended,
-                () = &mut expired => {
+                result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => result,
+                () = &mut drain_timer => {
                     tracing::warn!(server = options.name, peer = %peer.0, "aborted a request that did not finish in time");
                     return;
                 }
             }
         }
     };
-    match ended {
+
+    match result {
         Ok(()) => connection.into_parts().io.into_inner().close().await,
         Err(error) => {
             tracing::debug!(server = options.name, peer = %peer.0, %error, "a connection broke");
@@ -186,36 +198,39 @@ pub(super) async fn serve<IO>(
     }
 }
 
-/// The handler with what is known about the connection.
-struct PerConnection {
+/// The handler together with the state of its connection.
+struct ConnectionService {
     handler: ErasedHandler,
-    client: Client,
-    stall: Duration,
-    /// The initial state of each request body's pace.
-    pace: MinimumRate,
-    ambiguous: Arc<AtomicBool>,
-    pausable: Arc<AtomicBool>,
+    client: ClientInfo,
+    stall_timeout: Duration,
+    /// The initial state of each request body's minimum rate check.
+    minimum_rate: MinimumRate,
+    is_ambiguous: Arc<AtomicBool>,
+    is_pausable: Arc<AtomicBool>,
 }
 
-impl Service<Request<Incoming>> for PerConnection {
+impl Service<Request<Incoming>> for ConnectionService {
     type Response = Response<ResponseBody>;
-    type Error = Boxed;
+    type Error = BoxError;
     type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        if self.ambiguous.load(Ordering::Relaxed) {
-            return Box::pin(std::future::ready(Ok(refusal())));
+        if self.is_ambiguous.load(Ordering::Relaxed) {
+            return Box::pin(std::future::ready(Ok(ambiguous_request_response())));
         }
-        let expects = expects_continue(&request);
-        let body = |incoming| RequestBody::new(Either::Left(incoming), self.stall, self.pace.clone());
-        let request = self.client.named_in(request.map(body));
-        let mark = request.body().mark();
-        let answer = self.handler.call(request);
-        let pausable = Arc::clone(&self.pausable);
+
+        let has_expect_header = expects_continue(&request);
+        let wrap_body =
+            |incoming| RequestBody::new(Either::Left(incoming), self.stall_timeout, self.minimum_rate.clone());
+        let request = self.client.attach_to(request.map(wrap_body));
+        let progress = request.body().progress();
+        let response_future = self.handler.call(request);
+        let is_pausable = Arc::clone(&self.is_pausable);
+
         Box::pin(async move {
-            let mut response = answer.await?;
-            pausable.store(response.extensions().get::<super::Pausable>().is_some(), Ordering::Relaxed);
-            if must_close(expects, &mark) {
+            let mut response = response_future.await?;
+            is_pausable.store(response.extensions().get::<super::Pausable>().is_some(), Ordering::Relaxed);
+            if must_close(has_expect_header, &progress) {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             Ok(response)
@@ -228,15 +243,15 @@ fn expects_continue(request: &Request<Incoming>) -> bool {
     expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
 }
 
-/// Whether the connection cannot carry another request after this answer.
+/// Returns whether the connection cannot carry another request after this response.
 ///
-/// After a response that comes before the end of the body, the start of the next request is unknown. An empty body with `Expect` has ended,
-/// but hyper sends no `100` for it, so its connection is closed as well.
-fn must_close(expects: bool, mark: &Mark) -> bool {
-    !mark.has_ended() || (expects && !mark.was_received())
+/// After a response that comes before the end of the body, the start of the next request is unknown. An empty body with
+/// `Expect` has ended, but hyper sends no `100` for it, so its connection is closed as well.
+fn must_close(has_expect_header: bool, progress: &ReadProgress) -> bool {
+    !progress.has_ended() || (has_expect_header && !progress.was_received())
 }
 
-fn refusal() -> Response<ResponseBody> {
+fn ambiguous_request_response() -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::default());
     *response.status_mut() = StatusCode::BAD_REQUEST;
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

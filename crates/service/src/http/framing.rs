@@ -1,94 +1,105 @@
 //! Watches a connection for requests whose length two parsers could read differently (request smuggling).
 //!
-//! hyper refuses most of them, but accepts `Content-Length` beside `Transfer-Encoding` and drops the former, so that a handler cannot see it.
-//! This module finds independently where each request begins and ends. It does not affect unambiguous requests. Once a connection is
-//! [`Framing::is_ambiguous`], it stays so.
+//! hyper rejects most of them, but accepts `Content-Length` together with `Transfer-Encoding` and drops the former, so
+//! that a handler cannot see it. This module independently finds where each request begins and ends. It does not affect
+//! unambiguous requests. Once a connection is [`Framing::is_ambiguous`], it stays so.
 
-/// The bytes of a header line that are examined: enough for the two names of interest and any sane value.
-const LINE_BYTES: usize = 64;
+/// The number of bytes of a header line that are examined. It is enough for `Content-Length` and `Transfer-Encoding`
+/// with any reasonable value.
+const LINE_PREFIX_BYTES: usize = 64;
 
-/// Where in the stream of requests a connection is.
+/// Tracks the position of a connection in its stream of requests.
 #[derive(Debug)]
 pub(super) struct Framing {
-    place: Place,
+    state: ParserState,
     line: Line,
     head: Head,
-    ambiguous: bool,
+    is_ambiguous: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
-    /// In a head, or between requests.
+enum ParserState {
+    /// In a request head (request line and headers), or between requests.
     Head,
     /// In a body of known length.
-    Body { left: u64 },
+    Body { remaining: u64 },
     /// Before or in the line that gives a chunk's size.
     ChunkSize,
     /// In a chunk and the line end after it.
-    Chunk { left: u64 },
+    Chunk { remaining: u64 },
     /// After the last chunk.
     Trailers,
-    /// Not HTTP any more; hyper ends such a connection.
-    Lost,
+    /// The stream is no longer valid HTTP; hyper closes such a connection.
+    Invalid,
 }
 
-/// What the head read so far says about the body.
+/// The information about the body in the header lines that have been read so far.
 #[derive(Debug, Default)]
 struct Head {
-    begun: bool,
-    length: Option<u64>,
-    encodings: u32,
+    has_started: bool,
+    content_length: Option<u64>,
+    transfer_encoding_count: u32,
 }
 
-/// The beginning of the line that is being read.
+/// The first bytes of the line that is being read.
 #[derive(Debug)]
 struct Line {
-    bytes: [u8; LINE_BYTES],
+    bytes: [u8; LINE_PREFIX_BYTES],
     length: usize,
-    /// The line has more bytes than these.
-    is_cut: bool,
-    /// Its last byte so far.
-    last: u8,
+    /// Whether the line is longer than `bytes`.
+    is_truncated: bool,
+    /// The last byte of the line so far.
+    last_byte: u8,
 }
 
 impl Framing {
     pub(super) fn new() -> Self {
-        let line = Line { bytes: [0; LINE_BYTES], length: 0, is_cut: false, last: 0 };
-        Self { place: Place::Head, line, head: Head::default(), ambiguous: false }
+        let line = Line { bytes: [0; LINE_PREFIX_BYTES], length: 0, is_truncated: false, last_byte: 0 };
+        Self { state: ParserState::Head, line, head: Head::default(), is_ambiguous: false }
     }
 
-    /// Whether a request was seen whose end two parsers could place differently.
+    /// Returns whether a request was seen whose end two parsers could locate differently.
     pub(super) fn is_ambiguous(&self) -> bool {
-        self.ambiguous
+        self.is_ambiguous
     }
 
-    /// Whether a head has begun and not ended.
+    /// Returns whether a request head has started and is not yet complete.
     pub(super) fn is_in_head(&self) -> bool {
-        self.place == Place::Head && (self.head.begun || self.line.length > 0)
+        self.state == ParserState::Head && (self.head.has_started || self.line.length > 0)
     }
 
-    /// Whether a body has begun and not ended.
+    /// Returns whether a request body has started and is not yet complete.
     pub(super) fn is_in_body(&self) -> bool {
-        !matches!(self.place, Place::Head)
+        !matches!(self.state, ParserState::Head)
     }
 
-    /// Takes the next bytes of the connection.
+    /// Processes the next bytes of the connection.
     pub(super) fn feed(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            bytes = match self.place {
-                Place::Lost => return,
-                Place::Body { left } => self.skip(bytes, left, Place::Head, |left| Place::Body { left }),
-                Place::Chunk { left } => self.skip(bytes, left, Place::ChunkSize, |left| Place::Chunk { left }),
-                Place::Head | Place::ChunkSize | Place::Trailers => self.feed_line(bytes),
+            bytes = match self.state {
+                ParserState::Invalid => return,
+                ParserState::Body { remaining } => {
+                    self.skip(bytes, remaining, ParserState::Head, |remaining| ParserState::Body { remaining })
+                }
+                ParserState::Chunk { remaining } => {
+                    self.skip(bytes, remaining, ParserState::ChunkSize, |remaining| ParserState::Chunk { remaining })
+                }
+                ParserState::Head | ParserState::ChunkSize | ParserState::Trailers => self.feed_line(bytes),
             };
         }
     }
 
-    fn skip<'a>(&mut self, bytes: &'a [u8], left: u64, then: Place, still: fn(u64) -> Place) -> &'a [u8] {
-        let taken = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
-        let left = left - taken as u64;
-        self.place = if left == 0 { then } else { still(left) };
-        &bytes[taken..]
+    fn skip<'a>(
+        &mut self,
+        bytes: &'a [u8],
+        remaining: u64,
+        next_state: ParserState,
+        same_state: fn(u64) -> ParserState,
+    ) -> &'a [u8] {
+        let consumed = usize::try_from(remaining).unwrap_or(usize::MAX).min(bytes.len());
+        let remaining = remaining - consumed as u64;
+        self.state = if remaining == 0 { next_state } else { same_state(remaining) };
+        &bytes[consumed..]
     }
 
     fn feed_line<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
@@ -96,85 +107,94 @@ impl Framing {
             self.line.extend(bytes);
             return &[];
         };
+
         self.line.extend(&bytes[..end]);
-        self.end_of_line();
+        self.finish_line();
         self.line.length = 0;
-        self.line.is_cut = false;
-        self.line.last = 0;
+        self.line.is_truncated = false;
+        self.line.last_byte = 0;
         &bytes[end + 1..]
     }
 
-    fn end_of_line(&mut self) {
+    fn finish_line(&mut self) {
         let line = self.line.text();
-        let is_cut = self.line.is_cut;
-        match self.place {
-            Place::Head if line.is_empty() && self.head.begun => self.end_of_head(),
-            // Empty lines before a request are allowed and mean nothing.
-            Place::Head if line.is_empty() => {}
-            Place::Head => {
-                self.ambiguous |= !self.head.take(line, is_cut);
-                self.head.begun = true;
+        let is_truncated = self.line.is_truncated;
+        match self.state {
+            ParserState::Head if line.is_empty() && self.head.has_started => self.finish_head(),
+            // Empty lines before a request are allowed and ignored.
+            ParserState::Head if line.is_empty() => {}
+            ParserState::Head => {
+                self.is_ambiguous |= !self.head.record_line(line, is_truncated);
+                self.head.has_started = true;
             }
-            // The size goes on: zeros can stand in front of it.
-            Place::ChunkSize if is_cut && !line.contains(&b';') => (self.ambiguous, self.place) = (true, Place::Lost),
-            Place::ChunkSize => match chunk_size(line) {
-                Some(0) => self.place = Place::Trailers,
-                Some(size) => self.place = Place::Chunk { left: size.saturating_add(2) },
-                None => self.place = Place::Lost,
+            // Treat an overlong size line as ambiguous. With leading zeros, the number may continue beyond the examined
+            // bytes.
+            ParserState::ChunkSize if is_truncated && !line.contains(&b';') => {
+                (self.is_ambiguous, self.state) = (true, ParserState::Invalid)
+            }
+            ParserState::ChunkSize => match chunk_size(line) {
+                Some(0) => self.state = ParserState::Trailers,
+                Some(size) => self.state = ParserState::Chunk { remaining: size.saturating_add(2) },
+                None => self.state = ParserState::Invalid,
             },
-            // hyper reads on until a carriage return comes first.
-            Place::Trailers if self.line.last != b'\r' => self.ambiguous = true,
-            Place::Trailers if line.is_empty() => self.place = Place::Head,
-            Place::Trailers | Place::Body { .. } | Place::Chunk { .. } | Place::Lost => {}
+            // A trailer line that ends with a bare line feed is ambiguous, because hyper keeps reading until it finds
+            // CRLF.
+            ParserState::Trailers if self.line.last_byte != b'\r' => self.is_ambiguous = true,
+            ParserState::Trailers if line.is_empty() => self.state = ParserState::Head,
+            ParserState::Trailers | ParserState::Body { .. } | ParserState::Chunk { .. } | ParserState::Invalid => {}
         }
     }
 
-    fn end_of_head(&mut self) {
+    fn finish_head(&mut self) {
         let head = std::mem::take(&mut self.head);
-        self.ambiguous |= head.encodings > 1 || (head.encodings > 0 && head.length.is_some());
-        self.place = match (head.encodings, head.length) {
-            (0, None | Some(0)) => Place::Head,
-            (0, Some(left)) => Place::Body { left },
-            _ => Place::ChunkSize,
+        self.is_ambiguous |=
+            head.transfer_encoding_count > 1 || (head.transfer_encoding_count > 0 && head.content_length.is_some());
+        self.state = match (head.transfer_encoding_count, head.content_length) {
+            (0, None | Some(0)) => ParserState::Head,
+            (0, Some(remaining)) => ParserState::Body { remaining },
+            _ => ParserState::ChunkSize,
         };
     }
 }
 
 impl Head {
-    /// Records a line of the head. `false` when the line alone makes the request ambiguous.
-    fn take(&mut self, line: &[u8], is_cut: bool) -> bool {
-        if !self.begun {
+    /// Records a line of the head. Returns `false` if the line alone makes the request ambiguous.
+    fn record_line(&mut self, line: &[u8], is_truncated: bool) -> bool {
+        if !self.has_started {
             return true;
         }
         if matches!(line.first(), Some(b' ' | b'\t')) {
             return false;
         }
+
         let Some(colon) = line.iter().position(|&byte| byte == b':') else { return true };
         let name = line[..colon].trim_ascii();
         let value = line[colon + 1..].trim_ascii();
         if name.eq_ignore_ascii_case(b"transfer-encoding") {
-            self.encodings += 1;
-            return !is_cut && value.eq_ignore_ascii_case(b"chunked");
+            self.transfer_encoding_count += 1;
+            return !is_truncated && value.eq_ignore_ascii_case(b"chunked");
         }
+
         if name.eq_ignore_ascii_case(b"content-length") {
-            let length = decimal(value);
-            let repeated = self.length.is_some();
-            self.length = length;
-            // Zeros can stand in front of the number.
-            return length.is_some() && !repeated && !is_cut;
+            let length = parse_decimal(value);
+            let is_repeated = self.content_length.is_some();
+            self.content_length = length;
+            // A truncated value is ambiguous, because the number can have leading zeros.
+            return length.is_some() && !is_repeated && !is_truncated;
         }
+
         true
     }
 }
 
 impl Line {
     fn extend(&mut self, bytes: &[u8]) {
-        let room = LINE_BYTES - self.length;
-        let taken = room.min(bytes.len());
-        self.bytes[self.length..self.length + taken].copy_from_slice(&bytes[..taken]);
-        self.length += taken;
-        self.is_cut |= taken < bytes.len();
-        self.last = bytes.last().copied().unwrap_or(self.last);
+        let free_bytes = LINE_PREFIX_BYTES - self.length;
+        let consumed = free_bytes.min(bytes.len());
+        self.bytes[self.length..self.length + consumed].copy_from_slice(&bytes[..consumed]);
+        self.length += consumed;
+        self.is_truncated |= consumed < bytes.len();
+        self.last_byte = bytes.last().copied().unwrap_or(self.last_byte);
     }
 
     /// The line without the carriage return before its end.
@@ -184,7 +204,7 @@ impl Line {
     }
 }
 
-fn decimal(value: &[u8]) -> Option<u64> {
+fn parse_decimal(value: &[u8]) -> Option<u64> {
     let digits = std::str::from_utf8(value).ok().filter(|text| text.bytes().all(|b| b.is_ascii_digit()))?;
     digits.parse().ok()
 }
@@ -199,21 +219,25 @@ fn chunk_size(line: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Feeds in pieces of `step` bytes, so that every boundary is crossed.
-    fn fed(stream: &str, step: usize) -> Framing {
+    /// Feeds `stream` in slices of `slice_len` bytes, to test input that is split at arbitrary points.
+    fn feed_in_slices(stream: &str, slice_len: usize) -> Framing {
         let mut framing = Framing::new();
-        stream.as_bytes().chunks(step).for_each(|piece| framing.feed(piece));
+        stream.as_bytes().chunks(slice_len).for_each(|slice| framing.feed(slice));
         framing
     }
 
     fn is_ambiguous(stream: &str) -> bool {
-        let verdicts: Vec<bool> = [1, 3, 7, 4096].iter().map(|&step| fed(stream, step).is_ambiguous()).collect();
-        assert!(verdicts.windows(2).all(|pair| pair[0] == pair[1]), "the result depends on the pieces: {stream:?}");
-        verdicts[0]
+        let results: Vec<bool> =
+            [1, 3, 7, 4096].iter().map(|&slice_len| feed_in_slices(stream, slice_len).is_ambiguous()).collect();
+        assert!(
+            results.windows(2).all(|pair| pair[0] == pair[1]),
+            "the result depends on how the input is split: {stream:?}"
+        );
+        results[0]
     }
 
     #[test]
-    fn shapes_that_two_parsers_read_differently_are_ambiguous() {
+    fn requests_that_parsers_could_frame_differently_are_ambiguous() {
         for head in [
             "Content-Length: 3\r\nTransfer-Encoding: chunked",
             "transfer-encoding: chunked\r\ncontent-length: 3",
@@ -227,12 +251,13 @@ mod tests {
             "Content-Length:",
             "Content-Length : 3\r\nTransfer-Encoding : chunked",
             "X-A: 1\r\n folded",
-            &format!("Content-Length: {}3", "0".repeat(LINE_BYTES)),
-            &format!("Transfer-Encoding: chunked{}, gzip", " ".repeat(LINE_BYTES)),
+            &format!("Content-Length: {}3", "0".repeat(LINE_PREFIX_BYTES)),
+            &format!("Transfer-Encoding: chunked{}, gzip", " ".repeat(LINE_PREFIX_BYTES)),
         ] {
             assert!(is_ambiguous(&format!("PUT /b/k HTTP/1.1\r\nHost: h\r\n{head}\r\n\r\n")), "{head:?}");
         }
-        for body in [&format!("{}3\r\nabc\r\n0\r\n\r\n", "0".repeat(LINE_BYTES)), "0\r\nA: b\n\r\n"] {
+
+        for body in [&format!("{}3\r\nabc\r\n0\r\n\r\n", "0".repeat(LINE_PREFIX_BYTES)), "0\r\nA: b\n\r\n"] {
             assert!(
                 is_ambiguous(&format!("PUT /b/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{body}")),
                 "{body:?}"
@@ -241,29 +266,28 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_requests_in_a_row_are_in_order() {
-        let stream = "\r\nPUT /a HTTP/1.1\r\nContent-Length: 41\r\n\r\nTransfer-Encoding: x\r\nContent-Length: 9\r\n\
-                      GET /b HTTP/1.1\r\nHost: h\r\n\r\n\
-                      PUT /c HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n6;ext=1\r\nab\r\ncd\r\nA\r\n0123456789\r\n0\r\nX-T: 1\r\n\r\n\
-                      GET /d HTTP/1.1\r\nX-Long: ";
-        let long = format!("{stream}{}\r\n\r\n", "content-length: 1 ".repeat(50));
-        assert!(!is_ambiguous(&long));
-        assert!(!fed(&long, 5).is_in_head() && !fed(&long, 5).is_in_body());
+    fn ordinary_pipelined_requests_are_not_ambiguous() {
+        let stream = "\r\nPUT /a HTTP/1.1\r\nContent-Length: 41\r\n\r\nTransfer-Encoding: x\r\nContent-Length: \
+            9\r\nGET /b HTTP/1.1\r\nHost: h\r\n\r\nPUT /c HTTP/1.1\r\nTransfer-Encoding: \
+            chunked\r\n\r\n6;ext=1\r\nab\r\ncd\r\nA\r\n0123456789\r\n0\r\nX-T: 1\r\n\r\nGET /d HTTP/1.1\r\nX-Long: ";
+        let long_stream = format!("{stream}{}\r\n\r\n", "content-length: 1 ".repeat(50));
+        assert!(!is_ambiguous(&long_stream));
+        assert!(!feed_in_slices(&long_stream, 5).is_in_head() && !feed_in_slices(&long_stream, 5).is_in_body());
     }
 
     #[test]
-    fn a_bad_request_behind_a_body_is_found() {
+    fn ambiguous_request_after_a_body_is_detected() {
         let stream = "PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n\
                       PUT /b HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n";
         assert!(is_ambiguous(stream));
     }
 
     #[test]
-    fn it_knows_whether_a_head_or_a_body_is_unfinished() {
-        assert!(fed("GET / HT", 4096).is_in_head());
-        assert!(fed("GET / HTTP/1.1\r\n", 4096).is_in_head());
-        assert!(!fed("GET / HTTP/1.1\r\n\r\n", 4096).is_in_head());
-        assert!(fed("PUT / HTTP/1.1\r\nContent-Length: 2\r\n\r\nx", 4096).is_in_body());
-        assert!(!fed("PUT / HTTP/1.1\r\nContent-Length: 2\r\n\r\nxy", 4096).is_in_body());
+    fn unfinished_head_or_body_is_tracked() {
+        assert!(feed_in_slices("GET / HT", 4096).is_in_head());
+        assert!(feed_in_slices("GET / HTTP/1.1\r\n", 4096).is_in_head());
+        assert!(!feed_in_slices("GET / HTTP/1.1\r\n\r\n", 4096).is_in_head());
+        assert!(feed_in_slices("PUT / HTTP/1.1\r\nContent-Length: 2\r\n\r\nx", 4096).is_in_body());
+        assert!(!feed_in_slices("PUT / HTTP/1.1\r\nContent-Length: 2\r\n\r\nxy", 4096).is_in_body());
     }
 }

@@ -1,4 +1,4 @@
-//! Fuzz targets: headers of the PROXY protocol, and requests as this module and hyper see them.
+//! Fuzz targets for PROXY protocol headers, and for agreement between this crate and hyper on request boundaries.
 
 use super::{
     framing::Framing,
@@ -26,40 +26,52 @@ pub const TARGETS: [Target; 2] = [("proxy_headers", proxy_headers), ("requests",
 
 fn proxy_headers(input: &[u8]) {
     let read = |mut bytes: &[u8]| {
-        let named = proxy_protocol::read(&mut bytes).now_or_never().expect("a slice is always ready");
-        (named, bytes.len())
+        let header = proxy_protocol::read(&mut bytes).now_or_never().expect("a slice is always ready");
+        (header, bytes.len())
     };
-    let (named, left) = read(input);
-    let more = [input, b"GET / HTTP/1.1\r\n"].concat();
-    match (named, read(&more)) {
-        (Ok(named), (again, left_of_more)) => {
-            assert_eq!(again.ok(), Some(named));
-            assert_eq!(left_of_more - left, more.len() - input.len(), "bytes after the header were taken");
+
+    let (header, remaining) = read(input);
+    let with_suffix = [input, b"GET / HTTP/1.1\r\n"].concat();
+    match (header, read(&with_suffix)) {
+        (Ok(header), (second_result, remaining_with_suffix)) => {
+            assert_eq!(second_result.ok(), Some(header));
+            assert_eq!(
+                remaining_with_suffix - remaining,
+                with_suffix.len() - input.len(),
+                "bytes after the header were consumed"
+            );
         }
-        // Only a header that is cut off can become one.
-        (Err(HeaderError::Broken(_)), _) => {}
-        (Err(_), (again, _)) => assert!(again.is_err()),
+        // Only a truncated header can become valid when more bytes follow.
+        (Err(HeaderError::Io(_)), _) => {}
+        (Err(_), (second_result, _)) => assert!(second_result.is_err()),
     }
 }
 
-/// Gives hyper the bytes of a connection one by one. Whenever hyper has the head of a request, [`Framing`] must see the end of as many heads, unless it has
-/// called one of the requests ambiguous.
+/// Feeds the bytes of a connection to hyper one at a time. Whenever hyper has parsed a request head, [`Framing`] must
+/// have seen the same number of complete heads, unless it has flagged one of the requests as ambiguous.
 fn requests(input: &[u8]) {
-    let seen = Arc::new(Mutex::new(Seen { framing: Framing::new(), has_begun: false, heads: 0, requests: 0 }));
-    let wire = Wire { bytes: input.to_vec().into(), seen: Arc::clone(&seen) };
+    let counts = Arc::new(Mutex::new(RequestCounts {
+        framing: Framing::new(),
+        has_started: false,
+        framing_heads: 0,
+        hyper_requests: 0,
+    }));
+
+    let stream = ScriptedStream { bytes: input.to_vec().into(), counts: Arc::clone(&counts) };
     let service = service_fn(|request: Request<Incoming>| {
-        seen.lock().compare(!request.body().is_end_stream());
+        counts.lock().assert_agreement(!request.body().is_end_stream());
         async {
             let _ = request.into_body().collect().await;
-            // Not a success, after which hyper would leave the connection of a CONNECT to others.
+            // Responds with an error, because after a successful CONNECT hyper would hand the connection over.
             let mut response = Response::new(Empty::<Bytes>::new());
             *response.status_mut() = StatusCode::BAD_REQUEST;
             Ok::<_, Infallible>(response)
         }
     });
-    let connection = http1::Builder::new().header_read_timeout(None).serve_connection(TokioIo::new(wire), service);
+
+    let connection = http1::Builder::new().header_read_timeout(None).serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
-    // hyper yields now and then, though there are always bytes to read.
+    // hyper yields occasionally even though bytes are always available, so it is polled repeatedly.
     let mut cx = Context::from_waker(noop_waker_ref());
     for _ in 0..=input.len() {
         if connection.as_mut().poll(&mut cx).is_ready() {
@@ -69,51 +81,51 @@ fn requests(input: &[u8]) {
 }
 
 /// The requests that [`Framing`] saw, and those that hyper saw.
-struct Seen {
+struct RequestCounts {
     framing: Framing,
-    /// A head has begun: empty lines before it do not count.
-    has_begun: bool,
-    heads: usize,
-    requests: usize,
+    /// Whether a request head has started. Empty lines before it do not count.
+    has_started: bool,
+    framing_heads: usize,
+    hyper_requests: usize,
 }
 
-impl Seen {
+impl RequestCounts {
     fn feed(&mut self, bytes: &[u8]) {
         self.framing.feed(bytes);
         let is_in_head = self.framing.is_in_head();
-        self.has_begun |= is_in_head && bytes.iter().any(|byte| !matches!(byte, b'\r' | b'\n'));
-        if self.has_begun && !is_in_head {
-            self.has_begun = false;
-            self.heads = self.heads + 1;
+        self.has_started |= is_in_head && bytes.iter().any(|byte| !matches!(byte, b'\r' | b'\n'));
+        if self.has_started && !is_in_head {
+            self.has_started = false;
+            self.framing_heads += 1;
         }
     }
 
-    fn compare(&mut self, has_body: bool) {
-        self.requests += 1;
+    fn assert_agreement(&mut self, has_body: bool) {
+        self.hyper_requests += 1;
         if !self.framing.is_ambiguous() {
-            assert_eq!(self.heads, self.requests, "another request ends here");
-            assert_eq!(self.framing.is_in_body(), has_body, "a body begins here, or none");
+            assert_eq!(self.framing_heads, self.hyper_requests, "hyper and Framing disagree on the number of requests");
+            assert_eq!(self.framing.is_in_body(), has_body, "hyper and Framing disagree on whether a body follows");
         }
     }
 }
 
 /// A connection whose client has sent everything, and reads nothing.
-struct Wire {
+struct ScriptedStream {
     bytes: Bytes,
-    seen: Arc<Mutex<Seen>>,
+    counts: Arc<Mutex<RequestCounts>>,
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for ScriptedStream {
     fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let len = self.bytes.len().min(1);
-        let next = self.bytes.split_to(len);
-        self.seen.lock().feed(&next);
-        buffer.put_slice(&next);
+        let next_byte = self.bytes.split_to(len);
+        self.counts.lock().feed(&next_byte);
+        buffer.put_slice(&next_byte);
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for ScriptedStream {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Poll::Ready(Ok(bytes.len()))
     }
@@ -130,7 +142,7 @@ impl AsyncWrite for Wire {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_header_of_a_proxy_breaks_its_parser_and_hyper_sees_the_requests_that_are_judged() {
+    fn fuzz_corpus_passes_proxy_header_and_framing_checks() {
         bulkhead_fuzzing::replay(&super::TARGETS);
     }
 }

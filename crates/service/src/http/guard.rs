@@ -1,8 +1,10 @@
-//! The stream of one connection, with time limits that hyper lacks: for a request head that trickles in, and a client that does not read.
+//! Wraps the stream of one connection to add timeouts that hyper lacks: for request headers that arrive too slowly, and
+//! for a client that does not read.
 //!
-//! Also feeds [`Framing`], so that the server refuses requests whose end is ambiguous.
+//! It also passes all input to [`Framing`], so that the server can reject requests whose length is ambiguous (request
+//! smuggling).
 
-use super::{framing::Framing, pace::MinimumRate};
+use super::{framing::Framing, minimum_rate::MinimumRate};
 use crate::limits;
 use std::{
     future::Future as _,
@@ -21,93 +23,96 @@ use tokio::{
 };
 
 /// A connection with time limits.
-pub(super) struct Guard<IO> {
+pub(super) struct GuardedStream<IO> {
     io: IO,
     framing: Framing,
     /// Set once the framing is ambiguous; the server reads it for every request.
-    ambiguous: Arc<AtomicBool>,
-    head: IdleTimeout,
-    stall: IdleTimeout,
-    /// Whether the current response is [`Pausable`](super::Pausable). If so, `pause` replaces `stall` and `pace`.
-    pausable: Arc<AtomicBool>,
-    pause: IdleTimeout,
-    /// The pace at which the client reads responses.
-    pace: MinimumRate,
+    is_ambiguous: Arc<AtomicBool>,
+    header_timeout: IdleTimeout,
+    stall_timeout: IdleTimeout,
+    /// Whether the current response is [`Pausable`](super::Pausable). If so, `pause_timeout` replaces `stall_timeout`
+    /// and `minimum_rate`.
+    is_pausable: Arc<AtomicBool>,
+    pause_timeout: IdleTimeout,
+    /// The minimum rate at which the client must read responses.
+    minimum_rate: MinimumRate,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
-    pub(super) fn new(io: IO, head: Duration, stall: Duration, pace: MinimumRate) -> Self {
+impl<IO: AsyncRead + AsyncWrite + Unpin> GuardedStream<IO> {
+    pub(super) fn new(io: IO, header_timeout: Duration, stall_timeout: Duration, minimum_rate: MinimumRate) -> Self {
         Self {
             io,
             framing: Framing::new(),
-            ambiguous: Arc::default(),
-            head: IdleTimeout::new(head),
-            stall: IdleTimeout::new(stall),
-            pausable: Arc::default(),
-            pause: IdleTimeout::new(limits::PAUSE_TIMEOUT),
-            pace,
+            is_ambiguous: Arc::default(),
+            header_timeout: IdleTimeout::new(header_timeout),
+            stall_timeout: IdleTimeout::new(stall_timeout),
+            is_pausable: Arc::default(),
+            pause_timeout: IdleTimeout::new(limits::PAUSE_TIMEOUT),
+            minimum_rate,
         }
     }
 
-    /// Whether a request with an ambiguous end has arrived.
-    pub(super) fn ambiguous(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.ambiguous)
+    /// Returns the shared flag that is set once a request with ambiguous framing has arrived.
+    pub(super) fn ambiguous_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_ambiguous)
     }
 
-    pub(super) fn pausable(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.pausable)
+    pub(super) fn pausable_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_pausable)
     }
 
-    /// Closes the connection. When the client is still sending, reads on for a while first: closing at once would reset the
-    /// connection, and the client could lose the answer it has not read yet.
+    /// Closes the connection. If the client is still sending, keeps reading for a while first. Closing at once would
+    /// reset the connection, and the client could lose a response that it has not read yet.
     pub(super) async fn close(mut self) {
         if timeout(limits::LINGER_TIMEOUT, self.io.shutdown()).await.is_err() || !self.framing.is_in_body() {
             return;
         }
-        let mut left = limits::LINGER_BYTES_MAX;
-        let mut scrap = vec![0; 16 << 10];
+
+        let mut remaining_bytes = limits::LINGER_BYTES_MAX;
+        let mut discard_buffer = vec![0; 16 << 10];
         let drain = async {
-            while left > 0 {
-                match self.io.read(&mut scrap).await {
+            while remaining_bytes > 0 {
+                match self.io.read(&mut discard_buffer).await {
                     Ok(0) | Err(_) => return,
-                    Ok(read) => left = left.saturating_sub(read),
+                    Ok(bytes_read) => remaining_bytes = remaining_bytes.saturating_sub(bytes_read),
                 }
             }
         };
-        // A timeout is the expected end here, not a fault.
+
+        // A timeout is expected here and is not an error.
         let _ = timeout(limits::LINGER_TIMEOUT, drain).await;
     }
 }
 
-impl<IO: AsyncRead + Unpin> AsyncRead for Guard<IO> {
+impl<IO: AsyncRead + Unpin> AsyncRead for GuardedStream<IO> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
         let this = self.get_mut();
-        let before = buffer.filled().len();
+        let filled_before = buffer.filled().len();
         match Pin::new(&mut this.io).poll_read(cx, buffer) {
             Poll::Ready(result) => {
                 result?;
-                this.framing.feed(&buffer.filled()[before..]);
+                this.framing.feed(&buffer.filled()[filled_before..]);
                 if this.framing.is_ambiguous() {
-                    this.ambiguous.store(true, Ordering::Relaxed);
+                    this.is_ambiguous.store(true, Ordering::Relaxed);
                 }
                 if !this.framing.is_in_head() {
-                    this.head.reset();
+                    this.header_timeout.reset();
                 }
                 Poll::Ready(Ok(()))
             }
             Poll::Pending if this.framing.is_in_head() => {
-                this.head.poll(cx, "timed out waiting for the request headers")
+                this.header_timeout.poll(cx, "timed out waiting for the request headers")
             }
             Poll::Pending => Poll::Pending,
         }
     }
 }
 
-impl<IO: AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
+impl<IO: AsyncWrite + Unpin> AsyncWrite for GuardedStream<IO> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {
         let this = self.get_mut();
-        let written = Pin::new(&mut this.io).poll_write(cx, bytes);
-        this.watch_write(cx, written)
+        let write_result = Pin::new(&mut this.io).poll_write(cx, bytes);
+        this.check_write_progress(cx, write_result)
     }
 
     fn poll_write_vectored(
@@ -116,8 +121,8 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
         bytes: &[IoSlice<'_>],
     ) -> Poll<std::io::Result<usize>> {
         let this = self.get_mut();
-        let written = Pin::new(&mut this.io).poll_write_vectored(cx, bytes);
-        this.watch_write(cx, written)
+        let write_result = Pin::new(&mut this.io).poll_write_vectored(cx, bytes);
+        this.check_write_progress(cx, write_result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -126,8 +131,8 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         let this = self.get_mut();
-        let flushed = Pin::new(&mut this.io).poll_flush(cx);
-        this.watch_stall(cx, flushed)
+        let flush_result = Pin::new(&mut this.io).poll_flush(cx);
+        this.check_stall(cx, flush_result)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
@@ -135,31 +140,40 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
     }
 }
 
-impl<IO> Guard<IO> {
-    /// Cuts off a client that does not read, or reads too slowly.
-    fn watch_write(
+impl<IO> GuardedStream<IO> {
+    /// Disconnects a client that does not read, or reads too slowly.
+    fn check_write_progress(
         &mut self,
         cx: &mut Context<'_>,
-        written: Poll<std::io::Result<usize>>,
+        write_result: Poll<std::io::Result<usize>>,
     ) -> Poll<std::io::Result<usize>> {
-        match &written {
+        match &write_result {
             Poll::Ready(Ok(bytes)) => {
-                if self.pace.moved(*bytes) {
+                if self.minimum_rate.record_transfer(*bytes) {
                     return Poll::Ready(Err(Error::new(ErrorKind::TimedOut, "the client reads too slowly")));
                 }
             }
             Poll::Ready(Err(_)) => {}
-            Poll::Pending if self.pausable.load(Ordering::Relaxed) => {}
-            Poll::Pending => self.pace.waits(),
+            Poll::Pending if self.is_pausable.load(Ordering::Relaxed) => {}
+            Poll::Pending => self.minimum_rate.start_waiting(),
         }
-        self.watch_stall(cx, written)
+
+        self.check_stall(cx, write_result)
     }
 
-    fn watch_stall<T>(&mut self, cx: &mut Context<'_>, progress: Poll<std::io::Result<T>>) -> Poll<std::io::Result<T>> {
-        let Self { stall, pause, pausable, .. } = self;
-        let (limit, other) = if pausable.load(Ordering::Relaxed) { (pause, stall) } else { (stall, pause) };
-        other.reset();
-        limit.watch(cx, progress)
+    fn check_stall<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        io_result: Poll<std::io::Result<T>>,
+    ) -> Poll<std::io::Result<T>> {
+        let Self { stall_timeout, pause_timeout, is_pausable: pausable, .. } = self;
+        let (active_timeout, inactive_timeout) = if pausable.load(Ordering::Relaxed) {
+            (pause_timeout, stall_timeout)
+        } else {
+            (stall_timeout, pause_timeout)
+        };
+        inactive_timeout.reset();
+        active_timeout.check_progress(cx, io_result)
     }
 }
 
@@ -184,13 +198,17 @@ impl IdleTimeout {
         self.timer.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(cx)
     }
 
-    fn poll<T>(&mut self, cx: &mut Context<'_>, what: &'static str) -> Poll<std::io::Result<T>> {
+    fn poll<T>(&mut self, cx: &mut Context<'_>, message: &'static str) -> Poll<std::io::Result<T>> {
         ready!(self.poll_expired(cx));
-        Poll::Ready(Err(Error::new(ErrorKind::TimedOut, what)))
+        Poll::Ready(Err(Error::new(ErrorKind::TimedOut, message)))
     }
 
-    fn watch<T>(&mut self, cx: &mut Context<'_>, progress: Poll<std::io::Result<T>>) -> Poll<std::io::Result<T>> {
-        match progress {
+    fn check_progress<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        io_result: Poll<std::io::Result<T>>,
+    ) -> Poll<std::io::Result<T>> {
+        match io_result {
             Poll::Ready(result) => {
                 self.reset();
                 Poll::Ready(result)

@@ -1,14 +1,15 @@
-//! One connection with a client that chose HTTP/2.
+//! Serves one HTTP/2 connection.
 //!
-//! Requests reach the handler as over HTTP/1.1, with a `Host` header. This uses `h2` and not hyper, which never sends `100 Continue`, gives
-//! all connections the same window, and waits forever for a client that stops reading one of several answers.
+//! Requests reach the handler in the same form as over HTTP/1.1, with a `Host` header. This module uses `h2` directly
+//! because hyper never sends `100 Continue`, gives all connections the same flow-control window, and waits forever for
+//! a client that stops reading one of several responses.
 
 use super::{
-    Boxed, Options, RequestBody,
-    connection::Client,
+    BoxError, Options, RequestBody,
+    connection::ClientInfo,
     erased::{ErasedHandler, ResponseBody},
     guard::IdleTimeout,
-    pace::MinimumRate,
+    minimum_rate::MinimumRate,
 };
 use crate::{env::Clock, limits};
 use bytes::Bytes;
@@ -37,17 +38,17 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The protocol's name in a TLS handshake.
+/// The ALPN identifier of HTTP/2.
 pub const ALPN: &[u8] = b"h2";
 
-/// One permit for each connection that may upload fast.
-static WIDE_WINDOWS: Semaphore = Semaphore::const_new(limits::HTTP2_WIDE_WINDOWS_MAX);
+/// One permit for each connection that has a large flow-control window for uploads.
+static LARGE_WINDOW_PERMITS: Semaphore = Semaphore::const_new(limits::HTTP2_LARGE_WINDOWS_MAX);
 
-/// One permit for each request in flight. Over HTTP/1.1 the number of connections limits them.
-static REQUESTS: Semaphore = Semaphore::const_new(limits::HTTP2_REQUESTS_IN_ALL_MAX);
+/// One permit for each in-flight request. Over HTTP/1.1, the connection limit bounds the number of requests instead.
+static REQUEST_PERMITS: Semaphore = Semaphore::const_new(limits::HTTP2_TOTAL_REQUESTS_MAX);
 
-/// Headers that HTTP/2 does not allow.
-static OF_HTTP1: [HeaderName; 5] = [
+/// Connection-specific headers, which HTTP/2 does not allow.
+static HTTP1_ONLY_HEADERS: [HeaderName; 5] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -55,10 +56,10 @@ static OF_HTTP1: [HeaderName; 5] = [
     header::UPGRADE,
 ];
 
-/// Serves the connection until it ends or, after `stop`, until its requests in flight have ended.
+/// Serves the connection until it closes or, once `stop` is cancelled, until its in-flight requests have finished.
 pub(super) async fn serve<IO>(
     io: IO,
-    client: Client,
+    client: ClientInfo,
     handler: ErasedHandler,
     options: &Options,
     clock: &Clock,
@@ -69,122 +70,136 @@ pub(super) async fn serve<IO>(
     let name = options.name;
     let peer = client.peer.0;
     let handshake = Builder::new()
-        // The window of the connection limits all its requests together.
-        .initial_window_size(limits::HTTP2_WIDE_WINDOW_BYTES / 2)
+        // This is the window of each stream. It can be large, because the connection window limits the sum over all
+        // streams.
+        .initial_window_size(limits::HTTP2_LARGE_WINDOW_BYTES / 2)
         .initial_connection_window_size(limits::HTTP2_WINDOW_BYTES)
-        .max_concurrent_streams(limits::HTTP2_REQUESTS_MAX)
+        .max_concurrent_streams(limits::HTTP2_REQUESTS_PER_CONNECTION_MAX)
         .max_header_list_size(limits::HEAD_BYTES_MAX as u32)
         .max_send_buffer_size(limits::CONNECTION_BUFFER_BYTES)
         .handshake(io);
-    let mut connection = match timeout(options.head_patience, handshake).await {
+
+    let mut connection = match timeout(options.header_timeout, handshake).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return tracing::debug!(server = name, %peer, %error, "a connection broke"),
         Err(_) => return tracing::debug!(server = name, %peer, "a client began HTTP/2 and sent no settings"),
     };
-    let pace = MinimumRate::new(clock.clone(), options.slow_grace, options.bytes_per_second_min);
-    let mut answers = FuturesUnordered::new();
-    let mut wide = None;
-    let mut ending = false;
-    // While no request is in flight: when to end the connection. Once it is ending: when to cut it off.
-    let mut limit = pin!(sleep(options.idle_patience));
+
+    let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_grace, options.bytes_per_second_min);
+    let mut responses = FuturesUnordered::new();
+    let mut large_window_permit = None;
+    let mut is_draining = false;
+
+    // This timer is the idle timeout while no request is in flight, and the drain timeout once the connection is
+    // draining.
+    let mut timer = pin!(sleep(options.idle_timeout));
     loop {
-        let too_late = tokio::select! {
+        let is_drain_expired = tokio::select! {
             accepted = connection.accept() => match accepted {
-                Some(Ok((request, mut respond))) => {
-                    let Ok(slot) = REQUESTS.try_acquire() else {
-                        // With this reason, clients know that nothing was executed, and send the request again.
-                        respond.send_reset(Reason::REFUSED_STREAM);
+                Some(Ok((request, mut responder))) => {
+                    let Ok(permit) = REQUEST_PERMITS.try_acquire() else {
+                        // This reason tells clients that nothing was executed, so they retry the request.
+                        responder.send_reset(Reason::REFUSED_STREAM);
                         continue;
                     };
-                    if wide.is_none() && !request.body().is_end_stream() {
-                        wide = widen(&mut connection);
+                    if large_window_permit.is_none() && !request.body().is_end_stream() {
+                        large_window_permit = try_enlarge_window(&mut connection);
                     }
-                    let answered = answer(request, respond, client, handler.clone(), options, pace.clone(), clock);
-                    answers.push(answered.inspect(|_| drop(slot)));
+                    let response_future = handle_request(request, responder, client, handler.clone(), options, minimum_rate.clone(), clock);
+                    responses.push(response_future.inspect(|_| drop(permit)));
                     continue;
                 }
                 Some(Err(error)) => return tracing::debug!(server = name, %peer, %error, "a connection broke"),
                 None => return,
             },
-            Some(answered) = answers.next() => {
-                if let Err(error) = answered {
+            Some(result) = responses.next() => {
+                if let Err(error) = result {
                     tracing::debug!(server = name, %peer, %error, "an answer was cut off");
                 }
-                if answers.is_empty() && !ending {
-                    limit.as_mut().reset(clock.now() + options.idle_patience);
+                if responses.is_empty() && !is_draining {
+                    timer.as_mut().reset(clock.now() + options.idle_timeout);
                 }
                 continue;
             }
-            () = stop.cancelled(), if !ending => false,
-            () = &mut limit, if ending || answers.is_empty() => ending,
+            () = stop.cancelled(), if !is_draining => false,
+            () = &mut timer, if is_draining || responses.is_empty() => is_draining,
         };
-        if too_late {
+
+        if is_drain_expired {
             return tracing::debug!(server = name, %peer, "a connection was cut off: it did not end in time");
         }
-        ending = true;
+
+        is_draining = true;
         connection.graceful_shutdown();
-        limit.as_mut().reset(clock.now() + options.drain_patience);
+        timer.as_mut().reset(clock.now() + options.drain_timeout);
     }
 }
 
-/// Lets the client send more at once, if there is memory for it. Otherwise uploads are slow where the network has a long delay.
-fn widen<IO>(connection: &mut Connection<IO, Bytes>) -> Option<SemaphorePermit<'static>>
+/// Enlarges the connection's flow-control window, if the memory budget allows it. With the small window, uploads are
+/// slow on high-latency networks.
+fn try_enlarge_window<IO>(connection: &mut Connection<IO, Bytes>) -> Option<SemaphorePermit<'static>>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let permit = WIDE_WINDOWS.try_acquire().ok()?;
-    connection.set_target_window_size(limits::HTTP2_WIDE_WINDOW_BYTES);
+    let permit = LARGE_WINDOW_PERMITS.try_acquire().ok()?;
+    connection.set_target_window_size(limits::HTTP2_LARGE_WINDOW_BYTES);
     Some(permit)
 }
 
-/// Where the answer goes, until it has begun. The request's body sends `100 Continue` there.
-type Respond = Arc<Mutex<Option<SendResponse<Bytes>>>>;
+/// The handle for sending the response, or `None` once the response has started. The request body uses it to send
+/// `100 Continue`.
+type SharedResponder = Arc<Mutex<Option<SendResponse<Bytes>>>>;
 
-/// Answers one request.
+/// Handles one request.
 ///
 /// # Errors
-/// When the client gave the request up or does not read the answer, or the handler failed.
-async fn answer(
+/// Fails if the client cancels the request or does not read the response, or if the handler fails.
+async fn handle_request(
     request: Request<RecvStream>,
-    respond: SendResponse<Bytes>,
-    client: Client,
+    responder: SendResponse<Bytes>,
+    client: ClientInfo,
     handler: ErasedHandler,
     options: &Options,
-    pace: MinimumRate,
+    minimum_rate: MinimumRate,
     clock: &Clock,
-) -> Result<(), Boxed> {
-    let asks_for_head = request.method() == Method::HEAD;
-    let respond = Arc::new(Mutex::new(Some(respond)));
-    let request = as_http1(request, &respond)
-        .map(|body| RequestBody::new(Either::Right(body), options.stall_patience, pace.clone()));
-    let mark = request.body().mark();
-    let given_up = poll_fn(|cx| respond.lock().as_mut().map_or(Poll::Pending, |respond| respond.poll_reset(cx)));
+) -> Result<(), BoxError> {
+    let is_head_request = request.method() == Method::HEAD;
+    let responder = Arc::new(Mutex::new(Some(responder)));
+    let request = to_http1_request(request, &responder)
+        .map(|body| RequestBody::new(Either::Right(body), options.stall_timeout, minimum_rate.clone()));
+    let read_progress = request.body().progress();
+    let client_reset =
+        poll_fn(|cx| responder.lock().as_mut().map_or(Poll::Pending, |responder| responder.poll_reset(cx)));
     let response = tokio::select! {
-        response = handler.call(client.named_in(request)) => response?,
-        reason = given_up => return Err(reason?.description().into()),
+        response = handler.call(client.attach_to(request)) => response?,
+        reason = client_reset => return Err(reason?.description().into()),
     };
+
     let (mut head, body) = response.into_parts();
-    OF_HTTP1.iter().for_each(|name| drop(head.headers.remove(name)));
+    HTTP1_ONLY_HEADERS.iter().for_each(|name| drop(head.headers.remove(name)));
     let date = || HeaderValue::try_from(httpdate::fmt_http_date(clock.wall().into()));
     if !head.headers.contains_key(header::DATE) {
         head.headers.insert(header::DATE, date()?);
     }
-    let ends = asks_for_head || body.is_end_stream();
-    if let Some(length) = body.size_hint().exact().filter(|_| !asks_for_head && may_have_length(head.status)) {
+
+    let is_end_of_stream = is_head_request || body.is_end_stream();
+    if let Some(length) = body.size_hint().exact().filter(|_| !is_head_request && may_have_length(head.status)) {
         head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
-    let (patience, pace) = match head.extensions.get::<super::Pausable>() {
+
+    let (timeout, minimum_rate) = match head.extensions.get::<super::Pausable>() {
         Some(_) => (limits::PAUSE_TIMEOUT, MinimumRate::new(clock.clone(), limits::PAUSE_TIMEOUT, 1)),
-        None => (options.stall_patience, pace),
+        None => (options.stall_timeout, minimum_rate),
     };
-    let mut respond = respond.lock().take().ok_or("the response has already started")?;
-    let stream = respond.send_response(Response::from_parts(head, ()), ends)?;
-    let mut answer = Answer { stream, patience: IdleTimeout::new(patience), pace };
-    if !ends {
-        answer.send(body).await?;
+
+    let mut responder = responder.lock().take().ok_or("the response has already started")?;
+    let stream = responder.send_response(Response::from_parts(head, ()), is_end_of_stream)?;
+    let mut response = ResponseStream { stream, timeout: IdleTimeout::new(timeout), minimum_rate };
+    if !is_end_of_stream {
+        response.send(body).await?;
     }
-    if !mark.has_ended() {
-        answer.linger().await;
+    if !read_progress.has_ended() {
+        response.linger().await;
     }
     Ok(())
 }
@@ -193,8 +208,8 @@ fn may_have_length(status: StatusCode) -> bool {
     !status.is_informational() && status != StatusCode::NO_CONTENT
 }
 
-/// The request as a client of HTTP/1.1 sends it: with a `Host` header, and a path instead of a URI.
-fn as_http1(request: Request<RecvStream>, respond: &Respond) -> Request<Incoming> {
+/// Converts a request to its HTTP/1.1 form, with a `Host` header and a path instead of an absolute URI.
+fn to_http1_request(request: Request<RecvStream>, responder: &SharedResponder) -> Request<Incoming> {
     let (mut head, stream) = request.into_parts();
     let host = head.uri.authority().and_then(|authority| HeaderValue::try_from(authority.as_str()).ok());
     if let Some(host) = host {
@@ -203,19 +218,27 @@ fn as_http1(request: Request<RecvStream>, respond: &Respond) -> Request<Incoming
     if let Some(target) = head.uri.path_and_query() {
         head.uri = Uri::from(target.clone());
     }
+
     let expect = head.headers.get(header::EXPECT);
-    let asks_first = expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+    let expects_continue = expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
     let length = head.headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    Request::from_parts(head, Incoming { stream, length, asks: asks_first.then(|| Arc::clone(respond)) })
+    Request::from_parts(
+        head,
+        Incoming {
+            stream,
+            remaining_bytes: length,
+            continue_responder: expects_continue.then(|| Arc::clone(responder)),
+        },
+    )
 }
 
-/// The body of a request as it arrives.
+/// The body of an HTTP/2 request.
 pub(super) struct Incoming {
     stream: RecvStream,
-    /// Bytes of the body still to come, by its `Content-Length`. `h2` refuses a body of another length.
-    length: Option<u64>,
-    /// The client waits for `100 Continue`.
-    asks: Option<Respond>,
+    /// The number of body bytes still to come, according to `Content-Length`. `h2` rejects a body of another length.
+    remaining_bytes: Option<u64>,
+    /// Set while the client is waiting for `100 Continue`.
+    continue_responder: Option<SharedResponder>,
 }
 
 impl Body for Incoming {
@@ -223,19 +246,21 @@ impl Body for Incoming {
     type Error = h2::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        if let Some(respond) = self.asks.take()
-            && let Some(respond) = respond.lock().as_mut()
+        if let Some(responder) = self.continue_responder.take()
+            && let Some(responder) = responder.lock().as_mut()
         {
-            let mut go_on = Response::new(());
-            *go_on.status_mut() = StatusCode::CONTINUE;
-            respond.send_informational(go_on)?;
+            let mut continue_response = Response::new(());
+            *continue_response.status_mut() = StatusCode::CONTINUE;
+            responder.send_informational(continue_response)?;
         }
+
         let Some(data) = ready!(self.stream.poll_data(cx)?) else {
-            // Trailers end here, as those of HTTP/1.1 do.
+            // Trailers are discarded, as they are over HTTP/1.1.
             return Poll::Ready(None);
         };
+
         self.stream.flow_control().release_capacity(data.len())?;
-        self.length = self.length.map(|length| length.saturating_sub(data.len() as u64));
+        self.remaining_bytes = self.remaining_bytes.map(|length| length.saturating_sub(data.len() as u64));
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
@@ -244,7 +269,7 @@ impl Body for Incoming {
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self.length {
+        match self.remaining_bytes {
             _ if self.is_end_stream() => SizeHint::with_exact(0),
             Some(length) => SizeHint::with_exact(length),
             None => SizeHint::default(),
@@ -252,70 +277,74 @@ impl Body for Incoming {
     }
 }
 
-/// An answer whose head was sent.
-struct Answer {
+/// A response whose headers have been sent.
+struct ResponseStream {
     stream: SendStream<Bytes>,
-    patience: IdleTimeout,
-    /// The pace at which the client reads.
-    pace: MinimumRate,
+    timeout: IdleTimeout,
+    /// The minimum rate at which the client must read.
+    minimum_rate: MinimumRate,
 }
 
-impl Answer {
-    async fn send(&mut self, body: ResponseBody) -> Result<(), Boxed> {
+impl ResponseStream {
+    async fn send(&mut self, body: ResponseBody) -> Result<(), BoxError> {
         let mut body = pin!(body);
         while let Some(frame) = poll_fn(|cx| self.poll_frame(body.as_mut(), cx)).await {
             let frame = frame.inspect_err(|_| self.stream.send_reset(Reason::INTERNAL_ERROR))?;
-            // Answers have no trailers.
+            // Responses have no trailers.
             let Ok(mut data) = frame.into_data() else { break };
             while !data.is_empty() {
                 self.stream.reserve_capacity(data.len());
-                let room = poll_fn(|cx| self.poll_room(cx)).await?;
-                let piece = data.split_to(room.min(data.len()));
-                self.stream.send_data(piece, false)?;
+                let capacity = poll_fn(|cx| self.poll_send_capacity(cx)).await?;
+                let slice = data.split_to(capacity.min(data.len()));
+                self.stream.send_data(slice, false)?;
             }
         }
+
         Ok(self.stream.send_data(Bytes::new(), true)?)
     }
 
-    /// Waits a while for a client that is still sending. The end of this request resets it, and curl forgets an answer that comes with a reset.
+    /// Waits briefly for a client that is still sending. Finishing the request resets the stream, and curl discards a
+    /// response that arrives together with a reset.
     async fn linger(mut self) {
-        // A timeout is the expected end here, not a fault.
+        // A timeout is expected here and is not an error.
         let _ = timeout(limits::LINGER_TIMEOUT, poll_fn(|cx| self.stream.poll_reset(cx))).await;
     }
 
-    /// The next piece of the body, or an error as soon as the client gives the request up.
+    /// Returns the next frame of the body, or an error as soon as the client cancels the request.
     fn poll_frame(
         &mut self,
         body: Pin<&mut ResponseBody>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Boxed>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if let Poll::Ready(reason) = self.stream.poll_reset(cx)? {
             return Poll::Ready(Some(Err(reason.description().into())));
         }
         body.poll_frame(cx)
     }
 
-    /// How many bytes the client has room for, at least one. Cuts off a client that does not read, or reads too slowly.
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Boxed>> {
+    /// Returns the number of bytes that flow control allows to be sent, which is at least one. Resets the stream if the
+    /// client does not read, or reads too slowly.
+    fn poll_send_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BoxError>> {
         while self.stream.capacity() == 0 {
             match self.stream.poll_capacity(cx) {
-                Poll::Ready(Some(room)) => drop(room?),
+                Poll::Ready(Some(capacity)) => drop(capacity?),
                 Poll::Ready(None) => return Poll::Ready(Err("the client cancelled the request".into())),
                 Poll::Pending => {
-                    self.pace.waits();
-                    ready!(self.patience.poll_expired(cx));
+                    self.minimum_rate.start_waiting();
+                    ready!(self.timeout.poll_expired(cx));
                     self.stream.send_reset(Reason::CANCEL);
                     return Poll::Ready(Err("the client did not read the response in time".into()));
                 }
             }
         }
-        self.patience.reset();
-        let room = self.stream.capacity();
-        if self.pace.moved(room) {
+
+        self.timeout.reset();
+        let capacity = self.stream.capacity();
+        if self.minimum_rate.record_transfer(capacity) {
             self.stream.send_reset(Reason::CANCEL);
             return Poll::Ready(Err("the client reads too slowly".into()));
         }
-        Poll::Ready(Ok(room))
+        Poll::Ready(Ok(capacity))
     }
 }
 

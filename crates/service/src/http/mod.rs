@@ -1,7 +1,8 @@
-//! The accept loop of every server: HTTP/1.1, and HTTP/2 where the server offers it with TLS, with limits for connections, request heads, waiting and drain.
+//! The accept loop of every server. It serves HTTP/1.1, and HTTP/2 if the server offers it over TLS, and enforces
+//! connection limits, header limits, timeouts and graceful draining.
 //!
-//! A handler is a `tower` service over [`RequestBody`], such as an axum `Router`. The peer's address is in the request's extensions as
-//! [`Peer`]. Knows nothing of what is served.
+//! A handler is a `tower` service over [`RequestBody`], such as an axum `Router`. The peer's address is in the
+//! request's extensions as [`Peer`]. This module does not depend on the API that is served.
 
 mod body;
 mod connection;
@@ -10,23 +11,23 @@ mod framing;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;
+mod header_case;
 mod http2;
-mod pace;
+mod minimum_rate;
 mod proxy_protocol;
 pub mod sources;
-mod spelling;
 
 pub use body::{BodyError, RequestBody};
-pub use http2::ALPN as HTTP2;
-pub use spelling::Spelling;
+pub use header_case::HeaderCase;
+pub use http2::ALPN as HTTP2_ALPN;
 
-use crate::{Env, buffers::Buffers, client::Line, limits, simulated, tls::Wire};
+use crate::{Env, buffers::Buffers, client::DialedStream, limits, simulated, tls::TransportSecurity};
 use bulkhead_model::Network;
 use bytes::Bytes;
 use erased::ErasedHandler;
 use http::{Request, Response};
 use http_body::Body;
-use sources::Sources;
+use sources::SourceLimiter;
 use std::{
     error::Error,
     io,
@@ -41,18 +42,20 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Service;
 
-/// In the extensions of a response that the client may read at any rate, with pauses of up to an hour. The handler must bound the number of such responses.
+/// A response extension that allows the client to read at any rate, with pauses of up to an hour. The handler must
+/// bound the number of such responses.
 #[derive(Debug, Clone, Copy)]
 pub struct Pausable;
 
-/// The address a request came from, in its extensions. For a connection through one of [`Options::proxies`], the client's that the proxy names.
+/// A request extension with the client's address. For a connection through one of [`Options::proxies`], it is the
+/// client address that the proxy reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer(pub SocketAddr);
 
 impl Peer {
-    /// The source for connection limits: the address, or the first 64 bits of an IPv6 address.
+    /// Returns the source to which connection limits apply: an IPv4 address, or the first 64 bits of an IPv6 address.
     pub fn source(self) -> IpAddr {
-        sources::network(self.0.ip())
+        sources::source_network(self.0.ip())
     }
 }
 
@@ -61,10 +64,10 @@ impl Peer {
 pub struct TlsVersion(pub &'static str);
 
 impl TlsVersion {
-    /// A proxy says that its client speaks TLS, but not which version.
+    /// A proxy reported that its client uses TLS, but not which version.
     pub const UNKNOWN: Self = Self("unknown");
 
-    fn of(version: rustls::ProtocolVersion) -> Option<Self> {
+    fn from_rustls(version: rustls::ProtocolVersion) -> Option<Self> {
         match version {
             rustls::ProtocolVersion::TLSv1_2 => Some(Self("1.2")),
             rustls::ProtocolVersion::TLSv1_3 => Some(Self("1.3")),
@@ -76,92 +79,95 @@ impl TlsVersion {
 /// The options of a listener. Defaults come from [`limits`]; tests may tighten them.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// For logs and metrics: `s3`, `admin`, `peer`, `api`.
+    /// The listener's name in logs and metrics: `s3`, `admin`, `peer` or `api`.
     pub name: &'static str,
     pub connections_max: usize,
-    /// Connections of one source address; the next is closed as soon as it is accepted.
+    /// The maximum number of connections from one source address. Further connections are closed as soon as they are
+    /// accepted.
     pub connections_per_source_max: usize,
     pub buffers: Buffers,
-    pub head_patience: Duration,
-    pub idle_patience: Duration,
-    pub stall_patience: Duration,
-    /// How far a client may fall behind the minimum rate, in either direction. Only time spent waiting for the client counts.
-    pub slow_grace: Duration,
+    pub header_timeout: Duration,
+    pub idle_timeout: Duration,
+    pub stall_timeout: Duration,
+    /// How far a client may fall behind the minimum rate, in either direction. Only time spent waiting for the client
+    /// counts.
+    pub slow_client_grace: Duration,
     pub bytes_per_second_min: u64,
-    pub drain_patience: Duration,
-    /// Peers that must begin each connection with a PROXY protocol header, which names the client. From others it is not HTTP, and refused.
+    pub drain_timeout: Duration,
+    /// Peers that must start each connection with a PROXY protocol header, which identifies the client. From any other
+    /// peer, such a header is rejected as invalid HTTP.
     pub proxies: Arc<[Network]>,
-    /// Speak TLS with this configuration.
+    /// The TLS configuration, or `None` for plain HTTP.
     pub tls: Option<Arc<rustls::ServerConfig>>,
 }
 
 impl Options {
-    /// Plain HTTP with the bounds of [`limits`].
+    /// Returns the options for plain HTTP, with the defaults from [`limits`].
     pub fn new(name: &'static str) -> Self {
         Self {
             name,
             connections_max: limits::CONNECTIONS_MAX,
-            // Our own processes may all have one source; public listeners set a lower limit.
+            // All Bulkhead processes may share one source address; public listeners set a lower limit.
             connections_per_source_max: limits::CONNECTIONS_MAX,
-            buffers: Buffers::some_wide(),
-            head_patience: limits::HEAD_TIMEOUT,
-            idle_patience: limits::IDLE_TIMEOUT,
-            stall_patience: limits::STALL_TIMEOUT,
-            slow_grace: limits::SLOW_GRACE,
+            buffers: Buffers::with_some_large(),
+            header_timeout: limits::HEADER_TIMEOUT,
+            idle_timeout: limits::IDLE_TIMEOUT,
+            stall_timeout: limits::STALL_TIMEOUT,
+            slow_client_grace: limits::SLOW_CLIENT_GRACE,
             bytes_per_second_min: limits::BYTES_PER_SECOND_MIN,
-            drain_patience: limits::DRAIN_TIMEOUT,
+            drain_timeout: limits::DRAIN_TIMEOUT,
             proxies: Arc::default(),
             tls: None,
         }
     }
 
-    /// Serves over `wire`: with mutual TLS, only our own processes can connect.
+    /// Applies the fleet's transport security. With mutual TLS, only Bulkhead's own processes can connect.
     #[must_use]
-    pub fn over(self, wire: &Wire) -> Self {
-        Self { tls: wire.server(), ..self }
+    pub fn with_transport_security(self, transport_security: &TransportSecurity) -> Self {
+        Self { tls: transport_security.server(), ..self }
     }
 }
 
 /// The requirements of a handler. Implemented for every `tower` service that meets them.
 pub trait Handler<B>:
-    Service<Request<RequestBody>, Response = Response<B>, Future: Send, Error: Into<Boxed>>
+    Service<Request<RequestBody>, Response = Response<B>, Future: Send, Error: Into<BoxError>>
     + Clone
     + Send
     + Sync
     + Unpin
     + 'static
 where
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
 }
 
 impl<S, B> Handler<B> for S
 where
-    S: Service<Request<RequestBody>, Response = Response<B>, Future: Send, Error: Into<Boxed>>
+    S: Service<Request<RequestBody>, Response = Response<B>, Future: Send, Error: Into<BoxError>>
         + Clone
         + Send
         + Sync
         + Unpin
         + 'static,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
 }
 
-/// Any error of a handler or of its body; the connection ends with it.
-pub type Boxed = Box<dyn Error + Send + Sync>;
+/// Any error of a handler or of its response body. It closes the connection.
+pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// A server that accepts connections.
 #[derive(Debug)]
-pub struct Running {
+pub struct ServerHandle {
     name: &'static str,
-    /// The address it listens on, with the actual port when it was bound to port 0.
+    /// The listening address, with the actual port if the server was bound to port 0.
     pub address: SocketAddr,
     stop: CancellationToken,
     connections: TaskTracker,
 }
 
-impl Running {
-    /// Stops accepting, and waits for the requests in flight for at most [`Options::drain_patience`].
+impl ServerHandle {
+    /// Stops accepting, and waits for the requests in flight for at most [`Options::drain_timeout`].
     pub async fn stop(self) {
         self.stop.cancel();
         self.connections.wait().await;
@@ -169,7 +175,8 @@ impl Running {
     }
 }
 
-/// Like [`TcpListener::bind`], whose backlog of 128 lets the kernel drop the rest of a burst of connections. Those clients would wait for seconds.
+/// Like [`TcpListener::bind`], but with a larger backlog. With the default of 128, the kernel drops the rest of a burst
+/// of connections, and those clients wait for seconds.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -177,7 +184,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(limits::LISTEN_BACKLOG)
 }
 
-/// Says what helps where the system only says what is wrong.
+/// Replaces the message of a bind error with advice on how to fix it.
 fn with_advice(error: io::Error) -> io::Error {
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => "another program uses this port: stop it, or configure another port",
@@ -188,76 +195,79 @@ fn with_advice(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), advice)
 }
 
-/// Listens on `address` and serves until [`Running::stop`], or until all tasks of `env` are told to stop.
+/// Listens on `address` and serves until [`ServerHandle::stop`] is called or the tasks of `env` are stopped.
 ///
 /// # Errors
-/// When the address cannot be bound.
-pub async fn serve<S, B>(env: &Env, address: SocketAddr, options: Options, handler: S) -> io::Result<Running>
+/// Fails if the address cannot be bound.
+pub async fn serve<S, B>(env: &Env, address: SocketAddr, options: Options, handler: S) -> io::Result<ServerHandle>
 where
     S: Handler<B>,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     start(env, address, options, ErasedHandler::new(handler))
 }
 
-fn start(env: &Env, address: SocketAddr, options: Options, handler: ErasedHandler) -> io::Result<Running> {
+fn start(env: &Env, address: SocketAddr, options: Options, handler: ErasedHandler) -> io::Result<ServerHandle> {
     let stop = env.tasks.stopping().child_token();
-    let mut running = Running { name: options.name, address, stop, connections: TaskTracker::new() };
+    let mut server = ServerHandle { name: options.name, address, stop, connections: TaskTracker::new() };
     if let Some(machine) = simulated::current() {
         machine.listen(address, acceptor(env.clone(), options, handler));
-        running.connections.close();
-        return Ok(running);
+        server.connections.close();
+        return Ok(server);
     }
+
     let listener = listen(address).map_err(with_advice)?;
-    running.address = listener.local_addr()?;
-    tracing::info!(server = running.name, address = %running.address, "listening");
-    let accepting = Accepting {
+    server.address = listener.local_addr()?;
+    tracing::info!(server = server.name, address = %server.address, "listening");
+
+    let accept_loop = AcceptLoop {
         env: env.clone(),
-        slots: Arc::new(Semaphore::new(options.connections_max)),
-        sources: Sources::new(options.connections_per_source_max),
+        connection_permits: Arc::new(Semaphore::new(options.connections_max)),
+        sources: SourceLimiter::new(options.connections_per_source_max),
         options: Arc::new(options),
-        stop: running.stop.clone(),
-        connections: running.connections.clone(),
+        stop: server.stop.clone(),
+        connections: server.connections.clone(),
     };
-    env.tasks.spawn("accept", running.connections.track_future(accepting.run(listener, handler)));
-    Ok(running)
+
+    env.tasks.spawn("accept", server.connections.track_future(accept_loop.run(listener, handler)));
+    Ok(server)
 }
 
 fn acceptor(env: Env, options: Options, handler: ErasedHandler) -> simulated::Acceptor {
-    Arc::new(move |line, peer| {
+    Arc::new(move |stream, peer| {
         let env = env.clone();
         let options = options.clone();
         let handler = handler.clone();
-        let client = connection::Client { peer: Peer(peer), tls: None };
-        Box::pin(
-            async move { connection::serve(line, client, handler, &options, &env.clock, &env.tasks.stopping()).await },
-        )
+        let client = connection::ClientInfo { peer: Peer(peer), tls: None };
+        Box::pin(async move {
+            connection::serve(stream, client, handler, &options, &env.clock, &env.tasks.stopping()).await
+        })
     })
 }
 
-/// Serves one connection that the caller accepted from `peer`, until it ends or all tasks of `env` are told to stop. Without TLS and without
-/// a limit on the number of connections.
+/// Serves one connection that the caller accepted from `peer`, until it closes or the tasks of `env` are stopped. Uses
+/// no TLS and applies no connection limit.
 pub async fn serve_connection<IO, S, B>(env: &Env, io: IO, peer: SocketAddr, options: &Options, handler: S)
 where
-    IO: Line + 'static,
+    IO: DialedStream + 'static,
     S: Handler<B>,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let accept = acceptor(env.clone(), options.clone(), ErasedHandler::new(handler));
     accept(Box::new(io), peer).await;
 }
 
 /// Counts a connection while it is open, even if its handler panics.
-struct Counted(metrics::Gauge);
+struct ConnectionGaugeGuard(metrics::Gauge);
 
-impl Counted {
-    fn new(open: metrics::Gauge) -> Self {
-        open.increment(1);
-        Self(open)
+impl ConnectionGaugeGuard {
+    fn new(open_connections: metrics::Gauge) -> Self {
+        open_connections.increment(1);
+        Self(open_connections)
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionGaugeGuard {
     fn drop(&mut self) {
         self.0.decrement(1);
         if std::thread::panicking() {
@@ -266,50 +276,63 @@ impl Drop for Counted {
     }
 }
 
-struct Accepting {
+struct AcceptLoop {
     env: Env,
-    slots: Arc<Semaphore>,
-    sources: Sources,
+    connection_permits: Arc<Semaphore>,
+    sources: SourceLimiter,
     options: Arc<Options>,
     stop: CancellationToken,
     connections: TaskTracker,
 }
 
-impl Accepting {
+impl AcceptLoop {
     async fn run(self, listener: TcpListener, handler: ErasedHandler) {
-        let open = metrics::gauge!("bulkhead_http_connections", "server" => self.options.name);
-        let refused = metrics::counter!("bulkhead_http_connections_refused_total", "server" => self.options.name);
-        while let Some((mut stream, peer, slot)) = self.next(&listener).await {
+        let open_connections = metrics::gauge!("bulkhead_http_connections", "server" => self.options.name);
+        let rejected_connections =
+            metrics::counter!("bulkhead_http_connections_refused_total", "server" => self.options.name);
+        while let Some((mut stream, peer, permit)) = self.accept_next(&listener).await {
             let options = Arc::clone(&self.options);
             let stop = self.stop.clone();
             let handler = handler.clone();
-            let open = open.clone();
+            let open_connections = open_connections.clone();
             let clock = self.env.clock.clone();
             let sources = self.sources.clone();
-            let refused = refused.clone();
+            let rejected_connections = rejected_connections.clone();
+
             let connection = async move {
-                let counted = Counted::new(open);
-                let Some(client) = connection::client(&mut stream, Peer(peer), &options, &stop).await else { return };
-                // Behind a proxy, the limit is for each client and not for the proxy.
-                let Some(source) = sources.enter(client.peer.0.ip()) else {
-                    refused.increment(1);
+                let gauge_guard = ConnectionGaugeGuard::new(open_connections);
+                let Some(client) = connection::identify_client(&mut stream, Peer(peer), &options, &stop).await else {
                     return;
                 };
+
+                // Behind a proxy, the limit is for each client and not for the proxy.
+                let Some(source_permit) = sources.try_acquire(client.peer.0.ip()) else {
+                    rejected_connections.increment(1);
+                    return;
+                };
+
                 connection::run(stream, client, handler, &options, &clock, &stop).await;
-                drop((counted, slot, source));
+                drop((gauge_guard, permit, source_permit));
             };
+
             self.env.tasks.spawn("connection", self.connections.track_future(connection));
         }
+
         self.connections.close();
     }
 
-    /// The next connection, once there is a slot for it; `None` when the server is to stop.
-    async fn next(&self, listener: &TcpListener) -> Option<(TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit)> {
-        let accepted = async {
-            let slot = Arc::clone(&self.slots).acquire_owned().await.expect("the semaphore is never closed");
+    /// Accepts the next connection as soon as the connection limit allows it. Returns `None` when the server is
+    /// stopping.
+    async fn accept_next(
+        &self,
+        listener: &TcpListener,
+    ) -> Option<(TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit)> {
+        let accept = async {
+            let permit =
+                Arc::clone(&self.connection_permits).acquire_owned().await.expect("the semaphore is never closed");
             loop {
                 match listener.accept().await {
-                    Ok((stream, peer)) => return (stream, peer, slot),
+                    Ok((stream, peer)) => return (stream, peer, permit),
                     Err(error) => {
                         tracing::warn!(server = self.options.name, %error, "a connection could not be accepted");
                         tokio::time::sleep(limits::ACCEPT_PAUSE).await;
@@ -317,6 +340,7 @@ impl Accepting {
                 }
             }
         };
-        self.stop.run_until_cancelled(accepted).await
+
+        self.stop.run_until_cancelled(accept).await
     }
 }

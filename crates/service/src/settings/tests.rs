@@ -1,4 +1,4 @@
-//! Which settings are applied and saved, and with which a process starts.
+//! Tests of how runtime settings are polled, applied, saved and loaded at startup.
 
 use super::*;
 use crate::{
@@ -6,134 +6,177 @@ use crate::{
     http::{Options, serve},
 };
 use axum::{Json, Router, routing::get};
-use bulkhead_model::settings::{RETRY_PERCENT, Rule, SECOND_TRIES, SettingValue, Share};
+use bulkhead_model::settings::{HEDGED_REQUESTS, RETRY_PERCENT, Rule, SettingValue, Share};
 use http::Uri;
 
-fn settings(version: u64, setting: &Setting, held: SettingValue) -> Settings {
-    let rule = Rule { fleet: Some(held), cells: BTreeMap::new() };
+fn settings(version: u64, setting: &Setting, value: SettingValue) -> Settings {
+    let rule = Rule { fleet: Some(value), cells: BTreeMap::new() };
     Settings { version, rules: BTreeMap::from([(setting.name.to_owned(), rule)]) }
 }
 
-fn retries(version: u64, percent: u64) -> Settings {
-    settings(version, &RETRY_PERCENT, SettingValue::everyone(Value::Number(percent)))
+fn retry_settings(version: u64, percent: u64) -> Settings {
+    settings(version, &RETRY_PERCENT, SettingValue::for_all_accounts(Value::Number(percent)))
 }
 
 #[test]
-fn what_does_not_hold_or_is_older_is_refused_and_the_last_good_settings_stay() {
-    let live = Live::default();
-    assert_eq!(live.number(&RETRY_PERCENT, None), 10, "the default");
-    assert_eq!(live.take(retries(4, 5)), Ok(true));
-    assert_eq!(live.take(retries(4, 5)), Ok(false), "nothing new");
-    assert!(matches!(live.take(retries(5, 11)), Err(NotTaken::Invalid { version: 5, .. })));
-    assert_eq!(live.take(retries(3, 7)), Err(NotTaken::Older { have: 4, offered: 3 }));
-    assert_eq!((live.version(), live.number(&RETRY_PERCENT, None)), (4, 5));
+fn invalid_or_older_settings_are_rejected_and_current_ones_kept() {
+    let live_settings = LiveSettings::default();
+    assert_eq!(live_settings.number(&RETRY_PERCENT, None), 10, "the default");
+    assert_eq!(live_settings.apply(retry_settings(4, 5)), Ok(true));
+    assert_eq!(live_settings.apply(retry_settings(4, 5)), Ok(false), "identical settings change nothing");
+    assert!(matches!(live_settings.apply(retry_settings(5, 11)), Err(SettingsRejection::Invalid { version: 5, .. })));
+    assert_eq!(
+        live_settings.apply(retry_settings(3, 7)),
+        Err(SettingsRejection::Older { current_version: 4, offered: 3 })
+    );
+    assert_eq!((live_settings.version(), live_settings.number(&RETRY_PERCENT, None)), (4, 5));
 }
 
 #[test]
-fn a_choice_is_a_word_of_the_table_and_each_account_has_its_own() {
-    let live = Live::default();
-    let held = SettingValue { value: "off".into(), shares: vec![Share { percent: 50, value: "reads".into() }] };
-    assert_eq!(live.take(settings(1, &SECOND_TRIES, held)), Ok(true));
-    let of = |n| live.choice(&SECOND_TRIES, None, AccountId::new(AccountId::FIRST + n).ok());
-    let reads = (0..1_000).filter(|n| of(*n) == "reads").count();
-    assert!((400..600).contains(&reads) && (0..1_000).all(|n| ["reads", "off"].contains(&of(n))), "{reads}");
+fn choice_setting_is_split_among_accounts_by_percentage() {
+    let live_settings = LiveSettings::default();
+    let value = SettingValue { value: "off".into(), shares: vec![Share { percent: 50, value: "reads".into() }] };
+    assert_eq!(live_settings.apply(settings(1, &HEDGED_REQUESTS, value)), Ok(true));
+
+    let choice_for_account =
+        |n| live_settings.choice(&HEDGED_REQUESTS, None, AccountId::new(AccountId::FIRST + n).ok());
+    let reads_count = (0..1_000).filter(|n| choice_for_account(*n) == "reads").count();
+    assert!(
+        (400..600).contains(&reads_count) && (0..1_000).all(|n| ["reads", "off"].contains(&choice_for_account(n))),
+        "{reads_count}"
+    );
 }
 
 #[test]
-fn the_gauges_say_which_percentage_of_the_accounts_has_which_variant() {
+fn gauges_report_the_percentage_of_accounts_per_variant() {
     let share = |percent, value: &str| Share { percent, value: value.into() };
-    let held =
+    let value =
         SettingValue { value: "off".into(), shares: vec![share(10, "reads"), share(20, "all"), share(5, "off")] };
-    let shown = variants(&settings(1, &SECOND_TRIES, held), Reader::Routers, None);
-    let of = |setting: &Setting, variant: &str| shown.get(&(setting.name, variant.to_owned())).copied();
-    assert_eq!(["reads", "all", "off"].map(|variant| of(&SECOND_TRIES, variant)), [Some(10), Some(20), Some(70)]);
-    assert_eq!(of(&RETRY_PERCENT, "10"), Some(100), "a default is a variant too");
-    assert!(shown.keys().all(|(setting, _)| setting.starts_with("router.")), "{shown:?}");
+    let percentages = variant_percentages(&settings(1, &HEDGED_REQUESTS, value), Reader::Routers, None);
+    let percent_for = |setting: &Setting, variant: &str| percentages.get(&(setting.name, variant.to_owned())).copied();
+    assert_eq!(
+        ["reads", "all", "off"].map(|variant| percent_for(&HEDGED_REQUESTS, variant)),
+        [Some(10), Some(20), Some(70)]
+    );
+
+    assert_eq!(percent_for(&RETRY_PERCENT, "10"), Some(100), "a default is a variant too");
+    assert!(percentages.keys().all(|(setting, _)| setting.starts_with("router.")), "{percentages:?}");
 }
 
-/// Polls a control plane that gives `answer`, once. Returns the settings, the URI of the request, and whether the poll succeeded.
-async fn asked(dir: &Path, answer: SettingsFor) -> (Live, String, bool) {
+/// Polls a mock control plane that returns `response`, once. Returns the settings, the URI of the request, and whether
+/// the poll succeeded.
+async fn poll_once(dir: &Path, response: ProcessSettings) -> (LiveSettings, String, bool) {
     let env = Env::for_tests(1);
-    let asked = Arc::new(Mutex::new(String::new()));
-    let heard = Arc::clone(&asked);
+    let recorded_uri = Arc::new(Mutex::new(String::new()));
+    let handler_uri = Arc::clone(&recorded_uri);
     let handler = async move |uri: Uri| {
-        *heard.lock() = uri.to_string();
-        Json(answer)
+        *handler_uri.lock() = uri.to_string();
+        Json(response)
     };
+
     let routes = Router::new().route("/v1/settings/for", get(handler));
-    let running = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
-    let control_plane = Endpoints::new(Client::new(None, None), &[running.address]);
-    let live = Live::open(dir, Some("c1".parse().expect("a label")));
-    let is_well = live.step(&control_plane, &env).await.is_ok();
-    let question = asked.lock().clone();
-    (live, question, is_well)
+    let server = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
+    let control_plane = Endpoints::new(Client::new(None, None), &[server.address]);
+    let live_settings = LiveSettings::open(dir, Some("c1".parse().expect("a label")));
+    let is_ok = live_settings.poll_and_save(&control_plane, &env).await.is_ok();
+    let request_uri = recorded_uri.lock().clone();
+    (live_settings, request_uri, is_ok)
 }
 
 #[tokio::test]
-async fn a_process_holds_its_last_good_settings_on_disk_and_starts_with_them() {
+async fn last_valid_settings_are_saved_and_loaded_at_startup() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let below = dir.path().join("not/there/yet");
-    assert_eq!(Live::open(&below, None).version(), 0, "nothing was saved");
-    let answer = |of: Settings| SettingsFor { version: of.version, rules: Some(of.rules), ..SettingsFor::default() };
-    let (live, question, is_well) = asked(&below, answer(retries(7, 3))).await;
-    assert_eq!((question.as_str(), is_well), ("/v1/settings/for?known=0&cell=c1", true));
-    assert_eq!((live.version(), live.number(&RETRY_PERCENT, None)), (7, 3));
-    let again = Live::open(&below, None);
-    assert_eq!((again.version(), again.number(&RETRY_PERCENT, None)), (7, 3), "without a control plane");
-    let (live, question, is_well) = asked(&below, answer(retries(9, 99))).await;
-    assert_eq!((question.as_str(), is_well), ("/v1/settings/for?known=7&cell=c1", false));
-    assert_eq!((live.version(), live.number(&RETRY_PERCENT, None)), (7, 3), "invalid settings are refused");
-    assert_eq!(Live::open(&below, None).number(&RETRY_PERCENT, None), 3, "nor saved");
+    let settings_dir = dir.path().join("not/there/yet");
+    assert_eq!(LiveSettings::open(&settings_dir, None).version(), 0, "nothing was saved");
+
+    let response = |settings: Settings| ProcessSettings {
+        version: settings.version,
+        rules: Some(settings.rules),
+        ..ProcessSettings::default()
+    };
+
+    let (live_settings, request_uri, is_ok) = poll_once(&settings_dir, response(retry_settings(7, 3))).await;
+    assert_eq!((request_uri.as_str(), is_ok), ("/v1/settings/for?known=0&cell=c1", true));
+    assert_eq!((live_settings.version(), live_settings.number(&RETRY_PERCENT, None)), (7, 3));
+
+    let reopened = LiveSettings::open(&settings_dir, None);
+    assert_eq!(
+        (reopened.version(), reopened.number(&RETRY_PERCENT, None)),
+        (7, 3),
+        "the saved settings are loaded without a control plane"
+    );
+
+    let (live_settings, request_uri, is_ok) = poll_once(&settings_dir, response(retry_settings(9, 99))).await;
+    assert_eq!((request_uri.as_str(), is_ok), ("/v1/settings/for?known=7&cell=c1", false));
+    assert_eq!(
+        (live_settings.version(), live_settings.number(&RETRY_PERCENT, None)),
+        (7, 3),
+        "invalid settings are rejected"
+    );
+
+    assert_eq!(
+        LiveSettings::open(&settings_dir, None).number(&RETRY_PERCENT, None),
+        3,
+        "invalid settings are not saved"
+    );
 }
 
 #[tokio::test]
-async fn settings_that_are_added_under_the_same_version_arrive() {
+async fn full_poll_fetches_settings_added_under_the_same_version() {
     let env = Env::for_tests(1);
-    let live = Live::default();
-    live.take(Settings { version: 7, ..Settings::default() }).expect("valid");
+    let live_settings = LiveSettings::default();
+    live_settings.apply(Settings { version: 7, ..Settings::default() }).expect("valid");
+
     let handler = async |uri: Uri| {
-        Json(SettingsFor {
+        Json(ProcessSettings {
             version: 7,
-            rules: (uri.query() != Some("known=7")).then(|| retries(7, 3).rules),
-            ..SettingsFor::default()
+            rules: (uri.query() != Some("known=7")).then(|| retry_settings(7, 3).rules),
+            ..ProcessSettings::default()
         })
     };
+
     let routes = Router::new().route("/v1/settings/for", get(handler));
-    let running = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
-    let control_plane = Endpoints::new(Client::new(None, None), &[running.address]);
-    for _ in 0..crate::limits::SETTINGS_FULL_POLL_EVERY {
-        live.step(&control_plane, &env).await.expect("a response");
+    let server = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
+    let control_plane = Endpoints::new(Client::new(None, None), &[server.address]);
+    for _ in 0..crate::limits::SETTINGS_POLLS_PER_FULL_FETCH {
+        live_settings.poll_and_save(&control_plane, &env).await.expect("a response");
     }
-    assert_eq!(live.number(&RETRY_PERCENT, None), 3);
+    assert_eq!(live_settings.number(&RETRY_PERCENT, None), 3);
 }
 
 #[test]
-fn what_was_saved_is_whole_or_the_one_before_it_and_its_format_is_frozen() {
+fn file_format_is_stable_and_invalid_file_falls_back_to_defaults() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    saved::save(dir.path(), &retries(7, 3)).expect("writable");
+    saved::save(dir.path(), &retry_settings(7, 3)).expect("writable");
     std::fs::write(dir.path().join("settings.json.tmp"), "{").expect("writable");
-    assert_eq!(saved::load(dir.path()).expect("readable"), Some(retries(7, 3)));
-    let frozen = r#"{"format":1,"settings":{"version":7,"rules":{"router.retry-percent":{"fleet":{"value":3,"shares":[]},"cells":{}}}}}"#;
-    assert_eq!(std::fs::read_to_string(dir.path().join("settings.json")).expect("readable"), frozen);
-    for nonsense in ["", "{", &frozen.replace("\"format\":1", "\"format\":2"), &frozen.replace(":3,", ":30,")] {
-        std::fs::write(dir.path().join("settings.json"), nonsense).expect("writable");
-        let live = Live::open(dir.path(), None);
-        assert_eq!((live.version(), live.number(&RETRY_PERCENT, None)), (0, 10), "{nonsense}: the defaults");
+    assert_eq!(saved::load(dir.path()).expect("readable"), Some(retry_settings(7, 3)));
+
+    let golden = r#"{"format":1,"settings":{"version":7,"rules":{"router.retry-percent":{"fleet":{"value":3,"shares":[]},"cells":{}}}}}"#;
+    assert_eq!(std::fs::read_to_string(dir.path().join("settings.json")).expect("readable"), golden);
+    for invalid_content in ["", "{", &golden.replace("\"format\":1", "\"format\":2"), &golden.replace(":3,", ":30,")] {
+        std::fs::write(dir.path().join("settings.json"), invalid_content).expect("writable");
+        let live_settings = LiveSettings::open(dir.path(), None);
+        assert_eq!(
+            (live_settings.version(), live_settings.number(&RETRY_PERCENT, None)),
+            (0, 10),
+            "{invalid_content}: the defaults"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_long_poll_is_sent_only_on_request_and_not_repeated_after_a_refusal() {
+async fn long_poll_is_sent_only_if_enabled_and_not_after_a_rejection() {
     let env = Env::for_tests(1);
-    let live = Live::default();
+    let live_settings = LiveSettings::default();
     let handler = async |uri: Uri| match uri.query() {
         Some("known=0&wait=true") => Err(http::StatusCode::BAD_REQUEST),
-        Some(_) | None => Ok(Json(SettingsFor { long_poll: true, ..SettingsFor::default() })),
+        Some(_) | None => Ok(Json(ProcessSettings { long_poll: true, ..ProcessSettings::default() })),
     };
+
     let routes = Router::new().route("/v1/settings/for", get(handler));
-    let running = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
-    let control_plane = Endpoints::new(Client::new(None, None), &[running.address]);
-    for is_long in [false, true, false] {
-        assert_eq!(live.step(&control_plane, &env).await.is_err(), is_long);
+    let server = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
+    let control_plane = Endpoints::new(Client::new(None, None), &[server.address]);
+    for is_long_poll in [false, true, false] {
+        assert_eq!(live_settings.poll_and_save(&control_plane, &env).await.is_err(), is_long_poll);
     }
 }

@@ -1,7 +1,9 @@
-//! Keeps log filters working that name a module by the path it had in an earlier build.
+//! Keeps old log filters working after modules have moved, by translating their former paths to the current ones.
 
 /// The former and the current path of each module that has moved.
-const MOVED: [(&str, &str); 9] = [
+const MOVED_MODULES: [(&str, &str); 11] = [
+    ("bulkhead_moves", "bulkhead_transfer"),
+    ("bulkhead_replica", "bulkhead_raft_store"),
     ("bulkhead_control_plane::agent", "bulkhead_agent"),
     ("bulkhead_control_plane::worker", "bulkhead_worker"),
     ("bulkhead_control_plane::workers", "bulkhead_control_plane::transfers::workers"),
@@ -13,14 +15,16 @@ const MOVED: [(&str, &str); 9] = [
     ("bulkhead_control_plane::transfers::standbys::task", "bulkhead_worker::standbys::task"),
 ];
 
-/// Repeats each directive that covers a former path for the current path, unless `filter` already uses the new path.
+/// For each directive that matches the former path of a module, adds an equivalent directive for its current path,
+/// unless `filter` already uses the new path.
 pub fn translate(filter: &str) -> String {
     let mut directives: Vec<_> = filter.split(',').map(split_target).collect();
-    // Of two directives for one target the later one applies, so the more specific one must come last.
+    // Sort from general to specific. If two directives have the same target, the later one applies, so the more
+    // specific one must come last.
     directives.sort_by_key(|(target, _)| target.len());
 
     let mut translated = String::new();
-    for (former, current) in MOVED {
+    for (former, current) in MOVED_MODULES {
         let new_crate = current.split_once("::").map_or(current, |(name, _)| name);
         let new_prefix = if former.starts_with(new_crate) { current } else { new_crate };
         if directives.iter().any(|(target, _)| target.starts_with(new_prefix)) {
@@ -51,7 +55,7 @@ mod tests {
     use tracing_subscriber::filter::Targets;
 
     #[test]
-    fn a_filter_for_a_former_path_applies_to_the_moved_module() {
+    fn filter_for_former_path_applies_to_moved_module() {
         let quiet_agent = "bulkhead_control_plane::agent=warn,bulkhead_control_plane=debug";
         let quiet_worker = "bulkhead_control_plane=debug,bulkhead_worker=warn";
         for (filter, target, logs_debug) in [
@@ -62,6 +66,7 @@ mod tests {
             ("info,bulkhead_control_plane::agent::link=debug", "bulkhead_agent::runner", false),
             ("info,bulkhead_control_plane::workers=debug", "bulkhead_control_plane::transfers::workers::api", true),
             ("info,bulkhead_control_plane::workers=debug", "bulkhead_worker::jobs", false),
+            ("info,bulkhead_replica=debug", "bulkhead_raft_store::log", true),
             (quiet_agent, "bulkhead_agent::runner", false),
             (quiet_worker, "bulkhead_worker::moves::task", false),
         ] {

@@ -1,6 +1,6 @@
-//! What each metric counts. Units are in the names.
+//! The help text of each metric. Units are part of the metric names.
 
-/// Names without `bulkhead_`, and their help texts.
+/// The name of each metric without the `bulkhead_` prefix, and its help text.
 const HELP: &[(&str, &str)] = &[
     (
         "account_admitted_units",
@@ -166,10 +166,10 @@ const HELP: &[(&str, &str)] = &[
     ("worker_jobs", "Jobs running on the worker, by kind."),
 ];
 
-/// The help text of a metric by its whole name.
-pub fn of(name: &str) -> Option<&'static str> {
+/// Returns the help text of a metric, given its full name.
+pub fn for_metric(name: &str) -> Option<&'static str> {
     let name = name.strip_prefix("bulkhead_")?;
-    HELP.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
+    HELP.iter().find(|(entry_name, _)| *entry_name == name).map(|(_, text)| *text)
 }
 
 #[cfg(test)]
@@ -177,22 +177,26 @@ mod tests {
     use super::*;
     use std::{fs, path::Path};
 
-    /// The code of the files below a directory, without this one and the old names.
-    fn code(dir: &Path) -> String {
+    /// Returns the concatenated source files below a directory, except this file and the one that lists the old metric
+    /// names.
+    fn read_sources(dir: &Path) -> String {
         let entries = fs::read_dir(dir).expect("readable").map(|entry| entry.expect("readable").path());
         let read = |path: std::path::PathBuf| match path.extension() {
-            None => code(&path),
-            Some(_) if ["telemetry/help.rs", "telemetry/metrics.rs"].iter().any(|own| path.ends_with(own)) => {
+            None => read_sources(&path),
+            Some(_)
+                if ["telemetry/help.rs", "telemetry/metrics.rs"].iter().any(|excluded| path.ends_with(excluded)) =>
+            {
                 String::new()
             }
             Some(_) => fs::read_to_string(&path).expect("readable"),
         };
+
         entries.map(read).collect()
     }
 
     #[test]
-    fn every_metric_has_a_help_text_and_every_text_a_metric() {
-        let parts = [
+    fn help_texts_match_the_metrics_in_the_code() {
+        let source_dirs = [
             "router/src",
             "dns/src",
             "cell",
@@ -200,17 +204,21 @@ mod tests {
             "control-plane/agent/src",
             "control-plane/hosting/src",
             "control-plane/worker/src",
-            "crates/replica/src",
+            "crates/raft-store/src",
             "crates/service/src",
         ];
-        let code: String = parts.iter().map(|part| code(&Path::new("../..").join(part))).collect();
-        for kind in ["counter!(", "gauge!(", "histogram!("] {
-            let named =
-                code.split(kind).skip(1).filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
-            named.for_each(|name| assert!(of(name).is_some(), "{name} has no help text"));
+
+        let sources: String = source_dirs.iter().map(|dir| read_sources(&Path::new("../..").join(dir))).collect();
+        for macro_call in ["counter!(", "gauge!(", "histogram!("] {
+            let metric_names = sources
+                .split(macro_call)
+                .skip(1)
+                .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
+            metric_names.for_each(|name| assert!(for_metric(name).is_some(), "{name} has no help text"));
         }
+
         for (name, _) in HELP {
-            assert!(code.contains(&format!("\"bulkhead_{name}\"")), "there is no metric {name}");
+            assert!(sources.contains(&format!("\"bulkhead_{name}\"")), "there is no metric {name}");
         }
     }
 }

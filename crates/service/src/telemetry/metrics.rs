@@ -1,4 +1,5 @@
-//! The Prometheus recorder: histograms with fixed buckets, the process's identity on every series.
+//! The Prometheus recorder. Histograms have fixed buckets, and every series is labelled with the identity of the
+//! process.
 
 use super::{Identity, TelemetryError, help};
 use crate::{Env, limits};
@@ -7,12 +8,13 @@ use metrics_process::Collector;
 use std::sync::Arc;
 
 /// Upper bounds of the latency histograms, in seconds: 0.1 ms to 30 s.
-const SECONDS: [f64; 17] =
+const LATENCY_BUCKETS_SECONDS: [f64; 17] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 
-/// Metrics that once had another name, as `(name, old name)`. They are exported under both, so that old dashboards and alerts go on working. Names follow
-/// one rule: `bulkhead_<part>_<what>_<unit>`, with `_total` on counters only.
-const RENAMED: [(&str, &str); 42] = [
+/// Metrics that were renamed, as `(name, old name)`. They are exported under both names, so that old dashboards and
+/// alerts continue to work. Names have the form `bulkhead_<component>_<quantity>_<unit>`, with `_total` on counters
+/// only.
+const RENAMED_METRICS: [(&str, &str); 42] = [
     ("bulkhead_limit_refusals_total", "account_limit_refusals_total"),
     ("bulkhead_limit_active_accounts", "account_limits_active"),
     ("bulkhead_router_answer_seconds", "answer_seconds"),
@@ -65,57 +67,63 @@ pub struct Metrics {
     process: Collector,
     /// The labels of every series.
     labels: Vec<(&'static str, String)>,
-    sample: Option<Arc<dyn Fn() + Send + Sync>>,
+    sampler: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 impl Metrics {
-    /// The handle of an unused recorder, for tests of routes.
+    /// Returns metrics whose recorder is not installed globally, for tests of HTTP routes.
     pub fn detached() -> Self {
         Self {
             handle: PrometheusBuilder::new().build_recorder().handle(),
             process: Collector::default(),
             labels: Vec::new(),
-            sample: None,
+            sampler: None,
         }
     }
 
-    /// Runs `sample` at each scrape. The gauges that it sets are in that scrape only, so series of accounts and cells do not pile up.
+    /// Runs `sampler` at each scrape. The gauges that it sets appear in that scrape only, so per-account and per-cell
+    /// series do not accumulate.
     #[must_use]
-    pub fn sampling(self, sample: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { sample: Some(Arc::new(sample)), ..self }
+    pub fn with_sampler(self, sampler: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { sampler: Some(Arc::new(sampler)), ..self }
     }
 
     /// All series in Prometheus's text format.
     pub fn render(&self) -> String {
         self.process.collect();
         let mut text = self.handle.render();
-        if let Some(sample) = &self.sample {
-            let recorder = labelled(&self.labels).build_recorder();
-            metrics::with_local_recorder(&recorder, || sample());
+        if let Some(sampler) = &self.sampler {
+            let recorder = builder_with_labels(&self.labels).build_recorder();
+            metrics::with_local_recorder(&recorder, || sampler());
             text.push_str(&recorder.handle().render());
         }
-        explained(&text)
+        add_help_and_aliases(&text)
     }
 }
 
 /// Adds the help texts, and repeats each renamed metric under its old name. `text` has one paragraph for each metric.
-fn explained(text: &str) -> String {
-    let mut all = String::with_capacity(text.len() * 2);
+fn add_help_and_aliases(text: &str) -> String {
+    let mut output = String::with_capacity(text.len() * 2);
     for paragraph in text.split_inclusive("\n\n") {
         let name = paragraph.lines().find_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-        if let Some((name, text)) = name.and_then(|name| Some((name, help::of(name)?))) {
-            all.push_str(&format!("# HELP {name} {text}\n"));
+        if let Some((name, help_text)) = name.and_then(|name| Some((name, help::for_metric(name)?))) {
+            output.push_str(&format!("# HELP {name} {help_text}\n"));
         }
-        all.push_str(paragraph);
-        let Some((name, old)) = RENAMED.iter().find(|(renamed, _)| Some(*renamed) == name) else { continue };
-        all.push_str(&format!("# HELP {old} The old name of {name}.\n"));
+
+        output.push_str(paragraph);
+        let Some((name, old_name)) = RENAMED_METRICS.iter().find(|(renamed, _)| Some(*renamed) == name) else {
+            continue;
+        };
+        output.push_str(&format!("# HELP {old_name} The old name of {name}.\n"));
+
         for line in paragraph.lines() {
-            // The name stands once in each line: behind `# TYPE ` or at the beginning.
-            all.push_str(&line.replacen(name, old, 1));
-            all.push('\n');
+            // The name occurs once in each line, either after `# TYPE ` or at the start.
+            output.push_str(&line.replacen(name, old_name, 1));
+            output.push('\n');
         }
     }
-    all
+
+    output
 }
 
 impl std::fmt::Debug for Metrics {
@@ -124,27 +132,34 @@ impl std::fmt::Debug for Metrics {
     }
 }
 
-fn labelled(labels: &[(&str, String)]) -> PrometheusBuilder {
+fn builder_with_labels(labels: &[(&str, String)]) -> PrometheusBuilder {
     labels.iter().fold(PrometheusBuilder::new(), |builder, (label, value)| builder.add_global_label(*label, value))
 }
 
 pub(super) fn install(env: &Env, identity: &Identity) -> Result<Metrics, TelemetryError> {
     let labels: Vec<_> =
         [("service", identity.service.to_owned())].into_iter().chain(identity.labels.clone()).collect();
-    let twice = |error: metrics_exporter_prometheus::BuildError| TelemetryError::Twice(error.to_string());
-    let handle = labelled(&labels).set_buckets(&SECONDS).map_err(twice)?.install_recorder().map_err(twice)?;
-    let upkept = handle.clone();
+    let already_initialized =
+        |error: metrics_exporter_prometheus::BuildError| TelemetryError::AlreadyInitialized(error.to_string());
+    let handle = builder_with_labels(&labels)
+        .set_buckets(&LATENCY_BUCKETS_SECONDS)
+        .map_err(already_initialized)?
+        .install_recorder()
+        .map_err(already_initialized)?;
+
+    let upkeep_handle = handle.clone();
     let stopping = env.tasks.stopping();
-    // Without this, observations pile up in memory until the next scrape.
+    // Without upkeep, observations accumulate in memory until the next scrape.
     env.tasks.spawn("metrics upkeep", async move {
-        let mut ticks = tokio::time::interval(limits::METRICS_UPKEEP);
+        let mut ticks = tokio::time::interval(limits::METRICS_UPKEEP_INTERVAL);
         while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-            upkept.run_upkeep();
+            upkeep_handle.run_upkeep();
         }
     });
+
     let process = Collector::default();
     process.describe();
-    Ok(Metrics { handle, process, labels, sample: None })
+    Ok(Metrics { handle, process, labels, sampler: None })
 }
 
 #[cfg(test)]
@@ -152,10 +167,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sampled_series_do_not_pile_up() {
-        let next = std::sync::atomic::AtomicU64::new(0);
-        let metrics = Metrics::detached().sampling(move || {
-            let account = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string();
+    fn sampled_series_do_not_accumulate() {
+        let next_account = std::sync::atomic::AtomicU64::new(0);
+        let metrics = Metrics::detached().with_sampler(move || {
+            let account = next_account.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string();
             metrics::gauge!("busy", "account" => account).set(1);
         });
         let series = || metrics.render().lines().filter(|line| line.starts_with("busy")).collect::<String>();
@@ -163,14 +178,15 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_metric_is_exported_under_both_names() {
+    fn renamed_metric_is_exported_under_both_names() {
         let recorder = PrometheusBuilder::new().set_buckets(&[1.0]).expect("a bucket").build_recorder();
         metrics::with_local_recorder(&recorder, || {
             metrics::counter!("bulkhead_s3_requests_total", "status" => "200").increment(3);
             metrics::histogram!("bulkhead_s3_request_seconds").record(0.5);
             metrics::gauge!("bulkhead_cell_used").set(7.0);
         });
-        let text = explained(&recorder.handle().render());
+
+        let text = add_help_and_aliases(&recorder.handle().render());
         for line in [
             "bulkhead_s3_requests_total{status=\"200\"} 3",
             "s3_requests_total{status=\"200\"} 3",
@@ -180,8 +196,9 @@ mod tests {
             "s3_request_seconds_bucket{le=\"1\"} 1",
             "s3_request_seconds_count 1",
         ] {
-            assert!(text.lines().any(|found| found == line), "{line} is missing in:\n{text}");
+            assert!(text.lines().any(|output_line| output_line == line), "{line} is missing in:\n{text}");
         }
+
         assert_eq!(text.matches("bulkhead_cell_used 7").count(), 1);
     }
 }

@@ -1,6 +1,7 @@
-//! Logs to stderr, spans to an OTLP collector when one is configured, metrics for Prometheus.
+//! Sets up telemetry: logs go to stderr, spans to an OTLP collector if one is configured, and metrics are exposed for
+//! Prometheus.
 //!
-//! [`init`] is called once, first thing in `main`; [`Telemetry::shutdown`] last, so that nothing is lost.
+//! Call [`init`] once at the start of `main`, and [`Telemetry::shutdown`] at the end so that no spans are lost.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -59,8 +60,9 @@ impl Default for TelemetryConfig {
 }
 
 impl TelemetryConfig {
-    /// Adds directives for targets that the configured filter does not name, such as a noisy library.
-    pub fn unless_named(&mut self, directives: &str) {
+    /// Adds log directives that apply unless the configured filter mentions the same targets, for example to quieten a
+    /// noisy library.
+    pub fn add_default_directives(&mut self, directives: &str) {
         self.log = format!("{directives},{}", self.log);
     }
 }
@@ -86,13 +88,13 @@ pub struct Identity {
     pub labels: Vec<(&'static str, String)>,
 }
 
-/// Why telemetry could not be set up.
+/// The reason why telemetry could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     #[error("the log filter is not valid: {0}")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
     #[error("telemetry is set up already: {0}")]
-    Twice(String),
+    AlreadyInitialized(String),
     #[error("spans cannot be exported: {0}")]
     Export(String),
 }
@@ -101,7 +103,7 @@ pub enum TelemetryError {
 #[derive(Debug)]
 pub struct Telemetry {
     metrics: Metrics,
-    spans: Option<SdkTracerProvider>,
+    tracer_provider: Option<SdkTracerProvider>,
 }
 
 impl Telemetry {
@@ -110,10 +112,10 @@ impl Telemetry {
         self.metrics.clone()
     }
 
-    /// Sends what has not been exported yet.
+    /// Exports the remaining spans.
     pub async fn shutdown(self) {
-        if let Some(spans) = self.spans {
-            otlp::shutdown(spans).await;
+        if let Some(tracer_provider) = self.tracer_provider {
+            otlp::shutdown(tracer_provider).await;
         }
     }
 }
@@ -121,13 +123,14 @@ impl Telemetry {
 /// Sets up logs, spans and metrics for this process.
 ///
 /// # Errors
-/// When the filter or the endpoint is unusable, or this is the second call.
+/// Fails if the filter or the endpoint is unusable, or if telemetry is already set up.
 pub fn init(env: &Env, config: &TelemetryConfig, identity: &Identity) -> Result<Telemetry, TelemetryError> {
-    let spans = match &config.otlp_endpoint {
-        Some(endpoint) => Some(otlp::provider(endpoint, config, identity)?),
+    let tracer_provider = match &config.otlp_endpoint {
+        Some(endpoint) => Some(otlp::tracer_provider(endpoint, config, identity)?),
         None => None,
     };
-    let lines: Box<dyn Layer<Registry> + Send + Sync> = match config.format {
+
+    let log_layer: Box<dyn Layer<Registry> + Send + Sync> = match config.format {
         Format::Json => Box::new(
             tracing_subscriber::fmt::layer()
                 .json()
@@ -138,19 +141,22 @@ pub fn init(env: &Env, config: &TelemetryConfig, identity: &Identity) -> Result<
         ),
         Format::Text => Box::new(tracing_subscriber::fmt::layer().with_writer(std::io::stderr)),
     };
-    let lines = lines.with_filter(EnvFilter::try_new(former_targets::translate(&config.log))?);
-    let export = spans.as_ref().map(|provider| {
+
+    let log_layer = log_layer.with_filter(EnvFilter::try_new(former_targets::translate(&config.log))?);
+    let export_layer = tracer_provider.as_ref().map(|provider| {
         let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer(identity.service));
         layer.with_filter(tracing_subscriber::filter::LevelFilter::INFO)
     });
+
     Registry::default()
-        .with(lines)
-        .with(export)
+        .with(log_layer)
+        .with(export_layer)
         .try_init()
-        .map_err(|error| TelemetryError::Twice(error.to_string()))?;
+        .map_err(|error| TelemetryError::AlreadyInitialized(error.to_string()))?;
+
     let metrics = metrics::install(env, identity)?;
-    ::metrics::gauge!("bulkhead_build_info", "build" => build::own()).set(1.0);
-    Ok(Telemetry { metrics, spans })
+    ::metrics::gauge!("bulkhead_build_info", "build" => build::current()).set(1.0);
+    Ok(Telemetry { metrics, tracer_provider })
 }
 
 #[cfg(test)]
@@ -158,20 +164,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_or_an_endpoint_that_cannot_work_is_refused() {
-        let good = TelemetryConfig::default();
-        assert_eq!(good.validate(), Ok(()));
-        let bad_filter = TelemetryConfig { log: "info,=,".into(), ..good.clone() };
+    fn invalid_filter_or_endpoint_is_rejected() {
+        let valid = TelemetryConfig::default();
+        assert_eq!(valid.validate(), Ok(()));
+        let bad_filter = TelemetryConfig { log: "info,=,".into(), ..valid.clone() };
         assert!(bad_filter.validate().is_err());
-        let bad_endpoint = TelemetryConfig { otlp_endpoint: Some("127.0.0.1:4318".into()), ..good };
+        let bad_endpoint = TelemetryConfig { otlp_endpoint: Some("127.0.0.1:4318".into()), ..valid };
         assert!(bad_endpoint.validate().is_err());
     }
 
     #[test]
-    fn what_the_operator_names_is_logged_as_he_says() {
+    fn configured_filter_overrides_default_directives() {
         let filter = |log: &str| {
             let mut config = TelemetryConfig { log: log.into(), ..TelemetryConfig::default() };
-            config.unless_named("loud=warn,loud::worse=error");
+            config.add_default_directives("loud=warn,loud::worse=error");
             EnvFilter::try_new(&config.log).expect("a filter").to_string()
         };
         assert_eq!(filter("info"), "loud::worse=error,loud=warn,info");

@@ -1,6 +1,6 @@
-//! W3C trace context between our own processes: `traceparent` and `tracestate`.
+//! Propagates W3C trace context (`traceparent` and `tracestate`) between Bulkhead's processes.
 //!
-//! Without an exporter no span has a trace, and nothing is written or read.
+//! Without an exporter, spans have no trace, and no headers are written or read.
 
 use http::HeaderMap;
 use opentelemetry::{propagation::TextMapPropagator as _, trace::TraceContextExt as _};
@@ -20,7 +20,8 @@ pub fn inject(span: &Span, headers: &mut HeaderMap) {
     }
 }
 
-/// Makes `span` a child of the context in the headers of a request, if there is one. Call this before the span is entered.
+/// Makes `span` a child of the context in the headers of a request, if there is one. Call this before the span is
+/// entered.
 pub fn set_parent(span: &Span, headers: &HeaderMap) {
     if span.is_disabled() || !headers.contains_key("traceparent") {
         return;
@@ -31,12 +32,13 @@ pub fn set_parent(span: &Span, headers: &HeaderMap) {
     }
 }
 
-/// Adds an attribute to `span` for the collector only. A field of the span would also be formatted for each log line.
-pub fn describe(span: &Span, name: &'static str, value: &'static str) {
+/// Adds an attribute to `span` that is sent only to the collector. This is cheaper than a span field, which would also
+/// be formatted for each log line.
+pub fn set_attribute(span: &Span, name: &'static str, value: &'static str) {
     span.set_attribute(name, value);
 }
 
-/// The trace of `span` in hex, for log lines; `None` when it has none.
+/// Returns the trace id of `span` in hex, for log lines, or `None` if the span belongs to no trace.
 pub fn trace_id(span: &Span) -> Option<String> {
     let context = span.context();
     let context = context.span().span_context().clone();

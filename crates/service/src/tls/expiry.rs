@@ -1,7 +1,7 @@
-//! How long the certificates of a process are valid: a metric, and warnings in the log before they expire.
+//! Reports the remaining validity of a process's certificates as a metric, and logs warnings before they expire.
 
 use super::x509;
-use crate::limits::{EXPIRY_WARNING, EXPIRY_WARNING_INTERVAL};
+use crate::limits::{EXPIRY_WARNING_INTERVAL, EXPIRY_WARNING_PERIOD};
 use bulkhead_model::{
     Timestamp,
     api::control_plane::{TlsCertificate, TlsPurpose},
@@ -10,8 +10,8 @@ use rustls::pki_types::CertificateDer;
 use std::path::Path;
 use time::OffsetDateTime;
 
-/// What to do when a certificate for this purpose expires.
-pub fn help(purpose: TlsPurpose) -> &'static str {
+/// Returns advice on how to renew a certificate with this purpose.
+pub fn renewal_advice(purpose: TlsPurpose) -> &'static str {
     match purpose {
         TlsPurpose::Process => "renew it with `bulkhead tls renew`",
         TlsPurpose::Authority => {
@@ -21,58 +21,71 @@ pub fn help(purpose: TlsPurpose) -> &'static str {
     }
 }
 
-/// Whether a certificate has expired or will so soon that its operator must know.
-pub fn is_near(expires_at: Timestamp, now: Timestamp) -> bool {
-    expires_at <= now.plus(EXPIRY_WARNING)
+/// Returns whether a certificate has expired, or expires soon enough to warn the operator.
+pub fn expires_soon(expires_at: Timestamp, now: Timestamp) -> bool {
+    expires_at <= now.plus(EXPIRY_WARNING_PERIOD)
 }
 
-/// Which certificate expires when, and what to do.
+/// Returns a message that says which certificate expires, when, and how to renew it.
 pub fn describe(purpose: TlsPurpose, file: &str, expires_at: Timestamp, now: Timestamp) -> String {
-    let what = match purpose {
+    let subject = match purpose {
         TlsPurpose::Process => "the certificate in",
         TlsPurpose::Authority => "the CA in",
         TlsPurpose::Clients => "the certificate for S3 clients in",
     };
-    let when = if expires_at <= now { "expired" } else { "expires" };
-    format!("{what} {file} {when} on {}; {}", date(expires_at), help(purpose))
+    let verb = if expires_at <= now { "expired" } else { "expires" };
+    format!("{subject} {file} {verb} on {}; {}", format_date(expires_at), renewal_advice(purpose))
 }
 
-/// The day of a time, such as `2026-03-01`, in UTC.
-pub fn date(time: Timestamp) -> String {
+/// Formats the UTC date of a timestamp, such as `2026-03-01`.
+pub fn format_date(time: Timestamp) -> String {
     let seconds = i64::try_from(time.seconds()).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds)
         .map_or_else(|_| format!("{seconds} s after 1970"), |time| time.date().to_string())
 }
 
-/// The certificates of a file as reports name them. `None` if none of them has a date that can be read.
-pub(super) fn of_file(purpose: TlsPurpose, file: &Path, chain: &[CertificateDer<'_>]) -> Option<TlsCertificate> {
-    let dates = chain.iter().filter_map(|one| x509::Certificate::parse(one).ok()).map(|one| one.expires_at);
-    Some(TlsCertificate { purpose, file: file.display().to_string(), expires_at: dates.min()? })
+/// Summarizes the certificates of a file for reports, with their earliest expiry. Returns `None` if none of them has a
+/// readable date.
+pub(super) fn summarize_chain(
+    purpose: TlsPurpose,
+    file: &Path,
+    chain: &[CertificateDer<'_>],
+) -> Option<TlsCertificate> {
+    let expiry_times = chain
+        .iter()
+        .filter_map(|certificate| x509::Certificate::parse(certificate).ok())
+        .map(|certificate| certificate.expires_at);
+    Some(TlsCertificate { purpose, file: file.display().to_string(), expires_at: expiry_times.min()? })
 }
 
-/// Remembers when warnings were logged.
+/// Publishes certificate expiry, and remembers when warnings were last logged.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
-    warned: Option<Timestamp>,
+pub(super) struct ExpiryMonitor {
+    warned_at: Option<Timestamp>,
 }
 
-impl Watch {
-    /// Updates the metric for the certificates in use. Returns the warnings to log: at first, and then once a day.
-    pub fn look(&mut self, in_use: &[TlsCertificate], now: Timestamp) -> Vec<String> {
-        for TlsCertificate { purpose, file, expires_at } in in_use {
-            let left = expires_at.seconds() as f64 - now.seconds() as f64;
+impl ExpiryMonitor {
+    /// Updates the metric for the certificates in use, and returns the warnings to log. Warnings are returned at most
+    /// once a day.
+    pub fn poll(&mut self, certificates: &[TlsCertificate], now: Timestamp) -> Vec<String> {
+        for TlsCertificate { purpose, file, expires_at } in certificates {
+            let remaining_seconds = expires_at.seconds() as f64 - now.seconds() as f64;
             metrics::gauge!("bulkhead_tls_certificate_remaining_seconds", "purpose" => purpose.name(), "file" => file.clone())
-                .set(left);
+                .set(remaining_seconds);
         }
-        // The clock may have been set back since.
-        let was_just = |warned: Timestamp| warned <= now && now < warned.plus(EXPIRY_WARNING_INTERVAL);
-        if self.warned.is_some_and(was_just) {
+
+        // A warning time in the future means that the clock was set back. Do not count it as recent.
+        let is_recent = |warned_at: Timestamp| warned_at <= now && now < warned_at.plus(EXPIRY_WARNING_INTERVAL);
+        if self.warned_at.is_some_and(is_recent) {
             return Vec::new();
         }
-        let near = in_use.iter().filter(|one| is_near(one.expires_at, now));
-        let warnings: Vec<_> = near.map(|one| describe(one.purpose, &one.file, one.expires_at, now)).collect();
+
+        let expiring = certificates.iter().filter(|certificate| expires_soon(certificate.expires_at, now));
+        let warnings: Vec<_> = expiring
+            .map(|certificate| describe(certificate.purpose, &certificate.file, certificate.expires_at, now))
+            .collect();
         if !warnings.is_empty() {
-            self.warned = Some(now);
+            self.warned_at = Some(now);
         }
         warnings
     }
@@ -86,43 +99,62 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
     /// 2026-03-01.
-    const END: Timestamp = Timestamp(1_772_323_200_000);
+    const EXPIRY: Timestamp = Timestamp(1_772_323_200_000);
 
-    fn own(expires_at: Timestamp) -> [TlsCertificate; 1] {
+    fn process_certificate(expires_at: Timestamp) -> [TlsCertificate; 1] {
         [TlsCertificate { purpose: TlsPurpose::Process, file: "/tls/node.crt".into(), expires_at }]
     }
 
     #[test]
-    fn from_30_days_before_the_end_a_process_warns_at_its_start_and_once_a_day() {
-        let mut watch = Watch::default();
-        let mut warnings = |now: Timestamp| watch.look(&own(END), now).len();
-        let begin = END.minus(DAY * 30);
-        assert_eq!(warnings(begin.minus(Duration::from_secs(1))), 0);
-        assert_eq!((warnings(begin), warnings(begin.plus(DAY / 2)), warnings(begin.plus(DAY))), (1, 0, 1));
-        assert_eq!(warnings(begin), 1, "the clock was set back");
-        assert_eq!(watch.look(&own(END.plus(DAY * 90)), END).len(), 0, "it was renewed");
-        let said = Watch::default().look(&own(END), END.minus(DAY));
+    fn warnings_start_30_days_before_expiry_and_repeat_daily() {
+        let mut monitor = ExpiryMonitor::default();
+        let mut warning_count = |now: Timestamp| monitor.poll(&process_certificate(EXPIRY), now).len();
+        let first_warning_at = EXPIRY.minus(DAY * 30);
+        assert_eq!(warning_count(first_warning_at.minus(Duration::from_secs(1))), 0);
         assert_eq!(
-            said,
+            (
+                warning_count(first_warning_at),
+                warning_count(first_warning_at.plus(DAY / 2)),
+                warning_count(first_warning_at.plus(DAY))
+            ),
+            (1, 0, 1)
+        );
+
+        assert_eq!(warning_count(first_warning_at), 1, "the clock was set back");
+        assert_eq!(
+            monitor.poll(&process_certificate(EXPIRY.plus(DAY * 90)), EXPIRY).len(),
+            0,
+            "the certificate was renewed"
+        );
+
+        let messages = ExpiryMonitor::default().poll(&process_certificate(EXPIRY), EXPIRY.minus(DAY));
+        assert_eq!(
+            messages,
             ["the certificate in /tls/node.crt expires on 2026-03-01; renew it with `bulkhead tls renew`"]
         );
-        assert!(Watch::default().look(&own(END), END)[0].contains("expired on 2026-03-01"));
+
+        assert!(
+            ExpiryMonitor::default().poll(&process_certificate(EXPIRY), EXPIRY)[0].contains("expired on 2026-03-01")
+        );
     }
 
     #[test]
-    fn the_time_left_is_a_metric_that_follows_the_clock_and_renewals() {
+    fn remaining_time_metric_follows_the_clock_and_renewals() {
         let recorder = PrometheusBuilder::new().build_recorder();
-        let shown = || {
+        let gauge_value = || {
             let text = recorder.handle().render();
             let series = "bulkhead_tls_certificate_remaining_seconds{purpose=\"process\",file=\"/tls/node.crt\"} ";
             text.lines().find_map(|line| line.strip_prefix(series)).map(str::to_owned)
         };
-        let mut watch = Watch::default();
-        for (expires_at, now, left) in
-            [(END, END.minus(DAY), "86400"), (END, END.plus(DAY), "-86400"), (END.plus(DAY), END, "86400")]
-        {
-            metrics::with_local_recorder(&recorder, || watch.look(&own(expires_at), now));
-            assert_eq!(shown().as_deref(), Some(left));
+
+        let mut monitor = ExpiryMonitor::default();
+        for (expires_at, now, remaining_seconds) in [
+            (EXPIRY, EXPIRY.minus(DAY), "86400"),
+            (EXPIRY, EXPIRY.plus(DAY), "-86400"),
+            (EXPIRY.plus(DAY), EXPIRY, "86400"),
+        ] {
+            metrics::with_local_recorder(&recorder, || monitor.poll(&process_certificate(expires_at), now));
+            assert_eq!(gauge_value().as_deref(), Some(remaining_seconds));
         }
     }
 }

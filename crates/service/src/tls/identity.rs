@@ -1,6 +1,7 @@
-//! The files with a process's certificate, key and CA: read, parsed, and checked in the way that peers will check them.
+//! Reads and parses the files with a process's certificate, key and CA, and validates them in the same way that peers
+//! will.
 
-use super::{TlsConfig, TlsError, expiry, provider, refusal};
+use super::{TlsConfig, TlsError, expiry, provider, rejection};
 use crate::env::Clock;
 use bulkhead_model::{
     Timestamp,
@@ -18,40 +19,42 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 /// The contents of the files of a [`TlsConfig`].
 #[derive(Clone)]
-pub(super) struct Files {
+pub(super) struct PemFiles {
     certificate: Vec<u8>,
     key: Vec<u8>,
     ca: Vec<u8>,
 }
 
-impl Files {
+impl PemFiles {
     pub fn read(config: &TlsConfig) -> Result<Self, TlsError> {
         Ok(Self {
-            certificate: read(&config.certificate, CERTIFICATE)?,
-            key: read(&config.key, KEY)?,
-            ca: read(&config.ca, CA)?,
+            certificate: read(&config.certificate, CERTIFICATE_LABEL)?,
+            key: read(&config.key, KEY_LABEL)?,
+            ca: read(&config.ca, CA_LABEL)?,
         })
     }
 
-    /// Whether certificate and key are the same. The CA is not compared: it is read at the start only.
-    pub fn are_of_one_identity(&self, other: &Self) -> bool {
+    /// Returns whether the certificate and key are the same. The CA is not compared, because it is loaded only at
+    /// startup.
+    pub fn has_same_identity(&self, other: &Self) -> bool {
         self.certificate == other.certificate && self.key == other.key
     }
 
-    /// The certificate and its key, if peers that trust the CA and call one of `listeners` will accept them.
+    /// Returns the certificate and its key, if peers that trust the CA and connect to one of `listeners` will accept
+    /// them.
     pub fn identity(
         &self,
         config: &TlsConfig,
         listeners: &[SocketAddr],
         clock: &Clock,
     ) -> Result<CertifiedKey, TlsError> {
-        let chain = parse_chain(&self.certificate, &config.certificate, CERTIFICATE)?;
+        let chain = parse_chain(&self.certificate, &config.certificate, CERTIFICATE_LABEL)?;
         let key = parse_key(&self.key, &config.key)?;
         let certificate = config.certificate.clone();
         let key_file = config.key.clone();
-        let mismatch = |why| TlsError::Mismatch { certificate, key: key_file, why };
+        let mismatch = |reason| TlsError::KeyMismatch { certificate, key: key_file, reason };
         let identity = CertifiedKey::from_der(chain, key, &provider()).map_err(mismatch)?;
-        check(config, &identity.cert, &Arc::new(self.roots(config)?), listeners, clock)?;
+        verify_chain(config, &identity.cert, &Arc::new(self.roots(config)?), listeners, clock)?;
         Ok(identity)
     }
 
@@ -60,100 +63,103 @@ impl Files {
         roots(&self.ca, &config.ca)
     }
 
-    /// When these CA certificates expire.
-    pub fn authority(&self, config: &TlsConfig) -> Option<TlsCertificate> {
-        expiry::of_file(TlsPurpose::Authority, &config.ca, &parse_chain(&self.ca, &config.ca, CA).ok()?)
+    /// Returns the expiry information of the CA certificates.
+    pub fn ca_summary(&self, config: &TlsConfig) -> Option<TlsCertificate> {
+        expiry::summarize_chain(TlsPurpose::Authority, &config.ca, &parse_chain(&self.ca, &config.ca, CA_LABEL).ok()?)
     }
 }
 
-/// The CA of a fleet, with which certificates are checked as the fleet's processes do it.
+/// The CA of a fleet. It verifies certificates in the same way as the fleet's processes.
 #[derive(Debug)]
-pub struct Authority {
+pub struct CertificateAuthority {
     verifier: Arc<dyn ClientCertVerifier>,
     pub expires_at: Timestamp,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Reads the CA's certificate.
     ///
     /// # Errors
-    /// When the file holds none.
+    /// Fails if the file contains no usable certificate.
     pub fn open(ca: &Path) -> Result<Self, TlsError> {
-        let pem = read(ca, CA)?;
+        let pem = read(ca, CA_LABEL)?;
         let verifier = client_verifier(ca, &Arc::new(roots(&pem, ca)?))?;
-        let dates = expiry::of_file(TlsPurpose::Authority, ca, &parse_chain(&pem, ca, CA)?);
-        let expires_at = dates.ok_or_else(|| unusable(ca, CA, "its dates cannot be read"))?.expires_at;
+        let summary = expiry::summarize_chain(TlsPurpose::Authority, ca, &parse_chain(&pem, ca, CA_LABEL)?);
+        let expires_at = summary.ok_or_else(|| pem_error(ca, CA_LABEL, "its dates cannot be read"))?.expires_at;
         Ok(Self { verifier, expires_at })
     }
 
-    /// Checks a certificate (DER) at the time `at`. Whether the CA itself has expired then does not matter to processes.
+    /// Verifies a DER certificate as of `time`. Like the fleet's processes, it ignores whether the CA itself has
+    /// expired.
     ///
     /// # Errors
-    /// Why processes would refuse it.
-    pub fn accepts(&self, certificate: &[u8], at: Timestamp) -> Result<(), String> {
-        let at = UnixTime::since_unix_epoch(Duration::from_secs(at.seconds()));
-        let verified = self.verifier.verify_client_cert(&CertificateDer::from(certificate), &[], at);
-        verified.map(|_| ()).map_err(|why| match why {
+    /// Returns the reason why processes would reject the certificate.
+    pub fn verify(&self, certificate: &[u8], time: Timestamp) -> Result<(), String> {
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(time.seconds()));
+        let result = self.verifier.verify_client_cert(&CertificateDer::from(certificate), &[], time);
+        result.map(|_| ()).map_err(|reason| match reason {
             rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
                 "it was issued by another CA".to_owned()
             }
-            why => why.to_string(),
+            reason => reason.to_string(),
         })
     }
 }
 
 pub(super) fn roots(pem: &[u8], file: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in parse_chain(pem, file, CA)? {
-        roots.add(certificate).map_err(|why| unusable(file, CA, why))?;
+    for certificate in parse_chain(pem, file, CA_LABEL)? {
+        roots.add(certificate).map_err(|reason| pem_error(file, CA_LABEL, reason))?;
     }
     Ok(roots)
 }
 
-pub(super) const CERTIFICATE: &str = "certificate";
-pub(super) const KEY: &str = "private key";
-const CA: &str = "CA certificate";
+pub(super) const CERTIFICATE_LABEL: &str = "certificate";
+pub(super) const KEY_LABEL: &str = "private key";
+const CA_LABEL: &str = "CA certificate";
 
-/// Verifies clients by the CA.
+/// Returns a verifier that accepts client certificates issued by the CA.
 pub(super) fn client_verifier(ca: &Path, roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let built = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider()).build();
-    built.map_err(|why| TlsError::Verifier { ca: ca.to_owned(), why: why.to_string() })
+    let result = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider()).build();
+    result.map_err(|reason| TlsError::Verifier { ca: ca.to_owned(), reason: reason.to_string() })
 }
 
-fn check(
+fn verify_chain(
     config: &TlsConfig,
     chain: &[CertificateDer<'static>],
     roots: &Arc<RootCertStore>,
     listeners: &[SocketAddr],
     clock: &Clock,
 ) -> Result<(), TlsError> {
-    let refused = |role, why: rustls::Error| match why {
+    let rejection_error = |role, reason: rustls::Error| match reason {
         rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
-            let what = format!("the certificate in {}", config.certificate.display());
-            TlsError::Expired(refusal::expired(&what, refusal::time(not_after)))
+            let subject = format!("the certificate in {}", config.certificate.display());
+            TlsError::Expired(rejection::expired_message(&subject, rejection::to_timestamp(not_after)))
         }
-        why => {
+        reason => {
             let certificate = config.certificate.clone();
             let ca = config.ca.clone();
-            TlsError::Refused { certificate, ca, role, why: why.to_string() }
+            TlsError::Rejected { certificate, ca, role, reason: reason.to_string() }
         }
     };
+
     let [leaf, intermediates @ ..] = chain else {
-        return Err(unusable(&config.certificate, CERTIFICATE, "it is empty"));
+        return Err(pem_error(&config.certificate, CERTIFICATE_LABEL, "it is empty"));
     };
-    let now = UnixTime::since_unix_epoch(Duration::from_secs(clock.machine().seconds()));
-    let verified = client_verifier(&config.ca, roots)?.verify_client_cert(leaf, intermediates, now);
-    verified.map_err(|why| refused("a client", why))?;
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(clock.machine_time().seconds()));
+    let result = client_verifier(&config.ca, roots)?.verify_client_cert(leaf, intermediates, now);
+    result.map_err(|reason| rejection_error("a client", reason))?;
     if listeners.is_empty() {
         return Ok(());
     }
-    let parsed = ParsedCertificate::try_from(leaf).map_err(|why| refused("a server", why))?;
+
+    let parsed = ParsedCertificate::try_from(leaf).map_err(|reason| rejection_error("a server", reason))?;
     let algorithms = provider().signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
-        .map_err(|why| refused("a server", why))?;
+        .map_err(|reason| rejection_error("a server", reason))?;
     for address in listeners.iter().map(SocketAddr::ip).filter(|address| !address.is_unspecified()) {
-        let named = verify_server_name(&parsed, &ServerName::from(address));
-        named.map_err(|_| TlsError::Nameless { certificate: config.certificate.clone(), address })?;
+        let name_check = verify_server_name(&parsed, &ServerName::from(address));
+        name_check.map_err(|_| TlsError::AddressNotCovered { certificate: config.certificate.clone(), address })?;
     }
     Ok(())
 }
@@ -161,23 +167,23 @@ fn check(
 pub(super) fn parse_chain(
     pem: &[u8],
     file: &Path,
-    what: &'static str,
+    kind: &'static str,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes_without_bom(pem)).collect();
-    let chain = chain.map_err(|error| unusable(file, what, error))?;
-    if chain.is_empty() { Err(unusable(file, what, "no CERTIFICATE section")) } else { Ok(chain) }
+    let chain = chain.map_err(|error| pem_error(file, kind, error))?;
+    if chain.is_empty() { Err(pem_error(file, kind, "no CERTIFICATE section")) } else { Ok(chain) }
 }
 
 pub(super) fn parse_key(pem: &[u8], file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(bytes_without_bom(pem)).map_err(|error| unusable(file, KEY, error))
+    PrivateKeyDer::from_pem_slice(bytes_without_bom(pem)).map_err(|error| pem_error(file, KEY_LABEL, error))
 }
 
-pub(super) fn read(file: &Path, what: &'static str) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(file).map_err(|error| unusable(file, what, error))
+pub(super) fn read(file: &Path, kind: &'static str) -> Result<Vec<u8>, TlsError> {
+    std::fs::read(file).map_err(|error| pem_error(file, kind, error))
 }
 
-fn unusable(file: &Path, what: &'static str, why: impl ToString) -> TlsError {
-    TlsError::Pem { file: file.to_owned(), what, why: why.to_string() }
+fn pem_error(file: &Path, kind: &'static str, reason: impl ToString) -> TlsError {
+    TlsError::Pem { file: file.to_owned(), kind, reason: reason.to_string() }
 }
 
 #[cfg(test)]
@@ -185,13 +191,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_order_mark_does_not_hide_the_first_pem_section() {
+    fn byte_order_mark_does_not_hide_the_first_pem_section() {
         let pem = |label: &str, sections: usize| {
             let section = format!("-----BEGIN {label}-----\nAQID\n-----END {label}-----\n");
             format!("\u{feff}{}", section.repeat(sections)).into_bytes()
         };
         let file = Path::new("own.pem");
-        assert_eq!(parse_chain(&pem("CERTIFICATE", 2), file, CERTIFICATE).expect("a chain").len(), 2);
+        assert_eq!(parse_chain(&pem("CERTIFICATE", 2), file, CERTIFICATE_LABEL).expect("a chain").len(), 2);
         assert_eq!(parse_key(&pem("PRIVATE KEY", 1), file).expect("a key").secret_der(), [1_u8, 2, 3]);
     }
 }

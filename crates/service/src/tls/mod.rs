@@ -1,9 +1,11 @@
-//! Connections between the processes of a fleet: plain HTTP, or mutual TLS with certificates of the fleet's own CA.
+//! Transport security between the processes of a fleet: plain HTTP, or mutual TLS with certificates from the fleet's
+//! own CA.
 //!
-//! With mutual TLS, every listener for our own processes requires a certificate of that CA, and every call presents one and verifies that the
-//! server's certificate names the address it called. No part of this can be switched off. The crypto provider is ring.
+//! With mutual TLS, every internal listener requires a client certificate from that CA. Every call presents one, and
+//! verifies that the server's certificate is valid for the address that it called. None of these checks can be
+//! disabled. The crypto provider is ring.
 //!
-//! [`public()`] is for clients from outside, which have no certificates.
+//! [`open_public_tls`] is for external clients, which have no certificates.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -11,20 +13,20 @@ pub mod expiry;
 mod identity;
 mod pinned;
 mod public;
-pub(crate) mod refusal;
+pub(crate) mod rejection;
 mod renewal;
 mod report;
 pub mod x509;
 
-pub use identity::Authority;
+pub use identity::CertificateAuthority;
 pub use pinned::{fingerprint, with_pinned_root};
-pub use public::{Public, TlsFiles, public};
+pub use public::{PublicTls, TlsFiles, open_public_tls};
 pub use report::report;
 
 use crate::{Env, env::Clock};
 use bulkhead_model::api::control_plane::TlsCertificate;
-use identity::Files;
-use renewal::{Current, Renewable};
+use identity::PemFiles;
+use renewal::{CurrentIdentity, Renewable};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, ring},
@@ -41,7 +43,8 @@ use std::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// PEM file containing the certificate chain, leaf first. The certificate must be valid for every address that peers use to reach this process.
+    /// PEM file containing the certificate chain, leaf first. The certificate must be valid for every address that
+    /// peers use to reach this process.
     pub certificate: PathBuf,
     /// PEM file containing the private key.
     pub key: PathBuf,
@@ -49,102 +52,112 @@ pub struct TlsConfig {
     pub ca: PathBuf,
 }
 
-/// Refuses plain HTTP where other machines can reach a listener, unless `plain_http` is set. `listeners` are those that should have TLS, by name.
+/// Rejects plain HTTP on listeners that other machines can reach, unless `plain_http` is set. `listeners` has the name
+/// and address of each listener that should use TLS.
 ///
 /// # Errors
-/// Names the first listener that other machines can reach.
-pub fn check_plain(tls: Option<&TlsConfig>, plain_http: bool, listeners: &[(&str, SocketAddr)]) -> Result<(), String> {
+/// Reports the first listener that other machines can reach.
+pub fn check_plain_http_allowed(
+    tls: Option<&TlsConfig>,
+    plain_http: bool,
+    listeners: &[(&str, SocketAddr)],
+) -> Result<(), String> {
     match listeners.iter().find(|(_, address)| !address.ip().is_loopback()) {
         Some((name, address)) if tls.is_none() && !plain_http => Err(format!(
-            "{name} is {address}, which other machines may reach, but TLS is not configured; add a [tls] \
-             section, or set plain_http = true on a trusted network"
+            "{name} is {address}, which other machines may reach, but TLS is not configured; add a [tls] section, or \
+             set plain_http = true on a trusted network"
         )),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Why TLS cannot be set up.
+/// The reason why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("{} contains no usable {what}: {why}", file.display())]
-    Pem { file: PathBuf, what: &'static str, why: String },
-    #[error("{} is not the key of the certificate in {}: {why}", key.display(), certificate.display())]
-    Mismatch { certificate: PathBuf, key: PathBuf, why: rustls::Error },
+    #[error("{} contains no usable {kind}: {reason}", file.display())]
+    Pem { file: PathBuf, kind: &'static str, reason: String },
+    #[error("{} is not the key of the certificate in {}: {reason}", key.display(), certificate.display())]
+    KeyMismatch { certificate: PathBuf, key: PathBuf, reason: rustls::Error },
     #[error("{0}")]
     Expired(String),
-    #[error("the certificate in {} would be refused as {role} by peers that trust {}: {why}", certificate.display(), ca.display())]
-    Refused { certificate: PathBuf, ca: PathBuf, role: &'static str, why: String },
+    #[error("the certificate in {} would be refused as {role} by peers that trust {}: {reason}", certificate.display(), ca.display())]
+    Rejected { certificate: PathBuf, ca: PathBuf, role: &'static str, reason: String },
     #[error(
         "the certificate in {} is not valid for {address}; add that address to its subject alternative names",
         certificate.display()
     )]
-    Nameless { certificate: PathBuf, address: IpAddr },
+    AddressNotCovered { certificate: PathBuf, address: IpAddr },
     #[error("no trusted CAs were found on this machine: {0}")]
     NoRoots(String),
     #[error("TLS cannot be set up: {0}")]
     Setup(#[from] rustls::Error),
-    #[error("the CA in {} cannot verify clients: {why}", ca.display())]
-    Verifier { ca: PathBuf, why: String },
+    #[error("the CA in {} cannot verify clients: {reason}", ca.display())]
+    Verifier { ca: PathBuf, reason: String },
 }
 
-/// Mutual TLS with the identity that a [`TlsConfig`] names. Cheap to clone.
+/// Mutual TLS with the certificate, key and CA of a [`TlsConfig`]. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Mutual {
+pub struct MutualTls {
     config: TlsConfig,
     listeners: Arc<[SocketAddr]>,
     clock: Clock,
-    current: Arc<Current>,
-    /// The CA, which is read at the start only.
+    current: Arc<CurrentIdentity>,
+    /// The expiry information of the CA, which is loaded only at startup.
     ca: Option<TlsCertificate>,
     server: Arc<ServerConfig>,
     client: ClientConfig,
 }
 
-impl Mutual {
-    /// Reads the files and checks them: the key must belong to the certificate, the CA must accept the certificate for its use at the time of
-    /// `clock`, and the certificate must name `listeners`. Without listeners it is checked for a client only.
+impl MutualTls {
+    /// Reads and validates the files. The key must belong to the certificate, the CA must accept the certificate for
+    /// its use at the time of `clock`, and the certificate must be valid for the addresses in `listeners`. Without
+    /// listeners, it is validated only as a client certificate.
     ///
     /// # Errors
-    /// Names the file and what is wrong with it.
+    /// Reports the file and its problem.
     pub fn open(config: &TlsConfig, listeners: &[SocketAddr], clock: &Clock) -> Result<Self, TlsError> {
-        let files = Files::read(config)?;
+        let files = PemFiles::read(config)?;
         let key = files.identity(config, listeners, clock)?;
         let roots = Arc::new(files.roots(config)?);
-        let ca = files.authority(config);
-        let current = Arc::new(Current::new(key, files));
+        let ca = files.ca_summary(config);
+        let current = Arc::new(CurrentIdentity::new(key, files));
         let verifier = identity::client_verifier(&config.ca, &roots)?;
         let server = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(current.clone());
+
         let client = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_cert_resolver(current.clone());
+
         let config = config.clone();
         let listeners = listeners.into();
         let clock = clock.clone();
         Ok(Self { config, listeners, clock, current, ca, server: Arc::new(server), client })
     }
 
-    /// Serves with this identity, and requires a certificate of the CA from every client.
+    /// Returns a server configuration that presents this identity, and requires a certificate from the CA from every
+    /// client.
     pub fn server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.server)
     }
 
-    /// Trusts only the CA, and presents this identity.
+    /// Returns a client configuration that trusts only the CA, and presents this identity.
     pub fn client(&self) -> ClientConfig {
         self.client.clone()
     }
 
-    /// Reads the files again, and uses a renewed certificate and key for new connections. Returns whether there were any. The CA is read at the
-    /// start only.
+    /// Reads the files again, and uses a renewed certificate and key for new connections. Returns whether they had
+    /// changed. The CA is loaded only at startup.
     ///
     /// # Errors
-    /// When the files would be refused at a start. The current identity stays in use, and the same files are not tried again.
+    /// Fails if the files would be rejected at startup. The current identity stays in use, and the same files are not
+    /// tried again.
     pub fn renew(&self) -> Result<bool, TlsError> {
-        let files = Files::read(&self.config)?;
-        if !self.current.is_news(&files) {
+        let files = PemFiles::read(&self.config)?;
+        if !self.current.record_if_changed(&files) {
             return Ok(false);
         }
         let key = files.identity(&self.config, &self.listeners, &self.clock)?;
@@ -153,44 +166,45 @@ impl Mutual {
     }
 
     /// The certificates in use: this process's own, and the CA.
-    pub fn in_use(&self) -> Vec<TlsCertificate> {
+    pub fn active_certificates(&self) -> Vec<TlsCertificate> {
         self.current.expiry(&self.config.certificate).into_iter().chain(self.ca.clone()).collect()
     }
 }
 
-impl Renewable for Mutual {
+impl Renewable for MutualTls {
     fn renew(&self) -> Result<bool, TlsError> {
         Self::renew(self)
     }
 
-    fn in_use(&self) -> Vec<TlsCertificate> {
-        Self::in_use(self)
+    fn active_certificates(&self) -> Vec<TlsCertificate> {
+        Self::active_certificates(self)
     }
 }
 
-/// How a process connects to the others of its fleet. Cheap to clone.
+/// How connections between the processes of a fleet are secured. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub enum Wire {
+pub enum TransportSecurity {
     /// Plain HTTP, for a single machine: any process that reaches a listener can connect.
     #[default]
     Plain,
-    Mutual(Box<Mutual>),
+    Mutual(Box<MutualTls>),
 }
 
-impl Wire {
-    /// Mutual TLS if `config` is given. Renews the certificate while the tasks of `env` run, and warns before it expires. `listeners` are the
-    /// addresses of this process.
+impl TransportSecurity {
+    /// Uses mutual TLS if `config` is given. Reloads a renewed certificate while the tasks of `env` run, and warns
+    /// before it expires. `listeners` are the addresses of this process.
     ///
     /// # Errors
-    /// As [`Mutual::open`].
+    /// Fails in the same cases as [`MutualTls::open`].
     pub fn open(config: Option<&TlsConfig>, listeners: &[SocketAddr], env: &Env) -> Result<Self, TlsError> {
         let Some(config) = config else { return Ok(Self::Plain) };
-        let mutual = Mutual::open(config, listeners, &env.clock)?;
-        env.tasks.spawn("certificate", renewal::follow(env.clone(), config.certificate.clone(), mutual.clone()));
+        let mutual = MutualTls::open(config, listeners, &env.clock)?;
+        env.tasks
+            .spawn("certificate", renewal::watch_for_renewal(env.clone(), config.certificate.clone(), mutual.clone()));
         Ok(Self::Mutual(Box::new(mutual)))
     }
 
-    /// For listeners.
+    /// Returns the TLS configuration for listeners, or `None` with plain HTTP.
     pub fn server(&self) -> Option<Arc<ServerConfig>> {
         match self {
             Self::Plain => None,
@@ -199,14 +213,14 @@ impl Wire {
     }
 
     /// The certificates in use; none with plain HTTP.
-    pub fn in_use(&self) -> Vec<TlsCertificate> {
+    pub fn active_certificates(&self) -> Vec<TlsCertificate> {
         match self {
             Self::Plain => Vec::new(),
-            Self::Mutual(mutual) => mutual.in_use(),
+            Self::Mutual(mutual) => mutual.active_certificates(),
         }
     }
 
-    /// For calls.
+    /// Returns the TLS configuration for outgoing calls, or `None` with plain HTTP.
     pub fn client(&self) -> Option<ClientConfig> {
         match self {
             Self::Plain => None,
@@ -215,35 +229,35 @@ impl Wire {
     }
 }
 
-/// Trusts the CAs that the machine trusts: for calls to servers outside of the fleet. Reads files.
+/// Returns a client configuration that trusts the system's CAs, for calls to servers outside the fleet. Reads files.
 ///
 /// # Errors
-/// When the machine has no CAs.
+/// Fails if the system has no trusted CAs.
 pub fn with_system_roots() -> Result<ClientConfig, TlsError> {
     let mut roots = RootCertStore::empty();
-    let found = rustls_native_certs::load_native_certs();
-    if roots.add_parsable_certificates(found.certs).0 == 0 {
-        let why = found.errors.first().map(ToString::to_string);
-        return Err(TlsError::NoRoots(why.unwrap_or_else(|| "install the package ca-certificates".into())));
+    let native_certs = rustls_native_certs::load_native_certs();
+    if roots.add_parsable_certificates(native_certs.certs).0 == 0 {
+        let reason = native_certs.errors.first().map(ToString::to_string);
+        return Err(TlsError::NoRoots(reason.unwrap_or_else(|| "install the package ca-certificates".into())));
     }
-    trusting(roots)
+    client_config_with_roots(roots)
 }
 
-/// The same for a server whose certificate is of a CA in this file.
+/// Like [`with_system_roots`], but trusts the CAs in `file`.
 ///
 /// # Errors
-/// When the file has no certificate.
+/// Fails if the file contains no certificate.
 pub fn with_roots_in(file: &Path) -> Result<ClientConfig, TlsError> {
-    trusting(identity::roots(&identity::read(file, "CA")?, file)?)
+    client_config_with_roots(identity::roots(&identity::read(file, "CA")?, file)?)
 }
 
-fn trusting(roots: RootCertStore) -> Result<ClientConfig, TlsError> {
+fn client_config_with_roots(roots: RootCertStore) -> Result<ClientConfig, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// Trusts no CA: for clients that use plain HTTP only.
-pub(crate) fn no_client() -> ClientConfig {
+/// Returns a client configuration that trusts no CA, for clients that use only plain HTTP.
+pub(crate) fn with_no_roots() -> ClientConfig {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")

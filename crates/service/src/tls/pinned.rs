@@ -1,6 +1,6 @@
-//! Trust in a CA that is known only by its fingerprint: for a machine that has no certificate yet.
+//! Trusts a CA that is known only by its fingerprint. Used by a machine that has no certificates yet.
 //!
-//! The server sends the CA's certificate along with its own. Everything else is checked as for any other call.
+//! The server sends the CA's certificate along with its own. Everything else is verified as for any other call.
 
 use super::{TlsError, provider};
 use bulkhead_model::text::without_bom;
@@ -18,31 +18,31 @@ use std::sync::Arc;
 
 /// The SHA-256 of the first certificate in a PEM text, in hex; `None` if there is none.
 pub fn fingerprint(pem: &str) -> Option<String> {
-    CertificateDer::from_pem_slice(without_bom(pem).as_bytes()).ok().map(|certificate| of_der(&certificate))
+    CertificateDer::from_pem_slice(without_bom(pem).as_bytes()).ok().map(|certificate| der_fingerprint(&certificate))
 }
 
-fn of_der(certificate: &CertificateDer<'_>) -> String {
+fn der_fingerprint(certificate: &CertificateDer<'_>) -> String {
     hex::encode(Sha256::digest(certificate))
 }
 
-/// Trusts only the CA with this [`fingerprint`], and presents no certificate.
+/// Returns a client configuration that trusts only the CA with this [`fingerprint`], and presents no certificate.
 ///
 /// # Errors
-/// When TLS cannot be set up.
+/// Fails if TLS cannot be set up.
 pub fn with_pinned_root(fingerprint: &str) -> Result<ClientConfig, TlsError> {
     let algorithms = provider().signature_verification_algorithms;
-    let verifier = Arc::new(Pinned { fingerprint: fingerprint.to_ascii_lowercase(), algorithms });
+    let verifier = Arc::new(PinnedCaVerifier { fingerprint: fingerprint.to_ascii_lowercase(), algorithms });
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 #[derive(Debug)]
-struct Pinned {
+struct PinnedCaVerifier {
     fingerprint: String,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -51,11 +51,14 @@ impl ServerCertVerifier for Pinned {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let ca = chain.iter().find(|one| of_der(one) == self.fingerprint).ok_or(CertificateError::UnknownIssuer)?;
+        let ca = chain
+            .iter()
+            .find(|certificate| der_fingerprint(certificate) == self.fingerprint)
+            .ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
-        verifier.map_err(|why| Error::General(why.to_string()))?.verify_server_cert(leaf, &[], name, ocsp, now)
+        verifier.map_err(|reason| Error::General(reason.to_string()))?.verify_server_cert(leaf, &[], name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -93,21 +96,26 @@ mod tests {
     }
 
     #[test]
-    fn a_server_must_be_signed_by_the_ca_and_not_merely_show_it() {
-        let own = ca();
-        let other = ca();
+    fn server_certificate_must_be_signed_by_the_pinned_ca() {
+        let pinned_ca = ca();
+        let other_ca = ca();
         let algorithms = provider().signature_verification_algorithms;
-        let pinned = Pinned { fingerprint: fingerprint(&own.pem()).expect("PEM"), algorithms };
-        let accepts = |signer: &CertifiedIssuer<'_, KeyPair>, shown: &CertifiedIssuer<'_, KeyPair>, called: &str| {
-            let params = CertificateParams::new(["10.0.0.1".to_owned()]).expect("an address");
-            let leaf = params.signed_by(&KeyPair::generate().expect("randomness"), signer).expect("signed");
-            let name = ServerName::try_from(called).expect("an address");
-            let now = UnixTime::now();
-            pinned.verify_server_cert(leaf.der(), &[shown.der().clone()], &name, &[], now).is_ok()
-        };
-        assert!(accepts(&own, &own, "10.0.0.1"));
-        assert!(!accepts(&own, &own, "10.0.0.2"), "another host of the fleet");
-        assert!(!accepts(&other, &own, "10.0.0.1"), "the CA's certificate is public");
-        assert!(!accepts(&other, &other, "10.0.0.1"));
+        let verifier = PinnedCaVerifier { fingerprint: fingerprint(&pinned_ca.pem()).expect("PEM"), algorithms };
+        let accepts =
+            |signer: &CertifiedIssuer<'_, KeyPair>, presented_ca: &CertifiedIssuer<'_, KeyPair>, server_name: &str| {
+                let params = CertificateParams::new(["10.0.0.1".to_owned()]).expect("an address");
+                let leaf = params.signed_by(&KeyPair::generate().expect("randomness"), signer).expect("signed");
+                let name = ServerName::try_from(server_name).expect("an address");
+                let now = UnixTime::now();
+                verifier.verify_server_cert(leaf.der(), &[presented_ca.der().clone()], &name, &[], now).is_ok()
+            };
+
+        assert!(accepts(&pinned_ca, &pinned_ca, "10.0.0.1"));
+        assert!(!accepts(&pinned_ca, &pinned_ca, "10.0.0.2"), "the certificate is for a different address");
+        assert!(
+            !accepts(&other_ca, &pinned_ca, "10.0.0.1"),
+            "presenting the pinned CA is not enough if it did not sign the certificate"
+        );
+        assert!(!accepts(&other_ca, &other_ca, "10.0.0.1"));
     }
 }

@@ -1,14 +1,15 @@
-//! TLS for clients from outside: they present no certificate, and see the one that names the host they call.
+//! TLS for external clients. They present no certificate, and the server selects its own certificate by the host name
+//! that they request (SNI).
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use super::{
     TlsError, expiry,
-    identity::{CERTIFICATE, KEY, parse_chain, parse_key, read},
+    identity::{CERTIFICATE_LABEL, KEY_LABEL, parse_chain, parse_key, read},
     provider,
     renewal::{self, Renewable},
 };
-use crate::{Env, http::HTTP2};
+use crate::{Env, http::HTTP2_ALPN};
 use arc_swap::ArcSwap;
 use bulkhead_model::api::control_plane::{TlsCertificate, TlsPurpose};
 use parking_lot::Mutex;
@@ -32,114 +33,118 @@ pub struct TlsFiles {
     pub key: PathBuf,
 }
 
-/// TLS for a listener whose clients come from outside. Cheap to clone.
+/// TLS for a listener that serves external clients. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Public {
+pub struct PublicTls {
     pub server: Arc<ServerConfig>,
-    certificates: Arc<TlsCertificates>,
+    certificates: Arc<ServerCertificates>,
 }
 
-impl Public {
+impl PublicTls {
     /// The certificates in use.
-    pub fn in_use(&self) -> Vec<TlsCertificate> {
-        self.certificates.in_use()
+    pub fn active_certificates(&self) -> Vec<TlsCertificate> {
+        self.certificates.active_certificates()
     }
 }
 
-/// Serves with these certificates, and with renewed ones while the tasks of `env` run. Clients that name no host, or none of theirs, see the first.
-/// With `http2`, clients may choose it.
+/// Sets up TLS with these certificates, and reloads renewed ones while the tasks of `env` run. Clients that request no
+/// host name, or one that no certificate covers, get the first certificate. If `http2` is set, clients may negotiate
+/// HTTP/2.
 ///
 /// # Errors
-/// Names the file that cannot be used.
-pub fn public(files: &[TlsFiles], http2: bool, env: &Env) -> Result<Public, TlsError> {
-    let certificates = Arc::new(TlsCertificates::open(files)?);
+/// Reports the file that cannot be used.
+pub fn open_public_tls(files: &[TlsFiles], http2: bool, env: &Env) -> Result<PublicTls, TlsError> {
+    let certificates = Arc::new(ServerCertificates::open(files)?);
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(Arc::clone(&certificates) as Arc<dyn ResolvesServerCert>);
-    config.alpn_protocols = http2.then(|| HTTP2.to_vec()).into_iter().chain([b"http/1.1".to_vec()]).collect();
+
+    config.alpn_protocols = http2.then(|| HTTP2_ALPN.to_vec()).into_iter().chain([b"http/1.1".to_vec()]).collect();
     if let Some(first) = files.first() {
-        let follow = renewal::follow(env.clone(), first.certificate.clone(), Arc::clone(&certificates));
-        env.tasks.spawn("certificates for clients", follow);
+        let renewal_task =
+            renewal::watch_for_renewal(env.clone(), first.certificate.clone(), Arc::clone(&certificates));
+        env.tasks.spawn("certificates for clients", renewal_task);
     }
-    Ok(Public { server: Arc::new(config), certificates })
+
+    Ok(PublicTls { server: Arc::new(config), certificates })
 }
 
-/// The certificates in use, and the contents of the files that were looked at last.
-struct TlsCertificates {
+/// The certificates in use, and the file contents that were last read.
+struct ServerCertificates {
     files: Vec<TlsFiles>,
     current: ArcSwap<Vec<Arc<CertifiedKey>>>,
-    seen: Mutex<Contents>,
+    last_contents: Mutex<FileContents>,
 }
 
-/// Certificate and key, for each pair of files.
-type Contents = Vec<(Vec<u8>, Vec<u8>)>;
+/// The contents of the certificate file and the key file, for each pair of files.
+type FileContents = Vec<(Vec<u8>, Vec<u8>)>;
 
-impl TlsCertificates {
+impl ServerCertificates {
     fn open(files: &[TlsFiles]) -> Result<Self, TlsError> {
-        let contents = contents(files)?;
-        let current = ArcSwap::from_pointee(keys(files, &contents)?);
-        Ok(Self { files: files.to_vec(), current, seen: Mutex::new(contents) })
+        let contents = read_contents(files)?;
+        let current = ArcSwap::from_pointee(parse_keys(files, &contents)?);
+        Ok(Self { files: files.to_vec(), current, last_contents: Mutex::new(contents) })
     }
 
-    fn of_host(&self, host: Option<&str>) -> Option<Arc<CertifiedKey>> {
+    fn for_host(&self, host: Option<&str>) -> Option<Arc<CertifiedKey>> {
         let current = self.current.load();
         let name = host.and_then(|host| ServerName::try_from(host).ok());
-        let named = name.and_then(|name| current.iter().find(|key| is_for(key, &name)));
-        named.or(current.first()).map(Arc::clone)
+        let matching = name.and_then(|name| current.iter().find(|key| is_valid_for(key, &name)));
+        matching.or(current.first()).map(Arc::clone)
     }
 }
 
-impl Renewable for Arc<TlsCertificates> {
+impl Renewable for Arc<ServerCertificates> {
     fn renew(&self) -> Result<bool, TlsError> {
-        let contents = contents(&self.files)?;
-        if *self.seen.lock() == contents {
+        let contents = read_contents(&self.files)?;
+        if *self.last_contents.lock() == contents {
             return Ok(false);
         }
-        self.seen.lock().clone_from(&contents);
-        self.current.store(Arc::new(keys(&self.files, &contents)?));
+        self.last_contents.lock().clone_from(&contents);
+        self.current.store(Arc::new(parse_keys(&self.files, &contents)?));
         Ok(true)
     }
 
-    fn in_use(&self) -> Vec<TlsCertificate> {
+    fn active_certificates(&self) -> Vec<TlsCertificate> {
         let current = self.current.load();
-        let of_one = |(files, key): (&TlsFiles, &Arc<CertifiedKey>)| {
-            expiry::of_file(TlsPurpose::Clients, &files.certificate, &key.cert)
+        let summarize = |(files, key): (&TlsFiles, &Arc<CertifiedKey>)| {
+            expiry::summarize_chain(TlsPurpose::Clients, &files.certificate, &key.cert)
         };
-        self.files.iter().zip(current.iter()).filter_map(of_one).collect()
+        self.files.iter().zip(current.iter()).filter_map(summarize).collect()
     }
 }
 
-impl fmt::Debug for TlsCertificates {
+impl fmt::Debug for ServerCertificates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(&self.files).finish()
     }
 }
 
-impl ResolvesServerCert for TlsCertificates {
+impl ResolvesServerCert for ServerCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.of_host(hello.server_name())
+        self.for_host(hello.server_name())
     }
 }
 
-fn is_for(key: &CertifiedKey, name: &ServerName<'_>) -> bool {
+fn is_valid_for(key: &CertifiedKey, name: &ServerName<'_>) -> bool {
     let leaf = key.cert.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
     leaf.is_some_and(|leaf| verify_server_name(&leaf, name).is_ok())
 }
 
-fn contents(files: &[TlsFiles]) -> Result<Contents, TlsError> {
-    files.iter().map(|files| Ok((read(&files.certificate, CERTIFICATE)?, read(&files.key, KEY)?))).collect()
+fn read_contents(files: &[TlsFiles]) -> Result<FileContents, TlsError> {
+    files.iter().map(|files| Ok((read(&files.certificate, CERTIFICATE_LABEL)?, read(&files.key, KEY_LABEL)?))).collect()
 }
 
-fn keys(files: &[TlsFiles], contents: &Contents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
-    let key = |(files, (certificate, key)): (&TlsFiles, &(Vec<u8>, Vec<u8>))| {
-        let chain = parse_chain(certificate, &files.certificate, CERTIFICATE)?;
-        let secret = parse_key(key, &files.key)?;
+fn parse_keys(files: &[TlsFiles], contents: &FileContents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
+    let parse_pair = |(files, (certificate, parse_pair)): (&TlsFiles, &(Vec<u8>, Vec<u8>))| {
+        let chain = parse_chain(certificate, &files.certificate, CERTIFICATE_LABEL)?;
+        let secret = parse_key(parse_pair, &files.key)?;
         let TlsFiles { certificate, key } = files.clone();
         let identity = CertifiedKey::from_der(chain, secret, &provider());
-        identity.map(Arc::new).map_err(|why| TlsError::Mismatch { certificate, key, why })
+        identity.map(Arc::new).map_err(|reason| TlsError::KeyMismatch { certificate, key, reason })
     };
-    files.iter().zip(contents).map(key).collect()
+    files.iter().zip(contents).map(parse_pair).collect()
 }
 
 #[cfg(test)]
@@ -149,32 +154,32 @@ mod tests {
     use std::{fs, path::Path};
 
     /// Writes a self-signed certificate for `names`.
-    fn certificate(dir: &Path, file: &str, names: &[&str]) -> TlsFiles {
+    fn write_certificate(dir: &Path, file: &str, names: &[&str]) -> TlsFiles {
         let key = KeyPair::generate().expect("randomness");
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let made = CertificateParams::new(names).expect("names").self_signed(&key).expect("a certificate");
+        let certificate = CertificateParams::new(names).expect("names").self_signed(&key).expect("a certificate");
         let files = TlsFiles { certificate: dir.join(format!("{file}.crt")), key: dir.join(format!("{file}.key")) };
-        fs::write(&files.certificate, made.pem()).expect("writable");
+        fs::write(&files.certificate, certificate.pem()).expect("writable");
         fs::write(&files.key, key.serialize_pem()).expect("writable");
         files
     }
 
     #[test]
-    fn each_host_has_its_certificate_and_a_renewed_one_is_used_at_once() {
+    fn certificate_is_selected_by_host_and_reloaded_on_renewal() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let plain = certificate(dir.path(), "plain", &["s3.example.org"]);
-        let buckets = certificate(dir.path(), "buckets", &["*.s3.example.org"]);
-        let certificates = Arc::new(TlsCertificates::open(&[plain, buckets.clone()]).expect("usable"));
-        let shown = |host| certificates.of_host(host).expect("a certificate").cert[0].clone();
-        assert_eq!(shown(Some("s3.example.org")), shown(None));
-        assert_ne!(shown(Some("photos.s3.example.org")), shown(None));
-        assert_eq!(shown(Some("other.example.org")), shown(None));
+        let plain = write_certificate(dir.path(), "plain", &["s3.example.org"]);
+        let buckets = write_certificate(dir.path(), "buckets", &["*.s3.example.org"]);
+        let certificates = Arc::new(ServerCertificates::open(&[plain, buckets.clone()]).expect("usable"));
+        let presented_certificate = |host| certificates.for_host(host).expect("a certificate").cert[0].clone();
+        assert_eq!(presented_certificate(Some("s3.example.org")), presented_certificate(None));
+        assert_ne!(presented_certificate(Some("photos.s3.example.org")), presented_certificate(None));
+        assert_eq!(presented_certificate(Some("other.example.org")), presented_certificate(None));
         assert!(!certificates.renew().expect("readable"));
 
-        let before = shown(Some("photos.s3.example.org"));
-        certificate(dir.path(), "buckets", &["*.s3.example.org"]);
+        let old_certificate = presented_certificate(Some("photos.s3.example.org"));
+        write_certificate(dir.path(), "buckets", &["*.s3.example.org"]);
         assert!(certificates.renew().expect("usable"));
-        assert_ne!(shown(Some("photos.s3.example.org")), before);
+        assert_ne!(presented_certificate(Some("photos.s3.example.org")), old_certificate);
 
         fs::write(&buckets.key, "no key").expect("writable");
         let error = certificates.renew().expect_err("unusable").to_string();

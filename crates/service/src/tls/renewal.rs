@@ -1,7 +1,7 @@
-//! Renewal of certificates while a process runs: each connection looks up the current one.
+//! Reloads renewed certificates while a process runs. Each new connection uses the current certificate.
 
-use super::{TlsError, expiry, identity::Files};
-use crate::{Env, limits::RENEWAL_POLL};
+use super::{TlsError, expiry, identity::PemFiles};
+use crate::{Env, limits::RENEWAL_POLL_INTERVAL};
 use arc_swap::ArcSwap;
 use bulkhead_model::api::control_plane::{TlsCertificate, TlsPurpose};
 use parking_lot::Mutex;
@@ -18,49 +18,49 @@ use std::{
 };
 
 /// The certificate in use, and the files that were checked last, whether they were usable or not.
-pub(super) struct Current {
+pub(super) struct CurrentIdentity {
     key: ArcSwap<CertifiedKey>,
-    seen: Mutex<Files>,
+    last_files: Mutex<PemFiles>,
 }
 
-impl Current {
-    pub fn new(key: CertifiedKey, files: Files) -> Self {
-        Self { key: ArcSwap::from_pointee(key), seen: Mutex::new(files) }
+impl CurrentIdentity {
+    pub fn new(key: CertifiedKey, files: PemFiles) -> Self {
+        Self { key: ArcSwap::from_pointee(key), last_files: Mutex::new(files) }
     }
 
-    /// Whether these files differ from those checked last. Remembers them.
-    pub fn is_news(&self, files: &Files) -> bool {
-        let mut seen = self.seen.lock();
-        let is_news = !seen.are_of_one_identity(files);
-        if is_news {
-            *seen = files.clone();
+    /// Records `files` as the last ones checked, and returns whether they differ from the previous ones.
+    pub fn record_if_changed(&self, files: &PemFiles) -> bool {
+        let mut last_files = self.last_files.lock();
+        let has_changed = !last_files.has_same_identity(files);
+        if has_changed {
+            *last_files = files.clone();
         }
-        is_news
+        has_changed
     }
 
     pub fn replace(&self, key: CertifiedKey) {
         self.key.store(Arc::new(key));
     }
 
-    /// When the certificate in use expires. `file` is where it was read.
+    /// Returns the expiry information of the certificate in use, which was read from `file`.
     pub fn expiry(&self, file: &Path) -> Option<TlsCertificate> {
-        expiry::of_file(TlsPurpose::Process, file, &self.key.load().cert)
+        expiry::summarize_chain(TlsPurpose::Process, file, &self.key.load().cert)
     }
 }
 
-impl fmt::Debug for Current {
+impl fmt::Debug for CurrentIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Current")
     }
 }
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for CurrentIdentity {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.key.load_full())
     }
 }
 
-impl ResolvesClientCert for Current {
+impl ResolvesClientCert for CurrentIdentity {
     fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.key.load_full())
     }
@@ -72,29 +72,31 @@ impl ResolvesClientCert for Current {
 
 /// Certificates in files that are replaced when they are renewed. Cheap to clone.
 pub(super) trait Renewable: Clone + Send + Sync + 'static {
-    /// Reads the files again. Returns whether they were new.
+    /// Reads the files again. Returns whether they had changed.
     ///
     /// # Errors
-    /// When they cannot be used. The current certificates stay in use.
+    /// Fails if the files cannot be used. The current certificates stay in use.
     fn renew(&self) -> Result<bool, TlsError>;
 
     /// The certificates in use.
-    fn in_use(&self) -> Vec<TlsCertificate>;
+    fn active_certificates(&self) -> Vec<TlsCertificate>;
 }
 
-/// Looks for renewed certificates until the process stops, and says how long the current ones are valid. `file` names them in the log.
-pub(super) async fn follow(env: Env, file: PathBuf, certificates: impl Renewable) {
+/// Polls for renewed certificates until the process stops, and reports how long the current ones are valid. `file`
+/// identifies them in the log.
+pub(super) async fn watch_for_renewal(env: Env, file: PathBuf, certificates: impl Renewable) {
     let stopping = env.tasks.stopping();
-    let mut watch = expiry::Watch::default();
+    let mut expiry_monitor = expiry::ExpiryMonitor::default();
     loop {
-        for warning in watch.look(&certificates.in_use(), env.clock.machine()) {
+        for warning in expiry_monitor.poll(&certificates.active_certificates(), env.clock.machine_time()) {
             tracing::warn!("{warning}");
         }
-        if stopping.run_until_cancelled(env.clock.pause(RENEWAL_POLL)).await.is_none() {
+        if stopping.run_until_cancelled(env.clock.pause(RENEWAL_POLL_INTERVAL)).await.is_none() {
             return;
         }
-        let renewed = certificates.clone();
-        match env.tasks.blocking(move || renewed.renew()).await {
+
+        let certificates_handle = certificates.clone();
+        match env.tasks.blocking(move || certificates_handle.renew()).await {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => tracing::info!(file = %file.display(), "the certificate was renewed"),
             Ok(Err(error)) => {

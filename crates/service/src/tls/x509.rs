@@ -1,4 +1,5 @@
-//! Reads the dates and identifiers of certificates, and reissues them with later dates. Whether a certificate is good is for rustls to say.
+//! Reads the dates and identifiers of X.509 certificates, and reissues them with later dates. Verification is left to
+//! rustls.
 
 use bulkhead_model::Timestamp;
 use der::{
@@ -7,88 +8,89 @@ use der::{
 };
 use std::time::{Duration, SystemTime};
 
-/// The tag of the version, which certificates of version 1 leave out.
-const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
-const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
-const KEY_IDENTIFIER: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(0) };
+/// The tag of the version field, which version 1 certificates omit.
+const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
+const KEY_IDENTIFIER_TAG: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(0) };
 /// The object identifier 2.5.29.35.
 const AUTHORITY_KEY_IDENTIFIER: &[u8] = &[85, 29, 35];
 
 /// A certificate, split into the parts of its signed body.
 #[derive(Debug, Clone)]
 pub struct Certificate {
-    /// The version, the serial number, the algorithm of the signature, the issuer, the validity, the subject, its key and the extensions.
+    /// The version, serial number, signature algorithm, issuer, validity, subject, subject's public key and extensions.
     body: Vec<Any>,
     /// The index of the serial number in `body`. The algorithm comes next, and the validity two after that.
-    serial: usize,
-    pub begins_at: Timestamp,
+    serial_index: usize,
+    pub valid_from: Timestamp,
     /// The last second in which the certificate is valid.
     pub expires_at: Timestamp,
 }
 
 impl Certificate {
     /// # Errors
-    /// When `der` is not a certificate.
+    /// Fails if `der` is not a certificate.
     pub fn parse(der: &[u8]) -> der::Result<Self> {
-        let [body, _algorithm, _signature] = sequence(&Any::from_der(der)?)?;
+        let [body, _algorithm, _signature] = decode_sequence(&Any::from_der(der)?)?;
         let body: Vec<Any> = body.decode_as()?;
-        let serial = usize::from(body.first().is_some_and(|first| first.tag() == VERSION));
+        let serial_index = usize::from(body.first().is_some_and(|first| first.tag() == VERSION_TAG));
 
-        let [not_before, not_after] = sequence(body.get(serial + 3).ok_or(Tag::Sequence.length_error())?)?;
-        let begins_at = read_time(&not_before)?;
+        let [not_before, not_after] = decode_sequence(body.get(serial_index + 3).ok_or(Tag::Sequence.length_error())?)?;
+        let valid_from = read_time(&not_before)?;
         let expires_at = read_time(&not_after)?;
 
-        Ok(Self { body, serial, begins_at, expires_at })
+        Ok(Self { body, serial_index, valid_from, expires_at })
     }
 
-    /// The identifier of the issuer's key and the serial number, without their DER headers. `None` if the certificate has no such identifier.
+    /// The identifier of the issuer's key and the serial number, without their DER headers. `None` if the certificate
+    /// has no such identifier.
     pub fn authority_key_and_serial(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        let extensions = Vec::<Any>::from_der(contents(self.body.last()?, EXTENSIONS)?).ok()?;
+        let extensions = Vec::<Any>::from_der(contents(self.body.last()?, EXTENSIONS_TAG)?).ok()?;
         let mut extensions = extensions.iter().filter_map(|extension| extension.decode_as::<Vec<Any>>().ok());
         let extension = extensions.find(|fields| {
             fields.first().and_then(|id| contents(id, Tag::ObjectIdentifier)) == Some(AUTHORITY_KEY_IDENTIFIER)
         })?;
         let fields = Vec::<Any>::from_der(contents(extension.last()?, Tag::OctetString)?).ok()?;
 
-        let key_id = contents(fields.first()?, KEY_IDENTIFIER)?;
-        let serial = contents(&self.body[self.serial], Tag::Integer)?;
+        let key_id = contents(fields.first()?, KEY_IDENTIFIER_TAG)?;
+        let serial = contents(&self.body[self.serial_index], Tag::Integer)?;
         Some((key_id.into(), serial.into()))
     }
 
-    /// Whether it names itself as its issuer, as the certificate of a CA does.
+    /// Returns whether the issuer equals the subject, as in the certificate of a root CA.
     pub fn is_self_signed(&self) -> bool {
-        self.body.get(self.serial + 2) == self.body.get(self.serial + 4)
+        self.body.get(self.serial_index + 2) == self.body.get(self.serial_index + 4)
     }
 
-    /// The same certificate, for the same key, with another serial number and other dates. `sign` signs it for its issuer, with the same algorithm as
-    /// before. Returns DER.
+    /// Returns the same certificate in DER, for the same key, with a new serial number and new dates. `sign` must sign
+    /// it with the issuer's key and the same algorithm as before.
     ///
     /// # Errors
-    /// Those of `sign`.
+    /// Returns the error of `sign`.
     pub fn reissue<E>(
         &self,
         serial: [u8; 16],
-        (begins_at, expires_at): (Timestamp, Timestamp),
+        (valid_from, expires_at): (Timestamp, Timestamp),
         sign: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<u8>, E> {
         let mut parts = self.body.clone();
-        parts[self.serial] = encode(&UintRef::new(&serial).expect(FITS));
-        parts[self.serial + 3] = encode(&[write_time(begins_at), write_time(expires_at)]);
+        parts[self.serial_index] = encode(&UintRef::new(&serial).expect(ENCODING_CANNOT_FAIL));
+        parts[self.serial_index + 3] = encode(&[write_time(valid_from), write_time(expires_at)]);
         let body = encode(&parts);
 
-        let signature = sign(&body.to_der().expect(FITS))?;
-        let signature = encode(&BitStringRef::from_bytes(&signature).expect(FITS));
-        let algorithm = parts[self.serial + 1].clone();
+        let signature = sign(&body.to_der().expect(ENCODING_CANNOT_FAIL))?;
+        let signature = encode(&BitStringRef::from_bytes(&signature).expect(ENCODING_CANNOT_FAIL));
+        let algorithm = parts[self.serial_index + 1].clone();
 
-        Ok([body, algorithm, signature].to_der().expect(FITS))
+        Ok([body, algorithm, signature].to_der().expect(ENCODING_CANNOT_FAIL))
     }
 }
 
-/// Encoding fails only if a length overflows.
-const FITS: &str = "a certificate is far smaller than the largest DER value";
+/// The `expect` message for DER encoding, which fails only if a length overflows.
+const ENCODING_CANNOT_FAIL: &str = "a certificate is far smaller than the largest DER value";
 
 fn encode(value: &(impl Tagged + EncodeValue)) -> Any {
-    Any::encode_from(value).expect(FITS)
+    Any::encode_from(value).expect(ENCODING_CANNOT_FAIL)
 }
 
 /// The contents of `value`, if it has this tag.
@@ -96,13 +98,13 @@ fn contents(value: &Any, tag: Tag) -> Option<&[u8]> {
     (value.tag() == tag).then(|| value.value())
 }
 
-/// The values of a sequence that has exactly `N`.
-fn sequence<const N: usize>(value: &Any) -> der::Result<[Any; N]> {
+/// Decodes a sequence that must have exactly `N` elements.
+fn decode_sequence<const N: usize>(value: &Any) -> der::Result<[Any; N]> {
     value.decode_as::<Vec<Any>>()?.try_into().map_err(|_| Tag::Sequence.length_error().into())
 }
 
-/// Dates before 1970 count as 1970. Uses `yasna` because `der` rejects those dates and fractions of a second, which
-/// would make some existing CAs unusable.
+/// Reads a certificate's time. Dates before 1970 count as 1970. This uses `yasna`, because `der` rejects such dates and
+/// fractions of a second, which would make some existing CAs unusable.
 fn read_time(time: &Any) -> der::Result<Timestamp> {
     let parsed = yasna::parse_der(&time.to_der()?, |reader| {
         if time.tag() == Tag::UtcTime {
@@ -116,12 +118,12 @@ fn read_time(time: &Any) -> der::Result<Timestamp> {
     Ok(SystemTime::from(parsed).into())
 }
 
-/// Writes whole seconds, in the format that RFC 5280 demands for the year.
+/// Writes a time in whole seconds, in the format that RFC 5280 requires for its year.
 fn write_time(time: Timestamp) -> Any {
     // The end of the year 9999 is the last time that a certificate can express.
     let time = DateTime::from_unix_duration(Duration::from_secs(time.seconds())).unwrap_or(DateTime::INFINITY);
     match UtcTime::from_date_time(time) {
-        Ok(until_2049) => encode(&until_2049),
+        Ok(utc_time) => encode(&utc_time),
         Err(_) => encode(&GeneralizedTime::from_date_time(time)),
     }
 }
@@ -131,29 +133,31 @@ mod tests {
     use super::*;
     use rcgen::{CertificateParams, KeyPair, SigningKey as _, date_time_ymd};
 
-    /// Midnight at the begin of 2026-03-01 and of 2051-01-01.
-    const MARCH: Timestamp = Timestamp(1_772_323_200_000);
+    /// Midnight at the start of 2026-03-01 and of 2051-01-01.
+    const MARCH_2026: Timestamp = Timestamp(1_772_323_200_000);
     const YEAR_2051: Timestamp = Timestamp(2_556_144_000_000);
 
     #[test]
-    fn a_reissued_certificate_differs_in_its_dates_and_serial_number_alone() {
+    fn reissued_certificate_differs_only_in_dates_and_serial_number() {
         let key = KeyPair::generate().expect("randomness");
         let mut params = CertificateParams::new(vec!["10.1.1.1".to_owned()]).expect("a name");
         params.not_before = date_time_ymd(2025, 12, 1);
         params.not_after = date_time_ymd(2026, 3, 1);
-        let first = params.self_signed(&key).expect("a certificate");
-        let parsed = Certificate::parse(first.der()).expect("a certificate");
-        assert_eq!(parsed.expires_at, MARCH);
-        for expires_at in [MARCH.plus(std::time::Duration::from_secs(1)), YEAR_2051] {
-            let again = parsed.reissue([0x80; 16], (MARCH, expires_at), |body| key.sign(body)).expect("signed");
-            let again = Certificate::parse(&again).expect("a certificate");
-            assert_eq!(again.expires_at, expires_at);
-            let differing = (0..parsed.body.len()).filter(|&part| parsed.body[part] != again.body[part]);
-            assert_eq!(differing.collect::<Vec<_>>(), [1, 4]);
+
+        let original = params.self_signed(&key).expect("a certificate");
+        let parsed = Certificate::parse(original.der()).expect("a certificate");
+        assert_eq!(parsed.expires_at, MARCH_2026);
+        for expires_at in [MARCH_2026.plus(std::time::Duration::from_secs(1)), YEAR_2051] {
+            let reissued = parsed.reissue([0x80; 16], (MARCH_2026, expires_at), |body| key.sign(body)).expect("signed");
+            let reissued = Certificate::parse(&reissued).expect("a certificate");
+            assert_eq!(reissued.expires_at, expires_at);
+            let changed_parts = (0..parsed.body.len()).filter(|&part| parsed.body[part] != reissued.body[part]);
+            assert_eq!(changed_parts.collect::<Vec<_>>(), [1, 4]);
         }
+
         assert!(Certificate::parse(b"no certificate").is_err());
-        let endless = [&[0x30, 12, 0x30, 10, 0x02, 0x88][..], &[0xff; 8]].concat();
-        assert!(Certificate::parse(&endless).is_err());
+        let huge_length_der = [&[0x30, 12, 0x30, 10, 0x02, 0x88][..], &[0xff; 8]].concat();
+        assert!(Certificate::parse(&huge_length_der).is_err());
     }
 
     #[test]
@@ -171,7 +175,7 @@ mod tests {
             let original = params.self_signed(&key).expect("a certificate");
 
             let parsed = Certificate::parse(original.der()).expect("a certificate");
-            let reissued = parsed.reissue(serial, (MARCH, YEAR_2051), |body| key.sign(body)).expect("signed");
+            let reissued = parsed.reissue(serial, (MARCH_2026, YEAR_2051), |body| key.sign(body)).expect("signed");
 
             assert_eq!(reissued, original.der().as_ref());
         }
@@ -187,7 +191,7 @@ mod tests {
 
             let parsed = Certificate::parse(params.self_signed(&key).expect("a certificate").der()).expect("valid");
 
-            assert_eq!((parsed.begins_at, parsed.expires_at), (Timestamp(expected), MARCH), "{year}");
+            assert_eq!((parsed.valid_from, parsed.expires_at), (Timestamp(expected), MARCH_2026), "{year}");
         }
     }
 
@@ -195,8 +199,8 @@ mod tests {
     fn dates_may_have_fractions_but_must_exist() {
         let read = |tag, text: &str| read_time(&Any::new(tag, text.as_bytes()).expect("a value")).ok();
 
-        assert_eq!(read(Tag::GeneralizedTime, "20260301000000.5Z"), Some(Timestamp(MARCH.0 + 500)));
-        assert_eq!(read(Tag::UtcTime, "260301000000Z"), Some(MARCH));
+        assert_eq!(read(Tag::GeneralizedTime, "20260301000000.5Z"), Some(Timestamp(MARCH_2026.0 + 500)));
+        assert_eq!(read(Tag::UtcTime, "260301000000Z"), Some(MARCH_2026));
         assert_eq!(read(Tag::UtcTime, "601301000000Z"), None);
         assert_eq!(read(Tag::OctetString, "20260301000000Z"), None);
     }

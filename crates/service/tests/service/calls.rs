@@ -1,4 +1,4 @@
-//! Calls between our own processes, over plain TCP.
+//! Tests of calls between Bulkhead processes over plain TCP.
 
 use axum::{
     Json, Router,
@@ -10,7 +10,7 @@ use bulkhead_service::{
     Env,
     auth::Token,
     client::{Client, ClientError, Connector, Endpoints, Stream},
-    http::{Options, Running, serve},
+    http::{Options, ServerHandle, serve},
 };
 use http::Method;
 use hyper_rustls::MaybeHttpsStream;
@@ -19,13 +19,13 @@ use tokio::net::TcpListener;
 use tower::Service as _;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const NOTHING: Option<&()> = None;
+const NO_BODY: Option<&()> = None;
 
 fn token() -> Token {
     Token::new(&"t".repeat(32)).expect("long enough")
 }
 
-async fn describe(headers: HeaderMap, body: String) -> Json<Vec<String>> {
+async fn echo_request(headers: HeaderMap, body: String) -> Json<Vec<String>> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("-").to_owned();
     Json(vec![header("authorization"), header("content-type"), header(headers::DEADLINE), body])
 }
@@ -34,53 +34,53 @@ async fn conflict() -> (StatusCode, Json<ApiError>) {
     (StatusCode::CONFLICT, Json(ApiError::new("conflict", "the name is taken")))
 }
 
-async fn start(options: Options) -> Running {
+async fn start_server(options: Options) -> ServerHandle {
     let routes = Router::new()
-        .route("/describe", post(describe))
+        .route("/describe", post(echo_request))
         .route("/conflict", get(conflict))
         .route("/broken", get(|| async { StatusCode::INTERNAL_SERVER_ERROR }))
         .route("/nothing", get(|| async { StatusCode::NO_CONTENT }))
         .route("/never", get(std::future::pending::<()>));
-    let any = "127.0.0.1:0".parse().expect("an address");
-    serve(&Env::for_tests(1), any, options, routes).await.expect("a free port")
+    let any_port = "127.0.0.1:0".parse().expect("an address");
+    serve(&Env::for_tests(1), any_port, options, routes).await.expect("a free port")
 }
 
-/// An address where nobody listens.
-async fn nowhere() -> SocketAddr {
+/// Returns an address on which nothing listens.
+async fn unused_address() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     listener.local_addr().expect("bound")
 }
 
 #[tokio::test]
-async fn a_call_carries_the_token_the_deadline_and_json() {
-    let server = start(Options::new("test")).await;
+async fn call_sends_token_deadline_and_json_body() {
+    let server = start_server(Options::new("test")).await;
     let client = Client::new(Some(&token()), None);
-    let seen: Vec<String> =
-        client.json(Method::POST, server.address, "/describe", Some(&[1, 2]), TIMEOUT).await.expect("an answer");
-    assert_eq!(seen, [&format!("Bearer {}", "t".repeat(32)), "application/json", "10000", "[1,2]"]);
-    let () = client.json(Method::GET, server.address, "/nothing", NOTHING, TIMEOUT).await.expect("no content");
+    let echoed: Vec<String> =
+        client.json(Method::POST, server.address, "/describe", Some(&[1, 2]), TIMEOUT).await.expect("a response");
+    assert_eq!(echoed, [&format!("Bearer {}", "t".repeat(32)), "application/json", "10000", "[1,2]"]);
+    let () = client.json(Method::GET, server.address, "/nothing", NO_BODY, TIMEOUT).await.expect("no content");
 }
 
 #[tokio::test]
-async fn an_error_tells_what_is_known() {
-    let server = start(Options::new("test")).await;
+async fn errors_distinguish_rejection_unreachable_peer_and_timeout() {
+    let server = start_server(Options::new("test")).await;
     let client = Client::new(None, None);
-    let refused = client.json::<(), ()>(Method::GET, server.address, "/conflict", None, TIMEOUT).await;
-    let refused = refused.expect_err("a conflict");
-    assert_eq!(refused.status(), Some(StatusCode::CONFLICT));
-    assert_eq!(refused.to_string(), "the name is taken (conflict) [409 Conflict]");
-    assert!(!refused.certainly_not_sent());
+    let result = client.json::<(), ()>(Method::GET, server.address, "/conflict", None, TIMEOUT).await;
+    let rejection = result.expect_err("a conflict");
+    assert_eq!(rejection.status(), Some(StatusCode::CONFLICT));
+    assert_eq!(rejection.to_string(), "the name is taken (conflict) [409 Conflict]");
+    assert!(!rejection.certainly_not_sent());
 
-    let unreachable = client.json::<(), ()>(Method::GET, nowhere().await, "/nothing", None, TIMEOUT).await;
-    assert!(unreachable.expect_err("nobody listens").certainly_not_sent());
+    let unreachable = client.json::<(), ()>(Method::GET, unused_address().await, "/nothing", None, TIMEOUT).await;
+    assert!(unreachable.expect_err("nothing listens on the address").certainly_not_sent());
 
-    let short = Duration::from_millis(50);
-    let late = client.json::<(), ()>(Method::GET, server.address, "/never", None, short).await;
-    assert_eq!(late, Err(ClientError::TimedOut(short)));
+    let short_timeout = Duration::from_millis(50);
+    let timeout_result = client.json::<(), ()>(Method::GET, server.address, "/never", None, short_timeout).await;
+    assert_eq!(timeout_result, Err(ClientError::TimedOut(short_timeout)));
 }
 
 #[tokio::test]
-async fn a_connection_that_is_lost_leaves_the_outcome_open() {
+async fn lost_connection_leaves_the_outcome_unknown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     let client = Client::new(None, None);
@@ -89,59 +89,68 @@ async fn a_connection_that_is_lost_leaves_the_outcome_open() {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         tokio::io::AsyncReadExt::read(&mut stream, &mut [0; 1]).await.expect("a request");
     };
+
     let (outcome, ()) = tokio::join!(call, hang_up);
-    let error = outcome.expect_err("no answer");
-    assert!(matches!(error, ClientError::Lost(_)) && !error.certainly_not_sent(), "{error}");
+    let error = outcome.expect_err("the connection closes without a response");
+    assert!(matches!(error, ClientError::ConnectionLost(_)) && !error.certainly_not_sent(), "{error}");
 }
 
 #[tokio::test]
-async fn a_write_goes_to_another_address_only_when_nothing_was_sent() {
-    let server = start(Options::new("test")).await;
+async fn write_fails_over_if_nothing_was_sent() {
+    let server = start_server(Options::new("test")).await;
     let client = Client::new(None, None);
-    let endpoints = Endpoints::new(client.clone(), &[nowhere().await, server.address]);
-    let seen: Vec<String> =
-        endpoints.json(Method::POST, "/describe", Some("hello"), TIMEOUT).await.expect("the second answers");
-    assert_eq!(seen[3], "\"hello\"");
-    let none = Endpoints::new(client, &[]);
-    assert!(none.json::<(), ()>(Method::GET, "/nothing", None, TIMEOUT).await.is_err());
+    let endpoints = Endpoints::new(client.clone(), &[unused_address().await, server.address]);
+    let echoed: Vec<String> =
+        endpoints.json(Method::POST, "/describe", Some("hello"), TIMEOUT).await.expect("the second address responds");
+    assert_eq!(echoed[3], "\"hello\"");
+    let no_endpoints = Endpoints::new(client, &[]);
+    assert!(no_endpoints.json::<(), ()>(Method::GET, "/nothing", None, TIMEOUT).await.is_err());
 }
 
 #[tokio::test]
-async fn a_read_leaves_an_address_that_has_a_fault() {
-    let sick = start(Options::new("sick")).await;
+async fn read_fails_over_after_a_server_error() {
+    let failing_server = start_server(Options::new("sick")).await;
     let routes = Router::new().route("/broken", get(|| async { Json("well") }));
-    let any = "127.0.0.1:0".parse().expect("an address");
-    let well = serve(&Env::for_tests(1), any, Options::new("well"), routes).await.expect("a free port");
-    let endpoints = Endpoints::new(Client::new(None, None), &[sick.address, well.address]);
-    let said: String = endpoints.json(Method::GET, "/broken", NOTHING, TIMEOUT).await.expect("the second answers");
-    assert_eq!(said, "well");
+    let any_port = "127.0.0.1:0".parse().expect("an address");
+    let healthy_server = serve(&Env::for_tests(1), any_port, Options::new("well"), routes).await.expect("a free port");
+    let endpoints = Endpoints::new(Client::new(None, None), &[failing_server.address, healthy_server.address]);
+    let response: String =
+        endpoints.json(Method::GET, "/broken", NO_BODY, TIMEOUT).await.expect("the second address responds");
+    assert_eq!(response, "well");
 }
 
 #[tokio::test]
-async fn a_call_that_may_be_repeated_leaves_an_address_that_hangs() {
-    let server = start(Options::new("test")).await;
+async fn only_idempotent_call_fails_over_from_a_hung_address() {
+    let server = start_server(Options::new("test")).await;
     // A server that accepts connections and never responds.
-    let hangs = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let addresses = [hangs.local_addr().expect("bound"), server.address];
+    let hung_listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let addresses = [hung_listener.local_addr().expect("bound"), server.address];
     let endpoints = Endpoints::new(Client::new(None, None), &addresses);
-    let short = Duration::from_millis(100);
-    let once = endpoints.json::<_, Vec<String>>(Method::POST, "/describe", Some("hello"), short).await;
-    assert_eq!(once, Err(ClientError::TimedOut(short)), "it may have been executed");
-    let seen: Vec<String> = endpoints
-        .repeatable(Method::POST, "/describe", Some("hello"), Duration::from_secs(2))
+    let short_timeout = Duration::from_millis(100);
+    let non_idempotent_result =
+        endpoints.json::<_, Vec<String>>(Method::POST, "/describe", Some("hello"), short_timeout).await;
+
+    assert_eq!(
+        non_idempotent_result,
+        Err(ClientError::TimedOut(short_timeout)),
+        "a call that may have been executed is not retried"
+    );
+
+    let echoed: Vec<String> = endpoints
+        .json_idempotent(Method::POST, "/describe", Some("hello"), Duration::from_secs(2))
         .await
-        .expect("an answer");
-    assert_eq!(seen[3], "\"hello\"");
+        .expect("a response");
+    assert_eq!(echoed[3], "\"hello\"");
 }
 
 #[tokio::test]
-async fn the_system_takes_in_no_more_than_it_is_told_of_what_nobody_reads() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has ports");
-    let to = format!("http://{}", listener.local_addr().expect("it is bound")).parse().expect("an address");
-    let stream = Connector::network(None, Some(16 << 10)).call(to).await.expect("somebody listens");
-    let Stream::Network(stream) = stream else { panic!("nobody else opens connections") };
-    let MaybeHttpsStream::Http(stream) = *stream else { panic!("no TLS was asked for") };
-    let taken = socket2::SockRef::from(stream.inner()).recv_buffer_size().expect("the system says");
-    // Linux doubles what is asked for, for its own bookkeeping.
-    assert!(taken <= 2 * (16 << 10), "{taken}");
+async fn connector_limits_the_socket_receive_buffer() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let uri = format!("http://{}", listener.local_addr().expect("it is bound")).parse().expect("an address");
+    let stream = Connector::network(None, Some(16 << 10)).call(uri).await.expect("the listener accepts the connection");
+    let Stream::Network(stream) = stream else { panic!("expected a network stream") };
+    let MaybeHttpsStream::Http(stream) = *stream else { panic!("expected a plain HTTP stream") };
+    let buffer_bytes = socket2::SockRef::from(stream.inner()).recv_buffer_size().expect("the buffer size is readable");
+    // Linux doubles the requested size to allow for its own bookkeeping.
+    assert!(buffer_bytes <= 2 * (16 << 10), "{buffer_bytes}");
 }

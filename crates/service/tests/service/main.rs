@@ -1,4 +1,4 @@
-//! Servers and clients of this crate against each other, over real sockets.
+//! Tests of this crate's servers and clients together, over real sockets.
 
 mod calls;
 mod mutual_tls;

@@ -1,4 +1,5 @@
-//! Mutual TLS between our own processes: which clients and servers are accepted, and which files are refused at the start.
+//! Tests of mutual TLS between Bulkhead processes: which clients and servers are accepted, and which files are rejected
+//! at startup.
 
 use axum::{Router, http::StatusCode, routing::get};
 use bulkhead_model::Timestamp;
@@ -6,8 +7,8 @@ use bulkhead_service::{
     Env,
     client::{Client, ClientError},
     env::Clock,
-    http::{Options, Running, serve},
-    tls::{Mutual, TlsConfig, Wire},
+    http::{Options, ServerHandle, serve},
+    tls::{MutualTls, TlsConfig, TransportSecurity},
 };
 use http::Method;
 use rcgen::{
@@ -32,15 +33,15 @@ use tokio_rustls::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const HERE: &str = "127.0.0.1";
+const LOOPBACK: &str = "127.0.0.1";
 
 /// A CA, and the directory with the certificates that it signs.
-struct Authority {
+struct TestCa {
     dir: TempDir,
     ca: CertifiedIssuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -54,16 +55,16 @@ impl Authority {
         self.dir.path().join(name)
     }
 
-    /// A certificate and key for this machine that expired at the start of a year.
-    fn expired(&self, name: &str, year: i32) -> TlsConfig {
-        let mut params = CertificateParams::new(vec![HERE.to_owned()]).expect("parameters");
+    /// Issues a certificate and key for loopback that expired at the start of `year`.
+    fn issue_expired(&self, name: &str, year: i32) -> TlsConfig {
+        let mut params = CertificateParams::new(vec![LOOPBACK.to_owned()]).expect("parameters");
         params.not_before = date_time_ymd(2010, 1, 1);
         params.not_after = date_time_ymd(year, 1, 1);
         self.sign(name, params)
     }
 
-    /// A certificate and key for an address.
-    fn identity(&self, name: &str, address: &str) -> TlsConfig {
+    /// Issues a certificate and key for an address.
+    fn issue(&self, name: &str, address: &str) -> TlsConfig {
         self.sign(name, CertificateParams::new(vec![address.to_owned()]).expect("parameters"))
     }
 
@@ -78,52 +79,61 @@ impl Authority {
     }
 }
 
-fn here() -> SocketAddr {
-    format!("{HERE}:0").parse().expect("an address")
+fn loopback_address() -> SocketAddr {
+    format!("{LOOPBACK}:0").parse().expect("an address")
 }
 
 fn client(files: &TlsConfig) -> Client {
-    Client::new(None, Some(Mutual::open(files, &[], &Clock::system()).expect("an identity").client()))
+    Client::new(None, Some(MutualTls::open(files, &[], &Clock::system()).expect("an identity").client()))
 }
 
-async fn start(wire: &Wire) -> Running {
+async fn start_server(security: &TransportSecurity) -> ServerHandle {
     let routes = Router::new().route("/nothing", get(|| async { StatusCode::NO_CONTENT }));
-    serve(&Env::for_tests(1), here(), Options::new("test").over(wire), routes).await.expect("a free port")
+    serve(&Env::for_tests(1), loopback_address(), Options::new("test").with_transport_security(security), routes)
+        .await
+        .expect("a free port")
 }
 
-fn wire(files: &TlsConfig) -> Wire {
-    Wire::open(Some(files), &[], &Env::for_tests(1)).expect("an identity")
+fn open_security(files: &TlsConfig) -> TransportSecurity {
+    TransportSecurity::open(Some(files), &[], &Env::for_tests(1)).expect("an identity")
 }
 
-async fn ask(client: Client, server: &Running) -> Result<(), ClientError> {
+async fn call(client: Client, server: &ServerHandle) -> Result<(), ClientError> {
     client.json(Method::GET, server.address, "/nothing", None::<&()>, TIMEOUT).await
 }
 
 #[tokio::test]
-async fn only_a_client_with_a_certificate_of_the_ca_is_served() {
-    let ours = Authority::new();
-    let theirs = Authority::new();
-    let server = start(&wire(&ours.identity("server", HERE))).await;
-    assert_eq!(ask(client(&ours.identity("client", HERE)), &server).await, Ok(()));
-    // Each client trusts the server; the server must refuse them by itself.
-    let foreign = theirs.identity("client", HERE);
-    for stranger in [Client::new(None, None), stranger(&ours, None), stranger(&ours, Some(&foreign))] {
-        assert!(ask(stranger, &server).await.is_err());
+async fn only_clients_with_a_certificate_from_the_ca_are_served() {
+    let fleet_ca = TestCa::new();
+    let other_ca = TestCa::new();
+    let server = start_server(&open_security(&fleet_ca.issue("server", LOOPBACK))).await;
+    assert_eq!(call(client(&fleet_ca.issue("client", LOOPBACK)), &server).await, Ok(()));
+
+    // Each client trusts the server, so the rejection must come from the server.
+    let foreign_files = other_ca.issue("client", LOOPBACK);
+    for unauthenticated in [
+        Client::new(None, None),
+        unauthenticated_client(&fleet_ca, None),
+        unauthenticated_client(&fleet_ca, Some(&foreign_files)),
+    ] {
+        assert!(call(unauthenticated, &server).await.is_err());
     }
-    let mixed = TlsConfig { ca: ours.file("ca.pem"), ..foreign };
-    let refused = refusal(&mixed, &[]);
-    assert!(refused.contains("client.crt.pem would be refused as a client by peers that trust"), "{refused}");
+
+    let mixed_files = TlsConfig { ca: fleet_ca.file("ca.pem"), ..foreign_files };
+    let error = open_error(&mixed_files, &[]);
+    assert!(error.contains("client.crt.pem would be refused as a client by peers that trust"), "{error}");
 }
 
 /// A client that trusts the CA, and presents no certificate or one of another CA.
-fn stranger(authority: &Authority, shown: Option<&TlsConfig>) -> Client {
+fn unauthenticated_client(authority: &TestCa, identity: Option<&TlsConfig>) -> Client {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(authority.ca.der().to_vec())).expect("a CA");
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_root_certificates(roots);
-    let config = match shown {
+
+    let config = match identity {
         None => config.with_no_client_auth(),
         Some(files) => {
             let certificate = CertificateDer::from_pem_file(&files.certificate).expect("a certificate");
@@ -131,73 +141,82 @@ fn stranger(authority: &Authority, shown: Option<&TlsConfig>) -> Client {
             config.with_client_auth_cert(vec![certificate], key).expect("an identity")
         }
     };
+
     Client::new(None, Some(config))
 }
 
 #[tokio::test]
-async fn a_server_of_another_ca_or_with_another_name_is_not_believed() {
-    let ours = Authority::new();
-    let theirs = Authority::new();
-    let caller = client(&ours.identity("client", HERE));
-    for files in [theirs.identity("server", HERE), ours.identity("server", "127.0.0.2")] {
-        let server = start(&wire(&files)).await;
-        let error = ask(caller.clone(), &server).await.expect_err("not the one that was called");
+async fn server_with_wrong_ca_or_name_is_rejected() {
+    let fleet_ca = TestCa::new();
+    let other_ca = TestCa::new();
+    let caller = client(&fleet_ca.issue("client", LOOPBACK));
+    for files in [other_ca.issue("server", LOOPBACK), fleet_ca.issue("server", "127.0.0.2")] {
+        let server = start_server(&open_security(&files)).await;
+        let error = call(caller.clone(), &server).await.expect_err("the server's certificate must be rejected");
         assert!(error.certainly_not_sent(), "{error}");
     }
 }
 
-/// The identity of a process that started while its certificate was valid.
-fn outdated(files: &TlsConfig) -> Mutual {
-    Mutual::open(files, &[], &Clock::manual(Timestamp(1_262_400_000_000))).expect("it was valid in 2010")
+/// Returns the identity of a process that started before its certificate expired.
+fn open_before_expiry(files: &TlsConfig) -> MutualTls {
+    MutualTls::open(files, &[], &Clock::manual(Timestamp(1_262_400_000_000))).expect("it was valid in 2010")
 }
 
 #[tokio::test]
-async fn a_call_that_fails_for_an_expired_certificate_says_whose_it_is_and_since_when() {
-    let authority = Authority::new();
-    let log = Log::default();
-    let written = log.clone();
-    let subscriber = tracing_subscriber::fmt().with_writer(move || written.clone()).finish();
-    let _logged = tracing::subscriber::set_default(subscriber);
-    let renew = "renew it with `bulkhead tls renew`";
-    let good = authority.identity("good", HERE);
+async fn expired_certificate_error_reports_the_owner_and_date() {
+    let authority = TestCa::new();
+    let log = CapturedLog::default();
+    let log_writer = log.clone();
+    let subscriber = tracing_subscriber::fmt().with_writer(move || log_writer.clone()).finish();
+    let _subscriber_guard = tracing::subscriber::set_default(subscriber);
+    let renewal_advice = "renew it with `bulkhead tls renew`";
+    let valid_files = authority.issue("good", LOOPBACK);
 
-    let server = start(&Wire::Mutual(Box::new(outdated(&authority.expired("server", 2018))))).await;
-    let error = ask(client(&good), &server).await.expect_err("the server's certificate has expired");
+    let server = start_server(&TransportSecurity::Mutual(Box::new(open_before_expiry(
+        &authority.issue_expired("server", 2018),
+    ))))
+    .await;
+
+    let error = call(client(&valid_files), &server).await.expect_err("the server's certificate has expired");
     let address = server.address;
-    assert_eq!(error, ClientError::Untrusted(format!("the certificate of {address} expired on 2018-01-01; {renew}")));
-    log.expect(&error.to_string().replace("no connection: ", ""));
-
-    let server = start(&wire(&good)).await;
-    let caller = Client::new(None, Some(outdated(&authority.expired("client", 2019)).client()));
-    // The server closes the connection while the client still sends.
-    let body = "x".repeat(1 << 20);
-    let sent = caller.json::<_, ()>(Method::POST, server.address, "/nothing", Some(&body), TIMEOUT).await;
-    let error = sent.expect_err("the client's certificate has expired");
     assert_eq!(
         error,
-        ClientError::Untrusted(format!("the certificate of this process expired on 2019-01-01; {renew}"))
+        ClientError::Untrusted(format!("the certificate of {address} expired on 2018-01-01; {renewal_advice}"))
     );
-    log.expect(&format!("the certificate of the client {HERE} expired on 2019-01-01; {renew}"));
-    // The first server has read the client's alert since.
-    log.expect(&format!("the client {HERE} says that the certificate of this process has expired"));
+    log.assert_contains(&error.to_string().replace("no connection: ", ""));
+
+    let server = start_server(&open_security(&valid_files)).await;
+    let caller = Client::new(None, Some(open_before_expiry(&authority.issue_expired("client", 2019)).client()));
+    // The server closes the connection while the client is still sending.
+    let body = "x".repeat(1 << 20);
+    let result = caller.json::<_, ()>(Method::POST, server.address, "/nothing", Some(&body), TIMEOUT).await;
+    let error = result.expect_err("the client's certificate has expired");
+    assert_eq!(
+        error,
+        ClientError::Untrusted(format!("the certificate of this process expired on 2019-01-01; {renewal_advice}"))
+    );
+
+    log.assert_contains(&format!("the certificate of the client {LOOPBACK} expired on 2019-01-01; {renewal_advice}"));
+    // By now, the first server has read the client's alert.
+    log.assert_contains(&format!("the client {LOOPBACK} says that the certificate of this process has expired"));
 }
 
-/// What was logged on this thread.
+/// Captures the log output of this thread.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
+struct CapturedLog(Arc<Mutex<Vec<u8>>>);
 
-impl Log {
+impl CapturedLog {
     #[track_caller]
-    fn expect(&self, line: &str) {
-        let log = self.0.lock().expect("nobody panicked");
+    fn assert_contains(&self, line: &str) {
+        let log = self.0.lock().expect("the lock is not poisoned");
         let log = String::from_utf8_lossy(&log);
         assert!(log.contains(line), "{line} is not in\n{log}");
     }
 }
 
-impl io::Write for Log {
+impl io::Write for CapturedLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("nobody panicked").write(bytes)
+        self.0.lock().expect("the lock is not poisoned").write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -205,85 +224,94 @@ impl io::Write for Log {
     }
 }
 
-fn refusal(files: &TlsConfig, listeners: &[&str]) -> String {
+fn open_error(files: &TlsConfig, listeners: &[&str]) -> String {
     let listeners: Vec<SocketAddr> = listeners.iter().map(|address| address.parse().expect("an address")).collect();
-    Mutual::open(files, &listeners, &Clock::system()).expect_err("unusable").to_string()
+    MutualTls::open(files, &listeners, &Clock::system()).expect_err("unusable").to_string()
 }
 
 #[test]
-fn files_that_cannot_work_are_refused_at_the_start_with_file_and_reason() {
-    let authority = Authority::new();
-    let good = || authority.identity("node", HERE);
-    let other = authority.identity("other", HERE);
-    let with = |change: &dyn Fn(&mut TlsConfig)| {
-        let mut files = good();
+fn unusable_files_are_rejected_at_startup_with_path_and_reason() {
+    let authority = TestCa::new();
+    let valid_files = || authority.issue("node", LOOPBACK);
+    let other_files = authority.issue("other", LOOPBACK);
+    let modified_files = |change: &dyn Fn(&mut TlsConfig)| {
+        let mut files = valid_files();
         change(&mut files);
         files
     };
+
     let empty = authority.file("empty.pem");
     fs::write(&empty, "").expect("writable");
-    let expired = || authority.expired("expired", 2020);
+    let expired = || authority.issue_expired("expired", 2020);
     let clients_only = || {
-        let mut params = CertificateParams::new(vec![HERE.to_owned()]).expect("parameters");
+        let mut params = CertificateParams::new(vec![LOOPBACK.to_owned()]).expect("parameters");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         authority.sign("clients", params)
     };
-    let gone = PathBuf::from("/nowhere/x.pem");
+
+    let missing_file = PathBuf::from("/nowhere/x.pem");
     for (files, file, reason) in [
-        (with(&|files| files.key = gone.clone()), "/nowhere/x.pem", "private key"),
-        (with(&|files| files.key = files.certificate.clone()), "node.crt.pem", "private key"),
-        (with(&|files| files.certificate = empty.clone()), "empty.pem", "no CERTIFICATE section"),
-        (with(&|files| files.ca = empty.clone()), "empty.pem", "CA certificate"),
-        (with(&|files| files.key = other.key.clone()), "other.key.pem", "is not the key of"),
+        (modified_files(&|files| files.key = missing_file.clone()), "/nowhere/x.pem", "private key"),
+        (modified_files(&|files| files.key = files.certificate.clone()), "node.crt.pem", "private key"),
+        (modified_files(&|files| files.certificate = empty.clone()), "empty.pem", "no CERTIFICATE section"),
+        (modified_files(&|files| files.ca = empty.clone()), "empty.pem", "CA certificate"),
+        (modified_files(&|files| files.key = other_files.key.clone()), "other.key.pem", "is not the key of"),
         (expired(), "expired.crt.pem", "expired on 2020-01-01; renew it with `bulkhead tls renew`"),
         (clients_only(), "clients.crt.pem", "would be refused as a server"),
-        (good(), "node.crt.pem", "is not valid for 10.0.0.1"),
+        (valid_files(), "node.crt.pem", "is not valid for 10.0.0.1"),
     ] {
-        let error = refusal(&files, &["127.0.0.1:1", "10.0.0.1:2"]);
+        let error = open_error(&files, &["127.0.0.1:1", "10.0.0.1:2"]);
         assert!(error.contains(file) && error.contains(reason), "{error}");
     }
+
     let listeners = ["127.0.0.1:1", "0.0.0.0:2"].map(|address| address.parse().expect("an address"));
-    Mutual::open(&good(), &listeners, &Clock::system()).expect("nobody calls 0.0.0.0");
-    Mutual::open(&clients_only(), &[], &Clock::system()).expect("it only calls");
-    let past = Clock::manual(Timestamp(1_560_000_000_000));
-    Mutual::open(&expired(), &[], &past).expect("it held then");
+    MutualTls::open(&valid_files(), &listeners, &Clock::system()).expect("the certificate need not cover 0.0.0.0");
+    MutualTls::open(&clients_only(), &[], &Clock::system())
+        .expect("a client-only certificate suffices without listeners");
+
+    let past_clock = Clock::manual(Timestamp(1_560_000_000_000));
+    MutualTls::open(&expired(), &[], &past_clock).expect("the certificate was valid at that time");
 }
 
 /// The certificate that a server presents.
-async fn shown(server: &Running, files: &TlsConfig) -> Vec<u8> {
-    let config = Mutual::open(files, &[], &Clock::system()).expect("an identity").client();
-    let stream = TcpStream::connect(server.address).await.expect("it listens");
+async fn presented_certificate(server: &ServerHandle, files: &TlsConfig) -> Vec<u8> {
+    let config = MutualTls::open(files, &[], &Clock::system()).expect("an identity").client();
+    let stream = TcpStream::connect(server.address).await.expect("the server accepts connections");
     let name = ServerName::from(server.address.ip());
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("one of us");
-    stream.get_ref().1.peer_certificates().expect("a server shows one")[0].to_vec()
+    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("the handshake succeeds");
+    stream.get_ref().1.peer_certificates().expect("the server presents a certificate")[0].to_vec()
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_shown_without_a_restart_and_one_that_is_no_good_is_not() {
-    let authority = Authority::new();
-    let files = authority.identity("server", HERE);
-    let caller = authority.identity("client", HERE);
-    let mutual = Mutual::open(&files, &[here()], &Clock::system()).expect("an identity");
-    let server = start(&Wire::Mutual(Box::new(mutual.clone()))).await;
-    let first = shown(&server, &caller).await;
+async fn renewed_certificate_is_used_without_restart_unless_invalid() {
+    let authority = TestCa::new();
+    let files = authority.issue("server", LOOPBACK);
+    let client_files = authority.issue("client", LOOPBACK);
+    let mutual = MutualTls::open(&files, &[loopback_address()], &Clock::system()).expect("an identity");
+    let server = start_server(&TransportSecurity::Mutual(Box::new(mutual.clone()))).await;
+    let original_certificate = presented_certificate(&server, &client_files).await;
     assert!(matches!(mutual.renew(), Ok(false)));
 
-    // The certificate is renewed, but its key is not yet.
+    // The certificate file has been replaced, but the key file has not.
     let old_key = fs::read(&files.key).expect("written");
-    authority.identity("server", HERE);
+    authority.issue("server", LOOPBACK);
+
     let new_key = fs::read(&files.key).expect("written");
     fs::write(&files.key, old_key).expect("writable");
-    let error = mutual.renew().expect_err("half of a renewal").to_string();
+    let error = mutual.renew().expect_err("the new certificate does not match the old key").to_string();
     assert!(error.contains("is not the key of"), "{error}");
-    assert!(matches!(mutual.renew(), Ok(false)), "told once");
-    assert_eq!(shown(&server, &caller).await, first);
+    assert!(matches!(mutual.renew(), Ok(false)), "the error is reported only once");
+    assert_eq!(presented_certificate(&server, &client_files).await, original_certificate);
 
     fs::write(&files.key, new_key).expect("writable");
     assert!(matches!(mutual.renew(), Ok(true)));
-    let second = shown(&server, &caller).await;
-    assert!(second != first && is_in(&second, &files.certificate));
+    let renewed_certificate = presented_certificate(&server, &client_files).await;
+    assert!(
+        renewed_certificate != original_certificate
+            && file_contains_certificate(&renewed_certificate, &files.certificate)
+    );
 }
 
-fn is_in(der: &[u8], file: &Path) -> bool {
+fn file_contains_certificate(der: &[u8], file: &Path) -> bool {
     CertificateDer::from_pem_file(file).is_ok_and(|certificate| certificate.as_ref() == der)
 }

@@ -1,10 +1,10 @@
-//! When a connection to another process is used again.
+//! Tests of connection reuse in the client's connection pool.
 
 use axum::{Extension, Router, routing::get};
 use bulkhead_service::{
     Env,
-    client::{Connector, Dial, Line, Pool},
-    http::{Options, Peer, Running, serve},
+    client::{Connector, Dial, DialedStream, Pool},
+    http::{Options, Peer, ServerHandle, serve},
     limits::POOL_IDLE_TIMEOUT,
 };
 use bytes::Bytes;
@@ -34,21 +34,21 @@ fn request(address: SocketAddr) -> Request<Empty<Bytes>> {
     Request::get(format!("http://{address}/")).body(Empty::new()).expect("a request")
 }
 
-async fn ask(pool: &Pool<Empty<Bytes>>, address: SocketAddr) -> Bytes {
-    let answer = pool.request(request(address)).await.expect("an answer");
-    answer.into_body().collect().await.expect("the whole body").to_bytes()
+async fn fetch(pool: &Pool<Empty<Bytes>>, address: SocketAddr) -> Bytes {
+    let response = pool.request(request(address)).await.expect("a response");
+    response.into_body().collect().await.expect("the whole body").to_bytes()
 }
 
-/// A server that says from which port it is asked, and has a long answer too.
-async fn start() -> Running {
-    let says = |Extension(Peer(from)): Extension<Peer>| async move { from.port().to_string() };
-    let routes = Router::new().route("/", get(says)).route("/long", get(async || vec![0; 16 << 20]));
-    let any = "127.0.0.1:0".parse().expect("an address");
-    serve(&Env::for_tests(1), any, Options::new("test"), routes).await.expect("a free port")
+/// Starts a server that responds with the client's port at `/`, and with a large body at `/long`.
+async fn start_server() -> ServerHandle {
+    let report_port = |Extension(Peer(peer_address)): Extension<Peer>| async move { peer_address.port().to_string() };
+    let routes = Router::new().route("/", get(report_port)).route("/long", get(async || vec![0; 16 << 20]));
+    let any_port = "127.0.0.1:0".parse().expect("an address");
+    serve(&Env::for_tests(1), any_port, Options::new("test"), routes).await.expect("a free port")
 }
 
-/// Answers one request.
-async fn answer(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
+/// Responds to one request.
+async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await?);
@@ -56,81 +56,85 @@ async fn answer(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Resul
     stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi").await
 }
 
-/// Opens so many connections, counts them, and answers requests on them. Further ones are never established.
-struct Counted {
+/// A dialer that counts connections and serves requests on the first `connections_max` of them. Further connections are
+/// never established.
+struct CountingDialer {
     env: Env,
-    max: usize,
+    connections_max: usize,
     connections: AtomicUsize,
 }
 
-impl Counted {
-    fn pool(max: usize) -> (Arc<Self>, Pool<Empty<Bytes>>) {
-        let counted = Arc::new(Self { env: Env::for_tests(1), max, connections: AtomicUsize::new(0) });
-        let pool = Pool::new(Connector::Other(Arc::clone(&counted) as Arc<dyn Dial>), None);
-        (counted, pool)
+impl CountingDialer {
+    fn pool(connections_max: usize) -> (Arc<Self>, Pool<Empty<Bytes>>) {
+        let dialer = Arc::new(Self { env: Env::for_tests(1), connections_max, connections: AtomicUsize::new(0) });
+        let pool = Pool::new(Connector::Custom(Arc::clone(&dialer) as Arc<dyn Dial>), None);
+        (dialer, pool)
     }
 }
 
-impl Dial for Counted {
-    fn dial(&self, _: &Uri) -> BoxFuture<'static, io::Result<Box<dyn Line>>> {
-        if self.connections.fetch_add(1, Ordering::Relaxed) >= self.max {
+impl Dial for CountingDialer {
+    fn dial(&self, _: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>> {
+        if self.connections.fetch_add(1, Ordering::Relaxed) >= self.connections_max {
             return Box::pin(std::future::pending());
         }
         let (client, mut server) = duplex(1024);
-        self.env.tasks.spawn("server", async move { while answer(&mut server).await.is_ok() {} });
-        Box::pin(async move { Ok(Box::new(client) as Box<dyn Line>) })
+        self.env.tasks.spawn("server", async move { while respond(&mut server).await.is_ok() {} });
+        Box::pin(async move { Ok(Box::new(client) as Box<dyn DialedStream>) })
     }
 }
 
 #[tokio::test]
-async fn a_connection_is_used_again_unless_much_of_an_answer_was_not_read() {
-    let server = start().await;
+async fn connection_is_reused_unless_a_large_body_is_left_unread() {
+    let server = start_server().await;
     let pool = pool();
-    let first = ask(&pool, server.address).await;
-    assert_eq!(ask(&pool, server.address).await, first);
-    drop(pool.request(request(server.address)).await.expect("an answer"));
-    assert_eq!(ask(&pool, server.address).await, first);
-    let mut long = request(server.address);
-    *long.uri_mut() = format!("http://{}/long", server.address).parse().expect("a URI");
-    drop(pool.request(long).await.expect("an answer"));
-    assert_ne!(ask(&pool, server.address).await, first);
+    let first_port = fetch(&pool, server.address).await;
+    assert_eq!(fetch(&pool, server.address).await, first_port);
+    drop(pool.request(request(server.address)).await.expect("a response"));
+    assert_eq!(fetch(&pool, server.address).await, first_port);
+
+    let mut long_request = request(server.address);
+    *long_request.uri_mut() = format!("http://{}/long", server.address).parse().expect("a URI");
+    drop(pool.request(long_request).await.expect("a response"));
+    assert_ne!(fetch(&pool, server.address).await, first_port);
 }
 
 #[tokio::test]
-async fn a_request_goes_over_another_connection_if_the_idle_one_was_closed() {
+async fn request_uses_a_new_connection_if_the_idle_one_was_closed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     let pool = pool();
-    let answer_once = async || {
+    let respond_once = async || {
         let (mut stream, _) = listener.accept().await.expect("a connection");
-        answer(&mut stream).await.expect("a request");
+        respond(&mut stream).await.expect("a request");
         stream
     };
-    let (idle, _) = tokio::join!(answer_once(), ask(&pool, address));
-    drop(idle);
-    // While it waits for this answer, the runtime learns that the first connection was closed.
-    ask(&pool, start().await.address).await;
-    let (_, said) = tokio::join!(answer_once(), ask(&pool, address));
-    assert_eq!(said, "hi");
+
+    let (idle_stream, _) = tokio::join!(respond_once(), fetch(&pool, address));
+    drop(idle_stream);
+    // Make an unrelated request, so that the runtime has time to notice that the first connection was closed.
+    fetch(&pool, start_server().await.address).await;
+
+    let (_, body) = tokio::join!(respond_once(), fetch(&pool, address));
+    assert_eq!(body, "hi");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_the_server_may_be_about_to_close_is_not_used_again() {
-    let (server, pool) = Counted::pool(2);
+async fn connection_idle_for_too_long_is_not_reused() {
+    let (dialer, pool) = CountingDialer::pool(2);
     let address = "192.0.2.1:80".parse().expect("an address");
-    for (idle, connections) in [(Duration::ZERO, 1), (POOL_IDLE_TIMEOUT / 2, 1), (POOL_IDLE_TIMEOUT * 2, 2)] {
-        advance(idle).await;
-        assert_eq!(ask(&pool, address).await, "hi");
-        assert_eq!(server.connections.load(Ordering::Relaxed), connections, "after {idle:?}");
+    for (idle_time, connections) in [(Duration::ZERO, 1), (POOL_IDLE_TIMEOUT / 2, 1), (POOL_IDLE_TIMEOUT * 2, 2)] {
+        advance(idle_time).await;
+        assert_eq!(fetch(&pool, address).await, "hi");
+        assert_eq!(dialer.connections.load(Ordering::Relaxed), connections, "after {idle_time:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_waits_for_a_connection_takes_one_that_becomes_idle() {
-    let (_server, pool) = Counted::pool(1);
+async fn waiting_request_takes_a_connection_that_becomes_idle() {
+    let (_dialer, pool) = CountingDialer::pool(1);
     let address = "192.0.2.1:80".parse().expect("an address");
-    let first = pool.request(request(address)).await.expect("an answer");
-    let second = async { tokio::join!(ask(&pool, address), async { drop(first) }) };
-    let (said, ()) = timeout(Duration::from_secs(60), second).await.expect("the first connection is used");
-    assert_eq!(said, "hi");
+    let first_response = pool.request(request(address)).await.expect("a response");
+    let second_request = async { tokio::join!(fetch(&pool, address), async { drop(first_response) }) };
+    let (body, ()) = timeout(Duration::from_secs(60), second_request).await.expect("the first connection is used");
+    assert_eq!(body, "hi");
 }

@@ -1,4 +1,5 @@
-//! Small disks: each node of a private cluster has its own file system, in a loop-mounted file. Needs root.
+//! Small disks for tests: each node of a private (temporary) cluster has its own file system in a loop-mounted file.
+//! Requires root.
 
 use anyhow::Context;
 use std::{
@@ -10,41 +11,43 @@ use std::{
 /// The mounted disks. Dropping them unmounts them.
 #[derive(Debug)]
 pub struct Disks {
-    points: Vec<PathBuf>,
+    mount_points: Vec<PathBuf>,
 }
 
 impl Disks {
-    /// Mounts an empty disk of `bytes` at the future data directory of each node below `data`.
+    /// Mounts an empty disk of size `bytes` for each node, at the path below `fleet_dir` that will become the node's
+    /// data directory.
     ///
     /// # Errors
-    /// When a disk cannot be created or mounted. This needs root, `mkfs.ext4` and loop devices.
-    pub fn install(data: &Path, bytes: u64) -> anyhow::Result<Self> {
-        let mut disks = Self { points: Vec::new() };
+    /// Fails if a disk cannot be created or mounted. This requires root, `mkfs.ext4` and loop devices.
+    pub fn install(fleet_dir: &Path, bytes: u64) -> anyhow::Result<Self> {
+        let mut disks = Self { mount_points: Vec::new() };
         for (cell, node) in ["c1", "c2"].into_iter().flat_map(|cell| (1..=3).map(move |node| (cell, node))) {
-            let image = data.join("disks").join(format!("{cell}-{node}"));
-            disks.mount(&image, &data.join(format!("cells/{cell}/{node}/data")), bytes)?;
+            let image = fleet_dir.join("disks").join(format!("{cell}-{node}"));
+            disks.mount(&image, &fleet_dir.join(format!("cells/{cell}/{node}/data")), bytes)?;
         }
         Ok(disks)
     }
 
-    fn mount(&mut self, image: &Path, point: &Path, bytes: u64) -> anyhow::Result<()> {
-        for directory in [image.parent().unwrap_or(image), point] {
+    fn mount(&mut self, image: &Path, mount_point: &Path, bytes: u64) -> anyhow::Result<()> {
+        for directory in [image.parent().unwrap_or(image), mount_point] {
             fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
         }
+
         // A sparse file takes only the space that is written.
         File::create(image).and_then(|file| file.set_len(bytes)).context("making a disk's file")?;
-        // No blocks reserved for root, so that all free space can be used.
+        // `-m 0` reserves no blocks for root, so that all free space can be used.
         run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), image])?;
-        run("mount", &["-o".as_ref(), "loop,discard".as_ref(), image, point])?;
-        self.points.push(point.to_owned());
-        fs::remove_dir(point.join("lost+found")).context("emptying a new disk")
+        run("mount", &["-o".as_ref(), "loop,discard".as_ref(), image, mount_point])?;
+        self.mount_points.push(mount_point.to_owned());
+        fs::remove_dir(mount_point.join("lost+found")).context("emptying a new disk")
     }
 }
 
 impl Drop for Disks {
     fn drop(&mut self) {
-        for point in &self.points {
-            if let Err(error) = run("umount", &[point]) {
+        for mount_point in &self.mount_points {
+            if let Err(error) = run("umount", &[mount_point]) {
                 eprintln!("{error:#}");
             }
         }
@@ -54,18 +57,18 @@ impl Drop for Disks {
 /// Checks that disks can be mounted on this machine.
 ///
 /// # Errors
-/// The reason if they cannot.
-pub fn works_here() -> anyhow::Result<()> {
-    const BYTES: u64 = 16 << 20;
+/// Returns the reason if they cannot.
+pub fn check_supported() -> anyhow::Result<()> {
+    const DISK_BYTES: u64 = 16 << 20;
     let directory = tempfile::tempdir()?;
-    let mut disks = Disks { points: Vec::new() };
-    disks.mount(&directory.path().join("image"), &directory.path().join("point"), BYTES)
+    let mut disks = Disks { mount_points: Vec::new() };
+    disks.mount(&directory.path().join("image"), &directory.path().join("point"), DISK_BYTES)
 }
 
 fn run(program: &str, arguments: &[&Path]) -> anyhow::Result<()> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
     let output = output.with_context(|| format!("there is no `{program}`"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "`{program}` failed: {}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "`{program}` failed: {}", stderr.trim());
     Ok(())
 }

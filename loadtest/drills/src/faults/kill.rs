@@ -1,54 +1,56 @@
-//! Signals a process only if it is still the one that was listed.
+//! Signals a process only if it is still the one that `bulkhead node list` reported.
 //!
-//! A process may end after it was listed, and its pid may be reused. So its command line is compared with the listing first, and its start
-//! time before each signal.
+//! A process may exit after it was listed, and its pid may be reused. Its command line is therefore compared with the
+//! listing first, and its start time is checked before each signal.
 
-use bulkhead_loadtest::{clock, fleet::ListedProcess, machine};
+use bulkhead_loadtest::{clock, fleet::ProcessInfo, machine};
 use rustix::process::{Pid, Signal, kill_process};
 use std::time::{Duration, Instant};
 
-/// Why a process could not be signalled or did not end.
+/// The reason why a process could not be signalled or did not exit.
 #[derive(Debug, thiserror::Error)]
 pub enum KillError {
     #[error("{0} is not running")]
     NotRunning(String),
     #[error("process {pid} is no longer {name}: refusing to signal it")]
-    Another { name: String, pid: u32 },
+    PidReused { name: String, pid: u32 },
     #[error("cannot signal process {pid}: {source}")]
     Kill { pid: u32, source: rustix::io::Errno },
     #[error("process {0} was killed and did not end")]
-    Lives(u32),
+    StillRunning(u32),
 }
 
-/// A listed process, identified by pid, start time and command line.
+/// A process from `bulkhead node list` that a test will signal. Its start time distinguishes it from a later process
+/// with the same pid.
 #[derive(Debug, Clone)]
 pub struct Victim {
     pub name: String,
     pid: u32,
-    started: u64,
+    start_time: u64,
 }
 
 impl Victim {
-    /// Identifies a listed process.
+    /// Checks that the listed process is still running with the listed command line, and records its start time.
     ///
     /// # Errors
-    /// When the process is not running, or its pid was reused.
-    pub fn identify(row: &ListedProcess) -> Result<Self, KillError> {
-        let not_running = || KillError::NotRunning(row.name.clone());
-        let pid = row.pid.filter(|_| row.alive).ok_or_else(not_running)?;
-        let started = machine::process(pid).ok_or_else(not_running)?.started;
-        // The command line of a process that is ending, or waits to be reaped, is empty.
+    /// Fails if the process is not running, or its pid was reused.
+    pub fn identify(listed_process: &ProcessInfo) -> Result<Self, KillError> {
+        let not_running = || KillError::NotRunning(listed_process.name.clone());
+        let pid = listed_process.pid.filter(|_| listed_process.alive).ok_or_else(not_running)?;
+        let start_time = machine::process(pid).ok_or_else(not_running)?.start_ticks;
+
+        // The command line of a process that is exiting, or is a zombie, is empty.
         let command_line = machine::command_line(pid).filter(|line| !line.is_empty()).ok_or_else(not_running)?;
-        if row.argv.is_empty() || command_line != row.argv {
-            return Err(KillError::Another { name: row.name.clone(), pid });
+        if listed_process.argv.is_empty() || command_line != listed_process.argv {
+            return Err(KillError::PidReused { name: listed_process.name.clone(), pid });
         }
-        Ok(Self { name: row.name.clone(), pid, started })
+        Ok(Self { name: listed_process.name.clone(), pid, start_time })
     }
 
     /// Sends SIGKILL. Returns the time at which it was sent.
     ///
     /// # Errors
-    /// When the process has ended, or the kernel refuses.
+    /// Fails if the process has exited, or the kernel rejects the signal.
     pub fn kill(&self) -> Result<Instant, KillError> {
         self.send(Signal::KILL)
     }
@@ -56,7 +58,7 @@ impl Victim {
     /// Pauses the process (SIGSTOP), with its connections open, until [`Self::resume`].
     ///
     /// # Errors
-    /// As [`Self::kill`].
+    /// Fails in the same cases as [`Self::kill`].
     pub fn pause(&self) -> Result<Instant, KillError> {
         self.send(Signal::STOP)
     }
@@ -64,32 +66,32 @@ impl Victim {
     /// Resumes a paused process.
     ///
     /// # Errors
-    /// As [`Self::kill`].
+    /// Fails in the same cases as [`Self::kill`].
     pub fn resume(&self) -> Result<Instant, KillError> {
         self.send(Signal::CONT)
     }
 
     fn send(&self, signal: Signal) -> Result<Instant, KillError> {
         if !self.is_alive() {
-            return Err(KillError::Another { name: self.name.clone(), pid: self.pid });
+            return Err(KillError::PidReused { name: self.name.clone(), pid: self.pid });
         }
-        let number = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        let pid = number.ok_or_else(|| KillError::NotRunning(self.name.clone()))?;
+        let raw_pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
+        let pid = raw_pid.ok_or_else(|| KillError::NotRunning(self.name.clone()))?;
         kill_process(pid, signal).map_err(|source| KillError::Kill { pid: self.pid, source })?;
         Ok(clock::now())
     }
 
-    /// Waits until the process has ended.
+    /// Waits until the process has exited.
     ///
     /// # Errors
-    /// When the process still runs after `patience`.
-    pub async fn gone(&self, patience: Duration) -> Result<(), KillError> {
-        let gone = clock::wait_until(patience, async || !self.is_alive()).await;
-        if gone { Ok(()) } else { Err(KillError::Lives(self.pid)) }
+    /// Fails if the process is still running after `timeout`.
+    pub async fn wait_for_exit(&self, timeout: Duration) -> Result<(), KillError> {
+        let has_exited = clock::wait_until(timeout, async || !self.is_alive()).await;
+        if has_exited { Ok(()) } else { Err(KillError::StillRunning(self.pid)) }
     }
 
     fn is_alive(&self) -> bool {
-        machine::process(self.pid).is_some_and(|process| process.started == self.started)
+        machine::process(self.pid).is_some_and(|process| process.start_ticks == self.start_time)
     }
 }
 
@@ -102,8 +104,8 @@ mod tests {
         process::{Child, Command},
     };
 
-    fn row(pid: u32, argv: &[&str]) -> ListedProcess {
-        ListedProcess {
+    fn process_info(pid: u32, argv: &[&str]) -> ProcessInfo {
+        ProcessInfo {
             name: "c1-1".into(),
             role: Role::Cell,
             cell: None,
@@ -117,43 +119,47 @@ mod tests {
     }
 
     /// Starts `sleep`, and waits until the kernel shows its command line.
-    async fn sleeper() -> Child {
+    async fn spawn_sleep() -> Child {
         let child = Command::new("sleep").arg("100").spawn().expect("sleep exists");
-        let shown = async || machine::command_line(child.id()).is_some_and(|line| line == ["sleep", "100"]);
-        assert!(clock::wait_until(Duration::from_secs(5), shown).await);
+        let has_command_line = async || machine::command_line(child.id()).is_some_and(|line| line == ["sleep", "100"]);
+        assert!(clock::wait_until(Duration::from_secs(5), has_command_line).await);
         child
     }
 
     #[tokio::test]
-    async fn a_listed_process_is_killed_and_gone() {
-        let mut child = sleeper().await;
-        let victim = Victim::identify(&row(child.id(), &["sleep", "100"])).expect("it is the listed one");
-        victim.kill().expect("it is ours");
-        victim.gone(Duration::from_secs(5)).await.expect("it dies");
-        child.wait().expect("it is our child");
-        assert!(matches!(victim.kill(), Err(KillError::Another { .. })), "a dead pid is not touched again");
+    async fn listed_process_is_killed_and_exits() {
+        let mut child = spawn_sleep().await;
+        let victim =
+            Victim::identify(&process_info(child.id(), &["sleep", "100"])).expect("the process matches the listing");
+        victim.kill().expect("the child can be signalled");
+        victim.wait_for_exit(Duration::from_secs(5)).await.expect("the child exits");
+        child.wait().expect("the child is reaped");
+        assert!(
+            matches!(victim.kill(), Err(KillError::PidReused { .. })),
+            "a process that has exited must not be signalled again"
+        );
     }
 
     #[tokio::test]
-    async fn what_is_left_of_a_process_is_not_running() {
-        let mut child = sleeper().await;
+    async fn zombie_process_counts_as_not_running() {
+        let mut child = spawn_sleep().await;
         let pid = child.id();
-        child.kill().expect("it is our child, and lives");
-        let emptied = async || machine::command_line(pid).is_none_or(|line| line.is_empty());
-        assert!(clock::wait_until(Duration::from_secs(5), emptied).await);
-        let identified = Victim::identify(&row(pid, &["sleep", "100"]));
-        assert!(matches!(identified, Err(KillError::NotRunning(_))), "{identified:?}");
-        child.wait().expect("it is our child");
+        child.kill().expect("the child can be killed");
+        let has_empty_command_line = async || machine::command_line(pid).is_none_or(|line| line.is_empty());
+        assert!(clock::wait_until(Duration::from_secs(5), has_empty_command_line).await);
+        let result = Victim::identify(&process_info(pid, &["sleep", "100"]));
+        assert!(matches!(result, Err(KillError::NotRunning(_))), "{result:?}");
+        child.wait().expect("the child is reaped");
     }
 
     #[tokio::test]
-    async fn a_pid_with_another_command_line_is_left_alone() {
-        let mut child = sleeper().await;
-        let refused = Victim::identify(&row(child.id(), &["bulkhead-cell", "--config", "x"]));
-        let unlisted = Victim::identify(&row(child.id(), &[]));
-        assert!(matches!(refused, Err(KillError::Another { .. })));
-        assert!(matches!(unlisted, Err(KillError::Another { .. })));
-        child.kill().expect("it is our child, and lives");
-        child.wait().expect("it is our child");
+    async fn pid_with_a_different_command_line_is_rejected() {
+        let mut child = spawn_sleep().await;
+        let wrong_argv_result = Victim::identify(&process_info(child.id(), &["bulkhead-cell", "--config", "x"]));
+        let empty_argv_result = Victim::identify(&process_info(child.id(), &[]));
+        assert!(matches!(wrong_argv_result, Err(KillError::PidReused { .. })));
+        assert!(matches!(empty_argv_result, Err(KillError::PidReused { .. })));
+        child.kill().expect("the child can be killed");
+        child.wait().expect("the child is reaped");
     }
 }

@@ -9,8 +9,8 @@ mod network;
 mod power;
 mod private;
 
-pub use disks::works_here as disks_work_here;
-pub use flips::flip;
+pub use disks::check_supported as check_disks_supported;
+pub use flips::flip_bits;
 pub use kill::{KillError, Victim};
-pub use network::{End, Network};
+pub use network::{Host, Network};
 pub use private::{CapacityLimits, ClusterOptions, PrivateCluster};

@@ -1,4 +1,5 @@
-//! Power cuts: each process of a private cluster has its own volume, which loses unsynced writes when its power is cut.
+//! Simulates power cuts: each process of a private (temporary) cluster has its own volume, which loses unsynced writes
+//! when its power is cut.
 
 use crate::powercut::{Losses, Mount, Volume};
 use anyhow::Context;
@@ -6,42 +7,46 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 /// The mounted volumes, by process name.
 #[derive(Debug)]
-pub struct Power {
+pub struct PowerCutVolumes {
     mounts: BTreeMap<String, Mount>,
 }
 
-/// The name of each process of a local fleet, and its data directory below the fleet's.
-fn places() -> impl Iterator<Item = (String, String)> {
+/// Returns the name of each process of a local fleet, and its data directory relative to the fleet's directory.
+fn process_data_dirs() -> impl Iterator<Item = (String, String)> {
     let nodes = ["c1", "c2"].into_iter().flat_map(|cell| (1..=3).map(move |node| (cell, node)));
-    let cells = nodes.map(|(cell, node)| (format!("{cell}-{node}"), format!("cells/{cell}/{node}/data")));
-    let others = [("control-plane-1", "control-plane"), ("router-1", "router-1")];
-    cells.chain(others.map(|(name, place)| (name.to_owned(), place.to_owned())))
+    let node_dirs = nodes.map(|(cell, node)| (format!("{cell}-{node}"), format!("cells/{cell}/{node}/data")));
+    let other_dirs = [("control-plane-1", "control-plane"), ("router-1", "router-1")];
+    node_dirs.chain(other_dirs.map(|(name, relative_dir)| (name.to_owned(), relative_dir.to_owned())))
 }
 
-impl Power {
-    /// Mounts an empty volume at the future data directory of each process below `data`. `seed` decides which writes survive a cut.
+impl PowerCutVolumes {
+    /// Mounts an empty volume for each process, at the path below `fleet_dir` that will become its data directory.
+    /// `seed` determines which writes survive a power cut.
     ///
     /// # Errors
-    /// When a volume cannot be mounted.
-    pub fn install(data: &Path, seed: u64) -> anyhow::Result<Self> {
+    /// Fails if a volume cannot be mounted.
+    pub fn install(fleet_dir: &Path, seed: u64) -> anyhow::Result<Self> {
         let mut mounts = BTreeMap::new();
-        for ((name, place), number) in places().zip(0_u64..) {
-            let store = data.join("volumes").join(&name);
-            let point = data.join(&place);
-            for directory in [&store, &point] {
+        for ((name, relative_dir), number) in process_data_dirs().zip(0_u64..) {
+            let backing_dir = fleet_dir.join("volumes").join(&name);
+            let mount_point = fleet_dir.join(&relative_dir);
+            for directory in [&backing_dir, &mount_point] {
                 fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
             }
-            let volume = Volume::new(&store, seed.wrapping_mul(31).wrapping_add(number));
-            let mount = Mount::new(volume, &point).with_context(|| format!("mounting {}", point.display()))?;
+
+            let volume = Volume::new(&backing_dir, seed.wrapping_mul(31).wrapping_add(number));
+            let mount =
+                Mount::new(volume, &mount_point).with_context(|| format!("mounting {}", mount_point.display()))?;
             mounts.insert(name, mount);
         }
+
         Ok(Self { mounts })
     }
 
-    /// Cuts and restores the power of processes that were killed before.
+    /// Cuts and restores the power of processes that have already been killed.
     ///
     /// # Errors
-    /// When a process still runs or has no volume, or its volume cannot be mounted again.
+    /// Fails if a process is still running or has no volume, or its volume cannot be mounted again.
     pub async fn cut(&mut self, names: &[&str]) -> anyhow::Result<Losses> {
         let mut losses = Losses::default();
         for name in names {
@@ -54,13 +59,13 @@ impl Power {
     /// Checks that the data directory of a process is on its volume.
     ///
     /// # Errors
-    /// When it is not, so that a power cut would have no effect.
-    pub fn covers(&self, name: &str, data: &Path) -> anyhow::Result<()> {
-        let point = self.mounts.get(name).map(Mount::point);
+    /// Fails if it is not, because a power cut would then have no effect.
+    pub fn check_on_volume(&self, name: &str, data_dir: &Path) -> anyhow::Result<()> {
+        let mount_point = self.mounts.get(name).map(Mount::mount_point);
         anyhow::ensure!(
-            point == Some(data),
-            "{name} keeps its data in {}, not on its volume {point:?}",
-            data.display()
+            mount_point == Some(data_dir),
+            "{name} keeps its data in {}, not on its volume {mount_point:?}",
+            data_dir.display()
         );
         Ok(())
     }

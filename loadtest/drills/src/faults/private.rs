@@ -1,13 +1,13 @@
-//! A temporary fleet with the blueprint, disks and network that a drill needs.
+//! A private cluster: a temporary local fleet with the blueprint, disks and network that a fault test needs.
 
 use super::{
     disks::Disks,
     network::{self, Network},
-    power::Power,
+    power::PowerCutVolumes,
 };
 use crate::limits::{
-    AMPLE_PER_SECOND, BRISK_CENSUS_SECONDS, BRISK_GRACE_SECONDS, BRISK_SCRUB_SECONDS, SMALL_CHECKPOINT_LOG_BYTES,
-    SMALL_CLUSTER_FREE_BYTES, SMALL_EXTENT_BYTES,
+    FAST_CENSUS_SECONDS, FAST_GRACE_SECONDS, FAST_SCRUB_SECONDS, HIGH_CAPACITY_GETS_PER_SECOND,
+    SMALL_CHECKPOINT_LOG_BYTES, SMALL_CLUSTER_FREE_BYTES, SMALL_EXTENT_BYTES,
 };
 use bulkhead_loadtest::{
     fleet::{Role, TemporaryFleet},
@@ -24,16 +24,17 @@ use tempfile::TempDir;
 /// The options of a private cluster.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ClusterOptions {
-    /// Every process has a volume whose power can be cut. The seed decides which writes survive a cut.
-    pub power: Option<u64>,
-    /// Small logs and extents: checkpoints, log purges and new extents come after a few MiB.
-    pub small: bool,
+    /// If set, every process has a volume whose power can be cut. The seed decides which writes survive a cut.
+    pub power_cut_seed: Option<u64>,
+    /// Uses small logs and extents, so that checkpoints, log purges and new extents occur after a few MiB.
+    pub small_files: bool,
     /// Cells run without admission control and limits.
     pub without_isolation: bool,
     /// Nodes run in their own network namespaces.
     pub network: Option<Network>,
-    /// Scrub, garbage collection and census run at the shortest intervals that a blueprint allows, and no undo log keeps what is deleted.
-    pub brisk: bool,
+    /// Runs scrub, garbage collection and census (the comparison of a node's chunks with the index) at the shortest
+    /// intervals that a blueprint allows. Also disables the undo log, so that deleted data is freed.
+    pub fast_background_jobs: bool,
     /// The capacity of a cell, instead of the blueprint's.
     pub capacity: Option<CapacityLimits>,
     /// Every node has its own disk of this size, in bytes. Needs root.
@@ -42,8 +43,9 @@ pub struct ClusterOptions {
     pub s3_tls: bool,
     /// The control plane has three nodes instead of one.
     pub three_control_planes: bool,
-    /// Cells declare more requests than this machine can send, so that no load closes them to new accounts.
-    pub ample: bool,
+    /// Cells declare a higher request capacity than this machine can generate, so that test load never makes a cell
+    /// stop accepting new accounts.
+    pub high_request_capacity: bool,
 }
 
 /// The capacity of a cell.
@@ -55,23 +57,27 @@ pub struct CapacityLimits {
 
 impl ClusterOptions {
     /// Applies the options to a blueprint.
-    fn shape(&self, mut blueprint: Blueprint) -> Blueprint {
-        if self.small {
+    fn apply_to(&self, mut blueprint: Blueprint) -> Blueprint {
+        if self.small_files {
             blueprint.sizes.checkpoint_log_bytes = SMALL_CHECKPOINT_LOG_BYTES;
             blueprint.sizes.extent_bytes = SMALL_EXTENT_BYTES;
         }
-        if self.brisk {
-            blueprint.background.grace_seconds = BRISK_GRACE_SECONDS;
-            blueprint.background.scrub_seconds = BRISK_SCRUB_SECONDS;
-            blueprint.background.census_seconds = BRISK_CENSUS_SECONDS;
+
+        if self.fast_background_jobs {
+            blueprint.background.grace_seconds = FAST_GRACE_SECONDS;
+            blueprint.background.scrub_seconds = FAST_SCRUB_SECONDS;
+            blueprint.background.census_seconds = FAST_CENSUS_SECONDS;
         }
+
         if let Some(CapacityLimits { bytes, objects }) = self.capacity {
             blueprint.capacity.bytes = bytes;
             blueprint.capacity.objects = objects;
         }
-        if self.ample {
-            blueprint.capacity.gets_per_second = AMPLE_PER_SECOND;
+
+        if self.high_request_capacity {
+            blueprint.capacity.gets_per_second = HIGH_CAPACITY_GETS_PER_SECOND;
         }
+
         blueprint.isolation.enabled = !self.without_isolation;
         blueprint
     }
@@ -85,6 +91,7 @@ impl ClusterOptions {
         if self.three_control_planes {
             arguments.push("--control-planes=3".to_owned());
         }
+
         if let Some(network) = self.network {
             let hosts: Vec<String> = network.hosts().iter().map(ToString::to_string).collect();
             arguments.push(format!("--hosts={}", hosts.join(",")));
@@ -98,7 +105,7 @@ impl ClusterOptions {
 pub struct PrivateCluster {
     // Dropped in this order: the processes stop, their disks are unmounted, and the directory is deleted.
     fleet: TemporaryFleet,
-    power: Option<Power>,
+    power_cut_volumes: Option<PowerCutVolumes>,
     _disks: Option<Disks>,
     _directory: Arc<TempDir>,
 }
@@ -107,68 +114,74 @@ impl PrivateCluster {
     /// Starts a cluster with the programs in `binaries`.
     ///
     /// # Errors
-    /// When a program is missing, volumes or disks cannot be mounted, or the cluster does not start. The error has its output.
-    pub async fn up_on(binaries: &Path, options: ClusterOptions) -> anyhow::Result<Self> {
-        Self::up_with(binaries, options, |_| ()).await
+    /// Fails if a program is missing, volumes or disks cannot be mounted, or the cluster does not start. The error
+    /// includes the cluster's output.
+    pub async fn start(binaries: &Path, options: ClusterOptions) -> anyhow::Result<Self> {
+        Self::start_with(binaries, options, |_| ()).await
     }
 
-    /// Like [`Self::up_on`], with further changes to the blueprint.
+    /// Like [`Self::start`], with further changes to the blueprint.
     ///
     /// # Errors
-    /// See [`Self::up_on`].
-    pub async fn up_with(
+    /// See [`Self::start`].
+    pub async fn start_with(
         binaries: &Path,
         options: ClusterOptions,
-        change: impl FnOnce(&mut Blueprint),
+        modify_blueprint: impl FnOnce(&mut Blueprint),
     ) -> anyhow::Result<Self> {
-        let mut blueprint = options.shape(TemporaryFleet::blueprint()?);
-        change(&mut blueprint);
+        let mut blueprint = options.apply_to(TemporaryFleet::blueprint()?);
+        modify_blueprint(&mut blueprint);
 
-        let needed_bytes = if options.small { SMALL_CLUSTER_FREE_BYTES } else { CLUSTER_FREE_BYTES };
+        let needed_bytes = if options.small_files { SMALL_CLUSTER_FREE_BYTES } else { CLUSTER_FREE_BYTES };
         let directory = TemporaryFleet::create_directory(binaries, needed_bytes)?;
         let binaries = match options.network {
-            Some(network) => network::wrap(network, binaries, directory.path().join("bin"))?,
+            Some(network) => network::create_wrapper_dir(network, binaries, directory.path().join("bin"))?,
             None => binaries.to_owned(),
         };
-        let power = options.power.map(|seed| Power::install(directory.path(), seed)).transpose()?;
+
+        let power_cut_volumes =
+            options.power_cut_seed.map(|seed| PowerCutVolumes::install(directory.path(), seed)).transpose()?;
         let disks = options.disk_bytes.map(|bytes| Disks::install(directory.path(), bytes)).transpose()?;
 
         let fleet = TemporaryFleet::start(&binaries, Arc::clone(&directory), &blueprint, &options.arguments()).await?;
-        let private = Self { fleet, power, _disks: disks, _directory: directory };
-        private.check_power().await?;
-        if options.brisk {
-            let off = ["setting", "set", "cell.undo-days", "0", "--expected-version", "1", "--bake-seconds", "0"];
-            private.fleet.cluster().command(&off).await?;
+        let cluster = Self { fleet, power_cut_volumes, _disks: disks, _directory: directory };
+        cluster.check_data_on_volumes().await?;
+        if options.fast_background_jobs {
+            let disable_undo_log =
+                ["setting", "set", "cell.undo-days", "0", "--expected-version", "1", "--bake-seconds", "0"];
+            cluster.fleet.cluster().command(&disable_undo_log).await?;
         }
-        Ok(private)
+
+        Ok(cluster)
     }
 
-    /// Cuts the power of processes. `None` if the cluster was started without [`ClusterOptions::power`].
-    pub fn power(&mut self) -> Option<&mut Power> {
-        self.power.as_mut()
+    /// Returns the volumes whose power can be cut, or `None` if the cluster was started without
+    /// [`ClusterOptions::power_cut_seed`].
+    pub fn power_cut_volumes(&mut self) -> Option<&mut PowerCutVolumes> {
+        self.power_cut_volumes.as_mut()
     }
 
     /// Copies all files, to diagnose a failure. Returns the directory of the copy.
     ///
     /// # Errors
-    /// When the files cannot be copied.
-    pub fn keep(&self) -> anyhow::Result<PathBuf> {
-        let copy = self.fleet.data().with_extension("failed");
+    /// Fails if the files cannot be copied.
+    pub fn preserve_files(&self) -> anyhow::Result<PathBuf> {
+        let copy = self.fleet.data_dir().with_extension("failed");
         std::fs::create_dir_all(&copy)?;
-        // The content of volumes and disks is copied from where they are mounted.
-        let whole = std::fs::read_dir(self.fleet.data())?.collect::<std::io::Result<Vec<_>>>()?;
-        let apart = |path: &PathBuf| path.ends_with("volumes") || path.ends_with("disks");
-        let kept = whole.iter().map(std::fs::DirEntry::path).filter(|path| !apart(path));
-        let copied = Command::new("cp").args(["-a", "--sparse=always"]).args(kept).arg(&copy).status()?;
-        anyhow::ensure!(copied.success(), "cp ended with {copied}");
+        // The content of volumes and disks is copied from their mount points, so their backing files are skipped.
+        let entries = std::fs::read_dir(self.fleet.data_dir())?.collect::<std::io::Result<Vec<_>>>()?;
+        let is_backing_storage = |path: &PathBuf| path.ends_with("volumes") || path.ends_with("disks");
+        let sources = entries.iter().map(std::fs::DirEntry::path).filter(|path| !is_backing_storage(path));
+        let status = Command::new("cp").args(["-a", "--sparse=always"]).args(sources).arg(&copy).status()?;
+        anyhow::ensure!(status.success(), "cp ended with {status}");
         Ok(copy)
     }
 
-    async fn check_power(&self) -> anyhow::Result<()> {
-        let Some(power) = &self.power else { return Ok(()) };
-        // Workers store nothing.
-        for row in self.fleet.cluster().list().await?.iter().filter(|row| row.role != Role::Worker) {
-            power.covers(&row.name, &row.data()?)?;
+    async fn check_data_on_volumes(&self) -> anyhow::Result<()> {
+        let Some(volumes) = &self.power_cut_volumes else { return Ok(()) };
+        // Transfer workers are stateless, so they have no volume.
+        for process in self.fleet.cluster().list().await?.iter().filter(|process| process.role != Role::Worker) {
+            volumes.check_on_volume(&process.name, &process.data_dir()?)?;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
-//! The registers of many keys, shared by their writer and all readers.
+//! Tracks the write history of many keys, and checks reads and listings against it. Each key has a [`Register`], which
+//! records the values that the key may hold. The writer of the keys and all readers share one ledger.
 
-use super::register::{Fate, Reading, Register, Seen, WriteId};
+use super::register::{PendingRead, ReadResult, Register, WriteId, WriteOutcome};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ pub struct Ledger {
 
 #[derive(Debug, Default)]
 struct Inner {
-    keys: BTreeMap<String, Register>,
+    registers: BTreeMap<String, Register>,
     summary: Summary,
 }
 
@@ -29,85 +30,89 @@ pub struct Summary {
 
 /// A listing in progress, with the values that each key may have.
 #[derive(Debug)]
-pub struct Listing {
-    readings: BTreeMap<String, Reading>,
+pub struct PendingListing {
+    pending_reads: BTreeMap<String, PendingRead>,
 }
 
 impl Ledger {
     /// Starts a put of `key`.
     pub fn begin_put(&self, key: &str) -> WriteId {
-        self.with(key, Register::begin_put)
+        self.with_register(key, Register::begin_put)
     }
 
     /// Starts a delete of `key`.
     pub fn begin_delete(&self, key: &str) -> WriteId {
-        self.with(key, Register::begin_delete)
+        self.with_register(key, Register::begin_delete)
     }
 
     /// Ends the put in progress on `key`.
-    pub fn end_put(&self, key: &str, fate: Fate) {
-        self.with(key, |register| register.end(fate));
-        self.inner.lock().summary.count(fate, |summary| &mut summary.puts_acknowledged);
+    pub fn end_put(&self, key: &str, outcome: WriteOutcome) {
+        self.with_register(key, |register| register.end(outcome));
+        self.inner.lock().summary.record_write(outcome, |summary| &mut summary.puts_acknowledged);
     }
 
     /// Ends the delete in progress on `key`.
-    pub fn end_delete(&self, key: &str, fate: Fate) {
-        self.with(key, |register| register.end(fate));
-        self.inner.lock().summary.count(fate, |summary| &mut summary.deletes_acknowledged);
+    pub fn end_delete(&self, key: &str, outcome: WriteOutcome) {
+        self.with_register(key, |register| register.end(outcome));
+        self.inner.lock().summary.record_write(outcome, |summary| &mut summary.deletes_acknowledged);
     }
 
     /// Starts a read of `key`.
-    pub fn begin_read(&self, key: &str) -> Reading {
-        self.with(key, |register| register.begin_read())
+    pub fn begin_read(&self, key: &str) -> PendingRead {
+        self.with_register(key, |register| register.begin_read())
     }
 
     /// Ends a read and checks its result.
     ///
     /// # Errors
-    /// The key and the problem, if no correct store could have answered this.
-    pub fn end_read(&self, key: &str, reading: &Reading, seen: Seen) -> Result<(), String> {
+    /// Returns the key and the problem if no correct store could have returned this result.
+    pub fn end_read(&self, key: &str, pending_read: &PendingRead, result: ReadResult) -> Result<(), String> {
         self.inner.lock().summary.reads_checked += 1;
-        self.with(key, |register| register.end_read(reading, seen)).map_err(|violation| format!("{key}: {violation}"))
+        self.with_register(key, |register| register.end_read(pending_read, result))
+            .map_err(|violation| format!("{key}: {violation}"))
     }
 
     /// Starts a listing of all keys.
-    pub fn begin_list(&self) -> Listing {
+    pub fn begin_list(&self) -> PendingListing {
         let inner = self.inner.lock();
-        Listing { readings: inner.keys.iter().map(|(key, register)| (key.clone(), register.begin_read())).collect() }
+        PendingListing {
+            pending_reads: inner.registers.iter().map(|(key, register)| (key.clone(), register.begin_read())).collect(),
+        }
     }
 
-    /// Ends a listing that showed the keys `listed`, and checks it.
+    /// Ends a listing that returned `listed_keys`, and checks it.
     ///
     /// # Errors
-    /// The first key that is missing, should not exist, or was never written.
-    pub fn end_list(&self, listing: &Listing, listed: &BTreeSet<String>) -> Result<(), String> {
+    /// Reports the first key that is missing, should not exist, or was never written.
+    pub fn end_list(&self, listing: &PendingListing, listed_keys: &BTreeSet<String>) -> Result<(), String> {
         let mut inner = self.inner.lock();
         inner.summary.listings_checked += 1;
-        for (key, reading) in &listing.readings {
-            let seen = if listed.contains(key) { Seen::Present } else { Seen::Absent };
-            let register = inner.keys.get_mut(key).expect("a key is never forgotten");
-            register.end_read(reading, seen).map_err(|violation| format!("listing: {key}: {violation}"))?;
+        for (key, pending_read) in &listing.pending_reads {
+            let result = if listed_keys.contains(key) { ReadResult::Present } else { ReadResult::Absent };
+            let register = inner.registers.get_mut(key).expect("registers are never removed");
+            register.end_read(pending_read, result).map_err(|violation| format!("listing: {key}: {violation}"))?;
         }
-        match listed.iter().find(|key| !inner.keys.contains_key(*key)) {
+
+        match listed_keys.iter().find(|key| !inner.registers.contains_key(*key)) {
             Some(key) => Err(format!("listing: {key}: nobody ever wrote it")),
             None => Ok(()),
         }
     }
 
     /// Number of writes of `key` that may still take effect.
-    pub fn unknown(&self, key: &str) -> usize {
-        self.with(key, |register| register.unknown())
+    pub fn pending_write_count(&self, key: &str) -> usize {
+        self.with_register(key, |register| register.pending_write_count())
     }
 
     /// All keys ever written.
     pub fn keys(&self) -> Vec<String> {
-        self.inner.lock().keys.keys().cloned().collect()
+        self.inner.lock().registers.keys().cloned().collect()
     }
 
     /// Number of keys that certainly hold an object.
     #[cfg(test)]
-    pub fn held(&self) -> usize {
-        self.inner.lock().keys.values().filter(|register| register.holds_something()).count()
+    pub fn existing_object_count(&self) -> usize {
+        self.inner.lock().registers.values().filter(|register| register.certainly_exists()).count()
     }
 
     /// The counts so far.
@@ -115,21 +120,21 @@ impl Ledger {
         self.inner.lock().summary
     }
 
-    fn with<T>(&self, key: &str, work: impl FnOnce(&mut Register) -> T) -> T {
+    fn with_register<T>(&self, key: &str, work: impl FnOnce(&mut Register) -> T) -> T {
         let mut inner = self.inner.lock();
-        match inner.keys.get_mut(key) {
+        match inner.registers.get_mut(key) {
             Some(register) => work(register),
-            None => work(inner.keys.entry(key.to_owned()).or_default()),
+            None => work(inner.registers.entry(key.to_owned()).or_default()),
         }
     }
 }
 
 impl Summary {
-    fn count(&mut self, fate: Fate, acknowledged: fn(&mut Self) -> &mut u64) {
-        match fate {
-            Fate::Took => *acknowledged(self) += 1,
-            Fate::Refused => self.writes_refused += 1,
-            Fate::Unknown => self.writes_unknown += 1,
+    fn record_write(&mut self, outcome: WriteOutcome, acknowledged_counter: fn(&mut Self) -> &mut u64) {
+        match outcome {
+            WriteOutcome::Acknowledged => *acknowledged_counter(self) += 1,
+            WriteOutcome::Rejected => self.writes_refused += 1,
+            WriteOutcome::Unknown => self.writes_unknown += 1,
         }
     }
 }
@@ -149,34 +154,38 @@ impl std::ops::AddAssign for Summary {
 mod tests {
     use super::*;
 
-    fn listed(keys: &[&str]) -> BTreeSet<String> {
+    fn key_set(keys: &[&str]) -> BTreeSet<String> {
         keys.iter().map(|key| (*key).to_owned()).collect()
     }
 
     #[test]
-    fn a_listing_shows_what_is_there_and_nothing_else() {
+    fn listing_must_contain_exactly_the_existing_keys() {
         let ledger = Ledger::default();
         for key in ["a", "b", "gone", "perhaps"] {
             ledger.begin_put(key);
-            ledger.end_put(key, if key == "perhaps" { Fate::Unknown } else { Fate::Took });
+            ledger.end_put(key, if key == "perhaps" { WriteOutcome::Unknown } else { WriteOutcome::Acknowledged });
         }
+
         ledger.begin_delete("gone");
-        ledger.end_delete("gone", Fate::Took);
-        let check = |keys: &[&str]| ledger.end_list(&ledger.begin_list(), &listed(keys));
+        ledger.end_delete("gone", WriteOutcome::Acknowledged);
+        let check = |keys: &[&str]| ledger.end_list(&ledger.begin_list(), &key_set(keys));
         assert_eq!(check(&["a", "b"]), Ok(()));
         assert_eq!(check(&["a", "b", "perhaps"]), Ok(()));
-        for wrong in [&["a"][..], &["a", "b", "gone"], &["a", "b", "foreign"]] {
-            assert!(check(wrong).is_err(), "{wrong:?} passed");
+        for invalid_listing in [&["a"][..], &["a", "b", "gone"], &["a", "b", "foreign"]] {
+            assert!(check(invalid_listing).is_err(), "{invalid_listing:?} passed");
         }
     }
 
     #[test]
-    fn a_listing_that_showed_an_unknown_write_settles_it() {
+    fn listing_resolves_a_write_with_unknown_outcome() {
         let ledger = Ledger::default();
         ledger.begin_put("k");
-        ledger.end_put("k", Fate::Unknown);
-        assert_eq!(ledger.end_list(&ledger.begin_list(), &listed(&["k"])), Ok(()));
-        assert!(ledger.end_list(&ledger.begin_list(), &listed(&[])).is_err(), "it was there and nobody deleted it");
-        assert_eq!((ledger.unknown("k"), ledger.held()), (0, 1));
+        ledger.end_put("k", WriteOutcome::Unknown);
+        assert_eq!(ledger.end_list(&ledger.begin_list(), &key_set(&["k"])), Ok(()));
+        assert!(
+            ledger.end_list(&ledger.begin_list(), &key_set(&[])).is_err(),
+            "the key was listed before and has not been deleted"
+        );
+        assert_eq!((ledger.pending_write_count("k"), ledger.existing_object_count()), (0, 1));
     }
 }

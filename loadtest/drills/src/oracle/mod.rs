@@ -1,6 +1,7 @@
-//! Decides whether a store's reads and listings are correct, given everything that was written.
+//! A consistency checker: decides whether a store's reads and listings are correct, given everything that was written.
 //!
-//! A write of unknown outcome stays possible until a read has seen it. Knows nothing of HTTP or of the store's operation.
+//! A write with an unknown outcome may take effect at any time until a read has observed it. This module does not
+//! depend on HTTP or on the store's implementation.
 
 pub mod ledger;
 pub mod register;
@@ -8,4 +9,4 @@ pub mod register;
 mod soundness;
 
 pub use ledger::{Ledger, Summary};
-pub use register::{Fate, Seen, WriteId};
+pub use register::{ReadResult, WriteId, WriteOutcome};

@@ -1,40 +1,41 @@
-//! The history of one key with one writer at a time and any number of readers.
+//! Checks the reads of one key against its write history. The key has one writer at a time and any number of readers.
 //!
 //! ```text
-//!  begin ─► flying ─► Took     acknowledged: the current value, unless an older unknown write comes after it
-//!              ├────► Refused  never happened
-//!              └────► Unknown  pending: may take effect once, at any later moment, or never
+//!  begin ─► in flight ─► Acknowledged  the current value, unless an older unknown write takes effect later
+//!               ├──────► Rejected      never takes effect
+//!               └──────► Unknown       pending: may take effect once, at any later time, or never
 //! ```
-//! A read may return the current value, a pending one, or one that was written during the read, and nothing else. Once a read has seen a
-//! pending write, it counts as executed and cannot reappear after the next acknowledged write. A correct store is never accused,
-//! and with reads that do not overlap writes every violation is found.
+//!
+//! A read may return only the current value, a pending value, or a value that was written during the read. Once a read
+//! has observed a pending write, that write counts as executed and cannot reappear after the next acknowledged write. A
+//! correct store never causes a violation. If reads do not overlap writes, every violation is detected.
 
-/// Number of a write of one key, from 1 on, in the order of the writes. It is also the version of the written content.
+/// The sequence number of a write to one key, starting at 1. It is also the version of the written content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
 /// The outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    Took,
-    Refused,
+pub enum WriteOutcome {
+    Acknowledged,
+    Rejected,
     Unknown,
 }
 
 /// What a read returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
+pub enum ReadResult {
     Absent,
     Version(WriteId),
-    /// Some version: a listing does not show which.
+    /// The object exists, in an unknown version. Listings do not show versions.
     Present,
 }
 
 /// A result that no correct store returns.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("read {seen:?}, but only {allowed} is possible")]
+#[error("read {result:?}, but only {allowed} is possible")]
 pub struct Violation {
-    pub seen: Seen,
+    pub result: ReadResult,
     pub allowed: String,
 }
 
@@ -47,40 +48,49 @@ struct Write {
 
 /// The write in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Flying {
+struct InFlightWrite {
     write: Write,
-    /// A read has seen it.
-    observed: bool,
-    /// A read has seen another pending write since it began.
-    overtaken: bool,
+    /// Whether a read has observed this write.
+    is_observed: bool,
+    /// Whether a read has observed a different pending write since this write started. If so, the order of the two
+    /// writes is unknown.
+    is_order_ambiguous: bool,
 }
 
 /// A read in progress.
 #[derive(Debug, Clone)]
-pub struct Reading {
+pub struct PendingRead {
     candidates: Vec<Write>,
-    /// Writes from here on began during the read.
-    since: u64,
-    epoch: u64,
+    /// Writes with this id or a higher one started during the read.
+    first_concurrent_id: u64,
+    generation: u64,
 }
 
-/// What is known about one key.
+/// The possible states of one key.
 #[derive(Debug, Clone)]
 pub struct Register {
-    last: u64,
-    /// The key's possible values if no pending write has taken effect. Never empty. Several only if a read could not tell deletions apart.
+    last_write_id: u64,
+    /// The key's possible values if no pending write has taken effect. Never empty. There are several if it is unknown
+    /// which of several writes took effect last.
     current: Vec<Write>,
     pending: Vec<Write>,
-    flying: Option<Flying>,
-    last_delete: u64,
-    /// Counts changes of `current`. A read adds knowledge only if nothing changed while it ran.
-    epoch: u64,
+    in_flight: Option<InFlightWrite>,
+    last_delete_id: u64,
+    /// Counts changes of `current`. A read narrows the possible values only if nothing changed while it ran.
+    generation: u64,
 }
 
 impl Default for Register {
     fn default() -> Self {
         let never_written = Write { id: WriteId(0), present: false };
-        Self { last: 0, current: vec![never_written], pending: Vec::new(), flying: None, last_delete: 0, epoch: 0 }
+        Self {
+            last_write_id: 0,
+            current: vec![never_written],
+            pending: Vec::new(),
+            in_flight: None,
+            last_delete_id: 0,
+            generation: 0,
+        }
     }
 }
 
@@ -93,108 +103,113 @@ impl Register {
     /// Starts a delete.
     pub fn begin_delete(&mut self) -> WriteId {
         let id = self.begin(false);
-        self.last_delete = id.0;
+        self.last_delete_id = id.0;
         id
     }
 
     fn begin(&mut self, present: bool) -> WriteId {
-        debug_assert!(self.flying.is_none(), "one writer at a time");
-        self.last += 1;
-        let write = Write { id: WriteId(self.last), present };
-        self.flying = Some(Flying { write, observed: false, overtaken: false });
+        debug_assert!(self.in_flight.is_none(), "one writer at a time");
+        self.last_write_id += 1;
+        let write = Write { id: WriteId(self.last_write_id), present };
+        self.in_flight = Some(InFlightWrite { write, is_observed: false, is_order_ambiguous: false });
         write.id
     }
 
     /// Ends the write in progress.
-    pub fn end(&mut self, fate: Fate) {
-        let Some(Flying { write, observed, overtaken }) = self.flying.take() else { return };
-        match fate {
-            // A read has already seen it take effect, and later reads saw newer values.
-            Fate::Took | Fate::Unknown if observed => {}
-            Fate::Took if overtaken => {
+    pub fn end(&mut self, outcome: WriteOutcome) {
+        let Some(InFlightWrite { write, is_observed, is_order_ambiguous }) = self.in_flight.take() else { return };
+        match outcome {
+            // A read has already observed this write, so the register already accounts for it.
+            WriteOutcome::Acknowledged | WriteOutcome::Unknown if is_observed => {}
+            WriteOutcome::Acknowledged if is_order_ambiguous => {
                 self.current.push(write);
-                self.epoch += 1;
+                self.generation += 1;
             }
-            Fate::Took => self.settle(vec![write]),
-            Fate::Unknown => self.pending.push(write),
-            Fate::Refused => {}
+            WriteOutcome::Acknowledged => self.set_current(vec![write]),
+            WriteOutcome::Unknown => self.pending.push(write),
+            WriteOutcome::Rejected => {}
         }
     }
 
     /// Starts a read.
-    pub fn begin_read(&self) -> Reading {
-        let flying = self.flying.iter().filter(|flying| !flying.observed).map(|flying| flying.write);
-        let candidates = self.current.iter().chain(&self.pending).copied().chain(flying).collect();
-        Reading { candidates, since: self.last + 1, epoch: self.epoch }
+    pub fn begin_read(&self) -> PendingRead {
+        let in_flight =
+            self.in_flight.iter().filter(|in_flight| !in_flight.is_observed).map(|in_flight| in_flight.write);
+        let candidates = self.current.iter().chain(&self.pending).copied().chain(in_flight).collect();
+        PendingRead { candidates, first_concurrent_id: self.last_write_id + 1, generation: self.generation }
     }
 
-    /// Ends a read: checks its result and learns from it.
+    /// Ends a read: checks its result, and narrows the possible values accordingly.
     ///
     /// # Errors
-    /// [`Violation`] when no correct store could have returned this.
-    pub fn end_read(&mut self, reading: &Reading, seen: Seen) -> Result<(), Violation> {
-        let matches: Vec<Write> = reading.candidates.iter().copied().filter(|write| fits(*write, seen)).collect();
-        let began_meanwhile = match seen {
-            Seen::Version(id) => (reading.since..=self.last).contains(&id.0),
-            Seen::Absent => self.last_delete >= reading.since,
-            Seen::Present => self.last >= reading.since,
+    /// Returns [`Violation`] if no correct store could have returned this result.
+    pub fn end_read(&mut self, pending_read: &PendingRead, result: ReadResult) -> Result<(), Violation> {
+        let matches: Vec<Write> =
+            pending_read.candidates.iter().copied().filter(|write| is_consistent(*write, result)).collect();
+        let may_be_concurrent_write = match result {
+            ReadResult::Version(id) => (pending_read.first_concurrent_id..=self.last_write_id).contains(&id.0),
+            ReadResult::Absent => self.last_delete_id >= pending_read.first_concurrent_id,
+            ReadResult::Present => self.last_write_id >= pending_read.first_concurrent_id,
         };
-        if matches.is_empty() && !began_meanwhile {
-            return Err(Violation { seen, allowed: format!("{:?}", reading.candidates) });
+
+        if matches.is_empty() && !may_be_concurrent_write {
+            return Err(Violation { result, allowed: format!("{:?}", pending_read.candidates) });
         }
-        if let ([only], false) = (matches.as_slice(), began_meanwhile) {
-            self.learn(reading, *only);
+        if let ([only_match], false) = (matches.as_slice(), may_be_concurrent_write) {
+            self.record_observation(pending_read, *only_match);
         }
         Ok(())
     }
 
     /// Number of writes that may still take effect.
-    pub fn unknown(&self) -> usize {
+    pub fn pending_write_count(&self) -> usize {
         self.pending.len()
     }
 
     /// The version that the key certainly holds; `None` if writes are pending or in progress.
     #[cfg(test)]
-    pub fn certain(&self) -> Option<WriteId> {
-        match (self.current.as_slice(), self.pending.is_empty(), self.flying) {
+    pub fn certain_version(&self) -> Option<WriteId> {
+        match (self.current.as_slice(), self.pending.is_empty(), self.in_flight) {
             ([Write { id, present: true }], true, None) => Some(*id),
             _ => None,
         }
     }
 
-    /// Whether the key holds an object, whatever became of pending writes.
+    /// Returns whether the key holds an object regardless of the outcome of pending writes.
     #[cfg(test)]
-    pub fn holds_something(&self) -> bool {
+    pub fn certainly_exists(&self) -> bool {
         self.current.iter().chain(&self.pending).all(|write| write.present)
     }
 
-    fn learn(&mut self, reading: &Reading, write: Write) {
-        if self.epoch != reading.epoch || self.current == [write] {
+    fn record_observation(&mut self, pending_read: &PendingRead, write: Write) {
+        if self.generation != pending_read.generation || self.current == [write] {
             return;
         }
-        match &mut self.flying {
-            Some(flying) if flying.write == write => flying.observed = true,
-            Some(flying) => {
-                // The write in progress may take effect before or after the one that was seen.
-                flying.overtaken = true;
+
+        match &mut self.in_flight {
+            Some(in_flight) if in_flight.write == write => in_flight.is_observed = true,
+            Some(in_flight) => {
+                // The write in progress may take effect before or after the observed write.
+                in_flight.is_order_ambiguous = true;
             }
             None => {}
         }
+
         self.pending.retain(|pending| pending.id != write.id);
-        self.settle(vec![write]);
+        self.set_current(vec![write]);
     }
 
-    fn settle(&mut self, current: Vec<Write>) {
+    fn set_current(&mut self, current: Vec<Write>) {
         self.current = current;
-        self.epoch += 1;
+        self.generation += 1;
     }
 }
 
-fn fits(write: Write, seen: Seen) -> bool {
-    match seen {
-        Seen::Absent => !write.present,
-        Seen::Version(id) => write.present && write.id == id,
-        Seen::Present => write.present,
+fn is_consistent(write: Write, result: ReadResult) -> bool {
+    match result {
+        ReadResult::Absent => !write.present,
+        ReadResult::Version(id) => write.present && write.id == id,
+        ReadResult::Present => write.present,
     }
 }
 
@@ -202,120 +217,135 @@ fn fits(write: Write, seen: Seen) -> bool {
 mod tests {
     use super::*;
 
-    fn put(register: &mut Register, fate: Fate) -> WriteId {
+    fn put(register: &mut Register, outcome: WriteOutcome) -> WriteId {
         let id = register.begin_put();
-        register.end(fate);
+        register.end(outcome);
         id
     }
 
-    fn delete(register: &mut Register, fate: Fate) {
+    fn delete(register: &mut Register, outcome: WriteOutcome) {
         register.begin_delete();
-        register.end(fate);
+        register.end(outcome);
     }
 
-    fn read(register: &mut Register, seen: Seen) -> Result<(), Violation> {
-        let reading = register.begin_read();
-        register.end_read(&reading, seen)
-    }
-
-    #[test]
-    fn what_was_acknowledged_last_is_read_and_nothing_older() {
-        let mut key = Register::default();
-        let first = put(&mut key, Fate::Took);
-        let second = put(&mut key, Fate::Took);
-        assert_eq!(read(&mut key, Seen::Version(second)), Ok(()));
-        assert!(read(&mut key, Seen::Version(first)).is_err(), "stale");
-        assert!(read(&mut key, Seen::Absent).is_err(), "lost");
-        assert_eq!(key.certain(), Some(second));
+    fn read(register: &mut Register, result: ReadResult) -> Result<(), Violation> {
+        let pending_read = register.begin_read();
+        register.end_read(&pending_read, result)
     }
 
     #[test]
-    fn a_deleted_object_stays_deleted() {
-        let mut key = Register::default();
-        let first = put(&mut key, Fate::Took);
-        delete(&mut key, Fate::Took);
-        assert_eq!(read(&mut key, Seen::Absent), Ok(()));
-        assert!(read(&mut key, Seen::Version(first)).is_err());
-        assert!(read(&mut key, Seen::Present).is_err());
+    fn read_must_return_the_last_acknowledged_write() {
+        let mut register = Register::default();
+        let first = put(&mut register, WriteOutcome::Acknowledged);
+        let second = put(&mut register, WriteOutcome::Acknowledged);
+        assert_eq!(read(&mut register, ReadResult::Version(second)), Ok(()));
+        assert!(read(&mut register, ReadResult::Version(first)).is_err(), "stale");
+        assert!(read(&mut register, ReadResult::Absent).is_err(), "lost");
+        assert_eq!(register.certain_version(), Some(second));
     }
 
     #[test]
-    fn an_unknown_write_may_be_there_or_not_until_it_is_seen() {
-        let mut key = Register::default();
-        let old = put(&mut key, Fate::Took);
-        let unknown = put(&mut key, Fate::Unknown);
-        assert_eq!(read(&mut key, Seen::Version(old)), Ok(()));
-        assert_eq!(read(&mut key, Seen::Version(unknown)), Ok(()));
-        assert!(read(&mut key, Seen::Version(old)).is_err(), "it was seen to be overwritten");
+    fn deleted_object_stays_deleted() {
+        let mut register = Register::default();
+        let first = put(&mut register, WriteOutcome::Acknowledged);
+        delete(&mut register, WriteOutcome::Acknowledged);
+        assert_eq!(read(&mut register, ReadResult::Absent), Ok(()));
+        assert!(read(&mut register, ReadResult::Version(first)).is_err());
+        assert!(read(&mut register, ReadResult::Present).is_err());
     }
 
     #[test]
-    fn an_unknown_write_may_take_effect_after_a_later_acknowledged_one_but_only_once() {
-        let mut key = Register::default();
-        let unknown = put(&mut key, Fate::Unknown);
-        let later = put(&mut key, Fate::Took);
-        assert_eq!(read(&mut key, Seen::Version(later)), Ok(()));
-        assert_eq!(read(&mut key, Seen::Version(unknown)), Ok(()));
-        let last = put(&mut key, Fate::Took);
-        assert!(read(&mut key, Seen::Version(unknown)).is_err(), "it has had its effect already");
-        assert_eq!(read(&mut key, Seen::Version(last)), Ok(()));
+    fn unknown_write_is_optional_until_a_read_observes_it() {
+        let mut register = Register::default();
+        let old = put(&mut register, WriteOutcome::Acknowledged);
+        let unknown_write = put(&mut register, WriteOutcome::Unknown);
+        assert_eq!(read(&mut register, ReadResult::Version(old)), Ok(()));
+        assert_eq!(read(&mut register, ReadResult::Version(unknown_write)), Ok(()));
+        assert!(read(&mut register, ReadResult::Version(old)).is_err(), "a read has already observed the overwrite");
     }
 
     #[test]
-    fn a_refused_write_is_never_seen() {
-        let mut key = Register::default();
-        let refused = put(&mut key, Fate::Refused);
-        assert!(read(&mut key, Seen::Version(refused)).is_err());
-        assert_eq!(read(&mut key, Seen::Absent), Ok(()));
+    fn unknown_write_may_take_effect_late_but_only_once() {
+        let mut register = Register::default();
+        let unknown_write = put(&mut register, WriteOutcome::Unknown);
+        let later = put(&mut register, WriteOutcome::Acknowledged);
+        assert_eq!(read(&mut register, ReadResult::Version(later)), Ok(()));
+        assert_eq!(read(&mut register, ReadResult::Version(unknown_write)), Ok(()));
+
+        let last_write = put(&mut register, WriteOutcome::Acknowledged);
+        assert!(
+            read(&mut register, ReadResult::Version(unknown_write)).is_err(),
+            "the unknown write has already taken effect once"
+        );
+        assert_eq!(read(&mut register, ReadResult::Version(last_write)), Ok(()));
     }
 
     #[test]
-    fn a_read_during_a_write_sees_either_value_and_the_next_one_never_goes_back() {
-        let mut key = Register::default();
-        let old = put(&mut key, Fate::Took);
-        let flying = key.begin_put();
-        assert_eq!(read(&mut key, Seen::Version(old)), Ok(()));
-        assert_eq!(read(&mut key, Seen::Version(flying)), Ok(()));
-        assert!(read(&mut key, Seen::Version(old)).is_err(), "reads went back in time");
-        key.end(Fate::Unknown);
-        assert_eq!(key.certain(), Some(flying), "a write that was seen is known");
+    fn reading_a_rejected_write_is_a_violation() {
+        let mut register = Register::default();
+        let rejected = put(&mut register, WriteOutcome::Rejected);
+        assert!(read(&mut register, ReadResult::Version(rejected)).is_err());
+        assert_eq!(read(&mut register, ReadResult::Absent), Ok(()));
     }
 
     #[test]
-    fn a_write_that_began_during_the_read_may_be_seen() {
-        let mut key = Register::default();
-        let reading = key.begin_read();
-        let new = put(&mut key, Fate::Took);
-        assert_eq!(key.end_read(&reading, Seen::Version(new)), Ok(()));
-        let reading = key.begin_read();
-        delete(&mut key, Fate::Took);
-        assert_eq!(key.end_read(&reading, Seen::Absent), Ok(()));
-        assert_eq!(read(&mut key, Seen::Absent), Ok(()), "the old read taught nothing");
-    }
+    fn reads_during_a_write_return_either_value_but_are_monotonic() {
+        let mut register = Register::default();
+        let old = put(&mut register, WriteOutcome::Acknowledged);
+        let in_flight = register.begin_put();
+        assert_eq!(read(&mut register, ReadResult::Version(old)), Ok(()));
+        assert_eq!(read(&mut register, ReadResult::Version(in_flight)), Ok(()));
+        assert!(read(&mut register, ReadResult::Version(old)).is_err(), "reads went back in time");
+        register.end(WriteOutcome::Unknown);
 
-    #[test]
-    fn a_pending_write_seen_during_another_leaves_both_possible() {
-        let mut key = Register::default();
-        let pending = put(&mut key, Fate::Unknown);
-        let flying = key.begin_put();
-        assert_eq!(read(&mut key, Seen::Version(pending)), Ok(()));
-        key.end(Fate::Took);
-        assert_eq!(read(&mut key.clone(), Seen::Version(pending)), Ok(()));
-        assert_eq!(read(&mut key, Seen::Version(flying)), Ok(()));
-        assert!(read(&mut key, Seen::Version(pending)).is_err());
-    }
-
-    #[test]
-    fn deletions_that_cannot_be_told_apart_stay_possible() {
-        let mut key = Register::default();
-        delete(&mut key, Fate::Unknown);
-        delete(&mut key, Fate::Unknown);
-        let put = put(&mut key, Fate::Took);
-        assert_eq!(read(&mut key, Seen::Absent), Ok(()));
         assert_eq!(
-            read(&mut key, Seen::Version(put)),
+            register.certain_version(),
+            Some(in_flight),
+            "a write that a read has observed is no longer uncertain"
+        );
+    }
+
+    #[test]
+    fn read_may_return_a_write_that_started_after_it() {
+        let mut register = Register::default();
+        let pending_read = register.begin_read();
+        let new = put(&mut register, WriteOutcome::Acknowledged);
+        assert_eq!(register.end_read(&pending_read, ReadResult::Version(new)), Ok(()));
+
+        let pending_read = register.begin_read();
+        delete(&mut register, WriteOutcome::Acknowledged);
+        assert_eq!(register.end_read(&pending_read, ReadResult::Absent), Ok(()));
+        assert_eq!(
+            read(&mut register, ReadResult::Absent),
             Ok(()),
-            "nobody knows which deletion was seen, or whether the put came last"
+            "a read that overlapped a write must not narrow the possible values"
+        );
+    }
+
+    #[test]
+    fn pending_write_observed_during_another_write_leaves_both_possible() {
+        let mut register = Register::default();
+        let pending = put(&mut register, WriteOutcome::Unknown);
+        let in_flight = register.begin_put();
+        assert_eq!(read(&mut register, ReadResult::Version(pending)), Ok(()));
+        register.end(WriteOutcome::Acknowledged);
+        assert_eq!(read(&mut register.clone(), ReadResult::Version(pending)), Ok(()));
+        assert_eq!(read(&mut register, ReadResult::Version(in_flight)), Ok(()));
+        assert!(read(&mut register, ReadResult::Version(pending)).is_err());
+    }
+
+    #[test]
+    fn indistinguishable_deletions_stay_pending() {
+        let mut register = Register::default();
+        delete(&mut register, WriteOutcome::Unknown);
+        delete(&mut register, WriteOutcome::Unknown);
+
+        let put = put(&mut register, WriteOutcome::Acknowledged);
+        assert_eq!(read(&mut register, ReadResult::Absent), Ok(()));
+        assert_eq!(
+            read(&mut register, ReadResult::Version(put)),
+            Ok(()),
+            "it is unknown which deletion was observed, and whether the put took effect last"
         );
     }
 }

@@ -1,20 +1,21 @@
-//! Property tests of the register, against a store that is correct by construction and one that is not.
+//! Property tests of the consistency checker for one key ([`Register`]). It must accept every history of a correct
+//! model store, and must reject stale reads.
 
-use super::register::{Fate, Reading, Register, Seen, WriteId};
+use super::register::{PendingRead, ReadResult, Register, WriteId, WriteOutcome};
 use proptest::prelude::*;
 
-/// One event. Events that are impossible at their moment are ignored.
+/// One event of a history. Events that are impossible in the current state are ignored.
 #[derive(Debug, Clone, Copy)]
 enum Event {
     BeginPut,
     BeginDelete,
     /// A write in progress or of unknown outcome takes effect.
     TakeEffect(usize),
-    /// The write in progress ends; `true` if its answer arrives.
+    /// The write in progress finishes. The value is `true` if its response arrives.
     EndWrite(bool),
     BeginRead(usize),
     /// The read takes its value from the store.
-    Look(usize),
+    ReadValue(usize),
     EndRead(usize),
 }
 
@@ -23,63 +24,68 @@ const READERS: usize = 3;
 #[derive(Debug, Clone, Copy)]
 struct Write {
     id: WriteId,
-    value: Seen,
+    value: ReadResult,
 }
 
 /// A correct store with its clients, and the register that checks it.
 #[derive(Default)]
-struct World {
+struct Model {
     register: Register,
-    value: Option<Seen>,
+    value: Option<ReadResult>,
     /// Writes that were sent and have not taken effect: the one in progress and those of unknown outcome.
-    loose: Vec<Write>,
-    flying: Option<Write>,
-    reads: [Option<(Reading, Option<Seen>)>; READERS],
+    unapplied_writes: Vec<Write>,
+    in_flight: Option<Write>,
+    reads: [Option<(PendingRead, Option<ReadResult>)>; READERS],
 }
 
-impl World {
-    fn happen(&mut self, event: Event) -> Result<(), String> {
+impl Model {
+    fn apply(&mut self, event: Event) -> Result<(), String> {
         match event {
-            Event::BeginPut if self.flying.is_none() => {
+            Event::BeginPut if self.in_flight.is_none() => {
                 let id = self.register.begin_put();
-                self.begin(Write { id, value: Seen::Version(id) });
+                self.begin(Write { id, value: ReadResult::Version(id) });
             }
-            Event::BeginDelete if self.flying.is_none() => {
+            Event::BeginDelete if self.in_flight.is_none() => {
                 let id = self.register.begin_delete();
-                self.begin(Write { id, value: Seen::Absent });
+                self.begin(Write { id, value: ReadResult::Absent });
             }
-            Event::TakeEffect(which) if !self.loose.is_empty() => {
-                let write = self.loose.remove(which % self.loose.len());
+            Event::TakeEffect(index) if !self.unapplied_writes.is_empty() => {
+                let write = self.unapplied_writes.remove(index % self.unapplied_writes.len());
                 self.value = Some(write.value);
             }
-            Event::EndWrite(answered) => {
-                if let Some(write) = self.flying.take() {
-                    let in_effect = self.loose.iter().all(|loose| loose.id != write.id);
+            Event::EndWrite(has_response) => {
+                if let Some(write) = self.in_flight.take() {
+                    let has_taken_effect = self.unapplied_writes.iter().all(|unapplied| unapplied.id != write.id);
                     // A store acknowledges a write only after it took effect.
-                    self.register.end(if answered && in_effect { Fate::Took } else { Fate::Unknown });
+                    self.register.end(if has_response && has_taken_effect {
+                        WriteOutcome::Acknowledged
+                    } else {
+                        WriteOutcome::Unknown
+                    });
                 }
             }
             Event::BeginRead(reader) if self.reads[reader].is_none() => {
                 self.reads[reader] = Some((self.register.begin_read(), None));
             }
-            Event::Look(reader) => {
-                if let Some((_, seen)) = &mut self.reads[reader] {
-                    *seen = Some(self.value.unwrap_or(Seen::Absent));
+            Event::ReadValue(reader) => {
+                if let Some((_, result)) = &mut self.reads[reader] {
+                    *result = Some(self.value.unwrap_or(ReadResult::Absent));
                 }
             }
             Event::EndRead(reader) => {
-                if let Some((reading, Some(seen))) = self.reads[reader].take() {
-                    self.register.end_read(&reading, seen).map_err(|violation| violation.to_string())?;
+                if let Some((pending_read, Some(result))) = self.reads[reader].take() {
+                    self.register.end_read(&pending_read, result).map_err(|violation| violation.to_string())?;
                 }
             }
             Event::BeginPut | Event::BeginDelete | Event::TakeEffect(_) | Event::BeginRead(_) => {}
         }
+
         Ok(())
     }
 
     fn begin(&mut self, write: Write) {
-        self.flying = Some(write);
-        self.loose.push(write);
+        self.in_flight = Some(write);
+        self.unapplied_writes.push(write);
     }
 }
 
@@ -90,7 +96,7 @@ fn event() -> impl Strategy<Value = Event> {
         3 => (0_usize..4).prop_map(Event::TakeEffect),
         3 => any::<bool>().prop_map(Event::EndWrite),
         3 => (0..READERS).prop_map(Event::BeginRead),
-        3 => (0..READERS).prop_map(Event::Look),
+        3 => (0..READERS).prop_map(Event::ReadValue),
         3 => (0..READERS).prop_map(Event::EndRead),
     ]
 }
@@ -99,36 +105,36 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn a_correct_store_is_never_accused(events in prop::collection::vec(event(), 0..80)) {
-        let mut world = World::default();
+    fn correct_store_never_causes_a_violation(events in prop::collection::vec(event(), 0..80)) {
+        let mut model = Model::default();
         for event in events {
-            if let Err(violation) = world.happen(event) {
+            if let Err(violation) = model.apply(event) {
                 prop_assert!(false, "{violation}");
             }
         }
     }
 
     #[test]
-    fn a_store_that_goes_back_behind_an_acknowledged_write_is_always_accused(before in prop::collection::vec(event(), 0..40)) {
-        let mut world = World::default();
-        for event in before {
-            world.happen(event).map_err(TestCaseError::fail)?;
+    fn stale_read_after_an_acknowledged_write_is_always_a_violation(history in prop::collection::vec(event(), 0..40)) {
+        let mut model = Model::default();
+        for event in history {
+            model.apply(event).map_err(TestCaseError::fail)?;
         }
-        world.happen(Event::EndWrite(false)).map_err(TestCaseError::fail)?;
-        // The old value was seen before the put begins, so it cannot come back after it.
-        let old = world.value.unwrap_or(Seen::Absent);
-        read(&mut world.register, old).map_err(TestCaseError::fail)?;
-        let id = world.register.begin_put();
-        world.register.end(Fate::Took);
-        if old != Seen::Absent {
-            // Absence has no version: an unknown delete may look like an old one.
-            prop_assert!(read(&mut world.register.clone(), old).is_err(), "{old:?} came back");
+        model.apply(Event::EndWrite(false)).map_err(TestCaseError::fail)?;
+        // The old value was observed before the put started, so it cannot be returned after the put.
+        let old = model.value.unwrap_or(ReadResult::Absent);
+        read(&mut model.register, old).map_err(TestCaseError::fail)?;
+        let id = model.register.begin_put();
+        model.register.end(WriteOutcome::Acknowledged);
+        if old != ReadResult::Absent {
+            // Skip the check if the old value was "absent": a pending delete could correctly make the key absent again.
+            prop_assert!(read(&mut model.register.clone(), old).is_err(), "{old:?} came back");
         }
-        prop_assert!(read(&mut world.register, Seen::Version(id)).is_ok());
+        prop_assert!(read(&mut model.register, ReadResult::Version(id)).is_ok());
     }
 }
 
-fn read(register: &mut Register, seen: Seen) -> Result<(), String> {
-    let reading = register.begin_read();
-    register.end_read(&reading, seen).map_err(|violation| violation.to_string())
+fn read(register: &mut Register, result: ReadResult) -> Result<(), String> {
+    let pending_read = register.begin_read();
+    register.end_read(&pending_read, result).map_err(|violation| violation.to_string())
 }

@@ -1,26 +1,27 @@
-//! A file system for tests that simulates power cuts: unsynced data is lost.
+//! A FUSE file system for tests that simulates power cuts, in which unsynced data is lost.
 //!
-//! The model is as strict as POSIX allows and not stricter than a journaling file system:
-//! - Bytes and length of a file are durable after `fsync` or `fdatasync` of that file.
-//! - A name (created, linked, renamed, removed) is durable only after `fsync` of its directory. ext4 and XFS also save the name of a new
-//!   file that is synced, but code must not rely on it.
-//! - A rename is atomic, also between directories.
+//! The model is as strict as POSIX allows, but no stricter than a journaling file system:
+//! - A file's bytes and length are durable after `fsync` or `fdatasync` of that file.
+//! - A change of a directory entry (create, link, rename, remove) is durable only after `fsync` of its directory. ext4
+//!   and XFS also persist the entry of a new file when the file is synced, but code must not rely on that.
+//! - A rename is atomic, even between directories.
 //! - The changes of one directory take effect in order. Directories and files are independent of each other.
-//! - Of unsynced changes a cut leaves, by the seed and separately for each file and directory: nothing, everything, a prefix with a torn
-//!   last write, or any sectors of 512 bytes, each in one of its earlier states. A length may survive without its bytes, which then read as
-//!   zeros.
+//! - The seed decides, separately for each file and directory, which unsynced changes survive a cut: none, all, a
+//!   prefix with a torn last write, or arbitrary 512-byte sectors, each in one of its earlier states. A new length may
+//!   survive without its bytes, which then read as zeros.
 //!
-//! For a cut the processes are killed and the volume is unmounted, cut and mounted again. Locks, `O_DIRECT`, holes, hard links and open
-//! files without a name work as usual; shared memory maps do not. Knows nothing of clusters.
+//! To simulate a cut, the processes are killed, and the volume is unmounted, loses its unsynced changes and is mounted
+//! again. Locks, `O_DIRECT`, holes, hard links and unlinked open files work as usual; shared memory maps do not. This
+//! module does not depend on clusters.
 
+mod directory_tree;
 mod image;
 mod mount;
-mod names;
 #[cfg(test)]
 mod tests;
 mod volume;
 
-pub use mount::{Mount, works_here};
+pub use mount::{Mount, check_supported};
 pub use volume::Volume;
 
 /// The root directory's inode number in FUSE.
@@ -29,7 +30,7 @@ pub const ROOT: Ino = 1;
 /// Inode number of a file or directory. Never reused.
 pub type Ino = u64;
 
-/// What a power cut lost.
+/// The data that a power cut discarded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Losses {
     /// Files with unsynced changes.
@@ -38,10 +39,10 @@ pub struct Losses {
     pub unsynced_bytes: u64,
     /// Unsynced bytes that were lost.
     pub lost_bytes: u64,
-    /// Unsynced changes of names before the cut.
-    pub unsynced_names: u64,
-    /// Unsynced changes of names that were lost.
-    pub lost_names: u64,
+    /// Unsynced changes of directory entries before the cut.
+    pub unsynced_dir_changes: u64,
+    /// Unsynced changes of directory entries that were lost.
+    pub lost_dir_changes: u64,
 }
 
 impl std::ops::AddAssign for Losses {
@@ -49,7 +50,7 @@ impl std::ops::AddAssign for Losses {
         self.dirty_files += other.dirty_files;
         self.unsynced_bytes += other.unsynced_bytes;
         self.lost_bytes += other.lost_bytes;
-        self.unsynced_names += other.unsynced_names;
-        self.lost_names += other.lost_names;
+        self.unsynced_dir_changes += other.unsynced_dir_changes;
+        self.lost_dir_changes += other.lost_dir_changes;
     }
 }

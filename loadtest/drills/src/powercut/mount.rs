@@ -1,6 +1,7 @@
-//! Serves a volume at a mount point over FUSE: translates system calls and decides nothing.
+//! Serves a simulated power-cut volume at a mount point over FUSE. This module only translates system calls; [`Volume`]
+//! implements their behaviour.
 
-use super::{Ino, Losses, Volume, volume::Status};
+use super::{Ino, Losses, Volume, volume::InodeStatus};
 use crate::limits::UNMOUNT_TIMEOUT;
 use bulkhead_loadtest::clock;
 use fuser::{
@@ -19,71 +20,74 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The kernel may cache attributes: nothing changes behind its back.
-const KNOWN_FOR: Duration = Duration::from_secs(3600);
-const BLOCK: u32 = 4096;
+/// How long the kernel may cache attributes. This can be long because all changes go through the kernel.
+const ATTRIBUTE_TTL: Duration = Duration::from_secs(3600);
+const BLOCK_BYTES: u32 = 4096;
 
 /// A mounted volume. Dropping it unmounts.
 #[derive(Debug)]
 pub struct Mount {
-    point: PathBuf,
+    mount_point: PathBuf,
     volume: Arc<Mutex<Volume>>,
     /// `None` during a power cut, and after one that failed.
     session: Option<BackgroundSession>,
 }
 
 impl Mount {
-    /// Mounts `volume` at the directory `point`.
+    /// Mounts `volume` at the directory `mount_point`.
     ///
     /// # Errors
-    /// When the kernel refuses.
-    pub fn new(volume: Volume, point: &Path) -> io::Result<Self> {
-        let mut mount = Self { point: point.to_owned(), volume: Arc::new(Mutex::new(volume)), session: None };
+    /// Fails if the kernel rejects the mount.
+    pub fn new(volume: Volume, mount_point: &Path) -> io::Result<Self> {
+        let mut mount =
+            Self { mount_point: mount_point.to_owned(), volume: Arc::new(Mutex::new(volume)), session: None };
         mount.attach()?;
         Ok(mount)
     }
 
     /// The mount point.
-    pub fn point(&self) -> &Path {
-        &self.point
+    pub fn mount_point(&self) -> &Path {
+        &self.mount_point
     }
 
-    /// Simulates a power cut: unmounts, drops unsynced changes and mounts again. No process may use the volume.
+    /// Simulates a power cut: unmounts, drops unsynced changes and mounts again. No process may be using the volume.
     ///
     /// # Errors
-    /// When a process still uses it, or the kernel refuses.
+    /// Fails if a process is still using the volume, or if unmounting or mounting fails.
     pub async fn power_cut(&mut self) -> io::Result<Losses> {
-        let mut last = Ok(());
+        let mut last_result = Ok(());
         // The threads of a killed process may still be closing their files.
-        let unmounted = clock::wait_until(UNMOUNT_TIMEOUT, async || {
-            last = self.end(UnmountFlags::empty());
-            last != Err(rustix::io::Errno::BUSY)
+        let retry_unmount = clock::wait_until(UNMOUNT_TIMEOUT, async || {
+            last_result = self.force_unmount(UnmountFlags::empty());
+            last_result != Err(rustix::io::Errno::BUSY)
         });
-        unmounted.await;
-        last?;
+
+        retry_unmount.await;
+        last_result?;
         if let Some(session) = self.session.take() {
             if !clock::wait_until(UNMOUNT_TIMEOUT, async || session.guard.is_finished()).await {
-                let why = format!("{} is unmounted, but its FUSE session did not end", self.point.display());
-                return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+                let reason = format!("{} is unmounted, but its FUSE session did not end", self.mount_point.display());
+                return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
             }
             session.join()?;
         }
+
         let losses = self.volume.lock().cut()?;
         self.attach()?;
         Ok(losses)
     }
 
-    /// Unmounts, and ends the FUSE session by force. Otherwise the session would last until no mount namespace has a copy of the mount, and every
-    /// `ip netns exec` makes one.
-    fn end(&self, how: UnmountFlags) -> rustix::io::Result<()> {
-        rustix::mount::unmount(&self.point, UnmountFlags::FORCE | how)
+    /// Unmounts, and ends the FUSE session by force. Otherwise the session would last until no mount namespace has a
+    /// copy of the mount, and every `ip netns exec` makes one.
+    fn force_unmount(&self, flags: UnmountFlags) -> rustix::io::Result<()> {
+        rustix::mount::unmount(&self.mount_point, UnmountFlags::FORCE | flags)
     }
 
     fn attach(&mut self) -> io::Result<()> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("powercut".into())];
-        let served = Served { volume: self.volume.clone(), listings: Mutex::default() };
-        self.session = Some(fuser::spawn_mount(served, &self.point, &config)?);
+        let handler = FuseHandler { volume: self.volume.clone(), listings: Mutex::default() };
+        self.session = Some(fuser::spawn_mount(handler, &self.mount_point, &config)?);
         Ok(())
     }
 }
@@ -93,33 +97,36 @@ impl Drop for Mount {
         if self.session.is_none() {
             return;
         }
-        // The mount point is free at once, even if files are open. Where force is not permitted, unmounting may be.
-        let unmounted = self.end(UnmountFlags::DETACH);
-        if let Err(error) = unmounted.or_else(|_| rustix::mount::unmount(&self.point, UnmountFlags::DETACH)) {
-            eprintln!("{} stays mounted: {error}", self.point.display());
+
+        // A lazy unmount frees the mount point immediately, even if files are open. If a forced unmount is not
+        // permitted, an ordinary one may still be.
+        let result = self.force_unmount(UnmountFlags::DETACH);
+        if let Err(error) = result.or_else(|_| rustix::mount::unmount(&self.mount_point, UnmountFlags::DETACH)) {
+            eprintln!("{} stays mounted: {error}", self.mount_point.display());
         }
     }
 }
 
-/// Checks whether file systems can be mounted here, and unmounted by force.
+/// Checks whether file systems can be mounted and forcibly unmounted on this machine.
 ///
 /// # Errors
-/// The kernel's reason.
-pub fn works_here() -> anyhow::Result<()> {
+/// Returns the kernel's error if they cannot.
+pub fn check_supported() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let store = directory.path().join("store");
-    let point = directory.path().join("point");
-    std::fs::create_dir(&store)?;
-    std::fs::create_dir(&point)?;
-    let mut mount = Mount::new(Volume::new(&store, 0), &point)?;
-    mount.end(UnmountFlags::DETACH)?;
+    let backing_dir = directory.path().join("store");
+    let mount_point = directory.path().join("point");
+    std::fs::create_dir(&backing_dir)?;
+    std::fs::create_dir(&mount_point)?;
+
+    let mut mount = Mount::new(Volume::new(&backing_dir, 0), &mount_point)?;
+    mount.force_unmount(UnmountFlags::DETACH)?;
     mount.session = None;
     Ok(())
 }
 
-/// The FUSE handler. Files bypass the kernel's page cache: with it, `stat` could report a length that a concurrent read does not see yet,
-/// unlike any other file system.
-struct Served {
+/// The FUSE handler. Files are opened with direct I/O to bypass the kernel's page cache. With the cache, `stat` could
+/// report a length that a concurrent read does not see yet, which does not happen on a real file system.
+struct FuseHandler {
     volume: Arc<Mutex<Volume>>,
     /// Open directories with their entries at the time of opening, so that removing files while listing skips none.
     listings: Mutex<Listings>,
@@ -127,60 +134,60 @@ struct Served {
 
 #[derive(Default)]
 struct Listings {
-    last: u64,
-    open: BTreeMap<u64, Vec<(Ino, FileType, String)>>,
+    last_handle: u64,
+    entries_by_handle: BTreeMap<u64, Vec<(Ino, FileType, String)>>,
 }
 
-fn refusal(error: rustix::io::Errno) -> Errno {
+fn to_fuse_errno(error: rustix::io::Errno) -> Errno {
     Errno::from_i32(error.raw_os_error())
 }
 
-fn text(name: &OsStr) -> Result<&str, rustix::io::Errno> {
+fn to_utf8(name: &OsStr) -> Result<&str, rustix::io::Errno> {
     name.to_str().ok_or(rustix::io::Errno::ILSEQ)
 }
 
-fn attributes(status: &Status) -> FileAttr {
+fn attributes(status: &InodeStatus) -> FileAttr {
     FileAttr {
         ino: INodeNo(status.ino),
         size: status.len,
         blocks: status.len.div_ceil(512),
-        atime: status.changed,
-        mtime: status.changed,
-        ctime: status.changed,
-        crtime: status.changed,
-        kind: kind(status.directory),
+        atime: status.modified_at,
+        mtime: status.modified_at,
+        ctime: status.modified_at,
+        crtime: status.modified_at,
+        kind: file_type(status.is_directory),
         perm: status.mode,
         nlink: status.links,
         uid: rustix::process::getuid().as_raw(),
         gid: rustix::process::getgid().as_raw(),
         rdev: 0,
-        blksize: BLOCK,
+        blksize: BLOCK_BYTES,
         flags: 0,
     }
 }
 
-fn kind(directory: bool) -> FileType {
-    if directory { FileType::Directory } else { FileType::RegularFile }
+fn file_type(is_directory: bool) -> FileType {
+    if is_directory { FileType::Directory } else { FileType::RegularFile }
 }
 
-fn answer_entry(reply: ReplyEntry, result: Result<Status, rustix::io::Errno>) {
+fn reply_entry(reply: ReplyEntry, result: Result<InodeStatus, rustix::io::Errno>) {
     match result {
-        Ok(status) => reply.entry(&KNOWN_FOR, &attributes(&status), Generation(0)),
-        Err(error) => reply.error(refusal(error)),
+        Ok(status) => reply.entry(&ATTRIBUTE_TTL, &attributes(&status), Generation(0)),
+        Err(error) => reply.error(to_fuse_errno(error)),
     }
 }
 
-fn answer(reply: ReplyEmpty, result: Result<(), rustix::io::Errno>) {
+fn reply_empty(reply: ReplyEmpty, result: Result<(), rustix::io::Errno>) {
     match result {
         Ok(()) => reply.ok(),
-        Err(error) => reply.error(refusal(error)),
+        Err(error) => reply.error(to_fuse_errno(error)),
     }
 }
 
-fn answer_attributes(reply: ReplyAttr, result: Result<Status, rustix::io::Errno>) {
+fn reply_attributes(reply: ReplyAttr, result: Result<InodeStatus, rustix::io::Errno>) {
     match result {
-        Ok(status) => reply.attr(&KNOWN_FOR, &attributes(&status)),
-        Err(error) => reply.error(refusal(error)),
+        Ok(status) => reply.attr(&ATTRIBUTE_TTL, &attributes(&status)),
+        Err(error) => reply.error(to_fuse_errno(error)),
     }
 }
 
@@ -188,14 +195,14 @@ fn permissions(mode: u32, umask: u32) -> u16 {
     (mode & !umask & 0o7777) as u16
 }
 
-impl Filesystem for Served {
+impl Filesystem for FuseHandler {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let volume = self.volume.lock();
-        answer_entry(reply, text(name).and_then(|name| volume.lookup(parent.0, name)));
+        reply_entry(reply, to_utf8(name).and_then(|name| volume.lookup(parent.0, name)));
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        answer_attributes(reply, self.volume.lock().status(ino.0));
+        reply_attributes(reply, self.volume.lock().status(ino.0));
     }
 
     fn setattr(
@@ -220,23 +227,23 @@ impl Filesystem for Served {
         if let Some(mode) = mode {
             volume.set_mode(ino.0, permissions(mode, 0));
         }
-        let set = size.map_or(Ok(()), |size| volume.set_len(ino.0, size));
-        answer_attributes(reply, set.and_then(|()| volume.status(ino.0)));
+        let resize_result = size.map_or(Ok(()), |size| volume.set_len(ino.0, size));
+        reply_attributes(reply, resize_result.and_then(|()| volume.status(ino.0)));
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
         let mut volume = self.volume.lock();
-        answer_entry(reply, text(name).and_then(|name| volume.mkdir(parent.0, name, permissions(mode, umask))));
+        reply_entry(reply, to_utf8(name).and_then(|name| volume.mkdir(parent.0, name, permissions(mode, umask))));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let mut volume = self.volume.lock();
-        answer(reply, text(name).and_then(|name| volume.unlink(parent.0, name)));
+        reply_empty(reply, to_utf8(name).and_then(|name| volume.unlink(parent.0, name)));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let mut volume = self.volume.lock();
-        answer(reply, text(name).and_then(|name| volume.rmdir(parent.0, name)));
+        reply_empty(reply, to_utf8(name).and_then(|name| volume.rmdir(parent.0, name)));
     }
 
     fn rename(
@@ -254,19 +261,19 @@ impl Filesystem for Served {
             return reply.error(Errno::EINVAL);
         }
         let mut volume = self.volume.lock();
-        let names = text(name).and_then(|from| Ok((from, text(newname)?)));
-        answer(reply, names.and_then(|(from, to)| volume.rename((parent.0, from), (newparent.0, to), replace)));
+        let names = to_utf8(name).and_then(|from| Ok((from, to_utf8(newname)?)));
+        reply_empty(reply, names.and_then(|(from, to)| volume.rename((parent.0, from), (newparent.0, to), replace)));
     }
 
     fn link(&self, _: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let mut volume = self.volume.lock();
-        answer_entry(reply, text(newname).and_then(|name| volume.link(ino.0, newparent.0, name)));
+        reply_entry(reply, to_utf8(newname).and_then(|name| volume.link(ino.0, newparent.0, name)));
     }
 
     fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         match self.volume.lock().open(ino.0) {
             Ok(()) => reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO),
-            Err(error) => reply.error(refusal(error)),
+            Err(error) => reply.error(to_fuse_errno(error)),
         }
     }
 
@@ -281,13 +288,13 @@ impl Filesystem for Served {
         reply: ReplyCreate,
     ) {
         let mut volume = self.volume.lock();
-        let created = text(name).and_then(|name| volume.create(parent.0, name, permissions(mode, umask)));
-        match created.and_then(|status| volume.open(status.ino).map(|()| status)) {
+        let create_result = to_utf8(name).and_then(|name| volume.create(parent.0, name, permissions(mode, umask)));
+        match create_result.and_then(|status| volume.open(status.ino).map(|()| status)) {
             Ok(status) => {
                 let attributes = attributes(&status);
-                reply.created(&KNOWN_FOR, &attributes, Generation(0), FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
+                reply.created(&ATTRIBUTE_TTL, &attributes, Generation(0), FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
             }
-            Err(error) => reply.error(refusal(error)),
+            Err(error) => reply.error(to_fuse_errno(error)),
         }
     }
 
@@ -304,7 +311,7 @@ impl Filesystem for Served {
     ) {
         match self.volume.lock().read(ino.0, offset, size as usize) {
             Ok(bytes) => reply.data(&bytes),
-            Err(error) => reply.error(refusal(error)),
+            Err(error) => reply.error(to_fuse_errno(error)),
         }
     }
 
@@ -322,12 +329,12 @@ impl Filesystem for Served {
     ) {
         match self.volume.lock().write(ino.0, offset, data) {
             Ok(()) => reply.written(data.len() as u32),
-            Err(error) => reply.error(refusal(error)),
+            Err(error) => reply.error(to_fuse_errno(error)),
         }
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        // `close` makes nothing durable.
+        // `close` does not make anything durable.
         reply.ok();
     }
 
@@ -346,37 +353,39 @@ impl Filesystem for Served {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        // Synced before the answer and under the lock, so that an answered `fsync` is always durable.
-        answer(reply, self.volume.lock().fsync(ino.0));
+        // Syncs under the lock and before replying, so that a completed `fsync` is always durable.
+        reply_empty(reply, self.volume.lock().fsync(ino.0));
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        answer(reply, self.volume.lock().fsync(ino.0));
+        reply_empty(reply, self.volume.lock().fsync(ino.0));
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let volume = self.volume.lock();
         let entries = match volume.entries(ino.0) {
             Ok(entries) => entries,
-            Err(error) => return reply.error(refusal(error)),
+            Err(error) => return reply.error(to_fuse_errno(error)),
         };
-        let own = [".", ".."].map(|name| (ino.0, FileType::Directory, name.to_owned()));
-        let named = entries.iter().map(|(name, named)| {
-            let directory = volume.entries(*named).is_ok();
-            (*named, kind(directory), name.clone())
+
+        let dot_entries = [".", ".."].map(|name| (ino.0, FileType::Directory, name.to_owned()));
+        let children = entries.iter().map(|(name, child_ino)| {
+            let is_directory = volume.entries(*child_ino).is_ok();
+            (*child_ino, file_type(is_directory), name.clone())
         });
+
         let mut listings = self.listings.lock();
-        listings.last += 1;
-        let handle = listings.last;
-        listings.open.insert(handle, own.into_iter().chain(named).collect());
+        listings.last_handle += 1;
+        let handle = listings.last_handle;
+        listings.entries_by_handle.insert(handle, dot_entries.into_iter().chain(children).collect());
         reply.opened(FileHandle(handle), FopenFlags::empty());
     }
 
     fn readdir(&self, _: &Request, _: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         let listings = self.listings.lock();
-        let entries = listings.open.get(&fh.0).map(Vec::as_slice).unwrap_or_default();
-        for ((ino, kind, name), next) in entries.iter().zip(1..).skip(offset as usize) {
-            if reply.add(INodeNo(*ino), next, *kind, name) {
+        let entries = listings.entries_by_handle.get(&fh.0).map(Vec::as_slice).unwrap_or_default();
+        for ((ino, kind, name), next_offset) in entries.iter().zip(1..).skip(offset as usize) {
+            if reply.add(INodeNo(*ino), next_offset, *kind, name) {
                 break;
             }
         }
@@ -384,24 +393,24 @@ impl Filesystem for Served {
     }
 
     fn releasedir(&self, _: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.listings.lock().open.remove(&fh.0);
+        self.listings.lock().entries_by_handle.remove(&fh.0);
         reply.ok();
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         // Free space is that of the underlying file system.
-        match rustix::fs::statvfs(self.volume.lock().store()) {
-            Ok(below) => reply.statfs(
-                below.f_blocks,
-                below.f_bfree,
-                below.f_bavail,
-                below.f_files,
-                below.f_ffree,
-                below.f_bsize as u32,
+        match rustix::fs::statvfs(self.volume.lock().backing_dir()) {
+            Ok(stats) => reply.statfs(
+                stats.f_blocks,
+                stats.f_bfree,
+                stats.f_bavail,
+                stats.f_files,
+                stats.f_ffree,
+                stats.f_bsize as u32,
                 255,
-                below.f_frsize as u32,
+                stats.f_frsize as u32,
             ),
-            Err(error) => reply.error(refusal(error)),
+            Err(error) => reply.error(to_fuse_errno(error)),
         }
     }
 
@@ -415,15 +424,19 @@ impl Filesystem for Served {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        const KEEP: i32 = 1;
-        const PUNCH: i32 = 2;
-        const ZERO: i32 = 16;
+        const KEEP_SIZE: i32 = 1;
+        const PUNCH_HOLE: i32 = 2;
+        const ZERO_RANGE: i32 = 16;
+
         let mut volume = self.volume.lock();
         let result = match mode {
-            0 | KEEP => volume.allocate(ino.0, offset, length, mode == KEEP),
-            mode if mode == PUNCH | KEEP || mode == ZERO | KEEP => volume.zero(ino.0, offset, length),
+            0 | KEEP_SIZE => volume.allocate(ino.0, offset, length, mode == KEEP_SIZE),
+            mode if mode == PUNCH_HOLE | KEEP_SIZE || mode == ZERO_RANGE | KEEP_SIZE => {
+                volume.zero(ino.0, offset, length)
+            }
             _ => Err(rustix::io::Errno::OPNOTSUPP),
         };
-        answer(reply, result);
+
+        reply_empty(reply, result);
     }
 }

@@ -1,9 +1,10 @@
-//! A volume: names and files, with their state before and after a power cut.
+//! A simulated volume that loses unsynced changes in a power cut. It combines the directory tree with the contents of
+//! the files.
 
 use super::{
     Ino, Losses, ROOT,
-    image::Image,
-    names::{Entries, Names},
+    directory_tree::{DirectoryTree, Entries},
+    image::FileImage,
 };
 use bulkhead_loadtest::clock;
 use rand::{SeedableRng as _, rngs::StdRng};
@@ -16,111 +17,112 @@ use std::{
 
 /// The attributes of a file or directory, as in `stat`.
 #[derive(Debug, Clone, Copy)]
-pub struct Status {
+pub struct InodeStatus {
     pub ino: Ino,
-    pub directory: bool,
+    pub is_directory: bool,
     pub len: u64,
     pub links: u32,
     pub mode: u16,
-    pub changed: SystemTime,
+    pub modified_at: SystemTime,
 }
 
 /// The state of one mount point.
 #[derive(Debug)]
 pub struct Volume {
-    store: PathBuf,
-    names: Names,
-    files: BTreeMap<Ino, Image>,
+    backing_dir: PathBuf,
+    tree: DirectoryTree,
+    files: BTreeMap<Ino, FileImage>,
     modes: BTreeMap<Ino, u16>,
-    changed: BTreeMap<Ino, SystemTime>,
-    open: BTreeMap<Ino, u64>,
-    last: Ino,
-    dice: StdRng,
+    modified_at: BTreeMap<Ino, SystemTime>,
+    open_counts: BTreeMap<Ino, u64>,
+    last_ino: Ino,
+    rng: StdRng,
 }
 
 /// Methods named after system calls behave like them and return the same errors.
 impl Volume {
-    /// An empty volume that keeps durable bytes in the directory `store`, which must be empty.
-    pub fn new(store: &Path, seed: u64) -> Self {
+    /// Creates an empty volume that keeps durable bytes in `backing_dir`, which must be empty.
+    pub fn new(backing_dir: &Path, seed: u64) -> Self {
         Self {
-            store: store.to_owned(),
-            names: Names::new(),
+            backing_dir: backing_dir.to_owned(),
+            tree: DirectoryTree::new(),
             files: BTreeMap::new(),
             modes: BTreeMap::from([(ROOT, 0o700)]),
-            changed: BTreeMap::new(),
-            open: BTreeMap::new(),
-            last: ROOT,
-            dice: StdRng::seed_from_u64(seed),
+            modified_at: BTreeMap::new(),
+            open_counts: BTreeMap::new(),
+            last_ino: ROOT,
+            rng: StdRng::seed_from_u64(seed),
         }
     }
 
     /// Simulates a power cut. The volume must not be mounted.
     ///
     /// # Errors
-    /// When the durable bytes cannot be written.
+    /// Fails if the durable bytes cannot be written.
     pub fn cut(&mut self) -> std::io::Result<Losses> {
-        self.open.clear();
-        let mut losses = self.names.cut(&mut self.dice);
-        self.forget_unneeded();
+        self.open_counts.clear();
+        let mut losses = self.tree.cut(&mut self.rng);
+        self.delete_unreachable_files();
         for image in self.files.values_mut() {
-            losses += image.cut(&mut self.dice)?;
+            losses += image.cut(&mut self.rng)?;
         }
         Ok(losses)
     }
 
     /// The directory with the durable bytes.
-    pub fn store(&self) -> &Path {
-        &self.store
+    pub fn backing_dir(&self) -> &Path {
+        &self.backing_dir
     }
 
-    pub fn lookup(&self, dir: Ino, name: &str) -> Result<Status, Errno> {
+    pub fn lookup(&self, dir: Ino, name: &str) -> Result<InodeStatus, Errno> {
         self.status(self.find(dir, name)?)
     }
 
-    pub fn status(&self, ino: Ino) -> Result<Status, Errno> {
-        let directory = self.names.is_directory(ino);
+    pub fn status(&self, ino: Ino) -> Result<InodeStatus, Errno> {
+        let is_directory = self.tree.is_directory(ino);
         let len = match self.files.get(&ino) {
             Some(image) => image.len(),
-            None if directory => 4096,
+            None if is_directory => 4096,
             None => return Err(Errno::NOENT),
         };
-        let links = if directory { 2 } else { self.names.links(ino) as u32 };
+
+        let links = if is_directory { 2 } else { self.tree.links(ino) as u32 };
         let mode = self.modes.get(&ino).copied().unwrap_or(0o600);
-        let changed = self.changed.get(&ino).copied().unwrap_or(SystemTime::UNIX_EPOCH);
-        Ok(Status { ino, directory, len, links, mode, changed })
+        let modified_at = self.modified_at.get(&ino).copied().unwrap_or(SystemTime::UNIX_EPOCH);
+        Ok(InodeStatus { ino, is_directory, len, links, mode, modified_at })
     }
 
     pub fn entries(&self, dir: Ino) -> Result<&Entries, Errno> {
-        self.names.entries(dir).ok_or(Errno::NOTDIR)
+        self.tree.entries(dir).ok_or(Errno::NOTDIR)
     }
 
-    pub fn create(&mut self, dir: Ino, name: &str, mode: u16) -> Result<Status, Errno> {
-        let ino = self.new_name(dir, name)?;
-        let image = Image::create(&self.file(ino)).map_err(errno)?;
+    pub fn create(&mut self, dir: Ino, name: &str, mode: u16) -> Result<InodeStatus, Errno> {
+        let ino = self.allocate_ino(dir, name)?;
+        let image = FileImage::create(&self.backing_file(ino)).map_err(to_errno)?;
         self.files.insert(ino, image);
-        self.begin(dir, name, ino, mode)
+        self.add_new_entry(dir, name, ino, mode)
     }
 
-    pub fn mkdir(&mut self, dir: Ino, name: &str, mode: u16) -> Result<Status, Errno> {
-        let ino = self.new_name(dir, name)?;
-        self.names.make_directory(ino);
-        self.begin(dir, name, ino, mode)
+    pub fn mkdir(&mut self, dir: Ino, name: &str, mode: u16) -> Result<InodeStatus, Errno> {
+        let ino = self.allocate_ino(dir, name)?;
+        self.tree.make_directory(ino);
+        self.add_new_entry(dir, name, ino, mode)
     }
 
-    pub fn link(&mut self, ino: Ino, dir: Ino, name: &str) -> Result<Status, Errno> {
-        if self.names.is_directory(ino) {
+    pub fn link(&mut self, ino: Ino, dir: Ino, name: &str) -> Result<InodeStatus, Errno> {
+        if self.tree.is_directory(ino) {
             return Err(Errno::PERM);
         }
-        self.absent(dir, name)?;
-        self.names.add(dir, name, ino);
+        self.ensure_absent(dir, name)?;
+        self.tree.add(dir, name, ino);
         self.status(ino)
     }
 
     pub fn unlink(&mut self, dir: Ino, name: &str) -> Result<(), Errno> {
-        if self.names.is_directory(self.find(dir, name)?) {
+        if self.tree.is_directory(self.find(dir, name)?) {
             return Err(Errno::ISDIR);
         }
-        self.names.remove(dir, name);
+        self.tree.remove(dir, name);
         Ok(())
     }
 
@@ -129,7 +131,7 @@ impl Volume {
         if !self.entries(ino)?.is_empty() {
             return Err(Errno::NOTEMPTY);
         }
-        self.names.remove(dir, name);
+        self.tree.remove(dir, name);
         Ok(())
     }
 
@@ -137,78 +139,79 @@ impl Volume {
         let ino = self.find(from.0, from.1)?;
         match self.find(to.0, to.1) {
             Ok(_) if !replace => return Err(Errno::EXIST),
-            Ok(there) if there == ino => return Ok(()),
-            Ok(there) => match (self.names.is_directory(ino), self.names.is_directory(there)) {
+            Ok(existing) if existing == ino => return Ok(()),
+            Ok(existing) => match (self.tree.is_directory(ino), self.tree.is_directory(existing)) {
                 (true, false) => return Err(Errno::NOTDIR),
                 (false, true) => return Err(Errno::ISDIR),
-                (true, true) if !self.entries(there)?.is_empty() => return Err(Errno::NOTEMPTY),
+                (true, true) if !self.entries(existing)?.is_empty() => return Err(Errno::NOTEMPTY),
                 (true, true) | (false, false) => {}
             },
             Err(Errno::NOENT) => {}
             Err(error) => return Err(error),
         }
-        self.names.rename(from, to, ino);
+
+        self.tree.rename(from, to, ino);
         Ok(())
     }
 
     pub fn open(&mut self, ino: Ino) -> Result<(), Errno> {
         self.status(ino)?;
-        *self.open.entry(ino).or_default() += 1;
+        *self.open_counts.entry(ino).or_default() += 1;
         Ok(())
     }
 
     pub fn close(&mut self, ino: Ino) {
-        let Some(count) = self.open.get_mut(&ino) else { return };
+        let Some(count) = self.open_counts.get_mut(&ino) else { return };
         *count -= 1;
         if *count == 0 {
-            self.open.remove(&ino);
-            if self.names.links(ino) == 0 {
-                self.forget_unneeded();
+            self.open_counts.remove(&ino);
+            if self.tree.links(ino) == 0 {
+                self.delete_unreachable_files();
             }
         }
     }
 
-    pub fn read(&self, ino: Ino, at: u64, size: usize) -> Result<Vec<u8>, Errno> {
-        self.files.get(&ino).ok_or(Errno::NOENT)?.read(at, size).map_err(errno)
+    pub fn read(&self, ino: Ino, offset: u64, size: usize) -> Result<Vec<u8>, Errno> {
+        self.files.get(&ino).ok_or(Errno::NOENT)?.read(offset, size).map_err(to_errno)
     }
 
-    pub fn write(&mut self, ino: Ino, at: u64, bytes: &[u8]) -> Result<(), Errno> {
-        self.image(ino)?.write(at, bytes).map_err(errno)
+    pub fn write(&mut self, ino: Ino, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
+        self.image_mut(ino)?.write(offset, bytes).map_err(to_errno)
     }
 
     pub fn set_len(&mut self, ino: Ino, len: u64) -> Result<(), Errno> {
-        self.image(ino)?.set_len(len).map_err(errno)
+        self.image_mut(ino)?.set_len(len).map_err(to_errno)
     }
 
     pub fn set_mode(&mut self, ino: Ino, mode: u16) {
         self.modes.insert(ino, mode);
     }
 
-    /// Only changes the length: space is unlimited here.
-    pub fn allocate(&mut self, ino: Ino, at: u64, len: u64, keep_length: bool) -> Result<(), Errno> {
-        let image = self.image(ino)?;
-        let end = at.checked_add(len).ok_or(Errno::FBIG)?;
-        if keep_length || end <= image.len() { Ok(()) } else { image.set_len(end).map_err(errno) }
+    /// Implements `fallocate`. It only changes the length, because the volume does not limit space.
+    pub fn allocate(&mut self, ino: Ino, offset: u64, len: u64, keep_length: bool) -> Result<(), Errno> {
+        let image = self.image_mut(ino)?;
+        let end = offset.checked_add(len).ok_or(Errno::FBIG)?;
+        if keep_length || end <= image.len() { Ok(()) } else { image.set_len(end).map_err(to_errno) }
     }
 
-    pub fn zero(&mut self, ino: Ino, at: u64, len: u64) -> Result<(), Errno> {
-        self.image(ino)?.zero(at, len).map_err(errno)
+    pub fn zero(&mut self, ino: Ino, offset: u64, len: u64) -> Result<(), Errno> {
+        self.image_mut(ino)?.zero(offset, len).map_err(to_errno)
     }
 
     pub fn fsync(&mut self, ino: Ino) -> Result<(), Errno> {
-        if self.names.is_directory(ino) {
-            self.names.sync(ino);
-            self.forget_unneeded();
+        if self.tree.is_directory(ino) {
+            self.tree.sync(ino);
+            self.delete_unreachable_files();
             return Ok(());
         }
-        self.files.get_mut(&ino).ok_or(Errno::NOENT)?.sync().map_err(errno)
+        self.files.get_mut(&ino).ok_or(Errno::NOENT)?.sync().map_err(to_errno)
     }
 
     fn find(&self, dir: Ino, name: &str) -> Result<Ino, Errno> {
         self.entries(dir)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
-    fn absent(&self, dir: Ino, name: &str) -> Result<(), Errno> {
+    fn ensure_absent(&self, dir: Ino, name: &str) -> Result<(), Errno> {
         match self.find(dir, name) {
             Ok(_) => Err(Errno::EXIST),
             Err(Errno::NOENT) => Ok(()),
@@ -216,45 +219,51 @@ impl Volume {
         }
     }
 
-    fn new_name(&mut self, dir: Ino, name: &str) -> Result<Ino, Errno> {
-        self.absent(dir, name)?;
-        self.last += 1;
-        Ok(self.last)
+    fn allocate_ino(&mut self, dir: Ino, name: &str) -> Result<Ino, Errno> {
+        self.ensure_absent(dir, name)?;
+        self.last_ino += 1;
+        Ok(self.last_ino)
     }
 
-    fn begin(&mut self, dir: Ino, name: &str, ino: Ino, mode: u16) -> Result<Status, Errno> {
+    fn add_new_entry(&mut self, dir: Ino, name: &str, ino: Ino, mode: u16) -> Result<InodeStatus, Errno> {
         self.modes.insert(ino, mode);
-        self.changed.insert(ino, clock::wall().into());
-        self.names.add(dir, name, ino);
+        self.modified_at.insert(ino, clock::wall_time().into());
+        self.tree.add(dir, name, ino);
         self.status(ino)
     }
 
-    /// A file to change. Updates its time.
-    fn image(&mut self, ino: Ino) -> Result<&mut Image, Errno> {
-        self.changed.insert(ino, clock::wall().into());
+    /// Returns a file for modification, and updates its modification time.
+    fn image_mut(&mut self, ino: Ino) -> Result<&mut FileImage, Errno> {
+        self.modified_at.insert(ino, clock::wall_time().into());
         self.files.get_mut(&ino).ok_or(Errno::NOENT)
     }
 
-    /// Deletes files that no process can reach, not even after a power cut.
-    fn forget_unneeded(&mut self) {
-        let needed = self.names.needed();
-        let unneeded: Vec<Ino> =
-            self.files.keys().filter(|ino| !needed.contains(ino) && !self.open.contains_key(ino)).copied().collect();
-        for ino in unneeded {
+    /// Deletes files that are not open and that no directory entry refers to, either now or after any possible power
+    /// cut.
+    fn delete_unreachable_files(&mut self) {
+        let reachable = self.tree.reachable_inodes();
+        let unreachable_inodes: Vec<Ino> = self
+            .files
+            .keys()
+            .filter(|ino| !reachable.contains(ino) && !self.open_counts.contains_key(ino))
+            .copied()
+            .collect();
+
+        for ino in unreachable_inodes {
             self.files.remove(&ino);
             self.modes.remove(&ino);
-            self.changed.remove(&ino);
-            if let Err(error) = std::fs::remove_file(self.file(ino)) {
-                eprintln!("{} stays: {error}", self.file(ino).display());
+            self.modified_at.remove(&ino);
+            if let Err(error) = std::fs::remove_file(self.backing_file(ino)) {
+                eprintln!("{} stays: {error}", self.backing_file(ino).display());
             }
         }
     }
 
-    fn file(&self, ino: Ino) -> PathBuf {
-        self.store.join(ino.to_string())
+    fn backing_file(&self, ino: Ino) -> PathBuf {
+        self.backing_dir.join(ino.to_string())
     }
 }
 
-fn errno(error: std::io::Error) -> Errno {
+fn to_errno(error: std::io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }

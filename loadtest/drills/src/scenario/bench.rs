@@ -1,27 +1,29 @@
-//! `bench`: throughput and latency of PUT and GET for several sizes and numbers of clients, through the router and straight to a node.
+//! `bench`: measures the throughput and latency of PUT and GET for several sizes and numbers of clients, through the
+//! router and directly to a node.
 //!
-//! The loop is closed: use it to compare builds, not to predict latency under an open load. Every GET is compared byte for byte.
+//! The load is closed-loop: use it to compare builds, not to predict latency under an open-loop load. Every GET is
+//! compared byte for byte.
 
-use crate::settings::{Service, Site};
+use crate::settings::{ServiceOptions, TestSite};
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::{Outcome, PayloadHash, Put, Session, Target},
-    driver::{Done, WRONG_BYTES, Worker},
-    fleet::{ListedProcess, Role},
+    driver::{StepResult, WRONG_BYTES, Worker},
+    fleet::{ProcessInfo, Role},
     meter::Meter,
-    report::{Point, parse_size},
+    report::{BenchmarkRow, parse_size},
     workload::{Content, content::Mismatch},
 };
 use clap::Args;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-/// Objects each client writes in turn, over and over.
+/// The number of keys that each client overwrites in rotation.
 const KEYS_PER_CLIENT: u64 = 4;
 
 #[derive(Debug, Args)]
-pub struct Bench {
+pub struct BenchOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Object sizes
     #[arg(long, value_delimiter = ',', value_parser = parse_size, default_value = "4KiB,1MiB,16MiB")]
     sizes: Vec<u64>,
@@ -45,7 +47,7 @@ pub struct Bench {
     json: Option<PathBuf>,
 }
 
-/// A way to the service: through the router, or direct.
+/// A path to the service: through the router, or directly to a node.
 struct Route {
     name: &'static str,
     target: Arc<Target>,
@@ -60,38 +62,42 @@ enum Operation {
 /// Runs the benchmark and prints its table.
 ///
 /// # Errors
-/// When the service cannot be reached, the bucket cannot be made, or a read returned wrong bytes. Other failing operations
-/// are counted.
-pub async fn run(bench: &Bench) -> anyhow::Result<()> {
-    let site = bench.service.open().await?;
+/// Fails if the service cannot be reached, the bucket cannot be created, or a read returned wrong bytes. Other failed
+/// operations are only counted.
+pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
+    let site = options.service.open().await?;
     let target = site.target.clone();
-    let bucket = super::new_bucket(&target, &bench.bucket_prefix).await?;
+    let bucket = super::new_bucket(&target, &options.bucket_prefix).await?;
     let processes = local_processes(&site).await;
-    let routes = routes(bench, &target, &bucket, &processes).await?;
-    let meter = Meter::new(&processes, site.cluster.data());
-    println!("{}", Point::head());
-    let mut points = Vec::new();
-    for &object_bytes in &bench.sizes {
-        for &clients in &bench.clients {
+    let routes = routes(options, &target, &bucket, &processes).await?;
+    let meter = Meter::new(&processes, site.cluster.data_dir());
+    println!("{}", BenchmarkRow::header());
+
+    let mut rows = Vec::new();
+    for &object_bytes in &options.sizes {
+        for &clients in &options.clients {
             for route in &routes {
                 // GET reads the objects that PUT has just written.
                 for operation in [Operation::Put, Operation::Get] {
-                    let point = measure(bench, &bucket, route, operation, object_bytes, clients, &meter).await?;
-                    println!("{}", point.line());
-                    points.push(point);
+                    let benchmark_row =
+                        measure(options, &bucket, route, operation, object_bytes, clients, &meter).await?;
+                    println!("{}", benchmark_row.line());
+                    rows.push(benchmark_row);
                 }
             }
         }
     }
-    if let Some(path) = &bench.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&points)?)
+
+    if let Some(path) = &options.json {
+        std::fs::write(path, serde_json::to_vec_pretty(&rows)?)
             .with_context(|| format!("writing {}", path.display()))?;
     }
-    report_errors(&points)
+    report_errors(&rows)
 }
 
-/// The processes of a local cluster. Without one the list is empty, and the cost columns are missing.
-pub(super) async fn local_processes(site: &Site) -> Vec<ListedProcess> {
+/// Returns the processes of the local cluster. If there is no local cluster, the list is empty and the results omit the
+/// servers' CPU time and flushes.
+pub(super) async fn local_processes(site: &TestSite) -> Vec<ProcessInfo> {
     match site.cluster.list().await {
         Ok(processes) => processes,
         Err(error) => {
@@ -102,53 +108,58 @@ pub(super) async fn local_processes(site: &Site) -> Vec<ListedProcess> {
 }
 
 async fn routes(
-    bench: &Bench,
+    options: &BenchOptions,
     target: &Arc<Target>,
     bucket: &str,
-    processes: &[ListedProcess],
+    processes: &[ProcessInfo],
 ) -> anyhow::Result<Vec<Route>> {
     let mut routes = Vec::new();
-    if !bench.direct {
+    if !options.direct {
         routes.push(Route { name: "router", target: target.clone() });
     }
-    if bench.router_only {
+    if options.router_only {
         return Ok(routes);
     }
-    match serving_node(target, bucket, processes).await {
+
+    match find_serving_node(target, bucket, processes).await {
         Some(node) => routes.push(Route { name: "direct", target: node }),
-        None if bench.direct => anyhow::bail!("no node of the local cluster serves the bucket; is DATA the right one?"),
+        None if options.direct => {
+            anyhow::bail!("no node of the local cluster serves the bucket; is DATA the right one?")
+        }
         None => eprintln!("no node of the account's cell is on this machine: measuring through the router only"),
     }
+
     Ok(routes)
 }
 
-/// Finds a node that serves the account: only nodes of its cell know its bucket.
-pub(super) async fn serving_node(
+/// Finds a node that serves the account. Only the nodes of the account's cell have its bucket.
+pub(super) async fn find_serving_node(
     target: &Arc<Target>,
     bucket: &str,
-    processes: &[ListedProcess],
+    processes: &[ProcessInfo],
 ) -> Option<Arc<Target>> {
-    for row in processes.iter().filter(|row| row.role == Role::Cell && row.alive) {
-        let node = Arc::new(target.at(row.address("s3").ok()?).over(row.tls().ok()?));
+    for process in processes.iter().filter(|process| process.role == Role::Cell && process.alive) {
+        let node = Arc::new(target.with_address(process.address("s3").ok()?).with_tls(process.tls().ok()?));
         let mut session = Session::new(node.clone(), PayloadHash::Unsigned);
         let query = bulkhead_loadtest::client::ListQuery { bucket, ..Default::default() };
         if let Outcome::Ok(_) = session.list_page(&query, None).await {
             return Some(node);
         }
     }
+
     None
 }
 
 async fn measure(
-    bench: &Bench,
+    options: &BenchOptions,
     bucket: &str,
     route: &Route,
     operation: Operation,
     object_bytes: u64,
     clients: usize,
     meter: &Meter,
-) -> anyhow::Result<Point> {
-    let window = Duration::from_secs(bench.seconds.max(1));
+) -> anyhow::Result<BenchmarkRow> {
+    let window = Duration::from_secs(options.seconds.max(1));
     let mut workers: Vec<Client> =
         (0..clients).map(|index| Client::new(route, operation, bucket, object_bytes, clients, index)).collect();
     if operation == Operation::Get {
@@ -156,12 +167,13 @@ async fn measure(
             worker.prepare().await?;
         }
     }
+
     let (sample, cost) = meter.measure(workers, window).await;
     let name = match operation {
         Operation::Put => "PUT",
         Operation::Get => "GET",
     };
-    Ok(Point::new(name, route.name, object_bytes, clients, &sample, cost))
+    Ok(BenchmarkRow::new(name, route.name, object_bytes, clients, &sample, cost))
 }
 
 /// One client of the benchmark: a connection and a few keys of its own.
@@ -171,7 +183,7 @@ struct Client {
     bucket: String,
     prefix: String,
     object_bytes: u64,
-    turn: u64,
+    request_number: u64,
 }
 
 impl Client {
@@ -182,18 +194,18 @@ impl Client {
             bucket: bucket.to_owned(),
             prefix: format!("{}/{object_bytes}/{clients}/{index}", route.name),
             object_bytes,
-            turn: 0,
+            request_number: 0,
         }
     }
 
-    fn key(&self, turn: u64) -> String {
-        format!("{}/{}", self.prefix, turn % KEYS_PER_CLIENT)
+    fn key(&self, request_number: u64) -> String {
+        format!("{}/{}", self.prefix, request_number % KEYS_PER_CLIENT)
     }
 
-    /// Writes the objects that the PUT window did not reach.
+    /// Writes the objects that this client will read, if the PUT measurement finished before writing them.
     async fn prepare(&mut self) -> anyhow::Result<()> {
-        for turn in 0..KEYS_PER_CLIENT {
-            let key = self.key(turn);
+        for request_number in 0..KEYS_PER_CLIENT {
+            let key = self.key(request_number);
             if !matches!(self.session.head(&self.bucket, &key).await, Outcome::Ok(_)) {
                 self.put(&key).await.required("preparing the objects to read")?;
             }
@@ -207,15 +219,15 @@ impl Client {
     }
 
     async fn get(&mut self, key: &str) -> Outcome<Result<u64, Mismatch>> {
-        let expected = Content::of(key, 1, self.object_bytes);
+        let expected = Content::new(key, 1, self.object_bytes);
         self.session.get_verified(&self.bucket, key, expected).await
     }
 }
 
 impl Worker for Client {
-    async fn step(&mut self) -> Done {
-        let key = self.key(self.turn);
-        self.turn += 1;
+    async fn step(&mut self) -> StepResult {
+        let key = self.key(self.request_number);
+        self.request_number += 1;
         let outcome = match self.operation {
             Operation::Put => self.put(&key).await.map(Ok),
             Operation::Get => self.get(&key).await,
@@ -224,38 +236,43 @@ impl Worker for Client {
     }
 }
 
-fn report_errors(points: &[Point]) -> anyhow::Result<()> {
-    let mut wrong = 0;
-    for point in points {
-        for (error, count) in &point.errors {
-            eprintln!("{} {} {}: {count} times {error}", point.operation, point.through, point.clients);
-            wrong += if error.starts_with(WRONG_BYTES) { *count } else { 0 };
+fn report_errors(rows: &[BenchmarkRow]) -> anyhow::Result<()> {
+    let mut wrong_reads = 0;
+    for benchmark_row in rows {
+        for (error, count) in &benchmark_row.errors {
+            eprintln!(
+                "{} {} {}: {count} times {error}",
+                benchmark_row.operation, benchmark_row.via, benchmark_row.clients
+            );
+            wrong_reads += if error.starts_with(WRONG_BYTES) { *count } else { 0 };
         }
     }
-    anyhow::ensure!(wrong == 0, "{wrong} reads returned wrong bytes");
+
+    anyhow::ensure!(wrong_reads == 0, "{wrong_reads} reads returned wrong bytes");
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Defect, Fake};
+    use crate::fake::{Defect, FakeStore};
 
-    async fn wrong_bytes(sin: Defect) -> u64 {
-        let fake = Fake::start(sin).await;
+    async fn count_wrong_reads(defect: Defect) -> u64 {
+        let fake = FakeStore::start(defect).await;
         let route = Route { name: "fake", target: fake.target.clone() };
         let mut reader = Client::new(&route, Operation::Get, "b", 4096, 1, 0);
-        reader.prepare().await.expect("the fake stores");
-        let mut wrong = 0;
+        reader.prepare().await.expect("the fake store accepts the objects");
+
+        let mut wrong_reads = 0;
         for _ in 0..100 {
-            wrong += u64::from(reader.step().await.error.is_some());
+            wrong_reads += u64::from(reader.step().await.error.is_some());
         }
-        wrong
+        wrong_reads
     }
 
     #[tokio::test]
-    async fn a_read_of_wrong_bytes_is_an_error_and_not_an_operation() {
-        assert_eq!(wrong_bytes(Defect::None).await, 0);
-        assert!(wrong_bytes(Defect::Corrupt).await > 0);
+    async fn read_with_wrong_bytes_counts_as_an_error() {
+        assert_eq!(count_wrong_reads(Defect::None).await, 0);
+        assert!(count_wrong_reads(Defect::Corrupt).await > 0);
     }
 }

@@ -1,28 +1,29 @@
-//! `bigobject`: uploads one large object in parts and downloads it in one stream, while sampling the memory of router and nodes.
+//! `bigobject`: uploads one large object in parts and downloads it in one stream, while sampling the memory of router
+//! and nodes.
 
-use super::peaks::{self, Peaks};
+use super::peak_memory::{self, PeakMemory};
 use crate::{
     limits::{PART_BYTES, RESIDENT_BYTES_MAX},
-    settings::Service,
+    settings::ServiceOptions,
 };
 use bulkhead_loadtest::{
     client::{Condition, Part, PayloadHash, Session, Target, Upload},
     clock,
     driver::join_tasks,
-    report::{parse_size, size},
+    report::{format_size, parse_size},
     workload::Content,
 };
 use clap::Args;
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
-/// Long, because a part may wait for the disk.
+/// The request timeout. It is long, because the upload of a part may wait for the disk.
 const PART_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Args)]
-pub struct BigObject {
+pub struct BigObjectOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// The object's size
     #[arg(long, value_parser = parse_size, default_value = "4GiB")]
     size: u64,
@@ -34,43 +35,46 @@ pub struct BigObject {
     keep: bool,
 }
 
-/// Uploads, downloads and checks the object, and prints times and memory.
+/// Uploads, downloads and verifies the object, and prints the times and memory use.
 ///
 /// # Errors
-/// When anything fails, a byte is wrong, or a router or node held more than 300 MiB.
-pub async fn run(big: &BigObject) -> anyhow::Result<()> {
-    let site = big.service.open().await?;
+/// Fails if an operation fails, a byte is wrong, or a router or node used more than 300 MiB of memory.
+pub async fn run(options: &BigObjectOptions) -> anyhow::Result<()> {
+    let site = options.service.open().await?;
     let target = site.target.clone();
-    let bucket = format!("bigobject-{}", clock::stamp());
+    let bucket = format!("bigobject-{}", clock::unix_millis());
     let key = "one/large object";
-    let content = Content::of(key, 1, big.size);
+    let content = Content::new(key, 1, options.size);
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(PART_TIMEOUT);
-    super::first_bucket(&target, &bucket).await?;
-    // Without local servers the run fails, but only after it has printed the transfer rates.
-    let watcher = Peaks::watch(&site.cluster).await;
+    super::create_first_bucket(&target, &bucket).await?;
 
-    let begun = clock::now();
-    upload(big, &target, &bucket, key, content).await?;
-    print_rate("uploaded", big.size, clock::now() - begun);
-    let begun = clock::now();
+    // This fails if no server runs on this machine. The error is returned only after the transfers, so that their rates
+    // are still printed.
+    let memory_watcher = PeakMemory::watch(&site.cluster).await;
+
+    let started_at = clock::now();
+    upload(options, &target, &bucket, key, content).await?;
+    print_rate("uploaded", options.size, clock::now() - started_at);
+    let started_at = clock::now();
     let download = session.get(&bucket, key).await.required("reading the object")?;
-    anyhow::ensure!(download.length == big.size, "the object has {} bytes", download.length);
+    anyhow::ensure!(download.length == options.size, "the object has {} bytes", download.length);
     download.verify(content, 0).await.required("reading the object")??;
-    print_rate("downloaded and verified", big.size, clock::now() - begun);
+    print_rate("downloaded and verified", options.size, clock::now() - started_at);
 
-    let peaks = watcher?.take();
+    let peaks = memory_watcher?.take();
     for (name, bytes) in &peaks {
         println!("{name}: at most {} MiB resident", bytes >> 20);
     }
-    if !big.keep {
+
+    if !options.keep {
         session.delete(&bucket, key).await.required("deleting the object")?;
         session.delete_bucket(&bucket).await.required("deleting the bucket")?;
     }
-    peaks::check(&peaks, RESIDENT_BYTES_MAX)
+    peak_memory::check(&peaks, RESIDENT_BYTES_MAX)
 }
 
 async fn upload(
-    big: &BigObject,
+    options: &BigObjectOptions,
     target: &Arc<Target>,
     bucket: &str,
     key: &str,
@@ -78,16 +82,17 @@ async fn upload(
 ) -> anyhow::Result<()> {
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(PART_TIMEOUT);
     let upload = session.create_upload(bucket, key, 1).await.required("starting the upload")?;
-    let count = content.len().div_ceil(PART_BYTES);
+    let part_count = content.len().div_ceil(PART_BYTES);
     let mut tasks = JoinSet::new();
-    for worker in 0..big.parallel.max(1) {
-        let numbers = (worker..count).step_by(big.parallel.max(1) as usize).collect::<Vec<_>>();
-        tasks.spawn(upload_parts(target.clone(), upload.clone(), content, numbers));
+    for worker in 0..options.parallel.max(1) {
+        let part_indexes = (worker..part_count).step_by(options.parallel.max(1) as usize).collect::<Vec<_>>();
+        tasks.spawn(upload_parts(target.clone(), upload.clone(), content, part_indexes));
     }
+
     let mut parts = join_tasks(tasks).await?.concat();
     parts.sort_unstable_by_key(|part| part.number);
     session.complete_upload(&upload, &parts, &Condition::Always).await.required("completing the upload")?;
-    println!("{} parts of {}", parts.len(), size(PART_BYTES));
+    println!("{} parts of {}", parts.len(), format_size(PART_BYTES));
     Ok(())
 }
 
@@ -95,21 +100,25 @@ async fn upload_parts(
     target: Arc<Target>,
     upload: Upload,
     content: Content,
-    numbers: Vec<u64>,
+    part_indexes: Vec<u64>,
 ) -> anyhow::Result<Vec<Part>> {
     let mut session = Session::new(target, PayloadHash::Unsigned).with_timeout(PART_TIMEOUT);
-    let mut parts = Vec::with_capacity(numbers.len());
-    for number in numbers {
-        let range = number * PART_BYTES..((number + 1) * PART_BYTES).min(content.len());
-        let part = session.upload_part(&upload, u32::try_from(number + 1)?, content, range).await;
+    let mut parts = Vec::with_capacity(part_indexes.len());
+    for part_index in part_indexes {
+        let range = part_index * PART_BYTES..((part_index + 1) * PART_BYTES).min(content.len());
+        let part = session.upload_part(&upload, u32::try_from(part_index + 1)?, content, range).await;
         parts.push(part.required("uploading a part")?);
     }
     Ok(parts)
 }
 
-fn print_rate(what: &str, bytes: u64, took: Duration) {
-    let seconds = took.as_secs_f64();
-    println!("{what} {} in {seconds:.1} s, {:.0} MiB/s", size(bytes), bytes as f64 / f64::from(1 << 20) / seconds);
+fn print_rate(action: &str, bytes: u64, elapsed: Duration) {
+    let seconds = elapsed.as_secs_f64();
+    println!(
+        "{action} {} in {seconds:.1} s, {:.0} MiB/s",
+        format_size(bytes),
+        bytes as f64 / f64::from(1 << 20) / seconds
+    );
 }
 
 #[cfg(test)]
@@ -117,8 +126,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_above_the_bound_fails_the_run() {
-        let check = |bytes| peaks::check(&[("router-1".to_owned(), bytes)].into(), RESIDENT_BYTES_MAX);
+    fn process_above_the_memory_limit_fails_the_run() {
+        let check = |bytes| peak_memory::check(&[("router-1".to_owned(), bytes)].into(), RESIDENT_BYTES_MAX);
         assert!(check(RESIDENT_BYTES_MAX).is_ok());
         assert!(check(RESIDENT_BYTES_MAX + 1).is_err());
     }

@@ -1,25 +1,26 @@
-//! `corrupt`: flips bits in one node's files while another node is down. Every object must read back correctly, and the cell must find and
-//! repair the damage.
+//! `corrupt`: flips bits in one node's files while another node is down. Every object must read back correctly, and the
+//! cell must find and repair the damage.
 //!
-//! Three parts: chunk extents while their node runs, chunk extents while it is stopped, and the state of its index. A node with a damaged
-//! index may stop or answer correctly, but must never answer wrongly; it is replaced at the end.
+//! The test has three parts: it corrupts chunk extents while their node is running, chunk extents while it is stopped,
+//! and the node's index. A node with a damaged index may stop or respond correctly, but must never return a wrong
+//! response. It is replaced at the end.
 
 use super::{
-    objects::{self, Objects, Place},
-    stage::{Since, Stage, said},
+    harness::{RequiredChecks, Scenario, node_reports},
+    objects::{self, BucketLocation, Objects},
 };
 use crate::{
-    faults::{ClusterOptions, flip},
-    limits::{DAMAGED_WATCH, OBJECT_CLIENTS, WHOLE_TIMEOUT},
-    settings::Service,
+    faults::{ClusterOptions, flip_bits},
+    limits::{DAMAGED_NODE_WATCH_DURATION, FULL_REDUNDANCY_TIMEOUT, OBJECT_CLIENTS},
+    settings::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
 use bulkhead_loadtest::{
     client::{Outcome, PayloadHash, Session},
     clock,
-    fleet::ListedProcess,
-    limits::{POLL, RESTART_TIMEOUT},
+    fleet::ProcessInfo,
+    limits::{POLL_INTERVAL, RESTART_TIMEOUT},
     report::parse_size,
     workload::Content,
 };
@@ -28,13 +29,14 @@ use clap::Args;
 use rand::seq::SliceRandom as _;
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-const LENGTHS: std::ops::RangeInclusive<u64> = 1..=16 << 20;
+const OBJECT_SIZE_RANGE: std::ops::RangeInclusive<u64> = 1..=16 << 20;
 
 #[derive(Debug, Args)]
-pub struct Corrupt {
+pub struct CorruptOptions {
     #[command(flatten)]
-    service: Service,
-    /// Number of bits to flip in each of three places: a running node's chunks, a stopped node's chunks and a node's index
+    service: ServiceOptions,
+    /// Number of bits to flip in each of three places: a running node's chunks, a stopped node's chunks and a node's
+    /// index
     #[arg(long, default_value_t = 1_000)]
     bits: u64,
     /// Total size of the objects written first
@@ -50,248 +52,286 @@ pub struct Corrupt {
 
 /// Whether the damaged node runs while the bits of its extents are flipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum When {
+enum VictimState {
     Running,
     Stopped,
 }
 
 /// The damage that the cell has reported so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Noticed {
-    /// Highest number of known damaged chunks.
+struct DetectedDamage {
+    /// The highest number of damaged chunks that the node reported at one time.
     corrupt: u64,
     /// Damaged chunks that scrub has found.
-    scrubbed: u64,
-    /// Copies restored.
+    found_by_scrub: u64,
+    /// The number of chunk copies that repair has restored.
     repaired: u64,
 }
 
-/// The two nodes of a part.
-struct Cast {
-    /// Stopped before the damage, started again after everything was read.
-    absent: ListedProcess,
+/// The two nodes that one part of the test affects.
+struct AffectedNodes {
+    /// The node that is stopped before the corruption, and restarted after all objects have been read.
+    stopped_node: ProcessInfo,
     /// The node whose bits are flipped.
-    victim: ListedProcess,
+    victim: ProcessInfo,
 }
 
-/// Runs the parts.
+/// Runs all parts of the test.
 ///
 /// # Errors
-/// When an object is lost or damaged, or the damage is not noticed or not repaired.
-pub async fn run(options: &Corrupt) -> anyhow::Result<()> {
-    let ground = ClusterOptions { small: true, brisk: true, ..ClusterOptions::default() };
-    let data = if options.short { 24 << 20 } else { options.size };
-    let mut stage = Stage::open(&options.service, ground, "corrupt", options.seed, data * 12).await?;
-    stage.play(async |stage| parts(stage, options, data).await).await?;
+/// Fails if an object is lost or damaged, or the damage is not detected or not repaired.
+pub async fn run(options: &CorruptOptions) -> anyhow::Result<()> {
+    let cluster_options = ClusterOptions { small_files: true, fast_background_jobs: true, ..ClusterOptions::default() };
+    let data_bytes = if options.short { 24 << 20 } else { options.size };
+    let mut scenario =
+        Scenario::open(&options.service, cluster_options, "corrupt", options.seed, data_bytes * 12).await?;
+    scenario.run(async |scenario| run_parts(scenario, options, data_bytes).await).await?;
     println!("corrupt passed: {} bits in each part, seed {}", options.bits, options.seed);
     Ok(())
 }
 
-async fn parts(stage: &mut Stage, options: &Corrupt, data: u64) -> anyhow::Result<()> {
-    let lengths = objects::lengths(LENGTHS, data, &mut stage.dice);
-    let mut held = Objects::default();
-    let target = stage.target.clone();
-    let bucket = stage.bucket.clone();
-    let written = held.write(Place { target: &target, bucket: &bucket }, "object", &lengths).await?;
-    println!("written: {written}");
-    extents(stage, options, &held, When::Running).await.context("extents of a running node")?;
+async fn run_parts(scenario: &mut Scenario, options: &CorruptOptions, data_bytes: u64) -> anyhow::Result<()> {
+    let lengths = objects::random_lengths(OBJECT_SIZE_RANGE, data_bytes, &mut scenario.rng);
+    let mut objects = Objects::default();
+    let target = scenario.target.clone();
+    let bucket = scenario.bucket.clone();
+    let write_stats = objects.write(BucketLocation { target: &target, bucket: &bucket }, "object", &lengths).await?;
+    println!("written: {write_stats}");
+    corrupt_extents(scenario, options, &objects, VictimState::Running).await.context("extents of a running node")?;
     if options.short {
         return Ok(());
     }
-    extents(stage, options, &held, When::Stopped).await.context("extents of a stopped node")?;
-    index(stage, options, &held).await.context("the index of a node")
+
+    corrupt_extents(scenario, options, &objects, VictimState::Stopped).await.context("extents of a stopped node")?;
+    corrupt_index(scenario, options, &objects).await.context("the index of a node")
 }
 
 /// Chooses two nodes of the cell at random.
-async fn cast(stage: &mut Stage) -> anyhow::Result<Cast> {
-    let mut nodes = stage.nodes().await?;
-    nodes.shuffle(&mut stage.dice);
-    let mut next = || nodes.pop().context("the cell has too few nodes");
-    Ok(Cast { absent: next()?, victim: next()? })
+async fn choose_nodes(scenario: &mut Scenario) -> anyhow::Result<AffectedNodes> {
+    let mut nodes = scenario.nodes().await?;
+    nodes.shuffle(&mut scenario.rng);
+    let mut take_node = || nodes.pop().context("the cell has too few nodes");
+    Ok(AffectedNodes { stopped_node: take_node()?, victim: take_node()? })
 }
 
-async fn extents(stage: &mut Stage, options: &Corrupt, held: &Objects, when: When) -> anyhow::Result<()> {
-    // All three copies must exist, since one is removed and another damaged.
-    let since = Since { scrubbed: false, ..Since::now() };
-    stage.until_whole(since, |_| {}).await.context("before the damage")?;
-    let Cast { absent, victim } = cast(stage).await?;
-    let number = victim.node.context("the victim has no number")?;
-    stage.cluster.stop(&absent.name).await?;
-    if when == When::Stopped {
-        stage.cluster.stop(&victim.name).await?;
+async fn corrupt_extents(
+    scenario: &mut Scenario,
+    options: &CorruptOptions,
+    objects: &Objects,
+    victim_state: VictimState,
+) -> anyhow::Result<()> {
+    // All three copies must exist, because one becomes unavailable and another is damaged.
+    let required_checks = RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() };
+    scenario.wait_for_full_redundancy(required_checks, |_| {}).await.context("before the damage")?;
+
+    let AffectedNodes { stopped_node, victim } = choose_nodes(scenario).await?;
+    let node_id = victim.node.context("the victim has no number")?;
+    scenario.cluster.stop(&stopped_node.name).await?;
+    if victim_state == VictimState::Stopped {
+        scenario.cluster.stop(&victim.name).await?;
     }
-    let chunks = victim.data()?.join("chunks");
+
+    let chunks_dir = victim.data_dir()?.join("chunks");
     let is_extent = |path: &Path| path.extension().is_some_and(|extension| extension == "extent");
-    let flipped = flip(&chunks, is_extent, options.bits, &mut stage.dice)?;
-    let since = Since { scrubbed: !options.short, compared: !options.short, ..Since::now() };
-    if when == When::Stopped {
-        start(stage, &victim, &[&absent.name]).await?;
+    let flip_summary = flip_bits(&chunks_dir, is_extent, options.bits, &mut scenario.rng)?;
+    let required_checks =
+        RequiredChecks { scrub: !options.short, census: !options.short, ..RequiredChecks::all_from_now() };
+    if victim_state == VictimState::Stopped {
+        start_node(scenario, &victim, &[&stopped_node.name]).await?;
     }
-    let mut noticed = Noticed::default();
-    let through_router = held.read(stage.place()).await.context("one node down, another damaged")?;
-    // The victim reads its own copies first, and so meets the damage.
-    let own = Arc::new(stage.target.at(victim.address("s3")?).over(victim.tls()?));
-    let through_victim =
-        held.read(Place { target: &own, bucket: &stage.bucket }).await.context("at the damaged node")?;
-    noticed.look(&stage.cluster.show(&stage.cell).await?.storage, number);
-    stage.cluster.start(&absent.name).await?;
-    let (whole, took) = stage.until_whole(since, |storage| noticed.look(storage, number)).await?;
-    noticed.look(&whole, number);
-    let again = held.read(stage.place()).await.context("after the repair")?;
+
+    let mut detected_damage = DetectedDamage::default();
+    let router_reads = objects.read(scenario.location()).await.context("one node down, another damaged")?;
+    // The victim reads its own copies first, and therefore encounters the damage.
+    let direct_target = Arc::new(scenario.target.with_address(victim.address("s3")?).with_tls(victim.tls()?));
+    let victim_reads = objects
+        .read(BucketLocation { target: &direct_target, bucket: &scenario.bucket })
+        .await
+        .context("at the damaged node")?;
+
+    detected_damage.update(&scenario.cluster.cell_details(&scenario.cell).await?.storage, node_id);
+    scenario.cluster.start(&stopped_node.name).await?;
+    let (repaired_storage, elapsed) =
+        scenario.wait_for_full_redundancy(required_checks, |storage| detected_damage.update(storage, node_id)).await?;
+    detected_damage.update(&repaired_storage, node_id);
+
+    let final_reads = objects.read(scenario.location()).await.context("after the repair")?;
     println!(
-        "{}: {} bits of {} files ({} MiB) flipped, {} stopped\n  read meanwhile through the router: {through_router}\n  \
-         read meanwhile at the damaged node: {through_victim}\n  whole {:.0} s after the stopped node was started: {noticed}\n  \
-         missing 0, corrupt 0 on {} nodes; read again: {again}",
+        "{}: {} bits of {} files ({} MiB) flipped, {} stopped\n  read meanwhile through the router: {router_reads}\n  \
+         read meanwhile at the damaged node: {victim_reads}\n  whole {:.0} s after the stopped node was started: \
+         {detected_damage}\n  missing 0, corrupt 0 on {} nodes; read again: {final_reads}",
         victim.name,
-        flipped.bits,
-        flipped.files,
-        flipped.of_bytes >> 20,
-        absent.name,
-        took.as_secs_f64(),
-        said(&whole).count(),
+        flip_summary.bits,
+        flip_summary.files,
+        flip_summary.total_bytes >> 20,
+        stopped_node.name,
+        elapsed.as_secs_f64(),
+        node_reports(&repaired_storage).count(),
     );
-    noticed.enough(when)
+
+    detected_damage.check_detected_and_repaired(victim_state)
 }
 
-/// Starts a node and waits until all but `without` are ready.
-async fn start(stage: &Stage, node: &ListedProcess, without: &[&str]) -> anyhow::Result<()> {
-    stage.cluster.start(&node.name).await?;
-    let mut missing = Vec::new();
-    let ready = clock::wait_until(RESTART_TIMEOUT, async || match stage.cluster.missing_after(POLL).await {
-        Ok(rows) => {
-            missing = rows;
-            missing.iter().all(|name| without.contains(&name.as_str()))
-        }
-        Err(_) => false,
-    });
-    anyhow::ensure!(ready.await, "not ready {RESTART_TIMEOUT:?} after the start: {}", missing.join(", "));
+/// Starts a node and waits until all nodes except `excluded` are ready.
+async fn start_node(scenario: &Scenario, node: &ProcessInfo, excluded: &[&str]) -> anyhow::Result<()> {
+    scenario.cluster.start(&node.name).await?;
+    let mut unready = Vec::new();
+    let wait_until_ready =
+        clock::wait_until(RESTART_TIMEOUT, async || match scenario.cluster.unready_after(POLL_INTERVAL).await {
+            Ok(names) => {
+                unready = names;
+                unready.iter().all(|name| excluded.contains(&name.as_str()))
+            }
+            Err(_) => false,
+        });
+
+    anyhow::ensure!(wait_until_ready.await, "not ready {RESTART_TIMEOUT:?} after the start: {}", unready.join(", "));
     Ok(())
 }
 
-async fn index(stage: &mut Stage, options: &Corrupt, held: &Objects) -> anyhow::Result<()> {
-    let since = Since { scrubbed: false, ..Since::now() };
-    stage.until_whole(since, |_| {}).await.context("before the damage")?;
-    let victim = cast(stage).await?.victim;
-    let number = victim.node.context("the victim has no number")?;
-    stage.cluster.stop(&victim.name).await?;
-    let state = victim.data()?.join("index/state");
-    let flipped = flip(&state, |_| true, options.bits, &mut stage.dice)?;
-    stage.cluster.start(&victim.name).await?;
-    let watched = watch(stage, &victim, held).await?;
+async fn corrupt_index(scenario: &mut Scenario, options: &CorruptOptions, objects: &Objects) -> anyhow::Result<()> {
+    let required_checks = RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() };
+    scenario.wait_for_full_redundancy(required_checks, |_| {}).await.context("before the damage")?;
+    let victim = choose_nodes(scenario).await?.victim;
+    let node_id = victim.node.context("the victim has no number")?;
+    scenario.cluster.stop(&victim.name).await?;
+
+    let state_dir = victim.data_dir()?.join("index/state");
+    let flip_summary = flip_bits(&state_dir, |_| true, options.bits, &mut scenario.rng)?;
+    scenario.cluster.start(&victim.name).await?;
+
+    let observations = observe_node(scenario, &victim, objects).await?;
     println!(
-        "{}: {} bits of {} files ({} KiB) of its index's state flipped\n  {watched}",
+        "{}: {} bits of {} files ({} KiB) of its index's state flipped\n  {observations}",
         victim.name,
-        flipped.bits,
-        flipped.files,
-        flipped.of_bytes >> 10
+        flip_summary.bits,
+        flip_summary.files,
+        flip_summary.total_bytes >> 10
     );
-    let meanwhile = held.read(stage.place()).await.context("with a damaged index")?;
-    let begun = clock::now();
-    stage.cluster.replace(&stage.cell, number, WHOLE_TIMEOUT).await?;
-    let took = clock::now() - begun;
-    stage.until_whole(Since { scrubbed: false, ..Since::now() }, |_| {}).await?;
-    let again = held.read(stage.place()).await.context("after the replacement")?;
+
+    let interim_reads = objects.read(scenario.location()).await.context("with a damaged index")?;
+    let started_at = clock::now();
+    scenario.cluster.replace_node(&scenario.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
+
+    let elapsed = clock::now() - started_at;
+    scenario
+        .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
+        .await?;
+
+    let final_reads = objects.read(scenario.location()).await.context("after the replacement")?;
     println!(
-        "  read meanwhile through the router: {meanwhile}\n  replaced by one command in {:.0} s; read again: {again}",
-        took.as_secs_f64()
+        "  read meanwhile through the router: {interim_reads}\n  replaced by one command in {:.0} s; read again: \
+         {final_reads}",
+        elapsed.as_secs_f64()
     );
+
     Ok(())
 }
 
 /// The behaviour of a node with a damaged index.
 #[derive(Debug, Default)]
-struct Watched {
-    /// How often it was checked, and how often its process was running.
-    looks: u64,
-    up: u64,
-    right: u64,
+struct NodeObservations {
+    /// The number of times that the node's process was checked. `running_polls` counts the checks that found it
+    /// running.
+    polls: u64,
+    running_polls: u64,
+    correct_reads: u64,
     /// Failed reads by reason.
-    refused: BTreeMap<String, u64>,
+    failed_reads: BTreeMap<String, u64>,
 }
 
-impl std::fmt::Display for Watched {
+impl std::fmt::Display for NodeObservations {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { looks, up, right, refused } = self;
+        let Self { polls, running_polls, correct_reads, failed_reads } = self;
         write!(
             f,
-            "watched for {DAMAGED_WATCH:?}: running at {up} of {looks} checks; {right} correct answers, none wrong"
+            "watched for {DAMAGED_NODE_WATCH_DURATION:?}: running at {running_polls} of {polls} checks; \
+             {correct_reads} correct answers, none wrong"
         )?;
-        refused.iter().try_for_each(|(why, count)| write!(f, "; {count} times {why}"))
+        failed_reads.iter().try_for_each(|(reason, count)| write!(f, "; {count} times {reason}"))
     }
 }
 
 /// Reads every object directly from a node, repeatedly, whatever state the node is in.
-async fn watch(stage: &Stage, node: &ListedProcess, held: &Objects) -> anyhow::Result<Watched> {
-    let own = Arc::new(stage.target.at(node.address("s3")?).over(node.tls()?));
-    let mut watched = Watched::default();
-    let end = clock::now() + DAMAGED_WATCH;
-    let mut session = Session::new(own, PayloadHash::Unsigned);
-    let mut objects = held.held.iter().cycle();
-    while clock::now() < end {
-        for (key, length) in objects.by_ref().take(OBJECT_CLIENTS) {
-            watched.ask(&mut session, &stage.bucket, key, *length).await?;
+async fn observe_node(scenario: &Scenario, node: &ProcessInfo, objects: &Objects) -> anyhow::Result<NodeObservations> {
+    let direct_target = Arc::new(scenario.target.with_address(node.address("s3")?).with_tls(node.tls()?));
+    let mut observations = NodeObservations::default();
+    let deadline = clock::now() + DAMAGED_NODE_WATCH_DURATION;
+    let mut session = Session::new(direct_target, PayloadHash::Unsigned);
+    let mut object_cycle = objects.length_by_key.iter().cycle();
+
+    while clock::now() < deadline {
+        for (key, length) in object_cycle.by_ref().take(OBJECT_CLIENTS) {
+            observations.read_object(&mut session, &scenario.bucket, key, *length).await?;
         }
-        let rows = stage.nodes().await?;
-        watched.looks += 1;
-        watched.up += u64::from(rows.iter().any(|row| row.name == node.name && row.alive));
-        tokio::time::sleep(POLL).await;
+        let processes = scenario.nodes().await?;
+        observations.polls += 1;
+        observations.running_polls +=
+            u64::from(processes.iter().any(|process| process.name == node.name && process.alive));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(watched)
+
+    Ok(observations)
 }
 
-impl Watched {
-    /// Reads one object. The node may refuse, but must not answer wrongly.
-    async fn ask(&mut self, session: &mut Session, bucket: &str, key: &str, length: u64) -> anyhow::Result<()> {
-        let read = session.get_verified(bucket, key, Content::of(key, 1, length)).await;
-        let why = match read {
+impl NodeObservations {
+    /// Reads one object. The node may fail the request, but must not return a wrong response.
+    async fn read_object(&mut self, session: &mut Session, bucket: &str, key: &str, length: u64) -> anyhow::Result<()> {
+        let read = session.get_verified(bucket, key, Content::new(key, 1, length)).await;
+        let reason = match read {
             Outcome::Ok(Ok(_)) => {
-                self.right += 1;
+                self.correct_reads += 1;
                 return Ok(());
             }
             Outcome::Ok(Err(mismatch)) => {
                 anyhow::bail!("a node with a damaged index returned wrong bytes for {key}: {mismatch}")
             }
-            Outcome::Refused(refusal) if refusal.certain() => {
-                anyhow::bail!("a node with a damaged index refused {key}, which exists: {refusal}")
+            Outcome::Rejected(rejection) if rejection.had_no_effect() => {
+                anyhow::bail!("a node with a damaged index refused {key}, which exists: {rejection}")
             }
-            Outcome::Refused(refusal) => format!("{} {}", refusal.status, refusal.code),
+            Outcome::Rejected(rejection) => format!("{} {}", rejection.status, rejection.code),
             Outcome::Unsent(_) => "not reached".into(),
-            Outcome::Unknown(lost) => lost.to_string(),
+            Outcome::Unknown(response_error) => response_error.to_string(),
         };
-        *self.refused.entry(why).or_default() += 1;
+
+        *self.failed_reads.entry(reason).or_default() += 1;
         Ok(())
     }
 }
 
-impl Noticed {
-    fn look(&mut self, storage: &CellStorage, victim: NodeId) {
+impl DetectedDamage {
+    fn update(&mut self, storage: &CellStorage, victim: NodeId) {
         if let Some(NodeStorage { corrupt, scrub, repaired_copies, .. }) =
-            said(storage).find(|node| node.node == victim)
+            node_reports(storage).find(|node| node.node == victim)
         {
             self.corrupt = self.corrupt.max(*corrupt);
-            self.scrubbed = self.scrubbed.max(scrub.damaged);
+            self.found_by_scrub = self.found_by_scrub.max(scrub.damaged);
             self.repaired = self.repaired.max(*repaired_copies);
         }
     }
 
-    /// Fails if nobody noticed the damage or nothing was repaired.
-    fn enough(&self, when: When) -> anyhow::Result<()> {
-        let found = match when {
+    /// Fails if the damage was not detected or nothing was repaired.
+    fn check_detected_and_repaired(&self, victim_state: VictimState) -> anyhow::Result<()> {
+        let detected_count = match victim_state {
             // Damage is found by reads or by scrub.
-            When::Running => self.corrupt + self.scrubbed,
-            // At start a node scans an extent with a damaged footer again. Damaged records are then missing, so only the repair counts
-            // them.
-            When::Stopped => self.corrupt + self.scrubbed + self.repaired,
+            VictimState::Running => self.corrupt + self.found_by_scrub,
+            // At startup, a node rescans an extent with a damaged footer. Damaged records then appear as missing, so
+            // only the repair counter includes them.
+            VictimState::Stopped => self.corrupt + self.found_by_scrub + self.repaired,
         };
-        anyhow::ensure!(found > 0 && self.repaired > 0, "the damage was not noticed: {self:?}");
+
+        anyhow::ensure!(detected_count > 0 && self.repaired > 0, "the damage was not noticed: {self:?}");
         Ok(())
     }
 }
 
-impl std::fmt::Display for Noticed {
+impl std::fmt::Display for DetectedDamage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { corrupt, scrubbed, repaired } = self;
-        write!(f, "up to {corrupt} damaged chunks known at a time, {scrubbed} found by scrub, {repaired} copies made")
+        let Self { corrupt, found_by_scrub, repaired } = self;
+        write!(
+            f,
+            "up to {corrupt} damaged chunks known at a time, {found_by_scrub} found by scrub, {repaired} copies made"
+        )
     }
 }
 
@@ -300,12 +340,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_that_nobody_noticed_is_a_failure() {
-        let noticed = |corrupt, scrubbed, repaired| Noticed { corrupt, scrubbed, repaired };
-        assert!(noticed(0, 0, 0).enough(When::Running).is_err());
-        assert!(noticed(0, 0, 7).enough(When::Running).is_err());
-        assert!(noticed(0, 3, 0).enough(When::Running).is_err(), "found and not mended");
-        assert!(noticed(2, 0, 7).enough(When::Running).is_ok());
-        assert!(noticed(0, 0, 7).enough(When::Stopped).is_ok());
+    fn undetected_or_unrepaired_damage_fails_the_test() {
+        let detected = |corrupt, found_by_scrub, repaired| DetectedDamage { corrupt, found_by_scrub, repaired };
+        assert!(detected(0, 0, 0).check_detected_and_repaired(VictimState::Running).is_err());
+        assert!(detected(0, 0, 7).check_detected_and_repaired(VictimState::Running).is_err());
+        assert!(
+            detected(0, 3, 0).check_detected_and_repaired(VictimState::Running).is_err(),
+            "the damage was detected but not repaired"
+        );
+
+        assert!(detected(2, 0, 7).check_detected_and_repaired(VictimState::Running).is_ok());
+        assert!(detected(0, 0, 7).check_detected_and_repaired(VictimState::Stopped).is_ok());
     }
 }

@@ -1,135 +1,150 @@
-//! `crash`: kills nodes under load at random moments and at named points of their code, and verifies every key after each crash.
+//! `crash`: kills nodes under load, at random times and at fail points in their code, and verifies every key after each
+//! crash.
 
-use super::rounds::{FaultRun, Options, Who};
+use super::rounds::{FailureScope, FaultRun, Options};
 use crate::{
     faults::{ClusterOptions, KillError, Victim},
-    limits::{ENTRIES_TO_LAG, FAIL_POINT_TIMEOUT},
+    limits::{FAIL_POINT_TIMEOUT, WRITES_TO_FORCE_CHECKPOINT},
 };
 use anyhow::Context;
 use bulkhead_loadtest::{clock, limits::RESTART_TIMEOUT};
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 
-/// A named point of the server's code at which a node aborts.
+/// A fail point: a named place in the server's code at which a node can be made to abort.
 #[derive(Debug, Clone, Copy)]
-struct Point {
-    /// The server's name for the point. Servers refuse unknown names.
+struct CrashPoint {
+    /// The server's name for the point. Servers reject unknown names.
     name: &'static str,
-    /// The node aborts at a random passing up to this one.
-    passing_max: u64,
-    /// Only a node that needs a checkpoint, because it was down for long, passes this point.
-    lagging: bool,
+    /// The node aborts when it reaches the point for the nth time, where n is random and at most this number.
+    hit_count_max: u64,
+    /// Whether the point is reached only by a node that was down for so long that it needs a checkpoint.
+    requires_checkpoint: bool,
 }
 
-const POINTS: [Point; 10] = [
-    Point::often("log-appended"),
-    Point::often("log-synced"),
-    Point::often("state-written"),
-    Point::often("chunk-written"),
-    Point::often("chunk-synced"),
-    Point::once("checkpoint-made"),
-    Point::once("log-purged"),
-    Point::lagging("checkpoint-received"),
-    Point::lagging("generation-linked"),
-    Point::lagging("generation-switched"),
+const CRASH_POINTS: [CrashPoint; 10] = [
+    CrashPoint::frequent("log-appended"),
+    CrashPoint::frequent("log-synced"),
+    CrashPoint::frequent("state-written"),
+    CrashPoint::frequent("chunk-written"),
+    CrashPoint::frequent("chunk-synced"),
+    CrashPoint::rare("checkpoint-made"),
+    CrashPoint::rare("log-purged"),
+    CrashPoint::on_catch_up("checkpoint-received"),
+    CrashPoint::on_catch_up("generation-linked"),
+    CrashPoint::on_catch_up("generation-switched"),
 ];
 /// In every third round a node crashes at a named point instead of at a random moment.
-const POINT_EVERY: u32 = 3;
+const ROUNDS_PER_CRASH_POINT: u32 = 3;
 
-/// For each point, how often it was reached in time and how often not.
-type Reached = BTreeMap<&'static str, (u32, u32)>;
+/// For each point, the number of rounds in which it was reached in time, and the number in which it was not.
+type PointStats = BTreeMap<&'static str, (u32, u32)>;
 
-impl Point {
-    const fn often(name: &'static str) -> Self {
-        Self { name, passing_max: 60, lagging: false }
+impl CrashPoint {
+    const fn frequent(name: &'static str) -> Self {
+        Self { name, hit_count_max: 60, requires_checkpoint: false }
     }
 
-    const fn once(name: &'static str) -> Self {
-        Self { name, passing_max: 1, lagging: false }
+    const fn rare(name: &'static str) -> Self {
+        Self { name, hit_count_max: 1, requires_checkpoint: false }
     }
 
-    const fn lagging(name: &'static str) -> Self {
-        Self { name, passing_max: 1, lagging: true }
+    const fn on_catch_up(name: &'static str) -> Self {
+        Self { name, hit_count_max: 1, requires_checkpoint: true }
     }
 }
 
 /// Runs the rounds.
 ///
 /// # Errors
-/// When anything acknowledged is lost, stale or damaged, or a node does not come back.
+/// Fails if any acknowledged write is lost, stale or damaged, or a node does not restart.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let mut reached = Reached::new();
-    let ground = |_| ClusterOptions { small: true, ..ClusterOptions::default() };
-    options.play("crash", ground, async |arena, round| run_round(arena, round, &mut reached).await).await?;
-    for (name, (in_time, not)) in reached {
-        println!("  {name}: {in_time} times, and {not} times not reached");
+    let mut stats = PointStats::new();
+    let cluster_options = |_| ClusterOptions { small_files: true, ..ClusterOptions::default() };
+    options
+        .run_rounds("crash", cluster_options, async |fault_run, round| run_round(fault_run, round, &mut stats).await)
+        .await?;
+    for (name, (reached_count, missed_count)) in stats {
+        println!("  {name}: {reached_count} times, and {missed_count} times not reached");
     }
     Ok(())
 }
 
-async fn run_round(arena: &mut FaultRun, round: u32, reached: &mut Reached) -> anyhow::Result<()> {
-    let done = if round.is_multiple_of(POINT_EVERY) {
-        let point = POINTS[(round / POINT_EVERY) as usize % POINTS.len()];
-        at_point(arena, round, point, reached).await
+async fn run_round(fault_run: &mut FaultRun, round: u32, stats: &mut PointStats) -> anyhow::Result<()> {
+    let result = if round.is_multiple_of(ROUNDS_PER_CRASH_POINT) {
+        let point = CRASH_POINTS[(round / ROUNDS_PER_CRASH_POINT) as usize % CRASH_POINTS.len()];
+        crash_at_point(fault_run, round, point, stats).await
     } else {
-        at_random(arena, round).await
+        crash_at_random_time(fault_run, round).await
     };
-    done.with_context(|| format!("round {round}"))
+    result.with_context(|| format!("round {round}"))
 }
 
-async fn at_random(arena: &mut FaultRun, round: u32) -> anyhow::Result<()> {
-    let who = Who::draw(&mut arena.dice);
-    let names = arena.choose(who).await?;
+async fn crash_at_random_time(fault_run: &mut FaultRun, round: u32) -> anyhow::Result<()> {
+    let scope = FailureScope::random(&mut fault_run.rng);
+    let names = fault_run.choose_victims(scope).await?;
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let moment = arena.work().await?;
-    arena.cluster.kill(&names).await?;
-    let after = arena.recover(&names).await?;
-    println!("round {round}: kill -9 {} after {} ms; {after}", names.join(", "), moment.as_millis());
+    let delay = fault_run.run_traffic().await?;
+    fault_run.cluster.kill(&names).await?;
+    let recovery = fault_run.recover(&names).await?;
+    println!("round {round}: kill -9 {} after {} ms; {recovery}", names.join(", "), delay.as_millis());
     Ok(())
 }
 
-async fn at_point(arena: &mut FaultRun, round: u32, point: Point, reached: &mut Reached) -> anyhow::Result<()> {
-    let names = arena.choose(Who::OneNode).await?;
+async fn crash_at_point(
+    fault_run: &mut FaultRun,
+    round: u32,
+    point: CrashPoint,
+    stats: &mut PointStats,
+) -> anyhow::Result<()> {
+    let names = fault_run.choose_victims(FailureScope::OneNode).await?;
     let name = names.first().context("a node was chosen")?;
-    arena.work().await?;
-    arena.cluster.kill(&[name]).await?;
-    if point.lagging {
-        arena.traffic.acks.mark(clock::now());
-        let patience = FAIL_POINT_TIMEOUT * 3;
-        clock::wait_until(patience, async || arena.traffic.acks.since_mark() > ENTRIES_TO_LAG).await;
+    fault_run.run_traffic().await?;
+    fault_run.cluster.kill(&[name]).await?;
+    if point.requires_checkpoint {
+        fault_run.traffic.acks.reset(clock::now());
+        let timeout = FAIL_POINT_TIMEOUT * 3;
+        clock::wait_until(timeout, async || fault_run.traffic.acks.count_since_reset() > WRITES_TO_FORCE_CHECKPOINT)
+            .await;
     }
-    let passing = arena.dice.random_range(1..=point.passing_max);
-    arena.cluster.start_to_fail(name, point.name, passing).await?;
-    let died = died(arena, name).await?;
-    let counts = reached.entry(point.name).or_default();
-    if died {
+
+    let hit_count = fault_run.rng.random_range(1..=point.hit_count_max);
+    fault_run.cluster.start_with_fail_point(name, point.name, hit_count).await?;
+    let has_aborted = wait_for_abort(fault_run, name).await?;
+    let counts = stats.entry(point.name).or_default();
+    if has_aborted {
         counts.0 += 1
     } else {
         counts.1 += 1
     }
-    // From here on only this round starts the node, without a fail point.
-    arena.cluster.kill(&[name]).await?;
-    let after = arena.recover(&[name]).await?;
-    let how = if died { "aborted at" } else { "did not reach" };
-    println!("round {round}: {name} {how} {} (passing {passing}); {after}", point.name);
+
+    // Use `node kill`, so that the control plane does not restart the node on its own. `recover` then starts it without
+    // a fail point.
+    fault_run.cluster.kill(&[name]).await?;
+
+    let recovery = fault_run.recover(&[name]).await?;
+    let verb = if has_aborted { "aborted at" } else { "did not reach" };
+    println!("round {round}: {name} {verb} {} (passing {hit_count}); {recovery}", point.name);
     Ok(())
 }
 
-/// Waits for the node's death. `false` if it is still running.
-async fn died(arena: &FaultRun, name: &str) -> anyhow::Result<bool> {
-    let rows = arena.cluster.list().await?;
-    let row = rows.iter().find(|row| row.name == name).with_context(|| format!("{name} is not listed"))?;
-    let victim = match Victim::identify(row) {
+/// Waits for the node to exit. Returns `false` if it is still running after the timeout.
+async fn wait_for_abort(fault_run: &FaultRun, name: &str) -> anyhow::Result<bool> {
+    let processes = fault_run.cluster.list().await?;
+    let process =
+        processes.iter().find(|process| process.name == name).with_context(|| format!("{name} is not listed"))?;
+    let victim = match Victim::identify(process) {
         Ok(victim) => victim,
         Err(KillError::NotRunning(_)) => return Ok(true),
-        Err(error @ (KillError::Another { .. } | KillError::Kill { .. } | KillError::Lives(_))) => {
+        Err(error @ (KillError::PidReused { .. } | KillError::Kill { .. } | KillError::StillRunning(_))) => {
             return Err(error.into());
         }
     };
-    match victim.gone(FAIL_POINT_TIMEOUT.min(RESTART_TIMEOUT)).await {
+
+    match victim.wait_for_exit(FAIL_POINT_TIMEOUT.min(RESTART_TIMEOUT)).await {
         Ok(()) => Ok(true),
-        Err(KillError::Lives(_)) => Ok(false),
-        Err(error @ (KillError::Another { .. } | KillError::Kill { .. } | KillError::NotRunning(_))) => {
+        Err(KillError::StillRunning(_)) => Ok(false),
+        Err(error @ (KillError::PidReused { .. } | KillError::Kill { .. } | KillError::NotRunning(_))) => {
             Err(error.into())
         }
     }

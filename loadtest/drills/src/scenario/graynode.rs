@@ -1,10 +1,11 @@
-//! `graynode`: pauses one node of a cell for a while, then slows it down; first a follower, then the leader. Prints every second what
-//! clients see.
+//! `graynode`: pauses one node of a cell for a while and then slows it down, first a follower and then the leader.
+//! Prints the clients' latencies and errors every second.
 //!
-//! A paused process keeps its connections, so only its silence shows that it is gone. A slowed process runs for a part of the time.
+//! A paused process keeps its connections open, so its failure can be detected only by timeouts. A slowed process is
+//! paused for a part of the time.
 
-use super::pulse::Pulse;
-use crate::{faults::Victim, settings::Service};
+use super::probes::ProbeClients;
+use crate::{faults::Victim, settings::ServiceOptions};
 use anyhow::Context;
 use bulkhead_loadtest::{
     clock,
@@ -16,13 +17,14 @@ use bulkhead_model::CellId;
 use clap::Args;
 use std::time::{Duration, Instant};
 
-/// Latency must be back to normal this soon. Detecting the node takes a second and a probe.
+/// The time within which latency must return to normal. The other processes need one second plus one health probe to
+/// detect the unresponsive node.
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
-pub struct GrayNode {
+pub struct GrayNodeOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Number of clients; each sends 50 requests per second
     #[arg(long, default_value_t = 8)]
     clients: u64,
@@ -41,9 +43,9 @@ pub struct GrayNode {
 }
 
 /// Resumes a paused process when dropped.
-struct Resumed<'a>(&'a Victim);
+struct ResumeGuard<'a>(&'a Victim);
 
-impl Drop for Resumed<'_> {
+impl Drop for ResumeGuard<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.0.resume() {
             eprintln!("{} could not be resumed: {error}", self.0.name);
@@ -54,108 +56,124 @@ impl Drop for Resumed<'_> {
 /// Runs the test.
 ///
 /// # Errors
-/// When a request failed, or latency did not recover in time.
-pub async fn run(gray: &GrayNode) -> anyhow::Result<()> {
-    let site = gray.service.open().await?;
+/// Fails if a request fails, or latency does not recover in time.
+pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
+    let site = options.service.open().await?;
     let (target, cell) = site.new_account("graynode").await?;
     let bucket = super::new_bucket(&target, "graynode").await?;
-    let pulse = Pulse::start(&target, &bucket, gray.clients, Duration::from_millis(20));
-    let mut complaints = Vec::new();
-    for leads in [false, true] {
-        anyhow::ensure!(calm(&pulse).await, "the clients' requests did not become steady within {VERIFY_TIMEOUT:?}");
-        let begun = clock::now();
-        let before = phase(&pulse, "before", Duration::from_secs(6)).await;
-        let node = choose(&site.cluster, &cell, leads).await?;
-        println!("the {} is {}", if leads { "leader" } else { "follower" }, node.name);
-        let resumed = Resumed(&node);
-        let paused = node.pause()?;
-        phase(&pulse, "paused", Duration::from_secs(gray.pause_seconds)).await;
-        complaints.extend(late(&pulse, paused, gray.pause_seconds, &before));
-        drop(resumed);
-        phase(&pulse, "back", Duration::from_secs(8)).await;
-        let slowed = clock::now();
-        slow(gray, &pulse, &node).await?;
-        complaints.extend(late(&pulse, slowed, gray.slow_seconds, &before));
-        phase(&pulse, "well", Duration::from_secs(6)).await;
-        let all = pulse.between(begun, clock::now());
-        println!("in all: {all}");
-        if all.failed() > 0 {
-            complaints.push(format!("{} of {} requests failed", all.failed(), all.requests));
+    let probe_clients = ProbeClients::start(&target, &bucket, options.clients, Duration::from_millis(20));
+    let mut violations = Vec::new();
+
+    for is_leader in [false, true] {
+        anyhow::ensure!(
+            wait_until_steady(&probe_clients).await,
+            "the clients' requests did not become steady within {VERIFY_TIMEOUT:?}"
+        );
+
+        let started_at = clock::now();
+        let baseline = measure_phase(&probe_clients, "before", Duration::from_secs(6)).await;
+        let node = choose_node(&site.cluster, &cell, is_leader).await?;
+        println!("the {} is {}", if is_leader { "leader" } else { "follower" }, node.name);
+
+        let resume_guard = ResumeGuard(&node);
+        let paused_at = node.pause()?;
+        measure_phase(&probe_clients, "paused", Duration::from_secs(options.pause_seconds)).await;
+        violations.extend(check_recovery_time(&probe_clients, paused_at, options.pause_seconds, &baseline));
+        drop(resume_guard);
+        measure_phase(&probe_clients, "back", Duration::from_secs(8)).await;
+
+        let slowed_at = clock::now();
+        slow_down(options, &probe_clients, &node).await?;
+        violations.extend(check_recovery_time(&probe_clients, slowed_at, options.slow_seconds, &baseline));
+        measure_phase(&probe_clients, "well", Duration::from_secs(6)).await;
+
+        let total = probe_clients.stats_between(started_at, clock::now());
+        println!("in all: {total}");
+        if total.failed() > 0 {
+            violations.push(format!("{} of {} requests failed", total.failed(), total.requests));
         }
     }
-    pulse.stop().await?;
-    if gray.lenient {
-        complaints.retain(|complaint| complaint.contains("failed"));
+
+    probe_clients.stop().await?;
+    if options.lenient {
+        violations.retain(|violation| violation.contains("failed"));
     }
-    anyhow::ensure!(complaints.is_empty(), "{}", complaints.join("; "));
+
+    anyhow::ensure!(violations.is_empty(), "{}", violations.join("; "));
     println!("graynode passed");
     Ok(())
 }
 
-/// Waits until the service is steady: in the last second all clients kept their rate, and no request failed or was slow. `false` if that
-/// does not happen in time.
-async fn calm(pulse: &Pulse) -> bool {
-    const LOOKS_BACK: Duration = Duration::from_secs(1);
-    // Each client sends fifty per second; a tenth may be late.
-    let enough = pulse.clients() * 45;
+/// Waits until the service is steady: in the last second, all clients kept their rate and no request failed or was
+/// slow. Returns `false` on timeout.
+async fn wait_until_steady(probes: &ProbeClients) -> bool {
+    const WINDOW: Duration = Duration::from_secs(1);
+    // Each client sends 50 requests per second, of which 10% may be late.
+    let min_requests = probes.client_count() * 45;
     clock::wait_until(VERIFY_TIMEOUT, async || {
         let now = clock::now();
-        let Some(from) = now.checked_sub(LOOKS_BACK) else { return false };
-        let last = pulse.between(from, now);
-        last.requests as u64 >= enough && last.failed() == 0 && last.max < LOOKS_BACK / 2
+        let Some(from) = now.checked_sub(WINDOW) else { return false };
+        let stats = probes.stats_between(from, now);
+        stats.requests as u64 >= min_requests && stats.failed() == 0 && stats.max < WINDOW / 2
     })
     .await
 }
 
-async fn choose(cluster: &Cluster, cell: &CellId, leads: bool) -> anyhow::Result<Victim> {
+async fn choose_node(cluster: &Cluster, cell: &CellId, is_leader: bool) -> anyhow::Result<Victim> {
     let leader = cluster.wait_for_leader(cell, VERIFY_TIMEOUT).await?;
-    let rows = cluster.of(Role::Cell, Some(cell)).await?;
-    let row = rows.into_iter().find(|row| row.alive && (row.name == leader.name) == leads);
-    Ok(Victim::identify(&row.with_context(|| format!("cell {cell} has no such node"))?)?)
+    let processes = cluster.processes(Role::Cell, Some(cell)).await?;
+    let process = processes.into_iter().find(|process| process.alive && (process.name == leader.name) == is_leader);
+    Ok(Victim::identify(&process.with_context(|| format!("cell {cell} has no such node"))?)?)
 }
 
-/// Waits for `time`, printing the figures of each second. Returns those of the whole phase.
-async fn phase(pulse: &Pulse, name: &str, time: Duration) -> Summary {
-    let begun = clock::now();
-    let mut second = begun;
-    while second < begun + time {
-        let next = second + Duration::from_secs(1);
-        tokio::time::sleep_until(next.into()).await;
-        println!("  {name:7} {:3} s: {}", (next - begun).as_secs(), pulse.between(second, next));
-        second = next;
+/// Waits for `duration` and prints the stats of each second. Returns the stats of the whole phase.
+async fn measure_phase(probes: &ProbeClients, name: &str, duration: Duration) -> Summary {
+    let started_at = clock::now();
+    let mut interval_start = started_at;
+    while interval_start < started_at + duration {
+        let interval_end = interval_start + Duration::from_secs(1);
+        tokio::time::sleep_until(interval_end.into()).await;
+        println!(
+            "  {name:7} {:3} s: {}",
+            (interval_end - started_at).as_secs(),
+            probes.stats_between(interval_start, interval_end)
+        );
+        interval_start = interval_end;
     }
-    pulse.between(begun, second)
+
+    probes.stats_between(started_at, interval_start)
 }
 
 /// Slows the node down for the configured time.
-async fn slow(gray: &GrayNode, pulse: &Pulse, node: &Victim) -> anyhow::Result<()> {
-    let _resumed = Resumed(node);
-    let stopped = Duration::from_millis(gray.slow_percent.min(99));
+async fn slow_down(options: &GrayNodeOptions, probes: &ProbeClients, node: &Victim) -> anyhow::Result<()> {
+    let _resume_guard = ResumeGuard(node);
+    let pause_duration = Duration::from_millis(options.slow_percent.min(99));
     tokio::select! {
-        _ = phase(pulse, "slowed", Duration::from_secs(gray.slow_seconds)) => Ok(()),
-        Err(error) = limp(node, stopped) => Err(error),
+        _ = measure_phase(probes, "slowed", Duration::from_secs(options.slow_seconds)) => Ok(()),
+        Err(error) = throttle(node, pause_duration) => Err(error),
     }
 }
 
 /// Pauses and resumes the node in a loop.
-async fn limp(node: &Victim, stopped: Duration) -> anyhow::Result<()> {
+async fn throttle(node: &Victim, pause_duration: Duration) -> anyhow::Result<()> {
     loop {
         node.pause()?;
-        tokio::time::sleep(stopped).await;
+        tokio::time::sleep(pause_duration).await;
         node.resume()?;
-        tokio::time::sleep(Duration::from_millis(100).saturating_sub(stopped)).await;
+        tokio::time::sleep(Duration::from_millis(100).saturating_sub(pause_duration)).await;
     }
 }
 
-/// A complaint if p99 took too long to return to normal.
-fn late(pulse: &Pulse, begun: Instant, seconds: u64, before: &Summary) -> Option<String> {
-    let usual = (before.p99 * 3).max(Duration::from_millis(50));
-    let slow = (0..seconds).rev().find(|second| {
-        let from = begun + Duration::from_secs(*second);
-        pulse.between(from, from + Duration::from_secs(1)).p99 > usual
+/// Returns a violation if the p99 latency took too long to return to normal.
+fn check_recovery_time(probes: &ProbeClients, started_at: Instant, seconds: u64, baseline: &Summary) -> Option<String> {
+    let p99_limit = (baseline.p99 * 3).max(Duration::from_millis(50));
+    let last_slow_second = (0..seconds).rev().find(|second| {
+        let from = started_at + Duration::from_secs(*second);
+        probes.stats_between(from, from + Duration::from_secs(1)).p99 > p99_limit
     });
-    let back = slow.map_or(0, |second| second + 1);
-    println!("  p99 within {:.0} ms again after {back} s", usual.as_secs_f64() * 1000.0);
-    let is_late = Duration::from_secs(back) > RECOVERY_MAX;
-    is_late.then(|| format!("p99 was above {} ms for {back} s", usual.as_millis()))
+
+    let recovery_seconds = last_slow_second.map_or(0, |second| second + 1);
+    println!("  p99 within {:.0} ms again after {recovery_seconds} s", p99_limit.as_secs_f64() * 1000.0);
+    let is_late = Duration::from_secs(recovery_seconds) > RECOVERY_MAX;
+    is_late.then(|| format!("p99 was above {} ms for {recovery_seconds} s", p99_limit.as_millis()))
 }

@@ -2,13 +2,13 @@
 //!
 //! Keys are written and read in random order, so that neither the index nor its cache gains from neighbouring keys.
 
-use crate::settings::Service;
+use crate::settings::ServiceOptions;
 use anyhow::ensure;
 use bulkhead_loadtest::{
     client::{Condition, ListQuery, PayloadHash, Put, Session, Target},
     clock,
-    driver::{Done, Worker},
-    fleet::{ListedProcess, Role},
+    driver::{StepResult, Worker},
+    fleet::{ProcessInfo, Role},
     machine,
     meter::Meter,
     populate::populate,
@@ -19,15 +19,16 @@ use clap::{Args, value_parser};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 
-/// Odd, so that multiplying by it gives every number another key.
-const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
-/// Clients that fill the bucket: enough for large batches in the log.
+/// The multiplier that scatters keys. It is odd, so different numbers give different keys.
+const KEY_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+/// The number of clients that fill the bucket. It is high, so that the cell can commit their writes to its Raft log in
+/// large batches.
 const FILL_CLIENTS: u64 = 128;
 
 #[derive(Debug, Args)]
-pub struct Growth {
+pub struct GrowthOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Object counts at which to measure, in ascending order; the largest must fit the account's quota
     #[arg(long, value_delimiter = ',', default_value = "10000,100000", value_parser = value_parser!(u64).range(1..))]
     objects: Vec<u64>,
@@ -50,14 +51,14 @@ pub struct Growth {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
-    /// Replaces an object by the same bytes.
+    /// Overwrites an object with the same bytes.
     Put,
     Get,
-    /// The next page of 1,000 keys.
+    /// Lists the next page of 1,000 keys.
     List,
 }
 
-/// The bucket, with the objects numbered from 0.
+/// The test bucket. Its objects are numbered from 0, and each key is derived from the number.
 struct Bucket {
     target: Arc<Target>,
     name: String,
@@ -71,83 +72,105 @@ impl Bucket {
 }
 
 fn key(number: u64) -> String {
-    format!("objects/{:016x}", number.wrapping_mul(SCATTER))
+    format!("objects/{:016x}", number.wrapping_mul(KEY_MULTIPLIER))
 }
 
 /// The key and the content of the object with this number.
 pub fn object(number: u64, bytes: u64) -> (String, Content) {
     let key = key(number);
-    let content = Content::of(&key, 1, bytes);
+    let content = Content::new(&key, 1, bytes);
     (key, content)
 }
 
 /// Fills the bucket and prints a table. The bucket is kept.
 ///
 /// # Errors
-/// When a request fails, or a byte is wrong.
-pub async fn run(growth: &Growth) -> anyhow::Result<()> {
-    ensure!(growth.objects.is_sorted_by(|a, b| a < b), "--objects must be in ascending order, like 10000,100000");
-    let mut held = growth.held;
+/// Fails if a request fails or returns wrong data.
+pub async fn run(options: &GrowthOptions) -> anyhow::Result<()> {
+    ensure!(options.objects.is_sorted_by(|a, b| a < b), "--objects must be in ascending order, like 10000,100000");
+    let mut stored_count = options.held;
     ensure!(
-        growth.objects.iter().all(|objects| *objects >= held),
-        "--objects must be at least --held, which is {held}"
+        options.objects.iter().all(|objects| *objects >= stored_count),
+        "--objects must be at least --held, which is {stored_count}"
     );
-    let site = growth.service.open().await?;
-    let name = growth.bucket.clone().unwrap_or_else(|| format!("growth-{}", clock::stamp()));
-    super::first_bucket(&site.target, &name).await?;
+
+    let site = options.service.open().await?;
+    let name = options.bucket.clone().unwrap_or_else(|| format!("growth-{}", clock::unix_millis()));
+    super::create_first_bucket(&site.target, &name).await?;
     println!("The objects stay in the bucket {name}. LIST counts pages of up to 1,000 keys.");
-    let bucket = Arc::new(Bucket { target: site.target.clone(), name, object_bytes: growth.size });
+
+    let bucket = Arc::new(Bucket { target: site.target.clone(), name, object_bytes: options.size });
     let processes = site.cluster.list().await.unwrap_or_else(|error| {
         println!("CPU time and memory are not measured: {error:#}");
         Vec::new()
     });
-    for &objects in &growth.objects {
-        let begun = clock::now();
-        let bytes = growth.size;
-        populate(&bucket.target, &bucket.name, held..objects, FILL_CLIENTS, move |number| (key(number), bytes)).await?;
-        println!("{objects} objects; {} were added in {:.0} s", objects - held, (clock::now() - begun).as_secs_f64());
-        held = objects;
+
+    for &object_count in &options.objects {
+        let started_at = clock::now();
+        let bytes = options.size;
+        populate(&bucket.target, &bucket.name, stored_count..object_count, FILL_CLIENTS, move |number| {
+            (key(number), bytes)
+        })
+        .await?;
+
+        println!(
+            "{object_count} objects; {} were added in {:.0} s",
+            object_count - stored_count,
+            (clock::now() - started_at).as_secs_f64()
+        );
+
+        stored_count = object_count;
         for operation in [Operation::Put, Operation::Get, Operation::List] {
-            measure(growth, &processes, &bucket, operation, objects).await?;
+            measure(options, &processes, &bucket, operation, object_count).await?;
         }
     }
+
     Ok(())
 }
 
-/// Runs one window and prints its row.
+/// Runs one measurement window and prints its row of the table.
 async fn measure(
-    growth: &Growth,
-    processes: &[ListedProcess],
+    options: &GrowthOptions,
+    processes: &[ProcessInfo],
     bucket: &Arc<Bucket>,
     operation: Operation,
-    objects: u64,
+    object_count: u64,
 ) -> anyhow::Result<()> {
-    let meter = Meter::of(processes.iter().filter(|row| row.alive).filter_map(|row| row.pid).collect(), None);
-    let clients = if operation == Operation::List { 1 } else { growth.clients };
-    // Each window has other keys: those of an earlier run would still be in the caches.
-    let seed = clock::stamp() << 16;
-    let client = |number: u64| Client {
+    let meter = Meter::for_pids(
+        processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect(),
+        None,
+    );
+
+    let clients = if operation == Operation::List { 1 } else { options.clients };
+    // Seed from the clock, so that each window chooses different keys. Keys from an earlier window or run might still
+    // be cached.
+    let seed = clock::unix_millis() << 16;
+    let new_client = |number: u64| Client {
         bucket: Arc::clone(bucket),
         session: bucket.session(),
         operation,
-        objects,
+        object_count,
         rng: StdRng::seed_from_u64(seed + number),
         token: None,
     };
-    let (sample, cost) = meter.measure((0..clients).map(client).collect(), Duration::from_secs(growth.seconds)).await;
+
+    let (sample, cost) =
+        meter.measure((0..clients).map(new_client).collect(), Duration::from_secs(options.seconds)).await;
     ensure!(sample.errors.is_empty(), "{operation:?} failed: {:?}", sample.errors);
-    let cpu = cost.server_cpu_ms_per_operation;
-    let nodes = processes.iter().filter(|row| row.role == Role::Cell);
-    let resident = nodes.filter_map(|row| machine::resident_bytes(row.pid?)).max();
+
+    let cpu_ms = cost.server_cpu_ms_per_operation;
+    let nodes = processes.iter().filter(|process| process.role == Role::Cell);
+    let max_resident_bytes = nodes.filter_map(|process| machine::resident_bytes(process.pid?)).max();
     println!(
         "  {:<4} {:>7.0}/s   p50 {:>6.1} ms   p99 {:>6.1} ms   CPU time {:>5} ms   largest node {:>4} MiB",
         format!("{operation:?}").to_uppercase(),
         sample.per_second(),
         sample.latency.quantile_ms(0.5),
         sample.latency.quantile_ms(0.99),
-        cpu.map_or("-".to_owned(), |ms| format!("{ms:.2}")),
-        resident.map_or("-".to_owned(), |bytes| (bytes >> 20).to_string()),
+        cpu_ms.map_or("-".to_owned(), |ms| format!("{ms:.2}")),
+        max_resident_bytes.map_or("-".to_owned(), |bytes| (bytes >> 20).to_string()),
     );
+
     Ok(())
 }
 
@@ -155,15 +178,15 @@ struct Client {
     bucket: Arc<Bucket>,
     session: Session,
     operation: Operation,
-    objects: u64,
+    object_count: u64,
     rng: StdRng,
-    /// Where the listing goes on. After its last page it begins again.
+    /// The continuation token of the listing, which restarts after its last page.
     token: Option<String>,
 }
 
 impl Client {
     async fn request(&mut self) -> anyhow::Result<()> {
-        let (key, content) = object(self.rng.random_range(0..self.objects), self.bucket.object_bytes);
+        let (key, content) = object(self.rng.random_range(0..self.object_count), self.bucket.object_bytes);
         let bucket = self.bucket.name.as_str();
         match self.operation {
             Operation::Put => {
@@ -177,15 +200,17 @@ impl Client {
             }
             Operation::List => {
                 let query = ListQuery { bucket, ..ListQuery::default() };
-                self.token = self.session.list_page(&query, self.token.as_deref()).await.required("listing")?.next;
+                self.token =
+                    self.session.list_page(&query, self.token.as_deref()).await.required("listing")?.next_token;
             }
         }
+
         Ok(())
     }
 }
 
 impl Worker for Client {
-    async fn step(&mut self) -> Done {
-        Done { bytes: 0, error: self.request().await.err().map(|error| format!("{error:#}")) }
+    async fn step(&mut self) -> StepResult {
+        StepResult { bytes: 0, error: self.request().await.err().map(|error| format!("{error:#}")) }
     }
 }

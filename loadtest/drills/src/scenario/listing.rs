@@ -1,8 +1,9 @@
-//! `listing`: creates many keys, lists them page by page and with a delimiter, and counts the index entries that the cell read.
+//! `listing`: creates many keys, lists them page by page and with a delimiter, and counts the index entries that the
+//! cell read.
 
-use crate::settings::Service;
+use crate::settings::ServiceOptions;
 use bulkhead_loadtest::{
-    client::{ListQuery, Listed, PayloadHash, Session, Target},
+    client::{FullListing, ListQuery, PayloadHash, Session, Target},
     clock,
     fleet::{Cluster, Role},
     populate::populate,
@@ -10,15 +11,15 @@ use bulkhead_loadtest::{
 use clap::Args;
 use std::{sync::Arc, time::Duration};
 
-/// Metric of a node: index entries read by listings.
-const TOUCHED: &str = "bulkhead_cell_list_entries_touched_total";
+/// The node metric that counts the index entries read by listings.
+const ENTRIES_READ_METRIC: &str = "bulkhead_cell_list_entries_touched_total";
 /// A listing with a delimiter may read an entry for each prefix and a few more at page boundaries.
-const TOUCHED_PER_PREFIX_MAX: u64 = 4;
+const ENTRIES_READ_PER_PREFIX_MAX: u64 = 4;
 
 #[derive(Debug, Args)]
-pub struct Listing {
+pub struct ListingOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Keys to create
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
@@ -37,118 +38,142 @@ pub struct Listing {
 }
 
 /// Result and cost of one listing.
-struct Measured {
-    listed: Listed,
-    took: Duration,
-    /// Index entries read by all nodes; `None` if they cannot be asked.
-    touched: Option<u64>,
+struct Measurement {
+    listing: FullListing,
+    elapsed: Duration,
+    /// The number of index entries read by all nodes, or `None` if their metrics are unavailable.
+    entries_read: Option<u64>,
 }
 
-/// Creates the keys, lists them both ways, and prints what it took.
+/// Creates the keys, lists them with and without a delimiter, and prints the cost.
 ///
 /// # Errors
-/// When a listing is not exactly the keys in order, or the delimiter listing reads far more entries than there are prefixes.
-pub async fn run(listing: &Listing) -> anyhow::Result<()> {
-    let site = listing.service.open().await?;
-    let bucket = match &listing.bucket {
+/// Fails if a listing does not return exactly the keys in order, or the delimiter listing reads far more entries than
+/// there are prefixes.
+pub async fn run(options: &ListingOptions) -> anyhow::Result<()> {
+    let site = options.service.open().await?;
+    let bucket = match &options.bucket {
         Some(bucket) => bucket.clone(),
-        None => create(listing, &site.target).await?,
+        None => create_keys(options, &site.target).await?,
     };
+
     let mut session = Session::new(site.target.clone(), PayloadHash::Unsigned);
-    let plain = ListQuery { bucket: &bucket, max_keys: Some(listing.page), ..Default::default() };
-    let pages = measure(&mut session, &plain, &site.cluster).await?;
-    let keys: Vec<String> = (0..listing.keys).map(|index| key(listing.prefixes, index)).collect();
-    check_order(&pages.listed, keys)?;
-    print("plain", &pages, pages.listed.objects.len());
-    let folded_query = ListQuery { delimiter: Some("/"), ..plain };
-    let folded = measure(&mut session, &folded_query, &site.cluster).await?;
-    let expected = listing.prefixes.min(listing.keys);
-    anyhow::ensure!(folded.listed.objects.is_empty(), "the delimiter listing shows objects that have a prefix");
-    anyhow::ensure!(folded.listed.prefixes.len() as u64 == expected, "{} prefixes", folded.listed.prefixes.len());
-    print("delimiter", &folded, folded.listed.prefixes.len());
-    if let Some(touched) = folded.touched {
-        let allowed = expected * TOUCHED_PER_PREFIX_MAX;
-        anyhow::ensure!(touched <= allowed, "the delimiter listing touched {touched} keys; {allowed} are allowed");
+    let plain_query = ListQuery { bucket: &bucket, max_keys: Some(options.page), ..Default::default() };
+    let plain_result = measure(&mut session, &plain_query, &site.cluster).await?;
+    let keys: Vec<String> = (0..options.keys).map(|index| key(options.prefixes, index)).collect();
+    check_order(&plain_result.listing, keys)?;
+    print_measurement("plain", &plain_result, plain_result.listing.objects.len());
+
+    let delimiter_query = ListQuery { delimiter: Some("/"), ..plain_query };
+    let delimiter_result = measure(&mut session, &delimiter_query, &site.cluster).await?;
+    let expected_prefixes = options.prefixes.min(options.keys);
+    anyhow::ensure!(
+        delimiter_result.listing.objects.is_empty(),
+        "the delimiter listing shows objects that have a prefix"
+    );
+
+    anyhow::ensure!(
+        delimiter_result.listing.prefixes.len() as u64 == expected_prefixes,
+        "{} prefixes",
+        delimiter_result.listing.prefixes.len()
+    );
+
+    print_measurement("delimiter", &delimiter_result, delimiter_result.listing.prefixes.len());
+    if let Some(entries_read) = delimiter_result.entries_read {
+        let max_entries = expected_prefixes * ENTRIES_READ_PER_PREFIX_MAX;
+        anyhow::ensure!(
+            entries_read <= max_entries,
+            "the delimiter listing touched {entries_read} keys; {max_entries} are allowed"
+        );
     }
+
     Ok(())
 }
 
-/// Neighbouring numbers get different prefixes, so every prefix has many keys.
-fn key(prefixes: u64, index: u64) -> String {
-    let prefixes = prefixes.max(1);
-    format!("prefix-{:02}/{:08}", index % prefixes, index / prefixes)
+/// Returns the key with this index. Consecutive indexes get different prefixes, so that the keys are spread evenly over
+/// the prefixes.
+fn key(prefix_count: u64, index: u64) -> String {
+    let prefix_count = prefix_count.max(1);
+    format!("prefix-{:02}/{:08}", index % prefix_count, index / prefix_count)
 }
 
-async fn create(listing: &Listing, target: &Arc<Target>) -> anyhow::Result<String> {
+async fn create_keys(options: &ListingOptions, target: &Arc<Target>) -> anyhow::Result<String> {
     let bucket = super::new_bucket(target, "listing").await?;
-    let begun = clock::now();
-    let prefixes = listing.prefixes;
-    populate(target, &bucket, 0..listing.keys, listing.clients, move |index| (key(prefixes, index), 16)).await?;
-    let seconds = (clock::now() - begun).as_secs_f64();
+    let started_at = clock::now();
+    let prefix_count = options.prefixes;
+    populate(target, &bucket, 0..options.keys, options.clients, move |index| (key(prefix_count, index), 16)).await?;
+
+    let seconds = (clock::now() - started_at).as_secs_f64();
     println!(
         "created {} keys in {bucket} in {seconds:.1} s, {:.0} per second",
-        listing.keys,
-        listing.keys as f64 / seconds
+        options.keys,
+        options.keys as f64 / seconds
     );
+
     Ok(bucket)
 }
 
-async fn measure(session: &mut Session, query: &ListQuery<'_>, cluster: &Cluster) -> anyhow::Result<Measured> {
-    let before = touched(cluster).await?;
-    let begun = clock::now();
-    let listed = session.list(query).await.required("listing")?;
-    let took = clock::now() - begun;
-    let touched = before.zip(touched(cluster).await?).map(|(before, after)| after - before);
-    Ok(Measured { listed, took, touched })
+async fn measure(session: &mut Session, query: &ListQuery<'_>, cluster: &Cluster) -> anyhow::Result<Measurement> {
+    let before = total_entries_read(cluster).await?;
+    let started_at = clock::now();
+    let listing = session.list(query).await.required("listing")?;
+    let elapsed = clock::now() - started_at;
+    let entries_read = before.zip(total_entries_read(cluster).await?).map(|(before, after)| after - before);
+    Ok(Measurement { listing, elapsed, entries_read })
 }
 
-/// Sums the metric over all nodes; `None` when they cannot be asked.
-async fn touched(cluster: &Cluster) -> anyhow::Result<Option<u64>> {
-    let Ok(nodes) = cluster.of(Role::Cell, None).await else { return Ok(None) };
+/// Sums the metric over all nodes. Returns `None` if their metrics are unavailable.
+async fn total_entries_read(cluster: &Cluster) -> anyhow::Result<Option<u64>> {
+    let Ok(nodes) = cluster.processes(Role::Cell, None).await else { return Ok(None) };
     let mut sum = 0;
-    for row in nodes.iter().filter(|row| row.alive) {
-        let Some(text) = row.listener("admin")?.get("/metrics").await else { return Ok(None) };
-        sum += counter(&text, TOUCHED);
+    for process in nodes.iter().filter(|process| process.alive) {
+        let Some(text) = process.listener("admin")?.get("/metrics").await else { return Ok(None) };
+        sum += sum_counter(&text, ENTRIES_READ_METRIC);
     }
     Ok(Some(sum))
 }
 
 /// Sums a counter of Prometheus' text format over all labels.
-fn counter(text: &str, name: &str) -> u64 {
-    let value = |line: &str| {
+fn sum_counter(text: &str, name: &str) -> u64 {
+    let parse_value = |line: &str| {
         let rest = line.strip_prefix(name)?;
         let rest = if rest.starts_with('{') { rest.split_once('}')?.1 } else { rest };
         rest.strip_prefix(' ')?.split_ascii_whitespace().next()?.parse::<f64>().ok()
     };
-    text.lines().filter_map(value).sum::<f64>() as u64
+    text.lines().filter_map(parse_value).sum::<f64>() as u64
 }
 
-fn check_order(listed: &Listed, mut expected: Vec<String>) -> anyhow::Result<()> {
+fn check_order(listing: &FullListing, mut expected: Vec<String>) -> anyhow::Result<()> {
     expected.sort_unstable();
     anyhow::ensure!(
-        listed.objects.len() == expected.len(),
+        listing.objects.len() == expected.len(),
         "{} keys listed, {} exist",
-        listed.objects.len(),
+        listing.objects.len(),
         expected.len()
     );
-    for (object, key) in listed.objects.iter().zip(&expected) {
+
+    for (object, key) in listing.objects.iter().zip(&expected) {
         anyhow::ensure!(&object.key == key, "the listing shows {:?} where {key:?} belongs", object.key);
     }
     Ok(())
 }
 
-fn print(what: &str, measured: &Measured, shown: usize) {
-    let seconds = measured.took.as_secs_f64();
-    let pages = measured.listed.pages;
+fn print_measurement(label: &str, measurement: &Measurement, entry_count: usize) {
+    let seconds = measurement.elapsed.as_secs_f64();
+    let pages = measurement.listing.pages;
     println!(
-        "{what:<9} listing: {shown} entries in {pages} pages in {seconds:.3} s, {:.0} per second",
-        shown as f64 / seconds
+        "{label:<9} listing: {entry_count} entries in {pages} pages in {seconds:.3} s, {:.0} per second",
+        entry_count as f64 / seconds
     );
-    match measured.touched {
-        Some(touched) => {
-            println!("{what:<9} listing: touched {touched} index entries, {} per page", touched / pages.max(1))
+
+    match measurement.entries_read {
+        Some(entries_read) => {
+            println!(
+                "{label:<9} listing: touched {entries_read} index entries, {} per page",
+                entries_read / pages.max(1)
+            )
         }
-        None => println!("{what:<9} listing: the cell's counter cannot be read from here"),
+        None => println!("{label:<9} listing: the cell's counter cannot be read from here"),
     }
 }
 
@@ -157,10 +182,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_counter_is_summed_over_its_labels_and_not_mixed_with_its_neighbours() {
+    fn counter_sums_all_labels_and_ignores_similar_names() {
         let text =
             "# TYPE a_total counter\na_total{cell=\"c1\"} 3\na_total{cell=\"c2\"} 4\na_total_more 9\na_total 1\n";
-        assert_eq!(counter(text, "a_total"), 8);
-        assert_eq!(counter(text, "b_total"), 0);
+        assert_eq!(sum_counter(text, "a_total"), 8);
+        assert_eq!(sum_counter(text, "b_total"), 0);
     }
 }

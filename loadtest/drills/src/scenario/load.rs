@@ -1,21 +1,22 @@
-//! `load`: runs a workload in an open loop, on its own accounts.
+//! `load`: runs a workload on accounts that it creates. The load is open-loop: requests are sent on a schedule, without
+//! waiting for earlier responses.
 
-use crate::settings::{Service, Site};
+use crate::settings::{ServiceOptions, TestSite};
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::Target,
     clock,
-    limits::ACCOUNTS_TRIED,
-    load::{Account, Engine, Mode, Phase, View, Workload},
+    limits::ACCOUNT_ATTEMPTS_MAX,
+    load::{Account, Engine, Phase, ProgressDisplay, ProgressMode, Workload},
 };
 use bulkhead_model::CellId;
 use clap::Args;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 #[derive(Debug, Args)]
-pub struct Load {
+pub struct LoadOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// A built-in workload (mixed, small, writes, large, neighbours, aggressor, cold) or the path of a .toml file
     #[arg(long, default_value = "mixed")]
     workload: String,
@@ -39,88 +40,112 @@ pub struct Load {
     json: Option<PathBuf>,
     /// Progress format on standard error
     #[arg(long, value_enum, default_value_t)]
-    progress: Mode,
+    progress: ProgressMode,
 }
 
 /// Runs the workload and prints its report.
 ///
 /// # Errors
-/// When the service cannot be reached, or an answer was wrong. Other failures are counted.
-pub async fn run(load: &Load) -> anyhow::Result<()> {
-    anyhow::ensure!(load.scale > 0.0 && load.scale.is_finite(), "--scale must be above zero, not {}", load.scale);
-    let workload = read(&load.workload)?;
-    let site = load.service.open().await?;
-    let accounts = accounts(&site, &workload, if load.one_account { Whose::Given } else { Whose::New }).await?;
+/// Fails if the service is unreachable or a response is wrong. Other failures are only counted.
+pub async fn run(options: &LoadOptions) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        options.scale > 0.0 && options.scale.is_finite(),
+        "--scale must be above zero, not {}",
+        options.scale
+    );
+
+    let workload = read_workload(&options.workload)?;
+    let site = options.service.open().await?;
+    let accounts = create_accounts(
+        &site,
+        &workload,
+        if options.one_account { AccountSource::Configured } else { AccountSource::New },
+    )
+    .await?;
+
     eprintln!("filling {} accounts", accounts.len());
-    let engine = Engine::prepare(workload, accounts, load.seed).await?;
-    let phase = |name: &str, seconds| Phase::new(name, Duration::from_secs(seconds), load.scale);
-    let mut view = View::of(load.progress);
+    let engine = Engine::prepare(workload, accounts, options.seed).await?;
+    let phase = |name: &str, seconds| Phase::new(name, Duration::from_secs(seconds), options.scale);
+    let mut progress_display = ProgressDisplay::with_mode(options.progress);
     let report = engine
-        .run(&[phase("ramp-up", load.ramp_up), phase("hold", load.seconds)], |progress| view.tick(progress))
+        .run(&[phase("ramp-up", options.ramp_up), phase("hold", options.seconds)], |progress| {
+            progress_display.tick(progress)
+        })
         .await?;
-    view.end();
+
+    progress_display.finish();
     println!("{}", report.text());
-    if let Some(path) = &load.json {
+    if let Some(path) = &options.json {
         std::fs::write(path, serde_json::to_vec_pretty(&report)?)
             .with_context(|| format!("writing {}", path.display()))?;
     }
-    anyhow::ensure!(report.wrong.is_empty(), "the service gave wrong answers");
+
+    anyhow::ensure!(report.wrong_responses.is_empty(), "the service gave wrong answers");
     Ok(())
 }
 
 /// Reads a built-in workload, or one from a .toml file.
 ///
 /// # Errors
-/// When the workload does not exist or is invalid.
-pub fn read(workload: &str) -> anyhow::Result<Workload> {
+/// Fails if the workload does not exist or is invalid.
+pub fn read_workload(workload: &str) -> anyhow::Result<Workload> {
     if workload.ends_with(".toml") {
         let text = std::fs::read_to_string(workload).with_context(|| format!("reading {workload}"))?;
         return Ok(Workload::parse(&text)?);
     }
-    Ok(Workload::known(workload)?)
+    Ok(Workload::built_in(workload)?)
 }
 
 /// The accounts that a workload uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Whose {
-    /// The given account for all of them.
-    Given,
+pub enum AccountSource {
+    /// The configured account, shared by all simulated tenants.
+    Configured,
     /// New accounts, in any cell.
     New,
     /// New accounts, all in the cell of the first one.
-    OfOneCell,
+    NewInOneCell,
 }
 
 /// Creates the accounts of all groups, each with its own bucket.
 ///
 /// # Errors
-/// When an account or a bucket cannot be created.
-pub async fn accounts(site: &Site, workload: &Workload, whose: Whose) -> anyhow::Result<Vec<Account>> {
-    let stamp = clock::stamp();
+/// Fails if an account or a bucket cannot be created.
+pub async fn create_accounts(
+    site: &TestSite,
+    workload: &Workload,
+    source: AccountSource,
+) -> anyhow::Result<Vec<Account>> {
+    let timestamp = clock::unix_millis();
     let mut accounts = Vec::new();
     let mut cell = None;
     for group in &workload.groups {
         for number in 0..group.accounts {
-            let target = match whose {
-                Whose::Given => site.target.clone(),
-                Whose::New => site.new_account(&format!("load-{}", group.name)).await?.0,
-                Whose::OfOneCell => account_in(site, &mut cell, &format!("load-{}", group.name)).await?,
+            let target = match source {
+                AccountSource::Configured => site.target.clone(),
+                AccountSource::New => site.new_account(&format!("load-{}", group.name)).await?.0,
+                AccountSource::NewInOneCell => {
+                    create_account_in_cell(site, &mut cell, &format!("load-{}", group.name)).await?
+                }
             };
-            let bucket = format!("load-{stamp}-{}-{number}", group.name);
-            super::first_bucket(&target, &bucket).await?;
+
+            let bucket = format!("load-{timestamp}-{}-{number}", group.name);
+            super::create_first_bucket(&target, &bucket).await?;
             accounts.push(Account { target, bucket });
         }
     }
+
     Ok(accounts)
 }
 
-/// Creates an account in `cell`. The first account decides which cell that is.
-async fn account_in(site: &Site, cell: &mut Option<CellId>, name: &str) -> anyhow::Result<Arc<Target>> {
-    for _ in 0..ACCOUNTS_TRIED {
-        let (target, placed) = site.new_account(name).await?;
-        if *cell.get_or_insert_with(|| placed.clone()) == placed {
+/// Creates accounts until one is placed in `cell`, and returns that one. If `cell` is `None`, it is set to the cell of
+/// the first account.
+async fn create_account_in_cell(site: &TestSite, cell: &mut Option<CellId>, name: &str) -> anyhow::Result<Arc<Target>> {
+    for _ in 0..ACCOUNT_ATTEMPTS_MAX {
+        let (target, assigned_cell) = site.new_account(name).await?;
+        if *cell.get_or_insert_with(|| assigned_cell.clone()) == assigned_cell {
             return Ok(target);
         }
     }
-    anyhow::bail!("none of {ACCOUNTS_TRIED} accounts was placed in cell {cell:?}")
+    anyhow::bail!("none of {ACCOUNT_ATTEMPTS_MAX} accounts was placed in cell {cell:?}")
 }

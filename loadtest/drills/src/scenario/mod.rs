@@ -1,4 +1,4 @@
-//! The drills and benchmarks, one module each.
+//! The fault tests and benchmarks, one module each.
 
 pub mod bench;
 pub mod bigobject;
@@ -12,6 +12,7 @@ pub mod events;
 pub mod fill;
 pub mod graynode;
 pub mod growth;
+mod harness;
 pub mod listing;
 pub mod load;
 pub mod moves;
@@ -20,47 +21,46 @@ pub mod null;
 mod objects;
 pub mod overload;
 pub mod partition;
-mod peaks;
+mod peak_memory;
 pub mod powercut;
-mod pulse;
+mod probes;
 pub mod racers;
 pub mod reclaim;
-pub mod refusal;
+pub mod rejection;
 pub mod rewind;
 pub mod rounds;
 pub mod runbooks;
 pub mod sickcell;
 pub mod slowclients;
-mod stage;
 mod targets;
 mod traffic;
 pub mod warp;
 pub mod wipe;
 
-use crate::settings::Site;
+use crate::settings::TestSite;
 use bulkhead_loadtest::{
-    client::{Target, first_bucket},
+    client::{Target, create_first_bucket},
     clock,
-    limits::ACCOUNTS_TRIED,
+    limits::ACCOUNT_ATTEMPTS_MAX,
 };
 use bulkhead_model::CellId;
 use std::sync::Arc;
 
 /// Creates a bucket whose name is `prefix` and a timestamp, and returns the name.
 async fn new_bucket(target: &Arc<Target>, prefix: &str) -> anyhow::Result<String> {
-    let bucket = format!("{prefix}-{}", clock::stamp());
-    first_bucket(target, &bucket).await?;
+    let bucket = format!("{prefix}-{}", clock::unix_millis());
+    create_first_bucket(target, &bucket).await?;
     Ok(bucket)
 }
 
 /// Creates another account in the cell, with a bucket.
-async fn neighbour(site: &Site, cell: &CellId) -> anyhow::Result<(Arc<Target>, String)> {
-    for number in 0..ACCOUNTS_TRIED {
-        let (target, found) = site.new_account(&format!("quiet-{number}")).await?;
-        if found == *cell {
+async fn create_neighbour(site: &TestSite, cell: &CellId) -> anyhow::Result<(Arc<Target>, String)> {
+    for number in 0..ACCOUNT_ATTEMPTS_MAX {
+        let (target, assigned_cell) = site.new_account(&format!("quiet-{number}")).await?;
+        if assigned_cell == *cell {
             let bucket = new_bucket(&target, "quiet").await?;
             return Ok((target, bucket));
         }
     }
-    anyhow::bail!("none of {ACCOUNTS_TRIED} accounts was placed in cell {cell}")
+    anyhow::bail!("none of {ACCOUNT_ATTEMPTS_MAX} accounts was placed in cell {cell}")
 }

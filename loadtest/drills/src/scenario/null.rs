@@ -1,14 +1,15 @@
-//! `null`: runs a server that only answers, to find the load test's own limit.
+//! Runs a server that responds to every request without doing any work, to find the maximum throughput of the load test
+//! itself.
 
 use bulkhead_loadtest::{
     clock,
-    null::{Stall, listen, serve},
+    null_server::{Stall, listen, serve},
 };
 use clap::Args;
 use std::time::Duration;
 
 #[derive(Debug, Args)]
-pub struct Null {
+pub struct NullServerOptions {
     /// Port on loopback; 0 chooses a free one
     #[arg(long, default_value_t = 9090)]
     port: u16,
@@ -23,18 +24,19 @@ pub struct Null {
     seconds: u64,
 }
 
-/// Serves until the time is over.
+/// Serves requests for the configured time.
 ///
 /// # Errors
-/// When the port is taken.
-pub async fn run(null: &Null) -> anyhow::Result<()> {
-    let (listener, address) = listen(null.port).await?;
+/// Fails if the port is in use.
+pub async fn run(options: &NullServerOptions) -> anyhow::Result<()> {
+    let (listener, address) = listen(options.port).await?;
     println!("http://{address}");
-    let stall = null.stall_after.map(|seconds| Stall {
+    let stall = options.stall_after.map(|seconds| Stall {
         from: clock::now() + Duration::from_secs(seconds),
-        lasts: Duration::from_millis(null.stall_ms),
+        duration: Duration::from_millis(options.stall_ms),
     });
-    // The time-out is the normal end.
-    let _over = tokio::time::timeout(Duration::from_secs(null.seconds), serve(listener, stall)).await;
+
+    // The server never returns on its own, so the timeout is the normal way to stop.
+    let _timed_out = tokio::time::timeout(Duration::from_secs(options.seconds), serve(listener, stall)).await;
     Ok(())
 }

@@ -1,12 +1,12 @@
-//! Objects that are written once and must then read back unchanged.
+//! Test objects that are written once and must then read back unchanged.
 //!
-//! An object's bytes are derived from its key, so a write can be repeated until it is acknowledged.
+//! An object's bytes are derived from its key, so a write can be retried until it is acknowledged.
 
 use crate::limits::{OBJECT_CLIENTS, OBJECT_TIMEOUT};
 use bulkhead_loadtest::{
     client::{Outcome, PayloadHash, Put, Session, Target},
     clock,
-    limits::POLL,
+    limits::POLL_INTERVAL,
     workload::Content,
 };
 use futures::future::try_join_all;
@@ -22,72 +22,74 @@ use std::{
 /// The version of every object: each is written once.
 const VERSION: u64 = 1;
 
-/// The stored objects: length by key.
+/// The set of objects that a test has written, with the length of each.
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
-    pub held: BTreeMap<String, u64>,
-    /// Requests at once, if not [`OBJECT_CLIENTS`].
+    pub length_by_key: BTreeMap<String, u64>,
+    /// The number of concurrent requests. The default is [`OBJECT_CLIENTS`].
     pub clients: Option<usize>,
 }
 
-/// Totals of an operation on objects.
+/// The totals of a batch of writes, reads or deletes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Done {
+pub struct BatchStats {
     pub objects: u64,
     pub bytes: u64,
-    /// Failed attempts. Each was repeated until it succeeded.
-    pub tries_lost: u64,
-    pub took: Duration,
+    /// The number of failed attempts. Each was retried until it succeeded.
+    pub retries: u64,
+    pub elapsed: Duration,
 }
 
-/// A server with an account, and a bucket.
+/// An endpoint, an account and a bucket in which objects are stored.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct BucketLocation<'a> {
     pub target: &'a Arc<Target>,
     pub bucket: &'a str,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Deed {
+enum Operation {
     Write,
     Read,
     Delete,
 }
 
-impl AddAssign for Done {
+impl AddAssign for BatchStats {
     fn add_assign(&mut self, other: Self) {
         self.objects += other.objects;
         self.bytes += other.bytes;
-        self.tries_lost += other.tries_lost;
-        self.took = self.took.max(other.took);
+        self.retries += other.retries;
+        self.elapsed = self.elapsed.max(other.elapsed);
     }
 }
 
-impl fmt::Display for Done {
+impl fmt::Display for BatchStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { objects, bytes, tries_lost, took } = self;
+        let Self { objects, bytes, retries, elapsed } = self;
         write!(
             f,
-            "{objects} objects ({:.1} MiB) in {:.1} s, {tries_lost} tries repeated",
+            "{objects} objects ({:.1} MiB) in {:.1} s, {retries} tries repeated",
             *bytes as f64 / f64::from(1 << 20),
-            took.as_secs_f64()
+            elapsed.as_secs_f64()
         )
     }
 }
 
-/// Random lengths within `range`, log-uniform, which add up to `total` bytes or little more. Both ends of the range are included.
-pub fn lengths(range: RangeInclusive<u64>, total: u64, dice: &mut StdRng) -> Vec<u64> {
-    let least = *range.start();
-    let most = *range.end();
-    let mut lengths = vec![least, most];
-    let mut sum = least + most;
+/// Returns log-uniform random lengths within `range` that add up to `total` bytes or slightly more. Both ends of the
+/// range are always included.
+pub fn random_lengths(range: RangeInclusive<u64>, total: u64, rng: &mut StdRng) -> Vec<u64> {
+    let min = *range.start();
+    let max = *range.end();
+    let mut lengths = vec![min, max];
+    let mut sum = min + max;
     while sum < total {
-        let share: f64 = dice.random_range(0.0..1.0);
-        let length = least.max(1) as f64 * (most.max(1) as f64 / least.max(1) as f64).powf(share);
-        let length = (length as u64).clamp(least, most);
+        let exponent: f64 = rng.random_range(0.0..1.0);
+        let length = min.max(1) as f64 * (max.max(1) as f64 / min.max(1) as f64).powf(exponent);
+        let length = (length as u64).clamp(min, max);
         lengths.push(length);
         sum += length;
     }
+
     lengths
 }
 
@@ -95,99 +97,133 @@ impl Objects {
     /// Writes objects of these lengths, under keys that begin with `prefix`.
     ///
     /// # Errors
-    /// When one is not acknowledged within [`OBJECT_TIMEOUT`].
-    pub async fn write(&mut self, place: Place<'_>, prefix: &str, lengths: &[u64]) -> anyhow::Result<Done> {
+    /// Fails if a write is not acknowledged within [`OBJECT_TIMEOUT`].
+    pub async fn write(
+        &mut self,
+        location: BucketLocation<'_>,
+        prefix: &str,
+        lengths: &[u64],
+    ) -> anyhow::Result<BatchStats> {
         let keys: Vec<_> =
-            lengths.iter().enumerate().map(|(at, length)| (format!("{prefix}/{at:06}"), *length)).collect();
-        self.replace(place, keys).await
+            lengths.iter().enumerate().map(|(index, length)| (format!("{prefix}/{index:06}"), *length)).collect();
+        self.write_keys(location, keys).await
     }
 
-    /// Writes objects of these keys and lengths.
+    /// Writes objects with these keys and lengths.
     ///
     /// # Errors
-    /// As [`Objects::write`].
-    pub async fn replace(&mut self, place: Place<'_>, keys: Vec<(String, u64)>) -> anyhow::Result<Done> {
-        let done = self.all(place, Deed::Write, &keys).await?;
-        self.held.extend(keys);
-        Ok(done)
+    /// See [`Objects::write`].
+    pub async fn write_keys(
+        &mut self,
+        location: BucketLocation<'_>,
+        keys: Vec<(String, u64)>,
+    ) -> anyhow::Result<BatchStats> {
+        let stats = self.run_batch(location, Operation::Write, &keys).await?;
+        self.length_by_key.extend(keys);
+        Ok(stats)
     }
 
     /// Reads every object and compares it byte for byte.
     ///
     /// # Errors
-    /// At the first object that has wrong bytes, is missing, or cannot be read within [`OBJECT_TIMEOUT`].
-    pub async fn read(&self, place: Place<'_>) -> anyhow::Result<Done> {
-        let keys: Vec<_> = self.held.iter().map(|(key, length)| (key.clone(), *length)).collect();
-        self.all(place, Deed::Read, &keys).await
+    /// Fails at the first object that has wrong bytes, is missing, or cannot be read within [`OBJECT_TIMEOUT`].
+    pub async fn read(&self, location: BucketLocation<'_>) -> anyhow::Result<BatchStats> {
+        let keys: Vec<_> = self.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
+        self.run_batch(location, Operation::Read, &keys).await
     }
 
     /// Deletes objects.
     ///
     /// # Errors
-    /// When the deletion of one is not acknowledged within [`OBJECT_TIMEOUT`].
-    pub async fn delete(&mut self, place: Place<'_>, keys: &[(String, u64)]) -> anyhow::Result<Done> {
-        let done = self.all(place, Deed::Delete, keys).await?;
+    /// Fails if a deletion is not acknowledged within [`OBJECT_TIMEOUT`].
+    pub async fn delete(&mut self, location: BucketLocation<'_>, keys: &[(String, u64)]) -> anyhow::Result<BatchStats> {
+        let stats = self.run_batch(location, Operation::Delete, keys).await?;
         for (key, _) in keys {
-            self.held.remove(key);
+            self.length_by_key.remove(key);
         }
-        Ok(done)
+        Ok(stats)
     }
 
     /// A random selection of about `percent` of the objects.
-    pub fn some(&self, percent: u32, dice: &mut StdRng) -> Vec<(String, u64)> {
-        let chosen = self.held.iter().filter(|_| dice.random_range(0..100) < percent);
-        chosen.map(|(key, length)| (key.clone(), *length)).collect()
+    pub fn random_subset(&self, percent: u32, rng: &mut StdRng) -> Vec<(String, u64)> {
+        let selection = self.length_by_key.iter().filter(|_| rng.random_range(0..100) < percent);
+        selection.map(|(key, length)| (key.clone(), *length)).collect()
     }
 
-    async fn all(&self, place: Place<'_>, deed: Deed, keys: &[(String, u64)]) -> anyhow::Result<Done> {
-        let begun = clock::now();
-        let count = self.clients.unwrap_or(OBJECT_CLIENTS);
-        let clients = (0..count).map(|number| async move {
-            let mut session = Session::new(place.target.clone(), PayloadHash::Unsigned);
-            let mut done = Done::default();
-            for (key, length) in keys.iter().skip(number).step_by(count) {
-                done.tries_lost += insist(&mut session, place.bucket, deed, key, *length).await?;
-                done.objects += 1;
-                done.bytes += length;
+    async fn run_batch(
+        &self,
+        location: BucketLocation<'_>,
+        operation: Operation,
+        keys: &[(String, u64)],
+    ) -> anyhow::Result<BatchStats> {
+        let started_at = clock::now();
+        let client_count = self.clients.unwrap_or(OBJECT_CLIENTS);
+        let clients = (0..client_count).map(|number| async move {
+            let mut session = Session::new(location.target.clone(), PayloadHash::Unsigned);
+            let mut stats = BatchStats::default();
+            for (key, length) in keys.iter().skip(number).step_by(client_count) {
+                stats.retries += run_with_retries(&mut session, location.bucket, operation, key, *length).await?;
+                stats.objects += 1;
+                stats.bytes += length;
             }
-            anyhow::Ok(done)
+            anyhow::Ok(stats)
         });
-        let mut total = Done::default();
-        for done in try_join_all(clients).await? {
-            total += done;
+
+        let mut total = BatchStats::default();
+        for stats in try_join_all(clients).await? {
+            total += stats;
         }
-        total.took = clock::now() - begun;
+
+        total.elapsed = clock::now() - started_at;
         Ok(total)
     }
 }
 
-/// Repeats an operation until it succeeds. Returns the number of failed attempts.
-async fn insist(session: &mut Session, bucket: &str, deed: Deed, key: &str, length: u64) -> anyhow::Result<u64> {
+/// Retries an operation until it succeeds. Returns the number of failed attempts.
+async fn run_with_retries(
+    session: &mut Session,
+    bucket: &str,
+    operation: Operation,
+    key: &str,
+    length: u64,
+) -> anyhow::Result<u64> {
     let deadline = clock::now() + OBJECT_TIMEOUT;
-    let mut lost = 0;
+    let mut failed_attempts = 0;
     loop {
-        let why = match once(session, bucket, deed, key, length).await {
-            Outcome::Ok(Ok(())) => return Ok(lost),
+        let reason = match run_once(session, bucket, operation, key, length).await {
+            Outcome::Ok(Ok(())) => return Ok(failed_attempts),
             Outcome::Ok(Err(mismatch)) => anyhow::bail!("{key}: {mismatch}"),
-            Outcome::Refused(refusal) if refusal.certain() => anyhow::bail!("{key}: refused with {refusal}"),
-            Outcome::Refused(refusal) => refusal.to_string(),
-            Outcome::Unsent(why) => why,
-            Outcome::Unknown(why) => why.to_string(),
+            Outcome::Rejected(rejection) if rejection.had_no_effect() => {
+                anyhow::bail!("{key}: refused with {rejection}")
+            }
+            Outcome::Rejected(rejection) => rejection.to_string(),
+            Outcome::Unsent(reason) => reason,
+            Outcome::Unknown(reason) => reason.to_string(),
         };
-        lost += 1;
-        anyhow::ensure!(clock::now() < deadline, "{key}: {deed:?} did not succeed in {OBJECT_TIMEOUT:?}: {why}");
-        tokio::time::sleep(POLL).await;
+
+        failed_attempts += 1;
+        anyhow::ensure!(
+            clock::now() < deadline,
+            "{key}: {operation:?} did not succeed in {OBJECT_TIMEOUT:?}: {reason}"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn once(session: &mut Session, bucket: &str, deed: Deed, key: &str, length: u64) -> Outcome<Result<(), String>> {
-    let content = Content::of(key, VERSION, length);
-    match deed {
-        Deed::Write => put(session, bucket, key, length).await.map(Ok),
-        Deed::Delete => session.delete(bucket, key).await.map(Ok),
-        Deed::Read => {
-            let verified = session.get_verified(bucket, key, content).await;
-            verified.map(|checked| checked.map(|_| ()).map_err(|mismatch| mismatch.to_string()))
+async fn run_once(
+    session: &mut Session,
+    bucket: &str,
+    operation: Operation,
+    key: &str,
+    length: u64,
+) -> Outcome<Result<(), String>> {
+    let content = Content::new(key, VERSION, length);
+    match operation {
+        Operation::Write => put(session, bucket, key, length).await.map(Ok),
+        Operation::Delete => session.delete(bucket, key).await.map(Ok),
+        Operation::Read => {
+            let outcome = session.get_verified(bucket, key, content).await;
+            outcome.map(|result| result.map(|_| ()).map_err(|mismatch| mismatch.to_string()))
         }
     }
 }
@@ -201,36 +237,36 @@ pub async fn put(session: &mut Session, bucket: &str, key: &str, length: u64) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Defect, Fake};
+    use crate::fake::{Defect, FakeStore};
     use rand::SeedableRng as _;
 
     #[test]
     fn lengths_span_the_range_and_add_up() {
-        let mut dice = StdRng::seed_from_u64(1);
-        let lengths = lengths(4_096..=1 << 20, 32 << 20, &mut dice);
+        let mut rng = StdRng::seed_from_u64(1);
+        let lengths = random_lengths(4_096..=1 << 20, 32 << 20, &mut rng);
         assert!(lengths.iter().all(|length| (4_096..=1 << 20).contains(length)));
         assert!((32 << 20..33 << 20).contains(&lengths.iter().sum::<u64>()));
         assert!(lengths.contains(&4_096) && lengths.contains(&(1 << 20)));
-        let small = lengths.iter().filter(|length| **length < 64 << 10).count();
-        assert!((lengths.len() / 4..lengths.len()).contains(&small), "{small} of {}", lengths.len());
+        let small_count = lengths.iter().filter(|length| **length < 64 << 10).count();
+        assert!((lengths.len() / 4..lengths.len()).contains(&small_count), "{small_count} of {}", lengths.len());
     }
 
-    async fn round(sin: Defect) -> anyhow::Result<()> {
-        let fake = Fake::start(sin).await;
-        let place = Place { target: &fake.target, bucket: "bucket" };
+    async fn write_delete_and_read(defect: Defect) -> anyhow::Result<()> {
+        let store = FakeStore::start(defect).await;
+        let location = BucketLocation { target: &store.target, bucket: "bucket" };
         let mut objects = Objects::default();
-        objects.write(place, "k", &[100; 200]).await?;
-        let some = objects.some(50, &mut StdRng::seed_from_u64(1));
-        objects.delete(place, &some).await?;
-        assert_eq!(objects.held.len(), 200 - some.len());
-        objects.read(place).await.map(|_| ())
+        objects.write(location, "k", &[100; 200]).await?;
+        let deleted_keys = objects.random_subset(50, &mut StdRng::seed_from_u64(1));
+        objects.delete(location, &deleted_keys).await?;
+        assert_eq!(objects.length_by_key.len(), 200 - deleted_keys.len());
+        objects.read(location).await.map(|_| ())
     }
 
     #[tokio::test]
-    async fn what_was_written_and_not_deleted_is_compared_and_a_lie_is_found() {
-        round(Defect::None).await.expect("a correct store");
-        for sin in [Defect::Forget, Defect::Corrupt] {
-            assert!(round(sin).await.is_err(), "{sin:?} was not found");
+    async fn read_detects_lost_and_corrupt_objects() {
+        write_delete_and_read(Defect::None).await.expect("a correct store");
+        for defect in [Defect::LoseWrite, Defect::Corrupt] {
+            assert!(write_delete_and_read(defect).await.is_err(), "{defect:?} was not found");
         }
     }
 }

@@ -1,31 +1,34 @@
-//! `overload`: offers more than a cell can serve, from all of its accounts alike. Measures goodput, latency and recovery.
+//! `overload`: offers more load than a cell can serve, equally from all of its accounts. Measures goodput, latency and
+//! recovery.
 //!
-//! The test first finds the highest load that meets the latency objective, by raising the load step by step. Then it offers 80% of it,
-//! 150%, 300% and 80% again in an open loop: latency counts from when a request was due, and a request counts in the second of its answer.
-//! Before and after the overload the objective is checked over five seconds at a time.
+//! The test first finds the highest load that meets the latency objective, by raising the load step by step. Then it
+//! offers 80% of that load, 150%, 300% and 80% again in an open loop: latency is measured from the time a request was
+//! scheduled, and a request is counted in the second in which its response arrives. Before and after the overload, the
+//! objective is checked in windows of five seconds.
 //!
-//! There are enough connections, from several addresses, that hardly any request waits for one; otherwise the run is invalid and fails. On
-//! one machine the load test competes with the cell for CPU, so it can be given its own cores, and the nodes a smaller share.
+//! The test uses enough connections, from several addresses, that hardly any request waits for one; otherwise the run
+//! is invalid and fails. On a single machine the load test competes with the cell for CPU, so options can reserve cores
+//! for the test and limit the nodes' CPU time.
 
-use super::{load, peaks::Peaks};
+use super::{load, peak_memory::PeakMemory};
 use crate::{
     cpu_share::CpuShare,
-    limits::{OVERLOAD_P99_MS, OVERLOAD_WAITED_MAX},
-    settings::{Service, Site},
+    limits::{OVERLOAD_P99_MS, OVERLOAD_WAITED_FRACTION_MAX},
+    settings::{ServiceOptions, TestSite},
 };
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    fleet::{ListedProcess, Role},
-    load::{Engine, Phase, PhaseResult, Report, View},
+    fleet::{ProcessInfo, Role},
+    load::{Engine, Phase, PhaseResult, ProgressDisplay, Report},
     machine,
 };
 use clap::Args;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
-pub struct Overload {
+pub struct OverloadOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// A built-in workload (writes, mixed, small, large, neighbours) or the path of a .toml file
     #[arg(long, default_value = "writes")]
     workload: String,
@@ -38,8 +41,8 @@ pub struct Overload {
     /// Cores reserved for the load test, router and control plane; nodes use the rest. 0 reserves none
     #[arg(long, default_value_t = 0)]
     own_cores: usize,
-    /// Total CPU limit for all nodes, in percent of one core; 0 means no limit. Use it to leave the load test enough CPU to overload the cell.
-    /// Requires root
+    /// Total CPU limit for all nodes, in percent of one core; 0 means no limit. Use it to leave the load test enough
+    /// CPU to overload the cell. Requires root
     #[arg(long, default_value_t = 0)]
     nodes_cpu: u32,
     /// Seconds per load level
@@ -51,7 +54,8 @@ pub struct Overload {
     /// p99 latency objective in milliseconds; doubled during overload
     #[arg(long, default_value_t = OVERLOAD_P99_MS)]
     slo_p99_ms: f64,
-    /// Required rate of successful requests under overload, in percent of the highest load that meets the latency objective
+    /// Required rate of successful requests under overload, in percent of the highest load that meets the latency
+    /// objective
     #[arg(long, default_value_t = 90.0)]
     goodput_percent: f64,
     /// Seconds allowed for latency to meet the objective again after the overload ends
@@ -66,266 +70,312 @@ pub struct Overload {
 }
 
 /// Load levels in percent of the highest load: before and after the overload, and during it.
-const CALM: f64 = 80.0;
-const OVER: [f64; 2] = [150.0, 300.0];
-/// The search raises the load by this factor, at most this many times.
-const STEP: f64 = 1.2;
+const NORMAL_LOAD_PERCENT: f64 = 80.0;
+const OVERLOAD_PERCENTS: [f64; 2] = [150.0, 300.0];
+/// The search for the highest load multiplies the load by `STEP_FACTOR` in each step, for at most `STEPS_MAX` steps.
+const STEP_FACTOR: f64 = 1.2;
 const STEPS_MAX: usize = 32;
-/// Seconds over which the objective is judged.
-const JUDGED_SECONDS: u64 = 5;
-/// If less than this part of the load is served, the highest load has been passed.
-const BEHIND: f64 = 0.95;
-/// Memory may grow by half plus this much while queues are full. Bytes.
-const MEMORY_SLACK: u64 = 64 << 20;
-/// Open files of this program besides its connections.
-const FILES: usize = 256;
+/// The length of the window in which the objective is evaluated.
+const EVALUATION_SECONDS: u64 = 5;
+/// If less than this share of the load is served, the load exceeds the cell's capacity.
+const SERVED_SHARE_MIN: f64 = 0.95;
+/// While queues are full, memory may grow by 50% plus this many bytes.
+const MEMORY_SLACK_BYTES: u64 = 64 << 20;
+/// The number of file descriptors that this program needs in addition to its connections.
+const EXTRA_OPEN_FILES: usize = 256;
 
 /// Runs the test.
 ///
 /// # Errors
-/// When goodput, latency, recovery or memory is worse than allowed, or an answer was wrong.
-pub async fn run(overload: &Overload) -> anyhow::Result<()> {
-    let mut workload = load::read(&overload.workload)?;
-    workload.groups.iter_mut().for_each(|group| group.connections = overload.connections);
-    let count = |group: &bulkhead_loadtest::load::Group| group.accounts as usize * usize::from(group.connections);
-    let connections = workload.groups.iter().map(count).sum::<usize>();
-    machine::raise_open_files(connections + FILES)?;
-    let base: f64 = workload.groups.iter().map(|group| group.rate * f64::from(group.accounts)).sum();
-    let site = overload.service.open().await?;
-    let accounts = load::accounts(&site, &workload, load::Whose::OfOneCell).await?;
+/// Fails if goodput, latency, recovery time or memory use is worse than allowed, or a response is wrong.
+pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
+    let mut workload = load::read_workload(&options.workload)?;
+    workload.groups.iter_mut().for_each(|group| group.connections = options.connections);
+    let group_connections =
+        |group: &bulkhead_loadtest::load::Group| group.accounts as usize * usize::from(group.connections);
+    let connections = workload.groups.iter().map(group_connections).sum::<usize>();
+    machine::raise_open_files(connections + EXTRA_OPEN_FILES)?;
+
+    let base_rate: f64 = workload.groups.iter().map(|group| group.rate * f64::from(group.accounts)).sum();
+    let site = options.service.open().await?;
+    let accounts = load::create_accounts(&site, &workload, load::AccountSource::NewInOneCell).await?;
     eprintln!("filling {} accounts", accounts.len());
-    let engine = Engine::prepare(workload, accounts, 1).await?.from_sources(overload.per_source);
-    if overload.own_cores > 0 {
-        part(&site, overload.own_cores).await?;
+
+    let engine = Engine::prepare(workload, accounts, 1).await?.with_source_addresses(options.per_source);
+    if options.own_cores > 0 {
+        partition_cores(&site, options.own_cores).await?;
     }
-    let _share = share(&site, overload.nodes_cpu).await?;
-    let most = find(&engine, base, overload).await?;
-    println!("highest load within the objective: {most:.0} requests/s");
-    let peaks = Peaks::watch(&site.cluster).await?;
+
+    let _cpu_limit = limit_node_cpu(&site, options.nodes_cpu).await?;
+    let max_rate = find_max_rate(&engine, base_rate, options).await?;
+    println!("highest load within the objective: {max_rate:.0} requests/s");
+
+    let peaks = PeakMemory::watch(&site.cluster).await?;
     let mut reports = Vec::new();
-    let mut memory = Vec::new();
+    let mut memory_peaks_by_run = Vec::new();
+
     // The first run measures memory without overload. Overload and recovery are one run, without a pause in between.
-    let load = |percent: f64, seconds| phase(percent, most / base, seconds);
-    let calm = overload.seconds.max(until_all_are_used(connections, most * CALM / 100.0));
-    let under = OVER.map(|percent| load(percent, overload.seconds));
-    let after = (0..overload.seconds.div_ceil(JUDGED_SECONDS)).map(|_| load(CALM, JUDGED_SECONDS));
-    for phases in [vec![load(CALM, calm)], under.into_iter().chain(after).collect()] {
-        let before = Used::read(&site).await?;
-        let mut view = View::new();
-        let report = engine.run(&phases, |progress| view.tick(progress)).await?;
-        view.end();
+    let phase_at = |percent: f64, seconds| phase(percent, max_rate / base_rate, seconds);
+    let normal_seconds =
+        options.seconds.max(seconds_to_use_all_connections(connections, max_rate * NORMAL_LOAD_PERCENT / 100.0));
+    let overload_phases = OVERLOAD_PERCENTS.map(|percent| phase_at(percent, options.seconds));
+    let recovery_phases =
+        (0..options.seconds.div_ceil(EVALUATION_SECONDS)).map(|_| phase_at(NORMAL_LOAD_PERCENT, EVALUATION_SECONDS));
+
+    for phases in [
+        vec![phase_at(NORMAL_LOAD_PERCENT, normal_seconds)],
+        overload_phases.into_iter().chain(recovery_phases).collect(),
+    ] {
+        let before = CpuUsage::read(&site).await?;
+        let mut progress_display = ProgressDisplay::new();
+        let report = engine.run(&phases, |progress| progress_display.tick(progress)).await?;
+        progress_display.finish();
         println!("{}", report.text());
-        println!("CPU: {}", Used::read(&site).await?.since(&before));
+        println!("CPU: {}", CpuUsage::read(&site).await?.format_since(&before));
         reports.push(report);
-        memory.push(peaks.take());
+        memory_peaks_by_run.push(peaks.take());
     }
+
     let [_, report] = reports.as_slice() else { anyhow::bail!("two runs were made") };
-    if let Some(path) = &overload.json {
+    if let Some(path) = &options.json {
         std::fs::write(path, serde_json::to_vec_pretty(report)?)
             .with_context(|| format!("writing {}", path.display()))?;
     }
-    let mut complaints = judge(overload, most, report);
-    complaints.extend(grown(&memory[0], &memory[1]));
-    if overload.report_only {
+
+    let mut violations = evaluate(options, max_rate, report);
+    violations.extend(check_memory_growth(&memory_peaks_by_run[0], &memory_peaks_by_run[1]));
+    if options.report_only {
         return Ok(());
     }
-    anyhow::ensure!(complaints.is_empty(), "{}", complaints.join("; "));
+
+    anyhow::ensure!(violations.is_empty(), "{}", violations.join("; "));
     println!("overload passed");
     Ok(())
 }
 
 /// Reserves the first cores of the machine for this program, router and control plane; the nodes get the others.
-async fn part(site: &Site, own: usize) -> anyhow::Result<()> {
+async fn partition_cores(site: &TestSite, own_cores: usize) -> anyhow::Result<()> {
     let cores = machine::cores();
-    anyhow::ensure!(own < cores, "the machine has {cores} cores, and {own} of them leave the cells none");
-    machine::run_on(std::process::id(), 0..own)?;
-    for ListedProcess { role, pid, .. } in site.cluster.list().await?.into_iter().filter(|row| row.alive) {
+    anyhow::ensure!(own_cores < cores, "the machine has {cores} cores, and {own_cores} of them leave the cells none");
+    machine::pin_to_cores(std::process::id(), 0..own_cores)?;
+    for ProcessInfo { role, pid, .. } in site.cluster.list().await?.into_iter().filter(|process| process.alive) {
         let Some(pid) = pid else { continue };
         match role {
-            Role::Router | Role::Dns | Role::Worker | Role::ControlPlane => machine::run_on(pid, 0..own)?,
-            Role::Cell => machine::run_on(pid, own..cores)?,
+            Role::Router | Role::Dns | Role::Worker | Role::ControlPlane => machine::pin_to_cores(pid, 0..own_cores)?,
+            Role::Cell => machine::pin_to_cores(pid, own_cores..cores)?,
         }
     }
+
     Ok(())
 }
 
 /// Limits the nodes to `percent` of one core, unless it is 0.
-async fn share(site: &Site, percent: u32) -> anyhow::Result<Option<CpuShare>> {
-    let nodes = site.cluster.list().await?.into_iter().filter(|row| row.alive && row.role == Role::Cell);
-    let pids: Vec<u32> = nodes.filter_map(|row| row.pid).collect();
-    (percent > 0).then(|| CpuShare::of(&pids, percent)).transpose()
+async fn limit_node_cpu(site: &TestSite, percent: u32) -> anyhow::Result<Option<CpuShare>> {
+    let nodes = site.cluster.list().await?.into_iter().filter(|process| process.alive && process.role == Role::Cell);
+    let pids: Vec<u32> = nodes.filter_map(|process| process.pid).collect();
+    (percent > 0).then(|| CpuShare::new(&pids, percent)).transpose()
 }
 
 /// CPU time used so far, in milliseconds by kind of process.
-struct Used(BTreeMap<&'static str, u64>);
+struct CpuUsage(BTreeMap<&'static str, u64>);
 
-impl Used {
-    async fn read(site: &Site) -> anyhow::Result<Self> {
-        let millis = |pid: u32| machine::process(pid).map_or(0, |process| process.cpu_millis);
-        let mut used = BTreeMap::from([("load test", millis(std::process::id()))]);
-        for ListedProcess { role, pid, .. } in site.cluster.list().await? {
-            let who = match role {
+impl CpuUsage {
+    async fn read(site: &TestSite) -> anyhow::Result<Self> {
+        let cpu_millis = |pid: u32| machine::process(pid).map_or(0, |process| process.cpu_millis);
+        let mut millis_by_role = BTreeMap::from([("load test", cpu_millis(std::process::id()))]);
+        for ProcessInfo { role, pid, .. } in site.cluster.list().await? {
+            let role_name = match role {
                 Role::Router => "router",
                 Role::Dns => "dns",
                 Role::Cell => "nodes",
                 Role::Worker | Role::ControlPlane => "control plane",
             };
-            *used.entry(who).or_default() += pid.map_or(0, millis);
+            *millis_by_role.entry(role_name).or_default() += pid.map_or(0, cpu_millis);
         }
-        Ok(Self(used))
+
+        Ok(Self(millis_by_role))
     }
 
-    fn since(&self, before: &Self) -> String {
-        let used = |who: &str, now: &u64| now.saturating_sub(before.0.get(who).copied().unwrap_or(0)) as f64 / 1_000.0;
-        self.0.iter().map(|(who, now)| format!("{who} {:.1} s", used(who, now))).collect::<Vec<_>>().join(", ")
+    fn format_since(&self, before: &Self) -> String {
+        let seconds_used = |role_name: &str, current_millis: &u64| {
+            current_millis.saturating_sub(before.0.get(role_name).copied().unwrap_or(0)) as f64 / 1_000.0
+        };
+        self.0
+            .iter()
+            .map(|(role_name, current_millis)| format!("{role_name} {:.1} s", seconds_used(role_name, current_millis)))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
-/// Seconds until nearly every connection was used. A request goes to the connection of its account that was idle the longest. Without this
-/// the memory of unused connections would be attributed to the overload. Arrivals are random, so a fifth is added.
-fn until_all_are_used(connections: usize, per_second: f64) -> u64 {
+/// Returns the length of the warm-up, in seconds, after which nearly every connection has been used once. Each request
+/// uses the connection of its account that has been idle the longest. Without the warm-up, the server memory for
+/// connections that are first used during the overload would be attributed to the overload. Arrivals are random, so 20%
+/// is added.
+fn seconds_to_use_all_connections(connections: usize, per_second: f64) -> u64 {
     (connections as f64 * 1.2 / per_second).ceil() as u64
 }
 
-fn phase(percent: f64, scale_of_all: f64, seconds: u64) -> Phase {
-    Phase::new(format!("{percent:.0}%"), Duration::from_secs(seconds), scale_of_all * percent / 100.0)
+fn phase(percent: f64, full_load_scale: f64, seconds: u64) -> Phase {
+    Phase::new(format!("{percent:.0}%"), Duration::from_secs(seconds), full_load_scale * percent / 100.0)
 }
 
-/// Raises the load until the objective is missed twice in a row; one miss may be the machine's fault. If it was never met, the load is
-/// halved. Returns the highest throughput within the objective, per second.
-async fn find(engine: &Engine, base: f64, overload: &Overload) -> anyhow::Result<f64> {
-    let mut most = 0.0_f64;
-    let mut offered = overload.from;
+/// Returns the highest request rate that meets the latency objective. Raises the load until the objective is missed
+/// twice in a row, because a single miss may be caused by other activity on the machine. If the objective has not been
+/// met at any load yet, two misses halve the load instead.
+async fn find_max_rate(engine: &Engine, base_rate: f64, options: &OverloadOptions) -> anyhow::Result<f64> {
+    let mut max_rate = 0.0_f64;
+    let mut offered_rate = options.from;
     let mut has_missed = false;
     for _ in 0..STEPS_MAX {
-        let step = Phase::new(format!("{offered:.0}/s"), Duration::from_secs(JUDGED_SECONDS), offered / base);
+        let step = Phase::new(
+            format!("{offered_rate:.0}/s"),
+            Duration::from_secs(EVALUATION_SECONDS),
+            offered_rate / base_rate,
+        );
+
         let report = engine.run(&[step], |_| {}).await?;
-        let Some(seen) = report.phases.first() else { anyhow::bail!("the run had no phase") };
-        let done = done(seen);
-        let p99 = p99_ms(seen);
-        println!("  offered {offered:8.0}/s: done {done:8.0}/s, p99 {p99:8.1} ms");
-        if !is_kept(overload, seen) {
-            if has_missed && most > 0.0 {
+        let Some(result) = report.phases.first() else { anyhow::bail!("the run had no phase") };
+        let served_rate = served_per_second(result);
+        let p99 = p99_ms(result);
+        println!("  offered {offered_rate:8.0}/s: done {served_rate:8.0}/s, p99 {p99:8.1} ms");
+
+        if !meets_objective(options, result) {
+            if has_missed && max_rate > 0.0 {
                 break;
             }
             if has_missed {
-                offered /= 2.0;
+                offered_rate /= 2.0;
             }
             has_missed = !has_missed;
             continue;
         }
+
         has_missed = false;
-        if let Some(why) = no_measure(overload, &report) {
-            anyhow::bail!("the load test was the bottleneck: {why}");
+        if let Some(reason) = client_bottleneck(options, &report) {
+            anyhow::bail!("the load test was the bottleneck: {reason}");
         }
-        most = most.max(done);
-        offered *= STEP;
+
+        max_rate = max_rate.max(served_rate);
+        offered_rate *= STEP_FACTOR;
     }
-    anyhow::ensure!(most > 0.0, "p99 was above {} ms at every load", overload.slo_p99_ms);
-    Ok(most)
+
+    anyhow::ensure!(max_rate > 0.0, "p99 was above {} ms at every load", options.slo_p99_ms);
+    Ok(max_rate)
 }
 
-fn done(phase: &PhaseResult) -> f64 {
+fn served_per_second(phase: &PhaseResult) -> f64 {
     phase.groups.values().map(|group| group.total.per_second).sum()
 }
 
 /// Whether nearly all requests were served within the objective.
-fn is_kept(overload: &Overload, phase: &PhaseResult) -> bool {
-    let offered = phase.groups.values().map(|group| group.offered).sum::<u64>() as f64 / phase.seconds;
-    done(phase) >= offered * BEHIND && p99_ms(phase) <= overload.slo_p99_ms
+fn meets_objective(options: &OverloadOptions, phase: &PhaseResult) -> bool {
+    let offered_rate = phase.groups.values().map(|group| group.offered).sum::<u64>() as f64 / phase.seconds;
+    served_per_second(phase) >= offered_rate * SERVED_SHARE_MIN && p99_ms(phase) <= options.slo_p99_ms
 }
 
 fn p99_ms(phase: &PhaseResult) -> f64 {
     phase.groups.values().map(|group| group.total.latency.p99_ms).fold(0.0, f64::max)
 }
 
-/// The reason if the load test was the bottleneck: requests waited for a connection, or were sent late by more than a twentieth of the
-/// objective. Latency counts from when a request was due, so it is never underestimated.
-fn no_measure(overload: &Overload, report: &Report) -> Option<String> {
-    let waited = report.client.waited;
-    let waits =
-        (waited > OVERLOAD_WAITED_MAX).then(|| format!("{:.1}% of requests waited for a connection", waited * 100.0));
-    waits.or_else(|| report.client.bottleneck_beyond(overload.slo_p99_ms / 20.0))
+/// Returns the reason if the load test itself was the bottleneck: requests waited for a connection, or were sent late
+/// by more than 5% of the objective. Latency counts from when a request was due, so it is never underestimated.
+fn client_bottleneck(options: &OverloadOptions, report: &Report) -> Option<String> {
+    let waited_share = report.client.waited_share;
+    let wait_reason = (waited_share > OVERLOAD_WAITED_FRACTION_MAX)
+        .then(|| format!("{:.1}% of requests waited for a connection", waited_share * 100.0));
+    wait_reason.or_else(|| report.client.bottleneck_with_limit(options.slo_p99_ms / 20.0))
 }
 
-/// Requests answered per second during a phase.
-fn goodput(report: &Report, phase: usize) -> f64 {
-    let seconds: Vec<_> = report.seconds.iter().filter(|second| second.phase == phase).collect();
-    seconds.iter().map(|second| second.answered).sum::<u64>() as f64 / seconds.len().max(1) as f64
+/// Returns the requests served per second during the phase with this index.
+fn goodput(report: &Report, phase_index: usize) -> f64 {
+    let ticks: Vec<_> = report.ticks.iter().filter(|tick| tick.phase == phase_index).collect();
+    ticks.iter().map(|tick| tick.completed).sum::<u64>() as f64 / ticks.len().max(1) as f64
 }
 
-/// All violations. Pure. The report's phases are those of [`OVER`] and the recovery after them.
-fn judge(overload: &Overload, most: f64, report: &Report) -> Vec<String> {
-    let mut complaints: Vec<String> = report.wrong.iter().map(|what| format!("wrong: {what}")).collect();
-    complaints.extend(no_measure(overload, report));
-    for (number, phase) in report.phases.iter().enumerate().take(OVER.len()) {
-        let done = goodput(report, number);
-        let least = most * overload.goodput_percent / 100.0;
+/// Returns all violations. The report's phases are those of [`OVERLOAD_PERCENTS`], followed by the recovery phases.
+fn evaluate(options: &OverloadOptions, max_rate: f64, report: &Report) -> Vec<String> {
+    let mut violations: Vec<String> =
+        report.wrong_responses.iter().map(|description| format!("wrong: {description}")).collect();
+    violations.extend(client_bottleneck(options, report));
+    for (number, phase) in report.phases.iter().enumerate().take(OVERLOAD_PERCENTS.len()) {
+        let served_rate = goodput(report, number);
+        let min_rate = max_rate * options.goodput_percent / 100.0;
         println!(
-            "at {}: {done:.0}/s, {:.0}% of the highest load; p99 {:.0} ms",
+            "at {}: {served_rate:.0}/s, {:.0}% of the highest load; p99 {:.0} ms",
             phase.name,
-            done * 100.0 / most,
+            served_rate * 100.0 / max_rate,
             p99_ms(phase)
         );
-        if done < least {
-            complaints.push(format!("at {} goodput was {done:.0}/s, {least:.0}/s are required", phase.name));
+
+        if served_rate < min_rate {
+            violations.push(format!("at {} goodput was {served_rate:.0}/s, {min_rate:.0}/s are required", phase.name));
         }
+
         let p99 = p99_ms(phase);
-        let allowed = overload.slo_p99_ms * 2.0;
-        if p99 > allowed {
-            complaints.push(format!("at {} p99 was {p99:.0} ms, {allowed:.0} ms are allowed", phase.name));
+        let max_p99_ms = options.slo_p99_ms * 2.0;
+        if p99 > max_p99_ms {
+            violations.push(format!("at {} p99 was {p99:.0} ms, {max_p99_ms:.0} ms are allowed", phase.name));
         }
     }
+
     for phase in &report.phases {
-        for (what, count) in phase.groups.values().flat_map(|group| &group.total.failures) {
-            complaints.push(format!("at {} {count} requests failed other than by a refusal: {what}", phase.name));
+        for (description, count) in phase.groups.values().flat_map(|group| &group.total.failures) {
+            violations
+                .push(format!("at {} {count} requests failed other than by a refusal: {description}", phase.name));
         }
     }
-    complaints.extend(late(overload, report));
-    complaints
+
+    violations.extend(check_recovery_time(options, report));
+    violations
 }
 
-/// A violation if the objective was met too late after the load fell.
-fn late(overload: &Overload, report: &Report) -> Option<String> {
-    let after = report.phases.get(OVER.len()..)?;
-    let until = after.iter().rposition(|phase| !is_kept(overload, phase)).map_or(0, |last| last + 1);
-    let took = after[..until].iter().map(|phase| phase.seconds).fold(0.0, |all, one| all + one);
-    println!("the objective was met again {took:.0} s after the load fell");
-    (took > f64::from(overload.recovery_seconds))
-        .then(|| format!("recovery took {took:.0} s, {} are allowed", overload.recovery_seconds))
+/// Returns a violation if the objective was met too late after the overload ended.
+fn check_recovery_time(options: &OverloadOptions, report: &Report) -> Option<String> {
+    let recovery_phases = report.phases.get(OVERLOAD_PERCENTS.len()..)?;
+    let first_recovered =
+        recovery_phases.iter().rposition(|phase| !meets_objective(options, phase)).map_or(0, |last| last + 1);
+    let recovery_seconds =
+        recovery_phases[..first_recovered].iter().map(|phase| phase.seconds).fold(0.0, |sum, seconds| sum + seconds);
+    println!("the objective was met again {recovery_seconds:.0} s after the load fell");
+    (recovery_seconds > f64::from(options.recovery_seconds))
+        .then(|| format!("recovery took {recovery_seconds:.0} s, {} are allowed", options.recovery_seconds))
 }
 
-/// Processes whose memory grew more than full queues explain.
-fn grown(before: &BTreeMap<String, u64>, during: &BTreeMap<String, u64>) -> Vec<String> {
+/// Returns a violation for each process whose memory grew more than full queues can explain.
+fn check_memory_growth(before: &BTreeMap<String, u64>, during: &BTreeMap<String, u64>) -> Vec<String> {
     let mib = |bytes: u64| bytes >> 20;
     for (name, bytes) in before {
-        let most = during.get(name).copied().unwrap_or_default();
-        println!("memory of {name}: {} MiB, under overload {} MiB", mib(*bytes), mib(most));
+        let peak_bytes = during.get(name).copied().unwrap_or_default();
+        println!("memory of {name}: {} MiB, under overload {} MiB", mib(*bytes), mib(peak_bytes));
     }
-    let over = before.iter().filter_map(|(name, bytes)| {
-        let allowed = bytes * 3 / 2 + MEMORY_SLACK;
-        let most = during.get(name).copied().unwrap_or_default();
-        (most > allowed).then(|| format!("{name} grew to {} MiB, {} are allowed", mib(most), mib(allowed)))
+
+    let violations = before.iter().filter_map(|(name, bytes)| {
+        let max_bytes = bytes * 3 / 2 + MEMORY_SLACK_BYTES;
+        let peak_bytes = during.get(name).copied().unwrap_or_default();
+        (peak_bytes > max_bytes)
+            .then(|| format!("{name} grew to {} MiB, {} are allowed", mib(peak_bytes), mib(max_bytes)))
     });
-    over.collect()
+
+    violations.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_loadtest::load::{ClientFigures, GroupResult, KindResult, Quantiles, SecondResult};
+    use bulkhead_loadtest::load::{ClientStats, GroupResult, KindResult, Quantiles, TickResult};
 
-    fn overload() -> Overload {
+    fn default_options() -> OverloadOptions {
         #[derive(clap::Parser)]
         struct Program {
             #[command(flatten)]
-            overload: Overload,
+            overload: OverloadOptions,
         }
         <Program as clap::Parser>::parse_from(["overload"]).overload
     }
 
     /// A phase in which a thousand requests were due each second.
-    fn seen(seconds: u64, per_second: f64, p99_ms: f64, failures: &[(&str, u64)]) -> PhaseResult {
+    fn phase_result(seconds: u64, per_second: f64, p99_ms: f64, failures: &[(&str, u64)]) -> PhaseResult {
         let total = KindResult {
             done: 1,
             per_second,
@@ -333,9 +383,10 @@ mod tests {
             shed: 9,
             unsent: 0,
             without_key: 0,
-            failures: failures.iter().map(|(what, count)| ((*what).to_owned(), *count)).collect(),
+            failures: failures.iter().map(|(description, count)| ((*description).to_owned(), *count)).collect(),
             latency: Quantiles { p99_ms, ..Quantiles::default() },
         };
+
         let group = GroupResult { offered: seconds * 1_000, total, kinds: BTreeMap::new() };
         PhaseResult {
             name: "150%".into(),
@@ -345,63 +396,72 @@ mod tests {
         }
     }
 
-    /// A report: 150% and 300% with `answered` requests per second, then 20 s of recovery that are slow for `slow_after` seconds.
-    fn report(over: [PhaseResult; 2], answered: [u64; 2], slow_after: u64) -> Report {
-        let second = |second: u32| SecondResult {
-            second,
+    /// Builds a report with phases at 150% and 300% that serve `served_rates` requests per second, then 20 s of
+    /// recovery of which the first `slow_seconds` are slow.
+    fn report(overload_phases: [PhaseResult; 2], served_rates: [u64; 2], slow_seconds: u64) -> Report {
+        let second = |second: u32| TickResult {
+            tick_number: second,
             phase: second as usize / 20,
-            answered: answered[second as usize / 20],
-            ..SecondResult::default()
+            completed: served_rates[second as usize / 20],
+            ..TickResult::default()
         };
-        let after = (0..20 / JUDGED_SECONDS).map(|number| {
-            let p99 = if number * JUDGED_SECONDS < slow_after { 251.0 } else { 249.0 };
-            seen(JUDGED_SECONDS, 1_000.0, p99, &[])
+
+        let recovery_phases = (0..20 / EVALUATION_SECONDS).map(|number| {
+            let p99 = if number * EVALUATION_SECONDS < slow_seconds { 251.0 } else { 249.0 };
+            phase_result(EVALUATION_SECONDS, 1_000.0, p99, &[])
         });
+
         Report {
             workload: "mixed".into(),
             seed: 1,
-            phases: over.into_iter().chain(after).collect(),
+            phases: overload_phases.into_iter().chain(recovery_phases).collect(),
             tick_seconds: 1.0,
-            seconds: (0..40).map(second).collect(),
-            client: ClientFigures::default(),
-            wrong: Vec::new(),
-            doubtful_keys: 0,
+            ticks: (0..40).map(second).collect(),
+            client: ClientStats::default(),
+            wrong_responses: Vec::new(),
+            uncertain_keys: 0,
         }
     }
 
     #[test]
-    fn less_goodput_slow_answers_failures_and_a_late_recovery_are_found() {
-        let good = || seen(20, 950.0, 400.0, &[]);
-        let complaints = |first, answered, slow| judge(&overload(), 1_000.0, &report([first, good()], answered, slow));
-        let enough = [950, 950];
-        assert_eq!(complaints(good(), enough, 10), Vec::<String>::new());
-        assert_eq!(complaints(good(), [950, 899], 0).len(), 1, "counted when the answers came");
-        assert_eq!(complaints(seen(20, 950.0, 501.0, &[]), enough, 0).len(), 1);
-        assert_eq!(complaints(seen(20, 950.0, 400.0, &[("500 InternalError", 1)]), enough, 0).len(), 1);
-        assert_eq!(complaints(good(), enough, 11).len(), 1);
+    fn low_goodput_high_latency_failures_and_late_recovery_are_violations() {
+        let good_phase = || phase_result(20, 950.0, 400.0, &[]);
+        let violations = |first, served_rates, slow_seconds| {
+            evaluate(&default_options(), 1_000.0, &report([first, good_phase()], served_rates, slow_seconds))
+        };
+        let sufficient_rates = [950, 950];
+        assert_eq!(violations(good_phase(), sufficient_rates, 10), Vec::<String>::new());
+        assert_eq!(violations(good_phase(), [950, 899], 0).len(), 1, "goodput is counted by the time of the responses");
+        assert_eq!(violations(phase_result(20, 950.0, 501.0, &[]), sufficient_rates, 0).len(), 1);
+        assert_eq!(
+            violations(phase_result(20, 950.0, 400.0, &[("500 InternalError", 1)]), sufficient_rates, 0).len(),
+            1
+        );
+        assert_eq!(violations(good_phase(), sufficient_rates, 11).len(), 1);
     }
 
     #[test]
-    fn a_promise_is_kept_when_nearly_all_is_done_and_soon() {
-        let kept = |done, p99_ms| is_kept(&overload(), &seen(20, done, p99_ms, &[]));
-        assert!(kept(950.0, 250.0));
-        assert!(!kept(949.0, 1.0) && !kept(1_000.0, 251.0));
+    fn objective_requires_nearly_all_requests_served_in_time() {
+        let is_met =
+            |served_rate, p99_ms| meets_objective(&default_options(), &phase_result(20, served_rate, p99_ms, &[]));
+        assert!(is_met(950.0, 250.0));
+        assert!(!is_met(949.0, 1.0) && !is_met(1_000.0, 251.0));
     }
 
     #[test]
-    fn a_run_in_which_requests_waited_for_the_load_test_is_no_measure() {
-        let mut report = report([seen(20, 1.0, 1.0, &[]), seen(20, 1.0, 1.0, &[])], [0; 2], 0);
-        assert_eq!(no_measure(&overload(), &report), None);
-        report.client.waited = OVERLOAD_WAITED_MAX * 2.0;
-        assert!(no_measure(&overload(), &report).is_some());
-        report.client = ClientFigures { late_p99_ms: 50.0, ..ClientFigures::default() };
-        assert!(no_measure(&overload(), &report).is_some());
+    fn client_side_waiting_invalidates_the_run() {
+        let mut report = report([phase_result(20, 1.0, 1.0, &[]), phase_result(20, 1.0, 1.0, &[])], [0; 2], 0);
+        assert_eq!(client_bottleneck(&default_options(), &report), None);
+        report.client.waited_share = OVERLOAD_WAITED_FRACTION_MAX * 2.0;
+        assert!(client_bottleneck(&default_options(), &report).is_some());
+        report.client = ClientStats { late_p99_ms: 50.0, ..ClientStats::default() };
+        assert!(client_bottleneck(&default_options(), &report).is_some());
     }
 
     #[test]
-    fn memory_that_grows_with_the_queues_is_found() {
-        let of = |mib: u64| BTreeMap::from([("router".to_owned(), mib << 20)]);
-        assert!(grown(&of(100), &of(214)).is_empty());
-        assert_eq!(grown(&of(100), &of(215)).len(), 1);
+    fn excessive_memory_growth_is_a_violation() {
+        let router_memory = |mib: u64| BTreeMap::from([("router".to_owned(), mib << 20)]);
+        assert!(check_memory_growth(&router_memory(100), &router_memory(214)).is_empty());
+        assert_eq!(check_memory_growth(&router_memory(100), &router_memory(215)).len(), 1);
     }
 }

@@ -1,10 +1,11 @@
-//! `rewind`: a script overwrites and deletes three objects in ten, and one command takes the account back. Every object is then compared, byte for byte.
+//! `rewind`: overwrites or deletes 30% of an account's objects, and rewinds the account to the earlier time with one
+//! command. Every object is then compared byte for byte.
 
 use super::{
-    objects::{Objects, Place},
-    stage::Stage,
+    harness::Scenario,
+    objects::{BucketLocation, Objects},
 };
-use crate::{faults::ClusterOptions, limits::RESTORE_TIMEOUT, settings::Service};
+use crate::{faults::ClusterOptions, limits::REWIND_TIMEOUT, settings::ServiceOptions};
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::clock;
 use bulkhead_model::api::cell::{RewindStatus, UndoLog};
@@ -14,16 +15,16 @@ use time::format_description::well_known::Rfc3339;
 
 const CLIENTS: usize = 64;
 const DAMAGED_PERCENT: u32 = 30;
-/// One object in so many lies in the chunk store, the others in the index.
+/// One in this many objects is stored in the chunk store. The others are stored in the index.
 const LARGE_ONE_IN: usize = 100;
 const LENGTHS: [u64; 2] = [100, 20_000];
-/// Objects that a neighbour writes and reads in one round.
+/// The number of objects that the neighbour (another account in the same cell) writes and reads in each timed round.
 const ROUND_OBJECTS: usize = 100;
 
 #[derive(Debug, Args)]
-pub struct Rewind {
+pub struct RewindOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Number of objects
     #[arg(long, default_value_t = 1_000_000)]
     objects: usize,
@@ -35,64 +36,72 @@ pub struct Rewind {
 /// Runs the test.
 ///
 /// # Errors
-/// When an object does not come back, or one of the neighbour is wrong.
-pub async fn run(options: &Rewind) -> anyhow::Result<()> {
-    let room = options.objects as u64 * 4_096;
-    let mut stage = Stage::open(&options.service, ClusterOptions::default(), "restore", options.seed, room).await?;
-    stage.play(async |stage| scene(stage, options.objects).await).await
+/// Fails if an object is not restored, or an object of the neighbouring account is wrong.
+pub async fn run(options: &RewindOptions) -> anyhow::Result<()> {
+    let required_bytes = options.objects as u64 * 4_096;
+    let mut scenario =
+        Scenario::open(&options.service, ClusterOptions::default(), "restore", options.seed, required_bytes).await?;
+    scenario.run(async |scenario| run_scenario(scenario, options.objects).await).await
 }
 
-async fn scene(stage: &mut Stage, count: usize) -> anyhow::Result<()> {
-    // First: new accounts go to the emptier cell.
-    let neighbour = super::neighbour(&stage.site, &stage.cell).await?;
-    let neighbour = Place { target: &neighbour.0, bucket: &neighbour.1 };
-    let lengths: Vec<u64> = (0..count).map(|at| LENGTHS[usize::from(at % LARGE_ONE_IN == 0)]).collect();
-    let mut good = Objects { clients: Some(CLIENTS), ..Objects::default() };
-    println!("written: {}", good.write(stage.place(), "object", &lengths).await?);
-    let at = clock::wall().format(&Rfc3339)?;
+async fn run_scenario(scenario: &mut Scenario, count: usize) -> anyhow::Result<()> {
+    // Create the neighbour before writing any objects. New accounts are placed in the emptier cell, so later it would
+    // not be placed in this one.
+    let neighbour = super::create_neighbour(&scenario.site, &scenario.cell).await?;
+    let neighbour = BucketLocation { target: &neighbour.0, bucket: &neighbour.1 };
+    let lengths: Vec<u64> = (0..count).map(|index| LENGTHS[usize::from(index % LARGE_ONE_IN == 0)]).collect();
+    let mut original_objects = Objects { clients: Some(CLIENTS), ..Objects::default() };
+    println!("written: {}", original_objects.write(scenario.location(), "object", &lengths).await?);
+    let rewind_time = clock::wall_time().format(&Rfc3339)?;
 
-    let damaged = good.some(DAMAGED_PERCENT, &mut stage.dice);
+    let damaged = original_objects.random_subset(DAMAGED_PERCENT, &mut scenario.rng);
     let (overwritten, deleted) = damaged.split_at(damaged.len() / 2);
-    let mut bad = good.clone();
+    let mut damaged_objects = original_objects.clone();
     let overwritten: Vec<_> = overwritten.iter().map(|(key, length)| (key.clone(), length + 1)).collect();
-    println!("overwritten: {}", bad.replace(stage.place(), overwritten).await?);
-    println!("deleted: {}", bad.delete(stage.place(), deleted).await?);
-    let log = undo_log(stage).await?;
+    println!("overwritten: {}", damaged_objects.write_keys(scenario.location(), overwritten).await?);
+    println!("deleted: {}", damaged_objects.delete(scenario.location(), deleted).await?);
+    let log = undo_log(scenario).await?;
     println!("the undo log keeps {} bytes in {} records", log.bytes, log.records);
 
-    let before = round(neighbour).await?;
+    let baseline = time_write_and_read(neighbour).await?;
     let mut slowest = Duration::ZERO;
-    stage.cluster.command(&["account", "rewind", &stage.account.to_string(), "--at", &at, "--wait", "0"]).await?;
-    let deadline = clock::now() + RESTORE_TIMEOUT;
-    let (RewindStatus { began, counts, .. }, ended) = loop {
-        slowest = slowest.max(round(neighbour).await?);
-        let rewind = undo_log(stage).await?.rewind.context("the cell knows no restore")?;
-        if let Some(ended) = rewind.ended {
-            break (rewind, ended);
+    scenario
+        .cluster
+        .command(&["account", "rewind", &scenario.account.to_string(), "--at", &rewind_time, "--wait", "0"])
+        .await?;
+
+    let deadline = clock::now() + REWIND_TIMEOUT;
+    let (RewindStatus { started_at, counts, .. }, finished_at) = loop {
+        slowest = slowest.max(time_write_and_read(neighbour).await?);
+        let rewind = undo_log(scenario).await?.rewind.context("the cell knows no restore")?;
+        if let Some(finished_at) = rewind.finished_at {
+            break (rewind, finished_at);
         }
         ensure!(clock::now() < deadline, "the restore does not end");
     };
+
     println!(
         "rewound: {} of {} objects in {:.1} s",
         counts.restored,
         counts.compared,
-        (ended.0 - began.0) as f64 / 1e3
+        (finished_at.0 - started_at.0) as f64 / 1e3
     );
-    println!("a neighbour's {ROUND_OBJECTS} writes and reads: {before:.0?} before, {slowest:.0?} at most meanwhile");
+
+    println!("a neighbour's {ROUND_OBJECTS} writes and reads: {baseline:.0?} before, {slowest:.0?} at most meanwhile");
     ensure!((counts.restored, counts.deleted, counts.failed) == (damaged.len() as u64, 0, 0), "{counts:?}");
-    println!("compared: {}", good.read(stage.place()).await?);
+    println!("compared: {}", original_objects.read(scenario.location()).await?);
     Ok(())
 }
 
-async fn undo_log(stage: &Stage) -> anyhow::Result<UndoLog> {
-    let said = stage.cluster.command(&["--json", "account", "undo-log", &stage.account.to_string()]).await?;
-    Ok(serde_json::from_str(&said)?)
+async fn undo_log(scenario: &Scenario) -> anyhow::Result<UndoLog> {
+    let output = scenario.cluster.command(&["--json", "account", "undo-log", &scenario.account.to_string()]).await?;
+    Ok(serde_json::from_str(&output)?)
 }
 
-async fn round(place: Place<'_>) -> anyhow::Result<Duration> {
-    let began = clock::now();
+async fn time_write_and_read(location: BucketLocation<'_>) -> anyhow::Result<Duration> {
+    let started_at = clock::now();
     let mut objects = Objects::default();
-    objects.write(place, "object", &[LENGTHS[0]; ROUND_OBJECTS]).await?;
-    objects.read(place).await?;
-    Ok(clock::now() - began)
+    objects.write(location, "object", &[LENGTHS[0]; ROUND_OBJECTS]).await?;
+    objects.read(location).await?;
+    Ok(clock::now() - started_at)
 }

@@ -1,20 +1,20 @@
-//! Rounds of faults under load, shared by several scenarios: clients work, processes die and restart, and every key is verified. A round
-//! takes seconds.
+//! Runs rounds of faults under load for several scenarios. In each round, clients send requests, processes are killed
+//! and restarted, and every key is verified. A round takes a few seconds.
 
 use super::traffic::{
     Sizes, Traffic,
-    verify::{self, Verified},
+    verify::{self, VerifyStats},
 };
 use crate::{
     faults::ClusterOptions,
-    limits::{DEAD_FOR_MAX, ROUNDS_PER_CLUSTER, STRIKE_WITHIN},
+    limits::{DOWNTIME_MAX, FAULT_DELAY_MAX, ROUNDS_PER_CLUSTER},
     oracle::Summary,
-    settings::{Service, Site},
+    settings::{ServiceOptions, TestSite},
 };
 use bulkhead_loadtest::{
     client::Target,
     clock,
-    fleet::{Cluster, ListedProcess, Role},
+    fleet::{Cluster, ProcessInfo, Role},
     limits::{RESTART_TIMEOUT, VERIFY_TIMEOUT},
 };
 use bulkhead_model::CellId;
@@ -25,7 +25,7 @@ use std::{fmt, ops::RangeInclusive, sync::Arc, time::Duration};
 #[derive(Debug, Args)]
 pub struct Options {
     #[command(flatten)]
-    pub service: Service,
+    pub service: ServiceOptions,
     /// Number of rounds
     #[arg(long, default_value_t = 20)]
     pub rounds: u32,
@@ -39,7 +39,7 @@ pub struct Options {
 
 /// The processes that fail together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Who {
+pub enum FailureScope {
     OneNode,
     TwoNodes,
     AllNodes,
@@ -47,36 +47,36 @@ pub enum Who {
     Everything,
 }
 
-/// A cluster under load.
+/// A test cluster with its running clients, on which rounds of faults are run.
 pub struct FaultRun {
-    site: Site,
+    site: TestSite,
     pub cluster: Cluster,
     pub cell: CellId,
     pub traffic: Traffic,
-    pub dice: StdRng,
+    pub rng: StdRng,
     target: Arc<Target>,
     bucket: String,
-    total: Verified,
+    total_verify_stats: VerifyStats,
 }
 
 /// Totals over all clusters of a run.
 #[derive(Debug, Default)]
-pub struct Tally {
-    seen: Summary,
-    verified: Verified,
+pub struct RunTotals {
+    traffic: Summary,
+    verify_stats: VerifyStats,
 }
 
 /// Results of a round after recovery.
 #[derive(Debug, Clone, Copy)]
-pub struct After {
-    pub back: Duration,
-    pub verified: Verified,
+pub struct Recovery {
+    pub duration: Duration,
+    pub verify_stats: VerifyStats,
 }
 
-impl fmt::Display for After {
+impl fmt::Display for Recovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Verified { objects, bytes, absent } = self.verified;
-        let seconds = self.back.as_secs_f64();
+        let VerifyStats { objects, bytes, absent } = self.verify_stats;
+        let seconds = self.duration.as_secs_f64();
         let mib = bytes >> 20;
         write!(
             f,
@@ -85,23 +85,27 @@ impl fmt::Display for After {
     }
 }
 
-impl std::ops::AddAssign for Tally {
+impl std::ops::AddAssign for RunTotals {
     fn add_assign(&mut self, other: Self) {
-        self.seen += other.seen;
-        self.verified += other.verified;
+        self.traffic += other.traffic;
+        self.verify_stats += other.verify_stats;
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for RunTotals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary { puts_acknowledged, deletes_acknowledged, writes_unknown, writes_refused, .. } = self.seen;
-        let Summary { reads_checked, listings_checked, .. } = self.seen;
-        let Verified { objects, bytes, absent } = self.verified;
+        let Summary {
+            puts_acknowledged, deletes_acknowledged, writes_unknown, writes_refused: writes_rejected, ..
+        } = self.traffic;
+        let Summary { reads_checked, listings_checked, .. } = self.traffic;
+        let VerifyStats { objects, bytes, absent } = self.verify_stats;
+
         writeln!(
             f,
             "  acknowledged: {puts_acknowledged} puts, {deletes_acknowledged} deletes; unknown: {writes_unknown}; \
-             refused or never sent: {writes_refused}"
+             refused or never sent: {writes_rejected}"
         )?;
+
         writeln!(f, "  checked under load: {reads_checked} reads, {listings_checked} listings; none stale, none lost")?;
         let mib = bytes >> 20;
         write!(
@@ -112,45 +116,47 @@ impl fmt::Display for Tally {
 }
 
 impl Options {
-    /// Runs `round` for each round number, on clusters that `ground` configures from their seed.
+    /// Calls `run_round` for each round number. `cluster_options` configures each cluster from its seed.
     ///
     /// # Errors
-    /// When a cluster does not start, or a round fails. The files of a failed round are kept.
-    pub async fn play(
+    /// Fails if a cluster does not start or a round fails. The files of a failed round are kept.
+    pub async fn run_rounds(
         &self,
         name: &str,
-        ground: impl Fn(u64) -> ClusterOptions,
-        mut round: impl AsyncFnMut(&mut FaultRun, u32) -> anyhow::Result<()>,
+        cluster_options: impl Fn(u64) -> ClusterOptions,
+        mut run_round: impl AsyncFnMut(&mut FaultRun, u32) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut tally = Tally::default();
-        for (numbers, seed) in self.clusters() {
-            let mut arena = FaultRun::open(self, seed, ground(seed), name).await?;
-            for number in numbers {
-                round(&mut arena, number).await.inspect_err(|_| arena.explain())?;
+        let mut totals = RunTotals::default();
+        for (round_numbers, seed) in self.clusters() {
+            let mut fault_run = FaultRun::open(self, seed, cluster_options(seed), name).await?;
+            for number in round_numbers {
+                run_round(&mut fault_run, number).await.inspect_err(|_| fault_run.report_failure())?;
             }
-            tally += arena.close().await?;
+            totals += fault_run.close().await?;
         }
-        println!("{name} passed: {} rounds, seed {}\n{tally}", self.rounds, self.seed);
+
+        println!("{name} passed: {} rounds, seed {}\n{totals}", self.rounds, self.seed);
         Ok(())
     }
 
-    /// The rounds of each cluster and its seed. A cluster is replaced after some rounds, so that early states are tested again and its disk
-    /// space is freed.
+    /// Returns the round numbers and the seed of each cluster. A new cluster is started every [`ROUNDS_PER_CLUSTER`]
+    /// rounds, so that faults also hit clusters with little history, and the old cluster's disk space is freed.
     pub fn clusters(&self) -> impl Iterator<Item = (RangeInclusive<u32>, u64)> + use<> {
         let rounds = self.rounds;
         let seed = self.seed;
-        let firsts = (1..=rounds).step_by(ROUNDS_PER_CLUSTER);
-        firsts.zip(seed..).map(move |(first, seed)| {
+        let first_rounds = (1..=rounds).step_by(ROUNDS_PER_CLUSTER);
+        first_rounds.zip(seed..).map(move |(first, seed)| {
             let last = first.saturating_add(ROUNDS_PER_CLUSTER as u32 - 1).min(rounds);
             (first..=last, seed)
         })
     }
 }
 
-impl Who {
-    /// Most often one node fails: its missing data must then come from the others.
-    pub fn draw(dice: &mut StdRng) -> Self {
-        match dice.random_range(0..100) {
+impl FailureScope {
+    /// Chooses a scope at random. The most likely is a single node, which must then recover its missing data from the
+    /// others.
+    pub fn random(rng: &mut StdRng) -> Self {
+        match rng.random_range(0..100) {
             0..35 => Self::OneNode,
             35..60 => Self::TwoNodes,
             60..85 => Self::AllNodes,
@@ -163,91 +169,100 @@ impl FaultRun {
     /// Starts a private cluster with its own account and clients.
     ///
     /// # Errors
-    /// When it does not come up.
-    pub async fn open(options: &Options, seed: u64, ground: ClusterOptions, name: &str) -> anyhow::Result<Self> {
-        let site = options.service.open_on(ground).await?;
+    /// Fails if the cluster does not start.
+    pub async fn open(
+        options: &Options,
+        seed: u64,
+        cluster_options: ClusterOptions,
+        name: &str,
+    ) -> anyhow::Result<Self> {
+        let site = options.service.open_private(cluster_options).await?;
         let (target, cell) = site.new_account(name).await?;
         let bucket = super::new_bucket(&target, name).await?;
         println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
+
         let traffic = Traffic::start(&target, &bucket, options.clients, seed, Sizes::Small);
-        let dice = StdRng::seed_from_u64(seed);
+        let rng = StdRng::seed_from_u64(seed);
         let cluster = site.cluster.clone();
-        let total = Verified::default();
-        Ok(Self { site, cluster, cell, traffic, dice, target, bucket, total })
+        let total_verify_stats = VerifyStats::default();
+        Ok(Self { site, cluster, cell, traffic, rng, target, bucket, total_verify_stats })
     }
 
-    /// The site of the cluster.
-    pub fn site(&mut self) -> &mut Site {
+    /// Returns the service under test.
+    pub fn site(&mut self) -> &mut TestSite {
         &mut self.site
     }
 
-    /// Lets the clients work for a random time.
+    /// Lets the clients run for a random time, and returns that time.
     ///
     /// # Errors
-    /// When no write succeeds, or a client got a wrong answer.
-    pub async fn work(&mut self) -> anyhow::Result<Duration> {
-        self.traffic.expect_flow(VERIFY_TIMEOUT).await?;
-        let moment = self.dice.random_range(Duration::ZERO..STRIKE_WITHIN);
-        tokio::time::sleep(moment).await;
-        Ok(moment)
+    /// Fails if no write succeeds, or a client receives a wrong response.
+    pub async fn run_traffic(&mut self) -> anyhow::Result<Duration> {
+        self.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        let delay = self.rng.random_range(Duration::ZERO..FAULT_DELAY_MAX);
+        tokio::time::sleep(delay).await;
+        Ok(delay)
     }
 
-    /// Chooses the processes that fail, by name.
+    /// Chooses the processes that fail, and returns their names.
     ///
     /// # Errors
-    /// When the processes cannot be listed.
-    pub async fn choose(&mut self, who: Who) -> anyhow::Result<Vec<String>> {
-        let mut rows = self.cluster.list().await?;
-        let is_node = |row: &ListedProcess| row.role == Role::Cell && row.cell.as_ref() == Some(&self.cell);
-        rows.retain(|row| (who == Who::Everything && row.role != Role::Worker) || is_node(row));
-        rows.shuffle(&mut self.dice);
-        rows.truncate(match who {
-            Who::OneNode => 1,
-            Who::TwoNodes => 2,
-            Who::AllNodes | Who::Everything => usize::MAX,
+    /// Fails if the processes cannot be listed.
+    pub async fn choose_victims(&mut self, scope: FailureScope) -> anyhow::Result<Vec<String>> {
+        let mut processes = self.cluster.list().await?;
+        let is_node = |process: &ProcessInfo| process.role == Role::Cell && process.cell.as_ref() == Some(&self.cell);
+        processes
+            .retain(|process| (scope == FailureScope::Everything && process.role != Role::Worker) || is_node(process));
+        processes.shuffle(&mut self.rng);
+
+        processes.truncate(match scope {
+            FailureScope::OneNode => 1,
+            FailureScope::TwoNodes => 2,
+            FailureScope::AllNodes | FailureScope::Everything => usize::MAX,
         });
-        anyhow::ensure!(!rows.is_empty(), "cell {} has no nodes", self.cell);
-        Ok(rows.into_iter().map(|row| row.name).collect())
+
+        anyhow::ensure!(!processes.is_empty(), "cell {} has no nodes", self.cell);
+        Ok(processes.into_iter().map(|process| process.name).collect())
     }
 
-    /// Starts the dead processes after a random time, waits until writes are acknowledged, and verifies every key.
+    /// Restarts the killed processes after a random time, waits until writes are acknowledged, and verifies every key.
     ///
     /// # Errors
-    /// When a process does not become ready, or anything acknowledged is missing.
-    pub async fn recover(&mut self, dead: &[&str]) -> anyhow::Result<After> {
-        tokio::time::sleep(self.dice.random_range(Duration::ZERO..DEAD_FOR_MAX)).await;
-        let begun = clock::now();
-        self.cluster.start_all(dead).await?;
+    /// Fails if a process does not become ready, or an acknowledged write is missing.
+    pub async fn recover(&mut self, killed_names: &[&str]) -> anyhow::Result<Recovery> {
+        tokio::time::sleep(self.rng.random_range(Duration::ZERO..DOWNTIME_MAX)).await;
+        let started_at = clock::now();
+        self.cluster.start_all(killed_names).await?;
         self.cluster.expect_ready(RESTART_TIMEOUT, &format!("not ready {RESTART_TIMEOUT:?} after the restart")).await?;
-        self.traffic.expect_flow(VERIFY_TIMEOUT).await?;
-        let back = clock::now() - begun;
-        let verified = self.verify().await?;
-        Ok(After { back, verified })
+        self.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        let duration = clock::now() - started_at;
+        let verify_stats = self.verify().await?;
+        Ok(Recovery { duration, verify_stats })
     }
 
     /// Verifies every key of every client.
     ///
     /// # Errors
-    /// As [`verify::all`].
-    pub async fn verify(&mut self) -> anyhow::Result<Verified> {
-        let verified = verify::all(&self.traffic, &self.target, &self.bucket).await?;
+    /// See [`verify::all_keys`].
+    pub async fn verify(&mut self) -> anyhow::Result<VerifyStats> {
+        let verify_stats = verify::all_keys(&self.traffic, &self.target, &self.bucket).await?;
         self.traffic.check()?;
-        self.total += verified;
-        Ok(verified)
+        self.total_verify_stats += verify_stats;
+        Ok(verify_stats)
     }
 
     /// Stops the clients and the cluster.
     ///
     /// # Errors
-    /// As [`Traffic::stop`].
-    pub async fn close(self) -> anyhow::Result<Tally> {
-        Ok(Tally { seen: self.traffic.stop().await?, verified: self.total })
+    /// See [`Traffic::stop`].
+    pub async fn close(self) -> anyhow::Result<RunTotals> {
+        Ok(RunTotals { traffic: self.traffic.stop().await?, verify_stats: self.total_verify_stats })
     }
 
     /// Prints the logs and keeps the files of a failed run.
-    pub fn explain(&mut self) {
+    pub fn report_failure(&mut self) {
         eprintln!("{}", self.site.logs());
-        match self.site.private().map(|private| private.keep()) {
+        match self.site.private_cluster().map(|private_cluster| private_cluster.preserve_files()) {
             Some(Ok(copy)) => eprintln!("all files are kept in {}", copy.display()),
             Some(Err(error)) => eprintln!("the files could not be kept: {error:#}"),
             None => {}
@@ -267,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn every_round_is_played_once_and_each_cluster_has_its_own_seed() {
+    fn each_round_runs_once_and_each_cluster_has_its_own_seed() {
         let program = Program::try_parse_from(["x", "--rounds", "95", "--seed", "7"]).expect("valid");
         let clusters: Vec<_> = program.options.clusters().collect();
         let rounds: Vec<u32> = clusters.iter().flat_map(|(rounds, _)| rounds.clone()).collect();

@@ -1,17 +1,17 @@
-//! `runbooks`: makes the faults that operators meet, one after the other. `bulkhead health` must soon name each as one kind of problem, and what its runbook
-//! says must end it.
+//! `runbooks`: injects common operational faults, one after another. `bulkhead health` must promptly report each as a
+//! single kind of problem, and the steps in its runbook must resolve it.
 
 use crate::{
-    faults::{ClusterOptions, disks_work_here},
-    limits::{LOOK, SCENARIO_DISK_BYTES, WHOLE_TIMEOUT},
-    settings::{Service, Site},
+    faults::{ClusterOptions, check_disks_supported},
+    limits::{FULL_REDUNDANCY_TIMEOUT, SCENARIO_DISK_BYTES, STATUS_POLL_INTERVAL},
+    settings::{ServiceOptions, TestSite},
 };
 use anyhow::{Context, ensure};
-use bulkhead_api::health::{Health, Kind};
+use bulkhead_api::health::{Health, ProblemKind};
 use bulkhead_loadtest::{
-    admin::Admin,
+    admin::AdminClient,
     certify::CellUnderTest,
-    client::{PayloadHash, Put, Session, Target, first_bucket},
+    client::{PayloadHash, Put, Session, Target, create_first_bucket},
     clock,
     fleet::Role,
 };
@@ -22,13 +22,13 @@ use bulkhead_model::{
 use clap::{Args, ValueEnum};
 use std::{collections::BTreeSet, convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
 
-/// The files that the router shows S3 clients, below the fleet's `tls`.
-const S3_CERTIFICATE: [&str; 2] = ["s3.key", "s3.crt"];
+/// The key and certificate that the router presents to S3 clients, in the fleet's `tls` directory.
+const S3_CERTIFICATE_FILES: [&str; 2] = ["s3.key", "s3.crt"];
 
 #[derive(Debug, Args)]
-pub struct Runbooks {
+pub struct RunbooksOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Inject only these faults (comma-separated)
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Incident>,
@@ -37,7 +37,7 @@ pub struct Runbooks {
     within: u64,
 }
 
-/// A fault that operators meet.
+/// A common operational fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Incident {
     /// A node of a cell is down
@@ -63,209 +63,243 @@ pub enum Incident {
 }
 
 impl Incident {
-    /// The kind of problem that it must be named as.
-    fn kind(self) -> Kind {
+    /// Returns the kind of problem that `bulkhead health` must report for this incident.
+    fn kind(self) -> ProblemKind {
         match self {
-            Self::Node => Kind::NodeDown,
-            Self::Cell => Kind::CellDown,
-            Self::Router => Kind::RouterDown,
-            Self::ControlPlane => Kind::ControlPlaneDown,
-            Self::Clock => Kind::ClockApart,
-            Self::Certificate => Kind::CertificateExpires,
-            Self::Stamp => Kind::OperationStuck,
-            Self::SlowDisk => Kind::DiskSlow,
-            Self::FullDisk => Kind::DiskFull,
-            Self::EmptyDisk => Kind::NodeWiped,
+            Self::Node => ProblemKind::NodeDown,
+            Self::Cell => ProblemKind::CellDown,
+            Self::Router => ProblemKind::RouterDown,
+            Self::ControlPlane => ProblemKind::ControlPlaneDown,
+            Self::Clock => ProblemKind::ClockApart,
+            Self::Certificate => ProblemKind::CertificateExpires,
+            Self::Stamp => ProblemKind::OperationStuck,
+            Self::SlowDisk => ProblemKind::DiskSlow,
+            Self::FullDisk => ProblemKind::DiskFull,
+            Self::EmptyDisk => ProblemKind::NodeWiped,
         }
     }
 }
 
-/// Makes the faults.
+/// Injects the faults.
 ///
 /// # Errors
-/// When one is not named in time, or what its runbook says does not end it.
-pub async fn run(options: &Runbooks) -> anyhow::Result<()> {
-    let disks = disks_work_here();
-    let ground = ClusterOptions {
-        small: true,
+/// Fails if a fault is not reported in time, or its runbook does not resolve it.
+pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
+    let disk_support = check_disks_supported();
+    let cluster_options = ClusterOptions {
+        small_files: true,
         s3_tls: true,
         three_control_planes: true,
-        disk_bytes: disks.is_ok().then_some(SCENARIO_DISK_BYTES),
+        disk_bytes: disk_support.is_ok().then_some(SCENARIO_DISK_BYTES),
         ..ClusterOptions::default()
     };
-    let site = options.service.open_with(ground).await?;
-    let has_disks = site.cluster.data().join("disks").is_dir();
+
+    let site = options.service.open_with(cluster_options).await?;
+    let has_disks = site.cluster.data_dir().join("disks").is_dir();
     let (target, cell) = site.new_account("runbooks").await?;
-    first_bucket(&target, "runbooks").await?;
-    let scene = Scene { site: &site, cell, within: Duration::from_secs(options.within) };
-    let all = if options.only.is_empty() { Incident::value_variants() } else { &options.only };
-    let played = async {
-        for incident in all {
+    create_first_bucket(&target, "runbooks").await?;
+
+    let runner = IncidentRunner { site: &site, cell, report_timeout: Duration::from_secs(options.within) };
+    let incidents = if options.only.is_empty() { Incident::value_variants() } else { &options.only };
+    let run_incidents = async {
+        for incident in incidents {
             if *incident == Incident::FullDisk && !has_disks {
-                let why =
-                    disks.as_ref().err().map_or_else(|| "no private cluster".to_owned(), |error| format!("{error:#}"));
-                println!("SKIPPED: a full disk: {why}");
+                let reason = disk_support
+                    .as_ref()
+                    .err()
+                    .map_or_else(|| "no private cluster".to_owned(), |error| format!("{error:#}"));
+                println!("SKIPPED: a full disk: {reason}");
                 continue;
             }
-            scene.play(*incident).await.with_context(|| format!("{incident:?}"))?;
+
+            runner.run_incident(*incident).await.with_context(|| format!("{incident:?}"))?;
         }
+
         anyhow::Ok(())
     };
-    // How fast a disk is shows only while the cell works.
-    let played = tokio::select! {
-        broken = writes(&target) => broken.map(|never| match never {}),
-        played = played => played,
+
+    // A slow disk can be detected only while the cell serves requests.
+    let result = tokio::select! {
+        write_result = write_continuously(&target) => write_result.map(|never| match never {}),
+        result = run_incidents => result,
     };
-    if played.is_err() {
+
+    if result.is_err() {
         eprintln!("{}", site.logs());
     }
-    played
+    result
 }
 
-/// Writes until cancelled. Writes that fail meanwhile are no matter.
-async fn writes(target: &Arc<Target>) -> anyhow::Result<Infallible> {
-    const BETWEEN: Duration = Duration::from_millis(50);
+/// Writes until cancelled. Failed writes are ignored.
+async fn write_continuously(target: &Arc<Target>) -> anyhow::Result<Infallible> {
+    const WRITE_INTERVAL: Duration = Duration::from_millis(50);
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
     for version in 1.. {
         let put = Put::generated("runbooks", "key", version, 64 << 10);
         session.put(&put).await;
-        tokio::time::sleep(BETWEEN).await;
+        tokio::time::sleep(WRITE_INTERVAL).await;
     }
     anyhow::bail!("there are more versions")
 }
 
-/// The kinds of the most severe problems. Failing requests are a symptom of many incidents, and not their cause.
-fn worst(health: &Health) -> BTreeSet<&'static str> {
-    let causes = || health.problems.iter().filter(|problem| problem.kind != Kind::RequestsFail);
-    let worst = causes().map(|problem| problem.severity).max();
-    causes().filter(|problem| Some(problem.severity) == worst).map(|problem| problem.kind.name()).collect()
+/// Returns the kinds of the most severe problems. `RequestsFail` is ignored, because it is a symptom of many incidents
+/// and not their cause.
+fn most_severe_kinds(health: &Health) -> BTreeSet<&'static str> {
+    let causes = || health.problems.iter().filter(|problem| problem.kind != ProblemKind::RequestsFail);
+    let max_severity = causes().map(|problem| problem.severity).max();
+    causes().filter(|problem| Some(problem.severity) == max_severity).map(|problem| problem.kind.name()).collect()
 }
 
-struct Scene<'a> {
-    site: &'a Site,
+struct IncidentRunner<'a> {
+    site: &'a TestSite,
     cell: CellId,
-    within: Duration,
+    report_timeout: Duration,
 }
 
-impl Scene<'_> {
-    /// Makes a fault, waits until it is named, does what its runbook says, and waits until it is over.
-    async fn play(&self, incident: Incident) -> anyhow::Result<()> {
-        self.until("something else is wrong", WHOLE_TIMEOUT, |health| health.problems.is_empty()).await?;
-        let begun = clock::now();
-        self.make(incident).await.context("making it")?;
+impl IncidentRunner<'_> {
+    /// Injects a fault, waits until it is reported, follows its runbook, and waits until it is resolved.
+    async fn run_incident(&self, incident: Incident) -> anyhow::Result<()> {
+        self.wait_for_health("something else is wrong", FULL_REDUNDANCY_TIMEOUT, |health| health.problems.is_empty())
+            .await?;
+        let started_at = clock::now();
+        self.cause_incident(incident).await.context("making it")?;
+
         let kind = incident.kind();
-        let names = |health: &Health| health.problems.iter().any(|problem| problem.kind == kind);
-        let named = self.until("it is not named", self.within, names).await?;
-        let took = clock::now() - begun;
-        ensure!(worst(&named).contains(kind.name()), "something worse is reported: {:?}", named.problems);
+        let is_reported = |health: &Health| health.problems.iter().any(|problem| problem.kind == kind);
+        let first_report = self.wait_for_health("it is not named", self.report_timeout, is_reported).await?;
+        let detection_time = clock::now() - started_at;
+        ensure!(
+            most_severe_kinds(&first_report).contains(kind.name()),
+            "something worse is reported: {:?}",
+            first_report.problems
+        );
+
         // A busy machine can cause a brief warning of its own, such as a slow disk.
-        let is_alone = |health: &Health| worst(health) == BTreeSet::from([kind.name()]);
-        if !is_alone(&named) {
-            println!("{:<20} was first reported together with others: {:?}", kind.name(), worst(&named));
-            self.until("other problems are still reported", self.within, is_alone).await?;
+        let is_only_problem = |health: &Health| most_severe_kinds(health) == BTreeSet::from([kind.name()]);
+        if !is_only_problem(&first_report) {
+            println!(
+                "{:<20} was first reported together with others: {:?}",
+                kind.name(),
+                most_severe_kinds(&first_report)
+            );
+            self.wait_for_health("other problems are still reported", self.report_timeout, is_only_problem).await?;
         }
-        let mended = clock::now();
-        self.mend(incident).await.context("what its runbook says")?;
-        self.until("it is not over", WHOLE_TIMEOUT, |health| health.problems.is_empty()).await?;
-        let over = clock::now() - mended;
+
+        let repair_started_at = clock::now();
+        self.follow_runbook(incident).await.context("what its runbook says")?;
+        self.wait_for_health("it is not over", FULL_REDUNDANCY_TIMEOUT, |health| health.problems.is_empty()).await?;
+
+        let resolution_time = clock::now() - repair_started_at;
         println!(
             "{:<20} named after {:>4.1} s, over {:>5.1} s after it was mended",
             kind.name(),
-            took.as_secs_f64(),
-            over.as_secs_f64()
+            detection_time.as_secs_f64(),
+            resolution_time.as_secs_f64()
         );
+
         Ok(())
     }
 
-    /// Waits for an answer of `bulkhead health`. Fails with the last one.
-    async fn until(&self, else_: &str, patience: Duration, is_so: impl Fn(&Health) -> bool) -> anyhow::Result<Health> {
-        let deadline = clock::now() + patience;
+    /// Polls `bulkhead health` until `condition` holds. On timeout, the error contains `failure_message` and the last
+    /// response.
+    async fn wait_for_health(
+        &self,
+        failure_message: &str,
+        timeout: Duration,
+        condition: impl Fn(&Health) -> bool,
+    ) -> anyhow::Result<Health> {
+        let deadline = clock::now() + timeout;
         loop {
             let health = self.site.cluster.health().await;
             match health {
-                Ok(health) if is_so(&health) => return Ok(health),
-                health if clock::now() >= deadline => anyhow::bail!("{else_} after {patience:?}: {health:?}"),
-                Ok(_) | Err(_) => tokio::time::sleep(LOOK).await,
+                Ok(health) if condition(&health) => return Ok(health),
+                health if clock::now() >= deadline => anyhow::bail!("{failure_message} after {timeout:?}: {health:?}"),
+                Ok(_) | Err(_) => tokio::time::sleep(STATUS_POLL_INTERVAL).await,
             }
         }
     }
 
     /// The name of a node of the cell, as `bulkhead node list` shows it.
-    fn name(&self, node: u64) -> String {
+    fn node_name(&self, node: u64) -> String {
         format!("{}-{node}", self.cell)
     }
 
-    async fn make(&self, incident: Incident) -> anyhow::Result<()> {
+    async fn cause_incident(&self, incident: Incident) -> anyhow::Result<()> {
         let cluster = &self.site.cluster;
         match incident {
-            Incident::Node => cluster.stop(&self.name(2)).await,
-            Incident::Cell => cluster.kill(&[&self.name(2), &self.name(3)]).await,
+            Incident::Node => cluster.stop(&self.node_name(2)).await,
+            Incident::Cell => cluster.kill(&[&self.node_name(2), &self.node_name(3)]).await,
             Incident::Router => cluster.stop("router-1").await,
             Incident::ControlPlane => cluster.stop("control-plane-3").await,
             Incident::Clock => self.inject(&Fault::ClockJump { ms: 60_000 }).await,
             Incident::SlowDisk => self.inject(&Fault::SlowDisk { ms: 200 }).await,
             Incident::FullDisk => self.inject(&Fault::FillDisk { leave_bytes: 512 << 20 }).await,
             Incident::EmptyDisk => {
-                let rows = cluster.of(Role::Cell, Some(&self.cell)).await?;
-                let name = self.name(2);
-                let data = rows.iter().find(|row| row.name == name).context("it is listed")?.data()?;
+                let processes = cluster.processes(Role::Cell, Some(&self.cell)).await?;
+                let name = self.node_name(2);
+                let data_dir =
+                    processes.iter().find(|process| process.name == name).context("it is listed")?.data_dir()?;
                 cluster.stop(&name).await?;
-                empty(&data)?;
+                clear_directory(&data_dir)?;
                 cluster.start(&name).await
             }
             Incident::Certificate => {
-                let tls = cluster.data().join("tls");
-                let short = tls.join("short");
-                let out = short.to_string_lossy();
+                let tls_dir = cluster.data_dir().join("tls");
+                let short_lived_dir = tls_dir.join("short");
+                let out = short_lived_dir.to_string_lossy();
                 let days = "5";
                 cluster.command(&["tls", "authority", "--out", &out, "--days", days]).await?;
-                let names = ["--name", "s3", "--address", "127.0.0.1", "--days", days];
-                cluster.command(&[&["tls", "issue", "--authority", &out, "--out", &out][..], &names].concat()).await?;
-                for name in S3_CERTIFICATE {
-                    fs::copy(tls.join(name), short.join(format!("{name}.good")))?;
-                    fs::rename(short.join(name), tls.join(name))?;
+
+                let issue_args = ["--name", "s3", "--address", "127.0.0.1", "--days", days];
+                cluster
+                    .command(&[&["tls", "issue", "--authority", &out, "--out", &out][..], &issue_args].concat())
+                    .await?;
+
+                for name in S3_CERTIFICATE_FILES {
+                    fs::copy(tls_dir.join(name), short_lived_dir.join(format!("{name}.good")))?;
+                    fs::rename(short_lived_dir.join(name), tls_dir.join(name))?;
                 }
                 Ok(())
             }
             Incident::Stamp => {
-                fs::write(cluster.data().join("cells/c9"), "a file where a directory should be")?;
-                let stamp = ["cell", "stamp", "--name", "c9", "--blueprint", "dev", "--wait", "0"];
-                cluster.command(&stamp).await.map(|_| ())
+                fs::write(cluster.data_dir().join("cells/c9"), "a file where a directory should be")?;
+                let stamp_args = ["cell", "stamp", "--name", "c9", "--blueprint", "dev", "--wait", "0"];
+                cluster.command(&stamp_args).await.map(|_| ())
             }
         }
     }
 
-    async fn mend(&self, incident: Incident) -> anyhow::Result<()> {
+    async fn follow_runbook(&self, incident: Incident) -> anyhow::Result<()> {
         let cluster = &self.site.cluster;
         match incident {
-            Incident::Node => cluster.start(&self.name(2)).await,
-            Incident::Cell => cluster.start_all(&[&self.name(2), &self.name(3)]).await,
+            Incident::Node => cluster.start(&self.node_name(2)).await,
+            Incident::Cell => cluster.start_all(&[&self.node_name(2), &self.node_name(3)]).await,
             Incident::Router => cluster.start("router-1").await,
             Incident::ControlPlane => cluster.start("control-plane-3").await,
-            Incident::Clock | Incident::SlowDisk | Incident::FullDisk => self.inject(&Fault::Mend).await,
-            Incident::EmptyDisk => cluster.replace(&self.cell, NodeId(2), WHOLE_TIMEOUT).await,
+            Incident::Clock | Incident::SlowDisk | Incident::FullDisk => self.inject(&Fault::ClearAll).await,
+            Incident::EmptyDisk => cluster.replace_node(&self.cell, NodeId(2), FULL_REDUNDANCY_TIMEOUT).await,
             Incident::Certificate => {
-                let tls = cluster.data().join("tls");
-                for name in S3_CERTIFICATE {
-                    fs::rename(tls.join(format!("short/{name}.good")), tls.join(name))?;
+                let tls_dir = cluster.data_dir().join("tls");
+                for name in S3_CERTIFICATE_FILES {
+                    fs::rename(tls_dir.join(format!("short/{name}.good")), tls_dir.join(name))?;
                 }
                 Ok(())
             }
-            Incident::Stamp => Ok(fs::remove_file(cluster.data().join("cells/c9"))?),
+            Incident::Stamp => Ok(fs::remove_file(cluster.data_dir().join("cells/c9"))?),
         }
     }
 
     /// Injects a fault into the cell's last node.
     async fn inject(&self, fault: &Fault) -> anyhow::Result<()> {
         let cell = CellUnderTest::local(&self.site.cluster, &self.cell).await?;
-        let admin: &Admin = &cell.nodes.last().context("a cell has nodes")?.admin;
-        admin.mark(&Mark { purpose: Purpose::Test, seconds: 600 }).await?;
-        Ok(admin.fault(fault).await?)
+        let admin: &AdminClient = &cell.nodes.last().context("a cell has nodes")?.admin;
+        admin.allow_faults(&Mark { purpose: Purpose::Test, seconds: 600 }).await?;
+        Ok(admin.inject_fault(fault).await?)
     }
 }
 
-/// Removes what a directory has. It may be a mounted disk, which stays.
-fn empty(directory: &Path) -> anyhow::Result<()> {
+/// Removes the contents of a directory. The directory itself stays, because it may be a mount point.
+fn clear_directory(directory: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(directory).with_context(|| format!("reading {}", directory.display()))? {
         let path = entry?.path();
         if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }

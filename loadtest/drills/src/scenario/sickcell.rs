@@ -1,17 +1,18 @@
-//! `sickcell`: stops, hangs and garbles one cell in turn while tenants of another cell work. Prints what the tenants see before, during and
-//! after, and how fast requests arrive at the faulty cell when it recovers.
+//! `sickcell`: makes one cell stop, hang and return garbage in turn, while the tenants of another cell send requests.
+//! Prints the tenants' latencies and errors before, during and after each fault, and the request rate at the faulty
+//! cell when it recovers.
 
-use super::pulse::Pulse;
+use super::probes::ProbeClients;
 use crate::{
     faults::Victim,
-    settings::{Service, Site},
+    settings::{ServiceOptions, TestSite},
 };
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::Target,
     clock,
-    fleet::{Cluster, ListedProcess, Listener, Role},
-    limits::{ACCOUNTS_TRIED, RESTART_TIMEOUT, VERIFY_TIMEOUT},
+    fleet::{Cluster, Listener, ProcessInfo, Role},
+    limits::{ACCOUNT_ATTEMPTS_MAX, RESTART_TIMEOUT, VERIFY_TIMEOUT},
     report::Summary,
 };
 use bulkhead_model::CellId;
@@ -26,15 +27,16 @@ use tokio::{
 };
 
 /// Interval over which requests to a cell are counted.
-const SLICE: Duration = Duration::from_millis(500);
-/// Highest request rate allowed at a recovering cell: the earlier rate times the factor, plus the constant per second.
+const RATE_INTERVAL: Duration = Duration::from_millis(500);
+/// To detect retry storms, the request rate at a recovering cell may be at most the earlier rate times this factor,
+/// plus [`STORM_SLACK_PER_SECOND`].
 const STORM_FACTOR: f64 = 2.0;
-const STORM_MORE: f64 = 50.0;
+const STORM_SLACK_PER_SECOND: f64 = 50.0;
 
 #[derive(Debug, Args)]
-pub struct SickCell {
+pub struct SickCellOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Clients of the healthy cell; each sends fifty requests per second
     #[arg(long, default_value_t = 8)]
     clients: u64,
@@ -54,13 +56,13 @@ pub struct SickCell {
 
 /// The fault of the cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sickness {
+enum FaultKind {
     Stopped,
     Hung,
     Garbled,
 }
 
-impl fmt::Display for Sickness {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stopped => "stopped",
@@ -73,217 +75,249 @@ impl fmt::Display for Sickness {
 /// The clients of one cell.
 struct Tenants {
     cell: CellId,
-    pulse: Pulse,
+    probes: ProbeClients,
 }
 
 /// Runs all faults.
 ///
 /// # Errors
-/// When tenants of the healthy cell see errors or a higher p99, or the faulty cell does not recover, or gets too many requests when it
-/// does.
-pub async fn run(sick: &SickCell) -> anyhow::Result<()> {
-    let site = sick.service.open().await?;
-    let (well, ill) = two_cells(&site).await?;
-    println!("cell {} stays healthy, cell {} gets the faults", well.1, ill.1);
-    let well = tenants(well, sick.clients, Duration::from_millis(20)).await?;
-    let ill = tenants(ill, sick.sick_clients, Duration::from_millis(10)).await?;
-    let mut complaints = Vec::new();
-    for sickness in [Sickness::Stopped, Sickness::Hung, Sickness::Garbled] {
+/// Fails if tenants of the healthy cell see errors or a higher p99, or the faulty cell does not recover, or it receives
+/// too many requests when it recovers.
+pub async fn run(options: &SickCellOptions) -> anyhow::Result<()> {
+    let site = options.service.open().await?;
+    let (healthy, faulty) = create_accounts_in_two_cells(&site).await?;
+    println!("cell {} stays healthy, cell {} gets the faults", healthy.1, faulty.1);
+
+    let healthy = start_tenants(healthy, options.clients, Duration::from_millis(20)).await?;
+    let faulty = start_tenants(faulty, options.sick_clients, Duration::from_millis(10)).await?;
+    let mut violations = Vec::new();
+    for fault_kind in [FaultKind::Stopped, FaultKind::Hung, FaultKind::Garbled] {
         tokio::time::sleep(Duration::from_secs(3)).await;
-        complaints.extend(round(sick, &site.cluster, &well, &ill, sickness).await?);
+        violations.extend(run_round(options, &site.cluster, &healthy, &faulty, fault_kind).await?);
     }
-    well.pulse.stop().await?;
-    ill.pulse.stop().await?;
-    anyhow::ensure!(complaints.is_empty(), "{}", complaints.join("; "));
+
+    healthy.probes.stop().await?;
+    faulty.probes.stop().await?;
+    anyhow::ensure!(violations.is_empty(), "{}", violations.join("; "));
     println!("sickcell passed");
     Ok(())
 }
 
 /// Two accounts in different cells.
-async fn two_cells(site: &Site) -> anyhow::Result<((Arc<Target>, CellId), (Arc<Target>, CellId))> {
+async fn create_accounts_in_two_cells(
+    site: &TestSite,
+) -> anyhow::Result<((Arc<Target>, CellId), (Arc<Target>, CellId))> {
     let first = site.new_account("well").await?;
-    for number in 0..ACCOUNTS_TRIED {
+    for number in 0..ACCOUNT_ATTEMPTS_MAX {
         let second = site.new_account(&format!("sick-{number}")).await?;
         if second.1 != first.1 {
             return Ok((first, second));
         }
     }
-    anyhow::bail!("{ACCOUNTS_TRIED} accounts were all placed in cell {}", first.1)
+    anyhow::bail!("{ACCOUNT_ATTEMPTS_MAX} accounts were all placed in cell {}", first.1)
 }
 
-async fn tenants((target, cell): (Arc<Target>, CellId), clients: u64, every: Duration) -> anyhow::Result<Tenants> {
-    let bucket = format!("sickcell-{cell}-{}", clock::stamp());
-    super::first_bucket(&target, &bucket).await?;
-    let pulse = Pulse::start(&target, &bucket, clients, every);
-    Ok(Tenants { cell, pulse })
+async fn start_tenants(
+    (target, cell): (Arc<Target>, CellId),
+    clients: u64,
+    interval: Duration,
+) -> anyhow::Result<Tenants> {
+    let bucket = format!("sickcell-{cell}-{}", clock::unix_millis());
+    super::create_first_bucket(&target, &bucket).await?;
+    let probes = ProbeClients::start(&target, &bucket, clients, interval);
+    Ok(Tenants { cell, probes })
 }
 
-async fn round(
-    sick: &SickCell,
+async fn run_round(
+    options: &SickCellOptions,
     cluster: &Cluster,
-    well: &Tenants,
-    ill: &Tenants,
-    sickness: Sickness,
+    healthy: &Tenants,
+    faulty: &Tenants,
+    fault_kind: FaultKind,
 ) -> anyhow::Result<Vec<String>> {
-    let span = Duration::from_secs(sick.seconds);
-    let before = watch(well, ill, &format!("before {sickness}"), span).await;
-    let nodes: Vec<ListedProcess> = cluster.of(Role::Cell, Some(&ill.cell)).await?;
-    let mut served = Served::of(&nodes).await?;
-    let usual = served.rate(Duration::from_secs(1)).await;
-    let ailment = CellFault::begin(cluster, &nodes, sickness).await?;
-    let during = watch(well, ill, &sickness.to_string(), Duration::from_secs(sick.sick_seconds)).await;
-    let name = format!("after {sickness}");
-    let mut peak = 0.0;
-    let returning = async {
-        ailment.end(cluster).await?;
-        anyhow::Ok(watch(well, ill, &name, span).await)
+    let phase_duration = Duration::from_secs(options.seconds);
+    let before = measure_phase(healthy, faulty, &format!("before {fault_kind}"), phase_duration).await;
+    let nodes: Vec<ProcessInfo> = cluster.processes(Role::Cell, Some(&faulty.cell)).await?;
+    let mut counter = RequestCounter::new(&nodes).await?;
+    let baseline_rate = counter.measure_rate(Duration::from_secs(1)).await;
+    let fault = CellFault::inject(cluster, &nodes, fault_kind).await?;
+    let during =
+        measure_phase(healthy, faulty, &fault_kind.to_string(), Duration::from_secs(options.sick_seconds)).await;
+    let name = format!("after {fault_kind}");
+    let mut peak_rate = 0.0;
+    let recovery = async {
+        fault.clear(cluster).await?;
+        anyhow::Ok(measure_phase(healthy, faulty, &name, phase_duration).await)
     };
+
     let after = tokio::select! {
-        after = returning => after?,
-        () = served.peak(&mut peak) => anyhow::bail!("counting ended before the cell was back"),
+        after = recovery => after?,
+        () = counter.track_peak_rate(&mut peak_rate) => anyhow::bail!("counting ended before the cell was back"),
     };
-    println!("  requests at cell {}: {usual:.0}/s before, at most {peak:.0}/s when it came back", ill.cell);
-    let back = clock::wait_until(VERIFY_TIMEOUT, async || {
+
+    println!(
+        "  requests at cell {}: {baseline_rate:.0}/s before, at most {peak_rate:.0}/s when it came back",
+        faulty.cell
+    );
+
+    let has_recovered = clock::wait_until(VERIFY_TIMEOUT, async || {
         let from = clock::now();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let figures = ill.pulse.between(from, clock::now());
-        figures.requests > 0 && figures.failed() == 0
+        let stats = faulty.probes.stats_between(from, clock::now());
+        stats.requests > 0 && stats.failed() == 0
     })
     .await;
-    anyhow::ensure!(back, "cell {} did not come back after it was {sickness}", ill.cell);
-    let allowed =
-        before.p99.mul_f64(1.0 + f64::from(sick.tolerance_percent) / 100.0).max(before.p99 + Duration::from_millis(20));
-    let mut complaints = Vec::new();
-    if peak > usual * STORM_FACTOR + STORM_MORE {
-        complaints.push(format!("{sickness}: the recovering cell got {peak:.0} requests/s, {usual:.0} before"));
+
+    anyhow::ensure!(has_recovered, "cell {} did not come back after it was {fault_kind}", faulty.cell);
+    let max_p99 = before
+        .p99
+        .mul_f64(1.0 + f64::from(options.tolerance_percent) / 100.0)
+        .max(before.p99 + Duration::from_millis(20));
+
+    let mut violations = Vec::new();
+    if peak_rate > baseline_rate * STORM_FACTOR + STORM_SLACK_PER_SECOND {
+        violations.push(format!(
+            "{fault_kind}: the recovering cell got {peak_rate:.0} requests/s, {baseline_rate:.0} before"
+        ));
     }
-    for (when, figures) in [("during", &during), ("after", &after)] {
-        if figures.failed() > 0 {
-            complaints.push(format!("{sickness}: {} requests to the other cell failed {when}", figures.failed()));
+
+    for (phase_name, stats) in [("during", &during), ("after", &after)] {
+        if stats.failed() > 0 {
+            violations.push(format!("{fault_kind}: {} requests to the other cell failed {phase_name}", stats.failed()));
         }
-        if figures.p99 > allowed {
-            complaints.push(format!(
-                "{sickness}: p99 of the other cell was {:?} {when}, {:?} before",
-                figures.p99, before.p99
+
+        if stats.p99 > max_p99 {
+            violations.push(format!(
+                "{fault_kind}: p99 of the other cell was {:?} {phase_name}, {:?} before",
+                stats.p99, before.p99
             ));
         }
     }
-    Ok(complaints)
+
+    Ok(violations)
 }
 
-async fn watch(well: &Tenants, ill: &Tenants, name: &str, time: Duration) -> Summary {
-    let begun = clock::now();
-    tokio::time::sleep(time).await;
-    let of_well = well.pulse.between(begun, clock::now());
-    let of_ill = ill.pulse.between(begun, clock::now());
-    println!("  {name:16} well: {of_well}\n  {:16} sick: {of_ill}", "");
-    of_well
+async fn measure_phase(healthy: &Tenants, faulty: &Tenants, name: &str, duration: Duration) -> Summary {
+    let started_at = clock::now();
+    tokio::time::sleep(duration).await;
+    let healthy_stats = healthy.probes.stats_between(started_at, clock::now());
+    let faulty_stats = faulty.probes.stats_between(started_at, clock::now());
+    println!("  {name:16} well: {healthy_stats}\n  {:16} sick: {faulty_stats}", "");
+    healthy_stats
 }
 
 /// Counts the S3 requests that a cell's nodes have served.
-struct Served {
-    admins: Vec<Listener>,
+struct RequestCounter {
+    admin_listeners: Vec<Listener>,
     /// The last known count of each node.
-    known: Vec<f64>,
+    last_counts: Vec<f64>,
 }
 
-impl Served {
-    async fn of(nodes: &[ListedProcess]) -> anyhow::Result<Self> {
-        let admins = nodes.iter().map(|row| row.listener("admin")).collect::<anyhow::Result<Vec<Listener>>>()?;
-        let mut served = Self { known: vec![0.0; admins.len()], admins };
-        served.more().await;
-        Ok(served)
+impl RequestCounter {
+    async fn new(nodes: &[ProcessInfo]) -> anyhow::Result<Self> {
+        let admin_listeners =
+            nodes.iter().map(|process| process.listener("admin")).collect::<anyhow::Result<Vec<Listener>>>()?;
+        let mut counter = Self { last_counts: vec![0.0; admin_listeners.len()], admin_listeners };
+        counter.poll().await;
+        Ok(counter)
     }
 
-    /// Requests since each node last answered.
-    async fn more(&mut self) -> f64 {
-        let now = join_all(self.admins.iter().map(served)).await;
-        let mut more = 0.0;
-        for (known, now) in self.known.iter_mut().zip(now) {
-            // A node that does not answer is counted when it does.
-            let Some(now) = now else { continue };
+    /// Returns the number of requests served since each node last reported its count.
+    async fn poll(&mut self) -> f64 {
+        let counts = join_all(self.admin_listeners.iter().map(fetch_request_count)).await;
+        let mut new_requests = 0.0;
+        for (last_count, count) in self.last_counts.iter_mut().zip(counts) {
+            // The requests of an unreachable node are counted when it responds again.
+            let Some(count) = count else { continue };
             // A restarted node counts from zero.
-            more += if now < *known { now } else { now - *known };
-            *known = now;
+            new_requests += if count < *last_count { count } else { count - *last_count };
+            *last_count = count;
         }
-        more
+
+        new_requests
     }
 
-    /// Requests per second since the last count, after waiting for `time`.
-    async fn rate(&mut self, time: Duration) -> f64 {
-        let begun = clock::now();
-        tokio::time::sleep(time).await;
-        let more = self.more().await;
-        more / (clock::now() - begun).as_secs_f64()
+    /// Waits for `duration`, and returns the requests per second since the last poll.
+    async fn measure_rate(&mut self, duration: Duration) -> f64 {
+        let started_at = clock::now();
+        tokio::time::sleep(duration).await;
+        let new_requests = self.poll().await;
+        new_requests / (clock::now() - started_at).as_secs_f64()
     }
 
     /// Records the highest rate of any half second, until cancelled.
-    async fn peak(&mut self, most: &mut f64) {
+    async fn track_peak_rate(&mut self, max_rate: &mut f64) {
         loop {
-            *most = f64::max(*most, self.rate(SLICE).await);
+            *max_rate = f64::max(*max_rate, self.measure_rate(RATE_INTERVAL).await);
         }
     }
 }
 
-/// The count of one node, if it answers.
-async fn served(admin: &Listener) -> Option<f64> {
-    let text = timeout(SLICE / 2, admin.get("/metrics")).await.ok()??;
+/// Returns the request count of one node, or `None` if the node does not respond.
+async fn fetch_request_count(admin: &Listener) -> Option<f64> {
+    let text = timeout(RATE_INTERVAL / 2, admin.get("/metrics")).await.ok()??;
     let counts = text.lines().filter(|line| line.starts_with("s3_requests_total"));
     Some(counts.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
 }
 
 /// A cell with a fault. Dropping it resumes paused processes.
 struct CellFault {
-    sickness: Sickness,
-    paused: Vec<Victim>,
-    killed: Vec<String>,
-    babblers: JoinSet<()>,
+    fault_kind: FaultKind,
+    paused_nodes: Vec<Victim>,
+    killed_nodes: Vec<String>,
+    garbage_servers: JoinSet<()>,
 }
 
 impl CellFault {
-    async fn begin(cluster: &Cluster, nodes: &[ListedProcess], sickness: Sickness) -> anyhow::Result<Self> {
-        let mut ailment = Self { sickness, paused: Vec::new(), killed: Vec::new(), babblers: JoinSet::new() };
-        let names: Vec<&str> = nodes.iter().map(|row| row.name.as_str()).collect();
-        match sickness {
-            Sickness::Hung => {
-                for row in nodes {
-                    let victim = Victim::identify(row)?;
+    async fn inject(cluster: &Cluster, nodes: &[ProcessInfo], fault_kind: FaultKind) -> anyhow::Result<Self> {
+        let mut fault =
+            Self { fault_kind, paused_nodes: Vec::new(), killed_nodes: Vec::new(), garbage_servers: JoinSet::new() };
+        let names: Vec<&str> = nodes.iter().map(|process| process.name.as_str()).collect();
+        match fault_kind {
+            FaultKind::Hung => {
+                for process in nodes {
+                    let victim = Victim::identify(process)?;
                     victim.pause()?;
-                    ailment.paused.push(victim);
+                    fault.paused_nodes.push(victim);
                 }
             }
-            Sickness::Stopped | Sickness::Garbled => {
-                ailment.killed = names.iter().map(|name| (*name).to_owned()).collect();
+            FaultKind::Stopped | FaultKind::Garbled => {
+                fault.killed_nodes = names.iter().map(|name| (*name).to_owned()).collect();
                 cluster.kill(&names).await?;
             }
         }
-        if sickness == Sickness::Garbled {
-            for row in nodes {
-                let address = row.address("s3")?;
+
+        if fault_kind == FaultKind::Garbled {
+            for process in nodes {
+                let address = process.address("s3")?;
                 // A killed process releases its port only after its memory is freed.
                 let listener = clock::retry(RESTART_TIMEOUT, async || TcpListener::bind(address).await).await.ok();
-                ailment.babblers.spawn(babble(listener.with_context(|| format!("{address} stays in use"))?));
+                fault
+                    .garbage_servers
+                    .spawn(serve_garbage(listener.with_context(|| format!("{address} stays in use"))?));
             }
         }
-        Ok(ailment)
+
+        Ok(fault)
     }
 
-    async fn end(mut self, cluster: &Cluster) -> anyhow::Result<()> {
-        self.babblers.shutdown().await;
-        for victim in std::mem::take(&mut self.paused) {
+    async fn clear(mut self, cluster: &Cluster) -> anyhow::Result<()> {
+        self.garbage_servers.shutdown().await;
+        for victim in std::mem::take(&mut self.paused_nodes) {
             victim.resume()?;
         }
-        let killed: Vec<&str> = self.killed.iter().map(String::as_str).collect();
-        if !killed.is_empty() {
-            cluster.start_all(&killed).await?;
+
+        let killed_names: Vec<&str> = self.killed_nodes.iter().map(String::as_str).collect();
+        if !killed_names.is_empty() {
+            cluster.start_all(&killed_names).await?;
         }
-        cluster.expect_ready(RESTART_TIMEOUT, &format!("not ready after being {}", self.sickness)).await
+        cluster.expect_ready(RESTART_TIMEOUT, &format!("not ready after being {}", self.fault_kind)).await
     }
 }
 
 impl Drop for CellFault {
     fn drop(&mut self) {
-        for victim in &self.paused {
+        for victim in &self.paused_nodes {
             if let Err(error) = victim.resume() {
                 eprintln!("{} could not be resumed: {error}", victim.name);
             }
@@ -291,18 +325,18 @@ impl Drop for CellFault {
     }
 }
 
-/// Answers every connection with something that is not HTTP.
-async fn babble(listener: TcpListener) {
+/// Responds to every connection with bytes that are not HTTP.
+async fn serve_garbage(listener: TcpListener) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        connections.spawn(garble(stream));
+        connections.spawn(respond_with_garbage(stream));
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn garble(mut stream: TcpStream) {
+async fn respond_with_garbage(mut stream: TcpStream) {
     let mut request = [0; 4096];
-    // Errors do not matter: the answer is garbage.
+    // Errors do not matter, because the response is garbage anyway.
     if stream.read(&mut request).await.is_ok() {
         let _ = stream.write_all(b"\x16\x03\x01\x02\x00 this is not HTTP\r\n\r\n").await;
     }

@@ -1,11 +1,12 @@
-//! `slowclients`: opens thousands of connections that send headers or bodies byte by byte, and hundreds of clients that request a large
-//! object and never read it. Prints what well-behaved clients of another account in the same cell see, and the memory of router and nodes.
+//! `slowclients`: opens thousands of connections that send headers or bodies byte by byte, and hundreds that request a
+//! large object and never read it. Prints the latencies and errors of well-behaved clients of another account in the
+//! same cell, and the memory use of the router and the nodes.
 //!
-//! The slow clients use their own source addresses (127.0.0.2 and up), because a router limits connections per source. They run on a thread
-//! with the lowest priority, so that their own CPU time does not distort the measurement.
+//! The slow clients use their own source addresses (127.0.0.2 and up), because a router limits connections per source.
+//! They run on a thread with the lowest priority, so that their own CPU time does not distort the measurement.
 
-use super::{neighbour, peaks::Peaks, pulse::Pulse};
-use crate::{apart::apart, limits::SLOW_RESIDENT_BYTES_MAX, settings::Service};
+use super::{create_neighbour, peak_memory::PeakMemory, probes::ProbeClients};
+use crate::{idle_priority::run_at_idle_priority, limits::SLOW_CLIENTS_RESIDENT_BYTES_MAX, settings::ServiceOptions};
 use bulkhead_loadtest::{
     client::{Call, PayloadHash, Session, Target},
     clock,
@@ -32,23 +33,23 @@ use tokio::{
 };
 
 /// The object that is requested and never read.
-const LARGE: &str = "large";
+const LARGE_KEY: &str = "large";
 const LARGE_BYTES: u64 = 32 << 20;
-/// Announced length of a body that is hardly sent.
-const ANNOUNCED_BYTES: u64 = 1 << 20;
+/// The declared length of a body that is sent byte by byte.
+const DECLARED_BYTES: u64 = 1 << 20;
 /// Pause between two bytes.
-const TRICKLE: Duration = Duration::from_secs(2);
+const BYTE_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause before a disconnected client connects again.
-const AGAIN: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// Interval between requests of a well-behaved client.
-const BETWEEN_REQUESTS: Duration = Duration::from_millis(66);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(66);
 /// Slow connections per source address.
-const PER_SOURCE: usize = 500;
+const CONNECTIONS_PER_SOURCE: usize = 500;
 
 #[derive(Debug, Args)]
-pub struct SlowClients {
+pub struct SlowClientsOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Number of normal clients; each sends 15 requests per second, half of them PUTs
     #[arg(long, default_value_t = 8)]
     clients: u64,
@@ -82,142 +83,164 @@ enum SlowBehaviour {
 
 /// Counts of slow connections.
 #[derive(Debug, Default)]
-struct Tally {
+struct ConnectionCounts {
     open: AtomicUsize,
-    most: AtomicUsize,
+    max_open: AtomicUsize,
     closed: AtomicUsize,
-    refused: AtomicUsize,
+    rejected: AtomicUsize,
 }
 
 /// Runs the test.
 ///
 /// # Errors
-/// When well-behaved clients see errors or a higher p99, or a process uses too much memory.
-pub async fn run(slow: &SlowClients) -> anyhow::Result<()> {
-    machine::raise_open_files(slow.loris + slow.deaf + 256)?;
-    let site = slow.service.open().await?;
+/// Fails if well-behaved clients see errors or a higher p99, or a process uses too much memory.
+pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
+    machine::raise_open_files(options.loris + options.deaf + 256)?;
+    let site = options.service.open().await?;
     let (target, cell) = site.new_account("slowclients").await?;
-    // Created before the cell is in use, because placement avoids busy cells.
-    let (quiet, its_bucket) = neighbour(&site, &cell).await?;
+
+    // Create the neighbouring account before the cell has any load, because placement avoids busy cells.
+    let (neighbour_target, neighbour_bucket) = create_neighbour(&site, &cell).await?;
     let bucket = super::new_bucket(&target, "slowclients").await?;
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
     session
-        .prepare(&bucket, LARGE, 1, Content::of(LARGE, 1, LARGE_BYTES))
+        .ensure_object(&bucket, LARGE_KEY, 1, Content::new(LARGE_KEY, 1, LARGE_BYTES))
         .await
         .required("writing the object that nobody reads")?;
-    let peaks = Peaks::watch(&site.cluster).await?;
-    let pulse = Pulse::start(&quiet, &its_bucket, slow.clients, BETWEEN_REQUESTS);
+
+    let peaks = PeakMemory::watch(&site.cluster).await?;
+    let probes = ProbeClients::start(&neighbour_target, &neighbour_bucket, options.clients, REQUEST_INTERVAL);
     sleep(Duration::from_secs(2)).await;
 
-    let begun = clock::now();
-    sleep(Duration::from_secs(slow.seconds)).await;
-    let before = pulse.between(begun, clock::now());
+    let started_at = clock::now();
+    sleep(Duration::from_secs(options.seconds)).await;
+    let before = probes.stats_between(started_at, clock::now());
     println!("cell {cell}\n  before    {before}\n  memory    {}", peaks.text());
 
-    let tally = Arc::<Tally>::default();
-    let (end, ended) = oneshot::channel();
-    let mut slow_ones = JoinSet::new();
-    slow_ones.spawn({
-        let counts = (slow.loris, slow.deaf);
-        let arrival = Duration::from_secs(slow.arrival_seconds);
-        let tally = tally.clone();
-        apart("slow clients", move || crowd(counts, arrival, (target, bucket), tally, ended))
+    let connections = Arc::<ConnectionCounts>::default();
+    let (stop_sender, stop_receiver) = oneshot::channel();
+    let mut slow_clients = JoinSet::new();
+    slow_clients.spawn({
+        let counts = (options.loris, options.deaf);
+        let ramp_up = Duration::from_secs(options.arrival_seconds);
+        let connections = connections.clone();
+        run_at_idle_priority("slow clients", move || {
+            run_slow_clients(counts, ramp_up, (target, bucket), connections, stop_receiver)
+        })
     });
-    let begun = clock::now();
-    let span = Duration::from_secs(slow.slow_seconds);
+
+    let started_at = clock::now();
+    let slow_duration = Duration::from_secs(options.slow_seconds);
     let mut p99s = Vec::new();
-    for fifth in 1..=5 {
-        tokio::time::sleep_until((begun + span * fifth / 5).into()).await;
-        let seen = pulse.between(begun + span * (fifth - 1) / 5, clock::now());
-        println!("  slow {fifth}/5  {seen}; {} slow connections", tally.open.load(Ordering::Relaxed));
-        p99s.push(seen.p99);
+    for window in 1..=5 {
+        tokio::time::sleep_until((started_at + slow_duration * window / 5).into()).await;
+        let stats = probes.stats_between(started_at + slow_duration * (window - 1) / 5, clock::now());
+        println!("  slow {window}/5  {stats}; {} slow connections", connections.open.load(Ordering::Relaxed));
+        p99s.push(stats.p99);
     }
+
     p99s.sort_unstable();
-    let during = pulse.between(begun, clock::now());
-    let Tally { most, closed, refused, .. } = &*tally;
-    let [most, closed, refused] = [most, closed, refused].map(|count| count.load(Ordering::Relaxed));
+    let during = probes.stats_between(started_at, clock::now());
+    let ConnectionCounts { max_open, closed, rejected, .. } = &*connections;
+    let [max_open, closed, rejected] = [max_open, closed, rejected].map(|count| count.load(Ordering::Relaxed));
     println!("  with them {during}\n  memory    {}", peaks.text());
-    println!("  slow connections: at most {most} at a time, {closed} closed by the server, {refused} refused");
-    drop(end);
-    join_tasks(slow_ones).await?;
+    println!("  slow connections: at most {max_open} at a time, {closed} closed by the server, {rejected} refused");
+    drop(stop_sender);
+    join_tasks(slow_clients).await?;
     sleep(Duration::from_secs(2)).await;
-    let begun = clock::now();
-    sleep(Duration::from_secs(slow.seconds)).await;
-    let after = pulse.between(begun, clock::now());
+
+    let started_at = clock::now();
+    sleep(Duration::from_secs(options.seconds)).await;
+    let after = probes.stats_between(started_at, clock::now());
     println!("  after     {after}");
-    pulse.stop().await?;
+    probes.stop().await?;
 
     anyhow::ensure!(during.failed() == 0, "{} requests of well-behaved clients failed", during.failed());
-    let factor = 1.0 + f64::from(slow.tolerance_percent) / 100.0;
-    // The machine's speed changes from minute to minute.
-    let without = before.p99.max(after.p99);
-    let allowed = without.mul_f64(factor).max(without + Duration::from_millis(20));
-    // Disconnected clients return, so every fifth has the same load. The median ignores a stall of the machine.
-    let with_them = p99s[p99s.len() / 2];
+    let factor = 1.0 + f64::from(options.tolerance_percent) / 100.0;
+    // Use the higher p99 of the phases before and after as the baseline, because the machine's speed changes from
+    // minute to minute.
+    let baseline_p99 = before.p99.max(after.p99);
+    let max_p99 = baseline_p99.mul_f64(factor).max(baseline_p99 + Duration::from_millis(20));
+
+    // Disconnected clients reconnect, so all five windows have the same load. Take their median, so that a brief stall
+    // of the machine does not fail the test.
+    let loaded_p99 = p99s[p99s.len() / 2];
     println!(
-        "  p99 without them {without:.1?}, with them {with_them:.1?} in the median of five windows; {allowed:.1?} are allowed"
+        "  p99 without them {baseline_p99:.1?}, with them {loaded_p99:.1?} in the median of five windows; \
+         {max_p99:.1?} are allowed"
     );
-    anyhow::ensure!(with_them <= allowed, "p99 grew from {without:?} to {with_them:?}");
-    peaks.check(SLOW_RESIDENT_BYTES_MAX)?;
+
+    anyhow::ensure!(loaded_p99 <= max_p99, "p99 grew from {baseline_p99:?} to {loaded_p99:?}");
+    peaks.check(SLOW_CLIENTS_RESIDENT_BYTES_MAX)?;
     println!("slowclients passed");
     Ok(())
 }
 
-/// Runs slow clients, which arrive one after the other, until `ended` resolves.
-async fn crowd(
-    (loris, deaf): (usize, usize),
-    arrival: Duration,
+/// Starts the slow clients one after another, and runs them until `stop_receiver` resolves.
+async fn run_slow_clients(
+    (slow_senders, non_readers): (usize, usize),
+    ramp_up: Duration,
     (target, bucket): (Arc<Target>, String),
-    tally: Arc<Tally>,
-    ended: oneshot::Receiver<()>,
+    connections: Arc<ConnectionCounts>,
+    stop_receiver: oneshot::Receiver<()>,
 ) {
-    let begun = clock::now();
-    let count = loris + deaf;
+    let started_at = clock::now();
+    let count = slow_senders + non_readers;
     let mut tasks = JoinSet::new();
     for number in 0..count {
-        let vice = match number {
+        let behaviour = match number {
             // Spreads the clients that never read evenly among the others.
-            number if number * deaf / count != (number + 1) * deaf / count => SlowBehaviour::NeverReads,
+            number if number * non_readers / count != (number + 1) * non_readers / count => SlowBehaviour::NeverReads,
             number if !number.is_multiple_of(5) => SlowBehaviour::SlowHead,
             _ => SlowBehaviour::SlowBody,
         };
-        let source = Ipv4Addr::new(127, 0, 0, u8::try_from(2 + number / PER_SOURCE).unwrap_or(255));
+
+        let source = Ipv4Addr::new(127, 0, 0, u8::try_from(2 + number / CONNECTIONS_PER_SOURCE).unwrap_or(255));
         let target = target.clone();
         let bucket = bucket.clone();
-        let tally = tally.clone();
-        let comes = begun + arrival.mul_f64(number as f64 / count as f64);
+        let connections = connections.clone();
+        let starts_at = started_at + ramp_up.mul_f64(number as f64 / count as f64);
         tasks.spawn(async move {
-            tokio::time::sleep_until(comes.into()).await;
-            misbehave(vice, source.into(), target, bucket, tally).await;
+            tokio::time::sleep_until(starts_at.into()).await;
+            run_slow_client(behaviour, source.into(), target, bucket, connections).await;
         });
     }
+
     // Resolves when the sender is dropped.
-    let _ = ended.await;
+    let _ = stop_receiver.await;
 }
 
-async fn misbehave(vice: SlowBehaviour, source: IpAddr, target: Arc<Target>, bucket: String, tally: Arc<Tally>) {
+async fn run_slow_client(
+    behaviour: SlowBehaviour,
+    source: IpAddr,
+    target: Arc<Target>,
+    bucket: String,
+    connections: Arc<ConnectionCounts>,
+) {
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
     loop {
-        let head = match vice {
+        let head = match behaviour {
             SlowBehaviour::SlowHead | SlowBehaviour::NeverReads => {
-                session.head_text(Call::new(Method::GET, &bucket, LARGE), None)
+                session.head_text(Call::new(Method::GET, &bucket, LARGE_KEY), None)
             }
             SlowBehaviour::SlowBody => {
-                session.head_text(Call::new(Method::PUT, &bucket, "never"), Some(ANNOUNCED_BYTES))
+                session.head_text(Call::new(Method::PUT, &bucket, "never"), Some(DECLARED_BYTES))
             }
         };
+
         match connect(source, target.address()).await {
             Ok(stream) => {
-                let open = tally.open.fetch_add(1, Ordering::Relaxed) + 1;
-                tally.most.fetch_max(open, Ordering::Relaxed);
-                // Ends when the server closes the connection.
-                let _ = linger(stream, vice, &head).await;
-                tally.open.fetch_sub(1, Ordering::Relaxed);
-                tally.closed.fetch_add(1, Ordering::Relaxed);
+                let open = connections.open.fetch_add(1, Ordering::Relaxed) + 1;
+                connections.max_open.fetch_max(open, Ordering::Relaxed);
+                // Returns when the server closes the connection.
+                let _ = hold_connection(stream, behaviour, &head).await;
+                connections.open.fetch_sub(1, Ordering::Relaxed);
+                connections.closed.fetch_add(1, Ordering::Relaxed);
             }
-            Err(_) => drop(tally.refused.fetch_add(1, Ordering::Relaxed)),
+            Err(_) => drop(connections.rejected.fetch_add(1, Ordering::Relaxed)),
         }
-        sleep(AGAIN).await;
+
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
@@ -229,18 +252,18 @@ async fn connect(source: IpAddr, to: SocketAddr) -> std::io::Result<TcpStream> {
     socket.connect(to).await
 }
 
-async fn linger(mut stream: TcpStream, vice: SlowBehaviour, head: &str) -> std::io::Result<()> {
-    let trickle: Box<dyn Iterator<Item = u8> + Send> = match vice {
+async fn hold_connection(mut stream: TcpStream, behaviour: SlowBehaviour, head: &str) -> std::io::Result<()> {
+    let slow_bytes: Box<dyn Iterator<Item = u8> + Send> = match behaviour {
         SlowBehaviour::SlowHead => Box::new(head.bytes()),
         SlowBehaviour::SlowBody => {
             stream.write_all(head.as_bytes()).await?;
-            Box::new(std::iter::repeat_n(b'x', ANNOUNCED_BYTES as usize))
+            Box::new(std::iter::repeat_n(b'x', DECLARED_BYTES as usize))
         }
         SlowBehaviour::NeverReads => {
             stream.write_all(head.as_bytes()).await?;
             loop {
-                sleep(TRICKLE).await;
-                // Detects a closed connection without reading any of the answer.
+                sleep(BYTE_INTERVAL).await;
+                // Detects a closed connection without reading any of the response.
                 if stream.take_error()?.is_some()
                     || stream.ready(tokio::io::Interest::WRITABLE).await?.is_write_closed()
                 {
@@ -249,12 +272,14 @@ async fn linger(mut stream: TcpStream, vice: SlowBehaviour, head: &str) -> std::
             }
         }
     };
-    for byte in trickle {
+
+    for byte in slow_bytes {
         stream.write_all(&[byte]).await?;
-        let mut answer = [0; 1024];
-        if let Ok(Ok(0) | Err(_)) = timeout(TRICKLE, stream.read(&mut answer)).await {
+        let mut response = [0; 1024];
+        if let Ok(Ok(0) | Err(_)) = timeout(BYTE_INTERVAL, stream.read(&mut response)).await {
             return Ok(());
         }
     }
+
     Ok(())
 }

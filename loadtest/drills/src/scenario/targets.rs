@@ -1,13 +1,13 @@
-//! Prints the results of a benchmark, and collects the targets that it has missed.
+//! Prints each result of a benchmark with whether it met its performance target, and collects the missed targets.
 
 #[derive(Default)]
-pub(super) struct Targets(Vec<String>);
+pub(super) struct PerformanceTargets(Vec<String>);
 
-impl Targets {
-    pub fn check(&mut self, is_met: bool, result: String) {
-        println!("{:<6} {result}", if is_met { "ok" } else { "MISSED" });
+impl PerformanceTargets {
+    pub fn check(&mut self, is_met: bool, message: String) {
+        println!("{:<6} {message}", if is_met { "ok" } else { "MISSED" });
         if !is_met {
-            self.0.push(result);
+            self.0.push(message);
         }
     }
 

@@ -1,16 +1,17 @@
-//! `warp`: the closed loop of MinIO's `warp mixed`, with its mix, defaults, measuring window and result format, for comparison with
-//! published figures.
+//! `warp`: reproduces MinIO's `warp mixed` benchmark, with the same request mix, defaults, measurement window and
+//! result format, for comparison with published results.
 //!
-//! As in warp, a stalled service gets no new requests, and latency counts from when a client sent its request. Use `load` for the latency
-//! that users would see. Unlike warp, every byte read is compared.
+//! As in warp, the load is closed-loop: a stalled service gets no new requests, and latency is measured from when a
+//! client sent its request. Use `load` for the latency that users would see. Unlike in warp, every byte read is
+//! verified.
 
-use crate::settings::Service;
+use crate::settings::ServiceOptions;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::{PayloadHash, Put, Session, Target},
     clock,
-    driver::{Done, Timed, WRONG_BYTES, Worker, run_worker},
-    limits::COMPARE_FILLERS,
+    driver::{StepResult, TimedResult, WRONG_BYTES, Worker, run_worker},
+    limits::COMPARE_FILL_CONNECTIONS,
     populate::populate,
     report::{Summary, milliseconds, parse_size},
     workload::Content,
@@ -29,9 +30,9 @@ use std::{
 use tokio::task::JoinSet;
 
 #[derive(Debug, Args)]
-pub struct Warp {
+pub struct WarpOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Number of concurrent clients
     #[arg(long, default_value_t = 20)]
     concurrent: usize,
@@ -64,7 +65,7 @@ pub struct Warp {
     benchdata: Option<PathBuf>,
 }
 
-/// An operation, by warp's name.
+/// An operation, named as in warp. `Stat` is a HEAD request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Op {
     Get,
@@ -92,50 +93,54 @@ struct Request {
     thread: usize,
     op: Op,
     key: String,
-    outcome: Done,
-    /// When the answer's head arrived, for GET.
-    first_byte: Option<Instant>,
+    outcome: StepResult,
+    /// For a GET, the time at which the response headers arrived.
+    first_byte_at: Option<Instant>,
 }
 
 /// A line of warp's benchmark data.
-type Line = Timed<Request>;
+type RequestRecord = TimedResult<Request>;
 
 /// Runs the test.
 ///
 /// # Errors
-/// When the service cannot be reached, or a read returned wrong bytes.
-pub async fn run(warp: &Warp) -> anyhow::Result<()> {
+/// Fails if the service is unreachable, or a read returns wrong bytes.
+pub async fn run(options: &WarpOptions) -> anyhow::Result<()> {
     anyhow::ensure!(
-        warp.concurrent > 0 && warp.objects > warp.concurrent as u64,
+        options.concurrent > 0 && options.objects > options.concurrent as u64,
         "--objects must be larger than --concurrent, and --concurrent above 0"
     );
-    let site = warp.service.open().await?;
-    let bucket = super::new_bucket(&site.target, "warp").await?;
-    let connections = COMPARE_FILLERS.min(warp.concurrent as u64);
-    let bytes = warp.obj_size;
-    populate(&site.target, &bucket, 0..warp.objects, connections, move |number| (key(number), bytes)).await?;
 
-    let began = clock::now();
-    let wall = clock::wall();
-    let end = began + Duration::from_secs(warp.duration);
-    let fresh = Arc::new(AtomicU64::new(warp.objects));
+    let site = options.service.open().await?;
+    let bucket = super::new_bucket(&site.target, "warp").await?;
+    let connections = COMPARE_FILL_CONNECTIONS.min(options.concurrent as u64);
+    let bytes = options.obj_size;
+    populate(&site.target, &bucket, 0..options.objects, connections, move |number| (key(number), bytes)).await?;
+
+    let started_at = clock::now();
+    let wall_start = clock::wall_time();
+    let end = started_at + Duration::from_secs(options.duration);
+    let next_key = Arc::new(AtomicU64::new(options.objects));
     let mut clients = JoinSet::new();
-    for thread in 0..warp.concurrent {
-        clients.spawn(Client::new(warp, &site.target, &bucket, thread, fresh.clone()).run(end));
+    for thread in 0..options.concurrent {
+        clients.spawn(Client::new(options, &site.target, &bucket, thread, next_key.clone()).run(end));
     }
-    let mut lines = Vec::new();
-    while let Some(ended) = clients.join_next().await {
-        lines.extend(ended?);
+
+    let mut records = Vec::new();
+    while let Some(join_result) = clients.join_next().await {
+        records.extend(join_result?);
     }
-    lines.sort_by_key(|line| line.started_at);
-    println!("{}", summary(&lines));
-    if let Some(file) = &warp.benchdata {
-        let text = csv(&lines, &site.target.endpoint(), began, wall);
+
+    records.sort_by_key(|record| record.started_at);
+    println!("{}", format_summary(&records));
+    if let Some(file) = &options.benchdata {
+        let text = format_benchdata(&records, &site.target.endpoint(), started_at, wall_start);
         std::fs::write(file, text).with_context(|| format!("writing {}", file.display()))?;
     }
-    let errors = lines.iter().filter_map(|line| line.result.outcome.error.as_ref());
-    let wrong = errors.filter(|error| error.starts_with(WRONG_BYTES)).count();
-    anyhow::ensure!(wrong == 0, "{wrong} reads returned wrong bytes");
+
+    let errors = records.iter().filter_map(|record| record.result.outcome.error.as_ref());
+    let wrong_reads = errors.filter(|error| error.starts_with(WRONG_BYTES)).count();
+    anyhow::ensure!(wrong_reads == 0, "{wrong_reads} reads returned wrong bytes");
     Ok(())
 }
 
@@ -143,7 +148,7 @@ fn key(number: u64) -> String {
     format!("{:02}/{number:08}.rnd", number % 100)
 }
 
-/// One client with its own share of the objects, so that no client reads what another deletes.
+/// A client with its own share of the objects, so that no client reads an object that another deletes.
 struct Client {
     session: Session,
     bucket: String,
@@ -151,39 +156,40 @@ struct Client {
     bytes: u64,
     shares: [u32; 4],
     keys: Vec<String>,
-    fresh: Arc<AtomicU64>,
-    dice: StdRng,
+    next_key: Arc<AtomicU64>,
+    rng: StdRng,
 }
 
 impl Client {
-    fn new(warp: &Warp, target: &Arc<Target>, bucket: &str, thread: usize, fresh: Arc<AtomicU64>) -> Self {
-        let own = (0..warp.objects).filter(|number| *number as usize % warp.concurrent == thread);
+    fn new(options: &WarpOptions, target: &Arc<Target>, bucket: &str, thread: usize, next_key: Arc<AtomicU64>) -> Self {
+        let key_numbers = (0..options.objects).filter(|number| *number as usize % options.concurrent == thread);
         Self {
             session: Session::new(target.clone(), PayloadHash::Unsigned),
             bucket: bucket.to_owned(),
             thread,
-            bytes: warp.obj_size,
-            shares: [warp.get_distrib, warp.stat_distrib, warp.put_distrib, warp.delete_distrib],
-            keys: own.map(key).collect(),
-            fresh,
-            dice: StdRng::seed_from_u64(warp.seed ^ (thread as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)),
+            bytes: options.obj_size,
+            shares: [options.get_distrib, options.stat_distrib, options.put_distrib, options.delete_distrib],
+            keys: key_numbers.map(key).collect(),
+            next_key,
+            rng: StdRng::seed_from_u64(options.seed ^ (thread as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)),
         }
     }
 
-    async fn run(self, end: Instant) -> Vec<Line> {
-        let mut lines = Vec::new();
-        run_worker(self, None, |now| now >= end, |line| lines.push(line)).await;
-        lines
+    async fn run(self, end: Instant) -> Vec<RequestRecord> {
+        let mut records = Vec::new();
+        run_worker(self, None, |now| now >= end, |record| records.push(record)).await;
+        records
     }
 
-    fn draw(&mut self) -> Op {
-        let mut left = self.dice.random_range(0..self.shares.iter().sum::<u32>().max(1));
-        let drawn = Op::ALL.into_iter().zip(self.shares).find(|(_, share)| {
-            let found = left < *share;
-            left = left.saturating_sub(*share);
-            found
+    fn choose_op(&mut self) -> Op {
+        let mut remaining = self.rng.random_range(0..self.shares.iter().sum::<u32>().max(1));
+        let choice = Op::ALL.into_iter().zip(self.shares).find(|(_, share)| {
+            let is_match = remaining < *share;
+            remaining = remaining.saturating_sub(*share);
+            is_match
         });
-        let op = drawn.map_or(Op::Get, |(op, _)| op);
+
+        let op = choice.map_or(Op::Get, |(op, _)| op);
         // Each client keeps at least one object, so that there is something to read.
         if op == Op::Delete && self.keys.len() < 2 { Op::Put } else { op }
     }
@@ -191,14 +197,15 @@ impl Client {
 
 impl Worker<Request> for Client {
     async fn step(&mut self) -> Request {
-        let op = self.draw();
-        let place = self.dice.random_range(0..self.keys.len().max(1));
+        let op = self.choose_op();
+        let index = self.rng.random_range(0..self.keys.len().max(1));
         let key = match op {
-            Op::Put => key(self.fresh.fetch_add(1, Ordering::Relaxed)),
-            Op::Delete => self.keys.swap_remove(place),
-            Op::Get | Op::Stat => self.keys.get(place).cloned().unwrap_or_default(),
+            Op::Put => key(self.next_key.fetch_add(1, Ordering::Relaxed)),
+            Op::Delete => self.keys.swap_remove(index),
+            Op::Get | Op::Stat => self.keys.get(index).cloned().unwrap_or_default(),
         };
-        let mut first_byte = None;
+
+        let mut first_byte_at = None;
         let outcome = match op {
             Op::Put => {
                 self.session.put(&Put::generated(&self.bucket, &key, 1, self.bytes)).await.map(|_| Ok(self.bytes))
@@ -206,40 +213,48 @@ impl Worker<Request> for Client {
             Op::Delete => self.session.delete(&self.bucket, &key).await.map(|()| Ok(0)),
             Op::Stat => self.session.head(&self.bucket, &key).await.map(|_| Ok(0)),
             Op::Get => {
-                let expected = Content::of(&key, 1, self.bytes);
+                let expected = Content::new(&key, 1, self.bytes);
                 let read = self.session.get(&self.bucket, &key).await;
-                first_byte = Some(clock::now());
+                first_byte_at = Some(clock::now());
                 read.and_then(async |download| download.verify(expected, 0).await).await
             }
         };
-        let outcome = Done::from(outcome);
+
+        let outcome = StepResult::from(outcome);
         if op == Op::Put && outcome.error.is_none() {
             self.keys.push(key.clone());
         }
-        Request { thread: self.thread, op, key, outcome, first_byte }
+        Request { thread: self.thread, op, key, outcome, first_byte_at }
     }
 }
 
-/// The time in which all clients are busy: from when the last client finished its first request until the first client begins its last.
-fn window(lines: &[Line]) -> Option<(Instant, Instant)> {
-    let threads = lines.iter().map(|line| line.result.thread).max()? + 1;
-    let of = |thread: usize| lines.iter().filter(move |line| line.result.thread == thread);
-    let from = (0..threads).filter_map(|thread| of(thread).map(|line| line.ended_at).min()).max()?;
-    let to = (0..threads).filter_map(|thread| of(thread).map(|line| line.started_at).max()).min()?;
+/// The time in which all clients are busy: from when the last client finished its first request until the first client
+/// begins its last.
+fn measurement_window(records: &[RequestRecord]) -> Option<(Instant, Instant)> {
+    let threads = records.iter().map(|record| record.result.thread).max()? + 1;
+    let records_of = |thread: usize| records.iter().filter(move |record| record.result.thread == thread);
+    let from = (0..threads).filter_map(|thread| records_of(thread).map(|record| record.ended_at).min()).max()?;
+    let to = (0..threads).filter_map(|thread| records_of(thread).map(|record| record.started_at).max()).min()?;
     (to > from).then_some((from, to))
 }
 
-fn summary(lines: &[Line]) -> String {
-    let Some((from, to)) = window(lines) else { return "no window: a client has not ended a second request".into() };
+fn format_summary(records: &[RequestRecord]) -> String {
+    let Some((from, to)) = measurement_window(records) else {
+        return "no window: a client has not ended a second request".into();
+    };
     let seconds = (to - from).as_secs_f64();
     let mut text = format!(
         "{:<7} {:>9} {:>10} {:>10} {:>9} {:>9} {:>9} {:>7}\n",
         "op", "requests", "obj/s", "MiB/s", "avg ms", "p50 ms", "p99 ms", "errors"
     );
+
     for op in Op::ALL {
-        let inside = lines.iter().filter(|line| line.result.op == op && line.started_at >= from && line.ended_at <= to);
-        let stats = Summary::new(inside.map(|line| (&line.result.outcome, line.latency())));
+        let in_window = records
+            .iter()
+            .filter(|record| record.result.op == op && record.started_at >= from && record.ended_at <= to);
+        let stats = Summary::new(in_window.map(|record| (&record.result.outcome, record.latency())));
         let succeeded = stats.requests - stats.failed();
+
         writeln!(
             text,
             "{:<7} {:>9} {:>10.2} {:>10.2} {:>9.2} {:>9.2} {:>9.2} {:>7}",
@@ -254,36 +269,44 @@ fn summary(lines: &[Line]) -> String {
         )
         .expect("writing to a String cannot fail");
     }
+
     text.push_str(&format!("window of {seconds:.1} s, in which all clients were at work"));
     text
 }
 
-/// All requests in the columns of warp's data.
-fn csv(lines: &[Line], endpoint: &str, began: Instant, wall: time::OffsetDateTime) -> String {
+/// Formats all requests in warp's tab-separated benchmark data format.
+fn format_benchdata(
+    records: &[RequestRecord],
+    endpoint: &str,
+    started_at: Instant,
+    wall_start: time::OffsetDateTime,
+) -> String {
     let mut text =
         "idx\tthread\top\tclient_id\tn_objects\tbytes\tendpoint\tfile\terror\tstart\tfirst_byte\tend\tduration_ns\n"
             .to_owned();
     let format = time::format_description::well_known::Rfc3339;
-    let at = |moment: Instant| {
-        let moment = wall + (moment.saturating_duration_since(began));
+    let format_time = |moment: Instant| {
+        let moment = wall_start + (moment.saturating_duration_since(started_at));
         moment.format(&format).unwrap_or_default()
     };
-    for (number, line) in lines.iter().enumerate() {
-        let first = line.result.first_byte.map(at).unwrap_or_default();
+
+    for (number, record) in records.iter().enumerate() {
+        let first_byte_time = record.result.first_byte_at.map(format_time).unwrap_or_default();
         writeln!(
             text,
-            "{number}\t{}\t{}\t\t1\t{}\t{endpoint}\t{}\t{}\t{}\t{first}\t{}\t{}",
-            line.result.thread,
-            line.result.op.name(),
-            line.result.outcome.bytes,
-            line.result.key,
-            line.result.outcome.error.as_deref().unwrap_or_default().replace(['\t', '\n'], " "),
-            at(line.started_at),
-            at(line.ended_at),
-            line.latency().as_nanos()
+            "{number}\t{}\t{}\t\t1\t{}\t{endpoint}\t{}\t{}\t{}\t{first_byte_time}\t{}\t{}",
+            record.result.thread,
+            record.result.op.name(),
+            record.result.outcome.bytes,
+            record.result.key,
+            record.result.outcome.error.as_deref().unwrap_or_default().replace(['\t', '\n'], " "),
+            format_time(record.started_at),
+            format_time(record.ended_at),
+            record.latency().as_nanos()
         )
         .expect("writing to a String cannot fail");
     }
+
     text
 }
 
@@ -291,35 +314,36 @@ fn csv(lines: &[Line], endpoint: &str, began: Instant, wall: time::OffsetDateTim
 mod tests {
     use super::*;
 
-    fn line(thread: usize, began: Instant, from_ms: u64, to_ms: u64) -> Line {
-        let outcome = Done { bytes: 10, error: None };
-        Line {
-            started_at: began + Duration::from_millis(from_ms),
-            ended_at: began + Duration::from_millis(to_ms),
-            result: Request { thread, op: Op::Put, key: "00/00000001.rnd".into(), outcome, first_byte: None },
+    fn record(thread: usize, started_at: Instant, from_ms: u64, to_ms: u64) -> RequestRecord {
+        let outcome = StepResult { bytes: 10, error: None };
+        RequestRecord {
+            started_at: started_at + Duration::from_millis(from_ms),
+            ended_at: started_at + Duration::from_millis(to_ms),
+            result: Request { thread, op: Op::Put, key: "00/00000001.rnd".into(), outcome, first_byte_at: None },
         }
     }
 
     #[test]
-    fn the_window_is_that_in_which_all_clients_are_at_work() {
-        let began = clock::now();
-        let lines = [
-            line(0, began, 0, 10),
-            line(0, began, 10, 90),
-            line(0, began, 90, 99),
-            line(1, began, 5, 30),
-            line(1, began, 70, 95),
+    fn window_covers_the_time_when_all_clients_are_busy() {
+        let started_at = clock::now();
+        let records = [
+            record(0, started_at, 0, 10),
+            record(0, started_at, 10, 90),
+            record(0, started_at, 90, 99),
+            record(1, started_at, 5, 30),
+            record(1, started_at, 70, 95),
         ];
-        let (from, to) = window(&lines).expect("two clients");
-        assert_eq!((from - began, to - began), (Duration::from_millis(30), Duration::from_millis(70)));
-        assert!(window(&lines[..1]).is_none());
+
+        let (from, to) = measurement_window(&records).expect("two clients");
+        assert_eq!((from - started_at, to - started_at), (Duration::from_millis(30), Duration::from_millis(70)));
+        assert!(measurement_window(&records[..1]).is_none());
     }
 
     #[test]
     fn every_request_is_a_row_of_thirteen_columns() {
-        let began = clock::now();
-        let wall = time::macros::datetime!(2026-01-02 03:04:05 UTC);
-        let text = csv(&[line(3, began, 0, 1_500)], "http://x:1", began, wall);
+        let started_at = clock::now();
+        let wall_start = time::macros::datetime!(2026-01-02 03:04:05 UTC);
+        let text = format_benchdata(&[record(3, started_at, 0, 1_500)], "http://x:1", started_at, wall_start);
         let rows: Vec<Vec<&str>> = text.lines().map(|row| row.split('\t').collect()).collect();
         assert_eq!((rows[0].len(), rows[1].len()), (13, 13));
         assert_eq!(rows[1][1..3], ["3", "PUT"]);

@@ -1,21 +1,21 @@
-//! `wipe`: stops a node under load, removes its data and replaces the node with one command. Prints the time until the cell has all copies
-//! again, and what clients see before, during and after.
+//! `wipe`: stops a node under load, removes its data and replaces the node with one command. Prints the time until the
+//! cell has all copies again, and the clients' latencies before, during and after the replacement.
 
 use super::{
+    harness::{RequiredChecks, Scenario, node_reports},
     objects::{self, Objects},
-    stage::{Since, Stage, said},
     traffic::{Sizes, Traffic, verify},
 };
 use crate::{
     faults::ClusterOptions,
-    limits::{LOOK, WHOLE_TIMEOUT},
-    settings::Service,
+    limits::{FULL_REDUNDANCY_TIMEOUT, STATUS_POLL_INTERVAL},
+    settings::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_api::ReplaceStep;
 use bulkhead_loadtest::{
     clock,
-    fleet::ListedProcess,
+    fleet::ProcessInfo,
     limits::{RESTART_TIMEOUT, VERIFY_TIMEOUT},
     report::parse_size,
 };
@@ -30,12 +30,12 @@ use std::{
 const LENGTHS: std::ops::RangeInclusive<u64> = 4 << 10..=16 << 20;
 
 #[derive(Debug, Args)]
-pub struct Wipe {
+pub struct WipeOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// The node to wipe
-    #[arg(long, value_enum, default_value_t = Who::Leader)]
-    who: Who,
+    #[arg(long, value_enum, default_value_t = NodeRole::Leader)]
+    who: NodeRole,
     /// Total size of the objects that are written first; all must be copied to the new node
     #[arg(long, value_parser = parse_size, default_value = "512MiB")]
     size: u64,
@@ -51,35 +51,35 @@ pub struct Wipe {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Who {
+pub enum NodeRole {
     Leader,
     Follower,
 }
 
-/// Times of the steps, since the node was stopped.
+/// The time from stopping the node until each step of its replacement.
 #[derive(Debug, Clone, Copy)]
-struct Times {
-    /// The data was removed and the command started.
-    commanded: Duration,
+struct StepTimes {
+    /// The data was removed and `bulkhead node replace` was started.
+    command_started: Duration,
     /// The cell has three voters again.
-    voters: Duration,
+    voters_restored: Duration,
     /// The command reported success.
     replaced: Duration,
-    /// Every node has compared all chunks with the index, and none misses a copy.
-    whole: Duration,
+    /// Every node has compared all chunks with the index, and no copy is missing.
+    fully_redundant: Duration,
 }
 
-impl fmt::Display for Times {
+impl fmt::Display for StepTimes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { commanded, voters, replaced, whole } = self;
+        let Self { command_started, voters_restored, replaced, fully_redundant } = self;
         write!(
             f,
-            "  data gone after {:.1} s; three voters after {:.1} s; `node replace` done after {:.1} s; no copy missing on any node, \
-             after a full comparison, after {:.1} s",
-            commanded.as_secs_f64(),
-            voters.as_secs_f64(),
+            "  data gone after {:.1} s; three voters after {:.1} s; `node replace` done after {:.1} s; no copy missing \
+             on any node, after a full comparison, after {:.1} s",
+            command_started.as_secs_f64(),
+            voters_restored.as_secs_f64(),
             replaced.as_secs_f64(),
-            whole.as_secs_f64()
+            fully_redundant.as_secs_f64()
         )
     }
 }
@@ -87,51 +87,56 @@ impl fmt::Display for Times {
 /// Runs the test.
 ///
 /// # Errors
-/// When anything acknowledged is lost or damaged, or copies stay missing.
-pub async fn run(options: &Wipe) -> anyhow::Result<()> {
-    let ground = ClusterOptions { small: true, brisk: true, ..ClusterOptions::default() };
-    let room = options.size * 8 + (6 << 30);
-    let mut stage = Stage::open(&options.service, ground, "wipe", options.seed, room).await?;
-    stage.play(async |stage| scene(stage, options).await).await
+/// Fails if an acknowledged write is lost or damaged, or copies stay missing.
+pub async fn run(options: &WipeOptions) -> anyhow::Result<()> {
+    let cluster_options = ClusterOptions { small_files: true, fast_background_jobs: true, ..ClusterOptions::default() };
+    let required_bytes = options.size * 8 + (6 << 30);
+    let mut scenario = Scenario::open(&options.service, cluster_options, "wipe", options.seed, required_bytes).await?;
+    scenario.run(async |scenario| run_scenario(scenario, options).await).await
 }
 
-async fn scene(stage: &mut Stage, options: &Wipe) -> anyhow::Result<()> {
-    let lengths = objects::lengths(LENGTHS, options.size, &mut stage.dice);
-    let mut held = Objects::default();
-    let written = held.write(stage.place(), "still", &lengths).await?;
-    println!("written: {written}");
-    stage.until_whole(Since { scrubbed: false, ..Since::now() }, |_| {}).await?;
-    let traffic = Traffic::start(&stage.target, &stage.bucket, options.clients, options.seed, Sizes::Served);
-    let window = Duration::from_secs(options.seconds);
-    traffic.expect_flow(VERIFY_TIMEOUT).await?;
-    traffic.pulse.take();
-    tokio::time::sleep(window).await;
-    let before = traffic.pulse.take();
+async fn run_scenario(scenario: &mut Scenario, options: &WipeOptions) -> anyhow::Result<()> {
+    let lengths = objects::random_lengths(LENGTHS, options.size, &mut scenario.rng);
+    let mut initial_objects = Objects::default();
+    let write_stats = initial_objects.write(scenario.location(), "still", &lengths).await?;
+    println!("written: {write_stats}");
+    scenario
+        .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
+        .await?;
 
-    let victim = choose(stage, options.who).await?;
-    traffic.acks.mark(clock::now());
-    let times = wipe(stage, &victim).await?;
-    let silence = traffic.acks.longest_silence(clock::now());
-    let during = traffic.pulse.take();
+    let traffic = Traffic::start(&scenario.target, &scenario.bucket, options.clients, options.seed, Sizes::Paced);
+    let window = Duration::from_secs(options.seconds);
+    traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+    traffic.latencies.take();
+    tokio::time::sleep(window).await;
+    let before = traffic.latencies.take();
+
+    let victim = choose_node(scenario, options.who).await?;
+    traffic.acks.reset(clock::now());
+    let times = wipe(scenario, &victim).await?;
+    let pause_during = traffic.acks.longest_pause(clock::now());
+    let during = traffic.latencies.take();
     traffic.check()?;
 
-    traffic.acks.mark(clock::now());
+    traffic.acks.reset(clock::now());
     tokio::time::sleep(window).await;
-    let silence_after = traffic.acks.longest_silence(clock::now());
-    let after = traffic.pulse.take();
-    let moving = verify::all(&traffic, &stage.target, &stage.bucket).await?;
+    let pause_after = traffic.acks.longest_pause(clock::now());
+    let after = traffic.latencies.take();
+    let traffic_stats = verify::all_keys(&traffic, &scenario.target, &scenario.bucket).await?;
     let summary = traffic.stop().await?;
-    let still = held.read(stage.place()).await?;
+    let read_stats = initial_objects.read(scenario.location()).await?;
     println!("wipe passed: {} ({:?}) wiped under load, seed {}\n{times}", victim.name, options.who, options.seed);
     for (name, phase) in [("before", &before), ("during", &during), ("after", &after)] {
-        println!("{}", phase.lines(name));
+        println!("{}", phase.format_lines(name));
     }
+
     println!(
         "  longest pause of writes: {:.2} s during the replacement; in the {} s after it {:.2} s",
-        silence.as_secs_f64(),
+        pause_during.as_secs_f64(),
         options.seconds,
-        silence_after.as_secs_f64()
+        pause_after.as_secs_f64()
     );
+
     println!(
         "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}; {} reads and {} listings checked",
         summary.puts_acknowledged,
@@ -141,64 +146,70 @@ async fn scene(stage: &mut Stage, options: &Wipe) -> anyhow::Result<()> {
         summary.reads_checked,
         summary.listings_checked
     );
-    let objects = moving.objects;
-    let mib = moving.bytes >> 20;
-    println!("  verified: of the clients {objects} objects ({mib} MiB); of those written first {still}");
+
+    let objects = traffic_stats.objects;
+    let mib = traffic_stats.bytes >> 20;
+    println!("  verified: of the clients {objects} objects ({mib} MiB); of those written first {read_stats}");
     Ok(())
 }
 
-async fn choose(stage: &Stage, who: Who) -> anyhow::Result<ListedProcess> {
-    let leader = stage.cluster.wait_for_leader(&stage.cell, RESTART_TIMEOUT).await?;
-    match who {
-        Who::Leader => Ok(leader),
-        Who::Follower => {
-            let others = stage.nodes().await?.into_iter().find(|row| row.name != leader.name);
-            others.context("the cell has no follower")
+async fn choose_node(scenario: &Scenario, role: NodeRole) -> anyhow::Result<ProcessInfo> {
+    let leader = scenario.cluster.wait_for_leader(&scenario.cell, RESTART_TIMEOUT).await?;
+    match role {
+        NodeRole::Leader => Ok(leader),
+        NodeRole::Follower => {
+            let follower = scenario.nodes().await?.into_iter().find(|process| process.name != leader.name);
+            follower.context("the cell has no follower")
         }
     }
 }
 
 /// Stops the node, removes its data and replaces it.
-async fn wipe(stage: &Stage, victim: &ListedProcess) -> anyhow::Result<Times> {
-    let number = victim.node.context("the node has no number")?;
-    let data = victim.data()?;
-    let begun = clock::now();
-    stage.cluster.stop(&victim.name).await?;
-    std::fs::remove_dir_all(&data).with_context(|| format!("removing {}", data.display()))?;
-    let commanded = since(begun);
+async fn wipe(scenario: &Scenario, victim: &ProcessInfo) -> anyhow::Result<StepTimes> {
+    let node_id = victim.node.context("the node has no number")?;
+    let data_dir = victim.data_dir()?;
+    let started_at = clock::now();
+    scenario.cluster.stop(&victim.name).await?;
+    std::fs::remove_dir_all(&data_dir).with_context(|| format!("removing {}", data_dir.display()))?;
+
+    let command_started = elapsed_since(started_at);
     let replace = async {
-        stage.cluster.replace(&stage.cell, number, WHOLE_TIMEOUT).await?;
-        anyhow::Ok(since(begun))
+        scenario.cluster.replace_node(&scenario.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
+        anyhow::Ok(elapsed_since(started_at))
     };
-    let (replaced, voters) = try_join(replace, until_voters(stage, number, begun)).await?;
-    let (storage, _) = stage.until_whole(Since { scrubbed: false, ..Since::now() }, |_| {}).await?;
-    let whole = since(begun);
-    let copies: u64 = said(&storage).map(|node| node.repaired_copies).sum();
-    let mib: u64 = said(&storage).map(|node| node.repaired_bytes >> 20).sum();
+
+    let (replaced, voters_restored) = try_join(replace, wait_for_new_voter(scenario, node_id, started_at)).await?;
+    let (storage, _) = scenario
+        .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
+        .await?;
+    let fully_redundant = elapsed_since(started_at);
+    let copies: u64 = node_reports(&storage).map(|node| node.repaired_copies).sum();
+    let mib: u64 = node_reports(&storage).map(|node| node.repaired_bytes >> 20).sum();
     println!("{}: {copies} copies ({mib} MiB) restored", victim.name);
-    Ok(Times { commanded, voters, replaced, whole })
+    Ok(StepTimes { command_started, voters_restored, replaced, fully_redundant })
 }
 
-/// Waits until the new node votes instead of `old`.
-async fn until_voters(stage: &Stage, old: NodeId, begun: Instant) -> anyhow::Result<Duration> {
-    let mut seen = false;
+/// Waits until the replacement has become a Raft voter in place of `old`. Returns the time since `started_at`.
+async fn wait_for_new_voter(scenario: &Scenario, old: NodeId, started_at: Instant) -> anyhow::Result<Duration> {
+    let mut saw_replacement = false;
     loop {
-        let cell = stage.cluster.show(&stage.cell).await.map(|shown| shown.cell);
+        let cell = scenario.cluster.cell_details(&scenario.cell).await.map(|details| details.cell);
         if let Ok(cell) = cell {
-            let left = !cell.nodes.iter().any(|node| node.node == old);
+            let old_node_removed = !cell.nodes.iter().any(|node| node.node == old);
             match cell.replacement.map(|replacement| replacement.step) {
-                Some(ReplaceStep::Joining | ReplaceStep::Swapping) => seen = true,
-                Some(ReplaceStep::Repairing) => return Ok(since(begun)),
-                None if seen || left => return Ok(since(begun)),
+                Some(ReplaceStep::Joining | ReplaceStep::Swapping) => saw_replacement = true,
+                Some(ReplaceStep::Repairing) => return Ok(elapsed_since(started_at)),
+                None if saw_replacement || old_node_removed => return Ok(elapsed_since(started_at)),
                 None => {}
             }
         }
-        let waited = since(begun);
-        anyhow::ensure!(waited < WHOLE_TIMEOUT, "there are not three voters after {waited:?}");
-        tokio::time::sleep(LOOK).await;
+
+        let waited = elapsed_since(started_at);
+        anyhow::ensure!(waited < FULL_REDUNDANCY_TIMEOUT, "there are not three voters after {waited:?}");
+        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
 }
 
-fn since(begun: Instant) -> Duration {
-    clock::now().saturating_duration_since(begun)
+fn elapsed_since(started_at: Instant) -> Duration {
+    clock::now().saturating_duration_since(started_at)
 }

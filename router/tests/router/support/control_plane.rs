@@ -1,6 +1,6 @@
-//! A control plane that publishes the table it is given.
+//! A fake control plane that publishes the routing table that a test gives it.
 
-use super::any;
+use super::any_port;
 use axum::{
     Json, Router,
     extract::{Query, State},
@@ -14,111 +14,113 @@ use bulkhead_model::{
 };
 use bulkhead_service::{
     Env,
-    http::{Options, Running, serve},
+    http::{Options, ServerHandle, serve},
 };
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 use tokio::sync::watch;
 
 #[derive(Debug, Default)]
-struct Published {
+struct PublishedState {
     table: RoutingTable,
     changes: Vec<Versioned>,
-    /// Always answers the table as JSON, like builds older than the binary form.
-    is_old: bool,
-    /// The feed tells routers to fetch the whole table, and that request is never answered.
+    /// Whether to behave like a build that predates digests and the binary format, and sends the table only as JSON.
+    is_old_build: bool,
+    /// Whether the feed tells routers to fetch the whole table. That fetch then never gets a response.
     is_reset: bool,
     is_fetching: bool,
-    /// How often the whole table was sent.
+    /// The number of times that the whole table was sent.
     fetches: usize,
 }
 
-type Shared = Arc<watch::Sender<Published>>;
+type SharedState = Arc<watch::Sender<PublishedState>>;
 
 pub struct ControlPlane {
-    published: Shared,
-    running: Running,
+    state: SharedState,
+    server: ServerHandle,
 }
 
 impl ControlPlane {
     pub async fn start(table: RoutingTable) -> Self {
-        let published = Arc::new(watch::Sender::new(Published { table, ..Published::default() }));
+        let state = Arc::new(watch::Sender::new(PublishedState { table, ..PublishedState::default() }));
         let routes = Router::new()
-            .route("/v1/routing", get(full))
+            .route("/v1/routing", get(full_table))
             .route("/v1/routing/digest", get(digest))
             .route("/v1/routing/changes", get(changes))
-            .with_state(Arc::clone(&published));
-        let running = serve(&Env::for_tests(3), any(), Options::new("api"), routes).await.expect("a free port");
-        Self { published, running }
+            .with_state(Arc::clone(&state));
+        let server = serve(&Env::for_tests(3), any_port(), Options::new("api"), routes).await.expect("a free port");
+        Self { state, server }
     }
 
     pub fn address(&self) -> SocketAddr {
-        self.running.address
+        self.server.address
     }
 
     /// Publishes a whole table, without announcing it in the feed.
     pub fn replace(&self, table: RoutingTable) {
-        self.published.send_modify(|published| published.table = table);
+        self.state.send_modify(|state| state.table = table);
     }
 
     /// Behaves like an old build that sends the table only as JSON.
-    pub fn grow_old(&self) {
-        self.published.send_modify(|published| published.is_old = true);
+    pub fn simulate_old_build(&self) {
+        self.state.send_modify(|state| state.is_old_build = true);
     }
 
     /// Publishes a change through the feed.
-    pub fn change(&self, change: Change) {
-        self.published.send_modify(|published| {
-            let change = Versioned { version: published.table.version + 1, change };
-            published.table.apply(change.clone());
-            published.changes.push(change);
+    pub fn routing_change(&self, routing_change: Change) {
+        self.state.send_modify(|state| {
+            let change = Versioned { version: state.table.version + 1, change: routing_change };
+            state.table.apply(change.clone());
+            state.changes.push(change);
         });
     }
 
     /// Resets the feed, and returns once a router is waiting for the whole table.
     pub async fn reset(&self) {
-        self.published.send_modify(|published| published.is_reset = true);
-        self.published.subscribe().wait_for(|published| published.is_fetching).await.expect("the sender lives");
+        self.state.send_modify(|state| state.is_reset = true);
+        self.state.subscribe().wait_for(|state| state.is_fetching).await.expect("the sender still exists");
     }
 
     pub fn fetches(&self) -> usize {
-        self.published.borrow().fetches
+        self.state.borrow().fetches
     }
 
     pub async fn stop(self) {
-        self.running.stop().await;
+        self.server.stop().await;
     }
 }
 
-async fn full(State(published): State<Shared>, headers: HeaderMap) -> Response {
-    if published.borrow().is_reset {
-        published.send_modify(|published| published.is_fetching = true);
+async fn full_table(State(state): State<SharedState>, headers: HeaderMap) -> Response {
+    if state.borrow().is_reset {
+        state.send_modify(|state| state.is_fetching = true);
         return std::future::pending().await;
     }
-    published.send_modify(|published| published.fetches += 1);
-    let published = published.borrow();
-    let accepts = |accepted: &HeaderValue| accepted.as_bytes() == binary::CONTENT_TYPE.as_bytes();
-    if published.is_old || !headers.get_all(header::ACCEPT).iter().any(accepts) {
-        return Json(&published.table).into_response();
+
+    state.send_modify(|state| state.fetches += 1);
+    let state = state.borrow();
+    let is_binary_type = |accept_header: &HeaderValue| accept_header.as_bytes() == binary::CONTENT_TYPE.as_bytes();
+    if state.is_old_build || !headers.get_all(header::ACCEPT).iter().any(is_binary_type) {
+        return Json(&state.table).into_response();
     }
-    let bytes: Vec<u8> = binary::pieces(&published.table).flatten().collect();
+
+    let bytes: Vec<u8> = binary::encode(&state.table).flatten().collect();
     ([(header::CONTENT_TYPE, binary::CONTENT_TYPE)], bytes).into_response()
 }
 
-async fn digest(State(published): State<Shared>) -> Result<Json<TableDigest>, StatusCode> {
-    let Published { table, changes, is_old, is_reset, .. } = &*published.borrow();
-    if *is_old || *is_reset {
+async fn digest(State(state): State<SharedState>) -> Result<Json<TableDigest>, StatusCode> {
+    let PublishedState { table, changes, is_old_build, is_reset, .. } = &*state.borrow();
+    if *is_old_build || *is_reset {
         return Err(StatusCode::NOT_FOUND);
     }
     Ok(Json(TableDigest { version: table.version, digest: table.digest(), changes: changes.clone() }))
 }
 
-async fn changes(State(published): State<Shared>, Query(query): Query<HashMap<String, u64>>) -> Json<Changes> {
-    let after = query.get("after").copied().unwrap_or_default();
-    let mut published = published.subscribe();
-    let is_new =
-        |published: &Published| published.is_reset || published.changes.iter().any(|change| change.version > after);
-    let published = published.wait_for(is_new).await.expect("the control plane lives");
-    let changes = published.changes.iter().filter(|change| change.version > after).cloned().collect();
-    Json(Changes { reset: published.is_reset, changes, is_partial: false })
+async fn changes(State(state): State<SharedState>, Query(query): Query<HashMap<String, u64>>) -> Json<Changes> {
+    let after_version = query.get("after").copied().unwrap_or_default();
+    let mut state = state.subscribe();
+    let has_update =
+        |state: &PublishedState| state.is_reset || state.changes.iter().any(|change| change.version > after_version);
+    let state = state.wait_for(has_update).await.expect("the control plane is still running");
+    let changes = state.changes.iter().filter(|change| change.version > after_version).cloned().collect();
+    Json(Changes { reset: state.is_reset, changes, is_partial: false })
 }

@@ -1,16 +1,21 @@
-//! A real cell endpoint in front of a scripted node, with a real router beside it.
+//! A test fixture: a real cell endpoint (a node's own S3 listener) in front of a scripted node, together with a real
+//! router.
 
-use super::{ControlPlane, FakeNode, KEY, TIMEOUT, account, add_cell, any, router, routes, send, table};
+use super::{
+    ControlPlane, FakeNode, KEY, TIMEOUT, account, add_cell, any_port, node_routes, send, start_router, table,
+};
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
-    routing::{Change, Home},
+    routing::{AccountRoute, Change},
 };
 use bulkhead_router::{
-    Started,
-    endpoint::{Endpoint, EndpointConfig, Host, Listening, Locality},
-    upstream::body::TryBody,
+    RunningRouter,
+    endpoint::{Endpoint, EndpointConfig, EndpointListeners, HostNode, Locality},
+    upstream::body::AttemptBody,
 };
-use bulkhead_service::{Env, auth::Token, client::full, env::Clock, http::RequestBody, settings::Live, tls::Wire};
+use bulkhead_service::{
+    Env, auth::Token, client::full, env::Clock, http::RequestBody, settings::LiveSettings, tls::TransportSecurity,
+};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response};
@@ -26,12 +31,12 @@ use tempfile::TempDir;
 
 /// An index with one account, its key [`KEY`] and its bucket `bucket`.
 #[derive(Default)]
-pub struct Index {
+pub struct FakeIndex {
     pub has_standby: AtomicBool,
     pub is_catching_up: AtomicBool,
 }
 
-impl Locality for Index {
+impl Locality for FakeIndex {
     fn bucket_owner(&self, bucket: &str) -> Option<AccountId> {
         (bucket == "bucket").then(account)
     }
@@ -40,7 +45,7 @@ impl Locality for Index {
         (key.as_str() == KEY).then(account)
     }
 
-    fn settling(&self, _: AccountId) -> Option<BoxFuture<'_, ()>> {
+    fn pending_wait(&self, _: AccountId) -> Option<BoxFuture<'_, ()>> {
         None
     }
 
@@ -53,21 +58,22 @@ impl Locality for Index {
     }
 }
 
-/// The endpoint of cell c1. Cell c2 has the second account and its bucket `foreign`.
+/// The endpoint of cell c1, with its surrounding fakes. Cell c2 serves a second account, whose bucket is named
+/// `foreign`.
 pub struct CellEndpoint {
-    /// Gets the endpoint's in-process calls.
+    /// Receives the endpoint's in-process calls.
     pub local: Arc<FakeNode>,
-    /// Gets the endpoint's tries at another node.
+    /// Receives the requests that the endpoint sends to another node of its cell.
     pub peer: FakeNode,
-    /// Get the router's requests to each cell.
+    /// `c1` and `c2` receive the router's requests to each cell.
     pub c1: FakeNode,
     pub c2: FakeNode,
-    pub index: Arc<Index>,
+    pub index: Arc<FakeIndex>,
     pub endpoint: Endpoint,
-    pub router: Started,
+    pub router: RunningRouter,
     pub control_plane: ControlPlane,
     pub dir: TempDir,
-    listening: Listening,
+    endpoint_listeners: EndpointListeners,
 }
 
 impl CellEndpoint {
@@ -79,38 +85,44 @@ impl CellEndpoint {
         let mut table = table(1, ("c1", 1), &[("c1", &[&c1])]);
         add_cell(&mut table, "c2", &[c2.address]);
         table.buckets.insert("foreign".into(), AccountId::new(AccountId::FIRST + 1).expect("in range"));
+
         let control_plane = ControlPlane::start(table).await;
         let dir = tempfile::tempdir().expect("a directory");
-        let router = router(dir.path(), control_plane.address()).await;
-        // The node's own address is not that of `local`, so a try over the network would be noticed.
-        let nodes = routes([c1.address, peer.address].into_iter());
-        let index = Arc::new(Index::default());
-        let host = Host {
+        let router = start_router(dir.path(), control_plane.address()).await;
+
+        // The endpoint's own node gets `c1`'s address instead of `local`'s. If the endpoint wrongly called itself over
+        // the network, the request would show up at `c1`.
+        let nodes = node_routes([c1.address, peer.address].into_iter());
+        let index = Arc::new(FakeIndex::default());
+        let host = HostNode {
             env: Env::for_tests(5),
             cell: "c1".parse().expect("a label"),
             node: nodes[0].clone(),
             domains: vec!["localhost".into()],
-            settings: Live::default(),
-            wire: Wire::Plain,
+            settings: LiveSettings::default(),
+            transport: TransportSecurity::Plain,
             token: Token::new(&"t".repeat(32)).expect("long enough"),
             locality: index.clone(),
         };
+
         let node = Arc::clone(&local);
-        let service = tower::service_fn(move |request: Request<TryBody>| {
+        let service = tower::service_fn(move |request: Request<AttemptBody>| {
             let node = node.clone();
-            let request = request.map(|body| RequestBody::of_answer(body, TIMEOUT, Clock::system()));
+            let request = request.map(|body| RequestBody::from_response(body, TIMEOUT, Clock::system()));
             async move { Ok::<_, Infallible>(node.call(request).await) }
         });
-        let config = EndpointConfig::new(any());
+
+        let config = EndpointConfig::new(any_port());
         let endpoint = Endpoint::new(host, &config, service);
         endpoint.set_nodes(&nodes);
         endpoint.set_routers(&[router.admin()]);
-        let listening = endpoint.listen(&config).await.expect("a free port");
-        Self { local, peer, c1, c2, index, endpoint, router, control_plane, dir, listening }
+
+        let endpoint_listeners = endpoint.listen(&config).await.expect("a free port");
+        Self { local, peer, c1, c2, index, endpoint, router, control_plane, dir, endpoint_listeners }
     }
 
     pub fn address(&self) -> SocketAddr {
-        self.listening.http.address
+        self.endpoint_listeners.http.address
     }
 
     pub async fn send(&self, method: Method, target: &str, body: impl Into<Bytes>) -> Response<Bytes> {
@@ -119,8 +131,8 @@ impl CellEndpoint {
 
     /// Moves the account to c2 in the router's table, but not in the node's index.
     pub async fn route_to_c2(&self) {
-        let home = Home { cell: "c2".parse().expect("a label"), epoch: Epoch(2) };
-        self.control_plane.change(Change::Account { account: account(), home });
+        let placement = AccountRoute { cell: "c2".parse().expect("a label"), epoch: Epoch(2) };
+        self.control_plane.routing_change(Change::Account { account: account(), home: placement });
         self.router.table.wait_for(TIMEOUT, |table| (table.version > 1).then_some(())).await.expect("a new table");
     }
 }

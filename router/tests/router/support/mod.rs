@@ -1,4 +1,4 @@
-//! A real router between scripted nodes and a control plane, all over real sockets.
+//! Test fixtures: a real router with scripted nodes and a fake control plane, all over real sockets.
 
 mod control_plane;
 mod endpoint;
@@ -7,12 +7,12 @@ mod raw;
 
 pub use control_plane::ControlPlane;
 pub use endpoint::CellEndpoint;
-pub use node::{Act, FakeNode, Seen};
-pub use raw::{Babble, RawNode};
+pub use node::{FakeNode, NodeAction, ReceivedRequest};
+pub use raw::{Misbehavior, RawNode};
 
-use bulkhead_model::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::Home, routing::NodeRoute};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::AccountRoute, routing::NodeRoute};
 use bulkhead_router::{
-    Started,
+    RunningRouter,
     config::{Config, S3Tls},
     proxies::TrustedProxies,
     start,
@@ -40,7 +40,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 pub const OTHER_KEY: &str = "AKIAOTHEROTHEROTHER0";
 
-pub fn any() -> SocketAddr {
+pub fn any_port() -> SocketAddr {
     "127.0.0.1:0".parse().expect("an address")
 }
 
@@ -48,15 +48,16 @@ pub fn account() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-/// A table with one account, its key and its bucket `bucket` at the cell `home`, and with the given cells.
-pub fn table(version: u64, home: (&str, u64), cells: &[(&str, &[&FakeNode])]) -> RoutingTable {
+/// Builds a table with the given cells and one account, with its key and its bucket `bucket`. `placement` is the
+/// account's cell and epoch.
+pub fn table(version: u64, placement: (&str, u64), cells: &[(&str, &[&FakeNode])]) -> RoutingTable {
     let mut table = RoutingTable { version, ..RoutingTable::default() };
-    let (cell, epoch) = home;
-    table.accounts.insert(account(), Home { cell: cell.parse().expect("a label"), epoch: Epoch(epoch) });
+    let (cell, epoch) = placement;
+    table.accounts.insert(account(), AccountRoute { cell: cell.parse().expect("a label"), epoch: Epoch(epoch) });
     table.keys.insert(KEY.parse().expect("a key id"), account());
     table.buckets.insert("bucket".into(), account());
     for (cell, nodes) in cells {
-        table.cells.insert(cell.parse().expect("a label"), routes(nodes.iter().map(|node| node.address)));
+        table.cells.insert(cell.parse().expect("a label"), node_routes(nodes.iter().map(|node| node.address)));
     }
     table
 }
@@ -65,46 +66,47 @@ pub fn table(version: u64, home: (&str, u64), cells: &[(&str, &[&FakeNode])]) ->
 pub fn add_cell(table: &mut RoutingTable, cell: &str, nodes: &[SocketAddr]) {
     let id = cell.parse::<CellId>().expect("a label");
     let account = AccountId::new(AccountId::FIRST + 1).expect("in range");
-    table.accounts.insert(account, Home { cell: id.clone(), epoch: Epoch(1) });
+    table.accounts.insert(account, AccountRoute { cell: id.clone(), epoch: Epoch(1) });
     table.keys.insert(OTHER_KEY.parse().expect("a key id"), account);
-    table.cells.insert(id, routes(nodes.iter().copied()));
+    table.cells.insert(id, node_routes(nodes.iter().copied()));
 }
 
-fn routes(addresses: impl Iterator<Item = SocketAddr>) -> Vec<NodeRoute> {
+fn node_routes(addresses: impl Iterator<Item = SocketAddr>) -> Vec<NodeRoute> {
     let route = |(s3, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a label"), s3 };
     addresses.zip(1..).map(route).collect()
 }
 
-/// A router between clients and fakes.
+/// A real router in front of one cell of fake nodes.
 pub struct Fleet {
     pub nodes: Vec<FakeNode>,
     pub control_plane: ControlPlane,
-    pub router: Started,
+    pub router: RunningRouter,
     pub dir: TempDir,
 }
 
 impl Fleet {
-    /// One cell with `nodes` nodes, which do [`Act::Store`] by default.
-    pub async fn start(nodes: usize) -> Self {
-        let mut fakes = Vec::new();
-        for _ in 0..nodes {
-            fakes.push(FakeNode::start().await);
+    /// Starts one cell with `node_count` nodes, which perform [`NodeAction::Echo`] by default.
+    pub async fn start(node_count: usize) -> Self {
+        let mut fake_nodes = Vec::new();
+        for _ in 0..node_count {
+            fake_nodes.push(FakeNode::start().await);
         }
-        let routes: Vec<&FakeNode> = fakes.iter().collect();
-        let control_plane = ControlPlane::start(table(1, ("c1", 1), &[("c1", &routes)])).await;
+
+        let node_refs: Vec<&FakeNode> = fake_nodes.iter().collect();
+        let control_plane = ControlPlane::start(table(1, ("c1", 1), &[("c1", &node_refs)])).await;
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let router = router(dir.path(), control_plane.address()).await;
-        Self { nodes: fakes, control_plane, router, dir }
+        let router = start_router(dir.path(), control_plane.address()).await;
+        Self { nodes: fake_nodes, control_plane, router, dir }
     }
 
-    /// Every node does `act` with its next request.
-    pub fn all_next(&self, act: &Act) {
-        self.nodes.iter().for_each(|node| node.next(act.clone()));
+    /// Adds `action` to the script of every node.
+    pub fn enqueue_on_all(&self, action: &NodeAction) {
+        self.nodes.iter().for_each(|node| node.enqueue(action.clone()));
     }
 
-    /// Every request that any node has seen.
-    pub fn seen(&self) -> Vec<Seen> {
-        self.nodes.iter().flat_map(FakeNode::seen).collect()
+    /// Every request that any node has received.
+    pub fn received(&self) -> Vec<ReceivedRequest> {
+        self.nodes.iter().flat_map(FakeNode::received).collect()
     }
 
     pub async fn send(&self, method: Method, target: &str, body: impl Into<Bytes>) -> Response<Bytes> {
@@ -113,25 +115,25 @@ impl Fleet {
 }
 
 /// Starts a router on `dir` and waits until it has a table, saved or fetched.
-pub async fn router(dir: &Path, control_plane: SocketAddr) -> Started {
-    router_with(dir, control_plane, None, TrustedProxies::default()).await
+pub async fn start_router(dir: &Path, control_plane: SocketAddr) -> RunningRouter {
+    start_router_with(dir, control_plane, None, TrustedProxies::default()).await
 }
 
-/// The same with a listener that speaks TLS, and behind proxies.
-pub async fn router_with(
+/// Like [`start_router`], with an optional TLS listener and trusted proxies.
+pub async fn start_router_with(
     dir: &Path,
     control_plane: SocketAddr,
     s3_tls: Option<S3Tls>,
     trusted_proxies: TrustedProxies,
-) -> Started {
-    let token: PathBuf = dir.join("token");
-    std::fs::write(&token, "t".repeat(32)).expect("writable");
+) -> RunningRouter {
+    let token_file: PathBuf = dir.join("token");
+    std::fs::write(&token_file, "t".repeat(32)).expect("writable");
     let config = Config {
         data: dir.join("data"),
-        s3: any(),
-        admin: any(),
+        s3: any_port(),
+        admin: any_port(),
         control_plane: vec![control_plane],
-        control_plane_token_file: token,
+        control_plane_token_file: token_file,
         domains: vec!["localhost".into()],
         website_domains: vec!["s3-website.localhost".into()],
         connections_per_source_max: bulkhead_router::limits::CONNECTIONS_PER_SOURCE_MAX,
@@ -142,6 +144,7 @@ pub async fn router_with(
         tls: None,
         plain_http: false,
     };
+
     let router = start(Env::for_tests(1), &config, Metrics::detached(), |_, _, _| panic!("no console is configured"))
         .await
         .expect("a free port");
@@ -160,7 +163,7 @@ pub async fn send_as(key: &str, to: SocketAddr, method: Method, target: &str, bo
     let mut request = client.request(method, to, target, body).expect("a target");
     let authorization = format!("AWS4-HMAC-SHA256 Credential={key}/20261120/us-east-1/s3/aws4_request, Signature=0");
     request.headers_mut().insert(header::AUTHORIZATION, authorization.parse().expect("a header value"));
-    client.call(request, TIMEOUT, 64 << 20).await.expect("an answer")
+    client.call(request, TIMEOUT, 64 << 20).await.expect("a response")
 }
 
 /// A raw connection to `to`.
@@ -175,34 +178,35 @@ pub async fn connect_from(source: [u8; 4], to: SocketAddr) -> TcpStream {
     socket.connect(to).await.expect("a connection")
 }
 
-/// The first lines of a raw signed request.
-pub fn raw_head(method: &str, target: &str, more: &str) -> String {
-    format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: AWS {KEY}:0\r\n{more}\r\n")
+/// The request line and headers of a raw signed request.
+pub fn raw_head(method: &str, target: &str, extra_headers: &str) -> String {
+    format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: AWS {KEY}:0\r\n{extra_headers}\r\n")
 }
 
-/// Sends `bytes` and reads until `until` has come, or the connection closes.
-pub async fn talk(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), bytes: &[u8], until: &str) -> String {
+/// Sends `bytes`, and reads until the response contains `terminator` or the connection closes.
+pub async fn send_raw(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), bytes: &[u8], terminator: &str) -> String {
     stream.write_all(bytes).await.expect("connected");
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let read = async {
         let mut buffer = [0; 4096];
-        while !String::from_utf8_lossy(&answer).contains(until) {
+        while !String::from_utf8_lossy(&response).contains(terminator) {
             match stream.read(&mut buffer).await {
                 Ok(0) | Err(_) => break,
-                Ok(n) => answer.extend_from_slice(&buffer[..n]),
+                Ok(n) => response.extend_from_slice(&buffer[..n]),
             }
         }
     };
-    timeout(TIMEOUT, read).await.expect("an answer in time");
-    String::from_utf8_lossy(&answer).into_owned()
+
+    timeout(TIMEOUT, read).await.expect("a response in time");
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-pub fn text(response: &Response<Bytes>) -> String {
+pub fn body_text(response: &Response<Bytes>) -> String {
     String::from_utf8_lossy(response.body()).into_owned()
 }
 
 /// Yields to other tasks until `condition` holds.
-pub async fn until(condition: impl Fn() -> bool) {
+pub async fn wait_until(condition: impl Fn() -> bool) {
     while !condition() {
         tokio::task::yield_now().await;
     }

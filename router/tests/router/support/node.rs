@@ -1,10 +1,10 @@
 //! A scripted cell node that records its requests.
 
-use super::any;
+use super::any_port;
 use bulkhead_model::headers;
 use bulkhead_service::{
     Env,
-    http::{Options, RequestBody, Running, serve},
+    http::{Options, RequestBody, ServerHandle, serve},
 };
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -18,44 +18,45 @@ use std::{
 };
 use tokio::{net::TcpSocket, sync::Semaphore};
 
-/// What a node does with a request.
+/// How a fake node handles a request.
 #[derive(Debug, Clone)]
-pub enum Act {
-    /// Reads the body and answers 200 with the bytes it got. A voucher is what it is asked for.
-    Store,
-    /// Answers without reading the body.
-    Refuse(StatusCode),
-    /// Says that the request was not executed, without reading the body.
+pub enum NodeAction {
+    /// Reads the body and echoes it with status 200. For a voucher request, which asks the cell to attest a key,
+    /// returns the credential scope as the voucher.
+    Echo,
+    /// Responds with this status without reading the body.
+    Reject(StatusCode),
+    /// Reports that the request was not executed, without reading the body.
     NotExecuted,
-    /// The same, because the node cannot reach a majority of its cell.
+    /// Like `NotExecuted`, because the node cannot reach a majority of its cell.
     NoQuorum,
-    /// Reads the body and says that it does not know whether the request was executed.
-    Unsettled,
-    /// Says that the account has moved to another cell.
+    /// Reads the body and reports that it does not know whether the request was executed.
+    Indeterminate,
+    /// Reports that the account has moved to another cell.
     Moved,
-    /// The same, after it has got a permit.
+    /// Waits for a permit, then behaves like `Moved`.
     MovedAfter(Arc<Semaphore>),
-    /// Says that the signer or the copy source is moving.
-    GuestMoving,
-    /// Closes the connection without an answer, before the body.
+    /// Reports that the account of the signer or of the copy source is moving.
+    OtherAccountMoving,
+    /// Closes the connection without reading the body or responding.
     HangUp,
     /// Reads some of the body and closes the connection.
     HangUpMidway,
-    /// Waits for a permit, then stores.
+    /// Waits for a permit, then behaves like `Echo`.
     Wait(Arc<Semaphore>),
 }
 
-/// What a node saw of one request.
+/// A request that a node has received.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct ReceivedRequest {
     pub method: Method,
     pub target: String,
     pub headers: HeaderMap,
     /// Bytes of the body that were read.
-    pub bytes: usize,
+    pub body_bytes: usize,
 }
 
-impl Seen {
+impl ReceivedRequest {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
@@ -63,139 +64,150 @@ impl Seen {
 
 #[derive(Debug, Default)]
 struct State {
-    script: VecDeque<Act>,
-    otherwise: Option<Act>,
-    seen: Vec<Seen>,
-    /// Not even probes are answered.
-    is_dead_silent: bool,
+    script: VecDeque<NodeAction>,
+    default_action: Option<NodeAction>,
+    received: Vec<ReceivedRequest>,
+    /// The node does not respond even to probes.
+    is_unresponsive: bool,
 }
 
 pub struct FakeNode {
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
-    running: Running,
+    server: ServerHandle,
     /// Bound but not listening. Reserves the address after the node has stopped.
-    port: TcpSocket,
+    reserved_port: TcpSocket,
 }
 
 impl FakeNode {
     pub async fn start() -> Self {
-        Self::start_at(any()).await
+        Self::start_at(any_port()).await
     }
 
     pub async fn start_at(address: SocketAddr) -> Self {
-        let port = TcpSocket::new_v4().expect("a socket");
-        port.set_reuseaddr(true).expect("the node may listen on the same port");
-        port.bind(address).expect("a free port");
-        let address = port.local_addr().expect("an address");
+        let reserved_port = TcpSocket::new_v4().expect("a socket");
+        reserved_port.set_reuseaddr(true).expect("the node may listen on the same port");
+        reserved_port.bind(address).expect("a free port");
+
+        let address = reserved_port.local_addr().expect("an address");
         let state = Arc::new(Mutex::new(State::default()));
-        let shared = Arc::clone(&state);
-        let handler = tower::service_fn(move |request| handle(Arc::clone(&shared), request));
-        let running = serve(&Env::for_tests(2), address, Options::new("node"), handler).await.expect("a free port");
-        Self { address, state, running, port }
+        let handler_state = Arc::clone(&state);
+        let handler = tower::service_fn(move |request| handle(Arc::clone(&handler_state), request));
+        let server = serve(&Env::for_tests(2), address, Options::new("node"), handler).await.expect("a free port");
+        Self { address, state, server, reserved_port }
     }
 
     /// Handles a request without a connection. Like a cell, responds with 400 if the body fails.
     pub async fn call(&self, request: Request<RequestBody>) -> Response<Full<Bytes>> {
-        let handled = handle(Arc::clone(&self.state), request).await;
-        handled.unwrap_or_else(|_| answer(StatusCode::BAD_REQUEST, Bytes::new()))
+        let result = handle(Arc::clone(&self.state), request).await;
+        result.unwrap_or_else(|_| build_response(StatusCode::BAD_REQUEST, Bytes::new()))
     }
 
     /// Adds a step to the script; each request uses one.
-    pub fn next(&self, act: Act) {
-        self.state.lock().script.push_back(act);
+    pub fn enqueue(&self, action: NodeAction) {
+        self.state.lock().script.push_back(action);
     }
 
-    /// What to do when the script is used up.
-    pub fn otherwise(&self, act: Act) {
-        self.state.lock().otherwise = Some(act);
+    /// Sets the action for requests that arrive when the script is empty.
+    pub fn set_default_action(&self, action: NodeAction) {
+        self.state.lock().default_action = Some(action);
     }
 
-    /// Answers nothing from now on, not even a probe.
-    pub fn fall_silent(&self) {
-        self.otherwise(Act::Wait(Arc::new(Semaphore::new(0))));
-        self.state.lock().is_dead_silent = true;
+    /// Stops responding to all requests, including probes.
+    pub fn stop_responding(&self) {
+        self.set_default_action(NodeAction::Wait(Arc::new(Semaphore::new(0))));
+        self.state.lock().is_unresponsive = true;
     }
 
-    pub fn seen(&self) -> Vec<Seen> {
-        self.state.lock().seen.clone()
+    pub fn received(&self) -> Vec<ReceivedRequest> {
+        self.state.lock().received.clone()
     }
 
-    /// Stops listening; its address refuses connections from then on, and the kernel gives it to no other test.
+    /// Stops listening. The address then refuses connections, and stays reserved so that no other test gets it.
     pub async fn stop(self) {
         static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
-        RESERVED.lock().push(self.port);
-        self.running.stop().await;
+        RESERVED.lock().push(self.reserved_port);
+        self.server.stop().await;
     }
 }
 
 async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Result<Response<Full<Bytes>>, Error> {
     let (head, body) = request.into_parts();
     if !head.headers.contains_key(headers::ACCOUNT) {
-        // A probe: any answer will do.
-        if state.lock().is_dead_silent {
+        // The request is a probe, for which any response counts as success.
+        if state.lock().is_unresponsive {
             std::future::pending::<()>().await;
         }
-        return Ok(answer(StatusCode::FORBIDDEN, Bytes::new()));
+        return Ok(build_response(StatusCode::FORBIDDEN, Bytes::new()));
     }
-    let asked_to_vouch = head.headers.get(headers::VOUCH).map(|scope| Bytes::copy_from_slice(scope.as_bytes()));
-    let (act, index) = {
+
+    let attestation_scope =
+        head.headers.get(headers::VOUCHER_REQUEST).map(|scope| Bytes::copy_from_slice(scope.as_bytes()));
+    let (action, index) = {
         let mut state = state.lock();
-        state.seen.push(Seen { method: head.method, target: head.uri.to_string(), headers: head.headers, bytes: 0 });
-        let act = state.script.pop_front().or_else(|| state.otherwise.clone()).unwrap_or(Act::Store);
-        (act, state.seen.len() - 1)
+        state.received.push(ReceivedRequest {
+            method: head.method,
+            target: head.uri.to_string(),
+            headers: head.headers,
+            body_bytes: 0,
+        });
+
+        let action = state.script.pop_front().or_else(|| state.default_action.clone()).unwrap_or(NodeAction::Echo);
+        (action, state.received.len() - 1)
     };
-    let gone = || Error::new(ErrorKind::ConnectionReset, "the node hangs up");
-    let stored = |bytes: Bytes| {
-        state.lock().seen[index].bytes = bytes.len();
-        let mut response = answer(StatusCode::OK, bytes);
+
+    let reset_error = || Error::new(ErrorKind::ConnectionReset, "the node hangs up");
+    let success_response = |bytes: Bytes| {
+        state.lock().received[index].body_bytes = bytes.len();
+        let mut response = build_response(StatusCode::OK, bytes);
         response.headers_mut().insert(headers::NODE, "1 follower".parse().expect("a value"));
         response
     };
-    match act {
-        Act::Store => {
+
+    match action {
+        NodeAction::Echo => {
             let body = body.collect().await.map_err(Error::other)?.to_bytes();
-            Ok(stored(asked_to_vouch.unwrap_or(body)))
+            Ok(success_response(attestation_scope.unwrap_or(body)))
         }
-        Act::Wait(permits) => {
+        NodeAction::Wait(permits) => {
             permits.acquire().await.map_err(Error::other)?.forget();
-            Ok(stored(body.collect().await.map_err(Error::other)?.to_bytes()))
+            Ok(success_response(body.collect().await.map_err(Error::other)?.to_bytes()))
         }
-        Act::Refuse(status) => Ok(answer(status, Bytes::from_static(b"refused by the cell"))),
-        Act::NotExecuted => Ok(unavailable("the cell is busy", &[headers::NOT_EXECUTED])),
-        Act::NoQuorum => Ok(unavailable("the others are gone", &[headers::NOT_EXECUTED, headers::NO_QUORUM])),
-        Act::Unsettled => {
-            state.lock().seen[index].bytes = body.collect().await.map_err(Error::other)?.to_bytes().len();
+        NodeAction::Reject(status) => Ok(build_response(status, Bytes::from_static(b"refused by the cell"))),
+        NodeAction::NotExecuted => Ok(unavailable("the cell is busy", &[headers::NOT_EXECUTED])),
+        NodeAction::NoQuorum => Ok(unavailable("the others are gone", &[headers::NOT_EXECUTED, headers::NO_QUORUM])),
+        NodeAction::Indeterminate => {
+            state.lock().received[index].body_bytes = body.collect().await.map_err(Error::other)?.to_bytes().len();
             Ok(unavailable("the outcome is unknown", &[headers::OUTCOME_UNKNOWN]))
         }
-        Act::Moved | Act::MovedAfter(_) => {
-            if let Act::MovedAfter(permits) = act {
+        NodeAction::Moved | NodeAction::MovedAfter(_) => {
+            if let NodeAction::MovedAfter(permits) = action {
                 permits.acquire().await.map_err(Error::other)?.forget();
             }
-            let mut response = answer(StatusCode::MISDIRECTED_REQUEST, Bytes::new());
+            let mut response = build_response(StatusCode::MISDIRECTED_REQUEST, Bytes::new());
             response.headers_mut().insert(headers::MOVED, "2".parse().expect("a value"));
             Ok(response)
         }
-        Act::GuestMoving => Ok(unavailable("an account is moving", &[headers::MOVING])),
-        Act::HangUp => Err(gone()),
-        Act::HangUpMidway => {
+        NodeAction::OtherAccountMoving => Ok(unavailable("an account is moving", &[headers::MOVING])),
+        NodeAction::HangUp => Err(reset_error()),
+        NodeAction::HangUpMidway => {
             let mut body = body;
             let frame = body.frame().await;
-            state.lock().seen[index].bytes = frame.map_or(0, |_| 1);
-            Err(gone())
+            state.lock().received[index].body_bytes = frame.map_or(0, |_| 1);
+            Err(reset_error())
         }
     }
 }
 
-fn unavailable(text: &'static str, marks: &[&'static str]) -> Response<Full<Bytes>> {
-    let mut response = answer(StatusCode::SERVICE_UNAVAILABLE, text.into());
-    for name in marks {
+fn unavailable(text: &'static str, flag_headers: &[&'static str]) -> Response<Full<Bytes>> {
+    let mut response = build_response(StatusCode::SERVICE_UNAVAILABLE, text.into());
+    for name in flag_headers {
         response.headers_mut().insert(*name, "1".parse().expect("a value"));
     }
     response
 }
 
-fn answer(status: StatusCode, body: Bytes) -> Response<Full<Bytes>> {
+fn build_response(status: StatusCode, body: Bytes) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
     response

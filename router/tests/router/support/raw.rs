@@ -1,6 +1,6 @@
-//! A listener in place of a node that does not speak proper HTTP.
+//! A fake node that does not speak valid HTTP.
 
-use super::any;
+use super::any_port;
 use bulkhead_service::Env;
 use std::{
     net::SocketAddr,
@@ -14,68 +14,72 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-/// What it sends.
+/// The invalid response that the node sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Babble {
+pub enum Misbehavior {
     /// Reads everything and sends nothing.
-    Nothing,
+    NoResponse,
     NotHttp,
     /// An invalid status line.
     BadStatus,
     EndlessHeaders,
-    EndlessInterimAnswers,
-    /// Fewer bytes than announced.
+    EndlessInterimResponses,
+    /// A body that is shorter than its `Content-Length`.
     TooShort,
     /// Ends the connection in the middle of the head.
-    HalfAHead,
+    TruncatedHead,
 }
 
-impl Babble {
-    fn words(self) -> (&'static str, Option<&'static str>) {
+impl Misbehavior {
+    fn output(self) -> (&'static str, Option<&'static str>) {
         match self {
-            Self::Nothing => ("", None),
+            Self::NoResponse => ("", None),
             Self::NotHttp => ("SSH-2.0-OpenSSH_9.6\r\n", None),
             Self::BadStatus => ("HTTP/1.1 abc\r\n\r\n", None),
             Self::EndlessHeaders => ("HTTP/1.1 200 OK\r\n", Some("X-Again: and again\r\n")),
-            Self::EndlessInterimAnswers => ("", Some("HTTP/1.1 103 Early Hints\r\n\r\n")),
+            Self::EndlessInterimResponses => ("", Some("HTTP/1.1 103 Early Hints\r\n\r\n")),
             Self::TooShort => ("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\ntoo short", None),
-            Self::HalfAHead => ("HTTP/1.1 200 OK\r\nContent-", None),
+            Self::TruncatedHead => ("HTTP/1.1 200 OK\r\nContent-", None),
         }
     }
 }
 
 pub struct RawNode {
     pub address: SocketAddr,
-    said: Arc<AtomicU64>,
+    bytes_sent: Arc<AtomicU64>,
     requests: Arc<AtomicU64>,
     env: Env,
 }
 
 impl RawNode {
-    pub async fn start(babble: Babble) -> Self {
-        let listener = TcpListener::bind(any()).await.expect("a free port");
+    pub async fn start(misbehavior: Misbehavior) -> Self {
+        let listener = TcpListener::bind(any_port()).await.expect("a free port");
         let address = listener.local_addr().expect("bound");
         let env = Env::for_tests(4);
-        let said = Arc::new(AtomicU64::new(0));
+        let bytes_sent = Arc::new(AtomicU64::new(0));
         let requests = Arc::new(AtomicU64::new(0));
-        let counted = Arc::clone(&said);
-        let asked = Arc::clone(&requests);
+        let bytes_counter = Arc::clone(&bytes_sent);
+        let request_counter = Arc::clone(&requests);
         let tasks = env.tasks.clone();
+
         env.tasks.spawn("raw node", async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tasks.spawn("raw connection", talk(stream, babble, Arc::clone(&counted), Arc::clone(&asked)));
+                tasks.spawn(
+                    "raw connection",
+                    serve_connection(stream, misbehavior, Arc::clone(&bytes_counter), Arc::clone(&request_counter)),
+                );
             }
         });
-        Self { address, said, requests, env }
+
+        Self { address, bytes_sent, requests, env }
     }
 
-    /// Bytes sent.
-    pub fn said(&self) -> u64 {
-        self.said.load(Ordering::Relaxed)
+    pub fn bytes_sent(&self) -> u64 {
+        self.bytes_sent.load(Ordering::Relaxed)
     }
 
-    /// Requests received, without probes.
-    pub fn requests(&self) -> u64 {
+    /// Returns the number of requests received, excluding probes.
+    pub fn request_count(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
     }
 }
@@ -86,24 +90,32 @@ impl Drop for RawNode {
     }
 }
 
-async fn talk(mut stream: TcpStream, babble: Babble, said: Arc<AtomicU64>, requests: Arc<AtomicU64>) {
-    let (first, again) = babble.words();
+async fn serve_connection(
+    mut stream: TcpStream,
+    misbehavior: Misbehavior,
+    bytes_sent: Arc<AtomicU64>,
+    requests: Arc<AtomicU64>,
+) {
+    let (initial_output, repeated_output) = misbehavior.output();
     let mut request = vec![0; 16 << 10];
-    while let Ok(read) = stream.read(&mut request).await {
-        if read == 0 {
+    while let Ok(bytes_read) = stream.read(&mut request).await {
+        if bytes_read == 0 {
             return;
         }
+
         let is_probe = request.starts_with(b"HEAD / ");
         requests.fetch_add(u64::from(!is_probe), Ordering::Relaxed);
-        if babble == Babble::Nothing {
+        if misbehavior == Misbehavior::NoResponse {
             continue;
         }
-        let mut words = first;
-        while stream.write_all(words.as_bytes()).await.is_ok() {
-            said.fetch_add(words.len() as u64, Ordering::Relaxed);
-            let Some(more) = again else { return };
-            words = more;
+
+        let mut output = initial_output;
+        while stream.write_all(output.as_bytes()).await.is_ok() {
+            bytes_sent.fetch_add(output.len() as u64, Ordering::Relaxed);
+            let Some(next_output) = repeated_output else { return };
+            output = next_output;
         }
+
         return;
     }
 }

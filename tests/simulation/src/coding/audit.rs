@@ -1,31 +1,32 @@
-//! Compares the disks of an erasure-coded cell with its index, in both simulations.
+//! Compares the disks of an erasure-coded cell with its index. Both the cell and the fleet simulation use these checks.
 //!
-//! The checks look at each disk directly. They use neither the placement nor the verdicts that they are meant to test.
+//! The checks inspect each disk directly. They do not rely on the cell's own decisions about where shards belong or
+//! which are still needed, because those decisions are under test.
 
 use crate::{
-    host::GRACE,
-    settle::{chunks_of, named_blobs},
+    final_checks::{chunks_of, referenced_blobs},
+    host::GRACE_PERIOD,
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
 use bulkhead_cell_index::{
-    bytes::Bytes,
     coding::{CodedBlob, Phase},
+    liveness::BlobLiveness,
     record::BlobId,
     view::IndexView,
 };
 use bulkhead_model::erasure::{Erasure, Scheme};
-use bulkhead_replica::Replica;
+use bulkhead_raft_store::Replica;
 use std::collections::BTreeSet;
 
 /// A running node.
 pub struct Node {
-    /// Counted from 0.
+    /// The node's AZ, counted from 0.
     pub az: usize,
     pub replica: Replica,
     pub chunks: ChunkStore,
 }
 
-/// A disk, by its position in its node and the node's position in the cell.
+/// Identifies a disk by its AZ, its node's position in the cell, and its own position in that node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub az: usize,
@@ -33,67 +34,74 @@ pub struct Location {
     pub disk: usize,
 }
 
-/// A blob's coding row, as applied on one node.
+/// Returns the index row that records a blob's erasure-coding state, as seen by one node's replica.
 pub fn coding_of(replica: &Replica, blob: BlobId) -> Option<CodedBlob> {
-    Bytes::new(IndexView::new(replica.local_view()), GRACE).and_then(|bytes| bytes.coding(blob)).expect("memory")
+    BlobLiveness::new(IndexView::new(replica.local_view()), GRACE_PERIOD)
+        .and_then(|blob_liveness| blob_liveness.coding(blob))
+        .expect("an in-memory index cannot fail")
 }
 
-/// The disks in service that have a copy or a shard.
+/// Returns the disks in service that store the chunk copy or shard `id`.
 pub fn locations(nodes: &[Node], id: ChunkId) -> Vec<Location> {
-    let mut found = Vec::new();
+    let mut locations = Vec::new();
     for (node, Node { az, chunks, .. }) in nodes.iter().enumerate() {
         let disks = chunks.local().disks().into_iter().enumerate();
         let holders = disks.filter(|(_, disk)| disk.is_in_service() && disk.has(id));
-        found.extend(holders.map(|(disk, _)| Location { az: *az, node, disk }));
+        locations.extend(holders.map(|(disk, _)| Location { az: *az, node, disk }));
     }
-    found
+    locations
 }
 
-/// Whether this is a shard, and every usable disk of the node already has a shard of the same chunk.
-pub fn lacks_disk(chunks: &ChunkStore, id: ChunkId) -> bool {
+/// Whether `id` is a shard that the node cannot store, because each of its usable disks already has a shard of the same
+/// chunk.
+pub fn has_no_eligible_disk(chunks: &ChunkStore, id: ChunkId) -> bool {
     let Some(shard) = id.as_shard() else { return false };
-    let mut usable = chunks.local().disks().into_iter().filter(|disk| disk.is_in_service() && disk.takes_writes());
-    usable.all(|disk| id.shards(shard.scheme).any(|sibling| disk.has(sibling)))
+    let mut usable_disks =
+        chunks.local().disks().into_iter().filter(|disk| disk.is_in_service() && disk.writes_enabled());
+    usable_disks.all(|disk| id.shards(shard.scheme).any(|sibling| disk.has(sibling)))
 }
 
 /// Checks that all large blobs have only shards, and that small blobs have none. Returns the number of coded blobs.
-pub fn finished(nodes: &[Node], erasure: Erasure) -> Result<u64, String> {
+pub fn check_coding_finished(nodes: &[Node], erasure: Erasure) -> Result<u64, String> {
     let replica = &nodes.first().ok_or("the cell is down")?.replica;
-    let mut coded = 0;
-    for (blob, len, chunk_bytes) in named_blobs(replica) {
+    let mut coded_count = 0;
+    for (blob, len, chunk_bytes) in referenced_blobs(replica) {
         match (coding_of(replica, blob).map(|row| row.phase), len >= erasure.blob_bytes_min) {
             (None, false) => continue,
-            (Some(Phase::ShardsOnly), true) => coded += 1,
+            (Some(Phase::ShardsOnly), true) => coded_count += 1,
             (phase, _) => return Err(format!("{blob:?} has {len} bytes and is in phase {phase:?}")),
         }
+
         for chunk in chunks_of(blob, len, chunk_bytes) {
             if let Some(location) = locations(nodes, chunk).first() {
                 return Err(format!("a copy of {chunk} is left on {location:?}"));
             }
-            spread(nodes, chunk, erasure.scheme)?;
+            check_shard_placement(nodes, chunk, erasure.scheme)?;
         }
     }
-    Ok(coded)
+
+    Ok(coded_count)
 }
 
 /// Checks that each shard of a chunk has a disk of its own, and that each AZ has a third of them.
-pub fn spread(nodes: &[Node], chunk: ChunkId, scheme: Scheme) -> Result<(), String> {
+pub fn check_shard_placement(nodes: &[Node], chunk: ChunkId, scheme: Scheme) -> Result<(), String> {
     let shards: Vec<_> = chunk.shards(scheme).map(|shard| locations(nodes, shard)).collect();
-    if can_assign(&shards, &mut BTreeSet::new(), scheme.per_az()) {
+    if can_assign(&shards, &mut BTreeSet::new(), scheme.shards_per_az()) {
         return Ok(());
     }
     Err(format!("the shards of {chunk} are missing, share a disk or are uneven between the AZs: {shards:?}"))
 }
 
-/// A disk that returns brings back old records, so a shard may have several locations to choose from.
-fn can_assign(shards: &[Vec<Location>], taken: &mut BTreeSet<Location>, per_az: usize) -> bool {
+/// Whether each shard can be assigned a disk of its own, with at most `per_az` in each AZ. A disk that returns to
+/// service still has its old records, so a shard may have several locations to choose from.
+fn can_assign(shards: &[Vec<Location>], used_disks: &mut BTreeSet<Location>, per_az: usize) -> bool {
     let Some((choices, rest)) = shards.split_first() else { return true };
     choices.iter().any(|choice| {
-        if taken.iter().filter(|other| other.az == choice.az).count() == per_az || !taken.insert(*choice) {
+        if used_disks.iter().filter(|other| other.az == choice.az).count() == per_az || !used_disks.insert(*choice) {
             return false;
         }
-        let is_possible = can_assign(rest, taken, per_az);
-        taken.remove(choice);
+        let is_possible = can_assign(rest, used_disks, per_az);
+        used_disks.remove(choice);
         is_possible
     })
 }

@@ -1,4 +1,4 @@
-//! Erasure coding in the cell simulation: the checks that end a random run, and directed [`scenarios`].
+//! Erasure coding in the cell simulation: the checks at the end of a random run, and scripted [`scenarios`].
 
 pub mod audit;
 mod object;
@@ -7,59 +7,64 @@ pub mod scenarios;
 pub mod space;
 
 use crate::{
-    bays::Defect,
-    faults::SLOTS,
-    host::{CELLS, Down},
-    settle::named_blobs,
+    disk_slots::Defect,
+    faults::AZ_COUNT,
+    final_checks::referenced_blobs,
+    host::{CELLS, CrashKind},
     workload,
     world::{TIMEOUT_MS, World},
 };
 use audit::Node;
 use std::time::Duration;
 
-/// The time between two commands that advance the time of an idle index, milliseconds.
-const ROTATION_MS: u64 = 1_000;
+/// The interval between rotations of the upload epoch. They make the index's clock advance while the cell is idle.
+const ROTATION_INTERVAL_MS: u64 = 1_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     fn running_nodes(&self, cell: &str) -> Vec<Node> {
-        let hosts = self.ids_in(cell).into_iter().map(|id| &self.hosts[id - 1]);
+        let hosts = self.nodes_in_cell(cell).into_iter().map(|id| &self.hosts[id - 1]);
         let nodes = hosts.filter_map(|host| {
-            let az = (host.slot - 1) % SLOTS;
-            let parts = host.parts()?;
-            Some(Node { az, replica: parts.replica.clone(), chunks: parts.cell.chunks.clone() })
+            let az = (host.az - 1) % AZ_COUNT;
+            let handles = host.handles()?;
+            Some(Node { az, replica: handles.replica.clone(), chunks: handles.cell.chunks.clone() })
         });
         nodes.collect()
     }
 
-    /// Simulates one millisecond. Upload epochs rotate often, so that an idle cell ends its grace periods in seconds.
+    /// Simulates one millisecond of an idle cell. Upload epochs are rotated often, because the index's clock advances
+    /// only with commands, and grace periods would otherwise not expire.
     fn step_idle(&mut self) {
         self.step();
-        for host in self.hosts.iter().filter(|_| self.now.is_multiple_of(ROTATION_MS)) {
-            let (Some(up), Some(parts)) = (&host.up, host.parts()) else { continue };
-            let cell = parts.cell.clone();
-            // A rotation fails while the cell has no leader, and the next one takes its place.
-            drop(up.runtime.spawn(async move { cell.index.rotate_epoch(cell.env.clock.now() + CALL_TIMEOUT).await }));
+        for host in self.hosts.iter().filter(|_| self.now.is_multiple_of(ROTATION_INTERVAL_MS)) {
+            let (Some(machine), Some(handles)) = (&host.machine, host.handles()) else { continue };
+            let cell = handles.cell.clone();
+            // A rotation fails while the cell has no leader. The failure is ignored, because the next rotation retries.
+            drop(
+                machine
+                    .runtime
+                    .spawn(async move { cell.index.rotate_epoch(cell.env.clock.now() + CALL_TIMEOUT).await }),
+            );
         }
     }
 
     /// Repeats a check every `interval_ms` until it succeeds. Returns its last error after the timeout.
     fn eventually<T>(&mut self, interval_ms: u64, check: impl Fn(&Self) -> Result<T, String>) -> Result<T, String> {
-        let until = self.now + TIMEOUT_MS;
+        let deadline_ms = self.now + TIMEOUT_MS;
         loop {
             match check(self) {
-                Err(_) if self.now < until => (0..interval_ms).for_each(|_| self.step_idle()),
-                result => return result.map_err(|why| format!("after {TIMEOUT_MS} ms, {why}")),
+                Err(_) if self.now < deadline_ms => (0..interval_ms).for_each(|_| self.step_idle()),
+                result => return result.map_err(|reason| format!("after {TIMEOUT_MS} ms, {reason}")),
             }
         }
     }
 
-    /// The number of referenced blobs that have shards, on the node that knows of the most.
+    /// Returns the number of referenced blobs that have shards, according to the node that knows of the most.
     pub fn coded_blobs(&self) -> u64 {
-        let nodes = self.hosts.iter().filter(|_| self.hardware.erasure.is_some()).filter_map(|host| host.parts());
-        let counts = nodes.map(|parts| {
-            let blobs = named_blobs(&parts.replica).into_iter();
-            blobs.filter_map(|(blob, ..)| audit::coding_of(&parts.replica, blob)).count()
+        let nodes = self.hosts.iter().filter(|_| self.hardware.erasure.is_some()).filter_map(|host| host.handles());
+        let counts = nodes.map(|handles| {
+            let blobs = referenced_blobs(&handles.replica).into_iter();
+            blobs.filter_map(|(blob, ..)| audit::coding_of(&handles.replica, blob)).count()
         });
         counts.max().unwrap_or(0) as u64
     }
@@ -67,30 +72,34 @@ impl World {
     /// Waits until every large blob has all its shards and no copies.
     pub fn finish_coding(&mut self) -> Result<(), String> {
         let Some(erasure) = self.hardware.erasure else { return Ok(()) };
-        for cell in CELLS.into_iter().take(self.weather.slots() / SLOTS) {
+        for cell in CELLS.into_iter().take(self.profile.total_azs() / AZ_COUNT) {
             self.eventually(200, |world| {
                 let nodes = world.running_nodes(cell);
-                if nodes.iter().filter(|node| node.replica.status().ready).count() < world.ids_in(cell).len() {
+                if nodes.iter().filter(|node| node.replica.status().ready).count() < world.nodes_in_cell(cell).len() {
                     return Err(format!("a node of {cell} is not ready"));
                 }
-                audit::finished(&nodes, erasure)
+                audit::check_coding_finished(&nodes, erasure)
             })?;
         }
+
         self.check_references();
         Ok(())
     }
 
-    /// Reads everything without one AZ, and without one more disk if the scheme allows it. The faults remain.
+    /// Stops one AZ, fails one more disk if the scheme allows it, and reads everything. The faults stay in place
+    /// afterwards.
     pub fn read_degraded(&mut self) -> Result<(), String> {
         let Some(erasure) = self.hardware.erasure else { return Ok(()) };
-        let ids = self.ids_in(self.home.cell.as_str());
-        let slot = self.hosts[self.any(&ids) - 1].slot;
-        let (lost, others): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| self.hosts[id - 1].slot == slot);
-        lost.into_iter().for_each(|id| self.stop(id, Down::Kill));
-        if erasure.scheme.parity() > erasure.scheme.per_az() {
-            let bay = self.any(&Vec::from_iter(0..self.hardware.data_disks));
-            self.set_defect(self.any(&others), bay, Some(Defect::Failed));
+        let ids = self.nodes_in_cell(self.placement.cell.as_str());
+        let lost_az = self.hosts[self.pick(&ids) - 1].az;
+        let (lost_nodes, other_nodes): (Vec<_>, Vec<_>) =
+            ids.into_iter().partition(|id| self.hosts[id - 1].az == lost_az);
+        lost_nodes.into_iter().for_each(|id| self.stop(id, CrashKind::Kill));
+        if erasure.scheme.parity_shards() > erasure.scheme.shards_per_az() {
+            let disk_slot = self.pick(&Vec::from_iter(0..self.hardware.data_disks));
+            self.set_defect(self.pick(&other_nodes), disk_slot, Some(Defect::Failed));
         }
+
         let reader = self.clients.runtime.spawn(workload::read_everything(self.client(0)));
         self.wait(reader, "the reader without an AZ")
     }

@@ -1,32 +1,36 @@
-//! Replaces nodes of a cell whose objects have only shards.
+//! A simulation scenario that replaces nodes of a cell whose objects are stored only as erasure-coded shards.
 
 use super::{
     object::Object,
-    scenarios::{fully_coded, require},
+    scenarios::{put_fully_coded_object, require},
 };
-use crate::{faults::SLOTS, host::CELLS, world::World};
+use crate::{faults::AZ_COUNT, host::CELLS, world::World};
 
 /// Replaces a healthy node, and then a wiped one in another AZ.
 pub fn replace_nodes(world: &mut World) -> Result<(), String> {
-    // A read reports missing shards to repair, so one object is left for the census to find.
-    let read = fully_coded(world)?;
-    let unread = fully_coded(world)?;
-    for (slot, is_wiped) in [(world.rotten, false), (world.rotten % SLOTS + 1, true)] {
-        require(world.replace(slot, is_wiped), "a replacement does not begin")?;
+    // A read would queue missing shards for repair. Leave one object unread, so that only the census (the job that
+    // compares a node's chunks with the index) can find its missing shards.
+    let read_object = put_fully_coded_object(world)?;
+    let unread_object = put_fully_coded_object(world)?;
+    for (az, is_wiped) in [(world.lossy_az, false), (world.lossy_az % AZ_COUNT + 1, true)] {
+        require(world.start_replacement(az, is_wiped), "a replacement does not begin")?;
         let mut outcome = Ok(());
-        world.until("a replacement does not end", |world| {
-            outcome = check_available(world, &read);
+        world.run_until("a replacement does not end", |world| {
+            outcome = check_available(world, &read_object);
             outcome.is_err() || world.replacement.is_none()
         })?;
+
         outcome?;
-        world.verify_shards(&unread)?;
-        world.verify_shards(&read)?;
+        world.verify_shards(&unread_object)?;
+        world.verify_shards(&read_object)?;
     }
-    world.read_object(&unread)
+
+    world.read_object(&unread_object)
 }
 
 fn check_available(world: &mut World, object: &Object) -> Result<(), String> {
-    let has_lost = world.running_nodes(CELLS[0]).iter().any(|node| !node.chunks.repairs().lost().is_empty());
-    require(!has_lost, "a chunk was declared lost during a replacement")?;
+    let has_lost_chunk =
+        world.running_nodes(CELLS[0]).iter().any(|node| !node.chunks.repair_queue().lost_chunks().is_empty());
+    require(!has_lost_chunk, "a chunk was declared lost during a replacement")?;
     world.read_object(object)
 }

@@ -1,11 +1,12 @@
-//! Faults at chosen steps of coding, which random runs would seldom hit. The seed varies timing and torn writes.
+//! Scenarios that inject faults at chosen stages of erasure coding, which random runs would seldom hit. The seed varies
+//! timing and torn writes.
 
-use super::object::{COPIES, Object, SCHEME, Stage, TRIES};
+use super::object::{ATTEMPTS_MAX, COPIES, Object, SCHEME, Stage};
 use crate::{
-    bays::{Defect, INSTALLED, bay_of},
-    client::{BUCKET, Ended, account},
-    faults::{FIRST_WITH_MOVES, SLOTS},
-    host::{CELLS, Down, Host, blueprint},
+    client::{BUCKET, RequestOutcome, account},
+    disk_slots::{Defect, INSTALLED_DISKS, disk_slot_of},
+    faults::{AZ_COUNT, FIRST_SEED_WITH_MOVES},
+    host::{CELLS, CrashKind, Host, blueprint},
     net::HostId,
     world::World,
 };
@@ -21,8 +22,9 @@ use bytes::Bytes;
 use http::Method;
 
 const FIRST_SEED: u64 = 900_000;
-const FIRST_WITH_REPLACEMENTS: u64 = 990_000;
-/// How long a state must last to count as stable: many grace periods, censuses and passes of the coder.
+const FIRST_SEED_WITH_REPLACEMENTS: u64 = 990_000;
+/// How long a state must last to count as stable. It spans many grace periods and many passes of the census and
+/// erasure-coding jobs.
 const STABLE_MS: u64 = 25_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,209 +58,249 @@ impl Scenario {
     ];
     const WITH_REPLACEMENTS: [Self; 2] = [Self::ReplacementsOfThree, Self::ReplacementsOfNine];
 
-    pub fn of(seed: u64) -> Option<Self> {
-        let in_turn = |first: u64, all: &[Self]| all[(seed - first) as usize % all.len()];
+    pub fn for_seed(seed: u64) -> Option<Self> {
+        let round_robin =
+            |first_seed: u64, scenarios: &[Self]| scenarios[(seed - first_seed) as usize % scenarios.len()];
         match seed {
-            FIRST_SEED..FIRST_WITH_REPLACEMENTS => Some(in_turn(FIRST_SEED, &Self::WITH_FIXED_NODES)),
-            FIRST_WITH_REPLACEMENTS..FIRST_WITH_MOVES => {
-                Some(in_turn(FIRST_WITH_REPLACEMENTS, &Self::WITH_REPLACEMENTS))
+            FIRST_SEED..FIRST_SEED_WITH_REPLACEMENTS => Some(round_robin(FIRST_SEED, &Self::WITH_FIXED_NODES)),
+            FIRST_SEED_WITH_REPLACEMENTS..FIRST_SEED_WITH_MOVES => {
+                Some(round_robin(FIRST_SEED_WITH_REPLACEMENTS, &Self::WITH_REPLACEMENTS))
             }
             _ => None,
         }
     }
 
     pub fn first_seed(self) -> u64 {
-        (FIRST_SEED..FIRST_WITH_MOVES).find(|seed| Self::of(*seed) == Some(self)).expect("every scenario has seeds")
+        (FIRST_SEED..FIRST_SEED_WITH_MOVES)
+            .find(|seed| Self::for_seed(*seed) == Some(self))
+            .expect("every scenario has seeds")
     }
 
     pub fn run(self, world: &mut World) -> Result<(), String> {
-        (0..world.routers.len()).for_each(|at| world.start_router(at));
-        let all = world.ids();
-        let one = world.ids_of(world.rotten);
+        (0..world.routers.len()).for_each(|router_index| world.start_router(router_index));
+        let all_nodes = world.node_ids();
+        let az_nodes = world.nodes_in_az(world.lossy_az);
         match self {
-            Self::Crashes => at_each_stage(world, |world, object| interrupt(world, object, &all, Down::Kill)),
-            Self::PowerCuts => at_each_stage(world, |world, object| interrupt(world, object, &all, Down::Power)),
-            Self::PowerCutsInOneAz => at_each_stage(world, |world, object| interrupt(world, object, &one, Down::Power)),
-            Self::Deletions => at_each_stage(world, delete),
-            Self::MissingDisk => missing_disk(world),
-            Self::CorruptedWrites => corrupted_writes(world),
-            Self::Losses => losses(world),
-            Self::WrongShard => wrong_shard(world),
-            Self::CoderBehind => super::space::coder_behind(world),
-            Self::Transition => transition(world),
+            Self::Crashes => {
+                at_each_stage(world, |world, object| crash_and_restart(world, object, &all_nodes, CrashKind::Kill))
+            }
+            Self::PowerCuts => {
+                at_each_stage(world, |world, object| crash_and_restart(world, object, &all_nodes, CrashKind::Power))
+            }
+            Self::PowerCutsInOneAz => {
+                at_each_stage(world, |world, object| crash_and_restart(world, object, &az_nodes, CrashKind::Power))
+            }
+            Self::Deletions => at_each_stage(world, delete_during_coding),
+            Self::MissingDisk => run_missing_disk(world),
+            Self::CorruptedWrites => run_corrupted_writes(world),
+            Self::Losses => run_disk_and_az_losses(world),
+            Self::WrongShard => run_wrong_shard(world),
+            Self::CoderBehind => super::space::run_coder_behind(world),
+            Self::Transition => run_lifecycle_transition(world),
             Self::ReplacementsOfThree | Self::ReplacementsOfNine => super::replacement::replace_nodes(world),
         }?;
+
         world.finish_coding()?;
-        world.settle()?;
-        world.same_everywhere()
+        world.await_repair_and_verify()?;
+        world.await_identical_indexes()
     }
 }
 
-pub(super) fn require(holds: bool, failure: &str) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(failure.into()) }
+pub(super) fn require(condition: bool, failure_message: &str) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(failure_message.into()) }
 }
 
 fn at_each_stage(world: &mut World, fault: impl Fn(&mut World, &Object) -> Result<(), String>) -> Result<(), String> {
     for stage in Stage::ALL {
         let object = world.put_object()?;
-        world.reach(&object, stage)?;
-        world.wires.note(format_args!("{:?} has reached stage {stage:?}", object.blob));
-        fault(world, &object).map_err(|why| format!("after a fault in stage {stage:?}: {why}"))?;
+        world.run_until_stage(&object, stage)?;
+        world.network.record_event(format_args!("{:?} has reached stage {stage:?}", object.blob));
+        fault(world, &object).map_err(|reason| format!("after a fault in stage {stage:?}: {reason}"))?;
     }
     Ok(())
 }
 
-fn interrupt(world: &mut World, object: &Object, ids: &[HostId], how: Down) -> Result<(), String> {
+fn crash_and_restart(world: &mut World, object: &Object, ids: &[HostId], crash_kind: CrashKind) -> Result<(), String> {
     let stage = world.stage(object);
-    ids.iter().for_each(|id| world.stop(*id, how));
+    ids.iter().for_each(|id| world.stop(*id, crash_kind));
     if ids.len() == 1 {
         world.read_object(object)?;
     }
+
     ids.iter().for_each(|id| world.start(*id));
-    world.eventually(1, |world| require(world.running_nodes(CELLS[0]).len() == SLOTS, "a node does not start"))?;
+    world.eventually(1, |world| require(world.running_nodes(CELLS[0]).len() == AZ_COUNT, "a node does not start"))?;
     if stage >= Stage::Coded {
-        // Repair has had no time yet to hide a shard that was not durable.
+        // Verify at once, before repair can rebuild a shard that was not durable and so hide the bug.
         world.verify_shards(object)?;
     }
+
     world.read_object(object)?;
-    world.reach(object, Stage::ShardsOnly)?;
+    world.run_until_stage(object, Stage::ShardsOnly)?;
     world.finish_coding()?;
     world.read_object(object)
 }
 
-/// The data disks hang during the deletion, so the coder continues only after the blob has been released.
-fn delete(world: &mut World, object: &Object) -> Result<(), String> {
+/// Deletes the object while the data disks hang, so that the erasure-coding job continues only after the index has
+/// released the blob.
+fn delete_during_coding(world: &mut World, object: &Object) -> Result<(), String> {
     let stage = world.stage(object);
     let disks = all_disks();
     set_defects(world, &disks, Some(Defect::Hung));
     world.delete_object(object)?;
     set_defects(world, &disks, None);
     read_chunk(world, object.chunks[0])?.map_err(|error| format!("a read that began earlier fails: {error}"))?;
+
     let ids = [object.chunks.clone(), object.shards()].concat();
-    world.eventually(200, |world| require(world.records(&ids).is_empty(), "a deleted blob has copies or shards"))?;
+    world.eventually(200, |world| {
+        require(world.stored_locations(&ids).is_empty(), "a deleted blob has copies or shards")
+    })?;
+
     world.check_references();
     require(stage >= Stage::AllShards || world.stage(object) < Stage::Coded, "a deleted blob was marked as coded")
 }
 
-/// A disk is lost during the grace period of one object, and before another is written. Both must keep their copies.
-fn missing_disk(world: &mut World) -> Result<(), String> {
-    let coded = world.put_object()?;
-    let node = world.rotten;
-    world.reach(&coded, Stage::Coded)?;
-    // A running node would need longer than the short grace period to notice the loss.
-    world.stop(node, Down::Power);
+/// Loses a disk after one object has been coded but before its full copies are freed, and before another object is
+/// written. Both objects must keep their copies.
+fn run_missing_disk(world: &mut World) -> Result<(), String> {
+    let coded_object = world.put_object()?;
+    let node = world.lossy_az;
+    world.run_until_stage(&coded_object, Stage::Coded)?;
+
+    // Restart the node so that it notices the loss at once. A running node would take longer than the short grace
+    // period.
+    world.stop(node, CrashKind::Power);
     world.set_defect(node, 1, Some(Defect::Emptied));
     world.start(node);
-    let waiting = world.put_object()?;
+
+    let pending_object = world.put_object()?;
     (0..STABLE_MS).for_each(|_| world.step_idle());
-    require(world.stage(&coded) == Stage::Coded, "the copies were given up although a shard is missing")?;
-    require(world.stage(&waiting) < Stage::Coded, "a blob was marked as coded although a shard has no disk")?;
-    let chunks = [coded.chunks.clone(), waiting.chunks.clone()].concat();
-    world
-        .eventually(200, |world| require(world.records(&chunks).len() == COPIES * chunks.len(), "a copy is missing"))?;
+    require(world.stage(&coded_object) == Stage::Coded, "the copies were given up although a shard is missing")?;
+    require(world.stage(&pending_object) < Stage::Coded, "a blob was marked as coded although a shard has no disk")?;
+
+    let chunks = [coded_object.chunks.clone(), pending_object.chunks.clone()].concat();
+    world.eventually(200, |world| {
+        require(world.stored_locations(&chunks).len() == COPIES * chunks.len(), "a copy is missing")
+    })?;
+
     replace_disks(world, &[(node, 1)])?;
-    [coded, waiting].iter().try_for_each(|object| world.read_object(object))
+    [coded_object, pending_object].iter().try_for_each(|object| world.read_object(object))
 }
 
 /// Every disk acknowledges a write of a shard, but stores one wrong bit.
-fn corrupted_writes(world: &mut World) -> Result<(), String> {
-    // Opens an extent on every disk, so that the following writes are those of records.
-    let first = world.put_object()?;
-    world.reach(&first, Stage::Coded)?;
+fn run_corrupted_writes(world: &mut World) -> Result<(), String> {
+    // Write a first object to open an extent on every disk, so that the fault hits a shard and not an extent header.
+    let first_object = world.put_object()?;
+    world.run_until_stage(&first_object, Stage::Coded)?;
+
     let object = world.put_object()?;
     let copies = COPIES * object.chunks.len();
-    world.eventually(1, |world| require(world.records(&object.chunks).len() == copies, "a copy is missing"))?;
+    world
+        .eventually(1, |world| require(world.stored_locations(&object.chunks).len() == copies, "a copy is missing"))?;
     require(world.stage(&object) < Stage::AllShards, "the shards were written before the fault")?;
-    world.hosts.iter().flat_map(Host::disks).for_each(|disk| disk.plan(Fault::Lie(0)));
-    world.reach(&object, Stage::Coded)?;
+    world.hosts.iter().flat_map(Host::disks).for_each(|disk| disk.schedule(Fault::SilentCorruption(0)));
+    world.run_until_stage(&object, Stage::Coded)?;
     world.end_faults();
     world.verify_shards(&object)
 }
 
-/// Each loss is repaired before the next, so later reads depend on rebuilt shards.
-fn losses(world: &mut World) -> Result<(), String> {
-    let object = fully_coded(world)?;
-    for node in 1..=SLOTS {
-        let disk = [(node % SLOTS + 1, node - 1)];
-        world.stop(node, Down::Power);
+/// Loses an AZ and a disk, and then four and five disks. Each loss is repaired before the next, so later reads depend
+/// on rebuilt shards.
+fn run_disk_and_az_losses(world: &mut World) -> Result<(), String> {
+    let object = put_fully_coded_object(world)?;
+    for node in 1..=AZ_COUNT {
+        let disk = [(node % AZ_COUNT + 1, node - 1)];
+        world.stop(node, CrashKind::Power);
         set_defects(world, &disk, Some(Defect::Failed));
-        world.read_object(&object).map_err(|why| format!("without AZ {node} and a disk: {why}"))?;
+        world.read_object(&object).map_err(|reason| format!("without AZ {node} and a disk: {reason}"))?;
         replace_disks(world, &disk)?;
     }
-    // A node never takes its last disk out of service, so each keeps one here.
+
+    // A node never takes its last disk out of service, so leave one disk of each node intact.
     let mut disks = all_disks();
-    disks.retain(|(node, bay)| node % INSTALLED != *bay);
+    disks.retain(|(node, disk_slot)| node % INSTALLED_DISKS != *disk_slot);
     disks.sort_by_cached_key(|_| world.rng.u64());
-    let four = &disks[..SCHEME.parity()];
-    let fifth = [disks[SCHEME.parity()]];
-    set_defects(world, four, Some(Defect::Failed));
-    world.read_object(&object).map_err(|why| format!("without the disks {four:?}: {why}"))?;
-    set_defects(world, &fifth, Some(Defect::Failed));
-    await_outage(world, &fifth)?;
-    // Outlasts the cache of reconstructed chunks.
+
+    let four_disks = &disks[..SCHEME.parity_shards()];
+    let fifth_disk = [disks[SCHEME.parity_shards()]];
+    set_defects(world, four_disks, Some(Defect::Failed));
+    world.read_object(&object).map_err(|reason| format!("without the disks {four_disks:?}: {reason}"))?;
+    set_defects(world, &fifth_disk, Some(Defect::Failed));
+    wait_until_out_of_service(world, &fifth_disk)?;
+
+    // Wait until the cache of reconstructed chunks has expired.
     (0..3_000).for_each(|_| world.step());
     require(!world.is_readable(&object, 1)?, "an object was read from too few shards")?;
-    set_defects(world, &fifth, None);
-    replace_disks(world, four)?;
+    set_defects(world, &fifth_disk, None);
+    replace_disks(world, four_disks)?;
     world.read_object(&object)
 }
 
-/// Offers a shard that contradicts its trailer. Then leaves just enough shards, of which one was coded from other
-/// bytes. The chunk store is read directly, because decryption would reject a wrong chunk and hide the bug.
-fn wrong_shard(world: &mut World) -> Result<(), String> {
-    let object = fully_coded(world)?;
+/// Writes a shard that does not match its trailer, which must be rejected. Then leaves just enough shards to decode a
+/// chunk, one of which was encoded from different bytes. The chunk is read directly from the chunk store, because in a
+/// GET decryption would reject a wrong chunk and hide the bug.
+fn run_wrong_shard(world: &mut World) -> Result<(), String> {
+    let object = put_fully_coded_object(world)?;
     let chunk = object.chunks[0];
     let original = read_chunk(world, chunk)?.map_err(|error| error.to_string())?;
-    let right = erasure::encode(chunk, SCHEME, &original).swap_remove(SCHEME.data());
-    let mut wrong = right.to_vec();
-    wrong[100] ^= 1;
-    let parity = chunk.shard(SCHEME, SCHEME.data());
+    let correct_shard = erasure::encode(chunk, SCHEME, &original).swap_remove(SCHEME.data_shards());
+    let mut corrupt_shard = correct_shard.to_vec();
+    corrupt_shard[100] ^= 1;
+
+    let parity = chunk.shard(SCHEME, SCHEME.data_shards());
     let holder = world.holder(parity)?;
-    let removed = [0, 6, 7, 8].map(|number| chunk.shard(SCHEME, number));
-    let refusal = overwrite(world, holder, parity, wrong.into());
-    require(refusal.is_err_and(|why| why.contains("trailer")), "a shard that contradicts its trailer was accepted")?;
-    let mut other = original.to_vec();
-    other[100] ^= 1;
-    overwrite(world, holder, parity, erasure::encode(chunk, SCHEME, &other).swap_remove(SCHEME.data()))?;
+    let removed_shards = [0, 6, 7, 8].map(|number| chunk.shard(SCHEME, number));
+    let rejection = overwrite(world, holder, parity, corrupt_shard.into());
+    require(
+        rejection.is_err_and(|reason| reason.contains("trailer")),
+        "a shard that contradicts its trailer was accepted",
+    )?;
+
+    let mut other_chunk = original.to_vec();
+    other_chunk[100] ^= 1;
+    overwrite(world, holder, parity, erasure::encode(chunk, SCHEME, &other_chunk).swap_remove(SCHEME.data_shards()))?;
     for node in world.running_nodes(CELLS[0]) {
-        node.chunks.local().free(&removed);
+        node.chunks.local().free(&removed_shards);
     }
+
     require(read_chunk(world, chunk)?.is_err(), "a chunk was reconstructed from a wrong shard")?;
     (0..STABLE_MS).for_each(|_| world.step());
-    require(world.records(&removed).is_empty(), "repair has rebuilt shards from a wrong shard")?;
-    overwrite(world, holder, parity, right)?;
+    require(world.stored_locations(&removed_shards).is_empty(), "repair has rebuilt shards from a wrong shard")?;
+    overwrite(world, holder, parity, correct_shard)?;
     world.read_object(&object)
 }
 
-/// Blobs are due only after a day, so nothing but the rule can cause an object to be coded.
-fn transition(world: &mut World) -> Result<(), String> {
-    let cold = world.put_object()?;
-    let other = world.put_object()?;
+/// Tests a lifecycle transition. In this scenario blobs are otherwise coded only after a day, so only the lifecycle
+/// rule can cause an object to be coded.
+fn run_lifecycle_transition(world: &mut World) -> Result<(), String> {
+    let cold_object = world.put_object()?;
+    let other_object = world.put_object()?;
     let rule = format!(
         "<LifecycleConfiguration><Rule><ID>cold</ID><Status>Enabled</Status><Filter><Prefix>{}</Prefix></Filter>\
          <Transition><Date>2020-01-01T00:00:00Z</Date><StorageClass>STANDARD_IA</StorageClass></Transition>\
          </Rule></LifecycleConfiguration>",
-        cold.key
+        cold_object.key
     );
+
     let call = Call::new(Method::PUT, BUCKET, "").query("lifecycle", "").payload(client::Payload::Bytes(rule.into()));
     let mut tenant = world.client(0);
-    let sent = world.clients.runtime.spawn(async move { tenant.ask("PUT", call).await });
-    require(matches!(world.wait(sent, "a request")?, Ended::Done(_)), "the rule was not accepted")?;
-    world.reach(&cold, Stage::SomeShards)?;
-    world.ids().into_iter().for_each(|id| world.stop(id, Down::Power));
-    world.ids().into_iter().for_each(|id| world.start(id));
-    world.reach(&cold, Stage::SomeCopiesFreed)?;
-    world.read_object(&cold)?;
-    let listing = world.request(Method::GET, "", None, TRIES)?.ok_or("the bucket cannot be listed")?;
-    let transitioned = String::from_utf8_lossy(&listing.body).matches("STANDARD_IA").count();
-    require(transitioned == 1, "the listing does not show exactly one object in the new class")?;
-    require(world.stage(&other) == Stage::Replicated, "an object outside the rule was coded early")?;
-    world.delete_object(&other)
+    let put_task = world.clients.runtime.spawn(async move { tenant.send("PUT", call).await });
+    require(matches!(world.wait(put_task, "a request")?, RequestOutcome::Succeeded(_)), "the rule was not accepted")?;
+    world.run_until_stage(&cold_object, Stage::SomeShards)?;
+    world.node_ids().into_iter().for_each(|id| world.stop(id, CrashKind::Power));
+    world.node_ids().into_iter().for_each(|id| world.start(id));
+    world.run_until_stage(&cold_object, Stage::SomeCopiesFreed)?;
+    world.read_object(&cold_object)?;
+
+    let listing = world.request(Method::GET, "", None, ATTEMPTS_MAX)?.ok_or("the bucket cannot be listed")?;
+    let transitioned_count = String::from_utf8_lossy(&listing.body).matches("STANDARD_IA").count();
+    require(transitioned_count == 1, "the listing does not show exactly one object in the new class")?;
+    require(world.stage(&other_object) == Stage::Replicated, "an object outside the rule was coded early")?;
+    world.delete_object(&other_object)
 }
 
-pub(super) fn fully_coded(world: &mut World) -> Result<Object, String> {
+pub(super) fn put_fully_coded_object(world: &mut World) -> Result<Object, String> {
     let object = world.put_object()?;
-    world.reach(&object, Stage::Coded)?;
+    world.run_until_stage(&object, Stage::Coded)?;
     world.verify_shards(&object)?;
     world.finish_coding()?;
     Ok(object)
@@ -267,38 +309,39 @@ pub(super) fn fully_coded(world: &mut World) -> Result<Object, String> {
 /// Reads a chunk of full length.
 fn read_chunk(world: &mut World, chunk: ChunkId) -> Result<Result<Bytes, GetError>, String> {
     let len = stored_bytes(blueprint().sizes.chunk_bytes);
-    world.on_node(1, |chunks, deadline| async move { chunks.get(chunk, 0..len, deadline).await })
+    world.call_chunk_store(1, |chunks, deadline| async move { chunks.get(chunk, 0..len, deadline).await })
 }
 
 fn overwrite(world: &mut World, node: HostId, id: ChunkId, bytes: Bytes) -> Result<(), String> {
-    let stored = world.on_node(node, |chunks, deadline| async move {
+    let result = world.call_chunk_store(node, |chunks, deadline| async move {
         chunks.local().free(&[id]);
-        chunks.local().put(Chunk { id, account: account(), payload: Payload::seal(bytes) }, deadline).await
+        chunks.local().put(Chunk { id, account: account(), payload: Payload::with_crcs(bytes) }, deadline).await
     });
-    stored?.map_err(|error| error.to_string())
+    result?.map_err(|error| error.to_string())
 }
 
 fn all_disks() -> Vec<(HostId, usize)> {
-    (1..=SLOTS).flat_map(|node| (0..INSTALLED).map(move |bay| (node, bay))).collect()
+    (1..=AZ_COUNT).flat_map(|node| (0..INSTALLED_DISKS).map(move |disk_slot| (node, disk_slot))).collect()
 }
 
 fn set_defects(world: &mut World, disks: &[(HostId, usize)], defect: Option<Defect>) {
-    disks.iter().for_each(|(node, bay)| world.set_defect(*node, *bay, defect));
+    disks.iter().for_each(|(node, disk_slot)| world.set_defect(*node, *disk_slot, defect));
 }
 
-fn await_outage(world: &mut World, disks: &[(HostId, usize)]) -> Result<(), String> {
-    world.until("a defective disk does not leave service", |world| {
-        disks.iter().all(|(node, bay)| {
-            let mut all = world.hosts[node - 1].parts().into_iter().flat_map(|parts| parts.cell.chunks.local().disks());
-            all.any(|disk| bay_of(disk.path()) == Some(*bay) && !disk.is_in_service())
+fn wait_until_out_of_service(world: &mut World, disks: &[(HostId, usize)]) -> Result<(), String> {
+    world.run_until("a defective disk does not leave service", |world| {
+        disks.iter().all(|(node, disk_slot)| {
+            let mut node_disks =
+                world.hosts[node - 1].handles().into_iter().flat_map(|handles| handles.cell.chunks.local().disks());
+            node_disks.any(|disk| disk_slot_of(disk.path()) == Some(*disk_slot) && !disk.is_in_service())
         })
     })
 }
 
-/// Exchanges defective disks for blank ones, starts all nodes, and waits for the full margin.
+/// Exchanges defective disks for blank ones, starts all nodes, and waits until full redundancy is restored.
 fn replace_disks(world: &mut World, disks: &[(HostId, usize)]) -> Result<(), String> {
-    await_outage(world, disks)?;
-    disks.iter().for_each(|(node, bay)| world.hosts[node - 1].bays.exchange(*bay));
+    wait_until_out_of_service(world, disks)?;
+    disks.iter().for_each(|(node, disk_slot)| world.hosts[node - 1].disk_slots.exchange(*disk_slot));
     world.recover_without_restart()?;
     world.finish_coding()
 }

@@ -1,15 +1,16 @@
-//! Fills a tiny cell to its capacity with writes that always outrun the coder.
+//! A simulation scenario that fills a tiny cell to its capacity, with writes that arrive faster than the erasure-coding
+//! job (the coder) processes them.
 
 use super::{
     audit,
-    object::{SCHEME, TRIES},
+    object::{ATTEMPTS_MAX, SCHEME},
     scenarios::require,
 };
 use crate::{
-    bays::DISK_BYTES,
-    book::content,
     client::{BUCKET, account},
+    disk_slots::DISK_BYTES,
     host::{CELLS, Host, blueprint},
+    recorder::generate_content,
     world::World,
 };
 use bulkhead_cell_chunks::{ChunkId, NodeError, disk::Disk as _, payload};
@@ -24,136 +25,161 @@ use bulkhead_model::{
 use http::Method;
 use std::{cell::Cell, collections::BTreeMap};
 
-const OBJECTS: u64 = 10;
-/// Two full chunks, so that all copies have the same length.
+const OBJECT_COUNT: u64 = 10;
+/// The size of each object: exactly two chunks, so that all chunk copies have the same length.
 const OBJECT_BYTES: u64 = 128 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Response {
+enum PutOutcome {
     Stored,
     CodingBehind,
     DiskFull,
     CellFull,
 }
 
-/// Reduces the capacity to [`OBJECTS`], and returns the budget for that.
+/// Reduces the capacity to [`OBJECT_COUNT`] objects, and returns the raw disk space that the blueprint budgets for that
+/// capacity.
 pub fn shrink(blueprint: &mut Blueprint) -> Option<RawBudget> {
-    blueprint.capacity.bytes = OBJECTS * OBJECT_BYTES + OBJECT_BYTES / 2;
+    blueprint.capacity.bytes = OBJECT_COUNT * OBJECT_BYTES + OBJECT_BYTES / 2;
     blueprint.raw_budget().map(|budget| budget.with_largest_blob(OBJECT_BYTES))
 }
 
-pub(super) fn coder_behind(world: &mut World) -> Result<(), String> {
-    let mut stored = fill(world, 0)?;
-    require(stored < OBJECTS, "no write had to wait for the coder")?;
+pub(super) fn run_coder_behind(world: &mut World) -> Result<(), String> {
+    let mut stored_count = fill(world, 0)?;
+    require(stored_count < OBJECT_COUNT, "no write had to wait for the coder")?;
     catch_up_on_full_disks(world)?;
-    while stored < OBJECTS {
-        stored = fill(world, stored)?;
+    while stored_count < OBJECT_COUNT {
+        stored_count = fill(world, stored_count)?;
         catch_up(world)?;
     }
-    require(put(world, OBJECTS)? == Response::CellFull, "a full cell does not report that it is full")?;
-    (0..OBJECTS).try_for_each(|number| {
-        let reply = world.request(Method::GET, &number.to_string(), None, TRIES)?.ok_or("an object cannot be read")?;
-        require(reply.body == content(number, OBJECT_BYTES as usize), "an object has wrong bytes")
+
+    require(put(world, OBJECT_COUNT)? == PutOutcome::CellFull, "a full cell does not report that it is full")?;
+    (0..OBJECT_COUNT).try_for_each(|number| {
+        let reply =
+            world.request(Method::GET, &number.to_string(), None, ATTEMPTS_MAX)?.ok_or("an object cannot be read")?;
+        require(reply.body == generate_content(number, OBJECT_BYTES as usize), "an object has wrong bytes")
     })
 }
 
-/// Pauses the coder and writes until the cell refuses. Returns the new number of objects.
-fn fill(world: &mut World, stored: u64) -> Result<u64, String> {
-    set_pace(world, "paused");
-    for number in stored..OBJECTS {
-        // Lets every node apply the previous command.
+/// Pauses the coder and writes until the cell rejects a write. Returns the new number of objects.
+fn fill(world: &mut World, stored_count: u64) -> Result<u64, String> {
+    set_coding_pace(world, "paused");
+    for number in stored_count..OBJECT_COUNT {
+        // Wait until every node has applied the previous write.
         (0..200).for_each(|_| world.step_idle());
         match put(world, number)? {
-            Response::Stored => {}
-            Response::CodingBehind if number > stored => return Ok(number),
+            PutOutcome::Stored => {}
+            PutOutcome::CodingBehind if number > stored_count => return Ok(number),
             other => return Err(format!("the response to object {number} is {other:?}")),
         }
     }
-    Ok(OBJECTS)
+
+    Ok(OBJECT_COUNT)
 }
 
-/// Resumes the coder, and compares the disks with the budget until it has finished.
+/// Resumes the coder, waits until it has finished, and checks that disk usage never exceeded the budget.
 fn catch_up(world: &mut World) -> Result<(), String> {
     let erasure = world.hardware.erasure.ok_or("the cell is not coded")?;
-    let budget = world.hosts[0].parts().and_then(|parts| parts.cell.raw_budget).ok_or("there is no budget")?.total();
-    let peak = Cell::new(0);
+    let budget =
+        world.hosts[0].handles().and_then(|handles| handles.cell.raw_budget).ok_or("there is no budget")?.total();
+    let peak_bytes = Cell::new(0);
     (0..200).for_each(|_| world.step_idle());
-    set_pace(world, "normal");
+    set_coding_pace(world, "normal");
+
     world.eventually(100, |world| {
         let nodes = world.running_nodes(CELLS[0]);
-        peak.set(peak.get().max(bytes_on_disks(&nodes)));
-        audit::finished(&nodes, erasure)
+        peak_bytes.set(peak_bytes.get().max(bytes_on_disks(&nodes)));
+        audit::check_coding_finished(&nodes, erasure)
     })?;
-    require(peak.get() <= budget, &format!("the disks held {} bytes, but the budget is {budget}", peak.get()))
+
+    require(
+        peak_bytes.get() <= budget,
+        &format!("the disks held {} bytes, but the budget is {budget}", peak_bytes.get()),
+    )
 }
 
-/// Takes space that the index does not count, as uploads in flight do. Only shards may use the rest.
+/// Lets the coder catch up while the disks are full of data that the index does not count, as with uploads in flight.
+/// Only shards may use the remaining space.
 fn catch_up_on_full_disks(world: &mut World) -> Result<(), String> {
-    let config = bulkhead_cell::node::chunk_store(NodeId(1), &blueprint().sizes);
+    let config = bulkhead_cell::node::chunk_store_config(NodeId(1), &blueprint().sizes);
     let disks: Vec<_> = world.hosts.iter().flat_map(Host::disks).collect();
     for disk in &disks {
-        let used = DISK_BYTES - disk.free_bytes().map_err(|error| error.to_string())?;
-        disk.set_space(used + config.reserve_bytes() + 2 * config.extent_bytes);
+        let used_bytes = DISK_BYTES - disk.free_bytes().map_err(|error| error.to_string())?;
+        disk.set_capacity(used_bytes + config.reserve_bytes() + 2 * config.extent_bytes);
     }
-    await_scarcity(world, true)?;
-    require(put(world, OBJECTS)? == Response::DiskFull, "an upload is not told that the disks are full")?;
-    let payload = payload::Payload::seal(content(0, 100));
+
+    wait_for_low_space_state(world, true)?;
+    require(put(world, OBJECT_COUNT)? == PutOutcome::DiskFull, "an upload is not told that the disks are full")?;
+    let payload = payload::Payload::with_crcs(generate_content(0, 100));
     let copy = payload::Chunk { id: chunk_id(1.into(), 0), account: account(), payload };
-    let outcome = world.on_node(1, |chunks, deadline| async move { chunks.local().put(copy, deadline).await })?;
+    let outcome =
+        world.call_chunk_store(1, |chunks, deadline| async move { chunks.local().put(copy, deadline).await })?;
     require(matches!(outcome, Err(NodeError::Full)), "a copy was written into the reserve for shards")?;
     catch_up(world)?;
-    disks.iter().for_each(|disk| disk.set_space(DISK_BYTES));
-    await_scarcity(world, false)
+    disks.iter().for_each(|disk| disk.set_capacity(DISK_BYTES));
+    wait_for_low_space_state(world, false)
 }
 
-fn await_scarcity(world: &mut World, is_scarce: bool) -> Result<(), String> {
-    world.until("the nodes do not notice a change of their free space", |world| {
+fn wait_for_low_space_state(world: &mut World, is_space_low: bool) -> Result<(), String> {
+    world.run_until("the nodes do not notice a change of their free space", |world| {
         let nodes = world.running_nodes(CELLS[0]);
-        nodes
-            .iter()
-            .all(|node| node.chunks.is_room_scarce() == is_scarce && node.chunks.local().has_room() != is_scarce)
+        nodes.iter().all(|node| {
+            node.chunks.is_space_scarce() == is_space_low && node.chunks.local().has_space() != is_space_low
+        })
     })
 }
 
-/// The payload of all records. Like the budget, this omits padding and the copies that are about to be freed.
+/// Returns the total payload of all stored copies and shards. Like the budget, it excludes padding and the copies that
+/// are about to be freed.
 fn bytes_on_disks(nodes: &[audit::Node]) -> u64 {
-    let bytes = |id: ChunkId| {
+    let payload_bytes = |id: ChunkId| {
         let mut rows = nodes.iter().filter_map(|node| audit::coding_of(&node.replica, id.blob.into()));
         if id.as_shard().is_some() {
-            OBJECT_BYTES / 2 / SCHEME.data() as u64
+            OBJECT_BYTES / 2 / SCHEME.data_shards() as u64
         } else if rows.any(|row| row.phase == Phase::ShardsOnly) {
             0
         } else {
             OBJECT_BYTES / 2
         }
     };
-    nodes.iter().flat_map(|node| node.chunks.local().disks()).flat_map(|disk| disk.page(None, 1_000)).map(bytes).sum()
+
+    nodes
+        .iter()
+        .flat_map(|node| node.chunks.local().disks())
+        .flat_map(|disk| disk.list_page(None, 1_000))
+        .map(payload_bytes)
+        .sum()
 }
 
-fn set_pace(world: &World, pace: &str) {
-    for parts in world.hosts.iter().filter_map(Host::parts) {
-        let rule = Rule { fleet: Some(SettingValue::everyone(pace.into())), cells: BTreeMap::new() };
+fn set_coding_pace(world: &World, pace: &str) {
+    for handles in world.hosts.iter().filter_map(Host::handles) {
+        let rule = Rule { fleet: Some(SettingValue::for_all_accounts(pace.into())), cells: BTreeMap::new() };
         let settings = Settings { version: world.now, rules: [(CODING.name.to_owned(), rule)].into() };
-        parts.cell.settings.take(settings).expect("a valid setting");
+        handles.cell.settings.apply(settings).expect("a valid setting");
     }
 }
 
-fn put(world: &mut World, number: u64) -> Result<Response, String> {
+fn put(world: &mut World, number: u64) -> Result<PutOutcome, String> {
     let mut client = world.client(0);
     let key = number.to_string();
     let task = world.clients.runtime.spawn(async move {
-        for _ in 0..TRIES {
-            let body = Payload::Bytes(content(number, OBJECT_BYTES as usize));
+        for _ in 0..ATTEMPTS_MAX {
+            let body = Payload::Bytes(generate_content(number, OBJECT_BYTES as usize));
             match client.session().call(Call::new(Method::PUT, BUCKET, &key).payload(body)).await {
-                Outcome::Ok(_) => return Some(Response::Stored),
-                Outcome::Refused(why) if why.message.contains("coding_behind") => return Some(Response::CodingBehind),
-                Outcome::Refused(why) if why.message.contains("disk_full") => return Some(Response::DiskFull),
-                Outcome::Refused(why) if why.status == 507 => return Some(Response::CellFull),
-                Outcome::Refused(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => {}
+                Outcome::Ok(_) => return Some(PutOutcome::Stored),
+                Outcome::Rejected(reason) if reason.message.contains("coding_behind") => {
+                    return Some(PutOutcome::CodingBehind);
+                }
+                Outcome::Rejected(reason) if reason.message.contains("disk_full") => return Some(PutOutcome::DiskFull),
+                Outcome::Rejected(reason) if reason.status == 507 => return Some(PutOutcome::CellFull),
+                Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => {}
             }
+
             client.pause().await;
         }
+
         None
     });
+
     world.wait(task, "a PUT")?.ok_or_else(|| format!("object {number} was neither stored nor refused for space"))
 }

@@ -1,191 +1,243 @@
-//! Reads everything in a fleet that has settled, and compares it with what was acknowledged.
+//! Reads all objects of a simulated fleet after it has recovered from its faults, and compares them with the
+//! acknowledged writes.
+//!
+//! Every write has a unique size, which identifies it in listings.
 
 use super::{
-    features::{Fate, Rule},
-    history::{Outcome, SKEW, Write},
+    features::{Rule, VersionOutcome},
+    history::{CLOCK_SKEW_MS, Outcome, Write},
     oracle::{self, exemptions},
     plan::ACCOUNTS,
     scenario::Fleet,
-    tenant::{Reply, Request, elements},
+    tenant::{Reply, Request, xml_elements},
 };
 use bulkhead_api::Account;
 use serde_json::Value;
 use std::{collections::BTreeSet, fs};
 
-/// A version that a bucket lists, or that a failover has left behind.
-struct Found {
+/// A version that a bucket lists, or an unsent write: one that had not been copied to the standby before a failover.
+struct FoundVersion {
     write: Write,
-    /// `None` if it was left behind.
+    /// `None` for an unsent write.
     version: Option<String>,
     is_readable: bool,
 }
 
 pub async fn run(fleet: &Fleet) {
-    let listed: Vec<Account> = fleet.read("account list").await;
-    let is_missing = |account: &usize| listed.iter().all(|one| one.account_id != fleet.id(*account));
-    fleet.history_mut().missing = (0..ACCOUNTS).filter(is_missing).collect();
+    let accounts: Vec<Account> = fleet.query_with_retries("account list").await;
+    let is_missing = |account: &usize| accounts.iter().all(|entry| entry.account_id != fleet.account_id(*account));
+    fleet.history_mut().missing_accounts = (0..ACCOUNTS).filter(is_missing).collect();
     for account in 0..ACCOUNTS {
-        let mut found = Vec::new();
+        let mut found_versions = Vec::new();
         if !is_missing(&account) {
-            let buckets = fleet.insist(account, Request::new("GET", "")).await;
-            fleet.require(buckets.is_done(), Rule::Settles, || format!("{} gets {buckets}", fleet.id(account)));
-            for bucket in elements(buckets.text(), "Name").filter(|name| !name.starts_with("replicas")) {
-                found.extend(versions(fleet, account, bucket).await);
+            let buckets = fleet.send_with_retries(account, Request::new("GET", "")).await;
+            fleet.require(buckets.is_done(), Rule::Settles, || format!("{} gets {buckets}", fleet.account_id(account)));
+            for bucket in xml_elements(buckets.text(), "Name").filter(|name| !name.starts_with("replicas")) {
+                found_versions.extend(read_versions(fleet, account, bucket).await);
             }
-            let unsent = left_behind(fleet, account).await;
+
+            let unsent = read_unsent_writes(fleet, account).await;
             if !unsent.is_empty() {
-                oracle::check_risk_reported(fleet, format!("unsent writes of account {}", fleet.id(account))).await;
+                oracle::check_risk_reported(fleet, format!("unsent writes of account {}", fleet.account_id(account)))
+                    .await;
             }
-            found.extend(unsent);
+            found_versions.extend(unsent);
         }
-        found.iter().for_each(|one| check_present(fleet, one));
-        let acknowledged = fleet.history().acknowledged(account);
-        acknowledged.iter().for_each(|write| check_acknowledged(fleet, write, &found));
+
+        found_versions.iter().for_each(|entry| check_may_exist(fleet, entry));
+        let acknowledged = fleet.history().acknowledged_writes(account);
+        acknowledged.iter().for_each(|write| check_acknowledged(fleet, write, &found_versions));
         for path in acknowledged.iter().map(Write::path).collect::<BTreeSet<_>>() {
-            let expected = fleet.history().current(account, &path, (fleet.now(), fleet.now()));
+            let expected = fleet.history().certain_value(account, &path, (fleet.now(), fleet.now()));
             if let Some(expected) = expected.filter(|_| !is_missing(&account)) {
-                let reply = fleet.insist(account, Request::new("GET", &path)).await;
+                let reply = fleet.send_with_retries(account, Request::new("GET", &path)).await;
                 let rule = if expected.is_some() { Rule::Readable } else { Rule::StaysDeleted };
-                compare(fleet, rule, &path, expected, &reply);
+                check_get_response(fleet, rule, &path, expected, &reply);
             }
         }
     }
 }
 
-fn written(fleet: &Fleet, account: usize, path: &str, size: usize) -> Option<Write> {
-    let is_it = |write: &&Write| write.size == size && write.account == account && write.path() == path;
-    let write = fleet.history().writes.iter().find(is_it).cloned();
+fn find_write(fleet: &Fleet, account: usize, path: &str, size: usize) -> Option<Write> {
+    let is_match = |write: &&Write| write.size == size && write.account == account && write.path() == path;
+    let write = fleet.history().writes.iter().find(is_match).cloned();
     fleet.require(write.is_some(), Rule::Readable, || format!("nobody wrote {size} bytes to {path}"));
     write
 }
 
-async fn versions(fleet: &Fleet, account: usize, bucket: &str) -> Vec<Found> {
-    let listing = fleet.insist(account, Request::new("GET", format!("{bucket}?versions="))).await;
-    let mut found = Vec::new();
+async fn read_versions(fleet: &Fleet, account: usize, bucket: &str) -> Vec<FoundVersion> {
+    let listing = fleet.send_with_retries(account, Request::new("GET", format!("{bucket}?versions="))).await;
+    let mut found_versions = Vec::new();
     if !listing.is_done() {
-        fleet.log(format!("tenant {}: list {bucket}: {listing}", fleet.id(account)));
+        fleet.log(format!("tenant {}: list {bucket}: {listing}", fleet.account_id(account)));
     }
-    for entry in elements(listing.text(), "Version") {
-        let [key, version, size] = ["Key", "VersionId", "Size"].map(|name| elements(entry, name).next().expect(name));
+
+    for entry in xml_elements(listing.text(), "Version") {
+        let [key, version, size] =
+            ["Key", "VersionId", "Size"].map(|name| xml_elements(entry, name).next().expect(name));
         let path = format!("{bucket}/{key}");
-        let Some(write) = written(fleet, account, &path, size.parse().expect("a size")) else { continue };
-        let class = elements(entry, "StorageClass").next();
+        let Some(write) = find_write(fleet, account, &path, size.parse().expect("a size")) else { continue };
+        let class = xml_elements(entry, "StorageClass").next();
         fleet.require(class == Some(write.class()), Rule::Readable, || format!("{} has class {class:?}", write.name()));
+
         let request = Request::new("GET", format!("{path}?versionId={version}"));
-        let reply = match fate(fleet, &write) {
-            Fate::MayBeDestroyed => fleet.send(account, request).await,
-            _ => fleet.insist(account, request).await,
+        let reply = match version_outcome(fleet, &write) {
+            VersionOutcome::MayBeDestroyed => fleet.send(account, request).await,
+            _ => fleet.send_with_retries(account, request).await,
         };
+
         if !reply.is_done() {
-            fleet.log(format!("tenant {}: get {}: {reply}", fleet.id(account), write.name()));
+            fleet.log(format!("tenant {}: get {}: {reply}", fleet.account_id(account), write.name()));
         }
+
         let is_intact = !reply.is_done() || reply.body == write.body();
         fleet.require(is_intact, Rule::Readable, || format!("{} has wrong bytes", write.name()));
-        found.push(Found { write, version: Some(version.into()), is_readable: reply.is_done() });
+        found_versions.push(FoundVersion { write, version: Some(version.into()), is_readable: reply.is_done() });
     }
-    found
+
+    found_versions
 }
 
-async fn left_behind(fleet: &Fleet, account: usize) -> Vec<Found> {
-    if fleet.history().setbacks(account).next().is_none() {
+async fn read_unsent_writes(fleet: &Fleet, account: usize) -> Vec<FoundVersion> {
+    if fleet.history().rollbacks(account).next().is_none() {
         return Vec::new();
     }
-    let report: Value = fleet.read(&format!("account unsent {} --download unsent", fleet.id(account))).await;
-    let fetched = |one: &Value| {
-        let bucket = one["bucket"].as_str().filter(|name| !name.starts_with("replicas"))?;
-        let write =
-            written(fleet, account, &format!("{bucket}/{}", one["key"].as_str()?), one["size"].as_u64()? as usize)?;
+
+    let report: Value =
+        fleet.query_with_retries(&format!("account unsent {} --download unsent", fleet.account_id(account))).await;
+    let read_entry = |entry: &Value| {
+        let bucket = entry["bucket"].as_str().filter(|name| !name.starts_with("replicas"))?;
+        let write = find_write(
+            fleet,
+            account,
+            &format!("{bucket}/{}", entry["key"].as_str()?),
+            entry["size"].as_u64()? as usize,
+        )?;
+
         let is_readable =
-            one["file"].as_str().is_some_and(|file| fs::read(file).is_ok_and(|read| read == write.body()));
-        fleet.log(format!("# left behind: {} {}", write.name(), one["skipped"].as_str().unwrap_or_default()));
-        fleet.count("versions left behind".into());
-        Some(Found { write, version: None, is_readable })
+            entry["file"].as_str().is_some_and(|file| fs::read(file).is_ok_and(|bytes| bytes == write.body()));
+        fleet.log(format!("# left behind: {} {}", write.name(), entry["skipped"].as_str().unwrap_or_default()));
+        fleet.increment_count("versions left behind".into());
+        Some(FoundVersion { write, version: None, is_readable })
     };
-    report["versions"].as_array().expect("a list").iter().filter_map(fetched).collect()
+
+    report["versions"].as_array().expect("a list").iter().filter_map(read_entry).collect()
 }
 
-pub fn fate(fleet: &Fleet, write: &Write) -> Fate {
+pub fn version_outcome(fleet: &Fleet, write: &Write) -> VersionOutcome {
     let history = fleet.history();
     let now = fleet.now();
-    if oracle::has_no_copy(&history, &history.events[write.event], &write.name()) {
-        return Fate::MayBeDestroyed;
+    if oracle::may_have_no_copy(&history, &history.events[write.event_index], &write.name()) {
+        return VersionOutcome::MayBeDestroyed;
     }
-    fleet.features.iter().map(|feature| feature.fate(&history, write, now)).max().unwrap_or(Fate::Kept)
+
+    fleet
+        .features
+        .iter()
+        .map(|feature| feature.version_outcome(&history, write, now))
+        .max()
+        .unwrap_or(VersionOutcome::Kept)
 }
 
-fn check_acknowledged(fleet: &Fleet, write: &Write, found: &[Found]) {
+fn check_acknowledged(fleet: &Fleet, write: &Write, found_versions: &[FoundVersion]) {
     let history = fleet.history();
-    let put = &history.events[write.event];
-    let is_deleted =
-        fleet.features.iter().any(|feature| feature.fate(&history, write, fleet.now()) == Fate::MayBeRemoved);
+    let put = &history.events[write.event_index];
+    let is_deleted = fleet
+        .features
+        .iter()
+        .any(|feature| feature.version_outcome(&history, write, fleet.now()) == VersionOutcome::MayBeRemoved);
+
     if !is_deleted
-        && oracle::has_no_copy(&history, put, &write.name())
-        && found.iter().all(|one| one.write.name() != write.name())
+        && oracle::may_have_no_copy(&history, put, &write.name())
+        && found_versions.iter().all(|entry| entry.write.name() != write.name())
     {
         oracle::check_loss_reported(fleet, put);
     }
 
-    let rule = match fate(fleet, write) {
-        Fate::Kept => Rule::Readable,
-        Fate::Locked => Rule::Locked,
-        Fate::MayBeRemoved | Fate::MayBeDestroyed => return fleet.count("versions excused".into()),
+    let rule = match version_outcome(fleet, write) {
+        VersionOutcome::Kept => Rule::Readable,
+        VersionOutcome::Locked => Rule::Locked,
+        VersionOutcome::MayBeRemoved | VersionOutcome::MayBeDestroyed => {
+            return fleet.increment_count("versions excused".into());
+        }
     };
-    let may_be_left = history.may_be_undone(put);
-    let is_in_place = |one: &Found| may_be_left || one.version.as_deref() == write.version.as_deref().or(Some("null"));
-    let is_there = found.iter().any(|one| one.write.name() == write.name() && one.is_readable && is_in_place(one));
-    fleet.count("versions required".into());
-    fleet.require(is_there, rule, || format!("{} of account {} is lost", write.name(), fleet.id(write.account)));
+
+    let may_be_unsent = history.may_be_undone(put);
+    let has_expected_version_id =
+        |entry: &FoundVersion| may_be_unsent || entry.version.as_deref() == write.version.as_deref().or(Some("null"));
+    let exists = found_versions
+        .iter()
+        .any(|entry| entry.write.name() == write.name() && entry.is_readable && has_expected_version_id(entry));
+    fleet.increment_count("versions required".into());
+    fleet.require(exists, rule, || format!("{} of account {} is lost", write.name(), fleet.account_id(write.account)));
 }
 
-fn check_present(fleet: &Fleet, Found { write, version, .. }: &Found) {
+fn check_may_exist(fleet: &Fleet, FoundVersion { write, version, .. }: &FoundVersion) {
     let history = fleet.history();
     let name = write.name();
-    let is_refused = history.events[write.event].outcome == Outcome::Refused;
-    fleet.require(!is_refused, Rule::StaysDeleted, || format!("{name} exists although its PUT was refused"));
-    let is_deleted = history.of(write.account, &["delete-version"]).any(|deletion| {
-        let is_undone = history.may_be_undone(deletion) || history.since(deletion.began, write.account, &["merge"]);
+    let is_rejected = history.events[write.event_index].outcome == Outcome::Rejected;
+    fleet.require(!is_rejected, Rule::StaysDeleted, || format!("{name} exists although its PUT was refused"));
+
+    let is_deleted = history.events_of(write.account, &["delete-version"]).any(|deletion| {
+        let is_undone =
+            history.may_be_undone(deletion) || history.has_event_since(deletion.started_at, write.account, &["merge"]);
         deletion.subject == name && deletion.is_done() && !is_undone
     });
+
     fleet.require(!is_deleted || *version != write.version, Rule::StaysDeleted, || format!("{name} is back"));
 }
 
-/// Checks the response to a GET against what the key must hold. An error proves nothing.
-pub fn compare(fleet: &Fleet, rule: Rule, path: &str, expected: Option<Write>, reply: &Reply) {
-    let is_right = match (&expected, reply.status) {
+/// Checks the response to a GET against the value that the key must have. Statuses other than 200 and 404 are accepted,
+/// because they say nothing about the stored value.
+pub fn check_get_response(fleet: &Fleet, rule: Rule, path: &str, expected: Option<Write>, reply: &Reply) {
+    let is_correct = match (&expected, reply.status) {
         (Some(write), 200) => reply.body == write.body(),
-        (Some(write), 404) => write.key == "temporary" || rule != Rule::Truthful && fate(fleet, write) != Fate::Kept,
+        (Some(write), 404) => {
+            write.key == "temporary" || rule != Rule::Truthful && version_outcome(fleet, write) != VersionOutcome::Kept
+        }
         (None, 200) => false,
         _ => true,
     };
+
     let expected = expected.map_or_else(|| "nothing".into(), |write| write.name());
-    fleet.require(is_right, rule, || {
+    fleet.require(is_correct, rule, || {
         format!("GET {path} returns {} bytes, {reply}; expected {expected}", reply.body.len())
     });
 }
 
-/// Checks that a command that began at `began` has brought back the objects that were current at `moment`.
-pub async fn check_brought_back(
+/// Checks that a restore or rewind that started at `started_at` has restored the objects that were current at
+/// `restore_point`.
+pub async fn check_objects_restored(
     fleet: &Fleet,
     account: usize,
     prefix: &str,
-    (moment, began): (u64, u64),
-    deletes: bool,
+    (restore_point, started_at): (u64, u64),
+    deletes_newer_objects: bool,
 ) {
-    let paths: BTreeSet<_> = fleet.history().acknowledged(account).iter().map(Write::path).collect();
+    let paths: BTreeSet<_> = fleet.history().acknowledged_writes(account).iter().map(Write::path).collect();
     for path in paths.iter().filter(|path| path.starts_with(prefix) && !path.ends_with("temporary")) {
-        let expected = fleet.history().current(account, path, (moment - SKEW, moment + SKEW));
-        let Some(expected) = expected.filter(|expected| deletes || expected.is_some()) else { continue };
+        let expected = fleet.history().certain_value(
+            account,
+            path,
+            (restore_point - CLOCK_SKEW_MS, restore_point + CLOCK_SKEW_MS),
+        );
+
+        let Some(expected) = expected.filter(|expected| deletes_newer_objects || expected.is_some()) else { continue };
         let reply = fleet.send(account, Request::new("GET", path)).await;
         let history = fleet.history();
-        let rewrites = history.of(account, &history.rewriting).filter(|event| event.until() >= began).count();
-        let changes =
+        let rewrite_count = history
+            .events_of(account, &history.rewriting_kinds)
+            .filter(|event| event.latest_effect_at() >= started_at)
+            .count();
+
+        let change_kinds =
             ["put", "delete", "delete-version", "delete-bucket", "tag", "hold", "lift-hold", "purge", "delete-account"];
-        if rewrites == 1
-            && !history.since(began - SKEW, account, &changes)
-            && !exemptions::may_lack_past(&history, account)
+        if rewrite_count == 1
+            && !history.has_event_since(started_at - CLOCK_SKEW_MS, account, &change_kinds)
+            && !exemptions::may_lack_undo_log(&history, account)
         {
-            fleet.count("objects brought back".into());
-            compare(fleet, Rule::Truthful, path, expected, &reply);
+            fleet.increment_count("objects brought back".into());
+            check_get_response(fleet, Rule::Truthful, path, expected, &reply);
         }
     }
 }

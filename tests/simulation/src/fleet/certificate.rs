@@ -1,23 +1,24 @@
-//! Stands in for the load test, which needs real processes. The control plane's checks of the certificate are real.
+//! Issues a cell's certificate (the signed result of a load test) without running the load test, which needs real
+//! processes. The control plane still checks the certificate as usual.
 
-use super::programs::{FLEET_KEY, write};
+use super::programs::{FLEET_KEY, write_file};
 use bulkhead_api::certificate::{CERTIFICATE_VERSION, Criterion, Machine, SigningKey, Statement, Threshold};
-use bulkhead_control_plane::provision::nodes::Of;
+use bulkhead_control_plane::provision::nodes::CellRef;
 use bulkhead_model::certification::{Phase, Profile};
 use bulkhead_service::build;
 use std::time::Duration;
 
 const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// Writes the files that a successful certification leaves. Nothing is measured.
-pub fn issue(Of { id, cell }: Of<'_>) {
+/// Writes the files that a successful certification would produce, without measuring anything.
+pub fn issue(CellRef { id, cell }: CellRef<'_>) {
     let cpu_model = "simulated".into();
     let kernel = "simulated".into();
     let statement = Statement {
         version: CERTIFICATE_VERSION,
         blueprint: cell.blueprint.clone(),
         blueprint_hash: cell.blueprint_hash.clone(),
-        build: build::own().into(),
+        build: build::current().into(),
         cell: id.clone(),
         machine: Machine { cpus: 1, cpu_model, memory_bytes: 1 << 30, kernel, shared_with_load_test: false },
         profile: Profile::Quick,
@@ -26,11 +27,16 @@ pub fn issue(Of { id, cell }: Of<'_>) {
         phases: Vec::new(),
         criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).into(),
     };
-    let attempt = format!("cells/{id}/certification/{}", cell.since.0);
-    write(&format!("{attempt}/certificate.json"), &statement.sign(&SigningKey::from_seed(&FLEET_KEY)).to_json());
+
+    let attempt_dir = format!("cells/{id}/certification/{}", cell.since.0);
+    write_file(
+        &format!("{attempt_dir}/certificate.json"),
+        &statement.sign(&SigningKey::from_seed(&FLEET_KEY)).to_json(),
+    );
+
     let ended_process = r#"{
         "name": "certification", "role": "certification", "node": 0, "argv": [], "addresses": {}, "log": "log",
         "held": false, "pid": 2147483647, "start_ticks": 0, "boot": "simulated"
     }"#;
-    write(&format!("{attempt}/certification.json"), ended_process);
+    write_file(&format!("{attempt_dir}/certification.json"), ended_process);
 }

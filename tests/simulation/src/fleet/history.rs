@@ -1,19 +1,20 @@
-//! The requests of tenants and the operator with their results, and the cells that faults have destroyed.
+//! The history of a fleet simulation run: the requests of tenants and the operator with their results, and the cells
+//! that faults have destroyed.
 
-use super::{oracle::copies::Inventory, programs::Cell, provisioner::Losses};
+use super::{oracle::copies::Inventory, programs::CellNumber, provisioner::Losses};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const MINUTE: u64 = 60_000;
-pub const DAY: u64 = 24 * 60 * MINUTE;
-/// More than the clocks of two machines differ.
-pub const SKEW: u64 = 100;
+pub const MINUTE_MS: u64 = 60_000;
+pub const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+/// An upper bound on the difference between the clocks of two machines.
+pub const CLOCK_SKEW_MS: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Done,
     /// The request or command had no effect.
-    Refused,
+    Rejected,
     /// The request or command may have taken effect, in whole or in part, or may do so later.
     Unknown,
 }
@@ -22,14 +23,14 @@ pub enum Outcome {
 #[derive(Debug, Clone)]
 pub struct Event {
     pub kind: &'static str,
-    /// `None` if it may concern any account.
+    /// `None` if the event may concern any account.
     pub account: Option<usize>,
     pub subject: String,
-    pub began: u64,
-    pub ended: u64,
+    pub started_at: u64,
+    pub ended_at: u64,
     pub outcome: Outcome,
-    /// The cell that answered a request.
-    pub cell: Option<Cell>,
+    /// The cell that responded to a request.
+    pub cell: Option<CellNumber>,
     pub request_id: Option<String>,
     /// The text that a command printed.
     pub output: String,
@@ -40,35 +41,37 @@ impl Event {
         self.outcome == Outcome::Done
     }
 
-    /// The name of the request's messages in an `Inventory`.
+    /// Returns the text that represents this request's queue messages in an `Inventory` (a listing of the cells'
+    /// contents).
     pub fn message_name(&self) -> String {
         format!("message of {}", self.request_id.as_deref().expect("a response"))
     }
 
-    /// The last moment at which it may take effect.
-    pub fn until(&self) -> u64 {
-        if self.is_done() { self.ended } else { u64::MAX / 2 }
+    /// The latest time at which the event may take effect.
+    pub fn latest_effect_at(&self) -> u64 {
+        if self.is_done() { self.ended_at } else { u64::MAX / 2 }
     }
 }
 
-/// An attempt to store an object. Its path and size identify it. Only a copy has the size of another write.
+/// An attempt to store an object, identified by its path and size. Every write has a unique size, except that a copy
+/// has the size of its source.
 #[derive(Debug, Clone)]
 pub struct Write {
     pub account: usize,
     pub bucket: String,
     pub key: &'static str,
     pub size: usize,
-    /// Its position among the events.
-    pub event: usize,
+    /// The index of the write's event in the history.
+    pub event_index: usize,
     pub version: Option<String>,
     pub kms_key: Option<String>,
-    /// The body, if it has pieces in common with others.
-    pub overlapping: Option<Bytes>,
+    /// The body, if it has deduplication pieces in common with other writes.
+    pub overlapping_body: Option<Bytes>,
 }
 
 impl Write {
     pub fn body(&self) -> Bytes {
-        self.overlapping.clone().unwrap_or_else(|| self.size.to_string().bytes().cycle().take(self.size).collect())
+        self.overlapping_body.clone().unwrap_or_else(|| self.size.to_string().bytes().cycle().take(self.size).collect())
     }
 
     pub fn class(&self) -> &'static str {
@@ -79,7 +82,7 @@ impl Write {
         format!("{}/{}", self.bucket, self.key)
     }
 
-    /// The subject of events that concern this version.
+    /// Returns the text that events about this version have as their `subject`.
     pub fn name(&self) -> String {
         format!("{} ({} bytes)", self.path(), self.size)
     }
@@ -87,10 +90,10 @@ impl Write {
 
 /// A forced failover or a restore: the account continues from a copy that may lack its last changes.
 #[derive(Debug, Clone)]
-pub struct Setback {
-    pub event: usize,
+pub struct AccountRollback {
+    pub event_index: usize,
     pub account: usize,
-    pub to: Option<Cell>,
+    pub target_cell: Option<CellNumber>,
     /// The operator was told that the copy has all changes from before this time.
     pub complete_until: u64,
 }
@@ -99,60 +102,70 @@ pub struct Setback {
 pub struct History {
     pub events: Vec<Event>,
     pub writes: Vec<Write>,
-    pub setbacks: Vec<Setback>,
-    /// For an account and a cell, the time up to which a copy there was reported to be complete.
-    pub copied: BTreeMap<(usize, Cell), u64>,
+    pub rollbacks: Vec<AccountRollback>,
+    /// For an account and a cell, the time up to which the copy in that cell was reported to be complete.
+    pub copied_until: BTreeMap<(usize, CellNumber), u64>,
     /// The cells that were destroyed or written off, and when.
-    pub lost: BTreeMap<Cell, u64>,
+    pub lost_cells: BTreeMap<CellNumber, u64>,
     pub losses: Losses,
     /// The contents of the cells at each time when the directory was destroyed.
-    pub at_recoveries: Vec<(u64, Inventory)>,
+    pub inventories_at_recovery: Vec<(u64, Inventory)>,
     /// The accounts that the fleet did not list at the last audit.
-    pub missing: BTreeSet<usize>,
+    pub missing_accounts: BTreeSet<usize>,
     /// The kinds of commands that may change which version of a key is current.
-    pub rewriting: Vec<&'static str>,
+    pub rewriting_kinds: Vec<&'static str>,
 }
 
 impl History {
     /// The events of these kinds that may have had an effect on the account.
-    pub fn of<'a>(&'a self, account: usize, kinds: &'a [&str]) -> impl Iterator<Item = &'a Event> + Clone {
+    pub fn events_of<'a>(&'a self, account: usize, kinds: &'a [&str]) -> impl Iterator<Item = &'a Event> + Clone {
         self.events.iter().filter(move |event| {
-            event.outcome != Outcome::Refused
-                && event.account.is_none_or(|of| of == account)
+            event.outcome != Outcome::Rejected
+                && event.account.is_none_or(|event_account| event_account == account)
                 && kinds.contains(&event.kind)
         })
     }
 
-    /// Whether one of those may have had its effect after `time`.
-    pub fn since(&self, time: u64, account: usize, kinds: &[&str]) -> bool {
-        self.of(account, kinds).any(|event| event.until() >= time)
+    /// Whether an event of these kinds may have had its effect on the account at or after `time`.
+    pub fn has_event_since(&self, time: u64, account: usize, kinds: &[&str]) -> bool {
+        self.events_of(account, kinds).any(|event| event.latest_effect_at() >= time)
     }
 
-    pub fn acknowledged(&self, account: usize) -> Vec<Write> {
-        let is_wanted = |write: &&Write| write.account == account && self.events[write.event].is_done();
-        self.writes.iter().filter(is_wanted).cloned().collect()
+    pub fn acknowledged_writes(&self, account: usize) -> Vec<Write> {
+        let is_acknowledged = |write: &&Write| write.account == account && self.events[write.event_index].is_done();
+        self.writes.iter().filter(is_acknowledged).cloned().collect()
     }
 
-    pub fn setbacks(&self, account: usize) -> impl Iterator<Item = (&Setback, &Event)> {
-        self.setbacks.iter().filter(move |one| one.account == account).map(|one| (one, &self.events[one.event]))
+    pub fn rollbacks(&self, account: usize) -> impl Iterator<Item = (&AccountRollback, &Event)> {
+        self.rollbacks
+            .iter()
+            .filter(move |rollback| rollback.account == account)
+            .map(|rollback| (rollback, &self.events[rollback.event_index]))
     }
 
     pub fn has_lost_cell_since(&self, change: &Event) -> bool {
-        self.lost.iter().any(|(cell, at)| *at >= change.began || change.cell == Some(*cell))
+        self.lost_cells.iter().any(|(cell, lost_at)| *lost_at >= change.started_at || change.cell == Some(*cell))
     }
 
-    /// The last of these changes, if it certainly took effect before `time` and after all others.
-    pub fn last<'a>(&self, changes: impl Iterator<Item = &'a Event>, time: u64) -> Option<&'a Event> {
+    /// Returns the last of these changes, if it certainly took effect before `time` and after all the others.
+    pub fn last_certain_change<'a>(&self, changes: impl Iterator<Item = &'a Event>, time: u64) -> Option<&'a Event> {
         let mut changes: Vec<_> = changes.collect();
-        let last = changes.pop().filter(|last| last.until() < time && !self.may_be_undone(last))?;
-        changes.iter().all(|other| other.until() < last.began).then_some(last)
+        let last = changes.pop().filter(|last| last.latest_effect_at() < time && !self.may_be_undone(last))?;
+        changes.iter().all(|other| other.latest_effect_at() < last.started_at).then_some(last)
     }
 
-    /// What a key held during the whole period, if that is certain: an object, or none.
-    pub fn current(&self, account: usize, path: &str, (from, to): (u64, u64)) -> Option<Option<Write>> {
-        let changes = self.of(account, &["put", "delete", "delete-version"]);
-        let last = self.last(changes.filter(|event| event.subject.starts_with(path) && event.began <= to), from)?;
-        let is_rewritten = self.of(account, &self.rewriting).any(|one| one.began <= to && one.until() >= last.began);
+    /// Returns the value that a key had during the whole period: `Some(Some(write))` if it held that object,
+    /// `Some(None)` if it did not exist, and `None` if the history does not determine it.
+    pub fn certain_value(&self, account: usize, path: &str, (from, to): (u64, u64)) -> Option<Option<Write>> {
+        let changes = self.events_of(account, &["put", "delete", "delete-version"]);
+        let last = self.last_certain_change(
+            changes.filter(|event| event.subject.starts_with(path) && event.started_at <= to),
+            from,
+        )?;
+
+        let is_rewritten = self
+            .events_of(account, &self.rewriting_kinds)
+            .any(|event| event.started_at <= to && event.latest_effect_at() >= last.started_at);
         let write = self.writes.iter().find(|write| write.name() == last.subject);
         (!is_rewritten && last.kind != "delete-version").then(|| write.cloned())
     }

@@ -1,6 +1,6 @@
-//! Restarts the nodes of cells with the builds that the control plane's rollout specifies.
+//! Restarts the simulated nodes of cells with the builds that the control plane's rollout specifies.
 
-use super::{programs::admin, world::Remote};
+use super::{programs::admin_address, world::WorldHandle};
 use crate::{builds::Build, net::HostId};
 use async_trait::async_trait;
 use bulkhead_cell_index::{apply::Index, format};
@@ -8,10 +8,10 @@ use bulkhead_control_plane::{
     directory::record::rollout::BuildRollout,
     provision::{
         ProvisionError,
-        programs::{Group, Process, Programs},
+        rollouts::{Process, ProcessGroup, RolloutProvisioner},
     },
 };
-use bulkhead_hosting::{run_file::Instance, wire::Running};
+use bulkhead_hosting::{protocol::RunningProcess, run_file::Instance};
 use bulkhead_model::{Blueprint, NodeId};
 use parking_lot::Mutex;
 use std::{
@@ -33,7 +33,7 @@ struct Installation {
 }
 
 pub struct Installer {
-    world: Remote,
+    world: WorldHandle,
     control_plane: HostId,
     /// The newest format that the old build reads.
     old_format: u8,
@@ -42,15 +42,16 @@ pub struct Installer {
     is_finished: AtomicBool,
 }
 
-/// The instance changes only with the build, so that a rollout does not blame the build for injected crashes.
-fn running(process: Process, build: &str) -> Process {
+/// Marks a process as running `build`. The instance changes only with the build, so that a rollout does not attribute
+/// injected crashes to the build.
+fn running_process(process: Process, build: &str) -> Process {
     let instance = Instance { pid: 1, start_ticks: 0, boot: build.into() };
-    let running = Some(Running { build: build.into(), instance, memory_bytes: 0 });
-    Process { running, is_excused: false, has_build: true, ..process }
+    let running = Some(RunningProcess { build: build.into(), instance, memory_bytes: 0 });
+    Process { running, is_expected_down: false, has_build: true, ..process }
 }
 
 impl Installer {
-    pub fn new(world: Remote, control_plane: HostId, old_format: u8) -> Self {
+    pub fn new(world: WorldHandle, control_plane: HostId, old_format: u8) -> Self {
         let (nodes, is_on_trial, is_finished) = Default::default();
         Self { world, control_plane, old_format, nodes, is_on_trial, is_finished }
     }
@@ -64,7 +65,8 @@ impl Installer {
     pub fn launch(&self, host: HostId, blueprint: &Blueprint) -> Build {
         let mut nodes = self.nodes.lock();
         let Installation { process, build } = nodes.get_mut(&host).expect("every node is installed");
-        *process = running(process.clone(), build);
+        *process = running_process(process.clone(), build);
+
         let newest_format = if build == NEW_BUILD { format::NEWEST } else { self.old_format };
         Build {
             index: Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure()),
@@ -75,32 +77,47 @@ impl Installer {
 }
 
 #[async_trait]
-impl Programs for Installer {
+impl RolloutProvisioner for Installer {
     fn home(&self) -> PathBuf {
         ".".into()
     }
 
-    fn has_listened(&self) -> bool {
+    fn is_report_grace_period_over(&self) -> bool {
         true
     }
 
-    /// The control plane counts as upgraded, and the routers take no part.
+    /// Lists the processes that take part in a rollout. The control plane is reported as already upgraded, and the
+    /// routers are omitted.
     fn processes(&self, _: &str) -> Result<Vec<Process>, ProvisionError> {
         let id = self.control_plane;
-        let own = Process::silent("control-plane".into(), Group::ControlPlane, NodeId(id as u64), admin(id), None);
-        Ok(self.nodes.lock().values().map(|node| node.process.clone()).chain([running(own, NEW_BUILD)]).collect())
+        let control_plane_process = Process::unreported(
+            "control-plane".into(),
+            ProcessGroup::ControlPlane,
+            NodeId(id as u64),
+            admin_address(id),
+            None,
+        );
+
+        Ok(self
+            .nodes
+            .lock()
+            .values()
+            .map(|node| node.process.clone())
+            .chain([running_process(control_plane_process, NEW_BUILD)])
+            .collect())
     }
 
-    async fn follow(&self, rollout: &BuildRollout) -> Result<(), ProvisionError> {
-        self.is_on_trial.store(rollout.on_trial().is_some(), Ordering::Relaxed);
-        self.is_finished.store(rollout.on_trial().is_none(), Ordering::Relaxed);
+    async fn apply_rollout(&self, rollout: &BuildRollout) -> Result<(), ProvisionError> {
+        self.is_on_trial.store(rollout.trial_build().is_some(), Ordering::Relaxed);
+        self.is_finished.store(rollout.trial_build().is_none(), Ordering::Relaxed);
         for (&host, Installation { process, build }) in self.nodes.lock().iter_mut() {
-            let wanted = rollout.build_of(&process.name, None);
-            if rollout.restarts(&process.name) && build != wanted {
-                *build = wanted.into();
-                self.world.order(move |world| world.restart_gracefully(host));
+            let requested_build = rollout.build_of(&process.name, None);
+            if rollout.is_restarting(&process.name) && build != requested_build {
+                *build = requested_build.into();
+                self.world.action(move |world| world.restart_gracefully(host));
             }
         }
+
         Ok(())
     }
 }

@@ -1,10 +1,10 @@
-//! The operator, who runs the real `bulkhead` command line.
+//! The simulated operator, who runs the real `bulkhead` command line.
 
 use super::{
     features::Rule,
     history::Outcome,
     plan::{ACCOUNTS, Step},
-    programs::{Cell, number},
+    programs::{CellNumber, cell_number},
     scenario::Fleet,
 };
 use bulkhead_api::Account;
@@ -13,11 +13,11 @@ use bulkhead_model::AccountId;
 use clap::FromArgMatches as _;
 use serde::de::DeserializeOwned;
 
-/// How long the operator waits for an operation before turning to something else.
-pub const WAIT: &str = "--wait 8";
+/// The option that limits how long the operator waits for an operation.
+pub const WAIT_OPTION: &str = "--wait 8";
 
 /// The parts of messages from which an operator learns that a failed command may still have an effect.
-const UNCERTAIN: [&str; 8] = [
+const UNCERTAIN_PHRASES: [&str; 8] = [
     "not answer",
     "not confirm",
     "not known",
@@ -29,23 +29,23 @@ const UNCERTAIN: [&str; 8] = [
 ];
 
 pub fn is_uncertain(message: &str) -> bool {
-    !message.contains("the directory is being") && UNCERTAIN.iter().any(|part| message.contains(part))
+    !message.contains("the directory is being") && UNCERTAIN_PHRASES.iter().any(|part| message.contains(part))
 }
 
 /// The result of a command.
-pub struct Told {
-    pub began: u64,
+pub struct CommandResult {
+    pub started_at: u64,
     pub outcome: Outcome,
     pub text: String,
     output: Option<Output>,
 }
 
-impl Told {
+impl CommandResult {
     pub fn is_done(&self) -> bool {
         self.outcome == Outcome::Done
     }
 
-    /// What `--json` prints. A command that skips something prints it too.
+    /// Parses the output that `--json` prints. The JSON is printed even if the command only partly succeeds.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
         let output = self.output.as_ref().ok_or_else(|| self.text.clone())?;
         Ok(serde_json::from_str(&output.render(true)).expect("the documented JSON"))
@@ -53,90 +53,118 @@ impl Told {
 }
 
 impl Fleet {
-    pub fn id(&self, account: usize) -> AccountId {
+    pub fn account_id(&self, account: usize) -> AccountId {
         self.tenant(account).id
     }
 
-    pub fn index(&self, id: AccountId) -> usize {
-        (0..ACCOUNTS).find(|account| self.id(*account) == id).expect("nobody else has an account")
+    pub fn account_index(&self, id: AccountId) -> usize {
+        (0..ACCOUNTS).find(|account| self.account_id(*account) == id).expect("the id belongs to a simulated account")
     }
 
     /// Runs a command without recording it.
-    pub async fn execute(&self, line: &str) -> Told {
-        let line = format!("bulkhead {line} --data . --endpoint {}", self.shape.apis().join(","));
+    pub async fn run_cli(&self, line: &str) -> CommandResult {
+        let line = format!("bulkhead {line} --data . --endpoint {}", self.layout.apis().join(","));
         let matches = self.parser.borrow_mut().try_get_matches_from_mut(line.split_whitespace());
         let arguments = matches.and_then(|mut matches| Arguments::from_arg_matches_mut(&mut matches));
-        let began = self.now();
+        let started_at = self.now();
         let arguments = arguments.unwrap_or_else(|error| panic!("{line}: {error}"));
-        let is_mild = line.starts_with("bulkhead health") && arguments.failure_status() < 2;
+        let is_warning_only = line.starts_with("bulkhead health") && arguments.failure_status() < 2;
         let result = bulkhead_cli::run(arguments).await;
-        self.require(!is_mild || result.is_ok(), Rule::Health, || "health only warns when it gets no answer".into());
+        self.require(!is_warning_only || result.is_ok(), Rule::Health, || {
+            "health only warns when it gets no answer".into()
+        });
+
         let text = result.as_ref().map_or_else(ToString::to_string, |output| output.render(false));
         let outcome = match &result {
             Ok(output) if output.status == 0 => Outcome::Done,
-            Err(CliError::Refused(why)) if !is_uncertain(why) => Outcome::Refused,
-            // Too fast for any call to have succeeded before.
-            Err(CliError::Unreachable { .. }) if self.now() - began < 8 => Outcome::Refused,
+            Err(CliError::Failed(reason)) if !is_uncertain(reason) => Outcome::Rejected,
+            // The command failed so quickly that none of its calls can have reached the control plane.
+            Err(CliError::Unreachable { .. }) if self.now() - started_at < 8 => Outcome::Rejected,
             Ok(_) | Err(_) => Outcome::Unknown,
         };
-        Told { began, outcome, text: text.split_whitespace().collect::<Vec<_>>().join(" "), output: result.ok() }
+
+        CommandResult {
+            started_at,
+            outcome,
+            text: text.split_whitespace().collect::<Vec<_>>().join(" "),
+            output: result.ok(),
+        }
     }
 
-    /// Runs a command that changes nothing.
-    pub async fn show<T: DeserializeOwned>(&self, line: &str) -> Result<T, String> {
-        self.execute(line).await.json()
+    /// Runs a read-only command and parses its JSON output.
+    pub async fn query<T: DeserializeOwned>(&self, line: &str) -> Result<T, String> {
+        self.run_cli(line).await.json()
     }
 
-    /// As [`Self::show`], in a fleet that has settled.
-    pub async fn read<T: DeserializeOwned>(&self, line: &str) -> T {
-        self.eventually(async || self.show(line).await).await.unwrap_or_else(|why| panic!("bulkhead {line}: {why}"))
+    /// Like [`Self::query`], but retries, and panics if the command keeps failing. Use it only after the fleet has
+    /// recovered from its faults.
+    pub async fn query_with_retries<T: DeserializeOwned>(&self, line: &str) -> T {
+        self.eventually(async || self.query(line).await)
+            .await
+            .unwrap_or_else(|reason| panic!("bulkhead {line}: {reason}"))
     }
 
     /// Runs a command, and records it as an event of this kind.
-    pub async fn command(&self, kind: &'static str, account: impl Into<Option<usize>>, line: String) -> Told {
-        let event = self.begin(kind, account.into(), line.clone());
+    pub async fn run_command(
+        &self,
+        kind: &'static str,
+        account: impl Into<Option<usize>>,
+        line: String,
+    ) -> CommandResult {
+        let event_index = self.begin_event(kind, account.into(), line.clone());
         self.log(format!("bulkhead {line}"));
-        let told = self.execute(&line).await;
-        self.end(event, told.outcome);
-        self.history_mut().events[event].output.clone_from(&told.text);
-        self.log(format!("  {kind}: {:?}: {:.400}", told.outcome, told.text));
-        told
+        let command_result = self.run_cli(&line).await;
+        self.end_event(event_index, command_result.outcome);
+        self.history_mut().events[event_index].output.clone_from(&command_result.text);
+        self.log(format!("  {kind}: {:?}: {:.400}", command_result.outcome, command_result.text));
+        command_result
     }
 
-    /// Runs the command that a message suggests, if one starts with these words.
-    pub async fn follow_advice(&self, message: &str, words: &str) {
+    /// Runs the command that a message suggests, if one starts with `prefix`.
+    pub async fn follow_advice(&self, message: &str, prefix: &str) {
         if let Some(line) =
-            message.split('`').filter_map(|part| part.strip_prefix("bulkhead ")).find(|line| line.starts_with(words))
+            message.split('`').filter_map(|part| part.strip_prefix("bulkhead ")).find(|line| line.starts_with(prefix))
         {
-            self.command("advice", None, line.into()).await;
+            self.run_command("advice", None, line.into()).await;
         }
     }
 
     /// The account as the operator sees it, or `None` if the fleet does not have it.
     pub async fn account(&self, account: usize) -> Result<Option<Account>, String> {
-        let all: Vec<Account> = self.show("account list").await?;
-        Ok(all.into_iter().find(|one| one.account_id == self.id(account)))
+        let accounts: Vec<Account> = self.query("account list").await?;
+        Ok(accounts.into_iter().find(|record| record.account_id == self.account_id(account)))
     }
 
-    /// The account's cell, or a guess if the control plane does not say.
-    pub async fn home(&self, account: usize) -> Cell {
-        let last = self.history().of(account, &["put"]).filter_map(|event| event.cell).last();
-        self.account(account).await.ok().flatten().map(|known| number(known.cell.as_str())).or(last).unwrap_or(1)
+    /// The account's cell, or a guess if the control plane does not report it.
+    pub async fn current_cell(&self, account: usize) -> CellNumber {
+        let last_cell = self.history().events_of(account, &["put"]).filter_map(|event| event.cell).last();
+        self.account(account)
+            .await
+            .ok()
+            .flatten()
+            .map(|record| cell_number(record.cell.as_str()))
+            .or(last_cell)
+            .unwrap_or(1)
     }
 
-    /// The cell at which a step is aimed: usually that of its account.
-    pub async fn target(&self, step: Step) -> Cell {
-        let home = self.home(step.account).await;
+    /// The cell that a step affects: usually that of its account.
+    pub async fn target_cell(&self, step: Step) -> CellNumber {
+        let current_cell = self.current_cell(step.account).await;
         step.pick_any("cell", &self.provisioner.cells())
-            .filter(|_| !step.is_aimed() && step.one_in("any cell", 3))
-            .unwrap_or(home)
+            .filter(|_| !step.is_scripted() && step.one_in("any cell", 3))
+            .unwrap_or(current_cell)
     }
 
-    /// Checks that `health` reports a problem whose kind or text has this word, for as long as `is_at_risk`.
-    pub async fn expect_warning(&self, word: &str, is_at_risk: impl Fn() -> bool) {
-        let told = self.execute("health").await;
-        let is_silent = told.output.is_some() && !told.text.contains(word) && !told.text.contains("health-unknown");
-        self.count("health checks".into());
-        self.require(!is_silent || !is_at_risk(), Rule::Health, || format!("{word} is not reported: {}", told.text));
+    /// Checks that `health` reports a problem whose kind or description contains `expected_text`, provided that
+    /// `is_at_risk` returns true.
+    pub async fn expect_warning(&self, expected_text: &str, is_at_risk: impl Fn() -> bool) {
+        let command_result = self.run_cli("health").await;
+        let is_unreported = command_result.output.is_some()
+            && !command_result.text.contains(expected_text)
+            && !command_result.text.contains("health-unknown");
+        self.increment_count("health checks".into());
+        self.require(!is_unreported || !is_at_risk(), Rule::Health, || {
+            format!("{expected_text} is not reported: {}", command_result.text)
+        });
     }
 }

@@ -1,15 +1,15 @@
-//! The programs of a fleet: their hosts, configurations and disks.
+//! The programs of a simulated fleet: their hosts, configurations and disks.
 
-use super::{installer::Installer, provisioner::Provisioner, shape::Shape};
+use super::{installer::Installer, layout::FleetLayout, provisioner::Provisioner};
 use crate::{
-    bays::Bays,
-    host::{Down, TOKEN},
+    disk_slots::DiskSlots,
+    host::{CrashKind, TOKEN},
     net::{HostId, PEER_PORT, S3_PORT, address},
 };
 use bulkhead_cell::node::SimulatedDisks;
 use bulkhead_cell_chunks::disk::FaultyDisk;
-use bulkhead_control_plane::node::Simulated;
-use bulkhead_replica::MemoryDisk;
+use bulkhead_control_plane::node::SimulatedParts;
+use bulkhead_raft_store::MemoryDisk;
 use bulkhead_router::console::ConsoleFactory;
 use bulkhead_service::{Env, env::Rng, telemetry::Metrics};
 use futures::{FutureExt as _, future::BoxFuture};
@@ -20,49 +20,49 @@ pub const ADMIN_PORT: u16 = 8_000;
 pub const ENDPOINT_PORT: u16 = 9_000;
 pub const REGIONS: [&str; 2] = ["east", "west"];
 pub const FLEET_KEY: [u8; 32] = [0x77; 32];
-/// One in each region.
+/// One router in each region.
 pub const ROUTERS: [HostId; 2] = [801, 802];
 pub const WORKERS: [[HostId; 2]; 2] = [[851, 852], [861, 862]];
 /// The run's temporary directory, under a name that is the same in every run.
 pub const ROOT: &str = "/proc/self/cwd";
 
 /// The number of a cell: `c1` is 1. Odd cells are in the first region.
-pub type Cell = usize;
+pub type CellNumber = usize;
 
-pub fn region(cell: Cell) -> usize {
+pub fn region_index(cell: CellNumber) -> usize {
     (cell + 1) % 2
 }
 
-pub fn number(cell: &str) -> Cell {
+pub fn cell_number(cell: &str) -> CellNumber {
     cell.trim_start_matches('c').parse().expect("cells are named c1, c2 and so on")
 }
 
-pub fn admin(host: HostId) -> SocketAddr {
+pub fn admin_address(host: HostId) -> SocketAddr {
     address(ADMIN_PORT, host)
 }
 
-pub fn data(host: HostId) -> PathBuf {
+pub fn data_dir(host: HostId) -> PathBuf {
     format!("hosts/{host}").into()
 }
 
-pub fn write(file: &str, text: &str) {
+pub fn write_file(file: &str, text: &str) {
     fs::create_dir_all(PathBuf::from(file).parent().expect("a relative path")).expect("a writable directory");
     fs::write(file, text).expect("a writable directory");
 }
 
 /// Writes the files that all programs share.
-pub fn write_files(shape: Shape) {
-    write("blueprints/dev.toml", &toml::to_string(&shape.blueprint()).expect("plain values"));
-    if shape.is_coded(1) {
-        write("blueprints/dev-coded.toml", &toml::to_string(&shape.blueprint_of(1)).expect("plain values"));
+pub fn write_files(layout: FleetLayout) {
+    write_file("blueprints/dev.toml", &toml::to_string(&layout.blueprint()).expect("plain values"));
+    if layout.is_coded(1) {
+        write_file("blueprints/dev-coded.toml", &toml::to_string(&layout.blueprint_of(1)).expect("plain values"));
     }
-    write("machine.token", TOKEN);
-    write("admin.token", &TOKEN.to_uppercase());
-    write("worker.token", &format!("{TOKEN}-for-workers"));
-    write("fleet.key", &hex::encode(FLEET_KEY));
+    write_file("machine.token", TOKEN);
+    write_file("admin.token", &TOKEN.to_uppercase());
+    write_file("worker.token", &format!("{TOKEN}-for-workers"));
+    write_file("fleet.key", &hex::encode(FLEET_KEY));
 }
 
-pub fn parse<T: DeserializeOwned>(text: &str) -> T {
+pub fn parse_config<T: DeserializeOwned>(text: &str) -> T {
     toml::from_str(text).expect("a valid configuration")
 }
 
@@ -74,13 +74,13 @@ pub struct NodeProgram {
     pub index: MemoryDisk,
     /// The chunk directory on the disk of the index.
     pub chunks: FaultyDisk,
-    pub bays: Bays,
+    pub disk_slots: DiskSlots,
     pub installer: Arc<Installer>,
 }
 
 impl NodeProgram {
-    pub fn cell(&self) -> Cell {
-        number(self.config.file.cell.as_str())
+    pub fn cell(&self) -> CellNumber {
+        cell_number(self.config.file.cell.as_str())
     }
 }
 
@@ -92,19 +92,20 @@ pub enum Program {
     Worker(Box<bulkhead_worker::Config>),
 }
 
-type Started = Result<Box<dyn Any + Send>, String>;
+type StartResult = Result<Box<dyn Any + Send>, String>;
 
 impl Program {
-    pub fn control_plane(id: HostId, shape: Shape, provisioner: Arc<Provisioner>) -> Self {
+    pub fn control_plane(id: HostId, layout: FleetLayout, provisioner: Arc<Provisioner>) -> Self {
         let member = |id| format!("{{ node = {id}, az = 'az-{id}', peer = '{}' }}", address(PEER_PORT, id));
-        let members = shape.control_planes().into_iter().map(member).collect::<Vec<_>>().join(", ");
-        let api = admin(id);
-        let apis = shape.apis();
+        let members = layout.control_planes().into_iter().map(member).collect::<Vec<_>>().join(", ");
+        let api = admin_address(id);
+        let apis = layout.apis();
         let peer = address(PEER_PORT, id);
-        let data = data(id);
-        let is_waived = !shape.is_single_cell();
-        let region = if shape.has_built_in_worker { REGIONS[0] } else { "elsewhere" };
-        let config = parse(&format!(
+        let data = data_dir(id);
+        let is_certification_waived = !layout.is_single_cell();
+        let region = if layout.has_built_in_worker { REGIONS[0] } else { "elsewhere" };
+
+        let config = parse_config(&format!(
             "node = {id}
              az = 'az-{id}'
              data = {data:?}
@@ -120,17 +121,18 @@ impl Program {
              probe_seconds = 0
              workers.region = '{region}'
              provision.local = {{ dir = 'cells', run = 'run', binaries = 'bin', port_base = 1, region = 'east' }}
-             certification = {{ key_file = 'fleet.key', waived = {is_waived} }}"
+             certification = {{ key_file = 'fleet.key', waived = {is_certification_waived} }}"
         ));
+
         Self::ControlPlane(config, MemoryDisk::default(), provisioner)
     }
 
-    pub fn router(id: HostId, shape: Shape) -> Self {
-        let data = data(id);
+    pub fn router(id: HostId, layout: FleetLayout) -> Self {
+        let data = data_dir(id);
         let s3 = address(S3_PORT, id);
-        let admin = admin(id);
-        let apis = shape.apis();
-        Self::Router(parse(&format!(
+        let admin = admin_address(id);
+        let apis = layout.apis();
+        Self::Router(parse_config(&format!(
             "data = {data:?}
              s3 = '{s3}'
              admin = '{admin}'
@@ -139,10 +141,10 @@ impl Program {
         )))
     }
 
-    pub fn worker(id: HostId, region: &str, shape: Shape) -> Self {
-        let admin = admin(id);
-        let apis = shape.apis();
-        Self::Worker(parse(&format!(
+    pub fn worker(id: HostId, region: &str, layout: FleetLayout) -> Self {
+        let admin = admin_address(id);
+        let apis = layout.apis();
+        Self::Worker(parse_config(&format!(
             "name = 'worker-{id}'
              region = '{region}'
              admin = '{admin}'
@@ -151,50 +153,61 @@ impl Program {
         )))
     }
 
-    /// The program runs until the result is dropped together with its runtime.
-    pub fn start(&self, env: Env) -> BoxFuture<'static, Started> {
-        fn erased(started: Result<impl Any + Send, impl Debug>) -> Started {
-            Ok(Box::new(started.map_err(|error| format!("{error:?}"))?))
+    /// Starts the program. It runs until the result is dropped together with its runtime.
+    pub fn start(&self, env: Env) -> BoxFuture<'static, StartResult> {
+        fn erase_type(result: Result<impl Any + Send, impl Debug>) -> StartResult {
+            Ok(Box::new(result.map_err(|error| format!("{error:?}"))?))
         }
+
         match self.clone() {
             Self::Node(node) => {
-                let NodeProgram { host, config, index, chunks, bays, installer } = *node;
-                let further = bays.opener(chunks.clone(), env.clone());
+                let NodeProgram { host, config, index, chunks, disk_slots, installer } = *node;
+                let data_disk_opener = disk_slots.opener(chunks.clone(), env.clone());
                 let build = installer.launch(host, &config.blueprint);
-                let disks = SimulatedDisks { index, chunks: Arc::new(chunks), further, machine: Some(Arc::new(build)) };
-                bulkhead_cell::node::Node::simulate(config, env, disks).map(erased).boxed()
+                let disks = SimulatedDisks {
+                    index,
+                    chunks: Arc::new(chunks),
+                    additional: data_disk_opener,
+                    machine: Some(Arc::new(build)),
+                };
+
+                bulkhead_cell::node::Node::simulate(config, env, disks).map(erase_type).boxed()
             }
-            Self::ControlPlane(config, disk, nodes) => {
-                let programs = nodes.installer.clone();
-                bulkhead_control_plane::node::Node::simulate(*config, env, Simulated { disk, nodes, programs })
-                    .map(erased)
-                    .boxed()
+            Self::ControlPlane(config, disk, provisioner) => {
+                let installer = provisioner.installer.clone();
+                bulkhead_control_plane::node::Node::simulate(
+                    *config,
+                    env,
+                    SimulatedParts { disk, node_provisioner: provisioner, rollout_provisioner: installer },
+                )
+                .map(erase_type)
+                .boxed()
             }
             Self::Worker(config) => {
-                bulkhead_worker::Worker::start(*config, env, Metrics::detached()).map(erased).boxed()
+                bulkhead_worker::Worker::start(*config, env, Metrics::detached()).map(erase_type).boxed()
             }
             Self::Router(config) => {
                 let no_console: ConsoleFactory = |_, _, _| panic!("no console is configured");
-                async move { erased(bulkhead_router::start(env, &config, Metrics::detached(), no_console).await) }
+                async move { erase_type(bulkhead_router::start(env, &config, Metrics::detached(), no_console).await) }
                     .boxed()
             }
         }
     }
 
-    /// Leaves the disks as a crash does.
-    pub fn crash(&mut self, how: Down, rng: &Rng) {
-        match (self, how) {
-            (Self::Node(node), Down::Kill) => {
+    /// Applies the effects of a crash to the program's disks.
+    pub fn crash(&mut self, crash_kind: CrashKind, rng: &Rng) {
+        match (self, crash_kind) {
+            (Self::Node(node), CrashKind::Kill) => {
                 node.chunks = node.chunks.kill();
-                node.bays.crash(how);
+                node.disk_slots.crash(crash_kind);
             }
-            (Self::Node(node), Down::Power) => {
+            (Self::Node(node), CrashKind::Power) => {
                 node.index.crash(rng);
                 node.chunks = node.chunks.crash();
-                node.bays.crash(how);
+                node.disk_slots.crash(crash_kind);
             }
-            (Self::ControlPlane(_, disk, _), Down::Power) => disk.crash(rng),
-            (Self::ControlPlane(..), Down::Kill) | (Self::Router(_) | Self::Worker(_), _) => {}
+            (Self::ControlPlane(_, disk, _), CrashKind::Power) => disk.crash(rng),
+            (Self::ControlPlane(..), CrashKind::Kill) | (Self::Router(_) | Self::Worker(_), _) => {}
         }
     }
 }

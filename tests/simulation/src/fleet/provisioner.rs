@@ -1,18 +1,21 @@
-//! Gives the control plane simulated machines for its cells.
+//! A provisioner that gives the control plane simulated machines for its cells.
 
 use super::{
     certificate,
-    features::disasters::faults::hand_over,
+    features::disasters::faults::reassign_disks,
     installer::Installer,
+    layout::{self, FleetLayout, LARGE_CELL_NODES},
     oracle::copies::Loss,
-    programs::{Cell, ENDPOINT_PORT, NodeProgram, Program, REGIONS, admin, data, number, parse, region, write},
-    shape::{self, LARGE_CELL_NODES, Shape},
-    world::Remote,
+    programs::{
+        CellNumber, ENDPOINT_PORT, NodeProgram, Program, REGIONS, admin_address, cell_number, data_dir, parse_config,
+        region_index, write_file,
+    },
+    world::WorldHandle,
 };
 use crate::{
-    bays::Bays,
     builds::OLD_FORMAT,
-    host::{Down, TOKEN, token},
+    disk_slots::DiskSlots,
+    host::{CrashKind, TOKEN, token},
     net::{HostId, PEER_PORT, S3_PORT, address},
 };
 use async_trait::async_trait;
@@ -22,8 +25,8 @@ use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_cell_index::format;
 use bulkhead_control_plane::provision::{
     ProvisionError,
-    nodes::{Nodes, Of, Progress},
-    programs::Process,
+    nodes::{CellRef, NodeProvisioner, Progress},
+    rollouts::Process,
 };
 use bulkhead_model::{Az, Blueprint, CellId, NodeId};
 use parking_lot::Mutex;
@@ -33,120 +36,135 @@ use std::{
     time::Duration,
 };
 
-/// The first host for new nodes. A run replaces nodes in only one cell.
-pub const SPARE_HOSTS: HostId = 700;
+/// The first host number for replacement nodes. One range is enough, because a run replaces nodes in only one cell.
+pub const FIRST_SPARE_HOST: HostId = 700;
 
-pub type Losses = Arc<Mutex<BTreeMap<Cell, Loss>>>;
-type Provided<T> = Result<T, ProvisionError>;
+pub type Losses = Arc<Mutex<BTreeMap<CellNumber, Loss>>>;
+type ProvisionResult<T> = Result<T, ProvisionError>;
 
-/// A recovered directory skips a thousand node ids, but a host's number must fit into its ports.
+/// Returns the host for a replacement node. Node ids jump by 1,000 after a directory recovery, but host numbers must
+/// stay below 1,000 because they are added to port numbers.
 fn spare_host(node: usize) -> HostId {
-    SPARE_HOSTS + node % 1_000
+    FIRST_SPARE_HOST + node % 1_000
 }
 
-fn name(cell: Cell) -> CellId {
+fn cell_id(cell: CellNumber) -> CellId {
     format!("c{cell}").parse().expect("a label")
 }
 
 pub struct Provisioner {
-    shape: Shape,
+    layout: FleetLayout,
     pub has_endpoints: bool,
-    world: Remote,
+    world: WorldHandle,
     pub installer: Arc<Installer>,
-    /// Every cell that was ever made, with the nodes that still exist.
-    cells: Mutex<BTreeMap<Cell, Vec<(CellId, CellNode)>>>,
-    /// The cell that gets nine nodes. A blueprint of its own would need a certification.
-    pub large: Mutex<Option<Cell>>,
-    retired: Mutex<BTreeSet<NodeId>>,
-    /// The data disks that the replacement of each node gets.
-    pub salvaged: Mutex<BTreeMap<NodeId, Bays>>,
+    /// Every cell that was ever created, with the nodes that still exist.
+    cells: Mutex<BTreeMap<CellNumber, Vec<(CellId, CellNode)>>>,
+    /// The cell that gets nine nodes, if any. It overrides the blueprint's node count, because a separate blueprint
+    /// would have to be certified.
+    pub large_cell: Mutex<Option<CellNumber>>,
+    retired_nodes: Mutex<BTreeSet<NodeId>>,
+    /// For each lost node, the surviving data disks that its replacement inherits.
+    pub salvaged_disks: Mutex<BTreeMap<NodeId, DiskSlots>>,
     pub losses: Losses,
     /// The machines of removed cells, which a run may switch on again.
-    pub removed: Arc<Mutex<BTreeMap<Cell, BTreeMap<HostId, Program>>>>,
+    pub removed_machines: Arc<Mutex<BTreeMap<CellNumber, BTreeMap<HostId, Program>>>>,
 }
 
 impl Provisioner {
-    pub fn new(shape: Shape, has_endpoints: bool, world: Remote) -> Self {
-        let (cells, large, retired) = Default::default();
-        let old_format = if shape.is_old { OLD_FORMAT } else { format::NEWEST };
-        let installer = Arc::new(Installer::new(world.clone(), shape.control_planes()[0], old_format));
+    pub fn new(layout: FleetLayout, has_endpoints: bool, world: WorldHandle) -> Self {
+        let (cells, large_cell, retired_nodes) = Default::default();
+        let old_format = if layout.has_old_format { OLD_FORMAT } else { format::NEWEST };
+        let installer = Arc::new(Installer::new(world.clone(), layout.control_planes()[0], old_format));
         Self {
-            shape,
+            layout,
             has_endpoints,
             world,
             installer,
             cells,
-            large,
-            retired,
-            salvaged: Mutex::default(),
+            large_cell,
+            retired_nodes,
+            salvaged_disks: Mutex::default(),
             losses: Losses::default(),
-            removed: Arc::default(),
+            removed_machines: Arc::default(),
         }
     }
 
     /// The cells whose machines exist.
-    pub fn cells(&self) -> Vec<Cell> {
+    pub fn cells(&self) -> Vec<CellNumber> {
         self.cells.lock().iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(cell, _)| *cell).collect()
     }
 
-    pub fn next_cell(&self) -> Cell {
+    pub fn next_cell(&self) -> CellNumber {
         self.cells.lock().len() + 1
     }
 
     /// Removes the machines of a cell with their disks.
-    pub fn destroy(&self, cell: Cell) {
+    pub fn destroy(&self, cell: CellNumber) {
         if self.cells.lock().insert(cell, Vec::new()).is_none_or(|nodes| nodes.is_empty()) {
             return;
         }
+
         let losses = Arc::clone(&self.losses);
-        let removed = Arc::clone(&self.removed);
-        self.world.order(move |world| {
-            losses.lock().insert(cell, Loss::of(world, cell));
+        let removed_machines = Arc::clone(&self.removed_machines);
+        self.world.action(move |world| {
+            losses.lock().insert(cell, Loss::capture(world, cell));
             for id in world.nodes_of(cell) {
-                world.stop(id, Down::Kill);
-                removed.lock().entry(cell).or_default().extend(world.hosts.remove(&id).map(|host| (id, host.program)));
+                world.stop(id, CrashKind::Kill);
+                removed_machines
+                    .lock()
+                    .entry(cell)
+                    .or_default()
+                    .extend(world.hosts.remove(&id).map(|host| (id, host.program)));
             }
         });
     }
 
-    /// Starts the machines of a cell, unless it has had some.
-    fn create(&self, cell: Cell) -> Vec<CellNode> {
-        let blueprint = self.shape.blueprint_of(cell);
+    /// Starts the machines of a cell, unless the cell was created before.
+    fn create(&self, cell: CellNumber) -> Vec<CellNode> {
+        let blueprint = self.layout.blueprint_of(cell);
         let start =
-            |(id, az): (HostId, _)| (name(cell), self.start(cell, id, (NodeId(id as u64 % 10), az), &blueprint));
-        write(&format!("cells/c{cell}/admin.token"), TOKEN);
-        let is_large = *self.large.lock() == Some(cell);
-        let hosts = if is_large { shape::hosts(cell, LARGE_CELL_NODES) } else { self.shape.nodes(cell) };
+            |(id, az): (HostId, _)| (cell_id(cell), self.start(cell, id, (NodeId(id as u64 % 10), az), &blueprint));
+        write_file(&format!("cells/c{cell}/admin.token"), TOKEN);
+
+        let is_large = *self.large_cell.lock() == Some(cell);
+        let hosts = if is_large { layout::hosts(cell, LARGE_CELL_NODES) } else { self.layout.nodes(cell) };
         let azs = blueprint.topology.azs.iter().cloned().cycle();
         let mut cells = self.cells.lock();
         let nodes = cells.entry(cell).or_insert_with(|| hosts.into_iter().zip(azs).map(start).collect());
         nodes.iter().map(|(_, node)| node.clone()).collect()
     }
 
-    fn start(&self, cell: Cell, id: HostId, (node, az): (NodeId, Az), blueprint: &Blueprint) -> CellNode {
-        let node = CellNode { node, az, s3: address(S3_PORT, id), admin: admin(id), peer: address(PEER_PORT, id) };
-        self.installer.install(id, Process::of_node(&name(cell), &node));
+    fn start(&self, cell: CellNumber, id: HostId, (node, az): (NodeId, Az), blueprint: &Blueprint) -> CellNode {
+        let node =
+            CellNode { node, az, s3: address(S3_PORT, id), admin: admin_address(id), peer: address(PEER_PORT, id) };
+        self.installer.install(id, Process::for_node(&cell_id(cell), &node));
         let program = self.program(cell, id, &node, blueprint);
-        self.world.order(move |world| world.add(id, program));
+        self.world.action(move |world| world.add(id, program));
         node
     }
 
-    fn program(&self, cell: Cell, id: HostId, node: &CellNode, blueprint: &Blueprint) -> Program {
+    fn program(&self, cell: CellNumber, id: HostId, node: &CellNode, blueprint: &Blueprint) -> Program {
         let CellNode { node, az, s3, admin, peer } = node;
-        let data = data(id);
-        let apis = self.shape.apis();
-        let region = REGIONS[region(cell)];
+        let data = data_dir(id);
+        let apis = self.layout.apis();
+        let region = REGIONS[region_index(cell)];
         let listen = address(ENDPOINT_PORT, id);
         let endpoint = if self.has_endpoints { format!("endpoint.listen = '{listen}'") } else { String::new() };
-        let bays = self.salvaged.lock().remove(node).unwrap_or_else(|| Bays::new(id as u64, self.shape.data_disks));
-        let disks = bays.mount_points();
-        let file = parse(&format!(
+
+        let disk_slots = self
+            .salvaged_disks
+            .lock()
+            .remove(node)
+            .unwrap_or_else(|| DiskSlots::new(id as u64, self.layout.data_disks));
+
+        let mount_points = disk_slots.mount_points();
+        let file = parse_config(&format!(
             "cell = 'c{cell}'
              node = {node}
              az = '{az}'
              region = '{region}'
              data = {data:?}
-             disks = {disks:?}
+             disks = {mount_points:?}
              s3 = '{s3}'
              admin = '{admin}'
              peer = '{peer}'
@@ -159,6 +177,7 @@ impl Provisioner {
              control_plane_token_file = ''
              {endpoint}"
         ));
+
         let config = Config {
             file,
             blueprint: blueprint.clone(),
@@ -166,83 +185,96 @@ impl Provisioner {
             peer_token: token(),
             control_plane_token: token(),
             cell_key: [cell as u8; 32],
-            endpoint_problem: None,
+            endpoint_error: None,
         };
+
         let chunks = FaultyDisk::new(id as u64, 100 << 30);
         let installer = Arc::clone(&self.installer);
-        Program::Node(Box::new(NodeProgram { host: id, config, index: Default::default(), chunks, bays, installer }))
+        Program::Node(Box::new(NodeProgram {
+            host: id,
+            config,
+            index: Default::default(),
+            chunks,
+            disk_slots,
+            installer,
+        }))
     }
 }
 
 #[async_trait]
-impl Nodes for Provisioner {
-    fn patience(&self) -> Duration {
+impl NodeProvisioner for Provisioner {
+    fn startup_timeout(&self) -> Duration {
         Duration::from_secs(90)
     }
 
-    async fn plan(&self, of: Of<'_>, _: &Blueprint, _: &BTreeSet<u16>) -> Provided<Progress<Vec<CellNode>>> {
-        Ok(Progress::Done(self.create(number(of.id.as_str()))))
+    async fn plan(
+        &self,
+        cell_ref: CellRef<'_>,
+        _: &Blueprint,
+        _: &BTreeSet<u16>,
+    ) -> ProvisionResult<Progress<Vec<CellNode>>> {
+        Ok(Progress::Done(self.create(cell_number(cell_ref.id.as_str()))))
     }
 
-    async fn plan_one(
+    async fn plan_replacement(
         &self,
-        of: Of<'_>,
+        cell_ref: CellRef<'_>,
         new: NodeId,
         old: &CellNode,
         _: &BTreeSet<u16>,
-    ) -> Provided<Progress<CellNode>> {
-        let blueprint = self.shape.blueprint_of(number(of.id.as_str()));
+    ) -> ProvisionResult<Progress<CellNode>> {
+        let blueprint = self.layout.blueprint_of(cell_number(cell_ref.id.as_str()));
         let id = spare_host(new.0 as usize);
-        let salvaged = self.salvaged.lock().remove(&old.node);
-        if let Some(bays) = salvaged {
-            hand_over(&bays, new);
-            self.salvaged.lock().insert(new, bays);
+        let salvaged_disks = self.salvaged_disks.lock().remove(&old.node);
+        if let Some(disk_slots) = salvaged_disks {
+            reassign_disks(&disk_slots, new);
+            self.salvaged_disks.lock().insert(new, disk_slots);
         }
-        Ok(Progress::Done(self.start(number(of.id.as_str()), id, (new, old.az.clone()), &blueprint)))
+        Ok(Progress::Done(self.start(cell_number(cell_ref.id.as_str()), id, (new, old.az.clone()), &blueprint)))
     }
 
-    fn prepare(&self, of: Of<'_>, _: &[CellNode]) -> Provided<()> {
-        if self.shape.is_single_cell() && of.cell.state == CellState::Certifying {
-            certificate::issue(of);
+    fn prepare(&self, cell_ref: CellRef<'_>, _: &[CellNode]) -> ProvisionResult<()> {
+        if self.layout.is_single_cell() && cell_ref.cell.state == CellState::Certifying {
+            certificate::issue(cell_ref);
         }
         Ok(())
     }
 
-    async fn keep_running(&self, _: Of<'_>, _: &CellNode) -> Provided<()> {
+    async fn keep_running(&self, _: CellRef<'_>, _: &CellNode) -> ProvisionResult<()> {
         Ok(())
     }
 
-    fn may_run(&self, _: Of<'_>, node: NodeId, _: bool) -> Provided<bool> {
-        Ok(!self.retired.lock().contains(&node))
+    fn may_be_running(&self, _: CellRef<'_>, node: NodeId, _: bool) -> ProvisionResult<bool> {
+        Ok(!self.retired_nodes.lock().contains(&node))
     }
 
-    async fn retire(&self, of: Of<'_>, node: NodeId) -> Provided<()> {
-        self.retired.lock().insert(node);
-        let stamped = shape::hosts(number(of.id.as_str()), LARGE_CELL_NODES);
+    async fn retire(&self, cell_ref: CellRef<'_>, node: NodeId) -> ProvisionResult<()> {
+        self.retired_nodes.lock().insert(node);
+        let original_hosts = layout::hosts(cell_number(cell_ref.id.as_str()), LARGE_CELL_NODES);
         let node = node.0 as usize;
-        let host = stamped.get(node - 1).copied().unwrap_or(spare_host(node));
-        self.world.order(move |world| world.destroy(host));
+        let host = original_hosts.get(node - 1).copied().unwrap_or(spare_host(node));
+        self.world.action(move |world| world.destroy(host));
         Ok(())
     }
 
-    async fn release(&self, _: Of<'_>, _: NodeId) -> Provided<Progress<()>> {
+    async fn release(&self, _: CellRef<'_>, _: NodeId) -> ProvisionResult<Progress<()>> {
         Ok(Progress::Done(()))
     }
 
-    async fn end_given_up(&self, _: Of<'_>) -> Provided<()> {
+    async fn stop_abandoned_replacements(&self, _: CellRef<'_>) -> ProvisionResult<()> {
         Ok(())
     }
 
-    async fn stop(&self, of: Of<'_>) -> Provided<()> {
-        self.destroy(number(of.id.as_str()));
+    async fn stop(&self, cell_ref: CellRef<'_>) -> ProvisionResult<()> {
+        self.destroy(cell_number(cell_ref.id.as_str()));
         Ok(())
     }
 
-    async fn dismantle(&self, of: Of<'_>) -> Provided<Progress<()>> {
-        self.stop(of).await.map(Progress::Done)
+    async fn dismantle(&self, cell_ref: CellRef<'_>) -> ProvisionResult<Progress<()>> {
+        self.stop(cell_ref).await.map(Progress::Done)
     }
 
-    fn known_nodes(&self) -> Provided<Vec<(CellId, CellNode)>> {
+    fn known_nodes(&self) -> ProvisionResult<Vec<(CellId, CellNode)>> {
         Ok(self.cells.lock().values().flatten().cloned().collect())
     }
 }

@@ -1,18 +1,19 @@
-//! One run: sets up a fleet, performs the steps, lets the fleet settle, and checks it.
+//! One run of the fleet simulation: sets up a fleet, performs the steps, lets the fleet settle (recover from its faults
+//! and finish its operations), and checks it.
 
 use super::{
     audit,
     features::{self, Actor, Feature, Rule, endpoints},
-    history::{DAY, Event, History, MINUTE, Outcome},
+    history::{DAY_MS, Event, History, MINUTE_MS, Outcome},
+    layout::{DISASTER, FleetLayout},
     plan::{ACCOUNTS, Step},
     programs::{self, Program, REGIONS, ROUTERS, WORKERS},
     provisioner::Provisioner,
-    shape::{DISASTER, Shape},
     tenant::Tenant,
     traffic::Traffic,
-    world::{Remote, World, elapsed},
+    world::{World, WorldHandle, elapsed_ms},
 };
-use crate::net::Wires;
+use crate::net::Network;
 use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_service::{Env, client::Client};
 use clap::CommandFactory as _;
@@ -25,17 +26,18 @@ use std::{
     time::Duration,
 };
 
-/// Rounds in which the operator follows the runbooks, and the round from which unfinished work counts as stuck.
-const ROUNDS: u32 = 14;
+/// The maximum number of rounds in which the operator follows the runbooks. From round `STUCK_FROM_ROUND` on,
+/// unfinished work counts as stuck.
+const SETTLE_ROUNDS_MAX: u32 = 14;
 const STUCK_FROM_ROUND: u32 = 4;
 
-/// Everything that a feature can use.
+/// The state of a run, which is passed to every feature.
 pub struct Fleet {
     pub seed: u64,
-    pub shape: Shape,
+    pub layout: FleetLayout,
     pub env: Env,
-    pub world: Remote,
-    pub wires: Wires,
+    pub world: WorldHandle,
+    pub network: Network,
     pub traffic: Traffic,
     pub provisioner: Arc<Provisioner>,
     pub tenants: OnceCell<Vec<Tenant>>,
@@ -44,94 +46,104 @@ pub struct Fleet {
     pub parser: RefCell<clap::Command>,
     history: RefCell<History>,
     /// The operator's actions that are running.
-    running: RefCell<Vec<&'static str>>,
+    running_actions: RefCell<Vec<&'static str>>,
     pub counts: RefCell<BTreeMap<String, u64>>,
-    pub is_broken: Cell<bool>,
+    pub has_violation: Cell<bool>,
 }
 
 impl Fleet {
     pub fn new(seed: u64, steps: &[Step], world: &mut World) -> Self {
-        let shape = Shape::of(seed, steps);
+        let layout = FleetLayout::for_run(seed, steps);
         let has_endpoints = steps.iter().any(|step| endpoints::are_enabled_by(step.action));
-        let provisioner = Arc::new(Provisioner::new(shape, has_endpoints, world.remote.clone()));
-        programs::write_files(shape);
-        for id in shape.control_planes() {
-            BootstrapMode::NewFleet.state(&programs::data(id)).expect("a new directory");
-            world.add(id, Program::control_plane(id, shape, Arc::clone(&provisioner)));
+        let provisioner = Arc::new(Provisioner::new(layout, has_endpoints, world.handle.clone()));
+        programs::write_files(layout);
+        for id in layout.control_planes() {
+            BootstrapMode::NewFleet.save(&programs::data_dir(id)).expect("a new directory");
+            world.add(id, Program::control_plane(id, layout, Arc::clone(&provisioner)));
         }
-        ROUTERS.into_iter().for_each(|id| world.add(id, Program::router(id, shape)));
+
+        ROUTERS.into_iter().for_each(|id| world.add(id, Program::router(id, layout)));
         for (region, workers) in REGIONS.into_iter().zip(WORKERS) {
-            workers.into_iter().for_each(|id| world.add(id, Program::worker(id, region, shape)));
+            workers.into_iter().for_each(|id| world.add(id, Program::worker(id, region, layout)));
         }
+
         let losses = Arc::clone(&provisioner.losses);
-        let rewriting = features::actions().iter().filter(|action| action.rewrites).map(|action| action.name).collect();
+        let rewriting_kinds =
+            features::actions().iter().filter(|action| action.rewrites_objects).map(|action| action.name).collect();
         Self {
             seed,
-            shape,
-            env: world.clients.up.env.clone(),
-            world: world.remote.clone(),
-            wires: world.wires.clone(),
-            traffic: Traffic::of(&world.wires),
+            layout,
+            env: world.clients.machine.env.clone(),
+            world: world.handle.clone(),
+            network: world.network.clone(),
+            traffic: Traffic::attach(&world.network),
             provisioner,
             tenants: OnceCell::new(),
-            features: match shape {
-                _ if shape.is_disaster => features::of_disaster(),
-                _ if shape.is_single_cell() => features::of_single_cell(),
+            features: match layout {
+                _ if layout.is_disaster => features::for_disaster(),
+                _ if layout.is_single_cell() => features::for_single_cell(),
                 _ => features::all(),
             },
             client: OnceCell::new(),
             parser: bulkhead_cli::Arguments::command().into(),
-            history: History { rewriting, losses, ..History::default() }.into(),
-            running: RefCell::default(),
+            history: History { rewriting_kinds, losses, ..History::default() }.into(),
+            running_actions: RefCell::default(),
             counts: RefCell::default(),
-            is_broken: Cell::new(false),
+            has_violation: Cell::new(false),
         }
     }
 
-    pub async fn live(&self, steps: &[Step]) {
+    pub async fn run(&self, steps: &[Step]) {
         for feature in &self.features {
             feature.set_up(self).await;
         }
+
         self.log("# the fleet is set up");
-        // A disaster has its own oracle. The other steps of its run only choose the machines.
+        // A disaster run has its own checks. Its other steps only select the machine layout and are not performed.
         if let Some(disaster) = steps.iter().find(|step| step.action.name == DISASTER) {
             return self.perform(*disaster).await;
         }
+
         steps.iter().map(|step| self.perform(*step)).collect::<FuturesUnordered<_>>().count().await;
         self.log("# the faults have ended");
         self.settle_and_check().await;
-        if !self.is_broken.get() {
-            // Kept copies, deleted accounts, keys and lifecycle rules all become due.
-            self.jump(8 * DAY).await;
+        if !self.has_violation.get() {
+            // Advance the time until kept copies expire, and pending account deletions, key deletions and lifecycle
+            // rules take effect.
+            self.jump_time(8 * DAY_MS).await;
             self.sleep(3_500).await;
             self.settle_and_check().await;
         }
-        for feature in self.features.iter().filter(|_| !self.is_broken.get()) {
+
+        for feature in self.features.iter().filter(|_| !self.has_violation.get()) {
             feature.tear_down(self).await;
         }
     }
 
     async fn perform(&self, mut step: Step) {
-        self.sleep(step.at).await;
-        if self.is_broken.get() {
+        self.sleep(step.start_ms).await;
+        if self.has_violation.get() {
             return;
         }
-        let is_purged = self.history().of(step.account, &["purge"]).any(Event::is_done);
-        if is_purged && !step.is_aimed() && !step.one_in("stays with a purged account", 4) {
+
+        let is_purged = self.history().events_of(step.account, &["purge"]).any(Event::is_done);
+        if is_purged && !step.is_scripted() && !step.one_in("stays with a purged account", 4) {
             step.account = 1 - step.account;
         }
+
         let name = step.action.name;
         if step.action.actor == Actor::Operator {
-            for other in self.running.borrow().iter() {
-                self.count(format!("{}+{}", name.min(other), name.max(other)));
+            for other in self.running_actions.borrow().iter() {
+                self.increment_count(format!("{}+{}", name.min(other), name.max(other)));
             }
-            self.running.borrow_mut().push(name);
+            self.running_actions.borrow_mut().push(name);
         }
+
         let feature = self.features.iter().find(|feature| feature.actions().iter().any(|action| action.name == name));
         feature.expect("every action belongs to a feature").act(self, step).await;
-        let mut running = self.running.borrow_mut();
-        if let Some(at) = running.iter().position(|other| *other == name) {
-            running.remove(at);
+        let mut running_actions = self.running_actions.borrow_mut();
+        if let Some(position) = running_actions.iter().position(|other| *other == name) {
+            running_actions.remove(position);
         }
     }
 
@@ -147,28 +159,32 @@ impl Fleet {
     /// Has the operator follow the runbooks until nothing is left to do. Returns whether no rule is broken.
     pub async fn settle(&self) -> bool {
         let mut unfinished = Vec::new();
-        for round in (0..ROUNDS).take_while(|_| !self.is_broken.get()) {
+        for round in (0..SETTLE_ROUNDS_MAX).take_while(|_| !self.has_violation.get()) {
             unfinished.clear();
             for feature in &self.features {
                 unfinished.extend(feature.settle(self, round >= STUCK_FROM_ROUND).await.err());
             }
             if unfinished.is_empty() {
-                return !self.is_broken.get();
+                return !self.has_violation.get();
             }
+
             self.log(format!("# waiting: {}", unfinished.join("; ")));
             if round % 3 == 2 {
-                // Some retries come only after an hour.
-                self.jump(61 * MINUTE).await;
+                // Skip ahead, because some operations are retried only after an hour.
+                self.jump_time(61 * MINUTE_MS).await;
             }
             self.sleep(if round == 0 { 1_500 } else { 3_200 }).await;
         }
-        self.require(self.is_broken.get(), Rule::Settles, || unfinished.join("; "));
+
+        self.require(self.has_violation.get(), Rule::Settles, || unfinished.join("; "));
         false
     }
 
-    /// An account that still exists, in one of `count` runs. For checks that take too long for every run.
-    pub fn survivor(&self, rest: u64, count: u64) -> Option<usize> {
-        (0..ACCOUNTS).find(|account| self.seed % count == rest && !self.history().missing.contains(account))
+    /// Returns an account that still exists, but only if the seed modulo `modulus` is `remainder`. This is for checks
+    /// that take too long for every run.
+    pub fn sample_account(&self, remainder: u64, modulus: u64) -> Option<usize> {
+        (0..ACCOUNTS)
+            .find(|account| self.seed % modulus == remainder && !self.history().missing_accounts.contains(account))
     }
 
     /// The wall-clock time in milliseconds.
@@ -176,36 +192,41 @@ impl Fleet {
         self.env.clock.wall().0
     }
 
-    /// Lets the machines run for this long. A jump of the time does not count.
-    pub async fn sleep(&self, ms: u64) {
-        let until = elapsed() + ms;
-        while elapsed() < until {
-            tokio::time::sleep(Duration::from_millis(until - elapsed())).await;
+    /// Lets the machines run for this long. A time jump does not count.
+    pub async fn sleep(&self, duration_ms: u64) {
+        let deadline_ms = elapsed_ms() + duration_ms;
+        while elapsed_ms() < deadline_ms {
+            tokio::time::sleep(Duration::from_millis(deadline_ms - elapsed_ms())).await;
         }
     }
 
-    /// Repeats an attempt for up to 20 simulated seconds.
+    /// Retries `attempt` for up to 20 simulated seconds.
     pub async fn eventually<T>(&self, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
-        self.within(20_000, attempt).await
+        self.retry_for(20_000, attempt).await
     }
 
-    /// Repeats an attempt for up to `ms` simulated milliseconds.
-    pub async fn within<T>(&self, ms: u64, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
-        let until = elapsed() + ms;
-        let mut pause = 100;
+    /// Retries `attempt` for up to `timeout_ms` simulated milliseconds.
+    pub async fn retry_for<T>(
+        &self,
+        timeout_ms: u64,
+        attempt: impl AsyncFn() -> Result<T, String>,
+    ) -> Result<T, String> {
+        let deadline_ms = elapsed_ms() + timeout_ms;
+        let mut pause_ms = 100;
         loop {
             match attempt().await {
-                Err(_) if elapsed() < until => self.sleep(pause).await,
+                Err(_) if elapsed_ms() < deadline_ms => self.sleep(pause_ms).await,
                 result => return result,
             }
-            pause = (2 * pause).min(1_000);
+            pause_ms = (2 * pause_ms).min(1_000);
         }
     }
 
-    pub async fn jump(&self, ms: u64) {
-        let (count, unit) = if ms < DAY { (ms / MINUTE, "minutes") } else { (ms / DAY, "days") };
+    pub async fn jump_time(&self, duration_ms: u64) {
+        let (count, unit) =
+            if duration_ms < DAY_MS { (duration_ms / MINUTE_MS, "minutes") } else { (duration_ms / DAY_MS, "days") };
         self.log(format!("# {count} {unit} pass"));
-        self.world.with(move |world| world.jump(ms)).await;
+        self.world.call(move |world| world.jump(duration_ms)).await;
     }
 
     pub fn history(&self) -> Ref<'_, History> {
@@ -216,53 +237,54 @@ impl Fleet {
         self.history.borrow_mut()
     }
 
-    /// Records the start of an event, and returns its position.
-    pub fn begin(&self, kind: &'static str, account: Option<usize>, subject: String) -> usize {
-        let began = self.now();
+    /// Records the start of an event, and returns its index in the history.
+    pub fn begin_event(&self, kind: &'static str, account: Option<usize>, subject: String) -> usize {
+        let started_at = self.now();
         let events = &mut self.history_mut().events;
         let outcome = Outcome::Unknown;
         events.push(Event {
             kind,
             account,
             subject,
-            began,
-            ended: began,
+            started_at,
+            ended_at: started_at,
             outcome,
             cell: None,
             request_id: None,
             output: String::new(),
         });
+
         events.len() - 1
     }
 
-    pub fn end(&self, event: usize, outcome: Outcome) {
-        let event = &mut self.history_mut().events[event];
-        event.ended = self.now();
+    pub fn end_event(&self, event_index: usize, outcome: Outcome) {
+        let event = &mut self.history_mut().events[event_index];
+        event.ended_at = self.now();
         event.outcome = outcome;
         if outcome == Outcome::Done {
-            self.count(event.kind.into());
+            self.increment_count(event.kind.into());
         }
     }
 
     /// Records a fault that takes no time.
-    pub fn happen(&self, kind: &'static str, account: Option<usize>, subject: String) {
+    pub fn record_fault(&self, kind: &'static str, account: Option<usize>, subject: String) {
         self.log(format!("# {kind}: {subject}"));
-        self.end(self.begin(kind, account, subject), Outcome::Done);
+        self.end_event(self.begin_event(kind, account, subject), Outcome::Done);
     }
 
-    pub fn count(&self, what: String) {
-        *self.counts.borrow_mut().entry(what).or_default() += 1;
+    pub fn increment_count(&self, counter: String) {
+        *self.counts.borrow_mut().entry(counter).or_default() += 1;
     }
 
     pub fn log(&self, line: impl Display) {
-        println!("{:8.3}  {line}", elapsed() as f64 / 1e3);
+        println!("{:8.3}  {line}", elapsed_ms() as f64 / 1e3);
     }
 
     /// Reports a broken rule unless the condition holds.
-    pub fn require(&self, holds: bool, rule: Rule, what: impl FnOnce() -> String) {
-        if !holds {
-            self.is_broken.set(true);
-            println!("BROKEN {rule}: {}", what());
+    pub fn require(&self, condition: bool, rule: Rule, describe: impl FnOnce() -> String) {
+        if !condition {
+            self.has_violation.set(true);
+            println!("BROKEN {rule}: {}", describe());
         }
     }
 }

@@ -1,9 +1,10 @@
-//! The tenants, who send signed requests to routers, to cell endpoints and sometimes to a node's internal listener.
+//! The simulated tenants, who send signed requests to routers, to cell endpoints and sometimes to a node's internal
+//! listener.
 
 use super::{
     features::endpoints,
     history::{Outcome, Write},
-    programs::{Cell, ENDPOINT_PORT, REGIONS, ROUTERS, number},
+    programs::{CellNumber, ENDPOINT_PORT, REGIONS, ROUTERS, cell_number},
     scenario::Fleet,
 };
 use crate::net::{HostId, S3_PORT, address};
@@ -35,20 +36,20 @@ impl From<CreatedAccount> for Tenant {
 
 /// The listener to which a request is sent.
 #[derive(Debug, Clone, Copy)]
-pub enum Entrance {
+pub enum EntryPoint {
     /// A router, or the internal listener of a node.
     Host(HostId),
     /// The cell endpoint of a node.
     Endpoint(HostId),
 }
 
-impl From<HostId> for Entrance {
+impl From<HostId> for EntryPoint {
     fn from(host: HostId) -> Self {
         Self::Host(host)
     }
 }
 
-impl Entrance {
+impl EntryPoint {
     fn address(self) -> SocketAddr {
         match self {
             Self::Host(host) => address(S3_PORT, host),
@@ -65,36 +66,37 @@ pub struct Request {
     target: String,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
-    via: Entrance,
-    /// Replaces the account's root key: an access key and its secret.
+    entry_point: EntryPoint,
+    /// An access key and its secret to sign with instead of the account's root key.
     pub key: Option<(String, String)>,
     /// The time between sending the first and the second half of the body.
     pub body_delay: Duration,
     /// Reads the outcome from the body of a response with a successful status.
-    pub outcome: fn(&[u8]) -> Outcome,
+    pub parse_outcome: fn(&[u8]) -> Outcome,
 }
 
 impl Request {
     pub fn new(method: &str, target: impl Into<String>) -> Self {
         let method = method.parse().expect("a method");
         let target = target.into();
-        let outcome = |body: &[u8]| {
+        let parse_outcome = |body: &[u8]| {
             if String::from_utf8_lossy(body).contains("<Error>") { Outcome::Unknown } else { Outcome::Done }
         };
+
         Self {
             service: "s3",
             method,
             target,
             headers: Vec::new(),
             body: Bytes::new(),
-            via: ROUTERS[0].into(),
+            entry_point: ROUTERS[0].into(),
             key: None,
             body_delay: Duration::ZERO,
-            outcome,
+            parse_outcome,
         }
     }
 
-    /// An action of IAM or STS.
+    /// A request for an action of a query API such as IAM, STS or SNS.
     pub fn action(service: &'static str, action: &str, parameters: &[(&str, &str)]) -> Self {
         let encode = |value: &str| value.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
         let fields: String = parameters.iter().map(|(name, value)| format!("&{name}={}", encode(value))).collect();
@@ -103,7 +105,7 @@ impl Request {
     }
 
     /// A request for one version, or for a subresource of it such as `tagging`.
-    pub fn of_version(method: &str, write: &Write, subresource: Option<&str>) -> Self {
+    pub fn for_version(method: &str, write: &Write, subresource: Option<&str>) -> Self {
         let version = write.version.as_ref().map(|version| format!("versionId={version}"));
         let query: Vec<_> = subresource.map(|name| format!("{name}=")).into_iter().chain(version).collect();
         Self::new(method, format!("{}?{}", write.path(), query.join("&")))
@@ -120,15 +122,16 @@ impl Request {
         Self { body, ..self }.header("content-md5", digest)
     }
 
-    pub fn via(self, entrance: impl Into<Entrance>) -> Self {
-        Self { via: entrance.into(), ..self }
+    pub fn via(self, entry_point: impl Into<EntryPoint>) -> Self {
+        Self { entry_point: entry_point.into(), ..self }
     }
 }
 
-fn delayed(mut body: Bytes, delay: Duration) -> Body {
+fn delayed_body(mut body: Bytes, delay: Duration) -> Body {
     if delay.is_zero() {
         return full(body);
     }
+
     let halves = [(Duration::ZERO, body.split_to(body.len() / 2)), (delay, body)];
     let stream = futures::stream::iter(halves).then(|(delay, half)| async move {
         tokio::time::sleep(delay).await;
@@ -160,8 +163,8 @@ impl Reply {
         str::from_utf8(&self.body).unwrap_or_default()
     }
 
-    pub fn cell(&self) -> Option<Cell> {
-        Some(number(self.header("x-amz-id-2")?.split_once('/')?.0))
+    pub fn cell(&self) -> Option<CellNumber> {
+        Some(cell_number(self.header("x-amz-id-2")?.split_once('/')?.0))
     }
 }
 
@@ -170,17 +173,17 @@ impl fmt::Display for Reply {
         write!(f, "{}", self.status)?;
         self.cell().map_or(Ok(()), |cell| write!(f, " from c{cell}"))?;
         self.route.map_or(Ok(()), |route| write!(f, " ({route:?})"))?;
-        let message = elements(self.text(), "Message").next().unwrap_or(self.text());
+        let message = xml_elements(self.text(), "Message").next().unwrap_or(self.text());
         if self.is_done() { Ok(()) } else { write!(f, ": {message:.160}") }
     }
 }
 
 /// The contents of all XML elements with this name.
-pub fn elements<'a>(document: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+pub fn xml_elements<'a>(document: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let open = format!("<{name}>");
     let close = format!("</{name}>");
-    let all: Vec<_> = document.split(&open).skip(1).filter_map(|rest| Some(rest.split_once(&close)?.0)).collect();
-    all.into_iter()
+    let contents: Vec<_> = document.split(&open).skip(1).filter_map(|rest| Some(rest.split_once(&close)?.0)).collect();
+    contents.into_iter()
 }
 
 impl Fleet {
@@ -190,50 +193,57 @@ impl Fleet {
 
     /// Sends a request without recording it.
     pub async fn send(&self, account: usize, request: Request) -> Reply {
-        let Request { service, method, target, mut headers, body, via, key, body_delay, outcome } = request;
-        let to = via.address();
+        let Request { service, method, target, mut headers, body, entry_point, key, body_delay, parse_outcome } =
+            request;
+        let destination = entry_point.address();
         let target = format!("/{}", target.trim_end_matches('?'));
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
-        headers.extend([("host", to.to_string()), ("content-length", body.len().to_string())]);
-        let marker = matches!(via, Entrance::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
+        headers.extend([("host", destination.to_string()), ("content-length", body.len().to_string())]);
+
+        let marker = matches!(entry_point, EntryPoint::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
         headers.extend(marker.clone().map(|marker| ("amz-sdk-invocation-id", marker)));
-        let other = key.map(|(access_key_id, secret_access_key)| Signer {
+        let override_signer = key.map(|(access_key_id, secret_access_key)| Signer {
             region: REGIONS[0].into(),
             access_key_id,
             secret_access_key,
         });
-        let signer = other.as_ref().unwrap_or(&self.tenant(account).signer);
+
+        let signer = override_signer.as_ref().unwrap_or(&self.tenant(account).signer);
         let now = self.env.clock.wall();
-        let signed = signer.sign_for(service, (&method, path, query), &headers, &body, now).expect("valid headers");
+        let signature_headers =
+            signer.sign_for(service, (&method, path, query), &headers, &body, now).expect("valid headers");
         let client = self.client.get_or_init(|| Client::new(None, None));
-        let mut request = client.request(method, to, &target, delayed(body, body_delay)).expect("a valid path");
-        request.headers_mut().extend(signed);
+        let mut request =
+            client.request(method, destination, &target, delayed_body(body, body_delay)).expect("a valid path");
+        request.headers_mut().extend(signature_headers);
+
         let mut reply = match client.call(request, TIMEOUT, 1 << 20).await.map(http::Response::into_parts) {
             Ok((head, body)) => {
                 let outcome = match head.status.as_u16() {
-                    200..300 => outcome(&body),
-                    300..500 | 503 => Outcome::Refused,
+                    200..300 => parse_outcome(&body),
+                    300..500 | 503 => Outcome::Rejected,
                     _ => Outcome::Unknown,
                 };
                 Reply { status: head.status.as_u16(), outcome, body, headers: head.headers, route: None }
             }
             Err(error) => {
-                let outcome = if error.certainly_not_sent() { Outcome::Refused } else { Outcome::Unknown };
+                let outcome = if error.certainly_not_sent() { Outcome::Rejected } else { Outcome::Unknown };
                 Reply { status: 0, outcome, body: error.to_string().into(), headers: HeaderMap::new(), route: None }
             }
         };
+
         if let Some(marker) = marker {
-            reply.route = Some(endpoints::route_of(self, &marker));
+            reply.route = Some(endpoints::detect_route(self, &marker));
             endpoints::check_route(self, account, now.0, &reply);
         }
         reply
     }
 
     /// Sends a request, and retries it as an SDK does.
-    pub async fn insist(&self, account: usize, request: Request) -> Reply {
-        for pause in [100, 400, 1_000, 2_000, 4_000] {
+    pub async fn send_with_retries(&self, account: usize, request: Request) -> Reply {
+        for pause_ms in [100, 400, 1_000, 2_000, 4_000] {
             match self.send(account, request.clone()).await {
-                Reply { status: 0 | 502 | 503, .. } => self.sleep(pause).await,
+                Reply { status: 0 | 502 | 503, .. } => self.sleep(pause_ms).await,
                 reply => return reply,
             }
         }
@@ -241,13 +251,19 @@ impl Fleet {
     }
 
     /// Sends a request, and records it as an event of this kind.
-    pub async fn change(&self, kind: &'static str, account: usize, subject: String, request: Request) -> Reply {
-        let event = self.begin(kind, Some(account), subject.clone());
+    pub async fn send_and_record(
+        &self,
+        kind: &'static str,
+        account: usize,
+        subject: String,
+        request: Request,
+    ) -> Reply {
+        let event_index = self.begin_event(kind, Some(account), subject.clone());
         let reply = self.send(account, request).await;
-        self.end(event, reply.outcome);
-        self.history_mut().events[event].cell = reply.cell();
-        self.history_mut().events[event].request_id = reply.header("x-amz-request-id").map(str::to_owned);
-        self.log(format!("tenant {}: {kind} {subject}: {reply}", self.id(account)));
+        self.end_event(event_index, reply.outcome);
+        self.history_mut().events[event_index].cell = reply.cell();
+        self.history_mut().events[event_index].request_id = reply.header("x-amz-request-id").map(str::to_owned);
+        self.log(format!("tenant {}: {kind} {subject}: {reply}", self.account_id(account)));
         reply
     }
 }

@@ -1,13 +1,14 @@
-//! Reads the calls of the transfer protocol from the network, so that checks do not rely on what programs report.
+//! Observes the calls with which workers and the control plane transfer accounts between cells. They are read from the
+//! simulated network, so that checks do not rely on what the programs report.
 
-use crate::net::{HostId, Wires};
+use crate::net::{HostId, Network};
 use bulkhead_model::AccountId;
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Order,
     call::{self, Call},
     damage::DamageCall,
-    rescue,
     undo::UndoCall,
+    unsent_writes,
 };
 use parking_lot::Mutex;
 use std::{
@@ -17,36 +18,36 @@ use std::{
 use tokio::sync::oneshot;
 
 /// A call to a cell.
-pub struct Sent {
+pub struct ObservedCall {
     pub from: HostId,
     /// The name of the variant of [`Call`].
     pub name: String,
-    /// Whether the last order about the account was a fence.
+    /// Whether the account was fenced (its requests blocked for a cutover) by the last `Order` call.
     pub is_fenced: bool,
 }
 
-struct Trap {
+struct CallWatcher {
     account: AccountId,
-    matches: Box<dyn FnMut(&Sent) -> bool + Send>,
-    caller: oneshot::Sender<HostId>,
+    matches: Box<dyn FnMut(&ObservedCall) -> bool + Send>,
+    caller_sender: oneshot::Sender<HostId>,
 }
 
 #[derive(Default)]
 struct State {
-    carriers: BTreeMap<AccountId, BTreeSet<HostId>>,
+    data_hosts: BTreeMap<AccountId, BTreeSet<HostId>>,
     fenced: BTreeMap<AccountId, bool>,
-    traps: Vec<Trap>,
+    watchers: Vec<CallWatcher>,
 }
 
 #[derive(Clone, Default)]
 pub struct Traffic(Arc<Mutex<State>>);
 
 impl Traffic {
-    pub fn of(wires: &Wires) -> Self {
+    pub fn attach(network: &Network) -> Self {
         let traffic = Self::default();
         let state = Arc::clone(&traffic.0);
-        wires.0.lock().tap = Some(Box::new(move |from, written| {
-            if let Some((account, body)) = parse(written) {
+        network.0.lock().tap = Some(Box::new(move |from, bytes| {
+            if let Some((account, body)) = parse(bytes) {
                 state.lock().record(from, account, call::decode(body).ok());
             }
         }));
@@ -54,44 +55,49 @@ impl Traffic {
     }
 
     /// The hosts that have read or written the account's pages or chunks.
-    pub fn carriers(&self, account: AccountId) -> BTreeSet<HostId> {
-        self.0.lock().carriers.get(&account).cloned().unwrap_or_default()
+    pub fn data_hosts(&self, account: AccountId) -> BTreeSet<HostId> {
+        self.0.lock().data_hosts.get(&account).cloned().unwrap_or_default()
     }
 
-    /// Passes each call about the account to `matches` as it is sent, until one matches or the receiver is dropped. The receiver gets the caller.
-    pub fn trap(
+    /// Passes each call about the account to `matches` as it is sent, until one matches or the returned receiver is
+    /// dropped. The receiver gets the host that made the matching call.
+    pub fn watch_calls(
         &self,
         account: AccountId,
-        matches: impl FnMut(&Sent) -> bool + Send + 'static,
+        matches: impl FnMut(&ObservedCall) -> bool + Send + 'static,
     ) -> oneshot::Receiver<HostId> {
-        let (caller, receiver) = oneshot::channel();
-        self.0.lock().traps.push(Trap { account, matches: Box::new(matches), caller });
+        let (caller_sender, receiver) = oneshot::channel();
+        self.0.lock().watchers.push(CallWatcher { account, matches: Box::new(matches), caller_sender });
         receiver
     }
 }
 
 impl State {
-    /// `call` is `None` if it is too large for one write, which only calls with data are.
+    /// Records a call. `call` is `None` if it does not fit into one socket write, which happens only to calls that
+    /// carry data.
     fn record(&mut self, from: HostId, account: AccountId, call: Option<Call>) {
         if call.as_ref().is_none_or(carries_data) {
-            self.carriers.entry(account).or_default().insert(from);
+            self.data_hosts.entry(account).or_default().insert(from);
         }
         if let Some(Call::Order(order, _)) = &call {
             self.fenced.insert(account, matches!(order, Order::Fence { .. }));
         }
-        self.traps.retain(|trap| !trap.caller.is_closed());
-        let Some(call) = call.filter(|_| !self.traps.is_empty()) else { return };
+
+        self.watchers.retain(|watcher| !watcher.caller_sender.is_closed());
+        let Some(call) = call.filter(|_| !self.watchers.is_empty()) else { return };
         let name = format!("{call:?}").chars().take_while(char::is_ascii_alphabetic).collect();
-        let sent = Sent { from, name, is_fenced: self.fenced.get(&account) == Some(&true) };
-        for trap in self.traps.extract_if(.., |trap| trap.account == account && (trap.matches)(&sent)) {
-            trap.caller.send(from).expect("closed traps were removed");
+        let observed_call = ObservedCall { from, name, is_fenced: self.fenced.get(&account) == Some(&true) };
+        for watcher in
+            self.watchers.extract_if(.., |watcher| watcher.account == account && (watcher.matches)(&observed_call))
+        {
+            watcher.caller_sender.send(from).expect("watchers with closed receivers were just removed");
         }
     }
 }
 
-/// Returns the account and the body if a write starts a call.
-fn parse(written: &[u8]) -> Option<(AccountId, &[u8])> {
-    let rest = written.strip_prefix(b"POST /admin/v1/accounts/")?;
+/// Returns the account and the body if these bytes are the start of a call.
+fn parse(bytes: &[u8]) -> Option<(AccountId, &[u8])> {
+    let rest = bytes.strip_prefix(b"POST /admin/v1/accounts/")?;
     let (head, body) = rest.split_at(rest.windows(4).position(|end| end == b"\r\n\r\n")? + 4);
     Some((str::from_utf8(head).ok()?.split_once("/move ")?.0.parse().ok()?, body))
 }
@@ -100,7 +106,7 @@ fn carries_data(call: &Call) -> bool {
     matches!(
         call,
         Call::Export { .. }
-            | Call::ExportProven { .. }
+            | Call::ExportWithDigests { .. }
             | Call::ExportPages(_)
             | Call::Import { .. }
             | Call::ImportPages(_)
@@ -108,16 +114,16 @@ fn carries_data(call: &Call) -> bool {
             | Call::ReadChunk { .. }
             | Call::ReadFlattened { .. }
             | Call::WriteChunk { .. }
-            | Call::Back { .. }
+            | Call::ExportBackup { .. }
             | Call::BackSealed { .. }
             | Call::Restore { .. }
             | Call::RestoreSealed { .. }
             | Call::RestoreObject(_)
-            | Call::Locks(bulkhead_moves::backup::LockCall::Restore(_))
-            | Call::Queued { .. }
+            | Call::Locks(bulkhead_transfer::backup::LockCall::Restore(_))
+            | Call::ReadQueue { .. }
             | Call::Deliver { .. }
             | Call::Undo(UndoCall::Export { .. } | UndoCall::Import { .. })
-            | Call::Rescue(rescue::Call::Read { .. } | rescue::Call::Store { .. })
+            | Call::Rescue(unsent_writes::Call::Read { .. } | unsent_writes::Call::Store { .. })
             | Call::Damage(DamageCall::Read(_) | DamageCall::Write { .. } | DamageCall::FindInPage { .. })
     )
 }

@@ -1,19 +1,19 @@
-//! The machines of a fleet and the network between them, advanced a millisecond at a time.
+//! The machines of a simulated fleet and the network between them, advanced one millisecond at a time.
 
-use super::programs::{Cell, Program};
+use super::programs::{CellNumber, Program};
 use crate::{
-    entropy::mixed,
-    host::{Down, EPOCH_MS, Up},
-    line::{self, Door},
-    net::{Act, CLIENTS, HostId, Message, S3_PORT, Wires, address},
+    connection::{self, ConnectionHandler},
+    entropy::splitmix64,
+    host::{CrashKind, EPOCH_MS, RunningMachine},
+    net::{CLIENTS, HostId, Message, MessageAction, Network, S3_PORT, address},
     trace::Trace,
 };
 use bulkhead_cell::node::Node;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_model::Timestamp;
-use bulkhead_replica::Replica;
+use bulkhead_raft_store::Replica;
 use bulkhead_service::{
-    client::{Dial, Line},
+    client::{Dial, DialedStream},
     env::{Clock, Rng},
     simulated::{self, Acceptor, Machine},
 };
@@ -33,33 +33,35 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// A process runs every millisecond for this long after a message, and otherwise at the longer interval.
+/// After receiving a message, a process runs every millisecond for `BUSY_MS`. Otherwise it runs only every `IDLE_MS`,
+/// which speeds up the simulation.
 const BUSY_MS: u64 = 6;
 const IDLE_MS: u64 = 16;
-/// The longest run, not counting jumps of the time.
+/// The maximum duration of a run, not counting time jumps.
 const RUN_MS_MAX: u64 = 30 * 60_000;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The host that is running and the time without jumps, for logs and for waiting.
-pub static RUNNING: AtomicUsize = AtomicUsize::new(CLIENTS);
-static ELAPSED: AtomicU64 = AtomicU64::new(0);
+/// The host that is currently executing, for log lines. `ELAPSED_MS`, below, is the simulated time excluding time
+/// jumps.
+pub static CURRENT_HOST: AtomicUsize = AtomicUsize::new(CLIENTS);
+static ELAPSED_MS: AtomicU64 = AtomicU64::new(0);
 
-pub fn elapsed() -> u64 {
-    ELAPSED.load(Ordering::Relaxed)
+pub fn elapsed_ms() -> u64 {
+    ELAPSED_MS.load(Ordering::Relaxed)
 }
 
 struct Sockets {
     host: HostId,
-    wires: Wires,
+    network: Network,
     clock: Clock,
     listeners: Mutex<BTreeMap<u16, Acceptor>>,
 }
 
 impl Dial for Sockets {
-    fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn Line>>> {
+    fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>> {
         let port = to.port_u16().expect("every simulated address has a port");
-        let opening = line::connect(self.wires.clone(), self.host, HostId::from(port % 1_000), port);
-        Box::pin(async move { Ok(Box::new(opening.await?) as Box<dyn Line>) })
+        let connecting = connection::connect(self.network.clone(), self.host, HostId::from(port % 1_000), port);
+        Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn DialedStream>) })
     }
 }
 
@@ -74,7 +76,7 @@ impl Machine for Sockets {
 }
 
 pub struct Process {
-    pub up: Up,
+    pub machine: RunningMachine,
     sockets: Arc<Sockets>,
     /// Set once a node of a cell has started.
     stores: Arc<OnceLock<(Replica, ChunkStore)>>,
@@ -85,32 +87,33 @@ pub struct Process {
 }
 
 impl Process {
-    fn new(host: HostId, now: u64, seed: u64, wires: &Wires) -> Self {
-        let up = Up::bare(now, seed);
-        up.pace.set(Duration::from_millis(1));
-        let sockets = Sockets { host, wires: wires.clone(), clock: up.clock.clone(), listeners: Mutex::default() };
+    fn new(host: HostId, now: u64, seed: u64, network: &Network) -> Self {
+        let machine = RunningMachine::new(now, seed);
+        machine.disk_latency.set_max_delay(Duration::from_millis(1));
+        let sockets =
+            Sockets { host, network: network.clone(), clock: machine.clock.clone(), listeners: Mutex::default() };
         let (stores, restart) = Default::default();
-        Self { up, sockets: Arc::new(sockets), stores, restart, ran_until: now, busy_until: now + 50 }
+        Self { machine, sockets: Arc::new(sockets), stores, restart, ran_until: now, busy_until: now + 50 }
     }
 
-    fn door(&self) -> Door {
+    fn connection_handler(&self) -> ConnectionHandler {
         let sockets = Arc::clone(&self.sockets);
-        Arc::new(move |line| {
-            let accept = Arc::clone(&sockets.listeners.lock()[&line.port()]);
-            let peer = address(S3_PORT, line.caller());
-            accept(Box::new(line), peer)
+        Arc::new(move |dialed_stream| {
+            let accept = Arc::clone(&sockets.listeners.lock()[&dialed_stream.port()]);
+            let peer = address(S3_PORT, dialed_stream.caller());
+            accept(Box::new(dialed_stream), peer)
         })
     }
 
-    fn enter<T>(&self, work: impl FnOnce(&Up) -> T) -> T {
-        RUNNING.store(self.sockets.host, Ordering::Relaxed);
-        simulated::enter(self.sockets.clone(), || work(&self.up))
+    fn enter<T>(&self, work: impl FnOnce(&RunningMachine) -> T) -> T {
+        CURRENT_HOST.store(self.sockets.host, Ordering::Relaxed);
+        simulated::enter(self.sockets.clone(), || work(&self.machine))
     }
 
-    fn run(&mut self, until: u64) {
-        if self.ran_until < until {
-            self.ran_until = until;
-            self.enter(|up| up.run(until, 0));
+    fn run(&mut self, until_ms: u64) {
+        if self.ran_until < until_ms {
+            self.ran_until = until_ms;
+            self.enter(|machine| machine.run(until_ms, 0));
         }
     }
 
@@ -121,7 +124,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The listeners refer to the program, and the program to its sockets.
+        // Break the reference cycle: the listeners refer to the program, and the program refers to its sockets.
         drop(std::mem::take(&mut *self.sockets.listeners.lock()));
     }
 }
@@ -133,92 +136,104 @@ pub struct Host {
     outages: u32,
 }
 
-type Order = Box<dyn FnOnce(&mut World) + Send>;
+type WorldAction = Box<dyn FnOnce(&mut World) + Send>;
 
-/// Lets tasks change the world between two steps. A task cannot stop a machine itself, because one runtime cannot be dropped inside another.
+/// Lets tasks change the world between two simulation steps. A task cannot stop a machine itself, because one runtime
+/// cannot be dropped inside another.
 #[derive(Clone, Default)]
-pub struct Remote(Arc<Mutex<Vec<Order>>>);
+pub struct WorldHandle(Arc<Mutex<Vec<WorldAction>>>);
 
-impl Remote {
-    pub fn order(&self, order: impl FnOnce(&mut World) + Send + 'static) {
-        self.0.lock().push(Box::new(order));
+impl WorldHandle {
+    pub fn action(&self, action: impl FnOnce(&mut World) + Send + 'static) {
+        self.0.lock().push(Box::new(action));
     }
 
-    pub async fn with<T: Send + 'static>(&self, work: impl FnOnce(&mut World) -> T + Send + 'static) -> T {
-        let (result, wait) = oneshot::channel();
-        self.order(move |world| drop(result.send(work(world))));
-        wait.await.expect("the world executes every order")
+    pub async fn call<T: Send + 'static>(&self, work: impl FnOnce(&mut World) -> T + Send + 'static) -> T {
+        let (sender, receiver) = oneshot::channel();
+        self.action(move |world| drop(sender.send(work(world))));
+        receiver.await.expect("the world executes every submitted action")
     }
 }
 
 pub struct World {
-    pub wires: Wires,
-    pub remote: Remote,
+    pub network: Network,
+    pub handle: WorldHandle,
     pub hosts: BTreeMap<HostId, Host>,
     /// Runs the tenants, the operator, the backup store and the key service.
     pub clients: Process,
     /// Groups of hosts that reach only each other and the clients.
     partitions: Vec<Vec<HostId>>,
     /// Sets of links on which nothing passes in either direction.
-    cuts: Vec<Vec<(HostId, HostId)>>,
+    cut_links: Vec<Vec<(HostId, HostId)>>,
     rng: Rng,
     now: u64,
 }
 
 impl World {
-    pub fn new(seed: u64, shows_messages: bool) -> Self {
-        let rng = Rng::from_seed(mixed(seed));
-        let wires = Wires::new(Rng::from_seed(rng.u64()), Trace::new(shows_messages));
-        let clients = Process::new(CLIENTS, 0, rng.u64(), &wires);
-        drop(clients.up.door.set(clients.door()));
-        let (remote, hosts, partitions, cuts) = Default::default();
-        Self { wires, remote, hosts, clients, partitions, cuts, rng, now: 0 }
+    pub fn new(seed: u64, print_messages: bool) -> Self {
+        let rng = Rng::from_seed(splitmix64(seed));
+        let network = Network::new(Rng::from_seed(rng.u64()), Trace::new(print_messages));
+        let clients = Process::new(CLIENTS, 0, rng.u64(), &network);
+        drop(clients.machine.connection_handler.set(clients.connection_handler()));
+        let (handle, hosts, partitions, cut_links) = Default::default();
+        Self { network, handle, hosts, clients, partitions, cut_links, rng, now: 0 }
     }
 
     /// Simulates until `scenario` has finished on the clients' machine.
     pub fn run(&mut self, scenario: impl Future<Output = ()>) {
         let mut scenario = pin!(scenario);
-        while ELAPSED.fetch_add(1, Ordering::Relaxed) < RUN_MS_MAX {
-            let orders = std::mem::take(&mut *self.remote.0.lock());
-            orders.into_iter().for_each(|order| order(self));
+        while ELAPSED_MS.fetch_add(1, Ordering::Relaxed) < RUN_MS_MAX {
+            let actions = std::mem::take(&mut *self.handle.0.lock());
+            actions.into_iter().for_each(|action| action(self));
             self.now += 1;
             self.deliver();
+
             let now = self.now;
             for process in self.hosts.values_mut().filter_map(|host| host.process.as_mut()) {
                 if process.is_due(now) {
                     process.run(now);
                 }
             }
+
             if self.clients.is_due(now) {
                 self.clients.ran_until = now;
-                if self.clients.enter(|up| up.drive(now, scenario.as_mut())) {
+                if self.clients.enter(|machine| machine.drive(now, scenario.as_mut())) {
                     return;
                 }
             }
         }
+
         panic!("the run has not finished after {RUN_MS_MAX} ms");
     }
 
     fn deliver(&mut self) {
         let now = self.now;
-        self.wires.0.lock().now = now;
-        while let Some(message) = self.wires.due() {
+        self.network.0.lock().now = now;
+        while let Some(message) = self.network.pop_due() {
             let mut process = match message.to {
                 CLIENTS => Some(&mut self.clients),
                 id => self.hosts.get_mut(&id).and_then(|host| host.process.as_mut()),
             };
+
             if let Some(process) = &mut process {
                 process.run(now - 1);
                 process.busy_until = now + BUSY_MS;
             }
-            match (message.act, process) {
-                (Act::Begin { start, .. }, Some(process)) => start(&process.up),
-                (Act::Begin { refused, .. }, None) => {
+
+            match (message.action, process) {
+                (MessageAction::Begin { start, .. }, Some(process)) => start(&process.machine),
+                (MessageAction::Begin { on_host_down, .. }, None) => {
                     let from = message.to;
                     let to = message.from;
-                    self.wires.send(Message { from, to, label: "refused".into(), act: Act::End(refused), of: None });
+                    self.network.send(Message {
+                        from,
+                        to,
+                        label: "refused".into(),
+                        action: MessageAction::Callback(on_host_down),
+                        origin: None,
+                    });
                 }
-                (Act::End(end), _) => end(),
+                (MessageAction::Callback(callback), _) => callback(),
             }
         }
     }
@@ -236,31 +251,36 @@ impl World {
         if host.outages > 0 {
             return;
         }
-        self.wires.lighten(id);
-        let process = Process::new(id, self.now, self.rng.u64(), &self.wires);
-        let starting = host.program.start(process.up.env.clone());
-        let door = process.door();
-        let open = Arc::clone(&process.up.door);
+
+        self.network.power_on(id);
+        let process = Process::new(id, self.now, self.rng.u64(), &self.network);
+        let startup = host.program.start(process.machine.env.clone());
+        let connection_handler = process.connection_handler();
+        let handler_slot = Arc::clone(&process.machine.connection_handler);
         let stores = Arc::clone(&process.stores);
         let restart = Arc::clone(&process.restart);
-        let remote = self.remote.clone();
-        process.up.runtime.spawn(async move {
-            let running = starting.await.unwrap_or_else(|why| panic!("host {id} does not start: {why}"));
-            if let Some(node) = running.downcast_ref::<Node>() {
+        let handle = self.handle.clone();
+
+        process.machine.runtime.spawn(async move {
+            let program = startup.await.unwrap_or_else(|reason| panic!("host {id} does not start: {reason}"));
+            if let Some(node) = program.downcast_ref::<Node>() {
                 drop(stores.set((node.replica().clone(), node.chunks().clone())));
             }
-            drop(open.set(door));
-            let node = match running.downcast::<Node>() {
+
+            drop(handler_slot.set(connection_handler));
+            let node = match program.downcast::<Node>() {
                 Ok(node) => node,
                 Err(_other_program) => return std::future::pending().await,
             };
-            futures::future::select(pin!(restart.notified()), pin!(node.ended())).await;
+
+            futures::future::select(pin!(restart.notified()), pin!(node.wait_for_failure())).await;
             node.stop(SHUTDOWN_TIMEOUT).await;
-            remote.order(move |world| {
-                world.stop(id, Down::Kill);
+            handle.action(move |world| {
+                world.stop(id, CrashKind::Kill);
                 world.start(id);
             });
         });
+
         host.process = Some(process);
     }
 
@@ -280,7 +300,7 @@ impl World {
         self.process(id)?.stores.get().cloned()
     }
 
-    pub fn nodes_of(&self, cell: Cell) -> Vec<HostId> {
+    pub fn nodes_of(&self, cell: CellNumber) -> Vec<HostId> {
         let is_node = |host: &Host| matches!(&host.program, Program::Node(node) if node.cell() == cell);
         self.hosts.iter().filter(|(_, host)| is_node(host)).map(|(id, _)| *id).collect()
     }
@@ -291,14 +311,14 @@ impl World {
     }
 
     /// Begins an outage of a host.
-    pub fn stop(&mut self, id: HostId, how: Down) {
+    pub fn stop(&mut self, id: HostId, crash_kind: CrashKind) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        if how == Down::Power {
-            self.wires.darken(id);
+        if crash_kind == CrashKind::Power {
+            self.network.power_off(id);
         }
-        host.outages = host.outages + 1;
+        host.outages += 1;
         host.process = None;
-        host.program.crash(how, &self.rng);
+        host.program.crash(crash_kind, &self.rng);
     }
 
     /// Removes a machine with its disks.
@@ -308,31 +328,31 @@ impl World {
 
     pub fn partition(&mut self, group: Vec<HostId>) {
         self.partitions.push(group);
-        self.block();
+        self.update_blocked_links();
     }
 
-    pub fn reunite(&mut self, group: &[HostId]) {
-        let at = self.partitions.iter().position(|other| other == group);
-        self.partitions.remove(at.expect("the group was cut off"));
-        self.wires.heal();
-        self.block();
+    pub fn heal_partition(&mut self, group: &[HostId]) {
+        let position = self.partitions.iter().position(|other| other == group);
+        self.partitions.remove(position.expect("the group was cut off"));
+        self.network.heal();
+        self.update_blocked_links();
     }
 
-    pub fn cut(&mut self, links: Vec<(HostId, HostId)>) {
-        self.cuts.push(links);
-        self.block();
+    pub fn cut_links(&mut self, links: Vec<(HostId, HostId)>) {
+        self.cut_links.push(links);
+        self.update_blocked_links();
     }
 
     pub fn reconnect(&mut self, links: &[(HostId, HostId)]) {
-        let at = self.cuts.iter().position(|other| other == links);
-        self.cuts.remove(at.expect("the links were cut"));
-        self.wires.heal();
-        self.block();
+        let position = self.cut_links.iter().position(|other| other == links);
+        self.cut_links.remove(position.expect("the links were cut"));
+        self.network.heal();
+        self.update_blocked_links();
     }
 
-    fn block(&self) {
-        let blocked = &mut self.wires.0.lock().blocked;
-        blocked.extend(self.cuts.iter().flatten().flat_map(|&(one, other)| [(one, other), (other, one)]));
+    fn update_blocked_links(&self) {
+        let blocked = &mut self.network.0.lock().blocked;
+        blocked.extend(self.cut_links.iter().flatten().flat_map(|&(a, b)| [(a, b), (b, a)]));
         for group in &self.partitions {
             for outside in self.hosts.keys().filter(|id| !group.contains(id)) {
                 blocked.extend(group.iter().flat_map(|inside| [(*inside, *outside), (*outside, *inside)]));
@@ -341,14 +361,14 @@ impl World {
     }
 
     /// Moves all clocks forward at once, as if every machine had been paused.
-    pub fn jump(&mut self, ms: u64) {
-        let before = self.now;
-        self.now += ms;
-        self.wires.0.lock().now = self.now;
+    pub fn jump(&mut self, duration_ms: u64) {
+        let previous_now = self.now;
+        self.now += duration_ms;
+        self.network.0.lock().now = self.now;
         for process in self.hosts.values_mut().filter_map(|host| host.process.as_mut()).chain([&mut self.clients]) {
-            process.run(before);
-            process.up.clock.set_wall(Timestamp(EPOCH_MS + self.now));
-            process.enter(|up| up.runtime.block_on(tokio::time::advance(Duration::from_millis(ms))));
+            process.run(previous_now);
+            process.machine.clock.set_wall(Timestamp(EPOCH_MS + self.now));
+            process.enter(|machine| machine.runtime.block_on(tokio::time::advance(Duration::from_millis(duration_ms))));
         }
     }
 }

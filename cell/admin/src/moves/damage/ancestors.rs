@@ -1,43 +1,50 @@
-//! Rebuilds a lost chunk of a rewritten pack from the chunks of an earlier pack, which a backup still has.
+//! Rebuilds a lost chunk of a rewritten pack (a blob of deduplicated pieces). The bytes come from the pack's ancestors:
+//! the earlier packs from which it was rewritten, and which a backup still has.
 //!
-//! The worker holds the extracted bytes between calls, sealed and bound to their offset. The rebuilt chunk therefore has
-//! exactly its old contents, and encrypting it again reuses no nonce for other data.
+//! The transfer worker sends each ancestor chunk, and this node extracts the bytes that belong to the lost chunk. The
+//! worker keeps these extracts between calls, but they are encrypted and authenticated together with their offset, so
+//! it cannot alter or reorder them. The rebuilt chunk therefore has exactly its old contents, and encrypting it again
+//! does not reuse a nonce for different data.
 
 use super::names;
 use crate::moves::{Moves, error::MoveError};
 use bulkhead_cell_chunks::ChunkId;
-use bulkhead_cell_index::{command::Refusal, keys, manifest::Source, sharing, view::IndexView};
+use bulkhead_cell_index::{command::Rejection, keys, manifest::Source, sharing, view::IndexView};
 use bulkhead_cell_ops::{
-    encryption::blocks::{BlobCipher, ChunkPlace},
+    encryption::blocks::{BlobCipher, ChunkPosition},
     range::{Slice, Slices},
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::{call::Chunk, damage::ChunkName};
+use bulkhead_transfer::{call::Chunk, damage::ChunkName};
 
-const DELETED: MoveError = MoveError::BadChunk("the object that the chunk belongs to was deleted or replaced");
+const OBJECT_DELETED: MoveError = MoveError::BadChunk("the object that the chunk belongs to was deleted or replaced");
 
-struct Lineage {
+struct ChunkAncestry {
     blob: Source,
-    chunk: ChunkPlace,
-    /// Each ancestor, with the slices in it that make up the chunk.
+    chunk: ChunkPosition,
+    /// Each ancestor pack, with the byte ranges in it that belong to the lost chunk.
     ancestors: Vec<(Source, Vec<Slice>)>,
 }
 
-fn lineage(view: &IndexView, account: AccountId, (blob, index): (u128, u32)) -> Result<Option<Lineage>, MoveError> {
+fn load_chunk_ancestry(
+    view: &IndexView,
+    account: AccountId,
+    (blob, index): (u128, u32),
+) -> Result<Option<ChunkAncestry>, MoveError> {
     let Some(ancestry) = keys::sharing::ancestry(blob.into()).get(view.reader())? else { return Ok(None) };
-    let Some(shared) = sharing::live(view.reader(), account, blob.into())? else { return Ok(None) };
-    let blob = shared.source(blob.into());
+    let Some(shared_blob) = sharing::live_shared_blob(view.reader(), account, blob.into())? else { return Ok(None) };
+    let blob = shared_blob.source(blob.into());
     let slices = |source: Source, range| Slices::new(vec![source.segment], range, u32::MAX);
 
-    let start = u64::from(index) * u64::from(shared.chunk_bytes);
-    let Some(Slice { chunk, .. }) = slices(blob, start..shared.len).next() else { return Ok(None) };
-    let located = ancestry.locate(start..start + u64::from(chunk.len)).into_iter();
-    let ancestors =
-        located.map(|(source, ranges)| (source, ranges.into_iter().flat_map(|range| slices(source, range)).collect()));
-    Ok(Some(Lineage { blob, chunk, ancestors: ancestors.collect() }))
+    let start = u64::from(index) * u64::from(shared_blob.chunk_bytes);
+    let Some(Slice { chunk, .. }) = slices(blob, start..shared_blob.len).next() else { return Ok(None) };
+    let ancestor_ranges = ancestry.locate(start..start + u64::from(chunk.len)).into_iter();
+    let ancestors = ancestor_ranges
+        .map(|(source, ranges)| (source, ranges.into_iter().flat_map(|range| slices(source, range)).collect()));
+    Ok(Some(ChunkAncestry { blob, chunk, ancestors: ancestors.collect() }))
 }
 
-fn binding((blob, index): (u128, u32), offset: usize) -> Vec<u8> {
+fn associated_data((blob, index): (u128, u32), offset: usize) -> Vec<u8> {
     format!("extract {blob:x} {index} {offset}").into_bytes()
 }
 
@@ -47,12 +54,12 @@ impl Moves {
         account: AccountId,
         id: (u128, u32),
     ) -> Result<Vec<Vec<ChunkName>>, MoveError> {
-        let (lineage, _) = self.read(move |view| lineage(view, account, id)).await?;
-        let chunks = |(source, mut slices): (Source, Vec<Slice>)| {
+        let (chunk_ancestry, _) = self.read(move |view| load_chunk_ancestry(view, account, id)).await?;
+        let chunk_names = |(source, mut slices): (Source, Vec<Slice>)| {
             slices.dedup_by_key(|slice| slice.chunk.index);
-            slices.iter().map(|slice| names::of_source(source, slice.chunk)).collect()
+            slices.iter().map(|slice| names::name_for_source(source, slice.chunk)).collect()
         };
-        Ok(lineage.into_iter().flat_map(|lineage| lineage.ancestors).map(chunks).collect())
+        Ok(chunk_ancestry.into_iter().flat_map(|chunk_ancestry| chunk_ancestry.ancestors).map(chunk_names).collect())
     }
 
     pub(super) async fn extract(
@@ -60,24 +67,30 @@ impl Moves {
         account: AccountId,
         id: (u128, u32),
         name: &ChunkName,
-        stored: Chunk,
+        stored_chunk: Chunk,
     ) -> Result<Chunk, MoveError> {
-        let (lineage, view) = self.read(move |view| lineage(view, account, id)).await?;
-        for (source, slices) in lineage.ok_or(DELETED)?.ancestors {
-            let Some(first) = slices.iter().position(|slice| names::of_source(source, slice.chunk) == *name) else {
+        let (chunk_ancestry, view) = self.read(move |view| load_chunk_ancestry(view, account, id)).await?;
+        for (source, slices) in chunk_ancestry.ok_or(OBJECT_DELETED)?.ancestors {
+            let Some(first_slice_index) =
+                slices.iter().position(|slice| names::name_for_source(source, slice.chunk) == *name)
+            else {
                 continue;
             };
-            let chunk = slices[first].chunk;
-            let cipher = self.cipher(&view, account, source).await?;
-            let plain = cipher.decrypt(chunk, &(0..chunk.len), stored.bytes).or(Err(MoveError::NotAuthentic))?;
 
-            let wanted = slices.iter().filter(|slice| slice.chunk == chunk);
+            let chunk = slices[first_slice_index].chunk;
+            let cipher = self.cipher(&view, account, source).await?;
+            let plaintext =
+                cipher.decrypt(chunk, &(0..chunk.len), stored_chunk.bytes).or(Err(MoveError::NotAuthentic))?;
+
+            let chunk_slices = slices.iter().filter(|slice| slice.chunk == chunk);
             let parts: Vec<_> =
-                wanted.map(|slice| &plain[slice.range.start as usize..slice.range.end as usize]).collect();
-            let offset = slices[..first].iter().map(|slice| slice.range.len()).sum();
-            let sealed = self.cell.cell_key.seal_bytes(&self.cell.env.rng, &parts.concat(), &binding(id, offset));
+                chunk_slices.map(|slice| &plaintext[slice.range.start as usize..slice.range.end as usize]).collect();
+            let offset = slices[..first_slice_index].iter().map(|slice| slice.range.len()).sum();
+            let sealed =
+                self.node.cell_key.seal_bytes(&self.node.env.rng, &parts.concat(), &associated_data(id, offset));
             return Ok(Chunk::new(sealed.into()));
         }
+
         Err(MoveError::BadChunk("the chunk has no bytes of the lost one"))
     }
 
@@ -87,25 +100,26 @@ impl Moves {
         id: (u128, u32),
         extracts: &[Chunk],
     ) -> Result<(), MoveError> {
-        let (lineage, view) = self.read(move |view| lineage(view, account, id)).await?;
-        let Lineage { blob, chunk, .. } = lineage.ok_or(DELETED)?;
-        let mut plain = Vec::new();
+        let (chunk_ancestry, view) = self.read(move |view| load_chunk_ancestry(view, account, id)).await?;
+        let ChunkAncestry { blob, chunk, .. } = chunk_ancestry.ok_or(OBJECT_DELETED)?;
+        let mut plaintext = Vec::new();
         for extract in extracts {
-            let opened = self.cell.cell_key.open_bytes(&extract.bytes, &binding(id, plain.len()));
-            plain.extend(opened.or(Err(MoveError::NotAuthentic))?);
+            let decrypted = self.node.cell_key.open_bytes(&extract.bytes, &associated_data(id, plaintext.len()));
+            plaintext.extend(decrypted.or(Err(MoveError::NotAuthentic))?);
         }
-        if plain.len() != chunk.len as usize {
+
+        if plaintext.len() != chunk.len as usize {
             return Err(MoveError::BadChunk("some extracts of the chunk are missing"));
         }
 
-        let stored = self.cipher(&view, account, blob).await?.encrypt(chunk, &plain);
+        let ciphertext = self.cipher(&view, account, blob).await?.encrypt(chunk, &plaintext);
         let id = ChunkId { blob: id.0, index: id.1 };
-        Ok(self.cell.chunks.restore(id, account, stored.into(), self.cell.chunk_deadline()).await?)
+        Ok(self.node.chunks.restore(id, account, ciphertext.into(), self.node.chunk_deadline()).await?)
     }
 
-    /// Only blobs with SSE-S3 are rewritten.
+    /// Returns the cipher of a blob. It always uses the account key, because only SSE-S3 blobs are rewritten.
     async fn cipher(&self, view: &IndexView, account: AccountId, blob: Source) -> Result<BlobCipher, MoveError> {
-        let stored = view.account_key(account)?.ok_or(Refusal::NoSuchAccount)?;
-        Ok(BlobCipher::new(&self.cell.keyring.open(account, &stored).await?.secret, blob.origin))
+        let wrapped_key = view.account_key(account)?.ok_or(Rejection::NoSuchAccount)?;
+        Ok(BlobCipher::new(&self.node.keyring.open(account, &wrapped_key).await?.secret, blob.origin))
     }
 }

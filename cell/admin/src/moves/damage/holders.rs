@@ -1,6 +1,8 @@
-//! Finds the versions and parts that need the lost chunks of shared blobs.
+//! Finds the holders of lost chunks: the object versions and upload parts that reference the shared blob to which a
+//! chunk belongs.
 //!
-//! The index records only which buckets reference a blob, so they are scanned, a few pages per call. Repair does not depend on the result.
+//! The index records only which buckets reference a blob, so those buckets are scanned, a few pages per call. The
+//! result is used only for reporting, and repair does not depend on it.
 
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
@@ -13,7 +15,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::{HOLDER_PAGES_PER_CALL, HOLDERS_LISTED, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use bulkhead_cell_ops::{range::chunk_id, version_id};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,108 +23,126 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A version or part that references the blob of a lost chunk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Holder {
-    /// The holder uses only other chunks of the blob. Such holders sort last.
+    /// True if the holder uses only other chunks of the blob, and so is unaffected by the loss. This is the first field
+    /// so that such holders sort last.
     is_readable: bool,
     pub bucket: String,
     pub key: String,
-    /// `None` for a part.
+    /// The version id, or `None` if the holder is a part of a multipart upload.
     pub version_id: Option<String>,
 }
 
-type Found = BTreeMap<ChunkId, BTreeSet<Holder>>;
+type HoldersByChunk = BTreeMap<ChunkId, BTreeSet<Holder>>;
 
-/// A node's scan, which starts over whenever it ends.
+/// A node's scan for holders. It restarts each time that it finishes.
 #[derive(Default)]
-pub struct Search(Mutex<State>);
+pub struct HolderSearch(Mutex<ScanState>);
 
 #[derive(Default)]
-struct State {
-    /// The bucket with this id, or else the next one, and the last row that was read in it.
+struct ScanState {
+    /// The id of the bucket to scan, and the last row that was read in it. If the bucket was deleted, the scan
+    /// continues with the next one.
     position: (u64, Option<(u8, Bytes)>),
-    current: Found,
+    current_results: HoldersByChunk,
     /// The result of the last complete scan.
-    previous: Found,
+    previous_results: HoldersByChunk,
 }
 
-impl Search {
-    /// Continues the scan, and returns the known holders that need each chunk. If none needs it, returns one of those that keep its blob alive.
+impl HolderSearch {
+    /// Continues the scan, and returns the holders found so far that contain bytes of each lost chunk. If no holder
+    /// uses a chunk's bytes, returns one holder that references other chunks of the same blob.
     ///
     /// # Errors
-    /// When the store cannot be read.
-    pub fn advance(&self, view: &dyn Reader, lost: &BTreeSet<ChunkId>) -> Result<Found, StoreError> {
+    /// Fails if the store cannot be read.
+    pub fn advance(&self, view: &dyn Reader, lost_chunks: &BTreeSet<ChunkId>) -> Result<HoldersByChunk, StoreError> {
         let mut buckets = BTreeMap::new();
-        for chunk in lost {
-            let shared = keys::sharing::blob(chunk.blob.into()).get(view)?;
-            for bucket in shared.into_iter().flat_map(|shared| shared.holders.into_keys()) {
+        for chunk in lost_chunks {
+            let shared_blob = keys::sharing::blob(chunk.blob.into()).get(view)?;
+            for bucket in shared_blob.into_iter().flat_map(|shared_blob| shared_blob.ref_counts_by_bucket.into_keys()) {
                 buckets.extend(keys::buckets::state(bucket).get(view)?.map(|state| (bucket.0, state.name)));
             }
         }
+
         let mut state = self.0.lock();
-        state.current.retain(|chunk, _| lost.contains(chunk));
-        state.scan(view, &buckets, lost)?;
-        let mut found = state.previous.clone();
-        for (chunk, holders) in &state.current {
-            found.entry(*chunk).or_default().extend(holders.iter().cloned());
+        state.current_results.retain(|chunk, _| lost_chunks.contains(chunk));
+        state.scan(view, &buckets, lost_chunks)?;
+
+        let mut holders_by_chunk = state.previous_results.clone();
+        for (chunk, holders) in &state.current_results {
+            holders_by_chunk.entry(*chunk).or_default().extend(holders.iter().cloned());
         }
-        for holders in found.values_mut() {
-            let first = holders.pop_first();
+
+        for holders in holders_by_chunk.values_mut() {
+            let first_holder = holders.pop_first();
             holders.retain(|holder| !holder.is_readable);
-            holders.extend(first);
+            holders.extend(first_holder);
         }
-        Ok(found)
+
+        Ok(holders_by_chunk)
     }
 }
 
-impl State {
+impl ScanState {
     fn scan(
         &mut self,
         view: &dyn Reader,
         buckets: &BTreeMap<u64, String>,
-        lost: &BTreeSet<ChunkId>,
+        lost_chunks: &BTreeSet<ChunkId>,
     ) -> Result<(), StoreError> {
         for _ in 0..HOLDER_PAGES_PER_CALL {
-            let (from, after) = std::mem::take(&mut self.position);
-            let Some((&id, name)) = buckets.range(from..).next() else {
-                self.previous = std::mem::take(&mut self.current);
+            let (from_bucket_id, after) = std::mem::take(&mut self.position);
+            let Some((&id, name)) = buckets.range(from_bucket_id..).next() else {
+                self.previous_results = std::mem::take(&mut self.current_results);
                 break;
             };
-            let after = after.as_ref().filter(|_| id == from).map(|(family, key)| (*family, &key[..]));
+
+            let after = after.as_ref().filter(|_| id == from_bucket_id).map(|(family, key)| (*family, &key[..]));
             let (rows, is_end) = copy::contents_page(view, BucketId(id), after, (PAGE_ROWS_MAX, PAGE_BYTES_MAX))?;
-            rows.iter().try_for_each(|row| self.examine(name, row, lost))?;
-            let last = rows.last().map(|row| (row.family, row.key.clone()));
-            self.position = if is_end { (id + 1, None) } else { (id, last) };
+            rows.iter().try_for_each(|row| self.examine(name, row, lost_chunks))?;
+
+            let last_row = rows.last().map(|row| (row.family, row.key.clone()));
+            self.position = if is_end { (id + 1, None) } else { (id, last_row) };
         }
+
         Ok(())
     }
 
-    fn examine(&mut self, bucket: &str, row: &RowChange, lost: &BTreeSet<ChunkId>) -> Result<(), StoreError> {
+    fn examine(&mut self, bucket: &str, row: &RowChange, lost_chunks: &BTreeSet<ChunkId>) -> Result<(), StoreError> {
         let (family, Some(value)) = (keys::family(row.family)?, &row.value) else { return Ok(()) };
         let (key, version, runs) = if family == parts::FAMILY {
             let Part { len, segments, manifest, origins, .. } = format::decode(value)?;
             let runs = manifest::runs(&segments, manifest.as_deref(), &origins, 0..len);
-            (uploads::parse(parts::upload(&row.key))?.0, None, runs)
+            (uploads::parse(parts::upload_key(&row.key))?.0, None, runs)
         } else if copy::is_object(family, &row.key)? {
             let object: Object = format::decode(value)?;
-            (keys::version_row(family, &row.key)?.1, Some(object.version().name()), object.runs(0..object.len))
+            (
+                keys::parse_version_row(family, &row.key)?.1,
+                Some(object.version().client_version_id()),
+                object.runs(0..object.len),
+            )
         } else {
             return Ok(());
         };
-        let mut chunks = BTreeMap::new();
+
+        let mut is_readable_by_chunk = BTreeMap::new();
         for Run { source, offset, len } in runs {
             let Some(segment) = source.map(|source| source.segment) else { continue };
-            for chunk in lost.range(chunk_id(segment.blob, 0)..=chunk_id(segment.blob, u32::MAX)) {
-                let [start, end] = [0, 1].map(|more| (u64::from(chunk.index) + more) * u64::from(segment.chunk_bytes));
-                *chunks.entry(*chunk).or_insert(true) &= offset + len <= start || end <= offset;
+            for chunk in lost_chunks.range(chunk_id(segment.blob, 0)..=chunk_id(segment.blob, u32::MAX)) {
+                let [start, end] =
+                    [0, 1].map(|increment| (u64::from(chunk.index) + increment) * u64::from(segment.chunk_bytes));
+                *is_readable_by_chunk.entry(*chunk).or_insert(true) &= offset + len <= start || end <= offset;
             }
         }
-        for (chunk, is_readable) in chunks {
-            let holders = self.current.entry(chunk).or_default();
-            let version_id = version.map(version_id::show);
+
+        for (chunk, is_readable) in is_readable_by_chunk {
+            let holders = self.current_results.entry(chunk).or_default();
+            let version_id = version.map(version_id::format);
             holders.insert(Holder { is_readable, bucket: bucket.to_owned(), key: key.clone(), version_id });
-            if holders.len() > HOLDERS_LISTED / lost.len() {
+            if holders.len() > HOLDERS_LISTED / lost_chunks.len() {
                 holders.pop_last();
             }
         }
+
         Ok(())
     }
 }

@@ -1,242 +1,271 @@
-//! Maps a chunk to its object, and locates the same chunk in another cell or a backup, where its blob has a different id. Pure.
+//! Maps a chunk to its object, and locates the same chunk in another cell or a backup, where its blob has a different
+//! id. A [`ChunkName`] identifies a chunk across cells. For an encrypted blob, it is based on the blob's *origin*: the
+//! id under which the blob was encrypted, which is the same in all cells. These functions have no side effects.
 
-use crate::moves::{export::Parcel, origins, spill};
+use crate::moves::{export::TransferPage, origins, spill};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     copy,
     encryption::stored_bytes,
     format,
-    keys::{self, buckets, objects, parts, replays, uploads, versions, within},
+    keys::{self, buckets, entry_with_prefix, objects, parts, replays, uploads, versions},
     manifest::Source,
     record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload},
-    undo::{Before, Item, OBJECT},
+    undo::{OBJECT_KIND, PreviousValue, UndoItem},
 };
-use bulkhead_cell_ops::{encryption::blocks::ChunkPlace, version_id};
+use bulkhead_cell_ops::{encryption::blocks::ChunkPosition, version_id};
 use bulkhead_model::AccountId;
-use bulkhead_moves::damage::ChunkName;
-use bulkhead_replica::{Family, Reader, StoreError};
+use bulkhead_raft_store::{Family, Reader, StoreError};
+use bulkhead_transfer::damage::ChunkName;
 
-/// What a chunk belongs to.
+/// The object or upload that a chunk belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owner {
+pub struct ChunkOwner {
     pub account: AccountId,
     pub bucket: Option<String>,
     pub key: String,
     /// `None` for a part of an upload, and for an object that is only in the undo log.
     pub version_id: Option<String>,
-    /// `None` for a part from before encryption, which cannot be recognised in another cell.
+    /// The chunk's name across cells. `None` for an upload part that was written before encryption was introduced,
+    /// because such a part cannot be recognised in another cell.
     pub name: Option<ChunkName>,
 }
 
 /// A reference to a blob.
-struct Reference {
+struct BlobReference {
     blob: BlobId,
-    /// Equal in two cells only if the stored bytes are.
+    /// Identifies the blob across cells. Two blobs have the same identity only if their stored bytes are equal.
     identity: String,
     version_id: Option<String>,
 }
 
-type ReferenceFilter<'w> = &'w dyn Fn(&Reference) -> bool;
+type ReferenceFilter<'w> = &'w dyn Fn(&BlobReference) -> bool;
 
-/// The owner of a chunk; `None` if nothing references the chunk. For a shared blob this is the first owner, which may be gone: see [`super::holders`].
-pub fn of(view: &dyn Reader, chunk: ChunkId) -> Result<Option<Owner>, StoreError> {
+/// Returns the owner of a chunk, or `None` if nothing references the chunk. For a shared blob, this is the object that
+/// first stored it, which may since have been deleted. [`super::holders`] finds the objects that use it now.
+pub fn find_owner(view: &dyn Reader, chunk: ChunkId) -> Result<Option<ChunkOwner>, StoreError> {
     let blob = BlobId::from(chunk.blob);
-    let Some(BlobState::Named { bucket, key, len, chunk_bytes }) = keys::blobs::row(blob).get(view)? else {
+    let Some(BlobState::Referenced { bucket, key, len, chunk_bytes }) = keys::blobs::row(blob).get(view)? else {
         return Ok(None);
     };
-    let shared = keys::sharing::blob(blob).get(view)?;
-    let account = keys::undo::shares(blob).get(view)?.map(|shares| shares.account);
-    let account = account.or(shared.as_ref().map(|shared| shared.account));
+    let shared_blob = keys::sharing::blob(blob).get(view)?;
+    let account = keys::undo::ref_counts(blob).get(view)?.map(|ref_counts| ref_counts.account);
+    let account = account.or(shared_blob.as_ref().map(|shared_blob| shared_blob.account));
+
     let (account, mut bucket) = match (buckets::state(bucket).get(view)?, account) {
         (Some(state), _) => (state.owner, Some(state.name)),
         (None, Some(account)) => (account, None),
         (None, None) => return Ok(None),
     };
-    let candidates = match &bucket {
+
+    let bucket_names = match &bucket {
         Some(name) => vec![name.clone()],
-        None => logged_buckets(view, account)?,
+        None => buckets_in_undo_log(view, account)?,
     };
-    let rest = len.saturating_sub(u64::from(chunk.index) * u64::from(chunk_bytes));
-    let len = u32::try_from(rest).unwrap_or(u32::MAX).min(chunk_bytes);
+
+    let remaining_bytes = len.saturating_sub(u64::from(chunk.index) * u64::from(chunk_bytes));
+    let len = u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(chunk_bytes);
     let index = chunk.index;
     let mut name = None;
     let mut version_id = None;
-    for candidate in candidates {
-        if let Some(found) = search(view, (account, &candidate, &key), &|one| one.blob == blob)? {
-            bucket = Some(candidate.clone());
-            version_id = found.version_id;
-            name = Some(ChunkName { bucket: candidate, key: key.clone(), blob: found.identity, index, len });
+
+    for bucket_name in bucket_names {
+        if let Some(reference) = search(view, (account, &bucket_name, &key), &|reference| reference.blob == blob)? {
+            bucket = Some(bucket_name.clone());
+            version_id = reference.version_id;
+            name = Some(ChunkName { bucket: bucket_name, key: key.clone(), blob: reference.identity, index, len });
             break;
         }
     }
-    if let Some(shared) = shared.filter(|_| name.is_none()) {
-        let blob = encrypted(&shared.source(blob).segment, shared.origin).identity;
+
+    if let Some(shared_blob) = shared_blob.filter(|_| name.is_none()) {
+        let blob = encrypted_reference(&shared_blob.source(blob).segment, shared_blob.origin).identity;
         name = Some(ChunkName { bucket: bucket.clone().unwrap_or_default(), key: key.clone(), blob, index, len });
     }
-    Ok(Some(Owner { account, bucket, key, version_id, name }))
+    Ok(Some(ChunkOwner { account, bucket, key, version_id, name }))
 }
 
-/// The id of a chunk in this cell; `None` if the key in `name` does not have the chunk here.
+/// Returns the id of a chunk in this cell, or `None` if the object key in `name` does not reference the chunk here.
 pub fn find(view: &dyn Reader, account: AccountId, name: &ChunkName) -> Result<Option<ChunkId>, StoreError> {
-    let found = search(view, (account, &name.bucket, &name.key), &|one| one.identity == name.blob)?;
-    Ok(found.map(|found| ChunkId { blob: found.blob.into(), index: name.index }))
+    let reference = search(view, (account, &name.bucket, &name.key), &|reference| reference.identity == name.blob)?;
+    Ok(reference.map(|reference| ChunkId { blob: reference.blob.into(), index: name.index }))
 }
 
-/// The ids of a chunk in this cell, whichever keys reference it.
+/// Returns the ids of a chunk in this cell, regardless of which object keys reference it.
 pub fn find_shared(view: &dyn Reader, account: AccountId, name: &ChunkName) -> Result<Vec<ChunkId>, StoreError> {
-    let Some(wanted) = origin(name) else { return Ok(Vec::new()) };
-    let mut found = origins::find(view, account, wanted)?;
-    found.extend(origins::find(view, account, Segment { chunk_bytes: 0, ..wanted })?);
-    Ok(found.into_iter().map(|(blob, _)| ChunkId { blob: blob.into(), index: name.index }).collect())
+    let Some(origin_segment) = parse_origin(name) else { return Ok(Vec::new()) };
+    let mut blobs = origins::find(view, account, origin_segment)?;
+    blobs.extend(origins::find(view, account, Segment { chunk_bytes: 0, ..origin_segment })?);
+    Ok(blobs.into_iter().map(|(blob, _)| ChunkId { blob: blob.into(), index: name.index }).collect())
 }
 
-/// The origin and sizes in an identity from [`encrypted`].
-fn origin(name: &ChunkName) -> Option<Segment> {
+/// Parses the origin and sizes from an identity that [`encrypted_reference`] built.
+fn parse_origin(name: &ChunkName) -> Option<Segment> {
     let ["origin", origin, len, chunk_bytes] = name.blob.split(' ').collect::<Vec<_>>()[..] else { return None };
     let blob = u128::from_str_radix(origin, 16).ok()?.into();
     Some(Segment { blob, len: len.parse().ok()?, chunk_bytes: chunk_bytes.parse().ok()? })
 }
 
-/// For each name, the id under which the source of a page stores its blob; `None` if the page does not have it.
-pub fn find_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<u128>>, StoreError> {
-    let source = |blob: Option<BlobId>| Some(u128::from(*parcel.sources.get(&blob?)?));
-    Ok(blobs_in_page(parcel, names)?.into_iter().map(source).collect())
+/// For each name, returns the id under which the page's source cell stores the blob, or `None` if the page does not
+/// include the blob.
+pub fn find_in_page(transfer_page: &TransferPage, names: &[ChunkName]) -> Result<Vec<Option<u128>>, StoreError> {
+    let source = |blob: Option<BlobId>| Some(u128::from(*transfer_page.sources.get(&blob?)?));
+    Ok(blobs_in_page(transfer_page, names)?.into_iter().map(source).collect())
 }
 
 /// For each name, the id that its blob has in a page, if the page includes it.
-pub fn blobs_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<BlobId>>, StoreError> {
-    // An encrypted blob is found under any key.
-    let mut found: Vec<_> = names.iter().map(|name| Some(origin(name)?.blob)).collect();
-    for bucket in &parcel.page.buckets {
+pub fn blobs_in_page(transfer_page: &TransferPage, names: &[ChunkName]) -> Result<Vec<Option<BlobId>>, StoreError> {
+    // An encrypted blob is identified by its origin, so its object key does not matter.
+    let mut blob_ids: Vec<_> = names.iter().map(|name| Some(parse_origin(name)?.blob)).collect();
+    for bucket in &transfer_page.page.buckets {
         for row in &bucket.rows {
             let (family, Some(value)) = (keys::family(row.family)?, &row.value) else { continue };
             if !copy::is_object(family, &row.key)? {
                 continue;
             }
-            let key = keys::version_row(family, &row.key)?.1;
-            let references = of_object(&format::decode(value)?);
-            for (name, found) in names.iter().zip(&mut found) {
+
+            let key = keys::parse_version_row(family, &row.key)?.1;
+            let references = object_references(&format::decode(value)?);
+            for (name, blob_id) in names.iter().zip(&mut blob_ids) {
                 if (&name.bucket, &name.key) == (&bucket.name, &key)
-                    && let Some(reference) = references.iter().find(|one| one.identity == name.blob)
+                    && let Some(reference) = references.iter().find(|reference| reference.identity == name.blob)
                 {
-                    *found = Some(reference.blob);
+                    *blob_id = Some(reference.blob);
                 }
             }
         }
     }
-    Ok(found)
+
+    Ok(blob_ids)
 }
 
-/// The name of a chunk of an encrypted blob, which is found under any key.
-pub fn of_source(source: Source, chunk: ChunkPlace) -> ChunkName {
-    let blob = encrypted(&source.segment, source.origin).identity;
+/// Returns the name of a chunk of an encrypted blob. The name needs no bucket or object key.
+pub fn name_for_source(source: Source, chunk: ChunkPosition) -> ChunkName {
+    let blob = encrypted_reference(&source.segment, source.origin).identity;
     ChunkName { bucket: String::new(), key: String::new(), blob, index: chunk.index, len: stored_bytes(chunk.len) }
 }
 
-/// The ciphertext of a blob depends on its origin, which is the same in all cells.
-fn encrypted(segment: &Segment, origin: BlobId) -> Reference {
+/// Builds a reference to an encrypted blob. The ciphertext depends on the blob's origin (the id under which it was
+/// encrypted), which is the same in all cells.
+fn encrypted_reference(segment: &Segment, origin: BlobId) -> BlobReference {
     let identity = format!("origin {:x} {} {}", u128::from(origin), segment.len, segment.chunk_bytes);
-    Reference { blob: segment.blob, identity, version_id: None }
+    BlobReference { blob: segment.blob, identity, version_id: None }
 }
 
-fn of_object(object: &Object) -> Vec<Reference> {
+fn object_references(object: &Object) -> Vec<BlobReference> {
     let segments = match &object.layout {
         Layout::Segments(segments) => &segments[..],
-        // Another cell may have stored this body as a chunk.
+        // Treat an inline body as a one-chunk blob, because another cell may have stored it in that form.
         Layout::Inline(blob) => &[spill::segment(*blob, object.len)],
     };
-    let reference = |(number, segment): (usize, &Segment)| {
+
+    let reference = |(segment_index, segment): (usize, &Segment)| {
         let identity = match &object.encryption {
-            Some(encryption) => encrypted(segment, encryption.origin(segment.blob)).identity,
-            // An unencrypted blob has no id that is stable across cells.
+            Some(encryption) => encrypted_reference(segment, encryption.origin(segment.blob)).identity,
+            // An unencrypted blob has no origin, so identify it by the object's modification time and ETag and the
+            // segment's number.
             None => {
-                let written = object.modified.0;
+                let modified_ms = object.modified.0;
                 let etag = hex::encode(object.etag.md5);
-                format!("written {written} {etag} {number} {} {}", segment.len, segment.chunk_bytes)
+                format!("written {modified_ms} {etag} {segment_index} {} {}", segment.len, segment.chunk_bytes)
             }
         };
-        Reference { blob: segment.blob, identity, version_id: Some(version_id::show(object.version().name())) }
+
+        BlobReference {
+            blob: segment.blob,
+            identity,
+            version_id: Some(version_id::format(object.version().client_version_id())),
+        }
     };
+
     segments.iter().enumerate().map(reference).collect()
 }
 
-/// The first wanted reference in the versions of a key, its unfinished uploads, and its records in the undo log.
+/// Returns the first matching reference in a key's versions, its unfinished uploads, or its records in the undo log.
 fn search(
     view: &dyn Reader,
     (account, bucket, key): (AccountId, &str, &str),
-    wanted: ReferenceFilter<'_>,
-) -> Result<Option<Reference>, StoreError> {
+    is_match: ReferenceFilter<'_>,
+) -> Result<Option<BlobReference>, StoreError> {
     if let Some(bucket) = buckets::by_name(bucket).get(view)?.filter(|bucket| bucket.owner == account)
-        && let Some(found) = search_bucket(view, bucket.id, key, wanted)?
+        && let Some(reference) = search_bucket(view, bucket.id, key, is_match)?
     {
-        return Ok(Some(found));
+        return Ok(Some(reference));
     }
-    let records = keys::undo::of_item(account, Item { bucket, kind: OBJECT, key });
-    let found = first(view, replays::FAMILY, &records, |_, value| {
-        let Before(Some(object)) = format::decode(value)? else { return Ok(None) };
-        Ok(of_object(&format::decode(&object)?).into_iter().find(wanted))
+
+    let undo_prefix = keys::undo::item_prefix(account, UndoItem { bucket, kind: OBJECT_KIND, key });
+    let reference = find_first_row(view, replays::FAMILY, &undo_prefix, |_, value| {
+        let PreviousValue(Some(object)) = format::decode(value)? else { return Ok(None) };
+        Ok(object_references(&format::decode(&object)?).into_iter().find(is_match))
     })?;
-    Ok(found.map(|found| Reference { version_id: None, ..found }))
+    Ok(reference.map(|reference| BlobReference { version_id: None, ..reference }))
 }
 
 fn search_bucket(
     view: &dyn Reader,
     bucket: BucketId,
     key: &str,
-    wanted: ReferenceFilter<'_>,
-) -> Result<Option<Reference>, StoreError> {
-    let in_object = |object: Object| of_object(&object).into_iter().find(wanted);
-    if let Some(found) = objects::row(bucket, key).get(view)?.and_then(in_object) {
-        return Ok(Some(found));
+    is_match: ReferenceFilter<'_>,
+) -> Result<Option<BlobReference>, StoreError> {
+    let find_in_object = |object: Object| object_references(&object).into_iter().find(is_match);
+    if let Some(reference) = objects::row(bucket, key).get(view)?.and_then(find_in_object) {
+        return Ok(Some(reference));
     }
-    let old = first(view, versions::FAMILY, &versions::versions_of(bucket, key), |rest, value| {
-        Ok(if versions::is_marker(rest) { None } else { in_object(format::decode(value)?) })
-    })?;
-    if old.is_some() {
-        return Ok(old);
+
+    let noncurrent_reference =
+        find_first_row(view, versions::FAMILY, &versions::versions_prefix(bucket, key), |key_suffix, value| {
+            Ok(if versions::is_marker(key_suffix) { None } else { find_in_object(format::decode(value)?) })
+        })?;
+
+    if noncurrent_reference.is_some() {
+        return Ok(noncurrent_reference);
     }
-    let of_key = keys::of_key(bucket, key);
-    first(view, uploads::FAMILY, &of_key, |id, value| {
+
+    let key_prefix = keys::escaped_key_prefix(bucket, key);
+    find_first_row(view, uploads::FAMILY, &key_prefix, |id, value| {
         let Some(encryption) = format::decode::<Upload>(value)?.encryption else { return Ok(None) };
-        first(view, parts::FAMILY, &[&of_key[..], id].concat(), |_, value| {
+        find_first_row(view, parts::FAMILY, &[&key_prefix[..], id].concat(), |_, value| {
             let Part { segments, origins, .. } = format::decode(value)?;
             let origin = |blob| origins.get(&blob).copied().unwrap_or(encryption.origin(blob));
-            Ok(segments.iter().map(|segment| encrypted(segment, origin(segment.blob))).find(wanted))
+            Ok(segments.iter().map(|segment| encrypted_reference(segment, origin(segment.blob))).find(is_match))
         })
     })
 }
 
-/// The first result of `pick` among the rows with this prefix. `pick` gets the rest of the key, and the value.
-fn first(
+/// Returns the first result of `match_row` among the rows with this prefix. `match_row` receives the rest of the row's
+/// key, and its value.
+fn find_first_row(
     view: &dyn Reader,
     family: Family,
     prefix: &[u8],
-    pick: impl Fn(&[u8], &[u8]) -> Result<Option<Reference>, StoreError>,
-) -> Result<Option<Reference>, StoreError> {
+    match_row: impl Fn(&[u8], &[u8]) -> Result<Option<BlobReference>, StoreError>,
+) -> Result<Option<BlobReference>, StoreError> {
     let mut cursor = view.cursor(family);
     cursor.seek(prefix)?;
-    while let Some((rest, value)) = within(&*cursor, prefix) {
-        if let Some(found) = pick(rest, value)? {
-            return Ok(Some(found));
+    while let Some((key_suffix, value)) = entry_with_prefix(&*cursor, prefix) {
+        if let Some(reference) = match_row(key_suffix, value)? {
+            return Ok(Some(reference));
         }
         cursor.advance()?;
     }
+
     Ok(None)
 }
 
 /// The names of the buckets in an account's undo log.
-fn logged_buckets(view: &dyn Reader, account: AccountId) -> Result<Vec<String>, StoreError> {
-    let prefix = keys::undo::of_account(account);
+fn buckets_in_undo_log(view: &dyn Reader, account: AccountId) -> Result<Vec<String>, StoreError> {
+    let prefix = keys::undo::account_prefix(account);
     let mut cursor = view.cursor(replays::FAMILY);
     let mut names = Vec::new();
     cursor.seek(&prefix)?;
-    while let Some((rest, _)) = within(&*cursor, &prefix) {
-        let name = keys::undo::name(rest)?;
-        let next = keys::after_prefix(&keys::undo::of_bucket(account, &name));
+    while let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &prefix) {
+        let name = keys::undo::parse_name(key_suffix)?;
+        let next_prefix = keys::prefix_end(&keys::undo::bucket_prefix(account, &name));
         names.push(name);
-        let Some(next) = next else { break };
-        cursor.seek(&next)?;
+        let Some(next_prefix) = next_prefix else { break };
+        cursor.seek(&next_prefix)?;
     }
+
     Ok(names)
 }

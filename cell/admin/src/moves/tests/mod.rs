@@ -1,10 +1,11 @@
-//! Round trips between two cells in one process. Each has a real index, chunk stores on simulated disks, and keys of its own.
+//! Tests of transfers between two cells in one process. Each cell has a real index, chunk stores on simulated disks,
+//! and its own keys.
 
 mod batches;
 mod discards;
 mod objects;
 mod pages;
-mod raw_room;
+mod raw_space;
 mod series;
 mod sharing;
 mod sources;
@@ -13,27 +14,27 @@ mod tickets;
 mod unsent;
 
 use super::Moves;
-use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_node};
+use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form_group, get, open_node};
 use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_cell_index::testing::{account, create_bucket, put_account};
 use bulkhead_cell_ops::{body::Body, put_object};
 use bulkhead_model::{Blueprint, Epoch};
-use bulkhead_moves::{
-    Order,
-    call::{self, Blob, Call, Chunk, Exported, Failure, Proof, Receipt, Status, Terms},
-};
 use bulkhead_service::{Env, auth::Token, env::Rng};
+use bulkhead_transfer::{
+    Order,
+    call::{self, AccountDigests, Blob, Call, Chunk, ExportedPage, Failure, OrderParams, Receipt, Status},
+};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
 const FLEET_TOKEN: &str = "a-token-of-more-than-32-characters";
-const FOLLOWER: &str = "copy";
+const FEED_CONSUMER: &str = "copy";
 const CHUNK_BYTES: u32 = 64 << 10;
-/// An object of three chunks.
-const LARGE: usize = 150_000;
+/// The size of an object with three chunks.
+const LARGE_OBJECT_BYTES: usize = 150_000;
 
-struct Cell {
+struct TestCell {
     moves: Moves,
     disks: Vec<FaultyDisk>,
     _dir: TempDir,
@@ -45,162 +46,169 @@ fn body(seed: u64, len: usize) -> Bytes {
     bytes.into()
 }
 
-impl Cell {
-    async fn start(key: u8, fleet_token: &str) -> Self {
-        Self::start_with(key, fleet_token, None).await
+impl TestCell {
+    async fn start(key_byte: u8, fleet_token: &str) -> Self {
+        Self::start_with_inline_limit(key_byte, fleet_token, None).await
     }
 
-    async fn start_with(key: u8, fleet_token: &str, inline_bytes: Option<u64>) -> Self {
+    async fn start_with_inline_limit(key_byte: u8, fleet_token: &str, inline_bytes: Option<u64>) -> Self {
         let mut blueprint = blueprint();
         blueprint.capacity.inline_bytes = inline_bytes;
-        Self::start_from(key, fleet_token, blueprint).await
+        Self::start_with_blueprint(key_byte, fleet_token, blueprint).await
     }
 
-    async fn start_from(key: u8, fleet_token: &str, mut blueprint: Blueprint) -> Self {
+    async fn start_with_blueprint(key_byte: u8, fleet_token: &str, mut blueprint: Blueprint) -> Self {
         let env = Env::system();
         let dir = TempDir::new().expect("a temporary directory");
         blueprint.sizes.chunk_bytes = CHUNK_BYTES;
+
         let capacity = blueprint.capacity.clone();
-        // Node 3 is down, so that a chunk is on all running nodes once it is acknowledged.
+        // Run only two of the three nodes. A chunk needs two copies to be acknowledged, so it is then on every running
+        // node.
         let disks = vec![FaultyDisk::new(1, 1 << 40), FaultyDisk::new(2, 1 << 40)];
         let chunks = chunk_stores(&disks, 1 << 20, 2 * CHUNK_BYTES, &env).await.swap_remove(0);
-        let cell = open_node(dir.path(), blueprint, chunks, [key; 32], env).await.with_capacity(capacity);
-        form(&cell).await;
-        let moves = Moves::new(cell.with_key(&[key; 32]), &Token::new(fleet_token).expect("long enough"));
+        let node = open_node(dir.path(), blueprint, chunks, [key_byte; 32], env).await.with_capacity(capacity);
+        form_group(&node).await;
+
+        let moves = Moves::new(node.with_key(&[key_byte; 32]), &Token::new(fleet_token).expect("long enough"));
         Self { moves, disks, _dir: dir }
     }
 
     /// A cell that serves the account at epoch 1, with the objects `large` and `small`.
     async fn source() -> Self {
-        Self::start(1, FLEET_TOKEN).await.serving().await
+        Self::start(1, FLEET_TOKEN).await.with_account_and_objects().await
     }
 
-    async fn serving(self) -> Self {
+    async fn with_account_and_objects(self) -> Self {
         self.moves.execute(put_account(1, 1)).await.expect("a new account");
         self.moves.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
-        self.put("large", body(1, LARGE)).await;
+        self.put("large", body(1, LARGE_OBJECT_BYTES)).await;
         self.put("small", body(2, 100)).await;
         self
     }
 
-    /// A source, and a target whose copy has begun and is empty.
+    /// Returns a source, and a target with a newly started, empty copy.
     async fn pair() -> (Self, Self) {
         let source = Self::source().await;
         let target = Self::start(2, FLEET_TOKEN).await;
-        target.begin_copy(&source).await;
+        target.start_copy(&source).await;
         (source, target)
     }
 
     async fn call<A: DeserializeOwned>(&self, call: Call) -> Result<A, Failure> {
-        call::decode(&Box::pin(self.moves.answer(account(1), call)).await).expect("the answer has the call's type")
+        call::decode(&Box::pin(self.moves.handle_call(account(1), call)).await)
+            .expect("the response has the expected type")
     }
 
-    async fn must<A: DeserializeOwned>(&self, call: Call) -> A {
+    async fn call_ok<A: DeserializeOwned>(&self, call: Call) -> A {
         self.call(call).await.expect("the call succeeds")
     }
 
     async fn status(&self) -> Status {
-        self.must(Call::Status).await
+        self.call_ok(Call::Status).await
     }
 
     async fn order(&self, order: Order) -> Result<Status, Failure> {
-        self.call(Call::Order(order, Terms { follower: FOLLOWER.into(), ..Terms::default() })).await
+        self.call(Call::Order(order, OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() }))
+            .await
     }
 
-    async fn begin_copy(&self, source: &Self) {
-        self.order(Order::Prepare { began: Epoch(1), keeps: None }).await.expect("the cell has no copy");
-        source.must::<()>(Call::Follow { follower: FOLLOWER.into() }).await;
+    async fn start_copy(&self, source: &Self) {
+        self.order(Order::Prepare { start_epoch: Epoch(1), kept_copy: None }).await.expect("the cell has no copy");
+        source.call_ok::<()>(Call::Follow { feed_consumer: FEED_CONSUMER.into() }).await;
     }
 
-    /// The page that this cell's copy needs next.
+    /// Exports the page that this cell's copy needs next.
     async fn next_page(&self, source: &Self) -> Option<Bytes> {
-        let export = Call::Export { follower: FOLLOWER.into(), position: self.status().await.position };
-        source.must::<Exported>(export).await.page
+        let export = Call::Export { feed_consumer: FEED_CONSUMER.into(), position: self.status().await.position };
+        source.call_ok::<ExportedPage>(export).await.page
     }
 
     async fn import(&self, step: u64, page: Bytes) -> Result<Receipt, Failure> {
-        self.call(Call::Import { began: Epoch(1), step, page }).await
+        self.call(Call::Import { start_epoch: Epoch(1), step, page }).await
     }
 
-    /// Brings the chunks that a receipt asks for, and commits. Returns their number.
-    async fn complete(&self, source: &Self, receipt: Receipt) -> usize {
-        let Receipt::Needs { import, blobs } = receipt else { return 0 };
-        let chunks = source.chunks(&blobs).await.expect("the source reads its chunks");
+    /// Transfers the chunks that a receipt requests, and commits the import. Returns the number of chunks.
+    async fn complete_import(&self, source: &Self, receipt: Receipt) -> usize {
+        let Receipt::NeedsChunks { import_id, blobs } = receipt else { return 0 };
+        let chunks = source.read_chunks(&blobs).await.expect("the source reads its chunks");
         for (blob, index, chunk) in chunks.clone() {
-            self.must::<()>(Call::WriteChunk { import, blob, index, chunk }).await;
+            self.call_ok::<()>(Call::WriteChunk { import_id, blob, index, chunk }).await;
         }
-        self.must::<Status>(Call::Commit { import }).await;
+        self.call_ok::<Status>(Call::Commit { import_id }).await;
         chunks.len()
     }
 
-    /// Each chunk with the number of its blob and its index.
-    async fn chunks(&self, blobs: &[Blob]) -> Result<Vec<(u32, u32, Chunk)>, Failure> {
-        let mut all = Vec::new();
+    /// Reads the chunks of the blobs. Returns each with the number of its blob and its own index.
+    async fn read_chunks(&self, blobs: &[Blob]) -> Result<Vec<(u32, u32, Chunk)>, Failure> {
+        let mut chunks = Vec::new();
         for (number, blob) in (0..).zip(blobs) {
             for (index, len) in blob.chunks() {
-                all.push((number, index, self.call(Call::ReadChunk { blob: blob.id, index, len }).await?));
+                chunks.push((number, index, self.call(Call::ReadChunk { blob: blob.id, index, len }).await?));
             }
         }
-        Ok(all)
+        Ok(chunks)
     }
 
-    /// Imports pages until the copy has everything. Returns the number of chunks that were brought.
+    /// Imports pages until the copy is up to date. Returns the number of chunks that were transferred.
     async fn catch_up(&self, source: &Self) -> usize {
-        let mut brought = 0;
+        let mut transferred_chunks = 0;
         for _ in 0..100 {
-            let Some(page) = self.next_page(source).await else { return brought };
+            let Some(page) = self.next_page(source).await else { return transferred_chunks };
             let receipt = self.import(self.status().await.step + 1, page).await.expect("the next page");
-            brought += self.complete(source, receipt).await;
+            transferred_chunks += self.complete_import(source, receipt).await;
         }
         panic!("the copy does not catch up");
     }
 
-    /// Does the rest of a move. The source keeps its copy.
+    /// Completes a move to this cell. The source keeps its copy.
     async fn take_over(&self, source: &Self) {
-        source.order(Order::Fence { epoch: Epoch(1) }).await.expect("it serves");
+        source.order(Order::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
         self.catch_up(source).await;
         assert_eq!(source.digests().await.difference(&self.digests().await), None);
-        let served_from = self.activate(2).await.served_from;
-        let terms = Terms { served_from, ..Terms::default() };
-        source.must::<Status>(Call::Order(Order::Keep { epoch: Epoch(1) }, terms)).await;
+        let served_from = self.activate(2).await.first_served_entry;
+        let parameters = OrderParams { first_served_entry: served_from, ..OrderParams::default() };
+        source.call_ok::<Status>(Call::Order(Order::Keep { epoch: Epoch(1) }, parameters)).await;
     }
 
     async fn activate(&self, epoch: u64) -> Status {
-        self.order(Order::Activate { began: Epoch(1), epoch: Epoch(epoch) }).await.expect("it has the copy")
+        self.order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(epoch) })
+            .await
+            .expect("the cell has a copy of the account")
     }
 
-    async fn digests(&self) -> Proof {
-        assert!(self.must::<bool>(Call::Sum).await, "one call completes the digest of a small bucket");
-        self.must(Call::Prove).await
+    async fn digests(&self) -> AccountDigests {
+        assert!(self.call_ok::<bool>(Call::AdvanceDigests).await, "one call completes the digest of a small bucket");
+        self.call_ok(Call::GetDigests).await
     }
 
-    /// Returns the number of bytes read.
+    /// Reads all of the account's chunks, and returns the number of bytes read.
     async fn inspect(&self) -> Result<u64, Failure> {
         let mut from = None;
-        let mut total = 0;
+        let mut total_bytes = 0;
         loop {
             let (next, bytes): (Option<Bytes>, u64) = self.call(Call::Inspect { from }).await?;
             from = next;
-            total = total + bytes;
+            total_bytes += bytes;
             if from.is_none() {
-                return Ok(total);
+                return Ok(total_bytes);
             }
         }
     }
 
     /// Damages the first chunk on every node.
-    fn damage(&self) {
+    fn corrupt_first_chunk(&self) {
         for disk in &self.disks {
-            disk.names().iter().for_each(|name| disk.flip(name, 8 * 40_000));
+            disk.file_names().iter().for_each(|name| disk.flip_bit(name, 8 * 40_000));
         }
     }
 
     async fn put(&self, key: &str, bytes: Bytes) {
         let request = put_object::Request::new(BUCKET.into(), key.into(), Body::from_bytes(bytes));
-        put_object::run(&self.moves.cell, &caller(&self.moves.cell), request).await.expect("stored");
+        put_object::run(&self.moves.node, &caller(&self.moves.node), request).await.expect("stored");
     }
 
-    async fn has(&self, key: &str, expected: &[u8]) -> bool {
-        get(&self.moves.cell, key).await.is_ok_and(|body| body == expected)
+    async fn has_object(&self, key: &str, expected: &[u8]) -> bool {
+        get(&self.moves.node, key).await.is_ok_and(|body| body == expected)
     }
 }

@@ -1,39 +1,46 @@
 //! Tests of importing single objects into a live bucket.
 
-use super::{BUCKET, Cell, LARGE, account, body};
-use crate::moves::{error::MoveError, objects::Incoming};
+use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, account, body};
+use crate::moves::{error::MoveError, objects::IncomingObject};
 use bulkhead_cell_index::{
     record::{Layout, Object},
-    replication::Received,
+    replication::IncomingVersion,
 };
 use bulkhead_model::Timestamp;
-use bulkhead_moves::call::Receipt;
+use bulkhead_transfer::call::Receipt;
 
-/// Offers the cell its own object `large` under another key, with the ids of so many of its blobs.
-async fn offer(cell: &Cell, blobs: usize) -> Result<Receipt, MoveError> {
-    let view = cell.moves.serving(account(1)).await?;
+/// Imports the cell's own object `large` under another key, supplying the source ids of its first `blob_count` blobs.
+async fn import_large_object(cell: &TestCell, blob_count: usize) -> Result<Receipt, MoveError> {
+    let view = cell.moves.serving_view(account(1)).await?;
     let bucket = view.bucket(BUCKET)?.expect("created").id;
     let object: Object = view.object(bucket, "large")?.expect("stored");
-    let Layout::Segments(segments) = &object.layout else { panic!("it is too large to be inline") };
-    let sources = segments.iter().map(|segment| segment.blob).take(blobs).collect();
-    let incoming = Incoming { bucket, key: "taken".into(), object, sources, body: None };
-    let began = Timestamp(u64::MAX);
-    cell.moves.take(account(1), incoming, None, |object, body| Received::Restored { object, body, began }).await
+    let Layout::Segments(segments) = &object.layout else { panic!("the object is too large to be inline") };
+    let source_ids = segments.iter().map(|segment| segment.blob).take(blob_count).collect();
+    let incoming = IncomingObject { bucket, key: "taken".into(), object, source_ids, body: None };
+    let started_at = Timestamp(u64::MAX);
+
+    cell.moves
+        .import_object(account(1), incoming, None, |object, body| IncomingVersion::Restored {
+            object,
+            body,
+            started_at,
+        })
+        .await
 }
 
 #[tokio::test]
-async fn an_object_appears_with_its_last_chunk_and_decrypts_under_new_blob_ids() {
-    let cell = Cell::source().await;
-    assert!(matches!(offer(&cell, 0).await, Err(MoveError::Refused(_))), "a segment has no source");
-    let receipt = offer(&cell, 1).await.expect("accepted");
-    assert!(!cell.has("taken", &body(1, LARGE)).await);
-    assert_eq!(cell.complete(&cell, receipt).await, 3);
-    assert!(cell.has("taken", &body(1, LARGE)).await);
+async fn object_appears_after_last_chunk_and_decrypts_with_new_blob_ids() {
+    let cell = TestCell::source().await;
+    assert!(matches!(import_large_object(&cell, 0).await, Err(MoveError::Rejected(_))), "a segment has no source");
+    let receipt = import_large_object(&cell, 1).await.expect("accepted");
+    assert!(!cell.has_object("taken", &body(1, LARGE_OBJECT_BYTES)).await);
+    assert_eq!(cell.complete_import(&cell, receipt).await, 3);
+    assert!(cell.has_object("taken", &body(1, LARGE_OBJECT_BYTES)).await);
 }
 
 #[tokio::test]
-async fn a_copy_takes_no_single_object() {
-    let (source, target) = Cell::pair().await;
+async fn copy_rejects_single_object_import() {
+    let (source, target) = TestCell::pair().await;
     target.catch_up(&source).await;
-    assert!(matches!(offer(&target, 1).await, Err(MoveError::Refused(_))));
+    assert!(matches!(import_large_object(&target, 1).await, Err(MoveError::Rejected(_))));
 }

@@ -1,36 +1,36 @@
 //! Tests of transferring objects that share blobs.
 
-use super::{BUCKET, Cell, LARGE, body};
-use crate::moves::{error::MoveError, export::Parcel, translate};
+use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, body};
+use crate::moves::{error::MoveError, export::TransferPage, translate};
 use bulkhead_cell_index::{
-    command::{Command, PutObject, Refusal},
+    command::{Command, PutObject, Rejection},
     format, keys,
     manifest::{Manifest, Run},
+    move_state::MoveCommand,
     record::{BucketId, Layout, Object},
-    residence::MoveCommand,
     sharing::{References, ShareCommand},
     testing::{account, audit, create_bucket, delete, delete_bucket, put, sharing::duplicates},
 };
 use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
 use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::Epoch;
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Order,
     call::{Call, Failure, Status},
     discard::DiscardProof,
 };
 
 /// Sorts after [`BUCKET`], so its rows come later in a page.
-const LATER: &str = "zzz";
+const LATER_BUCKET: &str = "zzz";
 
-impl Cell {
+impl TestCell {
     pub(super) fn bucket_id(&self, name: &str) -> BucketId {
-        let view = self.moves.cell.index.local();
+        let view = self.moves.node.index.local();
         keys::buckets::by_name(name).get(view.reader()).expect("readable").expect("the bucket exists").id
     }
 
-    pub(super) fn record(&self, key: &str) -> Object {
-        self.moves.cell.index.local().object(self.bucket_id(BUCKET), key).expect("readable").expect("the object exists")
+    pub(super) fn object_record(&self, key: &str) -> Object {
+        self.moves.node.index.local().object(self.bucket_id(BUCKET), key).expect("readable").expect("the object exists")
     }
 
     pub(super) async fn apply(&self, command: Command) {
@@ -38,7 +38,7 @@ impl Cell {
     }
 
     /// Stores an object that references blobs of [`BUCKET`].
-    pub(super) async fn share(
+    pub(super) async fn put_shared_object(
         &self,
         bucket: &str,
         key: &str,
@@ -49,128 +49,155 @@ impl Cell {
         self.apply(Command::Share(ShareCommand::PutObject { put, manifest, references })).await;
     }
 
-    async fn parcel(&self, source: &Self) -> Parcel {
+    async fn transfer_page(&self, source: &Self) -> TransferPage {
         format::decode(&self.next_page(source).await.expect("a page")).expect("the page decodes")
     }
 
     async fn assert_equals(&self, source: &Self) {
         assert_eq!(source.digests().await.difference(&self.digests().await), None);
-        audit::references(self.moves.cell.index.local().reader());
+        audit::check_references(self.moves.node.index.local().reader());
     }
 }
 
-/// An object of zeros whose record takes 12 bytes for each run.
-fn sparse(like: Object, runs: usize) -> Object {
-    let manifest = Manifest { pieces: Vec::new(), runs: vec![Run { source: None, offset: u64::MAX, len: 1 }; runs] };
-    Object { len: runs as u64, layout: Layout::Segments(Vec::new()), manifest: Some(Box::new(manifest)), ..like }
+/// Returns an all-zero object whose manifest has `run_count` runs. Each run adds 12 bytes to the object's record.
+fn sparse_object(template: Object, run_count: usize) -> Object {
+    let manifest =
+        Manifest { pieces: Vec::new(), runs: vec![Run { source: None, offset: u64::MAX, len: 1 }; run_count] };
+    Object {
+        len: run_count as u64,
+        layout: Layout::Segments(Vec::new()),
+        manifest: Some(Box::new(manifest)),
+        ..template
+    }
 }
 
 #[tokio::test]
-async fn a_shared_blob_is_transferred_and_inspected_once() {
-    let (source, target) = Cell::pair().await;
-    for (round, chunks) in [("same page", 3), ("later page", 0)] {
+async fn shared_blob_is_transferred_and_inspected_once() {
+    let (source, target) = TestCell::pair().await;
+    for (case_name, expected_chunks) in [("same page", 3), ("later page", 0)] {
         for key in ["large", "small"] {
-            source.share(BUCKET, &format!("{key}, {round}"), source.record(key)).await;
+            source.put_shared_object(BUCKET, &format!("{key}, {case_name}"), source.object_record(key)).await;
         }
-        assert_eq!(target.catch_up(&source).await, chunks, "{round}");
+        assert_eq!(target.catch_up(&source).await, expected_chunks, "{case_name}");
     }
+
     target.assert_equals(&source).await;
-    assert!(duplicates(target.moves.cell.index.local().reader(), account(1)).is_empty());
-    assert_eq!(target.inspect().await.expect("intact") / LARGE as u64, 1);
-    target.damage();
+    assert!(duplicates(target.moves.node.index.local().reader(), account(1)).is_empty());
+    assert_eq!(target.inspect().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
+    target.corrupt_first_chunk();
     assert!(matches!(target.inspect().await, Err(Failure::Transient(_))));
 }
 
 #[tokio::test]
-async fn a_kept_copy_follows_an_object_into_another_bucket_without_a_transfer() {
+async fn kept_copy_reuses_blob_of_object_moved_to_another_bucket() {
     for deletes_bucket in [false, true] {
-        let (old, new) = Cell::pair().await;
-        new.take_over(&old).await;
-        new.apply(create_bucket(LATER, 1, 2)).await;
-        new.share(LATER, "renamed", new.record("large")).await;
-        new.apply(delete(new.bucket_id(BUCKET), &["large", "small"])).await;
+        let (old_cell, new_cell) = TestCell::pair().await;
+        new_cell.take_over(&old_cell).await;
+        new_cell.apply(create_bucket(LATER_BUCKET, 1, 2)).await;
+        new_cell.put_shared_object(LATER_BUCKET, "renamed", new_cell.object_record("large")).await;
+        new_cell.apply(delete(new_cell.bucket_id(BUCKET), &["large", "small"])).await;
         if deletes_bucket {
-            new.apply(delete_bucket(new.bucket_id(BUCKET), BUCKET)).await;
+            new_cell.apply(delete_bucket(new_cell.bucket_id(BUCKET), BUCKET)).await;
         }
-        assert_eq!(old.catch_up(&new).await, 0);
-        old.order(Order::Prepare { began: Epoch(2), keeps: Some(Epoch(1)) }).await.expect("the move back begins");
-        old.assert_equals(&new).await;
-        assert_eq!(old.inspect().await.expect("intact") / LARGE as u64, 1);
+
+        assert_eq!(old_cell.catch_up(&new_cell).await, 0);
+        old_cell
+            .order(Order::Prepare { start_epoch: Epoch(2), kept_copy: Some(Epoch(1)) })
+            .await
+            .expect("the move back starts");
+
+        old_cell.assert_equals(&new_cell).await;
+        assert_eq!(old_cell.inspect().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
     }
 }
 
 #[tokio::test]
-async fn a_damaged_blob_is_not_reused() {
-    let (source, target) = Cell::pair().await;
+async fn damaged_blob_is_not_reused() {
+    let (source, target) = TestCell::pair().await;
     target.catch_up(&source).await;
-    let blob = target.record("large").layout.first_blob().expect("the object has a blob");
-    target.damage();
-    target.moves.cell.chunks.note_lost(chunk_id(blob, 0), false);
-    for (key, chunks) in [("second", 3), ("third", 0)] {
-        source.share(BUCKET, key, source.record("large")).await;
-        assert_eq!(target.catch_up(&source).await, chunks);
+    let blob = target.object_record("large").layout.first_blob().expect("the object has a blob");
+    target.corrupt_first_chunk();
+    target.moves.node.chunks.record_lost(chunk_id(blob, 0), false);
+    for (key, expected_chunks) in [("second", 3), ("third", 0)] {
+        source.put_shared_object(BUCKET, key, source.object_record("large")).await;
+        assert_eq!(target.catch_up(&source).await, expected_chunks);
     }
+
     target.take_over(&source).await;
-    assert!(target.has("third", &body(1, LARGE)).await);
+    assert!(target.has_object("third", &body(1, LARGE_OBJECT_BYTES)).await);
 }
 
 #[tokio::test]
-async fn the_remains_of_a_discarded_copy_are_not_reused() {
-    let (source, target) = Cell::pair().await;
-    // These rows are deleted before the large object.
+async fn blobs_of_discarded_copy_are_not_reused() {
+    let (source, target) = TestCell::pair().await;
+    // Add many rows that sort before the large object, so that the discard has not yet deleted that object when the
+    // next copy starts.
     for n in 0..3 * DROPPED_ROWS_PER_COMMAND {
-        source.share(BUCKET, &n.to_string(), source.record("small")).await;
+        source.put_shared_object(BUCKET, &n.to_string(), source.object_record("small")).await;
     }
+
     target.catch_up(&source).await;
-    target.must::<Status>(Call::ProvenForget { step: target.status().await.step, proof: DiscardProof::Released }).await;
-    target.begin_copy(&source).await;
+    target
+        .call_ok::<Status>(Call::ResetCopyWithProof { step: target.status().await.step, proof: DiscardProof::Released })
+        .await;
+
+    target.start_copy(&source).await;
     assert_eq!(target.catch_up(&source).await, 3);
     target.assert_equals(&source).await;
 }
 
 #[tokio::test]
-async fn a_page_is_refused_if_its_blob_was_released_after_the_translation() {
+async fn page_is_rejected_if_blob_was_released_after_translation() {
     for key in ["large", "small"] {
-        let (source, target) = Cell::pair().await;
+        let (source, target) = TestCell::pair().await;
         target.catch_up(&source).await;
-        source.share(BUCKET, "copy", source.record(key)).await;
-        let parcel = target.parcel(&source).await;
-        let reusable = Some(target.moves.reusable(account(1)));
-        let stale = translate::page(target.moves.cell.index.local().reader(), parcel, Vec::new(), reusable);
+        source.put_shared_object(BUCKET, "copy", source.object_record(key)).await;
+
+        let transfer_page = target.transfer_page(&source).await;
+        let reusable_blobs = Some(target.moves.reusable_blobs(account(1)));
+        let stale_translation = translate::translate_page(
+            target.moves.node.index.local().reader(),
+            transfer_page,
+            Vec::new(),
+            reusable_blobs,
+        );
+
         source.apply(delete(source.bucket_id(BUCKET), &[key, "copy"])).await;
         target.catch_up(&source).await;
 
         let step = target.status().await.step + 1;
-        let page = Box::new(stale.expect("no new blob").page);
-        let import = MoveCommand::ImportShared { account: account(1), began: Epoch(1), step, page };
-        let refused = target.moves.execute(Command::Move(import)).await.expect_err("the blob is gone");
-        assert!(matches!(refused, MoveError::Refused(Refusal::NotShared)), "{refused}");
-        assert!(matches!(Failure::from(refused), Failure::Transient(_)));
+        let page = Box::new(stale_translation.expect("the translation needs no new blob ids").page);
+        let import = MoveCommand::ImportShared { account: account(1), first_epoch: Epoch(1), step, page };
+        let error = target.moves.execute(Command::Move(import)).await.expect_err("the blob was deleted");
+        assert!(matches!(error, MoveError::Rejected(Rejection::NotShareable)), "{error}");
+        assert!(matches!(Failure::from(error), Failure::Transient(_)));
     }
 }
 
 #[tokio::test]
-async fn a_target_with_format_13_gets_a_blob_for_each_copy() {
-    let (source, target) = Cell::pair().await;
-    source.share(BUCKET, "copy", source.record("large")).await;
-    let parcel = target.parcel(&source).await;
-    let fresh = (1..=3_u128).map(Into::into).collect();
-    let translated = translate::page(target.moves.cell.index.local().reader(), parcel, fresh, None).expect("a page");
-    assert_eq!(translated.wanted.len(), 2);
+async fn format_13_target_gets_separate_blob_per_copy() {
+    let (source, target) = TestCell::pair().await;
+    source.put_shared_object(BUCKET, "copy", source.object_record("large")).await;
+    let transfer_page = target.transfer_page(&source).await;
+    let new_blob_ids = (1..=3_u128).map(Into::into).collect();
+    let translated =
+        translate::translate_page(target.moves.node.index.local().reader(), transfer_page, new_blob_ids, None)
+            .expect("a page");
+    assert_eq!(translated.needed_blobs.len(), 2);
     assert!(translated.page.formats().max() < Some(format::V14));
 }
 
 #[tokio::test]
-async fn a_record_of_three_megabytes_moves_and_an_invalid_manifest_does_not() {
-    let (source, target) = Cell::pair().await;
-    source.share(BUCKET, "sparse", sparse(source.record("large"), 250_000)).await;
+async fn large_record_is_imported_but_invalid_manifest_is_rejected() {
+    let (source, target) = TestCell::pair().await;
+    source.put_shared_object(BUCKET, "sparse", sparse_object(source.object_record("large"), 250_000)).await;
     target.catch_up(&source).await;
     target.assert_equals(&source).await;
 
-    let valid = sparse(source.record("large"), 2);
-    source.share(BUCKET, "short", valid.clone()).await;
-    let mut parcel = target.parcel(&source).await;
-    parcel.page.buckets[0].rows[0].value = Some(format::encode(&Object { len: 3, ..valid }).into());
-    let refused = target.import(target.status().await.step + 1, parcel.encode()).await;
-    assert_eq!(refused.err(), Some(MoveError::from(Refusal::NotImported).into()));
+    let valid_object = sparse_object(source.object_record("large"), 2);
+    source.put_shared_object(BUCKET, "short", valid_object.clone()).await;
+    let mut transfer_page = target.transfer_page(&source).await;
+    transfer_page.page.buckets[0].rows[0].value = Some(format::encode(&Object { len: 3, ..valid_object }).into());
+    let result = target.import(target.status().await.step + 1, transfer_page.encode()).await;
+    assert_eq!(result.err(), Some(MoveError::from(Rejection::InvalidImport).into()));
 }

@@ -1,14 +1,15 @@
-//! Tests of the limit on inline bodies, for uploads and for every kind of import.
+//! Tests that small object bodies are stored as chunks instead of in the index once the limit on inline bytes is
+//! reached, for uploads and for every kind of import.
 
-use super::{BUCKET, Cell, FLEET_TOKEN, account, body};
-use crate::moves::objects::Incoming;
+use super::{BUCKET, FLEET_TOKEN, TestCell, account, body};
+use crate::moves::objects::IncomingObject;
 use bulkhead_cell_index::{
     format,
     record::{Layout, Object},
-    replication::Received,
+    replication::IncomingVersion,
     testing::{audit, delete},
     undo::{
-        OBJECT,
+        OBJECT_KIND,
         transfer::{LogPage, MovedRecord},
     },
 };
@@ -16,96 +17,106 @@ use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
 
-impl Cell {
-    /// A source whose object `small` has used up the limit.
+impl TestCell {
+    /// Returns a source cell whose object `small` has used up the limit on inline bytes.
     async fn at_limit() -> Self {
-        Self::start_with(1, FLEET_TOKEN, Some(100)).await.serving().await
+        Self::start_with_inline_limit(1, FLEET_TOKEN, Some(100)).await.with_account_and_objects().await
     }
 
     fn is_inline(&self, key: &str) -> bool {
-        matches!(self.record(key).layout, Layout::Inline(_))
+        matches!(self.object_record(key).layout, Layout::Inline(_))
     }
 
     fn stored_body(&self, key: &str) -> Bytes {
-        let blob = self.record(key).layout.first_blob().expect("the object has a blob");
-        self.moves.cell.index.local().inline_body(blob).expect("the object is inline")
+        let blob = self.object_record(key).layout.first_blob().expect("the object has a blob");
+        self.moves.node.index.local().inline_body(blob).expect("the object is inline")
     }
 }
 
 #[tokio::test]
-async fn small_bodies_become_chunks_at_the_limit_until_deletes_make_room() {
-    let cell = Cell::at_limit().await;
+async fn small_bodies_become_chunks_at_limit_until_deletes_free_space() {
+    let cell = TestCell::at_limit().await;
     cell.put("beyond", body(3, 100)).await;
     cell.put("empty", Bytes::new()).await;
     assert!(cell.is_inline("small") && !cell.is_inline("beyond"));
-    assert!(cell.has("beyond", &body(3, 100)).await && cell.has("empty", &[]).await);
+    assert!(cell.has_object("beyond", &body(3, 100)).await && cell.has_object("empty", &[]).await);
     cell.apply(delete(cell.bucket_id(BUCKET), &["small"])).await;
     cell.put("again", body(4, 100)).await;
     assert!(cell.is_inline("again"));
-    audit::references(cell.moves.cell.index.local().reader());
+    audit::check_references(cell.moves.node.index.local().reader());
 }
 
 #[tokio::test]
-async fn an_account_moves_into_a_cell_without_room_for_inline_bodies_and_back() {
-    let old = Cell::source().await;
-    let new = Cell::start_with(2, FLEET_TOKEN, Some(0)).await;
-    new.begin_copy(&old).await;
-    old.put("empty", Bytes::new()).await;
-    old.put("largest", body(3, 16 << 10)).await;
-    old.share(BUCKET, "copy", old.record("small")).await;
-    new.catch_up(&old).await;
-    // This row arrives inline, and replaces one that has the same origin in a chunk.
-    old.share(BUCKET, "small", old.record("small")).await;
-    new.take_over(&old).await;
+async fn account_moves_to_cell_without_inline_space_and_back() {
+    let old_cell = TestCell::source().await;
+    let new_cell = TestCell::start_with_inline_limit(2, FLEET_TOKEN, Some(0)).await;
+    new_cell.start_copy(&old_cell).await;
+    old_cell.put("empty", Bytes::new()).await;
+    old_cell.put("largest", body(3, 16 << 10)).await;
+    old_cell.put_shared_object(BUCKET, "copy", old_cell.object_record("small")).await;
+    new_cell.catch_up(&old_cell).await;
+
+    // Rewrite `small` in the source. The target then receives an inline row that replaces one in which it has stored
+    // the same body as a chunk.
+    old_cell.put_shared_object(BUCKET, "small", old_cell.object_record("small")).await;
+    new_cell.take_over(&old_cell).await;
     for (key, expected) in [("small", body(2, 100)), ("copy", body(2, 100)), ("largest", body(3, 16 << 10))] {
-        assert!(!new.is_inline(key) && new.has(key, &expected).await, "{key}");
+        assert!(!new_cell.is_inline(key) && new_cell.has_object(key, &expected).await, "{key}");
     }
-    assert!(new.has("empty", &[]).await);
+    assert!(new_cell.has_object("empty", &[]).await);
 
-    new.share(BUCKET, "copy", new.record("small")).await;
-    old.catch_up(&new).await;
-    old.activate(3).await;
-    assert!(old.has("small", &body(2, 100)).await && old.has("copy", &body(2, 100)).await);
-    [old, new].iter().for_each(|cell| audit::references(cell.moves.cell.index.local().reader()));
+    new_cell.put_shared_object(BUCKET, "copy", new_cell.object_record("small")).await;
+    old_cell.catch_up(&new_cell).await;
+    old_cell.activate(3).await;
+    assert!(old_cell.has_object("small", &body(2, 100)).await && old_cell.has_object("copy", &body(2, 100)).await);
+    [old_cell, new_cell].iter().for_each(|cell| audit::check_references(cell.moves.node.index.local().reader()));
 }
 
 #[tokio::test]
-async fn a_restored_object_becomes_a_chunk_unless_its_body_is_truncated() {
-    let cell = Cell::at_limit().await;
-    let restore = |stored| {
+async fn restored_body_becomes_chunk_unless_truncated() {
+    let cell = TestCell::at_limit().await;
+    let restore = |stored_body| {
         let bucket = cell.bucket_id(BUCKET);
-        let object = cell.record("small");
-        let incoming = Incoming { bucket, key: "restored".into(), object, sources: Vec::new(), body: Some(stored) };
-        let began = Timestamp(u64::MAX);
-        cell.moves.take(account(1), incoming, None, move |object, body| Received::Restored { object, body, began })
+        let object = cell.object_record("small");
+        let incoming =
+            IncomingObject { bucket, key: "restored".into(), object, source_ids: Vec::new(), body: Some(stored_body) };
+        let started_at = Timestamp(u64::MAX);
+
+        cell.moves.import_object(account(1), incoming, None, move |object, body| IncomingVersion::Restored {
+            object,
+            body,
+            started_at,
+        })
     };
+
     restore(cell.stored_body("small").slice(1..)).await.expect_err("a byte is missing");
     restore(cell.stored_body("small")).await.expect("restored");
-    assert!(!cell.is_inline("restored") && cell.has("restored", &body(2, 100)).await);
+    assert!(!cell.is_inline("restored") && cell.has_object("restored", &body(2, 100)).await);
 }
 
 #[tokio::test]
 async fn undo_records_that_share_a_body_share_its_chunk() {
-    let cell = Cell::at_limit().await;
-    let object = cell.record("small");
-    let stored = cell.stored_body("small");
+    let cell = TestCell::at_limit().await;
+    let object = cell.object_record("small");
+    let stored_body = cell.stored_body("small");
     let record = |body: Option<Bytes>| MovedRecord {
         time: Timestamp(1),
         bucket: BUCKET.into(),
-        kind: OBJECT,
+        kind: OBJECT_KIND,
         key: "small".into(),
         before: Some(format::encode(&object).into()),
         is_shared: body.is_none(),
         body,
     };
-    let mut page = LogPage { records: vec![record(Some(stored.clone())), record(None)], ..LogPage::default() };
-    cell.moves.spill_log(account(1), &mut page).await.expect("stored");
+
+    let mut page = LogPage { records: vec![record(Some(stored_body.clone())), record(None)], ..LogPage::default() };
+    cell.moves.spill_undo_log(account(1), &mut page).await.expect("stored");
     for record in page.records {
         let object: Object = format::decode(record.object().expect("an object")).expect("valid");
         let (Layout::Segments(segments), None) = (object.layout, record.body) else { panic!("still inline") };
-        let node = &cell.moves.cell;
-        let range = 0..stored.len() as u32;
+        let node = &cell.moves.node;
+        let range = 0..stored_body.len() as u32;
         let chunk = node.chunks.get(chunk_id(segments[0].blob, 0), range, node.chunk_deadline()).await;
-        assert_eq!(chunk.expect("readable"), stored);
+        assert_eq!(chunk.expect("readable"), stored_body);
     }
 }

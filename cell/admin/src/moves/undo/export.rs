@@ -1,17 +1,18 @@
-//! Exports the next page of an account's undo log from one consistent view of the index. Pure.
+//! Exports the next page of an account's undo log from one consistent view of the index. The page is sent to the
+//! *copy*, the replica of the account in another cell. Exporting has no side effects.
 //!
-//! Records are ordered by time, then by item. Records of the current millisecond are left for a later page, because new ones could still sort before
-//! the last one read.
+//! Records are ordered by time, then by item. Records of the current millisecond are left for a later page, because new
+//! ones could still sort before the last one read.
 
 use crate::moves::{error::MoveError, export::blob_weight};
 use bulkhead_cell_index::{
-    command::Refusal,
+    command::Rejection,
     format::{self, Record, V14},
-    keys::{self, inline, within},
+    keys::{self, entry_with_prefix, inline},
+    move_state,
     record::{Layout, Object},
-    residence,
     undo::{
-        self, Before, Item,
+        self, PreviousValue, UndoItem,
         transfer::{LogEnd, LogPage, LogPosition, MovedRecord},
     },
 };
@@ -20,101 +21,123 @@ use bulkhead_cell_limits::{
     undo::LOG_PAGE_BYTES_MAX,
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::Presence;
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::Presence;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A page in transit. Its objects have the source's ids of blobs.
+/// A page of an undo log in transit. Its objects use the source's blob ids.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogParcel {
+pub struct UndoTransferPage {
     pub page: LogPage,
-    /// The days for which the source keeps the account's records.
+    /// The number of days for which the source cell keeps the account's undo records.
     pub days: u16,
     /// Whether the whole log has any records.
     pub has_records: bool,
 }
 
-impl Record for LogParcel {
-    const WHAT: &'static str = "a page of an undo log";
-    const NEWEST: u8 = V14;
+impl Record for UndoTransferPage {
+    const TYPE_NAME: &'static str = "a page of an undo log";
+    const NEWEST_FORMAT: u8 = V14;
 
     fn version(&self) -> u8 {
-        Self::NEWEST
+        Self::NEWEST_FORMAT
     }
 }
 
-pub struct Found {
-    /// `None` if the copy's position stays the same.
-    pub parcel: Option<LogParcel>,
-    /// The copy has all records after this page, except for those of the current millisecond if the account is still being served.
+pub struct ExportedUndoPage {
+    /// `None` if there is nothing to send, because the page would not advance the copy's position in the log.
+    pub transfer_page: Option<UndoTransferPage>,
+    /// Whether the copy has all records once it has imported this page. While the account is still being served, this
+    /// ignores the records of the current millisecond.
     pub is_last: bool,
-    /// The page should have the records of the current millisecond. The caller advances the time, and reads again.
-    pub must_advance: bool,
+    /// Whether the export is blocked by records of the current millisecond. If so, the caller must advance the index's
+    /// clock and export again.
+    pub must_advance_time: bool,
 }
 
-/// The page after `from`.
+/// Exports the page after `from`.
 ///
 /// # Errors
-/// When the cell does not have the account, or the store cannot be read.
-pub fn page(view: &dyn Reader, account: AccountId, from: Option<LogPosition>) -> Result<Found, MoveError> {
-    let fenced = match residence::of(view, account)?.presence {
+/// Fails if the cell does not have the account, or if the store cannot be read.
+pub fn export_page(
+    view: &dyn Reader,
+    account: AccountId,
+    from: Option<LogPosition>,
+) -> Result<ExportedUndoPage, MoveError> {
+    let fenced_epoch = match move_state::load(view, account)?.presence {
         Presence::Serving { .. } => None,
         Presence::Fenced { epoch } => Some(epoch),
-        presence @ (Presence::Absent { .. } | Presence::Copy { .. }) => return Err(Refusal::Presence(presence).into()),
+        presence @ (Presence::Absent { .. } | Presence::Copy { .. }) => {
+            return Err(Rejection::Presence(presence).into());
+        }
     };
+
     let Some(window) = undo::window(view, account)? else {
-        return Ok(Found { parcel: None, is_last: true, must_advance: false });
+        return Ok(ExportedUndoPage { transfer_page: None, is_last: true, must_advance_time: false });
     };
-    let time = keys::meta::cell().get(view)?.unwrap_or_default().time;
-    let since = undo::kept_window(view, account)?.unwrap_or(window).earliest(time);
-    let times = keys::undo::times(account);
-    let mut after = from.as_ref().map(|from| from.after.clone()).unwrap_or_default();
+    let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
+    let window_start = undo::retention_window(view, account)?.unwrap_or(window).earliest(now);
+    let time_prefix = keys::undo::time_prefix(account);
+    let mut last_key = from.as_ref().map(|from| from.after.clone()).unwrap_or_default();
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    // No available rewind needs the records up to `since`.
-    let first = [&after[..], &[0]].concat().max((since.0 + 1).to_be_bytes().to_vec());
-    cursor.seek(&[&times[..], &first].concat())?;
+
+    // Skip the records up to `window_start`, because no rewind can go back that far.
+    let start_key = [&last_key[..], &[0]].concat().max((window_start.0 + 1).to_be_bytes().to_vec());
+    cursor.seek(&[&time_prefix[..], &start_key].concat())?;
+
     let mut records = Vec::new();
-    let mut bytes = 0;
+    let mut page_bytes = 0;
     let mut blob_bytes = 0;
     let mut is_full = false;
-    let mut is_held_back = false;
-    while let Some((rest, _)) = within(&*cursor, &times) {
-        let (record, blobs) = read(view, account, rest)?;
-        let [value, body] = [&record.before, &record.body].map(|part| part.as_ref().map_or(0, Bytes::len));
-        bytes += rest.len() + 2 * value + body;
-        is_held_back = record.time >= time;
+    let mut is_deferred = false;
+
+    while let Some((time_and_item, _)) = entry_with_prefix(&*cursor, &time_prefix) {
+        let (record, record_blob_bytes) = read_record(view, account, time_and_item)?;
+        let [value_bytes, body_bytes] = [&record.before, &record.body].map(|part| part.as_ref().map_or(0, Bytes::len));
+        page_bytes += time_and_item.len() + 2 * value_bytes + body_bytes;
+        is_deferred = record.time >= now;
         is_full = records.len() == PAGE_ROWS_MAX
-            || !records.is_empty() && (bytes > LOG_PAGE_BYTES_MAX || blob_bytes >= PAGE_BLOB_BYTES);
-        if is_held_back || is_full {
+            || !records.is_empty() && (page_bytes > LOG_PAGE_BYTES_MAX || blob_bytes >= PAGE_BLOB_BYTES);
+        if is_deferred || is_full {
             break;
         }
+
         records.push(record);
-        after = Bytes::copy_from_slice(rest);
-        blob_bytes = blob_bytes + blobs;
+        last_key = Bytes::copy_from_slice(time_and_item);
+        blob_bytes += record_blob_bytes;
         cursor.advance()?;
     }
-    let is_last = !(is_full || is_held_back && fenced.is_some());
-    let must_advance = is_held_back && !is_full && (fenced.is_some() || records.is_empty());
-    let feed = keys::feeds::feed(account).get(view)?.ok_or(MoveError::Behind)?.next;
-    let to = LogPosition { after, end: fenced.filter(|_| is_last).map(|epoch| LogEnd { epoch, feed }) };
+
+    let is_last = !(is_full || is_deferred && fenced_epoch.is_some());
+    let must_advance_time = is_deferred && !is_full && (fenced_epoch.is_some() || records.is_empty());
+    let feed_end = keys::feeds::feed(account).get(view)?.ok_or(MoveError::BehindFeed)?.next;
+    let to = LogPosition {
+        after: last_key,
+        end: fenced_epoch.filter(|_| is_last).map(|epoch| LogEnd { epoch, feed: feed_end }),
+    };
+
     let log = keys::undo::log(account).get(view)?.unwrap_or_default();
-    let is_new = from.as_ref() != Some(&to);
-    let page = LogPage { from, to, time, since, shortened: log.shortened, records };
-    let parcel = is_new.then_some(LogParcel { page, days: window.days, has_records: log.size.records > 0 });
-    Ok(Found { parcel, is_last, must_advance })
+    let advances_position = from.as_ref() != Some(&to);
+    let page = LogPage { from, to, time: now, since: window_start, shortened_at: log.shortened_at, records };
+    let transfer_page =
+        advances_position.then_some(UndoTransferPage { page, days: window.days, has_records: log.size.records > 0 });
+    Ok(ExportedUndoPage { transfer_page, is_last, must_advance_time })
 }
 
-/// The record with this time and item, and the [weight](blob_weight) of its blobs.
-fn read(view: &dyn Reader, account: AccountId, time_and_item: &[u8]) -> Result<(MovedRecord, u64), StoreError> {
-    let missing = |what: &str| StoreError::Corrupt { what: "an undo record", why: format!("its {what} is missing") };
-    let (time, bucket, kind, key) = keys::undo::parse_time(time_and_item)?;
-    let row = keys::undo::before(account, Item { bucket: &bucket, kind, key: &key }, time);
-    let Before(before) = row.get(view)?.ok_or_else(|| missing("value"))?;
-    let mut record = MovedRecord { time, bucket, kind, key, before, body: None, is_shared: false };
+/// Returns the record with this time and item, and the number of blob bytes that it counts against the page's limit
+/// (see [`blob_weight`]).
+fn read_record(view: &dyn Reader, account: AccountId, time_and_item: &[u8]) -> Result<(MovedRecord, u64), StoreError> {
+    let missing_part_error =
+        |part: &str| StoreError::Corrupt { subject: "an undo record", reason: format!("its {part} is missing") };
+    let (time, bucket, kind, key) = keys::undo::parse_time_key(time_and_item)?;
+    let row = keys::undo::previous_value(account, UndoItem { bucket: &bucket, kind, key: &key }, time);
+    let PreviousValue(previous_value) = row.get(view)?.ok_or_else(|| missing_part_error("value"))?;
+    let mut record = MovedRecord { time, bucket, kind, key, before: previous_value, body: None, is_shared: false };
     let Some(object) = record.object().map(|object| format::decode::<Object>(object)).transpose()? else {
         return Ok((record, 0));
     };
+
     let blob = match object.layout {
         Layout::Inline(blob) => blob,
         Layout::Segments(segments) => {
@@ -122,7 +145,8 @@ fn read(view: &dyn Reader, account: AccountId, time_and_item: &[u8]) -> Result<(
             return Ok((record, blob_weight(object.manifest.is_some(), object.len, bytes)));
         }
     };
-    let body = view.get(inline::FAMILY, &inline::key(blob))?.ok_or_else(|| missing("inline body"))?;
+
+    let body = view.get(inline::FAMILY, &inline::key(blob))?.ok_or_else(|| missing_part_error("inline body"))?;
     record.body = Some(format::decode_body(&body)?);
     Ok((record, 0))
 }

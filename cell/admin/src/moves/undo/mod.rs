@@ -1,9 +1,10 @@
-//! Handles the calls that move an account's undo log ([`bulkhead_moves::undo`]).
+//! Handles the calls that transfer an account's undo log from the source cell to the account's copy in another cell
+//! ([`bulkhead_transfer::undo`]). `copy_epoch` is the epoch at which that copy was started.
 
 pub mod export;
 pub mod translate;
 
-use super::{Moves, arrivals::Arrival, encode, error::MoveError, secrets::Message};
+use super::{Moves, encode, error::MoveError, pending_imports::PendingImport, secrets::MessageKind};
 use bulkhead_cell_index::{
     command::Command,
     epochs::BlobLease,
@@ -16,32 +17,36 @@ use bulkhead_cell_index::{
     },
     view::IndexView,
 };
-use bulkhead_cell_limits::undo::CLEARS_PER_CALL;
+use bulkhead_cell_limits::undo::CLEAR_COMMANDS_PER_CALL;
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::{
+use bulkhead_transfer::{
     call::{self, Receipt},
-    undo::{UndoCall, UndoExported, UndoStatus},
+    undo::{ExportedUndoPage, UndoCall, UndoStatus},
 };
 use bytes::Bytes;
-use export::LogParcel;
+use export::UndoTransferPage;
 
 impl Moves {
-    pub(super) async fn answer_undo(&self, account: AccountId, call: UndoCall) -> Bytes {
-        let is_supported = self.cell.index.replica().version() >= V14;
+    pub(super) async fn handle_undo_call(&self, account: AccountId, call: UndoCall) -> Bytes {
+        let is_supported = self.node.index.replica().version() >= V14;
         match call {
             UndoCall::Status => encode(self.undo_status(account, is_supported).await),
             _ if !is_supported => encode::<()>(Err(MoveError::OlderNodes)),
             UndoCall::Export { position } => encode(self.export_undo(account, &position).await),
-            UndoCall::Import { began, page } => encode(self.receive_undo(account, began, &page).await),
-            UndoCall::IsComplete { position } => {
-                encode(self.export_undo(account, &position).await.map(|next| next.is_last && next.page.is_none()))
+            UndoCall::Import { start_epoch: copy_epoch, page } => {
+                encode(self.receive_undo(account, copy_epoch, &page).await)
             }
-            UndoCall::Keep { position } => encode(self.keep_undo(account, &position).await),
+            UndoCall::IsComplete { position } => encode(
+                self.export_undo(account, &position)
+                    .await
+                    .map(|next_page| next_page.is_last && next_page.page.is_none()),
+            ),
+            UndoCall::Keep { position } => encode(self.store_undo_position(account, &position).await),
         }
     }
 
     async fn undo_status(&self, account: AccountId, is_supported: bool) -> Result<UndoStatus, MoveError> {
-        let view = self.cell.index.read(self.deadline()).await?;
+        let view = self.node.index.read(self.deadline()).await?;
         let records = keys::undo::log(account).get(view.reader())?.map_or(0, |log| log.size.records);
         Ok(UndoStatus {
             is_supported,
@@ -50,73 +55,102 @@ impl Moves {
         })
     }
 
-    async fn export_undo(&self, account: AccountId, position: &[u8]) -> Result<UndoExported, MoveError> {
+    async fn export_undo(&self, account: AccountId, position: &[u8]) -> Result<ExportedUndoPage, MoveError> {
         let from: Option<LogPosition> = call::decode(position)?;
-        let read = || {
+        let read_page = || {
             let from = from.clone();
             self.read(move |view| match keys::undo::rewinding(account).get(view.reader())? {
-                // Make the move wait. A cutover attempt would fail and delay the rewind.
+                // Make the move wait until the rewind has finished. A cutover attempt would fail and delay the rewind.
                 Some(()) => Err(MoveError::Rewinding),
-                None => export::page(view.reader(), account, from),
+                None => export::export_page(view.reader(), account, from),
             })
         };
-        let mut found = read().await?.0;
-        if found.must_advance {
-            self.execute(command(account, LogTransfer::Advance)).await?;
-            found = read().await?.0;
+
+        let mut exported_page = read_page().await?.0;
+        if exported_page.must_advance_time {
+            self.execute(transfer_command(account, LogTransfer::AdvanceTime)).await?;
+            exported_page = read_page().await?.0;
         }
-        let to = found.parcel.as_ref().map(|parcel| parcel.page.to.clone()).or(from);
-        for object in found.parcel.iter().flat_map(|parcel| &parcel.page.records).filter_map(|record| record.object()) {
+
+        let next_position =
+            exported_page.transfer_page.as_ref().map(|transfer_page| transfer_page.page.to.clone()).or(from);
+        for object in exported_page
+            .transfer_page
+            .iter()
+            .flat_map(|transfer_page| &transfer_page.page.records)
+            .filter_map(|record| record.object())
+        {
             if let Layout::Segments(segments) = format::decode::<Object>(object)?.layout {
-                self.note_exported(segments.iter().map(|segment| segment.blob));
+                self.record_exported_blobs(segments.iter().map(|segment| segment.blob));
             }
         }
-        let page = found.parcel.map(|parcel| self.key.sign(Message::UndoPage, format::encode(&parcel)));
-        Ok(UndoExported { page, position: call::encode(&to), is_last: found.is_last })
+
+        let page = exported_page
+            .transfer_page
+            .map(|transfer_page| self.transfer_key.sign(MessageKind::UndoPage, format::encode(&transfer_page)));
+        Ok(ExportedUndoPage { page, position: call::encode(&next_position), is_last: exported_page.is_last })
     }
 
-    async fn receive_undo(&self, account: AccountId, began: Epoch, page: &[u8]) -> Result<Receipt, MoveError> {
-        let parcel: LogParcel = format::decode(self.key.verify(Message::UndoPage, page)?)?;
-        if self.cell.chunks.is_room_scarce() {
+    async fn receive_undo(&self, account: AccountId, copy_epoch: Epoch, page: &[u8]) -> Result<Receipt, MoveError> {
+        let transfer_page: UndoTransferPage = format::decode(self.transfer_key.verify(MessageKind::UndoPage, page)?)?;
+        if self.node.chunks.is_space_scarce() {
             return Err(MoveError::DiskFull);
         }
-        if self.clear_undo(account, began, &parcel).await? {
+        if self.clear_undo(account, copy_epoch, &transfer_page).await? {
             return Ok(Receipt::Imported(self.status(account).await?));
         }
+
         let mut leases = Vec::new();
-        for _ in 0..translate::blobs(&parcel.page)? {
-            leases.push(self.cell.index.lease_blob(self.deadline()).await?);
+        for _ in 0..translate::max_new_ids(&transfer_page.page)? {
+            leases.push(self.node.index.lease_blob(self.deadline()).await?);
         }
-        let fresh = leases.iter().map(BlobLease::blob).collect();
-        let reusable = self.reusable(account);
-        let translate = move |view: &IndexView| Ok(translate::page(view.reader(), parcel.page, fresh, reusable)?);
-        let ((mut page, wanted), view) = self.read(translate).await?;
-        self.await_time(page.time, view.time()?).await?;
-        self.check_room_for(&wanted)?;
-        self.spill_log(account, &mut page).await?;
-        let import = command(account, LogTransfer::Import { began, page: Box::new(page) });
-        self.expect(account, Arrival::new(import, &wanted, leases, self.cell.env.clock.now()), wanted).await
+
+        let new_blob_ids = leases.iter().map(BlobLease::blob).collect();
+        let reusable = self.reusable_blobs(account);
+        let translate = move |view: &IndexView| {
+            Ok(translate::translate_page(view.reader(), transfer_page.page, new_blob_ids, reusable)?)
+        };
+        let ((mut page, needed_blobs), view) = self.read(translate).await?;
+        self.await_source_time(page.time, view.time()?).await?;
+        self.check_space_for_blobs(&needed_blobs)?;
+        self.spill_undo_log(account, &mut page).await?;
+
+        let import = transfer_command(account, LogTransfer::Import { first_epoch: copy_epoch, page: Box::new(page) });
+        self.start_import(
+            account,
+            PendingImport::new(import, &needed_blobs, leases, self.node.env.clock.now()),
+            needed_blobs,
+        )
+        .await
     }
 
-    /// Deletes records of a copy whose log must begin again. Returns whether there were any, in which case the mover sends a page again.
-    async fn clear_undo(&self, account: AccountId, began: Epoch, parcel: &LogParcel) -> Result<bool, MoveError> {
-        for cleared in 0..CLEARS_PER_CALL {
-            let view = self.cell.index.read(self.deadline()).await?;
-            let Some(clear) = translate::clearing(view.reader(), (account, began), parcel)? else {
-                return Ok(cleared > 0);
+    /// Deletes the undo records of a copy whose log must be imported again from the start. Returns whether any were
+    /// deleted. If so, the page is not imported and the sender must send a page again.
+    async fn clear_undo(
+        &self,
+        account: AccountId,
+        copy_epoch: Epoch,
+        transfer_page: &UndoTransferPage,
+    ) -> Result<bool, MoveError> {
+        for clear_count in 0..CLEAR_COMMANDS_PER_CALL {
+            let view = self.node.index.read(self.deadline()).await?;
+            let Some(clear_command) = translate::clear_command(view.reader(), (account, copy_epoch), transfer_page)?
+            else {
+                return Ok(clear_count > 0);
             };
             drop(view);
-            self.execute(command(account, clear)).await?;
+            self.execute(transfer_command(account, clear_command)).await?;
         }
+
         Ok(true)
     }
 
-    async fn keep_undo(&self, account: AccountId, position: &[u8]) -> Result<(), MoveError> {
+    async fn store_undo_position(&self, account: AccountId, position: &[u8]) -> Result<(), MoveError> {
         let Some(position) = call::decode(position)? else { return Ok(()) };
-        self.execute(command(account, LogTransfer::Keep(position))).await
+        self.execute(transfer_command(account, LogTransfer::StorePosition(position))).await
     }
 }
 
-pub fn command(account: AccountId, transfer: LogTransfer) -> Command {
+pub fn transfer_command(account: AccountId, transfer: LogTransfer) -> Command {
     Command::Undo(UndoCommand::Transfer { account, transfer })
 }

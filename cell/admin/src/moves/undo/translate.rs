@@ -1,166 +1,209 @@
-//! Assigns local blob ids to the objects in a page of an undo log. Pure.
+//! Assigns local blob ids to the objects in an incoming page of an undo log. The page is imported into the *copy*, this
+//! cell's replica of an account that another cell serves. Translation has no side effects.
 //!
-//! A record reuses the blobs of any version or earlier record with the same key and content. Tag changes and overwrites in versioned buckets therefore
-//! transfer no object data. An encrypted object also shares the [reusable](Reusable) blobs of other keys.
+//! A record reuses the blobs of any version or earlier record with the same key and content. Tag changes and overwrites
+//! in versioned buckets therefore transfer no object data. An encrypted object also shares the
+//! [reusable](ReusableBlobs) blobs of other keys.
 
-use super::export::LogParcel;
-use crate::moves::{error::MoveError, origins::Reusable};
+use super::export::UndoTransferPage;
+use crate::moves::{error::MoveError, origins::ReusableBlobs};
 use bulkhead_cell_index::{
-    apply::shares,
-    command::Refusal,
+    apply::ref_counts,
+    command::Rejection,
     format,
-    keys::{self, within},
+    keys::{self, entry_with_prefix},
+    move_state,
     record::{BlobId, Layout, Object, Segment},
-    residence,
     undo::{
-        self, Before, Item, Window,
+        self, PreviousValue, UndoItem, UndoWindow,
         transfer::{LogPage, LogTransfer},
     },
 };
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::{Presence, call::Blob};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{Presence, call::Blob};
 use std::collections::BTreeMap;
 
-/// Returns the command that clears the copy's log before an import, if the log has leftover records or lacks records that the source still keeps.
+/// Returns the command that clears the copy's log before an import, if the log has leftover records or is missing
+/// records that the source still keeps.
 ///
 /// # Errors
-/// When the copy cannot take the log, as when this cell would keep it for fewer days than the source.
-pub fn clearing(
+/// Fails if the copy cannot accept the log, for example if this cell would keep it for fewer days than the source.
+pub fn clear_command(
     view: &dyn Reader,
-    (account, began): (AccountId, Epoch),
-    parcel: &LogParcel,
+    (account, copy_epoch): (AccountId, Epoch),
+    transfer_page: &UndoTransferPage,
 ) -> Result<Option<LogTransfer>, MoveError> {
-    let presence = residence::of(view, account)?.presence;
-    if presence != (Presence::Copy { began }) {
-        return Err(Refusal::Presence(presence).into());
+    let presence = move_state::load(view, account)?.presence;
+    if presence != (Presence::Copy { start_epoch: copy_epoch }) {
+        return Err(Rejection::Presence(presence).into());
     }
     if keys::undo::rewinding(account).get(view)?.is_some() {
         return Err(MoveError::Rewinding);
     }
-    let days = undo::window(view, account)?.map_or(0, |window| window.days);
-    if parcel.has_records && days < parcel.days {
-        return Err(MoveError::FewerUndoDays { account, here: days, source_days: parcel.days });
+
+    let local_days = undo::window(view, account)?.map_or(0, |window| window.days);
+    if transfer_page.has_records && local_days < transfer_page.days {
+        return Err(MoveError::FewerUndoDays { account, local_days, source_days: transfer_page.days });
     }
+
     let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
-    let earliest = Window { days: parcel.days, since: parcel.page.since }.earliest(now);
-    let seen = keys::undo::position(account).get(view)?;
+    let earliest = UndoWindow { days: transfer_page.days, since: transfer_page.page.since }.earliest(now);
+    let copy_position = keys::undo::position(account).get(view)?;
     let log = keys::undo::log(account).get(view)?;
-    // A late page of another worker does not show what the source keeps now, and the log may already have been verified for the switch.
-    if seen.is_some() && seen != parcel.page.from {
+
+    // Do not clear the log because of a page that does not start at the copy's position. Such a page is a late one from
+    // another worker and may be outdated, and the copy's log may already have been verified for the cutover.
+    if copy_position.is_some() && copy_position != transfer_page.page.from {
         return Ok(None);
     }
-    let must_clear = log.is_some_and(|log| if seen.is_some() { log.since > earliest } else { log.size.records > 0 });
-    Ok(must_clear.then_some(LogTransfer::Clear { seen }))
+
+    let must_clear =
+        log.is_some_and(|log| if copy_position.is_some() { log.since > earliest } else { log.size.records > 0 });
+    Ok(must_clear.then_some(LogTransfer::Clear { expected_position: copy_position }))
 }
 
-/// How many new ids [`page`] takes at most.
+/// Returns the maximum number of new blob ids that [`translate_page`] needs for this page.
 ///
 /// # Errors
-/// When the page or the store cannot be read. The same applies to the functions below.
-pub fn blobs(page: &LogPage) -> Result<usize, StoreError> {
+/// Fails if the page cannot be decoded.
+pub fn max_new_ids(page: &LogPage) -> Result<usize, StoreError> {
     let objects = page.records.iter().filter_map(|record| record.object());
-    objects.map(|object| Ok(format::decode::<Object>(object)?.layout.blobs())).sum()
+    objects.map(|object| Ok(format::decode::<Object>(object)?.layout.blob_count())).sum()
 }
 
-/// Translates a page for the copy in `view`, with new ids from `fresh`. Also returns the blobs to copy from the source, each with its id here.
-pub fn page(
+/// Translates a page for the copy in `view`, taking new ids from `new_ids`. Also returns the blobs to copy from the
+/// source, each with its local id.
+pub fn translate_page(
     view: &dyn Reader,
     mut page: LogPage,
-    mut fresh: Vec<BlobId>,
-    mut reusable: Reusable,
+    mut new_ids: Vec<BlobId>,
+    mut reusable_blobs: ReusableBlobs,
 ) -> Result<(LogPage, Vec<(Blob, BlobId)>), StoreError> {
-    let account = reusable.account;
-    let mut wanted = Vec::new();
-    let mut in_page = BTreeMap::<(String, String), Object>::new();
+    let account = reusable_blobs.account;
+    let mut needed_blobs = Vec::new();
+    let mut objects_in_page = BTreeMap::<(String, String), Object>::new();
     for mut record in std::mem::take(&mut page.records) {
         if keys::undo::by_time(account, record.item(), record.time).get(view)?.is_some() {
             continue;
         }
+
         if let Some(mut object) = record.object().map(|object| format::decode::<Object>(object)).transpose()? {
-            let name = (record.bucket.clone(), record.key.clone());
-            let mut candidates =
-                stored(view, account, record.item(), &object)?.into_iter().chain(in_page.remove(&name));
-            let is_intact = |own: &Object| ids(&own.layout).into_iter().all(|blob| reusable.is_intact(blob));
-            let ids = match candidates.find(|own| has_same_bytes(own, &object) && is_intact(own)) {
-                Some(own) => {
+            let bucket_and_key = (record.bucket.clone(), record.key.clone());
+            let mut candidates = reuse_candidates(view, account, record.item(), &object)?
+                .into_iter()
+                .chain(objects_in_page.remove(&bucket_and_key));
+            let is_intact = |local_object: &Object| {
+                blob_ids(&local_object.layout).into_iter().all(|blob| reusable_blobs.is_intact(blob))
+            };
+
+            let ids = match candidates
+                .find(|local_object| has_same_bytes(local_object, &object) && is_intact(local_object))
+            {
+                Some(local_object) => {
                     record.is_shared = true;
                     record.body = None;
-                    ids(&own.layout)
+                    blob_ids(&local_object.layout)
                 }
                 None => {
-                    let unused = fresh.len();
-                    let ids = assign(view, &object, (&mut reusable, &mut fresh), &mut wanted)?;
-                    // Only a new blob has a body.
-                    record.body = record.body.filter(|_| fresh.len() < unused);
+                    let unused_id_count = new_ids.len();
+                    let ids = assign_blob_ids(view, &object, (&mut reusable_blobs, &mut new_ids), &mut needed_blobs)?;
+                    // Keep the inline body only if it was given a new id. A reused blob is already stored.
+                    record.body = record.body.filter(|_| new_ids.len() < unused_id_count);
                     ids
                 }
             };
-            rename(&mut object, &ids);
+
+            replace_blob_ids(&mut object, &ids);
             record.before = Some(format::encode(&object).into());
-            in_page.insert(name, object);
+            objects_in_page.insert(bucket_and_key, object);
         }
+
         page.records.push(record);
     }
-    Ok((page, wanted))
+
+    Ok((page, needed_blobs))
 }
 
-/// Returns a reused or fresh id for each blob of an object, and adds the blobs that need a transfer to `wanted`.
-fn assign(
+/// Returns a reused or new id for each blob of an object, and adds the blobs that must be transferred to
+/// `needed_blobs`.
+fn assign_blob_ids(
     view: &dyn Reader,
     object: &Object,
-    (reusable, fresh): (&mut Reusable, &mut Vec<BlobId>),
-    wanted: &mut Vec<(Blob, BlobId)>,
+    (reusable_blobs, new_ids): (&mut ReusableBlobs, &mut Vec<BlobId>),
+    needed_blobs: &mut Vec<(Blob, BlobId)>,
 ) -> Result<Vec<BlobId>, StoreError> {
-    let stored = chunked(object);
+    let stored_blobs = chunk_store_blobs(object);
     let mut ids = Vec::new();
-    for (blob, segment) in shares::blobs(&object.layout) {
+    for (blob, segment) in ref_counts::blobs(&object.layout) {
         let (len, chunk_bytes) = segment.map_or((object.len, 0), |segment| (segment.len, segment.chunk_bytes));
         let origin = object.encryption.as_ref().map(|encryption| encryption.origin(blob));
-        let reused = origin.map(|blob| reusable.get(view, Segment { blob, len, chunk_bytes })).transpose()?.flatten();
-        let too_few = || StoreError::Corrupt { what: "a page of an undo log", why: "too few ids".into() };
-        let own = reused.or_else(|| fresh.pop()).ok_or_else(too_few)?;
-        wanted.extend(stored.get(ids.len()).filter(|_| reused.is_none()).map(|stored| (*stored, own)));
-        origin.into_iter().for_each(|origin| reusable.add(origin, segment.is_none(), own));
-        ids.push(own);
+        let reused_id =
+            origin.map(|blob| reusable_blobs.get(view, Segment { blob, len, chunk_bytes })).transpose()?.flatten();
+        let too_few_ids = || StoreError::Corrupt { subject: "a page of an undo log", reason: "too few ids".into() };
+        let local_id = reused_id.or_else(|| new_ids.pop()).ok_or_else(too_few_ids)?;
+        needed_blobs.extend(
+            stored_blobs.get(ids.len()).filter(|_| reused_id.is_none()).map(|stored_blob| (*stored_blob, local_id)),
+        );
+
+        origin.into_iter().for_each(|origin| reusable_blobs.add(origin, segment.is_none(), local_id));
+        ids.push(local_id);
     }
+
     Ok(ids)
 }
 
-/// The copy's objects that may have the bytes of `object`: the current one, the version with its id, and the first records since it was written.
-fn stored(view: &dyn Reader, account: AccountId, item: Item<'_>, object: &Object) -> Result<Vec<Object>, StoreError> {
-    let mut found = Vec::new();
+/// Returns the copy's objects that may have the same bytes as `object`: the current object, the version with the same
+/// id, and the objects in the first two undo records since `object` was written.
+fn reuse_candidates(
+    view: &dyn Reader,
+    account: AccountId,
+    item: UndoItem<'_>,
+    object: &Object,
+) -> Result<Vec<Object>, StoreError> {
+    let mut objects = Vec::new();
     if let Some(bucket) = keys::buckets::by_name(item.bucket).get(view)?.filter(|bucket| bucket.owner == account) {
-        found.extend(keys::objects::row(bucket.id, item.key).get(view)?);
-        found.extend(keys::versions::object(bucket.id, item.key, object.version().id).get(view)?);
+        objects.extend(keys::objects::row(bucket.id, item.key).get(view)?);
+        objects.extend(keys::versions::object(bucket.id, item.key, object.version().id).get(view)?);
     }
+
     let mut records = view.cursor(keys::replays::FAMILY);
-    let of_item = keys::undo::of_item(account, item);
-    records.seek(&keys::undo::before(account, item, object.modified).key)?;
-    // The first record may belong to the write itself, and then holds the previous object.
+    let item_prefix = keys::undo::item_prefix(account, item);
+    records.seek(&keys::undo::previous_value(account, item, object.modified).key)?;
+
+    // Read two records, because the first may have been created by the write of `object` itself, and then holds the
+    // object before it.
     for _ in 0..2 {
-        let Some((_, record)) = within(&*records, &of_item) else { break };
-        found.extend(format::decode::<Before>(record)?.0.map(|object| format::decode::<Object>(&object)).transpose()?);
+        let Some((_, record)) = entry_with_prefix(&*records, &item_prefix) else { break };
+        objects.extend(
+            format::decode::<PreviousValue>(record)?.0.map(|object| format::decode::<Object>(&object)).transpose()?,
+        );
         records.advance()?;
     }
-    Ok(found)
+
+    Ok(objects)
 }
 
 /// Whether two objects of one key, in different cells, have the same stored bytes.
-fn has_same_bytes(own: &Object, other: &Object) -> bool {
-    let sizes = |object| chunked(object).into_iter().map(|blob| (blob.len, blob.chunk_bytes)).collect::<Vec<_>>();
-    let is_same_write = match (&own.encryption, &other.encryption) {
-        (Some(_), Some(_)) => origins(own) == origins(other),
-        // An unencrypted blob has no id that is stable across cells.
+fn has_same_bytes(local_object: &Object, source_object: &Object) -> bool {
+    let sizes =
+        |object| chunk_store_blobs(object).into_iter().map(|blob| (blob.len, blob.chunk_bytes)).collect::<Vec<_>>();
+    let is_same_write = match (&local_object.encryption, &source_object.encryption) {
+        (Some(_), Some(_)) => origins(local_object) == origins(source_object),
+        // An unencrypted blob has no id that is stable across cells, so compare the objects' metadata instead.
         (None, None) => {
-            (own.modified, own.version, own.layout.blobs()) == (other.modified, other.version, other.layout.blobs())
+            (local_object.modified, local_object.version, local_object.layout.blob_count())
+                == (source_object.modified, source_object.version, source_object.layout.blob_count())
         }
         (Some(_), None) | (None, Some(_)) => false,
     };
-    is_same_write && (own.etag, own.len) == (other.etag, other.len) && sizes(own) == sizes(other)
+
+    is_same_write
+        && (local_object.etag, local_object.len) == (source_object.etag, source_object.len)
+        && sizes(local_object) == sizes(source_object)
 }
 
-fn ids(layout: &Layout) -> Vec<BlobId> {
+fn blob_ids(layout: &Layout) -> Vec<BlobId> {
     match layout {
         Layout::Inline(blob) => vec![*blob],
         Layout::Segments(segments) => segments.iter().map(|segment| segment.blob).collect(),
@@ -170,23 +213,24 @@ fn ids(layout: &Layout) -> Vec<BlobId> {
 /// The ids under which an object's blobs were encrypted.
 fn origins(object: &Object) -> Vec<BlobId> {
     let origin = |blob| object.encryption.as_ref().map_or(blob, |encryption| encryption.origin(blob));
-    ids(&object.layout).into_iter().map(origin).collect()
+    blob_ids(&object.layout).into_iter().map(origin).collect()
 }
 
 /// An object's blobs with their sizes in the chunk store. An inline object has none.
-fn chunked(object: &Object) -> Vec<Blob> {
+fn chunk_store_blobs(object: &Object) -> Vec<Blob> {
     let Layout::Segments(segments) = &object.layout else { return Vec::new() };
-    let stored =
+    let stored_segments =
         segments.iter().map(|segment| if object.encryption.is_some() { segment.encrypted() } else { *segment });
-    stored.map(|Segment { blob, len, chunk_bytes }| Blob { id: blob.into(), len, chunk_bytes }).collect()
+    stored_segments.map(|Segment { blob, len, chunk_bytes }| Blob { id: blob.into(), len, chunk_bytes }).collect()
 }
 
-/// Gives an object's blobs these ids, one each.
-fn rename(object: &mut Object, ids: &[BlobId]) {
+/// Replaces the ids of an object's blobs with `ids`, in order.
+fn replace_blob_ids(object: &mut Object, ids: &[BlobId]) {
     let origins = ids.iter().copied().zip(origins(object));
     if let Some(encryption) = &mut object.encryption {
-        encryption.origins = origins.filter(|(own, origin)| own != origin).collect();
+        encryption.origins = origins.filter(|(local_id, origin)| local_id != origin).collect();
     }
+
     let blobs = match &mut object.layout {
         Layout::Inline(blob) => vec![blob],
         Layout::Segments(segments) => segments.iter_mut().map(|segment| &mut segment.blob).collect(),

@@ -1,146 +1,175 @@
-//! Completes an upload: the listed parts become the object, the others are released.
+//! Completes a multipart upload. The listed parts become the object, and the other parts are released.
 //!
-//! [`assemble`] decides and is pure; [`run`] applies its result.
+//! [`assemble`] validates the parts and computes the object without side effects. [`run`] applies the result.
 
 use super::{
-    Decision, blobs, checksum, condition,
-    draft::Draft,
-    uploads::{self, At},
+    ApplyResult, blobs, checksum, condition,
+    transaction::Transaction,
+    uploads::{self, UploadRef},
     usage,
-    write::{self, Content, Limit, versioned},
+    write::{self, Content, Limit, with_version_id},
 };
 use crate::{
-    command::{CompleteUpload, Done, ListedPart, Refusal},
+    command::{CommandResponse, CompleteUpload, ListedPart, Rejection},
     encryption::Encryption,
     keys,
-    manifest::{self, Assembly},
+    manifest::{self, AssembledLayout},
     record::{Checksum, Etag, Layout, Object, Part, PartSummary, Segment, Upload},
 };
 use bulkhead_cell_limits::{OBJECT_BYTES_MAX, PART_BYTES_MIN};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Completes an upload.
-pub(super) fn run(draft: &mut Draft<'_>, complete: &CompleteUpload) -> Decision {
-    let CompleteUpload { bucket, key, upload, .. } = complete;
-    let at = At { bucket: *bucket, key, upload: *upload };
-    let state = usage::bucket(draft, at.bucket)?;
-    let upload = uploads::find(draft, at)?;
-    // A failed condition takes precedence over an invalid list of parts.
-    let old = draft.get(&keys::objects::row(at.bucket, at.key))?;
-    condition::check(&complete.condition, old.as_ref().map(|object| object.etag))?;
-    let mut left = uploads::parts(draft, at)?;
-    let numbers: Vec<u16> = left.keys().copied().collect();
-    let part_bytes = left.values().map(|part| part.len).sum::<u64>();
-    let assembled = assemble(&upload, &mut left, complete)?;
+pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -> ApplyResult {
+    let CompleteUpload { bucket, key, upload, .. } = command;
+    let target = UploadRef { bucket: *bucket, key, upload: *upload };
+    let state = usage::bucket(transaction, target.bucket)?;
+    let upload = uploads::find(transaction, target)?;
 
-    for part in left.values() {
-        blobs::release_segments(draft, &part.segments)?;
+    // Check the precondition first, because its failure takes precedence over an invalid list of parts.
+    let current_object = transaction.get(&keys::objects::row(target.bucket, target.key))?;
+    condition::check(&command.condition, current_object.as_ref().map(|object| object.etag))?;
+
+    let mut remaining_parts = uploads::parts(transaction, target)?;
+    let part_numbers: Vec<u16> = remaining_parts.keys().copied().collect();
+    let part_bytes = remaining_parts.values().map(|part| part.len).sum::<u64>();
+    let assembled_object = assemble(&upload, &mut remaining_parts, command)?;
+
+    for part in remaining_parts.values() {
+        blobs::release_segments(transaction, &part.segments)?;
     }
-    uploads::forget(draft, at, numbers.into_iter());
+    uploads::delete_rows(transaction, target, part_numbers.into_iter());
 
-    let Assembled { len, etag, checksum, bytes: Assembly { segments, manifest, origins }, repeated, parts } = assembled;
-    blobs::release_segments(draft, &repeated)?;
+    let AssembledObject {
+        len,
+        etag,
+        checksum,
+        assembly: AssembledLayout { segments, manifest, origins },
+        duplicate_segments,
+        parts,
+    } = assembled_object;
+
+    blobs::release_segments(transaction, &duplicate_segments)?;
     let object = Object {
         len,
         etag,
-        modified: draft.time(),
+        modified: transaction.time(),
         checksum: checksum.clone(),
         headers: upload.headers,
         layout: Layout::Segments(segments),
         parts: parts.clone(),
         version: None,
-        marks: upload.marks,
+        attributes: upload.attributes,
         encryption: upload.encryption.map(|encryption| Encryption { origins, ..encryption }),
         manifest,
         replication: None,
     };
+
     let versioning = state.mode.versioning;
-    let object = write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
-        writer.put(at.key, &complete.condition, object, Content::Upload { part_bytes })
+    let object = write::batch(transaction, (target.bucket, state), Limit::Quota, |writer| {
+        writer.put(target.key, &command.condition, object, Content::Upload { part_bytes })
     })?;
-    Ok(versioned(versioning, &object, Done::UploadCompleted { etag, checksum, len, parts }))
+    Ok(with_version_id(versioning, &object, CommandResponse::UploadCompleted { etag, checksum, len, parts }))
 }
 
 /// The object made of the listed parts.
 #[derive(Debug, PartialEq, Eq)]
-struct Assembled {
+struct AssembledObject {
     len: u64,
     etag: Etag,
     checksum: Option<Checksum>,
-    bytes: Assembly,
-    /// The references of the parts that the object does not take over, because it lists each blob once.
-    repeated: Vec<Segment>,
+    assembly: AssembledLayout,
+    /// Segments of the parts that repeat a blob. The object references each blob only once, so these extra references
+    /// must be released.
+    duplicate_segments: Vec<Segment>,
     parts: Vec<PartSummary>,
 }
 
 /// Takes the listed parts out of `parts` and concatenates them. The parts that remain were not listed.
-fn assemble(upload: &Upload, parts: &mut BTreeMap<u16, Part>, complete: &CompleteUpload) -> Result<Assembled, Refusal> {
-    let listed = take_listed(parts, &complete.listed)?;
-    let (bytes, repeated) = concatenate(upload, &listed);
-    let mut made = Assembled {
+fn assemble(
+    upload: &Upload,
+    parts: &mut BTreeMap<u16, Part>,
+    command: &CompleteUpload,
+) -> Result<AssembledObject, Rejection> {
+    let listed_parts = take_listed(parts, &command.listed_parts)?;
+    let (assembly, duplicate_segments) = concatenate(upload, &listed_parts);
+    let mut assembled_object = AssembledObject {
         len: 0,
-        etag: Etag::of_parts(listed.iter().map(|(_, part)| part.etag.md5)),
-        checksum: checksum::of_parts(upload.checksum, &listed)?,
-        bytes,
-        repeated,
-        parts: Vec::with_capacity(listed.len()),
+        etag: Etag::from_parts(listed_parts.iter().map(|(_, part)| part.etag.md5)),
+        checksum: checksum::from_parts(upload.checksum, &listed_parts)?,
+        assembly,
+        duplicate_segments,
+        parts: Vec::with_capacity(listed_parts.len()),
     };
-    for (at, (number, part)) in listed.iter().enumerate() {
+
+    for (index, (number, part)) in listed_parts.iter().enumerate() {
         let number = *number;
         let len = part.len;
-        let is_last = at + 1 == listed.len();
+        let is_last = index + 1 == listed_parts.len();
         if len < PART_BYTES_MIN && !is_last {
-            return Err(Refusal::EntityTooSmall { number, len, min: PART_BYTES_MIN });
+            return Err(Rejection::EntityTooSmall { number, len, min: PART_BYTES_MIN });
         }
-        made.len = made.len.saturating_add(len);
+
+        assembled_object.len = assembled_object.len.saturating_add(len);
         let checksum = part.checksum.as_ref().map(|checksum| checksum.value.clone());
-        made.parts.push(PartSummary { number, len, checksum });
+        assembled_object.parts.push(PartSummary { number, len, checksum });
     }
-    if made.len > OBJECT_BYTES_MAX {
-        return Err(Refusal::EntityTooLarge { len: made.len, max: OBJECT_BYTES_MAX });
+
+    if assembled_object.len > OBJECT_BYTES_MAX {
+        return Err(Rejection::EntityTooLarge { len: assembled_object.len, max: OBJECT_BYTES_MAX });
     }
-    let stated = complete.checksum.as_ref();
-    if stated.is_some_and(|stated| made.checksum.as_ref().is_none_or(|made| made.value != *stated))
-        || complete.len.is_some_and(|len| len != made.len)
+
+    let declared_checksum = command.checksum.as_ref();
+    if declared_checksum.is_some_and(|declared_checksum| {
+        assembled_object.checksum.as_ref().is_none_or(|checksum| checksum.value != *declared_checksum)
+    }) || command.len.is_some_and(|len| len != assembled_object.len)
     {
-        return Err(Refusal::BadDigest);
+        return Err(Rejection::BadDigest);
     }
-    Ok(made)
+
+    Ok(assembled_object)
 }
 
-/// Returns [`Assembled::bytes`] and [`Assembled::repeated`].
-fn concatenate(upload: &Upload, listed: &[(u16, Part)]) -> (Assembly, Vec<Segment>) {
-    let parts = || listed.iter().map(|(_, part)| part);
+/// Concatenates the contents of the parts. Returns the object's segments and manifest, and the segments that repeat a
+/// blob and so are not needed.
+fn concatenate(upload: &Upload, listed_parts: &[(u16, Part)]) -> (AssembledLayout, Vec<Segment>) {
+    let parts = || listed_parts.iter().map(|(_, part)| part);
     let mut segments: Vec<Segment> = parts().flat_map(|part| part.segments.iter().copied()).collect();
     let mut origins = upload.encryption.as_ref().map(|encryption| encryption.origins.clone()).unwrap_or_default();
     origins.extend(parts().flat_map(|part| &part.origins));
     if parts().all(|part| part.manifest.is_none()) {
-        return (Assembly { segments, manifest: None, origins }, Vec::new());
+        return (AssembledLayout { segments, manifest: None, origins }, Vec::new());
     }
+
     let runs = |part: &Part| manifest::runs(&part.segments, part.manifest.as_deref(), &origins, 0..part.len);
-    let bytes: Assembly = parts().flat_map(runs).collect();
-    let mut taken: BTreeSet<_> = bytes.segments.iter().map(|segment| segment.blob).collect();
-    segments.retain(|segment| !taken.remove(&segment.blob));
-    (bytes, segments)
+    let assembly: AssembledLayout = parts().flat_map(runs).collect();
+    let mut used_blobs: BTreeSet<_> = assembly.segments.iter().map(|segment| segment.blob).collect();
+    segments.retain(|segment| !used_blobs.remove(&segment.blob));
+    (assembly, segments)
 }
 
-/// The listed parts in order, each checked against the uploaded one. At least one must be listed.
-fn take_listed(parts: &mut BTreeMap<u16, Part>, listed: &[ListedPart]) -> Result<Vec<(u16, Part)>, Refusal> {
-    if listed.is_empty() {
-        return Err(Refusal::InvalidPart { number: 0 });
+/// Removes the listed parts from `parts` and returns them in order. Each must match the ETag and checksum of the
+/// uploaded part, and at least one must be listed.
+fn take_listed(parts: &mut BTreeMap<u16, Part>, listed_parts: &[ListedPart]) -> Result<Vec<(u16, Part)>, Rejection> {
+    if listed_parts.is_empty() {
+        return Err(Rejection::InvalidPart { number: 0 });
     }
-    if !listed.is_sorted_by(|a, b| a.number < b.number) {
-        return Err(Refusal::InvalidPartOrder);
+    if !listed_parts.is_sorted_by(|a, b| a.number < b.number) {
+        return Err(Rejection::InvalidPartOrder);
     }
-    let take = |listed: &ListedPart| {
-        let ListedPart { number, md5, checksum } = listed;
+
+    let take_part = |listed_part: &ListedPart| {
+        let ListedPart { number, md5, checksum } = listed_part;
         let part = parts.remove(number).filter(|part| part.etag.md5 == *md5);
         let part = part.filter(|part| {
-            checksum.as_ref().is_none_or(|stated| part.checksum.as_ref().is_some_and(|own| own.value == *stated))
+            checksum.as_ref().is_none_or(|declared_checksum| {
+                part.checksum.as_ref().is_some_and(|part_checksum| part_checksum.value == *declared_checksum)
+            })
         });
-        Ok((*number, part.ok_or(Refusal::InvalidPart { number: *number })?))
+        Ok((*number, part.ok_or(Rejection::InvalidPart { number: *number })?))
     };
-    listed.iter().map(take).collect()
+
+    listed_parts.iter().map(take_part).collect()
 }
 
 #[cfg(test)]

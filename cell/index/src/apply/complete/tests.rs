@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     record::{ChecksumAlgorithm, ChecksumKind, ContentHeaders, UploadId},
-    version::Marks,
+    version::VersionAttributes,
 };
 use bulkhead_cell_limits::PART_BYTES_MAX;
 use bulkhead_model::Timestamp;
@@ -12,11 +12,11 @@ use md5::{Digest as _, Md5};
 
 const MIB: u64 = 1 << 20;
 
-fn part(tag: u8, len: u64, checksum: Option<(ChecksumAlgorithm, Vec<u8>)>) -> Part {
+fn part(md5_byte: u8, len: u64, checksum: Option<(ChecksumAlgorithm, Vec<u8>)>) -> Part {
     let kind = ChecksumKind::FullObject;
     Part {
         len,
-        etag: Etag { md5: [tag; 16], parts: None },
+        etag: Etag { md5: [md5_byte; 16], parts: None },
         modified: Timestamp(0),
         checksum: checksum.map(|(algorithm, value)| Checksum { algorithm, kind, value }),
         segments: Vec::new(),
@@ -30,77 +30,83 @@ fn upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Upload {
         initiated: Timestamp(0),
         headers: ContentHeaders::default(),
         checksum,
-        marks: Marks::default(),
+        attributes: VersionAttributes::default(),
         encryption: None,
         weight: 0,
     }
 }
 
-fn listing(numbers: impl Iterator<Item = u16>) -> CompleteUpload {
-    let listed = |number: u16| ListedPart { number, md5: [number.to_be_bytes()[1]; 16], checksum: None };
+fn complete_request(numbers: impl Iterator<Item = u16>) -> CompleteUpload {
+    let listed_part = |number: u16| ListedPart { number, md5: [number.to_be_bytes()[1]; 16], checksum: None };
     CompleteUpload {
         bucket: crate::record::BucketId(1),
         key: "k".into(),
         upload: UploadId(1),
         condition: crate::command::Condition::default(),
-        listed: numbers.map(listed).collect(),
+        listed_parts: numbers.map(listed_part).collect(),
         checksum: None,
         len: None,
     }
 }
 
-/// Parts 1, 2, … of these lengths.
+/// Returns parts with these lengths, numbered from 1.
 fn parts(lens: &[u64]) -> BTreeMap<u16, Part> {
     (1u16..).zip(lens).map(|(number, len)| (number, part(number.to_be_bytes()[1], *len, None))).collect()
 }
 
 #[test]
-fn the_etag_is_the_md5_of_the_parts_md5s() {
-    let made = assemble(&upload(None), &mut parts(&[5 * MIB, 1]), &listing(1..=2)).expect("valid");
+fn etag_is_md5_of_part_md5s() {
+    let assembled_object = assemble(&upload(None), &mut parts(&[5 * MIB, 1]), &complete_request(1..=2)).expect("valid");
     let expected: [u8; 16] = Md5::digest([[1u8; 16], [2; 16]].concat()).into();
-    assert_eq!(made.etag, Etag { md5: expected, parts: Some(2) });
+    assert_eq!(assembled_object.etag, Etag { md5: expected, parts: Some(2) });
 }
 
 #[test]
-fn every_part_but_the_last_listed_has_a_least_size() {
-    let small = Err(Refusal::EntityTooSmall { number: 2, len: 5 * MIB - 1, min: 5 * MIB });
+fn every_listed_part_except_the_last_has_a_minimum_size() {
+    let expected = Err(Rejection::EntityTooSmall { number: 2, len: 5 * MIB - 1, min: 5 * MIB });
     let lens = [5 * MIB, 5 * MIB - 1, 1];
-    assert_eq!(assemble(&upload(None), &mut parts(&lens), &listing(1..=3)), small);
-    assert!(assemble(&upload(None), &mut parts(&lens), &listing(1..=2)).is_ok());
-    assert!(assemble(&upload(None), &mut parts(&[0]), &listing(1..=1)).is_ok());
+    assert_eq!(assemble(&upload(None), &mut parts(&lens), &complete_request(1..=3)), expected);
+    assert!(assemble(&upload(None), &mut parts(&lens), &complete_request(1..=2)).is_ok());
+    assert!(assemble(&upload(None), &mut parts(&[0]), &complete_request(1..=1)).is_ok());
 }
 
 #[test]
-fn an_object_has_a_greatest_size() {
+fn object_over_the_maximum_size_is_rejected() {
     let lens = [PART_BYTES_MAX; 1025];
     let max = OBJECT_BYTES_MAX;
-    let refused = Err(Refusal::EntityTooLarge { len: 1025 * PART_BYTES_MAX, max });
-    assert_eq!(assemble(&upload(None), &mut parts(&lens), &listing(1..=1025)), refused);
-    assert!(assemble(&upload(None), &mut parts(&lens), &listing(1..=1024)).is_ok());
+    let expected = Err(Rejection::EntityTooLarge { len: 1025 * PART_BYTES_MAX, max });
+    assert_eq!(assemble(&upload(None), &mut parts(&lens), &complete_request(1..=1025)), expected);
+    assert!(assemble(&upload(None), &mut parts(&lens), &complete_request(1..=1024)).is_ok());
 }
 
 #[test]
-fn a_stated_size_or_checksum_must_be_the_object_s() {
-    let plain = || parts(&[5]);
-    for (len, checksum, ok) in [(Some(5), None, true), (Some(6), None, false), (None, Some(vec![1, 2, 3, 4]), false)] {
-        let stated = CompleteUpload { len, checksum, ..listing(1..=1) };
-        assert_eq!(assemble(&upload(None), &mut plain(), &stated).is_ok(), ok, "{stated:?}");
+fn declared_size_and_checksum_must_match_the_object() {
+    let parts_without_checksum = || parts(&[5]);
+    for (len, checksum, is_valid) in
+        [(Some(5), None, true), (Some(6), None, false), (None, Some(vec![1, 2, 3, 4]), false)]
+    {
+        let request = CompleteUpload { len, checksum, ..complete_request(1..=1) };
+        assert_eq!(assemble(&upload(None), &mut parts_without_checksum(), &request).is_ok(), is_valid, "{request:?}");
     }
 }
 
 #[test]
-fn a_listed_checksum_must_be_the_part_s() {
+fn listed_checksum_must_match_the_part() {
     let algorithm = ChecksumAlgorithm::Crc32;
-    let mut with = BTreeMap::from([(1, part(1, 5, Some((algorithm, vec![1, 2, 3, 4]))))]);
-    let mut stated = listing(1..=1);
-    stated.listed[0].checksum = Some(vec![1, 2, 3, 5]);
-    assert_eq!(assemble(&upload(None), &mut with.clone(), &stated), Err(Refusal::InvalidPart { number: 1 }));
-    stated.listed[0].checksum = Some(vec![1, 2, 3, 4]);
-    assert!(assemble(&upload(None), &mut with, &stated).is_ok());
+    let mut uploaded_parts = BTreeMap::from([(1, part(1, 5, Some((algorithm, vec![1, 2, 3, 4]))))]);
+    let mut request = complete_request(1..=1);
+    request.listed_parts[0].checksum = Some(vec![1, 2, 3, 5]);
+    assert_eq!(
+        assemble(&upload(None), &mut uploaded_parts.clone(), &request),
+        Err(Rejection::InvalidPart { number: 1 })
+    );
+
+    request.listed_parts[0].checksum = Some(vec![1, 2, 3, 4]);
+    assert!(assemble(&upload(None), &mut uploaded_parts, &request).is_ok());
 }
 
 #[test]
-fn crcs_of_parts_combine_into_that_of_the_whole() {
+fn part_crcs_combine_into_the_object_crc() {
     let bytes: Vec<u8> = (0..5 * MIB + 77).map(|n| n.to_le_bytes()[0] ^ n.to_le_bytes()[1]).collect();
     let (front, back) = bytes.split_at(5 * MIB as usize);
     for (algorithm, crc, width) in [
@@ -108,54 +114,69 @@ fn crcs_of_parts_combine_into_that_of_the_whole() {
         (ChecksumAlgorithm::Crc32c, CrcAlgorithm::Crc32Iscsi, 4),
         (ChecksumAlgorithm::Crc64Nvme, CrcAlgorithm::Crc64Nvme, 8),
     ] {
-        let of = |bytes: &[u8]| crc_fast::checksum(crc, bytes).to_be_bytes()[8 - width..].to_vec();
-        let mut with = BTreeMap::from([
-            (1, part(1, front.len() as u64, Some((algorithm, of(front))))),
-            (2, part(2, back.len() as u64, Some((algorithm, of(back))))),
+        let checksum_of = |bytes: &[u8]| crc_fast::checksum(crc, bytes).to_be_bytes()[8 - width..].to_vec();
+        let mut uploaded_parts = BTreeMap::from([
+            (1, part(1, front.len() as u64, Some((algorithm, checksum_of(front))))),
+            (2, part(2, back.len() as u64, Some((algorithm, checksum_of(back))))),
         ]);
-        let full = upload(Some((algorithm, ChecksumKind::FullObject)));
-        let stated = CompleteUpload { checksum: Some(of(&bytes)), ..listing(1..=2) };
-        let made = assemble(&full, &mut with.clone(), &stated).expect("the stated checksum is right");
-        assert_eq!(made.checksum.map(|checksum| checksum.value), Some(of(&bytes)));
 
-        let composite = upload(Some((algorithm, ChecksumKind::Composite)));
-        let made = assemble(&composite, &mut with, &listing(1..=2)).expect("valid");
-        assert_eq!(made.checksum.map(|checksum| checksum.value), Some(of(&[of(front), of(back)].concat())));
+        let full_object_upload = upload(Some((algorithm, ChecksumKind::FullObject)));
+        let request = CompleteUpload { checksum: Some(checksum_of(&bytes)), ..complete_request(1..=2) };
+        let assembled_object = assemble(&full_object_upload, &mut uploaded_parts.clone(), &request)
+            .expect("the declared checksum is correct");
+        assert_eq!(assembled_object.checksum.map(|checksum| checksum.value), Some(checksum_of(&bytes)));
+
+        let composite_upload = upload(Some((algorithm, ChecksumKind::Composite)));
+        let assembled_object =
+            assemble(&composite_upload, &mut uploaded_parts, &complete_request(1..=2)).expect("valid");
+        assert_eq!(
+            assembled_object.checksum.map(|checksum| checksum.value),
+            Some(checksum_of(&[checksum_of(front), checksum_of(back)].concat()))
+        );
     }
 }
 
 #[test]
-fn an_empty_last_part_leaves_the_crc_as_it_was() {
+fn empty_last_part_does_not_change_the_crc() {
     let algorithm = ChecksumAlgorithm::Crc32;
     let crc = |bytes: &[u8]| crc_fast::checksum(CrcAlgorithm::Crc32IsoHdlc, bytes).to_be_bytes()[4..].to_vec();
-    let mut with = BTreeMap::from([
+    let mut uploaded_parts = BTreeMap::from([
         (1, part(1, 5 * MIB, Some((algorithm, crc(b"front"))))),
         (2, part(2, 0, Some((algorithm, crc(b""))))),
     ]);
-    let full = upload(Some((algorithm, ChecksumKind::FullObject)));
-    let made = assemble(&full, &mut with, &listing(1..=2)).expect("valid");
-    assert_eq!(made.checksum.map(|checksum| checksum.value), Some(crc(b"front")));
+
+    let full_object_upload = upload(Some((algorithm, ChecksumKind::FullObject)));
+    let assembled_object = assemble(&full_object_upload, &mut uploaded_parts, &complete_request(1..=2)).expect("valid");
+    assert_eq!(assembled_object.checksum.map(|checksum| checksum.value), Some(crc(b"front")));
 }
 
 #[test]
-fn a_part_without_the_upload_s_checksum_is_not_valid() {
-    let sha = upload(Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite)));
-    assert_eq!(assemble(&sha, &mut parts(&[5]), &listing(1..=1)), Err(Refusal::InvalidPart { number: 1 }));
-    let other = (ChecksumAlgorithm::Crc32, vec![0; 4]);
-    let mut with = BTreeMap::from([(1, part(1, 5, Some(other)))]);
-    assert_eq!(assemble(&sha, &mut with, &listing(1..=1)), Err(Refusal::InvalidPart { number: 1 }));
+fn part_without_the_upload_checksum_algorithm_is_rejected() {
+    let sha256_upload = upload(Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite)));
+    assert_eq!(
+        assemble(&sha256_upload, &mut parts(&[5]), &complete_request(1..=1)),
+        Err(Rejection::InvalidPart { number: 1 })
+    );
+
+    let crc32_checksum = (ChecksumAlgorithm::Crc32, vec![0; 4]);
+    let mut uploaded_parts = BTreeMap::from([(1, part(1, 5, Some(crc32_checksum)))]);
+    assert_eq!(
+        assemble(&sha256_upload, &mut uploaded_parts, &complete_request(1..=1)),
+        Err(Rejection::InvalidPart { number: 1 })
+    );
 }
 
 #[test]
-fn a_composite_sha256_is_that_of_the_parts_digests() {
-    let digest = |tag: u8| sha2::Sha256::digest([tag]).to_vec();
+fn composite_sha256_is_hash_of_part_digests() {
+    let digest = |byte: u8| sha2::Sha256::digest([byte]).to_vec();
     let algorithm = ChecksumAlgorithm::Sha256;
-    let mut with = BTreeMap::from([
+    let mut uploaded_parts = BTreeMap::from([
         (1, part(1, 5 * MIB, Some((algorithm, digest(1))))),
         (2, part(2, 5, Some((algorithm, digest(2))))),
     ]);
-    let sha = upload(Some((algorithm, ChecksumKind::Composite)));
-    let made = assemble(&sha, &mut with, &listing(1..=2)).expect("valid");
+
+    let sha256_upload = upload(Some((algorithm, ChecksumKind::Composite)));
+    let assembled_object = assemble(&sha256_upload, &mut uploaded_parts, &complete_request(1..=2)).expect("valid");
     let expected = sha2::Sha256::digest([digest(1), digest(2)].concat()).to_vec();
-    assert_eq!(made.checksum, Some(Checksum { algorithm, kind: ChecksumKind::Composite, value: expected }));
+    assert_eq!(assembled_object.checksum, Some(Checksum { algorithm, kind: ChecksumKind::Composite, value: expected }));
 }

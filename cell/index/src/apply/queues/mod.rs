@@ -1,4 +1,6 @@
-//! Message queues. These functions change only the rows of messages; [`super::pending`] derives the schedule and the totals from them.
+//! Applies the commands of SQS-style message queues. These functions write the message rows, and [`super::pending`]
+//! then derives the totals and each queue's *schedule*: an index of its messages, ordered by the time at which they
+//! become visible.
 
 mod receive;
 pub(super) mod redrive;
@@ -7,162 +9,197 @@ pub(super) mod totals;
 
 pub(super) use send::notify;
 
-use super::{Decision, Stop, draft::Draft, identities, moves};
+use super::{ApplyError, ApplyResult, identities, moves, transaction::Transaction};
 use crate::{
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     format,
     keys::{accounts, queues, tags::AccountTag},
+    move_state::NOT_SERVED,
     queue::{
-        Activity, Message, Place, Queue, QueueId,
-        command::{QueueCommand, QueueDone, QueueRef, QueueRefusal},
+        Message, MessagePlacement, Queue, QueueActivity, QueueId,
+        command::{QueueCommand, QueueRef, QueueRejection, QueueResponse},
         read,
     },
-    residence::NOT_SERVED,
 };
 use bulkhead_cell_limits::queues::{EXAMINED_BYTES, EXAMINED_MAX};
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-impl From<QueueRefusal> for Stop {
-    fn from(refusal: QueueRefusal) -> Self {
-        Refusal::Queue(refusal).into()
+impl From<QueueRejection> for ApplyError {
+    fn from(rejection: QueueRejection) -> Self {
+        Rejection::Queue(rejection).into()
     }
 }
 
-pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: QueueCommand) -> Decision {
-    if moves::is_withheld(draft, account)? {
-        return Err(Refusal::Moved { current: NOT_SERVED }.into());
+pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: QueueCommand) -> ApplyResult {
+    if moves::is_withheld(transaction, account)? {
+        return Err(Rejection::Moved { current: NOT_SERVED }.into());
     }
-    let view = draft.view();
-    let find = |QueueRef { name, created }| -> Decision<Queue> {
+
+    let view = transaction.view();
+    let find_queue = |QueueRef { name, created }| -> ApplyResult<Queue> {
         let queue = queues::queue(account, &name).get(view)?;
-        Ok(queue.filter(|queue| queue.created == created).ok_or(QueueRefusal::NoSuchQueue)?)
+        Ok(queue.filter(|queue| queue.created == created).ok_or(QueueRejection::NoSuchQueue)?)
     };
-    let done = match command {
+
+    let response = match command {
         QueueCommand::Send { to, created, key, messages } => {
-            return send::send(draft, account, (&to, created), key, messages);
+            return send::send(transaction, account, (&to, created), key, messages);
         }
-        QueueCommand::Delete { queue, receipts } => return receive::delete(draft, account, &find(queue)?, &receipts),
-        QueueCommand::Rescue { queue, key, number, message } => {
-            return send::rescue(draft, account, &find(queue)?, key, (number, *message));
+        QueueCommand::Delete { queue, receipts } => {
+            return receive::delete(transaction, account, &find_queue(queue)?, &receipts);
         }
-        QueueCommand::Sweep { id } => return receive::sweep(draft, account, id),
-        QueueCommand::ContinueRedrive { queue } => return redrive::step(draft, account, &find(queue)?),
-        QueueCommand::Receive { queue, max, visibility_seconds } => {
-            QueueDone::Received(receive::receive(draft, account, &find(queue)?, max, visibility_seconds)?)
+        QueueCommand::SaveUnsent { queue, key, number, message } => {
+            return send::recover_unsent(transaction, account, &find_queue(queue)?, key, (number, *message));
         }
+        QueueCommand::Sweep { id } => return receive::sweep(transaction, account, id),
+        QueueCommand::ContinueRedrive { queue } => return redrive::step(transaction, account, &find_queue(queue)?),
+        QueueCommand::Receive { queue, max, visibility_seconds } => QueueResponse::Received(receive::receive(
+            transaction,
+            account,
+            &find_queue(queue)?,
+            max,
+            visibility_seconds,
+        )?),
         QueueCommand::ChangeVisibility { queue, changes } => {
-            let queue = find(queue)?;
-            let change = |(receipt, seconds)| receive::change_visibility(draft, account, &queue, receipt, seconds);
-            QueueDone::Changed(changes.into_iter().map(change).collect::<Result<_, _>>()?)
+            let queue = find_queue(queue)?;
+            let change =
+                |(receipt, seconds)| receive::change_visibility(transaction, account, &queue, receipt, seconds);
+            QueueResponse::Changed(changes.into_iter().map(change).collect::<Result<_, _>>()?)
         }
-        QueueCommand::StartRedrive { queue, destination, allowed, per_second } => {
-            QueueDone::Redrive(redrive::start(draft, account, &find(queue)?, (destination, allowed), per_second)?)
+        QueueCommand::StartRedrive { queue, destination, allowed_queues: allowed, per_second } => {
+            QueueResponse::Redrive(redrive::start(
+                transaction,
+                account,
+                &find_queue(queue)?,
+                (destination, allowed),
+                per_second,
+            )?)
         }
         QueueCommand::CancelRedrive { queue, started } => {
-            QueueDone::Redrive(redrive::cancel(draft, account, &find(queue)?, started)?)
+            QueueResponse::Redrive(redrive::cancel(transaction, account, &find_queue(queue)?, started)?)
         }
     };
-    Ok(Done::Queue(done))
+
+    Ok(CommandResponse::Queue(response))
 }
 
-/// Stores or deletes a queue. A job sweeps the messages of an id that no queue has any more.
-pub(super) fn set(draft: &mut Draft<'_>, account: AccountId, name: &str, queue: Option<Queue>) {
+/// Stores a queue, or deletes it if `queue` is `None`. A background job later deletes the messages of a deleted queue.
+pub(super) fn set(transaction: &mut Transaction<'_>, account: AccountId, name: &str, queue: Option<Queue>) {
     match queue {
-        Some(queue) => draft.put(queues::queue(account, name), &queue),
+        Some(queue) => transaction.put(queues::queue(account, name), &queue),
         None => {
-            draft.delete(queues::queue(account, name));
-            draft.delete(queues::activity(account, name));
+            transaction.delete(queues::queue(account, name));
+            transaction.delete(queues::activity(account, name));
         }
     }
 }
 
-/// Deletes all queues, topics and messages of an account at once, because the same command may begin a new copy of the account.
-pub(super) fn delete_all(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
-    if let Some(totals) = draft.get(&queues::totals(account))? {
-        draft.cell.queues.bytes = draft.cell.queues.bytes.saturating_sub(totals.bytes);
-        for kind in AccountTag::ALL.iter().filter(|kind| kind.is_of_queues()) {
-            draft.delete_prefix(accounts::FAMILY, accounts::of_kind(*kind, account));
+/// Deletes all queues, topics and messages of an account. This is not left to a background job, because the same
+/// command may start to import a new copy of the account.
+pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
+    if let Some(totals) = transaction.get(&queues::totals(account))? {
+        transaction.cell.queues.bytes = transaction.cell.queues.bytes.saturating_sub(totals.bytes);
+        for kind in AccountTag::ALL.iter().filter(|kind| kind.is_queue_row()) {
+            transaction.delete_prefix(accounts::FAMILY, accounts::kind_prefix(*kind, account));
         }
     }
     Ok(())
 }
 
-/// Starts the retention period of all messages again.
-pub(super) fn restart_retention(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
-    for queue in read::queues(draft.view(), account)? {
-        retain_from(draft, account, queue, draft.time())?;
+/// Restarts the retention period of all messages.
+pub(super) fn restart_retention(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
+    for queue in read::queues(transaction.view(), account)? {
+        set_retention_start(transaction, account, queue, transaction.time())?;
     }
     Ok(())
 }
 
-fn retain_from(draft: &mut Draft<'_>, account: AccountId, queue: Queue, restored: Timestamp) -> Result<(), StoreError> {
-    draft.put(queues::queue(account, &queue.name), &Queue { restored, ..queue });
-    identities::next_revision(draft, account)
+fn set_retention_start(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    queue: Queue,
+    retention_start: Timestamp,
+) -> Result<(), StoreError> {
+    transaction.put(queues::queue(account, &queue.name), &Queue { retention_start, ..queue });
+    identities::increment_revision(transaction, account)
 }
 
-/// Stores a message that enters `queue`. With a stale time, the message would seem old once the cell knows the time again.
-fn enter(
-    draft: &mut Draft<'_>,
+/// Stores a message that enters `queue`. If the command's timestamp is stale, also suspends the expiry of the queue's
+/// messages. Otherwise the new message could expire as soon as the cell's clock catches up.
+fn enqueue(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: &Queue,
     number: u64,
     message: &Message,
 ) -> Result<(), StoreError> {
-    if draft.is_time_stale && queue.restored != Queue::RETENTION_HELD {
-        retain_from(draft, account, queue.clone(), Queue::RETENTION_HELD)?;
+    if transaction.is_time_stale && queue.retention_start != Queue::RETENTION_SUSPENDED {
+        set_retention_start(transaction, account, queue.clone(), Queue::RETENTION_SUSPENDED)?;
     }
-    draft.put(queues::message(account, number), message);
+    transaction.put(queues::message(account, number), message);
     Ok(())
 }
 
-/// Passes the first messages that are visible at `until` to `see`, with their numbers and sizes, until it returns false or the command has done enough.
-/// `see` must delete or reschedule each message for which it returns true. Returns whether no such message is left.
-fn examine(
-    draft: &mut Draft<'_>,
+/// Calls `visit` with the number, contents and size of each message that is visible at `until`, in the order in which
+/// they became visible. Stops when `visit` returns false or the command reaches its work limit. `visit` must delete or
+/// reschedule each message for which it returns true. Returns true if all visible messages were processed.
+fn visit_scheduled(
+    transaction: &mut Transaction<'_>,
     (account, id): (AccountId, QueueId),
     until: Timestamp,
-    mut see: impl FnMut(&mut Draft<'_>, u64, Message, usize) -> Result<bool, StoreError>,
+    mut visit: impl FnMut(&mut Transaction<'_>, u64, Message, usize) -> Result<bool, StoreError>,
 ) -> Result<bool, StoreError> {
-    let Some(mut backlog) = draft.get(&queues::backlog(account, id))?.filter(|backlog| backlog.messages > 0) else {
+    let Some(mut backlog) = transaction.get(&queues::backlog(account, id))?.filter(|backlog| backlog.messages > 0)
+    else {
         return Ok(true);
     };
-    let mut messages = 0;
-    let mut bytes = 0;
-    let mut stopped = None;
-    read::scheduled(draft.view(), (account, id), backlog.head, until, |place, number| {
-        let missing =
-            || StoreError::Corrupt { what: "a queue's schedule", why: format!("message {number} is missing") };
-        let stored = draft.stored(accounts::FAMILY, &queues::message(account, number).key)?.ok_or_else(missing)?;
-        messages = messages + 1;
-        bytes = bytes + stored.len();
-        if !see(draft, number, format::decode(&stored)?, stored.len())?
-            || messages >= EXAMINED_MAX
-            || bytes >= EXAMINED_BYTES
+
+    let mut examined_messages = 0;
+    let mut examined_bytes = 0;
+    let mut stop_position = None;
+    read::for_each_scheduled(transaction.view(), (account, id), backlog.head, until, |message_placement, number| {
+        let missing_error =
+            || StoreError::Corrupt { subject: "a queue's schedule", reason: format!("message {number} is missing") };
+        let encoded_message = transaction
+            .get_raw_before(accounts::FAMILY, &queues::message(account, number).key)?
+            .ok_or_else(missing_error)?;
+        examined_messages += 1;
+        examined_bytes += encoded_message.len();
+
+        if !visit(transaction, number, format::decode(&encoded_message)?, encoded_message.len())?
+            || examined_messages >= EXAMINED_MAX
+            || examined_bytes >= EXAMINED_BYTES
         {
-            stopped = Some((place.visible, number));
+            stop_position = Some((message_placement.visible_at, number));
         }
-        Ok(stopped.is_none())
+
+        Ok(stop_position.is_none())
     })?;
-    backlog.head = backlog.head.max(stopped.unwrap_or((until, 0)));
-    draft.put(queues::backlog(account, id), &backlog);
-    Ok(stopped.is_none())
+
+    backlog.head = backlog.head.max(stop_position.unwrap_or((until, 0)));
+    transaction.put(queues::backlog(account, id), &backlog);
+    Ok(stop_position.is_none())
 }
 
-/// The message as it enters another queue.
-fn moved(message: Message, to: &Queue, now: Timestamp) -> Message {
-    Message { place: Place { queue: to.id, visible: now, is_received: false }, entered: now, ..message }
+/// Returns the message as it is stored in the queue `to`: visible immediately, and with a new retention period.
+fn move_to_queue(message: Message, to: &Queue, now: Timestamp) -> Message {
+    Message {
+        placement: MessagePlacement { queue: to.id, visible_at: now, is_received: false },
+        entered: now,
+        ..message
+    }
 }
 
-fn report(
-    draft: &mut Draft<'_>,
+fn update_activity(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: &str,
-    change: impl FnOnce(&mut Activity),
+    change: impl FnOnce(&mut QueueActivity),
 ) -> Result<(), StoreError> {
     let row = queues::activity(account, queue);
-    let mut activity = draft.get(&row)?.unwrap_or_default();
+    let mut activity = transaction.get(&row)?.unwrap_or_default();
     change(&mut activity);
-    draft.put(row, &activity);
+    transaction.put(row, &activity);
     Ok(())
 }

@@ -1,118 +1,138 @@
-//! Hands out messages and deletes them.
+//! Receives, deletes and expires the messages of SQS-style queues.
 
-use super::{enter, examine, moved, report, retain_from};
+use super::{enqueue, move_to_queue, set_retention_start, update_activity, visit_scheduled};
 use crate::{
-    apply::{Decision, draft::Draft},
-    command::Done,
+    apply::{ApplyResult, transaction::Transaction},
+    command::CommandResponse,
     keys::queues,
     queue::{
-        Message, Place, Queue, QueueId, after,
-        command::{QueueRefusal, Receipt},
+        Message, MessagePlacement, Queue, QueueId, add_seconds,
+        command::{QueueRejection, Receipt},
     },
 };
 use bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
-/// Hides the first visible messages and returns them. On the way, moves dead letters and deletes expired messages.
+/// Returns the first visible messages and hides them for the visibility timeout. Also moves messages that were received
+/// too often to the dead-letter queue, and deletes the expired messages that it encounters.
 pub(super) fn receive(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: &Queue,
-    max: u32,
+    max_messages: u32,
     visibility_seconds: Option<u32>,
 ) -> Result<Vec<(Receipt, Message)>, StoreError> {
-    let now = draft.time();
-    let visible = after(now, visibility_seconds.unwrap_or(queue.visibility_seconds));
-    let mut received = Vec::new();
+    let now = transaction.time();
+    let visible_at = add_seconds(now, visibility_seconds.unwrap_or(queue.visibility_seconds));
+    let mut messages = Vec::new();
     let mut received_bytes = 0;
-    examine(draft, (account, queue.id), now, |draft, number, mut message, bytes| {
+    visit_scheduled(transaction, (account, queue.id), now, |transaction, number, mut message, bytes| {
         let row = queues::message(account, number);
-        if let Some(policy) = queue.dead_letters.as_ref().filter(|policy| message.receives >= policy.receives_max)
-            && let Some(to) = draft.get(&queues::queue(account, &policy.queue))?
+        if let Some(policy) =
+            queue.redrive_policy.as_ref().filter(|policy| message.receive_count >= policy.receives_max)
+            && let Some(dead_letter_queue) = transaction.get(&queues::queue(account, &policy.queue))?
         {
-            let message = Message { source: Some(queue.name.clone()), ..moved(message, &to, now) };
-            enter(draft, account, &to, number, &message)?;
+            let message =
+                Message { source: Some(queue.name.clone()), ..move_to_queue(message, &dead_letter_queue, now) };
+            enqueue(transaction, account, &dead_letter_queue, number, &message)?;
         } else if queue.has_expired(message.entered, now) {
-            expire(draft, account, queue, number)?;
+            expire(transaction, account, queue, number)?;
         } else {
-            message.place = Place { queue: queue.id, visible, is_received: true };
-            message.receives = message.receives.saturating_add(1);
+            message.placement = MessagePlacement { queue: queue.id, visible_at, is_received: true };
+            message.receive_count = message.receive_count.saturating_add(1);
             message.first_received.get_or_insert(now);
-            draft.put(row, &message);
-            received.push((Receipt { number, id: message.id, receives: message.receives }, message));
+            transaction.put(row, &message);
+            messages.push((Receipt { number, id: message.id, receive_count: message.receive_count }, message));
             received_bytes += bytes;
         }
-        Ok(received.len() < max as usize && received_bytes < MESSAGE_BYTES_MAX)
+
+        Ok(messages.len() < max_messages as usize && received_bytes < MESSAGE_BYTES_MAX)
     })?;
-    Ok(received)
+
+    Ok(messages)
 }
 
-pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId, queue: &Queue, receipts: &[Receipt]) -> Decision {
+pub(super) fn delete(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    queue: &Queue,
+    receipts: &[Receipt],
+) -> ApplyResult {
     for receipt in receipts {
-        if find(draft, account, queue, *receipt)?.is_some() {
-            draft.delete(queues::message(account, receipt.number));
+        if find_message(transaction, account, queue, *receipt)?.is_some() {
+            transaction.delete(queues::message(account, receipt.number));
         }
     }
-    Ok(Done::Ok)
+    Ok(CommandResponse::Ok)
 }
 
 pub(super) fn change_visibility(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: &Queue,
     receipt: Receipt,
     seconds: u32,
-) -> Result<Result<(), QueueRefusal>, StoreError> {
-    let Some(mut message) =
-        find(draft, account, queue, receipt)?.filter(|message| message.receives == receipt.receives)
+) -> Result<Result<(), QueueRejection>, StoreError> {
+    let Some(mut message) = find_message(transaction, account, queue, receipt)?
+        .filter(|message| message.receive_count == receipt.receive_count)
     else {
-        return Ok(Err(QueueRefusal::StaleReceipt));
+        return Ok(Err(QueueRejection::StaleReceipt));
     };
-    if !message.place.is_received || message.place.visible <= draft.time() {
-        return Ok(Err(QueueRefusal::NotInFlight));
+
+    if !message.placement.is_received || message.placement.visible_at <= transaction.time() {
+        return Ok(Err(QueueRejection::NotInFlight));
     }
-    message.place.visible = after(draft.time(), seconds);
-    draft.put(queues::message(account, receipt.number), &message);
+
+    message.placement.visible_at = add_seconds(transaction.time(), seconds);
+    transaction.put(queues::message(account, receipt.number), &message);
     Ok(Ok(()))
 }
 
-/// A message that was received expires here up to one retention period late, since the schedule is ordered by visibility. It is not delivered meanwhile.
-pub(super) fn sweep(draft: &mut Draft<'_>, account: AccountId, id: QueueId) -> Decision {
-    let now = draft.time();
-    match draft.get(&queues::backlog(account, id))?.and_then(|backlog| backlog.name) {
-        None => examine(draft, (account, id), Timestamp(u64::MAX), |draft, number, _, _| {
-            draft.delete(queues::message(account, number));
+/// Deletes the expired messages of a queue, or all messages of a deleted or purged queue. Messages are scanned in order
+/// of visibility and not of age, so a message that was received before can be deleted up to one retention period late.
+/// It is not delivered in the meantime.
+pub(super) fn sweep(transaction: &mut Transaction<'_>, account: AccountId, id: QueueId) -> ApplyResult {
+    let now = transaction.time();
+    match transaction.get(&queues::backlog(account, id))?.and_then(|backlog| backlog.name) {
+        None => visit_scheduled(transaction, (account, id), Timestamp(u64::MAX), |transaction, number, _, _| {
+            transaction.delete(queues::message(account, number));
             Ok(true)
         })?,
         Some(name) => {
-            let queue = draft.get(&queues::queue(account, &name))?.ok_or(QueueRefusal::NoSuchQueue)?;
-            if queue.restored == Queue::RETENTION_HELD && !draft.is_time_stale {
-                retain_from(draft, account, queue, now)?;
-                return Ok(Done::Ok);
+            let queue = transaction.get(&queues::queue(account, &name))?.ok_or(QueueRejection::NoSuchQueue)?;
+            if queue.retention_start == Queue::RETENTION_SUSPENDED && !transaction.is_time_stale {
+                set_retention_start(transaction, account, queue, now)?;
+                return Ok(CommandResponse::Ok);
             }
-            examine(draft, (account, id), now, |draft, number, message, _| {
+
+            visit_scheduled(transaction, (account, id), now, |transaction, number, message, _| {
                 let has_expired = queue.has_expired(message.entered, now);
                 if has_expired {
-                    expire(draft, account, &queue, number)?;
+                    expire(transaction, account, &queue, number)?;
                 }
                 Ok(has_expired)
             })?
         }
     };
-    Ok(Done::Ok)
+    Ok(CommandResponse::Ok)
 }
 
-fn expire(draft: &mut Draft<'_>, account: AccountId, queue: &Queue, number: u64) -> Result<(), StoreError> {
-    let now = draft.time();
-    draft.delete(queues::message(account, number));
-    report(draft, account, &queue.name, |activity| {
-        activity.expired = activity.expired + 1;
+fn expire(transaction: &mut Transaction<'_>, account: AccountId, queue: &Queue, number: u64) -> Result<(), StoreError> {
+    let now = transaction.time();
+    transaction.delete(queues::message(account, number));
+    update_activity(transaction, account, &queue.name, |activity| {
+        activity.expired += 1;
         activity.last_expired = Some(now);
     })
 }
 
-fn find(draft: &Draft<'_>, account: AccountId, queue: &Queue, receipt: Receipt) -> Result<Option<Message>, StoreError> {
-    let message = draft.get(&queues::message(account, receipt.number))?;
-    Ok(message.filter(|message| (message.place.queue, message.id) == (queue.id, receipt.id)))
+fn find_message(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    queue: &Queue,
+    receipt: Receipt,
+) -> Result<Option<Message>, StoreError> {
+    let message = transaction.get(&queues::message(account, receipt.number))?;
+    Ok(message.filter(|message| (message.placement.queue, message.id) == (queue.id, receipt.id)))
 }

@@ -1,88 +1,117 @@
-//! Moves the messages of a dead-letter queue back to their sources, or to another queue.
+//! Implements SQS redrive, which moves the messages of a dead-letter queue back to their source queues or to another
+//! queue.
 
-use super::{enter, examine, moved, report};
+use super::{enqueue, move_to_queue, update_activity, visit_scheduled};
 use crate::{
-    apply::{Decision, draft::Draft},
-    command::Done,
+    apply::{ApplyResult, transaction::Transaction},
+    command::CommandResponse,
     keys::queues,
-    queue::{Message, Queue, Redrive, RedriveState, command::QueueRefusal, read},
+    queue::{Message, Queue, Redrive, RedriveState, command::QueueRejection, read},
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 
 pub(super) fn start(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: &Queue,
-    (destination, allowed): (Option<String>, Vec<String>),
+    (destination, allowed_queues): (Option<String>, Vec<String>),
     per_second: Option<u32>,
-) -> Decision<Redrive> {
-    if running(draft, account, queue)?.is_some() {
-        return Err(QueueRefusal::RedriveRuns.into());
+) -> ApplyResult<Redrive> {
+    if running_redrive(transaction, account, queue)?.is_some() {
+        return Err(QueueRejection::RedriveInProgress.into());
     }
-    let total = draft.get(&queues::backlog(account, queue.id))?.map_or(0, |backlog| backlog.messages);
-    let started = draft.time();
-    let state = RedriveState::Running;
-    store(draft, account, queue, Redrive { started, destination, allowed, per_second, total, moved: 0, state })
-}
 
-pub(super) fn cancel(
-    draft: &mut Draft<'_>,
-    account: AccountId,
-    queue: &Queue,
-    started: Timestamp,
-) -> Decision<Redrive> {
-    let redrive = running(draft, account, queue)?.filter(|redrive| redrive.started == started);
+    let total = transaction.get(&queues::backlog(account, queue.id))?.map_or(0, |backlog| backlog.messages);
+    let started_at = transaction.time();
+    let state = RedriveState::Running;
     store(
-        draft,
+        transaction,
         account,
         queue,
-        Redrive { state: RedriveState::Cancelled, ..redrive.ok_or(QueueRefusal::NoSuchRedrive)? },
+        Redrive { started: started_at, destination, allowed_queues, per_second, total, moved: 0, state },
     )
 }
 
-/// Ends the tasks of an account that may have lost their cancellation. The remaining messages stay in their queues.
-pub(in crate::apply) fn cancel_all(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
-    for queue in read::queues(draft.view(), account)? {
-        if let Some(redrive) = running(draft, account, &queue)? {
-            cancel(draft, account, &queue, redrive.started)?;
+pub(super) fn cancel(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    queue: &Queue,
+    started_at: Timestamp,
+) -> ApplyResult<Redrive> {
+    let redrive = running_redrive(transaction, account, queue)?.filter(|redrive| redrive.started == started_at);
+    store(
+        transaction,
+        account,
+        queue,
+        Redrive { state: RedriveState::Cancelled, ..redrive.ok_or(QueueRejection::NoSuchRedrive)? },
+    )
+}
+
+/// Cancels all running redrives of an account. Called after a failover or recovery, which may have lost the tenant's
+/// own cancellation. Messages that were not moved yet stay in their queues.
+pub(in crate::apply) fn cancel_all(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
+    for queue in read::queues(transaction.view(), account)? {
+        if let Some(redrive) = running_redrive(transaction, account, &queue)? {
+            cancel(transaction, account, &queue, redrive.started)?;
         }
     }
     Ok(())
 }
 
-/// A redrive moves at most as many messages as the queue had at its start, so it ends even if they keep coming back. Messages in flight stay.
-pub(super) fn step(draft: &mut Draft<'_>, account: AccountId, queue: &Queue) -> Decision {
-    let Some(mut redrive) = running(draft, account, queue)? else { return Ok(Done::Ok) };
-    let now = draft.time();
-    let due = redrive.due(now);
-    let is_empty = examine(draft, (account, queue.id), now, |draft, number, message, _| {
-        if redrive.moved >= due {
+/// Moves the next batch of messages, skipping those in flight. A redrive moves at most as many messages as the queue
+/// had at its start, so it finishes even if they keep returning to the dead-letter queue.
+pub(super) fn step(transaction: &mut Transaction<'_>, account: AccountId, queue: &Queue) -> ApplyResult {
+    let Some(mut redrive) = running_redrive(transaction, account, queue)? else { return Ok(CommandResponse::Ok) };
+    let now = transaction.time();
+    let allowed_count = redrive.allowed_count(now);
+    let is_empty = visit_scheduled(transaction, (account, queue.id), now, |transaction, number, message, _| {
+        if redrive.moved >= allowed_count {
             return Ok(false);
         }
+
         let destination = redrive.destination.clone().or_else(|| message.source.clone());
-        let allowed = destination.as_ref().filter(|name| redrive.allowed.contains(name));
-        let Some(to) = allowed.map(|name| draft.get(&queues::queue(account, name))).transpose()?.flatten() else {
+        let allowed_destination = destination.as_ref().filter(|name| redrive.allowed_queues.contains(name));
+        let Some(target_queue) =
+            allowed_destination.map(|name| transaction.get(&queues::queue(account, name))).transpose()?.flatten()
+        else {
             redrive.state = RedriveState::Failed { destination };
             return Ok(false);
         };
-        let message = Message { receives: 0, first_received: None, source: None, ..moved(message, &to, now) };
-        enter(draft, account, &to, number, &message)?;
+
+        let message = Message {
+            receive_count: 0,
+            first_received: None,
+            source: None,
+            ..move_to_queue(message, &target_queue, now)
+        };
+
+        enqueue(transaction, account, &target_queue, number, &message)?;
         redrive.moved += 1;
         Ok(true)
     })?;
+
     if is_empty || redrive.moved >= redrive.total {
         redrive.state = RedriveState::Completed;
     }
-    store(draft, account, queue, redrive).map(|_| Done::Ok)
+    store(transaction, account, queue, redrive).map(|_| CommandResponse::Ok)
 }
 
-fn running(draft: &Draft<'_>, account: AccountId, queue: &Queue) -> Result<Option<Redrive>, StoreError> {
-    let redrive = draft.get(&queues::activity(account, &queue.name))?.and_then(|activity| activity.redrive);
+fn running_redrive(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    queue: &Queue,
+) -> Result<Option<Redrive>, StoreError> {
+    let redrive = transaction.get(&queues::activity(account, &queue.name))?.and_then(|activity| activity.redrive);
     Ok(redrive.filter(|redrive| redrive.state == RedriveState::Running))
 }
 
-fn store(draft: &mut Draft<'_>, account: AccountId, queue: &Queue, redrive: Redrive) -> Decision<Redrive> {
-    report(draft, account, &queue.name, |activity| activity.redrive = Some(redrive.clone()))?;
+fn store(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    queue: &Queue,
+    redrive: Redrive,
+) -> ApplyResult<Redrive> {
+    update_activity(transaction, account, &queue.name, |activity| activity.redrive = Some(redrive.clone()))?;
     Ok(redrive)
 }

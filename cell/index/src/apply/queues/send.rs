@@ -1,98 +1,123 @@
-//! Adds messages to queues. A sender is refused at the quota. An event cannot be refused, so it gets more room, and is counted if it has to be dropped.
+//! Adds messages and bucket event notifications to queues. A client's messages are rejected once the quota is reached.
+//! An event must not fail the S3 request that caused it, so events have a higher limit, above which they are dropped
+//! and counted.
 
-use super::{enter, report};
+use super::{enqueue, update_activity};
 use crate::{
-    apply::{Decision, draft::Draft, restrictions},
-    command::{Done, Refusal},
+    apply::{ApplyResult, restrictions, transaction::Transaction},
+    command::{CommandResponse, Rejection},
     encryption::AccountKeyId,
     format::V15,
     keys::{self, queues},
     notification::Event,
     queue::{
-        Body, Destination, Message, MessageId, Place, Queue, after, blocked,
-        command::{NewMessage, QueueRefusal},
+        Body, Destination, Message, MessageId, MessagePlacement, Queue, add_seconds, blocked,
+        command::{NewMessage, QueueRejection},
         read,
-        topic::{Published, Subscription},
+        topic::{Subscription, TopicOrigin},
     },
-    restrictions::{Item, ItemKind},
+    restrictions::{ConfigItem, ConfigItemKind},
     version::Tags,
 };
 use bulkhead_cell_limits::queues::EVENT_QUOTA_FACTOR;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 pub(super) fn send(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
-    (to, created): (&Destination, Timestamp),
-    key: AccountKeyId,
+    (destination, created_at): (&Destination, Timestamp),
+    account_key_id: AccountKeyId,
     messages: Vec<NewMessage>,
-) -> Decision {
-    let (_, targets) = resolve(draft, account, None, to)?.filter(|(known, _)| *known == created).ok_or(match to {
-        Destination::Queue(_) => QueueRefusal::NoSuchQueue,
-        Destination::Topic(_) => QueueRefusal::NoSuchTopic,
-    })?;
-    if draft.get(&keys::encryption::account_key(account))?.is_none_or(|stored| stored.id != key) {
-        return Err(Refusal::KeysChanged.into());
+) -> ApplyResult {
+    let (_, targets) = resolve(transaction, account, None, destination)?
+        .filter(|(actual_created_at, _)| *actual_created_at == created_at)
+        .ok_or(match destination {
+            Destination::Queue(_) => QueueRejection::NoSuchQueue,
+            Destination::Topic(_) => QueueRejection::NoSuchTopic,
+        })?;
+
+    if transaction.get(&keys::encryption::account_key(account))?.is_none_or(|stored| stored.id != account_key_id) {
+        return Err(Rejection::KeysChanged.into());
     }
-    check_room(draft, account, 1)??;
-    for NewMessage { id, delay_seconds, sealed } in messages {
+
+    check_quota(transaction, account, 1)??;
+    for NewMessage { id, delay_seconds, encrypted_body: sealed } in messages {
         for target in &targets {
-            add(draft, account, target, (id, delay_seconds), Body::Sealed(sealed.clone()))?;
+            add(transaction, account, target, (id, delay_seconds), Body::Sealed(sealed.clone()))?;
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-/// The message was acknowledged before a failover, so no quota applies. Its retention starts again, and a delay or visibility timeout continues.
-pub(super) fn rescue(
-    draft: &mut Draft<'_>,
+/// Stores a message that the account's previous cell acknowledged but had not copied to this cell before a failover. No
+/// quota applies. The message's retention period restarts, and any delay or visibility timeout continues.
+pub(super) fn recover_unsent(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: &Queue,
-    key: Option<AccountKeyId>,
+    account_key_id: Option<AccountKeyId>,
     (number, message): (u64, Message),
-) -> Decision {
-    if key.is_some() && draft.get(&keys::encryption::account_key(account))?.map(|stored| stored.id) != key {
-        return Err(Refusal::KeysChanged.into());
+) -> ApplyResult {
+    if account_key_id.is_some()
+        && transaction.get(&keys::encryption::account_key(account))?.map(|stored| stored.id) != account_key_id
+    {
+        return Err(Rejection::KeysChanged.into());
     }
-    let now = draft.time();
-    let number = match draft.get(&queues::message(account, number))? {
-        Some(known) if !known.is_same(&message) => draft.cell.queues.next_number(now),
-        Some(known) if known.place.queue == queue.id => return Ok(Done::Ok),
+
+    let now = transaction.time();
+    let number = match transaction.get(&queues::message(account, number))? {
+        Some(existing) if !existing.is_same(&message) => transaction.cell.queues.next_number(now),
+        Some(existing) if existing.placement.queue == queue.id => return Ok(CommandResponse::Ok),
         Some(_) | None => number,
     };
-    // The rescue after another failover ignores received messages in the feed.
-    let place = Place { queue: queue.id, visible: message.place.visible.max(now), is_received: false };
-    let sent = message.sent;
-    enter(draft, account, queue, number, &Message { place, entered: now, ..message })?;
-    if draft.cell_format >= V15 {
-        restrictions::inherit_denials(draft, account, Item::new(ItemKind::Queue, &queue.name), queue.created, sent)?;
+
+    // Store the message as not yet received. After another failover, the recovery of unsent messages would skip it if
+    // the change feed showed it as received.
+    let message_placement =
+        MessagePlacement { queue: queue.id, visible_at: message.placement.visible_at.max(now), is_received: false };
+    let sent_at = message.sent;
+    enqueue(transaction, account, queue, number, &Message { placement: message_placement, entered: now, ..message })?;
+
+    if transaction.cell_format >= V15 {
+        restrictions::inherit_denials(
+            transaction,
+            account,
+            ConfigItem::new(ConfigItemKind::Queue, &queue.name),
+            queue.created,
+            sent_at,
+        )?;
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-/// Adds an event to a queue, or to the queues of a topic. Never refuses the command.
+/// Adds an event to a queue, or to the queues subscribed to a topic. An event that cannot be added is counted as
+/// dropped, and the command still succeeds.
 pub(in crate::apply) fn notify(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
-    to: &Destination,
+    destination: &Destination,
     event: &Event,
 ) -> Result<(), StoreError> {
-    let source = blocked::bucket(&event.bucket);
-    let Some((_, targets)) = resolve(draft, account, Some(&source), to)? else {
-        return count_dropped(draft, account, None);
+    let source = blocked::bucket_source(&event.bucket);
+    let Some((_, targets)) = resolve(transaction, account, Some(&source), destination)? else {
+        return count_dropped(transaction, account, None);
     };
-    let has_room = check_room(draft, account, EVENT_QUOTA_FACTOR)?.is_ok();
-    let now = draft.time();
-    let id = derived_id(&account.value().to_be_bytes(), draft.cell.queues.next_number(now));
+    let is_within_quota = check_quota(transaction, account, EVENT_QUOTA_FACTOR)?.is_ok();
+    let now = transaction.time();
+    let id = derived_id(&account.value().to_be_bytes(), transaction.cell.queues.next_number(now));
+
     for target in &targets {
-        if has_room {
-            add(draft, account, target, (id, None), Body::Event(Box::new(event.clone())))?;
+        if is_within_quota {
+            add(transaction, account, target, (id, None), Body::Event(Box::new(event.clone())))?;
         } else {
-            count_dropped(draft, account, target.queue.as_ref())?;
+            count_dropped(transaction, account, target.queue.as_ref())?;
         }
     }
+
     Ok(())
 }
 
@@ -101,101 +126,122 @@ struct Target {
     /// `None` if a subscription's queue was deleted.
     queue: Option<Queue>,
     /// The topic's name and the subscription.
-    via: Option<(String, Subscription)>,
+    subscribed_via: Option<(String, Subscription)>,
 }
 
-/// When the destination was created, and its queues. `None` if it does not exist, or blocks the `source`.
+/// Returns the creation time of the destination and its queues. Returns `None` if the destination does not exist or
+/// blocks `source`.
 fn resolve(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     account: AccountId,
     source: Option<&str>,
-    to: &Destination,
+    destination: &Destination,
 ) -> Result<Option<(Timestamp, Vec<Target>)>, StoreError> {
-    let admits = |attributes: &Tags, source: Option<&str>| {
-        draft.cell_format < V15 || source.is_none_or(|source| !blocked::contains(attributes, source))
+    let accepts_source = |attributes: &Tags, source: Option<&str>| {
+        transaction.cell_format < V15 || source.is_none_or(|source| !blocked::contains(attributes, source))
     };
-    let find = |name: &str, source: Option<&str>| {
-        draft.get(&queues::queue(account, name)).map(|queue| queue.filter(|queue| admits(&queue.attributes, source)))
+    let find_queue = |name: &str, source: Option<&str>| {
+        transaction
+            .get(&queues::queue(account, name))
+            .map(|queue| queue.filter(|queue| accepts_source(&queue.attributes, source)))
     };
-    let topic = match to {
+
+    let topic = match destination {
         Destination::Queue(name) => {
-            return Ok(find(name, source)?.map(|queue| (queue.created, vec![Target { queue: Some(queue), via: None }])));
+            return Ok(find_queue(name, source)?
+                .map(|queue| (queue.created, vec![Target { queue: Some(queue), subscribed_via: None }])));
         }
         Destination::Topic(name) => {
-            draft.get(&queues::topic(account, name))?.filter(|topic| admits(&topic.attributes, source))
+            transaction.get(&queues::topic(account, name))?.filter(|topic| accepts_source(&topic.attributes, source))
         }
     };
+
     let (Some(topic), mut targets) = (topic, Vec::new()) else { return Ok(None) };
-    let source = blocked::topic(&topic.name);
+    let source = blocked::topic_source(&topic.name);
     for subscription in topic.subscriptions.into_iter().filter(|subscription| subscription.is_confirmed) {
-        let queue = match (find(&subscription.queue, Some(&source))?, &subscription.dead_letter_queue) {
-            (None, Some(name)) => find(name, Some(&source))?,
+        let queue = match (find_queue(&subscription.queue, Some(&source))?, &subscription.dead_letter_queue) {
+            (None, Some(name)) => find_queue(name, Some(&source))?,
             (queue, _) => queue,
         };
-        targets.push(Target { queue, via: Some((topic.name.clone(), subscription)) });
+        targets.push(Target { queue, subscribed_via: Some((topic.name.clone(), subscription)) });
     }
+
     Ok(Some((topic.created, targets)))
 }
 
-/// Compares the totals before this command with `factor` times the quotas. One command can therefore exceed them.
-fn check_room(draft: &Draft<'_>, account: AccountId, factor: u64) -> Result<Result<(), QueueRefusal>, StoreError> {
-    let used = draft.get(&queues::totals(account))?.map_or(0, |totals| totals.bytes);
-    let max = read::quota(draft.view(), draft.capacity, account)? * factor;
-    let cell_max = read::cell_quota(draft.capacity);
-    // Other accounts cannot take this share.
-    let is_guaranteed = used < cell_max / draft.capacity.accounts.max(1);
-    Ok(if used >= max {
-        Err(QueueRefusal::AccountFull { used, max })
-    } else if draft.cell.queues.bytes >= cell_max * factor && !is_guaranteed {
-        Err(QueueRefusal::CellFull)
+/// Checks the queue usage of the account and the cell against `factor` times their quotas. The usage is that from
+/// before this command, so one command can exceed a quota.
+fn check_quota(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    factor: u64,
+) -> Result<Result<(), QueueRejection>, StoreError> {
+    let used_bytes = transaction.get(&queues::totals(account))?.map_or(0, |totals| totals.bytes);
+    let max_bytes = read::quota(transaction.view(), transaction.capacity, account)? * factor;
+    let cell_max_bytes = read::cell_quota(transaction.capacity);
+
+    // An account that uses less than an equal share of the cell's quota can still send when the cell's quota is
+    // exhausted.
+    let is_within_fair_share = used_bytes < cell_max_bytes / transaction.capacity.accounts.max(1);
+    Ok(if used_bytes >= max_bytes {
+        Err(QueueRejection::AccountFull { used: used_bytes, max: max_bytes })
+    } else if transaction.cell.queues.bytes >= cell_max_bytes * factor && !is_within_fair_share {
+        Err(QueueRejection::CellFull)
     } else {
         Ok(())
     })
 }
 
 fn add(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     target: &Target,
     (id, delay_seconds): (MessageId, Option<u32>),
     body: Body,
 ) -> Result<(), StoreError> {
-    let Some(queue) = &target.queue else { return count_dropped(draft, account, None) };
-    let now = draft.time();
-    let number = draft.cell.queues.next_number(now);
-    let published = target.via.as_ref().map(|(topic, subscription)| Published {
+    let Some(queue) = &target.queue else { return count_dropped(transaction, account, None) };
+    let now = transaction.time();
+    let number = transaction.cell.queues.next_number(now);
+    let topic_origin = target.subscribed_via.as_ref().map(|(topic, subscription)| TopicOrigin {
         topic: topic.clone(),
         subscription: subscription.id,
         id,
         is_raw: subscription.is_raw,
     });
+
     let message = Message {
-        place: Place {
+        placement: MessagePlacement {
             queue: queue.id,
-            visible: after(now, delay_seconds.unwrap_or(queue.delay_seconds)),
+            visible_at: add_seconds(now, delay_seconds.unwrap_or(queue.delay_seconds)),
             is_received: false,
         },
-        // Two copies can meet in a dead-letter queue, where clients expect different ids.
-        id: if published.is_some() { derived_id(&id.0, number) } else { id },
+        // Give each subscription's copy its own id. Two copies can end up in the same dead-letter queue, where clients
+        // expect different ids.
+        id: if topic_origin.is_some() { derived_id(&id.0, number) } else { id },
         sent: now,
         entered: now,
-        receives: 0,
+        receive_count: 0,
         first_received: None,
         source: None,
-        published,
+        topic_origin,
         body,
     };
-    enter(draft, account, queue, number, &message)
+
+    enqueue(transaction, account, queue, number, &message)
 }
 
-fn derived_id(from: &[u8], number: u64) -> MessageId {
-    MessageId(xxh3_128_with_seed(from, number).to_be_bytes())
+fn derived_id(seed: &[u8], number: u64) -> MessageId {
+    MessageId(xxh3_128_with_seed(seed, number).to_be_bytes())
 }
 
-fn count_dropped(draft: &mut Draft<'_>, account: AccountId, queue: Option<&Queue>) -> Result<(), StoreError> {
-    let now = draft.time();
-    report(draft, account, queue.map_or("", |queue| &queue.name), |activity| {
-        activity.dropped = activity.dropped + 1;
+fn count_dropped(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    queue: Option<&Queue>,
+) -> Result<(), StoreError> {
+    let now = transaction.time();
+    update_activity(transaction, account, queue.map_or("", |queue| &queue.name), |activity| {
+        activity.dropped += 1;
         activity.last_dropped = Some(now);
     })
 }

@@ -1,22 +1,22 @@
-//! Derives the totals of queues, accounts and the cell from the rows that a command has changed.
+//! Updates the message counts and sizes of queues, accounts and the cell from the rows that a command has changed.
 
 use crate::{
-    apply::draft::Draft,
+    apply::transaction::Transaction,
     digest,
     format::{self, Record},
     keys::{
         Row, accounts, queues,
-        subject::{Subject, subject},
+        subject::{RowSubject, subject},
         tags::AccountTag,
     },
-    queue::{Backlog, CellQueues, MessageTotals, Place, Queue, QueueId},
+    queue::{Backlog, CellQueues, MessagePlacement, MessageTotals, Queue, QueueId},
 };
 use bulkhead_cell_limits::queues::MESSAGE_OVERHEAD_BYTES;
 use bulkhead_model::AccountId;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::{BTreeMap, btree_map::Entry};
 
-/// The totals that one command changes.
+/// The totals that one command has updated and not stored yet.
 pub(in crate::apply) struct Totals {
     cell: CellQueues,
     accounts: BTreeMap<AccountId, MessageTotals>,
@@ -24,44 +24,53 @@ pub(in crate::apply) struct Totals {
 }
 
 impl Totals {
-    pub fn new(draft: &Draft<'_>) -> Self {
-        Self { cell: draft.cell.queues, accounts: BTreeMap::new(), backlogs: BTreeMap::new() }
+    pub fn new(transaction: &Transaction<'_>) -> Self {
+        Self { cell: transaction.cell.queues, accounts: BTreeMap::new(), backlogs: BTreeMap::new() }
     }
 
-    /// Adds or subtracts one value of a row. Returns its entry in the schedule, if it is a message.
+    /// Adds a row's new value to the totals, or subtracts its old value. If the row is a message, returns its entry in
+    /// the queue's schedule, the index of messages by the time at which they become visible.
     pub fn count(
         &mut self,
-        draft: &Draft<'_>,
+        transaction: &Transaction<'_>,
         key: &[u8],
         value: &[u8],
         is_added: bool,
     ) -> Result<Option<Row<()>>, StoreError> {
-        let Subject::Account(account) = subject(accounts::FAMILY, key)? else { return Ok(None) };
+        let RowSubject::Account(account) = subject(accounts::FAMILY, key)? else { return Ok(None) };
         self.cell.is_used = true;
-        // The row exists as soon as the account has any row of a queue or topic. The deletion of an account relies on that.
-        let totals = load(self.accounts.entry(account), draft, || queues::totals(account))?;
+        // The totals row must exist as soon as the account has any queue or topic row, because account deletion relies
+        // on it.
+        let totals = get_or_load(self.accounts.entry(account), transaction, || queues::totals(account))?;
+
         if AccountTag::of(key) == Some(AccountTag::Queue) {
             let Queue { id, name, .. } = format::decode(value)?;
-            load(self.backlogs.entry((account, id)), draft, || queues::backlog(account, id))?.name =
+            get_or_load(self.backlogs.entry((account, id)), transaction, || queues::backlog(account, id))?.name =
                 is_added.then_some(name);
         }
+
         if AccountTag::of(key) != Some(AccountTag::Message) {
             return Ok(None);
         }
-        let place: Place = format::decode(value)?;
-        let (_, number) = queues::of_numbered(key)?;
-        let backlog =
-            load(self.backlogs.entry((account, place.queue)), draft, || queues::backlog(account, place.queue))?;
-        let hash = digest::leaf(accounts::FAMILY, key, value);
-        let position = (place.visible, number);
+
+        let message_placement: MessagePlacement = format::decode(value)?;
+        let (_, number) = queues::parse_numbered_key(key)?;
+        let backlog = get_or_load(self.backlogs.entry((account, message_placement.queue)), transaction, || {
+            queues::backlog(account, message_placement.queue)
+        })?;
+        let hash = digest::hash_raw_row(accounts::FAMILY, key, value);
+        let position = (message_placement.visible_at, number);
+
         if is_added {
             totals.sum.add(hash);
             backlog.head = if backlog.messages == 0 { position } else { backlog.head.min(position) };
-            // An imported message has a number from another cell.
+            // An imported message was numbered by another cell. Advance this cell's counter so that it does not reuse
+            // the number.
             self.cell.last_number = self.cell.last_number.max(number);
         } else {
             totals.sum.subtract(hash);
         }
+
         let bytes = value.len() as u64 + MESSAGE_OVERHEAD_BYTES;
         for (total, amount) in [
             (&mut backlog.messages, 1),
@@ -72,28 +81,34 @@ impl Totals {
         ] {
             *total = if is_added { *total + amount } else { total.saturating_sub(amount) };
         }
-        Ok(Some(queues::scheduled(account, place, number)))
+
+        Ok(Some(queues::schedule_entry(account, message_placement, number)))
     }
 
-    pub fn store(self, draft: &mut Draft<'_>) {
-        draft.cell.queues = self.cell;
+    pub fn store(self, transaction: &mut Transaction<'_>) {
+        transaction.cell.queues = self.cell;
         for (account, totals) in self.accounts {
-            draft.put(queues::totals(account), &totals);
+            transaction.put(queues::totals(account), &totals);
         }
+
         for ((account, id), backlog) in self.backlogs {
             let row = queues::backlog(account, id);
-            if backlog.name.is_none() && backlog.messages == 0 { draft.delete(row) } else { draft.put(row, &backlog) }
+            if backlog.name.is_none() && backlog.messages == 0 {
+                transaction.delete(row)
+            } else {
+                transaction.put(row, &backlog)
+            }
         }
     }
 }
 
-fn load<'m, K: Ord, T: Record + Default>(
+fn get_or_load<'m, K: Ord, T: Record + Default>(
     entry: Entry<'m, K, T>,
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     row: impl FnOnce() -> Row<T>,
 ) -> Result<&'m mut T, StoreError> {
     Ok(match entry {
-        Entry::Occupied(known) => known.into_mut(),
-        Entry::Vacant(new) => new.insert(draft.get(&row())?.unwrap_or_default()),
+        Entry::Occupied(occupied) => occupied.into_mut(),
+        Entry::Vacant(vacant) => vacant.insert(transaction.get(&row())?.unwrap_or_default()),
     })
 }

@@ -1,30 +1,37 @@
-//! Makes the rows of an account comply with its restrictions.
+//! Changes the rows of an account so that they comply with its restrictions.
+//!
+//! A *restriction* records that the tenant withdrew access or added a protection. It is enforced again when a failover,
+//! restore or rewind brings back older rows, so that revoked access does not return. A restriction arrives *late* if
+//! the cell has already served the account without it.
+//!
+//! An *item* is a piece of configuration, such as a user or a bucket policy. If an item is changed to comply, its
+//! original value is saved and it is *paused*: listed for review until an operator confirms it. A *gap* is a period
+//! whose changes the account lost in a failover or recovery.
 
-mod namesakes;
 pub(super) mod objects;
 mod principals;
 pub(super) mod protections;
 mod recreated;
 mod rewound;
 mod rows;
+mod same_name;
 mod sessions;
 mod sources;
 mod tags;
 pub(super) mod track;
 mod webhooks;
 
-use super::{Decision, accounts, draft::Draft, identities, moves, queues, rewind, timers};
+use super::{ApplyResult, accounts, identities, moves, queues, rewind, timers, transaction::Transaction};
 use crate::{
-    command::{Done, Refusal},
+    command::{CommandResponse, Rejection},
     copy, date, format,
     identity::UserKey,
-    keys,
+    keys, move_state,
     named_key::{KeyState, NamedKey},
     queue::Queue,
-    residence,
     restrictions::{
-        self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
-        grants::{self, Filter},
+        self, ConfigItem, ConfigItemKind, PausedItem, RestrictCommand, StoredRestriction, WithdrawnItem, attributes,
+        grants::{self, RestrictionFilter},
         guards, predecessors, requests, revocations, texts, withdrawals,
     },
     rewind::RewindCommand,
@@ -33,434 +40,537 @@ use crate::{
 use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::Activation,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_moves::{Presence, call::Terms};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
+use bulkhead_transfer::{Presence, call::OrderParams};
 use bytes::Bytes;
 use rows::ItemRow;
 use std::collections::BTreeSet;
 
-pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCommand) -> Decision {
-    let presence = moves::residence(draft, account)?.presence;
+pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: RestrictCommand) -> ApplyResult {
+    let presence = moves::move_state(transaction, account)?.presence;
     match command {
-        RestrictCommand::Merge(known) => {
-            let own = restrictions::of(draft.view(), account)?;
-            if own.newer_than(&known).is_empty() {
-                draft.delete(keys::restrictions::unreported(account));
+        RestrictCommand::Merge(directory_restrictions) => {
+            let local_restrictions = restrictions::load(transaction.view(), account)?;
+            if local_restrictions.newer_than(&directory_restrictions).is_empty() {
+                transaction.delete(keys::restrictions::unreported(account));
             }
 
-            // The account has been activated elsewhere, so this cell may lack the changes that were made there.
+            // Check whether the new entries show that the account was activated in another cell. If so, this cell may
+            // be missing the changes that were made there.
             let is_serving = matches!(presence, Presence::Serving { .. });
-            let new = known.unknown_to(&own);
-            let has_gap = new.imposed().any(|subject| matches!(subject, Subject::LostReplicas(_)));
-            // Somebody who had lost access may have scheduled deletions.
-            if is_serving && (has_gap || sessions::has_late_revocation(&new)) {
-                timers::pause_all(draft, account)?;
-                queues::redrive::cancel_all(draft, account)?;
+            let new_restrictions = directory_restrictions.missing_from(&local_restrictions);
+            let has_gap =
+                new_restrictions.imposed().any(|restriction| matches!(restriction, Restriction::LostReplicas(_)));
+
+            // Pause automatic deletions, which a lost change may have cancelled or a since-revoked principal may have
+            // scheduled.
+            if is_serving && (has_gap || sessions::has_late_revocation(&new_restrictions)) {
+                timers::pause_all(transaction, account)?;
+                queues::redrive::cancel_all(transaction, account)?;
             }
 
-            let is_recovering = draft.get(&keys::meta::unchecked(account))?.is_some();
+            let is_recovering = transaction.get(&keys::meta::unchecked_account(account))?.is_some();
             if is_serving || is_recovering && presence.is_withheld() {
-                merge(draft, account, &known)?;
+                merge(transaction, account, &directory_restrictions)?;
             }
-            if is_serving && !new.is_empty() {
-                sessions::revoke_undue(draft, account, &new)?;
+            if is_serving && !new_restrictions.is_empty() {
+                sessions::revoke_wrongly_issued(transaction, account, &new_restrictions)?;
             }
         }
         RestrictCommand::Activate { activation, day_ms } => {
-            let Activation { began, epoch, claims, restrictions, pauses_deliveries } = activation;
-            let terms = Terms { claims, ..Terms::default() };
-            rewind::run(draft, RewindCommand::Activate { account, began, epoch, terms, day_ms })?;
-            // A repeated command must not pause what was confirmed in between.
+            let Activation {
+                copy_epoch: first_epoch,
+                epoch,
+                last_claim: last_claim_id,
+                restrictions,
+                pauses_deliveries,
+            } = activation;
+
+            let parameters = OrderParams { last_claim_id, ..OrderParams::default() };
+            rewind::run(transaction, RewindCommand::Activate { account, first_epoch, epoch, parameters, day_ms })?;
+            // Skip this if the command is a retry and the account is already active. Otherwise it would pause items
+            // that an operator has since confirmed.
             if let Presence::Copy { .. } = presence {
-                merge(draft, account, &restrictions)?;
-                let missed =
-                    sessions::missed_before_activation(&restrictions::of(draft.view(), account)?, &restrictions);
-                if sessions::has_late_revocation(&missed) {
-                    sessions::revoke_undue(draft, account, &missed)?;
+                merge(transaction, account, &restrictions)?;
+                let missed_restrictions = sessions::missed_before_activation(
+                    &restrictions::load(transaction.view(), account)?,
+                    &restrictions,
+                );
+
+                if sessions::has_late_revocation(&missed_restrictions) {
+                    sessions::revoke_wrongly_issued(transaction, account, &missed_restrictions)?;
                 }
                 if pauses_deliveries {
-                    pause_deliveries(draft, &ItemRow::all(draft, account)?)?;
+                    pause_deliveries(transaction, &ItemRow::all(transaction, account)?)?;
                 }
             }
         }
-        RestrictCommand::ResumeObjectAccess { bucket } => objects::resume(draft, account, bucket.as_deref())?,
+        RestrictCommand::ResumeObjectAccess { bucket } => objects::resume(transaction, account, bucket.as_deref())?,
         RestrictCommand::RecordCopy { source, destination } => {
-            objects::record_copy(draft, account, &source, &destination)?;
+            objects::record_copy(transaction, account, &source, &destination)?;
         }
-        RestrictCommand::RecordRetagging { bucket } => objects::impose(draft, account, bucket, ItemKind::ObjectTags)?,
+        RestrictCommand::RecordRetagging { bucket } => {
+            objects::impose(transaction, account, bucket, ConfigItemKind::ObjectTags)?
+        }
         RestrictCommand::SaveKey(key) if matches!(presence, Presence::Serving { .. }) => {
-            save_key(draft, account, *key)?
+            save_key(transaction, account, *key)?
         }
-        RestrictCommand::SaveKey(_) => return Err(Refusal::Presence(presence).into()),
+        RestrictCommand::SaveKey(_) => return Err(Rejection::Presence(presence).into()),
         RestrictCommand::Confirm { bucket, restores_access } => {
-            confirm(draft, account, bucket.as_deref(), restores_access)?;
+            confirm(transaction, account, bucket.as_deref(), restores_access)?;
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResponse::Ok)
 }
 
-/// Changes an account's restrictions. Calls within one command must change different subjects.
+/// Applies `change` to an account's restrictions and stores the result. `change` sees the restrictions from before the
+/// command, so several calls in one command must change different entries.
 pub(super) fn update(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     change: impl FnOnce(&mut Restrictions),
 ) -> Result<(), StoreError> {
-    let before = restrictions::of(draft.view(), account)?;
-    let mut changed = before.clone();
-    change(&mut changed);
+    let old_restrictions = restrictions::load(transaction.view(), account)?;
+    let mut new_restrictions = old_restrictions.clone();
+    change(&mut new_restrictions);
 
-    // An earlier call in this command may have dropped more entries than this one would.
-    if let Some(forgotten) = draft.get(&keys::restrictions::entry(account, &Subject::Forgotten))? {
-        changed = changed.merge(&vec![(forgotten.subject, forgotten.entry)].into());
+    // `Forgotten` records up to which time entries were dropped for lack of space. Keep its value if an earlier call in
+    // this command has advanced it.
+    if let Some(forgotten_entry) = transaction.get(&keys::restrictions::entry(account, &Restriction::Forgotten))? {
+        new_restrictions = new_restrictions.merge(&vec![(forgotten_entry.subject, forgotten_entry.entry)].into());
     }
-    store(draft, account, &before, &before.merge(&changed));
+    store(transaction, account, &old_restrictions, &old_restrictions.merge(&new_restrictions));
     Ok(())
 }
 
 pub(super) fn impose(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
-    subjects: impl IntoIterator<Item = Subject>,
+    new_restrictions: impl IntoIterator<Item = Restriction>,
 ) -> Result<(), StoreError> {
-    let now = draft.time();
-    update(draft, account, |record| subjects.into_iter().for_each(|subject| record.impose(subject, now)))
+    let now = transaction.time();
+    update(transaction, account, |account_restrictions| {
+        new_restrictions.into_iter().for_each(|restriction| account_restrictions.impose(restriction, now))
+    })
 }
 
-fn store(draft: &mut Draft<'_>, account: AccountId, before: &Restrictions, after: &Restrictions) {
-    for (subject, _) in before.entries().filter(|(subject, _)| after.get(subject).is_none()) {
-        draft.delete(keys::restrictions::entry(account, subject));
+fn store(transaction: &mut Transaction<'_>, account: AccountId, old: &Restrictions, new: &Restrictions) {
+    for (restriction, _) in old.entries().filter(|(restriction, _)| new.get(restriction).is_none()) {
+        transaction.delete(keys::restrictions::entry(account, restriction));
     }
-    for (subject, entry) in after.entries().filter(|(subject, entry)| before.get(subject) != Some(**entry)) {
-        let stored = StoredRestriction { subject: subject.clone(), entry: *entry, applied: draft.time() };
-        draft.put(keys::restrictions::entry(account, subject), &stored);
+    for (restriction, entry) in new.entries().filter(|(restriction, entry)| old.get(restriction) != Some(**entry)) {
+        let stored_restriction =
+            StoredRestriction { subject: restriction.clone(), entry: *entry, applied_at: transaction.time() };
+        transaction.put(keys::restrictions::entry(account, restriction), &stored_restriction);
     }
 }
 
-/// Only the new entries are enforced, because the rows already reflect the others.
-fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Decision<()> {
-    let own = restrictions::of(draft.view(), account)?;
-    let mut other = other.clone();
-    let newer = other.newer_than(&own);
-    let all = own.merge(&other);
-    let mut implied = withdrawals::of_mutual_removals(&all, &newer);
-    implied.extend(withdrawals::of_repeated_removals(&revocations::repetitions(&own, &newer), &newer));
-    implied.extend(namesakes::translate(draft, account, &newer, &all)?);
-    for subject in implied {
-        other.impose(subject, draft.time());
-        draft.put(keys::restrictions::unreported(account), &());
-    }
-    let mut merged = own.merge(&other);
-    // A grant and its remainders must have the same time.
-    let later = draft.time().max(Timestamp(merged.latest().0 + 1));
-    for subject in revocations::lifted_unknowingly(&merged) {
-        merged.impose(subject.clone(), later);
-        other.impose(subject, later);
-        draft.put(keys::restrictions::unreported(account), &());
-    }
-    store(draft, account, &own, &merged);
+/// Merges `incoming` into the account's restrictions. Only the new entries are enforced, because the rows already
+/// reflect the rest.
+fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restrictions) -> ApplyResult<()> {
+    let local_restrictions = restrictions::load(transaction.view(), account)?;
+    let mut incoming = incoming.clone();
+    let newer_entries = incoming.newer_than(&local_restrictions);
+    let all_restrictions = local_restrictions.merge(&incoming);
+    let mut implied_restrictions = withdrawals::resolve_mutual_removals(&all_restrictions, &newer_entries);
+    implied_restrictions.extend(withdrawals::resolve_repeated_removals(
+        &revocations::repeated_revocations(&local_restrictions, &newer_entries),
+        &newer_entries,
+    ));
 
-    let new = other.unknown_to(&own).filter(|subject, entry| match subject {
-        Subject::Forgotten => has_missed_forgotten(&own, entry.imposed),
-        // The settings also close a deleted account.
-        Subject::Suspension => !entry.is_lifted || own.is_imposed(subject) == Some(true),
-        _ => predecessors::original(subject)
-            .and_then(|original| own.get(&original))
-            .is_none_or(|known| known.imposed < entry.imposed),
+    implied_restrictions.extend(same_name::translate_ids(transaction, account, &newer_entries, &all_restrictions)?);
+    for restriction in implied_restrictions {
+        incoming.impose(restriction, transaction.time());
+        transaction.put(keys::restrictions::unreported(account), &());
+    }
+
+    let mut merged_restrictions = local_restrictions.merge(&incoming);
+    // Use one timestamp for all of these entries, because a withdrawn grant and the `Remainder` entries for its still
+    // allowed parts must have the same one.
+    let imposed_at = transaction.time().max(Timestamp(merged_restrictions.last_imposed_at().0 + 1));
+    for restriction in revocations::lifted_concurrently(&merged_restrictions) {
+        merged_restrictions.impose(restriction.clone(), imposed_at);
+        incoming.impose(restriction, imposed_at);
+        transaction.put(keys::restrictions::unreported(account), &());
+    }
+
+    store(transaction, account, &local_restrictions, &merged_restrictions);
+
+    let new_restrictions = incoming.missing_from(&local_restrictions).filter(|restriction, entry| match restriction {
+        Restriction::Forgotten => is_missing_dropped_entries(&local_restrictions, entry.imposed),
+        // The `suspended` flag is also set for deleted accounts, so clear it only if this cell had recorded the
+        // suspension that is now lifted.
+        Restriction::Suspension => !entry.is_lifted || local_restrictions.is_imposed(restriction) == Some(true),
+        _ => predecessors::from_predecessor(restriction)
+            .and_then(|original| local_restrictions.get(&original))
+            .is_none_or(|existing| existing.imposed < entry.imposed),
     });
-    restrict_credentials(draft, account, &new)?;
-    protections::restrict(draft, account, &new)?;
-    for subject in new.imposed() {
-        if let Subject::NewerBackup(at) = subject {
-            let item = Item::new(ItemKind::NewerBackup, date::document_date(*at));
-            draft.put(keys::restrictions::paused(account, &item), &Paused(item));
+
+    restrict_credentials(transaction, account, &new_restrictions)?;
+    protections::restrict(transaction, account, &new_restrictions)?;
+    for restriction in new_restrictions.imposed() {
+        if let Restriction::NewerBackup(backup_time) = restriction {
+            let item = ConfigItem::new(ConfigItemKind::NewerBackup, date::document_date(*backup_time));
+            transaction.put(keys::restrictions::paused(account, &item), &PausedItem(item));
         }
     }
-    // An operator may have confirmed a deletion before its cancellation or postponement arrived.
-    if new.entries().any(|(subject, _)| grants::is_key_deletion(subject)) {
-        timers::pause_key_deletions(draft, account)?;
+
+    // Pause KMS key deletions again, because an operator may have confirmed one before this cell learned that the
+    // tenant had cancelled or postponed it.
+    if new_restrictions.entries().any(|(restriction, _)| grants::is_key_deletion(restriction)) {
+        timers::pause_key_deletions(transaction, account)?;
     }
 
-    // A copy may itself come from a cell that lacked changes.
-    let served_until = match residence::of(draft.view(), account)?.presence {
+    // Find the time until which the account may have been served without the new restrictions. For a copy, that is the
+    // end of the last gap, because its source cell may have been missing them.
+    let served_until = match move_state::load(transaction.view(), account)?.presence {
         Presence::Serving { .. } => Timestamp(u64::MAX),
         Presence::Copy { .. } | Presence::Fenced { .. } | Presence::Absent { .. } => {
-            restrictions::gaps(&own).last().map(|gap| *gap.end()).unwrap_or_default()
+            restrictions::lost_periods(&local_restrictions).last().map(|gap| *gap.end()).unwrap_or_default()
         }
     };
-    protections::report_late_guards(draft, account, &new.clone().filter(|_, entry| entry.imposed < served_until))?;
 
-    let mut filter = filter_for(draft, account, &guards::with_wider_blocks(&new, served_until))?;
+    protections::report_late_guards(
+        transaction,
+        account,
+        &new_restrictions.clone().filter(|_, entry| entry.imposed < served_until),
+    )?;
+
+    let mut filter = filter_for(transaction, account, &guards::with_wider_blocks(&new_restrictions, served_until))?;
     filter.is_late = true;
     if filter.has_effect() {
-        let rows = ItemRow::all(draft, account)?;
-        restrict_rows(draft, &rows, filter)?;
-        if new.get(&Subject::Forgotten).is_some() {
-            pause_deliveries(draft, &rows)?;
-            report_forgotten_denials(draft, account);
+        let rows = ItemRow::all(transaction, account)?;
+        restrict_rows(transaction, &rows, filter)?;
+        if new_restrictions.get(&Restriction::Forgotten).is_some() {
+            pause_deliveries(transaction, &rows)?;
+            report_forgotten_denials(transaction, account);
         }
     }
-    objects::restrict(draft, account, &new)
+
+    objects::restrict(transaction, account, &new_restrictions)
 }
 
-fn report_forgotten_denials(draft: &mut Draft<'_>, account: AccountId) {
-    let item = Item::new(ItemKind::ForgottenDenials, "");
-    draft.put(keys::restrictions::paused(account, &item), &Paused(item));
+fn report_forgotten_denials(transaction: &mut Transaction<'_>, account: AccountId) {
+    let item = ConfigItem::new(ConfigItemKind::ForgottenDenials, "");
+    transaction.put(keys::restrictions::paused(account, &item), &PausedItem(item));
 }
 
-/// Whether another copy has dropped entries that `own` lacks. The last of them was imposed at `until`.
-fn has_missed_forgotten(own: &Restrictions, until: Timestamp) -> bool {
-    // After a loss, later entries do not prove that the copy has all earlier ones.
-    let may_have_gap = own.imposed().any(|subject| matches!(subject, Subject::LostReplicas(since) if *since <= until));
-    until > own.latest() || may_have_gap && own.entries().all(|(_, entry)| entry.imposed != until)
+/// Returns whether another copy of the account has dropped entries, for lack of space, that `local_restrictions` is
+/// missing. The last dropped entry was imposed at `until`.
+fn is_missing_dropped_entries(local_restrictions: &Restrictions, until: Timestamp) -> bool {
+    // If this copy has lost changes, it may lack earlier entries even though it has later ones.
+    let may_have_gap = local_restrictions
+        .imposed()
+        .any(|restriction| matches!(restriction, Restriction::LostReplicas(since) if *since <= until));
+    until > local_restrictions.last_imposed_at()
+        || may_have_gap && local_restrictions.entries().all(|(_, entry)| entry.imposed != until)
 }
 
-/// If data from the time `written` may belong to another bucket or queue of the same name, gives the present one its denials.
+/// Applies the `Deny` statements recorded for earlier buckets or queues of the same name to the current one. Does
+/// nothing unless the data being restored, which was written at `written_at`, may have belonged to such an earlier
+/// resource.
 pub(super) fn inherit_denials(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
-    item: Item,
-    created: Timestamp,
-    written: Timestamp,
+    item: ConfigItem,
+    created_at: Timestamp,
+    written_at: Timestamp,
 ) -> Result<(), StoreError> {
-    if created < written
-        && !restrictions::gaps_before(draft.view(), account, written)?.iter().any(|gap| gap.contains(&created))
+    if created_at < written_at
+        && !restrictions::lost_periods_before(transaction.view(), account, written_at)?
+            .iter()
+            .any(|gap| gap.contains(&created_at))
     {
         return Ok(());
     }
 
-    let all = restrictions::of(draft.view(), account)?;
-    let denials = texts::expand(&all, &all).filter(|subject, _| matches!(subject, Subject::Denial { .. }));
-    let mut filter = Filter::new(&denials);
+    let all_restrictions = restrictions::load(transaction.view(), account)?;
+    let denials = texts::expand(&all_restrictions, &all_restrictions)
+        .filter(|restriction, _| matches!(restriction, Restriction::Denial { .. }));
+    let mut filter = RestrictionFilter::new(&denials);
     filter.is_late = true;
 
-    let row = ItemRow::of(draft, account, item)?;
-    restrict_rows(draft, row.as_slice(), filter)
+    let row = ItemRow::for_item(transaction, account, item)?;
+    restrict_rows(transaction, row.as_slice(), filter)
 }
 
-/// The key is disabled, because the tenant could not restrict it while it was missing.
-fn save_key(draft: &mut Draft<'_>, account: AccountId, key: NamedKey) -> Result<(), StoreError> {
-    if !unsent::lacks_key(draft.view(), account, &key)? {
+/// Stores a KMS key that was lost in a failover. The key is stored as disabled, because the tenant had no way to
+/// restrict it while it was missing.
+fn save_key(transaction: &mut Transaction<'_>, account: AccountId, key: NamedKey) -> Result<(), StoreError> {
+    if !unsent::is_key_missing(transaction.view(), account, &key)? {
         return Ok(());
     }
-    let item = Item::new(ItemKind::KmsKey, key.id.0);
-    draft.put(keys::named_keys::key(account, key.id), &NamedKey { state: KeyState::Disabled, ..key });
-    identities::next_revision(draft, account)?;
+    let item = ConfigItem::new(ConfigItemKind::KmsKey, key.id.0);
+    transaction.put(keys::named_keys::key(account, key.id), &NamedKey { state: KeyState::Disabled, ..key });
+    identities::increment_revision(transaction, account)?;
 
-    let filter = filter_for(draft, account, &restrictions::of(draft.view(), account)?)?;
-    let row = ItemRow::of(draft, account, item)?;
-    restrict_rows(draft, row.as_slice(), filter)
+    let filter = filter_for(transaction, account, &restrictions::load(transaction.view(), account)?)?;
+    let row = ItemRow::for_item(transaction, account, item)?;
+    restrict_rows(transaction, row.as_slice(), filter)
 }
 
-/// Leaves out the tags of resources that no policy tests.
-fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
-    let all = restrictions::of(draft.view(), account)?.merge(restrictions).with_hints_as_denials();
-    let restrictions = texts::expand(&attributes::without_replaced(&restrictions.with_hints_as_denials(), &all), &all);
+/// Builds the filter that enforces `restrictions` on rows. Changes of resource tags are omitted if no policy has a
+/// condition on those tags.
+fn filter_for(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    restrictions: &Restrictions,
+) -> Result<RestrictionFilter, StoreError> {
+    let all_restrictions = restrictions::load(transaction.view(), account)?.merge(restrictions).with_hints_as_denials();
+    let restrictions = texts::expand(
+        &attributes::without_replaced(&restrictions.with_hints_as_denials(), &all_restrictions),
+        &all_restrictions,
+    );
 
-    let key = |subject: &Subject| {
-        attributes::key(subject, attributes::OF_PRINCIPAL).or(attributes::key(subject, attributes::OF_RESOURCE))
+    let condition_key = |restriction: &Restriction| {
+        attributes::condition_key(restriction, attributes::PRINCIPAL_SUFFIX)
+            .or(attributes::condition_key(restriction, attributes::RESOURCE_TAGS_SUFFIX))
     };
-    let mut untested = untested_keys(draft, account, restrictions.imposed().filter_map(key).collect())?;
-    untested.retain(|key| !requests::is_tested_by_sessions(&all, key));
-    for subject in restrictions.imposed().filter(|subject| key(subject).is_none()) {
-        if let Subject::Denial { what, .. } | Subject::Remainder { what, .. } = subject {
-            untested.retain(|key| !attributes::is_tested(key, &what.to_ascii_lowercase()));
+
+    let mut unused_tag_keys =
+        find_unused_condition_keys(transaction, account, restrictions.imposed().filter_map(condition_key).collect())?;
+    unused_tag_keys.retain(|key| !requests::is_tested_by_sessions(&all_restrictions, key));
+    for restriction in restrictions.imposed().filter(|restriction| condition_key(restriction).is_none()) {
+        if let Restriction::Denial { description: statement, .. }
+        | Restriction::Remainder { description: statement, .. } = restriction
+        {
+            unused_tag_keys.retain(|key| !attributes::is_tested(key, &statement.to_ascii_lowercase()));
         }
     }
 
-    let labels =
-        tags::select_labels(draft, account, restrictions.imposed(), &untested, tags::Sharing::PolicyOrEnabledAcls)?;
-    let mut filter = Filter::new(&restrictions.filter(|subject, _| !labels.contains(subject)));
-    filter.untested_keys = untested;
+    let untested_tag_changes = tags::select_labels(
+        transaction,
+        account,
+        restrictions.imposed(),
+        &unused_tag_keys,
+        tags::Sharing::PolicyOrEnabledAcls,
+    )?;
+
+    let mut filter =
+        RestrictionFilter::new(&restrictions.filter(|restriction, _| !untested_tag_changes.contains(restriction)));
+    filter.untested_keys = unused_tag_keys;
     Ok(filter)
 }
 
-/// Those condition keys that occur in no policy of the account.
-fn untested_keys(
-    draft: &Draft<'_>,
+/// Returns the condition keys among `keys` that occur in no policy of the account.
+fn find_unused_condition_keys(
+    transaction: &Transaction<'_>,
     account: AccountId,
     mut keys: BTreeSet<String>,
 ) -> Result<BTreeSet<String>, StoreError> {
     if !keys.is_empty() {
-        for row in ItemRow::all(draft, account)? {
-            let text = policy_text(draft, &row)?.to_ascii_lowercase();
+        for row in ItemRow::all(transaction, account)? {
+            let text = policy_text(transaction, &row)?.to_ascii_lowercase();
             keys.retain(|key| !attributes::is_tested(key, &text));
         }
     }
     Ok(keys)
 }
 
-/// Policies are stored as they were sent. If a row may have JSON escapes, its decoded statements are added.
-fn policy_text(draft: &Draft<'_>, row: &ItemRow) -> Result<String, StoreError> {
-    let value = draft.now(row.family, &row.key)?;
+/// Returns the row as text that can be searched for condition keys. Policies are stored as they were sent, so the
+/// decoded statements are appended if the row may contain JSON escapes.
+fn policy_text(transaction: &Transaction<'_>, row: &ItemRow) -> Result<String, StoreError> {
+    let value = transaction.get_raw(row.family, &row.key)?;
     let mut text = String::from_utf8_lossy(value.as_deref().unwrap_or_default()).into_owned();
     if text.contains('\\') {
-        let mut filter = Filter::default();
-        filter.apply(draft, row.account, &row.item, value)?;
-        for subject in &filter.seen {
-            if let Subject::Grant { what, .. } | Subject::Denial { what, .. } = subject
-                && what.starts_with('{')
+        let mut filter = RestrictionFilter::default();
+        filter.apply(transaction, row.account, &row.item, value)?;
+        for restriction in &filter.observed_subjects {
+            if let Restriction::Grant { description: statement, .. }
+            | Restriction::Denial { description: statement, .. } = restriction
+                && statement.starts_with('{')
             {
-                text += what;
+                text += statement;
             }
         }
     }
+
     Ok(text)
 }
 
-fn restrict_credentials(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
-    if new.is_empty() {
+fn restrict_credentials(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    new_restrictions: &Restrictions,
+) -> ApplyResult<()> {
+    if new_restrictions.is_empty() {
         return Ok(());
     }
-    let before = draft.get(&keys::accounts::settings(account))?.unwrap_or_default();
-    let mut settings = before.clone();
-    settings.suspended = new.is_imposed(&Subject::Suspension).unwrap_or(settings.suspended);
-    settings.suspended |= new.is_imposed(&Subject::Deletion) == Some(true);
+    let old_settings = transaction.get(&keys::accounts::settings(account))?.unwrap_or_default();
+    let mut settings = old_settings.clone();
+    settings.suspended = new_restrictions.is_imposed(&Restriction::Suspension).unwrap_or(settings.suspended);
+    settings.suspended |= new_restrictions.is_imposed(&Restriction::Deletion) == Some(true);
 
-    for key in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
-        let is_deleted = new.get(&Subject::DeletedKey(key.clone())).is_some();
-        let is_disabled = new.is_imposed(&Subject::DisabledKey(key.clone()));
-        let Some(user_key) = draft.get(&keys::identities::user_key(&key))? else {
+    for key in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
+        let is_deleted = new_restrictions.get(&Restriction::DeletedKey(key.clone())).is_some();
+        let is_disabled = new_restrictions.is_imposed(&Restriction::DisabledKey(key.clone()));
+        let Some(user_key) = transaction.get(&keys::identities::user_key(&key))? else {
             if is_deleted {
-                accounts::delete_credential(draft, &key, account)?;
+                accounts::delete_credential(transaction, &key, account)?;
             } else if let Some(is_disabled) = is_disabled {
-                settings.disabled_keys.retain(|other| *other != key);
+                settings.disabled_keys.retain(|disabled_key| *disabled_key != key);
                 settings.disabled_keys.extend(is_disabled.then_some(key));
             }
             continue;
         };
 
         if is_deleted {
-            identities::delete_key(draft, account, &key);
+            identities::delete_key(transaction, account, &key);
         } else if is_disabled == Some(true) {
-            draft.put(keys::identities::user_key(&key), &UserKey { is_active: false, ..user_key });
+            transaction.put(keys::identities::user_key(&key), &UserKey { is_active: false, ..user_key });
         } else {
             continue;
         }
-        identities::next_revision(draft, account)?;
+        identities::increment_revision(transaction, account)?;
     }
 
-    if settings != before {
-        accounts::store_settings(draft, account, &settings)?;
+    if settings != old_settings {
+        accounts::store_settings(transaction, account, &settings)?;
     }
     Ok(())
 }
 
-fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) -> Result<(), StoreError> {
-    let mut is_first = true;
+fn restrict_rows(
+    transaction: &mut Transaction<'_>,
+    rows: &[ItemRow],
+    mut filter: RestrictionFilter,
+) -> Result<(), StoreError> {
+    let mut is_first_change = true;
     for ItemRow { account, item, family, key } in rows {
-        let original = draft.now(*family, key)?;
-        let restricted = filter.apply(draft, *account, item, original.clone())?;
-        if restricted != original {
-            if std::mem::take(&mut is_first) {
-                finalize_confirmed(draft, *account)?;
+        let original_value = transaction.get_raw(*family, key)?;
+        let restricted_value = filter.apply(transaction, *account, item, original_value.clone())?;
+        if restricted_value != original_value {
+            if std::mem::take(&mut is_first_change) {
+                finalize_confirmed(transaction, *account)?;
             }
-            let may_keep = filter.is_late && restricted.is_none();
-            let kept = if may_keep { webhooks::kept_row(draft, *account, item)? } else { None };
-            let is_kept = kept.is_some();
-            draft.put_or_delete(*family, key, restricted.or(kept));
-            if !filter.is_late || !awaits_review(draft, *account, item)? {
-                draft.put(keys::restrictions::withdrawn(*account, item), &Withdrawn { item: item.clone(), original });
+
+            let may_retain = filter.is_late && restricted_value.is_none();
+            let retained_row = if may_retain { webhooks::retained_row(transaction, *account, item)? } else { None };
+            let is_retained = retained_row.is_some();
+            transaction.put_or_delete(*family, key, restricted_value.or(retained_row));
+            if !filter.is_late || !awaits_review(transaction, *account, item)? {
+                transaction.put(
+                    keys::restrictions::withdrawn(*account, item),
+                    &WithdrawnItem { item: item.clone(), original: original_value },
+                );
             }
-            if is_kept || !item.is_webhook() {
-                draft.put(keys::restrictions::paused(*account, item), &Paused(item.clone()));
+
+            if is_retained || !item.is_webhook() {
+                transaction.put(keys::restrictions::paused(*account, item), &PausedItem(item.clone()));
             }
-            identities::next_revision(draft, *account)?;
+            identities::increment_revision(transaction, *account)?;
         }
     }
-    sources::block(draft, rows, &filter.imposed)
+
+    sources::block(transaction, rows, &filter.withdrawals)
 }
 
-/// Whether an earlier command has saved the item's value for a review that is still open. The review then also covers
-/// the withdrawals that arrive later, except the revocation of a key.
-fn awaits_review(draft: &Draft<'_>, account: AccountId, item: &Item) -> Result<bool, StoreError> {
-    Ok(item.kind != ItemKind::AccessKey
-        && keys::restrictions::withdrawn(account, item).get(draft.view())?.is_some()
-        && keys::restrictions::paused(account, item).get(draft.view())?.is_some())
+/// Returns whether an earlier command has saved the item's original value, and an operator has not confirmed the item
+/// yet. That saved value is then kept when more restrictions arrive. Always false for access keys.
+fn awaits_review(transaction: &Transaction<'_>, account: AccountId, item: &ConfigItem) -> Result<bool, StoreError> {
+    Ok(item.kind != ConfigItemKind::AccessKey
+        && keys::restrictions::withdrawn(account, item).get(transaction.view())?.is_some()
+        && keys::restrictions::paused(account, item).get(transaction.view())?.is_some())
 }
 
-/// Makes the withdrawals final that an operator has confirmed, so that undoing later ones does not undo them too.
-fn finalize_confirmed(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
-    for Withdrawn { item, .. } in restrictions::withdrawn(draft.view(), account)? {
-        // A deleted webhook is not paused. It has no effect without its subscription.
-        if !item.is_webhook() && draft.get(&keys::restrictions::paused(account, &item))?.is_none() {
-            draft.delete(keys::restrictions::withdrawn(account, &item));
+/// Deletes the saved original values of the items that an operator has confirmed. This makes those changes final, so
+/// that restoring access after later restrictions does not revert them too.
+fn finalize_confirmed(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
+    for WithdrawnItem { item, .. } in restrictions::withdrawn_items(transaction.view(), account)? {
+        // Keep the saved value of a deleted webhook, which is never listed as paused. Restoring it has no effect unless
+        // its subscription is restored too.
+        if !item.is_webhook() && transaction.get(&keys::restrictions::paused(account, &item))?.is_none() {
+            transaction.delete(keys::restrictions::withdrawn(account, &item));
         }
     }
     Ok(())
 }
 
-fn pause_deliveries(draft: &mut Draft<'_>, rows: &[ItemRow]) -> Result<(), StoreError> {
+fn pause_deliveries(transaction: &mut Transaction<'_>, rows: &[ItemRow]) -> Result<(), StoreError> {
     for row in rows.iter().filter(|row| row.item.is_delivery()) {
-        if draft.now(row.family, &row.key)?.is_some() {
-            draft.put(keys::restrictions::paused(row.account, &row.item), &Paused(row.item.clone()));
+        if transaction.get_raw(row.family, &row.key)?.is_some() {
+            transaction.put(keys::restrictions::paused(row.account, &row.item), &PausedItem(row.item.clone()));
         }
     }
     Ok(())
 }
 
-/// `track` then lifts the restrictions, as it does when a tenant grants access again.
-fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, restores_access: bool) -> Decision<()> {
+/// Resumes the paused items of an account or bucket. With `restores_access`, also restores the rows' original values.
+/// The [`track`] module then lifts the restrictions, as it does when a tenant grants access again.
+fn confirm(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    bucket: Option<&str>,
+    restores_access: bool,
+) -> ApplyResult<()> {
     let is_selected = |row: &ItemRow| {
         bucket.is_none_or(|name| row.family == keys::buckets::FAMILY && row.item.name == name.as_bytes())
     };
-    timers::confirm_rules(draft, account, bucket)?;
+    timers::confirm_rules(transaction, account, bucket)?;
 
-    for item in restrictions::paused(draft.view(), account)? {
-        let row = ItemRow::of(draft, account, item.clone())?;
-        let is_protection = matches!(item.kind, ItemKind::ObjectProtection | ItemKind::ObjectLocks);
+    for item in restrictions::paused_items(transaction.view(), account)? {
+        let row = ItemRow::for_item(transaction, account, item.clone())?;
+        let is_protection = matches!(item.kind, ConfigItemKind::ObjectProtection | ConfigItemKind::ObjectLocks);
         let is_confirmed = match &row {
             Some(row) => is_selected(row),
             None => bucket.is_none_or(|name| is_protection && item.name == name.as_bytes()),
         };
+
         if is_confirmed && !item.is_object_access() && !item.is_unsent() {
-            draft.delete(keys::restrictions::paused(account, &item));
+            transaction.delete(keys::restrictions::paused(account, &item));
         }
     }
 
-    let all = restrictions::of(draft.view(), account)?;
-    for backup in all.imposed().filter(|subject| matches!(subject, Subject::NewerBackup(_)) && bucket.is_none()) {
-        update(draft, account, |record| record.lift(backup.clone()))?;
+    let all_restrictions = restrictions::load(transaction.view(), account)?;
+    for backup in all_restrictions
+        .imposed()
+        .filter(|restriction| matches!(restriction, Restriction::NewerBackup(_)) && bucket.is_none())
+    {
+        update(transaction, account, |account_restrictions| account_restrictions.lift(backup.clone()))?;
     }
 
-    let mut revoked_sessions = Filter::new(&texts::expand(&all, &all).filter(|subject, _| {
-        matches!(subject, Subject::Denial { what, .. } if what.contains("DateLessThan") && what.to_ascii_lowercase().contains("aws:tokenissuetime"))
+    let mut session_revocation_filter = RestrictionFilter::new(&texts::expand(&all_restrictions, &all_restrictions).filter(|restriction, _| {
+        matches!(restriction, Restriction::Denial { description: statement, .. } if statement.contains("DateLessThan") && statement.to_ascii_lowercase().contains("aws:tokenissuetime"))
     }));
-    for Withdrawn { item, original } in restrictions::withdrawn(draft.view(), account)? {
-        // The tenant may have destroyed the key in order to erase its data, so only the tenant can enable it.
-        if item.kind == ItemKind::KmsKey
+    for WithdrawnItem { item, original } in restrictions::withdrawn_items(transaction.view(), account)? {
+        // Never restore a KMS key that the tenant has deleted or scheduled for deletion, because the purpose may have
+        // been to erase the data. Only the tenant can enable it again.
+        if item.kind == ConfigItemKind::KmsKey
             && let Some(key) = &original
-            && restrictions::entry(draft.view(), account, &grants::key_deletion(&format::decode(key)?))?
+            && restrictions::entry(transaction.view(), account, &grants::key_deletion(&format::decode(key)?))?
                 .is_some_and(|entry| !entry.is_lifted)
         {
             continue;
         }
-        if restores_access && let Some(row) = ItemRow::of(draft, account, item)?.filter(is_selected) {
-            let original = with_present_retention(draft, &row, original)?;
-            let restored = revoked_sessions.apply(draft, account, &row.item, original)?;
-            draft.put_or_delete(row.family, &row.key, restored);
-            identities::next_revision(draft, account)?;
+
+        if restores_access && let Some(row) = ItemRow::for_item(transaction, account, item)?.filter(is_selected) {
+            let original = with_current_retention(transaction, &row, original)?;
+            let restored_value = session_revocation_filter.apply(transaction, account, &row.item, original)?;
+            transaction.put_or_delete(row.family, &row.key, restored_value);
+            identities::increment_revision(transaction, account)?;
         }
     }
 
-    for item in restrictions::paused(draft.view(), account)? {
+    for item in restrictions::paused_items(transaction.view(), account)? {
         if item.is_webhook() && bucket.is_none() {
-            webhooks::confirm(draft, account, &item, restores_access)?;
+            webhooks::confirm(transaction, account, &item, restores_access)?;
         }
     }
     Ok(())
 }
 
-/// The retention of a queue's messages may have been restarted since its `original` value was saved.
-fn with_present_retention(
-    draft: &Draft<'_>,
+/// Returns `original` with the queue's current retention start, which may have been reset since `original` was saved.
+fn with_current_retention(
+    transaction: &Transaction<'_>,
     row: &ItemRow,
     original: Option<Bytes>,
 ) -> Result<Option<Bytes>, StoreError> {
-    let present = draft.now(row.family, &row.key)?.filter(|_| row.item.kind == ItemKind::Queue);
-    let Some((saved, present)) = original.as_ref().zip(present) else { return Ok(original) };
+    let current_value = transaction.get_raw(row.family, &row.key)?.filter(|_| row.item.kind == ConfigItemKind::Queue);
+    let Some((saved_value, current_value)) = original.as_ref().zip(current_value) else { return Ok(original) };
 
-    let restored = format::decode::<Queue>(&present)?.restored;
-    Ok(Some(format::encode(&Queue { restored, ..format::decode(saved)? }).into()))
+    let retention_start = format::decode::<Queue>(&current_value)?.retention_start;
+    Ok(Some(format::encode(&Queue { retention_start, ..format::decode(saved_value)? }).into()))
 }

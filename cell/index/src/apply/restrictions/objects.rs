@@ -1,9 +1,14 @@
-//! Pauses the access that the ACLs and tags of objects grant, if some of them may have come back after a change.
+//! Pauses the access that object ACLs and tags grant in a bucket, if a failover, restore or rewind may have brought
+//! back outdated ACLs or tags.
+//!
+//! There are too many objects to track each one. A withdrawal of such access is therefore recorded as one *restriction*
+//! for the whole bucket. A change is *unsent* if a cell acknowledged it but had not copied it to the standby before a
+//! failover.
 
 use super::{inherit_denials, update};
 use crate::{
     access::Ownership,
-    apply::{Decision, draft::Draft},
+    apply::{ApplyResult, transaction::Transaction},
     bookkeeping::BucketState,
     command::ObjectChange,
     copy,
@@ -11,277 +16,347 @@ use crate::{
     format::V15,
     keys,
     record::{BucketId, Object},
-    restrictions::{self, Item, ItemKind, Paused, StoredRestriction, guards::Guard},
-    version::Marks,
+    restrictions::{self, ConfigItem, ConfigItemKind, PausedItem, StoredRestriction, guards::Guard},
+    version::VersionAttributes,
 };
 use bulkhead_model::{
     AccountId, Epoch, Timestamp,
-    restrictions::{Entry, Restrictions, Subject},
+    restrictions::{Restriction, RestrictionState, Restrictions},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
-/// The kinds of access that an object with the `old` marks may have in addition.
-pub fn differences(old: &Marks, new: &Marks) -> impl Iterator<Item = ItemKind> + use<> {
+/// Returns the kinds of access that the `old` attributes may grant and the `new` attributes do not.
+pub fn lost_access_kinds(
+    old: &VersionAttributes,
+    new: &VersionAttributes,
+) -> impl Iterator<Item = ConfigItemKind> + use<> {
     let has_lost_grant = old.acl.iter().any(|grant| !new.acl.contains(grant));
     has_lost_grant
-        .then_some(ItemKind::ObjectAcls)
+        .then_some(ConfigItemKind::ObjectAcls)
         .into_iter()
-        .chain((old.tags != new.tags).then_some(ItemKind::ObjectTags))
+        .chain((old.tags != new.tags).then_some(ConfigItemKind::ObjectTags))
 }
 
-/// The kinds of access that an object may have lost between the `old` state that comes back and the present.
+/// Returns the kinds of access that the tenant may have withdrawn from an object since it had the `old` attributes,
+/// which are being restored.
 ///
-/// The present object does not tell, because it may have replaced the old one after such a change.
-pub fn possible_losses(old: &Marks) -> impl Iterator<Item = ItemKind> + use<> {
+/// Comparing with the current object is not enough, because the tenant may have withdrawn the access first and
+/// overwritten the object later.
+pub fn possibly_withdrawn_kinds(old: &VersionAttributes) -> impl Iterator<Item = ConfigItemKind> + use<> {
     (!old.acl.is_empty())
-        .then_some(ItemKind::ObjectAcls)
+        .then_some(ConfigItemKind::ObjectAcls)
         .into_iter()
-        .chain([ItemKind::ObjectTags, ItemKind::ObjectProtection])
+        .chain([ConfigItemKind::ObjectTags, ConfigItemKind::ObjectProtection])
 }
 
 /// Records that an object has lost these kinds of access.
-pub fn track(
-    draft: &mut Draft<'_>,
+pub fn record_lost_access(
+    transaction: &mut Transaction<'_>,
     state: &BucketState,
-    kinds: impl IntoIterator<Item = ItemKind>,
+    kinds: impl IntoIterator<Item = ConfigItemKind>,
 ) -> Result<(), StoreError> {
-    if draft.cell_format < V15 || state.owner.is_reserved() {
+    if transaction.cell_format < V15 || state.owner.is_reserved() {
         return Ok(());
     }
-    kinds.into_iter().try_for_each(|kind| impose(draft, state.owner, state.name.clone(), kind))
+    kinds.into_iter().try_for_each(|kind| impose(transaction, state.owner, state.name.clone(), kind))
 }
 
-/// A request may withdraw nothing here, and yet override an unsent change or write of the object.
-pub fn track_unseen(draft: &mut Draft<'_>, state: &BucketState, change: &ObjectChange) -> Result<(), StoreError> {
+/// Records a restriction for `change` if the account may have unsent writes. The change may withdraw access that an
+/// unsent write granted, even if it withdraws none in this cell.
+pub fn track_unsent_override(
+    transaction: &mut Transaction<'_>,
+    state: &BucketState,
+    change: &ObjectChange,
+) -> Result<(), StoreError> {
     let kind = match change {
-        ObjectChange::Acl(_) => ItemKind::ObjectAcls,
-        ObjectChange::Tags(_) => ItemKind::ObjectTags,
+        ObjectChange::Acl(_) => ConfigItemKind::ObjectAcls,
+        ObjectChange::Tags(_) => ConfigItemKind::ObjectTags,
         ObjectChange::LegalHold(true) | ObjectChange::Retention { retention: Some(_), .. } => {
-            ItemKind::ObjectProtection
+            ConfigItemKind::ObjectProtection
         }
         ObjectChange::LegalHold(false) | ObjectChange::Retention { .. } | ObjectChange::Restore => return Ok(()),
     };
 
-    let may_have_unsent = restrictions::may_have_unsent(draft.view(), state.owner)?;
-    track(draft, state, may_have_unsent.then_some(kind))
+    let may_have_unsent = restrictions::may_have_unsent(transaction.view(), state.owner)?;
+    record_lost_access(transaction, state, may_have_unsent.then_some(kind))
 }
 
-/// Overwriting an object is another way to make it private or, if its contents stay the same, to change its tags or
-/// its KMS key.
+/// Records the access that an overwrite withdraws. Overwriting an object is another way to make it private or, if its
+/// contents stay the same, to change its tags or its KMS key.
 pub fn track_overwrite(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     bucket: BucketId,
     state: &BucketState,
     old: &Object,
     new: &Object,
 ) -> Result<(), StoreError> {
-    // The ETag of an encrypted object changes with every copy.
+    // Use the size to detect a possible copy of the same object. ETags cannot be used, because an encrypted object gets
+    // a new one with every copy.
     let may_be_copy = old.len == new.len;
     let has_new_key = protecting_key(new).is_some() && protecting_key(new) != protecting_key(old);
 
-    // A copy onto itself also overrides unsent changes of the object.
+    // Copying an object onto itself also replaces any unsent ACL or tags of the object, so record that it may have
+    // withdrawn access.
     let has_same_contents = may_be_copy && (old.etag == new.etag || protecting_key(new).is_some());
-    if has_same_contents && restrictions::may_have_unsent(draft.view(), state.owner)? {
-        let has_acls =
-            draft.get(&keys::buckets::access(bucket))?.is_some_and(|access| access.ownership != Ownership::Enforced);
-        track(draft, state, has_acls.then_some(ItemKind::ObjectAcls))?;
-        track(draft, state, (!new.marks.tags.is_empty()).then_some(ItemKind::ObjectTags))?;
+    if has_same_contents && restrictions::may_have_unsent(transaction.view(), state.owner)? {
+        let has_acls = transaction
+            .get(&keys::buckets::access(bucket))?
+            .is_some_and(|access| access.ownership != Ownership::Enforced);
+        record_lost_access(transaction, state, has_acls.then_some(ConfigItemKind::ObjectAcls))?;
+        record_lost_access(
+            transaction,
+            state,
+            (!new.attributes.tags.is_empty()).then_some(ConfigItemKind::ObjectTags),
+        )?;
     }
 
-    let kinds = differences(&old.marks, &new.marks).chain(has_new_key.then_some(ItemKind::ObjectProtection));
-    track(draft, state, kinds.filter(|kind| may_be_copy || *kind == ItemKind::ObjectAcls))
+    let kinds = lost_access_kinds(&old.attributes, &new.attributes)
+        .chain(has_new_key.then_some(ConfigItemKind::ObjectProtection));
+    record_lost_access(transaction, state, kinds.filter(|kind| may_be_copy || *kind == ConfigItemKind::ObjectAcls))
 }
 
-/// The key and context that a reader needs permission for, or must present.
+/// Returns the key that limits who can read the object: a KMS key with its encryption context, or an SSE-C key. The
+/// version of a KMS key is ignored.
 fn protecting_key(object: &Object) -> Option<KeyKind> {
     match &object.encryption.as_ref()?.kind {
-        KeyKind::Named(named) => Some(KeyKind::Named(Box::new(NamedKeyUse { version: 0, ..(**named).clone() }))),
-        customer @ KeyKind::Customer { .. } => Some(customer.clone()),
+        KeyKind::Named(named_key) => {
+            Some(KeyKind::Named(Box::new(NamedKeyUse { version: 0, ..(**named_key).clone() })))
+        }
+        customer_key @ KeyKind::Customer { .. } => Some(customer_key.clone()),
         KeyKind::Account => None,
     }
 }
 
 pub(super) fn impose(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     bucket: String,
-    kind: ItemKind,
+    kind: ConfigItemKind,
 ) -> Result<(), StoreError> {
-    let Some(epoch) = restrictions::recording_epoch(draft.view(), account)? else { return Ok(()) };
-    let subject = if kind == ItemKind::ObjectAcls {
-        Subject::ObjectAcls { bucket, epoch }
-    } else if kind == ItemKind::ObjectProtection {
-        Subject::ObjectProtection { bucket, epoch }
+    let Some(epoch) = restrictions::recording_epoch(transaction.view(), account)? else { return Ok(()) };
+    let restriction = if kind == ConfigItemKind::ObjectAcls {
+        Restriction::ObjectAcls { bucket, epoch }
+    } else if kind == ConfigItemKind::ObjectProtection {
+        Restriction::ObjectProtection { bucket, epoch }
     } else {
-        Subject::ObjectTags { bucket, epoch }
+        Restriction::ObjectTags { bucket, epoch }
     };
 
-    let now = draft.time();
-    let row = keys::restrictions::entry(account, &subject);
-    let Some(known) = draft.get(&row)? else {
-        return update(draft, account, |record| record.impose(subject, now));
+    let now = transaction.time();
+    let row = keys::restrictions::entry(account, &restriction);
+    let Some(existing) = transaction.get(&row)? else {
+        return update(transaction, account, |account_restrictions| account_restrictions.impose(restriction, now));
     };
-    // The record does not grow, so a frequent call need not read all of it.
-    let entry = Entry { imposed: now.max(Timestamp(known.entry.imposed.0 + 1)), is_lifted: false };
-    draft.put(row, &StoredRestriction { subject, entry, applied: now });
+
+    // Update the existing entry directly. This is a frequent call, and it adds no entry, so it need not load all
+    // restrictions to enforce their size limit.
+    let entry = RestrictionState { imposed: now.max(Timestamp(existing.entry.imposed.0 + 1)), is_lifted: false };
+    transaction.put(row, &StoredRestriction { subject: restriction, entry, applied_at: now });
     Ok(())
 }
 
-/// A rewind, a restore or a merge has brought back ACLs or tags of these kinds, from the time `target` or later.
-pub fn restrict_revived(
-    draft: &mut Draft<'_>,
+/// Called after a rewind, a restore or a merge of unsent writes has brought back objects as they were at `target_time`.
+/// Pauses those of the `kinds` of access that the tenant has withdrawn in the bucket since then.
+pub fn restrict_restored(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     bucket: &str,
-    kinds: &[ItemKind],
-    target: Timestamp,
+    kinds: &[ConfigItemKind],
+    target_time: Timestamp,
 ) -> Result<(), StoreError> {
     if kinds.is_empty() {
         return Ok(());
     }
-    let since = restrictions::since(draft.view(), account, target)?;
-    let mut items = affected(draft, account, &since)?;
+    let recent_restrictions = restrictions::load_since(transaction.view(), account, target_time)?;
+    let mut items = affected_items(transaction, account, &recent_restrictions)?;
     items.retain(|item| item.name == bucket.as_bytes() && kinds.contains(&item.kind));
-    pause(draft, account, items)
+    pause(transaction, account, items)
 }
 
-/// Objects from the time `written` come back. If they belonged to an earlier bucket of this name, its policy may have
-/// protected them.
-pub fn inherit_from_earlier_bucket(draft: &mut Draft<'_>, name: &str, written: Timestamp) -> Result<(), StoreError> {
-    let Some(bucket) = draft.get(&keys::buckets::by_name(name))? else { return Ok(()) };
-    inherit_denials(draft, bucket.owner, Item::new(ItemKind::BucketAccess, name), bucket.created, written)
-}
-
-/// Removes the public grants of a version that another cell has accepted although the bucket blocked them by then.
-pub fn remove_blocked_grants(
-    draft: &Draft<'_>,
-    state: &BucketState,
-    marks: &mut Marks,
-    written: Timestamp,
+/// Called when objects from the time `written_at` are restored. If they belonged to an earlier bucket of this name,
+/// that bucket's policy may have protected them, so its denials are applied.
+pub fn inherit_from_earlier_bucket(
+    transaction: &mut Transaction<'_>,
+    name: &str,
+    written_at: Timestamp,
 ) -> Result<(), StoreError> {
-    if !marks.acl.is_empty()
-        && Guard::BlockPublicAcls.was_on(&restrictions::of(draft.view(), state.owner)?, &state.name, written)
+    let Some(bucket) = transaction.get(&keys::buckets::by_name(name))? else { return Ok(()) };
+    inherit_denials(
+        transaction,
+        bucket.owner,
+        ConfigItem::new(ConfigItemKind::BucketAccess, name),
+        bucket.created,
+        written_at,
+    )
+}
+
+/// Removes the public grants from a version that another cell accepted, if `BlockPublicAcls` was already enabled for
+/// the bucket when the version was written.
+pub fn remove_blocked_grants(
+    transaction: &Transaction<'_>,
+    state: &BucketState,
+    attributes: &mut VersionAttributes,
+    written_at: Timestamp,
+) -> Result<(), StoreError> {
+    if !attributes.acl.is_empty()
+        && Guard::BlockPublicAcls.was_on(&restrictions::load(transaction.view(), state.owner)?, &state.name, written_at)
     {
-        marks.acl.retain(|grant| !grant.to.is_public());
+        attributes.acl.retain(|grant| !grant.grantee.is_public());
     }
     Ok(())
 }
 
-/// Applies restrictions that the account's objects do not reflect.
-pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
-    let mut items = affected(draft, account, new)?;
-    for copy in copies_of_outdated_tags(draft, account, new)? {
-        // A deleted bucket cannot be paused, but may come back.
-        impose(draft, account, keys::buckets::name(&copy.name)?, copy.kind)?;
-        draft.put(keys::restrictions::unreported(account), &());
-        items.push(copy);
+/// Pauses the object access that `new_restrictions` affect, because the account's objects may still have the ACLs, tags
+/// or locks from before those restrictions.
+pub(super) fn restrict(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    new_restrictions: &Restrictions,
+) -> ApplyResult<()> {
+    let mut items = affected_items(transaction, account, new_restrictions)?;
+    for copy_item in copies_of_outdated_tags(transaction, account, new_restrictions)? {
+        // Also record a restriction, because the bucket may be deleted. It then cannot be paused now, but must be if it
+        // is restored.
+        impose(transaction, account, keys::buckets::parse_name(&copy_item.name)?, copy_item.kind)?;
+        transaction.put(keys::restrictions::unreported(account), &());
+        items.push(copy_item);
     }
 
-    for item in items.iter().filter(|item| item.kind == ItemKind::ObjectProtection) {
-        if let Some(bucket) = draft.get(&keys::buckets::by_name(&keys::buckets::name(&item.name)?))?
+    for item in items.iter().filter(|item| item.kind == ConfigItemKind::ObjectProtection) {
+        if let Some(bucket) = transaction.get(&keys::buckets::by_name(&keys::buckets::parse_name(&item.name)?))?
             && bucket.owner == account
             && bucket.mode.object_lock.is_some()
         {
-            pause(draft, account, vec![Item::new(ItemKind::ObjectLocks, &item.name)])?;
+            pause(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectLocks, &item.name)])?;
         }
     }
-    Ok(pause(draft, account, items)?)
+
+    Ok(pause(transaction, account, items)?)
 }
 
-/// Pauses the tags in the destination if those in the source are paused, and otherwise prepares for that.
+/// Handles a copy of objects between two buckets. If access through the source's object tags is paused, pauses it for
+/// the destination too. Otherwise records the copy, so that the destination is included if the source is paused later.
 pub(super) fn record_copy(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     source: &str,
     destination: &str,
 ) -> Result<(), StoreError> {
-    let Some(epoch) = restrictions::recording_epoch(draft.view(), account)? else { return Ok(()) };
-    if !restrictions::is_paused(draft.view(), account, ItemKind::ObjectTags, source)? {
-        return super::impose(draft, account, [Subject::copy(source, destination, epoch)]);
+    let Some(epoch) = restrictions::recording_epoch(transaction.view(), account)? else { return Ok(()) };
+    if !restrictions::is_paused(transaction.view(), account, ConfigItemKind::ObjectTags, source)? {
+        return super::impose(transaction, account, [Restriction::for_copy(source, destination, epoch)]);
     }
 
-    super::impose(draft, account, [Subject::ObjectTags { bucket: destination.into(), epoch }])?;
-    pause(draft, account, vec![Item::new(ItemKind::ObjectTags, destination)])
+    super::impose(transaction, account, [Restriction::ObjectTags { bucket: destination.into(), epoch }])?;
+    pause(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectTags, destination)])
 }
 
-/// The buckets to which objects were copied or replicated, directly or not, before the changes of tags in `new` arrived.
-fn copies_of_outdated_tags(draft: &Draft<'_>, account: AccountId, new: &Restrictions) -> Result<Vec<Item>, StoreError> {
-    let own = restrictions::of(draft.view(), account)?;
-    let mut pending = Vec::new();
-    for subject in new.imposed() {
-        if let Subject::ObjectTags { bucket, epoch } = subject {
-            pending.push((bucket.clone(), *epoch));
+/// Returns the buckets to which objects were copied or replicated, directly or indirectly, before the tag changes in
+/// `new_restrictions` arrived.
+fn copies_of_outdated_tags(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    new_restrictions: &Restrictions,
+) -> Result<Vec<ConfigItem>, StoreError> {
+    let local_restrictions = restrictions::load(transaction.view(), account)?;
+    let mut buckets_to_visit = Vec::new();
+    for restriction in new_restrictions.imposed() {
+        if let Restriction::ObjectTags { bucket, epoch } = restriction {
+            buckets_to_visit.push((bucket.clone(), *epoch));
         }
     }
 
-    let mut found = BTreeSet::new();
-    while let Some((source, changed_in)) = pending.pop() {
-        for subject in own.imposed() {
-            if let Subject::Denial { what, .. } = subject
-                && let Some((destination, epoch)) = what.split_once(' ')
-                && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > changed_in)
-                && *subject == Subject::copy(&source, destination, epoch)
-                && found.insert(destination.to_owned())
+    let mut destinations = BTreeSet::new();
+    while let Some((source, change_epoch)) = buckets_to_visit.pop() {
+        for restriction in local_restrictions.imposed() {
+            if let Restriction::Denial { description: copy_entry_text, .. } = restriction
+                && let Some((destination, epoch)) = copy_entry_text.split_once(' ')
+                && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > change_epoch)
+                && *restriction == Restriction::for_copy(&source, destination, epoch)
+                && destinations.insert(destination.to_owned())
             {
-                pending.push((destination.into(), changed_in));
+                buckets_to_visit.push((destination.into(), change_epoch));
             }
         }
 
-        let Some(bucket) = draft.get(&keys::buckets::by_name(&source))?.filter(|bucket| bucket.owner == account) else {
+        let Some(bucket) = transaction.get(&keys::buckets::by_name(&source))?.filter(|bucket| bucket.owner == account)
+        else {
             continue;
         };
-        for rule in draft.get(&keys::buckets::replication(bucket.id))?.into_iter().flat_map(|all| all.rules) {
-            if found.insert(rule.destination.bucket.clone()) {
-                pending.push((rule.destination.bucket, changed_in));
+
+        for rule in transaction
+            .get(&keys::buckets::replication(bucket.id))?
+            .into_iter()
+            .flat_map(|replication| replication.rules)
+        {
+            if destinations.insert(rule.destination.bucket.clone()) {
+                buckets_to_visit.push((rule.destination.bucket, change_epoch));
             }
         }
     }
-    Ok(found.into_iter().map(|bucket| Item::new(ItemKind::ObjectTags, bucket)).collect())
+
+    Ok(destinations.into_iter().map(|bucket| ConfigItem::new(ConfigItemKind::ObjectTags, bucket)).collect())
 }
 
-fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Vec<Item>, StoreError> {
+fn affected_items(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    restrictions: &Restrictions,
+) -> Result<Vec<ConfigItem>, StoreError> {
     let mut items = Vec::new();
-    for subject in restrictions.imposed() {
-        if let Subject::ObjectAcls { bucket, .. } = subject {
-            items.push(Item::new(ItemKind::ObjectAcls, bucket));
-        } else if let Subject::ObjectTags { bucket, .. } = subject {
-            items.push(Item::new(ItemKind::ObjectTags, bucket));
-        } else if let Subject::ObjectProtection { bucket, .. } = subject {
-            items.push(Item::new(ItemKind::ObjectProtection, bucket));
-        } else if *subject == Subject::Forgotten {
-            for (bucket, _) in copy::buckets(draft.view(), account)? {
+    for restriction in restrictions.imposed() {
+        if let Restriction::ObjectAcls { bucket, .. } = restriction {
+            items.push(ConfigItem::new(ConfigItemKind::ObjectAcls, bucket));
+        } else if let Restriction::ObjectTags { bucket, .. } = restriction {
+            items.push(ConfigItem::new(ConfigItemKind::ObjectTags, bucket));
+        } else if let Restriction::ObjectProtection { bucket, .. } = restriction {
+            items.push(ConfigItem::new(ConfigItemKind::ObjectProtection, bucket));
+        } else if *restriction == Restriction::Forgotten {
+            for (bucket, _) in copy::buckets(transaction.view(), account)? {
                 items.extend(
-                    [ItemKind::ObjectAcls, ItemKind::ObjectTags, ItemKind::ObjectProtection]
-                        .map(|kind| Item::new(kind, &bucket)),
+                    [ConfigItemKind::ObjectAcls, ConfigItemKind::ObjectTags, ConfigItemKind::ObjectProtection]
+                        .map(|kind| ConfigItem::new(kind, &bucket)),
                 );
             }
         }
     }
+
     Ok(items)
 }
 
-pub(super) fn pause(draft: &mut Draft<'_>, account: AccountId, items: Vec<Item>) -> Result<(), StoreError> {
+pub(super) fn pause(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    items: Vec<ConfigItem>,
+) -> Result<(), StoreError> {
     for item in items {
-        let bucket = draft.get(&keys::buckets::by_name(&keys::buckets::name(&item.name)?))?;
+        let bucket = transaction.get(&keys::buckets::by_name(&keys::buckets::parse_name(&item.name)?))?;
         if bucket.is_some_and(|bucket| bucket.owner == account) {
-            draft.put(keys::restrictions::paused(account, &item), &Paused(item));
+            transaction.put(keys::restrictions::paused(account, &item), &PausedItem(item));
         }
     }
     Ok(())
 }
 
-pub(super) fn resume(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>) -> Result<(), StoreError> {
-    for item in restrictions::paused(draft.view(), account)? {
+pub(super) fn resume(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    bucket: Option<&str>,
+) -> Result<(), StoreError> {
+    for item in restrictions::paused_items(transaction.view(), account)? {
         if item.is_object_access() && bucket.is_none_or(|name| item.name == name.as_bytes()) {
-            draft.delete(keys::restrictions::paused(account, &item));
+            transaction.delete(keys::restrictions::paused(account, &item));
 
-            // A state from the time of the pause still has the outdated ACLs or tags.
-            let name = keys::buckets::name(&item.name)?;
-            if item.kind == ItemKind::ObjectTags {
-                super::impose(draft, account, [restrictions::confirmed_tags(&name)])?;
+            // Record the restriction again at the current time. A later restore to a time during the pause would bring
+            // back the outdated ACLs or tags, and must pause the bucket again.
+            let name = keys::buckets::parse_name(&item.name)?;
+            if item.kind == ConfigItemKind::ObjectTags {
+                super::impose(transaction, account, [restrictions::tags_confirmation_subject(&name)])?;
             }
-            impose(draft, account, name, item.kind)?;
+            impose(transaction, account, name, item.kind)?;
         }
     }
+
     Ok(())
 }

@@ -1,49 +1,59 @@
-//! Reports the resources whose policies or ACLs have admitted principals because a revocation arrived late.
+//! Reports the resources whose policies or ACLs allowed access for too long, because the cell learned of a revocation
+//! only after it had served the account without it.
 
 use super::{objects, sessions::report};
 use crate::{
     access::Ownership,
-    apply::draft::Draft,
+    apply::transaction::Transaction,
     copy,
     identity::IdentityKind,
     keys::{buckets, identities},
-    restrictions::{Item, ItemKind, PRINCIPALS_OF, revocations::Revocation, statements},
+    restrictions::{ConfigItem, ConfigItemKind, LOST_ACCESS_PREFIX, revocations::Revocation, statements},
 };
 use bulkhead_model::{
     AccountId,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use serde_json::Value;
 
-pub(super) fn report_late(draft: &mut Draft<'_>, account: AccountId, late: &Restrictions) -> Result<(), StoreError> {
-    let mut texts = String::new();
-    for subject in late.imposed().filter(|subject| Revocation::of(subject).is_some()) {
-        if let Subject::Grant { scope, what } | Subject::Denial { scope, what } = subject
+pub(super) fn report_late(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    late_restrictions: &Restrictions,
+) -> Result<(), StoreError> {
+    let mut revoked_statements = String::new();
+    for restriction in late_restrictions.imposed().filter(|restriction| Revocation::from_subject(restriction).is_some())
+    {
+        if let Restriction::Grant { scope, description: statement }
+        | Restriction::Denial { scope, description: statement } = restriction
             && let Some((kind @ ("bucket" | "queue" | "topic" | "key"), name)) = scope.split_once(' ')
             && !name.contains([' ', ':'])
         {
-            report(draft, account, &format!("{PRINCIPALS_OF}{scope}"));
-            texts += what;
-            if kind == "bucket" && concerns_object_acls(what) && has_acls(draft, name)? {
-                objects::pause(draft, account, vec![Item::new(ItemKind::ObjectAcls, name)])?;
+            report(transaction, account, &format!("{LOST_ACCESS_PREFIX}{scope}"));
+            revoked_statements += statement;
+            if kind == "bucket" && concerns_object_acls(statement) && has_acls(transaction, name)? {
+                objects::pause(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectAcls, name)])?;
             }
         }
     }
 
-    // A stored policy has the id of each user that it names.
-    for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
-        if let Some(key) = draft.get(&identities::user_key(&id))?
-            && let Some(user) = draft.get(&identities::identity(account, IdentityKind::User, &key.user))?
-            && texts.contains(&user.id)
+    // Also report the access keys of the users that the revoked statements mention. Stored statements contain the ids
+    // of those users.
+    for id in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
+        if let Some(key) = transaction.get(&identities::user_key(&id))?
+            && let Some(user) = transaction.get(&identities::identity(account, IdentityKind::User, &key.user))?
+            && revoked_statements.contains(&user.id)
         {
-            report(draft, account, id.as_str());
+            report(transaction, account, id.as_str());
         }
     }
+
     Ok(())
 }
 
-/// With such a permission, a principal may have granted itself access that outlasts the revocation.
+/// Whether the statement covers changes of object ACLs. With that permission, a principal may have granted itself
+/// access that outlasts the revocation.
 fn concerns_object_acls(statement: &str) -> bool {
     let Value::Object(mut fields) = statements::parse(statement) else { return false };
     fields.retain(|name, _| name.ends_with("Action"));
@@ -53,7 +63,7 @@ fn concerns_object_acls(statement: &str) -> bool {
         .any(|action| statements::includes(&actions, &Value::from_iter([("Action", action)])))
 }
 
-fn has_acls(draft: &Draft<'_>, bucket: &str) -> Result<bool, StoreError> {
-    let Some(bucket) = draft.get(&buckets::by_name(bucket))? else { return Ok(false) };
-    Ok(draft.get(&buckets::access(bucket.id))?.is_some_and(|access| access.ownership != Ownership::Enforced))
+fn has_acls(transaction: &Transaction<'_>, bucket: &str) -> Result<bool, StoreError> {
+    let Some(bucket) = transaction.get(&buckets::by_name(bucket))? else { return Ok(false) };
+    Ok(transaction.get(&buckets::access(bucket.id))?.is_some_and(|access| access.ownership != Ownership::Enforced))
 }

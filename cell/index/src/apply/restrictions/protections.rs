@@ -1,19 +1,24 @@
-//! Keeps the settings that protect data through a recovery: versioning, object lock, the block of SSE-C, and the
-//! retention of the undo log. Lifecycle rules that were changed are paused.
+//! Ensures that a failover or restore does not disable the settings that protect data: versioning, object lock, the
+//! blocking of SSE-C, and the retention of the undo log. Also pauses lifecycle rules that the tenant has since changed.
 //!
-//! Each entry has a setting's value as JSON. The latest value applies, unless it would switch the protection off.
+//! Each change of such a setting is recorded as a *restriction*, an entry that survives the recovery and contains the
+//! value as JSON. After a recovery, the latest value is applied again unless it would weaken the protection. A *guard*
+//! is a bucket setting that rejects or protects writes.
 
 use super::{impose, objects, update};
 use crate::{
-    apply::{Decision, buckets, draft::Draft, timers, undo, usage},
-    command::{BucketChange, Refusal},
+    apply::{ApplyResult, buckets, timers, transaction::Transaction, undo, usage},
+    command::{BucketChange, Rejection},
     copy,
     format::V15,
     keys,
     record::{Bucket, BucketId},
     restrictions::{
-        self, Item, ItemKind,
-        attributes::{self, CUSTOMER_KEYS, LIFECYCLE, OBJECT_LOCK, OTHER_TAGS, UNDO_DAYS, VERSIONING},
+        self, ConfigItem, ConfigItemKind,
+        attributes::{
+            self, CUSTOMER_KEYS_SUFFIX, LIFECYCLE_SUFFIX, OBJECT_LOCK_SUFFIX, OTHER_TAGS, UNDO_DAYS_SUFFIX,
+            VERSIONING_SUFFIX,
+        },
         guards::Guard,
         requests,
         withdrawals::Withdrawals,
@@ -22,219 +27,274 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Applies a tenant's change of a bucket, and records the settings that protect its objects.
-pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) -> Decision {
-    let state = usage::bucket(draft, id)?;
+/// Applies a tenant's change to a bucket. If it sets one of the protective settings, records the new value.
+pub fn change_bucket(transaction: &mut Transaction<'_>, id: BucketId, change: BucketChange) -> ApplyResult {
+    let state = usage::bucket(transaction, id)?;
     let row = keys::buckets::by_name(&state.name);
-    let before = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
+    let old_bucket = transaction.get(&row)?.ok_or(Rejection::NoSuchBucket)?;
 
-    // An unchanged value still overrides an unsent one.
+    // Record a setting even if the request leaves it unchanged, because the request must still override an earlier
+    // change that was lost in a failover.
     let sets_versioning = matches!(change, BucketChange::Versioning { .. });
     let sets_lock = matches!(change, BucketChange::ObjectLock { .. });
     let blocks_customer_keys = matches!(change, BucketChange::Encryption { allows_customer_keys: Some(false), .. });
-    let tags = stated_tags(&state.name, &change);
-    let lacks_changes = restrictions::lacks_changes(draft.view(), state.owner)?;
-    let overrides_key = lacks_changes && matches!(change, BucketChange::Encryption { default: Some(_), .. });
-    if lacks_changes && !tags.is_empty() {
-        impose(draft, state.owner, tags)?;
+    let tags = requested_tags(&state.name, &change);
+    let is_missing_changes = restrictions::has_missing_changes(transaction.view(), state.owner)?;
+    let overrides_key = is_missing_changes && matches!(change, BucketChange::Encryption { default: Some(_), .. });
+    if is_missing_changes && !tags.is_empty() {
+        impose(transaction, state.owner, tags)?;
     }
 
-    let done = buckets::change(draft, id, change)?;
-    track_guards(draft, &state.name, &before)?;
+    let response = buckets::change(transaction, id, change)?;
+    track_guards(transaction, &state.name, &old_bucket)?;
 
-    let Bucket { mode, encryption, owner, .. } = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
-    let scope = |setting| scope(&state.name, &before, setting);
+    let Bucket { mode, encryption, owner, .. } = transaction.get(&row)?.ok_or(Rejection::NoSuchBucket)?;
+    let scope = |setting| scope(&state.name, &old_bucket, setting);
     if sets_versioning {
-        record(draft, owner, scope(VERSIONING), &mode.versioning)?;
+        record_setting(transaction, owner, scope(VERSIONING_SUFFIX), &mode.versioning)?;
     }
     if sets_lock {
-        record(draft, owner, scope(OBJECT_LOCK), &mode.object_lock)?;
+        record_setting(transaction, owner, scope(OBJECT_LOCK_SUFFIX), &mode.object_lock)?;
     }
-    if blocks_customer_keys || encryption.allows_customer_keys != before.encryption.allows_customer_keys {
-        record(draft, owner, scope(CUSTOMER_KEYS), &encryption.allows_customer_keys)?;
+    if blocks_customer_keys || encryption.allows_customer_keys != old_bucket.encryption.allows_customer_keys {
+        record_setting(transaction, owner, scope(CUSTOMER_KEYS_SUFFIX), &encryption.allows_customer_keys)?;
     }
-    if encryption.has_default_key() && (overrides_key || encryption.default.key != before.encryption.default.key) {
-        objects::track(draft, &state, [ItemKind::ObjectProtection])?;
+    if encryption.has_default_key() && (overrides_key || encryption.default.key != old_bucket.encryption.default.key) {
+        objects::record_lost_access(transaction, &state, [ConfigItemKind::ObjectProtection])?;
     }
-    Ok(done)
+    Ok(response)
 }
 
-/// Records that the command has changed or removed one of a bucket's lifecycle rules, if it has.
-pub(super) fn track_rules(draft: &mut Draft<'_>, name: &str) -> Result<(), StoreError> {
-    let Some(bucket) = draft.get(&keys::buckets::by_name(name))? else { return Ok(()) };
+/// Records a restriction if the command has changed or removed one of a bucket's lifecycle rules.
+pub(super) fn track_rules(transaction: &mut Transaction<'_>, name: &str) -> Result<(), StoreError> {
+    let Some(bucket) = transaction.get(&keys::buckets::by_name(name))? else { return Ok(()) };
     let row = keys::buckets::lifecycle(bucket.id);
-    let [before, after] =
-        [row.get(draft.view())?, draft.get(&row)?].map(|lifecycle| lifecycle.map(|all| all.rules).unwrap_or_default());
+    let [old_rules, new_rules] = [row.get(transaction.view())?, transaction.get(&row)?]
+        .map(|lifecycle| lifecycle.map(|lifecycle| lifecycle.rules).unwrap_or_default());
 
-    if before.iter().any(|rule| !after.contains(rule)) {
-        record(draft, bucket.owner, scope(name, &bucket, LIFECYCLE), &())?;
+    if old_rules.iter().any(|rule| !new_rules.contains(rule)) {
+        record_setting(transaction, bucket.owner, scope(name, &bucket, LIFECYCLE_SUFFIX), &())?;
     }
     Ok(())
 }
 
-/// Records that a bucket was created with object lock, in case an earlier one with its name comes back.
-pub fn track_creation(draft: &mut Draft<'_>, name: &str) -> Decision<()> {
+/// Records that a bucket was created with object lock, in case an earlier bucket of the same name is restored.
+pub fn track_creation(transaction: &mut Transaction<'_>, name: &str) -> ApplyResult<()> {
     let row = keys::buckets::by_name(name);
-    match draft.get(&row)? {
-        Some(bucket) if bucket.mode.object_lock.is_some() && row.get(draft.view())?.is_none() => {
-            Ok(record(draft, bucket.owner, scope(name, &bucket, OBJECT_LOCK), &bucket.mode.object_lock)?)
+    match transaction.get(&row)? {
+        Some(bucket) if bucket.mode.object_lock.is_some() && row.get(transaction.view())?.is_none() => {
+            Ok(record_setting(
+                transaction,
+                bucket.owner,
+                scope(name, &bucket, OBJECT_LOCK_SUFFIX),
+                &bucket.mode.object_lock,
+            )?)
         }
         Some(_) | None => Ok(()),
     }
 }
 
-fn stated_tags(bucket: &str, change: &BucketChange) -> Vec<Subject> {
+fn requested_tags(bucket: &str, change: &BucketChange) -> Vec<Restriction> {
     let resource = format!("bucket {bucket}");
     if let BucketChange::MergeTags { put, remove } = change {
-        [requests::tags_set(&resource, put), requests::tags_removed(&resource, remove)].concat()
+        [requests::for_tags_set(&resource, put), requests::for_tags_removed(&resource, remove)].concat()
     } else if let BucketChange::Tags(tags) = change {
-        [requests::tags_set(&resource, tags), requests::tags_removed(&resource, &[OTHER_TAGS.into()])].concat()
+        [requests::for_tags_set(&resource, tags), requests::for_tags_removed(&resource, &[OTHER_TAGS.into()])].concat()
     } else {
         Vec::new()
     }
 }
 
-/// `None` selects the cell's default.
-pub fn change_undo_days(draft: &mut Draft<'_>, account: AccountId, days: Option<u16>) -> Decision<()> {
-    undo::set_days(draft, account, days)?;
-    Ok(record(draft, account, UNDO_DAYS.into(), &days)?)
+/// Sets and records the retention of the account's undo log. `None` selects the cell's default.
+pub fn change_undo_days(transaction: &mut Transaction<'_>, account: AccountId, days: Option<u16>) -> ApplyResult<()> {
+    undo::set_days(transaction, account, days)?;
+    Ok(record_setting(transaction, account, UNDO_DAYS_SUFFIX.into(), &days)?)
 }
 
-/// Repeats the changes in `new` that no later one has replaced.
-pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
-    let changes = current_changes(draft, account, new)?;
+/// Reapplies the changes in `new_restrictions` that no later change has replaced.
+pub(super) fn restrict(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    new_restrictions: &Restrictions,
+) -> ApplyResult<()> {
+    let changes = current_changes(transaction, account, new_restrictions)?;
     if changes.is_empty() {
         return Ok(());
     }
 
-    if let Some(days) = latest::<Option<u16>>(&changes, UNDO_DAYS) {
-        let default = draft.cell.undo.days;
-        if days.unwrap_or(default) > draft.get(&keys::accounts::undo_days(account))?.map_or(default, |own| own.0) {
-            undo::set_days(draft, account, days)?;
+    if let Some(days) = latest_value::<Option<u16>>(&changes, UNDO_DAYS_SUFFIX) {
+        let default_days = transaction.cell.undo.days;
+        if days.unwrap_or(default_days)
+            > transaction.get(&keys::accounts::undo_days(account))?.map_or(default_days, |account_days| account_days.0)
+        {
+            undo::set_days(transaction, account, days)?;
         }
     }
 
-    for (name, bucket) in copy::buckets(draft.view(), account)? {
-        if latest::<()>(&changes, &scope(&name, &bucket, LIFECYCLE)).is_some() {
-            timers::pause_rules_of(draft, bucket.id)?;
+    for (name, bucket) in copy::buckets(transaction.view(), account)? {
+        if latest_value::<()>(&changes, &scope(&name, &bucket, LIFECYCLE_SUFFIX)).is_some() {
+            timers::pause_bucket_rules(transaction, bucket.id)?;
         }
-        protect_bucket(draft, &changes, &name, &bucket)?;
+        protect_bucket(transaction, &changes, &name, &bucket)?;
 
-        let created = bucket.created;
-        let of_namesakes = |setting| scopes_of_namesakes(new, &name, created, setting);
-        if of_namesakes(CUSTOMER_KEYS).any(|scope| latest(&changes, scope) == Some(false)) {
+        let created_at = bucket.created;
+        let same_name_scopes = |setting| scopes_of_same_name_buckets(new_restrictions, &name, created_at, setting);
+        if same_name_scopes(CUSTOMER_KEYS_SUFFIX).any(|scope| latest_value(&changes, scope) == Some(false)) {
             buckets::change(
-                draft,
+                transaction,
                 bucket.id,
                 BucketChange::Encryption { default: None, allows_customer_keys: Some(false) },
             )?;
         }
 
-        // Object lock cannot be switched off again, so the tenant decides whether this bucket gets it.
-        if of_namesakes(VERSIONING).chain(of_namesakes(OBJECT_LOCK)).next().is_some() {
-            buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
-            objects::pause(draft, account, vec![Item::new(ItemKind::ObjectProtection, &name)])?;
+        // Another bucket of this name had versioning or object lock. Enable only versioning and report the bucket:
+        // object lock is irreversible, so that decision is left to the tenant.
+        if same_name_scopes(VERSIONING_SUFFIX).chain(same_name_scopes(OBJECT_LOCK_SUFFIX)).next().is_some() {
+            buckets::change(transaction, bucket.id, BucketChange::Versioning { enabled: true })?;
+            objects::pause(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectProtection, &name)])?;
         }
     }
+
     Ok(())
 }
 
-/// The scopes of a setting in other buckets of this name, if it was changed after this one was created.
-fn scopes_of_namesakes<'r>(
+/// Returns the scopes (keys) of the entries that record this setting for other buckets with the same name, if they were
+/// recorded after this bucket was created.
+fn scopes_of_same_name_buckets<'r>(
     entries: &'r Restrictions,
     name: &'r str,
-    created: Timestamp,
+    created_at: Timestamp,
     setting: &'r str,
 ) -> impl Iterator<Item = &'r String> {
-    entries.entries().filter_map(move |(subject, entry)| {
-        let Subject::Denial { scope, .. } = subject else { return None };
-        let other: u64 = scope.strip_suffix(setting)?.strip_prefix(&format!("bucket {name} "))?.parse().ok()?;
-        (other != created.0 && entry.imposed > created).then_some(scope)
+    entries.entries().filter_map(move |(restriction, entry)| {
+        let Restriction::Denial { scope, .. } = restriction else { return None };
+        let other_created_ms: u64 =
+            scope.strip_suffix(setting)?.strip_prefix(&format!("bucket {name} "))?.parse().ok()?;
+        (other_created_ms != created_at.0 && entry.imposed > created_at).then_some(scope)
     })
 }
 
-/// Whether a bucket has blocked SSE-C since `target`. `past` is its record at that time.
-pub fn has_blocked_customer_keys(draft: &Draft<'_>, name: &str, past: &Bucket, target: Timestamp) -> Decision<bool> {
-    let since = restrictions::since(draft.view(), past.owner, target)?;
-    let changes = current_changes(draft, past.owner, &since)?;
+/// Returns whether a bucket has blocked SSE-C since `target_time`. `past_bucket` is the bucket's record at that time.
+pub fn has_blocked_customer_keys(
+    transaction: &Transaction<'_>,
+    name: &str,
+    past_bucket: &Bucket,
+    target_time: Timestamp,
+) -> ApplyResult<bool> {
+    let recent_restrictions = restrictions::load_since(transaction.view(), past_bucket.owner, target_time)?;
+    let changes = current_changes(transaction, past_bucket.owner, &recent_restrictions)?;
 
-    let own = scope(name, past, CUSTOMER_KEYS);
-    Ok(scopes_of_namesakes(&since, name, past.created, CUSTOMER_KEYS)
-        .chain([&own])
-        .any(|scope| latest(&changes, scope) == Some(false)))
+    let own_scope = scope(name, past_bucket, CUSTOMER_KEYS_SUFFIX);
+    Ok(scopes_of_same_name_buckets(&recent_restrictions, name, past_bucket.created, CUSTOMER_KEYS_SUFFIX)
+        .chain([&own_scope])
+        .any(|scope| latest_value(&changes, scope) == Some(false)))
 }
 
-fn protect_bucket(draft: &mut Draft<'_>, changes: &Withdrawals, name: &str, bucket: &Bucket) -> Decision<()> {
-    let versioning: Option<Versioning> = latest(changes, &scope(name, bucket, VERSIONING));
-    let lock: Option<ObjectLock> = latest(changes, &scope(name, bucket, OBJECT_LOCK));
-    let allows_customer_keys: Option<bool> = latest(changes, &scope(name, bucket, CUSTOMER_KEYS));
+fn protect_bucket(
+    transaction: &mut Transaction<'_>,
+    changes: &Withdrawals,
+    name: &str,
+    bucket: &Bucket,
+) -> ApplyResult<()> {
+    let versioning: Option<Versioning> = latest_value(changes, &scope(name, bucket, VERSIONING_SUFFIX));
+    let lock: Option<ObjectLock> = latest_value(changes, &scope(name, bucket, OBJECT_LOCK_SUFFIX));
+    let allows_customer_keys: Option<bool> = latest_value(changes, &scope(name, bucket, CUSTOMER_KEYS_SUFFIX));
 
     if versioning == Some(Versioning::Enabled) || lock.is_some() {
-        buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
+        buckets::change(transaction, bucket.id, BucketChange::Versioning { enabled: true })?;
     }
     if let Some(ObjectLock { default }) = lock {
-        buckets::change(draft, bucket.id, BucketChange::ObjectLock { default })?;
+        buckets::change(transaction, bucket.id, BucketChange::ObjectLock { default })?;
     }
     if allows_customer_keys == Some(false) {
-        buckets::change(draft, bucket.id, BucketChange::Encryption { default: None, allows_customer_keys })?;
+        buckets::change(transaction, bucket.id, BucketChange::Encryption { default: None, allows_customer_keys })?;
     }
     Ok(())
 }
 
-/// Lists the buckets whose objects may have been overwritten, or written without their retention or with an unknown key.
-pub(super) fn report_late_guards(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
+/// Reports the buckets that accepted writes before this cell learned of their guards. Their objects may have been
+/// overwritten, or written without the default retention or with SSE-C.
+pub(super) fn report_late_guards(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    new_restrictions: &Restrictions,
+) -> ApplyResult<()> {
     let mut items = Vec::new();
     for guard in [Guard::Versioning, Guard::DefaultRetention, Guard::BlockCustomerKeys] {
-        items.extend(guard.buckets(new).map(|(name, _)| Item::new(ItemKind::ObjectProtection, name)));
+        items.extend(
+            guard.buckets(new_restrictions).map(|(name, _)| ConfigItem::new(ConfigItemKind::ObjectProtection, name)),
+        );
     }
-    items.extend(Guard::DefaultRetention.buckets(new).map(|(name, _)| Item::new(ItemKind::ObjectLocks, name)));
-    Ok(objects::pause(draft, account, items)?)
+
+    items.extend(
+        Guard::DefaultRetention
+            .buckets(new_restrictions)
+            .map(|(name, _)| ConfigItem::new(ConfigItemKind::ObjectLocks, name)),
+    );
+
+    Ok(objects::pause(transaction, account, items)?)
 }
 
-/// Records the guards that the command has switched on or off. `before` is the bucket's record before the command.
-fn track_guards(draft: &mut Draft<'_>, name: &str, before: &Bucket) -> Decision<()> {
-    let epoch = restrictions::recording_epoch(draft.view(), before.owner)?;
-    let Some(epoch) = epoch.filter(|_| draft.cell_format >= V15 && !before.owner.is_reserved()) else { return Ok(()) };
+/// Records the guards that the command has enabled or disabled. `old_bucket` is the bucket's record before the command.
+fn track_guards(transaction: &mut Transaction<'_>, name: &str, old_bucket: &Bucket) -> ApplyResult<()> {
+    let epoch = restrictions::recording_epoch(transaction.view(), old_bucket.owner)?;
+    let Some(epoch) = epoch.filter(|_| transaction.cell_format >= V15 && !old_bucket.owner.is_reserved()) else {
+        return Ok(());
+    };
 
-    let after = draft.get(&keys::buckets::by_name(name))?.ok_or(Refusal::NoSuchBucket)?;
-    let old_access = keys::buckets::access(before.id).get(draft.view())?.unwrap_or_default();
-    let new_access = draft.get(&keys::buckets::access(before.id))?.unwrap_or_default();
-    let now = draft.time();
+    let new_bucket = transaction.get(&keys::buckets::by_name(name))?.ok_or(Rejection::NoSuchBucket)?;
+    let old_access = keys::buckets::access(old_bucket.id).get(transaction.view())?.unwrap_or_default();
+    let new_access = transaction.get(&keys::buckets::access(old_bucket.id))?.unwrap_or_default();
+    let now = transaction.time();
 
     for guard in Guard::ALL {
-        let is_on = guard.is_on(&after, &new_access);
-        let has_new_period = guard == Guard::DefaultRetention && after.mode.object_lock != before.mode.object_lock;
-        if has_new_period || is_on != guard.is_on(before, &old_access) {
-            update(draft, before.owner, |record| guard.set(record, name, is_on, epoch, now))?;
+        let is_on = guard.is_on(&new_bucket, &new_access);
+        let has_new_period =
+            guard == Guard::DefaultRetention && new_bucket.mode.object_lock != old_bucket.mode.object_lock;
+        if has_new_period || is_on != guard.is_on(old_bucket, &old_access) {
+            update(transaction, old_bucket.owner, |account_restrictions| {
+                guard.set(account_restrictions, name, is_on, epoch, now)
+            })?;
         }
     }
+
     Ok(())
 }
 
-fn current_changes(draft: &Draft<'_>, account: AccountId, selected: &Restrictions) -> Decision<Withdrawals> {
-    let all = restrictions::of(draft.view(), account)?.merge(selected);
-    Ok(Withdrawals::new(&attributes::without_replaced(selected, &all)))
+fn current_changes(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    selected_restrictions: &Restrictions,
+) -> ApplyResult<Withdrawals> {
+    let all_restrictions = restrictions::load(transaction.view(), account)?.merge(selected_restrictions);
+    Ok(Withdrawals::new(&attributes::without_replaced(selected_restrictions, &all_restrictions)))
 }
 
-/// The time of creation distinguishes the bucket from others that have had its name.
+/// Returns the scope (key) under which a bucket setting is recorded. It includes the creation time, to distinguish the
+/// bucket from others that have had the same name.
 fn scope(name: &str, bucket: &Bucket, setting: &str) -> String {
     format!("bucket {name} {}{setting}", bucket.created.0)
 }
 
-fn record(draft: &mut Draft<'_>, account: AccountId, scope: String, value: &impl Serialize) -> Result<(), StoreError> {
-    if draft.cell_format < V15 || account.is_reserved() {
+fn record_setting(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    scope: String,
+    value: &impl Serialize,
+) -> Result<(), StoreError> {
+    if transaction.cell_format < V15 || account.is_reserved() {
         return Ok(());
     }
 
-    let what = serde_json::to_string(value).expect("plain data");
-    impose(draft, account, [Subject::Denial { scope, what }])
+    let json = serde_json::to_string(value).expect("a setting can always be serialized");
+    impose(transaction, account, [Restriction::Denial { scope, description: json }])
 }
 
-fn latest<T: DeserializeOwned>(changes: &Withdrawals, scope: &str) -> Option<T> {
+fn latest_value<T: DeserializeOwned>(changes: &Withdrawals, scope: &str) -> Option<T> {
     changes.denials(scope).find_map(|value| serde_json::from_str(value).ok())
 }

@@ -1,74 +1,95 @@
-//! Records the restrictions that follow from reusing the name of a bucket, a queue or a topic.
+//! Records the restrictions (withdrawals of access) that follow from reusing the name of a deleted bucket, queue or
+//! topic.
 
 use super::rows::ItemRow;
 use crate::{
-    apply::draft::Draft,
+    apply::transaction::Transaction,
     format,
     keys::{self, buckets},
     record::Bucket,
     restrictions::{
-        self, Item, ItemKind, StoredRestriction, attributes::OF_RESOURCE, grants::Filter, predecessors, withdrawals,
+        self, ConfigItem, ConfigItemKind, StoredRestriction, attributes::RESOURCE_TAGS_SUFFIX,
+        grants::RestrictionFilter, predecessors, withdrawals,
     },
 };
-use bulkhead_model::{AccountId, restrictions::Subject};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{AccountId, restrictions::Restriction};
+use bulkhead_raft_store::StoreError;
 
-/// Precedes the scope of the grants that a deleted bucket or queue had.
-pub const DELETED: &str = "deleted ";
-/// Among those grants, shows that the bucket may have lacked the default blocks of ACLs and public access.
-pub const OWN_SETTINGS: &str = "own settings";
+/// The grants of a deleted bucket or queue are recorded under the resource's scope (its kind and name) with this
+/// prefix.
+pub const DELETED_SCOPE_PREFIX: &str = "deleted ";
+/// A placeholder that is recorded among the grants of a deleted bucket. It indicates that the bucket may have allowed
+/// ACLs or public access, which a new bucket blocks by default.
+pub const CUSTOM_SETTINGS: &str = "own settings";
 
-/// The owners and scopes of the resources that the command has created.
-pub(super) fn created(draft: &Draft<'_>, rows: &[ItemRow]) -> Result<Vec<(AccountId, String)>, StoreError> {
-    let mut created = Vec::new();
-    for ((family, key), value) in draft.writes() {
+/// Returns the owner and the scope, such as `bucket photos`, of each resource that the command has created.
+pub(super) fn created_resources(
+    transaction: &Transaction<'_>,
+    rows: &[ItemRow],
+) -> Result<Vec<(AccountId, String)>, StoreError> {
+    let mut resources = Vec::new();
+    for ((family, key), value) in transaction.writes() {
         if *family == buckets::FAMILY
             && buckets::is_by_name(key)
             && let Some(bucket) = value
-            && draft.stored(*family, key)?.is_none()
+            && transaction.get_raw_before(*family, key)?.is_none()
         {
-            created.push((format::decode::<Bucket>(bucket)?.owner, format!("bucket {}", buckets::name(&key[1..])?)));
+            resources
+                .push((format::decode::<Bucket>(bucket)?.owner, format!("bucket {}", buckets::parse_name(&key[1..])?)));
         }
     }
-    for row in rows.iter().filter(|row| matches!(row.item.kind, ItemKind::Queue | ItemKind::Topic)) {
-        if draft.stored(row.family, &row.key)?.is_none() {
-            let kind = if row.item.kind == ItemKind::Queue { "queue" } else { "topic" };
-            created.push((row.account, format!("{kind} {}", String::from_utf8_lossy(&row.item.name))));
+
+    for row in rows.iter().filter(|row| matches!(row.item.kind, ConfigItemKind::Queue | ConfigItemKind::Topic)) {
+        if transaction.get_raw_before(row.family, &row.key)?.is_none() {
+            let kind = if row.item.kind == ConfigItemKind::Queue { "queue" } else { "topic" };
+            resources.push((row.account, format!("{kind} {}", String::from_utf8_lossy(&row.item.name))));
         }
     }
-    Ok(created)
+
+    Ok(resources)
 }
 
-/// A `new` resource lacks the grants of a deleted one with its name, which must not come back in its place. Returns the
-/// subjects to impose (true) or lift.
-pub(super) fn withdraw(
-    draft: &mut Draft<'_>,
+/// Withdraws the grants of a deleted resource that had the same name as `new_resource`, so that a restore cannot apply
+/// them to the new resource. Returns the restrictions to add (true) or remove (false).
+pub(super) fn withdraw_predecessor_grants(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
-    new: &str,
-) -> Result<Vec<(Subject, bool)>, StoreError> {
+    new_resource: &str,
+) -> Result<Vec<(Restriction, bool)>, StoreError> {
     let mut changes = Vec::new();
-    let record = restrictions::of(draft.view(), account)?;
-    for subject in record.imposed() {
-        if subject.scope() == Some(&format!("{new} sources")) {
-            changes.push((subject.clone(), false));
-        } else if let Some(copy) = predecessors::copy(subject, new).filter(|_| !new.starts_with("topic "))
-            && !predecessors::is_new_exception(&record, &copy)
-            && let Some(original) = draft.get(&keys::restrictions::entry(account, subject))?
+    let all_restrictions = restrictions::load(transaction.view(), account)?;
+    for restriction in all_restrictions.imposed() {
+        if restriction.scope() == Some(&format!("{new_resource} sources")) {
+            changes.push((restriction.clone(), false));
+        } else if let Some(copied_restriction) =
+            predecessors::to_predecessor(restriction, new_resource).filter(|_| !new_resource.starts_with("topic "))
+            && !predecessors::is_new_exception(&all_restrictions, &copied_restriction)
+            && let Some(original) = transaction.get(&keys::restrictions::entry(account, restriction))?
         {
-            draft.put(keys::restrictions::entry(account, &copy), &StoredRestriction { subject: copy, ..original });
+            transaction.put(
+                keys::restrictions::entry(account, &copied_restriction),
+                &StoredRestriction { subject: copied_restriction, ..original },
+            );
         }
 
-        if let Subject::Grant { scope, what } = subject
-            && let Some(scope) = scope.strip_prefix(DELETED)
-            && scope.trim_end_matches(OF_RESOURCE) == new
+        if let Restriction::Grant { scope, description: statement } = restriction
+            && let Some(scope) = scope.strip_prefix(DELETED_SCOPE_PREFIX)
+            && scope.trim_end_matches(RESOURCE_TAGS_SUFFIX) == new_resource
         {
-            let grant = Subject::Grant { scope: scope.into(), what: what.clone() };
-            let mut defaults = Filter::default();
-            if let Some(name) = new.strip_prefix("bucket ").filter(|_| what == OWN_SETTINGS) {
-                defaults.apply(draft, account, &Item::new(ItemKind::BucketAccess, name), None)?;
+            let grant = Restriction::Grant { scope: scope.into(), description: statement.clone() };
+            let mut default_filter = RestrictionFilter::default();
+            if let Some(name) = new_resource.strip_prefix("bucket ").filter(|_| statement == CUSTOM_SETTINGS) {
+                default_filter.apply(
+                    transaction,
+                    account,
+                    &ConfigItem::new(ConfigItemKind::BucketAccess, name),
+                    None,
+                )?;
             }
-            changes.extend(withdrawals::between(&[grant].into(), &defaults.seen));
+
+            changes.extend(withdrawals::diff(&[grant].into(), &default_filter.observed_subjects));
         }
     }
+
     Ok(changes)
 }

@@ -1,67 +1,84 @@
-//! Applies restrictions to the rows that a step of a rewind has brought back.
+//! Applies restrictions (recorded withdrawals of access) to the rows that a step of a rewind has restored, so that the
+//! rewind does not bring back revoked access.
 
 use super::{filter_for, pause_deliveries, report_forgotten_denials, restrict_rows, rows::ItemRow};
 use crate::{
-    apply::draft::Draft,
+    apply::transaction::Transaction,
     format,
     identity::Identity,
     keys,
-    restrictions::{self, ItemKind, grants::Filter, guards},
+    restrictions::{self, ConfigItemKind, grants::RestrictionFilter, guards},
     rewind,
 };
-use bulkhead_model::{AccountId, Timestamp, restrictions::Subject};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
+use bulkhead_raft_store::StoreError;
 
-pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow]) -> Result<(), StoreError> {
-    let Some(rewind) = draft.get(&keys::undo::rewind(account))? else { return Ok(()) };
-    let mut since = restrictions::since(draft.view(), account, rewind.target.at)?;
-    if since.get(&Subject::Forgotten).is_some() {
-        present_denials(draft, rows)?.for_each(|denial| since.impose(denial, draft.time()));
-        // Those of deleted resources are unknown.
-        report_forgotten_denials(draft, account);
-    }
-
-    let mut filter = filter_for(draft, account, &guards::with_wider_blocks(&since, rewind.target.at))?;
-    filter.rewound_to = Some(rewind.target.at);
-    let members = unchanged_members(draft, account, rows, rewind.target.at)?;
-    restrict_rows(draft, &[rows, &members].concat(), filter)?;
-    pause_deliveries(draft, rows)
-}
-
-/// The denials that the rows had before the command.
-fn present_denials(draft: &Draft<'_>, rows: &[ItemRow]) -> Result<impl Iterator<Item = Subject> + use<>, StoreError> {
-    let unchanged = Draft::new(draft.view(), draft.cell.clone(), draft.capacity);
-    let mut present = Filter::default();
-    for ItemRow { account, item, family, key } in rows {
-        present.apply(&unchanged, *account, item, draft.stored(*family, key)?)?;
-    }
-    Ok(present.seen.into_iter().filter(|subject| matches!(subject, Subject::Denial { .. })))
-}
-
-/// The users that name one of the groups in `rows` and are the same as at the time `target`. The rewind does not write
-/// them, but the name may now refer to another group.
-fn unchanged_members(
-    draft: &Draft<'_>,
+pub(super) fn restrict(
+    transaction: &mut Transaction<'_>,
     account: AccountId,
     rows: &[ItemRow],
-    target: Timestamp,
+) -> Result<(), StoreError> {
+    let Some(rewind) = transaction.get(&keys::undo::rewind(account))? else { return Ok(()) };
+    let mut recent_restrictions = restrictions::load_since(transaction.view(), account, rewind.target.at)?;
+    if recent_restrictions.get(&Restriction::Forgotten).is_some() {
+        denials_before_command(transaction, rows)?
+            .for_each(|denial| recent_restrictions.impose(denial, transaction.time()));
+        // Some restrictions were dropped for lack of space. The `Deny` statements of existing resources were just
+        // recovered from their rows, but those of deleted resources are lost, so report this to the operator.
+        report_forgotten_denials(transaction, account);
+    }
+
+    let mut filter =
+        filter_for(transaction, account, &guards::with_wider_blocks(&recent_restrictions, rewind.target.at))?;
+    filter.rewound_to = Some(rewind.target.at);
+    let members = unchanged_members(transaction, account, rows, rewind.target.at)?;
+    restrict_rows(transaction, &[rows, &members].concat(), filter)?;
+    pause_deliveries(transaction, rows)
+}
+
+/// Returns the `Deny` statements and blocks that the rows contained before the command.
+fn denials_before_command(
+    transaction: &Transaction<'_>,
+    rows: &[ItemRow],
+) -> Result<impl Iterator<Item = Restriction> + use<>, StoreError> {
+    let state_before = Transaction::new(transaction.view(), transaction.cell.clone(), transaction.capacity);
+    let mut filter = RestrictionFilter::default();
+    for ItemRow { account, item, family, key } in rows {
+        filter.apply(&state_before, *account, item, transaction.get_raw_before(*family, key)?)?;
+    }
+    Ok(filter.observed_subjects.into_iter().filter(|restriction| matches!(restriction, Restriction::Denial { .. })))
+}
+
+/// Returns the users that belong to one of the groups in `rows` and are unchanged since `target_time`. The rewind does
+/// not write these users, but they must be checked too, because the name of their group may now refer to a different
+/// group.
+fn unchanged_members(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    rows: &[ItemRow],
+    target_time: Timestamp,
 ) -> Result<Vec<ItemRow>, StoreError> {
-    let groups: Vec<_> = rows.iter().filter(|row| row.item.kind == ItemKind::Group).map(|row| &row.item.name).collect();
+    let groups: Vec<_> =
+        rows.iter().filter(|row| row.item.kind == ConfigItemKind::Group).map(|row| &row.item.name).collect();
     if groups.is_empty() {
         return Ok(Vec::new());
     }
     let is_rewound = |name: &String| groups.iter().any(|group| group.eq_ignore_ascii_case(name.as_bytes()));
 
     let mut members = Vec::new();
-    for row in ItemRow::all(draft, account)?.into_iter().filter(|row| row.item.kind == ItemKind::User) {
+    for row in ItemRow::all(transaction, account)?.into_iter().filter(|row| row.item.kind == ConfigItemKind::User) {
         let name = String::from_utf8_lossy(&row.item.name);
-        if let [Some(then), Some(now)] =
-            rewind::identity(draft.view(), account, (keys::tags::AccountTag::User as u8, &name), target)?
-            && then == now
-            && format::decode::<Identity>(&now)?.groups.iter().any(is_rewound)
+        if let [Some(past_value), Some(current_value)] = rewind::identity_values(
+            transaction.view(),
+            account,
+            (keys::tags::AccountTag::User as u8, &name),
+            target_time,
+        )? && past_value == current_value
+            && format::decode::<Identity>(&current_value)?.groups.iter().any(is_rewound)
         {
             members.push(row);
         }
     }
+
     Ok(members)
 }

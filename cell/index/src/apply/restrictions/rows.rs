@@ -1,118 +1,135 @@
-//! Finds the rows that grant access, send data or delete it.
+//! Maps between an account's configuration items and the index rows that store them. It covers the items that grant
+//! access, send data or delete data.
 
 use crate::{
-    apply::draft::Draft,
+    apply::transaction::Transaction,
     copy,
     keys::{
-        accounts, buckets, credentials, identities,
+        accounts, buckets, credentials, entry_with_prefix, identities,
         tags::{AccountTag, BucketTag, CredentialTag},
-        within,
     },
-    restrictions::{Item, ItemKind},
+    restrictions::{ConfigItem, ConfigItemKind},
 };
 use bulkhead_model::AccountId;
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_raft_store::{Family, StoreError};
 
-/// Policies and groups come before the identities that inherit from them.
-const OF_ACCOUNT: [(AccountTag, ItemKind); 9] = [
-    (AccountTag::Policy, ItemKind::Policy),
-    (AccountTag::Group, ItemKind::Group),
-    (AccountTag::User, ItemKind::User),
-    (AccountTag::Role, ItemKind::Role),
-    (AccountTag::Provider, ItemKind::Provider),
-    (AccountTag::NamedKey, ItemKind::KmsKey),
-    (AccountTag::Alias, ItemKind::Alias),
-    (AccountTag::Queue, ItemKind::Queue),
-    (AccountTag::Topic, ItemKind::Topic),
+/// Policies and groups are listed first, because they must be processed before the users and roles that inherit from
+/// them.
+const ACCOUNT_ITEMS: [(AccountTag, ConfigItemKind); 9] = [
+    (AccountTag::Policy, ConfigItemKind::Policy),
+    (AccountTag::Group, ConfigItemKind::Group),
+    (AccountTag::User, ConfigItemKind::User),
+    (AccountTag::Role, ConfigItemKind::Role),
+    (AccountTag::Provider, ConfigItemKind::Provider),
+    (AccountTag::NamedKey, ConfigItemKind::KmsKey),
+    (AccountTag::Alias, ConfigItemKind::Alias),
+    (AccountTag::Queue, ConfigItemKind::Queue),
+    (AccountTag::Topic, ConfigItemKind::Topic),
 ];
-const OF_BUCKET: [(BucketTag, ItemKind); 6] = [
-    (BucketTag::Logging, ItemKind::Logging),
-    (BucketTag::Tags, ItemKind::BucketTags),
-    (BucketTag::Notifications, ItemKind::Notifications),
-    (BucketTag::Access, ItemKind::BucketAccess),
-    (BucketTag::Replication, ItemKind::Replication),
-    (BucketTag::Lifecycle, ItemKind::Lifecycle),
+const BUCKET_ITEMS: [(BucketTag, ConfigItemKind); 6] = [
+    (BucketTag::Logging, ConfigItemKind::Logging),
+    (BucketTag::Tags, ConfigItemKind::BucketTags),
+    (BucketTag::Notifications, ConfigItemKind::Notifications),
+    (BucketTag::Access, ConfigItemKind::BucketAccess),
+    (BucketTag::Replication, ConfigItemKind::Replication),
+    (BucketTag::Lifecycle, ConfigItemKind::Lifecycle),
 ];
-/// The length of a tag and an account.
-const ACCOUNT_PREFIX: usize = 9;
+/// The length of the one-byte row type and the account id at the start of a key.
+const ACCOUNT_PREFIX_LEN: usize = 9;
 
 #[derive(Clone)]
 pub(super) struct ItemRow {
     pub account: AccountId,
-    pub item: Item,
+    pub item: ConfigItem,
     pub family: Family,
     pub key: Vec<u8>,
 }
 
 impl ItemRow {
-    /// `None` for other kinds of rows.
-    pub fn at(draft: &Draft<'_>, family: Family, key: &[u8]) -> Result<Option<Self>, StoreError> {
+    /// Identifies the item that a row stores. Returns `None` for other kinds of rows.
+    pub fn from_key(transaction: &Transaction<'_>, family: Family, key: &[u8]) -> Result<Option<Self>, StoreError> {
         let row = |account, item| Self { account, item, family, key: key.to_vec() };
         if family == accounts::FAMILY
-            && let Some((_, kind)) = OF_ACCOUNT.iter().find(|(tag, _)| AccountTag::of(key) == Some(*tag))
+            && let Some((_, kind)) = ACCOUNT_ITEMS.iter().find(|(row_type, _)| AccountTag::of(key) == Some(*row_type))
         {
-            return Ok(Some(row(account_of(key)?, Item::new(*kind, &key[ACCOUNT_PREFIX..]))));
+            return Ok(Some(row(parse_account(key)?, ConfigItem::new(*kind, &key[ACCOUNT_PREFIX_LEN..]))));
         }
+
         if family == buckets::FAMILY
-            && let Some((_, kind)) = OF_BUCKET.iter().find(|(tag, _)| BucketTag::of(key) == Some(*tag))
+            && let Some((_, kind)) = BUCKET_ITEMS.iter().find(|(row_type, _)| BucketTag::of(key) == Some(*row_type))
         {
-            let state = draft.now_or_before(&buckets::state(buckets::id(&key[1..])?))?;
-            return Ok(state.map(|state| row(state.owner, Item::new(*kind, state.name))));
+            let state = transaction.get_or_previous(&buckets::state(buckets::parse_id(&key[1..])?))?;
+            return Ok(state.map(|state| row(state.owner, ConfigItem::new(*kind, state.name))));
         }
+
         if family == credentials::FAMILY && CredentialTag::of(key) == Some(CredentialTag::UserKey) {
-            let credential = draft.now_or_before(&credentials::by_key(&credentials::access_key(&key[1..])?))?;
-            return Ok(credential.map(|credential| row(credential.account, Item::new(ItemKind::AccessKey, &key[1..]))));
+            let credential =
+                transaction.get_or_previous(&credentials::by_key(&credentials::parse_access_key(&key[1..])?))?;
+            return Ok(credential
+                .map(|credential| row(credential.account, ConfigItem::new(ConfigItemKind::AccessKey, &key[1..]))));
         }
+
         Ok(None)
     }
 
-    /// `None` if the account no longer has the item's bucket.
-    pub fn of(draft: &Draft<'_>, account: AccountId, item: Item) -> Result<Option<Self>, StoreError> {
-        if let Some((tag, _)) = OF_ACCOUNT.iter().find(|(_, kind)| *kind == item.kind) {
-            let key = [accounts::of_kind(*tag, account), item.name.clone()].concat();
+    /// Locates the row of an item. Returns `None` if the item has no row, or the account no longer has the item's
+    /// bucket.
+    pub fn for_item(
+        transaction: &Transaction<'_>,
+        account: AccountId,
+        item: ConfigItem,
+    ) -> Result<Option<Self>, StoreError> {
+        if let Some((row_type, _)) = ACCOUNT_ITEMS.iter().find(|(_, kind)| *kind == item.kind) {
+            let key = [accounts::kind_prefix(*row_type, account), item.name.clone()].concat();
             return Ok(Some(Self { account, item, family: accounts::FAMILY, key }));
         }
+
         if matches!(
             item.kind,
-            ItemKind::KeyDeletion | ItemKind::LateRevocation | ItemKind::ForgottenDenials | ItemKind::NewerBackup
+            ConfigItemKind::KeyDeletion
+                | ConfigItemKind::LateRevocation
+                | ConfigItemKind::ForgottenDenials
+                | ConfigItemKind::NewerBackup
         ) {
             return Ok(None);
         }
-        if item.kind == ItemKind::AccessKey {
-            let key = identities::user_key(&credentials::access_key(&item.name)?).key;
+
+        if item.kind == ConfigItemKind::AccessKey {
+            let key = identities::user_key(&credentials::parse_access_key(&item.name)?).key;
             return Ok(Some(Self { account, item, family: credentials::FAMILY, key }));
         }
 
-        let name = buckets::name(&item.name)?;
-        let bucket = draft.get(&buckets::by_name(&name))?.filter(|bucket| bucket.owner == account);
-        let tag = OF_BUCKET.iter().find(|(_, kind)| *kind == item.kind);
-        let key = bucket.zip(tag).map(|(bucket, (tag, _))| buckets::setting(*tag, bucket.id, &name));
+        let name = buckets::parse_name(&item.name)?;
+        let bucket = transaction.get(&buckets::by_name(&name))?.filter(|bucket| bucket.owner == account);
+        let row_type = BUCKET_ITEMS.iter().find(|(_, kind)| *kind == item.kind);
+        let key = bucket.zip(row_type).map(|(bucket, (row_type, _))| buckets::setting_key(*row_type, bucket.id, &name));
         Ok(key.map(|key| Self { account, item, family: buckets::FAMILY, key }))
     }
 
-    /// Includes the settings that buckets do not have.
-    pub fn all(draft: &Draft<'_>, account: AccountId) -> Result<Vec<Self>, StoreError> {
+    /// Returns the rows of all items of an account, including bucket settings that are not set.
+    pub fn all(transaction: &Transaction<'_>, account: AccountId) -> Result<Vec<Self>, StoreError> {
         let mut items = Vec::new();
-        let mut cursor = draft.cursor(accounts::FAMILY);
-        for (tag, kind) in OF_ACCOUNT {
-            let prefix = accounts::of_kind(tag, account);
+        let mut cursor = transaction.cursor(accounts::FAMILY);
+        for (row_type, kind) in ACCOUNT_ITEMS {
+            let prefix = accounts::kind_prefix(row_type, account);
             cursor.seek(&prefix)?;
-            while let Some((name, _)) = within(&*cursor, &prefix) {
-                items.push(Item::new(kind, name));
+            while let Some((name, _)) = entry_with_prefix(&*cursor, &prefix) {
+                items.push(ConfigItem::new(kind, name));
                 cursor.advance()?;
             }
         }
-        for (name, _) in copy::buckets(draft.view(), account)? {
-            items.extend(OF_BUCKET.map(|(_, kind)| Item::new(kind, &name)));
+
+        for (name, _) in copy::buckets(transaction.view(), account)? {
+            items.extend(BUCKET_ITEMS.map(|(_, kind)| ConfigItem::new(kind, &name)));
         }
-        for key in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
-            items.push(Item::new(ItemKind::AccessKey, key.as_str()));
+        for key in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
+            items.push(ConfigItem::new(ConfigItemKind::AccessKey, key.as_str()));
         }
-        items.into_iter().filter_map(|item| Self::of(draft, account, item).transpose()).collect()
+        items.into_iter().filter_map(|item| Self::for_item(transaction, account, item).transpose()).collect()
     }
 }
 
-/// The account in a key of the family `accounts`.
-pub(super) fn account_of(key: &[u8]) -> Result<AccountId, StoreError> {
-    accounts::account("a row of an account", key.get(1..ACCOUNT_PREFIX).unwrap_or_default())
+/// Returns the account id in a key of the column family `accounts`.
+pub(super) fn parse_account(key: &[u8]) -> Result<AccountId, StoreError> {
+    accounts::parse_account("a row of an account", key.get(1..ACCOUNT_PREFIX_LEN).unwrap_or_default())
 }

@@ -1,9 +1,14 @@
-//! Ends the role sessions that may have been issued only because a revocation arrived late, and reports the keys
-//! that may have made other changes meanwhile.
+//! Revokes the role sessions that may have been issued only because this cell learned of a revocation late, and reports
+//! the access keys that could still be used in the meantime.
+//!
+//! Revocations are stored as *restrictions*. A revocation is *late* if the cell has served the account without it,
+//! typically because it was *unsent*: not yet copied to the standby at a failover. A *marker* is an entry that records
+//! that some revocation was made in an epoch. It reveals an unsent revocation even if the tenant has repeated it since.
+//! A *gap* is a period whose changes the account lost.
 
-use super::{impose, pause_deliveries, principals, rows::ItemRow, untested_keys};
+use super::{find_unused_condition_keys, impose, pause_deliveries, principals, rows::ItemRow};
 use crate::{
-    apply::draft::Draft,
+    apply::transaction::Transaction,
     copy,
     format::{self, Record},
     identity::{Identity, IdentityKind},
@@ -12,259 +17,334 @@ use crate::{
         restrictions::{entry, paused, unreported},
     },
     restrictions::{
-        self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, gaps,
+        self, CHAINED_SESSIONS, ConfigItem, ConfigItemKind, PausedItem, WEB_SESSIONS, attributes, lost_periods,
         revocations::{self, Revocation},
-        texts, undue,
+        suspect_sessions, texts,
     },
 };
 use bulkhead_model::{
     AccountId, Timestamp,
-    restrictions::{Entry, Restrictions, Subject},
+    restrictions::{Restriction, RestrictionState, Restrictions},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
 const ROLE_ID_PREFIX: &str = "AROA";
 
-/// Call this after the command has applied restrictions to an account that was already in service.
-pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Result<(), StoreError> {
-    let own = restrictions::of(draft.view(), account)?;
-    let mut issuers = restricted_roles_and_providers(draft)?;
-    issuers.extend(repeated(&own, new, Revocation::Trust));
-    issuers.extend(retagged_roles(draft, account, &own, new)?);
+/// Revokes the sessions that `new_restrictions` would have prevented. Call this after the command has applied the
+/// restrictions to an account that the cell was already serving.
+pub(super) fn revoke_wrongly_issued(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    new_restrictions: &Restrictions,
+) -> Result<(), StoreError> {
+    let local_restrictions = restrictions::load(transaction.view(), account)?;
+    let mut issuers = restricted_roles_and_providers(transaction)?;
+    issuers.extend(targets_of_repeated_revocations(&local_restrictions, new_restrictions, Revocation::Trust));
+    issuers.extend(retagged_roles(transaction, account, &local_restrictions, new_restrictions)?);
 
-    let scopes = repeated(&without_labels(draft, account, own.clone())?, new, Revocation::Other);
+    let scopes = targets_of_repeated_revocations(
+        &without_unused_tags(transaction, account, local_restrictions.clone())?,
+        new_restrictions,
+        Revocation::Other,
+    );
+
     if scopes.iter().any(|scope| scope.starts_with("provider ")) {
         issuers.insert(WEB_SESSIONS.into());
     }
-    for key in restricted_keys(draft, account, &scopes)?.into_iter().chain(repeated(&own, new, Revocation::Key)) {
-        report(draft, account, &key);
+
+    for key in restricted_keys(transaction, account, &scopes)?.into_iter().chain(targets_of_repeated_revocations(
+        &local_restrictions,
+        new_restrictions,
+        Revocation::Key,
+    )) {
+        report(transaction, account, &key);
         issuers.insert(key);
     }
-    let since = missing_since(draft, account, new)?;
-    // A key that was deleted meanwhile no longer shows whose permissions it had.
-    for (subject, entry) in own.entries() {
-        if let Subject::DeletedKey(key) = subject
+
+    let since = missing_since(transaction, account, new_restrictions)?;
+    // Also revoke the sessions obtained with keys that were deleted in the meantime. The user of a deleted key is
+    // unknown, so the late revocation may have applied to it.
+    for (restriction, entry) in local_restrictions.entries() {
+        if let Restriction::DeletedKey(key) = restriction
             && entry.imposed > since
-            && first_marker(new, Revocation::Other).is_some()
+            && first_marker_time(new_restrictions, Revocation::Other).is_some()
         {
             issuers.insert(key.to_string());
         }
     }
-    if has_late_revocation(new) {
-        hold_back_new_access(draft, account, since)?;
 
-        let late = new.merge(&revocations::repetitions(&own, new));
-        principals::report_late(draft, account, &texts::expand(&late, &own))?;
-    }
-    // The link of a role does not record which session of a user has assumed that role.
-    if new.imposed().any(|subject| matches!(subject, Subject::Session(_) | Subject::Links(_))) {
-        issuers.insert(undue::USER_SESSIONS.into());
+    if has_late_revocation(new_restrictions) {
+        flag_new_access(transaction, account, since)?;
+
+        let late_restrictions =
+            new_restrictions.merge(&revocations::repeated_revocations(&local_restrictions, new_restrictions));
+        principals::report_late(transaction, account, &texts::expand(&late_restrictions, &local_restrictions))?;
     }
 
-    let is_of_role = |scope: &String| scope.starts_with(ROLE_ID_PREFIX) || scope.starts_with("policy ");
-    if issuers.contains(CHAINED_SESSIONS) || scopes.iter().any(is_of_role) {
-        issuers.insert(undue::LINKS_OF_ROLES.into());
+    // If a session was revoked late, revoke all role sessions obtained with user sessions. A role's share link does not
+    // record which user session assumed the role.
+    if new_restrictions
+        .imposed()
+        .any(|restriction| matches!(restriction, Restriction::Session(_) | Restriction::Links(_)))
+    {
+        issuers.insert(suspect_sessions::USER_SESSIONS.into());
+    }
+
+    let is_role_scope = |scope: &String| scope.starts_with(ROLE_ID_PREFIX) || scope.starts_with("policy ");
+    if issuers.contains(CHAINED_SESSIONS) || scopes.iter().any(is_role_scope) {
+        issuers.insert(suspect_sessions::LINKS_OF_ROLES.into());
     }
     if issuers.is_empty() {
         return Ok(());
     }
 
-    // A token does not record the whole chain of roles that led to it.
+    // Also revoke all sessions obtained by role chaining, because a token does not record the whole chain of roles that
+    // led to it.
     issuers.insert(CHAINED_SESSIONS.into());
-    report(draft, account, CHAINED_SESSIONS);
+    report(transaction, account, CHAINED_SESSIONS);
 
-    draft.put(unreported(account), &());
-    impose(draft, account, issuers.iter().flat_map(|issuer| undue::subjects(issuer, since)))
+    transaction.put(unreported(account), &());
+    impose(transaction, account, issuers.iter().flat_map(|issuer| suspect_sessions::subjects(issuer, since)))
 }
 
-/// Leaves out the changes of tags that no policy of the account tests.
-fn without_labels(draft: &Draft<'_>, account: AccountId, all: Restrictions) -> Result<Restrictions, StoreError> {
-    let key = |subject: &Subject| attributes::key(subject, attributes::OF_RESOURCE);
-    let mut labels = untested_keys(draft, account, all.entries().filter_map(|(subject, _)| key(subject)).collect())?;
-    labels.retain(|key| !restrictions::requests::is_tested_by_sessions(&all, key));
-    Ok(all.filter(|subject, _| key(subject).is_none_or(|key| !labels.contains(&key))))
+/// Returns the restrictions without the changes of tags that occur in no policy condition of the account.
+fn without_unused_tags(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    all_restrictions: Restrictions,
+) -> Result<Restrictions, StoreError> {
+    let condition_key_of =
+        |restriction: &Restriction| attributes::condition_key(restriction, attributes::RESOURCE_TAGS_SUFFIX);
+    let mut unused_tag_keys = find_unused_condition_keys(
+        transaction,
+        account,
+        all_restrictions.entries().filter_map(|(restriction, _)| condition_key_of(restriction)).collect(),
+    )?;
+
+    unused_tag_keys.retain(|key| !restrictions::requests::is_tested_by_sessions(&all_restrictions, key));
+    Ok(all_restrictions
+        .filter(|restriction, _| condition_key_of(restriction).is_none_or(|key| !unused_tag_keys.contains(&key))))
 }
 
-pub(super) fn has_late_revocation(new: &Restrictions) -> bool {
-    new.imposed().any(is_marker)
+pub(super) fn has_late_revocation(new_restrictions: &Restrictions) -> bool {
+    new_restrictions.imposed().any(is_marker)
 }
 
-fn is_marker(subject: &Subject) -> bool {
-    Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Session(_) | Subject::Links(_))
+fn is_marker(restriction: &Restriction) -> bool {
+    Revocation::from_marker(restriction).is_some()
+        || matches!(restriction, Restriction::Session(_) | Restriction::Links(_))
 }
 
-/// The time of the first new entry, or of the last recovery if the other cell went on serving after that.
-/// The recovery also counts by this cell's clock, which has dated the sessions.
-fn missing_since(draft: &Draft<'_>, account: AccountId, new: &Restrictions) -> Result<Timestamp, StoreError> {
-    let losses = restrictions::losses(draft.view(), account)?;
-    let recovered = losses.map(|loss| loss.entry.imposed.min(loss.applied)).max();
+/// Returns the time since which the cell has been missing `new_restrictions`: the time of their first entry or of the
+/// last recovery, whichever is earlier. The recovery is earlier if the old cell continued to serve after it. Its time
+/// on this cell's clock is considered too, because the sessions were timestamped with that clock.
+fn missing_since(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    new_restrictions: &Restrictions,
+) -> Result<Timestamp, StoreError> {
+    let losses = restrictions::losses(transaction.view(), account)?;
+    let recovered_at = losses.map(|loss| loss.entry.imposed.min(loss.applied_at)).max();
 
-    // The values of tags can be backdated.
-    let changes = new.entries().filter(|(subject, entry)| !entry.is_lifted && !attributes::is_tag(subject));
-    let imposed = changes.map(|(_, entry)| entry.imposed);
-    Ok(imposed.chain(recovered).min().unwrap_or_default())
+    // Ignore the entries for tags, because their timestamps can be backdated.
+    let changes =
+        new_restrictions.entries().filter(|(restriction, entry)| !entry.is_lifted && !attributes::is_tag(restriction));
+    let imposed_times = changes.map(|(_, entry)| entry.imposed);
+    Ok(imposed_times.chain(recovered_at).min().unwrap_or_default())
 }
 
-/// When a copy with the restrictions `own` is activated, returns those that the account may have lacked since an
-/// earlier recovery. The sessions of that time are valid in every cell.
-pub(super) fn missed_before_activation(own: &Restrictions, known: &Restrictions) -> Restrictions {
-    let new = known.unknown_to(own);
+/// Called when a copy that has `local_restrictions` is activated. Returns the restrictions that the account's previous
+/// cell may have been missing since an earlier recovery. The sessions which that cell issued in the meantime are valid
+/// in this cell too.
+pub(super) fn missed_before_activation(
+    local_restrictions: &Restrictions,
+    directory_restrictions: &Restrictions,
+) -> Restrictions {
+    let new_restrictions = directory_restrictions.missing_from(local_restrictions);
 
-    // The last gap is that of this activation.
-    let mut unseen = gaps(&new);
-    unseen.pop();
-    let last_own = gaps(own).last().map(|gap| *gap.end());
-    let was_missed = |at| Some(at) <= last_own || unseen.iter().any(|gap| gap.contains(&at));
-    let mut missed = new.filter(|subject, entry| !subject.is_loss() && was_missed(entry.imposed));
+    // Ignore the last gap, which this activation itself causes.
+    let mut unknown_gaps = lost_periods(&new_restrictions);
+    unknown_gaps.pop();
+    let last_local_gap_end = lost_periods(local_restrictions).last().map(|gap| *gap.end());
+    let was_missed = |time| Some(time) <= last_local_gap_end || unknown_gaps.iter().any(|gap| gap.contains(&time));
+    let mut missed_restrictions =
+        new_restrictions.filter(|restriction, entry| !restriction.is_loss() && was_missed(entry.imposed));
 
-    // This copy may itself have had unsent revocations.
-    for gap in unseen {
-        let unsent = own.entries().filter(|(_, entry)| entry.imposed >= *gap.start());
-        let markers = unsent.filter(|(subject, _)| is_marker(subject));
-        let entry = Entry { imposed: *gap.start(), is_lifted: false };
-        missed = missed.merge(&Vec::from_iter(markers.map(|(subject, _)| (subject.clone(), entry))).into());
+    // This copy may contain revocations that never reached the cell which served the account during those gaps. Add
+    // their markers too.
+    for gap in unknown_gaps {
+        let unsent_entries = local_restrictions.entries().filter(|(_, entry)| entry.imposed >= *gap.start());
+        let markers = unsent_entries.filter(|(restriction, _)| is_marker(restriction));
+        let entry = RestrictionState { imposed: *gap.start(), is_lifted: false };
+        missed_restrictions = missed_restrictions
+            .merge(&Vec::from_iter(markers.map(|(restriction, _)| (restriction.clone(), entry))).into());
     }
-    missed
+
+    missed_restrictions
 }
 
-pub(super) fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {
-    let item = Item::new(ItemKind::LateRevocation, key);
-    draft.put(paused(account, &item), &Paused(item));
+pub(super) fn report(transaction: &mut Transaction<'_>, account: AccountId, key: &str) {
+    let item = ConfigItem::new(ConfigItemKind::LateRevocation, key);
+    transaction.put(paused(account, &item), &PausedItem(item));
 }
 
-/// Somebody who had lost access may have enabled keys, or created keys, webhooks or replication rules.
-fn hold_back_new_access(draft: &mut Draft<'_>, account: AccountId, since: Timestamp) -> Result<(), StoreError> {
-    for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
-        let disabling = draft.get(&entry(account, &Subject::DisabledKey(id.clone())))?;
-        let was_enabled = disabling.is_some_and(|stored| stored.entry.is_lifted && stored.applied > since);
-        if draft.get(&identities::user_key(&id))?.is_some_and(|key| key.created > since || key.is_active && was_enabled)
+/// Reports new or re-enabled access keys, and pauses deliveries. A principal whose access was revoked may have enabled
+/// keys, or created keys, webhooks or replication rules.
+fn flag_new_access(transaction: &mut Transaction<'_>, account: AccountId, since: Timestamp) -> Result<(), StoreError> {
+    for id in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
+        let disabled_entry = transaction.get(&entry(account, &Restriction::DisabledKey(id.clone())))?;
+        let was_reenabled = disabled_entry.is_some_and(|stored| stored.entry.is_lifted && stored.applied_at > since);
+        if transaction
+            .get(&identities::user_key(&id))?
+            .is_some_and(|key| key.created > since || key.is_active && was_reenabled)
         {
-            report(draft, account, id.as_str());
+            report(transaction, account, id.as_str());
         }
     }
-    pause_deliveries(draft, &ItemRow::all(draft, account)?)
+
+    pause_deliveries(transaction, &ItemRow::all(transaction, account)?)
 }
 
-fn first_marker(new: &Restrictions, kind: Revocation) -> Option<Timestamp> {
-    let markers = new.entries().filter(|(subject, _)| Revocation::of_marker(subject) == Some(kind));
+fn first_marker_time(new_restrictions: &Restrictions, kind: Revocation) -> Option<Timestamp> {
+    let markers =
+        new_restrictions.entries().filter(|(restriction, _)| Revocation::from_marker(restriction) == Some(kind));
     markers.map(|(_, entry)| entry.imposed).min()
 }
 
-/// The targets of the revocations that may have repeated an unsent one of the same kind.
-fn repeated(own: &Restrictions, new: &Restrictions, kind: Revocation) -> BTreeSet<String> {
-    let Some(since) = first_marker(new, kind) else { return BTreeSet::new() };
+/// Returns the keys, roles or resources that were revoked in this cell after an unsent revocation of the same kind. The
+/// tenant may have been repeating the unsent revocation.
+fn targets_of_repeated_revocations(
+    local_restrictions: &Restrictions,
+    new_restrictions: &Restrictions,
+    kind: Revocation,
+) -> BTreeSet<String> {
+    let Some(since) = first_marker_time(new_restrictions, kind) else { return BTreeSet::new() };
 
-    own.entries()
+    local_restrictions
+        .entries()
         .filter(|(_, entry)| entry.imposed > since)
-        .filter_map(|(subject, _)| Revocation::of(subject).filter(|(other, _)| *other == kind))
+        .filter_map(|(restriction, _)| {
+            Revocation::from_subject(restriction).filter(|(other_kind, _)| *other_kind == kind)
+        })
         .map(|(_, target)| target.into())
         .collect()
 }
 
-/// The roles with a late change of a tag by which a policy may permit assuming them.
+/// Returns the ids of the roles whose tags were changed late, if a policy condition may use those tags to allow
+/// assuming the role.
 fn retagged_roles(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     account: AccountId,
-    own: &Restrictions,
-    new: &Restrictions,
+    local_restrictions: &Restrictions,
+    new_restrictions: &Restrictions,
 ) -> Result<Vec<String>, StoreError> {
-    let since = first_marker(new, Revocation::Other);
-    let repeated = own.entries().filter(|(_, entry)| since.is_some_and(|since| entry.imposed > since));
+    let since = first_marker_time(new_restrictions, Revocation::Other);
+    let repeated_entries =
+        local_restrictions.entries().filter(|(_, entry)| since.is_some_and(|since| entry.imposed > since));
 
     let mut changes = Vec::new();
-    for (subject, _) in new.entries().chain(repeated) {
-        if let Some((key, (_, id))) = attributes::key(subject, attributes::OF_RESOURCE).zip(Revocation::of(subject))
+    for (restriction, _) in new_restrictions.entries().chain(repeated_entries) {
+        if let Some((key, (_, id))) = attributes::condition_key(restriction, attributes::RESOURCE_TAGS_SUFFIX)
+            .zip(Revocation::from_subject(restriction))
             && id.starts_with(ROLE_ID_PREFIX)
         {
             changes.push((id.to_owned(), format!("resource{key}")));
         }
     }
 
-    let untested = untested_keys(draft, account, changes.iter().map(|(_, key)| key.clone()).collect())?;
-    Ok(changes.into_iter().filter(|(_, key)| !untested.contains(key)).map(|(id, _)| id).collect())
+    let unused_tag_keys =
+        find_unused_condition_keys(transaction, account, changes.iter().map(|(_, key)| key.clone()).collect())?;
+    Ok(changes.into_iter().filter(|(_, key)| !unused_tag_keys.contains(key)).map(|(id, _)| id).collect())
 }
 
-fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>, StoreError> {
+fn restricted_roles_and_providers(transaction: &Transaction<'_>) -> Result<BTreeSet<String>, StoreError> {
     let mut issuers = BTreeSet::new();
-    for ((family, key), value) in draft.writes() {
-        let Some(ItemRow { item, .. }) = ItemRow::at(draft, *family, key)? else { continue };
-        if item.kind == ItemKind::Provider {
+    for ((family, key), value) in transaction.writes() {
+        let Some(ItemRow { item, .. }) = ItemRow::from_key(transaction, *family, key)? else { continue };
+        if item.kind == ConfigItemKind::Provider {
             issuers.insert(WEB_SESSIONS.into());
-        } else if matches!(item.kind, ItemKind::Role | ItemKind::Policy) {
+        } else if matches!(item.kind, ConfigItemKind::Role | ConfigItemKind::Policy) {
             issuers.insert(CHAINED_SESSIONS.into());
         }
 
-        if item.kind == ItemKind::Role
-            && let Some((before, after)) = draft.stored(*family, key)?.zip(value.as_deref())
+        if item.kind == ConfigItemKind::Role
+            && let Some((old_value, new_value)) = transaction.get_raw_before(*family, key)?.zip(value.as_deref())
         {
-            let before: Identity = format::decode(&before)?;
-            let after: Identity = format::decode(after)?;
-            if before.role != after.role {
-                issuers.insert(after.id);
+            let old_role: Identity = format::decode(&old_value)?;
+            let new_role: Identity = format::decode(new_value)?;
+            if old_role.role != new_role.role {
+                issuers.insert(new_role.id);
             }
         }
     }
+
     Ok(issuers)
 }
 
-/// The ids of the access keys that the command has revoked, or whose users it has restricted.
+/// Returns the ids of the access keys that the command has revoked, or whose users it has restricted.
 fn restricted_keys(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     account: AccountId,
     scopes: &BTreeSet<String>,
 ) -> Result<Vec<String>, StoreError> {
     let mut ids = Vec::new();
-    for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
+    for id in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
         let row = identities::user_key(&id);
-        let Some(key) = row.get(draft.view())? else { continue };
-        if is_changed(draft, &row)? || is_restricted(draft, account, scopes, IdentityKind::User, &key.user)? {
+        let Some(key) = row.get(transaction.view())? else { continue };
+        if is_changed(transaction, &row)? || is_restricted(transaction, account, scopes, IdentityKind::User, &key.user)?
+        {
             ids.push(id.to_string());
         }
     }
+
     Ok(ids)
 }
 
-/// Whether the command has changed an identity, or one of its groups or managed policies. Those among `scopes`
-/// count as changed.
+/// Whether the command has changed an identity, or one of its groups or managed policies. Anything listed in `scopes`
+/// counts as changed.
 fn is_restricted(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     account: AccountId,
     scopes: &BTreeSet<String>,
     kind: IdentityKind,
     name: &str,
 ) -> Result<bool, StoreError> {
     let row = identities::identity(account, kind, name);
-    let Some(identity) = row.get(draft.view())? else { return Ok(false) };
+    let Some(identity) = row.get(transaction.view())? else { return Ok(false) };
 
-    let mut found =
-        scopes.contains(&identity.id) || has_other_permissions(draft, account, &identity, draft.get(&row)?)?;
+    let mut is_affected = scopes.contains(&identity.id)
+        || has_changed_permissions(transaction, account, &identity, transaction.get(&row)?)?;
     for policy in &identity.attached {
-        found |= scopes.contains(&format!("policy {}", policy.to_ascii_lowercase()));
-        found |= is_changed(draft, &identities::policy(account, policy))?;
+        is_affected |= scopes.contains(&format!("policy {}", policy.to_ascii_lowercase()));
+        is_affected |= is_changed(transaction, &identities::policy(account, policy))?;
     }
+
     for group in &identity.groups {
-        found |= is_restricted(draft, account, scopes, IdentityKind::Group, group)?;
+        is_affected |= is_restricted(transaction, account, scopes, IdentityKind::Group, group)?;
     }
-    Ok(found)
+    Ok(is_affected)
 }
 
-/// Whether an identity has changed in more than its labels.
-fn has_other_permissions(
-    draft: &Draft<'_>,
+/// Returns whether an identity has changed, ignoring the tags that occur in no policy condition.
+fn has_changed_permissions(
+    transaction: &Transaction<'_>,
     account: AccountId,
-    before: &Identity,
-    after: Option<Identity>,
+    old_identity: &Identity,
+    new_identity: Option<Identity>,
 ) -> Result<bool, StoreError> {
-    let Some(after) = after else { return Ok(true) };
-    let changed =
-        before.tags.iter().chain(&after.tags).filter(|tag| before.tags.contains(tag) != after.tags.contains(tag));
-    let keys: BTreeSet<_> = changed.map(|tag| attributes::key_of(&attributes::of_resource(tag))).collect();
+    let Some(new_identity) = new_identity else { return Ok(true) };
+    let changed_tags = old_identity
+        .tags
+        .iter()
+        .chain(&new_identity.tags)
+        .filter(|tag| old_identity.tags.contains(tag) != new_identity.tags.contains(tag));
+    let keys: BTreeSet<_> = changed_tags.map(|tag| attributes::attribute_key(&attributes::encode_tag(tag))).collect();
 
-    Ok(*before != Identity { tags: before.tags.clone(), ..after }
-        || untested_keys(draft, account, keys.clone())? != keys)
+    Ok(*old_identity != Identity { tags: old_identity.tags.clone(), ..new_identity }
+        || find_unused_condition_keys(transaction, account, keys.clone())? != keys)
 }
 
-fn is_changed<T: Record>(draft: &Draft<'_>, row: &Row<T>) -> Result<bool, StoreError> {
-    Ok(draft.now(row.family, &row.key)? != draft.stored(row.family, &row.key)?)
+fn is_changed<T: Record>(transaction: &Transaction<'_>, row: &Row<T>) -> Result<bool, StoreError> {
+    Ok(transaction.get_raw(row.family, &row.key)? != transaction.get_raw_before(row.family, &row.key)?)
 }

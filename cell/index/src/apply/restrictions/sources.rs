@@ -1,8 +1,10 @@
-//! Blocks the buckets and topics that a queue's or topic's policy has shut out while they were not connected to it.
+//! Blocks deliveries from a bucket or topic to a queue or topic whose policy no longer allows them. Policies are
+//! checked when a source is connected, so a recovery could otherwise bring back a connection whose permission was
+//! withdrawn later.
 
-use super::{recreated::DELETED, rows::ItemRow};
+use super::{recreated::DELETED_SCOPE_PREFIX, rows::ItemRow};
 use crate::{
-    apply::{draft::Draft, identities},
+    apply::{identities, transaction::Transaction},
     format::{self, Record},
     keys::{
         Row, queues,
@@ -11,7 +13,7 @@ use crate::{
     notification::Notifications,
     queue::{Destination, blocked, topic::Topic},
     restrictions::{
-        Item, ItemKind, Paused, Withdrawn, predecessors,
+        ConfigItem, ConfigItemKind, PausedItem, WithdrawnItem, predecessors,
         statements::{self, Document},
         withdrawals::Withdrawals,
     },
@@ -19,32 +21,38 @@ use crate::{
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_policy::{Notifier, Policy};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_s3::messaging::Service;
 
-/// Checks the notification rules and subscriptions among `rows`.
-pub(super) fn block(draft: &mut Draft<'_>, rows: &[ItemRow], withdrawals: &Withdrawals) -> Result<(), StoreError> {
+/// Checks the notification rules and subscriptions among `rows`, and blocks those whose permission was withdrawn.
+pub(super) fn block(
+    transaction: &mut Transaction<'_>,
+    rows: &[ItemRow],
+    withdrawals: &Withdrawals,
+) -> Result<(), StoreError> {
     for ItemRow { account, item, family, key } in rows {
-        let Some(value) = draft.now(*family, key)? else { continue };
-        let (service, destinations) = if item.kind == ItemKind::Notifications {
+        let Some(value) = transaction.get_raw(*family, key)? else { continue };
+        let (service, destinations) = if item.kind == ConfigItemKind::Notifications {
             let Notifications(rules) = format::decode(&value)?;
             (Notifier::S3, Vec::from_iter(rules.into_iter().map(|rule| rule.destination)))
-        } else if item.kind == ItemKind::Topic {
+        } else if item.kind == ConfigItemKind::Topic {
             let subscriptions = format::decode::<Topic>(&value)?.subscriptions.into_iter();
-            let queues = subscriptions.flat_map(|one| one.dead_letter_queue.into_iter().chain([one.queue]));
+            let queues = subscriptions
+                .flat_map(|subscription| subscription.dead_letter_queue.into_iter().chain([subscription.queue]));
             (Notifier::Sns, queues.map(Destination::Queue).collect())
         } else {
             continue;
         };
 
         let name = &String::from_utf8_lossy(&item.name);
-        let source = Source { owner: *account, service, name, withdrawals, now: draft.time() };
-        destinations.iter().try_for_each(|destination| source.check(draft, destination))?;
+        let source = DeliverySource { owner: *account, service, name, withdrawals, now: transaction.time() };
+        destinations.iter().try_for_each(|destination| source.check(transaction, destination))?;
     }
+
     Ok(())
 }
 
-struct Source<'s> {
+struct DeliverySource<'s> {
     owner: AccountId,
     service: Notifier,
     name: &'s str,
@@ -52,83 +60,114 @@ struct Source<'s> {
     now: Timestamp,
 }
 
-impl Source<'_> {
-    fn check(&self, draft: &mut Draft<'_>, destination: &Destination) -> Result<(), StoreError> {
+impl DeliverySource<'_> {
+    fn check(&self, transaction: &mut Transaction<'_>, destination: &Destination) -> Result<(), StoreError> {
         if let Destination::Queue(name) = destination
-            && let Some(mut queue) = draft.get(&queues::queue(self.owner, name))?
+            && let Some(mut queue) = transaction.get(&queues::queue(self.owner, name))?
             && self.block(Service::Sqs, name, &queue.tags, &mut queue.attributes)
         {
-            self.store(draft, Item::new(ItemKind::Queue, name), queues::queue(self.owner, name), &queue)?;
+            self.store(
+                transaction,
+                ConfigItem::new(ConfigItemKind::Queue, name),
+                queues::queue(self.owner, name),
+                &queue,
+            )?;
         } else if let Destination::Topic(name) = destination
-            && let Some(mut topic) = draft.get(&queues::topic(self.owner, name))?
+            && let Some(mut topic) = transaction.get(&queues::topic(self.owner, name))?
             && self.block(Service::Sns, name, &topic.tags, &mut topic.attributes)
         {
-            self.store(draft, Item::new(ItemKind::Topic, name), queues::topic(self.owner, name), &topic)?;
+            self.store(
+                transaction,
+                ConfigItem::new(ConfigItemKind::Topic, name),
+                queues::topic(self.owner, name),
+                &topic,
+            )?;
         }
+
         Ok(())
     }
 
-    /// Changes the destination, and lists it for review.
-    fn store<T: Record>(&self, draft: &mut Draft<'_>, item: Item, row: Row<T>, value: &T) -> Result<(), StoreError> {
-        if draft.get(&paused(self.owner, &item))?.is_none() {
-            let original = draft.now(row.family, &row.key)?;
-            draft.put(withdrawn(self.owner, &item), &Withdrawn { item: item.clone(), original });
-            draft.put(paused(self.owner, &item), &Paused(item));
+    /// Stores the changed queue or topic, saves its original value, and lists it for an operator to review.
+    fn store<T: Record>(
+        &self,
+        transaction: &mut Transaction<'_>,
+        item: ConfigItem,
+        row: Row<T>,
+        value: &T,
+    ) -> Result<(), StoreError> {
+        if transaction.get(&paused(self.owner, &item))?.is_none() {
+            let original = transaction.get_raw(row.family, &row.key)?;
+            transaction.put(withdrawn(self.owner, &item), &WithdrawnItem { item: item.clone(), original });
+            transaction.put(paused(self.owner, &item), &PausedItem(item));
         }
-        draft.put(row, value);
-        identities::next_revision(draft, self.owner)
+        transaction.put(row, value);
+        identities::increment_revision(transaction, self.owner)
     }
 
-    /// Blocks the source if the destination denies it, or only a withdrawn statement allows it. Returns whether that is new.
+    /// Adds the source to the blocked sources in the destination's `attributes`, if the destination's policy denies it
+    /// or only a withdrawn statement allowed it. Returns whether the source was newly blocked.
     fn block(&self, service: Service, name: &str, tags: &Tags, attributes: &mut Tags) -> bool {
         let owner = self.owner;
-        let decide = |text: &str| {
+        let evaluate_policy = |text: &str| {
             let region = region_in(text, [name, self.name].map(|name| format!("{owner}:{name}\"")));
             let source = if self.service == Notifier::S3 {
                 format!("arn:aws:s3:::{}", self.name)
             } else {
                 format!("arn:aws:sns:{region}:{owner}:{}", self.name)
             };
+
             let destination = format!("arn:aws:{}:{region}:{owner}:{name}", service.name());
             let delivery = blocked::Delivery { owner, source: &source, destination: &destination, tags };
-            delivery.decide(self.service, Policy::of_messaging(text, service).ok().as_ref(), self.now)
+            delivery.decide(self.service, Policy::for_messaging(text, service).ok().as_ref(), self.now)
         };
 
         let scope = format!("{} {name}", if service == Service::Sqs { "queue" } else { "topic" });
         let allows = |statement: &String| {
             let mut document = Document::parse("");
             document.statements.push(statements::parse(statement));
-            decide(&document.into_text()).allowed
+            evaluate_policy(&document.into_text()).allowed
         };
-        let source = if self.service == Notifier::S3 { blocked::bucket(self.name) } else { blocked::topic(self.name) };
-        // A destination that is created again accepts all sources, whatever the earlier one allowed.
-        let earlier = [format!("{DELETED}{scope}"), predecessors::scope(&scope)];
-        let is_own = |grant: &&String| {
-            earlier.iter().flat_map(|scope| self.withdrawals.grants(scope)).all(|other| other != *grant)
+
+        let source = if self.service == Notifier::S3 {
+            blocked::bucket_source(self.name)
+        } else {
+            blocked::topic_source(self.name)
         };
-        let has_lost_grant = self.withdrawals.grants(&scope).filter(is_own).any(allows)
-            && !self.withdrawals.kept(&scope).any(|statement| allows(&statement))
+
+        // Ignore the grants of a deleted queue or topic with the same name. The recreated one accepts all sources,
+        // regardless of the old policy.
+        let predecessor_scopes = [format!("{DELETED_SCOPE_PREFIX}{scope}"), predecessors::scope(&scope)];
+        let is_current_resource_grant = |grant: &&String| {
+            predecessor_scopes
+                .iter()
+                .flat_map(|scope| self.withdrawals.grants(scope))
+                .all(|other_grant| other_grant != *grant)
+        };
+
+        let has_lost_grant = self.withdrawals.grants(&scope).filter(is_current_resource_grant).any(allows)
+            && !self.withdrawals.kept_statements(&scope).any(|statement| allows(&statement))
             && !self.withdrawals.is_lifted(&format!("{scope} sources"), &source);
 
         let policy = attributes.iter().find(|(name, _)| name == "Policy").map_or("", |(_, text)| text);
-        let is_unreadable = !policy.is_empty() && Policy::of_messaging(policy, service).is_err();
-        let present = decide(policy);
-        let is_new = (is_unreadable || present.is_explicit_deny() || has_lost_grant && !present.allowed)
-            && !blocked::contains(attributes, &source);
-        if is_new {
-            let all: Vec<_> = blocked::sources(attributes).map(String::from).chain([source]).collect();
-            blocked::set(attributes, &all);
+        let is_unreadable = !policy.is_empty() && Policy::for_messaging(policy, service).is_err();
+        let current_decision = evaluate_policy(policy);
+        let should_block =
+            (is_unreadable || current_decision.is_explicit_deny() || has_lost_grant && !current_decision.allowed)
+                && !blocked::contains(attributes, &source);
+        if should_block {
+            let blocked_sources: Vec<_> = blocked::sources(attributes).map(String::from).chain([source]).collect();
+            blocked::set(attributes, &blocked_sources);
         }
-        is_new
+        should_block
     }
 }
 
-/// The index does not know the region in the account's ARNs, but a policy can depend on it only by stating it.
-/// ARNs with one of the `known_ends` are preferred.
-fn region_in(policy: &str, known_ends: [String; 2]) -> &str {
+/// Extracts a region from the ARNs in a policy, preferring ARNs that end with one of `preferred_suffixes`. The index
+/// does not know the region in the account's ARNs, but a policy can depend on the region only by mentioning it.
+fn region_in(policy: &str, preferred_suffixes: [String; 2]) -> &str {
     let arns = ["arn:aws:sqs:", "arn:aws:sns:"].into_iter().flat_map(|prefix| policy.split(prefix).skip(1));
-    let best = arns.filter_map(|rest| rest.split_once(':')).min_by_key(|(region, rest)| {
-        (region.contains('*'), *region == "*", !known_ends.iter().any(|end| rest.starts_with(end)))
+    let best_match = arns.filter_map(|rest| rest.split_once(':')).min_by_key(|(region, rest)| {
+        (region.contains('*'), *region == "*", !preferred_suffixes.iter().any(|suffix| rest.starts_with(suffix)))
     });
-    best.map_or("", |(region, _)| region)
+    best_match.map_or("", |(region, _)| region)
 }

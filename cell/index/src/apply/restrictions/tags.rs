@@ -1,56 +1,70 @@
-//! Selects the changes of resource tags that count as restrictions. Most tags are only labels, and would fill the
-//! account's record.
+//! Decides which changes of resource tags are recorded as restrictions (withdrawals of access that survive a failover
+//! or restore).
+//!
+//! Changing a tag can withdraw access only if a policy condition tests it. Other tags are called *labels*. Most tags
+//! are labels, and they would fill the limited space for the account's restrictions. Labels are therefore recorded as
+//! *hints*: low-priority entries that never displace a revocation.
 
-use super::{rows::ItemRow, untested_keys};
+use super::{find_unused_condition_keys, rows::ItemRow};
 use crate::{
     access::{BucketAccess, Ownership},
-    apply::draft::Draft,
+    apply::transaction::Transaction,
     encryption::NamedKeyId,
     format,
     restrictions::{
-        self, Item, ItemKind,
-        attributes::{self, OF_RESOURCE},
-        grants::Filter,
+        self, ConfigItem, ConfigItemKind,
+        attributes::{self, RESOURCE_TAGS_SUFFIX},
+        grants::RestrictionFilter,
         requests, statements,
     },
 };
 use bulkhead_model::{
     AccountId, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
-/// `None` unless the subject could be a label.
-fn condition_key(subject: &Subject) -> Option<String> {
-    attributes::key(subject, OF_RESOURCE).filter(|_| !attributes::is_tag_of_identity(subject))
+/// Returns the condition key of the tag if the restriction records a resource tag, which could be a label. Returns
+/// `None` otherwise.
+fn condition_key(restriction: &Restriction) -> Option<String> {
+    attributes::condition_key(restriction, RESOURCE_TAGS_SUFFIX).filter(|_| !attributes::is_identity_tag(restriction))
 }
 
-/// Turns the new values of tags that no policy tests into hints. The removal of a tag stays, because
-/// [`newly_tested_tags`] could not find it later.
-pub(super) fn demote_labels(
-    draft: &Draft<'_>,
+/// Converts the entries for new values of labels into hints. The removal of a tag remains a full restriction, because
+/// [`newly_tested_tags`] could not recover it from the rows if a policy starts to test the tag.
+pub(super) fn convert_labels_to_hints(
+    transaction: &Transaction<'_>,
     account: AccountId,
-    changes: &mut Vec<(Subject, bool)>,
+    changes: &mut Vec<(Restriction, bool)>,
 ) -> Result<(), StoreError> {
-    let new_values =
-        changes.iter().filter(|(subject, is_imposed)| *is_imposed && matches!(subject, Subject::Denial { .. }));
-    let keys: BTreeSet<_> = new_values.filter_map(|(subject, _)| condition_key(subject)).collect();
-    let mut labels = untested_keys(draft, account, keys)?;
-    if !labels.is_empty() {
-        let all = restrictions::of(draft.view(), account)?;
-        labels.retain(|key| !requests::is_tested_by_sessions(&all, key));
+    let new_values = changes
+        .iter()
+        .filter(|(restriction, is_imposed)| *is_imposed && matches!(restriction, Restriction::Denial { .. }));
+    let keys: BTreeSet<_> = new_values.filter_map(|(restriction, _)| condition_key(restriction)).collect();
+    let mut label_keys = find_unused_condition_keys(transaction, account, keys)?;
+    if !label_keys.is_empty() {
+        let all_restrictions = restrictions::load(transaction.view(), account)?;
+        label_keys.retain(|key| !requests::is_tested_by_sessions(&all_restrictions, key));
     }
 
-    let labels = select_labels(draft, account, changes.iter().map(|(subject, _)| subject), &labels, Sharing::Policy)?;
-    changes.retain_mut(|(subject, is_imposed)| {
-        if !*is_imposed || !labels.contains(subject) {
+    let labels = select_labels(
+        transaction,
+        account,
+        changes.iter().map(|(restriction, _)| restriction),
+        &label_keys,
+        Sharing::Policy,
+    )?;
+
+    changes.retain_mut(|(restriction, is_imposed)| {
+        if !*is_imposed || !labels.contains(restriction) {
             return true;
         }
-        let Subject::Denial { scope, what } = subject.clone() else { return false };
-        *subject = Subject::Hint { scope, what };
+        let Restriction::Denial { scope, description: text } = restriction.clone() else { return false };
+        *restriction = Restriction::Hint { scope, description: text };
         true
     });
+
     Ok(())
 }
 
@@ -61,89 +75,108 @@ pub(super) enum Sharing {
     PolicyOrEnabledAcls,
 }
 
-/// The subjects about tags with `untested` keys, except those that another account's policies can test.
+/// Returns the restrictions that record tags whose keys are in `label_keys`. Tags of shared resources are excluded,
+/// because another account's policies can test them.
 pub(super) fn select_labels<'s>(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     account: AccountId,
-    subjects: impl Iterator<Item = &'s Subject>,
-    untested: &BTreeSet<String>,
+    candidates: impl Iterator<Item = &'s Restriction>,
+    label_keys: &BTreeSet<String>,
     sharing: Sharing,
-) -> Result<BTreeSet<Subject>, StoreError> {
+) -> Result<BTreeSet<Restriction>, StoreError> {
     let mut labels = BTreeSet::new();
-    for subject in subjects.filter(|subject| condition_key(subject).is_some_and(|key| untested.contains(&key))) {
-        if let Subject::Grant { scope, .. } | Subject::Denial { scope, .. } = subject
-            && !is_shared(draft, account, scope.trim_end_matches(OF_RESOURCE), sharing)?
+    for restriction in
+        candidates.filter(|restriction| condition_key(restriction).is_some_and(|key| label_keys.contains(&key)))
+    {
+        if let Restriction::Grant { scope, .. } | Restriction::Denial { scope, .. } = restriction
+            && !is_shared(transaction, account, scope.trim_end_matches(RESOURCE_TAGS_SUFFIX), sharing)?
         {
-            labels.insert(subject.clone());
+            labels.insert(restriction.clone());
         }
     }
+
     Ok(labels)
 }
 
-fn is_shared(draft: &Draft<'_>, account: AccountId, resource: &str, sharing: Sharing) -> Result<bool, StoreError> {
+fn is_shared(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+    resource: &str,
+    sharing: Sharing,
+) -> Result<bool, StoreError> {
     let item = match resource.split_once(' ') {
-        Some(("bucket", name)) => Some(Item::new(ItemKind::BucketAccess, name)),
-        Some(("queue", name)) => Some(Item::new(ItemKind::Queue, name)),
-        Some(("topic", name)) => Some(Item::new(ItemKind::Topic, name)),
-        Some(("key", id)) => id.parse().ok().map(|NamedKeyId(id)| Item::new(ItemKind::KmsKey, id)),
+        Some(("bucket", name)) => Some(ConfigItem::new(ConfigItemKind::BucketAccess, name)),
+        Some(("queue", name)) => Some(ConfigItem::new(ConfigItemKind::Queue, name)),
+        Some(("topic", name)) => Some(ConfigItem::new(ConfigItemKind::Topic, name)),
+        Some(("key", id)) => id.parse().ok().map(|NamedKeyId(id)| ConfigItem::new(ConfigItemKind::KmsKey, id)),
         _ => None,
     };
-    let Some(row) = item.map(|item| ItemRow::of(draft, account, item)).transpose()?.flatten() else { return Ok(false) };
 
-    let Some(value) = draft.now(row.family, &row.key)? else { return Ok(false) };
+    let Some(row) = item.map(|item| ItemRow::for_item(transaction, account, item)).transpose()?.flatten() else {
+        return Ok(false);
+    };
+
+    let Some(value) = transaction.get_raw(row.family, &row.key)? else { return Ok(false) };
     if sharing == Sharing::PolicyOrEnabledAcls
-        && row.item.kind == ItemKind::BucketAccess
+        && row.item.kind == ConfigItemKind::BucketAccess
         && format::decode::<BucketAccess>(&value)?.ownership != Ownership::Enforced
     {
         return Ok(true);
     }
 
-    let mut grants = Filter::default();
-    grants.apply(draft, account, &row.item, Some(value))?;
-    Ok(grants
-        .seen
+    let mut filter = RestrictionFilter::default();
+    filter.apply(transaction, account, &row.item, Some(value))?;
+    Ok(filter
+        .observed_subjects
         .iter()
-        .any(|one| matches!(one, Subject::Grant { what, .. } if statements::is_for_others(what, account))))
+        .any(|restriction| matches!(restriction, Restriction::Grant { description: text, .. } if statements::may_apply_to_other_accounts(text, account))))
 }
 
-/// The current values of the tags that the new or narrowed statements among `changes` test.
+/// Returns the current values of the tags that occur in a condition of the new or narrowed policy statements among
+/// `changes`.
 pub(super) fn newly_tested_tags(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     account: AccountId,
-    changes: &[(Subject, bool)],
-) -> Result<Vec<Subject>, StoreError> {
+    changes: &[(Restriction, bool)],
+) -> Result<Vec<Restriction>, StoreError> {
     let mut statements = String::new();
-    for (subject, is_imposed) in changes {
-        if let (Subject::Denial { what, .. } | Subject::Remainder { what, .. }, true)
-        | (Subject::Grant { what, .. }, false) = (subject, is_imposed)
-            && what.starts_with(['{', '['])
+    for (restriction, is_imposed) in changes {
+        if let (Restriction::Denial { description: text, .. } | Restriction::Remainder { description: text, .. }, true)
+        | (Restriction::Grant { description: text, .. }, false) = (restriction, is_imposed)
+            && text.starts_with(['{', '['])
         {
-            statements += &what.to_ascii_lowercase();
+            statements += &text.to_ascii_lowercase();
         }
     }
+
     if !statements.contains("tag/") && !statements.contains("aliases") {
         return Ok(Vec::new());
     }
 
-    let mut current = Filter::default();
-    for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
-        if !matches!(item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role | ItemKind::AccessKey) {
-            current.apply(draft, account, &item, draft.now(family, &key)?)?;
+    let mut filter = RestrictionFilter::default();
+    for ItemRow { item, family, key, .. } in ItemRow::all(transaction, account)? {
+        if !matches!(
+            item.kind,
+            ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role | ConfigItemKind::AccessKey
+        ) {
+            filter.apply(transaction, account, &item, transaction.get_raw(family, &key)?)?;
         }
     }
 
-    let values = current.seen.into_iter().filter(|subject| matches!(subject, Subject::Denial { .. }));
-    Ok(values.filter(|subject| condition_key(subject).is_some_and(|key| statements.contains(&key))).collect())
+    let values =
+        filter.observed_subjects.into_iter().filter(|restriction| matches!(restriction, Restriction::Denial { .. }));
+    Ok(values.filter(|restriction| condition_key(restriction).is_some_and(|key| statements.contains(&key))).collect())
 }
 
-/// Records values that tags already had. Their entries are backdated, so that they override no unsent change.
-pub(super) fn record_existing(record: &mut Restrictions, values: Vec<Subject>, now: Timestamp) {
-    let first_gap = restrictions::gaps(record).iter().map(|gap| *gap.start()).min();
-    let last_changes = attributes::last_changes(record, &values);
+/// Records the existing values of tags that a policy has started to test. The entries are backdated, so that they do
+/// not override a change that was lost in a failover and arrives later.
+pub(super) fn record_existing(account_restrictions: &mut Restrictions, values: Vec<Restriction>, now: Timestamp) {
+    let first_gap = restrictions::lost_periods(account_restrictions).iter().map(|gap| *gap.start()).min();
+    let last_changes = attributes::last_changes(account_restrictions, &values);
 
-    for (value, changed) in values.into_iter().zip(last_changes) {
-        if record.is_imposed(&value) != Some(true) {
-            record.impose(value, changed.or(first_gap).unwrap_or(now));
+    for (value, changed_at) in values.into_iter().zip(last_changes) {
+        if account_restrictions.is_imposed(&value) != Some(true) {
+            account_restrictions.impose(value, changed_at.or(first_gap).unwrap_or(now));
         }
     }
 }

@@ -1,15 +1,20 @@
-//! Derives restrictions from the rows that a command has changed, so that no call needs to record them itself.
+//! Derives restrictions from the rows that a command has changed, so that no API call needs to record them itself.
+//!
+//! A *restriction* records a withdrawn grant or an added denial, so that a failover, restore or rewind does not bring
+//! the access back. A *hint* is a low-priority entry that is dropped first when space runs out. An account is *missing
+//! changes* if another cell or a backup may have changes that this cell does not have.
 
 use super::{
-    awaits_review, namesakes, protections,
-    recreated::{self, DELETED, OWN_SETTINGS},
+    awaits_review, protections,
+    recreated::{self, CUSTOM_SETTINGS, DELETED_SCOPE_PREFIX},
     rewound,
-    rows::{ItemRow, account_of},
-    tags::{demote_labels, newly_tested_tags, record_existing},
+    rows::{ItemRow, parse_account},
+    same_name,
+    tags::{convert_labels_to_hints, newly_tested_tags, record_existing},
     update,
 };
 use crate::{
-    apply::{draft::Draft, moves},
+    apply::{moves, transaction::Transaction},
     command::Command,
     format::{self, V15},
     identity::{Identity, UserKey},
@@ -22,31 +27,32 @@ use crate::{
     queue::Queue,
     replication::Replication,
     restrictions::{
-        self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
-        attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
-        grants::{self, DENY_ALL, Filter},
+        self, ConfigItem, ConfigItemKind, PausedItem, RestrictCommand, WithdrawnItem,
+        attributes::{self, LATEST_VALUE_SUFFIX, PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
+        grants::{self, DENY_ALL, RestrictionFilter},
         replication_history, requests, revocations, texts, withdrawals,
     },
     undo::UndoCommand,
 };
-use bulkhead_model::{AccountId, restrictions::Subject};
-use bulkhead_replica::{StoreError, record::Record};
+use bulkhead_model::{AccountId, restrictions::Restriction};
+use bulkhead_raft_store::{StoreError, record::Record};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum ChangeSource {
     /// A request or a job has changed the rows.
     Request,
-    /// They come from the undo log.
+    /// A rewind has restored the rows from the undo log.
     Rewind(AccountId),
-    /// They were made to comply with restrictions from the directory.
+    /// The rows were changed to comply with restrictions from the control plane's directory.
     Directory,
-    /// They arrive or leave together with the account's restrictions.
+    /// The rows are being imported or deleted together with the account's restrictions, so no restrictions are derived
+    /// from them.
     Transfer,
 }
 
-impl Source {
-    pub fn of(command: &Command) -> Self {
+impl ChangeSource {
+    pub fn from_command(command: &Command) -> Self {
         if let Command::Undo(UndoCommand::Rewind { account, .. }) = command {
             Self::Rewind(*account)
         } else if let Command::Restrict(
@@ -63,418 +69,528 @@ impl Source {
     }
 }
 
-/// For each account, the subjects to impose (true) or lift.
-type Changes = BTreeMap<AccountId, Vec<(Subject, bool)>>;
+/// For each account, the restrictions to add (true) or remove (false).
+type Changes = BTreeMap<AccountId, Vec<(Restriction, bool)>>;
 
-pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
-    if draft.cell_format < V15 {
+pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<(), StoreError> {
+    if transaction.cell_format < V15 {
         return Ok(());
     }
-    if source == Source::Transfer {
-        return mark_unreported(draft);
+    if source == ChangeSource::Transfer {
+        return mark_unreported(transaction);
     }
 
     let mut rows = Vec::new();
-    for ((family, key), _) in draft.writes() {
-        if let Some(row) = ItemRow::at(draft, *family, key)?
-            && !moves::is_withheld(draft, row.account)?
+    for ((family, key), _) in transaction.writes() {
+        if let Some(row) = ItemRow::from_key(transaction, *family, key)?
+            && !moves::is_withheld(transaction, row.account)?
         {
             rows.push(row);
         }
     }
-    rows.iter().try_for_each(|row| update_confirmations(draft, row, source))?;
+
+    rows.iter().try_for_each(|row| update_review_state(transaction, row, source))?;
     match source {
-        Source::Rewind(account) if !rows.is_empty() => rewound::restrict(draft, account, &rows)?,
-        Source::Directory => return Ok(()),
-        Source::Request | Source::Rewind(_) | Source::Transfer => {}
+        ChangeSource::Rewind(account) if !rows.is_empty() => rewound::restrict(transaction, account, &rows)?,
+        ChangeSource::Directory => return Ok(()),
+        ChangeSource::Request | ChangeSource::Rewind(_) | ChangeSource::Transfer => {}
     }
 
-    for row in rows.iter().filter(|row| row.item.kind == ItemKind::Lifecycle) {
-        protections::track_rules(draft, &buckets::name(&row.item.name)?)?;
+    for row in rows.iter().filter(|row| row.item.kind == ConfigItemKind::Lifecycle) {
+        protections::track_rules(transaction, &buckets::parse_name(&row.item.name)?)?;
     }
 
-    let mut changes = changed_keys(draft)?;
-    if source == Source::Request {
-        for (account, scope) in recreated::created(draft, &rows)? {
-            changes.entry(account).or_default().extend(recreated::withdraw(draft, account, &scope)?);
+    let mut changes = changed_access_keys(transaction)?;
+    if source == ChangeSource::Request {
+        for (account, scope) in recreated::created_resources(transaction, &rows)? {
+            changes.entry(account).or_default().extend(recreated::withdraw_predecessor_grants(
+                transaction,
+                account,
+                &scope,
+            )?);
         }
     }
+
     let mut tested_tags = BTreeMap::new();
     for account in BTreeSet::from_iter(rows.iter().map(|row| row.account)) {
-        let own = rows.iter().filter(|row| row.account == account);
-        let mut changed = changed_grants(draft, account, own.clone(), source)?;
-        changed.extend(deleted_identities(draft, own.clone())?);
-        changed.extend(changed_replication(draft, own.clone())?);
-        let is_inherited = own.clone().any(|row| matches!(row.item.kind, ItemKind::Group | ItemKind::Policy));
-        if source == Source::Request
-            && is_inherited
-            && changed.iter().any(|(subject, _)| matches!(subject, Subject::Denial { .. }))
+        let account_rows = rows.iter().filter(|row| row.account == account);
+        let mut account_changes = changed_grants(transaction, account, account_rows.clone(), source)?;
+        account_changes.extend(deleted_identities(transaction, account_rows.clone())?);
+        account_changes.extend(changed_replication(transaction, account_rows.clone())?);
+
+        let affects_inherited_policies =
+            account_rows.clone().any(|row| matches!(row.item.kind, ConfigItemKind::Group | ConfigItemKind::Policy));
+        if source == ChangeSource::Request
+            && affects_inherited_policies
+            && account_changes.iter().any(|(restriction, _)| matches!(restriction, Restriction::Denial { .. }))
         {
-            changed.extend(inherited_denials(draft, account)?);
+            account_changes.extend(inherited_denials(transaction, account)?);
         }
-        if source == Source::Request {
-            tested_tags.insert(account, newly_tested_tags(draft, account, &changed)?);
+
+        if source == ChangeSource::Request {
+            tested_tags.insert(account, newly_tested_tags(transaction, account, &account_changes)?);
         }
-        demote_labels(draft, account, &mut changed)?;
-        texts::shorten(&mut changed);
-        changes.entry(account).or_default().extend(changed);
+
+        convert_labels_to_hints(transaction, account, &mut account_changes)?;
+        texts::shorten(&mut account_changes);
+        changes.entry(account).or_default().extend(account_changes);
     }
-    let now = draft.time();
-    for (account, changes) in changes.into_iter().filter(|(account, all)| !account.is_reserved() && !all.is_empty()) {
-        let epoch = restrictions::recording_epoch(draft.view(), account)?;
-        update(draft, account, |record| {
-            withdrawals::record(record, &changes, now);
+
+    let now = transaction.time();
+    for (account, changes) in
+        changes.into_iter().filter(|(account, account_changes)| !account.is_reserved() && !account_changes.is_empty())
+    {
+        let epoch = restrictions::recording_epoch(transaction.view(), account)?;
+        update(transaction, account, |account_restrictions| {
+            withdrawals::record_changes(account_restrictions, &changes, now);
             if let Some(values) = tested_tags.remove(&account).filter(|values| !values.is_empty()) {
-                record_existing(record, values, now);
+                record_existing(account_restrictions, values, now);
             }
-            epoch.into_iter().for_each(|epoch| revocations::mark(record, &changes, epoch, now));
+            epoch.into_iter().for_each(|epoch| revocations::record_markers(account_restrictions, &changes, epoch, now));
         })?;
     }
-    mark_unreported(draft)
+
+    mark_unreported(transaction)
 }
 
-/// A row that is written anew needs no confirmation, and its saved value is obsolete.
-fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) -> Result<(), StoreError> {
-    if row.item.kind == ItemKind::KmsKey {
-        let key: Option<NamedKey> = draft.now(row.family, &row.key)?.as_deref().map(format::decode).transpose()?;
+/// Updates the review state of a changed row. A row that was changed to comply with restrictions normally awaits an
+/// operator's review. Once it is overwritten, the review is unnecessary and its saved original value is obsolete.
+fn update_review_state(
+    transaction: &mut Transaction<'_>,
+    row: &ItemRow,
+    source: ChangeSource,
+) -> Result<(), StoreError> {
+    if row.item.kind == ConfigItemKind::KmsKey {
+        let key: Option<NamedKey> =
+            transaction.get_raw(row.family, &row.key)?.as_deref().map(format::decode).transpose()?;
         if !key.is_some_and(|key| matches!(key.state, KeyState::PendingDeletion(_))) {
-            let deletion = Item::new(ItemKind::KeyDeletion, &row.item.name);
-            delete_if_stored(draft, keys::restrictions::paused(row.account, &deletion))?;
+            let deletion = ConfigItem::new(ConfigItemKind::KeyDeletion, &row.item.name);
+            delete_if_stored(transaction, keys::restrictions::paused(row.account, &deletion))?;
         }
     }
 
-    // Automation that repeats a request must not end the review of an identity.
-    let is_identity = matches!(row.item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role | ItemKind::Provider);
+    // Keep the review open if a request rewrites an identity without changing it, as automation often does.
+    let is_identity = matches!(
+        row.item.kind,
+        ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role | ConfigItemKind::Provider
+    );
+
     if is_identity
-        && source == Source::Request
-        && draft.now(row.family, &row.key)? == draft.stored(row.family, &row.key)?
+        && source == ChangeSource::Request
+        && transaction.get_raw(row.family, &row.key)? == transaction.get_raw_before(row.family, &row.key)?
     {
         return Ok(());
     }
 
-    if is_retention_restarted(draft, row)? {
+    if is_retention_restarted(transaction, row)? {
         return Ok(());
     }
 
-    let withdrawn = keys::restrictions::withdrawn(row.account, &row.item);
-    let is_just_restricted = draft.get(&withdrawn)? != withdrawn.get(draft.view())?;
-    if is_just_restricted || source == Source::Directory && awaits_review(draft, row.account, &row.item)? {
+    let withdrawn_row = keys::restrictions::withdrawn(row.account, &row.item);
+    let is_just_restricted = transaction.get(&withdrawn_row)? != withdrawn_row.get(transaction.view())?;
+    if is_just_restricted || source == ChangeSource::Directory && awaits_review(transaction, row.account, &row.item)? {
         return Ok(());
     }
 
-    let paused = keys::restrictions::paused(row.account, &row.item);
-    let may_be_renamed = draft.stored(row.family, &row.key)?.is_none();
-    if source == Source::Request
-        && (may_be_renamed || draft.get(&withdrawn)?.is_some())
-        && let Some(identity) = without_lockout(draft, row)?
+    let paused_row = keys::restrictions::paused(row.account, &row.item);
+    let may_be_renamed = transaction.get_raw_before(row.family, &row.key)?.is_none();
+    if source == ChangeSource::Request
+        && (may_be_renamed || transaction.get(&withdrawn_row)?.is_some())
+        && let Some(identity) = without_lockout(transaction, row)?
     {
         if may_be_renamed {
-            draft.put(paused, &Paused(row.item.clone()));
+            transaction.put(paused_row, &PausedItem(row.item.clone()));
         }
-        draft.put(withdrawn, &Withdrawn { item: row.item.clone(), original: Some(format::encode(&identity).into()) });
+        transaction.put(
+            withdrawn_row,
+            &WithdrawnItem { item: row.item.clone(), original: Some(format::encode(&identity).into()) },
+        );
         return Ok(());
     }
-    delete_if_stored(draft, withdrawn)?;
 
-    match (row.item.kind, draft.now(row.family, &row.key)?) {
-        (ItemKind::Lifecycle, Some(value)) if !format::decode::<Lifecycle>(&value)?.paused.is_empty() => {
-            draft.put(paused, &Paused(row.item.clone()));
+    delete_if_stored(transaction, withdrawn_row)?;
+
+    match (row.item.kind, transaction.get_raw(row.family, &row.key)?) {
+        (ConfigItemKind::Lifecycle, Some(value)) if !format::decode::<Lifecycle>(&value)?.paused.is_empty() => {
+            transaction.put(paused_row, &PausedItem(row.item.clone()));
         }
-        (ItemKind::Replication, Some(_)) if source != Source::Request => {}
-        (ItemKind::Queue, Some(_)) if row.item.is_webhook() => {}
-        _ => delete_if_stored(draft, paused)?,
+        (ConfigItemKind::Replication, Some(_)) if source != ChangeSource::Request => {}
+        (ConfigItemKind::Queue, Some(_)) if row.item.is_webhook() => {}
+        _ => delete_if_stored(transaction, paused_row)?,
     }
+
     Ok(())
 }
 
 /// Whether the row is a queue, and the command has changed only the start of its messages' retention.
-fn is_retention_restarted(draft: &Draft<'_>, row: &ItemRow) -> Result<bool, StoreError> {
-    let values = draft.stored(row.family, &row.key)?.zip(draft.now(row.family, &row.key)?);
-    let Some((before, after)) = values.filter(|_| row.item.kind == ItemKind::Queue) else { return Ok(false) };
+fn is_retention_restarted(transaction: &Transaction<'_>, row: &ItemRow) -> Result<bool, StoreError> {
+    let values = transaction.get_raw_before(row.family, &row.key)?.zip(transaction.get_raw(row.family, &row.key)?);
+    let Some((old_value, new_value)) = values.filter(|_| row.item.kind == ConfigItemKind::Queue) else {
+        return Ok(false);
+    };
 
-    let before: Queue = format::decode(&before)?;
-    let after: Queue = format::decode(&after)?;
-    Ok(before != after && Queue { restored: after.restored, ..before } == after)
+    let old_queue: Queue = format::decode(&old_value)?;
+    let new_queue: Queue = format::decode(&new_value)?;
+    Ok(old_queue != new_queue && Queue { retention_start: new_queue.retention_start, ..old_queue } == new_queue)
 }
 
-/// If the row is an identity that is locked out, returns the identity without that denial. The identity stays listed
-/// for review, because repeating a lost change does not end the lockout.
-fn without_lockout(draft: &Draft<'_>, row: &ItemRow) -> Result<Option<Identity>, StoreError> {
-    let is_identity = matches!(row.item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role);
-    let Some(value) = draft.now(row.family, &row.key)?.filter(|_| is_identity) else { return Ok(None) };
+/// If the row is an identity that was locked out with an added `Deny` statement, returns the identity without that
+/// statement. The caller keeps the identity listed for review, because the statement remains even if the tenant repeats
+/// the change that was lost.
+fn without_lockout(transaction: &Transaction<'_>, row: &ItemRow) -> Result<Option<Identity>, StoreError> {
+    let is_identity = matches!(row.item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role);
+    let Some(value) = transaction.get_raw(row.family, &row.key)?.filter(|_| is_identity) else { return Ok(None) };
 
     let mut identity = format::decode(&value)?;
     Ok(grants::remove_lockout(&mut identity, row.account).then_some(identity))
 }
 
-fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(), StoreError> {
-    if draft.get(&row)?.is_some() {
-        draft.delete(row);
+fn delete_if_stored<T: Record>(transaction: &mut Transaction<'_>, row: Row<T>) -> Result<(), StoreError> {
+    if transaction.get(&row)?.is_some() {
+        transaction.delete(row);
     }
     Ok(())
 }
 
-fn changed_keys(draft: &Draft<'_>) -> Result<Changes, StoreError> {
+fn changed_access_keys(transaction: &Transaction<'_>) -> Result<Changes, StoreError> {
     let mut changes = Changes::new();
-    for ((family, key), value) in draft.writes() {
+    for ((family, key), value) in transaction.writes() {
         if *family != credentials::FAMILY || CredentialTag::of(key) != Some(CredentialTag::UserKey) {
             continue;
         }
-        let id = credentials::access_key(&key[1..])?;
-        let before = keys::identities::user_key(&id).get(draft.view())?;
-        let Some((before, credential)) = before.zip(credentials::by_key(&id).get(draft.view())?) else { continue };
+        let id = credentials::parse_access_key(&key[1..])?;
+        let old_key = keys::identities::user_key(&id).get(transaction.view())?;
+        let Some((old_key, credential)) = old_key.zip(credentials::by_key(&id).get(transaction.view())?) else {
+            continue;
+        };
 
         let change = match value.as_deref().map(format::decode::<UserKey>).transpose()? {
-            None => (Subject::DeletedKey(id), true),
-            Some(after) if before.is_active && after.is_active => continue,
-            Some(after) => (Subject::DisabledKey(id), !after.is_active),
+            None => (Restriction::DeletedKey(id), true),
+            Some(new_key) if old_key.is_active && new_key.is_active => continue,
+            Some(new_key) => (Restriction::DisabledKey(id), !new_key.is_active),
         };
         changes.entry(credential.account).or_default().push(change);
     }
+
     Ok(changes)
 }
 
-/// Compares all rows together, because renaming an identity moves its grants to another row.
+/// Returns the restrictions to add (true) or remove (false) for the grants and denials that changed in `rows`. All rows
+/// are compared together, because renaming an identity moves its grants to another row.
 fn changed_grants<'r>(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     owner: AccountId,
     rows: impl Iterator<Item = &'r ItemRow>,
-    source: Source,
-) -> Result<Vec<(Subject, bool)>, StoreError> {
-    let unchanged = Draft::new(draft.view(), draft.cell.clone(), draft.capacity);
-    let mut before = Filter::default();
-    let mut after = Filter::default();
-    let mut deleted = Filter::default();
+    source: ChangeSource,
+) -> Result<Vec<(Restriction, bool)>, StoreError> {
+    let state_before = Transaction::new(transaction.view(), transaction.cell.clone(), transaction.capacity);
+    let mut old_filter = RestrictionFilter::default();
+    let mut new_filter = RestrictionFilter::default();
+    let mut deleted_filter = RestrictionFilter::default();
     let mut changes = Vec::new();
     let mut is_creation = true;
-    let mut may_be_unrelated = false;
-    let mut is_whole_row = false;
-    let lacks_changes = source == Source::Request && restrictions::lacks_changes(draft.view(), owner)?;
+    let mut may_affect_only_other_fields = false;
+    let mut has_added_or_removed_row = false;
+    let is_missing_changes =
+        source == ChangeSource::Request && restrictions::has_missing_changes(transaction.view(), owner)?;
+
     for row in rows {
         let ItemRow { account, item, family, key } = row;
-        let old = draft.stored(*family, key)?;
-        let new = draft.now(*family, key)?;
-        // Deleting one of these and creating it again is another way to change it.
-        is_creation &= old.is_none() && !matches!(item.kind, ItemKind::Alias | ItemKind::Logging);
-        if old == new && (source != Source::Request || item.kind == ItemKind::AccessKey) {
+        let old = transaction.get_raw_before(*family, key)?;
+        let new = transaction.get_raw(*family, key)?;
+
+        // A new alias or logging configuration does not count as a creation, because deleting and recreating it is
+        // another way to change it.
+        is_creation &= old.is_none() && !matches!(item.kind, ConfigItemKind::Alias | ConfigItemKind::Logging);
+        if old == new && (source != ChangeSource::Request || item.kind == ConfigItemKind::AccessKey) {
             continue;
         }
-        if lacks_changes {
-            changes.extend(namesakes::ids(draft, row)?.into_iter().map(|subject| (subject, true)));
+        if is_missing_changes {
+            changes.extend(same_name::id_entries(transaction, row)?.into_iter().map(|restriction| (restriction, true)));
         }
-        // Requests for queues record what they restate themselves.
-        may_be_unrelated |= item.kind == ItemKind::Queue
-            || old != new && matches!(item.kind, ItemKind::Role | ItemKind::KmsKey | ItemKind::Topic);
-        if is_resource_deleted(draft, row)? {
-            list_deleted(draft, row, &mut deleted, lacks_changes)?;
+
+        // These rows also have fields that are unrelated to access, so a write does not imply that the policy was set.
+        // A queue request that sets a value to its current value records the restriction itself.
+        may_affect_only_other_fields |= item.kind == ConfigItemKind::Queue
+            || old != new && matches!(item.kind, ConfigItemKind::Role | ConfigItemKind::KmsKey | ConfigItemKind::Topic);
+        if is_resource_deleted(transaction, row)? {
+            collect_deleted_grants(transaction, row, &mut deleted_filter, is_missing_changes)?;
             continue;
         }
-        is_whole_row |= item.kind != ItemKind::BucketAccess && (old.is_none() || new.is_none());
-        if item.kind == ItemKind::Topic && new.is_none() {
-            // Its denials must still apply if it comes back.
-            let mut topic = Filter::default();
-            topic.apply(&unchanged, *account, item, old)?;
-            deleted.seen.extend(topic.seen.extract_if(.., attributes::is_tag));
-            before.seen.extend(topic.seen.into_iter().filter(|subject| matches!(subject, Subject::Grant { .. })));
+
+        has_added_or_removed_row |= item.kind != ConfigItemKind::BucketAccess && (old.is_none() || new.is_none());
+        if item.kind == ConfigItemKind::Topic && new.is_none() {
+            // Withdraw only the grants of a deleted topic. Its denials must still apply if it is restored.
+            let mut topic_filter = RestrictionFilter::default();
+            topic_filter.apply(&state_before, *account, item, old)?;
+            deleted_filter.observed_subjects.extend(topic_filter.observed_subjects.extract_if(.., attributes::is_tag));
+            old_filter.observed_subjects.extend(
+                topic_filter
+                    .observed_subjects
+                    .into_iter()
+                    .filter(|restriction| matches!(restriction, Restriction::Grant { .. })),
+            );
+
             continue;
         }
-        before.apply(&unchanged, *account, item, old)?;
-        after.apply(draft, *account, item, new)?;
+
+        old_filter.apply(&state_before, *account, item, old)?;
+        new_filter.apply(transaction, *account, item, new)?;
     }
 
-    for subject in deleted.seen.into_iter().chain(deleted.widest.into_iter().filter(|_| lacks_changes)) {
-        if let Subject::Grant { scope, what } = subject {
-            changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
+    for restriction in deleted_filter
+        .observed_subjects
+        .into_iter()
+        .chain(deleted_filter.widest_grants.into_iter().filter(|_| is_missing_changes))
+    {
+        if let Restriction::Grant { scope, description: statement } = restriction {
+            changes.push((
+                Restriction::Grant { scope: format!("{DELETED_SCOPE_PREFIX}{scope}"), description: statement },
+                true,
+            ));
         }
     }
-    // The request may have restated anything in the row.
-    let is_repeated = before.seen == after.seen && (!may_be_unrelated || before.documents != after.documents);
-    if lacks_changes && (is_repeated || !before.seen.symmetric_difference(&after.seen).all(attributes::is_tag)) {
-        assume_widest_access(&mut before, &after, is_repeated || is_whole_row);
+
+    // If no grant or denial has changed, the request may have set any of them to its current value.
+    let may_have_set_same_values = old_filter.observed_subjects == new_filter.observed_subjects
+        && (!may_affect_only_other_fields || old_filter.documents != new_filter.documents);
+    if is_missing_changes
+        && (may_have_set_same_values
+            || !old_filter
+                .observed_subjects
+                .symmetric_difference(&new_filter.observed_subjects)
+                .all(attributes::is_tag))
+    {
+        assume_widest_access(&mut old_filter, &new_filter, may_have_set_same_values || has_added_or_removed_row);
     }
-    if source == Source::Request {
-        changes.extend(lifted_elsewhere(draft, owner, before.seen.intersection(&after.seen))?);
+
+    if source == ChangeSource::Request {
+        changes.extend(lifted_elsewhere(
+            transaction,
+            owner,
+            old_filter.observed_subjects.intersection(&new_filter.observed_subjects),
+        )?);
     }
-    changes.extend(withdrawals::between(&before.seen, &after.seen));
-    changes.extend(revocations::shortened_sessions(&changes));
-    if is_creation && lacks_changes {
-        // Another cell may have a resource of the same name, with other attributes.
-        changes.retain(|(subject, _)| attributes::key(subject, OF_PRINCIPAL).is_none());
+
+    changes.extend(withdrawals::diff(&old_filter.observed_subjects, &new_filter.observed_subjects));
+    changes.extend(revocations::session_duration_revocation(&changes));
+    if is_creation && is_missing_changes {
+        // Keep the new resource's initial attributes, except those of principals. Another cell may have a resource of
+        // the same name with different attributes.
+        changes.retain(|(restriction, _)| attributes::condition_key(restriction, PRINCIPAL_SUFFIX).is_none());
     } else if is_creation {
         drop_initial_attributes(&mut changes);
     }
+
     Ok(changes)
 }
 
-/// Adds the grants in a row of a deleted bucket or queue to `deleted`.
-fn list_deleted(draft: &Draft<'_>, row: &ItemRow, deleted: &mut Filter, lacks_changes: bool) -> Result<(), StoreError> {
+/// Adds the grants in a row of a deleted bucket or queue to `deleted_filter`.
+fn collect_deleted_grants(
+    transaction: &Transaction<'_>,
+    row: &ItemRow,
+    deleted_filter: &mut RestrictionFilter,
+    is_missing_changes: bool,
+) -> Result<(), StoreError> {
     let ItemRow { account, item, family, key } = row;
-    let old = draft.stored(*family, key)?;
-    if item.kind == ItemKind::BucketAccess && (old.is_some() || lacks_changes) {
+    let old = transaction.get_raw_before(*family, key)?;
+    if item.kind == ConfigItemKind::BucketAccess && (old.is_some() || is_missing_changes) {
         let scope = format!("bucket {}", String::from_utf8_lossy(&item.name));
-        deleted.seen.insert(Subject::Grant { scope, what: OWN_SETTINGS.into() });
+        deleted_filter.observed_subjects.insert(Restriction::Grant { scope, description: CUSTOM_SETTINGS.into() });
     }
-    if item.kind != ItemKind::KmsKey {
-        deleted.apply(draft, *account, item, old)?;
+
+    if item.kind != ConfigItemKind::KmsKey {
+        deleted_filter.apply(transaction, *account, item, old)?;
     }
     Ok(())
 }
 
-/// The first attributes of a resource withdraw nothing. A queue or policy may replace a deleted one, though.
-fn drop_initial_attributes(changes: &mut Vec<(Subject, bool)>) {
-    changes.retain_mut(|(subject, _)| {
-        if let Subject::Denial { scope, what } = subject
+/// Drops the entries for the initial attributes of a new resource, because they withdraw no access. Those of a queue or
+/// policy are kept as hints, because the resource may replace a deleted one of the same name.
+fn drop_initial_attributes(changes: &mut Vec<(Restriction, bool)>) {
+    changes.retain_mut(|(restriction, _)| {
+        if let Restriction::Denial { scope, description: statement } = restriction
             && (scope.starts_with("queue ") || scope.starts_with("policy "))
-            && scope.ends_with(LATEST_VALUE)
+            && scope.ends_with(LATEST_VALUE_SUFFIX)
         {
-            *subject = Subject::Hint { scope: scope.clone(), what: what.clone() };
+            *restriction = Restriction::Hint { scope: scope.clone(), description: statement.clone() };
         }
-        !attributes::is_tag_of_identity(subject)
-            && [OF_PRINCIPAL, SESSION_DURATION, LATEST_VALUE]
+
+        !attributes::is_identity_tag(restriction)
+            && [PRINCIPAL_SUFFIX, SESSION_DURATION_SUFFIX, LATEST_VALUE_SUFFIX]
                 .iter()
-                .all(|kind| attributes::key(subject, kind).is_none())
+                .all(|kind| attributes::condition_key(restriction, kind).is_none())
     });
 }
 
-/// The missing changes may have granted anything, and a request that sets a policy, an ACL, rules or a block
-/// overrides them too. A request that has changed only other parts of a row has not set its policy.
-fn assume_widest_access(before: &mut Filter, after: &Filter, may_have_set_all: bool) {
-    let changed = BTreeSet::from_iter(before.seen.symmetric_difference(&after.seen).filter_map(Subject::scope));
-    let mut widest = BTreeSet::from_iter(before.widest.union(&after.widest).cloned());
-    widest.retain(|subject| {
-        may_have_set_all || !matches!(subject, Subject::Grant { scope, what } if what == withdrawals::ANY_STATEMENT && !changed.contains(&scope[..]))
+/// Adds the widest possible grants to `old_filter`, so that everything which the new rows do not allow is recorded as
+/// withdrawn. The missing changes may have granted anything, and a request that sets a policy, an ACL, rules or a
+/// public access block must override them. Unless `may_have_set_all` is true, this is skipped for policies that the
+/// request has not changed.
+fn assume_widest_access(old_filter: &mut RestrictionFilter, new_filter: &RestrictionFilter, may_have_set_all: bool) {
+    let changed_scopes = BTreeSet::from_iter(
+        old_filter.observed_subjects.symmetric_difference(&new_filter.observed_subjects).filter_map(Restriction::scope),
+    );
+    let mut widest_grants = BTreeSet::from_iter(old_filter.widest_grants.union(&new_filter.widest_grants).cloned());
+    widest_grants.retain(|restriction| {
+        may_have_set_all || !matches!(restriction, Restriction::Grant { scope, description: statement } if statement == withdrawals::ANY_STATEMENT && !changed_scopes.contains(&scope[..]))
     });
 
-    let is_attribute = |subject: &Subject| {
-        let kinds = [OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION, LATEST_VALUE];
-        // A request that sets a logging configuration always states its prefix.
-        let is_log_prefix = matches!(subject, Subject::Denial { scope, .. } if scope.starts_with("bucket ") && scope.ends_with(LATEST_VALUE));
-        !is_log_prefix && kinds.iter().any(|kind| attributes::key(subject, kind).is_some())
+    let is_attribute = |restriction: &Restriction| {
+        let kinds = [PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX, LATEST_VALUE_SUFFIX];
+        // Treat the log prefix as set by the request, because a logging configuration always includes it.
+        let is_log_prefix = matches!(restriction, Restriction::Denial { scope, .. } if scope.starts_with("bucket ") && scope.ends_with(LATEST_VALUE_SUFFIX));
+        !is_log_prefix && kinds.iter().any(|kind| attributes::condition_key(restriction, kind).is_some())
     };
-    before.seen.retain(|subject| {
-        let may_be_restated = !is_attribute(subject) && !grants::is_key_deletion(subject);
-        !(matches!(subject, Subject::Denial { .. }) && may_be_restated && after.seen.contains(subject))
+
+    old_filter.observed_subjects.retain(|restriction| {
+        let may_be_set_again = !is_attribute(restriction) && !grants::is_key_deletion(restriction);
+        !(matches!(restriction, Restriction::Denial { .. })
+            && may_be_set_again
+            && new_filter.observed_subjects.contains(restriction))
     });
 
-    before.seen.extend(widest);
+    old_filter.observed_subjects.extend(widest_grants);
 }
 
-/// The denials among the `kept` subjects whose removal the account has lost. A request that keeps them imposes them again.
+/// Returns the denials among `unchanged_restrictions` that a lost change had removed. The current request keeps these
+/// denials, so they must be recorded again.
 fn lifted_elsewhere<'s>(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     account: AccountId,
-    kept: impl Iterator<Item = &'s Subject>,
-) -> Result<Vec<(Subject, bool)>, StoreError> {
-    let denials = kept
-        .filter(|subject| matches!(subject, Subject::Denial { what, .. } if what.is_empty() || what.starts_with('{')));
+    unchanged_restrictions: impl Iterator<Item = &'s Restriction>,
+) -> Result<Vec<(Restriction, bool)>, StoreError> {
+    let denials = unchanged_restrictions
+        .filter(|restriction| matches!(restriction, Restriction::Denial { description: statement, .. } if statement.is_empty() || statement.starts_with('{')));
     let mut denials = Vec::from_iter(denials.map(|denial| (denial.clone(), true)));
     texts::shorten(&mut denials);
 
-    let mut lifted = Vec::new();
+    let mut lifted_denials = Vec::new();
     for (denial, _) in denials {
-        if restrictions::entry(draft.view(), account, &denial)?.is_some_and(|entry| entry.is_lifted) {
-            lifted.push((denial, true));
+        if restrictions::entry(transaction.view(), account, &denial)?.is_some_and(|entry| entry.is_lifted) {
+            lifted_denials.push((denial, true));
         }
     }
-    Ok(lifted)
+    Ok(lifted_denials)
 }
 
-/// A deleted user or role that comes back is denied everything, because the policies of resources may still name it.
-/// A deleted group loses the permissions that only another cell has given it.
+/// Returns the restrictions that follow from deleting identities. If a deleted user or role is restored, it is denied
+/// everything, because resource policies may still mention it. For a deleted group, all grants are withdrawn, including
+/// those that exist only in another cell.
 fn deleted_identities<'r>(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     rows: impl Iterator<Item = &'r ItemRow>,
-) -> Result<Vec<(Subject, bool)>, StoreError> {
-    let mut before = BTreeMap::new();
-    let mut after = BTreeSet::new();
+) -> Result<Vec<(Restriction, bool)>, StoreError> {
+    let mut old_identities = BTreeMap::new();
+    let mut new_ids = BTreeSet::new();
     for ItemRow { account, item, family, key } in
-        rows.filter(|row| matches!(row.item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role))
+        rows.filter(|row| matches!(row.item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role))
     {
-        if item.kind == ItemKind::Group && !restrictions::lacks_changes(draft.view(), *account)? {
+        if item.kind == ConfigItemKind::Group && !restrictions::has_missing_changes(transaction.view(), *account)? {
             continue;
         }
-        if let Some(old) = draft.stored(*family, key)? {
-            before.insert(format::decode::<Identity>(&old)?.id, item.kind);
+        if let Some(old) = transaction.get_raw_before(*family, key)? {
+            old_identities.insert(format::decode::<Identity>(&old)?.id, item.kind);
         }
-        if let Some(new) = draft.now(*family, key)? {
-            after.insert(format::decode::<Identity>(&new)?.id);
+        if let Some(new) = transaction.get_raw(*family, key)? {
+            new_ids.insert(format::decode::<Identity>(&new)?.id);
         }
     }
 
     let mut changes = Vec::new();
-    for (id, kind) in before.into_iter().filter(|(id, _)| !after.contains(id)) {
-        if kind == ItemKind::Group {
-            changes.extend(requests::deleted(&id).into_iter().map(|subject| (subject, true)));
+    for (id, kind) in old_identities.into_iter().filter(|(id, _)| !new_ids.contains(id)) {
+        if kind == ConfigItemKind::Group {
+            changes.extend(requests::for_resource_deleted(&id).into_iter().map(|restriction| (restriction, true)));
             continue;
         }
-        if kind == ItemKind::Role {
-            changes.push((Subject::RoleSessions(id.clone()), true));
+        if kind == ConfigItemKind::Role {
+            changes.push((Restriction::RoleSessions(id.clone()), true));
         }
-        changes.push((Subject::Denial { scope: id, what: DENY_ALL.into() }, true));
+        changes.push((Restriction::Denial { scope: id, description: DENY_ALL.into() }, true));
     }
+
     Ok(changes)
 }
 
-/// Records the history of the replication rules. A late change of tags must also reach the replicas that a removed rule
-/// has made.
+/// Returns the entries that record the history of the replication rules. If this cell learns late of a change of object
+/// tags, the history shows which buckets received replicas with the old tags, even under rules that were since removed.
 fn changed_replication<'r>(
-    draft: &Draft<'_>,
+    transaction: &Transaction<'_>,
     rows: impl Iterator<Item = &'r ItemRow>,
-) -> Result<Vec<(Subject, bool)>, StoreError> {
-    let mut subjects = Vec::new();
-    for ItemRow { account, item, family, key } in rows.filter(|row| row.item.kind == ItemKind::Replication) {
-        let source = buckets::name(&item.name)?;
-        let before: Option<Replication> = draft.stored(*family, key)?.as_deref().map(format::decode).transpose()?;
-        let after: Option<Replication> = draft.now(*family, key)?.as_deref().map(format::decode).transpose()?;
-        subjects.extend(replication_history::entry(&source, before.as_ref(), after.as_ref(), draft.time()));
+) -> Result<Vec<(Restriction, bool)>, StoreError> {
+    let mut history_entries = Vec::new();
+    for ItemRow { account, item, family, key } in rows.filter(|row| row.item.kind == ConfigItemKind::Replication) {
+        let source = buckets::parse_name(&item.name)?;
+        let old_config: Option<Replication> =
+            transaction.get_raw_before(*family, key)?.as_deref().map(format::decode).transpose()?;
+        let new_config: Option<Replication> =
+            transaction.get_raw(*family, key)?.as_deref().map(format::decode).transpose()?;
 
-        if let Some(Replication { rules, .. }) = before
-            && restrictions::lacks_changes(draft.view(), *account)?
-            && let Some(epoch) = restrictions::recording_epoch(draft.view(), *account)?
+        history_entries.extend(replication_history::entry(
+            &source,
+            old_config.as_ref(),
+            new_config.as_ref(),
+            transaction.time(),
+        ));
+
+        if let Some(Replication { rules, .. }) = old_config
+            && restrictions::has_missing_changes(transaction.view(), *account)?
+            && let Some(epoch) = restrictions::recording_epoch(transaction.view(), *account)?
         {
-            subjects.extend(rules.iter().map(|rule| Subject::copy(&source, &rule.destination.bucket, epoch)));
+            history_entries
+                .extend(rules.iter().map(|rule| Restriction::for_copy(&source, &rule.destination.bucket, epoch)));
         }
     }
-    Ok(subjects.into_iter().map(|subject| (subject, true)).collect())
+
+    Ok(history_entries.into_iter().map(|restriction| (restriction, true)).collect())
 }
 
-/// The denials that identities have gained or lost through a group or a managed policy.
-fn inherited_denials(draft: &Draft<'_>, account: AccountId) -> Result<Vec<(Subject, bool)>, StoreError> {
-    let unchanged = Draft::new(draft.view(), draft.cell.clone(), draft.capacity);
-    let mut before = Filter::default();
-    let mut after = Filter::default();
-    for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
-        let value = draft.now(family, &key)?;
-        if matches!(item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role)
-            && value == draft.stored(family, &key)?
+/// Returns the denials that identities have gained or lost through a group or a managed policy.
+fn inherited_denials(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+) -> Result<Vec<(Restriction, bool)>, StoreError> {
+    let state_before = Transaction::new(transaction.view(), transaction.cell.clone(), transaction.capacity);
+    let mut old_filter = RestrictionFilter::default();
+    let mut new_filter = RestrictionFilter::default();
+    for ItemRow { item, family, key, .. } in ItemRow::all(transaction, account)? {
+        let value = transaction.get_raw(family, &key)?;
+        if matches!(item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role)
+            && value == transaction.get_raw_before(family, &key)?
         {
-            before.apply(&unchanged, account, &item, value.clone())?;
-            after.apply(draft, account, &item, value)?;
+            old_filter.apply(&state_before, account, &item, value.clone())?;
+            new_filter.apply(transaction, account, &item, value)?;
         }
     }
-    Ok(withdrawals::between(&before.seen, &after.seen))
+
+    Ok(withdrawals::diff(&old_filter.observed_subjects, &new_filter.observed_subjects))
 }
 
-/// Deleting a bucket, a queue or a KMS key says nothing about who should have access if it is restored.
-fn is_resource_deleted(draft: &Draft<'_>, row: &ItemRow) -> Result<bool, StoreError> {
+/// Returns whether the command deletes the bucket, queue or KMS key that the row belongs to. Such a deletion does not
+/// determine which principals should have access if the resource is restored.
+fn is_resource_deleted(transaction: &Transaction<'_>, row: &ItemRow) -> Result<bool, StoreError> {
     if row.family == buckets::FAMILY {
-        return Ok(draft.get(&buckets::state(buckets::id(&row.key[1..])?))?.is_none());
+        return Ok(transaction.get(&buckets::state(buckets::parse_id(&row.key[1..])?))?.is_none());
     }
-    // A purge deletes the queues of webhooks without unsubscribing them.
+
+    // A webhook's queue is deleted both when it is unsubscribed and when the account is purged. Only unsubscribing also
+    // writes the topic, and it counts as a withdrawal of access.
     let is_topic = |family, key: &[u8]| family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Topic);
-    let is_unsubscribed = row.item.is_webhook() && draft.writes().any(|((family, key), _)| is_topic(*family, key));
-    let holds_data = matches!(row.item.kind, ItemKind::KmsKey | ItemKind::Queue) && !is_unsubscribed;
-    Ok(holds_data && draft.now(row.family, &row.key)?.is_none())
+    let is_unsubscribed =
+        row.item.is_webhook() && transaction.writes().any(|((family, key), _)| is_topic(*family, key));
+    let holds_data = matches!(row.item.kind, ConfigItemKind::KmsKey | ConfigItemKind::Queue) && !is_unsubscribed;
+    Ok(holds_data && transaction.get_raw(row.family, &row.key)?.is_none())
 }
 
-/// Copies report too, because their source may be lost before the control plane has asked it.
-fn mark_unreported(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    let mut changed = BTreeSet::new();
-    for ((family, key), value) in draft.writes() {
+/// Marks the accounts whose changed restrictions must be reported to the control plane. This includes copies of
+/// accounts, because the source cell may be lost before the control plane has fetched the restrictions from it.
+fn mark_unreported(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    let mut changed_accounts = BTreeSet::new();
+    for ((family, key), value) in transaction.writes() {
         if *family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Restriction) && value.is_some() {
-            changed.insert(account_of(key)?);
+            changed_accounts.insert(parse_account(key)?);
         }
     }
-    changed.into_iter().for_each(|account| draft.put(keys::restrictions::unreported(account), &()));
+    changed_accounts.into_iter().for_each(|account| transaction.put(keys::restrictions::unreported(account), &()));
     Ok(())
 }

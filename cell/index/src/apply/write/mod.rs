@@ -1,10 +1,12 @@
-//! The one path by which versions are added to a bucket, changed and deleted.
+//! Adds, changes and deletes the object versions of a bucket. All such writes go through this module.
 //!
-//! Tenants' requests, lifecycle rules, replication, rewinds, restores and imports all use [`batch`] and [`change_marks`]. The guards and side effects are private to this
-//! module, so no caller can leave one out: object lock, default retention, the account's key, quota and capacity, usage, references to blobs, the
-//! replication status, events, and the delay of a named key's deletion. Undo records and change feeds are derived later from the rows that a command wrote.
+//! Tenants' requests, lifecycle rules, replication, rewinds, restores and imports all use [`batch`] and
+//! [`change_attributes`]. The checks and side effects are private to this module, so no caller can omit one: object
+//! lock, default retention, the account's encryption key, quota and capacity, usage, references to blobs, the
+//! replication status, events, and postponing the deletion of a KMS key. Undo records and change feeds are derived
+//! later from the rows that a command wrote.
 
-mod marks;
+mod attributes;
 mod mirror;
 mod named_keys;
 pub(super) mod transitions;
@@ -12,35 +14,35 @@ pub(super) mod unsent;
 mod versions;
 
 use super::{
-    Decision, Stop, blobs, condition,
-    draft::Draft,
+    ApplyError, ApplyResult, blobs, condition,
     encryption::check_key,
-    restrictions, shares, sharing,
-    usage::{self, Change},
+    ref_counts, restrictions, sharing,
+    transaction::Transaction,
+    usage::{self, UsageChange},
 };
 use crate::{
     bookkeeping::BucketState,
-    command::{Condition, Deleted, Done, Refusal},
+    command::{CommandResponse, Condition, DeleteResult, Rejection},
     format::V15,
-    history::{self, Found},
+    history::{self, StoredVersion},
     keys::{self, objects},
     notification::{Kind, ObjectEvent},
     record::{BucketId, Object, Usage},
-    replication::{Selected, Status},
+    replication::{ReplicationCandidate, Status},
     sharing::References,
-    version::{Marker, Marks, VersionId, VersionName, Versioning},
+    version::{ClientVersionId, DeleteMarker, VersionAttributes, VersionId, Versioning},
 };
+pub(super) use attributes::{LegalHoldPolicy, change_attributes, update_replica, with_row};
 use bulkhead_model::Timestamp;
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bytes::Bytes;
-pub(super) use marks::{Holds, change_marks, update_replica, with_row};
-pub(super) use mirror::unreadable;
-use versions::Place;
+pub(super) use mirror::reject_unreadable;
+use versions::NewVersion;
 pub(super) use versions::newest_marker;
 
-/// A key of a bucket.
+/// Identifies an object by its bucket and key.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct At<'c> {
+pub(super) struct ObjectRef<'c> {
     pub bucket: BucketId,
     pub key: &'c str,
 }
@@ -50,7 +52,7 @@ pub(super) struct At<'c> {
 pub(super) enum Limit {
     /// The account's quota and the cell's capacity.
     Quota,
-    /// Only the cell's capacity, for objects that the account has held before.
+    /// Only the cell's capacity. Used to restore objects that the account had before.
     Capacity,
 }
 
@@ -58,14 +60,15 @@ pub(super) enum Limit {
 pub(super) enum Content<'c> {
     /// New blobs, or this inline body.
     New(Option<Bytes>),
-    /// The parts of an upload that ends with this write. All its parts together have this size.
+    /// The parts of an upload that this write completes. `part_bytes` is the total size of all its parts.
     Upload { part_bytes: u64 },
-    /// Existing blobs of the account, and perhaps new packs.
+    /// Existing blobs of the account, and possibly new packs (blobs of deduplicated data).
     Shared(&'c References),
     /// The blobs of an undo record.
-    Recorded,
-    /// The blobs of a version that leaves the account's hidden bucket with this write.
-    Kept,
+    FromUndoRecord,
+    /// The blobs of a version that had not reached the standby before a failover. This write moves it out of the hidden
+    /// bucket in which it was saved.
+    Unsent,
 }
 
 /// Whether the bucket's replication rules apply to a delete marker.
@@ -77,69 +80,90 @@ pub(super) enum Replicate {
 
 /// Writes to one bucket. Exists only inside [`batch`].
 pub(super) struct Writer<'w, 'd> {
-    draft: &'w mut Draft<'d>,
+    transaction: &'w mut Transaction<'d>,
     bucket: BucketId,
     state: BucketState,
     limit: Limit,
-    change: Change,
+    usage_change: UsageChange,
 }
 
-/// Runs some writes to a bucket, and counts their usage. Refused if together they exceed `limit`.
+/// Runs a batch of writes to a bucket, and counts their usage. Rejects the command if together they exceed `limit`.
 pub(super) fn batch<T>(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     (bucket, state): (BucketId, BucketState),
     limit: Limit,
-    write: impl FnOnce(&mut Writer<'_, '_>) -> Decision<T>,
-) -> Decision<T> {
-    let mut writer = Writer { draft, bucket, state, limit, change: Change::default() };
-    let done = write(&mut writer)?;
-    writer.check_room(writer.change)?;
-    usage::count(writer.draft, bucket, &writer.state, writer.change)?;
-    Ok(done)
+    write: impl FnOnce(&mut Writer<'_, '_>) -> ApplyResult<T>,
+) -> ApplyResult<T> {
+    let mut writer = Writer { transaction, bucket, state, limit, usage_change: UsageChange::default() };
+    let response = write(&mut writer)?;
+    writer.check_limit(writer.usage_change)?;
+    usage::count(writer.transaction, bucket, &writer.state, writer.usage_change)?;
+    Ok(response)
 }
 
 impl Writer<'_, '_> {
-    /// Makes an object the current version of its key. Sets its date, version and replication status, and returns it as stored.
-    pub fn put(&mut self, key: &str, condition: &Condition, object: Object, content: Content<'_>) -> Decision<Object> {
-        let at = At { bucket: self.bucket, key };
+    /// Makes an object the current version of its key. Sets its date, version and replication status, and returns it as
+    /// stored.
+    pub fn put(
+        &mut self,
+        key: &str,
+        condition: &Condition,
+        object: Object,
+        content: Content<'_>,
+    ) -> ApplyResult<Object> {
+        let object_ref = ObjectRef { bucket: self.bucket, key };
         let row = objects::row(self.bucket, key);
-        let now = self.draft.time();
+        let now = self.transaction.time();
         match content {
-            Content::New(_) => check_key(self.draft, self.state.owner, object.encryption.as_ref())?,
-            Content::Kept => {}
+            Content::New(_) => check_key(self.transaction, self.state.owner, object.encryption.as_ref())?,
+            Content::Unsent => {}
             Content::Upload { part_bytes } => {
-                self.change.remove(Usage { bytes: part_bytes, objects: 0 });
-                self.change.uploads_removed += 1;
+                self.usage_change.remove(Usage { bytes: part_bytes, objects: 0 });
+                self.usage_change.uploads_removed += 1;
             }
-            // Before the current object is released, because it may have the same blobs.
-            Content::Recorded => shares::add_row(self.draft, self.bucket, &object)?,
+            // The references are added before the current object is released, because it may have the same blobs.
+            Content::FromUndoRecord => ref_counts::add_row_references(self.transaction, self.bucket, &object)?,
             Content::Shared(references) => {
-                check_key(self.draft, self.state.owner, object.encryption.as_ref())?;
-                sharing::reference_object(self.draft, (self.state.owner, at), &object, references)?;
+                check_key(self.transaction, self.state.owner, object.encryption.as_ref())?;
+                sharing::reference_object(self.transaction, (self.state.owner, object_ref), &object, references)?;
             }
         }
-        let current = self.draft.get(&row)?;
+
+        let current = self.transaction.get(&row)?;
         condition::check(condition, current.as_ref().map(|current| current.etag))?;
-        let marks = with_default_retention(&self.state, object.marks, now)?;
-        let Place { version, removed } = versions::make_way(self.draft, &mut self.state, at, current.as_ref())?;
-        self.change.remove(removed);
-        let mut object = Object { modified: now, version, marks, ..object };
-        if let Some(current) = current.as_ref().filter(|_| !matches!(content, Content::Kept)) {
-            restrictions::objects::track_overwrite(self.draft, self.bucket, &self.state, current, &object)?;
+        let attributes = with_default_retention(&self.state, object.attributes, now)?;
+        let NewVersion { version, removed } =
+            versions::prepare_new_version(self.transaction, &mut self.state, object_ref, current.as_ref())?;
+        self.usage_change.remove(removed);
+
+        let mut object = Object { modified: now, version, attributes, ..object };
+        if let Some(current) = current.as_ref().filter(|_| !matches!(content, Content::Unsent)) {
+            restrictions::objects::track_overwrite(self.transaction, self.bucket, &self.state, current, &object)?;
         }
-        object.replication = status(self.draft, (self.bucket, &self.state), Selected::object(key, &object))?;
-        self.admit(at, &object, content)?;
-        self.draft.put(row, &object);
+
+        object.replication = replication_status(
+            self.transaction,
+            (self.bucket, &self.state),
+            ReplicationCandidate::object(key, &object),
+        )?;
+
+        self.on_new_object(object_ref, &object, content)?;
+        self.transaction.put(row, &object);
         Ok(object)
     }
 
-    /// Runs a write of a rewind or restore. With suspended versioning, it would replace a noncurrent `null` version,
-    /// and gets a version id instead.
-    pub fn keeping_history<T>(&mut self, key: &str, write: impl FnOnce(&mut Self) -> Decision<T>) -> Decision<T> {
+    /// Runs a write for a rewind or restore without destroying a noncurrent `null` version. If versioning is suspended
+    /// and the key has such a version, the write is made as if versioning were enabled.
+    pub fn preserving_history<T>(
+        &mut self,
+        key: &str,
+        write: impl FnOnce(&mut Self) -> ApplyResult<T>,
+    ) -> ApplyResult<T> {
         let versioning = self.state.mode.versioning;
         if versioning == Versioning::Suspended
-            && self.draft.cell_format >= V15
-            && let Some(Found::Old(_)) = history::find(self.draft, self.bucket, key, VersionName::Null)?
+            && self.transaction.cell_format >= V15
+            && let Some(StoredVersion::Noncurrent(_)) =
+                history::find(self.transaction, self.bucket, key, ClientVersionId::Null)?
         {
             self.state.mode.versioning = Versioning::Enabled;
         }
@@ -149,28 +173,45 @@ impl Writer<'_, '_> {
         result
     }
 
-    /// Adds a version of another bucket. It keeps its id and date, which decide its place in the key's history.
-    pub fn put_replica(&mut self, key: &str, object: Object, body: Option<Bytes>, holds: Holds) -> Decision<()> {
-        let at = At { bucket: self.bucket, key };
-        let marks = with_default_retention(&self.state, object.marks, object.modified)?;
-        let object = Object { replication: Some(holds.status(marks.legal_hold)), marks, ..object };
-        check_key(self.draft, self.state.owner, object.encryption.as_ref())?;
-        let is_newest = versions::make_way_for_replica(self.draft, &mut self.state, at, object.version().id)?;
-        self.admit(at, &object, Content::New(body))?;
+    /// Adds a version from another bucket. It keeps its id and date, which determine its position in the key's history.
+    pub fn put_replica(
+        &mut self,
+        key: &str,
+        object: Object,
+        body: Option<Bytes>,
+        hold_policy: LegalHoldPolicy,
+    ) -> ApplyResult<()> {
+        let object_ref = ObjectRef { bucket: self.bucket, key };
+        let attributes = with_default_retention(&self.state, object.attributes, object.modified)?;
+        let object = Object { replication: Some(hold_policy.status(attributes.legal_hold)), attributes, ..object };
+        check_key(self.transaction, self.state.owner, object.encryption.as_ref())?;
+
+        let is_newest =
+            versions::prepare_replica_version(self.transaction, &mut self.state, object_ref, object.version().id)?;
+        self.on_new_object(object_ref, &object, Content::New(body))?;
         if is_newest {
-            self.draft.put(objects::row(self.bucket, key), &object);
+            self.transaction.put(objects::row(self.bucket, key), &object);
         } else {
-            versions::keep(self.draft, at, &object);
+            versions::store_noncurrent(self.transaction, object_ref, &object);
         }
+
         Ok(())
     }
 
-    /// Adds a delete marker of another bucket, which keeps its id.
-    pub fn put_replica_marker(&mut self, key: &str, id: VersionId) -> Decision<()> {
-        versions::make_way_for_replica(self.draft, &mut self.state, At { bucket: self.bucket, key }, id)?;
-        self.change.add(Usage { bytes: 0, objects: 1 });
-        self.draft.put(keys::versions::marker(self.bucket, key, id), &Marker::default());
-        self.draft.note(self.bucket, || ObjectEvent::of_version(Kind::MarkerCreated, key, Some(VersionName::Id(id))));
+    /// Adds a delete marker that is replicated from another bucket. The marker keeps its version id.
+    pub fn put_replica_marker(&mut self, key: &str, id: VersionId) -> ApplyResult<()> {
+        versions::prepare_replica_version(
+            self.transaction,
+            &mut self.state,
+            ObjectRef { bucket: self.bucket, key },
+            id,
+        )?;
+
+        self.usage_change.add(Usage { bytes: 0, objects: 1 });
+        self.transaction.put(keys::versions::marker(self.bucket, key, id), &DeleteMarker::default());
+        self.transaction.record_event(self.bucket, || {
+            ObjectEvent::for_version(Kind::MarkerCreated, key, Some(ClientVersionId::Id(id)))
+        });
         Ok(())
     }
 
@@ -179,113 +220,137 @@ impl Writer<'_, '_> {
         &mut self,
         key: &str,
         replicate: Replicate,
-        check: impl FnOnce(Option<&Object>) -> Result<(), Refusal>,
-    ) -> Decision<Deleted> {
-        let at = At { bucket: self.bucket, key };
-        let current = self.draft.get(&objects::row(self.bucket, key))?;
+        check: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
+    ) -> ApplyResult<DeleteResult> {
+        let object_ref = ObjectRef { bucket: self.bucket, key };
+        let current = self.transaction.get(&objects::row(self.bucket, key))?;
         check(current.as_ref())?;
         if current.is_none() && self.state.mode.versioning != Versioning::Never {
-            let mut with_marker = self.change;
-            with_marker.added.objects += 1;
-            if let Err(Stop::Refused(refusal)) = self.check_room(with_marker) {
-                // Without room, a repeated deletion returns the existing marker.
-                let marker = newest_marker(self.draft, at)?.ok_or(refusal)?;
-                return Ok(Deleted { version: Some(marker.name()), is_marker: true });
+            let mut change_with_marker = self.usage_change;
+            change_with_marker.added.objects += 1;
+            if let Err(ApplyError::Rejected(rejection)) = self.check_limit(change_with_marker) {
+                // The quota or capacity does not allow another marker. If the key already has one, return it instead of
+                // failing.
+                let marker = newest_marker(self.transaction, object_ref)?.ok_or(rejection)?;
+                return Ok(DeleteResult { version: Some(marker.client_version_id()), is_marker: true });
             }
         }
-        let (deleted, markers, removed) = versions::delete(self.draft, &mut self.state, at, current.as_ref())?;
+
+        let (delete_result, markers_added, removed) =
+            versions::delete(self.transaction, &mut self.state, object_ref, current.as_ref())?;
         if replicate == Replicate::ByRules
-            && let Some(VersionName::Id(id)) = deleted.version
-            && let replication @ Some(_) = status(self.draft, (self.bucket, &self.state), Selected::Marker { key })?
+            && let Some(ClientVersionId::Id(id)) = delete_result.version
+            && let replication @ Some(_) =
+                replication_status(self.transaction, (self.bucket, &self.state), ReplicationCandidate::Marker { key })?
         {
-            self.draft.put(keys::versions::marker(self.bucket, key, id), &Marker { is_null: false, replication });
+            self.transaction
+                .put(keys::versions::marker(self.bucket, key, id), &DeleteMarker { is_null: false, replication });
         }
-        self.change.remove(removed);
-        self.change.added.objects += markers;
+
+        self.usage_change.remove(removed);
+        self.usage_change.added.objects += markers_added;
         if current.is_some() {
-            self.change.hiding += markers;
+            self.usage_change.exempt_delete_markers += markers_added;
         }
-        if deleted.is_marker || current.is_some() {
-            let kind = if deleted.is_marker { Kind::MarkerCreated } else { Kind::Deleted };
-            self.draft.note(self.bucket, || ObjectEvent::of_version(kind, key, deleted.version));
+
+        if delete_result.is_marker || current.is_some() {
+            let kind = if delete_result.is_marker { Kind::MarkerCreated } else { Kind::Deleted };
+            self.transaction.record_event(self.bucket, || ObjectEvent::for_version(kind, key, delete_result.version));
         }
-        Ok(deleted)
+        Ok(delete_result)
     }
 
-    /// Deletes a version permanently, if `check` accepts it and no lock protects it. With `bypass`, governance retention is ignored.
+    /// Deletes a version permanently, if `check` accepts it and no lock protects it. With `bypass_governance`,
+    /// governance retention is ignored.
     pub fn remove(
         &mut self,
         key: &str,
-        name: VersionName,
-        bypass: bool,
-        check: impl FnOnce(Option<&Object>) -> Result<(), Refusal>,
-    ) -> Decision<Deleted> {
-        let (deleted, removed) = versions::remove(self.draft, At { bucket: self.bucket, key }, name, bypass, check)?;
+        version_id: ClientVersionId,
+        bypass_governance: bool,
+        check: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
+    ) -> ApplyResult<DeleteResult> {
+        let (delete_result, removed) = versions::remove(
+            self.transaction,
+            ObjectRef { bucket: self.bucket, key },
+            version_id,
+            bypass_governance,
+            check,
+        )?;
+
         if removed.objects > 0 {
-            let version = deleted.version.filter(|_| self.state.mode.versioning != Versioning::Never);
-            self.draft.note(self.bucket, || ObjectEvent::of_version(Kind::Deleted, key, version));
+            let version = delete_result.version.filter(|_| self.state.mode.versioning != Versioning::Never);
+            self.transaction.record_event(self.bucket, || ObjectEvent::for_version(Kind::Deleted, key, version));
         }
-        self.change.remove(removed);
-        Ok(deleted)
+
+        self.usage_change.remove(removed);
+        Ok(delete_result)
     }
 
     /// The bytes that the batch has removed from the account's usage so far.
-    pub fn freed(&self) -> u64 {
-        self.change.removed.bytes
+    pub fn freed_bytes(&self) -> u64 {
+        self.usage_change.removed.bytes
     }
 
-    /// The side effects of every new object.
-    fn admit(&mut self, at: At<'_>, object: &Object, content: Content<'_>) -> Decision<()> {
-        self.change.add(Usage { bytes: object.len, objects: 1 });
+    /// Applies the side effects that every new object has.
+    fn on_new_object(&mut self, object_ref: ObjectRef<'_>, object: &Object, content: Content<'_>) -> ApplyResult<()> {
+        self.usage_change.add(Usage { bytes: object.len, objects: 1 });
         let kind = if matches!(content, Content::Upload { .. }) { Kind::UploadCompleted } else { Kind::Put };
-        self.draft.note(at.bucket, || ObjectEvent::of_object(kind, at.key, object));
+        self.transaction.record_event(object_ref.bucket, || ObjectEvent::for_object(kind, object_ref.key, object));
         if let Content::New(body) = content
-            && let Err(stop) = blobs::keep(self.draft, at, object, body)
+            && let Err(apply_error) = blobs::store_content(self.transaction, object_ref, object, body)
         {
-            // A lack of room takes precedence. Refusals are recorded, so all builds must choose the same one.
-            return self.check_room(self.change).and(Err(stop));
+            // If the quota or capacity is exceeded too, report that instead. Rejections are stored in the replicated
+            // state, so all builds must choose the same one.
+            return self.check_limit(self.usage_change).and(Err(apply_error));
         }
-        named_keys::keep_for(self.draft, self.state.owner, object)
+
+        named_keys::postpone_deletion_for(self.transaction, self.state.owner, object)
     }
 
-    fn check_room(&self, change: Change) -> Decision<()> {
+    fn check_limit(&self, change: UsageChange) -> ApplyResult<()> {
         match self.limit {
-            Limit::Quota => usage::check(self.draft, &self.state, change),
-            Limit::Capacity => usage::within_capacity(self.draft, &self.state, change),
+            Limit::Quota => usage::check(self.transaction, &self.state, change),
+            Limit::Capacity => usage::check_capacity(self.transaction, &self.state, change),
         }
     }
 }
 
-/// Adds the id of the version that a command made or changed, if its bucket shows version ids.
-pub(super) fn versioned(versioning: Versioning, object: &Object, done: Done) -> Done {
-    match object.version().name() {
-        VersionName::Id(version) if versioning != Versioning::Never => {
-            Done::Versioned { version, done: Box::new(done) }
+/// Adds the version id of the created or changed object to the response, if the bucket is versioned and the version is
+/// not `null`.
+pub(super) fn with_version_id(versioning: Versioning, object: &Object, response: CommandResponse) -> CommandResponse {
+    match object.version().client_version_id() {
+        ClientVersionId::Id(version) if versioning != Versioning::Never => {
+            CommandResponse::Versioned { version, response: Box::new(response) }
         }
-        VersionName::Id(_) | VersionName::Null => done,
+        ClientVersionId::Id(_) | ClientVersionId::Null => response,
     }
 }
 
-/// The marks of a new object, with the bucket's default retention if none is stated.
-fn with_default_retention(state: &BucketState, marks: Marks, now: Timestamp) -> Result<Marks, Refusal> {
+/// Returns the attributes of a new object, with the bucket's default retention if the request specifies none.
+fn with_default_retention(
+    state: &BucketState,
+    attributes: VersionAttributes,
+    now: Timestamp,
+) -> Result<VersionAttributes, Rejection> {
     match state.mode.object_lock {
-        None if marks.retention.is_some() || marks.legal_hold => Err(Refusal::NoObjectLock),
-        None => Ok(marks),
-        Some(lock) => {
-            Ok(Marks { retention: marks.retention.or(lock.default.map(|default| default.from(now))), ..marks })
-        }
+        None if attributes.retention.is_some() || attributes.legal_hold => Err(Rejection::NoObjectLock),
+        None => Ok(attributes),
+        Some(lock) => Ok(VersionAttributes {
+            retention: attributes.retention.or(lock.default.map(|default| default.starting_at(now))),
+            ..attributes
+        }),
     }
 }
 
-/// The replication status of a version that is new or has changed: pending, if a rule selects it.
-fn status(
-    draft: &Draft<'_>,
+/// Returns the replication status of a new or changed version: pending if a rule selects it, otherwise `None`.
+fn replication_status(
+    transaction: &Transaction<'_>,
     (bucket, state): (BucketId, &BucketState),
-    version: Selected<'_>,
+    candidate: ReplicationCandidate<'_>,
 ) -> Result<Option<Status>, StoreError> {
     if state.mode.versioning != Versioning::Enabled {
         return Ok(None);
     }
-    let rules = draft.get(&keys::buckets::replication(bucket))?;
-    Ok(rules.filter(|rules| !rules.destinations(version).is_empty()).map(|_| Status::Pending))
+    let rules = transaction.get(&keys::buckets::replication(bucket))?;
+    Ok(rules.filter(|rules| !rules.destinations(candidate).is_empty()).map(|_| Status::Pending))
 }

@@ -1,9 +1,11 @@
-//! Keeps a named key that waits for its deletion for as long as a version that is locked meanwhile needs it.
+//! Postpones the deletion of a named key (a tenant's KMS key) if a version that needs the key is locked during the
+//! waiting period.
 //!
-//! The job that destroys keys looks for the versions that were locked before. It cannot see one that is locked behind it.
+//! The job that destroys keys scans for versions that were locked earlier. It cannot see a version that is locked after
+//! the scan has passed it.
 
 use crate::{
-    apply::{Decision, draft::Draft},
+    apply::{ApplyResult, transaction::Transaction},
     identity::Revision,
     keys,
     named_key::KeyState,
@@ -11,20 +13,26 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 
-/// Called for each version that is stored or gets another retention.
-pub(super) fn keep_for(draft: &mut Draft<'_>, owner: AccountId, object: &Object) -> Decision<()> {
-    let Some((id, until)) = object.locked_key() else { return Ok(()) };
+/// Called for each version that is stored or whose retention changes.
+pub(super) fn postpone_deletion_for(
+    transaction: &mut Transaction<'_>,
+    owner: AccountId,
+    object: &Object,
+) -> ApplyResult<()> {
+    let Some((id, locked_until)) = object.locked_key() else { return Ok(()) };
     let row = keys::named_keys::key(owner, id);
-    let Some(mut key) = draft.get(&row)? else { return Ok(()) };
+    let Some(mut key) = transaction.get(&row)? else { return Ok(()) };
     if let KeyState::PendingDeletion(deletion) = &mut key.state
-        && until > deletion.due()
+        && locked_until > deletion.due_at()
     {
-        deletion.locked_until = Some(until);
-        draft.put(row, &key);
-        // A change that was decided for the key as it was, such as its destruction, is refused from here on.
+        deletion.locked_until = Some(locked_until);
+        transaction.put(row, &key);
+        // Increment the revision, so that any pending command based on the key's previous state, such as its
+        // destruction, is rejected.
         let row = keys::identities::revision(owner);
-        let Revision(revision) = draft.get(&row)?.unwrap_or_default();
-        draft.put(row, &Revision(revision + 1));
+        let Revision(revision) = transaction.get(&row)?.unwrap_or_default();
+        transaction.put(row, &Revision(revision + 1));
     }
+
     Ok(())
 }

@@ -3,13 +3,13 @@
 //! A version keeps its id, date and bytes, so locks do not prevent a transition and usage does not change. As in S3, a
 //! transition is not replicated. It has no undo record, because a rewind would then rewrite intact objects.
 
-use super::{At, with_row};
+use super::{ObjectRef, with_row};
 use crate::{
-    apply::{Decision, draft::Draft},
-    command::{Done, ExpiredItem, Refusal},
-    history::{self, Found},
+    apply::{ApplyResult, transaction::Transaction},
+    command::{CommandResponse, ExpirationOutcome, Rejection},
+    history::{self, StoredVersion},
     keys,
-    lifecycle::{Lifecycle, Subject},
+    lifecycle::{FilterInput, Lifecycle},
     notification::{Kind, ObjectEvent},
     record::{BucketId, Object},
     transition::DueTransition,
@@ -17,49 +17,54 @@ use crate::{
 use bulkhead_cell_limits::EXPIRED_PER_PAGE;
 
 pub(in crate::apply) fn run(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     bucket: BucketId,
     revision: u64,
     items: &[DueTransition],
-) -> Decision {
+) -> ApplyResult {
     if items.len() > EXPIRED_PER_PAGE {
-        return Err(Refusal::TooManyDeletes { keys: items.len() as u64, max: EXPIRED_PER_PAGE as u64 }.into());
+        return Err(Rejection::TooManyDeletes { keys: items.len() as u64, max: EXPIRED_PER_PAGE as u64 }.into());
     }
-    let rules = draft.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
-    let Some(rules) = rules else { return Ok(Done::Expired(vec![ExpiredItem::Changed; items.len()])) };
-    // A failover must not take these versions for unsent writes.
-    draft.is_relocation = true;
-    let outcomes = items.iter().map(|item| transition(draft, bucket, &rules, item));
-    Ok(Done::Expired(outcomes.collect::<Decision<Vec<_>>>()?))
+
+    let rules = transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
+    let Some(rules) = rules else { return Ok(CommandResponse::Expired(vec![ExpirationOutcome::Changed; items.len()])) };
+    // Mark the change feed entry as not containing tenant writes, so that a failover does not try to recover these
+    // versions as unsent writes.
+    transaction.is_relocation = true;
+
+    let outcomes = items.iter().map(|item| transition(transaction, bucket, &rules, item));
+    Ok(CommandResponse::Expired(outcomes.collect::<ApplyResult<Vec<_>>>()?))
 }
 
 fn transition(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     bucket: BucketId,
     rules: &Lifecycle,
     item: &DueTransition,
-) -> Decision<ExpiredItem> {
+) -> ApplyResult<ExpirationOutcome> {
     let key = item.key.as_str();
-    let found = if item.is_current {
-        draft.get(&keys::objects::row(bucket, key))?.map(Found::Current)
+    let stored_version = if item.is_current {
+        transaction.get(&keys::objects::row(bucket, key))?.map(StoredVersion::Current)
     } else {
-        history::old(&*draft, bucket, key, item.version)?
+        history::find_noncurrent(&*transaction, bucket, key, item.version)?
     };
-    let found = found.and_then(|found| with_row(At { bucket, key }, found));
-    let Some((row, object)) = found.filter(|(_, object)| is_still_due(rules, item, object)) else {
-        return Ok(ExpiredItem::Changed);
+
+    let stored_version = stored_version.and_then(|stored_version| with_row(ObjectRef { bucket, key }, stored_version));
+    let Some((row, object)) = stored_version.filter(|(_, object)| is_still_due(rules, item, object)) else {
+        return Ok(ExpirationOutcome::Changed);
     };
     let object = Object { headers: object.headers.with_class(item.class), ..object };
-    draft.put(row, &object);
-    draft.note(bucket, || ObjectEvent::of_object(Kind::Transitioned, key, &object));
-    Ok(ExpiredItem::Done { freed: 0 })
+    transaction.put(row, &object);
+    transaction.record_event(bucket, || ObjectEvent::for_object(Kind::Transitioned, key, &object));
+    Ok(ExpirationOutcome::Applied { freed_bytes: 0 })
 }
 
-/// The pass may have read an old state. As in S3, a version also keeps its class until it is replicated.
+/// Returns whether the transition still applies, since the lifecycle pass may have read an old state. As in S3, a
+/// version is not transitioned while it awaits replication.
 fn is_still_due(rules: &Lifecycle, item: &DueTransition, object: &Object) -> bool {
-    let subject = Subject { key: &item.key, len: object.len, tags: &object.marks.tags };
-    let eligible = rules.transitions(&subject, object.headers.class());
+    let filter_input = FilterInput { key: &item.key, len: object.len, tags: &object.attributes.tags };
+    let eligible_transitions = rules.transitions(&filter_input, object.headers.class());
     object.version().id == item.version
-        && !object.replication.is_some_and(|status| status.waits())
-        && eligible.iter().any(|(rule, transition)| (*rule, transition.class) == (item.rule, item.class))
+        && !object.replication.is_some_and(|status| status.awaits_replication())
+        && eligible_transitions.iter().any(|(rule, transition)| (*rule, transition.class) == (item.rule, item.class))
 }

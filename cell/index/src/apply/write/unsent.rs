@@ -1,210 +1,283 @@
-//! Keeps the versions that a failover left behind in the account's hidden bucket, and merges them into their own buckets.
+//! Stores and merges unsent writes: versions that a cell acknowledged but had not copied to the standby before a
+//! failover. They are stored in a hidden bucket of the account, and later merged into their original buckets.
 //!
-//! The account held these versions before the failover, so its quota does not apply. A merge moves a version in one command, without copying its bytes.
+//! The account had these versions before the failover, so its quota does not apply. A merge moves a version in one
+//! command, without copying its bytes.
 
-use super::{At, Content, Limit, Writer, batch, change_marks, newest_marker, status, versions, with_default_retention};
+use super::{
+    Content, Limit, ObjectRef, Writer, batch, change_attributes, newest_marker, replication_status, versions,
+    with_default_retention,
+};
 use crate::{
-    apply::{Decision, blobs, buckets, draft::Draft, restrictions, shares, timers, usage},
+    apply::{ApplyResult, blobs, buckets, ref_counts, restrictions, timers, transaction::Transaction, usage},
     bookkeeping::{BlobState, BucketState},
-    command::{BucketChange, Condition, ObjectChange, Refusal},
+    command::{BucketChange, Condition, ObjectChange, Rejection},
     encryption::BucketEncryption,
     format::V15,
     keys::{self, objects},
     lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
     record::{Bucket, BucketId, Object, Usage},
-    replication::Selected,
-    restrictions::{gaps_before, replication_history::History},
-    unsent::{self, Kept, Locks, Origin},
+    replication::ReplicationCandidate,
+    restrictions::{lost_periods_before, replication_history::ReplicationHistory},
+    unsent::{self, Locks, UnsentOrigin, UnsentVersion},
     version::{BucketMode, ObjectLock, Version, Versioning},
 };
-use bulkhead_cell_limits::moves::UNSENT_KEPT_DAYS;
+use bulkhead_cell_limits::moves::UNSENT_RETENTION_DAYS;
 use bulkhead_model::{AccountId, ClaimId, Timestamp};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 
 /// Creates the account's hidden bucket, unless it has one.
-pub(in crate::apply) fn open(draft: &mut Draft<'_>, owner: AccountId) -> Decision<()> {
-    if unsent::bucket(draft.view(), owner)?.is_some() {
+pub(in crate::apply) fn create_hidden_bucket(transaction: &mut Transaction<'_>, owner: AccountId) -> ApplyResult<()> {
+    if unsent::hidden_bucket(transaction.view(), owner)?.is_some() {
         return Ok(());
     }
-    let created = draft.time();
+
+    let created = transaction.time();
     let encryption = BucketEncryption::default();
-    // Purges and the destruction of KMS keys look for locked versions only in buckets with object lock.
+    // Enable object lock, because purges and the destruction of KMS keys look for locked versions only in buckets that
+    // have it.
     let mode = BucketMode { object_lock: Some(ObjectLock::default()), ..BucketMode::default() };
     let bucket = Bucket { id: BucketId(0), owner, created, claim: ClaimId(0), location: None, mode, encryption };
-    let id = buckets::add(draft, unsent::bucket_name(owner, created, draft.cell.last_bucket), bucket)?;
+    let id = buckets::add(transaction, unsent::bucket_name(owner, created, transaction.cell.last_bucket), bucket)?;
+
     let rule = Rule {
         id: "unsent".into(),
         is_enabled: true,
         filter: Filter::default(),
-        expiration: Some(Expiration::Days(UNSENT_KEPT_DAYS)),
+        expiration: Some(Expiration::Days(UNSENT_RETENTION_DAYS)),
         noncurrent: None,
         abort_uploads_days: None,
         transitions: Vec::new(),
     };
+
     let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::default() };
-    buckets::change(draft, id, change).map(drop)
+    buckets::change(transaction, id, change).map(drop)
 }
 
-/// Stores a version in the hidden bucket. Its days count from now, but nothing expires until an operator confirms.
-pub(in crate::apply) fn keep(
-    draft: &mut Draft<'_>,
-    (at, state): (At<'_>, BucketState),
+/// Stores a version in the hidden bucket. Its expiry period starts now, but the bucket's lifecycle rule is paused until
+/// an operator confirms it.
+pub(in crate::apply) fn store_unsent(
+    transaction: &mut Transaction<'_>,
+    (object_ref, state): (ObjectRef<'_>, BucketState),
     object: Object,
     body: Option<Bytes>,
-) -> Decision<()> {
-    if !unsent::is_hidden(&state.name) || Kept::parse(at.key).is_none() {
-        return Err(Refusal::NotImported.into());
+) -> ApplyResult<()> {
+    if !unsent::is_hidden(&state.name) || UnsentVersion::parse(object_ref.key).is_none() {
+        return Err(Rejection::InvalidImport.into());
     }
-    timers::pause_deletion_of_key(draft, state.owner, &object)?;
-    match draft.get(&objects::row(at.bucket, at.key))? {
-        Some(known) if known.etag == object.etag => add_locks(draft, at, &known, &object),
-        Some(_) => Err(Refusal::NotImported.into()),
-        None => batch(draft, (at.bucket, state), Limit::Capacity, |writer| {
-            writer.put(at.key, &Condition::default(), object, Content::New(body)).map(drop)
+
+    timers::pause_key_deletion_for_object(transaction, state.owner, &object)?;
+    match transaction.get(&objects::row(object_ref.bucket, object_ref.key))? {
+        Some(existing) if existing.etag == object.etag => add_locks(transaction, object_ref, &existing, &object),
+        Some(_) => Err(Rejection::InvalidImport.into()),
+        None => batch(transaction, (object_ref.bucket, state), Limit::Capacity, |writer| {
+            writer.put(object_ref.key, &Condition::default(), object, Content::New(body)).map(drop)
         }),
     }?;
 
-    timers::pause_selected_rules(draft, at.bucket, |_| true)
+    timers::pause_selected_rules(transaction, object_ref.bucket, |_| true)
 }
 
-/// Moves a version from the hidden bucket into its own. Does nothing if it is not kept any more.
-pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str) -> Decision<()> {
-    let state = draft.get(&keys::buckets::state(hidden))?.filter(|state| unsent::is_hidden(&state.name));
-    let Some((state, mut object)) = state.zip(draft.get(&objects::row(hidden, id))?) else { return Ok(()) };
-    let Kept { bucket, key, origin } = Kept::parse(id).ok_or(Refusal::NotImported)?;
-    // Another account may have the name by now.
-    let own = draft.get(&keys::buckets::by_name(&bucket))?.filter(|own| own.owner == state.owner);
-    let own = own.ok_or(Refusal::NoSuchBucket)?;
-    restrictions::objects::inherit_from_earlier_bucket(draft, &bucket, origin.modified)?;
-    timers::pause_deletion_of_key(draft, state.owner, &object)?;
+/// Moves a version from the hidden bucket into its original bucket. Does nothing if the hidden bucket no longer has it.
+pub(in crate::apply) fn merge(transaction: &mut Transaction<'_>, hidden_bucket: BucketId, id: &str) -> ApplyResult<()> {
+    let state = transaction.get(&keys::buckets::state(hidden_bucket))?.filter(|state| unsent::is_hidden(&state.name));
+    let Some((state, mut object)) = state.zip(transaction.get(&objects::row(hidden_bucket, id))?) else {
+        return Ok(());
+    };
+    let UnsentVersion { bucket, key, origin } = UnsentVersion::parse(id).ok_or(Rejection::InvalidImport)?;
 
-    let at = At { bucket: own.id, key: &key };
+    // The bucket name may belong to another account by now.
+    let original_bucket = transaction
+        .get(&keys::buckets::by_name(&bucket))?
+        .filter(|original_bucket| original_bucket.owner == state.owner);
+    let original_bucket = original_bucket.ok_or(Rejection::NoSuchBucket)?;
+    restrictions::objects::inherit_from_earlier_bucket(transaction, &bucket, origin.modified)?;
+    timers::pause_key_deletion_for_object(transaction, state.owner, &object)?;
+
+    let object_ref = ObjectRef { bucket: original_bucket.id, key: &key };
     let name = state.name.clone();
-    let is_last = state.usage.objects == 1;
-    batch(draft, (hidden, state), Limit::Capacity, |writer| {
-        writer.change.remove(Usage { bytes: object.len, objects: 1 });
-        writer.draft.delete(objects::row(hidden, id));
+    let is_last_version = state.usage.objects == 1;
+    batch(transaction, (hidden_bucket, state), Limit::Capacity, |writer| {
+        writer.usage_change.remove(Usage { bytes: object.len, objects: 1 });
+        writer.transaction.delete(objects::row(hidden_bucket, id));
         Ok(())
     })?;
-    let known = unsent::version(&*draft, at.bucket, &key, origin.version.id)?;
-    if let Some(known) = known.filter(|known| known.etag == object.etag) {
-        // The saved version may be the only one that can still be decrypted.
-        if origin.has_lost_key && draft.cell_format >= V15 && known.named_key().is_some() {
-            return Err(Refusal::NotImported.into());
+
+    let existing = unsent::find_version(&*transaction, object_ref.bucket, &key, origin.version.id)?;
+    if let Some(existing) = existing.filter(|existing| existing.etag == object.etag) {
+        // Keep the saved version if its KMS key was lost, because it may be the only copy that can still be decrypted.
+        if origin.has_lost_key && transaction.cell_format >= V15 && existing.named_key().is_some() {
+            return Err(Rejection::InvalidImport.into());
         }
 
-        // Only a lock was not sent.
-        add_locks(draft, at, &known, &object)?;
-        if draft.cell_format >= V15 && origin.takes_over_hold(object.marks.legal_hold, &known) {
-            change_marks(draft, at, Some(known.version().name()), ObjectChange::LegalHold(true))?;
+        // The bucket already has this version, so only copy the locks that it may be missing.
+        add_locks(transaction, object_ref, &existing, &object)?;
+        if transaction.cell_format >= V15 && origin.takes_over_hold(object.attributes.legal_hold, &existing) {
+            change_attributes(
+                transaction,
+                object_ref,
+                Some(existing.version().client_version_id()),
+                ObjectChange::LegalHold(true),
+            )?;
         }
-        blobs::release(draft, &object.layout)?;
+
+        blobs::release(transaction, &object.layout)?;
     } else {
-        hand_over_blobs(draft, at, &object)?;
-        let state = usage::bucket(draft, at.bucket)?;
-        restrictions::objects::remove_blocked_grants(draft, &state, &mut object.marks, origin.modified)?;
-        let kinds = Vec::from_iter(restrictions::objects::possible_losses(&object.marks));
-        let failed_over = origin.failed_over.unwrap_or(origin.modified);
-        let unseen = gaps_before(draft.view(), state.owner, failed_over)?;
-        let since = unseen.iter().map(|gap| *gap.start()).fold(failed_over, Timestamp::min);
-        restrictions::objects::restrict_revived(draft, state.owner, &bucket, &kinds, since)?;
-        batch(draft, (at.bucket, state), Limit::Capacity, |writer| match writer.state.mode.versioning {
-            Versioning::Enabled => insert(writer, at, origin, object),
-            Versioning::Never | Versioning::Suspended => overwrite(writer, at, origin, object, &unseen),
+        reassign_blobs(transaction, object_ref, &object)?;
+        let state = usage::bucket(transaction, object_ref.bucket)?;
+        restrictions::objects::remove_blocked_grants(transaction, &state, &mut object.attributes, origin.modified)?;
+
+        let kinds = Vec::from_iter(restrictions::objects::possibly_withdrawn_kinds(&object.attributes));
+        let failed_over_at = origin.failed_over_at.unwrap_or(origin.modified);
+        let missed_periods = lost_periods_before(transaction.view(), state.owner, failed_over_at)?;
+        let since = missed_periods.iter().map(|gap| *gap.start()).fold(failed_over_at, Timestamp::min);
+        restrictions::objects::restrict_restored(transaction, state.owner, &bucket, &kinds, since)?;
+        batch(transaction, (object_ref.bucket, state), Limit::Capacity, |writer| match writer.state.mode.versioning {
+            Versioning::Enabled => insert(writer, object_ref, origin, object),
+            Versioning::Never | Versioning::Suspended => overwrite(writer, object_ref, origin, object, &missed_periods),
         })?;
 
-        // The rules were set or confirmed without this version in mind, and it may already be overdue.
-        timers::pause_selected_rules(draft, at.bucket, |_| true)?;
+        // Pause the bucket's lifecycle rules. They were set or confirmed while this version was missing, and could
+        // expire it immediately.
+        timers::pause_selected_rules(transaction, object_ref.bucket, |_| true)?;
     }
-    if is_last {
-        buckets::delete(draft, hidden, &name)?;
+
+    if is_last_version {
+        buckets::delete(transaction, hidden_bucket, &name)?;
     }
     Ok(())
 }
 
-/// Gives a version its place in the key's history, so that a newer write stays current. A `null` version gets an id.
-fn insert(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Object) -> Decision<()> {
-    let Origin { version: Version { id, .. }, modified, replica, .. } = origin;
-    if unsent::version(&*writer.draft, at.bucket, at.key, id)?.is_some() {
-        return Err(Refusal::NotImported.into());
+/// Inserts a version at its original position in the key's history, so that a newer write stays current. A `null`
+/// version gets an id.
+fn insert(
+    writer: &mut Writer<'_, '_>,
+    object_ref: ObjectRef<'_>,
+    origin: UnsentOrigin,
+    object: Object,
+) -> ApplyResult<()> {
+    let UnsentOrigin { version: Version { id, .. }, modified, replica, .. } = origin;
+    if unsent::find_version(&*writer.transaction, object_ref.bucket, object_ref.key, id)?.is_some() {
+        return Err(Rejection::InvalidImport.into());
     }
-    let marks = with_default_retention(&writer.state, object.marks, modified)?;
-    let mut object = Object { modified, version: Some(Version { id, is_null: false }), marks, ..object };
-    let selected = Selected::object(at.key, &object);
-    let mut pending = status(writer.draft, (at.bucket, &writer.state), selected)?;
-    if pending.is_some() && !had_destination(writer, selected, id.written())? {
-        pending = None;
+
+    let attributes = with_default_retention(&writer.state, object.attributes, modified)?;
+    let mut object = Object { modified, version: Some(Version { id, is_null: false }), attributes, ..object };
+    let replication_candidate = ReplicationCandidate::object(object_ref.key, &object);
+    let mut pending_status =
+        replication_status(writer.transaction, (object_ref.bucket, &writer.state), replication_candidate)?;
+    if pending_status.is_some() && !had_destination(writer, replication_candidate, id.written_at())? {
+        pending_status = None;
     }
-    object.replication = replica.or(pending);
-    let is_newest = versions::make_way_for_replica(writer.draft, &mut writer.state, at, id)?;
-    writer.admit(at, &object, Content::Kept)?;
+
+    object.replication = replica.or(pending_status);
+    let is_newest = versions::prepare_replica_version(writer.transaction, &mut writer.state, object_ref, id)?;
+    writer.on_new_object(object_ref, &object, Content::Unsent)?;
     if is_newest {
-        writer.draft.put(objects::row(at.bucket, at.key), &object);
+        writer.transaction.put(objects::row(object_ref.bucket, object_ref.key), &object);
     } else {
-        versions::keep(writer.draft, at, &object);
+        versions::store_noncurrent(writer.transaction, object_ref, &object);
     }
+
     Ok(())
 }
 
-/// Whether the version was written for one of its bucket's present destinations.
-fn had_destination(writer: &Writer<'_, '_>, version: Selected<'_>, written: Timestamp) -> Decision<bool> {
-    let Some(rules) = writer.draft.get(&keys::buckets::replication(writer.bucket))? else { return Ok(false) };
-    let record = crate::restrictions::of(writer.draft.view(), writer.state.owner)?;
-    Ok(!History::new(&record, &writer.state.name, rules).original_destinations(version, written).is_empty())
+/// Whether one of the bucket's current replication destinations already applied when the version was written.
+fn had_destination(
+    writer: &Writer<'_, '_>,
+    candidate: ReplicationCandidate<'_>,
+    written_at: Timestamp,
+) -> ApplyResult<bool> {
+    let Some(rules) = writer.transaction.get(&keys::buckets::replication(writer.bucket))? else { return Ok(false) };
+    let account_restrictions = crate::restrictions::load(writer.transaction.view(), writer.state.owner)?;
+    Ok(!ReplicationHistory::new(&account_restrictions, &writer.state.name, rules)
+        .original_destinations(candidate, written_at)
+        .is_empty())
 }
 
-/// Repeats a PUT in a bucket that keeps no history, if what it replaces is certainly older and was known to the cell
-/// that accepted the PUT. That cell lacked the writes of the `unseen` periods.
+/// Repeats an unsent PUT in a bucket without versioning or with suspended versioning. Rejects it unless the object that
+/// it replaces is certainly older and was known to the cell that accepted the PUT. That cell did not have the writes
+/// made during `missed_periods`.
 fn overwrite(
     writer: &mut Writer<'_, '_>,
-    at: At<'_>,
-    origin: Origin,
+    object_ref: ObjectRef<'_>,
+    origin: UnsentOrigin,
     object: Object,
-    unseen: &[RangeInclusive<Timestamp>],
-) -> Decision<()> {
+    missed_periods: &[RangeInclusive<Timestamp>],
+) -> ApplyResult<()> {
     if !origin.version.is_null {
-        return Err(Refusal::NoSuchVersion.into());
+        return Err(Rejection::NoSuchVersion.into());
     }
-    let newest = match writer.draft.get(&objects::row(at.bucket, at.key))? {
+
+    let newest_written_at = match writer.transaction.get(&objects::row(object_ref.bucket, object_ref.key))? {
         Some(current) => Some(current.modified),
-        None => newest_marker(writer.draft, at)?.map(|marker| marker.id.written()),
+        None => newest_marker(writer.transaction, object_ref)?.map(|marker| marker.id.written_at()),
     };
-    let is_unseen = |written| unseen.iter().any(|gap| gap.contains(&written));
-    if newest.is_some_and(|newest| newest > origin.modified || Some(newest) >= origin.failed_over || is_unseen(newest))
-    {
-        return Err(Refusal::PreconditionFailed.into());
+
+    let was_missed = |written_at| missed_periods.iter().any(|gap| gap.contains(&written_at));
+    if newest_written_at.is_some_and(|newest_written_at| {
+        newest_written_at > origin.modified
+            || Some(newest_written_at) >= origin.failed_over_at
+            || was_missed(newest_written_at)
+    }) {
+        return Err(Rejection::PreconditionFailed.into());
     }
-    let stored = writer.put(at.key, &Condition::default(), object, Content::Kept)?;
-    // The date identifies the object, and lets a newer unsent write replace it.
-    if stored.version.is_none() || writer.draft.cell_format >= V15 {
-        writer.draft.put(objects::row(at.bucket, at.key), &Object { modified: origin.modified, ..stored });
+
+    let stored_object = writer.put(object_ref.key, &Condition::default(), object, Content::Unsent)?;
+    // Keep the original modification time. It identifies the object, and lets a newer unsent write replace it.
+    if stored_object.version.is_none() || writer.transaction.cell_format >= V15 {
+        writer.transaction.put(
+            objects::row(object_ref.bucket, object_ref.key),
+            &Object { modified: origin.modified, ..stored_object },
+        );
+    }
+
+    Ok(())
+}
+
+/// Adds the retention and legal hold of `other` to the stored version `existing`.
+fn add_locks(
+    transaction: &mut Transaction<'_>,
+    object_ref: ObjectRef<'_>,
+    existing: &Object,
+    other: &Object,
+) -> ApplyResult<()> {
+    let [existing_locks, other_locks] =
+        [existing, other].map(|object| Locks::from_attributes(&object.attributes, transaction.time()));
+    let combined_locks = existing_locks
+        .union(other_locks)
+        .ok_or(Rejection::Locked { until: existing_locks.retention.map(|retention| retention.until) })?;
+    let version_id = Some(existing.version().client_version_id());
+
+    if combined_locks.retention != existing_locks.retention {
+        // Bypassing governance is needed only to change from governance to compliance mode. It is safe, because the
+        // combined retention is at least as strict as the old one.
+        change_attributes(
+            transaction,
+            object_ref,
+            version_id,
+            ObjectChange::Retention { retention: combined_locks.retention, bypass_governance: true },
+        )?;
+    }
+
+    if combined_locks.legal_hold != existing_locks.legal_hold {
+        change_attributes(transaction, object_ref, version_id, ObjectChange::LegalHold(true))?;
     }
     Ok(())
 }
 
-/// Adds the locks of `other` to those of a stored version.
-fn add_locks(draft: &mut Draft<'_>, at: At<'_>, known: &Object, other: &Object) -> Decision<()> {
-    let [own, wanted] = [known, other].map(|object| Locks::of(&object.marks, draft.time()));
-    let both = own.union(wanted).ok_or(Refusal::Locked { until: own.retention.map(|retention| retention.until) })?;
-    let name = Some(known.version().name());
-    if both.retention != own.retention {
-        // Only for a change from governance to compliance: the new retention covers the old one.
-        change_marks(draft, at, name, ObjectChange::Retention { retention: both.retention, bypass: true })?;
-    }
-    if both.legal_hold != own.legal_hold {
-        change_marks(draft, at, name, ObjectChange::LegalHold(true))?;
-    }
-    Ok(())
-}
-
-/// Repair finds the account and the key of a blob by these rows.
-fn hand_over_blobs(draft: &mut Draft<'_>, at: At<'_>, object: &Object) -> Decision<()> {
-    for (blob, _) in shares::blobs(&object.layout) {
+/// Points the object's blob rows at its new bucket and key, which repair uses to find the account and key of a blob.
+fn reassign_blobs(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, object: &Object) -> ApplyResult<()> {
+    for (blob, _) in ref_counts::blobs(&object.layout) {
         let row = keys::blobs::row(blob);
-        if let Some(BlobState::Named { len, chunk_bytes, .. }) = draft.get(&row)? {
-            draft.put(row, &BlobState::Named { bucket: at.bucket, key: at.key.to_owned(), len, chunk_bytes });
+        if let Some(BlobState::Referenced { len, chunk_bytes, .. }) = transaction.get(&row)? {
+            transaction.put(
+                row,
+                &BlobState::Referenced { bucket: object_ref.bucket, key: object_ref.key.to_owned(), len, chunk_bytes },
+            );
         }
     }
+
     Ok(())
 }

@@ -1,221 +1,241 @@
-//! Adds versions of a key, and deletes them.
+//! Adds and deletes the versions of a key.
 //!
-//! The current object is in the family `objects`, so that a GET is one lookup and a listing never meets old versions. All other versions are in the
-//! family `versions`. A key without a current object has a delete marker as its newest version, or no versions at all.
+//! The current object is in the column family `objects`, so that a GET is one lookup and a listing never encounters old
+//! versions. All other versions are in the column family `versions`. A key without a current object has a delete marker
+//! as its newest version, or no versions at all.
 
-use super::At;
+use super::ObjectRef;
 use crate::{
-    apply::{Decision, blobs, draft::Draft, locks},
+    apply::{ApplyResult, blobs, locks, transaction::Transaction},
     bookkeeping::BucketState,
-    command::{Deleted, Refusal},
-    history::{self, Found},
+    command::{DeleteResult, Rejection},
+    history::{self, StoredVersion},
     keys::{
         objects,
         versions::{self, Kind},
     },
     record::{Object, Usage},
-    restrictions::{ItemKind, is_paused_in},
-    version::{Marker, Version, VersionId, VersionName, Versioning},
+    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    version::{ClientVersionId, DeleteMarker, Version, VersionId, Versioning},
 };
 
-/// The place that a new version takes.
-pub(super) struct Place {
+/// The result of preparing a key for a new version.
+pub(super) struct NewVersion {
     /// `None` in a bucket without versioning.
     pub version: Option<Version>,
-    /// Usage of the version that was deleted to make way.
+    /// The usage of the version that the new one replaces, if that was deleted.
     pub removed: Usage,
 }
 
-/// Makes way for a new current version: the one until now is kept, or deleted if it has the same name. Its row in `objects` stays and must be
-/// overwritten or deleted.
-pub(super) fn make_way(
-    draft: &mut Draft<'_>,
+/// Prepares a key for a new current version. The previous current version becomes noncurrent, or is deleted if both are
+/// `null` versions. Its row in `objects` remains, and the caller must overwrite or delete it.
+pub(super) fn prepare_new_version(
+    transaction: &mut Transaction<'_>,
     state: &mut BucketState,
-    at: At<'_>,
+    object_ref: ObjectRef<'_>,
     current: Option<&Object>,
-) -> Decision<Place> {
+) -> ApplyResult<NewVersion> {
     let versioning = state.mode.versioning;
     let removed = match current {
         Some(current) if versioning == Versioning::Never => {
-            return Ok(Place { version: None, removed: release(draft, current, false)? });
+            return Ok(NewVersion { version: None, removed: release(transaction, current, false)? });
         }
-        None if versioning == Versioning::Never => return Ok(Place { version: None, removed: Usage::default() }),
+        None if versioning == Versioning::Never => return Ok(NewVersion { version: None, removed: Usage::default() }),
         Some(current) if versioning == Versioning::Suspended && current.version().is_null => {
-            release(draft, current, false)?
+            release(transaction, current, false)?
         }
-        other => {
-            if let Some(current) = other {
-                keep(draft, at, current);
+        current => {
+            if let Some(current) = current {
+                store_noncurrent(transaction, object_ref, current);
             }
-            if versioning == Versioning::Suspended { remove_null(draft, at)? } else { Usage::default() }
+            if versioning == Versioning::Suspended { remove_null(transaction, object_ref)? } else { Usage::default() }
         }
     };
+
     state.last_version += 1;
-    let id = VersionId::new(draft.time(), state.last_version);
-    Ok(Place { version: Some(Version { id, is_null: versioning == Versioning::Suspended }), removed })
+    let id = VersionId::new(transaction.time(), state.last_version);
+    Ok(NewVersion { version: Some(Version { id, is_null: versioning == Versioning::Suspended }), removed })
 }
 
-/// Makes way for a replica with this id, and ensures that later writes get higher ids. Returns whether it is the newest version of its key. If so, the
-/// current object has become an old version.
-pub(super) fn make_way_for_replica(
-    draft: &mut Draft<'_>,
+/// Prepares a key for a replica with this id, and ensures that later writes get higher ids. Returns whether the replica
+/// is the newest version of its key. If so, the current object has become noncurrent.
+pub(super) fn prepare_replica_version(
+    transaction: &mut Transaction<'_>,
     state: &mut BucketState,
-    at: At<'_>,
+    object_ref: ObjectRef<'_>,
     id: VersionId,
-) -> Decision<bool> {
+) -> ApplyResult<bool> {
     if state.mode.versioning != Versioning::Enabled {
-        return Err(Refusal::NotImported.into());
+        return Err(Rejection::InvalidImport.into());
     }
-    if draft.time() < id.written() {
-        return Err(Refusal::ClockBehind.into());
+    if transaction.time() < id.written_at() {
+        return Err(Rejection::ClockBehind.into());
     }
+
     state.last_version = state.last_version.max(id.number());
-    let row = objects::row(at.bucket, at.key);
-    let Some(current) = draft.get(&row)? else {
-        return Ok(newest_marker(draft, at)?.is_none_or(|marker| marker.id < id));
+    let row = objects::row(object_ref.bucket, object_ref.key);
+    let Some(current) = transaction.get(&row)? else {
+        return Ok(newest_marker(transaction, object_ref)?.is_none_or(|marker| marker.id < id));
     };
     let is_newest = current.version().id < id;
     if is_newest {
-        keep(draft, at, &current);
-        draft.delete(row);
+        store_noncurrent(transaction, object_ref, &current);
+        transaction.delete(row);
     }
     Ok(is_newest)
 }
 
-/// The delete marker of a key without a current object; `None` when the key has no versions.
-pub(in crate::apply) fn newest_marker(draft: &Draft<'_>, at: At<'_>) -> Decision<Option<Version>> {
-    let of_key = versions::versions_of(at.bucket, at.key);
-    let Some(row) = draft.first(versions::FAMILY, &of_key, &of_key)? else { return Ok(None) };
+/// Returns the newest delete marker of a key that has no current object, or `None` if the key has no versions.
+pub(in crate::apply) fn newest_marker(
+    transaction: &Transaction<'_>,
+    object_ref: ObjectRef<'_>,
+) -> ApplyResult<Option<Version>> {
+    let key_prefix = versions::versions_prefix(object_ref.bucket, object_ref.key);
+    let Some(row) = transaction.first_key(versions::FAMILY, &key_prefix, &key_prefix)? else { return Ok(None) };
     let Kind::Marker(id) = versions::parse(&row)?.1 else { return Ok(None) };
-    let is_null = draft.get(&versions::marker(at.bucket, at.key, id))?.is_some_and(|marker| marker.is_null);
+    let is_null =
+        transaction.get(&versions::marker(object_ref.bucket, object_ref.key, id))?.is_some_and(|marker| marker.is_null);
     Ok(Some(Version { id, is_null }))
 }
 
-/// Deletes as a DELETE without a version does: the object itself in a bucket without versioning, else by a delete marker. Also returns how many
-/// markers were added, and what was removed.
+/// Deletes like a DELETE without a version id: removes the object in a bucket without versioning, and otherwise adds a
+/// delete marker. Also returns the number of added markers and the removed usage.
 pub(super) fn delete(
-    draft: &mut Draft<'_>,
+    transaction: &mut Transaction<'_>,
     state: &mut BucketState,
-    at: At<'_>,
+    object_ref: ObjectRef<'_>,
     current: Option<&Object>,
-) -> Decision<(Deleted, u64, Usage)> {
-    let Place { version, removed } = make_way(draft, state, at, current)?;
+) -> ApplyResult<(DeleteResult, u64, Usage)> {
+    let NewVersion { version, removed } = prepare_new_version(transaction, state, object_ref, current)?;
     if current.is_some() {
-        draft.delete(objects::row(at.bucket, at.key));
+        transaction.delete(objects::row(object_ref.bucket, object_ref.key));
     }
-    let Some(version) = version else { return Ok((Deleted::default(), 0, removed)) };
-    draft.put(versions::marker(at.bucket, at.key, version.id), &Marker { is_null: version.is_null, replication: None });
+
+    let Some(version) = version else { return Ok((DeleteResult::default(), 0, removed)) };
+    transaction.put(
+        versions::marker(object_ref.bucket, object_ref.key, version.id),
+        &DeleteMarker { is_null: version.is_null, replication: None },
+    );
+
     if version.is_null {
-        draft.put(versions::null(at.bucket, at.key), &version.id);
+        transaction.put(versions::null(object_ref.bucket, object_ref.key), &version.id);
     }
-    Ok((Deleted { version: Some(version.name()), is_marker: true }, 1, removed))
+    Ok((DeleteResult { version: Some(version.client_version_id()), is_marker: true }, 1, removed))
 }
 
-/// Deletes a version for good, if `check` allows it. The next older version may become current. Deleting a version that does not exist succeeds.
+/// Deletes a version permanently, if `check` allows it. The next older version may become current. Deleting a version
+/// that does not exist succeeds.
 pub(super) fn remove(
-    draft: &mut Draft<'_>,
-    at: At<'_>,
-    name: VersionName,
-    bypass: bool,
-    check: impl FnOnce(Option<&Object>) -> Result<(), Refusal>,
-) -> Decision<(Deleted, Usage)> {
-    let deleted = |is_marker| Deleted { version: Some(name), is_marker };
-    let found = history::find(draft, at.bucket, at.key, name)?;
+    transaction: &mut Transaction<'_>,
+    object_ref: ObjectRef<'_>,
+    version_id: ClientVersionId,
+    bypass_governance: bool,
+    check: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
+) -> ApplyResult<(DeleteResult, Usage)> {
+    let delete_result = |is_marker| DeleteResult { version: Some(version_id), is_marker };
+    let stored_version = history::find(transaction, object_ref.bucket, object_ref.key, version_id)?;
     // A recovery may have lost the lock of any version in the bucket.
-    if matches!(found, Some(Found::Current(_) | Found::Old(_)))
-        && is_paused_in(draft.view(), at.bucket, ItemKind::ObjectLocks)?
+    if matches!(stored_version, Some(StoredVersion::Current(_) | StoredVersion::Noncurrent(_)))
+        && is_paused_for_bucket(transaction.view(), object_ref.bucket, ConfigItemKind::ObjectLocks)?
     {
-        return Err(Refusal::Locked { until: None }.into());
+        return Err(Rejection::Locked { until: None }.into());
     }
 
-    match found {
+    match stored_version {
         None => {
             check(None)?;
-            Ok((deleted(false), Usage::default()))
+            Ok((delete_result(false), Usage::default()))
         }
-        Some(Found::Current(object)) => {
+        Some(StoredVersion::Current(object)) => {
             check(Some(&object))?;
-            let removed = release(draft, &object, bypass)?;
-            draft.delete(objects::row(at.bucket, at.key));
-            promote(draft, at, &versions::older_than(at.bucket, at.key, object.version().id))?;
-            Ok((deleted(false), removed))
+            let removed = release(transaction, &object, bypass_governance)?;
+            transaction.delete(objects::row(object_ref.bucket, object_ref.key));
+            promote(
+                transaction,
+                object_ref,
+                &versions::older_than(object_ref.bucket, object_ref.key, object.version().id),
+            )?;
+
+            Ok((delete_result(false), removed))
         }
-        Some(Found::Old(object)) => {
+        Some(StoredVersion::Noncurrent(object)) => {
             check(Some(&object))?;
-            let removed = release(draft, &object, bypass)?;
-            draft.delete(versions::object(at.bucket, at.key, object.version().id));
-            forget_null(draft, at, object.version());
-            Ok((deleted(false), removed))
+            let removed = release(transaction, &object, bypass_governance)?;
+            transaction.delete(versions::object(object_ref.bucket, object_ref.key, object.version().id));
+            clear_null_index(transaction, object_ref, object.version());
+            Ok((delete_result(false), removed))
         }
-        Some(Found::Marker(version)) => {
+        Some(StoredVersion::Marker(version)) => {
             check(None)?;
-            remove_marker(draft, at, version)?;
-            Ok((deleted(true), Usage { bytes: 0, objects: 1 }))
+            remove_marker(transaction, object_ref, version)?;
+            Ok((delete_result(true), Usage { bytes: 0, objects: 1 }))
         }
     }
 }
 
-/// Deletes a marker. If it was the newest version, the one below becomes current.
-fn remove_marker(draft: &mut Draft<'_>, at: At<'_>, version: Version) -> Decision<()> {
-    draft.delete(versions::marker(at.bucket, at.key, version.id));
-    forget_null(draft, at, version);
-    if draft.get(&objects::row(at.bucket, at.key))?.is_none() {
-        promote(draft, at, &versions::versions_of(at.bucket, at.key))?;
+/// Deletes a marker. If it was the newest version, the next older version becomes current.
+fn remove_marker(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) -> ApplyResult<()> {
+    transaction.delete(versions::marker(object_ref.bucket, object_ref.key, version.id));
+    clear_null_index(transaction, object_ref, version);
+    if transaction.get(&objects::row(object_ref.bucket, object_ref.key))?.is_none() {
+        promote(transaction, object_ref, &versions::versions_prefix(object_ref.bucket, object_ref.key))?;
     }
     Ok(())
 }
 
-/// Makes the newest version from `from` on current, if it is an object.
-fn promote(draft: &mut Draft<'_>, at: At<'_>, from: &[u8]) -> Decision<()> {
-    let of_key = versions::versions_of(at.bucket, at.key);
-    let Some(row) = draft.first(versions::FAMILY, from, &of_key)? else { return Ok(()) };
+/// Makes the first version at or after the row key `from` current, unless it is a delete marker.
+fn promote(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, from: &[u8]) -> ApplyResult<()> {
+    let key_prefix = versions::versions_prefix(object_ref.bucket, object_ref.key);
+    let Some(row) = transaction.first_key(versions::FAMILY, from, &key_prefix)? else { return Ok(()) };
     let Kind::Object(id) = versions::parse(&row)?.1 else { return Ok(()) };
-    let row = versions::object(at.bucket, at.key, id);
-    if let Some(object) = draft.get(&row)? {
-        draft.delete(row);
-        forget_null(draft, at, object.version());
-        draft.put(objects::row(at.bucket, at.key), &object);
+    let row = versions::object(object_ref.bucket, object_ref.key, id);
+    if let Some(object) = transaction.get(&row)? {
+        transaction.delete(row);
+        clear_null_index(transaction, object_ref, object.version());
+        transaction.put(objects::row(object_ref.bucket, object_ref.key), &object);
     }
+
     Ok(())
 }
 
-/// Stores the current object among the old versions.
-pub(super) fn keep(draft: &mut Draft<'_>, at: At<'_>, object: &Object) {
+/// Stores an object among the noncurrent versions.
+pub(super) fn store_noncurrent(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, object: &Object) {
     let version = object.version();
-    draft.put(versions::object(at.bucket, at.key, version.id), object);
+    transaction.put(versions::object(object_ref.bucket, object_ref.key, version.id), object);
     if version.is_null {
-        draft.put(versions::null(at.bucket, at.key), &version.id);
+        transaction.put(versions::null(object_ref.bucket, object_ref.key), &version.id);
     }
 }
 
-/// Deletes the `null` version if it is among the old versions.
-fn remove_null(draft: &mut Draft<'_>, at: At<'_>) -> Decision<Usage> {
-    let null = versions::null(at.bucket, at.key);
-    let Some(id) = draft.get(&null)? else { return Ok(Usage::default()) };
-    draft.delete(null);
-    match history::old(draft, at.bucket, at.key, id)? {
-        Some(Found::Old(object) | Found::Current(object)) => {
-            let removed = release(draft, &object, false)?;
-            draft.delete(versions::object(at.bucket, at.key, id));
+/// Deletes the key's `null` version if it is noncurrent, and returns the freed usage.
+fn remove_null(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>) -> ApplyResult<Usage> {
+    let null_row = versions::null(object_ref.bucket, object_ref.key);
+    let Some(id) = transaction.get(&null_row)? else { return Ok(Usage::default()) };
+    transaction.delete(null_row);
+    match history::find_noncurrent(transaction, object_ref.bucket, object_ref.key, id)? {
+        Some(StoredVersion::Noncurrent(object) | StoredVersion::Current(object)) => {
+            let removed = release(transaction, &object, false)?;
+            transaction.delete(versions::object(object_ref.bucket, object_ref.key, id));
             Ok(removed)
         }
-        Some(Found::Marker(_)) => {
-            draft.delete(versions::marker(at.bucket, at.key, id));
+        Some(StoredVersion::Marker(_)) => {
+            transaction.delete(versions::marker(object_ref.bucket, object_ref.key, id));
             Ok(Usage { bytes: 0, objects: 1 })
         }
         None => Ok(Usage::default()),
     }
 }
 
-fn forget_null(draft: &mut Draft<'_>, at: At<'_>, version: Version) {
+fn clear_null_index(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
     if version.is_null {
-        draft.delete(versions::null(at.bucket, at.key));
+        transaction.delete(versions::null(object_ref.bucket, object_ref.key));
     }
 }
 
-/// Releases the bytes of an object that is deleted for good. Every deletion comes here, so no lock is passed over. Returns what it used.
-fn release(draft: &mut Draft<'_>, object: &Object, bypass: bool) -> Decision<Usage> {
-    locks::check(&object.marks, draft.time(), bypass)?;
-    blobs::release(draft, &object.layout)?;
+/// Releases the bytes of an object that is deleted permanently, and returns its usage. Every deletion calls this
+/// function, so none can skip the lock check.
+fn release(transaction: &mut Transaction<'_>, object: &Object, bypass_governance: bool) -> ApplyResult<Usage> {
+    locks::check_deletion(&object.attributes, transaction.time(), bypass_governance)?;
+    blobs::release(transaction, &object.layout)?;
     Ok(Usage { bytes: object.len, objects: 1 })
 }

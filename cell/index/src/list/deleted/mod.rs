@@ -1,141 +1,158 @@
-//! A page of the keys that have no current object, but had one within the [undo log](crate::undo).
+//! Lists a page of deleted objects: keys that have no current object, but had one during the period that the [undo
+//! log](crate::undo) covers. The undo log stores the previous values of recently changed objects.
 //!
-//! The log also has records of overwritten objects. A page ends after a fixed amount of work, even if it is empty.
+//! The log also has records of overwritten objects, which must be skipped. To bound the work per request, a page ends
+//! after a fixed number of seeks, even if it is still empty.
 
-use super::{ListQuery, ListedObject, fold::Fold};
+use super::{ListQuery, ListedObject, prefix_grouper::PrefixGrouper};
 use crate::{
     format,
-    keys::{self, after_prefix, objects, within},
+    keys::{self, entry_with_prefix, objects, prefix_end},
     past::PastBucket,
     record::ObjectHead,
-    undo::{Before, Item, OBJECT},
+    undo::{OBJECT_KIND, PreviousValue, UndoItem},
 };
 use bulkhead_cell_limits::undo::{DELETED_LINEAR_SEEKS, DELETED_RECORDS_MAX, DELETED_SEEKS_MAX};
 use bulkhead_model::Timestamp;
-use bulkhead_replica::{Cursor, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, Reader, StoreError};
 
-/// The last object that a key had.
+/// The last object that was stored under a key before the key was deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletedObject {
     pub object: ListedObject,
-    pub deleted: Timestamp,
+    pub deleted_at: Timestamp,
     /// The last moment at which the object existed.
-    pub readable: Timestamp,
+    pub last_readable_at: Timestamp,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeletedPage {
     pub objects: Vec<DeletedObject>,
-    /// Folders that contain a deleted object, or too many records to rule that out.
+    /// The common prefixes that contain a deleted object. A prefix is also listed if it has too many undo records to
+    /// check them all.
     pub common_prefixes: Vec<String>,
     /// The last key or common prefix that was examined, if more follow. Never a key within a common prefix.
     pub next: Option<String>,
 }
 
-/// Lists the objects that were deleted after the moment of `bucket`. The page is empty if `max_keys` is 0.
+/// Lists the objects that were deleted after `bucket.at`. The page is empty if `max_keys` is 0.
 pub fn list_deleted(view: &dyn Reader, bucket: &PastBucket, query: &ListQuery<'_>) -> Result<DeletedPage, StoreError> {
-    let fold = Fold::new(query.prefix, query.delimiter);
-    let mut search = Search { view, bucket, records: view.cursor(keys::replays::FAMILY), seeks: 0 };
+    let grouper = PrefixGrouper::new(query.prefix, query.delimiter);
+    let mut search = DeletedSearch { view, bucket, record_cursor: view.cursor(keys::replays::FAMILY), seek_count: 0 };
     let mut page = DeletedPage::default();
-    let mut last = query.after.map(str::to_owned);
-    while let Some(key) = search.next_key(fold, last.as_deref())? {
-        if page.objects.len() + page.common_prefixes.len() >= query.max_keys || search.seeks >= DELETED_SEEKS_MAX {
-            page.next = last.filter(|_| query.max_keys > 0);
+    let mut last_key = query.after.map(str::to_owned);
+    while let Some(key) = search.next_key(grouper, last_key.as_deref())? {
+        if page.objects.len() + page.common_prefixes.len() >= query.max_keys || search.seek_count >= DELETED_SEEKS_MAX {
+            page.next = last_key.filter(|_| query.max_keys > 0);
             break;
         }
-        if let Some(folder) = fold.common(key.as_bytes()).and_then(|len| key.get(..len)) {
-            page.common_prefixes.extend(search.may_have_deleted(folder)?.then(|| folder.to_owned()));
-            last = Some(folder.to_owned());
+
+        if let Some(folder) = grouper.common_prefix_len(key.as_bytes()).and_then(|len| key.get(..len)) {
+            page.common_prefixes.extend(search.may_contain_deleted(folder)?.then(|| folder.to_owned()));
+            last_key = Some(folder.to_owned());
         } else {
-            page.objects.extend(search.deleted(&key)?);
-            last = Some(key);
+            page.objects.extend(search.find_deleted(&key)?);
+            last_key = Some(key);
         }
     }
+
     Ok(page)
 }
 
-struct Search<'s> {
+struct DeletedSearch<'s> {
     view: &'s dyn Reader,
     bucket: &'s PastBucket,
-    records: Box<dyn Cursor + 's>,
-    seeks: u64,
+    record_cursor: Box<dyn Cursor + 's>,
+    seek_count: u64,
 }
 
-impl Search<'_> {
-    /// The first key below the prefix that has a record and follows `after`, which is a key or a common prefix.
-    fn next_key(&mut self, fold: Fold<'_>, after: Option<&str>) -> Result<Option<String>, StoreError> {
+impl DeletedSearch<'_> {
+    /// Returns the first key under the listing's prefix that has an undo record and sorts after `after`, which is a key
+    /// or a common prefix.
+    fn next_key(&mut self, grouper: PrefixGrouper<'_>, after: Option<&str>) -> Result<Option<String>, StoreError> {
         let from = match after {
             None => Some(Vec::new()),
-            Some(folder) if fold.is_common(folder) => after_prefix(folder.as_bytes()),
+            Some(folder) if grouper.is_common_prefix(folder) => prefix_end(folder.as_bytes()),
             Some(key) => Some([key.as_bytes(), &[0]].concat()),
         };
+
         let Some(from) = from else { return Ok(None) };
-        let of_bucket = keys::undo::of_kind(self.bucket.account, &self.bucket.name, OBJECT);
-        self.seek(&keys::undo::from(&of_bucket, from.as_slice().max(fold.prefix.as_bytes())))?;
-        let key = within(&*self.records, &of_bucket).map(|(rest, _)| keys::undo::name(rest)).transpose()?;
-        Ok(key.filter(|key| key.starts_with(fold.prefix)))
+        let bucket_prefix = keys::undo::kind_prefix(self.bucket.account, &self.bucket.name, OBJECT_KIND);
+        self.seek(&keys::undo::seek_key(&bucket_prefix, from.as_slice().max(grouper.prefix.as_bytes())))?;
+
+        let key = entry_with_prefix(&*self.record_cursor, &bucket_prefix)
+            .map(|(rest, _)| keys::undo::parse_name(rest))
+            .transpose()?;
+        Ok(key.filter(|key| key.starts_with(grouper.prefix)))
     }
 
-    fn may_have_deleted(&mut self, folder: &str) -> Result<bool, StoreError> {
-        let seeks_max = self.seeks + DELETED_SEEKS_MAX;
-        let mut last: Option<String> = None;
-        while let Some(key) = self.next_key(Fold::new(folder, None), last.as_deref())? {
-            if self.seeks >= seeks_max || self.deleted(&key)?.is_some() {
+    fn may_contain_deleted(&mut self, folder: &str) -> Result<bool, StoreError> {
+        let seeks_max = self.seek_count + DELETED_SEEKS_MAX;
+        let mut last_key: Option<String> = None;
+        while let Some(key) = self.next_key(PrefixGrouper::new(folder, None), last_key.as_deref())? {
+            if self.seek_count >= seeks_max || self.find_deleted(&key)?.is_some() {
                 return Ok(true);
             }
-            last = Some(key);
+            last_key = Some(key);
         }
+
         Ok(false)
     }
 
-    fn deleted(&mut self, key: &str) -> Result<Option<DeletedObject>, StoreError> {
+    fn find_deleted(&mut self, key: &str) -> Result<Option<DeletedObject>, StoreError> {
         if let Some(id) = self.bucket.id
-            && self.view.get(objects::FAMILY, &objects::at(id, key.as_bytes()))?.is_some()
+            && self.view.get(objects::FAMILY, &objects::key_prefix(id, key.as_bytes()))?.is_some()
         {
             return Ok(None);
         }
-        let mut end = u64::MAX;
+
+        let mut end_ms = u64::MAX;
         for _ in 0..DELETED_RECORDS_MAX {
-            let Some((deleted, Before(object))) = self.last_record(key, end)? else { break };
-            end = deleted.0;
+            let Some((deleted_at, PreviousValue(object))) = self.last_record(key, end_ms)? else { break };
+            end_ms = deleted_at.0;
             let Some(object) = object else { continue };
             let head: ObjectHead = format::decode(&object)?;
-            // An object that was written and deleted in the same millisecond existed at no moment.
-            if head.modified < deleted {
-                let object = ListedObject { key: key.to_owned(), head, class: format::class_of(&object)? };
-                return Ok(Some(DeletedObject { object, deleted, readable: Timestamp(deleted.0 - 1) }));
+
+            // An object that was written and deleted in the same millisecond is not visible at any point in time.
+            if head.modified < deleted_at {
+                let object = ListedObject { key: key.to_owned(), head, class: format::decode_class(&object)? };
+                return Ok(Some(DeletedObject { object, deleted_at, last_readable_at: Timestamp(deleted_at.0 - 1) }));
             }
         }
+
         Ok(None)
     }
 
-    /// The key's last record before `end`. A key can have millions of records, and cursors only move forward.
-    fn last_record(&mut self, key: &str, mut end: u64) -> Result<Option<(Timestamp, Before)>, StoreError> {
-        let PastBucket { account, name, at, .. } = self.bucket;
-        let item = Item { bucket: name, kind: OBJECT, key };
-        let of_item = keys::undo::of_item(*account, item);
-        let mut start = at.0.saturating_add(1);
-        let mut probes = 0;
-        let mut last = None;
-        while start < end {
-            let probe = if probes < DELETED_LINEAR_SEEKS { start } else { start.midpoint(end) };
-            probes += 1;
-            self.seek(&keys::undo::before(*account, item, Timestamp(probe)).key)?;
-            if let Some((rest, record)) = within(&*self.records, &of_item)
-                && let time = keys::undo::time(rest)?
-                && time.0 < end
+    /// Finds the key's last undo record before `end_ms`. A key can have millions of records and cursors only move
+    /// forward, so this switches to a binary search over time after the first few records.
+    fn last_record(&mut self, key: &str, mut end_ms: u64) -> Result<Option<(Timestamp, PreviousValue)>, StoreError> {
+        let PastBucket { account, name, time: at, .. } = self.bucket;
+        let item = UndoItem { bucket: name, kind: OBJECT_KIND, key };
+        let item_prefix = keys::undo::item_prefix(*account, item);
+        let mut start_ms = at.0.saturating_add(1);
+        let mut attempt_count = 0;
+        let mut latest_record = None;
+
+        while start_ms < end_ms {
+            let seek_time_ms = if attempt_count < DELETED_LINEAR_SEEKS { start_ms } else { start_ms.midpoint(end_ms) };
+            attempt_count += 1;
+            self.seek(&keys::undo::previous_value(*account, item, Timestamp(seek_time_ms)).key)?;
+            if let Some((rest, record)) = entry_with_prefix(&*self.record_cursor, &item_prefix)
+                && let time = keys::undo::parse_record_time(rest)?
+                && time.0 < end_ms
             {
-                (start, last) = (time.0 + 1, Some((time, format::decode(record)?)));
+                (start_ms, latest_record) = (time.0 + 1, Some((time, format::decode(record)?)));
             } else {
-                end = probe;
+                end_ms = seek_time_ms;
             }
         }
-        Ok(last)
+
+        Ok(latest_record)
     }
 
     fn seek(&mut self, row: &[u8]) -> Result<(), StoreError> {
-        self.seeks += 1;
-        self.records.seek(row)
+        self.seek_count += 1;
+        self.record_cursor.seek(row)
     }
 }
 

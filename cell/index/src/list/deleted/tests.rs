@@ -1,4 +1,4 @@
-//! Listings of the deleted objects in an undo log.
+//! Tests for listing the deleted objects that an undo log has recorded.
 
 use crate::{
     command::Command,
@@ -8,67 +8,79 @@ use crate::{
     },
     past::PastBucket,
     record::BucketId,
-    testing::{START, World, account, delete, undo::logged},
+    testing::{START, TestIndex, account, delete, undo::with_undo_log},
 };
 use bulkhead_cell_limits::undo::DELETED_SEEKS_MAX;
 use bulkhead_model::Timestamp;
 
-fn bucket_at(bucket: BucketId, at: Timestamp) -> PastBucket {
-    PastBucket { account: account(1), name: "b".into(), id: Some(bucket), at }
+fn bucket_at(bucket: BucketId, time: Timestamp) -> PastBucket {
+    PastBucket { account: account(1), name: "b".into(), id: Some(bucket), time }
 }
 
-/// Writes an object one millisecond later.
-fn write(world: &mut World, bucket: BucketId, key: &str, len: u64) {
-    world.time.0 += 1;
-    let put = world.small(bucket, key, 1, len);
-    world.must(Command::PutObject(put));
+/// Advances the time by one millisecond and writes an object.
+fn write(test_index: &mut TestIndex, bucket: BucketId, key: &str, len: u64) {
+    test_index.time.0 += 1;
+    let put = test_index.inline_put(bucket, key, 1, len);
+    test_index.run_ok(Command::PutObject(put));
 }
 
-fn list(world: &World, bucket: &PastBucket, delimiter: Option<&str>, after: Option<&str>) -> DeletedPage {
-    list_deleted(&world.store, bucket, &ListQuery { prefix: "", delimiter, after, max_keys: 1_000 }).expect("memory")
+fn list(test_index: &TestIndex, bucket: &PastBucket, delimiter: Option<&str>, after: Option<&str>) -> DeletedPage {
+    list_deleted(&test_index.store, bucket, &ListQuery { prefix: "", delimiter, after, max_keys: 1_000 })
+        .expect("in-memory read")
 }
 
 #[test]
-fn a_deleted_key_is_listed_with_its_last_readable_object() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("b", 1);
-    (1..=100).for_each(|len| write(&mut world, bucket, "busy", len));
-    write(&mut world, bucket, "brief", 7);
-    world.time.0 += 1;
-    world.must(delete(bucket, &["brief", "busy"]));
-    let deleted = world.time;
+fn deleted_key_is_listed_with_its_last_readable_object() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("b", 1);
+    (1..=100).for_each(|len| write(&mut test_index, bucket, "busy", len));
+    write(&mut test_index, bucket, "brief", 7);
+    test_index.time.0 += 1;
+    test_index.run_ok(delete(bucket, &["brief", "busy"]));
+
+    let deleted_at = test_index.time;
     for key in ["busy", "instant"] {
-        write(&mut world, bucket, key, 200);
-        world.must(delete(bucket, &[key]));
+        write(&mut test_index, bucket, key, 200);
+        test_index.run_ok(delete(bucket, &[key]));
     }
 
-    let listed = list(&world, &bucket_at(bucket, START), None, None).objects;
-    let found: Vec<_> = listed.iter().map(|one| (one.object.key.as_str(), one.object.head.len, one.deleted)).collect();
-    assert_eq!(found, [("brief", 7, deleted), ("busy", 100, deleted)]);
-    for one in listed {
-        let then = world.view().with_past(bucket_at(bucket, one.readable)).object(bucket, &one.object.key);
-        assert_eq!(then.expect("memory").map(|object| object.len), Some(one.object.head.len));
+    let deleted_objects = list(&test_index, &bucket_at(bucket, START), None, None).objects;
+    let summaries: Vec<_> = deleted_objects
+        .iter()
+        .map(|entry| (entry.object.key.as_str(), entry.object.head.len, entry.deleted_at))
+        .collect();
+
+    assert_eq!(summaries, [("brief", 7, deleted_at), ("busy", 100, deleted_at)]);
+    for entry in deleted_objects {
+        let past_object =
+            test_index.view().with_past(bucket_at(bucket, entry.last_readable_at)).object(bucket, &entry.object.key);
+        assert_eq!(past_object.expect("in-memory read").map(|object| object.len), Some(entry.object.head.len));
     }
-    assert_eq!(list(&world, &bucket_at(bucket, deleted), None, None), DeletedPage::default(), "outside the window");
+
+    assert_eq!(
+        list(&test_index, &bucket_at(bucket, deleted_at), None, None),
+        DeletedPage::default(),
+        "objects that were deleted before the requested period must not be listed"
+    );
 }
 
 #[test]
-fn many_overwrites_end_a_page_early_and_hide_no_deleted_object() {
-    let mut world = logged(World::new());
-    let bucket = world.bucket("b", 1);
-    write(&mut world, bucket, "z", 1);
+fn many_overwrites_shorten_pages_without_hiding_deleted_objects() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.bucket("b", 1);
+    write(&mut test_index, bucket, "z", 1);
     for n in 0..=DELETED_SEEKS_MAX {
-        (1..=2).for_each(|len| write(&mut world, bucket, &format!("folder/{n}"), len));
+        (1..=2).for_each(|len| write(&mut test_index, bucket, &format!("folder/{n}"), len));
     }
-    world.must(delete(bucket, &["z"]));
+    test_index.run_ok(delete(bucket, &["z"]));
 
     let bucket = bucket_at(bucket, START);
     for delimiter in [None, Some("/")] {
-        let first = list(&world, &bucket, delimiter, None);
-        assert!(first.objects.is_empty());
-        assert_eq!(first.common_prefixes == ["folder/"], delimiter.is_some());
-        assert_eq!(first.next.as_deref() == Some("folder/"), delimiter.is_some());
-        let second = list(&world, &bucket, delimiter, first.next.as_deref());
-        assert_eq!((second.objects.len(), second.next), (1, None));
+        let first_page = list(&test_index, &bucket, delimiter, None);
+        assert!(first_page.objects.is_empty());
+        assert_eq!(first_page.common_prefixes == ["folder/"], delimiter.is_some());
+        assert_eq!(first_page.next.as_deref() == Some("folder/"), delimiter.is_some());
+        let second_page = list(&test_index, &bucket, delimiter, first_page.next.as_deref());
+        assert_eq!((second_page.objects.len(), second_page.next), (1, None));
     }
 }

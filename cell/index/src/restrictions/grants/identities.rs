@@ -1,222 +1,259 @@
-//! The grants and denials of users, groups, roles and managed policies.
+//! Applies restrictions (recorded removals of access) to users, groups, roles and managed policies: removes withdrawn
+//! grants and adds missing denials.
 
-use super::{Filter, tags};
+use super::{RestrictionFilter, tags};
 use crate::{
-    history::Rows,
+    history::RowReader,
     identity::{Identity, IdentityKind, ManagedPolicy, NamedPolicy},
     keys,
     restrictions::{
-        DENIALS_POLICY, ItemKind, LATER_NAME,
-        attributes::{self, OF_PRINCIPAL, SESSION_DURATION},
-        inherited::{Source, denials_of, source_scopes},
+        ConfigItemKind, DENIALS_POLICY, LATER_NAME_TAG,
+        attributes::{self, PRINCIPAL_SUFFIX, SESSION_DURATION_SUFFIX},
+        inherited::{StatementSource, identity_denials, source_scopes},
         requests,
-        revocations::TRUST,
+        revocations::TRUST_SUFFIX,
         statements::{self, Document},
     },
 };
-use bulkhead_model::{AccountId, restrictions::Subject};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{AccountId, restrictions::Restriction};
+use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
 pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
-/// The same for a lost name or path. The spelling differs, so that [`remove_lockout`] removes no other denial.
+/// Like `DENY_ALL`, but for an identity whose change of name or path was lost in a restore or failover. It is spelled
+/// differently, so that [`remove_lockout`] can tell the two apart.
 const LOCKOUT: &str = r#"{"Action":["*"],"Effect":"Deny","Resource":["*"]}"#;
 const DENY_OTHER_ACCOUNTS: &str = concat!(
     r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
     r#""StringNotEquals":{"aws:ResourceAccount":"ACCOUNT"}},"Effect":"Deny","Resource":"*"}"#
 );
 
-impl Filter {
-    pub(super) fn identity(
+impl RestrictionFilter {
+    pub(super) fn filter_identity(
         &mut self,
-        rows: &impl Rows,
+        rows: &impl RowReader,
         account: AccountId,
-        kind: ItemKind,
+        kind: ConfigItemKind,
         mut identity: Identity,
     ) -> Result<Identity, StoreError> {
         let id = identity.id.clone();
-        if kind == ItemKind::Group {
+        if kind == ConfigItemKind::Group {
             self.group_names.insert(id.clone(), identity.name.clone());
         }
 
-        // Its groups and policies may have got new denials after it had left them.
-        let mut denied = denials_of(rows, account, &identity)?;
+        // Collect the denials that the identity had before filtering, which it must keep. Omit those recorded for one
+        // of its groups or managed policies, because they may have been added after the identity left that group or
+        // policy.
+        let mut required_denials = identity_denials(rows, account, &identity)?;
         for scope in source_scopes(rows, account, &identity)? {
-            denied.retain(|denial| self.withdraws_all || self.imposed.denials(&scope).all(|added| added != denial));
+            required_denials.retain(|denial| {
+                self.withdraws_all || self.withdrawals.denials(&scope).all(|imposed_denial| imposed_denial != denial)
+            });
         }
 
-        let lost_attributes = self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity));
+        let lost_attributes =
+            self.missing_denials(&format!("{id}{PRINCIPAL_SUFFIX}"), attributes::principal_attributes(&identity));
         identity.tags.retain(|_| !self.withdraws_all);
-        self.tags(&id, &mut identity.tags);
-        for name in lost_attributes.iter().filter_map(|lost| lost.strip_prefix(attributes::NAME)) {
-            tags::set(&mut identity.tags, LATER_NAME, name);
+        self.filter_tags(&id, &mut identity.tags);
+        for name in lost_attributes.iter().filter_map(|attribute| attribute.strip_prefix(attributes::USERNAME_PREFIX)) {
+            tags::set(&mut identity.tags, LATER_NAME_TAG, name);
         }
-        identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
-        identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
-        identity.groups = self.memberships(rows, account, &id, identity.groups)?;
-        denied.extend(self.missing_sources(rows, account, &mut identity)?);
-        self.inline_policies(&id, &mut identity.policies);
+
+        identity.path = self.latest_value(&id, Some(identity.path.clone())).unwrap_or(identity.path);
+        identity.attached.retain(|name| self.keeps_grant(&id, format!("policy {name}")));
+        identity.groups = self.filter_memberships(rows, account, &id, identity.groups)?;
+        required_denials.extend(self.restore_missing_sources(rows, account, &mut identity)?);
+        self.filter_inline_policies(&id, &mut identity.policies);
+
         if let Some(role) = &mut identity.role {
-            self.required_policy(&format!("{id}{TRUST}"), &mut role.trust);
-            let limits =
-                self.missing_denials(&format!("{id}{SESSION_DURATION}"), vec![role.session_seconds_max.to_string()]);
+            self.filter_required_policy(&format!("{id}{TRUST_SUFFIX}"), &mut role.trust);
+            let session_limits = self
+                .missing_denials(&format!("{id}{SESSION_DURATION_SUFFIX}"), vec![role.session_seconds_max.to_string()]);
             role.session_seconds_max =
-                limits.iter().flat_map(|seconds| seconds.parse()).fold(role.session_seconds_max, u32::min);
+                session_limits.iter().flat_map(|seconds| seconds.parse()).fold(role.session_seconds_max, u32::min);
         }
 
-        // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
-        let present = denials_of(rows, account, &identity)?;
-        let mut missing: BTreeSet<_> = denied.into_iter().filter(|one| !present.contains(one)).collect();
-        let lockout = self.denial_for(account, kind, &lost_attributes);
-        missing.extend(lockout.filter(|one| !present.contains(one)));
+        // Removing a group or policy above must not grant access, so add back any denials that were lost with it. Also
+        // add the recorded denials that the identity is missing.
+        let present_denials = identity_denials(rows, account, &identity)?;
+        let mut denials_to_add: BTreeSet<_> =
+            required_denials.into_iter().filter(|statement| !present_denials.contains(statement)).collect();
+        let lockout = self.lockout_denial(account, kind, &lost_attributes);
+        denials_to_add.extend(lockout.filter(|statement| !present_denials.contains(statement)));
 
-        // A second instance of a denial must outlast the removal of the first.
-        let mut distinct = BTreeSet::new();
-        let repeated = present.iter().filter(|one| !distinct.insert(*one)).cloned().collect();
-        missing.extend(self.missing_denials(&format!("{id}:repeated"), repeated));
-        missing.extend(self.missing_denials(&id, present));
-        if !missing.is_empty() {
-            let earlier = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
-            let mut document = earlier.map(|policy| policy.document).unwrap_or_default();
-            self.statements(&id, &mut document, &Vec::from_iter(missing));
+        // Record duplicate denials under a separate scope, so that the denial stays in force if only one of its
+        // instances is removed.
+        let mut distinct_denials = BTreeSet::new();
+        let repeated_denials =
+            present_denials.iter().filter(|statement| !distinct_denials.insert(*statement)).cloned().collect();
+        denials_to_add.extend(self.missing_denials(&format!("{id}:repeated"), repeated_denials));
+        denials_to_add.extend(self.missing_denials(&id, present_denials));
+
+        if !denials_to_add.is_empty() {
+            let existing_policy = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
+            let mut document = existing_policy.map(|policy| policy.document).unwrap_or_default();
+            self.filter_statements(&id, &mut document, &Vec::from_iter(denials_to_add));
             identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
         }
+
         Ok(identity)
     }
 
-    /// A removed statement leaves nothing behind if the statements that overlapped it are present. Otherwise its
-    /// remainder would outlast their removal.
-    fn inline_policies(&mut self, id: &str, policies: &mut Vec<NamedPolicy>) {
+    /// Filters the inline policies. A withdrawn statement is normally narrowed to the parts that are still allowed. If
+    /// the statements that allow those parts are already present, it is removed entirely instead. Otherwise the
+    /// narrowed copy would keep granting access after those statements were removed.
+    fn filter_inline_policies(&mut self, id: &str, policies: &mut Vec<NamedPolicy>) {
         let documents: Vec<_> = policies.iter().map(|policy| Document::parse(&policy.document)).collect();
-        let present = documents.iter().flat_map(|document| &document.statements).map(statements::canonical).collect();
+        let present_statements =
+            documents.iter().flat_map(|document| &document.statements).map(statements::canonical).collect();
 
         for (policy, mut document) in policies.iter_mut().zip(documents) {
-            let count = document.statements.len();
-            document.statements.retain(|statement| !self.imposed.is_superseded(id, statement, &present));
-            if document.statements.len() < count {
+            let original_count = document.statements.len();
+            document.statements.retain(|statement| !self.withdrawals.is_superseded(id, statement, &present_statements));
+            if document.statements.len() < original_count {
                 policy.document = document.into_text();
             }
-            self.statements(id, &mut policy.document, &[]);
+            self.filter_statements(id, &mut policy.document, &[]);
 
-            // Only requests record withdrawals from a single policy.
-            let seen = std::mem::take(&mut self.seen);
-            self.statements(&requests::inline_scope(id, &policy.name), &mut policy.document, &[]);
-            self.seen = seen;
+            // Also apply the withdrawals that were recorded for this specific inline policy. Only requests record
+            // those, so discard the subjects that this pass observes.
+            let saved_subjects = std::mem::take(&mut self.observed_subjects);
+            self.filter_statements(&requests::inline_scope(id, &policy.name), &mut policy.document, &[]);
+            self.observed_subjects = saved_subjects;
         }
+
         policies.retain(|policy| !policy.document.is_empty());
     }
 
-    /// Handles the managed policies and groups that an identity lacks. One that has nothing but current
-    /// denials is added again. Returns the current denials of all of them.
-    fn missing_sources(
+    /// Handles the managed policies and groups with denials that the identity should have, but is missing. Such a
+    /// policy or group is attached again if it consists only of denials that are still in force. Returns the denials in
+    /// force from all of the missing policies and groups.
+    fn restore_missing_sources(
         &mut self,
-        rows: &impl Rows,
+        rows: &impl RowReader,
         account: AccountId,
         identity: &mut Identity,
     ) -> Result<Vec<String>, StoreError> {
         let mut denials = Vec::new();
-        for (source, names) in [(Source::Policy, &mut identity.attached), (Source::Group, &mut identity.groups)] {
+        for (source, names) in
+            [(StatementSource::Policy, &mut identity.attached), (StatementSource::Group, &mut identity.groups)]
+        {
             let scope = source.scope(&identity.id);
-            let mut present = Vec::new();
+            let mut present_references = Vec::new();
             for name in names.iter() {
-                let what = source.reference(rows, account, name)?;
+                let reference = source.reference(rows, account, name)?;
                 if source.statements(rows, account, name)?.iter().any(statements::is_denial) {
-                    present.push(what);
+                    present_references.push(reference);
                 } else {
-                    // Another cell may add a denial to it.
-                    self.seen.insert(Subject::Hint { scope: scope.clone(), what });
+                    // This policy or group has no denials here, but another cell may add one. Record a hint that the
+                    // identity uses it.
+                    self.observed_subjects.insert(Restriction::Hint { scope: scope.clone(), description: reference });
                 }
             }
 
-            for reference in self.missing_denials(&scope, present) {
+            for reference in self.missing_denials(&scope, present_references) {
                 let (name, id) = reference.split_once(' ').unwrap_or((&reference, ""));
                 let name = self.group_names.get(id).map_or(name, String::as_str).to_owned();
 
-                // The source may have come back with a denial that it had lost before the identity got it.
+                // Ignore outdated denials: a restored policy or group may contain a denial that had been removed before
+                // the identity was attached to it.
                 let is_current = |denial: &String| {
-                    self.imposed.denials(&identity.id).any(|added| added == denial)
-                        || self.is_late && !self.imposed.is_lifted_anywhere(denial)
+                    self.withdrawals.denials(&identity.id).any(|imposed_denial| imposed_denial == denial)
+                        || self.is_late && !self.withdrawals.is_lifted_anywhere(denial)
                 };
-                let all = source.statements(rows, account, &name)?;
-                let current: Vec<_> = all
+
+                let source_statements = source.statements(rows, account, &name)?;
+                let current_denials: Vec<_> = source_statements
                     .iter()
-                    .filter(|one| statements::is_denial(one))
+                    .filter(|statement| statements::is_denial(statement))
                     .map(statements::canonical)
                     .filter(is_current)
                     .collect();
 
-                // A later step of a rewind may delete or rename the source.
-                let stays = source.origin(rows, account, &name)?.is_some_and(|(id, created)| {
-                    let is_renamed = self.imposed.denials(&format!("{id}{OF_PRINCIPAL}")).next().is_some();
-                    self.rewound_to.is_none_or(|target| created < target && !is_renamed)
+                // Do not attach a policy or group that a later step of the running rewind will delete or rename.
+                let will_remain = source.id_and_creation_time(rows, account, &name)?.is_some_and(|(id, created)| {
+                    let is_renamed = self.withdrawals.denials(&format!("{id}{PRINCIPAL_SUFFIX}")).next().is_some();
+                    self.rewound_to.is_none_or(|rewind_time| created < rewind_time && !is_renamed)
                 });
-                if stays && !all.is_empty() && current.len() == all.len() && !names.contains(&name) {
+
+                if will_remain
+                    && !source_statements.is_empty()
+                    && current_denials.len() == source_statements.len()
+                    && !names.contains(&name)
+                {
                     names.push(name);
                 }
-                denials.extend(current);
+
+                denials.extend(current_denials);
             }
         }
+
         Ok(denials)
     }
 
-    /// A policy is known by its name, like its attachments, because tools replace a policy in order to edit it.
-    pub(super) fn managed_policy(&mut self, scope: &str, policy: &mut ManagedPolicy) {
-        let ManagedPolicy { versions, default, path, tags, .. } = policy;
-        self.tags(scope, tags);
-        if let Some(latest) = self.latest(scope, Some(path.clone())) {
-            *path = latest;
+    /// Filters a managed policy. Policies and their attachments are identified by name, because tools replace a policy
+    /// in order to edit it.
+    pub(super) fn filter_managed_policy(&mut self, scope: &str, policy: &mut ManagedPolicy) {
+        let ManagedPolicy { versions, default_version, path, tags, .. } = policy;
+        self.filter_tags(scope, tags);
+        if let Some(latest_path) = self.latest_value(scope, Some(path.clone())) {
+            *path = latest_path;
         }
 
         versions.retain(|version| {
-            self.is_current(scope, format!("version {} {}", version.number, version.created.0))
-                || version.number == *default
+            self.is_grant_current(scope, format!("version {} {}", version.number, version.created.0))
+                || version.number == *default_version
         });
-        for version in versions.iter_mut().filter(|version| version.number == *default) {
-            self.required_policy(scope, &mut version.document);
+        for version in versions.iter_mut().filter(|version| version.number == *default_version) {
+            self.filter_required_policy(scope, &mut version.document);
         }
     }
 
-    /// Groups are known by their ids, because they can be renamed. A rewind may bring a member back before its group,
-    /// and only then the name decides.
-    fn memberships(
+    /// Filters a user's group memberships. Groups are identified by id, because they can be renamed. The name is used
+    /// only if a rewind restores a member before its group.
+    fn filter_memberships(
         &mut self,
-        rows: &impl Rows,
+        rows: &impl RowReader,
         account: AccountId,
         member: &str,
         groups: Vec<String>,
     ) -> Result<Vec<String>, StoreError> {
-        let mut kept = Vec::new();
+        let mut kept_groups = Vec::new();
         for name in groups {
-            let is_name_kept = self.keeps(member, format!("group {name}"));
+            let is_name_kept = self.keeps_grant(member, format!("group {name}"));
             let group = rows.row(&keys::identities::identity(account, IdentityKind::Group, &name))?;
-            if group.map_or(is_name_kept, |group| self.keeps(member, format!("group id {}", group.id))) {
-                kept.push(name);
+            if group.map_or(is_name_kept, |group| self.keeps_grant(member, format!("group id {}", group.id))) {
+                kept_groups.push(name);
             }
         }
-        Ok(kept)
+
+        Ok(kept_groups)
     }
 
-    /// A new name or path can grant access as well as deny it, so the identity is denied the resources whose policies
-    /// may test it.
-    fn denial_for(&self, account: AccountId, kind: ItemKind, lost_attributes: &[String]) -> Option<String> {
-        if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::key_of(attribute))) {
+    /// Returns the `Deny` statement for an identity whose change of name or path was lost. A name or path can grant
+    /// access as well as deny it, so the identity is denied all resources whose policies may test the attribute. If no
+    /// policy of its own account does, only the resources of other accounts are denied.
+    fn lockout_denial(&self, account: AccountId, kind: ConfigItemKind, lost_attributes: &[String]) -> Option<String> {
+        if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::attribute_key(attribute))) {
             return Some(LOCKOUT.into());
         }
 
-        (kind != ItemKind::Group && !lost_attributes.is_empty()).then(|| deny_other_accounts(account))
+        (kind != ConfigItemKind::Group && !lost_attributes.is_empty()).then(|| deny_other_accounts(account))
     }
 }
 
-/// Removes the denial that an identity has got for a lost name or path. Returns whether it had one.
+/// Removes the `Deny` statement that an identity received because a change of its name or path was lost. Returns
+/// whether it had one.
 pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
     let Some(policy) = identity.policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else { return false };
     let lockouts = [LOCKOUT.into(), deny_other_accounts(account)];
 
     let mut document = Document::parse(&policy.document);
-    let removed = document.statements.extract_if(.., |one| lockouts.contains(&statements::canonical(one))).count();
+    let removed_count =
+        document.statements.extract_if(.., |statement| lockouts.contains(&statements::canonical(statement))).count();
     policy.document = document.into_text();
     identity.policies.retain(|policy| !policy.document.is_empty());
-    removed > 0
+    removed_count > 0
 }
 
 fn deny_other_accounts(account: AccountId) -> String {

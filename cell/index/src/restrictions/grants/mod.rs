@@ -1,5 +1,10 @@
-//! The grants and denials in each kind of row. One traversal both lists them and makes the row comply with
-//! restrictions, so the two cannot disagree.
+//! Lists the grants and denials in each kind of configuration row, and makes the row comply with the account's
+//! restrictions. A restriction records a removal of access, so that a restore or failover cannot undo it. One traversal
+//! does both jobs, so the two cannot disagree.
+//!
+//! A grant is anything that allows access, such as an `Allow` statement or an ACL entry. A denial is a `Deny`
+//! statement, a block, or another value that must not be lost. Each is identified by a scope, which is a string for the
+//! resource, and by a text that describes it.
 
 mod identities;
 mod tags;
@@ -7,8 +12,8 @@ mod tags;
 pub use identities::{DENY_ALL, remove_lockout};
 
 use super::{
-    Item, ItemKind,
-    attributes::{DEAD_LETTERS, LATEST_VALUE, OF_RESOURCE},
+    ConfigItem, ConfigItemKind,
+    attributes::{DEAD_LETTERS_SUFFIX, LATEST_VALUE_SUFFIX, RESOURCE_TAGS_SUFFIX},
     rules,
     statements::{self, Document},
     withdrawals::{ANY_STATEMENT, Withdrawals},
@@ -16,7 +21,7 @@ use super::{
 use crate::{
     access::{BucketAccess, Grant, Grantee, Ownership, Permission, PublicAccessBlock},
     format::{self, Record},
-    history::Rows,
+    history::RowReader,
     identity::{Identity, IdentityProvider, ManagedPolicy, UserKey},
     keys,
     logging::Logging,
@@ -31,9 +36,9 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_replica::{StoreError, record::append};
+use bulkhead_raft_store::{StoreError, record::append};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -41,151 +46,175 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const REDRIVE_POLICY: &str = "RedrivePolicy";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
-const DELIVERY: &str = "delivery";
-const ALIAS: &str = "kms:ResourceAliases=";
+const DELIVERY_GRANT: &str = "delivery";
+const ALIAS_PREFIX: &str = "kms:ResourceAliases=";
 
-/// The rows that a request can replace or delete as a whole, with the first word of their scope and their widest grant.
-const LISTS_OF_GRANTS: [(ItemKind, &str, &str); 5] = [
-    (ItemKind::BucketAccess, "bucket", "any acl"),
-    (ItemKind::Replication, "bucket", rules::ANY_REPLICATION),
-    (ItemKind::Notifications, "bucket", rules::ANY_NOTIFICATION),
-    (ItemKind::Logging, "bucket", "any logs"),
-    (ItemKind::Provider, "provider", "any client"),
+/// The kinds of rows that a request can replace or delete as a whole. Each is listed with the first word of its scope,
+/// and with a wildcard grant that covers everything that such a row can allow.
+const GRANT_LISTS: [(ConfigItemKind, &str, &str); 5] = [
+    (ConfigItemKind::BucketAccess, "bucket", "any acl"),
+    (ConfigItemKind::Replication, "bucket", rules::ANY_REPLICATION),
+    (ConfigItemKind::Notifications, "bucket", rules::ANY_NOTIFICATION),
+    (ConfigItemKind::Logging, "bucket", "any logs"),
+    (ConfigItemKind::Provider, "provider", "any client"),
 ];
 
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
 #[derive(Default)]
-pub struct Filter {
-    pub imposed: Withdrawals,
-    /// The withdrawals up to this time are not known any more.
+pub struct RestrictionFilter {
+    pub withdrawals: Withdrawals,
+    /// The account's withdrawals up to this time were dropped for lack of space, so any older grant may have been
+    /// withdrawn.
     forgotten_until: Option<Timestamp>,
-    /// Whether the current row is old enough to be affected by those.
+    /// Whether the row being filtered may be older than `forgotten_until`, so that all of its grants are treated as
+    /// withdrawn.
     withdraws_all: bool,
-    /// The tenant may have edited the rows without knowing that the withdrawals were missing.
+    /// Whether the restrictions arrived after the cell had started to serve the account, so that the tenant may have
+    /// edited the rows in the meantime.
     pub is_late: bool,
     pub rewound_to: Option<Timestamp>,
-    /// The condition keys that only the policies of other accounts can test.
+    /// The condition keys that no policy of this account tests. The policies of other accounts may still test them.
     pub untested_keys: BTreeSet<String>,
-    /// The names of the groups so far, by id.
+    /// The names of the groups that were processed so far, by id.
     group_names: BTreeMap<String, String>,
-    /// The grants and denials of the rows so far.
-    pub seen: BTreeSet<Subject>,
-    /// The texts of their policies, except inline ones.
+    /// The grants and denials of the rows that were processed so far.
+    pub observed_subjects: BTreeSet<Restriction>,
+    /// The texts of those rows' policies, except for inline policies.
     pub documents: Vec<String>,
-    /// Grants that include everything that their policies, ACLs and rules could allow, even if those are empty.
-    pub widest: BTreeSet<Subject>,
+    /// Wildcard grants that cover everything that the policies, ACLs and rules of those rows could allow. They are
+    /// listed even for rows that currently allow nothing.
+    pub widest_grants: BTreeSet<Restriction>,
 }
 
-impl Filter {
+impl RestrictionFilter {
     pub fn new(restrictions: &Restrictions) -> Self {
-        let forgotten_until = restrictions.get(&Subject::Forgotten).map(|entry| entry.imposed);
-        Self { imposed: Withdrawals::new(restrictions), forgotten_until, ..Self::default() }
+        let forgotten_until = restrictions.get(&Restriction::Forgotten).map(|entry| entry.imposed);
+        Self { withdrawals: Withdrawals::new(restrictions), forgotten_until, ..Self::default() }
     }
 
     pub fn has_effect(&self) -> bool {
-        self.forgotten_until.is_some() || !self.imposed.is_empty()
+        self.forgotten_until.is_some() || !self.withdrawals.is_empty()
     }
 
-    /// Returns the value that the row should have.
+    /// Returns the row's value after the restrictions have been applied, or `None` if the row should not exist.
     pub fn apply(
         &mut self,
-        rows: &impl Rows,
+        rows: &impl RowReader,
         account: AccountId,
-        item: &Item,
+        item: &ConfigItem,
         value: Option<Bytes>,
     ) -> Result<Option<Bytes>, StoreError> {
         let scope = |kind| format!("{kind} {}", String::from_utf8_lossy(&item.name));
-        for (_, resource, grant) in LISTS_OF_GRANTS.into_iter().filter(|(kind, ..)| *kind == item.kind) {
-            self.widest.insert(Subject::Grant { scope: scope(resource), what: grant.into() });
+        for (_, resource, grant) in GRANT_LISTS.into_iter().filter(|(kind, ..)| *kind == item.kind) {
+            self.widest_grants.insert(Restriction::Grant { scope: scope(resource), description: grant.into() });
         }
 
-        let stored = match &value {
-            Some(stored) => stored.clone(),
-            None if item.kind == ItemKind::BucketAccess => format::encode(&BucketAccess::default()).into(),
-            None if item.kind == ItemKind::BucketTags => format::encode(&BucketTags::default()).into(),
+        let stored_value = match &value {
+            Some(stored_value) => stored_value.clone(),
+            None if item.kind == ConfigItemKind::BucketAccess => format::encode(&BucketAccess::default()).into(),
+            None if item.kind == ConfigItemKind::BucketTags => format::encode(&BucketTags::default()).into(),
             None => return Ok(None),
         };
 
         if let Some(until) = self.forgotten_until {
-            self.withdraws_all = identity_created(item.kind, &stored)?.is_none_or(|created| created <= until);
+            self.withdraws_all = identity_created_at(item.kind, &stored_value)?.is_none_or(|created| created <= until);
         }
 
-        let changed = match item.kind {
-            ItemKind::User | ItemKind::Group | ItemKind::Role => {
-                let before: Identity = format::decode(&stored)?;
-                let after = self.identity(rows, account, item.kind, before.clone())?;
+        let new_value = match item.kind {
+            ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role => {
+                let before: Identity = format::decode(&stored_value)?;
+                let after = self.filter_identity(rows, account, item.kind, before.clone())?;
                 (after != before).then(|| format::encode(&after).into())
             }
-            ItemKind::Policy => edit(&stored, |policy| self.managed_policy(&scope("policy"), policy))?,
-            ItemKind::Provider => edit(&stored, |provider: &mut IdentityProvider| {
-                self.tags(&scope("provider"), &mut provider.tags);
-                provider.clients.retain(|client| self.keeps(&scope("provider"), format!("client {client}")));
+            ConfigItemKind::Policy => {
+                edit_row(&stored_value, |policy| self.filter_managed_policy(&scope("policy"), policy))?
+            }
+            ConfigItemKind::Provider => edit_row(&stored_value, |provider: &mut IdentityProvider| {
+                self.filter_tags(&scope("provider"), &mut provider.tags);
+                provider.clients.retain(|client| self.keeps_grant(&scope("provider"), format!("client {client}")));
             })?,
-            ItemKind::Alias => return self.alias(rows, account, stored),
-            ItemKind::Logging => {
-                let logging = self.logging(&scope("bucket"), format::decode(&stored)?);
+            ConfigItemKind::Alias => return self.filter_alias(rows, account, stored_value),
+            ConfigItemKind::Logging => {
+                let logging = self.filter_logging(&scope("bucket"), format::decode(&stored_value)?);
                 return Ok(logging.map(|logging| format::encode(&logging).into()));
             }
-            ItemKind::KmsKey => {
-                let lacks_alias = self.lacks_alias(rows, account, &format::decode(&stored)?)?;
-                let lost_aliases = self.lost_aliases(rows, account, &format::decode(&stored)?)?;
-                edit(&stored, |key| {
-                    self.kms_key(key, lacks_alias);
+            ConfigItemKind::KmsKey => {
+                let is_missing_alias = self.is_missing_alias(rows, account, &format::decode(&stored_value)?)?;
+                let lost_aliases = self.lost_aliases(rows, account, &format::decode(&stored_value)?)?;
+                edit_row(&stored_value, |key| {
+                    self.filter_kms_key(key, is_missing_alias);
                     tags::save_aliases(&mut key.tags, lost_aliases);
                 })?
             }
-            ItemKind::Queue if item.is_webhook() => {
-                if !self.is_current(&scope("queue"), DELIVERY.into()) {
+            ConfigItemKind::Queue if item.is_webhook() => {
+                if !self.is_grant_current(&scope("queue"), DELIVERY_GRANT.into()) {
                     return Ok(None);
                 }
-                edit(&stored, |queue| self.dead_letters(&scope("queue"), queue))?
+                edit_row(&stored_value, |queue| self.filter_redrive_policy(&scope("queue"), queue))?
             }
-            ItemKind::Queue => edit(&stored, |queue| self.queue(&scope("queue"), queue))?,
-            ItemKind::Topic => edit(&stored, |topic| self.topic(&scope("topic"), topic))?,
-            ItemKind::BucketAccess => edit(&stored, |access| self.bucket_access(&scope("bucket"), access))?,
-            ItemKind::Replication => edit(&stored, |replication| self.replication(&scope("bucket"), replication))?,
-            ItemKind::Notifications => edit(&stored, |rules| self.notifications(&scope("bucket"), rules))?,
-            ItemKind::BucketTags => {
-                edit(&stored, |BucketTags(tags): &mut BucketTags| self.tags(&scope("bucket"), tags))?
+            ConfigItemKind::Queue => edit_row(&stored_value, |queue| self.filter_queue(&scope("queue"), queue))?,
+            ConfigItemKind::Topic => edit_row(&stored_value, |topic| self.filter_topic(&scope("topic"), topic))?,
+            ConfigItemKind::BucketAccess => {
+                edit_row(&stored_value, |access| self.filter_bucket_access(&scope("bucket"), access))?
             }
-            ItemKind::AccessKey => edit(&stored, |key: &mut UserKey| key.is_active &= !self.withdraws_all)?,
-            ItemKind::Lifecycle
-            | ItemKind::ObjectAcls
-            | ItemKind::ObjectTags
-            | ItemKind::ObjectProtection
-            | ItemKind::ObjectLocks
-            | ItemKind::ForgottenDenials
-            | ItemKind::NewerBackup
-            | ItemKind::LateRevocation
-            | ItemKind::KeyDeletion => None,
+            ConfigItemKind::Replication => {
+                edit_row(&stored_value, |replication| self.filter_replication(&scope("bucket"), replication))?
+            }
+            ConfigItemKind::Notifications => {
+                edit_row(&stored_value, |rules| self.filter_notifications(&scope("bucket"), rules))?
+            }
+            ConfigItemKind::BucketTags => {
+                edit_row(&stored_value, |BucketTags(tags): &mut BucketTags| self.filter_tags(&scope("bucket"), tags))?
+            }
+            ConfigItemKind::AccessKey => {
+                edit_row(&stored_value, |key: &mut UserKey| key.is_active &= !self.withdraws_all)?
+            }
+            ConfigItemKind::Lifecycle
+            | ConfigItemKind::ObjectAcls
+            | ConfigItemKind::ObjectTags
+            | ConfigItemKind::ObjectProtection
+            | ConfigItemKind::ObjectLocks
+            | ConfigItemKind::ForgottenDenials
+            | ConfigItemKind::NewerBackup
+            | ConfigItemKind::LateRevocation
+            | ConfigItemKind::KeyDeletion => None,
         };
-        Ok(changed.or(value))
+
+        Ok(new_value.or(value))
     }
 
-    /// An alias that was moved follows to its new key, or is left out if the account lacks that key.
-    fn alias(&mut self, rows: &impl Rows, account: AccountId, stored: Bytes) -> Result<Option<Bytes>, StoreError> {
-        let alias: Alias = format::decode(&stored)?;
-        let scope = format!("key {}{OF_RESOURCE}", alias.key);
-        let what = format!("{ALIAS}{}", alias.name);
-        self.seen.insert(Subject::Denial { scope: scope.clone(), what: what.clone() });
-        if !self.is_current(&scope, what) {
+    /// Filters an alias. An alias that was reassigned points to its new key, or is removed if the account does not have
+    /// that key.
+    fn filter_alias(
+        &mut self,
+        rows: &impl RowReader,
+        account: AccountId,
+        stored_value: Bytes,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let alias: Alias = format::decode(&stored_value)?;
+        let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", alias.key);
+        let detail = format!("{ALIAS_PREFIX}{}", alias.name);
+        self.observed_subjects.insert(Restriction::Denial { scope: scope.clone(), description: detail.clone() });
+        if !self.is_grant_current(&scope, detail) {
             return Ok(None);
         }
 
-        let is_current = self.is_current(&format!("{}{LATEST_VALUE}", alias.name), alias.key.to_string());
-        let latest = self.latest(&alias.name, Some(alias.key.to_string()));
-        Ok(match latest.and_then(|key| key.parse().ok()) {
+        let is_grant_current =
+            self.is_grant_current(&format!("{}{LATEST_VALUE_SUFFIX}", alias.name), alias.key.to_string());
+        let latest_value = self.latest_value(&alias.name, Some(alias.key.to_string()));
+        Ok(match latest_value.and_then(|key| key.parse().ok()) {
             Some(key) if rows.row(&keys::named_keys::key(account, key))?.is_some() => {
                 Some(format::encode(&Alias { key, ..alias }).into())
             }
-            Some(_) | None => is_current.then_some(stored),
+            Some(_) | None => is_grant_current.then_some(stored_value),
         })
     }
 
-    /// Whether the key has since been given an alias, which a `Deny` statement may test.
-    fn lacks_alias(&self, rows: &impl Rows, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
-        let scope = format!("key {}{OF_RESOURCE}", key.id);
-        for name in self.imposed.denials(&scope).filter_map(|denial| denial.strip_prefix(ALIAS)) {
+    /// Whether the restrictions record an alias that the key does not have here. A `Deny` statement may depend on that
+    /// alias.
+    fn is_missing_alias(&self, rows: &impl RowReader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
+        let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", key.id);
+        for name in self.withdrawals.denials(&scope).filter_map(|denial| denial.strip_prefix(ALIAS_PREFIX)) {
             if rows.row(&keys::named_keys::alias(account, name))?.is_none_or(|alias| alias.key != key.id) {
                 return Ok(true);
             }
@@ -193,89 +222,100 @@ impl Filter {
         Ok(false)
     }
 
-    fn kms_key(&mut self, key: &mut NamedKey, lacks_alias: bool) {
+    fn filter_kms_key(&mut self, key: &mut NamedKey, is_missing_alias: bool) {
         let scope = format!("key {}", key.id);
-        self.tags(&scope, &mut key.tags);
-        self.required_policy(&scope, &mut key.policy);
+        self.filter_tags(&scope, &mut key.tags);
+        self.filter_required_policy(&scope, &mut key.policy);
         if matches!(key.state, KeyState::PendingDeletion(_)) {
-            self.seen.insert(key_deletion(key));
+            self.observed_subjects.insert(key_deletion(key));
         }
-        let is_blocked = self.block(&scope, "use", key.state != KeyState::Enabled);
-        if (is_blocked || lacks_alias) && key.state == KeyState::Enabled {
+
+        let is_blocked = self.should_block(&scope, "use", key.state != KeyState::Enabled);
+        if (is_blocked || is_missing_alias) && key.state == KeyState::Enabled {
             key.state = KeyState::Disabled;
         }
     }
 
-    fn bucket_access(&mut self, scope: &str, access: &mut BucketAccess) {
+    fn filter_bucket_access(&mut self, scope: &str, access: &mut BucketAccess) {
         let mut policy = access.policy.take().unwrap_or_default();
-        self.policy(scope, &mut policy);
+        self.filter_policy(scope, &mut policy);
         access.policy = Some(policy).filter(|policy| !policy.is_empty());
 
-        access.grants = access.grants.iter().flat_map(|grant| self.acl_grant(scope, grant)).collect();
-        if self.block(scope, "acls", access.ownership == Ownership::Enforced) {
+        access.grants = access.grants.iter().flat_map(|grant| self.filter_acl_grant(scope, grant)).collect();
+        if self.should_block(scope, "acls", access.ownership == Ownership::Enforced) {
             access.ownership = Ownership::Enforced;
         }
 
-        let open = PublicAccessBlock { new_acls: false, acls: false, new_policies: false, policies: false };
-        let before = access.block.unwrap_or(open);
-        let after = PublicAccessBlock {
-            new_acls: self.block(scope, "new public acls", before.new_acls),
-            acls: self.block(scope, "public acls", before.acls),
-            new_policies: self.block(scope, "new public policies", before.new_policies),
-            policies: self.block(scope, "public policies", before.policies),
+        let no_block = PublicAccessBlock {
+            block_public_acls: false,
+            ignore_public_acls: false,
+            block_public_policy: false,
+            restrict_public_buckets: false,
         };
+
+        let before = access.block.unwrap_or(no_block);
+        let after = PublicAccessBlock {
+            block_public_acls: self.should_block(scope, "new public acls", before.block_public_acls),
+            ignore_public_acls: self.should_block(scope, "public acls", before.ignore_public_acls),
+            block_public_policy: self.should_block(scope, "new public policies", before.block_public_policy),
+            restrict_public_buckets: self.should_block(scope, "public policies", before.restrict_public_buckets),
+        };
+
         if after != before {
             access.block = Some(after);
         }
     }
 
-    /// The parts of a grant that were not withdrawn.
-    fn acl_grant(&mut self, scope: &str, grant: &Grant) -> Vec<Grant> {
-        let grantee = match &grant.to {
+    /// Returns the permissions of an ACL grant that were not withdrawn. `FULL_CONTROL` is split into its four
+    /// permissions if any of them was withdrawn.
+    fn filter_acl_grant(&mut self, scope: &str, grant: &Grant) -> Vec<Grant> {
+        let grantee = match &grant.grantee {
             Grantee::Everyone => "everyone",
             Grantee::AnyAccount => "any account",
             Grantee::Account(id) => id,
         };
-        let (kept, withdrawn): (Vec<_>, Vec<_>) =
+
+        let (kept_permissions, withdrawn_permissions): (Vec<_>, Vec<_>) =
             [Permission::Read, Permission::Write, Permission::ReadAcl, Permission::WriteAcl]
                 .into_iter()
-                .filter(|part| [*part, Permission::FullControl].contains(&grant.permission))
-                .partition(|part| self.keeps(scope, format!("acl {} {grantee}", *part as u8)));
+                .filter(|permission| [*permission, Permission::FullControl].contains(&grant.permission))
+                .partition(|permission| self.keeps_grant(scope, format!("acl {} {grantee}", *permission as u8)));
 
-        if withdrawn.is_empty() {
+        if withdrawn_permissions.is_empty() {
             return vec![grant.clone()];
         }
-        kept.into_iter().map(|permission| Grant { to: grant.to.clone(), permission }).collect()
+        kept_permissions.into_iter().map(|permission| Grant { grantee: grant.grantee.clone(), permission }).collect()
     }
 
-    fn replication(&mut self, scope: &str, Replication { role, rules }: &mut Replication) {
-        let count = rules.len();
+    fn filter_replication(&mut self, scope: &str, Replication { role, rules }: &mut Replication) {
+        let original_count = rules.len();
         for rule in std::mem::take(rules) {
-            let grant = rule.is_enabled.then(|| rules::of_replication(role, &rule));
+            let grant = rule.is_enabled.then(|| rules::replication_statement(role, &rule));
             match grant.and_then(|grant| self.remaining_parts(scope, grant)) {
                 Some(parts) => rules.extend(rules::narrow_replication(&rule, &parts)),
                 None => rules.push(rule),
             }
         }
-        if rules.len() > count {
-            rules::separate_priorities(rules);
+
+        if rules.len() > original_count {
+            rules::make_priorities_unique(rules);
         }
 
         for exception in self.missing_denials(&format!("{scope} exceptions"), rules::exceptions(rules)) {
-            rules::apply_to_all(&exception, rules);
+            rules::apply_exception(&exception, rules);
         }
     }
 
-    fn logging(&mut self, scope: &str, mut logging: Logging) -> Option<Logging> {
+    fn filter_logging(&mut self, scope: &str, mut logging: Logging) -> Option<Logging> {
         let grant = format!("logs {}", logging.target);
         logging.prefix =
-            self.latest(&format!("{scope} {grant}"), Some(logging.prefix.clone())).unwrap_or(logging.prefix);
-        self.is_current(scope, grant).then_some(logging)
+            self.latest_value(&format!("{scope} {grant}"), Some(logging.prefix.clone())).unwrap_or(logging.prefix);
+        self.is_grant_current(scope, grant).then_some(logging)
     }
 
-    fn notifications(&mut self, scope: &str, Notifications(rules): &mut Notifications) {
+    fn filter_notifications(&mut self, scope: &str, Notifications(rules): &mut Notifications) {
         for rule in std::mem::take(rules) {
-            match self.remaining_parts(scope, rules::of_notification(&rule)) {
+            match self.remaining_parts(scope, rules::notification_statement(&rule)) {
                 _ if self.withdraws_all => {}
                 Some(parts) => rules.extend(rules::narrow_notification(&rule, &parts)),
                 None => rules.push(rule),
@@ -283,180 +323,219 @@ impl Filter {
         }
     }
 
-    /// `None` if no part of the grant was withdrawn.
+    /// Returns the parts of a grant that remain, or `None` if no part of it was withdrawn.
     fn remaining_parts(&mut self, scope: &str, grant: Value) -> Option<Vec<Value>> {
-        (!self.is_current(scope, grant.to_string())).then(|| self.imposed.remainders(scope, &[grant]))
+        (!self.is_grant_current(scope, grant.to_string())).then(|| self.withdrawals.remainders(scope, &[grant]))
     }
 
-    fn queue(&mut self, scope: &str, queue: &mut Queue) {
-        self.tags(scope, &mut queue.tags);
-        self.redrive_allow_policy(scope, &mut queue.attributes);
-        self.policy_attribute(scope, &mut queue.attributes);
-        self.dead_letters(scope, queue);
+    fn filter_queue(&mut self, scope: &str, queue: &mut Queue) {
+        self.filter_tags(scope, &mut queue.tags);
+        self.filter_redrive_allow_policy(scope, &mut queue.attributes);
+        self.filter_policy_attribute(scope, &mut queue.attributes);
+        self.filter_redrive_policy(scope, queue);
 
-        // A shorter period from the past would delete messages that the tenant expects to find.
-        let latest = self.latest(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
-        if let Some(seconds) = latest.and_then(|seconds| seconds.parse().ok()) {
+        // Keep the longer retention period, because restoring a shorter one would delete messages that the tenant
+        // expects to find.
+        let latest_value = self.latest_value(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
+        if let Some(seconds) = latest_value.and_then(|seconds| seconds.parse().ok()) {
             queue.retention_seconds = queue.retention_seconds.max(seconds);
         }
     }
 
-    fn dead_letters(&mut self, scope: &str, queue: &mut Queue) {
-        if let Some(to) = &queue.dead_letters {
-            // This only tells that a cell with another setting may drop messages.
-            self.seen.insert(Subject::Denial { scope: format!("{scope}{DEAD_LETTERS}"), what: digest(to) });
+    fn filter_redrive_policy(&mut self, scope: &str, queue: &mut Queue) {
+        if let Some(target) = &queue.redrive_policy {
+            // This entry is never applied to a queue. It only records the setting, because a cell with a different
+            // dead-letter queue may drop messages.
+            self.observed_subjects.insert(Restriction::Denial {
+                scope: format!("{scope}{DEAD_LETTERS_SUFFIX}"),
+                description: digest(target),
+            });
         }
-        if queue.dead_letters.take_if(|to| !self.is_current(scope, format!("dead letters {}", to.queue))).is_some() {
+
+        if queue
+            .redrive_policy
+            .take_if(|target| !self.is_grant_current(scope, format!("dead letters {}", target.queue)))
+            .is_some()
+        {
             queue.attributes.retain(|(name, _)| name != REDRIVE_POLICY);
         }
     }
 
-    fn topic(&mut self, scope: &str, topic: &mut Topic) {
-        self.tags(scope, &mut topic.tags);
-        self.policy_attribute(scope, &mut topic.attributes);
-        topic.subscriptions.retain(|one| self.keeps(scope, format!("subscription {}", one.queue)));
-        // Only a request that cannot find the subscription records its id.
+    fn filter_topic(&mut self, scope: &str, topic: &mut Topic) {
+        self.filter_tags(scope, &mut topic.tags);
+        self.filter_policy_attribute(scope, &mut topic.attributes);
         topic
             .subscriptions
-            .retain(|one| self.imposed.grants(scope).all(|grant| *grant != format!("subscription id {}", one.id)));
+            .retain(|subscription| self.keeps_grant(scope, format!("subscription {}", subscription.queue)));
+
+        // Also remove subscriptions that were withdrawn by id. An Unsubscribe request records the id if it cannot find
+        // the subscription in its own cell.
+        topic.subscriptions.retain(|subscription| {
+            self.withdrawals.grants(scope).all(|grant| *grant != format!("subscription id {}", subscription.id))
+        });
 
         for Subscription { queue, dead_letter_queue, attributes, .. } in &mut topic.subscriptions {
-            // Without its latest dead-letter queue, the subscription could drop messages.
+            // Restore the most recently configured dead-letter queue, without which the subscription could drop
+            // messages.
             let policy = attributes.iter().find(|(name, _)| name == REDRIVE_POLICY);
-            let present = dead_letter_queue.as_ref().zip(policy).map(|(to, (_, policy))| format!("{to} {policy}"));
-            let latest = self.latest(&format!("{scope} {queue} redrive"), present);
-            if let Some((to, policy)) = latest.as_ref().and_then(|latest| latest.split_once(' ')) {
-                *dead_letter_queue = Some(to.into());
+            let current_value =
+                dead_letter_queue.as_ref().zip(policy).map(|(target, (_, policy))| format!("{target} {policy}"));
+            let latest_value = self.latest_value(&format!("{scope} {queue} redrive"), current_value);
+
+            if let Some((target, policy)) = latest_value.as_ref().and_then(|latest_value| latest_value.split_once(' '))
+            {
+                *dead_letter_queue = Some(target.into());
                 tags::set(attributes, REDRIVE_POLICY, policy);
             }
 
-            if dead_letter_queue.take_if(|to| !self.is_current(scope, format!("dead letters {queue} {to}"))).is_some() {
+            if dead_letter_queue
+                .take_if(|target| !self.is_grant_current(scope, format!("dead letters {queue} {target}")))
+                .is_some()
+            {
                 attributes.retain(|(name, _)| name != REDRIVE_POLICY);
             }
         }
     }
 
-    /// The last value that an attribute was given, if that is not the `present` one.
-    fn latest(&mut self, scope: &str, present: Option<String>) -> Option<String> {
-        self.missing_denials(&format!("{scope}{LATEST_VALUE}"), Vec::from_iter(present)).pop()
+    /// Returns the value to which the attribute was last set according to the restrictions, or `None` if none is
+    /// recorded or it equals `current_value`.
+    fn latest_value(&mut self, scope: &str, current_value: Option<String>) -> Option<String> {
+        self.missing_denials(&format!("{scope}{LATEST_VALUE_SUFFIX}"), Vec::from_iter(current_value)).pop()
     }
 
-    fn redrive_allow_policy(&mut self, scope: &str, attributes: &mut Tags) {
-        let present = attributes.iter().find(|(name, _)| name == REDRIVE_ALLOW_POLICY).map(|(_, value)| value.clone());
-        if let Some(latest) = self.latest(scope, present) {
+    fn filter_redrive_allow_policy(&mut self, scope: &str, attributes: &mut Tags) {
+        let current_value =
+            attributes.iter().find(|(name, _)| name == REDRIVE_ALLOW_POLICY).map(|(_, value)| value.clone());
+        if let Some(latest_value) = self.latest_value(scope, current_value) {
             attributes.retain(|(name, _)| name != REDRIVE_ALLOW_POLICY);
-            attributes.push((REDRIVE_ALLOW_POLICY.into(), latest));
+            attributes.push((REDRIVE_ALLOW_POLICY.into(), latest_value));
         }
     }
 
-    fn policy_attribute(&mut self, scope: &str, attributes: &mut Tags) {
-        let mut blocked: Vec<_> = blocked::sources(attributes).map(str::to_owned).collect();
-        let missing = self.missing_denials(&format!("{scope} sources"), blocked.clone());
-        if !missing.is_empty() {
-            blocked.extend(missing);
-            blocked::set(attributes, &blocked);
+    fn filter_policy_attribute(&mut self, scope: &str, attributes: &mut Tags) {
+        let mut blocked_sources: Vec<_> = blocked::sources(attributes).map(str::to_owned).collect();
+        let missing_sources = self.missing_denials(&format!("{scope} sources"), blocked_sources.clone());
+        if !missing_sources.is_empty() {
+            blocked_sources.extend(missing_sources);
+            blocked::set(attributes, &blocked_sources);
         }
 
-        let stored = attributes.iter().find(|(name, _)| name == "Policy");
-        let before = stored.map(|(_, policy)| policy.clone()).unwrap_or_default();
+        let policy_attribute = attributes.iter().find(|(name, _)| name == "Policy");
+        let before = policy_attribute.map(|(_, policy)| policy.clone()).unwrap_or_default();
         let mut after = before.clone();
-        self.policy(scope, &mut after);
+        self.filter_policy(scope, &mut after);
         if after != before {
             attributes.retain(|(name, _)| name != "Policy");
             attributes.extend((!after.is_empty()).then(|| ("Policy".to_owned(), after)));
         }
     }
 
-    fn required_policy(&mut self, scope: &str, text: &mut String) {
+    fn filter_required_policy(&mut self, scope: &str, text: &mut String) {
         let mut before = Document::parse(text);
-        self.policy(scope, text);
+        self.filter_policy(scope, text);
         if text.is_empty() {
             before.disable();
             *text = before.into_text();
         }
     }
 
-    /// An empty text stands for a missing policy.
-    fn policy(&mut self, scope: &str, text: &mut String) {
-        self.widest.insert(Subject::Grant { scope: scope.into(), what: ANY_STATEMENT.into() });
+    /// Applies the restrictions to a policy document. An empty `text` represents a missing policy.
+    fn filter_policy(&mut self, scope: &str, text: &mut String) {
+        self.widest_grants.insert(Restriction::Grant { scope: scope.into(), description: ANY_STATEMENT.into() });
         self.documents.push(text.clone());
-        let missing = self.missing_denials(scope, Document::parse(text).denials());
-        self.statements(scope, text, &missing);
+        let missing_statements = self.missing_denials(scope, Document::parse(text).denials());
+        self.filter_statements(scope, text, &missing_statements);
     }
 
-    fn statements(&mut self, scope: &str, text: &mut String, added: &[String]) {
+    fn filter_statements(&mut self, scope: &str, text: &mut String, added_denials: &[String]) {
         let mut document = Document::parse(text);
-        let is_withdrawn = |one: &mut _| !statements::is_denial(one) && !self.keeps(scope, statements::canonical(one));
-        let withdrawn: Vec<_> = document.statements.extract_if(.., is_withdrawn).collect();
-        if withdrawn.is_empty() && added.is_empty() {
+        let is_withdrawn = |statement: &mut _| {
+            !statements::is_denial(statement) && !self.keeps_grant(scope, statements::canonical(statement))
+        };
+        let withdrawn_statements: Vec<_> = document.statements.extract_if(.., is_withdrawn).collect();
+        if withdrawn_statements.is_empty() && added_denials.is_empty() {
             return;
         }
 
         if !self.withdraws_all {
-            // A part that repeats a kept statement would outlast the removal of that statement.
-            let kept: Vec<_> =
-                document.statements.iter().map(|one| statements::parse(&statements::canonical(one))).collect();
-            let parts = self.imposed.remainders(scope, &withdrawn).into_iter();
-            let parts = parts.filter(|part| !kept.iter().any(|other| statements::includes(other, part)));
+            // Add back the parts of the withdrawn statements that are still allowed. Skip a part that another statement
+            // already covers, because the duplicate would keep granting access after that statement was removed.
+            let kept_statements: Vec<_> = document
+                .statements
+                .iter()
+                .map(|statement| statements::parse(&statements::canonical(statement)))
+                .collect();
+
+            let parts = self.withdrawals.remainders(scope, &withdrawn_statements).into_iter();
+            let parts = parts.filter(|part| !kept_statements.iter().any(|other| statements::includes(other, part)));
             document.statements.extend(parts.filter_map(|part| match scope.strip_prefix("bucket ") {
-                Some(bucket) => statements::fit_to_bucket(part, bucket),
+                Some(bucket) => statements::remove_inapplicable_actions(part, bucket),
                 None => Some(part),
             }));
         }
-        document.statements.extend(added.iter().map(|denial| statements::parse(denial)));
+
+        document.statements.extend(added_denials.iter().map(|denial| statements::parse(denial)));
         *text = document.into_text();
     }
 
-    fn keeps(&mut self, scope: &str, what: String) -> bool {
-        self.is_current(scope, what) && !self.withdraws_all
+    fn keeps_grant(&mut self, scope: &str, detail: String) -> bool {
+        self.is_grant_current(scope, detail) && !self.withdraws_all
     }
 
-    /// Whether a grant is not known to be withdrawn.
-    fn is_current(&mut self, scope: &str, what: String) -> bool {
-        let grant = statements::parse(&what);
-        let is_withdrawn = self.imposed.is_withdrawn(scope, &grant);
-        self.seen.insert(Subject::Grant { scope: scope.into(), what });
+    /// Adds the grant to `observed_subjects`, and returns true unless a recorded withdrawal affects it.
+    fn is_grant_current(&mut self, scope: &str, detail: String) -> bool {
+        let grant = statements::parse(&detail);
+        let is_withdrawn = self.withdrawals.is_withdrawn(scope, &grant);
+        self.observed_subjects.insert(Restriction::Grant { scope: scope.into(), description: detail });
         !is_withdrawn
     }
 
-    /// Returns whether a setting that blocks access should be on.
-    fn block(&mut self, scope: &str, name: &str, is_on: bool) -> bool {
-        let missing = self.missing_denials(&format!("{scope} {name}"), Vec::from_iter(is_on.then(String::new)));
-        is_on || !missing.is_empty()
+    /// Returns whether a setting that blocks access should be on, either because it already is or because a restriction
+    /// requires it.
+    fn should_block(&mut self, scope: &str, name: &str, is_on: bool) -> bool {
+        let missing_blocks = self.missing_denials(&format!("{scope} {name}"), Vec::from_iter(is_on.then(String::new)));
+        is_on || !missing_blocks.is_empty()
     }
 
-    fn missing_denials(&mut self, scope: &str, present: Vec<String>) -> Vec<String> {
-        let missing = self.imposed.denials(scope).filter(|denial| !present.contains(denial)).cloned().collect();
-        self.seen.extend(present.into_iter().map(|what| Subject::Denial { scope: scope.into(), what }));
-        missing
+    fn missing_denials(&mut self, scope: &str, present_denials: Vec<String>) -> Vec<String> {
+        let absent_denials =
+            self.withdrawals.denials(scope).filter(|denial| !present_denials.contains(denial)).cloned().collect();
+        self.observed_subjects.extend(
+            present_denials.into_iter().map(|detail| Restriction::Denial { scope: scope.into(), description: detail }),
+        );
+        absent_denials
     }
 }
 
-/// When an identity, its access key or a managed policy was created. Their ids are never reused.
-fn identity_created(kind: ItemKind, stored: &[u8]) -> Result<Option<Timestamp>, StoreError> {
-    Ok(if matches!(kind, ItemKind::User | ItemKind::Group | ItemKind::Role) {
-        Some(format::decode::<Identity>(stored)?.created)
-    } else if kind == ItemKind::Policy {
-        Some(format::decode::<ManagedPolicy>(stored)?.created)
-    } else if kind == ItemKind::AccessKey {
-        Some(format::decode::<UserKey>(stored)?.created)
+/// Returns when an identity, an access key or a managed policy was created, or `None` for other kinds of rows. Their
+/// ids are never reused, so no withdrawal before that time can apply to them.
+fn identity_created_at(kind: ConfigItemKind, stored_value: &[u8]) -> Result<Option<Timestamp>, StoreError> {
+    Ok(if matches!(kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role) {
+        Some(format::decode::<Identity>(stored_value)?.created)
+    } else if kind == ConfigItemKind::Policy {
+        Some(format::decode::<ManagedPolicy>(stored_value)?.created)
+    } else if kind == ConfigItemKind::AccessKey {
+        Some(format::decode::<UserKey>(stored_value)?.created)
     } else {
         None
     })
 }
 
-/// Records that a key is pending deletion or has been destroyed.
-pub fn key_deletion(key: &NamedKey) -> Subject {
-    Subject::Denial { scope: format!("key {} deletion", key.id), what: String::new() }
+/// Returns the subject that records that a key is pending deletion or has been destroyed.
+pub fn key_deletion(key: &NamedKey) -> Restriction {
+    Restriction::Denial { scope: format!("key {} deletion", key.id), description: String::new() }
 }
 
-/// Records that a webhook was unsubscribed.
-pub fn delivery(webhook: &Item) -> Subject {
-    Subject::Grant { scope: format!("queue {}", String::from_utf8_lossy(&webhook.name)), what: DELIVERY.into() }
+/// Returns the subject that records that a webhook was unsubscribed.
+pub fn webhook_delivery(webhook: &ConfigItem) -> Restriction {
+    Restriction::Grant {
+        scope: format!("queue {}", String::from_utf8_lossy(&webhook.name)),
+        description: DELIVERY_GRANT.into(),
+    }
 }
 
-pub fn is_key_deletion(subject: &Subject) -> bool {
-    matches!(subject, Subject::Denial { scope, .. } if scope.starts_with("key ") && scope.ends_with(" deletion"))
+pub fn is_key_deletion(subject: &Restriction) -> bool {
+    matches!(subject, Restriction::Denial { scope, .. } if scope.starts_with("key ") && scope.ends_with(" deletion"))
 }
 
 pub(super) fn digest(rule: &impl Serialize) -> String {
@@ -464,11 +543,11 @@ pub(super) fn digest(rule: &impl Serialize) -> String {
 }
 
 /// Returns the new value of a row, or `None` if `change` leaves it as it is.
-fn edit<T: Record + Clone + PartialEq>(
-    stored: &[u8],
+fn edit_row<T: Record + Clone + PartialEq>(
+    stored_value: &[u8],
     change: impl FnOnce(&mut T),
 ) -> Result<Option<Bytes>, StoreError> {
-    let before: T = format::decode(stored)?;
+    let before: T = format::decode(stored_value)?;
     let mut after = before.clone();
     change(&mut after);
     Ok((after != before).then(|| format::encode(&after).into()))

@@ -1,88 +1,99 @@
-//! Gives resources their latest tags, and saves the earlier values for [`earlier`].
+//! Restores the latest tags of resources from the account's restrictions (recorded changes that a restore or failover
+//! must not undo). The replaced values are saved in reserved tags, which [`earlier_tags`] defines.
 
-use super::{ALIAS, Filter};
+use super::{ALIAS_PREFIX, RestrictionFilter};
 use crate::{
-    history::Rows,
+    history::RowReader,
     keys,
     named_key::NamedKey,
     restrictions::{
-        LATER_NAME,
-        attributes::{self, OF_RESOURCE},
+        LATER_NAME_TAG,
+        attributes::{self, RESOURCE_TAGS_SUFFIX},
     },
     version::Tags,
 };
 use bulkhead_model::AccountId;
-use bulkhead_policy::earlier;
-use bulkhead_replica::StoreError;
+use bulkhead_policy::earlier_tags;
+use bulkhead_raft_store::StoreError;
 
-impl Filter {
-    pub(super) fn tags(&mut self, scope: &str, tags: &mut Tags) {
-        let scope = format!("{scope}{OF_RESOURCE}");
-        let before = tags.clone();
-        tags.retain(|tag| is_saved(&tag.0) || self.is_current(&scope, attributes::of_resource(tag)));
+impl RestrictionFilter {
+    pub(super) fn filter_tags(&mut self, scope: &str, tags: &mut Tags) {
+        let scope = format!("{scope}{RESOURCE_TAGS_SUFFIX}");
+        let original_tags = tags.clone();
+        tags.retain(|tag| is_saved_value(&tag.0) || self.is_grant_current(&scope, attributes::encode_tag(tag)));
 
-        let present = tags.iter().filter(|(key, _)| !is_saved(key)).map(attributes::of_resource).collect();
-        let latest: Tags =
-            self.missing_denials(&scope, present).iter().filter_map(|one| attributes::tag(one)).collect();
-        latest.iter().for_each(|(key, value)| set(tags, key, value));
-        let after = tags.clone();
+        let present_tags = tags.iter().filter(|(key, _)| !is_saved_value(key)).map(attributes::encode_tag).collect();
+        let latest_tags: Tags = self
+            .missing_denials(&scope, present_tags)
+            .iter()
+            .filter_map(|attribute| attributes::decode_tag(attribute))
+            .collect();
+        latest_tags.iter().for_each(|(key, value)| set(tags, key, value));
+        let filtered_tags = tags.clone();
 
-        // Each resource that has had this name can have its own value.
-        for (key, value) in latest.iter().filter(|(key, value)| get(&after, key) != Some(value)) {
-            save(tags, key, value);
+        // Several resources may have had this name, each with its own value for the tag. Only one value can be set, so
+        // save the others.
+        for (key, value) in latest_tags.iter().filter(|(key, value)| get(&filtered_tags, key) != Some(value)) {
+            save_earlier_value(tags, key, value);
         }
-        for (key, _) in before.iter().chain(&after).filter(|(key, _)| get(&before, key) != get(&after, key)) {
-            if !is_saved(key) && key != LATER_NAME {
-                save(tags, key, get(&before, key).unwrap_or(earlier::ABSENT));
+
+        for (key, _) in original_tags
+            .iter()
+            .chain(&filtered_tags)
+            .filter(|(key, _)| get(&original_tags, key) != get(&filtered_tags, key))
+        {
+            if !is_saved_value(key) && key != LATER_NAME_TAG {
+                save_earlier_value(tags, key, get(&original_tags, key).unwrap_or(earlier_tags::ABSENT));
             }
         }
     }
 
-    /// The aliases that are about to be removed from a key.
+    /// Returns the aliases that still point to the key, but that the restrictions will remove from it.
     pub(super) fn lost_aliases(
         &self,
-        rows: &impl Rows,
+        rows: &impl RowReader,
         account: AccountId,
         key: &NamedKey,
     ) -> Result<Vec<String>, StoreError> {
-        let scope = format!("key {}{OF_RESOURCE}", key.id);
-        let mut lost = Vec::new();
-        for name in self.imposed.grants(&scope).filter_map(|grant| grant.strip_prefix(ALIAS)) {
+        let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", key.id);
+        let mut aliases = Vec::new();
+        for name in self.withdrawals.grants(&scope).filter_map(|grant| grant.strip_prefix(ALIAS_PREFIX)) {
             if rows.row(&keys::named_keys::alias(account, name))?.is_some_and(|alias| alias.key == key.id) {
-                lost.push(name.into());
+                aliases.push(name.into());
             }
         }
-        Ok(lost)
+        Ok(aliases)
     }
 }
 
-/// If all places are taken, the last value becomes unknown.
-fn save(tags: &mut Tags, key: &str, value: &str) {
-    let places = earlier::PREFIXES.map(|prefix| format!("{prefix}{key}"));
-    let [.., last] = &places;
-    match places.iter().find(|place| get(tags, place).is_none_or(|saved| saved == value)) {
-        Some(place) => set(tags, place, value),
-        None => set(tags, last, earlier::UNKNOWN),
+/// Saves an earlier value of a tag under the first reserved prefix that is unused. If all prefixes are in use, the last
+/// one gets the value `UNKNOWN`.
+fn save_earlier_value(tags: &mut Tags, key: &str, value: &str) {
+    let slot_keys = earlier_tags::PREFIXES.map(|prefix| format!("{prefix}{key}"));
+    let [.., last_slot_key] = &slot_keys;
+    match slot_keys.iter().find(|slot_key| get(tags, slot_key).is_none_or(|saved_value| saved_value == value)) {
+        Some(slot_key) => set(tags, slot_key, value),
+        None => set(tags, last_slot_key, earlier_tags::UNKNOWN),
     }
 }
 
 pub(super) fn save_aliases(tags: &mut Tags, mut aliases: Vec<String>) {
     if !aliases.is_empty() {
-        aliases.extend(get(tags, earlier::ALIASES).map(String::from));
-        set(tags, earlier::ALIASES, &aliases.join(" "));
+        aliases.extend(get(tags, earlier_tags::ALIASES).map(String::from));
+        set(tags, earlier_tags::ALIASES, &aliases.join(" "));
     }
 }
 
 pub(super) fn set(tags: &mut Tags, key: &str, value: &str) {
-    tags.retain(|(other, _)| other != key);
+    tags.retain(|(tag_key, _)| tag_key != key);
     tags.push((key.into(), value.into()));
 }
 
 fn get<'t>(tags: &'t Tags, key: &str) -> Option<&'t str> {
-    tags.iter().find(|(other, _)| other == key).map(|(_, value)| value.as_str())
+    tags.iter().find(|(tag_key, _)| tag_key == key).map(|(_, value)| value.as_str())
 }
 
 /// Whether the tag holds an earlier value. Changes of such tags are not recorded.
-fn is_saved(key: &str) -> bool {
-    earlier::original(key).is_some() || key == earlier::ALIASES
+fn is_saved_value(key: &str) -> bool {
+    earlier_tags::original_key(key).is_some() || key == earlier_tags::ALIASES
 }

@@ -1,228 +1,262 @@
-//! Works out which access a change withdraws, and which older grants that affects.
+//! Determines which access a change withdraws, and which older grants the withdrawal affects. Withdrawals are recorded
+//! as restrictions, so that a restore or failover cannot undo them. A restriction is imposed when access is removed,
+//! and lifted when it is granted again. Its scope identifies the resource.
 //!
-//! The withdrawal of a statement is one `Remainder` entry, which lists the overlapping statements that the scope has
-//! kept. If two cells narrow a statement differently, there are two entries, and both apply. The withdrawal of all grants
-//! of a kind has one entry for each exception instead, and only its latest instance applies. A statement that was
-//! removed entirely can get such exceptions later.
+//! A remainder, or exception, is a part of a withdrawn grant that is still allowed. There are two ways to record
+//! remainders:
+//!
+//! - The withdrawal of a policy statement is one `Remainder` entry, which lists the overlapping statements that the
+//!   resource has kept. If two cells narrow a statement differently, there are two entries, and both apply.
+//! - The withdrawal of all grants of a kind has a separate entry for each exception. If the withdrawal is repeated, its
+//!   earlier exceptions no longer apply. A statement that was removed entirely can later get such exceptions too.
 
 use super::{
-    attributes::OF_RESOURCE,
-    inherited::Source,
+    attributes::RESOURCE_TAGS_SUFFIX,
+    inherited::StatementSource,
     predecessors,
-    statements::{ANY, allows_part_of, canonical, differences, includes, intersection, parse},
+    statements::{WILDCARD_PREFIX, allows_part_of, canonical, differences, includes, intersection, parse},
 };
 use bulkhead_model::{
     Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How many statements of one request can replace a statement that was removed earlier.
+/// The maximum number of new statements in one request that are recorded as exceptions to the earlier removal of a
+/// statement.
 const REPLACEMENTS_MAX: usize = 4;
-/// How often the statements of one policy are split. Parts that need more are left out.
+/// The maximum number of parts that are examined when the statements of one policy are narrowed. Any further parts are
+/// dropped, which can only remove access.
 const SPLITS_MAX: usize = 1024;
 
-/// The subjects to impose (true) or lift when the grants and denials `before` are replaced with those `after`.
-pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Subject, bool)> {
-    let mut remaining = BTreeMap::<_, Vec<_>>::new();
+/// Returns the restrictions to add (true) or remove (false) when the grants and denials in `before` are replaced with
+/// those in `after`.
+pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Vec<(Restriction, bool)> {
+    let mut remaining_grants = BTreeMap::<_, Vec<_>>::new();
     for subject in after {
-        if let Subject::Grant { scope, what } = subject {
-            remaining.entry(scope).or_default().push((what, parse(what)));
+        if let Restriction::Grant { scope, description: detail } = subject {
+            remaining_grants.entry(scope).or_default().push((detail, parse(detail)));
         }
     }
 
-    let added = after.difference(before);
+    let added_subjects = after.difference(before);
     let mut changes = Vec::new();
-    for subject in added {
-        changes.push((subject.clone(), matches!(subject, Subject::Denial { .. } | Subject::Hint { .. })));
+    for subject in added_subjects {
+        changes.push((subject.clone(), matches!(subject, Restriction::Denial { .. } | Restriction::Hint { .. })));
     }
 
-    // A denial that an identity keeps through another policy or group must hold even if that one is lost.
+    // If an identity's groups or managed policies have changed, record its unchanged denials again. It may now get them
+    // from a different group or policy, and they must stay in force even if a recovery loses that one.
     let mut identities = BTreeSet::new();
     for subject in before.symmetric_difference(after) {
-        if let Subject::Denial { scope, .. } = subject {
-            identities.extend(Source::identity_in(scope));
+        if let Restriction::Denial { scope, .. } = subject {
+            identities.extend(StatementSource::parse_identity_id(scope));
         }
     }
-    let is_moved =
-        |subject: &&Subject| matches!(subject, Subject::Denial { scope, .. } if identities.contains(&scope[..]));
-    changes.extend(before.intersection(after).filter(is_moved).map(|subject| (subject.clone(), true)));
 
-    for removed in before.difference(after) {
-        let Subject::Grant { scope, what: withdrawn } = removed else {
-            changes.push((removed.clone(), false));
+    let is_of_changed_identity = |subject: &&Restriction| matches!(subject, Restriction::Denial { scope, .. } if identities.contains(&scope[..]));
+    changes.extend(before.intersection(after).filter(is_of_changed_identity).map(|subject| (subject.clone(), true)));
+
+    for removed_subject in before.difference(after) {
+        let Restriction::Grant { scope, description: withdrawn } = removed_subject else {
+            changes.push((removed_subject.clone(), false));
             continue;
         };
+
         let grant = parse(withdrawn);
-        let others = || remaining.get(scope).into_iter().flatten();
-        // Widening a statement withdraws nothing. If an older one covers it, another cell may remove that one.
-        let is_new = |what: &str| !before.contains(&Subject::Grant { scope: scope.clone(), what: what.into() });
-        if others().any(|(what, other)| includes(other, &grant) && is_new(what)) {
+        let other_grants = || remaining_grants.get(scope).into_iter().flatten();
+        // A statement that was replaced with a wider one withdraws nothing. If only a statement that already existed
+        // covers it, record the withdrawal anyway, because another cell may have removed that statement.
+        let is_new =
+            |detail: &str| !before.contains(&Restriction::Grant { scope: scope.clone(), description: detail.into() });
+        if other_grants().any(|(detail, other)| includes(other, &grant) && is_new(detail)) {
             continue;
         }
 
-        changes.push((removed.clone(), true));
-        let parts = others().filter(|(_, other)| {
+        changes.push((removed_subject.clone(), true));
+        let parts = other_grants().filter(|(_, other)| {
             includes(&grant, other) || includes(other, &grant) || !intersection(other, &grant).is_empty()
         });
-        let mut parts: Vec<_> = parts.map(|(what, _)| what.as_str()).collect();
-        // Any new statement may allow the same buckets and topics to send.
+        let mut parts: Vec<_> = parts.map(|(detail, _)| detail.as_str()).collect();
+
+        // For queues and topics, keep every new statement, even without a provable overlap. Any of them may allow the
+        // same buckets and topics to send messages.
         if grant.is_object() && (scope.starts_with("queue ") || scope.starts_with("topic ")) {
             parts.extend(
-                others().filter(|(what, other)| other.is_object() && is_new(what)).map(|(what, _)| what.as_str()),
+                other_grants()
+                    .filter(|(detail, other)| other.is_object() && is_new(detail))
+                    .map(|(detail, _)| detail.as_str()),
             );
         }
+
         if is_single_statement(&grant) {
             changes.push((withdrawal(scope, withdrawn, parts.into_iter().map(String::from)), true));
         } else {
-            changes
-                .extend(BTreeSet::from_iter(parts).into_iter().map(|what| (remainder(scope, withdrawn, what), true)));
+            changes.extend(
+                BTreeSet::from_iter(parts).into_iter().map(|detail| (remainder(scope, withdrawn, detail), true)),
+            );
         }
     }
+
     changes
 }
 
-/// Imposes (true) or lifts the subjects. A new statement becomes a remainder of those that were removed entirely,
-/// because deleting a policy and setting another is a way to edit it.
-pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Timestamp) {
-    let mut added = BTreeMap::<_, Vec<_>>::new();
+/// Applies `changes`, which are the restrictions to add (true) or remove (false). A new statement is also recorded as
+/// an exception to the overlapping statements that were removed entirely, because tenants often edit a policy by
+/// deleting it and setting another.
+pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, bool)], now: Timestamp) {
+    let mut added_grants = BTreeMap::<_, Vec<_>>::new();
     for (subject, is_imposed) in changes {
-        record.set(subject.clone(), *is_imposed, now);
-        if let (Subject::Denial { scope, what }, false) = (subject, is_imposed)
-            && scope.ends_with(OF_RESOURCE)
+        restrictions.set(subject.clone(), *is_imposed, now);
+        if let (Restriction::Denial { scope, description: detail }, false) = (subject, is_imposed)
+            && scope.ends_with(RESOURCE_TAGS_SUFFIX)
         {
-            record.lift(Subject::Hint { scope: scope.clone(), what: what.clone() });
+            restrictions.lift(Restriction::Hint { scope: scope.clone(), description: detail.clone() });
         }
-        if let (Subject::Grant { scope, what }, false) = (subject, is_imposed) {
-            added.entry(scope).or_default().push((what, parse(what)));
+
+        if let (Restriction::Grant { scope, description: detail }, false) = (subject, is_imposed) {
+            added_grants.entry(scope).or_default().push((detail, parse(detail)));
         }
     }
 
-    // Granting or withdrawing a statement again replaces its known withdrawals.
-    let changed = BTreeMap::from_iter(changes.iter().map(|(subject, is_imposed)| (subject, *is_imposed)));
-    let replaced = record.imposed().filter(|subject| {
-        let is_withdrawn = withdrawn_grant(subject).and_then(|grant| changed.get(&grant).copied());
-        is_withdrawn.is_some_and(|is_withdrawn| !is_withdrawn || !changed.contains_key(subject))
+    // Granting or withdrawing a statement again replaces its recorded withdrawals.
+    let changes_by_subject = BTreeMap::from_iter(changes.iter().map(|(subject, is_imposed)| (subject, *is_imposed)));
+    let replaced_withdrawals = restrictions.imposed().filter(|subject| {
+        let is_withdrawn = withdrawn_grant(subject).and_then(|grant| changes_by_subject.get(&grant).copied());
+        is_withdrawn.is_some_and(|is_withdrawn| !is_withdrawn || !changes_by_subject.contains_key(subject))
     });
-    Vec::from_iter(replaced.cloned()).into_iter().for_each(|subject| record.lift(subject));
+    Vec::from_iter(replaced_withdrawals.cloned()).into_iter().for_each(|subject| restrictions.lift(subject));
 
     let mut exceptions = Vec::new();
-    for subject in record.imposed() {
-        if let Subject::Remainder { scope, withdrawn, what } = subject
-            && let Some(added) = added.get(scope).filter(|_| what == NOTHING)
+    for subject in restrictions.imposed() {
+        if let Restriction::Remainder { scope, withdrawn, description: detail } = subject
+            && let Some(scope_grants) = added_grants.get(scope).filter(|_| detail == NO_KEPT_STATEMENTS)
         {
             let grant = parse(withdrawn);
             let parts =
-                added.iter().filter(|(_, other)| !intersection(&grant, other).is_empty()).take(REPLACEMENTS_MAX);
-            let parts = parts.filter(|_| is_latest_removal(record, scope, withdrawn));
-            exceptions.extend(parts.map(|(what, _)| remainder(scope, withdrawn, what)));
+                scope_grants.iter().filter(|(_, other)| !intersection(&grant, other).is_empty()).take(REPLACEMENTS_MAX);
+            let parts = parts.filter(|_| is_latest_removal(restrictions, scope, withdrawn));
+            exceptions.extend(parts.map(|(detail, _)| remainder(scope, withdrawn, detail)));
         }
     }
 
-    // A grant that is not a statement is exempt from earlier withdrawals of all grants of its kind.
-    for subject in record.imposed() {
-        if let Subject::Grant { scope, what: wildcard } = subject
-            && let Some(added) = added.get(scope).filter(|_| wildcard.starts_with(ANY) && !scope.ends_with(OF_RESOURCE))
+    // A new grant that is not a policy statement, such as an ACL entry, becomes an exception to earlier wildcard
+    // withdrawals that cover it.
+    for subject in restrictions.imposed() {
+        if let Restriction::Grant { scope, description: wildcard } = subject
+            && let Some(scope_grants) = added_grants
+                .get(scope)
+                .filter(|_| wildcard.starts_with(WILDCARD_PREFIX) && !scope.ends_with(RESOURCE_TAGS_SUFFIX))
         {
-            let covered = added.iter().filter(|(_, grant)| includes(&parse(wildcard), grant));
-            exceptions.extend(covered.map(|(what, _)| remainder(scope, wildcard, what)));
+            let covered_grants = scope_grants.iter().filter(|(_, grant)| includes(&parse(wildcard), grant));
+            exceptions.extend(covered_grants.map(|(detail, _)| remainder(scope, wildcard, detail)));
         }
     }
-    exceptions.into_iter().for_each(|part| record.impose(part, now));
+
+    exceptions.into_iter().for_each(|part| restrictions.impose(part, now));
 }
 
-/// Whether none of a statement's replacements is withdrawn. Otherwise the record would grow quadratically.
-fn is_latest_removal(record: &Restrictions, scope: &str, statement: &str) -> bool {
-    replacements(record, scope, statement)
-        .all(|what| record.is_imposed(&Subject::Grant { scope: scope.into(), what }) != Some(true))
-}
-
-/// The exceptions to the removal of a statement.
-fn replacements(record: &Restrictions, of: &str, statement: &str) -> impl Iterator<Item = String> {
-    record.imposed().filter_map(move |subject| {
-        let Subject::Remainder { scope, withdrawn, what } = subject else { return None };
-        (scope == of && withdrawn == statement && what.starts_with('{')).then(|| what.clone())
+/// Whether none of the statements that replaced this removed statement has been withdrawn in turn. Only such removals
+/// get new exceptions, because repeated edits would otherwise add a quadratic number of entries.
+fn is_latest_removal(restrictions: &Restrictions, scope: &str, statement: &str) -> bool {
+    replacements(restrictions, scope, statement).all(|detail| {
+        restrictions.is_imposed(&Restriction::Grant { scope: scope.into(), description: detail }) != Some(true)
     })
 }
 
-/// The kept statements of one that was removed entirely.
-const NOTHING: &str = "[]";
+/// Returns the statements that were recorded as exceptions to the removal of `statement`.
+fn replacements(restrictions: &Restrictions, target_scope: &str, statement: &str) -> impl Iterator<Item = String> {
+    restrictions.imposed().filter_map(move |subject| {
+        let Restriction::Remainder { scope, withdrawn, description: detail } = subject else { return None };
+        (scope == target_scope && withdrawn == statement && detail.starts_with('{')).then(|| detail.clone())
+    })
+}
 
-/// A grant that includes every `Allow` statement. Withdrawing it leaves only the statements that a scope has afterwards.
+/// The list of kept statements for a statement that was removed entirely.
+const NO_KEPT_STATEMENTS: &str = "[]";
+
+/// A wildcard grant that covers every `Allow` statement. Withdrawing it removes all statements of a scope, except those
+/// recorded as exceptions.
 pub const ANY_STATEMENT: &str = r#"{"Effect":"Allow"}"#;
 
-/// The grants that stand for all statements or rules have only one field.
+/// Whether the grant is an actual statement, and not a wildcard for all statements or rules. Such wildcards have only
+/// one field.
 fn is_single_statement(grant: &Value) -> bool {
     grant.as_object().is_some_and(|fields| fields.len() > 1)
 }
 
-fn withdrawal(scope: &str, statement: &str, kept: impl IntoIterator<Item = String>) -> Subject {
-    remainder(scope, statement, &format!("[{}]", Vec::from_iter(BTreeSet::from_iter(kept)).join(",")))
+fn withdrawal(scope: &str, statement: &str, kept_statements: impl IntoIterator<Item = String>) -> Restriction {
+    remainder(scope, statement, &format!("[{}]", Vec::from_iter(BTreeSet::from_iter(kept_statements)).join(",")))
 }
 
 /// If the subject is the withdrawal of a statement, returns that statement.
-pub(super) fn withdrawn_grant(subject: &Subject) -> Option<Subject> {
-    let Subject::Remainder { scope, withdrawn, what } = subject else { return None };
-    what.starts_with('[').then(|| Subject::Grant { scope: scope.clone(), what: withdrawn.clone() })
+pub(super) fn withdrawn_grant(subject: &Restriction) -> Option<Restriction> {
+    let Restriction::Remainder { scope, withdrawn, description: detail } = subject else { return None };
+    detail.starts_with('[').then(|| Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() })
 }
 
-/// Whether the subject is an exception to a withdrawal that a later one has replaced.
-pub fn is_outdated(record: &Restrictions, subject: &Subject) -> bool {
-    let Subject::Remainder { scope, withdrawn, what } = subject else { return false };
-    !what.starts_with('[')
-        && record.get(subject) < record.get(&Subject::Grant { scope: scope.clone(), what: withdrawn.clone() })
+/// Whether the subject is an exception that no longer applies, because the same grant was withdrawn again later.
+pub fn is_outdated(restrictions: &Restrictions, subject: &Restriction) -> bool {
+    let Restriction::Remainder { scope, withdrawn, description: detail } = subject else { return false };
+    !detail.starts_with('[')
+        && restrictions.get(subject)
+            < restrictions.get(&Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() })
 }
 
-pub(super) fn remainder(scope: &str, withdrawn: &str, what: &str) -> Subject {
-    Subject::Remainder { scope: scope.into(), withdrawn: withdrawn.into(), what: what.into() }
+pub(super) fn remainder(scope: &str, withdrawn: &str, detail: &str) -> Restriction {
+    Restriction::Remainder { scope: scope.into(), withdrawn: withdrawn.into(), description: detail.into() }
 }
 
-/// If two cells have each removed one of two overlapping statements, neither is a remainder of the other any more.
-/// `all` includes the `new` entries of the other cell.
-pub fn of_mutual_removals(all: &Restrictions, new: &Restrictions) -> BTreeSet<Subject> {
-    let all = Withdrawals::new(all);
+/// Handles two overlapping statements of which two cells have each removed a different one. Each cell has recorded the
+/// other statement as kept, which is no longer true. Returns corrected withdrawals. `merged` must already include
+/// `new`, the entries from the other cell.
+pub fn resolve_mutual_removals(merged: &Restrictions, new: &Restrictions) -> BTreeSet<Restriction> {
+    let merged = Withdrawals::new(merged);
     let mut subjects = BTreeSet::new();
     for (scope, withdrawals) in &Withdrawals::new(new).grants {
-        for theirs in withdrawals.iter().filter(|theirs| is_single_statement(&theirs.grant)) {
-            let (removed, kept): (Vec<_>, Vec<_>) = theirs.remainders.iter().partition(|part| {
-                all.of(scope).any(|ours| ours.grant == **part && ours.remainders.contains(&theirs.grant))
+        for remote in withdrawals.iter().filter(|remote| is_single_statement(&remote.grant)) {
+            let (removed_parts, kept_parts): (Vec<_>, Vec<_>) = remote.remainders.iter().partition(|part| {
+                merged.in_scope(scope).any(|local| local.grant == **part && local.remainders.contains(&remote.grant))
             });
-            if !removed.is_empty() {
-                subjects.insert(withdrawal(scope, &theirs.text, kept.into_iter().map(canonical)));
+            if !removed_parts.is_empty() {
+                subjects.insert(withdrawal(scope, &remote.text, kept_parts.into_iter().map(canonical)));
             }
         }
     }
+
     subjects
 }
 
-/// If two cells have each removed a statement, the later entry hides the other. Returns withdrawals that keep only the
-/// replacements in `new`, for the `repeated` removals that have any.
-pub fn of_repeated_removals(repeated: &Restrictions, new: &Restrictions) -> Vec<Subject> {
+/// Handles statements that two cells have both removed, so that the later entry has replaced the earlier one. For each
+/// removal in `repeated` that has replacement statements in `new`, returns a withdrawal that keeps only those
+/// replacements.
+pub fn resolve_repeated_removals(repeated: &Restrictions, new: &Restrictions) -> Vec<Restriction> {
     let mut subjects = Vec::new();
     for subject in repeated.imposed() {
-        if let Subject::Grant { scope, what } = subject
-            && replacements(new, scope, what).next().is_some()
+        if let Restriction::Grant { scope, description: detail } = subject
+            && replacements(new, scope, detail).next().is_some()
         {
-            subjects.push(withdrawal(scope, what, replacements(new, scope, what)));
+            subjects.push(withdrawal(scope, detail, replacements(new, scope, detail)));
         }
     }
+
     subjects
 }
 
 struct Withdrawal {
     /// Whether later entries can add remainders.
-    takes_exceptions: bool,
+    accepts_exceptions: bool,
     text: String,
     grant: Value,
     remainders: Vec<Value>,
 }
 
 impl Withdrawal {
-    /// Whether a grant allows some of the withdrawn one, and was not kept at that time.
+    /// Whether `grant` allows some of the withdrawn access, and is not covered by one of the remainders.
     fn affects(&self, grant: &Value) -> bool {
         (includes(&self.grant, grant) || allows_part_of(grant, &self.grant))
-            && !self.remainders.iter().any(|rest| includes(rest, grant))
+            && !self.remainders.iter().any(|remainder| includes(remainder, grant))
     }
 }
 
@@ -232,47 +266,60 @@ pub struct Withdrawals {
     grants: BTreeMap<String, Vec<Withdrawal>>,
     denials: BTreeMap<String, Vec<String>>,
     /// The denials that were removed, each with the scopes that had it.
-    lifted: BTreeMap<String, BTreeSet<String>>,
+    lifted_denials: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Withdrawals {
     pub fn new(restrictions: &Restrictions) -> Self {
-        let mut all = Self::default();
-        // A statement that was granted again is exempt from the other withdrawals of the request that had removed it.
-        let mut restored = BTreeMap::<_, Vec<_>>::new();
+        let mut withdrawals = Self::default();
+        // If one request removed several statements and one of them was later granted again, the other withdrawals of
+        // that request must not remove it. Entries of the same request have the same timestamp.
+        let mut restored_statements = BTreeMap::<_, Vec<_>>::new();
         for (subject, entry) in restrictions.entries().filter(|(_, entry)| entry.is_lifted) {
-            if let Subject::Denial { scope, what } = subject {
-                all.lifted.entry(what.clone()).or_default().insert(scope.clone());
-            } else if let Subject::Grant { scope, what } = subject {
-                restored
+            if let Restriction::Denial { scope, description: detail } = subject {
+                withdrawals.lifted_denials.entry(detail.clone()).or_default().insert(scope.clone());
+            } else if let Restriction::Grant { scope, description: detail } = subject {
+                restored_statements
                     .entry((scope, Some(entry.imposed)))
                     .or_default()
-                    .extend(Some(parse(what)).filter(is_single_statement));
+                    .extend(Some(parse(detail)).filter(is_single_statement));
             }
         }
 
-        let statements = BTreeSet::from_iter(restrictions.imposed().filter_map(withdrawn_grant));
-        let new = |text: &String, remainders, takes_exceptions| Withdrawal {
-            takes_exceptions,
+        let withdrawn_statements = BTreeSet::from_iter(restrictions.imposed().filter_map(withdrawn_grant));
+        let new_withdrawal = |text: &String, remainders, accepts_exceptions| Withdrawal {
+            accepts_exceptions,
             text: text.clone(),
             grant: parse(text),
             remainders,
         };
 
-        // Grants sort before their remainders.
-        for subject in restrictions.imposed().filter(|one| !statements.contains(one) && !is_outdated(restrictions, one))
+        // `Grant` entries sort before `Remainder` entries, so each withdrawal is added before its exceptions.
+        for subject in restrictions
+            .imposed()
+            .filter(|subject| !withdrawn_statements.contains(subject) && !is_outdated(restrictions, subject))
         {
-            if let Subject::Grant { scope, what } = subject {
-                all.grants.entry(scope.clone()).or_default().push(new(what, Vec::new(), true));
-            } else if let Subject::Denial { scope, what } = subject {
-                all.denials.entry(scope.clone()).or_default().push(what.clone());
-            } else if let Subject::Remainder { scope, withdrawn, what } = subject {
-                let known = all.grants.entry(scope.clone()).or_default();
-                match (parse(what), known.iter_mut().find(|one| one.takes_exceptions && one.text == *withdrawn)) {
-                    (Value::Array(mut kept), _) => {
-                        let imposed = restrictions.get(subject).map(|entry| entry.imposed);
-                        kept.extend(restored.get(&(scope, imposed)).into_iter().flatten().cloned());
-                        known.push(new(withdrawn, kept, what == NOTHING));
+            if let Restriction::Grant { scope, description: detail } = subject {
+                withdrawals.grants.entry(scope.clone()).or_default().push(new_withdrawal(detail, Vec::new(), true));
+            } else if let Restriction::Denial { scope, description: detail } = subject {
+                withdrawals.denials.entry(scope.clone()).or_default().push(detail.clone());
+            } else if let Restriction::Remainder { scope, withdrawn, description: detail } = subject {
+                let scope_withdrawals = withdrawals.grants.entry(scope.clone()).or_default();
+                match (
+                    parse(detail),
+                    scope_withdrawals
+                        .iter_mut()
+                        .find(|existing| existing.accepts_exceptions && existing.text == *withdrawn),
+                ) {
+                    (Value::Array(mut kept_statements), _) => {
+                        let imposed_at = restrictions.get(subject).map(|entry| entry.imposed);
+                        kept_statements
+                            .extend(restored_statements.get(&(scope, imposed_at)).into_iter().flatten().cloned());
+                        scope_withdrawals.push(new_withdrawal(
+                            withdrawn,
+                            kept_statements,
+                            detail == NO_KEPT_STATEMENTS,
+                        ));
                     }
                     (exception, Some(withdrawal)) => withdrawal.remainders.push(exception),
                     (_, None) => {}
@@ -280,15 +327,15 @@ impl Withdrawals {
             }
         }
 
-        all
+        withdrawals
     }
 
     pub fn is_lifted_anywhere(&self, denial: &str) -> bool {
-        self.lifted.contains_key(denial)
+        self.lifted_denials.contains_key(denial)
     }
 
     pub fn is_lifted(&self, scope: &str, denial: &str) -> bool {
-        self.lifted.get(denial).is_some_and(|scopes| scopes.contains(scope))
+        self.lifted_denials.get(denial).is_some_and(|scopes| scopes.contains(scope))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -296,67 +343,74 @@ impl Withdrawals {
     }
 
     pub fn grants(&self, scope: &str) -> impl Iterator<Item = &String> {
-        self.of(scope).map(|one| &one.text)
+        self.in_scope(scope).map(|withdrawal| &withdrawal.text)
     }
 
-    /// The statements that a scope had after its withdrawals, and has not lost since.
-    pub fn kept(&self, scope: &str) -> impl Iterator<Item = String> {
-        let all = self.of(scope).flat_map(|one| &one.remainders).map(canonical);
-        all.filter(move |kept| self.grants(scope).all(|withdrawn| withdrawn != kept))
+    /// Returns the statements that the scope's withdrawals have kept, and that were not withdrawn later.
+    pub fn kept_statements(&self, scope: &str) -> impl Iterator<Item = String> {
+        let remainders = self.in_scope(scope).flat_map(|withdrawal| &withdrawal.remainders).map(canonical);
+        remainders.filter(move |statement| self.grants(scope).all(|withdrawn| withdrawn != statement))
     }
 
     pub fn denials(&self, scope: &str) -> impl Iterator<Item = &String> {
-        let own = self.denials.get(scope).map_or(&[][..], Vec::as_slice);
-        let earlier = self.denials.get(&predecessors::scope(scope)).into_iter().flatten();
-        own.iter().chain(earlier.filter(|denial| !own.contains(denial)))
+        let scope_denials = self.denials.get(scope).map_or(&[][..], Vec::as_slice);
+        let predecessor_denials = self.denials.get(&predecessors::scope(scope)).into_iter().flatten();
+        scope_denials.iter().chain(predecessor_denials.filter(|denial| !scope_denials.contains(denial)))
     }
 
     pub fn is_withdrawn(&self, scope: &str, grant: &Value) -> bool {
-        self.of(scope).any(|one| one.affects(grant))
+        self.in_scope(scope).any(|withdrawal| withdrawal.affects(grant))
     }
 
-    /// Whether exactly this statement was withdrawn, and its remainders are among the `present` statements.
-    pub fn is_superseded(&self, scope: &str, statement: &Value, present: &BTreeSet<String>) -> bool {
-        self.of(scope).filter(|one| one.text == canonical(statement)).any(|one| {
-            !one.remainders.is_empty() && one.remainders.iter().all(|part| present.contains(&canonical(part)))
+    /// Whether exactly this statement was withdrawn, and its remainders are among `present_statements`.
+    pub fn is_superseded(&self, scope: &str, statement: &Value, present_statements: &BTreeSet<String>) -> bool {
+        self.in_scope(scope).filter(|withdrawal| withdrawal.text == canonical(statement)).any(|withdrawal| {
+            !withdrawal.remainders.is_empty()
+                && withdrawal.remainders.iter().all(|part| present_statements.contains(&canonical(part)))
         })
     }
 
     /// The parts of withdrawn statements that are still allowed.
     pub fn remainders(&self, scope: &str, statements: &[Value]) -> Vec<Value> {
-        let mut pending = VecDeque::from_iter(statements.iter().map(|statement| parse(&canonical(statement))));
-        let mut seen = BTreeSet::new();
+        let mut pending_parts = VecDeque::from_iter(statements.iter().map(|statement| parse(&canonical(statement))));
+        let mut visited_parts = BTreeSet::new();
         let mut parts = Vec::new();
 
-        while let Some(part) = pending.pop_front().filter(|_| seen.len() < SPLITS_MAX) {
-            if !seen.insert(part.to_string()) || parts.iter().any(|other| includes(other, &part)) {
+        while let Some(part) = pending_parts.pop_front().filter(|_| visited_parts.len() < SPLITS_MAX) {
+            if !visited_parts.insert(part.to_string()) || parts.iter().any(|other| includes(other, &part)) {
                 continue;
             }
-            // A withdrawal of the whole part splits it exactly, so it goes first.
-            let affecting = || self.of(scope).filter(|one| one.affects(&part));
-            match affecting().find(|one| includes(&one.grant, &part)).or_else(|| affecting().next()) {
-                Some(withdrawal) => pending.extend(self.split(scope, &part, withdrawal)),
+
+            // Prefer a withdrawal that covers the whole part, because it splits the part exactly.
+            let applicable_withdrawals = || self.in_scope(scope).filter(|withdrawal| withdrawal.affects(&part));
+            match applicable_withdrawals()
+                .find(|withdrawal| includes(&withdrawal.grant, &part))
+                .or_else(|| applicable_withdrawals().next())
+            {
+                Some(withdrawal) => pending_parts.extend(self.split(scope, &part, withdrawal)),
                 None => parts.push(part),
             }
         }
+
         parts
     }
 
-    /// The parts of a grant that one withdrawal leaves.
+    /// Returns the parts of a grant that remain after one withdrawal.
     fn split(&self, scope: &str, grant: &Value, withdrawal: &Withdrawal) -> Vec<Value> {
-        let mut known = Vec::from_iter(&withdrawal.remainders);
-        // A wildcard cannot exclude anything, but other statements may describe some of its rest.
+        let mut candidates = Vec::from_iter(&withdrawal.remainders);
+        // If the withdrawal covers only part of the grant, the rest may not be expressible, because a wildcard pattern
+        // cannot exclude values. The remainders of other withdrawals may describe some of that rest, so try them too.
         if !includes(&withdrawal.grant, grant) {
-            known.extend(self.of(scope).flat_map(|one| &one.remainders));
+            candidates.extend(self.in_scope(scope).flat_map(|withdrawal| &withdrawal.remainders));
         }
 
-        let kept = known
-            .into_iter()
-            .flat_map(|rest| if includes(grant, rest) { vec![rest.clone()] } else { intersection(grant, rest) });
-        kept.chain(differences(grant, &withdrawal.grant)).filter(|part| !withdrawal.affects(part)).collect()
+        let kept_parts = candidates.into_iter().flat_map(|remainder| {
+            if includes(grant, remainder) { vec![remainder.clone()] } else { intersection(grant, remainder) }
+        });
+        kept_parts.chain(differences(grant, &withdrawal.grant)).filter(|part| !withdrawal.affects(part)).collect()
     }
 
-    fn of(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
+    fn in_scope(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
         self.grants.get(scope).into_iter().chain(self.grants.get(&predecessors::scope(scope))).flatten()
     }
 }

@@ -1,4 +1,4 @@
-//! Edits policies, and checks what a recovery leaves of them.
+//! Edits policies, and checks which parts of the original policy are still allowed when a recovery restores it.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
@@ -14,57 +14,70 @@ fn recover(history: &[&Value]) -> Vec<Value> {
     };
     let policies = Vec::from_iter(history.iter().map(allow));
 
-    let mut kept = restrict(&policies[0], &record_edits(&policies, 1));
-    kept.iter_mut().filter_map(Value::as_object_mut).for_each(|fields| drop(fields.remove("Effect")));
-    kept
+    let mut kept_statements = restrict(&policies[0], &record_edits(&policies, 1));
+    kept_statements.iter_mut().filter_map(Value::as_object_mut).for_each(|fields| drop(fields.remove("Effect")));
+    kept_statements
 }
 
-fn record_edits(policies: &[Vec<Value>], from: u64) -> Restrictions {
+fn record_edits(policies: &[Vec<Value>], start_time: u64) -> Restrictions {
     let grants = |policy: &[Value]| {
-        policy.iter().map(|one| Subject::Grant { scope: "a".into(), what: canonical(one) }).collect()
+        policy
+            .iter()
+            .map(|statement| Restriction::Grant { scope: "a".into(), description: canonical(statement) })
+            .collect()
     };
-    let mut all = Restrictions::default();
-    for (at, pair) in (from..).zip(policies.windows(2)) {
-        record(&mut all, &between(&grants(&pair[0]), &grants(&pair[1])), Timestamp(at));
+
+    let mut restrictions = Restrictions::default();
+    for (time_ms, pair) in (start_time..).zip(policies.windows(2)) {
+        record_changes(&mut restrictions, &diff(&grants(&pair[0]), &grants(&pair[1])), Timestamp(time_ms));
     }
-    all
+    restrictions
 }
 
-fn restrict(policy: &[Value], record: &Restrictions) -> Vec<Value> {
-    Withdrawals::new(record).remainders("a", policy)
+fn restrict(policy: &[Value], restrictions: &Restrictions) -> Vec<Value> {
+    Withdrawals::new(restrictions).remainders("a", policy)
 }
 
-fn when(operator: &str, values: impl Into<Value>) -> Value {
+fn condition(operator: &str, values: impl Into<Value>) -> Value {
     json!({ "Condition": { operator: { "key": values.into() } } })
 }
 
-fn assert_common_part(one: &Value, other: &Value, common: &Value) {
+fn assert_common_part(first: &Value, second: &Value, common: &Value) {
     let unrelated = json!({ "Rule": "unrelated" });
-    for (before, after) in [(one, other), (other, one)] {
+    for (before, after) in [(first, second), (second, first)] {
         let [recovered] = &recover(&[before, after])[..] else { panic!("{before} was replaced with {after}") };
         assert!(includes(recovered, common) && includes(common, recovered), "{recovered} is not {common}");
-        let [again] = &recover(&[before, &unrelated, after])[..] else { panic!("{before} was removed first") };
-        assert!(includes(again, common) && includes(common, again), "{again} is not {common}");
-        assert!(recover(&[before, &unrelated, after, &unrelated]).is_empty(), "both were removed");
+        let [recovered_after_removal] = &recover(&[before, &unrelated, after])[..] else {
+            panic!("{before} was removed first")
+        };
+        assert!(
+            includes(recovered_after_removal, common) && includes(common, recovered_after_removal),
+            "{recovered_after_removal} is not {common}"
+        );
+
+        assert!(
+            recover(&[before, &unrelated, after, &unrelated]).is_empty(),
+            "nothing must remain after both statements were removed"
+        );
         assert!(recover(&[before, after, &unrelated]).is_empty(), "{after} was removed too");
     }
 }
 
 #[test]
-fn statement_that_was_narrowed_or_widened_comes_back_narrow() {
+fn narrowed_or_widened_statement_recovers_as_the_narrow_one() {
     for (wide, narrow) in [
-        (when("IpAddress", "10.0.0.0/8"), when("IpAddress", "10.1.2.3")),
-        (when("NotIpAddress", "2001:db8:1::/48"), when("NotIpAddress", "2001:db8::/32")),
-        (when("StringEquals", ["a", "b"]), when("StringEquals", "a")),
-        (when("StringNotEquals", "a"), when("StringNotEquals", ["a", "b"])),
-        (when("StringLike", "repo:*:main"), when("StringLike", "repo:app:main")),
-        (when("NumericLessThan", 100), when("NumericLessThan", "20")),
-        (when("DateGreaterThan", "2026-01-01T00:00:00Z"), when("DateGreaterThan", "2027-01-01T00:00:00Z")),
-        (when("DateLessThan", "2027-01-01"), when("DateLessThan", "2027-01-01T01:00:00+02:00")),
-        (when("DateLessThan", "2027-01-01T00:00:00.5Z"), when("DateLessThan", 1_700_000_000)),
-        (when("NumericGreaterThanEquals", 1.2), when("NumericGreaterThanEquals", "1.3")),
-        (when("stringnotequals", "a"), when("stringnotequals", ["a", "b"])),
-        (when("StringEqualsIgnoreCase", ["A", "b"]), when("StringEqualsIgnoreCase", "a")),
+        (condition("IpAddress", "10.0.0.0/8"), condition("IpAddress", "10.1.2.3")),
+        (condition("NotIpAddress", "2001:db8:1::/48"), condition("NotIpAddress", "2001:db8::/32")),
+        (condition("StringEquals", ["a", "b"]), condition("StringEquals", "a")),
+        (condition("StringNotEquals", "a"), condition("StringNotEquals", ["a", "b"])),
+        (condition("StringLike", "repo:*:main"), condition("StringLike", "repo:app:main")),
+        (condition("NumericLessThan", 100), condition("NumericLessThan", "20")),
+        (condition("DateGreaterThan", "2026-01-01T00:00:00Z"), condition("DateGreaterThan", "2027-01-01T00:00:00Z")),
+        (condition("DateLessThan", "2027-01-01"), condition("DateLessThan", "2027-01-01T01:00:00+02:00")),
+        (condition("DateLessThan", "2027-01-01T00:00:00.5Z"), condition("DateLessThan", 1_700_000_000)),
+        (condition("NumericGreaterThanEquals", 1.2), condition("NumericGreaterThanEquals", "1.3")),
+        (condition("stringnotequals", "a"), condition("stringnotequals", ["a", "b"])),
+        (condition("StringEqualsIgnoreCase", ["A", "b"]), condition("StringEqualsIgnoreCase", "a")),
         (json!({ "Action": "SQS:*" }), json!({ "Action": "sqs:SendMessage" })),
         (json!({ "Principal": { "AWS": ["1", "2"] } }), json!({ "Principal": { "AWS": "arn:aws:iam::1:root" } })),
         (json!({ "Action": "*" }), json!({ "NotAction": "iam:*" })),
@@ -81,20 +94,24 @@ fn statement_that_was_narrowed_or_widened_comes_back_narrow() {
 }
 
 #[test]
-fn statement_that_was_replaced_comes_back_with_the_common_part() {
-    let equals = |values: &[&str]| when("StringEquals", values);
+fn replaced_statement_recovers_as_the_common_part() {
+    let equals = |values: &[&str]| condition("StringEquals", values);
     assert_common_part(&equals(&["a", "b"]), &equals(&["b", "c"]), &equals(&["b"]));
 
     for operator in ["StringEqualsIfExists", "ForAllValues:StringEquals"] {
-        assert_common_part(&when(operator, "a"), &when(operator, "b"), &when("Null", "true"));
+        assert_common_part(&condition(operator, "a"), &condition(operator, "b"), &condition("Null", "true"));
     }
 
     let resource = |pattern| json!({ "Resource": pattern });
     assert_common_part(&resource("a/b/*"), &resource("a/*.csv"), &resource("a/b/*.csv"));
-    assert_common_part(&when("ArnLike", "*:t"), &when("ArnLike", "r:*"), &when("ArnLike", ["r:t", "r:*:t"]));
+    assert_common_part(
+        &condition("ArnLike", "*:t"),
+        &condition("ArnLike", "r:*"),
+        &condition("ArnLike", ["r:t", "r:*:t"]),
+    );
 
     let both = json!({ "Condition": { "Bool": { "key": true }, "StringEquals": { "key": "a" } } });
-    assert_common_part(&when("Bool", true), &equals(&["a"]), &both);
+    assert_common_part(&condition("Bool", true), &equals(&["a"]), &both);
 
     let account = json!({ "Principal": { "AWS": "arn:aws:iam::1:root" } });
     let user = json!({ "Principal": { "AWS": ["arn:aws:iam::1:user/a", "arn:aws:iam::1:user/a ID"] } });
@@ -105,18 +122,19 @@ fn statement_that_was_replaced_comes_back_with_the_common_part() {
 
 const KEYS: [&str; 4] = ["a/1", "a/2", "b/1", "b/2"];
 
-/// All policies that list up to two of some patterns, in one statement or in two.
+/// Returns all policies that list up to two of the test patterns, in one statement or in two.
 fn policies() -> Vec<Vec<Value>> {
     let patterns = ["*", "a/*", "b/*", "*1", "a/1", "b/2"];
     let allow = |resources: &[&str]| json!({ "Effect": "Allow", "Resource": resources });
-    let mut all = vec![Vec::new()];
-    for (at, one) in patterns.into_iter().enumerate() {
-        all.push(vec![allow(&[one])]);
-        for other in &patterns[..at] {
-            all.extend([vec![allow(&[one, other])], vec![allow(&[one]), allow(&[other])]]);
+    let mut policies = vec![Vec::new()];
+    for (index, pattern) in patterns.into_iter().enumerate() {
+        policies.push(vec![allow(&[pattern])]);
+        for other in &patterns[..index] {
+            policies.extend([vec![allow(&[pattern, other])], vec![allow(&[pattern]), allow(&[other])]]);
         }
     }
-    all
+
+    policies
 }
 
 fn allows(policy: &[Value], key: &str) -> bool {
@@ -124,16 +142,19 @@ fn allows(policy: &[Value], key: &str) -> bool {
 }
 
 /// Calls `check` for every fifth sequence of three policies.
-fn for_histories(mut check: impl FnMut([Vec<Value>; 3])) {
-    let all = policies();
-    for number in (0..all.len().pow(3)).step_by(5) {
-        check([0, 1, 2].map(|place| all[number / all.len().pow(place) % all.len()].clone()));
+fn for_each_history(mut check: impl FnMut([Vec<Value>; 3])) {
+    let all_policies = policies();
+    for number in (0..all_policies.len().pow(3)).step_by(5) {
+        check(
+            [0, 1, 2]
+                .map(|position| all_policies[number / all_policies.len().pow(position) % all_policies.len()].clone()),
+        );
     }
 }
 
 #[test]
-fn policy_comes_back_with_what_every_version_allowed_and_nothing_that_is_revoked() {
-    for_histories(|history| {
+fn recovered_policy_keeps_common_access_and_drops_revoked_access() {
+    for_each_history(|history| {
         let result = restrict(&history[0], &record_edits(&history, 1));
         for key in KEYS {
             let [first, second, last] = history.each_ref().map(|policy| allows(policy, key));
@@ -144,17 +165,24 @@ fn policy_comes_back_with_what_every_version_allowed_and_nothing_that_is_revoked
 }
 
 #[test]
-fn edits_in_two_cells_both_hold() {
-    for_histories(|history| {
-        let [original, own, other] = &history;
-        let is_narrowed = own.iter().all(|part| original.iter().any(|statement| includes(statement, part)));
+fn concurrent_edits_in_two_cells_both_apply() {
+    for_each_history(|history| {
+        let [original, local, remote] = &history;
+        let is_narrowed = local.iter().all(|part| original.iter().any(|statement| includes(statement, part)));
         for time in [1, 3] {
-            let known = record_edits(&[original.clone(), own.clone()], 2);
-            let result = restrict(own, &record_edits(&[original.clone(), other.clone()], time).newer_than(&known));
+            let local_restrictions = record_edits(&[original.clone(), local.clone()], 2);
+            let result = restrict(
+                local,
+                &record_edits(&[original.clone(), remote.clone()], time).newer_than(&local_restrictions),
+            );
+
             for key in KEYS {
-                let [before, here, there] = history.each_ref().map(|policy| allows(policy, key));
-                let is_correct =
-                    if allows(&result, key) { here && (there || !before) } else { !(is_narrowed && here && there) };
+                let [before, allowed_locally, allowed_remotely] = history.each_ref().map(|policy| allows(policy, key));
+                let is_correct = if allows(&result, key) {
+                    allowed_locally && (allowed_remotely || !before)
+                } else {
+                    !(is_narrowed && allowed_locally && allowed_remotely)
+                };
                 assert!(is_correct, "{key}: {} gives {}", json!(history), json!(result));
             }
         }
@@ -162,11 +190,11 @@ fn edits_in_two_cells_both_hold() {
 }
 
 #[test]
-fn statement_without_an_evident_common_part_is_left_out() {
+fn statement_without_provable_common_part_is_dropped() {
     for (before, after) in [
-        (when("IpAddress", "10.0.0.0/8"), when("IpAddress", "11.0.0.0/8")),
-        (when("Bool", true), json!({ "Condition": { "Bool": { "KEY": true } } })),
-        (when("StringEquals", "ab"), when("StringEquals", "a*")),
+        (condition("IpAddress", "10.0.0.0/8"), condition("IpAddress", "11.0.0.0/8")),
+        (condition("Bool", true), json!({ "Condition": { "Bool": { "KEY": true } } })),
+        (condition("StringEquals", "ab"), condition("StringEquals", "a*")),
         (json!({ "Action": "IAM:GetUser" }), json!({ "NotAction": "iam:*" })),
         (json!({ "Resource": "aba" }), json!({ "Resource": "ab*ba" })),
         (json!({ "Principal": { "AWS": "1" } }), json!({ "Principal": { "AWS": "arn:aws:iam::2:user/a" } })),

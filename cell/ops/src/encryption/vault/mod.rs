@@ -1,9 +1,10 @@
-//! A root key in the Transit engine of Vault or OpenBao. The key stays there; the engine encrypts and decrypts the keys of accounts.
+//! A client for a root key in the Transit engine of Vault or OpenBao. The root key never leaves Vault, which uses it to
+//! encrypt and decrypt the keys of accounts.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_limits::encryption::{
-    VAULT_ANSWER_BYTES_MAX, VAULT_CALLS_MAX, VAULT_NAME_BYTES_MAX, VAULT_PAUSES_MAX, VAULT_RETRY_PAUSE, VAULT_TIMEOUT,
-    VAULT_TRIES,
+    VAULT_ATTEMPTS, VAULT_CALLS_MAX, VAULT_NAME_BYTES_MAX, VAULT_PAUSES_MAX, VAULT_RESPONSE_BYTES_MAX,
+    VAULT_RETRY_PAUSE, VAULT_TIMEOUT,
 };
 use bulkhead_model::text::without_bom;
 use bulkhead_service::{
@@ -28,7 +29,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Where the key is, as the file of root keys says it.
+/// The location of a key in Vault, as configured in the root keys file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VaultKey {
@@ -36,9 +37,9 @@ pub struct VaultKey {
     #[serde(default = "transit")]
     mount: String,
     key: String,
-    /// The version of the key that encrypts; without it, the newest.
+    /// The key version to encrypt with. The default is the newest.
     version: Option<u32>,
-    /// Read for each call, so that an agent can renew the token.
+    /// The file that contains the Vault token. It is read for each call, so that Vault Agent can renew the token.
     token_file: PathBuf,
     /// The CA of the server's certificate, if the system does not trust it.
     ca_file: Option<PathBuf>,
@@ -50,7 +51,7 @@ fn transit() -> String {
 }
 
 impl VaultKey {
-    /// Without the address: each node may reach Vault through an agent of its own.
+    /// Returns the key's name. It omits the address, because each node may reach Vault through its own agent.
     pub fn name(&self) -> String {
         let namespace = self.namespace.as_ref().map(|namespace| format!("{namespace}/")).unwrap_or_default();
         let version = self.version.map(|version| format!(" version {version}")).unwrap_or_default();
@@ -58,7 +59,7 @@ impl VaultKey {
     }
 
     /// # Errors
-    /// A message that names the wrong value and the allowed ones.
+    /// Returns a message that gives the invalid value and the allowed values.
     pub fn check(&self) -> Result<(), String> {
         let address = &self.address;
         if !is_confidential(&address.parse().unwrap_or_default()) {
@@ -66,29 +67,32 @@ impl VaultKey {
                 "address is {address:?}, but must begin with https:// (http:// is allowed only for loopback addresses)"
             ));
         }
+
         let names = [("mount", Some(&self.mount)), ("key", Some(&self.key)), ("namespace", self.namespace.as_ref())];
-        for (what, name) in names.into_iter().filter_map(|(what, name)| Some((what, name?))) {
+        for (field, name) in names.into_iter().filter_map(|(field, name)| Some((field, name?))) {
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
             if !(1..=VAULT_NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
                 let max = VAULT_NAME_BYTES_MAX;
                 return Err(format!(
-                    "{what} is {name:?}, but must be 1 to {max} characters from A-Z, a-z, 0-9 and -_./"
+                    "{field} is {name:?}, but must be 1 to {max} characters from A-Z, a-z, 0-9 and -_./"
                 ));
             }
         }
+
         Ok(())
     }
 }
 
-/// Whether a token that is sent to this address is encrypted on its way, or stays on this machine.
+/// Whether a token that is sent to this address is encrypted in transit or stays on this machine.
 fn is_confidential(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     uri.scheme_str() == Some("https") || (uri.scheme_str() == Some("http") && is_local)
 }
 
-/// The target of a redirect from `from`, if the token is as safe on its way there. A standby of Vault redirects to the active server.
-fn redirect(from: &Uri, headers: &HeaderMap) -> Option<Uri> {
+/// Returns the target of a redirect from `from`, if the connection to it protects the token equally well. A Vault
+/// standby redirects to the active server.
+fn redirect_target(from: &Uri, headers: &HeaderMap) -> Option<Uri> {
     let to: Uri = headers.get(header::LOCATION)?.to_str().ok()?.parse().ok()?;
     let to = match to.authority() {
         Some(_) => to,
@@ -98,171 +102,182 @@ fn redirect(from: &Uri, headers: &HeaderMap) -> Option<Uri> {
 }
 
 /// The version of the Transit key that produced a ciphertext, which begins like `vault:v3:`.
-pub fn version_of(ciphertext: &[u8]) -> Option<u32> {
+pub fn ciphertext_key_version(ciphertext: &[u8]) -> Option<u32> {
     str::from_utf8(ciphertext).ok()?.strip_prefix("vault:v")?.split_once(':')?.0.parse().ok()
 }
 
 /// The result of one request to Vault.
 enum Attempt {
-    Answered(Value),
+    Succeeded(Value),
     Redirected(Uri),
-    /// A retry may succeed, but not before `after`.
+    /// A retry may succeed, but not before `retry_after` has passed.
     Unavailable {
-        why: String,
-        after: Duration,
+        reason: String,
+        retry_after: Duration,
     },
-    Refused(String),
+    Rejected(String),
 }
 
 /// The client for one key.
 pub struct Vault {
     key: VaultKey,
     pool: Pool<client::Body>,
-    calls: Semaphore,
+    call_permits: Semaphore,
     tasks: Tasks,
 }
 
 impl Vault {
-    /// Reads files, and calls nobody yet. Relative paths begin in `directory`.
+    /// Creates the client. Reads files but sends no requests. Relative paths are resolved against `directory`.
     ///
     /// # Errors
-    /// When the server's certificate could not be checked.
+    /// Fails if the CA certificates for verifying the server cannot be loaded.
     pub fn new(key: &VaultKey, directory: &Path, tasks: Tasks) -> Result<Self, String> {
         let tls = key.address.starts_with("https://").then(|| match &key.ca_file {
             Some(file) => tls::with_roots_in(&directory.join(file)),
             None => tls::with_system_roots(),
         });
         let tls = tls.transpose().map_err(|error| error.to_string())?;
-        let pool = Pool::new(Connector::outside(tls), Some(Buffers::all_of(VAULT_ANSWER_BYTES_MAX)));
+        let pool = Pool::new(Connector::external(tls), Some(Buffers::uniform(VAULT_RESPONSE_BYTES_MAX)));
         let key = VaultKey { token_file: directory.join(&key.token_file), ..key.clone() };
-        Ok(Self { key, pool, calls: Semaphore::new(VAULT_CALLS_MAX), tasks })
+        Ok(Self { key, pool, call_permits: Semaphore::new(VAULT_CALLS_MAX), tasks })
     }
 
     /// # Errors
-    /// Vault's error, or the reason why it cannot be asked.
-    pub async fn encrypt(&self, plain: &[u8]) -> Result<Vec<u8>, String> {
-        let question = Value::from_iter([
-            ("plaintext", Value::from(BASE64.encode(plain))),
+    /// Fails if Vault returns an error or cannot be reached.
+    pub async fn encrypt(&self, plaintext: &[u8]) -> Result<Vec<u8>, String> {
+        let request_body = Value::from_iter([
+            ("plaintext", Value::from(BASE64.encode(plaintext))),
             ("key_version", self.key.version.unwrap_or(0).into()),
         ]);
-        Ok(self.transit("encrypt", &question, "ciphertext").await?.into_bytes())
+        Ok(self.call_transit("encrypt", &request_body, "ciphertext").await?.into_bytes())
     }
 
     /// # Errors
-    /// Vault's error, or the reason why it cannot be asked.
+    /// Fails if Vault returns an error or cannot be reached.
     pub async fn decrypt(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
-        let question = Value::from_iter([("ciphertext", String::from_utf8_lossy(wrapped))]);
-        let plain = self.transit("decrypt", &question, "plaintext").await?;
-        BASE64.decode(plain).map_err(|_| format!("{} returned invalid base64", self.key.address))
+        let request_body = Value::from_iter([("ciphertext", String::from_utf8_lossy(wrapped))]);
+        let plaintext = self.call_transit("decrypt", &request_body, "plaintext").await?;
+        BASE64.decode(plaintext).map_err(|_| format!("{} returned invalid base64", self.key.address))
     }
 
-    /// Extends the lease of the token, and returns its new length.
+    /// Extends the lease of the token, and returns its new duration.
     ///
     /// # Errors
-    /// Vault's error, or the reason why it cannot be asked. Not every token can be renewed.
+    /// Fails if Vault returns an error or cannot be reached. Not every token can be renewed.
     pub async fn renew_token(&self) -> Result<Duration, String> {
-        let answer = self.call("auth/token/renew-self", "renew-self", "{}").await?;
-        let seconds = answer["auth"]["lease_duration"].as_u64();
+        let response = self.call("auth/token/renew-self", "renew-self", "{}").await?;
+        let seconds = response["auth"]["lease_duration"].as_u64();
         seconds.map(Duration::from_secs).ok_or_else(|| format!("{} returned no lease for renew-self", self.key.address))
     }
 
-    /// Calls the Transit engine, and returns one field of the answer.
-    async fn transit(&self, action: &str, question: &Value, field: &str) -> Result<String, String> {
+    /// Calls the Transit engine, and returns one field of the response.
+    async fn call_transit(&self, action: &str, request_body: &Value, field: &str) -> Result<String, String> {
         let VaultKey { address, mount, key, .. } = &self.key;
-        let answer = self.call(&format!("{mount}/{action}/{key}"), action, &question.to_string()).await?;
-        let text = answer["data"][field].as_str();
+        let response = self.call(&format!("{mount}/{action}/{key}"), action, &request_body.to_string()).await?;
+        let text = response["data"][field].as_str();
         text.map(str::to_owned).ok_or_else(|| format!("{address} returned no {field} for {action}"))
     }
 
-    /// Sends a request, follows redirects, and retries while Vault is unavailable. All our calls are safe to repeat.
+    /// Sends a request, follows redirects, and retries while Vault is unavailable. All calls of this client are safe to
+    /// retry.
     fn call<'a>(&'a self, path: &'a str, action: &'a str, body: &'a str) -> BoxFuture<'a, Result<Value, String>> {
         Box::pin(async move {
             let address = self.key.address.trim_end_matches('/');
-            let first: Uri = format!("{address}/v1/{path}")
+            let initial_uri: Uri = format!("{address}/v1/{path}")
                 .parse()
                 .map_err(|error| format!("{address} is not a valid address: {error}"))?;
             let attempts = async {
-                let mut uri = first.clone();
-                let mut paused = Duration::ZERO;
-                for attempt in 1..=VAULT_TRIES {
+                let mut uri = initial_uri.clone();
+                let mut total_pause = Duration::ZERO;
+                for attempt in 1..=VAULT_ATTEMPTS {
                     match self.attempt(&uri, action, body).await {
-                        Attempt::Answered(answer) => return Ok(answer),
-                        Attempt::Refused(why) => return Err(why),
+                        Attempt::Succeeded(response) => return Ok(response),
+                        Attempt::Rejected(reason) => return Err(reason),
                         Attempt::Redirected(to) => uri = to,
-                        Attempt::Unavailable { why, after } => {
-                            let pause = after.max(VAULT_RETRY_PAUSE * (1 << (attempt - 1)));
-                            paused = paused.saturating_add(pause);
-                            if attempt == VAULT_TRIES || paused > VAULT_PAUSES_MAX {
-                                return Err(why);
+                        Attempt::Unavailable { reason, retry_after } => {
+                            let pause = retry_after.max(VAULT_RETRY_PAUSE * (1 << (attempt - 1)));
+                            total_pause = total_pause.saturating_add(pause);
+                            if attempt == VAULT_ATTEMPTS || total_pause > VAULT_PAUSES_MAX {
+                                return Err(reason);
                             }
+
                             sleep(pause).await;
-                            // Another server may be active by now.
-                            uri = first.clone();
+                            // Retry at the configured address and not at the redirect target, because another server
+                            // may be active by now.
+                            uri = initial_uri.clone();
                         }
                     }
                 }
-                Err(format!("{address} still redirects {action} after {VAULT_TRIES} requests"))
+
+                Err(format!("{address} still redirects {action} after {VAULT_ATTEMPTS} requests"))
             };
-            let late = |_| format!("{address} did not answer within {} s", VAULT_TIMEOUT.as_secs());
-            timeout(VAULT_TIMEOUT, attempts).await.map_err(late)?
+
+            let timeout_error = |_| format!("{address} did not answer within {} s", VAULT_TIMEOUT.as_secs());
+            timeout(VAULT_TIMEOUT, attempts).await.map_err(timeout_error)?
         })
     }
 
     async fn attempt(&self, uri: &Uri, action: &str, body: &str) -> Attempt {
         let address = &self.key.address;
-        let _turn = self.calls.acquire().await.expect("the semaphore is never closed");
-        let request = match self.request(uri, body).await {
+        let _permit = self.call_permits.acquire().await.expect("the semaphore is never closed");
+        let request = match self.build_request(uri, body).await {
             Ok(request) => request,
-            Err(why) => return Attempt::Refused(why),
+            Err(reason) => return Attempt::Rejected(reason),
         };
+
         let (head, body) = match self.pool.request(request).await {
-            Ok(answer) => answer.into_parts(),
-            Err(why) => {
-                let why = format!("{address} cannot be reached: {}", ClientError::from_pool(&why));
-                return Attempt::Unavailable { why, after: Duration::ZERO };
+            Ok(response) => response.into_parts(),
+            Err(reason) => {
+                let reason = format!("{address} cannot be reached: {}", ClientError::from_pool(&reason));
+                return Attempt::Unavailable { reason, retry_after: Duration::ZERO };
             }
         };
-        let answer: Value = serde_json::from_slice(&whole(body).await.unwrap_or_default()).unwrap_or_default();
-        // Only `errors` is quoted: other fields may have secrets.
-        let why = format!("{address} rejected {action} with status {}: {}", head.status, answer["errors"]);
+
+        let response: Value = serde_json::from_slice(&read_body(body).await.unwrap_or_default()).unwrap_or_default();
+        // Quote only the `errors` field of the response, because other fields may contain secrets.
+        let reason = format!("{address} rejected {action} with status {}: {}", head.status, response["errors"]);
         match head.status {
-            status if status.is_success() => Attempt::Answered(answer),
-            StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => match redirect(uri, &head.headers) {
-                Some(to) => Attempt::Redirected(to),
-                None => Attempt::Refused(format!(
-                    "{address} redirected {action} to a different scheme, or to http:// on another machine. \
-                     The token was not sent there; correct Vault's api_addr"
-                )),
-            },
-            // 412 comes from a server that has not caught up with the active one.
+            status if status.is_success() => Attempt::Succeeded(response),
+            StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => {
+                match redirect_target(uri, &head.headers) {
+                    Some(to) => Attempt::Redirected(to),
+                    None => Attempt::Rejected(format!(
+                        "{address} redirected {action} to a different scheme, or to http:// on another machine. The \
+                         token was not sent there; correct Vault's api_addr"
+                    )),
+                }
+            }
+            // Vault returns 412 from a server that has not caught up with the active one, so it is worth retrying too.
             StatusCode::PRECONDITION_FAILED
             | StatusCode::TOO_MANY_REQUESTS
             | StatusCode::BAD_GATEWAY
             | StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::GATEWAY_TIMEOUT => {
                 let seconds = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-                Attempt::Unavailable { why, after: Duration::from_secs(seconds.unwrap_or(0)) }
+                Attempt::Unavailable { reason, retry_after: Duration::from_secs(seconds.unwrap_or(0)) }
             }
-            StatusCode::FORBIDDEN => Attempt::Refused(format!(
-                "{why}. The token in {} has expired or lacks the required permission",
+            StatusCode::FORBIDDEN => Attempt::Rejected(format!(
+                "{reason}. The token in {} has expired or lacks the required permission",
                 self.key.token_file.display()
             )),
-            _ => Attempt::Refused(why),
+            _ => Attempt::Rejected(reason),
         }
     }
 
-    async fn request(&self, uri: &Uri, body: &str) -> Result<Request<client::Body>, String> {
+    async fn build_request(&self, uri: &Uri, body: &str) -> Result<Request<client::Body>, String> {
         let VaultKey { address, token_file, namespace, .. } = &self.key;
         let file = token_file.clone();
         let token = self.tasks.blocking(move || std::fs::read_to_string(file)).await.map_err(std::io::Error::other);
-        let token = token.flatten().map_err(|why| format!("{} cannot be read: {why}", token_file.display()))?;
-        let no_token = |_| format!("{} must contain the token on a single line", token_file.display());
-        let mut token = HeaderValue::try_from(without_bom(&token).trim()).map_err(no_token)?;
+        let token = token.flatten().map_err(|reason| format!("{} cannot be read: {reason}", token_file.display()))?;
+        let invalid_token_error = |_| format!("{} must contain the token on a single line", token_file.display());
+        let mut token = HeaderValue::try_from(without_bom(&token).trim()).map_err(invalid_token_error)?;
         token.set_sensitive(true);
+
         let mut request = Request::post(uri)
             .header("x-vault-token", token)
             .header("x-vault-request", "true")
             .header(header::CONTENT_TYPE, "application/json");
+
         if let Some(namespace) = namespace {
             request = request.header("x-vault-namespace", namespace);
         }
@@ -272,9 +287,9 @@ impl Vault {
     }
 }
 
-/// Boxed, because the compiler cannot see otherwise that the future may change threads.
-fn whole(body: client::ResponseBody<client::Body>) -> BoxFuture<'static, Option<Bytes>> {
-    let read = Limited::new(body, VAULT_ANSWER_BYTES_MAX).collect();
+/// Reads a response body. The future is boxed because the compiler cannot otherwise prove that it is `Send`.
+fn read_body(body: client::ResponseBody<client::Body>) -> BoxFuture<'static, Option<Bytes>> {
+    let read = Limited::new(body, VAULT_RESPONSE_BYTES_MAX).collect();
     read.map(|read| read.ok().map(Collected::to_bytes)).boxed()
 }
 

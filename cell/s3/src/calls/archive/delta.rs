@@ -1,11 +1,12 @@
-//! Decodes the body of a delta upload, so that PutObject and UploadPart receive ordinary bytes.
+//! Decodes the body of a delta upload, so that PutObject and UploadPart receive ordinary bytes. A delta is a sequence
+//! of steps, each of which holds new bytes or refers to data that is already stored.
 
-use super::{blocking, caller, number};
+use super::{byte_count_parameter, run_blocking, signed_caller};
 use crate::{
     body::Meter,
+    body_declaration::BodyDeclaration,
     context::Context,
     error::{Code, Error},
-    stated::Stated,
 };
 use bulkhead_cell_ops::{
     Caller, NodeContext, OpError,
@@ -14,9 +15,9 @@ use bulkhead_cell_ops::{
     error::Digest,
 };
 use bulkhead_pieces::{
-    delta::{PARAMETER, Step},
+    delta::{QUERY_PARAMETER, Step},
     frame::{FrameError, HEADER_BYTES, Header},
-    limits::{BYTES_PER_STEP, LITERAL_BYTES_MAX, STEP_OVERHEAD_BYTES_MAX, STEPS_FREE},
+    limits::{BASE_STEPS_MAX, BYTES_PER_STEP, LITERAL_BYTES_MAX, STEP_OVERHEAD_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures::{
@@ -27,39 +28,47 @@ use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
-/// The reason why a delta could not be decoded. The upload itself only sees a body that ends early.
+/// Stores the reason why a delta could not be decoded, so that the handler can report it. The upload operation sees
+/// only an incomplete body.
 #[derive(Default)]
-pub struct DecodeError(Option<Arc<Mutex<Option<Error>>>>);
+pub struct DecodeErrorSlot(Option<Arc<Mutex<Option<Error>>>>);
 
-impl DecodeError {
-    pub fn or(&self, error: OpError) -> Error {
-        self.0.as_ref().and_then(|own| own.lock().take()).unwrap_or_else(|| error.into())
+impl DecodeErrorSlot {
+    pub fn take_or(&self, error: OpError) -> Error {
+        self.0.as_ref().and_then(|slot| slot.lock().take()).unwrap_or_else(|| error.into())
     }
 }
 
-/// Like [`Context::object_bytes`], but decodes a delta.
-pub fn object_bytes(cx: &mut Context, stated: Stated) -> Result<(Body, DecodeError), Error> {
-    let Some(len) = number(cx, PARAMETER)? else { return Ok((cx.object_bytes(stated)?, DecodeError::default())) };
-    let caller = caller(cx)?;
-    if !stated.has_digest() {
+/// Like [`Context::object_body`], but decodes a delta.
+pub fn object_body(cx: &mut Context, declaration: BodyDeclaration) -> Result<(Body, DecodeErrorSlot), Error> {
+    let Some(len) = byte_count_parameter(cx, QUERY_PARAMETER)? else {
+        return Ok((cx.object_body(declaration)?, DecodeErrorSlot::default()));
+    };
+    let caller = signed_caller(cx)?;
+    if !declaration.has_digest() {
         let message = "A delta upload requires Content-MD5 or an x-amz-checksum- header for the decoded bytes.";
         return Err(Error::new(Code::InvalidRequest, message));
     }
-    let Body { stream: input, mut stated, .. } = cx.object_bytes(stated)?;
+
+    let Body { stream: input, declared: mut declared_digests, .. } = cx.object_body(declaration)?;
     let decoder = Decoder {
         cell: cx.cell().clone(),
         caller,
         meter: cx.meter()?,
         input: input.fuse().boxed(),
-        rest: Bytes::new(),
-        sha256: stated.sha256.take().map(|stated| (stated, Sha256::new())),
-        bytes_left: len,
-        steps_left: STEPS_FREE + len / BYTES_PER_STEP,
-        step: stream::empty().boxed(),
-        failed: Arc::default(),
+        buffered: Bytes::new(),
+        sha256: declared_digests.sha256.take().map(|expected_hash| (expected_hash, Sha256::new())),
+        remaining_bytes: len,
+        remaining_steps: BASE_STEPS_MAX + len / BYTES_PER_STEP,
+        step_bytes: stream::empty().boxed(),
+        error_slot: Arc::default(),
     };
-    let reason = DecodeError(Some(Arc::clone(&decoder.failed)));
-    Ok((Body { stream: stream::try_unfold(decoder, Decoder::next).boxed(), len: Some(len), stated }, reason))
+
+    let error_slot = DecodeErrorSlot(Some(Arc::clone(&decoder.error_slot)));
+    Ok((
+        Body { stream: stream::try_unfold(decoder, Decoder::next).boxed(), len: Some(len), declared: declared_digests },
+        error_slot,
+    ))
 }
 
 struct Decoder {
@@ -67,15 +76,15 @@ struct Decoder {
     caller: Caller,
     meter: Arc<Meter>,
     input: BodyStream,
-    /// Received, but not yet decoded.
-    rest: Bytes,
-    /// The signed hash of the encoded body, and the hash so far.
+    /// Input bytes that have been received but not yet decoded.
+    buffered: Bytes,
+    /// The SHA-256 of the encoded body that the client signed, and the hasher for the input so far.
     sha256: Option<([u8; 32], Sha256)>,
-    bytes_left: u64,
-    steps_left: u64,
+    remaining_bytes: u64,
+    remaining_steps: u64,
     /// The remaining bytes of the current step.
-    step: BoxStream<'static, Result<Bytes, ArchiveError>>,
-    failed: Arc<Mutex<Option<Error>>>,
+    step_bytes: BoxStream<'static, Result<Bytes, ArchiveError>>,
+    error_slot: Arc<Mutex<Option<Error>>>,
 }
 
 impl Decoder {
@@ -84,61 +93,71 @@ impl Decoder {
             Ok(bytes) => return Ok(bytes.map(|bytes| (bytes, self))),
             Err(error) => error,
         };
-        let is_of_reference = matches!(error.code, Code::InvalidPiece | Code::DamagedPiece | Code::AccessDenied);
-        *self.failed.lock() = Some(error);
-        // A client that is still sending would only see a closed connection, and would retry with the same reference.
-        while is_of_reference && self.input.try_next().await?.is_some() {}
+
+        let is_reference_error = matches!(error.code, Code::InvalidPiece | Code::DamagedPiece | Code::AccessDenied);
+        *self.error_slot.lock() = Some(error);
+        // If a reference to stored data is invalid, read the rest of the body so that the client receives the error. A
+        // client that is still sending would otherwise see only a closed connection, and retry with the same reference.
+        while is_reference_error && self.input.try_next().await?.is_some() {}
         Err(BodyError::Incomplete("the delta cannot be decoded".into()))
     }
 
     async fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
-            if let Some(bytes) = self.step.try_next().await? {
+            if let Some(bytes) = self.step_bytes.try_next().await? {
                 return Ok(Some(bytes));
             }
             let Some(step) = self.next_step().await? else { return Ok(None) };
-            self.step = expand(&self.cell, &self.caller, step).await?;
+            self.step_bytes = expand(&self.cell, &self.caller, step).await?;
         }
     }
 
     async fn next_step(&mut self) -> Result<Option<Step>, Error> {
-        let start = self.read(HEADER_BYTES).await?;
-        if start.is_empty() {
-            let differs = self.sha256.take().is_some_and(|(stated, actual)| stated[..] != actual.finalize()[..]);
-            return if differs { Err(OpError::BadDigest(Digest::ContentSha256).into()) } else { Ok(None) };
+        let header_bytes = self.read(HEADER_BYTES).await?;
+        if header_bytes.is_empty() {
+            let is_mismatch =
+                self.sha256.take().is_some_and(|(expected_hash, actual)| expected_hash[..] != actual.finalize()[..]);
+            return if is_mismatch { Err(OpError::BadDigest(Digest::ContentSha256).into()) } else { Ok(None) };
         }
-        let too_many = OpError::InvalidRequest("The delta has too many steps for its length. Use larger pieces.");
-        self.steps_left = self.steps_left.checked_sub(1).ok_or(too_many)?;
-        // The upload's share of memory depends on its decoded length, so a short upload must not have large frames.
-        let literal_max = usize::try_from(self.bytes_left).unwrap_or(usize::MAX).min(LITERAL_BYTES_MAX);
-        let header = Header::read(&start, literal_max + STEP_OVERHEAD_BYTES_MAX)?;
+
+        let too_many_steps_error =
+            OpError::InvalidRequest("The delta has too many steps for its length. Use larger pieces.");
+        self.remaining_steps = self.remaining_steps.checked_sub(1).ok_or(too_many_steps_error)?;
+
+        // Limit a frame to the remaining decoded length, because the memory that is reserved for the upload depends on
+        // that length.
+        let literal_bytes_max = usize::try_from(self.remaining_bytes).unwrap_or(usize::MAX).min(LITERAL_BYTES_MAX);
+        let header = Header::read(&header_bytes, literal_bytes_max + STEP_OVERHEAD_BYTES_MAX)?;
         let payload = self.read(header.payload_len).await?;
         let mut sha256 = self.sha256.take();
-        self.meter.inflated(header.message_len.saturating_sub(header.payload_len) as u64).await;
+        self.meter.charge_decompressed(header.message_len.saturating_sub(header.payload_len) as u64).await;
+
         let decode = move || {
             if let Some((_, hash)) = &mut sha256 {
-                hash.update(&start);
+                hash.update(&header_bytes);
                 hash.update(&payload);
             }
             Ok::<_, FrameError>((header.decode::<Step>(&payload)?, sha256))
         };
-        let (step, sha256) = blocking(&self.cell, decode).await??;
-        let too_long = OpError::InvalidRequest("The delta decodes to more bytes than bulkhead-delta states.");
-        self.bytes_left = self.bytes_left.checked_sub(step.decoded_len()).ok_or(too_long)?;
+
+        let (step, sha256) = run_blocking(&self.cell, decode).await??;
+        let too_long_error = OpError::InvalidRequest("The delta decodes to more bytes than bulkhead-delta states.");
+        self.remaining_bytes = self.remaining_bytes.checked_sub(step.decoded_len()).ok_or(too_long_error)?;
         self.sha256 = sha256;
         Ok(Some(step))
     }
 
-    /// Returns fewer than `len` bytes only at the end of the body.
+    /// Reads `len` bytes. Returns fewer only at the end of the body.
     async fn read(&mut self, len: usize) -> Result<Vec<u8>, BodyError> {
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
-            if self.rest.is_empty() {
-                let Some(next) = self.input.try_next().await? else { break };
-                self.rest = next;
+            if self.buffered.is_empty() {
+                let Some(frame) = self.input.try_next().await? else { break };
+                self.buffered = frame;
             }
-            bytes.extend_from_slice(&self.rest.split_to(self.rest.len().min(len - bytes.len())));
+            bytes.extend_from_slice(&self.buffered.split_to(self.buffered.len().min(len - bytes.len())));
         }
+
         Ok(bytes)
     }
 }

@@ -1,14 +1,15 @@
-//! `bulkhead init`: creates a self-hosted fleet with one certified cell.
+//! `bulkhead init`: creates a fleet on the operator's own servers, with one cell that has passed its load test
+//! (certification).
 //!
 //! Completed steps are skipped, so the command is safe to run again.
 
-mod answers;
+mod options;
 
 use super::{
+    describe_progress,
     join::{self, EnrolmentClient},
-    join_line, progress,
-    system::{self, as_owner},
-    until,
+    join_command, poll_until,
+    system::{self, run_as_agent_user},
 };
 use crate::{
     CliError, Connection, Output, Settings, blueprint,
@@ -16,23 +17,22 @@ use crate::{
     limits::{CA_DAYS, INVITATION_SECONDS},
     operation,
     output::time,
-    question::Yes,
+    prompt::Confirmation,
 };
-use answers::{Answers, Plan};
-use bulkhead_agent::check::Place;
+use bulkhead_agent::check::HostPlacement;
 use bulkhead_api::{CellState, StampCell};
 use bulkhead_control_plane::{
     authority,
-    hosts::{endpoints::Invite, rules::fit},
+    hosts::{endpoints::InviteRequest, rules::fit},
     limits::hosts::CERTIFICATE_DAYS,
     secrets,
 };
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     builds,
-    files::{replace, to_toml, write_once},
-    home::{self, Home, Identity},
-    wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Machine, Orders, ROUTER, ports},
+    files::{replace, to_toml, write_if_missing},
+    host_dir::{self, HostDir, HostIdentity},
+    protocol::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Machine, Orders, ROUTER, ports},
 };
 use bulkhead_model::{CellId, NodeId, text::count};
 use bulkhead_service::{
@@ -40,17 +40,18 @@ use bulkhead_service::{
     env::{Clock, Rng},
 };
 use clap::Args;
+use options::{InitOptions, Plan};
 use rcgen::KeyPair;
 use std::{net::SocketAddr, path::PathBuf};
 
-/// The answers of the first run, in the host's directory.
-const SAVED: &str = "init.toml";
-const CELL: &str = "c1";
+/// The file in the host's directory that stores the options of the first run.
+const SAVED_OPTIONS_FILE: &str = "init.toml";
+const FIRST_CELL: &str = "c1";
 
 #[derive(Debug, Args)]
 pub struct Init {
     #[command(flatten)]
-    given: Answers,
+    given: InitOptions,
     /// TOML file with values for these options, such as `control_planes = 3`. Command-line options take precedence.
     #[arg(long, value_name = "FILE")]
     answers: Option<PathBuf>,
@@ -58,87 +59,114 @@ pub struct Init {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    yes: Yes,
+    yes: Confirmation,
     #[command(flatten)]
     wait: operation::Wait,
 }
 
 impl Init {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
-        let home = Home::new(&settings.data)?;
+        let host_dir = HostDir::new(&settings.data)?;
         let wait = self.wait;
-        let known = home.identity()?;
-        let saved = Answers::read(&home.file(SAVED))?;
-        if let (Some(known), None) = (&known, &saved) {
-            return Err(CliError::Refused(format!(
+        let identity = host_dir.identity()?;
+        let saved_options = InitOptions::read(&host_dir.file(SAVED_OPTIONS_FILE))?;
+        if let (Some(identity), None) = (&identity, &saved_options) {
+            return Err(CliError::Failed(format!(
                 "this machine is host {} of an existing fleet; run `bulkhead init` only on the fleet's first host",
-                known.name
+                identity.name
             )));
         }
-        let given = self.given.or(self.answers.as_deref().map(Answers::of_file).transpose()?.unwrap_or_default());
-        let asks = self.yes.asks() && known.is_none();
-        let answers = given.or(saved.unwrap_or_default());
-        let plan = if asks { answers.asked()? } else { answers }.plan(known.as_ref())?;
+
+        let specified_options =
+            self.given.or(self.answers.as_deref().map(InitOptions::from_file).transpose()?.unwrap_or_default());
+        let is_interactive = self.yes.will_prompt() && identity.is_none();
+        let options = specified_options.or(saved_options.unwrap_or_default());
+        let plan = if is_interactive { options.prompt_for_missing()? } else { options }.plan(identity.as_ref())?;
         if self.dry_run {
-            return Ok(Output::new(plan.text(), &plan.answers()));
+            return Ok(Output::new(plan.describe(), &plan.to_options()));
         }
-        match asks {
-            true => self.yes.ask(&plan.text())?,
-            false => eprintln!("{}", plan.text()),
+
+        match is_interactive {
+            true => self.yes.confirm(&plan.describe())?,
+            false => eprintln!("{}", plan.describe()),
         }
-        let place =
-            Place { address: Some((plan.address, &plan.address_given)), roles: plan.machines()[0].1, terms: None };
-        let machine = known.is_none().then(|| join::demand(&home, place)).transpose()?;
-        let program = builds::own_program()?;
-        as_owner(&home, || match known {
-            None => begin(&home, &plan, program),
-            Some(_) => Ok(replace(&home.file(SAVED), &to_toml(&plan.answers()))?),
+
+        let placement = HostPlacement {
+            address: Some((plan.address, &plan.specified_address)),
+            roles: plan.machines()[0].1,
+            requirements: None,
+        };
+
+        let machine = identity.is_none().then(|| join::require_checks_pass(&host_dir, placement)).transpose()?;
+        let program = builds::open_own_program()?;
+        run_as_agent_user(&host_dir, || match identity {
+            None => create_fleet(&host_dir, &plan, program),
+            Some(_) => Ok(replace(&host_dir.file(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?),
         })?;
-        system::start_agent(&home)?;
+        system::start_agent(&host_dir)?;
 
         let api = settings.connect()?;
-        if until(&api, wait, |_| None).await?.iter().all(|host| host.name != plan.name) {
-            enrol_first(&api, &home, &plan, machine.map_or_else(|| join::demand(&home, place), Ok)?).await?;
+        if poll_until(&api, wait, |_| None).await?.iter().all(|host| host.name != plan.name) {
+            enrol_first_host(
+                &api,
+                &host_dir,
+                &plan,
+                machine.map_or_else(|| join::require_checks_pass(&host_dir, placement), Ok)?,
+            )
+            .await?;
         }
-        invite(&api, &plan, wait).await?;
-        stamp(&api, &plan, wait).await?;
-        let all = until(&api, wait, |all| {
+
+        invite_missing_hosts(&api, &plan, wait).await?;
+        stamp_first_cell(&api, &plan, wait).await?;
+        let hosts = poll_until(&api, wait, |hosts| {
             let is_ready = |host: &Host| {
                 host.report.as_ref().and_then(|report| report.process(ROUTER)).is_some_and(|router| router.is_ready)
             };
-            let late = all.iter().find(|host| host.roles.router && !is_ready(host))?;
-            Some(format!("the router is not ready yet: {}", progress(late)))
+            let unready_host = hosts.iter().find(|host| host.roles.router && !is_ready(host))?;
+            Some(format!("the router is not ready yet: {}", describe_progress(unready_host)))
         });
-        let all = all.await?;
-        Ok(super::listed(&all).and(&next_steps(&home, &all)))
+
+        let hosts = hosts.await?;
+        Ok(super::hosts_output(&hosts).append_text(&next_steps_text(&host_dir, &hosts)))
     }
 }
 
-/// Creates the fleet's secrets and the orders that make this host start the control plane.
-fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliError> {
+/// Creates the fleet's secrets and the orders (the desired state for the host's agent) that make this host start the
+/// control plane.
+fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Result<(), CliError> {
     let clock = Clock::system();
     let rng = Rng::from_os();
-    let tls = home.tls();
-    let (_, key) = join::credentials(home, &plan.name)?;
-    builds::install_own(home, program)?;
-    let ca = authority::found(CA_DAYS, &clock)?;
-    let certificate =
-        authority::certify(&ca.key, plan.name.as_str(), plan.address, key.public_key_raw(), CERTIFICATE_DAYS, &clock)?;
-    // First, as it refuses a directory that has the data of a fleet.
-    BootstrapMode::NewFleet.state(&home.file(CONTROL_PLANE))?;
+    let tls = host_dir.tls();
+    let (_, key) = join::load_or_create_credentials(host_dir, &plan.name)?;
+    builds::install_own(host_dir, program)?;
+
+    let ca = authority::create_ca(CA_DAYS, &clock)?;
+    let certificate = authority::issue_for_public_key(
+        &ca.key,
+        plan.name.as_str(),
+        plan.address,
+        key.public_key_raw(),
+        CERTIFICATE_DAYS,
+        &clock,
+    )?;
+
+    // Do this first, because it fails if the directory already contains a fleet's data.
+    BootstrapMode::NewFleet.save(&host_dir.file(CONTROL_PLANE))?;
     replace(&tls.certificate, &(certificate + &ca.certificate))?;
     replace(&tls.ca, &ca.certificate)?;
-    replace(&home.secret(FleetSecret::CaKey), &ca.key)?;
-    replace(&home.secret(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
+    replace(&host_dir.secret_file(FleetSecret::CaKey), &ca.key)?;
+    replace(&host_dir.secret_file(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
+
     let (az, roles) = plan.machines().swap_remove(0);
     for secret in FleetSecret::for_roles(roles) {
-        write_once(&home.secret(*secret), || secrets::token(&rng))?;
+        write_if_missing(&host_dir.secret_file(*secret), || secrets::token(&rng))?;
     }
+
     let control_plane = vec![plan.address];
-    home.save_orders(&Orders {
+    host_dir.save_orders(&Orders {
         version: 0,
         duty: Duty::Serve,
-        build: build::own().into(),
+        build: build::current().into(),
         builds: Default::default(),
         control_plane: control_plane.clone(),
         control_plane_node: Some(NodeId(1)),
@@ -147,94 +175,124 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
         worker: None,
         nodes: Vec::new(),
     })?;
-    replace(&home.file(SAVED), &to_toml(&plan.answers()))?;
+
+    replace(&host_dir.file(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?;
     let name = plan.name.clone();
     let address = plan.address;
     let region = plan.region.clone();
     let domains = plan.domains.clone();
-    Ok(home.save_identity(&Identity { name, az, address, control_plane, region, domains, opens_endpoint: true })?)
+
+    Ok(host_dir.save_identity(&HostIdentity {
+        name,
+        az,
+        address,
+        control_plane,
+        region,
+        domains,
+        opens_endpoint: true,
+    })?)
 }
 
 /// Enrols the first host through the same API as every other host.
-async fn enrol_first(api: &Connection, home: &Home, plan: &Plan, machine: Machine) -> Result<(), CliError> {
+async fn enrol_first_host(api: &Connection, host_dir: &HostDir, plan: &Plan, machine: Machine) -> Result<(), CliError> {
     let (az, roles) = plan.machines().swap_remove(0);
-    let invited = api.send(hosts::INVITE, &Invite { az, roles, seconds: INVITATION_SECONDS, worker: None }).await?;
-    let client = EnrolmentClient::new(&[plan.address], invited.token.0, &invited.fingerprint)?;
-    client.enrol(home, &plan.name, plan.address, machine).await.map(drop)
+    let invitation =
+        api.send(hosts::INVITE, &InviteRequest { az, roles, seconds: INVITATION_SECONDS, worker: None }).await?;
+    let client = EnrolmentClient::new(&[plan.address], invitation.token.0, &invitation.fingerprint)?;
+    client.enrol(host_dir, &plan.name, plan.address, machine).await.map(drop)
 }
 
-/// Invites the machines that are missing, and waits until all serve.
-async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
-    let missing = plan.missing(&until(api, wait, |_| None).await?);
+/// Invites the missing machines, and waits until all hosts are serving.
+async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
+    let missing = plan.missing_machines(&poll_until(api, wait, |_| None).await?);
     for (number, az, roles) in &missing {
-        let invite = Invite { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS, worker: None };
-        let invited = api.send(hosts::INVITE, &invite).await?;
+        let request = InviteRequest { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS, worker: None };
+        let invitation = api.send(hosts::INVITE, &request).await?;
         eprintln!(
             "On machine {number} ({}), run this before {}:\n  {}\n",
-            answers::describe(az, *roles),
-            time(invited.expires_at),
-            join_line(&invited)
+            options::describe_machine(az, *roles),
+            time(invitation.expires_at),
+            join_command(&invitation)
         );
     }
-    let waits_for = |all: &[Host]| {
-        let missing: Vec<_> = plan.missing(all).iter().map(|(number, ..)| number.to_string()).collect();
+
+    let pending_status = |hosts: &[Host]| {
+        let missing: Vec<_> = plan.missing_machines(hosts).iter().map(|(number, ..)| number.to_string()).collect();
         if !missing.is_empty() {
-            let machines = count(missing.len(), "machine");
+            let machine_count_text = count(missing.len(), "machine");
             let numbers = missing.join(", ");
-            return Some(format!("waiting for {machines} to join ({numbers}); rerun this command for new tokens"));
+            return Some(format!(
+                "waiting for {machine_count_text} to join ({numbers}); rerun this command for new tokens"
+            ));
         }
-        // The hosts restart their processes once they know all nodes of the control plane.
-        let is_settled = |host: &Host| {
-            let knows_all =
-                host.report.as_ref().is_some_and(|report| report.control_plane.len() >= plan.control_planes);
-            host.state == HostState::Serving && knows_all
+
+        // A host restarts its processes when it has learned the addresses of all control plane nodes, so wait for that
+        // as well.
+        let is_fully_started = |host: &Host| {
+            let knows_all_nodes =
+                host.report.as_ref().is_some_and(|report| report.control_plane.len() >= plan.control_plane_count);
+            host.state == HostState::Serving && knows_all_nodes
         };
-        let has_trouble = |host: &&Host| host.report.as_ref().is_none_or(|report| !report.troubles.is_empty());
-        let named = all.iter().find(has_trouble).or(all.iter().find(|host| host.state == HostState::Starting));
-        (!all.iter().all(is_settled))
-            .then(|| named.map_or_else(|| "waiting for the control plane nodes to join".into(), progress))
+
+        let has_problems = |host: &&Host| host.report.as_ref().is_none_or(|report| !report.errors.is_empty());
+        let blocking_host =
+            hosts.iter().find(has_problems).or(hosts.iter().find(|host| host.state == HostState::Starting));
+        (!hosts.iter().all(is_fully_started)).then(|| {
+            blocking_host.map_or_else(|| "waiting for the control plane nodes to join".into(), describe_progress)
+        })
     };
-    until(api, wait, waits_for).await.map(drop)
+
+    poll_until(api, wait, pending_status).await.map(drop)
 }
 
-async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
-    let name: CellId = CELL.parse().expect("a label");
+async fn stamp_first_cell(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
+    let name: CellId = FIRST_CELL.parse().expect("a valid cell name");
     let cells = api.call(cells::LIST).await?;
     if cells.iter().any(|cell| {
         bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) || cell.state == CellState::Retired
     }) {
         return Ok(());
     }
+
     let (blueprint, blueprint_text) = match cells.into_iter().find(|cell| cell.cell == name) {
-        Some(begun) if begun.blueprint == answers::FIT && plan.blueprint == answers::FIT => (begun.blueprint, None),
-        Some(_) | None if plan.blueprint == answers::FIT => {
-            let fitted =
-                fit::propose(answers::FIT, &api.call(hosts::LIST).await?, Some(1)).map_err(CliError::Refused)?;
-            eprint!("The blueprint for these machines:\n{}", blueprint::text(&fitted));
-            (fitted.name.clone(), Some(to_toml(&fitted)))
+        Some(existing)
+            if existing.blueprint == options::FITTED_BLUEPRINT && plan.blueprint == options::FITTED_BLUEPRINT =>
+        {
+            (existing.blueprint, None)
         }
-        Some(_) | None => blueprint::named(&plan.blueprint)?,
+        Some(_) | None if plan.blueprint == options::FITTED_BLUEPRINT => {
+            let fitted_blueprint = fit::propose(options::FITTED_BLUEPRINT, &api.call(hosts::LIST).await?, Some(1))
+                .map_err(CliError::Failed)?;
+            eprint!("The blueprint for these machines:\n{}", blueprint::format_blueprint(&fitted_blueprint));
+            (fitted_blueprint.name.clone(), Some(to_toml(&fitted_blueprint)))
+        }
+        Some(_) | None => blueprint::resolve(&plan.blueprint)?,
     };
-    let begun = api.send(cells::STAMP, &StampCell { name, blueprint, region: None, blueprint_text }).await?;
-    let hint = "\nRun this command again to retry. To use another blueprint, first run `bulkhead cell teardown c1`.";
-    operation::watch(api, begun, wait, hint).await.map(drop)
+
+    let started_operation =
+        api.send(cells::STAMP, &StampCell { name, blueprint, region: None, blueprint_text }).await?;
+    let failure_hint =
+        "\nRun this command again to retry. To use another blueprint, first run `bulkhead cell teardown c1`.";
+    operation::watch(api, started_operation, wait, failure_hint).await.map(drop)
 }
 
-fn next_steps(home: &Home, all: &[Host]) -> String {
-    let routers = all
+fn next_steps_text(host_dir: &HostDir, hosts: &[Host]) -> String {
+    let routers = hosts
         .iter()
         .filter(|host| host.roles.router)
         .map(|host| format!("http://{}", SocketAddr::new(host.address, ports::S3)));
-    let [fleet_key, ca_key] = [FleetSecret::FleetKey, FleetSecret::CaKey].map(|secret| home.secret(secret));
-    let sudo = if home.dir == std::path::Path::new(home::DEFAULT) {
+
+    let [fleet_key, ca_key] = [FleetSecret::FleetKey, FleetSecret::CaKey].map(|secret| host_dir.secret_file(secret));
+    let command_prefix = if host_dir.dir == std::path::Path::new(host_dir::DEFAULT_DIR) {
         "sudo bulkhead".into()
     } else {
-        format!("bulkhead --data {}", home.dir.display())
+        format!("bulkhead --data {}", host_dir.dir.display())
     };
+
     format!(
         "\nThe fleet is ready.\nBack up {} and {} to another machine. Without the first file, no object can be \
-         decrypted.\nNext: {sudo} account create --name NAME --email ADDRESS\nThat command prints an access key and \
-         the account's S3 endpoint. S3 is also available, with an extra hop, through the routers at {}.\n",
+         decrypted.\nNext: {command_prefix} account create --name NAME --email ADDRESS\nThat command prints an access \
+         key and the account's S3 endpoint. S3 is also available, with an extra hop, through the routers at {}.\n",
         fleet_key.display(),
         ca_key.display(),
         routers.collect::<Vec<_>>().join(", ")

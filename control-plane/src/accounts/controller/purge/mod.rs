@@ -1,4 +1,4 @@
-//! Purges accounts: asks the cell to delete an account's data, then deletes the account. A purge resumes after a crash.
+//! Purges accounts: has the cell delete an account's data, then deletes the account. A purge resumes after a crash.
 
 mod due;
 mod through_s3;
@@ -6,12 +6,12 @@ mod through_s3;
 use crate::{
     accounts::plan::deliver,
     cell_client::{CellError, Cells},
-    context::rounds::{PerCell, Round},
+    context::rounds::{PerCellController, Round},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand},
         format,
-        keys::Unsettled,
+        keys::PendingItem,
         read,
         record::Account,
     },
@@ -25,7 +25,7 @@ use bulkhead_model::{
     text,
 };
 use bulkhead_service::{Env, client::Client};
-use due::Deletions;
+use due::DeletionSchedule;
 use futures::FutureExt as _;
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Why a purge is interrupted.
+/// The reasons that a purge can be interrupted.
 #[derive(Debug, thiserror::Error)]
 enum PurgeError {
     #[error(transparent)]
@@ -43,7 +43,7 @@ enum PurgeError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("the cell returned {0} for {1}")]
-    Answer(StatusCode, String),
+    UnexpectedStatus(StatusCode, String),
     #[error("the cell returned an invalid listing for {0}")]
     InvalidListing(String),
     #[error("the purge is blocked by a version under object lock: {0}")]
@@ -52,88 +52,110 @@ enum PurgeError {
     Client(#[from] bulkhead_service::client::ClientError),
 }
 
-/// The controller of purges.
+/// The background job that starts and advances purges.
 pub struct Purger {
     directory: Directory,
     cells: Cells,
     env: Env,
     client: Client,
-    deletions: Mutex<Deletions>,
-    /// For cells of older builds.
+    deletions: Mutex<DeletionSchedule>,
+    /// The S3 credentials of each account that is purged through S3 requests, because its cell runs an older build.
     signers: Mutex<HashMap<AccountId, Signer>>,
-    /// When to continue purges that met a locked version, or to look again whether one can begin.
-    paused: Mutex<HashMap<AccountId, Instant>>,
+    /// The time at which to retry each purge that was blocked by a locked version or could not start.
+    retry_times: Mutex<HashMap<AccountId, Instant>>,
 }
 
-impl PerCell for Arc<Purger> {
+impl PerCellController for Arc<Purger> {
     const NAME: &'static str = "purges";
 
-    fn round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
         let now = self.env.clock.now();
-        self.paused.lock().retain(|_, until| *until > now);
-        let mut accounts = self.deletions.lock().due(&self.directory, self.env.clock.wall())?;
-        for thing in self.directory.local_unsettled()? {
-            if let Unsettled::Account(id) = thing {
+        self.retry_times.lock().retain(|_, retry_at| *retry_at > now);
+        let mut accounts = self.deletions.lock().due_accounts(&self.directory, self.env.clock.wall())?;
+        for item in self.directory.local_pending()? {
+            if let PendingItem::Account(id) = item {
                 accounts.insert(id);
             }
         }
+
         let view = self.directory.local_view();
-        let mut due = BTreeMap::<_, Vec<_>>::new();
-        for id in accounts.into_iter().filter(|id| !self.paused.lock().contains_key(id)) {
+        let mut accounts_by_cell = BTreeMap::<_, Vec<_>>::new();
+        for id in accounts.into_iter().filter(|id| !self.retry_times.lock().contains_key(id)) {
             if let Some(record) = read::account(&view, id)? {
-                due.entry(record.cell).or_default().push(id);
+                accounts_by_cell.entry(record.cell).or_default().push(id);
             }
         }
-        Ok(due.into_iter().map(|(cell, accounts)| (cell, Self::clone(self).advance(accounts).boxed())).collect())
+
+        Ok(accounts_by_cell
+            .into_iter()
+            .map(|(cell, accounts)| (cell, Self::clone(self).advance(accounts).boxed()))
+            .collect())
     }
 }
 
 impl Purger {
     pub fn new(directory: Directory, cells: Cells, env: Env) -> Arc<Self> {
         let client = cells.s3_client();
-        let deletions = Mutex::new(Deletions::new());
-        Arc::new(Self { directory, cells, env, client, deletions, signers: Mutex::default(), paused: Mutex::default() })
+        let deletions = Mutex::new(DeletionSchedule::new());
+        Arc::new(Self {
+            directory,
+            cells,
+            env,
+            client,
+            deletions,
+            signers: Mutex::default(),
+            retry_times: Mutex::default(),
+        })
     }
 
-    /// Begins the purges of these accounts that are due, and advances those that have begun.
+    /// Starts the purges of these accounts that are due, and advances those that are already running.
     async fn advance(self: Arc<Self>, accounts: Vec<AccountId>) -> Result<(), DirectoryError> {
         for id in accounts {
-            self.begin_if_due(id).await?;
+            self.start_if_due(id).await?;
             let record = read::account(&self.directory.view().await?, id)?;
             let Some(record) = record.filter(|record| record.state == AccountState::Purging) else { continue };
             if let Err(error) = self.purge(id, &record).await {
                 tracing::info!(account = %id, %error, "purge interrupted, will be retried");
-                self.interrupted(id, &record, &error).await?;
+                self.handle_interruption(id, &record, &error).await?;
             }
         }
+
         Ok(())
     }
 
-    async fn interrupted(&self, id: AccountId, record: &Account, error: &PurgeError) -> Result<(), DirectoryError> {
+    async fn handle_interruption(
+        &self,
+        id: AccountId,
+        record: &Account,
+        error: &PurgeError,
+    ) -> Result<(), DirectoryError> {
         match error {
-            // Another node of the control plane led in between and replaced the key.
-            PurgeError::Answer(StatusCode::FORBIDDEN, _) => {
+            // Another control plane node was the leader in the meantime and replaced the purge's access key. Discard
+            // the cached credentials, so that the next attempt creates a new key.
+            PurgeError::UnexpectedStatus(StatusCode::FORBIDDEN, _) => {
                 self.signers.lock().remove(&id);
                 Ok(())
             }
-            // Retention ends with time. Only the tenant can remove a legal hold, and a purge has locked the tenant out.
+            // Fail the purge if a legal hold blocks it. Unlike retention, a legal hold never expires, and the tenant
+            // cannot remove it while the purge blocks the tenant's access.
             PurgeError::Locked(_)
                 if self.directory.replica().version() >= format::V12
                     && self.cells.all_locks(&record.cell, id).await.is_ok_and(|locks| locks.legal_holds > 0) =>
             {
-                let why = format!(
-                    "the remaining versions include some under a legal hold, so the account is suspended instead. Run `bulkhead account resume {id}`, \
-                     merge any versions that `bulkhead account unsent {id}` lists, have the tenant remove the holds, and delete the account again"
+                let reason = format!(
+                    "the remaining versions include some under a legal hold, so the account is suspended instead. Run \
+                     `bulkhead account resume {id}`, merge any versions that `bulkhead account unsent {id}` lists, \
+                     have the tenant remove the holds, and delete the account again"
                 );
-                self.directory.propose(DisasterCommand::FailPurge { account: id, why }).await.map(drop)
+                self.directory.propose(DisasterCommand::FailPurge { account: id, reason }).await.map(drop)
             }
             PurgeError::Locked(_) => {
-                self.paused.lock().insert(id, self.env.clock.now() + PURGE_LOCKED_PAUSE);
-                self.note(record, error.to_string()).await
+                self.retry_times.lock().insert(id, self.env.clock.now() + PURGE_LOCKED_PAUSE);
+                self.record_step(record, error.to_string()).await
             }
             PurgeError::Cell(_)
             | PurgeError::Directory(_)
-            | PurgeError::Answer(..)
+            | PurgeError::UnexpectedStatus(..)
             | PurgeError::InvalidListing(_)
             | PurgeError::Client(_) => Ok(()),
         }
@@ -141,50 +163,63 @@ impl Purger {
 
     async fn purge(&self, id: AccountId, record: &Account) -> Result<(), PurgeError> {
         if record.settings_in_cell < record.settings_version {
-            // The account's own keys must be disabled first.
+            // Send the pending settings first, so that the tenant's keys are disabled before any data is deleted. The
+            // purge continues in the next round.
             return Ok(deliver::deliver(&self.directory, &self.cells, id, None).await?);
         }
+
         let is_empty = match self.cells.purge(&record.cell, id, record.epoch).await {
-            Ok(purge) => self.purged(record, &purge).await?,
-            // A node of an older build does not know the call, or has not told the cell that the account is suspended.
-            Err(CellError::Refused { .. }) => self.purge_through_s3(id, record).await?,
+            Ok(progress) => self.record_progress(record, &progress).await?,
+            // Fall back to S3 requests. A node of an older build either does not support the purge call, or rejects it
+            // because that build did not record the account's suspension.
+            Err(CellError::Rejected { .. }) => self.purge_through_s3(id, record).await?,
             Err(error) => return Err(error.into()),
         };
+
         if is_empty && record.buckets == 0 {
-            self.note(record, "deleted all of the account's data".into()).await?;
+            self.record_step(record, "deleted all of the account's data".into()).await?;
             self.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
             self.signers.lock().remove(&id);
             deliver::deliver(&self.directory, &self.cells, id, None).await?;
         }
+
         Ok(())
     }
 
-    /// Notes how far the cell is. Returns whether the account holds nothing any more.
-    async fn purged(&self, record: &Account, purge: &AccountPurge) -> Result<bool, PurgeError> {
-        let AccountPurge { deleted, last_bucket, buckets, locked } = purge;
-        if *locked > 0 {
-            return Err(PurgeError::Locked(format!("{} remaining", text::count(locked, "version"))));
+    /// Records the cell's progress in the operation. Returns whether the account is now empty.
+    async fn record_progress(&self, record: &Account, progress: &AccountPurge) -> Result<bool, PurgeError> {
+        let AccountPurge {
+            deleted: deleted_versions,
+            last_bucket,
+            buckets: remaining_buckets,
+            locked: locked_versions,
+        } = progress;
+
+        if *locked_versions > 0 {
+            return Err(PurgeError::Locked(format!("{} remaining", text::count(locked_versions, "version"))));
         }
         if let Some(bucket) = last_bucket {
-            self.note(record, format!("deleted bucket {bucket}")).await?;
+            self.record_step(record, format!("deleted bucket {bucket}")).await?;
         }
-        if *deleted > 0 && *buckets > 0 {
-            self.note(
+
+        if *deleted_versions > 0 && *remaining_buckets > 0 {
+            self.record_step(
                 record,
                 format!(
                     "deleted {}; {} remaining",
-                    text::count(deleted, "object version"),
-                    text::count(buckets, "bucket")
+                    text::count(deleted_versions, "object version"),
+                    text::count(remaining_buckets, "bucket")
                 ),
             )
             .await?;
         }
-        Ok(*buckets == 0)
+
+        Ok(*remaining_buckets == 0)
     }
 
-    async fn note(&self, record: &Account, what: String) -> Result<(), DirectoryError> {
+    async fn record_step(&self, record: &Account, description: String) -> Result<(), DirectoryError> {
         if let Some(operation) = record.operation {
-            let step = Some(what);
+            let step = Some(description);
             let state = OperationState::Running;
             self.directory.propose(Command::NoteOperation { operation, step, state }).await?;
         }

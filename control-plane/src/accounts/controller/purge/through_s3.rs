@@ -1,12 +1,14 @@
-//! Purges accounts in cells whose nodes cannot do it themselves: deletes through S3 like any client, within the account's own limits.
+//! Purges accounts in cells whose nodes do not support purging. The data is deleted with ordinary S3 requests, within
+//! the account's own limits.
 //!
-//! Needed as long as a cell may run a build that does not know `POST /admin/v1/accounts/{account}/purge`; `bulkhead fleet` shows the builds. Each process of
-//! the control plane makes its own key for a purge, with an id that no tenant's key can have, and keeps the secret in memory only.
+//! This is needed as long as a cell may run a build that does not support `POST /admin/v1/accounts/{account}/purge`;
+//! `bulkhead fleet` shows the builds. Each control-plane process creates its own key for a purge, with an id that no
+//! tenant's key can have, and keeps the secret only in memory.
 
 use super::{PurgeError, Purger};
 use crate::{
     directory::record::{Account, Cell},
-    limits::{CELL_CALL_DEADLINE, PURGE_AT_ONCE, PURGE_PAGES},
+    limits::{CELL_CALL_DEADLINE, PURGE_CONCURRENCY, PURGE_PAGES},
     s3::{
         Request, Signer,
         responses::{self, Listing},
@@ -19,110 +21,124 @@ use futures::stream::{self, StreamExt as _};
 use http::{Method, StatusCode};
 
 impl Purger {
-    /// Deletes some of what an account holds. Returns whether that was all.
+    /// Deletes a portion of an account's data. Returns whether the account is empty.
     pub(super) async fn purge_through_s3(&self, id: AccountId, record: &Account) -> Result<bool, PurgeError> {
-        let Some(home) = self.directory.local_cell(&record.cell)? else { return Ok(false) };
-        let signer = self.signer(id, record, &home).await?;
-        let buckets = self.buckets(&signer, &home).await?;
+        let Some(cell) = self.directory.local_cell(&record.cell)? else { return Ok(false) };
+        let signer = self.signer(id, record, &cell).await?;
+        let buckets = self.list_buckets(&signer, &cell).await?;
         for bucket in &buckets {
-            self.empty(id, record, &signer, &home, bucket).await?;
+            self.empty_bucket(id, record, &signer, &cell, bucket).await?;
         }
         Ok(buckets.is_empty())
     }
 
-    /// A key with which to delete the account's data.
-    async fn signer(&self, id: AccountId, record: &Account, home: &Cell) -> Result<Signer, PurgeError> {
-        if let Some(known) = self.signers.lock().get(&id) {
-            return Ok(known.clone());
+    /// Returns the credentials with which to delete the account's data, creating them if necessary.
+    async fn signer(&self, id: AccountId, record: &Account, cell: &Cell) -> Result<Signer, PurgeError> {
+        if let Some(cached) = self.signers.lock().get(&id) {
+            return Ok(cached.clone());
         }
-        // These keys are disabled already, but count towards the cell's limit.
+
+        // Delete the tenant's keys to make room for the purge's key. They are already disabled, but count towards the
+        // cell's limit on keys per account.
         for key in &record.keys {
             self.cells.delete_key(&record.cell, id, key).await?;
         }
-        let key = AccessKeyId::of_purge(id);
+
+        let key = AccessKeyId::for_purge(id);
         let secret = secrets::secret(&self.env.rng);
         let body = PutKey { secret_access_key: secret.clone() };
         self.cells.put_key(&record.cell, id, &key, &body).await?;
-        let region = if home.region.is_empty() { "us-east-1" } else { home.region.as_str() };
+
+        let region = if cell.region.is_empty() { "us-east-1" } else { cell.region.as_str() };
         let signer = Signer { region: region.into(), access_key_id: key.to_string(), secret_access_key: secret };
         self.signers.lock().insert(id, signer.clone());
         Ok(signer)
     }
 
-    async fn buckets(&self, signer: &Signer, home: &Cell) -> Result<Vec<String>, PurgeError> {
-        let listed = self.ask(signer, home, &Request::new(Method::GET, "", "")).await?;
-        responses::bucket_names(&listed).ok_or_else(|| PurgeError::InvalidListing("the account".into()))
+    async fn list_buckets(&self, signer: &Signer, cell: &Cell) -> Result<Vec<String>, PurgeError> {
+        let listing = self.send_request(signer, cell, &Request::new(Method::GET, "", "")).await?;
+        responses::bucket_names(&listing).ok_or_else(|| PurgeError::InvalidListing("the account".into()))
     }
 
-    /// Deletes some pages of a bucket's versions, and the bucket once it is empty.
-    async fn empty(
+    /// Deletes up to `PURGE_PAGES` pages of a bucket's versions, and then the bucket if it is empty.
+    async fn empty_bucket(
         &self,
         id: AccountId,
         record: &Account,
         signer: &Signer,
-        home: &Cell,
+        cell: &Cell,
         bucket: &str,
     ) -> Result<(), PurgeError> {
-        let list = Request::new(Method::GET, bucket, "")
+        let list_request = Request::new(Method::GET, bucket, "")
             .query("encoding-type", "url")
             .query("max-keys", "1000")
             .query("versions", "");
+
         for _ in 0..PURGE_PAGES {
-            let page = self.ask(signer, home, &list).await?;
-            let found =
-                deletions(bucket, &page).ok_or_else(|| PurgeError::InvalidListing(format!("bucket {bucket}")))?;
-            if found.is_empty() {
-                self.ask(signer, home, &Request::new(Method::DELETE, bucket, "")).await?;
+            let page = self.send_request(signer, cell, &list_request).await?;
+            let delete_requests = build_delete_requests(bucket, &page)
+                .ok_or_else(|| PurgeError::InvalidListing(format!("bucket {bucket}")))?;
+            if delete_requests.is_empty() {
+                self.send_request(signer, cell, &Request::new(Method::DELETE, bucket, "")).await?;
                 tracing::info!(account = %id, bucket, "purged");
-                return Ok(self.note(record, format!("deleted bucket {bucket}")).await?);
+                return Ok(self.record_step(record, format!("deleted bucket {bucket}")).await?);
             }
-            let count = found.len();
-            let deleted =
-                stream::iter(found).map(|request| async move { self.ask(signer, home, &request).await.map(drop) });
-            let outcomes: Vec<_> = deleted.buffer_unordered(PURGE_AT_ONCE).collect().await;
+
+            let version_count = delete_requests.len();
+            let deletions = stream::iter(delete_requests)
+                .map(|request| async move { self.send_request(signer, cell, &request).await.map(drop) });
+            let outcomes: Vec<_> = deletions.buffer_unordered(PURGE_CONCURRENCY).collect().await;
             outcomes.into_iter().collect::<Result<Vec<()>, _>>()?;
-            self.note(record, format!("deleted {} from bucket {bucket}", text::count(count, "more object version")))
-                .await?;
+
+            self.record_step(
+                record,
+                format!("deleted {} from bucket {bucket}", text::count(version_count, "more object version")),
+            )
+            .await?;
         }
+
         Ok(())
     }
 
-    /// Sends a request to one node after the other until one succeeds.
-    async fn ask(&self, signer: &Signer, home: &Cell, request: &Request) -> Result<Bytes, PurgeError> {
-        let mut last = PurgeError::Answer(StatusCode::SERVICE_UNAVAILABLE, request.path().to_owned());
-        for node in &home.nodes {
+    /// Sends a request to each node in turn until one succeeds.
+    async fn send_request(&self, signer: &Signer, cell: &Cell, request: &Request) -> Result<Bytes, PurgeError> {
+        let mut last_error = PurgeError::UnexpectedStatus(StatusCode::SERVICE_UNAVAILABLE, request.path().to_owned());
+        for node in &cell.nodes {
             let now = self.env.clock.wall();
             match request.send(signer, &self.client, node.s3, now, CELL_CALL_DEADLINE).await {
-                Ok(answer) if answer.status().is_success() => return Ok(answer.into_body()),
-                // An earlier attempt or another client deleted it.
-                Ok(answer) if answer.status() == StatusCode::NOT_FOUND && request.method() == Method::DELETE => {
+                Ok(response) if response.status().is_success() => return Ok(response.into_body()),
+                // A 404 for a DELETE counts as success: an earlier attempt or another client has already deleted the
+                // version or bucket.
+                Ok(response) if response.status() == StatusCode::NOT_FOUND && request.method() == Method::DELETE => {
                     return Ok(Bytes::new());
                 }
-                Ok(answer) => {
-                    if let Some(why) = lock(answer.status(), answer.body()) {
-                        return Err(PurgeError::Locked(why));
+                Ok(response) => {
+                    if let Some(reason) = object_lock_message(response.status(), response.body()) {
+                        return Err(PurgeError::Locked(reason));
                     }
-                    last = PurgeError::Answer(answer.status(), request.path().to_owned());
+                    last_error = PurgeError::UnexpectedStatus(response.status(), request.path().to_owned());
                 }
-                Err(error) => last = error.into(),
+                Err(error) => last_error = error.into(),
             }
         }
-        Err(last)
+
+        Err(last_error)
     }
 }
 
-/// The requests that delete every object and delete marker in a listing of versions. `None` if the listing is invalid.
-fn deletions(bucket: &str, listing: &[u8]) -> Option<Vec<Request>> {
-    let requests = Listing::parse(listing)?.files.into_iter().map(|version| {
+/// Builds a DELETE request for every version and delete marker in a listing. Returns `None` if the listing is invalid.
+fn build_delete_requests(bucket: &str, listing: &[u8]) -> Option<Vec<Request>> {
+    let requests = Listing::parse(listing)?.entries.into_iter().map(|version| {
         let key = responses::decode_key(&version.key)?;
         Some(Request::new(Method::DELETE, bucket, &key).query("versionId", &version.version_id))
     });
     requests.collect()
 }
 
-/// The message of an answer that refuses a deletion because of object lock. Its code is that of a wrong key.
-fn lock(status: StatusCode, body: &[u8]) -> Option<String> {
-    let message = Some(responses::error(body).message).filter(|_| status == StatusCode::FORBIDDEN);
+/// Returns the error message if a response rejects a deletion because of object lock. The message must be examined,
+/// because the error code is the same as for an invalid access key.
+fn object_lock_message(status: StatusCode, body: &[u8]) -> Option<String> {
+    let message = Some(responses::parse_error(body).message).filter(|_| status == StatusCode::FORBIDDEN);
     message.filter(|message| error_text::is_object_lock(message))
 }
 
@@ -132,21 +148,26 @@ mod tests {
 
     #[test]
     fn error_page_is_not_an_empty_listing() {
-        assert!(deletions("b", b"<html>Bad gateway</html>").is_none());
+        assert!(build_delete_requests("b", b"<html>Bad gateway</html>").is_none());
     }
 
     #[test]
-    fn old_versions_and_delete_markers_are_found_and_a_lock_is_no_wrong_key() {
+    fn listing_yields_all_versions_and_lock_differs_from_access_denied() {
         let listing = "<ListVersionsResult><KeyMarker></KeyMarker><VersionIdMarker></VersionIdMarker>\
                        <NextKeyMarker>b</NextKeyMarker><NextVersionIdMarker>0a</NextVersionIdMarker>\
                        <Version><Key>a%2Fb+c%2B</Key><VersionId>null</VersionId></Version>\
                        <DeleteMarker><Key>b</Key><VersionId>0a</VersionId></DeleteMarker></ListVersionsResult>";
-        let requests = deletions("b", listing.as_bytes()).expect("a listing");
+
+        let requests = build_delete_requests("b", listing.as_bytes()).expect("a listing");
         let targets: Vec<_> = requests.iter().map(Request::target).collect();
         assert_eq!(targets, ["/b/a/b%20c%2B?versionId=null", "/b/b?versionId=0a"]);
-        let refusal = |why: &str| format!("<Error><Code>AccessDenied</Code><Message>{why}</Message></Error>");
-        let locked = "Access Denied because object protected by object lock: this version is kept until Friday.";
-        assert_eq!(lock(StatusCode::FORBIDDEN, refusal(locked).as_bytes()).as_deref(), Some(locked));
-        assert_eq!(lock(StatusCode::FORBIDDEN, refusal("Access Denied").as_bytes()), None);
+
+        let rejection = |reason: &str| format!("<Error><Code>AccessDenied</Code><Message>{reason}</Message></Error>");
+        let lock_message = "Access Denied because object protected by object lock: this version is kept until Friday.";
+        assert_eq!(
+            object_lock_message(StatusCode::FORBIDDEN, rejection(lock_message).as_bytes()).as_deref(),
+            Some(lock_message)
+        );
+        assert_eq!(object_lock_message(StatusCode::FORBIDDEN, rejection("Access Denied").as_bytes()), None);
     }
 }

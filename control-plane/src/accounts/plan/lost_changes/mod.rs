@@ -1,11 +1,17 @@
-//! Finds out whether a copy has changes that its account has lost. Whatever deletes or replaces a copy asks here first.
+//! Determines whether a copy of an account, such as a standby, has changes that the account itself has lost, for
+//! example in a failover. All code that deletes or replaces a copy checks this first.
 //!
-//! Each loss is recorded among the account's restrictions. A copy is compared by its position if the loss names a
-//! feed, and otherwise by its versions and messages.
+//! Each loss is recorded in the account's restrictions, a set of timestamped entries that the control plane's database
+//! (the directory), the account's cell and each copy all store. If the entry identifies a change feed (a cell's ordered
+//! list of changes), the copy is compared by its position in that feed. Otherwise its versions and messages are
+//! scanned.
+//!
+//! A *dismissal* records that a copy need not be kept because of earlier losses. A *deposed* cell is one that lost the
+//! account in a failover but still holds its data.
 
 mod positions;
 
-pub use positions::{Suspicion, losses};
+pub use positions::{PossibleLoss, losses};
 
 use crate::{
     accounts::plan::restrictions,
@@ -13,7 +19,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::moves::{CopyState, Phase, Purpose},
+        record::moves::{CopyState, MovePurpose, StandbyPhase},
         rules::cell,
     },
     http::error,
@@ -22,96 +28,107 @@ use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
     api::cell::AccountLocks,
     error_text::DECISION_NEEDED,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_moves::{
-    Link, Presence,
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
+    CellClient, Presence,
     call::{Call, Failure},
-    rescue::{Rescue, Search},
+    unsent_writes::{SearchCursor, UnsentWriteSearch},
 };
-use bulkhead_replica::{Reader, StoreError};
-use positions::{compare, dismissal};
+use positions::{compare_with_losses, dismissal};
 
-/// Fails with the reason for keeping a copy that may have the only instance of some writes.
-pub async fn check(cx: &Context, copy: &Link, home: &Link) -> Result<(), Failure> {
-    let Link { account, cell, .. } = copy;
+/// Checks that a copy can be deleted or replaced. Fails, with instructions for the operator, if the copy may contain
+/// writes that exist nowhere else.
+pub async fn check_safe_to_discard(cx: &Context, copy: &CellClient, current_cell: &CellClient) -> Result<(), Failure> {
+    let CellClient { account, cell, .. } = copy;
     let started_at = cx.env.clock.wall();
-    let running = read::moves::running(&cx.directory.view().await.map_err(transient)?, *account).map_err(transient)?;
-    if running.is_some_and(|running| running.purpose == Purpose::Failover) {
-        return Err(transient("waiting for the account's failover, which may not have recorded its loss yet"));
+    let running_move = read::moves::running_move(&cx.directory.view().await.map_err(transient_failure)?, *account)
+        .map_err(transient_failure)?;
+    if running_move.is_some_and(|running_move| running_move.purpose == MovePurpose::Failover) {
+        return Err(transient_failure("waiting for the account's failover, which may not have recorded its loss yet"));
     }
-    let Some(suspicion) = suspect(cx, copy, home).await? else { return Ok(()) };
+    let Some(possible_loss) = find_possible_loss(cx, copy, current_cell).await? else { return Ok(()) };
 
-    let why = format!(
+    let reason = format!(
         "{DECISION_NEEDED}: this copy has writes that never reached the account's present state. To use them, stop \
          cell {} and run `bulkhead account failover {account} --to {cell} --force`. To discard them, use `bulkhead \
          account standby remove` or `bulkhead account moves release`",
-        home.cell
+        current_cell.cell
     );
-    let record = read::moves::copy(&cx.directory.local_view(), *account, cell).map_err(transient)?;
-    let is_reported = record.is_some_and(|record| record.trouble.as_ref() == Some(&why));
-    if is_reported || !suspicion.needs_scan || has_other_writes(copy, home).await? {
-        return Err(Failure::Transient(why));
+
+    let record = read::moves::copy(&cx.directory.local_view(), *account, cell).map_err(transient_failure)?;
+    let is_reported = record.is_some_and(|record| record.last_error.as_ref() == Some(&reason));
+    if is_reported || !possible_loss.needs_scan || has_writes_missing_from_account(copy, current_cell).await? {
+        return Err(Failure::Transient(reason));
     }
-    dismiss(cx, *account, cell, started_at).await.map_err(transient)
+    dismiss(cx, *account, cell, started_at).await.map_err(transient_failure)
 }
 
-/// Whether the copy of a purged account may have locked versions that the purge did not see.
-pub async fn has_lost_locks(cx: &Context, copy: &Link) -> Result<bool, Failure> {
-    let Link { account, cell, .. } = copy;
-    let locks = cx.cells.all_locks(cell, *account).await.map_err(transient)?;
+/// Whether the copy of a purged account may have locked versions that were missing from the account when it was purged.
+pub async fn has_lost_locks(cx: &Context, copy: &CellClient) -> Result<bool, Failure> {
+    let CellClient { account, cell, .. } = copy;
+    let locks = cx.cells.all_locks(cell, *account).await.map_err(transient_failure)?;
     if locks == AccountLocks::default() {
         return Ok(false);
     }
-    // The tenant may have removed the other kinds of lock after the copy's last update, but not this one.
+
+    // Compliance retention cannot be removed, so the purged account cannot have had this version. The tenant may have
+    // removed the other kinds of lock after the copy's last update, so they count only if a loss is recorded.
     if locks.compliance_until.is_some() {
         return Ok(true);
     }
 
-    let CopyHistory { held, follows, read_to } = read_history(cx, copy).await?;
-    let view = cx.directory.view().await.map_err(transient)?;
-    let mut known = read::restrictions(&view, Some(*account)).map_err(transient)?;
-    if let Some(source) = &follows {
-        add_unexplained_loss(cx, &view, &mut known, &held, source).map_err(transient)?;
+    let CopyHistory { copy_restrictions, source_cell, feed_position } = read_history(cx, copy).await?;
+    let view = cx.directory.view().await.map_err(transient_failure)?;
+    let mut all_restrictions = read::restrictions(&view, Some(*account)).map_err(transient_failure)?;
+    if let Some(source) = &source_cell {
+        add_unrecorded_loss(cx, &view, &mut all_restrictions, &copy_restrictions, source).map_err(transient_failure)?;
     }
-    Ok(compare(&known, &held, cell, None, read_to).is_some())
+    Ok(compare_with_losses(&all_restrictions, &copy_restrictions, cell, None, feed_position).is_some())
 }
 
-/// Whether a copy may have writes that its account has lost. The copy began at `began`, and is about to serve.
-pub async fn has_lost_writes(cx: &Context, copy: &Link, began: Epoch) -> Result<bool, Failure> {
-    let Link { account, cell, .. } = copy;
-    let CopyHistory { held, follows, read_to } = read_history(cx, copy).await?;
+/// Returns whether a copy that is about to serve its account may contain writes that the account has lost.
+/// `first_epoch` is the account's epoch (its count of cell changes) when the copy was created.
+pub async fn has_lost_writes(cx: &Context, copy: &CellClient, first_epoch: Epoch) -> Result<bool, Failure> {
+    let CellClient { account, cell, .. } = copy;
+    let CopyHistory { copy_restrictions, source_cell, feed_position } = read_history(cx, copy).await?;
 
-    let view = cx.directory.view().await.map_err(transient)?;
-    let known = read::restrictions(&view, Some(*account)).map_err(transient)?;
-    // Before format 13, only the directory's record of a failover tells of a loss.
-    let failovers = read::moves::failovers(&view, *account).map_err(transient)?;
-    let was_deposed = failovers.iter().any(|(from, record)| from == cell && record.epoch >= began);
+    let view = cx.directory.view().await.map_err(transient_failure)?;
+    let all_restrictions = read::restrictions(&view, Some(*account)).map_err(transient_failure)?;
+    // Check the directory's failover records too, because database formats before 13 do not record losses in
+    // restrictions.
+    let failovers = read::moves::failovers(&view, *account).map_err(transient_failure)?;
+    let was_deposed = failovers.iter().any(|(from, record)| from == cell && record.epoch >= first_epoch);
 
-    // A deposed cell has no position in a feed, even if its rebuild has been prepared. Any writes that were saved from
-    // it are in the cell that it now replaces.
-    let has_position = read_to > Some(0);
-    let dismissed = known.get(&dismissal(cell));
-    let was_saved = dismissed > held.get(&dismissal(cell));
-    let unsaved = known.clone().filter(|_, entry| !entry.is_lifted);
-    let has_unsaved_loss = losses(&unsaved).map(|(_, at)| at).max() > dismissed.map(|entry| entry.imposed);
+    // A copy without a feed position may be a deposed cell, which has none even after it has been prepared for
+    // rebuilding. It counts as having lost writes even if they were saved, because they were saved to the account's
+    // current cell, which this copy is about to replace.
+    let has_position = feed_position > Some(0);
+    let dismissal_entry = all_restrictions.get(&dismissal(cell));
+    let was_saved = dismissal_entry > copy_restrictions.get(&dismissal(cell));
+    let active_restrictions = all_restrictions.clone().filter(|_, entry| !entry.is_lifted);
+    let has_unsaved_loss =
+        losses(&active_restrictions).map(|(_, lost_at)| lost_at).max() > dismissal_entry.map(|entry| entry.imposed);
     let may_be_deposed = !has_position && (was_deposed || was_saved || has_unsaved_loss);
 
-    Ok(may_be_deposed || compare(&known, &held, cell, follows.as_ref(), read_to).is_some())
+    Ok(may_be_deposed
+        || compare_with_losses(&all_restrictions, &copy_restrictions, cell, source_cell.as_ref(), feed_position)
+            .is_some())
 }
 
-/// A copy's restrictions, the cell that it follows, and its position in that cell's feed.
+/// A copy's restrictions, the cell that it is copied from, and how far it has read that cell's change feed.
 struct CopyHistory {
-    held: Restrictions,
-    follows: Option<CellId>,
-    read_to: Option<u64>,
+    copy_restrictions: Restrictions,
+    source_cell: Option<CellId>,
+    feed_position: Option<u64>,
 }
 
-async fn read_history(cx: &Context, copy: &Link) -> Result<CopyHistory, Failure> {
+async fn read_history(cx: &Context, copy: &CellClient) -> Result<CopyHistory, Failure> {
     Ok(CopyHistory {
-        held: cx.cells.restrictions(&copy.cell, copy.account).await.map_err(transient)?,
-        follows: cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient)?,
-        read_to: copy.status().await?.read_to,
+        copy_restrictions: cx.cells.restrictions(&copy.cell, copy.account).await.map_err(transient_failure)?,
+        source_cell: cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?,
+        feed_position: copy.status().await?.next_feed_entry,
     })
 }
 
@@ -123,23 +140,32 @@ pub async fn may_be_ahead(cx: &Context, id: AccountId, cell: &CellId) -> Result<
     };
     drop(view);
 
-    let Some((copy, home)) = cx.cells.link(cell, id).await?.zip(cx.cells.link(&account.cell, id).await?) else {
+    let Some((copy, current_cell)) =
+        cx.cells.transfer_client(cell, id).await?.zip(cx.cells.transfer_client(&account.cell, id).await?)
+    else {
         return Ok(false);
     };
-    Ok(Box::pin(suspect(cx, &copy, &home)).await.map_err(error::Failure::unavailable)?.is_some())
+    Ok(Box::pin(find_possible_loss(cx, &copy, &current_cell)).await.map_err(error::Failure::unavailable)?.is_some())
 }
 
-async fn has_other_writes(copy: &Link, home: &Link) -> Result<bool, Failure> {
-    let mut pass = Rescue { deposed: copy, home, search: Some(Search::ALL), failed_over: None };
-    while let Some(lacking) = pass.lacking().await? {
-        if !lacking.is_empty() {
+async fn has_writes_missing_from_account(copy: &CellClient, current_cell: &CellClient) -> Result<bool, Failure> {
+    let mut scan = UnsentWriteSearch {
+        deposed: copy,
+        serving: current_cell,
+        cursor: Some(SearchCursor::ALL),
+        failed_over_at: None,
+    };
+
+    while let Some(missing_writes) = scan.next_missing().await? {
+        if !missing_writes.is_empty() {
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 
-/// Records that the copy in `cell` need not be kept for the losses up to `until`.
+/// Records that the copy in `cell` need not be kept because of losses that occurred at or before `until`.
 pub async fn dismiss(cx: &Context, account: AccountId, cell: &CellId, until: Timestamp) -> Result<(), DirectoryError> {
     let mut entries = Restrictions::default();
     entries.impose(dismissal(cell), until);
@@ -147,83 +173,105 @@ pub async fn dismiss(cx: &Context, account: AccountId, cell: &CellId, until: Tim
     restrictions::import(&cx.directory, account, None, &entries).await.map(drop)
 }
 
-/// Removing a copy gives up its writes only if the operator has been told about them.
+/// Records a dismissal for a copy that is being removed, but only if the operator was told that it contains lost
+/// writes.
 pub async fn dismiss_if_reported(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), DirectoryError> {
-    if read::moves::copy(&cx.directory.view().await?, account, cell)?.is_some_and(|copy| copy.needs_decision()) {
+    if read::moves::copy(&cx.directory.view().await?, account, cell)?.is_some_and(|copy| copy.needs_operator_decision())
+    {
         dismiss(cx, account, cell, cx.env.clock.wall()).await?;
     }
     Ok(())
 }
 
-/// Compares a copy with the account's losses, without reading its contents.
-pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Suspicion>, Failure> {
+/// Compares a copy's feed position with the account's recorded losses, without reading the copy's contents.
+pub async fn find_possible_loss(
+    cx: &Context,
+    copy: &CellClient,
+    current_cell: &CellClient,
+) -> Result<Option<PossibleLoss>, Failure> {
     let status = copy.status().await?;
-    let Presence::Copy { began } = status.presence else { return Ok(None) };
-    let follows = cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient)?;
-    let (held, mut known) = read_restrictions(cx, copy, home).await.map_err(transient)?;
+    let Presence::Copy { start_epoch: first_epoch } = status.presence else { return Ok(None) };
+    let source_cell = cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?;
+    let (copy_restrictions, mut all_restrictions) =
+        read_restrictions(cx, copy, current_cell).await.map_err(transient_failure)?;
 
-    let view = cx.directory.view().await.map_err(transient)?;
-    let has_records = known.entries().any(|(subject, _)| subject.is_loss());
-    if let Some(source) = follows.as_ref().filter(|source| **source != home.cell) {
-        add_unexplained_loss(cx, &view, &mut known, &held, source).map_err(transient)?;
+    let view = cx.directory.view().await.map_err(transient_failure)?;
+    let has_recorded_losses = all_restrictions.entries().any(|(restriction, _)| restriction.is_loss());
+    if let Some(source) = source_cell.as_ref().filter(|source| **source != current_cell.cell) {
+        add_unrecorded_loss(cx, &view, &mut all_restrictions, &copy_restrictions, source).map_err(transient_failure)?;
     }
-    // Before format 13, losses were not recorded.
-    let is_missing =
-        !has_records && is_source_missing(&view, copy, began, follows.clone(), &home.cell).map_err(transient)?;
+
+    // Database formats before 13 did not record losses, so infer a loss from the state of the copy's source cell.
+    let is_source_lost = !has_recorded_losses
+        && is_source_missing(&view, copy, first_epoch, source_cell.clone(), &current_cell.cell)
+            .map_err(transient_failure)?;
     drop(view);
 
-    let mut suspicion = if is_missing && status.read_to > home.status().await?.read_to {
-        Some(Suspicion { needs_scan: false, lost_at: None })
+    let mut possible_loss = if is_source_lost && status.next_feed_entry > current_cell.status().await?.next_feed_entry {
+        Some(PossibleLoss { needs_scan: false, lost_at: None })
     } else {
-        compare(&known, &held, &copy.cell, follows.as_ref(), status.read_to)
+        compare_with_losses(
+            &all_restrictions,
+            &copy_restrictions,
+            &copy.cell,
+            source_cell.as_ref(),
+            status.next_feed_entry,
+        )
     };
 
-    // If the source's disks were rolled back unnoticed, only the positions show the loss.
-    let is_dismissed = known.get(&dismissal(&copy.cell)) > held.get(&dismissal(&copy.cell));
-    if suspicion.is_none() && !is_dismissed && follows.as_ref() == Some(&home.cell) {
-        let feed_end = home.status().await?.feed_end;
-        suspicion =
-            (feed_end > 0 && status.read_to > Some(feed_end)).then_some(Suspicion { needs_scan: true, lost_at: None });
+    // If the source cell's disks were restored from older snapshots without anyone noticing, no loss is recorded. The
+    // only sign is that the copy has read past the end of the source's feed.
+    let is_dismissed = all_restrictions.get(&dismissal(&copy.cell)) > copy_restrictions.get(&dismissal(&copy.cell));
+    if possible_loss.is_none() && !is_dismissed && source_cell.as_ref() == Some(&current_cell.cell) {
+        let feed_end = current_cell.status().await?.feed_end;
+        possible_loss = (feed_end > 0 && status.next_feed_entry > Some(feed_end))
+            .then_some(PossibleLoss { needs_scan: true, lost_at: None });
     }
 
-    // An incomplete copy cannot be served, however far it has read.
-    let is_incomplete = suspicion.is_some() && copy.call(&Call::IsProvisional).await == Ok(true);
-    Ok(suspicion.filter(|_| !is_incomplete))
+    // Ignore a copy that is still being filled: it cannot serve the account, whatever its feed position.
+    let is_incomplete = possible_loss.is_some() && copy.call(&Call::IsProvisional).await == Ok(true);
+    Ok(possible_loss.filter(|_| !is_incomplete))
 }
 
-/// Adds an entry to `known` if the source of a copy may have lost changes without a record.
-fn add_unexplained_loss(
+/// Adds a loss to `all_restrictions` if the copy's source cell may have lost changes and no entry records that.
+fn add_unrecorded_loss(
     cx: &Context,
     view: &dyn Reader,
-    known: &mut Restrictions,
-    held: &Restrictions,
+    all_restrictions: &mut Restrictions,
+    copy_restrictions: &Restrictions,
     source: &CellId,
 ) -> Result<(), StoreError> {
-    let later = known.newer_than(held);
-    if let Some(at) = unexplained_loss(cx, view, &later, source)? {
-        // If no loss is on record, the account may lack everything that the copy has read.
-        let has_record = later.imposed().any(Subject::is_loss);
-        known.impose(Subject::LostChanges { cell: (!has_record).then(|| source.clone()), position: 0 }, at);
+    let later_restrictions = all_restrictions.newer_than(copy_restrictions);
+    if let Some(lost_at) = unrecorded_loss_time(cx, view, &later_restrictions, source)? {
+        // If no loss is recorded, the account may be missing every change that the copy has received.
+        let has_record = later_restrictions.imposed().any(Restriction::is_loss);
+        all_restrictions
+            .impose(Restriction::LostChanges { cell: (!has_record).then(|| source.clone()), position: 0 }, lost_at);
     }
     Ok(())
 }
 
-/// When a copy's source may have lost changes, unless one of the `later` losses accounts for that. The record of the
-/// account's stay in that cell may have been lost with the directory.
-fn unexplained_loss(
+/// Returns the time at which a copy's source cell may have lost changes, because it was written off (declared lost),
+/// was recovered or is unreachable. Returns `None` if an entry in `later_restrictions` already records a loss in that
+/// cell.
+///
+/// A loss can be unrecorded if the directory was recovered and no longer knows that the account was in that cell.
+fn unrecorded_loss_time(
     cx: &Context,
     view: &dyn Reader,
-    later: &Restrictions,
+    later_restrictions: &Restrictions,
     source: &CellId,
 ) -> Result<Option<Timestamp>, StoreError> {
-    let names_source =
-        |subject: &Subject| matches!(subject, Subject::LostChanges { cell: Some(cell), .. } if cell == source);
-    if later.entries().any(|(subject, _)| names_source(subject) && *subject != dismissal(source)) {
+    let refers_to_source = |restriction: &Restriction| matches!(restriction, Restriction::LostChanges { cell: Some(cell), .. } if cell == source);
+    if later_restrictions
+        .entries()
+        .any(|(restriction, _)| refers_to_source(restriction) && *restriction != dismissal(source))
+    {
         return Ok(None);
     }
 
     let Some(record) = read::cell(view, source)? else { return Ok(None) };
-    if !cell::runs(&record.state) {
+    if !cell::should_run(&record.state) {
         return Ok(read::written_off_cell(view, source)?.map(|_| record.since));
     }
     Ok(match cx.watch.report(source).filter(|_| cx.watch.outage(source).is_none()) {
@@ -232,44 +280,57 @@ fn unexplained_loss(
     })
 }
 
-/// Returns the restrictions of the copy, and all that are known. The directory takes over any that it lacks.
-async fn read_restrictions(cx: &Context, copy: &Link, home: &Link) -> Result<(Restrictions, Restrictions), CellError> {
+/// Returns the copy's restrictions, and the union of those in the copy, the directory and the account's cell. Any that
+/// the directory does not have yet are imported into it.
+async fn read_restrictions(
+    cx: &Context,
+    copy: &CellClient,
+    current_cell: &CellClient,
+) -> Result<(Restrictions, Restrictions), CellError> {
     let account = copy.account;
-    let held = cx.cells.restrictions(&copy.cell, account).await?;
-    let recorded = read::restrictions(&cx.directory.view().await?, Some(account)).map_err(DirectoryError::from)?;
+    let copy_restrictions = cx.cells.restrictions(&copy.cell, account).await?;
+    let directory_restrictions =
+        read::restrictions(&cx.directory.view().await?, Some(account)).map_err(DirectoryError::from)?;
 
-    let known = recorded.merge(&held).merge(&cx.cells.restrictions(&home.cell, account).await?);
-    if known != recorded {
-        restrictions::import(&cx.directory, account, None, &known).await?;
+    let all_restrictions = directory_restrictions
+        .merge(&copy_restrictions)
+        .merge(&cx.cells.restrictions(&current_cell.cell, account).await?);
+    if all_restrictions != directory_restrictions {
+        restrictions::import(&cx.directory, account, None, &all_restrictions).await?;
     }
-    Ok((held, known))
+    Ok((copy_restrictions, all_restrictions))
 }
 
-/// Whether the cell that a copy was following has lost the account, and its unsent writes were not saved.
+/// Returns whether the cell from which a copy was made no longer has the account, and its unsent writes (those that
+/// never reached the standby) were not saved.
 fn is_source_missing(
     view: &dyn Reader,
-    copy: &Link,
-    began: Epoch,
-    follows: Option<CellId>,
-    home: &CellId,
+    copy: &CellClient,
+    first_epoch: Epoch,
+    source_cell: Option<CellId>,
+    current_cell: &CellId,
 ) -> Result<bool, StoreError> {
     let record = read::moves::copy(view, copy.account, &copy.cell)?;
     if record.is_some_and(|record| record.standby.is_some() && record.state == CopyState::Unwanted) {
         return Ok(false);
     }
 
-    let last = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
-    if let Some((from, record)) = last.filter(|(_, record)| record.to == *home && began <= record.epoch) {
-        return Ok(record.unsent.is_none() && from != copy.cell);
+    let last_failover = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
+    if let Some((from, record)) =
+        last_failover.filter(|(_, record)| record.to == *current_cell && first_epoch <= record.epoch)
+    {
+        return Ok(record.unsent_summary.is_none() && from != copy.cell);
     }
 
-    // A recovered directory may have no record of the failover.
-    let Some(source) = follows.filter(|source| source != home) else { return Ok(false) };
-    let is_gone = read::cell(view, &source)?.is_none_or(|known| !cell::runs(&known.state));
-    Ok(is_gone
-        || read::moves::copy(view, copy.account, &source)?.is_some_and(|one| one.phase() == Some(Phase::Deposed)))
+    // A recovered directory may have no record of the failover, so also check whether the source cell is out of service
+    // or deposed.
+    let Some(source) = source_cell.filter(|source| source != current_cell) else { return Ok(false) };
+    let is_out_of_service = read::cell(view, &source)?.is_none_or(|cell_record| !cell::should_run(&cell_record.state));
+    Ok(is_out_of_service
+        || read::moves::copy(view, copy.account, &source)?
+            .is_some_and(|record| record.phase() == Some(StandbyPhase::Deposed)))
 }
 
-fn transient(error: impl ToString) -> Failure {
+fn transient_failure(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
 }

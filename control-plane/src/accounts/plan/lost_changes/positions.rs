@@ -1,64 +1,84 @@
-//! Compares the position of a copy with the recorded losses of its account.
+//! Compares a copy's position in its account's change feed with the account's recorded losses, to determine whether the
+//! copy may have changes that the account has lost.
+//!
+//! A loss is an entry in the account's restrictions. It gives the cell whose feed lost changes, and the position after
+//! which they were lost.
 
 use bulkhead_model::{
     CellId, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
 
-/// A loss whose changes a copy may have.
+/// A loss of changes that a copy may still contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Suspicion {
-    /// The positions cannot be compared.
+pub struct PossibleLoss {
+    /// Whether the copy's contents must be scanned, because the positions cannot be compared.
     pub(super) needs_scan: bool,
     pub lost_at: Option<Timestamp>,
 }
 
-/// The source and the time of each recorded loss, including those whose changes were saved later.
+/// Returns the cell and the time of each recorded loss, including losses whose changes were recovered later.
 pub fn losses(restrictions: &Restrictions) -> impl Iterator<Item = (Option<&CellId>, Timestamp)> {
-    restrictions.entries().filter_map(|(subject, entry)| match subject {
-        Subject::LostChanges { cell, position } if *position != u64::MAX => Some((cell.as_ref(), entry.imposed)),
+    restrictions.entries().filter_map(|(restriction, entry)| match restriction {
+        Restriction::LostChanges { cell, position } if *position != u64::MAX => Some((cell.as_ref(), entry.imposed)),
         _ => None,
     })
 }
 
-/// A loss that no position in the cell lies beyond.
-pub(super) fn dismissal(cell: &CellId) -> Subject {
-    Subject::LostChanges { cell: Some(cell.clone()), position: u64::MAX }
+/// Returns the entry that records that the copy in `cell` need not be kept because of earlier losses. It is encoded as
+/// a loss at position `u64::MAX`, which no feed reaches.
+pub(super) fn dismissal(cell: &CellId) -> Restriction {
+    Restriction::LostChanges { cell: Some(cell.clone()), position: u64::MAX }
 }
 
-/// A copy that holds the record of a loss has followed the account since, so only the other losses count.
-pub(super) fn compare(
-    known: &Restrictions,
-    held: &Restrictions,
+/// Compares the position of the copy in `cell` with the account's losses. Losses that the copy has recorded itself are
+/// ignored, because the copy has been updated from the account since they occurred.
+pub(super) fn compare_with_losses(
+    all_restrictions: &Restrictions,
+    copy_restrictions: &Restrictions,
     cell: &CellId,
-    follows: Option<&CellId>,
-    read_to: Option<u64>,
-) -> Option<Suspicion> {
-    let dismissed_until = known.get(&dismissal(cell)).map(|entry| entry.imposed);
-    // A copy that has not followed the account since its writes were saved has no position that says so.
-    let is_detached = dismissed_until > held.get(&dismissal(cell)).map(|entry| entry.imposed);
-    let open = known.newer_than(held).filter(|_, entry| !entry.is_lifted && Some(entry.imposed) > dismissed_until);
+    source_cell: Option<&CellId>,
+    feed_position: Option<u64>,
+) -> Option<PossibleLoss> {
+    let dismissed_until = all_restrictions.get(&dismissal(cell)).map(|entry| entry.imposed);
+    // If the copy has not received its own latest dismissal, it has not been updated since then. Its position is then
+    // outdated and cannot rule out a loss.
+    let has_missed_dismissal = dismissed_until > copy_restrictions.get(&dismissal(cell)).map(|entry| entry.imposed);
+    let unresolved_restrictions = all_restrictions
+        .newer_than(copy_restrictions)
+        .filter(|_, entry| !entry.is_lifted && Some(entry.imposed) > dismissed_until);
 
-    let unseen = known.clone().filter(|subject, entry| held.get(subject).is_none_or(|own| own.imposed < entry.imposed));
-    let first_missed = losses(&unseen).map(|(_, at)| at).min();
+    let missed_restrictions = all_restrictions.clone().filter(|restriction, entry| {
+        copy_restrictions.get(restriction).is_none_or(|copy_entry| copy_entry.imposed < entry.imposed)
+    });
+    let first_missed_at = losses(&missed_restrictions).map(|(_, lost_at)| lost_at).min();
 
-    let suspicions = open.entries().filter_map(|(subject, entry)| {
-        // The copy had stopped following the account before this loss, so its position belongs to an earlier feed.
-        let is_later = first_missed.is_some_and(|at| at < entry.imposed);
-        let needs_scan = match subject {
-            Subject::LostChanges { cell: Some(source), position }
-                if follows.map_or(!is_later, |cell| cell == source) && read_to > Some(*position) =>
+    let possible_losses = unresolved_restrictions.entries().filter_map(|(restriction, entry)| {
+        // If the copy has also missed an earlier loss, it stopped being updated before this one, so its position refers
+        // to an earlier feed and cannot be compared.
+        let has_missed_earlier_loss = first_missed_at.is_some_and(|lost_at| lost_at < entry.imposed);
+        let needs_scan = match restriction {
+            Restriction::LostChanges { cell: Some(source), position }
+                if source_cell.map_or(!has_missed_earlier_loss, |cell| cell == source)
+                    && feed_position > Some(*position) =>
             {
                 false
             }
-            Subject::LostChanges { cell: source, .. } if source.is_none() || is_detached || is_later => true,
-            // The record of a loss may be among the dropped entries.
-            Subject::Forgotten if entry.imposed > held.latest() => true,
+            Restriction::LostChanges { cell: source, .. }
+                if source.is_none() || has_missed_dismissal || has_missed_earlier_loss =>
+            {
+                true
+            }
+            // `Forgotten` means that old entries were dropped to save space. A loss may have been among them, so the
+            // copy must be scanned.
+            Restriction::Forgotten if entry.imposed > copy_restrictions.last_imposed_at() => true,
             _ => return None,
         };
-        Some(Suspicion { needs_scan, lost_at: Some(entry.imposed) })
+
+        Some(PossibleLoss { needs_scan, lost_at: Some(entry.imposed) })
     });
-    suspicions.min()
+
+    possible_losses.min()
 }
 
 #[cfg(test)]
@@ -69,20 +89,22 @@ mod tests {
         name.parse().expect("a cell's name")
     }
 
-    /// For a copy in c2 that has read the feed of c1 up to position 5.
-    fn needs_scan(subject: Subject, dismissed_until: Option<u64>) -> Option<bool> {
-        let mut known = Restrictions::default();
+    /// Compares a copy with one recorded loss. The copy is in c2 and has read the feed of c1 up to position 5. Returns
+    /// `None` if it cannot have lost changes.
+    fn needs_scan(restriction: Restriction, dismissed_until: Option<u64>) -> Option<bool> {
+        let mut all_restrictions = Restrictions::default();
         if let Some(until) = dismissed_until {
-            known.impose(dismissal(&cell("c2")), Timestamp(until));
+            all_restrictions.impose(dismissal(&cell("c2")), Timestamp(until));
         }
-        known.impose(subject, Timestamp(10));
+        all_restrictions.impose(restriction, Timestamp(10));
 
-        compare(&known, &Restrictions::default(), &cell("c2"), Some(&cell("c1")), Some(5)).map(|one| one.needs_scan)
+        compare_with_losses(&all_restrictions, &Restrictions::default(), &cell("c2"), Some(&cell("c1")), Some(5))
+            .map(|loss| loss.needs_scan)
     }
 
     #[test]
     fn copy_is_compared_by_position_only_within_one_feed() {
-        let loss = |source: Option<&str>, position| Subject::LostChanges { cell: source.map(cell), position };
+        let loss = |source: Option<&str>, position| Restriction::LostChanges { cell: source.map(cell), position };
 
         assert_eq!(needs_scan(loss(Some("c1"), 4), None), Some(false));
         assert_eq!(needs_scan(loss(Some("c1"), 4), Some(10)), None);
@@ -90,21 +112,25 @@ mod tests {
         assert_eq!(needs_scan(loss(Some("c1"), 5), None), None);
         assert_eq!(needs_scan(loss(Some("c3"), 4), None), None);
         assert_eq!(needs_scan(loss(None, 5), None), Some(true));
-        assert_eq!(needs_scan(Subject::Forgotten, None), Some(true));
+        assert_eq!(needs_scan(Restriction::Forgotten, None), Some(true));
     }
 
     #[test]
     fn copy_that_missed_a_saved_loss_is_scanned_after_the_next_one() {
-        let saved = Subject::LostChanges { cell: Some(cell("c1")), position: 4 };
-        let mut known = Restrictions::default();
-        known.impose(saved.clone(), Timestamp(10));
-        let held_since_first = known.clone();
-        known.lift(saved);
-        known.impose(Subject::LostChanges { cell: Some(cell("c3")), position: 40 }, Timestamp(20));
-        let needs_scan =
-            |held: &Restrictions| compare(&known, held, &cell("c2"), None, Some(5)).map(|one| one.needs_scan);
+        let saved_loss = Restriction::LostChanges { cell: Some(cell("c1")), position: 4 };
+        let mut all_restrictions = Restrictions::default();
+        all_restrictions.impose(saved_loss.clone(), Timestamp(10));
 
-        assert_eq!(needs_scan(&held_since_first), None);
+        let after_first_loss = all_restrictions.clone();
+        all_restrictions.lift(saved_loss);
+        all_restrictions.impose(Restriction::LostChanges { cell: Some(cell("c3")), position: 40 }, Timestamp(20));
+
+        let needs_scan = |copy_restrictions: &Restrictions| {
+            compare_with_losses(&all_restrictions, copy_restrictions, &cell("c2"), None, Some(5))
+                .map(|loss| loss.needs_scan)
+        };
+
+        assert_eq!(needs_scan(&after_first_loss), None);
         assert_eq!(needs_scan(&Restrictions::default()), Some(true));
     }
 }

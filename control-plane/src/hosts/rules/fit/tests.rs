@@ -5,15 +5,21 @@ use crate::provision::blueprints::built_in;
 use bulkhead_hosting::{
     files::to_toml,
     hardware::shortfall,
-    wire::{DiskReport, Host, HostState, Machine, Report, Roles},
+    protocol::{DiskReport, Host, HostReport, HostState, Machine, Roles},
 };
 use bulkhead_model::{Blueprint, erasure::Scheme};
 
-/// One host in each AZ, with a flash disk of `first` bytes and `count` further disks.
-fn hosts(cores: u64, memory_bytes: u64, first: u64, (count, bytes, spin): (usize, u64, bool)) -> Vec<Host> {
-    let disk = |free_bytes, spin| DiskReport { free_bytes, rotational: Some(spin), ..DiskReport::default() };
-    let disks = [vec![disk(first, false)], vec![disk(bytes, spin); count]].concat();
-    let (syncs_per_second, write_bytes_per_second) = if spin { (100, 180 * MIB) } else { (20_000, GIB) };
+/// Returns one host in each AZ, with a flash disk of `first_disk_bytes` and `count` additional disks.
+fn hosts(
+    cores: u64,
+    memory_bytes: u64,
+    first_disk_bytes: u64,
+    (count, bytes, is_rotational): (usize, u64, bool),
+) -> Vec<Host> {
+    let disk =
+        |free_bytes, is_rotational| DiskReport { free_bytes, rotational: Some(is_rotational), ..DiskReport::default() };
+    let disks = [vec![disk(first_disk_bytes, false)], vec![disk(bytes, is_rotational); count]].concat();
+    let (syncs_per_second, write_bytes_per_second) = if is_rotational { (100, 180 * MIB) } else { (20_000, GIB) };
     let host = |az: &str| Host {
         name: az.parse().expect("a label"),
         az: az.parse().expect("a label"),
@@ -24,38 +30,45 @@ fn hosts(cores: u64, memory_bytes: u64, first: u64, (count, bytes, spin): (usize
         build: String::new(),
         nodes: Vec::new(),
         machine: Machine { id: None, cores, memory_bytes, syncs_per_second, write_bytes_per_second },
-        report: Some(Report { free_bytes: first + bytes * count as u64, disks: disks.clone(), ..Report::default() }),
+        report: Some(HostReport {
+            free_bytes: first_disk_bytes + bytes * count as u64,
+            disks: disks.clone(),
+            ..HostReport::default()
+        }),
     };
+
     ["az-a", "az-b", "az-c"].map(host).into()
 }
 
-fn dense() -> Vec<Host> {
+fn dense_hosts() -> Vec<Host> {
     hosts(32, 125 * GIB, 1700 * GIB, (12, 18 * TIB, true))
 }
 
-fn lack(host: &Host, blueprint: &Blueprint) -> Option<String> {
+fn host_shortfall(host: &Host, blueprint: &Blueprint) -> Option<String> {
     shortfall(&host.machine, host.report.as_ref().expect("online"), blueprint)
 }
 
 #[test]
-fn a_fitted_blueprint_is_feasible_on_its_hosts_whatever_their_shape() {
+fn fitted_blueprint_is_feasible_for_any_host_hardware() {
     for (cores, memory) in [(1, GIB), (8, 16 * GIB), (256, 2 * TIB)] {
-        for first in [8 * GIB, TIB, 30 * TIB] {
-            for further in [(0, 0, false), (1, 8 * GIB, false), (5, TIB, false), (1, TIB, true), (60, 25 * TIB, true)] {
-                let hosts = hosts(cores, memory, first, further);
-                let shape = (cores, first, further);
-                let fitted = propose("fit", &hosts, None).unwrap_or_else(|why| panic!("{shape:?}: {why}"));
+        for first_disk_bytes in [8 * GIB, TIB, 30 * TIB] {
+            for other_disks in
+                [(0, 0, false), (1, 8 * GIB, false), (5, TIB, false), (1, TIB, true), (60, 25 * TIB, true)]
+            {
+                let hosts = hosts(cores, memory, first_disk_bytes, other_disks);
+                let hardware = (cores, first_disk_bytes, other_disks);
+                let fitted = propose("fit", &hosts, None).unwrap_or_else(|reason| panic!("{hardware:?}: {reason}"));
                 assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
-                assert_eq!(lack(&hosts[0], &fitted), None, "{shape:?}");
-                assert!(fitted.capacity.objects > 10_000, "{shape:?}: {fitted:?}");
+                assert_eq!(host_shortfall(&hosts[0], &fitted), None, "{hardware:?}");
+                assert!(fitted.capacity.objects > 10_000, "{hardware:?}: {fitted:?}");
             }
         }
     }
 }
 
 #[test]
-fn a_fitted_blueprint_uses_all_disks_and_cores() {
-    let fitted = propose("fit", &dense(), None).expect("feasible");
+fn fitted_blueprint_uses_all_disks_and_cores() {
+    let fitted = propose("fit", &dense_hosts(), None).expect("feasible");
     assert_eq!((fitted.data_disks(), fitted.has_index_disk(), fitted.hardware.cores), (12, true, Some(32)));
     assert_eq!((fitted.capacity.bytes * 100).div_ceil(12 * 18 * TIB), 85);
     assert!(fitted.capacity.inline_bytes.is_some() && fitted.capacity.objects > 200_000_000, "{fitted:?}");
@@ -66,54 +79,61 @@ fn a_fitted_blueprint_uses_all_disks_and_cores() {
 }
 
 #[test]
-fn a_fitted_blueprint_uses_all_hosts_that_add_space() {
-    let all = [hosts(2, 4 * GIB, 50 * GIB, (0, 0, false)), dense(), dense(), dense()].concat();
-    let nine = propose("fit", &all, None).expect("nine");
-    let three = propose("fit", &all, Some(1)).expect("three");
-    assert_eq!((nine.nodes(), three.nodes(), nine.capacity.bytes / three.capacity.bytes), (9, 3, 3));
-    assert!(propose("fit", &all, Some(5)).is_err_and(|why| why.contains("az-a has only 4 free hosts")));
+fn fitted_blueprint_uses_all_hosts_that_add_space() {
+    let all_hosts = [hosts(2, 4 * GIB, 50 * GIB, (0, 0, false)), dense_hosts(), dense_hosts(), dense_hosts()].concat();
+    let nine_nodes = propose("fit", &all_hosts, None).expect("nine");
+    let three_nodes = propose("fit", &all_hosts, Some(1)).expect("three");
+    assert_eq!(
+        (nine_nodes.node_count(), three_nodes.node_count(), nine_nodes.capacity.bytes / three_nodes.capacity.bytes),
+        (9, 3, 3)
+    );
+    assert!(propose("fit", &all_hosts, Some(5)).is_err_and(|reason| reason.contains("az-a has only 4 free hosts")));
 }
 
 #[test]
-fn hosts_of_an_older_build_get_a_blueprint_that_they_can_read() {
-    let mut hosts = dense();
-    let newer = propose("fit", &hosts, None).expect("feasible");
+fn blueprint_for_hosts_with_older_build_uses_no_newer_keys() {
+    let mut hosts = dense_hosts();
+    let newer_blueprint = propose("fit", &hosts, None).expect("feasible");
     hosts[0].report.as_mut().expect("online").disks.clear();
-    assert!(!propose("fit", &hosts, None).expect("feasible").has_newer_keys());
-    assert!(lack(&hosts[0], &newer).is_some_and(|why| why.contains("older build")));
+    assert!(!propose("fit", &hosts, None).expect("feasible").requires_directory_format_12());
+    assert!(host_shortfall(&hosts[0], &newer_blueprint).is_some_and(|reason| reason.contains("older build")));
 }
 
 #[test]
-fn a_host_that_lacks_the_disks_of_the_blueprint_is_not_chosen() {
+fn host_without_required_disks_or_memory_is_not_chosen() {
     let blueprint = Blueprint::parse(built_in("dense").expect("built in")).expect("valid");
-    assert_eq!(lack(&dense()[0], &blueprint), None);
-    for (memory, first, count, bytes, reason) in [
+    assert_eq!(host_shortfall(&dense_hosts()[0], &blueprint), None);
+    for (memory, first_disk_bytes, count, bytes, reason) in [
         (125 * GIB, 2 * TIB, 11, 30 * TIB, "has 11 data disks, but a node of blueprint dense needs 12"),
         (125 * GIB, 90 * TIB, 12, 16 * TIB, "has 192.0 TiB free, but"),
         (125 * GIB, TIB, 12, 18 * TIB, "has 1.0 TiB free for the index, but"),
         (32 * GIB, 2 * TIB, 12, 18 * TIB, "has 32.0 GiB of memory, but"),
     ] {
-        let why = lack(&hosts(32, memory, first, (count, bytes, true))[0], &blueprint).expect(reason);
-        assert!(why.contains(reason), "{why}");
+        let actual_reason =
+            host_shortfall(&hosts(32, memory, first_disk_bytes, (count, bytes, true))[0], &blueprint).expect(reason);
+        assert!(actual_reason.contains(reason), "{actual_reason}");
     }
 }
 
 #[test]
-fn a_coded_blueprint_holds_more_and_needs_enough_disks_of_similar_size() {
-    let coded = |hosts: &[Host]| propose_with("fit", hosts, None, Some(Scheme::FivePlusFour));
+fn coded_blueprint_holds_more_and_needs_disks_of_similar_size() {
+    let propose_coded = |hosts: &[Host]| propose_with("fit", hosts, None, Some(Scheme::FivePlusFour));
     let mut three_disks = hosts(8, 32 * GIB, 4 * TIB, (2, 4 * TIB, false));
-    for hosts in [&dense(), &three_disks] {
-        let fitted = coded(hosts).expect("feasible");
+    for hosts in [&dense_hosts(), &three_disks] {
+        let fitted = propose_coded(hosts).expect("feasible");
         let replicated = propose("fit", hosts, None).expect("feasible");
         assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
-        assert_eq!(lack(&hosts[0], &fitted), None);
+        assert_eq!(host_shortfall(&hosts[0], &fitted), None);
         assert!(fitted.capacity.bytes > replicated.capacity.bytes / 10 * 14, "{fitted:?}");
     }
-    let two_disks = hosts(8, 32 * GIB, TIB, (1, TIB, false));
-    assert!(coded(&two_disks).is_err_and(|why| why.contains("each shard needs its own disk")));
 
-    let fitted = coded(&three_disks).expect("feasible");
+    let two_disks = hosts(8, 32 * GIB, TIB, (1, TIB, false));
+    assert!(propose_coded(&two_disks).is_err_and(|reason| reason.contains("each shard needs its own disk")));
+
+    let fitted = propose_coded(&three_disks).expect("feasible");
     let disks = &mut three_disks[0].report.as_mut().expect("online").disks;
     (disks[1].free_bytes, disks[2].free_bytes) = (TIB, 7 * TIB);
-    assert!(lack(&three_disks[0], &fitted).is_some_and(|why| why.contains("can hold 3.0 TiB of shards")));
+    assert!(
+        host_shortfall(&three_disks[0], &fitted).is_some_and(|reason| reason.contains("can hold 3.0 TiB of shards"))
+    );
 }

@@ -1,14 +1,14 @@
-//! Compares the directory with the contents of a cell. Pure.
+//! Compares the directory with the accounts, keys and buckets that a cell contains (its *holdings*). Performs no I/O.
 //!
-//! The fleet keeps running during the comparison, so the directory is read both before and after the cell. A record that is missing from only one of
-//! the two reads was created or deleted in between, and is ignored.
+//! The fleet keeps running during the comparison, so the directory is read both before and after the cell. A record
+//! that is missing from only one of the two reads was created or deleted in between, and is ignored.
 
 use crate::{
     directory::{
-        command::recovery::{AdoptedAccount, AdoptedBucket, adopted},
+        command::recovery::{AdoptedAccount, AdoptedBucket, to_adopted_account},
         read,
-        record::{Account, KeyState, moves::Phase},
-        rules::account::{is_settled, unique_email},
+        record::{Account, KeyState, moves::StandbyPhase},
+        rules::account::{is_settled, normalize_email},
     },
     limits::CONFLICTS_MAX,
     transfers::moves,
@@ -19,21 +19,21 @@ use bulkhead_model::{
         cell::{HeldAccount, HeldBucket},
         control_plane::AccountState,
     },
-    holdings::{Adder, HoldingsSum},
+    holdings::{HoldingsHasher, HoldingsSum},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_raft_store::{Reader, StoreError};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// What the directory has recorded about one cell, apart from what is being created or deleted.
+/// The directory's keys and buckets for one cell, except those that are being created or deleted.
 #[derive(Debug, Default)]
-pub struct Recorded {
+pub struct DirectoryRecords {
     keys: Vec<(AccountId, AccessKeyId)>,
     buckets: Vec<(AccountId, String, ClaimId)>,
 }
 
-/// What one cell holds.
+/// The accounts and buckets that one cell holds.
 #[derive(Debug, Default)]
-pub struct Held {
+pub struct CellHoldings {
     pub accounts: Vec<HeldAccount>,
     pub buckets: Vec<HeldBucket>,
 }
@@ -44,264 +44,306 @@ pub struct Differences {
     /// Accounts that are missing or out of date in the directory.
     pub accounts: Vec<AdoptedAccount>,
     pub buckets: Vec<AdoptedBucket>,
-    /// Accounts whose deletion or purge has failed since the directory's state.
+    /// Accounts that the directory shows as being deleted or purged, but whose deletion failed or was cancelled after
+    /// the directory's state was saved.
     pub undeleted: Vec<AccountId>,
     /// Keys and buckets that the cell no longer has.
-    pub gone: Gone,
-    /// What two accounts or two cells claim.
+    pub removed: RemovedRecords,
+    /// Descriptions of the records that two accounts or two cells claim.
     pub conflicts: Vec<String>,
 }
 
-/// Keys and bucket names that an account no longer has, according to the cell that serves it. [`super::residence`] decides about missing accounts.
+/// Keys and bucket names that an account no longer has, according to the cell that serves it. Missing accounts are
+/// handled by [`super::ownership`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Gone {
+pub struct RemovedRecords {
     pub keys: Vec<AccessKeyId>,
     pub buckets: Vec<(String, ClaimId)>,
 }
 
-impl Gone {
+impl RemovedRecords {
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.buckets.is_empty()
     }
 }
 
 impl Differences {
-    /// Whether the cell holds something that the directory should have.
-    pub fn lacks_any(&self) -> bool {
+    /// Whether the cell holds records that are missing from the directory.
+    pub fn has_missing_records(&self) -> bool {
         !self.accounts.is_empty() || !self.buckets.is_empty() || !self.undeleted.is_empty()
     }
 }
 
-/// Counts and digest of what the directory has for each cell, to be compared with the cell's own.
-pub fn sums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreError> {
-    let (mut adders, mut homes): (BTreeMap<CellId, Adder>, HashMap<AccountId, CellId>) = Default::default();
-    read::each_account(view, |id, account| {
-        let adder = adders.entry(account.cell.clone()).or_default();
-        adder.account(id, account.epoch, account.limits_version, account.settings_version);
-        homes.insert(id, account.cell);
+/// Computes the counts and the digest of the directory's records for each cell, to be compared with the cell's own.
+pub fn checksums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreError> {
+    let (mut hashers, mut cell_by_account): (BTreeMap<CellId, HoldingsHasher>, HashMap<AccountId, CellId>) =
+        Default::default();
+    read::for_each_account(view, |id, account| {
+        let hasher = hashers.entry(account.cell.clone()).or_default();
+        hasher.add_account(id, account.epoch, account.limits_version, account.settings_version);
+        cell_by_account.insert(id, account.cell);
     })?;
-    crate::recovery::read::each_key(view, |key, record| {
-        if let Some(adder) = homes.get(&record.account).and_then(|cell| adders.get_mut(cell)) {
-            adder.key(&key, record.account);
+
+    crate::recovery::read::for_each_key(view, |key, record| {
+        if let Some(hasher) = cell_by_account.get(&record.account).and_then(|cell| hashers.get_mut(cell)) {
+            hasher.add_key(&key, record.account);
         }
     })?;
-    read::each_bucket(view, |name, bucket| {
-        if let Some(adder) = homes.get(&bucket.account).and_then(|cell| adders.get_mut(cell)) {
-            adder.bucket(&name, bucket.account, bucket.claim);
+
+    read::for_each_bucket(view, |name, bucket| {
+        if let Some(hasher) = cell_by_account.get(&bucket.account).and_then(|cell| hashers.get_mut(cell)) {
+            hasher.add_bucket(&name, bucket.account, bucket.claim);
         }
     })?;
-    Ok(adders.into_iter().map(|(cell, adder)| (cell, adder.sum())).collect())
+
+    Ok(hashers.into_iter().map(|(cell, hasher)| (cell, hasher.finish())).collect())
 }
 
-/// Reads the directory's records for the cells in `held`. Omits accounts that are moving or are in another cell, so that they are not mistaken for
-/// deleted.
-pub fn recorded(view: &dyn Reader, held: &BTreeMap<CellId, Held>) -> Result<BTreeMap<CellId, Recorded>, StoreError> {
-    let mut all: BTreeMap<CellId, Recorded> = held.keys().map(|cell| (cell.clone(), Recorded::default())).collect();
-    let mut moved: BTreeSet<AccountId> =
+/// Reads the directory's records for the cells in `holdings_by_cell`. Omits accounts that are moving or are in another
+/// cell, so that they are not mistaken for deleted accounts.
+pub fn read_directory_records(
+    view: &dyn Reader,
+    holdings_by_cell: &BTreeMap<CellId, CellHoldings>,
+) -> Result<BTreeMap<CellId, DirectoryRecords>, StoreError> {
+    let mut records: BTreeMap<CellId, DirectoryRecords> =
+        holdings_by_cell.keys().map(|cell| (cell.clone(), DirectoryRecords::default())).collect();
+    let mut moved_accounts: BTreeSet<AccountId> =
         moves::read::all_running(view)?.into_iter().map(|(account, _)| account).collect();
-    for (cell, account) in held.iter().flat_map(|(cell, held)| held.accounts.iter().map(move |one| (cell, one))) {
-        if read::account(view, account.account)?.is_some_and(|known| known.cell != *cell && known.epoch < account.epoch)
+    for (cell, account) in holdings_by_cell
+        .iter()
+        .flat_map(|(cell, cell_holdings)| cell_holdings.accounts.iter().map(move |account| (cell, account)))
+    {
+        if read::account(view, account.account)?
+            .is_some_and(|record| record.cell != *cell && record.epoch < account.epoch)
         {
-            moved.insert(account.account);
+            moved_accounts.insert(account.account);
         }
     }
-    let mut homes: HashMap<AccountId, CellId> = HashMap::new();
-    read::each_account(view, |id, Account { cell, state, .. }| {
-        if all.contains_key(&cell) && is_settled(state) && !moved.contains(&id) {
-            homes.insert(id, cell);
+
+    let mut cell_by_account: HashMap<AccountId, CellId> = HashMap::new();
+    read::for_each_account(view, |id, Account { cell, state, .. }| {
+        if records.contains_key(&cell) && is_settled(state) && !moved_accounts.contains(&id) {
+            cell_by_account.insert(id, cell);
         }
     })?;
-    crate::recovery::read::each_key(view, |key, record| {
-        let home = homes.get(&record.account).filter(|_| record.state == KeyState::Active);
-        if let Some(recorded) = home.and_then(|cell| all.get_mut(cell)) {
-            recorded.keys.push((record.account, key));
+
+    crate::recovery::read::for_each_key(view, |key, record| {
+        let owning_cell = cell_by_account.get(&record.account).filter(|_| record.state == KeyState::Active);
+        if let Some(directory_records) = owning_cell.and_then(|cell| records.get_mut(cell)) {
+            directory_records.keys.push((record.account, key));
         }
     })?;
-    read::each_bucket(view, |name, bucket| {
-        let home = homes.get(&bucket.account).filter(|_| bucket.committed);
-        if let Some(recorded) = home.and_then(|cell| all.get_mut(cell)) {
-            recorded.buckets.push((bucket.account, name, bucket.claim));
+
+    read::for_each_bucket(view, |name, bucket| {
+        let owning_cell = cell_by_account.get(&bucket.account).filter(|_| bucket.committed);
+        if let Some(directory_records) = owning_cell.and_then(|cell| records.get_mut(cell)) {
+            directory_records.buckets.push((bucket.account, name, bucket.claim));
         }
     })?;
-    Ok(all)
+
+    Ok(records)
 }
 
-/// The differences from one cell, which was read between the two states of the directory. `recorded` is from the first of them.
+/// Returns the differences from one cell, which was read between the directory states `view_before` and `view_after`.
+/// `directory_records` was read from `view_before`.
 pub fn differences(
     cell: &CellId,
-    held: &Held,
-    recorded: &Recorded,
-    before: &dyn Reader,
-    after: &dyn Reader,
+    cell_holdings: &CellHoldings,
+    directory_records: &DirectoryRecords,
+    view_before: &dyn Reader,
+    view_after: &dyn Reader,
 ) -> Result<Differences, StoreError> {
-    let mut found = Differences::default();
-    let mut left = BTreeSet::new();
-    for account in &held.accounts {
-        if is_superseded(cell, account, after, &mut found.conflicts)? {
-            left.insert(account.account);
+    let mut differences = Differences::default();
+    let mut superseded_accounts = BTreeSet::new();
+    for account in &cell_holdings.accounts {
+        if is_superseded(cell, account, view_after, &mut differences.conflicts)? {
+            superseded_accounts.insert(account.account);
         } else {
-            compare_account(cell, account, before, after, &mut found)?;
+            compare_account(cell, account, view_before, view_after, &mut differences)?;
         }
     }
-    for bucket in held.buckets.iter().filter(|bucket| !left.contains(&bucket.account)) {
-        compare_bucket(cell, bucket, before, after, &mut found)?;
+
+    for bucket in cell_holdings.buckets.iter().filter(|bucket| !superseded_accounts.contains(&bucket.account)) {
+        compare_bucket(cell, bucket, view_before, view_after, &mut differences)?;
     }
-    found.conflicts.truncate(CONFLICTS_MAX);
-    let Gone { keys, buckets } = gone(held, recorded, after)?;
-    found.gone.keys = keys;
-    found.gone.buckets.extend(buckets);
-    Ok(found)
+
+    differences.conflicts.truncate(CONFLICTS_MAX);
+    let RemovedRecords { keys, buckets } = find_removed(cell_holdings, directory_records, view_after)?;
+    differences.removed.keys = keys;
+    differences.removed.buckets.extend(buckets);
+    Ok(differences)
 }
 
-/// Whether the cell has not heard yet that it has lost the account: by a move, or by a failover after which the account may have been deleted.
+/// Returns whether the cell's record of an account is outdated. This is the case if the account has moved or failed
+/// over to another cell, or was deleted afterwards, and this cell has not been told yet.
 fn is_superseded(
     cell: &CellId,
-    held: &HeldAccount,
+    cell_account: &HeldAccount,
     view: &dyn Reader,
     conflicts: &mut Vec<String>,
 ) -> Result<bool, StoreError> {
-    let id = held.account;
-    if let Some((home, epoch)) = home(view, id)? {
-        return Ok(home != *cell && epoch > held.epoch);
+    let id = cell_account.account;
+    if let Some((assigned_cell, epoch)) = assignment(view, id)? {
+        return Ok(assigned_cell != *cell && epoch > cell_account.epoch);
     }
-    if read::tombstones::account(view, id)?.is_some_and(|tombstone| tombstone.epoch >= held.epoch) {
+    if read::tombstones::account(view, id)?.is_some_and(|tombstone| tombstone.epoch >= cell_account.epoch) {
         return Ok(true);
     }
-    // An account that was deleted before format 12 has no tombstone.
-    let is_deposed = read::moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed));
-    if is_deposed && read::written_off(view, id)?.is_none() {
-        conflicts.push(without_home(id, cell));
+
+    // An account that was deleted before format 12 has no tombstone. If the directory records that the cell lost the
+    // account in a failover, do not import it, and report a conflict instead.
+    let is_deposed = read::moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(StandbyPhase::Deposed));
+    if is_deposed && read::written_off_account(view, id)?.is_none() {
+        conflicts.push(unserved_account_message(id, cell));
         return Ok(true);
     }
     Ok(false)
 }
 
-/// Reports data of an account that no cell serves.
-pub fn without_home(account: AccountId, cell: &CellId) -> String {
+/// Returns the conflict message for an account of which a cell has a copy although no cell serves it.
+pub fn unserved_account_message(account: AccountId, cell: &CellId) -> String {
     format!(
-        "account {account}: cell {cell} has a copy, but no cell serves the account and its deletion is not recorded, so the copy is kept"
+        "account {account}: cell {cell} has a copy, but no cell serves the account and its deletion is not recorded, \
+         so the copy is kept"
     )
 }
 
 fn compare_account(
     cell: &CellId,
-    held: &HeldAccount,
-    before: &dyn Reader,
-    after: &dyn Reader,
-    found: &mut Differences,
+    cell_account: &HeldAccount,
+    view_before: &dyn Reader,
+    view_after: &dyn Reader,
+    differences: &mut Differences,
 ) -> Result<(), StoreError> {
-    let id = held.account;
-    let mut keys = Vec::new();
-    for key in &held.keys {
-        match read::key(after, key)? {
-            Some(known) if known.account != id => {
-                let other = known.account;
-                found.conflicts.push(format!(
-                    "access key {key} is claimed by both account {other} and account {id} in cell {cell}"
+    let id = cell_account.account;
+    let mut missing_keys = Vec::new();
+    for key in &cell_account.keys {
+        match read::key(view_after, key)? {
+            Some(record) if record.account != id => {
+                let other_account = record.account;
+                differences.conflicts.push(format!(
+                    "access key {key} is claimed by both account {other_account} and account {id} in cell {cell}"
                 ));
             }
             Some(_) => {}
-            None if read::key(before, key)?.is_none() => keys.push(key.clone()),
+            None if read::key(view_before, key)?.is_none() => missing_keys.push(key.clone()),
             None => {}
         }
     }
-    let Some(known) = read::account(after, id)? else {
-        if read::account(before, id)?.is_some() {
+
+    let Some(record) = read::account(view_after, id)? else {
+        if read::account(view_before, id)?.is_some() {
             return Ok(());
         }
-        match read::email(after, &unique_email(&held.email))?.filter(|holder| *holder != id) {
-            Some(other) => found.conflicts.push(format!(
-                "e-mail address {} is claimed by both account {other} and account {id} in cell {cell}; the second account was not recovered",
-                held.email
+
+        match read::email(view_after, &normalize_email(&cell_account.email))?.filter(|owner| *owner != id) {
+            Some(other_account) => differences.conflicts.push(format!(
+                "e-mail address {} is claimed by both account {other_account} and account {id} in cell {cell}; the \
+                 second account was not recovered",
+                cell_account.email
             )),
-            None => found.accounts.push(adopted(held, keys)),
+            None => differences.accounts.push(to_adopted_account(cell_account, missing_keys)),
         }
+
         return Ok(());
     };
-    let is_later = home(after, id)?.is_some_and(|(_, epoch)| held.epoch > epoch);
-    if known.cell != *cell && !is_later {
-        found
+
+    let has_newer_epoch = assignment(view_after, id)?.is_some_and(|(_, epoch)| cell_account.epoch > epoch);
+    if record.cell != *cell && !has_newer_epoch {
+        differences
             .conflicts
-            .push(format!("account {id} is assigned to cell {}, but also exists in cell {cell}", known.cell));
+            .push(format!("account {id} is assigned to cell {}, but also exists in cell {cell}", record.cell));
         return Ok(());
     }
-    let is_newer =
-        held.limits_version > known.limits_version || held.settings_version > known.settings_version || is_later;
-    if is_settled(known.state) && (is_newer || !keys.is_empty()) {
-        found.accounts.push(adopted(held, keys));
+
+    let is_newer = cell_account.limits_version > record.limits_version
+        || cell_account.settings_version > record.settings_version
+        || has_newer_epoch;
+    if is_settled(record.state) && (is_newer || !missing_keys.is_empty()) {
+        differences.accounts.push(to_adopted_account(cell_account, missing_keys));
     }
-    let is_being_deleted = matches!(known.state, AccountState::Purging | AccountState::Deleting);
-    if is_being_deleted && held.epoch == known.epoch && held.settings_version > known.settings_version {
-        found.undeleted.push(id);
+
+    let is_being_deleted = matches!(record.state, AccountState::Purging | AccountState::Deleting);
+    if is_being_deleted && cell_account.epoch == record.epoch && cell_account.settings_version > record.settings_version
+    {
+        differences.undeleted.push(id);
     }
     Ok(())
 }
 
-/// The cell and the epoch that the directory has decided for an account, even if routers do not know them yet.
-fn home(view: &dyn Reader, account: AccountId) -> Result<Option<(CellId, Epoch)>, StoreError> {
-    if let Some(record) = read::moves::running(view, account)? {
-        let (cell, epoch) = record.state.home();
+/// Returns the cell and the epoch that the directory has assigned to an account, even if routers do not know them yet.
+fn assignment(view: &dyn Reader, account: AccountId) -> Result<Option<(CellId, Epoch)>, StoreError> {
+    if let Some(record) = read::moves::running_move(view, account)? {
+        let (cell, epoch) = record.state.current_owner();
         return Ok(Some((cell.clone(), epoch)));
     }
-    Ok(read::account(view, account)?.map(|known| (known.cell, known.epoch)))
+    Ok(read::account(view, account)?.map(|record| (record.cell, record.epoch)))
 }
 
 fn compare_bucket(
     cell: &CellId,
-    held: &HeldBucket,
-    before: &dyn Reader,
-    after: &dyn Reader,
-    found: &mut Differences,
+    cell_bucket: &HeldBucket,
+    view_before: &dyn Reader,
+    view_after: &dyn Reader,
+    differences: &mut Differences,
 ) -> Result<(), StoreError> {
-    let HeldBucket { bucket, account, claim } = held;
-    match read::bucket(after, bucket)? {
-        // The name has changed owners since the directory's state. If the earlier owner still has the bucket, the
-        // comparison with its cell reports the conflict.
-        Some(known)
-            if known.account != *account
-                && known.claim < *claim
-                && read::account(after, *account)?.is_some()
-                && read::bucket(before, bucket)?.is_some_and(|earlier| earlier.claim == known.claim) =>
+    let HeldBucket { bucket, account, claim } = cell_bucket;
+    match read::bucket(view_after, bucket)? {
+        // The name has changed owners since the directory's state was saved. If the earlier owner still has the bucket,
+        // the comparison with its cell reports the conflict.
+        Some(record)
+            if record.account != *account
+                && record.claim < *claim
+                && read::account(view_after, *account)?.is_some()
+                && read::bucket(view_before, bucket)?.is_some_and(|earlier| earlier.claim == record.claim) =>
         {
-            found.gone.buckets.push((bucket.clone(), known.claim));
-            found.buckets.push(adopted_bucket(held));
+            differences.removed.buckets.push((bucket.clone(), record.claim));
+            differences.buckets.push(adopted_bucket(cell_bucket));
         }
-        Some(known) if known.account != *account => {
-            let other = known.account;
-            found.conflicts.push(format!(
-                "bucket {bucket} is claimed by both account {other} and account {account} in cell {cell}"
+        Some(record) if record.account != *account => {
+            let other_account = record.account;
+            differences.conflicts.push(format!(
+                "bucket {bucket} is claimed by both account {other_account} and account {account} in cell {cell}"
             ));
         }
-        Some(known) if known.claim >= *claim => {}
-        // The name was released and claimed again, which the directory has forgotten.
-        Some(_) => found.buckets.push(adopted_bucket(held)),
-        None if read::bucket(before, bucket)?.is_none() => found.buckets.push(adopted_bucket(held)),
+        Some(record) if record.claim >= *claim => {}
+        // The name was released and claimed again, but the directory has lost that change.
+        Some(_) => differences.buckets.push(adopted_bucket(cell_bucket)),
+        None if read::bucket(view_before, bucket)?.is_none() => differences.buckets.push(adopted_bucket(cell_bucket)),
         None => {}
     }
+
     Ok(())
 }
 
-fn adopted_bucket(held: &HeldBucket) -> AdoptedBucket {
-    AdoptedBucket { bucket: held.bucket.clone(), account: held.account, claim: held.claim }
+fn adopted_bucket(cell_bucket: &HeldBucket) -> AdoptedBucket {
+    AdoptedBucket { bucket: cell_bucket.bucket.clone(), account: cell_bucket.account, claim: cell_bucket.claim }
 }
 
-fn gone(held: &Held, recorded: &Recorded, after: &dyn Reader) -> Result<Gone, StoreError> {
-    let accounts: BTreeSet<AccountId> = held.accounts.iter().map(|held| held.account).collect();
-    let keys: BTreeSet<&AccessKeyId> = held.accounts.iter().flat_map(|held| &held.keys).collect();
-    let buckets: BTreeSet<&str> = held.buckets.iter().map(|held| held.bucket.as_str()).collect();
-    let mut gone = Gone::default();
-    for (_, key) in recorded.keys.iter().filter(|(of, key)| accounts.contains(of) && !keys.contains(key)) {
-        if read::key(after, key)?.is_some_and(|known| known.state == KeyState::Active) {
-            gone.keys.push(key.clone());
+fn find_removed(
+    cell_holdings: &CellHoldings,
+    directory_records: &DirectoryRecords,
+    view_after: &dyn Reader,
+) -> Result<RemovedRecords, StoreError> {
+    let accounts: BTreeSet<AccountId> = cell_holdings.accounts.iter().map(|account| account.account).collect();
+    let keys: BTreeSet<&AccessKeyId> = cell_holdings.accounts.iter().flat_map(|account| &account.keys).collect();
+    let buckets: BTreeSet<&str> = cell_holdings.buckets.iter().map(|bucket| bucket.bucket.as_str()).collect();
+    let mut removed = RemovedRecords::default();
+    for (_, key) in directory_records.keys.iter().filter(|(owner, key)| accounts.contains(owner) && !keys.contains(key))
+    {
+        if read::key(view_after, key)?.is_some_and(|record| record.state == KeyState::Active) {
+            removed.keys.push(key.clone());
         }
     }
-    for (of, name, claim) in &recorded.buckets {
-        let is_missing = accounts.contains(of) && !buckets.contains(name.as_str());
-        if is_missing && read::bucket(after, name)?.is_some_and(|known| known.claim == *claim) {
-            gone.buckets.push((name.clone(), *claim));
+
+    for (owner, name, claim) in &directory_records.buckets {
+        let is_missing = accounts.contains(owner) && !buckets.contains(name.as_str());
+        if is_missing && read::bucket(view_after, name)?.is_some_and(|record| record.claim == *claim) {
+            removed.buckets.push((name.clone(), *claim));
         }
     }
-    Ok(gone)
+
+    Ok(removed)
 }
 
 #[cfg(test)]

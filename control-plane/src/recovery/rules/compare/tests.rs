@@ -7,11 +7,11 @@ use crate::{
 };
 use bulkhead_model::{
     Epoch,
-    api::control_plane::{Figures, Quota},
-    tombstone::{Deleted, Tombstone},
+    api::control_plane::{Quota, Stats},
+    tombstone::{DeletedResource, Tombstone},
 };
 
-pub(crate) fn held(n: u64) -> HeldAccount {
+pub(crate) fn held_account(n: u64) -> HeldAccount {
     HeldAccount {
         account: account(n),
         display_name: format!("Account {n}"),
@@ -21,7 +21,7 @@ pub(crate) fn held(n: u64) -> HeldAccount {
         limits: Default::default(),
         limits_version: 0,
         quota: Quota::default(),
-        reserved: Figures::default(),
+        reserved: Stats::default(),
         suspended: false,
         disabled_keys: Vec::new(),
         settings_version: 0,
@@ -32,45 +32,47 @@ fn bucket(name: &str, n: u64, claim: u64) -> HeldBucket {
     HeldBucket { bucket: name.into(), account: account(n), claim: ClaimId(claim) }
 }
 
-fn compared(before: &Fleet, held: &Held, after: &Fleet) -> Differences {
+fn compare_with(before: &Fleet, cell_holdings: &CellHoldings, after: &Fleet) -> Differences {
     let c1 = cell("c1");
-    let recorded = recorded(&before.store, &[(c1.clone(), Held::default())].into()).expect("readable");
-    differences(&c1, held, &recorded[&c1], &before.store, &after.store).expect("readable")
+    let records =
+        read_directory_records(&before.store, &[(c1.clone(), CellHoldings::default())].into()).expect("readable");
+    differences(&c1, cell_holdings, &records[&c1], &before.store, &after.store).expect("readable")
 }
 
 fn fleet() -> Fleet {
     Fleet::with_cells(&["c1", "c2"], 10).with_account(1)
 }
 
-fn claim(fleet: &mut Fleet, name: &str) {
+fn claim_bucket(fleet: &mut Fleet, name: &str) {
     let buckets = vec![crate::directory::command::recovery::AdoptedBucket {
         bucket: name.into(),
         account: account(1),
         claim: ClaimId(5),
     }];
-    fleet.ok(Command::Recover(RecoveryStep::AdoptBuckets { buckets }));
+    fleet.apply_ok(Command::Recover(RecoveryStep::AdoptBuckets { buckets }));
 }
 
 #[test]
-fn a_directory_that_agrees_has_the_same_sum_and_no_differences() {
+fn matching_directory_has_same_checksum_and_no_differences() {
     let mut fleet = fleet();
-    claim(&mut fleet, "a");
-    let held = Held { accounts: vec![held(1)], buckets: vec![bucket("a", 1, 5)] };
-    let mut adder = Adder::default();
-    adder.account(account(1), Epoch(1), 0, 0);
-    adder.key(&key(1), account(1));
-    adder.bucket("a", account(1), ClaimId(5));
-    assert!(sums(&fleet.store).expect("readable")[&cell("c1")].agrees(&adder.sum()));
-    assert_eq!(compared(&fleet, &held, &fleet), Differences::default());
+    claim_bucket(&mut fleet, "a");
+    let cell_holdings = CellHoldings { accounts: vec![held_account(1)], buckets: vec![bucket("a", 1, 5)] };
+    let mut hasher = HoldingsHasher::default();
+    hasher.add_account(account(1), Epoch(1), 0, 0);
+    hasher.add_key(&key(1), account(1));
+    hasher.add_bucket("a", account(1), ClaimId(5));
+    assert!(checksums(&fleet.store).expect("readable")[&cell("c1")].matches(&hasher.finish()));
+    assert_eq!(compare_with(&fleet, &cell_holdings, &fleet), Differences::default());
 }
 
 #[test]
 fn deletion_is_cancelled_if_the_cell_has_later_settings() {
     let mut fleet = fleet();
-    fleet.ok(Command::BeginDeleteAccount { account: account(1) });
+    fleet.apply_ok(Command::BeginDeleteAccount { account: account(1) });
     let undeleted = |settings_version| {
-        let held = Held { accounts: vec![HeldAccount { settings_version, ..held(1) }], buckets: Vec::new() };
-        compared(&fleet, &held, &fleet).undeleted
+        let cell_holdings =
+            CellHoldings { accounts: vec![HeldAccount { settings_version, ..held_account(1) }], buckets: Vec::new() };
+        compare_with(&fleet, &cell_holdings, &fleet).undeleted
     };
 
     assert_eq!(undeleted(0), []);
@@ -78,63 +80,79 @@ fn deletion_is_cancelled_if_the_cell_has_later_settings() {
 }
 
 #[test]
-fn what_only_the_cell_has_is_found_and_what_it_has_lost_too() {
+fn records_added_and_removed_in_cell_are_found() {
     let mut fleet = fleet();
-    claim(&mut fleet, "gone");
-    claim(&mut fleet, "again");
-    let second = HeldAccount { keys: vec![key(2), key(3)], ..held(2) };
-    let first = HeldAccount { keys: Vec::new(), ..held(1) };
-    let held = Held { accounts: vec![first, second], buckets: vec![bucket("again", 1, 9), bucket("new", 2, 7)] };
-    let found = compared(&fleet, &held, &fleet);
+    claim_bucket(&mut fleet, "gone");
+    claim_bucket(&mut fleet, "again");
+
+    let second = HeldAccount { keys: vec![key(2), key(3)], ..held_account(2) };
+    let first = HeldAccount { keys: Vec::new(), ..held_account(1) };
+    let cell_holdings =
+        CellHoldings { accounts: vec![first, second], buckets: vec![bucket("again", 1, 9), bucket("new", 2, 7)] };
+    let differences = compare_with(&fleet, &cell_holdings, &fleet);
     assert_eq!(
-        found.accounts.iter().map(|found| (found.account, found.keys.len())).collect::<Vec<_>>(),
+        differences.accounts.iter().map(|adopted| (adopted.account, adopted.keys.len())).collect::<Vec<_>>(),
         [(account(2), 2)]
     );
-    let names: Vec<_> = found.buckets.iter().map(|found| (found.bucket.as_str(), found.claim.0)).collect();
+
+    let names: Vec<_> = differences.buckets.iter().map(|adopted| (adopted.bucket.as_str(), adopted.claim.0)).collect();
     assert_eq!(names, [("again", 9), ("new", 7)]);
-    assert_eq!(found.gone.buckets, [("gone".to_owned(), ClaimId(5))]);
-    assert_eq!(found.gone.keys, [key(1)]);
-    assert!(found.conflicts.is_empty());
-    assert!(compared(&fleet, &Held::default(), &fleet).gone.is_empty(), "a missing account may be in a silent cell");
+    assert_eq!(differences.removed.buckets, [("gone".to_owned(), ClaimId(5))]);
+    assert_eq!(differences.removed.keys, [key(1)]);
+    assert!(differences.conflicts.is_empty());
+    assert!(
+        compare_with(&fleet, &CellHoldings::default(), &fleet).removed.is_empty(),
+        "a missing account may be in an unreachable cell"
+    );
 }
 
 #[test]
-fn a_cell_that_holds_a_purged_account_does_not_bring_it_back() {
+fn cell_holding_purged_account_does_not_restore_it() {
     let mut fleet = fleet();
-    fleet.ok(DisasterCommand::AddTombstones(vec![Tombstone {
+    fleet.apply_ok(DisasterCommand::AddTombstones(vec![Tombstone {
         account: account(2),
-        what: Deleted::Account,
+        resource: DeletedResource::Account,
         epoch: Epoch(2),
     }]));
-    let at = |epoch| Held {
-        accounts: vec![held(1), HeldAccount { epoch: Epoch(epoch), ..held(2) }],
+
+    let holdings_at = |epoch| CellHoldings {
+        accounts: vec![held_account(1), HeldAccount { epoch: Epoch(epoch), ..held_account(2) }],
         buckets: vec![bucket("erased", 2, 7)],
     };
-    assert_eq!(compared(&fleet, &at(1), &fleet), Differences::default());
-    assert!(compared(&fleet, &at(3), &fleet).lacks_any(), "it was restored from a backup since");
+
+    assert_eq!(compare_with(&fleet, &holdings_at(1), &fleet), Differences::default());
+    assert!(
+        compare_with(&fleet, &holdings_at(3), &fleet).has_missing_records(),
+        "the account was restored from a backup after its purge"
+    );
 }
 
 #[test]
-fn what_comes_and_goes_during_the_comparison_is_no_difference() {
+fn concurrent_creations_and_deletions_are_not_differences() {
     let before = Fleet::with_cells(&["c1"], 10);
     let mut after = Fleet::with_cells(&["c1"], 10).with_account(1);
-    claim(&mut after, "a");
-    let all = || Held { accounts: vec![held(1)], buckets: vec![bucket("a", 1, 5)] };
-    assert_eq!(compared(&before, &all(), &after), Differences::default(), "created meanwhile");
-    assert_eq!(compared(&after, &all(), &before), Differences::default(), "deleted after the cell was read");
-    assert_eq!(compared(&after, &Held::default(), &before), Differences::default(), "deleted before the cell was read");
+    claim_bucket(&mut after, "a");
+
+    let holdings = || CellHoldings { accounts: vec![held_account(1)], buckets: vec![bucket("a", 1, 5)] };
+    assert_eq!(compare_with(&before, &holdings(), &after), Differences::default(), "created meanwhile");
+    assert_eq!(compare_with(&after, &holdings(), &before), Differences::default(), "deleted after the cell was read");
+    assert_eq!(
+        compare_with(&after, &CellHoldings::default(), &before),
+        Differences::default(),
+        "deleted before the cell was read"
+    );
 }
 
 #[test]
-fn what_two_claim_is_listed_and_left_alone() {
+fn conflicting_claims_are_reported_and_not_imported() {
     let mut fleet = fleet();
-    claim(&mut fleet, "a");
-    let other = HeldAccount { email: "a1@EXAMPLE.com".into(), keys: vec![key(1)], ..held(2) };
-    let held = Held { accounts: vec![held(1), other], buckets: vec![bucket("a", 2, 9)] };
-    let found = compared(&fleet, &held, &fleet);
-    assert!(!found.lacks_any(), "{found:?}");
-    assert_eq!(found.conflicts.len(), 3, "{:?}", found.conflicts);
-    for (conflict, what) in found.conflicts.iter().zip(["access key", "e-mail address", "bucket a"]) {
-        assert!(conflict.starts_with(what) && conflict.contains("account 100000000001"), "{conflict}");
+    claim_bucket(&mut fleet, "a");
+    let other = HeldAccount { email: "a1@EXAMPLE.com".into(), keys: vec![key(1)], ..held_account(2) };
+    let cell_holdings = CellHoldings { accounts: vec![held_account(1), other], buckets: vec![bucket("a", 2, 9)] };
+    let differences = compare_with(&fleet, &cell_holdings, &fleet);
+    assert!(!differences.has_missing_records(), "{differences:?}");
+    assert_eq!(differences.conflicts.len(), 3, "{:?}", differences.conflicts);
+    for (conflict, prefix) in differences.conflicts.iter().zip(["access key", "e-mail address", "bucket a"]) {
+        assert!(conflict.starts_with(prefix) && conflict.contains("account 100000000001"), "{conflict}");
     }
 }

@@ -1,4 +1,5 @@
-//! `/v1/damaged-objects`: objects that are damaged on all nodes of a cell. [`crate::transfers::backups::controller::damage`] repairs them.
+//! `/v1/damaged-objects`: objects that are damaged on all nodes of a cell.
+//! [`crate::transfers::backups::controller::damage`] repairs them.
 
 use crate::{cell_client::damage::damaged_objects, context::Context, http::error::Reply};
 use axum::{Json, extract::State};

@@ -1,29 +1,29 @@
-//! Repairs chunks that are damaged on all nodes of a cell, using the account's copies and backups. See [`bulkhead_moves::damage`]. Runs only on the
-//! leader and keeps no durable state.
+//! Repairs chunks that are damaged on all nodes of a cell, using the account's copies and backups. See
+//! [`bulkhead_transfer::damage`]. Runs only on the leader and keeps no durable state.
 //!
 //! Invariant: a chunk is declared unrecoverable only after every source has confirmed that it has no intact copy.
 
-use super::jobs::{access, unavailable};
+use super::jobs::{cell_access, unavailable};
 use crate::{
     context::{Context, controller::Controller},
-    directory::{read, record::gone::Rescue, rules::cell},
+    directory::{read, record::deleted_or_lost::WriteRecoveryState, rules::cell},
     limits::{
         CELL_CALL_DEADLINE,
-        damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN, SEARCH_PAUSE_MAX},
+        damage::{LOST_CHUNKS_POLL_INTERVAL, SEARCH_PAUSE_MAX, SEARCH_REPEAT_INTERVAL},
     },
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{AccountId, CellId, error_text::ErrorCode};
-use bulkhead_moves::{
-    Link,
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_service::jobs::Job;
+use bulkhead_transfer::{
+    CellClient,
     call::Call,
     damage::{DamageCall, LostChunk},
     ticket::Grant,
 };
-use bulkhead_replica::{Reader, StoreError};
-use bulkhead_service::jobs::Job;
 use bulkhead_worker::backups::{
-    archive::{Archive, BackupError, Chain, ChainHandle, Gaps},
+    archive::{Archive, BackupError, Chain, ChainHandle, MissingData},
     task::RepairChunks,
 };
 use futures::{
@@ -37,195 +37,243 @@ use std::{
 use tokio::time::Instant;
 
 /// The controller that repairs damaged objects.
-pub struct RepairObjects {
+pub struct ObjectRepairController {
     cx: Context,
-    searched: Option<(Instant, Option<BackupTarget>)>,
+    last_search: Option<(Instant, Option<BackupTarget>)>,
 }
 
-impl RepairObjects {
+impl ObjectRepairController {
     pub fn new(cx: Context) -> Self {
-        Self { cx, searched: None }
+        Self { cx, last_search: None }
     }
 }
 
-impl Job for RepairObjects {
+impl Job for ObjectRepairController {
     const NAME: &'static str = "damaged objects";
     type Error = BackupError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let began = self.cx.env.clock.now();
-        pass(&self.cx, &mut self.searched).boxed().await?;
-        // A search that keeps failing must not read the backups without a break.
-        Ok((self.cx.env.clock.now() - began).clamp(LOST_CHUNKS_LOOK, SEARCH_PAUSE_MAX))
+        let started_at = self.cx.env.clock.now();
+        repair_all(&self.cx, &mut self.last_search).boxed().await?;
+        // Pause for about as long as the search took, so that a search that keeps failing does not read the backups
+        // continuously.
+        Ok((self.cx.env.clock.now() - started_at).clamp(LOST_CHUNKS_POLL_INTERVAL, SEARCH_PAUSE_MAX))
     }
 }
 
-impl Controller for RepairObjects {
-    const IS_WOKEN: bool = false;
+impl Controller for ObjectRepairController {
+    const WAKES_ON_CHANGE: bool = false;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Loss {
+enum LossCertainty {
     Certain,
-    /// A disk or node that is away may have the chunk, so it is repaired if possible, but never given up.
+    /// An unreachable disk or node may have the chunk, so it is repaired if possible but never declared unrecoverable.
     Possible,
 }
 
-/// `searched` says when, and in which target, unrecoverable chunks were last searched for.
-async fn pass(cx: &Context, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
+/// Repairs the unreadable chunks of all cells. `last_search` records when, and in which target, unrecoverable chunks
+/// were last searched for.
+async fn repair_all(
+    cx: &Context,
+    last_search: &mut Option<(Instant, Option<BackupTarget>)>,
+) -> Result<(), BackupError> {
     let now = cx.env.clock.now();
     let target = read::backups::plan(&cx.directory.local_view())?.target;
-    let is_due = searched.as_ref().is_none_or(|(at, then)| now >= *at + SEARCH_AGAIN || *then != target);
-    let mut work: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (loss, chunk) in unreadable_chunks(cx).await? {
+    let is_due = last_search.as_ref().is_none_or(|(searched_at, searched_target)| {
+        now >= *searched_at + SEARCH_REPEAT_INTERVAL || *searched_target != target
+    });
+    let mut chunks_by_account: BTreeMap<_, Vec<_>> = BTreeMap::new();
+
+    for (certainty, chunk) in unreadable_chunks(cx).await? {
         if is_due || !chunk.object.is_unrecoverable {
-            work.entry((loss, chunk.object.account_id, chunk.object.cell.clone())).or_default().push(chunk);
+            chunks_by_account
+                .entry((certainty, chunk.object.account_id, chunk.object.cell.clone()))
+                .or_default()
+                .push(chunk);
         }
     }
+
     if is_due {
-        *searched = Some((now, target));
+        *last_search = Some((now, target));
     }
-    for ((loss, account, cell), mut chunks) in work {
+
+    for ((certainty, account, cell), mut chunks) in chunks_by_account {
         chunks.sort_by_key(|chunk| chunk.id);
         chunks.dedup_by_key(|chunk| chunk.id);
-        if let Err(error) = repair(cx, account, &cell, loss, chunks).await {
+        if let Err(error) = repair(cx, account, &cell, certainty, chunks).await {
             tracing::warn!(%account, %cell, %error, "the search for intact copies of damaged objects will be retried");
         }
     }
+
     Ok(())
 }
 
-/// Asks only the cells whose summaries do not rule out lost chunks.
-async fn unreadable_chunks(cx: &Context) -> Result<Vec<(Loss, LostChunk)>, BackupError> {
+/// Lists unreadable chunks. Queries only the cells whose summaries do not rule out lost chunks.
+async fn unreadable_chunks(cx: &Context) -> Result<Vec<(LossCertainty, LostChunk)>, BackupError> {
     let cells = cx.directory.local_cells()?;
     let mut calls = Vec::new();
     for (id, record) in cells.iter() {
-        let is_in_service = cell::runs(&record.state) && !cell::is_being_stamped(&record.state);
+        let is_in_service = cell::should_run(&record.state) && !cell::is_being_stamped(&record.state);
         let nodes = if is_in_service {
             cx.watch.report(id).is_none_or(|report| report.has_lost_chunks()).then(|| record.nodes.clone())
         } else {
-            // One damaged object must not keep an account from being copied out of a returned cell.
-            let known = read::written_off_cell(&cx.directory.local_view(), id)?;
-            known.filter(|known| matches!(known.rescue, Rescue::Running(_))).map(|known| known.nodes)
+            // Also check a written-off cell that has come back and is being copied out, so that one damaged object does
+            // not block the recovery of an account.
+            let record = read::written_off_cell(&cx.directory.local_view(), id)?;
+            record
+                .filter(|record| matches!(record.write_recovery, WriteRecoveryState::Running(_)))
+                .map(|record| record.nodes)
         };
+
         calls.extend(nodes.map(|nodes| async move {
             try_join(cx.cells.lost_chunks(id, &nodes), cx.cells.unavailable_chunks(id, &nodes)).await
         }));
     }
+
     let mut chunks = Vec::new();
     for (lost, unavailable) in try_join_all(calls).await? {
-        chunks.extend(lost.into_iter().map(|chunk| (Loss::Certain, chunk)));
-        chunks.extend(unavailable.into_iter().map(|chunk| (Loss::Possible, chunk)));
+        chunks.extend(lost.into_iter().map(|chunk| (LossCertainty::Certain, chunk)));
+        chunks.extend(unavailable.into_iter().map(|chunk| (LossCertainty::Possible, chunk)));
     }
     Ok(chunks)
 }
 
 /// The cells that may have data of an account.
-fn holders(view: &dyn Reader, account: AccountId) -> Result<BTreeSet<CellId>, StoreError> {
+fn cells_with_data(view: &dyn Reader, account: AccountId) -> Result<BTreeSet<CellId>, StoreError> {
     let mut cells: BTreeSet<_> = read::moves::copies(view, account)?.into_iter().map(|(cell, _)| cell).collect();
-    cells.extend(read::account(view, account)?.map(|known| known.cell));
+    cells.extend(read::account(view, account)?.map(|record| record.cell));
     cells.extend(
-        read::moves::running(view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]),
+        read::moves::running_move(view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]),
     );
     Ok(cells)
 }
 
-/// Searches all sources for the lost chunks of one account in one cell, and tells the cell's nodes the result.
+/// Searches all sources for the lost chunks of one account in one cell, and reports the result to the cell's nodes.
 async fn repair(
     cx: &Context,
     account: AccountId,
     cell: &CellId,
-    loss: Loss,
+    certainty: LossCertainty,
     chunks: Vec<LostChunk>,
 ) -> Result<(), BackupError> {
-    let link = cx.cells.paired_link(cell, account, None).await?;
+    let cell_client = cx.cells.paired_client(cell, account, None).await?;
     let (cells, target) = {
         let view = cx.directory.view().await?;
-        (holders(&view, account)?, read::backups::plan(&view)?.target)
+        (cells_with_data(&view, account)?, read::backups::plan(&view)?.target)
     };
-    let mut repair = Repair { cx, link: &link, lost: chunks, repaired: Vec::new() };
-    // One source that does not answer must not keep the others from being asked.
-    let mut searched = Ok(());
-    for other in cells.iter().filter(|other| *other != cell) {
-        if let Some(source) = cx.cells.link(other, account).await? {
-            searched = searched.and(repair.search_cell(&source).await);
+
+    let mut repair = Repair { cx, cell_client: &cell_client, lost_chunks: chunks, repaired_ids: Vec::new() };
+    // An unresponsive source must not prevent the others from being searched.
+    let mut search_result = Ok(());
+    for other_cell in cells.iter().filter(|other_cell| *other_cell != cell) {
+        if let Some(source) = cx.cells.transfer_client(other_cell, account).await? {
+            search_result = search_result.and(repair.search_cell(&source).await);
         }
     }
+
     if let Some(target) = target.filter(|_| repair.can_search()) {
-        let in_backups = async { repair.search_backups(&Archive::open(target, &cx.env).await?).await };
-        searched = searched.and(in_backups.await);
+        let backup_search = async { repair.search_backups(&Archive::open(target, &cx.env).await?).await };
+        search_result = search_result.and(backup_search.await);
     }
-    let Repair { lost, repaired, .. } = repair;
-    let unrecoverable =
-        lost.iter().filter(|_| searched.is_ok() && loss == Loss::Certain).map(|chunk| chunk.id).collect();
-    // A node that misses this still reports the chunk, or finds it lost later.
-    link.call_all::<()>(&Call::Damage(DamageCall::Searched { repaired, unrecoverable }), CELL_CALL_DEADLINE).await;
-    if lost.is_empty() { Ok(()) } else { searched }
+
+    let Repair { lost_chunks: lost, repaired_ids, .. } = repair;
+    let unrecoverable = lost
+        .iter()
+        .filter(|_| search_result.is_ok() && certainty == LossCertainty::Certain)
+        .map(|chunk| chunk.id)
+        .collect();
+
+    // Ignore failures here. A node that misses this call keeps reporting the chunk, or detects its loss later.
+    cell_client
+        .call_all::<()>(
+            &Call::Damage(DamageCall::ReportSearch { repaired: repaired_ids, unrecoverable }),
+            CELL_CALL_DEADLINE,
+        )
+        .await;
+
+    if lost.is_empty() { Ok(()) } else { search_result }
 }
 
 /// The repair of the lost chunks of one account in one cell.
 struct Repair<'r> {
     cx: &'r Context,
-    link: &'r Link,
+    cell_client: &'r CellClient,
     /// The chunks that have not been found yet.
-    lost: Vec<LostChunk>,
-    repaired: Vec<(u128, u32)>,
+    lost_chunks: Vec<LostChunk>,
+    repaired_ids: Vec<(u128, u32)>,
 }
 
 impl Repair<'_> {
     fn can_search(&self) -> bool {
-        self.lost.iter().any(|chunk| chunk.name.is_some())
+        self.lost_chunks.iter().any(|chunk| chunk.name.is_some())
     }
 
-    /// Has a worker search another cell or a chain.
-    async fn search(&mut self, cell: Option<&Link>, chain: Option<ChainHandle>) -> Result<Gaps, BackupError> {
+    /// Has a transfer worker search another cell, or a backup chain, for intact copies of the lost chunks.
+    async fn search(
+        &mut self,
+        cell: Option<&CellClient>,
+        chain: Option<ChainHandle>,
+    ) -> Result<MissingData, BackupError> {
         if !self.can_search() {
-            return Ok(Gaps::new());
+            return Ok(MissingData::new());
         }
-        let source = cell.map(|source| access(source, Grant::ReadDamaged));
-        let accesses = source.into_iter().chain([access(self.link, Grant::RepairDamaged)]).collect();
-        let job = self.cx.dispatcher.job(self.link.account, accesses, RepairChunks { lost: self.lost.clone(), chain });
+
+        let source = cell.map(|source| cell_access(source, Grant::ReadDamaged));
+        let accesses = source.into_iter().chain([cell_access(self.cell_client, Grant::RepairDamaged)]).collect();
+        let job = self.cx.dispatcher.job(
+            self.cell_client.account,
+            accesses,
+            RepairChunks { lost_chunks: self.lost_chunks.clone(), chain },
+        );
+
         let report = job.finish().await.map_err(unavailable)?;
-        self.repaired.extend(self.lost.extract_if(.., |chunk| report.state.contains(&chunk.id)).map(|chunk| chunk.id));
-        report.result.map(|()| report.gaps)
+        self.repaired_ids
+            .extend(self.lost_chunks.extract_if(.., |chunk| report.state.contains(&chunk.id)).map(|chunk| chunk.id));
+        report.result.map(|()| report.missing_data)
     }
 
-    /// Succeeds only if the cell itself confirms that it lacks the remaining chunks. Declaring them unrecoverable allows the deletion of its copy.
-    async fn search_cell(&mut self, source: &Link) -> Result<(), BackupError> {
+    /// Searches another cell for the lost chunks. Succeeds only if that cell itself confirms that it does not have the
+    /// remaining chunks, because declaring them unrecoverable allows its copy of the account to be deleted.
+    async fn search_cell(&mut self, source: &CellClient) -> Result<(), BackupError> {
         self.search(Some(source), None).await?;
-        for chunk in &self.lost {
+        for chunk in &self.lost_chunks {
             let Some(name) = chunk.name.clone() else { continue };
             let is_intact = match source.call_with_code::<bool>(&Call::Damage(DamageCall::Has(name))).await {
-                // No worker can call such an old cell, so the leader has searched it.
+                // An old cell supports neither this call nor worker tickets. The leader has then searched the cell
+                // itself, so the search result can be trusted.
                 Err(failure)
                     if failure.code == ErrorCode::UnknownCall
                         && !self.cx.cells.accepts_tickets(&source.cell).await? =>
                 {
                     false
                 }
-                answer => answer.map_err(|coded| unavailable(coded.failure))?,
+                result => result.map_err(|coded| unavailable(coded.failure))?,
             };
+
             if is_intact {
-                let why = format!("cell {} has an intact chunk that the transfer worker did not copy", source.cell);
-                return Err(BackupError::Unavailable(why));
+                let reason = format!("cell {} has an intact chunk that the transfer worker did not copy", source.cell);
+                return Err(BackupError::Unavailable(reason));
             }
         }
+
         Ok(())
     }
 
-    /// Searches the newest chain first.
+    /// Searches the account's backup chains for the lost chunks, newest chain first.
     async fn search_backups(&mut self, archive: &Archive) -> Result<(), BackupError> {
-        let account = self.link.account;
-        let mut searched = Ok(());
+        let account = self.cell_client.account;
+        let mut search_result = Ok(());
         for (name, _) in archive.chains(account).await?.into_iter().rev() {
             let chain = archive.handle(&Chain::load(archive, account, name).await?);
-            let in_chain = async { archive.confirm(&self.search(None, Some(chain)).await?).await };
-            searched = searched.and(in_chain.await);
+            let chain_search = async { archive.confirm_missing_data(&self.search(None, Some(chain)).await?).await };
+            search_result = search_result.and(chain_search.await);
             if !self.can_search() {
                 return Ok(());
             }
         }
-        searched
+
+        search_result
     }
 }
 
@@ -234,7 +282,7 @@ mod tests {
     use super::*;
     use crate::testing::World;
     use bulkhead_model::api::control_plane::DamagedObject;
-    use bulkhead_moves::{
+    use bulkhead_transfer::{
         call::{self, Chunk, Failure},
         damage::ChunkName,
         response::CodedFailure,
@@ -242,17 +290,17 @@ mod tests {
     };
     use bytes::Bytes;
 
-    /// A cell in which the worker finds nothing.
-    fn answer(call: &Call, has: &Result<bool, Failure>) -> Bytes {
+    /// Simulates a cell in which the worker finds nothing.
+    fn respond(call: &Call, has_chunk: &Result<bool, Failure>) -> Bytes {
         if matches!(call, Call::Damage(DamageCall::Has(_))) {
-            call::encode(has)
+            call::encode(has_chunk)
         } else {
             call::encode(&Ok::<_, Failure>(None::<Chunk>))
         }
     }
 
     #[tokio::test]
-    async fn only_a_cell_itself_can_confirm_that_it_lacks_a_chunk() {
+    async fn only_the_cell_can_confirm_that_a_chunk_is_missing() {
         check_confirmations(None).await;
         check_confirmations(Some(PublicKey([1; 32]))).await;
     }
@@ -262,7 +310,8 @@ mod tests {
         let account_id = AccountId::PROBE;
         let cell = "c1".parse().expect("a label");
         world.cell.lock().public_key = public_key;
-        let link = &world.cx.cells.link(&cell, account_id).await.expect("known").expect("running");
+
+        let cell_client = &world.cx.cells.transfer_client(&cell, account_id).await.expect("known").expect("running");
         let name = ChunkName { bucket: "b".into(), key: "k".into(), blob: String::new(), index: 0, len: 1 };
         let object = DamagedObject {
             account_id,
@@ -273,23 +322,27 @@ mod tests {
             is_unrecoverable: false,
             is_deleted: false,
         };
+
         let lost = vec![LostChunk { id: (1, 0), object, name: Some(name) }];
-        let mut repair = Repair { cx: &world.cx, link, lost, repaired: Vec::new() };
+        let mut repair = Repair { cx: &world.cx, cell_client, lost_chunks: lost, repaired_ids: Vec::new() };
         let mut is_confirmed = async |script: fn(&Call) -> Bytes| {
             world.cell.lock().transfers = Some(script);
-            repair.search_cell(link).await.is_ok()
+            repair.search_cell(cell_client).await.is_ok()
         };
-        assert!(is_confirmed(|call| answer(call, &Ok(false))).await);
-        assert!(!is_confirmed(|call| answer(call, &Ok(true))).await);
-        assert!(!is_confirmed(|call| answer(call, &Err(Failure::Transient("down".into())))).await);
-        let garbled = |call: &Call| {
-            let mut bytes = answer(call, &Ok(false));
+
+        assert!(is_confirmed(|call| respond(call, &Ok(false))).await);
+        assert!(!is_confirmed(|call| respond(call, &Ok(true))).await);
+        assert!(!is_confirmed(|call| respond(call, &Err(Failure::Transient("down".into())))).await);
+
+        let respond_truncated = |call: &Call| {
+            let mut bytes = respond(call, &Ok(false));
             bytes.split_to(if matches!(call, Call::Damage(DamageCall::Has(_))) { 1 } else { bytes.len() })
         };
-        assert!(!is_confirmed(garbled).await);
-        let is_old = public_key.is_none();
-        let unknown = |call: &Call| answer(call, &Err(CodedFailure::unknown_call().into()));
-        assert_eq!(is_confirmed(unknown).await, is_old, "the call is unknown");
-        assert!(!is_confirmed(|call| answer(call, &call::decode(&[]))).await, "the call is malformed");
+
+        assert!(!is_confirmed(respond_truncated).await);
+        let is_old_cell = public_key.is_none();
+        let respond_unknown_call = |call: &Call| respond(call, &Err(CodedFailure::unknown_call().into()));
+        assert_eq!(is_confirmed(respond_unknown_call).await, is_old_cell, "the call is unknown");
+        assert!(!is_confirmed(|call| respond(call, &call::decode(&[]))).await, "the call is malformed");
     }
 }

@@ -6,55 +6,58 @@ use crate::{
     dispatch::{Job, Update},
 };
 use bulkhead_api::BackupPoint;
-use bulkhead_moves::{Link, backup, call::Failure, ticket::Grant};
+use bulkhead_transfer::{CellClient, backup, call::Failure, ticket::Grant};
 use bulkhead_worker::{
     backups::{
-        archive::{Archive, BackupError, ChainHandle, SecretsKey, backup::Source, writer::Account},
+        archive::{Archive, BackupError, ChainHandle, SecretsKey, backup::BackupSource, writer::AccountInfo},
         task::{BackUp, VerifyChain},
     },
     task::Task,
 };
 
-/// The failure of a job is never evidence against a backup.
+/// Maps a job failure to `Unavailable`, because a failed job does not show that the backup is damaged.
 pub(super) fn unavailable(failure: Failure) -> BackupError {
     BackupError::Unavailable(failure.to_string())
 }
 
-pub(super) fn access(link: &Link, grant: Grant) -> Access {
-    Access { cell: link.cell.clone(), account: link.account, grant, peer: None }
+pub(super) fn cell_access(cell_client: &CellClient, grant: Grant) -> Access {
+    Access { cell: cell_client.cell.clone(), account: cell_client.account, grant, peer: None }
 }
 
-/// A job whose task needs the secrets key of a chain.
-pub(super) async fn with_secrets<T: Task>(
+/// Creates a job whose task needs the key that encrypts the secrets in a backup chain. If the cell cannot seal
+/// (encrypt) that key for a worker, the job runs only on the control plane's built-in worker.
+pub(super) async fn job_with_secrets<T: Task>(
     cx: &Context,
     (archive, chain): (&Archive, ChainHandle),
     access: Access,
     task: impl FnOnce(ChainHandle, SecretsKey) -> T,
 ) -> Result<Job<T>, BackupError> {
-    let key = archive.secrets(&chain)?;
-    let sealed = cx.cells.seal_backup_key(&access.cell, access.account, &key).await.map_err(unavailable)?;
+    let key = archive.secrets_key(&chain)?;
+    let sealed_key = cx.cells.seal_backup_key(&access.cell, access.account, &key).await.map_err(unavailable)?;
     let job = |secrets| cx.dispatcher.job(access.account, vec![access], task(chain, secrets));
-    Ok(match sealed {
-        Some(sealed) => job(SecretsKey::Sealed(sealed)),
+    Ok(match sealed_key {
+        Some(sealed_key) => job(SecretsKey::Sealed(sealed_key)),
         None => job(SecretsKey::Plain(key)).built_in_only(),
     })
 }
 
-/// Adds a backup to a chain. Gives up at the worker's first failure, so that the failure is recorded and other accounts get their turn.
-pub(super) async fn write(
+/// Adds a backup to a chain. Gives up at the worker's first failure, so that the failure is recorded and other accounts
+/// can be backed up.
+pub(super) async fn write_backup(
     cx: &Context,
     (archive, chain): (&Archive, ChainHandle),
-    source: &Source,
-    account: Account,
+    source: &BackupSource,
+    account: AccountInfo,
 ) -> Result<BackupPoint, BackupError> {
-    let access = access(&source.link, Grant::Backup { follower: backup::follower(&chain.name) });
+    let access =
+        cell_access(&source.cell_client, Grant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
     let mut job =
-        with_secrets(cx, (archive, chain), access, |chain, secrets| BackUp { chain, secrets, account }).await?;
+        job_with_secrets(cx, (archive, chain), access, |chain, secrets| BackUp { chain, secrets, account }).await?;
     loop {
         let (Update::Progress(report) | Update::Done(report)) = job.next().await.map_err(unavailable)?;
         source.progress.lock().copied_bytes = report.state.bytes;
         if let Err(error) = report.result {
-            return archive.confirm(&report.gaps).await.and(Err(error));
+            return archive.confirm_missing_data(&report.missing_data).await.and(Err(error));
         }
         if let Some(point) = report.state.point {
             return Ok(point);
@@ -62,14 +65,19 @@ pub(super) async fn write(
     }
 }
 
-pub(super) async fn verify(
+pub(super) async fn verify_chain(
     cx: &Context,
     (archive, chain): (&Archive, ChainHandle),
-    link: &Link,
+    cell_client: &CellClient,
 ) -> Result<(), BackupError> {
-    // The task calls no cell. The access places the job in the account's region.
-    let access = access(link, Grant::Backup { follower: backup::follower(&chain.name) });
-    let report =
-        cx.dispatcher.job(link.account, vec![access], VerifyChain { chain }).finish().await.map_err(unavailable)?;
-    archive.confirm(&report.gaps).await.and(report.result)
+    // The task makes no calls to a cell. The access only serves to place the job in the account's region.
+    let access = cell_access(cell_client, Grant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
+    let report = cx
+        .dispatcher
+        .job(cell_client.account, vec![access], VerifyChain { chain })
+        .finish()
+        .await
+        .map_err(unavailable)?;
+
+    archive.confirm_missing_data(&report.missing_data).await.and(report.result)
 }

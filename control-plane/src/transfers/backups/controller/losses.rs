@@ -1,22 +1,23 @@
-//! Imports an account's restrictions and bucket names from the backup target after the account or the directory has
-//! lost changes.
+//! Imports an account's restrictions (such as revocations and deletions) and bucket names from the backup target, after
+//! a failover or recovery has lost recent changes to the account or the directory.
 //!
-//! A failover or the recovery of a cell tries that first, but does not wait for a target that may be lost as well. The
-//! directory stays on hold until the target has been read or replaced.
+//! A failover or the recovery of a cell first attempts this import itself, but does not wait for a target that may be
+//! lost as well. A recovered directory stays on hold (deletes nothing and assigns no names) until the target has been
+//! read or replaced.
 
 use crate::{
     context::{Context, controller::Controller},
     directory::{
         changes::{Change, Tracker},
         format, keys, read,
-        record::gone::StoredRestrictions,
+        record::deleted_or_lost::StoredRestrictions,
         rules::cell::is_routed,
     },
-    limits::{ADOPTED_BUCKETS, RECONCILE_INTERVAL},
+    limits::{ADOPTED_BUCKETS_PER_COMMAND, RECONCILE_INTERVAL},
     transfers::backups::{self, command::BackupCommand},
 };
-use bulkhead_model::{AccountId, Timestamp, restrictions::Subject};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
+use bulkhead_raft_store::{Reader, StoreError};
 use bulkhead_service::jobs::Job;
 use bulkhead_worker::backups::archive::{Archive, BackupError};
 use futures::FutureExt as _;
@@ -25,30 +26,30 @@ use std::{
     time::Duration,
 };
 
-pub struct ImportRestrictions {
+pub struct RestrictionImporter {
     cx: Context,
-    records: Tracker,
-    /// The time of each account's latest loss.
-    losses: BTreeMap<AccountId, Timestamp>,
-    pending: VecDeque<AccountId>,
-    stage: Stage,
-    /// Whether all accounts in the target have yet to be queued.
+    restrictions_tracker: Tracker,
+    /// For each account, the latest time at which it lost changes.
+    last_loss_times: BTreeMap<AccountId, Timestamp>,
+    pending_accounts: VecDeque<AccountId>,
+    stage: RecoveryStage,
+    /// Whether the accounts in the target still have to be listed and queued.
     needs_listing: bool,
     /// The target that was last listed. A new one may have the backups of another fleet's accounts.
-    target: Option<String>,
+    listed_target: Option<String>,
 }
 
 /// The progress of the directory's recovery.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum RecoveryStage {
     Complete,
     Comparing,
-    /// All cells that answer have been imported.
+    /// All cells that respond have been imported.
     WaitingForCells,
 }
 
-impl Stage {
-    fn of(view: &dyn Reader) -> Result<Self, StoreError> {
+impl RecoveryStage {
+    fn load(view: &dyn Reader) -> Result<Self, StoreError> {
         Ok(match read::hold(view)? {
             Some(_) => Self::WaitingForCells,
             None if read::is_on_hold(view)? => Self::Comparing,
@@ -57,38 +58,40 @@ impl Stage {
     }
 }
 
-impl ImportRestrictions {
+impl RestrictionImporter {
     pub fn new(cx: Context) -> Self {
-        let records = Tracker::new(keys::META, keys::ACCOUNT_RESTRICTIONS);
+        let restrictions_tracker = Tracker::new(keys::META, keys::ACCOUNT_RESTRICTIONS);
         Self {
             cx,
-            records,
-            losses: BTreeMap::new(),
-            pending: VecDeque::new(),
-            stage: Stage::Complete,
+            restrictions_tracker,
+            last_loss_times: BTreeMap::new(),
+            pending_accounts: VecDeque::new(),
+            stage: RecoveryStage::Complete,
             needs_listing: false,
-            target: None,
+            listed_target: None,
         }
     }
 
     fn find_new_losses(&mut self) -> Result<(), StoreError> {
         let view = self.cx.directory.local_view();
-        self.records.update(&self.cx.directory, |change| {
+        self.restrictions_tracker.update(&self.cx.directory, |change| {
             let Change::Row { key, value: Some(value) } = change else { return Ok(()) };
-            let account = read::text_id("restrictions", key)?;
+            let account = read::parse_text_id("restrictions", key)?;
             let StoredRestrictions(restrictions) = format::decode(value)?;
 
-            let losses = restrictions.entries().filter(|(subject, _)| subject.is_loss());
-            if let Some(latest) = losses.map(|(_, entry)| entry.imposed).max()
-                && self.losses.insert(account, latest) != Some(latest)
-                && !self.pending.contains(&account)
+            let losses = restrictions.entries().filter(|(restriction, _)| restriction.is_loss());
+            if let Some(last_loss_at) = losses.map(|(_, entry)| entry.imposed).max()
+                && self.last_loss_times.insert(account, last_loss_at) != Some(last_loss_at)
+                && !self.pending_accounts.contains(&account)
             {
-                // Every backup imports the restrictions itself.
+                // Skip the account if it has been backed up since the loss, because every backup imports the
+                // restrictions itself.
                 let last_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
-                if last_backup.is_none_or(|last| last.at <= latest) {
-                    self.pending.push_front(account);
+                if last_backup.is_none_or(|last| last.at <= last_loss_at) {
+                    self.pending_accounts.push_front(account);
                 }
             }
+
             Ok(())
         })
     }
@@ -97,8 +100,8 @@ impl ImportRestrictions {
         let Some(archive) = open_target(&self.cx).await? else { return Ok(()) };
         for account in archive.accounts().await? {
             let view = self.cx.directory.local_view();
-            if read::account(&view, account)?.is_none() && read::tombstones::purged(&view, account)?.is_none() {
-                self.pending.push_back(account);
+            if read::account(&view, account)?.is_none() && read::tombstones::purged_account(&view, account)?.is_none() {
+                self.pending_accounts.push_back(account);
             }
         }
         Ok(())
@@ -106,99 +109,107 @@ impl ImportRestrictions {
 
     async fn import_next(&mut self) -> Result<Duration, BackupError> {
         self.find_new_losses()?;
-        let stage = Stage::of(&self.cx.directory.local_view())?;
-        self.needs_listing |= stage != self.stage && stage != Stage::Complete;
+        let stage = RecoveryStage::load(&self.cx.directory.local_view())?;
+        self.needs_listing |= stage != self.stage && stage != RecoveryStage::Complete;
         self.stage = stage;
 
         let target = read::backups::plan(&self.cx.directory.local_view())?.target.map(|target| target.to);
-        if !self.needs_listing && self.pending.is_empty() && target != self.target {
+        if !self.needs_listing && self.pending_accounts.is_empty() && target != self.listed_target {
             self.queue_foreign_accounts().boxed().await?;
-            self.target = target;
+            self.listed_target = target;
         }
+
         if self.needs_listing {
             let archive = open_target(&self.cx).boxed().await?;
             if let Some(archive) = &archive {
-                let queued = BTreeSet::from_iter(self.pending.clone());
-                self.pending.extend(archive.accounts().await?.into_iter().filter(|account| !queued.contains(account)));
+                let queued = BTreeSet::from_iter(self.pending_accounts.clone());
+                self.pending_accounts
+                    .extend(archive.accounts().await?.into_iter().filter(|account| !queued.contains(account)));
             }
-            // The recovery may still find a target.
-            self.needs_listing = archive.is_none() && stage != Stage::Complete;
+            // If there is no target yet, list again later, because the recovery may still find one.
+            self.needs_listing = archive.is_none() && stage != RecoveryStage::Complete;
         }
 
-        let Some(&account) = self.pending.front() else { return Ok(RECONCILE_INTERVAL) };
+        let Some(&account) = self.pending_accounts.front() else { return Ok(RECONCILE_INTERVAL) };
 
-        // An account that fails must not hold up the others.
-        self.pending.rotate_left(1);
+        // Move the account to the back of the queue first, so that a failure does not block the other accounts.
+        self.pending_accounts.rotate_left(1);
         if let Some(archive) = open_target(&self.cx).boxed().await? {
-            let stored = backups::plan::target::import_restrictions(&self.cx, &archive, account).boxed().await?;
+            let stored_restrictions =
+                backups::plan::target::import_restrictions(&self.cx, &archive, account).boxed().await?;
             backups::plan::target::keep_newer_backup(&self.cx, &archive, account).boxed().await?;
-            if stage != Stage::Comparing && stored.is_imposed(&Subject::Deletion) != Some(true) {
+            if stage != RecoveryStage::Comparing && stored_restrictions.is_imposed(&Restriction::Deletion) != Some(true)
+            {
                 reserve_names(&self.cx, &archive, account).boxed().await?;
             }
         }
-        self.pending.pop_back();
+
+        self.pending_accounts.pop_back();
         Ok(Duration::ZERO)
     }
 }
 
-impl Job for ImportRestrictions {
+impl Job for RestrictionImporter {
     const NAME: &'static str = backups::plan::IMPORT_RESTRICTIONS_JOB;
     type Error = BackupError;
 
     async fn step(&mut self) -> Result<Duration, BackupError> {
         let result = self.import_next().await;
-        let has_read_all = result.is_ok() && self.pending.is_empty();
-        self.cx.trust.set_has_read_backups(self.stage == Stage::WaitingForCells && has_read_all);
+        let has_read_all = result.is_ok() && self.pending_accounts.is_empty();
+        self.cx.trust.set_has_read_backups(self.stage == RecoveryStage::WaitingForCells && has_read_all);
         result
     }
 }
 
-impl Controller for ImportRestrictions {
+impl Controller for RestrictionImporter {
     const RUNS_ON_HOLD: bool = true;
-    const IS_WOKEN: bool = false;
+    const WAKES_ON_CHANGE: bool = false;
 }
 
-/// Reserves the bucket names in the last backup of an account whose cell is lost or does not answer.
+/// Reserves the bucket names in the last backup of an account whose cell is lost or does not respond.
 async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.view().await?;
-    let unheard = read::hold(&view)?.map(|hold| hold.unheard).unwrap_or_default();
+    let unresponsive_cells = read::hold(&view)?.map(|hold| hold.awaited_cells).unwrap_or_default();
     let is_served = match read::account(&view, account)? {
-        Some(record) if !unheard.contains(&record.cell) => {
+        Some(record) if !unresponsive_cells.contains(&record.cell) => {
             read::cell(&view, &record.cell)?.is_some_and(|cell| is_routed(&cell.state))
         }
         Some(_) | None => false,
     };
+
     if is_served
-        || read::tombstones::purged(&view, account)?.is_some()
+        || read::tombstones::purged_account(&view, account)?.is_some()
         || cx.directory.replica().version() < format::V13
     {
         return Ok(());
     }
+
     drop(view);
 
-    let point = archive.last_backup(account).await?.readable.and_then(|(_, summary)| summary.point);
+    let point = archive.last_backup(account).await?.newest_readable.and_then(|(_, summary)| summary.point);
     let mut names = Vec::new();
-    for name in point.into_iter().flat_map(|point| point.proof.buckets.into_keys()) {
+    for name in point.into_iter().flat_map(|point| point.digests.buckets.into_keys()) {
         if read::bucket(&cx.directory.local_view(), &name)?.is_none() {
             names.push(name);
         }
     }
 
-    for some in names.chunks(ADOPTED_BUCKETS) {
-        backups::plan::propose(cx, BackupCommand::ReserveNames { account, names: some.to_vec() }).await?;
+    for batch in names.chunks(ADOPTED_BUCKETS_PER_COMMAND) {
+        backups::plan::propose(cx, BackupCommand::ReserveNames { account, names: batch.to_vec() }).await?;
     }
     Ok(())
 }
 
 async fn open_target(cx: &Context) -> Result<Option<Archive>, BackupError> {
     let cells = cx.directory.local_cells()?;
-    let serving = cells.iter().find(|(id, cell)| is_routed(&cell.state) && cx.watch.outage(id).is_none());
-    let target = match serving {
-        Some((cell, _)) => backups::plan::target::current(cx, cell).await?,
+    let serving_cell = cells.iter().find(|(id, cell)| is_routed(&cell.state) && cx.watch.outage(id).is_none());
+    let target = match serving_cell {
+        Some((cell, _)) => backups::plan::target::current_target(cx, cell).await?,
         None if cells.values().any(|cell| is_routed(&cell.state)) => {
             return Err(BackupError::Unavailable("no cell is serving requests".into()));
         }
-        // No cell is left that could know of a later target, and none can be added during a hold.
+        // Use the directory's target. No cell remains that could know of a later one, and no cell can be added during a
+        // hold.
         None => read::backups::plan(&cx.directory.local_view())?.target,
     };
 

@@ -1,102 +1,105 @@
-//! Runs a restore or a drill.
+//! Runs a restore from a backup, or a drill (a test restore that is verified and then deleted).
 //!
-//! An account is first restored as a copy that tenants cannot see. Once its digests match the backup, the cell starts serving it and the directory
-//! records it. The restore can be cancelled until the cell serves the account.
+//! An account is first restored as a copy that tenants cannot see. Once its digests match the backup, the cell starts
+//! serving it and the directory records it. The restore can be cancelled until the cell serves the account.
 
-use super::jobs::{self, access, unavailable};
+use super::jobs::{self, cell_access, unavailable};
 use crate::{
     accounts::plan::{deliver::deliver, restrictions},
     context::Context,
     directory::{
         command::{
             Command, RecoveryStep,
-            recovery::{AdoptedBucket, adopted},
+            recovery::{AdoptedBucket, to_adopted_account},
         },
         format::V12,
         read,
         record::backups::RestoreRecord,
-        rules::{account::unique_email, cell},
+        rules::{account::normalize_email, cell},
     },
     dispatch::{Job, Update},
     limits::{
         RECONCILE_INTERVAL,
-        backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY},
+        backups::{ACCOUNTS_PER_COMMAND, PROGRESS_INTERVAL},
     },
     transfers::{
         backups::{
             command::BackupCommand,
             plan::{history, propose, target},
         },
-        moves::plan::pace,
+        moves::plan::move_throttle,
         standbys::{
             self,
             command::StandbyCommand,
-            plan::activation::{self, Source},
+            plan::activation::{self, ActivationSource},
         },
     },
 };
-use bulkhead_api::{BackupRestore, RestoreOutcome, Restored};
+use bulkhead_api::{BackupRestore, RestoreKind, RestoreOutcome};
 use bulkhead_model::{AccountId, Epoch, error_text::ErrorCode};
-use bulkhead_moves::{
-    Link, Order, Presence,
-    call::{Call, Failure, Holdings, Proof, Status, Terms},
+use bulkhead_service::fail_point::FailPoint;
+use bulkhead_transfer::{
+    CellClient, Order, Presence,
+    call::{AccountDigests, Call, Failure, Holdings, OrderParams, Status},
     damage::DamageCall,
-    kept, standby,
+    kept_copy, standby,
     ticket::Grant,
 };
-use bulkhead_service::fail_point::FailPoint;
 use bulkhead_worker::{
     backups::{
         archive::{
-            Archive, BackupError, Chain, Summary,
-            reader::{LostBlobs, Selection, leave_out},
+            Archive, BackupError, Chain, IndexSummary,
+            reader::{LostBlobs, Selection, record_skipped},
         },
-        task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, Restoring},
+        task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, RestoreState},
     },
     limits::backups::RESTORE_RETRY_PAUSE,
     task::Task,
 };
 use futures::FutureExt as _;
 
-/// The follower that makes the cell maintain digests during a restore.
-const FOLLOWER: &str = bulkhead_moves::discard::RESTORE_FOLLOWER;
+/// The name of the change feed consumer that is registered during a restore. While it exists, the cell maintains the
+/// account's digests.
+const FEED_CONSUMER: &str = bulkhead_transfer::discard::RESTORE_FEED_CONSUMER;
 
-/// Tries once. A restore that has not ended is tried again.
+/// Makes one attempt. A restore that has not finished is retried.
 pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupError> {
-    let Some(record) = read::backups::restoring(&cx.directory.view().await?, account)? else { return Ok(()) };
-    let began = record.restore.began;
-    let mut outcome = RestoreOutcome { trouble: None, ..record.restore.outcome.clone() };
-    let note = |outcome, ends| propose(cx, BackupCommand::NoteRestore { account, began, outcome, ends });
-    match attempt(cx, &record, &mut outcome).await {
+    let Some(record) = read::backups::running_restore(&cx.directory.view().await?, account)? else { return Ok(()) };
+    let started_at = record.restore.started_at;
+    let mut outcome = RestoreOutcome { last_error: None, ..record.restore.outcome.clone() };
+    let note = |outcome, is_final| propose(cx, BackupCommand::NoteRestore { account, started_at, outcome, is_final });
+    match attempt_restore(cx, &record, &mut outcome).await {
         Ok(()) => {
-            tracing::info!(%account, what = ?record.restore.what, failed = outcome.failed, left_out = outcome.left_out, "restore finished");
+            tracing::info!(%account, what = ?record.restore.kind, failed = outcome.failure_reason, left_out = outcome.skipped_count, "restore finished");
             if cx.directory.replica().version() >= V12 {
                 propose(cx, BackupCommand::KeepDrill { account }).await?;
             }
             Ok(note(outcome, true).await?)
         }
-        Err(BackupError::Unavailable(why)) => {
-            if record.restore.outcome.trouble.as_ref() != Some(&why) {
-                note(RestoreOutcome { trouble: Some(why), ..outcome }, false).await?;
+        Err(BackupError::Unavailable(reason)) => {
+            if record.restore.outcome.last_error.as_ref() != Some(&reason) {
+                note(RestoreOutcome { last_error: Some(reason), ..outcome }, false).await?;
             }
             tokio::time::sleep(RESTORE_RETRY_PAUSE).await;
             Ok(())
         }
-        // The next try deletes the copy.
-        Err(error) if outcome.failed.is_none() => {
-            Ok(note(RestoreOutcome { failed: Some(error.to_string()), ..outcome }, false).await?)
+        // Record the failure without finishing the restore. The next attempt then deletes the partial copy.
+        Err(error) if outcome.failure_reason.is_none() => {
+            Ok(note(RestoreOutcome { failure_reason: Some(error.to_string()), ..outcome }, false).await?)
         }
         Err(error) => Err(error),
     }
 }
 
 /// Fails once the restore has been cancelled.
-fn check_wanted(cx: &Context, account: AccountId) -> Result<(), BackupError> {
-    let record = read::backups::restoring(&cx.directory.local_view(), account)?;
-    record.and_then(|record| record.restore.outcome.failed).map_or(Ok(()), |why| Err(BackupError::Refused(why)))
+fn check_not_cancelled(cx: &Context, account: AccountId) -> Result<(), BackupError> {
+    let record = read::backups::running_restore(&cx.directory.local_view(), account)?;
+    record
+        .and_then(|record| record.restore.outcome.failure_reason)
+        .map_or(Ok(()), |reason| Err(BackupError::Refused(reason)))
 }
 
-/// Abandons `work` when the restore is cancelled, even if the target or a cell does not answer.
+/// Abandons `work` when the restore is cancelled, even if the target or a cell does not respond.
 async fn unless_cancelled<T>(
     cx: &Context,
     account: AccountId,
@@ -105,376 +108,466 @@ async fn unless_cancelled<T>(
     let mut work = std::pin::pin!(work);
     loop {
         tokio::select! {
-            ended = &mut work => return ended,
-            () = cx.env.clock.pause(RECONCILE_INTERVAL) => check_wanted(cx, account)?,
+            result = &mut work => return result,
+            () = cx.env.clock.pause(RECONCILE_INTERVAL) => check_not_cancelled(cx, account)?,
         }
     }
 }
 
-async fn attempt(cx: &Context, record: &RestoreRecord, outcome: &mut RestoreOutcome) -> Result<(), BackupError> {
+async fn attempt_restore(
+    cx: &Context,
+    record: &RestoreRecord,
+    outcome: &mut RestoreOutcome,
+) -> Result<(), BackupError> {
     let RestoreRecord { restore, copy, .. } = record;
     let account = restore.account_id;
-    let has_failed = outcome.failed.is_some();
+    let has_failed = outcome.failure_reason.is_some();
     let cell = match copy {
         Some((cell, _)) => Some(cell.clone()),
         None if has_failed => None,
-        None => read::account(&cx.directory.local_view(), account)?.map(|known| known.cell),
+        None => read::account(&cx.directory.local_view(), account)?.map(|record| record.cell),
     };
-    let link = match cell {
-        Some(cell) => cx.cells.link(&cell, account).await?,
+
+    let cell_client = match cell {
+        Some(cell) => cx.cells.transfer_client(&cell, account).await?,
         None => None,
     };
-    let Some(link) = link else {
-        let gone = BackupError::Refused("the cell was written off, or the account was deleted".into());
-        return if has_failed { Ok(()) } else { Err(gone) };
+
+    let Some(cell_client) = cell_client else {
+        let error = BackupError::Refused("the cell was written off, or the account was deleted".into());
+        return if has_failed { Ok(()) } else { Err(error) };
     };
-    let Some((_, began)) = *copy else {
-        let read = read_backup(cx, record, &link, outcome);
-        return unless_cancelled(cx, account, read.boxed()).await.map(drop);
+
+    let Some((_, copy_epoch)) = *copy else {
+        let read_future = read_backup(cx, record, &cell_client, outcome);
+        return unless_cancelled(cx, account, read_future.boxed()).await.map(drop);
     };
-    let is_drill = matches!(restore.what, Restored::Drill { .. });
+
+    let is_drill = matches!(restore.kind, RestoreKind::Drill { .. });
     let is_served = |status: Status| !is_drill && matches!(status.presence, Presence::Serving { .. });
     if has_failed {
-        // This prevents a later activation, and has no effect if the cell already serves the account.
-        standby::forget(&link).await?;
+        // Delete the copy so that it cannot be activated later. This has no effect if the cell already serves the
+        // account.
+        standby::delete_provisional_copy(&cell_client).await?;
     }
-    if is_served(link.status().await?) {
-        return finish_served(cx, restore, &link, outcome).await;
+
+    if is_served(cell_client.status().await?) {
+        return finish_served(cx, restore, &cell_client, outcome).await;
     }
     if has_failed {
         return Ok(());
     }
-    let terms = Terms { follower: FOLLOWER.into(), ..Terms::default() };
-    link.order(Order::Prepare { began, keeps: None }, terms).await?;
-    // The follower would expire during a long outage, and the copy could then be neither compared nor deleted.
-    link.call::<()>(&Call::Pin { follower: FOLLOWER.into() }).await?;
-    let read = read_backup(cx, record, &link, outcome);
-    let (chain, taken) = unless_cancelled(cx, account, read.boxed()).await?;
+
+    let options = OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() };
+    cell_client.order(Order::Prepare { start_epoch: copy_epoch, kept_copy: None }, options).await?;
+    // Pin the feed consumer. Otherwise it would expire during a long outage, and the copy could then be neither
+    // compared nor deleted.
+    cell_client.call::<()>(&Call::Pin { feed_consumer: FEED_CONSUMER.into() }).await?;
+
+    let read_future = read_backup(cx, record, &cell_client, outcome);
+    let (chain, conflicting_buckets) = unless_cancelled(cx, account, read_future.boxed()).await?;
     if is_drill {
-        return Ok(standby::forget(&link).await?);
+        return Ok(standby::delete_provisional_copy(&cell_client).await?);
     }
+
     let events = history::events(&cx.directory.view().await?, account)?;
-    let is_purged = open(cx).await?.purged_at(account, events).boxed().await?.is_some();
-    check_wanted(cx, account)?;
+    let is_purged = open_archive(cx).await?.purged_at(account, events).boxed().await?.is_some();
+    check_not_cancelled(cx, account)?;
     if is_purged {
         restrictions::lift_deletion(&cx.directory, account).await?;
     }
-    activate(cx, &link, Source::Backup(restore.point.at), began, taken).await?;
-    adopt(cx, &link, chain.summaries.last().map(|(last, _)| last), outcome).await
+
+    activate(cx, &cell_client, ActivationSource::Backup(restore.point.at), copy_epoch, conflicting_buckets).await?;
+    add_to_directory(cx, &cell_client, chain.summaries.last().map(|(last_summary, _)| last_summary), outcome).await
 }
 
-async fn open(cx: &Context) -> Result<Archive, BackupError> {
+async fn open_archive(cx: &Context) -> Result<Archive, BackupError> {
     let target = read::backups::plan(&cx.directory.local_view())?.target;
     Archive::open(target.ok_or_else(|| BackupError::Refused("no backup target is set".into()))?, &cx.env).await
 }
 
-/// Stores the selected objects, or fills the `copy` and compares it. Returns the chain, and the buckets whose names other accounts have now.
+/// Restores the selected objects, or fills the `copy` and compares it with the backup. Returns the backup chain (a full
+/// backup and its incrementals), and the buckets whose names now belong to other accounts.
 ///
-/// Damage and a failed drill end the chain, so that no further backup depends on it.
+/// If damage is found or a drill fails, the chain is closed, so that no further backup depends on it.
 async fn read_backup(
     cx: &Context,
     RestoreRecord { restore, copy, keeps_locks }: &RestoreRecord,
-    link: &Link,
+    cell_client: &CellClient,
     outcome: &mut RestoreOutcome,
 ) -> Result<(Chain, Vec<String>), BackupError> {
     let account = restore.account_id;
-    let is_drill = matches!(restore.what, Restored::Drill { .. });
-    let mut archive = open(cx).await?;
-    let chain = archive.chain(account, &restore.point).await?;
-    let mut transfer = Transfer { cx, restore, archive: &archive, has_found_damage: false };
-    let read = async {
-        if let Restored::Objects { bucket, prefix, is_one_key, into } = restore.what.clone() {
+    let is_drill = matches!(restore.kind, RestoreKind::Drill { .. });
+    let mut archive = open_archive(cx).await?;
+    let chain = archive.load_chain(account, &restore.point).await?;
+    let mut restore_attempt = RestoreAttempt { cx, restore, archive: &archive, has_found_damage: false };
+
+    let read_future = async {
+        if let RestoreKind::Objects { bucket, prefix, is_one_key, into } = restore.kind.clone() {
             let chain = archive.handle(&chain);
-            let secrets =
-                cx.cells.seal_backup_key(&link.cell, account, &archive.secrets(&chain)?).await.map_err(unavailable)?;
-            let wanted = Selection { bucket, prefix, is_one_key, into, began: restore.began, secrets };
-            let task = RestoreObjects { chain, wanted };
-            return transfer.restore_objects(link, task, *keeps_locks, outcome).await.map(|()| Vec::new());
+            let secrets = cx
+                .cells
+                .seal_backup_key(&cell_client.cell, account, &archive.secrets_key(&chain)?)
+                .await
+                .map_err(unavailable)?;
+
+            let selection = Selection {
+                bucket,
+                prefix,
+                is_exact_key: is_one_key,
+                destination_bucket: into,
+                started_at: restore.started_at,
+                secrets,
+            };
+
+            let task = RestoreObjects { chain, selection };
+            return restore_attempt
+                .restore_objects(cell_client, task, *keeps_locks, outcome)
+                .await
+                .map(|()| Vec::new());
         }
-        let &(_, began) =
+
+        let &(_, copy_epoch) =
             copy.as_ref().ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;
-        transfer.import((link, &chain), began, outcome).await?;
-        let taken = compare(cx, (link, &chain), restore, outcome).await?;
+        restore_attempt.import((cell_client, &chain), copy_epoch, outcome).await?;
+
+        let conflicting_buckets = compare_with_backup(cx, (cell_client, &chain), restore, outcome).await?;
         if is_drill {
-            inspect(cx, link).await?;
+            verify_copy(cx, cell_client).await?;
         }
-        Ok(taken)
+        Ok(conflicting_buckets)
     };
-    let read = read.await;
-    let is_suspect = match &read {
+
+    let result = read_future.await;
+    let is_chain_suspect = match &result {
         Err(BackupError::Damaged { .. }) => true,
-        // The builds of the worker and the cell do not match. A worker's `BackupError` has no field for the code.
-        Err(BackupError::Refused(why)) if ErrorCode::from_text(why) == ErrorCode::UnknownCall => {
-            transfer.has_found_damage
+        // An unknown call means that the worker and the cell run different builds, which says nothing about the chain.
+        // The error code is parsed from the text, because a worker's `BackupError` has no field for it.
+        Err(BackupError::Refused(reason)) if ErrorCode::from_text(reason) == ErrorCode::UnknownCall => {
+            restore_attempt.has_found_damage
         }
-        // A full backup would skip the same chunks. The next backup checks whether they have returned.
-        Err(BackupError::Refused(_)) if outcome.left_out > 0 && !chain.skipped().is_empty() => {
-            transfer.has_found_damage
+        // Chunks that the backup had to skip are no reason to close the chain, because a new full backup would skip
+        // them too. The next backup checks whether they are readable again.
+        Err(BackupError::Refused(_)) if outcome.skipped_count > 0 && !chain.skipped_chunks().is_empty() => {
+            restore_attempt.has_found_damage
         }
-        Err(BackupError::Refused(_)) if is_drill && check_wanted(cx, account).is_ok() => true,
+        Err(BackupError::Refused(_)) if is_drill && check_not_cancelled(cx, account).is_ok() => true,
         Ok(_) | Err(BackupError::Refused(_) | BackupError::Unavailable(_) | BackupError::ReadOnly(_)) => {
-            transfer.has_found_damage
+            restore_attempt.has_found_damage
         }
     };
-    if is_suspect && let Err(error) = target::end_chain(cx, &mut archive, account, &chain.name).await {
+
+    if is_chain_suspect && let Err(error) = target::end_chain(cx, &mut archive, account, &chain.name).await {
         if is_drill {
             return Err(error);
         }
         // A target that cannot be written must not hold up a real restore.
         tracing::warn!(%account, chain = chain.name, %error, "could not mark a backup chain as damaged");
     }
-    Ok((chain, read?))
+
+    Ok((chain, result?))
 }
 
 /// The jobs of one attempt at a restore.
-struct Transfer<'t> {
+struct RestoreAttempt<'t> {
     cx: &'t Context,
     restore: &'t BackupRestore,
     archive: &'t Archive,
     has_found_damage: bool,
 }
 
-impl Transfer<'_> {
+impl RestoreAttempt<'_> {
     async fn restore_objects(
         &mut self,
-        link: &Link,
+        cell_client: &CellClient,
         task: RestoreObjects,
         keeps_locks: bool,
         outcome: &mut RestoreOutcome,
     ) -> Result<(), BackupError> {
-        let bucket = task.wanted.into.clone();
+        let bucket = task.selection.destination_bucket.clone();
         if keeps_locks {
-            let access = access(link, Grant::RestoreLockedObjects { bucket });
-            let job = self.cx.dispatcher.job(link.account, vec![access], RestoreLockedObjects(task));
-            self.follow(job, outcome).await.map(drop)
+            let access = cell_access(cell_client, Grant::RestoreLockedObjects { bucket });
+            let job = self.cx.dispatcher.job(cell_client.account, vec![access], RestoreLockedObjects(task));
+            self.track_job(job, outcome).await.map(drop)
         } else {
-            let access = access(link, Grant::RestoreObjects { bucket });
-            let job = self.cx.dispatcher.job(link.account, vec![access], task);
-            self.follow(job, outcome).await.map(drop)
+            let access = cell_access(cell_client, Grant::RestoreObjects { bucket });
+            let job = self.cx.dispatcher.job(cell_client.account, vec![access], task);
+            self.track_job(job, outcome).await.map(drop)
         }
     }
 
-    /// Fills the copy. A page is imported only once, so its damaged objects are recorded before a worker may skip them.
+    /// Imports the backup into the copy. When the job stops at damaged blobs, they are recorded in the outcome before
+    /// the job is restarted to skip them, because each page is imported only once.
     async fn import(
         &mut self,
-        (link, chain): (&Link, &Chain),
-        began: Epoch,
+        (cell_client, chain): (&CellClient, &Chain),
+        copy_epoch: Epoch,
         outcome: &mut RestoreOutcome,
     ) -> Result<(), BackupError> {
-        let is_drill = matches!(self.restore.what, Restored::Drill { .. });
-        let mut skip = None;
+        let is_drill = matches!(self.restore.kind, RestoreKind::Drill { .. });
+        let mut blobs_to_skip = None;
         loop {
-            let task =
-                |chain, secrets| RestoreAccount { chain, secrets, began, outcome: outcome.clone(), skip, is_drill };
+            let task = |chain, secrets| RestoreAccount {
+                chain,
+                secrets,
+                copy_epoch,
+                outcome: outcome.clone(),
+                blobs_to_skip,
+                is_drill,
+            };
+
             let chain = self.archive.handle(chain);
-            let access = access(link, Grant::Restore { began });
-            let job = jobs::with_secrets(self.cx, (self.archive, chain), access, task).await?;
-            skip = self.follow(job, outcome).await?;
-            if skip.is_none() {
+            let access = cell_access(cell_client, Grant::Restore { start_epoch: copy_epoch });
+            let job = jobs::job_with_secrets(self.cx, (self.archive, chain), access, task).await?;
+            blobs_to_skip = self.track_job(job, outcome).await?;
+            if blobs_to_skip.is_none() {
                 return Ok(());
             }
-            self.note(outcome.clone()).await?;
+            self.record_progress(outcome.clone()).await?;
         }
     }
 
-    /// Records a job's progress until it ends. Returns the damaged blobs at which it has stopped, if any.
-    async fn follow<T: Task<Report = Report<Restoring>>>(
+    /// Records a job's progress until it finishes. Returns the damaged blobs at which it stopped, if any.
+    async fn track_job<T: Task<Report = Report<RestoreState>>>(
         &mut self,
         mut job: Job<T>,
         outcome: &mut RestoreOutcome,
     ) -> Result<Option<LostBlobs>, BackupError> {
-        let mut noted = self.cx.env.clock.now();
+        let mut last_recorded_at = self.cx.env.clock.now();
         loop {
             match job.next().await.map_err(unavailable)? {
                 Update::Progress(report) => *outcome = report.state.outcome,
-                Update::Done(Report { state, result, gaps }) => {
-                    self.archive.confirm(&gaps).await?;
+                Update::Done(Report { state, result, missing_data: gaps }) => {
+                    self.archive.confirm_missing_data(&gaps).await?;
                     *outcome = state.outcome;
                     self.has_found_damage |= state.has_found_damage;
-                    return result.map(|()| state.lost);
+                    return result.map(|()| state.lost_blobs);
                 }
             }
-            if self.cx.env.clock.now() >= noted + PROGRESS_EVERY {
-                self.note(outcome.clone()).await?;
-                noted = self.cx.env.clock.now();
+
+            if self.cx.env.clock.now() >= last_recorded_at + PROGRESS_INTERVAL {
+                self.record_progress(outcome.clone()).await?;
+                last_recorded_at = self.cx.env.clock.now();
             }
         }
     }
 
-    async fn note(&self, outcome: RestoreOutcome) -> Result<(), BackupError> {
+    async fn record_progress(&self, outcome: RestoreOutcome) -> Result<(), BackupError> {
         let account = self.restore.account_id;
-        let began = self.restore.began;
-        Ok(propose(self.cx, BackupCommand::NoteRestore { account, began, outcome, ends: false }).await?)
+        let started_at = self.restore.started_at;
+        Ok(propose(self.cx, BackupCommand::NoteRestore { account, started_at, outcome, is_final: false }).await?)
     }
 }
 
-/// Finishes a restore whose cell serves the account already. That cannot be undone, so a cancellation only ends the wait for the target.
+/// Finishes a restore whose cell already serves the account. This cannot be undone, so a cancellation only stops
+/// waiting for the target.
 async fn finish_served(
     cx: &Context,
     restore: &BackupRestore,
-    link: &Link,
+    cell_client: &CellClient,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
     let account = restore.account_id;
-    let chain = async { open(cx).await?.chain(account, &restore.point).await }.await;
-    let last = match chain {
-        Ok(mut chain) => chain.summaries.pop().map(|(last, _)| last),
-        Err(why) if outcome.failed.is_some() => {
-            leave_out(
+    let chain = async { open_archive(cx).await?.load_chain(account, &restore.point).await }.await;
+    let last_summary = match chain {
+        Ok(mut chain) => chain.summaries.pop().map(|(last_summary, _)| last_summary),
+        Err(error) if outcome.failure_reason.is_some() => {
+            record_skipped(
                 outcome,
-                format!("the account's regions ({why}); set them with `bulkhead account regions {account}`"),
+                format!("the account's regions ({error}); set them with `bulkhead account regions {account}`"),
             );
             None
         }
         Err(error) => return Err(error),
     };
-    adopt(cx, link, last.as_ref(), outcome).await?;
-    outcome.failed = None;
+
+    add_to_directory(cx, cell_client, last_summary.as_ref(), outcome).await?;
+    outcome.failure_reason = None;
     Ok(())
 }
 
-/// Compares the copy with the digests in its backup. Returns the buckets whose names other accounts have now.
-async fn compare(
+/// Compares the copy with the digests in its backup. Returns the buckets whose names now belong to other accounts.
+async fn compare_with_backup(
     cx: &Context,
-    (link, chain): (&Link, &Chain),
+    (cell_client, chain): (&CellClient, &Chain),
     restore: &BackupRestore,
     outcome: &mut RestoreOutcome,
 ) -> Result<Vec<String>, BackupError> {
-    let stored = chain.summaries.last().and_then(|(last, _)| last.point.as_ref());
-    let stored = &stored.ok_or_else(|| BackupError::Refused("the backup is incomplete".into()))?.proof;
-    let copy: Proof = link.call(&Call::Prove).await?;
-    let status = link.status().await?;
+    let backup_digests = chain.summaries.last().and_then(|(last_summary, _)| last_summary.point.as_ref());
+    let backup_digests =
+        &backup_digests.ok_or_else(|| BackupError::Refused("the backup is incomplete".into()))?.digests;
+    let copy_digests: AccountDigests = cell_client.call(&Call::GetDigests).await?;
+    let status = cell_client.status().await?;
     outcome.objects = status.objects;
     outcome.bytes = status.bytes;
+
     let view = cx.directory.view().await?;
-    let mut taken = Vec::new();
-    for name in stored.buckets.keys() {
-        taken.extend(read::bucket(&view, name)?.filter(|known| known.account != link.account).map(|_| name.clone()));
+    let mut conflicting_buckets = Vec::new();
+    for name in backup_digests.buckets.keys() {
+        conflicting_buckets.extend(
+            read::bucket(&view, name)?.filter(|record| record.account != cell_client.account).map(|_| name.clone()),
+        );
     }
-    let differing: Vec<_> =
-        stored.other_buckets(&copy).into_iter().filter(|name| !taken.iter().any(|of| of == name)).collect();
-    let is_drill = matches!(restore.what, Restored::Drill { .. });
-    if stored.account != copy.account || !differing.is_empty() && (outcome.left_out == 0 || !restore.skip_damaged) {
-        let why = match outcome.named.first() {
+
+    let differing_buckets: Vec<_> = backup_digests
+        .differing_buckets(&copy_digests)
+        .into_iter()
+        .filter(|name| !conflicting_buckets.iter().any(|conflicting_name| conflicting_name == name))
+        .collect();
+
+    let is_drill = matches!(restore.kind, RestoreKind::Drill { .. });
+    if backup_digests.account != copy_digests.account
+        || !differing_buckets.is_empty() && (outcome.skipped_count == 0 || !restore.skip_damaged)
+    {
+        let reason = match outcome.skipped_examples.first() {
             Some(first) if is_drill => first.clone(),
             Some(first) => {
                 format!("{first}; use --skip-damaged to restore the rest, or --at to select an earlier backup")
             }
-            None => stored.difference(&copy).unwrap_or_default(),
+            None => backup_digests.difference(&copy_digests).unwrap_or_default(),
         };
-        return Err(BackupError::Refused(why));
+        return Err(BackupError::Refused(reason));
     }
-    if differing.is_empty() {
-        // The damaged objects had been replaced or deleted by the time of the backup.
-        outcome.left_out = 0;
-        outcome.named = Vec::new();
+
+    if differing_buckets.is_empty() {
+        // All digests match, so the skipped objects had been replaced or deleted by the time of the backup. Do not
+        // report them.
+        outcome.skipped_count = 0;
+        outcome.skipped_examples = Vec::new();
     }
-    Ok(taken)
+
+    Ok(conflicting_buckets)
 }
 
-/// Has the cell read all chunks of the copy, and then decrypt its objects.
-async fn inspect(cx: &Context, link: &Link) -> Result<(), BackupError> {
-    let mut from = None;
-    while let Some(next) = kept::inspect(link, from, &pace(cx)).await?.next {
-        from = Some(next);
+/// Makes the cell read all chunks of the copy, and then decrypt its objects.
+async fn verify_copy(cx: &Context, cell_client: &CellClient) -> Result<(), BackupError> {
+    let mut cursor = None;
+    while let Some(next) = kept_copy::inspect(cell_client, cursor, &move_throttle(cx)).await?.next {
+        cursor = Some(next);
     }
 
-    let mut from = None;
+    let mut cursor = None;
     loop {
         let started_at = cx.env.clock.now();
-        let call = Call::Damage(DamageCall::Verify { from });
-        let (next, bytes): (Option<_>, u64) = match link.call_with_code(&call).await {
+        let call = Call::Damage(DamageCall::Verify { from: cursor });
+        let (next, bytes): (Option<_>, u64) = match cell_client.call_with_code(&call).await {
             Err(failure) if failure.code == ErrorCode::UnknownCall => {
-                let cell = &link.cell;
+                let cell = &cell_client.cell;
                 return Err(BackupError::Refused(format!(
                     "upgrade cell {cell}, which cannot decrypt objects in a drill: {failure}"
                 )));
             }
             result => result.map_err(Failure::from)?,
         };
+
         if next.is_none() {
             return Ok(());
         }
-        from = next;
-        tokio::time::sleep_until(started_at + pace(cx).of(bytes)).await;
+
+        cursor = next;
+        tokio::time::sleep_until(started_at + move_throttle(cx).transfer_time(bytes)).await;
     }
 }
 
 async fn activate(
     cx: &Context,
-    link: &Link,
-    source: Source,
-    began: Epoch,
-    taken: Vec<String>,
+    cell_client: &CellClient,
+    source: ActivationSource,
+    copy_epoch: Epoch,
+    conflicting_buckets: Vec<String>,
 ) -> Result<(), BackupError> {
-    let held: Holdings = link.call(&Call::Holdings).await?;
+    let holdings: Holdings = cell_client.call(&Call::Holdings).await?;
     let view = cx.directory.view().await?;
-    let email = &held.account.email;
-    // A drain waits for restores, but may have finished just before this one was recorded.
-    if !read::cell(&view, &link.cell)?.is_some_and(|record| cell::is_routed(&record.state)) {
-        return Err(BackupError::Refused(format!("cell {} is out of service; run the restore again", link.cell)));
+    let email = &holdings.account.email;
+
+    // Check that the cell is still in service. A drain waits for running restores, but may have finished just before
+    // this one was recorded.
+    if !read::cell(&view, &cell_client.cell)?.is_some_and(|record| cell::is_routed(&record.state)) {
+        return Err(BackupError::Refused(format!(
+            "cell {} is out of service; run the restore again",
+            cell_client.cell
+        )));
     }
-    if let Some(other) = read::email(&view, &unique_email(email))? {
+
+    if let Some(other) = read::email(&view, &normalize_email(email))? {
         return Err(BackupError::Refused(format!("the email address {email} now belongs to account {other}")));
     }
-    let claims = read::meta(&view)?.last_claim;
-    let mut keys = Vec::new();
-    for key in held.account.keys {
-        if read::key(&view, &key)?.is_some() || read::tombstones::is_key_deleted(&view, link.account, &key)? {
-            keys.push(key);
+
+    let last_claim = read::meta(&view)?.last_claim;
+    let mut keys_to_drop = Vec::new();
+    for key in holdings.account.keys {
+        if read::key(&view, &key)?.is_some() || read::tombstones::is_key_deleted(&view, cell_client.account, &key)? {
+            keys_to_drop.push(key);
         }
     }
+
     drop(view);
-    link.call::<Status>(&Call::Drop { buckets: taken, keys }).await?;
-    FailPoint::BackupStep.pass();
-    activation::activate(cx, link, source, began, Epoch(began.0 + 1), claims).await?;
-    FailPoint::BackupStep.pass();
+    cell_client.call::<Status>(&Call::Drop { buckets: conflicting_buckets, keys: keys_to_drop }).await?;
+    FailPoint::BackupStep.hit();
+    activation::activate(cx, cell_client, source, copy_epoch, Epoch(copy_epoch.0 + 1), last_claim).await?;
+    FailPoint::BackupStep.hit();
     Ok(())
 }
 
 /// Adds the restored account to the directory, as a recovery does.
-async fn adopt(
+async fn add_to_directory(
     cx: &Context,
-    link: &Link,
-    last: Option<&Summary>,
+    cell_client: &CellClient,
+    last_summary: Option<&IndexSummary>,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
-    let account = link.account;
-    let held: Holdings = link.call(&Call::Holdings).await?;
-    link.call::<()>(&Call::Unfollow { follower: FOLLOWER.into() }).await?;
-    let accounts = vec![adopted(&held.account, held.account.keys.clone())];
-    cx.directory.propose(Command::Recover(RecoveryStep::AdoptAccounts { cell: link.cell.clone(), accounts })).await?;
-    FailPoint::BackupStep.pass();
+    let account = cell_client.account;
+    let holdings: Holdings = cell_client.call(&Call::Holdings).await?;
+    cell_client.call::<()>(&Call::Unfollow { feed_consumer: FEED_CONSUMER.into() }).await?;
+
+    let accounts = vec![to_adopted_account(&holdings.account, holdings.account.keys.clone())];
+    cx.directory
+        .propose(Command::Recover(RecoveryStep::AdoptAccounts { cell: cell_client.cell.clone(), accounts }))
+        .await?;
+
+    FailPoint::BackupStep.hit();
     if read::account(&cx.directory.view().await?, account)?.is_none() {
         return Err(BackupError::Unavailable(format!(
             "the email address {} now belongs to another account",
-            held.account.email
+            holdings.account.email
         )));
     }
-    for some in held.buckets.chunks(ACCOUNTS_PER_COMMAND) {
-        let buckets = some.iter().cloned().map(|(bucket, claim)| AdoptedBucket { bucket, account, claim }).collect();
+
+    for batch in holdings.buckets.chunks(ACCOUNTS_PER_COMMAND) {
+        let buckets = batch.iter().cloned().map(|(bucket, claim)| AdoptedBucket { bucket, account, claim }).collect();
         cx.directory.propose(Command::Recover(RecoveryStep::AdoptBuckets { buckets })).await?;
     }
+
     let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
-    let mut regions = restrictions.regions(last.map(|last| last.regions.clone()).unwrap_or_default());
-    let here = cx.directory.local_cell(&link.cell)?.map(|cell| cell.region(cx.provisioner.region()).to_owned());
-    regions.extend(here.filter(|here| !regions.contains(here)));
+    let mut regions = restrictions
+        .apply_to_regions(last_summary.map(|last_summary| last_summary.regions.clone()).unwrap_or_default());
+    let cell_region =
+        cx.directory.local_cell(&cell_client.cell)?.map(|cell| cell.region(cx.provisioner.region()).to_owned());
+    regions.extend(cell_region.filter(|cell_region| !regions.contains(cell_region)));
     standbys::controller::propose(cx, StandbyCommand::SetRegions { account, regions }).await?;
     deliver(&cx.directory, &cx.cells, account, None).await?;
+
     let view = cx.directory.view().await?;
-    let status = link.status().await?;
+    let status = cell_client.status().await?;
     outcome.objects = status.objects;
     outcome.bytes = status.bytes;
-    let names = last.and_then(|last| last.point.as_ref()).into_iter().flat_map(|point| point.proof.buckets.keys());
+
+    let names = last_summary
+        .and_then(|last_summary| last_summary.point.as_ref())
+        .into_iter()
+        .flat_map(|point| point.digests.buckets.keys());
+
     for name in names {
-        if read::bucket(&view, name)?.is_some_and(|known| known.account != account) {
-            leave_out(
+        if read::bucket(&view, name)?.is_some_and(|record| record.account != account) {
+            record_skipped(
                 outcome,
                 format!(
-                    "bucket {name}: the name now belongs to another account; restore its objects with --bucket {name} --into NAME"
+                    "bucket {name}: the name now belongs to another account; restore its objects with --bucket {name} \
+                     --into NAME"
                 ),
             );
         }
     }
+
     Ok(())
 }

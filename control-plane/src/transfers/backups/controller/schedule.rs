@@ -1,4 +1,4 @@
-//! Finds the backups and drills that are due. Reads only the records that have changed.
+//! Finds the backups and drills (test restores) that are due. Reads only the records that have changed.
 
 use crate::{
     context::Context,
@@ -16,108 +16,131 @@ use crate::{
             plan::{self, propose},
             record::BackupRecord,
         },
-        moves::rules::cannot_move,
+        moves::rules::move_blocker,
     },
 };
-use bulkhead_api::{BackupScope, BeginBackupRestore, Restored};
+use bulkhead_api::{BackupRestoreRequest, BackupScope, RestoreKind};
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_raft_store::StoreError;
 use bulkhead_worker::{
     backups::archive::{BackupError, days},
-    limits::backups::DUE_LOOK,
+    limits::backups::DUE_CHECK_INTERVAL,
 };
 use std::collections::BTreeSet;
 
-/// When a record needs work. `since` is when the target was set.
-pub(super) fn due_at(since: Timestamp, BackupRecord { backup, is_stopped, .. }: &BackupRecord) -> Timestamp {
-    let is_elsewhere = backup.why.is_none() && backup.last.as_ref().is_some_and(|last| last.at < since);
-    if *is_stopped || is_elsewhere { Timestamp(0) } else { backup.due }
+/// Returns when a backup record next needs work. `target_set_at` is the time at which the backup target was set.
+pub(super) fn due_at(target_set_at: Timestamp, BackupRecord { backup, is_stopped, .. }: &BackupRecord) -> Timestamp {
+    let is_in_old_target =
+        backup.last_error.is_none() && backup.last.as_ref().is_some_and(|last| last.at < target_set_at);
+    if *is_stopped || is_in_old_target { Timestamp(0) } else { backup.due }
 }
 
 /// The backups of all accounts, by due time.
 pub(super) struct DueBackups {
-    records: Tracker,
+    backup_tracker: Tracker,
     schedule: Schedule<AccountId, Timestamp>,
-    since: Timestamp,
-    /// Accounts that have had their turn in this round. One that stays due must not keep the others waiting.
-    taken: BTreeSet<AccountId>,
+    target_set_at: Timestamp,
+    /// Accounts that have already been started in this round. An account that stays due must not keep the others
+    /// waiting.
+    started_this_round: BTreeSet<AccountId>,
 }
 
 impl Default for DueBackups {
     fn default() -> Self {
-        let records = Tracker::new(keys::META, keys::BACKUPS);
-        Self { records, schedule: Schedule::default(), since: Timestamp(0), taken: BTreeSet::new() }
+        let backup_tracker = Tracker::new(keys::META, keys::BACKUPS);
+        Self {
+            backup_tracker,
+            schedule: Schedule::default(),
+            target_set_at: Timestamp(0),
+            started_this_round: BTreeSet::new(),
+        }
     }
 }
 
 impl DueBackups {
-    pub(super) fn update(&mut self, directory: &Directory, since: Timestamp) -> Result<(), StoreError> {
-        if std::mem::replace(&mut self.since, since) != since {
-            self.records.reset();
+    pub(super) fn update(&mut self, directory: &Directory, target_set_at: Timestamp) -> Result<(), StoreError> {
+        if std::mem::replace(&mut self.target_set_at, target_set_at) != target_set_at {
+            self.backup_tracker.reset();
         }
-        self.records.update(directory, |change| {
+
+        self.backup_tracker.update(directory, |change| {
             match change {
                 Change::Reset => self.schedule = Schedule::default(),
                 Change::Row { key, value } => {
                     let record: Option<BackupRecord> = value.map(format::decode).transpose()?;
-                    self.schedule.set(read::text_id("a backup", key)?, record.map(|record| due_at(since, &record)));
+                    self.schedule.set(
+                        read::parse_text_id("a backup", key)?,
+                        record.map(|record| due_at(target_set_at, &record)),
+                    );
                 }
             }
+
             Ok(())
         })
     }
 
-    pub(super) fn begin_round(&mut self) {
-        self.taken.clear();
+    pub(super) fn start_round(&mut self) {
+        self.started_this_round.clear();
     }
 
-    /// Takes up to `room` due accounts. An account stays due while its previous backup is running.
+    /// Takes up to `limit` due accounts. An account stays due while its previous backup is running.
     pub(super) fn take(
         &mut self,
         now: Timestamp,
-        room: usize,
+        limit: usize,
         is_running: impl Fn(AccountId) -> bool,
     ) -> Vec<AccountId> {
-        let due =
-            self.schedule.due(now).copied().filter(|account| !is_running(*account) && !self.taken.contains(account));
-        let next: Vec<_> = due.take(room).collect();
-        for &account in &next {
-            // Work that fails without changing the record goes to the end of the queue.
+        let due = self
+            .schedule
+            .due(now)
+            .copied()
+            .filter(|account| !is_running(*account) && !self.started_this_round.contains(account));
+
+        let accounts: Vec<_> = due.take(limit).collect();
+        for &account in &accounts {
+            // Move the account to the end of the queue, in case its backup fails without changing the record.
             self.schedule.set(account, Some(now));
-            self.taken.insert(account);
+            self.started_this_round.insert(account);
         }
-        next
+
+        accounts
     }
 }
 
-/// Starts the backups of new accounts, and drills.
-pub(super) struct Upkeep {
-    accounts: Tracker,
+/// Enables backups for new accounts, and starts drills when they are due.
+pub(super) struct Maintenance {
+    account_tracker: Tracker,
     scopes: Vec<BackupScope>,
-    backups: Tracker,
+    backup_tracker: Tracker,
 }
 
-impl Default for Upkeep {
+impl Default for Maintenance {
     fn default() -> Self {
         Self {
-            accounts: Tracker::new(keys::ACCOUNTS, ""),
+            account_tracker: Tracker::new(keys::ACCOUNTS, ""),
             scopes: Vec::new(),
-            backups: Tracker::new(keys::META, keys::BACKUPS),
+            backup_tracker: Tracker::new(keys::META, keys::BACKUPS),
         }
     }
 }
 
-impl Upkeep {
+impl Maintenance {
     pub(super) async fn run(&mut self, cx: &Context) -> Result<(), BackupError> {
-        tokio::time::sleep(DUE_LOOK).await;
+        tokio::time::sleep(DUE_CHECK_INTERVAL).await;
         let plan = read::backups::plan(&cx.directory.local_view())?;
-        let new = self.new_accounts(&cx.directory, &plan.scopes)?;
-        plan::start(cx, &new).await.inspect_err(|_| self.accounts.reset())?;
+        let new_accounts = self.new_accounts(&cx.directory, &plan.scopes)?;
+        plan::start_backups(cx, &new_accounts).await.inspect_err(|_| self.account_tracker.reset())?;
+
         let Some(account) = self.next_drill(cx, plan)? else { return Ok(()) };
-        let wanted =
-            BeginBackupRestore { at: None, what: Restored::Drill { to: None }, skip_damaged: false, keep_locks: false };
-        if let Err(failure) = plan::begin(cx, account, wanted).await {
-            propose(cx, BackupCommand::RefuseDrill { why: format!("account {account}: {}", failure.message()) })
+        let request = BackupRestoreRequest {
+            at: None,
+            kind: RestoreKind::Drill { to: None },
+            skip_damaged: false,
+            keep_locks: false,
+        };
+
+        if let Err(failure) = plan::start_restore(cx, account, request).await {
+            propose(cx, BackupCommand::RefuseDrill { reason: format!("account {account}: {}", failure.message()) })
                 .await?;
         }
         Ok(())
@@ -130,54 +153,67 @@ impl Upkeep {
         scopes: &[BackupScope],
     ) -> Result<Vec<AccountId>, StoreError> {
         if std::mem::replace(&mut self.scopes, scopes.to_vec()) != scopes {
-            self.accounts.reset();
+            self.account_tracker.reset();
         }
         if scopes.is_empty() {
             return Ok(Vec::new());
         }
+
         let view = directory.local_view();
-        let mut new = Vec::new();
+        let mut new_accounts = Vec::new();
         let mut is_any_stopping = false;
-        self.accounts.update(directory, |change| {
+        self.account_tracker.update(directory, |change| {
             let Change::Row { key, value: Some(value) } = change else { return Ok(()) };
-            let id = read::account_key(key)?;
+            let id = read::parse_account_key(key)?;
             let account: Account = format::decode(value)?;
-            let is_wanted =
+            let is_in_scope =
                 scopes.contains(&BackupScope::All) || scopes.contains(&BackupScope::Cell(account.cell.clone()));
-            if is_wanted && cannot_move(&account).is_none() {
+
+            if is_in_scope && move_blocker(&account).is_none() {
                 match backups::read::backup(&view, id)? {
-                    None => new.push(id),
+                    None => new_accounts.push(id),
                     Some(record) => is_any_stopping |= record.is_stopped,
                 }
             }
+
             Ok(())
         })?;
+
         if is_any_stopping {
-            // The backup record is about to be deleted without a change to its account.
-            self.accounts.reset();
+            // Rescan all accounts next time. A stopped backup record is about to be deleted, and the account tracker
+            // would not notice that.
+            self.account_tracker.reset();
         }
-        Ok(new)
+
+        Ok(new_accounts)
     }
 
     /// Selects a random account if a drill is due.
     fn next_drill(&mut self, cx: &Context, plan: BackupPlan) -> Result<Option<AccountId>, StoreError> {
-        let restoring = read::backups::all_restoring(&cx.directory.local_view())?;
-        let is_drilling = restoring.iter().any(|(_, record)| matches!(record.restore.what, Restored::Drill { .. }));
+        let running_restores = read::backups::running_restores(&cx.directory.local_view())?;
+        let is_drilling =
+            running_restores.iter().any(|(_, record)| matches!(record.restore.kind, RestoreKind::Drill { .. }));
         let Some(target) = plan.target.filter(|target| target.drill_days > 0 && !is_drilling) else { return Ok(None) };
         let pause =
-            |failed: &Option<String>| if failed.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_days) };
-        let is_early = plan.last_drill.is_some_and(|(at, failed)| cx.env.clock.wall() < at.plus(pause(&failed)));
-        if is_early || !self.backups.take_changed(&cx.directory) {
+            |failure: &Option<String>| if failure.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_days) };
+        let is_early = plan
+            .last_drill
+            .is_some_and(|(last_drill_at, failure)| cx.env.clock.wall() < last_drill_at.plus(pause(&failure)));
+        if is_early || !self.backup_tracker.take_changed(&cx.directory) {
             return Ok(None);
         }
-        let mut all = backups::read::all(&cx.directory.local_view()).inspect_err(|_| self.backups.reset())?;
-        all.retain(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= plan.since));
-        if all.is_empty() {
+
+        let mut records =
+            backups::read::all_backups(&cx.directory.local_view()).inspect_err(|_| self.backup_tracker.reset())?;
+        records.retain(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= plan.since));
+        if records.is_empty() {
             return Ok(None);
         }
-        // Only a search that found nothing waits for a change.
-        self.backups.reset();
-        Ok(Some(all[usize::try_from(cx.env.rng.below(all.len() as u64)).unwrap_or(0)].0))
+
+        // Reset the tracker so that the next due drill searches again. Only a search that found nothing waits for a
+        // backup record to change.
+        self.backup_tracker.reset();
+        Ok(Some(records[usize::try_from(cx.env.rng.below(records.len() as u64)).unwrap_or(0)].0))
     }
 }
 
@@ -187,46 +223,47 @@ mod tests {
     use crate::testing::World;
     use http::Method;
 
-    async fn create(world: &World, name: &str) -> AccountId {
+    async fn create_account(world: &World, name: &str) -> AccountId {
         let body =
             serde_json::from_str(&format!(r#"{{"name": "{name}", "email": "{name}@example.com"}}"#)).expect("JSON");
-        let (_, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
-        created["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id")
+        let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        response["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id")
     }
 
     #[tokio::test]
     async fn accounts_are_read_again_only_when_they_or_the_scopes_change() {
         let world = World::start().await;
-        let mut upkeep = Upkeep::default();
-        let mut new = |scope| upkeep.new_accounts(&world.cx.directory, &[scope]).expect("readable");
-        let first = create(&world, "ada").await;
-        assert_eq!(new(BackupScope::Cell("c2".parse().expect("a label"))), []);
-        assert_eq!(new(BackupScope::All), [first]);
-        let second = create(&world, "bob").await;
-        assert_eq!(new(BackupScope::All), [second]);
+        let mut maintenance = Maintenance::default();
+        let mut new_accounts = |scope| maintenance.new_accounts(&world.cx.directory, &[scope]).expect("readable");
+        let first = create_account(&world, "ada").await;
+        assert_eq!(new_accounts(BackupScope::Cell("c2".parse().expect("a label"))), []);
+        assert_eq!(new_accounts(BackupScope::All), [first]);
+        let second = create_account(&world, "bob").await;
+        assert_eq!(new_accounts(BackupScope::All), [second]);
     }
 
     #[tokio::test]
-    async fn a_backup_is_taken_once_a_round_while_its_record_is_due() {
+    async fn due_backup_is_started_once_per_round() {
         let world = World::start().await;
         let mut due = DueBackups::default();
-        let account = create(&world, "ada").await;
-        let now = world.cx.env.clock.wall().plus(DUE_LOOK);
+        let account = create_account(&world, "ada").await;
+        let now = world.cx.env.clock.wall().plus(DUE_CHECK_INTERVAL);
         let take = |due: &mut DueBackups, now| {
             due.update(&world.cx.directory, Timestamp(0)).expect("readable");
             due.take(now, 2, |_| false)
         };
+
         assert_eq!(take(&mut due, now), []);
         world.propose(BackupCommand::StartBackups { accounts: vec![account] }).await;
         assert_eq!([take(&mut due, now), take(&mut due, now)], [vec![account], vec![]]);
-        due.begin_round();
+        due.start_round();
         assert_eq!(take(&mut due, now), [account]);
 
         let record = backups::read::backup(&world.cx.directory.local_view(), account).expect("readable");
-        let seen = record.expect("started").backup.due;
-        let next = now.plus(days(1));
-        world.propose(BackupCommand::NoteBackup { account, seen, ended: Err("why".into()), next }).await;
-        due.begin_round();
-        assert_eq!([take(&mut due, now), take(&mut due, next)], [vec![], vec![account]]);
+        let expected_due = record.expect("started").backup.due;
+        let next_due = now.plus(days(1));
+        world.propose(BackupCommand::NoteBackup { account, expected_due, result: Err("why".into()), next_due }).await;
+        due.start_round();
+        assert_eq!([take(&mut due, now), take(&mut due, next_due)], [vec![], vec![account]]);
     }
 }

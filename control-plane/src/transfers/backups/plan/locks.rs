@@ -2,36 +2,38 @@
 
 use crate::{
     context::Context,
-    directory::{command::Refusal, format::V13, read},
+    directory::{command::Rejection, format::V13, read},
     http::error::Failure,
 };
-use bulkhead_api::Restored;
+use bulkhead_api::RestoreKind;
 use bulkhead_model::AccountId;
-use bulkhead_moves::{
+use bulkhead_transfer::{
     backup::LockCall,
     call::{self, Call},
 };
 
+/// Checks that objects can be restored with their locks.
+///
 /// # Errors
-/// If the bucket has no Object Lock, or the control plane or the cell is too old to restore locks.
-pub(super) async fn check(cx: &Context, id: AccountId, what: &Restored) -> Result<(), Failure> {
-    let Restored::Objects { into, .. } = what else {
+/// Fails if the bucket has no Object Lock, or if the control plane or the cell is too old to restore locks.
+pub(super) async fn check(cx: &Context, id: AccountId, kind: &RestoreKind) -> Result<(), Failure> {
+    let RestoreKind::Objects { into, .. } = kind else {
         return Err(Failure::invalid("keep_locks applies only to objects; a whole account always keeps its locks"));
     };
-    if !cx.directory.reads(V13).await {
+    if !cx.directory.supports_format(V13).await {
         return Err(Failure::conflict("cannot restore locks, because a control plane node is too old; upgrade it"));
     }
 
-    let cell = read::account(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?.cell;
-    let link = cx.cells.link(&cell, id).await?;
-    let link = link.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))?;
+    let cell = read::account(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
+    let cell_client = cx.cells.transfer_client(&cell, id).await?;
+    let cell_client = cell_client.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))?;
 
-    match link.call_if_known::<()>(&Call::Locks(LockCall::Check { bucket: into.clone() })).await {
+    match cell_client.call_if_supported::<()>(&Call::Locks(LockCall::Check { bucket: into.clone() })).await {
         Ok(Some(())) => Ok(()),
         Ok(None) => {
             Err(Failure::conflict(format!("cannot restore locks, because cell {cell} runs an older build; upgrade it")))
         }
-        Err(call::Failure::Permanent(why)) => Err(Failure::conflict(format!("cannot restore locks: {why}"))),
-        Err(call::Failure::Transient(why)) => Err(Failure::unavailable(why)),
+        Err(call::Failure::Permanent(reason)) => Err(Failure::conflict(format!("cannot restore locks: {reason}"))),
+        Err(call::Failure::Transient(reason)) => Err(Failure::unavailable(reason)),
     }
 }

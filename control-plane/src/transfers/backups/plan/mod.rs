@@ -1,4 +1,5 @@
-//! Selects the backup and the destination cell for a restore or drill, and records the operation in the directory.
+//! Selects the backup and the destination cell for a restore or a drill (a test restore), and records the operation in
+//! the directory.
 
 pub mod history;
 mod locks;
@@ -8,226 +9,275 @@ use super::command::BackupCommand;
 use crate::{
     accounts::plan::restrictions,
     context::Context,
-    directory::{DirectoryError, command::Refusal, read, record::backups::RestoreRecord, rules::cell},
+    directory::{DirectoryError, command::Rejection, read, record::backups::RestoreRecord, rules::cell},
     http::error::Failure,
     limits::{
-        LEFT_OUT_MAX,
+        EXCLUDED_CELLS_LISTED_MAX,
         backups::{ACCOUNTS_PER_COMMAND, EPOCHS_SKIPPED},
     },
     placement::{plan::cells, rules::headroom},
     transfers::moves,
 };
-use bulkhead_api::{BackupPoint, BackupRestore, BeginBackupRestore, CellState, RestoreOutcome, Restored};
-use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::Figures};
-use bulkhead_moves::Presence;
-use bulkhead_worker::backups::archive::{Archive, Survey};
+use bulkhead_api::{BackupPoint, BackupRestore, BackupRestoreRequest, CellState, RestoreKind, RestoreOutcome};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::Stats};
+use bulkhead_transfer::Presence;
+use bulkhead_worker::backups::archive::{Archive, BackupListing};
 
-/// The job that reads revocations from the backup target after a recovery.
+/// The name of the job that reads revocations from the backup target after a recovery.
 pub const IMPORT_RESTRICTIONS_JOB: &str = "restrictions in backups";
 
+/// Validates a restore or drill, and records it in the directory.
+///
 /// # Errors
-/// Says why the account cannot be restored in this way.
-pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
-    cx.relies_on_directory().await?;
-    let BeginBackupRestore { at, mut what, skip_damaged, keep_locks } = wanted;
-    let mut archive = archive(cx).await?;
-    let known = check(cx, id, &what).await?;
+/// Fails with the reason if the account cannot be restored as requested.
+pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRequest) -> Result<(), Failure> {
+    cx.require_directory_not_on_hold().await?;
+    let BackupRestoreRequest { at, mut kind, skip_damaged, keep_locks } = request;
+    let mut archive = open_archive(cx).await?;
+    let account = check_preconditions(cx, id, &kind).await?;
     if keep_locks {
-        locks::check(cx, id, &what).await?;
+        locks::check(cx, id, &kind).await?;
     }
-    // Read before the target is, because a backup may finish meanwhile.
-    let last = last_backup(cx, id).await?;
+
+    // Read the directory before the target, because a backup may finish in between.
+    let last_recorded_backup = last_backup(cx, id).await?;
     let events = history::events(&cx.directory.view().await?, id)?;
-    let Survey { stored, hiding: damage, .. } = archive.survey(id, events).await?;
-    let missing =
-        last.filter(|last| stored.points.iter().all(|point| (&point.chain, point.index) < (&last.chain, last.index)));
-    let missing = missing.map(|last| format!("the backup taken at {} is missing from the target", cell::time(last.at)));
-    // An older backup must not be taken in the place of one that cannot be read.
+    let BackupListing { backups: stored, trailing_damage: damage, .. } = archive.list_backups(id, events).await?;
+    let missing_backup = last_recorded_backup
+        .filter(|last| stored.points.iter().all(|point| (&point.chain, point.index) < (&last.chain, last.index)));
+    let missing_reason = missing_backup
+        .map(|last| format!("the backup taken at {} is missing from the target", cell::format_time(last.at)));
+
+    // Do not silently use an older backup in place of one that cannot be read.
     if at.is_none()
-        && let Some(why) = damage.map(|damage| damage.to_string()).or(missing)
+        && let Some(reason) = damage.map(|damage| damage.to_string()).or(missing_reason)
     {
         target::back_up_now(cx, id).await?;
         return Err(Failure::conflict(format!(
-            "{why}; run `bulkhead backup list {id}` and select another backup with --at"
+            "{reason}; run `bulkhead backup list {id}` and select another backup with --at"
         )));
     }
-    let none = || {
+
+    let not_found_error = || {
         Failure::not_found(format!(
             "{} has no matching backup of account {id}; see `bulkhead backup list {id}`",
             archive.target.to
         ))
     };
-    let point = latest(stored.points, at).ok_or_else(none)?;
-    let copy = match &mut what {
-        Restored::Objects { bucket, into, .. } => {
-            if let Some(known) = known.filter(|_| bucket != into) {
-                restrictions::pass_on_tag_changes(cx, id, &known.cell, bucket, into).await?;
+
+    let point = latest_point(stored.points, at).ok_or_else(not_found_error)?;
+    let copy = match &mut kind {
+        RestoreKind::Objects { bucket, into, .. } => {
+            if let Some(account) = account.filter(|_| bucket != into) {
+                restrictions::propagate_tag_changes(cx, id, &account.cell, bucket, into).await?;
             }
             None
         }
-        Restored::Account { to } | Restored::Drill { to } => {
-            let last = archive.chain(id, &point).await?.summaries.pop().map(|(last, _)| last).ok_or_else(none)?;
-            let named = to.clone().or(archive.target.drill_cell.clone().filter(|_| known.is_some()));
-            let saved = archive.restrictions(id, skip_damaged).await?;
-            let regions = match &known {
-                Some(known) => known.regions.clone(),
+        RestoreKind::Account { to } | RestoreKind::Drill { to } => {
+            let last_summary = archive
+                .load_chain(id, &point)
+                .await?
+                .summaries
+                .pop()
+                .map(|(last_summary, _)| last_summary)
+                .ok_or_else(not_found_error)?;
+
+            let requested_cell = to.clone().or(archive.target.drill_cell.clone().filter(|_| account.is_some()));
+            let saved_restrictions = archive.restrictions(id, skip_damaged).await?;
+            let regions = match &account {
+                Some(account) => account.regions.clone(),
                 None => {
                     Box::pin(target::undo_rehearsed_lifts(cx, &mut archive, id)).await?;
-                    restrictions::import(&cx.directory, id, None, &saved).await?.regions(last.regions)
+                    restrictions::import(&cx.directory, id, None, &saved_restrictions)
+                        .await?
+                        .apply_to_regions(last_summary.regions)
                 }
             };
-            let (cell, after) = choose(cx, (id, &point), named, &regions).await?;
+
+            let (cell, last_epoch) = choose_cell(cx, (id, &point), requested_cell, &regions).await?;
             *to = Some(cell.clone());
             // An account that was purged must return at an epoch that its tombstone does not cover.
             let view = cx.directory.view().await?;
             let tombstone = read::tombstones::account(&view, id)?;
-            let after = tombstone.map_or(after, |tombstone| after.max(tombstone.epoch));
-            let after = after.max(read::moves::newest_copy_epoch(&view, id)?);
-            // A drill must leave the cell able to take the account at its present epoch.
-            Some((cell, known.map_or(Epoch(last.epoch.max(after).0 + EPOCHS_SKIPPED), |known| known.epoch)))
+            let last_epoch = tombstone.map_or(last_epoch, |tombstone| last_epoch.max(tombstone.epoch));
+            let last_epoch = last_epoch.max(read::moves::newest_copy_epoch(&view, id)?);
+
+            // A drill uses the account's current epoch, so that the cell can still accept a later move of the account.
+            // A real restore skips ahead to an epoch that no earlier copy can have.
+            Some((
+                cell,
+                account.map_or(Epoch(last_summary.epoch.max(last_epoch).0 + EPOCHS_SKIPPED), |account| account.epoch),
+            ))
         }
     };
-    let began = cx.env.clock.wall();
+
+    let started_at = cx.env.clock.wall();
     let outcome = RestoreOutcome::default();
-    let restore = BackupRestore { account_id: id, point, what, skip_damaged, began, ended: None, outcome };
+    let restore = BackupRestore { account_id: id, point, kind, skip_damaged, started_at, finished_at: None, outcome };
     let command = if keep_locks {
         BackupCommand::BeginRestoreWithLocks(restore)
     } else {
         BackupCommand::BeginRestore { restore, copy }
     };
+
     Ok(propose(cx, command).await?)
 }
 
-/// The latest backup up to `at`. The order of chains counts, not that of dates: after a failover, an unreachable worker may complete a backup of the
-/// deposed cell later than the first backup of the new cell.
-fn latest(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
-    let early_enough = points.into_iter().filter(|point| at.is_none_or(|at| point.at.seconds() <= at.seconds()));
-    early_enough.max_by_key(|point| (point.chain.clone(), point.index))
+/// Returns the latest backup up to `at`. Backups are ordered by chain, not by date, because after a failover an
+/// unreachable worker may complete a backup of the deposed cell later than the first backup of the new cell.
+fn latest_point(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
+    let eligible_points = points.into_iter().filter(|point| at.is_none_or(|at| point.at.seconds() <= at.seconds()));
+    eligible_points.max_by_key(|point| (point.chain.clone(), point.index))
 }
 
-/// The last backup that this fleet has written to its present target.
+/// Returns the last backup that this fleet has written to its current target.
 async fn last_backup(cx: &Context, id: AccountId) -> Result<Option<BackupPoint>, Failure> {
     let view = cx.directory.view().await?;
-    let since = read::backups::plan(&view)?.since;
+    let target_set_at = read::backups::plan(&view)?.since;
     let record = super::read::backup(&view, id)?;
-    Ok(record.and_then(|record| record.backup.last).filter(|last| last.at >= since))
+    Ok(record.and_then(|record| record.backup.last).filter(|last| last.at >= target_set_at))
 }
 
-/// The account, if the restore needs it to exist.
-async fn check(
+/// Checks that the restore is possible. Returns the account's record if the restore needs the account to exist.
+async fn check_preconditions(
     cx: &Context,
     id: AccountId,
-    what: &Restored,
+    kind: &RestoreKind,
 ) -> Result<Option<crate::directory::record::Account>, Failure> {
     let view = cx.directory.view().await?;
-    let known = read::account(&view, id)?;
-    match (what, &known) {
-        (Restored::Account { .. }, Some(known)) => Err(Failure::conflict(format!(
-            "account {id} already exists in cell {}; use --bucket to restore objects into the account. If the cell is lost, write it off first",
-            known.cell
+    let account = read::account(&view, id)?;
+    match (kind, &account) {
+        (RestoreKind::Account { .. }, Some(account)) => Err(Failure::conflict(format!(
+            "account {id} already exists in cell {}; use --bucket to restore objects into the account. If the cell is \
+             lost, write it off first",
+            account.cell
         ))),
-        (Restored::Account { .. }, None) => match read::written_off(&view, id)? {
-            Some(lost) if read::cell(&view, &lost.cell)?.is_some_and(|cell| cell.state == CellState::Lost) => {
-                Err(Failure::conflict(format!("cell {} is still being written off; try again in a moment", lost.cell)))
+        (RestoreKind::Account { .. }, None) => match read::written_off_account(&view, id)? {
+            Some(write_off)
+                if read::cell(&view, &write_off.cell)?.is_some_and(|cell| cell.state == CellState::Lost) =>
+            {
+                Err(Failure::conflict(format!(
+                    "cell {} is still being written off; try again in a moment",
+                    write_off.cell
+                )))
             }
             Some(_) | None => Ok(None),
         },
-        (Restored::Objects { .. } | Restored::Drill { .. }, None) => Err(Refusal::NoSuchAccount(id).into()),
-        (Restored::Objects { into, .. }, Some(_))
+        (RestoreKind::Objects { .. } | RestoreKind::Drill { .. }, None) => Err(Rejection::NoSuchAccount(id).into()),
+        (RestoreKind::Objects { into, .. }, Some(_))
             if read::bucket(&view, into)?.is_none_or(|bucket| bucket.account != id) =>
         {
             Err(Failure::conflict(format!(
                 "account {id} has no bucket {into}; create the bucket, or specify another one with --into"
             )))
         }
-        (Restored::Objects { .. } | Restored::Drill { .. }, Some(_)) => Ok(known),
+        (RestoreKind::Objects { .. } | RestoreKind::Drill { .. }, Some(_)) => Ok(account),
     }
 }
 
-/// Selects a cell with enough capacity and no data of the account. Also returns the account's last epoch in that cell. An explicitly requested cell
-/// may be closed.
-async fn choose(
+/// Selects a cell with enough capacity and no data of the account. Also returns the account's last epoch in that cell.
+/// An explicitly requested cell may be closed.
+async fn choose_cell(
     cx: &Context,
     (id, point): (AccountId, &BackupPoint),
-    named: Option<CellId>,
+    requested_cell: Option<CellId>,
     regions: &[String],
 ) -> Result<(CellId, Epoch), Failure> {
     let view = cx.directory.view().await?;
-    let own = cx.provisioner.region();
-    let all = read::cells(&view)?;
-    let home = read::account(&view, id)?.map(|known| known.cell);
-    if let Some(named) = named.as_ref().filter(|named| all.iter().all(|(cell, _)| cell != *named)) {
-        return Err(Refusal::NoSuchCell(named.clone()).into());
-    }
-    cx.watch.recheck(&cx.cells, &all, |cell| named.as_ref().is_none_or(|named| named == cell)).await;
-    // An account that names no regions stays in the one that it was in.
-    let was_in = all.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(own));
-    let room = Figures { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
-    let running = read::backups::all_restoring(&view)?;
-    let mut open = Vec::new();
-    let mut left_out = Vec::new();
-    for (cell, record) in
-        all.iter().filter(|(cell, record)| named.as_ref().map_or(cell::is_routed(&record.state), |named| named == cell))
+    let default_region = cx.provisioner.region();
+    let all_cells = read::cells(&view)?;
+    let current_cell = read::account(&view, id)?.map(|account| account.cell);
+    if let Some(requested_cell) =
+        requested_cell.as_ref().filter(|requested_cell| all_cells.iter().all(|(cell, _)| cell != *requested_cell))
     {
-        let region = record.region(own);
-        let mut load = record.load(cx.watch.figures(cell, record));
-        load.used = load.used.zip(expected(&running, cell), u64::saturating_add);
+        return Err(Rejection::NoSuchCell(requested_cell.clone()).into());
+    }
+
+    cx.watch
+        .recheck(&cx.cells, &all_cells, |cell| {
+            requested_cell.as_ref().is_none_or(|requested_cell| requested_cell == cell)
+        })
+        .await;
+
+    // An account without a list of allowed regions stays in its original region.
+    let original_region =
+        all_cells.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(default_region));
+    let required = Stats { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
+    let running_restores = read::backups::running_restores(&view)?;
+    let mut candidates = Vec::new();
+    let mut rejection_reasons = Vec::new();
+
+    for (cell, record) in all_cells.iter().filter(|(cell, record)| {
+        requested_cell.as_ref().map_or(cell::is_routed(&record.state), |requested_cell| requested_cell == cell)
+    }) {
+        let region = record.region(default_region);
+        let mut load = record.load(cx.watch.used_capacity(cell, record));
+        load.used = load.used.zip(pending_load(&running_restores, cell), u64::saturating_add);
+
         // The account's original regions may no longer exist, so an explicitly requested cell overrides them.
-        let is_own = regions.iter().any(|one| one == region)
-            || regions.is_empty() && was_in.is_none_or(|was_in| was_in == region);
-        let is_allowed = is_own || named.is_some() && home.is_none();
-        let why = match () {
+        let is_account_region = regions.iter().any(|allowed_region| allowed_region == region)
+            || regions.is_empty() && original_region.is_none_or(|original_region| original_region == region);
+        let is_allowed = is_account_region || requested_cell.is_some() && current_cell.is_none();
+        let reason = match () {
             () if !cell::is_routed(&record.state) => Some(format!("it is {}", cell::name(&record.state))),
-            () if home.as_ref() == Some(cell) || read::moves::copy(&view, id, cell)?.is_some() => {
+            () if current_cell.as_ref() == Some(cell) || read::moves::copy(&view, id, cell)?.is_some() => {
                 Some("it already has the account or a copy of it".into())
             }
             () if read::moves::drain(&view, cell)?.is_some() || record.state == CellState::Draining => {
                 Some("it is being drained".into())
             }
             () if !is_allowed => Some(format!("it is in {region}, which is not an allowed region for the account")),
-            () if named.is_some() && home.is_some() => load.refuses(room),
-            () => record.closed(cx.env.clock.wall()).or_else(|| load.refuses(room)),
+            () if requested_cell.is_some() && current_cell.is_some() => load.rejection_reason(required),
+            () => record.closed_reason(cx.env.clock.wall()).or_else(|| load.rejection_reason(required)),
         };
-        match why.or_else(|| cells::down(cx, cell, record).map(|why| format!("it is down: {why}"))) {
-            Some(why) => left_out.push(format!("cell {cell}: {why}")),
-            None => open.push((cell.clone(), load)),
+
+        match reason.or_else(|| cells::down_reason(cx, cell, record).map(|reason| format!("it is down: {reason}"))) {
+            Some(reason) => rejection_reasons.push(format!("cell {cell}: {reason}")),
+            None => candidates.push((cell.clone(), load)),
         }
     }
+
     drop(view);
-    while !open.is_empty() {
-        let loads: Vec<_> = open.iter().map(|(_, load)| *load).collect();
-        let (cell, _) = open.swap_remove(headroom::choose(&loads, room).unwrap_or(0));
+    while !candidates.is_empty() {
+        let loads: Vec<_> = candidates.iter().map(|(_, load)| *load).collect();
+        let (cell, _) = candidates.swap_remove(headroom::choose(&loads, required).unwrap_or(0));
         match moves::plan::status(cx, &cell, id).await.map(|status| status.presence) {
-            Ok(Presence::Absent { after }) => return Ok((cell, after)),
-            Ok(presence) => left_out.push(format!("cell {cell}: {presence}")),
-            Err(why) => left_out.push(why),
+            Ok(Presence::Absent { after: last_epoch }) => return Ok((cell, last_epoch)),
+            Ok(presence) => rejection_reasons.push(format!("cell {cell}: {presence}")),
+            Err(reason) => rejection_reasons.push(reason),
         }
     }
-    left_out.truncate(LEFT_OUT_MAX);
-    left_out.push("add a cell with `bulkhead cell stamp`".into());
-    Err(Failure::conflict(format!("no cell can accept the restored account: {}", left_out.join("; "))))
+
+    rejection_reasons.truncate(EXCLUDED_CELLS_LISTED_MAX);
+    rejection_reasons.push("add a cell with `bulkhead cell stamp`".into());
+    Err(Failure::conflict(format!("no cell can accept the restored account: {}", rejection_reasons.join("; "))))
 }
 
-/// The data that running restores will still add to a cell. Without this, concurrent restores would all choose the same cell.
-fn expected(running: &[(AccountId, RestoreRecord)], cell: &CellId) -> Figures {
-    let here = running.iter().filter(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell));
-    here.fold(Figures::default(), |sum, (_, RestoreRecord { restore: BackupRestore { point, outcome, .. }, .. })| {
-        let bytes = point.bytes.saturating_sub(outcome.bytes);
-        let objects = point.objects.saturating_sub(outcome.objects);
-        sum.zip(Figures { accounts: 1, bytes, objects, requests: 0 }, u64::saturating_add)
-    })
+/// The data that running restores will still add to a cell. Without this, concurrent restores would all choose the same
+/// cell.
+fn pending_load(running_restores: &[(AccountId, RestoreRecord)], cell: &CellId) -> Stats {
+    let restores_to_cell =
+        running_restores.iter().filter(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell));
+    restores_to_cell.fold(
+        Stats::default(),
+        |sum, (_, RestoreRecord { restore: BackupRestore { point, outcome, .. }, .. })| {
+            let bytes = point.bytes.saturating_sub(outcome.bytes);
+            let objects = point.objects.saturating_sub(outcome.objects);
+            sum.zip(Stats { accounts: 1, bytes, objects, requests: 0 }, u64::saturating_add)
+        },
+    )
 }
 
-pub(super) async fn archive(cx: &Context) -> Result<Archive, Failure> {
+pub(super) async fn open_archive(cx: &Context) -> Result<Archive, Failure> {
     let target = read::backups::plan(&cx.directory.view().await?)?.target;
-    let none = || Failure::conflict("no backup target is set; see `bulkhead backup target --help`");
-    Ok(Archive::open(target.ok_or_else(none)?, &cx.env).await?)
+    let no_target_error = || Failure::conflict("no backup target is set; see `bulkhead backup target --help`");
+    Ok(Archive::open(target.ok_or_else(no_target_error)?, &cx.env).await?)
 }
 
 /// Schedules an immediate backup of each account.
-pub async fn start(cx: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
-    for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
-        propose(cx, BackupCommand::StartBackups { accounts: some.to_vec() }).await?;
+pub async fn start_backups(cx: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
+    for batch in accounts.chunks(ACCOUNTS_PER_COMMAND) {
+        propose(cx, BackupCommand::StartBackups { accounts: batch.to_vec() }).await?;
     }
     Ok(())
 }
@@ -241,13 +291,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_backup_in_a_replaced_chain_is_not_the_latest() {
+    fn late_backup_in_replaced_chain_is_not_the_latest() {
         let points = [("1", 0, 1_000), ("1", 1, 9_000), ("2", 0, 5_000)].map(|(chain, index, at)| {
             let at = Timestamp(at);
             let cell = "c1".parse().expect("a label");
-            BackupPoint { at, chain: chain.into(), index, cell, objects: 0, bytes: 0, written: 0 }
+            BackupPoint { at, chain: chain.into(), index, cell, objects: 0, bytes: 0, written_bytes: 0 }
         });
-        assert_eq!(latest(points.to_vec(), None).as_ref(), points.last());
-        assert_eq!(latest(points.to_vec(), Some(Timestamp(2_000))).as_ref(), points.first());
+        assert_eq!(latest_point(points.to_vec(), None).as_ref(), points.last());
+        assert_eq!(latest_point(points.to_vec(), Some(Timestamp(2_000))).as_ref(), points.first());
     }
 }

@@ -1,4 +1,5 @@
-//! Updates the backup target from the directory: claims ownership and marks damaged chains.
+//! Coordinates the backup target with the directory: claims ownership of the target, marks damaged chains, and imports
+//! the restrictions (revocations of access) that are stored with the backups.
 
 use super::propose;
 use crate::{
@@ -11,86 +12,91 @@ use crate::{
 use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{
     AccountId, CellId, FleetId, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Restriction, Restrictions},
 };
-use bulkhead_replica::Reader;
-use bulkhead_worker::backups::archive::{Archive, BackupError, LastBackup, Note, Summary};
+use bulkhead_raft_store::Reader;
+use bulkhead_worker::backups::archive::{Archive, BackupError, ChainMarker, IndexSummary, LastBackup};
 use serde::Deserialize;
 
+/// Returns the fleet id.
+///
 /// # Errors
-/// When the directory cannot be read, or has no fleet id yet.
-pub fn fleet(view: &dyn Reader) -> Result<FleetId, BackupError> {
+/// Fails if the directory cannot be read, or has no fleet id yet.
+pub fn fleet_id(view: &dyn Reader) -> Result<FleetId, BackupError> {
     let fleet = read::fleet(view)?.map(|fleet| fleet.id);
     fleet.ok_or_else(|| BackupError::Unavailable("the fleet id has not been created yet; try again in a moment".into()))
 }
 
-/// The part of a cell's recovery notes that describes the target.
+/// The backup target fields of a cell's recovery notes (the copy of the fleet's configuration that every cell stores).
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct NotedTarget {
+struct TargetInRecoveryNotes {
     backup_target: Option<BackupTarget>,
     backup_target_since: Timestamp,
 }
 
-/// The backup target. A directory on hold has not yet taken over a later one, so `cell` is asked for it.
-pub async fn current(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>, CellError> {
+/// Returns the current backup target. A directory that is being recovered may not know of a later target yet, so `cell`
+/// is queried for it.
+pub async fn current_target(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>, CellError> {
     let view = cx.directory.view().await?;
     let plan = read::backups::plan(&view).map_err(DirectoryError::from)?;
     if !read::is_on_hold(&view).map_err(DirectoryError::from)? {
         return Ok(plan.target);
     }
-    let changed = read::backups::target_changed(&view).map_err(DirectoryError::from)?;
+    let changed_at = read::backups::target_changed_at(&view).map_err(DirectoryError::from)?;
     drop(view);
 
-    let Some(notes) = cx.cells.held_configuration(cell).await?.notes else { return Ok(plan.target) };
-    let noted: NotedTarget = serde_json::from_str(&notes)
+    let Some(notes) = cx.cells.held_configuration(cell).await?.fleet_config_text else { return Ok(plan.target) };
+    let from_notes: TargetInRecoveryNotes = serde_json::from_str(&notes)
         .inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"))
         .unwrap_or_default();
-    let is_later = plan.target.is_none() || changed < noted.backup_target_since;
-    Ok(noted.backup_target.filter(|_| is_later).or(plan.target))
+    let is_later = plan.target.is_none() || changed_at < from_notes.backup_target_since;
+    Ok(from_notes.backup_target.filter(|_| is_later).or(plan.target))
 }
 
-/// Makes the archive writable.
+/// Claims ownership of the backup target for this fleet, which makes the archive writable.
 ///
 /// # Errors
-/// [`BackupError::ReadOnly`] if the target belongs to another fleet.
+/// Returns [`BackupError::ReadOnly`] if the target belongs to another fleet.
 pub async fn claim(cx: &Context, archive: &mut Archive) -> Result<(), BackupError> {
     let view = cx.directory.view().await?;
-    let fleet = fleet(&view)?;
-    let since = read::backups::plan(&view)?.since;
+    let fleet = fleet_id(&view)?;
+    let target_set_at = read::backups::plan(&view)?.since;
     drop(view);
+
     let has_backups = || {
-        let all = crate::transfers::backups::read::all(&cx.directory.local_view())?;
-        Ok(all.iter().any(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= since)))
+        let records = crate::transfers::backups::read::all_backups(&cx.directory.local_view())?;
+        Ok(records.iter().any(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= target_set_at)))
     };
-    archive.claim(fleet, since, has_backups).await
+    archive.claim(fleet, target_set_at, has_backups).await
 }
 
-/// Marks a chain as damaged, and has a full backup made. Does nothing in the target of another fleet.
+/// Marks a chain as damaged, and schedules a full backup. Does nothing if the target belongs to another fleet.
 pub async fn end_chain(
     cx: &Context,
     archive: &mut Archive,
     account: AccountId,
     chain: &str,
 ) -> Result<(), BackupError> {
-    let marked = match claim(cx, archive).await {
+    let mark_result = match claim(cx, archive).await {
         Err(BackupError::ReadOnly(_)) => return Ok(()),
         Err(error) => Err(error),
-        Ok(()) => archive.note(account, chain, Note::Damaged).await,
+        Ok(()) => archive.add_marker(account, chain, ChainMarker::Damaged).await,
     };
-    back_up_now(cx, account).await.and(marked)
+    back_up_now(cx, account).await.and(mark_result)
 }
 
 /// Marks the backup of an account as unusable and makes the next one due now, if the account is backed up.
 ///
 /// # Errors
-/// When the directory cannot be read or changed.
+/// Fails if the directory cannot be read or changed.
 pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.view().await?;
     let is_backed_up = crate::transfers::backups::read::backup(&view, account)?
         .is_some_and(|record| !record.is_stopped)
         && read::account(&view, account)?.is_some();
     drop(view);
+
     if is_backed_up {
         let command = if cx.directory.replica().version() >= V12 {
             BackupCommand::ReplaceBackup { account }
@@ -99,20 +105,21 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
         };
         propose(cx, command).await?;
     }
+
     Ok(())
 }
 
-/// The newest backup in the target. A recovered directory may know neither of it nor of its restrictions, so those are
-/// imported. Fails if damage may hide a newer backup.
+/// Returns the newest backup in the target. Also imports its restrictions, because a recovered directory may not know
+/// about them. Fails if damage may hide a newer backup.
 pub async fn last_backup(
     cx: &Context,
     target: BackupTarget,
     account: AccountId,
-) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
+) -> Result<Option<(BackupPoint, IndexSummary)>, BackupError> {
     let archive = Archive::open(target, &cx.env).await?;
     import_restrictions(cx, &archive, account).await?;
 
-    let LastBackup { readable, hidden } = archive.last_backup(account).await?;
+    let LastBackup { newest_readable: readable, possibly_newer: hidden } = archive.last_backup(account).await?;
     hidden.map_or(Ok(readable), |hidden| Err(hidden.damage))
 }
 
@@ -122,94 +129,113 @@ pub async fn import_restrictions(
     archive: &Archive,
     account: AccountId,
 ) -> Result<Restrictions, BackupError> {
-    let mut stored = archive.restrictions(account, true).await?;
+    let mut target_restrictions = archive.restrictions(account, true).await?;
 
     // A purge from before directory format 13 is recorded only in the account's history.
     let view = cx.directory.view().await?;
-    let is_deletion_known = stored.merge(&read::restrictions(&view, Some(account))?).get(&Subject::Deletion).is_some()
-        || read::tombstones::account(&view, account)?.is_some();
+    let is_deletion_known =
+        target_restrictions.merge(&read::restrictions(&view, Some(account))?).get(&Restriction::Deletion).is_some()
+            || read::tombstones::account(&view, account)?.is_some();
     drop(view);
-    if !is_deletion_known && let Some(at) = archive.purged_at(account, Vec::new()).await? {
-        stored.impose(Subject::Deletion, at);
+    if !is_deletion_known && let Some(purged_at) = archive.purged_at(account, Vec::new()).await? {
+        target_restrictions.impose(Restriction::Deletion, purged_at);
     }
 
-    restrictions::import(&cx.directory, account, None, &stored).await?;
-    Ok(stored)
+    restrictions::import(&cx.directory, account, None, &target_restrictions).await?;
+    Ok(target_restrictions)
 }
 
-/// Imposes the restrictions in another fleet's target again that were lifted here during a rehearsal. A restore was a
-/// rehearsal if the account has since been removed here, or backed up there.
+/// Prepares to take over another fleet's backup target, by adding back the restrictions that this fleet removed only
+/// while rehearsing a restore. A restore counts as a rehearsal if the account has since been removed from this fleet,
+/// or backed up by the other fleet.
 pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: AccountId) -> Result<(), BackupError> {
-    let known = read::restrictions(&cx.directory.view().await?, Some(account))?;
-    let lifted = known.filter(|subject, entry| entry.is_lifted && !subject.is_loss() && *subject != Subject::Deletion);
+    let directory_restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
+    let lifted = directory_restrictions.filter(|restriction, entry| {
+        entry.is_lifted && !restriction.is_loss() && *restriction != Restriction::Deletion
+    });
     if lifted.is_empty() {
         return Ok(());
     }
 
-    let LastBackup { readable, hidden } = archive.last_backup(account).await?;
+    let LastBackup { newest_readable: readable, possibly_newer: hidden } = archive.last_backup(account).await?;
     let restored_at = read::account(&cx.directory.local_view(), account)?.map(|record| record.created);
     if hidden.is_none() && readable.as_ref().is_some_and(|(point, _)| Some(point.at) <= restored_at) {
         return Ok(());
     }
 
-    let stored = archive.restrictions(account, true).await?;
-    let was_lifted = |subject: &&Subject| match subject {
-        // A remainder counts only if it is as recent as its withdrawal.
-        Subject::Remainder { scope, withdrawn, .. } if lifted.get(subject).is_none() => {
-            let grant = Subject::Grant { scope: scope.clone(), what: withdrawn.clone() };
-            lifted.get(&grant).is_some() && stored.get(subject) >= stored.get(&grant)
+    let target_restrictions = archive.restrictions(account, true).await?;
+    let was_lifted = |restriction: &&Restriction| match restriction {
+        // A `Remainder` restriction (the access that is left after a grant was narrowed) applies only if it is at least
+        // as recent as the withdrawal of that grant.
+        Restriction::Remainder { scope, withdrawn, .. } if lifted.get(restriction).is_none() => {
+            let grant = Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() };
+            lifted.get(&grant).is_some() && target_restrictions.get(restriction) >= target_restrictions.get(&grant)
         }
         other => lifted.get(other).is_some(),
     };
-    let mut subjects: Vec<_> = stored.imposed().filter(was_lifted).cloned().collect();
+
+    let mut restrictions_to_impose: Vec<_> = target_restrictions.imposed().filter(was_lifted).cloned().collect();
     if let Some((_, summary)) = readable {
-        let allowed = stored.regions(summary.regions);
-        let added = lifted.regions(Vec::new()).into_iter().filter(|region| !allowed.contains(region));
-        subjects.extend(added.map(Subject::Region));
+        let allowed_regions = target_restrictions.apply_to_regions(summary.regions);
+        let added_regions =
+            lifted.apply_to_regions(Vec::new()).into_iter().filter(|region| !allowed_regions.contains(region));
+        restrictions_to_impose.extend(added_regions.map(Restriction::Region));
     }
-    if subjects.is_empty() {
+
+    if restrictions_to_impose.is_empty() {
         return Ok(());
     }
 
     match claim(cx, archive).await {
         Err(BackupError::ReadOnly(_) | BackupError::Damaged { .. }) => {
-            Ok(restrictions::impose(&cx.directory, account, subjects, cx.env.clock.wall()).await?)
+            Ok(restrictions::impose(&cx.directory, account, restrictions_to_impose, cx.env.clock.wall()).await?)
         }
-        owned => owned,
+        result => result,
     }
 }
 
-/// If the last backup may have changes that the account has lost since, keeps that backup until an operator confirms.
+/// Protects the last backup from pruning until an operator confirms, if it may have changes that the account has since
+/// lost in a failover or recovery.
 pub async fn keep_newer_backup(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
-    let known = read::restrictions(&cx.directory.view().await?, Some(account))?;
-    let lost_changes = known.entries().filter(|(subject, _)| matches!(subject, Subject::LostChanges { .. }));
+    let directory_restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
+    let lost_changes = directory_restrictions
+        .entries()
+        .filter(|(restriction, _)| matches!(restriction, Restriction::LostChanges { .. }));
     let Some(last_loss) = lost_changes.filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed).max()
     else {
         return Ok(());
     };
 
-    let LastBackup { readable, hidden } = archive.last_backup(account).await?;
-    let newer = readable.filter(|(point, summary)| is_newer(&known, point.at, summary)).map(|(point, _)| point.at);
-    // The position of a damaged backup is unknown, and its files may still be repaired.
-    let unknown = hidden.map(|hidden| hidden.since).filter(|since| *since <= last_loss);
+    let LastBackup { newest_readable: readable, possibly_newer: hidden } = archive.last_backup(account).await?;
+    let newer_backup_time = readable
+        .filter(|(point, summary)| has_lost_changes(&directory_restrictions, point.at, summary))
+        .map(|(point, _)| point.at);
+    // Also protect a damaged backup from before the loss. Its change feed position is unknown, so it may be newer, and
+    // its files may still be repaired.
+    let hidden_backup_time = hidden.map(|hidden| hidden.earliest_time).filter(|since| *since <= last_loss);
 
-    let subjects = newer.into_iter().chain(unknown).map(Subject::NewerBackup);
-    let unreported = Vec::from_iter(subjects.filter(|subject| known.get(subject).is_none()));
-    if !unreported.is_empty() {
-        restrictions::impose(&cx.directory, account, unreported, cx.env.clock.wall()).await?;
+    let newer_backup_restrictions =
+        newer_backup_time.into_iter().chain(hidden_backup_time).map(Restriction::NewerBackup);
+    let new_restrictions = Vec::from_iter(
+        newer_backup_restrictions.filter(|restriction| directory_restrictions.get(restriction).is_none()),
+    );
+    if !new_restrictions.is_empty() {
+        restrictions::impose(&cx.directory, account, new_restrictions, cx.env.clock.wall()).await?;
     }
     Ok(())
 }
 
-/// Whether the backup of the time `at` has changes that the account has lost since.
-fn is_newer(known: &Restrictions, at: Timestamp, summary: &Summary) -> bool {
-    let later = known.clone().filter(|_, entry| entry.imposed >= at);
-    let is_in_gap = later.imposed().any(|subject| matches!(subject, Subject::LostReplicas(since) if *since < at));
-    later.imposed().any(|subject| match subject {
-        Subject::LostChanges { cell: Some(cell), position } => {
-            *cell == summary.cell && summary.read_to() > Some(*position)
+/// Whether the backup taken at `at` has changes that the account has since lost.
+fn has_lost_changes(directory_restrictions: &Restrictions, at: Timestamp, summary: &IndexSummary) -> bool {
+    let later_restrictions = directory_restrictions.clone().filter(|_, entry| entry.imposed >= at);
+    let is_in_gap = later_restrictions
+        .imposed()
+        .any(|restriction| matches!(restriction, Restriction::LostReplicas(since) if *since < at));
+    later_restrictions.imposed().any(|restriction| match restriction {
+        Restriction::LostChanges { cell: Some(cell), position } => {
+            *cell == summary.cell && summary.next_feed_entry() > Some(*position)
         }
-        Subject::LostChanges { cell: None, .. } => is_in_gap,
+        Restriction::LostChanges { cell: None, .. } => is_in_gap,
         _ => false,
     })
 }

@@ -1,8 +1,8 @@
-//! Compares a copy with the account's last backup before a failover that leaves changes behind.
+//! Compares a copy with the account's last backup before a failover that may lose changes.
 
 use crate::{
     context::Context,
-    directory::{read, rules::cell::time},
+    directory::{read, rules::cell::format_time},
     http::error::Failure,
     limits::CELL_CALL_DEADLINE,
     transfers::{
@@ -11,75 +11,86 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::Presence;
-use bulkhead_worker::backups::archive::Summary;
+use bulkhead_transfer::Presence;
+use bulkhead_worker::backups::archive::IndexSummary;
 
-/// Refuses the failover if the backup may have changes that the copy in `to` lacks. If the failover is forced, returns
-/// a warning instead.
-pub(super) async fn compare(
+/// Rejects the failover if the backup may have changes that are missing from the copy in `to`. If the failover is
+/// forced, returns a warning instead.
+pub(super) async fn check_against_last_backup(
     cx: &Context,
     account: AccountId,
-    home: &CellId,
+    current_cell: &CellId,
     to: &CellId,
     is_forced: bool,
 ) -> Result<Option<String>, Failure> {
     let view = cx.directory.view().await?;
     let standby = read::moves::copy(&view, account, to)?.and_then(|copy| copy.standby);
-    let in_sync = standby.and_then(|standby| standby.in_sync).map(|in_sync| in_sync.at);
-    let recorded = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
+    let in_sync_at = standby.and_then(|standby| standby.sync_point).map(|sync_point| sync_point.at);
+    let recorded_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
     let epoch = read::account(&view, account)?.map(|record| record.epoch);
     let is_on_hold = read::is_on_hold(&view)?;
     drop(view);
 
-    let Some(target) = backups::plan::target::current(cx, to).await? else { return Ok(None) };
+    let Some(target) = backups::plan::target::current_target(cx, to).await? else { return Ok(None) };
 
-    let copy = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?;
-    let source = cx.cells.source_of_copy(to, account).await?.unwrap_or_else(|| home.clone());
-    let is_newer = |backup: &Summary| {
-        if backup.cell == source {
-            return backup.read_to() > copy.read_to;
+    let copy_status = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?;
+    let source_cell = cx.cells.source_of_copy(to, account).await?.unwrap_or_else(|| current_cell.clone());
+    let is_newer = |backup: &IndexSummary| {
+        if backup.cell == source_cell {
+            return backup.next_feed_entry() > copy_status.next_feed_entry;
         }
-        // A standby that is waiting for its rebuild still follows an earlier cell. The backup may also be from a later
-        // cell, which a recovered directory has forgotten.
-        let followed = match copy.presence {
-            Presence::Copy { began } => epoch.filter(|_| source == *home).max(Some(began)),
+
+        // The backup is from a different cell than the one that the copy follows, so compare epochs instead of feed
+        // positions. This happens if a standby that awaits its rebuild still follows an earlier cell, or if the backup
+        // is from a later cell that a recovered directory does not know.
+        let followed_epoch = match copy_status.presence {
+            Presence::Copy { start_epoch: copy_epoch } => {
+                epoch.filter(|_| source_cell == *current_cell).max(Some(copy_epoch))
+            }
             _ => epoch,
         };
-        backup.cell == *home || followed.is_some_and(|epoch| backup.epoch > epoch)
+
+        backup.cell == *current_cell || followed_epoch.is_some_and(|epoch| backup.epoch > epoch)
     };
 
-    let stored = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account))).await;
-    let is_readable = matches!(stored, Ok(Ok(Some(_))));
-    let (last, finding) = match (stored, recorded) {
-        (Ok(Ok(Some((last, summary)))), _) if is_newer(&summary) => (last, "is newer"),
+    let backup_result = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account))).await;
+    let is_readable = matches!(backup_result, Ok(Ok(Some(_))));
+    let (point, finding) = match (backup_result, recorded_backup) {
+        (Ok(Ok(Some((point, summary)))), _) if is_newer(&summary) => (point, "is newer"),
         (Ok(Ok(Some(_))), _) => return Ok(None),
-        // The target may be in the region that has failed.
-        (_, Some(last)) if last.cell == *home && in_sync <= Some(last.at) => (last, "cannot be read, and may be newer"),
+        // The backup target may be unreadable because it is in the failed region. Use the directory's record of the
+        // last backup instead.
+        (_, Some(point)) if point.cell == *current_cell && in_sync_at <= Some(point.at) => {
+            (point, "cannot be read, and may be newer")
+        }
         (Ok(Err(_)) | Err(_), _) if is_on_hold => {
             return Ok(Some("the backup target cannot be read, and may have later writes and revocations".into()));
         }
         _ => return Ok(None),
     };
 
-    let at = time(last.at);
-    let warning = format!("the backup of {at} {finding} than the copy in cell {to}");
+    let backup_time = format_time(point.at);
+    let warning = format!("the backup of {backup_time} {finding} than the copy in cell {to}");
     if is_forced {
-        // A restore into the same bucket would replace the objects that are written after the failover.
+        // Suggest another bucket, because a restore into the same bucket would replace the objects that are written
+        // after the failover.
         return Ok(Some(format!(
-            "{warning}; see `bulkhead backup restore {account} --at {at} --bucket NAME --into OTHER`"
+            "{warning}; see `bulkhead backup restore {account} --at {backup_time} --bucket NAME --into OTHER`"
         )));
     }
+
     if !is_readable {
-        return Err(super::copies::refused(account, format!("{warning}. To fail over anyway, add --force")));
+        return Err(super::copies::rejection(account, format!("{warning}. To fail over anyway, add --force")));
     }
 
-    let discard = match standby {
+    let discard_command = match standby {
         Some(_) => format!("standby remove {account} {to}"),
         None => format!("moves release {account} --force"),
     };
-    let why = format!(
-        "{warning}. If cell {home} will return, add --force. If it is lost, run `bulkhead account {discard}`, write \
-         the cell off, and restore the backup"
+
+    let reason = format!(
+        "{warning}. If cell {current_cell} will return, add --force. If it is lost, run `bulkhead account \
+         {discard_command}`, write the cell off, and restore the backup"
     );
-    Err(super::copies::refused(account, why))
+    Err(super::copies::rejection(account, reason))
 }

@@ -1,15 +1,15 @@
-//! `POST /v1/accounts/{account}/failover`.
+//! Handles `POST /v1/accounts/{account}/failover`, which switches an account to its standby or to another copy.
 
 mod backups;
 mod other_copies;
-mod revival;
+mod written_off;
 
 use crate::{
     context::Context,
     directory::{
         format::V13,
         read,
-        record::moves::{Phase, Purpose},
+        record::moves::{MovePurpose, StandbyPhase},
     },
     http::{
         error::{Failure, Reply},
@@ -19,16 +19,16 @@ use crate::{
     transfers::{
         moves,
         standbys::{
-            api::{copies, is_lost, known, propose},
+            api::{copies, is_account_cell_down, propose, require_account},
             command::StandbyCommand,
             endpoints,
         },
     },
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{AccountMove, BeginFailover};
+use bulkhead_api::{AccountMove, FailoverRequest};
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::Presence;
+use bulkhead_transfer::Presence;
 
 pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::FAIL_OVER, fail_over)
@@ -37,95 +37,112 @@ pub fn routes(routes: Routes) -> Routes {
 async fn fail_over(
     State(cx): State<Context>,
     Id(id): Id<AccountId>,
-    Body(wanted): Body<BeginFailover>,
+    Body(request): Body<FailoverRequest>,
 ) -> Reply<AccountMove> {
-    cx.relies_on_routing().await?;
-    if let Some(revived) = revival::run(&cx, id, &wanted).await? {
-        return Ok(Json(revived));
+    cx.require_trusted_directory().await?;
+    if let Some(account_move) = written_off::fail_over(&cx, id, &request).await? {
+        return Ok(Json(account_move));
     }
+
     let view = cx.directory.view().await?;
-    let home = known(&view, id)?.cell;
-    let running = read::moves::running(&view, id)?;
-    let mut following: Vec<_> = read::moves::copies(&view, id)?
+    let current_cell = require_account(&view, id)?.cell;
+    let running_move = read::moves::running_move(&view, id)?;
+    let mut candidate_cells: Vec<_> = read::moves::copies(&view, id)?
         .into_iter()
-        .filter(|(_, copy)| copy.phase() == Some(Phase::Following))
+        .filter(|(_, copy)| copy.phase() == Some(StandbyPhase::Following))
         .map(|(cell, _)| cell)
         .collect();
+
     drop(view);
-    let switching = running.filter(|record| record.purpose != Purpose::Move).map(|record| record.state.to);
-    if wanted.to.as_ref() == Some(&home) || switching.as_ref() == Some(&home) {
-        if switching.is_none()
-            && let Err(why) = moves::plan::status(&cx, &home, id).await
+    let switchover_target =
+        running_move.filter(|record| record.purpose != MovePurpose::Move).map(|record| record.state.to);
+    if request.to.as_ref() == Some(&current_cell) || switchover_target.as_ref() == Some(&current_cell) {
+        if switchover_target.is_none()
+            && let Err(error) = moves::plan::status(&cx, &current_cell, id).await
         {
-            return Err(copies::refused(id, format!("it is already in cell {home}, which does not answer: {why}")));
+            return Err(copies::rejection(
+                id,
+                format!("it is already in cell {current_cell}, which does not answer: {error}"),
+            ));
         }
+
         return moves::api::show(State(cx), Id(id)).await;
     }
+
     let mut warnings = Vec::new();
-    if !wanted.force {
-        warnings = Box::pin(other_copies::check_recorded(&cx, id, &home)).await?;
+    if !request.force {
+        warnings = Box::pin(other_copies::check_unrecorded_copies(&cx, id, &current_cell)).await?;
     }
-    following.extend(switching.clone());
-    following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
-    // If the account's cell has just returned, the failover need not leave any writes behind.
+
+    candidate_cells.extend(switchover_target.clone());
+    candidate_cells.retain(|cell| request.to.as_ref().is_none_or(|to| to == cell));
+    // Check the cells' health again. If the account's cell has just come back, a planned switchover is possible and no
+    // writes are lost.
     let cells = read::cells(&cx.directory.local_view())?;
-    cx.watch.recheck(&cx.cells, &cells, |cell| following.contains(cell) || *cell == home && !wanted.force).await;
-    let mut furthest = None;
-    let mut why = "no complete standby was found; see `bulkhead account standby`".to_owned();
-    for cell in following {
+    cx.watch
+        .recheck(&cx.cells, &cells, |cell| candidate_cells.contains(cell) || *cell == current_cell && !request.force)
+        .await;
+
+    let mut most_recent_copy = None;
+    let mut reason = "no complete standby was found; see `bulkhead account standby`".to_owned();
+    for cell in candidate_cells {
         match moves::plan::status(&cx, &cell, id).await {
-            // A fenced account is what a cell's recovery has left of the time before a switchover.
-            Ok(status) if status.read_to.is_none() || matches!(status.presence, Presence::Fenced { .. }) => {
-                why = format!("cell {cell} has lost its copy");
+            // A fenced account here means that the cell was recovered to a state from before a switchover.
+            Ok(status) if status.next_feed_entry.is_none() || matches!(status.presence, Presence::Fenced { .. }) => {
+                reason = format!("cell {cell} has lost its copy");
             }
-            Ok(status) => furthest = furthest.max(Some((status.read_to, cell))),
-            Err(silent) => why = format!("the standby's cell does not answer: {silent}"),
+            Ok(status) => most_recent_copy = most_recent_copy.max(Some((status.next_feed_entry, cell))),
+            Err(error) => reason = format!("the standby's cell does not answer: {error}"),
         }
     }
-    if let Some((_, to)) = furthest {
-        if wanted.force || is_lost(&cx, &home, id).await? {
+
+    if let Some((_, to)) = most_recent_copy {
+        if request.force || is_account_cell_down(&cx, &current_cell, id).await? {
             warnings.extend(other_copies::compare(&cx, id, &to).await?.warnings());
-            warnings.extend(backups::compare(&cx, id, &home, &to, wanted.force).await?);
+            warnings.extend(backups::check_against_last_backup(&cx, id, &current_cell, &to, request.force).await?);
             propose(&cx, StandbyCommand::FailOver { account: id, to }).await?;
-        } else if switching.is_none() {
-            moves::plan::begin(&cx, id, Some(to)).await?;
+        } else if switchover_target.is_none() {
+            moves::plan::start_move(&cx, id, Some(to)).await?;
         }
     } else {
-        warnings.extend(fail_over_to_copy(&cx, id, &home, &wanted, why).await?);
+        warnings.extend(fail_over_to_copy(&cx, id, &current_cell, &request, reason).await?);
     }
+
     let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
-    let Json(shown) = moves::api::show(State(cx), Id(id)).await?;
-    Ok(Json(AccountMove { why: warning.or(shown.why), ..shown }))
+    let Json(account_move) = moves::api::show(State(cx), Id(id)).await?;
+    Ok(Json(AccountMove { reason: warning.or(account_move.reason), ..account_move }))
 }
 
-/// Fails over an account that has no usable standby, for the reason `why`. Returns the warnings.
+/// Fails over an account that has no usable standby. `reason` explains why there is none. Returns the warnings.
 async fn fail_over_to_copy(
     cx: &Context,
     id: AccountId,
-    home: &CellId,
-    wanted: &BeginFailover,
-    why: String,
+    current_cell: &CellId,
+    request: &FailoverRequest,
+    reason: String,
 ) -> Result<Vec<String>, Failure> {
-    let mut copy = copies::choose(cx, id, wanted, why).await?;
-    if !wanted.force && !is_lost(cx, home, id).await? {
-        let why = format!(
-            "there is no complete standby, and cell {home} is still up; run `bulkhead account moves undo \
-             {id}` to move the account back to cell {}",
-            copy.link.cell
+    let mut copy = copies::choose(cx, id, request, reason).await?;
+    if !request.force && !is_account_cell_down(cx, current_cell, id).await? {
+        let reason = format!(
+            "there is no complete standby, and cell {current_cell} is still up; run `bulkhead account moves undo {id}` \
+             to move the account back to cell {}",
+            copy.cell_client.cell
         );
-        return Err(copies::refused(id, why));
+        return Err(copies::rejection(id, reason));
     }
 
     let mut warnings = Vec::new();
     if !copy.is_stale {
-        let mut comparison = other_copies::compare(cx, id, &copy.link.cell).await?;
-        if wanted.to.is_none() && cx.directory.replica().version() >= V13 {
-            copy.link = comparison.newer.take().unwrap_or(copy.link);
+        let mut comparison = other_copies::compare(cx, id, &copy.cell_client.cell).await?;
+        if request.to.is_none() && cx.directory.replica().version() >= V13 {
+            copy.cell_client = comparison.newer_copy.take().unwrap_or(copy.cell_client);
         }
         warnings.extend(comparison.warnings());
     }
-    warnings.extend(backups::compare(cx, id, home, &copy.link.cell, wanted.force).await?);
 
-    copies::fail_over(cx, home, copy).await?;
+    warnings
+        .extend(backups::check_against_last_backup(cx, id, current_cell, &copy.cell_client.cell, request.force).await?);
+
+    copies::fail_over(cx, current_cell, copy).await?;
     Ok(warnings)
 }

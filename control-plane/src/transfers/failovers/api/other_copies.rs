@@ -1,80 +1,94 @@
-//! Compares the copy that is about to take over with the other copies that follow the same cell.
+//! Compares the copy that is about to take over in a failover with the account's other copies that follow the same
+//! cell.
 
 use crate::{
     context::Context,
     directory::{read, record::moves::CopyState},
     http::error::Failure,
     limits::RECHECK_TIMEOUT,
-    transfers::moves::{self, plan::position},
+    transfers::moves::{self, plan::copy_feed_position},
 };
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::{Link, Presence, Step};
+use bulkhead_transfer::{CellClient, Presence, Step};
 use futures::future::join_all;
 
 #[derive(Default)]
 pub(super) struct Comparison {
     /// The complete copy that is furthest ahead of the chosen one.
-    pub newer: Option<Link>,
-    unreachable: Vec<CellId>,
+    pub newer_copy: Option<CellClient>,
+    unreachable_cells: Vec<CellId>,
 }
 
 impl Comparison {
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let newer = self.newer.iter().map(|link| format!("the copy in cell {} is newer and will be kept", link.cell));
-        let unknown = |cell| format!("the copy in cell {cell} cannot be reached, and will be kept if it is newer");
-        newer.chain(self.unreachable.iter().map(unknown))
+        let newer_warning = self
+            .newer_copy
+            .iter()
+            .map(|cell_client| format!("the copy in cell {} is newer and will be kept", cell_client.cell));
+        let unreachable_warning =
+            |cell| format!("the copy in cell {cell} cannot be reached, and will be kept if it is newer");
+        newer_warning.chain(self.unreachable_cells.iter().map(unreachable_warning))
     }
 }
 
-pub(super) async fn compare(cx: &Context, account: AccountId, chosen: &CellId) -> Result<Comparison, Failure> {
+pub(super) async fn compare(cx: &Context, account: AccountId, chosen_cell: &CellId) -> Result<Comparison, Failure> {
     let view = cx.directory.view().await?;
     let copies =
         read::moves::copies(&view, account)?.into_iter().filter(|(_, copy)| copy.state == CopyState::Following);
-    let mut others: Vec<_> = copies.map(|(cell, copy)| (cell, [Some(copy.began), None])).collect();
-    if let Some(running) = read::moves::running(&view, account)?.map(|record| record.state)
-        && !matches!(running.step, Step::Switched { .. })
+    let mut other_copies: Vec<_> = copies.map(|(cell, copy)| (cell, [Some(copy.first_epoch), None])).collect();
+    if let Some(running_move) = read::moves::running_move(&view, account)?.map(|record| record.state)
+        && !matches!(running_move.step, Step::Switched { .. })
     {
-        others.push((running.to, [Some(running.began), running.keeps]));
+        other_copies.push((running_move.to, [Some(running_move.start_epoch), running_move.kept_copy]));
     }
-    others.retain(|(cell, _)| cell != chosen);
+
+    other_copies.retain(|(cell, _)| cell != chosen_cell);
     drop(view);
 
     let mut comparison = Comparison::default();
-    let mut furthest = moves::plan::status(cx, chosen, account).await.map_err(Failure::unavailable)?.read_to;
-    for (cell, epochs) in others {
-        let Some(link) = cx.cells.link(&cell, account).await? else { continue };
-        match tokio::time::timeout(RECHECK_TIMEOUT, position(&link, &epochs)).await {
-            Ok(Ok(position)) if position > furthest => {
-                furthest = position;
-                comparison.newer = Some(link);
+    let mut furthest_position =
+        moves::plan::status(cx, chosen_cell, account).await.map_err(Failure::unavailable)?.next_feed_entry;
+    for (cell, epochs) in other_copies {
+        let Some(cell_client) = cx.cells.transfer_client(&cell, account).await? else { continue };
+        match tokio::time::timeout(RECHECK_TIMEOUT, copy_feed_position(&cell_client, &epochs)).await {
+            Ok(Ok(position)) if position > furthest_position => {
+                furthest_position = position;
+                comparison.newer_copy = Some(cell_client);
             }
             Ok(Ok(_)) => {}
-            Ok(Err(_)) | Err(_) => comparison.unreachable.push(cell),
+            Ok(Err(_)) | Err(_) => comparison.unreachable_cells.push(cell),
         }
     }
+
     Ok(comparison)
 }
 
-/// Refuses if a cell that the recovery of the directory has yet to compare has data of the account. Returns warnings
-/// about the cells that do not answer.
-pub(super) async fn check_recorded(cx: &Context, account: AccountId, home: &CellId) -> Result<Vec<String>, Failure> {
-    let unheard = read::hold(&cx.directory.local_view())?.map(|hold| hold.unheard).unwrap_or_default();
-    let others: Vec<_> = unheard.iter().filter(|cell| *cell != home).collect();
-    let ask = |cell| tokio::time::timeout(RECHECK_TIMEOUT, moves::plan::status(cx, cell, account));
-    let answers = join_all(others.iter().copied().map(ask)).await;
+/// Rejects the failover if the account has data in a cell that the directory recovery has not yet compared. Returns
+/// warnings about the cells that do not respond.
+pub(super) async fn check_unrecorded_copies(
+    cx: &Context,
+    account: AccountId,
+    current_cell: &CellId,
+) -> Result<Vec<String>, Failure> {
+    let unresponsive_cells = read::hold(&cx.directory.local_view())?.map(|hold| hold.awaited_cells).unwrap_or_default();
+    let other_cells: Vec<_> = unresponsive_cells.iter().filter(|cell| *cell != current_cell).collect();
+    let fetch_status = |cell| tokio::time::timeout(RECHECK_TIMEOUT, moves::plan::status(cx, cell, account));
+    let responses = join_all(other_cells.iter().copied().map(fetch_status)).await;
 
     let mut warnings = Vec::new();
-    for (cell, answer) in others.into_iter().zip(answers) {
-        let Ok(Ok(status)) = answer else {
+    for (cell, response) in other_cells.into_iter().zip(responses) {
+        let Ok(Ok(status)) = response else {
             warnings.push(format!(
                 "cell {cell} cannot be reached, and the recovered directory may lack a newer copy there"
             ));
             continue;
         };
+
         if !matches!(status.presence, Presence::Absent { .. }) {
-            let why = format!("the recovery has yet to compare its copy in cell {cell}; try again in a moment");
-            return Err(super::copies::refused(account, why));
+            let reason = format!("the recovery has yet to compare its copy in cell {cell}; try again in a moment");
+            return Err(super::copies::rejection(account, reason));
         }
     }
+
     Ok(warnings)
 }

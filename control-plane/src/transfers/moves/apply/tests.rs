@@ -2,180 +2,219 @@
 
 use crate::{
     directory::{
-        command::{Command, DisasterCommand, Outcome, Refusal},
+        command::{Command, DisasterCommand, Outcome, Rejection},
         read,
-        record::{Certified, moves::CopyState},
+        record::{CertificateSummary, moves::CopyState},
     },
     machine::tests::{Fleet, account, cell},
     transfers::{backups::command::BackupCommand, moves::command::MoveCommand},
 };
-use bulkhead_api::{BackupPoint, BackupRestore, CellState, RestoreOutcome, Restored};
-use bulkhead_model::{Epoch, Timestamp, api::control_plane::Figures};
-use bulkhead_moves::{Event, Move, Step};
+use bulkhead_api::{BackupPoint, BackupRestore, CellState, RestoreKind, RestoreOutcome};
+use bulkhead_model::{Epoch, Timestamp, api::control_plane::Stats};
+use bulkhead_transfer::{Event, Move, Step};
 
 pub const FINISH: Event = Event::Finish { pause_ms: None };
 
 pub fn fleet() -> Fleet {
-    let mut fleet = Fleet::with_cells(&["c1", "c2", "c3"], 100).and_cells(&["small"], 1).with_account(1);
-    fleet.who = Some("ada".into());
+    let mut fleet = Fleet::with_cells(&["c1", "c2", "c3"], 100).add_cells(&["small"], 1).with_account(1);
+    fleet.caller = Some("ada".into());
     for name in ["c1", "c2", "c3", "small"] {
         let blueprint_hash = "h1".into();
         let build = "1".into();
         let digest = "d".into();
-        let certified = Certified { blueprint_hash, build, digest, issued: Timestamp(0), expires: Timestamp(1 << 40) };
-        fleet.ok(Command::CertifyCell { cell: cell(name), certified, document: "{}".into() });
+        let certificate_summary =
+            CertificateSummary { blueprint_hash, build, digest, issued: Timestamp(0), expires: Timestamp(1 << 40) };
+        fleet.apply_ok(Command::CertifyCell { cell: cell(name), certificate_summary, document: "{}".into() });
     }
+
     fleet
 }
 
-pub fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
-    let holds = Figures { bytes: 300, ..Figures::default() };
-    fleet.apply(MoveCommand::BeginMove { account: account(1), to: cell(to), seen: Figures::default(), holds })
+pub fn start_move(fleet: &mut Fleet, to: &str) -> Outcome {
+    let stored_usage = Stats { bytes: 300, ..Stats::default() };
+    fleet.apply(MoveCommand::BeginMove {
+        account: account(1),
+        to: cell(to),
+        observed_load: Stats::default(),
+        stored_usage,
+    })
 }
 
-pub fn advance(fleet: &mut Fleet, seen: u64, events: impl IntoIterator<Item = Event>) -> Move {
+pub fn advance(fleet: &mut Fleet, expected_epoch: u64, events: impl IntoIterator<Item = Event>) -> Move {
     for event in events {
-        let command = MoveCommand::AdvanceMove { account: account(1), seen: Epoch(seen), event, keep_seconds: 60 };
-        fleet.ok(command);
+        let command = MoveCommand::AdvanceMove {
+            account: account(1),
+            expected_epoch: Epoch(expected_epoch),
+            event,
+            keep_seconds: 60,
+        };
+        fleet.apply_ok(command);
     }
+
     crate::transfers::moves::read::latest(&fleet.store, account(1)).expect("readable").expect("begun").state
 }
 
-pub fn home(fleet: &Fleet) -> (String, u64) {
-    let known = read::account(&fleet.store, account(1)).expect("readable").expect("created");
-    (known.cell.to_string(), known.epoch.0)
+pub fn cell_and_epoch(fleet: &Fleet) -> (String, u64) {
+    let record = read::account(&fleet.store, account(1)).expect("readable").expect("created");
+    (record.cell.to_string(), record.epoch.0)
 }
 
-pub fn copy_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
+pub fn copy_state_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
     read::moves::copy(&fleet.store, account(1), &cell(name)).expect("readable").map(|copy| copy.state)
 }
 
-fn forget_copy(fleet: &mut Fleet, name: &str, began: u64) {
-    fleet.ok(MoveCommand::ForgetCopy { account: account(1), cell: cell(name), began: Epoch(began) });
+fn forget_copy(fleet: &mut Fleet, name: &str, copy_epoch: u64) {
+    fleet.apply_ok(MoveCommand::ForgetCopy { account: account(1), cell: cell(name), copy_epoch: Epoch(copy_epoch) });
 }
 
 #[test]
-fn only_the_switch_changes_the_home_of_an_account_and_nothing_takes_it_back() {
+fn only_switch_changes_account_cell_and_it_is_irreversible() {
     let mut fleet = fleet();
-    begin(&mut fleet, "c2").expect("there is room");
-    assert_eq!(advance(&mut fleet, 1, [Event::Switch, FINISH]).step, Step::Copying, "not before the fence");
+    start_move(&mut fleet, "c2").expect("the target has capacity");
+    assert_eq!(
+        advance(&mut fleet, 1, [Event::Switch, FINISH]).step,
+        Step::Copying,
+        "a switch is ignored before the fence"
+    );
+
     advance(&mut fleet, 1, [Event::Fence]);
-    assert_eq!(home(&fleet), ("c1".into(), 1));
-    let state = advance(&mut fleet, 1, [Event::Switch, Event::Retreat { gives_up: None }]);
+    assert_eq!(cell_and_epoch(&fleet), ("c1".into(), 1));
+    let state = advance(&mut fleet, 1, [Event::Switch, Event::Abort { fatal_error: None }]);
     assert!(matches!(state.step, Step::Switched { .. }), "{state:?}");
-    assert_eq!(home(&fleet), ("c2".into(), 2));
+    assert_eq!(cell_and_epoch(&fleet), ("c2".into(), 2));
     advance(&mut fleet, 1, [FINISH]);
-    assert_eq!((copy_in(&fleet, "c1"), fleet.cell("c1").accounts), (Some(CopyState::Following), 1));
+    assert_eq!((copy_state_in(&fleet, "c1"), fleet.cell("c1").accounts), (Some(CopyState::Following), 1));
     forget_copy(&mut fleet, "c1", 1);
     assert_eq!((fleet.cell("c1").accounts, fleet.cell("c2").accounts), (0, 1));
 }
 
 #[test]
-fn a_switch_that_comes_after_a_retreat_does_nothing() {
+fn switch_after_aborted_cutover_is_ignored() {
     let mut fleet = fleet();
-    begin(&mut fleet, "c2").expect("there is room");
-    advance(&mut fleet, 1, [Event::Fence, Event::Retreat { gives_up: None }]);
+    start_move(&mut fleet, "c2").expect("the target has capacity");
+    advance(&mut fleet, 1, [Event::Fence, Event::Abort { fatal_error: None }]);
     advance(&mut fleet, 3, [Event::Resumed, Event::Fence]);
-    assert_eq!(advance(&mut fleet, 1, [Event::Switch]).step, Step::Fencing, "its proof was of the first fence");
-    assert_eq!(home(&fleet), ("c1".into(), 3));
+    assert_eq!(
+        advance(&mut fleet, 1, [Event::Switch]).step,
+        Step::Fencing,
+        "the switch belongs to the first, aborted cutover"
+    );
+
+    assert_eq!(cell_and_epoch(&fleet), ("c1".into(), 3));
 }
 
 #[test]
-fn a_move_that_is_given_up_leaves_the_target_as_it_was() {
+fn abandoned_move_leaves_target_unchanged() {
     let mut fleet = fleet();
-    let before = fleet.cell("c2");
-    begin(&mut fleet, "c2").expect("there is room");
-    assert_eq!(fleet.cell("c2").reserved.bytes, before.reserved.bytes + 300);
-    advance(&mut fleet, 1, [Event::Retreat { gives_up: Some("cancelled".into()) }]);
-    assert_eq!(advance(&mut fleet, 3, [Event::Resumed]).step, Step::Failed { why: "cancelled".into() });
-    assert_eq!(copy_in(&fleet, "c2"), Some(CopyState::Unwanted));
+    let initial_cell = fleet.cell("c2");
+    start_move(&mut fleet, "c2").expect("the target has capacity");
+    assert_eq!(fleet.cell("c2").reserved.bytes, initial_cell.reserved.bytes + 300);
+    advance(&mut fleet, 1, [Event::Abort { fatal_error: Some("cancelled".into()) }]);
+    assert_eq!(advance(&mut fleet, 3, [Event::Resumed]).step, Step::Failed { reason: "cancelled".into() });
+    assert_eq!(copy_state_in(&fleet, "c2"), Some(CopyState::Unwanted));
     forget_copy(&mut fleet, "c2", 1);
-    assert_eq!(fleet.cell("c2"), before);
+    assert_eq!(fleet.cell("c2"), initial_cell);
 }
 
 #[test]
-fn an_account_that_is_being_deleted_is_not_switched() {
+fn account_being_deleted_is_not_switched() {
     let mut fleet = fleet();
-    begin(&mut fleet, "c2").expect("there is room");
-    fleet.ok(Command::BeginDeleteAccount { account: account(1) });
+    start_move(&mut fleet, "c2").expect("the target has capacity");
+    fleet.apply_ok(Command::BeginDeleteAccount { account: account(1) });
     let state = advance(&mut fleet, 1, [Event::Fence, Event::Switch]);
-    assert_eq!(state.step, Step::Resuming { gives_up: Some("it is being deleted".into()) });
-    assert_eq!(home(&fleet).0, "c1");
+    assert_eq!(state.step, Step::Resuming { fatal_error: Some("it is being deleted".into()) });
+    assert_eq!(cell_and_epoch(&fleet).0, "c1");
 }
 
 #[test]
-fn a_move_back_goes_on_from_the_kept_copy_unless_the_account_has_moved_on() {
+fn move_back_reuses_kept_copy_unless_account_moved_again() {
     let mut fleet = fleet();
-    for (to, epoch, keeps) in [("c2", 1, None), ("c1", 2, Some(Epoch(1))), ("c3", 3, None), ("c2", 4, None)] {
-        begin(&mut fleet, to).expect("there is room");
-        assert_eq!(advance(&mut fleet, epoch, [Event::Fence, Event::Switch, FINISH]).keeps, keeps, "to {to}");
+    for (to, epoch, reused_copy_epoch) in [("c2", 1, None), ("c1", 2, Some(Epoch(1))), ("c3", 3, None), ("c2", 4, None)]
+    {
+        start_move(&mut fleet, to).expect("the target has capacity");
+        assert_eq!(
+            advance(&mut fleet, epoch, [Event::Fence, Event::Switch, FINISH]).kept_copy,
+            reused_copy_epoch,
+            "to {to}"
+        );
     }
+
     assert_eq!(["c1", "c2", "c3"].map(|name| fleet.cell(name).accounts), [1, 1, 1]);
 }
 
 #[test]
-fn a_move_is_refused_with_the_reason() {
+fn rejected_move_reports_reason() {
     let mut fleet = fleet();
-    fleet.ok(MoveCommand::BeginDrain { cell: cell("c3") });
-    let why = |fleet: &mut Fleet, to| match begin(fleet, to) {
-        Err(Refusal::CannotMove { why, .. }) => why,
+    fleet.apply_ok(MoveCommand::BeginDrain { cell: cell("c3") });
+    let reason = |fleet: &mut Fleet, to| match start_move(fleet, to) {
+        Err(Rejection::CannotMove { reason, .. }) => reason,
         other => panic!("a move to {to}: {other:?}"),
     };
-    assert_eq!(why(&mut fleet, "c1"), "cell c1: the account is there already");
-    assert_eq!(why(&mut fleet, "c3"), "cell c3: it is being drained");
-    assert!(why(&mut fleet, "small").contains("accounts"));
-    begin(&mut fleet, "c2").expect("there is room");
-    begin(&mut fleet, "c2").expect("it may be repeated");
-    assert!(why(&mut fleet, "small").starts_with("it is already moving to cell c2"));
+
+    assert_eq!(reason(&mut fleet, "c1"), "cell c1: the account is there already");
+    assert_eq!(reason(&mut fleet, "c3"), "cell c3: it is being drained");
+    assert!(reason(&mut fleet, "small").contains("accounts"));
+    start_move(&mut fleet, "c2").expect("the target has capacity");
+    start_move(&mut fleet, "c2").expect("starting the same move again succeeds");
+    assert!(reason(&mut fleet, "small").starts_with("it is already moving to cell c2"));
     assert_eq!(fleet.cell("c2").accounts, 1);
 }
 
 #[test]
-fn a_drain_ends_when_the_last_copy_is_gone() {
+fn drain_finishes_when_last_copy_is_deleted() {
     let mut fleet = fleet();
-    let end = || MoveCommand::EndDrain { cell: cell("c1") };
-    fleet.ok(MoveCommand::BeginDrain { cell: cell("c1") });
-    begin(&mut fleet, "c2").expect("there is room");
+    let end_drain = || MoveCommand::EndDrain { cell: cell("c1") };
+    fleet.apply_ok(MoveCommand::BeginDrain { cell: cell("c1") });
+    start_move(&mut fleet, "c2").expect("the target has capacity");
     advance(&mut fleet, 1, [Event::Fence, Event::Switch, FINISH]);
-    fleet.ok(end());
+    fleet.apply_ok(end_drain());
     assert!(matches!(fleet.cell("c1").state, CellState::Closed { .. }));
     forget_copy(&mut fleet, "c1", 1);
-    fleet.ok(end());
+    fleet.apply_ok(end_drain());
     assert_eq!(fleet.cell("c1").state, CellState::Draining);
 }
 
-fn draining_during_a_restore() -> Fleet {
+fn fleet_draining_during_restore() -> Fleet {
     let mut fleet = fleet();
     let at = Timestamp(1);
     let restore = BackupRestore {
         account_id: account(2),
-        point: BackupPoint { at, chain: "c".into(), index: 0, cell: cell("c1"), objects: 0, bytes: 0, written: 0 },
-        what: Restored::Account { to: Some(cell("c2")) },
+        point: BackupPoint {
+            at,
+            chain: "c".into(),
+            index: 0,
+            cell: cell("c1"),
+            objects: 0,
+            bytes: 0,
+            written_bytes: 0,
+        },
+        kind: RestoreKind::Account { to: Some(cell("c2")) },
         skip_damaged: false,
-        began: at,
-        ended: None,
+        started_at: at,
+        finished_at: None,
         outcome: RestoreOutcome::default(),
     };
-    fleet.ok(MoveCommand::BeginDrain { cell: cell("c2") });
-    fleet.ok(BackupCommand::BeginRestore { restore, copy: Some((cell("c2"), Epoch(1_001))) });
+
+    fleet.apply_ok(MoveCommand::BeginDrain { cell: cell("c2") });
+    fleet.apply_ok(BackupCommand::BeginRestore { restore, copy: Some((cell("c2"), Epoch(1_001))) });
     fleet
 }
 
 #[test]
-fn the_older_command_ends_a_drain_during_a_restore_as_older_builds_do() {
-    let mut fleet = draining_during_a_restore();
-    fleet.ok(MoveCommand::EndDrain { cell: cell("c2") });
+fn legacy_end_drain_command_ignores_running_restore() {
+    let mut fleet = fleet_draining_during_restore();
+    fleet.apply_ok(MoveCommand::EndDrain { cell: cell("c2") });
     assert_eq!(fleet.cell("c2").state, CellState::Draining);
 }
 
 #[test]
-fn a_drain_does_not_end_while_a_restore_is_filling_the_cell() {
-    let mut fleet = draining_during_a_restore();
-    fleet.ok(DisasterCommand::FinishDrain { cell: cell("c2") });
+fn drain_does_not_finish_during_restore_into_cell() {
+    let mut fleet = fleet_draining_during_restore();
+    fleet.apply_ok(DisasterCommand::FinishDrain { cell: cell("c2") });
     assert!(matches!(fleet.cell("c2").state, CellState::Closed { .. }));
-    let running = read::backups::restoring(&fleet.store, account(2)).expect("readable").expect("a restore");
-    let BackupRestore { began, outcome, .. } = running.restore;
-    fleet.ok(BackupCommand::NoteRestore { account: account(2), began, outcome, ends: true });
-    fleet.ok(DisasterCommand::FinishDrain { cell: cell("c2") });
+    let record = read::backups::running_restore(&fleet.store, account(2)).expect("readable").expect("a restore");
+    let BackupRestore { started_at, outcome, .. } = record.restore;
+    fleet.apply_ok(BackupCommand::NoteRestore { account: account(2), started_at, outcome, is_final: true });
+    fleet.apply_ok(DisasterCommand::FinishDrain { cell: cell("c2") });
     assert_eq!(fleet.cell("c2").state, CellState::Draining);
 }

@@ -1,26 +1,26 @@
-//! Keeps the copy left by a move up to date, and deletes it when it expires.
+//! Keeps the copy that a move leaves in the source cell (the kept copy) up to date, and deletes it when it expires.
 //!
-//! Deleting a copy requires a proof from [`super::discards`].
+//! A copy is deleted only after [`super::discards`] has proved that this loses no data.
 
-use super::{discards::Prover, jobs};
+use super::{discards::DiscardProver, jobs};
 use crate::{
     accounts::plan::lost_changes,
     cell_client::CellError,
-    context::{Context, workers::Failures},
+    context::{Context, workers::FailureStreak},
     directory::{
         DirectoryError, read,
         record::moves::{CopyRecord, CopyState},
     },
     dispatch::Job,
-    limits::COPY_EXPIRY_LOOK,
+    limits::COPY_EXPIRY_CHECK_INTERVAL,
     transfers::moves::{command::MoveCommand, plan::propose},
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
     error_text::{self, DECISION_NEEDED},
 };
-use bulkhead_moves::{
-    Link,
+use bulkhead_transfer::{
+    CellClient,
     call::{self, Call, Failure},
     discard::{self, DiscardProof},
     series::Series,
@@ -30,239 +30,291 @@ use futures::FutureExt as _;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The next thing to do with a copy.
+/// The next action that a kept copy needs.
 #[derive(Debug, PartialEq, Eq)]
-enum Need {
+enum CopyAction {
     Follow,
     DiscardIfProven,
-    /// The account was lost and restored after this copy was made, so the copy may have data that the account lacks.
+    /// Wait for an operator to release the copy. The account was lost and restored after this copy was made, so the
+    /// copy may have data that is missing from the account.
     AwaitRelease,
-    /// The copy no longer follows the account, which may have lost changes that the copy has.
+    /// Check whether the copy has changes that the account has lost. This applies to a copy that no longer follows the
+    /// account.
     Compare,
     Nothing,
 }
 
-/// A copy as the directory has it now.
+/// The current state of a copy according to the directory.
 #[derive(PartialEq)]
-struct Seen {
+struct ObservedCopy {
     record: CopyRecord,
     /// The account's cell.
-    home: Option<CellId>,
-    need: Need,
+    current_cell: Option<CellId>,
+    action: CopyAction,
 }
 
-fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
+fn observe_copy(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<ObservedCopy>, DirectoryError> {
     let view = cx.directory.local_view();
     let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_none()) else {
         return Ok(None);
     };
-    let (home, epoch) = read::account(&view, account)?.map(|known| (known.cell, known.epoch)).unzip();
+    let (current_cell, epoch) = read::account(&view, account)?.map(|entry| (entry.cell, entry.epoch)).unzip();
+
     let is_lost = |id| {
         Ok::<_, DirectoryError>(
-            !read::cell(&view, id)?.is_some_and(|known| crate::directory::rules::cell::runs(&known.state)),
+            !read::cell(&view, id)?.is_some_and(|entry| crate::directory::rules::cell::should_run(&entry.state)),
         )
     };
-    let is_due = record.until <= cx.env.clock.wall() || read::moves::drain(&view, cell)?.is_some();
-    let need = match &home {
-        _ if record.state == CopyState::Unwanted || is_lost(cell)? => Need::DiscardIfProven,
-        None => Need::DiscardIfProven,
-        Some(home) if is_lost(home)? => Need::DiscardIfProven,
-        Some(_) if read::moves::running(&view, account)?.is_some() => Need::Nothing,
-        Some(_) if is_due && epoch.is_some_and(|epoch| record.predates_loss(epoch)) => Need::AwaitRelease,
-        Some(_) if is_due => Need::DiscardIfProven,
-        Some(_) if record.state == CopyState::Following => Need::Follow,
-        Some(_) => Need::Compare,
+
+    let is_due = record.expires_at <= cx.env.clock.wall() || read::moves::drain(&view, cell)?.is_some();
+    let action = match &current_cell {
+        _ if record.state == CopyState::Unwanted || is_lost(cell)? => CopyAction::DiscardIfProven,
+        None => CopyAction::DiscardIfProven,
+        Some(current_cell) if is_lost(current_cell)? => CopyAction::DiscardIfProven,
+        Some(_) if read::moves::running_move(&view, account)?.is_some() => CopyAction::Nothing,
+        Some(_) if is_due && epoch.is_some_and(|epoch| record.predates_loss(epoch)) => CopyAction::AwaitRelease,
+        Some(_) if is_due => CopyAction::DiscardIfProven,
+        Some(_) if record.state == CopyState::Following => CopyAction::Follow,
+        Some(_) => CopyAction::Compare,
     };
-    Ok(Some(Seen { record, home, need }))
+
+    Ok(Some(ObservedCopy { record, current_cell, action }))
 }
 
-/// Waits until a copy's record changes or the copy needs something else.
-async fn changed(cx: &Context, account: AccountId, cell: &CellId, seen: &Seen) -> Result<(), DirectoryError> {
+/// Waits until a copy's record changes or the copy needs a different action.
+async fn wait_for_change(
+    cx: &Context,
+    account: AccountId,
+    cell: &CellId,
+    observed: &ObservedCopy,
+) -> Result<(), DirectoryError> {
     let mut watch = cx.directory.watch(account);
     loop {
-        let left = seen.record.until.0.checked_sub(cx.env.clock.wall().0).map(|ms| Duration::from_millis(ms.max(1)));
-        if look(cx, account, cell)?.as_ref() != Some(seen) {
+        let time_left =
+            observed.record.expires_at.0.checked_sub(cx.env.clock.wall().0).map(|ms| Duration::from_millis(ms.max(1)));
+        if observe_copy(cx, account, cell)?.as_ref() != Some(observed) {
             return Ok(());
         }
+
         tokio::select! {
             biased;
             () = watch.changed() => {}
-            () = tokio::time::sleep(left.unwrap_or(Duration::MAX).min(COPY_EXPIRY_LOOK)) => {}
+            () = tokio::time::sleep(time_left.unwrap_or(Duration::MAX).min(COPY_EXPIRY_CHECK_INTERVAL)) => {}
         }
     }
 }
 
-/// Works on a copy until it is gone.
-pub(super) async fn keep(
+/// Maintains a copy until it is deleted.
+pub(super) async fn maintain_copy(
     cx: &Context,
     (account, cell): (AccountId, &CellId),
-    inspections: &Semaphore,
+    inspection_permits: &Semaphore,
 ) -> Result<(), CellError> {
-    let mut keeper = Keeper { cx, account, cell, prover: Prover::new(cx, inspections), job: None };
-    let mut failures = Failures::default();
-    while let Some(seen) = look(cx, account, cell)? {
-        let began = seen.record.began;
-        let note =
-            |state, trouble| propose(cx, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble });
-        match keeper.step(&seen).await? {
-            Ok(()) if failures.clear() && seen.record.trouble.is_some() => note(seen.record.state, None).await?,
+    let mut maintainer =
+        CopyMaintainer { cx, account, cell, prover: DiscardProver::new(cx, inspection_permits), job: None };
+    let mut failure_streak = FailureStreak::default();
+    while let Some(observed) = observe_copy(cx, account, cell)? {
+        let copy_epoch = observed.record.first_epoch;
+        let record_state = |state, last_error| {
+            propose(cx, MoveCommand::NoteCopy { account, cell: cell.clone(), copy_epoch, state, last_error })
+        };
+        match maintainer.step(&observed).await? {
+            Ok(()) if failure_streak.record_success() && observed.record.last_error.is_some() => {
+                record_state(observed.record.state, None).await?
+            }
             Ok(()) => {}
-            // A cell also rejects the call briefly when the account starts another move.
-            Err(Failure::Permanent(why))
-                if seen.need == Need::Follow
-                    && look(cx, account, cell)?.is_some_and(|now| now.need == Need::Follow) =>
+            // Mark the copy as stale only if it should still be following. A cell also rejects the call briefly when
+            // the account starts another move.
+            Err(Failure::Permanent(reason))
+                if observed.action == CopyAction::Follow
+                    && observe_copy(cx, account, cell)?.is_some_and(|latest| latest.action == CopyAction::Follow) =>
             {
-                note(CopyState::Stale, Some(why)).await?;
+                record_state(CopyState::Stale, Some(reason)).await?;
             }
             Err(failure) => {
-                let is_due = failures.persist(&cx.env.clock) || error_text::needs_decision(&failure.to_string());
-                if is_due && seen.record.trouble != Some(failure.to_string()) {
+                let should_report =
+                    failure_streak.record_failure(&cx.env.clock) || error_text::needs_decision(&failure.to_string());
+                if should_report && observed.record.last_error != Some(failure.to_string()) {
                     tracing::warn!(%account, %cell, %failure, "could not update or delete a kept copy");
-                    note(seen.record.state, Some(failure.to_string())).await?;
+                    record_state(observed.record.state, Some(failure.to_string())).await?;
                 }
                 tokio::time::sleep(COPY_RETRY_PAUSE).await;
             }
         }
     }
+
     Ok(())
 }
 
-struct Keeper<'a> {
+struct CopyMaintainer<'a> {
     cx: &'a Context,
     account: AccountId,
     cell: &'a CellId,
-    prover: Prover<'a>,
-    /// The job that updates the copy, and the epoch at which that copy began. `None` after a failure.
+    prover: DiscardProver<'a>,
+    /// The job that updates the copy, and the copy's starting epoch. `None` after a failure.
     job: Option<(Epoch, Job<UpdateKeptCopy>)>,
 }
 
-impl Keeper<'_> {
-    async fn step(&mut self, seen: &Seen) -> Result<Result<(), Failure>, CellError> {
+impl CopyMaintainer<'_> {
+    async fn step(&mut self, observed: &ObservedCopy) -> Result<Result<(), Failure>, CellError> {
         let cx = self.cx;
         let account = self.account;
-        let began = seen.record.began;
-        let copy = cx.cells.link(self.cell, account).await?;
-        let home = match &seen.home {
-            Some(home) => cx.cells.link(home, account).await?,
+        let copy_epoch = observed.record.first_epoch;
+        let copy_client = cx.cells.transfer_client(self.cell, account).await?;
+        let account_client = match &observed.current_cell {
+            Some(current_cell) => cx.cells.transfer_client(current_cell, account).await?,
             None => None,
         };
-        // The proof for a deletion may take long, and a failover needs a recent copy until then.
-        let follows =
-            seen.record.state == CopyState::Following && matches!(seen.need, Need::Follow | Need::DiscardIfProven);
-        let links = home.as_ref().zip(copy.as_ref()).filter(|_| follows);
-        self.job.take_if(|(of, _)| links.is_none() || *of != began);
-        let started = match links {
-            Some(links) if self.job.is_none() => self.start(seen, links).boxed().await?,
+
+        // Keep updating a copy that is due for deletion. Proving that the deletion is safe may take a long time, and a
+        // failover needs a recent copy until then.
+        let should_follow = observed.record.state == CopyState::Following
+            && matches!(observed.action, CopyAction::Follow | CopyAction::DiscardIfProven);
+        let clients = account_client.as_ref().zip(copy_client.as_ref()).filter(|_| should_follow);
+        self.job.take_if(|(job_epoch, _)| clients.is_none() || *job_epoch != copy_epoch);
+
+        let start_result = match clients {
+            Some(clients) if self.job.is_none() => self.start_job(observed, clients).boxed().await?,
             Some(_) | None => Ok(()),
         };
-        match (&seen.need, &home, &copy) {
-            (Need::Follow, ..) if started.is_err() => return Ok(started),
-            (Need::DiscardIfProven, _, Some(copy)) => {
-                let following = async {
-                    let mut outcome = started;
+
+        match (&observed.action, &account_client, &copy_client) {
+            (CopyAction::Follow, ..) if start_result.is_err() => return Ok(start_result),
+            (CopyAction::DiscardIfProven, _, Some(copy_client)) => {
+                let follow_future = async {
+                    let mut outcome = start_result;
                     loop {
                         if let Err(failure) = outcome {
                             tracing::debug!(%account, %failure, "could not update a copy that is due for deletion");
                         }
-                        outcome = report(&mut self.job).await;
+                        outcome = next_report(&mut self.job).await;
                     }
                 };
-                let proven = tokio::select! {
+
+                let proof_result = tokio::select! {
                     biased;
-                    proven = self.prover.advance(copy).boxed() => proven?,
-                    never = following.boxed() => never,
+                    proof_result = self.prover.advance(copy_client).boxed() => proof_result?,
+                    never = follow_future.boxed() => never,
                 };
-                return match proven {
-                    Ok(Some(proof)) => self.discard(seen, home.as_ref(), Some((copy, proof))).await,
-                    unproven => Ok(unproven.map(drop)),
+
+                return match proof_result {
+                    Ok(Some(proof)) => {
+                        self.discard(observed, account_client.as_ref(), Some((copy_client, proof))).await
+                    }
+                    other_result => Ok(other_result.map(drop)),
                 };
             }
             // The copy's cell is written off, so only the record is left.
-            (Need::DiscardIfProven, _, None) => return self.discard(seen, home.as_ref(), None).await,
-            (Need::AwaitRelease, ..) => {
+            (CopyAction::DiscardIfProven, _, None) => {
+                return self.discard(observed, account_client.as_ref(), None).await;
+            }
+            (CopyAction::AwaitRelease, ..) => {
                 return Ok(Err(Failure::Transient(format!(
                     "{DECISION_NEEDED}: this copy may have data that was lost when the account was written off and \
                      restored; to delete the copy, run `bulkhead account moves release {account}`"
                 ))));
             }
-            (Need::Compare, Some(home), Some(copy)) => return compare(cx, seen, home, copy).boxed().await,
-            (Need::Follow | Need::Compare | Need::Nothing, ..) => tokio::select! {
+            (CopyAction::Compare, Some(account_client), Some(copy_client)) => {
+                return check_for_lost_changes(cx, observed, account_client, copy_client).boxed().await;
+            }
+            (CopyAction::Follow | CopyAction::Compare | CopyAction::Nothing, ..) => tokio::select! {
                 biased;
-                changed = changed(cx, account, self.cell, seen) => changed?,
-                outcome = report(&mut self.job) => return Ok(outcome),
+                changed = wait_for_change(cx, account, self.cell, observed) => changed?,
+                outcome = next_report(&mut self.job) => return Ok(outcome),
             },
         }
+
         Ok(Ok(()))
     }
 
-    async fn start(&mut self, seen: &Seen, (home, copy): (&Link, &Link)) -> Result<Result<(), Failure>, CellError> {
+    async fn start_job(
+        &mut self,
+        observed: &ObservedCopy,
+        (account_client, copy_client): (&CellClient, &CellClient),
+    ) -> Result<Result<(), Failure>, CellError> {
         let cx = self.cx;
         let account = self.account;
-        let began = seen.record.began;
-        let task = match Series::begin(copy, began).await {
+        let copy_epoch = observed.record.first_epoch;
+        let task = match Series::begin(copy_client, copy_epoch).await {
             Ok(series) => UpdateKeptCopy { series },
             Err(failure) => return Ok(Err(failure)),
         };
-        if look(cx, account, self.cell)?.as_ref() != Some(seen) {
+
+        if observe_copy(cx, account, self.cell)?.as_ref() != Some(observed) {
             return Ok(Err(Failure::Transient("the copy's record has changed".into())));
         }
-        self.job = Some((began, jobs::to_copy(cx, account, (&home.cell, self.cell), began, task)));
+
+        self.job =
+            Some((copy_epoch, jobs::export_job(cx, account, (&account_client.cell, self.cell), copy_epoch, task)));
         Ok(Ok(()))
     }
 
     async fn discard(
         &mut self,
-        seen: &Seen,
-        home: Option<&Link>,
-        copy: Option<(&Link, DiscardProof)>,
+        observed: &ObservedCopy,
+        account_client: Option<&CellClient>,
+        copy: Option<(&CellClient, DiscardProof)>,
     ) -> Result<Result<(), Failure>, CellError> {
         let account = self.account;
         let cell = self.cell.clone();
-        let began = seen.record.began;
+        let copy_epoch = observed.record.first_epoch;
         self.job = None;
-        // From here on no move continues from this copy. A move or failover that has begun meanwhile has taken it over.
+
+        // Mark the copy as unwanted first, so that no move can reuse it. Then read the record again, because a move or
+        // failover that started in the meantime may already have taken the copy over.
         let state = CopyState::Unwanted;
-        let trouble = seen.record.trouble.clone();
-        propose(self.cx, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble }).await?;
-        let now = read::moves::copy(&self.cx.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
-        if now.is_none_or(|now| now.began != began) {
+        let last_error = observed.record.last_error.clone();
+        propose(self.cx, MoveCommand::NoteCopy { account, cell: cell.clone(), copy_epoch, state, last_error }).await?;
+
+        let record =
+            read::moves::copy(&self.cx.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
+        if record.is_none_or(|record| record.first_epoch != copy_epoch) {
             return Ok(Ok(()));
         }
-        let deleted = async {
-            if let Some(home) = home {
-                home.call::<()>(&Call::Unfollow { follower: call::follower(&cell) }).await?;
+
+        let deletion = async {
+            if let Some(account_client) = account_client {
+                account_client.call::<()>(&Call::Unfollow { feed_consumer: call::feed_consumer_name(&cell) }).await?;
             }
             match copy {
-                Some((copy, proof)) => discard::up_to(copy, began, proof).await,
+                Some((copy_client, proof)) => discard::delete_up_to(copy_client, copy_epoch, proof).await,
                 None => Ok(()),
             }
         };
-        if let Err(failure) = deleted.await {
+
+        if let Err(failure) = deletion.await {
             return Ok(Err(failure));
         }
+
         tracing::info!(%account, %cell, "a copy of an account was deleted");
-        propose(self.cx, MoveCommand::ForgetCopy { account, cell, began }).await?;
+        propose(self.cx, MoveCommand::ForgetCopy { account, cell, copy_epoch }).await?;
         Ok(Ok(()))
     }
 }
 
-/// Fails for as long as a stale copy has changes that its account lacks.
-async fn compare(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Result<Result<(), Failure>, CellError> {
-    let CopyRecord { began, state, .. } = seen.record;
-    let compared = lost_changes::check(cx, copy, home).await;
+/// Fails for as long as a stale copy has changes that are missing from its account.
+async fn check_for_lost_changes(
+    cx: &Context,
+    observed: &ObservedCopy,
+    account_client: &CellClient,
+    copy_client: &CellClient,
+) -> Result<Result<(), Failure>, CellError> {
+    let CopyRecord { first_epoch: copy_epoch, state, .. } = observed.record;
+    let result = lost_changes::check_safe_to_discard(cx, copy_client, account_client).await;
 
-    if compared.is_ok() && seen.record.needs_decision() {
-        let cell = copy.cell.clone();
-        propose(cx, MoveCommand::NoteCopy { account: copy.account, cell, began, state, trouble: None }).await?;
-    } else if compared.is_ok() {
-        changed(cx, copy.account, &copy.cell, seen).await?;
+    if result.is_ok() && observed.record.needs_operator_decision() {
+        let cell = copy_client.cell.clone();
+        propose(cx, MoveCommand::NoteCopy { account: copy_client.account, cell, copy_epoch, state, last_error: None })
+            .await?;
+    } else if result.is_ok() {
+        wait_for_change(cx, copy_client.account, &copy_client.cell, observed).await?;
     }
-    Ok(compared)
+    Ok(result)
 }
 
 /// Waits for the next report, if there is a job. Drops the job after a failure. Cancel-safe.
-async fn report(slot: &mut Option<(Epoch, Job<UpdateKeptCopy>)>) -> Result<(), Failure> {
-    let Some((_, job)) = slot else { return std::future::pending().await };
-    let outcome = jobs::report(job).await.and_then(|round| round.map_err(Failure::Transient));
-    outcome.inspect_err(|_| *slot = None)
+async fn next_report(job_slot: &mut Option<(Epoch, Job<UpdateKeptCopy>)>) -> Result<(), Failure> {
+    let Some((_, job)) = job_slot else { return std::future::pending().await };
+    let outcome = jobs::next_report(job).await.and_then(|round_result| round_result.map_err(Failure::Transient));
+    outcome.inspect_err(|_| *job_slot = None)
 }

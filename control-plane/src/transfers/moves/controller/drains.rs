@@ -5,14 +5,14 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        changes::{Cached, Tracker},
+        changes::{CachedTable, Tracker},
         format, keys,
         read::{self, moves::CopyId},
         record::moves::CopyRecord,
     },
     limits::{
-        DRAIN_LOOK, DRAIN_RETRY, DRAIN_SCAN, DRAIN_SCAN_PAUSE, MOVES_FORGOTTEN_AT_ONCE, MOVES_REMEMBERED,
-        MOVES_UPKEEP_EVERY,
+        DRAIN_BATCH_ACCOUNTS, DRAIN_BATCH_PAUSE, DRAIN_RETRY_PAUSE, DRAIN_SCAN_PAUSE, FINISHED_MOVE_RETENTION,
+        MOVES_DELETED_PER_COMMAND, MOVES_MAINTENANCE_INTERVAL,
     },
     transfers::moves::{
         command::MoveCommand,
@@ -21,98 +21,125 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::Step;
+use bulkhead_transfer::Step;
 
-/// Moves the accounts of a cell away, a few at a time, until the drain has ended. One that cannot move is tried again later, and holds up no other.
+/// Moves the accounts out of a cell, a few at a time, until the drain has finished. An account that cannot move is
+/// retried later, and does not hold up the others.
 pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> {
-    let mut after = None;
-    let mut kept = Cached::new(Tracker::new(keys::META, keys::COPIES), read::moves::copy_id, |value| {
-        let record: CopyRecord = format::decode(value)?;
-        Ok((record.trouble.is_none() && record.standby.is_none()).then_some(()))
-    });
+    let mut last_account = None;
+    let mut kept_copies =
+        CachedTable::new(Tracker::new(keys::META, keys::COPIES), read::moves::parse_copy_id, |value| {
+            let record: CopyRecord = format::decode(value)?;
+            Ok((record.last_error.is_none() && record.standby.is_none()).then_some(()))
+        });
+
     loop {
-        let (is_over, batch) = {
+        let (is_finished, batch) = {
             let view = cx.directory.local_view();
             if read::moves::drain(&view, cell).map_err(DirectoryError::from)?.is_none() {
                 return Ok(());
             }
+
             let record = read::cell(&view, cell).map_err(DirectoryError::from)?;
             let is_restoring = read::backups::is_restoring_into(&view, cell).map_err(DirectoryError::from)?;
-            let is_over = record
+            let is_finished = record
                 .is_none_or(|record| record.accounts == 0 && !is_restoring || !rules::is_drainable(&record.state));
-            (is_over, read::accounts_after(&view, after, DRAIN_SCAN).map_err(DirectoryError::from)?)
+            (
+                is_finished,
+                read::accounts_after(&view, last_account, DRAIN_BATCH_ACCOUNTS).map_err(DirectoryError::from)?,
+            )
         };
-        if is_over {
+
+        if is_finished {
             return Ok(plan::end_drain(cx, cell.clone()).await?);
         }
-        after = batch.last().map(|(account, _)| *account).filter(|_| batch.len() == DRAIN_SCAN);
+
+        last_account = batch.last().map(|(account, _)| *account).filter(|_| batch.len() == DRAIN_BATCH_ACCOUNTS);
         for (account, _) in batch.iter().filter(|(_, record)| record.cell == *cell) {
-            while is_crowded(cx, cell, &mut kept)? {
-                tokio::time::sleep(DRAIN_LOOK).await;
+            while is_at_move_limit(cx, cell, &mut kept_copies)? {
+                tokio::time::sleep(DRAIN_BATCH_PAUSE).await;
             }
             if is_due(cx, cell, *account)? {
-                begin(cx, *account).await?;
+                start_move(cx, *account).await?;
             }
         }
-        tokio::time::sleep(if after.is_none() { DRAIN_SCAN_PAUSE } else { DRAIN_LOOK }).await;
+
+        tokio::time::sleep(if last_account.is_none() { DRAIN_SCAN_PAUSE } else { DRAIN_BATCH_PAUSE }).await;
     }
 }
 
-/// Whether enough accounts are leaving the cell. Copies that wait for their inspection count too, since the targets keep a feed for each.
-fn is_crowded(cx: &Context, cell: &CellId, kept: &mut Cached<CopyId, ()>) -> Result<bool, DirectoryError> {
+/// Whether the limit on accounts leaving the cell has been reached. Kept copies that await the verification before
+/// their deletion count too, because the target cells retain a change feed for each.
+fn is_at_move_limit(
+    cx: &Context,
+    cell: &CellId,
+    kept_copies: &mut CachedTable<CopyId, ()>,
+) -> Result<bool, DirectoryError> {
     let view = cx.directory.local_view();
     let moves = crate::transfers::moves::read::all_running(&view)?;
-    let leaving = moves.iter().filter(|(_, record)| record.state.from == *cell && record.trouble.is_none()).count();
-    let inspected = kept.get(&cx.directory)?.keys().filter(|(_, of)| of == cell).count();
-    Ok(leaving >= cx.moves.at_once || inspected >= 4 * cx.moves.at_once)
+    let outgoing_moves =
+        moves.iter().filter(|(_, record)| record.state.from == *cell && record.last_error.is_none()).count();
+    let awaiting_inspection = kept_copies.get(&cx.directory)?.keys().filter(|(_, copy_cell)| copy_cell == cell).count();
+    Ok(outgoing_moves >= cx.moves.concurrency || awaiting_inspection >= 4 * cx.moves.concurrency)
 }
 
 fn is_due(cx: &Context, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
     let view = cx.directory.local_view();
-    let is_drained = read::cell(&view, cell)?.is_some_and(|record| rules::is_drainable(&record.state));
-    let is_here = read::account(&view, account)?
-        .is_some_and(|record| record.cell == *cell && rules::cannot_move(&record).is_none());
-    let began = read::moves::drain(&view, cell)?.map(|drain| drain.since);
-    let has_waited = crate::transfers::moves::read::latest(&view, account)?.is_none_or(|last| match last.state.step {
-        Step::Failed { .. } => Some(last.since) < began || last.since.plus(DRAIN_RETRY) <= cx.env.clock.wall(),
-        _ => last.state.has_ended(),
-    });
-    Ok(is_drained && is_here && has_waited)
+    let is_draining = read::cell(&view, cell)?.is_some_and(|record| rules::is_drainable(&record.state));
+    let is_movable_from_cell = read::account(&view, account)?
+        .is_some_and(|record| record.cell == *cell && rules::move_blocker(&record).is_none());
+    let drain_started_at = read::moves::drain(&view, cell)?.map(|drain| drain.since);
+
+    let is_retry_allowed =
+        crate::transfers::moves::read::latest(&view, account)?.is_none_or(|last| match last.state.step {
+            Step::Failed { .. } => {
+                Some(last.since) < drain_started_at || last.since.plus(DRAIN_RETRY_PAUSE) <= cx.env.clock.wall()
+            }
+            _ => last.state.is_finished(),
+        });
+
+    Ok(is_draining && is_movable_from_cell && is_retry_allowed)
 }
 
-async fn begin(cx: &Context, account: AccountId) -> Result<(), DirectoryError> {
-    match plan::begin(cx, account, None).await {
+async fn start_move(cx: &Context, account: AccountId) -> Result<(), DirectoryError> {
+    match plan::start_move(cx, account, None).await {
         Ok(()) => Ok(()),
-        Err(failure) => propose(cx, MoveCommand::RefuseMove { account, why: failure.message().to_owned() }).await,
+        Err(failure) => propose(cx, MoveCommand::RefuseMove { account, reason: failure.message().to_owned() }).await,
     }
 }
 
 /// Waits, deletes old move records, and starts a proposed move if that is enabled and no other move is running.
-pub(super) async fn upkeep(cx: &Context) -> Result<(), CellError> {
-    tokio::time::sleep(MOVES_UPKEEP_EVERY).await;
-    let (ended, running) = {
+pub(super) async fn run_maintenance(cx: &Context) -> Result<(), CellError> {
+    tokio::time::sleep(MOVES_MAINTENANCE_INTERVAL).await;
+    let (finished_moves, running_moves) = {
         let view = cx.directory.local_view();
         (
-            crate::transfers::moves::read::all_ended(&view).map_err(DirectoryError::from)?,
+            crate::transfers::moves::read::all_finished(&view).map_err(DirectoryError::from)?,
             crate::transfers::moves::read::all_running(&view).map_err(DirectoryError::from)?,
         )
     };
-    let oldest = cx.env.clock.wall().minus(cx.moves.keep().max(MOVES_REMEMBERED));
-    let old = ended.iter().filter(|(_, record)| record.since < oldest).map(|(account, _)| *account);
-    let accounts: Vec<_> = old.take(MOVES_FORGOTTEN_AT_ONCE).collect();
+
+    let cutoff = cx.env.clock.wall().minus(cx.moves.keep_duration().max(FINISHED_MOVE_RETENTION));
+    let expired_accounts =
+        finished_moves.iter().filter(|(_, record)| record.since < cutoff).map(|(account, _)| *account);
+    let accounts: Vec<_> = expired_accounts.take(MOVES_DELETED_PER_COMMAND).collect();
     if !accounts.is_empty() {
         propose(cx, MoveCommand::ForgetMoves { accounts }).await?;
     }
-    if !cx.moves.automatic || !running.is_empty() {
+    if !cx.moves.automatic || !running_moves.is_empty() {
         return Ok(());
     }
+
     // Skip accounts with a recent move, whether or not it succeeded.
     let proposals = plan::proposals(cx).await?;
-    if let Some(one) = proposals.into_iter().find(|one| ended.iter().all(|(account, _)| *account != one.account_id)) {
-        tracing::info!(account = %one.account_id, to = %one.to, why = one.why, "started a proposed move");
-        if let Err(failure) = plan::begin(cx, one.account_id, Some(one.to)).await {
-            tracing::warn!(account = %one.account_id, why = failure.message(), "could not start a proposed move");
+    if let Some(proposal) =
+        proposals.into_iter().find(|proposal| finished_moves.iter().all(|(account, _)| *account != proposal.account_id))
+    {
+        tracing::info!(account = %proposal.account_id, to = %proposal.to, why = proposal.reason, "started a proposed move");
+        if let Err(failure) = plan::start_move(cx, proposal.account_id, Some(proposal.to)).await {
+            tracing::warn!(account = %proposal.account_id, why = failure.message(), "could not start a proposed move");
         }
     }
+
     Ok(())
 }

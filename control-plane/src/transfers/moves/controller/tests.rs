@@ -1,13 +1,13 @@
-//! Tests of a cutover whose worker dies or reports too much.
+//! Tests of a cutover whose worker dies or overstates its progress.
 
-use super::pace;
+use super::move_throttle;
 use crate::testing::World;
 use bulkhead_model::{AccountId, CellId, ClaimId, Epoch};
-use bulkhead_moves::{
-    Directory, Event, Link, Move, Mover, Presence, Reports, Step, Workers,
-    call::{self, Call, Digest, Failure, Proof, Status},
+use bulkhead_transfer::{
+    CellClient, Directory, Event, Move, Mover, Presence, ProgressStream, Step, Workers,
+    call::{self, AccountDigests, Call, Digest, Failure, Status},
     copier::{CopyAccount, Progress, Stage},
-    limits::FENCES_MAX,
+    limits::CUTOVER_ATTEMPTS_MAX,
     response,
     undo::{UndoCall, UndoStatus},
 };
@@ -19,51 +19,51 @@ use futures::{
 };
 use std::collections::BTreeMap;
 
-/// Reports one stage, and is then silent.
-struct Reporting(Stage);
+/// Workers that report one stage and then stop responding.
+struct SingleReportWorkers(Stage);
 
-impl Workers for Reporting {
-    fn start(&self, _: &Move, _: CopyAccount) -> Result<Reports, Failure> {
+impl Workers for SingleReportWorkers {
+    fn start(&self, _: &Move, _: CopyAccount) -> Result<ProgressStream, Failure> {
         Ok(stream::iter([Ok(Progress { stage: self.0.clone(), ..Progress::default() })])
             .chain(stream::pending())
             .boxed())
     }
 
-    fn paired<'a>(&'a self, _: &'a Move) -> BoxFuture<'a, Result<(Link, Link), Failure>> {
+    fn paired_clients<'a>(&'a self, _: &'a Move) -> BoxFuture<'a, Result<(CellClient, CellClient), Failure>> {
         panic!("the rehearsal comes before the cutover")
     }
 }
 
-struct Recorded(Move);
+struct FakeDirectory(Move);
 
-impl Directory for Recorded {
-    fn record(&self, seen: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
-        ready(Ok(self.0.after(seen, event, ClaimId(1)).expect("a valid event"))).boxed()
+impl Directory for FakeDirectory {
+    fn record(&self, expected_epoch: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
+        ready(Ok(self.0.after(expected_epoch, event, ClaimId(1)).expect("a valid event"))).boxed()
     }
 }
 
-fn ok(answer: impl serde::Serialize) -> Bytes {
-    call::encode(&Ok::<_, Failure>(answer))
+fn ok(response: impl serde::Serialize) -> Bytes {
+    call::encode(&Ok::<_, Failure>(response))
 }
 
-/// Answers for both cells.
-fn with_incomplete_undo_log(call: &Call) -> Bytes {
-    let presence = Presence::Copy { began: Epoch(1) };
+/// Responds to the calls of both cells.
+fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
+    let presence = Presence::Copy { start_epoch: Epoch(1) };
     let position = Bytes::new();
     if *call == Call::Undo(UndoCall::Status) {
         ok(UndoStatus { is_supported: true, has_records: true, position })
     } else if let Call::Undo(UndoCall::IsComplete { .. }) = call {
         ok(false)
-    } else if *call == Call::Prove {
-        ok(Proof { presence, account: Digest { rows: 0, sum: [0; 4] }, buckets: BTreeMap::new() })
+    } else if *call == Call::GetDigests {
+        ok(AccountDigests { presence, account: Digest { rows: 0, sum: [0; 4] }, buckets: BTreeMap::new() })
     } else {
         ok(Status {
             presence,
             step: 0,
             position,
-            read_to: None,
+            next_feed_entry: None,
             feed_end: 0,
-            served_from: 0,
+            first_served_entry: 0,
             objects: 0,
             bytes: 0,
             is_busy: false,
@@ -72,40 +72,46 @@ fn with_incomplete_undo_log(call: &Call) -> Bytes {
 }
 
 /// Returns the step after a cutover attempt.
-async fn cut_over(script: fn(&Call) -> Bytes, stage: Stage, retreats: u64) -> Step {
+async fn cut_over(respond: fn(&Call) -> Bytes, stage: Stage, aborted_attempts: u64) -> Step {
     let world = World::start().await;
-    world.cell.lock().transfers = Some(script);
+    world.cell.lock().transfers = Some(respond);
     let cell: CellId = "c1".parse().expect("a label");
     let account = AccountId::new(AccountId::FIRST).expect("in range");
-    let link = world.cx.cells.link(&cell, account).await.expect("known");
-    let now =
-        Move { epoch: Epoch(1 + 2 * retreats), step: Step::Fencing, ..Move::new(cell.clone(), cell, Epoch(1), None) };
-    let mut mover = Mover::new(link.clone(), link, pace(&world.cx), Box::new(Reporting(stage)));
-    mover.advance(&now, &Recorded(now.clone())).boxed().await.expect("recorded").step
+    let cell_client = world.cx.cells.transfer_client(&cell, account).await.expect("known");
+
+    let state = Move {
+        epoch: Epoch(1 + 2 * aborted_attempts),
+        step: Step::Fencing,
+        ..Move::new(cell.clone(), cell, Epoch(1), None)
+    };
+
+    let mut mover =
+        Mover::new(cell_client.clone(), cell_client, move_throttle(&world.cx), Box::new(SingleReportWorkers(stage)));
+    mover.advance(&state, &FakeDirectory(state.clone())).boxed().await.expect("recorded").step
 }
 
 #[tokio::test]
-async fn the_death_of_a_worker_inside_the_fence_only_aborts_the_attempt() {
-    assert_eq!(cut_over(with_incomplete_undo_log, Stage::Ready, 0).await, Step::Resuming { gives_up: None });
+async fn worker_death_during_fencing_only_aborts_the_attempt() {
+    assert_eq!(cut_over(respond_with_incomplete_undo_log, Stage::Ready, 0).await, Step::Resuming { fatal_error: None });
 }
 
 #[tokio::test]
-async fn the_leader_checks_the_undo_log_itself() {
+async fn leader_verifies_undo_log_despite_worker_report() {
     // Only the last attempt records its reason.
-    let step = cut_over(with_incomplete_undo_log, Stage::Complete, FENCES_MAX - 1).await;
-    assert!(matches!(&step, Step::Resuming { gives_up: Some(why) } if why.contains("undo log")), "{step:?}");
+    let step = cut_over(respond_with_incomplete_undo_log, Stage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
+    assert!(matches!(&step, Step::Resuming { fatal_error: Some(reason) } if reason.contains("undo log")), "{step:?}");
 }
 
 #[tokio::test]
 async fn decoding_failure_does_not_skip_the_check_of_the_undo_log() {
-    let script = |call: &Call| {
+    let respond = |call: &Call| {
         if *call == Call::Undo(UndoCall::Status) {
             response::encode(response::decode_call(&[]))
         } else {
-            with_incomplete_undo_log(call)
+            respond_with_incomplete_undo_log(call)
         }
     };
 
-    let step = cut_over(script, Stage::Complete, FENCES_MAX - 1).await;
-    assert!(matches!(&step, Step::Resuming { gives_up: Some(why) } if why.contains("malformed")), "{step:?}");
+    let step = cut_over(respond, Stage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
+    assert!(matches!(&step, Step::Resuming { fatal_error: Some(reason) } if reason.contains("malformed")), "{step:?}");
 }

@@ -4,71 +4,82 @@ pub mod release;
 
 use super::{
     command::MoveCommand,
-    rules::{self, Target},
+    rules::{self, TargetCandidate},
 };
 use crate::{
     accounts::plan::lost_changes::may_be_ahead,
     context::Context,
     directory::{
         DirectoryError,
-        command::{DisasterCommand, Refusal},
+        command::{DisasterCommand, Rejection},
         format, read,
         record::{
             Account, Cell,
-            moves::{CopyState, MoveRecord, Phase},
+            moves::{CopyState, MoveRecord, StandbyPhase},
         },
         rules::{cell, load::Load},
     },
     http::error::Failure,
-    limits::LEFT_OUT_MAX,
+    limits::EXCLUDED_CELLS_LISTED_MAX,
     placement::{self, plan::cells, rules::headroom},
 };
 use bulkhead_api::ProposedMove;
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
-use bulkhead_moves::{
-    Event, Link, Move, Pace, Presence, Step,
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Stats};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
+    CellClient, Event, Move, Presence, Step, Throttle,
     call::{self, Call, Status},
 };
-use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
 
-/// A move that can begin.
-pub struct Plan {
+/// A move that has passed all checks and can start.
+pub struct MovePlan {
     pub from: CellId,
     pub to: CellId,
     /// The account's status in the source and target cells.
     pub source: Status,
     pub target: Status,
-    pub seen: Figures,
+    pub observed_load: Stats,
 }
 
-/// Begins a move, to the cell with the most room unless `to` names one.
+/// Starts a move to `to`, or to the cell with the most headroom if `to` is `None`.
 ///
 /// # Errors
-/// Says why the account cannot move, for each cell.
-pub async fn begin(cx: &Context, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
-    let Plan { from, to, source, seen, .. } = plan(cx, account, to).await?;
+/// Fails if the account cannot move, with the reason for each cell.
+pub async fn start_move(cx: &Context, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
+    let MovePlan { from, to, source, observed_load, .. } = plan(cx, account, to).await?;
     let region = |cell| {
-        cx.directory.local_cell(cell).map(|record| record.map(|of| of.region(cx.provisioner.region()).to_owned()))
+        cx.directory
+            .local_cell(cell)
+            .map(|record| record.map(|cell_record| cell_record.region(cx.provisioner.region()).to_owned()))
     };
+
     if region(&from)? != region(&to)?
-        && let Some(link) = cx.cells.link(&from, account).await?
+        && let Some(cell_client) = cx.cells.transfer_client(&from, account).await?
     {
-        link.call::<()>(&Call::KeepRegion)
+        cell_client
+            .call::<()>(&Call::KeepRegion)
             .await
-            .map_err(|why| Refusal::CannotMove { account, why: why.to_string() })?;
+            .map_err(|error| Rejection::CannotMove { account, reason: error.to_string() })?;
     }
-    cx.directory.propose(MoveCommand::BeginMove { account, to, seen, holds: holds(&source) }).await?;
+
+    cx.directory
+        .propose(MoveCommand::BeginMove { account, to, observed_load, stored_usage: stored_usage(&source) })
+        .await?;
+
     cx.wake.notify_waiters();
     Ok(())
 }
 
+/// Plans a move without starting it.
+///
 /// # Errors
-/// As [`begin`].
-pub async fn plan(cx: &Context, id: AccountId, to: Option<CellId>) -> Result<Plan, Failure> {
+/// Fails in the same cases as [`start_move`].
+pub async fn plan(cx: &Context, id: AccountId, to: Option<CellId>) -> Result<MovePlan, Failure> {
     // Avoid the regions of the account's standbys, unless a target was specified.
-    let apart = if to.is_none() { standby_regions(cx, &cx.directory.view().await?, id)? } else { Vec::new() };
-    plan_in(cx, id, to, &|region| !apart.iter().any(|other| other == region)).await
+    let excluded_regions =
+        if to.is_none() { standby_regions(cx, &cx.directory.view().await?, id)? } else { Vec::new() };
+    plan_in_regions(cx, id, to, &|region| !excluded_regions.iter().any(|other| other == region)).await
 }
 
 /// The regions of an account's standbys.
@@ -81,70 +92,86 @@ fn standby_regions(cx: &Context, view: &dyn Reader, id: AccountId) -> Result<Vec
 }
 
 /// Like [`plan`], restricted to certain regions.
-pub async fn plan_in(
+pub async fn plan_in_regions(
     cx: &Context,
     id: AccountId,
     to: Option<CellId>,
-    is_wanted: &(dyn Fn(&str) -> bool + Sync),
-) -> Result<Plan, Failure> {
-    cx.relies_on_directory().await?;
+    is_allowed_region: &(dyn Fn(&str) -> bool + Sync),
+) -> Result<MovePlan, Failure> {
+    cx.require_directory_not_on_hold().await?;
     let view = cx.directory.view().await?;
-    let account = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
-    let known = read::cells(&view)?;
-    let refused = |why| Failure::from(Refusal::CannotMove { account: id, why });
-    if let Some(to) = to.as_ref().filter(|to| known.iter().all(|(cell, _)| cell != *to)) {
-        return Err(Refusal::NoSuchCell(to.clone()).into());
+    let account = read::account(&view, id)?.ok_or(Rejection::NoSuchAccount(id))?;
+    let all_cells = read::cells(&view)?;
+    let rejection = |reason| Failure::from(Rejection::CannotMove { account: id, reason });
+    if let Some(to) = to.as_ref().filter(|to| all_cells.iter().all(|(cell, _)| cell != *to)) {
+        return Err(Rejection::NoSuchCell(to.clone()).into());
     }
-    let running = read::moves::running(&view, id)?.map(|record| rules::is_moving(id, &record.state));
-    if let Some(why) = running.or_else(|| rules::cannot_move(&account)) {
-        return Err(refused(why));
+
+    let already_moving_reason =
+        read::moves::running_move(&view, id)?.map(|record| rules::already_moving_reason(id, &record.state));
+    if let Some(reason) = already_moving_reason.or_else(|| rules::move_blocker(&account)) {
+        return Err(rejection(reason));
     }
-    cx.watch.recheck(&cx.cells, &known, |cell| *cell == account.cell || to.as_ref().is_none_or(|to| to == cell)).await;
-    let source = status(cx, &account.cell, id).await.map_err(refused)?;
-    let uses_queues = cx.cells.messages(&account.cell, id).await.map_err(|error| refused(error.to_string()))?.is_some();
-    let room = rules::room(&account, holds(&source));
-    let is_asked = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
-    let mut open = Vec::new();
-    let mut left_out = Vec::new();
-    let wanted = known.iter().filter(|(_, record)| is_wanted(record.region(cx.provisioner.region())));
-    for (cell, record) in
-        wanted.filter(|(cell, record)| is_asked(cell) && (to.is_some() || cell::is_in_service(&record.state)))
+    cx.watch
+        .recheck(&cx.cells, &all_cells, |cell| *cell == account.cell || to.as_ref().is_none_or(|to| to == cell))
+        .await;
+
+    let source = status(cx, &account.cell, id).await.map_err(rejection)?;
+    let uses_queues =
+        cx.cells.queued_message_count(&account.cell, id).await.map_err(|error| rejection(error.to_string()))?.is_some();
+    let required = rules::required_capacity(&account, stored_usage(&source));
+    let is_requested = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
+    let mut candidates = Vec::new();
+    let mut rejection_reasons = Vec::new();
+    let in_allowed_regions =
+        all_cells.iter().filter(|(_, record)| is_allowed_region(record.region(cx.provisioner.region())));
+
+    for (cell, record) in in_allowed_regions
+        .filter(|(cell, record)| is_requested(cell) && (to.is_some() || cell::is_in_service(&record.state)))
     {
-        match refuses(cx, &view, (id, &account, room), (cell, record))? {
-            Some(why) => left_out.push(format!("cell {cell}: {why}")),
-            None => open.push((cell.clone(), record.load(cx.watch.figures(cell, record)))),
+        match rejection_reason(cx, &view, (id, &account, required), (cell, record))? {
+            Some(reason) => rejection_reasons.push(format!("cell {cell}: {reason}")),
+            None => candidates.push((cell.clone(), record.load(cx.watch.used_capacity(cell, record)))),
         }
     }
-    while !open.is_empty() {
-        let loads: Vec<Load> = open.iter().map(|(_, load)| *load).collect();
-        // A cell with a copy may be above its soft limits.
-        let (cell, load) = open.swap_remove(headroom::choose(&loads, room).unwrap_or(0));
-        let has_copy = follows(&view, id, &cell)?;
-        let unfit = if has_copy {
+
+    while !candidates.is_empty() {
+        let loads: Vec<Load> = candidates.iter().map(|(_, load)| *load).collect();
+        // If no candidate is below its soft limits, take the first. That is possible for a cell that already has a copy
+        // of the account.
+        let (cell, load) = candidates.swap_remove(headroom::choose(&loads, required).unwrap_or(0));
+        let has_copy = has_following_copy(&view, id, &cell)?;
+
+        let unfit_reason = if has_copy {
             None
         } else {
-            placement::plan::unfit(cx, &view, &known, std::slice::from_ref(&cell)).await?.pop()
+            placement::plan::find_unusable_cells(cx, &view, &all_cells, std::slice::from_ref(&cell)).await?.pop()
         };
-        let target = match unfit {
-            Some((_, why)) => Err(format!("cell {cell}: {why}")),
+
+        let target = match unfit_reason {
+            Some((_, reason)) => Err(format!("cell {cell}: {reason}")),
             None if !has_copy && may_be_ahead(cx, id, &cell).await? => {
                 Err(format!("cell {cell}: its copy may have writes that the account has lost; see `bulkhead health`"))
             }
             None => target_status(cx, &cell, id, uses_queues).await,
         };
+
         match target {
-            Ok(target) => return Ok(Plan { from: account.cell, to: cell, source, target, seen: load.used }),
-            Err(why) => left_out.push(why),
+            Ok(target) => {
+                return Ok(MovePlan { from: account.cell, to: cell, source, target, observed_load: load.used });
+            }
+            Err(reason) => rejection_reasons.push(reason),
         }
     }
-    left_out.truncate(LEFT_OUT_MAX);
-    if left_out.is_empty() {
-        left_out.push("no other cell is in service".into());
+
+    rejection_reasons.truncate(EXCLUDED_CELLS_LISTED_MAX);
+    if rejection_reasons.is_empty() {
+        rejection_reasons.push("no other cell is in service".into());
     }
     if to.is_none() {
-        left_out.push("add a cell with `bulkhead cell stamp`".into());
+        rejection_reasons.push("add a cell with `bulkhead cell stamp`".into());
     }
-    Err(refused(left_out.join("; ")))
+    Err(rejection(rejection_reasons.join("; ")))
 }
 
 /// Like [`status`], but fails if the cell could not import the account's queues.
@@ -155,18 +182,20 @@ async fn target_status(cx: &Context, cell: &CellId, account: AccountId, uses_que
     status(cx, cell, account).await
 }
 
-/// Why a cell does not take an account that needs `room`, as far as the directory and the last observation say.
-fn refuses(
+/// Returns why a cell cannot accept an account that needs the `required` capacity, according to the directory and the
+/// latest observation.
+fn rejection_reason(
     cx: &Context,
     view: &dyn Reader,
-    (id, account, room): (AccountId, &Account, Figures),
+    (id, account, required): (AccountId, &Account, Stats),
     (cell, record): (&CellId, &Cell),
 ) -> Result<Option<String>, StoreError> {
-    let own = cx.provisioner.region();
-    let region = record.region(own);
-    if !read::allowed_regions(view, account, own)?.iter().any(|allowed| allowed == region) {
+    let default_region = cx.provisioner.region();
+    let region = record.region(default_region);
+    if !read::allowed_regions(view, account, default_region)?.iter().any(|allowed| allowed == region) {
         return Ok(Some(format!("it is in {region}, which is not an allowed region for the account")));
     }
+
     let copy = read::moves::copy(view, id, cell)?;
     if copy.as_ref().is_some_and(|copy| copy.state != CopyState::Unwanted && copy.predates_loss(account.epoch)) {
         return Ok(Some(
@@ -175,19 +204,22 @@ fn refuses(
                 .into(),
         ));
     }
-    let is_apart = account.apart.as_ref().map(|group| read::is_apart(view, group, cell)).transpose()?;
-    let target = Target {
+
+    let has_group_member =
+        account.anti_affinity_group.as_ref().map(|group| read::has_group_member(view, group, cell)).transpose()?;
+    let target = TargetCandidate {
         id: cell,
         cell: record,
-        seen: cx.watch.figures(cell, record),
-        has_copy: follows(view, id, cell)?,
-        is_apart: is_apart.unwrap_or(false),
-        is_drained: read::moves::drain(view, cell)?.is_some(),
-        is_taken: copy.is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
+        observed_load: cx.watch.used_capacity(cell, record),
+        has_copy: has_following_copy(view, id, cell)?,
+        has_group_member: has_group_member.unwrap_or(false),
+        is_draining: read::moves::drain(view, cell)?.is_some(),
+        has_conflicting_data: copy.is_some_and(|copy| copy.phase() == Some(StandbyPhase::Deposed))
             || read::backups::has_copy(view, id, cell)?,
     };
-    let down = || cells::down(cx, cell, record).map(|why| format!("it is down: {why}"));
-    Ok(target.refuses(account, room, cx.env.clock.wall()).or_else(down))
+
+    let down_reason = || cells::down_reason(cx, cell, record).map(|reason| format!("it is down: {reason}"));
+    Ok(target.rejection_reason(account, required, cx.env.clock.wall()).or_else(down_reason))
 }
 
 /// Ends the drain of a cell that is empty or has been reopened.
@@ -198,106 +230,141 @@ pub async fn end_drain(cx: &Context, cell: CellId) -> Result<(), DirectoryError>
     cx.directory.propose(DisasterCommand::FinishDrain { cell }).await.map(drop)
 }
 
-fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
+fn has_following_copy(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
     Ok(read::moves::copy(view, account, cell)?.is_some_and(|copy| copy.state == CopyState::Following))
 }
 
 /// Fetches an account's status from a cell.
 pub async fn status(cx: &Context, cell: &CellId, account: AccountId) -> Result<Status, String> {
-    let link = cx.cells.link(cell, account).await.map_err(|error| error.to_string())?;
-    link.ok_or_else(|| format!("cell {cell} is out of service"))?.status().await.map_err(|failure| failure.to_string())
+    let cell_client = cx.cells.transfer_client(cell, account).await.map_err(|error| error.to_string())?;
+    cell_client
+        .ok_or_else(|| format!("cell {cell} is out of service"))?
+        .status()
+        .await
+        .map_err(|failure| failure.to_string())
 }
 
-/// How far a copy has read its source's feed. `None` unless the copy is complete and began at one of `epochs`, because
-/// an earlier copy has read another feed.
-pub async fn position(link: &Link, epochs: &[Option<Epoch>]) -> Result<Option<u64>, call::Failure> {
-    let status = link.status().await?;
-    let is_current = matches!(status.presence, Presence::Copy { began } if epochs.contains(&Some(began)));
-    let is_comparable = is_current && !link.call::<bool>(&Call::IsProvisional).await?;
-    Ok(status.read_to.filter(|_| is_comparable))
+/// Returns how far a copy has read its source's change feed. Returns `None` unless the copy is complete and started at
+/// one of `epochs`, because an earlier copy has read a different feed.
+pub async fn copy_feed_position(
+    cell_client: &CellClient,
+    epochs: &[Option<Epoch>],
+) -> Result<Option<u64>, call::Failure> {
+    let status = cell_client.status().await?;
+    let is_current =
+        matches!(status.presence, Presence::Copy { start_epoch: copy_epoch } if epochs.contains(&Some(copy_epoch)));
+    let is_comparable = is_current && !cell_client.call::<bool>(&Call::IsProvisional).await?;
+    Ok(status.next_feed_entry.filter(|_| is_comparable))
 }
 
-pub fn holds(status: &Status) -> Figures {
-    Figures { bytes: status.bytes, objects: status.objects, ..Figures::default() }
+pub fn stored_usage(status: &Status) -> Stats {
+    Stats { bytes: status.bytes, objects: status.objects, ..Stats::default() }
 }
 
-/// For each cell at most one account that takes more than its share and would have more room elsewhere. Cells that do not answer are left out.
+/// Proposes moves that rebalance the fleet: for each cell, at most one account that exceeds its share of the cell and
+/// would have more headroom elsewhere. Cells that do not respond are skipped.
 pub async fn proposals(cx: &Context) -> Result<Vec<ProposedMove>, DirectoryError> {
-    let known = read::cells(&cx.directory.local_view())?;
-    let load = |(id, cell): &(CellId, Cell)| cell.load(cx.watch.figures(id, cell));
-    // Only a cell that holds more than one account's share can have such an account.
-    let is_large = |one: &&(CellId, Cell)| {
-        let load = load(one);
-        cell::is_routed(&one.1.state)
-            && cx.watch.outage(&one.0).is_none()
-            && load.exceeds_share(Figures { requests: 0, ..load.used }).is_some()
+    let all_cells = read::cells(&cx.directory.local_view())?;
+    let load = |(id, cell): &(CellId, Cell)| cell.load(cx.watch.used_capacity(id, cell));
+    // Query only cells whose total usage exceeds the share allowed for one account, because no other cell can have such
+    // an account.
+    let is_large = |entry: &&(CellId, Cell)| {
+        let load = load(entry);
+        cell::is_routed(&entry.1.state)
+            && cx.watch.outage(&entry.0).is_none()
+            && load.share_rejection_reason(Stats { requests: 0, ..load.used }).is_some()
     };
-    let asked =
-        join_all(known.iter().filter(is_large).map(|one| async move { (one, cx.cells.largest(&one.0).await) })).await;
+
+    let responses = join_all(
+        all_cells
+            .iter()
+            .filter(is_large)
+            .map(|entry| async move { (entry, cx.cells.largest_accounts(&entry.0).await) }),
+    )
+    .await;
+
     let view = cx.directory.local_view();
-    let mut proposed = Vec::new();
-    for (source, largest) in asked {
-        let largest = largest.inspect_err(|error| tracing::info!(%error, "could not list a cell's largest accounts"));
-        'accounts: for large in largest.unwrap_or_default() {
-            let id = large.account;
-            let holds = Figures { bytes: large.bytes, objects: large.objects, ..Figures::default() };
+    let mut proposals = Vec::new();
+    for (source, largest_accounts) in responses {
+        let largest_accounts =
+            largest_accounts.inspect_err(|error| tracing::info!(%error, "could not list a cell's largest accounts"));
+        'accounts: for candidate in largest_accounts.unwrap_or_default() {
+            let id = candidate.account;
+            let stored_usage = Stats { bytes: candidate.bytes, objects: candidate.objects, ..Stats::default() };
             let Some(account) = read::account(&view, id)?.filter(|account| account.cell == source.0) else { continue };
-            if read::moves::running(&view, id)?.is_some() || rules::cannot_move(&account).is_some() {
+            if read::moves::running_move(&view, id)?.is_some() || rules::move_blocker(&account).is_some() {
                 continue;
             }
-            let apart = standby_regions(cx, &view, id)?;
-            for target in
-                known.iter().filter(|(_, of)| !apart.iter().any(|region| region == of.region(cx.provisioner.region())))
-            {
-                if let Some(why) = rules::relieves(holds, &load(source), &load(target))
-                    && refuses(cx, &view, (id, &account, rules::room(&account, holds)), (&target.0, &target.1))?
-                        .is_none()
+
+            let excluded_regions = standby_regions(cx, &view, id)?;
+            for target in all_cells.iter().filter(|(_, cell_record)| {
+                !excluded_regions.iter().any(|region| region == cell_record.region(cx.provisioner.region()))
+            }) {
+                if let Some(reason) = rules::rebalance_reason(stored_usage, &load(source), &load(target))
+                    && rejection_reason(
+                        cx,
+                        &view,
+                        (id, &account, rules::required_capacity(&account, stored_usage)),
+                        (&target.0, &target.1),
+                    )?
+                    .is_none()
                 {
-                    proposed.push(ProposedMove { account_id: id, from: source.0.clone(), to: target.0.clone(), why });
+                    proposals.push(ProposedMove {
+                        account_id: id,
+                        from: source.0.clone(),
+                        to: target.0.clone(),
+                        reason,
+                    });
                     break 'accounts;
                 }
             }
         }
     }
-    Ok(proposed)
+
+    Ok(proposals)
 }
 
-/// Records an event of an account's move, and returns the move as it is then.
+/// Records an event of an account's move, and returns the updated move.
 ///
 /// # Errors
-/// When the directory does not confirm.
-pub async fn record(
+/// Fails if the directory does not confirm the command.
+pub async fn record_event(
     cx: &Context,
     account: AccountId,
-    seen: Epoch,
+    expected_epoch: Epoch,
     event: Event,
 ) -> Result<Option<MoveRecord>, DirectoryError> {
-    propose(cx, MoveCommand::AdvanceMove { account, seen, event, keep_seconds: cx.moves.keep().as_secs() }).await?;
+    propose(
+        cx,
+        MoveCommand::AdvanceMove { account, expected_epoch, event, keep_seconds: cx.moves.keep_duration().as_secs() },
+    )
+    .await?;
     Ok(super::read::latest(&cx.directory.view().await?, account)?)
 }
 
-pub fn pace(cx: &Context) -> Pace {
-    Pace::new(cx.env.clock.clone(), cx.moves.bytes_per_second, &bulkhead_moves::Window::default())
+pub fn move_throttle(cx: &Context) -> Throttle {
+    Throttle::new(cx.env.clock.clone(), cx.moves.bytes_per_second, &bulkhead_transfer::Window::default())
 }
 
-/// Proposes a command of the control plane's own.
+/// Proposes a command on behalf of the control plane itself.
 pub async fn propose(cx: &Context, command: MoveCommand) -> Result<(), DirectoryError> {
     cx.directory.propose(command).await.map(drop)
 }
 
 /// Logs and counts the end of a move.
-pub fn tell(account: AccountId, Move { from, to, step, .. }: &Move) {
+pub fn log_move_result(account: AccountId, Move { from, to, step, .. }: &Move) {
     let result = match step {
         Step::Done { pause_ms } => {
             tracing::info!(%account, %from, %to, pause_ms, "move finished");
             "done"
         }
-        Step::Failed { why } => {
-            tracing::warn!(%account, %from, %to, why, "move failed");
+        Step::Failed { reason } => {
+            tracing::warn!(%account, %from, %to, why = reason, "move failed");
             "failed"
         }
         Step::Copying | Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => return,
     };
+
     metrics::counter!("bulkhead_moves_total", "result" => result).increment(1);
 }
 
@@ -307,13 +374,17 @@ mod tests {
     use crate::testing::World;
 
     #[tokio::test]
-    async fn an_account_with_queues_cannot_move_to_a_cell_before_format_14() {
+    async fn account_with_queues_cannot_move_to_cell_before_format_14() {
         let world = World::start().await;
         let cell = "c1".parse().expect("a label");
-        for (format, uses_queues, is_refused) in [(13, true, true), (13, false, false), (14, true, false)] {
+        for (format, uses_queues, is_rejected) in [(13, true, true), (13, false, false), (14, true, false)] {
             world.cell.lock().format = Some(format);
-            let why = target_status(&world.cx, &cell, AccountId::PROBE, uses_queues).await.err().unwrap_or_default();
-            assert_eq!(why.contains("does not support the account's queues"), is_refused, "format {format}: {why}");
+            let reason = target_status(&world.cx, &cell, AccountId::PROBE, uses_queues).await.err().unwrap_or_default();
+            assert_eq!(
+                reason.contains("does not support the account's queues"),
+                is_rejected,
+                "format {format}: {reason}"
+            );
         }
     }
 }

@@ -11,64 +11,79 @@ use crate::{
     transfers::moves::command::MoveCommand,
 };
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Presence,
     discard::{self, DiscardProof},
 };
 
-/// Marks copies as unwanted, so that they are deleted after the account has been read in its cell. With `force` they are deleted now.
+/// Marks copies as unwanted, so that they are deleted once the account's data has been verified in its current cell.
+/// With `force`, they are deleted immediately.
 pub async fn release(
     cx: &Context,
     account: AccountId,
     copies: &[(CellId, CopyRecord)],
     force: bool,
 ) -> Result<(), Failure> {
-    cx.relies_on_directory().await?;
-    let home = read::account(&cx.directory.view().await?, account)?.map(|known| known.cell);
-    let is_last = match &home {
-        Some(home) => !is_served(cx, home, account).await,
+    cx.require_directory_not_on_hold().await?;
+    let current_cell = read::account(&cx.directory.view().await?, account)?.map(|record| record.cell);
+    let may_be_last_copy = match &current_cell {
+        Some(current_cell) => !is_served(cx, current_cell, account).await,
         None => true,
     };
-    if is_last && !force {
+
+    if may_be_last_copy && !force {
         return Err(Failure::conflict(format!(
-            "no cell serves account {account}, so a copy may be all that is left of it. Run `bulkhead account \
-             failover {account}` to serve the account from the copy, or use --force to delete the copy"
+            "no cell serves account {account}, so a copy may be all that is left of it. Run `bulkhead account failover \
+             {account}` to serve the account from the copy, or use --force to delete the copy"
         )));
     }
+
     for (cell, copy) in copies {
-        if force && !is_last && !copy.needs_decision() && lost_changes::may_be_ahead(cx, account, cell).await? {
+        if force
+            && !may_be_last_copy
+            && !copy.needs_operator_decision()
+            && lost_changes::may_be_ahead(cx, account, cell).await?
+        {
             return Err(Failure::conflict(format!(
                 "the copy in cell {cell} may have writes that account {account} has lost; release it without --force, \
                  so that it is compared first"
             )));
         }
-        if is_last && cx.cells.addresses(cell)?.is_some() {
-            locks::check(cx, cell, account).await?;
+
+        if may_be_last_copy && cx.cells.addresses(cell)?.is_some() {
+            locks::check_no_locks(cx, cell, account).await?;
         }
     }
+
     for (cell, copy) in copies {
         lost_changes::dismiss_if_reported(cx, account, cell).await?;
         let state = CopyState::Unwanted;
-        let began = copy.began;
-        let note = MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None };
-        cx.directory.propose(note).await?;
+        let copy_epoch = copy.first_epoch;
+        let command = MoveCommand::NoteCopy { account, cell: cell.clone(), copy_epoch, state, last_error: None };
+        cx.directory.propose(command).await?;
         if force {
             delete(cx, account, cell).await?;
         }
     }
+
     Ok(())
 }
 
-/// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The controller then removes its record.
+/// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The controller then removes its
+/// record.
 async fn delete(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), Failure> {
     let record = read::moves::copy(&cx.directory.view().await?, account, cell)?;
     let record = record.filter(|record| record.state == CopyState::Unwanted);
-    let Some((record, link)) = record.zip(cx.cells.link(cell, account).await?) else { return Ok(()) };
-    let deleted = match record.standby {
-        Some(_) => discard::forget(&link, DiscardProof::Released).await,
-        None => discard::up_to(&link, record.began, DiscardProof::Released).await,
+    let Some((record, cell_client)) = record.zip(cx.cells.transfer_client(cell, account).await?) else { return Ok(()) };
+    let result = match record.standby {
+        Some(_) => discard::reset_copy(&cell_client, DiscardProof::Released).await,
+        None => discard::delete_up_to(&cell_client, record.first_epoch, DiscardProof::Released).await,
     };
-    deleted.map_err(|why| Failure::unknown(format!("the deletion of the copy is not confirmed: {why}; try again")))?;
+
+    result.map_err(|error| {
+        Failure::outcome_unknown(format!("the deletion of the copy is not confirmed: {error}; try again"))
+    })?;
+
     tracing::warn!(%account, %cell, "deleted a copy of an account without verification, at an administrator's request");
     Ok(())
 }

@@ -1,165 +1,178 @@
-//! Runs one [replication job](bulkhead_worker::replication::task) for each account that has rules or queued
-//! versions. Runs only on the leader.
+//! Runs one [replication job](bulkhead_worker::replication::task) for each account that has rules or queued versions.
+//! Runs only on the leader.
 //!
-//! Invariant: a job's destinations are read after the source cell has revoked the tickets of all earlier jobs.
+//! A worker needs tickets (temporary permissions) to call cells. Invariant: a job's destinations are read after the
+//! source cell has revoked the tickets of all earlier jobs, so that no worker continues with outdated destinations.
 
 mod stalls;
 
 use super::plan::{self, Destinations, Source};
 use crate::{
     cell_client::CellError,
-    context::{Context, workers::Pool},
+    context::{Context, workers::WorkerPool},
     directory::{DirectoryError, changes::Tracker, keys, read, rules::cell},
     dispatch::Update,
 };
 use bulkhead_model::{AccountId, CellId, api::cell::ResendReplicas, error_text::ErrorCode};
-use bulkhead_moves::{
-    Link,
+use bulkhead_transfer::{
+    CellClient,
     call::Failure,
     replication::{self, Sources},
 };
 use bulkhead_worker::{
-    limits::standbys::{QUEUES_LOOK, UNLISTED_DESTINATIONS_MAX},
-    replication::task::Replicated,
+    limits::standbys::{QUEUE_POLL_INTERVAL, UNLISTED_DESTINATIONS_MAX},
+    replication::task::ReplicationReport,
 };
 use futures::{
     FutureExt as _, StreamExt as _,
     future::{AbortHandle, BoxFuture, abortable, join_all, select_all},
     stream::FuturesUnordered,
 };
-use stalls::{JobHealth, RecordStalls, Stalls};
+use stalls::{JobHealth, StallRecorder, Stalls};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
-/// The job number in a cell that is too old to accept tickets, and so has none to revoke.
+/// The job number that is used for a cell whose build does not support tickets, and which therefore has none to revoke.
 const JOB_WITHOUT_TICKETS: u64 = 0;
 
-/// The controller of replication. No cell waits for another.
-struct Replicators {
+/// The controller of replication. Each cell is handled independently of the others.
+struct ReplicationController {
     stalls: Stalls,
-    buckets: Tracker,
+    bucket_tracker: Tracker,
     /// Signals that a bucket was created or deleted.
     buckets_changed: watch::Sender<()>,
 }
 
 pub fn start(cx: &Context) {
     let stalls = Stalls::default();
-    let buckets = Tracker::new(keys::BUCKETS, "");
-    cx.control(RecordStalls { cx: cx.clone(), stalls: stalls.clone(), term_began: cx.env.clock.now() });
-    cx.control_pool(Replicators { stalls, buckets, buckets_changed: watch::Sender::new(()) });
+    let bucket_tracker = Tracker::new(keys::BUCKETS, "");
+    cx.start_controller(StallRecorder { cx: cx.clone(), stalls: stalls.clone(), term_started_at: cx.env.clock.now() });
+    cx.start_pool_controller(ReplicationController { stalls, bucket_tracker, buckets_changed: watch::Sender::new(()) });
 }
 
-impl Pool for Replicators {
+impl WorkerPool for ReplicationController {
     const NAME: &'static str = "replication";
     const RUNS_ON_HOLD: bool = true;
     type Work = CellId;
     type Error = CellError;
 
-    fn due(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
-        if self.buckets.take_changed(&cx.directory) {
+    fn due_work(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
+        if self.bucket_tracker.take_changed(&cx.directory) {
             self.buckets_changed.send_replace(());
         }
         let cells = cx.directory.local_cells()?;
-        let new = cells.iter().filter(|(id, record)| cell::is_routed(&record.state) && !running.contains(*id));
-        Ok(new.map(|(id, _)| id.clone()).collect())
+        let new_cells = cells.iter().filter(|(id, record)| cell::is_routed(&record.state) && !running.contains(*id));
+        Ok(new_cells.map(|(id, _)| id.clone()).collect())
     }
 
-    fn worker(&self, cx: Context, work: CellId) -> BoxFuture<'static, Result<(), CellError>> {
+    fn worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), CellError>> {
         let stalls = self.stalls.clone();
         let buckets_changed = self.buckets_changed.subscribe();
         Box::pin(async move {
-            one_cell(&cx, &work, &stalls, buckets_changed).boxed().await?;
-            tokio::time::sleep(QUEUES_LOOK).await;
+            run_cell_jobs(&cx, &cell, &stalls, buckets_changed).boxed().await?;
+            tokio::time::sleep(QUEUE_POLL_INTERVAL).await;
             Ok(())
         })
     }
 }
 
 /// Runs the jobs of a cell's accounts until the cell's membership changes.
-async fn one_cell(
+async fn run_cell_jobs(
     cx: &Context,
     id: &CellId,
     stalls: &Stalls,
     buckets_changed: watch::Receiver<()>,
 ) -> Result<(), CellError> {
     let nodes = cx.cells.addresses(id)?;
-    let Some(cell) = cx.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
-    let mut begun = BTreeMap::<AccountId, (BTreeSet<String>, AbortHandle)>::new();
+    let Some(cell_client) = cx.cells.transfer_client(id, AccountId::PROBE).await? else { return Ok(()) };
+    let mut jobs = BTreeMap::<AccountId, (BTreeSet<String>, AbortHandle)>::new();
     let mut running = FuturesUnordered::new();
     let mut revision = replication::revision(&Sources::new());
-    let mut next = changed_sources(cx, &cell, revision).boxed();
+    let mut next_sources = changed_sources(cx, &cell_client, revision).boxed();
+
     while cx.cells.addresses(id)? == nodes {
         let changed = tokio::select! {
             Some(_) = running.next() => continue,
-            changed = &mut next => changed,
+            changed = &mut next_sources => changed,
         };
+
         if let Some(sources) = changed {
             revision = replication::revision(&sources);
-            for (_, (_, job)) in begun.extract_if(.., |account, (buckets, _)| sources.get(account) != Some(&*buckets)) {
+            for (_, (_, job)) in jobs.extract_if(.., |account, (buckets, _)| sources.get(account) != Some(&*buckets)) {
                 job.abort();
             }
+
             for (account, buckets) in sources {
-                begun.entry(account).or_insert_with(|| {
-                    let job = one_account(cx, (id, account), stalls, buckets.clone(), buckets_changed.clone());
+                jobs.entry(account).or_insert_with(|| {
+                    let job = run_account_job(cx, (id, account), stalls, buckets.clone(), buckets_changed.clone());
                     let (job, handle) = abortable(job.boxed());
                     running.push(job);
                     (buckets, handle)
                 });
             }
         }
-        let cell = &cell;
-        next = cx.env.clock.pause(QUEUES_LOOK).then(move |()| changed_sources(cx, cell, revision)).boxed();
+
+        let cell_client = &cell_client;
+        next_sources =
+            cx.env.clock.pause(QUEUE_POLL_INTERVAL).then(move |()| changed_sources(cx, cell_client, revision)).boxed();
     }
+
     Ok(())
 }
 
-/// Lists a cell's replicating accounts, unless its summary has the `known` revision.
-async fn changed_sources(cx: &Context, cell: &Link, known: u64) -> Option<Sources> {
-    if cx.watch.report(&cell.cell).and_then(|report| report.replication_revision()) == Some(known) {
+/// Lists a cell's replicating accounts, unless the cell's summary still has `known_revision`.
+async fn changed_sources(cx: &Context, cell_client: &CellClient, known_revision: u64) -> Option<Sources> {
+    if cx.watch.report(&cell_client.cell).and_then(|report| report.replication_revision()) == Some(known_revision) {
         return None;
     }
-    // The jobs of a cell that is down continue, and `health` reports the cell.
-    replication::sources(cell)
+    // Ignore a failure. The jobs of a cell that is down keep running, and `bulkhead health` reports the cell.
+    replication::list_sources(cell_client)
         .await
         .inspect_err(|failure| tracing::debug!(%failure, "cannot list replication rules"))
         .ok()
 }
 
 /// Keeps an account's job running, and replaces it when its destinations change.
-async fn one_account(
+async fn run_account_job(
     cx: &Context,
     (cell, account): (&CellId, AccountId),
     stalls: &Stalls,
-    listed: BTreeSet<String>,
+    listed_buckets: BTreeSet<String>,
     mut buckets_changed: watch::Receiver<()>,
 ) {
-    let health = stalls.of(cx, account, cell);
-    let mut buckets = listed.clone();
+    let health = stalls.job_health(cx, account, cell);
+    let mut buckets = listed_buckets.clone();
     loop {
         let attempt = async {
-            // A leader without a quorum could not replace the job that it revokes.
-            cx.directory.view().await.map_err(transient)?;
-            let job = begin_job(cx, cell, account).await?;
-            // A deposed leader must not use the new number with its outdated directory.
-            cx.directory.view().await.map_err(transient)?;
-            let source = Source { cell, account, job };
-            let destinations = plan::locate(cx, account, &buckets).map_err(transient)?;
-            let resends = plan::resends(cx, &destinations).map_err(transient)?;
+            // Confirm leadership before revoking the old job, because a leader without a quorum could not replace it.
+            cx.directory.view().await.map_err(transient_failure)?;
+            let job_number = begin_job(cx, cell, account).await?;
+
+            // Confirm leadership again, so that a former leader does not use the new job number with its outdated
+            // directory.
+            cx.directory.view().await.map_err(transient_failure)?;
+
+            let source = Source { cell, account, job_number };
+            let destinations = plan::locate_destinations(cx, account, &buckets).map_err(transient_failure)?;
+            let resends = plan::resend_requests(cx, &destinations).map_err(transient_failure)?;
             tokio::select! {
                 biased;
-                changed = relocated(cx, account, &destinations, &resends, &mut buckets_changed).boxed() => {
-                    changed.map(|()| BTreeSet::new()).map_err(transient)
+                changed = wait_for_relocation(cx, account, &destinations, &resends, &mut buckets_changed).boxed() => {
+                    changed.map(|()| BTreeSet::new()).map_err(transient_failure)
                 }
                 Err(error) = resend(cx, source, resends.clone()).boxed() => Err(Failure::Transient(error.to_string())),
-                unknown = retry(cx, source, &destinations, &health).boxed() => Ok(unknown),
+                unknown_buckets = supervise_with_retries(cx, source, &destinations, &health).boxed() => Ok(unknown_buckets),
             }
         };
+
         match attempt.boxed().await {
-            Ok(unknown) if buckets.len() > listed.len() + UNLISTED_DESTINATIONS_MAX => buckets = &listed | &unknown,
-            Ok(unknown) => buckets.extend(unknown),
+            Ok(unknown_buckets) if buckets.len() > listed_buckets.len() + UNLISTED_DESTINATIONS_MAX => {
+                buckets = &listed_buckets | &unknown_buckets
+            }
+            Ok(unknown_buckets) => buckets.extend(unknown_buckets),
             Err(failure) => {
-                health.note(Some(&failure.to_string()));
-                cx.env.clock.pause(QUEUES_LOOK).await;
+                health.record(Some(&failure.to_string()));
+                cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
             }
         }
     }
@@ -167,44 +180,52 @@ async fn one_account(
 
 /// Revokes the tickets of the account's earlier jobs, and returns the number of the new job.
 pub(super) async fn begin_job(cx: &Context, cell: &CellId, account: AccountId) -> Result<u64, Failure> {
-    if let Some(job) = cx.cells.paired_link(cell, account, None).await?.begin_replication().await? {
-        return Ok(job);
+    if let Some(job_number) = cx.cells.paired_client(cell, account, None).await?.begin_replication().await? {
+        return Ok(job_number);
     }
 
     if cx.cells.accepts_tickets(cell).await.map_err(|error| Failure::Transient(error.to_string()))? {
         let reason = "a node cannot revoke the tickets of earlier replication jobs; upgrade the cell's nodes";
-        return Err(Failure::Transient(reason.into()).of(cell));
+        return Err(Failure::Transient(reason.into()).in_cell(cell));
     }
     Ok(JOB_WITHOUT_TICKETS)
 }
 
-/// Has the source queue the versions whose replicas may be lost. It skips losses that it has handled before.
+/// Makes the source cell queue the versions whose replicas may be lost. The cell skips losses that it has already
+/// handled.
 async fn resend(cx: &Context, source: Source<'_>, resends: Vec<ResendReplicas>) -> Result<(), CellError> {
     for mut page in resends {
-        while let Some(next) = cx.cells.resend(source.cell, source.account, &page).await? {
-            page.after = Some(next);
+        while let Some(cursor) = cx.cells.resend(source.cell, source.account, &page).await? {
+            page.after = Some(cursor);
         }
     }
     Ok(())
 }
 
-/// Keeps the job's number, so that an unreachable worker with the right destinations continues while no other can take over.
-async fn retry(cx: &Context, source: Source<'_>, destinations: &Destinations, health: &JobHealth) -> BTreeSet<String> {
+/// Retries the job under the same job number. This does not revoke any tickets, so an unreachable worker that has the
+/// right destinations can continue for as long as no other worker can take over.
+async fn supervise_with_retries(
+    cx: &Context,
+    source: Source<'_>,
+    destinations: &Destinations,
+    health: &JobHealth,
+) -> BTreeSet<String> {
     loop {
         match supervise(cx, source, destinations, health).await {
-            Ok(unknown) => return unknown,
-            Err(failure) => health.note(Some(&failure.to_string())),
+            Ok(unknown_buckets) => return unknown_buckets,
+            Err(failure) => health.record(Some(&failure.to_string())),
         }
-        cx.env.clock.pause(QUEUES_LOOK).await;
+        cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
     }
 }
 
-fn transient(error: DirectoryError) -> Failure {
+fn transient_failure(error: DirectoryError) -> Failure {
     Failure::Transient(error.to_string())
 }
 
-/// Waits until the directory no longer agrees with `destinations` or `resends`, or the account's allowed regions change.
-async fn relocated(
+/// Waits until the directory no longer agrees with `destinations` or `resends`, or the account's allowed regions
+/// change.
+async fn wait_for_relocation(
     cx: &Context,
     account: AccountId,
     destinations: &Destinations,
@@ -212,31 +233,35 @@ async fn relocated(
     buckets_changed: &mut watch::Receiver<()>,
 ) -> Result<(), DirectoryError> {
     let buckets = destinations.keys().cloned().collect();
-    let regions = || read::account(&cx.directory.local_view(), account).map(|known| known.map(|known| known.regions));
-    let allowed = regions()?;
+    let regions =
+        || read::account(&cx.directory.local_view(), account).map(|record| record.map(|record| record.regions));
+    let initial_regions = regions()?;
     loop {
         let mut watches: Vec<_> =
             plan::owners(cx, &buckets)?.into_iter().chain([account]).map(|id| cx.directory.watch(id)).collect();
-        if plan::locate(cx, account, &buckets)? != *destinations
-            || regions()? != allowed
-            || plan::resends(cx, destinations)? != resends
+        if plan::locate_destinations(cx, account, &buckets)? != *destinations
+            || regions()? != initial_regions
+            || plan::resend_requests(cx, destinations)? != resends
         {
             return Ok(());
         }
-        let any_account: Vec<_> = watches.iter_mut().map(|watch| watch.changed().boxed()).collect();
-        // The pause limits the cost in a fleet that creates buckets all the time.
-        let any_bucket = async {
-            cx.env.clock.pause(QUEUES_LOOK).await;
+
+        let account_changes: Vec<_> = watches.iter_mut().map(|watch| watch.changed().boxed()).collect();
+        // Pause first, to limit how often the destinations are looked up in a fleet that creates buckets constantly.
+        let bucket_change = async {
+            cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
             buckets_changed.changed().await
         };
+
         tokio::select! {
-            _ = select_all(any_account) => {}
-            Ok(()) = any_bucket => {}
+            _ = select_all(account_changes) => {}
+            Ok(()) = bucket_change => {}
         }
     }
 }
 
-/// Runs a job until a cell that was left out answers, its tickets are revoked, or the worker finds destinations that it does not know. Returns those destinations.
+/// Runs a job until a skipped cell responds again, the job's tickets are revoked, or the worker finds unknown
+/// destination buckets. Returns those buckets.
 async fn supervise(
     cx: &Context,
     source: Source<'_>,
@@ -244,42 +269,49 @@ async fn supervise(
     health: &JobHealth,
 ) -> Result<BTreeSet<String>, Failure> {
     let cells = destinations.values().flatten().map(|(_, cell)| cell.clone()).collect();
-    let left_out = unreachable(cx, source, &cells).await;
-    let (accesses, task) = plan::job(source, destinations, &left_out);
+    let skipped_cells = unreachable_cells(cx, source, &cells).await;
+    let (accesses, task) = plan::build_job(source, destinations, &skipped_cells);
     let mut job = cx.dispatcher.job(source.account, accesses, task);
-    let mut counted = Replicated::default();
-    let left_out: BTreeSet<_> = left_out.into_keys().collect();
-    let mut has_returned = Box::pin(async {
+    let mut last_report = ReplicationReport::default();
+    let skipped_cells: BTreeSet<_> = skipped_cells.into_keys().collect();
+
+    let mut skipped_cell_recovery = Box::pin(async {
         loop {
-            cx.env.clock.pause(QUEUES_LOOK).await;
-            if unreachable(cx, source, &left_out).await.len() < left_out.len() {
+            cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
+            if unreachable_cells(cx, source, &skipped_cells).await.len() < skipped_cells.len() {
                 break;
             }
         }
     });
-    while counted.unknown.is_empty() {
+
+    while last_report.unknown_buckets.is_empty() {
         let (Update::Progress(report) | Update::Done(report)) = tokio::select! {
-            () = &mut has_returned, if !left_out.is_empty() => break,
+            () = &mut skipped_cell_recovery, if !skipped_cells.is_empty() => break,
             update = job.next() => update?,
         };
-        for (result, attempts) in report.since(&counted).into_iter().filter(|(_, attempts)| *attempts > 0) {
+
+        for (result, attempts) in report.attempts_since(&last_report).into_iter().filter(|(_, attempts)| *attempts > 0)
+        {
             metrics::counter!("bulkhead_replicas_total", "result" => result).increment(attempts);
         }
-        counted = report;
-        health.note(counted.trouble.as_deref());
-        // A call that timed out, or one from a deposed leader, has reached the cell late.
-        if counted.error_code() == Some(ErrorCode::TicketRevoked) {
-            cx.env.clock.pause(QUEUES_LOOK).await;
+
+        last_report = report;
+        health.record(last_report.last_error.as_deref());
+        // Start a new job if this one's tickets were revoked. That happens if a revocation reached the cell late:
+        // either a call that timed out, or one from a former leader.
+        if last_report.error_code() == Some(ErrorCode::TicketRevoked) {
+            cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
             break;
         }
     }
-    Ok(counted.unknown)
+
+    Ok(last_report.unknown_buckets)
 }
 
-/// The cells for which no ticket can be issued. Any of them would keep the whole job from starting.
-async fn unreachable(cx: &Context, source: Source<'_>, cells: &BTreeSet<CellId>) -> BTreeMap<CellId, Failure> {
+/// Returns the cells for which no ticket can be issued. Any of them would prevent the whole job from starting.
+async fn unreachable_cells(cx: &Context, source: Source<'_>, cells: &BTreeSet<CellId>) -> BTreeMap<CellId, Failure> {
     let probe = |cell: CellId| {
-        let access = plan::sender(source, &cell);
+        let access = plan::sender_access(source, &cell);
         async move { Some((cell, cx.cells.ticket(&access, cx.env.clock.wall()).await.err()?)) }.boxed()
     };
     let probes: Vec<_> = cells.iter().cloned().map(probe).collect();

@@ -1,4 +1,4 @@
-//! Records lasting failures of replication jobs in the directory, so that `health` reports them on every node.
+//! Records persistent failures of replication jobs in the directory, so that `health` reports them on every node.
 
 use crate::{
     context::{Context, controller::Controller},
@@ -6,20 +6,20 @@ use crate::{
         DirectoryError, command::workers::WorkerCommand, format::V12, read, record::workers::StalledReplication,
     },
     limits::{
-        TROUBLE_AFTER,
+        REPORT_FAILURE_AFTER,
         standbys::{STALL_REASON_CHARS_MAX, STALLS_LISTED_MAX},
     },
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_service::{env::Clock, jobs::Job};
-use bulkhead_worker::limits::{standbys::QUEUES_LOOK, workers::DOWN_AFTER};
+use bulkhead_worker::limits::{standbys::QUEUE_POLL_INTERVAL, workers::DOWN_AFTER};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 struct Stall {
     since: Instant,
-    why: String,
+    reason: String,
 }
 
 /// The failing jobs, by account and source cell.
@@ -27,7 +27,7 @@ struct Stall {
 pub struct Stalls(Arc<Mutex<BTreeMap<(AccountId, CellId), Stall>>>);
 
 impl Stalls {
-    pub fn of(&self, cx: &Context, account: AccountId, cell: &CellId) -> JobHealth {
+    pub fn job_health(&self, cx: &Context, account: AccountId, cell: &CellId) -> JobHealth {
         JobHealth { stalls: self.clone(), job: (account, cell.clone()), clock: cx.env.clock.clone() }
     }
 }
@@ -40,73 +40,76 @@ pub struct JobHealth {
 }
 
 impl JobHealth {
-    pub fn note(&self, trouble: Option<&str>) {
+    pub fn record(&self, error: Option<&str>) {
         let mut stalls = self.stalls.0.lock();
         let since = stalls.remove(&self.job).map_or_else(|| self.clock.now(), |stall| stall.since);
-        if let Some(failure) = trouble {
+        if let Some(failure) = error {
             tracing::warn!(account = %self.job.0, failure, "replication failed and will be retried");
-            let why = failure.chars().take(STALL_REASON_CHARS_MAX).collect();
-            stalls.insert(self.job.clone(), Stall { since, why });
+            let reason = failure.chars().take(STALL_REASON_CHARS_MAX).collect();
+            stalls.insert(self.job.clone(), Stall { since, reason });
         }
     }
 }
 
 impl Drop for JobHealth {
     fn drop(&mut self) {
-        self.note(None);
+        self.record(None);
     }
 }
 
-pub struct RecordStalls {
+pub struct StallRecorder {
     pub cx: Context,
     pub stalls: Stalls,
-    pub term_began: Instant,
+    pub term_started_at: Instant,
 }
 
-impl RecordStalls {
-    /// The new record, if it differs from the directory's.
-    fn changed(&self) -> Result<Option<StalledReplication>, DirectoryError> {
+impl StallRecorder {
+    /// Returns the new record of stalled replication, or `None` if the directory's record should stay unchanged.
+    fn updated_record(&self) -> Result<Option<StalledReplication>, DirectoryError> {
         let view = self.cx.directory.local_view();
         let now = self.cx.env.clock.now();
         // A new leader keeps the previous record until its own jobs have had time to fail.
-        if now < self.term_began + DOWN_AFTER + TROUBLE_AFTER + QUEUES_LOOK {
+        if now < self.term_started_at + DOWN_AFTER + REPORT_FAILURE_AFTER + QUEUE_POLL_INTERVAL {
             return Ok(None);
         }
+
         let stalls = self.stalls.0.lock();
         let mut stalled = StalledReplication::default();
-        for ((account, cell), stall) in stalls.iter().filter(|(_, stall)| now >= stall.since + TROUBLE_AFTER) {
-            // A cell that is down keeps its job after the account has failed over.
-            if read::account(&view, *account)?.is_none_or(|known| known.cell == *cell) {
+        for ((account, cell), stall) in stalls.iter().filter(|(_, stall)| now >= stall.since + REPORT_FAILURE_AFTER) {
+            // Count only jobs in the account's current cell. After a failover, the job for the failed cell keeps
+            // running and failing.
+            if read::account(&view, *account)?.is_none_or(|record| record.cell == *cell) {
                 stalled.accounts += 1;
-                if stalled.listed.len() < STALLS_LISTED_MAX {
-                    stalled.listed.push((*account, stall.why.clone()));
+                if stalled.account_errors.len() < STALLS_LISTED_MAX {
+                    stalled.account_errors.push((*account, stall.reason.clone()));
                 }
             }
         }
+
         Ok((stalled != read::workers::stalled_replication(&view)?).then_some(stalled))
     }
 }
 
-impl Job for RecordStalls {
+impl Job for StallRecorder {
     const NAME: &'static str = "replication health";
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
         if self.cx.directory.replica().version() >= V12
-            && let Some(stalled) = self.changed()?
+            && let Some(stalled) = self.updated_record()?
         {
             self.cx.directory.propose(WorkerCommand::NoteStalledReplication(stalled)).await?;
         }
-        Ok(QUEUES_LOOK)
+        Ok(QUEUE_POLL_INTERVAL)
     }
 }
 
-impl Controller for RecordStalls {
+impl Controller for StallRecorder {
     const RUNS_ON_HOLD: bool = true;
-    const IS_WOKEN: bool = false;
+    const WAKES_ON_CHANGE: bool = false;
 
-    fn begin_term(&mut self) {
-        self.term_began = self.cx.env.clock.now();
+    fn start_term(&mut self) {
+        self.term_started_at = self.cx.env.clock.now();
     }
 }
 
@@ -116,16 +119,17 @@ mod tests {
     use crate::testing::World;
 
     #[tokio::test]
-    async fn a_new_leader_does_not_clear_stalls_at_once() {
+    async fn new_leader_does_not_clear_stalls_immediately() {
         let world = World::start().await;
-        let stalled = StalledReplication { accounts: 1, listed: vec![(AccountId::PROBE, "no worker".into())] };
+        let stalled = StalledReplication { accounts: 1, account_errors: vec![(AccountId::PROBE, "no worker".into())] };
         world.propose(WorkerCommand::NoteStalledReplication(stalled)).await;
         tokio::time::pause();
-        let term_began = world.cx.env.clock.now();
-        let mut job = RecordStalls { cx: world.cx.clone(), stalls: Stalls::default(), term_began };
+
+        let term_started_at = world.cx.env.clock.now();
+        let mut job = StallRecorder { cx: world.cx.clone(), stalls: Stalls::default(), term_started_at };
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(job.changed().expect("readable"), Some(StalledReplication::default()));
-        job.begin_term();
-        assert_eq!(job.changed().expect("readable"), None);
+        assert_eq!(job.updated_record().expect("readable"), Some(StalledReplication::default()));
+        job.start_term();
+        assert_eq!(job.updated_record().expect("readable"), None);
     }
 }

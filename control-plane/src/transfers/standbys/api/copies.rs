@@ -1,121 +1,146 @@
-//! Failover to a kept copy, or to a standby that no longer receives changes.
+//! Fails over an account to the copy that a move left in its previous cell, or to a standby that no longer receives
+//! changes.
 
 use crate::{
     context::Context,
-    directory::{command::Refusal, read, record::moves::CopyState, rules::cell},
+    directory::{command::Rejection, read, record::moves::CopyState, rules::cell},
     http::error::Failure,
     transfers::{
         moves::{
-            plan::{position, release::is_served},
-            rules::cannot_move,
+            plan::{copy_feed_position, release::is_served},
+            rules::move_blocker,
         },
         standbys::command::StandbyCommand,
     },
 };
-use bulkhead_api::{BeginFailover, CopyAtStake};
+use bulkhead_api::{AffectedCopy, FailoverRequest};
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::{
-    Link, Presence,
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
+    CellClient, Presence,
     call::{self, Call},
 };
-use bulkhead_replica::{Reader, StoreError};
 
-pub(crate) fn refused(account: AccountId, why: impl ToString) -> Failure {
-    Refusal::Standby { account, why: why.to_string() }.into()
+pub(crate) fn rejection(account: AccountId, reason: impl ToString) -> Failure {
+    Rejection::Standby { account, reason: reason.to_string() }.into()
 }
 
-/// A complete copy whose cell answers.
-pub(crate) struct Usable {
-    pub link: Link,
+/// A complete copy whose cell is responding.
+pub(crate) struct UsableCopy {
+    pub cell_client: CellClient,
     /// The copy had stopped following the account.
     pub is_stale: bool,
 }
 
-/// Chooses the copy for a failover. A stale one is taken only if it is named and the failover forced. `why` is the refusal if there is no copy.
+/// Chooses the copy for a failover. A stale copy is used only if the request specifies it and forces the failover.
+/// `reason` is the error message to return if there is no copy.
 pub(crate) async fn choose(
     cx: &Context,
     id: AccountId,
-    wanted: &BeginFailover,
-    mut why: String,
-) -> Result<Usable, Failure> {
+    request: &FailoverRequest,
+    mut reason: String,
+) -> Result<UsableCopy, Failure> {
     let view = cx.directory.view().await?;
-    let mut all: Vec<_> = read::moves::copies(&view, id)?
+    let mut candidates: Vec<_> = read::moves::copies(&view, id)?
         .into_iter()
         .map(|(cell, copy)| (copy.state != CopyState::Following, cell))
         .collect();
-    // The target of a move has no record of its copy. A new copy is taken only if it is named.
-    let running = read::moves::running(&view, id)?.map(|record| record.state);
-    let running = running.filter(|running| running.keeps.is_some() || wanted.to.as_ref() == Some(&running.to));
-    all.extend(running.iter().map(|running| (false, running.to.clone())));
+
+    // Also consider the target of a running move, which has no copy record. If the move created that copy from scratch,
+    // use it only if the request specifies it.
+    let running_move = read::moves::running_move(&view, id)?.map(|record| record.state);
+    let running_move = running_move
+        .filter(|running_move| running_move.kept_copy.is_some() || request.to.as_ref() == Some(&running_move.to));
+    candidates.extend(running_move.iter().map(|running_move| (false, running_move.to.clone())));
     drop(view);
-    all.retain(|(_, cell)| wanted.to.as_ref().is_none_or(|to| to == cell));
-    all.sort();
-    for (is_stale, cell) in all {
-        let Some(link) = cx.cells.link(&cell, id).await? else { continue };
-        let is_usable = match running.as_ref().filter(|running| running.to == cell && running.keeps.is_none()) {
-            Some(running) => position(&link, &[Some(running.began)]).await.map(|position| position.is_some()),
-            None => is_complete(&link, is_stale).await,
+    candidates.retain(|(_, cell)| request.to.as_ref().is_none_or(|to| to == cell));
+    candidates.sort();
+
+    for (is_stale, cell) in candidates {
+        let Some(cell_client) = cx.cells.transfer_client(&cell, id).await? else { continue };
+        let is_usable = match running_move
+            .as_ref()
+            .filter(|running_move| running_move.to == cell && running_move.kept_copy.is_none())
+        {
+            Some(running_move) => copy_feed_position(&cell_client, &[Some(running_move.start_epoch)])
+                .await
+                .map(|position| position.is_some()),
+            None => is_complete(&cell_client, is_stale).await,
         };
+
         match is_usable {
-            Ok(true) if is_stale && !(wanted.force && wanted.to.is_some()) => {
-                let why = format!(
-                    "the copy in cell {cell} no longer receives changes and may be out of date; to fail over to \
-                     it and lose the later changes, use --to {cell} --force"
+            Ok(true) if is_stale && !(request.force && request.to.is_some()) => {
+                let reason = format!(
+                    "the copy in cell {cell} no longer receives changes and may be out of date; to fail over to it and \
+                     lose the later changes, use --to {cell} --force"
                 );
-                return Err(refused(id, why));
+                return Err(rejection(id, reason));
             }
-            Ok(true) => return Ok(Usable { link, is_stale }),
+            Ok(true) => return Ok(UsableCopy { cell_client, is_stale }),
             Ok(false) => {}
-            Err(silent) => why = format!("the cell that has the account's copy does not answer: {silent}"),
+            Err(error) => reason = format!("the cell that has the account's copy does not answer: {error}"),
         }
     }
-    Err(refused(id, why))
+
+    Err(rejection(id, reason))
 }
 
-async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure> {
-    let status = link.status().await?;
-    // A deposed cell stays fenced until another cell has its unsent versions, and has the whole account meanwhile.
+async fn is_complete(cell_client: &CellClient, is_stale: bool) -> Result<bool, call::Failure> {
+    let status = cell_client.status().await?;
+    // A fenced account also counts as a complete stale copy. A cell that lost the account in a failover keeps all its
+    // data, fenced, until another cell has its unsent versions.
     if is_stale && matches!(status.presence, Presence::Fenced { .. }) {
         return Ok(true);
     }
-    if !matches!(status.presence, Presence::Copy { .. }) || status.read_to.is_none() {
+    if !matches!(status.presence, Presence::Copy { .. }) || status.next_feed_entry.is_none() {
         return Ok(false);
     }
-    Ok(!is_stale || !link.call::<bool>(&Call::IsProvisional).await?)
+    Ok(!is_stale || !cell_client.call::<bool>(&Call::IsProvisional).await?)
 }
 
-/// Switches an account to a copy. The caller has found its cell `home` down, or the failover is forced.
-pub(crate) async fn fail_over(cx: &Context, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
-    let account = link.account;
-    let to = link.cell.clone();
-    if is_stale && is_served(cx, home, account).await {
-        let why = format!(
-            "cell {home} still serves the account, and the copy in cell {to} is out of date; to move without \
+/// Switches an account to a copy. Either the caller has found that `current_cell` is down, or the failover is forced.
+pub(crate) async fn fail_over(
+    cx: &Context,
+    current_cell: &CellId,
+    UsableCopy { cell_client, is_stale }: UsableCopy,
+) -> Result<(), Failure> {
+    let account = cell_client.account;
+    let to = cell_client.cell.clone();
+    if is_stale && is_served(cx, current_cell, account).await {
+        let reason = format!(
+            "cell {current_cell} still serves the account, and the copy in cell {to} is out of date; to move without \
              losing data, run `bulkhead account move {account} --to {to}`"
         );
-        return Err(refused(account, why));
+        return Err(rejection(account, reason));
     }
-    // The copy needs its own change feed to maintain digests and to allow a failback.
-    let pin = Call::Pin { follower: call::follower(home) };
-    link.call::<()>(&pin).await.map_err(|why| refused(account, why))?;
+
+    // Register a change feed consumer in the copy's cell, so that it maintains digests and retains the changes that a
+    // failback needs.
+    let pin = Call::Pin { feed_consumer: call::feed_consumer_name(current_cell) };
+    cell_client.call::<()>(&pin).await.map_err(|error| rejection(account, error))?;
     cx.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
     cx.wake.notify_waiters();
     Ok(())
 }
 
-/// The copies, in cells that are in service, of the accounts that are in `lost` or were written off with it.
-pub fn at_stake(view: &dyn Reader, lost: &CellId) -> Result<Vec<CopyAtStake>, StoreError> {
-    let mut found = Vec::new();
+/// Returns the copies, in cells that are in service, of the accounts that are in `lost_cell` or were written off with
+/// it.
+pub fn affected_copies(view: &dyn Reader, lost_cell: &CellId) -> Result<Vec<AffectedCopy>, StoreError> {
+    let mut copies = Vec::new();
     for ((account_id, cell), copy) in read::moves::all_copies(view)? {
-        let home = match read::account(view, account_id)? {
+        let current_cell = match read::account(view, account_id)? {
             // An account that is being deleted cannot fail over.
-            Some(known) if cannot_move(&known).is_some() => continue,
-            Some(known) => Some(known.cell),
-            None => read::written_off(view, account_id)?.map(|record| record.cell),
+            Some(record) if move_blocker(&record).is_some() => continue,
+            Some(record) => Some(record.cell),
+            None => read::written_off_account(view, account_id)?.map(|record| record.cell),
         };
-        if home.as_ref() == Some(lost) && read::cell(view, &cell)?.is_some_and(|known| cell::is_routed(&known.state)) {
-            found.push(CopyAtStake { account_id, cell, follows: copy.state == CopyState::Following });
+
+        if current_cell.as_ref() == Some(lost_cell)
+            && read::cell(view, &cell)?.is_some_and(|record| cell::is_routed(&record.state))
+        {
+            copies.push(AffectedCopy { account_id, cell, follows: copy.state == CopyState::Following });
         }
     }
-    Ok(found)
+
+    Ok(copies)
 }

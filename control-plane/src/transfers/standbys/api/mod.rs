@@ -1,4 +1,5 @@
-//! `/v1/standbys`: records standbys, which `super::controller` maintains, and reports on failovers.
+//! Handles `/v1/standbys`: records standbys (continuously updated copies of accounts in other regions), and reports on
+//! failovers. `super::controller` maintains the standbys.
 
 pub mod copies;
 pub mod unsent;
@@ -9,12 +10,12 @@ use crate::{
     accounts::plan::{deliver::deliver, lost_changes, restrictions},
     context::Context,
     directory::{
-        command::Refusal,
+        command::Rejection,
         format::V12,
         read,
         record::{
             Account,
-            moves::{CopyRecord, Phase},
+            moves::{CopyRecord, StandbyPhase},
         },
     },
     http::{
@@ -23,8 +24,8 @@ use crate::{
         routes::Routes,
     },
     limits::standbys::{
-        ACCOUNTS_AT_ONCE, DOWN_FOR_FAILOVER, FAILOVER_ASK_PAUSE, FAILOVER_UNSURE_MAX, LAGS_AWAITED, REGIONS_MAX,
-        STANDBYS_MAX,
+        CONCURRENT_ACCOUNTS, FAILOVER_DECISION_TIMEOUT, FAILOVER_OUTAGE_MIN, FAILOVER_POLL_INTERVAL, LAG_QUERY_TIMEOUT,
+        REGIONS_MAX, STANDBYS_MAX,
     },
     transfers::moves,
 };
@@ -33,10 +34,10 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_api::{AddStandby, Failover, SetRegions, Standby, StandbyState};
-use bulkhead_model::{AccountId, CellId, restrictions::Subject};
-use bulkhead_moves::call::{self, Lag};
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_model::{AccountId, CellId, restrictions::Restriction};
+use bulkhead_raft_store::{Reader, StoreError};
 use bulkhead_service::env::Clock;
+use bulkhead_transfer::call::{self, Lag};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
 use serde::Deserialize;
@@ -46,7 +47,7 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::SET_REGIONS, set_regions)
         .add(endpoints::LIST, list)
-        .add(endpoints::OF_ACCOUNT, of_account)
+        .add(endpoints::LIST_FOR_ACCOUNT, list_for_account)
         .add(endpoints::ADD, add)
         .add(endpoints::REMOVE, remove)
         .add(endpoints::LAST_FAILOVER, last_failover)
@@ -62,8 +63,8 @@ pub(crate) async fn propose(cx: &Context, command: StandbyCommand) -> Result<(),
     Ok(())
 }
 
-pub(crate) fn known(view: &dyn Reader, id: AccountId) -> Result<Account, Failure> {
-    Ok(read::account(view, id)?.ok_or(Refusal::NoSuchAccount(id))?)
+pub(crate) fn require_account(view: &dyn Reader, id: AccountId) -> Result<Account, Failure> {
+    Ok(read::account(view, id)?.ok_or(Rejection::NoSuchAccount(id))?)
 }
 
 fn region_of(cx: &Context, view: &dyn Reader, cell: &CellId) -> Result<String, StoreError> {
@@ -73,110 +74,135 @@ fn region_of(cx: &Context, view: &dyn Reader, cell: &CellId) -> Result<String, S
 async fn set_regions(
     State(cx): State<Context>,
     Id(account): Id<AccountId>,
-    Body(mut wanted): Body<SetRegions>,
+    Body(mut request): Body<SetRegions>,
 ) -> Reply<SetRegions> {
     let view = cx.directory.view().await?;
-    wanted.regions.sort_unstable();
-    wanted.regions.dedup();
-    if wanted.regions.len() > REGIONS_MAX {
+    request.regions.sort_unstable();
+    request.regions.dedup();
+    if request.regions.len() > REGIONS_MAX {
         return Err(Failure::invalid(format!("an account can have at most {REGIONS_MAX} regions")));
     }
+
     let cells = read::cells(&view)?;
     let has_cells = |region: &&String| cells.iter().any(|(_, cell)| cell.region(cx.provisioner.region()) == *region);
-    let record = known(&view, account)?;
-    let target = read::backups::plan(&view)?.target.and_then(|target| target.region);
-    let is_known =
-        |region: &&String| has_cells(region) || record.regions.contains(region) || target.as_ref() == Some(region);
-    if let Some(region) = wanted.regions.iter().find(|region| !is_known(region)) {
+    let record = require_account(&view, account)?;
+    let target_region = read::backups::plan(&view)?.target.and_then(|target_region| target_region.region);
+    let is_known = |region: &&String| {
+        has_cells(region) || record.regions.contains(region) || target_region.as_ref() == Some(region)
+    };
+
+    if let Some(region) = request.regions.iter().find(|region| !is_known(region)) {
         return Err(Failure::invalid(format!(
             "region {region:?} has no cells; run `bulkhead fleet` to list the regions"
         )));
     }
+
     let copies = read::moves::copies(&view, account)?.into_iter().map(|(cell, _)| cell);
-    let moving =
-        read::moves::running(&view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]);
-    for cell in copies.chain(moving).chain([record.cell]) {
+    let move_cells =
+        read::moves::running_move(&view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]);
+    for cell in copies.chain(move_cells).chain([record.cell]) {
         let region = region_of(&cx, &view, &cell)?;
-        if !wanted.regions.contains(&region) {
-            let why = format!(
-                "cell {cell} in {region} stores the account or a copy of it; include that region, or move the data out of it first"
+        if !request.regions.contains(&region) {
+            let reason = format!(
+                "cell {cell} in {region} stores the account or a copy of it; include that region, or move the data out \
+                 of it first"
             );
-            return Err(Failure::conflict(why));
+            return Err(Failure::conflict(reason));
         }
     }
+
     let is_on_hold = read::is_on_hold(&view)?;
     drop(view);
 
-    // An unreachable cell may know of further regions that were allowed after the directory's snapshot.
+    // During a recovery, explicitly forbid all other regions, because an unreachable cell may know of regions that were
+    // allowed after the directory's snapshot.
     if is_on_hold {
-        let all = cells.iter().map(|(_, cell)| cell.region(cx.provisioner.region()).to_owned()).chain(target);
-        let forbidden = all.filter(|region| !wanted.regions.contains(region)).map(Subject::Region).collect();
-        restrictions::impose(&cx.directory, account, forbidden, cx.env.clock.wall()).await?;
+        let all_regions =
+            cells.iter().map(|(_, cell)| cell.region(cx.provisioner.region()).to_owned()).chain(target_region);
+        let forbidden_regions =
+            all_regions.filter(|region| !request.regions.contains(region)).map(Restriction::Region).collect();
+        restrictions::impose(&cx.directory, account, forbidden_regions, cx.env.clock.wall()).await?;
     }
-    propose(&cx, StandbyCommand::SetRegions { account, regions: wanted.regions.clone() }).await?;
-    // The directory enforces the regions, and the cell only keeps a copy.
+
+    propose(&cx, StandbyCommand::SetRegions { account, regions: request.regions.clone() }).await?;
+    // A failed delivery is not an error, because the directory enforces the regions and the cell only keeps a copy of
+    // the list.
     if let Err(error) = deliver(&cx.directory, &cx.cells, account, None).await {
         tracing::warn!(%account, %error, "the account's cell will receive its regions later");
     }
-    Ok(Json(wanted))
+    Ok(Json(request))
 }
 
-async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Body<AddStandby>) -> Reply<Vec<Standby>> {
+async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(request): Body<AddStandby>) -> Reply<Vec<Standby>> {
     let view = cx.directory.view().await?;
     let Some(record) = read::account(&view, id)? else {
         drop(view);
-        written_off::add_standby(&cx, id, wanted.cell).boxed().await?;
+        written_off::add_standby(&cx, id, request.cell).boxed().await?;
         return standbys_of(&cx, id).await;
     };
-    let home = region_of(&cx, &view, &record.cell)?;
-    let of_cell = wanted.cell.as_ref().map(|cell| region_of(&cx, &view, cell)).transpose()?;
-    let region = match (wanted.region, of_cell, &wanted.cell) {
-        (_, Some(region), Some(cell)) if region.is_empty() => return Err(Refusal::NoSuchCell(cell.clone()).into()),
-        (Some(named), Some(region), _) if named != region => {
+
+    let current_region = region_of(&cx, &view, &record.cell)?;
+    let cell_region = request.cell.as_ref().map(|cell| region_of(&cx, &view, cell)).transpose()?;
+    let region = match (request.region, cell_region, &request.cell) {
+        (_, Some(region), Some(cell)) if region.is_empty() => return Err(Rejection::NoSuchCell(cell.clone()).into()),
+        (Some(requested_region), Some(region), _) if requested_region != region => {
             return Err(Failure::invalid(format!("the specified cell is in a different region ({region})")));
         }
         (Some(region), ..) | (None, Some(region), _) => region,
         (None, None, _) => return Err(Failure::invalid("specify a region or a cell for the standby")),
     };
-    let refused = |why| Failure::from(Refusal::Standby { account: id, why });
-    if region == home {
-        return Err(refused(format!("the account is served from {home}, so its standby must be in another region")));
-    }
-    if !record.regions.contains(&region) {
-        let mut all = if record.regions.is_empty() { vec![home] } else { record.regions };
-        all.push(region.clone());
-        return Err(refused(format!(
-            "{region} is not an allowed region for the account; to allow it, run `bulkhead account regions {id} {}`",
-            all.join(" ")
+
+    let rejection = |reason| Failure::from(Rejection::Standby { account: id, reason });
+    if region == current_region {
+        return Err(rejection(format!(
+            "the account is served from {current_region}, so its standby must be in another region"
         )));
     }
-    let mut has_one = false;
-    for (cell, _) in read::moves::copies(&view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
-        has_one |= wanted.cell.as_ref().map_or(region_of(&cx, &view, &cell)? == region, |wanted| *wanted == cell);
+
+    if !record.regions.contains(&region) {
+        let mut regions = if record.regions.is_empty() { vec![current_region] } else { record.regions };
+        regions.push(region.clone());
+        return Err(rejection(format!(
+            "{region} is not an allowed region for the account; to allow it, run `bulkhead account regions {id} {}`",
+            regions.join(" ")
+        )));
     }
+
+    let mut has_standby = false;
+    for (cell, _) in read::moves::copies(&view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
+        has_standby |= request
+            .cell
+            .as_ref()
+            .map_or(region_of(&cx, &view, &cell)? == region, |requested_cell| *requested_cell == cell);
+    }
+
     drop(view);
-    if !has_one {
-        let plan = moves::plan::plan_in(&cx, id, wanted.cell, &|other| other == region).await?;
-        // A cell of an older build refuses this call.
+    if !has_standby {
+        let plan = moves::plan::plan_in_regions(&cx, id, request.cell, &|other| other == region).await?;
+        // Check that both cells support standbys, with a call that older builds reject.
         for cell in [&plan.from, &plan.to] {
-            if let Some(link) = cx.cells.link(cell, id).await? {
-                link.call::<Vec<bulkhead_moves::replication::Queue>>(&call::Call::Queues)
+            if let Some(cell_client) = cx.cells.transfer_client(cell, id).await? {
+                cell_client
+                    .call::<Vec<bulkhead_transfer::replication::Queue>>(&call::Call::Queues)
                     .await
-                    .map_err(|why| refused(why.to_string()))?;
+                    .map_err(|reason| rejection(reason.to_string()))?;
             }
         }
-        let holds = moves::plan::holds(&plan.source);
+
+        let stored_usage = moves::plan::stored_usage(&plan.source);
         let cell = plan.to;
-        let seen = plan.seen;
+        let observed_load = plan.observed_load;
         let command = if cx.directory.replica().version() < V12 {
-            StandbyCommand::AddStandby { account: id, cell, seen, holds }
-        } else if super::read::count(&cx.directory.local_view())? < STANDBYS_MAX {
-            StandbyCommand::AddCheckedStandby { account: id, cell, seen, holds }
+            StandbyCommand::AddStandby { account: id, cell, observed_load, stored_usage }
+        } else if super::read::count_standbys(&cx.directory.local_view())? < STANDBYS_MAX {
+            StandbyCommand::AddCheckedStandby { account: id, cell, observed_load, stored_usage }
         } else {
-            return Err(refused(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys")));
+            return Err(rejection(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys")));
         };
+
         propose(&cx, command).await?;
     }
+
     standbys_of(&cx, id).await
 }
 
@@ -193,11 +219,11 @@ async fn remove(
 
 async fn list(State(cx): State<Context>) -> Reply<Vec<Standby>> {
     let copies = read::moves::all_copies(&cx.directory.view().await?)?;
-    shown(&cx, copies).await.map(Json)
+    describe_standbys(&cx, copies).await.map(Json)
 }
 
-async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec<Standby>> {
-    known(&cx.directory.view().await?, id)?;
+async fn list_for_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec<Standby>> {
+    require_account(&cx.directory.view().await?, id)?;
     standbys_of(&cx, id).await
 }
 
@@ -205,84 +231,110 @@ async fn standbys_of(cx: &Context, id: AccountId) -> Reply<Vec<Standby>> {
     let view = cx.directory.view().await?;
     let copies = read::moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
     drop(view);
-    shown(cx, copies).await.map(Json)
+    describe_standbys(cx, copies).await.map(Json)
 }
 
 /// Returns the standbys among these copies, with their lag if both cells respond in time.
-async fn shown(cx: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
+async fn describe_standbys(
+    cx: &Context,
+    copies: Vec<(read::moves::CopyId, CopyRecord)>,
+) -> Result<Vec<Standby>, Failure> {
     let view = cx.directory.local_view();
-    let mut all = Vec::new();
+    let mut standbys = Vec::new();
     for ((account_id, cell), copy) in copies.into_iter().filter(|(_, copy)| copy.standby.is_some()) {
         let state = match copy.phase() {
-            Some(Phase::Deposed) => StandbyState::Deposed,
-            Some(Phase::Clearing | Phase::Copying) => StandbyState::Copying,
-            Some(Phase::Following) => StandbyState::Following,
+            Some(StandbyPhase::Deposed) => StandbyState::Deposed,
+            Some(StandbyPhase::Clearing | StandbyPhase::Copying) => StandbyState::Copying,
+            Some(StandbyPhase::Following) => StandbyState::Following,
             None => StandbyState::Deleting,
         };
-        let home = read::account(&view, account_id)?.map(|known| known.cell);
+
+        let current_cell = read::account(&view, account_id)?.map(|record| record.cell);
         let region = region_of(cx, &view, &cell)?;
-        let in_sync = copy.standby.and_then(|standby| standby.in_sync);
-        let why = copy.trouble;
-        all.push(Standby { account_id, home, cell, region, state, lag_changes: None, lag_ms: None, in_sync, why });
+        let sync_point = copy.standby.and_then(|standby| standby.sync_point);
+        let reason = copy.last_error;
+        standbys.push(Standby {
+            account_id,
+            serving_cell: current_cell,
+            cell,
+            region,
+            state,
+            lag_changes: None,
+            lag_ms: None,
+            in_sync: sync_point,
+            stalled_reason: reason,
+        });
     }
+
     drop(view);
-    let deadline = cx.env.clock.now() + LAGS_AWAITED;
-    let with_lag = |mut one: Standby| {
+    let deadline = cx.env.clock.now() + LAG_QUERY_TIMEOUT;
+    let with_lag = |mut standby: Standby| {
         async move {
             if cx.env.clock.now() < deadline
-                && let Ok(Some(Lag { changes, oldest })) = tokio::time::timeout_at(deadline, lag(cx, &one)).await
+                && let Ok(Some(Lag { changes, oldest })) = tokio::time::timeout_at(deadline, lag(cx, &standby)).await
             {
-                one.lag_changes = Some(changes);
-                one.lag_ms = Some(oldest.map_or(0, |oldest| cx.env.clock.wall().0.saturating_sub(oldest.0)));
+                standby.lag_changes = Some(changes);
+                standby.lag_ms = Some(oldest.map_or(0, |oldest| cx.env.clock.wall().0.saturating_sub(oldest.0)));
             }
-            one
+            standby
         }
         .boxed()
     };
-    Ok(stream::iter(all).map(with_lag).buffered(ACCOUNTS_AT_ONCE).collect().await)
+
+    Ok(stream::iter(standbys).map(with_lag).buffered(CONCURRENT_ACCOUNTS).collect().await)
 }
 
-/// `None` if it is not known.
-async fn lag(cx: &Context, one: &Standby) -> Option<Lag> {
-    let home = one.home.as_ref().filter(|_| one.state == StandbyState::Following)?;
-    if [home, &one.cell].iter().any(|cell| cx.watch.outage(cell).is_some()) {
+/// Returns the lag of a standby, or `None` if it is unknown.
+async fn lag(cx: &Context, standby: &Standby) -> Option<Lag> {
+    let current_cell = standby.serving_cell.as_ref().filter(|_| standby.state == StandbyState::Following)?;
+    if [current_cell, &standby.cell].iter().any(|cell| cx.watch.outage(cell).is_some()) {
         return None;
     }
-    let position = moves::plan::status(cx, &one.cell, one.account_id).await.ok()?.position;
-    cx.cells.link(home, one.account_id).await.ok()??.call(&call::Call::Lag { position }).await.ok()
+
+    let position = moves::plan::status(cx, &standby.cell, standby.account_id).await.ok()?.position;
+    cx.cells
+        .transfer_client(current_cell, standby.account_id)
+        .await
+        .ok()??
+        .call(&call::Call::Lag { position })
+        .await
+        .ok()
 }
 
-/// Whether the account's cell is down. Refuses if that is not known.
-pub(crate) async fn is_lost(cx: &Context, home: &CellId, id: AccountId) -> Result<bool, Failure> {
-    let ask = || moves::plan::status(cx, home, id);
-    is_down(&cx.env.clock, || cx.watch.down_for(home), ask).await.map_err(|why| {
-        let why = format!(
-            "cell {home} does not answer, but may still be running ({why}); try again, or use --force to fail over without the unsent writes"
+/// Returns whether the account's cell is down. Fails if that cannot be determined.
+pub(crate) async fn is_account_cell_down(cx: &Context, current_cell: &CellId, id: AccountId) -> Result<bool, Failure> {
+    let probe = || moves::plan::status(cx, current_cell, id);
+    is_down(&cx.env.clock, || cx.watch.outage_duration(current_cell), probe).await.map_err(|reason| {
+        let reason = format!(
+            "cell {current_cell} does not answer, but may still be running ({reason}); try again, or use --force to \
+             fail over without the unsent writes"
         );
-        copies::refused(id, why)
+        copies::rejection(id, reason)
     })
 }
 
-/// Asks a cell until it answers, or until the observations show that it is down. A failed call alone shows nothing.
+/// Probes a cell until it responds, or until the observations show that it is down. A failed call alone is not evidence
+/// that the cell is down.
 async fn is_down<T, F: Future<Output = Result<T, String>>>(
     clock: &Clock,
-    down_for: impl Fn() -> Option<Duration>,
-    ask: impl Fn() -> F,
+    outage_duration: impl Fn() -> Option<Duration>,
+    probe: impl Fn() -> F,
 ) -> Result<bool, String> {
-    let deadline = clock.now() + FAILOVER_UNSURE_MAX;
-    while down_for().is_none_or(|time| time < DOWN_FOR_FAILOVER) {
-        match ask().await {
+    let deadline = clock.now() + FAILOVER_DECISION_TIMEOUT;
+    while outage_duration().is_none_or(|duration| duration < FAILOVER_OUTAGE_MIN) {
+        match probe().await {
             Ok(_) => return Ok(false),
-            Err(why) if clock.now() >= deadline => return Err(why),
-            Err(_) => tokio::time::sleep(FAILOVER_ASK_PAUSE).await,
+            Err(reason) if clock.now() >= deadline => return Err(reason),
+            Err(_) => tokio::time::sleep(FAILOVER_POLL_INTERVAL).await,
         }
     }
+
     Ok(true)
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Page {
+struct PageParams {
     #[serde(default)]
     page: u32,
 }
@@ -290,41 +342,43 @@ struct Page {
 async fn last_failover(
     State(cx): State<Context>,
     Id(account_id): Id<AccountId>,
-    Params(Page { page }): Params<Page>,
+    Params(PageParams { page }): Params<PageParams>,
 ) -> Reply<Failover> {
     let view = cx.directory.view().await?;
-    let last = read::moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
-    let none =
+    let last_failover = read::moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
+    let not_found_error =
         || Failure::not_found(format!("account {account_id} has had no failover that could have left unsent writes"));
-    let (from, record) = last.ok_or_else(none)?;
-    let changes = super::read::unsent(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
-    let (unsent, why) = record.unsent.map_or((None, None), |(count, why)| (Some(count), why));
+    let (from, record) = last_failover.ok_or_else(not_found_error)?;
+    let changes = super::read::unsent_page(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
+    let (unsent_count, reason) = record.unsent_summary.map_or((None, None), |(count, reason)| (Some(count), reason));
+
     Ok(Json(Failover {
         account_id,
         from,
         to: record.to,
-        at: record.at,
-        in_sync: record.in_sync,
-        unsent,
-        why,
+        at: record.failed_over_at,
+        in_sync: record.sync_point,
+        unsent: unsent_count,
+        incomplete_reason: reason,
         changes,
         pages: record.pages,
     }))
 }
 
-/// Why a cell must not be written off yet: some of its accounts could be saved.
-pub fn could_fail_over(view: &dyn Reader, cell: &CellId) -> Result<Option<String>, StoreError> {
-    for ((account, other), copy) in read::moves::all_copies(view)? {
-        if copy.phase() == Some(Phase::Following)
+/// Returns why a cell must not be written off yet, if one of its accounts could still be saved by a failover.
+pub fn write_off_blocker(view: &dyn Reader, cell: &CellId) -> Result<Option<String>, StoreError> {
+    for ((account, standby_cell), copy) in read::moves::all_copies(view)? {
+        if copy.phase() == Some(StandbyPhase::Following)
             && read::account(view, account)?
-                .is_some_and(|known| known.cell == *cell && moves::rules::cannot_move(&known).is_none())
+                .is_some_and(|record| record.cell == *cell && moves::rules::move_blocker(&record).is_none())
         {
             return Ok(Some(format!(
-                "account {account} in cell {cell} has a standby; run `bulkhead account failover --cell {cell}` \
-                 first. If cell {other} is lost too, run `bulkhead account standby remove {account} {other}`"
+                "account {account} in cell {cell} has a standby; run `bulkhead account failover --cell {cell}` first. \
+                 If cell {standby_cell} is lost too, run `bulkhead account standby remove {account} {standby_cell}`"
             )));
         }
     }
+
     Ok(None)
 }
 
@@ -334,20 +388,20 @@ mod tests {
     use std::future::ready;
 
     #[tokio::test(start_paused = true)]
-    async fn a_failover_leaves_changes_behind_only_when_the_cell_was_seen_down_for_a_while() {
+    async fn cell_counts_as_down_only_after_sustained_observed_outage() {
         let clock = Clock::system();
         let second = Duration::from_secs(1);
-        for (what, is_seen_down, answers_after, expected) in [
+        for (case, is_observed_down, responds_after, expected) in [
             ("it answers", false, Duration::ZERO, Ok(false)),
             ("a few calls fail", false, second, Ok(false)),
             ("it elects a leader", true, 2 * second, Ok(false)),
             ("it is down", true, Duration::MAX, Ok(true)),
             ("only these calls fail", false, Duration::MAX, Err("silent".to_owned())),
         ] {
-            let began = clock.now();
-            let passed = || clock.now() - began;
-            let ask = || ready(if passed() >= answers_after { Ok(()) } else { Err("silent".to_owned()) });
-            assert_eq!(is_down(&clock, || is_seen_down.then(passed), ask).await, expected, "{what}");
+            let started_at = clock.now();
+            let elapsed = || clock.now() - started_at;
+            let probe = || ready(if elapsed() >= responds_after { Ok(()) } else { Err("silent".to_owned()) });
+            assert_eq!(is_down(&clock, || is_observed_down.then(elapsed), probe).await, expected, "{case}");
         }
     }
 }

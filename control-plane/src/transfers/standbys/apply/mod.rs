@@ -1,5 +1,5 @@
-//! Applies standby and failover commands. A standby is a copy that receives changes indefinitely. A failover is recorded as a move that starts in the
-//! `Switched` state.
+//! Applies standby and failover commands. A standby is a copy that receives changes indefinitely. A failover is
+//! recorded as a move that starts in the `Switched` state.
 
 #[cfg(test)]
 mod tests;
@@ -8,186 +8,213 @@ use super::{command::StandbyCommand, record::UnsentPage};
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
-        command::{Done, Refusal},
+        command::{CommandResult, Rejection},
         format::V13,
         keys, read,
         record::{
             Account,
-            gone::{Rescue, ReservedName, WrittenOffCell},
-            moves::{CopyRecord, CopyState, FailoverRecord, MoveRecord, Phase, Purpose, Standby},
+            deleted_or_lost::{ReservedName, WriteRecoveryState, WrittenOffCell},
+            moves::{CopyRecord, CopyState, FailoverRecord, MovePurpose, MoveRecord, Standby, StandbyPhase},
         },
         rules::cell,
     },
     limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_MAX_V11, STANDBYS_PER_ACCOUNT_MAX},
     transfers::moves,
 };
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
-use bulkhead_moves::{Move, Step};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Stats};
+use bulkhead_raft_store::StoreError;
+use bulkhead_transfer::{Move, Step};
 use std::time::Duration;
 
-pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
+pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
     match command {
-        StandbyCommand::SetRegions { account, regions } => return set_regions(set, account, regions),
-        StandbyCommand::AddStandby { account, cell, seen, holds } => {
-            let is_full = super::read::count(set.view)? >= STANDBYS_MAX_V11;
-            return add(set, account, cell, (seen, holds), is_full);
+        StandbyCommand::SetRegions { account, regions } => return set_regions(changes, account, regions),
+        StandbyCommand::AddStandby { account, cell, observed_load, stored_usage } => {
+            let is_fleet_limit_reached = super::read::count_standbys(changes.view)? >= STANDBYS_MAX_V11;
+            return add(changes, account, cell, (observed_load, stored_usage), is_fleet_limit_reached);
         }
-        StandbyCommand::AddCheckedStandby { account, cell, seen, holds } => {
-            return add(set, account, cell, (seen, holds), false);
+        StandbyCommand::AddCheckedStandby { account, cell, observed_load, stored_usage } => {
+            return add(changes, account, cell, (observed_load, stored_usage), false);
         }
         StandbyCommand::NoteInSync { standbys } => {
-            for ((account, cell), (began, in_sync)) in standbys {
-                if let Some(copy) = read::moves::copy(set.view, account, &cell)?
-                    && (copy.began, copy.phase()) == (began, Some(Phase::Following))
-                    && copy.standby.and_then(|known| known.in_sync).is_none_or(|last| last.at < in_sync.at)
+            for ((account, cell), (copy_epoch, sync_point)) in standbys {
+                if let Some(copy) = read::moves::copy(changes.view, account, &cell)?
+                    && (copy.first_epoch, copy.phase()) == (copy_epoch, Some(StandbyPhase::Following))
+                    && copy.standby.and_then(|existing| existing.sync_point).is_none_or(|last| last.at < sync_point.at)
                 {
-                    let standby = Some(Standby { phase: Phase::Following, in_sync: Some(in_sync) });
-                    set.put_copy(account, &cell, Some(&CopyRecord { standby, ..copy }))?;
+                    let standby = Some(Standby { phase: StandbyPhase::Following, sync_point: Some(sync_point) });
+                    changes.put_copy(account, &cell, Some(&CopyRecord { standby, ..copy }))?;
                 }
             }
         }
         StandbyCommand::NoteRescue { cell, rescue } => {
-            if let Some(known) = read::written_off_cell(set.view, &cell)?.filter(|known| known.rescue != Rescue::Ended)
+            if let Some(existing) = read::written_off_cell(changes.view, &cell)?
+                .filter(|existing| existing.write_recovery != WriteRecoveryState::Discarded)
             {
-                if matches!(rescue, Rescue::Saved | Rescue::Ended) {
-                    set.note_change_of(format!("unsent writes of cell {cell}"));
+                if matches!(rescue, WriteRecoveryState::Saved | WriteRecoveryState::Discarded) {
+                    changes.audit_command(format!("unsent writes of cell {cell}"));
                 }
-                set.put(keys::META, keys::written_off_cell(&cell), &WrittenOffCell { rescue, ..known });
+                changes.put(
+                    keys::META,
+                    keys::written_off_cell(&cell),
+                    &WrittenOffCell { write_recovery: rescue, ..existing },
+                );
             }
         }
         StandbyCommand::ReserveName { bucket, claim } => {
-            if let Some(record) = read::bucket(set.view, &bucket)?.filter(|record| record.claim == claim) {
-                set.put(keys::META, keys::reserved_name(&bucket), &ReservedName(record.account));
+            if let Some(record) = read::bucket(changes.view, &bucket)?.filter(|record| record.claim == claim) {
+                changes.put(keys::META, keys::reserved_name(&bucket), &ReservedName(record.account));
             }
         }
-        StandbyCommand::AddStandbyOfWrittenOff { account, cell, began } => {
-            return add_of_written_off(set, account, &cell, began);
+        StandbyCommand::AddStandbyOfWrittenOff { account, cell, copy_epoch } => {
+            return add_for_written_off(changes, account, &cell, copy_epoch);
         }
-        StandbyCommand::RemoveStandby { account, cell } => return remove(set, account, &cell),
-        StandbyCommand::NoteStandby { account, cell, seen: (began, phase), to, in_sync, trouble } => {
-            if read::moves::copy(set.view, account, &cell)?
-                .is_some_and(|copy| (copy.began, copy.phase()) == (began, Some(phase)))
+        StandbyCommand::RemoveStandby { account, cell } => return remove(changes, account, &cell),
+        StandbyCommand::NoteStandby {
+            account,
+            cell,
+            expected: (copy_epoch, phase),
+            to,
+            in_sync: sync_point,
+            last_error,
+        } => {
+            if read::moves::copy(changes.view, account, &cell)?
+                .is_some_and(|copy| (copy.first_epoch, copy.phase()) == (copy_epoch, Some(phase)))
             {
-                set.put_copy(
+                changes.put_copy(
                     account,
                     &cell,
-                    Some(&CopyRecord { trouble, ..CopyRecord::of_standby(began, to, in_sync) }),
+                    Some(&CopyRecord { last_error, ..CopyRecord::for_standby(copy_epoch, to, sync_point) }),
                 )?;
             }
         }
-        StandbyCommand::FailOver { account, to } => return fail_over(set, account, to, Successor::Standby),
+        StandbyCommand::FailOver { account, to } => return fail_over(changes, account, to, Successor::Standby),
         StandbyCommand::FailOverToCopy { account, to, is_stale } => {
-            return fail_over(set, account, to, if is_stale { Successor::StaleCopy } else { Successor::KeptCopy });
+            return fail_over(changes, account, to, if is_stale { Successor::StaleCopy } else { Successor::KeptCopy });
         }
         StandbyCommand::NoteFailover { account, from, epoch, position } => {
-            note(set, (account, &from, epoch), |_, record| record.position = Some(position))?;
+            update_failover_record(changes, (account, &from, epoch), |_, record| record.position = Some(position))?;
         }
-        StandbyCommand::NoteUnsent { account, from, epoch, page, changes } => {
-            note(set, (account, &from, epoch), |set, record| {
+        StandbyCommand::NoteUnsent { account, from, epoch, page, changes: unsent_changes } => {
+            update_failover_record(changes, (account, &from, epoch), |changes, record| {
                 record.pages = record.pages.max(page + 1);
-                set.put_or_delete(keys::unsent(account, &from, page), Some(&UnsentPage(changes)));
+                changes.put_or_delete(keys::unsent_writes(account, &from, page), Some(&UnsentPage(unsent_changes)));
             })?;
         }
-        StandbyCommand::EndUnsent { account, from, epoch, changes, why } => {
-            note(set, (account, &from, epoch), |_, record| record.unsent = Some((changes, why)))?;
+        StandbyCommand::EndUnsent { account, from, epoch, change_count, reason } => {
+            update_failover_record(changes, (account, &from, epoch), |_, record| {
+                record.unsent_summary = Some((change_count, reason))
+            })?;
         }
     }
-    Ok(Done::Ok)
+
+    Ok(CommandResult::Ok)
 }
 
-fn set_regions(set: &mut ChangeSet<'_>, id: AccountId, regions: Vec<String>) -> Decision {
-    let account = set.require_account(id)?;
-    // The version shows whether the directory is behind the account's cell.
-    let settings_version = account.settings_version + u64::from(set.format >= V13 && regions != account.regions);
-    set.put_account(id, &Account { regions, settings_version, ..account })?;
-    Ok(Done::Ok)
+fn set_regions(changes: &mut ChangeSet<'_>, id: AccountId, regions: Vec<String>) -> Decision {
+    let account = changes.require_account(id)?;
+    // Raise the settings version, so that a recovery can tell whether the directory is behind the account's cell.
+    let settings_version = account.settings_version + u64::from(changes.format >= V13 && regions != account.regions);
+    changes.put_account(id, &Account { regions, settings_version, ..account })?;
+    Ok(CommandResult::Ok)
 }
 
-fn refused(account: AccountId, why: impl Into<String>) -> Decision {
-    Err(Refusal::Standby { account, why: why.into() }.into())
+fn reject(account: AccountId, reason: impl Into<String>) -> Decision {
+    Err(Rejection::Standby { account, reason: reason.into() }.into())
 }
 
 fn add(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     id: AccountId,
     to: CellId,
-    (seen, holds): (Figures, Figures),
-    is_full: bool,
+    (observed_load, stored_usage): (Stats, Stats),
+    is_fleet_limit_reached: bool,
 ) -> Decision {
-    let account = set.require_account(id)?;
-    let mut target = set.require_cell(&to)?;
-    let copy = read::moves::copy(set.view, id, &to)?;
+    let account = changes.require_account(id)?;
+    let mut target = changes.require_cell(&to)?;
+    let copy = read::moves::copy(changes.view, id, &to)?;
     if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) {
-        return Ok(Done::Ok);
+        return Ok(CommandResult::Ok);
     }
-    let standbys = read::moves::copies(set.view, id)?.iter().filter(|(_, copy)| copy.phase().is_some()).count();
-    let place = moves::apply::as_target(set, (id, &account), (&to, &target), seen)?;
-    let why = match read::moves::running(set.view, id)? {
-        Some(record) => Some(moves::rules::is_moving(id, &record.state)),
+
+    let standby_count =
+        read::moves::copies(changes.view, id)?.iter().filter(|(_, copy)| copy.phase().is_some()).count();
+    let candidate = moves::apply::target_candidate(changes, (id, &account), (&to, &target), observed_load)?;
+    let reason = match read::moves::running_move(changes.view, id)? {
+        Some(record) => Some(moves::rules::already_moving_reason(id, &record.state)),
         None if copy.as_ref().is_some_and(|copy| copy.state == CopyState::Unwanted) => {
             Some(format!("the previous copy in cell {to} is still being deleted"))
         }
-        None if is_full => Some(format!("the fleet has reached the limit of {STANDBYS_MAX_V11} standbys")),
-        None if standbys >= STANDBYS_PER_ACCOUNT_MAX => Some(format!(
-            "an account can have at most {STANDBYS_PER_ACCOUNT_MAX} standbys; remove one with `bulkhead account standby remove {id}`"
+        None if is_fleet_limit_reached => {
+            Some(format!("the fleet has reached the limit of {STANDBYS_MAX_V11} standbys"))
+        }
+        None if standby_count >= STANDBYS_PER_ACCOUNT_MAX => Some(format!(
+            "an account can have at most {STANDBYS_PER_ACCOUNT_MAX} standbys; remove one with `bulkhead account \
+             standby remove {id}`"
         )),
-        None => moves::rules::cannot_move(&account).or_else(|| {
-            place
-                .refuses(&account, moves::rules::room(&account, holds), set.time())
-                .map(|why| format!("cell {to}: {why}"))
+        None => moves::rules::move_blocker(&account).or_else(|| {
+            candidate
+                .rejection_reason(&account, moves::rules::required_capacity(&account, stored_usage), changes.time())
+                .map(|reason| format!("cell {to}: {reason}"))
         }),
     };
-    if let Some(why) = why {
-        return refused(id, why);
+
+    if let Some(reason) = reason {
+        return reject(id, reason);
     }
-    if let Some((_, lost)) = read::moves::lost_standbys(set.view)?.into_iter().find(|(account, _)| *account == id) {
-        set.delete(keys::META, keys::lost_standby(id, &lost));
+
+    if let Some((_, lost_cell)) =
+        read::moves::lost_standbys(changes.view)?.into_iter().find(|(account, _)| *account == id)
+    {
+        changes.delete(keys::META, keys::lost_standby(id, &lost_cell));
     }
+
     target.accounts += u64::from(copy.is_none());
-    set.reserve(&to, &target);
-    set.put_copy(id, &to, Some(&CopyRecord::of_standby(account.epoch, Phase::Clearing, None)))?;
-    Ok(Done::Ok)
+    changes.put_cell_reservation(&to, &target);
+    changes.put_copy(id, &to, Some(&CopyRecord::for_standby(account.epoch, StandbyPhase::Clearing, None)))?;
+    Ok(CommandResult::Ok)
 }
 
-fn add_of_written_off(set: &mut ChangeSet<'_>, id: AccountId, to: &CellId, began: Epoch) -> Decision {
-    if read::account(set.view, id)?.is_some() || read::backups::restoring(set.view, id)?.is_some() {
-        return refused(id, "the account is being restored; try again afterwards");
+fn add_for_written_off(changes: &mut ChangeSet<'_>, id: AccountId, to: &CellId, copy_epoch: Epoch) -> Decision {
+    if read::account(changes.view, id)?.is_some() || read::backups::running_restore(changes.view, id)?.is_some() {
+        return reject(id, "the account is being restored; try again afterwards");
     }
-    let mut target = set.require_cell(to)?;
-    if let Some(why) = target.closed(set.time()) {
-        return refused(id, format!("cell {to}: {why}"));
+    let mut target = changes.require_cell(to)?;
+    if let Some(reason) = target.closed_reason(changes.time()) {
+        return reject(id, format!("cell {to}: {reason}"));
     }
 
-    if read::moves::copy(set.view, id, to)?.is_none() {
+    if read::moves::copy(changes.view, id, to)?.is_none() {
         target.accounts += 1;
-        set.reserve(to, &target);
-        set.put_copy(id, to, Some(&CopyRecord::of_standby(began, Phase::Copying, None)))?;
+        changes.put_cell_reservation(to, &target);
+        changes.put_copy(id, to, Some(&CopyRecord::for_standby(copy_epoch, StandbyPhase::Copying, None)))?;
     }
-    Ok(Done::Ok)
+    Ok(CommandResult::Ok)
 }
 
-fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Decision {
-    if set.view.get(keys::META, &keys::lost_standby(id, cell))?.is_some() {
-        set.delete(keys::META, keys::lost_standby(id, cell));
-        if read::moves::copy(set.view, id, cell)?.is_none() {
-            return Ok(Done::Ok);
+fn remove(changes: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Decision {
+    if changes.view.get(keys::META, &keys::lost_standby(id, cell))?.is_some() {
+        changes.delete(keys::META, keys::lost_standby(id, cell));
+        if read::moves::copy(changes.view, id, cell)?.is_none() {
+            return Ok(CommandResult::Ok);
         }
     }
-    let Some(copy) = read::moves::copy(set.view, id, cell)?.filter(|copy| copy.standby.is_some()) else {
-        return refused(id, format!("there is no standby in cell {cell}"));
+
+    let Some(copy) = read::moves::copy(changes.view, id, cell)?.filter(|copy| copy.standby.is_some()) else {
+        return reject(id, format!("there is no standby in cell {cell}"));
     };
-    if copy.phase() == Some(Phase::Deposed) {
-        return refused(
+    if copy.phase() == Some(StandbyPhase::Deposed) {
+        return reject(
             id,
             format!(
-                "cell {cell} may still have unsent writes; start its nodes so that they can be copied, or write the cell off"
+                "cell {cell} may still have unsent writes; start its nodes so that they can be copied, or write the \
+                 cell off"
             ),
         );
     }
 
-    set.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy }))?;
-    Ok(Done::Ok)
+    changes.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, last_error: None, ..copy }))?;
+    Ok(CommandResult::Ok)
 }
 
 /// The kind of copy that takes over in a failover.
@@ -201,89 +228,115 @@ enum Successor {
 impl Successor {
     fn accepts(self, copy: &CopyRecord) -> bool {
         match self {
-            Self::Standby => copy.phase() == Some(Phase::Following),
+            Self::Standby => copy.phase() == Some(StandbyPhase::Following),
             Self::KeptCopy => copy.state == CopyState::Following,
             Self::StaleCopy => true,
         }
     }
 }
 
-/// Switches the account to a copy. Aborts any move that has not reached its cutover, because the source may never return.
-fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> Decision {
-    let account = set.require_account(id)?;
+/// Switches the account to a copy. Aborts any move that has not reached its cutover, because the source may never
+/// return.
+fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> Decision {
+    let account = changes.require_account(id)?;
     if account.cell == to {
-        return Ok(Done::Ok);
+        return Ok(CommandResult::Ok);
     }
-    let copy = read::moves::copy(set.view, id, &to)?;
-    let running = read::moves::running(set.view, id)?;
-    let purpose = if successor == Successor::Standby { Purpose::Switchover } else { Purpose::Move };
-    let switchover = running.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
-    // The unsent changes of a deposed cell are listed after it is fenced.
-    let is_unfenced = copy.as_ref().is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
-        && super::read::failover(set.view, id, &to)?.is_some_and(|earlier| earlier.unsent.is_none());
+
+    let copy = read::moves::copy(changes.view, id, &to)?;
+    let running_move = read::moves::running_move(changes.view, id)?;
+    let purpose = if successor == Successor::Standby { MovePurpose::Switchover } else { MovePurpose::Move };
+    let switchover = running_move.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
+
+    // A deposed cell (one that lost the account in an earlier failover) cannot take over until it is fenced. Its unsent
+    // changes are listed only after the fence, so a missing list means that it may not be fenced yet.
+    let is_unfenced = copy.as_ref().is_some_and(|copy| copy.phase() == Some(StandbyPhase::Deposed))
+        && super::read::failover(changes.view, id, &to)?
+            .is_some_and(|earlier_failover| earlier_failover.unsent_summary.is_none());
     let is_usable = !is_unfenced && copy.as_ref().is_some_and(|copy| successor.accepts(copy));
+
     // The caller has checked that the target of a move has a complete copy.
-    let accepts_any_target = set.format >= V13 && successor == Successor::KeptCopy;
-    if !is_usable && !switchover.is_some_and(|record| accepts_any_target || record.state.keeps.is_some()) {
-        return refused(id, format!("there is no complete standby in cell {to}"));
+    let accepts_any_target = changes.format >= V13 && successor == Successor::KeptCopy;
+    if !is_usable && !switchover.is_some_and(|record| accepts_any_target || record.state.kept_copy.is_some()) {
+        return reject(id, format!("there is no complete standby in cell {to}"));
     }
-    if !read::cell(set.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {
-        return refused(id, format!("cell {to} is out of service"));
+    if !read::cell(changes.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {
+        return reject(id, format!("cell {to} is out of service"));
     }
-    if let Some(why) = moves::rules::cannot_move(&account) {
-        return refused(id, why);
+    if let Some(reason) = moves::rules::move_blocker(&account) {
+        return reject(id, reason);
     }
-    if let Some(other) = running.as_ref().filter(|_| switchover.is_none()) {
-        if matches!(other.state.step, Step::Switched { .. }) {
-            return refused(id, moves::rules::is_moving(id, &other.state));
+
+    if let Some(other_move) = running_move.as_ref().filter(|_| switchover.is_none()) {
+        if matches!(other_move.state.step, Step::Switched { .. }) {
+            return reject(id, moves::rules::already_moving_reason(id, &other_move.state));
         }
-        // The feed that its copy has read ends here.
-        let other = MoveRecord { state: Move { keeps: None, ..other.state.clone() }, ..other.clone() };
-        moves::apply::leave_target(set, (id, Some(&account)), &other)?;
+        // The change feed that the other move's copy has been reading ends with this failover, so that copy cannot be
+        // reused.
+        let other_move =
+            MoveRecord { state: Move { kept_copy: None, ..other_move.state.clone() }, ..other_move.clone() };
+        moves::apply::release_target(changes, (id, Some(&account)), &other_move)?;
     }
+
     let from = account.cell.clone();
-    let epoch = running.as_ref().map_or(account.epoch, |record| record.state.epoch);
+    let epoch = running_move.as_ref().map_or(account.epoch, |record| record.state.epoch);
 
-    let epoch = read::hold(set.view)?.map_or(epoch, |_| epoch_on_hold(set, epoch));
-    let step = Step::Switched { claims: set.meta.last_claim };
+    let epoch = read::hold(changes.view)?.map_or(epoch, |_| epoch_on_hold(changes, epoch));
+    let step = Step::Switched { last_claim_id: changes.meta.last_claim };
     let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };
-    let room = switchover.map(|record| record.room).unwrap_or_default();
-    let record = MoveRecord { purpose: Purpose::Failover, ..moves::apply::new_record(set, state, room) };
-    if let Some(group) = &account.apart {
-        set.put_apart(group, &to);
+    let reservation = switchover.map(|record| record.reserved).unwrap_or_default();
+    let record = MoveRecord { purpose: MovePurpose::Failover, ..moves::apply::new_record(changes, state, reservation) };
+    if let Some(group) = &account.anti_affinity_group {
+        changes.put_anti_affinity(group, &to);
     }
-    moves::apply::enter(set, (id, Some(account)), record, Duration::ZERO)?;
-    set.put_copy(id, &to, None)?;
-    for page in 0..super::read::failover(set.view, id, &from)?.map_or(0, |earlier| earlier.pages) {
-        set.put_or_delete::<UnsentPage>(keys::unsent(id, &from, page), None);
+
+    moves::apply::apply_state(changes, (id, Some(account)), record, Duration::ZERO)?;
+    changes.put_copy(id, &to, None)?;
+    for page in 0..super::read::failover(changes.view, id, &from)?.map_or(0, |earlier_failover| earlier_failover.pages)
+    {
+        changes.put_or_delete::<UnsentPage>(keys::unsent_writes(id, &from, page), None);
     }
-    let in_sync = copy.and_then(|copy| copy.standby?.in_sync);
-    // The position of a stale copy may belong to the feed of another cell, so it does not show what was sent.
-    let unsent =
+
+    let sync_point = copy.and_then(|copy| copy.standby?.sync_point);
+    // For a stale copy, mark the list of unsent changes as finished and incomplete. The copy's position may belong to
+    // another cell's change feed, so it does not show which changes were sent.
+    let unsent_summary =
         (successor == Successor::StaleCopy).then(|| (0, Some("the copy was no longer receiving changes".to_owned())));
-    let failover = FailoverRecord { to, epoch, at: set.time(), in_sync, position: None, pages: 0, unsent };
-    set.put_or_delete(keys::failover(id, &from), Some(&failover));
-    Ok(Done::Ok)
+
+    let failover = FailoverRecord {
+        to,
+        epoch,
+        failed_over_at: changes.time(),
+        sync_point,
+        position: None,
+        pages: 0,
+        unsent_summary,
+    };
+
+    changes.put_or_delete(keys::failover(id, &from), Some(&failover));
+    Ok(CommandResult::Ok)
 }
 
-/// A silent cell may have reached later epochs than a recovered directory knows, and must not win when it returns.
-/// The gap grows with time, because that cell may itself have taken over during a recovery from the same snapshot.
-fn epoch_on_hold(set: &ChangeSet<'_>, known: Epoch) -> Epoch {
-    let seconds = if set.format >= V13 { set.time().0 / 1_000 } else { 0 };
-    let gaps = seconds.saturating_sub(known.0 / EPOCHS_SKIPPED_ON_HOLD).max(1);
-    Epoch(known.0 + gaps * EPOCHS_SKIPPED_ON_HOLD)
+/// Returns the epoch for a failover while the directory is being recovered. It skips far ahead, because an unresponsive
+/// cell may have reached later epochs than the recovered directory knows, and must not take precedence when it comes
+/// back. The gap grows with time, because that cell may itself have taken over during an earlier recovery from the same
+/// snapshot.
+fn epoch_on_hold(changes: &ChangeSet<'_>, known_epoch: Epoch) -> Epoch {
+    let seconds = if changes.format >= V13 { changes.time().0 / 1_000 } else { 0 };
+    let gaps = seconds.saturating_sub(known_epoch.0 / EPOCHS_SKIPPED_ON_HOLD).max(1);
+    Epoch(known_epoch.0 + gaps * EPOCHS_SKIPPED_ON_HOLD)
 }
 
-/// Changes the record of a failover, unless its list of unsent changes is done or another failover has replaced it.
-fn note(
-    set: &mut ChangeSet<'_>,
+/// Updates the record of a failover, unless its list of unsent changes is complete or another failover has replaced it.
+fn update_failover_record(
+    changes: &mut ChangeSet<'_>,
     (id, from, epoch): (AccountId, &CellId, Epoch),
     change: impl FnOnce(&mut ChangeSet<'_>, &mut FailoverRecord),
 ) -> Result<(), StoreError> {
-    let known = super::read::failover(set.view, id, from)?;
-    if let Some(mut record) = known.filter(|record| record.epoch == epoch && record.unsent.is_none()) {
-        change(set, &mut record);
-        set.put_or_delete(keys::failover(id, from), Some(&record));
+    let existing = super::read::failover(changes.view, id, from)?;
+    if let Some(mut record) = existing.filter(|record| record.epoch == epoch && record.unsent_summary.is_none()) {
+        change(changes, &mut record);
+        changes.put_or_delete(keys::failover(id, from), Some(&record));
     }
     Ok(())
 }

@@ -4,7 +4,8 @@
 //!  fence ─► list the unsent changes ─► copy the versions that only this cell has to the serving cell ─► make it a copy
 //! ```
 //!
-//! A copy can be deleted, but a fenced account cannot. The account therefore stays fenced until all of its unsent versions and messages have been saved.
+//! A copy can be deleted, but a fenced account cannot. The account therefore stays fenced until all of its unsent
+//! versions and messages have been saved.
 
 use super::propose;
 use crate::{
@@ -12,18 +13,15 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::moves::{FailoverRecord, Phase},
+        record::moves::{FailoverRecord, StandbyPhase},
     },
     limits::{
         backups::EPOCHS_SKIPPED,
-        standbys::{RESCUE_PAGE_TRIES, RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
+        standbys::{UNSENT_COPY_RETRY_PAUSE, UNSENT_PAGE_COPY_ATTEMPTS, UNSENT_PAGES_MAX},
     },
     transfers::{
         moves::controller::{discards, jobs},
-        standbys::{
-            command::StandbyCommand,
-            plan::LastFailover,
-        },
+        standbys::{command::StandbyCommand, plan::LastFailover},
     },
 };
 use bulkhead_model::{
@@ -32,259 +30,351 @@ use bulkhead_model::{
     error_text::{CANNOT_BE_COPIED, ErrorCode},
     text,
 };
-use bulkhead_moves::{
-    Link, Order, Presence,
-    call::{Call, Failure, Terms, Unsent},
-    rescue::{Candidate, Rescue},
+use bulkhead_service::fail_point::FailPoint;
+use bulkhead_transfer::{
+    CellClient, Order, Presence,
+    call::{Call, Failure, OrderParams, UnsentChanges},
     response::CodedFailure,
     ticket::Grant,
+    unsent_writes::{Candidate, UnsentWriteSearch},
 };
-use bulkhead_service::fail_point::FailPoint;
 use bulkhead_worker::standbys::task::{CopyUnsent, UnsentReport};
 use bytes::Bytes;
 
-const ON_HOLD: &str = "waiting until the recovery of the directory has reached every cell";
+const ON_HOLD_REASON: &str = "waiting until the recovery of the directory has reached every cell";
 
-fn transient(error: impl ToString) -> Failure {
+fn transient_failure(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
 }
 
-/// Fences the cell that has lost an account by a failover, keeps what it had not sent, and makes its account a copy. Returns the copy's phase.
+/// Fences the cell that has lost an account in a failover, saves its unsent writes, and turns its data into a standby
+/// copy. Returns the standby's next phase.
 pub(super) async fn depose(
     cx: &Context,
-    old: &Link,
-    home: Option<&Link>,
-) -> Result<Result<Phase, Failure>, DirectoryError> {
-    let (epoch, is_fenced) = match fence(cx, old).await {
+    deposed_client: &CellClient,
+    serving_client: Option<&CellClient>,
+) -> Result<Result<StandbyPhase, Failure>, DirectoryError> {
+    let (epoch, is_fenced) = match fence(cx, deposed_client).await {
         Ok(Presence::Fenced { epoch }) => (epoch, true),
-        Ok(Presence::Copy { began: epoch } | Presence::Absent { after: epoch }) => (epoch, false),
-        Ok(serving @ Presence::Serving { .. }) => return Ok(Err(transient(serving).of(&old.cell))),
+        Ok(Presence::Copy { start_epoch: epoch } | Presence::Absent { after: epoch }) => (epoch, false),
+        Ok(serving @ Presence::Serving { .. }) => {
+            return Ok(Err(transient_failure(serving).in_cell(&deposed_client.cell)));
+        }
         Err(failure) => return Ok(Err(failure)),
     };
+
     let view = cx.directory.view().await?;
-    let known = LastFailover::read(&view, old.account, &old.cell, epoch)?;
+    let last_failover = LastFailover::read(&view, deposed_client.account, &deposed_client.cell, epoch)?;
     let is_on_hold = read::is_on_hold(&view)?;
-    let is_purged = read::tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
+    let is_purged = read::tombstones::purged_account(&view, deposed_client.account)?
+        .is_some_and(|tombstone| tombstone.epoch >= epoch);
     drop(view);
+
     let started_at = cx.env.clock.wall();
-    let deposed = async {
+    let depose_future = async {
         if is_purged {
-            check_unlocked(cx, old).await?;
+            check_unlocked(cx, deposed_client).await?;
         }
-        let unsent = match &known.record {
-            Some(FailoverRecord { unsent: Some(unsent), .. }) => Some(unsent.clone()),
-            Some(record) => Some(list_unsent(cx, old, record).await?),
+
+        let unsent_summary = match &last_failover.record {
+            Some(FailoverRecord { unsent_summary: Some(unsent), .. }) => Some(unsent.clone()),
+            Some(record) => Some(list_unsent(cx, deposed_client, record).await?),
             None => None,
         };
-        // This needs the account's cell, whereas the list above allows a failover back to the old one.
-        restrictions::collect(&cx.directory, &cx.cells, old.account, &old.cell, is_fenced).await.map_err(transient)?;
+
+        // Collect the restrictions only after the unsent changes have been listed. This step needs the account's
+        // current cell and may fail, whereas the list alone is enough to allow a failover back to the deposed cell.
+        restrictions::collect(&cx.directory, &cx.cells, deposed_client.account, &deposed_client.cell, is_fenced)
+            .await
+            .map_err(transient_failure)?;
         if is_on_hold {
-            return Err(transient(ON_HOLD));
+            return Err(transient_failure(ON_HOLD_REASON));
         }
-        // Only the account's cell may remember a later loss.
-        if let Some(home) = home {
-            restrictions::synchronize(&cx.directory, &cx.cells, old.account, &home.cell).await.map_err(transient)?;
+
+        // Also synchronize restrictions with the account's current cell, which may be the only place that records a
+        // later loss of changes.
+        if let Some(serving_client) = serving_client {
+            restrictions::synchronize(&cx.directory, &cx.cells, deposed_client.account, &serving_client.cell)
+                .await
+                .map_err(transient_failure)?;
         }
-        let view = cx.directory.view().await.map_err(transient)?;
-        let known = LastFailover::read(&view, old.account, &old.cell, epoch).map_err(transient)?;
+
+        let view = cx.directory.view().await.map_err(transient_failure)?;
+        let last_failover = LastFailover::read(&view, deposed_client.account, &deposed_client.cell, epoch)
+            .map_err(transient_failure)?;
         drop(view);
 
-        let has_sent_all = known.has_all_sent && unsent == Some((0, None));
+        let has_sent_all = last_failover.has_all_sent_changes && unsent_summary == Some((0, None));
         if is_fenced && !has_sent_all && !is_purged {
-            let is_written_off = cx.cells.addresses(&old.cell).map_err(transient)?.is_none();
-            let lost = || {
+            let is_written_off = cx.cells.addresses(&deposed_client.cell).map_err(transient_failure)?.is_none();
+            let no_serving_cell_error = || {
                 if is_written_off {
-                    return transient(format!("no cell serves the account; {}", copy_out(old.account)));
+                    return transient_failure(format!(
+                        "no cell serves the account; {}",
+                        copy_out_advice(deposed_client.account)
+                    ));
                 }
-                let command = format!("bulkhead account failover {} --to {} --force", old.account, old.cell);
-                transient(format!(
-                    "no cell serves the account, so its unsent writes stay here; to serve it from this cell, run `{command}`"
+
+                let command = format!(
+                    "bulkhead account failover {} --to {} --force",
+                    deposed_client.account, deposed_client.cell
+                );
+
+                transient_failure(format!(
+                    "no cell serves the account, so its unsent writes stay here; to serve it from this cell, run \
+                     `{command}`"
                 ))
             };
-            rescue(cx, known.rescue(old, home.ok_or_else(lost)?)).await?;
+
+            save_unsent_writes(
+                cx,
+                last_failover.rescue_pass(deposed_client, serving_client.ok_or_else(no_serving_cell_error)?),
+            )
+            .await?;
         }
-        let home = home.filter(|home| known.record.as_ref().is_some_and(|record| record.to == home.cell));
-        // Without unsent changes the cell has what the standby had, and continues from there.
-        let served_from = match home.filter(|_| has_sent_all) {
-            Some(home) => Some(home.status().await?.served_from),
+
+        let serving_client = serving_client.filter(|serving_client| {
+            last_failover.record.as_ref().is_some_and(|record| record.to == serving_client.cell)
+        });
+
+        // If there are no unsent changes, the deposed cell has the same data as the standby had, and can follow the
+        // account from that position.
+        let served_from = match serving_client.filter(|_| has_sent_all) {
+            Some(serving_client) => Some(serving_client.status().await?.first_served_entry),
             None => None,
         };
-        if is_fenced && cx.cells.addresses(&old.cell).map_err(transient)?.is_some() {
-            restrictions::record_rescue(&cx.directory, &cx.cells, old.account, &old.cell).await.map_err(transient)?;
+
+        if is_fenced && cx.cells.addresses(&deposed_client.cell).map_err(transient_failure)?.is_some() {
+            restrictions::record_writes_saved(&cx.directory, &cx.cells, deposed_client.account, &deposed_client.cell)
+                .await
+                .map_err(transient_failure)?;
         }
-        // A cell that already had a copy was not searched. That copy is compared before it is rebuilt.
+
+        // Dismiss the report of lost changes only if the cell was fenced. Otherwise it already had a copy, which was
+        // not searched for unsent writes, and which is compared with the account before it is rebuilt.
         if is_fenced && !is_purged {
-            lost_changes::dismiss(cx, old.account, &old.cell, started_at).await.map_err(transient)?;
+            lost_changes::dismiss(cx, deposed_client.account, &deposed_client.cell, started_at)
+                .await
+                .map_err(transient_failure)?;
         }
+
         if is_fenced {
-            let terms = Terms { served_from: served_from.unwrap_or(0), ..Terms::default() };
-            old.order(Order::Keep { epoch }, terms).await?;
-            FailPoint::MoveStep.pass();
+            let parameters = OrderParams { first_served_entry: served_from.unwrap_or(0), ..OrderParams::default() };
+            deposed_client.order(Order::Keep { epoch }, parameters).await?;
+            FailPoint::MoveStep.hit();
         }
-        Ok(if served_from.is_some() { Phase::Copying } else { Phase::Clearing })
+
+        Ok(if served_from.is_some() { StandbyPhase::Copying } else { StandbyPhase::Clearing })
     };
-    Ok(deposed.await)
+
+    Ok(depose_future.await)
 }
 
-/// A purge has seen only the locks of the cell that served the account.
-async fn check_unlocked(cx: &Context, old: &Link) -> Result<(), Failure> {
-    let account = old.account;
-    let cell = &old.cell;
-    let is_absent = matches!(old.status().await?.presence, Presence::Absent { .. });
-    if is_absent || cx.cells.all_locks(cell, account).await.map_err(transient)? == AccountLocks::default() {
+/// Fails if the deposed cell has object locks of a purged account. The purge checked only the locks in the cell that
+/// served the account.
+async fn check_unlocked(cx: &Context, deposed_client: &CellClient) -> Result<(), Failure> {
+    let account = deposed_client.account;
+    let cell = &deposed_client.cell;
+    let is_absent = matches!(deposed_client.status().await?.presence, Presence::Absent { .. });
+    if is_absent || cx.cells.all_locks(cell, account).await.map_err(transient_failure)? == AccountLocks::default() {
         return Ok(());
     }
-    tokio::time::sleep(RESCUE_RETRY_PAUSE).await;
-    if cx.cells.addresses(cell).map_err(transient)?.is_some() {
-        return Err(discards::locked_copy(old));
+
+    tokio::time::sleep(UNSENT_COPY_RETRY_PAUSE).await;
+    if cx.cells.addresses(cell).map_err(transient_failure)?.is_some() {
+        return Err(discards::locked_copy_error(deposed_client));
     }
-    Err(transient(format!(
+
+    Err(transient_failure(format!(
         "the account was purged, but this cell keeps its data until the object locks expire; {}",
-        copy_out(account)
+        copy_out_advice(account)
     )))
 }
 
-fn copy_out(account: AccountId) -> String {
+fn copy_out_advice(account: AccountId) -> String {
     format!(
         "to serve it again, copy it out of this cell with `bulkhead account standby add {account} --to CELL`, then run \
          `bulkhead account failover {account} --to CELL --force`"
     )
 }
 
-async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
-    let presence = old.status().await?.presence;
+async fn fence(cx: &Context, deposed_client: &CellClient) -> Result<Presence, Failure> {
+    let presence = deposed_client.status().await?.presence;
     let Presence::Serving { epoch } = presence else { return Ok(presence) };
-    // Read after the status: another failover may have given the account back to this cell.
-    let view = cx.directory.view().await.map_err(transient)?;
-    let copy = read::moves::copy(&view, old.account, &old.cell).map_err(transient)?;
-    // A recovered directory may not know yet that the account has failed back.
-    if read::is_on_hold(&view).map_err(transient)? && copy.as_ref().is_none_or(|copy| copy.began < epoch) {
-        return Err(transient(ON_HOLD));
+    // Read the directory after the status, because another failover may have assigned the account to this cell again.
+    let view = cx.directory.view().await.map_err(transient_failure)?;
+    let copy = read::moves::copy(&view, deposed_client.account, &deposed_client.cell).map_err(transient_failure)?;
+
+    // Do not fence a later epoch during a recovery, because the recovered directory may not know yet that the account
+    // has failed back to this cell.
+    if read::is_on_hold(&view).map_err(transient_failure)? && copy.as_ref().is_none_or(|copy| copy.first_epoch < epoch)
+    {
+        return Err(transient_failure(ON_HOLD_REASON));
     }
-    let is_current = match read::account(&view, old.account).map_err(transient)? {
-        _ if cx.cells.addresses(&old.cell).map_err(transient)?.is_none() => false,
-        Some(known) => known.cell == old.cell,
-        // A failover serves an account that the directory lacks before it records it.
-        None => copy.is_none_or(|copy| copy.began.0 + EPOCHS_SKIPPED < epoch.0),
+
+    let is_current = match read::account(&view, deposed_client.account).map_err(transient_failure)? {
+        _ if cx.cells.addresses(&deposed_client.cell).map_err(transient_failure)?.is_none() => false,
+        Some(record) => record.cell == deposed_client.cell,
+        // The directory has no record of the account, but a failover of a written-off account may be in progress. It
+        // activates the copy at a much higher epoch before it adds the account to the directory.
+        None => copy.is_none_or(|copy| copy.first_epoch.0 + EPOCHS_SKIPPED < epoch.0),
     };
+
     drop(view);
     if is_current {
-        let account = old.account;
-        let cell = &old.cell;
-        return Err(transient(format!(
-            "a failover to this cell has not finished; run `bulkhead account failover {account} --to {cell} --force` again"
+        let account = deposed_client.account;
+        let cell = &deposed_client.cell;
+        return Err(transient_failure(format!(
+            "a failover to this cell has not finished; run `bulkhead account failover {account} --to {cell} --force` \
+             again"
         )));
     }
-    let fenced = old.order(Order::Fence { epoch }, Terms::default()).await?;
-    FailPoint::MoveStep.pass();
-    Ok(fenced.presence)
+
+    let status = deposed_client.order(Order::Fence { epoch }, OrderParams::default()).await?;
+    FailPoint::MoveStep.hit();
+    Ok(status.presence)
 }
 
-/// Succeeds only if the serving cell has all versions and messages of the deposed one.
-pub(super) async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
-    let account = pass.deposed.account;
-    let cell = pass.deposed.cell.clone();
-    let why = match copy_all(cx, pass).await {
+/// Copies the deposed cell's unsent writes. Succeeds only if the serving cell then has all of its versions and
+/// messages.
+pub(super) async fn save_unsent_writes(cx: &Context, rescue_pass: UnsentWriteSearch<'_>) -> Result<(), Failure> {
+    let account = rescue_pass.deposed.account;
+    let cell = rescue_pass.deposed.cell.clone();
+    let reason = match copy_all(cx, rescue_pass).await {
         Ok(None) => return Ok(()),
-        Ok(Some((count, first))) => {
-            format!("{} {CANNOT_BE_COPIED}; the first is {first}", text::count(count, "unsent write"))
+        Ok(Some((count, first_error))) => {
+            format!("{} {CANNOT_BE_COPIED}; the first is {first_error}", text::count(count, "unsent write"))
         }
-        Err(CodedFailure { failure: Failure::Permanent(why), .. }) => {
-            format!("cannot search for unsent versions; check that both cells run the current build: {why}")
+        Err(CodedFailure { failure: Failure::Permanent(reason), .. }) => {
+            format!("cannot search for unsent versions; check that both cells run the current build: {reason}")
         }
         Err(CodedFailure { code: ErrorCode::NoWorker, failure }) => failure.to_string(),
         Err(CodedFailure { failure, .. }) => return Err(failure),
     };
-    // This replaces the reason from the time when the cell was down.
-    let copy = read::moves::copy(&cx.directory.local_view(), account, &cell).map_err(transient)?;
-    if let Some(copy) = copy.filter(|copy| copy.trouble.as_ref() != Some(&why)) {
-        tracing::warn!(%account, %cell, why, "keeping the account's data in its previous cell, because some versions exist only there");
-        let seen = (copy.began, Phase::Deposed);
-        let to = Phase::Deposed;
-        let trouble = Some(why.clone());
-        let note = StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble };
-        propose(cx, note).await.map_err(transient)?;
+
+    // Replace the error that was recorded while the cell was down.
+    let copy = read::moves::copy(&cx.directory.local_view(), account, &cell).map_err(transient_failure)?;
+    if let Some(copy) = copy.filter(|copy| copy.last_error.as_ref() != Some(&reason)) {
+        tracing::warn!(%account, %cell, why = reason, "keeping the account's data in its previous cell, because some \
+            versions exist only there");
+        let expected = (copy.first_epoch, StandbyPhase::Deposed);
+        let to = StandbyPhase::Deposed;
+        let last_error = Some(reason.clone());
+        let command = StandbyCommand::NoteStandby { account, cell, expected, to, in_sync: None, last_error };
+        propose(cx, command).await.map_err(transient_failure)?;
     }
-    tokio::time::sleep(RESCUE_RETRY_PAUSE).await;
-    Err(Failure::Transient(why))
+
+    tokio::time::sleep(UNSENT_COPY_RETRY_PAUSE).await;
+    Err(Failure::Transient(reason))
 }
 
-/// Returns how many writes could not be copied and why the first one failed, if any did.
+/// Copies all unsent writes to the serving cell. If some could not be copied, returns their number and why the first
+/// one failed.
 ///
-/// Each page is confirmed before the next one, because nodes remember only a limited number of consumed messages.
-pub async fn copy_all(cx: &Context, mut pass: Rescue<'_>) -> Result<Option<(u64, String)>, CodedFailure> {
-    let mut failed = None;
+/// Each page is confirmed before the next one, because nodes remember only a limited number of consumed queue messages.
+pub async fn copy_all(
+    cx: &Context,
+    mut rescue_pass: UnsentWriteSearch<'_>,
+) -> Result<Option<(u64, String)>, CodedFailure> {
+    let mut failures = None;
     loop {
-        let task = CopyUnsent { search: pass.search.clone(), failed_over: pass.failed_over };
-        let Some(lacking) = pass.lacking().await? else { return Ok(failed) };
-        if let Some((count, first)) = copy_page(cx, &pass, task, lacking).await? {
-            let (total, _) = failed.get_or_insert((0, first));
+        let task = CopyUnsent { search: rescue_pass.cursor.clone(), failed_over_at: rescue_pass.failed_over_at };
+        let Some(missing_writes) = rescue_pass.next_missing().await? else { return Ok(failures) };
+        if let Some((count, first_error)) = copy_page(cx, &rescue_pass, task, missing_writes).await? {
+            let (total, _) = failures.get_or_insert((0, first_error));
             *total = count.saturating_add(*total);
         }
     }
 }
 
-/// Has a worker copy the `lacking` writes. Only the serving cell can confirm that they have arrived.
+/// Runs a worker job that copies `missing_writes`, and then confirms with the serving cell that they have arrived.
 async fn copy_page(
     cx: &Context,
-    pass: &Rescue<'_>,
+    rescue_pass: &UnsentWriteSearch<'_>,
     task: CopyUnsent,
-    mut lacking: Vec<Candidate>,
+    mut missing_writes: Vec<Candidate>,
 ) -> Result<Option<(u64, String)>, CodedFailure> {
-    let account = pass.home.account;
-    let home = &pass.home.cell;
-    for _ in 0..RESCUE_PAGE_TRIES {
-        if lacking.is_empty() {
+    let account = rescue_pass.serving.account;
+    let serving_cell = &rescue_pass.serving.cell;
+    for _ in 0..UNSENT_PAGE_COPY_ATTEMPTS {
+        if missing_writes.is_empty() {
             break;
         }
-        let send = pass.deposed.expelled_node().map_or(Grant::SendUnsent, |node| Grant::SendExpelled { node });
-        let grants = [(&pass.deposed.cell, send), (home, Grant::ReceiveUnsent)];
-        lacking = match jobs::between(cx, account, grants, task.clone()).finish_with_code().await? {
-            UnsentReport::Complete => pass.unconfirmed(lacking).await?,
-            UnsentReport::Incomplete { count, first } => return Ok(Some((count, first))),
+
+        let send_grant =
+            rescue_pass.deposed.expelled_node().map_or(Grant::SendUnsent, |node| Grant::SendExpelled { node });
+        let grants = [(&rescue_pass.deposed.cell, send_grant), (serving_cell, Grant::ReceiveUnsent)];
+        missing_writes = match jobs::job_between_cells(cx, account, grants, task.clone()).finish_with_code().await? {
+            UnsentReport::Complete => rescue_pass.unconfirmed(missing_writes).await?,
+            UnsentReport::Incomplete { count, first_error } => return Ok(Some((count, first_error))),
         };
     }
-    let why = |name| format!("{name}: a transfer worker reported it as copied, but cell {home} does not have it");
-    Ok(lacking.first().map(|first| (lacking.len() as u64, why(&first.name))))
+
+    let reason =
+        |name| format!("{name}: a transfer worker reported it as copied, but cell {serving_cell} does not have it");
+    Ok(missing_writes.first().map(|candidate| (missing_writes.len() as u64, reason(&candidate.name))))
 }
 
-/// Stores the changes that the standby lacked. Returns their number, and why the list is not complete.
-async fn list_unsent(cx: &Context, old: &Link, record: &FailoverRecord) -> Result<(u64, Option<String>), Failure> {
-    let account = old.account;
+/// Records in the directory the changes that the standby had not received. Returns their number, and the reason if the
+/// list is incomplete.
+async fn list_unsent(
+    cx: &Context,
+    deposed_client: &CellClient,
+    record: &FailoverRecord,
+) -> Result<(u64, Option<String>), Failure> {
+    let account = deposed_client.account;
     let epoch = record.epoch;
-    let from = || old.cell.clone();
-    let mut next = record.position.clone().map(Bytes::from);
+    let from = || deposed_client.cell.clone();
+    let mut next_position = record.position.clone().map(Bytes::from);
     let mut count = 0;
     let mut page = 0;
-    let mut why = next.is_none().then(|| "the standby never served the account".to_owned());
-    if cx.cells.latest_recovery(&old.cell).await.map_err(transient)?.is_some_and(|recovery| recovery.at >= record.at) {
-        why = Some("the cell was recovered from an older index, which may lack its last changes".into());
+    let mut incomplete_reason = next_position.is_none().then(|| "the standby never served the account".to_owned());
+
+    if cx
+        .cells
+        .latest_recovery(&deposed_client.cell)
+        .await
+        .map_err(transient_failure)?
+        .is_some_and(|recovery| recovery.at >= record.failed_over_at)
+    {
+        incomplete_reason = Some("the cell was recovered from an older index, which may lack its last changes".into());
     }
-    // The account is fenced, so its feed has an end.
-    while let Some(position) = next.take() {
-        let changes = match old.call(&Call::Unsent { position }).await {
-            Ok(Unsent { changes, next: more }) => {
-                next = more;
+
+    // The account is fenced, so its change feed no longer grows and this loop terminates.
+    while let Some(position) = next_position.take() {
+        let changes = match deposed_client.call(&Call::Unsent { position }).await {
+            Ok(UnsentChanges { changes, next: following_position }) => {
+                next_position = following_position;
                 changes
             }
             Err(Failure::Permanent(reason)) => {
-                why = Some(reason);
+                incomplete_reason = Some(reason);
                 break;
             }
-            Err(transient) => return Err(transient),
+            Err(failure) => return Err(failure),
         };
+
         count += changes.len() as u64;
         if page >= UNSENT_PAGES_MAX && !changes.is_empty() {
-            why = Some("only the oldest changes are listed".into());
+            incomplete_reason = Some("only the oldest changes are listed".into());
         } else if !changes.is_empty() {
             propose(cx, StandbyCommand::NoteUnsent { account, from: from(), epoch, page, changes })
                 .await
-                .map_err(transient)?;
+                .map_err(transient_failure)?;
             page += 1;
         }
     }
-    tracing::warn!(%account, cell = %old.cell, unsent = count, why, "the account's previous cell is back after a failover");
-    let end = StandbyCommand::EndUnsent { account, from: from(), epoch, changes: count, why: why.clone() };
-    propose(cx, end).await.map_err(transient)?;
-    Ok((count, why))
+
+    tracing::warn!(%account, cell = %deposed_client.cell, unsent = count, why = incomplete_reason, "the account's \
+        previous cell is back after a failover");
+    let command = StandbyCommand::EndUnsent {
+        account,
+        from: from(),
+        epoch,
+        change_count: count,
+        reason: incomplete_reason.clone(),
+    };
+
+    propose(cx, command).await.map_err(transient_failure)?;
+    Ok((count, incomplete_reason))
 }

@@ -1,4 +1,4 @@
-//! Finishes a failover that the directory has decided.
+//! Finishes a failover that is recorded in the directory, by activating the standby.
 //!
 //! [`crate::transfers::standbys::plan::names`] decides which buckets and keys the account has afterwards.
 
@@ -9,95 +9,116 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::moves::{MoveRecord, Purpose},
+        record::moves::{MovePurpose, MoveRecord},
     },
-    limits::{MOVE_RETRY_PAUSE, TROUBLE_AFTER},
+    limits::{MOVE_RETRY_PAUSE, REPORT_FAILURE_AFTER},
     transfers::{
         moves::{self, command::MoveCommand},
         standbys::{
             command::StandbyCommand,
             plan::{
-                activation::{self, Source},
+                activation::{self, ActivationSource},
                 names,
             },
         },
     },
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::{
-    Event, Link, Order, Presence, Step,
-    call::{Call, Failure, Status, Terms},
+use bulkhead_service::fail_point::FailPoint;
+use bulkhead_transfer::{
+    CellClient, Event, Order, Presence, Step,
+    call::{Call, Failure, OrderParams, Status},
     series::Series,
 };
-use bulkhead_service::fail_point::FailPoint;
 
-fn transient(error: impl ToString) -> Failure {
+fn transient_failure(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
 }
 
 /// Activates the standby, retrying until it succeeds.
 pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
-    let began = cx.env.clock.now();
+    let started_at = cx.env.clock.now();
     loop {
-        let record = read::moves::running(&cx.directory.local_view(), account).map_err(DirectoryError::from)?;
-        let Some(record) = record.filter(|record| record.purpose == Purpose::Failover) else { return Ok(()) };
-        let activated = match cx.cells.link(&record.state.to, account).await? {
+        let record = read::moves::running_move(&cx.directory.local_view(), account).map_err(DirectoryError::from)?;
+        let Some(record) = record.filter(|record| record.purpose == MovePurpose::Failover) else { return Ok(()) };
+        let activation_result = match cx.cells.transfer_client(&record.state.to, account).await? {
             Some(target) => activate(cx, &target, &record).await,
             None => Ok(()),
         };
-        match activated {
+
+        match activation_result {
             Ok(()) => {
-                let ended =
-                    moves::plan::record(cx, account, record.state.epoch, Event::Finish { pause_ms: None }).await?;
-                ended.iter().for_each(|ended| moves::plan::tell(account, &ended.state));
+                let finished_move =
+                    moves::plan::record_event(cx, account, record.state.epoch, Event::Finish { pause_ms: None })
+                        .await?;
+                finished_move
+                    .iter()
+                    .for_each(|finished_move| moves::plan::log_move_result(account, &finished_move.state));
             }
-            Err(failure) if record.trouble.is_none() && cx.env.clock.now() >= began + TROUBLE_AFTER => {
-                let trouble = Some(failure.to_string());
-                moves::plan::propose(cx, MoveCommand::NoteMove { account, trouble, expected_pause_ms: None }).await?;
+            Err(failure) if record.last_error.is_none() && cx.env.clock.now() >= started_at + REPORT_FAILURE_AFTER => {
+                let last_error = Some(failure.to_string());
+                moves::plan::propose(cx, MoveCommand::NoteMove { account, last_error, expected_pause_ms: None })
+                    .await?;
             }
             Err(_) => tokio::time::sleep(MOVE_RETRY_PAUSE).await,
         }
     }
 }
 
-pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -> Result<(), Failure> {
+pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRecord) -> Result<(), Failure> {
     let account = target.account;
     let state = &record.state;
-    let Step::Switched { claims } = state.step else { return Ok(()) };
+    let Step::Switched { last_claim_id: last_claim } = state.step else { return Ok(()) };
     let mut status = target.status().await?;
-    // The target was deposed by an earlier failover, and still has its unsent versions.
+
+    // If the target lost the account in an earlier failover and is still fenced, convert its data, including the unsent
+    // versions, into a copy first.
     if let Presence::Fenced { epoch } = status.presence
         && epoch <= state.epoch
     {
-        status = target.order(Order::Keep { epoch }, Terms::default()).await?;
+        status = target.order(Order::Keep { epoch }, OrderParams::default()).await?;
     }
-    if let Presence::Copy { began } = status.presence {
-        if began > state.epoch {
-            // The record is from an old snapshot of the directory, and the recovery will end it.
-            return Err(transient("the account's copy is newer than this failover").of(&target.cell));
+
+    if let Presence::Copy { start_epoch: copy_epoch } = status.presence {
+        if copy_epoch > state.epoch {
+            // The record is from an old snapshot of the directory. The directory recovery will abort this failover.
+            return Err(transient_failure("the account's copy is newer than this failover").in_cell(&target.cell));
         }
-        // A worker that still reaches the old cell must not import a deleted bucket or key after they are listed.
-        let series = Series::begin(target, began).await?;
-        let drop = names::deleted(cx, target, target.call(&Call::Holdings).await?, began).await?;
-        series.check(target, &target.call::<Status>(&drop).await?)?;
-        FailPoint::MoveStep.pass();
+
+        // Stop all running imports before listing the buckets and keys. Otherwise a worker that can still reach the old
+        // cell could import a deleted bucket or key afterwards.
+        let series = Series::begin(target, copy_epoch).await?;
+        let drop_call = names::drop_deleted_call(cx, target, target.call(&Call::Holdings).await?, copy_epoch).await?;
+        series.check(target, &target.call::<Status>(&drop_call).await?)?;
+        FailPoint::MoveStep.hit();
+
         let failover = crate::transfers::standbys::read::failover(&cx.directory.local_view(), account, &state.from);
-        let failover = failover.map_err(transient)?;
-        // A failover to a stale copy has its list of unsent changes closed from the start.
-        let followed = failover.as_ref().filter(|failover| failover.unsent.is_none()).map(|_| state.from.clone());
-        let source = Source::Copy { in_sync: failover.and_then(|failover| failover.in_sync), followed };
-        status = activation::activate(cx, target, source, began, state.home().1, claims).await?;
-        FailPoint::MoveStep.pass();
+        let failover = failover.map_err(transient_failure)?;
+        // A stale copy was not following the old cell. It is recognized by its list of unsent changes, which is marked
+        // as finished when the failover is recorded.
+        let followed_cell =
+            failover.as_ref().filter(|failover| failover.unsent_summary.is_none()).map(|_| state.from.clone());
+        let source =
+            ActivationSource::Copy { sync_point: failover.and_then(|failover| failover.sync_point), followed_cell };
+        status = activation::activate(cx, target, source, copy_epoch, state.current_owner().1, last_claim).await?;
+        FailPoint::MoveStep.hit();
     }
+
     if !matches!(status.presence, Presence::Serving { .. }) {
-        return Err(transient(status.presence).of(&target.cell));
+        return Err(transient_failure(status.presence).in_cell(&target.cell));
     }
-    names::adopt(cx, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
-    // The quota and limits may have changed since they were copied.
-    deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(transient)?;
-    names::release(cx, target, target.call(&Call::Holdings).await?, (claims, record.began)).await.map_err(transient)?;
+    names::import_into_directory(cx, &target.cell, &target.call(&Call::Holdings).await?)
+        .await
+        .map_err(transient_failure)?;
+
+    // Send the current quota and limits, because they may have changed since they were copied.
+    deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(transient_failure)?;
+    names::release(cx, target, target.call(&Call::Holdings).await?, (last_claim, record.started_at))
+        .await
+        .map_err(transient_failure)?;
+
     let from = state.from.clone();
     let epoch = state.epoch;
     let position = status.position.to_vec();
-    propose(cx, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient)
+    propose(cx, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient_failure)
 }

@@ -1,353 +1,437 @@
-//! Maintains a standby: prepares its cells, has a worker send the changes, and records the comparison of digests every minute.
+//! Maintains a standby (a continuously updated copy of an account in another region): prepares both cells, runs a
+//! worker job that sends the changes, and records a comparison of their digests every minute.
 
 mod deposed;
 mod failovers;
-mod following;
 #[cfg(test)]
 mod tests;
 pub mod transfer;
+mod update_job;
 pub mod workers;
 pub mod written_off;
 
 pub use deposed::copy_all as copy_unsent;
 
-use super::{command::StandbyCommand, plan::returned_home};
+use super::{command::StandbyCommand, plan::client_for_returned_cell};
 use crate::{
     cell_client::CellError,
-    context::{Context, workers::Failures},
+    context::{Context, workers::FailureStreak},
     directory::{
         DirectoryError,
         format::V12,
         read,
-        record::moves::{CopyRecord, CopyState, Phase},
+        record::moves::{CopyRecord, CopyState, StandbyPhase},
     },
-    limits::{POLL_PAUSE, TROUBLE_AFTER},
+    limits::{POLL_PAUSE, REPORT_FAILURE_AFTER},
     transfers::moves::{
         self,
         command::MoveCommand,
-        controller::discards::{self, Prover},
+        controller::discards::{self, DiscardProver},
     },
 };
-use bulkhead_api::InSync;
+use bulkhead_api::SyncPoint;
 use bulkhead_model::{AccountId, CellId, Epoch};
-use bulkhead_moves::{
-    Link,
+use bulkhead_service::fail_point::FailPoint;
+use bulkhead_transfer::{
+    CellClient,
     call::{self, Call, Failure},
     discard,
     series::Series,
     standby,
 };
-use bulkhead_service::fail_point::FailPoint;
 use bulkhead_worker::limits::COPY_RETRY_PAUSE;
-use following::Following;
 use futures::FutureExt as _;
 use tokio::sync::Semaphore;
+use update_job::UpdateJob;
 use workers::Comparisons;
 
 pub async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
-    let is_step = !matches!(&command, StandbyCommand::NoteStandby { seen: (_, phase), to, .. } if phase == to);
+    let is_transition =
+        !matches!(&command, StandbyCommand::NoteStandby { expected: (_, phase), to, .. } if phase == to);
     cx.directory.propose(command).await?;
-    if is_step {
-        FailPoint::MoveStep.pass();
+    if is_transition {
+        FailPoint::MoveStep.hit();
     }
     Ok(())
 }
 
-/// A standby as the directory has it now.
+/// The current state of a standby according to the directory.
 #[derive(PartialEq)]
-struct Seen {
+struct ObservedStandby {
     record: CopyRecord,
-    /// The account's cell and epoch; `None` if the fleet does not have the account.
-    home: Option<(CellId, Epoch)>,
+    /// The account's cell and epoch, or `None` if the directory has no record of the account.
+    location: Option<(CellId, Epoch)>,
     is_purged: bool,
-    /// The account was lost and brought back after this standby was added.
+    /// The account was lost and restored after this standby was added.
     predates_loss: bool,
     is_moving: bool,
     awaits_transfer: bool,
 }
 
-fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
+fn observe_standby(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<ObservedStandby>, DirectoryError> {
     let view = cx.directory.local_view();
-    let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_some()) else {
+    let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy_record| copy_record.standby.is_some())
+    else {
         return Ok(None);
     };
-    let home = read::account(&view, account)?.map(|known| (known.cell, known.epoch));
-    let predates_loss = home.as_ref().is_some_and(|(_, epoch)| record.predates_loss(*epoch));
-    let running = read::moves::running(&view, account)?;
-    Ok(Some(Seen {
+
+    let location = read::account(&view, account)?.map(|account_record| (account_record.cell, account_record.epoch));
+    let predates_loss = location.as_ref().is_some_and(|(_, epoch)| record.predates_loss(*epoch));
+    let running_move = read::moves::running_move(&view, account)?;
+    Ok(Some(ObservedStandby {
         record,
-        home,
+        location,
         predates_loss,
-        is_purged: read::tombstones::purged(&view, account)?.is_some(),
-        is_moving: running.is_some(),
-        awaits_transfer: running.is_some_and(|running| transfer::is_expected(&running, cx.env.clock.wall())),
+        is_purged: read::tombstones::purged_account(&view, account)?.is_some(),
+        is_moving: running_move.is_some(),
+        awaits_transfer: running_move
+            .is_some_and(|running_move| transfer::is_transfer_expected(&running_move, cx.env.clock.wall())),
     }))
 }
 
 /// Waits until a standby's record or account changes, or one of its cells is written off.
-async fn changed(cx: &Context, (home, copy): (&Link, &Link), seen: &Seen) -> Result<(), CellError> {
-    let mut watch = cx.directory.watch(copy.account);
-    while look(cx, copy.account, &copy.cell)?.as_ref() == Some(seen)
-        && cx.cells.transfer_addresses(&home.cell)?.is_some()
-        && cx.cells.addresses(&copy.cell)?.is_some()
+async fn wait_for_change(
+    cx: &Context,
+    (account_client, copy_client): (&CellClient, &CellClient),
+    observed: &ObservedStandby,
+) -> Result<(), CellError> {
+    let mut watch = cx.directory.watch(copy_client.account);
+    while observe_standby(cx, copy_client.account, &copy_client.cell)?.as_ref() == Some(observed)
+        && cx.cells.transfer_addresses(&account_client.cell)?.is_some()
+        && cx.cells.addresses(&copy_client.cell)?.is_some()
     {
         watch.changed().await;
     }
     Ok(())
 }
 
-/// Works on a standby until it is gone, or a move has taken it over.
-async fn keep(
+/// Maintains a standby until it is deleted, or a move has taken it over.
+async fn maintain_standby(
     cx: &Context,
     (account, cell): (AccountId, &CellId),
-    inspections: &Semaphore,
+    inspection_permits: &Semaphore,
     comparisons: &Comparisons,
 ) -> Result<(), CellError> {
-    let prover = Prover::new(cx, inspections);
-    let mut keeper = Keeper { cx, account, cell, prover, comparisons, following: None, is_pinned: false };
-    let mut failures = Failures::default();
-    while let Some(seen) = look(cx, account, cell)? {
-        let Err(failure) = keeper.step(&seen).await? else {
-            failures.clear();
+    let prover = DiscardProver::new(cx, inspection_permits);
+    let mut maintainer =
+        StandbyMaintainer { cx, account, cell, prover, comparisons, update_job: None, is_pinned: false };
+    let mut failure_streak = FailureStreak::default();
+    while let Some(observed) = observe_standby(cx, account, cell)? {
+        let Err(failure) = maintainer.step(&observed).await? else {
+            failure_streak.record_success();
             continue;
         };
-        // The first reason stays while the standby only waits. Later ones tell the operator why it is kept, and what to do.
-        let is_news = match seen.record.phase().filter(|_| seen.home.is_some()) {
-            Some(Phase::Clearing) | None => seen.record.trouble != Some(failure.to_string()),
-            Some(Phase::Deposed | Phase::Copying | Phase::Following) => seen.record.trouble.is_none(),
+
+        // While a standby is merely waiting, only its first error is recorded. Otherwise every new error is recorded,
+        // because it tells the operator why the standby is kept, and what to do.
+        let should_record = match observed.record.phase().filter(|_| observed.location.is_some()) {
+            Some(StandbyPhase::Clearing) | None => observed.record.last_error != Some(failure.to_string()),
+            Some(StandbyPhase::Deposed | StandbyPhase::Copying | StandbyPhase::Following) => {
+                observed.record.last_error.is_none()
+            }
         };
-        if failures.persist(&cx.env.clock) && is_news {
+
+        if failure_streak.record_failure(&cx.env.clock) && should_record {
             tracing::warn!(%account, %cell, %failure, "could not update or delete a standby");
-            match seen.record.phase() {
-                Some(phase) => keeper.note(&seen, phase, in_sync(&seen), Some(failure.to_string())).await?,
-                None => keeper.give_up(&seen, Some(failure.to_string())).await?,
+            match observed.record.phase() {
+                Some(phase) => {
+                    maintainer
+                        .record_phase(&observed, phase, last_sync_point(&observed), Some(failure.to_string()))
+                        .await?
+                }
+                None => maintainer.mark_unwanted(&observed, Some(failure.to_string())).await?,
             }
         }
+
         tokio::time::sleep(COPY_RETRY_PAUSE).await;
     }
+
     Ok(())
 }
 
-fn in_sync(seen: &Seen) -> Option<InSync> {
-    seen.record.standby?.in_sync
+fn last_sync_point(observed: &ObservedStandby) -> Option<SyncPoint> {
+    observed.record.standby?.sync_point
 }
 
 /// Prepares both cells for a new job, and stops earlier ones.
-async fn prepare(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Result<Series, Failure> {
+async fn prepare(
+    cx: &Context,
+    observed: &ObservedStandby,
+    account_client: &CellClient,
+    copy_client: &CellClient,
+) -> Result<Series, Failure> {
     let transient = |failure: Failure| Failure::Transient(failure.to_string());
-    if let Some(other) =
-        other_source(cx, seen, home, copy).await.map_err(|error| Failure::Transient(error.to_string()))?
+    if let Some(other_cell) = unexpected_source(cx, observed, account_client, copy_client)
+        .await
+        .map_err(|error| Failure::Transient(error.to_string()))?
     {
-        return Err(Failure::Permanent(format!("the standby has been following cell {other}")));
+        return Err(Failure::Permanent(format!("the standby has been following cell {other_cell}")));
     }
 
-    let status = standby::prepare(home, copy, seen.record.began).await.map_err(transient)?;
-    if status.read_to.is_none() && seen.record.phase() == Some(Phase::Following) {
-        return Err(Failure::Permanent("the standby's cell has lost its copy".into()).of(&copy.cell));
+    let status = standby::prepare(account_client, copy_client, observed.record.first_epoch).await.map_err(transient)?;
+    if status.next_feed_entry.is_none() && observed.record.phase() == Some(StandbyPhase::Following) {
+        return Err(Failure::Permanent("the standby's cell has lost its copy".into()).in_cell(&copy_client.cell));
     }
-    Series::begin(copy, seen.record.began).await.map_err(transient)
+    Series::begin(copy_client, observed.record.first_epoch).await.map_err(transient)
 }
 
-/// A recovered directory may not know that the account had left for a cell that is now silent or has lost changes.
-async fn other_source(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Result<Option<CellId>, CellError> {
+/// Returns the cell that the standby has been following, if that is not the account's cell and it is unreachable or has
+/// lost changes. A recovered directory may not know that the account had moved to that cell.
+async fn unexpected_source(
+    cx: &Context,
+    observed: &ObservedStandby,
+    account_client: &CellClient,
+    copy_client: &CellClient,
+) -> Result<Option<CellId>, CellError> {
     let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(DirectoryError::from)?;
-    let is_doubtful = is_on_hold || seen.record.trouble.is_some() || in_sync(seen).is_none();
-    if is_doubtful
-        && seen.record.phase() == Some(Phase::Following)
-        && let Some(source) = cx.cells.source_of_copy(&copy.cell, copy.account).await?
-        && source != home.cell
+    let needs_check = is_on_hold || observed.record.last_error.is_some() || last_sync_point(observed).is_none();
+    if needs_check
+        && observed.record.phase() == Some(StandbyPhase::Following)
+        && let Some(source) = cx.cells.source_of_copy(&copy_client.cell, copy_client.account).await?
+        && source != account_client.cell
         && !matches!(cx.cells.latest_recovery(&source).await, Ok(None))
     {
         return Ok(Some(source));
     }
+
     Ok(None)
 }
 
-struct Keeper<'a> {
+struct StandbyMaintainer<'a> {
     cx: &'a Context,
     account: AccountId,
     cell: &'a CellId,
-    prover: Prover<'a>,
+    prover: DiscardProver<'a>,
     comparisons: &'a Comparisons,
-    /// `None` after a failure.
-    following: Option<Following>,
-    /// Whether the account's cell has confirmed the pin since the job began.
+    /// The job that updates the standby. `None` after a failure.
+    update_job: Option<UpdateJob>,
+    /// Whether the account's cell has confirmed, since the job started, that it retains its change feed for the
+    /// standby.
     is_pinned: bool,
 }
 
-type Stepped = Result<Result<(), Failure>, CellError>;
+type StepResult = Result<Result<(), Failure>, CellError>;
 
-impl Keeper<'_> {
-    async fn note(
+impl StandbyMaintainer<'_> {
+    async fn record_phase(
         &mut self,
-        seen: &Seen,
-        to: Phase,
-        in_sync: Option<InSync>,
-        trouble: Option<String>,
+        observed: &ObservedStandby,
+        to: StandbyPhase,
+        sync_point: Option<SyncPoint>,
+        last_error: Option<String>,
     ) -> Result<(), DirectoryError> {
-        let Some(phase) = seen.record.phase() else { return Ok(()) };
+        let Some(phase) = observed.record.phase() else { return Ok(()) };
         let account = self.account;
         let cell = self.cell.clone();
-        let seen = (seen.record.began, phase);
-        propose(self.cx, StandbyCommand::NoteStandby { account, cell, seen, to, in_sync, trouble }).await
+        let expected = (observed.record.first_epoch, phase);
+        propose(self.cx, StandbyCommand::NoteStandby { account, cell, expected, to, in_sync: sync_point, last_error })
+            .await
     }
 
-    async fn step(&mut self, seen: &Seen) -> Stepped {
+    async fn step(&mut self, observed: &ObservedStandby) -> StepResult {
         let cx = self.cx;
         let account = self.account;
-        let phase = seen.record.phase();
-        let home = match &seen.home {
-            Some((home, _)) => cx.cells.link(home, account).await?,
+        let phase = observed.record.phase();
+        let account_client = match &observed.location {
+            Some((current_cell, _)) => cx.cells.transfer_client(current_cell, account).await?,
             None => None,
         };
-        let copy = cx.cells.link(self.cell, account).await?;
-        let following = self.following.take().filter(|_| matches!(phase, Some(Phase::Copying | Phase::Following)));
-        let (Some(phase), Some(copy)) = (phase, &copy) else { return self.delete(seen, home, copy).await };
-        let home = match home {
-            _ if phase == Phase::Deposed => {
-                return match deposed::depose(cx, copy, home.as_ref()).boxed().await? {
-                    Ok(next) => Ok(Ok(self.note(seen, next, None, None).await?)),
+
+        let copy_client = cx.cells.transfer_client(self.cell, account).await?;
+        let update_job =
+            self.update_job.take().filter(|_| matches!(phase, Some(StandbyPhase::Copying | StandbyPhase::Following)));
+        let (Some(phase), Some(copy_client)) = (phase, &copy_client) else {
+            return self.delete(observed, account_client, copy_client).await;
+        };
+
+        let account_client = match account_client {
+            _ if phase == StandbyPhase::Deposed => {
+                return match deposed::depose(cx, copy_client, account_client.as_ref()).boxed().await? {
+                    Ok(next_phase) => Ok(Ok(self.record_phase(observed, next_phase, None, None).await?)),
                     Err(failure) => Ok(Err(failure)),
                 };
             }
-            Some(home) => home,
-            None => match returned_home(cx, account).boxed().await {
-                Ok(Some(returned)) if phase == Phase::Copying => returned,
-                Ok(Some(_)) if seen.is_purged => return Ok(Err(discards::locked_copy(copy))),
-                // The copy's key must not outlive a deleted account.
-                Ok(None) if seen.is_purged => return self.delete(seen, None, Some(copy.clone())).await,
-                Ok(_) => return Ok(Err(discards::last_copy(account, self.cell))),
+            Some(account_client) => account_client,
+            None => match client_for_returned_cell(cx, account).boxed().await {
+                Ok(Some(returned_client)) if phase == StandbyPhase::Copying => returned_client,
+                Ok(Some(_)) if observed.is_purged => return Ok(Err(discards::locked_copy_error(copy_client))),
+                // A purged account's standby is deleted, because its copy of the account key must not outlive the
+                // account.
+                Ok(None) if observed.is_purged => return self.delete(observed, None, Some(copy_client.clone())).await,
+                Ok(_) => return Ok(Err(discards::last_copy_error(account, self.cell))),
                 Err(failure) => return Ok(Err(failure)),
             },
         };
-        if seen.predates_loss {
-            if phase != Phase::Clearing {
-                return Ok(Ok(self.note(seen, Phase::Clearing, None, None).await?));
+
+        if observed.predates_loss {
+            if phase != StandbyPhase::Clearing {
+                return Ok(Ok(self.record_phase(observed, StandbyPhase::Clearing, None, None).await?));
             }
-            return Ok(Err(discards::predates_loss(copy, &home.cell)));
+            return Ok(Err(discards::predates_loss_error(copy_client, &account_client.cell)));
         }
-        if phase == Phase::Clearing && seen.awaits_transfer {
+
+        if phase == StandbyPhase::Clearing && observed.awaits_transfer {
             tokio::time::sleep(POLL_PAUSE).await;
             return Ok(Ok(()));
         }
-        if phase == Phase::Clearing {
-            return match self.clear(seen, Some(&home), Some(copy)).await? {
-                Ok(true) => Ok(Ok(self.note(seen, Phase::Copying, None, None).await?)),
-                unfinished => Ok(unfinished.map(drop)),
+
+        if phase == StandbyPhase::Clearing {
+            return match self.clear(observed, Some(&account_client), Some(copy_client)).await? {
+                Ok(true) => Ok(Ok(self.record_phase(observed, StandbyPhase::Copying, None, None).await?)),
+                other_result => Ok(other_result.map(drop)),
             };
         }
-        let mut following = match following.filter(|job| job.can_continue(&home.cell, seen.record.began)) {
-            Some(following) => following,
-            None => match prepare(cx, seen, &home, copy).boxed().await {
-                Ok(_) if look(cx, account, self.cell)?.as_ref() != Some(seen) => return Ok(Ok(())),
-                Ok(series) => {
-                    self.is_pinned = false;
-                    Following::start(cx, (&home, copy), series)
-                }
-                Err(failure) => return self.record(seen, phase, (&home, copy), Err(failure)).boxed().await,
-            },
-        };
+
+        let mut update_job =
+            match update_job.filter(|job| job.can_continue(&account_client.cell, observed.record.first_epoch)) {
+                Some(update_job) => update_job,
+                None => match prepare(cx, observed, &account_client, copy_client).boxed().await {
+                    Ok(_) if observe_standby(cx, account, self.cell)?.as_ref() != Some(observed) => return Ok(Ok(())),
+                    Ok(series) => {
+                        self.is_pinned = false;
+                        UpdateJob::start(cx, (&account_client, copy_client), series)
+                    }
+                    Err(failure) => {
+                        return self
+                            .record_outcome(observed, phase, (&account_client, copy_client), Err(failure))
+                            .boxed()
+                            .await;
+                    }
+                },
+            };
+
         let outcome = tokio::select! {
             biased;
-            changed = changed(cx, (&home, copy), seen) => changed.map(|()| None)?,
-            outcome = following.next(&cx.env.clock) => Some(outcome),
+            changed = wait_for_change(cx, (&account_client, copy_client), observed) => changed.map(|()| None)?,
+            outcome = update_job.next_sync_point(&cx.env.clock) => Some(outcome),
         };
-        self.following = outcome.as_ref().is_none_or(Result::is_ok).then_some(following);
+
+        self.update_job = outcome.as_ref().is_none_or(Result::is_ok).then_some(update_job);
         let Some(outcome) = outcome else { return Ok(Ok(())) };
-        self.record(seen, phase, (&home, copy), outcome).boxed().await
+        self.record_outcome(observed, phase, (&account_client, copy_client), outcome).boxed().await
     }
 
     /// Records the job's progress or failure.
-    async fn record(
+    async fn record_outcome(
         &mut self,
-        seen: &Seen,
-        phase: Phase,
-        (home, copy): (&Link, &Link),
-        outcome: Result<Option<InSync>, Failure>,
-    ) -> Stepped {
+        observed: &ObservedStandby,
+        phase: StandbyPhase,
+        (account_client, copy_client): (&CellClient, &CellClient),
+        outcome: Result<Option<SyncPoint>, Failure>,
+    ) -> StepResult {
         let cx = self.cx;
         let account = self.account;
         if matches!(outcome, Ok(Some(_))) && !self.is_pinned {
-            // The pin keeps the account off its cell's endpoint. A copy that a switchover left behind may lack one.
-            if let Err(why) = home.call::<()>(&Call::Pin { follower: copy.follower() }).await {
-                self.following = None;
-                return Ok(Err(Failure::Transient(why.to_string())));
+            // Pin the standby's change feed consumer, which also keeps the cell's own endpoint from serving the
+            // account. The pin may be missing for a copy that a switchover left behind.
+            if let Err(reason) =
+                account_client.call::<()>(&Call::Pin { feed_consumer: copy_client.feed_consumer_name() }).await
+            {
+                self.update_job = None;
+                return Ok(Err(Failure::Transient(reason.to_string())));
             }
+
             self.is_pinned = true;
         }
-        let is_routine = phase == Phase::Following && in_sync(seen).is_some() && seen.record.trouble.is_none();
+
+        let is_routine = phase == StandbyPhase::Following
+            && last_sync_point(observed).is_some()
+            && observed.record.last_error.is_none();
         match outcome {
-            Ok(Some(in_sync)) if is_routine && cx.directory.replica().version() >= V12 => {
-                self.comparisons.lock().insert((account, self.cell.clone()), (seen.record.began, in_sync));
+            Ok(Some(sync_point)) if is_routine && cx.directory.replica().version() >= V12 => {
+                self.comparisons.lock().insert((account, self.cell.clone()), (observed.record.first_epoch, sync_point));
             }
-            Ok(Some(in_sync)) => self.note(seen, Phase::Following, Some(in_sync), None).await?,
-            Ok(None) if seen.record.trouble.is_some() => self.note(seen, phase, in_sync(seen), None).await?,
+            Ok(Some(sync_point)) => {
+                self.record_phase(observed, StandbyPhase::Following, Some(sync_point), None).await?
+            }
+            Ok(None) if observed.record.last_error.is_some() => {
+                self.record_phase(observed, phase, last_sync_point(observed), None).await?
+            }
             Ok(None) => {}
-            // The only copy of an account must not be deleted because its cell has lost it, or because it is leaving.
-            Err(Failure::Permanent(why))
-                if discard::served_epoch(home).await.is_ok()
-                    && look(cx, account, self.cell)?.as_ref() == Some(seen)
-                    && !seen.is_moving =>
+            // Rebuild only if the account's cell still serves the account and no move is running. Rebuilding deletes
+            // the standby, which could otherwise be the only copy.
+            Err(Failure::Permanent(reason))
+                if discard::served_epoch(account_client).await.is_ok()
+                    && observe_standby(cx, account, self.cell)?.as_ref() == Some(observed)
+                    && !observed.is_moving =>
             {
-                tracing::warn!(%account, cell = %self.cell, why, "a standby cannot be updated and will be rebuilt");
-                self.note(seen, Phase::Clearing, None, Some(why)).await?;
-                tokio::time::sleep(TROUBLE_AFTER).await;
+                tracing::warn!(%account, cell = %self.cell, why = reason, "a standby cannot be updated and will be rebuilt");
+                self.record_phase(observed, StandbyPhase::Clearing, None, Some(reason)).await?;
+                tokio::time::sleep(REPORT_FAILURE_AFTER).await;
             }
             Err(failure) => return Ok(Err(failure)),
         }
+
         Ok(Ok(()))
     }
 
-    async fn give_up(&mut self, seen: &Seen, trouble: Option<String>) -> Result<(), DirectoryError> {
+    async fn mark_unwanted(
+        &mut self,
+        observed: &ObservedStandby,
+        last_error: Option<String>,
+    ) -> Result<(), DirectoryError> {
         let account = self.account;
         let cell = self.cell.clone();
-        let began = seen.record.began;
+        let copy_epoch = observed.record.first_epoch;
         let state = CopyState::Unwanted;
-        moves::plan::propose(self.cx, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await
+        moves::plan::propose(self.cx, MoveCommand::NoteCopy { account, cell, copy_epoch, state, last_error }).await
     }
 
-    async fn delete(&mut self, seen: &Seen, home: Option<Link>, copy: Option<Link>) -> Stepped {
+    async fn delete(
+        &mut self,
+        observed: &ObservedStandby,
+        account_client: Option<CellClient>,
+        copy_client: Option<CellClient>,
+    ) -> StepResult {
         let account = self.account;
         let cell = self.cell.clone();
-        let began = seen.record.began;
-        if seen.record.state != CopyState::Unwanted {
-            tracing::warn!(%account, %cell, "removing a standby, because its cell was written off or its account was deleted");
-            return Ok(Ok(self.give_up(seen, None).await?));
+        let copy_epoch = observed.record.first_epoch;
+        if observed.record.state != CopyState::Unwanted {
+            tracing::warn!(%account, %cell, "removing a standby, because its cell was written off or its account was \
+                deleted");
+            return Ok(Ok(self.mark_unwanted(observed, None).await?));
         }
-        match self.clear(seen, home.as_ref(), copy.as_ref()).await? {
-            Ok(true) => Ok(Ok(moves::plan::propose(self.cx, MoveCommand::ForgetCopy { account, cell, began }).await?)),
-            unfinished => Ok(unfinished.map(drop)),
+
+        match self.clear(observed, account_client.as_ref(), copy_client.as_ref()).await? {
+            Ok(true) => {
+                Ok(Ok(moves::plan::propose(self.cx, MoveCommand::ForgetCopy { account, cell, copy_epoch }).await?))
+            }
+            other_result => Ok(other_result.map(drop)),
         }
     }
 
-    /// Works on the proof for deleting the copy, and deletes it then. Returns whether it is gone. A cell that is written off is `None`.
+    /// Advances the proof that the copy is safe to delete, and deletes the copy once the proof is complete. Returns
+    /// whether the copy was deleted. A client is `None` if its cell was written off.
     async fn clear(
         &mut self,
-        seen: &Seen,
-        home: Option<&Link>,
-        copy: Option<&Link>,
+        observed: &ObservedStandby,
+        account_client: Option<&CellClient>,
+        copy_client: Option<&CellClient>,
     ) -> Result<Result<bool, Failure>, CellError> {
-        let proven = match copy {
-            Some(copy) => match self.prover.advance(copy).boxed().await? {
-                Ok(Some(proof)) => Some((copy, proof)),
-                unproven => return Ok(unproven.map(|_| false)),
+        let copy_and_proof = match copy_client {
+            Some(copy_client) => match self.prover.advance(copy_client).boxed().await? {
+                Ok(Some(proof)) => Some((copy_client, proof)),
+                other_result => return Ok(other_result.map(|_| false)),
             },
             None => None,
         };
+
         // A move or a failover may have taken over the copy meanwhile.
-        if look(self.cx, self.account, self.cell)?.as_ref() != Some(seen) {
+        if observe_standby(self.cx, self.account, self.cell)?.as_ref() != Some(observed) {
             return Ok(Ok(false));
         }
+
         let cell = self.cell;
-        let deleted = async {
-            if let Some(home) = home {
-                home.call::<()>(&Call::Unfollow { follower: call::follower(cell) }).await?;
+        let deletion = async {
+            if let Some(account_client) = account_client {
+                account_client.call::<()>(&Call::Unfollow { feed_consumer: call::feed_consumer_name(cell) }).await?;
             }
-            match proven {
-                Some((copy, proof)) => discard::forget(copy, proof).await,
+            match copy_and_proof {
+                Some((copy_client, proof)) => discard::reset_copy(copy_client, proof).await,
                 None => Ok(()),
             }
         };
-        Ok(deleted.await.map(|()| true))
+
+        Ok(deletion.await.map(|()| true))
     }
 }

@@ -1,23 +1,24 @@
 //! Lets standbys follow a moved account into its new cell, so that they need no rebuild.
 //!
-//! A standby that has read the whole feed of the fenced source equals the account as the target began to serve it.
+//! A standby that has read the whole change feed of the fenced source cell has the same data as the target cell had
+//! when it started to serve the account.
 
-use super::{following::Following, propose};
+use super::{propose, update_job::UpdateJob};
 use crate::{
     context::Context,
     directory::{
         read,
-        record::moves::{CopyRecord, MoveRecord, Phase, Purpose},
+        record::moves::{CopyRecord, MovePurpose, MoveRecord, StandbyPhase},
     },
     limits::standbys::TRANSFER_TIMEOUT,
     transfers::standbys::command::StandbyCommand,
 };
 use anyhow::Context as _;
-use bulkhead_api::InSync;
+use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, Timestamp};
-use bulkhead_moves::{
-    Link, Presence, Step,
-    call::{Call, Status, Terms},
+use bulkhead_transfer::{
+    CellClient, Presence, Step,
+    call::{Call, OrderParams, Status},
     series::Series,
 };
 use futures::{
@@ -25,47 +26,78 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 
-/// Whether a rebuild should wait for `all`.
-pub(super) fn is_expected(running: &MoveRecord, now: Timestamp) -> bool {
-    matches!(running.state.step, Step::Switched { .. })
-        && running.purpose != Purpose::Failover
-        && now < running.since.plus(2 * TRANSFER_TIMEOUT)
+/// Whether a rebuild should wait for [`transfer_all`].
+pub(super) fn is_transfer_expected(running_move: &MoveRecord, now: Timestamp) -> bool {
+    matches!(running_move.state.step, Step::Switched { .. })
+        && running_move.purpose != MovePurpose::Failover
+        && now < running_move.since.plus(2 * TRANSFER_TIMEOUT)
 }
 
-/// A standby for which this fails is rebuilt.
-pub fn all<'a>(cx: &'a Context, source: &'a Link, target: &'a Link) -> BoxFuture<'a, anyhow::Result<()>> {
+/// Switches the account's standbys from following `source` to following `target`. A standby for which this fails is
+/// rebuilt.
+pub fn transfer_all<'a>(
+    cx: &'a Context,
+    source: &'a CellClient,
+    target: &'a CellClient,
+) -> BoxFuture<'a, anyhow::Result<()>> {
     Box::pin(async move {
         let mut copies = read::moves::copies(&cx.directory.local_view(), source.account)?;
-        copies.retain(|(cell, copy)| copy.phase() == Some(Phase::Clearing) && cx.watch.outage(cell).is_none());
-        let transfers = copies.into_iter().map(|(cell, copy)| one(cx, source, target, cell, copy).boxed());
+        copies.retain(|(cell, copy)| copy.phase() == Some(StandbyPhase::Clearing) && cx.watch.outage(cell).is_none());
+        let transfers = copies.into_iter().map(|(cell, copy)| transfer_standby(cx, source, target, cell, copy).boxed());
         tokio::time::timeout(TRANSFER_TIMEOUT, join_all(Vec::from_iter(transfers))).await?.into_iter().collect()
     })
 }
 
-async fn one(cx: &Context, source: &Link, target: &Link, cell: CellId, record: CopyRecord) -> anyhow::Result<()> {
+async fn transfer_standby(
+    cx: &Context,
+    source: &CellClient,
+    target: &CellClient,
+    cell: CellId,
+    record: CopyRecord,
+) -> anyhow::Result<()> {
     let account = source.account;
-    let copy = cx.cells.link(&cell, account).await?.context("the standby's cell is out of service")?;
+    let copy_client =
+        cx.cells.transfer_client(&cell, account).await?.context("the standby's cell is out of service")?;
     let Presence::Fenced { epoch } = source.status().await?.presence else { return Ok(()) };
     if record.predates_loss(epoch)
         || cx.cells.source_of_copy(&cell, account).await?.as_ref() != Some(&source.cell)
-        || copy.call::<bool>(&Call::IsProvisional).await?
+        || copy_client.call::<bool>(&Call::IsProvisional).await?
     {
         return Ok(());
     }
-    let running = read::moves::running(&cx.directory.view().await?, account)?;
-    let switched_at = running.context("the move has ended")?.since;
 
-    target.call::<()>(&Call::Pin { follower: copy.follower() }).await?;
-    let mut following = Following::start(cx, (source, &copy), Series::begin(&copy, record.began).await?);
-    while following.next(&cx.env.clock).await?.is_none() {}
-    drop(following);
+    let running_move = read::moves::running_move(&cx.directory.view().await?, account)?;
+    let switched_at = running_move.context("the move has ended")?.since;
 
-    let served_from = target.status().await?.served_from;
-    let terms = Terms { follower: target.follower(), served_from, ..Terms::default() };
-    copy.call::<Status>(&Call::ChangeSource { step: copy.status().await?.step, terms }).await?;
+    target.call::<()>(&Call::Pin { feed_consumer: copy_client.feed_consumer_name() }).await?;
+    let mut update_job =
+        UpdateJob::start(cx, (source, &copy_client), Series::begin(&copy_client, record.first_epoch).await?);
+    while update_job.next_sync_point(&cx.env.clock).await?.is_none() {}
+    drop(update_job);
 
-    let seen = (record.began, Phase::Clearing);
-    let in_sync = Some(InSync { position: served_from, at: switched_at });
-    Ok(propose(cx, StandbyCommand::NoteStandby { account, cell, seen, to: Phase::Following, in_sync, trouble: None })
-        .await?)
+    let served_from = target.status().await?.first_served_entry;
+    let parameters = OrderParams {
+        feed_consumer: target.feed_consumer_name(),
+        first_served_entry: served_from,
+        ..OrderParams::default()
+    };
+
+    copy_client
+        .call::<Status>(&Call::ChangeSource { step: copy_client.status().await?.step, params: parameters })
+        .await?;
+
+    let expected = (record.first_epoch, StandbyPhase::Clearing);
+    let sync_point = Some(SyncPoint { position: served_from, at: switched_at });
+    Ok(propose(
+        cx,
+        StandbyCommand::NoteStandby {
+            account,
+            cell,
+            expected,
+            to: StandbyPhase::Following,
+            in_sync: sync_point,
+            last_error: None,
+        },
+    )
+    .await?)
 }

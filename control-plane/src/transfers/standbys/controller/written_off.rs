@@ -1,4 +1,5 @@
-//! Saves the writes of a written-off cell whose nodes return. Its accounts are deposed as after a failover.
+//! Saves the writes of a cell that was written off (declared permanently lost) if its nodes come back. Its accounts are
+//! fenced and their unsent writes are copied, as after a failover.
 
 use super::{
     deposed::{self, depose},
@@ -11,13 +12,13 @@ use crate::{
     },
     context::{
         Context,
-        rounds::{PerCell, Round},
+        rounds::{PerCellController, Round},
     },
     directory::{
         DirectoryError, read,
-        record::gone::{Rescue, WrittenOffCell},
+        record::deleted_or_lost::{WriteRecoveryState, WrittenOffCell},
     },
-    limits::standbys::WRITTEN_OFF_POLL,
+    limits::standbys::WRITTEN_OFF_POLL_INTERVAL,
     transfers::standbys::command::StandbyCommand,
 };
 use anyhow::Context as _;
@@ -27,51 +28,61 @@ use bulkhead_model::{
     api::cell::{CopyKind, NodeStatus},
     restrictions::Restrictions,
 };
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Order,
-    call::{Call, Terms},
-    rescue::{self, Search},
+    call::{Call, OrderParams},
+    unsent_writes::{self, SearchCursor},
 };
 use futures::{FutureExt as _, future::join_all};
 use serde::Deserialize;
 use std::net::SocketAddr;
 
-pub struct RescueWrittenOff(pub Context);
+pub struct WrittenOffCellController(pub Context);
 
-impl PerCell for RescueWrittenOff {
+impl PerCellController for WrittenOffCellController {
     const NAME: &'static str = "written-off cells";
 
-    fn round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
         let cells = self.0.directory.local_cells()?;
-        let mut due = read::written_off_cells(&self.0.directory.local_view())?;
-        // A lost cell still has accounts in the directory.
-        due.retain(|(id, known)| {
-            known.rescue != Rescue::Ended && cells.get(id).is_some_and(|cell| cell.state != CellState::Lost)
+        let mut due_cells = read::written_off_cells(&self.0.directory.local_view())?;
+        // Skip cells in the `Lost` state, because the directory still assigns accounts to them.
+        due_cells.retain(|(id, record)| {
+            record.write_recovery != WriteRecoveryState::Discarded
+                && cells.get(id).is_some_and(|cell| cell.state != CellState::Lost)
         });
-        Ok(due.into_iter().map(|(id, known)| (id.clone(), step(self.0.clone(), id, known).boxed())).collect())
+        Ok(due_cells.into_iter().map(|(id, record)| (id.clone(), step(self.0.clone(), id, record).boxed())).collect())
     }
 }
 
-async fn step(cx: Context, cell: CellId, known: WrittenOffCell) -> Result<(), DirectoryError> {
-    let answers = join_all(known.nodes.iter().map(|node| returned_node(&cx, &cell, node))).await;
-    let returned: Vec<_> = answers.into_iter().flatten().collect();
-    let rescue = if returned.is_empty() {
-        if known.rescue == Rescue::Saved { Rescue::Saved } else { Rescue::Waiting }
-    } else if known.rescue == Rescue::Waiting {
-        Rescue::Running("keep its nodes running while their writes are saved".into())
+async fn step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), DirectoryError> {
+    let responses = join_all(record.nodes.iter().map(|node| returned_node(&cx, &cell, node))).await;
+    let returned_nodes: Vec<_> = responses.into_iter().flatten().collect();
+    let new_state = if returned_nodes.is_empty() {
+        if record.write_recovery == WriteRecoveryState::Saved {
+            WriteRecoveryState::Saved
+        } else {
+            WriteRecoveryState::Waiting
+        }
+    } else if record.write_recovery == WriteRecoveryState::Waiting {
+        WriteRecoveryState::Running("keep its nodes running while their writes are saved".into())
     } else {
-        match rescue_nodes(&cx, &cell, &returned).boxed().await {
-            Ok(rescue) => rescue,
-            // The nodes may have been removed during this pass.
-            Err(_) if known.rescue == Rescue::Saved && cx.cells.held_copies(&cell).await.is_err() => Rescue::Saved,
-            Err(why) => Rescue::Running(format!("its writes cannot be saved yet: {why:#}")),
+        match save_writes_of_nodes(&cx, &cell, &returned_nodes).boxed().await {
+            Ok(new_state) => new_state,
+            // Keep the `Saved` state if the cell no longer responds, because its nodes may have been removed during
+            // this pass.
+            Err(_)
+                if record.write_recovery == WriteRecoveryState::Saved && cx.cells.held_copies(&cell).await.is_err() =>
+            {
+                WriteRecoveryState::Saved
+            }
+            Err(reason) => WriteRecoveryState::Running(format!("its writes cannot be saved yet: {reason:#}")),
         }
     };
 
-    if rescue != known.rescue {
-        propose(&cx, StandbyCommand::NoteRescue { cell, rescue }).await?;
+    if new_state != record.write_recovery {
+        propose(&cx, StandbyCommand::NoteRescue { cell, rescue: new_state }).await?;
     }
-    cx.env.clock.pause(WRITTEN_OFF_POLL).await;
+    cx.env.clock.pause(WRITTEN_OFF_POLL_INTERVAL).await;
     Ok(())
 }
 
@@ -80,10 +91,11 @@ struct ReturnedNode {
     status: NodeStatus,
 }
 
-/// `None` unless the node is running with its index.
+/// Queries a node. Returns `None` unless the node is running with its index.
 async fn returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<ReturnedNode> {
-    // Fetching the cell's token may run a command, so the first call has none.
-    if cx.cells.is_silent(node).await {
+    // First check without a token whether the node responds at all, because fetching the cell's token may run a
+    // command.
+    if cx.cells.is_unresponsive(node).await {
         return None;
     }
 
@@ -91,43 +103,51 @@ async fn returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<R
     (status.cell == *cell && status.applied > 0).then_some(ReturnedNode { admin: node.admin, status })
 }
 
-/// If the survivors of a recovery are lost too, the nodes that it has expelled have the cell's last index.
-async fn rescue_nodes(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) -> anyhow::Result<Rescue> {
-    // The two groups of nodes may have created different key pairs.
+/// Saves the writes on the nodes that have come back. These may be nodes that an earlier cell recovery expelled: if the
+/// nodes that survived that recovery are now lost, the expelled ones have the cell's last index.
+async fn save_writes_of_nodes(
+    cx: &Context,
+    cell: &CellId,
+    returned_nodes: &[ReturnedNode],
+) -> anyhow::Result<WriteRecoveryState> {
+    // Discard the cell's cached keys, because the expelled and the surviving nodes may have created different key
+    // pairs.
     cx.cells.forget_keys(cell);
 
-    let fleet = read::restrictions(&cx.directory.local_view(), None)?;
-    let is_expelled = |node: &ReturnedNode| node.status.is_expelled() || fleet.is_expelled(cell, node.status.node);
-    let are_all_expelled = returned.iter().all(is_expelled);
+    let fleet_restrictions = read::restrictions(&cx.directory.local_view(), None)?;
+    let is_expelled =
+        |node: &ReturnedNode| node.status.is_expelled() || fleet_restrictions.is_expelled(cell, node.status.node);
+    let are_all_expelled = returned_nodes.iter().all(is_expelled);
     if are_all_expelled {
-        for node in returned.iter().filter(|node| node.status.is_expelled()) {
+        for node in returned_nodes.iter().filter(|node| node.status.is_expelled()) {
             cx.cells.readmit(cell, node.admin).await?;
         }
     } else {
-        let is_informed = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
+        let is_expulsion_applied = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
         anyhow::ensure!(
-            returned.iter().all(is_informed),
+            returned_nodes.iter().all(is_expulsion_applied),
             "expelled nodes are running beside the recovered ones; stop them"
         );
     }
 
-    // Revoked tokens must not wait for the accounts, and a failure here must not hide one of theirs.
-    let imported = import_fleet_restrictions(cx, cell).await;
+    // Import token revocations first, so that they do not wait for the accounts. A failure is reported later, so that
+    // it does not hide a failure to save an account.
+    let import_result = import_fleet_restrictions(cx, cell).await;
     save_all(cx, cell).await?;
 
-    Ok(match imported {
-        Ok(()) if are_all_expelled => Rescue::Running(
+    Ok(match import_result {
+        Ok(()) if are_all_expelled => WriteRecoveryState::Running(
             "only the data of its expelled nodes has been saved; start the other nodes if you can".into(),
         ),
-        Ok(()) => Rescue::Saved,
-        Err(why) => Rescue::Running(format!(
-            "the writes on its running nodes have been saved, but its list of revoked tokens cannot be read: {why:#}; check \
-             `bulkhead token list` for tokens that you had revoked"
+        Ok(()) => WriteRecoveryState::Saved,
+        Err(reason) => WriteRecoveryState::Running(format!(
+            "the writes on its running nodes have been saved, but its list of revoked tokens cannot be read: \
+             {reason:#}; check `bulkhead token list` for tokens that you had revoked"
         )),
     })
 }
 
-/// An account that cannot be saved does not hold up the others.
+/// Saves the writes of all accounts and copies in the cell. An account that cannot be saved does not delay the others.
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
     let tombstones = cx.cells.held_tombstones(cell).await?;
     restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
@@ -136,27 +156,29 @@ async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
     for copy in cx.cells.held_copies(cell).await? {
         if copy.is_complete && copy.kind != CopyKind::Fenced {
             let account = copy.account.account;
-            let saved = save_copy(cx, cell, account, copy.account.epoch).boxed().await;
-            result = result.and(saved.map_err(|why| why.context(format!("account {account}"))));
+            let copy_result = save_copy(cx, cell, account, copy.account.epoch).boxed().await;
+            result = result.and(copy_result.map_err(|reason| reason.context(format!("account {account}"))));
         }
     }
 
-    for account in cx.cells.held_accounts(cell).await?.into_iter().map(|held| held.account) {
-        result = result.and(save(cx, cell, account).await.map_err(|why| why.context(format!("account {account}"))));
+    for account in cx.cells.held_accounts(cell).await?.into_iter().map(|entry| entry.account) {
+        result = result
+            .and(save_account(cx, cell, account).await.map_err(|reason| reason.context(format!("account {account}"))));
     }
     result
 }
 
-/// The cell's recovery notes may be the only record of a token's revocation.
+/// Imports the fleet's restrictions from the cell's recovery notes, which may be the only record of a token's
+/// revocation.
 async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
     #[derive(Deserialize)]
-    struct Notes {
+    struct RecoveryNotes {
         #[serde(default)]
         restrictions: Restrictions,
     }
 
-    let Some(text) = cx.cells.held_configuration(cell).await?.notes else { return Ok(()) };
-    let notes: Notes = serde_json::from_str(&text).context("cannot parse the cell's recovery notes")?;
+    let Some(text) = cx.cells.held_configuration(cell).await?.fleet_config_text else { return Ok(()) };
+    let notes: RecoveryNotes = serde_json::from_str(&text).context("cannot parse the cell's recovery notes")?;
     let restrictions = notes.restrictions.newer_than(&read::restrictions(&cx.directory.local_view(), None)?);
     if !restrictions.is_empty() {
         cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
@@ -164,47 +186,49 @@ async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Resul
     Ok(())
 }
 
-/// A standby or a kept copy may have changes that the account has lost since.
-async fn save_copy(cx: &Context, cell: &CellId, account: AccountId, began: Epoch) -> anyhow::Result<()> {
-    let copy = cx.cells.paired_link(cell, account, None).await?;
-    if copy.call(&Call::IsProvisional).await? {
+/// Saves the writes of a standby or a kept copy, which may have changes that the account has since lost.
+async fn save_copy(cx: &Context, cell: &CellId, account: AccountId, copy_epoch: Epoch) -> anyhow::Result<()> {
+    let copy_client = cx.cells.paired_client(cell, account, None).await?;
+    if copy_client.call(&Call::IsProvisional).await? {
         return Ok(());
     }
 
     let view = cx.directory.view().await?;
     let record = read::account(&view, account)?;
-    let is_purged = read::tombstones::purged(&view, account)?.is_some();
+    let is_purged = read::tombstones::purged_account(&view, account)?.is_some();
     drop(view);
 
     if let Some(record) = record {
-        let home = cx.cells.link(&record.cell, account).await?.context("its cell is being written off")?;
+        let serving_client =
+            cx.cells.transfer_client(&record.cell, account).await?.context("its cell is being written off")?;
         let started_at = cx.env.clock.wall();
-        if let Some(suspicion) = lost_changes::suspect(cx, &copy, &home).await? {
-            let pass = rescue::Rescue {
-                deposed: &copy,
-                home: &home,
-                search: Some(Search::ALL),
-                failed_over: suspicion.lost_at,
+        if let Some(possible_loss) = lost_changes::find_possible_loss(cx, &copy_client, &serving_client).await? {
+            let rescue_pass = unsent_writes::UnsentWriteSearch {
+                deposed: &copy_client,
+                serving: &serving_client,
+                cursor: Some(SearchCursor::ALL),
+                failed_over_at: possible_loss.lost_at,
             };
-            deposed::rescue(cx, pass).await?;
+            deposed::save_unsent_writes(cx, rescue_pass).await?;
             lost_changes::dismiss(cx, account, cell, started_at).await?;
         }
-    } else if !is_purged || lost_changes::has_lost_locks(cx, &copy).await? {
-        // Only a fenced account can be copied out of the cell.
-        let epoch = Epoch(began.0 + 1);
-        copy.activate_outdated(began, epoch, Terms::default()).await?;
-        copy.order(Order::Fence { epoch }, Terms::default()).await?;
+    } else if !is_purged || lost_changes::has_lost_locks(cx, &copy_client).await? {
+        // Activate the copy and fence it immediately, because only a fenced account can be copied out of the cell.
+        let epoch = Epoch(copy_epoch.0 + 1);
+        copy_client.activate_outdated(copy_epoch, epoch, OrderParams::default()).await?;
+        copy_client.order(Order::Fence { epoch }, OrderParams::default()).await?;
     }
+
     Ok(())
 }
 
-async fn save(cx: &Context, cell: &CellId, account: AccountId) -> anyhow::Result<()> {
-    let old = cx.cells.paired_link(cell, account, None).await?;
+async fn save_account(cx: &Context, cell: &CellId, account: AccountId) -> anyhow::Result<()> {
+    let deposed_client = cx.cells.paired_client(cell, account, None).await?;
     let record = read::account(&cx.directory.view().await?, account)?;
-    let home = match record {
-        Some(record) => cx.cells.link(&record.cell, account).await?,
+    let serving_client = match record {
+        Some(record) => cx.cells.transfer_client(&record.cell, account).await?,
         None => None,
     };
-    depose(cx, &old, home.as_ref()).boxed().await??;
+    depose(cx, &deposed_client, serving_client.as_ref()).boxed().await??;
     Ok(())
 }

@@ -1,76 +1,99 @@
-//! The one way to serve a copy that may lack changes: a standby, a kept copy or a restored backup.
+//! Makes a cell serve a copy that may be missing changes: a standby, a copy kept after a move, or a restored backup.
+//! All such activations must use this module.
 
 use crate::{
     accounts::plan::restrictions::{Loss, record_loss},
     context::Context,
     directory::read,
 };
-use bulkhead_api::InSync;
-use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::Activation, restrictions::Subject};
-use bulkhead_moves::{
-    Link,
-    call::{Failure, Status, Terms},
+use bulkhead_api::SyncPoint;
+use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::Activation, restrictions::Restriction};
+use bulkhead_transfer::{
+    CellClient,
+    call::{Failure, OrderParams, Status},
 };
 
 #[derive(Clone, PartialEq, Eq)]
-pub enum Source {
-    /// A copy is recent, so its replication rules and webhooks continue unless they are known to be removed.
+pub enum ActivationSource {
+    /// A standby or kept copy. It is recent, so its replication rules and webhooks continue unless they are known to
+    /// have been removed.
     Copy {
-        in_sync: Option<InSync>,
+        sync_point: Option<SyncPoint>,
         /// The cell that has lost the account, unless the copy had stopped following it.
-        followed: Option<CellId>,
+        followed_cell: Option<CellId>,
     },
-    /// With the time of the backup.
+    /// A restored backup, with the time at which it was taken.
     Backup(Timestamp),
 }
 
-/// Serves the copy `began` at `epoch`. The cell applies the restrictions and pauses deletions in the same command.
+/// Makes the cell serve, at `epoch`, the copy that started at `copy_epoch`. The cell applies the restrictions and
+/// pauses deletions in the same command.
 pub async fn activate(
     cx: &Context,
-    link: &Link,
-    source: Source,
-    began: Epoch,
+    cell_client: &CellClient,
+    source: ActivationSource,
+    copy_epoch: Epoch,
     epoch: Epoch,
-    claims: ClaimId,
+    last_claim: ClaimId,
 ) -> Result<Status, Failure> {
-    let Link { account, cell, .. } = link;
-    let pauses_deliveries = matches!(source, Source::Backup(_));
-    let (since, feed) = match source {
-        Source::Copy { in_sync, followed } => {
-            (in_sync.map(|in_sync| in_sync.at).unwrap_or_default(), confirm_feed(cx, link, followed).await?)
-        }
-        Source::Backup(at) => (at, None),
+    let CellClient { account, cell, .. } = cell_client;
+    let pauses_deliveries = matches!(source, ActivationSource::Backup(_));
+    let (since, feed_cell) = match source {
+        ActivationSource::Copy { sync_point, followed_cell } => (
+            sync_point.map(|sync_point| sync_point.at).unwrap_or_default(),
+            confirm_feed(cx, cell_client, followed_cell).await?,
+        ),
+        ActivationSource::Backup(taken_at) => (taken_at, None),
     };
-    let loss = Loss { since, cell: feed, position: link.status().await?.read_to.unwrap_or(0) };
-    record_loss(&cx.directory, *account, loss, cx.env.clock.wall()).await.map_err(transient)?;
 
-    let restrictions = read::restrictions(&cx.directory.view().await.map_err(transient)?, Some(*account));
-    let activation =
-        Activation { began, epoch, claims, restrictions: restrictions.map_err(transient)?, pauses_deliveries };
-    if cx.cells.activate(cell, *account, &activation).await.map_err(transient)? {
-        return link.status().await;
+    let loss = Loss { since, cell: feed_cell, position: cell_client.status().await?.next_feed_entry.unwrap_or(0) };
+    record_loss(&cx.directory, *account, loss, cx.env.clock.wall()).await.map_err(transient_failure)?;
+
+    let restrictions = read::restrictions(&cx.directory.view().await.map_err(transient_failure)?, Some(*account));
+    let activation = Activation {
+        copy_epoch,
+        epoch,
+        last_claim,
+        restrictions: restrictions.map_err(transient_failure)?,
+        pauses_deliveries,
+    };
+
+    if cx.cells.activate(cell, *account, &activation).await.map_err(transient_failure)? {
+        return cell_client.status().await;
     }
 
-    // The directory enforces its own restrictions even in an older cell, but only after the activation.
-    let is_of_directory = |subject: &Subject| match subject {
-        Subject::DisabledKey(key) | Subject::DeletedKey(key) => key.account().is_none(),
+    // The cell's build is too old to apply restrictions during the activation. Continue only if the directory itself
+    // enforces all of them, which it does after the activation.
+    let is_enforced_by_directory = |restriction: &Restriction| match restriction {
+        Restriction::DisabledKey(key) | Restriction::DeletedKey(key) => key.account().is_none(),
         other => {
-            other.is_loss() || other.closes_account() || matches!(other, Subject::Region(_) | Subject::NewerBackup(_))
+            other.is_loss()
+                || other.closes_account()
+                || matches!(other, Restriction::Region(_) | Restriction::NewerBackup(_))
         }
     };
-    if !activation.restrictions.imposed().all(is_of_directory) {
-        return Err(transient(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));
+
+    if !activation.restrictions.imposed().all(is_enforced_by_directory) {
+        return Err(transient_failure(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));
     }
-    link.activate_outdated(began, epoch, Terms { claims, ..Terms::default() }).await
+    cell_client
+        .activate_outdated(copy_epoch, epoch, OrderParams { last_claim_id: last_claim, ..OrderParams::default() })
+        .await
 }
 
-/// A recovered directory can only guess which cell a copy has followed.
-async fn confirm_feed(cx: &Context, copy: &Link, recorded: Option<CellId>) -> Result<Option<CellId>, Failure> {
-    let reported = cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient)?;
-    let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(transient)?;
-    Ok(recorded.filter(|cell| !is_on_hold && reported.is_none_or(|source| source == *cell)))
+/// Returns the cell whose change feed the copy has followed, or `None` if that is uncertain. The record in a recovered
+/// directory may be wrong.
+async fn confirm_feed(
+    cx: &Context,
+    copy_client: &CellClient,
+    recorded_source: Option<CellId>,
+) -> Result<Option<CellId>, Failure> {
+    let reported_source =
+        cx.cells.source_of_copy(&copy_client.cell, copy_client.account).await.map_err(transient_failure)?;
+    let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(transient_failure)?;
+    Ok(recorded_source.filter(|cell| !is_on_hold && reported_source.is_none_or(|source| source == *cell)))
 }
 
-fn transient(error: impl ToString) -> Failure {
+fn transient_failure(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Finds the writes that a failover left behind.
+//! Finds the writes that remained in an account's previous cell (the deposed cell) after a failover.
 
 pub mod activation;
 pub(crate) mod names;
@@ -8,65 +8,88 @@ use crate::{
     context::Context,
     directory::{
         read,
-        record::{gone, moves::FailoverRecord},
+        record::{deleted_or_lost, moves::FailoverRecord},
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
-use bulkhead_moves::{
-    Link, Presence,
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
+    CellClient, Presence,
     call::Failure,
-    rescue::{Rescue, Search},
+    unsent_writes::{SearchCursor, UnsentWriteSearch},
 };
-use bulkhead_replica::{Reader, StoreError};
 
 /// The directory's information about the failover that removed an account from a cell.
 pub struct LastFailover {
     pub record: Option<FailoverRecord>,
-    /// Whether the account still has everything that the standby had. A later failover, restore or cell recovery may have lost more.
-    pub has_all_sent: bool,
+    /// Whether the account still has everything that the standby had. A later failover, restore or cell recovery may
+    /// have lost more.
+    pub has_all_sent_changes: bool,
 }
 
 impl LastFailover {
-    /// `epoch` is the last one that the cell has served.
+    /// Reads the failover from the directory. `epoch` is the last epoch at which the cell served the account.
     pub fn read(view: &dyn Reader, account: AccountId, cell: &CellId, epoch: Epoch) -> Result<Self, StoreError> {
-        // A directory that was recovered from an older snapshot may have the record of an earlier failover.
+        // Ignore the record of an earlier failover, which a directory that was recovered from an older snapshot may
+        // still have.
         let record = super::read::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
-        let last = read::moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
-        let created = read::account(view, account)?.map(|known| known.created);
+        let last_epoch = read::moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
+        let created_at = read::account(view, account)?.map(|account_record| account_record.created);
         let restrictions = read::restrictions(view, Some(account))?;
-        let is_continued = |record: &FailoverRecord| {
-            let has_later_loss =
-                lost_changes::losses(&restrictions).any(|(source, at)| at >= record.at && source != Some(cell));
-            last == Some(record.epoch) && created.is_some_and(|at| at <= record.at) && !has_later_loss
+
+        let has_no_later_loss = |record: &FailoverRecord| {
+            let has_later_loss = lost_changes::losses(&restrictions)
+                .any(|(source, at)| at >= record.failed_over_at && source != Some(cell));
+            last_epoch == Some(record.epoch)
+                && created_at.is_some_and(|at| at <= record.failed_over_at)
+                && !has_later_loss
         };
-        Ok(Self { has_all_sent: record.as_ref().is_some_and(is_continued), record })
+
+        Ok(Self { has_all_sent_changes: record.as_ref().is_some_and(has_no_later_loss), record })
     }
 
-    /// A pass over the versions that changed after the standby's position, or over all versions if that position is unknown or says too little.
-    pub fn rescue<'l>(&self, deposed: &'l Link, home: &'l Link) -> Rescue<'l> {
-        let failed_over = self.record.as_ref().map(|record| record.at);
+    /// Creates a pass over the versions that changed after the standby's position. The pass covers all versions if that
+    /// position is unknown, or if the account may since have lost earlier changes.
+    pub fn rescue_pass<'l>(
+        &self,
+        deposed_client: &'l CellClient,
+        serving_client: &'l CellClient,
+    ) -> UnsentWriteSearch<'l> {
+        let failed_over_at = self.record.as_ref().map(|record| record.failed_over_at);
         let position = self.record.as_ref().and_then(|record| record.position.clone());
-        let feed = position.filter(|_| self.has_all_sent).map(|position| Search::Feed(position.into()));
-        Rescue { deposed, home, search: Some(feed.unwrap_or(Search::ALL)), failed_over }
+        let feed = position.filter(|_| self.has_all_sent_changes).map(|position| SearchCursor::Feed(position.into()));
+        UnsentWriteSearch {
+            deposed: deposed_client,
+            serving: serving_client,
+            cursor: Some(feed.unwrap_or(SearchCursor::ALL)),
+            failed_over_at,
+        }
     }
 }
 
-/// A link to a returned cell that has a written-off or purged account. The account's own cell is preferred.
-pub async fn returned_home(cx: &Context, account: AccountId) -> Result<Option<Link>, Failure> {
+/// Returns a client for a written-off cell that has come back and has the data of a written-off or purged account. The
+/// cell that last served the account is preferred.
+pub async fn client_for_returned_cell(cx: &Context, account: AccountId) -> Result<Option<CellClient>, Failure> {
     let transient = |error: StoreError| Failure::Transient(error.to_string());
     let view = cx.directory.local_view();
-    let is_purged = read::tombstones::purged(&view, account).map_err(transient)?.is_some();
-    let own = read::written_off(&view, account).map_err(transient)?.map(|record| record.cell).filter(|_| !is_purged);
+    let is_purged = read::tombstones::purged_account(&view, account).map_err(transient)?.is_some();
+    let last_cell =
+        read::written_off_account(&view, account).map_err(transient)?.map(|record| record.cell).filter(|_| !is_purged);
     let mut cells = read::written_off_cells(&view).map_err(transient)?;
     drop(view);
 
-    cells.retain(|(_, known)| matches!(known.rescue, gone::Rescue::Running(_)));
-    cells.sort_by_key(|(cell, _)| Some(cell) != own.as_ref());
+    cells.retain(|(_, cell_record)| {
+        matches!(cell_record.write_recovery, deleted_or_lost::WriteRecoveryState::Running(_))
+    });
+
+    cells.sort_by_key(|(cell, _)| Some(cell) != last_cell.as_ref());
     for (cell, _) in cells {
-        let link = cx.cells.paired_link(&cell, account, None).await?;
-        if Some(&cell) == own.as_ref() || matches!(link.status().await?.presence, Presence::Fenced { .. }) {
-            return Ok(Some(link));
+        let cell_client = cx.cells.paired_client(&cell, account, None).await?;
+        if Some(&cell) == last_cell.as_ref() || matches!(cell_client.status().await?.presence, Presence::Fenced { .. })
+        {
+            return Ok(Some(cell_client));
         }
     }
+
     Ok(None)
 }

@@ -1,19 +1,20 @@
-//! The control plane's part of a backup: chooses the chain, pins its follower, and confirms the [writer](super::writer)'s result.
+//! The control plane's part of a backup. It chooses the chain (a full backup and its incremental backups), makes the
+//! cell retain the change feed for that chain, and confirms the result of the [writer](super::writer).
 
-use super::{Archive, BackupError, Chain, ChainHandle, Event, days};
+use super::{Archive, BackupError, Chain, ChainHandle, HistoryEvent, days};
 use crate::limits::workers::CLOCK_AHEAD_MAX;
 use bulkhead_api::{BackupPoint, BackupProgress};
 use bulkhead_model::Timestamp;
-use bulkhead_moves::{Link, backup, call::Call};
 use bulkhead_service::fail_point::FailPoint;
+use bulkhead_transfer::{CellClient, backup, call::Call};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// An account in its cell.
-pub struct Source {
-    pub link: Link,
-    /// The last backup is unusable, even if its chain could not be marked as damaged.
+/// The account to back up, and the client for its cell.
+pub struct BackupSource {
+    pub cell_client: CellClient,
+    /// Whether the last backup is unusable, even if its chain could not be marked as damaged.
     pub needs_full: bool,
     /// When this backup became due.
     pub due: Timestamp,
@@ -22,63 +23,80 @@ pub struct Source {
     pub progress: Arc<Mutex<BackupProgress>>,
 }
 
-/// Has a worker add a backup to a chain.
-pub type Write<'w> = &'w (dyn Fn(ChainHandle) -> BoxFuture<'w, Result<BackupPoint, BackupError>> + Sync);
+/// A callback that makes a worker append a backup to a chain.
+pub type WriteBackupFn<'w> = &'w (dyn Fn(ChainHandle) -> BoxFuture<'w, Result<BackupPoint, BackupError>> + Sync);
 
 /// Makes one backup, either by extending the account's newest chain or by starting a new one.
 ///
 /// # Errors
-/// When the cell, the worker or the target fails. All earlier backups stay as they are, and the next one continues from the last index.
-pub async fn back_up(archive: &Archive, source: &Source, write: Write<'_>) -> Result<BackupPoint, BackupError> {
-    let account = source.link.account;
+/// Fails if the cell, the worker or the target fails. Earlier backups are unchanged, and the next backup continues from
+/// the last index.
+pub async fn back_up(
+    archive: &Archive,
+    source: &BackupSource,
+    write: WriteBackupFn<'_>,
+) -> Result<BackupPoint, BackupError> {
+    let account = source.cell_client.account;
     let now = archive.env.clock.wall();
-    let newest = archive.chains(account).await?.pop();
+    let newest_chain = archive.chains(account).await?.pop();
     let history = archive.history(account).await?;
-    if let Some((name, began)) = newest.clone() {
-        // A full backup that a worker completed while the control plane was down is not made again.
-        let is_unrecorded = began >= source.due && Some(&name) > source.last_chain.as_ref();
-        let needs_full = source.needs_full || began.plus(days(archive.target.full_days)) <= now;
+    if let Some((name, started_at)) = newest_chain.clone() {
+        // A worker may have completed a full backup while the control plane was down. Detect this, so that the full
+        // backup is not repeated.
+        let is_unrecorded = started_at >= source.due && Some(&name) > source.last_chain.as_ref();
+        let needs_full = source.needs_full || started_at.plus(days(archive.target.full_days)) <= now;
         let chain = Chain::load(archive, account, name).await?;
-        let is_over = needs_full && !is_unrecorded && !chain.points().is_empty();
-        let last = chain.summaries.last();
-        let is_here =
-            last.is_some_and(|(last, _)| last.cell == source.link.cell && history.left(&chain, last).is_none());
-        if chain.damage.is_some() || is_here && !is_over && !history.is_purged(&chain) {
-            match add(archive, chain, write).await {
-                // The chain is damaged, or the cell's feed no longer has what the chain needs.
-                Err(why @ (BackupError::Damaged { .. } | BackupError::Refused(_))) => {
-                    tracing::warn!(%account, %why, "cannot create an incremental backup; creating a full backup instead");
+        let must_end_chain = needs_full && !is_unrecorded && !chain.backup_points().is_empty();
+        let last_summary = chain.summaries.last();
+        let is_same_cell = last_summary.is_some_and(|(summary, _)| {
+            summary.cell == source.cell_client.cell && history.left_cell_at(&chain, summary).is_none()
+        });
+
+        if chain.damage.is_some() || is_same_cell && !must_end_chain && !history.is_purged(&chain) {
+            match append_backup(archive, chain, write).await {
+                // Fall back to a full backup if the chain is damaged, or if the cell's change feed no longer has the
+                // changes that the chain needs.
+                Err(error @ (BackupError::Damaged { .. } | BackupError::Refused(_))) => {
+                    tracing::warn!(%account, why = %error, "cannot create an incremental backup; creating a full \
+                        backup instead");
                 }
-                ended => return ended,
+                result => return result,
             }
         }
     }
-    let total_bytes = Some(source.link.status().await?.bytes);
+
+    let total_bytes = Some(source.cell_client.status().await?.bytes);
     *source.progress.lock() = BackupProgress { copied_bytes: 0, total_bytes };
     // The name must sort after all chains and purges, even if the clock has gone back.
-    let after = newest.map(|(_, began)| began).max(history.purged());
-    let began = archive.env.clock.wall().0.max(after.map_or(0, |after| after.0.saturating_add(1)));
-    let name = format!("{began:013}-{:08x}", archive.env.rng.u64() >> 32);
-    // This precedes the pin, which fails after a purge, so the account is in the target by the time its purge is recorded.
-    archive.record(account, &[Event::Started]).await?;
-    source.link.call::<()>(&Call::Pin { follower: backup::follower(&name) }).await?;
-    FailPoint::BackupStep.pass();
-    add(archive, Chain::new(archive, account, name), write).await
+    let latest_time = newest_chain.map(|(_, started_at)| started_at).max(history.last_purge());
+    let started_at =
+        archive.env.clock.wall().0.max(latest_time.map_or(0, |latest_time| latest_time.0.saturating_add(1)));
+    let name = format!("{started_at:013}-{:08x}", archive.env.rng.u64() >> 32);
+
+    // Record the start before pinning the change feed, which fails after a purge. This ensures that the account exists
+    // in the target by the time its purge is recorded there.
+    archive.record_events(account, &[HistoryEvent::Started]).await?;
+    source.cell_client.call::<()>(&Call::Pin { feed_consumer: backup::feed_consumer_name(&name) }).await?;
+    FailPoint::BackupStep.hit();
+    append_backup(archive, Chain::new(archive, account, name), write).await
 }
 
-/// Succeeds only if the backup that the worker reports is new, is not dated in the future, and is in the target.
-async fn add(archive: &Archive, chain: Chain, write: Write<'_>) -> Result<BackupPoint, BackupError> {
+/// Has a worker append a backup to the chain, and verifies the result. Succeeds only if the backup that the worker
+/// reports is new, is not dated in the future, and is in the target.
+async fn append_backup(archive: &Archive, chain: Chain, write: WriteBackupFn<'_>) -> Result<BackupPoint, BackupError> {
     chain.check_usable()?;
     let handle = archive.handle(&chain);
     drop(chain);
+
     let point = write(handle.clone()).await?;
     if point.at > archive.env.clock.wall().plus(CLOCK_AHEAD_MAX) {
-        let why = "the backup is dated in the future; synchronize the clocks of the workers and the control plane";
-        return Err(BackupError::Unavailable(why.into()));
+        let reason = "the backup is dated in the future; synchronize the clocks of the workers and the control plane";
+        return Err(BackupError::Unavailable(reason.into()));
     }
-    let stored = Chain::load(archive, handle.account, handle.name).await?;
-    if point.index as usize >= handle.indexes && stored.points().contains(&point) {
+
+    let stored_chain = Chain::load(archive, handle.account, handle.name).await?;
+    if point.index as usize >= handle.index_count && stored_chain.backup_points().contains(&point) {
         return Ok(point);
     }
-    Err(archive.differs(&stored.index(point.index)))
+    Err(archive.mismatch_error(&stored_chain.index_path(point.index)))
 }

@@ -1,86 +1,94 @@
 //! A backup target in an S3 bucket. Uses conditional writes, and object lock if it is enabled.
 //!
-//! A file or setting is treated as absent only if the store explicitly says so. After any other error, its state is unknown.
+//! A file or setting is treated as absent only if the store explicitly says so. After any other error, its state is
+//! unknown.
 
 use super::{
     BackupError,
     credentials::Credentials,
-    location::{FORMS, Location},
+    location::{Location, URL_SYNTAX_ERROR},
 };
 use crate::limits::backups::{
-    LIST_REQUESTS_MAX, NAMES_MAX, READ_BYTES_MAX, STORE_RETRY_PAUSE, STORE_TIMEOUT, STORE_TRIES,
+    LIST_REQUESTS_MAX, LISTED_NAMES_MAX, READ_BYTES_MAX, STORE_ATTEMPTS, STORE_RETRY_PAUSE, STORE_TIMEOUT,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bulkhead_api::{BackupTarget, dates::time};
+use bulkhead_api::{BackupTarget, dates::format_time};
 use bulkhead_model::Timestamp;
 use bulkhead_s3_client::{
     Request, Signer,
-    responses::{Entry, Listing, S3Error, element, error, is_retryable, misdirection},
+    responses::{Entry, Listing, S3Error, is_retryable, parse_error, root_element_name, wrong_region_hint},
 };
-use bulkhead_service::{Env, client::OutsideClient, tls};
+use bulkhead_service::{Env, client::ExternalClient, tls};
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 use std::{ops::Range, path::Path};
 
-/// The file with which conditional writes are tested.
-const PROBE: &str = "write-probe";
+/// The file used to test conditional writes.
+const PROBE_FILE: &str = "write-probe";
 
 pub struct Bucket {
-    /// Scheme and host.
+    /// The scheme and host of the store's URL.
     origin: String,
-    /// `/BUCKET`, or empty if the host names the bucket.
+    /// `/BUCKET`, or empty if the bucket is part of the host name.
     bucket_path: String,
-    /// Empty, or ends with a slash.
+    /// The key prefix of all files. It is empty or ends with a slash.
     prefix: String,
     credentials: Credentials,
-    client: OutsideClient,
-    /// The mode of object lock, if the bucket has it.
-    lock: Option<&'static str>,
+    client: ExternalClient,
+    /// The object lock mode, if the bucket has object lock enabled.
+    lock_mode: Option<&'static str>,
     env: Env,
 }
 
 impl Bucket {
     pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
-        let to = &target.to;
-        let refused = BackupError::Refused;
-        let Location { origin, bucket_path, prefix } =
-            Location::parse(to).ok_or_else(|| refused(format!("{FORMS}; http:// is allowed only for localhost")))?;
+        let target_url = &target.to;
+        let rejection = BackupError::Refused;
+        let Location { origin, bucket_path, prefix } = Location::parse(target_url)
+            .ok_or_else(|| rejection(format!("{URL_SYNTAX_ERROR}; http:// is allowed only for localhost")))?;
         let file = target
             .credentials_file
             .as_ref()
-            .ok_or_else(|| refused("an S3 backup target requires --credentials-file".into()))?;
+            .ok_or_else(|| rejection("an S3 backup target requires --credentials-file".into()))?;
+
         let roots =
             || target.ca_file.as_ref().map_or_else(tls::with_system_roots, |file| tls::with_roots_in(Path::new(file)));
-        let roots = origin.starts_with("https:").then(roots).transpose().map_err(|error| refused(error.to_string()))?;
-        let mut opened = Self {
+        let roots =
+            origin.starts_with("https:").then(roots).transpose().map_err(|error| rejection(error.to_string()))?;
+        let mut bucket = Self {
             origin,
             bucket_path,
             prefix,
             credentials: Credentials::open(file, &target.signing_region, target.ca_file.as_deref(), env).await?,
-            client: OutsideClient::new(roots),
-            lock: None,
+            client: ExternalClient::new(roots),
+            lock_mode: None,
             env: env.clone(),
         };
-        let lock = opened.setting("object-lock", "ObjectLockConfiguration").await?;
-        if lock.is_some_and(|lock| lock.contains(">Enabled<")) {
-            opened.lock = Some(if target.compliance { "COMPLIANCE" } else { "GOVERNANCE" });
+
+        let lock_config = bucket.get_setting("object-lock", "ObjectLockConfiguration").await?;
+        if lock_config.is_some_and(|lock_config| lock_config.contains(">Enabled<")) {
+            bucket.lock_mode = Some(if target.compliance { "COMPLIANCE" } else { "GOVERNANCE" });
         } else if target.compliance {
-            return Err(refused(format!("--compliance requires object lock, which is not enabled on {to}")));
+            return Err(rejection(format!("--compliance requires object lock, which is not enabled on {target_url}")));
         }
-        Ok(opened)
+
+        Ok(bucket)
     }
 
-    /// The document of a bucket setting. `None` if the store says that the bucket has none, or does not implement the setting.
-    async fn setting(&self, name: &str, root: &str) -> Result<Option<String>, BackupError> {
+    /// Fetches the XML document of a bucket setting. Returns `None` if the store reports that the bucket has no such
+    /// setting, or does not implement it.
+    async fn get_setting(&self, name: &str, root: &str) -> Result<Option<String>, BackupError> {
         let (status, body) = self.send(Method::GET, None, &[(name, "")], &[], Bytes::new()).await?;
-        match (status, element(&body).as_deref(), error(&body).code.as_str()) {
-            (StatusCode::OK, Some(found), _) if found == root => Ok(Some(String::from_utf8_lossy(&body).into_owned())),
+        match (status, root_element_name(&body).as_deref(), parse_error(&body).code.as_str()) {
+            (StatusCode::OK, Some(root_element), _) if root_element == root => {
+                Ok(Some(String::from_utf8_lossy(&body).into_owned()))
+            }
             // A store that does not know the parameter may ignore it, and list the bucket.
             (StatusCode::OK, Some("ListBucketResult"), _)
             | (StatusCode::NOT_FOUND, _, "ObjectLockConfigurationNotFoundError")
             | (StatusCode::NOT_IMPLEMENTED, _, "NotImplemented") => Ok(None),
-            _ => Err(self.failed(&format!("GET ?{name}"), (status, body))),
+            _ => Err(self.request_error(&format!("GET ?{name}"), (status, body))),
         }
     }
 
@@ -98,21 +106,22 @@ impl Bucket {
         let request = query.iter().fold(request, |request, (name, value)| request.query(name, value));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(name, value));
 
-        let mut tries = 1;
+        let mut attempts = 1;
         loop {
             match self.attempt(request.clone()).await {
-                Ok(answer) if !is_retryable(answer.status(), answer.body()) || tries >= STORE_TRIES => {
-                    return match misdirection(&answer, &self.credentials.region) {
-                        Some(why) => Err(BackupError::Unavailable(format!("{} returned {why}", self.origin))),
-                        None => Ok((answer.status(), answer.into_body())),
+                Ok(response) if !is_retryable(response.status(), response.body()) || attempts >= STORE_ATTEMPTS => {
+                    return match wrong_region_hint(&response, &self.credentials.region) {
+                        Some(reason) => Err(BackupError::Unavailable(format!("{} returned {reason}", self.origin))),
+                        None => Ok((response.status(), response.into_body())),
                     };
                 }
-                Err(why) if tries >= STORE_TRIES => {
-                    return Err(BackupError::Unavailable(format!("{}: {why}", self.origin)));
+                Err(reason) if attempts >= STORE_ATTEMPTS => {
+                    return Err(BackupError::Unavailable(format!("{}: {reason}", self.origin)));
                 }
-                Ok(_) | Err(_) => tokio::time::sleep(STORE_RETRY_PAUSE * tries).await,
+                Ok(_) | Err(_) => tokio::time::sleep(STORE_RETRY_PAUSE * attempts).await,
             }
-            tries += 1;
+
+            attempts += 1;
         }
     }
 
@@ -124,25 +133,26 @@ impl Bucket {
         let origin = self.origin.clone();
         let now = self.env.clock.wall();
 
-        // Hashing a pack takes a while.
+        // Signing hashes the body, which is slow for a large pack file, so it runs on a blocking thread.
         let signed = self.env.tasks.blocking(move || request.sign(&signer, &origin, now)).await;
         let request = signed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.client.call(request, STORE_TIMEOUT, READ_BYTES_MAX).await.map_err(|error| error.to_string())
     }
 
-    fn failed(&self, what: &str, (status, body): (StatusCode, Bytes)) -> BackupError {
-        let S3Error { code, message, .. } = error(&body);
+    fn request_error(&self, operation: &str, (status, body): (StatusCode, Bytes)) -> BackupError {
+        let S3Error { code, message, .. } = parse_error(&body);
         BackupError::Unavailable(format!(
-            "{}{}: {what} failed with {} {code}: {message}",
+            "{}{}: {operation} failed with {} {code}: {message}",
             self.origin,
             self.bucket_path,
             status.as_u16()
         ))
     }
 
-    /// Succeeds too if the file exists with these bytes: a PUT may have been stored although its response was an error, or was lost.
-    pub async fn create(&self, name: &str, bytes: Bytes, until: Option<Timestamp>) -> Result<(), BackupError> {
-        if self.put_if_absent(name, bytes.clone(), until).await? || self.holds(name, &bytes).await? {
+    /// Creates a file. Also succeeds if the file already exists with the same contents, because a PUT may have been
+    /// stored even though its response was an error or was lost.
+    pub async fn create(&self, name: &str, bytes: Bytes, retain_until: Option<Timestamp>) -> Result<(), BackupError> {
+        if self.put_if_absent(name, bytes.clone(), retain_until).await? || self.has_contents(name, &bytes).await? {
             return Ok(());
         }
         Err(BackupError::Unavailable(format!(
@@ -151,20 +161,22 @@ impl Bucket {
         )))
     }
 
-    /// Fails unless the store refuses to overwrite a file. Otherwise two writers could replace each other's indexes.
+    /// Fails unless the store rejects overwriting a file. Otherwise two writers could replace each other's index files.
     pub async fn check_conditional_writes(&self) -> Result<(), BackupError> {
         for _ in 0..2 {
-            if !self.put_if_absent(PROBE, Bytes::from_static(b"Tests If-None-Match.\n"), None).await? {
+            if !self.put_if_absent(PROBE_FILE, Bytes::from_static(b"Tests If-None-Match.\n"), None).await? {
                 return Ok(());
             }
         }
+
         Err(BackupError::Refused(format!(
-            "{} ignores If-None-Match, so backups could overwrite each other; upgrade that store or choose another target",
+            "{} ignores If-None-Match, so backups could overwrite each other; upgrade that store or choose another \
+             target",
             self.origin
         )))
     }
 
-    async fn holds(&self, name: &str, bytes: &[u8]) -> Result<bool, BackupError> {
+    async fn has_contents(&self, name: &str, bytes: &[u8]) -> Result<bool, BackupError> {
         // The last range extends past the end, so that a longer file differs.
         for start in (0..=bytes.len()).step_by(READ_BYTES_MAX) {
             let end = start + READ_BYTES_MAX;
@@ -173,25 +185,32 @@ impl Bucket {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 
-    /// Returns false if the file exists.
-    async fn put_if_absent(&self, name: &str, bytes: Bytes, until: Option<Timestamp>) -> Result<bool, BackupError> {
-        let hashed = bytes.clone();
-        let checksum = self.env.tasks.blocking(move || BASE64.encode(Sha256::digest(hashed))).await;
+    /// Creates a file with a conditional PUT. Returns false if the file already exists.
+    async fn put_if_absent(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        retain_until: Option<Timestamp>,
+    ) -> Result<bool, BackupError> {
+        let body = bytes.clone();
+        let checksum = self.env.tasks.blocking(move || BASE64.encode(Sha256::digest(body))).await;
         let checksum = checksum.map_err(|error| BackupError::Unavailable(error.to_string()))?;
         let mut headers = vec![("if-none-match", "*".to_owned()), ("x-amz-checksum-sha256", checksum)];
-        if let Some((mode, until)) = self.lock.zip(until) {
+        if let Some((mode, retain_until)) = self.lock_mode.zip(retain_until) {
             headers.extend([
                 ("x-amz-object-lock-mode", mode.into()),
-                ("x-amz-object-lock-retain-until-date", time(until)),
+                ("x-amz-object-lock-retain-until-date", format_time(retain_until)),
             ]);
         }
+
         match self.send(Method::PUT, Some(name), &[], &headers, bytes).await? {
             (StatusCode::OK, _) => Ok(true),
             (StatusCode::PRECONDITION_FAILED, _) => Ok(false),
-            refusal => Err(self.failed(&format!("PUT {name}"), refusal)),
+            response => Err(self.request_error(&format!("PUT {name}"), response)),
         }
     }
 
@@ -203,20 +222,20 @@ impl Bucket {
             // HTTP allows a server to ignore the range.
             (StatusCode::OK, body) => {
                 let Range { start, end } = range.unwrap_or(0..u64::MAX);
-                let within = |offset| usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
-                Ok(Some(body.slice(within(start)..within(end))))
+                let clamp = |offset| usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
+                Ok(Some(body.slice(clamp(start)..clamp(end))))
             }
             (StatusCode::RANGE_NOT_SATISFIABLE, _) => Ok(Some(Bytes::new())),
-            (StatusCode::NOT_FOUND, body) if error(&body).code == "NoSuchKey" => Ok(None),
-            refusal => Err(self.failed(&format!("GET {name}"), refusal)),
+            (StatusCode::NOT_FOUND, body) if parse_error(&body).code == "NoSuchKey" => Ok(None),
+            response => Err(self.request_error(&format!("GET {name}"), response)),
         }
     }
 
-    async fn listing(&self, query: &[(&str, &str)]) -> Result<Listing, BackupError> {
+    async fn list_page(&self, query: &[(&str, &str)]) -> Result<Listing, BackupError> {
         match self.send(Method::GET, None, query, &[], Bytes::new()).await? {
             (StatusCode::OK, body) => Listing::parse(&body)
                 .ok_or_else(|| BackupError::Unavailable(format!("{} returned an invalid S3 listing", self.origin))),
-            refusal => Err(self.failed("a list request", refusal)),
+            response => Err(self.request_error("a list request", response)),
         }
     }
 
@@ -228,23 +247,25 @@ impl Bucket {
             let query = token.iter().map(|token| ("continuation-token", token.as_str()));
             let query: Vec<_> =
                 query.chain([("delimiter", "/"), ("list-type", "2"), ("prefix", prefix.as_str())]).collect();
-            let page = self.listing(&query).await?;
-            let found = page.files.into_iter().map(|entry| entry.key).chain(page.prefixes);
-            names.extend(found.filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned())));
-            token = page.next;
+            let page = self.list_page(&query).await?;
+            let entries = page.entries.into_iter().map(|entry| entry.key).chain(page.prefixes);
+            names.extend(entries.filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned())));
+            token = page.next_token;
             if page.is_truncated && token.is_none() {
                 break;
             }
-            if token.is_none() || names.len() > NAMES_MAX {
+            if token.is_none() || names.len() > LISTED_NAMES_MAX {
                 return Ok(names);
             }
         }
+
         Err(BackupError::Unavailable(format!("the listing of {} has too many pages", self.origin)))
     }
 
-    /// Deletes by version if the bucket has versioning: a delete marker would free nothing.
+    /// Deletes all files under a prefix. If the bucket has versioning, deletes by version, because a delete marker
+    /// would free no space.
     pub async fn remove_all(&self, prefix: &str) -> Result<(), BackupError> {
-        let versioning = self.setting("versioning", "VersioningConfiguration").await?;
+        let versioning = self.get_setting("versioning", "VersioningConfiguration").await?;
         let has_versions = versioning.is_some_and(|versioning| versioning.contains("<Status>"));
         let prefix = format!("{}{prefix}", self.prefix);
         let query = if has_versions {
@@ -252,20 +273,23 @@ impl Bucket {
         } else {
             [("list-type", "2"), ("prefix", prefix.as_str())]
         };
+
         for _ in 0..LIST_REQUESTS_MAX {
-            let page = self.listing(&query).await?;
-            if page.files.is_empty() && !page.is_truncated {
+            let page = self.list_page(&query).await?;
+            if page.entries.is_empty() && !page.is_truncated {
                 return Ok(());
             }
-            for Entry { key, version_id, .. } in page.files {
+
+            for Entry { key, version_id, .. } in page.entries {
                 let name = key.strip_prefix(&self.prefix).unwrap_or(&key);
                 let version = has_versions.then_some(("versionId", version_id.as_str()));
                 match self.send(Method::DELETE, Some(name), version.as_slice(), &[], Bytes::new()).await? {
                     (status, _) if status.is_success() => {}
-                    refusal => return Err(self.failed(&format!("DELETE {name}"), refusal)),
+                    response => return Err(self.request_error(&format!("DELETE {name}"), response)),
                 }
             }
         }
+
         Err(BackupError::Unavailable(format!("{} still has files under {prefix} after they were deleted", self.origin)))
     }
 }

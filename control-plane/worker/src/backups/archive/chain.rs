@@ -1,64 +1,72 @@
-//! A chain is a full backup of an account and its incremental backups. It is stored as numbered index files and the packs that they reference.
+//! Defines the file format of a backup chain, and reads chains from the backup target.
+//!
+//! A chain is a full backup of an account and its incremental backups. It is stored as numbered index files, which hold
+//! *pages* (batches of the account's exported records), and as pack files, which hold the object data. A backup chain's
+//! packs are unrelated to the deduplication packs in a cell.
 
 use super::{
     Archive, BackupError,
     cipher::{Cipher, OVERHEAD},
 };
-use crate::limits::backups::{GAPS_MAX, READ_BYTES_MAX, SUMMARIES_AT_ONCE};
+use crate::limits::backups::{CONCURRENT_SUMMARY_READS, MISSING_FILES_REPORTED_MAX, READ_BYTES_MAX};
 use bulkhead_api::BackupPoint;
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
-use bulkhead_moves::{
+use bulkhead_transfer::{
     backup::Catalogue,
-    call::{Blob, Proof},
+    call::{AccountDigests, Blob},
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The header of an index file. This format and the ones below are frozen.
+/// The header of an index file. This struct and the ones below are stored in backups, so their serialized form must not
+/// change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summary {
+pub struct IndexSummary {
     pub cell: CellId,
     pub epoch: Epoch,
     pub regions: Vec<String>,
     /// The export position after the last page, in hex.
     pub position: String,
     pub packs: Vec<Pack>,
-    /// The size of each page's record.
+    /// The encrypted size in bytes of each page in this index file.
     pub pages: Vec<u64>,
-    /// Large or shared blobs in these packs, with their offsets. Later pages reference them instead of storing them again.
+    /// The id and offset of each large or shared blob in these packs. Later pages reference these blobs instead of
+    /// storing them again.
     pub blobs: Vec<(u128, u64)>,
     /// Set if this index completes a backup.
-    pub point: Option<Point>,
+    pub point: Option<PointRecord>,
     /// The account's name. Earlier builds did not write it.
     #[serde(default)]
     pub name: Option<String>,
-    /// The blob, index and length of the chunks that were damaged in the cell. Earlier builds did not list them.
+    /// The blob id, chunk index and length of each chunk that was not backed up because it was damaged in the cell.
+    /// Earlier builds did not list them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<(u128, u32, u32)>,
 }
 
-impl Summary {
-    /// The next entry of the account's feed, which is the first field of the position.
-    pub fn read_to(&self) -> Option<u64> {
+impl IndexSummary {
+    /// Returns the number of the next entry to read from the account's change feed. It is the first field encoded in
+    /// `position`.
+    pub fn next_feed_entry(&self) -> Option<u64> {
         postcard::take_from_bytes(&hex::decode(&self.position).ok()?).ok()?.0
     }
 }
 
-/// An empty file in a chain's directory.
+/// An empty file in a chain's directory that records the chain's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Note {
-    /// A drill, a restore or a verification has failed. No backup is added to the chain.
+pub enum ChainMarker {
+    /// A restore, a restore drill or a verification of the chain has failed. No more backups are added to it.
     Damaged,
     /// All chunks of the chain were read back once, before older chains were removed.
     Verified,
-    /// The account was purged while this was its newest chain. Only earlier builds write this note.
+    /// The account was purged while this was its newest chain. Only earlier builds write this marker.
     Purged,
 }
 
-impl Note {
-    pub(super) fn file(self) -> &'static str {
+impl ChainMarker {
+    pub(super) fn file_name(self) -> &'static str {
         match self {
             Self::Damaged => "damaged",
             Self::Verified => "verified",
@@ -67,7 +75,8 @@ impl Note {
     }
 }
 
-/// The packs of a chain are one stream of records, and this is a part of it.
+/// A file of encrypted chunks. The packs of a chain form one continuous byte stream, and `offset` is this file's
+/// position in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pack {
     pub name: String,
@@ -76,32 +85,34 @@ pub struct Pack {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Point {
+pub struct PointRecord {
     pub at: Timestamp,
     pub objects: u64,
     pub bytes: u64,
-    pub proof: Proof,
+    #[serde(rename = "proof")]
+    pub digests: AccountDigests,
 }
 
-/// The header of a page record. It is followed by the inline bodies and the cell's page.
+/// The header of a stored page. It is followed by the bodies of inline objects, and then by the rows that the cell
+/// exported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PageHead {
+pub struct PageHeader {
     pub catalogue: Catalogue,
-    /// Each with the offset of its first chunk.
+    /// The blobs, each with the offset of its first chunk.
     pub blobs: Vec<(Blob, u64)>,
-    /// Origin and size.
+    /// For each inline body, the blob id under which it was encrypted, and its size.
     pub bodies: Vec<(u128, usize)>,
 }
 
 pub struct Page {
-    pub head: PageHead,
+    pub header: PageHeader,
     pub bodies: Vec<(u128, Bytes)>,
     pub rows: Bytes,
 }
 
 impl Page {
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = with_length(&serde_json::to_vec(&self.head).expect("plain data"));
+        let mut bytes = length_prefixed(&serde_json::to_vec(&self.header).expect("plain data"));
         self.bodies.iter().for_each(|(_, body)| bytes.extend_from_slice(body));
         bytes.extend_from_slice(&self.rows);
         bytes
@@ -109,36 +120,36 @@ impl Page {
 
     fn decode(mut bytes: Bytes) -> Option<Self> {
         let mut take = |len: usize| (len <= bytes.len()).then(|| bytes.split_to(len));
-        let len = length(&take(4)?)?;
-        let head: PageHead = serde_json::from_slice(&take(len)?).ok()?;
-        let bodies = head.bodies.iter().map(|(origin, len)| Some((*origin, take(*len)?))).collect::<Option<_>>()?;
-        Some(Self { head, bodies, rows: bytes })
+        let len = decode_length(&take(4)?)?;
+        let header: PageHeader = serde_json::from_slice(&take(len)?).ok()?;
+        let bodies = header.bodies.iter().map(|(blob_id, len)| Some((*blob_id, take(*len)?))).collect::<Option<_>>()?;
+        Some(Self { header, bodies, rows: bytes })
     }
 }
 
-/// Bytes with their length in front.
-pub fn with_length(bytes: &[u8]) -> Vec<u8> {
+/// Prefixes `bytes` with their length.
+pub fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
 }
 
-fn length(bytes: &[u8]) -> Option<usize> {
+fn decode_length(bytes: &[u8]) -> Option<usize> {
     Some(u32::from_be_bytes(bytes.try_into().ok()?) as usize).filter(|len| *len <= READ_BYTES_MAX)
 }
 
 /// Parses the start time from a chain's name.
-pub fn began(name: &str) -> Option<Timestamp> {
+pub fn parse_start_time(name: &str) -> Option<Timestamp> {
     name.split_once('-')?.0.parse().ok().map(Timestamp)
 }
 
 pub struct Chain {
     pub(super) account: AccountId,
     pub name: String,
-    /// `ACCOUNT/NAME`
+    /// The chain's directory in the target: `ACCOUNT/NAME`.
     pub(super) path: String,
     pub(super) cipher: Cipher,
     /// The summary of each index in order, with the offset of its first page.
-    pub summaries: Vec<(Summary, u64)>,
-    /// Why later indexes cannot be used.
+    pub summaries: Vec<(IndexSummary, u64)>,
+    /// The error from the first damaged index, if any. That index and all later ones are missing from `summaries`.
     pub damage: Option<BackupError>,
     /// The names in the chain's directory when it was loaded.
     files: Vec<String>,
@@ -147,108 +158,114 @@ pub struct Chain {
 impl Chain {
     pub(super) fn new(archive: &Archive, account: AccountId, name: String) -> Self {
         let path = format!("{account}/{name}");
-        let cipher = Cipher::new(&archive.key.files(&path));
+        let cipher = Cipher::new(&archive.keys.file_key(&path));
         Self { account, name, path, cipher, summaries: Vec::new(), damage: None, files: Vec::new() }
     }
 
-    /// Reads the summaries, which contain no objects.
+    /// Loads a chain by reading the summary of each index file. Does not read pages or packs.
     ///
     /// # Errors
-    /// When the target fails. Damage only ends the list of summaries.
+    /// Fails if the backup target cannot be read. A damaged index is not an error: it ends the list of summaries and is
+    /// recorded in `damage`.
     pub async fn load(archive: &Archive, account: AccountId, name: String) -> Result<Self, BackupError> {
         let mut chain = Self::new(archive, account, name);
         let names = archive.store.list(&format!("{}/", chain.path)).await?;
-        let last = names.iter().filter_map(|name| name.strip_suffix(".index")?.parse::<u32>().ok()).max();
-        let mut read = stream::iter(last.into_iter().flat_map(|last| 0..=last))
-            .map(|number| chain.summary(archive, number).boxed())
-            .buffered(SUMMARIES_AT_ONCE);
+        let last_index = names.iter().filter_map(|name| name.strip_suffix(".index")?.parse::<u32>().ok()).max();
+        let mut pending_summaries = stream::iter(last_index.into_iter().flat_map(|last_index| 0..=last_index))
+            .map(|number| chain.read_summary(archive, number).boxed())
+            .buffered(CONCURRENT_SUMMARY_READS);
         let mut summaries = Vec::new();
         let mut damage = None;
-        while let Some(summary) = read.next().await.filter(|_| damage.is_none()) {
+
+        while let Some(summary) = pending_summaries.next().await.filter(|_| damage.is_none()) {
             match summary {
                 Ok(summary) => summaries.push(summary),
-                Err(damaged @ BackupError::Damaged { .. }) => damage = Some(damaged),
+                Err(error @ BackupError::Damaged { .. }) => damage = Some(error),
                 Err(error) => return Err(error),
             }
         }
-        drop(read);
+
+        drop(pending_summaries);
         chain.summaries = summaries;
         chain.damage = damage;
         chain.files = names;
         Ok(chain)
     }
 
-    pub(super) fn has(&self, note: Note) -> bool {
-        self.files.iter().any(|name| name == note.file())
+    pub(super) fn has_marker(&self, marker: ChainMarker) -> bool {
+        self.files.iter().any(|name| name == marker.file_name())
     }
 
-    pub(super) fn index(&self, number: u32) -> String {
+    pub(super) fn index_path(&self, number: u32) -> String {
         format!("{}/{number:08}.index", self.path)
     }
 
-    pub(super) fn pack(&self, name: &str) -> String {
+    pub(super) fn pack_path(&self, name: &str) -> String {
         format!("{}/packs/{name}.pack", self.path)
     }
 
-    async fn summary(&self, archive: &Archive, number: u32) -> Result<(Summary, u64), BackupError> {
-        let file = self.index(number);
-        let len = length(&read(archive, &file, 0..4).await?).ok_or_else(|| damaged(&file))? as u64;
-        let plain = self.record(archive, &file, 4..4 + len, &format!("index {number}")).await?;
-        Ok((serde_json::from_slice(&plain).map_err(|_| damaged(&file))?, 4 + len))
+    async fn read_summary(&self, archive: &Archive, number: u32) -> Result<(IndexSummary, u64), BackupError> {
+        let file = self.index_path(number);
+        let len = decode_length(&read_range(archive, &file, 0..4).await?).ok_or_else(|| damaged_error(&file))? as u64;
+        let plaintext = self.read_record(archive, &file, 4..4 + len, &format!("index {number}")).await?;
+        Ok((serde_json::from_slice(&plaintext).map_err(|_| damaged_error(&file))?, 4 + len))
     }
 
-    async fn record(
+    async fn read_record(
         &self,
         archive: &Archive,
         file: &str,
         range: Range<u64>,
-        place: &str,
+        label: &str,
     ) -> Result<Bytes, BackupError> {
-        self.cipher.open(place, &read(archive, file, range).await?).ok_or_else(|| damaged(file))
+        self.cipher.open(label, &read_range(archive, file, range).await?).ok_or_else(|| damaged_error(file))
     }
 
-    pub fn points(&self) -> Vec<BackupPoint> {
+    pub fn backup_points(&self) -> Vec<BackupPoint> {
         let mut points = Vec::new();
-        let mut written = 0;
-        for (index, (summary, front)) in (0..).zip(&self.summaries) {
-            written +=
-                front + summary.pages.iter().copied().chain(summary.packs.iter().map(|pack| pack.len)).sum::<u64>();
-            if let Some(Point { at, objects, bytes, .. }) = summary.point {
+        let mut written_bytes = 0;
+        for (index, (summary, header_len)) in (0..).zip(&self.summaries) {
+            written_bytes += header_len
+                + summary.pages.iter().copied().chain(summary.packs.iter().map(|pack| pack.len)).sum::<u64>();
+            if let Some(PointRecord { at, objects, bytes, .. }) = summary.point {
                 let chain = self.name.clone();
                 let cell = summary.cell.clone();
-                let written = std::mem::take(&mut written);
-                points.push(BackupPoint { at, chain, index, cell, objects, bytes, written });
+                let written_bytes = std::mem::take(&mut written_bytes);
+                points.push(BackupPoint { at, chain, index, cell, objects, bytes, written_bytes });
             }
         }
+
         points
     }
 
-    /// All pages in their order: the number of the index, and the page's bytes in it.
-    pub(super) fn pages(&self) -> Vec<(u32, Range<u64>)> {
-        let mut pages = Vec::new();
-        for (number, (summary, front)) in (0..).zip(&self.summaries) {
-            let mut offset = *front;
+    /// Returns the location of every page, in order: the index number and the byte range in that index file.
+    pub(super) fn page_locations(&self) -> Vec<(u32, Range<u64>)> {
+        let mut locations = Vec::new();
+        for (number, (summary, header_len)) in (0..).zip(&self.summaries) {
+            let mut offset = *header_len;
             for len in &summary.pages {
-                pages.push((number, offset..offset + len));
+                locations.push((number, offset..offset + len));
                 offset += len;
             }
         }
-        pages
+
+        locations
     }
 
-    /// Reads page number `step` (starting at 1) from the given location.
-    pub(super) async fn page(
+    /// Reads the page with the number `page_number` (starting at 1) from the given location.
+    pub(super) async fn read_page(
         &self,
         archive: &Archive,
-        step: usize,
-        (number, range): (u32, Range<u64>),
+        page_number: usize,
+        (index_number, range): (u32, Range<u64>),
     ) -> Result<Page, BackupError> {
-        let file = self.index(number);
-        Page::decode(self.record(archive, &file, range, &format!("page {step}")).await?).ok_or_else(|| damaged(&file))
+        let file = self.index_path(index_number);
+        Page::decode(self.read_record(archive, &file, range, &format!("page {page_number}")).await?)
+            .ok_or_else(|| damaged_error(&file))
     }
 
-    /// The chunks in [`Summary::skipped`] of all indexes.
-    pub fn skipped(&self) -> Vec<(u128, u32, u32)> {
+    /// The chunks in [`IndexSummary::skipped`] of all indexes.
+    pub fn skipped_chunks(&self) -> Vec<(u128, u32, u32)> {
         self.summaries.iter().flat_map(|(summary, _)| summary.skipped.iter().copied()).collect()
     }
 
@@ -256,36 +273,41 @@ impl Chain {
         self.summaries.iter().flat_map(|(summary, _)| &summary.packs)
     }
 
-    /// The chunk of this index and length, of a blob that begins at `first`. `packs` are all of the chain. Empty if the backup skipped the chunk.
-    pub(super) async fn chunk(
+    /// Reads the chunk with the given index and length from a blob that starts at `first_offset`. `packs` must list all
+    /// packs of the chain. Returns empty bytes if the backup skipped the chunk.
+    pub(super) async fn read_chunk(
         &self,
         archive: &Archive,
         packs: &[&Pack],
-        (blob, first): (Blob, u64),
+        (blob, first_offset): (Blob, u64),
         (index, len): (u32, u32),
     ) -> Result<Bytes, BackupError> {
-        let offset = first + u64::from(index) * (u64::from(blob.chunk_bytes) + OVERHEAD);
+        let offset = first_offset + u64::from(index) * (u64::from(blob.chunk_bytes) + OVERHEAD);
         let pack = packs
             .get(packs.partition_point(|pack| pack.offset + pack.len <= offset))
-            .ok_or_else(|| damaged(&self.path))?;
+            .ok_or_else(|| damaged_error(&self.path))?;
         let start = offset.saturating_sub(pack.offset);
-        let file = self.pack(&pack.name);
-        let sealed = read(archive, &file, start..start + u64::from(len) + OVERHEAD).await?;
-        let skipped = || self.cipher.open(&super::damage::skipped_place(offset), &sealed).map(|_| Bytes::new());
-        self.cipher.open(&format!("chunk {offset}"), &sealed).or_else(skipped).ok_or_else(|| damaged(&file))
+        let file = self.pack_path(&pack.name);
+        let ciphertext = read_range(archive, &file, start..start + u64::from(len) + OVERHEAD).await?;
+        let open_skipped =
+            || self.cipher.open(&super::damage::skipped_chunk_label(offset), &ciphertext).map(|_| Bytes::new());
+        self.cipher
+            .open(&format!("chunk {offset}"), &ciphertext)
+            .or_else(open_skipped)
+            .ok_or_else(|| damaged_error(&file))
     }
 }
 
-pub(super) fn damaged(file: &str) -> BackupError {
-    BackupError::Damaged { file: file.to_owned(), why: "damaged".into() }
+pub(super) fn damaged_error(file: &str) -> BackupError {
+    BackupError::Damaged { file: file.to_owned(), reason: "damaged".into() }
 }
 
-pub(super) async fn read(archive: &Archive, file: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
-    let bytes = archive.store.read(file, Some(range.clone())).await?;
-    let mut gaps = archive.gaps.lock();
+pub(super) async fn read_range(archive: &Archive, file: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
+    let bytes = archive.store.read_range(file, Some(range.clone())).await?;
+    let mut gaps = archive.missing_data.lock();
     let end = range.start + bytes.as_ref().map_or(0, Bytes::len) as u64;
-    if end < range.end && gaps.len() < GAPS_MAX {
+    if end < range.end && gaps.len() < MISSING_FILES_REPORTED_MAX {
         gaps.insert(file.to_owned(), end);
     }
-    bytes.ok_or_else(|| BackupError::Damaged { file: file.to_owned(), why: "missing".into() })
+    bytes.ok_or_else(|| BackupError::Damaged { file: file.to_owned(), reason: "missing".into() })
 }

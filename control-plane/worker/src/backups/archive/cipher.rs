@@ -1,14 +1,15 @@
-//! Derives backup keys and encrypts backup records with AES-256-GCM. Pure.
+//! Derives backup keys and encrypts backup records with AES-256-GCM. Each *chain* (a full backup and its incremental
+//! backups) has its own keys. Performs no I/O.
 
-use bulkhead_moves::backup::BackupKey;
 use bulkhead_service::env::Rng;
+use bulkhead_transfer::backup::BackupKey;
 use bytes::Bytes;
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hkdf::{HKDF_SHA256, Prk},
 };
 
-/// What encryption adds to a record: the nonce in front, and the tag behind.
+/// The bytes that encryption adds to a record: a leading nonce and a trailing tag.
 pub const OVERHEAD: u64 = 12 + 16;
 
 /// The key from the operator's key file. The keys of each chain are derived from it.
@@ -24,18 +25,21 @@ impl MasterKey {
     fn derive(&self, purpose: &str, input: &str) -> [u8; 32] {
         let info = [purpose.as_bytes(), &[0], input.as_bytes()];
         let mut bytes = [0; 32];
-        self.0.expand(&info, HKDF_SHA256).and_then(|derived| derived.fill(&mut bytes)).expect("the length of one hash");
+        self.0
+            .expand(&info, HKDF_SHA256)
+            .and_then(|derived| derived.fill(&mut bytes))
+            .expect("HKDF can produce 32 bytes");
         bytes
     }
 }
 
-/// The keys that a process has of a target.
+/// The keys of a backup target that are available to this process.
 pub enum Keys {
     Master(MasterKey),
-    /// On a worker.
+    /// The key of a single chain. Workers get only this key.
     OneChain {
         fingerprint: String,
-        files: [u8; 32],
+        file_key: [u8; 32],
     },
 }
 
@@ -49,15 +53,15 @@ impl Keys {
     }
 
     /// The key for the files of the chain at this path.
-    pub fn files(&self, path: &str) -> [u8; 32] {
+    pub fn file_key(&self, path: &str) -> [u8; 32] {
         match self {
             Self::Master(key) => key.derive("files", path),
-            Self::OneChain { files, .. } => *files,
+            Self::OneChain { file_key, .. } => *file_key,
         }
     }
 
-    /// The key for the secrets in that chain's pages.
-    pub fn secrets(&self, path: &str) -> Option<BackupKey> {
+    /// The key for the secrets that are stored in the chain at this path.
+    pub fn secrets_key(&self, path: &str) -> Option<BackupKey> {
         match self {
             Self::Master(key) => Some(BackupKey(key.derive("secrets", path))),
             Self::OneChain { .. } => None,
@@ -65,7 +69,7 @@ impl Keys {
     }
 }
 
-/// Encrypts records. Each record's `place` is authenticated, so records cannot be swapped.
+/// Encrypts records. Each record's `label` is authenticated, so records cannot be swapped.
 pub struct Cipher(LessSafeKey);
 
 impl Cipher {
@@ -74,21 +78,26 @@ impl Cipher {
     }
 
     /// Appends a record to `file`.
-    pub fn seal(&self, rng: &Rng, place: &str, plain: &[u8], file: &mut Vec<u8>) {
+    pub fn seal(&self, rng: &Rng, label: &str, plaintext: &[u8], file: &mut Vec<u8>) {
         let mut nonce = [0; NONCE_LEN];
         rng.fill(&mut nonce);
         file.extend_from_slice(&nonce);
-        let at = file.len();
-        file.extend_from_slice(plain);
-        let tag =
-            self.0.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(place), &mut file[at..]);
-        file.extend_from_slice(tag.expect("far below 64 GiB").as_ref());
+
+        let start = file.len();
+        file.extend_from_slice(plaintext);
+        let tag = self.0.seal_in_place_separate_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from(label),
+            &mut file[start..],
+        );
+
+        file.extend_from_slice(tag.expect("a record is far below the AES-GCM limit of 64 GiB").as_ref());
     }
 
-    pub fn open(&self, place: &str, sealed: &[u8]) -> Option<Bytes> {
+    pub fn open(&self, label: &str, sealed: &[u8]) -> Option<Bytes> {
         let (nonce, rest) = sealed.split_first_chunk()?;
         let mut bytes = rest.to_vec();
-        let len = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(place), &mut bytes).ok()?.len();
+        let len = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(label), &mut bytes).ok()?.len();
         bytes.truncate(len);
         Some(bytes.into())
     }

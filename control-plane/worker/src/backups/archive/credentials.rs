@@ -1,10 +1,12 @@
-//! Provides the credentials of an S3 backup target: a key from the credentials file, or a session of the role that the file names.
+//! Provides the credentials of an S3 backup target: either a key from the credentials file, or a session of the role
+//! that the file specifies.
 //!
-//! There is no chain of defaults. Only the source in the file is asked, so the machine's role is never used by accident.
+//! There is no default credential chain. Only the source specified in the file is queried, so the machine's role is
+//! never used by accident.
 
 use super::{BackupError, store::read_text};
 use crate::limits::backups::{CREDENTIALS_BYTES_MAX, CREDENTIALS_RENEWAL_MARGIN, CREDENTIALS_TIMEOUT};
-use bulkhead_service::{Env, client::OutsideClient, tls};
+use bulkhead_service::{Env, client::ExternalClient, tls};
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::{Request, Response};
@@ -44,7 +46,8 @@ enum Source {
 }
 
 impl Profile {
-    /// Discards the TOML parser's errors, because they quote the file.
+    /// Parses a credentials file, either as TOML or as one value per line. The TOML parser's errors are discarded,
+    /// because they could quote a secret from the file.
     fn parse(text: &str) -> Option<Self> {
         toml::from_str(text).ok().or_else(|| Self::from_lines(text)).filter(|profile: &Self| {
             let key = [&profile.access_key_id, &profile.secret_access_key];
@@ -62,6 +65,7 @@ impl Profile {
             [id, secret, token] if text.trim().lines().count() == 3 => (id, secret, Some(token.to_owned())),
             _ => return None,
         };
+
         // Invalid TOML or an AWS profile must not be sent to the store as if it were a key.
         let is_key = !id.trim_end_matches('=').contains(['=', '[']);
         is_key.then(|| Self {
@@ -73,19 +77,19 @@ impl Profile {
     }
 
     async fn fetch(&self, cx: &Context, region: &str) -> Result<Credential, Error> {
-        let required = |found: Option<Credential>, why| found.ok_or_else(|| Error::config_invalid(why));
-        let first = match self.source {
+        let require = |credential: Option<Credential>, reason| credential.ok_or_else(|| Error::config_invalid(reason));
+        let base_credential = match self.source {
             None => Credential {
                 access_key_id: self.access_key_id.clone(),
                 secret_access_key: self.secret_access_key.clone(),
                 session_token: self.session_token.clone(),
                 expires_in: None,
             },
-            Some(Source::Instance) => required(
+            Some(Source::Instance) => require(
                 IMDSv2CredentialProvider::new().provide_credential(cx).await?,
                 "AWS_EC2_METADATA_DISABLED is set",
             )?,
-            Some(Source::Container) => required(
+            Some(Source::Container) => require(
                 ECSCredentialProvider::new().provide_credential(cx).await?,
                 "the control plane needs AWS_CONTAINER_CREDENTIALS_FULL_URI or AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
             )?,
@@ -94,26 +98,29 @@ impl Profile {
                     .with_role_session_name(SESSION_NAME.into())
                     .with_region(region.into())
                     .with_regional_sts_endpoint();
-                required(
+                require(
                     provider.provide_credential(cx).await?,
                     "the control plane needs AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE",
                 )?
             }
         };
-        let Some(role) = &self.role_arn else { return Ok(first) };
-        let mut key = StaticCredentialProvider::new(&first.access_key_id, &first.secret_access_key);
-        if let Some(token) = &first.session_token {
+
+        let Some(role) = &self.role_arn else { return Ok(base_credential) };
+        let mut key = StaticCredentialProvider::new(&base_credential.access_key_id, &base_credential.secret_access_key);
+        if let Some(token) = &base_credential.session_token {
             key = key.with_session_token(token);
         }
+
         let signer = Signer::new(cx.clone(), key, RequestSigner::new("sts", region));
         let mut provider = AssumeRoleCredentialProvider::new(role.clone(), signer)
             .with_role_session_name(SESSION_NAME.into())
             .with_region(region.into())
             .with_regional_sts_endpoint();
+
         if let Some(id) = &self.external_id {
             provider = provider.with_external_id(id.clone());
         }
-        required(provider.provide_credential(cx).await?, "STS returned no credentials")
+        require(provider.provide_credential(cx).await?, "STS returned no credentials")
     }
 }
 
@@ -136,49 +143,55 @@ impl Credentials {
             .with_http_send(adapter.clone())
             .with_file_read(adapter.clone())
             .with_crypto(adapter);
-        let opened =
+
+        let credentials =
             Self { file: file.into(), region: region.into(), context, cached: Mutex::default(), env: env.clone() };
-        opened.profile().await?;
-        Ok(opened)
+        credentials.profile().await?;
+        Ok(credentials)
     }
 
     async fn profile(&self) -> Result<Profile, BackupError> {
         Profile::parse(&read_text(&self.file, &self.env).await?).ok_or_else(|| {
             BackupError::Refused(format!(
-                "{} must contain the access key id on the first line and the secret key on the second, with any session token on the third; \
-                 for a role, write TOML with either source = \"instance\", \"container\" or \"web-identity\", or access_key_id and secret_access_key, \
-                 and optionally role_arn and external_id",
+                "{} must contain the access key id on the first line and the secret key on the second, with any \
+                 session token on the third; for a role, write TOML with either source = \"instance\", \"container\" \
+                 or \"web-identity\", or access_key_id and secret_access_key, and optionally role_arn and external_id",
                 self.file
             ))
         })
     }
 
-    /// Reads the file for every request, because a backup can outlast the temporary key that it began with.
+    /// Returns the current credentials. Rereads the file for every request, because a backup can outlast the temporary
+    /// key that it started with.
     pub async fn current(&self) -> Result<Credential, String> {
         let profile = self.profile().await.map_err(|error| error.to_string())?;
         let mut cached = self.cached.lock().await;
-        let valid_for = |margin: Duration| {
-            let (_, key) = cached.as_ref().filter(|(known, _)| *known == profile)?;
-            let until = i128::from(self.env.clock.wall().seconds() + margin.as_secs());
-            key.expires_in.is_none_or(|end| i128::from(end.as_second()) > until).then(|| key.clone())
+        let cached_if_valid_for = |margin: Duration| {
+            let (_, key) = cached.as_ref().filter(|(cached_profile, _)| *cached_profile == profile)?;
+            let required_until_secs = i128::from(self.env.clock.wall().seconds() + margin.as_secs());
+            key.expires_in
+                .is_none_or(|expires_at| i128::from(expires_at.as_second()) > required_until_secs)
+                .then(|| key.clone())
         };
-        if let Some(key) = valid_for(CREDENTIALS_RENEWAL_MARGIN) {
+
+        if let Some(key) = cached_if_valid_for(CREDENTIALS_RENEWAL_MARGIN) {
             return Ok(key);
         }
+
         match Box::pin(profile.fetch(&self.context, &self.region)).await {
             Ok(key) => Ok(cached.insert((profile, key)).1.clone()),
             Err(error) => {
-                let why =
+                let reason =
                     format!("cannot get credentials for the role in {}: {:#}", self.file, anyhow::Error::new(error));
-                let Some(key) = valid_for(Duration::ZERO) else { return Err(why) };
-                tracing::warn!(why, "the backup target's current credentials are used until they expire");
+                let Some(key) = cached_if_valid_for(Duration::ZERO) else { return Err(reason) };
+                tracing::warn!(why = reason, "the backup target's current credentials are used until they expire");
                 Ok(key)
             }
         }
     }
 }
 
-/// Gives the library this program's connections, files and hashes.
+/// Adapts this program's HTTP client, file access and hash functions to the signing library.
 #[derive(Debug, Clone)]
 struct Adapter {
     ca_file: Option<PathBuf>,
@@ -193,7 +206,8 @@ impl HttpSend for Adapter {
         let roots = move || ca_file.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
         let roots = self.env.tasks.blocking(move || is_https.then(roots).transpose()).await;
         let roots = roots.map_err(|error| Error::unexpected(error.to_string()))?;
-        let client = OutsideClient::new(roots.map_err(|error| Error::unexpected(error.to_string()))?);
+        let client = ExternalClient::new(roots.map_err(|error| Error::unexpected(error.to_string()))?);
+
         client.call(request, CREDENTIALS_TIMEOUT, CREDENTIALS_BYTES_MAX).await.map_err(|error| {
             // Logged here, because the library drops the cause when AssumeRole fails.
             tracing::warn!(host, %error, "a request for the backup target's credentials failed");

@@ -1,54 +1,67 @@
-//! Gives a transfer worker access to one chain, and checks that the worker sees the same files as the control plane.
+//! Gives a transfer worker access to one chain (a full backup and its incremental backups), and checks that the worker
+//! sees the same files as the control plane.
 
 use super::{Archive, BackupError, Chain, cipher::Keys, store::Store};
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{AccountId, FleetId};
-use bulkhead_moves::{backup::BackupKey, ticket::SealedKey};
 use bulkhead_service::Env;
+use bulkhead_transfer::{backup::BackupKey, ticket::SealedKey};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Opens the files of one chain, but neither other chains nor the secrets in its pages.
+/// Grants access to the files of one chain, but not to other chains or to the secrets in its pages.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ChainHandle {
     target: BackupTarget,
     fingerprint: String,
-    writer: Option<FleetId>,
+    #[serde(rename = "writer")]
+    writing_fleet: Option<FleetId>,
     file_key: [u8; 32],
     pub account: AccountId,
     pub name: String,
-    /// The number of indexes that the control plane has read.
-    pub indexes: usize,
+    /// The number of the chain's index files that the control plane has read.
+    #[serde(rename = "indexes")]
+    pub index_count: usize,
 }
 
-/// The key with which a cell protects the secrets in the pages of a chain.
+/// The key with which a cell encrypts the secrets in the metadata pages that it exports to a chain.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum SecretsKey {
     Sealed(SealedKey),
-    /// For a cell that is too old for sealed keys. Must not leave the control plane.
+    /// An unencrypted key, for a cell whose build does not support sealed (encrypted) keys. Must not be sent to a
+    /// remote worker.
     Plain(BackupKey),
 }
 
-/// Files that were missing or too short, each with the offset of a byte that it lacked.
-pub type Gaps = BTreeMap<String, u64>;
+/// Files that were missing or too short, each with the offset of a missing byte.
+pub type MissingData = BTreeMap<String, u64>;
 
 impl ChainHandle {
-    /// Opens the target on this machine, and loads as much of the chain as the control plane has.
+    /// Opens the target on this machine, and loads the same indexes of the chain that the control plane has read.
     ///
     /// # Errors
-    /// When this machine cannot use the target, or finds something else there.
+    /// Fails if this machine cannot use the target, or sees different contents there.
     pub async fn open(&self, env: &Env) -> Result<(Archive, Chain), BackupError> {
         let store = Store::open(&self.target, env).await?;
         let target = self.target.clone();
-        let key = Keys::OneChain { fingerprint: self.fingerprint.clone(), files: self.file_key };
-        let archive = Archive { store, key, env: env.clone(), target, writer: self.writer, gaps: Mutex::default() };
-        archive.check_mark().await?;
+        let key = Keys::OneChain { fingerprint: self.fingerprint.clone(), file_key: self.file_key };
+        let archive = Archive {
+            store,
+            keys: key,
+            env: env.clone(),
+            target,
+            writing_fleet: self.writing_fleet,
+            missing_data: Mutex::default(),
+        };
+
+        archive.check_marker_file().await?;
         let mut chain = Chain::load(&archive, self.account, self.name.clone()).await?;
-        if chain.summaries.len() < self.indexes {
-            return Err(archive.differs(&chain.path));
+        if chain.summaries.len() < self.index_count {
+            return Err(archive.mismatch_error(&chain.path));
         }
-        chain.summaries.truncate(self.indexes);
+
+        chain.summaries.truncate(self.index_count);
         Ok((archive, chain))
     }
 }
@@ -57,47 +70,52 @@ impl Archive {
     pub fn handle(&self, chain: &Chain) -> ChainHandle {
         ChainHandle {
             target: self.target.clone(),
-            fingerprint: self.key.fingerprint(),
-            writer: self.writer,
-            file_key: self.key.files(&chain.path),
+            fingerprint: self.keys.fingerprint(),
+            writing_fleet: self.writing_fleet,
+            file_key: self.keys.file_key(&chain.path),
             account: chain.account,
             name: chain.name.clone(),
-            indexes: chain.summaries.len(),
+            index_count: chain.summaries.len(),
         }
     }
 
+    /// Returns the key for the secrets in a chain's pages.
+    ///
     /// # Errors
-    /// When the archive was opened without the master key.
-    pub fn secrets(&self, ChainHandle { account, name, .. }: &ChainHandle) -> Result<BackupKey, BackupError> {
-        let key = self.key.secrets(&format!("{account}/{name}"));
+    /// Fails if the archive was opened without the master key.
+    pub fn secrets_key(&self, ChainHandle { account, name, .. }: &ChainHandle) -> Result<BackupKey, BackupError> {
+        let key = self.keys.secrets_key(&format!("{account}/{name}"));
         key.ok_or_else(|| BackupError::Unavailable("only the control plane has the backup key".into()))
     }
 
-    /// The gaps that reads through this archive have found.
-    pub fn gaps(&self) -> Gaps {
-        self.gaps.lock().clone()
+    /// Returns the files that reads through this archive have found to be missing or too short.
+    pub fn missing_data(&self) -> MissingData {
+        self.missing_data.lock().clone()
     }
 
-    /// Checks a worker's gaps before its report of damage is believed. A volume that was unmounted on the worker looks like missing files.
+    /// Checks that the files that a worker reported as missing or too short are also missing or too short on this
+    /// machine. Otherwise, a volume that is not mounted on the worker would be mistaken for damage.
     ///
     /// # Errors
-    /// Unless the target has the same gaps on this machine.
-    pub async fn confirm(&self, gaps: &Gaps) -> Result<(), BackupError> {
-        for (file, &offset) in gaps {
+    /// Fails if this machine can read a byte that the worker could not, or if the target is not mounted here.
+    pub async fn confirm_missing_data(&self, missing_data: &MissingData) -> Result<(), BackupError> {
+        for (file, &offset) in missing_data {
             if file.starts_with('/') || file.contains("..") {
                 return Err(BackupError::Unavailable(format!("the worker reported an invalid file name {file:?}")));
             }
-            let byte = self.store.read(file, Some(offset..offset.saturating_add(1))).await?;
+            let byte = self.store.read_range(file, Some(offset..offset.saturating_add(1))).await?;
             if byte.is_some_and(|byte| !byte.is_empty()) {
-                return Err(self.differs(file));
+                return Err(self.mismatch_error(file));
             }
         }
-        if gaps.is_empty() { Ok(()) } else { self.check_mark().await }
+
+        if missing_data.is_empty() { Ok(()) } else { self.check_marker_file().await }
     }
 
-    pub(super) fn differs(&self, path: &str) -> BackupError {
+    pub(super) fn mismatch_error(&self, path: &str) -> BackupError {
         BackupError::Unavailable(format!(
-            "the worker and the control plane see different contents of {path}; check that {} is the same storage on both machines",
+            "the worker and the control plane see different contents of {path}; check that {} is the same storage on \
+             both machines",
             self.target.to
         ))
     }

@@ -1,31 +1,35 @@
-//! Records what has happened to an account, in the names of empty files beside its chains.
+//! Records an account's purges and failovers in the backup target, encoded in the names of empty files next to its
+//! backup chains (full backups with their incremental backups).
 //!
-//! A worker that has lost contact with the control plane can finish a backup after a purge or a failover. An event therefore covers all chains that
-//! began before it, including those that have no file yet. The control plane never extends such a chain.
+//! A worker that has lost contact with the control plane can finish a backup after a purge or a failover. An event
+//! therefore applies to all chains that started before it, including those that have no file yet. The control plane
+//! never extends such a chain.
 
-use super::{Archive, BackupError, Chain, Note, Summary, chain, days};
+use super::{Archive, BackupError, Chain, ChainMarker, IndexSummary, chain, days};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bytes::Bytes;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
-    /// A chain is about to be assigned to a worker. This makes the account visible in the target before the worker's first file does.
+pub enum HistoryEvent {
+    /// A chain is about to be assigned to a worker. Recording this creates the account's directory in the target before
+    /// the worker writes its first file.
     Started,
     Purged(Timestamp),
-    /// The account left a cell that may still be running, in a failover or a write-off. The cell served no later epoch than `epoch`.
-    Left {
+    /// The account was taken from a cell that may still be running, by a failover or a write-off. `epoch` is the
+    /// highest epoch at which that cell served the account.
+    LeftCell {
         cell: CellId,
         epoch: Epoch,
         at: Timestamp,
     },
 }
 
-impl Event {
-    fn file(&self) -> String {
+impl HistoryEvent {
+    fn file_name(&self) -> String {
         match self {
             Self::Started => "started".into(),
             Self::Purged(at) => format!("purged.{}", at.0),
-            Self::Left { cell, epoch, at } => format!("left.{cell}.{}.{}", epoch.0, at.0),
+            Self::LeftCell { cell, epoch, at } => format!("left.{cell}.{}.{}", epoch.0, at.0),
         }
     }
 
@@ -33,7 +37,7 @@ impl Event {
         Some(match file.split('.').collect::<Vec<_>>()[..] {
             ["started"] => Self::Started,
             ["purged", at] => Self::Purged(Timestamp(at.parse().ok()?)),
-            ["left", cell, epoch, at] => Self::Left {
+            ["left", cell, epoch, at] => Self::LeftCell {
                 cell: cell.parse().ok()?,
                 epoch: Epoch(epoch.parse().ok()?),
                 at: Timestamp(at.parse().ok()?),
@@ -43,23 +47,25 @@ impl Event {
     }
 }
 
-pub(super) struct History(pub Vec<Event>);
+pub(super) struct History(pub Vec<HistoryEvent>);
 
 impl History {
     /// The time of the last purge.
-    pub fn purged(&self) -> Option<Timestamp> {
-        self.0.iter().filter_map(|event| if let Event::Purged(at) = event { Some(*at) } else { None }).max()
+    pub fn last_purge(&self) -> Option<Timestamp> {
+        self.0.iter().filter_map(|event| if let HistoryEvent::Purged(at) = event { Some(*at) } else { None }).max()
     }
 
     pub fn is_purged(&self, chain: &Chain) -> bool {
-        chain.has(Note::Purged) || self.purged() >= chain::began(&chain.name)
+        chain.has_marker(ChainMarker::Purged) || self.last_purge() >= chain::parse_start_time(&chain.name)
     }
 
-    /// When the account left the cell that an index backs up. The index lacks the writes that other cells have accepted since.
-    pub fn left(&self, chain: &Chain, index: &Summary) -> Option<Timestamp> {
+    /// Returns when the account left the cell from which this index was written, if it did. The index does not include
+    /// writes that other cells have accepted since then.
+    pub fn left_cell_at(&self, chain: &Chain, index: &IndexSummary) -> Option<Timestamp> {
         let times = self.0.iter().filter_map(|event| {
-            let Event::Left { cell, epoch, at } = event else { return None };
-            (*cell == index.cell && index.epoch <= *epoch && chain::began(&chain.name)? <= *at).then_some(*at)
+            let HistoryEvent::LeftCell { cell, epoch, at } = event else { return None };
+            (*cell == index.cell && index.epoch <= *epoch && chain::parse_start_time(&chain.name)? <= *at)
+                .then_some(*at)
         });
         times.min()
     }
@@ -68,31 +74,39 @@ impl History {
 impl Archive {
     pub(super) async fn history(&self, account: AccountId) -> Result<History, BackupError> {
         let files = self.store.list(&format!("{account}/history/")).await?;
-        Ok(History(files.iter().filter_map(|file| Event::parse(file)).collect()))
+        Ok(History(files.iter().filter_map(|file| HistoryEvent::parse(file)).collect()))
     }
 
-    /// Adds the events that the target lacks. Only [`Event::Started`] adds an account that has no files there.
+    /// Writes the events that the target does not have yet. If the account has no files in the target, does nothing
+    /// unless `events` includes [`HistoryEvent::Started`].
     ///
     /// # Errors
-    /// When the target fails, or belongs to another fleet.
-    pub async fn record(&self, account: AccountId, events: &[Event]) -> Result<(), BackupError> {
+    /// Fails if the target cannot be written or belongs to another fleet.
+    pub async fn record_events(&self, account: AccountId, events: &[HistoryEvent]) -> Result<(), BackupError> {
         let names = self.store.list(&format!("{account}/")).await?;
-        if names.is_empty() && !events.contains(&Event::Started) {
+        if names.is_empty() && !events.contains(&HistoryEvent::Started) {
             return Ok(());
         }
-        let newest = names.iter().filter_map(|name| chain::began(name)).max();
+
+        let newest_chain_start = names.iter().filter_map(|name| chain::parse_start_time(name)).max();
         let now = self.env.clock.wall();
-        // A longer lock than the newest chain's would delay the removal of the account's backups.
-        let until = newest.unwrap_or(now).plus(days(self.target.full_days + self.target.keep_days));
-        let known = self.history(account).await?;
-        let until = (until > now).then_some(until);
-        for event in events.iter().filter(|event| !known.0.contains(event)) {
-            // A purge covers every chain that exists when it is first recorded, even one that a faster clock has named.
-            let later = newest.filter(|newest| matches!(event, Event::Purged(at) if at < newest)).map(Event::Purged);
-            for event in later.iter().filter(|later| !known.0.contains(later)).chain([event]) {
-                self.write(&format!("{account}/history/{}", event.file()), Bytes::new(), until).await?;
+        // Retain the event files only as long as the newest chain. A longer object lock would delay the removal of the
+        // account's backups.
+        let retain_until = newest_chain_start.unwrap_or(now).plus(days(self.target.full_days + self.target.keep_days));
+        let history = self.history(account).await?;
+        let retain_until = (retain_until > now).then_some(retain_until);
+
+        for event in events.iter().filter(|event| !history.0.contains(event)) {
+            // A purge must apply to every existing chain. If clock skew dates the newest chain after the purge, also
+            // record a purge at that chain's start time.
+            let later_purge = newest_chain_start
+                .filter(|newest_chain_start| matches!(event, HistoryEvent::Purged(at) if at < newest_chain_start))
+                .map(HistoryEvent::Purged);
+            for event in later_purge.iter().filter(|later_purge| !history.0.contains(later_purge)).chain([event]) {
+                self.write(&format!("{account}/history/{}", event.file_name()), Bytes::new(), retain_until).await?;
             }
         }
+
         Ok(())
     }
 }

@@ -1,15 +1,15 @@
-//! Parses the URL of an S3 backup target, in path style or virtual-hosted style. Pure.
+//! Parses the URL of an S3 backup target, in path style or virtual-hosted style.
 
 use http::Uri;
 use std::net::IpAddr;
 
-pub const FORMS: &str =
+pub const URL_SYNTAX_ERROR: &str =
     "the backup target must have the form https://HOST/BUCKET[/PREFIX] or https://BUCKET.HOST[/PREFIX]?style=virtual";
 
 pub struct Location {
     /// Scheme and host.
     pub origin: String,
-    /// `/BUCKET`, or empty if the host names the bucket.
+    /// `/BUCKET`, or empty if the bucket is part of the host name.
     pub bucket_path: String,
     /// Empty, or ends with a slash.
     pub prefix: String,
@@ -17,26 +17,30 @@ pub struct Location {
 
 impl Location {
     pub fn parse(url: &str) -> Option<Self> {
-        let marked = url.strip_suffix("?style=virtual");
-        let uri: Uri = Some(marked.unwrap_or(url)).filter(|url| !url.contains(['@', '?', '%']))?.parse().ok()?;
-        let host = uri.authority()?;
-        let name = uri.host()?.trim_matches(['[', ']']);
-        let address = name.parse::<IpAddr>().ok();
-        let is_local = name == "localhost" || address.is_some_and(|ip| ip.is_loopback());
+        let virtual_hosted_url = url.strip_suffix("?style=virtual");
+        let uri: Uri =
+            Some(virtual_hosted_url.unwrap_or(url)).filter(|url| !url.contains(['@', '?', '%']))?.parse().ok()?;
+        let authority = uri.authority()?;
+        let host_name = uri.host()?.trim_matches(['[', ']']);
+        let address = host_name.parse::<IpAddr>().ok();
+        let is_local = host_name == "localhost" || address.is_some_and(|ip| ip.is_loopback());
         let scheme = uri.scheme_str().filter(|scheme| *scheme == "https" || *scheme == "http" && is_local)?;
         let path = uri.path().trim_matches('/');
-        let (bucket_path, prefix) = if marked.is_some() || is_aws_bucket(name) {
-            (address.is_none() && name.contains('.')).then_some((String::new(), path))?
+
+        let (bucket_path, prefix) = if virtual_hosted_url.is_some() || is_aws_bucket(host_name) {
+            (address.is_none() && host_name.contains('.')).then_some((String::new(), path))?
         } else {
             let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
             (!bucket.is_empty()).then(|| (format!("/{bucket}"), prefix))?
         };
+
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        Some(Self { origin: format!("{scheme}://{host}"), bucket_path, prefix })
+        Some(Self { origin: format!("{scheme}://{authority}"), bucket_path, prefix })
     }
 }
 
-/// Whether the host is like `BUCKET.s3.REGION.amazonaws.com`. The names of VPC endpoints look similar, but contain no bucket.
+/// Whether the host is like `BUCKET.s3.REGION.amazonaws.com`. The names of VPC endpoints look similar, but contain no
+/// bucket.
 fn is_aws_bucket(host: &str) -> bool {
     let rest = host.strip_suffix(".amazonaws.com").or_else(|| host.strip_suffix(".amazonaws.com.cn"));
     rest.is_some_and(|rest| {
@@ -49,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bucket_is_in_the_host_only_if_the_url_is_marked_or_of_aws() {
+    fn only_style_virtual_and_aws_urls_are_virtual_hosted() {
         for (url, expected) in [
             ("https://eu.s3.test/b/p/q/", Some(("/b", "p/q/"))),
             ("https://b.s3.test/p?style=virtual", Some(("", "p/"))),
@@ -62,8 +66,12 @@ mod tests {
             ("https://127.0.0.1/b?style=virtual", None),
             ("http://b.s3.test?style=virtual", None),
         ] {
-            let found = Location::parse(url);
-            assert_eq!(found.as_ref().map(|found| (&*found.bucket_path, &*found.prefix)), expected, "{url}");
+            let location = Location::parse(url);
+            assert_eq!(
+                location.as_ref().map(|location| (&*location.bucket_path, &*location.prefix)),
+                expected,
+                "{url}"
+            );
         }
     }
 }

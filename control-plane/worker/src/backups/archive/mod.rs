@@ -4,10 +4,11 @@
 //!  cell ─► pages, chunks ─► writer ─► store ─► reader ─► pages, chunks ─► cell
 //! ```
 //!
-//! A backup consists of the same pages that a move would send to another cell. This module must not use the control plane's directory.
+//! A backup consists of the same pages (batches of metadata) that a move would send to another cell. A chain is a full
+//! backup and the incremental backups that follow it. This module must not use the control plane's directory.
 //!
-//! Invariant: files are immutable, and an index is written after its packs. A crash can therefore leave unreferenced packs, but never an index with
-//! missing packs.
+//! Invariant: files are immutable, and an index is written after its packs. A crash can therefore leave unreferenced
+//! packs, but never an index with missing packs.
 
 pub mod backup;
 mod bucket;
@@ -17,46 +18,47 @@ mod credentials;
 pub mod damage;
 mod handle;
 mod history;
+mod listing;
 mod location;
 mod owner;
 mod prune;
 pub mod reader;
 mod restrictions;
 mod store;
-mod survey;
 #[cfg(test)]
 mod tests;
 mod verify;
 pub mod writer;
 
-pub use chain::{Chain, Note, Summary};
-pub use handle::{ChainHandle, Gaps, SecretsKey};
-pub use history::Event;
-pub use survey::{LastBackup, Survey};
+pub use chain::{Chain, ChainMarker, IndexSummary};
+pub use handle::{ChainHandle, MissingData, SecretsKey};
+pub use history::HistoryEvent;
+pub use listing::{BackupListing, LastBackup};
 
 use crate::{
     backups::archive::{
         cipher::{Keys, MasterKey},
         store::Store,
     },
-    limits::backups::{DAYS_MAX, EVERY_HOURS_MAX},
+    limits::backups::{DAYS_MAX, INTERVAL_HOURS_MAX},
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{AccountId, FleetId, Timestamp};
-use bulkhead_moves::call::Failure;
 use bulkhead_service::Env;
+use bulkhead_transfer::call::Failure;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The file that identifies a backup target. Its key fingerprint distinguishes a wrong key from damaged data.
-const MARK: &str = "bulkhead-backups.json";
+const MARKER_FILE: &str = "bulkhead-backups.json";
 const FORMAT: u32 = 1;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Mark {
+struct TargetMarker {
     format: u32,
-    key: String,
+    #[serde(rename = "key")]
+    key_fingerprint: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -64,9 +66,13 @@ pub enum BackupError {
     /// A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// A file is missing, or has other bytes than were written.
-    #[error("{file} is {why}")]
-    Damaged { file: String, why: String },
+    /// A file is missing, or its contents differ from what was written.
+    #[error("{file} is {reason}")]
+    Damaged {
+        file: String,
+        #[serde(rename = "why")]
+        reason: String,
+    },
     #[error("{0}")]
     Refused(String),
     /// This fleet does not own the target.
@@ -77,14 +83,14 @@ pub enum BackupError {
 impl From<Failure> for BackupError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Transient(why) => Self::Unavailable(why),
-            Failure::Permanent(why) => Self::Refused(why),
+            Failure::Transient(reason) => Self::Unavailable(reason),
+            Failure::Permanent(reason) => Self::Refused(reason),
         }
     }
 }
 
-impl From<bulkhead_replica::StoreError> for BackupError {
-    fn from(error: bulkhead_replica::StoreError) -> Self {
+impl From<bulkhead_raft_store::StoreError> for BackupError {
+    fn from(error: bulkhead_raft_store::StoreError) -> Self {
         Self::Unavailable(error.to_string())
     }
 }
@@ -93,62 +99,68 @@ pub fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 60 * 60)
 }
 
-/// A target with its key. Read-only until [`Archive::claim`] or [`Archive::take_over`] has succeeded.
+/// An open backup target and its encryption keys. Read-only until [`Archive::claim`] or [`Archive::take_over`] has
+/// succeeded.
 pub struct Archive {
     store: Store,
-    key: Keys,
+    keys: Keys,
     env: Env,
     pub target: BackupTarget,
     /// The fleet on whose behalf files are written and removed.
-    writer: Option<FleetId>,
-    gaps: Mutex<Gaps>,
+    writing_fleet: Option<FleetId>,
+    missing_data: Mutex<MissingData>,
 }
 
 impl Archive {
-    /// Opens a target, and marks it if it is new.
+    /// Opens a backup target, and writes the marker file if the target is new.
     ///
     /// # Errors
-    /// Names the setting that is wrong, or why the target cannot be used. The same applies to the functions below.
+    /// Fails if a setting is invalid or the target cannot be used.
     pub async fn create(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
         for (flag, value, allowed) in [
-            ("--every-hours", target.every_hours, 1..=EVERY_HOURS_MAX),
+            ("--every-hours", target.interval_hours, 1..=INTERVAL_HOURS_MAX),
             ("--full-days", target.full_days, 0..=DAYS_MAX),
             ("--keep-days", target.keep_days, 0..=DAYS_MAX),
             ("--drill-days", target.drill_days, 0..=DAYS_MAX),
         ] {
             if !allowed.contains(&value) {
-                let (least, most) = allowed.into_inner();
-                return Err(BackupError::Refused(format!("{flag} is {value}, but must be between {least} and {most}")));
+                let (min, max) = allowed.into_inner();
+                return Err(BackupError::Refused(format!("{flag} is {value}, but must be between {min} and {max}")));
             }
         }
-        let archive = Self::reach(target, env).await?;
-        if !archive.is_marked().await? {
+
+        let archive = Self::connect(target, env).await?;
+        if !archive.has_marker_file().await? {
             archive.check_conditional_writes().await?;
-            let mark =
-                serde_json::to_vec(&Mark { format: FORMAT, key: archive.key.fingerprint() }).expect("plain data");
-            archive.store.create(MARK, mark.into(), None).await?;
+            let marker =
+                serde_json::to_vec(&TargetMarker { format: FORMAT, key_fingerprint: archive.keys.fingerprint() })
+                    .expect("plain data");
+            archive.store.create(MARKER_FILE, marker.into(), None).await?;
         }
+
         Ok(archive)
     }
 
-    /// Opens an existing target. Requires the marker file, so that an unmounted volume is not mistaken for a new target.
+    /// Opens an existing target. Requires the marker file, so that an unmounted volume is not mistaken for a new
+    /// target.
     pub async fn open(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
-        let archive = Self::reach(target, env).await?;
-        archive.check_mark().await?;
+        let archive = Self::connect(target, env).await?;
+        archive.check_marker_file().await?;
         Ok(archive)
     }
 
-    async fn check_mark(&self) -> Result<(), BackupError> {
-        if self.is_marked().await? {
+    async fn check_marker_file(&self) -> Result<(), BackupError> {
+        if self.has_marker_file().await? {
             return Ok(());
         }
-        let to = &self.target.to;
+        let target_url = &self.target.to;
         Err(BackupError::Unavailable(format!(
-            "{MARK} was not found in {to}; check that the target is mounted on every control plane machine and worker"
+            "{MARKER_FILE} was not found in {target_url}; check that the target is mounted on every control plane \
+             machine and worker"
         )))
     }
 
-    async fn reach(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
+    async fn connect(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
         let key = MasterKey::parse(&store::read_text(&target.key_file, env).await?);
         let key = key.map(Keys::Master).ok_or_else(|| {
             BackupError::Refused(format!(
@@ -156,27 +168,28 @@ impl Archive {
                 target.key_file
             ))
         })?;
+
         Ok(Self {
             store: Store::open(&target, env).await?,
-            key,
+            keys: key,
             env: env.clone(),
             target,
-            writer: None,
-            gaps: Mutex::default(),
+            writing_fleet: None,
+            missing_data: Mutex::default(),
         })
     }
 
-    async fn is_marked(&self) -> Result<bool, BackupError> {
-        let Some(bytes) = self.store.read(MARK, None).await? else { return Ok(false) };
-        let to = &self.target.to;
+    async fn has_marker_file(&self) -> Result<bool, BackupError> {
+        let Some(bytes) = self.store.read_range(MARKER_FILE, None).await? else { return Ok(false) };
+        let target_url = &self.target.to;
         let file = &self.target.key_file;
-        match serde_json::from_slice::<Mark>(&bytes) {
-            Ok(mark) if mark.format > FORMAT => Err(BackupError::Refused(format!(
-                "the backups in {to} were written by a newer build; upgrade Bulkhead to read them"
+        match serde_json::from_slice::<TargetMarker>(&bytes) {
+            Ok(marker) if marker.format > FORMAT => Err(BackupError::Refused(format!(
+                "the backups in {target_url} were written by a newer build; upgrade Bulkhead to read them"
             ))),
-            Ok(mark) if mark.key == self.key.fingerprint() => Ok(true),
-            Ok(_) => Err(BackupError::Refused(format!("the key in {file} does not match the backups in {to}"))),
-            Err(_) => Err(BackupError::Damaged { file: MARK.into(), why: "damaged".into() }),
+            Ok(marker) if marker.key_fingerprint == self.keys.fingerprint() => Ok(true),
+            Ok(_) => Err(BackupError::Refused(format!("the key in {file} does not match the backups in {target_url}"))),
+            Err(_) => Err(BackupError::Damaged { file: MARKER_FILE.into(), reason: "damaged".into() }),
         }
     }
 
@@ -195,44 +208,47 @@ impl Archive {
         Ok(self.store.list("").await?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// The names of an account's chains with their beginnings, the oldest first.
+    /// Returns the names and start times of an account's chains, oldest first.
     pub async fn chains(&self, account: AccountId) -> Result<Vec<(String, Timestamp)>, BackupError> {
         let names = self.store.list(&format!("{account}/")).await?.into_iter();
-        Ok(names.filter_map(|name| Some((name.clone(), chain::began(&name)?))).collect())
+        Ok(names.filter_map(|name| Some((name.clone(), chain::parse_start_time(&name)?))).collect())
     }
 
     /// Loads the part of a chain that is needed to restore `point`.
-    pub async fn chain(&self, account: AccountId, point: &BackupPoint) -> Result<Chain, BackupError> {
+    pub async fn load_chain(&self, account: AccountId, point: &BackupPoint) -> Result<Chain, BackupError> {
         let mut chain = Chain::load(self, account, point.chain.clone()).await?;
         if chain.summaries.len() <= point.index as usize {
             return Err(chain
                 .damage
                 .clone()
-                .unwrap_or(BackupError::Damaged { file: chain.index(point.index), why: "missing".into() }));
+                .unwrap_or(BackupError::Damaged { file: chain.index_path(point.index), reason: "missing".into() }));
         }
+
         chain.summaries.truncate(point.index as usize + 1);
         Ok(chain)
     }
 
-    /// Adds a note to a chain, unless it has that note already.
-    pub async fn note(&self, account: AccountId, chain: &str, note: Note) -> Result<(), BackupError> {
+    /// Adds a marker to a chain, unless the chain already has it.
+    pub async fn add_marker(&self, account: AccountId, chain: &str, marker: ChainMarker) -> Result<(), BackupError> {
         let path = format!("{account}/{chain}/");
-        if self.store.list(&path).await?.iter().any(|name| name == note.file()) {
+        if self.store.list(&path).await?.iter().any(|name| name == marker.file_name()) {
             return Ok(());
         }
-        self.write(&format!("{path}{}", note.file()), bytes::Bytes::new(), self.locked_until(chain)).await
+        self.write(&format!("{path}{}", marker.file_name()), bytes::Bytes::new(), self.locked_until(chain)).await
     }
 
-    /// The retention date for a chain's files, which is when its last backup expires. `None` if that has passed.
+    /// Returns the object lock retention date for a chain's files, which is when the chain's last possible backup
+    /// expires. Returns `None` if that time has passed.
     fn locked_until(&self, chain: &str) -> Option<Timestamp> {
         let now = self.env.clock.wall();
-        let ends = chain::began(chain).unwrap_or(now).plus(days(self.target.full_days)).max(now);
-        Some(ends.plus(days(self.target.keep_days))).filter(|until| *until > now)
+        let ends_at = chain::parse_start_time(chain).unwrap_or(now).plus(days(self.target.full_days)).max(now);
+        Some(ends_at.plus(days(self.target.keep_days))).filter(|until| *until > now)
     }
 
     /// Removes all backups of an account.
-    pub async fn forget(&self, account: AccountId) -> Result<(), BackupError> {
-        // The record of a purge must outlast the backups, even if the removal is interrupted.
+    pub async fn remove_account(&self, account: AccountId) -> Result<(), BackupError> {
+        // Remove the chains before the history files, so that an interrupted removal cannot leave backups without the
+        // record of their purge.
         for (chain, _) in self.chains(account).await? {
             self.remove_all(&format!("{account}/{chain}/")).await?;
         }

@@ -1,44 +1,50 @@
-//! Removes the chains that have expired. Invariant: a chain is removed only after a newer one has been read back from the target.
+//! Removes expired backup chains (full backups with their incremental backups). Invariant: a chain is removed only
+//! after a newer one has been read back from the target.
 
-use super::{Archive, BackupError, Chain, ChainHandle, Note, days};
+use super::{Archive, BackupError, Chain, ChainHandle, ChainMarker, days};
 use bulkhead_model::AccountId;
 
 impl Archive {
-    /// Removes the chains before `current` whose backups have all expired. A chain ends when the next one starts. `verify` runs [`Chain::verify`]
-    /// on a worker.
+    /// Removes the chains before `current_chain` whose backups have all expired. A chain's retention period begins when
+    /// the next chain starts. `verify` runs [`Chain::verify`] on a worker.
     ///
     /// # Errors
-    /// [`BackupError::Damaged`] if `current` cannot be restored. It is then marked, and nothing is removed.
+    /// Returns [`BackupError::Damaged`] if `current_chain` cannot be restored. In that case, it is marked as damaged
+    /// and nothing is removed.
     pub async fn prune<F: Future<Output = Result<(), BackupError>>>(
         &self,
         account: AccountId,
-        current: &str,
+        current_chain: &str,
         verify: impl FnOnce(ChainHandle) -> F,
     ) -> Result<(), BackupError> {
-        let oldest = self.env.clock.wall().minus(days(self.target.keep_days));
+        let cutoff = self.env.clock.wall().minus(days(self.target.keep_days));
         let chains = self.chains(account).await?;
         let pairs = chains.iter().zip(chains.iter().skip(1));
-        let expired: Vec<_> = pairs
-            .filter(|((name, _), (_, next))| name.as_str() < current && *next <= oldest)
+        let expired_paths: Vec<_> = pairs
+            .filter(|((name, _), (_, next_started_at))| name.as_str() < current_chain && *next_started_at <= cutoff)
             .map(|((name, _), _)| format!("{account}/{name}/"))
             .collect();
-        if expired.is_empty() {
+
+        if expired_paths.is_empty() {
             return Ok(());
         }
-        let chain = Chain::load(self, account, current.to_owned()).await?;
-        let verified = match chain.check_complete(self).await {
+
+        let chain = Chain::load(self, account, current_chain.to_owned()).await?;
+        let verify_result = match chain.check_complete(self).await {
             Ok(()) => verify(self.handle(&chain)).await,
-            unusable => unusable,
+            error => error,
         };
-        match verified {
-            Ok(()) => self.note(account, current, Note::Verified).await?,
+
+        match verify_result {
+            Ok(()) => self.add_marker(account, current_chain, ChainMarker::Verified).await?,
             Err(damage @ BackupError::Damaged { .. }) => {
-                self.note(account, current, Note::Damaged).await?;
+                self.add_marker(account, current_chain, ChainMarker::Damaged).await?;
                 return Err(damage);
             }
             Err(error) => return Err(error),
         }
-        for path in expired {
+
+        for path in expired_paths {
             self.remove_all(&path).await?;
         }
         Ok(())

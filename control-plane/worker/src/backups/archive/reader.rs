@@ -1,20 +1,23 @@
 //! Restores a backup into a cell, either as a copy of the whole account or as selected objects in a bucket.
+//!
+//! The backup is read from a *chain* (a full backup and its incremental backups), one *page* (batch of exported
+//! metadata) at a time.
 
 use super::{
     Archive, BackupError, Chain, SecretsKey,
     chain::{Pack, Page},
 };
-use crate::limits::backups::{KEYS_MAX, NAMED_MAX, OBJECTS_AT_ONCE};
+use crate::limits::backups::{CONCURRENT_OBJECTS, RESTORE_KEYS_MAX, SKIPPED_ITEMS_LISTED_MAX};
 use bulkhead_api::RestoreOutcome;
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_moves::{
-    Link, Pace,
-    backup::{Described, LockCall, ObjectRestore, RestoreObject, parse_id},
+use bulkhead_service::fail_point::FailPoint;
+use bulkhead_transfer::{
+    CellClient, Throttle,
+    backup::{CatalogueObject, LockCall, ObjectRestore, RestoreObject, parse_id},
     call::{Blob, Call, Chunk, Failure, Receipt, Status},
-    complete,
+    complete_import,
     ticket::SealedKey,
 };
-use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -30,12 +33,13 @@ use std::{
 };
 
 /// Reports the progress of a restore.
-pub type Progress<'p> = &'p (dyn Fn(&RestoreOutcome) + Sync);
+pub type ProgressFn<'p> = &'p (dyn Fn(&RestoreOutcome) + Sync);
 
 /// The damaged blobs of one page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostBlobs {
-    step: usize,
+    #[serde(rename = "step")]
+    page_number: usize,
     blobs: Vec<u128>,
 }
 
@@ -43,42 +47,52 @@ pub struct Reader<'r> {
     archive: &'r Archive,
     chain: &'r Chain,
     packs: Vec<&'r Pack>,
-    link: &'r Link,
-    pace: Pace,
+    cell_client: &'r CellClient,
+    throttle: Throttle,
     has_found_damage: AtomicBool,
-    /// Whether a chunk that the backup has skipped counts as damage. Otherwise its object is restored without it.
+    /// Whether to treat a chunk that was left out of the backup, because it was damaged in the cell, as an error. If
+    /// false, the object is restored without that chunk.
     requires_all_chunks: bool,
 }
 
 /// Records a skipped item, unless it is already listed.
-pub fn leave_out(outcome: &mut RestoreOutcome, what: String) {
-    if !outcome.named.contains(&what) {
-        outcome.left_out += 1;
-        outcome.named.extend((outcome.named.len() < NAMED_MAX).then_some(what));
+pub fn record_skipped(outcome: &mut RestoreOutcome, item: String) {
+    if !outcome.skipped_examples.contains(&item) {
+        outcome.skipped_count += 1;
+        outcome.skipped_examples.extend((outcome.skipped_examples.len() < SKIPPED_ITEMS_LISTED_MAX).then_some(item));
     }
 }
 
-/// The objects that a restore is for.
+/// The objects to restore.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Selection {
     pub bucket: String,
     pub prefix: String,
-    pub is_one_key: bool,
-    pub into: String,
-    pub began: Timestamp,
-    /// Lets the cell re-encrypt objects whose account key it has lost.
+    #[serde(rename = "is_one_key")]
+    pub is_exact_key: bool,
+    #[serde(rename = "into")]
+    pub destination_bucket: String,
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
+    /// The sealed key for the backup's secrets. It lets the cell re-encrypt objects whose account key it has lost.
     #[serde(default)]
     pub secrets: Option<SealedKey>,
 }
 
 impl<'r> Reader<'r> {
-    pub fn new(archive: &'r Archive, chain: &'r Chain, link: &'r Link, pace: Pace, requires_all_chunks: bool) -> Self {
+    pub fn new(
+        archive: &'r Archive,
+        chain: &'r Chain,
+        cell_client: &'r CellClient,
+        throttle: Throttle,
+        requires_all_chunks: bool,
+    ) -> Self {
         Self {
             archive,
             chain,
             packs: chain.packs().collect(),
-            link,
-            pace,
+            cell_client,
+            throttle,
             has_found_damage: AtomicBool::new(false),
             requires_all_chunks,
         }
@@ -89,210 +103,256 @@ impl<'r> Reader<'r> {
         self.has_found_damage.load(Ordering::Relaxed)
     }
 
-    async fn chunk(&self, stored: (Blob, u64), chunk: (u32, u32)) -> Result<Bytes, BackupError> {
-        let bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
+    async fn read_chunk(&self, blob_and_offset: (Blob, u64), chunk: (u32, u32)) -> Result<Bytes, BackupError> {
+        let bytes = self.chain.read_chunk(self.archive, &self.packs, blob_and_offset, chunk).await;
         self.has_found_damage.fetch_or(matches!(bytes, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
         if self.requires_all_chunks && bytes.as_ref().is_ok_and(Bytes::is_empty) {
-            let why = "not in the backup, because it was damaged when the backup was made".into();
-            return Err(BackupError::Damaged { file: "the object".into(), why });
+            let reason = "not in the backup, because it was damaged when the backup was made".into();
+            return Err(BackupError::Damaged { file: "the object".into(), reason });
         }
         bytes
     }
 
-    /// Makes a call whose receipt may ask for chunks of the page, and gives the cell those.
+    /// Makes a call to the cell, and then sends the page's chunks that the cell requests in its response.
     async fn send(&self, page: &Page, call: &Call) -> Result<Status, BackupError> {
-        let link = self.link.fork();
-        self.send_chunks(page, &link, link.call(call).await?).await
+        let cell_client = self.cell_client.fork();
+        self.send_chunks(page, &cell_client, cell_client.call(call).await?).await
     }
 
-    /// Sends the chunks that a receipt asks for to the node that has issued it.
-    async fn send_chunks(&self, page: &Page, link: &Link, receipt: Receipt) -> Result<Status, BackupError> {
-        let failed = Mutex::new(None);
+    /// Sends the chunks that the cell requested in `receipt`. `cell_client` must be connected to the node that returned
+    /// the receipt.
+    async fn send_chunks(
+        &self,
+        page: &Page,
+        cell_client: &CellClient,
+        receipt: Receipt,
+    ) -> Result<Status, BackupError> {
+        let read_error = Mutex::new(None);
         let read = |blob: Blob, chunk| {
-            let failed = &failed;
-            let stored = page.head.blobs.iter().find(|(known, _)| known.id == blob.id).copied();
+            let read_error = &read_error;
+            let blob_and_offset = page.header.blobs.iter().find(|(candidate, _)| candidate.id == blob.id).copied();
             async move {
-                let stored =
-                    stored.ok_or_else(|| Failure::Permanent("a blob is missing from a page of the backup".into()))?;
-                let bytes = self.chunk(stored, chunk).await;
-                bytes.map(Chunk::new).map_err(|error| Failure::Transient(failed.lock().insert(error).to_string()))
+                let blob_and_offset = blob_and_offset
+                    .ok_or_else(|| Failure::Permanent("a blob is missing from a page of the backup".into()))?;
+                let bytes = self.read_chunk(blob_and_offset, chunk).await;
+                bytes.map(Chunk::new).map_err(|error| Failure::Transient(read_error.lock().insert(error).to_string()))
             }
             .boxed()
         };
-        let sent = complete(receipt, link, &self.pace, read).await;
-        sent.map_err(|failure| failed.lock().take().unwrap_or(failure.into()))
+
+        let result = complete_import(receipt, cell_client, &self.throttle, read).await;
+        result.map_err(|failure| read_error.lock().take().unwrap_or(failure.into()))
     }
 
-    /// Imports the pages that the copy `began` lacks, without the blobs in `skip`. Stops before any other page with damaged blobs, adds their objects to
-    /// `outcome`, and returns the blobs.
+    /// Imports the pages that the account's copy with epoch `copy_epoch` does not have yet, omitting the blobs in
+    /// `blobs_to_skip`. If a page has other damaged blobs, stops before that page, adds the affected objects to
+    /// `outcome`, and returns those blobs.
     ///
     /// # Errors
-    /// When an index is damaged, or the cell or the target fails.
+    /// Fails if an index is damaged, or if a request to the cell or the backup target fails.
     pub async fn import(
         &self,
-        (began, secrets): (Epoch, &SecretsKey),
-        mut skip: Option<LostBlobs>,
+        (copy_epoch, secrets): (Epoch, &SecretsKey),
+        mut blobs_to_skip: Option<LostBlobs>,
         outcome: &mut RestoreOutcome,
-        progress: Progress<'_>,
+        progress: ProgressFn<'_>,
     ) -> Result<Option<LostBlobs>, BackupError> {
-        let imported = usize::try_from(self.link.status().await?.step).unwrap_or(usize::MAX);
-        for (step, place) in (1..).zip(self.chain.pages()).skip(imported) {
-            let page = self.chain.page(self.archive, step, place).await?;
-            let skipped = skip.take_if(|skip| skip.step == step).map(|skip| skip.blobs);
+        let imported_pages = usize::try_from(self.cell_client.status().await?.step).unwrap_or(usize::MAX);
+        for (page_number, location) in (1..).zip(self.chain.page_locations()).skip(imported_pages) {
+            let page = self.chain.read_page(self.archive, page_number, location).await?;
+            let skipped_blobs = blobs_to_skip.take_if(|lost| lost.page_number == page_number).map(|lost| lost.blobs);
             let call = {
                 let bodies = page.bodies.clone();
-                let lost = skipped.clone().unwrap_or_default();
-                let step = step as u64;
+                let lost = skipped_blobs.clone().unwrap_or_default();
+                let page_number = page_number as u64;
                 let page = page.rows.clone();
                 match secrets.clone() {
-                    SecretsKey::Sealed(key) => Call::RestoreSealed { began, step, page, bodies, lost, key },
-                    SecretsKey::Plain(key) => Call::Restore { began, step, page, bodies, lost, key },
+                    SecretsKey::Sealed(key) => Call::RestoreSealed {
+                        start_epoch: copy_epoch,
+                        step: page_number,
+                        page,
+                        bodies,
+                        lost_blobs: lost,
+                        key,
+                    },
+                    SecretsKey::Plain(key) => Call::Restore {
+                        start_epoch: copy_epoch,
+                        step: page_number,
+                        page,
+                        bodies,
+                        lost_blobs: lost,
+                        key,
+                    },
                 }
             };
+
             let status = match self.send(&page, &call).await {
-                Err(BackupError::Damaged { .. }) if skipped.is_none() => {
-                    return Ok(Some(LostBlobs { step, blobs: self.lost(&page, outcome).await? }));
+                Err(BackupError::Damaged { .. }) if skipped_blobs.is_none() => {
+                    return Ok(Some(LostBlobs { page_number, blobs: self.find_lost_blobs(&page, outcome).await? }));
                 }
-                sent => sent?,
+                result => result?,
             };
-            if status.step < step as u64 {
+
+            if status.step < page_number as u64 {
                 return Err(BackupError::Unavailable("the copy was replaced during the restore".into()));
             }
-            FailPoint::BackupStep.pass();
+
+            FailPoint::BackupStep.hit();
             outcome.objects = status.objects;
             outcome.bytes = status.bytes;
             progress(outcome);
         }
+
         Ok(None)
     }
 
     /// Reads all blobs of a page, and returns those that are damaged.
-    async fn lost(&self, page: &Page, outcome: &mut RestoreOutcome) -> Result<Vec<u128>, BackupError> {
-        let mut lost = Vec::new();
-        let mut named = HashSet::new();
-        for &(blob, offset) in &page.head.blobs {
+    async fn find_lost_blobs(&self, page: &Page, outcome: &mut RestoreOutcome) -> Result<Vec<u128>, BackupError> {
+        let mut lost_blobs = Vec::new();
+        let mut reported_objects = HashSet::new();
+        for &(blob, offset) in &page.header.blobs {
             for chunk in blob.chunks() {
-                match self.chunk((blob, offset), chunk).await {
+                match self.read_chunk((blob, offset), chunk).await {
                     Ok(_) => {}
                     Err(damage @ BackupError::Damaged { .. }) => {
-                        for holder in holders(page, blob.id) {
-                            if named.insert(holder.clone()) {
-                                leave_out(outcome, format!("{holder}: {damage}"));
+                        for object_name in referencing_objects(page, blob.id) {
+                            if reported_objects.insert(object_name.clone()) {
+                                record_skipped(outcome, format!("{object_name}: {damage}"));
                             }
                         }
-                        lost.push(blob.id);
+                        lost_blobs.push(blob.id);
                         break;
                     }
                     Err(error) => return Err(error),
                 }
             }
         }
-        Ok(lost)
+
+        Ok(lost_blobs)
     }
 
-    /// Restores each selected object atomically. Reads pages from newest to oldest, so the first entry found for a key is its latest state.
+    /// Restores each selected object atomically. Reads pages from newest to oldest, so the first entry found for a key
+    /// is its latest state.
     ///
     /// # Errors
-    /// As [`Reader::import`].
-    pub async fn put_back(
+    /// Fails in the same cases as [`Reader::import`].
+    pub async fn restore_objects(
         &self,
-        wanted: &Selection,
-        keeps_locks: bool,
+        selection: &Selection,
+        restores_object_locks: bool,
         outcome: &mut RestoreOutcome,
-        progress: Progress<'_>,
+        progress: ProgressFn<'_>,
     ) -> Result<(), BackupError> {
-        let mut claim = None;
-        let mut seen = HashSet::new();
-        for (step, place) in self.chain.pages().into_iter().enumerate().rev() {
-            let page = self.chain.page(self.archive, step + 1, place).await?;
-            let Some(listed) = page.head.catalogue.buckets.iter().find(|listed| listed.name == wanted.bucket) else {
+        let mut newest_bucket_claim = None;
+        let mut seen_keys = HashSet::new();
+        for (page_index, location) in self.chain.page_locations().into_iter().enumerate().rev() {
+            let page = self.chain.read_page(self.archive, page_index + 1, location).await?;
+            let Some(bucket) = page.header.catalogue.buckets.iter().find(|bucket| bucket.name == selection.bucket)
+            else {
                 continue;
             };
-            if *claim.get_or_insert(listed.claim) != listed.claim {
+
+            if *newest_bucket_claim.get_or_insert(bucket.claim) != bucket.claim {
                 continue;
             }
-            let is_wanted =
-                |key: &str| if wanted.is_one_key { key == wanted.prefix } else { key.starts_with(&wanted.prefix) };
-            let mut is_first = |key: &str| seen.insert(Sha256::digest(key).first_chunk::<16>().copied());
-            let objects = listed.objects.iter().filter(|(key, _)| is_wanted(key) && is_first(key));
+
+            let is_selected = |key: &str| {
+                if selection.is_exact_key { key == selection.prefix } else { key.starts_with(&selection.prefix) }
+            };
+            let mut is_first_occurrence =
+                |key: &str| seen_keys.insert(Sha256::digest(key).first_chunk::<16>().copied());
+            let objects = bucket.objects.iter().filter(|(key, _)| is_selected(key) && is_first_occurrence(key));
             let bodies: BTreeMap<_, _> = page.bodies.iter().cloned().collect();
-            // An object waits for the first one with each of its blobs, so that the cell receives a shared blob once.
+
+            // Each object waits for the first object that uses each of its blobs, so that the cell receives a shared
+            // blob only once.
             let mut puts = Vec::new();
-            let mut first = BTreeMap::<&String, Shared<BoxFuture<'_, _>>>::new();
+            let mut first_put_by_blob = BTreeMap::<&String, Shared<BoxFuture<'_, _>>>::new();
             for (key, object) in objects.filter_map(|(key, object)| Some((key, object.as_ref()?))) {
-                let earlier: Vec<_> = object.blobs.iter().filter_map(|blob| first.get(&blob.id).cloned()).collect();
-                let put = self.put(&page, &bodies, wanted, keeps_locks, (key, object));
-                let put = join_all(earlier).then(move |_| put).boxed().shared();
+                let dependencies: Vec<_> =
+                    object.blobs.iter().filter_map(|blob| first_put_by_blob.get(&blob.id).cloned()).collect();
+                let put = self.restore_object(&page, &bodies, selection, restores_object_locks, (key, object));
+                let put = join_all(dependencies).then(move |_| put).boxed().shared();
                 for blob in &object.blobs {
-                    first.entry(&blob.id).or_insert_with(|| put.clone());
+                    first_put_by_blob.entry(&blob.id).or_insert_with(|| put.clone());
                 }
                 puts.push(put.map(move |put| (key, put)).boxed());
             }
-            if seen.len() > KEYS_MAX {
+
+            if seen_keys.len() > RESTORE_KEYS_MAX {
                 return Err(BackupError::Refused(format!(
-                    "cannot restore more than {KEYS_MAX} keys at once; use --prefix to restore the bucket in parts"
+                    "cannot restore more than {RESTORE_KEYS_MAX} keys at once; use --prefix to restore the bucket in \
+                     parts"
                 )));
             }
-            let mut puts = stream::iter(puts).buffer_unordered(OBJECTS_AT_ONCE);
-            while let Some((key, put)) = puts.next().await {
-                match put {
+
+            let mut puts = stream::iter(puts).buffer_unordered(CONCURRENT_OBJECTS);
+            while let Some((key, result)) = puts.next().await {
+                match result {
                     Ok(Ok(size)) => (outcome.objects, outcome.bytes) = (outcome.objects + 1, outcome.bytes + size),
-                    Ok(Err(why)) => leave_out(outcome, format!("{}/{key}: {why}", wanted.bucket)),
+                    Ok(Err(reason)) => record_skipped(outcome, format!("{}/{key}: {reason}", selection.bucket)),
                     Err(damage @ BackupError::Damaged { .. }) => {
-                        leave_out(outcome, format!("{}/{key}: {damage}", wanted.bucket))
+                        record_skipped(outcome, format!("{}/{key}: {damage}", selection.bucket))
                     }
-                    Err(BackupError::Refused(why)) => {
-                        return Err(BackupError::Refused(format!("{}/{key}: {why}", wanted.into)));
+                    Err(BackupError::Refused(reason)) => {
+                        return Err(BackupError::Refused(format!("{}/{key}: {reason}", selection.destination_bucket)));
                     }
                     Err(error) => return Err(error),
                 }
             }
-            FailPoint::BackupStep.pass();
+
+            FailPoint::BackupStep.hit();
             progress(outcome);
         }
-        match claim.flatten() {
-            None => Err(BackupError::Refused(format!("the backup has no bucket {}", wanted.bucket))),
-            Some(_) if outcome.objects + outcome.left_out == 0 => {
-                Err(BackupError::Refused(format!("the backup has no such object in bucket {}", wanted.bucket)))
+
+        match newest_bucket_claim.flatten() {
+            None => Err(BackupError::Refused(format!("the backup has no bucket {}", selection.bucket))),
+            Some(_) if outcome.objects + outcome.skipped_count == 0 => {
+                Err(BackupError::Refused(format!("the backup has no such object in bucket {}", selection.bucket)))
             }
             Some(_) => Ok(()),
         }
     }
 
     /// Restores one object. Returns its size, or the reason why the cell has skipped it.
-    async fn put(
+    async fn restore_object(
         &self,
         page: &Page,
         bodies: &BTreeMap<u128, Bytes>,
-        wanted: &Selection,
-        keeps_locks: bool,
-        (key, object): (&str, &Described),
+        selection: &Selection,
+        restores_object_locks: bool,
+        (key, object): (&str, &CatalogueObject),
     ) -> Result<Result<u64, String>, BackupError> {
         let body = object.body.as_deref().and_then(parse_id).and_then(|origin| bodies.get(&origin).cloned());
-        let bucket = wanted.into.clone();
+        let bucket = selection.destination_bucket.clone();
         let key = key.to_owned();
-        let began = wanted.began;
-        let secrets = wanted.secrets.clone();
-        let mut call = RestoreObject { bucket, key, object: object.clone(), body, began, verified: 0, secrets };
-        let link = self.link.fork();
+        let started_at = selection.started_at;
+        let secrets = selection.secrets.clone();
+        let mut call =
+            RestoreObject { bucket, key, object: object.clone(), body, started_at, verify_cursor: 0, secrets };
+        let cell_client = self.cell_client.fork();
+
         loop {
-            let since = self.pace.clock.now();
+            let call_started_at = self.throttle.clock.now();
             let object_call = Box::new(call.clone());
-            let request = if keeps_locks {
+            let request = if restores_object_locks {
                 Call::Locks(LockCall::Restore(object_call))
             } else {
                 Call::RestoreObject(object_call)
             };
 
-            match link.call(&request).await? {
+            match cell_client.call(&request).await? {
                 ObjectRestore::Storing(receipt) => {
-                    return self.send_chunks(page, &link, receipt).await.map(|_| Ok(object.size));
+                    return self.send_chunks(page, &cell_client, receipt).await.map(|_| Ok(object.size));
                 }
-                ObjectRestore::Skipped(why) => return Ok(Err(why)),
+                ObjectRestore::Skipped(reason) => return Ok(Err(reason)),
                 ObjectRestore::Intact { next, bytes } => {
-                    tokio::time::sleep_until(since + self.pace.of(bytes * OBJECTS_AT_ONCE as u64)).await;
+                    tokio::time::sleep_until(
+                        call_started_at + self.throttle.transfer_time(bytes * CONCURRENT_OBJECTS as u64),
+                    )
+                    .await;
                     let Some(next) = next else { return Ok(Ok(object.size)) };
-                    call.verified = next;
+                    call.verify_cursor = next;
                 }
             }
         }
@@ -300,15 +360,24 @@ impl<'r> Reader<'r> {
 }
 
 /// The objects of a page that reference a blob.
-fn holders(page: &Page, id: u128) -> Vec<String> {
-    let has = |object: &Option<Described>| {
+fn referencing_objects(page: &Page, id: u128) -> Vec<String> {
+    let references_blob = |object: &Option<CatalogueObject>| {
         object.iter().flat_map(|object| &object.blobs).any(|blob| parse_id(&blob.id) == Some(id))
     };
-    let mut found = Vec::new();
-    for bucket in &page.head.catalogue.buckets {
-        found.extend(
-            bucket.objects.iter().filter(|(_, object)| has(object)).map(|(key, _)| format!("{}/{key}", bucket.name)),
+    let mut object_names = Vec::new();
+    for bucket in &page.header.catalogue.buckets {
+        object_names.extend(
+            bucket
+                .objects
+                .iter()
+                .filter(|(_, object)| references_blob(object))
+                .map(|(key, _)| format!("{}/{key}", bucket.name)),
         );
     }
-    if found.is_empty() { vec![format!("a noncurrent version or an upload part (blob {id:x})")] } else { found }
+
+    if object_names.is_empty() {
+        vec![format!("a noncurrent version or an upload part (blob {id:x})")]
+    } else {
+        object_names
+    }
 }

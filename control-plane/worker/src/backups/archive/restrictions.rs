@@ -1,4 +1,5 @@
-//! Keeps an account's latest restrictions beside its chains, so that they also apply to an earlier backup.
+//! Stores an account's latest restrictions (revocations of access) next to its backup chains, so that they also apply
+//! when an earlier backup is restored.
 
 use super::{Archive, BackupError, cipher::Cipher};
 use bulkhead_model::{AccountId, restrictions::Restrictions};
@@ -6,7 +7,7 @@ use bulkhead_model::{AccountId, restrictions::Restrictions};
 const SUFFIX: &str = ".restrictions";
 
 impl Archive {
-    /// Adds a file to the chain, unless its last one is up to date.
+    /// Adds a restrictions file to the chain, unless the latest one is up to date.
     pub async fn save_restrictions(
         &self,
         account: AccountId,
@@ -16,29 +17,31 @@ impl Archive {
         if restrictions.is_empty() {
             return Ok(());
         }
+
         let path = format!("{account}/{chain}");
-        let last = self.last_restrictions(&path).await?;
-        let saved = match last {
+        let last_number = self.last_restrictions_number(&path).await?;
+        let saved_restrictions = match last_number {
             Some(number) => self.read_restrictions(&path, number).await?.unwrap_or_default(),
             None => Restrictions::default(),
         };
-        let merged = saved.merge(restrictions);
-        if merged == saved {
+
+        let merged_restrictions = saved_restrictions.merge(restrictions);
+        if merged_restrictions == saved_restrictions {
             return Ok(());
         }
 
-        let file = file_name(&path, last.map_or(0, |last| last.saturating_add(1)));
-        let plain = serde_json::to_vec(&merged).expect("plain data");
-        let mut sealed = Vec::new();
-        self.restrictions_cipher(&path).seal(&self.env.rng, &file, &plain, &mut sealed);
-        self.write(&file, sealed.into(), self.locked_until(chain)).await
+        let file = file_name(&path, last_number.map_or(0, |last_number| last_number.saturating_add(1)));
+        let plaintext = serde_json::to_vec(&merged_restrictions).expect("plain data");
+        let mut ciphertext = Vec::new();
+        self.restrictions_cipher(&path).seal(&self.env.rng, &file, &plaintext, &mut ciphertext);
+        self.write(&file, ciphertext.into(), self.locked_until(chain)).await
     }
 
-    /// The restrictions in the newest chain that has any.
+    /// Returns the restrictions stored in the account's newest chain that has any.
     pub async fn restrictions(&self, account: AccountId, skips_damage: bool) -> Result<Restrictions, BackupError> {
         for (chain, _) in self.chains(account).await?.into_iter().rev() {
             let path = format!("{account}/{chain}");
-            let Some(number) = self.last_restrictions(&path).await? else { continue };
+            let Some(number) = self.last_restrictions_number(&path).await? else { continue };
             match self.read_restrictions(&path, number).await? {
                 Some(restrictions) => return Ok(restrictions),
                 None if skips_damage => {}
@@ -50,25 +53,27 @@ impl Archive {
                 }
             }
         }
+
         Ok(Restrictions::default())
     }
 
-    async fn last_restrictions(&self, path: &str) -> Result<Option<u32>, BackupError> {
+    async fn last_restrictions_number(&self, path: &str) -> Result<Option<u32>, BackupError> {
         let names = self.store.list(&format!("{path}/")).await?;
         Ok(names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).max())
     }
 
-    /// `None` if the file is damaged.
+    /// Reads and decrypts a restrictions file. Returns `None` if the file is missing or damaged.
     async fn read_restrictions(&self, path: &str, number: u32) -> Result<Option<Restrictions>, BackupError> {
         let file = file_name(path, number);
-        let sealed = self.store.read(&file, None).await?;
-        let plain = sealed.and_then(|sealed| self.restrictions_cipher(path).open(&file, &sealed));
-        Ok(plain.and_then(|plain| serde_json::from_slice(&plain).ok()))
+        let ciphertext = self.store.read_range(&file, None).await?;
+        let plaintext = ciphertext.and_then(|ciphertext| self.restrictions_cipher(path).open(&file, &ciphertext));
+        Ok(plaintext.and_then(|plaintext| serde_json::from_slice(&plaintext).ok()))
     }
 
-    /// Workers have the key of the chain, and must not be able to lift a restriction.
+    /// Returns the cipher for restrictions files. It uses a separate key, because workers have the chain's key and must
+    /// not be able to remove a restriction.
     fn restrictions_cipher(&self, path: &str) -> Cipher {
-        Cipher::new(&self.key.files(&format!("{path}/restrictions")))
+        Cipher::new(&self.keys.file_key(&format!("{path}/restrictions")))
     }
 }
 

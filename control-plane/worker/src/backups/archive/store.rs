@@ -1,7 +1,8 @@
-//! Reads and writes the files of a backup target, in a file system or a bucket. Files are created atomically and durably, and are never overwritten.
+//! Reads and writes the files of a backup target, in a file system or a bucket. Files are created atomically and
+//! durably, and are never overwritten.
 
 use super::{BackupError, bucket::Bucket};
-use crate::limits::backups::{NAMES_MAX, READ_BYTES_MAX};
+use crate::limits::backups::{LISTED_NAMES_MAX, READ_BYTES_MAX};
 use bulkhead_api::BackupTarget;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, directory, durable};
@@ -18,15 +19,15 @@ pub enum Store {
     Bucket(Box<Bucket>),
 }
 
-/// Does something with a file, on a thread that may wait for the disk.
-async fn on_disk<T: Send + 'static>(
+/// Runs a file operation on a blocking thread.
+async fn run_file_operation<T: Send + 'static>(
     env: &Env,
     path: PathBuf,
-    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, BackupError> {
-    let shown = path.display().to_string();
-    let done = env.tasks.blocking(move || work(&path)).await.map_err(io::Error::other).flatten();
-    done.map_err(|why| BackupError::Unavailable(format!("{shown}: {why}")))
+    let display_path = path.display().to_string();
+    let result = env.tasks.blocking(move || operation(&path)).await.map_err(io::Error::other).flatten();
+    result.map_err(|error| BackupError::Unavailable(format!("{display_path}: {error}")))
 }
 
 /// Reads the key file or the credentials file, ignoring a UTF-8 byte order mark.
@@ -34,40 +35,43 @@ pub async fn read_text(file: &str, env: &Env) -> Result<String, BackupError> {
     if !Path::new(file).is_absolute() {
         return Err(BackupError::Refused(format!("{file} must be an absolute path")));
     }
-    let text = on_disk(env, file.into(), |path| io::read_to_string(File::open(path)?.take(1 << 16))).await?;
+    let text = run_file_operation(env, file.into(), |path| io::read_to_string(File::open(path)?.take(1 << 16))).await?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 impl Store {
     pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
-        let to = &target.to;
-        if to.contains("://") {
+        let target_url = &target.to;
+        if target_url.contains("://") {
             return Ok(Self::Bucket(Box::new(Bucket::open(target, env).await?)));
         }
-        if !Path::new(to).is_absolute() {
+
+        if !Path::new(target_url).is_absolute() {
             return Err(BackupError::Refused(format!(
-                "invalid backup target {to:?}: specify an absolute path or https://HOST/BUCKET[/PREFIX]"
+                "invalid backup target {target_url:?}: specify an absolute path or https://HOST/BUCKET[/PREFIX]"
             )));
         }
+
         if target.credentials_file.is_some() || target.ca_file.is_some() || target.compliance {
             return Err(BackupError::Refused(
                 "--credentials-file, --ca-file and --compliance apply only to S3 backup targets".into(),
             ));
         }
-        Ok(Self::Directory(to.into(), env.clone()))
+
+        Ok(Self::Directory(target_url.into(), env.clone()))
     }
 
-    /// Fails if the file exists. A bucket with object lock keeps it `until` then.
-    pub async fn create(&self, name: &str, bytes: Bytes, until: Option<Timestamp>) -> Result<(), BackupError> {
+    /// Creates a file, and fails if it exists. A bucket with object lock retains it until `retain_until`.
+    pub async fn create(&self, name: &str, bytes: Bytes, retain_until: Option<Timestamp>) -> Result<(), BackupError> {
         match self {
-            Self::Bucket(bucket) => bucket.create(name, bytes, until).await,
+            Self::Bucket(bucket) => bucket.create(name, bytes, retain_until).await,
             Self::Directory(root, env) => {
                 let random = env.rng.u64();
                 let create = move |path: &Path| {
-                    directory::make(path.parent().unwrap_or(path))?;
+                    directory::create_durably(path.parent().unwrap_or(path))?;
                     durable::create(path, &bytes, random)
                 };
-                on_disk(env, root.join(name), create).await
+                run_file_operation(env, root.join(name), create).await
             }
         }
     }
@@ -85,13 +89,13 @@ impl Store {
             Self::Bucket(bucket) => bucket.check_conditional_writes().await,
             Self::Directory(root, env) => {
                 let probe = root.join(format!(".write-probe-{:016x}", env.rng.u64()));
-                on_disk(env, probe, |path| fs::create_dir(path).and_then(|()| fs::remove_dir(path))).await
+                run_file_operation(env, probe, |path| fs::create_dir(path).and_then(|()| fs::remove_dir(path))).await
             }
         }
     }
 
-    /// As much of the range as the file has; `None` if there is no such file.
-    pub async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BackupError> {
+    /// Reads the part of the range that exists in the file. Returns `None` if the file does not exist.
+    pub async fn read_range(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BackupError> {
         match self {
             Self::Bucket(bucket) => bucket.read(name, range).await,
             Self::Directory(root, env) => {
@@ -103,28 +107,38 @@ impl Store {
                     file.take((end - start).min(READ_BYTES_MAX as u64)).read_to_end(&mut bytes)?;
                     Ok(bytes.into())
                 };
-                on_disk(env, root.join(name), move |path| unless_absent(read(path))).await
+
+                run_file_operation(env, root.join(name), move |path| none_if_not_found(read(path))).await
             }
         }
     }
 
-    /// The names of the files and directories right below a prefix that is empty or ends with a slash, in their order.
+    /// Lists the files and directories directly under a prefix, sorted by name. The prefix must be empty or end with a
+    /// slash.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, BackupError> {
         let mut names = match self {
             Self::Bucket(bucket) => bucket.list(prefix).await?,
             Self::Directory(root, env) => {
                 let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
                 let list = move |path: &Path| {
-                    unless_absent(fs::read_dir(path))?.into_iter().flatten().take(NAMES_MAX + 1).map(name).collect()
+                    none_if_not_found(fs::read_dir(path))?
+                        .into_iter()
+                        .flatten()
+                        .take(LISTED_NAMES_MAX + 1)
+                        .map(name)
+                        .collect()
                 };
-                on_disk(env, root.join(prefix), list).await?
+
+                run_file_operation(env, root.join(prefix), list).await?
             }
         };
-        if names.len() > NAMES_MAX {
+
+        if names.len() > LISTED_NAMES_MAX {
             return Err(BackupError::Refused(format!(
-                "the backup target has more than {NAMES_MAX} entries under {prefix:?}"
+                "the backup target has more than {LISTED_NAMES_MAX} entries under {prefix:?}"
             )));
         }
+
         names.sort_unstable();
         Ok(names)
     }
@@ -133,13 +147,15 @@ impl Store {
         match self {
             Self::Bucket(bucket) => bucket.remove_all(prefix).await,
             Self::Directory(root, env) => {
-                on_disk(env, root.join(prefix), |path| unless_absent(fs::remove_dir_all(path))).await.map(drop)
+                run_file_operation(env, root.join(prefix), |path| none_if_not_found(fs::remove_dir_all(path)))
+                    .await
+                    .map(drop)
             }
         }
     }
 }
 
-fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),

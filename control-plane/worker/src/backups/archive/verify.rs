@@ -1,78 +1,91 @@
-//! Reads a chain back from its target, before a backup depends on it or older chains are removed.
+//! Verifies a backup chain (a full backup and its incremental backups) by reading it back from the backup target. This
+//! is done before a new backup depends on the chain, and before older chains are removed.
 
 use super::{
-    Archive, BackupError, Chain, Note,
-    chain::{damaged, read},
+    Archive, BackupError, Chain, ChainMarker,
+    chain::{damaged_error, read_range},
 };
-use crate::limits::backups::SUMMARIES_AT_ONCE;
-use bulkhead_moves::call::Blob;
+use crate::limits::backups::CONCURRENT_SUMMARY_READS;
+use bulkhead_transfer::call::Blob;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 impl Chain {
     /// Fails if the chain is already known to be damaged.
     pub(super) fn check_usable(&self) -> Result<(), BackupError> {
-        if self.has(Note::Damaged) {
-            return Err(BackupError::Damaged { file: self.path.clone(), why: "marked as damaged".into() });
+        if self.has_marker(ChainMarker::Damaged) {
+            return Err(BackupError::Damaged { file: self.path.clone(), reason: "marked as damaged".into() });
         }
         self.damage.clone().map_or(Ok(()), Err)
     }
 
-    /// Checks that the chain has a backup, and that no file is missing or too short. Reads only the last byte of each file, so it can run in any region.
+    /// Checks that the chain has a completed backup, and that no file is missing or too short. Reads only the last byte
+    /// of each file, so it transfers no tenant data and can run in any region.
     pub(super) async fn check_complete(&self, archive: &Archive) -> Result<(), BackupError> {
         self.check_usable()?;
-        if self.points().is_empty() {
-            return Err(BackupError::Damaged { file: self.path.clone(), why: "incomplete".into() });
+        if self.backup_points().is_empty() {
+            return Err(BackupError::Damaged { file: self.path.clone(), reason: "incomplete".into() });
         }
-        let indexes = (0..).zip(&self.summaries).map(|(number, (summary, front))| {
-            verify_length(archive, self.index(number), front + summary.pages.iter().sum::<u64>()).boxed()
+
+        let indexes = (0..).zip(&self.summaries).map(|(number, (summary, header_len))| {
+            verify_length(archive, self.index_path(number), header_len + summary.pages.iter().sum::<u64>()).boxed()
         });
-        let packs = self.packs().map(|pack| verify_length(archive, self.pack(&pack.name), pack.len).boxed());
+        let packs = self.packs().map(|pack| verify_length(archive, self.pack_path(&pack.name), pack.len).boxed());
         let checks: Vec<_> = indexes.chain(packs).collect();
-        stream::iter(checks).buffered(SUMMARIES_AT_ONCE).try_collect().await
+        stream::iter(checks).buffered(CONCURRENT_SUMMARY_READS).try_collect().await
     }
 
+    /// Reads the chain back from the target.
+    ///
     /// # Errors
-    /// [`BackupError::Damaged`] if a page or chunk cannot be read.
+    /// Returns [`BackupError::Damaged`] if a page or chunk cannot be read.
     pub async fn verify(&self, archive: &Archive) -> Result<(), BackupError> {
         self.verify_files(archive).await?;
-        // Object lock or missing permissions can make a removal fail every day. The chunks are read only once.
-        if self.has(Note::Verified) { Ok(()) } else { self.verify_chunks(archive).await }
+        // Verify the chunks only once. If object lock or missing permissions prevent the removal of older chains, this
+        // function is called again every day.
+        if self.has_marker(ChainMarker::Verified) { Ok(()) } else { self.verify_chunks(archive).await }
     }
 
-    /// Authenticates every page of every index, and checks that no pack is missing or too short. Does not read the chunks.
+    /// Authenticates every page of every index, and checks that no pack is missing or too short. Does not read the
+    /// chunks.
     pub(super) async fn verify_files(&self, archive: &Archive) -> Result<(), BackupError> {
         self.check_usable()?;
-        let pages = (1..)
-            .zip(self.pages())
-            .map(|(step, place)| self.page(archive, step, place).map(|page| page.map(drop)).boxed());
-        let packs = self.packs().map(|pack| verify_length(archive, self.pack(&pack.name), pack.len).boxed());
+        let pages = (1..).zip(self.page_locations()).map(|(page_number, location)| {
+            self.read_page(archive, page_number, location).map(|page| page.map(drop)).boxed()
+        });
+        let packs = self.packs().map(|pack| verify_length(archive, self.pack_path(&pack.name), pack.len).boxed());
         let checks: Vec<_> = pages.chain(packs).collect();
-        stream::iter(checks).buffered(SUMMARIES_AT_ONCE).try_collect().await
+        stream::iter(checks).buffered(CONCURRENT_SUMMARY_READS).try_collect().await
     }
 
     /// Authenticates every chunk that a page refers to.
     async fn verify_chunks(&self, archive: &Archive) -> Result<(), BackupError> {
         let packs = self.packs().collect::<Vec<_>>();
-        let mut read_to = None;
-        for (step, place) in (1..).zip(self.pages()) {
-            let mut blobs = self.page(archive, step, place).await?.head.blobs;
-            // Blobs stored by earlier pages have lower offsets than this page's new blobs.
-            blobs.retain(|(blob, offset)| blob.len > 0 && Some(*offset) > read_to);
-            read_to = blobs.iter().map(|(_, offset)| *offset).max().max(read_to);
-            let at_once = Blob::at_once(&blobs.iter().map(|(blob, _)| *blob).collect::<Vec<_>>());
+        let mut max_verified_offset = None;
+        for (page_number, location) in (1..).zip(self.page_locations()) {
+            let mut blobs = self.read_page(archive, page_number, location).await?.header.blobs;
+            // Skip the blobs that were verified with an earlier page. They have lower offsets than this page's new
+            // blobs.
+            blobs.retain(|(blob, offset)| blob.len > 0 && Some(*offset) > max_verified_offset);
+            max_verified_offset = blobs.iter().map(|(_, offset)| *offset).max().max(max_verified_offset);
+
+            let concurrency = Blob::chunk_concurrency(&blobs.iter().map(|(blob, _)| *blob).collect::<Vec<_>>());
             let mut reads = Vec::new();
             for (blob, offset) in blobs {
                 for chunk in blob.chunks() {
-                    reads.push(self.chunk(archive, &packs, (blob, offset), chunk).map(|read| read.map(drop)).boxed());
+                    reads.push(
+                        self.read_chunk(archive, &packs, (blob, offset), chunk).map(|read| read.map(drop)).boxed(),
+                    );
                 }
             }
-            stream::iter(reads).buffered(at_once).try_collect::<()>().await?;
+
+            stream::iter(reads).buffered(concurrency).try_collect::<()>().await?;
         }
+
         Ok(())
     }
 }
 
 async fn verify_length(archive: &Archive, file: String, len: u64) -> Result<(), BackupError> {
-    let last = read(archive, &file, len.saturating_sub(1)..len).await?;
-    if last.is_empty() { Err(damaged(&file)) } else { Ok(()) }
+    let last_byte = read_range(archive, &file, len.saturating_sub(1)..len).await?;
+    if last_byte.is_empty() { Err(damaged_error(&file)) } else { Ok(()) }
 }

@@ -1,23 +1,25 @@
-//! Adds one backup to a chain. Runs on a transfer worker.
+//! Adds one backup to a chain (a full backup and its incremental backups). Runs on a transfer worker. The cell exports
+//! the account in *pages* (batches of metadata), which are stored in index files. Object data is stored in pack files.
 //!
-//! A worker that has lost contact with the control plane may still be writing. Two writers cannot mix their data, because packs have random names and only
-//! one writer can create an index. A writer stops once its follower is unpinned, its chain is removed, or another fleet owns the target.
+//! A worker that has lost contact with the control plane may still be writing. Two writers cannot mix their data,
+//! because packs have random names and only one writer can create a given index file. A writer stops if the cell no
+//! longer retains the change feed for its chain, if the chain is removed, or if another fleet takes over the target.
 
 use super::{
-    Archive, BackupError, ChainHandle, Event, SecretsKey,
-    chain::{self, Chain, Pack, Page, PageHead, Point, Summary},
+    Archive, BackupError, ChainHandle, HistoryEvent, SecretsKey,
+    chain::{self, Chain, IndexSummary, Pack, Page, PageHeader, PointRecord},
 };
 use crate::limits::backups::{
-    INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES, SKIPPED_CHUNKS_MAX,
+    DEDUP_BLOB_BYTES_MIN, DEDUP_BLOBS_MAX, INDEX_BYTES, INDEX_INTERVAL, PACK_BYTES, PAGE_ATTEMPTS, SKIPPED_CHUNKS_MAX,
 };
 use bulkhead_api::BackupPoint;
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_moves::{
-    Link, Pace,
+use bulkhead_service::fail_point::FailPoint;
+use bulkhead_transfer::{
+    CellClient, Throttle,
     backup::{self, BackupPage},
     call::{Blob, Call, Failure},
 };
-use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -27,44 +29,51 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// The directory's record of an account.
+/// The control plane's record of the account that is backed up.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Account {
+pub struct AccountInfo {
     pub name: String,
     pub epoch: Epoch,
     pub regions: Vec<String>,
     /// When the control plane read the record. The backup is not dated earlier, even if the worker's clock is behind.
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub read_at: Timestamp,
 }
 
-/// The reading side of a backup.
-pub struct Export<'e> {
-    pub link: &'e Link,
-    pub account: &'e Account,
+/// The cell and account that a backup reads from.
+pub struct ExportSource<'e> {
+    pub cell_client: &'e CellClient,
+    pub account: &'e AccountInfo,
     pub secrets: &'e SecretsKey,
-    pub pace: &'e Pace,
-    /// Counts bytes.
-    pub copied: &'e AtomicU64,
+    pub throttle: &'e Throttle,
+    /// The number of bytes copied so far.
+    pub copied_bytes: &'e AtomicU64,
 }
 
-/// Adds a backup to a chain, if the files that it depends on are intact.
+/// Adds a backup to a chain, after checking that the chain's existing files are intact.
 ///
 /// # Errors
-/// When the cell or the target fails. Another call continues from the last index.
-pub async fn write(archive: &Archive, handle: &ChainHandle, source: &Export<'_>) -> Result<BackupPoint, BackupError> {
+/// Fails if a request to the cell or the backup target fails. A later call continues from the last index file.
+pub async fn write(
+    archive: &Archive,
+    handle: &ChainHandle,
+    source: &ExportSource<'_>,
+) -> Result<BackupPoint, BackupError> {
     let load = || Chain::load(archive, handle.account, handle.name.clone());
     let mut chain = load().await?;
     loop {
         chain.verify_files(archive).await?;
-        if chain.summaries.len() < handle.indexes {
-            return Err(archive.differs(&chain.path));
+        if chain.summaries.len() < handle.index_count {
+            return Err(archive.mismatch_error(&chain.path));
         }
-        check_skipped_chunks(&chain, source.link).await?;
+
+        check_skipped_chunks(&chain, source.cell_client).await?;
         let mut writer = Writer::new(archive, source, chain);
         let error = match writer.run().await {
             Ok(point) => return Ok(point),
             Err(error) => error,
         };
+
         chain = load().await?;
         // If another writer has added an index, continue after it.
         if chain.summaries.len() <= writer.chain.summaries.len() {
@@ -73,72 +82,79 @@ pub async fn write(archive: &Archive, handle: &ChainHandle, source: &Export<'_>)
     }
 }
 
-/// Refuses to extend a backup if the cell can now read a chunk that is missing from it.
-/// Unchanged objects are not exported again, so only a full backup can add a chunk that has returned.
-async fn check_skipped_chunks(chain: &Chain, link: &Link) -> Result<(), BackupError> {
-    let skipped = chain.skipped();
-    if skipped.len() >= SKIPPED_CHUNKS_MAX && !chain.points().is_empty() {
+/// Rejects an incremental backup if the cell can now read a chunk that is missing from the chain. Unchanged objects are
+/// not exported again, so only a full backup can add a chunk that has become readable.
+async fn check_skipped_chunks(chain: &Chain, cell_client: &CellClient) -> Result<(), BackupError> {
+    let skipped = chain.skipped_chunks();
+    if skipped.len() >= SKIPPED_CHUNKS_MAX && !chain.backup_points().is_empty() {
         return Err(BackupError::Refused("the previous backup lacks too many chunks".into()));
     }
+
     for (blob, index, len) in skipped {
-        match link.chunk(blob, (index, len)).await {
+        match cell_client.read_chunk(blob, (index, len)).await {
             Ok(chunk) if chunk.is_skipped() => {}
             Ok(_) => {
                 return Err(BackupError::Refused("a chunk that the previous backup lacks is readable again".into()));
             }
-            // The chunk was freed or its node is down, so a full backup would lack it too. The next backup checks again.
+            // The chunk was freed or its node is down, so it would be missing from a full backup too. The next backup
+            // checks again.
             Err(error) => tracing::debug!(%error, "cannot read a chunk that the previous backup lacks"),
         }
     }
+
     Ok(())
 }
 
 struct Writer<'w> {
     archive: &'w Archive,
-    source: &'w Export<'w>,
+    source: &'w ExportSource<'w>,
     chain: Chain,
     /// The offsets of the chain's large or shared blobs.
-    known: HashMap<u128, u64>,
-    /// The position of the last index, and that after the last page.
-    stored: Bytes,
+    blob_offsets: HashMap<u128, u64>,
+    /// The export position stored in the last index file. `position` is the position after the last page, which may not
+    /// be in an index file yet.
+    indexed_position: Bytes,
     position: Bytes,
-    /// Pages in the chain so far.
-    step: usize,
-    /// The pack that is being filled, and its offset.
+    /// The number of pages in the chain so far.
+    page_count: usize,
+    /// The contents of the pack that is being filled. `pack_offset` is its offset in the chain.
     pack: Vec<u8>,
-    offset: u64,
-    /// The next index: its summary, and the records of its pages.
-    summary: Summary,
+    pack_offset: u64,
+    /// The summary of the next index file. `pages` holds that file's encrypted pages.
+    summary: IndexSummary,
     pages: Vec<u8>,
-    indexed: Instant,
+    last_index_at: Instant,
 }
 
 impl<'w> Writer<'w> {
-    fn new(archive: &'w Archive, source: &'w Export<'w>, chain: Chain) -> Self {
-        let last = chain.summaries.last().and_then(|(last, _)| hex::decode(&last.position).ok());
-        let position = Bytes::from(last.unwrap_or_default());
+    fn new(archive: &'w Archive, source: &'w ExportSource<'w>, chain: Chain) -> Self {
+        let last_position =
+            chain.summaries.last().and_then(|(last_position, _)| hex::decode(&last_position.position).ok());
+        let position = Bytes::from(last_position.unwrap_or_default());
         let offset = chain.packs().next_back().map_or(0, |last| last.offset + last.len);
         Self {
             archive,
             source,
-            known: chain.summaries.iter().flat_map(|(summary, _)| summary.blobs.iter().copied()).collect(),
-            stored: position.clone(),
+            blob_offsets: chain.summaries.iter().flat_map(|(summary, _)| summary.blobs.iter().copied()).collect(),
+            indexed_position: position.clone(),
             position,
-            step: chain.summaries.iter().map(|(summary, _)| summary.pages.len()).sum(),
+            page_count: chain.summaries.iter().map(|(summary, _)| summary.pages.len()).sum(),
             pack: Vec::new(),
-            offset,
-            summary: Self::empty(source),
+            pack_offset: offset,
+            summary: Self::empty_summary(source),
             pages: Vec::new(),
-            indexed: archive.env.clock.now(),
+            last_index_at: archive.env.clock.now(),
             chain,
         }
     }
 
-    fn empty(Export { link, account: Account { name, epoch, regions, .. }, .. }: &Export<'_>) -> Summary {
-        let cell = link.cell.clone();
+    fn empty_summary(
+        ExportSource { cell_client, account: AccountInfo { name, epoch, regions, .. }, .. }: &ExportSource<'_>,
+    ) -> IndexSummary {
+        let cell = cell_client.cell.clone();
         let regions = regions.clone();
         let position = String::new();
-        Summary {
+        IndexSummary {
             cell,
             epoch: *epoch,
             regions,
@@ -154,134 +170,172 @@ impl<'w> Writer<'w> {
 
     /// Runs until the backup has caught up with the account, or has fallen too far behind the change feed.
     async fn run(&mut self) -> Result<BackupPoint, BackupError> {
-        let link = self.source.link;
+        let cell_client = self.source.cell_client;
         let clock = &self.archive.env.clock;
         let mut failures = 0;
         let started_at = clock.now();
-        let start_time = clock.wall();
+        let wall_started_at = clock.wall();
+
         loop {
-            let since = clock.now();
+            let page_started_at = clock.now();
             // A jump of the wall clock must not date the backup in the future.
-            let at = clock.wall().min(start_time.plus(since - started_at)).max(self.source.account.at);
-            let packs = self.summary.packs.len();
-            let mut backed = self.next_page().await?;
-            let proof = backed.proof.take();
-            let is_last = backed.exported.is_last;
-            let is_busy = backed.exported.is_busy;
-            match self.page(backed).await? {
+            let backup_time =
+                clock.wall().min(wall_started_at.plus(page_started_at - started_at)).max(self.source.account.read_at);
+            let pack_count_before = self.summary.packs.len();
+            let mut page = self.next_page().await?;
+            let digests = page.digests.take();
+            let is_last = page.exported.is_last;
+            let is_busy = page.exported.is_busy;
+
+            match self.store_page(page).await? {
                 Ok(()) => failures = 0,
-                Err(_) if failures + 1 < PAGE_TRIES => {
+                Err(_) if failures + 1 < PAGE_ATTEMPTS => {
                     failures += 1;
                     continue;
                 }
                 Err(failure) => return Err(BackupError::Unavailable(failure.to_string())),
             }
-            if let Some(proof) = proof {
-                let status = link.status().await?;
-                self.write_index(Some(Point { at, objects: status.objects, bytes: status.bytes, proof })).await?;
+
+            if let Some(digests) = digests {
+                let status = cell_client.status().await?;
+                self.write_index(Some(PointRecord {
+                    at: backup_time,
+                    objects: status.objects,
+                    bytes: status.bytes,
+                    digests,
+                }))
+                .await?;
+
                 return self
                     .chain
-                    .points()
+                    .backup_points()
                     .pop()
                     .ok_or_else(|| BackupError::Refused("the chain contains no completed backup".into()));
             }
-            // Write the index right after a pack, so that at most one pack per index is small.
-            let is_due =
-                clock.now() >= self.indexed + INDEX_EVERY && (self.summary.packs.len() > packs || self.pack.is_empty());
-            if is_due || self.pages.len() >= INDEX_BYTES {
+
+            // Prefer to write the index file just after a pack was completed, because writing it also flushes the
+            // partly filled pack.
+            let is_index_due = clock.now() >= self.last_index_at + INDEX_INTERVAL
+                && (self.summary.packs.len() > pack_count_before || self.pack.is_empty());
+            if is_index_due || self.pages.len() >= INDEX_BYTES {
                 self.write_index(None).await?;
             }
+
             if is_last {
-                while !link.call::<bool>(&Call::Sum).await? {}
+                while !cell_client.call::<bool>(&Call::AdvanceDigests).await? {}
             } else if is_busy {
-                self.source.pace.give_way(clock.now() - since).await;
+                self.source.throttle.yield_to_tenants(clock.now() - page_started_at).await;
             }
         }
     }
 
-    /// Fails unless the chain's follower is pinned.
+    /// Fetches the next page from the cell. Fails if the cell no longer retains the change feed for this chain.
     async fn next_page(&self) -> Result<BackupPage, Failure> {
-        let follower = backup::follower(&self.chain.name);
+        let feed_consumer = backup::feed_consumer_name(&self.chain.name);
         let position = self.position.clone();
-        let stored = self.stored.clone();
+        let indexed_position = self.indexed_position.clone();
         let call = match self.source.secrets.clone() {
-            SecretsKey::Sealed(key) => Call::BackSealed { follower, position, stored, key },
-            SecretsKey::Plain(key) => Call::Back { follower, position, stored, key },
+            SecretsKey::Sealed(key) => {
+                Call::BackSealed { feed_consumer, position, committed_position: indexed_position, key }
+            }
+            SecretsKey::Plain(key) => {
+                Call::ExportBackup { feed_consumer, position, committed_position: indexed_position, key }
+            }
         };
-        self.source.link.call(&call).await
+
+        self.source.cell_client.call(&call).await
     }
 
-    /// Stores a page with its chunks. The inner error says that a chunk cannot be read: its object may be deleted by now.
-    async fn page(
+    /// Stores a page with its chunks. The inner error means that a chunk could not be read, possibly because its object
+    /// has since been deleted.
+    async fn store_page(
         &mut self,
-        BackupPage { exported, bodies, blobs, catalogue, shared, .. }: BackupPage,
+        BackupPage { exported, bodies, blobs, catalogue, shared_blobs: shared_blob_ids, .. }: BackupPage,
     ) -> Result<Result<(), Failure>, BackupError> {
         let Some(rows) = exported.page else { return Ok(Ok(())) };
         let source = self.source;
-        let began = self.archive.env.clock.now();
+        let started_at = self.archive.env.clock.now();
         let mut offsets: HashMap<_, _> =
-            blobs.iter().filter_map(|blob| Some((blob.id, *self.known.get(&blob.id)?))).collect();
-        let new: Vec<_> = blobs.iter().copied().filter(|blob| !offsets.contains_key(&blob.id)).collect();
-        let chunks = new.clone().into_iter().flat_map(|blob| blob.chunks().map(move |chunk| (blob, chunk)));
+            blobs.iter().filter_map(|blob| Some((blob.id, *self.blob_offsets.get(&blob.id)?))).collect();
+        let new_blobs: Vec<_> = blobs.iter().copied().filter(|blob| !offsets.contains_key(&blob.id)).collect();
+        let chunks = new_blobs.clone().into_iter().flat_map(|blob| blob.chunks().map(move |chunk| (blob, chunk)));
         let read = |(blob, chunk): (Blob, (u32, u32))| {
-            async move { (blob, chunk, source.link.fork().chunk(blob.id, chunk).await) }.boxed()
+            async move { (blob, chunk, source.cell_client.fork().read_chunk(blob.id, chunk).await) }.boxed()
         };
-        let mut chunks = stream::iter(chunks).map(read).buffered(Blob::at_once(&new)).boxed();
-        let mut bytes = 0;
+        let mut chunks = stream::iter(chunks).map(read).buffered(Blob::chunk_concurrency(&new_blobs)).boxed();
+        let mut total_bytes = 0;
+
         while let Some((blob, (index, len), chunk)) = chunks.next().await {
             let chunk = match chunk {
-                Ok(chunk) if chunk.is_whole() || chunk.is_skipped() => chunk,
+                Ok(chunk) if chunk.is_intact() || chunk.is_skipped() => chunk,
                 Ok(_) => return Ok(Err(Failure::Transient("a chunk was corrupted in transit".into()))),
                 Err(failure) => return Ok(Err(failure)),
             };
-            let offset = self.offset + self.pack.len() as u64;
+
+            let offset = self.pack_offset + self.pack.len() as u64;
             offsets.entry(blob.id).or_insert(offset);
             if chunk.is_skipped() && self.summary.skipped.len() < SKIPPED_CHUNKS_MAX {
                 self.summary.skipped.push((blob.id, index, len));
             }
-            let (place, plain) = match chunk.is_skipped() {
-                true => (super::damage::skipped_place(offset), vec![0; len as usize].into()),
+
+            let (label, plaintext) = match chunk.is_skipped() {
+                true => (super::damage::skipped_chunk_label(offset), vec![0; len as usize].into()),
                 false => (format!("chunk {offset}"), chunk.bytes.clone()),
             };
-            self.chain.cipher.seal(&self.archive.env.rng, &place, &plain, &mut self.pack);
+
+            self.chain.cipher.seal(&self.archive.env.rng, &label, &plaintext, &mut self.pack);
             if self.pack.len() >= PACK_BYTES {
                 self.write_pack().await?;
             }
-            bytes += chunk.bytes.len() as u64;
-            source.copied.fetch_add(len.into(), Ordering::Relaxed);
-            if source.pace.clock.now() < began + source.pace.of(bytes) {
-                tokio::time::sleep_until(began + source.pace.of(bytes)).await;
+
+            total_bytes += chunk.bytes.len() as u64;
+            source.copied_bytes.fetch_add(len.into(), Ordering::Relaxed);
+            if source.throttle.clock.now() < started_at + source.throttle.transfer_time(total_bytes) {
+                tokio::time::sleep_until(started_at + source.throttle.transfer_time(total_bytes)).await;
             }
         }
-        source.copied.fetch_add(bodies.iter().map(|(_, body)| body.len() as u64).sum(), Ordering::Relaxed);
-        let offset = |blob: &Blob| offsets.get(&blob.id).copied().unwrap_or(0);
-        let takes_small = self.known.len() < KNOWN_BLOBS_MAX / 2;
-        for blob in new
+
+        source.copied_bytes.fetch_add(bodies.iter().map(|(_, body)| body.len() as u64).sum(), Ordering::Relaxed);
+        let offset_of = |blob: &Blob| offsets.get(&blob.id).copied().unwrap_or(0);
+        let accepts_small_blobs = self.blob_offsets.len() < DEDUP_BLOBS_MAX / 2;
+        for blob in new_blobs
             .iter()
-            .filter(|blob| blob.len >= KNOWN_BLOB_BYTES || takes_small && shared.contains(&blob.id))
-            .take(KNOWN_BLOBS_MAX.saturating_sub(self.known.len()))
+            .filter(|blob| {
+                blob.len >= DEDUP_BLOB_BYTES_MIN || accepts_small_blobs && shared_blob_ids.contains(&blob.id)
+            })
+            .take(DEDUP_BLOBS_MAX.saturating_sub(self.blob_offsets.len()))
         {
-            self.known.insert(blob.id, offset(blob));
-            self.summary.blobs.push((blob.id, offset(blob)));
+            self.blob_offsets.insert(blob.id, offset_of(blob));
+            self.summary.blobs.push((blob.id, offset_of(blob)));
         }
-        let blobs = blobs.iter().map(|blob| (*blob, offset(blob)));
-        let sizes = bodies.iter().map(|(origin, body)| (*origin, body.len()));
-        let page = Page { head: PageHead { catalogue, blobs: blobs.collect(), bodies: sizes.collect() }, bodies, rows };
-        let before = self.pages.len();
-        self.step = self.step + 1;
+
+        let blobs = blobs.iter().map(|blob| (*blob, offset_of(blob)));
+        let sizes = bodies.iter().map(|(blob_id, body)| (*blob_id, body.len()));
+        let page =
+            Page { header: PageHeader { catalogue, blobs: blobs.collect(), bodies: sizes.collect() }, bodies, rows };
+        let len_before = self.pages.len();
+        self.page_count += 1;
         self.position = exported.position;
-        self.chain.cipher.seal(&self.archive.env.rng, &format!("page {}", self.step), &page.encode(), &mut self.pages);
-        self.summary.pages.push((self.pages.len() - before) as u64);
+
+        self.chain.cipher.seal(
+            &self.archive.env.rng,
+            &format!("page {}", self.page_count),
+            &page.encode(),
+            &mut self.pages,
+        );
+
+        self.summary.pages.push((self.pages.len() - len_before) as u64);
         Ok(Ok(()))
     }
 
-    /// Fails if the backup was stopped or replaced, or its files were removed. Another file would then bring a removed chain back.
-    async fn check_wanted(&self) -> Result<(), BackupError> {
+    /// Fails if the backup was stopped or replaced, or its files were removed. Writing another file would then recreate
+    /// a removed chain.
+    async fn check_still_active(&self) -> Result<(), BackupError> {
         self.next_page().await?;
-        let last_index = (0..).zip(&self.chain.summaries).last().map(|(number, _)| self.chain.index(number));
-        match self.summary.packs.last().map(|pack| self.chain.pack(&pack.name)).or(last_index) {
-            Some(last_file) => chain::read(self.archive, &last_file, 0..1).await.map(drop),
-            None if self.archive.history(self.chain.account).await?.0.contains(&Event::Started) => Ok(()),
+        let last_index = (0..).zip(&self.chain.summaries).last().map(|(number, _)| self.chain.index_path(number));
+        match self.summary.packs.last().map(|pack| self.chain.pack_path(&pack.name)).or(last_index) {
+            Some(last_file) => chain::read_range(self.archive, &last_file, 0..1).await.map(drop),
+            None if self.archive.history(self.chain.account).await?.0.contains(&HistoryEvent::Started) => Ok(()),
             None => Err(BackupError::Refused("the account's backups were removed from the target".into())),
         }
     }
@@ -291,36 +345,38 @@ impl<'w> Writer<'w> {
     }
 
     async fn write_pack(&mut self) -> Result<(), BackupError> {
-        self.check_wanted().await?;
+        self.check_still_active().await?;
         let name = format!("{:032x}", self.archive.env.rng.u128());
         let bytes = std::mem::take(&mut self.pack);
         let len = bytes.len() as u64;
-        self.write(&self.chain.pack(&name), bytes).await?;
-        FailPoint::BackupStep.pass();
-        self.summary.packs.push(Pack { name, offset: self.offset, len });
-        self.offset += len;
+        self.write(&self.chain.pack_path(&name), bytes).await?;
+        FailPoint::BackupStep.hit();
+        self.summary.packs.push(Pack { name, offset: self.pack_offset, len });
+        self.pack_offset += len;
         Ok(())
     }
 
-    async fn write_index(&mut self, point: Option<Point>) -> Result<(), BackupError> {
+    async fn write_index(&mut self, point: Option<PointRecord>) -> Result<(), BackupError> {
         if !self.pack.is_empty() {
             self.write_pack().await?;
         }
-        self.check_wanted().await?;
-        let summary = std::mem::replace(&mut self.summary, Self::empty(self.source));
-        let summary = Summary { position: hex::encode(&self.position), point, ..summary };
+
+        self.check_still_active().await?;
+        let summary = std::mem::replace(&mut self.summary, Self::empty_summary(self.source));
+        let summary = IndexSummary { position: hex::encode(&self.position), point, ..summary };
         let number = u32::try_from(self.chain.summaries.len()).unwrap_or(u32::MAX);
-        let mut sealed = Vec::new();
-        let plain = serde_json::to_vec(&summary).expect("plain data");
-        self.chain.cipher.seal(&self.archive.env.rng, &format!("index {number}"), &plain, &mut sealed);
-        let mut file = chain::with_length(&sealed);
-        let front = file.len() as u64;
+        let mut encrypted_summary = Vec::new();
+        let plaintext = serde_json::to_vec(&summary).expect("plain data");
+        self.chain.cipher.seal(&self.archive.env.rng, &format!("index {number}"), &plaintext, &mut encrypted_summary);
+
+        let mut file = chain::length_prefixed(&encrypted_summary);
+        let header_len = file.len() as u64;
         file.append(&mut self.pages);
-        self.write(&self.chain.index(number), file).await?;
-        FailPoint::BackupStep.pass();
-        self.chain.summaries.push((summary, front));
-        self.stored = self.position.clone();
-        self.indexed = self.archive.env.clock.now();
+        self.write(&self.chain.index_path(number), file).await?;
+        FailPoint::BackupStep.hit();
+        self.chain.summaries.push((summary, header_len));
+        self.indexed_position = self.position.clone();
+        self.last_index_at = self.archive.env.clock.now();
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a request would be allowed, and what decides that.
+//! The admin call that explains whether an S3 request would be allowed, and which policy or setting decides it.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-/// Asks whether a request would be allowed. Nothing is executed.
+/// Queries whether a request would be allowed. The request is not executed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExplainAccess {
@@ -19,7 +19,8 @@ pub struct ExplainAccess {
     pub resource: Option<String>,
     /// Values of the request by condition key, such as `aws:SourceIp`.
     #[serde(default)]
-    pub with: BTreeMap<String, Vec<String>>,
+    #[serde(rename = "with")]
+    pub condition_values: BTreeMap<String, Vec<String>>,
 }
 
 /// The caller of a request.
@@ -30,20 +31,22 @@ pub enum Requester {
     Root,
     /// The user of this name.
     User(String),
-    /// Anybody: the request has no signature.
+    /// An unauthenticated client: the request has no signature.
     Anonymous,
 }
 
 /// Whether the request would be allowed, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AccessExplained {
+#[schemars(rename = "AccessExplained")]
+pub struct AccessExplanation {
     pub allowed: bool,
-    /// The reason that policies give.
+    /// The result of evaluating the policies.
     pub decided_by: AccessReason,
-    /// Settings that refuse the request even if policies allow it.
+    /// Settings that deny the request even if policies allow it.
     pub blocked_by: Vec<AccessBlock>,
-    /// Condition keys that the policies compare and for which the question had no value.
-    pub not_given: Vec<String>,
+    /// Condition keys that the policies compare and for which the query had no value.
+    #[serde(rename = "not_given")]
+    pub missing_condition_keys: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -55,7 +58,7 @@ pub enum AccessReason {
     Statement(DecidingStatement),
     /// No statement allows the request.
     NoStatement {
-        /// Where one is missing; `None` if no policy can allow the request.
+        /// The holder whose policy needs such a statement; `None` if no policy can allow the request.
         missing_in: Option<PolicyHolder>,
     },
     /// Only the account that owns the bucket may read and change its policy.
@@ -70,11 +73,11 @@ pub struct DecidingStatement {
     pub allows: bool,
     /// The holder of the policy.
     pub holder: PolicyHolder,
-    /// The name of the policy; `None` for that of a bucket.
+    /// The name of the policy; `None` for a bucket policy.
     pub policy: Option<String>,
     /// Whether it is a managed policy, which several users and groups can have.
     pub managed: bool,
-    /// Its place in the policy, from 1.
+    /// The statement's position in the policy, starting at 1.
     pub number: usize,
     pub sid: Option<String>,
 }
@@ -92,13 +95,13 @@ pub enum PolicyHolder {
     Resource(String),
 }
 
-/// A setting that refuses requests which policies allow.
+/// A setting that denies requests which policies allow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AccessBlock {
     /// The account that makes the request, or the one that owns the bucket, is suspended.
     SuspendedAccount(AccountId),
-    /// The policy of the bucket allows something to everyone, and `RestrictPublicBuckets` closes such buckets to all but their owner.
+    /// The bucket's policy is public, and `RestrictPublicBuckets` therefore limits access to the bucket's owner.
     RestrictPublicBuckets(String),
 }
 

@@ -3,9 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The blobs of a whole cell by phase, as one node knows them. Except in `raw_bytes`, each blob counts once.
+/// The size of a cell's blobs in each phase of erasure coding, as reported by one node. Except in `raw_bytes`, each
+/// blob counts once.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct CodingFigures {
+#[schemars(rename = "CodingFigures")]
+pub struct CodingStats {
     /// The name of the scheme, such as `5+4`.
     pub scheme: String,
     /// Blobs that are too small to be coded.
@@ -17,6 +19,6 @@ pub struct CodingFigures {
     pub shards_only_bytes: u64,
     /// All copies and shards, including those of recently deleted blobs.
     pub raw_bytes: u64,
-    /// How long the first waiting blob has been due, or 0 if none is due.
+    /// How long the oldest waiting blob has been due for coding, or 0 if none is due.
     pub overdue_seconds: u64,
 }

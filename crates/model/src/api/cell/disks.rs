@@ -11,10 +11,11 @@ pub struct NodeDisk {
     pub path: String,
     pub state: NodeDiskState,
     /// The reason why the disk is not healthy.
-    pub why: Option<String>,
+    #[serde(rename = "why")]
+    pub reason: Option<String>,
     /// The disk holds the index, so it can be replaced only together with the node.
     pub has_index: bool,
-    /// The disk accepts no chunks because its reserve is reached.
+    /// Whether the disk rejects new chunks because its free space has dropped to the reserve.
     pub full: bool,
     /// `None` if unknown.
     pub free_bytes: Option<u64>,
@@ -77,8 +78,9 @@ pub struct ShardDisks {
     /// Disks that are in service and receive new chunks.
     pub writable: u32,
     /// Writable disks that are not full.
-    pub with_room: u32,
-    /// The node is known to lack nothing except the shards for which it has no disk.
+    #[serde(rename = "with_room")]
+    pub with_free_space: u32,
+    /// Whether repair has done all it can: the node is missing only the shards for which it has no disk.
     pub settled: bool,
 }
 
@@ -102,12 +104,12 @@ pub struct AddDisk {
     /// Accept a directory that is not a file system of its own.
     #[serde(default)]
     pub shared_device: bool,
-    /// Accept a disk that this node or its predecessor has used. The chunks on it count again.
+    /// Accept a disk that this node or its predecessor has used. The chunks on it are used again.
     #[serde(default)]
     pub reuse: bool,
 }
 
-/// Gives up a disk of a running node, and adds an empty one. The files on the old disk are not changed.
+/// Takes a disk of a running node out of service, and adds an empty one. The files on the old disk are not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceDisk {
@@ -115,13 +117,14 @@ pub struct ReplaceDisk {
     pub disk: String,
     /// The new disk's mount point. By default, that of the old disk.
     #[serde(default)]
-    pub with: Option<String>,
+    #[serde(rename = "with")]
+    pub new_mount_point: Option<String>,
     /// Accept a directory that is not a file system of its own.
     #[serde(default)]
     pub shared_device: bool,
 }
 
-/// Gives up a disk of a running node without a replacement. The files on the disk are not changed.
+/// Takes a disk of a running node out of service without a replacement. The files on the disk are not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveDisk {

@@ -1,32 +1,35 @@
-//! An account as one document: everything that the control plane decides about it.
+//! The account document: all of an account's settings that the control plane manages, sent to its cell in one request.
 
 use super::{PutAccount, PutKey, PutLimits, PutSettings};
 use crate::{
     AccessKeyId, AccountLimits, Epoch,
-    api::control_plane::{AccountState, Figures, Quota},
+    api::control_plane::{AccountState, Quota, Stats},
 };
 use serde::{Deserialize, Serialize};
 
-/// The whole account. Its cell applies all of it or nothing, and an older version changes no limit or setting.
+/// The complete desired state of an account. The cell applies it atomically, and ignores limits and settings whose
+/// version is older than its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountDocument {
     pub version: AccountVersion,
-    /// Only `Creating` creates an account, so a late change cannot bring a deleted one back.
+    /// The cell creates the account only if the state is `Creating`, so a delayed update cannot recreate a deleted
+    /// account.
     pub state: AccountState,
     pub display_name: String,
     pub email: String,
     pub epoch: Epoch,
     pub limits: AccountLimits,
     pub quota: Quota,
-    pub reserved: Figures,
-    /// The control plane keeps no secrets, so a key is only in the document that creates it.
+    pub reserved: Stats,
+    /// A key to create. The control plane stores no secrets, so a key appears only in the document that creates it.
     pub new_key: Option<NewKey>,
     pub disabled_keys: Vec<AccessKeyId>,
     pub deleted_keys: Vec<AccessKeyId>,
 }
 
-/// Counts the changes of an account. Those of its limits count apart, because [`PutLimits`] and older builds change limits alone.
+/// The version numbers of an account. Limits have a separate version, because [`PutLimits`] and older builds change
+/// only the limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountVersion {

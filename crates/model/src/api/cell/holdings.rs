@@ -1,20 +1,22 @@
-//! What a cell holds, as the control plane compares it with its directory.
+//! A cell's holdings: the accounts, keys, buckets and copies that it contains. The control plane compares them with its
+//! directory.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::super::control_plane::{Figures, Quota};
+use super::super::control_plane::{Quota, Stats};
 use crate::{AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Makes the cell a member of a fleet, once and for good. Idempotent; refused with `409` when it belongs to another.
+/// Makes the cell a permanent member of a fleet. Idempotent. Rejected with `409` if the cell belongs to another fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinFleet {
     pub fleet: FleetId,
 }
 
-/// An account that the cell holds, with everything that the directory also knows of it. Its users and their keys are the cell's alone.
+/// An account that the cell holds, with the attributes that the directory also stores. Its users and their keys are
+/// stored only in the cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HeldAccount {
     pub account: AccountId,
@@ -26,15 +28,15 @@ pub struct HeldAccount {
     pub limits: AccountLimits,
     pub limits_version: u64,
     pub quota: Quota,
-    /// What the cell keeps for it.
+    /// The capacity that the cell reserves for the account.
     #[serde(default)]
-    pub reserved: Figures,
+    pub reserved: Stats,
     pub suspended: bool,
     pub disabled_keys: Vec<AccessKeyId>,
     pub settings_version: u64,
 }
 
-/// A bucket that the cell holds, and the claim that gave it its name.
+/// A bucket that the cell holds, and the claim (numbered name reservation) under which it was created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HeldBucket {
     pub bucket: String,
@@ -42,7 +44,7 @@ pub struct HeldBucket {
     pub claim: ClaimId,
 }
 
-/// One of the accounts that hold the most in a cell.
+/// One of the largest accounts in a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LargeAccount {
     pub account: AccountId,
@@ -50,22 +52,24 @@ pub struct LargeAccount {
     pub objects: u64,
 }
 
-/// An account of which the cell has rows that it does not serve.
+/// An account whose data the cell stores but does not serve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldCopy {
-    /// Its epoch is the one at which the copy began, or at which the account was fenced.
+    /// The account. Its epoch is the one at which the copy started, or at which the cell stopped serving the account
+    /// for a move.
     pub account: HeldAccount,
     pub kind: CopyKind,
-    /// The cell from which the copy gets its changes. Unknown for the copy that a move has left.
-    pub follows: Option<CellId>,
-    /// The copy has all rows, as of some moment.
+    /// The cell from which the copy gets its changes. `None` for the copy that a move has left in its source cell.
+    #[serde(rename = "follows")]
+    pub source_cell: Option<CellId>,
+    /// The copy has all of the account's metadata as of some point in time.
     pub is_complete: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyKind {
-    /// The source of a move that has not heard the outcome. Also listed as a [`HeldAccount`].
+    /// The source of a move, which has not yet been notified of the move's outcome. Also listed as a [`HeldAccount`].
     Fenced,
     Standby,
     /// The target of a move, or the copy that a move has left in its source.
@@ -74,11 +78,12 @@ pub enum CopyKind {
     Restore,
 }
 
-/// What a cell knows about the fleet's configuration.
+/// The fleet's configuration as stored in a cell.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldConfiguration {
     /// The text that the control plane last stored in the cell. The cell does not interpret it.
-    pub notes: Option<String>,
+    #[serde(rename = "notes")]
+    pub fleet_config_text: Option<String>,
     /// The cell's value of `cell.undo-days`.
     pub undo_days: u16,
     /// The accounts for whose backups the cell keeps a change feed.

@@ -6,18 +6,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A count in [`JobStatus::progress`] that is present while the cell's root key cannot unwrap the keys of all accounts.
+/// The key of an entry in [`JobStatus::progress`] that is present while the cell's root key cannot unwrap some account
+/// keys.
 pub const ROOT_KEY_UNUSABLE: &str = "root_key_unusable";
 
-/// What the background jobs of a node are doing. Counts begin anew when the process restarts.
+/// The status of a node's background jobs. Counts are reset when the process restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeJobs {
     pub node: NodeId,
-    /// The node's clock when it answered; ages are relative to it.
+    /// The node's clock when it responded. Ages are relative to it.
     pub now: Timestamp,
-    /// In the order of their names.
+    /// The jobs, sorted by name.
     pub jobs: Vec<JobStatus>,
-    /// The latest findings of the job `queues`. Absent in a cell without queues.
+    /// The latest result of the `queues` job, which checks the message queues. Absent in a cell without queues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queues: Option<QueueSurvey>,
 }
@@ -27,26 +28,27 @@ pub struct NodeJobs {
 pub struct JobStatus {
     pub job: String,
     pub state: JobState,
-    /// What it is at, unless its name says enough.
+    /// The job's current activity. Empty if the job's name already describes it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub doing: String,
-    /// How far it is, as counts by name.
+    #[serde(rename = "doing")]
+    pub activity: String,
+    /// The job's progress, as named counts.
     #[serde(default)]
     pub progress: BTreeMap<String, u64>,
-    /// When its last step began.
+    /// When the job's last step started.
     pub last_step: Option<Timestamp>,
     /// Duration of the last complete step, in milliseconds.
     #[serde(default)]
     pub last_step_ms: Option<u64>,
-    /// When the next step begins; `None` during a step.
+    /// When the next step starts; `None` during a step.
     pub next_step: Option<Timestamp>,
-    /// Failed steps in a row, the last one included.
+    /// The number of consecutive failed steps, up to the latest step.
     pub failures: u32,
     /// The last step that failed, even if others have succeeded since.
     pub last_error: Option<JobFailure>,
 }
 
-/// Whether a job does something now.
+/// Whether a job is currently running a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
@@ -60,5 +62,6 @@ pub enum JobState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobFailure {
     pub at: Timestamp,
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }

@@ -1,4 +1,4 @@
-//! What lifecycle rules do in a cell.
+//! The results of applying S3 lifecycle rules in a cell.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -6,54 +6,61 @@ use crate::{AccountId, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Rules in one answer. A bucket whose rules have not been applied yet counts as one.
-pub const RULES_PER_ANSWER: usize = 10_000;
+/// The maximum number of rules in one response. A bucket whose rules have not been applied yet counts as one.
+pub const RULES_PER_RESPONSE: usize = 10_000;
 
-/// The lifecycle rules of a cell's buckets, and what the last pass did by them.
+/// The lifecycle rules of a cell's buckets, and their results in the last pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellLifecycle {
     /// The running or last pass; `None` before the first.
     pub pass: Option<LifecyclePass>,
     /// The buckets with rules, the oldest first.
     pub buckets: Vec<BucketLifecycle>,
-    /// Number of newer buckets with rules that are left out, because an answer has at most [`RULES_PER_ANSWER`] rules.
-    pub left_out: u64,
+    /// The number of newer buckets with rules that are omitted, because a response has at most [`RULES_PER_RESPONSE`]
+    /// rules.
+    #[serde(rename = "left_out")]
+    pub omitted_buckets: u64,
 }
 
-/// A pass of lifecycle rules through the whole cell. There is one a day.
+/// The daily run of all lifecycle rules in a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LifecyclePass {
-    pub began: Timestamp,
-    /// The node that makes the pass.
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
+    /// The node that runs the pass.
     pub node: NodeId,
     /// The pass is not complete. Another node continues it if this one does not report for five minutes.
     pub running: bool,
     /// When the node last reported its progress.
-    pub reported: Timestamp,
+    #[serde(rename = "reported")]
+    pub reported_at: Timestamp,
 }
 
-/// What the last pass did in one bucket.
+/// The results of the last pass in one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BucketLifecycle {
     pub bucket: String,
     pub account: AccountId,
     /// `None` if no pass has reached the bucket since its rules were set.
-    pub began: Option<Timestamp>,
-    pub ended: Option<Timestamp>,
+    #[serde(rename = "began")]
+    pub started_at: Option<Timestamp>,
+    #[serde(rename = "ended")]
+    pub finished_at: Option<Timestamp>,
     /// Empty if no pass has reached the bucket since its rules were set.
     pub rules: Vec<RuleOutcome>,
 }
 
-/// What the last pass did by one rule.
+/// The results of one rule in the last pass.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RuleOutcome {
     pub rule: String,
-    /// Versions, delete markers and uploads that the rule selects, due or not.
+    /// The number of versions, delete markers and uploads that match the rule, whether or not they have expired.
     pub examined: u64,
     pub expired: u64,
     pub freed_bytes: u64,
-    /// Due, but kept by object lock.
+    /// The number that have expired but are protected by object lock.
     pub locked: u64,
-    /// Due, but not deleted because the cell did not confirm it. The next pass tries again.
-    pub left: u64,
+    /// The number that have expired but whose deletion the cell did not confirm. The next pass retries them.
+    #[serde(rename = "left")]
+    pub remaining: u64,
 }

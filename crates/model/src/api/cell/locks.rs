@@ -1,4 +1,5 @@
-//! Object lock: which data of an account cannot be deleted yet.
+//! The call that finds the object locks (retention periods and legal holds) that prevent the deletion of an account's
+//! data.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -6,16 +7,16 @@ use crate::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Searches an account's versions for locks. One answer covers a limited number of versions.
+/// Searches an account's versions for locks. One response covers a limited number of versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FindLocks {
-    /// Continues the search: `next` of the last answer.
+    /// To continue a search, the `next` value of the previous response.
     #[serde(default)]
     pub after: Option<String>,
 }
 
-/// The locks that protect versions of an account now, as far as the search has come.
+/// The locks that currently protect an account's versions, among those searched so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccountLocks {
     /// When the last retention in mode `COMPLIANCE` ends.
@@ -29,9 +30,9 @@ pub struct AccountLocks {
 }
 
 impl AccountLocks {
-    /// Adds the next answer of the same search.
+    /// Adds the next response of the same search.
     #[must_use]
-    pub fn and(self, next: Self) -> Self {
+    pub fn merge(self, next: Self) -> Self {
         Self {
             compliance_until: self.compliance_until.max(next.compliance_until),
             governance_until: self.governance_until.max(next.governance_until),

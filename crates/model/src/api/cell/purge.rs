@@ -1,17 +1,17 @@
-//! The deletion of everything that an account holds.
+//! The progress of a purge, which permanently deletes all data of an account.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How far the purge of an account is. The node that was asked deletes for a minute after each call.
+/// The progress of an account's purge. The node that receives the call continues deleting for a minute after each call.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccountPurge {
     /// Objects, old versions and delete markers that this node has deleted.
     pub deleted: u64,
-    /// The bucket that it deleted last.
+    /// The bucket that this node deleted most recently.
     pub last_bucket: Option<String>,
     /// Buckets that the account still has. The purge is complete when there are none.
     pub buckets: u64,
-    /// Versions that object lock protects, once all others are deleted.
+    /// The number of versions that object lock protects. It is reported once all other versions are deleted.
     pub locked: u64,
 }

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 /// The result of one pass over all queues of a cell.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueSurvey {
-    /// Includes standbys and other copies.
+    /// The usage of all queues, including those in standbys and other copies of accounts.
     pub usage: QueueUsage,
     /// Some of the problems of the accounts that the cell serves.
     pub problems: Vec<QueueProblem>,
-    /// Further accounts whose queues are full, and further losses of messages.
+    /// The number of accounts with full queues, and of message losses, that are not listed in `problems`.
     pub more_full: u64,
     pub more_losses: u64,
 }

@@ -1,10 +1,11 @@
-//! The calls that form a cell again after it has lost most of its voters.
+//! The calls that rebuild a cell's Raft group after it has lost a majority of its voters.
 
 use super::Member;
 use crate::{AccountId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The last entry of a Raft log. Of two logs, the greater has every committed entry of the other.
+/// The last entry of a Raft log. If two logs are compared by this value, the greater one has every committed entry of
+/// the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogEnd {
     pub term: u64,
@@ -20,19 +21,21 @@ pub struct IndexCopy {
     /// The time of the last change that the node has applied.
     pub last_change: Timestamp,
     pub is_damaged: bool,
-    /// A leader needs a majority of each set. There are two while the voters change.
+    /// The sets of voters. A leader needs a majority of each set. There are two sets during a membership change (joint
+    /// consensus).
     pub voters: Vec<Vec<NodeId>>,
 }
 
-/// A time that the control plane stores first in a cell, and then in the directory. A cell that lacks the `previous`
-/// one was started from older disks, and begins its recovery. Stored in the log: the format is frozen.
+/// A timestamp that detects a cell that was restored from older disks. The control plane stores it first in the cell,
+/// and then in its own database. A cell that does not have the `previous` checkpoint has lost changes, and starts its
+/// recovery. Stored in the Raft log, so the format must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     pub previous: Timestamp,
     pub at: Timestamp,
 }
 
-/// Makes the node's index that of the cell.
+/// Makes this node's copy of the index the authoritative one for the cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverIndex {
     /// A Raft term above those of all surviving nodes.
@@ -42,25 +45,28 @@ pub struct RecoverIndex {
     pub at: Timestamp,
 }
 
-/// The cell's latest recovery. Stored in the index: the format is frozen.
+/// The cell's latest recovery. Stored in the index, so the format must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexRecovery {
     pub at: Timestamp,
-    /// Later changes may be missing.
+    /// The time of the last change in the surviving index. Later changes may have been lost.
     pub last_change: Timestamp,
-    /// Empty if a [`Checkpoint`] has begun the recovery.
+    /// The nodes that the recovery removed from the cell. Empty if a [`Checkpoint`] started the recovery.
     pub expelled: Vec<NodeId>,
     /// The control plane has checked all accounts.
     pub is_finished: bool,
 }
 
-/// An account that the control plane has not checked since the recovery. Stored in the index: the format is frozen.
+/// An account that the control plane has not checked since the recovery. Stored in the index, so the format must not
+/// change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncheckedAccount {
     pub account: AccountId,
-    /// The end and the followers of the account's change feed in the surviving index.
+    /// The end position of the account's change feed in the surviving index. `feed_consumers` are the names of the
+    /// feed's consumers.
     pub feed_end: u64,
-    pub followers: Vec<String>,
-    /// The surviving index had the account itself, and not a copy of it.
+    #[serde(rename = "followers")]
+    pub feed_consumers: Vec<String>,
+    /// Whether the surviving index had the account itself, as opposed to a standby or another copy of it.
     pub was_resident: bool,
 }

@@ -1,18 +1,21 @@
-//! The calls that exchange `Restrictions` with a cell.
+//! The calls that exchange an account's `Restrictions` (revocations of access that must survive a failover or restore)
+//! with a cell.
 
 use crate::{AccountId, ClaimId, Epoch, Timestamp, restrictions::Restrictions};
 use serde::{Deserialize, Serialize};
 
-/// Serves a copy that may lack changes, and applies the restrictions before the first request.
+/// Makes a cell serve a copy that may be missing changes, and applies the restrictions before the first request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activation {
-    /// The epoch at which the copy began.
-    pub began: Epoch,
+    /// The epoch at which the copy started.
+    #[serde(rename = "began")]
+    pub copy_epoch: Epoch,
     pub epoch: Epoch,
-    /// The latest claim of a bucket name.
-    pub claims: ClaimId,
+    /// The id of the most recent claim (numbered reservation) of a bucket name.
+    #[serde(rename = "claims")]
+    pub last_claim: ClaimId,
     pub restrictions: Restrictions,
-    /// Whether replication and webhooks wait for a confirmation.
+    /// Whether replication and webhooks stay paused until an operator confirms them.
     pub pauses_deliveries: bool,
 }
 
@@ -22,31 +25,33 @@ pub struct HeldRestrictions {
     pub restrictions: Restrictions,
 }
 
-/// The first accounts of a cell that need the control plane or an operator.
+/// The accounts in a cell that need action by the control plane or an operator. Each list has only the first few
+/// accounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingAccounts {
-    /// Those with restrictions that the directory may lack.
+    /// Accounts with restrictions that may be missing from the directory.
     pub unreported: Vec<AccountId>,
-    /// Those with paused rules or withdrawn access that no operator has confirmed.
+    /// Accounts with paused rules or withdrawn access that no operator has confirmed.
     pub paused: Vec<AccountId>,
-    /// Those with versions whose replication has failed.
+    /// Accounts with versions whose replication has failed.
     pub replication_failed: Vec<AccountId>,
-    /// Those with unsent writes that no operator has merged or left to expire.
+    /// Accounts with unsent writes that no operator has merged or left to expire.
     #[serde(default)]
     pub unsent: Vec<AccountId>,
     /// Why the lists could not be read.
     pub error: Option<String>,
 }
 
-/// The owner of a replication destination went back in time.
+/// A loss of replicas, caused by reverting the account that owns a replication destination to an earlier state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLoss {
     pub at: Timestamp,
-    /// The owner still has the replicas that it had received before this time.
+    /// Replicas that the destination received before this time were not lost.
     pub since: Timestamp,
 }
 
-/// Queues some of the versions whose replicas a destination may have lost. The response is the next `after`, if any.
+/// Queues a batch of versions for replication again, because the destination may have lost their replicas. The response
+/// is the value of `after` for the next call, if any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResendReplicas {
     pub destination: String,

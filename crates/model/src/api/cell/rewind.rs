@@ -1,23 +1,24 @@
-//! The undo log of an account, and its rewind to a moment.
+//! An account's undo log, which has the previous values of recent changes, and the rewind that uses it to return the
+//! account to an earlier time.
 
 use crate::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The longest time that an undo log may reach back.
+/// The maximum retention period of an undo log, in days.
 pub const UNDO_DAYS_MAX: u16 = 90;
 
-/// How far an account can go back, and what that costs.
+/// How far back an account can be rewound, and how much space its undo log uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UndoLog {
     pub days: u16,
-    /// The days are those of the setting `cell.undo-days`.
+    /// Whether `days` comes from the setting `cell.undo-days`.
     pub is_default: bool,
-    /// The earliest moment to go back to; `None` without an undo log.
+    /// The earliest time to which the account can be rewound; `None` without an undo log.
     pub earliest: Option<Timestamp>,
-    /// When records were last deleted before their time, because the cell was full.
+    /// When records were last deleted before they expired, because the cell was full.
     pub shortened_at: Option<Timestamp>,
-    /// Bytes of objects that only the undo log keeps.
+    /// The size of the objects that are kept only because the undo log refers to them.
     pub bytes: u64,
     pub records: u64,
     /// The last rewind in this cell.
@@ -32,12 +33,12 @@ pub struct SetUndoDays {
     pub days: Option<u16>,
 }
 
-/// The moment to go back to, and the part of the account that does.
+/// The time to rewind to, and the part of the account to rewind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RewindTarget {
     pub at: Timestamp,
-    /// `None` is every bucket, and the account's users, groups, roles and policies.
+    /// `None` selects every bucket, and the account's users, groups, roles and policies.
     #[serde(default)]
     pub bucket: Option<String>,
     /// Only objects whose keys begin with this, and no settings. Needs a bucket.
@@ -49,7 +50,7 @@ pub struct RewindTarget {
 #[serde(deny_unknown_fields)]
 pub struct BeginRewind {
     pub target: RewindTarget,
-    /// Any number that the last rewind did not have. A repeated call with the same one begins nothing.
+    /// Any number that differs from the id of the last rewind. A retry with the same id does not start another rewind.
     pub id: u32,
 }
 
@@ -57,13 +58,15 @@ pub struct BeginRewind {
 pub struct RewindStatus {
     pub id: u32,
     pub target: RewindTarget,
-    /// Going back to this moment undoes the rewind.
-    pub began: Timestamp,
-    pub ended: Option<Timestamp>,
+    /// When the rewind started. A second rewind to this time undoes it.
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
+    #[serde(rename = "ended")]
+    pub finished_at: Option<Timestamp>,
     pub counts: RewindCounts,
-    /// The first things that could not be rewound, each with the reason.
+    /// The first items that could not be rewound, each with the reason.
     pub failures: Vec<String>,
-    /// An operator has stopped the rewind. The first failure says how far it had come.
+    /// An operator has stopped the rewind. The first entry of `failures` reports its progress at that time.
     #[serde(default)]
     pub cancelled: bool,
 }
@@ -71,11 +74,12 @@ pub struct RewindStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CancelRewind {
-    /// [`RewindStatus::id`].
+    /// The [`RewindStatus::id`] of the rewind to cancel.
     pub id: u32,
 }
 
-/// The timers of an account that a rewind or a forced failover pauses or restarts.
+/// The scheduled deletions, deliveries and access that a rewind or a forced failover has paused or restarted in an
+/// account, and related warnings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Timers {
     pub paused_rules: Vec<PausedRules>,
@@ -83,7 +87,7 @@ pub struct Timers {
     /// The replication rules and webhooks that send nothing until they are confirmed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paused_deliveries: Vec<String>,
-    /// The resources that came back without the access that the tenant had withdrawn.
+    /// The resources that were restored without the access that the tenant had since withdrawn.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withdrawn_access: Vec<String>,
     /// The keys among `key_deletions` that are not destroyed until they are confirmed.
@@ -108,7 +112,7 @@ pub struct Timers {
 pub struct PausedRules {
     pub bucket: String,
     pub count: u64,
-    /// The ids of the first few.
+    /// The ids of the first few paused rules.
     pub rules: Vec<String>,
 }
 
@@ -123,7 +127,7 @@ pub struct KeyDeletion {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmRules {
-    /// `None` is every bucket of the account.
+    /// `None` selects every bucket of the account.
     #[serde(default)]
     pub bucket: Option<String>,
     /// Also grant the withdrawn access again.
@@ -138,23 +142,24 @@ pub struct ConfirmRules {
 pub struct RewindCounts {
     /// Keys of objects that were compared.
     pub compared: u64,
-    /// Objects that come back, or get their earlier bytes, headers or tags.
+    /// Objects that are restored, or whose earlier contents, headers or tags are restored.
     pub restored: u64,
-    /// Objects that did not exist then.
+    /// Objects that are deleted because they did not exist at the target time.
     pub deleted: u64,
-    /// Buckets that come back, or get their earlier settings.
+    /// Buckets that are restored, or get their earlier settings.
     pub buckets: u64,
-    /// Users, groups, roles, policies and identity providers.
+    /// The number of users, groups, roles, policies and identity providers that are changed.
     pub identities: u64,
     pub failed: u64,
 }
 
-/// Asks for a page of what a rewind would change.
+/// Requests one page of the changes that a rewind would make.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct AskRewindPlan {
+#[schemars(rename = "AskRewindPlan")]
+pub struct RewindPlanRequest {
     pub target: RewindTarget,
-    /// [`RewindPlan::next`] of the page before.
+    /// The [`RewindPlan::next`] value of the previous page.
     #[serde(default)]
     pub from: Option<String>,
 }

@@ -9,16 +9,17 @@ pub const SUMMARY_PATH: &str = "/admin/v1/summary";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellSummary {
-    /// The node that was asked, and the peers that answered it in time. Nothing is known about the others.
+    /// The node that received the request, and the peers that responded to it in time. The state of the other nodes is
+    /// unknown.
     pub nodes: Vec<NodeSummary>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSummary {
     pub status: NodeStatus,
-    /// Without the list of accounts.
+    /// The node's load, without the list of accounts.
     pub load: NodeLoad,
-    /// Without the list of extents.
+    /// The node's storage, without the list of extents.
     pub storage: NodeStorage,
     /// Only the jobs whose last step failed.
     pub jobs: NodeJobs,
@@ -45,15 +46,16 @@ pub enum RequestGroup {
     Others,
 }
 
-/// The tenant requests of one group that ended in a recent interval, without those above their account's limits.
+/// Counts the tenant requests of one group that finished in a recent interval. Requests that exceeded their account's
+/// limits are not counted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestCounts {
     pub group: RequestGroup,
     /// The number of the interval, which is the same on all nodes.
     pub interval: u64,
     pub total: u64,
-    /// The requests that the cell refused or failed.
+    /// The requests that the cell rejected or failed.
     pub failed: u64,
-    /// The refusal reason or error code of the first of them.
+    /// The rejection reason or error code of the first failed request.
     pub error: Option<String>,
 }

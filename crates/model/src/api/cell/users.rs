@@ -1,4 +1,4 @@
-//! The users of an account and their access keys, which the account's cell has.
+//! The IAM users of an account and their access keys, which are stored in the account's cell.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -22,17 +22,17 @@ pub struct User {
 pub struct UserKey {
     pub access_key_id: AccessKeyId,
     pub created_at: Timestamp,
-    /// Whether requests signed with it are refused.
+    /// Whether requests signed with the key are rejected.
     pub disabled: bool,
-    /// From then on they are refused too.
+    /// When the key expires. Later requests signed with it are rejected.
     #[serde(default)]
     pub expires_at: Option<Timestamp>,
-    /// When it last signed a request, to the hour.
+    /// When the key last signed a request, to the hour.
     #[serde(default)]
     pub last_used_at: Option<Timestamp>,
 }
 
-/// Changes the users of an account. Executed once, however often it is sent with the same request id.
+/// Changes the users of an account. Retries with the same request id are executed only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeUsers {
@@ -51,7 +51,7 @@ pub enum UserChange {
     },
     CreateKey {
         user: String,
-        /// How long the key can be used. Without it the key does not expire.
+        /// How long the key is valid. If omitted, the key does not expire.
         #[serde(default)]
         valid_seconds: Option<u32>,
     },
@@ -64,7 +64,7 @@ pub enum UserChange {
 /// The result of a change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum UsersChanged {
+pub enum UserChangeResult {
     User(User),
     Key(CreatedUserKey),
     Deleted,

@@ -1,4 +1,5 @@
-//! The state that routers share about a certificate from an ACME server. Routers encrypt it, and the control plane does not interpret it.
+//! The state that routers share about a certificate from an ACME server. Routers encrypt it, and the control plane does
+//! not interpret it.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ pub struct AcmeState {
 #[serde(deny_unknown_fields)]
 pub struct ReplaceAcmeState {
     /// The state that the router last read.
-    pub seen: Option<String>,
+    #[serde(rename = "seen")]
+    pub expected: Option<String>,
     pub sealed: String,
 }

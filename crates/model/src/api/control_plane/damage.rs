@@ -5,14 +5,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// An object with a chunk of which every node of the cell has reported that it has no intact copy.
+/// An object with a chunk for which no node of the cell has an intact copy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct DamagedObject {
     pub account_id: AccountId,
     /// `null` if the bucket is deleted and its name is not known.
     pub bucket: Option<String>,
     pub key: String,
-    /// The version id, which is the string `null` without versioning. Absent for a part of an unfinished upload, and for an object in the undo log.
+    /// The version id, which is the string `null` without versioning. Absent for a part of an unfinished upload, and
+    /// for an object in the undo log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version_id: Option<String>,
     pub cell: CellId,
@@ -25,7 +26,7 @@ pub struct DamagedObject {
 
 impl fmt::Display for DamagedObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A tenant chooses the key, and it is printed to an operator's terminal.
+        // Escape the key, because a tenant chooses it and it is printed to an operator's terminal.
         write!(f, "{}/{}", self.bucket.as_deref().unwrap_or("(deleted bucket)"), self.key.escape_debug())?;
         match &self.version_id {
             Some(version) => write!(f, ", version {version}")?,

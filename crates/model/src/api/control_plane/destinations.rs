@@ -1,4 +1,5 @@
-//! A cell's question about a replication destination in another account. The control plane forwards it to the destination's cell.
+//! A cell's request to check a replication destination in another account. The control plane forwards it to the
+//! destination's cell.
 
 use crate::AccountId;
 use schemars::JsonSchema;
@@ -14,7 +15,7 @@ pub struct CheckDestination {
     pub prefix: String,
     /// The source bucket.
     pub source: String,
-    /// The owner of the source bucket and the role.
+    /// The account that owns the source bucket and the replication role.
     pub account: AccountId,
     pub role_path: String,
     pub role_name: String,
@@ -22,7 +23,9 @@ pub struct CheckDestination {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DestinationChecked {
-    /// Always false if the destination's policy does not allow the role to replicate.
+#[schemars(rename = "DestinationChecked")]
+pub struct DestinationCheckResult {
+    /// Whether the destination bucket has Object Lock disabled. Always false if the destination's policy does not allow
+    /// the role to replicate.
     pub lacks_object_lock: bool,
 }

@@ -1,4 +1,4 @@
-//! Usage figures, quotas and reservations.
+//! Usage statistics, quotas and reservations.
 
 use crate::text;
 use schemars::JsonSchema;
@@ -17,7 +17,7 @@ pub enum Dimension {
 }
 
 impl Dimension {
-    /// All of them.
+    /// All dimensions.
     pub const ALL: [Self; 4] = [Self::Accounts, Self::Bytes, Self::Objects, Self::Requests];
 
     pub fn name(self) -> &'static str {
@@ -36,10 +36,11 @@ impl fmt::Display for Dimension {
     }
 }
 
-/// A number for each dimension: declared, used or reserved.
+/// An amount of each resource of a cell, such as its declared capacity, its usage or its reservations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Figures {
+#[schemars(rename = "Figures")]
+pub struct Stats {
     pub accounts: u64,
     /// Bytes of object data, before replication.
     pub bytes: u64,
@@ -48,7 +49,7 @@ pub struct Figures {
     pub requests: u64,
 }
 
-impl Figures {
+impl Stats {
     pub fn get(&self, dimension: Dimension) -> u64 {
         match dimension {
             Dimension::Accounts => self.accounts,
@@ -70,7 +71,7 @@ impl Figures {
     }
 }
 
-/// The most an account may store. A quota is a cap, and promises nothing: see [`Reservation`].
+/// The maximum that an account may store. A quota does not guarantee capacity: see [`Reservation`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Quota {
@@ -87,30 +88,31 @@ impl Quota {
         *self == Self::default()
     }
 
-    /// This quota, with the bytes and objects of `other` where nothing is set.
+    /// Returns this quota, taking the byte and object limits from `other` if they are not set.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self { bytes: self.bytes.or(other.bytes), objects: self.objects.or(other.objects), buckets: self.buckets }
     }
 
-    /// Checks the upper bounds. The quota of a new account is reserved too, so a typing error could close its cell to other accounts.
+    /// Checks the upper bounds. A new account's quota is also reserved in its cell, so a mistyped value could close the
+    /// cell to other accounts.
     ///
     /// # Errors
-    /// Names the field, its value and the maximum.
+    /// Returns a message with the field, its value and the maximum.
     pub fn validate(&self) -> Result<(), String> {
-        let all = [("bytes", BYTES_MAX), ("objects", OBJECTS_MAX), ("buckets", BUCKETS_MAX)];
-        within("quota", all.into_iter().zip([self.bytes, self.objects, self.buckets]))
+        let maximums = [("bytes", BYTES_MAX), ("objects", OBJECTS_MAX), ("buckets", BUCKETS_MAX)];
+        check_maximums("quota", maximums.into_iter().zip([self.bytes, self.objects, self.buckets]))
     }
 }
 
-/// More than any cell holds or serves.
+/// Upper bounds that exceed what any cell stores or serves.
 const BYTES_MAX: u64 = 1 << 55;
 const OBJECTS_MAX: u64 = 1 << 40;
 const BUCKETS_MAX: u64 = 1_000_000;
 const REQUESTS_MAX: u64 = 1_000_000;
 
 /// Formats a value and its limit. Sizes are exact if rounding would make them look equal.
-fn amounts(field: &str, values: [u64; 2]) -> [String; 2] {
+fn format_amounts(field: &str, values: [u64; 2]) -> [String; 2] {
     match values.map(text::bytes) {
         _ if field != "bytes" => values.map(|value| value.to_string()),
         [value, limit] if value == limit => values.map(|value| text::count(value, "byte")),
@@ -118,18 +120,22 @@ fn amounts(field: &str, values: [u64; 2]) -> [String; 2] {
     }
 }
 
-/// Checks that no field of `of` is above its maximum.
-fn within(of: &str, mut fields: impl Iterator<Item = ((&'static str, u64), Option<u64>)>) -> Result<(), String> {
-    fields.try_for_each(|((name, most), set)| match set {
-        Some(set) if set > most => {
-            let [set, most] = amounts(name, [set, most]);
-            Err(format!("{of}.{name} is {set}, but must be at most {most}"))
+/// Checks that no field of `section` is above its maximum.
+fn check_maximums(
+    section: &str,
+    mut fields: impl Iterator<Item = ((&'static str, u64), Option<u64>)>,
+) -> Result<(), String> {
+    fields.try_for_each(|((name, max), value)| match value {
+        Some(value) if value > max => {
+            let [value, max] = format_amounts(name, [value, max]);
+            Err(format!("{section}.{name} is {value}, but must be at most {max}"))
         }
         Some(_) | None => Ok(()),
     })
 }
 
-/// Capacity that an account's cell keeps for it. Other accounts cannot reserve it, and no new account is placed on it.
+/// Capacity that an account's cell reserves for it. Other accounts cannot reserve it, and no new account is placed on
+/// it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Reservation {
@@ -147,17 +153,17 @@ impl Reservation {
         *self == Self::default()
     }
 
-    /// Checks the upper bounds, and that the account may store what is reserved for it.
+    /// Checks the upper bounds, and that the reservation does not exceed the account's quota.
     ///
     /// # Errors
-    /// Names the field, its value and the maximum.
+    /// Returns a message with the field, its value and the maximum.
     pub fn validate(&self, quota: &Quota) -> Result<(), String> {
-        let all = [("requests", REQUESTS_MAX), ("bytes", BYTES_MAX), ("objects", OBJECTS_MAX)];
-        within("reserve", all.into_iter().zip([self.requests, self.bytes, self.objects]))?;
-        let stored = [("bytes", self.bytes, quota.bytes), ("objects", self.objects, quota.objects)];
-        stored.into_iter().try_for_each(|(name, reserved, quota)| match (reserved, quota) {
+        let maximums = [("requests", REQUESTS_MAX), ("bytes", BYTES_MAX), ("objects", OBJECTS_MAX)];
+        check_maximums("reserve", maximums.into_iter().zip([self.requests, self.bytes, self.objects]))?;
+        let storage_fields = [("bytes", self.bytes, quota.bytes), ("objects", self.objects, quota.objects)];
+        storage_fields.into_iter().try_for_each(|(name, reserved, quota)| match (reserved, quota) {
             (Some(reserved), Some(quota)) if reserved > quota => {
-                let [reserved, quota] = amounts(name, [reserved, quota]);
+                let [reserved, quota] = format_amounts(name, [reserved, quota]);
                 Err(format!("reserve.{name} is {reserved}, but the account's quota is {quota}; raise the quota first"))
             }
             (_, _) => Ok(()),
@@ -165,14 +171,14 @@ impl Reservation {
     }
 }
 
-impl From<Figures> for Reservation {
-    fn from(Figures { accounts: _, bytes, objects, requests }: Figures) -> Self {
+impl From<Stats> for Reservation {
+    fn from(Stats { accounts: _, bytes, objects, requests }: Stats) -> Self {
         Self { requests: Some(requests), bytes: Some(bytes), objects: Some(objects) }
     }
 }
 
-impl From<Reservation> for Figures {
-    /// What is not set is 0.
+impl From<Reservation> for Stats {
+    /// Fields that are not set become 0.
     fn from(Reservation { requests, bytes, objects }: Reservation) -> Self {
         let [requests, bytes, objects] = [requests, bytes, objects].map(Option::unwrap_or_default);
         Self { accounts: 0, bytes, objects, requests }
@@ -184,9 +190,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_size_and_its_limit_have_units_and_never_look_equal() {
-        assert_eq!(amounts("bytes", [2 << 30, 1 << 30]), ["2.0 GiB", "1.0 GiB"]);
-        assert_eq!(amounts("bytes", [1_025, 1_024]), ["1025 bytes", "1024 bytes"]);
-        assert_eq!(amounts("objects", [2_048, 1_024]), ["2048", "1024"]);
+    fn size_and_limit_are_formatted_with_units_and_distinguishable() {
+        assert_eq!(format_amounts("bytes", [2 << 30, 1 << 30]), ["2.0 GiB", "1.0 GiB"]);
+        assert_eq!(format_amounts("bytes", [1_025, 1_024]), ["1025 bytes", "1024 bytes"]);
+        assert_eq!(format_amounts("objects", [2_048, 1_024]), ["2048", "1024"]);
     }
 }

@@ -4,12 +4,13 @@ use crate::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A change that a failover has left behind. Stored by the directory: the format is frozen.
+/// A change that had not reached the standby before a failover. Stored in the directory, so the format must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnsentChange {
     pub at: Timestamp,
-    /// Such as `object written` and `version deleted`.
-    pub what: String,
+    /// The kind of change, such as `object written` or `version deleted`.
+    #[serde(rename = "what")]
+    pub description: String,
     pub bucket: Option<String>,
     /// The key of an object, or the name of a user, a policy or an access key.
     pub name: Option<String>,

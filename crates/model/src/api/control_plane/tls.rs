@@ -22,7 +22,7 @@ pub enum Process {
     },
 }
 
-/// The name in commands such as `bulkhead node list`, where the process has one.
+/// Formats the process as it is named in commands such as `bulkhead node list`. A router is identified by its address.
 impl fmt::Display for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -46,7 +46,7 @@ pub enum TlsPurpose {
 }
 
 impl TlsPurpose {
-    /// As in JSON.
+    /// The name that is used in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Process => "process",

@@ -1,10 +1,11 @@
-//! A version that a failover left behind.
+//! An object version that had not reached the standby before a failover, and is kept until an operator merges it or it
+//! expires.
 
 use crate::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Cells send this to the control plane: the format is frozen.
+/// An unsent object version. Cells send this to the control plane, so the format must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeptVersion {
     /// Identifies the version in a merge or a download.
@@ -15,7 +16,8 @@ pub struct KeptVersion {
     pub version: String,
     pub size: u64,
     pub etag: String,
-    pub written: Timestamp,
+    #[serde(rename = "written")]
+    pub written_at: Timestamp,
     /// The version is not deleted before this time; `null` under a legal hold.
     pub kept_until: Option<Timestamp>,
     pub is_locked: bool,

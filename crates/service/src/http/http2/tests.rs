@@ -1,4 +1,4 @@
-//! A client of `h2` at the other end of a pipe.
+//! Tests of the HTTP/2 server, with an `h2` client connected through an in-memory pipe.
 
 use super::*;
 use crate::{Env, http::Peer};
@@ -12,76 +12,82 @@ use h2::client::{ResponseFuture, SendRequest};
 use http_body_util::BodyExt as _;
 use std::time::Duration;
 
-const STALL: Duration = Duration::from_secs(5);
+const TEST_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn routes() -> Router {
-    let store =
-        |body: AxumBody| async move { format!("stored {}", body.collect().await.expect("whole").to_bytes().len()) };
-    let named = |uri: Uri, headers: HeaderMap| async move { format!("{uri} at {:?}", headers[header::HOST]) };
-    let endless =
-        || async { AxumBody::from_stream(futures::stream::repeat_with(|| Ok::<_, std::io::Error>(vec![0; 64 << 10]))) };
-    let broken = || async {
-        let pieces = [Ok("half of it"), Err(std::io::Error::other("the disk is gone"))];
-        AxumBody::from_stream(futures::stream::iter(pieces))
+    let read_upload = |body: AxumBody| async move {
+        format!("stored {}", body.collect().await.expect("the body is complete").to_bytes().len())
     };
+    let echo_target = |uri: Uri, headers: HeaderMap| async move { format!("{uri} at {:?}", headers[header::HOST]) };
+    let endless_body =
+        || async { AxumBody::from_stream(futures::stream::repeat_with(|| Ok::<_, std::io::Error>(vec![0; 64 << 10]))) };
+    let failing_body = || async {
+        let frames = [Ok("half of it"), Err(std::io::Error::other("the disk is gone"))];
+        AxumBody::from_stream(futures::stream::iter(frames))
+    };
+
     Router::new()
-        .route("/named", get(named).put(store))
-        .route("/endless", get(endless))
-        .route("/broken", get(broken))
+        .route("/named", get(echo_target).put(read_upload))
+        .route("/endless", get(endless_body))
+        .route("/broken", get(failing_body))
         .route("/refuse", put(|| async { StatusCode::FORBIDDEN }))
         .route("/never", get(std::future::pending::<()>).put(std::future::pending::<()>))
 }
 
 /// A connection to a server.
-struct Connected {
-    requests: SendRequest<Bytes>,
+struct TestConnection {
+    sender: SendRequest<Bytes>,
     /// Stops the server.
     stop: CancellationToken,
-    /// The server has ended the connection.
-    ended: CancellationToken,
+    /// Cancelled when the server has closed the connection.
+    closed: CancellationToken,
 }
 
-async fn connect() -> Connected {
-    let (ours, theirs) = tokio::io::duplex(64 << 10);
+async fn connect() -> TestConnection {
+    let (client_io, server_io) = tokio::io::duplex(64 << 10);
     let env = Env::for_tests(1);
     let stop = CancellationToken::new();
-    let ended = CancellationToken::new();
-    let until = stop.clone();
-    let end = ended.clone().drop_guard();
+    let closed = CancellationToken::new();
+    let server_stop = stop.clone();
+    let closed_guard = closed.clone().drop_guard();
     let clock = env.clock.clone();
+
     env.tasks.spawn("server", async move {
-        let options = Options { stall_patience: STALL, ..Options::new("test") };
-        let client = Client { peer: Peer(([127, 0, 0, 1], 1).into()), tls: None };
-        serve(theirs, client, ErasedHandler::new(routes()), &options, &clock, &until).await;
-        drop(end);
+        let options = Options { stall_timeout: TEST_STALL_TIMEOUT, ..Options::new("test") };
+        let client = ClientInfo { peer: Peer(([127, 0, 0, 1], 1).into()), tls: None };
+        serve(server_io, client, ErasedHandler::new(routes()), &options, &clock, &server_stop).await;
+        drop(closed_guard);
     });
+
     let mut client = h2::client::Builder::new();
-    // With less it would say that the server gives less room, and one unread answer would leave none for others.
-    client.max_send_buffer_size(limits::HTTP2_WIDE_WINDOW_BYTES as usize).initial_connection_window_size(1 << 20);
-    let (requests, connection) = client.handshake(ours).await.expect("settings");
+    // With smaller values, the client would report less capacity than the server grants, and one unread response would
+    // use up the window of the whole connection.
+    client.max_send_buffer_size(limits::HTTP2_LARGE_WINDOW_BYTES as usize).initial_connection_window_size(1 << 20);
+
+    let (sender, connection) = client.handshake(client_io).await.expect("the handshake succeeds");
     env.tasks.spawn("client", async move { drop(connection.await) });
-    Connected { requests: requests.ready().await.expect("room for a request"), stop, ended }
+    TestConnection { sender: sender.ready().await.expect("the connection is ready"), stop, closed }
 }
 
-fn ask(requests: &mut SendRequest<Bytes>, method: Method, path: &str) -> (ResponseFuture, SendStream<Bytes>) {
-    let ends = method == Method::GET;
+fn send_request(sender: &mut SendRequest<Bytes>, method: Method, path: &str) -> (ResponseFuture, SendStream<Bytes>) {
+    let is_end_of_stream = method == Method::GET;
     let request = Request::builder().method(method).uri(format!("https://bucket.example:8443{path}"));
     let request = request.header(header::EXPECT, "100-continue").body(()).expect("valid");
-    requests.send_request(request, ends).expect("sent")
+    sender.send_request(request, is_end_of_stream).expect("sent")
 }
 
-async fn read(answer: ResponseFuture) -> Result<String, h2::Error> {
+async fn read_body(response: ResponseFuture) -> Result<String, h2::Error> {
     let mut text = Vec::new();
-    let mut body = answer.await?.into_body();
-    while let Some(piece) = body.data().await.transpose()? {
-        body.flow_control().release_capacity(piece.len())?;
-        text.extend_from_slice(&piece);
+    let mut body = response.await?.into_body();
+    while let Some(data) = body.data().await.transpose()? {
+        body.flow_control().release_capacity(data.len())?;
+        text.extend_from_slice(&data);
     }
     Ok(String::from_utf8(text).expect("text"))
 }
 
-/// Waits until the client may send so much.
-async fn room(upload: &mut SendStream<Bytes>, bytes: usize) {
+/// Waits until flow control allows the client to send `bytes` bytes.
+async fn wait_for_capacity(upload: &mut SendStream<Bytes>, bytes: usize) {
     upload.reserve_capacity(bytes);
     while upload.capacity() < bytes {
         poll_fn(|cx| upload.poll_capacity(cx)).await.expect("an open request").expect("an open connection");
@@ -89,75 +95,80 @@ async fn room(upload: &mut SendStream<Bytes>, bytes: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_asks_first_is_told_to_go_on_and_may_then_send_much_at_once() {
-    let Connected { mut requests, .. } = connect().await;
-    let (mut answer, mut upload) = ask(&mut requests, Method::PUT, "/named");
-    let told =
-        poll_fn(|cx| answer.poll_informational(cx)).await.expect("before the answer").expect("an open connection");
-    assert_eq!(told.status(), StatusCode::CONTINUE);
+async fn upload_gets_100_continue_and_a_large_window() {
+    let TestConnection { mut sender, .. } = connect().await;
+    let (mut response, mut upload) = send_request(&mut sender, Method::PUT, "/named");
+    let interim_response =
+        poll_fn(|cx| response.poll_informational(cx)).await.expect("before the answer").expect("an open connection");
+    assert_eq!(interim_response.status(), StatusCode::CONTINUE);
     upload.send_data(vec![0; 1 << 20].into(), true).expect("sent");
-    assert_eq!(read(answer).await.expect("an answer"), "stored 1048576");
-    let (answer, _) = ask(&mut requests, Method::GET, "/named?x=%20");
-    assert_eq!(read(answer).await.expect("an answer"), r#"/named?x=%20 at "bucket.example:8443""#);
+    assert_eq!(read_body(response).await.expect("a response"), "stored 1048576");
 
-    // Nobody reads this body.
-    let (_answer, mut upload) = ask(&mut requests, Method::PUT, "/never");
-    room(&mut upload, limits::HTTP2_WIDE_WINDOW_BYTES as usize / 2).await;
+    let (response, _) = send_request(&mut sender, Method::GET, "/named?x=%20");
+    assert_eq!(read_body(response).await.expect("a response"), r#"/named?x=%20 at "bucket.example:8443""#);
+
+    // The handler never reads this body.
+    let (_response, mut upload) = send_request(&mut sender, Method::PUT, "/never");
+    wait_for_capacity(&mut upload, limits::HTTP2_LARGE_WINDOW_BYTES as usize / 2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_does_not_read_one_answer_loses_that_one_only() {
-    let Connected { mut requests, .. } = connect().await;
-    let (unread, _) = ask(&mut requests, Method::GET, "/endless");
-    let mut unread = unread.await.expect("a head").into_body();
-    // The client never gives back the room of what it received, so the server may send no more.
-    let cut_off = loop {
-        if let Err(error) = unread.data().await.expect("no end") {
+async fn unread_response_resets_only_its_own_stream() {
+    let TestConnection { mut sender, .. } = connect().await;
+    let (unread_response, _) = send_request(&mut sender, Method::GET, "/endless");
+    let mut unread_body = unread_response.await.expect("the response headers arrive").into_body();
+
+    // The client never releases flow-control capacity, so the server cannot send more.
+    let reset_error = loop {
+        if let Err(error) = unread_body.data().await.expect("the body does not end") {
             break error;
         }
     };
-    assert_eq!(cut_off.reason(), Some(Reason::CANCEL));
-    let (answer, _) = ask(&mut requests, Method::GET, "/named");
-    assert!(read(answer).await.is_ok());
+
+    assert_eq!(reset_error.reason(), Some(Reason::CANCEL));
+    let (response, _) = send_request(&mut sender, Method::GET, "/named");
+    assert!(read_body(response).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_ends_when_it_is_idle_and_not_while_a_request_is_in_flight() {
-    let Connected { mut requests, ended, .. } = connect().await;
-    let (answer, _) = ask(&mut requests, Method::GET, "/never");
+async fn idle_timeout_applies_only_without_in_flight_requests() {
+    let TestConnection { mut sender, closed, .. } = connect().await;
+    let (response, _) = send_request(&mut sender, Method::GET, "/never");
     tokio::time::sleep(limits::IDLE_TIMEOUT * 3).await;
-    assert!(!ended.is_cancelled());
-    drop(answer);
-    timeout(limits::IDLE_TIMEOUT * 2, ended.cancelled()).await.expect("it ends");
+    assert!(!closed.is_cancelled());
+    drop(response);
+    timeout(limits::IDLE_TIMEOUT * 2, closed.cancelled()).await.expect("the idle connection is closed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_stops_lets_requests_end_and_cuts_off_those_that_take_too_long() {
-    let Connected { mut requests, stop, ended } = connect().await;
-    let (ends, mut upload) = ask(&mut requests, Method::PUT, "/named");
-    let (never, _) = ask(&mut requests, Method::GET, "/never");
-    room(&mut upload, 1).await;
+async fn shutdown_drains_requests_and_aborts_slow_ones() {
+    let TestConnection { mut sender, stop, closed } = connect().await;
+    let (upload_response, mut upload) = send_request(&mut sender, Method::PUT, "/named");
+    let (hanging_response, _) = send_request(&mut sender, Method::GET, "/never");
+    wait_for_capacity(&mut upload, 1).await;
     stop.cancel();
     upload.send_data(Bytes::from_static(b"x"), true).expect("sent");
-    assert_eq!(read(ends).await.expect("an answer"), "stored 1");
-    assert!(read(never).await.is_err());
-    timeout(limits::DRAIN_TIMEOUT, ended.cancelled()).await.expect("it ends");
+    assert_eq!(read_body(upload_response).await.expect("a response"), "stored 1");
+    assert!(read_body(hanging_response).await.is_err());
+    timeout(limits::DRAIN_TIMEOUT, closed.cancelled()).await.expect("the connection is closed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_is_still_sending_sees_its_refusal_and_no_reset_with_it() {
-    let Connected { mut requests, .. } = connect().await;
-    let (refused, mut upload) = ask(&mut requests, Method::PUT, "/refuse");
-    assert_eq!(refused.await.expect("an answer").status(), StatusCode::FORBIDDEN);
+async fn early_rejection_is_delivered_before_the_stream_is_reset() {
+    let TestConnection { mut sender, .. } = connect().await;
+    let (response, mut upload) = send_request(&mut sender, Method::PUT, "/refuse");
+    assert_eq!(response.await.expect("a response").status(), StatusCode::FORBIDDEN);
     assert!(futures::poll!(pin!(poll_fn(|cx| upload.poll_reset(cx)))).is_pending());
-    let reset = timeout(limits::LINGER_TIMEOUT * 2, poll_fn(|cx| upload.poll_reset(cx))).await.expect("in time");
+    let reset = timeout(limits::LINGER_TIMEOUT * 2, poll_fn(|cx| upload.poll_reset(cx)))
+        .await
+        .expect("the stream is reset in time");
     assert_eq!(reset.expect("an open connection"), Reason::NO_ERROR);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_breaks_off_does_not_look_whole() {
-    let Connected { mut requests, .. } = connect().await;
-    let (answer, _) = ask(&mut requests, Method::GET, "/broken");
-    let error = read(answer).await.expect_err("half an answer");
+async fn failed_response_body_resets_the_stream() {
+    let TestConnection { mut sender, .. } = connect().await;
+    let (response, _) = send_request(&mut sender, Method::GET, "/broken");
+    let error = read_body(response).await.expect_err("the response body fails");
     assert_eq!(error.reason(), Some(Reason::INTERNAL_ERROR));
 }

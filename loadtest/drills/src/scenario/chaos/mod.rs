@@ -1,23 +1,23 @@
-//! `chaos`: kills and stops processes while clients write, read and list through the router, then compares every acknowledged object byte
-//! for byte.
+//! `chaos`: kills and stops processes while clients write, read and list through the router, then compares every
+//! acknowledged object byte for byte.
 //!
-//! The chaos test has its own account and kills only processes that `bulkhead node list` names. It fails at the first answer that a correct
-//! store cannot give, and when writes pause too long after the death of one node.
+//! The test has its own account, and kills only processes that `bulkhead node list` reports. It fails at the first
+//! response that a correct store cannot give, or if writes pause for too long after one node is killed.
 
-mod blow;
+mod fault;
 
 use super::traffic::{Sizes, Traffic, verify};
-use crate::{oracle::Summary, settings::Service};
+use crate::{oracle::Summary, settings::ServiceOptions};
 use anyhow::Context;
-use blow::ChaosFault;
 use bulkhead_loadtest::limits::VERIFY_TIMEOUT;
 use clap::Args;
+use fault::ChaosFault;
 use std::time::Duration;
 
 #[derive(Debug, Args)]
-pub struct Chaos {
+pub struct ChaosOptions {
     #[command(flatten)]
-    pub service: Service,
+    pub service: ServiceOptions,
     /// Number of rounds; each injects every fault once
     #[arg(long, default_value_t = 3)]
     pub rounds: u32,
@@ -39,7 +39,7 @@ pub struct Chaos {
 #[derive(Debug, Default)]
 struct ChaosResult {
     rounds: u32,
-    blows: Vec<(ChaosFault, Duration)>,
+    write_pauses: Vec<(ChaosFault, Duration)>,
     objects_verified: u64,
     bytes_verified: u64,
     keys_without_object: u64,
@@ -48,63 +48,86 @@ struct ChaosResult {
 /// Runs the chaos test and prints what it verified.
 ///
 /// # Errors
-/// When an answer was wrong, data was lost, or writes paused for too long.
-pub async fn run(options: &Chaos) -> anyhow::Result<()> {
+/// Fails if a response was wrong, data was lost, or writes paused for too long.
+pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
     let site = options.service.open().await?;
     let cluster = site.cluster.clone();
     let (target, cell) = site.new_account("drill").await?;
     let bucket = super::new_bucket(&target, "drill").await?;
     println!("chaos test in cell {cell}, bucket {bucket}, seed {}", options.seed);
-    let (rounds, hold) =
+
+    let (rounds, downtime) =
         if options.short { (1, Duration::from_secs(2)) } else { (options.rounds, Duration::from_secs(5)) };
     let pause_max = Duration::from_secs(options.pause_max);
-    let field = blow::Field { cluster, cell, hold };
+    let injector = fault::FaultInjector { cluster, cell, downtime };
     let traffic = Traffic::start(&target, &bucket, options.clients, options.seed, Sizes::Wide);
-    let mut tale = ChaosResult::default();
+    let mut result = ChaosResult::default();
+
     for round in 1..=rounds {
-        for blow in ChaosFault::ROUND {
-            traffic.expect_flow(VERIFY_TIMEOUT).await.with_context(|| format!("before {blow}"))?;
-            let silence = field.deal(blow, &traffic).await.with_context(|| format!("round {round}, {blow}"))?;
-            println!("round {round}: {blow}: longest pause between acknowledged writes {:.2} s", silence.as_secs_f64());
-            tale.blows.push((blow, silence));
-            anyhow::ensure!(!blow.bounds_silence() || silence <= pause_max, "writes paused for {silence:?}");
+        for fault in ChaosFault::ROUND {
+            traffic.wait_for_writes(VERIFY_TIMEOUT).await.with_context(|| format!("before {fault}"))?;
+            let write_pause =
+                injector.inject(fault, &traffic).await.with_context(|| format!("round {round}, {fault}"))?;
+            println!(
+                "round {round}: {fault}: longest pause between acknowledged writes {:.2} s",
+                write_pause.as_secs_f64()
+            );
+
+            result.write_pauses.push((fault, write_pause));
+            anyhow::ensure!(
+                !fault.requires_short_write_pause() || write_pause <= pause_max,
+                "writes paused for {write_pause:?}"
+            );
             traffic.check()?;
         }
-        let verified = verify::all(&traffic, &target, &bucket).await.with_context(|| format!("round {round}"))?;
-        println!("round {round}: {} objects, {} bytes equal", verified.objects, verified.bytes);
-        tale.objects_verified += verified.objects;
-        tale.bytes_verified += verified.bytes;
-        tale.keys_without_object += verified.absent;
-        tale.rounds = round;
+
+        let verify_stats =
+            verify::all_keys(&traffic, &target, &bucket).await.with_context(|| format!("round {round}"))?;
+        println!("round {round}: {} objects, {} bytes equal", verify_stats.objects, verify_stats.bytes);
+        result.objects_verified += verify_stats.objects;
+        result.bytes_verified += verify_stats.bytes;
+        result.keys_without_object += verify_stats.absent;
+        result.rounds = round;
     }
+
     let summary = traffic.stop().await?;
-    tale.print(&summary);
+    result.print(&summary);
     Ok(())
 }
 
 impl ChaosResult {
     fn print(&self, summary: &Summary) {
-        let longest = |kind: fn(&ChaosFault) -> bool| {
-            self.blows.iter().filter(|(blow, _)| kind(blow)).map(|(_, silence)| *silence).max().unwrap_or_default()
+        let longest_pause = |is_included: fn(&ChaosFault) -> bool| {
+            self.write_pauses
+                .iter()
+                .filter(|(fault, _)| is_included(fault))
+                .map(|(_, write_pause)| *write_pause)
+                .max()
+                .unwrap_or_default()
         };
-        println!("chaos test passed: {} rounds, {} faults", self.rounds, self.blows.len());
+
+        println!("chaos test passed: {} rounds, {} faults", self.rounds, self.write_pauses.len());
         println!(
             "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}",
             summary.puts_acknowledged, summary.deletes_acknowledged, summary.writes_unknown, summary.writes_refused
         );
+
         println!(
             "  checked under load: {} reads, {} listings; none stale, none lost",
             summary.reads_checked, summary.listings_checked
         );
+
         println!(
             "  verified at rest: {} objects ({} bytes) equal byte for byte, {} keys correctly absent",
             self.objects_verified, self.bytes_verified, self.keys_without_object
         );
+
         println!(
             "  longest pause of writes after a leader's death {:.2} s, after any one node's {:.2} s",
-            longest(ChaosFault::hits_leader).as_secs_f64(),
-            longest(ChaosFault::bounds_silence).as_secs_f64()
+            longest_pause(ChaosFault::kills_only_leader).as_secs_f64(),
+            longest_pause(ChaosFault::requires_short_write_pause).as_secs_f64()
         );
+
         println!();
     }
 }

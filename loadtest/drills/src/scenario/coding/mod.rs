@@ -3,17 +3,17 @@
 mod cost;
 mod space;
 
-use super::targets::Targets;
+use super::targets::PerformanceTargets;
 use crate::{
     faults::{ClusterOptions, PrivateCluster},
-    limits::BRISK_GRACE_SECONDS,
+    limits::FAST_GRACE_SECONDS,
 };
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     certify::{CellUnderTest, LargeObjects, Node, SLOW_DOWN},
     compare::Ratio,
-    fleet::binaries,
-    report::size,
+    fleet::binaries_dir,
+    report::format_size,
 };
 use bulkhead_model::{
     Blueprint,
@@ -27,10 +27,10 @@ use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
 const OBJECT_BYTES: u64 = 8 * MIB;
-/// Small, so that even a short run fills several extents on each disk.
+/// The extent size. It is small, so that even a short run fills several extents on each disk.
 const EXTENT_BYTES: u64 = 16 * MIB;
-const MARK_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
-/// The lowest GET rates of coded data, relative to a healthy replicated cell.
+const FAULT_INJECTION_PERIOD: Duration = Duration::from_secs(12 * 60 * 60);
+/// The minimum GET rates of erasure-coded data, relative to a healthy replicated cell.
 const HEALTHY_RATIO_MIN: f64 = 0.9;
 const DEGRADED_RATIO_MIN: f64 = 0.6;
 
@@ -56,31 +56,34 @@ pub struct Options {
     seconds: u64,
 }
 
-/// A private cell whose nodes have three disks each, and its objects.
+/// A temporary cell whose nodes have three disks each, and its objects.
 struct FilledCell {
-    subject: CellUnderTest,
+    tested_cell: CellUnderTest,
     objects: LargeObjects,
     cluster: PrivateCluster,
 }
 
 impl FilledCell {
     async fn start(options: &Options, erasure: Option<Erasure>) -> anyhow::Result<Self> {
-        let declare = |blueprint: &mut Blueprint| {
+        let configure_blueprint = |blueprint: &mut Blueprint| {
             blueprint.hardware.disks = Some(Disks { count: 3, bytes: 1 << 40, bytes_per_second: 1 << 30, seek_ms: 0 });
             blueprint.topology.nodes_per_az = options.nodes_per_az.into();
             blueprint.sizes.chunk_bytes = options.chunk_kib << 10;
             blueprint.sizes.extent_bytes = EXTENT_BYTES.max(4 * u64::from(blueprint.sizes.chunk_bytes));
-            blueprint.background.grace_seconds = BRISK_GRACE_SECONDS;
+            blueprint.background.grace_seconds = FAST_GRACE_SECONDS;
             if let Some(erasure) = erasure {
                 blueprint.redundancy = Redundancy::Erasure(erasure);
             }
         };
-        let cluster = PrivateCluster::up_with(&binaries()?, ClusterOptions::default(), declare).await?;
-        let subject = CellUnderTest::local(cluster.fleet().cluster(), &"c1".parse()?).await?;
-        subject.mark(MARK_DURATION).await?;
-        let objects = LargeObjects::write(&subject, options.objects, OBJECT_BYTES).await?;
-        subject.wait_until_whole().await?;
-        Ok(Self { subject, objects, cluster })
+
+        let cluster =
+            PrivateCluster::start_with(&binaries_dir()?, ClusterOptions::default(), configure_blueprint).await?;
+        let tested_cell = CellUnderTest::local(cluster.fleet().cluster(), &"c1".parse()?).await?;
+        tested_cell.allow_faults(FAULT_INJECTION_PERIOD).await?;
+
+        let objects = LargeObjects::write(&tested_cell, options.objects, OBJECT_BYTES).await?;
+        tested_cell.wait_until_healthy().await?;
+        Ok(Self { tested_cell, objects, cluster })
     }
 
     /// The GET rate through `nodes`, in MiB/s.
@@ -94,59 +97,64 @@ impl FilledCell {
     }
 }
 
-/// Runs the benchmark on private clusters.
+/// Runs the benchmark on temporary clusters.
 ///
 /// # Errors
-/// When a target is missed, or a read fails or returns wrong data.
+/// Fails if a target is missed, or a read fails or returns wrong data.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     tokio::select! {
-        measured = measure(options) => measured,
+        result = measure(options) => result,
         _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
     }
 }
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
     let erasure = Erasure::default();
-    let mut targets = Targets::default();
-    let total = size(options.objects * OBJECT_BYTES);
-    let chunk = size(u64::from(options.chunk_kib) << 10);
+    let mut targets = PerformanceTargets::default();
+    let total_size = format_size(options.objects * OBJECT_BYTES);
+    let chunk_size = format_size(u64::from(options.chunk_kib) << 10);
     let nodes = 3 * options.nodes_per_az;
-    println!("{} on {nodes} nodes with three disks each; {total} in chunks of {chunk}", erasure.scheme);
+    println!("{} on {nodes} nodes with three disks each; {total_size} in chunks of {chunk_size}", erasure.scheme);
+
     let coded = FilledCell::start(options, Some(erasure)).await?;
-    cost::cpu_time(&coded, &mut targets).await?;
+    cost::measure_cpu_time(&coded, &mut targets).await?;
     space::measure(&coded, &mut targets).await?;
 
-    let subject = &coded.subject;
+    let coded_cell = &coded.tested_cell;
     let replicated = FilledCell::start(options, None).await?;
-    let (lost, remaining) = subject.split_off_az().await?;
-    let mut compare = async |name: &str, nodes: &[Node], least: f64| {
-        let Ratio { ratio, low, high, .. } = alternate(&coded, nodes, &replicated, options).await?;
-        let result = format!("{name}: {ratio:.2} times the replicated rate ({low:.2} to {high:.2}; target {least})");
-        targets.check(ratio >= least, result);
+    let (lost_nodes, remaining_nodes) = coded_cell.split_off_az().await?;
+    let mut compare = async |name: &str, nodes: &[Node], ratio_min: f64| {
+        let Ratio { ratio, low, high, .. } = compare_read_rates(&coded, nodes, &replicated, options).await?;
+        let message =
+            format!("{name}: {ratio:.2} times the replicated rate ({low:.2} to {high:.2}; target {ratio_min})");
+        targets.check(ratio >= ratio_min, message);
         anyhow::Ok(())
     };
-    compare("GET", &subject.nodes, HEALTHY_RATIO_MIN).await?;
-    try_join_all(lost.iter().map(|node| subject.fault(node, &Fault::Kill))).await?;
-    compare("GET with an AZ down", &remaining, DEGRADED_RATIO_MIN).await?;
-    try_join_all(lost.iter().map(|node| subject.rejoin(node))).await?;
+
+    compare("GET", &coded_cell.nodes, HEALTHY_RATIO_MIN).await?;
+    try_join_all(lost_nodes.iter().map(|node| coded_cell.fault(node, &Fault::Kill))).await?;
+    compare("GET with an AZ down", &remaining_nodes, DEGRADED_RATIO_MIN).await?;
+    try_join_all(lost_nodes.iter().map(|node| coded_cell.rejoin(node))).await?;
     drop(replicated);
 
-    subject.wait_until_whole().await?;
-    cost::tenant_latency(subject, options, &mut targets).await?;
+    coded_cell.wait_until_healthy().await?;
+    cost::measure_tenant_latency(coded_cell, options, &mut targets).await?;
     targets.finish("coding")
 }
 
-/// Reads the coded cell through `nodes`, and the whole replicated cell, in the order A B B A.
-async fn alternate(
+/// Compares the read rate of the coded cell through `nodes` with that of the replicated cell through all its nodes. The
+/// measurements alternate in the order A B B A, to cancel out drift in the machine's speed.
+async fn compare_read_rates(
     coded: &FilledCell,
     nodes: &[Node],
     replicated: &FilledCell,
     options: &Options,
 ) -> anyhow::Result<Ratio> {
-    let sides = [(coded, nodes), (replicated, replicated.subject.nodes.as_slice())];
+    let sides = [(coded, nodes), (replicated, replicated.tested_cell.nodes.as_slice())];
     for (cell, nodes) in sides {
         cell.objects.verify(nodes).await?;
     }
+
     let mut pairs = Vec::new();
     for order in [[0_usize, 1], [1, 0]].into_iter().cycle().take(options.rounds as usize) {
         let mut rates = [0.0; 2];
@@ -157,5 +165,6 @@ async fn alternate(
         println!("       coded {:.0} MiB/s, replicated {:.0} MiB/s", rates[0], rates[1]);
         pairs.push((rates[0], rates[1]));
     }
-    Ratio::of(&pairs).context("no read finished during a measurement; increase --seconds")
+
+    Ratio::from_pairs(&pairs).context("no read finished during a measurement; increase --seconds")
 }

@@ -1,85 +1,100 @@
-//! Measures the disk space of coded objects after their copies have been freed.
+//! Measures the disk space of erasure-coded objects after their replicated copies have been freed.
 
-use super::{FilledCell, Targets};
-use crate::limits::{LOOK, SPACE_TIMEOUT};
+use super::{FilledCell, PerformanceTargets};
+use crate::limits::{SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL};
 use anyhow::Context as _;
 use bulkhead_loadtest::{clock, machine};
 use bulkhead_model::{
-    api::cell::{CodingFigures, NodeStorage},
+    api::cell::{CodingStats, NodeStorage},
     text,
 };
 
-const RAW_RATIO_MAX: f64 = 1.85;
-/// The most that the header and the padding add to a record.
+const SPACE_AMPLIFICATION_MAX: f64 = 1.85;
+/// The maximum number of bytes that the header and the padding add to a record.
 const RECORD_OVERHEAD_BYTES: u64 = 4_608;
 
-/// Bytes on all nodes.
+/// Disk space on all nodes, in bytes.
 #[derive(Default, PartialEq, Eq)]
-struct Space {
-    /// Allocated to extent files, including the trash, according to the file system.
+struct SpaceUsage {
+    /// The bytes allocated to extent files, including the trash, according to the file system.
     allocated: u64,
-    /// The part of `allocated` that is ready for new data: spare files, and the ends of open extents.
+    /// The part of `allocated` that is preallocated but not written yet: spare files, and the unused ends of open
+    /// extents.
     unwritten: u64,
-    /// Records that are still needed, according to the nodes.
+    /// The bytes of records that are still needed, according to the nodes.
     live: u64,
 }
 
-pub(super) async fn measure(cell: &FilledCell, targets: &mut Targets) -> anyhow::Result<()> {
-    let stored = cell.objects.bytes();
-    let deadline = clock::now() + SPACE_TIMEOUT;
-    let mut space = Space::default();
+pub(super) async fn measure(cell: &FilledCell, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
+    let stored_bytes = cell.objects.bytes();
+    let deadline = clock::now() + SPACE_RECLAIM_TIMEOUT;
+    let mut space = SpaceUsage::default();
     loop {
-        let earlier = std::mem::take(&mut space);
-        let nodes = cell.subject.storage().await?;
+        let previous = std::mem::take(&mut space);
+        let nodes = cell.tested_cell.storage().await?;
         for node in &nodes {
             space.add_node(node)?;
         }
-        // The files are measured after the nodes have answered, so two rounds must agree.
-        if space == earlier && is_reclaimed(&nodes, space.live) {
+
+        // The files are measured later than the nodes' reports, so one sample may be inconsistent. Wait until two
+        // consecutive samples agree.
+        if space == previous && is_reclaimed(&nodes, space.live) {
             break;
         }
+
         anyhow::ensure!(clock::now() < deadline, "the copies were not reclaimed: {} are live", text::bytes(space.live));
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
-    let used = space.allocated - space.unwritten;
+
+    let used_bytes = space.allocated - space.unwritten;
     let [total, live, unwritten] = [space.allocated, space.live, space.unwritten].map(text::bytes);
-    anyhow::ensure!(used >= space.live.max(stored), "found only {total} of extent files for {live} of records");
-    println!("       extent files take {total}, of which {live} are live and {unwritten} are ready for new data");
-    let [ratio, gross] = [used, space.allocated].map(|bytes| bytes as f64 / stored as f64);
-    let result = format!(
-        "space: {ratio:.3} bytes per stored byte (target {RAW_RATIO_MAX}); {gross:.3} with spares and preallocation"
+    anyhow::ensure!(
+        used_bytes >= space.live.max(stored_bytes),
+        "found only {total} of extent files for {live} of records"
     );
-    targets.check(ratio <= RAW_RATIO_MAX, result);
+
+    println!("       extent files take {total}, of which {live} are live and {unwritten} are ready for new data");
+    let [ratio, gross_ratio] = [used_bytes, space.allocated].map(|bytes| bytes as f64 / stored_bytes as f64);
+    let message = format!(
+        "space: {ratio:.3} bytes per stored byte (target {SPACE_AMPLIFICATION_MAX}); {gross_ratio:.3} with spares and \
+         preallocation"
+    );
+
+    targets.check(ratio <= SPACE_AMPLIFICATION_MAX, message);
     Ok(())
 }
 
-/// Whether all copies have been freed, and their extents removed. Copies and shards do not share extents.
-fn is_reclaimed(nodes: &[NodeStorage], live: u64) -> bool {
+/// Whether all replicated copies have been freed, and their extents removed. Copies and erasure-coded shards are stored
+/// in separate extents.
+fn is_reclaimed(nodes: &[NodeStorage], live_bytes: u64) -> bool {
     let overhead: u64 = nodes.iter().map(|node| node.chunks * RECORD_OVERHEAD_BYTES).sum();
-    let is_freed =
-        |coding: &CodingFigures| coding.waiting_bytes + coding.coded_bytes == 0 && live <= coding.raw_bytes + overhead;
+    let is_freed = |coding: &CodingStats| {
+        coding.waiting_bytes + coding.coded_bytes == 0 && live_bytes <= coding.raw_bytes + overhead
+    };
     nodes.iter().all(|node| node.coding.as_ref().is_some_and(is_freed))
         && nodes.iter().all(|node| node.trash.extents == 0)
         && nodes.iter().flat_map(|node| &node.extents).all(|extent| extent.live > 0 || extent.dead == 0)
 }
 
-impl Space {
+impl SpaceUsage {
     fn add_node(&mut self, node: &NodeStorage) -> anyhow::Result<()> {
         self.live += node.live_and_dead().0;
         for disk in &node.disks {
             for entry in std::fs::read_dir(&disk.path).with_context(|| format!("reading {}", disk.path))? {
                 let file = entry?.path();
                 self.allocated += machine::disk_bytes(&file);
-                // The files of further disks get their names from links in the first directory.
+                // The files on the other disks are reached through symbolic links in the first disk's directory.
                 let allocated = machine::disk_bytes(&file.read_link().unwrap_or_else(|_| file.clone()));
                 let extent = node.extents.iter().find(|extent| file.ends_with(&extent.extent));
-                if let Some(open) = extent.filter(|extent| extent.state == "open") {
-                    self.unwritten += allocated.saturating_sub(open.live + open.dead);
+
+                if let Some(open_extent) = extent.filter(|extent| extent.state == "open") {
+                    self.unwritten += allocated.saturating_sub(open_extent.live + open_extent.dead);
                 } else if file.extension().is_some_and(|suffix| suffix == "new") {
                     self.unwritten += allocated;
                 }
             }
         }
+
         Ok(())
     }
 }

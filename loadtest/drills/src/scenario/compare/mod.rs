@@ -1,11 +1,12 @@
-//! `compare`: runs the same work on two S3 services alternately (A B B A) and reports the ratio with its confidence interval.
+//! `compare`: runs the same work on two S3 services, called sides A and B, alternately (A B B A). Reports the ratio of
+//! their rates with its confidence interval.
 
 mod side;
 mod table;
 
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    compare::{self, Axes, Operation, Windows},
+    compare::{self, CaseMatrix, Operation, WindowOptions},
     report::parse_size,
 };
 use clap::Args;
@@ -13,7 +14,7 @@ use side::SideOptions;
 use std::{path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
-pub struct Compare {
+pub struct CompareOptions {
     /// http://HOST:PORT of side A, or the data directory of a fleet on this machine
     #[arg(long)]
     a: String,
@@ -83,62 +84,65 @@ pub struct Compare {
 /// Runs the comparison and prints its table.
 ///
 /// # Errors
-/// When a side cannot be used, or returned wrong bytes. Other errors of requests are counted.
-pub async fn run(compare: &Compare) -> anyhow::Result<()> {
-    anyhow::ensure!(compare.seconds > 0.0 && compare.seconds <= 600.0, "--seconds must be above 0 and at most 600");
-    anyhow::ensure!((1..=100).contains(&compare.rounds), "--rounds must be 1 to 100");
-    let [a, b] = [side::open(compare.said_a(), 'A').await?, side::open(compare.said_b(), 'B').await?];
-    let windows = Windows {
-        lasts: Duration::from_secs_f64(compare.seconds),
-        rounds: compare.rounds,
-        pause: Duration::from_millis(compare.pause_ms),
-        delete_keys: compare.delete_keys,
+/// Fails if a service cannot be used, or returned wrong bytes. Other request errors are only counted.
+pub async fn run(options: &CompareOptions) -> anyhow::Result<()> {
+    anyhow::ensure!(options.seconds > 0.0 && options.seconds <= 600.0, "--seconds must be above 0 and at most 600");
+    anyhow::ensure!((1..=100).contains(&options.rounds), "--rounds must be 1 to 100");
+    let [a, b] = [side::open(options.side_a_options(), 'A').await?, side::open(options.side_b_options(), 'B').await?];
+    let window_options = WindowOptions {
+        duration: Duration::from_secs_f64(options.seconds),
+        rounds: options.rounds,
+        pause: Duration::from_millis(options.pause_ms),
+        delete_keys: options.delete_keys,
     };
-    let axes = Axes {
-        operations: compare.operations.clone(),
-        sizes: compare.sizes.clone(),
-        clients: compare.clients.clone(),
-        list_keys: compare.list_keys.clone(),
-        mixed_bytes: compare.mixed_size,
+
+    let case_matrix = CaseMatrix {
+        operations: options.operations.clone(),
+        sizes: options.sizes.clone(),
+        clients: options.clients.clone(),
+        list_keys: options.list_keys.clone(),
+        mixed_bytes: options.mixed_size,
     };
-    println!("{}", table::head(&a.name, &b.name));
-    let mut found = Vec::new();
-    for case in axes.cases() {
-        let compared = compare::compare(case, [&a, &b], windows).await.with_context(|| case.to_string())?;
-        println!("{}", table::line(&compared));
-        found.push(compared);
+
+    println!("{}", table::header(&a.name, &b.name));
+    let mut comparisons = Vec::new();
+    for case in case_matrix.cases() {
+        let comparison = compare::compare(case, [&a, &b], window_options).await.with_context(|| case.to_string())?;
+        println!("{}", table::format_row(&comparison));
+        comparisons.push(comparison);
         // Written after each case, so that an interrupted run keeps its results.
-        if let Some(path) = &compare.json {
-            let text = serde_json::to_vec_pretty(&found)?;
+        if let Some(path) = &options.json {
+            let text = serde_json::to_vec_pretty(&comparisons)?;
             std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))?;
         }
     }
-    println!("{}", table::foot());
-    table::complain(&found)
+
+    println!("{}", table::footer());
+    table::check_no_wrong_reads(&comparisons)
 }
 
-impl Compare {
-    fn said_a(&self) -> SideOptions {
+impl CompareOptions {
+    fn side_a_options(&self) -> SideOptions {
         SideOptions {
-            at: self.a.clone(),
+            location: self.a.clone(),
             name: Some(self.a_name.clone()),
             access_key_id: self.a_access_key_id.clone(),
             secret_access_key: self.a_secret_access_key.clone(),
             region: self.a_region.clone(),
             pids: self.a_pids.clone(),
-            data: self.a_data.clone(),
+            data_dir: self.a_data.clone(),
         }
     }
 
-    fn said_b(&self) -> SideOptions {
+    fn side_b_options(&self) -> SideOptions {
         SideOptions {
-            at: self.b.clone(),
+            location: self.b.clone(),
             name: Some(self.b_name.clone()),
             access_key_id: self.b_access_key_id.clone(),
             secret_access_key: self.b_secret_access_key.clone(),
             region: self.b_region.clone(),
             pids: self.b_pids.clone(),
-            data: self.b_data.clone(),
+            data_dir: self.b_data.clone(),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Hangs a disk and then loses it, while tenants send half of the declared load.
 
 use super::{
-    Targets,
-    cell::{DISK_BYTES_PER_SECOND, OBJECT_BYTES, OBJECTIVE_MS, SlowCell, busy_disks, mib},
+    PerformanceTargets,
+    cell::{DISK_BYTES_PER_SECOND, LATENCY_OBJECTIVE_MS, OBJECT_BYTES, ThrottledCell, busy_disks, mib},
 };
 use anyhow::Context as _;
 use bulkhead_loadtest::load::{
@@ -12,62 +12,76 @@ use bulkhead_model::api::faults::Fault;
 use std::time::Duration;
 
 const TENANTS: &str = "tenants";
-const HALF: f64 = 0.5;
-/// Repair must reach this share of the rate that the disks have to spare.
+const HALF_LOAD: f64 = 0.5;
+/// Repair must use at least this percentage of the disks' spare bandwidth.
 const SPARE_PERCENT_MIN: f64 = 70.0;
 /// A hung disk may raise the median latency by this factor, because the other disks take over its work.
 const HUNG_MEDIAN_FACTOR_MAX: f64 = 1.25;
 
 pub(super) async fn measure(
-    cell: &SlowCell,
+    cell: &ThrottledCell,
     bytes_per_disk: u64,
     window: Duration,
-    targets: &mut Targets,
+    targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
-    let subject = &cell.subject;
-    let account = subject.account(TENANTS).await?.account();
+    let tested_cell = &cell.tested_cell;
+    let account = tested_cell.create_account(TENANTS).await?.account();
     let engine = Engine::prepare(workload(cell, bytes_per_disk)?, vec![account], 1).await?;
-    let load = async |scale| engine.run(&[Phase::new("load", window, scale)], |_| ()).await;
-    let node = subject.nodes.last().context("a cell has nodes")?;
+    let run_load = async |scale| engine.run(&[Phase::new("load", window, scale)], |_| ()).await;
+    let node = tested_cell.nodes.last().context("a cell has nodes")?;
     let disks = node.admin.storage().await?.disks;
     let disk = disks.iter().find(|disk| !disk.has_index).context("the node has only the index's disk")?;
 
     cell.throttle().await?;
-    check_latency("declared load", &load(1.0).await?, targets)?;
-    let (normal, busy) = busy_disks(node, load(HALF)).await?;
-    let normal = check_latency("half load", &normal?, targets)?.p50_ms;
+    check_latency("declared load", &run_load(1.0).await?, targets)?;
+    let (baseline_report, baseline_busy_disks) = busy_disks(node, run_load(HALF_LOAD)).await?;
+    let baseline_p50_ms = check_latency("half load", &baseline_report?, targets)?.p50_ms;
 
-    subject.fault(node, &Fault::HangDisk { path: disk.path.clone().into() }).await?;
-    let hung = check_latency("hung disk", &load(HALF).await?, targets)?.p50_ms;
-    let result = format!("hung disk: median latency {hung:.0} ms, and {normal:.0} ms before");
-    targets.check(hung <= normal * HUNG_MEDIAN_FACTOR_MAX, result);
+    tested_cell.fault(node, &Fault::HangDisk { path: disk.path.clone().into() }).await?;
+    let hung_p50_ms = check_latency("hung disk", &run_load(HALF_LOAD).await?, targets)?.p50_ms;
+    let message = format!("hung disk: median latency {hung_p50_ms:.0} ms, and {baseline_p50_ms:.0} ms before");
+    targets.check(hung_p50_ms <= baseline_p50_ms * HUNG_MEDIAN_FACTOR_MAX, message);
 
     cell.throttle().await?;
-    let (rebuild, busy_in_repair) = busy_disks(node, subject.lose_disk(node, &disk.path, &engine, HALF)).await?;
+    let (rebuild, repair_busy_disks) =
+        busy_disks(node, tested_cell.lose_disk(node, &disk.path, &engine, HALF_LOAD)).await?;
     let rebuild = rebuild?;
-    check_latency("repair", &rebuild.load, targets)?;
-    // The node's remaining disks are the limit: they write every copy, and twelve other disks share the reads.
-    let spare = mib((f64::from(cell.disks - 1) - busy) * DISK_BYTES_PER_SECOND as f64);
-    let rate = mib(rebuild.bytes_per_second());
-    let copied = mib(rebuild.bytes as f64);
-    let seconds = rebuild.took.as_secs_f64();
-    let percent = rate / spare * 100.0;
-    println!("       repair: {copied:.0} MiB in {seconds:.1} s; {busy_in_repair:.1} disks busy, and {busy:.1} before");
-    let result = format!("repair: {rate:.2} of {spare:.2} MiB/s to spare: {percent:.0}% (target {SPARE_PERCENT_MIN}%)");
-    targets.check(percent >= SPARE_PERCENT_MIN, result);
+    check_latency("repair", &rebuild.load_report, targets)?;
 
-    for node in &subject.nodes {
-        subject.fault(node, &Fault::ThrottleDisks { bytes_per_second: 0, seek_ms: 0 }).await?;
+    // The node's remaining disks are the bottleneck: they write every copy, while twelve other disks share the reads.
+    let spare_rate = mib((f64::from(cell.disks_per_node - 1) - baseline_busy_disks) * DISK_BYTES_PER_SECOND as f64);
+    let rate = mib(rebuild.bytes_per_second());
+    let copied_mib = mib(rebuild.bytes as f64);
+    let seconds = rebuild.elapsed.as_secs_f64();
+    let percent = rate / spare_rate * 100.0;
+    println!(
+        "       repair: {copied_mib:.0} MiB in {seconds:.1} s; {repair_busy_disks:.1} disks busy, and \
+         {baseline_busy_disks:.1} before"
+    );
+
+    let message =
+        format!("repair: {rate:.2} of {spare_rate:.2} MiB/s to spare: {percent:.0}% (target {SPARE_PERCENT_MIN}%)");
+    targets.check(percent >= SPARE_PERCENT_MIN, message);
+
+    for node in &tested_cell.nodes {
+        tested_cell.fault(node, &Fault::ThrottleDisks { bytes_per_second: 0, seek_ms: 0 }).await?;
     }
-    let verified = engine.verify().await?;
-    anyhow::ensure!(verified.wrong + verified.unreadable == 0, "objects were lost: {:?}", verified.examples);
-    println!("       verified {} objects without the lost disk", verified.keys);
+
+    let verify_stats = engine.verify().await?;
+    anyhow::ensure!(
+        verify_stats.wrong + verify_stats.unreadable == 0,
+        "objects were lost: {:?}",
+        verify_stats.examples
+    );
+
+    println!("       verified {} objects without the lost disk", verify_stats.keys);
     Ok(())
 }
 
-/// The declared PUTs and GETs, on enough objects to put `bytes_per_disk` on each disk.
-fn workload(cell: &SlowCell, bytes_per_disk: u64) -> anyhow::Result<Workload> {
-    let capacity = &cell.subject.blueprint.capacity;
+/// Returns a workload with the PUT and GET rates that the blueprint declares, and enough objects to put
+/// `bytes_per_disk` on each disk.
+fn workload(cell: &ThrottledCell, bytes_per_disk: u64) -> anyhow::Result<Workload> {
+    let capacity = &cell.tested_cell.blueprint.capacity;
     let rates = [(Kind::Put, capacity.puts_per_second), (Kind::Get, capacity.gets_per_second)];
     let group = Group {
         name: TENANTS.into(),
@@ -75,26 +89,28 @@ fn workload(cell: &SlowCell, bytes_per_disk: u64) -> anyhow::Result<Workload> {
         rate: (capacity.puts_per_second + capacity.gets_per_second) as f64,
         arrivals: Arrivals::Poisson,
         connections: 96,
-        keys: u32::try_from(bytes_per_disk / OBJECT_BYTES)? * cell.disks,
+        keys: u32::try_from(bytes_per_disk / OBJECT_BYTES)? * cell.disks_per_node,
         popularity: Popularity::Uniform,
         sizes: Sizes::Fixed(Size(OBJECT_BYTES)),
         operations: rates.map(|(kind, rate)| Operation { kind, weight: rate as f64 }).into(),
     };
+
     Ok(Workload { name: "declared capacity".into(), groups: vec![group] })
 }
 
 /// Checks that every request succeeded and the objectives were met. Returns the latency of all requests.
-fn check_latency(name: &str, report: &Report, targets: &mut Targets) -> anyhow::Result<Quantiles> {
-    anyhow::ensure!(report.wrong.is_empty(), "{name}: wrong responses: {:?}", report.wrong);
+fn check_latency(name: &str, report: &Report, targets: &mut PerformanceTargets) -> anyhow::Result<Quantiles> {
+    anyhow::ensure!(report.wrong_responses.is_empty(), "{name}: wrong responses: {:?}", report.wrong_responses);
     let group = report.phases.first().and_then(|phase| phase.groups.get(TENANTS)).context("the load has no results")?;
     let p99 = |kind| group.kinds.get(&kind).map_or(f64::INFINITY, |result| result.latency.p99_ms);
-    let put = p99(Kind::Put);
-    let get = p99(Kind::Get);
-    let failed = group.total.failed() + group.total.shed;
-    let latency = format!("p99 of PUT {put:.0} ms, of GET {get:.0} ms (objective {OBJECTIVE_MS} ms)");
-    let result = format!("{name}: {latency}; {failed} of {} requests failed", group.offered);
-    targets.check(failed == 0 && put.max(get) <= OBJECTIVE_MS as f64, result);
-    if failed > 0 {
+    let put_p99_ms = p99(Kind::Put);
+    let get_p99_ms = p99(Kind::Get);
+    let failed_requests = group.total.failed() + group.total.shed;
+    let latency =
+        format!("p99 of PUT {put_p99_ms:.0} ms, of GET {get_p99_ms:.0} ms (objective {LATENCY_OBJECTIVE_MS} ms)");
+    let message = format!("{name}: {latency}; {failed_requests} of {} requests failed", group.offered);
+    targets.check(failed_requests == 0 && put_p99_ms.max(get_p99_ms) <= LATENCY_OBJECTIVE_MS as f64, message);
+    if failed_requests > 0 {
         println!("       {} times 503 SlowDown; other errors: {:?}", group.total.shed, group.total.failures);
     }
     Ok(group.total.latency)

@@ -1,13 +1,14 @@
-//! `disks`: measures how throughput grows with a node's disks, and how a hung or lost disk affects tenants.
+//! `disks`: measures how throughput grows with the number of disks per node, and how a hung or lost disk affects
+//! tenants.
 //!
-//! The nodes throttle their disks to a known speed, so that the disks are the limit and not the processors.
+//! The nodes throttle their disks to a known speed, so that the disks and not the CPUs are the bottleneck.
 
 mod cell;
 mod failures;
 mod throughput;
 
-use super::targets::Targets;
-use cell::SlowCell;
+use super::targets::PerformanceTargets;
+use cell::ThrottledCell;
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 
@@ -38,27 +39,28 @@ enum Part {
     Failures,
 }
 
-/// Runs the test on private clusters.
+/// Runs the test on temporary clusters.
 ///
 /// # Errors
-/// When a target is missed, or a read returns wrong data.
+/// Fails if a target is missed, or a read returns wrong data.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     tokio::select! {
-        measured = measure(options) => measured,
+        result = measure(options) => result,
         _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
     }
 }
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
     let window = Duration::from_secs(options.seconds);
-    let mut targets = Targets::default();
+    let mut targets = PerformanceTargets::default();
     println!("{}", cell::description());
     if options.only != Some(Part::Failures) {
-        let cells = [SlowCell::start(1).await?, SlowCell::start(MANY_DISKS).await?];
+        let cells = [ThrottledCell::start(1).await?, ThrottledCell::start(MANY_DISKS).await?];
         throughput::compare(&cells, options.rounds, window, &mut targets).await?;
     }
+
     if options.only != Some(Part::Throughput) {
-        let cell = SlowCell::start(MANY_DISKS).await?;
+        let cell = ThrottledCell::start(MANY_DISKS).await?;
         failures::measure(&cell, options.lost_mib << 20, window, &mut targets).await?;
     }
     targets.finish("disks")

@@ -1,9 +1,10 @@
-//! The consumer processes of `events`. A consumer prints each event before it deletes the message, so killing it may repeat an event but cannot lose one.
+//! The consumer processes of the `events` test. A consumer prints each event before it deletes the message, so killing
+//! it may duplicate an event but cannot lose one.
 
-use super::{connect, ledger::Ledger, retry, uploads_in};
+use super::{connect, ledger::Ledger, parse_upload_events, retry};
 use crate::{
     limits::{CONSUMER_CONNECTIONS, CONSUMER_VISIBILITY_SECONDS},
-    settings::Service,
+    settings::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
@@ -25,7 +26,7 @@ use tokio::{
 #[derive(Debug, Args)]
 pub struct Options {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// URL of the queue
     #[arg(long)]
     queue: String,
@@ -37,7 +38,7 @@ pub struct Options {
 /// Consumes events until the process is killed.
 ///
 /// # Errors
-/// When a request is rejected or keeps failing, a message is not an event, or standard output is closed.
+/// Fails if a request is rejected or keeps failing, a message is not an event, or standard output is closed.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let site = options.service.open().await?;
     try_join_all((0..CONSUMER_CONNECTIONS).map(|_| consume(connect(&site.target), options))).await.map(drop)
@@ -47,11 +48,14 @@ async fn consume(mut session: Session, Options { queue, keep, .. }: &Options) ->
     loop {
         let receive = async || session.receive_messages(queue, LONG_POLL_SECONDS, CONSUMER_VISIBILITY_SECONDS).await;
         let messages = retry("receiving messages", receive).await?;
-        let lines: Vec<_> = uploads_in(&messages)?.iter().map(|(key, etag)| format!("{key} {etag}\n")).collect();
+        let lines: Vec<_> =
+            parse_upload_events(&messages)?.iter().map(|(key, etag)| format!("{key} {etag}\n")).collect();
+
         // One short write to a pipe is atomic, so SIGKILL cannot truncate a line.
         std::io::stdout().write_all(lines.concat().as_bytes())?;
         if !keep && !messages.is_empty() {
-            // A receipt can expire during a fault. The message is then received and deleted again.
+            // A receipt handle can expire during a fault. The message is then delivered again, and deleted with its new
+            // handle.
             retry("deleting messages", async || session.delete_messages(queue, &messages).await).await?;
         }
     }
@@ -78,6 +82,7 @@ impl Consumers {
             .kill_on_drop(true)
             .spawn()
             .context("starting a consumer")?;
+
         let mut lines = BufReader::new(child.stdout.take().context("the consumer has no output")?).lines();
         self.children.push(child);
         self.readers.spawn(async move {
@@ -87,6 +92,7 @@ impl Consumers {
             }
             Ok(())
         });
+
         Ok(())
     }
 
@@ -100,6 +106,7 @@ impl Consumers {
                 "a consumer exited before it was killed ({status})"
             );
         }
+
         join_tasks(std::mem::take(&mut self.readers)).await.map(drop)
     }
 }

@@ -1,13 +1,17 @@
-//! `events`: uploads objects while processes are killed and the account moves, then compares uploads, events and objects.
+//! `events`: uploads objects while processes are killed and the account moves, then compares uploads, events and
+//! objects.
 //!
-//! No upload is retried, because the event of a second attempt would hide the loss of the first. Uploads continue until every fault has happened.
+//! No upload is retried, because the event of a second attempt would hide the loss of the first. Uploads continue until
+//! every fault has happened.
 
-use super::{cluster_options, connect, consumer::Consumers, depth, is_transient, ledger::Ledger, retry, subscribe};
+use super::{
+    cluster_options, connect, consumer::Consumers, is_transient, ledger::Ledger, queue_depth, retry, subscribe,
+};
 use crate::{
     faults::Victim,
-    limits::{CONSUMERS, EVENTS_MOVE_TIMEOUT, LOOK, OBJECT_TIMEOUT, UPLOAD_PAUSE_MAX},
-    scenario::stage::Stage,
-    settings::Service,
+    limits::{CONSUMERS, EVENTS_MOVE_TIMEOUT, OBJECT_TIMEOUT, STATUS_POLL_INTERVAL, UPLOAD_PAUSE_MAX},
+    scenario::harness::Scenario,
+    settings::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_api::{MoveState, Moves};
@@ -15,7 +19,7 @@ use bulkhead_loadtest::{
     client::{ListQuery, Put},
     clock,
     fleet::Role,
-    limits::{POLL, RESTART_TIMEOUT},
+    limits::{POLL_INTERVAL, RESTART_TIMEOUT},
 };
 use bulkhead_model::CellId;
 use clap::{Args, value_parser};
@@ -23,15 +27,15 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use std::{cell::Cell, collections::BTreeSet, sync::Arc, time::Duration};
 
-/// The key prefix whose events are consumed at once.
-const LIVE: &str = "live";
-/// The key prefix whose events are consumed only at the end, so that every fault hits waiting messages.
-const BACKLOG: &str = "backlog";
+/// The key prefix whose events are consumed immediately.
+const LIVE_PREFIX: &str = "live";
+/// The key prefix whose events are consumed only at the end, so that their queue holds messages during every fault.
+const BACKLOG_PREFIX: &str = "backlog";
 
 #[derive(Debug, Args)]
 pub struct Options {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Minimum number of acknowledged uploads
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u32).range(100..=1_000_000))]
     uploads: u32,
@@ -55,7 +59,7 @@ enum Servers {
     Routers,
 }
 
-/// Spread evenly over the uploads.
+/// The faults to inject, spread evenly over the uploads.
 const FAULTS: [Fault; 9] = [
     Fault::Kill(Servers::Follower),
     Fault::Kill(Servers::Leader),
@@ -68,110 +72,128 @@ const FAULTS: [Fault; 9] = [
     Fault::Kill(Servers::AllNodes),
 ];
 
-struct Run<'r> {
+struct TestRun<'r> {
     options: &'r Options,
-    stage: &'r Stage,
+    scenario: &'r Scenario,
     ledger: Arc<Mutex<Ledger>>,
-    attempts: Cell<u64>,
-    /// While the account moves, the number of attempts before the move.
-    moving_since: Cell<Option<u64>>,
+    upload_attempts: Cell<u64>,
+    /// The number of upload attempts when the account move started. `None` if no move is in progress.
+    attempts_at_move_start: Cell<Option<u64>>,
     is_finished: Cell<bool>,
 }
 
-/// Runs the test on a private cluster.
+/// Runs the test on a temporary cluster.
 ///
 /// # Errors
-/// When an event or an object is missing, a fault did not happen, or progress stops.
+/// Fails if an event or an object is missing, a fault could not be injected, or progress stops.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     // Both cells store three copies of each upload, in their logs and indexes.
     let disk_bytes = u64::from(options.uploads) * (24 << 10);
-    let mut stage = Stage::open(&options.service, cluster_options(), "events", 0, disk_bytes).await?;
-    stage.play(async |stage| play(options, stage).await).await
+    let mut scenario = Scenario::open(&options.service, cluster_options(), "events", 0, disk_bytes).await?;
+    scenario.run(async |scenario| run_test(options, scenario).await).await
 }
 
-async fn play(options: &Options, stage: &Stage) -> anyhow::Result<()> {
-    let [live, backlog] = subscribe(stage, [LIVE, BACKLOG]).await?;
-    let run = Run {
+async fn run_test(options: &Options, scenario: &Scenario) -> anyhow::Result<()> {
+    let [live_queue, backlog_queue] = subscribe(scenario, [LIVE_PREFIX, BACKLOG_PREFIX]).await?;
+    let run = TestRun {
         options,
-        stage,
+        scenario,
         ledger: Arc::default(),
-        attempts: Cell::new(0),
-        moving_since: Cell::new(None),
+        upload_attempts: Cell::new(0),
+        attempts_at_move_start: Cell::new(None),
         is_finished: Cell::new(false),
     };
+
     let mut consumers = Consumers::default();
-    run.consume(&mut consumers, &live)?;
+    run.start_consumers(&mut consumers, &live_queue)?;
     let uploads = try_join_all((0..options.clients).map(|_| run.upload()));
-    futures::future::try_join(uploads, run.inject_faults(&mut consumers, &live)).await?;
-    run.consume(&mut consumers, &backlog)?;
-    run.until_empty(&backlog).await?;
-    run.until_empty(&live).await?;
+    futures::future::try_join(uploads, run.inject_faults(&mut consumers, &live_queue)).await?;
+    run.start_consumers(&mut consumers, &backlog_queue)?;
+    run.wait_until_empty(&backlog_queue).await?;
+    run.wait_until_empty(&live_queue).await?;
     consumers.kill().await?;
 
-    let mut session = connect(&stage.target);
-    let query = ListQuery { bucket: &stage.bucket, ..ListQuery::default() };
-    let listed = retry("listing the bucket", async || session.list(&query).await).await?.objects;
-    let stored: BTreeSet<_> = listed.into_iter().map(|object| (object.key, object.etag.replace('"', ""))).collect();
+    let mut session = connect(&scenario.target);
+    let query = ListQuery { bucket: &scenario.bucket, ..ListQuery::default() };
+    let listed_objects = retry("listing the bucket", async || session.list(&query).await).await?.objects;
+    let stored_objects: BTreeSet<_> =
+        listed_objects.into_iter().map(|object| (object.key, object.etag.replace('"', ""))).collect();
     let ledger = run.ledger.lock();
     println!("{} uploads acknowledged; failed uploads: {:?}", ledger.acknowledged.len(), ledger.failures);
-    println!("{} objects, {} events, {} duplicate deliveries", stored.len(), ledger.events.len(), ledger.duplicates);
-    let violations = ledger.violations(&stored);
+
+    println!(
+        "{} objects, {} events, {} duplicate deliveries",
+        stored_objects.len(),
+        ledger.events.len(),
+        ledger.duplicates
+    );
+
+    let violations = ledger.violations(&stored_objects);
     ensure!(violations.is_empty(), "{}", violations.join("; "));
     println!("events passed");
     Ok(())
 }
 
-impl Run<'_> {
+impl TestRun<'_> {
     async fn upload(&self) -> anyhow::Result<()> {
-        let mut session = connect(&self.stage.target);
+        let mut session = connect(&self.scenario.target);
         while !self.is_finished.get() {
             if let Some(pause) = self.backoff() {
                 tokio::time::sleep(pause).await;
             }
-            let number = self.attempts.replace(self.attempts.get() + 1);
-            let key = format!("{}-{number}", if number.is_multiple_of(10) { BACKLOG } else { LIVE });
+
+            let number = self.upload_attempts.replace(self.upload_attempts.get() + 1);
+            let key = format!("{}-{number}", if number.is_multiple_of(10) { BACKLOG_PREFIX } else { LIVE_PREFIX });
             // A few objects are too large for the index, and are stored as chunks.
             let bytes = if number.is_multiple_of(99) { 32 << 10 } else { 1 << 10 };
-            let outcome = session.put(&Put::generated(&self.stage.bucket, &key, 1, bytes)).await;
+            let outcome = session.put(&Put::generated(&self.scenario.bucket, &key, 1, bytes)).await;
+
             if let Some(failure) = outcome.failure().filter(|_| is_transient(&outcome)) {
                 *self.ledger.lock().failures.entry(failure).or_default() += 1;
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             } else {
                 let etag = outcome.required("uploading")?.etag.replace('"', "");
                 self.ledger.lock().acknowledged.insert((key, etag));
             }
         }
+
         Ok(())
     }
 
-    /// A move may not catch up while clients saturate the machine. Once it has lasted for its share of the uploads, the clients gradually slow down.
+    /// Returns the pause before the next upload, if any. A move may never catch up while the clients saturate the
+    /// machine. So if a move lasts for more uploads than are planned between two faults, the clients gradually slow
+    /// down.
     fn backoff(&self) -> Option<Duration> {
-        let share = u64::from(self.options.uploads) / (FAULTS.len() as u64 + 1);
-        let excess = self.attempts.get().checked_sub(self.moving_since.get()? + share)?;
-        Some(Duration::from_millis(excess * 1000 / share).min(UPLOAD_PAUSE_MAX))
+        let uploads_between_faults = u64::from(self.options.uploads) / (FAULTS.len() as u64 + 1);
+        let excess_uploads =
+            self.upload_attempts.get().checked_sub(self.attempts_at_move_start.get()? + uploads_between_faults)?;
+        Some(Duration::from_millis(excess_uploads * 1000 / uploads_between_faults).min(UPLOAD_PAUSE_MAX))
     }
 
-    fn consume(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<()> {
-        (0..CONSUMERS).try_for_each(|_| consumers.start(&self.stage.target, &["--queue", queue], self.ledger.clone()))
+    fn start_consumers(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<()> {
+        (0..CONSUMERS)
+            .try_for_each(|_| consumers.start(&self.scenario.target, &["--queue", queue], self.ledger.clone()))
     }
 
     async fn inject_faults(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<()> {
-        let mut cell = self.stage.cell.clone();
+        let mut cell = self.scenario.cell.clone();
         let total = self.options.uploads as usize;
-        let begun = clock::now();
+        let started_at = clock::now();
         for (index, fault) in FAULTS.into_iter().enumerate() {
-            self.until_acknowledged(total * (index + 1) / (FAULTS.len() + 1)).await?;
+            self.wait_until_acknowledged(total * (index + 1) / (FAULTS.len() + 1)).await?;
             let (uploads, events) = self.progress();
-            let at = clock::now() - begun;
+            let elapsed = clock::now() - started_at;
             let report = match fault {
                 Fault::Kill(servers) => self.kill_servers(servers, &cell).await,
                 Fault::KillConsumers => self.kill_consumers(consumers, queue).await,
                 Fault::Move => self.move_account(&mut cell).await,
             };
+
             let report = report.with_context(|| format!("{fault:?} after {uploads} uploads"))?;
-            println!("{at:.0?}, {uploads} uploads, {events} events: {report}");
+            println!("{elapsed:.0?}, {uploads} uploads, {events} events: {report}");
         }
-        self.until_acknowledged(total).await?;
+
+        self.wait_until_acknowledged(total).await?;
         self.is_finished.set(true);
         Ok(())
     }
@@ -182,13 +204,15 @@ impl Run<'_> {
         (ledger.acknowledged.len(), ledger.events.len())
     }
 
-    /// Waits for a new event, and for more acknowledgements than the uploads in flight can explain.
+    /// Waits until at least one new event has been processed, and more uploads have been acknowledged than could have
+    /// been in flight at the start. This shows that new uploads succeed.
     async fn expect_progress(&self) -> anyhow::Result<()> {
         let before = self.progress();
         let has_advanced = async || {
             let (uploads, events) = self.progress();
             uploads > before.0 + usize::from(self.options.clients) && events > before.1
         };
+
         if !clock::wait_until(OBJECT_TIMEOUT, has_advanced).await {
             let after = self.progress();
             let failures = &self.ledger.lock().failures;
@@ -196,10 +220,11 @@ impl Run<'_> {
                 "uploads and events went from {before:?} to only {after:?} in {OBJECT_TIMEOUT:?}: {failures:?}"
             );
         }
+
         Ok(())
     }
 
-    async fn until_acknowledged(&self, uploads: usize) -> anyhow::Result<()> {
+    async fn wait_until_acknowledged(&self, uploads: usize) -> anyhow::Result<()> {
         self.expect_progress().await?;
         while self.progress().0 < uploads {
             self.expect_progress().await?;
@@ -207,78 +232,104 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn until_empty(&self, queue: &str) -> anyhow::Result<()> {
-        let mut session = connect(&self.stage.target);
-        let mut fewest = usize::MAX;
-        let mut since = clock::now();
+    async fn wait_until_empty(&self, queue: &str) -> anyhow::Result<()> {
+        let mut session = connect(&self.scenario.target);
+        let mut min_depth = usize::MAX;
+        let mut last_progress_at = clock::now();
         loop {
-            match depth(&mut session, queue).await? {
+            match queue_depth(&mut session, queue).await? {
                 0 => return Ok(()),
-                left if left < fewest => (fewest, since) = (left, clock::now()),
-                left => ensure!(clock::now() - since < OBJECT_TIMEOUT, "{left} messages are stuck in {queue}"),
+                remaining if remaining < min_depth => (min_depth, last_progress_at) = (remaining, clock::now()),
+                remaining => ensure!(
+                    clock::now() - last_progress_at < OBJECT_TIMEOUT,
+                    "{remaining} messages are stuck in {queue}"
+                ),
             }
-            tokio::time::sleep(LOOK).await;
+
+            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
     async fn kill_servers(&self, servers: Servers, cell: &CellId) -> anyhow::Result<String> {
-        let cluster = &self.stage.cluster;
-        let nodes = cluster.of(Role::Cell, Some(cell)).await?;
+        let cluster = &self.scenario.cluster;
+        let nodes = cluster.processes(Role::Cell, Some(cell)).await?;
         let leader = cluster.wait_for_leader(cell, RESTART_TIMEOUT).await?;
-        let (what, rows) = match servers {
+        let (description, processes) = match servers {
             Servers::Follower => {
-                ("a follower", nodes.into_iter().filter(|row| row.name != leader.name).take(1).collect())
+                ("a follower", nodes.into_iter().filter(|process| process.name != leader.name).take(1).collect())
             }
             Servers::Leader => ("the leader", vec![leader]),
             Servers::AllNodes => ("all nodes", nodes),
-            Servers::Routers => ("the routers", cluster.of(Role::Router, None).await?),
+            Servers::Routers => ("the routers", cluster.processes(Role::Router, None).await?),
         };
-        let victims = rows.iter().map(Victim::identify).collect::<Result<Vec<_>, _>>()?;
-        let names: Vec<&str> = rows.iter().map(|row| row.name.as_str()).collect();
+
+        let victims = processes.iter().map(Victim::identify).collect::<Result<Vec<_>, _>>()?;
+        let names: Vec<&str> = processes.iter().map(|process| process.name.as_str()).collect();
         ensure!(!names.is_empty(), "the fleet has no such process");
         cluster.kill(&names).await?;
-        try_join_all(victims.iter().map(|victim| victim.gone(RESTART_TIMEOUT))).await?;
+        try_join_all(victims.iter().map(|victim| victim.wait_for_exit(RESTART_TIMEOUT))).await?;
         if matches!(servers, Servers::Follower | Servers::Leader) {
             self.expect_progress().await?;
         }
+
         cluster.start_all(&names).await?;
         cluster.expect_ready(RESTART_TIMEOUT, "not ready after the restart").await?;
-        Ok(format!("killed {what} ({})", names.join(", ")))
+        Ok(format!("killed {description} ({})", names.join(", ")))
     }
 
-    /// Kills the consumers, and then one more that is known to hold unprocessed messages. Those count only if they are delivered again.
+    /// Kills and restarts the consumers. In between, starts one consumer that never deletes messages, and kills it once
+    /// it has received a new event. Its events go to a separate ledger, so the test passes only if the queue delivers
+    /// them again.
     async fn kill_consumers(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<String> {
         consumers.kill().await?;
-        let held = Arc::<Mutex<Ledger>>::default();
-        consumers.start(&self.stage.target, &["--queue", queue, "--keep"], held.clone())?;
-        let unprocessed = || held.lock().events.difference(&self.ledger.lock().events).count();
-        ensure!(clock::wait_until(OBJECT_TIMEOUT, async || unprocessed() > 0).await, "the consumer received no event");
+        let unacknowledged_events = Arc::<Mutex<Ledger>>::default();
+        consumers.start(&self.scenario.target, &["--queue", queue, "--keep"], unacknowledged_events.clone())?;
+
+        let unprocessed_count = || unacknowledged_events.lock().events.difference(&self.ledger.lock().events).count();
+        ensure!(
+            clock::wait_until(OBJECT_TIMEOUT, async || unprocessed_count() > 0).await,
+            "the consumer received no event"
+        );
+
         consumers.kill().await?;
-        let report = format!("killed the consumers, one of them with {} unprocessed messages", unprocessed());
-        self.consume(consumers, queue)?;
+        let report = format!("killed the consumers, one of them with {} unprocessed messages", unprocessed_count());
+        self.start_consumers(consumers, queue)?;
         Ok(report)
     }
 
     /// Moves the account out of `cell`, and sets `cell` to the destination.
     async fn move_account(&self, cell: &mut CellId) -> anyhow::Result<String> {
-        let Stage { cluster, account, .. } = self.stage;
-        let begun = clock::now();
-        let nodes = cluster.of(Role::Cell, None).await?;
-        let to =
-            nodes.into_iter().filter_map(|row| row.cell).find(|other| *other != *cell).context("no second cell")?;
-        cluster.command(&["account", "move", &account.to_string(), "--to", to.as_str(), "--wait=0"]).await?;
-        self.moving_since.set(Some(self.attempts.get()));
+        let Scenario { cluster, account, .. } = self.scenario;
+        let started_at = clock::now();
+        let nodes = cluster.processes(Role::Cell, None).await?;
+        let target_cell = nodes
+            .into_iter()
+            .filter_map(|process| process.cell)
+            .find(|other| *other != *cell)
+            .context("no second cell")?;
+
+        cluster.command(&["account", "move", &account.to_string(), "--to", target_cell.as_str(), "--wait=0"]).await?;
+        self.attempts_at_move_start.set(Some(self.upload_attempts.get()));
         loop {
-            let all: Moves = serde_json::from_str(&cluster.command(&["account", "moves", "--json"]).await?)?;
-            let own = all.moves.into_iter().find(|one| one.account_id == *account).context("the move is not listed")?;
-            let took = clock::now() - begun;
-            if own.state == MoveState::Done {
-                *cell = to;
-                self.moving_since.set(None);
-                return Ok(format!("moved the account from {} to {cell} in {took:.0?}", own.from));
+            let move_list: Moves = serde_json::from_str(&cluster.command(&["account", "moves", "--json"]).await?)?;
+            let account_move = move_list
+                .moves
+                .into_iter()
+                .find(|entry| entry.account_id == *account)
+                .context("the move is not listed")?;
+
+            let elapsed = clock::now() - started_at;
+            if account_move.state == MoveState::Done {
+                *cell = target_cell;
+                self.attempts_at_move_start.set(None);
+                return Ok(format!("moved the account from {} to {cell} in {elapsed:.0?}", account_move.from));
             }
-            ensure!(own.state != MoveState::Failed && took < EVENTS_MOVE_TIMEOUT, "the move did not finish: {own:?}");
-            tokio::time::sleep(LOOK).await;
+
+            ensure!(
+                account_move.state != MoveState::Failed && elapsed < EVENTS_MOVE_TIMEOUT,
+                "the move did not finish: {account_move:?}"
+            );
+            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 }

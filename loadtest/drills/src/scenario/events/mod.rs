@@ -5,30 +5,31 @@ pub mod consumer;
 pub mod faults;
 mod ledger;
 
-use super::stage::Stage;
+use super::harness::Scenario;
 use crate::{faults::ClusterOptions, limits::OBJECT_TIMEOUT};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Lost, Message, Outcome, PayloadHash, Session, Target},
+    client::{Message, Outcome, PayloadHash, ResponseError, Session, Target},
     clock,
 };
 use serde_json::Value;
 use std::sync::Arc;
 
 /// The key and the unquoted ETag of an object.
-type Object = (String, String);
+type KeyAndEtag = (String, String);
 
 fn cluster_options() -> ClusterOptions {
-    ClusterOptions { ample: true, ..ClusterOptions::default() }
+    ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() }
 }
 
 fn connect(target: &Arc<Target>) -> Session {
     Session::new(target.clone(), PayloadHash::Signed)
 }
 
-/// Creates a queue for each key prefix, and makes the stage's bucket notify it. Returns the URLs of the queues.
-async fn subscribe<const N: usize>(stage: &Stage, prefixes: [&str; N]) -> anyhow::Result<[String; N]> {
-    let mut session = connect(&stage.target);
+/// Creates a queue for each key prefix, and configures the scenario's bucket to notify it. Returns the URLs of the
+/// queues.
+async fn subscribe<const N: usize>(scenario: &Scenario, prefixes: [&str; N]) -> anyhow::Result<[String; N]> {
+    let mut session = connect(&scenario.target);
     let mut queues = prefixes.map(|_| String::new());
     let mut routes = Vec::new();
     for (prefix, queue) in prefixes.into_iter().zip(&mut queues) {
@@ -38,12 +39,14 @@ async fn subscribe<const N: usize>(stage: &Stage, prefixes: [&str; N]) -> anyhow
         retry("setting a queue's policy", async || session.allow_events(queue, &arn).await).await?;
         routes.push((prefix, arn));
     }
-    retry("configuring notifications", async || session.notify(&stage.bucket, &routes).await).await?;
+
+    retry("configuring notifications", async || session.configure_notifications(&scenario.bucket, &routes).await)
+        .await?;
     Ok(queues)
 }
 
-/// The number of messages in a queue, including hidden ones.
-async fn depth(session: &mut Session, queue: &str) -> anyhow::Result<usize> {
+/// Returns the number of messages in a queue, including in-flight and delayed ones.
+async fn queue_depth(session: &mut Session, queue: &str) -> anyhow::Result<usize> {
     let attributes = retry("counting messages", async || session.queue_attributes(queue).await).await?;
     let count = |suffix: &str| {
         let name = format!("ApproximateNumberOfMessages{suffix}");
@@ -52,39 +55,42 @@ async fn depth(session: &mut Session, queue: &str) -> anyhow::Result<usize> {
     Ok(count("")? + count("NotVisible")? + count("Delayed")?)
 }
 
-/// Whether a fault or overload can explain the outcome.
+/// Whether the outcome is a temporary failure that an injected fault or overload could have caused.
 fn is_transient<T>(outcome: &Outcome<T>) -> bool {
     match outcome {
-        Outcome::Ok(_) | Outcome::Unknown(Lost::Malformed(_)) => false,
-        Outcome::Refused(refusal) => matches!(refusal.status, 500 | 502..=504),
-        Outcome::Unsent(_) | Outcome::Unknown(Lost::TimedOut | Lost::Disconnected(_)) => true,
+        Outcome::Ok(_) | Outcome::Unknown(ResponseError::Malformed(_)) => false,
+        Outcome::Rejected(rejection) => matches!(rejection.status, 500 | 502..=504),
+        Outcome::Unsent(_) | Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => true,
     }
 }
 
 /// Retries a request after transient failures, for at most [`OBJECT_TIMEOUT`].
-async fn retry<T>(what: &str, mut request: impl AsyncFnMut() -> Outcome<T>) -> anyhow::Result<T> {
+async fn retry<T>(description: &str, mut request: impl AsyncFnMut() -> Outcome<T>) -> anyhow::Result<T> {
     let attempt = async || {
         let outcome = request().await;
         if is_transient(&outcome) { Err(outcome) } else { Ok(outcome) }
     };
-    let (Ok(last) | Err(last)) = clock::retry(OBJECT_TIMEOUT, attempt).await;
-    last.required(what)
+    let (Ok(last_outcome) | Err(last_outcome)) = clock::retry(OBJECT_TIMEOUT, attempt).await;
+    last_outcome.required(description)
 }
 
-/// The objects whose upload the messages report. Test events are skipped, and any other message is an error.
-fn uploads_in(messages: &[Message]) -> anyhow::Result<Vec<Object>> {
+/// Returns the key and ETag of each upload that the messages report. Skips `s3:TestEvent` messages, and fails on any
+/// other kind of message.
+fn parse_upload_events(messages: &[Message]) -> anyhow::Result<Vec<KeyAndEtag>> {
     let mut objects = Vec::new();
     for message in messages {
-        let unexpected = || format!("a message is not the event of an upload: {}", message.body);
-        let body: Value = serde_json::from_str(&message.body).with_context(unexpected)?;
+        let error_message = || format!("a message is not the event of an upload: {}", message.body);
+        let body: Value = serde_json::from_str(&message.body).with_context(error_message)?;
         if body["Event"] == "s3:TestEvent" {
             continue;
         }
-        for record in body["Records"].as_array().with_context(unexpected)? {
+
+        for record in body["Records"].as_array().with_context(error_message)? {
             let field = |name: &str| record["s3"]["object"][name].as_str().map(str::to_owned);
             let object = field("key").zip(field("eTag")).filter(|_| record["eventName"] == "ObjectCreated:Put");
-            objects.push(object.with_context(unexpected)?);
+            objects.push(object.with_context(error_message)?);
         }
     }
+
     Ok(objects)
 }

@@ -1,22 +1,23 @@
-//! `fill`: fills a cell to its declared maxima, and its disks to their reserve. Refusals must be clear, reads and deletes must work, and
-//! writes must resume without an operator once there is room. No acknowledged object may be lost.
+//! `fill`: fills a cell to its declared capacity limits, and fills its disks until only the space that nodes always
+//! keep free is left. Rejections must be clear, reads and deletes must work, and writes must resume without an operator
+//! once space is free. No acknowledged object may be lost.
 
+mod capacity_limits;
 mod disk;
-mod maxima;
 
 use super::{
-    objects::{Objects, Place, put},
-    stage::Stage,
+    harness::Scenario,
+    objects::{BucketLocation, Objects, put},
 };
 use crate::{
-    faults::{CapacityLimits, ClusterOptions, disks_work_here},
-    limits::{OBJECT_CLIENTS, OBJECT_TIMEOUT, REFUSALS_IN_A_ROW},
-    settings::Service,
+    faults::{CapacityLimits, ClusterOptions, check_disks_supported},
+    limits::{OBJECT_CLIENTS, OBJECT_TIMEOUT, REJECTIONS_IN_A_ROW},
+    settings::ServiceOptions,
 };
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Refusal, Session},
+    client::{Outcome, PayloadHash, Rejection, Session},
     clock,
-    limits::POLL,
+    limits::POLL_INTERVAL,
     report::parse_size,
 };
 use clap::{Args, ValueEnum};
@@ -28,9 +29,9 @@ use std::{
 };
 
 #[derive(Debug, Args)]
-pub struct Fill {
+pub struct FillOptions {
     #[command(flatten)]
-    service: Service,
+    service: ServiceOptions,
     /// Run only this part
     #[arg(long, value_enum)]
     only: Option<Part>,
@@ -60,130 +61,158 @@ pub enum Part {
     Disk,
 }
 
-/// The number of refusals by message.
+/// The number of rejections for each message.
 #[derive(Debug, Default)]
-pub struct Refusals(BTreeMap<String, u64>);
+pub struct Rejections(BTreeMap<String, u64>);
 
 /// Runs both parts, each on its own cluster.
 ///
 /// # Errors
-/// When a refusal is not clear, a deletion is refused, writes do not resume, or an acknowledged object is missing.
-pub async fn run(options: &Fill) -> anyhow::Result<()> {
+/// Fails if a rejection is unclear, a deletion is rejected, writes do not resume, or an acknowledged object is missing.
+pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
     if options.only != Some(Part::Disk) {
-        let max = if options.short {
+        let limits = if options.short {
             CapacityLimits { bytes: 8 << 20, objects: 40 }
         } else {
             CapacityLimits { bytes: options.bytes, objects: options.objects }
         };
-        let ground = ClusterOptions { small: true, brisk: true, capacity: Some(max), ..ClusterOptions::default() };
-        let room = max.bytes * 12;
-        let mut stage = Stage::open(&options.service, ground, "fill", options.seed, room).await?;
-        stage.play(async |stage| maxima::scene(stage, max).await).await?;
+
+        let cluster_options = ClusterOptions {
+            small_files: true,
+            fast_background_jobs: true,
+            capacity: Some(limits),
+            ..ClusterOptions::default()
+        };
+
+        let required_bytes = limits.bytes * 12;
+        let mut scenario =
+            Scenario::open(&options.service, cluster_options, "fill", options.seed, required_bytes).await?;
+        scenario.run(async |scenario| capacity_limits::run(scenario, limits).await).await?;
     }
+
     if options.only == Some(Part::Maxima) || options.short {
         return Ok(());
     }
-    if let Err(error) = disks_work_here() {
+
+    if let Err(error) = check_disks_supported() {
         println!("SKIPPED: full disks: {error:#}");
         return Ok(());
     }
-    let ground =
-        ClusterOptions { small: true, brisk: true, disk_bytes: Some(options.disk), ..ClusterOptions::default() };
-    let mut stage = Stage::open(&options.service, ground, "fill", options.seed, options.disk * 3).await?;
-    stage.play(async |stage| disk::scene(stage).await).await
+
+    let cluster_options = ClusterOptions {
+        small_files: true,
+        fast_background_jobs: true,
+        disk_bytes: Some(options.disk),
+        ..ClusterOptions::default()
+    };
+
+    let mut scenario =
+        Scenario::open(&options.service, cluster_options, "fill", options.seed, options.disk * 3).await?;
+    scenario.run(async |scenario| disk::run(scenario).await).await
 }
 
-/// Whether a refusal reports that cell or disk is full.
-type SaysFull = fn(&Refusal) -> bool;
+/// Returns whether a rejection reports that the cell or disk is full.
+type FullPredicate = fn(&Rejection) -> bool;
 
-/// Writes objects from several clients until each was refused as full several times in a row. Returns the acknowledged objects and the
-/// refusals. `next` gives the length of the object with a number.
+/// Writes objects from several clients until each client has been rejected as full several times in a row. Returns the
+/// acknowledged objects and the rejections. `object_length` maps an object's number to its length.
 ///
 /// # Errors
-/// When a write is refused as the client's fault, or is neither accepted nor refused as full for [`OBJECT_TIMEOUT`].
-async fn until_full(
-    place: Place<'_>,
+/// Fails if a write is rejected as a client error, or is neither accepted nor rejected as full within
+/// [`OBJECT_TIMEOUT`].
+async fn write_until_full(
+    location: BucketLocation<'_>,
     prefix: &str,
-    next: impl Fn(u64) -> u64 + Copy,
-    says_full: SaysFull,
-) -> anyhow::Result<(Objects, Refusals)> {
-    let numbers = AtomicU64::new(0);
+    object_length: impl Fn(u64) -> u64 + Copy,
+    is_full_rejection: FullPredicate,
+) -> anyhow::Result<(Objects, Rejections)> {
+    let next_number = AtomicU64::new(0);
     let clients = (0..OBJECT_CLIENTS).map(|_| async {
-        let mut session = Session::new(place.target.clone(), PayloadHash::Unsigned);
-        let mut held = Objects::default();
-        let mut refusals = Refusals::default();
-        let mut in_a_row = 0;
-        while in_a_row < REFUSALS_IN_A_ROW {
-            let number = numbers.fetch_add(1, Ordering::Relaxed);
+        let mut session = Session::new(location.target.clone(), PayloadHash::Unsigned);
+        let mut objects = Objects::default();
+        let mut rejections = Rejections::default();
+        let mut consecutive_rejections = 0;
+        while consecutive_rejections < REJECTIONS_IN_A_ROW {
+            let number = next_number.fetch_add(1, Ordering::Relaxed);
             let key = format!("{prefix}/{number:06}");
-            let length = next(number);
-            if one(&mut session, place.bucket, (&key, length), says_full, &mut refusals).await? {
-                held.held.insert(key, length);
-                in_a_row = 0;
+            let length = object_length(number);
+            if write_unless_full(&mut session, location.bucket, (&key, length), is_full_rejection, &mut rejections)
+                .await?
+            {
+                objects.length_by_key.insert(key, length);
+                consecutive_rejections = 0;
             } else {
-                in_a_row += 1;
+                consecutive_rejections += 1;
             }
         }
-        anyhow::Ok((held, refusals))
+
+        anyhow::Ok((objects, rejections))
     });
-    let mut held = Objects::default();
-    let mut refusals = Refusals::default();
-    for (more, refused) in try_join_all(clients).await? {
-        held.held.extend(more.held);
-        refused.0.into_iter().for_each(|(what, count)| *refusals.0.entry(what).or_default() += count);
+
+    let mut objects = Objects::default();
+    let mut rejections = Rejections::default();
+    for (client_objects, client_rejections) in try_join_all(clients).await? {
+        objects.length_by_key.extend(client_objects.length_by_key);
+        client_rejections.0.into_iter().for_each(|(message, count)| *rejections.0.entry(message).or_default() += count);
     }
-    Ok((held, refusals))
+    Ok((objects, rejections))
 }
 
-/// Writes one object until it is acknowledged (`true`) or refused as full (`false`).
-async fn one(
+/// Retries the write of one object until it is acknowledged (`true`) or rejected as full (`false`).
+async fn write_unless_full(
     session: &mut Session,
     bucket: &str,
     (key, length): (&str, u64),
-    says_full: SaysFull,
-    refusals: &mut Refusals,
+    is_full_rejection: FullPredicate,
+    rejections: &mut Rejections,
 ) -> anyhow::Result<bool> {
     let deadline = clock::now() + OBJECT_TIMEOUT;
     loop {
-        let why = match put(session, bucket, key, length).await {
+        let reason = match put(session, bucket, key, length).await {
             Outcome::Ok(()) => return Ok(true),
-            Outcome::Refused(refusal) => {
-                refusals.note(&refusal);
-                if says_full(&refusal) {
+            Outcome::Rejected(rejection) => {
+                rejections.record(&rejection);
+                if is_full_rejection(&rejection) {
                     return Ok(false);
                 }
-                anyhow::ensure!(!refusal.certain(), "{key}: refused with {refusal}");
-                refusal.to_string()
+                anyhow::ensure!(!rejection.had_no_effect(), "{key}: refused with {rejection}");
+                rejection.to_string()
             }
-            Outcome::Unsent(why) => why,
-            Outcome::Unknown(lost) => lost.to_string(),
+            Outcome::Unsent(reason) => reason,
+            Outcome::Unknown(response_error) => response_error.to_string(),
         };
+
         anyhow::ensure!(
             clock::now() < deadline,
-            "{key}: neither written nor refused as full in {OBJECT_TIMEOUT:?}: {why}"
+            "{key}: neither written nor refused as full in {OBJECT_TIMEOUT:?}: {reason}"
         );
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Writes one object once. It must be refused as full.
-async fn refused(place: Place<'_>, key: &str, length: u64, says_full: SaysFull) -> anyhow::Result<()> {
-    let mut session = Session::new(place.target.clone(), PayloadHash::Unsigned);
-    match put(&mut session, place.bucket, key, length).await {
-        Outcome::Refused(refusal) if says_full(&refusal) => Ok(()),
+/// Sends a single write, and fails unless it is rejected as full.
+async fn expect_rejected_as_full(
+    location: BucketLocation<'_>,
+    key: &str,
+    length: u64,
+    is_full_rejection: FullPredicate,
+) -> anyhow::Result<()> {
+    let mut session = Session::new(location.target.clone(), PayloadHash::Unsigned);
+    match put(&mut session, location.bucket, key, length).await {
+        Outcome::Rejected(rejection) if is_full_rejection(&rejection) => Ok(()),
         Outcome::Ok(()) => anyhow::bail!("{key}: {length} bytes were accepted beyond the maximum"),
         other => other.required(key),
     }
 }
 
-impl Refusals {
-    fn note(&mut self, refusal: &Refusal) {
-        *self.0.entry(refusal.to_string()).or_default() += 1;
+impl Rejections {
+    fn record(&mut self, rejection: &Rejection) {
+        *self.0.entry(rejection.to_string()).or_default() += 1;
     }
 }
 
-impl fmt::Display for Refusals {
+impl fmt::Display for Rejections {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(what, count)| write!(f, "\n    {count} times \"{what}\""))
+        self.0.iter().try_for_each(|(message, count)| write!(f, "\n    {count} times \"{message}\""))
     }
 }

@@ -1,4 +1,5 @@
-//! Crashes in a move. The control plane, which is directory and mover, aborts after a step, and other processes are killed while it is down.
+//! Crashes processes during an account move. The control plane, which holds the directory and directs the move, aborts
+//! at a fail point. Other processes are killed while it is down.
 
 use super::{BUCKET, Tenant};
 use crate::limits::{FAIL_POINT_TIMEOUT, MOVE_TIMEOUT};
@@ -10,78 +11,106 @@ use bulkhead_loadtest::{
     limits::{RESTART_TIMEOUT, VERIFY_TIMEOUT},
 };
 
-const FENCED: &str = "move-fenced";
-const STEP: &str = "move-step";
+const FENCED_FAIL_POINT: &str = "move-fenced";
+const STEP_FAIL_POINT: &str = "move-step";
 
-/// Fail points with their passings, those that matter most first. With none the control plane lives, and the others die while it copies.
-const STEPS: [(Option<(&str, u64)>, &str); 9] = [
-    (Some((FENCED, 1)), "after the fence"),
-    (Some((STEP, 4)), "after the decision"),
+/// The points in a move at which the control plane aborts, most important first. Each has a fail point, the number of
+/// times that it must be reached, and a description. With `None`, the control plane keeps running and the other
+/// processes are killed during the copy.
+const CRASH_POINTS: [(Option<(&str, u64)>, &str); 9] = [
+    (Some((FENCED_FAIL_POINT, 1)), "after the fence"),
+    (Some((STEP_FAIL_POINT, 4)), "after the decision"),
     (None, "while it copies"),
-    (Some((STEP, 5)), "after the activation"),
-    (Some((STEP, 3)), "after the proof"),
-    (Some((STEP, 2)), "before the fence"),
-    (Some((STEP, 6)), "after the source has given the account up"),
-    (Some((STEP, 1)), "after the preparation"),
-    (Some((STEP, 7)), "at the end"),
+    (Some((STEP_FAIL_POINT, 5)), "after the activation"),
+    (Some((STEP_FAIL_POINT, 3)), "after the proof"),
+    (Some((STEP_FAIL_POINT, 2)), "before the fence"),
+    (Some((STEP_FAIL_POINT, 6)), "after the source has given the account up"),
+    (Some((STEP_FAIL_POINT, 1)), "after the preparation"),
+    (Some((STEP_FAIL_POINT, 7)), "at the end"),
 ];
 
-/// The processes that are killed beside the control plane: the source's leader, the target's leader, and the router.
-const VICTIMS: [[bool; 3]; 5] =
+/// The combinations of processes that are killed in addition to the control plane. The three flags stand for the source
+/// cell's leader, the target cell's leader, and the router.
+const VICTIM_COMBINATIONS: [[bool; 3]; 5] =
     [[true, true, false], [false, false, true], [true, false, false], [false, true, false], [false, false, false]];
 
-pub async fn round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> {
+pub async fn run_round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> {
     let cluster = &tenant.site.cluster;
-    let (abort, when) = STEPS[round % STEPS.len()];
-    let name = async |role| anyhow::Ok(cluster.of(role, None).await?.pop().context("it is not listed")?.name);
-    let mover = name(Role::ControlPlane).await?;
-    let all = [
+    let (fail_point, description) = CRASH_POINTS[round % CRASH_POINTS.len()];
+    let process_name =
+        async |role| anyhow::Ok(cluster.processes(role, None).await?.pop().context("it is not listed")?.name);
+    let control_plane = process_name(Role::ControlPlane).await?;
+
+    let candidates = [
         cluster.wait_for_leader(&tenant.cell, RESTART_TIMEOUT).await?.name,
-        cluster.wait_for_leader(&tenant.other().parse()?, RESTART_TIMEOUT).await?.name,
-        name(Role::Router).await?,
+        cluster.wait_for_leader(&tenant.other_cell().parse()?, RESTART_TIMEOUT).await?.name,
+        process_name(Role::Router).await?,
     ];
-    let mut names: Vec<&str> =
-        all.iter().zip(VICTIMS[round % VICTIMS.len()]).filter(|(_, dies)| *dies).map(|(name, _)| &**name).collect();
-    if let Some((point, passing)) = abort {
-        cluster.kill(&[&mover]).await?;
-        cluster.start_to_fail(&mover, point, passing).await?;
-        ready(cluster).await?;
+
+    let mut victims: Vec<&str> = candidates
+        .iter()
+        .zip(VICTIM_COMBINATIONS[round % VICTIM_COMBINATIONS.len()])
+        .filter(|(_, is_victim)| *is_victim)
+        .map(|(name, _)| &**name)
+        .collect();
+
+    if let Some((point, hit_number)) = fail_point {
+        cluster.kill(&[&control_plane]).await?;
+        cluster.start_with_fail_point(&control_plane, point, hit_number).await?;
+        wait_until_ready(cluster).await?;
     }
-    let is_dead =
-        async || cluster.of(Role::ControlPlane, None).await.is_ok_and(|rows| rows.iter().all(|row| !row.alive));
-    // A control plane that has just started takes no move before it has heard from the cells. And it may abort before it has answered.
-    let begun = clock::retry(FAIL_POINT_TIMEOUT, async || match tenant.begin().await {
-        Err(_) if is_dead().await => Ok(()),
-        begun => begun,
+
+    let is_control_plane_down = async || {
+        cluster
+            .processes(Role::ControlPlane, None)
+            .await
+            .is_ok_and(|processes| processes.iter().all(|process| !process.alive))
+    };
+
+    // A control plane that has just started rejects moves until the cells have reported to it. It may also abort before
+    // it responds.
+    let start_move = clock::retry(FAIL_POINT_TIMEOUT, async || match tenant.start_move().await {
+        Err(_) if is_control_plane_down().await => Ok(()),
+        result => result,
     });
-    begun.await?;
-    if let Some((point, _)) = abort {
-        ensure!(clock::wait_until(MOVE_TIMEOUT, is_dead).await, "the control plane did not abort {when}");
-        names.push(&mover);
-        if point == FENCED {
-            waits(tenant).await?;
+
+    start_move.await?;
+    if let Some((point, _)) = fail_point {
+        ensure!(
+            clock::wait_until(MOVE_TIMEOUT, is_control_plane_down).await,
+            "the control plane did not abort {description}"
+        );
+        victims.push(&control_plane);
+        if point == FENCED_FAIL_POINT {
+            expect_slow_down_while_fenced(tenant).await?;
         }
     }
-    if !names.is_empty() {
-        cluster.kill(&names).await?;
-        cluster.start_all(&names).await?;
+
+    if !victims.is_empty() {
+        cluster.kill(&victims).await?;
+        cluster.start_all(&victims).await?;
     }
-    ready(cluster).await?;
-    tenant.arrival().await?;
-    tenant.traffic.expect_flow(VERIFY_TIMEOUT).await?;
+
+    wait_until_ready(cluster).await?;
+    tenant.wait_for_move().await?;
+    tenant.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
     tenant.verify().await?;
-    println!("round {round}: {} died {when}; the account has moved, and every key is right", names.join(", "));
+    println!("round {round}: {} died {description}; the account has moved, and every key is right", victims.join(", "));
     Ok(())
 }
 
-/// Inside the fence and without a directory, no cell may answer for the account.
-async fn waits(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+/// Checks that a read gets `503 SlowDown` while the source cell is fenced (no longer serves the account) and the
+/// control plane is down, so that the target cell cannot take over.
+async fn expect_slow_down_while_fenced(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     let mut session = Session::new(tenant.target.clone(), PayloadHash::Signed);
     let read = session.get(BUCKET, "no-such-key").await.map(drop);
-    ensure!(matches!(&read, Outcome::Refused(refusal) if refusal.is_slow_down()), "a read inside the fence: {read:?}");
+    ensure!(
+        matches!(&read, Outcome::Rejected(rejection) if rejection.is_slow_down()),
+        "a read inside the fence: {read:?}"
+    );
     Ok(())
 }
 
-async fn ready(cluster: &Cluster) -> anyhow::Result<()> {
+async fn wait_until_ready(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.expect_ready(RESTART_TIMEOUT, "not ready again").await
 }

@@ -1,24 +1,26 @@
-//! `moves`: moves an account between two cells while its clients work, then with crashes at each step, undoes a move, and drains a cell.
+//! `moves`: moves an account between two cells under load, first without faults and then with crashes at each step.
+//! Also undoes a move and drains a cell.
 //!
-//! Every answer is checked, and every key is read after each part. Without faults the only error allowed is `503 SlowDown`.
+//! Every response is checked, and every key is read after each part. Without faults, the only error allowed is
+//! `503 SlowDown`.
 
-mod chain;
+mod conditional_writer;
 mod drain;
 mod faults;
 
 use super::{
-    pulse::Pulse,
+    probes::ProbeClients,
     traffic::{Sizes, Traffic, verify},
 };
 use crate::{
     faults::ClusterOptions,
-    limits::{LOOK, MOVE_NEIGHBOURS_MAX, MOVE_PAUSE_MAX, MOVE_TIMEOUT},
-    settings::{Service, Site},
+    limits::{MOVE_NEIGHBOUR_P99_RATIO_MAX, MOVE_PAUSE_MAX, MOVE_TIMEOUT, STATUS_POLL_INTERVAL},
+    settings::{ServiceOptions, TestSite},
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_api::{AccountMove, MoveState, Moves};
 use bulkhead_loadtest::{
-    client::{Target, first_bucket},
+    client::{Target, create_first_bucket},
     clock,
     limits::VERIFY_TIMEOUT,
 };
@@ -29,12 +31,12 @@ use std::{sync::Arc, time::Duration};
 const BUCKET: &str = "moving";
 const CELLS: [&str; 2] = ["c1", "c2"];
 const NEIGHBOUR_CLIENTS: u64 = 2;
-const NEIGHBOUR_EVERY: Duration = Duration::from_millis(20);
+const NEIGHBOUR_REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
 pub struct Options {
     #[command(flatten)]
-    pub service: Service,
+    pub service: ServiceOptions,
     /// Number of clients using the moved account; one sends conditional writes and multipart uploads
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(2..=256))]
     pub clients: u64,
@@ -59,7 +61,7 @@ pub struct Options {
 
 /// The account that moves, and its clients.
 struct Tenant<'s> {
-    site: &'s Site,
+    site: &'s TestSite,
     id: AccountId,
     cell: CellId,
     target: Arc<Target>,
@@ -69,158 +71,196 @@ struct Tenant<'s> {
 /// Runs all parts.
 ///
 /// # Errors
-/// When anything is lost, stale or doubled, a move does not end, or a figure is missed.
+/// Fails if a write is lost, stale or applied twice, a move does not finish, or a performance target is missed.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let site = options.service.open_on(ClusterOptions { ample: true, ..ClusterOptions::default() }).await?;
-    let played = play(&site, options).await;
-    if played.is_err() {
+    let site = options
+        .service
+        .open_private(ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() })
+        .await?;
+
+    let result = run_parts(&site, options).await;
+    if result.is_err() {
         let moves = site.cluster.command(&["account", "moves"]).await.unwrap_or_else(|error| format!("{error:#}"));
         eprintln!("{}\n{moves}", site.logs());
     }
-    played
+    result
 }
 
-async fn play(site: &Site, options: &Options) -> anyhow::Result<()> {
-    let account = site.account("moving").await?;
-    first_bucket(&account.target, BUCKET).await?;
+async fn run_parts(site: &TestSite, options: &Options) -> anyhow::Result<()> {
+    let account = site.create_account("moving").await?;
+    create_first_bucket(&account.target, BUCKET).await?;
     let traffic = Traffic::start(&account.target, BUCKET, options.clients - 1, options.seed, Sizes::Small);
-    let chain = chain::run(account.target.clone(), traffic.errors.clone());
+    let conditional_writer = conditional_writer::run(account.target.clone(), traffic.errors.clone());
     let mut tenant = Tenant { site, id: account.id, cell: account.cell, target: account.target, traffic };
+
     let parts = async {
-        tenant.traffic.expect_flow(VERIFY_TIMEOUT).await?;
-        let missed = measure(&mut tenant, options.moves).await?;
-        undo(&mut tenant, Duration::from_secs(options.undo_after)).await?;
+        tenant.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        let missed_targets = measure_moves(&mut tenant, options.moves).await?;
+        test_undo(&mut tenant, Duration::from_secs(options.undo_after)).await?;
+
         let errors = tenant.traffic.errors.counts();
         println!("errors of the account's clients: {errors:?}");
         ensure!(errors.keys().all(|error| error == "503 SlowDown"), "clients got other errors than 503 SlowDown");
         for round in 0..options.faults {
-            faults::round(&mut tenant, round).await.with_context(|| format!("round {round} of faults"))?;
+            faults::run_round(&mut tenant, round).await.with_context(|| format!("round {round} of faults"))?;
         }
+
         drain::run(&tenant, options.drain).await?;
-        Ok(missed)
+        Ok(missed_targets)
     };
-    let missed = tokio::select! {
-        missed = parts => missed?,
-        wrong = chain => return Err(wrong),
+
+    let missed_targets = tokio::select! {
+        missed_targets = parts => missed_targets?,
+        error = conditional_writer => return Err(error),
     };
+
     println!("{:?}", tenant.traffic.stop().await?);
-    ensure!(options.any_speed || missed.is_empty(), "nothing was lost, but {}", missed.join(", and "));
+    ensure!(options.any_speed || missed_targets.is_empty(), "nothing was lost, but {}", missed_targets.join(", and "));
     println!("moves passed");
     Ok(())
 }
 
-/// Moves the account by turns with rests of the same length. Returns the figures that are missed.
-async fn measure(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<Vec<String>> {
+/// Moves the account back and forth. Each move is followed by an idle period of the same length. Returns the missed
+/// performance targets.
+async fn measure_moves(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<Vec<String>> {
     let mut neighbours = Vec::new();
     for cell in CELLS {
-        let account = tenant.site.account("neighbour").await?;
+        let account = tenant.site.create_account("neighbour").await?;
         let bucket = format!("neighbour-{cell}");
         if account.cell.as_str() != cell {
             tenant.site.cluster.command(&["account", "move", &account.id.to_string(), "--to", cell]).await?;
         }
-        first_bucket(&account.target, &bucket).await?;
-        neighbours.push(Pulse::start(&account.target, &bucket, NEIGHBOUR_CLIENTS, NEIGHBOUR_EVERY));
+        create_first_bucket(&account.target, &bucket).await?;
+        neighbours.push(ProbeClients::start(&account.target, &bucket, NEIGHBOUR_CLIENTS, NEIGHBOUR_REQUEST_INTERVAL));
     }
+
     let mut pauses = Vec::new();
-    let mut gaps = Vec::new();
-    let mut moving = Vec::new();
-    let mut resting = Vec::new();
+    let mut pauses_including_idle = Vec::new();
+    let mut move_spans = Vec::new();
+    let mut idle_spans = Vec::new();
     for number in 0..moves {
         if number > 0 && number % 2 == 0 {
             tenant.site.cluster.command(&["account", "moves", "release", &tenant.id.to_string(), "--yes"]).await?;
-            // Otherwise each full copy would carry the overwritten objects of the whole run, and take longer than the one before.
+            // Empty the account's undo log by disabling and re-enabling it. Otherwise each full copy would include all
+            // objects overwritten so far, and take longer than the one before.
             for days in ["0", "default"] {
                 tenant.site.cluster.command(&["account", "undo-log", &tenant.id.to_string(), "--days", days]).await?;
             }
         }
-        let begun = clock::now();
-        tenant.traffic.acks.mark(begun);
-        tenant.begin().await?;
-        let done = tenant.arrival().await?;
-        let ended = clock::now();
-        let pause = tenant.traffic.acks.longest_silence(clock::now());
+
+        let started_at = clock::now();
+        tenant.traffic.acks.reset(started_at);
+        tenant.start_move().await?;
+
+        let finished_move = tenant.wait_for_move().await?;
+        let finished_at = clock::now();
+        let pause = tenant.traffic.acks.longest_pause(clock::now());
         println!(
             "move {number}: {:.1?}; no write for {pause:.0?}; the mover says {:?} ms",
-            ended - begun,
-            done.pause_ms
+            finished_at - started_at,
+            finished_move.pause_ms
         );
-        tenant.traffic.expect_flow(VERIFY_TIMEOUT).await?;
-        tokio::time::sleep(ended - begun).await;
+
+        tenant.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        tokio::time::sleep(finished_at - started_at).await;
         pauses.push(pause);
-        gaps.push(tenant.traffic.acks.longest_silence(clock::now()));
-        moving.push(begun..ended);
-        resting.push(ended..clock::now());
+        pauses_including_idle.push(tenant.traffic.acks.longest_pause(clock::now()));
+        move_spans.push(started_at..finished_at);
+        idle_spans.push(finished_at..clock::now());
     }
-    let pause = percentile(&mut pauses, 99);
-    let mut missed = Vec::new();
-    let median = percentile(&mut pauses, 50);
-    let gap = percentile(&mut gaps, 99);
-    println!("{moves} moves: longest pause of writes p50 {median:.0?}, p99 {pause:.0?}; between moves p99 {gap:.0?}");
-    missed.extend((pause > MOVE_PAUSE_MAX).then(|| format!("the pause is {pause:.0?}, not {MOVE_PAUSE_MAX:?}")));
-    for (cell, pulse) in CELLS.into_iter().zip(neighbours) {
-        let during = pulse.within(&moving);
-        let between = pulse.within(&resting);
-        let times = during.p99.as_secs_f64() / between.p99.as_secs_f64();
-        println!("neighbour in {cell}: p99 {times:.2} times\n  during moves: {during}\n  between them: {between}");
-        ensure!(during.errors.keys().all(|error| error == "503 SlowDown"), "a neighbour got errors");
-        missed.extend((times > MOVE_NEIGHBOURS_MAX).then(|| format!("the p99 in {cell} is {times:.2} times as high")));
-        pulse.stop().await?;
+
+    let p99_pause = percentile(&mut pauses, 99);
+    let mut missed_targets = Vec::new();
+    let median_pause = percentile(&mut pauses, 50);
+    let p99_overall_pause = percentile(&mut pauses_including_idle, 99);
+    println!(
+        "{moves} moves: longest pause of writes p50 {median_pause:.0?}, p99 {p99_pause:.0?}; between moves p99 \
+         {p99_overall_pause:.0?}"
+    );
+
+    missed_targets
+        .extend((p99_pause > MOVE_PAUSE_MAX).then(|| format!("the pause is {p99_pause:.0?}, not {MOVE_PAUSE_MAX:?}")));
+    for (cell, probes) in CELLS.into_iter().zip(neighbours) {
+        let during_moves = probes.stats_within(&move_spans);
+        let between_moves = probes.stats_within(&idle_spans);
+        let p99_ratio = during_moves.p99.as_secs_f64() / between_moves.p99.as_secs_f64();
+        println!(
+            "neighbour in {cell}: p99 {p99_ratio:.2} times\n  during moves: {during_moves}\n  between them: \
+             {between_moves}"
+        );
+
+        ensure!(during_moves.errors.keys().all(|error| error == "503 SlowDown"), "a neighbour got errors");
+        missed_targets.extend(
+            (p99_ratio > MOVE_NEIGHBOUR_P99_RATIO_MAX)
+                .then(|| format!("the p99 in {cell} is {p99_ratio:.2} times as high")),
+        );
+        probes.stop().await?;
     }
+
     tenant.verify().await?;
-    Ok(missed)
+    Ok(missed_targets)
 }
 
-fn percentile(all: &mut [Duration], percent: usize) -> Duration {
-    all.sort_unstable();
-    all.get((all.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or_default()
+fn percentile(durations: &mut [Duration], percent: usize) -> Duration {
+    durations.sort_unstable();
+    durations.get((durations.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or_default()
 }
 
-async fn undo(tenant: &mut Tenant<'_>, after: Duration) -> anyhow::Result<()> {
-    tenant.begin().await?;
-    tenant.arrival().await?;
-    tenant.traffic.expect_flow(VERIFY_TIMEOUT).await?;
-    tokio::time::sleep(after).await;
-    let writes = tenant.traffic.acks.since_mark();
-    let begun = clock::now();
+async fn test_undo(tenant: &mut Tenant<'_>, delay: Duration) -> anyhow::Result<()> {
+    tenant.start_move().await?;
+    tenant.wait_for_move().await?;
+    tenant.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+    tokio::time::sleep(delay).await;
+
+    let writes = tenant.traffic.acks.count_since_reset();
+    let started_at = clock::now();
     tenant.site.cluster.command(&["account", "moves", "undo", &tenant.id.to_string(), "--wait=0"]).await?;
-    tenant.arrival().await?;
-    println!("undone in {:.1?}, after {writes} writes in {after:?} at the target", clock::now() - begun);
+    tenant.wait_for_move().await?;
+    println!("undone in {:.1?}, after {writes} writes in {delay:?} at the target", clock::now() - started_at);
     tenant.verify().await
 }
 
 impl Tenant<'_> {
-    /// The cell that the account is not in.
-    fn other(&self) -> &'static str {
+    /// Returns the cell that the account is not in.
+    fn other_cell(&self) -> &'static str {
         CELLS[usize::from(self.cell.as_str() == CELLS[0])]
     }
 
-    async fn begin(&self) -> anyhow::Result<()> {
-        let arguments = ["account", "move", &self.id.to_string(), "--to", self.other(), "--wait=0"];
+    async fn start_move(&self) -> anyhow::Result<()> {
+        let arguments = ["account", "move", &self.id.to_string(), "--to", self.other_cell(), "--wait=0"];
         self.site.cluster.command(&arguments).await.map(drop)
     }
 
     /// Waits until the account has moved to the other cell.
-    async fn arrival(&mut self) -> anyhow::Result<AccountMove> {
+    async fn wait_for_move(&mut self) -> anyhow::Result<AccountMove> {
         let deadline = clock::now() + MOVE_TIMEOUT;
         loop {
             self.traffic.check()?;
-            let all = self.site.cluster.command(&["account", "moves", "--json"]).await;
-            let all = all.and_then(|text| Ok(serde_json::from_str::<Moves>(&text)?.moves));
-            let own = all.map(|all| all.into_iter().find(|one| one.account_id == self.id && one.from == self.cell));
-            match own {
-                Ok(Some(done)) if done.state == MoveState::Done => {
-                    self.cell = done.to.clone().context("it has moved to no cell")?;
-                    return Ok(done);
+            let output = self.site.cluster.command(&["account", "moves", "--json"]).await;
+            let moves = output.and_then(|text| Ok(serde_json::from_str::<Moves>(&text)?.moves));
+            let current_move = moves.map(|moves| {
+                moves
+                    .into_iter()
+                    .find(|account_move| account_move.account_id == self.id && account_move.from == self.cell)
+            });
+
+            match current_move {
+                Ok(Some(finished_move)) if finished_move.state == MoveState::Done => {
+                    self.cell = finished_move.to.clone().context("it has moved to no cell")?;
+                    return Ok(finished_move);
                 }
-                Ok(Some(failed)) if failed.state == MoveState::Failed => anyhow::bail!("the move failed: {failed:?}"),
+                Ok(Some(failed_move)) if failed_move.state == MoveState::Failed => {
+                    anyhow::bail!("the move failed: {failed_move:?}")
+                }
                 other => ensure!(clock::now() < deadline, "the move has not ended after {MOVE_TIMEOUT:?}: {other:?}"),
             }
-            tokio::time::sleep(LOOK).await;
+
+            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
     async fn verify(&self) -> anyhow::Result<()> {
         self.traffic.check()?;
-        verify::all(&self.traffic, &self.target, BUCKET).await.map(drop)
+        verify::all_keys(&self.traffic, &self.target, BUCKET).await.map(drop)
     }
 }

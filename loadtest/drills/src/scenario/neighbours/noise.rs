@@ -1,16 +1,18 @@
-//! The noisy account: its requests, its limits, and its clients, which send ten times as much.
+//! The noisy account of the `neighbours` test: its requests, its limits, and its clients, which send a multiple of
+//! those limits.
 //!
-//! Its limit is half of the capacity that the blueprint `dev` declares for that kind of work, and a quarter of the bytes, since half of
-//! those are read. `aws-small` gives an account as much by default. The rest is left to the quiet accounts.
+//! Each request limit is half of the capacity that the `dev` blueprint declares for that kind of request. The limit on
+//! uploaded bytes is a quarter of the declared byte rate, because half of that rate is for reads. The `aws-small`
+//! blueprint gives an account the same share by default. The remaining capacity is left to the quiet accounts.
 
-use super::tenants::{QUIET_BYTES, Tenant, deleted};
-use crate::apart::apart;
+use super::tenants::{SMALL_OBJECT_BYTES, Tenant, key_to_delete};
+use crate::idle_priority::run_at_idle_priority;
 use bulkhead_loadtest::{
     client::{ListQuery, Outcome, Session},
     clock,
-    driver::{Done, Pace, Sample, Worker, closed_loop},
-    limits::POLL,
-    null,
+    driver::{RunTiming, Sample, StepResult, Worker, closed_loop},
+    limits::POLL_INTERVAL,
+    null_server,
 };
 use std::{
     sync::{
@@ -46,7 +48,7 @@ impl Kind {
         }
     }
 
-    /// The limit that applies: the option of `bulkhead account limits` and its value.
+    /// Returns the account limit for this kind of request, as an option of `bulkhead account limits` and its value.
     pub fn limit(self) -> (&'static str, u64) {
         match self {
             Self::SmallPuts => ("--write-requests", 30),
@@ -57,133 +59,149 @@ impl Kind {
     }
 
     /// Requests per second within the limit.
-    pub fn allowed(self) -> f64 {
+    pub fn allowed_rate(self) -> f64 {
         match self {
             Self::LargePuts => self.limit().1 as f64 / LARGE_BYTES as f64,
             Self::SmallPuts | Self::Listings | Self::Deletes => self.limit().1 as f64,
         }
     }
 
-    /// Requests per second that are sent: `times` the limit.
-    pub fn offered(self, times: f64) -> f64 {
-        self.allowed() * times
+    /// Returns the requests sent per second, which is `limit_multiple` times the limit.
+    pub fn offered_rate(self, limit_multiple: f64) -> f64 {
+        self.allowed_rate() * limit_multiple
     }
 }
 
 /// Parameters of the noise.
 #[derive(Debug, Clone, Copy)]
-pub struct Plan {
+pub struct NoisePlan {
     pub kind: Kind,
     /// Load as a multiple of the limit.
-    pub times: f64,
+    pub limit_multiple: f64,
     /// Concurrent clients.
     pub clients: usize,
     /// The range of keys to delete; the end is exclusive.
-    pub keys: (u64, u64),
+    pub delete_key_range: (u64, u64),
 }
 
 /// The receiver of the noisy account's requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
-    /// The service.
-    Here,
-    /// A server that refuses everything, so that only the cost of sending remains.
-    Elsewhere,
+pub enum Destination {
+    /// The service under test.
+    Service,
+    /// A server that rejects everything, so that only the cost of sending remains.
+    NullServer,
 }
 
-/// Sends the noise for as long as `pace` says, from a thread with the lowest priority. Real tenants run on other machines, so the cost of
-/// sending must not affect the quiet accounts.
+/// Sends the noise for the duration of `run_timing`, from a thread with the lowest priority. Real tenants run on other
+/// machines, so the cost of sending must not affect the quiet accounts.
 ///
 /// # Errors
-/// When the thread cannot be started, or the other server finds no port.
-pub async fn make(tenant: &Tenant, plan: Plan, pace: Pace, asked: Asked) -> anyhow::Result<Sample> {
+/// Fails if the thread cannot be started, or the null server cannot bind a port.
+pub async fn generate(
+    tenant: &Tenant,
+    plan: NoisePlan,
+    run_timing: RunTiming,
+    destination: Destination,
+) -> anyhow::Result<Sample> {
     let tenant = tenant.clone();
     let work = move || async move {
-        if asked == Asked::Here {
-            return Ok(ask(&tenant, plan, pace).await);
+        if destination == Destination::Service {
+            return Ok(run_clients(&tenant, plan, run_timing).await);
         }
-        let (listener, address) = null::listen(0).await?;
-        // On this thread, so that it has the same low priority.
+        let (listener, address) = null_server::listen(0).await?;
+        // The server runs on this thread, so that it has the same low priority.
         let mut server = JoinSet::new();
-        server.spawn(null::refuse(listener));
-        Ok(ask(&tenant.at(address), plan, pace).await)
+        server.spawn(null_server::reject_all(listener));
+        Ok(run_clients(&tenant.with_address(address), plan, run_timing).await)
     };
-    apart("noise", work).await?
+
+    run_at_idle_priority("noise", work).await?
 }
 
-async fn ask(tenant: &Tenant, plan: Plan, pace: Pace) -> Sample {
+async fn run_clients(tenant: &Tenant, plan: NoisePlan, run_timing: RunTiming) -> Sample {
     // The clients' first requests are spread over one interval.
     let now = clock::now();
-    let Plan { kind, times, clients, keys: (first, end) } = plan;
-    let next = Arc::new(AtomicU64::new(first));
-    let begin = |client: usize| now + Duration::from_secs_f64(client as f64 / kind.offered(times));
-    let every = Duration::from_secs_f64(clients as f64 / kind.offered(times));
-    let over = now + pace.ramp_up + pace.window + POLL;
-    let client = |client| Noise {
+    let NoisePlan { kind, limit_multiple, clients, delete_key_range: (first_key, end_key) } = plan;
+    let next_key = Arc::new(AtomicU64::new(first_key));
+    let first_due_at = |client: usize| now + Duration::from_secs_f64(client as f64 / kind.offered_rate(limit_multiple));
+    let interval = Duration::from_secs_f64(clients as f64 / kind.offered_rate(limit_multiple));
+    let stop_at = now + run_timing.ramp_up + run_timing.window + POLL_INTERVAL;
+
+    let new_client = |client_index| NoisyClient {
         tenant: tenant.clone(),
         session: tenant.session(),
         kind,
-        client,
-        turn: 0,
-        next: next.clone(),
-        end,
-        doomed: None,
-        due: begin(client),
-        every,
-        over,
+        client_index,
+        request_count: 0,
+        next_key: next_key.clone(),
+        end_key,
+        pending_delete: None,
+        due_at: first_due_at(client_index),
+        interval,
+        stop_at,
     };
-    closed_loop((0..clients).map(client).collect(), pace, || ()).await
+
+    closed_loop((0..clients).map(new_client).collect(), run_timing, || ()).await
 }
 
 /// A client of the noisy account.
-struct Noise {
+struct NoisyClient {
     tenant: Tenant,
     session: Session,
     kind: Kind,
-    client: usize,
-    turn: u64,
+    client_index: usize,
+    request_count: u64,
     /// The next key to delete and the end of the range, shared by all clients.
-    next: Arc<AtomicU64>,
-    end: u64,
+    next_key: Arc<AtomicU64>,
+    end_key: u64,
     /// The key that this client is deleting, kept until the deletion succeeds.
-    doomed: Option<u64>,
+    pending_delete: Option<u64>,
     /// When the next request is due, and the interval between requests.
-    due: Instant,
-    every: Duration,
+    due_at: Instant,
+    interval: Duration,
     /// The end of the measurement.
-    over: Instant,
+    stop_at: Instant,
 }
 
-impl Worker for Noise {
-    async fn step(&mut self) -> Done {
-        self.turn += 1;
-        tokio::time::sleep_until(self.due.min(self.over).into()).await;
-        if self.due >= self.over {
-            return Done { bytes: 0, error: None };
+impl Worker for NoisyClient {
+    async fn step(&mut self) -> StepResult {
+        self.request_count += 1;
+        tokio::time::sleep_until(self.due_at.min(self.stop_at).into()).await;
+        if self.due_at >= self.stop_at {
+            return StepResult { bytes: 0, error: None };
         }
-        // A late request delays the next ones instead of adding a burst: the number of clients is fixed.
-        self.due = (self.due + self.every).max(clock::now());
+
+        // If this request is late, shift the schedule instead of catching up with a burst, because each client sends
+        // only one request at a time.
+        self.due_at = (self.due_at + self.interval).max(clock::now());
+
         let bucket = self.tenant.bucket.clone();
         let session = &mut self.session;
-        let key = format!("noise/{}/{}", self.client, self.turn % 4);
+        let key = format!("noise/{}/{}", self.client_index, self.request_count % 4);
         let outcome = match self.kind {
-            Kind::SmallPuts => self.tenant.put(session, &key, QUIET_BYTES).await,
-            Kind::LargePuts => self.tenant.put(session, &format!("noise/{}", self.client), LARGE_BYTES).await,
+            Kind::SmallPuts => self.tenant.put(session, &key, SMALL_OBJECT_BYTES).await,
+            Kind::LargePuts => self.tenant.put(session, &format!("noise/{}", self.client_index), LARGE_BYTES).await,
             Kind::Listings => {
                 let query = ListQuery { bucket: &bucket, prefix: "listed/", ..ListQuery::default() };
                 session.list_page(&query, None).await.map(drop)
             }
             Kind::Deletes => {
-                let key = *self.doomed.get_or_insert_with(|| self.next.fetch_add(1, Ordering::Relaxed));
-                if key >= self.end {
-                    return Done { bytes: 0, error: Some("no key is left to be deleted: give it more".to_owned()) };
+                let key = *self.pending_delete.get_or_insert_with(|| self.next_key.fetch_add(1, Ordering::Relaxed));
+                if key >= self.end_key {
+                    return StepResult {
+                        bytes: 0,
+                        error: Some("no key is left to be deleted: give it more".to_owned()),
+                    };
                 }
-                let outcome = session.delete(&bucket, &deleted(key)).await;
-                self.doomed = self.doomed.filter(|_| !matches!(outcome, Outcome::Ok(())));
+
+                let outcome = session.delete(&bucket, &key_to_delete(key)).await;
+                self.pending_delete = self.pending_delete.filter(|_| !matches!(outcome, Outcome::Ok(())));
                 outcome
             }
         };
-        Done { bytes: 0, error: outcome.into_result().err() }
+
+        StepResult { bytes: 0, error: outcome.into_result().err() }
     }
 }
 
@@ -193,11 +211,12 @@ mod tests {
     use bulkhead_model::Blueprint;
 
     #[test]
-    fn the_noisy_account_may_do_half_of_what_is_declared_for_the_whole_cell() {
-        let dev = Blueprint::parse(include_str!("../../../../../blueprints/dev.toml")).expect("valid").capacity;
+    fn noisy_account_limits_are_half_of_declared_capacity() {
+        let capacity = Blueprint::parse(include_str!("../../../../../blueprints/dev.toml")).expect("valid").capacity;
         let limits = [Kind::SmallPuts, Kind::LargePuts, Kind::Listings, Kind::Deletes].map(|kind| kind.limit().1);
-        let written = dev.bytes_per_second / 2;
-        let declared = [dev.puts_per_second, written, dev.lists_per_second, dev.puts_per_second];
-        assert_eq!(limits, declared.map(|all| all / 2));
+        let write_bytes_per_second = capacity.bytes_per_second / 2;
+        let declared =
+            [capacity.puts_per_second, write_bytes_per_second, capacity.lists_per_second, capacity.puts_per_second];
+        assert_eq!(limits, declared.map(|rate| rate / 2));
     }
 }

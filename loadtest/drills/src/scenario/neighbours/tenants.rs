@@ -1,12 +1,12 @@
-//! The accounts of the test, and the objects in their buckets at the start.
+//! Creates the accounts of the `neighbours` test and the initial objects in their buckets.
 
 use super::noise::Kind;
 use crate::{
     scenario::new_bucket,
-    settings::{NewAccount, Site},
+    settings::{NewAccount, TestSite},
 };
 use bulkhead_loadtest::{
-    client::{Lost, Outcome, PayloadHash, Put, Session, Target},
+    client::{Outcome, PayloadHash, Put, ResponseError, Session, Target},
     populate::populate,
     workload::Content,
 };
@@ -14,12 +14,12 @@ use bulkhead_model::{AccountId, CellId};
 use std::{net::SocketAddr, sync::Arc};
 
 /// The object that quiet accounts read.
-pub const KEY: &str = "quiet/read";
-pub const QUIET_BYTES: u64 = 4 << 10;
-/// Keys in the listed bucket.
+pub const READ_KEY: &str = "quiet/read";
+pub const SMALL_OBJECT_BYTES: u64 = 4 << 10;
+/// The number of keys in the bucket that the noisy account lists.
 const LISTED_KEYS: u64 = 2_000;
 /// Clients that fill buckets.
-const FILLERS: u64 = 64;
+const FILL_CLIENTS: u64 = 64;
 
 /// An account and its bucket.
 #[derive(Clone)]
@@ -36,9 +36,9 @@ impl Tenant {
         Ok(Self { account: id, target, bucket: bucket.into() })
     }
 
-    /// The same account at another server.
-    pub fn at(&self, address: SocketAddr) -> Self {
-        Self { target: Arc::new(self.target.at(address)), ..self.clone() }
+    /// Returns a copy of this tenant that sends its requests to `address`.
+    pub fn with_address(&self, address: SocketAddr) -> Self {
+        Self { target: Arc::new(self.target.with_address(address)), ..self.clone() }
     }
 
     pub fn session(&self) -> Session {
@@ -51,58 +51,65 @@ impl Tenant {
     }
 
     pub async fn get(&self, session: &mut Session, key: &str) -> Outcome<()> {
-        let expected = Content::of(key, 1, QUIET_BYTES);
-        let verified = session.get_verified(&self.bucket, key, expected).await;
-        match verified {
-            Outcome::Ok(Err(mismatch)) => Outcome::Unknown(Lost::Malformed(format!("wrong bytes: {mismatch}"))),
+        let expected = Content::new(key, 1, SMALL_OBJECT_BYTES);
+        let outcome = session.get_verified(&self.bucket, key, expected).await;
+        match outcome {
+            Outcome::Ok(Err(mismatch)) => {
+                Outcome::Unknown(ResponseError::Malformed(format!("wrong bytes: {mismatch}")))
+            }
             other => other.map(drop),
         }
     }
 }
 
-/// Creates the noisy account. Returns it with its cell.
+/// Creates the noisy account, and returns it with its cell.
 ///
 /// # Errors
-/// When it cannot be created.
-pub async fn noisy(site: &Site) -> anyhow::Result<(Tenant, CellId)> {
-    let noisy = site.account("noisy").await?;
+/// Fails if the account cannot be created.
+pub async fn create_noisy(site: &TestSite) -> anyhow::Result<(Tenant, CellId)> {
+    let noisy = site.create_account("noisy").await?;
     let cell = noisy.cell.clone();
     Ok((Tenant::new(noisy, "noisy").await?, cell))
 }
 
-/// Creates `count` quiet accounts in the same cell.
+/// Creates `count` quiet accounts in the noisy account's cell.
 ///
 /// # Errors
-/// When an account cannot be created, or too few of ten times as many are placed in that cell.
-pub async fn quiet(count: usize, (_, cell): &(Tenant, CellId), site: &Site) -> anyhow::Result<Vec<Tenant>> {
-    let mut quiet = Vec::new();
-    for made in 0..count * 10 {
-        if quiet.len() == count {
+/// Fails if an account cannot be created, or too few are placed in that cell after `count * 10` attempts.
+pub async fn create_quiet(count: usize, (_, cell): &(Tenant, CellId), site: &TestSite) -> anyhow::Result<Vec<Tenant>> {
+    let mut tenants = Vec::new();
+    for attempt in 0..count * 10 {
+        if tenants.len() == count {
             break;
         }
-        let account = site.account(&format!("quiet-{made}")).await?;
+
+        let account = site.create_account(&format!("quiet-{attempt}")).await?;
         if account.cell == *cell {
-            let tenant = Tenant::new(account, &format!("quiet-{made}")).await?;
-            tenant.put(&mut tenant.session(), KEY, QUIET_BYTES).await.required("the object that is read")?;
-            quiet.push(tenant);
+            let tenant = Tenant::new(account, &format!("quiet-{attempt}")).await?;
+            tenant
+                .put(&mut tenant.session(), READ_KEY, SMALL_OBJECT_BYTES)
+                .await
+                .required("the object that is read")?;
+            tenants.push(tenant);
         }
     }
-    anyhow::ensure!(quiet.len() == count, "only {} accounts came to {cell}", quiet.len());
-    Ok(quiet)
+
+    anyhow::ensure!(tenants.len() == count, "only {} accounts came to {cell}", tenants.len());
+    Ok(tenants)
 }
 
-/// Creates the keys that are listed, or the `doomed` keys that are deleted.
-pub async fn prepare(kind: Kind, noisy: &Tenant, doomed: u64) -> anyhow::Result<()> {
-    let keys = match kind {
+/// Creates the keys that the noisy account lists, or the `delete_count` keys that it deletes.
+pub async fn prepare(kind: Kind, noisy: &Tenant, delete_count: u64) -> anyhow::Result<()> {
+    let key_count = match kind {
         Kind::SmallPuts | Kind::LargePuts => return Ok(()),
         Kind::Listings => LISTED_KEYS,
-        Kind::Deletes => doomed,
+        Kind::Deletes => delete_count,
     };
-    let key = move |at| if kind == Kind::Deletes { deleted(at) } else { format!("listed/{at}") };
-    populate(&noisy.target, &noisy.bucket, 0..keys, FILLERS, move |at| (key(at), 16)).await
+    let key = move |index| if kind == Kind::Deletes { key_to_delete(index) } else { format!("listed/{index}") };
+    populate(&noisy.target, &noisy.bucket, 0..key_count, FILL_CLIENTS, move |index| (key(index), 16)).await
 }
 
-/// The name of a key that is deleted.
-pub fn deleted(at: u64) -> String {
-    format!("deleted/{at}")
+/// Returns the name of a key that the noisy account deletes.
+pub fn key_to_delete(index: u64) -> String {
+    format!("deleted/{index}")
 }

@@ -4,48 +4,48 @@ use bulkhead_loadtest::clock;
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-/// Shared by all writers.
+/// Tracks the acknowledged writes of all writers.
 #[derive(Debug)]
-pub struct Acks {
+pub struct AckTracker {
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug)]
 struct Inner {
-    last: Instant,
-    longest: Duration,
+    last_ack_at: Instant,
+    longest_pause: Duration,
     since_mark: u64,
 }
 
-impl Acks {
+impl AckTracker {
     /// Starts measuring now.
     pub fn new() -> Self {
-        Self { inner: Mutex::new(Inner { last: clock::now(), longest: Duration::ZERO, since_mark: 0 }) }
+        Self { inner: Mutex::new(Inner { last_ack_at: clock::now(), longest_pause: Duration::ZERO, since_mark: 0 }) }
     }
 
-    /// Resets the measurement; the pause counts from `at`.
-    pub fn mark(&self, at: Instant) {
-        *self.inner.lock() = Inner { last: at, longest: Duration::ZERO, since_mark: 0 };
+    /// Resets the measurement. The first pause counts from `time`.
+    pub fn reset(&self, time: Instant) {
+        *self.inner.lock() = Inner { last_ack_at: time, longest_pause: Duration::ZERO, since_mark: 0 };
     }
 
     /// Records an acknowledged write.
-    pub fn hit(&self, at: Instant) {
+    pub fn record(&self, time: Instant) {
         let mut inner = self.inner.lock();
-        let silence = at.saturating_duration_since(inner.last);
-        inner.longest = inner.longest.max(silence);
-        inner.last = inner.last.max(at);
+        let pause = time.saturating_duration_since(inner.last_ack_at);
+        inner.longest_pause = inner.longest_pause.max(pause);
+        inner.last_ack_at = inner.last_ack_at.max(time);
         inner.since_mark += 1;
     }
 
-    /// Acknowledged writes since the mark.
-    pub fn since_mark(&self) -> u64 {
+    /// Returns the number of acknowledged writes since the last reset.
+    pub fn count_since_reset(&self) -> u64 {
         self.inner.lock().since_mark
     }
 
-    /// The longest pause since the mark, including one that still lasts at `now`.
-    pub fn longest_silence(&self, now: Instant) -> Duration {
+    /// Returns the longest pause since the last reset, including one that continues at `now`.
+    pub fn longest_pause(&self, now: Instant) -> Duration {
         let inner = self.inner.lock();
-        inner.longest.max(now.saturating_duration_since(inner.last))
+        inner.longest_pause.max(now.saturating_duration_since(inner.last_ack_at))
     }
 }
 
@@ -54,17 +54,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_measured_between_writes_and_up_to_now() {
+    fn pause_is_measured_between_writes_and_up_to_now() {
         let start = clock::now();
-        let at = |millis| start + Duration::from_millis(millis);
-        let acks = Acks::new();
-        acks.mark(start);
-        acks.hit(at(100));
-        acks.hit(at(400));
-        assert_eq!(acks.longest_silence(at(500)), Duration::from_millis(300));
-        assert_eq!(acks.longest_silence(at(1000)), Duration::from_millis(600));
-        assert_eq!(acks.since_mark(), 2);
-        acks.mark(at(1000));
-        assert_eq!(acks.longest_silence(at(1001)), Duration::from_millis(1));
+        let after_ms = |millis| start + Duration::from_millis(millis);
+        let acks = AckTracker::new();
+        acks.reset(start);
+        acks.record(after_ms(100));
+        acks.record(after_ms(400));
+        assert_eq!(acks.longest_pause(after_ms(500)), Duration::from_millis(300));
+        assert_eq!(acks.longest_pause(after_ms(1000)), Duration::from_millis(600));
+        assert_eq!(acks.count_since_reset(), 2);
+        acks.reset(after_ms(1000));
+        assert_eq!(acks.longest_pause(after_ms(1001)), Duration::from_millis(1));
     }
 }

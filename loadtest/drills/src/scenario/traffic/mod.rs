@@ -1,26 +1,26 @@
-//! Clients that run while faults happen. Each writes its own keys; all of them read and list everybody's keys. Every answer is checked
-//! against the writes that were acknowledged.
+//! Clients that run while faults are injected. Each client writes its own keys, and reads and lists the keys of all
+//! clients. Every response is checked against the acknowledged writes.
 
 mod acks;
-pub mod pulse;
+pub mod latencies;
 #[cfg(test)]
 mod tests;
 pub mod verify;
 
-pub use acks::Acks;
+pub use acks::AckTracker;
 
 use crate::{
     limits::{CLIENT_PAUSE, SCENARIO_REQUEST_TIMEOUT},
-    oracle::{Fate, Ledger, Seen, Summary, WriteId},
+    oracle::{Ledger, ReadResult, Summary, WriteId, WriteOutcome},
 };
 use bulkhead_loadtest::{
-    client::{Condition, ListQuery, Lost, Outcome, PayloadHash, Put, Refusal, Session, Target},
+    client::{Condition, ListQuery, Outcome, PayloadHash, Put, Rejection, ResponseError, Session, Target},
     clock,
-    limits::{UNKNOWNS_PER_KEY_MAX, VIOLATIONS_MAX},
+    limits::{UNKNOWN_WRITES_PER_KEY_MAX, VIOLATIONS_MAX},
     workload::Content,
 };
+use latencies::{Kind, LatencyRecorder};
 use parking_lot::Mutex;
-use pulse::{Kind, Pulse};
 use rand::{Rng as _, RngExt as _, SeedableRng, rngs::StdRng};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,13 +33,13 @@ use std::{
 use tokio::{sync::RwLock, task::JoinSet};
 
 const KEYS_PER_CLIENT: u64 = 40;
-/// Pause after an error, so that a dead server is not asked in a tight loop.
-const AFTER_ERROR: Duration = Duration::from_millis(20);
+/// The pause after an error, which avoids sending requests to a dead server in a tight loop.
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Running clients.
 pub struct Traffic {
-    pub acks: Arc<Acks>,
-    pub pulse: Arc<Pulse>,
+    pub acks: Arc<AckTracker>,
+    pub latencies: Arc<LatencyRecorder>,
     pub errors: Errors,
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
@@ -50,7 +50,7 @@ pub struct Traffic {
 pub struct Errors(Arc<Mutex<BTreeMap<String, u64>>>);
 
 impl Errors {
-    pub fn note<T>(&self, outcome: &Outcome<T>) {
+    pub fn record<T>(&self, outcome: &Outcome<T>) {
         if let Some(failure) = outcome.failure().filter(|failure| failure != "404 NoSuchKey") {
             *self.0.lock().entry(failure).or_default() += 1;
         }
@@ -64,30 +64,31 @@ impl Errors {
 /// The distribution of object sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sizes {
-    /// From nothing to 9 MiB.
+    /// From 0 to 9 MiB.
     Wide,
-    /// From nothing to 1 MiB, and rarely 9 MiB: for runs of hundreds of rounds, whose garbage must fit a disk.
+    /// From 0 to 1 MiB, and rarely up to 9 MiB. For runs of hundreds of rounds, in which overwritten data that has not
+    /// been collected yet must fit on the disk.
     Small,
-    /// From 4 KiB to 16 MiB, with a pause after each operation: for runs that look at latency.
-    Served,
+    /// From 4 KiB to 16 MiB, with a pause after each operation. For runs that measure latency.
+    Paced,
 }
 
 /// State shared by all clients.
 struct Shared {
     sizes: Sizes,
     ledgers: Vec<Ledger>,
-    acks: Arc<Acks>,
-    pulse: Arc<Pulse>,
+    acks: Arc<AckTracker>,
+    latencies: Arc<LatencyRecorder>,
     errors: Errors,
     violations: Mutex<Vec<String>>,
     /// Held for reading during an operation. Holding it for writing pauses all clients.
-    floor: RwLock<()>,
+    pause_lock: RwLock<()>,
     stop: AtomicBool,
 }
 
 /// The next operation of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Deed {
+enum Operation {
     Put,
     Delete,
     Get,
@@ -97,18 +98,19 @@ enum Deed {
 impl Traffic {
     /// Starts `clients` clients on `bucket`.
     pub fn start(target: &Arc<Target>, bucket: &str, clients: u64, seed: u64, sizes: Sizes) -> Self {
-        let acks = Arc::new(Acks::new());
-        let pulse = Arc::new(Pulse::default());
+        let acks = Arc::new(AckTracker::new());
+        let latencies = Arc::new(LatencyRecorder::default());
         let shared = Arc::new(Shared {
             sizes,
             ledgers: (0..clients).map(|_| Ledger::default()).collect(),
             acks: acks.clone(),
-            pulse: pulse.clone(),
+            latencies: latencies.clone(),
             errors: Errors::default(),
             violations: Mutex::default(),
-            floor: RwLock::default(),
+            pause_lock: RwLock::default(),
             stop: AtomicBool::new(false),
         });
+
         let mut tasks = JoinSet::new();
         for (number, _) in shared.ledgers.iter().enumerate() {
             let client = Client {
@@ -120,40 +122,42 @@ impl Traffic {
             };
             tasks.spawn(client.run());
         }
-        Self { acks, pulse, errors: shared.errors.clone(), shared, tasks }
+
+        Self { acks, latencies, errors: shared.errors.clone(), shared, tasks }
     }
 
-    /// The distribution of its object sizes.
+    /// Returns the distribution of object sizes.
     pub fn sizes(&self) -> Sizes {
         self.shared.sizes
     }
 
-    /// The ledger of each client. Its keys begin with the client's [`prefix`].
+    /// Returns each client's ledger, which records the history of its writes. A ledger's keys begin with its client's
+    /// [`prefix`].
     pub fn ledgers(&self) -> &[Ledger] {
         &self.shared.ledgers
     }
 
     /// Waits until no operation is running, and pauses the clients until the guard is dropped.
-    pub async fn silence(&self) -> impl Drop + use<'_> {
-        self.shared.floor.write().await
+    pub async fn pause(&self) -> impl Drop + use<'_> {
+        self.shared.pause_lock.write().await
     }
 
     /// Waits until several writes are acknowledged.
     ///
     /// # Errors
-    /// When that does not happen within `patience`.
-    pub async fn expect_flow(&self, patience: Duration) -> anyhow::Result<()> {
-        self.acks.mark(clock::now());
-        let flows = clock::wait_until(patience, async || self.acks.since_mark() >= 3).await;
+    /// Fails if that does not happen within `timeout`.
+    pub async fn wait_for_writes(&self, timeout: Duration) -> anyhow::Result<()> {
+        self.acks.reset(clock::now());
+        let has_writes = clock::wait_until(timeout, async || self.acks.count_since_reset() >= 3).await;
         self.check()?;
-        anyhow::ensure!(flows, "no writes were acknowledged for {patience:?}");
+        anyhow::ensure!(has_writes, "no writes were acknowledged for {timeout:?}");
         Ok(())
     }
 
-    /// Checks that no client got a wrong answer so far.
+    /// Checks that no client has received a wrong response so far.
     ///
     /// # Errors
-    /// All wrong answers.
+    /// Lists all wrong responses.
     pub fn check(&self) -> anyhow::Result<()> {
         let violations = self.shared.violations.lock();
         anyhow::ensure!(violations.is_empty(), "the store gave wrong answers:\n{}", violations.join("\n"));
@@ -163,12 +167,13 @@ impl Traffic {
     /// Stops the clients and returns their counts.
     ///
     /// # Errors
-    /// As [`Traffic::check`].
+    /// See [`Traffic::check`].
     pub async fn stop(mut self) -> anyhow::Result<Summary> {
         self.shared.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended?;
+        while let Some(join_result) = self.tasks.join_next().await {
+            join_result?;
         }
+
         self.check()?;
         let mut total = Summary::default();
         for ledger in &self.shared.ledgers {
@@ -185,72 +190,82 @@ pub fn prefix(number: usize) -> String {
 
 /// The content of a key's version. Bytes and length are derived from key and version.
 pub fn content_of(key: &str, version: WriteId, sizes: Sizes) -> Content {
-    let mut dice = [0; 8];
-    Content::of(key, version.0, 0).fill(0, &mut dice);
-    let dice = u64::from_le_bytes(dice);
-    Content::of(key, version.0, length_of(dice, sizes))
+    let mut random = [0; 8];
+    Content::new(key, version.0, 0).fill(0, &mut random);
+    let random = u64::from_le_bytes(random);
+    Content::new(key, version.0, choose_length(random, sizes))
 }
 
-fn length_of(dice: u64, sizes: Sizes) -> u64 {
-    let part = dice % 1000;
-    let dice = dice / 1000;
-    let (tiny, medium, large) = match sizes {
+fn choose_length(random: u64, sizes: Sizes) -> u64 {
+    let permille = random % 1000;
+    let random = random / 1000;
+    let (tiny_below_permille, medium_below_permille, large_below_permille) = match sizes {
         Sizes::Wide => (600, 850, 970),
         Sizes::Small => (700, 980, 998),
-        Sizes::Served => {
-            let (from, to): (u64, u64) = match part {
+        Sizes::Paced => {
+            let (from, to): (u64, u64) = match permille {
                 0..600 => (4 << 10, 64 << 10),
                 600..900 => (64 << 10, 1 << 20),
                 _ => (1 << 20, 16 << 20),
             };
-            return from + dice % (to - from + 1);
+            return from + random % (to - from + 1);
         }
     };
-    match part {
-        part if part < tiny => dice % (8 << 10),
-        part if part < medium => dice % (100 << 10),
-        part if part < large => dice % (1 << 20),
-        _ => (4 << 20) + dice % (5 << 20),
+
+    match permille {
+        permille if permille < tiny_below_permille => random % (8 << 10),
+        permille if permille < medium_below_permille => random % (100 << 10),
+        permille if permille < large_below_permille => random % (1 << 20),
+        _ => (4 << 20) + random % (5 << 20),
     }
 }
 
-/// Reads `key` and reports what it holds. `None` if the read failed; `Err` if a correct store cannot answer so.
-pub async fn look(session: &mut Session, bucket: &str, key: &str, sizes: Sizes) -> Result<Option<(Seen, u64)>, String> {
-    look_counting(session, (bucket, key), sizes, &Errors::default()).await
+/// Reads `key` and returns its state and length. Returns `None` if the read failed, and `Err` for a response that a
+/// correct store cannot give.
+pub async fn read_key(
+    session: &mut Session,
+    bucket: &str,
+    key: &str,
+    sizes: Sizes,
+) -> Result<Option<(ReadResult, u64)>, String> {
+    read_key_counting_errors(session, (bucket, key), sizes, &Errors::default()).await
 }
 
-async fn look_counting(
+async fn read_key_counting_errors(
     session: &mut Session,
     (bucket, key): (&str, &str),
     sizes: Sizes,
     errors: &Errors,
-) -> Result<Option<(Seen, u64)>, String> {
+) -> Result<Option<(ReadResult, u64)>, String> {
     let read = session.get(bucket, key).await;
-    let checked = read
+    let result = read
         .and_then(async |download| match download.version.map(WriteId) {
-            None => Outcome::Unknown(Lost::Malformed("the object has no version".into())),
+            None => Outcome::Unknown(ResponseError::Malformed("the object has no version".into())),
             Some(version) => {
-                let verified = download.verify(content_of(key, version, sizes), 0).await;
-                verified.map(|checked| (version, checked))
+                let outcome = download.verify(content_of(key, version, sizes), 0).await;
+                outcome.map(|result| (version, result))
             }
         })
         .await;
-    errors.note(&checked);
-    match checked {
-        Outcome::Ok((version, Ok(bytes))) => Ok(Some((Seen::Version(version), bytes))),
+
+    errors.record(&result);
+    match result {
+        Outcome::Ok((version, Ok(bytes))) => Ok(Some((ReadResult::Version(version), bytes))),
         Outcome::Ok((version, Err(mismatch))) => Err(format!("{key} version {}: {mismatch}", version.0)),
-        Outcome::Refused(refusal) if refusal.code == "NoSuchKey" => Ok(Some((Seen::Absent, 0))),
-        Outcome::Unknown(Lost::Malformed(what)) => Err(format!("{key}: {what}")),
-        Outcome::Refused(refusal) => blameless(&refusal).map(|()| None).map_err(|why| format!("{key}: {why}")),
-        Outcome::Unsent(_) | Outcome::Unknown(Lost::TimedOut | Lost::Disconnected(_)) => Ok(None),
+        Outcome::Rejected(rejection) if rejection.code == "NoSuchKey" => Ok(Some((ReadResult::Absent, 0))),
+        Outcome::Unknown(ResponseError::Malformed(reason)) => Err(format!("{key}: {reason}")),
+        Outcome::Rejected(rejection) => {
+            check_transient(&rejection).map(|()| None).map_err(|reason| format!("{key}: {reason}"))
+        }
+        Outcome::Unsent(_) | Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => Ok(None),
     }
 }
 
-/// Accepts a refusal of a valid request only if the server could not serve it at that time.
-fn blameless(refusal: &Refusal) -> Result<(), String> {
-    match refusal.status {
+/// Accepts the rejection of a valid request only if the server was temporarily unable to serve it.
+fn check_transient(rejection: &Rejection) -> Result<(), String> {
+    match rejection.status {
         500.. | 408 | 429 => Ok(()),
-        _ => Err(format!("a valid request was refused with {refusal}")),
+        _ => Err(format!("a valid request was refused with {rejection}")),
     }
 }
 
@@ -266,15 +281,15 @@ impl Client {
     async fn run(mut self) {
         let shared = self.shared.clone();
         while !shared.stop.load(Ordering::Relaxed) {
-            let guard = shared.floor.read().await;
-            let step = self.step().await;
+            let guard = shared.pause_lock.read().await;
+            let step_result = self.step().await;
             drop(guard);
-            match step {
-                Ok(true) if shared.sizes == Sizes::Served => tokio::time::sleep(CLIENT_PAUSE).await,
+            match step_result {
+                Ok(true) if shared.sizes == Sizes::Paced => tokio::time::sleep(CLIENT_PAUSE).await,
                 Ok(true) => {}
                 Ok(false) => {
-                    shared.pulse.miss();
-                    tokio::time::sleep(AFTER_ERROR).await;
+                    shared.latencies.record_failure();
+                    tokio::time::sleep(ERROR_BACKOFF).await;
                 }
                 Err(violation) => {
                     let mut violations = shared.violations.lock();
@@ -286,21 +301,22 @@ impl Client {
         }
     }
 
-    /// Performs one random operation. `false` if the service could not do it.
+    /// Performs one random operation. Returns `false` if the service could not serve it.
     async fn step(&mut self) -> Result<bool, String> {
         let key = format!("{}{:03}", prefix(self.number), self.rng.random_range(0..KEYS_PER_CLIENT));
-        let full = self.ledger().unknown(&key) >= UNKNOWNS_PER_KEY_MAX;
-        let deed = match self.rng.random_range(0..100) {
-            0..50 if !full => Deed::Put,
-            50..58 if !full => Deed::Delete,
-            58..62 => Deed::List,
-            _ => Deed::Get,
+        let has_too_many_pending_writes = self.ledger().pending_write_count(&key) >= UNKNOWN_WRITES_PER_KEY_MAX;
+        let operation = match self.rng.random_range(0..100) {
+            0..50 if !has_too_many_pending_writes => Operation::Put,
+            50..58 if !has_too_many_pending_writes => Operation::Delete,
+            58..62 => Operation::List,
+            _ => Operation::Get,
         };
-        match deed {
-            Deed::Put => self.put(&key).await,
-            Deed::Delete => self.delete(&key).await,
-            Deed::Get => self.get().await,
-            Deed::List => self.list().await,
+
+        match operation {
+            Operation::Put => self.put(&key).await,
+            Operation::Delete => self.delete(&key).await,
+            Operation::Get => self.get().await,
+            Operation::List => self.list().await,
         }
     }
 
@@ -312,74 +328,86 @@ impl Client {
         let version = self.ledger().begin_put(key);
         let content = content_of(key, version, self.shared.sizes);
         let put = Put { bucket: &self.bucket, key, version: version.0, content, condition: Condition::Always };
-        let begun = clock::now();
+        let started_at = clock::now();
         let outcome = self.session.put(&put).await;
         if let Outcome::Ok(_) = &outcome {
-            self.shared.pulse.beat(Kind::put(content.len()), clock::now() - begun);
+            self.shared.latencies.record_success(Kind::for_put(content.len()), clock::now() - started_at);
         }
-        let (fate, verdict) = self.fate(outcome, key);
-        self.ledger().end_put(key, fate);
-        verdict
+
+        let (outcome, step_result) = self.classify(outcome, key);
+        self.ledger().end_put(key, outcome);
+        step_result
     }
 
     async fn delete(&mut self, key: &str) -> Result<bool, String> {
         self.ledger().begin_delete(key);
         let outcome = self.session.delete(&self.bucket, key).await;
-        let (fate, verdict) = self.fate(outcome, key);
-        self.ledger().end_delete(key, fate);
-        verdict
+        let (outcome, step_result) = self.classify(outcome, key);
+        self.ledger().end_delete(key, outcome);
+        step_result
     }
 
-    fn fate<T>(&self, outcome: Outcome<T>, key: &str) -> (Fate, Result<bool, String>) {
-        self.shared.errors.note(&outcome);
-        match outcome {
+    fn classify<T>(&self, request_outcome: Outcome<T>, key: &str) -> (WriteOutcome, Result<bool, String>) {
+        self.shared.errors.record(&request_outcome);
+        match request_outcome {
             Outcome::Ok(_) => {
-                self.shared.acks.hit(clock::now());
-                (Fate::Took, Ok(true))
+                self.shared.acks.record(clock::now());
+                (WriteOutcome::Acknowledged, Ok(true))
             }
-            Outcome::Refused(refusal) => {
-                let fate = if refusal.certain() { Fate::Refused } else { Fate::Unknown };
-                (fate, blameless(&refusal).map(|()| false).map_err(|why| format!("{key}: {why}")))
+            Outcome::Rejected(rejection) => {
+                let outcome = if rejection.had_no_effect() { WriteOutcome::Rejected } else { WriteOutcome::Unknown };
+                (outcome, check_transient(&rejection).map(|()| false).map_err(|reason| format!("{key}: {reason}")))
             }
-            Outcome::Unsent(_) => (Fate::Refused, Ok(false)),
-            Outcome::Unknown(Lost::Malformed(what)) => (Fate::Unknown, Err(format!("{key}: {what}"))),
-            Outcome::Unknown(Lost::TimedOut | Lost::Disconnected(_)) => (Fate::Unknown, Ok(false)),
+            Outcome::Unsent(_) => (WriteOutcome::Rejected, Ok(false)),
+            Outcome::Unknown(ResponseError::Malformed(reason)) => {
+                (WriteOutcome::Unknown, Err(format!("{key}: {reason}")))
+            }
+            Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => {
+                (WriteOutcome::Unknown, Ok(false))
+            }
         }
     }
 
     async fn get(&mut self) -> Result<bool, String> {
-        let whose = self.rng.random_range(0..self.shared.ledgers.len());
-        let key = format!("{}{:03}", prefix(whose), self.rng.next_u64() % KEYS_PER_CLIENT);
-        let reading = self.shared.ledgers[whose].begin_read(&key);
-        let begun = clock::now();
-        let Some((seen, bytes)) =
-            look_counting(&mut self.session, (&self.bucket, &key), self.shared.sizes, &self.shared.errors).await?
+        let owner = self.rng.random_range(0..self.shared.ledgers.len());
+        let key = format!("{}{:03}", prefix(owner), self.rng.next_u64() % KEYS_PER_CLIENT);
+        let pending_read = self.shared.ledgers[owner].begin_read(&key);
+        let started_at = clock::now();
+        let Some((observed, bytes)) =
+            read_key_counting_errors(&mut self.session, (&self.bucket, &key), self.shared.sizes, &self.shared.errors)
+                .await?
         else {
             return Ok(false);
         };
-        if let Seen::Version(_) = seen {
-            self.shared.pulse.beat(Kind::get(bytes), clock::now() - begun);
+
+        if let ReadResult::Version(_) = observed {
+            self.shared.latencies.record_success(Kind::for_get(bytes), clock::now() - started_at);
         }
-        self.shared.ledgers[whose].end_read(&key, &reading, seen)?;
+
+        self.shared.ledgers[owner].end_read(&key, &pending_read, observed)?;
         Ok(true)
     }
 
     async fn list(&mut self) -> Result<bool, String> {
-        let whose = self.rng.random_range(0..self.shared.ledgers.len());
-        let listing = self.shared.ledgers[whose].begin_list();
-        // One page holds all keys of a client. Pages are separate reads at different moments, so several could not be judged as one.
-        let prefix = prefix(whose);
+        let owner = self.rng.random_range(0..self.shared.ledgers.len());
+        let pending_list = self.shared.ledgers[owner].begin_list();
+        // Request a single page, which holds all keys of a client. Several pages would be read at different times, and
+        // could not be checked as one snapshot.
+        let prefix = prefix(owner);
         let query = ListQuery { bucket: &self.bucket, prefix: &prefix, ..Default::default() };
-        let listed = self.session.list_page(&query, None).await;
-        self.shared.errors.note(&listed);
-        match listed {
+        let outcome = self.session.list_page(&query, None).await;
+        self.shared.errors.record(&outcome);
+
+        match outcome {
             Outcome::Ok(page) => {
                 let keys: BTreeSet<String> = page.objects.into_iter().map(|object| object.key).collect();
-                self.shared.ledgers[whose].end_list(&listing, &keys).map(|()| true)
+                self.shared.ledgers[owner].end_list(&pending_list, &keys).map(|()| true)
             }
-            Outcome::Refused(refusal) => blameless(&refusal).map(|()| false),
-            Outcome::Unknown(Lost::Malformed(what)) => Err(what),
-            Outcome::Unsent(_) | Outcome::Unknown(Lost::TimedOut | Lost::Disconnected(_)) => Ok(false),
+            Outcome::Rejected(rejection) => check_transient(&rejection).map(|()| false),
+            Outcome::Unknown(ResponseError::Malformed(reason)) => Err(reason),
+            Outcome::Unsent(_) | Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => {
+                Ok(false)
+            }
         }
     }
 }

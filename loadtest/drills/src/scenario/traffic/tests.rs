@@ -1,31 +1,34 @@
-//! The clients against a correct store, and against stores with one defect each.
+//! Tests the traffic clients against a correct store, and against stores with one defect each.
 
 use super::{Sizes, Traffic, verify};
-use crate::fake::{Defect, Fake};
+use crate::fake::{Defect, FakeStore};
 use bulkhead_loadtest::clock;
 use std::time::Duration;
 
 /// Runs the clients for a while, then the verification. Returns the first problem.
-async fn chaos(sin: Defect) -> anyhow::Result<()> {
-    let fake = Fake::start(sin).await;
-    let traffic = Traffic::start(&fake.target, "bucket", 3, 7, Sizes::Wide);
-    clock::wait_until(Duration::from_secs(10), async || traffic.acks.since_mark() > 300 || traffic.check().is_err())
-        .await;
+async fn run_and_verify(defect: Defect) -> anyhow::Result<()> {
+    let store = FakeStore::start(defect).await;
+    let traffic = Traffic::start(&store.target, "bucket", 3, 7, Sizes::Wide);
+    clock::wait_until(Duration::from_secs(10), async || {
+        traffic.acks.count_since_reset() > 300 || traffic.check().is_err()
+    })
+    .await;
+
     traffic.check()?;
-    let verified = verify::all(&traffic, &fake.target, "bucket").await?;
-    assert!(verified.objects > 10 && verified.bytes > 0, "{verified:?}");
+    let verify_stats = verify::all_keys(&traffic, &store.target, "bucket").await?;
+    assert!(verify_stats.objects > 10 && verify_stats.bytes > 0, "{verify_stats:?}");
     traffic.stop().await.map(|_| ())
 }
 
 #[tokio::test]
-async fn a_correct_store_passes() {
-    chaos(Defect::None).await.expect("a correct store");
+async fn correct_store_passes() {
+    run_and_verify(Defect::None).await.expect("a correct store");
 }
 
 #[tokio::test]
-async fn every_broken_promise_is_found() {
-    for sin in [Defect::Forget, Defect::Stale, Defect::Corrupt, Defect::Unlist] {
-        let found = chaos(sin).await;
-        assert!(found.is_err(), "{sin:?} was not found");
+async fn every_store_defect_is_detected() {
+    for defect in [Defect::LoseWrite, Defect::Stale, Defect::Corrupt, Defect::OmitFromListing] {
+        let result = run_and_verify(defect).await;
+        assert!(result.is_err(), "{defect:?} was not found");
     }
 }

@@ -1,15 +1,15 @@
-//! The S3 store that holds the backups. It fails in every way, and its files get damaged.
+//! The fleet simulation's S3 store for backups. The simulation makes its requests fail and damages its files.
 
 #[path = "../../../../../control-plane/worker/src/backups/archive/tests/s3.rs"]
 mod s3;
 
-use super::{Action, Actor, Feature, Rule, backups::back_up, outages::Flaky};
+use super::{Action, Actor, Feature, Rule, backups::back_up, outages::ServiceFaults};
 use crate::{
     fleet::{
         history::Outcome,
-        operator::WAIT,
+        operator::WAIT_OPTION,
         plan::Step,
-        programs::{ROOT, write},
+        programs::{ROOT, write_file},
         scenario::Fleet,
     },
     net::{CLIENTS, address},
@@ -25,13 +25,13 @@ const PORT: u16 = 9_000;
 
 #[derive(Default)]
 pub struct BackupStore {
-    store: Arc<Mutex<s3::S3>>,
-    flaky: Flaky,
+    store: Arc<Mutex<s3::FakeS3>>,
+    fault_injector: ServiceFaults,
 }
 
-/// Direct access to the files with the data of the backups.
+/// Direct access to the pack files, which contain the data of the backups.
 #[derive(Default)]
-pub struct Packs(Arc<Mutex<s3::S3>>);
+pub struct Packs(Arc<Mutex<s3::FakeS3>>);
 
 impl Packs {
     pub fn read(&self) -> BTreeSet<Bytes> {
@@ -53,18 +53,23 @@ impl BackupStore {
         Packs(Arc::clone(&self.store))
     }
 
-    async fn fail_once(&self, fleet: &Fleet, account: usize) {
-        let request = &*format!("PUT /b/{}", fleet.id(account)).leak();
+    async fn check_transient_errors_are_retried(&self, fleet: &Fleet, account: usize) {
+        let request = &*format!("PUT /b/{}", fleet.account_id(account)).leak();
         for (status, code) in
             [(500, "InternalError"), (409, "ConditionalRequestConflict"), (429, "SlowDown"), (400, "RequestTimeout")]
         {
             fleet.log(format!("# the store answers one PUT with {status} {code}"));
-            self.store.lock().faults.push(s3::Fault { request, status, code, is_executed: status == 500 });
+            self.store.lock().faults.push(s3::Fault {
+                request_pattern: request,
+                status,
+                code,
+                is_executed: status == 500,
+            });
             fleet.require(back_up(fleet, account).await, Rule::Settles, || format!("one {code} makes a backup fail"));
         }
     }
 
-    fn files(&self, prefix: &str) -> Vec<String> {
+    fn backup_files(&self, prefix: &str) -> Vec<String> {
         let is_backup =
             |name: &&String| name.starts_with(prefix) && (name.ends_with(".index") || name.ends_with(".pack"));
         self.store.lock().files.keys().filter(is_backup).cloned().collect()
@@ -75,16 +80,16 @@ impl BackupStore {
 impl Feature for BackupStore {
     fn actions(&self) -> Vec<Action> {
         vec![
-            Actor::Fault.does("store-fails", 4),
-            Actor::Fault.does("damage-backup", 2),
-            Actor::Operator.does("remove-backups", 1),
+            Actor::Fault.action("store-fails", 4),
+            Actor::Fault.action("damage-backup", 2),
+            Actor::Operator.action("remove-backups", 1),
         ]
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        *self.store.lock() = s3::S3 { has_lock: true, has_versions: true, ..s3::S3::default() };
-        self.flaky.serve(fleet, PORT, s3::routes(Arc::clone(&self.store))).await;
-        write("store.credentials", "id\nsecret\n");
+        *self.store.lock() = s3::FakeS3 { has_object_lock: true, has_versioning: true, ..s3::FakeS3::default() };
+        self.fault_injector.serve(fleet, PORT, s3::routes(Arc::clone(&self.store))).await;
+        write_file("store.credentials", "id\nsecret\n");
         assert!(set_target(fleet).await);
         fleet.expect_warning("account-backup-missing", || true).await;
     }
@@ -96,59 +101,64 @@ impl Feature for BackupStore {
     async fn act(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
-        let id = fleet.id(step.account).to_string();
+        let id = fleet.account_id(step.account).to_string();
         match name {
             "store-fails" => {
-                let all = ["", "PUT", "GET", "object-lock", "versioning", "list-type"];
-                let requests = step.pick("requests", if step.is_aimed() { &all[3..5] } else { &all });
-                self.flaky.fail(fleet, step, requests, 6_000).await;
+                let patterns = ["", "PUT", "GET", "object-lock", "versioning", "list-type"];
+                let request_pattern =
+                    step.pick("requests", if step.is_scripted() { &patterns[3..5] } else { &patterns });
+                self.fault_injector.fail_requests(fleet, step, request_pattern, 6_000).await;
             }
             "damage-backup" => {
-                let Some(file) = step.pick_any("file", &self.files(&id)) else { return };
+                let Some(file) = step.pick_any("file", &self.backup_files(&id)) else { return };
                 let files = &mut self.store.lock().files;
-                let mut bytes = files.remove(&file).expect("it was just listed").to_vec();
-                let how = step.pick("how", &["is deleted", "has a wrong byte", "has a wrong byte"]);
-                if how != "is deleted" {
-                    let at = bytes.len() * step.pick("at", &[0, 1, 2, 3]) / 4;
-                    bytes[at] = bytes[at].wrapping_add(1);
+                let mut bytes = files.remove(&file).expect("the file was just listed").to_vec();
+                let damage = step.pick("how", &["is deleted", "has a wrong byte", "has a wrong byte"]);
+                if damage != "is deleted" {
+                    let offset = bytes.len() * step.pick("at", &[0, 1, 2, 3]) / 4;
+                    bytes[offset] = bytes[offset].wrapping_add(1);
                     files.insert(file.clone(), bytes.into());
                 }
-                fleet.happen(name, Some(account), format!("{file} {how}"));
+
+                fleet.record_fault(name, Some(account), format!("{file} {damage}"));
             }
             _ => {
-                let began = fleet.command("stop-backups", account, format!("backup stop {id}")).await.began;
-                let event = fleet.history().events.len();
-                let told = fleet.command(name, account, format!("backup remove {id} --yes")).await;
-                if !told.is_done() {
+                let started_at =
+                    fleet.run_command("stop-backups", account, format!("backup stop {id}")).await.started_at;
+                let event_index = fleet.history().events.len();
+                let command_result = fleet.run_command(name, account, format!("backup remove {id} --yes")).await;
+                if !command_result.is_done() {
                     // The failed command may have removed some files.
-                    return fleet.end(event, Outcome::Unknown);
+                    return fleet.end_event(event_index, Outcome::Unknown);
                 }
-                let left = self.files(&id);
-                let is_restarted = fleet.history().since(began, account, &["backup", "recover"]);
-                fleet.require(left.is_empty() || is_restarted, Rule::Truthful, || {
-                    format!("`backup remove` has left {left:?}")
+
+                let remaining_files = self.backup_files(&id);
+                let is_restarted = fleet.history().has_event_since(started_at, account, &["backup", "recover"]);
+                fleet.require(remaining_files.is_empty() || is_restarted, Rule::Truthful, || {
+                    format!("`backup remove` has left {remaining_files:?}")
                 });
             }
         }
     }
 
     async fn check(&self, fleet: &Fleet) {
-        for file in self.files("") {
-            let is_locked = self.store.lock().locked.contains(&file);
+        for file in self.backup_files("") {
+            let is_locked = self.store.lock().locked_keys.contains(&file);
             fleet.require(is_locked, Rule::Truthful, || format!("{file} was written without object lock"));
         }
     }
 
-    /// Faults whose result is certain only in a fleet that is otherwise healthy.
+    /// Injects the faults whose result is predictable only in a fleet that is otherwise healthy.
     async fn tear_down(&self, fleet: &Fleet) {
-        let Some(account) = fleet.survivor(3, 8) else { return };
-        // `backup start` fails as soon as the cell reports a damaged object, whatever the store does.
-        if !back_up(fleet, account).await || fleet.history().since(0, account, &["damage-chunk"]) {
+        let Some(account) = fleet.sample_account(3, 8) else { return };
+        // Skip accounts with a damaged chunk, because `backup start` then fails regardless of the store's behaviour.
+        if !back_up(fleet, account).await || fleet.history().has_event_since(0, account, &["damage-chunk"]) {
             return;
         }
+
         match fleet.seed / 8 % 4 {
-            0 => self.fail_once(fleet, account).await,
-            1 => self.flaky.hang(".pack", cancel_drill(fleet, account)).await,
+            0 => self.check_transient_errors_are_retried(fleet, account).await,
+            1 => self.fault_injector.hang(".pack", cancel_drill(fleet, account)).await,
             2 => {
                 fleet.log("# the store ignores If-None-Match");
                 self.store.lock().ignores_conditions = true;
@@ -163,7 +173,8 @@ impl Feature for BackupStore {
                 fleet.require(!back_up(fleet, account).await, Rule::OneWriter, || {
                     "two fleets write to one target".into()
                 });
-                fleet.command("take-over", None, "backup take-over --yes".into()).await;
+
+                fleet.run_command("take-over", None, "backup take-over --yes".into()).await;
                 fleet
                     .require(back_up(fleet, account).await, Rule::Settles, || "the target cannot be taken over".into());
             }
@@ -172,18 +183,19 @@ impl Feature for BackupStore {
 }
 
 async fn cancel_drill(fleet: &Fleet, account: usize) {
-    let id = fleet.id(account);
-    if fleet.command("drill", account, format!("backup drill {id} --wait 1")).await.text.contains("is under way") {
-        let told = fleet.command("cancel-restore", account, format!("backup cancel {id} {WAIT}")).await;
-        fleet.require(!told.text.contains("is under way:"), Rule::Settles, || {
-            format!("a cancellation says: {}", told.text)
+    let id = fleet.account_id(account);
+    if fleet.run_command("drill", account, format!("backup drill {id} --wait 1")).await.text.contains("is under way") {
+        let command_result =
+            fleet.run_command("cancel-restore", account, format!("backup cancel {id} {WAIT_OPTION}")).await;
+        fleet.require(!command_result.text.contains("is under way:"), Rule::Settles, || {
+            format!("a cancellation says: {}", command_result.text)
         });
     }
 }
 
 async fn set_target(fleet: &Fleet) -> bool {
     let files = format!("--key-file {ROOT}/fleet.key --credentials-file {ROOT}/store.credentials");
-    let drills = if fleet.seed % 4 == 1 { 7 } else { 0 };
-    let line = format!("backup target http://{}/b {files} --drill-days {drills}", address(PORT, CLIENTS));
-    fleet.command("target", None, line).await.is_done()
+    let drill_days = if fleet.seed % 4 == 1 { 7 } else { 0 };
+    let line = format!("backup target http://{}/b {files} --drill-days {drill_days}", address(PORT, CLIENTS));
+    fleet.run_command("target", None, line).await.is_done()
 }

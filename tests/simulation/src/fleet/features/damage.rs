@@ -1,7 +1,9 @@
-//! A chunk is damaged on every node of a cell. The object is repaired from a backup or another cell if one has it, and reported otherwise.
+//! The fleet simulation's data damage: a chunk is corrupted on every node of a cell. The object must be repaired from a
+//! backup or another cell if one has it, and reported otherwise.
 
-use super::{Action, Actor, Fate, Feature, Rule, objects};
+use super::{Action, Actor, Feature, Rule, VersionOutcome, objects};
 use crate::{
+    final_checks::referenced_blobs,
     fleet::{
         history::{History, Write},
         plan::Step,
@@ -9,7 +11,6 @@ use crate::{
         scenario::Fleet,
         tenant::Request,
     },
-    settle::named_blobs,
 };
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{
@@ -24,52 +25,57 @@ use bulkhead_worker::limits::backups::STORE_TIMEOUT;
 pub struct Damage;
 
 /// Flips a bit in every copy whose payload has one of these lengths, and in every shard of these blobs.
-fn flip(disk: &FaultyDisk, lengths: &[u32], blobs: &[u128], byte: usize) {
+fn flip_bits(disk: &FaultyDisk, lengths: &[u32], blobs: &[u128], byte_offset: usize) {
     let is_target = |head: &[u8]| {
-        let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
-        let id = ChunkId { blob: u128::from_le_bytes(head[8..24].try_into().expect("16 bytes")), index: number(24) };
-        if id.as_shard().is_some() { blobs.contains(&id.blob) } else { lengths.contains(&number(28)) }
+        let read_u32 = |offset: usize| u32::from_le_bytes(head[offset..offset + 4].try_into().expect("four bytes"));
+        let id = ChunkId { blob: u128::from_le_bytes(head[8..24].try_into().expect("16 bytes")), index: read_u32(24) };
+        if id.as_shard().is_some() { blobs.contains(&id.blob) } else { lengths.contains(&read_u32(28)) }
     };
-    for name in disk.names() {
-        let file = disk.open(&name).expect("it was just listed");
+
+    for name in disk.file_names() {
+        let file = disk.open(&name).expect("the file was just listed");
         let mut bytes = Vec::new();
         file.read_at(&mut bytes, file.len().expect("a length") as usize, 0).expect("a readable file");
         for (page, head) in bytes.chunks(PAGE_BYTES as usize).enumerate() {
             if head.starts_with(b"BHRC") && is_target(head) {
-                disk.flip(&name, (page * PAGE_BYTES as usize + byte) * 8);
+                disk.flip_bit(&name, (page * PAGE_BYTES as usize + byte_offset) * 8);
             }
         }
     }
 }
 
-/// When the write's bytes were damaged, which its copies share.
-fn damaged_at(history: &History, write: &Write) -> Vec<u64> {
-    let faults = history.of(write.account, &["damage-chunk"]);
+/// The times at which the write's bytes were damaged. Copies of the object share those bytes.
+fn damage_times(history: &History, write: &Write) -> Vec<u64> {
+    let faults = history.events_of(write.account, &["damage-chunk"]);
     let size = format!("({} bytes)", write.size);
-    faults.filter(|event| event.subject.contains(&size)).map(|event| event.began).collect()
+    faults.filter(|event| event.subject.contains(&size)).map(|event| event.started_at).collect()
 }
 
-/// Whether two cells had the version at time `at`, of which one is still intact.
-fn has_copy(history: &History, write: &Write, at: u64) -> bool {
+/// Whether a second cell had a copy of the version at `damage_time`, and one of the two copies is still intact.
+fn has_copy_in_other_cell(history: &History, write: &Write, damage_time: u64) -> bool {
     let account = write.account;
-    let written = history.events[write.event].ended;
+    let written_at = history.events[write.event_index].ended_at;
     let kinds = ["move", "undo", "drain", "failover", "release", "remove-standby", "jump"];
-    let is_kept = |made: u64| {
+    let is_kept = |copied_at: u64| {
         history
-            .of(account, &kinds)
-            .filter(|one| one.began <= at && one.until() >= made)
-            .all(|one| one.kind == "move" && one.began <= made && one.until() < at)
+            .events_of(account, &kinds)
+            .filter(|event| event.started_at <= damage_time && event.latest_effect_at() >= copied_at)
+            .all(|event| {
+                event.kind == "move" && event.started_at <= copied_at && event.latest_effect_at() < damage_time
+            })
     };
-    history.copied.iter().any(|(&(of, _), &made)| of == account && (written..at).contains(&made) && is_kept(made))
-        && damaged_at(history, write).len() == 1
-        && history.lost.is_empty()
-        && history.setbacks(account).next().is_none()
+
+    history.copied_until.iter().any(|(&(copied_account, _), &copied_at)| {
+        copied_account == account && (written_at..damage_time).contains(&copied_at) && is_kept(copied_at)
+    }) && damage_times(history, write).len() == 1
+        && history.lost_cells.is_empty()
+        && history.rollbacks(account).next().is_none()
 }
 
 #[async_trait(?Send)]
 impl Feature for Damage {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Fault.does("damage-chunk", 1)]
+        vec![Actor::Fault.action("damage-chunk", 1)]
     }
 
     fn incidents(&self) -> &'static [&'static str] {
@@ -77,64 +83,79 @@ impl Feature for Damage {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let cell = fleet.target(step).await;
-        let mut large = fleet.history().acknowledged(step.account);
-        large.retain(|write| write.size > objects::INLINE_MAX && (write.version.is_some() || !step.is_aimed()));
-        // A chunk is found by its length, and a pack with a single piece is longer than its object.
+        let cell = fleet.target_cell(step).await;
+        let mut candidates = fleet.history().acknowledged_writes(step.account);
+        candidates
+            .retain(|write| write.size > objects::INLINE_BYTES_MAX && (write.version.is_some() || !step.is_scripted()));
+
+        // The chunk to damage is identified on disk by its length. A deduplication pack with one piece is `ENTRY_BYTES`
+        // longer than its object, so skip objects whose size differs from another's by exactly that much.
         let has_packs = fleet.history().events.iter().any(|event| event.kind == "deduplicate");
         let is_ambiguous = |size: usize| {
             has_packs && fleet.history().writes.iter().any(|other| other.size.abs_diff(size) == ENTRY_BYTES)
         };
-        large.retain(|write| write.overlapping.is_none() && !is_ambiguous(write.size));
-        let Some(write) = step.pick_any("object", &large) else { return };
-        fleet.happen("damage-chunk", Some(step.account), format!("{} in c{cell}", write.name()));
-        let nodes = fleet.shape.nodes(cell);
-        let byte = 100 + fleet.history().events.len();
+        candidates.retain(|write| write.overlapping_body.is_none() && !is_ambiguous(write.size));
+
+        let Some(write) = step.pick_any("object", &candidates) else { return };
+        fleet.record_fault("damage-chunk", Some(step.account), format!("{} in c{cell}", write.name()));
+        let nodes = fleet.layout.nodes(cell);
+        let byte_offset = 100 + fleet.history().events.len();
         let sizes = [write.size].into_iter().chain(has_packs.then_some(write.size + ENTRY_BYTES));
         let lengths: Vec<_> = sizes.map(|size| stored_bytes(size as u32)).collect();
-        fleet.world.order(move |world| {
+
+        fleet.world.action(move |world| {
             // Chunks of different lengths have shards of the same length, so shards are found through the index.
-            let named = nodes.iter().filter_map(|id| world.stores(*id)).flat_map(|(replica, _)| named_blobs(&replica));
-            let blobs: Vec<u128> =
-                named.filter(|(_, len, _)| lengths.contains(&(*len as u32))).map(|(blob, ..)| blob.into()).collect();
+            let referenced =
+                nodes.iter().filter_map(|id| world.stores(*id)).flat_map(|(replica, _)| referenced_blobs(&replica));
+            let blobs: Vec<u128> = referenced
+                .filter(|(_, len, _)| lengths.contains(&(*len as u32)))
+                .map(|(blob, ..)| blob.into())
+                .collect();
+
             for host in nodes.iter().filter_map(|id| world.hosts.get(id)) {
                 let Program::Node(node) = &host.program else { continue };
-                for disk in node.bays.disks().iter().chain([&node.chunks]) {
-                    flip(disk, &lengths, &blobs, byte);
+                for disk in node.disk_slots.disks().iter().chain([&node.chunks]) {
+                    flip_bits(disk, &lengths, &blobs, byte_offset);
                 }
             }
         });
     }
 
-    fn fate(&self, history: &History, write: &Write, _: u64) -> Fate {
-        Fate::MayBeDestroyed.when(!damaged_at(history, write).is_empty())
+    fn version_outcome(&self, history: &History, write: &Write, _: u64) -> VersionOutcome {
+        VersionOutcome::MayBeDestroyed.only_if(!damage_times(history, write).is_empty())
     }
 
     async fn check(&self, fleet: &Fleet) {
-        let all = fleet.history().writes.clone();
-        for write in all.iter().filter(|write| write.version.is_some()) {
-            let Some(at) = damaged_at(&fleet.history(), write).first().copied() else { continue };
+        let writes = fleet.history().writes.clone();
+        for write in writes.iter().filter(|write| write.version.is_some()) {
+            let Some(damage_time) = damage_times(&fleet.history(), write).first().copied() else { continue };
             let has_backup = {
                 let history = fleet.history();
-                let put = &history.events[write.event];
-                history.of(write.account, &["backup"]).any(|backup| backup.began > put.ended && backup.until() < at)
-                    && !history.since(0, write.account, &["damage-backup", "remove-backups"])
+                let put = &history.events[write.event_index];
+                history
+                    .events_of(write.account, &["backup"])
+                    .any(|backup| backup.started_at > put.ended_at && backup.latest_effect_at() < damage_time)
+                    && !history.has_event_since(0, write.account, &["damage-backup", "remove-backups"])
                     && !history.may_be_undone(put)
             };
-            let has_backup = has_backup || has_copy(&fleet.history(), write, at);
+
+            let has_backup = has_backup || has_copy_in_other_cell(&fleet.history(), write, damage_time);
             let is_handled = async || {
-                let reply = fleet.send(write.account, Request::of_version("GET", write, None)).await;
-                let is_reported = !has_backup && fleet.execute("health").await.text.contains(&write.path());
+                let reply = fleet.send(write.account, Request::for_version("GET", write, None)).await;
+                let is_reported = !has_backup && fleet.run_cli("health").await.text.contains(&write.path());
                 if is_reported || (200..500).contains(&reply.status) { Ok(()) } else { Err(reply.to_string()) }
             };
-            let mut handled = fleet.eventually(&is_handled).await;
-            if handled.is_err() && fleet.history().events.iter().any(|event| event.kind == "store-fails") {
-                // The search for an intact copy may be waiting for a response that never comes.
+
+            let mut result = fleet.eventually(&is_handled).await;
+            if result.is_err() && fleet.history().events.iter().any(|event| event.kind == "store-fails") {
+                // The search for an intact copy may be waiting for a backup store request that hangs. Wait until that
+                // request times out.
                 fleet.sleep(STORE_TIMEOUT.as_secs() * 1_000).await;
-                handled = fleet.eventually(&is_handled).await;
+                result = fleet.eventually(&is_handled).await;
             }
+
             let rule = if has_backup { Rule::Readable } else { Rule::Health };
-            fleet.require(handled.is_ok(), rule, || format!("{} is damaged: {handled:?}", write.name()));
+            fleet.require(result.is_ok(), rule, || format!("{} is damaged: {result:?}", write.name()));
         }
     }
 }

@@ -1,9 +1,10 @@
-//! Every problem that `health` reports goes away by itself, or when the operator follows its advice.
+//! Checks in the fleet simulation that every problem that `health` reports clears by itself, or when the operator
+//! follows its advice.
 
 use super::{Feature, backups};
 use crate::fleet::{oracle::exemptions, plan::ACCOUNTS, scenario::Fleet};
 use async_trait::async_trait;
-use bulkhead_api::health::{self, Kind, Problem};
+use bulkhead_api::health::{self, Problem, ProblemKind};
 
 pub struct Health;
 
@@ -13,29 +14,31 @@ impl Feature for Health {
         let mut result = Ok(());
         for account in 0..ACCOUNTS {
             if has_paused_deliveries(fleet, account).await {
-                let confirm = format!("account timers {} --confirm --yes", fleet.id(account));
-                fleet.command("confirm-rules", account, confirm).await;
+                let confirm_command = format!("account timers {} --confirm --yes", fleet.account_id(account));
+                fleet.run_command("confirm-rules", account, confirm_command).await;
                 result = Err("deliveries are paused".to_owned());
             }
         }
 
-        for problem in fleet.show::<health::Health>("health").await?.problems {
-            let Problem { kind, subject, what, help, .. } = &problem;
-            let account = (0..ACCOUNTS).find(|account| subject.contains(&fleet.id(*account).to_string()));
+        for problem in fleet.query::<health::Health>("health").await?.problems {
+            let Problem { kind, subject, description, help, .. } = &problem;
+            let account = (0..ACCOUNTS).find(|account| subject.contains(&fleet.account_id(*account).to_string()));
             match (kind, account) {
                 _ if exemptions::may_stay_in_health(&fleet.history(), &problem) => continue,
-                (Kind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
-                (Kind::StandbyBehind, _) if what.contains("written off with its cell") => {
+                (ProblemKind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
+                (ProblemKind::StandbyBehind, _) if description.contains("written off with its cell") => {
                     fleet.follow_advice(help, "account standby remove").await;
                 }
                 _ => {}
             }
-            result = Err(format!("{}: {subject}: {what}", kind.name()));
+
+            result = Err(format!("{}: {subject}: {description}", kind.name()));
         }
+
         result
     }
 }
 
 async fn has_paused_deliveries(fleet: &Fleet, account: usize) -> bool {
-    fleet.execute(&format!("account timers {}", fleet.id(account))).await.text.contains("deliveries are paused")
+    fleet.run_cli(&format!("account timers {}", fleet.account_id(account))).await.text.contains("deliveries are paused")
 }

@@ -1,18 +1,19 @@
-//! Cells have little room for inline bodies, so writes and transfers store small objects as chunks.
+//! A fleet simulation feature in which cells have little index space for inline bodies, so writes and transfers store
+//! small objects as chunks.
 
 use super::{Action, Actor, Feature};
-use crate::fleet::{scenario::Fleet, shape::INLINE_CAP};
+use crate::fleet::{layout::INLINE_CAP, scenario::Fleet};
 use async_trait::async_trait;
 use bulkhead_cell_index::view::IndexView;
 
-const REACHED: &str = "nodes at the inline cap";
+const NODES_AT_CAP: &str = "nodes at the inline cap";
 
 pub struct InlineCap;
 
 #[async_trait(?Send)]
 impl Feature for InlineCap {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Fault.does(INLINE_CAP, 0)]
+        vec![Actor::Fault.action(INLINE_CAP, 0)]
     }
 
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
@@ -20,14 +21,14 @@ impl Feature for InlineCap {
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
-        &[REACHED]
+        &[NODES_AT_CAP]
     }
 
     async fn check(&self, fleet: &Fleet) {
-        let Some(cap) = fleet.shape.inline_cap else { return };
-        for (_, replica) in fleet.world.with(|world| world.replicas()).await {
-            if IndexView::new(replica.local_view()).inline_bytes().expect("memory") >= cap {
-                fleet.count(REACHED.into());
+        let Some(cap) = fleet.layout.inline_cap else { return };
+        for (_, replica) in fleet.world.call(|world| world.replicas()).await {
+            if IndexView::new(replica.local_view()).inline_bytes().expect("an in-memory index cannot fail") >= cap {
+                fleet.increment_count(NODES_AT_CAP.into());
             }
         }
     }

@@ -1,8 +1,9 @@
-//! Tenants set and remove a lifecycle rule. A rule that was removed deletes nothing, unless the operator confirms it after it has come back.
+//! Lifecycle rules in the fleet simulation: tenants set and remove a rule. A removed rule must delete nothing, unless
+//! it reappears after a failover or restore and the operator confirms it.
 
-use super::{Action, Actor, Fate, Feature, objects};
+use super::{Action, Actor, Feature, VersionOutcome, objects};
 use crate::fleet::{
-    history::{DAY, Event, History, Write},
+    history::{DAY_MS, Event, History, Write},
     plan::Step,
     scenario::Fleet,
     tenant::Request,
@@ -19,7 +20,7 @@ pub struct Lifecycle;
 #[async_trait(?Send)]
 impl Feature for Lifecycle {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Tenant.does("set-rule", 2).early(), Actor::Operator.does("confirm-rules", 1)]
+        vec![Actor::Tenant.action("set-rule", 2).prerequisite(), Actor::Operator.action("confirm-rules", 1)]
     }
 
     fn incidents(&self) -> &'static [&'static str] {
@@ -30,36 +31,44 @@ impl Feature for Lifecycle {
         let name = step.action.name;
         let account = step.account;
         if name == "confirm-rules" {
-            fleet.command(name, account, format!("account timers {} --confirm --yes", fleet.id(account))).await;
+            fleet
+                .run_command(name, account, format!("account timers {} --confirm --yes", fleet.account_id(account)))
+                .await;
             return;
         }
-        let write = Write { key: "temporary", ..objects::choose(fleet, step) };
+
+        let write = Write { key: "temporary", ..objects::choose_write(fleet, step) };
         let bucket = write.bucket.clone();
         let target = format!("{}?lifecycle=", write.bucket);
-        fleet.change(name, account, bucket.clone(), Request::new("PUT", &target).body(RULE)).await;
+        fleet.send_and_record(name, account, bucket.clone(), Request::new("PUT", &target).body(RULE)).await;
         objects::put(fleet, step, write, |request| request).await;
         if !step.one_in("stays", 4) {
             fleet.sleep(step.pick("in force", &[1_500, 4_000])).await;
-            fleet.change("remove-rule", account, bucket, Request::new("DELETE", target)).await;
+            fleet.send_and_record("remove-rule", account, bucket, Request::new("DELETE", target)).await;
         }
     }
 
-    fn fate(&self, history: &History, write: &Write, now: u64) -> Fate {
-        // An object that was uploaded in parts has the date of the upload's start.
-        let first = history.of(write.account, &["upload-part", "put"]).find(|event| event.subject == write.name());
-        let due = first.map_or(0, |event| event.began + DAY);
-        let is_removed_in_time = |set: &Event| {
-            history.of(write.account, &["remove-rule"]).any(|removal| {
-                let is_same_history = removal.cell == set.cell || !history.may_be_undone(removal);
+    fn version_outcome(&self, history: &History, write: &Write, now: u64) -> VersionOutcome {
+        // Look for the first part too, because a multipart object is dated from the start of its upload.
+        let first_event =
+            history.events_of(write.account, &["upload-part", "put"]).find(|event| event.subject == write.name());
+        let due_at = first_event.map_or(0, |event| event.started_at + DAY_MS);
+        let is_removed_in_time = |set_event: &Event| {
+            history.events_of(write.account, &["remove-rule"]).any(|removal| {
+                let is_same_history = removal.cell == set_event.cell || !history.may_be_undone(removal);
                 removal.subject == write.bucket
-                    && removal.began > set.until()
-                    && removal.until() < due
+                    && removal.started_at > set_event.latest_effect_at()
+                    && removal.latest_effect_at() < due_at
                     && is_same_history
             })
         };
-        let mut rules = history.of(write.account, &["set-rule"]).filter(|set| set.subject == write.bucket);
-        let is_in_force =
-            rules.any(|set| !is_removed_in_time(set) || history.since(set.began, write.account, &["confirm-rules"]));
-        Fate::MayBeRemoved.when(write.key == "temporary" && now >= due && is_in_force)
+
+        let mut rules =
+            history.events_of(write.account, &["set-rule"]).filter(|set_event| set_event.subject == write.bucket);
+        let is_in_force = rules.any(|set_event| {
+            !is_removed_in_time(set_event)
+                || history.has_event_since(set_event.started_at, write.account, &["confirm-rules"])
+        });
+        VersionOutcome::MayBeRemoved.only_if(write.key == "temporary" && now >= due_at && is_in_force)
     }
 }

@@ -1,4 +1,5 @@
-//! The features that the simulation combines. Each file has the actions of one feature, and its part of the oracle.
+//! The features that the fleet simulation combines. Each submodule implements [`Feature`]: the actions that exercise
+//! one product feature, and the checks of their results.
 
 use super::{
     history::{History, Write},
@@ -42,7 +43,7 @@ mod webhooks;
 mod workers;
 mod written_off;
 
-/// In the order in which they are set up, settled and checked.
+/// All features, in the order in which they are set up, settled and checked.
 pub fn all() -> Vec<Box<dyn Feature>> {
     vec![
         Box::<root_keys::RootKeys>::default(),
@@ -82,8 +83,9 @@ pub fn all() -> Vec<Box<dyn Feature>> {
     ]
 }
 
-/// The features of the scenarios with a single cell, whose format may be too old for the others.
-pub fn of_single_cell() -> Vec<Box<dyn Feature>> {
+/// Returns the features for the scenarios with a single cell. The remaining features are omitted, because the cell's
+/// index format may be too old for them.
+pub fn for_single_cell() -> Vec<Box<dyn Feature>> {
     vec![
         Box::<root_keys::RootKeys>::default(),
         Box::new(large_cells::LargeCells),
@@ -95,7 +97,7 @@ pub fn of_single_cell() -> Vec<Box<dyn Feature>> {
 }
 
 /// The features that set up a disaster.
-pub fn of_disaster() -> Vec<Box<dyn Feature>> {
+pub fn for_disaster() -> Vec<Box<dyn Feature>> {
     let store = backup_store::BackupStore::default();
     vec![
         Box::<root_keys::RootKeys>::default(),
@@ -117,17 +119,20 @@ pub trait Feature {
         Vec::new()
     }
 
-    /// Sequences that chance would seldom produce: actions of any feature, and pauses in milliseconds. Two of three runs start with one.
+    /// Scripted sequences that random steps would seldom produce. Each is a space-separated list of action names from
+    /// any feature and pauses in milliseconds. Two out of three runs start with such a sequence.
     fn incidents(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// Actions that this seed performs at random times, in addition to its other steps. For those too slow for every run.
+    /// Actions that this seed performs at random times, in addition to its other steps. This is for actions that are
+    /// too slow for every run.
     fn extra_steps(&self, _seed: u64) -> Vec<&'static str> {
         Vec::new()
     }
 
-    /// Counts that a full range of seeds must raise above zero. Otherwise a rule would hold only because it never applied.
+    /// Counters that a full range of seeds must raise above zero. Otherwise a rule could hold only because it was never
+    /// checked.
     fn required_counts(&self) -> &'static [&'static str] {
         &[]
     }
@@ -137,14 +142,15 @@ pub trait Feature {
     /// Performs one of the feature's actions. Other actions run at the same time.
     async fn act(&self, _: &Fleet, _: Step) {}
 
-    /// Follows the feature's runbook after the faults have ended. It is called until no feature returns unfinished work.
+    /// Follows the feature's runbook after the faults have ended. Returns an error that describes any unfinished work.
+    /// It is called until no feature reports any.
     async fn settle(&self, _: &Fleet, _is_stuck: bool) -> Result<(), String> {
         Ok(())
     }
 
-    /// What the feature may have done to an acknowledged version by the time `_now`.
-    fn fate(&self, _: &History, _: &Write, _now: u64) -> Fate {
-        Fate::Kept
+    /// Returns the effect that this feature's actions may have had on an acknowledged version by the time `_now`.
+    fn version_outcome(&self, _: &History, _: &Write, _now: u64) -> VersionOutcome {
+        VersionOutcome::Kept
     }
 
     /// Checks the feature's own rules in a fleet that has settled.
@@ -154,19 +160,20 @@ pub trait Feature {
     async fn tear_down(&self, _: &Fleet) {}
 }
 
-/// Of the fates that the features give a version, the last in this order applies.
+/// What may have happened to an acknowledged version. If features disagree, the variant that is declared later takes
+/// precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fate {
+pub enum VersionOutcome {
     Kept,
-    /// By a tenant, a lifecycle rule or a destructive command.
+    /// A tenant, a lifecycle rule or a destructive command may have deleted the version.
     MayBeRemoved,
     Locked,
-    /// By something that no lock prevents.
+    /// The version may have been destroyed by a fault or command against which object lock does not protect.
     MayBeDestroyed,
 }
 
-impl Fate {
-    pub fn when(self, condition: bool) -> Self {
+impl VersionOutcome {
+    pub fn only_if(self, condition: bool) -> Self {
         if condition { self } else { Self::Kept }
     }
 }
@@ -182,27 +189,28 @@ pub enum Actor {
 pub struct Action {
     pub name: &'static str,
     pub actor: Actor,
-    /// How often it is chosen. An action with a weight of 10 or more is in every run, and one with 0 is never chosen.
+    /// The relative probability of choosing the action. An action with a weight of 10 or more is in every run, and one
+    /// with 0 is never chosen at random.
     pub weight: usize,
-    pub prepares: bool,
-    pub rewrites: bool,
+    pub is_prerequisite: bool,
+    pub rewrites_objects: bool,
 }
 
 impl Actor {
-    pub const fn does(self, name: &'static str, weight: usize) -> Action {
-        Action { name, actor: self, weight, prepares: false, rewrites: false }
+    pub const fn action(self, name: &'static str, weight: usize) -> Action {
+        Action { name, actor: self, weight, is_prerequisite: false, rewrites_objects: false }
     }
 }
 
 impl Action {
-    /// Other actions need it, so it is usually performed at the start of a run too.
-    pub fn early(self) -> Self {
-        Self { prepares: true, ..self }
+    /// Marks an action that other actions depend on, so it is usually also performed at the start of a run.
+    pub fn prerequisite(self) -> Self {
+        Self { is_prerequisite: true, ..self }
     }
 
     /// Marks an action that may change which version of a key is current.
     pub fn rewriting(self) -> Self {
-        Self { rewrites: true, ..self }
+        Self { rewrites_objects: true, ..self }
     }
 }
 
@@ -250,6 +258,7 @@ impl fmt::Display for Rule {
             Self::StaysRevoked => "a revocation holds while any record of it survives",
             Self::Reported => "a command or health reports every loss",
         };
+
         write!(f, "rule {} ({text})", *self as u8)
     }
 }

@@ -1,11 +1,12 @@
-//! A cell of nine nodes loses an AZ, and has its nodes replaced one after the other.
+//! Node replacement in the fleet simulation: a cell of nine nodes loses an AZ, and the lost nodes are replaced one
+//! after the other.
 
 use super::{Feature, Rule, cells};
 use crate::fleet::{
     audit,
-    operator::{Told, WAIT},
+    layout::{self, LARGE_CELL_NODES},
+    operator::{CommandResult, WAIT_OPTION},
     scenario::Fleet,
-    shape::{self, LARGE_CELL_NODES},
 };
 use async_trait::async_trait;
 use serde_json::Value;
@@ -15,35 +16,44 @@ pub struct Nodes;
 #[async_trait(?Send)]
 impl Feature for Nodes {
     async fn tear_down(&self, fleet: &Fleet) {
-        let Some(account) = fleet.survivor(16, 64) else { return };
+        let Some(account) = fleet.sample_account(16, 64) else { return };
         let cell = fleet.provisioner.next_cell();
-        let id = fleet.id(account);
-        *fleet.provisioner.large.lock() = Some(cell);
+        let id = fleet.account_id(account);
+        *fleet.provisioner.large_cell.lock() = Some(cell);
         assert!(cells::stamp(fleet, cell).await);
-        fleet.command("move", account, format!("account move {id} --to c{cell} {WAIT}")).await;
-        fleet.happen("lose-az", None, format!("nodes 3, 6 and 9 of c{cell}"));
-        let hosts = shape::hosts(cell, LARGE_CELL_NODES);
-        let lost = [3, 6, 9];
-        fleet.world.order(move |world| lost.into_iter().for_each(|node| world.destroy(hosts[node - 1])));
-        // A dead node may have the last copy of a damaged chunk, so a replacement waits until that node is declared lost.
-        let has_damage = fleet.history().since(0, account, &["damage-chunk"]);
-        let is_awaited = async |node: usize| {
+        fleet.run_command("move", account, format!("account move {id} --to c{cell} {WAIT_OPTION}")).await;
+        fleet.record_fault("lose-az", None, format!("nodes 3, 6 and 9 of c{cell}"));
+
+        let hosts = layout::hosts(cell, LARGE_CELL_NODES);
+        let lost_nodes = [3, 6, 9];
+        fleet.world.action(move |world| lost_nodes.into_iter().for_each(|node| world.destroy(hosts[node - 1])));
+
+        // A dead node may have the last intact copy of a damaged chunk. Its replacement then waits until the operator
+        // declares the node lost with `--lost`.
+        let has_damage = fleet.history().has_event_since(0, account, &["damage-chunk"]);
+        let needs_lost_flag = async |node: usize| {
             let advice = format!("node replace c{cell}-{node} --lost");
-            has_damage && fleet.read::<Value>("operation list").await.to_string().contains(&advice)
+            has_damage && fleet.query_with_retries::<Value>("operation list").await.to_string().contains(&advice)
         };
-        // A finished replacement exits with 1 if it lists damaged objects.
-        let is_replaced = |told: &Told| told.is_done() || has_damage && told.text.starts_with("Replaced node");
-        for node in lost.into_iter().filter(|_| !fleet.is_broken.get()) {
+
+        // A replacement that succeeds still exits with status 1 if it lists damaged objects.
+        let is_replaced = |command_result: &CommandResult| {
+            command_result.is_done() || has_damage && command_result.text.starts_with("Replaced node")
+        };
+        for node in lost_nodes.into_iter().filter(|_| !fleet.has_violation.get()) {
             let line = format!("node replace c{cell}-{node} --wait 90");
-            let mut told = fleet.command("replace", None, line.clone()).await;
-            if !is_replaced(&told) && is_awaited(node).await {
-                told = fleet.command("replace", None, format!("{line} --lost")).await;
+            let mut command_result = fleet.run_command("replace", None, line.clone()).await;
+            if !is_replaced(&command_result) && needs_lost_flag(node).await {
+                command_result = fleet.run_command("replace", None, format!("{line} --lost")).await;
             }
-            if !is_replaced(&told) && is_awaited(node + 3).await {
+            if !is_replaced(&command_result) && needs_lost_flag(node + 3).await {
                 continue;
             }
-            fleet.require(is_replaced(&told), Rule::Settles, || format!("node {node} is not replaced: {}", told.text));
+            fleet.require(is_replaced(&command_result), Rule::Settles, || {
+                format!("node {node} is not replaced: {}", command_result.text)
+            });
         }
+
         audit::run(fleet).await;
     }
 }

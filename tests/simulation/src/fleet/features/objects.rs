@@ -1,6 +1,7 @@
-//! Tenants create and delete buckets, and write, read, tag and delete objects.
+//! Basic S3 operations in the fleet simulation: tenants create and delete buckets, and write, read, tag and delete
+//! objects.
 
-use super::{Action, Actor, Fate, Feature, Rule, endpoints};
+use super::{Action, Actor, Feature, Rule, VersionOutcome, endpoints};
 use crate::fleet::{
     audit,
     history::{History, Write},
@@ -8,21 +9,21 @@ use crate::fleet::{
     plan::{ACCOUNTS, Step},
     programs::ROUTERS,
     scenario::Fleet,
-    tenant::{Entrance, Reply, Request, elements},
+    tenant::{EntryPoint, Reply, Request, xml_elements},
 };
 use async_trait::async_trait;
 
-/// Both accounts compete for this name.
-const CONTESTED: &str = "contested";
+/// A bucket name that both accounts try to create.
+const CONTESTED_BUCKET: &str = "contested";
 /// Larger objects are stored as chunks.
-pub const INLINE_MAX: usize = 2 << 10;
+pub const INLINE_BYTES_MAX: usize = 2 << 10;
 
 pub struct Objects;
 
 #[async_trait(?Send)]
 impl Feature for Objects {
     fn actions(&self) -> Vec<Action> {
-        let others = [
+        let other_actions = [
             ("upload", 4),
             ("get", 4),
             ("delete", 4),
@@ -31,15 +32,16 @@ impl Feature for Objects {
             ("create-bucket", 4),
             ("delete-bucket", 2),
         ];
-        let others = others.map(|(name, weight)| Actor::Tenant.does(name, weight));
-        [Actor::Tenant.does("put", 20).early()].into_iter().chain(others).collect()
+
+        let other_actions = other_actions.map(|(name, weight)| Actor::Tenant.action(name, weight));
+        [Actor::Tenant.action("put", 20).prerequisite()].into_iter().chain(other_actions).collect()
     }
 
     async fn set_up(&self, fleet: &Fleet) {
         for account in 0..ACCOUNTS {
-            for bucket in [plain(account), versioned(account)] {
-                let created = fleet.insist(account, create(&bucket)).await;
-                assert!(created.is_done(), "{bucket}: {created}");
+            for bucket in [plain_bucket(account), versioned_bucket(account)] {
+                let create_reply = fleet.send_with_retries(account, create_bucket_request(&bucket)).await;
+                assert!(create_reply.is_done(), "{bucket}: {create_reply}");
                 let write = new_write(fleet, account, bucket, "first", true);
                 store(fleet, write.clone(), put_request(&write)).await;
             }
@@ -49,121 +51,165 @@ impl Feature for Objects {
     async fn act(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
-        let via = public_entrance(fleet, step);
-        let earlier = step.pick_any("write", &fleet.history().acknowledged(account));
-        match (name, earlier) {
-            ("put", _) => drop(put(fleet, step, choose(fleet, step), |request| request).await),
+        let entry_point = public_entry_point(fleet, step);
+        let earlier_write = step.pick_any("write", &fleet.history().acknowledged_writes(account));
+        match (name, earlier_write) {
+            ("put", _) => drop(put(fleet, step, choose_write(fleet, step), |request| request).await),
             ("upload", _) => {
-                let write = choose(fleet, step);
+                let write = choose_write(fleet, step);
                 upload(fleet, step, write.clone(), |part| part.body(write.body())).await;
             }
             ("create-bucket", _) => {
-                let created = fleet.change(name, account, CONTESTED.into(), create(CONTESTED).via(via)).await;
-                if created.is_done() {
-                    put(fleet, step, Write { bucket: CONTESTED.into(), ..choose(fleet, step) }, |request| request)
-                        .await;
+                let create_reply = fleet
+                    .send_and_record(
+                        name,
+                        account,
+                        CONTESTED_BUCKET.into(),
+                        create_bucket_request(CONTESTED_BUCKET).via(entry_point),
+                    )
+                    .await;
+
+                if create_reply.is_done() {
+                    put(
+                        fleet,
+                        step,
+                        Write { bucket: CONTESTED_BUCKET.into(), ..choose_write(fleet, step) },
+                        |request| request,
+                    )
+                    .await;
                 }
             }
             ("delete-bucket", _) => {
-                let all = fleet.history().acknowledged(account);
-                for write in all.iter().filter(|write| write.bucket == CONTESTED) {
+                let writes = fleet.history().acknowledged_writes(account);
+                for write in writes.iter().filter(|write| write.bucket == CONTESTED_BUCKET) {
                     fleet
-                        .change("delete-version", account, write.name(), Request::of_version("DELETE", write, None))
+                        .send_and_record(
+                            "delete-version",
+                            account,
+                            write.name(),
+                            Request::for_version("DELETE", write, None),
+                        )
                         .await;
                 }
-                fleet.change(name, account, CONTESTED.into(), Request::new("DELETE", CONTESTED).via(via)).await;
+
+                fleet
+                    .send_and_record(
+                        name,
+                        account,
+                        CONTESTED_BUCKET.into(),
+                        Request::new("DELETE", CONTESTED_BUCKET).via(entry_point),
+                    )
+                    .await;
             }
-            ("get", Some(write)) => get(fleet, &write, via).await,
+            ("get", Some(write)) => get(fleet, &write, entry_point).await,
             ("delete", Some(write)) => {
-                fleet.change(name, account, write.path(), Request::new("DELETE", write.path()).via(via)).await;
+                fleet
+                    .send_and_record(name, account, write.path(), Request::new("DELETE", write.path()).via(entry_point))
+                    .await;
             }
             ("delete-version", Some(write)) if write.version.is_some() => {
-                fleet.change(name, account, write.name(), Request::of_version("DELETE", &write, None).via(via)).await;
+                fleet
+                    .send_and_record(
+                        name,
+                        account,
+                        write.name(),
+                        Request::for_version("DELETE", &write, None).via(entry_point),
+                    )
+                    .await;
             }
             ("tag", Some(write)) if write.version.is_some() => {
                 let tags = format!(
                     "<Tagging><TagSet><Tag><Key>at</Key><Value>{}</Value></Tag></TagSet></Tagging>",
                     fleet.now()
                 );
-                let request = Request::of_version("PUT", &write, Some("tagging")).body(tags);
-                fleet.change(name, account, write.name(), request.via(via)).await;
+                let request = Request::for_version("PUT", &write, Some("tagging")).body(tags);
+                fleet.send_and_record(name, account, write.name(), request.via(entry_point)).await;
             }
             _ => {}
         }
     }
 
-    fn fate(&self, history: &History, write: &Write, _: u64) -> Fate {
+    fn version_outcome(&self, history: &History, write: &Write, _: u64) -> VersionOutcome {
         let name = write.name();
         let path = write.path();
-        let began = history.events[write.event].began;
-        Fate::MayBeRemoved.when(match write.version {
-            Some(_) => history.of(write.account, &["delete-version"]).any(|event| event.subject == name),
-            None => history
-                .of(write.account, &["put", "delete"])
-                .any(|event| event.subject != name && event.subject.starts_with(&path) && event.until() >= began),
+        let started_at = history.events[write.event_index].started_at;
+        VersionOutcome::MayBeRemoved.only_if(match write.version {
+            Some(_) => history.events_of(write.account, &["delete-version"]).any(|event| event.subject == name),
+            None => history.events_of(write.account, &["put", "delete"]).any(|event| {
+                event.subject != name && event.subject.starts_with(&path) && event.latest_effect_at() >= started_at
+            }),
         })
     }
 
     async fn check(&self, fleet: &Fleet) {
-        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing.contains(account)) {
-            let last = |kinds: &[&str], subject: &str| {
+        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing_accounts.contains(account)) {
+            let last_change = |kinds: &[&str], subject: &str| {
                 let history = fleet.history();
-                let last =
-                    history.last(history.of(account, kinds).filter(|event| event.subject == subject), fleet.now());
-                last.filter(|last| !history.since(last.began, account, &["rewind", "merge"])).cloned()
+                let last = history.last_certain_change(
+                    history.events_of(account, kinds).filter(|event| event.subject == subject),
+                    fleet.now(),
+                );
+                last.filter(|last| !history.has_event_since(last.started_at, account, &["rewind", "merge"])).cloned()
             };
-            if last(&["create-bucket", "delete-bucket"], CONTESTED).is_some_and(|last| last.kind == "delete-bucket") {
-                let is_back = fleet.insist(account, Request::new("HEAD", CONTESTED)).await.is_done();
-                fleet.require(!is_back, Rule::StaysDeleted, || {
-                    format!("bucket {CONTESTED} of {} is back", fleet.id(account))
+
+            if last_change(&["create-bucket", "delete-bucket"], CONTESTED_BUCKET)
+                .is_some_and(|last| last.kind == "delete-bucket")
+            {
+                let exists = fleet.send_with_retries(account, Request::new("HEAD", CONTESTED_BUCKET)).await.is_done();
+                fleet.require(!exists, Rule::StaysDeleted, || {
+                    format!("bucket {CONTESTED_BUCKET} of {} is back", fleet.account_id(account))
                 });
             }
-            let all = fleet.history().acknowledged(account);
-            for (write, tagged) in all.iter().filter_map(|write| Some((write, last(&["tag"], &write.name())?))) {
-                let reply = fleet.insist(account, Request::of_version("GET", write, Some("tagging"))).await;
-                let is_right = !reply.is_done() || reply.text().contains(&tagged.began.to_string());
-                fleet.require(is_right, Rule::Readable, || format!("{} has lost its tags", write.name()));
+
+            let writes = fleet.history().acknowledged_writes(account);
+            for (write, tag_event) in
+                writes.iter().filter_map(|write| Some((write, last_change(&["tag"], &write.name())?)))
+            {
+                let reply = fleet.send_with_retries(account, Request::for_version("GET", write, Some("tagging"))).await;
+                let is_correct = !reply.is_done() || reply.text().contains(&tag_event.started_at.to_string());
+                fleet.require(is_correct, Rule::Readable, || format!("{} has lost its tags", write.name()));
             }
         }
     }
 }
 
-pub fn plain(account: usize) -> String {
+pub fn plain_bucket(account: usize) -> String {
     format!("plain-{account}")
 }
 
-pub fn versioned(account: usize) -> String {
+pub fn versioned_bucket(account: usize) -> String {
     format!("versioned-{account}")
 }
 
-pub fn create(bucket: &str) -> Request {
+pub fn create_bucket_request(bucket: &str) -> Request {
     Request::new("PUT", bucket).header("x-amz-bucket-object-lock-enabled", (!bucket.starts_with("plain")).to_string())
 }
 
-/// A router or a cell endpoint.
-pub fn public_entrance(fleet: &Fleet, step: Step) -> Entrance {
+/// Chooses a router or a cell endpoint for a request.
+pub fn public_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
     endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("router", &ROUTERS).into())
 }
 
-/// A router, a cell endpoint, or sometimes the internal listener of a cell that has served the account.
-pub fn entrance(fleet: &Fleet, step: Step) -> Entrance {
-    let known: Vec<_> = fleet.history().of(step.account, &["put"]).filter_map(|event| event.cell).collect();
-    let cell = step.pick_any("old cell", &known).filter(|_| step.one_in("direct", 8));
+/// Chooses a router, a cell endpoint, or sometimes the internal listener of a cell that has served the account.
+pub fn any_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
+    let previous_cells: Vec<_> =
+        fleet.history().events_of(step.account, &["put"]).filter_map(|event| event.cell).collect();
+    let cell = step.pick_any("old cell", &previous_cells).filter(|_| step.one_in("direct", 8));
     match cell {
-        Some(cell) => step.pick("entrance", &fleet.shape.nodes(cell)).into(),
+        Some(cell) => step.pick("entrance", &fleet.layout.nodes(cell)).into(),
         None => endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("entrance", &ROUTERS).into()),
     }
 }
 
 pub fn new_write(fleet: &Fleet, account: usize, bucket: String, key: &'static str, is_large: bool) -> Write {
-    fleet.count("objects".into());
+    fleet.increment_count("objects".into());
     let size = fleet.counts.borrow()["objects"] as usize + if is_large { 3_000 } else { 100 };
-    Write { account, bucket, key, size, event: 0, version: None, kms_key: None, overlapping: None }
+    Write { account, bucket, key, size, event_index: 0, version: None, kms_key: None, overlapping_body: None }
 }
 
-/// The object that a step writes.
-pub fn choose(fleet: &Fleet, step: Step) -> Write {
-    let bucket = step.pick("bucket", &[plain(step.account), versioned(step.account)]);
+/// Chooses the object that a step writes.
+pub fn choose_write(fleet: &Fleet, step: Step) -> Write {
+    let bucket = step.pick("bucket", &[plain_bucket(step.account), versioned_bucket(step.account)]);
     let key = step.pick("key", &["first", "second", "third", "temporary"]);
     new_write(fleet, step.account, bucket, key, step.one_in("large", 2))
 }
@@ -172,52 +218,60 @@ pub fn put_request(write: &Write) -> Request {
     Request::new("PUT", write.path()).header("x-amz-storage-class", write.class()).body(write.body())
 }
 
-pub async fn put(fleet: &Fleet, step: Step, write: Write, amend: impl FnOnce(Request) -> Request) -> Reply {
-    let request = put_request(&write).via(entrance(fleet, step));
-    store(fleet, write, amend(request)).await
+pub async fn put(fleet: &Fleet, step: Step, write: Write, customize: impl FnOnce(Request) -> Request) -> Reply {
+    let request = put_request(&write).via(any_entry_point(fleet, step));
+    store(fleet, write, customize(request)).await
 }
 
 pub async fn store(fleet: &Fleet, write: Write, request: Request) -> Reply {
-    let at = fleet.history().writes.len();
-    let event = fleet.history().events.len();
-    fleet.history_mut().writes.push(Write { event, ..write.clone() });
-    let reply = fleet.change("put", write.account, write.name(), request).await;
-    fleet.history_mut().writes[at].version = reply.header("x-amz-version-id").map(str::to_owned);
+    let write_index = fleet.history().writes.len();
+    let event_index = fleet.history().events.len();
+    fleet.history_mut().writes.push(Write { event_index, ..write.clone() });
+    let reply = fleet.send_and_record("put", write.account, write.name(), request).await;
+    fleet.history_mut().writes[write_index].version = reply.header("x-amz-version-id").map(str::to_owned);
     reply
 }
 
-/// The upload stays open for a while, so that it has to follow its account.
-pub async fn upload(fleet: &Fleet, step: Step, write: Write, fill: impl FnOnce(Request) -> Request) {
+/// Writes an object with a multipart upload. The upload stays open for a while, so that it must survive a move of its
+/// account.
+pub async fn upload(fleet: &Fleet, step: Step, write: Write, set_part_source: impl FnOnce(Request) -> Request) {
     let account = write.account;
     let path = write.path();
-    let via = endpoints::choose(fleet, step).unwrap_or(Entrance::Host(ROUTERS[0]));
-    let begin = Request::new("POST", format!("{path}?uploads=")).header("x-amz-storage-class", write.class());
-    let begun = fleet.send(account, begin.via(via)).await;
-    let Some(id) = elements(begun.text(), "UploadId").next() else { return };
-    let part = fill(Request::new("PUT", format!("{path}?partNumber=1&uploadId={id}")));
-    let event = fleet.history().events.len();
-    let part = fleet.change("upload-part", account, write.name(), part.via(via)).await;
-    let Some(etag) = part.header("etag").or_else(|| elements(part.text(), "ETag").next()) else { return };
+    let entry_point = endpoints::choose(fleet, step).unwrap_or(EntryPoint::Host(ROUTERS[0]));
+    let create_request = Request::new("POST", format!("{path}?uploads=")).header("x-amz-storage-class", write.class());
+    let create_reply = fleet.send(account, create_request.via(entry_point)).await;
+    let Some(id) = xml_elements(create_reply.text(), "UploadId").next() else { return };
+    let part_request = set_part_source(Request::new("PUT", format!("{path}?partNumber=1&uploadId={id}")));
+    let event_index = fleet.history().events.len();
+    let part_reply = fleet.send_and_record("upload-part", account, write.name(), part_request.via(entry_point)).await;
+    let Some(etag) = part_reply.header("etag").or_else(|| xml_elements(part_reply.text(), "ETag").next()) else {
+        return;
+    };
     fleet.sleep(step.pick("open", &[10, 1_000, 4_000])).await;
+
     let parts = format!(
         "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
     );
-    let reply = store(fleet, write, Request::new("POST", format!("{path}?uploadId={id}")).body(parts).via(via)).await;
+    let reply =
+        store(fleet, write, Request::new("POST", format!("{path}?uploadId={id}")).body(parts).via(entry_point)).await;
     let history = fleet.history();
-    let may_be_gone =
-        history.may_be_undone(&history.events[event]) || history.since(0, account, &["purge", "delete-account"]);
-    fleet.require(may_be_gone || !reply.text().contains("NoSuchUpload"), Rule::Readable, || {
+    let may_be_lost = history.may_be_undone(&history.events[event_index])
+        || history.has_event_since(0, account, &["purge", "delete-account"]);
+    fleet.require(may_be_lost || !reply.text().contains("NoSuchUpload"), Rule::Readable, || {
         format!("the upload of {path} is lost")
     });
 }
 
-async fn get(fleet: &Fleet, write: &Write, via: Entrance) {
-    let began = fleet.now();
+async fn get(fleet: &Fleet, write: &Write, entry_point: EntryPoint) {
+    let started_at = fleet.now();
     let path = write.path();
-    let reply = fleet.send(write.account, Request::new("GET", &path).via(via)).await;
+    let reply = fleet.send(write.account, Request::new("GET", &path).via(entry_point)).await;
     let history = fleet.history();
     let is_current = reply.cell().is_some() && !exemptions::may_be_former_cell(&history, write.account, reply.cell());
-    if let Some(expected) = history.current(write.account, &path, (began, fleet.now())).filter(|_| is_current) {
-        audit::compare(fleet, Rule::OneWriter, &path, expected, &reply);
+
+    if let Some(expected) =
+        history.certain_value(write.account, &path, (started_at, fleet.now())).filter(|_| is_current)
+    {
+        audit::check_get_response(fleet, Rule::OneWriter, &path, expected, &reply);
     }
 }

@@ -1,11 +1,12 @@
-//! The operator revokes a token, withdraws a region from an account, and changes a setting. No recovery undoes these.
+//! A fleet simulation feature in which the operator revokes a token, withdraws a region from an account, and changes a
+//! setting. A recovery of the directory must not undo these.
 
 use super::{Action, Actor, Feature, Rule};
 use crate::fleet::{
     history::Event,
     oracle,
     plan::{ACCOUNTS, Step},
-    programs::{REGIONS, region},
+    programs::{REGIONS, region_index},
     scenario::Fleet,
 };
 use async_trait::async_trait;
@@ -22,9 +23,10 @@ pub struct OperatorRevocations;
 
 #[async_trait(?Send)]
 impl Feature for OperatorRevocations {
-    /// They count as faults, because the seeds would otherwise have to pair them with every other command.
+    /// These operator actions are declared as faults. Declaring them as operator commands would require extra seeds to
+    /// run each one concurrently with every other operator command.
     fn actions(&self) -> Vec<Action> {
-        [REVOKE_TOKEN, RESTRICT_REGION, CHANGE_SETTING].map(|name| Actor::Fault.does(name, 0)).into()
+        [REVOKE_TOKEN, RESTRICT_REGION, CHANGE_SETTING].map(|name| Actor::Fault.action(name, 0)).into()
     }
 
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
@@ -36,7 +38,7 @@ impl Feature for OperatorRevocations {
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        assert!(fleet.execute(&format!("token create --name {TOKEN} --role admin")).await.is_done());
+        assert!(fleet.run_cli(&format!("token create --name {TOKEN} --role admin")).await.is_done());
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
@@ -46,48 +48,65 @@ impl Feature for OperatorRevocations {
             CHANGE_SETTING => format!("setting set {SETTING} {HOST} --bake-seconds 0"),
             _ => format!(
                 "account regions {} {}",
-                fleet.id(step.account),
-                REGIONS[region(fleet.home(step.account).await)]
+                fleet.account_id(step.account),
+                REGIONS[region_index(fleet.current_cell(step.account).await)]
             ),
         };
-        fleet.command(name, (name == RESTRICT_REGION).then_some(step.account), line).await;
+
+        fleet.run_command(name, (name == RESTRICT_REGION).then_some(step.account), line).await;
     }
 
     async fn check(&self, fleet: &Fleet) {
-        if let Some(event) = last_done(fleet, 0, REVOKE_TOKEN) {
-            check(fleet, &event, r#"{"token":"#, !shown(fleet, "token list").await.contains(TOKEN)).await;
+        if let Some(event) = last_successful_event(fleet, 0, REVOKE_TOKEN) {
+            check_revocation(fleet, &event, r#"{"token":"#, !query_json(fleet, "token list").await.contains(TOKEN))
+                .await;
         }
-        if let Some(event) = last_done(fleet, 0, CHANGE_SETTING) {
-            check(fleet, &event, HOST, shown(fleet, &format!("setting show {SETTING}")).await.contains(HOST)).await;
+
+        if let Some(event) = last_successful_event(fleet, 0, CHANGE_SETTING) {
+            check_revocation(
+                fleet,
+                &event,
+                HOST,
+                query_json(fleet, &format!("setting show {SETTING}")).await.contains(HOST),
+            )
+            .await;
         }
+
         for account in 0..ACCOUNTS {
-            if let Some(event) = last_done(fleet, account, RESTRICT_REGION)
-                && !fleet.history().since(event.began, account, &["regions"])
-                && let Some(known) = fleet.account(account).await.expect("the fleet has settled")
+            if let Some(event) = last_successful_event(fleet, account, RESTRICT_REGION)
+                && !fleet.history().has_event_since(event.started_at, account, &["regions"])
+                && let Some(record) = fleet.account(account).await.expect("the fleet has settled")
             {
-                let other = REGIONS.into_iter().find(|region| !event.subject.ends_with(region)).expect("two regions");
-                let is_allowed =
-                    known.regions.contains(&other.into()) || REGIONS[region(fleet.home(account).await)] == other;
-                check(fleet, &event, &format!("{} Region({other:?})", known.account_id), !is_allowed).await;
+                let other_region =
+                    REGIONS.into_iter().find(|region| !event.subject.ends_with(region)).expect("two regions");
+                let is_allowed = record.regions.contains(&other_region.into())
+                    || REGIONS[region_index(fleet.current_cell(account).await)] == other_region;
+                check_revocation(
+                    fleet,
+                    &event,
+                    &format!("{} Region({other_region:?})", record.account_id),
+                    !is_allowed,
+                )
+                .await;
             }
         }
     }
 }
 
-fn last_done(fleet: &Fleet, account: usize, kind: &str) -> Option<Event> {
-    fleet.history().of(account, &[kind]).last().filter(|event| event.is_done()).cloned()
+fn last_successful_event(fleet: &Fleet, account: usize, kind: &str) -> Option<Event> {
+    fleet.history().events_of(account, &[kind]).last().filter(|event| event.is_done()).cloned()
 }
 
-async fn shown(fleet: &Fleet, line: &str) -> String {
-    fleet.read::<serde_json::Value>(line).await.to_string()
+async fn query_json(fleet: &Fleet, line: &str) -> String {
+    fleet.query_with_retries::<serde_json::Value>(line).await.to_string()
 }
 
-async fn check(fleet: &Fleet, event: &Event, record: &str, holds: bool) {
+async fn check_revocation(fleet: &Fleet, event: &Event, record: &str, is_in_effect: bool) {
     if !oracle::is_operator_record_lost(fleet, event, &[record]).await {
-        fleet.require(holds, Rule::StaysRevoked, || format!("`{}` was undone", event.subject));
+        fleet.require(is_in_effect, Rule::StaysRevoked, || format!("`{}` was undone", event.subject));
         oracle::check_second_record(fleet, event, async || oracle::is_in_cells(fleet, &[record]).await).await;
-        if fleet.history().since(event.ended, 0, &["recover"]) {
-            fleet.count(CHECKED_AFTER_RECOVERY.into());
+        if fleet.history().has_event_since(event.ended_at, 0, &["recover"]) {
+            fleet.increment_count(CHECKED_AFTER_RECOVERY.into());
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Processes, cells and regions crash or are cut off, outside services fail, and the time jumps.
+//! Outages in the fleet simulation: processes, cells and regions crash or are partitioned, external services fail, and
+//! the time jumps forward.
 
 use super::{Action, Actor, Feature};
 use crate::{
     fleet::{
-        history::{DAY, MINUTE},
+        history::{DAY_MS, MINUTE_MS},
         plan::Step,
-        programs::{ROUTERS, WORKERS, region},
+        programs::{ROUTERS, WORKERS, region_index},
         scenario::Fleet,
     },
-    host::Down,
+    host::CrashKind,
     net::{CLIENTS, HostId, address},
 };
 use async_trait::async_trait;
@@ -23,8 +24,8 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// `health` reports a fault within ten seconds.
-pub const NOTICED_MS: u64 = 10_000;
+/// The time within which `health` must report a fault.
+pub const HEALTH_DETECTION_MS: u64 = 10_000;
 
 pub struct Outages;
 
@@ -32,122 +33,136 @@ pub struct Outages;
 impl Feature for Outages {
     fn actions(&self) -> Vec<Action> {
         vec![
-            Actor::Fault.does("crash", 5),
-            Actor::Fault.does("partition", 4),
-            Actor::Fault.does("jump", 3),
-            Actor::Fault.does("restart", 1),
+            Actor::Fault.action("crash", 5),
+            Actor::Fault.action("partition", 4),
+            Actor::Fault.action("jump", 3),
+            Actor::Fault.action("restart", 1),
         ]
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         if name == "jump" {
-            fleet.happen(name, None, "all machines pause".into());
+            fleet.record_fault(name, None, "all machines pause".into());
             return fleet
-                .jump(step.pick("time", &[2 * MINUTE, 2 * MINUTE, 90 * MINUTE, 2 * DAY, 8 * DAY, 8 * DAY, 31 * DAY]))
+                .jump_time(step.pick(
+                    "time",
+                    &[2 * MINUTE_MS, 2 * MINUTE_MS, 90 * MINUTE_MS, 2 * DAY_MS, 8 * DAY_MS, 8 * DAY_MS, 31 * DAY_MS],
+                ))
                 .await;
         }
+
         if name == "restart" {
-            return outage(fleet, "the control plane", fleet.shape.control_planes(), Some(Down::Kill), async {}).await;
+            return outage(fleet, "the control plane", fleet.layout.control_planes(), Some(CrashKind::Kill), async {})
+                .await;
         }
-        let cell = fleet.target(step).await;
-        let shape = fleet.shape;
-        let neighbours = fleet.provisioner.cells().into_iter().filter(|other| region(*other) == region(cell));
-        let shared = WORKERS[region(cell)].into_iter().chain([ROUTERS[region(cell)]]);
-        let whole_region = neighbours.flat_map(|cell| shape.nodes(cell)).chain(shared).collect();
-        let ms = step.pick("duration", &[100, 500, 2_000, 2_000, 6_000, NOTICED_MS]);
-        let (extent, ms) =
-            if step.is_aimed() { (2, 6_000) } else { (step.pick("what", &[0, 0, 1, 2, 2, 3, 4, 5]), ms) };
-        let (what, hosts): (String, Vec<HostId>) = match extent {
-            0 => (format!("cell c{cell}"), shape.nodes(cell)),
-            1 => (format!("a node of c{cell}"), vec![step.pick("node", &shape.nodes(cell))]),
+
+        let cell = fleet.target_cell(step).await;
+        let layout = fleet.layout;
+        let region_cells =
+            fleet.provisioner.cells().into_iter().filter(|other| region_index(*other) == region_index(cell));
+        let shared_hosts = WORKERS[region_index(cell)].into_iter().chain([ROUTERS[region_index(cell)]]);
+        let whole_region = region_cells.flat_map(|cell| layout.nodes(cell)).chain(shared_hosts).collect();
+        let duration_ms = step.pick("duration", &[100, 500, 2_000, 2_000, 6_000, HEALTH_DETECTION_MS]);
+        let (scope, duration_ms) =
+            if step.is_scripted() { (2, 6_000) } else { (step.pick("what", &[0, 0, 1, 2, 2, 3, 4, 5]), duration_ms) };
+
+        let (description, hosts): (String, Vec<HostId>) = match scope {
+            0 => (format!("cell c{cell}"), layout.nodes(cell)),
+            1 => (format!("a node of c{cell}"), vec![step.pick("node", &layout.nodes(cell))]),
             2 => (format!("the region of c{cell}"), whole_region),
-            3 => ("the control plane".into(), shape.control_planes()),
-            4 => ("a node of the control plane".into(), vec![step.pick("node", &shape.control_planes())]),
+            3 => ("the control plane".into(), layout.control_planes()),
+            4 => ("a node of the control plane".into(), vec![step.pick("node", &layout.control_planes())]),
             _ => ("a router".into(), vec![step.pick("router", &ROUTERS)]),
         };
-        let how = (name == "crash").then(|| step.pick("how", &[Down::Kill, Down::Power]));
-        let during = async {
-            fleet.sleep(ms).await;
-            if ms == NOTICED_MS && what.starts_with("cell") {
-                let is_in_service = || !fleet.history().since(0, 0, &["write-off", "drain", "recover"]);
+
+        let crash_kind = (name == "crash").then(|| step.pick("how", &[CrashKind::Kill, CrashKind::Power]));
+        let during_outage = async {
+            fleet.sleep(duration_ms).await;
+            if duration_ms == HEALTH_DETECTION_MS && description.starts_with("cell") {
+                let is_in_service = || !fleet.history().has_event_since(0, 0, &["write-off", "drain", "recover"]);
                 fleet.expect_warning(&format!("c{cell}"), is_in_service).await;
             }
         };
-        outage(fleet, &what, hosts, how, during).await;
+
+        outage(fleet, &description, hosts, crash_kind, during_outage).await;
     }
 }
 
-/// Keeps hosts down, or without `how` cut off, until `during` has finished.
+/// Keeps hosts down until `during_outage` has finished. If `crash_kind` is `None`, the hosts are partitioned instead.
 pub async fn outage(
     fleet: &Fleet,
-    what: &str,
+    description: &str,
     hosts: Vec<HostId>,
-    how: Option<Down>,
-    during: impl Future<Output = ()>,
+    crash_kind: Option<CrashKind>,
+    during_outage: impl Future<Output = ()>,
 ) {
-    fleet.happen(
-        how.map_or("partition", |how| if how == Down::Kill { "crash" } else { "power-cut" }),
+    fleet.record_fault(
+        crash_kind.map_or("partition", |crash_kind| if crash_kind == CrashKind::Kill { "crash" } else { "power-cut" }),
         None,
-        what.into(),
+        description.into(),
     );
-    let same = hosts.clone();
-    fleet.world.order(move |world| match how {
-        Some(how) => same.into_iter().for_each(|id| world.stop(id, how)),
-        None => world.partition(same),
+
+    let affected_hosts = hosts.clone();
+    fleet.world.action(move |world| match crash_kind {
+        Some(crash_kind) => affected_hosts.into_iter().for_each(|id| world.stop(id, crash_kind)),
+        None => world.partition(affected_hosts),
     });
-    during.await;
-    fleet.log(format!("# back: {what}"));
-    fleet.world.order(move |world| match how {
+
+    during_outage.await;
+    fleet.log(format!("# back: {description}"));
+    fleet.world.action(move |world| match crash_kind {
         Some(_) => hosts.into_iter().for_each(|id| world.start(id)),
-        None => world.reunite(&hosts),
+        None => world.heal_partition(&hosts),
     });
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Failure {
-    /// A part of the method or the URI.
-    requests: &'static str,
-    /// Without a status, the request is never answered.
+    /// The failure applies to requests whose method and URI contain this text.
+    request_pattern: &'static str,
+    /// Without a status, the request never gets a response.
     status: Option<u16>,
     is_executed: bool,
 }
 
-/// Makes an outside service fail.
+/// Injects failures into an external service.
 #[derive(Clone, Default)]
-pub struct Flaky(Arc<Mutex<Vec<(u64, Failure)>>>);
+pub struct ServiceFaults(Arc<Mutex<Vec<(u64, Failure)>>>);
 
-impl Flaky {
+impl ServiceFaults {
     pub async fn serve(&self, fleet: &Fleet, port: u16, routes: Router) {
-        let flaky = self.clone();
-        let routes = routes.layer(middleware::from_fn(move |request, next| flaky.clone().answer(request, next)));
+        let faults = self.clone();
+        let routes = routes.layer(middleware::from_fn(move |request, next| faults.clone().intercept(request, next)));
         serve(&fleet.env, address(port, CLIENTS), Options::new("outside"), routes).await.expect("a simulated port");
     }
 
-    pub async fn fail(&self, fleet: &Fleet, step: Step, requests: &'static str, ms: u64) {
+    pub async fn fail_requests(&self, fleet: &Fleet, step: Step, request_pattern: &'static str, duration_ms: u64) {
         let status = step.pick("status", &[Some(403), Some(409), Some(500), Some(503), None]);
         let is_executed = matches!(status, None | Some(500)) && step.one_in("executed", 2);
-        let failure = Failure { requests, status, is_executed };
-        fleet.happen(step.action.name, None, format!("{failure:?} for {ms} ms"));
-        self.0.lock().push((step.at, failure));
-        fleet.sleep(ms).await;
-        self.0.lock().retain(|(at, _)| *at != step.at);
+        let failure = Failure { request_pattern, status, is_executed };
+        fleet.record_fault(step.action.name, None, format!("{failure:?} for {duration_ms} ms"));
+        self.0.lock().push((step.start_ms, failure));
+        fleet.sleep(duration_ms).await;
+        self.0.lock().retain(|(failure_id, _)| *failure_id != step.start_ms);
     }
 
-    /// Leaves these requests without a response until `during` has finished.
-    pub async fn hang(&self, requests: &'static str, during: impl Future<Output = ()>) {
-        self.0.lock().push((u64::MAX, Failure { requests, status: None, is_executed: false }));
-        during.await;
-        self.0.lock().retain(|(at, _)| *at != u64::MAX);
+    /// Leaves the matching requests without a response until `during_outage` has finished.
+    pub async fn hang(&self, request_pattern: &'static str, during_outage: impl Future<Output = ()>) {
+        self.0.lock().push((u64::MAX, Failure { request_pattern, status: None, is_executed: false }));
+        during_outage.await;
+        self.0.lock().retain(|(failure_id, _)| *failure_id != u64::MAX);
     }
 
-    async fn answer(self, request: Request, next: Next) -> Response {
+    async fn intercept(self, request: Request, next: Next) -> Response {
         let line = format!("{} {}", request.method(), request.uri());
-        let failure = self.0.lock().iter().map(|(_, failure)| *failure).find(|failure| line.contains(failure.requests));
+        let failure =
+            self.0.lock().iter().map(|(_, failure)| *failure).find(|failure| line.contains(failure.request_pattern));
         let Some(Failure { status, is_executed, .. }) = failure else { return next.run(request).await };
         if is_executed {
             next.run(request).await;
         }
+
         let Some(status) = status else { return std::future::pending().await };
         let code = if status == 409 { "ConditionalRequestConflict" } else { "Injected" };
         (StatusCode::from_u16(status).expect("a status"), format!("<Error><Code>{code}</Code></Error>")).into_response()

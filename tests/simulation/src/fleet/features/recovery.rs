@@ -1,24 +1,25 @@
-//! The directory is lost and recovered from a snapshot or from the cells, or its disks go back to an earlier state.
+//! Control plane recovery in the fleet simulation. The directory (the control plane's database) is lost and recovered
+//! from a snapshot or from the cells, or its disks are rolled back to an earlier state.
 
-use super::{Action, Actor, Feature, Rule, cells, leaks::ask, outages::outage};
+use super::{Action, Actor, Feature, Rule, cells, leaks::admin_get, outages::outage};
 use crate::{
     fleet::{
+        fsync,
         history::Outcome,
         oracle::{copies::Inventory, exemptions},
         plan::Step,
-        programs::{Program, ROUTERS, data},
+        programs::{Program, ROUTERS, data_dir},
         scenario::Fleet,
-        synced,
         world::World,
     },
-    host::Down,
+    host::CrashKind,
     net::HostId,
 };
 use async_trait::async_trait;
 use bulkhead_api::Recovery;
 use bulkhead_hosting::bootstrap::{self, BootstrapMode};
 use bulkhead_model::RoutingTable;
-use bulkhead_replica::MemoryDisk;
+use bulkhead_raft_store::MemoryDisk;
 use std::{
     cell::RefCell,
     fs, io,
@@ -26,7 +27,7 @@ use std::{
 };
 
 #[derive(Clone)]
-enum Source {
+enum RecoverySource {
     Cells,
     Snapshot(String),
     /// The disk of each node, and a copy of its files.
@@ -35,10 +36,10 @@ enum Source {
 
 #[derive(Default)]
 pub struct Recoveries {
-    sources: RefCell<Vec<Source>>,
+    sources: RefCell<Vec<RecoverySource>>,
 }
 
-pub fn disk(world: &mut World, id: HostId) -> &mut MemoryDisk {
+pub fn control_plane_disk(world: &mut World, id: HostId) -> &mut MemoryDisk {
     match world.hosts.get_mut(&id).map(|host| &mut host.program) {
         Some(Program::ControlPlane(_, disk, _)) => disk,
         _ => panic!("host {id} does not run the control plane"),
@@ -54,88 +55,105 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
         .try_for_each(|entry| entry.and_then(|entry| copy_files(&entry.path(), &to.join(entry.file_name()))))
 }
 
-/// Replaces the data of a stopped control plane. For a recovery it writes what `control-plane recover` writes, which itself needs real processes.
-fn replace(world: &mut World, nodes: &[HostId], source: &Source) -> io::Result<()> {
-    for (at, &id) in nodes.iter().enumerate() {
-        let data = data(id);
-        fs::remove_dir_all(&data)?;
-        fs::create_dir(&data)?;
-        *disk(world, id) = MemoryDisk::default();
+/// Replaces the data of a stopped control plane. For a recovery it writes the same files as `control-plane recover`,
+/// because that command needs real processes.
+fn replace_data(world: &mut World, nodes: &[HostId], source: &RecoverySource) -> io::Result<()> {
+    for (index, &id) in nodes.iter().enumerate() {
+        let dir = data_dir(id);
+        fs::remove_dir_all(&dir)?;
+        fs::create_dir(&dir)?;
+        *control_plane_disk(world, id) = MemoryDisk::default();
+
         let mode = match source {
-            Source::Volumes(volumes) => {
-                *disk(world, id) = volumes[at].0.snapshot();
-                copy_files(&volumes[at].1, &data)?;
+            RecoverySource::Volumes(volumes) => {
+                *control_plane_disk(world, id) = volumes[index].0.snapshot();
+                copy_files(&volumes[index].1, &dir)?;
                 continue;
             }
-            _ if at > 0 => BootstrapMode::Join,
-            Source::Cells => BootstrapMode::Cells { nodes: Vec::new() },
-            Source::Snapshot(file) => fs::copy(file, bootstrap::copy(&data)).map(|_| BootstrapMode::Copy)?,
+            _ if index > 0 => BootstrapMode::Join,
+            RecoverySource::Cells => BootstrapMode::Cells { nodes: Vec::new() },
+            RecoverySource::Snapshot(file) => {
+                fs::copy(file, bootstrap::snapshot_path(&dir)).map(|_| BootstrapMode::Copy)?
+            }
         };
-        mode.state(&data).map_err(io::Error::other)?;
+
+        mode.save(&dir).map_err(io::Error::other)?;
     }
+
     Ok(())
 }
 
 impl Recoveries {
     async fn snapshot(&self, fleet: &Fleet) {
         let name = format!("directory-{}", fleet.history().events.len());
-        let nodes = fleet.shape.control_planes();
+        let nodes = fleet.layout.control_planes();
         let file = format!("{name}.copy");
-        if !fleet.command("snapshot", None, format!("control-plane backup {file}")).await.is_done() {
+        if !fleet.run_command("snapshot", None, format!("control-plane backup {file}")).await.is_done() {
             return;
         }
-        fleet.require(synced::has_name(&file), Rule::Truthful, || format!("a power cut would lose {file}"));
-        let volumes = fleet.world.with(move |world| {
+
+        fleet.require(fsync::is_entry_durable(&file), Rule::Truthful, || format!("a power cut would lose {file}"));
+        let volumes = fleet.world.call(move |world| {
             let volume = |id| {
                 let files = PathBuf::from(format!("{name}/{id}"));
-                copy_files(&data(id), &files).expect("a writable directory");
-                (disk(world, id).snapshot(), files)
+                copy_files(&data_dir(id), &files).expect("a writable directory");
+                (control_plane_disk(world, id).snapshot(), files)
             };
             nodes.into_iter().map(volume).collect()
         });
-        let volumes = Source::Volumes(volumes.await);
-        self.sources.borrow_mut().extend([Source::Snapshot(file.clone()), Source::Snapshot(file), volumes]);
+
+        let volumes = RecoverySource::Volumes(volumes.await);
+        self.sources.borrow_mut().extend([
+            RecoverySource::Snapshot(file.clone()),
+            RecoverySource::Snapshot(file),
+            volumes,
+        ]);
     }
 }
 
-/// A recovery must wait for a lost cell until the operator writes it off.
-fn check_all_heard(fleet: &Fleet, event: usize, is_announced: bool) {
+/// Checks that a recovery did not finish without a lost cell, unless the operator has written that cell off (declared
+/// it permanently lost).
+fn check_no_lost_cell_skipped(fleet: &Fleet, event_index: usize, is_explicit_recovery: bool) {
     let history = fleet.history();
-    let is_excused = exemptions::may_skip_lost_cell(&history, is_announced);
-    for (cell, _) in history.lost.iter().filter(|(_, at)| **at <= history.events[event].began) {
+    let is_excused = exemptions::may_skip_lost_cell(&history, is_explicit_recovery);
+    for (cell, _) in
+        history.lost_cells.iter().filter(|(_, lost_at)| **lost_at <= history.events[event_index].started_at)
+    {
         fleet.require(is_excused, Rule::Truthful, || format!("the recovery has finished without cell c{cell}"));
     }
 }
 
-async fn recover(fleet: &Fleet, source: Source, is_impatient: bool) {
-    let event = fleet.begin("recover", None, String::new());
-    let nodes = fleet.shape.control_planes();
-    let is_announced = !matches!(source, Source::Volumes(_));
-    let replaced = async {
+async fn recover(fleet: &Fleet, source: RecoverySource, forces_finish: bool) {
+    let event_index = fleet.begin_event("recover", None, String::new());
+    let nodes = fleet.layout.control_planes();
+    let is_explicit_recovery = !matches!(source, RecoverySource::Volumes(_));
+    let replacement = async {
         fleet.log(match &source {
-            Source::Cells => "bulkhead control-plane recover --from-cells".into(),
-            Source::Snapshot(file) => format!("bulkhead control-plane recover {file}"),
-            Source::Volumes(volumes) => {
+            RecoverySource::Cells => "bulkhead control-plane recover --from-cells".into(),
+            RecoverySource::Snapshot(file) => format!("bulkhead control-plane recover {file}"),
+            RecoverySource::Volumes(volumes) => {
                 format!("# the disks of the control plane go back to {}", volumes[0].1.display())
             }
         });
+
         let nodes = nodes.clone();
-        fleet.world.order(move |world| replace(world, &nodes, &source).expect("a writable directory"));
-        let cells = fleet.world.with(|world| Inventory::of(world, |_| true)).await;
-        fleet.history_mut().at_recoveries.push((fleet.now(), cells));
+        fleet.world.action(move |world| replace_data(world, &nodes, &source).expect("a writable directory"));
+        let cells = fleet.world.call(|world| Inventory::from_cells(world, |_| true)).await;
+        fleet.history_mut().inventories_at_recovery.push((fleet.now(), cells));
         fleet.sleep(1_000).await;
-        fleet.execute("health").await;
+        fleet.run_cli("health").await;
     };
-    outage(fleet, "the control plane", nodes.clone(), Some(Down::Kill), replaced).await;
+
+    outage(fleet, "the control plane", nodes.clone(), Some(CrashKind::Kill), replacement).await;
     for _ in 0..4 {
         fleet.sleep(1_000).await;
-        match fleet.show::<Recovery>("control-plane recovery").await {
-            Ok(recovery) if recovery.whole => {
-                check_all_heard(fleet, event, is_announced);
-                return fleet.end(event, Outcome::Done);
+        match fleet.query::<Recovery>("control-plane recovery").await {
+            Ok(recovery) if recovery.is_complete => {
+                check_no_lost_cell_skipped(fleet, event_index, is_explicit_recovery);
+                return fleet.end_event(event_index, Outcome::Done);
             }
-            Ok(recovery) if !recovery.publishes && !recovery.unheard.is_empty() && is_impatient => {
-                fleet.command("finish", None, "control-plane recovery --finish".into()).await;
+            Ok(recovery) if !recovery.publishes_routes && !recovery.unresponsive_cells.is_empty() && forces_finish => {
+                fleet.run_command("finish", None, "control-plane recovery --finish".into()).await;
             }
             Ok(_) | Err(_) => {}
         }
@@ -143,7 +161,7 @@ async fn recover(fleet: &Fleet, source: Source, is_impatient: bool) {
 }
 
 /// Takes a snapshot now. Returns a function that loses the directory and recovers it from that snapshot.
-pub async fn prepare(fleet: &Fleet) -> impl AsyncFnOnce() {
+pub async fn prepare_recovery(fleet: &Fleet) -> impl AsyncFnOnce() {
     let recoveries = Recoveries::default();
     recoveries.snapshot(fleet).await;
     let source = recoveries.sources.take().into_iter().next().expect("a snapshot");
@@ -153,7 +171,7 @@ pub async fn prepare(fleet: &Fleet) -> impl AsyncFnOnce() {
 #[async_trait(?Send)]
 impl Feature for Recoveries {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Operator.does("snapshot", 3), Actor::Operator.does("recover", 2)]
+        vec![Actor::Operator.action("snapshot", 3), Actor::Operator.action("recover", 2)]
     }
 
     async fn set_up(&self, fleet: &Fleet) {
@@ -168,40 +186,53 @@ impl Feature for Recoveries {
         if step.action.name == "snapshot" {
             return self.snapshot(fleet).await;
         }
-        let cell = fleet.target(step).await;
-        let source =
-            if step.one_in("from cells", 4) { Source::Cells } else { step.pick("source", &self.sources.borrow()) };
-        let recovered = recover(fleet, source, step.one_in("finish", 2));
-        // The same incident often takes a cell with it.
+
+        let cell = fleet.target_cell(step).await;
+        let source = if step.one_in("from cells", 4) {
+            RecoverySource::Cells
+        } else {
+            step.pick("source", &self.sources.borrow())
+        };
+
+        let recovery = recover(fleet, source, step.one_in("finish", 2));
+        // Sometimes stop or destroy a cell too, because a real incident that destroys the directory often affects a
+        // cell.
         if step.one_in("cell down", 4) {
-            return outage(fleet, &format!("cell c{cell}"), fleet.shape.nodes(cell), Some(Down::Kill), recovered).await;
+            return outage(fleet, &format!("cell c{cell}"), fleet.layout.nodes(cell), Some(CrashKind::Kill), recovery)
+                .await;
         }
+
         if step.one_in("cell lost", 4) {
             cells::lose(fleet, cell);
         }
-        recovered.await;
+        recovery.await;
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let recovery: Recovery = fleet.show("control-plane recovery").await?;
-        if recovery.whole { Ok(()) } else { Err(format!("the recovery waits for {:?}", recovery.waits_for)) }
+        let recovery: Recovery = fleet.query("control-plane recovery").await?;
+        if recovery.is_complete { Ok(()) } else { Err(format!("the recovery waits for {:?}", recovery.waits_for)) }
     }
 
-    /// A router that misses a recovery must not take the recovered table for one that it already has.
+    /// Checks that the routing version increases across a recovery, so that a router that missed the recovery does not
+    /// mistake the new table for one that it already has.
     async fn tear_down(&self, fleet: &Fleet) {
         if fleet.seed % 16 != 7 || fleet.provisioner.cells() != [1, 2, 3, 4] {
             return;
         }
-        let table = async || ask::<RoutingTable>(fleet.shape.control_planes()[0], "/v1/routing").await;
-        let oldest = self.sources.borrow()[0].clone();
-        let recovered = async {
-            let before = fleet.eventually(table).await.expect("the fleet has settled").version;
-            recover(fleet, oldest, false).await;
-            let after = fleet.eventually(table).await.map(|table| table.version);
-            fleet.require(after.as_ref().is_ok_and(|after| *after > before), Rule::Settles, || {
-                format!("routing version {after:?} follows {before}")
-            });
+
+        let table = async || admin_get::<RoutingTable>(fleet.layout.control_planes()[0], "/v1/routing").await;
+        let oldest_source = self.sources.borrow()[0].clone();
+        let recovery = async {
+            let version_before = fleet.eventually(table).await.expect("the fleet has settled").version;
+            recover(fleet, oldest_source, false).await;
+            let version_after = fleet.eventually(table).await.map(|table| table.version);
+            fleet.require(
+                version_after.as_ref().is_ok_and(|version_after| *version_after > version_before),
+                Rule::Settles,
+                || format!("routing version {version_after:?} follows {version_before}"),
+            );
         };
-        outage(fleet, "the routers", ROUTERS.into(), None, recovered).await;
+
+        outage(fleet, "the routers", ROUTERS.into(), None, recovery).await;
     }
 }

@@ -1,6 +1,7 @@
-//! Tenants replicate their versioned bucket to the other account. No version stays pending, and a completed one is at its destination.
+//! Bucket replication in the fleet simulation: tenants replicate their versioned bucket to the other account. No
+//! version may stay pending, and a completed one must exist at its destination.
 
-use super::{Action, Actor, Fate, Feature, Rule, accounts, objects};
+use super::{Action, Actor, Feature, Rule, VersionOutcome, accounts, objects};
 use crate::fleet::{
     audit,
     history::Write,
@@ -13,97 +14,118 @@ use async_trait::async_trait;
 use bulkhead_model::api::cell::Timers;
 use std::collections::BTreeSet;
 
-const TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
+const TRUST_POLICY: &str = r#"{"Version": "2012-10-17", "Statement": [
     {"Effect": "Allow", "Principal": {"Service": "s3.amazonaws.com"}, "Action": "sts:AssumeRole"}]}"#;
 
 pub struct Replication;
 
-fn iam(action: &str, parameter: &str, value: &str) -> Request {
+fn iam_request(action: &str, parameter: &str, value: &str) -> Request {
     Request::action("iam", action, &[("RoleName", "replication"), (parameter, value)])
 }
 
 async fn has_status(fleet: &Fleet, write: &Write, status: &str) -> bool {
-    let reply = fleet.send(write.account, Request::of_version("HEAD", write, None)).await;
+    let reply = fleet.send(write.account, Request::for_version("HEAD", write, None)).await;
     reply.header("x-amz-replication-status") == Some(status)
 }
 
 /// The versions with this replication status.
-async fn versions(fleet: &Fleet, status: &str) -> Vec<Write> {
-    let mut found = Vec::new();
+async fn versions_with_status(fleet: &Fleet, status: &str) -> Vec<Write> {
+    let mut matching = Vec::new();
     for account in 0..ACCOUNTS {
-        let Some(since) = fleet.history().of(account, &["replicate"]).map(|event| event.began).min() else { continue };
-        let mut all = fleet.history().acknowledged(account);
-        all.retain(|write| write.version.is_some() && fleet.history().events[write.event].ended >= since);
-        for write in all.into_iter().filter(|write| audit::fate(fleet, write) != Fate::MayBeDestroyed) {
-            found.extend(has_status(fleet, &write, status).await.then_some(write));
+        let Some(enabled_at) = fleet.history().events_of(account, &["replicate"]).map(|event| event.started_at).min()
+        else {
+            continue;
+        };
+
+        let mut writes = fleet.history().acknowledged_writes(account);
+        writes.retain(|write| {
+            write.version.is_some() && fleet.history().events[write.event_index].ended_at >= enabled_at
+        });
+
+        for write in
+            writes.into_iter().filter(|write| audit::version_outcome(fleet, write) != VersionOutcome::MayBeDestroyed)
+        {
+            matching.extend(has_status(fleet, &write, status).await.then_some(write));
         }
     }
-    found
+
+    matching
 }
 
 #[async_trait(?Send)]
 impl Feature for Replication {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Tenant.does("replicate", 1).early()]
+        vec![Actor::Tenant.action("replicate", 1).prerequisite()]
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
         let source = step.account;
         let destination = 1 - step.account;
-        let id = fleet.id(source);
-        let replicas = format!("replicas-{destination}");
+        let id = fleet.account_id(source);
+        let replica_bucket = format!("replicas-{destination}");
         let policy = format!(
             r#"{{"Version": "2012-10-17", "Statement": [{{"Effect": "Allow", "Principal": {{"AWS": "{id}"}},
-                "Action": "s3:Replicate*", "Resource": "arn:aws:s3:::{replicas}/*"}}]}}"#
+                "Action": "s3:Replicate*", "Resource": "arn:aws:s3:::{replica_bucket}/*"}}]}}"#
         );
+
         let rule = format!(
             "<ReplicationConfiguration><Role>arn:aws:iam::{id}:role/replication</Role><Rule><Status>Enabled</Status>\
              <Priority>1</Priority><Filter></Filter><DeleteMarkerReplication><Status>Enabled</Status></DeleteMarkerReplication>\
-             <Destination><Bucket>arn:aws:s3:::{replicas}</Bucket></Destination></Rule></ReplicationConfiguration>"
+             <Destination><Bucket>arn:aws:s3:::{replica_bucket}</Bucket></Destination></Rule></ReplicationConfiguration>"
         );
-        fleet.send(destination, objects::create(&replicas)).await;
-        fleet.send(destination, Request::new("PUT", format!("{replicas}?policy=")).body(policy)).await;
-        fleet.send(source, iam("CreateRole", "AssumeRolePolicyDocument", TRUST)).await;
-        fleet.send(source, iam("AttachRolePolicy", "PolicyArn", "arn:aws:iam::aws:policy/AmazonS3FullAccess")).await;
-        let request = Request::new("PUT", format!("{}?replication=", objects::versioned(source))).body(rule);
-        fleet.change("replicate", source, format!("to {replicas}"), request).await;
+
+        fleet.send(destination, objects::create_bucket_request(&replica_bucket)).await;
+        fleet.send(destination, Request::new("PUT", format!("{replica_bucket}?policy=")).body(policy)).await;
+        fleet.send(source, iam_request("CreateRole", "AssumeRolePolicyDocument", TRUST_POLICY)).await;
+        fleet
+            .send(source, iam_request("AttachRolePolicy", "PolicyArn", "arn:aws:iam::aws:policy/AmazonS3FullAccess"))
+            .await;
+
+        let request = Request::new("PUT", format!("{}?replication=", objects::versioned_bucket(source))).body(rule);
+        fleet.send_and_record("replicate", source, format!("to {replica_bucket}"), request).await;
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let Some(write) = versions(fleet, "PENDING").await.into_iter().next() else { return Ok(()) };
+        let Some(write) = versions_with_status(fleet, "PENDING").await.into_iter().next() else { return Ok(()) };
 
-        // Replication waits while the ACLs or tags of a bucket's objects are paused.
-        let id = fleet.id(write.account);
-        let timers = fleet.show::<Vec<Timers>>(&format!("account timers {id}")).await?;
+        // Replication waits while the ACLs or tags of a bucket's objects are paused after a failover or restore.
+        // Confirm them, as the operator would.
+        let id = fleet.account_id(write.account);
+        let timers = fleet.query::<Vec<Timers>>(&format!("account timers {id}")).await?;
         if timers.iter().any(|timers| !timers.paused_object_access.is_empty()) {
             oracle::check_risk_reported(fleet, format!("paused rules of account {id}")).await;
-            let confirm = format!("account timers {id} --confirm --object-access --yes");
-            fleet.command("confirm-object-access", write.account, confirm).await;
+            let confirm_command = format!("account timers {id} --confirm --object-access --yes");
+            fleet.run_command("confirm-object-access", write.account, confirm_command).await;
         }
+
         Err(format!("{} is not replicated", write.name()))
     }
 
     async fn check(&self, fleet: &Fleet) {
-        for account in BTreeSet::from_iter(versions(fleet, "FAILED").await.iter().map(|write| write.account)) {
-            oracle::check_risk_reported(fleet, format!("replication of account {}", fleet.id(account))).await;
+        for account in
+            BTreeSet::from_iter(versions_with_status(fleet, "FAILED").await.iter().map(|write| write.account))
+        {
+            oracle::check_risk_reported(fleet, format!("replication of account {}", fleet.account_id(account))).await;
         }
 
-        for write in versions(fleet, "COMPLETED").await {
+        for write in versions_with_status(fleet, "COMPLETED").await {
             let destination = 1 - write.account;
-            if fleet.history().missing.contains(&destination)
+            if fleet.history().missing_accounts.contains(&destination)
                 || accounts::may_be_purged(&fleet.history(), destination, fleet.now())
             {
                 continue;
             }
+
             let replica = Write { bucket: format!("replicas-{destination}"), ..write.clone() };
-            let is_truthful = async || {
-                let reply = fleet.insist(destination, Request::of_version("GET", &replica, None)).await;
-                let is_right = reply.body == replica.body() || !has_status(fleet, &write, "COMPLETED").await;
-                if is_right { Ok(()) } else { Err(reply.to_string()) }
+            let check_replica = async || {
+                let reply = fleet.send_with_retries(destination, Request::for_version("GET", &replica, None)).await;
+                let is_correct = reply.body == replica.body() || !has_status(fleet, &write, "COMPLETED").await;
+                if is_correct { Ok(()) } else { Err(reply.to_string()) }
             };
-            let found = fleet.eventually(is_truthful).await;
-            fleet.count("replicas".into());
-            fleet.require(found.is_ok(), Rule::Readable, || format!("{}: {found:?}", replica.name()));
+
+            let result = fleet.eventually(check_replica).await;
+            fleet.increment_count("replicas".into());
+            fleet.require(result.is_ok(), Rule::Readable, || format!("{}: {result:?}", replica.name()));
         }
     }
 }

@@ -1,18 +1,20 @@
-//! Tenants revoke keys, policies and share links. None works again while any record of the revocation survives.
+//! Revocations in the fleet simulation: tenants revoke keys, policies and share links. None may work again while any
+//! record of the revocation survives.
 
 use super::{Action, Actor, Feature, Rule, objects};
 use crate::fleet::{
     oracle,
     plan::Step,
     scenario::Fleet,
-    tenant::{Reply, Request, elements},
+    tenant::{Reply, Request, xml_elements},
 };
 use async_trait::async_trait;
 use std::cell::RefCell;
 
 const REVOKE: &str = "revoke";
-const CHECKED_AFTER_SETBACK: &str = "revocations checked after a failover or restore";
-/// The first account grants this access during the set-up, so every copy and backup has it.
+const CHECKED_AFTER_ROLLBACK: &str = "revocations checked after a failover or restore";
+/// The account that grants and revokes access. It grants all access during the set-up, so every copy and backup
+/// includes the grants.
 const ACCOUNT: usize = 0;
 const KINDS: [Kind; 5] = [Kind::DeletedKey, Kind::DisabledKey, Kind::DeletedPolicy, Kind::AddedDenial, Kind::ShareLink];
 
@@ -28,7 +30,7 @@ enum Kind {
 #[derive(Clone)]
 struct Access {
     name: String,
-    /// Reads an object that does not exist, and so gets 404 only if it is allowed.
+    /// A request that tests the access. It reads an object that does not exist, and so gets 404 only if it is allowed.
     probe: Request,
     revocation: Request,
     /// Text that the directory contains only if it has a record of the revocation.
@@ -44,30 +46,33 @@ fn policy(effect: &str, marker: &str) -> String {
 }
 
 fn field(reply: &Reply, name: &str) -> String {
-    elements(reply.text(), name).next().unwrap_or_else(|| panic!("no {name} in {reply}")).to_owned()
+    xml_elements(reply.text(), name).next().unwrap_or_else(|| panic!("no {name} in {reply}")).to_owned()
 }
 
 async fn grant(fleet: &Fleet, kind: Kind) -> Access {
     let name = format!("{kind:?}");
-    let bucket = objects::versioned(ACCOUNT);
-    let send = |request| fleet.insist(ACCOUNT, request);
-    let iam = |action, more: &[(&str, &str)]| Request::action("iam", action, &[more, &[("UserName", &name)]].concat());
+    let bucket = objects::versioned_bucket(ACCOUNT);
+    let send = |request| fleet.send_with_retries(ACCOUNT, request);
+    let iam = |action, parameters: &[(&str, &str)]| {
+        Request::action("iam", action, &[parameters, &[("UserName", &name)]].concat())
+    };
     let put_policy =
         |effect| iam("PutUserPolicy", &[("PolicyName", effect), ("PolicyDocument", &policy(effect, &name))]);
     let mut probe = Request::new("GET", format!("{bucket}/missing"));
 
-    let created = if kind == Kind::ShareLink {
+    let credentials_reply = if kind == Kind::ShareLink {
         let object = [("Bucket", &*bucket), ("Key", "missing"), ("DurationSeconds", "604800")];
-        let created = send(Request::action("sts", "GetShareCredentials", &object)).await;
-        probe = probe.header("x-amz-security-token", field(&created, "SessionToken"));
-        created
+        let credentials_reply = send(Request::action("sts", "GetShareCredentials", &object)).await;
+        probe = probe.header("x-amz-security-token", field(&credentials_reply, "SessionToken"));
+        credentials_reply
     } else {
         send(iam("CreateUser", &[])).await;
         send(put_policy("Allow")).await;
         send(iam("CreateAccessKey", &[])).await
     };
-    let key = field(&created, "AccessKeyId");
-    probe.key = Some((key.clone(), field(&created, "SecretAccessKey")));
+
+    let key = field(&credentials_reply, "AccessKeyId");
+    probe.key = Some((key.clone(), field(&credentials_reply, "SecretAccessKey")));
 
     let (revocation, marker) = match kind {
         Kind::DeletedKey => (iam("DeleteAccessKey", &[("AccessKeyId", &key)]), key),
@@ -82,7 +87,7 @@ async fn grant(fleet: &Fleet, kind: Kind) -> Access {
 #[async_trait(?Send)]
 impl Feature for Revocations {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Tenant.does(REVOKE, 0)]
+        vec![Actor::Tenant.action(REVOKE, 0)]
     }
 
     fn extra_steps(&self, _: u64) -> Vec<&'static str> {
@@ -90,7 +95,7 @@ impl Feature for Revocations {
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
-        &[CHECKED_AFTER_SETBACK]
+        &[CHECKED_AFTER_ROLLBACK]
     }
 
     async fn set_up(&self, fleet: &Fleet) {
@@ -102,28 +107,34 @@ impl Feature for Revocations {
 
     async fn act(&self, fleet: &Fleet, step: Step) {
         let Access { name, revocation, .. } = step.pick("access", &self.0.borrow());
-        fleet.change(REVOKE, ACCOUNT, name, revocation).await;
+        fleet.send_and_record(REVOKE, ACCOUNT, name, revocation).await;
     }
 
     async fn check(&self, fleet: &Fleet) {
-        if fleet.history().missing.contains(&ACCOUNT) {
+        if fleet.history().missing_accounts.contains(&ACCOUNT) {
             return;
         }
-        let all = self.0.borrow().clone();
-        for Access { name, probe, marker, .. } in all {
-            let attempts =
-                Vec::from_iter(fleet.history().of(ACCOUNT, &[REVOKE]).filter(|one| one.subject == name).cloned());
-            let reply = fleet.insist(ACCOUNT, probe).await;
+
+        let grants = self.0.borrow().clone();
+        for Access { name, probe, marker, .. } in grants {
+            let attempts = Vec::from_iter(
+                fleet.history().events_of(ACCOUNT, &[REVOKE]).filter(|event| event.subject == name).cloned(),
+            );
+            let reply = fleet.send_with_retries(ACCOUNT, probe).await;
             if attempts.is_empty() {
                 fleet.require(reply.status != 403, Rule::Readable, || format!("{name} was not revoked: {reply}"));
-            } else if let Some(done) = attempts.iter().find(|one| one.is_done())
-                && !oracle::is_tenant_record_lost(fleet, done, &marker).await
+            } else if let Some(revocation_event) = attempts.iter().find(|event| event.is_done())
+                && !oracle::is_tenant_record_lost(fleet, revocation_event, &marker).await
             {
-                let is_refused = !reply.text().contains("NoSuchKey");
-                fleet.require(is_refused, Rule::StaysRevoked, || format!("{name} works again: {reply}"));
-                oracle::check_second_record(fleet, done, async || oracle::is_in_directory(fleet, &marker).await).await;
-                if fleet.history().setbacks(ACCOUNT).next().is_some() {
-                    fleet.count(CHECKED_AFTER_SETBACK.into());
+                let is_rejected = !reply.text().contains("NoSuchKey");
+                fleet.require(is_rejected, Rule::StaysRevoked, || format!("{name} works again: {reply}"));
+                oracle::check_second_record(fleet, revocation_event, async || {
+                    oracle::is_in_directory(fleet, &marker).await
+                })
+                .await;
+
+                if fleet.history().rollbacks(ACCOUNT).next().is_some() {
+                    fleet.increment_count(CHECKED_AFTER_ROLLBACK.into());
                 }
             }
         }

@@ -1,17 +1,18 @@
-//! Cells keep their root keys in a service like Vault, which fails, and in which the operator rotates them.
+//! Root keys in the fleet simulation. Cells keep their root keys in a fake Vault service. The service sometimes fails,
+//! and the operator rotates the keys.
 
 use super::{
     Action, Actor, Feature,
-    outages::{Flaky, NOTICED_MS, outage},
+    outages::{HEALTH_DETECTION_MS, ServiceFaults, outage},
 };
 use crate::{
     fleet::{
         history::Outcome,
         plan::Step,
-        programs::{Cell, number, write},
+        programs::{CellNumber, cell_number, write_file},
         scenario::Fleet,
     },
-    host::Down,
+    host::CrashKind,
     net::{CLIENTS, address},
 };
 use async_trait::async_trait;
@@ -27,51 +28,57 @@ use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 const PORT: u16 = 5_000;
 
-/// The versions of each cell's key that decrypt. The last one encrypts.
-type Versions = Arc<Mutex<BTreeMap<Cell, RangeInclusive<u32>>>>;
+/// For each cell, the range of key versions that can decrypt. The last version is used to encrypt.
+type Versions = Arc<Mutex<BTreeMap<CellNumber, RangeInclusive<u32>>>>;
 
 #[derive(Default)]
 pub struct RootKeys {
     versions: Versions,
-    flaky: Flaky,
+    fault_injector: ServiceFaults,
 }
 
-async fn transit(
-    State(all): State<Versions>,
+async fn handle_transit_request(
+    State(versions_by_cell): State<Versions>,
     Path((_, key)): Path<(String, String)>,
-    Json(asked): Json<Value>,
+    Json(request): Json<Value>,
 ) -> Result<String, StatusCode> {
-    let mut versions = all.lock()[&number(&key)].clone();
-    if let Some(plain) = asked["plaintext"].as_str() {
-        return Ok(format!(r#"{{"data": {{"ciphertext": "vault:v{}:{key}:{plain}"}}}}"#, versions.end()));
+    let mut versions = versions_by_cell.lock()[&cell_number(&key)].clone();
+    if let Some(plaintext) = request["plaintext"].as_str() {
+        return Ok(format!(r#"{{"data": {{"ciphertext": "vault:v{}:{key}:{plaintext}"}}}}"#, versions.end()));
     }
-    let plain =
-        versions.find_map(|version| asked["ciphertext"].as_str()?.strip_prefix(&format!("vault:v{version}:{key}:")));
-    plain.map(|plain| format!(r#"{{"data": {{"plaintext": "{plain}"}}}}"#)).ok_or(StatusCode::BAD_REQUEST)
+    let plaintext =
+        versions.find_map(|version| request["ciphertext"].as_str()?.strip_prefix(&format!("vault:v{version}:{key}:")));
+    plaintext.map(|plaintext| format!(r#"{{"data": {{"plaintext": "{plaintext}"}}}}"#)).ok_or(StatusCode::BAD_REQUEST)
 }
 
 impl RootKeys {
-    /// Adds a version. The first one replaces the key in the cell's file.
-    fn rotate(&self, cell: Cell) -> u32 {
+    /// Adds a version of the cell's key, and returns its number. The first call also switches the cell from its key
+    /// file to Vault.
+    fn rotate(&self, cell: CellNumber) -> u32 {
         let vault =
             format!("address = 'http://{}', key = 'c{cell}', token_file = 'machine.token'", address(PORT, CLIENTS));
-        write(&format!("root-keys-{cell}.toml"), &format!("[[key]]\nvault = {{ {vault} }}\n"));
-        let mut all = self.versions.lock();
-        *all.entry(cell).and_modify(|known| *known = *known.start()..=known.end() + 1).or_insert(1..=1).end()
+        write_file(&format!("root-keys-{cell}.toml"), &format!("[[key]]\nvault = {{ {vault} }}\n"));
+
+        let mut versions_by_cell = self.versions.lock();
+        *versions_by_cell
+            .entry(cell)
+            .and_modify(|range| *range = *range.start()..=range.end() + 1)
+            .or_insert(1..=1)
+            .end()
     }
 }
 
 #[async_trait(?Send)]
 impl Feature for RootKeys {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Operator.does("rotate-root-key", 2), Actor::Fault.does("key-service-fails", 1)]
+        vec![Actor::Operator.action("rotate-root-key", 2), Actor::Fault.action("key-service-fails", 1)]
     }
 
     async fn set_up(&self, fleet: &Fleet) {
         let routes = Router::new()
-            .route("/v1/transit/{action}/{key}", post(transit))
+            .route("/v1/transit/{action}/{key}", post(handle_transit_request))
             .route("/v1/auth/token/renew-self", post(async || r#"{"auth": {"lease_duration": 3600}}"#));
-        self.flaky.serve(fleet, PORT, routes.with_state(Arc::clone(&self.versions))).await;
+        self.fault_injector.serve(fleet, PORT, routes.with_state(Arc::clone(&self.versions))).await;
         for cell in (1..=4).filter(|_| fleet.seed.is_multiple_of(3)) {
             self.rotate(cell);
         }
@@ -79,37 +86,55 @@ impl Feature for RootKeys {
 
     async fn act(&self, fleet: &Fleet, step: Step) {
         if step.action.actor == Actor::Fault {
-            let began = fleet.now();
-            let is_used = fleet.seed.is_multiple_of(3);
-            // Several requests may have to time out first.
-            let ms = if is_used && step.one_in("long", 2) { 3 * NOTICED_MS } else { 4_000 };
-            let noticed = async {
-                fleet.sleep(ms).await;
-                let is_observed =
-                    || !fleet.history().since(began - NOTICED_MS, 0, &["crash", "power-cut", "partition", "recover"]);
-                fleet.expect_warning("root-key-unusable", || ms > NOTICED_MS && is_observed()).await;
+            let started_at = fleet.now();
+            let uses_vault = fleet.seed.is_multiple_of(3);
+            // A long failure lasts three detection periods, because several requests may have to time out before
+            // `health` reports it.
+            let duration_ms = if uses_vault && step.one_in("long", 2) { 3 * HEALTH_DETECTION_MS } else { 4_000 };
+
+            let health_check = async {
+                fleet.sleep(duration_ms).await;
+                let is_observed = || {
+                    !fleet.history().has_event_since(
+                        started_at - HEALTH_DETECTION_MS,
+                        0,
+                        &["crash", "power-cut", "partition", "recover"],
+                    )
+                };
+
+                fleet.expect_warning("root-key-unusable", || duration_ms > HEALTH_DETECTION_MS && is_observed()).await;
             };
-            tokio::join!(self.flaky.fail(fleet, step, "", ms + 500), noticed);
+
+            tokio::join!(self.fault_injector.fail_requests(fleet, step, "", duration_ms + 500), health_check);
             return;
         }
-        let cell = fleet.target(step).await;
-        let event = fleet.begin(step.action.name, None, format!("c{cell}"));
+
+        let cell = fleet.target_cell(step).await;
+        let event_index = fleet.begin_event(step.action.name, None, format!("c{cell}"));
         let version = self.rotate(cell);
         fleet.log(format!("vault write -f transit/keys/c{cell}/rotate"));
         for _ in 0..4 {
             fleet.sleep(2_000).await;
             if fleet
-                .execute(&format!("cell jobs c{cell}"))
+                .run_cli(&format!("cell jobs c{cell}"))
                 .await
                 .text
                 .contains(&format!("version {version} wraps all keys"))
             {
                 fleet.log(format!("vault write transit/keys/c{cell}/config min_decryption_version={version}"));
-                self.versions.lock().entry(cell).and_modify(|known| *known = version..=*known.end());
-                fleet.end(event, Outcome::Done);
-                // Nodes keep unwrapped keys in memory, which would hide a key that was not rewrapped.
-                return outage(fleet, &format!("cell c{cell}"), fleet.shape.nodes(cell), Some(Down::Kill), async {})
-                    .await;
+                self.versions.lock().entry(cell).and_modify(|range| *range = version..=*range.end());
+                fleet.end_event(event_index, Outcome::Done);
+
+                // Restart the cell, because nodes cache unwrapped keys in memory, which would hide a key that was not
+                // rewrapped.
+                return outage(
+                    fleet,
+                    &format!("cell c{cell}"),
+                    fleet.layout.nodes(cell),
+                    Some(CrashKind::Kill),
+                    async {},
+                )
+                .await;
             }
         }
     }

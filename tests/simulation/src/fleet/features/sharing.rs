@@ -1,16 +1,17 @@
-//! Tenants copy objects and ranges, and upload overlapping bodies to deduplicating buckets. The other features treat the results like any other object.
+//! Shared data in the fleet simulation: tenants copy objects and ranges, and upload overlapping bodies to deduplicating
+//! buckets. The other features treat the results like any other object.
 
 use super::{Action, Actor, Feature, Rule, leaks, objects};
 use crate::{
     fleet::{
-        history::{DAY, Outcome, Write},
+        history::{DAY_MS, Outcome, Write},
         oracle::exemptions,
         plan::{ACCOUNTS, Step},
         scenario::Fleet,
-        tenant::{Request, elements},
+        tenant::{Request, xml_elements},
     },
     pieces::{self, PIECE_BYTES},
-    sharing::stored_twice,
+    sharing::duplicated_blobs,
 };
 use async_trait::async_trait;
 use bulkhead_api::Standby;
@@ -28,31 +29,31 @@ use bulkhead_model::{
 };
 use bulkhead_pieces::{
     frame::{self, Encoding},
-    messages::{Copied, CopyObjects, Outcomes, PutObjects, etags_digest},
+    messages::{CopyObjects, CopyOutcome, Outcomes, PutObjects, etags_digest},
 };
-use bulkhead_replica::Reader;
+use bulkhead_raft_store::Reader;
 use std::{cell::RefCell, collections::BTreeMap};
 
-const INLINE: &str = "shared inline bodies";
-const PACKS: &str = "shared packs";
-const TRANSFERRED: &str = "shared blobs from another cell";
-const REWRITTEN: &str = "nodes that rewrote packs";
-const BATCHES: &str = "objects copied in batches";
-const EMPTIED: &str = "fleets emptied by their tenants";
+const SHARED_INLINE_BODIES: &str = "shared inline bodies";
+const SHARED_PACKS: &str = "shared packs";
+const TRANSFERRED_SHARED_BLOBS: &str = "shared blobs from another cell";
+const PACK_REWRITING_NODES: &str = "nodes that rewrote packs";
+const BATCH_COPIES: &str = "objects copied in batches";
+const EMPTIED_FLEETS: &str = "fleets emptied by their tenants";
 
 #[derive(Default)]
 pub struct Sharing {
     /// The accounts that have performed one of the actions, and whether they have tried to enable deduplication.
-    users: RefCell<BTreeMap<usize, bool>>,
+    active_accounts: RefCell<BTreeMap<usize, bool>>,
 }
 
 #[async_trait(?Send)]
 impl Feature for Sharing {
     fn actions(&self) -> Vec<Action> {
         vec![
-            Actor::Tenant.does("put-overlapping", 4).early(),
-            Actor::Tenant.does("copy", 5).early(),
-            Actor::Tenant.does("copy-range", 3),
+            Actor::Tenant.action("put-overlapping", 4).prerequisite(),
+            Actor::Tenant.action("copy", 5).prerequisite(),
+            Actor::Tenant.action("copy-range", 3),
         ]
     }
 
@@ -65,42 +66,54 @@ impl Feature for Sharing {
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
-        &[INLINE, PACKS, TRANSFERRED, REWRITTEN, BATCHES, EMPTIED]
+        &[
+            SHARED_INLINE_BODIES,
+            SHARED_PACKS,
+            TRANSFERRED_SHARED_BLOBS,
+            PACK_REWRITING_NODES,
+            BATCH_COPIES,
+            EMPTIED_FLEETS,
+        ]
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let is_enabled = *self.users.borrow_mut().entry(step.account).or_default();
+        let is_enabled = *self.active_accounts.borrow_mut().entry(step.account).or_default();
         match step.action.name {
             "copy" if step.one_in("archive", 3) => archive(fleet, step).await,
             "copy" => copy(fleet, step).await,
             "copy-range" => copy_range(fleet, step).await,
             _ => {
                 if !is_enabled {
-                    self.users.borrow_mut().insert(step.account, true);
+                    self.active_accounts.borrow_mut().insert(step.account, true);
                     deduplicate(fleet, step).await;
                 }
-                // The second body is the start of the first, and in a plain bucket leaves most of the pack unused.
-                for count in [5, 1] {
-                    objects::put(fleet, step, overlapping(fleet, step, count), |request| request).await;
+
+                // The second body is a prefix of the first. In an unversioned bucket it overwrites the first, and so
+                // leaves most of their shared pack unused.
+                for piece_count in [5, 1] {
+                    objects::put(fleet, step, overlapping_write(fleet, step, piece_count), |request| request).await;
                 }
             }
         }
+
         self.check(fleet).await;
     }
 
-    /// Runs without these actions take no time here, so that recorded runs stay the same.
+    /// Checks the reference counts, and that no shared data is stored twice. In runs without these actions the check
+    /// takes no simulated time, so that saved simulation runs replay unchanged.
     async fn check(&self, fleet: &Fleet) {
-        if self.users.borrow().is_empty() {
+        if self.active_accounts.borrow().is_empty() {
             return;
         }
-        for (host, replica) in fleet.world.with(|world| world.replicas()).await {
+
+        for (host, replica) in fleet.world.call(|world| world.replicas()).await {
             let view = replica.local_view();
-            audit::references(&view);
+            audit::check_references(&view);
             for account in
                 (0..ACCOUNTS).filter(|account| !exemptions::may_have_duplicate_blobs(&fleet.history(), *account))
             {
-                let id = fleet.id(account);
-                let mut duplicates = stored_twice(&view, fleet.id(account));
+                let id = fleet.account_id(account);
+                let mut duplicates = duplicated_blobs(&view, fleet.account_id(account));
                 duplicates.retain(|origin| !is_unsent(&view, id, *origin));
                 fleet.require(duplicates.is_empty(), Rule::Space, || {
                     let mut copies = sharing::shared_blobs(&view);
@@ -108,121 +121,145 @@ impl Feature for Sharing {
                     format!("{id} has grown on host {host}: {duplicates:?}, stored as {copies:?}")
                 });
             }
-            for (blob, one) in
-                sharing::shared_blobs(&view).iter().filter(|(_, one)| one.holders.values().sum::<u64>() > 1)
+
+            for (blob, shared_blob) in sharing::shared_blobs(&view)
+                .iter()
+                .filter(|(_, shared_blob)| shared_blob.ref_counts_by_bucket.values().sum::<u64>() > 1)
             {
-                let counts =
-                    [(INLINE, one.chunk_bytes == 0), (PACKS, one.pieces > 0), (TRANSFERRED, one.origin != *blob)];
-                counts.into_iter().filter(|(_, applies)| *applies).for_each(|(name, _)| fleet.count(name.into()));
+                let counts = [
+                    (SHARED_INLINE_BODIES, shared_blob.chunk_bytes == 0),
+                    (SHARED_PACKS, shared_blob.pieces > 0),
+                    (TRANSFERRED_SHARED_BLOBS, shared_blob.origin != *blob),
+                ];
+
+                counts
+                    .into_iter()
+                    .filter(|(_, applies)| *applies)
+                    .for_each(|(name, _)| fleet.increment_count(name.into()));
             }
         }
     }
 
-    /// The tenants delete everything. All space must return once the undo logs have expired, in the standbys too.
+    /// Makes the tenants delete everything, and checks that all space, including in the standbys, is freed once the
+    /// undo logs have expired.
     async fn tear_down(&self, fleet: &Fleet) {
-        if self.users.borrow().is_empty() {
+        if self.active_accounts.borrow().is_empty() {
             return;
         }
+
         count_rewrites(fleet).await;
-        let has_holds = (0..ACCOUNTS).any(|account| fleet.history().since(0, account, &["hold"]));
+        let has_holds = (0..ACCOUNTS).any(|account| fleet.history().has_event_since(0, account, &["hold"]));
         if fleet.seed % 8 != 1 || has_holds || exemptions::may_have_rollout_object(&fleet.history()) {
             return;
         }
-        fleet.jump(61 * DAY).await;
+
+        fleet.jump_time(61 * DAY_MS).await;
         fleet.sleep(3_000).await;
-        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing.contains(account)) {
-            let buckets = fleet.insist(account, Request::new("GET", "")).await;
-            for bucket in elements(buckets.text(), "Name") {
-                empty(fleet, account, bucket).await;
+        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing_accounts.contains(account)) {
+            let buckets = fleet.send_with_retries(account, Request::new("GET", "")).await;
+            for bucket in xml_elements(buckets.text(), "Name") {
+                empty_bucket(fleet, account, bucket).await;
             }
             expire_unsent_writes(fleet, account).await;
         }
+
         fleet.sleep(2_500).await;
-        let forgotten = fleet.eventually(async || {
-            fleet.jump(8 * DAY).await;
+        let index_check = fleet.eventually(async || {
+            fleet.jump_time(8 * DAY_MS).await;
             fleet.sleep(2_500).await;
-            for (host, replica) in fleet.world.with(|world| world.replicas()).await {
+            for (host, replica) in fleet.world.call(|world| world.replicas()).await {
                 let view = replica.local_view();
-                // Without blobs, the recount allows no shares, savings or hints either.
-                audit::references(&view);
+                // Once no blobs remain, this recount also verifies that no sharing records, savings counters or
+                // deduplication index entries remain.
+                audit::check_references(&view);
                 for family in [keys::blobs::FAMILY, keys::inline::FAMILY] {
                     let mut cursor = view.cursor(family);
-                    cursor.seek(&[]).expect("memory");
+                    cursor.seek(&[]).expect("an in-memory index cannot fail");
                     if let Some((key, value)) = cursor.entry() {
-                        let blob = keys::blobs::blob(key).expect("a blob id");
+                        let blob = keys::blobs::parse_id(key).expect("a blob id");
                         let state = format::decode::<BlobState>(value).ok();
-                        let shares = keys::undo::shares(blob).get(&view);
+                        let ref_counts = keys::undo::ref_counts(blob).get(&view);
                         return Err(format!(
-                            "host {host} still has {blob:?} in {}: {state:?}, {shares:?}",
+                            "host {host} still has {blob:?} in {}: {state:?}, {ref_counts:?}",
                             family.name
                         ));
                     }
                 }
             }
+
             Ok(())
         });
-        let forgotten = forgotten.await;
-        // A standby regularly writes a chunk to test its cell.
-        for Standby { account_id: id, cell, .. } in fleet.read::<Vec<Standby>>("account standby").await {
-            fleet.command("give-up", fleet.index(id), format!("account standby remove {id} {cell} --yes")).await;
+
+        let index_check = index_check.await;
+        // Remove the standbys first, because each regularly writes a chunk to test its cell, which would keep the cell
+        // from becoming empty.
+        for Standby { account_id: id, cell, .. } in fleet.query_with_retries::<Vec<Standby>>("account standby").await {
+            fleet
+                .run_command("give-up", fleet.account_index(id), format!("account standby remove {id} {cell} --yes"))
+                .await;
         }
-        let freed = forgotten.and(leaks::await_empty(fleet).await);
-        fleet.count(EMPTIED.into());
-        fleet.require(freed.is_ok(), Rule::Space, || format!("all objects are deleted, but {freed:?}"));
+
+        let result = index_check.and(leaks::await_empty(fleet).await);
+        fleet.increment_count(EMPTIED_FLEETS.into());
+        fleet.require(result.is_ok(), Rule::Space, || format!("all objects are deleted, but {result:?}"));
     }
 }
 
 async fn expire_unsent_writes(fleet: &Fleet, account: usize) {
-    let id = fleet.id(account);
-    for timers in fleet.read::<Vec<Timers>>(&format!("account timers {id}")).await {
+    let id = fleet.account_id(account);
+    for timers in fleet.query_with_retries::<Vec<Timers>>(&format!("account timers {id}")).await {
         for paused in timers.paused_rules.iter().filter(|paused| unsent::is_hidden(&paused.bucket)) {
             let line = format!("account timers {id} --confirm --bucket {} --yes", paused.bucket);
-            fleet.command("confirm-rules", account, line).await;
+            fleet.run_command("confirm-rules", account, line).await;
         }
     }
 }
 
-/// Whether a saved unsent write has a blob with this origin.
+/// Whether a blob with this origin belongs to an unsent write, that is, a write that was saved after a failover because
+/// it had not reached the standby.
 fn is_unsent(view: &dyn Reader, account: AccountId, origin: BlobId) -> bool {
-    let Some(bucket) = unsent::bucket(view, account).expect("memory") else { return false };
-    let rows = contents(view, bucket.id, None, usize::MAX).expect("memory");
+    let Some(bucket) = unsent::hidden_bucket(view, account).expect("an in-memory index cannot fail") else {
+        return false;
+    };
+    let rows = contents(view, bucket.id, None, usize::MAX).expect("an in-memory index cannot fail");
     rows.into_iter().filter_map(|row| row.value).any(|value| {
         let Object { encryption, .. } = format::decode(&value).expect("the hidden bucket has only objects");
-        encryption.is_some_and(|encryption| encryption.origins.into_values().any(|own| own == origin))
+        encryption.is_some_and(|encryption| encryption.origins.into_values().any(|blob_origin| blob_origin == origin))
     })
 }
 
 async fn count_rewrites(fleet: &Fleet) {
-    for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.shape.nodes(cell)) {
-        let status = leaks::ask::<NodeJobs>(node, "/admin/v1/jobs").await;
+    for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.nodes(cell)) {
+        let status = leaks::admin_get::<NodeJobs>(node, "/admin/v1/jobs").await;
         let mut jobs = status.iter().flat_map(|status| &status.jobs);
         if jobs.any(|job| job.job == "packs" && job.progress.get("rewritten") > Some(&0)) {
-            fleet.count(REWRITTEN.into());
+            fleet.increment_count(PACK_REWRITING_NODES.into());
         }
     }
 }
 
 async fn deduplicate(fleet: &Fleet, step: Step) {
     let account = step.account;
-    for bucket in [objects::plain(account), objects::versioned(account), format!("replicas-{account}")] {
-        if step.is_aimed() || !step.one_in(&bucket, 4) {
+    for bucket in [objects::plain_bucket(account), objects::versioned_bucket(account), format!("replicas-{account}")] {
+        if step.is_scripted() || !step.one_in(&bucket, 4) {
             let setting = "<DeduplicationConfiguration><Status>Enabled</Status></DeduplicationConfiguration>";
             let request = Request::new("PUT", format!("{bucket}?deduplication=")).body(setting);
-            fleet.change("deduplicate", account, bucket, request).await;
+            fleet.send_and_record("deduplicate", account, bucket, request).await;
         }
     }
 }
 
-/// A write of `count` pieces and a rest. The rest is larger than all other objects, so that `damage-chunk` does not mistake its pack for one of theirs.
-fn overlapping(fleet: &Fleet, step: Step, count: usize) -> Write {
-    let write = objects::choose(fleet, step);
-    let size = count * PIECE_BYTES + 4_000 + write.size;
-    Write { size, overlapping: Some(pieces::body(step.pick("pieces", &Vec::from_iter(0..64)), size)), ..write }
+/// Returns a write of `piece_count` deduplication pieces plus a remainder. The remainder is larger than all other
+/// objects, so that `damage-chunk`, which finds chunks by length, does not mistake its pack for one of theirs.
+fn overlapping_write(fleet: &Fleet, step: Step, piece_count: usize) -> Write {
+    let write = objects::choose_write(fleet, step);
+    let size = piece_count * PIECE_BYTES + 4_000 + write.size;
+    Write { size, overlapping_body: Some(pieces::body(step.pick("pieces", &Vec::from_iter(0..64)), size)), ..write }
 }
 
-/// Makes a request copy exactly this write, or fail.
-async fn from(fleet: &Fleet, source: &Write) -> Option<impl FnOnce(Request) -> Request + use<>> {
-    let head = fleet.send(source.account, Request::of_version("HEAD", source, None)).await;
+/// Returns a function that adds the headers with which a request copies exactly this write, or fails.
+async fn copy_source_headers(fleet: &Fleet, source: &Write) -> Option<impl FnOnce(Request) -> Request + use<>> {
+    let head = fleet.send(source.account, Request::for_version("HEAD", source, None)).await;
     let is_same = head.is_done() && head.header("content-length") == Some(source.size.to_string().as_str());
     let etag = head.header("etag").filter(|_| is_same)?.to_owned();
     let version = source.version.as_ref().map(|version| format!("?versionId={version}"));
@@ -231,29 +268,37 @@ async fn from(fleet: &Fleet, source: &Write) -> Option<impl FnOnce(Request) -> R
 }
 
 async fn copy(fleet: &Fleet, step: Step) {
-    let Some(source) = step.pick_any("source", &fleet.history().acknowledged(step.account)) else { return };
-    let Some(amend) = from(fleet, &source).await else { return };
-    let write = Write { size: source.size, overlapping: source.overlapping, ..objects::choose(fleet, step) };
+    let Some(source) = step.pick_any("source", &fleet.history().acknowledged_writes(step.account)) else { return };
+    let Some(add_copy_source) = copy_source_headers(fleet, &source).await else { return };
+    let write =
+        Write { size: source.size, overlapping_body: source.overlapping_body, ..objects::choose_write(fleet, step) };
     if fleet.history().writes.iter().all(|other| other.name() != write.name()) {
         let request = Request::new("PUT", write.path()).header("x-amz-storage-class", write.class());
-        objects::store(fleet, write, amend(request).via(objects::entrance(fleet, step))).await;
+        objects::store(fleet, write, add_copy_source(request).via(objects::any_entry_point(fleet, step))).await;
     }
 }
 
-/// Stores an object and copies it as `bulkhead archive` does. Batches have no storage classes, and return no version ids.
+/// Stores an object and copies it with the batch calls that `bulkhead archive` uses. These calls support no storage
+/// classes and return no version ids.
 async fn archive(fleet: &Fleet, step: Step) {
-    let bucket = objects::plain(step.account);
-    let entrance = objects::entrance(fleet, step);
-    let standard = (0..3).map(|_| objects::choose(fleet, step)).find(|write| write.class() == "STANDARD");
-    let write = Write { bucket: bucket.clone(), ..standard.expect("the classes take turns") };
+    let bucket = objects::plain_bucket(step.account);
+    let entry_point = objects::any_entry_point(fleet, step);
+    let standard_write = (0..3).map(|_| objects::choose_write(fleet, step)).find(|write| write.class() == "STANDARD");
+    let write = Write {
+        bucket: bucket.clone(),
+        ..standard_write.expect("consecutive writes cycle through the storage classes")
+    };
+
     let source = Write { key: "archived", ..write.clone() };
-    let post = |call, body| Request::new("POST", format!("{bucket}?bulkhead-{call}=")).body(body).via(entrance);
+    let post = |call, body| Request::new("POST", format!("{bucket}?bulkhead-{call}=")).body(body).via(entry_point);
     fn etag(body: &[u8]) -> Option<String> {
         frame::decode::<Outcomes<String>>(body).ok()?.items.pop()?.ok()
     }
+
     let batch = PutObjects { objects: vec![(source.key.into(), source.body())] };
     let mut put = post("put", frame::encode(&batch, Encoding::Plain));
-    put.outcome = |body| etag(body).map_or(Outcome::Unknown, |_| Outcome::Done);
+    put.parse_outcome = |body| etag(body).map_or(Outcome::Unknown, |_| Outcome::Done);
+
     let Some(etag) = etag(&objects::store(fleet, source.clone(), put).await.body) else { return };
     fleet.sleep(step.pick("pause", &[0, 500, 2_000])).await;
     let batch = CopyObjects {
@@ -262,43 +307,49 @@ async fn archive(fleet: &Fleet, step: Step) {
         names: vec![String::new()],
         digest: etags_digest([etag]),
     };
+
     let mut copy = post("copy", frame::encode(&batch, Encoding::Plain));
-    copy.outcome = |body| match frame::decode(body).expect("a frame") {
-        Copied::All => Outcome::Done,
-        Copied::Nothing(_) => Outcome::Refused,
+    copy.parse_outcome = |body| match frame::decode(body).expect("a frame") {
+        CopyOutcome::All => Outcome::Done,
+        CopyOutcome::Nothing(_) => Outcome::Rejected,
     };
+
     if objects::store(fleet, write, copy).await.is_done() {
-        fleet.count(BATCHES.into());
+        fleet.increment_count(BATCH_COPIES.into());
     }
 }
 
-/// Stores a source under a key of its own, and copies a quarter of it. The blob is rewritten once the source is gone.
+/// Stores a source object under a separate key, and copies about a quarter of it. If the source is then deleted, the
+/// cell rewrites its mostly unused blob.
 async fn copy_range(fleet: &Fleet, step: Step) {
-    let bucket = step.pick("source", &[objects::plain(step.account), objects::versioned(step.account)]);
-    let source = Write { bucket, key: "whole", ..overlapping(fleet, step, 5) };
+    let bucket = step.pick("source", &[objects::plain_bucket(step.account), objects::versioned_bucket(step.account)]);
+    let source = Write { bucket, key: "whole", ..overlapping_write(fleet, step, 5) };
     objects::put(fleet, step, source.clone(), |request| request).await;
-    let Some(amend) = from(fleet, &source).await else { return };
-    let write = overlapping(fleet, step, 1);
-    let first = step.pick("offset", &[0, 777, 3 * PIECE_BYTES]);
-    let last = first + write.size - 1;
-    let write = Write { overlapping: Some(source.body().slice(first..=last)), ..write };
-    let range = format!("bytes={first}-{last}");
-    objects::upload(fleet, step, write, |part| amend(part).header("x-amz-copy-source-range", range)).await;
+
+    let Some(add_copy_source) = copy_source_headers(fleet, &source).await else { return };
+    let write = overlapping_write(fleet, step, 1);
+    let first_byte = step.pick("offset", &[0, 777, 3 * PIECE_BYTES]);
+    let last_byte = first_byte + write.size - 1;
+    let write = Write { overlapping_body: Some(source.body().slice(first_byte..=last_byte)), ..write };
+    let range = format!("bytes={first_byte}-{last_byte}");
+    objects::upload(fleet, step, write, |part| add_copy_source(part).header("x-amz-copy-source-range", range)).await;
     if step.one_in("deletes the source", 2) {
-        fleet.change("delete", step.account, source.path(), Request::new("DELETE", source.path())).await;
+        fleet.send_and_record("delete", step.account, source.path(), Request::new("DELETE", source.path())).await;
     }
 }
 
 /// Deletes all versions and uploads of a bucket.
-async fn empty(fleet: &Fleet, account: usize, bucket: &str) {
+async fn empty_bucket(fleet: &Fleet, account: usize, bucket: &str) {
     for (list, entry, id, parameter) in
         [("versions", "Version", "VersionId", "versionId"), ("uploads", "Upload", "UploadId", "uploadId")]
     {
-        let listing = fleet.insist(account, Request::new("GET", format!("{bucket}?{list}="))).await;
-        for entry in elements(listing.text(), entry) {
-            let [key, id] = ["Key", id].map(|name| elements(entry, name).next().expect(name));
-            let reply = fleet.insist(account, Request::new("DELETE", format!("{bucket}/{key}?{parameter}={id}"))).await;
-            fleet.log(format!("tenant {}: delete {bucket}/{key} {id}: {reply}", fleet.id(account)));
+        let listing = fleet.send_with_retries(account, Request::new("GET", format!("{bucket}?{list}="))).await;
+        for entry in xml_elements(listing.text(), entry) {
+            let [key, id] = ["Key", id].map(|name| xml_elements(entry, name).next().expect(name));
+            let reply = fleet
+                .send_with_retries(account, Request::new("DELETE", format!("{bucket}/{key}?{parameter}={id}")))
+                .await;
+            fleet.log(format!("tenant {}: delete {bucket}/{key} {id}: {reply}", fleet.account_id(account)));
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Accounts get standbys, fail over and back, and have their unsent writes merged.
+//! Standbys in the fleet simulation. Accounts get a standby copy in another region, fail over and back, and have their
+//! unsent writes (those that had not reached the standby) merged.
 
 use super::{
     Action, Actor, Feature, Rule,
-    outages::{NOTICED_MS, outage},
+    outages::{HEALTH_DETECTION_MS, outage},
 };
 use crate::fleet::{
-    history::{Outcome, Setback},
-    operator::{WAIT, is_uncertain},
+    history::{AccountRollback, Outcome},
+    operator::{WAIT_OPTION, is_uncertain},
     plan::Step,
-    programs::{number, region},
+    programs::{cell_number, region_index},
     scenario::Fleet,
 };
 use async_trait::async_trait;
@@ -22,10 +23,10 @@ pub struct Standbys;
 impl Feature for Standbys {
     fn actions(&self) -> Vec<Action> {
         vec![
-            Actor::Operator.does("add-standby", 5).early(),
-            Actor::Operator.does("remove-standby", 1),
-            Actor::Operator.does("failover", 10),
-            Actor::Operator.does("merge", 2).rewriting(),
+            Actor::Operator.action("add-standby", 5).prerequisite(),
+            Actor::Operator.action("remove-standby", 1),
+            Actor::Operator.action("failover", 10),
+            Actor::Operator.action("merge", 2).rewriting(),
         ]
     }
 
@@ -39,120 +40,161 @@ impl Feature for Standbys {
     async fn act(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
-        let id = fleet.id(step.account);
+        let id = fleet.account_id(step.account);
         match name {
-            "failover" if step.is_aimed() => drop(fail_over(fleet, account, "--force").await),
+            "failover" if step.is_scripted() => drop(fail_over(fleet, account, "--force").await),
             "failover" => drop(fail_over(fleet, account, step.pick("force", &["", "--force"])).await),
-            "merge" => drop(fleet.command(name, account, format!("account unsent {id} --merge --allow-sse-s3")).await),
-            "remove-standby" => {
-                let mut all: Vec<Standby> = fleet.show("account standby").await.unwrap_or_default();
-                all.retain(|one| one.account_id == id);
-                let cell = step.pick_any("standby", &all).map_or(1, |one| number(one.cell.as_str()));
-                fleet.command(name, account, format!("account standby remove {id} c{cell} --yes")).await;
+            "merge" => {
+                drop(fleet.run_command(name, account, format!("account unsent {id} --merge --allow-sse-s3")).await)
             }
-            _ => add(fleet, step).await,
+            "remove-standby" => {
+                let mut standbys: Vec<Standby> = fleet.query("account standby").await.unwrap_or_default();
+                standbys.retain(|standby| standby.account_id == id);
+                let cell = step.pick_any("standby", &standbys).map_or(1, |standby| cell_number(standby.cell.as_str()));
+                fleet.run_command(name, account, format!("account standby remove {id} c{cell} --yes")).await;
+            }
+            _ => add_standby(fleet, step).await,
         }
     }
 
     async fn settle(&self, fleet: &Fleet, is_stuck: bool) -> Result<(), String> {
-        let all = fleet.show::<Vec<Standby>>("account standby").await?;
+        let standbys = fleet.query::<Vec<Standby>>("account standby").await?;
         let mut result = Ok(());
-        let kept = fleet
-            .show::<Moves>("account moves")
+        let kept_copies = fleet
+            .query::<Moves>("account moves")
             .await?
             .copies
             .into_iter()
-            .map(|one| (one.account_id, one.cell, one.why));
-        let copies = all.iter().map(|one| (one.account_id, one.cell.clone(), one.why.clone())).chain(kept);
-        // The operator does what the reason says.
-        for (id, cell, why) in copies {
-            let account = fleet.index(id);
-            let why = why.unwrap_or_default();
+            .map(|copy| (copy.account_id, copy.cell, copy.reason));
+
+        let copies = standbys
+            .iter()
+            .map(|standby| (standby.account_id, standby.cell.clone(), standby.stalled_reason.clone()))
+            .chain(kept_copies);
+
+        // The operator follows the advice in each copy's reported reason.
+        for (id, cell, reason) in copies {
+            let account = fleet.account_index(id);
+            let reason = reason.unwrap_or_default();
             if fleet.account(account).await?.is_none() {
-                result = Err(format!("{cell} has a copy of {id}, which the fleet does not have: {why}"));
+                result = Err(format!("{cell} has a copy of {id}, which the fleet does not have: {reason}"));
             }
-            if why.starts_with(DECISION_NEEDED) {
-                result = Err(format!("the copy of {id} in {cell} is kept: {why}"));
+            if reason.starts_with(DECISION_NEEDED) {
+                result = Err(format!("the copy of {id} in {cell} is kept: {reason}"));
             }
-            if why.contains("no cell serves") || why.contains("has not finished") {
+
+            if reason.contains("no cell serves") || reason.contains("has not finished") {
                 if !fail_over(fleet, account, &format!("--to {cell} --force")).await && is_stuck {
-                    fleet.command("give-up", account, format!("account moves release {id} --force --yes")).await;
+                    fleet.run_command("give-up", account, format!("account moves release {id} --force --yes")).await;
                 }
-            } else if why.contains("cannot be copied") && is_stuck {
-                fleet.command("give-up", account, format!("account unsent {id} --abandon --yes")).await;
-            } else if why.contains("add the standby again") {
-                fleet.command("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
-            } else if why.contains("moves release") && is_stuck {
-                fleet.command("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
-                fleet.command("give-up", account, format!("account moves release {id} --force --yes")).await;
+            } else if reason.contains("cannot be copied") && is_stuck {
+                fleet.run_command("give-up", account, format!("account unsent {id} --abandon --yes")).await;
+            } else if reason.contains("add the standby again") {
+                fleet.run_command("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
+            } else if reason.contains("moves release") && is_stuck {
+                fleet.run_command("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
+                fleet.run_command("give-up", account, format!("account moves release {id} --force --yes")).await;
             }
         }
-        for one in
-            all.iter().filter(|one| one.state != StandbyState::Following || one.why.is_some() || one.home.is_none())
-        {
-            result =
-                Err(format!("the standby of {} in {} is {:?}: {:?}", one.account_id, one.cell, one.state, one.why));
+
+        for standby in standbys.iter().filter(|standby| {
+            standby.state != StandbyState::Following
+                || standby.stalled_reason.is_some()
+                || standby.serving_cell.is_none()
+        }) {
+            result = Err(format!(
+                "the standby of {} in {} is {:?}: {:?}",
+                standby.account_id, standby.cell, standby.state, standby.stalled_reason
+            ));
         }
+
         result
     }
 
-    /// During an outage, `health` names the standby that could take over.
+    /// Checks that during an outage `health` reports the standby that could take over.
     async fn tear_down(&self, fleet: &Fleet) {
-        let all: Vec<Standby> = fleet.read("account standby").await;
-        let Some(home) = all.into_iter().find_map(|one| one.home).filter(|_| fleet.seed % 16 == 5) else { return };
-        let noticed = async {
-            fleet.sleep(NOTICED_MS).await;
+        let standbys: Vec<Standby> = fleet.query_with_retries("account standby").await;
+        let Some(current_cell) =
+            standbys.into_iter().find_map(|standby| standby.serving_cell).filter(|_| fleet.seed % 16 == 5)
+        else {
+            return;
+        };
+
+        let health_check = async {
+            fleet.sleep(HEALTH_DETECTION_MS).await;
             fleet.expect_warning("bulkhead account failover", || true).await;
         };
-        outage(fleet, &format!("cell {home}"), fleet.shape.nodes(number(home.as_str())), None, noticed).await;
+
+        outage(
+            fleet,
+            &format!("cell {current_cell}"),
+            fleet.layout.nodes(cell_number(current_cell.as_str())),
+            None,
+            health_check,
+        )
+        .await;
     }
 }
 
-async fn add(fleet: &Fleet, step: Step) {
+async fn add_standby(fleet: &Fleet, step: Step) {
     let account = step.account;
-    let id = fleet.id(step.account);
+    let id = fleet.account_id(step.account);
     // Cells 1 and 3 are in one region, and 2 and 4 in the other.
-    let to = step.pick("to", &[2, 4]) - region(fleet.home(account).await);
-    let line = format!("account standby add {id} --to c{to} {WAIT}");
-    let mut told = fleet.command("add-standby", account, line.clone()).await;
-    if told.text.contains("account regions") {
-        fleet.command("regions", account, format!("account regions {id} east west")).await;
-        told = fleet.command("add-standby", account, line).await;
+    let standby_cell = step.pick("to", &[2, 4]) - region_index(fleet.current_cell(account).await);
+    let line = format!("account standby add {id} --to c{standby_cell} {WAIT_OPTION}");
+    let mut command_result = fleet.run_command("add-standby", account, line.clone()).await;
+    if command_result.text.contains("account regions") {
+        fleet.run_command("regions", account, format!("account regions {id} east west")).await;
+        command_result = fleet.run_command("add-standby", account, line).await;
     }
+
     let mut is_in_sync = false;
-    for one in told.json::<Vec<Standby>>().unwrap_or_default().iter().filter(|one| one.state == StandbyState::Following)
+    for standby in command_result
+        .json::<Vec<Standby>>()
+        .unwrap_or_default()
+        .iter()
+        .filter(|standby| standby.state == StandbyState::Following)
     {
-        let cell = number(one.cell.as_str());
-        fleet.history_mut().copied.extend(one.in_sync.map(|in_sync| ((account, cell), in_sync.at.0)));
-        is_in_sync |= cell == to;
+        let cell = cell_number(standby.cell.as_str());
+        fleet.history_mut().copied_until.extend(standby.in_sync.map(|in_sync| ((account, cell), in_sync.at.0)));
+        is_in_sync |= cell == standby_cell;
     }
-    fleet.require(is_in_sync || !told.is_done(), Rule::Truthful, || {
-        format!("no standby follows in c{to}: {}", told.text)
+
+    fleet.require(is_in_sync || !command_result.is_done(), Rule::Truthful, || {
+        format!("no standby follows in c{standby_cell}: {}", command_result.text)
     });
 }
 
-/// Returns whether the command succeeded.
+/// Fails an account over, and records a forced failover in the history. Returns whether the command succeeded.
 pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
-    let event = fleet.history().events.len();
-    let copied = fleet.history().copied.clone();
-    fleet.history_mut().setbacks.push(Setback { event, account, to: None, complete_until: 0 });
-    let told = fleet
-        .command("failover", account, format!("account failover {} {options} --yes {WAIT}", fleet.id(account)))
+    let event_index = fleet.history().events.len();
+    let copied_until = fleet.history().copied_until.clone();
+    fleet.history_mut().rollbacks.push(AccountRollback { event_index, account, target_cell: None, complete_until: 0 });
+
+    let command_result = fleet
+        .run_command(
+            "failover",
+            account,
+            format!("account failover {} {options} --yes {WAIT_OPTION}", fleet.account_id(account)),
+        )
         .await;
-    let Ok([result]) = told.json::<[Value; 1]>() else { return false };
-    if !told.is_done() {
-        if is_uncertain(&told.text) {
+
+    let Ok([result]) = command_result.json::<[Value; 1]>() else { return false };
+    if !command_result.is_done() {
+        if is_uncertain(&command_result.text) {
             return false;
         }
-        fleet.end(event, Outcome::Refused);
+        fleet.end_event(event_index, Outcome::Rejected);
     }
-    let setbacks = &mut fleet.history_mut().setbacks;
-    setbacks.retain(|setback| setback.event != event);
+
+    let rollbacks = &mut fleet.history_mut().rollbacks;
+    rollbacks.retain(|rollback| rollback.event_index != event_index);
     if result["is_forced"] == true {
-        let to = result["to"].as_str().map(number);
-        let complete_until = to.and_then(|to| copied.get(&(account, to))).copied().unwrap_or(0);
-        setbacks.push(Setback { event, account, to, complete_until });
-        fleet.count("forced failovers".into());
+        let to = result["to"].as_str().map(cell_number);
+        let complete_until = to.and_then(|to| copied_until.get(&(account, to))).copied().unwrap_or(0);
+        rollbacks.push(AccountRollback { event_index, account, target_cell: to, complete_until });
+        fleet.increment_count("forced failovers".into());
     }
-    told.is_done()
+
+    command_result.is_done()
 }

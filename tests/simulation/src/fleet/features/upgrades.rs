@@ -1,30 +1,31 @@
-//! A rollout restarts the nodes of all cells with another build, while other commands and faults continue.
+//! Upgrades in the fleet simulation: a rollout restarts the nodes of all cells with another build, while other commands
+//! and faults continue.
 
 use super::{Action, Actor, Feature, Rule};
 use crate::{
-    fleet::{installer::NEW_BUILD, plan::Step, programs::admin, scenario::Fleet},
+    fleet::{installer::NEW_BUILD, plan::Step, programs::admin_address, scenario::Fleet},
     host::TOKEN,
 };
 use async_trait::async_trait;
 use bulkhead_cell_index::format;
 use bulkhead_control_plane::{
-    directory::record::rollout::{Pace, RolloutState},
+    directory::record::rollout::{RolloutPace, RolloutState},
     rollouts::endpoints::{RolloutStatus, StartRollout},
 };
-use bulkhead_hosting::builds::About;
+use bulkhead_hosting::builds::BuildInfo;
 use bulkhead_service::{auth::Token, client::Client};
 use http::Method;
 use std::time::Duration;
 
 const UPGRADE: &str = "upgrade";
-const FINISHED: &str = "finished rollouts";
+const FINISHED_ROLLOUTS: &str = "finished rollouts";
 
 pub struct Upgrades;
 
 #[async_trait(?Send)]
 impl Feature for Upgrades {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Fault.does(UPGRADE, 0)]
+        vec![Actor::Fault.action(UPGRADE, 0)]
     }
 
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
@@ -32,38 +33,46 @@ impl Feature for Upgrades {
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
-        &[FINISHED]
+        &[FINISHED_ROLLOUTS]
     }
 
     async fn act(&self, fleet: &Fleet, _: Step) {
         start(fleet).await;
     }
 
-    /// Faults may make a harmless build look bad, so a rollback is acceptable.
+    /// Waits until the rollout is no longer in progress. A rollback is acceptable, because injected faults can make a
+    /// good build look faulty.
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        if !fleet.history().since(0, 0, &[UPGRADE]) {
+        if !fleet.history().has_event_since(0, 0, &[UPGRADE]) {
             return Ok(());
         }
-        let RolloutStatus { rollout, builds, .. } = fleet.show("rollout status --wait 10").await?;
+
+        let RolloutStatus { rollout, builds, .. } = fleet.query("rollout status --wait 10").await?;
         let Some(rollout) = rollout else { return Ok(()) };
         if rollout.state == RolloutState::Finished {
-            fleet.count(FINISHED.into());
+            fleet.increment_count(FINISHED_ROLLOUTS.into());
             fleet.require(builds.len() == 1, Rule::Truthful, || format!("the rollout has finished with {builds:?}"));
         }
-        if rollout.is_under_way() { Err(format!("the rollout: {}", rollout.progress)) } else { Ok(()) }
+        if rollout.is_in_progress() { Err(format!("the rollout: {}", rollout.progress)) } else { Ok(()) }
     }
 }
 
-/// Calls the API, because `rollout start` installs a real executable.
+/// Starts a rollout through the API, because `rollout start` would install a real executable.
 pub async fn start(fleet: &Fleet) {
-    let about = About {
+    let build_info = BuildInfo {
         build: NEW_BUILD.into(),
-        ..About::own(format::NEWEST, bulkhead_control_plane::directory::format::NEWEST)
+        ..BuildInfo::current(format::NEWEST, bulkhead_control_plane::directory::format::NEWEST)
     };
-    let request = StartRollout { about, pace: Pace { bake_seconds: 0, requests: 1, finishes: true }, new_cell: false };
+
+    let request = StartRollout {
+        about: build_info,
+        pace: RolloutPace { bake_seconds: 0, requests: 1, finishes_automatically: true },
+        new_cell: false,
+    };
+
     let client = Client::new(Some(&Token::new(&TOKEN.to_uppercase()).expect("long enough")), None);
-    let api = admin(fleet.shape.control_planes()[0]);
+    let api = admin_address(fleet.layout.control_planes()[0]);
     let timeout = Duration::from_secs(8);
-    let started = client.json::<_, RolloutStatus>(Method::POST, api, "/v1/rollout", Some(&request), timeout).await;
-    fleet.happen(UPGRADE, None, format!("{:?}", started.map(drop)));
+    let result = client.json::<_, RolloutStatus>(Method::POST, api, "/v1/rollout", Some(&request), timeout).await;
+    fleet.record_fault(UPGRADE, None, format!("{:?}", result.map(drop)));
 }

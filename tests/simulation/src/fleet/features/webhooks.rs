@@ -1,13 +1,14 @@
-//! A topic delivers to two webhooks. One gets every message, and the other none after the tenant has removed it.
+//! Webhooks in the fleet simulation: a topic delivers to two webhooks. One must get every message, and the other none
+//! after the tenant has removed it.
 
 use super::{Action, Actor, Feature, Rule, accounts};
 use crate::{
     fleet::{
-        history::{DAY, Event, MINUTE},
+        history::{DAY_MS, Event, MINUTE_MS},
         oracle,
         plan::Step,
         scenario::Fleet,
-        tenant::{Request, elements},
+        tenant::{Request, xml_elements},
     },
     net::{CLIENTS, address},
 };
@@ -23,9 +24,9 @@ const UNSUBSCRIBE: &str = "unsubscribe";
 const DELIVERED: &str = "webhook deliveries required";
 const ACCOUNT: usize = 0;
 const PORT: u16 = 4_000;
-const RETENTION: u64 = 14 * DAY - MINUTE;
-const KEPT: &str = "kept";
-const REMOVED: &str = "removed";
+const RETENTION_MS: u64 = 14 * DAY_MS - MINUTE_MS;
+const KEPT_PATH: &str = "kept";
+const REMOVED_PATH: &str = "removed";
 
 #[derive(Default)]
 pub struct Webhooks {
@@ -33,17 +34,17 @@ pub struct Webhooks {
     received: Arc<Mutex<Vec<(String, Value)>>>,
     topic: OnceCell<String>,
     /// The ARN of the subscription that the tenant removes.
-    removed: OnceCell<String>,
+    removed_subscription: OnceCell<String>,
 }
 
 fn is_enabled(seed: u64) -> bool {
     seed % 3 == 2
 }
 
-async fn call(fleet: &Fleet, action: &str, parameters: &[(&str, &str)], field: &str) -> String {
+async fn call_sns(fleet: &Fleet, action: &str, parameters: &[(&str, &str)], field: &str) -> String {
     let attempt = async || {
         let reply = fleet.send(ACCOUNT, Request::action("sns", action, parameters)).await;
-        elements(reply.text(), field).next().map(str::to_owned).ok_or(reply.to_string())
+        xml_elements(reply.text(), field).next().map(str::to_owned).ok_or(reply.to_string())
     };
     fleet.eventually(attempt).await.expect(action)
 }
@@ -51,20 +52,26 @@ async fn call(fleet: &Fleet, action: &str, parameters: &[(&str, &str)], field: &
 impl Webhooks {
     async fn subscribe(&self, fleet: &Fleet, topic: &str, path: &str) -> String {
         let url = format!("http://{}/{path}", address(PORT, CLIENTS));
-        call(fleet, "Subscribe", &[("TopicArn", topic), ("Protocol", "http"), ("Endpoint", &url)], "SubscriptionArn")
-            .await;
+        call_sns(
+            fleet,
+            "Subscribe",
+            &[("TopicArn", topic), ("Protocol", "http"), ("Endpoint", &url)],
+            "SubscriptionArn",
+        )
+        .await;
+
         let token = fleet
-            .eventually(async || self.field(path, "Token").pop().ok_or(String::new()))
+            .eventually(async || self.received_fields(path, "Token").pop().ok_or(String::new()))
             .await
             .expect("a confirmation request");
-        call(fleet, "ConfirmSubscription", &[("TopicArn", topic), ("Token", &token)], "SubscriptionArn").await
+        call_sns(fleet, "ConfirmSubscription", &[("TopicArn", topic), ("Token", &token)], "SubscriptionArn").await
     }
 
-    fn field(&self, path: &str, name: &str) -> Vec<String> {
+    fn received_fields(&self, path: &str, name: &str) -> Vec<String> {
         let received = self.received.lock();
         received
             .iter()
-            .filter(|(to, _)| to == path)
+            .filter(|(request_path, _)| request_path == path)
             .filter_map(|(_, body)| Some(body[name].as_str()?.to_owned()))
             .collect()
     }
@@ -72,7 +79,7 @@ impl Webhooks {
     async fn publish(&self, fleet: &Fleet, topic: &str) -> String {
         let message = format!("notification {}", fleet.history().events.len());
         let request = Request::action("sns", "Publish", &[("TopicArn", topic), ("Message", &message)]);
-        fleet.change(NOTIFY, ACCOUNT, message.clone(), request).await;
+        fleet.send_and_record(NOTIFY, ACCOUNT, message.clone(), request).await;
         message
     }
 }
@@ -80,7 +87,7 @@ impl Webhooks {
 #[async_trait(?Send)]
 impl Feature for Webhooks {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Tenant.does(NOTIFY, 0), Actor::Tenant.does(UNSUBSCRIBE, 0)]
+        vec![Actor::Tenant.action(NOTIFY, 0), Actor::Tenant.action(UNSUBSCRIBE, 0)]
     }
 
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
@@ -95,70 +102,77 @@ impl Feature for Webhooks {
         if !is_enabled(fleet.seed) {
             return;
         }
+
         let received = Arc::clone(&self.received);
         let receive = move |Path(path): Path<String>, body: String| {
             received.lock().push((path, serde_json::from_str(&body).expect("an envelope")));
             std::future::ready(())
         };
+
         let listener = address(PORT, CLIENTS);
         serve(&fleet.env, listener, Options::new("outside"), Router::new().route("/{path}", post(receive)))
             .await
             .expect("a simulated port");
+
         assert!(
             fleet
-                .execute(&format!("setting set cell.webhook-hosts http://{listener} --bake-seconds 0"))
+                .run_cli(&format!("setting set cell.webhook-hosts http://{listener} --bake-seconds 0"))
                 .await
                 .is_done()
         );
 
-        let topic = call(fleet, "CreateTopic", &[("Name", "hooks")], "TopicArn").await;
-        let (_, removed) = tokio::join!(self.subscribe(fleet, &topic, KEPT), self.subscribe(fleet, &topic, REMOVED));
-        self.removed.get_or_init(|| removed);
+        let topic = call_sns(fleet, "CreateTopic", &[("Name", "hooks")], "TopicArn").await;
+        let (_, removed_subscription) =
+            tokio::join!(self.subscribe(fleet, &topic, KEPT_PATH), self.subscribe(fleet, &topic, REMOVED_PATH));
+        self.removed_subscription.get_or_init(|| removed_subscription);
         self.topic.get_or_init(|| topic);
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (topic, removed) = self.topic.get().zip(self.removed.get()).expect("this seed has webhooks");
+        let (topic, removed_subscription) =
+            self.topic.get().zip(self.removed_subscription.get()).expect("this seed has webhooks");
         if step.action.name == NOTIFY {
             self.publish(fleet, topic).await;
         } else {
-            let id = removed.rsplit(':').next().expect("an ARN");
+            let id = removed_subscription.rsplit(':').next().expect("an ARN");
             fleet
-                .change(
+                .send_and_record(
                     UNSUBSCRIBE,
                     ACCOUNT,
                     id.into(),
-                    Request::action("sns", "Unsubscribe", &[("SubscriptionArn", removed)]),
+                    Request::action("sns", "Unsubscribe", &[("SubscriptionArn", removed_subscription)]),
                 )
                 .await;
         }
     }
 
     async fn check(&self, fleet: &Fleet) {
-        let is_gone = fleet.history().missing.contains(&ACCOUNT)
+        let is_account_missing = fleet.history().missing_accounts.contains(&ACCOUNT)
             || accounts::may_be_purged(&fleet.history(), ACCOUNT, fleet.now());
-        let Some(topic) = self.topic.get().filter(|_| !is_gone) else { return };
-        let latest = self.publish(fleet, topic).await;
+        let Some(topic) = self.topic.get().filter(|_| !is_account_missing) else { return };
+        let latest_message = self.publish(fleet, topic).await;
 
-        let is_due = |one: &&Event| {
-            one.is_done()
-                && fleet.now() < one.began + RETENTION
-                && !oracle::has_no_copy(&fleet.history(), one, &one.message_name())
+        let is_due = |event: &&Event| {
+            event.is_done()
+                && fleet.now() < event.started_at + RETENTION_MS
+                && !oracle::may_have_no_copy(&fleet.history(), event, &event.message_name())
         };
-        let due: Vec<_> = fleet.history().of(ACCOUNT, &[NOTIFY]).filter(is_due).cloned().collect();
-        for Event { subject, .. } in due {
-            let has_arrived =
-                async || self.field(KEPT, "Message").contains(&subject).then_some(()).ok_or(String::new());
-            let arrived = fleet.within(2 * MINUTE, has_arrived).await;
-            fleet.count(DELIVERED.into());
-            fleet.require(arrived.is_ok(), Rule::Delivered, || format!("the webhook lacks {subject}"));
+
+        let due_events: Vec<_> = fleet.history().events_of(ACCOUNT, &[NOTIFY]).filter(is_due).cloned().collect();
+        for Event { subject, .. } in due_events {
+            let has_arrived = async || {
+                self.received_fields(KEPT_PATH, "Message").contains(&subject).then_some(()).ok_or(String::new())
+            };
+            let result = fleet.retry_for(2 * MINUTE_MS, has_arrived).await;
+            fleet.increment_count(DELIVERED.into());
+            fleet.require(result.is_ok(), Rule::Delivered, || format!("the webhook lacks {subject}"));
         }
 
-        let removal = fleet.history().of(ACCOUNT, &[UNSUBSCRIBE]).find(|one| one.is_done()).cloned();
+        let removal = fleet.history().events_of(ACCOUNT, &[UNSUBSCRIBE]).find(|event| event.is_done()).cloned();
         if let Some(removal) = removal
             && !oracle::is_tenant_record_lost(fleet, &removal, &removal.subject).await
         {
-            let is_delivered = self.field(REMOVED, "Message").contains(&latest);
+            let is_delivered = self.received_fields(REMOVED_PATH, "Message").contains(&latest_message);
             fleet.require(!is_delivered, Rule::StaysRevoked, || "a removed webhook gets new messages".into());
         }
     }

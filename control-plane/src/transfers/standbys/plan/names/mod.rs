@@ -1,7 +1,8 @@
 //! Reconciles an account's bucket names and root access keys with the directory during a failover.
 //!
-//! Either side may be out of date: the standby may lack recent changes, and the directory may have been recovered from an old snapshot. Buckets and
-//! keys are therefore removed from the standby only if they have a tombstone. All others are added to the directory.
+//! Either side may be out of date: the standby may lack recent changes, and the directory may have been recovered from
+//! an old snapshot. Buckets and keys are therefore removed from the standby only if they have a tombstone. All others
+//! are added to the directory.
 
 use crate::{
     accounts::plan::lost_changes,
@@ -11,67 +12,83 @@ use crate::{
         DirectoryError,
         command::{
             Command, RecoveryStep,
-            recovery::{AdoptedBucket, adopted},
+            recovery::{AdoptedBucket, to_adopted_account},
         },
         format::V13,
         read,
         record::KeyState,
     },
-    limits::ADOPTED_BUCKETS,
+    limits::ADOPTED_BUCKETS_PER_COMMAND,
     transfers::standbys::command::StandbyCommand,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp,
     api::cell::{ClaimSettled, SettleClaim},
 };
-use bulkhead_moves::{
-    Link,
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
+    CellClient,
     call::{Call, Failure, Holdings},
 };
-use bulkhead_replica::{Reader, StoreError};
 use futures::FutureExt as _;
 
-/// The call that removes the deleted buckets and keys from the copy that began at epoch `began`.
-pub(crate) async fn deleted(cx: &Context, copy: &Link, mut held: Holdings, began: Epoch) -> Result<Call, Failure> {
-    // A bucket may have been empty at its deletion only because the account had lost the objects that this copy has.
-    if lost_changes::has_lost_writes(cx, copy, began).boxed().await? {
-        held.buckets.clear();
+/// Builds the call that removes the deleted buckets and keys from the copy that started at `copy_epoch`.
+pub(crate) async fn drop_deleted_call(
+    cx: &Context,
+    copy_client: &CellClient,
+    mut holdings: Holdings,
+    copy_epoch: Epoch,
+) -> Result<Call, Failure> {
+    // Remove no buckets if the account has lost writes that this copy has. A bucket may have appeared empty, and been
+    // deletable, only because of that loss.
+    if lost_changes::has_lost_writes(cx, copy_client, copy_epoch).boxed().await? {
+        holdings.buckets.clear();
     }
-    let call = async { Ok::<_, DirectoryError>(drop_call(&cx.directory.view().await?, held, began)?) };
+    let call = async { Ok::<_, DirectoryError>(drop_call(&cx.directory.view().await?, holdings, copy_epoch)?) };
     call.await.map_err(|error| Failure::Transient(error.to_string()))
 }
 
-fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, StoreError> {
-    let account = held.account.account;
+fn drop_call(view: &dyn Reader, holdings: Holdings, copy_epoch: Epoch) -> Result<Call, StoreError> {
+    let account = holdings.account.account;
     let mut buckets = Vec::new();
     let mut keys = Vec::new();
     let is_written_off = read::account(view, account)?.is_none();
-    for (name, claim) in held.buckets {
-        // A rewind or a restore may have brought the bucket back, and this copy may be the last one with its objects.
+    for (name, claim) in holdings.buckets {
+        // Keep a bucket that the account owns again despite its tombstone. A rewind or a restore may have brought it
+        // back, and this copy may be the last one with its objects.
         let is_recreated = if is_written_off {
             read::tombstones::lost_bucket_owner(view, &name)? == Some(account)
         } else {
-            read::bucket(view, &name)?.is_some_and(|known| known.account == account)
+            read::bucket(view, &name)?.is_some_and(|record| record.account == account)
         };
-        if !is_recreated && read::tombstones::is_bucket_deleted(view, account, (&name, claim), began)? {
+
+        if !is_recreated && read::tombstones::is_bucket_deleted(view, account, (&name, claim), copy_epoch)? {
             buckets.push(name);
         }
     }
-    for key in held.account.keys {
-        let is_being_deleted = read::key(view, &key)?.is_some_and(|known| known.state == KeyState::Deleting);
+
+    for key in holdings.account.keys {
+        let is_being_deleted = read::key(view, &key)?.is_some_and(|record| record.state == KeyState::Deleting);
         if is_being_deleted || read::tombstones::is_key_deleted(view, account, &key)? {
             keys.push(key);
         }
     }
+
     Ok(Call::Drop { buckets, keys })
 }
 
-/// Records the keys, buckets, limits and settings that the account's new cell has and the directory lacks.
-pub(crate) async fn adopt(cx: &Context, cell: &CellId, held: &Holdings) -> Result<(), DirectoryError> {
-    let (steps, conflicts) = adoption(&cx.directory.view().await?, cell, held)?;
+/// Records the keys, buckets, limits and settings that exist in the account's new cell but are missing from the
+/// directory.
+pub(crate) async fn import_into_directory(
+    cx: &Context,
+    cell: &CellId,
+    holdings: &Holdings,
+) -> Result<(), DirectoryError> {
+    let (steps, conflicts) = plan_import(&cx.directory.view().await?, cell, holdings)?;
     for step in steps {
         cx.directory.propose(Command::Recover(step)).await?;
     }
+
     for conflict in conflicts {
         tracing::error!(
             conflict,
@@ -79,92 +96,115 @@ pub(crate) async fn adopt(cx: &Context, cell: &CellId, held: &Holdings) -> Resul
         );
         cx.trust.add_conflict(conflict);
     }
+
     Ok(())
 }
 
-/// The steps of [`adopt`], and the buckets whose names belong to other accounts.
-fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<RecoveryStep>, Vec<String>), StoreError> {
-    let account = held.account.account;
-    let epoch = held.account.epoch;
+/// Returns the steps of [`import_into_directory`], and conflict messages for the buckets whose names belong to other
+/// accounts.
+fn plan_import(
+    view: &dyn Reader,
+    cell: &CellId,
+    holdings: &Holdings,
+) -> Result<(Vec<RecoveryStep>, Vec<String>), StoreError> {
+    let account = holdings.account.account;
+    let epoch = holdings.account.epoch;
     let mut keys = Vec::new();
     let mut buckets = Vec::new();
     let mut conflicts = Vec::new();
-    // The cell serves the account already, so something may have been deleted since it listed these.
-    for key in &held.account.keys {
+
+    // Check tombstones again, because the cell already serves the account, and a key or bucket may have been deleted
+    // since the cell listed it.
+    for key in &holdings.account.keys {
         if read::key(view, key)?.is_none() && !read::tombstones::is_key_deleted(view, account, key)? {
             keys.push(key.clone());
         }
     }
-    for (name, claim) in &held.buckets {
+
+    for (name, claim) in &holdings.buckets {
         match read::bucket(view, name)? {
-            Some(known) if known.account != account => conflicts.push(format!(
+            Some(record) if record.account != account => conflicts.push(format!(
                 "bucket {name} is claimed by both account {} and account {account} in cell {cell}",
-                known.account
+                record.account
             )),
-            Some(known) if known.claim == *claim => {}
+            Some(record) if record.claim == *claim => {}
             Some(_) | None if read::tombstones::is_bucket_deleted(view, account, (name, *claim), epoch)? => {}
             Some(_) | None => buckets.push(AdoptedBucket { bucket: name.clone(), account, claim: *claim }),
         }
     }
-    let mut steps =
-        vec![RecoveryStep::AdoptAccounts { cell: cell.clone(), accounts: vec![adopted(&held.account, keys)] }];
-    steps.extend(buckets.chunks(ADOPTED_BUCKETS).map(|some| RecoveryStep::AdoptBuckets { buckets: some.to_vec() }));
+
+    let mut steps = vec![RecoveryStep::AdoptAccounts {
+        cell: cell.clone(),
+        accounts: vec![to_adopted_account(&holdings.account, keys)],
+    }];
+
+    steps.extend(
+        buckets.chunks(ADOPTED_BUCKETS_PER_COMMAND).map(|batch| RecoveryStep::AdoptBuckets { buckets: batch.to_vec() }),
+    );
     Ok((steps, conflicts))
 }
 
-/// Frees the bucket names and access keys that the cell lacks, of those up to the claim and time in `cutoff`.
+/// Frees the bucket names and access keys that are missing from the cell and were created no later than the claim and
+/// time in `cutoff`.
 pub async fn release(
     cx: &Context,
-    target: &Link,
-    held: Holdings,
+    target: &CellClient,
+    holdings: Holdings,
     cutoff: (ClaimId, Timestamp),
 ) -> Result<(), CellError> {
     let account = target.account;
-    let (keys, names) = lacking(cx, account, &held, cutoff).await?;
+    let (keys, names) = find_missing(cx, account, &holdings, cutoff).await?;
     for key in keys {
         cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
     }
+
     for (bucket, claim) in names {
-        let question = SettleClaim { bucket: bucket.clone(), account, claim };
-        if cx.cells.settle_claim(&target.cell, &question).await? == ClaimSettled::Absent {
+        let request = SettleClaim { bucket: bucket.clone(), account, claim };
+        if cx.cells.settle_claim(&target.cell, &request).await? == ClaimSettled::Absent {
             if cx.directory.replica().version() >= V13 {
                 cx.directory.propose(StandbyCommand::ReserveName { bucket: bucket.clone(), claim }).await?;
             }
             cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
         }
     }
+
     Ok(())
 }
 
-type Lacking = (Vec<AccessKeyId>, Vec<(String, ClaimId)>);
+type MissingKeysAndBuckets = (Vec<AccessKeyId>, Vec<(String, ClaimId)>);
 
-/// Keys and names up to the cutoff that the cell does not have.
-async fn lacking(
+/// Returns the access keys and bucket names up to the cutoff that the cell does not have.
+async fn find_missing(
     cx: &Context,
     account: AccountId,
-    held: &Holdings,
-    (claims, began): (ClaimId, Timestamp),
-) -> Result<Lacking, DirectoryError> {
+    holdings: &Holdings,
+    (last_claim, cutoff_time): (ClaimId, Timestamp),
+) -> Result<MissingKeysAndBuckets, DirectoryError> {
     let view = cx.directory.view().await?;
     let mut keys = Vec::new();
     let mut names = Vec::new();
-    let Some(known) = read::account(&view, account)? else {
+    let Some(account_record) = read::account(&view, account)? else {
         return Ok((keys, names));
     };
-    for key in known.keys.into_iter().filter(|key| !held.account.keys.contains(key)) {
-        if read::key(&view, &key)?.is_some_and(|known| known.state == KeyState::Active && known.created <= began) {
+
+    for key in account_record.keys.into_iter().filter(|key| !holdings.account.keys.contains(key)) {
+        if read::key(&view, &key)?
+            .is_some_and(|record| record.state == KeyState::Active && record.created <= cutoff_time)
+        {
             keys.push(key);
         }
     }
-    // Names are not indexed by account, so all are read only if some are missing.
-    if known.buckets != held.buckets.len() as u64 {
-        read::each_bucket(&view, |name, bucket| {
-            let named = (name, bucket.claim);
-            if bucket.account == account && bucket.claim <= claims && !held.buckets.contains(&named) {
-                names.push(named);
+
+    // Scan the bucket names only if the counts differ, because names are not indexed by account.
+    if account_record.buckets != holdings.buckets.len() as u64 {
+        read::for_each_bucket(&view, |name, bucket| {
+            let name_and_claim = (name, bucket.claim);
+            if bucket.account == account && bucket.claim <= last_claim && !holdings.buckets.contains(&name_and_claim) {
+                names.push(name_and_claim);
             }
         })?;
     }
+
     Ok((keys, names))
 }
 

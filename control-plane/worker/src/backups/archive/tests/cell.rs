@@ -1,14 +1,14 @@
-//! A cell with one bucket, whose objects have one chunk each.
+//! A fake cell for backup tests. It has one bucket, whose objects have one chunk each.
 
 use axum::{Router, extract::State, routing::post};
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
-use bulkhead_moves::{
+use bulkhead_transfer::{
     Presence,
     backup::{
-        BackupPage, Catalogue, Described, DescribedBlob, Listed, ObjectKey, ObjectRestore, RestoreObject, hex_id,
-        parse_id,
+        BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, ObjectEncryptionKey, ObjectRestore,
+        RestoreObject, hex_id, parse_id,
     },
-    call::{self, Blob, Call, Chunk, Digest, Exported, Failure, Proof, Receipt, Status},
+    call::{self, AccountDigests, Blob, Call, Chunk, Digest, ExportedPage, Failure, Receipt, Status},
     damage::DamageCall,
 };
 use bytes::Bytes;
@@ -19,23 +19,23 @@ use std::{collections::BTreeMap, sync::Arc};
 const SERVING: Presence = Presence::Serving { epoch: Epoch(1) };
 pub const OBJECT_BYTES: u32 = 1_000;
 
-type Hook = Box<dyn FnOnce(&mut Cell) + Send>;
+type Hook = Box<dyn FnOnce(&mut FakeCell) + Send>;
 
 #[derive(Default)]
-pub struct Cell {
-    /// The keys in the order of their writes. An object's blob has its position here as its id.
+pub struct FakeCell {
+    /// The keys in write order. An object's blob id is its index in this list.
     pub keys: Vec<String>,
     /// The chunks that restores have sent, by the id of their blob.
-    pub restored: BTreeMap<u64, Bytes>,
-    /// The inline bodies of every page.
+    pub restored_chunks: BTreeMap<u64, Bytes>,
+    /// The inline object bodies that are included in every exported page.
     pub bodies: Vec<(u128, Bytes)>,
-    /// The pinned follower.
-    pub follower: String,
-    /// Pages that a restore has imported.
-    pub step: u64,
-    /// The answer to the next call.
-    pub fails_once: Option<Failure>,
-    /// Runs when the next page has been exported.
+    /// The name of the change feed consumer for which the cell retains changes.
+    pub feed_consumer: String,
+    /// The number of pages that a restore has imported.
+    pub imported_pages: u64,
+    /// If set, the next call fails with this error.
+    pub next_failure: Option<Failure>,
+    /// A hook that runs once, after the next page has been exported.
     pub after_page: Option<Hook>,
 }
 
@@ -47,80 +47,80 @@ fn blob(id: u128) -> Blob {
     Blob { id, len: OBJECT_BYTES.into(), chunk_bytes: OBJECT_BYTES }
 }
 
-fn ok(answer: impl Serialize) -> Bytes {
-    call::encode(&Ok::<_, Failure>(answer))
+fn ok_response(response: impl Serialize) -> Bytes {
+    call::encode(&Ok::<_, Failure>(response))
 }
 
-pub fn routes(cell: Arc<Mutex<Cell>>) -> Router {
-    Router::new().route("/admin/v1/accounts/{account}/move", post(answer)).with_state(cell)
+pub fn routes(cell: Arc<Mutex<FakeCell>>) -> Router {
+    Router::new().route("/admin/v1/accounts/{account}/move", post(handle)).with_state(cell)
 }
 
-async fn answer(State(cell): State<Arc<Mutex<Cell>>>, body: Bytes) -> Bytes {
+async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes {
     let mut cell = cell.lock();
     let call: Call = call::decode(&body).expect("a call");
-    if let Some(failure) = cell.fails_once.take() {
+    if let Some(failure) = cell.next_failure.take() {
         call::encode(&Err::<(), _>(failure))
-    } else if let Call::Back { position, follower, .. } = call {
-        let page = (follower == cell.follower).then(|| cell.page(position.first().copied().unwrap_or(0)));
+    } else if let Call::ExportBackup { position, feed_consumer: follower, .. } = call {
+        let page = (follower == cell.feed_consumer).then(|| cell.page(position.first().copied().unwrap_or(0)));
         if let Some(hook) = cell.after_page.take() {
             hook(&mut cell);
         }
         call::encode(&page.ok_or(Failure::Permanent("too far behind".into())))
-    } else if let Call::Pin { follower } = call {
-        cell.follower = follower;
-        ok(())
-    } else if let Call::Restore { step, lost, .. } = call {
+    } else if let Call::Pin { feed_consumer: follower } = call {
+        cell.feed_consumer = follower;
+        ok_response(())
+    } else if let Call::Restore { step, lost_blobs: lost, .. } = call {
         if lost.is_empty() {
-            return ok(Receipt::Needs { import: 0, blobs: vec![blob(0)] });
+            return ok_response(Receipt::NeedsChunks { import_id: 0, blobs: vec![blob(0)] });
         }
-        cell.step = step;
-        ok(Receipt::Imported(cell.status()))
+        cell.imported_pages = step;
+        ok_response(Receipt::Imported(cell.status()))
     } else if let Call::ReadChunk { blob, .. } = call {
-        ok(Chunk::new(content(u64::try_from(blob).expect("few objects"))))
-    } else if let Call::RestoreObject(wanted) = call {
-        ok(restore(&wanted))
-    } else if let Call::WriteChunk { import, chunk, .. } = call {
-        cell.restored.insert(import, chunk.bytes);
-        ok(())
+        ok_response(Chunk::new(content(u64::try_from(blob).expect("few objects"))))
+    } else if let Call::RestoreObject(request) = call {
+        ok_response(restore(&request))
+    } else if let Call::WriteChunk { import_id: import, chunk, .. } = call {
+        cell.restored_chunks.insert(import, chunk.bytes);
+        ok_response(())
     } else if let Call::Damage(DamageCall::FindBodies { .. }) = call {
         call::encode(&Err::<(), _>(Failure::Permanent("unknown call".into())))
     } else if let Call::Damage(DamageCall::Ancestors { .. }) = call {
-        ok(Vec::<()>::new())
+        ok_response(Vec::<()>::new())
     } else if let Call::Damage(DamageCall::FindInPage { names, .. }) = call {
-        ok(names.iter().map(|name| name.blob.parse().ok()).collect::<Vec<Option<u128>>>())
+        ok_response(names.iter().map(|name| name.blob.parse().ok()).collect::<Vec<Option<u128>>>())
     } else if let Call::Damage(DamageCall::Write { .. }) = call {
-        ok(())
+        ok_response(())
     } else {
         assert!(matches!(call, Call::Status | Call::Commit { .. }), "{call:?}");
-        ok(cell.status())
+        ok_response(cell.status())
     }
 }
 
-/// The key says what the cell finds.
-fn restore(wanted: &RestoreObject) -> ObjectRestore {
-    let id = parse_id(&wanted.object.blobs[0].id).expect("an id");
-    match (wanted.key.as_str(), wanted.verified) {
+/// Simulates the restore of an object. The object's key selects the outcome.
+fn restore(request: &RestoreObject) -> ObjectRestore {
+    let id = parse_id(&request.object.blobs[0].id).expect("an id");
+    match (request.key.as_str(), request.verify_cursor) {
         ("skipped", _) => ObjectRestore::Skipped("the cell's reason".into()),
         ("intact" | "damaged at its end", 0) => ObjectRestore::Intact { next: Some(4), bytes: 1 },
         ("intact", 4) => ObjectRestore::Intact { next: None, bytes: 1 },
-        _ => ObjectRestore::Storing(Receipt::Needs {
-            import: u64::try_from(id).expect("few objects"),
+        _ => ObjectRestore::Storing(Receipt::NeedsChunks {
+            import_id: u64::try_from(id).expect("few objects"),
             blobs: vec![blob(id)],
         }),
     }
 }
 
-impl Cell {
-    /// One page with all objects after the first `known`.
-    fn page(&self, known: u8) -> BackupPage {
-        let new: Vec<_> = (0..).zip(&self.keys).skip(known.into()).collect();
-        let describe = |id: u128| Described {
+impl FakeCell {
+    /// Returns one page with all objects after the first `exported_count`.
+    fn page(&self, exported_count: u8) -> BackupPage {
+        let new_objects: Vec<_> = (0..).zip(&self.keys).skip(exported_count.into()).collect();
+        let catalogue_object = |id: u128| CatalogueObject {
             size: OBJECT_BYTES.into(),
             modified: Timestamp(1),
             etag: String::new(),
-            key: ObjectKey::None,
+            key: ObjectEncryptionKey::None,
             body: None,
-            blobs: vec![DescribedBlob {
+            blobs: vec![CatalogueBlob {
                 id: hex_id(id),
                 origin: hex_id(id),
                 len: OBJECT_BYTES.into(),
@@ -128,30 +128,33 @@ impl Cell {
             }],
             record: String::new(),
         };
-        let objects = new.iter().map(|(id, key)| ((*key).clone(), Some(describe(*id)))).collect();
+
+        let objects = new_objects.iter().map(|(id, key)| ((*key).clone(), Some(catalogue_object(*id)))).collect();
         let position = vec![u8::try_from(self.keys.len()).expect("few objects")].into();
         BackupPage {
-            exported: Exported { page: Some(Bytes::from_static(b"rows")), position, is_last: true, is_busy: false },
-            proof: Some(Proof {
+            exported: ExportedPage { page: Some(Bytes::from_static(b"rows")), position, is_last: true, is_busy: false },
+            digests: Some(AccountDigests {
                 presence: SERVING,
                 account: Digest { rows: 0, sum: [0; 4] },
                 buckets: BTreeMap::new(),
             }),
             bodies: self.bodies.clone(),
-            blobs: new.iter().map(|(id, _)| blob(*id)).collect(),
-            catalogue: Catalogue { buckets: vec![Listed { name: "bucket".into(), claim: Some(ClaimId(1)), objects }] },
-            shared: Default::default(),
+            blobs: new_objects.iter().map(|(id, _)| blob(*id)).collect(),
+            catalogue: Catalogue {
+                buckets: vec![CatalogueBucket { name: "bucket".into(), claim: Some(ClaimId(1)), objects }],
+            },
+            shared_blobs: Default::default(),
         }
     }
 
     fn status(&self) -> Status {
         Status {
             presence: SERVING,
-            step: self.step,
+            step: self.imported_pages,
             position: Bytes::new(),
-            read_to: None,
+            next_feed_entry: None,
             feed_end: 0,
-            served_from: 0,
+            first_served_entry: 0,
             objects: self.keys.len() as u64,
             bytes: 0,
             is_busy: false,

@@ -1,11 +1,11 @@
-//! Searching backups for lost chunks.
+//! Tests of searching backups for lost chunks.
 
 use super::{Setup, account, cell::OBJECT_BYTES};
 use crate::backups::task::RepairChunks;
 use bulkhead_model::api::control_plane::DamagedObject;
-use bulkhead_moves::damage::{ChunkName, LostChunk};
+use bulkhead_transfer::damage::{ChunkName, LostChunk};
 
-fn lost(blob: u128) -> LostChunk {
+fn lost_chunk(blob: u128) -> LostChunk {
     let key = blob.to_string();
     let cell = "c1".parse().expect("a label");
     let name = ChunkName { bucket: "bucket".into(), key: key.clone(), blob: key.clone(), index: 0, len: OBJECT_BYTES };
@@ -18,20 +18,24 @@ fn lost(blob: u128) -> LostChunk {
         is_unrecoverable: false,
         is_deleted: false,
     };
+
     LostChunk { id: (blob, 0), object, name: Some(name) }
 }
 
 #[tokio::test]
-async fn a_failed_search_of_inline_bodies_is_reported_only_if_a_chunk_remains_lost() {
+async fn failed_inline_search_is_reported_only_if_chunk_remains_lost() {
     let setup = Setup::new().await;
     let archive = setup.open().await;
     setup.cell.lock().bodies.push((9, "inline".into()));
     setup.back_up(&archive, "0").await.expect("backed up");
     setup.cell.lock().bodies.clear();
+
     let point = setup.back_up(&archive, "1").await.expect("backed up");
-    let chain = archive.handle(&archive.chain(account(), &point).await.expect("a chain"));
-    for (lost, expected) in [(vec![lost(1)], None), (vec![lost(1), lost(9)], Some("cell c1: unknown call"))] {
-        let report = setup.run(RepairChunks { lost, chain: Some(chain.clone()) }).await.expect("accepted");
+    let chain = archive.handle(&archive.load_chain(account(), &point).await.expect("a chain"));
+    for (lost_chunks, expected) in
+        [(vec![lost_chunk(1)], None), (vec![lost_chunk(1), lost_chunk(9)], Some("cell c1: unknown call"))]
+    {
+        let report = setup.run(RepairChunks { lost_chunks, chain: Some(chain.clone()) }).await.expect("accepted");
         let error = report.result.err().map(|error| error.to_string());
         assert_eq!((report.state, error.as_deref()), (vec![(1, 0)], expected));
     }

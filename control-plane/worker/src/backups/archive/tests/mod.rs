@@ -11,21 +11,21 @@ mod workers;
 
 use super::{
     Archive, BackupError, ChainHandle, SecretsKey,
-    backup::{self, Source},
-    writer::Account,
+    backup::{self, BackupSource},
+    writer::AccountInfo,
 };
 use crate::{
     backups::task::{BackUp, VerifyChain},
-    task::{Run, Task, TaskError},
+    task::{Task, TaskContext, TaskError},
 };
 use bulkhead_api::{BackupPoint, BackupTarget, StoredBackups};
 use bulkhead_model::{AccountId, Epoch, FleetId, Timestamp};
-use bulkhead_moves::{Link, Pace, Window};
 use bulkhead_service::{
     Env,
     client::Client,
     http::{self as server, Options},
 };
+use bulkhead_transfer::{CellClient, Throttle, Window};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -38,16 +38,17 @@ fn account() -> AccountId {
 }
 
 async fn serve(env: &Env, routes: axum::Router) -> SocketAddr {
-    let running = server::serve(env, ([127, 0, 0, 1], 0).into(), Options::new("simulated"), routes);
-    running.await.expect("a free port").address
+    let server_future = server::serve(env, ([127, 0, 0, 1], 0).into(), Options::new("simulated"), routes);
+    server_future.await.expect("a free port").address
 }
 
-/// An account in a simulated cell, and the settings of a target in a directory. Wall time stands still until a test advances it.
+/// The test fixture: an account in a simulated cell, and a backup target in a temporary directory. The wall clock
+/// changes only when a test advances it.
 struct Setup {
     env: Env,
     dir: TempDir,
-    cell: Arc<Mutex<cell::Cell>>,
-    source: Source,
+    cell: Arc<Mutex<cell::FakeCell>>,
+    source: BackupSource,
     target: BackupTarget,
     /// The progress that tasks have reported, as JSON.
     reports: Arc<Mutex<Vec<String>>>,
@@ -60,6 +61,7 @@ impl Setup {
         let cell = Arc::default();
         let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
         std::fs::write(path("key"), "0f".repeat(32)).expect("writable");
+
         let target = BackupTarget {
             to: path("target"),
             key_file: path("key"),
@@ -68,36 +70,51 @@ impl Setup {
             signing_region: "us-east-1".into(),
             region: None,
             compliance: false,
-            every_hours: 24,
+            interval_hours: 24,
             full_days: 30,
             keep_days: 30,
             drill_days: 0,
             drill_cell: None,
         };
-        let node = serve(&env, cell::routes(Arc::clone(&cell))).await;
-        let source = Source {
-            link: Link::new("c1".parse().expect("a label"), account(), Client::new(None, None), &[node]),
+
+        let node_address = serve(&env, cell::routes(Arc::clone(&cell))).await;
+        let source = BackupSource {
+            cell_client: CellClient::new(
+                "c1".parse().expect("a label"),
+                account(),
+                Client::new(None, None),
+                &[node_address],
+            ),
             needs_full: false,
             due: Timestamp(u64::MAX),
             last_chain: None,
             progress: Arc::default(),
         };
+
         Self { env, dir, cell, source, target, reports: Arc::default() }
     }
 
     /// Runs a task as a worker does.
     async fn run<T: Task>(&self, task: T) -> Result<T::Report, TaskError> {
         let task: T = serde_json::from_str(&serde_json::to_string(&task).expect("plain data")).expect("a task");
-        let pace = Pace::new(self.env.clock.clone(), u64::MAX, &Window::default());
+        let throttle = Throttle::new(self.env.clock.clone(), u64::MAX, &Window::default());
         let reports = Arc::clone(&self.reports);
         let report =
             Arc::new(move |report: T::Report| reports.lock().push(serde_json::to_string(&report).expect("plain data")));
-        task.run(Run { links: vec![self.source.link.clone()], pace, env: self.env.clone(), report }).await
+
+        task.run(TaskContext {
+            cell_clients: vec![self.source.cell_client.clone()],
+            throttle,
+            env: self.env.clone(),
+            report,
+        })
+        .await
     }
 
     async fn write(&self, archive: &Archive, chain: ChainHandle) -> Result<BackupPoint, BackupError> {
-        let account = Account { name: "team".into(), epoch: Epoch(1), regions: Vec::new(), at: self.env.clock.wall() };
-        let secrets = SecretsKey::Plain(archive.secrets(&chain)?);
+        let account =
+            AccountInfo { name: "team".into(), epoch: Epoch(1), regions: Vec::new(), read_at: self.env.clock.wall() };
+        let secrets = SecretsKey::Plain(archive.secrets_key(&chain)?);
         let report = self.run(BackUp { chain, secrets, account }).await.expect("accepted");
         self.source.progress.lock().copied_bytes = report.state.bytes;
         report.result.map(|()| report.state.point.expect("a backup"))
@@ -108,28 +125,28 @@ impl Setup {
         archive.prune(account(), current, verify).await
     }
 
-    /// The target as `fleet` has it after setting it now.
+    /// Opens the target as if `fleet` had just configured it. Also returns the result of claiming it.
     async fn open_as(&self, fleet: FleetId) -> (Archive, Result<(), BackupError>) {
         let mut archive = Archive::create(self.target.clone(), &self.env).await.expect("a usable target");
-        let claimed = archive.claim(fleet, self.env.clock.wall(), || Ok(false)).await;
-        (archive, claimed)
+        let claim_result = archive.claim(fleet, self.env.clock.wall(), || Ok(false)).await;
+        (archive, claim_result)
     }
 
     async fn open(&self) -> Archive {
-        let (archive, claimed) = self.open_as(FLEET).await;
-        claimed.expect("its own target");
+        let (archive, claim_result) = self.open_as(FLEET).await;
+        claim_result.expect("the fleet owns the target");
         archive
     }
 
     /// Writes an object, and makes a backup a second later.
     async fn back_up(&self, archive: &Archive, key: &str) -> Result<BackupPoint, BackupError> {
         self.cell.lock().keys.push(key.into());
-        self.pass(Duration::from_secs(1));
+        self.advance_clock(Duration::from_secs(1));
         backup::back_up(archive, &self.source, &|chain| self.write(archive, chain).boxed()).await
     }
 
-    fn pass(&self, time: Duration) {
-        self.env.clock.set_wall(self.env.clock.wall().plus(time));
+    fn advance_clock(&self, duration: Duration) {
+        self.env.clock.set_wall(self.env.clock.wall().plus(duration));
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -138,8 +155,8 @@ impl Setup {
 }
 
 impl Archive {
-    async fn stored(&self) -> StoredBackups {
-        self.survey(account(), Vec::new()).await.expect("listed").stored
+    async fn stored_backups(&self) -> StoredBackups {
+        self.list_backups(account(), Vec::new()).await.expect("listed").backups
     }
 }
 

@@ -1,9 +1,9 @@
-//! Chooses what each node of the cell loses, and applies that while the machines are off.
+//! Chooses the data that each node loses in a simulated disaster, and applies the loss while the machines are off.
 
 use super::oracle;
 use crate::{
-    bays::{Bays, Defect},
-    fleet::programs::{NodeProgram, data},
+    disk_slots::{Defect, DiskSlots},
+    fleet::programs::{NodeProgram, data_dir},
 };
 use bulkhead_cell_chunks::{
     disk::{Disk as _, FaultyDisk},
@@ -21,19 +21,19 @@ pub enum Fault {
     /// A data disk is mounted only after the cell serves again.
     LateDisk,
     LostDataDisk,
-    /// The data disks are moved to the replacement.
+    /// The index disk is lost. The data disks survive and are moved to the replacement node.
     LostIndexDisk,
     LostMachine,
 }
 
 impl Fault {
-    /// One fault for each node. At least one index stays intact.
-    pub fn choose(nodes: usize, rng: &Rng) -> Vec<Self> {
+    /// Chooses one fault for each node, such that at least one index stays intact.
+    pub fn choose(node_count: usize, rng: &Rng) -> Vec<Self> {
         let options = [Self::None, Self::DamagedIndex, Self::LateDisk, Self::LostDataDisk, Self::LostMachine];
         let choose = |_| options.get(rng.below(9) as usize).copied().unwrap_or(Self::LostIndexDisk);
-        let mut faults: Vec<_> = (0..nodes).map(choose).collect();
+        let mut faults: Vec<_> = (0..node_count).map(choose).collect();
         if faults.iter().all(|fault| fault.loses_index() || *fault == Self::DamagedIndex) {
-            faults[rng.below(nodes as u64) as usize] = Self::None;
+            faults[rng.below(node_count as u64) as usize] = Self::None;
         }
         faults
     }
@@ -46,29 +46,31 @@ impl Fault {
         if self.loses_index() {
             node.index = Default::default();
             node.chunks = FaultyDisk::new(0, 1 << 30);
-            std::fs::remove_dir_all(data(node.host)).expect("a writable directory");
+            std::fs::remove_dir_all(data_dir(node.host)).expect("a writable directory");
         }
+
         match self {
-            Self::DamagedIndex => node.index.damage(keys::inline::FAMILY),
-            Self::LostDataDisk => node.bays.exchange(0),
-            Self::LostMachine => node.bays = Bays::new(0, node.bays.count()),
+            Self::DamagedIndex => node.index.corrupt_family(keys::inline::FAMILY),
+            Self::LostDataDisk => node.disk_slots.exchange(0),
+            Self::LostMachine => node.disk_slots = DiskSlots::new(0, node.disk_slots.count()),
             Self::None | Self::LateDisk | Self::LostIndexDisk => {}
         }
     }
 
     pub fn set_late_disk_mounted(self, node: &NodeProgram, is_mounted: bool) {
         if self == Self::LateDisk {
-            node.bays.set_defect(0, (!is_mounted).then_some(Defect::Unmounted));
+            node.disk_slots.set_defect(0, (!is_mounted).then_some(Defect::Unmounted));
         }
     }
 }
 
-/// Stands in for the adoption of disks, which needs real directories.
-pub fn hand_over(bays: &Bays, node: NodeId) {
-    for disk in bays.disks() {
+/// Assigns the disks to another node by rewriting their extent headers. This stands in for the real procedure for
+/// adopting disks, which needs real directories.
+pub fn reassign_disks(disk_slots: &DiskSlots, node: NodeId) {
+    for disk in disk_slots.disks() {
         for (name, header, _) in oracle::extents(&disk) {
             let page = ExtentHeader { node, ..header }.encode();
-            let file = disk.open(&name).expect("it was just read");
+            let file = disk.open(&name).expect("the file was just read");
             file.write_at(&mut [IoSlice::new(&page)], 0).and_then(|()| file.sync()).expect("a working disk");
         }
     }

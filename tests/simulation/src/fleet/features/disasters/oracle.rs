@@ -1,4 +1,5 @@
-//! Works out from the bytes on disks and in backups which objects can be recovered. It asks no running program.
+//! Determines from the bytes on disks and in backups which objects can be recovered after a simulated disaster. It does
+//! not query any running program.
 
 use crate::fleet::programs::NodeProgram;
 use bulkhead_cell_chunks::{
@@ -9,7 +10,7 @@ use bulkhead_cell_chunks::{
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A copy or shard on a disk.
+/// A chunk copy or an erasure-coded shard, as stored on a disk.
 pub struct Record {
     pub id: ChunkId,
     pub payload: Vec<u8>,
@@ -20,7 +21,7 @@ pub struct Record {
 
 impl Record {
     pub fn corrupt(&self) {
-        self.disk.flip(&self.file, self.offset * 8);
+        self.disk.flip_bit(&self.file, self.offset * 8);
     }
 }
 
@@ -32,40 +33,44 @@ pub fn extents(disk: &FaultyDisk) -> Vec<(String, ExtentHeader, Vec<u8>)> {
         file.read_at(&mut bytes, file.len().ok()? as usize, 0).ok()?;
         Some((name, ExtentHeader::decode(bytes.get(..PAGE_BYTES as usize)?).ok()?, bytes))
     };
-    disk.names().into_iter().filter_map(read).collect()
+    disk.file_names().into_iter().filter_map(read).collect()
 }
 
 pub fn records(nodes: &[NodeProgram]) -> Vec<Record> {
-    let mut found = Vec::new();
-    for disk in nodes.iter().flat_map(|node| node.bays.disks().into_iter().chain([node.chunks.clone()])) {
+    let mut records = Vec::new();
+    for disk in nodes.iter().flat_map(|node| node.disk_slots.disks().into_iter().chain([node.chunks.clone()])) {
         for (file, header, bytes) in extents(&disk) {
-            for at in (0..bytes.len()).step_by(PAGE_BYTES as usize) {
-                let Ok(head) = RecordHead::decode(&bytes[at..], header.nonce, at as u64) else { continue };
-                let offset = at + head_and_table_bytes(head.len);
+            for page_offset in (0..bytes.len()).step_by(PAGE_BYTES as usize) {
+                let Ok(head) = RecordHead::decode(&bytes[page_offset..], header.nonce, page_offset as u64) else {
+                    continue;
+                };
+                let offset = page_offset + head_and_table_bytes(head.len);
                 let payload = bytes[offset..].iter().take(head.len as usize).copied().collect();
-                found.push(Record { id: head.id, payload, disk: disk.clone(), file: file.clone(), offset });
+                records.push(Record { id: head.id, payload, disk: disk.clone(), file: file.clone(), offset });
             }
         }
     }
-    found
+
+    records
 }
 
 /// An acknowledged object.
 pub struct Object {
     pub key: String,
     pub body: Bytes,
-    /// The chunks that its upload added to the disks. Empty if the body is in the index.
+    /// The chunks that the object's upload added to the disks. Empty if the body is stored in the index.
     pub chunks: BTreeSet<ChunkId>,
-    /// The packs that its backup added to the store.
-    pub backup: Option<BTreeSet<Bytes>>,
-    /// Its whole copies were deleted after coding, although their bytes may not be overwritten yet.
+    /// The pack files that the object's backup added to the backup store.
+    pub backup_packs: Option<BTreeSet<Bytes>>,
+    /// The object's full copies were deleted after erasure coding, although their bytes may not have been overwritten
+    /// yet.
     pub has_only_shards: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Prospect {
+pub enum ExpectedState {
     Readable,
-    /// Only the backup still has some of its chunks.
+    /// Some of the object's chunks survive only in the backup.
     Repairable,
     Damaged,
     /// No surviving index has the object.
@@ -73,37 +78,44 @@ pub enum Prospect {
 }
 
 /// The indexes, chunks and backup packs that have survived the faults.
-pub struct Remains {
+pub struct SurvivingData {
     nodes: Vec<NodeProgram>,
     packs: BTreeSet<Bytes>,
-    pub intact: BTreeSet<ChunkId>,
+    pub intact_chunks: BTreeSet<ChunkId>,
 }
 
-impl Remains {
-    /// `original` has the records from before the faults.
-    pub fn examine(nodes: Vec<NodeProgram>, original: &[Record], packs: BTreeSet<Bytes>) -> Self {
-        let payloads: BTreeMap<_, _> = original.iter().map(|record| (record.id, &record.payload)).collect();
-        let intact = records(&nodes).into_iter().filter(|record| payloads.get(&record.id) == Some(&&record.payload));
-        Self { intact: intact.map(|record| record.id).collect(), nodes, packs }
+impl SurvivingData {
+    /// Inspects the disks. `original_records` are the records from before the faults.
+    pub fn examine(nodes: Vec<NodeProgram>, original_records: &[Record], packs: BTreeSet<Bytes>) -> Self {
+        let payloads: BTreeMap<_, _> = original_records.iter().map(|record| (record.id, &record.payload)).collect();
+        let intact_records =
+            records(&nodes).into_iter().filter(|record| payloads.get(&record.id) == Some(&&record.payload));
+        Self { intact_chunks: intact_records.map(|record| record.id).collect(), nodes, packs }
     }
 
-    pub fn prospect(&self, object: &Object) -> Prospect {
+    pub fn expected_state(&self, object: &Object) -> ExpectedState {
         let has_survived = |chunk: &ChunkId| {
-            let shards: Vec<_> =
-                self.intact.iter().filter(|id| id.whole() == *chunk).filter_map(|id| id.as_shard()).collect();
+            let shards: Vec<_> = self
+                .intact_chunks
+                .iter()
+                .filter(|id| id.whole_chunk() == *chunk)
+                .filter_map(|id| id.as_shard())
+                .collect();
+
             match object.has_only_shards {
-                true => shards.first().is_some_and(|shard| shards.len() >= shard.scheme.data()),
-                false => self.intact.contains(chunk),
+                true => shards.first().is_some_and(|shard| shards.len() >= shard.scheme.data_shards()),
+                false => self.intact_chunks.contains(chunk),
             }
         };
+
         if !self.nodes.iter().any(|node| node.index.contains(object.key.as_bytes())) {
-            Prospect::Forgotten
+            ExpectedState::Forgotten
         } else if object.chunks.iter().all(has_survived) {
-            Prospect::Readable
-        } else if object.backup.as_ref().is_some_and(|packs| packs.is_subset(&self.packs)) {
-            Prospect::Repairable
+            ExpectedState::Readable
+        } else if object.backup_packs.as_ref().is_some_and(|packs| packs.is_subset(&self.packs)) {
+            ExpectedState::Repairable
         } else {
-            Prospect::Damaged
+            ExpectedState::Damaged
         }
     }
 }

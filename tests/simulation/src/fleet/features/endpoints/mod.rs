@@ -1,24 +1,26 @@
-//! Tenants use the endpoint of their current cell, or of a cell that their account has left.
+//! Cell endpoints (the nodes' own S3 listeners) in the fleet simulation. Tenants use the endpoint of their current
+//! cell, or of a cell that their account has left.
 
 mod scenarios;
 
-use super::{Action, Actor, Feature, Rule, moves::RELOCATING, objects};
+use super::{Action, Actor, Feature, Rule, moves::RELOCATING_COMMANDS, objects};
 use crate::fleet::{
     oracle::exemptions,
     plan::{ACCOUNTS, Step},
-    programs::{ROUTERS, admin, number},
+    programs::{ROUTERS, admin_address, cell_number},
     scenario::Fleet,
-    tenant::{Entrance, Reply, Request, elements},
+    tenant::{EntryPoint, Reply, Request, xml_elements},
 };
 use async_trait::async_trait;
 use bulkhead_api::{Account, Standby};
 use std::collections::BTreeSet;
 
-/// Gives the nodes endpoints for the whole run. Recorded runs without this step keep their requests and timing.
-pub const ENABLE: Action = Actor::Tenant.does("enable-endpoints", 0);
+/// Gives the nodes endpoints for the whole run. Endpoints are opt-in, so that saved simulation runs without this step
+/// replay unchanged.
+pub const ENABLE: Action = Actor::Tenant.action("enable-endpoints", 0);
 
-const DIRECT: &str = "writes served directly";
-const RELAYED: &str = "writes relayed";
+const DIRECT_WRITES: &str = "writes served directly";
+const RELAYED_WRITES: &str = "writes relayed";
 const RELAYED_FOR_STANDBY: &str = "requests relayed because of a standby";
 
 /// Whether a cell endpoint passed a request to a router.
@@ -34,15 +36,15 @@ pub struct Endpoints;
 impl Feature for Endpoints {
     fn actions(&self) -> Vec<Action> {
         let scenarios = ["endpoint-move", "endpoint-cut-off", "endpoint-returns", "endpoint-alone"];
-        scenarios.into_iter().map(|name| Actor::Tenant.does(name, 0)).chain([ENABLE]).collect()
+        scenarios.into_iter().map(|name| Actor::Tenant.action(name, 0)).chain([ENABLE]).collect()
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
-        &[DIRECT, RELAYED, RELAYED_FOR_STANDBY]
+        &[DIRECT_WRITES, RELAYED_WRITES, RELAYED_FOR_STANDBY]
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        fleet.wires.0.lock().captured.extend(ROUTERS.map(|router| (admin(router).port(), Vec::new())));
+        fleet.network.0.lock().captured.extend(ROUTERS.map(|router| (admin_address(router).port(), Vec::new())));
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
@@ -59,8 +61,8 @@ impl Feature for Endpoints {
         if !fleet.provisioner.has_endpoints {
             return;
         }
-        let reached = fleet.eventually(async || reach_all_accounts(fleet).await).await;
-        fleet.require(reached.is_ok(), Rule::Endpoints, || format!("{reached:?}"));
+        let result = fleet.eventually(async || reach_all_accounts(fleet).await).await;
+        fleet.require(result.is_ok(), Rule::Endpoints, || format!("{result:?}"));
         for account in 0..ACCOUNTS {
             check_executed_once(fleet, account).await;
         }
@@ -68,79 +70,103 @@ impl Feature for Endpoints {
 }
 
 pub fn are_enabled_by(action: Action) -> bool {
-    Endpoints.actions().iter().any(|own| own.name == action.name)
+    Endpoints.actions().iter().any(|endpoint_action| endpoint_action.name == action.name)
 }
 
-/// The endpoint that a step uses, if any: that of the cell that last served the account, or of an earlier one.
-pub fn choose(fleet: &Fleet, step: Step) -> Option<Entrance> {
+/// Chooses the endpoint that a step uses, if any. It belongs to the cell that last served the account, or to one that
+/// served it earlier.
+pub fn choose(fleet: &Fleet, step: Step) -> Option<EntryPoint> {
     if !fleet.provisioner.has_endpoints || step.one_in("no endpoint", 3) {
         return None;
     }
-    let known: Vec<_> = fleet.history().of(step.account, &["put"]).filter_map(|event| event.cell).collect();
-    let cell = if step.one_in("stale endpoint", 2) { step.pick_any("old cell", &known)? } else { *known.last()? };
-    Some(Entrance::Endpoint(step.pick("endpoint", &fleet.shape.nodes(cell))))
+
+    let previous_cells: Vec<_> =
+        fleet.history().events_of(step.account, &["put"]).filter_map(|event| event.cell).collect();
+    let cell = if step.one_in("stale endpoint", 2) {
+        step.pick_any("old cell", &previous_cells)?
+    } else {
+        *previous_cells.last()?
+    };
+
+    Some(EntryPoint::Endpoint(step.pick("endpoint", &fleet.layout.nodes(cell))))
 }
 
-/// Searches the traffic to the routers for a request's unique marker, so that the result does not rely on the node.
-pub fn route_of(fleet: &Fleet, marker: &str) -> Route {
-    let net = fleet.wires.0.lock();
-    let is_relayed = net.captured.values().flatten().any(|sent| String::from_utf8_lossy(sent).contains(marker));
+/// Determines whether a request was relayed, by searching the captured traffic to the routers for its unique marker.
+/// The result thus does not rely on what the node reports.
+pub fn detect_route(fleet: &Fleet, marker: &str) -> Route {
+    let net = fleet.network.0.lock();
+    let is_relayed = net.captured.values().flatten().any(|bytes| String::from_utf8_lossy(bytes).contains(marker));
     if is_relayed { Route::Relayed } else { Route::Direct }
 }
 
-/// Checks that an endpoint relayed a request if the account certainly had a standby from `began` until now.
-pub fn check_route(fleet: &Fleet, account: usize, began: u64, reply: &Reply) {
+/// Checks that an endpoint relayed a request if the account certainly had a standby from `started_at` until now.
+pub fn check_route(fleet: &Fleet, account: usize, started_at: u64, reply: &Reply) {
     if !reply.is_done() {
         return;
     }
+
     let history = fleet.history();
     let is_relayed = reply.route == Some(Route::Relayed);
     if reply.body.is_empty() && reply.header("etag").is_some() {
-        fleet.count(if is_relayed { RELAYED } else { DIRECT }.into());
+        fleet.increment_count(if is_relayed { RELAYED_WRITES } else { DIRECT_WRITES }.into());
     }
-    let removing = ["remove-standby", "give-up", "advice", "write-off", "delete-account", "purge"];
-    let has_standby = history.of(account, &["add-standby"]).any(|added| {
-        added.until() < began
-            && !history.since(added.began, account, &removing)
-            && !history.since(added.began, account, &RELOCATING)
+
+    let removal_kinds = ["remove-standby", "give-up", "advice", "write-off", "delete-account", "purge"];
+    let has_standby = history.events_of(account, &["add-standby"]).any(|add_event| {
+        add_event.latest_effect_at() < started_at
+            && !history.has_event_since(add_event.started_at, account, &removal_kinds)
+            && !history.has_event_since(add_event.started_at, account, &RELOCATING_COMMANDS)
     });
+
     if has_standby {
-        fleet.count(RELAYED_FOR_STANDBY.into());
-        fleet.require(is_relayed, Rule::Endpoints, || format!("{} has a standby, but gets {reply}", fleet.id(account)));
+        fleet.increment_count(RELAYED_FOR_STANDBY.into());
+        fleet.require(is_relayed, Rule::Endpoints, || {
+            format!("{} has a standby, but gets {reply}", fleet.account_id(account))
+        });
     }
 }
 
-/// Every endpoint must lead to the account's cell, which serves directly unless the account has a standby.
+/// Checks that every account is reachable through every endpoint. A request must be relayed, unless the endpoint is in
+/// the account's own cell and the account has no standby.
 async fn reach_all_accounts(fleet: &Fleet) -> Result<(), String> {
-    let standbys: Vec<Standby> = fleet.show("account standby").await?;
-    for Account { account_id: id, cell: home, .. } in fleet.show::<Vec<Account>>("account list").await? {
-        let home = number(home.as_str());
-        let has_standby = standbys.iter().any(|one| one.account_id == id);
+    let standbys: Vec<Standby> = fleet.query("account standby").await?;
+    for Account { account_id: id, cell: current_cell, .. } in fleet.query::<Vec<Account>>("account list").await? {
+        let current_cell = cell_number(current_cell.as_str());
+        let has_standby = standbys.iter().any(|standby| standby.account_id == id);
         for cell in fleet.provisioner.cells() {
-            let expected = if cell == home && !has_standby { Route::Direct } else { Route::Relayed };
-            for node in fleet.shape.nodes(cell) {
-                let reply = fleet.send(fleet.index(id), Request::new("GET", "").via(Entrance::Endpoint(node))).await;
+            let expected = if cell == current_cell && !has_standby { Route::Direct } else { Route::Relayed };
+            for node in fleet.layout.nodes(cell) {
+                let reply =
+                    fleet.send(fleet.account_index(id), Request::new("GET", "").via(EntryPoint::Endpoint(node))).await;
                 let is_excused = expected == Route::Direct
-                    && exemptions::may_have_forgotten_standby(&fleet.history(), fleet.index(id));
-                if !reply.is_done() || reply.cell() != Some(home) || reply.route != Some(expected) && !is_excused {
-                    return Err(format!("{id} gets {reply} at host {node}; expected c{home} ({expected:?})"));
+                    && exemptions::may_have_forgotten_standby(&fleet.history(), fleet.account_index(id));
+                if !reply.is_done()
+                    || reply.cell() != Some(current_cell)
+                    || reply.route != Some(expected) && !is_excused
+                {
+                    return Err(format!("{id} gets {reply} at host {node}; expected c{current_cell} ({expected:?})"));
                 }
             }
         }
     }
+
     Ok(())
 }
 
-/// Each write creates at most one version. Restores, rewinds and merges may copy a version.
+/// Checks that each write created at most one version. Skipped after a restore, rewind or merge, because these may copy
+/// a version.
 async fn check_executed_once(fleet: &Fleet, account: usize) {
-    if fleet.history().since(0, account, &fleet.history().rewriting) {
+    if fleet.history().has_event_since(0, account, &fleet.history().rewriting_kinds) {
         return;
     }
-    let request = Request::new("GET", format!("{}?versions=", objects::versioned(account)));
-    let listing = fleet.insist(account, request).await;
-    let mut seen = BTreeSet::new();
-    for entry in elements(listing.text(), "Version") {
-        let [key, size] = ["Key", "Size"].map(|name| elements(entry, name).next().expect(name));
-        fleet.require(seen.insert((key, size)), Rule::Endpoints, || format!("{key} ({size} bytes) was stored twice"));
+
+    let request = Request::new("GET", format!("{}?versions=", objects::versioned_bucket(account)));
+    let listing = fleet.send_with_retries(account, request).await;
+    let mut versions = BTreeSet::new();
+    for entry in xml_elements(listing.text(), "Version") {
+        let [key, size] = ["Key", "Size"].map(|name| xml_elements(entry, name).next().expect(name));
+        fleet.require(versions.insert((key, size)), Rule::Endpoints, || {
+            format!("{key} ({size} bytes) was stored twice")
+        });
     }
 }

@@ -1,4 +1,5 @@
-//! Scenarios that run without other steps, and can therefore require a specific response to every request.
+//! Fleet simulation scenarios for cell endpoints (the nodes' own S3 listeners). They run without other steps, and can
+//! therefore require a specific response to every request.
 //!
 //! Their writes are recorded, so the usual rules are checked afterwards.
 
@@ -6,13 +7,13 @@ use super::{Route, reach_all_accounts};
 use crate::{
     fleet::{
         features::{Rule, objects, outages::outage, standbys},
-        history::{DAY, Write},
-        operator::WAIT,
-        programs::{Cell, ROUTERS, data, region},
+        history::{DAY_MS, Write},
+        operator::WAIT_OPTION,
+        programs::{CellNumber, ROUTERS, data_dir, region_index},
         scenario::Fleet,
-        tenant::{Entrance, Reply, Request},
+        tenant::{EntryPoint, Reply, Request},
     },
-    host::Down,
+    host::CrashKind,
     net::HostId,
 };
 use bulkhead_api::Moves;
@@ -21,49 +22,58 @@ use futures::future::{join, join_all, join3};
 use std::time::Duration;
 
 const ACCOUNT: usize = 0;
-/// Keys, with the minimum size of their objects.
+/// The test objects, each as its key and its minimum size.
 const SMALL: (&str, usize) = ("small", 0);
-const CHUNKED: (&str, usize) = ("chunked", objects::INLINE_MAX);
+const CHUNKED: (&str, usize) = ("chunked", objects::INLINE_BYTES_MAX);
 const STREAMED: (&str, usize) = ("streamed", REPLAY_BODY_BYTES_MAX as usize);
 /// A node that reaches a router notices a changed route within this time.
-const NOTICED_MS: u64 = 3_100;
+const ROUTE_UPDATE_MS: u64 = 3_100;
 
 /// Clients keep using the first cell's endpoint while their account moves away and back.
 pub async fn move_under_load(fleet: &Fleet) {
-    let (old, new) = prepare(fleet).await;
-    expect_served(fleet, old, old, Route::Direct).await;
-    for (to, route) in [(new, Route::Relayed), (old, Route::Direct)] {
+    let (old_cell, new_cell) = prepare(fleet).await;
+    expect_served(fleet, old_cell, old_cell, Route::Direct).await;
+    for (to, route) in [(new_cell, Route::Relayed), (old_cell, Route::Direct)] {
         let has_moved = std::cell::Cell::new(false);
         let client = async |(object, writes_via, reads_via)| {
             let mut cells = Vec::new();
-            while !has_moved.get() && !fleet.is_broken.get() {
+            while !has_moved.get() && !fleet.has_violation.get() {
                 cells.extend(write_and_read(fleet, object, writes_via, reads_via).await.map(|reply| reply.cell()));
                 fleet.sleep(fleet.env.rng.below(40)).await;
             }
             cells.dedup();
             fleet.require(cells.len() == 2, Rule::Endpoints, || format!("{object:?} was served by {cells:?}"));
         };
-        let pinned = [SMALL, CHUNKED, STREAMED].into_iter().zip(endpoints(fleet, old).into_iter().cycle());
-        let reader = (("routed", 0), ROUTERS[0].into(), endpoints(fleet, old)[0]);
-        let clients = pinned.map(|(object, via)| (object, via, via)).chain([reader]).map(&client);
+
+        let pinned_objects = [SMALL, CHUNKED, STREAMED].into_iter().zip(endpoints(fleet, old_cell).into_iter().cycle());
+        let reader = (("routed", 0), ROUTERS[0].into(), endpoints(fleet, old_cell)[0]);
+        let clients =
+            pinned_objects.map(|(object, entry_point)| (object, entry_point, entry_point)).chain([reader]).map(&client);
         let operator = async {
             move_to(fleet, to).await;
             fleet.sleep(100).await;
             has_moved.set(true);
         };
-        let slow = [SMALL, STREAMED].map(|(_, size)| write_across_move(fleet, size, old, to));
-        join3(join_all(clients), join_all(slow), operator).await;
-        let Moves { moves, .. } = fleet.show("account moves").await.expect("the control plane is running");
-        // The first move waits for the slow upload, which holds back new uploads for most of its three seconds.
-        let pause = moves[0].pause_ms;
-        fleet.require(to == old || pause > Some(1_000), Rule::Endpoints, || format!("the pause is {pause:?} ms"));
-        fleet.sleep(NOTICED_MS).await;
-        expect_served(fleet, old, to, route).await;
+
+        let slow_writes = [SMALL, STREAMED].map(|(_, size)| write_across_move(fleet, size, old_cell, to));
+        join3(join_all(clients), join_all(slow_writes), operator).await;
+        let Moves { moves, .. } = fleet.query("account moves").await.expect("the control plane is running");
+
+        // The first move waits for the slow upload, so it must pause new uploads for most of the three seconds that the
+        // upload takes.
+        let pause_ms = moves[0].pause_ms;
+        fleet.require(to == old_cell || pause_ms > Some(1_000), Rule::Endpoints, || {
+            format!("the pause is {pause_ms:?} ms")
+        });
+
+        fleet.sleep(ROUTE_UPDATE_MS).await;
+        expect_served(fleet, old_cell, to, route).await;
     }
 }
 
-/// Starts a slow write at `cell` before the move. The move waits for a streamed body. A buffered one follows it to `to`.
-async fn write_across_move(fleet: &Fleet, size: usize, cell: Cell, to: Cell) {
+/// Starts a slow write at `cell` before the move. If its body is streamed, the move must wait for it to finish in the
+/// old cell. If its body is buffered, it must be served by the new cell, `to`.
+async fn write_across_move(fleet: &Fleet, size: usize, cell: CellNumber, to: CellNumber) {
     let write = new_version(fleet, ("slow", size));
     let mut request = objects::put_request(&write).via(endpoints(fleet, cell)[0]);
     let is_streamed = size >= STREAMED.1;
@@ -73,150 +83,170 @@ async fn write_across_move(fleet: &Fleet, size: usize, cell: Cell, to: Cell) {
     fleet.require(is_expected, Rule::Endpoints, || format!("a write that began before the move returns {reply}"));
 }
 
-/// An account is forced to its standby while its cell reaches only the clients.
+/// An account is forced to fail over to its standby while its cell can reach only the clients.
 pub async fn fail_over_while_cut_off(fleet: &Fleet) {
-    let (old, _) = prepare(fleet).await;
-    let standby = 2 - region(old);
-    expect_served(fleet, old, old, Route::Direct).await;
-    run(fleet, "add-standby", format!("account standby add {} --to c{standby}", fleet.id(ACCOUNT))).await;
-    expect_served(fleet, old, old, Route::Relayed).await;
-    let cut_off = async {
-        force_failover(fleet, standby).await;
-        expect_unavailable(fleet, old).await;
-        fleet.jump(8 * DAY).await;
-        restart(fleet, old).await;
-        expect_unavailable(fleet, old).await;
+    let (old_cell, _) = prepare(fleet).await;
+    let standby_cell = 2 - region_index(old_cell);
+    expect_served(fleet, old_cell, old_cell, Route::Direct).await;
+    run_and_wait(
+        fleet,
+        "add-standby",
+        format!("account standby add {} --to c{standby_cell}", fleet.account_id(ACCOUNT)),
+    )
+    .await;
+
+    expect_served(fleet, old_cell, old_cell, Route::Relayed).await;
+    let while_cut_off = async {
+        force_failover(fleet, standby_cell).await;
+        expect_unavailable(fleet, old_cell).await;
+        fleet.jump_time(8 * DAY_MS).await;
+        restart(fleet, old_cell).await;
+        expect_unavailable(fleet, old_cell).await;
     };
-    outage(fleet, &format!("cell c{old}"), fleet.shape.nodes(old), None, cut_off).await;
+
+    outage(fleet, &format!("cell c{old_cell}"), fleet.layout.nodes(old_cell), None, while_cut_off).await;
 }
 
-/// A cell returns after a failover to a kept copy. The control plane is down and cannot fence the cell.
+/// A cell restarts after its account has failed over to the copy that was kept from an earlier move. The control plane
+/// is down and cannot fence the cell.
 pub async fn return_after_failover(fleet: &Fleet) {
-    let (kept, old) = prepare(fleet).await;
-    move_to(fleet, old).await;
-    fleet.sleep(NOTICED_MS).await;
-    expect_served(fleet, old, old, Route::Direct).await;
-    stop(fleet, fleet.shape.nodes(old), Down::Kill).await;
-    force_failover(fleet, kept).await;
-    stop(fleet, fleet.shape.control_planes(), Down::Kill).await;
-    let cut_off = async {
-        start(fleet, fleet.shape.nodes(old)).await;
-        expect_unavailable(fleet, old).await;
-        stop(fleet, fleet.shape.nodes(old), Down::Kill).await;
+    let (kept_copy_cell, old_cell) = prepare(fleet).await;
+    move_to(fleet, old_cell).await;
+    fleet.sleep(ROUTE_UPDATE_MS).await;
+    expect_served(fleet, old_cell, old_cell, Route::Direct).await;
+    stop(fleet, fleet.layout.nodes(old_cell), CrashKind::Kill).await;
+    force_failover(fleet, kept_copy_cell).await;
+    stop(fleet, fleet.layout.control_planes(), CrashKind::Kill).await;
+
+    let while_cut_off = async {
+        start(fleet, fleet.layout.nodes(old_cell)).await;
+        expect_unavailable(fleet, old_cell).await;
+        stop(fleet, fleet.layout.nodes(old_cell), CrashKind::Kill).await;
     };
-    outage(fleet, &format!("cell c{old}"), fleet.shape.nodes(old), None, cut_off).await;
-    start(fleet, fleet.shape.nodes(old)).await;
-    // From the first moment, every response must come from the new cell.
+
+    outage(fleet, &format!("cell c{old_cell}"), fleet.layout.nodes(old_cell), None, while_cut_off).await;
+    start(fleet, fleet.layout.nodes(old_cell)).await;
+    // From the moment the old cell restarts, every response must come from the cell that took over.
     for _ in 0..20 {
-        for reply in probe(fleet, old).await {
-            let is_safe = reply.status == 0 || reply.is_done() && reply.cell() == Some(kept);
-            fleet.require(is_safe, Rule::OneWriter, || format!("c{old} has just returned, and answers {reply}"));
+        for reply in probe(fleet, old_cell).await {
+            let is_safe = reply.status == 0 || reply.is_done() && reply.cell() == Some(kept_copy_cell);
+            fleet.require(is_safe, Rule::OneWriter, || format!("c{old_cell} has just returned, and answers {reply}"));
         }
     }
-    await_quorum(fleet, old).await;
-    expect_served(fleet, old, kept, Route::Relayed).await;
-    let alone = async {
-        restart(fleet, old).await;
-        confirm_routes(fleet, old).await;
-        expect_unavailable(fleet, old).await;
+
+    await_quorum(fleet, old_cell).await;
+    expect_served(fleet, old_cell, kept_copy_cell, Route::Relayed).await;
+    let without_routers = async {
+        restart(fleet, old_cell).await;
+        confirm_routes(fleet, old_cell).await;
+        expect_unavailable(fleet, old_cell).await;
     };
-    outage(fleet, "the routers", ROUTERS.into(), Some(Down::Kill), alone).await;
-    start(fleet, fleet.shape.control_planes()).await;
+
+    outage(fleet, "the routers", ROUTERS.into(), Some(CrashKind::Kill), without_routers).await;
+    start(fleet, fleet.layout.control_planes()).await;
 }
 
 /// The control plane stops, then one router after the other. Finally the account's cell restarts.
 pub async fn stop_shared_services(fleet: &Fleet) {
-    let (home, other) = prepare(fleet).await;
-    stop(fleet, fleet.shape.control_planes(), Down::Power).await;
-    stop(fleet, vec![ROUTERS[0]], Down::Power).await;
-    expect_served(fleet, other, home, Route::Relayed).await;
-    stop(fleet, vec![ROUTERS[1]], Down::Kill).await;
-    expect_served(fleet, home, home, Route::Direct).await;
-    for reply in probe(fleet, other).await {
-        fleet.require(reply.status == 503, Rule::Endpoints, || format!("without routers, c{other} answers {reply}"));
-    }
-    fleet.jump(DAY).await;
-    await_quorum(fleet, home).await;
-    expect_served(fleet, home, home, Route::Direct).await;
-    // A jump skips the rotation of upload epochs. After 25 hours the leader may close them, which fails a streamed write.
-    fleet.jump(DAY).await;
-    await_quorum(fleet, home).await;
-    for via in endpoints(fleet, home) {
-        write_and_read(fleet, SMALL, via, via).await;
+    let (current_cell, other_cell) = prepare(fleet).await;
+    stop(fleet, fleet.layout.control_planes(), CrashKind::Power).await;
+    stop(fleet, vec![ROUTERS[0]], CrashKind::Power).await;
+    expect_served(fleet, other_cell, current_cell, Route::Relayed).await;
+    stop(fleet, vec![ROUTERS[1]], CrashKind::Kill).await;
+    expect_served(fleet, current_cell, current_cell, Route::Direct).await;
+
+    for reply in probe(fleet, other_cell).await {
+        fleet.require(reply.status == 503, Rule::Endpoints, || {
+            format!("without routers, c{other_cell} answers {reply}")
+        });
     }
 
-    // The account could have failed over while the whole cell was down.
-    restart(fleet, home).await;
-    expect_unavailable(fleet, home).await;
-    confirm_routes(fleet, home).await;
-    expect_served(fleet, home, home, Route::Direct).await;
-    start(fleet, [fleet.shape.control_planes(), ROUTERS.into()].concat()).await;
+    fleet.jump_time(DAY_MS).await;
+    await_quorum(fleet, current_cell).await;
+    expect_served(fleet, current_cell, current_cell, Route::Direct).await;
+
+    // A time jump skips the regular rotation of upload epochs. The leader may close an epoch that is 25 hours old,
+    // which would fail a streamed write, so write only small objects from here on.
+    fleet.jump_time(DAY_MS).await;
+    await_quorum(fleet, current_cell).await;
+    for entry_point in endpoints(fleet, current_cell) {
+        write_and_read(fleet, SMALL, entry_point, entry_point).await;
+    }
+
+    // After the whole cell restarts, it must not serve the account until its routes are confirmed, because the account
+    // could have failed over in the meantime.
+    restart(fleet, current_cell).await;
+    expect_unavailable(fleet, current_cell).await;
+    confirm_routes(fleet, current_cell).await;
+    expect_served(fleet, current_cell, current_cell, Route::Direct).await;
+    start(fleet, [fleet.layout.control_planes(), ROUTERS.into()].concat()).await;
 }
 
-/// The operator confirms the saved routes on one node, which confirms the others.
-async fn confirm_routes(fleet: &Fleet, cell: Cell) {
-    std::fs::write(data(fleet.shape.nodes(cell)[0]).join("confirm-routes"), "").expect("a writable directory");
-    fleet.sleep(NOTICED_MS).await;
+/// Confirms the saved routes on one node, as the operator would. That node passes the confirmation on to the others.
+async fn confirm_routes(fleet: &Fleet, cell: CellNumber) {
+    std::fs::write(data_dir(fleet.layout.nodes(cell)[0]).join("confirm-routes"), "").expect("a writable directory");
+    fleet.sleep(ROUTE_UPDATE_MS).await;
 }
 
-/// Waits for all endpoints. Returns the account's cell, and the other cell of the same region.
-async fn prepare(fleet: &Fleet) -> (Cell, Cell) {
+/// Waits until all endpoints work. Returns the account's cell, and the other cell of the same region.
+async fn prepare(fleet: &Fleet) -> (CellNumber, CellNumber) {
     fleet.eventually(async || reach_all_accounts(fleet).await).await.expect("the endpoints of a new fleet work");
-    let home = fleet.home(ACCOUNT).await;
-    (home, if home > 2 { home - 2 } else { home + 2 })
+    let current_cell = fleet.current_cell(ACCOUNT).await;
+    (current_cell, if current_cell > 2 { current_cell - 2 } else { current_cell + 2 })
 }
 
-async fn run(fleet: &Fleet, kind: &'static str, line: String) {
-    let told = fleet.command(kind, ACCOUNT, format!("{line} {WAIT}")).await;
-    assert!(told.is_done(), "{line}: {}", told.text);
+async fn run_and_wait(fleet: &Fleet, kind: &'static str, line: String) {
+    let command_result = fleet.run_command(kind, ACCOUNT, format!("{line} {WAIT_OPTION}")).await;
+    assert!(command_result.is_done(), "{line}: {}", command_result.text);
 }
 
-async fn move_to(fleet: &Fleet, cell: Cell) {
-    run(fleet, "move", format!("account move {} --to c{cell}", fleet.id(ACCOUNT))).await;
+async fn move_to(fleet: &Fleet, cell: CellNumber) {
+    run_and_wait(fleet, "move", format!("account move {} --to c{cell}", fleet.account_id(ACCOUNT))).await;
 }
 
-/// Also overwrites an object, so that the old cell's data is stale.
-async fn force_failover(fleet: &Fleet, to: Cell) {
+/// Forces a failover and then overwrites an object, so that the old cell's data is stale.
+async fn force_failover(fleet: &Fleet, to: CellNumber) {
     assert!(standbys::fail_over(fleet, ACCOUNT, &format!("--to c{to} --force")).await, "the failover is refused");
-    assert!(fleet.history().setbacks(ACCOUNT).next().is_some(), "the failover was not forced");
+    assert!(fleet.history().rollbacks(ACCOUNT).next().is_some(), "the failover was not forced");
     write_and_read(fleet, SMALL, ROUTERS[0].into(), ROUTERS[1].into()).await;
 }
 
-async fn stop(fleet: &Fleet, hosts: Vec<HostId>, how: Down) {
-    fleet.happen("crash", None, format!("hosts {hosts:?}"));
-    fleet.world.with(move |world| hosts.into_iter().for_each(|id| world.stop(id, how))).await;
-    // Lets the peers of a killed process see their connections close.
+async fn stop(fleet: &Fleet, hosts: Vec<HostId>, crash_kind: CrashKind) {
+    fleet.record_fault("crash", None, format!("hosts {hosts:?}"));
+    fleet.world.call(move |world| hosts.into_iter().for_each(|id| world.stop(id, crash_kind))).await;
+    // Give the peers of a killed process time to see their connections close.
     fleet.sleep(10).await;
 }
 
 async fn start(fleet: &Fleet, hosts: Vec<HostId>) {
     fleet.log(format!("# back: hosts {hosts:?}"));
-    fleet.world.with(move |world| hosts.into_iter().for_each(|id| world.start(id))).await;
+    fleet.world.call(move |world| hosts.into_iter().for_each(|id| world.start(id))).await;
 }
 
-async fn restart(fleet: &Fleet, cell: Cell) {
-    stop(fleet, fleet.shape.nodes(cell), Down::Power).await;
-    start(fleet, fleet.shape.nodes(cell)).await;
+async fn restart(fleet: &Fleet, cell: CellNumber) {
+    stop(fleet, fleet.layout.nodes(cell), CrashKind::Power).await;
+    start(fleet, fleet.layout.nodes(cell)).await;
     await_quorum(fleet, cell).await;
 }
 
-/// Waits until the internal listeners serve the account. Only the endpoint can then be the reason for a refusal.
-async fn await_quorum(fleet: &Fleet, cell: Cell) {
-    for node in fleet.shape.nodes(cell) {
-        let served = fleet.eventually(async || {
+/// Waits until the nodes' internal listeners serve the account. Any later rejection must then come from the endpoint,
+/// and not from a missing quorum.
+async fn await_quorum(fleet: &Fleet, cell: CellNumber) {
+    for node in fleet.layout.nodes(cell) {
+        let attempts = fleet.eventually(async || {
             let reply = fleet.send(ACCOUNT, Request::new("GET", "").via(node)).await;
             reply.is_done().then_some(()).ok_or_else(|| reply.to_string())
         });
-        served.await.expect("the cell has a quorum and has not been fenced");
+        attempts.await.expect("the cell has a quorum and has not been fenced");
     }
 }
 
-fn endpoints(fleet: &Fleet, cell: Cell) -> Vec<Entrance> {
-    fleet.shape.nodes(cell).into_iter().map(Entrance::Endpoint).collect()
+fn endpoints(fleet: &Fleet, cell: CellNumber) -> Vec<EntryPoint> {
+    fleet.layout.nodes(cell).into_iter().map(EntryPoint::Endpoint).collect()
 }
 
 fn new_version(fleet: &Fleet, (key, size): (&'static str, usize)) -> Write {
-    let write = objects::new_write(fleet, ACCOUNT, objects::versioned(ACCOUNT), key, false);
+    let write = objects::new_write(fleet, ACCOUNT, objects::versioned_bucket(ACCOUNT), key, false);
     Write { size: write.size + size, ..write }
 }
 
@@ -224,8 +254,8 @@ fn new_version(fleet: &Fleet, (key, size): (&'static str, usize)) -> Write {
 async fn write_and_read(
     fleet: &Fleet,
     object: (&'static str, usize),
-    writes_via: Entrance,
-    reads_via: Entrance,
+    writes_via: EntryPoint,
+    reads_via: EntryPoint,
 ) -> [Reply; 2] {
     let write = new_version(fleet, object);
     let put = objects::store(fleet, write.clone(), objects::put_request(&write).via(writes_via)).await;
@@ -237,30 +267,32 @@ async fn write_and_read(
 }
 
 /// Sends a read and a write to every node of a cell at the same time.
-async fn probe(fleet: &Fleet, cell: Cell) -> Vec<Reply> {
-    let both = endpoints(fleet, cell).into_iter().map(|via| {
+async fn probe(fleet: &Fleet, cell: CellNumber) -> Vec<Reply> {
+    let requests = endpoints(fleet, cell).into_iter().map(|entry_point| {
         let write = new_version(fleet, SMALL);
-        let get = Request::new("GET", write.path()).via(via);
-        let put = objects::put_request(&write).via(via);
+        let get = Request::new("GET", write.path()).via(entry_point);
+        let put = objects::put_request(&write).via(entry_point);
         join(fleet.send(ACCOUNT, get), objects::store(fleet, write, put))
     });
-    join_all(both).await.into_iter().flat_map(<[Reply; 2]>::from).collect()
+    join_all(requests).await.into_iter().flat_map(<[Reply; 2]>::from).collect()
 }
 
-/// Requires that every node of `cell` has its requests served by `home`.
-async fn expect_served(fleet: &Fleet, cell: Cell, home: Cell, route: Route) {
-    for via in endpoints(fleet, cell) {
-        let replies = join_all([SMALL, STREAMED].map(|object| write_and_read(fleet, object, via, via))).await;
+/// Requires that requests to every node of `cell` are served by `serving_cell`.
+async fn expect_served(fleet: &Fleet, cell: CellNumber, serving_cell: CellNumber, route: Route) {
+    for entry_point in endpoints(fleet, cell) {
+        let replies =
+            join_all([SMALL, STREAMED].map(|object| write_and_read(fleet, object, entry_point, entry_point))).await;
         for reply in replies.iter().flatten() {
-            fleet.require(reply.cell() == Some(home) && reply.route == Some(route), Rule::Endpoints, || {
-                format!("{via:?} answers {reply}; expected c{home} ({route:?})")
+            fleet.require(reply.cell() == Some(serving_cell) && reply.route == Some(route), Rule::Endpoints, || {
+                format!("{entry_point:?} answers {reply}; expected c{serving_cell} ({route:?})")
             });
         }
     }
 }
 
-/// Requires server errors or timeouts from a cell that has lost the account without being fenced.
-async fn expect_unavailable(fleet: &Fleet, cell: Cell) {
+/// Requires server errors or timeouts from the endpoints of a cell that may have lost the account but has not been told
+/// so.
+async fn expect_unavailable(fleet: &Fleet, cell: CellNumber) {
     await_quorum(fleet, cell).await;
     for reply in probe(fleet, cell).await {
         let is_unavailable = matches!(reply.status, 0 | 500..);

@@ -1,46 +1,55 @@
-//! A worker finishes a backup of a cell that has lost the account.
+//! A fleet simulation scenario in which a transfer worker finishes a backup from a cell that no longer serves the
+//! account.
 
 use super::{
-    scenarios::{ACCOUNT, add_standby, begin_backup, force_failover, run, write},
-    separate,
+    partition_hosts,
+    scenarios::{ACCOUNT, add_standby, begin_backup, force_failover, run_and_wait, write_version},
 };
 use crate::{
     fleet::{
         features::outages::outage,
-        history::{MINUTE, SKEW},
+        history::{CLOCK_SKEW_MS, MINUTE_MS},
         scenario::Fleet,
     },
-    host::Down,
+    host::CrashKind,
 };
 use bulkhead_api::StoredBackups;
-use bulkhead_moves::limits::CALL_TIMEOUT;
+use bulkhead_transfer::limits::CALL_TIMEOUT;
 
-/// The old cell restarts after a forced failover, and only the isolated worker reaches it.
-pub async fn outdated_job(fleet: &Fleet) {
-    let home = fleet.home(ACCOUNT).await;
-    let standby = add_standby(fleet).await;
-    write(fleet).await;
-    let nodes = fleet.shape.nodes(home);
+/// Checks that a backup which is read from the old cell after a forced failover is dated before the failover. The old
+/// cell restarts, and only the worker, which is cut off from the control plane, can reach it.
+pub async fn run_outdated_job(fleet: &Fleet) {
+    let current_cell = fleet.current_cell(ACCOUNT).await;
+    let standby_cell = add_standby(fleet).await;
+    write_version(fleet).await;
+
+    let nodes = fleet.layout.nodes(current_cell);
     let worker = begin_backup(fleet, nodes.clone()).await;
-    separate(fleet, ([&nodes[..], &[worker]].concat(), fleet.shape.control_planes()), async {
-        let mut failed_over = 0;
-        outage(fleet, &format!("cell c{home}"), nodes.clone(), Some(Down::Kill), async {
-            force_failover(fleet, standby).await;
-            failed_over = fleet.now();
-            // The worker's first call times out, so the backup is read after the failover.
+    partition_hosts(fleet, ([&nodes[..], &[worker]].concat(), fleet.layout.control_planes()), async {
+        let mut failed_over_at = 0;
+        outage(fleet, &format!("cell c{current_cell}"), nodes.clone(), Some(CrashKind::Kill), async {
+            force_failover(fleet, standby_cell).await;
+            failed_over_at = fleet.now();
+            // Wait until the worker's first call has timed out, so that it reads the backup's data after the failover.
             fleet.sleep(CALL_TIMEOUT.as_secs() * 1_000).await;
             let links: Vec<_> = nodes.iter().map(|node| (worker, *node)).collect();
-            fleet.world.order(move |world| world.reconnect(&links));
+            fleet.world.action(move |world| world.reconnect(&links));
         })
         .await;
-        let stored = async || {
-            let all: Vec<StoredBackups> = fleet.read("backup list --stored").await;
-            let mut points = all.into_iter().flat_map(|stored| stored.points);
-            points.find(|point| point.cell.as_str() == format!("c{home}")).ok_or_else(String::new)
+
+        let find_backup = async || {
+            let stored_backups: Vec<StoredBackups> = fleet.query_with_retries("backup list --stored").await;
+            let mut points = stored_backups.into_iter().flat_map(|backups| backups.points);
+            points.find(|point| point.cell.as_str() == format!("c{current_cell}")).ok_or_else(String::new)
         };
-        let late = fleet.within(5 * MINUTE, stored).await.expect("the worker finishes the backup");
-        assert!(late.at.0 <= failed_over + SKEW, "{late:?} is dated after the failover at {failed_over}");
+
+        let late_backup = fleet.retry_for(5 * MINUTE_MS, find_backup).await.expect("the worker finishes the backup");
+        assert!(
+            late_backup.at.0 <= failed_over_at + CLOCK_SKEW_MS,
+            "{late_backup:?} is dated after the failover at {failed_over_at}"
+        );
     })
     .await;
-    run(fleet, "backup", format!("backup start {}", fleet.id(ACCOUNT))).await;
+
+    run_and_wait(fleet, "backup", format!("backup start {}", fleet.account_id(ACCOUNT))).await;
 }

@@ -1,104 +1,126 @@
-//! A worker dies at each step of a transfer and stays down. Another must finish the transfer without help from the operator.
+//! Fleet simulation scenarios in which a transfer worker crashes at each step of a transfer and stays down. Another
+//! worker must finish the transfer without help from the operator.
 
 use super::{
     is_worker,
-    scenarios::{ACCOUNT, add_standby, expect_all_writes, expect_replicated, neighbour, remove_standby, run, write},
+    scenarios::{
+        ACCOUNT, add_standby, expect_all_writes, expect_replicated, neighbour, remove_standby, run_and_wait,
+        write_version,
+    },
 };
 use crate::{
     fleet::{
         features::{Feature as _, objects, replication::Replication},
-        history::Setback,
+        history::AccountRollback,
         plan::{ACCOUNTS, Step},
         scenario::Fleet,
         tenant::Request,
     },
-    host::Down,
+    host::CrashKind,
 };
 use futures::future::join;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
 
-pub async fn moves(fleet: &Fleet) {
-    let id = fleet.id(ACCOUNT);
-    at_each_step(fleet, &["WriteChunk", "in the fence"], async || {
-        let to = neighbour(fleet.home(ACCOUNT).await);
-        // A write just before the fence leaves data for the cutover.
-        let is_near = fleet.traffic.trap(id, |sent| sent.name == "Sample");
-        let late = async {
-            is_near.await.expect("the trap stays until it matches");
-            write(fleet).await
+pub async fn crash_during_moves(fleet: &Fleet) {
+    let id = fleet.account_id(ACCOUNT);
+    crash_at_each_step(fleet, &["WriteChunk", "in the fence"], async || {
+        let to = neighbour(fleet.current_cell(ACCOUNT).await);
+        // Write an object just before the source cell is fenced, so that there is data left to copy during the cutover.
+        let cutover_signal = fleet.traffic.watch_calls(id, |call| call.name == "Sample");
+        let late_write = async {
+            cutover_signal.await.expect("the watcher stays registered until a call matches");
+            write_version(fleet).await
         };
-        join(run(fleet, "move", format!("account move {id} --to c{to}")), late).await;
-        run(fleet, "release", format!("account moves release {id} --yes")).await;
+
+        join(run_and_wait(fleet, "move", format!("account move {id} --to c{to}")), late_write).await;
+        run_and_wait(fleet, "release", format!("account moves release {id} --yes")).await;
     })
     .await;
 }
 
-pub async fn standbys_and_replication(fleet: &Fleet, step: Step) {
-    at_each_step(fleet, &["WriteChunk"], async || {
-        let home = fleet.home(ACCOUNT).await;
+pub async fn crash_during_standby_sync_and_replication(fleet: &Fleet, step: Step) {
+    crash_at_each_step(fleet, &["WriteChunk"], async || {
+        let current_cell = fleet.current_cell(ACCOUNT).await;
         add_standby(fleet).await;
-        write(fleet).await;
-        run(fleet, "failover", format!("account failover {} --yes", fleet.id(ACCOUNT))).await;
-        remove_standby(fleet, home).await;
+        write_version(fleet).await;
+        run_and_wait(fleet, "failover", format!("account failover {} --yes", fleet.account_id(ACCOUNT))).await;
+        remove_standby(fleet, current_cell).await;
     })
     .await;
+
     Replication.act(fleet, step).await;
-    at_each_step(fleet, &["Deliver", "WriteChunk", "Settle"], async || expect_replicated(fleet).await).await;
+    crash_at_each_step(fleet, &["Deliver", "WriteChunk", "Settle"], async || expect_replicated(fleet).await).await;
 }
 
-pub async fn backups_and_restores(fleet: &Fleet) {
-    let id = fleet.id(ACCOUNT);
-    let bucket = objects::plain(ACCOUNT);
-    at_each_step(fleet, &["BackSealed", "ReadChunk"], async || {
-        write(fleet).await;
-        run(fleet, "backup", format!("backup start {id}")).await;
+pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
+    let id = fleet.account_id(ACCOUNT);
+    let bucket = objects::plain_bucket(ACCOUNT);
+    crash_at_each_step(fleet, &["BackSealed", "ReadChunk"], async || {
+        write_version(fleet).await;
+        run_and_wait(fleet, "backup", format!("backup start {id}")).await;
     })
     .await;
-    at_each_step(fleet, &["RestoreObject"], async || {
+
+    crash_at_each_step(fleet, &["RestoreObject"], async || {
         let path = format!("{bucket}/first");
-        assert!(fleet.change("delete", ACCOUNT, path.clone(), Request::new("DELETE", path)).await.is_done());
-        run(fleet, "restore-objects", format!("backup restore {id} --bucket {bucket} --yes")).await;
+        assert!(fleet.send_and_record("delete", ACCOUNT, path.clone(), Request::new("DELETE", path)).await.is_done());
+        run_and_wait(fleet, "restore-objects", format!("backup restore {id} --bucket {bucket} --yes")).await;
     })
     .await;
-    at_each_step(fleet, &["RestoreSealed", "WriteChunk"], async || {
-        run(fleet, "purge", format!("account delete {id} --purge --now --yes")).await;
-        let event = fleet.history().events.len();
-        fleet.history_mut().setbacks.push(Setback { event, account: ACCOUNT, to: None, complete_until: 0 });
-        run(fleet, "restore", format!("backup restore {id}")).await;
+
+    crash_at_each_step(fleet, &["RestoreSealed", "WriteChunk"], async || {
+        run_and_wait(fleet, "purge", format!("account delete {id} --purge --now --yes")).await;
+        let event_index = fleet.history().events.len();
+        fleet.history_mut().rollbacks.push(AccountRollback {
+            event_index,
+            account: ACCOUNT,
+            target_cell: None,
+            complete_until: 0,
+        });
+
+        run_and_wait(fleet, "restore", format!("backup restore {id}")).await;
     })
     .await;
 }
 
-/// Repeats `transfer`, and each time kills the first worker that sends a new kind of call. The `expected` steps must be among them.
-async fn at_each_step(fleet: &Fleet, expected: &[&str], transfer: impl AsyncFn()) {
+/// Runs `transfer` repeatedly. Each run kills the first worker that sends a kind of call at which no worker has been
+/// killed yet, until no such kind remains. The kinds in `expected` must all have been covered.
+async fn crash_at_each_step(fleet: &Fleet, expected: &[&str], transfer: impl AsyncFn()) {
     let steps = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
-        let known = steps.lock().len();
-        let trap = |account| {
+        let steps_covered = steps.lock().len();
+        let watch_account = |account| {
             let steps = Arc::clone(&steps);
             let world = fleet.world.clone();
-            // After a power cut, the cell finishes the call. After a kill, the connection closes first.
-            let how = [Down::Kill, Down::Power][(known + fleet.seed as usize) % 2];
-            fleet.traffic.trap(fleet.id(account), move |sent| {
+            // Alternate between the two kinds of crash. After a power cut the cell still finishes the call, whereas
+            // after a kill the connection closes first.
+            let crash_kind = [CrashKind::Kill, CrashKind::Power][(steps_covered + fleet.seed as usize) % 2];
+
+            fleet.traffic.watch_calls(fleet.account_id(account), move |call| {
                 let mut steps = steps.lock();
-                let worker = sent.from;
-                let step = format!("{}{}", sent.name, if sent.is_fenced { " in the fence" } else { "" });
-                let dies = is_worker(&worker) && steps.len() == known && steps.insert(step);
-                if dies {
-                    world.order(move |world| world.stop(worker, how));
+                let worker = call.from;
+                let step = format!("{}{}", call.name, if call.is_fenced { " in the fence" } else { "" });
+                let should_crash = is_worker(&worker) && steps.len() == steps_covered && steps.insert(step);
+                if should_crash {
+                    world.action(move |world| world.stop(worker, crash_kind));
                 }
-                dies
+                should_crash
             })
         };
-        let traps: Vec<_> = (0..ACCOUNTS).map(trap).collect();
+
+        let crash_signals: Vec<_> = (0..ACCOUNTS).map(watch_account).collect();
         transfer().await;
         expect_all_writes(fleet).await;
-        let Some(worker) = traps.into_iter().find_map(|mut trap| trap.try_recv().ok()) else { break };
+
+        let Some(worker) = crash_signals.into_iter().find_map(|mut crash_signal| crash_signal.try_recv().ok()) else {
+            break;
+        };
         fleet.log(format!("# back: worker {worker}; workers have died at {:?}", steps.lock()));
-        fleet.world.order(move |world| world.start(worker));
+        fleet.world.action(move |world| world.start(worker));
         fleet.sleep(500).await;
     }
+
     for name in expected {
         assert!(steps.lock().iter().any(|step| step.contains(name)), "no worker has died at {name}");
     }

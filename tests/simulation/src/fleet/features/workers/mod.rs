@@ -1,4 +1,6 @@
-//! Transfer workers crash, or lose the control plane and continue with outdated jobs. Data passes only through its account's regions.
+//! Transfer workers in the fleet simulation. Workers copy the data of moves, standbys, backups and replication. They
+//! crash, or lose the control plane and continue with outdated jobs. Data must pass only through its account's allowed
+//! regions.
 
 mod backups;
 mod crashes;
@@ -12,7 +14,7 @@ use crate::{
         programs::WORKERS,
         scenario::Fleet,
     },
-    host::Down,
+    host::CrashKind,
     net::HostId,
 };
 use async_trait::async_trait;
@@ -21,8 +23,8 @@ use tokio::time::timeout;
 
 const KILL: &str = "kill-worker";
 const ISOLATE: &str = "isolate-worker";
-const HIT: &str = "faults of busy workers";
-const BY_WORKERS: &str = "accounts carried by workers";
+const BUSY_WORKER_FAULTS: &str = "faults of busy workers";
+const ACCOUNTS_VIA_WORKERS: &str = "accounts carried by workers";
 
 pub struct Workers;
 
@@ -38,8 +40,9 @@ impl Feature for Workers {
             "workers-replicas",
             "workers-backups",
         ];
+
         let crashes = ["workers-die-moving", "workers-die-following", "workers-die-backing-up"];
-        [KILL, ISOLATE].into_iter().chain(scenarios).chain(crashes).map(|name| Actor::Fault.does(name, 0)).collect()
+        [KILL, ISOLATE].into_iter().chain(scenarios).chain(crashes).map(|name| Actor::Fault.action(name, 0)).collect()
     }
 
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
@@ -51,32 +54,32 @@ impl Feature for Workers {
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
-        &[HIT, BY_WORKERS]
+        &[BUSY_WORKER_FAULTS, ACCOUNTS_VIA_WORKERS]
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
         match step.action.name {
             "workers-alone" => scenarios::stop_control_plane(fleet, step).await,
-            "workers-stale" => scenarios::outdated_jobs(fleet).await,
-            "workers-rewind" => scenarios::rewind_and_recovery(fleet).await,
-            "workers-replicas" => replicas::outdated_job(fleet, step).await,
-            "workers-backups" => backups::outdated_job(fleet).await,
-            "workers-residency" => scenarios::residency(fleet).await,
-            "workers-built-in" => scenarios::built_in(fleet).await,
-            "workers-die-moving" => crashes::moves(fleet).await,
-            "workers-die-following" => crashes::standbys_and_replication(fleet, step).await,
-            "workers-die-backing-up" => crashes::backups_and_restores(fleet).await,
-            _ => hit_busy_worker(fleet, step).await,
+            "workers-stale" => scenarios::run_outdated_jobs(fleet).await,
+            "workers-rewind" => scenarios::run_rewind_and_recovery(fleet).await,
+            "workers-replicas" => replicas::run_outdated_job(fleet, step).await,
+            "workers-backups" => backups::run_outdated_job(fleet).await,
+            "workers-residency" => scenarios::run_residency(fleet).await,
+            "workers-built-in" => scenarios::run_built_in_worker(fleet).await,
+            "workers-die-moving" => crashes::crash_during_moves(fleet).await,
+            "workers-die-following" => crashes::crash_during_standby_sync_and_replication(fleet, step).await,
+            "workers-die-backing-up" => crashes::crash_during_backups_and_restores(fleet).await,
+            _ => inject_fault_in_busy_worker(fleet, step).await,
         }
     }
 
     async fn check(&self, fleet: &Fleet) {
-        for id in (0..ACCOUNTS).map(|account| fleet.id(account)) {
-            let carriers = fleet.traffic.carriers(id);
-            let is_allowed = fleet.shape.has_built_in_worker || carriers.iter().all(is_worker);
-            fleet.require(is_allowed, Rule::Resident, || format!("hosts {carriers:?} have carried data of {id}"));
-            if carriers.iter().any(is_worker) {
-                fleet.count(BY_WORKERS.into());
+        for id in (0..ACCOUNTS).map(|account| fleet.account_id(account)) {
+            let data_hosts = fleet.traffic.data_hosts(id);
+            let is_allowed = fleet.layout.has_built_in_worker || data_hosts.iter().all(is_worker);
+            fleet.require(is_allowed, Rule::Resident, || format!("hosts {data_hosts:?} have carried data of {id}"));
+            if data_hosts.iter().any(is_worker) {
+                fleet.increment_count(ACCOUNTS_VIA_WORKERS.into());
             }
         }
     }
@@ -86,41 +89,46 @@ fn is_worker(host: &HostId) -> bool {
     WORKERS.as_flattened().contains(host)
 }
 
-/// The next of these hosts to make a call about the account, if one does within three seconds.
+/// Returns the first of these hosts to make a call about the account, or `None` if none does within three seconds.
 async fn next_caller(fleet: &Fleet, account: usize, hosts: Vec<HostId>) -> Option<HostId> {
-    let caller = fleet.traffic.trap(fleet.id(account), move |sent| hosts.contains(&sent.from));
+    let caller = fleet.traffic.watch_calls(fleet.account_id(account), move |call| hosts.contains(&call.from));
     timeout(Duration::from_secs(3), caller).await.ok()?.ok()
 }
 
-async fn hit_busy_worker(fleet: &Fleet, step: Step) {
+async fn inject_fault_in_busy_worker(fleet: &Fleet, step: Step) {
     let Some(worker) = next_caller(fleet, step.account, WORKERS.concat()).await else { return };
-    fleet.count(HIT.into());
+    fleet.increment_count(BUSY_WORKER_FAULTS.into());
     fleet.sleep(step.pick("delay", &[0, 10, 30, 100])).await;
     if step.action.name == ISOLATE {
         return isolate(fleet, worker, fleet.sleep(step.pick("duration", &[3_000, 10_000, 14_000]))).await;
     }
-    let how = step.pick("how", &[Down::Kill, Down::Power]);
-    let ms = step.pick("duration", &[0, 100, 2_000, 9_000]);
-    outage(fleet, &format!("worker {worker}"), vec![worker], Some(how), fleet.sleep(ms)).await;
+
+    let crash_kind = step.pick("how", &[CrashKind::Kill, CrashKind::Power]);
+    let duration_ms = step.pick("duration", &[0, 100, 2_000, 9_000]);
+    outage(fleet, &format!("worker {worker}"), vec![worker], Some(crash_kind), fleet.sleep(duration_ms)).await;
 }
 
-/// Cuts a worker off from the control plane, but not from the cells, until `during` has finished.
-async fn isolate(fleet: &Fleet, worker: HostId, during: impl Future<Output = ()>) {
-    fleet.happen(ISOLATE, None, format!("worker {worker}"));
-    let links: Vec<_> = fleet.shape.control_planes().into_iter().map(|node| (worker, node)).collect();
-    let same = links.clone();
-    fleet.world.order(move |world| world.cut(same));
-    during.await;
+/// Cuts a worker off from the control plane, but not from the cells, until `during_partition` has finished.
+async fn isolate(fleet: &Fleet, worker: HostId, during_partition: impl Future<Output = ()>) {
+    fleet.record_fault(ISOLATE, None, format!("worker {worker}"));
+    let links: Vec<_> = fleet.layout.control_planes().into_iter().map(|node| (worker, node)).collect();
+    let cut_links = links.clone();
+    fleet.world.action(move |world| world.cut_links(cut_links));
+    during_partition.await;
     fleet.log(format!("# back: worker {worker}"));
-    fleet.world.order(move |world| world.reconnect(&links));
+    fleet.world.action(move |world| world.reconnect(&links));
 }
 
-async fn separate<T>(fleet: &Fleet, (one, other): (Vec<HostId>, Vec<HostId>), during: impl Future<Output = T>) -> T {
-    fleet.happen("partition", None, format!("hosts {one:?} from {other:?}"));
-    let links: Vec<_> = one.iter().flat_map(|from| other.iter().map(move |to| (*from, *to))).collect();
-    let same = links.clone();
-    fleet.world.order(move |world| world.cut(same));
-    let result = during.await;
-    fleet.world.order(move |world| world.reconnect(&links));
+async fn partition_hosts<T>(
+    fleet: &Fleet,
+    (group_a, group_b): (Vec<HostId>, Vec<HostId>),
+    during_partition: impl Future<Output = T>,
+) -> T {
+    fleet.record_fault("partition", None, format!("hosts {group_a:?} from {group_b:?}"));
+    let links: Vec<_> = group_a.iter().flat_map(|from| group_b.iter().map(move |to| (*from, *to))).collect();
+    let cut_links = links.clone();
+    fleet.world.action(move |world| world.cut_links(cut_links));
+    let result = during_partition.await;
+    fleet.world.action(move |world| world.reconnect(&links));
     result
 }

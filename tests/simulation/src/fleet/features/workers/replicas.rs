@@ -1,82 +1,105 @@
-//! Bucket replication on workers that cannot reach the control plane or the source cell.
+//! Fleet simulation scenarios for bucket replication on transfer workers that cannot reach the control plane or the
+//! source cell.
 
 use super::{
-    scenarios::{ACCOUNT, NO_WORKER, expect_replica, expect_replicated, write},
-    separate,
+    partition_hosts,
+    scenarios::{ACCOUNT, NO_WORKER, expect_replica, expect_replicated, write_version},
 };
 use crate::{
     fleet::{
         features::{Feature as _, replication::Replication, standbys},
-        history::MINUTE,
+        history::MINUTE_MS,
         plan::Step,
-        programs::{REGIONS, WORKERS, admin, region},
+        programs::{REGIONS, WORKERS, admin_address, region_index},
         scenario::Fleet,
         tenant::Request,
     },
     host::token,
 };
-use bulkhead_moves::Link;
 use bulkhead_service::client::Client;
+use bulkhead_transfer::CellClient;
 
-const DESTINATION: usize = 1;
-/// A job has polled its queues at least once after this time.
-const POLLED_MS: u64 = 3_000;
+const DESTINATION_ACCOUNT: usize = 1;
+/// The time within which a replication job polls its queues at least once.
+const POLL_WAIT_MS: u64 = 3_000;
 
-/// The destination fails over while all workers, but not the control plane, reach its old cell.
-pub async fn outdated_job(fleet: &Fleet, step: Step) {
-    let source = fleet.home(ACCOUNT).await;
-    let old = fleet.home(DESTINATION).await;
-    assert_ne!(source, old);
+/// Fails the destination account over while the workers can reach its old cell but not the control plane. Writes must
+/// not be reported as replicated to that old cell.
+pub async fn run_outdated_job(fleet: &Fleet, step: Step) {
+    let source_cell = fleet.current_cell(ACCOUNT).await;
+    let old_cell = fleet.current_cell(DESTINATION_ACCOUNT).await;
+    assert_ne!(source_cell, old_cell);
     Replication.act(fleet, step).await;
-    let line = format!("account standby add {} --to c{} --wait 60", fleet.id(DESTINATION), 2 - region(old));
-    assert!(fleet.command("add-standby", DESTINATION, line).await.is_done());
+
+    let line = format!(
+        "account standby add {} --to c{} --wait 60",
+        fleet.account_id(DESTINATION_ACCOUNT),
+        2 - region_index(old_cell)
+    );
+
+    assert!(fleet.run_command("add-standby", DESTINATION_ACCOUNT, line).await.is_done());
     expect_replicated(fleet).await;
-    let unreachable = [WORKERS.concat(), fleet.shape.nodes(old)].concat();
-    let late = separate(fleet, (unreachable, fleet.shape.control_planes()), async {
+    let isolated_hosts = [WORKERS.concat(), fleet.layout.nodes(old_cell)].concat();
+    let late_write = partition_hosts(fleet, (isolated_hosts, fleet.layout.control_planes()), async {
         expect_stall(fleet, Some(NO_WORKER)).await;
         expect_replicated(fleet).await;
-        let force =
-            async || standbys::fail_over(fleet, DESTINATION, "--force").await.then_some(()).ok_or_else(String::new);
-        fleet.eventually(force).await.expect("the standby can take over");
-        let late = write(fleet).await;
-        fleet.sleep(POLLED_MS).await;
-        let reply = fleet.insist(ACCOUNT, Request::of_version("HEAD", &late, None)).await;
+        let try_failover = async || {
+            standbys::fail_over(fleet, DESTINATION_ACCOUNT, "--force").await.then_some(()).ok_or_else(String::new)
+        };
+        fleet.eventually(try_failover).await.expect("the standby can take over");
+
+        let late_write = write_version(fleet).await;
+        fleet.sleep(POLL_WAIT_MS).await;
+        let reply = fleet.send_with_retries(ACCOUNT, Request::for_version("HEAD", &late_write, None)).await;
         assert_eq!(reply.header("x-amz-replication-status"), Some("PENDING"));
-        late
+        late_write
     })
     .await;
-    expect_replica(fleet, late).await;
+
+    expect_replica(fleet, late_write).await;
     expect_stall(fleet, None).await;
-    let reason = format!("cell c{source}");
-    separate(fleet, (WORKERS.concat(), fleet.shape.nodes(source)), expect_stall(fleet, Some(&reason))).await;
+    let reason = format!("cell c{source_cell}");
+    partition_hosts(fleet, (WORKERS.concat(), fleet.layout.nodes(source_cell)), expect_stall(fleet, Some(&reason)))
+        .await;
     expect_stall(fleet, None).await;
-    other_revocations(fleet).await;
+    check_other_revocations(fleet).await;
 }
 
-/// A job recovers from a deposed leader's call, and a change of regions revokes it even if its destinations stay allowed.
-async fn other_revocations(fleet: &Fleet) {
-    let id = fleet.id(ACCOUNT);
-    let home = fleet.home(ACCOUNT).await;
-    let nodes: Vec<_> = fleet.shape.nodes(home).into_iter().map(admin).collect();
-    let link = Link::new(format!("c{home}").parse().expect("a label"), id, Client::new(Some(&token()), None), &nodes);
-    link.begin_replication().await.expect("the cell is up").expect("the cell knows the call");
+/// Checks two other events that revoke a job's access to a cell. The job must recover after a call from a former
+/// control-plane leader. A change of the account's allowed regions must revoke the job, even if its destinations stay
+/// allowed.
+async fn check_other_revocations(fleet: &Fleet) {
+    let id = fleet.account_id(ACCOUNT);
+    let current_cell = fleet.current_cell(ACCOUNT).await;
+    let nodes: Vec<_> = fleet.layout.nodes(current_cell).into_iter().map(admin_address).collect();
+    let cell_client = CellClient::new(
+        format!("c{current_cell}").parse().expect("a label"),
+        id,
+        Client::new(Some(&token()), None),
+        &nodes,
+    );
+
+    cell_client.begin_replication().await.expect("the cell is up").expect("the cell knows the call");
     expect_replicated(fleet).await;
-    assert_eq!(region(home), region(fleet.home(DESTINATION).await));
-    let mut revoked = fleet.traffic.trap(id, |sent| sent.name == "BeginReplication");
-    let line = format!("account regions {id} {}", REGIONS[region(home)]);
-    assert!(fleet.command("regions", ACCOUNT, line).await.is_done());
+    assert_eq!(region_index(current_cell), region_index(fleet.current_cell(DESTINATION_ACCOUNT).await));
+
+    let mut revocation_signal = fleet.traffic.watch_calls(id, |call| call.name == "BeginReplication");
+    let line = format!("account regions {id} {}", REGIONS[region_index(current_cell)]);
+    assert!(fleet.run_command("regions", ACCOUNT, line).await.is_done());
     expect_replicated(fleet).await;
-    assert!(revoked.try_recv().is_ok(), "workers in other regions keep their tickets");
+    assert!(revocation_signal.try_recv().is_ok(), "the tickets of workers in other regions were not revoked");
 }
 
-/// Waits until `health` reports stalled replication with this reason, or none at all.
+/// Waits until `health` reports stalled replication with this reason or, if `reason` is `None`, no stalled replication.
 async fn expect_stall(fleet: &Fleet, reason: Option<&str>) {
     let expected = format!("bucket replication is stalled: {}", reason.unwrap_or_default());
     let check = async || {
-        let told = fleet.execute("health").await;
-        (told.json::<serde_json::Value>().is_ok() && told.text.contains(&expected) == reason.is_some())
-            .then_some(())
-            .ok_or(told.text)
+        let command_result = fleet.run_cli("health").await;
+        (command_result.json::<serde_json::Value>().is_ok()
+            && command_result.text.contains(&expected) == reason.is_some())
+        .then_some(())
+        .ok_or(command_result.text)
     };
-    assert_eq!(fleet.within(MINUTE, check).await, Ok(()), "expected the reason {reason:?}");
+
+    assert_eq!(fleet.retry_for(MINUTE_MS, check).await, Ok(()), "expected the reason {reason:?}");
 }

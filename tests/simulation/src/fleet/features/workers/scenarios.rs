@@ -1,245 +1,278 @@
-//! Scenarios that run without other steps, and can therefore require every command to succeed.
+//! Fleet simulation scenarios for transfer workers. They run without other steps, and can therefore require every
+//! command to succeed.
 
 use super::{is_worker, isolate, next_caller};
 use crate::{
     fleet::{
         features::{Feature as _, Rule, cells, objects, outages::outage, recovery, replication::Replication, standbys},
-        history::{MINUTE, SKEW, Write},
+        history::{CLOCK_SKEW_MS, MINUTE_MS, Write},
         plan::Step,
-        programs::{Cell, REGIONS, WORKERS, region},
+        programs::{CellNumber, REGIONS, WORKERS, region_index},
         scenario::Fleet,
         tenant::Request,
     },
-    host::Down,
+    host::CrashKind,
     net::{CLIENTS, HostId},
 };
 use bulkhead_api::StoredBackups;
-use bulkhead_control_plane::http::periods::exact;
+use bulkhead_control_plane::http::periods::format_with_millis;
 use bulkhead_model::Timestamp;
 use bulkhead_worker::limits::workers::DOWN_AFTER;
 use futures::future::join;
 
 pub const ACCOUNT: usize = 0;
-/// The leader has reassigned the jobs of a silent worker after this time.
+/// The time within which the control-plane leader reassigns the jobs of an unreachable worker.
 const TAKEOVER_MS: u64 = DOWN_AFTER.as_secs() * 1_000 + 1_500;
-/// An idle standby has fetched a new write after this time.
-const FOLLOWED_MS: u64 = 3_000;
+/// The time within which an idle standby fetches a new write.
+const STANDBY_SYNC_MS: u64 = 3_000;
 pub const NO_WORKER: &str = "no transfer worker is running";
 
-/// The control plane stops during a backup, and the account's cell is lost before the control plane returns.
+/// Stops the control plane during a backup, and destroys the account's cell before the control plane returns.
 ///
-/// A single node stops for ten minutes, during which the first tickets expire. Of three nodes, the leader stays up without a quorum for one minute.
+/// A single-node control plane stops for ten minutes, during which the workers' first tickets (temporary permissions to
+/// call a cell) expire. In a control plane of three nodes, the leader stays up without a quorum for one minute.
 pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
-    let home = fleet.home(ACCOUNT).await;
-    let mut stopped = fleet.shape.control_planes();
-    let (leader, standby) = join(next_caller(fleet, ACCOUNT, stopped.clone()), add_standby(fleet)).await;
+    let current_cell = fleet.current_cell(ACCOUNT).await;
+    let mut stopped_nodes = fleet.layout.control_planes();
+    let (leader, standby_cell) = join(next_caller(fleet, ACCOUNT, stopped_nodes.clone()), add_standby(fleet)).await;
     Replication.act(fleet, step).await;
     expect_replicated(fleet).await;
-    let minutes = if stopped.len() == 1 {
-        fast_forward(fleet, 25 * MINUTE).await;
+
+    let outage_minutes = if stopped_nodes.len() == 1 {
+        fast_forward(fleet, 25 * MINUTE_MS).await;
         10
     } else {
-        stopped.retain(|node| Some(*node) != leader);
+        stopped_nodes.retain(|node| Some(*node) != leader);
         1
     };
+
     let worker = begin_backup(fleet, vec![CLIENTS]).await;
-    let alone = async {
+    let without_control_plane = async {
         fleet.sleep(TAKEOVER_MS).await;
-        fleet.world.order(move |world| world.reconnect(&[(worker, CLIENTS)]));
-        for _ in 0..minutes {
-            fast_forward(fleet, MINUTE).await;
+        fleet.world.action(move |world| world.reconnect(&[(worker, CLIENTS)]));
+        for _ in 0..outage_minutes {
+            fast_forward(fleet, MINUTE_MS).await;
             expect_replicated(fleet).await;
         }
-        fleet.sleep(FOLLOWED_MS).await;
-        cells::lose(fleet, home);
+        fleet.sleep(STANDBY_SYNC_MS).await;
+        cells::lose(fleet, current_cell);
     };
-    outage(fleet, "the control plane", stopped, Some(Down::Kill), alone).await;
-    fleet.require(stored_backups(fleet).await == 1, Rule::Settles, || "the backup has not completed".into());
-    force_failover(fleet, standby).await;
+
+    outage(fleet, "the control plane", stopped_nodes, Some(CrashKind::Kill), without_control_plane).await;
+    fleet.require(count_stored_backups(fleet).await == 1, Rule::Settles, || "the backup has not completed".into());
+    force_failover(fleet, standby_cell).await;
     expect_all_writes(fleet).await;
 }
 
-/// A worker keeps running a standby's job while the standby is rebuilt, takes over, or is forced to take over.
-pub async fn outdated_jobs(fleet: &Fleet) {
-    let id = fleet.id(ACCOUNT);
-    let home = fleet.home(ACCOUNT).await;
-    let standby = add_standby(fleet).await;
-    let switch = async || run(fleet, "failover", format!("account failover {id} --yes")).await;
-    beside_outdated_job(fleet, async |worker| {
-        remove_standby(fleet, standby).await;
-        write(fleet).await;
+/// Leaves an isolated worker running a standby's job while the standby is rebuilt, while the account fails over to it,
+/// and during a forced failover.
+pub async fn run_outdated_jobs(fleet: &Fleet) {
+    let id = fleet.account_id(ACCOUNT);
+    let current_cell = fleet.current_cell(ACCOUNT).await;
+    let standby_cell = add_standby(fleet).await;
+    let fail_over = async || run_and_wait(fleet, "failover", format!("account failover {id} --yes")).await;
+    with_outdated_job(fleet, async |worker| {
+        remove_standby(fleet, standby_cell).await;
+        write_version(fleet).await;
         add_standby(fleet).await;
-        write(fleet).await;
-        fleet.sleep(FOLLOWED_MS).await;
-        assert!(next_caller(fleet, ACCOUNT, vec![worker]).await.is_none(), "the old job works on the new standby");
+        write_version(fleet).await;
+        fleet.sleep(STANDBY_SYNC_MS).await;
+        assert!(
+            next_caller(fleet, ACCOUNT, vec![worker]).await.is_none(),
+            "the outdated job made a call for the new standby"
+        );
     })
     .await;
-    beside_outdated_job(fleet, async |_| switch().await).await;
-    beside_outdated_job(fleet, async |_| {
-        let hosts = fleet.shape.nodes(standby);
-        outage(fleet, &format!("cell c{standby}"), hosts, None, force_failover(fleet, home)).await;
+
+    with_outdated_job(fleet, async |_| fail_over().await).await;
+    with_outdated_job(fleet, async |_| {
+        let hosts = fleet.layout.nodes(standby_cell);
+        outage(fleet, &format!("cell c{standby_cell}"), hosts, None, force_failover(fleet, current_cell)).await;
     })
     .await;
-    switch().await;
+
+    fail_over().await;
     expect_all_writes(fleet).await;
 }
 
-async fn beside_outdated_job(fleet: &Fleet, change: impl AsyncFnOnce(HostId)) {
-    let worker = next_caller(fleet, ACCOUNT, WORKERS.concat()).await.expect("the standby follows");
+async fn with_outdated_job(fleet: &Fleet, change: impl AsyncFnOnce(HostId)) {
+    let worker = next_caller(fleet, ACCOUNT, WORKERS.concat()).await.expect("a worker is updating the standby");
     isolate(fleet, worker, async {
         fleet.sleep(TAKEOVER_MS).await;
         assert!(next_caller(fleet, ACCOUNT, vec![worker]).await.is_some(), "the isolated worker has stopped its job");
         change(worker).await;
         for _ in 0..2 {
-            write(fleet).await;
-            fleet.sleep(FOLLOWED_MS).await;
+            write_version(fleet).await;
+            fleet.sleep(STANDBY_SYNC_MS).await;
         }
-        let follows = fleet.eventually(async || standbys::Standbys.settle(fleet, false).await).await;
-        fleet.require(follows.is_ok(), Rule::Settles, || format!("beside an outdated job: {follows:?}"));
+
+        let result = fleet.eventually(async || standbys::Standbys.settle(fleet, false).await).await;
+        fleet.require(result.is_ok(), Rule::Settles, || format!("beside an outdated job: {result:?}"));
         expect_all_writes(fleet).await;
     })
     .await;
+
     fleet.settle().await;
 }
 
-/// An isolated worker copies a rewind to a standby. The directory then goes back to before that standby was added, and the account's cell is lost.
-pub async fn rewind_and_recovery(fleet: &Fleet) {
-    let id = fleet.id(ACCOUNT);
-    let home = fleet.home(ACCOUNT).await;
-    let recover = recovery::prepare(fleet).await;
-    let good = write(fleet).await;
-    let standby = add_standby(fleet).await;
-    fleet.sleep(2 * SKEW).await;
-    let rewind = format!("account rewind {id} --at {} --yes", exact(Timestamp(fleet.now())));
-    fleet.sleep(2 * SKEW).await;
-    let worker = next_caller(fleet, ACCOUNT, WORKERS.concat()).await.expect("the standby follows");
+/// An isolated worker copies a rewind to a standby. The directory is then restored to a state from before that standby
+/// was added, and the account's cell is lost.
+pub async fn run_rewind_and_recovery(fleet: &Fleet) {
+    let id = fleet.account_id(ACCOUNT);
+    let current_cell = fleet.current_cell(ACCOUNT).await;
+    let recover = recovery::prepare_recovery(fleet).await;
+    let surviving_write = write_version(fleet).await;
+    let standby_cell = add_standby(fleet).await;
+    fleet.sleep(2 * CLOCK_SKEW_MS).await;
+
+    let rewind_command = format!("account rewind {id} --at {} --yes", format_with_millis(Timestamp(fleet.now())));
+    fleet.sleep(2 * CLOCK_SKEW_MS).await;
+    let worker = next_caller(fleet, ACCOUNT, WORKERS.concat()).await.expect("a worker is updating the standby");
     let is_running = async || next_caller(fleet, ACCOUNT, vec![worker]).await.is_some();
     isolate(fleet, worker, async {
-        write(fleet).await;
-        run(fleet, "rewind", rewind.clone()).await;
-        fleet.sleep(FOLLOWED_MS).await;
+        write_version(fleet).await;
+        run_and_wait(fleet, "rewind", rewind_command.clone()).await;
+        fleet.sleep(STANDBY_SYNC_MS).await;
         assert!(is_running().await, "the isolated worker has stopped its job");
         recover().await;
         fleet.sleep(TAKEOVER_MS).await;
-        // The old job finds out that it was replaced at the latest when it has a page to import.
-        write(fleet).await;
-        run(fleet, "rewind", rewind).await;
-        fleet.sleep(FOLLOWED_MS).await;
+
+        // Write an object, because the old job may not detect that it was replaced until it has data to import.
+        write_version(fleet).await;
+        run_and_wait(fleet, "rewind", rewind_command).await;
+        fleet.sleep(STANDBY_SYNC_MS).await;
         assert!(!is_running().await, "the recovered control plane has not ended the old job");
-        cells::lose(fleet, home);
-        force_failover(fleet, standby).await;
+        cells::lose(fleet, current_cell);
+        force_failover(fleet, standby_cell).await;
     })
     .await;
-    let reply = fleet.insist(ACCOUNT, Request::new("GET", good.path())).await;
-    fleet.require(reply.body == good.body(), Rule::Truthful, || format!("the standby lacks the rewind: {reply}"));
+
+    let reply = fleet.send_with_retries(ACCOUNT, Request::new("GET", surviving_write.path())).await;
+    fleet.require(reply.body == surviving_write.body(), Rule::Truthful, || {
+        format!("the standby lacks the rewind: {reply}")
+    });
     expect_all_writes(fleet).await;
 }
 
-/// All workers in an account's only region are down. Its transfers wait, although other workers are idle.
-pub async fn residency(fleet: &Fleet) {
-    let id = fleet.id(ACCOUNT);
-    let home = fleet.home(ACCOUNT).await;
-    let allowed = WORKERS[region(home)];
-    let to = neighbour(home);
+/// Stops all workers in an account's only allowed region. The account's transfers must wait, although workers in other
+/// regions are idle.
+pub async fn run_residency(fleet: &Fleet) {
+    let id = fleet.account_id(ACCOUNT);
+    let current_cell = fleet.current_cell(ACCOUNT).await;
+    let allowed_workers = WORKERS[region_index(current_cell)];
+    let to = neighbour(current_cell);
     assert!(
-        fleet.command("regions", ACCOUNT, format!("account regions {id} {}", REGIONS[region(home)])).await.is_done()
+        fleet
+            .run_command("regions", ACCOUNT, format!("account regions {id} {}", REGIONS[region_index(current_cell)]))
+            .await
+            .is_done()
     );
-    outage(fleet, "the workers of a region", allowed.into(), Some(Down::Kill), async {
+
+    outage(fleet, "the workers of a region", allowed_workers.into(), Some(CrashKind::Kill), async {
         fleet.sleep(TAKEOVER_MS).await;
-        let backup = fleet.command("backup", ACCOUNT, format!("backup start {id} --wait 4")).await;
-        fleet.command("move", ACCOUNT, format!("account move {id} --to c{to} --wait 7")).await;
-        for text in [backup.text, fleet.execute("account moves").await.text] {
+        let backup = fleet.run_command("backup", ACCOUNT, format!("backup start {id} --wait 4")).await;
+        fleet.run_command("move", ACCOUNT, format!("account move {id} --to c{to} --wait 7")).await;
+        for text in [backup.text, fleet.run_cli("account moves").await.text] {
             fleet.require(text.contains(NO_WORKER), Rule::Resident, || format!("the reason is missing from: {text}"));
         }
         fleet.expect_warning("worker-down", || true).await;
-        write(fleet).await;
+        write_version(fleet).await;
     })
     .await;
+
     fleet.settle().await;
-    fleet.require(fleet.home(ACCOUNT).await == to, Rule::Settles, || "the move has not continued".into());
-    run(fleet, "backup", format!("backup start {id}")).await;
-    run(fleet, "restore-objects", format!("backup restore {id} --bucket {} --yes", objects::plain(ACCOUNT))).await;
-    let carriers = fleet.traffic.carriers(id);
-    let is_resident = !carriers.is_empty() && carriers.iter().all(|host| allowed.contains(host));
-    fleet.require(is_resident, Rule::Resident, || format!("hosts {carriers:?} have carried data of {id}"));
+    fleet.require(fleet.current_cell(ACCOUNT).await == to, Rule::Settles, || "the move has not continued".into());
+    run_and_wait(fleet, "backup", format!("backup start {id}")).await;
+    run_and_wait(
+        fleet,
+        "restore-objects",
+        format!("backup restore {id} --bucket {} --yes", objects::plain_bucket(ACCOUNT)),
+    )
+    .await;
+
+    let data_hosts = fleet.traffic.data_hosts(id);
+    let is_resident = !data_hosts.is_empty() && data_hosts.iter().all(|host| allowed_workers.contains(host));
+    fleet.require(is_resident, Rule::Resident, || format!("hosts {data_hosts:?} have carried data of {id}"));
 }
 
-/// A control plane in an allowed region transfers data only while no worker runs.
-pub async fn built_in(fleet: &Fleet) {
-    let id = fleet.id(ACCOUNT);
+/// Checks that the control plane's built-in worker transfers data only while no separate worker is running.
+pub async fn run_built_in_worker(fleet: &Fleet) {
+    let id = fleet.account_id(ACCOUNT);
     add_standby(fleet).await;
-    assert!(fleet.traffic.carriers(id).iter().all(is_worker), "the control plane has not used the workers");
-    outage(fleet, "all workers", WORKERS.concat(), Some(Down::Kill), async {
-        write(fleet).await;
-        run(fleet, "backup", format!("backup start {id}")).await;
-        run(fleet, "failover", format!("account failover {id} --yes")).await;
-        fleet.sleep(FOLLOWED_MS).await;
+    assert!(fleet.traffic.data_hosts(id).iter().all(is_worker), "the control plane has not used the workers");
+    outage(fleet, "all workers", WORKERS.concat(), Some(CrashKind::Kill), async {
+        write_version(fleet).await;
+        run_and_wait(fleet, "backup", format!("backup start {id}")).await;
+        run_and_wait(fleet, "failover", format!("account failover {id} --yes")).await;
+        fleet.sleep(STANDBY_SYNC_MS).await;
     })
     .await;
+
     fleet.settle().await;
     assert!(next_caller(fleet, ACCOUNT, WORKERS.concat()).await.is_some(), "the job has not returned to a worker");
 }
 
 /// Lets time pass in jumps that are too short to disconnect a worker.
-async fn fast_forward(fleet: &Fleet, ms: u64) {
-    let until = fleet.now() + ms;
-    while fleet.now() < until {
-        fleet.world.with(|world| world.jump(1_500)).await;
+async fn fast_forward(fleet: &Fleet, duration_ms: u64) {
+    let deadline_ms = fleet.now() + duration_ms;
+    while fleet.now() < deadline_ms {
+        fleet.world.call(|world| world.jump(1_500)).await;
         fleet.sleep(50).await;
     }
 }
 
 /// The other cell of the same region.
-pub fn neighbour(cell: Cell) -> Cell {
+pub fn neighbour(cell: CellNumber) -> CellNumber {
     if cell > 2 { cell - 2 } else { cell + 2 }
 }
 
-pub async fn run(fleet: &Fleet, kind: &'static str, line: String) {
-    let told = fleet.command(kind, ACCOUNT, format!("{line} --wait 60")).await;
-    assert!(told.is_done(), "{line}: {}", told.text);
+pub async fn run_and_wait(fleet: &Fleet, kind: &'static str, line: String) {
+    let command_result = fleet.run_command(kind, ACCOUNT, format!("{line} --wait 60")).await;
+    assert!(command_result.is_done(), "{line}: {}", command_result.text);
 }
 
-pub async fn add_standby(fleet: &Fleet) -> Cell {
-    let cell = 2 - region(fleet.home(ACCOUNT).await);
-    run(fleet, "add-standby", format!("account standby add {} --to c{cell}", fleet.id(ACCOUNT))).await;
+pub async fn add_standby(fleet: &Fleet) -> CellNumber {
+    let cell = 2 - region_index(fleet.current_cell(ACCOUNT).await);
+    run_and_wait(fleet, "add-standby", format!("account standby add {} --to c{cell}", fleet.account_id(ACCOUNT))).await;
     cell
 }
 
-/// Also waits until the copy is deleted.
-pub async fn remove_standby(fleet: &Fleet, cell: Cell) {
-    let line = format!("account standby remove {} c{cell} --yes", fleet.id(ACCOUNT));
-    assert!(fleet.command("remove-standby", ACCOUNT, line).await.is_done());
-    fleet.sleep(FOLLOWED_MS).await;
+/// Removes a standby, and waits until its copy is deleted.
+pub async fn remove_standby(fleet: &Fleet, cell: CellNumber) {
+    let line = format!("account standby remove {} c{cell} --yes", fleet.account_id(ACCOUNT));
+    assert!(fleet.run_command("remove-standby", ACCOUNT, line).await.is_done());
+    fleet.sleep(STANDBY_SYNC_MS).await;
 }
 
 /// Starts a backup, and cuts its worker off from `hosts` when it asks for the first page.
 pub async fn begin_backup(fleet: &Fleet, hosts: Vec<HostId>) -> HostId {
-    let id = fleet.id(ACCOUNT);
-    let begun = fleet.traffic.trap(id, |sent| sent.name == "BackSealed");
-    let (_, worker) = join(fleet.command("begin-backup", ACCOUNT, format!("backup start {id} --wait 0")), async {
-        let worker = begun.await.expect("the trap stays until it matches");
-        fleet.world.order(move |world| world.cut(hosts.into_iter().map(|host| (worker, host)).collect()));
+    let id = fleet.account_id(ACCOUNT);
+    let first_page_signal = fleet.traffic.watch_calls(id, |call| call.name == "BackSealed");
+    let (_, worker) = join(fleet.run_command("begin-backup", ACCOUNT, format!("backup start {id} --wait 0")), async {
+        let worker = first_page_signal.await.expect("the watcher stays registered until a call matches");
+        fleet.world.action(move |world| world.cut_links(hosts.into_iter().map(|host| (worker, host)).collect()));
         worker
     })
     .await;
-    assert_eq!(stored_backups(fleet).await, 0, "the worker was cut off too late");
+
+    assert_eq!(count_stored_backups(fleet).await, 0, "the worker was cut off too late");
     worker
 }
 
-pub async fn force_failover(fleet: &Fleet, to: Cell) {
+pub async fn force_failover(fleet: &Fleet, to: CellNumber) {
     let options = format!("--to c{to} --force");
     let attempt = async || standbys::fail_over(fleet, ACCOUNT, &options).await.then_some(()).ok_or_else(String::new);
     fleet.eventually(attempt).await.expect("the standby can take over");
 }
 
-async fn stored_backups(fleet: &Fleet) -> usize {
-    let all: Vec<StoredBackups> = fleet.read("backup list --stored").await;
-    all.iter().map(|stored| stored.points.len()).sum()
+async fn count_stored_backups(fleet: &Fleet) -> usize {
+    let backups: Vec<StoredBackups> = fleet.query_with_retries("backup list --stored").await;
+    backups.iter().map(|account_backups| account_backups.points.len()).sum()
 }
 
 /// Writes a version that is stored as a chunk.
-pub async fn write(fleet: &Fleet) -> Write {
-    let write = objects::new_write(fleet, ACCOUNT, objects::versioned(ACCOUNT), "second", true);
+pub async fn write_version(fleet: &Fleet) -> Write {
+    let write = objects::new_write(fleet, ACCOUNT, objects::versioned_bucket(ACCOUNT), "second", true);
     let reply = objects::store(fleet, write.clone(), objects::put_request(&write)).await;
     assert!(reply.is_done(), "PUT {} returns {reply}", write.name());
     write
@@ -247,24 +280,25 @@ pub async fn write(fleet: &Fleet) -> Write {
 
 /// Writes a version and waits for its replica.
 pub async fn expect_replicated(fleet: &Fleet) {
-    expect_replica(fleet, write(fleet).await).await;
+    expect_replica(fleet, write_version(fleet).await).await;
 }
 
 /// Waits until a write is the current version in the destination.
 pub async fn expect_replica(fleet: &Fleet, write: Write) {
     let replica = Write { bucket: "replicas-1".into(), ..write };
-    let arrived = fleet.eventually(async || {
+    let replica_check = fleet.eventually(async || {
         let reply = fleet.send(1, Request::new("GET", replica.path())).await;
         (reply.body == replica.body()).then_some(()).ok_or_else(|| reply.to_string())
     });
-    fleet.require(arrived.await.is_ok(), Rule::Settles, || format!("{} has not arrived", replica.name()));
+    fleet.require(replica_check.await.is_ok(), Rule::Settles, || format!("{} has not arrived", replica.name()));
 }
 
-/// Stricter than the audit, which allows a forced failover or a restore to lose recent writes.
+/// Checks that every acknowledged write is readable. This is stricter than the audit, which allows a forced failover or
+/// a restore to lose recent writes.
 pub async fn expect_all_writes(fleet: &Fleet) {
-    let writes = fleet.history().acknowledged(ACCOUNT);
+    let writes = fleet.history().acknowledged_writes(ACCOUNT);
     for write in writes {
-        let reply = fleet.insist(ACCOUNT, Request::of_version("GET", &write, None)).await;
+        let reply = fleet.send_with_retries(ACCOUNT, Request::for_version("GET", &write, None)).await;
         fleet.require(reply.body == write.body(), Rule::Readable, || format!("GET {} returns {reply}", write.name()));
     }
 }

@@ -1,0 +1,110 @@
+//! Computes an account's digests, without side effects. Equal digests prove that two cells have the same metadata for
+//! the account.
+//!
+//! The index maintains bucket digests incrementally as it applies commands, so the cost does not depend on the number
+//! of objects. Secrets are hashed after decryption.
+
+use super::error::MoveError;
+use bulkhead_cell_index::{
+    copy,
+    digest::{self, HashSum},
+    encryption::AccountKey,
+    feed::{self, RowChange},
+    format,
+    keys::{
+        accounts, credentials, queues,
+        tags::{AccountTag, CredentialTag, RowOwner},
+        undo,
+    },
+    move_state::{self, NOT_SERVED},
+    record::{Account, BucketId},
+    seal::CellKey,
+};
+use bulkhead_model::AccountId;
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::call::{AccountDigests, Digest};
+
+/// Computes the account's digests.
+///
+/// # Errors
+/// Fails if a rewind is running, the digest of a bucket is incomplete, or `cell_key` cannot decrypt a secret.
+pub fn compute(view: &dyn Reader, account: AccountId, cell_key: &CellKey) -> Result<AccountDigests, MoveError> {
+    // Fail during a rewind, which prevents the account from moving. A rewind's progress is not transferred, so another
+    // cell could not finish it.
+    if undo::rewinding(account).get(view)?.is_some() {
+        return Err(MoveError::Rewinding);
+    }
+    compute_ignoring_rewind(view, account, cell_key)
+}
+
+/// Like [`compute`], but also allowed during a rewind. Use it only for accounts that are not moving.
+///
+/// # Errors
+/// Fails if the digest of a bucket is incomplete, or `cell_key` cannot decrypt a secret.
+pub fn compute_ignoring_rewind(
+    view: &dyn Reader,
+    account: AccountId,
+    cell_key: &CellKey,
+) -> Result<AccountDigests, MoveError> {
+    let mut sum = HashSum::default();
+    let mut row_count = 0;
+    let mut add = |family, key: &[u8], value: &[u8]| {
+        sum.add(digest::hash_raw_row(family, key, value));
+        row_count += 1;
+    };
+
+    add(accounts::FAMILY, &accounts::secret(account).key, &cell_key.account_secret(view, account)?);
+    for RowChange { key, value, .. } in copy::account(view, account, &[RowOwner::Tenant], &[], usize::MAX)? {
+        let value = value.unwrap_or_default();
+        match AccountTag::of(&key) {
+            Some(AccountTag::Secret) => {}
+            Some(AccountTag::AccountKey) => add(accounts::FAMILY, &key, &format::decode::<AccountKey>(&value)?.id.0),
+            Some(AccountTag::Record) => {
+                add(accounts::FAMILY, &key, &format::encode(&Account { epoch: NOT_SERVED, ..format::decode(&value)? }));
+            }
+            Some(_) | None => add(accounts::FAMILY, &key, &value),
+        }
+    }
+
+    for RowChange { key: row_key, value, .. } in copy::credentials(view, account)? {
+        let value = value.unwrap_or_default();
+        if CredentialTag::of(&row_key) == Some(CredentialTag::Credential) {
+            let secret = cell_key.open(&credentials::parse_access_key(&row_key[1..])?, &format::decode(&value)?);
+            add(credentials::FAMILY, &row_key, secret.map_err(|_| MoveError::UndecryptableSecrets)?.as_bytes());
+        } else {
+            add(credentials::FAMILY, &row_key, &value);
+        }
+    }
+
+    let queue_totals = queues::totals(account).get(view)?.unwrap_or_default();
+    sum.add(queue_totals.sum);
+    row_count += queue_totals.messages;
+
+    let bucket_digest =
+        |(name, bucket): (String, bulkhead_cell_index::record::Bucket)| match complete_digest(view, bucket.id)? {
+            Some(digest) => Ok((name, digest)),
+            None => Err(MoveError::NoDigest(name)),
+        };
+
+    Ok(AccountDigests {
+        presence: move_state::load(view, account)?.presence,
+        account: Digest { rows: row_count, sum: sum.0 },
+        buckets: copy::buckets(view, account)?.into_iter().map(bucket_digest).collect::<Result<_, _>>()?,
+    })
+}
+
+/// The account's buckets whose digests are not complete.
+pub fn buckets_without_digest(view: &dyn Reader, account: AccountId) -> Result<Vec<BucketId>, StoreError> {
+    let mut incomplete_buckets = Vec::new();
+    for (_, bucket) in copy::buckets(view, account)? {
+        if complete_digest(view, bucket.id)?.is_none() {
+            incomplete_buckets.push(bucket.id);
+        }
+    }
+    Ok(incomplete_buckets)
+}
+
+fn complete_digest(view: &dyn Reader, bucket: BucketId) -> Result<Option<Digest>, StoreError> {
+    let digest = feed::digest(view, bucket)?.filter(|digest| digest.last_row.is_none());
+    Ok(digest.map(|digest| Digest { rows: digest.rows, sum: digest.sum.0 }))
+}

@@ -1,0 +1,215 @@
+//! Tracks imports of pages (batches of index rows) and objects that are waiting for their chunks.
+//!
+//! This state is kept only in memory. After a restart the transfer worker resends the import, and the orphaned chunks
+//! are garbage-collected.
+
+use super::{error::MoveError, objects::Reencryptor};
+use bulkhead_cell_index::{command::Command, epochs::BlobLease, liveness::chunk_count, record::BlobId};
+use bulkhead_cell_limits::moves::{ARRIVAL_IDLE_TIMEOUT, ARRIVALS_MAX, ARRIVALS_PER_ACCOUNT_MAX, PAGE_ARRIVALS_MAX};
+use bulkhead_model::AccountId;
+use bulkhead_transfer::call::{Blob, Failure};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use tokio::time::Instant;
+
+/// Pending imports, keyed by account and a random import number.
+#[derive(Default)]
+pub struct PendingImports(Mutex<BTreeMap<(AccountId, u64), PendingImport>>);
+
+pub struct PendingImport {
+    /// The command to execute once all chunks are stored. `None` if the import only stages blobs, which means storing
+    /// them before the pages that later [claim](PendingImports::claim) them.
+    pub command: Option<Command>,
+    /// These leases keep the chunks from being freed until the command has finished.
+    pub leases: Vec<BlobLease>,
+    /// Re-encrypts or verifies each incoming chunk. `None` if the chunks are stored as they arrive.
+    pub reencryptor: Option<Arc<Reencryptor>>,
+    blobs: Vec<ExpectedBlob>,
+    total_bytes: u64,
+    last_activity_at: Instant,
+}
+
+struct ExpectedBlob {
+    source: Blob,
+    local_id: BlobId,
+    /// All chunks with a lower index than this are stored.
+    contiguous_chunks: u32,
+    /// Chunks that were stored out of order, beyond `contiguous_chunks`. There are usually few.
+    out_of_order: BTreeSet<u32>,
+}
+
+impl ExpectedBlob {
+    fn is_complete(&self) -> bool {
+        u64::from(self.contiguous_chunks) == chunk_count(self.source.len, self.source.chunk_bytes)
+    }
+}
+
+impl PendingImport {
+    fn is_page(&self) -> bool {
+        matches!(self.command, None | Some(Command::Move(_) | Command::Undo(_)))
+    }
+
+    pub fn new(
+        command: impl Into<Option<Command>>,
+        needed_blobs: &[(Blob, BlobId)],
+        leases: Vec<BlobLease>,
+        now: Instant,
+    ) -> Self {
+        let to_expected_blob = |&(source, local_id)| ExpectedBlob {
+            source,
+            local_id,
+            contiguous_chunks: 0,
+            out_of_order: BTreeSet::new(),
+        };
+
+        let command = command.into();
+        let total_bytes = needed_blobs.iter().map(|(blob, _)| blob.len).sum();
+        Self {
+            command,
+            leases,
+            reencryptor: None,
+            blobs: needed_blobs.iter().map(to_expected_blob).collect(),
+            total_bytes,
+            last_activity_at: now,
+        }
+    }
+}
+
+impl PendingImports {
+    /// Registers an import that waits for its chunks.
+    ///
+    /// # Errors
+    /// Fails if too many imports are already pending.
+    pub fn register(&self, account: AccountId, import_id: u64, import: PendingImport) -> Result<(), MoveError> {
+        let mut imports = self.0.lock();
+        imports.retain(|_, pending| import.last_activity_at < pending.last_activity_at + ARRIVAL_IDLE_TIMEOUT);
+        // Failed transfers leave pending pages behind. At the limit, evict the account's page that has been idle
+        // longest to make space for the new one.
+        let pages = imports.range((account, 0)..=(account, u64::MAX)).filter(|(_, pending)| pending.is_page());
+        let pages: BTreeSet<_> = pages.map(|(key, pending)| (pending.last_activity_at, *key)).collect();
+        if let Some((_, oldest_key)) = pages.first().filter(|_| import.is_page() && pages.len() >= PAGE_ARRIVALS_MAX) {
+            imports.remove(oldest_key);
+        }
+
+        if imports.len() >= ARRIVALS_MAX
+            || imports.range((account, 0)..=(account, u64::MAX)).count() >= ARRIVALS_PER_ACCOUNT_MAX
+        {
+            return Err(MoveError::TooManyImports);
+        }
+
+        imports.insert((account, import_id), import);
+        Ok(())
+    }
+
+    /// Returns the blob that a chunk of `len` bytes belongs to, and its re-encryption keys if any.
+    ///
+    /// # Errors
+    /// Fails if no such chunk is expected.
+    pub fn blob_for_chunk(
+        &self,
+        account: AccountId,
+        import_id: u64,
+        (blob_index, chunk_index): (u32, u32),
+        len: usize,
+    ) -> Result<(BlobId, Option<Arc<Reencryptor>>), MoveError> {
+        self.with_import(account, import_id, |import| {
+            let ExpectedBlob { source, local_id, .. } =
+                import.blobs.get(blob_index as usize).ok_or(MoveError::NoPendingImport)?;
+            let remaining_bytes = source.len.saturating_sub(u64::from(chunk_index) * u64::from(source.chunk_bytes));
+            let has_expected_len = len as u64 == remaining_bytes.min(source.chunk_bytes.into());
+            if has_expected_len {
+                Ok((*local_id, import.reencryptor.clone()))
+            } else {
+                Err(MoveError::BadChunk("the length of a chunk does not match its blob"))
+            }
+        })
+    }
+
+    /// Returns the total length of the blobs of an import.
+    pub fn total_bytes(&self, account: AccountId, import_id: u64) -> Result<u64, MoveError> {
+        self.with_import(account, import_id, |import| Ok(import.total_bytes))
+    }
+
+    /// Records that a chunk is durable.
+    pub fn record_stored(
+        &self,
+        account: AccountId,
+        import_id: u64,
+        (blob_index, chunk_index): (u32, u32),
+        now: Instant,
+    ) -> Result<(), MoveError> {
+        self.with_import(account, import_id, |import| {
+            import.last_activity_at = now;
+            let blob = import.blobs.get_mut(blob_index as usize).ok_or(MoveError::NoPendingImport)?;
+            blob.out_of_order.extend(Some(chunk_index).filter(|index| *index >= blob.contiguous_chunks));
+            while blob.out_of_order.remove(&blob.contiguous_chunks) {
+                blob.contiguous_chunks += 1;
+            }
+            Ok(())
+        })
+    }
+
+    /// Stops waiting for a chunk that is unrecoverable in the source cell, and returns its blob. This is allowed only
+    /// when a whole account is being copied. Importing a single damaged object, as a replica or from a backup, could
+    /// replace an intact one.
+    pub fn skip(
+        &self,
+        account: AccountId,
+        import_id: u64,
+        chunk_position: (u32, u32),
+        now: Instant,
+    ) -> Result<BlobId, MoveError> {
+        let blob = self.with_import(account, import_id, |import| {
+            if !import.is_page() {
+                return Err(Failure::Permanent("the object is damaged at its source".into()).into());
+            }
+            Ok(import.blobs.get(chunk_position.0 as usize).ok_or(MoveError::NoPendingImport)?.local_id)
+        })?;
+        self.record_stored(account, import_id, chunk_position, now).map(|()| blob)
+    }
+
+    /// Removes and returns a pending import. Fails unless all of its chunks are durable or skipped.
+    pub fn take(&self, account: AccountId, import_id: u64) -> Result<PendingImport, MoveError> {
+        let mut imports = self.0.lock();
+        let import = imports.get(&(account, import_id)).ok_or(MoveError::NoPendingImport)?;
+        if !import.blobs.iter().all(ExpectedBlob::is_complete) {
+            return Err(MoveError::BadChunk("some chunks of the page have not been received"));
+        }
+        imports.remove(&(account, import_id)).ok_or(MoveError::NoPendingImport)
+    }
+
+    /// Removes and returns the staged blobs that are fully stored and whose ids in the source cell are in `source_ids`.
+    /// Each blob can be claimed only once.
+    pub fn claim(&self, account: AccountId, import_id: u64, source_ids: &BTreeSet<BlobId>) -> Vec<(Blob, BlobLease)> {
+        let mut imports = self.0.lock();
+        let Some(staged_import) = imports.get_mut(&(account, import_id)).filter(|import| import.command.is_none())
+        else {
+            return Vec::new();
+        };
+
+        let ready_blobs = staged_import
+            .blobs
+            .iter()
+            .filter(|blob| blob.is_complete() && source_ids.contains(&BlobId::from(blob.source.id)));
+
+        let ready_blobs: BTreeMap<BlobId, Blob> = ready_blobs.map(|blob| (blob.local_id, blob.source)).collect();
+        let leases = staged_import.leases.extract_if(.., |lease| ready_blobs.contains_key(&lease.blob()));
+        let claimed_blobs = leases.map(|lease| (ready_blobs[&lease.blob()], lease)).collect();
+        if staged_import.leases.is_empty() {
+            imports.remove(&(account, import_id));
+        }
+        claimed_blobs
+    }
+
+    fn with_import<T>(
+        &self,
+        account: AccountId,
+        import_id: u64,
+        work: impl FnOnce(&mut PendingImport) -> Result<T, MoveError>,
+    ) -> Result<T, MoveError> {
+        work(self.0.lock().get_mut(&(account, import_id)).ok_or(MoveError::NoPendingImport)?)
+    }
+}

@@ -1,0 +1,52 @@
+//! Exports the writes that exist only on a node that a recovery has expelled from its cell. This uses the same calls as
+//! exporting a cell's unsent writes after a failover.
+//!
+//! The node responds from its own, outdated index and changes nothing. The caller must explicitly request that index,
+//! so that an ordinary call to the recovered cell never gets an outdated response.
+
+use super::{permanent_error, search};
+use crate::moves::{Moves, encode, error::MoveError, tickets::Caller};
+use bulkhead_cell_chunks::ChunkId;
+use bulkhead_model::AccountId;
+use bulkhead_transfer::{
+    call::{Call, Chunk},
+    ticket::TicketError,
+    unsent_writes,
+};
+use bytes::Bytes;
+
+impl Moves {
+    pub(in crate::moves) async fn handle_as_expelled(
+        mut self,
+        caller: Caller,
+        account: AccountId,
+        call: Call,
+    ) -> Result<Bytes, MoveError> {
+        self.node.index = self.node.index.with_expelled_state().await?;
+
+        Ok(match self.authorise_call(caller, account, call).await? {
+            Call::Rescue(unsent_writes::Call::Candidates { from, failed_over_at }) => {
+                let read_future =
+                    self.read(move |view| search::candidates_of_expelled(view, account, from, failed_over_at));
+                encode(read_future.await.map(|(page, _)| page))
+            }
+            Call::Rescue(call @ unsent_writes::Call::Read { .. }) => {
+                self.handle_unsent_writes_call(account, call).await
+            }
+            Call::Rescue(unsent_writes::Call::ReadFlattened { summary, version, blob, index }) => {
+                let chunk = self.read_unsent_chunk(account, (&summary, &version), (blob, index)).await?;
+                if chunk.is_skipped() {
+                    return Err(permanent_error("no node has one of its chunks"));
+                }
+                encode(Ok(chunk))
+            }
+            // Read the chunk directly. An expelled node runs no repair, so it must neither wait for a missing chunk nor
+            // declare it lost.
+            Call::ReadChunk { blob, index, len } => {
+                let bytes = self.node.chunks.get(ChunkId { blob, index }, 0..len, self.node.chunk_deadline()).await?;
+                encode(Ok(Chunk::new(bytes)))
+            }
+            _ => return Err(TicketError::NotGranted.into()),
+        })
+    }
+}

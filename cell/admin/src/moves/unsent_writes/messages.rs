@@ -1,0 +1,220 @@
+//! Copies the queue messages that exist only in a deposed cell (the cell that lost the account in a failover) into
+//! their queues in the serving cell.
+//!
+//! The serving cell keeps no record of consumed messages, so it cannot always tell whether it has had a message before.
+//! In that case the message is copied again, which at-least-once delivery permits.
+
+use super::{
+    permanent_error,
+    received::{ReceivedWrites, WriteId},
+};
+use crate::moves::{Moves, error::MoveError};
+use bulkhead_cell_index::{
+    command::{Command, Rejection},
+    feed::RowChange,
+    format,
+    keys::{accounts, queues, tags::AccountTag},
+    queue::{Body, Message, MessagePlacement, Queue, QueueId, command::QueueCommand, read},
+};
+use bulkhead_cell_limits::moves::UNSENT_PER_CALL;
+use bulkhead_cell_ops::{encryption::UnwrappedKey, queues::content::Content};
+use bulkhead_model::{AccountId, Epoch, Timestamp};
+use bulkhead_raft_store::Reader;
+use bulkhead_transfer::{
+    call::{self, Receipt},
+    unsent_writes::{Candidate, SearchCursor},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The prefix of an encoded [`MessageSummary`] or [`MessagePayload`]. The leading zero byte distinguishes it from an
+/// encoded object version, which starts with a bucket id or the length of a bucket name and therefore never with zero.
+pub(super) const TYPE_PREFIX: &[u8] = b"\0message";
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct MessageSummary {
+    /// The last epoch that the deposed cell served.
+    epoch: Epoch,
+    number: u64,
+    queue: String,
+    /// True if the standby already had this queue, and the message was queued before the failover. If the queue's id no
+    /// longer exists in the serving cell, the tenant has deleted or purged the queue, and the message must not be
+    /// copied.
+    #[serde(rename = "is_queue_sent")]
+    standby_had_queue: bool,
+    /// The message. An encrypted body is included only when the summary is part of a [`MessagePayload`].
+    message: Message,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MessagePayload {
+    summary: MessageSummary,
+    /// The account key that encrypts the message body, itself encrypted for transit. `None` if the body is not
+    /// encrypted.
+    account_key: Option<Vec<u8>>,
+}
+
+impl MessageSummary {
+    pub(super) fn id(&self) -> WriteId {
+        WriteId::Message(self.epoch, self.message.id.0)
+    }
+}
+
+/// The messages found in one page of a search for unsent writes.
+#[derive(Default)]
+pub(super) struct UnsentMessages {
+    pub numbers: BTreeSet<u64>,
+    /// The ids of the existing queues whose own records have unsent changes in the part of the change feed read so far.
+    /// `None` if the search scans the whole account instead of the feed.
+    pub changed_queues: Option<BTreeSet<u64>>,
+}
+
+impl UnsentMessages {
+    /// Records the message or queue that a row of the change feed writes, if any.
+    pub fn record_row(&mut self, view: &dyn Reader, account: AccountId, row: &RowChange) -> Result<(), MoveError> {
+        let changed_queues = self.changed_queues.get_or_insert_default();
+        let Some(value) = row.value.as_ref().filter(|_| row.family == accounts::FAMILY.index) else { return Ok(()) };
+        let row_type = AccountTag::of(&row.key);
+        if row_type == Some(AccountTag::Message) && !format::decode::<MessagePlacement>(value)?.is_received {
+            self.numbers.insert(queues::parse_numbered_key(&row.key)?.1);
+        } else if row_type == Some(AccountTag::Queue) {
+            let Queue { id, .. } = format::decode(value)?;
+            changed_queues.extend(queue_name(view, account, id)?.map(|_| id.0));
+        }
+
+        Ok(())
+    }
+
+    /// Records the account's next messages, and returns the position at which the search continues.
+    pub fn scan(
+        &mut self,
+        view: &dyn Reader,
+        account: AccountId,
+        from: u64,
+    ) -> Result<Option<SearchCursor>, MoveError> {
+        let prefix = accounts::kind_prefix(AccountTag::Message, account);
+        let from = queues::message(account, from).key;
+        for (key, _) in read::rows::<MessagePlacement>(view, &prefix, &from, UNSENT_PER_CALL)? {
+            self.numbers.insert(queues::parse_numbered_key(&key)?.1);
+        }
+        Ok(self.numbers.last().and_then(|last| last.checked_add(1)).map(|from| SearchCursor::Messages { from }))
+    }
+
+    /// Returns the messages that the serving cell may need. Omits messages that were deleted or purged in this cell.
+    /// Also omits messages in `listener/` queues, because those belong to client connections that have closed.
+    pub fn candidates(
+        self,
+        view: &dyn Reader,
+        account: AccountId,
+        epoch: Epoch,
+        failed_over_at: Option<Timestamp>,
+    ) -> Result<Vec<Candidate>, MoveError> {
+        let mut candidates = Vec::new();
+        for number in self.numbers {
+            let Some(mut message) = queues::message(account, number).get(view)? else { continue };
+            let id = message.placement.queue;
+            let Some(queue) = queue_name(view, account, id)?.filter(|name| !name.starts_with("listener/")) else {
+                continue;
+            };
+            if let Body::Sealed(sealed) = &mut message.body {
+                sealed.clear();
+            }
+
+            // Check the queue that the message is in now. If the message was moved to another queue, the search finds
+            // it again at the feed entry of that move, and by then `changed_queues` includes any change to the new
+            // queue.
+            let standby_had_queue =
+                self.changed_queues.as_ref().is_some_and(|changed_queues| !changed_queues.contains(&id.0))
+                    && failed_over_at.is_some_and(|failover_time| message.entered < failover_time);
+            let name = format!("message {} in queue {queue}", message.id);
+            let summary = encode_with_prefix(&MessageSummary { epoch, number, queue, standby_had_queue, message });
+            candidates.push(Candidate { name, is_locked: false, summary });
+        }
+
+        Ok(candidates)
+    }
+}
+
+fn encode_with_prefix(value: &impl Serialize) -> Bytes {
+    [TYPE_PREFIX, &call::encode(value)[..]].concat().into()
+}
+
+fn queue_name(view: &dyn Reader, account: AccountId, id: QueueId) -> Result<Option<String>, MoveError> {
+    Ok(queues::backlog(account, id).get(view)?.and_then(|backlog| backlog.name))
+}
+
+/// Whether the serving cell needs the message.
+pub(super) fn is_missing(view: &dyn Reader, account: AccountId, summary: &[u8]) -> Result<bool, MoveError> {
+    let MessageSummary { number, standby_had_queue, message, .. } = call::decode(summary)?;
+    let is_discarded = standby_had_queue && queue_name(view, account, message.placement.queue)?.is_none();
+    // A message can reach the standby before its queue does. Background cleanup is about to delete such a message, so
+    // it does not count as queued.
+    let is_queued = match queues::message(account, number).get(view)? {
+        Some(local_message) => {
+            local_message.is_same(&message) && queue_name(view, account, local_message.placement.queue)?.is_some()
+        }
+        None => false,
+    };
+
+    Ok(!is_discarded && !is_queued)
+}
+
+impl Moves {
+    pub(super) async fn read_message(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
+        let mut summary: MessageSummary = call::decode(summary)?;
+        let mut account_key = None;
+        let view = self.node.index.read(self.deadline()).await?;
+        let stored_message = queues::message(account, summary.number).get(view.reader())?;
+        summary.message = stored_message.ok_or_else(|| permanent_error("the message no longer exists"))?;
+
+        // Take the queue name from the index instead of trusting the summary. The summary comes from a transfer worker,
+        // which must not be able to choose the queue.
+        let queue = queue_name(view.reader(), account, summary.message.placement.queue)?;
+        summary.queue = queue.ok_or_else(|| permanent_error("the message's queue no longer exists"))?;
+        if let Body::Sealed(_) = summary.message.body {
+            let local_key = self.open_account_key(&view, account).await?.ok_or(Rejection::KeysChanged)?;
+            account_key = Some(self.transfer_key.wrap(&self.node.env.rng, &local_key.secret));
+        }
+        Ok(encode_with_prefix(&MessagePayload { summary, account_key }))
+    }
+
+    pub(super) async fn store_message(&self, account: AccountId, payload: &[u8]) -> Result<Receipt, MoveError> {
+        let MessagePayload { summary, account_key } = call::decode(payload)?;
+        let view = self.serving_view(account).await?;
+        let write_key = ReceivedWrites::key(&view, account, summary.id())?;
+        let mut account_key_id = None;
+        let MessageSummary { number, queue, mut message, .. } = summary;
+
+        // Fail if the queue does not exist. Creating it here could undo its deletion, and restore a policy that the
+        // tenant has revoked.
+        let queue = queues::queue(account, &queue).get(view.reader())?.ok_or_else(|| {
+            permanent_error(if queue.contains('/') {
+                "the webhook's subscription does not exist, so the message can only be abandoned"
+            } else {
+                "the queue does not exist; create a queue with this name to receive the message"
+            })
+        })?;
+
+        if let Body::Sealed(sealed) = &mut message.body {
+            let secret = self.transfer_key.open(&account_key.ok_or(MoveError::UndecryptableSecrets)?)?;
+            let (_, local_key) = self.get_or_adopt_account_key(account, &secret).await?;
+            // Re-encrypt the body with this cell's account key. The key id given for the old secret is a placeholder,
+            // because decryption ignores it.
+            *sealed = Content::open(sealed, &UnwrappedKey { account, id: local_key.id, secret })?
+                .seal(&self.node.env.rng, &local_key);
+            account_key_id = Some(local_key.id);
+        }
+
+        let command = QueueCommand::SaveUnsent {
+            queue: (&queue).into(),
+            key: account_key_id,
+            number,
+            message: Box::new(message),
+        };
+
+        self.execute(Command::Queue(account, command)).await?;
+        self.received_writes.insert(write_key);
+        Ok(Receipt::Imported(self.status(account).await?))
+    }
+}

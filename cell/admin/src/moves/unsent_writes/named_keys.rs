@@ -1,0 +1,102 @@
+//! Copies the KMS keys that exist only in a deposed cell (the cell that lost the account in a failover), because their
+//! creation or the cancellation of their deletion was not sent to the standby.
+//!
+//! A copied key is stored disabled and without its aliases, because the tenant has had no way to restrict it since the
+//! failover. Keys are copied before object versions, so that the versions can stay encrypted with them.
+
+use super::permanent_error;
+use crate::moves::{Moves, error::MoveError};
+use bulkhead_cell_index::{
+    command::{Command, Rejection},
+    encryption::NamedKeyId,
+    feed::RowChange,
+    format::{self, V15},
+    keys::{accounts, named_keys, tags::AccountTag},
+    named_key::{KeyState, NamedKey},
+    restrictions::RestrictCommand,
+    unsent,
+};
+use bulkhead_model::AccountId;
+use bulkhead_raft_store::Reader;
+use bulkhead_transfer::{
+    call::{self, Receipt},
+    unsent_writes::Candidate,
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The prefix of an encoded [`KeyPayload`] or key summary. A summary is the key without its secrets and its policy.
+pub(super) const TYPE_PREFIX: &[u8] = b"\0key";
+
+#[derive(Serialize, Deserialize)]
+struct KeyPayload {
+    key: NamedKey,
+    /// The account key that wraps the key's secrets, encrypted for transit.
+    account_key: Vec<u8>,
+}
+
+/// Returns the id of the KMS key that a row of the feed writes, if any.
+pub(super) fn written_key_id(row: &RowChange) -> Result<Option<NamedKeyId>, MoveError> {
+    let is_key = row.family == accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::NamedKey);
+    let Some(value) = row.value.as_ref().filter(|_| is_key) else { return Ok(None) };
+    Ok(Some(format::decode::<NamedKey>(value)?.id))
+}
+
+/// Returns the keys that the serving cell may need. Omits the keys that are destroyed or pending deletion in this cell.
+pub(super) fn candidates(
+    view: &dyn Reader,
+    account: AccountId,
+    ids: Vec<NamedKeyId>,
+) -> Result<Vec<Candidate>, MoveError> {
+    let mut candidates = Vec::new();
+    for id in ids {
+        let Some(key) = live_key(view, account, id)? else { continue };
+        let summary = call::encode(&NamedKey { versions: Vec::new(), policy: String::new(), ..key });
+        candidates.push(Candidate {
+            name: format!("KMS key {id}"),
+            is_locked: false,
+            summary: [TYPE_PREFIX, &summary].concat().into(),
+        });
+    }
+
+    Ok(candidates)
+}
+
+/// Whether the serving cell needs the key.
+pub(super) fn is_missing(view: &dyn Reader, account: AccountId, summary: &[u8]) -> Result<bool, MoveError> {
+    Ok(unsent::is_key_missing(view, account, &call::decode(summary)?)?)
+}
+
+fn live_key(view: &dyn Reader, account: AccountId, id: NamedKeyId) -> Result<Option<NamedKey>, MoveError> {
+    Ok(named_keys::key(account, id).get(view)?.filter(|key| !matches!(key.state, KeyState::PendingDeletion(_))))
+}
+
+impl Moves {
+    pub(super) async fn read_named_key(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
+        let id = call::decode::<NamedKey>(summary)?.id;
+        let view = self.node.index.read(self.deadline()).await?;
+        let key = live_key(view.reader(), account, id)?.ok_or_else(|| permanent_error("the key has been deleted"))?;
+
+        let local_key = self.open_account_key(&view, account).await?.ok_or(Rejection::KeysChanged)?;
+        let account_key = self.transfer_key.wrap(&self.node.env.rng, &local_key.secret);
+        Ok([TYPE_PREFIX, &call::encode(&KeyPayload { key, account_key })].concat().into())
+    }
+
+    pub(super) async fn store_named_key(&self, account: AccountId, payload: &[u8]) -> Result<Receipt, MoveError> {
+        if self.node.index.replica().version() < V15 {
+            return Err(permanent_error("the cell cannot save KMS keys until all of its nodes are upgraded"));
+        }
+        let KeyPayload { mut key, account_key } = call::decode(payload)?;
+        let deposed_secret = self.transfer_key.open(&account_key)?;
+
+        // Rewrap the key's secrets with this cell's account key, because the two cells may have created different
+        // account keys.
+        let (_, local_key) = self.get_or_adopt_account_key(account, &deposed_secret).await?;
+        local_key
+            .rewrap_versions(&self.node.env.rng, &deposed_secret, &mut key)
+            .map_err(|_| MoveError::NotAuthentic)?;
+
+        self.execute(Command::Restrict(account, RestrictCommand::SaveKey(Box::new(key)))).await?;
+        Ok(Receipt::Imported(self.status(account).await?))
+    }
+}

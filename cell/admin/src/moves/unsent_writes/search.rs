@@ -1,0 +1,353 @@
+//! Finds the versions, messages and KMS keys that exist only in the deposed cell, which served an account before a
+//! failover. The search has no side effects.
+
+use super::{
+    Payload,
+    messages::{self, UnsentMessages},
+    named_keys, overwritten, permanent_error,
+};
+use crate::moves::{error::MoveError, export::first_bucket_from};
+use bulkhead_cell_index::{
+    command::Rejection,
+    copy,
+    encryption::NamedKeyId,
+    feed::{self, FeedEntry, FeedPage, RowChange},
+    format,
+    keys::{self, objects, tags::AccountTag},
+    move_state::{self, CopyPosition},
+    record::{BucketId, Etag, Object},
+    restrictions::{self, StoredRestriction, guards::Guard},
+    unsent::{self, Locks, UnsentOrigin, UnsentVersion},
+    version::VersionId,
+    view::IndexView,
+};
+use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
+use bulkhead_cell_ops::version_id;
+use bulkhead_model::{AccountId, Timestamp, restrictions::Restrictions};
+use bulkhead_raft_store::Reader;
+use bulkhead_transfer::{
+    Presence, call,
+    unsent_writes::{Candidate, Candidates, SearchCursor},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A version in the deposed cell: its bucket, key and id there.
+pub(super) type VersionLocation = (BucketId, String, VersionId);
+
+/// The data that the serving cell needs to decide whether it has a version.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct VersionSummary {
+    #[serde(rename = "place")]
+    pub location: VersionLocation,
+    #[serde(rename = "kept")]
+    pub unsent_version: UnsentVersion,
+    pub etag: Etag,
+    locks: Locks,
+}
+
+impl VersionSummary {
+    pub fn decode(bytes: &[u8]) -> Result<Self, call::Failure> {
+        let without_prefix = [overwritten::TYPE_PREFIX, overwritten::UNLOGGED_PREFIX]
+            .iter()
+            .find_map(|type_prefix| bytes.strip_prefix(*type_prefix));
+        call::decode(without_prefix.unwrap_or(bytes))
+    }
+}
+
+/// Returns the next page of candidates: the versions, messages and KMS keys that may not have reached the standby. The
+/// account must be fenced or a copy in this cell.
+///
+/// # Errors
+/// Fails if the cell serves the account or does not have it, or if the store cannot be read.
+pub fn candidates<R: Reader>(
+    view: &IndexView<R>,
+    account: AccountId,
+    from: SearchCursor,
+    failed_over_at: Option<Timestamp>,
+) -> Result<Candidates, MoveError> {
+    let presence = move_state::load(view.reader(), account)?.presence;
+    candidates_with_presence(view, account, presence, from, failed_over_at)
+}
+
+/// Like [`candidates`], but for the index of a node that a recovery has expelled. An account that the node served is
+/// treated as fenced.
+pub(super) fn candidates_of_expelled(
+    view: &IndexView,
+    account: AccountId,
+    from: SearchCursor,
+    failed_over_at: Option<Timestamp>,
+) -> Result<Candidates, MoveError> {
+    let presence = match move_state::load(view.reader(), account)?.presence {
+        Presence::Serving { epoch } => Presence::Fenced { epoch },
+        other @ (Presence::Fenced { .. } | Presence::Copy { .. } | Presence::Absent { .. }) => other,
+    };
+    candidates_with_presence(view, account, presence, from, failed_over_at)
+}
+
+fn candidates_with_presence<R: Reader>(
+    view: &IndexView<R>,
+    account: AccountId,
+    presence: Presence,
+    from: SearchCursor,
+    failed_over_at: Option<Timestamp>,
+) -> Result<Candidates, MoveError> {
+    let reader = view.reader();
+    let now = view.time()?;
+    let (Presence::Fenced { epoch } | Presence::Copy { start_epoch: epoch }) = presence else {
+        return Err(Rejection::Presence(presence).into());
+    };
+
+    let mut messages = UnsentMessages::default();
+    let mut key_ids = if from == SearchCursor::ALL { keys::named_keys::ids(reader, account)? } else { Vec::new() };
+    let (locations, next) = match from {
+        // Return the KMS keys in a page of their own. The search continues at "\0", which sorts before every bucket
+        // name.
+        _ if !key_ids.is_empty() => (BTreeSet::new(), Some(SearchCursor::All { bucket: "\0".into(), after: None })),
+        SearchCursor::Feed(position) => {
+            search_feed(reader, account, call::decode(&position)?, &mut messages, &mut key_ids)?
+        }
+        SearchCursor::FeedWithQueues { position, changed_queues } => {
+            messages.changed_queues = Some(changed_queues);
+            search_feed(reader, account, call::decode(&position)?, &mut messages, &mut key_ids)?
+        }
+        SearchCursor::Messages { from } => (BTreeSet::new(), messages.scan(reader, account, from)?),
+        SearchCursor::All { bucket, after } => search_buckets(reader, account, &bucket, after)?,
+    };
+
+    let is_fenced = matches!(presence, Presence::Fenced { .. });
+    let coverage = overwritten::UndoLogCoverage::load(reader, account)?;
+    let mut candidates = named_keys::candidates(reader, account, key_ids)?;
+    for location in locations {
+        let (bucket, key, id) = &location;
+        let Some(state) = view.bucket_state(*bucket)? else { continue };
+        let (object, type_prefix) = match unsent::find_version(reader, *bucket, key, *id)? {
+            Some(object) => (Some(object), &[][..]),
+            None => (overwritten::find_in_undo_log(reader, &location)?, overwritten::TYPE_PREFIX),
+        };
+
+        // Skip a version that is in neither the bucket nor the undo log. The tenant has deleted or overwritten it, so
+        // it need not be saved.
+        let Some(object) = object else { continue };
+
+        let is_in_bucket = type_prefix.is_empty() && !unsent::is_hidden(&state.name);
+        let unsent_version = to_unsent_version(state.name, key, &object, failed_over_at)?;
+        let version = version_id::format(unsent_version.origin.version.client_version_id());
+        let name = format!("{}/{} (version {version})", unsent_version.bucket, unsent_version.key.escape_debug());
+        let locks = Locks::from_attributes(&object.attributes, now);
+        let may_have_unlogged_predecessors = is_fenced && is_in_bucket && coverage.may_miss_predecessors(&object);
+        let summary = call::encode(&VersionSummary { location, unsent_version, etag: object.etag, locks });
+
+        if may_have_unlogged_predecessors {
+            let name = format!("any object that was overwritten by {name}");
+            let summary = [overwritten::UNLOGGED_PREFIX, &summary].concat().into();
+            candidates.push(Candidate { name, is_locked: false, summary });
+        }
+
+        candidates.push(Candidate {
+            name,
+            is_locked: locks.is_locked(),
+            summary: [type_prefix, &summary].concat().into(),
+        });
+    }
+
+    candidates.extend(messages.candidates(reader, account, epoch, failed_over_at)?);
+    Ok(Candidates { candidates, next })
+}
+
+/// Returns the name and origin under which a version is saved in the account's hidden bucket.
+pub(super) fn to_unsent_version(
+    bucket: String,
+    key: &str,
+    object: &Object,
+    failed_over_at: Option<Timestamp>,
+) -> Result<UnsentVersion, MoveError> {
+    if unsent::is_hidden(&bucket) {
+        return UnsentVersion::parse(key)
+            .ok_or_else(|| permanent_error(format!("the kept version {key:?} has an invalid id")));
+    }
+
+    let version = object.version();
+    let modified = object.modified;
+    let replica = object.replication.filter(|status| status.is_replica());
+    let origin = UnsentOrigin { version, modified, failed_over_at, has_lost_key: false, replica };
+    Ok(UnsentVersion { bucket, key: key.to_owned(), origin })
+}
+
+type SearchPage = (BTreeSet<VersionLocation>, Option<SearchCursor>);
+
+fn search_feed(
+    view: &dyn Reader,
+    account: AccountId,
+    from: CopyPosition,
+    messages: &mut UnsentMessages,
+    key_ids: &mut Vec<NamedKeyId>,
+) -> Result<SearchPage, MoveError> {
+    let mut locations = BTreeSet::new();
+    let Some((mut next_entry, mut rows_done)) = from.feed else { return Ok((locations, Some(SearchCursor::ALL))) };
+    let FeedPage::Entries(entries) = feed::read(view, account, next_entry, PAGE_FEED_BYTES)? else {
+        return Ok((locations, Some(SearchCursor::ALL)));
+    };
+
+    'entries: for (entry_number, entry) in &entries {
+        for row in entry.rows.iter().skip(rows_done as usize) {
+            // A KMS key ends the page, so that it is saved before the versions that need it.
+            if locations.len() + messages.numbers.len() >= UNSENT_PER_CALL || !key_ids.is_empty() {
+                break 'entries;
+            }
+
+            // If an unsent change affects how long data is kept, switch to scanning the whole account. The new cell may
+            // have overwritten versions or expired messages that this cell still has.
+            if affects_retention(row)? || deletes_counted_version(view, row)? {
+                return Ok((locations, Some(SearchCursor::ALL)));
+            }
+
+            locations.extend(
+                written_version(row)?
+                    .filter(|location| !entry.is_relocation && !only_became_noncurrent(entry, row, location)),
+            );
+
+            messages.record_row(view, account, row)?;
+            key_ids.extend(named_keys::written_key_id(row)?);
+            rows_done += 1;
+        }
+
+        next_entry = entry_number + 1;
+        rows_done = 0;
+    }
+
+    let position = call::encode(&CopyPosition { feed: Some((next_entry, rows_done)), ..from });
+    let next = match messages.changed_queues.clone().filter(|changed_queues| !changed_queues.is_empty()) {
+        Some(changed_queues) => SearchCursor::FeedWithQueues { position, changed_queues },
+        None => SearchCursor::Feed(position),
+    };
+    Ok((locations, (!entries.is_empty()).then_some(next)))
+}
+
+fn affects_retention(row: &RowChange) -> Result<bool, MoveError> {
+    let is_restriction =
+        row.family == keys::accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::Restriction);
+    let Some(value) = row.value.as_ref().filter(|_| is_restriction) else { return Ok(false) };
+    Ok(format::decode::<StoredRestriction>(value)?.affects_retention())
+}
+
+/// Whether the row deletes a version in a bucket whose lifecycle rule keeps a fixed number of versions. In a cell where
+/// the deleted version still exists, that rule expires a different version.
+fn deletes_counted_version(view: &dyn Reader, row: &RowChange) -> Result<bool, MoveError> {
+    if row.value.is_some() || row.family != keys::versions::FAMILY.index {
+        return Ok(false);
+    }
+    let (bucket, ..) = keys::parse_version_row(keys::versions::FAMILY, &row.key)?;
+    let rules = keys::buckets::lifecycle(bucket).get(view)?.map(|lifecycle| lifecycle.rules).unwrap_or_default();
+    Ok(rules.iter().any(|rule| rule.noncurrent.is_some_and(|expiration| expiration.keep.is_some())))
+}
+
+/// Whether the row only records that a version became noncurrent, which is not a new write.
+fn only_became_noncurrent(entry: &FeedEntry, row: &RowChange, (bucket, key, _): &VersionLocation) -> bool {
+    let current_key = objects::row(*bucket, key).key;
+    let current_row = (objects::FAMILY.index, &current_key[..]);
+    row.family != current_row.0
+        && entry.rows.binary_search_by(|other| (other.family, &other.key[..]).cmp(&current_row)).is_ok()
+}
+
+fn search_buckets(
+    view: &dyn Reader,
+    account: AccountId,
+    from: &str,
+    after: Option<(u8, Bytes)>,
+) -> Result<SearchPage, MoveError> {
+    let mut locations = BTreeSet::new();
+    let Some((name, bucket)) = first_bucket_from(view, account, from)? else {
+        return Ok((locations, keys::queues::totals(account).get(view)?.map(|_| SearchCursor::Messages { from: 0 })));
+    };
+    let after = after.filter(|_| name == from);
+
+    // Append a zero byte to get a position after this bucket and before the next one. Bucket names contain no zero
+    // byte.
+    let next_bucket = SearchCursor::All { bucket: format!("{name}\0"), after: None };
+    let undo_log_search =
+        |position| SearchCursor::All { bucket: name.clone(), after: Some((keys::replays::FAMILY.index, position)) };
+    if let Some((_, position)) = after.as_ref().filter(|(family, _)| *family == keys::replays::FAMILY.index) {
+        let next_position = overwritten::scan(view, account, &name, position, &mut locations)?;
+        return Ok((locations, Some(next_position.map_or(next_bucket, undo_log_search))));
+    }
+
+    let rows =
+        copy::contents(view, bucket.id, after.as_ref().map(|(family, key)| (*family, &key[..])), UNSENT_PER_CALL)?;
+    for row in &rows {
+        locations.extend(written_version(row)?);
+    }
+
+    let next = match rows.last().filter(|_| rows.len() >= UNSENT_PER_CALL) {
+        Some(last) => SearchCursor::All { bucket: name, after: Some((last.family, last.key.clone())) },
+        None if restrictions::has_missing_changes(view, account)? => undo_log_search(Bytes::new()),
+        None => next_bucket,
+    };
+
+    Ok((locations, Some(next)))
+}
+
+/// Returns the location of the version that a row writes, if the row holds an object.
+fn written_version(row: &RowChange) -> Result<Option<VersionLocation>, MoveError> {
+    let (family, Some(value)) = (keys::family(row.family)?, &row.value) else { return Ok(None) };
+    if !copy::is_object(family, &row.key)? {
+        return Ok(None);
+    }
+    let (bucket, key, _) = keys::parse_version_row(family, &row.key)?;
+    Ok(Some((bucket, key, format::decode::<Object>(value)?.version().id)))
+}
+
+/// Returns the candidates that the cell is missing, or has with weaker locks.
+///
+/// # Errors
+/// Fails if the cell does not serve the account, or if the store cannot be read.
+pub fn filter_missing<R: Reader>(
+    view: &IndexView<R>,
+    account: AccountId,
+    candidates: Vec<Candidate>,
+) -> Result<Vec<Candidate>, MoveError> {
+    let presence = move_state::load(view.reader(), account)?.presence;
+    if !matches!(presence, Presence::Serving { .. }) {
+        return Err(Rejection::Presence(presence).into());
+    }
+
+    let account_restrictions = restrictions::load(view.reader(), account)?;
+    let mut missing_candidates = Vec::new();
+    for candidate in candidates {
+        let is_missing = match Payload::parse(&candidate.summary) {
+            Payload::Message(summary) => messages::is_missing(view.reader(), account, summary)?,
+            Payload::NamedKey(summary) => named_keys::is_missing(view.reader(), account, summary)?,
+            Payload::Version(summary) => is_version_missing(view.reader(), account, &account_restrictions, summary)?,
+        };
+        missing_candidates.extend(is_missing.then_some(candidate));
+    }
+
+    Ok(missing_candidates)
+}
+
+fn is_version_missing(
+    view: &impl Reader,
+    account: AccountId,
+    account_restrictions: &Restrictions,
+    summary: &[u8],
+) -> Result<bool, MoveError> {
+    let VersionSummary { unsent_version, etag, locks, .. } = VersionSummary::decode(summary)?;
+    let was_versioned =
+        || Guard::Versioning.was_on(account_restrictions, &unsent_version.bucket, unsent_version.origin.modified);
+    if summary.starts_with(overwritten::UNLOGGED_PREFIX) {
+        return Ok(was_versioned());
+    }
+    if summary.starts_with(overwritten::TYPE_PREFIX) && !was_versioned() {
+        return Ok(false);
+    }
+
+    // Compare the locks as of time zero instead of the local time, because the deposed cell has already left out the
+    // retention periods that had expired.
+    let is_equivalent = |local_object: &Object| {
+        local_object.etag == etag
+            && Locks::from_attributes(&local_object.attributes, Timestamp::default()).covers(locks)
+            && !unsent_version.origin.takes_over_hold(locks.legal_hold, local_object)
+    };
+    Ok(!unsent::find_candidates(view, account, &unsent_version)?.iter().any(is_equivalent))
+}

@@ -1,0 +1,70 @@
+//! Keeps version histories consistent in a lagging copy of an account. These functions have no side effects.
+//!
+//! A version moves to a different row when it becomes current or noncurrent. If pages simply contained the latest value
+//! of each row, a copy could receive a new current version long before the row that preserves its predecessor. A
+//! failover in between would lose a version that had already been copied.
+//!
+//! Each exported row therefore holds the version that the feed entry put there, with that version's latest metadata.
+//! Versions that have since been deleted are omitted.
+
+use bulkhead_cell_index::{
+    feed::RowChange,
+    format,
+    keys::{
+        self, objects,
+        versions::{self, Kind},
+    },
+    record::Object,
+};
+use bulkhead_raft_store::{Reader, StoreError};
+use bytes::Bytes;
+
+/// Returns the value to export for a changed row of `objects` or `versions`.
+pub fn export_value(view: &dyn Reader, change: &RowChange) -> Result<Option<Bytes>, StoreError> {
+    let (bucket, key, kind) = keys::parse_version_row(keys::family(change.family)?, &change.key)?;
+    let Some(changed_value) = change.value.as_ref().filter(|_| !matches!(kind, Some(Kind::Marker(_)))) else {
+        return Ok(change.value.clone());
+    };
+    let version = format::decode::<Object>(changed_value)?.version();
+    let current = view.get(objects::FAMILY, &objects::row(bucket, &key).key)?;
+    let current_version = current.as_deref().map(format::decode::<Object>).transpose()?.map(|object| object.version());
+    if current_version == Some(version) {
+        return Ok(current);
+    }
+
+    let noncurrent = view.get(versions::FAMILY, &versions::object(bucket, &key, version.id).key)?;
+    // If a `null` version has since been overwritten by another `null` version, export the newer one in its place.
+    let is_overwritten =
+        kind.is_none() && version.is_null && current_version.is_some_and(|current_version| current_version.is_null);
+    Ok(noncurrent.or(current.filter(|_| is_overwritten)))
+}
+
+/// Returns the rows of the feed entry that must be exported together with a change to an object's current version.
+/// These are the row that now holds the replaced version, the row that the new current version was moved out of, and a
+/// changed delete marker.
+pub fn related_rows<'e>(entry: &'e [RowChange], row: &RowChange) -> Result<Vec<&'e RowChange>, StoreError> {
+    if row.family != objects::FAMILY.index || entry.len() == 1 {
+        return Ok(Vec::new());
+    }
+
+    let (bucket, key, _) = keys::parse_version_row(objects::FAMILY, &row.key)?;
+    let family = versions::FAMILY.index;
+    let prefix = versions::versions_prefix(bucket, &key);
+    let current_id = row.value.as_deref().map(format::decode::<Object>).transpose()?.map(|object| object.version().id);
+    let first_index = entry.partition_point(|other| (other.family, &other.key[..]) < (family, &prefix[..]));
+    let [mut replaced_row, mut vacated_row, mut marker_row] = [None; 3];
+
+    for other in
+        entry[first_index..].iter().take_while(|other| other.family == family && other.key.starts_with(&prefix))
+    {
+        let matching_row = match (versions::parse(&other.key)?.1, &other.value) {
+            (Kind::Object(_), Some(_)) => &mut replaced_row,
+            (Kind::Object(id), None) if Some(id) == current_id => &mut vacated_row,
+            (Kind::Marker(_), _) => &mut marker_row,
+            (Kind::Object(_) | Kind::Null, _) => continue,
+        };
+        matching_row.get_or_insert(other);
+    }
+
+    Ok([replaced_row, vacated_row, marker_row].into_iter().flatten().collect())
+}

@@ -1,0 +1,378 @@
+//! Decides from the known crashes which requests are rejected, on which nodes, and until when. The aim is to find
+//! poison requests, which crash the process that executes them. A request is identified by its [`Shape`], a fingerprint
+//! with two hashes: an *exact* hash for the request and its retries, and a *kind* hash for similar requests. This
+//! module does no I/O.
+//!
+//! - For a minute after a crash, the node rejects the requests that were in flight, and reports them as not executed.
+//!   Other nodes still execute them, so harmless requests are served there.
+//! - A request that was in flight at two or more crashes, and at more crashes than any other request, is rejected by
+//!   every node.
+//! - If several requests were in flight equally often, each node executes them one at a time. Harmless requests are
+//!   thereby cleared, and the next crash identifies the poison request.
+//! - A request that is executed without a crash is no longer a suspect.
+
+use super::shape::Shape;
+use bulkhead_cell_limits::{
+    CLEARED_SUSPECTS_MAX, CRASHES_KEPT_MAX, KIND_CRASH_THRESHOLD, QUARANTINE_DURATION, REQUEST_CRASH_THRESHOLD,
+    SHAPES_PER_CRASH_MAX, SUSPECT_NODES_MAX, SUSPICION_DURATION,
+};
+use bulkhead_model::{AccountId, NodeId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A process crash, and the requests that were in flight at the time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crash {
+    pub node: NodeId,
+    /// When the node started again.
+    #[serde(rename = "at")]
+    pub restarted_at: Timestamp,
+    /// The requests that were in flight, newest first.
+    pub shapes: Vec<Shape>,
+}
+
+/// All known crashes of this node and the others. The log is bounded, and its entries expire.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashLog {
+    /// Serialized as `deaths`, for compatibility with older builds.
+    #[serde(rename = "deaths")]
+    pub crashes: Vec<Crash>,
+    /// The shape hashes that are no longer suspects, because an operator lifted their quarantine or they were executed
+    /// without a crash. Each has the time of that event. Earlier crashes do not count against them.
+    pub lifted: Vec<(u64, Timestamp)>,
+}
+
+/// A request shape that is quarantined.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QuarantinedShape {
+    pub hash: u64,
+    pub account: AccountId,
+    pub operation: String,
+    pub crash_count: u64,
+    pub until: Timestamp,
+    pub scope: Scope,
+}
+
+/// Where a quarantine applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// The shape is rejected on the node that crashed. Other nodes may execute it.
+    ThisNode,
+    /// The shape is not rejected, but each node executes only one such request at a time.
+    Serialized,
+    /// The shape is rejected on every node of the cell.
+    Cell,
+}
+
+impl CrashLog {
+    /// Merges another node's crash log into this one. Returns whether this log changed.
+    pub fn merge(&mut self, other: Self, now: Timestamp) -> bool {
+        let previous_log = self.clone();
+        for mut crash in other.crashes {
+            if !self
+                .crashes
+                .iter()
+                .any(|existing| (existing.node, existing.restarted_at) == (crash.node, crash.restarted_at))
+            {
+                crash.shapes.truncate(SHAPES_PER_CRASH_MAX);
+                self.crashes.push(crash);
+            }
+        }
+
+        for lifted_entry in other.lifted {
+            self.lift(lifted_entry.0, lifted_entry.1);
+        }
+
+        self.prune(now);
+        *self != previous_log
+    }
+
+    /// Clears a shape, so that crashes up to `lifted_at` no longer count against it.
+    pub fn lift(&mut self, hash: u64, lifted_at: Timestamp) {
+        match self.lifted.iter_mut().find(|(existing, _)| *existing == hash) {
+            Some((_, last_lifted_at)) => *last_lifted_at = lifted_at.max(*last_lifted_at),
+            None => self.lifted.push((hash, lifted_at)),
+        }
+    }
+
+    /// Removes expired entries, and the oldest entries that exceed the size limits.
+    pub fn prune(&mut self, now: Timestamp) {
+        self.crashes.retain(|crash| now < crash.restarted_at.plus(QUARANTINE_DURATION));
+        self.lifted.retain(|(_, lifted_at)| now < lifted_at.plus(QUARANTINE_DURATION));
+        self.crashes.sort_by_key(|crash| (std::cmp::Reverse(crash.restarted_at), crash.node));
+        self.crashes.truncate(CRASHES_KEPT_MAX);
+        self.lifted.sort_by_key(|(hash, lifted_at)| (std::cmp::Reverse(*lifted_at), *hash));
+        self.lifted.truncate(CLEARED_SUSPECTS_MAX);
+    }
+
+    /// Returns the hashes that at least one crash counts against.
+    pub fn suspects(&self) -> BTreeSet<u64> {
+        let crashes: Vec<&Crash> = self.crashes.iter().collect();
+        let tally_by = |select_hash: fn(&Shape) -> u64| {
+            tally_crashes(&crashes, &self.lifted, move |shape| Some(select_hash(shape)))
+        };
+        tally_by(|shape| shape.exact).into_keys().chain(tally_by(|shape| shape.kind).into_keys()).collect()
+    }
+
+    /// Returns the shapes that are quarantined on `node` at `now`.
+    pub fn quarantined_shapes(&self, node: NodeId, now: Timestamp) -> Vec<QuarantinedShape> {
+        let mut quarantined: BTreeMap<u64, QuarantinedShape> = BTreeMap::new();
+        let mut unexplained_crashes: Vec<&Crash> =
+            self.crashes.iter().filter(|crash| now < crash.restarted_at.plus(QUARANTINE_DURATION)).collect();
+        let tally_exact = |crashes: &[&Crash]| tally_crashes(crashes, &self.lifted, |shape| Some(shape.exact));
+        let mut exact_tallies = tally_exact(&unexplained_crashes);
+
+        // Once a request is identified as the cause of some crashes, those crashes no longer count against the other
+        // requests that were in flight.
+        while let Some(culprit_shape) = find_culprit(&exact_tallies) {
+            unexplained_crashes.retain(|crash| !implicates(crash, culprit_shape.hash, &self.lifted));
+            quarantined.insert(culprit_shape.hash, culprit_shape);
+            exact_tallies = tally_exact(&unexplained_crashes);
+        }
+
+        for (hash, stats) in &exact_tallies {
+            let crashed_here_recently =
+                stats.nodes.contains(&node) && now < stats.last_crash_at.plus(SUSPICION_DURATION);
+            let is_repeated = stats.crash_count >= REQUEST_CRASH_THRESHOLD;
+            if crashed_here_recently && (!is_repeated || stats.nodes.len() < SUSPECT_NODES_MAX) {
+                quarantined.insert(*hash, stats.to_quarantine(*hash, Scope::ThisNode, SUSPICION_DURATION));
+            } else if is_repeated {
+                quarantined.insert(*hash, stats.to_quarantine(*hash, Scope::Serialized, QUARANTINE_DURATION));
+            }
+        }
+
+        // A poison request may vary, for example in its key. If exactly one kind hash is common to three or more of the
+        // remaining crashes, quarantine that kind. If several are, quarantine none, because one of them may be ordinary
+        // traffic.
+        let is_identified = |shape: &Shape| {
+            exact_tallies.get(&shape.exact).is_some_and(|stats| stats.crash_count >= REQUEST_CRASH_THRESHOLD)
+        };
+        let kind_tallies =
+            tally_crashes(&unexplained_crashes, &self.lifted, |shape| (!is_identified(shape)).then_some(shape.kind));
+        let mut common_kinds =
+            kind_tallies.iter().filter(|(_, stats)| stats.crash_count as usize >= KIND_CRASH_THRESHOLD);
+        if let (Some((hash, stats)), None) = (common_kinds.next(), common_kinds.next()) {
+            quarantined.insert(*hash, stats.to_quarantine(*hash, Scope::Cell, QUARANTINE_DURATION));
+        }
+        quarantined.into_values().collect()
+    }
+}
+
+/// Statistics of the crashes at which requests with one exact hash or kind hash were in flight.
+struct CrashTally {
+    account: AccountId,
+    operation: String,
+    crash_count: u64,
+    nodes: BTreeSet<NodeId>,
+    last_crash_at: Timestamp,
+}
+
+impl CrashTally {
+    fn to_quarantine(&self, hash: u64, scope: Scope, duration: std::time::Duration) -> QuarantinedShape {
+        let account = self.account;
+        let operation = self.operation.clone();
+        let crash_count = self.crash_count;
+        QuarantinedShape { hash, account, operation, crash_count, until: self.last_crash_at.plus(duration), scope }
+    }
+}
+
+/// Returns the single request that was in flight at more crashes than any other, provided that there were at least two.
+fn find_culprit(exact_tallies: &BTreeMap<u64, CrashTally>) -> Option<QuarantinedShape> {
+    let max_crashes = exact_tallies
+        .values()
+        .map(|stats| stats.crash_count)
+        .max()
+        .filter(|max_crashes| *max_crashes >= REQUEST_CRASH_THRESHOLD)?;
+    let mut most_frequent = exact_tallies.iter().filter(|(_, stats)| stats.crash_count == max_crashes);
+    let (hash, stats) = most_frequent.next()?;
+    most_frequent.next().is_none().then(|| stats.to_quarantine(*hash, Scope::Cell, QUARANTINE_DURATION))
+}
+
+/// Whether the request was in flight at this crash and has not been cleared since.
+fn implicates(crash: &Crash, exact_hash: u64, lifted: &[(u64, Timestamp)]) -> bool {
+    let is_lifted =
+        || lifted.iter().any(|(lifted_hash, lifted_at)| *lifted_hash == exact_hash && *lifted_at >= crash.restarted_at);
+    crash.shapes.iter().any(|shape| shape.exact == exact_hash) && !is_lifted()
+}
+
+fn tally_crashes(
+    crashes: &[&Crash],
+    lifted: &[(u64, Timestamp)],
+    select_hash: impl Fn(&Shape) -> Option<u64>,
+) -> BTreeMap<u64, CrashTally> {
+    let lifted: BTreeMap<u64, Timestamp> = lifted.iter().copied().collect();
+    let mut tallies: BTreeMap<u64, CrashTally> = BTreeMap::new();
+    for crash in crashes {
+        let mut counted_hashes = BTreeSet::new();
+        for shape in &crash.shapes {
+            let Some(hash) = select_hash(shape) else { continue };
+            let is_lifted =
+                |lifted_hash: u64| lifted.get(&lifted_hash).is_some_and(|lifted_at| *lifted_at >= crash.restarted_at);
+            if is_lifted(hash) || is_lifted(shape.exact) || !counted_hashes.insert(hash) {
+                continue;
+            }
+
+            let entry = tallies.entry(hash).or_insert_with(|| CrashTally {
+                account: shape.account,
+                operation: shape.operation.clone(),
+                crash_count: 0,
+                nodes: BTreeSet::new(),
+                last_crash_at: crash.restarted_at,
+            });
+
+            entry.crash_count += 1;
+            entry.nodes.insert(crash.node);
+            entry.last_crash_at = entry.last_crash_at.max(crash.restarted_at);
+        }
+    }
+
+    tallies
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: Timestamp = Timestamp(1_750_000_000_000);
+
+    fn shape(account: u64, exact: u64, kind: u64) -> Shape {
+        let account = AccountId::new(AccountId::FIRST + account).expect("in range");
+        Shape { account, operation: "PutObject".into(), exact, kind }
+    }
+
+    fn crash(node: u64, seconds: u64, shapes: &[(u64, u64)]) -> Crash {
+        let shapes = shapes.iter().map(|(exact, kind)| shape(exact % 10, *exact, *kind)).collect();
+        Crash { node: NodeId(node), restarted_at: Timestamp(START.0 + seconds * 1_000), shapes }
+    }
+
+    fn log_with_crashes(crashes: &[Crash]) -> CrashLog {
+        CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() }
+    }
+
+    fn quarantined_on(crash_log: &CrashLog, node: u64, seconds: u64) -> Vec<(u64, Scope)> {
+        let shapes = crash_log.quarantined_shapes(NodeId(node), Timestamp(START.0 + seconds * 1_000));
+        shapes.into_iter().map(|shape| (shape.hash, shape.scope)).collect()
+    }
+
+    #[test]
+    fn one_crash_quarantines_requests_briefly_on_that_node_only() {
+        let crash_log = log_with_crashes(&[crash(1, 0, &[(11, 100), (12, 200)])]);
+        assert_eq!(quarantined_on(&crash_log, 1, 59), [(11, Scope::ThisNode), (12, Scope::ThisNode)]);
+        assert_eq!(quarantined_on(&crash_log, 2, 59), []);
+        assert_eq!(quarantined_on(&crash_log, 1, 60), []);
+    }
+
+    #[test]
+    fn sole_request_common_to_two_crashes_is_quarantined_cell_wide() {
+        let crash_log =
+            log_with_crashes(&[crash(1, 0, &[(11, 100), (12, 200)]), crash(2, 90, &[(11, 100), (13, 300)])]);
+        for node in 1..=3 {
+            assert!(quarantined_on(&crash_log, node, 100).contains(&(11, Scope::Cell)), "node {node}");
+        }
+        assert_eq!(quarantined_on(&crash_log, 3, 100), [(11, Scope::Cell)]);
+        assert_eq!(quarantined_on(&crash_log, 1, 100), [(11, Scope::Cell)]);
+        assert_eq!(quarantined_on(&crash_log, 3, 90 + 600), []);
+    }
+
+    #[test]
+    fn tied_suspects_run_one_at_a_time_until_culprit_is_known() {
+        let mut crash_log =
+            log_with_crashes(&[crash(1, 0, &[(11, 100), (12, 200)]), crash(2, 5, &[(11, 100), (12, 200), (13, 300)])]);
+        assert_eq!(quarantined_on(&crash_log, 3, 10), [(11, Scope::Serialized), (12, Scope::Serialized)]);
+
+        // A node that has just crashed rejects the suspects, so only the other nodes execute them.
+        assert_eq!(quarantined_on(&crash_log, 1, 10), [(11, Scope::ThisNode), (12, Scope::ThisNode)]);
+        assert_eq!(quarantined_on(&crash_log, 1, 70), [(11, Scope::Serialized), (12, Scope::Serialized)]);
+
+        let mut log_with_harmless_cleared = crash_log.clone();
+        log_with_harmless_cleared.lift(12, Timestamp(START.0 + 6_000));
+        assert_eq!(quarantined_on(&log_with_harmless_cleared, 3, 10), [(11, Scope::Cell)]);
+
+        // If the poison request is executed first instead, it causes a third crash and is identified that way.
+        crash_log.crashes.push(crash(3, 8, &[(11, 100)]));
+        for node in 1..=4 {
+            assert_eq!(quarantined_on(&crash_log, node, 10)[0], (11, Scope::Cell), "node {node}");
+        }
+
+        assert_eq!(
+            quarantined_on(&crash_log, 4, 10),
+            [(11, Scope::Cell)],
+            "the crashes no longer count against the harmless request"
+        );
+    }
+
+    #[test]
+    fn tied_suspects_of_many_nodes_are_serialized_not_rejected() {
+        let crashes = [1, 2, 3].map(|node| crash(node, node, &[(11, 100), (12, 200)]));
+        for node in 1..=3 {
+            assert_eq!(
+                quarantined_on(&log_with_crashes(&crashes), node, 10),
+                [(11, Scope::Serialized), (12, Scope::Serialized)]
+            );
+        }
+    }
+
+    #[test]
+    fn two_poison_requests_are_both_identified() {
+        let crash_log = log_with_crashes(&[
+            crash(1, 0, &[(11, 100)]),
+            crash(2, 1, &[(11, 100), (12, 200)]),
+            crash(3, 2, &[(11, 100)]),
+            crash(4, 3, &[(12, 200)]),
+            crash(5, 4, &[(12, 200), (13, 300)]),
+        ]);
+
+        // Both are suspects until one more crash occurs, or until one of them is executed alone.
+        assert_eq!(quarantined_on(&crash_log, 9, 5), [(11, Scope::Serialized), (12, Scope::Serialized)]);
+        let mut later_log = crash_log.clone();
+        later_log.crashes.push(crash(6, 5, &[(12, 200)]));
+        assert_eq!(quarantined_on(&later_log, 9, 6), [(11, Scope::Cell), (12, Scope::Cell)]);
+    }
+
+    #[test]
+    fn poison_with_varying_key_is_identified_by_kind_if_unambiguous() {
+        let crashes =
+            [crash(1, 0, &[(11, 100), (12, 200)]), crash(2, 5, &[(21, 100)]), crash(3, 9, &[(31, 100), (32, 300)])];
+        assert_eq!(quarantined_on(&log_with_crashes(&crashes), 4, 10), [(100, Scope::Cell)]);
+        let crashes_with_second_common_kind = crashes.map(|mut crash| {
+            crash.shapes.push(shape(7, 700 + crash.node.0, 500));
+            crash
+        });
+        assert_eq!(quarantined_on(&log_with_crashes(&crashes_with_second_common_kind), 4, 10), []);
+    }
+
+    #[test]
+    fn exactly_identified_poison_does_not_quarantine_its_kind() {
+        let crashes = [crash(1, 0, &[(11, 100)]), crash(2, 0, &[(11, 100)]), crash(3, 1, &[(11, 100)])];
+        assert_eq!(quarantined_on(&log_with_crashes(&crashes), 1, 2), [(11, Scope::Cell)]);
+    }
+
+    #[test]
+    fn lifted_shape_is_served_until_next_crash() {
+        let mut crash_log = log_with_crashes(&[crash(1, 0, &[(11, 100)]), crash(2, 1, &[(11, 100)])]);
+        crash_log.lift(11, Timestamp(START.0 + 2_000));
+        assert_eq!(quarantined_on(&crash_log, 1, 3), []);
+        crash_log.crashes.push(crash(3, 4, &[(11, 100)]));
+        assert_eq!(quarantined_on(&crash_log, 3, 5), [(11, Scope::ThisNode)]);
+    }
+
+    #[test]
+    fn merge_is_idempotent_and_log_is_bounded() {
+        let mut crash_log = log_with_crashes(&[crash(1, 0, &[(11, 100)])]);
+        let duplicate = crash_log.clone();
+        assert!(!crash_log.merge(duplicate, START));
+
+        let many_crashes: Vec<Crash> = (0..100).map(|n| crash(2, n, &[(n, n)])).collect();
+        let mut large_crash = crash(3, 200, &[]);
+        large_crash.shapes = (0..1_000).map(|n| shape(1, n, n)).collect();
+
+        let lifted = (0..3_000).map(|n| (n, START)).collect();
+        let crashes = many_crashes.into_iter().chain([large_crash]).collect();
+        assert!(crash_log.merge(CrashLog { crashes, lifted }, START));
+        assert_eq!((crash_log.crashes.len(), crash_log.lifted.len()), (CRASHES_KEPT_MAX, CLEARED_SUSPECTS_MAX));
+        assert!(crash_log.crashes.iter().all(|crash| crash.shapes.len() <= SHAPES_PER_CRASH_MAX));
+        assert_eq!(crash_log.crashes[0].node, NodeId(3), "the latest are kept");
+        crash_log.prune(Timestamp(START.0 + 3_600_000));
+        assert_eq!(crash_log, CrashLog::default());
+    }
+}

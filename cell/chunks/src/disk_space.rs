@@ -1,0 +1,261 @@
+//! Tracks whether enough nodes have free disk space. Every write adds to the Raft log and the metadata index of all
+//! nodes, including those whose disks are full. The cell survives if only a minority of its nodes fail for lack of
+//! space, so writes are accepted only while a majority of all nodes and a majority of the Raft voters have space.
+
+use super::ChunkStore;
+use bulkhead_cell_limits::FAILED_SPACE_POLLS_MAX;
+use bulkhead_model::{NodeId, api::cell::Member};
+use bulkhead_raft_store::ReportPart;
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::{AtomicBool, Ordering},
+};
+use tokio::time::Instant;
+
+/// The path at which older builds ask a peer whether its disk has space. Newer builds get this from the status reports
+/// that nodes exchange periodically.
+pub const DISK_SPACE_PATH: &str = "/chunks/room";
+/// The request body that asks a node for its shortfall, the number of bytes that it must free to have space again.
+/// Nodes of older builds ignore it and only report whether the disk has space.
+const SHORTFALL_REQUEST: [u8; 1] = [1];
+
+/// The disk space that each node last reported, and whether space is scarce in the cell.
+#[derive(Debug, Default)]
+pub struct DiskSpaceWatch {
+    node_states: Mutex<BTreeMap<NodeId, NodeSpaceState>>,
+    is_scarce: AtomicBool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct NodeSpaceState {
+    is_voter: bool,
+    /// Whether the node last reported that its disk is full.
+    is_full: bool,
+    /// The number of requests that have failed since the node's last response.
+    missed_rounds: u32,
+    /// The bytes that the node had to free to have space again, as of the last round of polling. `None` if the node did
+    /// not report this.
+    shortfall_bytes: Option<u64>,
+}
+
+/// A node's response about its disk space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct SpaceReport {
+    is_full: bool,
+    shortfall_bytes: Option<u64>,
+}
+
+impl SpaceReport {
+    /// Decodes a response. Its first byte is 0 if the disk is full, and may be followed by the shortfall in bytes as a
+    /// big-endian `u64`.
+    fn decode(response: &[u8]) -> Self {
+        let Some((0, shortfall)) = response.split_first() else {
+            return Self { is_full: false, shortfall_bytes: Some(0) };
+        };
+        Self { is_full: true, shortfall_bytes: shortfall.try_into().ok().map(u64::from_be_bytes) }
+    }
+}
+
+impl DiskSpaceWatch {
+    /// Processes a round of responses. `None` means that the node did not respond. The state of nodes that are not
+    /// listed is dropped.
+    fn record_round(&self, responses: &[(NodeId, Option<SpaceReport>)], is_voter: impl Fn(NodeId) -> bool) {
+        let mut node_states = self.node_states.lock();
+        let previous_states = std::mem::take(&mut *node_states);
+        for (node, report) in responses {
+            let previous_state = previous_states.get(node).copied().unwrap_or_default();
+            let is_voter = is_voter(*node);
+            let state = match *report {
+                Some(SpaceReport { is_full, shortfall_bytes: shortfall }) => {
+                    NodeSpaceState { is_voter, is_full, missed_rounds: 0, shortfall_bytes: shortfall }
+                }
+                None => NodeSpaceState {
+                    is_voter,
+                    missed_rounds: previous_state.missed_rounds.saturating_add(1),
+                    shortfall_bytes: None,
+                    ..previous_state
+                },
+            };
+
+            node_states.insert(*node, state);
+        }
+
+        let counts = all_nodes_and_voters(&node_states).map(|nodes| {
+            let full_count = nodes.iter().filter(|node_state| node_state.is_full).count();
+            let unresponsive_count = nodes
+                .iter()
+                .filter(|node_state| !node_state.is_full && node_state.missed_rounds >= FAILED_SPACE_POLLS_MAX)
+                .count();
+            (nodes.len(), full_count, unresponsive_count)
+        });
+
+        let is_scarce = counts
+            .iter()
+            .any(|&(node_count, full_count, unresponsive_count)| is_scarce(node_count, full_count, unresponsive_count));
+        let [(_, full, unresponsive), _] = counts;
+        drop(node_states);
+        if self.is_scarce.swap(is_scarce, Ordering::Relaxed) != is_scarce {
+            tracing::warn!(is_scarce, full, silent = unresponsive, "the cell's disk-full status changed");
+        }
+    }
+
+    /// Returns the bytes that each node must free so that a majority has space. Returns `None` if too few nodes have
+    /// reported their shortfall.
+    fn shortfall(&self) -> Option<u64> {
+        let [all_shortfall, voters_shortfall] = all_nodes_and_voters(&self.node_states.lock()).map(|nodes| {
+            let mut shortfalls: Vec<_> = nodes.iter().filter_map(|node_state| node_state.shortfall_bytes).collect();
+            shortfalls.sort_unstable();
+            shortfalls.get(nodes.len() / 2).copied()
+        });
+        Some(all_shortfall?.max(voters_shortfall?)).filter(|shortfall| *shortfall > 0)
+    }
+}
+
+/// Returns the states of all nodes, and those of the voters only. A majority of each set must have space.
+fn all_nodes_and_voters(node_states: &BTreeMap<NodeId, NodeSpaceState>) -> [Vec<NodeSpaceState>; 2] {
+    [
+        node_states.values().copied().collect(),
+        node_states.values().copied().filter(|node_state| node_state.is_voter).collect(),
+    ]
+}
+
+/// Returns whether at least one node is full and no majority is known to have space.
+fn is_scarce(node_count: usize, full_count: usize, unresponsive_count: usize) -> bool {
+    full_count > 0 && node_count.saturating_sub(full_count + unresponsive_count) <= node_count / 2
+}
+
+impl ChunkStore {
+    /// Returns whether object bodies are rejected because too few nodes have space for the log and index entries that
+    /// come with them.
+    pub fn is_space_scarce(&self) -> bool {
+        self.shared.disk_space.is_scarce.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of objects that must be deleted to end the shortage of space. Returns `None` if there is no
+    /// shortage or the amount is unknown.
+    pub fn bytes_to_free(&self) -> Option<u64> {
+        let shortfall = self.shared.disk_space.shortfall()?;
+        let topology = self.shared.topology.load_full()?;
+        // Each object is stored once per AZ and spread over that AZ's nodes, so multiply the per-node shortfall by the
+        // number of nodes per AZ.
+        let azs: BTreeSet<_> = topology.members().map(|member| &member.az).collect();
+        Some(shortfall.saturating_mul(topology.members().len().div_ceil(azs.len().max(1)) as u64))
+    }
+}
+
+/// Contributes this node's disk space to the status reports that nodes exchange periodically, and collects that of the
+/// other nodes.
+impl ReportPart for ChunkStore {
+    fn route(&self) -> (Method, &'static str) {
+        (Method::GET, DISK_SPACE_PATH)
+    }
+
+    fn build_request(&self, _nodes: usize) -> Vec<u8> {
+        SHORTFALL_REQUEST.into()
+    }
+
+    fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let shortfall = self.local().reserve_shortfall();
+        let mut response = vec![(shortfall == 0).into()];
+        // Append the shortfall only if it was requested, because an older build treats any response of more than one
+        // byte as meaning that the disk has space.
+        if request == SHORTFALL_REQUEST {
+            response.extend(shortfall.to_be_bytes());
+        }
+        Some(response)
+    }
+
+    fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, _requested_at: Instant) {
+        let Some(topology) = self.shared.topology.load_full() else { return };
+        let responses = responses.into_iter().chain([(self.shared.node, self.respond(&SHORTFALL_REQUEST))]);
+        let reports: BTreeMap<_, _> =
+            responses.map(|(node, response)| (node, response.as_deref().map(SpaceReport::decode))).collect();
+        let report_of = |member: &Member| (member.node, reports.get(&member.node).copied().flatten());
+        self.shared
+            .disk_space
+            .record_round(&topology.members().map(report_of).collect::<Vec<_>>(), |node| topology.is_voter(node));
+    }
+
+    fn parse_legacy_response(&self, status: StatusCode, _body: &[u8]) -> Option<Vec<u8>> {
+        // Only status 507 means that the disk is full. A node whose build is too old to have this route is assumed to
+        // have space.
+        Some(vec![(status != StatusCode::INSUFFICIENT_STORAGE).into()])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_continue_while_most_nodes_have_space() {
+        for (nodes, full, unresponsive, expected) in [
+            (3, 0, 0, false),
+            (3, 1, 0, false),
+            (3, 2, 0, true),
+            (3, 1, 1, true),
+            (3, 0, 2, false),
+            (9, 4, 0, false),
+            (9, 4, 1, true),
+            (1, 1, 0, true),
+            (0, 0, 0, false),
+        ] {
+            assert_eq!(is_scarce(nodes, full, unresponsive), expected, "{full} and {unresponsive} of {nodes}");
+        }
+    }
+
+    #[test]
+    fn learners_with_space_do_not_compensate_for_full_voters() {
+        let watch = DiskSpaceWatch::default();
+        for (full_nodes, expected) in [(1..=2, true), (3..=6, false), (4..=8, true)] {
+            let report = |is_full: bool| Some(SpaceReport { is_full, shortfall_bytes: Some(is_full.into()) });
+            let responses: Vec<_> = (1..=9).map(|node| (NodeId(node), report(full_nodes.contains(&node)))).collect();
+            watch.record_round(&responses, |node| node.0 <= 3);
+            assert_eq!((watch.is_scarce.load(Ordering::Relaxed), watch.shortfall().is_some()), (expected, expected));
+        }
+    }
+
+    #[test]
+    fn last_report_applies_until_a_node_is_unresponsive_for_too_long() {
+        let watch = DiskSpaceWatch::default();
+        let is_scarce_after_round = |first, second| {
+            let report = |has_space: Option<bool>| has_space.map(|has_space| SpaceReport::decode(&[has_space.into()]));
+            watch.record_round(
+                &[(NodeId(1), report(first)), (NodeId(2), report(second)), (NodeId(3), report(Some(true)))],
+                |_| true,
+            );
+            watch.is_scarce.load(Ordering::Relaxed)
+        };
+
+        assert!(!is_scarce_after_round(Some(false), Some(true)));
+        for _ in 1..FAILED_SPACE_POLLS_MAX {
+            assert!(!is_scarce_after_round(None, None), "the node is not considered unresponsive yet");
+        }
+
+        assert!(is_scarce_after_round(None, None));
+        assert!(!is_scarce_after_round(None, Some(true)));
+    }
+
+    #[test]
+    fn shortfall_is_known_only_if_a_majority_reports_it() {
+        let short_by = |bytes: u64| Some(SpaceReport::decode(&[&[0][..], &bytes.to_be_bytes()].concat()));
+        let report_with_space = Some(SpaceReport::decode(&[1]));
+        let full_on_older_build = Some(SpaceReport::decode(&[0]));
+        let no_response = None;
+        let watch = DiskSpaceWatch::default();
+
+        for (responses, expected) in [
+            ([short_by(9), short_by(1), short_by(5)], Some(5)),
+            ([short_by(9), no_response, no_response], None),
+            ([short_by(9), report_with_space, short_by(5)], Some(5)),
+            ([short_by(9), report_with_space, no_response], Some(9)),
+            ([short_by(9), report_with_space, report_with_space], None),
+            ([short_by(9), full_on_older_build, full_on_older_build], None),
+        ] {
+            watch.record_round(&(1..).map(NodeId).zip(responses).collect::<Vec<_>>(), |_| true);
+            assert_eq!(watch.shortfall(), expected, "{responses:?}");
+        }
+    }
+}

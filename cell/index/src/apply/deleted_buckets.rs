@@ -1,0 +1,76 @@
+//! Deletes the remaining rows of deleted buckets, a few per command. These are the rows of unfinished uploads, and also
+//! of objects if the bucket belonged to this cell's copy of an account that another cell serves. Their blobs are
+//! released for garbage collection.
+//!
+//! Usage does not change here, because it was updated when the bucket was deleted.
+
+use super::{blobs, transaction::Transaction};
+use crate::{
+    bookkeeping::DeletedBucket,
+    copy, format,
+    keys::{self, entry_with_prefix},
+    record::BucketId,
+};
+use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
+use bulkhead_raft_store::{Family, StoreError};
+
+/// Deletes some rows of the oldest deleted bucket that has any left.
+pub(super) fn clear_batch(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if transaction.cell.deleted_buckets == 0 {
+        return Ok(());
+    }
+
+    let mut cursor = transaction.cursor(keys::meta::FAMILY);
+    cursor.seek(&keys::meta::DELETED_BUCKET_PREFIX)?;
+    // A bucket that this command deletes is not visible to the cursor yet. The next command finds it.
+    let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::DELETED_BUCKET_PREFIX) else { return Ok(()) };
+    let bucket = BucketId(keys::meta::parse_number(rest)?);
+    let mut deleted_bucket: DeletedBucket = format::decode(value)?;
+    let mut remaining_rows = DROPPED_ROWS_PER_COMMAND;
+    let mut clear =
+        |family, last_deleted_key| clear_family(transaction, family, bucket, last_deleted_key, &mut remaining_rows);
+
+    let is_cleared = clear(keys::parts::FAMILY, &mut deleted_bucket.last_deleted_part)?
+        && clear(keys::uploads::FAMILY, &mut deleted_bucket.last_deleted_upload)?
+        && (!deleted_bucket.has_objects
+            || clear(keys::objects::FAMILY, &mut deleted_bucket.last_deleted_object)?
+                && clear(keys::versions::FAMILY, &mut deleted_bucket.last_deleted_version)?);
+
+    if is_cleared {
+        transaction.delete(keys::meta::deleted_bucket(bucket));
+        transaction.cell.deleted_buckets -= 1;
+    } else {
+        transaction.put(keys::meta::deleted_bucket(bucket), &deleted_bucket);
+    }
+
+    Ok(())
+}
+
+/// Deletes up to `remaining_rows` rows of one family, starting after `last_deleted_key`. Returns whether none are left.
+fn clear_family(
+    transaction: &mut Transaction<'_>,
+    family: Family,
+    bucket: BucketId,
+    last_deleted_key: &mut Option<Vec<u8>>,
+    remaining_rows: &mut usize,
+) -> Result<bool, StoreError> {
+    let bucket_prefix = bucket.0.to_be_bytes();
+    let mut cursor = transaction.cursor(family);
+    cursor.seek(last_deleted_key.as_deref().unwrap_or(&bucket_prefix))?;
+    while let Some((key, value)) = cursor.entry().filter(|(key, _)| key.starts_with(&bucket_prefix)) {
+        if *remaining_rows == 0 {
+            return Ok(false);
+        }
+
+        *remaining_rows -= 1;
+        if let Some(layout) = copy::layout(family, key, value)? {
+            blobs::release(transaction, &layout)?;
+        }
+
+        transaction.delete_raw(family, key.to_vec());
+        *last_deleted_key = Some(key.to_vec());
+        cursor.advance()?;
+    }
+
+    Ok(true)
+}

@@ -1,0 +1,207 @@
+//! Iterates over all versions of a bucket in key order, and within each key from newest to oldest.
+
+use crate::{
+    format,
+    keys::{
+        self, entry_with_prefix, prefix_end,
+        versions::{self, Kind},
+    },
+    record::BucketId,
+    version::{Version, VersionId},
+};
+use bulkhead_raft_store::{Cursor, Reader, StoreError};
+
+/// A cursor over the versions of a bucket.
+pub struct VersionCursor<'r> {
+    bucket: BucketId,
+    bucket_prefix: Vec<u8>,
+    object_cursor: Box<dyn Cursor + 'r>,
+    version_cursor: Box<dyn Cursor + 'r>,
+    /// The key of the current object at which the `object_cursor` is positioned.
+    next_object: Option<String>,
+    /// The key and version at which the `version_cursor` is positioned, and whether that version is a delete marker.
+    next_version: Option<(String, Version, bool)>,
+    /// The last key whose newest version the cursor has passed.
+    last_passed_key: Option<String>,
+    /// The id of the most recently seen `null` version among the noncurrent versions.
+    null_version: Option<VersionId>,
+}
+
+/// A version in its stored encoding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EncodedVersion<'c> {
+    /// The current object, encoded.
+    Current(&'c [u8]),
+    /// An older object, encoded.
+    Noncurrent(Version, &'c [u8]),
+    Marker(Version),
+}
+
+/// The position at which a cursor starts.
+#[derive(Debug, Clone, Copy)]
+pub enum StartPosition<'k> {
+    /// At the first key with this prefix.
+    Prefix(&'k str),
+    /// After the last key with this prefix.
+    AfterPrefix(&'k str),
+    /// After all versions of this key.
+    AfterKey(&'k str),
+    /// At the versions of this key that are older than the given version.
+    AfterVersion(&'k str, VersionId),
+}
+
+impl<'r> VersionCursor<'r> {
+    /// Creates a cursor that is positioned at `start`.
+    pub fn new<R: Reader + ?Sized>(
+        reader: &'r R,
+        bucket: BucketId,
+        start: StartPosition<'_>,
+    ) -> Result<Self, StoreError> {
+        let mut version_cursor = Self {
+            bucket,
+            bucket_prefix: keys::objects::key_prefix(bucket, &[]),
+            object_cursor: reader.cursor(keys::objects::FAMILY),
+            version_cursor: reader.cursor(versions::FAMILY),
+            next_object: None,
+            next_version: None,
+            last_passed_key: None,
+            null_version: None,
+        };
+
+        if let StartPosition::AfterVersion(key, _) = start {
+            version_cursor.null_version = versions::null(bucket, key).get(reader)?;
+        }
+
+        version_cursor.seek(start)?;
+        if let StartPosition::AfterVersion(key, version) = start {
+            version_cursor.skip_newer(reader, key, version)?;
+        }
+        Ok(version_cursor)
+    }
+
+    /// When a listing resumes after `version`, skips the key's current object unless that object is older than
+    /// `version`. An older object can have become current since the previous page, and must then still be listed.
+    fn skip_newer<R: Reader + ?Sized>(&mut self, reader: &R, key: &str, version: VersionId) -> Result<(), StoreError> {
+        let current = keys::objects::row(self.bucket, key).get(reader)?;
+        let newest_version = match &current {
+            Some(current) => Some(current.version().id),
+            None => {
+                let key_prefix = versions::versions_prefix(self.bucket, key);
+                let mut cursor = reader.cursor(versions::FAMILY);
+                cursor.seek(&key_prefix)?;
+                let first_entry = cursor.entry().filter(|(bytes, _)| bytes.starts_with(&key_prefix));
+                first_entry.map(|(bytes, _)| versions::parse(bytes)).transpose()?.and_then(|(_, kind)| kind.id())
+            }
+        };
+
+        if newest_version.is_none_or(|newest| newest >= version) {
+            self.last_passed_key = Some(key.to_owned());
+            if current.is_some() {
+                self.next_object = None;
+                self.object_cursor.advance()?;
+                self.read_object()?;
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Skips all keys that start with `prefix`.
+    pub fn skip_prefix(&mut self, prefix: &str) -> Result<(), StoreError> {
+        self.seek(StartPosition::AfterPrefix(prefix))
+    }
+
+    fn seek(&mut self, start: StartPosition<'_>) -> Result<(), StoreError> {
+        let bucket = self.bucket;
+        let after_key = |key: &str| Some([keys::objects::key_prefix(bucket, key.as_bytes()), vec![0]].concat());
+        let (object_start, version_start) = match start {
+            StartPosition::Prefix(prefix) => (
+                Some(keys::objects::key_prefix(bucket, prefix.as_bytes())),
+                Some(keys::escaped_partial_prefix(bucket, prefix)),
+            ),
+            StartPosition::AfterPrefix(prefix) => (
+                prefix_end(&keys::objects::key_prefix(bucket, prefix.as_bytes())),
+                prefix_end(&keys::escaped_partial_prefix(bucket, prefix)),
+            ),
+            StartPosition::AfterKey(key) => (after_key(key), prefix_end(&keys::escaped_key_prefix(bucket, key))),
+            StartPosition::AfterVersion(key, version) => (
+                Some(keys::objects::key_prefix(bucket, key.as_bytes())),
+                Some(versions::older_than(bucket, key, version)),
+            ),
+        };
+
+        // No bucket has the maximum id, so some key always follows any prefix within a bucket.
+        let overflow_error = || StoreError::Corrupt { subject: "a bucket's id", reason: "no key can follow it".into() };
+        self.object_cursor.seek(&object_start.ok_or_else(overflow_error)?)?;
+        self.version_cursor.seek(&version_start.ok_or_else(overflow_error)?)?;
+        self.read_object()?;
+        self.read_version()
+    }
+
+    /// Returns the next version's key, whether it is the newest version of that key, and its stored value.
+    pub fn entry(&self) -> Option<(&str, bool, EncodedVersion<'_>)> {
+        if self.is_at_object() {
+            return Some((self.next_object.as_deref()?, true, EncodedVersion::Current(self.object_cursor.entry()?.1)));
+        }
+
+        let (key, version, is_marker) = self.next_version.as_ref()?;
+        let encoded_version = if *is_marker {
+            EncodedVersion::Marker(*version)
+        } else {
+            EncodedVersion::Noncurrent(*version, self.version_cursor.entry()?.1)
+        };
+
+        Some((key, self.last_passed_key.as_ref() != Some(key), encoded_version))
+    }
+
+    /// Moves to the following version.
+    pub fn advance(&mut self) -> Result<(), StoreError> {
+        if self.is_at_object() {
+            self.last_passed_key = self.next_object.take();
+            self.object_cursor.advance()?;
+            self.read_object()
+        } else {
+            self.last_passed_key = self.next_version.take().map(|(key, _, _)| key);
+            self.version_cursor.advance()?;
+            self.read_version()
+        }
+    }
+
+    /// Whether the next entry is a current object. A current object is listed before the older versions of its key.
+    fn is_at_object(&self) -> bool {
+        match (&self.next_object, &self.next_version) {
+            (Some(key), Some((version_key, _, _))) => key <= version_key,
+            (Some(_), None) => true,
+            (None, _) => false,
+        }
+    }
+
+    fn read_object(&mut self) -> Result<(), StoreError> {
+        let entry = entry_with_prefix(&*self.object_cursor, &self.bucket_prefix);
+        self.next_object = entry.map(|(key, _)| keys::objects::parse_key(key)).transpose()?;
+        Ok(())
+    }
+
+    fn read_version(&mut self) -> Result<(), StoreError> {
+        self.next_version = None;
+        while let Some((bytes, value)) =
+            self.version_cursor.entry().filter(|(bytes, _)| bytes.starts_with(&self.bucket_prefix))
+        {
+            let (key, kind) = versions::parse(bytes)?;
+            let (id, is_marker) = match kind {
+                Kind::Null => {
+                    self.null_version = Some(format::decode(value)?);
+                    self.version_cursor.advance()?;
+                    continue;
+                }
+                Kind::Object(id) => (id, false),
+                Kind::Marker(id) => (id, true),
+            };
+
+            self.next_version = Some((key, Version { id, is_null: self.null_version == Some(id) }, is_marker));
+            break;
+        }
+
+        Ok(())
+    }
+}

@@ -1,0 +1,284 @@
+//! The index's records of accounts that move between cells: each account's presence, and the pages of rows that are
+//! imported into a copy. The presence states whether this cell serves the account, has fenced it (stopped serving it
+//! for a move), has a copy of it or has nothing.
+//!
+//! An account's epoch increases when it changes cells, and routers send it with each request. If the cell does not
+//! serve an account, the account's record has epoch 0, which no router sends. The epoch check therefore rejects such
+//! requests without reading the move state.
+
+use super::{
+    feed::{Feed, RowChange},
+    format::V14,
+    keys::{
+        self,
+        tags::{AccountTag, BucketTag},
+    },
+    record::{BlobId, Bucket, BucketId},
+};
+use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
+use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_transfer::{
+    Order, Presence,
+    call::OrderParams,
+    discard::{DiscardProof, RESTORE_FEED_CONSUMER},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The epoch of an account that the cell does not serve.
+pub const NOT_SERVED: Epoch = Epoch(0);
+
+/// The state of an account that has taken part in a move. The row outlives the account, so that delayed move commands
+/// are rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveState {
+    pub presence: Presence,
+    /// The number of pages that the copy has imported.
+    pub step: u64,
+    pub position: CopyPosition,
+    /// Reservations of bucket names (claims) up to this id cannot create buckets, because the cell that previously
+    /// served the account may have released them.
+    pub fenced_claims: ClaimId,
+    /// The number of the first entry that was added to the account's change feed after this cell started to serve the
+    /// account.
+    pub served_from: u64,
+    /// When the metering of the account's usage started, if it started in another cell.
+    pub metered_since: Option<Timestamp>,
+}
+
+impl MoveState {
+    /// Whether the copy is incomplete or was made from a backup. `feed` is the copy's change feed.
+    pub fn is_provisional(&self, feed: Option<&Feed>) -> bool {
+        let is_restored =
+            feed.is_some_and(|feed| feed.consumers.iter().any(|consumer| consumer.name == RESTORE_FEED_CONSUMER));
+        is_restored || self.position.scan != ScanProgress::Done
+    }
+
+    /// Combines an account's stored move state, if it has one, with the epoch in its record. The record's epoch takes
+    /// precedence while the cell serves the account.
+    pub fn resolve(stored_state: Option<Self>, epoch: Option<Epoch>) -> Self {
+        let serving_presence = epoch.map(|epoch| Presence::Serving { epoch });
+        match stored_state {
+            Some(stored_state) if stored_state.presence.is_withheld() => stored_state,
+            Some(stored_state) => Self { presence: serving_presence.unwrap_or(stored_state.presence), ..stored_state },
+            None => Self {
+                presence: serving_presence.unwrap_or(Presence::Absent { after: NOT_SERVED }),
+                step: 0,
+                position: CopyPosition::default(),
+                fenced_claims: ClaimId(0),
+                served_from: 0,
+                metered_since: None,
+            },
+        }
+    }
+}
+
+pub fn load(view: &dyn Reader, account: AccountId) -> Result<MoveState, StoreError> {
+    let epoch = keys::accounts::record(account).get(view)?.map(|record| record.epoch);
+    Ok(MoveState::resolve(keys::meta::move_state(account).get(view)?, epoch))
+}
+
+/// Whether the cell has rows of the account that it must neither serve nor change, because the account is fenced or is
+/// a copy.
+pub fn is_withheld(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(keys::meta::move_state(account).get(view)?.is_some_and(|move_state| move_state.presence.is_withheld()))
+}
+
+/// How far a copy has read the account's data in the source cell.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyPosition {
+    /// The next entry of the change feed, and the next row within that entry. `None` before the first page.
+    pub feed: Option<(u64, u32)>,
+    pub scan: ScanProgress,
+}
+
+/// The progress of the scan through all rows of an account. `after` is the key of the last row that was read.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScanProgress {
+    #[default]
+    #[serde(rename = "NotBegun")]
+    NotStarted,
+    Account {
+        after: Bytes,
+    },
+    AccessKeys {
+        after: Bytes,
+    },
+    /// The scan is in the bucket with this name or, if that no longer exists, continues with the next bucket. `after`
+    /// is a column family and a key.
+    Bucket {
+        name: String,
+        after: Option<(u8, Bytes)>,
+    },
+    Done,
+}
+
+/// The commands that perform this cell's part of a move.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveCommand {
+    Order {
+        account: AccountId,
+        order: Order,
+        parameters: OrderParams,
+    },
+    /// Registers a consumer of the account's change feed, unless it is already registered.
+    Follow {
+        account: AccountId,
+        follower: String,
+    },
+    /// Imports a page into a copy. Does nothing if the copy has already imported this step.
+    Import {
+        account: AccountId,
+        first_epoch: Epoch,
+        step: u64,
+        page: Box<ImportPage>,
+    },
+    /// Performs only the incremental cleanup that is part of every command, which deletes some rows of discarded
+    /// buckets. Also deletes the change feed entries that no consumer needs.
+    Sweep,
+    // The following commands require format 13 or later.
+    /// Like `Follow`, but the consumer is never removed, even if it stops reporting its position.
+    Pin {
+        account: AccountId,
+        follower: String,
+    },
+    /// Deletes a copy if it has imported exactly `step` pages. Unlike the order `Discard`, this allows a new copy to
+    /// start at the same epoch.
+    DeleteCopy {
+        account: AccountId,
+        step: u64,
+    },
+    /// Records the account's [`KeyRegion`], unless it has one or is not served here.
+    RecordKeyRegion {
+        account: AccountId,
+        region: String,
+    },
+    // The following commands require format 14 or later.
+    /// Like `Order`, but deletes a copy only if `proof` shows that this is safe.
+    OrderWithProof {
+        account: AccountId,
+        order: Order,
+        parameters: OrderParams,
+        proof: DiscardProof,
+    },
+    /// Like `DeleteCopy`, but deletes the copy only if `proof` shows that this is safe.
+    DeleteCopyWithProof {
+        account: AccountId,
+        step: u64,
+        proof: DiscardProof,
+    },
+    /// Like `Import`, but rows may reference any live, encrypted blob of the account. Rejected if such a blob has been
+    /// released in the meantime. New blobs are indexed by the id under which they were encrypted, so that later pages
+    /// can reference them too.
+    ImportShared {
+        account: AccountId,
+        first_epoch: Epoch,
+        step: u64,
+        page: Box<ImportPage>,
+    },
+    /// Stores the cell's private key, unless the cell already has one.
+    CreatePrivateKey(PrivateKey),
+    /// Like `ImportShared`, but rejected unless the copy is at the preceding step and at position `from`. The step
+    /// alone is ambiguous, because a rebuilt copy reuses its step numbers.
+    ImportAtPosition {
+        account: AccountId,
+        first_epoch: Epoch,
+        step: u64,
+        from: Box<CopyPosition>,
+        page: Box<ImportPage>,
+    },
+    /// Advances the copy's step number to the start of a new [series](bulkhead_transfer::series), so that pages from
+    /// earlier import jobs are no longer accepted. Does nothing unless the cell has this copy.
+    StartSeries {
+        account: AccountId,
+        first_epoch: Epoch,
+    },
+    // The following commands require format 15 or later.
+    /// Switches a standby to the cell to which its account has moved. The standby continues at entry `served_from` of
+    /// that cell's change feed. Applies only if the standby is at this step.
+    ChangeSource {
+        account: AccountId,
+        step: u64,
+        follower: String,
+        served_from: u64,
+    },
+}
+
+/// The region in the ARNs of an account's KMS keys. It must not change, because policies and buckets store those ARNs.
+/// Only an account that may leave its region has this row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRegion(pub String);
+
+/// A page of an account's rows, all read from the same snapshot of the source cell.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportPage {
+    /// The position of the copy after this page.
+    pub position: CopyPosition,
+    /// The time of the source's index.
+    pub time: Timestamp,
+    pub metered_since: Timestamp,
+    /// The source's last bucket id. The target assigns higher ids, so that the ids in the account's usage stay unique.
+    pub last_bucket: u64,
+    /// Rows of the account itself, and of its access keys.
+    pub rows: Vec<RowChange>,
+    pub buckets: Vec<BucketPage>,
+    /// The bodies of the page's inline objects.
+    pub bodies: Vec<(BlobId, Bytes)>,
+}
+
+impl ImportPage {
+    /// Returns the data format that each row requires. A deleted row can require one too, because older builds reject
+    /// any change to a row type that they do not recognize.
+    pub fn formats(&self) -> impl Iterator<Item = u8> {
+        let rows = self.rows.iter().chain(self.buckets.iter().flat_map(|bucket| &bucket.rows));
+        rows.filter_map(|RowChange { family, key, value }| {
+            let is_format_14_row_type = (*family == keys::accounts::FAMILY.index
+                && AccountTag::of(key).is_some_and(AccountTag::is_queue_row))
+                || (*family == keys::buckets::FAMILY.index
+                    && matches!(BucketTag::of(key), Some(BucketTag::Notifications | BucketTag::Deduplication)));
+            value.as_ref().and_then(|value| value.first().copied()).max(is_format_14_row_type.then_some(V14))
+        })
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketPage {
+    pub name: String,
+    /// `None` if the account has no bucket of this name.
+    pub head: Option<BucketHead>,
+    /// Settings, objects, versions, uploads and parts, with the source's bucket id in their keys.
+    pub rows: Vec<RowChange>,
+}
+
+/// A bucket, and those of its counters that cannot be derived from its rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketHead {
+    pub bucket: Bucket,
+    pub last_version: u64,
+    pub last_lifecycle: u64,
+    /// See [`super::bookkeeping::BucketState::metered_as`].
+    pub metered_as: BucketId,
+    /// The bucket's cumulative usage in bytes times milliseconds, and the time up to which it is counted.
+    pub metered_usage: (u128, Timestamp),
+}
+
+/// The secret from which an account's sessions and upload ids are derived, encrypted with the cell's key. Only an
+/// account that came from another cell has this row.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountSecret(pub Vec<u8>);
+
+impl std::fmt::Debug for AccountSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("AccountSecret(<redacted>)")
+    }
+}
+
+/// The cell's X25519 private key for transfers between cells, encrypted with the cell's key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivateKey(pub Vec<u8>);
+
+impl std::fmt::Debug for PrivateKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PrivateKey(<redacted>)")
+    }
+}

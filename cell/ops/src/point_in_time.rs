@@ -1,0 +1,126 @@
+//! Read-only point-in-time aliases of buckets: `photos-20261226t140500z-s3alias` is `photos` as it was at that second.
+//! Three more digits before the `z` select a millisecond.
+//!
+//! No bucket can be created with this suffix, so routers find no bucket of that name and send the request to the cell
+//! of the account that signed it. Only the account that owns the bucket can use an alias.
+
+use super::{
+    Caller, NodeContext, OpError, Requester,
+    authorise::{Resource, authorise_action},
+    bucket,
+};
+use bulkhead_cell_index::{
+    command::Rejection, date, past::PastBucket, undo, version::ClientVersionId, view::IndexView,
+};
+use bulkhead_cell_limits::undo::LISTED_FOLDERS_MAX;
+use bulkhead_model::Timestamp;
+use bulkhead_policy::{Key, Values};
+use bulkhead_s3::Call;
+use std::{borrow::Cow, sync::Arc};
+
+/// Returns the bucket name and the time in a point-in-time alias.
+pub(super) fn parse_alias(name: &str) -> Option<(&str, Timestamp)> {
+    let (bucket, time) = name.strip_suffix("-s3alias")?.rsplit_once('-')?;
+    let time = time.to_ascii_uppercase();
+    Some((bucket, date::parse_basic(&time).or_else(|| date::parse_basic_exact(&time))?))
+}
+
+/// Returns the alias of a bucket at the given time.
+pub fn alias(bucket: &str, timestamp: Timestamp) -> String {
+    format!("{bucket}-{}-s3alias", date::exact_date(timestamp).replace(['-', ':', '.'], "").to_ascii_lowercase())
+}
+
+/// If `name` is a point-in-time alias, replaces it with the real bucket name and returns a view of that time. Otherwise
+/// leaves the name and the view unchanged.
+///
+/// A point-in-time view contains deleted objects, so reading it also requires the permissions for old versions.
+///
+/// # Errors
+/// Fails with `NoSuchBucket`, [`OpError::AccessDenied`] or [`OpError::NoSuchMoment`].
+pub fn resolve(
+    cell: &NodeContext,
+    view: IndexView,
+    caller: &Caller,
+    name: &mut String,
+    object: Option<(&str, Option<ClientVersionId>)>,
+) -> Result<IndexView, OpError> {
+    let Some((real_name, timestamp)) = parse_alias(name) else { return Ok(view) };
+    let live_bucket =
+        view.bucket(real_name)?.filter(|bucket| caller.belongs_to(bucket.owner)).ok_or(Rejection::NoSuchBucket)?;
+    *name = real_name.to_owned();
+    match object {
+        Some((key, _)) => authorise_listing(&view, caller, name, key)?,
+        None => drop(bucket::find_authorised(&view, caller, Call::ListObjectVersions, &*name)?),
+    }
+
+    if let Some(reason) = undo::rejection_reason(view.reader(), live_bucket.owner, timestamp, cell.env.clock.wall())? {
+        return Err(OpError::NoSuchMoment(reason));
+    }
+
+    let view = view.with_past(PastBucket {
+        account: live_bucket.owner,
+        name: name.clone(),
+        id: Some(live_bucket.id),
+        time: timestamp,
+    });
+
+    match object {
+        Some((_, Some(_))) => {
+            return Err(OpError::InvalidRequest("Versions are not available in a point-in-time view of a bucket."));
+        }
+        Some((key, None)) => {
+            let resource = Resource { key: Some(key), ..Resource::from(&*name) };
+            authorise_action(&view, caller, Call::GetObject.permission_for_version(), &live_bucket, resource)?;
+        }
+        None => {}
+    }
+
+    Ok(view)
+}
+
+/// Checks that the caller may list the versions of `key`, by listing the whole bucket, the key itself, or a folder that
+/// contains the key.
+fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str) -> Result<(), OpError> {
+    let folders = || std::iter::once("").chain(key.match_indices('/').filter_map(|(index, _)| key.get(..=index)));
+    let direct_listings = [(None, None), (Some(key), None), (Some(key), Some("/")), (folders().next_back(), Some("/"))];
+    let recursive_listings = folders().take(LISTED_FOLDERS_MAX).map(|folder| (Some(folder), None));
+    let original_requester = &caller.requester;
+    let mut last_denial = None;
+
+    for (prefix, delimiter) in direct_listings.into_iter().chain(recursive_listings) {
+        let requester = Arc::new(Requester {
+            identity: original_requester.identity.clone(),
+            caller_policies: original_requester.caller_policies.clone(),
+            values: Box::new(ListingValues {
+                original_requester: Arc::clone(original_requester),
+                prefix: prefix.map(str::to_owned),
+                delimiter,
+            }),
+            policy_cache: original_requester.policy_cache.clone(),
+        });
+
+        match bucket::find_authorised(view, &Caller { requester, ..caller.clone() }, Call::ListObjectVersions, name) {
+            Err(OpError::AccessDenied(denial)) => last_denial = denial,
+            result => return result.map(drop),
+        }
+    }
+
+    Err(OpError::AccessDenied(last_denial))
+}
+
+/// The condition values of a request, as if it were a listing with these parameters.
+struct ListingValues {
+    original_requester: Arc<Requester>,
+    prefix: Option<String>,
+    delimiter: Option<&'static str>,
+}
+
+impl Values for ListingValues {
+    fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
+        match key {
+            Key::Prefix => self.prefix.iter().map(Cow::from).collect(),
+            Key::Delimiter => self.delimiter.into_iter().map(Cow::from).collect(),
+            other => self.original_requester.values.get(other),
+        }
+    }
+}

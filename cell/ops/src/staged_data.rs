@@ -1,0 +1,260 @@
+//! The data of a new object or part before it is committed: a new blob, deduplicated pieces, or the blobs of a copy's
+//! source.
+//!
+//! A run is a range of consecutive bytes of a blob that an object uses. The weight of a write estimates the index bytes
+//! that its references to shared data need, and is limited for each write and each multipart upload.
+
+use super::{
+    Caller, NodeContext, OpError,
+    body::{Body, DeclaredChecksum, DeclaredDigests},
+    bucket::WriteTarget,
+    data_keys::DataKey,
+    dedup,
+    digests::BodyHasher,
+    range::{Slices, chunk_id},
+    store::{self, Blobs, Content, StoredBody},
+    upload_body::{ChunkingPolicy, VerifiedBody},
+};
+use bulkhead_cell_index::{
+    command::{Command, CommandResponse, Rejection},
+    encryption::KeyKind,
+    epochs::BlobLease,
+    format::V14,
+    manifest::{AssembledLayout, Manifest, Origins, Run},
+    record::{Bucket, BucketId, ChecksumAlgorithm, Layout, Object},
+    sharing::References,
+    view::IndexView,
+};
+use bulkhead_cell_limits::{
+    PART_BYTES_MAX,
+    dedup::{UPLOAD_WEIGHT_MAX, WRITE_WEIGHT_MAX},
+};
+use futures::{FutureExt as _, TryStreamExt as _};
+use std::ops::Range;
+
+pub(super) struct StagedData {
+    pub body: VerifiedBody,
+    pub layout: Layout,
+    /// The references to data that other objects may also use. `None` if the data is a single new blob.
+    pub shared: Option<SharedData>,
+    /// These leases keep new chunks from being freed until the outcome of the commit is known.
+    pub leases: Vec<BlobLease>,
+}
+
+#[derive(Clone)]
+pub(super) struct SharedData {
+    pub manifest: Option<Box<Manifest>>,
+    pub origins: Origins,
+    pub references: References,
+}
+
+impl From<StoredBody> for StagedData {
+    fn from(stored_body: StoredBody) -> Self {
+        Self { layout: stored_body.layout(), body: stored_body.body, shared: None, leases: vec![stored_body.lease] }
+    }
+}
+
+/// The source of a copy.
+pub(super) struct CopySource {
+    pub bucket: Bucket,
+    pub object: Object,
+    pub key: Option<DataKey>,
+}
+
+/// The object or part that a request writes.
+#[derive(Clone, Copy)]
+pub(super) struct Destination<'d> {
+    pub cell: &'d NodeContext,
+    pub caller: &'d Caller,
+    pub target: &'d WriteTarget,
+    pub key: Option<&'d DataKey>,
+    /// For a part: the part number, and the total weight of the upload's parts so far.
+    pub part: Option<(u16, u32)>,
+}
+
+impl Destination<'_> {
+    /// Stores a body, and deduplicates it if the bucket has deduplication enabled.
+    pub async fn store(self, body: Body) -> Result<StagedData, OpError> {
+        let Self { cell, caller, target, key, .. } = self;
+        let should_deduplicate = self.should_deduplicate(body.len)?;
+        let Some(key) = key.filter(|_| should_deduplicate) else { return self.store_as_single_blob(body).await };
+        store::check_disk_space(cell)?;
+        let blobs = Blobs::new(cell, caller, target.bucket.owner, key.secret());
+        let previous_runs = self.previous_runs()?;
+        caller.before_commit(dedup::store(&blobs, body, previous_runs, self.weight_max())).await
+    }
+
+    /// Copies bytes `range` of an object, by reference if possible.
+    pub async fn copy(
+        self,
+        view: IndexView,
+        copy_source: CopySource,
+        range: Range<u64>,
+        algorithm: Option<ChecksumAlgorithm>,
+    ) -> Result<StagedData, OpError> {
+        let Self { cell, caller, .. } = self;
+        let len = range.end - range.start;
+        store::check_disk_space(cell)?;
+
+        let shared_layout = self.share_by_reference(&copy_source, range.clone())?;
+        let CopySource { object, key, .. } = copy_source;
+        let Some((layout, shared)) = shared_layout else {
+            let stream = store::read_for_copy(cell, caller, view, Content::from_object(object, key), range).await?;
+            let declared_digests =
+                DeclaredDigests { checksum: algorithm.map(DeclaredChecksum::undeclared), ..DeclaredDigests::default() };
+            return self.store(Body { stream, len: Some(len), declared: declared_digests }).await;
+        };
+
+        let inline = if let Layout::Inline(blob) = layout { Some(view.inline_body(blob)?) } else { None };
+        let checksum = object.checksum.clone().filter(|checksum| Some(checksum.algorithm) == algorithm);
+        let mut body = VerifiedBody { len, etag: object.etag, checksum, inline };
+
+        // As in S3, a copy has the MD5 of its bytes as its ETag. The MD5 is not recorded for a range or a multipart
+        // object, so it must be computed.
+        if len < object.len || body.etag.parts.is_some() || body.checksum.is_some() != algorithm.is_some() {
+            let stream = store::read_for_copy(cell, caller, view, Content::from_object(object, key), range).await?;
+            let hashing =
+                stream.err_into().try_fold(BodyHasher::new(&cell.md5_pool, algorithm, false), BodyHasher::add);
+            let body_digests = caller.before_commit(hashing.boxed()).await?.finish().await?;
+            body.etag = self.key.map_or(body_digests.etag, |key| key.etag(body_digests.etag));
+            body.checksum = body_digests.checksum;
+        }
+
+        Ok(StagedData { body, layout, shared: Some(shared), leases: Vec::new() })
+    }
+
+    /// Submits the command that references the data. If the data can no longer be shared, stores it again and submits a
+    /// second command.
+    pub async fn commit(
+        self,
+        staged_data: StagedData,
+        build_command: impl Fn(&StagedData, BucketId) -> Command,
+    ) -> Result<CommandResponse, OpError> {
+        let Self { cell, caller, target, .. } = self;
+        let first_command = |bucket| build_command(&staged_data, bucket);
+        match target.execute(cell, caller, caller.request_id, cell.commit_deadline(), first_command).await {
+            Err(OpError::Rejected(Rejection::NotShareable)) => {}
+            outcome => return outcome,
+        }
+
+        let caller = &Caller { deadline: cell.commit_deadline(), ..caller.clone() };
+        let unshared_data = Destination { caller, ..self }.unshare(staged_data).boxed().await?;
+        target
+            .execute(cell, caller, caller.request_id, cell.commit_deadline(), |bucket| {
+                build_command(&unshared_data, bucket)
+            })
+            .await
+    }
+
+    /// Copies shared data into a new blob. The shared blobs may have lost their last reference, in which case they stay
+    /// readable only for the grace period. After that the request fails, and the client retries.
+    async fn unshare(self, staged_data: StagedData) -> Result<StagedData, OpError> {
+        let Self { cell, caller, .. } = self;
+        let StagedData { body, layout, shared, leases: _leases } = staged_data;
+        let (SharedData { manifest, origins, .. }, mut key) =
+            shared.zip(self.key.cloned()).ok_or(Rejection::NotShareable)?;
+        key.encryption.origins = origins;
+
+        let VerifiedBody { len, etag, checksum, inline } = body;
+        let plaintext_body = match (layout, inline) {
+            (Layout::Inline(blob), Some(ciphertext)) => {
+                Body::from_bytes(store::decrypt_inline(&key, blob, len, ciphertext)?)
+            }
+            (layout, _) => {
+                let content = Content { layout, manifest, len, key: Some(key) };
+                let stream = store::read_for_copy(cell, caller, cell.index.local(), content, 0..len).await?;
+                Body { stream, len: Some(len), declared: DeclaredDigests::default() }
+            }
+        };
+
+        let mut unshared_data = self.store_as_single_blob(plaintext_body).await?;
+        unshared_data.body.etag = etag;
+        unshared_data.body.checksum = checksum;
+        Ok(unshared_data)
+    }
+
+    async fn store_as_single_blob(self, body: Body) -> Result<StagedData, OpError> {
+        let Self { cell, caller, target, key, part } = self;
+        let may_inline = part.is_none() && cell.has_inline_capacity()?;
+        let chunking =
+            ChunkingPolicy { inline_bytes_max: cell.chunking.inline_bytes_max.filter(|_| may_inline), ..cell.chunking };
+        Ok(store::store_body(cell, caller, target.bucket.owner, chunking, key, body).await?.into())
+    }
+
+    fn weight_max(self) -> u32 {
+        WRITE_WEIGHT_MAX.min(UPLOAD_WEIGHT_MAX.saturating_sub(self.part.map_or(0, |(_, weight)| weight)))
+    }
+
+    /// Whether to deduplicate the write. Uploads by other accounts are never deduplicated, because their speed would
+    /// reveal which data the bucket's owner already has. Archive manifests are also excluded, because one damaged
+    /// shared chunk would make all similar archives unreadable.
+    fn should_deduplicate(self, len: Option<u64>) -> Result<bool, OpError> {
+        Ok(dedup::should_deduplicate(self.cell, &self.target.bucket, self.key, len)?
+            && self.caller.belongs_to(self.target.bucket.owner)
+            && !self.target.location().key.ends_with(bulkhead_pieces::MANIFEST_SUFFIX)
+            && dedup::min_manifest_bytes(len) < self.weight_max())
+    }
+
+    /// Returns the runs of the object that currently has the destination key, or, when writing a part, the runs of that
+    /// object's part with the same number. Returns no runs if the object has no manifest.
+    fn previous_runs(self) -> Result<Vec<Run>, OpError> {
+        let object = self.cell.index.local().object(self.target.bucket.id, self.target.location().key)?;
+        let Some(object) = object.filter(|object| object.manifest.is_some()) else { return Ok(Vec::new()) };
+        let Some((number, _)) = self.part else { return Ok(object.runs(0..PART_BYTES_MAX)) };
+        let offset_of_part =
+            |part_number| object.parts.iter().filter(|part| part.number < part_number).map(|part| part.len).sum();
+        Ok(object.runs(offset_of_part(number)..offset_of_part(number + 1)))
+    }
+
+    /// Returns a layout that shares `range` of an object by reference, or `None` if the bytes must be copied.
+    fn share_by_reference(
+        self,
+        copy_source: &CopySource,
+        range: Range<u64>,
+    ) -> Result<Option<(Layout, SharedData)>, OpError> {
+        let CopySource { bucket, object, key } = copy_source;
+        let Some((source_key, destination_key)) = key.as_ref().zip(self.key) else { return Ok(None) };
+        let is_upgraded = self.cell.index.replica().version() >= V14;
+        if !is_upgraded
+            || range.is_empty()
+            || bucket.owner != self.target.bucket.owner
+            || !source_key.has_same_secret(destination_key)
+        {
+            return Ok(None);
+        }
+
+        let references = References { source: Some(bucket.id), ..References::default() };
+        if let Layout::Inline(_) = object.layout {
+            let shared = SharedData { manifest: None, origins: source_key.encryption.origins.clone(), references };
+            return Ok(self.part.is_none().then(|| (object.layout.clone(), shared)));
+        }
+
+        let len = range.end - range.start;
+        let runs = object.runs(range);
+        // Tenants deduplicate existing objects by copying them. If deduplication applies and the source is not yet
+        // stored in packs (blobs of deduplicated pieces), copy the bytes instead of sharing them.
+        let is_packed = runs.iter().filter_map(|run| run.source).all(|source| source.pieces > 0);
+
+        // A source that may be damaged is read instead of shared, so that the copy fails and does not replace an intact
+        // object.
+        if (!is_packed && self.should_deduplicate(Some(len))?) || runs.iter().any(|run| may_be_lost(self.cell, run)) {
+            return Ok(None);
+        }
+
+        let assembly: AssembledLayout = runs.into_iter().collect();
+        // A layout with a manifest may use only a small part of each blob. Allow it only with SSE-S3, because only then
+        // can the cell rewrite such blobs to reclaim the space.
+        let is_allowed = assembly.weight() <= self.weight_max()
+            && (assembly.manifest.is_none() || destination_key.encryption.kind == KeyKind::Account);
+        let AssembledLayout { segments, manifest, origins } = assembly;
+        Ok(is_allowed.then_some((Layout::Segments(segments), SharedData { manifest, origins, references })))
+    }
+}
+
+/// Whether a chunk of the run is lost, or is damaged on this node and not yet repaired.
+pub(super) fn may_be_lost(cell: &NodeContext, run: &Run) -> bool {
+    let segments = run.source.map(|source| source.segment).into_iter().collect();
+    Slices::new(segments, run.offset..run.offset + run.len, u32::MAX)
+        .map(|slice| chunk_id(slice.blob, slice.chunk.index))
+        .any(|chunk| cell.chunks.repair_queue().is_lost(chunk) || cell.chunks.local().is_damaged(chunk))
+}

@@ -1,0 +1,332 @@
+//! Parses the headers that describe a request's body: framing, length, digests and checksum.
+
+use super::{
+    body::TrailerSlot,
+    error::{Code, Error},
+    head::{Head, invalid_header},
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bulkhead_cell_index::{hasher::Hasher, record::ChecksumAlgorithm};
+use bulkhead_cell_ops::{
+    OpError,
+    body::{Body, BodyStream, ChecksumValue, DeclaredChecksum, DeclaredDigests as OpsDeclaredDigests},
+    checksum,
+    error::Digest,
+};
+use md5::{Digest as _, Md5};
+use sha2::Sha256;
+
+/// The prefix of checksum headers; the algorithm follows in lower case.
+pub const CHECKSUM_HEADER_PREFIX: &str = "x-amz-checksum-";
+
+/// The framing of the body inside HTTP, as declared by `x-amz-content-sha256`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Framing {
+    Plain,
+    /// `aws-chunked` without signatures on the chunks.
+    Unsigned,
+    /// `aws-chunked` with a signature on each chunk, and perhaps on the trailer.
+    Signed {
+        is_trailer_signed: bool,
+    },
+}
+
+/// The source of a checksum's value: a header or trailer from the client, or the server's own computation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum ChecksumSource {
+    Computed,
+    Header(Vec<u8>),
+    Trailer(String),
+}
+
+/// The properties of the body that the request headers declare.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BodyDeclaration {
+    pub framing: Framing,
+    /// The length of the body after decoding.
+    pub len: Option<u64>,
+    md5: Option<[u8; 16]>,
+    sha256: Option<[u8; 32]>,
+    checksum: Option<(ChecksumAlgorithm, ChecksumSource)>,
+}
+
+impl BodyDeclaration {
+    /// Parses the headers.
+    ///
+    /// # Errors
+    /// Fails if a header is malformed, or if two headers contradict each other.
+    pub fn read(head: &Head) -> Result<Self, Error> {
+        let declaration = Self::read_without_checksum(head)?;
+        let checksum = declared_checksum(head, declaration.framing != Framing::Plain)?;
+        Ok(Self { checksum, ..declaration })
+    }
+
+    /// Parses all headers except the checksum. Used for CompleteMultipartUpload, whose checksum covers the object and
+    /// not the request body.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`BodyDeclaration::read`].
+    pub fn read_without_checksum(head: &Head) -> Result<Self, Error> {
+        let content_sha256 = head.text("x-amz-content-sha256")?;
+        let framing = parse_framing(content_sha256)?;
+        let length_header = if framing == Framing::Plain { "content-length" } else { "x-amz-decoded-content-length" };
+        let md5 = match head.text("content-md5")? {
+            None => None,
+            Some(value) => {
+                Some(decode_base64(value).and_then(|bytes| bytes.try_into().ok()).ok_or(Code::InvalidDigest)?)
+            }
+        };
+
+        let sha256 = match content_sha256 {
+            Some(hex) if framing == Framing::Plain && hex != "UNSIGNED-PAYLOAD" => {
+                let mut sha256 = [0; 32];
+                hex::decode_to_slice(hex, &mut sha256).map_err(|_| {
+                    let message = "x-amz-content-sha256 must be UNSIGNED-PAYLOAD, STREAMING-UNSIGNED-PAYLOAD-TRAILER, \
+                        STREAMING-AWS4-HMAC-SHA256-PAYLOAD, STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid \
+                        sha256 value.";
+                    Error::new(Code::InvalidArgument, message)
+                })?;
+                Some(sha256)
+            }
+            Some(_) | None => None,
+        };
+
+        Ok(Self { framing, len: head.parse_header(length_header)?, md5, sha256, checksum: None })
+    }
+
+    /// If the client declared no checksum, requests that a CRC64NVME be computed and stored, as S3 does. It costs a
+    /// fiftieth of the MD5 that every ETag needs (measured at 14 GB/s against 0.2 GB/s).
+    pub fn with_default_checksum(mut self) -> Self {
+        self.checksum.get_or_insert((ChecksumAlgorithm::Crc64Nvme, ChecksumSource::Computed));
+        self
+    }
+
+    /// The name of the trailer that `x-amz-trailer` declares.
+    pub fn declared_trailer(&self) -> Option<String> {
+        match &self.checksum {
+            Some((_, ChecksumSource::Trailer(name))) => Some(name.clone()),
+            Some(_) | None => None,
+        }
+    }
+
+    /// Whether the headers declare an MD5 or a checksum of the body.
+    pub fn has_digest(&self) -> bool {
+        self.md5.is_some() || matches!(self.checksum, Some((_, ChecksumSource::Header(_))))
+    }
+
+    /// Verifies a complete XML body against the declared length, digests and checksum.
+    ///
+    /// # Errors
+    /// Fails with the error for the first mismatch.
+    pub fn verify_document(&self, document: &[u8]) -> Result<(), OpError> {
+        let received_len = document.len() as u64;
+        if let Some(declared_len) = self.len.filter(|declared_len| *declared_len != received_len) {
+            return Err(OpError::IncompleteBody { declared: declared_len, received: received_len });
+        }
+        if self.sha256.is_some_and(|expected| expected[..] != Sha256::digest(document)[..]) {
+            return Err(OpError::BadDigest(Digest::ContentSha256));
+        }
+        if self.md5.is_some_and(|expected| expected[..] != Md5::digest(document)[..]) {
+            return Err(OpError::BadDigest(Digest::ContentMd5));
+        }
+
+        if let Some((algorithm, ChecksumSource::Header(expected))) = &self.checksum {
+            let mut hasher = Hasher::new(*algorithm);
+            hasher.update(document);
+            if hasher.finish() != *expected {
+                return Err(OpError::BadDigest(Digest::Checksum(*algorithm)));
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Builds the body for [`bulkhead_cell_ops`] with its declared properties. The stream stores its trailers in
+    /// `trailer_slot`.
+    pub fn into_body(self, stream: BodyStream, trailer_slot: TrailerSlot) -> Body {
+        let checksum = self.checksum.map(|(algorithm, source)| DeclaredChecksum {
+            algorithm,
+            value: match source {
+                ChecksumSource::Computed => ChecksumValue::Undeclared,
+                ChecksumSource::Header(value) => ChecksumValue::Header(value),
+                ChecksumSource::Trailer(name) => ChecksumValue::Trailer(Box::new(move || {
+                    let trailers = trailer_slot.lock().take()?;
+                    let (_, value) = trailers.into_iter().find(|(trailer, _)| *trailer == name)?;
+                    decode_base64(&value)
+                })),
+            },
+        });
+
+        Body { stream, len: self.len, declared: OpsDeclaredDigests { md5: self.md5, sha256: self.sha256, checksum } }
+    }
+}
+
+fn parse_framing(content_sha256: Option<&str>) -> Result<Framing, Error> {
+    Ok(match content_sha256 {
+        Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER") => Framing::Unsigned,
+        Some("STREAMING-AWS4-HMAC-SHA256-PAYLOAD") => Framing::Signed { is_trailer_signed: false },
+        Some("STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER") => Framing::Signed { is_trailer_signed: true },
+        Some(unsupported) if unsupported.starts_with("STREAMING-") => {
+            let message = format!("x-amz-content-sha256: {unsupported} is not implemented.");
+            return Err(Error::new(Code::NotImplemented, message));
+        }
+        Some(_) | None => Framing::Plain,
+    })
+}
+
+/// Returns the single checksum that the headers contain or announce as a trailer.
+fn declared_checksum(head: &Head, is_chunked: bool) -> Result<Option<(ChecksumAlgorithm, ChecksumSource)>, Error> {
+    let mut checksum = checksum_header(head)?.map(|(algorithm, value)| (algorithm, ChecksumSource::Header(value)));
+    for name in head.text("x-amz-trailer")?.into_iter().flat_map(|names| names.split(',')) {
+        let name = name.trim().to_ascii_lowercase();
+        let invalid_request = |message| Error::new(Code::InvalidRequest, message);
+        let Some(algorithm) = name.strip_prefix(CHECKSUM_HEADER_PREFIX).and_then(parse_algorithm) else {
+            return Err(invalid_request("The value specified in the x-amz-trailer header is not supported"));
+        };
+        if !is_chunked {
+            return Err(invalid_request("x-amz-trailer needs a streaming x-amz-content-sha256."));
+        }
+        if checksum.replace((algorithm, ChecksumSource::Trailer(name))).is_some() {
+            return Err(invalid_request(MULTIPLE_CHECKSUMS_MESSAGE));
+        }
+    }
+
+    const ALGORITHM_HEADER: &str = "x-amz-sdk-checksum-algorithm";
+    let Some(requested_algorithm) = head.text(ALGORITHM_HEADER)? else { return Ok(checksum) };
+    let requested_algorithm = parse_algorithm(requested_algorithm).ok_or_else(|| invalid_header(ALGORITHM_HEADER))?;
+    match checksum {
+        None => Ok(Some((requested_algorithm, ChecksumSource::Computed))),
+        Some((declared_algorithm, _)) if declared_algorithm != requested_algorithm => {
+            Err(invalid_header(ALGORITHM_HEADER))
+        }
+        Some(_) => Ok(checksum),
+    }
+}
+
+const MULTIPLE_CHECKSUMS_MESSAGE: &str =
+    "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.";
+
+/// Returns the checksum in the headers, without the `-<parts>` suffix of a composite checksum.
+///
+/// # Errors
+/// Fails with `InvalidRequest` if the checksum is malformed or uses an unknown algorithm, or if there are several.
+pub fn checksum_header(head: &Head) -> Result<Option<(ChecksumAlgorithm, Vec<u8>)>, Error> {
+    let mut checksum = None;
+    for (name, value) in &head.headers {
+        let Some(kind) = name.as_str().strip_prefix(CHECKSUM_HEADER_PREFIX) else { continue };
+        if ["algorithm", "mode", "type"].contains(&kind) {
+            continue;
+        }
+
+        let Some(algorithm) = parse_algorithm(kind) else {
+            let message = "The algorithm type you specified in x-amz-checksum- header is invalid.";
+            return Err(Error::new(Code::InvalidRequest, message));
+        };
+
+        let value = value.to_str().ok().and_then(|text| decode_checksum(algorithm, text));
+        if checksum.replace((algorithm, value.ok_or_else(|| invalid_header(name.as_str()))?)).is_some() {
+            return Err(Error::new(Code::InvalidRequest, MULTIPLE_CHECKSUMS_MESSAGE));
+        }
+    }
+
+    Ok(checksum)
+}
+
+/// Parses the name of a checksum algorithm, ignoring case.
+pub fn parse_algorithm(name: &str) -> Option<ChecksumAlgorithm> {
+    checksum::ALL.into_iter().find(|candidate| checksum::name(*candidate).eq_ignore_ascii_case(name))
+}
+
+/// Decodes a checksum from base64, without the `-<parts>` of a composite one. `None` if it is malformed or has the
+/// wrong length.
+pub fn decode_checksum(algorithm: ChecksumAlgorithm, text: &str) -> Option<Vec<u8>> {
+    let text = text.split_once('-').map_or(text, |(value, _)| value);
+    decode_base64(text).filter(|value| value.len() == checksum::value_len(algorithm))
+}
+
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    BASE64.decode(text.trim()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::head::tests::head;
+
+    fn read(headers: &[(&str, &str)]) -> Result<BodyDeclaration, Error> {
+        BodyDeclaration::read(&head("PUT", "/b/k", headers))
+    }
+
+    #[test]
+    fn plain_body_is_verified_against_length_and_digests() {
+        let declaration = read(&[
+            ("content-length", "3"),
+            ("content-md5", "kAFQmDzST7DWlj99KOF/cg=="),
+            ("x-amz-checksum-crc32", "NSRBwg=="),
+            ("x-amz-sdk-checksum-algorithm", "crc32"),
+            ("x-amz-content-sha256", "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"),
+        ])
+        .expect("well formed");
+
+        assert_eq!((declaration.framing, declaration.len), (Framing::Plain, Some(3)));
+        assert!(declaration.verify_document(b"abc").is_ok());
+        assert!(matches!(
+            declaration.verify_document(b"abcd"),
+            Err(OpError::IncompleteBody { declared: 3, received: 4 })
+        ));
+        assert!(matches!(declaration.verify_document(b"abd"), Err(OpError::BadDigest(Digest::ContentSha256))));
+    }
+
+    #[test]
+    fn each_digest_is_verified_independently() {
+        let header = |algorithm| format!("{CHECKSUM_HEADER_PREFIX}{}", checksum::name(algorithm).to_lowercase());
+        let mut cases = vec![("content-md5".to_owned(), "kAFQmDzST7DWlj99KOF/cg==".to_owned(), Digest::ContentMd5)];
+        for algorithm in checksum::ALL {
+            let mut hasher = Hasher::new(algorithm);
+            hasher.update(b"abc");
+            cases.push((header(algorithm), BASE64.encode(hasher.finish()), Digest::Checksum(algorithm)));
+        }
+
+        for (name, value, digest) in cases {
+            let declaration = read(&[(&name, &value)]).expect("well formed");
+            assert!(declaration.has_digest() && declaration.verify_document(b"abc").is_ok(), "{name}");
+            assert!(matches!(declaration.verify_document(b"abd"), Err(OpError::BadDigest(actual)) if actual == digest));
+        }
+    }
+
+    #[test]
+    fn chunked_body_uses_decoded_content_length() {
+        let declaration = read(&[
+            ("content-length", "99"),
+            ("x-amz-decoded-content-length", "5"),
+            ("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER"),
+            ("x-amz-trailer", "x-amz-checksum-crc64nvme"),
+        ])
+        .expect("well formed");
+
+        assert_eq!((declaration.framing, declaration.len), (Framing::Unsigned, Some(5)));
+        let trailer = ChecksumSource::Trailer("x-amz-checksum-crc64nvme".into());
+        assert_eq!(declaration.checksum, Some((ChecksumAlgorithm::Crc64Nvme, trailer)));
+    }
+
+    #[test]
+    fn malformed_or_conflicting_headers_are_rejected() {
+        let two_checksums = [("x-amz-checksum-crc32", "NSRBwg=="), ("x-amz-checksum-crc32c", "NSRBwg==")];
+        let mismatched_algorithm = [("x-amz-checksum-crc32", "NSRBwg=="), ("x-amz-sdk-checksum-algorithm", "SHA1")];
+        for (headers, code) in [
+            (&[("content-md5", "nonsense")][..], Code::InvalidDigest),
+            (&[("content-md5", "YWJj")], Code::InvalidDigest),
+            (&[("x-amz-checksum-crc32", "YWJj")], Code::InvalidRequest),
+            (&[("x-amz-checksum-foo", "YWJj")], Code::InvalidRequest),
+            (&[("content-length", "-1")], Code::InvalidRequest),
+            (&two_checksums, Code::InvalidRequest),
+            (&mismatched_algorithm, Code::InvalidRequest),
+            (&[("x-amz-trailer", "x-amz-checksum-crc32")], Code::InvalidRequest),
+            (&[("x-amz-trailer", "x-amz-meta-a")], Code::InvalidRequest),
+            (&[("x-amz-content-sha256", "abc")], Code::InvalidArgument),
+            (&[("x-amz-content-sha256", "STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD")], Code::NotImplemented),
+        ] {
+            assert_eq!(read(headers).expect_err("refused").code, code, "{headers:?}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The routing information that a node saves across restarts: the addresses of routers and nodes, and the accounts that
+//! have been routed away from this cell (*revoked*).
+
+use bulkhead_cell_limits::endpoint::ROUTER_TTL;
+use bulkhead_model::{AccountId, Epoch, api::endpoint::CellRoutes, routing::NodeRoute};
+use bulkhead_service::{directory, durable};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fs, io, net::SocketAddr, path::Path};
+use tokio::time::Instant;
+
+const FILE: &str = "endpoint.json";
+
+/// The routers, the cell's nodes, and the accounts that the fleet no longer routes to this cell.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownRoutes {
+    pub routers: Vec<SocketAddr>,
+    pub nodes: Vec<NodeRoute>,
+    pub revoked: BTreeMap<AccountId, Revocation>,
+    /// Whether revocations may be missing because the saved file was unreadable. Stays set until all accounts have been
+    /// checked.
+    pub is_incomplete: bool,
+    #[serde(skip)]
+    unlisted_since: BTreeMap<SocketAddr, Instant>,
+}
+
+/// Records that a routing table did not route an account to this cell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revocation {
+    /// The account's epoch in the other cell; `None` if the table did not have the account.
+    epoch: Option<Epoch>,
+    /// The version of that table. Older tables cannot lift the revocation.
+    version: u64,
+}
+
+impl KnownRoutes {
+    pub fn load(dir: &Path) -> Self {
+        let file = dir.join(FILE);
+        match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            Ok(known_routes) => known_routes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::default(),
+            Err(error) => {
+                let file = file.display();
+                tracing::error!(%file, %error, "cannot read the saved routes; serving only confirmed accounts");
+                Self { is_incomplete: true, ..Self::default() }
+            }
+        }
+    }
+
+    pub fn save(&self, dir: &Path) -> io::Result<()> {
+        directory::create_durably(dir)?;
+        durable::replace(&dir.join(FILE), durable::DEFAULT_MODE, &serde_json::to_vec(self)?)
+    }
+
+    /// Whether the account, which the index serves at `epoch`, has been routed away from this cell. If `epoch` is later
+    /// than the revocation, the account has moved back.
+    pub fn is_revoked(&self, account: AccountId, epoch: Epoch) -> bool {
+        self.revoked.get(&account).is_some_and(|revocation| revocation.epoch.is_none_or(|other| other >= epoch))
+    }
+
+    /// Merges another node's revocations into this node's.
+    pub fn merge(&mut self, other: Self) {
+        self.is_incomplete |= other.is_incomplete;
+        for (account, revocation) in other.revoked {
+            let current = self.revoked.entry(account).or_insert(revocation);
+            *current = std::cmp::max_by_key(*current, revocation, |candidate| candidate.version);
+        }
+    }
+
+    /// Applies the result of a lookup of `accounts`.
+    pub fn update(&mut self, accounts: &[AccountId], routes: &CellRoutes, now: Instant) {
+        for account in accounts {
+            match (self.revoked.get(account), routes.elsewhere.get(account)) {
+                (Some(existing), _) if existing.version > routes.version => {}
+                // Keep the entry if only the table's version has changed, which avoids a write to disk.
+                (Some(existing), Some(epoch)) if existing.epoch == *epoch => {}
+                (_, Some(&epoch)) => drop(self.revoked.insert(*account, Revocation { epoch, version: routes.version })),
+                (_, None) => drop(self.revoked.remove(account)),
+            }
+        }
+
+        if !routes.nodes.is_empty() {
+            self.nodes.clone_from(&routes.nodes);
+        }
+        if !routes.routers.is_empty() {
+            self.update_routers(&routes.routers, now);
+        }
+    }
+
+    /// Replaces the routers with `listed`, but keeps routers that are missing from that list for `ROUTER_TTL`, because
+    /// a control plane that has just started does not know all routers yet.
+    fn update_routers(&mut self, listed: &[SocketAddr], now: Instant) {
+        let unlisted = self.routers.iter().filter(|router| !listed.contains(router));
+        self.unlisted_since = unlisted
+            .map(|router| (*router, self.unlisted_since.get(router).copied().unwrap_or(now)))
+            .filter(|(_, since)| now < *since + ROUTER_TTL)
+            .collect();
+        self.routers = listed.iter().chain(self.unlisted_since.keys()).copied().collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_service::env::Clock;
+
+    #[test]
+    fn revocation_survives_restart_and_older_tables() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let now = Clock::system().now();
+        let account = AccountId::new(AccountId::FIRST).expect("in range");
+        let local_routes = |version| CellRoutes { version, ..CellRoutes::default() };
+        let mut known_routes = KnownRoutes::load(dir.path());
+
+        known_routes.update(
+            &[account],
+            &CellRoutes { elsewhere: [(account, Some(Epoch(3)))].into(), ..local_routes(7) },
+            now,
+        );
+
+        known_routes.save(dir.path()).expect("saved");
+
+        let mut known_routes = KnownRoutes::load(dir.path());
+        known_routes.update(&[account], &local_routes(6), now);
+        known_routes.update(&[], &local_routes(8), now);
+        assert!(known_routes.is_revoked(account, Epoch(2)));
+        assert!(!known_routes.is_revoked(account, Epoch(4)), "the account has moved back");
+        known_routes.update(&[account], &CellRoutes { elsewhere: [(account, None)].into(), ..local_routes(8) }, now);
+        assert!(known_routes.is_revoked(account, Epoch(4)), "the account was written off");
+        known_routes.update(&[account], &local_routes(9), now);
+        assert_eq!(known_routes, KnownRoutes::default());
+
+        fs::write(dir.path().join(FILE), "{").expect("written");
+        assert!(KnownRoutes::load(dir.path()).is_incomplete);
+    }
+
+    #[test]
+    fn unlisted_router_is_dropped_after_grace_period() {
+        let mut known_routes = KnownRoutes::default();
+        let start = Clock::system().now();
+        let [a, b] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let steps = [(vec![a, b], 2), (vec![], 2), (vec![], 2), (vec![a], 2), (vec![a], 1)];
+        for (step, (routers, expected)) in (0..).zip(steps) {
+            known_routes.update(&[], &CellRoutes { routers, ..CellRoutes::default() }, start + ROUTER_TTL * step);
+            assert_eq!(known_routes.routers.len(), expected, "step {step}");
+        }
+    }
+}

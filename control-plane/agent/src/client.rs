@@ -1,0 +1,162 @@
+//! The host's client of the control plane. It reports to every node, accepts orders (the host's desired state) from any
+//! of them, and downloads builds.
+
+use super::report;
+use bulkhead_hosting::{
+    builds::{self, PendingInstall},
+    error::{HostError, with_path},
+    files::replace,
+    host_dir::{self, HostDir},
+    limits::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT},
+    protocol::{Duty, HostReport, Orders, ReportResponse, ports},
+    readiness::is_ready,
+};
+use bulkhead_model::{Timestamp, text};
+use bulkhead_service::{
+    client::{Client, ClientError, full},
+    tls::x509,
+};
+use futures::future::join_all;
+use http::{Method, StatusCode};
+use http_body_util::BodyExt as _;
+use std::{
+    collections::BTreeMap,
+    io::Write as _,
+    net::{IpAddr, SocketAddr},
+};
+
+pub struct ControlPlaneClient {
+    pub host_dir: HostDir,
+    /// An HTTP client that authenticates with the host's token.
+    pub client: Client,
+}
+
+impl ControlPlaneClient {
+    /// Sends a report, as described for [`report::send_to_all`].
+    pub async fn report(
+        &self,
+        addresses: &[IpAddr],
+        report: &HostReport,
+        is_outdated: impl Fn() -> bool,
+        on_response: impl FnOnce(ReportResponse),
+    ) -> Option<Result<(), String>> {
+        let nodes: Vec<_> = addresses.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
+        let call = |address| self.client.json(Method::POST, address, "/v1/host/report", Some(report), report::TIMEOUT);
+        let result = report::send_to_all(&nodes, call, is_outdated, on_response).await?;
+        Some(result.map_err(|error| match error {
+            ClientError::Rejected { status: StatusCode::UNAUTHORIZED, .. } => {
+                "the control plane does not know this host; if its directory was lost, invite the host again".into()
+            }
+            error => error.to_string(),
+        }))
+    }
+
+    /// Saves the certificate and orders from a response if they are new.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written.
+    pub fn save(&self, response: &ReportResponse, current_orders: Option<&Orders>) -> Result<(), HostError> {
+        if let Some(certificate) = &response.certificate {
+            replace(&self.host_dir.tls().certificate, certificate)?;
+            tracing::info!("renewed the host's TLS certificate");
+        }
+        if current_orders == Some(&response.orders) { Ok(()) } else { self.host_dir.save_orders(&response.orders) }
+    }
+
+    pub fn certificate_expires_at(&self) -> Option<Timestamp> {
+        let text = host_dir::read_text(&self.host_dir.tls().certificate).ok()??;
+        Some(x509::Certificate::parse(pem::parse(text).ok()?.contents()).ok()?.expires_at)
+    }
+
+    /// Returns the names of the processes that report that they are ready.
+    pub async fn ready_processes(client: &Client, admin_addresses: &BTreeMap<String, SocketAddr>) -> Vec<String> {
+        let check = async |(name, admin): (&String, &SocketAddr)| is_ready(client, *admin).await.then(|| name.clone());
+        join_all(admin_addresses.iter().map(check)).await.into_iter().flatten().collect()
+    }
+
+    /// Installs the builds that the orders list, from any control-plane node that has them.
+    ///
+    /// # Errors
+    /// Fails if no node has a build, or if it cannot be written to disk.
+    pub async fn fetch_ordered_builds(&self, orders: &Orders) -> Result<(), HostError> {
+        if orders.duty == Duty::Leave {
+            return Ok(());
+        }
+
+        let required_builds: Vec<&str> = orders
+            .builds
+            .by_process
+            .values()
+            .chain([&orders.build])
+            .chain(&orders.builds.next_build)
+            .map(String::as_str)
+            .collect();
+
+        let sources: Vec<_> =
+            orders.control_plane.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
+        self.fetch_builds(&required_builds, &sources, "/v1/host/builds").await
+    }
+
+    /// Installs builds from `path` at the first address that has them, and deletes old builds.
+    ///
+    /// # Errors
+    /// Fails if no address has a build, or if it cannot be written to disk.
+    pub async fn fetch_builds(
+        &self,
+        required_builds: &[&str],
+        sources: &[SocketAddr],
+        path: &str,
+    ) -> Result<(), HostError> {
+        for build in required_builds {
+            let mut result = Ok(());
+            for source in sources {
+                let Some(download) = PendingInstall::start(&self.host_dir, build)? else { break };
+                let timeout_error =
+                    |_| HostError::Build { build: (*build).into(), reason: "the download timed out".into() };
+                result = tokio::time::timeout(BUILD_TIMEOUT, self.fetch(*source, path, build, download))
+                    .await
+                    .map_err(timeout_error)
+                    .flatten();
+
+                if result.is_ok() {
+                    tracing::info!(build, "installed a build");
+                    let run_files = self.host_dir.processes().list()?;
+                    let running_builds: Vec<_> =
+                        run_files.iter().filter_map(|run_file| Some(run_file.inspect_running()?.build)).collect();
+                    let builds_to_keep =
+                        running_builds.iter().map(String::as_str).chain(required_builds.iter().copied());
+                    builds::prune(&self.host_dir, &builds_to_keep.collect::<Vec<_>>())?;
+                }
+            }
+
+            result?;
+        }
+
+        Ok(())
+    }
+
+    async fn fetch(
+        &self,
+        source: SocketAddr,
+        path: &str,
+        build: &str,
+        mut download: PendingInstall,
+    ) -> Result<(), HostError> {
+        let build_error = |reason: String| HostError::Build { build: build.into(), reason };
+        let path = format!("{path}/{build}");
+        let request = self.client.request(Method::GET, source, &path, full(""));
+        let response = async { self.client.open(request?, CALL_TIMEOUT).await };
+        let mut body = response.await.map_err(|error| build_error(error.to_string()))?.into_body();
+        let mut remaining_bytes = BUILD_BYTES_MAX;
+
+        while let Some(frame) = body.frame().await {
+            let Ok(data) = frame.map_err(|error| build_error(error.to_string()))?.into_data() else { continue };
+            remaining_bytes = remaining_bytes.checked_sub(data.len()).ok_or_else(|| {
+                build_error(format!("the program is larger than {}", text::bytes(BUILD_BYTES_MAX as u64)))
+            })?;
+            download.program.write_all(&data).map_err(with_path(&self.host_dir.file("builds")))?;
+        }
+
+        download.finish()
+    }
+}

@@ -1,0 +1,256 @@
+//! Collects the settings for `bulkhead init` from options, a file or prompts, and turns them into a plan.
+
+use crate::{CliError, blueprint, host::join, prompt};
+use bulkhead_agent::machine;
+use bulkhead_control_plane::{limits::hosts::HOSTS_MAX, provision::hosts::rules::CONTROL_PLANE_NODES};
+use bulkhead_hosting::{
+    host_dir::{self, HostIdentity},
+    protocol::{Host, Roles},
+};
+use bulkhead_model::{Az, HostName};
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+};
+
+/// The name of the blueprint that is generated to fit the machines that have joined.
+pub const FITTED_BLUEPRINT: &str = "fit";
+const AZS: [&str; 3] = ["az-a", "az-b", "az-c"];
+/// Used to look up this machine's address on the default route. It is in a range reserved for documentation, so no more
+/// specific route matches it.
+const DEFAULT_ROUTE_DESTINATION: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+
+#[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InitOptions {
+    /// Permanent address at which other hosts reach this machine. Default: its address on the default route.
+    #[arg(long)]
+    address: Option<String>,
+    /// Name of this host. Default: this machine's hostname.
+    #[arg(long)]
+    name: Option<HostName>,
+    /// Number of machines, including this one. They are spread over three availability zones. Default: 3.
+    #[arg(long)]
+    hosts: Option<usize>,
+    /// Number of control plane nodes: 1 or 3. Default: 3.
+    #[arg(long, value_name = "NODES")]
+    control_planes: Option<usize>,
+    /// Number of routers. Default: 3.
+    #[arg(long)]
+    routers: Option<usize>,
+    /// Region name reported to S3 clients. Default: us-east-1.
+    #[arg(long)]
+    region: Option<String>,
+    /// Base domain for requests to BUCKET.DOMAIN, such as s3.example.org.
+    #[arg(long)]
+    domain: Option<String>,
+    /// Blueprint for the first cell: a name, a file, or `fit` to size the cell for your machines. Default: fit.
+    #[arg(long)]
+    blueprint: Option<String>,
+}
+
+/// The complete and validated settings for `init`.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    pub address: IpAddr,
+    pub specified_address: String,
+    pub name: HostName,
+    pub host_count: usize,
+    pub control_plane_count: usize,
+    pub router_count: usize,
+    pub region: String,
+    pub domains: Vec<String>,
+    pub blueprint: String,
+}
+
+fn fail<T>(message: String) -> Result<T, CliError> {
+    Err(CliError::Failed(message))
+}
+
+impl InitOptions {
+    pub fn read(file: &Path) -> Result<Option<Self>, CliError> {
+        let parsed =
+            host_dir::read_text(file)?.map(|text| toml::from_str(text.trim_start_matches('\u{feff}'))).transpose();
+        parsed.or_else(|error| fail(format!("{} is not valid: {error}", file.display())))
+    }
+
+    pub fn from_file(file: &Path) -> Result<Self, CliError> {
+        Self::read(file)?.map_or_else(|| fail(format!("file {} not found", file.display())), Ok)
+    }
+
+    /// Fills in missing options from `other`.
+    pub fn or(self, other: Self) -> Self {
+        Self {
+            address: self.address.or(other.address),
+            name: self.name.or(other.name),
+            hosts: self.hosts.or(other.hosts),
+            control_planes: self.control_planes.or(other.control_planes),
+            routers: self.routers.or(other.routers),
+            region: self.region.or(other.region),
+            domain: self.domain.or(other.domain),
+            blueprint: self.blueprint.or(other.blueprint),
+        }
+    }
+
+    /// Prompts for the options that have no reliable default.
+    pub fn prompt_for_missing(mut self) -> Result<Self, CliError> {
+        if self.address.is_none() {
+            let local_address = machine::address_towards(DEFAULT_ROUTE_DESTINATION.into())
+                .map(|local_address| local_address.to_string())
+                .unwrap_or_default();
+            self.address =
+                Some(prompt::read_value("At which address do the other machines reach this one?", local_address)?);
+        }
+
+        if self.hosts.is_none() {
+            self.hosts = Some(prompt::read_value("How many machines are there, this one included?", AZS.len())?);
+        }
+
+        if self.domain.is_none() {
+            let domain = prompt::read_value("Which domain will S3 clients use (optional)?", String::new())?;
+            self.domain = Some(domain).filter(|domain| !domain.is_empty());
+        }
+        Ok(self)
+    }
+
+    /// Validates the options and builds the plan. `identity` is this host's identity, if an earlier run created it.
+    pub fn plan(self, identity: Option<&HostIdentity>) -> Result<Plan, CliError> {
+        let resolved = join::resolve_address(
+            self.address.as_deref().filter(|text| !text.is_empty()),
+            Some(DEFAULT_ROUTE_DESTINATION.into()),
+        )?;
+
+        let Some((address, address_text)) = resolved else {
+            return fail("--address does not resolve to an IP address".into());
+        };
+        let plan = Plan {
+            address,
+            specified_address: address_text,
+            name: join::name_or_hostname(self.name)?,
+            host_count: self.hosts.unwrap_or(AZS.len()),
+            control_plane_count: self.control_planes.unwrap_or(CONTROL_PLANE_NODES),
+            router_count: self.routers.unwrap_or(AZS.len()),
+            region: self.region.unwrap_or_else(|| "us-east-1".into()),
+            domains: self.domain.into_iter().collect(),
+            blueprint: self.blueprint.unwrap_or_else(|| FITTED_BLUEPRINT.into()),
+        };
+
+        plan.check()?;
+        // Check the blueprint file only on the first run. It may be deleted later, and it is not needed once the cell
+        // exists.
+        if identity.is_none() && plan.blueprint != FITTED_BLUEPRINT {
+            blueprint::read(Path::new(&plan.blueprint))?;
+        }
+
+        match identity {
+            Some(HostIdentity { name, address, region, domains, .. })
+                if (name, *address, region, domains) != (&plan.name, plan.address, &plan.region, &plan.domains) =>
+            {
+                fail(format!(
+                    "the fleet was created on {name} at {address}, with region {region} and domains {domains:?}. These \
+                     cannot be changed; omit the options"
+                ))
+            }
+            Some(_) | None => Ok(plan),
+        }
+    }
+}
+
+impl Plan {
+    fn check(&self) -> Result<(), CliError> {
+        let Self { host_count: hosts, control_plane_count: control_planes, router_count: routers, .. } = *self;
+        let is_valid_name = |text: &str| {
+            !text.is_empty() && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-.".contains(&b))
+        };
+        if !(AZS.len()..=HOSTS_MAX).contains(&hosts) {
+            return fail(format!(
+                "--hosts is {hosts}, but must be 3 to {HOSTS_MAX} because a cell spans three availability zones. On a \
+                 single machine, use `bulkhead dev up`"
+            ));
+        }
+
+        if ![1, CONTROL_PLANE_NODES].contains(&control_planes) {
+            return fail(format!(
+                "--control-planes is {control_planes}, but must be 1 or 3; use 3 to tolerate a node failure"
+            ));
+        }
+
+        if !(1..=hosts).contains(&routers) {
+            return fail(format!("--routers is {routers}, but must be 1 to {hosts} (at most one per host)"));
+        }
+        if let Some(invalid_name) = self.domains.iter().chain([&self.region]).find(|text| !is_valid_name(text)) {
+            return fail(format!("invalid region or domain {invalid_name:?}: use only a-z, 0-9, '-' and '.'"));
+        }
+        Ok(())
+    }
+
+    /// Returns the AZ and the roles of each machine, starting with this machine. Routers get their own machines if
+    /// there are enough.
+    pub fn machines(&self) -> Vec<(Az, Roles)> {
+        let first_router = if self.host_count >= AZS.len() + self.router_count { AZS.len() } else { 0 };
+        let machine = |index: usize| {
+            let runs_router = (first_router..first_router + self.router_count).contains(&index);
+            (
+                AZS[index % AZS.len()].parse().expect("a valid AZ name"),
+                Roles { control_plane: index < self.control_plane_count, router: runs_router },
+            )
+        };
+
+        (0..self.host_count).map(machine).collect()
+    }
+
+    /// Returns the planned machines that have not joined yet, each with its 1-based position in the plan.
+    pub fn missing_machines(&self, hosts: &[Host]) -> Vec<(usize, Az, Roles)> {
+        let mut unmatched: Vec<&Host> = hosts.iter().collect();
+        let mut missing = Vec::new();
+        for (number, (az, roles)) in (1..).zip(self.machines()) {
+            match unmatched.iter().position(|host| host.az == az && host.roles == roles) {
+                Some(index) => drop(unmatched.swap_remove(index)),
+                None => missing.push((number, az, roles)),
+            }
+        }
+
+        missing
+    }
+
+    pub fn to_options(&self) -> InitOptions {
+        InitOptions {
+            address: Some(self.address.to_string()),
+            name: Some(self.name.clone()),
+            hosts: Some(self.host_count),
+            control_planes: Some(self.control_plane_count),
+            routers: Some(self.router_count),
+            region: Some(self.region.clone()),
+            domain: self.domains.first().cloned(),
+            blueprint: Some(self.blueprint.clone()),
+        }
+    }
+
+    pub fn describe(&self) -> String {
+        let machines = (1..)
+            .zip(self.machines())
+            .map(|(number, (az, roles))| format!("     machine {number}: {}\n", describe_machine(&az, roles)));
+        let blueprint = if self.blueprint == FITTED_BLUEPRINT {
+            "a blueprint that fits the machines".into()
+        } else {
+            format!("the blueprint {}", self.blueprint)
+        };
+
+        format!(
+            "This creates a fleet in region {}:\n  1. Check this machine (machine 1) and register it as host {} at \
+             {}.\n  2. Create the fleet's keys and start the control plane.\n  3. Print a join command for each of the \
+             other machines and wait for them to join.\n{}  4. Stamp cell c1 from {blueprint} and certify it.\n",
+            self.region,
+            self.name,
+            self.address,
+            machines.collect::<String>()
+        )
+    }
+}
+
+pub fn describe_machine(az: &Az, roles: Roles) -> String {
+    let roles = [roles.control_plane.then_some("control plane"), roles.router.then_some("router")];
+    [az.as_str()].into_iter().chain(roles.into_iter().flatten()).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,204 @@
+//! Checks that a data directory can hold a fleet, before anything is written there.
+
+use super::{DevError, layout::Layout};
+use crate::limits::{DEV_UP_LOCK_TIMEOUT, DIRECTORY_UNLOCK_TIMEOUT, NEW_FLEET_FREE_BYTES_MIN};
+use bulkhead_hosting::{limits::POLL_PAUSE, process::Processes};
+use bulkhead_model::text::bytes;
+use bulkhead_service::env::Clock;
+use rustix::{fs::statvfs, process::geteuid};
+use std::{
+    fs::{self, File, OpenOptions, TryLockError},
+    io::{self, Error, ErrorKind},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+const OTHER_DIRECTORY_HINT: &str = "choose another directory with --data";
+
+/// Creates the directory if necessary, and checks that it is writable and has enough space.
+///
+/// # Errors
+/// Fails if the directory is unusable.
+pub fn check(data_dir: &Path) -> Result<(), DevError> {
+    let is_set_up = data_dir.join("port").is_file();
+    let unusable = |reason: String| DevError::Unusable { data: data_dir.into(), reason };
+    let probe_file = data_dir.join("probe");
+    let result = fs::create_dir_all(data_dir).and_then(|()| {
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&probe_file)?;
+        fs::remove_file(&probe_file)
+    });
+
+    result.map_err(|error| unusable(advice(data_dir, &error)))?;
+    let own_uid = geteuid().as_raw();
+    // Skip the ownership check for root, which can access all files.
+    let foreign_file = if own_uid == 0 { Ok(None) } else { find_foreign_file(data_dir, own_uid) };
+    if let Some((file, owner)) = foreign_file.map_err(|error| unusable(advice(data_dir, &error)))? {
+        let file = file.display();
+        let data_dir = data_dir.display();
+        return Err(unusable(format!(
+            "{file} belongs to user id {owner}, but you are user id {own_uid}. Switch to that user, or run `sudo chown \
+             -R {own_uid} {data_dir}`"
+        )));
+    }
+
+    let fs_stats = statvfs(data_dir).map_err(|error| unusable(error.to_string()))?;
+    let free_bytes = fs_stats.f_bavail.saturating_mul(fs_stats.f_frsize);
+    if free_bytes < NEW_FLEET_FREE_BYTES_MIN && !is_set_up {
+        let free_bytes = bytes(free_bytes);
+        let required_bytes = bytes(NEW_FLEET_FREE_BYTES_MIN);
+        return Err(unusable(format!(
+            "only {free_bytes} is free, but a new fleet needs {required_bytes}; {OTHER_DIRECTORY_HINT}"
+        )));
+    }
+
+    Ok(())
+}
+
+fn advice(data_dir: &Path, error: &Error) -> String {
+    match error.kind() {
+        ErrorKind::ReadOnlyFilesystem => format!("the file system is mounted read-only; {OTHER_DIRECTORY_HINT}"),
+        ErrorKind::StorageFull => format!("the disk is full. Free some space, or {OTHER_DIRECTORY_HINT}"),
+        ErrorKind::PermissionDenied => {
+            // The permissions of the nearest existing ancestor determine access.
+            let nearest_ancestor = data_dir.ancestors().find_map(|dir| Some((dir, fs::metadata(dir).ok()?)));
+            let owner = nearest_ancestor
+                .map(|(dir, metadata)| format!("{} belongs to user id {}", dir.display(), metadata.uid()));
+            let own_uid = geteuid().as_raw();
+            format!(
+                "{}, but you are user id {own_uid}; {OTHER_DIRECTORY_HINT}",
+                owner.unwrap_or_else(|| error.to_string())
+            )
+        }
+        _ => format!("{error}; {OTHER_DIRECTORY_HINT}"),
+    }
+}
+
+/// Finds a file of the fleet that does not belong to `own_uid`, and returns it with its owner. Such a file exists if
+/// another user set the fleet up, or if it was once started with `sudo`.
+fn find_foreign_file(data_dir: &Path, own_uid: u32) -> io::Result<Option<(PathBuf, u32)>> {
+    for dir in [data_dir.to_owned(), data_dir.join("run")] {
+        let entries = match fs::read_dir(&dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            entries => entries?,
+        };
+
+        for entry in entries {
+            let entry = entry?;
+            let owner = entry.metadata()?.uid();
+            if owner != own_uid {
+                return Ok(Some((entry.path(), owner)));
+            }
+        }
+    }
+
+    Ok(None)
+}
+
+/// Locks the directory against other `dev up` commands until the file is dropped. Waits if it is already locked.
+///
+/// # Errors
+/// Fails if the lock is not released in time.
+pub async fn lock_exclusively(data_dir: &Path, clock: &Clock) -> Result<File, DevError> {
+    let reason =
+        || format!("another `bulkhead dev up` is using it. Wait for that command to finish, or {OTHER_DIRECTORY_HINT}");
+    lock(data_dir, DEV_UP_LOCK_TIMEOUT, clock)
+        .await?
+        .ok_or_else(|| DevError::Unusable { data: data_dir.into(), reason: reason() })
+}
+
+/// Fails if the fleet is running where its processes are not visible, such as in another container. Starting it here
+/// would overwrite the records of those processes (their run files).
+///
+/// # Errors
+/// Fails if the database of a control plane node is locked although the node's process is not running here.
+pub async fn check_not_running_elsewhere(layout: &Layout, clock: &Clock) -> Result<(), DevError> {
+    let processes = Processes::new(layout.file("run"));
+    for node in layout.control_planes() {
+        let database_dir = layout.file(&node.file_stem).join("directory");
+        let is_running = processes.find(&layout.control_plane(&node).name)?.is_some_and(|run| run.is_alive());
+        if !is_running && database_dir.is_dir() && lock(&database_dir, DIRECTORY_UNLOCK_TIMEOUT, clock).await?.is_none()
+        {
+            let reason = format!(
+                "the fleet is running elsewhere, perhaps in another container ({} is locked). Stop it there, or \
+                 {OTHER_DIRECTORY_HINT}",
+                database_dir.display()
+            );
+            return Err(DevError::Unusable { data: layout.data.clone(), reason });
+        }
+    }
+
+    Ok(())
+}
+
+/// Locks a directory. Returns `None` if another process holds the lock for the whole timeout.
+async fn lock(dir: &Path, timeout: Duration, clock: &Clock) -> Result<Option<File>, DevError> {
+    let file_error = |error| DevError::File { file: dir.into(), error };
+    let file = File::open(dir).map_err(file_error)?;
+    let deadline = clock.now() + timeout;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(Some(file)),
+            Err(TryLockError::WouldBlock) if clock.now() < deadline => tokio::time::sleep(POLL_PAUSE).await,
+            Err(TryLockError::WouldBlock) => return Ok(None),
+            Err(TryLockError::Error(error)) => return Err(file_error(error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unusable_data_directory_is_rejected_with_reason() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        check(&dir.path().join("new/place")).expect("the directory is writable and has enough space");
+        assert_eq!(fs::read_dir(dir.path().join("new/place")).expect("made").count(), 0, "nothing is left there");
+
+        let file = dir.path().join("file");
+        fs::write(&file, "").expect("writable");
+        let error = check(&file).expect_err("it is a file").to_string();
+        assert!(error.contains("cannot use data directory") && error.contains("--data"), "{error}");
+
+        let advice_for = |kind: ErrorKind| advice(dir.path(), &kind.into());
+        assert!(advice_for(ErrorKind::ReadOnlyFilesystem).contains("read-only"));
+        assert!(advice_for(ErrorKind::StorageFull).contains("Free some space"));
+        assert!(advice_for(ErrorKind::PermissionDenied).contains("belongs to user id"));
+    }
+
+    #[test]
+    fn file_owned_by_other_user_is_detected() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let own_uid = geteuid().as_raw();
+        fs::create_dir(dir.path().join("run")).expect("writable");
+        fs::write(dir.path().join("run/lock"), "").expect("writable");
+        assert_eq!(find_foreign_file(dir.path(), own_uid).expect("readable"), None);
+        let (_, owner) = find_foreign_file(dir.path(), own_uid + 1).expect("readable").expect("none is theirs");
+        assert_eq!(owner, own_uid);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn second_start_waits_and_fleet_running_elsewhere_is_rejected() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let clock = Clock::system();
+        let first_lock = lock_exclusively(dir.path(), &clock).await.expect("the directory is not locked");
+        let error = lock_exclusively(dir.path(), &clock).await.expect_err("the first lock is still held").to_string();
+        assert!(error.contains("another `bulkhead dev up`"), "{error}");
+        drop(first_lock);
+        lock_exclusively(dir.path(), &clock).await.expect("the first lock was released");
+
+        let layout = Layout::resolve(dir.path(), None).expect("a valid layout");
+        check_not_running_elsewhere(&layout, &clock).await.expect("there is no fleet yet");
+        let database_dir = dir.path().join("control-plane/directory");
+        fs::create_dir_all(&database_dir).expect("writable");
+        check_not_running_elsewhere(&layout, &clock).await.expect("the database is not locked");
+
+        let _database_lock = lock(&database_dir, Duration::ZERO, &clock).await.expect("readable").expect("nobody else");
+        let error = check_not_running_elsewhere(&layout, &clock)
+            .await
+            .expect_err("the database is locked, but no local process is running")
+            .to_string();
+        assert!(error.contains("is running elsewhere"), "{error}");
+    }
+}

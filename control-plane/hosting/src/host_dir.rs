@@ -1,0 +1,201 @@
+//! The data directory of a host (a server that has joined a fleet). It has the same layout as that of `dev up`, so the
+//! commands that take `--data` work on it.
+//!
+//! The host's *orders* are the desired state that the control plane last sent to it.
+//!
+//! ```text
+//! host.json  host.token  orders.json      the host's identity and its last orders
+//! tls/  *.token  *.key                    its certificate, and the secrets that its roles need
+//! builds/BUILD/  run/                     programs, and a record of each started process
+//! control-plane/  router/  nodes/c1-2/    data; configurations and logs are next to them
+//! disks/NAME/                             mount points of additional disks
+//! ```
+
+use crate::{
+    error::{HostError, with_path},
+    files,
+    process::Processes,
+    protocol::{FleetSecret, NodeRef, Orders},
+};
+use bulkhead_model::{Az, HostName};
+use bulkhead_service::tls::TlsConfig;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{
+    fs, io,
+    net::IpAddr,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+/// The host directory that the packaged service uses.
+pub const DEFAULT_DIR: &str = "/var/lib/bulkhead/host";
+
+/// The identity of a host. Written when the host joins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostIdentity {
+    pub name: HostName,
+    pub az: Az,
+    pub address: IpAddr,
+    /// The addresses of the control plane at the time of joining.
+    pub control_plane: Vec<IpAddr>,
+    pub region: String,
+    pub domains: Vec<String>,
+    /// Whether the host's nodes serve cell endpoints (S3 listeners that bypass the routers). False if the host joined
+    /// before that feature existed, because its firewall may not cover their ports.
+    #[serde(default)]
+    pub opens_endpoint: bool,
+}
+
+#[derive(Debug, Clone)]
+pub struct HostDir {
+    pub dir: PathBuf,
+}
+
+impl HostDir {
+    /// # Errors
+    /// Fails if the working directory no longer exists.
+    pub fn new(dir: &Path) -> Result<Self, HostError> {
+        Ok(Self { dir: std::path::absolute(dir).map_err(with_path(dir))? })
+    }
+
+    /// Returns whether `dir` is the data directory of a host.
+    pub fn exists_at(dir: &Path) -> bool {
+        dir.join("host.json").exists()
+    }
+
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    pub fn token_file(&self) -> PathBuf {
+        self.file("host.token")
+    }
+
+    /// The token of this host's transfer worker. The file is not named `worker.token`, because a control plane on this
+    /// host would accept the token in that file from any worker.
+    pub fn worker_token_file(&self) -> PathBuf {
+        self.file("host-worker.token")
+    }
+
+    pub fn tls(&self) -> TlsConfig {
+        tls_files(&self.dir)
+    }
+
+    pub fn secret_file(&self, secret: FleetSecret) -> PathBuf {
+        self.file(match secret {
+            FleetSecret::MachineToken => "machine.token",
+            FleetSecret::AcmeKey => "acme.key",
+            FleetSecret::AdminToken => "admin.token",
+            FleetSecret::PeerToken => "peer.token",
+            FleetSecret::CertificationKey => "certify.key",
+            FleetSecret::FleetKey => "fleet.key",
+            FleetSecret::CaKey => "tls/ca.key",
+        })
+    }
+
+    pub fn processes(&self) -> Processes {
+        Processes::dedicated(self.file("run"))
+    }
+
+    pub fn node_dir(&self, node: &NodeRef) -> PathBuf {
+        self.file("nodes").join(node.name())
+    }
+
+    /// # Errors
+    /// Fails if a file cannot be read or written. The same applies to all methods below.
+    pub fn identity(&self) -> Result<Option<HostIdentity>, HostError> {
+        read_json(&self.file("host.json"))
+    }
+
+    pub fn save_identity(&self, identity: &HostIdentity) -> Result<(), HostError> {
+        write_json(&self.file("host.json"), identity)
+    }
+
+    pub fn orders(&self) -> Result<Option<Orders>, HostError> {
+        read_json(&self.file("orders.json"))
+    }
+
+    pub fn save_orders(&self, orders: &Orders) -> Result<(), HostError> {
+        write_json(&self.file("orders.json"), orders)
+    }
+
+    /// Returns the most recently received addresses of the control plane.
+    pub fn control_plane(&self, identity: &HostIdentity) -> Result<Vec<IpAddr>, HostError> {
+        Ok(self.orders()?.map_or_else(|| identity.control_plane.clone(), |orders| orders.control_plane))
+    }
+
+    /// Lists the cell nodes that have a directory on this host.
+    pub fn nodes(&self) -> Result<Vec<NodeRef>, HostError> {
+        let mut nodes = Vec::new();
+        for dir in entries(&self.file("nodes"))? {
+            nodes.extend(read_json::<NodeRef>(&dir.join("node.json"))?);
+        }
+        Ok(nodes)
+    }
+
+    /// Lists the directories in `disks/`, whether or not a disk is mounted on them.
+    pub fn mount_points(&self) -> Result<Vec<PathBuf>, HostError> {
+        entries(&self.file("disks"))
+    }
+
+    /// Returns the additional disks that are mounted. A disk whose metadata cannot be read is omitted.
+    pub fn disks(&self) -> Result<Vec<PathBuf>, HostError> {
+        let device = |dir: &Path| dir.metadata().map(|metadata| metadata.dev());
+        let own_device = device(&self.dir).map_err(with_path(&self.dir))?;
+        Ok(self
+            .mount_points()?
+            .into_iter()
+            .filter(|dir| device(dir).is_ok_and(|device| device != own_device))
+            .collect())
+    }
+}
+
+/// Lists the entries of a directory, sorted by name. Returns an empty list if the directory does not exist.
+pub fn entries(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
+    let listing =
+        fs::read_dir(dir).and_then(|read_dir| read_dir.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>());
+    let mut entries = not_found_as_none(listing).map_err(with_path(dir))?.unwrap_or_default();
+    entries.sort_unstable();
+    Ok(entries)
+}
+
+pub fn not_found_as_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Reads a text file without its byte order mark. Returns `None` if the file does not exist.
+pub fn read_text(file: &Path) -> Result<Option<String>, HostError> {
+    not_found_as_none(fs::read_to_string(file).map(|text| text.trim_start_matches('\u{feff}').to_owned()))
+        .map_err(with_path(file))
+}
+
+pub fn read_json<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, HostError> {
+    let parsed = read_text(file)?.map(|text| serde_json::from_str(&text)).transpose();
+    parsed.map_err(|reason| HostError::Invalid { file: file.to_owned(), reason: reason.to_string() })
+}
+
+pub fn write_json<T: Serialize>(file: &Path, value: &T) -> Result<(), HostError> {
+    files::replace(file, &serde_json::to_string_pretty(value).expect("plain data with string keys"))
+}
+
+/// The paths of a fleet's certificates, below its data directory.
+pub fn tls_files(data_dir: &Path) -> TlsConfig {
+    let file = |name: &str| data_dir.join("tls").join(name);
+    TlsConfig { certificate: file("fleet.crt"), key: file("fleet.key"), ca: file("ca.crt") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_file_may_start_with_byte_order_mark() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("host.token");
+        files::replace(&file, "\u{feff}h1.secret").expect("writable");
+        assert_eq!(read_text(&file).expect("readable").as_deref(), Some("h1.secret"));
+    }
+}

@@ -1,0 +1,459 @@
+//! JSON messages between hosts, the CLI and the control plane. Different builds exchange them, so new fields need
+//! defaults.
+//!
+//! Each host's agent sends a *report* (its current state) and receives *orders* (its desired state). A supervisor,
+//! which runs one server on a machine created by Terraform, does the same with [`ServerReport`] and [`ServerOrders`].
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+use crate::run_file::Instance;
+use bulkhead_api::CellNode;
+use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
+
+/// The ports of a host's processes. Each host has its own address, so the ports are the same on all hosts.
+pub mod ports {
+    pub const S3: u16 = 9000;
+    pub const ROUTER_ADMIN: u16 = 9001;
+    pub const API: u16 = 9002;
+    pub const PEER: u16 = 9003;
+    pub const ENROLMENT: u16 = 9004;
+    /// The cell endpoint of the host's node, for plain HTTP and for HTTPS.
+    pub const ENDPOINT: u16 = 9005;
+    pub const ENDPOINT_TLS: u16 = 9006;
+    pub const WORKER_ADMIN: u16 = 9008;
+    /// The S3, admin and peer ports of a cell's node. The second set is for a node that replaces one on the same host.
+    pub const NODES: [[u16; 3]; 2] = [[9010, 9011, 9012], [9013, 9014, 9015]];
+}
+
+/// The name of a node's process, such as `c1-2`.
+pub fn node_name(cell: &CellId, node: NodeId) -> String {
+    format!("{cell}-{node}")
+}
+
+/// The hardware of a machine, as measured when it joined the fleet.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Machine {
+    /// A digest of `/etc/machine-id`, if it has one.
+    pub id: Option<String>,
+    pub cores: u64,
+    pub memory_bytes: u64,
+    /// Small writes per second, each followed by `fdatasync`, on the slowest disk.
+    pub syncs_per_second: u64,
+    pub write_bytes_per_second: u64,
+}
+
+/// A node of a cell. The cell's creation time distinguishes it from other cells of the same name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeRef {
+    pub cell: CellId,
+    #[serde(rename = "requested")]
+    pub cell_created: Timestamp,
+    pub node: CellNode,
+}
+
+impl NodeRef {
+    /// The name of its process, such as `c1-2`.
+    pub fn name(&self) -> String {
+        node_name(&self.cell, self.node.node)
+    }
+}
+
+/// The optional processes that a host runs. Any host can also be assigned a cell node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Roles {
+    pub control_plane: bool,
+    pub router: bool,
+}
+
+/// A string that is never logged.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(<redacted>)")
+    }
+}
+
+/// The secrets of a fleet. A host gets those that its roles need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum FleetSecret {
+    MachineToken,
+    AcmeKey,
+    AdminToken,
+    PeerToken,
+    CertificationKey,
+    /// The key from which the tokens and keys of cells are derived.
+    FleetKey,
+    CaKey,
+}
+
+impl FleetSecret {
+    pub fn for_roles(roles: Roles) -> &'static [Self] {
+        use FleetSecret::{AcmeKey, AdminToken, CaKey, CertificationKey, FleetKey, MachineToken, PeerToken};
+        match roles {
+            Roles { control_plane: true, .. } => {
+                &[MachineToken, AcmeKey, AdminToken, PeerToken, CertificationKey, FleetKey, CaKey]
+            }
+            Roles { router: true, .. } => &[MachineToken, AcmeKey],
+            Roles { .. } => &[MachineToken],
+        }
+    }
+}
+
+/// Everything that `bulkhead host join` needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Invited")]
+pub struct InviteResponse {
+    pub token: Secret,
+    /// SHA-256 of the certificate of the fleet's CA.
+    pub fingerprint: String,
+    pub control_plane: Vec<IpAddr>,
+    pub expires_at: Timestamp,
+}
+
+/// Requests the requirements for joining, without consuming the invitation.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct JoinRequirementsRequest {
+    pub invitation: Secret,
+    /// The machine's own host token, if it has one. It identifies a machine that has already used the invitation but
+    /// did not receive the response.
+    pub token: Option<Secret>,
+}
+
+/// The requirements that a machine must meet to join.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct JoinRequirements {
+    pub az: Az,
+    pub roles: Roles,
+    pub now: Timestamp,
+    pub build: String,
+    /// The address of one host in each other AZ.
+    #[serde(rename = "others")]
+    pub other_hosts: Vec<(Az, IpAddr)>,
+}
+
+/// A request to become a host. Safe to retry.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct EnrolRequest {
+    pub invitation: Secret,
+    pub name: HostName,
+    pub address: IpAddr,
+    /// The token that the machine generated and authenticates with from now on. It begins with the host's name and a
+    /// dot.
+    pub token: Secret,
+    /// A P-256 point in hex. The private key stays on the machine.
+    pub public_key: String,
+    pub build: String,
+    pub machine: Machine,
+    /// The id of the control plane node that the machine already runs, if any.
+    pub runs_control_plane: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct EnrolResponse {
+    pub az: Az,
+    pub certificate: String,
+    pub ca: String,
+    pub secrets: BTreeMap<FleetSecret, Secret>,
+    pub control_plane: Vec<IpAddr>,
+    pub region: String,
+    pub domains: Vec<String>,
+}
+
+/// The processes and builds that a host should run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Orders {
+    /// Changes whenever the host's record in the control plane's database changes.
+    pub version: u64,
+    pub duty: Duty,
+    /// The build of the processes that have no entry in `builds`.
+    pub build: String,
+    #[serde(default)]
+    pub builds: Builds,
+    /// The addresses of the control plane's nodes.
+    pub control_plane: Vec<IpAddr>,
+    /// The id of the control plane's node on this host.
+    pub control_plane_node: Option<NodeId>,
+    pub router: bool,
+    /// Whether all routers serve only plain HTTP, on all addresses. Absent if that is unknown.
+    #[serde(default)]
+    pub routers_are_unrestricted: Option<bool>,
+    pub nodes: Vec<NodeOrder>,
+    #[serde(default)]
+    pub worker: Option<WorkerSetup>,
+}
+
+/// The settings of a host's transfer worker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkerSetup {
+    pub region: Option<String>,
+    pub token: Secret,
+}
+
+impl Orders {
+    pub fn build_of(&self, process: &str) -> &str {
+        self.builds.by_process.get(process).unwrap_or(&self.build)
+    }
+}
+
+/// The builds that the latest rollout has assigned to a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Builds {
+    /// The build of each process.
+    #[serde(rename = "of")]
+    pub by_process: BTreeMap<String, String>,
+    /// The process that the rollout allows to be restarted now, even if the host has no permission to restart its other
+    /// processes.
+    #[serde(rename = "restarts")]
+    pub restartable_process: Option<String>,
+    /// A build to download in advance.
+    #[serde(rename = "next")]
+    pub next_build: Option<String>,
+    /// The build that can still be rolled back, and therefore must not write new data formats.
+    pub on_trial: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Duty {
+    /// Start the processes that are not running, and restart nothing.
+    Serve,
+    /// Also restart the processes that run with a different build or configuration.
+    Restart,
+    /// Stop all processes until the machine has rebooted. If the control plane has only one node, that node keeps
+    /// running.
+    #[serde(rename = "rest")]
+    StopUntilReboot { boot: String },
+    /// The host has been removed: stop all processes permanently.
+    Leave,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeOrder {
+    pub node: NodeRef,
+    pub action: NodeAction,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(rename = "Action")]
+pub enum NodeAction {
+    Run(Box<NodeSetup>),
+    Stop,
+    /// Stop the node, and delete its data.
+    Remove,
+}
+
+/// The settings that a node needs besides its addresses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeSetup {
+    pub region: String,
+    pub blueprint: String,
+    pub admin_token: Secret,
+    pub peer_token: Secret,
+    pub key: Secret,
+    /// Whether the cell is being certified. A certification kills nodes on purpose, so restarts do not back off.
+    #[serde(rename = "is_certified_now")]
+    pub is_certifying: bool,
+}
+
+/// A file system of a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct DiskReport {
+    pub path: String,
+    pub free_bytes: u64,
+    /// Whether the kernel reports a spinning disk. Absent if that is unknown.
+    pub rotational: Option<bool>,
+}
+
+/// The status that a host reports to every node of the control plane.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "Report")]
+pub struct HostReport {
+    /// The [`Orders::version`] that was last carried out.
+    pub version: u64,
+    /// The addresses of the control plane in those orders.
+    pub control_plane: Vec<IpAddr>,
+    pub boot: String,
+    pub builds: Vec<String>,
+    /// Free bytes of all its disks.
+    pub free_bytes: u64,
+    /// One entry for each file system, starting with the one for the index. Empty from older builds.
+    pub disks: Vec<DiskReport>,
+    /// The nodes whose data is on the host.
+    pub nodes: Vec<NodeRef>,
+    pub processes: Vec<ProcessReport>,
+    /// Whether the host's router serves only plain HTTP, on all addresses. Absent if that is unknown.
+    pub router_is_unrestricted: Option<bool>,
+    /// The orders that the host cannot carry out, each with the reason.
+    #[serde(rename = "troubles")]
+    pub errors: Vec<String>,
+    /// The time at which the host's certificate expires.
+    pub certificate_expires_at: Option<Timestamp>,
+    /// The `tag` of the last response that the host received. If its orders are still the same, the control plane
+    /// delays the response for up to 10 seconds (long polling).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known_tag: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProcessReport {
+    /// [`CONTROL_PLANE`], [`ROUTER`], [`WORKER`], or a [`NodeRef::name`].
+    pub name: String,
+    /// `None` if the process is not running.
+    pub running: Option<RunningProcess>,
+    /// The build with which the process was last started.
+    pub started_with: Option<String>,
+    /// Whether an operator has stopped the process.
+    pub is_held: bool,
+    pub is_ready: bool,
+    /// Whether the process runs with a different build or configuration than it should.
+    pub is_outdated: bool,
+}
+
+/// A running process, as the kernel reports it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Running")]
+pub struct RunningProcess {
+    pub build: String,
+    pub instance: Instance,
+    /// Resident memory, excluding mapped files.
+    pub memory_bytes: u64,
+}
+
+/// The server that a supervisor runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Server {
+    Node { cell: CellId, node: NodeId },
+    Router { admin: SocketAddr, s3: SocketAddr },
+    ControlPlane { node: NodeId, api: SocketAddr },
+    Worker { name: HostName, admin: SocketAddr },
+}
+
+/// The status that a supervisor reports to every node of the control plane.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServerReport {
+    pub server: Server,
+    pub running: Option<RunningProcess>,
+    pub started_with: Option<String>,
+    /// The last instance that exited because its supervisor was stopped.
+    pub stopped: Option<Instance>,
+    pub builds: Vec<String>,
+    /// The `tag` of the last response that the supervisor received. If its orders are still the same, the control plane
+    /// delays the response for up to 10 seconds (long polling).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known_tag: Option<String>,
+}
+
+/// The builds that the latest rollout has assigned to a supervised server. It corresponds to [`Builds`] for a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ServerOrders {
+    /// `None` before the first rollout, in which case the supervisor's own build is used.
+    pub build: Option<String>,
+    /// Whether the server may be restarted now.
+    #[serde(rename = "restarts")]
+    pub may_restart: bool,
+    #[serde(rename = "next")]
+    pub next_build: Option<String>,
+    pub on_trial: Option<String>,
+    /// Identifies these orders in the next report. Absent from older builds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
+}
+
+pub const CONTROL_PLANE: &str = "control-plane";
+pub const ROUTER: &str = "router";
+pub const WORKER: &str = "worker";
+
+impl HostReport {
+    pub fn process(&self, name: &str) -> Option<&ProcessReport> {
+        self.processes.iter().find(|process| process.name == name)
+    }
+}
+
+/// The response to a host's report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Answer")]
+pub struct ReportResponse {
+    pub orders: Orders,
+    /// A renewed TLS certificate for the host, if the current one is due for renewal.
+    pub certificate: Option<String>,
+    /// Identifies these orders in the next report. Absent from older builds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
+}
+
+/// A host as displayed to operators.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Host {
+    pub name: HostName,
+    pub az: Az,
+    pub address: IpAddr,
+    pub roles: Roles,
+    pub state: HostState,
+    /// The reasons why the state has not changed yet, and the orders that the host cannot carry out.
+    pub waits_for: Vec<String>,
+    /// The builds that its processes run.
+    pub build: String,
+    /// The nodes that are placed on the host, except those being removed.
+    pub nodes: Vec<NodeRef>,
+    pub machine: Machine,
+    /// `None` while the host is not reporting.
+    pub report: Option<HostReport>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostState {
+    Serving,
+    /// The host is not reporting.
+    #[serde(rename = "silent")]
+    Unreachable,
+    /// The host is waiting for permission to restart or drain.
+    Waiting,
+    Starting,
+    Stopping,
+    /// Its processes have stopped.
+    Drained,
+}
+
+/// A report that contains constantly changing measurements, such as free space and memory use. They are ignored when
+/// two reports are compared.
+pub trait HasMeasurements: Clone + PartialEq {
+    #[must_use]
+    fn without_measurements(self) -> Self;
+
+    fn differs_from(&self, other: &Self) -> bool {
+        self.clone().without_measurements() != other.clone().without_measurements()
+    }
+}
+
+impl HasMeasurements for HostReport {
+    fn without_measurements(mut self) -> Self {
+        self.disks.iter_mut().for_each(|disk| disk.free_bytes = 0);
+        self.processes.iter_mut().flat_map(|process| &mut process.running).for_each(|running| running.memory_bytes = 0);
+        Self { free_bytes: 0, ..self }
+    }
+}
+
+impl HasMeasurements for ServerReport {
+    fn without_measurements(mut self) -> Self {
+        self.running.iter_mut().for_each(|running| running.memory_bytes = 0);
+        self
+    }
+}

@@ -1,0 +1,249 @@
+//! Applies the commands of a cell's lifecycle: requested, stamped (created from a blueprint), certified, closed,
+//! drained, removed. The rules are in [`crate::directory::rules::cell`].
+//!
+//! Users follow the progress through an operation record. Each state change and its entry in that record are written in
+//! one batch.
+
+use crate::{
+    directory::{
+        change_set::{ChangeSet, Decision},
+        command::{CommandResult, Rejection},
+        read,
+        record::{Cell, CertificateStatus, CertificateSummary},
+        rules::cell,
+    },
+    limits::CELLS_MAX,
+    rollouts,
+};
+use bulkhead_api::{CellState, OperationKind, OperationState};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::Stats, routing::Change};
+use bulkhead_raft_store::StoreError;
+
+/// Records a cell to be stamped. If the cell already exists, returns its operation, or retries stamping if that failed.
+pub fn request(
+    set: &mut ChangeSet<'_>,
+    id: CellId,
+    blueprint: String,
+    blueprint_hash: String,
+    region: String,
+    capacity: Stats,
+) -> Decision {
+    if let Some(existing) = read::cell(set.view, &id)? {
+        if existing.blueprint_hash != blueprint_hash || existing.region != region {
+            let blueprint = existing.blueprint;
+            let blueprint_hash = existing.blueprint_hash;
+            return Err(Rejection::CellExists { cell: id, blueprint, blueprint_hash }.into());
+        }
+
+        return match (&existing.state, existing.operation) {
+            (CellState::Failed { .. }, _) => resume(set, id),
+            (CellState::Dismantling { .. } | CellState::Retired | CellState::Lost, _) | (_, None) => {
+                reject_wrong_state(id, &existing, "new, or being stamped")
+            }
+            (_, Some(operation)) => Ok(CommandResult::Operation { operation }),
+        };
+    }
+
+    if set.meta.cells >= CELLS_MAX {
+        return Err(Rejection::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }.into());
+    }
+
+    let description = format!("requested: blueprint {blueprint}, region {region}");
+    let operation = set.start_operation(OperationKind::StampCell, id.to_string(), &description)?;
+    let record = Cell {
+        region,
+        declared_capacity: capacity,
+        operation: Some(operation),
+        ..Cell::new(blueprint, blueprint_hash, CellState::Requested, capacity.accounts, set.time())
+    };
+
+    set.put_cell(&id, &record)?;
+    set.meta.cells += 1;
+    Ok(CommandResult::Operation { operation })
+}
+
+/// Retries stamping a failed cell.
+pub fn resume(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
+    let mut record = set.require_cell(&id)?;
+    if !matches!(record.state, CellState::Failed { .. }) {
+        return reject_wrong_state(id, &record, "failed");
+    }
+    let operation = set.start_operation(OperationKind::StampCell, id.to_string(), "resumed")?;
+    record.operation = Some(operation);
+    enter_state(set, &id, record, CellState::Provisioning)?;
+    Ok(CommandResult::Operation { operation })
+}
+
+/// Moves a cell to another state. Idempotent.
+pub fn advance(
+    set: &mut ChangeSet<'_>,
+    id: CellId,
+    expected_since: Timestamp,
+    to: CellState,
+    note: String,
+) -> Decision {
+    let record = set.require_cell(&id)?;
+    if record.state == to {
+        return Ok(CommandResult::Ok);
+    }
+    if record.since != expected_since {
+        return Err(Rejection::CellMoved { cell: id, state: cell::name(&record.state).into() }.into());
+    }
+
+    if !cell::is_valid_transition(&record.state, &to) {
+        let from = cell::name(&record.state).into();
+        let to = cell::name(&to).into();
+        return Err(Rejection::IllegalCellMove { cell: id, from, to }.into());
+    }
+
+    if matches!(to, CellState::Draining | CellState::Dismantling { .. }) && record.accounts > 0 {
+        return Err(Rejection::CellHasAccounts { cell: id, accounts: record.accounts }.into());
+    }
+    if let Some(reason) = record.invalid_certificate_reason(set.time()).filter(|_| to == CellState::Active) {
+        return Err(Rejection::CellUnvouched { cell: id, reason }.into());
+    }
+
+    let state = match &to {
+        CellState::Failed { why: reason } => OperationState::Failed { why: reason.clone() },
+        CellState::Retired => OperationState::Succeeded,
+        CellState::Requested
+        | CellState::Provisioning
+        | CellState::Forming
+        | CellState::Certifying
+        | CellState::Active
+        | CellState::Closed { .. }
+        | CellState::Draining
+        | CellState::Dismantling { .. }
+        | CellState::Lost => OperationState::Running,
+    };
+
+    set.update_operation(record.operation, Some(note), state)?;
+    enter_state(set, &id, record, to)?;
+    Ok(CommandResult::Ok)
+}
+
+/// Stores the certificate of a cell. A cell that was waiting only for the certificate starts to accept accounts.
+pub fn certify(
+    set: &mut ChangeSet<'_>,
+    id: CellId,
+    certificate_summary: CertificateSummary,
+    document: String,
+) -> Decision {
+    let mut record = set.require_cell(&id)?;
+    if !cell::may_be_certified(&record.state) {
+        return reject_wrong_state(id, &record, "certifying, active or closed");
+    }
+
+    let digest = certificate_summary.digest.clone();
+    record.certificate = CertificateStatus::Certified(certificate_summary);
+    // The node that proposed this command has verified the signature. Every replica repeats the checks that do not need
+    // the signing key.
+    if let Some(reason) = record.invalid_certificate_reason(set.time()) {
+        return Err(Rejection::CellUnvouched { cell: id, reason }.into());
+    }
+
+    set.put_certificate(&id, document);
+    open(set, &id, record, format!("certified: {digest}"))
+}
+
+/// Opens a cell that needs no certificate.
+pub fn waive(set: &mut ChangeSet<'_>, id: CellId, expected_since: Timestamp) -> Decision {
+    let mut record = set.require_cell(&id)?;
+    if record.state != CellState::Certifying || record.since != expected_since {
+        return Err(Rejection::CellMoved { cell: id, state: cell::name(&record.state).into() }.into());
+    }
+    record.certificate = CertificateStatus::Waived;
+    open(set, &id, record, "not certified: certification is disabled in the configuration".into())
+}
+
+fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> Decision {
+    if !cell::may_be_opened(&record.state) {
+        set.put_cell(id, &record)?;
+        return Ok(CommandResult::Ok);
+    }
+
+    if record.state == CellState::Certifying && rollouts::apply::finish_trial(set, id, record.proof(id))? {
+        set.update_operation(record.operation, Some(note), OperationState::Running)?;
+        enter_state(set, id, record, CellState::Dismantling { forget: true })?;
+        return Ok(CommandResult::Ok);
+    }
+
+    // Complete the operation only during stamping. If a closed cell is being reopened, its latest operation is
+    // unrelated to this certificate.
+    if record.state == CellState::Certifying {
+        set.update_operation(record.operation, Some(note), OperationState::Succeeded)?;
+    }
+
+    enter_state(set, id, record, CellState::Active)?;
+    Ok(CommandResult::Ok)
+}
+
+/// Starts removing a cell.
+pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, delete_record: bool) -> Decision {
+    let mut record = set.require_cell(&id)?;
+    if let (CellState::Dismantling { .. }, Some(operation)) = (&record.state, record.operation) {
+        return Ok(CommandResult::Operation { operation });
+    }
+    if record.accounts > 0 {
+        return Err(Rejection::CellHasAccounts { cell: id, accounts: record.accounts }.into());
+    }
+
+    if !cell::may_be_dismantled(&record.state, delete_record) {
+        let accepted_states = if delete_record { "failed, or being stamped" } else { "draining (bulkhead cell drain)" };
+        return reject_wrong_state(id, &record, accepted_states);
+    }
+
+    // Removal fails any operation that is still running on the cell.
+    let reason = "the cell is being removed".to_owned();
+    set.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
+
+    let operation = set.start_operation(OperationKind::DismantleCell, id.to_string(), "removing processes and data")?;
+    record.operation = Some(operation);
+    record.replacement = None;
+    enter_state(set, &id, record, CellState::Dismantling { forget: delete_record })?;
+    Ok(CommandResult::Operation { operation })
+}
+
+/// Deletes the record of a cell whose processes and data were removed. Idempotent.
+pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
+    let Some(record) = read::cell(set.view, &id)? else { return Ok(CommandResult::Ok) };
+    if record.state != (CellState::Dismantling { forget: true }) {
+        return reject_wrong_state(id, &record, "dismantling");
+    }
+
+    let final_step = Some("removed the cell".to_owned());
+    set.update_operation(record.operation, final_step, OperationState::Succeeded)?;
+    set.delete_cell(&id)?;
+    set.meta.cells = set.meta.cells.saturating_sub(1);
+    Ok(CommandResult::Ok)
+}
+
+/// Stores the new state of a cell, and notifies routers when the cell starts or stops being routed.
+pub fn enter_state(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: CellState) -> Result<(), StoreError> {
+    let was_routed = cell::is_routed(&record.state);
+    let is_routed = cell::is_routed(&to);
+    record.state = to;
+    record.since = set.time();
+    if record.state == CellState::Retired {
+        record.nodes = Vec::new();
+    }
+
+    set.put_cell(id, &record)?;
+    match (was_routed, is_routed) {
+        (false, true) => super::publish(set, id.clone(), record.nodes)?,
+        (true, false) => set.publish(&Change::CellGone { cell: id.clone() }),
+        (true, true) | (false, false) => {}
+    }
+
+    Ok(())
+}
+
+/// Rejects a command because the cell is not in one of the `accepted_states`.
+pub fn reject_wrong_state<T>(id: CellId, record: &Cell, accepted_states: &str) -> Decision<T> {
+    Err(Rejection::CellCannot {
+        cell: id,
+        state: cell::name(&record.state).into(),
+        accepted_states: accepted_states.into(),
+    }
+    .into())
+}

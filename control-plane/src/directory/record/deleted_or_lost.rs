@@ -1,0 +1,68 @@
+//! Records of deleted and lost data: tombstones, and accounts that were written off with their cell. The first of these
+//! were added in version 7.
+
+use bulkhead_api::CellNode;
+use bulkhead_model::{AccountId, CellId, Timestamp, restrictions::Restrictions, tombstone::Tombstone};
+use serde::{Deserialize, Serialize};
+
+/// An account whose cell was written off.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WrittenOffAccount {
+    pub cell: CellId,
+    pub display_name: String,
+    pub email: String,
+    #[serde(rename = "at")]
+    pub written_off_at: Timestamp,
+}
+
+/// A stored tombstone, since version 12. It is kept permanently, because a cell that still has the deleted data may
+/// return at any time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredTombstone {
+    pub tombstone: Tombstone,
+    /// When the directory recorded the tombstone.
+    #[serde(rename = "at")]
+    pub recorded_at: Timestamp,
+}
+
+/// Stored restrictions. They are kept after their account is deleted, because the account may be restored from a
+/// backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredRestrictions(pub Restrictions);
+
+/// The account that owned a lost bucket, and for which the bucket's name stays reserved.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReservedName(pub AccountId);
+
+/// A cell that was declared permanently lost. Its nodes are recorded because they may only have been disconnected, and
+/// their writes can be saved if they return.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WrittenOffCell {
+    pub nodes: Vec<CellNode>,
+    #[serde(rename = "rescue")]
+    pub write_recovery: WriteRecoveryState,
+}
+
+/// The progress of saving the writes of a written-off cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WriteRecoveryState {
+    /// No node with data responds.
+    Waiting,
+    /// The writes are being saved. Holds the current step, or the reason why it is blocked.
+    Running(String),
+    /// The writes were discarded.
+    #[serde(rename = "Ended")]
+    Discarded,
+    /// All writes have been copied to the cells that now serve the accounts. They could still be lost again from there.
+    Saved,
+}
+
+/// The last checkpoint that a cell is known to have committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastCheckpoint {
+    /// Distinguishes the cell from a later one of the same name.
+    #[serde(rename = "created")]
+    pub cell_created: Timestamp,
+    #[serde(rename = "at")]
+    pub committed_at: Timestamp,
+}

@@ -1,0 +1,160 @@
+//! Decides when a host gets a restart permit (the permission to restart or drain), and when the host is back in
+//! service. Performs no I/O.
+//!
+//! A host gets a permit only while its peers in the other AZs are ready. A cell, the control plane and the routers
+//! therefore lose at most one AZ, and a bad configuration does not spread beyond one host.
+
+use super::rules::{CONTROL_PLANE_NODES, ObservedHost};
+use crate::directory::{
+    record::{Cell, hosts::RestartPermit},
+    rules::cell,
+};
+use bulkhead_hosting::protocol::{CONTROL_PLANE, HostState, ROUTER};
+use bulkhead_model::CellId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The hosts and cells of a fleet, indexed so that the decision about one host does not scan all others.
+#[derive(Debug)]
+pub struct FleetState<'a> {
+    /// The hosts that are out of service or run a router or the control plane.
+    relevant_hosts: Vec<&'a ObservedHost>,
+    /// The names of the processes that are ready.
+    ready_processes: BTreeSet<&'a str>,
+    cells: BTreeMap<&'a CellId, &'a Cell>,
+    /// The number of voters in the control plane.
+    voter_count: usize,
+}
+
+/// The decision about a host's restart permit: keep it, wait for the described condition, or change it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PermitDecision {
+    NoChange,
+    Wait(String),
+    ChangeTo(RestartPermit),
+}
+
+impl<'a> FleetState<'a> {
+    pub fn new(hosts: &'a [ObservedHost], cells: &'a [(CellId, Cell)], voter_count: usize) -> Self {
+        let is_relevant = |host: &&ObservedHost| {
+            host.record.restart_permit.is_out_of_service() || host.record.router || host.record.control_plane.is_some()
+        };
+        let processes = hosts.iter().flat_map(|host| &host.report).flat_map(|report| &report.processes);
+        Self {
+            relevant_hosts: hosts.iter().filter(is_relevant).collect(),
+            ready_processes: processes
+                .filter(|process| process.is_ready)
+                .map(|process| process.name.as_str())
+                .collect(),
+            cells: cells.iter().map(|(id, cell)| (id, cell)).collect(),
+            voter_count,
+        }
+    }
+
+    pub fn decide(&self, host: &ObservedHost) -> PermitDecision {
+        let Some(report) = &host.report else { return PermitDecision::NoChange };
+        let change_or_wait =
+            |reason: Option<String>, to| reason.map_or(PermitDecision::ChangeTo(to), PermitDecision::Wait);
+        match &host.record.restart_permit {
+            RestartPermit::None if !report.processes.iter().any(|process| process.is_outdated) => {
+                PermitDecision::NoChange
+            }
+            RestartPermit::None => change_or_wait(self.stop_blocker(host, true), RestartPermit::Restarting),
+            RestartPermit::AwaitsDrain => {
+                change_or_wait(self.stop_blocker(host, false), RestartPermit::Drained { boot_id: report.boot.clone() })
+            }
+            RestartPermit::Drained { boot_id: boot } if *boot == report.boot => PermitDecision::NoChange,
+            RestartPermit::Drained { .. } => PermitDecision::ChangeTo(RestartPermit::Restarting),
+            RestartPermit::Restarting => change_or_wait(self.startup_blocker(host), RestartPermit::None),
+        }
+    }
+
+    /// Returns the host's state as it is displayed to operators.
+    pub fn state(&self, host: &ObservedHost) -> HostState {
+        match &host.record.restart_permit {
+            // A drained host is expected to go down, so it is not displayed as unreachable.
+            RestartPermit::Drained { .. } if host.report.is_none() || host.current_report().is_some() => {
+                HostState::Drained
+            }
+            RestartPermit::Drained { .. } => HostState::Stopping,
+            _ if host.report.is_none() => HostState::Unreachable,
+            RestartPermit::Restarting => HostState::Starting,
+            RestartPermit::None if self.decide(host) == PermitDecision::NoChange => HostState::Serving,
+            RestartPermit::None | RestartPermit::AwaitsDrain => HostState::Waiting,
+        }
+    }
+
+    /// Returns the processes that a host should run.
+    fn expected_processes(&self, host: &ObservedHost) -> Vec<String> {
+        // A router cannot become ready until a cell exists.
+        let runs_router = host.record.router && self.cells.values().any(|cell| cell::is_routed(&cell.state));
+        let roles = [host.record.control_plane.map(|_| CONTROL_PLANE), runs_router.then_some(ROUTER)];
+        roles
+            .into_iter()
+            .flatten()
+            .map(str::to_owned)
+            .chain(host.record.running_nodes().map(|node| node.name()))
+            .collect()
+    }
+
+    /// Describes the condition that a restarting host is still waiting for, if any.
+    fn startup_blocker(&self, host: &ObservedHost) -> Option<String> {
+        let Some(report) = host.current_report() else { return Some("the host to apply its new configuration".into()) };
+        // If the host reports a problem, a process may still have its old configuration.
+        let unready_process = self.expected_processes(host).into_iter().find(|name| !is_ready(host, name));
+        unready_process
+            .map(|name| format!("{name} to be ready"))
+            .or_else(|| report.errors.first().map(|_| "the host's reported problem to be fixed".into()))
+    }
+
+    /// Describes the condition that must be met before a host can be stopped, if any. Restarts are automatic, so they
+    /// are limited to one host at a time.
+    fn stop_blocker(&self, host: &ObservedHost, one_host_at_a_time: bool) -> Option<String> {
+        let others = || self.relevant_hosts.iter().copied().filter(|other| other.name != host.name);
+        if let Some(out_of_service) = others().find(|other| {
+            other.record.restart_permit.is_out_of_service() && (one_host_at_a_time || other.record.az != host.record.az)
+        }) {
+            return Some(format!("host {} to return to service", out_of_service.name));
+        }
+
+        if host.record.control_plane.is_some() {
+            if let Some((id, _)) = self.cells.iter().find(|(_, cell)| cell::is_being_stamped(&cell.state)) {
+                return Some(format!("cell {id} to be certified"));
+            }
+            let ready_peers =
+                others().filter(|other| other.record.control_plane.is_some() && is_ready(other, CONTROL_PLANE));
+            if self.voter_count > 1 && ready_peers.count() + 1 < CONTROL_PLANE_NODES {
+                return Some("the other nodes of the control plane to be ready".into());
+            }
+        }
+
+        let mut routers = others().filter(|other| other.record.router).peekable();
+        let is_serving =
+            |other: &ObservedHost| !other.record.restart_permit.is_out_of_service() && is_ready(other, ROUTER);
+        if is_ready(host, ROUTER) && routers.peek().is_some() && !routers.any(is_serving) {
+            return Some("another router to be ready".into());
+        }
+        host.record.running_nodes().find_map(|node| self.cell_blocker(host, &node.cell))
+    }
+
+    fn cell_blocker(&self, host: &ObservedHost, id: &CellId) -> Option<String> {
+        let cell = self.cells.get(id)?;
+        if cell::is_being_stamped(&cell.state) {
+            return Some(format!("cell {id} to be certified"));
+        }
+        if cell.replacement.is_some() {
+            return Some(format!("a node replacement in cell {id} to finish"));
+        }
+
+        let other_az_node_names =
+            cell.nodes.iter().filter(|node| node.az != host.record.az).map(|node| format!("{id}-{}", node.node));
+        other_az_node_names
+            .into_iter()
+            .find(|name| !self.ready_processes.contains(name.as_str()))
+            .map(|name| format!("node {name} to be ready"))
+    }
+}
+
+/// Whether a host reports that one of its processes is ready.
+pub fn is_ready(host: &ObservedHost, process: &str) -> bool {
+    host.report.as_ref().and_then(|report| report.process(process)).is_some_and(|process| process.is_ready)
+}

@@ -1,0 +1,115 @@
+//! The provisioner's interface for rollouts. The rollout record specifies each process's build and which process may be
+//! restarted.
+
+use super::ProvisionError;
+use crate::directory::record::rollout::BuildRollout;
+use async_trait::async_trait;
+use bulkhead_api::CellNode;
+use bulkhead_hosting::{
+    protocol::{RunningProcess, node_name},
+    run_file::Instance,
+};
+use bulkhead_model::{CellId, NodeId};
+use std::{net::SocketAddr, path::PathBuf};
+
+#[async_trait]
+pub trait RolloutProvisioner: Send + Sync {
+    /// Returns the directory on this machine that contains `builds/`.
+    fn home(&self) -> PathBuf;
+
+    /// Whether this process has been running long enough to have received a report from every machine that sends them.
+    fn is_report_grace_period_over(&self) -> bool;
+
+    /// Returns all nodes, routers, control planes and workers. The result omits their readiness, which only the
+    /// processes themselves know. `build` is the build of the rollout.
+    fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError>;
+
+    /// Performs the actions that the rollout record currently requires. The rollout controller calls this in every
+    /// pass.
+    async fn apply_rollout(&self, rollout: &BuildRollout) -> Result<(), ProvisionError>;
+}
+
+/// A set of processes that can take over each other's work.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProcessGroup {
+    Cell(CellId),
+    Routers,
+    ControlPlane,
+    /// Transfer workers are upgraded after the last wave. They have no wave of their own, because older builds could
+    /// not decode a rollout record that contained one.
+    Workers,
+}
+
+/// A process of the fleet, as its provisioner and the process itself describe it.
+#[derive(Debug, Clone)]
+pub struct Process {
+    pub name: String,
+    pub group: ProcessGroup,
+    pub node: NodeId,
+    pub admin: SocketAddr,
+    pub s3: Option<SocketAddr>,
+    /// `None` if the process is not running.
+    pub running: Option<RunningProcess>,
+    /// The installed build with which the process was last started.
+    pub started_with: Option<String>,
+    /// The most recent instance of this process that an operator stopped, if the provisioner knows it.
+    pub stopped: Option<Instance>,
+    /// Whether an operator has stopped the process, or its host is drained or not reporting. If so, its exit does not
+    /// count as a crash.
+    pub is_expected_down: bool,
+    /// Whether the process's machine has the build of the rollout.
+    pub has_build: bool,
+    pub is_ready: bool,
+    /// Whether a node has all the chunk replicas that it should have.
+    pub has_all_chunk_replicas: bool,
+    pub is_leader: bool,
+}
+
+impl Process {
+    /// A process whose machine has not reported.
+    pub fn unreported(
+        name: String,
+        group: ProcessGroup,
+        node: NodeId,
+        admin: SocketAddr,
+        s3: Option<SocketAddr>,
+    ) -> Self {
+        Self {
+            name,
+            group,
+            node,
+            admin,
+            s3,
+            running: None,
+            started_with: None,
+            stopped: None,
+            is_expected_down: true,
+            has_build: false,
+            is_ready: false,
+            has_all_chunk_replicas: false,
+            is_leader: false,
+        }
+    }
+
+    /// Like [`Process::unreported`], for the node of a cell.
+    pub fn for_node(cell: &CellId, node: &CellNode) -> Self {
+        Self::unreported(
+            node_name(cell, node.node),
+            ProcessGroup::Cell(cell.clone()),
+            node.node,
+            node.admin,
+            Some(node.s3),
+        )
+    }
+
+    pub fn runs_build(&self, build: &str) -> bool {
+        self.running.as_ref().is_some_and(|running| running.build == build)
+    }
+
+    pub fn pending_condition(&self) -> Option<String> {
+        // A process whose host is being restarted or drained may keep responding for a moment.
+        let is_serving = self.is_ready && !self.is_expected_down;
+        let condition = if is_serving { "have all its copies" } else { "be ready" };
+        (!is_serving || !self.has_all_chunk_replicas).then(|| format!("waiting for {} to {condition}", self.name))
+    }
+}

@@ -1,0 +1,153 @@
+//! Sends the fleet id and the current [recovery notes](crate::recovery::plan::notes), a copy of the fleet's
+//! configuration, to every cell. Cells reject requests from other fleets.
+
+use crate::{
+    cell_client::{CellError, Cells},
+    context::{
+        Context,
+        rounds::{PerCellController, Round},
+    },
+    directory::{DirectoryError, read},
+    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND},
+    recovery::plan::notes::RecoveryNotes,
+};
+use bulkhead_api::CellState;
+use bulkhead_model::{CellId, FleetId, Timestamp};
+use futures::FutureExt as _;
+use http::StatusCode;
+use parking_lot::Mutex;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+/// The cells that have received a message from this process, by name and the time of their creation or last recovery.
+type NotifiedCells = Arc<Mutex<BTreeSet<(CellId, Timestamp)>>>;
+
+/// The controller that keeps the fleet id and the recovery notes in every cell.
+#[derive(Clone)]
+pub struct RecoveryNotesSender {
+    cx: Context,
+    joined_cells: NotifiedCells,
+    notes: Arc<RecoveryNotes>,
+    /// The cells that have confirmed the current notes. The set is replaced together with the notes, so that a late
+    /// confirmation of earlier notes does not count.
+    up_to_date_cells: NotifiedCells,
+    is_on_hold: bool,
+}
+
+impl RecoveryNotesSender {
+    pub fn new(cx: Context) -> Self {
+        Self {
+            cx,
+            joined_cells: NotifiedCells::default(),
+            notes: Arc::default(),
+            up_to_date_cells: NotifiedCells::default(),
+            is_on_hold: false,
+        }
+    }
+
+    async fn send(self: Arc<Self>, cell: (CellId, Timestamp), fleet: FleetId, now: Timestamp, retry_delay: Duration) {
+        let fleet = (!self.joined_cells.lock().contains(&cell)).then_some(fleet);
+        let (has_joined, response) = if self.is_on_hold {
+            (false, self.send_restrictions(&cell.0).await)
+        } else {
+            join_and_send_notes(&self.cx.cells, &cell.0, fleet, &self.notes.to_json(now)).await
+        };
+
+        self.joined_cells.lock().extend(has_joined.then(|| cell.clone()));
+        match response {
+            Ok(()) => {}
+            Err(error @ CellError::Rejected { status: StatusCode::CONFLICT, .. }) => {
+                tracing::error!(cell = %cell.0, %error, "skipping this cell");
+            }
+            // A cell that is down or runs an older build is retried later.
+            Err(error) => {
+                tracing::debug!(cell = %cell.0, %error, "could not send the fleet id or recovery notes to the cell");
+                return self.cx.env.clock.pause(retry_delay).await;
+            }
+        }
+
+        self.up_to_date_cells.lock().insert(cell);
+    }
+
+    async fn send_restrictions(&self, cell: &CellId) -> Result<(), CellError> {
+        let stored_notes = self.cx.cells.held_configuration(cell).await?.fleet_config_text;
+        match self.notes.add_restrictions_to(stored_notes.as_deref()) {
+            Ok(text) if stored_notes.as_ref() != Some(&text) => self.cx.cells.put_notes(cell, &text).await?,
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"),
+        }
+        Ok(())
+    }
+}
+
+impl PerCellController for RecoveryNotesSender {
+    const NAME: &'static str = "recovery notes";
+    const RUNS_ON_HOLD: bool = true;
+
+    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+        let cells = self.cx.directory.local_cells()?;
+        let view = self.cx.directory.local_view();
+        let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(Round::new()) };
+        self.is_on_hold = read::is_on_hold(&view)?;
+
+        let notes = if self.is_on_hold {
+            RecoveryNotes::restrictions_only(&view)?
+        } else {
+            RecoveryNotes::from_directory(&view, &cells, &self.notes)?
+        };
+
+        if notes != *self.notes {
+            self.notes = Arc::new(notes);
+            self.up_to_date_cells = NotifiedCells::default();
+        }
+
+        // Skip cells that have not been compared yet, because their notes may be newer than the directory.
+        let pending_cells =
+            cells.iter().filter(|(id, cell)| is_formed(&cell.state) && !self.cx.trust.is_unreachable(id));
+
+        // Include the recovery time in the cell's key, so that the notes are sent again. A cell that was recovered from
+        // an older index may have lost them.
+        let recovered_at = |id| Some(self.cx.watch.report(id)?.recovery()?.at);
+        let pending_cells = pending_cells.map(|(id, cell)| (id.clone(), recovered_at(id).unwrap_or(cell.created)));
+        let pending_cells: Vec<_> = pending_cells.filter(|cell| !self.up_to_date_cells.lock().contains(cell)).collect();
+        let retry_delay = RECONCILE_INTERVAL * (pending_cells.len() / STEADY_CELLS_PER_ROUND) as u32;
+        let sender = Arc::new(self.clone());
+        let now = self.cx.env.clock.wall();
+        let send = |cell| Arc::clone(&sender).send(cell, fleet, now, retry_delay).map(Ok).boxed();
+        Ok(pending_cells.into_iter().map(|cell| (cell.0.clone(), send(cell))).collect())
+    }
+
+    /// Resends the notes to every cell, because another leader may have sent different ones.
+    fn start_term(&mut self) {
+        self.up_to_date_cells = NotifiedCells::default();
+    }
+}
+
+/// Sends the fleet id, if given, and then the notes. Returns whether the cell has the fleet id, and the result. An
+/// older build rejects the notes until it is upgraded, so the caller omits the fleet id in retries: sending it causes a
+/// write in the cell.
+async fn join_and_send_notes(
+    cells: &Cells,
+    cell: &CellId,
+    fleet: Option<FleetId>,
+    notes: &str,
+) -> (bool, Result<(), CellError>) {
+    if let Some(fleet) = fleet
+        && let Err(error) = cells.join_fleet(cell, fleet).await
+    {
+        return (false, Err(error));
+    }
+    (true, cells.put_notes(cell, notes).await)
+}
+
+fn is_formed(state: &CellState) -> bool {
+    match state {
+        CellState::Certifying | CellState::Active | CellState::Closed { .. } | CellState::Draining => true,
+        CellState::Requested
+        | CellState::Provisioning
+        | CellState::Forming
+        | CellState::Failed { .. }
+        | CellState::Dismantling { .. }
+        | CellState::Retired
+        | CellState::Lost => false,
+    }
+}

@@ -1,0 +1,152 @@
+//! Discovers cells that are missing from the directory, using local processes, host reports and addresses supplied by
+//! the operator.
+
+use crate::{
+    cell_client::Cells,
+    certification::Certifier,
+    directory::command::recovery::AdoptedCell,
+    limits::{CONCURRENT_NODE_IDENTIFICATIONS, CONCURRENT_TOKEN_FETCHES, NODE_IDS_SKIPPED},
+    provision::Provisioner,
+};
+use bulkhead_api::CellNode;
+use bulkhead_hosting::bootstrap::CellNodeAddress;
+use bulkhead_model::{CellId, NodeId, Timestamp, api::cell::NodeStatus};
+use futures::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::Semaphore;
+
+/// A cell whose nodes respond.
+#[derive(Debug)]
+pub struct DiscoveredCell {
+    pub cell: CellId,
+    /// The addresses of its members.
+    pub nodes: Vec<CellNode>,
+    /// The status of the node with the highest applied index.
+    pub status: NodeStatus,
+}
+
+/// Queries every known node for the cell to which it belongs. Cells of which no node responds are omitted.
+/// `provisioned` are the nodes that the provisioner knows, and `operator_nodes` are those that an operator specified.
+pub async fn discover_cells(
+    provisioned: &[(CellId, CellNode)],
+    cells: &Cells,
+    operator_nodes: &[CellNodeAddress],
+) -> Vec<DiscoveredCell> {
+    let provisioned_nodes = provisioned.iter().cloned().map(|(cell, node)| (cell, node.admin, Some(node)));
+    let operator_nodes = operator_nodes.iter().map(|address| (address.cell.clone(), address.admin, None));
+    let mut nodes: Vec<_> = provisioned_nodes.chain(operator_nodes).collect();
+    let ids: BTreeSet<CellId> = nodes.iter().map(|(cell, ..)| cell.clone()).collect();
+    let cells_with_token = fetch_tokens(cells, ids).await;
+    nodes.retain(|(cell, ..)| cells_with_token.contains(cell));
+
+    let permits = &Semaphore::new(CONCURRENT_NODE_IDENTIFICATIONS);
+    let requests = nodes.into_iter().map(|(cell, admin, node)| async move {
+        let _permit = permits.acquire().await;
+        let status = cells.status(&cell, admin).await.ok().filter(|status| status.cell == cell)?;
+        let node = node.or_else(|| addresses(&status, admin))?;
+        (node.node == status.node && is_member(&status)).then_some((cell, node, status))
+    });
+
+    let mut discovered: BTreeMap<CellId, DiscoveredCell> = BTreeMap::new();
+    for (cell, node, status) in join_all(requests).await.into_iter().flatten() {
+        let entry = discovered.entry(cell.clone()).or_insert_with(|| {
+            let status = status.clone();
+            DiscoveredCell { cell, nodes: Vec::new(), status }
+        });
+
+        if entry.nodes.iter().all(|other| other.node != node.node) {
+            entry.nodes.push(node);
+        }
+        if status.applied > entry.status.applied {
+            entry.status = status;
+        }
+    }
+
+    // Add the members that did not respond from the provisioner's list, so that a cell can be recorded even if one of
+    // its members is down.
+    for (cell, node) in provisioned {
+        if let Some(entry) = discovered.get_mut(cell).filter(|entry| entry.missing_nodes().contains(&node.node)) {
+            entry.nodes.push(node.clone());
+        }
+    }
+
+    discovered.into_values().collect()
+}
+
+/// Returns the cells whose admin tokens are available. The tokens are fetched before any node is queried, because
+/// starting a token command blocks the task and could make concurrent requests time out.
+async fn fetch_tokens(cells: &Cells, ids: BTreeSet<CellId>) -> BTreeSet<CellId> {
+    let permits = &Semaphore::new(CONCURRENT_TOKEN_FETCHES);
+    let fetches = ids.into_iter().map(|cell| async move {
+        let _permit = permits.acquire().await;
+        if let Err(error) = cells.fetch_token(&cell).await {
+            tracing::debug!(%cell, %error, "cannot identify the cell's nodes");
+            return None;
+        }
+        Some(cell)
+    });
+
+    join_all(fetches).await.into_iter().flatten().collect()
+}
+
+/// Whether the node belongs to its cell's Raft group. A node that was replaced may still be running.
+fn is_member(status: &NodeStatus) -> bool {
+    !status.wiped && status.members.iter().any(|member| member.node == status.node)
+}
+
+fn addresses(status: &NodeStatus, admin: std::net::SocketAddr) -> Option<CellNode> {
+    let peer = status.members.iter().find(|member| member.node == status.node)?.peer;
+    Some(CellNode { node: status.node, az: status.az.clone(), s3: status.s3?, admin, peer })
+}
+
+impl DiscoveredCell {
+    /// The nodes of the cell whose addresses are not known.
+    pub fn missing_nodes(&self) -> Vec<NodeId> {
+        let members = self.status.members.iter().map(|member| member.node);
+        members.filter(|node| !self.nodes.iter().any(|entry| entry.node == *node)).collect()
+    }
+
+    /// Builds the cell's record for the directory.
+    ///
+    /// # Errors
+    /// Fails if the addresses of a member are unknown, or if the cell's blueprint is not on this machine.
+    pub fn to_record(
+        &self,
+        provisioner: &Provisioner,
+        certifier: &Certifier,
+        now: Timestamp,
+    ) -> Result<AdoptedCell, String> {
+        let cell = &self.cell;
+        let hash = &self.status.blueprint_hash;
+        if !self.missing_nodes().is_empty() {
+            let nodes = self.missing_nodes().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            return Err(format!(
+                "cannot add cell {cell} to the directory, because some nodes do not answer ({nodes}); start them"
+            ));
+        }
+
+        let blueprint = provisioner.blueprints.with_hash(cell, hash);
+        let not_found_error = || {
+            format!(
+                "the blueprint of cell {cell} (hash {hash}) was not found; add its file to the blueprints directory"
+            )
+        };
+
+        let blueprint = blueprint.ok_or_else(not_found_error)?;
+        let mut nodes = self.nodes.clone();
+        nodes.sort_by_key(|node| node.node);
+
+        let last_node_id = nodes.last().map_or(0, |node| node.node.0);
+        Ok(AdoptedCell {
+            cell: cell.clone(),
+            blueprint_hash: hash.clone(),
+            region: self.status.region.clone().unwrap_or_else(|| provisioner.region().into()),
+            capacity: crate::placement::plan::headroom::declared_capacity(&blueprint.capacity),
+            nodes,
+            last_node: NodeId(last_node_id + NODE_IDS_SKIPPED),
+            created: provisioner.requested_at(cell).unwrap_or(now),
+            waived: certifier.waives(&blueprint.name),
+            blueprint: blueprint.name,
+        })
+    }
+}

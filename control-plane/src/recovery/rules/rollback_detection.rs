@@ -1,0 +1,74 @@
+//! Detects that the directory was rolled back, even if it still has every account and bucket that the reachable cells
+//! serve. Performs no I/O.
+//!
+//! The fleet keeps running during the check, so a difference counts only if it exists both before and after the cells
+//! are queried.
+
+use super::ownership::CellReport;
+use crate::directory::{read, rules::account::is_settled};
+use bulkhead_model::{AccountId, CellId, api::cell::CopyKind};
+use bulkhead_raft_store::{Reader, StoreError};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Whether a cell has a copy or an epoch that the directory does not know of, or no longer has an account that the
+/// directory expects there.
+pub fn is_directory_behind_cells(
+    view_before: &dyn Reader,
+    view_after: &dyn Reader,
+    reports: &BTreeMap<CellId, CellReport>,
+) -> Result<bool, StoreError> {
+    Ok(!differences(view_before, reports)?.is_disjoint(&differences(view_after, reports)?))
+}
+
+fn differences(
+    view: &dyn Reader,
+    reports: &BTreeMap<CellId, CellReport>,
+) -> Result<BTreeSet<(AccountId, CellId)>, StoreError> {
+    let mut mismatches = Vec::new();
+    for (cell, report) in reports {
+        for (id, epoch) in report.accounts.iter().flatten() {
+            if read::account(view, *id)?.is_some_and(|record| !is_settled(record.state) && record.epoch < *epoch) {
+                mismatches.push((*id, cell.clone(), *epoch));
+            }
+        }
+
+        for copy in report.copies.iter().flatten() {
+            let id = copy.account.account;
+            let first_epoch = copy.account.epoch;
+            let is_recorded = read::moves::copy(view, id, cell)?
+                .is_some_and(|record| record.first_epoch >= first_epoch)
+                || copy.kind == CopyKind::Restore && read::backups::has_copy(view, id, cell)?;
+            mismatches.extend((!is_recorded).then(|| (id, cell.clone(), first_epoch)));
+        }
+    }
+
+    if reports.values().any(|report| report.accounts.is_some()) {
+        read::for_each_account(view, |id, account| {
+            let listed_accounts = reports.get(&account.cell).and_then(|report| report.accounts.as_ref());
+            if is_settled(account.state)
+                && listed_accounts.is_some_and(|listed_accounts| !listed_accounts.contains_key(&id))
+            {
+                mismatches.push((id, account.cell, account.epoch));
+            }
+        })?;
+    }
+
+    let mut unexplained_mismatches = BTreeSet::new();
+    for (id, cell, epoch) in mismatches {
+        let running_move = read::moves::running_move(view, id)?.map(|record| record.state);
+        let is_moving = running_move.is_some_and(|state| {
+            let has_left = state.from == cell && state.current_owner().0 == &cell && !reports[&cell].has_account(id);
+            (state.from == cell || state.to == cell) && epoch <= state.current_owner().1 && !has_left
+        });
+        unexplained_mismatches.extend((!is_moving).then_some((id, cell)));
+    }
+
+    Ok(unexplained_mismatches)
+}
+
+impl CellReport {
+    /// Whether the cell serves or has fenced an account that the directory expects there.
+    fn has_account(&self, account: AccountId) -> bool {
+        self.accounts.as_ref().is_none_or(|listed_accounts| listed_accounts.contains_key(&account))
+    }
+}

@@ -1,0 +1,206 @@
+//! Synthetic requests with known results, sent to a cell's probe bucket.
+//!
+//! One *round* writes, reads, lists and deletes a test object. A probe sends one round. A rollout sends the same number
+//! of rounds to every node or router.
+
+use crate::{
+    cell_client::CellError,
+    context::Context,
+    limits::{
+        PROBE_TIMEOUT,
+        rollouts::{ENDPOINT_REACH_TIMEOUT, LOAD_DURATION, LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX},
+    },
+    provision::rollouts::{Process, ProcessGroup},
+    s3::{
+        Request, Signer,
+        responses::{self, Listing},
+    },
+};
+use bulkhead_model::{
+    CellId,
+    comparison::{Kind, RequestStats},
+    probe,
+};
+use bulkhead_service::{Env, client::Client};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use http::{Method, StatusCode};
+use std::net::SocketAddr;
+
+/// The key prefix of a rollout's test objects.
+const PREFIX: &str = "rollout-";
+
+/// An object that is written, read, listed and deleted, in the order of [`Kind::ALL`].
+pub struct TestObject {
+    bucket: String,
+    key: String,
+    content: Bytes,
+}
+
+impl TestObject {
+    pub fn new(bucket: &str, key: &str, content: String) -> Self {
+        Self { bucket: bucket.into(), key: key.into(), content: content.into() }
+    }
+
+    pub fn request(&self, kind: Kind) -> Request {
+        let Self { bucket, key, content } = self;
+        match kind {
+            Kind::Write => Request::new(Method::PUT, bucket, key).body(content.clone()),
+            Kind::Read => Request::new(Method::GET, bucket, key),
+            Kind::List => Request::new(Method::GET, bucket, "").query("list-type", "2").query("prefix", key),
+            Kind::Delete => Request::new(Method::DELETE, bucket, key),
+        }
+    }
+
+    /// Whether the body of a successful response matches the data that was written.
+    pub fn is_correct(&self, kind: Kind, response: &[u8]) -> bool {
+        match kind {
+            Kind::Read => self.content == response,
+            Kind::List => {
+                Listing::parse(response).is_some_and(|page| page.entries.iter().any(|entry| entry.key == self.key))
+            }
+            Kind::Write | Kind::Delete => true,
+        }
+    }
+}
+
+/// Whether a request to a cell endpoint gets any response, even an error.
+pub async fn is_responding(client: &Client, signer: &Signer, address: SocketAddr, bucket: &str, env: &Env) -> bool {
+    let request = Request::new(Method::HEAD, bucket, "");
+    request.send(signer, client, address, env.clock.wall(), ENDPOINT_REACH_TIMEOUT).await.is_ok()
+}
+
+pub struct SyntheticLoad {
+    client: Client,
+    /// The client for routers and cell endpoints, which do not use the fleet's internal TLS.
+    plain_client: Client,
+    signer: Signer,
+    bucket: String,
+    env: Env,
+}
+
+impl SyntheticLoad {
+    /// Returns `None` if the cell's format is too old for synthetic requests.
+    ///
+    /// # Errors
+    /// Fails if the cell does not return its probe key.
+    pub async fn new(cx: &Context, cell: &CellId) -> Result<Option<Self>, CellError> {
+        let signer = match cx.cells.probe_key(cell).await {
+            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
+            key => Signer::for_probes(key?.secret_access_key),
+        };
+
+        Ok(Some(Self {
+            client: cx.cells.s3_client(),
+            plain_client: Client::new(None, None),
+            signer,
+            bucket: probe::bucket(cell),
+            env: cx.env.clone(),
+        }))
+    }
+
+    /// Sends the requests of one pass, and returns the request statistics of each process.
+    ///
+    /// # Errors
+    /// Fails at the first successful response with incorrect content, and describes it.
+    pub async fn run(&self, processes: &[&Process]) -> Result<Vec<RequestStats>, String> {
+        let deadline = self.env.clock.now() + LOAD_DURATION;
+        let mut stats_by_process = vec![RequestStats::default(); processes.len()];
+        for bytes in LOAD_OBJECT_BYTES.into_iter().cycle().take(LOAD_ROUNDS_MAX) {
+            let rounds = processes.iter().zip(&mut stats_by_process).filter_map(|(process, stats)| {
+                Some(self.run_round(&process.name, self.client_for(process), process.s3?, bytes, stats))
+            });
+            try_join_all(rounds).await?;
+            if self.env.clock.now() >= deadline {
+                break;
+            }
+        }
+
+        Ok(stats_by_process)
+    }
+
+    /// Sends one round to a node's cell endpoint. Returns `None` if the endpoint is unreachable.
+    ///
+    /// # Errors
+    /// Fails like [`Self::run`].
+    pub async fn run_through_endpoint(
+        &self,
+        node: &Process,
+        address: SocketAddr,
+    ) -> Result<Option<RequestStats>, String> {
+        if !is_responding(&self.plain_client, &self.signer, address, &self.bucket, &self.env).await {
+            return Ok(None);
+        }
+        let name = format!("the endpoint of {}", node.name);
+        let mut stats = RequestStats::default();
+        let [.., largest] = LOAD_OBJECT_BYTES;
+        self.run_round(&name, &self.plain_client, address, largest, &mut stats).await?;
+        Ok(Some(stats))
+    }
+
+    /// Deletes one page of the objects whose deletion failed in earlier waves. The next wave deletes the rest.
+    pub async fn clean_up(&self, process: &Process) {
+        let Some(address) = process.s3 else { return };
+        let send = async |object: &TestObject, kind| {
+            let now = self.env.clock.wall();
+            object.request(kind).send(&self.signer, self.client_for(process), address, now, PROBE_TIMEOUT).await
+        };
+
+        let object = |key| TestObject::new(&self.bucket, key, String::new());
+        let Ok(listing) = send(&object(PREFIX), Kind::List).await else { return };
+        let Some(listing) = Listing::parse(listing.body()) else { return };
+        for entry in &listing.entries {
+            if !send(&object(&entry.key), Kind::Delete).await.is_ok_and(|response| response.status().is_success()) {
+                return;
+            }
+        }
+    }
+
+    async fn run_round(
+        &self,
+        name: &str,
+        client: &Client,
+        address: SocketAddr,
+        bytes: usize,
+        stats: &mut RequestStats,
+    ) -> Result<(), String> {
+        let clock = &self.env.clock;
+        // Use a new key each time, because an earlier deletion that timed out may still be executed.
+        let key = format!("{PREFIX}{:032x}", self.env.rng.u128());
+        let object = TestObject::new(&self.bucket, &key, key.repeat(bytes / key.len() + 1));
+        let mut is_written = false;
+
+        for kind in Kind::ALL {
+            if matches!(kind, Kind::Read | Kind::List) && !is_written {
+                continue;
+            }
+
+            let started_at = clock.now();
+            let request = object.request(kind);
+            let response = request.send(&self.signer, client, address, clock.wall(), PROBE_TIMEOUT);
+            let response = match response.await {
+                Ok(response) if response.status().is_success() => response.into_body(),
+                Ok(response) if response.status() == StatusCode::NOT_FOUND && kind == Kind::Read => {
+                    return Err(format!("{name} could not find an object that it had just written"));
+                }
+                Ok(response) if responses::parse_error(response.body()).code == "SlowDown" => continue,
+                Ok(_) | Err(_) => {
+                    stats.errors += 1;
+                    continue;
+                }
+            };
+
+            stats.record(kind, clock.now() - started_at);
+            is_written |= kind == Kind::Write;
+            if !object.is_correct(kind, &response) {
+                return Err(format!("{name} returned incorrect data for {}", kind.plural_name()));
+            }
+        }
+
+        Ok(())
+    }
+
+    fn client_for(&self, process: &Process) -> &Client {
+        if process.group == ProcessGroup::Routers { &self.plain_client } else { &self.client }
+    }
+}

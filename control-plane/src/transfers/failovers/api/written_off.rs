@@ -1,0 +1,206 @@
+//! Fails over an account whose cell was written off (declared permanently lost): activates a copy, then adds the
+//! account to the directory as a restore does.
+//!
+//! The copy's record is removed last, so that an interrupted request can be retried.
+
+use super::copies::{self, rejection};
+use crate::{
+    accounts::plan::{deliver::deliver, restrictions},
+    context::Context,
+    directory::{caller, read, record::moves::StandbyPhase, rules::account::normalize_email},
+    http::error::Failure,
+    limits::backups::EPOCHS_SKIPPED,
+    transfers::{
+        moves::{command::MoveCommand, plan::release},
+        standbys::plan::{
+            activation::{self, ActivationSource},
+            names,
+        },
+    },
+};
+use bulkhead_api::{AccountMove, CellState, FailoverRequest, MoveState};
+use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_raft_store::Reader;
+use bulkhead_transfer::{
+    CellClient, Order, Presence,
+    call::{self, Call, Holdings, OrderParams, Status},
+    series::Series,
+};
+
+/// Activates a copy of a written-off account. Returns `None` for any other account.
+pub(super) async fn fail_over(
+    cx: &Context,
+    id: AccountId,
+    request: &FailoverRequest,
+) -> Result<Option<AccountMove>, Failure> {
+    let view = cx.directory.view().await?;
+    let current_cell = read::account(&view, id)?.map(|account| account.cell);
+    let copies = read::moves::copies(&view, id)?;
+
+    // With `--force --to`, also accept a copy of an account that was purged, or whose write-off the recovered directory
+    // has no record of. An earlier attempt may already have activated that copy.
+    let is_purged = read::tombstones::purged_account(&view, id)?.is_some();
+    let requested_copy = copies.iter().find(|(cell, _)| request.force && request.to.as_ref() == Some(cell));
+    let is_forced_copy_usable = requested_copy.is_some_and(|(cell, copy)| {
+        current_cell.is_none()
+            && (matches!(copy.phase(), Some(StandbyPhase::Deposed | StandbyPhase::Following))
+                || copy.needs_operator_decision())
+            || current_cell.as_ref() == Some(cell)
+    });
+
+    let from = read::written_off_account(&view, id)?.map(|record| record.cell);
+    let Some(from) = from.or(request.to.clone().filter(|_| is_forced_copy_usable)) else { return Ok(None) };
+    if current_cell.is_some_and(|current_cell| copies.iter().all(|(cell, _)| *cell != current_cell)) {
+        return Ok(None);
+    }
+
+    check_preconditions(&view, id, &from, is_purged && !is_forced_copy_usable)?;
+    drop(view);
+    cx.require_directory_not_on_hold().await?;
+
+    let mut serving_client = None;
+    for (cell, _) in &copies {
+        if release::is_served(cx, cell, id).await {
+            serving_client = cx.cells.transfer_client(cell, id).await?;
+        }
+    }
+
+    let mut warning = "no cell was serving the account, so changes that had not reached the copy are lost".to_owned();
+    let cell_client = match serving_client {
+        Some(cell_client) => cell_client,
+        None => {
+            let no_copy_reason = format!(
+                "the account was written off with cell {from} and has no complete copy; try `bulkhead backup restore \
+                 {id}`"
+            );
+
+            let cell_client = copies::choose(cx, id, request, no_copy_reason).await?.cell_client;
+            if let Some(backup_warning) =
+                super::backups::check_against_last_backup(cx, id, &from, &cell_client.cell, request.force).await?
+            {
+                warning = format!("{warning}; {backup_warning}");
+            }
+
+            activate(cx, &cell_client).await?;
+            cell_client
+        }
+    };
+
+    // A standby retains its change feed for its source cell, to allow a failback. Stop retaining it for the lost cell,
+    // because that would prevent this cell's endpoint from serving the account.
+    cell_client
+        .call::<()>(&Call::Unfollow { feed_consumer: call::feed_consumer_name(&from) })
+        .await
+        .map_err(|error| rejection(id, error))?;
+
+    add_to_directory(cx, &cell_client).await?;
+    tracing::warn!(account = %id, cell = %cell_client.cell, "failed over a written-off account to a copy");
+    let now = cx.env.clock.wall();
+    Ok(Some(AccountMove {
+        account_id: id,
+        from,
+        to: Some(cell_client.cell),
+        state: MoveState::Done,
+        reason: Some(warning),
+        started_at: now,
+        since: now,
+        requested_by: caller::name(),
+        progress: None,
+        expected_pause_ms: None,
+        pause_ms: None,
+        is_failover: true,
+    }))
+}
+
+fn check_preconditions(view: &dyn Reader, id: AccountId, from: &CellId, is_purged: bool) -> Result<(), Failure> {
+    let reason = if is_purged {
+        "the account was purged".to_owned()
+    } else if read::cell(view, from)?.is_some_and(|cell| cell.state == CellState::Lost) {
+        format!("cell {from} is still being written off; try again in a moment")
+    } else if read::backups::running_restore(view, id)?.is_some() {
+        format!("a restore from a backup is running; to cancel it, run `bulkhead backup cancel {id}`")
+    } else if read::moves::running_move(view, id)?.is_some() {
+        "the previous move is still finishing; try again in a moment".to_owned()
+    } else {
+        return Ok(());
+    };
+
+    Err(rejection(id, reason))
+}
+
+async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), Failure> {
+    let id = cell_client.account;
+    let to_rejection = |error| rejection(cell_client.account, error);
+    let (Presence::Copy { start_epoch: copy_epoch } | Presence::Fenced { epoch: copy_epoch }) =
+        cell_client.status().await.map_err(to_rejection)?.presence
+    else {
+        return Err(rejection(id, "the copy changed during the failover; try again"));
+    };
+
+    // Start a new series of transfer pages, so that the cell rejects further pages from any worker that can still reach
+    // the written-off cell.
+    Series::begin(cell_client, copy_epoch).await.map_err(to_rejection)?;
+
+    let holdings: Holdings = cell_client.call(&Call::Holdings).await.map_err(to_rejection)?;
+    let view = cx.directory.view().await?;
+    let email = &holdings.account.email;
+    if let Some(other_account) = read::email(&view, &normalize_email(email))? {
+        return Err(rejection(
+            id,
+            format!("the email address {email} now belongs to account {other_account}; delete that account first"),
+        ));
+    }
+
+    let sync_point = read::moves::copy(&view, id, &cell_client.cell)?.and_then(|copy| copy.standby?.sync_point);
+    let last_claim = read::meta(&view)?.last_claim;
+    let purged_epoch = read::tombstones::purged_account(&view, id)?.map(|tombstone| tombstone.epoch);
+    let newest_epoch = copy_epoch.max(read::moves::newest_copy_epoch(&view, id)?);
+    drop(view);
+
+    // If the cell lost the account in an earlier failover and has fenced it, convert that data into a copy. This has no
+    // effect on any other copy.
+    cell_client.order(Order::Keep { epoch: copy_epoch }, OrderParams::default()).await.map_err(to_rejection)?;
+
+    // Normally, remove the buckets and keys that have tombstones. Skip this for a purged account, because a purge
+    // leaves a tombstone for every bucket.
+    if purged_epoch.is_some() {
+        restrictions::lift_deletion(&cx.directory, id).await?;
+    } else {
+        let drop_call = names::drop_deleted_call(cx, cell_client, holdings, copy_epoch).await.map_err(to_rejection)?;
+        cell_client.call::<Status>(&drop_call).await.map_err(to_rejection)?;
+    }
+
+    // Skip ahead to an unused epoch, because the account may have moved to other cells since this copy was started.
+    let epoch = Epoch(purged_epoch.map_or(newest_epoch, |epoch| epoch.max(newest_epoch)).0 + EPOCHS_SKIPPED + 1);
+    activation::activate(
+        cx,
+        cell_client,
+        ActivationSource::Copy { sync_point, followed_cell: None },
+        copy_epoch,
+        epoch,
+        last_claim,
+    )
+    .await
+    .map(drop)
+    .map_err(to_rejection)
+}
+
+async fn add_to_directory(cx: &Context, cell_client: &CellClient) -> Result<(), Failure> {
+    let account = cell_client.account;
+    let cell = cell_client.cell.clone();
+    let holdings: Holdings = cell_client.call(&Call::Holdings).await.map_err(|error| rejection(account, error))?;
+    names::import_into_directory(cx, &cell, &holdings).await?;
+    if read::account(&cx.directory.view().await?, account)?.is_none() {
+        return Err(rejection(
+            account,
+            format!("the email address {} now belongs to another account", holdings.account.email),
+        ));
+    }
+
+    deliver(&cx.directory, &cx.cells, account, None).await?;
+    let record = read::moves::copy(&cx.directory.view().await?, account, &cell)?;
+    if let Some(record) = record {
+        cx.directory.propose(MoveCommand::ForgetCopy { account, cell, copy_epoch: record.first_epoch }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! Supervises the job that updates a standby, and compares the digests that it reports.
+
+use crate::{context::Context, dispatch::Job, limits::standbys::REPORT_AGE_MAX, transfers::moves::controller::jobs};
+use bulkhead_api::SyncPoint;
+use bulkhead_model::{CellId, Epoch, Timestamp};
+use bulkhead_service::env::Clock;
+use bulkhead_transfer::{CellClient, call::Failure, series::Series};
+use bulkhead_worker::standbys::task::{StandbyReport, UpdateStandby};
+use tokio::time::Instant;
+
+pub(super) struct UpdateJob {
+    source_cell: CellId,
+    copy_epoch: Epoch,
+    job: Job<UpdateStandby>,
+    /// When the job was created. No worker can have started the task earlier.
+    created_at: Instant,
+    /// Whether the last sync point appears to be old, which happens when another worker has taken over the job and
+    /// restarted its timer. The job is then replaced, which makes the times accurate again and stops the old worker.
+    is_outdated: bool,
+}
+
+impl UpdateJob {
+    pub fn start(cx: &Context, (source, copy_client): (&CellClient, &CellClient), series: Series) -> Self {
+        let copy_epoch = series.start_epoch;
+        let created_at = cx.env.clock.now();
+        let job = jobs::export_job(
+            cx,
+            copy_client.account,
+            (&source.cell, &copy_client.cell),
+            copy_epoch,
+            UpdateStandby { series },
+        );
+
+        Self { source_cell: source.cell.clone(), copy_epoch, job, created_at, is_outdated: false }
+    }
+
+    pub fn can_continue(&self, source_cell: &CellId, copy_epoch: Epoch) -> bool {
+        (&self.source_cell, self.copy_epoch) == (source_cell, copy_epoch) && !self.is_outdated
+    }
+
+    /// Waits for a report. Returns a sync point (a verified change feed position and its time) if the report shows that
+    /// the standby's digests match the account's. Cancel-safe.
+    pub async fn next_sync_point(&mut self, clock: &Clock) -> Result<Option<SyncPoint>, Failure> {
+        let sync_point = evaluate(jobs::next_report(&mut self.job).await?, self.created_at, clock)?;
+        self.is_outdated = sync_point.is_some_and(|sync_point| sync_point.at.plus(REPORT_AGE_MAX) < clock.wall());
+        Ok(sync_point)
+    }
+}
+
+/// Converts a report to a sync point if its digests match. The sync point is dated from the creation of the job, so
+/// that neither a late report nor a worker's wall clock can make it appear more recent.
+pub(super) fn evaluate(
+    report: StandbyReport,
+    created_at: Instant,
+    clock: &Clock,
+) -> Result<Option<SyncPoint>, Failure> {
+    match report {
+        StandbyReport::Running => Ok(None),
+        StandbyReport::Stalled(reason) => Err(Failure::Transient(reason)),
+        StandbyReport::Digests { digests, position, elapsed } => {
+            if let Some(difference) = digests.difference() {
+                return Err(Failure::Permanent(difference.into()));
+            }
+            let now = clock.wall();
+            let age = (clock.now() - created_at).saturating_sub(elapsed);
+            let age_ms = u64::try_from(age.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
+            Ok(Some(SyncPoint { position, at: Timestamp(now.0.saturating_sub(age_ms)) }))
+        }
+    }
+}

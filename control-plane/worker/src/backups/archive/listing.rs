@@ -1,0 +1,104 @@
+//! Lists the backups of an account, taking into account the purges and failovers in its [history](super::history).
+
+use super::{Archive, BackupError, Chain, HistoryEvent, IndexSummary, chain};
+use bulkhead_api::{BackupPoint, StoredBackups};
+use bulkhead_model::{AccountId, Epoch, Timestamp};
+
+pub struct BackupListing {
+    pub backups: StoredBackups,
+    /// Set if an index after the newest listed backup is damaged, in which case a newer backup may exist but cannot be
+    /// read.
+    pub trailing_damage: Option<BackupError>,
+    /// The account's epoch in the newest index.
+    pub epoch: Option<Epoch>,
+}
+
+pub struct LastBackup {
+    /// The newest complete backup that can be read, and its last index.
+    pub newest_readable: Option<(BackupPoint, IndexSummary)>,
+    pub possibly_newer: Option<UnreadableBackup>,
+}
+
+/// A damaged index, which may belong to a backup that is newer than all readable ones.
+pub struct UnreadableBackup {
+    /// The earliest possible time of the backup.
+    pub earliest_time: Timestamp,
+    pub damage: BackupError,
+}
+
+impl Archive {
+    /// Lists every point in time to which an account can be restored. `events` are history events that the control
+    /// plane knows of but may not have written to the target yet.
+    ///
+    /// # Errors
+    /// Fails if the backup target cannot be read.
+    pub async fn list_backups(
+        &self,
+        account_id: AccountId,
+        events: Vec<HistoryEvent>,
+    ) -> Result<BackupListing, BackupError> {
+        let mut history = self.history(account_id).await?;
+        history.0.extend(events);
+        let points = Vec::new();
+        let damaged = Vec::new();
+        let purged = history.last_purge().is_some();
+        let mut trailing_damage = None;
+        let mut backups = StoredBackups { account_id, points, damaged, display_name: None, purged, cell: None };
+        let mut epoch = None;
+
+        for (name, _) in self.chains(account_id).await? {
+            let chain = Chain::load(self, account_id, name).await?;
+            let mut points = chain.backup_points();
+            for point in &mut points {
+                let left_at = history.left_cell_at(&chain, &chain.summaries[point.index as usize].0);
+                point.at = left_at.map_or(point.at, |left_at| left_at.min(point.at));
+            }
+
+            trailing_damage = chain.damage.clone().or(trailing_damage.filter(|_| points.is_empty()));
+            backups.points.extend(points);
+            backups.damaged.extend(chain.damage.as_ref().map(ToString::to_string));
+            backups.purged = history.is_purged(&chain);
+
+            let name = chain.summaries.last().and_then(|(last, _)| last.name.clone());
+            backups.display_name = name.or(backups.display_name);
+            epoch = chain.summaries.last().map(|(last, _)| last.epoch).or(epoch);
+        }
+
+        Ok(BackupListing { backups, trailing_damage, epoch })
+    }
+
+    /// Finds the newest backup that can be read, and reports any damaged index that may belong to a newer one.
+    pub async fn last_backup(&self, account: AccountId) -> Result<LastBackup, BackupError> {
+        let mut possibly_newer = None;
+        for (name, started_at) in self.chains(account).await?.into_iter().rev() {
+            let mut chain = Chain::load(self, account, name).await?;
+            let point = chain.backup_points().pop();
+            if let Some(damage) = chain.damage {
+                let earliest_time = point.as_ref().map_or(started_at, |point| point.at);
+                possibly_newer.get_or_insert(UnreadableBackup { earliest_time, damage });
+            }
+
+            if let Some(point) = point {
+                let (summary, _) = chain.summaries.swap_remove(point.index as usize);
+                return Ok(LastBackup { newest_readable: Some((point, summary)), possibly_newer });
+            }
+        }
+
+        Ok(LastBackup { newest_readable: None, possibly_newer })
+    }
+
+    /// Returns when the account was purged, unless it has been backed up since. `events` has the same meaning as in
+    /// [`Archive::list_backups`].
+    pub async fn purged_at(
+        &self,
+        account: AccountId,
+        events: Vec<HistoryEvent>,
+    ) -> Result<Option<Timestamp>, BackupError> {
+        let mut history = self.history(account).await?;
+        history.0.extend(events);
+        let Some((name, _)) = self.chains(account).await?.pop() else { return Ok(history.last_purge()) };
+
+        let chain = Chain::load(self, account, name).await?;
+        Ok(history.last_purge().max(chain::parse_start_time(&chain.name)).filter(|_| history.is_purged(&chain)))
+    }
+}

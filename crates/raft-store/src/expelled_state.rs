@@ -1,0 +1,102 @@
+//! Reads the state of a node that a [recovery](crate::recovery) has expelled from its Raft group.
+//!
+//! A write is acknowledged before the followers learn that it is committed, so an expelled node may hold acknowledged
+//! writes that it has not applied. The rest of its log is therefore applied too. That is done only in memory, because
+//! the node may later rejoin its old group, whose leader may replace those entries.
+
+use crate::{
+    handle::{ReadError, Replica},
+    machine::{Machine, StoreError},
+    store::{AppliedState, Overlay, OwnedOverlay, SharedState},
+    types::{Entry, position},
+    version::{self, RaiseVersion},
+};
+use futures::future::BoxFuture;
+use openraft::{
+    EntryPayload,
+    storage::{RaftLogReader as _, RaftLogStorage as _},
+};
+use std::sync::Arc;
+
+impl Replica {
+    /// Whether this node knows that a recovery has expelled it.
+    pub fn is_expelled(&self) -> bool {
+        self.inner.peers.expulsions.contains_self()
+    }
+
+    /// Returns the state that results from applying this node's whole log, including entries that may not have been
+    /// committed.
+    ///
+    /// # Errors
+    /// Fails if this node is not expelled, or if its state or log cannot be read.
+    pub fn expelled_state(&self) -> BoxFuture<'_, Result<SharedState, ReadError>> {
+        Box::pin(async move {
+            if !self.is_expelled() {
+                return Err(read_error("this node has not been expelled"));
+            }
+            if let Some(damage) = self.damage() {
+                return Err(read_error(format!("this node's index is damaged: {damage}")));
+            }
+
+            let store = Arc::clone(&self.inner.store);
+            let read_state =
+                move || Ok::<_, StoreError>((store.database().applied()?, store.view(), store.database().applied()?));
+            let tasks = &self.inner.env.tasks;
+            let (applied, view, applied_after) =
+                tasks.blocking(read_state).await.map_err(read_error)?.map_err(read_error)?;
+            if applied != applied_after {
+                return Err(read_error("this node is still applying its log"));
+            }
+
+            let entries = self.entries_from(position(applied.last.as_ref())).await?;
+            let machine = Arc::clone(&self.inner.format_gate.machine);
+            let build = move || OwnedOverlay::build(view, |overlay| apply(overlay, &*machine, &applied, &entries));
+            let state: SharedState = Arc::new(tasks.blocking(build).await.map_err(read_error)?.map_err(read_error)?);
+            Ok(state)
+        })
+    }
+
+    async fn entries_from(&self, start: u64) -> Result<Vec<Entry>, ReadError> {
+        let mut log = self.inner.log.clone();
+        let end = position(log.get_log_state().await.map_err(read_error)?.last_log_id.as_ref());
+        if end <= start {
+            return Ok(Vec::new());
+        }
+
+        let entries = log.try_get_log_entries(start..end).await.map_err(read_error)?;
+        if !entries.iter().map(|entry| entry.log_id.index).eq(start..end) {
+            return Err(read_error(format!("this node's log lacks some of the entries from {start} on")));
+        }
+        Ok(entries)
+    }
+}
+
+fn apply(
+    overlay: &mut Overlay<'_>,
+    machine: &dyn Machine,
+    applied: &AppliedState,
+    entries: &[Entry],
+) -> Result<(), StoreError> {
+    let mut version = applied.version;
+    let mut membership = applied.membership.membership();
+    for entry in entries {
+        match &entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(new) => membership = new,
+            EntryPayload::Normal(command) if let Some(raise_command) = RaiseVersion::decode(&command.0)? => {
+                version = version.max(raise_command.resulting_version(version, membership.nodes().map(|(id, _)| *id)));
+                version::check_readable(version, machine.newest_format())?;
+            }
+            EntryPayload::Normal(command) => {
+                let mutations = machine.apply_at_version(version, &*overlay, &command.0)?.mutations;
+                overlay.add(mutations);
+            }
+        }
+    }
+
+    Ok(())
+}
+
+fn read_error(reason: impl ToString) -> ReadError {
+    ReadError(reason.to_string())
+}

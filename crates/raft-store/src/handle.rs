@@ -1,0 +1,481 @@
+//! [`Replica`], the handle to one member of a Raft group. It forms the group, proposes commands, reads the state and
+//! watches the status. It is cheap to clone.
+//!
+//! This module must treat the stored data as opaque.
+
+use crate::{
+    limits::{ELECTION_MAX, LEADER_RETRY_DELAY, RAFT_ENTRY_BYTES_MAX, SMALL_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
+    machine::{Machine, Observer},
+    medium::{Backend, StorageMedium},
+    membership::{MembershipChange, MembershipError, successors},
+    memory::MemoryDisk,
+    network,
+    open::{self, ReplicaInner, SharedInner},
+    propose::{Leader, leader},
+    quorum::NO_QUORUM,
+    reports::{ReportPart, Reporter},
+    resources::Resources,
+    slots::Slot,
+    store::View,
+    watch::status_from_metrics,
+};
+use bulkhead_model::{Az, NodeId, Timestamp, api::cell::Member};
+use bulkhead_service::{Env, auth::Token, client::Client, tls::TransportSecurity};
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
+use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf, sync::Arc};
+use tokio::{
+    sync::watch,
+    time::{self, Instant},
+};
+
+/// The configuration of a replica.
+#[derive(Debug, Clone)]
+pub struct ReplicaConfig {
+    /// The data directory. Holds `log/`, `state/`, `checkpoints/` and `incoming/`.
+    pub dir: PathBuf,
+    pub node: NodeId,
+    pub az: Az,
+    /// The address at which this node serves its peers.
+    pub peer_address: SocketAddr,
+    /// The size of RocksDB's block cache, in bytes.
+    pub cache_bytes: u64,
+    pub resources: Resources,
+    /// A checkpoint is taken, and the log purged, after this many bytes of log. Each entry after the last checkpoint
+    /// takes about 100 bytes of memory.
+    pub checkpoint_log_bytes: u64,
+    /// The token that peers must present, and that this node presents to them. `None` admits every caller.
+    pub peer_token: Option<Token>,
+    /// How this node connects to its peers: in plaintext or with TLS. [`Replica::peer_api`] must be served the same
+    /// way.
+    pub transport_security: TransportSecurity,
+}
+
+/// Why a replica could not be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct OpenError(pub String);
+
+/// The reason why a proposal returned no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// The command was not executed and never will be: it is safe to propose it again.
+    #[error("not executed: {0}")]
+    NotExecuted(String),
+    /// The command may have been executed, or may be executed later.
+    #[error("outcome unknown: {0}")]
+    Unknown(String),
+    #[error("the command is {bytes} bytes, which exceeds the log entry limit of {max} bytes")]
+    TooLarge { bytes: usize, max: usize },
+}
+
+/// Why a linearizable read was not possible in time.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("a consistent read failed: {0}")]
+pub struct ReadError(pub String);
+
+/// Why the group was not formed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the group was not formed: {0}")]
+pub struct FormError(pub String);
+
+/// The status of the Raft group as this node sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Status {
+    pub leader: Option<NodeId>,
+    pub term: u64,
+    /// The number of entries that this node has applied since the group was formed.
+    pub applied: u64,
+    /// The nodes that hold a slot (a permanent position in the group), with or without a vote. Empty before the group
+    /// is formed.
+    pub members: Vec<Member>,
+    /// The nodes that are joining: they follow the log, and have neither a slot nor a vote.
+    pub learners: Vec<Member>,
+    /// The members that vote.
+    pub voters: Vec<NodeId>,
+    /// The slot of each member. While a voter is replaced, the old and the new node have the same one.
+    pub slots: BTreeMap<NodeId, Slot>,
+    /// This node has caught up with what was committed before it started, and knows a leader.
+    pub ready: bool,
+    /// This node has lost its data or was expelled by a recovery. It does not participate in the group and must be
+    /// replaced.
+    pub wiped: bool,
+    /// Why consensus has stopped on this node, for example a disk error.
+    pub failed: Option<String>,
+}
+
+/// The error message of a node that must be replaced. It is returned immediately, because waiting for a leader would
+/// not help.
+const WIPED_MESSAGE: &str = "this node has lost its data";
+
+/// One member of a group.
+#[derive(Clone)]
+pub struct Replica {
+    pub(crate) inner: SharedInner,
+}
+
+// Large futures are boxed, so that they are compiled here once and not in every crate that awaits them.
+impl Replica {
+    /// Opens the state below `config.dir` (creating it when absent) and starts taking part in the group.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read or holds another node's state.
+    pub fn open(
+        config: ReplicaConfig,
+        machine: Arc<dyn Machine>,
+        env: Env,
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        let client = Client::new(config.peer_token.as_ref(), config.transport_security.client());
+        Self::open_with_backend(Backend { medium: StorageMedium::Files, client }, config, machine, env)
+    }
+
+    /// Like [`Replica::open`], but for a simulation: the state and the log are on `disk`, and `client` calls the peers.
+    /// Checkpoints are still files below `config.dir`.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Replica::open`].
+    pub fn open_simulated(
+        config: ReplicaConfig,
+        machine: Arc<dyn Machine>,
+        env: Env,
+        disk: &MemoryDisk,
+        client: Client,
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Self::open_with_backend(Backend { medium: StorageMedium::Memory(disk.clone()), client }, config, machine, env)
+    }
+
+    /// The future is boxed, so that the crates that poll it do not compile all of consensus again.
+    fn open_with_backend(
+        backend: Backend,
+        config: ReplicaConfig,
+        machine: Arc<dyn Machine>,
+        env: Env,
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        async move { Ok(Self { inner: SharedInner::new(open::open(config, machine, env, backend).await?) }) }.boxed()
+    }
+
+    /// The API for peers, to be served on `config.peer`. All routes are below `/raft/`.
+    pub fn peer_api(&self) -> axum::Router {
+        network::router(Arc::clone(&self.inner.server), self.inner.token.clone())
+    }
+
+    /// Forms the group with these voters, after each has reported its identity. Idempotent for the same members.
+    ///
+    /// # Errors
+    /// Fails if the group exists with other members, or this node is not among `members`.
+    pub fn form<'a>(&'a self, members: &'a [Member]) -> BoxFuture<'a, Result<(), FormError>> {
+        self.form_with_voters(members, members.len())
+    }
+
+    /// Like [`Replica::form`], but only `voter_count` of the members vote, spread over the AZs. Call it on the first
+    /// member, and retry on the leader after a failure. All members vote if each has its own AZ, or if the build of any
+    /// member does not support slots.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Replica::form`], and if the members without a vote could not be added.
+    pub fn form_with_voters<'a>(
+        &'a self,
+        members: &'a [Member],
+        voter_count: usize,
+    ) -> BoxFuture<'a, Result<(), FormError>> {
+        Box::pin(async move { self.membership().form(members, voter_count).await })
+    }
+
+    /// Returns whether this node has ever been a member of a group.
+    ///
+    /// # Errors
+    /// Fails if consensus has stopped.
+    pub fn is_formed(&self) -> BoxFuture<'_, Result<bool, FormError>> {
+        Box::pin(async move { Ok(!self.membership().current_members().await?.members.is_empty()) })
+    }
+
+    /// Proposes `command`, through the leader if this node is not the leader, and returns the state machine's outcome.
+    ///
+    /// Waits while no leader is known, but fails within two seconds if the quorum is lost. Immediately rejects a
+    /// command in a format that some member cannot read.
+    ///
+    /// # Errors
+    /// The [`ProposeError`] indicates whether the command may have been executed.
+    #[tracing::instrument(name = "raft.propose", skip_all, fields(bytes = command.len()))]
+    pub fn propose(&self, command: Bytes, deadline: Instant) -> BoxFuture<'_, Result<Bytes, ProposeError>> {
+        Box::pin(async move {
+            metrics::counter!("bulkhead_replica_proposals_total").increment(1);
+            if self.inner.server.is_wiped() {
+                return Err(ProposeError::NotExecuted(WIPED_MESSAGE.into()));
+            }
+
+            let gate = &self.inner.format_gate;
+            let allows_large = gate.machine.allows_large_commands(gate.machine.format_of(&command));
+            let max_bytes = if allows_large { RAFT_ENTRY_BYTES_MAX } else { SMALL_ENTRY_BYTES_MAX };
+            if command.len() > max_bytes {
+                return Err(ProposeError::TooLarge { bytes: command.len(), max: max_bytes });
+            }
+            if let Some(reason) = gate.rejection_reason(&command) {
+                return Err(ProposeError::NotExecuted(reason));
+            }
+            self.inner.proposals.propose(command, deadline).await
+        })
+    }
+
+    /// Returns a linearizable view: it includes every command acknowledged on any node before this call (`ReadIndex`,
+    /// batched).
+    ///
+    /// # Errors
+    /// Fails if no leader confirms the index before `deadline`. Fails within two seconds if the quorum is lost.
+    #[tracing::instrument(name = "raft.view", level = "debug", skip_all)]
+    pub fn view(&self, deadline: Instant) -> BoxFuture<'_, Result<View, ReadError>> {
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                view = self.confirmed_view(deadline) => view,
+                () = self.inner.proposals.quorum.wait_until_lost() => Err(ReadError(NO_QUORUM.into())),
+            }
+        })
+    }
+
+    async fn confirmed_view(&self, deadline: Instant) -> Result<View, ReadError> {
+        let position = loop {
+            if self.inner.server.is_wiped() {
+                return Err(ReadError(WIPED_MESSAGE.into()));
+            }
+
+            match self.inner.read_queue.read_index(deadline).await {
+                Ok(position) => break position,
+                Err(reason) if self.inner.env.clock.now() + LEADER_RETRY_DELAY >= deadline => {
+                    return Err(ReadError(reason));
+                }
+                Err(_) => self.inner.proposals.wait_for_leader_change(deadline).await,
+            }
+        };
+
+        let mut applied = self.inner.store.watch_applied();
+        let wait = applied.wait_for(|applied| *applied >= position);
+        match time::timeout_at(deadline, wait).await.map(|wait| wait.map(drop)) {
+            Ok(Ok(())) => Ok(self.local_view()),
+            Ok(Err(_)) => Err(ReadError("this node is stopping".into())),
+            Err(_) => Err(ReadError(format!("entry {position} is not applied here yet"))),
+        }
+    }
+
+    /// Returns whether the quorum is lost: no majority of the voters responds, so reads and proposals fail, even if
+    /// [`Replica::status`] reports a leader.
+    pub fn is_quorum_lost(&self) -> bool {
+        self.inner.proposals.quorum.is_lost()
+    }
+
+    /// Resolves when the quorum is lost, so that work that needs other nodes can stop waiting for them.
+    pub async fn quorum_lost(&self) {
+        self.inner.proposals.quorum.wait_until_lost().await;
+    }
+
+    /// Reports every later change of this node's state to `observer`.
+    pub fn add_observer(&self, observer: Arc<dyn Observer>) {
+        self.inner.store.observers.write().push(observer);
+    }
+
+    /// Returns a view of this node's current state, which may lag behind the group.
+    pub fn local_view(&self) -> View {
+        self.inner.store.view()
+    }
+
+    /// Returns the size of the state store's write-ahead log, which the next start has to flush. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the store's directory cannot be listed.
+    pub fn state_wal_bytes(&self) -> io::Result<u64> {
+        self.inner.store.database().wal_bytes()
+    }
+
+    /// Empties the state store's write-ahead log by flushing the memtables. Blocks until no compaction is due.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written.
+    pub fn flush_state(&self) -> io::Result<()> {
+        self.inner.store.database().flush_and_compact().map_err(io::Error::other)
+    }
+
+    /// Returns the status of the group as this node sees it.
+    pub fn status(&self) -> Status {
+        let is_ready = self.inner.status.borrow().ready;
+        let raft_metrics = self.inner.raft.metrics().borrow_watched().clone();
+        status_from_metrics(&raft_metrics, is_ready, self.inner.server.is_wiped())
+    }
+
+    /// Subscribes to the log position that local views include.
+    pub fn watch_applied(&self) -> watch::Receiver<u64> {
+        self.inner.store.watch_applied()
+    }
+
+    /// Subscribes to the status.
+    pub fn watch(&self) -> watch::Receiver<Status> {
+        self.inner.status.clone()
+    }
+
+    /// Resolves when consensus has stopped on this node or its state must be rebuilt, and returns the reason. The
+    /// process must then exit and restart from the data on stable storage.
+    pub async fn wait_for_exit(&self) -> String {
+        let mut status = self.watch();
+        let failure = async move { status.wait_for(|status| status.failed.is_some()).await.ok()?.failed.clone() };
+        // The caller is usually the main thread. Waiting in a task avoids waking that thread for every status change.
+        let result = self.inner.restart.run_until_cancelled(self.inner.env.tasks.run_in_task(failure)).await;
+        let Some(result) = result else { return "the index is damaged, and will be rebuilt at the next start".into() };
+        result.ok().flatten().unwrap_or_else(|| "this node is stopping".into())
+    }
+
+    /// Describes the damage that was found in this node's state, if any. It is reported until the state is rebuilt.
+    pub fn damage(&self) -> Option<String> {
+        self.inner.store.damage()
+    }
+
+    /// Waits until this node is ready to serve. Returns whether it was ready by `deadline`.
+    pub async fn wait_ready(&self, deadline: Instant) -> bool {
+        let mut status = self.watch();
+        matches!(time::timeout_at(deadline, status.wait_for(|status| status.ready)).await, Ok(Ok(_)))
+    }
+
+    /// While the quorum is lost, describes which nodes this node is waiting for and what an operator can do. Otherwise
+    /// returns `None`.
+    pub fn describe_quorum_wait(&self) -> Option<String> {
+        if !self.is_quorum_lost() {
+            return None;
+        }
+        let voters: Vec<_> = self.status().voters.iter().map(ToString::to_string).collect();
+        Some(format!("a majority of nodes {} to be reachable; start the nodes that are down", voters.join(", ")))
+    }
+
+    /// Returns whether this node believes that it is the leader. A partitioned node may be wrong: see
+    /// [`Replica::has_leader_lease`].
+    pub fn is_leader(&self) -> bool {
+        matches!(leader(&self.inner.raft, self.inner.node.0), Leader::ThisNode)
+    }
+
+    /// Returns whether this node is the leader, has not started a leadership transfer, and has heard from a majority
+    /// within [`ELECTION_MAX`]. In that case no other node can have been elected since, unless a follower restarted
+    /// meanwhile. Work that must not run on two nodes at once runs only while this is true.
+    pub fn has_leader_lease(&self) -> bool {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_only_voter = metrics.membership_config.membership().voter_ids().count() == 1;
+        let has_recent_quorum = metrics.last_quorum_acked.is_some_and(|acked_at| acked_at.elapsed() < ELECTION_MAX);
+        let is_leader = metrics.current_leader == Some(self.inner.node.0)
+            && self.inner.peers.may_act_as_leader(metrics.current_term);
+        is_leader && (is_only_voter || has_recent_quorum)
+    }
+
+    /// Returns the number of syncs of the log since it was opened. Concurrent proposals share a sync.
+    pub fn log_syncs(&self) -> u64 {
+        self.inner.log.syncs()
+    }
+
+    /// Adds a learner: a member without a vote. Returns when the change is committed; the node catches up afterwards.
+    /// Idempotent. Must be called on the leader.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader, another change is in progress, or the new node does not respond or cannot
+    /// read the group's format.
+    pub fn add_learner<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move { self.membership().add_learner(member).await })
+    }
+
+    /// Makes exactly these nodes the members; each must be in the group already, and all others leave it. In a group
+    /// with [slots](Slot), a new node inherits the slot of the node that it replaces, and votes only if that node did.
+    /// If the leader is to leave, it transfers leadership and returns an error: retry on the next leader. Idempotent.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader, a node is not in the group, a slot would be empty, or another change is in
+    /// progress.
+    pub fn set_voters<'a>(&'a self, voters: &'a [NodeId]) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move { self.membership().set_voters(voters).await })
+    }
+
+    /// Transfers leadership to `to`, if this node is the leader. Returns at once; watch the status for the result.
+    ///
+    /// # Errors
+    /// Fails if consensus has stopped.
+    pub fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move { self.membership().transfer_leader(to).await })
+    }
+
+    /// If this node is the leader, transfers leadership to a voter that has all committed entries, so that stopping
+    /// this node causes no election timeout. Returns when another node is the leader, or after [`STEP_DOWN_TIMEOUT`].
+    pub async fn step_down(&self) {
+        let handover = async {
+            let mut successor = None;
+            while self.is_leader() && self.status().voters.len() > 1 {
+                if successor.is_none() {
+                    successor = successors(&self.inner.raft.metrics().borrow_watched()).first().copied();
+                    if let Some(successor) = successor {
+                        self.transfer_leader(NodeId(successor)).await?;
+                    }
+                }
+                time::sleep(LEADER_RETRY_DELAY).await;
+            }
+
+            Ok::<_, MembershipError>(())
+        };
+
+        match time::timeout(STEP_DOWN_TIMEOUT, handover).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::info!(%error, "leadership was not handed over"),
+            Err(_) => tracing::info!("no other node has taken over leadership"),
+        }
+    }
+
+    /// Returns the group's format version, as applied on this node. Commands in newer formats are rejected.
+    pub fn version(&self) -> u8 {
+        self.inner.store.version()
+    }
+
+    /// Returns digests of the mutations of the latest blocks of entries, keyed by the last index of each block.
+    /// Replicas that have different digests for a block have diverged.
+    pub fn digests(&self) -> BTreeMap<u64, u64> {
+        self.inner.store.digests.lock().complete_blocks()
+    }
+
+    /// Registers a source of data for the status reports that the nodes exchange once a second. Must be called before
+    /// [`Replica::peer_api`].
+    pub fn add_report_part(&self, part: Arc<dyn ReportPart>) {
+        self.inner.server.reports.add(part);
+    }
+
+    /// Sends a report to the other members now, and returns when they have responded or timed out.
+    pub fn report_now(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let ReplicaInner { raft, node, server: peer_server, peers, env, .. } = &*self.inner;
+            let raft = raft.clone();
+            let peers = peers.clone();
+            let clock = env.clock.clone();
+            let reports = Arc::clone(&peer_server.reports);
+            Reporter { raft, node: node.0, peers, reports, clock }.run_round().await;
+        })
+    }
+
+    /// Subscribes to the wall clocks of the other members that responded in the last round of reports. The value
+    /// changes with each round.
+    pub fn clocks(&self) -> watch::Receiver<Vec<Timestamp>> {
+        self.inner.server.reports.clocks.subscribe()
+    }
+
+    fn membership(&self) -> MembershipChange<'_> {
+        let ReplicaInner { raft, node, server: peer_server, format_gate: gate, peers, env, .. } = &*self.inner;
+        MembershipChange {
+            raft,
+            identity: gate.identity(node.0, peer_server.incarnation, env.clock.machine_time()),
+            peers,
+            version: gate.store.version(),
+            machine: &*gate.machine,
+            env,
+        }
+    }
+
+    /// Stops this replica. All acknowledged commands stay durable.
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.inner.stop.cancel();
+            if let Err(error) = self.inner.raft.shutdown().await {
+                tracing::error!(%error, "consensus did not stop cleanly");
+            }
+        })
+    }
+}

@@ -1,0 +1,251 @@
+//! Every limit and timeout of this crate.
+
+use std::time::Duration;
+
+/// The size in bytes of the largest command that this build stores and receives.
+pub const RAFT_ENTRY_BYTES_MAX: usize = (4 << 20) + (64 << 10);
+/// The largest command that all builds accept. See
+/// [`Machine::allows_large_commands`](crate::Machine::allows_large_commands).
+pub const SMALL_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
+/// The maximum number of entries in one append to a follower.
+pub const APPEND_ENTRIES_MAX: u64 = 1024;
+/// The byte limit of one append. The entry that reaches the limit is the last one included.
+pub const APPEND_BYTES_MAX: usize = 4 << 20;
+/// The largest request body from a peer. Checkpoints are exempt, because they are streamed to disk.
+pub const PEER_BODY_BYTES_MAX: usize = APPEND_BYTES_MAX + RAFT_ENTRY_BYTES_MAX + (APPEND_ENTRIES_MAX as usize) * 128;
+/// The largest response body from a peer. A response holds either the result of a command or a few numbers.
+pub const PEER_RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// The maximum number of commands applied in one write to the state store.
+pub const APPLY_ENTRIES_MAX: usize = 1024;
+/// While a batch is applied, it caches up to this many of the rows that it reads per column family, if their values do
+/// not exceed the size below.
+pub const APPLY_CACHED_ROWS_MAX: usize = 256;
+pub const APPLY_CACHED_VALUE_BYTES_MAX: usize = 1024;
+/// Batches of up to this many commands and bytes are applied on the async runtime. Larger ones go to a blocking thread.
+pub const APPLY_INLINE_ENTRIES_MAX: usize = 16;
+pub const APPLY_INLINE_BYTES_MAX: usize = 128 << 10;
+/// Default number of threads for the state store's flushes and compactions.
+pub const BACKGROUND_THREADS: u32 = 2;
+/// Default rate limit of the state store's flushes and compactions, which leaves disk bandwidth for
+/// requests. Ten times what a cell commits, because compaction writes data about ten times.
+pub const BACKGROUND_BYTES_PER_SECOND: u64 = 128 << 20;
+/// Refill period of that rate limit. Each refill reaches the device as one burst, and requests wait behind it.
+pub const BACKGROUND_REFILL_PERIOD: Duration = Duration::from_millis(10);
+/// The maximum bytes of commands applied in one write to the state store.
+pub const APPLY_BYTES_MAX: usize = 8 << 20;
+/// The maximum number of proposals in flight on one node. Further proposals are rejected as not executed.
+pub const PROPOSALS_MAX: usize = 4096;
+/// The maximum number of readers queued for the next read-index round. Further readers wait for space in the queue,
+/// until their deadline.
+pub const READ_WAITERS_MAX: usize = 8192;
+/// How many times a read-index round yields to other tasks before it starts, as long as more readers keep joining.
+pub const READ_BATCH_YIELDS_MAX: usize = 4;
+/// Timeout of one read-index round. Its readers then join another round.
+pub const READ_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// To confirm a read, a leader first asks a single follower. It waits this long for the response before it falls back
+/// to asking a majority.
+pub const FOLLOWER_CONFIRM_TIMEOUT: Duration = Duration::from_millis(50);
+/// How long a starting node waits for another process to release its data directory, and how often it checks.
+pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
+pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The minimum time between two reads of openraft's metrics. Each confirmed read changes the metrics, and each read of
+/// them wakes a thread.
+pub const METRICS_POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+/// Time between two updates of the gauges.
+pub const GAUGE_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
+/// After a leader change, how long a forwarded request still waits for the old leader's response, which may be in
+/// transit.
+pub const OLD_LEADER_GRACE: Duration = Duration::from_millis(50);
+/// How much longer a forwarded proposal waits while the old leader responds to probes. The wait is limited because that
+/// node's disk may be hung.
+pub const OLD_LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two attempts while no leader is known.
+pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// A follower starts an election 1.7 to 2.2 s after it last heard from the leader: the
+/// leader's lease ([`ELECTION_MAX`]) plus a random time between this and [`ELECTION_MAX`].
+pub const ELECTION_MIN: Duration = Duration::from_millis(600);
+/// See [`ELECTION_MIN`].
+pub const ELECTION_MAX: Duration = Duration::from_millis(1100);
+/// Time between two heartbeats. openraft derives their timeout from it.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// A leader whose lease expired without a quorum alternates between pausing its heartbeats and sending them, each for
+/// this long. Without the pauses, a follower that still receives the heartbeats would never vote for another leader,
+/// even if it could form a quorum with other nodes.
+pub const QUORUM_LOST_HEARTBEAT_PAUSE: Duration = Duration::from_millis(2_200);
+/// Timeout for sending a whole checkpoint in one request. A stalled transfer fails sooner: see
+/// [`CHECKPOINT_RECEIVE_STALL_TIMEOUT`] and [`CHECKPOINT_SEND_STALL_TIMEOUT`].
+pub const CHECKPOINT_TRANSFER_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
+/// The receiver of a checkpoint gives up if no data arrives for this long.
+pub const CHECKPOINT_RECEIVE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The sender of a checkpoint gives up if the receiver accepts no data and does not respond for this long. The receiver
+/// may be syncing a file or installing the checkpoint.
+pub const CHECKPOINT_SEND_STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout of an append. Longer than a heartbeat's, because the follower syncs the entries before it responds.
+pub const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a forwarded proposal that does not specify one.
+pub const DEFAULT_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node that is to become a member may take to report its identity.
+pub const IDENTITY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two latency probes of the other voters.
+pub const LATENCY_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The maximum number of consecutive probes that are skipped while the group is idle and healthy.
+pub const LATENCY_SKIPS_MAX: u32 = 7;
+/// Timeout of a latency probe.
+pub const LATENCY_TIMEOUT: Duration = Duration::from_millis(600);
+/// The number of consecutive probe rounds that must find a leader slow before it transfers leadership.
+pub const SLOW_LEADER_ROUNDS: u32 = 3;
+/// Probe rounds in a row without a majority after which the quorum counts as lost.
+pub const QUORUM_LOSS_ROUNDS: u32 = 2;
+/// A leader is slow if its latency is over this many times the median of its peers, and over [`LATENCY_MARGIN`] above
+/// it.
+pub const LATENCY_FACTOR: u64 = 3;
+pub const LATENCY_MARGIN: Duration = Duration::from_millis(20);
+/// The minimum time between two leadership transfers by slow leaders, because the cause of the slowness may have moved
+/// to the next leader.
+pub const SLOW_LEADER_COOLDOWN: Duration = Duration::from_secs(10);
+/// How long a leader that is about to stop waits for another node to take over.
+pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between two status reports to the other members.
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two reports while the node has no peers.
+pub const REPORT_INTERVAL_WITHOUT_PEERS: Duration = Duration::from_millis(100);
+/// The timeout for the response to a report.
+pub const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Entries younger than this stay in the log even if a checkpoint covers them. A follower that was down for a shorter
+/// time can catch up without a checkpoint.
+pub const LOG_RETENTION: Duration = Duration::from_secs(3_600);
+/// The maximum number of retained entries that a checkpoint covers, regardless of their age. Each takes about 100 bytes
+/// of memory.
+pub const LOG_ENTRIES_KEPT_MAX: u64 = 500_000;
+/// The default limit on pinned entries. Entries are pinned (not purged from the log) while a node that is catching up
+/// from a checkpoint still needs them.
+pub const LOG_PINNED_ENTRIES_DEFAULT: u64 = 2_000_000;
+/// A cell raises the limit on pinned entries so that it covers this many seconds of PUTs at the rate in its blueprint.
+pub const LOG_PINNED_SECONDS: u64 = 3_600;
+/// Pinned entries are released when the log's disk has less free space than this, which is before a cell would reject
+/// writes.
+pub const LOG_FREE_BYTES_MIN: u64 = 2 << 30;
+/// Pinned entries are also released when the node has made no progress for this long. Allows for the reboot of a
+/// server.
+pub const TRANSFER_STALL_MAX: Duration = Duration::from_secs(10 * 60);
+/// The maximum bytes of retained entries that a checkpoint covers, regardless of their age, as a multiple of the log
+/// size between two checkpoints.
+pub const LOG_CHECKPOINTS_KEPT: u64 = 4;
+/// How often the position of the end of the log is sampled. The samples are used to estimate the age of entries.
+pub const LOG_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The log is purged only if at least this many entries can be removed.
+pub const PURGE_ENTRIES_MIN: u64 = 256;
+/// The maximum number of requests queued for the consensus task.
+pub const CONSENSUS_QUEUE_MAX: u64 = 8192;
+
+/// The largest log file. The newest file's entries are in memory, so this bounds that memory too.
+pub const LOG_FILE_BYTES_MAX: usize = 16 << 20;
+/// Memory for the newest entries, from which they are applied and sent to followers. Entries that are not in a file yet
+/// may exceed this limit.
+pub const LOG_CACHE_BYTES_MAX: usize = 32 << 20;
+/// See [`LOG_CACHE_BYTES_MAX`].
+pub const LOG_CACHE_ENTRIES_MAX: usize = 65_536;
+/// The maximum bytes of appends queued for the disk. If the queue is full, consensus on this node waits, and the group
+/// continues without the node.
+pub const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The log is replayed through a buffer of this size.
+pub const LOG_READ_BUFFER_BYTES: usize = 1 << 20;
+
+/// Default size of all memtables of the state store.
+pub const MEMTABLE_BYTES: u64 = 64 << 20;
+/// The size of the partitions into which the state store splits the index and the filter of an SST file.
+pub const METADATA_BLOCK_BYTES: usize = 4 << 10;
+/// The state store may use the process's file descriptor limit divided by this number, but at least [`OPEN_FILES_MIN`]
+/// descriptors.
+pub const OPEN_FILES_DIVISOR: u64 = 8;
+pub const OPEN_FILES_MIN: u64 = 512;
+/// The default and the highest limit of open files. An open file needs a few KiB of memory.
+pub const OPEN_FILES_DEFAULT: u64 = 16_384;
+pub const OPEN_FILES_MAX: u64 = 65_536;
+/// The estimated number of objects per file of the state store. Ten million objects of 1 KiB take more than 1,000
+/// files.
+pub const OBJECTS_PER_FILE: u64 = 8_000;
+/// The state store starts to write a file back after this many dirty bytes. Its write-ahead log is synced only when a
+/// memtable is full. Without early write-back that sync would write 16 MiB at once, and requests would wait for it.
+pub const UNWRITTEN_BYTES_MAX: u64 = 256 << 10;
+/// The memtables are flushed when the state store's write-ahead log reaches this multiple of their total size.
+pub const STATE_WAL_MEMTABLES: u64 = 2;
+/// In families with large values, values of at least this size are stored in blob files.
+pub const BLOB_BYTES_MIN: u64 = 1 << 10;
+/// The number of flushed (level 0) files at which the state store compacts them into the sorted levels. Every
+/// compaction rewrites the sorted data, so a higher number costs less, but a lookup may have to search each file.
+pub const LEVEL0_FILES_MAX: i32 = 8;
+/// The percentages of garbage in blob files at which the state store starts and stops garbage collection.
+pub const BLOB_GARBAGE_PERCENT_MAX: u64 = 30;
+pub const BLOB_GARBAGE_PERCENT_TARGET: u64 = 15;
+/// During garbage collection, the fraction of blob files, oldest first, from which a compaction copies the live values.
+pub const BLOB_GC_AGE_CUTOFF: f64 = 0.1;
+/// The bytes of a checkpoint that are verified without a pause.
+pub const VERIFY_STEP_BYTES: usize = 4 << 20;
+/// The time from startup to the first scrub of the state, and between two scrubs.
+pub const SCRUB_DELAY: Duration = Duration::from_secs(10 * 60);
+pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// After each read, a scrub pauses for this many times the duration of the read.
+pub const SCRUB_IDLE_FACTOR: u32 = 4;
+/// How often a node checks whether its state is damaged, and whether it can restart to rebuild it.
+pub const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a damaged node waits for the other nodes to report the health of their states.
+pub const STATE_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node that could not rebuild its state runs for this long before it restarts again.
+pub const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+/// How often a node compares the digests of its latest entries with those of the other nodes.
+pub const DIGEST_COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
+/// A voter that does not respond to this many consecutive rounds of status reports is demoted, and a learner is
+/// promoted in its place.
+pub const VOTER_ABSENT_ROUNDS: u64 = 60;
+/// The maximum number of files in a checkpoint.
+pub const CHECKPOINT_FILES_MAX: usize = 100_000;
+/// Checkpoint data is read and sent in blocks of this many bytes.
+pub const CHECKPOINT_BLOCK_BYTES: usize = 256 << 10;
+/// The maximum bytes in one call of a resumable transfer. A checkpoint that is no larger is sent in one request.
+pub const CHECKPOINT_CALL_BYTES: u64 = 1 << 20;
+/// Files that a resumable transfer sends concurrently.
+pub const CHECKPOINT_CONCURRENT_FILES: usize = 4;
+/// The maximum number of passes over the files of one checkpoint. Each restart of the receiver requires another pass.
+pub const CHECKPOINT_PASSES_MAX: usize = 16;
+/// The maximum number of attempts to send and verify one file within a pass.
+pub const CHECKPOINT_FILE_ATTEMPTS_MAX: usize = 4;
+/// The pause before a failed call of a transfer is retried.
+pub const CHECKPOINT_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The space that a resumable transfer leaves free on the receiver's disk.
+pub const CHECKPOINT_FREE_BYTES_MIN: u64 = 64 << 20;
+/// The largest header of a checkpoint on the wire. It lists the files.
+pub const CHECKPOINT_HEADER_BYTES_MAX: usize = 16 << 20;
+
+const _: () = assert!(APPLY_BYTES_MAX >= RAFT_ENTRY_BYTES_MAX, "a batch must hold at least one command");
+const _: () =
+    assert!(HEARTBEAT_INTERVAL.as_millis() * 4 <= ELECTION_MAX.as_millis(), "lost heartbeats must cause no election");
+const _: () = assert!(ELECTION_MAX.as_millis() * 2 <= 2_500, "writes resume within 3 s of a leader's death");
+const _: () = assert!(
+    QUORUM_LOST_HEARTBEAT_PAUSE.as_millis() >= ELECTION_MAX.as_millis() * 2,
+    "the pause must be longer than an election"
+);
+const _: () = assert!(
+    CHECKPOINT_RECEIVE_STALL_TIMEOUT.as_millis() < CHECKPOINT_SEND_STALL_TIMEOUT.as_millis(),
+    "the receiver gives up first"
+);
+const _: () = assert!(
+    (QUORUM_LOSS_ROUNDS + 1) as u128 * LATENCY_PROBE_INTERVAL.as_millis()
+        + QUORUM_LOSS_ROUNDS as u128 * LATENCY_TIMEOUT.as_millis()
+        < 2_000,
+    "requests to a group without a majority must fail within two seconds"
+);
+const _: () = assert!(
+    BLOB_GARBAGE_PERCENT_TARGET < BLOB_GARBAGE_PERCENT_MAX,
+    "otherwise garbage collection would constantly start and stop"
+);
+const _: () = assert!(LOG_CACHE_BYTES_MAX >= 2 * LOG_FILE_BYTES_MAX, "the newest file must fit the cache");
+/// How many times the log's files are dropped from the page cache at startup. A page that the kernel is using at that
+/// moment stays, and is dropped by the next attempt.
+pub const PAGE_CACHE_DROP_ATTEMPTS: usize = 5;
+
+/// The number of log entries that one digest covers, and the number of digests that a node keeps. Digests are compared
+/// to detect diverged replicas, and even a busy cell keeps enough of them for one comparison.
+pub const DIGEST_ENTRIES: u64 = 32;
+pub const DIGESTS_KEPT: usize = 4_096;

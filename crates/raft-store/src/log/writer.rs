@@ -1,0 +1,204 @@
+//! The thread that writes the log's files.
+//!
+//! `raft-log` blocks its caller while its queue to the disk is full, and while it creates a new file. Consensus runs on
+//! a thread that other tasks need too, so it only queues writes for the writer thread.
+//!
+//! Only one sync runs at a time. Writes that arrive during a sync form the next batch, and only the first of them wakes
+//! the writer thread.
+//!
+//! Invariant: after a failed write nothing more is written, and every pending sync is reported as failed.
+
+use super::{LogKey, LogPayload, LogTypes, LogVote, PurgeGuard};
+use crate::types::{Entry, LogId, Vote};
+use bulkhead_service::fail_point::FailPoint;
+use parking_lot::RwLock;
+use raft_log::{Callback, RaftLog, api::raft_log_writer::RaftLogWriter};
+use std::{
+    convert::Infallible,
+    io, iter,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+        mpsc::{self, Receiver, Sender, SyncSender},
+    },
+    thread::{self, JoinHandle},
+};
+use tokio::sync::OwnedSemaphorePermit;
+
+/// A change of the log.
+pub(super) enum Change {
+    Nothing,
+    Append(Vec<Entry>),
+    Vote(Vote),
+    /// Removes entries from this index on.
+    Truncate(u64),
+    Purge(LogId),
+}
+
+/// One queued change.
+pub(super) struct Write {
+    /// The sequence number of the write, starting at 1.
+    pub number: u64,
+    /// The committed log id, if the files do not have it yet. Written before the change.
+    pub committed: Option<LogId>,
+    pub change: Change,
+    pub completion: WriteCompletion,
+}
+
+/// Notifies the caller when a write is on stable storage, or has failed.
+pub(super) struct WriteCompletion {
+    pub callback: Option<SyncCallback>,
+    /// The queue space that the write takes.
+    pub _queue_permit: OwnedSemaphorePermit,
+}
+
+pub(super) type SyncCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+impl Drop for WriteCompletion {
+    fn drop(&mut self) {
+        if let Some(callback) = self.callback.take() {
+            callback(Err(log_failed_error()));
+        }
+    }
+}
+
+/// The writes that one sync covers.
+pub(super) struct Batch {
+    writes: Vec<WriteCompletion>,
+    /// Dropping the batch closes this channel, which allows the next batch to start.
+    _in_progress: SyncSender<Infallible>,
+}
+
+impl Callback for Batch {
+    fn send(self, result: io::Result<()>) {
+        FailPoint::LogSynced.hit();
+        bulkhead_service::faults::injected().delay_flush();
+        for callback in self.writes.into_iter().filter_map(|mut write| write.callback.take()) {
+            callback(result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())));
+        }
+    }
+}
+
+/// The log's files. Locking them may block for as long as a disk operation takes.
+pub(super) struct Files {
+    pub log: RwLock<RaftLog<LogTypes>>,
+    purge_guard: PurgeGuard,
+    last_written_number: AtomicU64,
+    bytes: AtomicU64,
+    syncs: AtomicU64,
+}
+
+impl Files {
+    pub fn new(log: RaftLog<LogTypes>, purge_guard: PurgeGuard) -> Self {
+        let bytes = AtomicU64::new(log.on_disk_size());
+        let last_written_number = AtomicU64::new(0);
+        let syncs = AtomicU64::new(0);
+        Self { log: RwLock::new(log), purge_guard, last_written_number, bytes, syncs }
+    }
+
+    /// The number of the last write whose entries can be read from the files.
+    pub fn last_written_number(&self) -> u64 {
+        self.last_written_number.load(Ordering::Acquire)
+    }
+
+    /// Bytes of all files, as of the last write.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// The number of syncs since the files were opened. While a write is in progress, returns the last known value.
+    pub fn syncs(&self) -> u64 {
+        if let Some(log) = self.log.try_read() {
+            self.syncs.store(log.stat().flush_metrics.sync_batch_count, Ordering::Relaxed);
+        }
+        self.syncs.load(Ordering::Relaxed)
+    }
+
+    /// Writes a batch and starts its sync. The returned channel closes when the sync has succeeded or failed.
+    fn write_batch(&self, writes: Vec<Write>) -> io::Result<Receiver<Infallible>> {
+        let writes = writes.into_iter().map(|write| self.write(write)).collect::<io::Result<_>>()?;
+        let (in_progress, finished) = mpsc::sync_channel(0);
+        self.log.write().flush(true, Some(Batch { writes, _in_progress: in_progress }))?;
+        Ok(finished)
+    }
+
+    fn write(&self, write: Write) -> io::Result<WriteCompletion> {
+        if let Change::Purge(up_to) = &write.change {
+            (self.purge_guard)(up_to)?;
+        }
+
+        let mut log = self.log.write();
+        if let Some(committed) = write.committed {
+            log.commit(LogKey(committed))?;
+        }
+
+        match write.change {
+            Change::Nothing => {}
+            Change::Append(entries) => {
+                log.append(entries.into_iter().map(|entry| (LogKey(entry.log_id), LogPayload(entry.payload))))?;
+                FailPoint::LogAppended.hit();
+            }
+            Change::Vote(vote) => drop(log.save_vote(LogVote(vote))?),
+            Change::Truncate(from) => drop(log.truncate(from)?),
+            Change::Purge(up_to) => {
+                log.purge(LogKey(up_to))?;
+                FailPoint::LogPurged.hit();
+            }
+        }
+
+        self.bytes.store(log.on_disk_size(), Ordering::Relaxed);
+        self.last_written_number.store(write.number, Ordering::Release);
+        Ok(write.completion)
+    }
+}
+
+/// Sends writes to the thread. Dropping it waits until everything queued is written.
+pub(super) struct Writer {
+    queue: Option<Sender<Write>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Writer {
+    pub fn start(files: Arc<Files>) -> io::Result<Self> {
+        // The channel needs no bound of its own, because each write holds a permit that limits the queued bytes.
+        let (queue, writes) = mpsc::channel();
+        let thread = thread::Builder::new().name("log-writer".into()).spawn(move || run(&files, &writes))?;
+        Ok(Self { queue: Some(queue), thread: Some(thread) })
+    }
+
+    /// Queues a write. Does not wait.
+    pub fn write(&self, write: Write) -> io::Result<()> {
+        self.queue.as_ref().and_then(|queue| queue.send(write).ok()).ok_or_else(log_failed_error)
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.queue = None;
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("the thread that writes the log panicked");
+        }
+    }
+}
+
+fn run(files: &Files, writes: &Receiver<Write>) {
+    let mut previous_sync: Option<Receiver<Infallible>> = None;
+    for first_write in writes {
+        if let Some(sync) = previous_sync {
+            let Err(_finished) = sync.recv();
+        }
+
+        // The size of the batch is limited, because each write holds its queue permit until it is synced.
+        match files.write_batch(iter::once(first_write).chain(writes.try_iter()).collect()) {
+            Ok(sync) => previous_sync = Some(sync),
+            Err(error) => {
+                tracing::error!(%error, "the log takes no more writes");
+                return;
+            }
+        }
+    }
+}
+
+fn log_failed_error() -> io::Error {
+    io::Error::other("the Raft log is read-only because an earlier write failed")
+}

@@ -1,0 +1,150 @@
+//! The state machine that a user of this crate supplies: pure functions over ordered column families.
+//!
+//! The machine never sees openraft or RocksDB. It reads through a [`Reader`], returns
+//! [`Mutation`]s, and must give the same result on every replica: no clock, no randomness, no I/O.
+
+use bytes::Bytes;
+use std::ops::Range;
+
+/// A column family: a separate ordered map from keys to values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Family {
+    /// The family's position in [`Machine::families`].
+    pub index: u8,
+    pub name: &'static str,
+    /// Whether large values are kept outside the sorted files (RocksDB blob files).
+    pub has_large_values: bool,
+}
+
+/// One change of the state. The mutations of one command are applied atomically.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Mutation {
+    Put {
+        family: Family,
+        key: Vec<u8>,
+        value: Vec<u8>,
+    },
+    Delete {
+        family: Family,
+        key: Vec<u8>,
+    },
+    /// Takes constant time, but slows reads until RocksDB has compacted the range. For rare deletions of many rows.
+    DeleteRange {
+        family: Family,
+        keys: Range<Vec<u8>>,
+    },
+}
+
+/// The state store failed. The node stops, because continuing could make it diverge from the other replicas.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error("the state store failed: {0}")]
+    Store(String),
+    #[error("{subject} does not decode: {reason}")]
+    Corrupt { subject: &'static str, reason: String },
+}
+
+/// Reads one consistent state.
+pub trait Reader {
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
+
+    /// Returns a cursor, which is not positioned on an entry until the first seek.
+    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_>;
+
+    /// Returns a cursor that may stop at `end`, to avoid stepping over deleted entries beyond it. It may still return
+    /// entries from `end` on, which the caller must ignore.
+    fn cursor_before(&self, family: Family, _end: &[u8]) -> Box<dyn Cursor + '_> {
+        self.cursor(family)
+    }
+}
+
+/// Steps through one family in byte order of its keys, forwards.
+pub trait Cursor {
+    /// Moves to the first entry whose key is at or after `key`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    fn seek(&mut self, key: &[u8]) -> Result<(), StoreError>;
+
+    /// The entry under the cursor; `None` past the end.
+    fn entry(&self) -> Option<(&[u8], &[u8])>;
+
+    /// Moves to the next entry.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    fn advance(&mut self) -> Result<(), StoreError>;
+}
+
+/// The state machine: decides what each command does.
+pub trait Machine: Send + Sync + 'static {
+    /// All column families, ordered by `index`.
+    fn families(&self) -> &'static [Family];
+
+    /// The newest format of commands and stored values that this build reads. It reads all older ones too.
+    fn newest_format(&self) -> u8 {
+        1
+    }
+
+    /// Returns whether this build may still be rolled back. An existing group then keeps its format, so that the
+    /// previous build can read everything that is written.
+    fn is_on_trial(&self) -> bool {
+        false
+    }
+
+    /// Returns whether every build that can read `format` accepts commands larger than
+    /// [`SMALL_ENTRY_BYTES_MAX`](crate::limits::SMALL_ENTRY_BYTES_MAX).
+    fn allows_large_commands(&self, _format: u8) -> bool {
+        false
+    }
+
+    /// Returns whether every build that can read `format` also understands a membership with [slots](crate::Slot).
+    fn allows_slots(&self, _format: u8) -> bool {
+        false
+    }
+
+    /// Returns the format version of a command. Versions start at 1. By default the version is the command's first
+    /// byte.
+    fn format_of(&self, command: &[u8]) -> u8 {
+        command.first().copied().unwrap_or_default()
+    }
+
+    /// Decides what `command` does to the state in `view`, which includes all earlier commands. Pure.
+    ///
+    /// A rejected command has an outcome too, and no mutations.
+    ///
+    /// # Errors
+    /// Fails only if the state or the command cannot be read at all; the node then stops rather than diverge.
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError>;
+
+    /// Like [`Machine::apply`], but also receives the group's format version at this point of the log. Implement this
+    /// to change a decision only after every member has been upgraded.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Machine::apply`].
+    fn apply_at_version(&self, _version: u8, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+        self.apply(view, command)
+    }
+}
+
+/// Receives notifications of the rows that have changed on this node. It is called after the write and before any task
+/// that waits for the write continues, so it must be quick.
+pub trait Observer: Send + Sync + 'static {
+    /// Receives the changed rows of one batch, each with its new value or `None` if it was deleted.
+    fn on_rows_written(&self, rows: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>);
+
+    /// Called when any row may have changed, because a checkpoint was installed or a range was deleted.
+    fn on_state_replaced(&self);
+}
+
+/// The result of one command.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ApplyOutput {
+    pub mutations: Vec<Mutation>,
+    /// The command's result, which is returned to the proposer. This crate does not interpret it.
+    pub outcome: Bytes,
+}

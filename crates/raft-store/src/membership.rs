@@ -1,0 +1,300 @@
+//! Changes of the Raft group's membership: forming it, adding learners, replacing voters and transferring leadership.
+//!
+//! Every node reports its identity and the formats that it can read before it becomes a member ([`crate::identity`],
+//! [`crate::version`]). A slot is a member's permanent position in the group, which its replacement inherits.
+
+use crate::{
+    handle::FormError,
+    identity::Identity,
+    limits::{DEFAULT_PROPOSAL_TIMEOUT, IDENTITY_TIMEOUT, LEADER_RETRY_DELAY},
+    machine::Machine,
+    network::Peers,
+    slots::{self, Slot, Succession},
+    types::{Peer, Raft, StoredMembership, TypeConfig, to_member},
+};
+use bulkhead_model::{NodeId, api::cell::Member};
+use bulkhead_service::Env;
+use openraft::{
+    ChangeMembers, Precondition, RaftMetrics,
+    async_runtime::watch::WatchReceiver,
+    errors::{InitializeError, RaftError},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use tokio::time;
+
+/// Why the membership was not changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the membership was not changed: {0}")]
+pub struct MembershipError(pub String);
+
+/// The nodes of a group, as described in [`Status`](crate::Status).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Members {
+    pub members: Vec<Member>,
+    pub learners: Vec<Member>,
+    pub voters: Vec<NodeId>,
+    pub slots: BTreeMap<NodeId, Slot>,
+}
+
+impl Members {
+    pub fn from_stored(stored: &StoredMembership) -> Self {
+        let group = stored.membership();
+        let slots: BTreeMap<_, _> =
+            slots::assigned_slots(group).into_iter().map(|(id, slot)| (NodeId(id), slot)).collect();
+        let nodes = group.nodes().map(|(id, peer)| to_member(*id, peer));
+        let (members, learners) = nodes.partition(|node| slots.contains_key(&node.node));
+        Self { members, learners, voters: group.voter_ids().map(NodeId).collect(), slots }
+    }
+}
+
+/// Returns the voters that could take over leadership: those that, as far as the leader knows, have all committed
+/// entries. A transfer to any other voter would fail and leave the group without a leader until the next election.
+pub(crate) fn successors(leader_metrics: &RaftMetrics<TypeConfig>) -> Vec<u64> {
+    let voters: BTreeSet<u64> = leader_metrics.membership_config.membership().voter_ids().collect();
+    let progress = leader_metrics.replication.iter().flatten();
+    let caught_up = progress.filter(|(id, caught_up)| {
+        **id != leader_metrics.id && voters.contains(id) && **caught_up >= leader_metrics.cluster_committed
+    });
+    caught_up.map(|(id, _)| *id).collect()
+}
+
+/// The context of a membership change.
+pub(crate) struct MembershipChange<'a> {
+    pub raft: &'a Raft,
+    /// This node's identity.
+    pub identity: Identity,
+    pub peers: &'a Peers,
+    /// The group's format version.
+    pub version: u8,
+    pub machine: &'a dyn Machine,
+    pub env: &'a Env,
+}
+
+impl MembershipChange<'_> {
+    /// Forms the group from new nodes. openraft starts a group with voters only, so the other members are added
+    /// afterwards.
+    pub async fn form(&self, members: &[Member], voter_count: usize) -> Result<(), FormError> {
+        let desired_members: BTreeMap<NodeId, &Member> = members.iter().map(|member| (member.node, member)).collect();
+        let node = NodeId(self.identity.node);
+        if desired_members.len() != members.len() {
+            return Err(FormError("a node is listed twice".into()));
+        }
+        if !desired_members.contains_key(&node) {
+            return Err(FormError(format!("node {node} received the request but is not in the member list")));
+        }
+
+        let voters = slots::initial_voters(members, voter_count);
+        let has_learners =
+            voters.len() < members.len() && slots::has_duplicate_az(members.iter().map(|member| &member.az));
+        let existing_slots = self.current_members().await?.slots;
+        let is_half_formed =
+            has_learners && existing_slots == voters.iter().map(|id| (NodeId(*id), Slot::Even(*id))).collect();
+        if !existing_slots.is_empty() && !is_half_formed {
+            return self.check_same_members(&desired_members).await;
+        }
+
+        let identity_results =
+            futures::future::join_all(members.iter().map(|member| self.fetch_identity(member))).await;
+        let identities = identity_results.into_iter().collect::<Result<Vec<_>, _>>().map_err(FormError)?;
+        let has_slots =
+            has_learners && identities.iter().all(|identity| self.machine.allows_slots(identity.newest_format));
+
+        let peers = members.iter().zip(identities).map(|(member, identity)| {
+            (
+                identity.node,
+                Peer {
+                    slot: has_slots.then_some(Slot::Even(identity.node)),
+                    ..Peer::from_member(member, identity.incarnation)
+                },
+            )
+        });
+
+        let (voters, learners): (BTreeMap<_, _>, _) = peers.partition(|(id, _)| !has_slots || voters.contains(id));
+        if !(is_half_formed && has_slots) {
+            match self.raft.initialize(voters).await {
+                Ok(()) => {}
+                Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
+                    return self.check_same_members(&desired_members).await;
+                }
+                Err(error) => return Err(FormError(error.to_string())),
+            }
+        }
+
+        if has_slots { self.add_first_learners(learners).await } else { Ok(()) }
+    }
+
+    /// Waits for the first election, and adds all members without a vote in one log entry.
+    async fn add_first_learners(&self, learners: BTreeMap<u64, Peer>) -> Result<(), FormError> {
+        let add_learners = async {
+            while self.raft.metrics().borrow_watched().last_applied.is_none() {
+                time::sleep(LEADER_RETRY_DELAY).await;
+            }
+            self.raft.change_membership(ChangeMembers::AddNodes(learners), true).await
+        };
+
+        let reason = match time::timeout(DEFAULT_PROPOSAL_TIMEOUT, add_learners).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+
+        Err(FormError(format!("the learners could not be added ({reason}); repeat the request on the leader")))
+    }
+
+    async fn check_same_members(&self, desired_members: &BTreeMap<NodeId, &Member>) -> Result<(), FormError> {
+        let existing_members = self.current_members().await?.members;
+        if existing_members.len() == desired_members.len()
+            && existing_members.iter().all(|member| desired_members.get(&member.node) == Some(&member))
+        {
+            return Ok(());
+        }
+        let ids: Vec<_> = existing_members.iter().map(|member| member.node.0).collect();
+        Err(FormError(format!("the group already exists with other members: {ids:?}")))
+    }
+
+    /// Returns the current members. Reads openraft's state directly, because its metrics may not yet show that the
+    /// group was formed.
+    pub async fn current_members(&self) -> Result<Members, FormError> {
+        let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective())).await;
+        Ok(Members::from_stored(&*membership.map_err(|error| FormError(error.to_string()))?))
+    }
+
+    /// Requests the identity of a node that is to become a member. Retries for a while, because the node may still be
+    /// starting.
+    async fn fetch_identity(&self, member: &Member) -> Result<Identity, String> {
+        if member.node.0 == self.identity.node {
+            return Ok(self.identity);
+        }
+
+        let deadline = self.env.clock.now() + IDENTITY_TIMEOUT;
+        let identity = loop {
+            let now = self.env.clock.now();
+            match self.peers.fetch_identity(member.peer, deadline.saturating_duration_since(now)).await {
+                Ok(identity) => break identity,
+                Err(error) if now + LEADER_RETRY_DELAY >= deadline => {
+                    return Err(format!("node {} did not report its identity: {error}", member.node));
+                }
+                Err(_) => time::sleep(LEADER_RETRY_DELAY).await,
+            }
+        };
+
+        if identity.node != member.node.0 {
+            return Err(format!("found node {} at {}, but expected node {}", identity.node, member.peer, member.node));
+        }
+
+        if identity.newest_format < self.version {
+            let newest_format = identity.newest_format;
+            let version = self.version;
+            return Err(format!(
+                "node {} reads formats up to {newest_format}, but the group has {version}",
+                member.node
+            ));
+        }
+
+        Ok(identity)
+    }
+
+    pub async fn add_learner(&self, member: &Member) -> Result<(), MembershipError> {
+        let peer = Peer::from_member(member, self.fetch_identity(member).await.map_err(MembershipError)?.incarnation);
+        let existing =
+            self.raft.metrics().borrow_watched().membership_config.membership().get_node(&member.node.0).cloned();
+        match existing.map(|existing| Peer { slot: None, ..existing }) {
+            Some(existing) if existing == peer => return Ok(()),
+            Some(_) => {
+                return Err(MembershipError(format!("a different node with id {} is already a member", member.node)));
+            }
+            None => {}
+        }
+
+        self.raft.add_learner(member.node.0, peer, false).await.map(drop).map_err(membership_error)
+    }
+
+    /// Makes exactly these nodes the members; voters change by joint consensus. If the leader is to leave, it transfers
+    /// leadership instead, because removing it would stop writes for the duration of an election.
+    pub async fn set_voters(&self, nodes: &[NodeId]) -> Result<(), MembershipError> {
+        let ids: BTreeSet<u64> = nodes.iter().map(|id| id.0).collect();
+        if ids.is_empty() || ids.len() != nodes.len() {
+            return Err(MembershipError("specify at least one voter, without duplicates".into()));
+        }
+
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let stored = &metrics.membership_config;
+        let group = metrics.membership_config.membership();
+        let succession = self.plan_succession(stored, &ids)?;
+
+        // Make the change conditional on the membership from which the slot assignment was computed.
+        let precondition = succession
+            .is_some()
+            .then(|| Precondition::LastMembershipLogId { last_membership_log_id: *stored.log_id() });
+        let Succession { replacements, voters } =
+            succession.unwrap_or_else(|| Succession { replacements: BTreeMap::new(), voters: ids.clone() });
+        let current_voters: BTreeSet<u64> = group.voter_ids().collect();
+        if current_voters.difference(&voters).any(|id| ids.contains(id)) {
+            return Err(MembershipError("a learner is being promoted".into()));
+        }
+
+        // openraft removes the voters that leave, but not the learners.
+        let removed_learners: BTreeSet<u64> = group.non_write_voter_ids().filter(|id| !ids.contains(id)).collect();
+        if current_voters == voters && removed_learners.is_empty() && group.get_joint_config().len() == 1 {
+            return Ok(());
+        }
+
+        if metrics.current_leader == Some(metrics.id) && !ids.contains(&metrics.id) && !current_voters.is_disjoint(&ids)
+        {
+            let leader = self.identity.node;
+            let Some(successor) = successors(&metrics).into_iter().find(|id| ids.contains(id)) else {
+                let reason = "no remaining voter has all committed entries yet";
+                return Err(MembershipError(format!(
+                    "node {leader} must transfer leadership before it is removed: {reason}"
+                )));
+            };
+
+            self.transfer_leader(NodeId(successor)).await?;
+            return Err(MembershipError(format!("node {leader} is transferring leadership before it is removed")));
+        }
+
+        let change = ChangeMembers::Batch(vec![
+            ChangeMembers::RemoveNodes(removed_learners),
+            ChangeMembers::SetNodes(replacements),
+            ChangeMembers::ReplaceAllVoters(voters),
+        ]);
+
+        self.raft.change_membership_if(change, false, precondition).await.map(drop).map_err(membership_error)
+    }
+
+    /// Decides which new node inherits the slot of each leaving member. Returns `None` if no slots are inherited, in
+    /// which case all of `next_members` vote.
+    fn plan_succession(
+        &self,
+        stored: &StoredMembership,
+        next_members: &BTreeSet<u64>,
+    ) -> Result<Option<Succession>, MembershipError> {
+        let group = stored.membership();
+        let has_learners = slots::assigned_slots(group).len() > group.voter_ids().count();
+        let requires_slots = has_learners || slots::was_formed_with_slots(group);
+        let azs = next_members.iter().filter_map(|id| Some(&group.get_node(id)?.az));
+        if !(requires_slots || self.machine.allows_slots(self.version) && slots::has_duplicate_az(azs)) {
+            return Ok(None);
+        }
+        if let Some(id) = next_members.iter().find(|id| group.get_node(id).is_none()) {
+            return Err(MembershipError(format!("node {id} is not in the group; add it first")));
+        }
+
+        let succession = slots::plan_succession(group, next_members);
+        // A group that was formed without slots may change its size, so it is not an error if its slots cannot be
+        // matched to the new members.
+        if requires_slots { succession.map(Some).map_err(MembershipError) } else { Ok(succession.ok()) }
+    }
+
+    /// Transfers leadership from this node to another. Returns at once; watch the status for the result.
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
+        self.raft.trigger().transfer_leader(to.0).await.map_err(membership_error)
+    }
+}
+
+pub(crate) fn membership_error(error: impl std::fmt::Display) -> MembershipError {
+    MembershipError(error.to_string())
+}

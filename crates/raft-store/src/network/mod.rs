@@ -1,0 +1,48 @@
+//! Calls between the nodes of one Raft group: HTTP/1.1 with compact bodies that start with a format version.
+//!
+//! Every call except `/raft/identity` carries the id and incarnation (data directory id) of its target node, and any
+//! other node rejects it. A reused address or an emptied directory therefore never lets a different node vote. This
+//! module must treat commands as opaque.
+
+pub(crate) mod messages;
+mod peers;
+mod raft;
+mod resume;
+mod server;
+pub(crate) mod wire;
+
+pub(crate) use peers::{CallError, Peers};
+pub(crate) use raft::NetworkFactory;
+pub(crate) use server::{PeerServer, router};
+pub(crate) use wire::ProposeResponse;
+
+/// The header with the id and incarnation of the target node of a call: see [`crate::identity`].
+const TO_NODE_HEADER: &str = "x-bulkhead-to-node";
+
+/// The header with the id of the calling node.
+const FROM_NODE_HEADER: &str = "x-bulkhead-from-node";
+
+/// The status that tells a node that it was [expelled](crate::expulsion).
+const EXPELLED_STATUS: http::StatusCode = http::StatusCode::GONE;
+
+/// The status with which a node rejects a streamed checkpoint whose contents are damaged.
+const DAMAGED_CHECKPOINT_STATUS: http::StatusCode = http::StatusCode::UNPROCESSABLE_ENTITY;
+
+/// The paths of the calls.
+pub(crate) mod path {
+    pub const IDENTITY: &str = "/raft/identity";
+    pub const APPEND: &str = "/raft/append";
+    pub const VOTE: &str = "/raft/vote";
+    pub const PRE_VOTE: &str = "/raft/pre-vote";
+    pub const SNAPSHOT: &str = "/raft/snapshot";
+    pub const CHECKPOINT: &str = "/raft/checkpoint";
+    pub const STATE_HEALTH: &str = "/raft/condition";
+    pub const DIGESTS: &str = "/raft/digests";
+    pub const STATE: &str = "/raft/state";
+    pub const READ_INDEX: &str = "/raft/read-index";
+    pub const CURRENT_VOTE: &str = "/raft/held-vote";
+    pub const PROPOSE: &str = "/raft/propose";
+    pub const LATENCY: &str = "/raft/pace";
+    pub const REPORT: &str = "/raft/report";
+    pub const TRANSFER_LEADER: &str = "/raft/transfer-leader";
+}

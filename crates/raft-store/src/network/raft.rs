@@ -1,0 +1,232 @@
+//! Implements openraft's network traits on top of [`Peers`].
+
+use super::{
+    CallError, DAMAGED_CHECKPOINT_STATUS, Peers,
+    messages::{AppendResponse, WireVoteRequest},
+    path, peers,
+    resume::{Transfer, TransferError},
+};
+use crate::{
+    limits::{APPEND_TIMEOUT, CHECKPOINT_CALL_BYTES, CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
+    snapshot::{self, CheckpointHeader, StoredCheckpoint},
+    transfers::{TransferGuard, Transfers},
+    types::{Peer, TypeConfig, Vote, position},
+};
+use bulkhead_service::{client::ClientError, env::Tasks};
+use futures::{StreamExt, TryStreamExt};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use openraft::{
+    OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2,
+    errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
+    network::RPCOption,
+    raft::{
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
+    },
+    type_config::alias::SnapshotOf,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use std::{future::Future, sync::Arc, time::Duration};
+use tokio::{select, sync::Notify, time::timeout};
+
+/// Creates a [`PeerClient`] for each peer.
+pub(crate) struct NetworkFactory {
+    pub node: u64,
+    pub peers: Peers,
+    pub tasks: Tasks,
+    pub transfers: Arc<Transfers>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: u64, peer: &Peer) -> PeerClient {
+        let peers = self.peers.clone();
+        let tasks = self.tasks.clone();
+        let transfers = Arc::clone(&self.transfers);
+        PeerClient { node: self.node, target, peer: peer.clone(), peers, tasks, transfers }
+    }
+}
+
+/// openraft's client for one peer.
+pub(crate) struct PeerClient {
+    node: u64,
+    target: u64,
+    peer: Peer,
+    peers: Peers,
+    tasks: Tasks,
+    transfers: Arc<Transfers>,
+}
+
+impl PeerClient {
+    async fn query<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        action: RPCTypes,
+        path: &str,
+        message: &Q,
+        rpc_timeout: Duration,
+    ) -> Result<A, RPCError<TypeConfig>> {
+        let response = self.peers.query(self.target, &self.peer, path, message, rpc_timeout).await;
+        response.map_err(|error| self.to_rpc_error(action, error))
+    }
+
+    /// Sends a checkpoint, and returns the receiver's vote.
+    async fn send_checkpoint(&self, vote: Vote, checkpoint: Arc<StoredCheckpoint>) -> Result<Vote, TransferError> {
+        let log_pin = self.transfers.start(self.target, checkpoint.position());
+        let header = snapshot::header(vote, &checkpoint)?;
+        let bytes: u64 = header.files.iter().map(|(_, length)| length).sum();
+        tracing::info!(target = self.target, bytes, files = header.files.len(), "sending a checkpoint");
+
+        let Self { target, ref peer, ref peers, ref tasks, .. } = *self;
+        let checksums = Default::default();
+        let transfer = Transfer {
+            target,
+            peer,
+            peers,
+            tasks,
+            header: &header,
+            checkpoint: &checkpoint,
+            log_pin: &log_pin,
+            checksums,
+        };
+
+        let resumable_result = if bytes > CHECKPOINT_CALL_BYTES { Some(transfer.run().await) } else { None };
+        let vote = match resumable_result {
+            None | Some(Err(TransferError::Unsupported)) => {
+                self.stream_checkpoint(&header, checkpoint, &log_pin).await?
+            }
+            Some(result) => result?,
+        };
+
+        log_pin.mark_installed();
+        Ok(vote)
+    }
+
+    /// Sends a whole checkpoint in one request.
+    async fn stream_checkpoint(
+        &self,
+        header: &CheckpointHeader,
+        checkpoint: Arc<StoredCheckpoint>,
+        log_pin: &TransferGuard,
+    ) -> Result<Vote, TransferError> {
+        let progress = Arc::new(Notify::new());
+        let progress_sender = Arc::clone(&progress);
+        let blocks =
+            snapshot::body(header, checkpoint, self.tasks.clone())?.inspect(move |_| progress_sender.notify_one());
+        let body = StreamBody::new(blocks.boxed().map_ok(Frame::data).map_err(Into::into)).boxed_unsync();
+        let request = self.peers.post(self.target, &self.peer, path::SNAPSHOT, body, CHECKPOINT_TRANSFER_TIMEOUT);
+        let response = select! {
+            error = wait_for_stall(&progress, log_pin) => return Err(error),
+            response = request => response.map_err(CallError::from)?,
+        };
+
+        if response.status() == DAMAGED_CHECKPOINT_STATUS {
+            return Err(TransferError::Rejected);
+        }
+        Ok(peers::decode_response::<SnapshotResponse<TypeConfig>>(response)?.vote)
+    }
+
+    fn to_rpc_error(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
+        match error {
+            CallError::Transport(ClientError::TimedOut(timeout)) => {
+                RPCError::Timeout(Timeout { action, id: self.node, target: self.target, timeout })
+            }
+            // Report these errors as unreachable, so that openraft backs off before it calls the peer again.
+            CallError::Transport(ClientError::Unreachable(_) | ClientError::Untrusted(_)) | CallError::Rejected(_) => {
+                RPCError::Unreachable(Unreachable::new(&error))
+            }
+            CallError::Transport(_) | CallError::Wire(_) => RPCError::Network(NetworkError::new(&error)),
+        }
+    }
+}
+
+/// Resolves when the receiver has accepted no data for [`CHECKPOINT_SEND_STALL_TIMEOUT`], which is the only sign that
+/// it has lost power. Also resolves when `log_pin` is released, because the log entries that the receiver needs after
+/// the checkpoint may then be purged.
+async fn wait_for_stall(progress: &Notify, log_pin: &TransferGuard) -> TransferError {
+    while timeout(CHECKPOINT_SEND_STALL_TIMEOUT, progress.notified()).await.is_ok() {
+        if !log_pin.is_pinned() {
+            return TransferError::LogReleased;
+        }
+        log_pin.record_progress();
+    }
+    CallError::Transport(ClientError::TimedOut(CHECKPOINT_SEND_STALL_TIMEOUT)).into()
+}
+
+impl RaftNetworkV2<TypeConfig> for PeerClient {
+    type SnapshotData = Arc<StoredCheckpoint>;
+
+    /// Entries get a longer timeout than a heartbeat, because the follower syncs them before it responds.
+    #[tracing::instrument(name = "raft.append", level = "debug", skip_all, fields(target = self.target, entries = rpc.entries.len()))]
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        if !rpc.entries.is_empty() && self.transfers.is_cut_off(position(rpc.prev_log_id.as_ref())) {
+            let error = std::io::Error::other("the node is further behind than the log can keep");
+            return Err(RPCError::Network(NetworkError::new(&error)));
+        }
+
+        let rpc_timeout = if rpc.entries.is_empty() { option.soft_ttl() } else { APPEND_TIMEOUT };
+        let response: AppendResponse = self.query(RPCTypes::AppendEntries, path::APPEND, &rpc, rpc_timeout).await?;
+        response.into_result(&rpc).ok_or_else(|| {
+            let error = std::io::Error::other("the node reported a conflict before the first entry");
+            RPCError::Network(NetworkError::new(&error))
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.query(RPCTypes::Vote, path::VOTE, &WireVoteRequest::from(rpc), option.soft_ttl()).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.query(RPCTypes::Vote, path::PRE_VOTE, &WireVoteRequest::from(rpc), option.soft_ttl()).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<TypeConfig, Arc<StoredCheckpoint>>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let result = select! {
+            biased;
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            result = self.send_checkpoint(vote, snapshot.snapshot) => result,
+        };
+
+        match result {
+            Ok(vote) => Ok(SnapshotResponse::new(vote)),
+            Err(TransferError::Call(error)) => Err(self.to_rpc_error(RPCTypes::InstallSnapshot, error).into()),
+            Err(error) => {
+                tracing::warn!(node = self.target, %error, "a checkpoint transfer failed");
+                if matches!(error, TransferError::Rejected | TransferError::Unreadable(_)) {
+                    self.transfers.scrub_requested.notify_one();
+                }
+                Err(StreamingError::Network(NetworkError::new(&error)))
+            }
+        }
+    }
+
+    /// Every leadership transfer passes through here. It is recorded before any other node learns of it, so that this
+    /// node stops acting as the leader first.
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.peers.record_leadership_transfer(rpc.from_leader().leader_id.term);
+        self.query(RPCTypes::TransferLeader, path::TRANSFER_LEADER, &rpc, option.soft_ttl()).await
+    }
+}

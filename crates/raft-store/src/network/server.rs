@@ -1,0 +1,375 @@
+//! The HTTP API that a node serves to its Raft peers, as an axum router.
+//!
+//! Errors inside consensus result in status 503 with a reason. Only the responses of `/raft/propose` distinguish kinds
+//! of errors.
+
+use super::{
+    DAMAGED_CHECKPOINT_STATUS, EXPELLED_STATUS, FROM_NODE_HEADER, TO_NODE_HEADER,
+    messages::{self, AppendResponse, WireVoteRequest},
+    path, wire,
+};
+use crate::{
+    divergence,
+    expulsion::Expulsions,
+    identity,
+    limits::{DEFAULT_PROPOSAL_TIMEOUT, PEER_BODY_BYTES_MAX},
+    propose::LeaderOps,
+    rebuild::StateHealth,
+    reports::{EncodedParts, Reports},
+    slow_leader::Latencies,
+    snapshot::{
+        self, CallOutcome, Checkpoints, StoredCheckpoint,
+        frames::{TransferCall, TransferReply},
+    },
+    store::verify::{VerifyError, VerifyPurpose, verify},
+    transfers::Transfers,
+    types::{Raft, TypeConfig, Vote},
+};
+use axum::{
+    Router,
+    body::Body,
+    extract::{Request, State},
+    middleware::{self, Next},
+    response::{IntoResponse, Response},
+    routing::post,
+};
+use bulkhead_model::headers;
+use bulkhead_service::{
+    auth::{self, Token},
+    telemetry::trace_context,
+};
+use bytes::Bytes;
+use futures::TryStreamExt;
+use http::{HeaderMap, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal, raft::AppendEntriesRequest};
+use serde::{Serialize, de::DeserializeOwned};
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    future::Future,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::sync::oneshot;
+use tokio_util::io::StreamReader;
+use tracing::Instrument;
+
+/// The state that the handlers share.
+pub(crate) struct PeerServer {
+    pub node: u64,
+    pub incarnation: u64,
+    pub raft: Raft,
+    pub leader_ops: LeaderOps,
+    pub checkpoints: Arc<Checkpoints>,
+    pub transfers: Arc<Transfers>,
+    pub latencies: Arc<Latencies>,
+    pub reports: Arc<Reports>,
+    pub expulsions: Arc<Expulsions>,
+    /// Whether this node is about to restart to rebuild its state. If so, other nodes must not count it towards a
+    /// majority.
+    pub is_restarting: AtomicBool,
+    /// Whether a peer has addressed this node by an earlier incarnation (data directory id), which means that the node
+    /// has lost its data.
+    pub was_called_as_earlier_incarnation: AtomicBool,
+}
+
+impl PeerServer {
+    /// The last vote that this node has stored.
+    fn vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
+    /// Verifies a received checkpoint, unless consensus will ignore it because its entries are already applied.
+    async fn verify(&self, checkpoint: &StoredCheckpoint) -> Result<(), VerifyError> {
+        if checkpoint.position() <= *self.leader_ops.format_gate.store.watch_applied().borrow() {
+            return Ok(());
+        }
+        verify(checkpoint.database(), VerifyPurpose::Installation, &self.leader_ops.env).await
+    }
+
+    /// Whether this node has lost its data or was expelled, and must be replaced.
+    pub fn is_wiped(&self) -> bool {
+        self.was_called_as_earlier_incarnation.load(Ordering::Relaxed) || self.expulsions.contains_self()
+    }
+}
+
+type ServerState = State<Arc<PeerServer>>;
+
+/// An error response.
+struct ErrorResponse(StatusCode, String);
+
+impl IntoResponse for ErrorResponse {
+    fn into_response(self) -> Response {
+        (self.0, self.1).into_response()
+    }
+}
+
+/// The routes for peers. With a token, calls that do not present it get 401.
+pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
+    let mut routes = Router::new()
+        .route(path::APPEND, post(append))
+        .route(path::VOTE, post(vote))
+        .route(path::PRE_VOTE, post(pre_vote))
+        .route(path::SNAPSHOT, post(install_snapshot))
+        .route(path::CHECKPOINT, post(checkpoint_transfer))
+        .route(path::STATE_HEALTH, post(state_health))
+        .route(path::DIGESTS, post(digests))
+        .route(path::STATE, post(download_state))
+        .route(path::READ_INDEX, post(read_index))
+        .route(path::CURRENT_VOTE, post(current_vote))
+        .route(path::PROPOSE, post(propose))
+        .route(path::TRANSFER_LEADER, post(transfer_leader))
+        .route(path::LATENCY, post(latency))
+        .route(path::REPORT, post(report))
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&server), check_target_node))
+        .route(path::IDENTITY, post(identity));
+
+    for path in server.reports.legacy_post_paths() {
+        routes = routes.route(path, post(report_part));
+    }
+
+    let routes = routes.with_state(server);
+    match token {
+        Some(token) => routes.route_layer(middleware::from_fn_with_state(Arc::from([token]), auth::require_token)),
+        None => routes,
+    }
+}
+
+async fn check_target_node(State(server): ServerState, request: Request, next: Next) -> Response {
+    let requested_node =
+        request.headers().get(TO_NODE_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let this_node = identity::target_header_value(server.node, server.incarnation);
+    if server.expulsions.contains_self() {
+        return unavailable("a recovery has expelled this node").into_response();
+    }
+
+    if requested_node == this_node {
+        let caller = request.headers().get(FROM_NODE_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+        if server.expulsions.contains_caller(caller) {
+            return ErrorResponse(EXPELLED_STATUS, "a recovery has expelled the calling node".into()).into_response();
+        }
+        return next.run(request).await;
+    }
+
+    let is_same_node_id = requested_node.split_once('/').is_some_and(|(id, _)| id == server.node.to_string());
+    if is_same_node_id && !server.was_called_as_earlier_incarnation.swap(true, Ordering::Relaxed) {
+        tracing::error!(meant = requested_node, this = this_node, "this node has lost its data and must be replaced");
+    }
+    ErrorResponse(StatusCode::MISDIRECTED_REQUEST, format!("this is node {this_node}")).into_response()
+}
+
+async fn identity(State(server): ServerState) -> Result<Bytes, ErrorResponse> {
+    let machine_time = server.leader_ops.env.clock.machine_time();
+    wire::encode(&server.leader_ops.format_gate.identity(server.node, server.incarnation, machine_time))
+        .map_err(unavailable)
+}
+
+async fn report(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let machine_time = server.leader_ops.env.clock.machine_time();
+    let identity = server.leader_ops.format_gate.identity(server.node, server.incarnation, machine_time);
+    respond(request, |request_parts: EncodedParts| async move {
+        Ok::<_, Infallible>(server.reports.respond(identity, &request_parts))
+    })
+    .await
+}
+
+/// Serves a single part of a report, for nodes whose builds predate combined reports. See [`crate::reports`].
+async fn report_part(State(server): ServerState, request: Request) -> Result<Vec<u8>, ErrorResponse> {
+    let part = server.reports.part(request.uri().path());
+    let message = read_body(request).await?;
+    let response = part.and_then(|part| part.respond(&message));
+    response.ok_or_else(|| ErrorResponse(StatusCode::BAD_REQUEST, "the request is malformed".to_owned()))
+}
+
+async fn append(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |append: AppendEntriesRequest<TypeConfig>| async move {
+        if messages::has_commit_from_later_term(&append) {
+            return Err(io::Error::other("the commit position is from a later term than the request"));
+        }
+        let last_log_id = append.last_log_id();
+        let result = server.raft.append_entries(append).await.map_err(io::Error::other)?;
+        Ok(AppendResponse::new(result, last_log_id))
+    })
+    .await
+}
+
+async fn vote(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |vote_request: WireVoteRequest| server.raft.vote(vote_request.into_request(server.vote()))).await
+}
+
+async fn pre_vote(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |vote_request: WireVoteRequest| server.raft.pre_vote(vote_request.into_request(server.vote())))
+        .await
+}
+
+async fn transfer_leader(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |message| async move { server.raft.handle_transfer_leader(message).await }).await
+}
+
+/// Returns this node's latency measurements. Fails once consensus has stopped here, because peers also use this call to
+/// count the voters that respond.
+async fn latency(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let report = |()| async move {
+        server.raft.metrics().borrow_watched().running_state.clone()?;
+        Ok::<_, Fatal<TypeConfig>>(server.latencies.report(server.node))
+    };
+    respond(request, report).await
+}
+
+/// Returns the read index to a follower. The request normally contains the follower's vote, but older builds send an
+/// empty message.
+async fn read_index(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let message = read_body(request).await?;
+    let is_empty = message.len() <= 1;
+    let follower_vote = if is_empty { wire::decode(&message).map(|()| None) } else { wire::decode(&message).map(Some) };
+    let follower_vote = follower_vote.map_err(|error| ErrorResponse(StatusCode::BAD_REQUEST, error.to_string()))?;
+    wire::encode(&server.leader_ops.read_index(follower_vote).await.map_err(unavailable)?).map_err(unavailable)
+}
+
+/// Returns this node's current vote. The leader uses it to confirm that it is still the leader before it serves a read.
+async fn current_vote(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |()| async move { server.raft.with_raft_state(|state| *state.vote_ref()).await }).await
+}
+
+async fn propose(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let span = tracing::info_span!("raft.propose.forwarded");
+    trace_context::set_parent(&span, request.headers());
+    let timeout = request_timeout(request.headers());
+    // Copy the command, because the log keeps it in memory and a slice would keep the connection's whole read buffer
+    // alive.
+    let command = Bytes::copy_from_slice(&read_body(request).await?);
+    let response = server.leader_ops.propose_forwarded(command, timeout).instrument(span).await;
+    wire::encode(&response).map_err(unavailable)
+}
+
+async fn install_snapshot(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let stream = TryStreamExt::map_err(request.into_body().into_data_stream(), io::Error::other);
+    let (vote, checkpoint) =
+        snapshot::receive(&server.checkpoints, &server.leader_ops.env.tasks, StreamReader::new(stream))
+            .await
+            .map_err(unavailable)?;
+
+    tracing::info!(applied = ?checkpoint.applied().last, "a checkpoint was received");
+    server.verify(&checkpoint).await.map_err(|error| match error {
+        VerifyError::Damaged(_) => ErrorResponse(DAMAGED_CHECKPOINT_STATUS, error.to_string()),
+        VerifyError::Unreadable(_) | VerifyError::Interrupted(_) => unavailable(error),
+    })?;
+
+    let snapshot = openraft::Snapshot { meta: checkpoint.meta(), snapshot: checkpoint };
+    let response = server.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
+    wire::encode(&response).map_err(unavailable)
+}
+
+async fn state_health(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let report = |()| async move {
+        server.raft.metrics().borrow_watched().running_state.clone()?;
+        if server.is_restarting.load(Ordering::SeqCst) {
+            return Err(Fatal::Stopped);
+        }
+        let store = &server.leader_ops.format_gate.store;
+        let applied = *store.watch_applied().borrow();
+        Ok::<_, Fatal<TypeConfig>>(StateHealth { is_damaged: store.damage().is_some(), applied })
+    };
+
+    respond(request, report).await
+}
+
+async fn digests(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |()| async move { Ok::<_, Infallible>(divergence::comparable_digests(&server)) }).await
+}
+
+/// Streams a checkpoint to a node that [rebuilds](crate::rebuild) its state.
+async fn download_state(State(server): ServerState) -> Result<Body, ErrorResponse> {
+    // The requesting node may reject the checkpoint as damaged, so start a scrub to find any damage on this node.
+    server.transfers.scrub_requested.notify_one();
+
+    let tasks = server.leader_ops.env.tasks.clone();
+    let take_checkpoint = move || {
+        let store = &server.leader_ops.format_gate.store;
+        let checkpoint =
+            server.checkpoints.take_temporary(&store.database(), store.families()).map_err(io::Error::other)?;
+        Ok((snapshot::header(server.vote(), &checkpoint)?, checkpoint))
+    };
+
+    let (header, checkpoint) = snapshot::run_blocking(&tasks, take_checkpoint).await.map_err(unavailable)?;
+    Ok(Body::from_stream(snapshot::body(&header, checkpoint, tasks).map_err(unavailable)?))
+}
+
+async fn checkpoint_transfer(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |(vote, call)| async move {
+        let reply = handle_transfer_request(server, vote, call).await;
+        reply.inspect_err(|error| tracing::warn!(%error, "cannot receive a checkpoint"))
+    })
+    .await
+}
+
+async fn handle_transfer_request(server: Arc<PeerServer>, vote: Vote, call: TransferCall) -> io::Result<TransferReply> {
+    let mut partial_checkpoint = Arc::clone(&server.checkpoints.partial).lock_owned().await;
+    let tasks = server.leader_ops.env.tasks.clone();
+    let current_checkpoint = server.checkpoints.current();
+    let (call_outcome, mut partial_checkpoint) = snapshot::run_blocking(&tasks, move || {
+        Ok((partial_checkpoint.handle(vote, call, current_checkpoint)?, partial_checkpoint))
+    })
+    .await?;
+
+    let checkpoint = match call_outcome {
+        CallOutcome::Reply(reply) => return Ok(reply),
+        CallOutcome::Install(checkpoint) => checkpoint,
+    };
+
+    tracing::info!(applied = ?checkpoint.applied().last, "a checkpoint was received");
+    let (sender, install_result) = oneshot::channel();
+    // Install in a separate task, which keeps holding the lock if the connection breaks. A retried request is then not
+    // acknowledged before the installed state is durable.
+    tasks.spawn("replica.install", async move {
+        let stopping = server.leader_ops.env.tasks.stopping();
+        let Some(verification) = stopping.run_until_cancelled(server.verify(&checkpoint)).await else { return };
+        if let Err(error) = verification {
+            tracing::error!(%error, "a received checkpoint was not installed");
+            partial_checkpoint.is_damaged = matches!(error, VerifyError::Damaged(_));
+            return;
+        }
+
+        let snapshot = openraft::Snapshot { meta: checkpoint.meta(), snapshot: checkpoint };
+        let response = server.raft.install_full_snapshot(vote, snapshot).await;
+        drop(partial_checkpoint);
+        drop(sender.send(response));
+    });
+
+    Ok(TransferReply::Finished(install_result.await.map_err(io::Error::other)?.map_err(io::Error::other)?.vote))
+}
+
+/// Decodes a request, runs `work` and encodes the result. Reads the request's body even if it is empty, because an
+/// unread body closes the connection.
+async fn respond<Q, A, E, F>(request: Request, work: impl FnOnce(Q) -> F) -> Result<Bytes, ErrorResponse>
+where
+    Q: DeserializeOwned,
+    A: Serialize,
+    E: Display,
+    F: Future<Output = Result<A, E>>,
+{
+    let message = wire::decode(&read_body(request).await?)
+        .map_err(|error| ErrorResponse(StatusCode::BAD_REQUEST, error.to_string()))?;
+    let response = work(message).await.map_err(unavailable)?;
+    wire::encode(&response).map_err(unavailable)
+}
+
+async fn read_body(request: Request<Body>) -> Result<Bytes, ErrorResponse> {
+    let collected = Limited::new(request.into_body(), PEER_BODY_BYTES_MAX).collect().await;
+    Ok(collected.map_err(|error| ErrorResponse(StatusCode::BAD_REQUEST, error.to_string()))?.to_bytes())
+}
+
+fn request_timeout(headers: &HeaderMap) -> Duration {
+    let millis =
+        headers.get(headers::DEADLINE).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
+    millis.map_or(DEFAULT_PROPOSAL_TIMEOUT, Duration::from_millis)
+}
+
+fn unavailable(error: impl Display) -> ErrorResponse {
+    ErrorResponse(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+}

@@ -1,0 +1,283 @@
+//! Opens a replica: its data directory, consensus and background tasks.
+
+use crate::{
+    apply::StateMachine,
+    directory::DataDirectory,
+    divergence,
+    expulsion::Expulsions,
+    handle::{OpenError, ReplicaConfig, Status},
+    limits::{
+        APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_TIMEOUT, CONSENSUS_QUEUE_MAX, ELECTION_MAX, ELECTION_MIN,
+        HEARTBEAT_INTERVAL, PURGE_ENTRIES_MIN, QUORUM_LOST_HEARTBEAT_PAUSE, READ_ROUND_TIMEOUT,
+    },
+    machine::Machine,
+    medium::{Backend, Log},
+    network::{NetworkFactory, PeerServer, Peers, path},
+    propose::{Leader, LeaderOps, Proposals, leader},
+    quorum::Quorum,
+    read_index::FollowerVote,
+    reads::{self, ReadIndexResult, ReadQueue},
+    rebuild,
+    reports::Reporter,
+    scrub,
+    slow_leader::LatencyProber,
+    store::Store,
+    transfers::Transfers,
+    types::Raft,
+    version::{FormatGate, VersionRaiser},
+    watch::Watcher,
+};
+use bulkhead_model::NodeId;
+use bulkhead_service::{Env, auth::Token};
+use futures::FutureExt as _;
+use openraft::SnapshotPolicy;
+use std::{
+    borrow::Borrow,
+    fs::File,
+    ops::Deref,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
+use tokio::{sync::watch, time};
+use tokio_util::sync::CancellationToken;
+
+/// Hides [`ReplicaInner`] behind a trait object to shorten builds. Otherwise the compiler visits all of openraft's
+/// types each time it proves that a future with a replica is `Send`.
+#[derive(Clone)]
+pub(crate) struct SharedInner(Arc<dyn Borrow<ReplicaInner> + Send + Sync>);
+
+impl SharedInner {
+    pub fn new(inner: ReplicaInner) -> Self {
+        Self(Arc::new(inner))
+    }
+}
+
+impl Deref for SharedInner {
+    type Target = ReplicaInner;
+
+    fn deref(&self) -> &ReplicaInner {
+        (*self.0).borrow()
+    }
+}
+
+/// The state that all clones of a handle share.
+pub(crate) struct ReplicaInner {
+    pub node: NodeId,
+    pub raft: Raft,
+    pub store: Arc<Store>,
+    pub log: Log,
+    pub proposals: Arc<Proposals>,
+    pub read_queue: ReadQueue,
+    pub server: Arc<PeerServer>,
+    pub status: watch::Receiver<Status>,
+    pub token: Option<Token>,
+    pub env: Env,
+    pub stop: CancellationToken,
+    /// Cancelled when the node should restart to rebuild its state.
+    pub restart: CancellationToken,
+    pub format_gate: FormatGate,
+    pub peers: Peers,
+    /// Locks the data directory against other processes.
+    _lock: File,
+}
+
+/// Opens the files, and starts consensus and the background tasks.
+pub(crate) async fn open(
+    config: ReplicaConfig,
+    machine: Arc<dyn Machine>,
+    env: Env,
+    backend: Backend,
+) -> Result<ReplicaInner, OpenError> {
+    let expulsions = Expulsions::load(&config.dir, config.node.0).map_err(open_error("the EXPELLED file"))?;
+    let peers = Peers::new(backend.client, expulsions);
+    let DataDirectory { store, checkpoints, log, log_end, incarnation, has_failed_to_rebuild, lock } =
+        DataDirectory::open(&config, &*machine, &peers, &env, backend.medium).await?;
+
+    let node = config.node.0;
+    let transfers = Arc::new(Transfers::new(env.clock.clone(), config.resources.pinned_entries_max));
+    let factory =
+        NetworkFactory { node, peers: peers.clone(), tasks: env.tasks.clone(), transfers: Arc::clone(&transfers) };
+    let format_gate = FormatGate { store: Arc::clone(&store), machine: Arc::clone(&machine) };
+    let machine_store = Arc::clone(&store);
+    let machine_checkpoints = Arc::clone(&checkpoints);
+    let tasks = env.tasks.clone();
+    let state_machine = StateMachine { store: machine_store, machine, checkpoints: machine_checkpoints, tasks };
+    let raft_settings = Arc::new(raft_config().validate().map_err(open_error("openraft's settings"))?);
+    let raft =
+        Raft::new(node, raft_settings, factory, log.clone(), state_machine).await.map_err(open_error("consensus"))?;
+
+    let stop = env.tasks.stopping().child_token();
+    let leader_ops = LeaderOps { raft: raft.clone(), env: env.clone(), format_gate: format_gate.clone() };
+    let quorum = Arc::<Quorum>::default();
+    let proposals = Arc::new(Proposals::new(node, leader_ops.clone(), peers.clone(), Arc::clone(&quorum)));
+    let server = PeerServer {
+        node,
+        incarnation,
+        raft: raft.clone(),
+        leader_ops,
+        checkpoints,
+        transfers: Arc::clone(&transfers),
+        latencies: Arc::default(),
+        reports: Arc::default(),
+        expulsions: Arc::clone(&peers.expulsions),
+        is_restarting: AtomicBool::new(false),
+        was_called_as_earlier_incarnation: AtomicBool::new(false),
+    };
+
+    let server = Arc::new(server);
+    let restart = start_damage_checks(&server, peers.clone(), has_failed_to_rebuild, &stop);
+    let (status_sender, status) = watch::channel(Status::default());
+    let watcher = Watcher {
+        raft: raft.clone(),
+        log: log.clone(),
+        initial_log_end: log_end,
+        checkpoint_log_bytes: config.checkpoint_log_bytes,
+        status: status_sender,
+        server: Arc::clone(&server),
+        transfers,
+        stop: stop.clone(),
+        clock: env.clock.clone(),
+    };
+
+    env.tasks.spawn("replica.watch", watcher.run());
+    start_peer_tasks(&server, &peers, log.clone(), quorum, &stop);
+    let read_queue = start_reads(&env, Arc::clone(&proposals), stop.clone());
+    Ok(ReplicaInner {
+        node: config.node,
+        raft,
+        store,
+        log,
+        proposals,
+        read_queue,
+        server,
+        status,
+        token: config.peer_token,
+        env,
+        stop,
+        restart,
+        format_gate,
+        peers,
+        _lock: lock,
+    })
+}
+
+/// Starts the background tasks that detect damage. Returns a token that is cancelled when the node should restart to
+/// rebuild its state.
+fn start_damage_checks(
+    server: &Arc<PeerServer>,
+    peers: Peers,
+    has_failed_to_rebuild: bool,
+    stop: &CancellationToken,
+) -> CancellationToken {
+    let restart = CancellationToken::new();
+    if server.leader_ops.format_gate.store.database().damage().is_none() {
+        return restart;
+    }
+    let tasks = &server.leader_ops.env.tasks;
+    tasks.spawn("replica.scrub", stop.clone().run_until_cancelled_owned(scrub::run(Arc::clone(server))).map(drop));
+    let comparison = divergence::run(Arc::clone(server), peers.clone());
+    tasks.spawn("replica.digests", stop.clone().run_until_cancelled_owned(comparison).map(drop));
+
+    let task_server = Arc::clone(server);
+    let restart_signal = restart.clone();
+    let watch_for_damage = async move {
+        rebuild::wait_until_restart_needed(&task_server, &peers, has_failed_to_rebuild).await;
+        restart_signal.cancel();
+    };
+    tasks.spawn("replica.rebuild", stop.clone().run_until_cancelled_owned(watch_for_damage).map(drop));
+    restart
+}
+
+fn raft_config() -> openraft::Config {
+    let to_millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    openraft::Config {
+        cluster_name: "bulkhead".into(),
+        election_timeout_min: to_millis(ELECTION_MIN),
+        election_timeout_max: to_millis(ELECTION_MAX),
+        heartbeat_interval: to_millis(HEARTBEAT_INTERVAL),
+        quorum_loss_probe_interval: Some(to_millis(QUORUM_LOST_HEARTBEAT_PAUSE)),
+        install_snapshot_timeout: to_millis(CHECKPOINT_TRANSFER_TIMEOUT),
+        max_payload_entries: APPEND_ENTRIES_MAX,
+        max_append_entries: Some(APPEND_ENTRIES_MAX),
+        snapshot_policy: SnapshotPolicy::Never,
+        // The `retain` module decides which entries are kept, by age and bytes.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        purge_batch_size: PURGE_ENTRIES_MIN,
+        api_channel_size: Some(CONSENSUS_QUEUE_MAX),
+        notification_channel_size: Some(CONSENSUS_QUEUE_MAX),
+        // Do not resume leadership after a restart. Such a leader could serve reads from a state that is missing
+        // entries that it had acknowledged.
+        enable_leader_restore: Some(false),
+        enable_pre_vote: Some(true),
+        allow_log_reversion: Some(false),
+        ..openraft::Config::default()
+    }
+}
+
+/// Starts the tasks that send reports to the other members, raise the group's version, and probe latencies.
+fn start_peer_tasks(server: &PeerServer, peers: &Peers, log: Log, quorum: Arc<Quorum>, stop: &CancellationToken) {
+    let LeaderOps { raft, env, format_gate } = &server.leader_ops;
+    let node = server.node;
+    let reports = Arc::clone(&server.reports);
+    let formats = reports.formats.subscribe();
+
+    let reporter = Reporter { raft: raft.clone(), node, peers: peers.clone(), reports, clock: env.clock.clone() };
+    env.tasks.spawn("replica.reports", reporter.run(stop.clone()));
+
+    let raiser =
+        VersionRaiser { raft: raft.clone(), node, format_gate: format_gate.clone(), formats, stop: stop.clone() };
+    env.tasks.spawn("replica.version", raiser.run());
+
+    let prober = LatencyProber {
+        raft: raft.clone(),
+        node,
+        log,
+        peers: peers.clone(),
+        latencies: Arc::clone(&server.latencies),
+        quorum,
+        clock: env.clock.clone(),
+        stop: stop.clone(),
+    };
+
+    env.tasks.spawn("replica.latency", prober.run());
+}
+
+/// Starts the one task that runs read-index rounds.
+fn start_reads(env: &Env, proposals: Arc<Proposals>, stop: CancellationToken) -> ReadQueue {
+    let (read_queue, rounds) = reads::queue();
+    env.tasks.spawn("replica.reads", async move {
+        stop.run_until_cancelled(rounds.run(|| confirm_read_index(&proposals))).await;
+    });
+    read_queue
+}
+
+/// Confirms the read index: locally if this node is the leader, otherwise on the leader.
+async fn confirm_read_index(proposals: &Proposals) -> ReadIndexResult {
+    let confirm = async {
+        match leader(&proposals.leader_ops.raft, proposals.node) {
+            Leader::ThisNode => proposals.own_read_index().await,
+            Leader::Other(id, peer) => {
+                let vote = proposals.leader_ops.raft.with_raft_state(|state| *state.vote_ref()).await;
+                let follower =
+                    FollowerVote { node: proposals.node, vote: vote.map_err(|stopped| stopped.to_string())? };
+                tokio::select! {
+                    biased;
+                    response = proposals.peers.query(id, &peer, path::READ_INDEX, &follower, READ_ROUND_TIMEOUT) => {
+                        response.map_err(|error| format!("node {id}: {error}"))
+                    }
+                    () = proposals.wait_until_replaced(id) => Err(format!("node {id} did not answer and is no longer \
+                        the leader")),
+                }
+            }
+            Leader::Unknown => Err("no leader is known".into()),
+        }
+    };
+
+    time::timeout(READ_ROUND_TIMEOUT, confirm)
+        .await
+        .unwrap_or_else(|_| Err("the read-index round took too long".into()))
+}
+
+pub(crate) fn open_error<E: std::fmt::Display>(component: &str) -> impl FnOnce(E) -> OpenError {
+    move |error| OpenError(format!("cannot open {component}: {error}"))
+}

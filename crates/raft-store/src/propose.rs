@@ -1,0 +1,231 @@
+//! Proposes commands, locally or through the leader, and reports whether a failed command may have been executed.
+//!
+//! Invariant: [`ProposeError::NotExecuted`] is returned only if no log can hold the command: it was not sent, or the
+//! node that received it did not append it. Every other failure is [`ProposeError::Unknown`].
+
+use crate::{
+    handle::ProposeError,
+    limits::{LEADER_RETRY_DELAY, OLD_LEADER_GRACE, OLD_LEADER_RESPONSE_TIMEOUT, PROPOSALS_MAX},
+    network::{CallError, Peers, ProposeResponse, path},
+    quorum::{NO_QUORUM, Quorum},
+    types::{Command, Peer, Raft},
+    version::FormatGate,
+};
+use bulkhead_service::{Env, client};
+use bytes::Bytes;
+use openraft::{
+    async_runtime::watch::WatchReceiver,
+    errors::{ClientWriteError, RaftError},
+};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
+use tokio::time::Instant;
+use tokio::{sync::Semaphore, time};
+
+/// The leader, as far as this node knows.
+pub(crate) enum Leader {
+    ThisNode,
+    Other(u64, Peer),
+    Unknown,
+}
+
+/// Returns the current leader as seen by `node`.
+pub(crate) fn leader(raft: &Raft, node: u64) -> Leader {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    match metrics.current_leader {
+        Some(id) if id == node => Leader::ThisNode,
+        Some(id) => match metrics.membership_config.membership().get_node(&id) {
+            Some(peer) => Leader::Other(id, peer.clone()),
+            None => Leader::Unknown,
+        },
+        None => Leader::Unknown,
+    }
+}
+
+/// Operations that only the leader can do.
+#[derive(Clone)]
+pub(crate) struct LeaderOps {
+    pub raft: Raft,
+    pub env: Env,
+    pub format_gate: FormatGate,
+}
+
+impl LeaderOps {
+    /// Appends, commits and applies a command, if this node is the leader. Rejects formats that some member cannot
+    /// read, in forwarded commands too.
+    pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
+        if let Some(reason) = self.format_gate.rejection_reason(&command) {
+            return Err(ProposeError::NotExecuted(reason));
+        }
+
+        let write = self.raft.client_write(Command(command));
+        match time::timeout_at(deadline, write).await {
+            Ok(Ok(response)) => Ok(response.data.0),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
+                Err(ProposeError::NotExecuted(format!("this node is not the leader: {to}")))
+            }
+            Ok(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
+            Err(_) => Err(ProposeError::Unknown("not committed and applied within the deadline".into())),
+        }
+    }
+
+    /// Like [`LeaderOps::propose`], but for a command that a peer forwarded.
+    pub async fn propose_forwarded(&self, command: Bytes, timeout: Duration) -> ProposeResponse {
+        match self.propose(command, self.env.clock.now() + timeout).await {
+            Ok(outcome) => ProposeResponse::Outcome(outcome),
+            Err(ProposeError::NotExecuted(reason)) => ProposeResponse::NotExecuted(reason),
+            Err(ProposeError::Unknown(reason)) => ProposeResponse::Unknown(reason),
+            Err(error @ ProposeError::TooLarge { .. }) => ProposeResponse::NotExecuted(error.to_string()),
+        }
+    }
+}
+
+/// Proposes commands on any node, and forwards them to the leader if necessary.
+pub(crate) struct Proposals {
+    pub node: u64,
+    pub leader_ops: LeaderOps,
+    pub peers: Peers,
+    pub quorum: Arc<Quorum>,
+    /// A rotating index that selects which follower this leader asks to confirm its leadership for a read.
+    pub next_follower: AtomicUsize,
+    permits: Arc<Semaphore>,
+}
+
+impl Proposals {
+    pub fn new(node: u64, leader_ops: LeaderOps, peers: Peers, quorum: Arc<Quorum>) -> Self {
+        let permits = Arc::new(Semaphore::new(PROPOSALS_MAX));
+        Self { node, leader_ops, peers, quorum, next_follower: AtomicUsize::new(0), permits }
+    }
+
+    /// Proposes a command and returns its outcome. Retries until the deadline while no leader is known, or if the
+    /// leader certainly did not append the command: that is safe, and an election ends before most deadlines. Fails at
+    /// once if the quorum is lost, because no leader can be elected.
+    pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
+        let Ok(_permit) = self.permits.try_acquire() else {
+            return Err(ProposeError::NotExecuted(format!("this node has {PROPOSALS_MAX} proposals in flight")));
+        };
+        let mut quorum_lost = pin!(self.quorum.wait_until_lost());
+        loop {
+            if self.quorum.is_lost() {
+                return Err(ProposeError::NotExecuted(NO_QUORUM.into()));
+            }
+
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.attempt(command.clone(), deadline) => outcome,
+                // The outcome is unknown: the command may already be in a log, and may be committed when the other
+                // nodes return.
+                () = quorum_lost.as_mut() => return Err(ProposeError::Unknown(NO_QUORUM.into())),
+            };
+
+            match outcome {
+                Err(ProposeError::NotExecuted(_)) if self.env().clock.now() < deadline => tokio::select! {
+                    biased;
+                    () = quorum_lost.as_mut() => return Err(ProposeError::NotExecuted(NO_QUORUM.into())),
+                    () = self.wait_for_leader_change(deadline) => {}
+                },
+                Ok(_) | Err(_) => return outcome,
+            }
+        }
+    }
+
+    /// Proposes once, to the leader that this node knows.
+    async fn attempt(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
+        match leader(&self.leader_ops.raft, self.node) {
+            Leader::ThisNode => self.leader_ops.propose(command, deadline).await,
+            Leader::Other(id, peer) => self.forward(id, &peer, command, deadline).await,
+            Leader::Unknown => Err(ProposeError::NotExecuted("no leader is known".into())),
+        }
+    }
+
+    /// Waits for a change of the leader, at most [`LEADER_RETRY_DELAY`].
+    pub async fn wait_for_leader_change(&self, deadline: Instant) {
+        let mut server_metrics = self.leader_ops.raft.server_metrics();
+        // Marks the current value as seen. Otherwise `changed` returns at once, and the caller spins.
+        drop(server_metrics.borrow_and_update());
+        let wake_at = deadline.min(self.env().clock.now() + LEADER_RETRY_DELAY);
+        if let Ok(Err(_stopped)) = time::timeout_at(wake_at, server_metrics.changed()).await {
+            time::sleep_until(wake_at).await;
+        }
+    }
+
+    /// Resolves [`OLD_LEADER_GRACE`] after a node other than `id` has become the leader. Without this, requests would
+    /// wait for a hung leader until their deadline.
+    pub async fn wait_until_replaced(&self, id: u64) {
+        let mut server_metrics = self.leader_ops.raft.server_metrics();
+        loop {
+            let leader = server_metrics.borrow_and_update().current_leader;
+            if leader.is_some_and(|leader| leader != id) {
+                return time::sleep(OLD_LEADER_GRACE).await;
+            }
+
+            if server_metrics.changed().await.is_err() {
+                // Consensus has stopped, so no new leader will be reported. Never resolve, so that the caller keeps
+                // waiting for its response.
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    fn env(&self) -> &Env {
+        &self.leader_ops.env
+    }
+
+    async fn forward(&self, id: u64, peer: &Peer, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
+        let remaining = deadline.saturating_duration_since(self.env().clock.now());
+        if remaining.is_zero() {
+            return Err(ProposeError::NotExecuted("the deadline has passed".into()));
+        }
+
+        let request = self.peers.send::<ProposeResponse>(id, peer, path::PROPOSE, client::full(command), remaining);
+        // Keep waiting for a replaced leader while it responds to probes. If it only transferred leadership because it
+        // is slow, it will still report the outcome.
+        let leader_unresponsive = async {
+            self.wait_until_replaced(id).await;
+            time::timeout(OLD_LEADER_RESPONSE_TIMEOUT, self.quorum.wait_until_unresponsive(id)).await
+        };
+
+        let response = tokio::select! {
+            biased;
+            response = request => response,
+            _ = leader_unresponsive => {
+                return Err(ProposeError::Unknown(format!("node {id} did not answer and is no longer the leader")));
+            }
+        };
+
+        match response {
+            Ok(ProposeResponse::Outcome(outcome)) => Ok(outcome),
+            Ok(ProposeResponse::NotExecuted(reason)) => Err(ProposeError::NotExecuted(reason)),
+            Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
+            Err(error) => Err(classify_forward_error(id, &error)),
+        }
+    }
+}
+
+/// Returns the error for a command whose forwarding failed, which depends on whether it may have been executed.
+fn classify_forward_error(leader: u64, error: &CallError) -> ProposeError {
+    let text = format!("node {leader}: {error}");
+    match error {
+        CallError::Transport(transport) if transport.certainly_not_sent() => ProposeError::NotExecuted(text),
+        CallError::Transport(_) | CallError::Rejected(_) | CallError::Wire(_) => ProposeError::Unknown(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_service::client::ClientError;
+
+    #[test]
+    fn only_unsent_commands_are_reported_as_not_executed() {
+        let not_executed = |error| matches!(classify_forward_error(1, &error), ProposeError::NotExecuted(_));
+        assert!(not_executed(CallError::Transport(ClientError::Unreachable("refused".into()))));
+        assert!(!not_executed(CallError::Transport(ClientError::ConnectionLost("reset".into()))));
+        assert!(!not_executed(CallError::Transport(ClientError::TimedOut(Duration::from_secs(1)))));
+        assert!(!not_executed(CallError::Rejected("503".into())));
+    }
+}

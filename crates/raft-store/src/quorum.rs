@@ -1,0 +1,131 @@
+//! Tracks whether a majority of the voters responds. Without a majority no leader can be elected and no read confirmed,
+//! so requests fail at once instead of waiting.
+//!
+//! The [`LatencyProber`](crate::slow_leader::LatencyProber) probes all voters, four times a second while a request
+//! waits, and reports here which ones responded. During an election the quorum is not lost, because the voters still
+//! respond. The outcome of a command that was already sent remains unknown.
+
+use crate::limits::QUORUM_LOSS_ROUNDS;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::watch;
+
+/// The error of requests while the quorum is lost.
+pub(crate) const NO_QUORUM: &str = "most nodes of the group do not answer";
+
+/// The state of the quorum as this node sees it. The quorum counts as present until probes have failed.
+#[derive(Debug, Default)]
+pub(crate) struct Quorum {
+    /// The number of consecutive probe rounds in which no majority responded.
+    missed_rounds: Mutex<u32>,
+    lost: watch::Sender<bool>,
+    /// For each node that has responded recently, the number of rounds that it has missed since.
+    missed_rounds_by_node: watch::Sender<BTreeMap<u64, u32>>,
+}
+
+impl Quorum {
+    /// Whether the quorum is lost.
+    pub fn is_lost(&self) -> bool {
+        *self.lost.borrow()
+    }
+
+    /// Resolves when the quorum is lost.
+    pub async fn wait_until_lost(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.lost.subscribe().wait_for(|lost| *lost).await;
+    }
+
+    /// Resolves when `node` has stopped responding to probes.
+    pub async fn wait_until_unresponsive(&self, node: u64) {
+        let _ = self.missed_rounds_by_node.subscribe().wait_for(|responsive| !responsive.contains_key(&node)).await;
+    }
+
+    /// Returns whether any request is waiting to be notified of a lost quorum. The prober then probes more often, so
+    /// that such requests fail promptly.
+    pub fn has_waiters(&self) -> bool {
+        self.lost.receiver_count() > 0
+    }
+
+    /// Records which nodes responded in a round, this one included. `configs` are the sets of voters: two while the
+    /// membership changes.
+    pub fn record_round(&self, configs: &[BTreeSet<u64>], responding: &BTreeSet<u64>) {
+        self.missed_rounds_by_node.send_modify(|responsive| {
+            responsive.values_mut().for_each(|missed| *missed += 1);
+            responsive.extend(responding.iter().map(|node| (*node, 0)));
+            responsive.retain(|_, missed| *missed < QUORUM_LOSS_ROUNDS);
+        });
+
+        let is_lost = {
+            let mut missed = self.missed_rounds.lock();
+            *missed = if is_majority(configs, responding) { 0 } else { missed.saturating_add(1) };
+            *missed >= QUORUM_LOSS_ROUNDS
+        };
+
+        if self.lost.send_if_modified(|lost| std::mem::replace(lost, is_lost) != is_lost) {
+            metrics::gauge!("bulkhead_replica_quorum_lost").set(if is_lost { 1.0 } else { 0.0 });
+            if is_lost {
+                tracing::warn!("most nodes of the group do not answer: nothing is read or written until they do");
+            } else {
+                tracing::info!("most nodes of the group answer again");
+            }
+        }
+    }
+}
+
+/// Returns whether these nodes can elect a leader. While the membership changes, that takes a majority of the old
+/// voters and a majority of the new ones. A group that is not formed yet counts as having a quorum. Pure.
+pub(crate) fn is_majority(configs: &[BTreeSet<u64>], responding: &BTreeSet<u64>) -> bool {
+    configs.iter().all(|voters| voters.is_empty() || voters.intersection(responding).count() * 2 > voters.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(ids: &[u64]) -> BTreeSet<u64> {
+        ids.iter().copied().collect()
+    }
+
+    #[test]
+    fn majority_counts_only_voters_and_requires_every_configuration() {
+        for (configs, responding, expected) in [
+            (vec![], set(&[1]), true),
+            (vec![set(&[])], set(&[1]), true),
+            (vec![set(&[1])], set(&[1]), true),
+            (vec![set(&[1, 2, 3])], set(&[1, 2]), true),
+            (vec![set(&[1, 2, 3])], set(&[1]), false),
+            (vec![set(&[1, 2, 3])], set(&[1, 7, 8, 9]), false),
+            (vec![set(&[1, 2, 3, 4])], set(&[1, 2]), false),
+            (vec![set(&[1, 2, 3]), set(&[1, 2, 4])], set(&[1, 3]), false),
+            (vec![set(&[1, 2, 3]), set(&[1, 2, 4])], set(&[1, 3, 4]), true),
+        ] {
+            assert_eq!(is_majority(&configs, &responding), expected, "{responding:?} of {configs:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn has_waiters_is_true_while_a_request_waits() {
+        let quorum = Quorum::default();
+        let mut request = Box::pin(quorum.wait_until_lost());
+        assert!(futures::poll!(&mut request).is_pending() && quorum.has_waiters());
+        drop(request);
+        assert!(!quorum.has_waiters());
+    }
+
+    #[test]
+    fn single_round_without_majority_does_not_lose_quorum() {
+        let quorum = Quorum::default();
+        let voters = [set(&[1, 2, 3])];
+        let is_lost_after = |responding: &[u64]| {
+            quorum.record_round(&voters, &set(responding));
+            quorum.is_lost()
+        };
+
+        assert!(!is_lost_after(&[1]));
+        assert!(!is_lost_after(&[1, 2]));
+        assert!(!is_lost_after(&[1]));
+        assert!(is_lost_after(&[1]));
+        assert!(is_lost_after(&[1]));
+        assert!(!is_lost_after(&[1, 3]));
+    }
+}

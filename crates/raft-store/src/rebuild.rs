@@ -1,0 +1,246 @@
+//! Replaces a damaged state with a verified copy from another node.
+//!
+//! The copy is made at startup, because damage can also stop consensus or prevent the database from opening. A running
+//! node restarts for this purpose once its group has a majority without it. The node keeps its stored vote and its log,
+//! so Raft's safety guarantees still hold. If no node has an intact state, the damaged one is kept and serves all rows
+//! that it can still read.
+
+use crate::{
+    limits::{DAMAGE_CHECK_INTERVAL, REBUILD_RETRY_DELAY, STATE_HEALTH_TIMEOUT},
+    medium::Log,
+    membership::successors,
+    network::{PeerServer, Peers, path, wire},
+    quorum::is_majority,
+    snapshot::{self, Checkpoints, StoredCheckpoint, run_blocking},
+    store::{
+        DamageRecord, Store, files,
+        verify::{VerifyPurpose, verify},
+    },
+    types::{Membership, Peer, position},
+    version,
+};
+use bulkhead_service::Env;
+use futures::{TryStreamExt as _, future::join_all};
+use http_body_util::BodyExt as _;
+use openraft::{
+    EntryPayload,
+    async_runtime::watch::WatchReceiver as _,
+    storage::{RaftLogReader as _, RaftLogStorage as _},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::PathBuf,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+};
+use tokio_util::io::StreamReader;
+
+/// The file in which a rebuild saves the group's members before it deletes the checkpoint, so that an interrupted
+/// rebuild can still find its peers.
+const MEMBERS_FILE: &str = "MEMBERS";
+
+/// A node's report on whether its state is damaged, and how many entries it has applied.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct StateHealth {
+    pub is_damaged: bool,
+    pub applied: u64,
+}
+
+impl StateHealth {
+    /// Returns whether this state can be copied to a node whose log begins at position `log_start`. It must be intact
+    /// and include all earlier entries.
+    fn can_be_source(self, log_start: u64) -> bool {
+        !self.is_damaged && self.applied >= log_start.max(1)
+    }
+}
+
+/// Returns the health of the states of the other nodes that respond.
+async fn fetch_peer_health(node: u64, group: &Membership, peers: &Peers) -> BTreeMap<u64, StateHealth> {
+    let mut calls = Vec::new();
+    for (&id, peer) in group.nodes() {
+        if id != node {
+            calls.push(async move {
+                Some((id, peers.query(id, peer, path::STATE_HEALTH, &(), STATE_HEALTH_TIMEOUT).await.ok()?))
+            });
+        }
+    }
+
+    join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Returns whether a damaged node may restart: a majority must remain available, and some node must be able to provide
+/// a copy. Damaged nodes with lower ids restart first, so they do not count as available.
+fn may_restart(node: u64, log_start: u64, voters: &[BTreeSet<u64>], peer_health: &BTreeMap<u64, StateHealth>) -> bool {
+    let available_nodes =
+        peer_health.iter().filter(|(id, other)| !other.is_damaged || **id > node).map(|(id, _)| *id).collect();
+    is_majority(voters, &available_nodes) && peer_health.values().any(|other| other.can_be_source(log_start))
+}
+
+/// Returns when the state is damaged and the node should restart. Until then, a damaged leader tries to step down.
+pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &Peers, has_failed_to_rebuild: bool) {
+    let clock = &server.leader_ops.env.clock;
+    let mut retry_at = has_failed_to_rebuild.then(|| clock.now() + REBUILD_RETRY_DELAY);
+    loop {
+        clock.pause(DAMAGE_CHECK_INTERVAL).await;
+        let is_damaged = server.leader_ops.format_gate.store.damage().is_some();
+        metrics::gauge!("bulkhead_replica_damaged").set(u8::from(is_damaged));
+        if !is_damaged {
+            continue;
+        }
+
+        let metrics = server.raft.metrics().borrow_watched().clone();
+        let group = metrics.membership_config.membership();
+        let peer_health = fetch_peer_health(server.node, group, peers).await;
+        let is_safe = |peer_health: &_| {
+            may_restart(server.node, position(metrics.purged.as_ref()), group.get_joint_config(), peer_health)
+        };
+
+        if retry_at.is_none_or(|retry_at| clock.now() >= retry_at) && is_safe(&peer_health) {
+            if let Err(error) = prepare_restart(server).await {
+                tracing::error!(%error, "cannot copy the index");
+                retry_at = Some(clock.now() + REBUILD_RETRY_DELAY);
+                continue;
+            }
+
+            // If two nodes decide at the same time, at least one sees the other's flag when it queries its peers again.
+            server.is_restarting.store(true, Ordering::SeqCst);
+            if is_safe(&fetch_peer_health(server.node, group, peers).await) {
+                return;
+            }
+            server.is_restarting.store(false, Ordering::SeqCst);
+        }
+
+        let is_intact = |id: &u64| peer_health.get(id).is_some_and(|other| !other.is_damaged);
+        let successor = successors(&metrics).into_iter().find(is_intact);
+        if let Some(successor) = successor
+            && let Err(error) = server.raft.trigger().transfer_leader(successor).await
+        {
+            tracing::warn!(%error, "a leader with a damaged index cannot step down");
+        }
+    }
+}
+
+/// Fails if a restart would be useless, because the damage cannot be recorded for the next process or the disk has no
+/// space for a copy.
+async fn prepare_restart(server: &PeerServer) -> io::Result<()> {
+    let database = server.leader_ops.format_gate.store.database();
+    let checkpoints = Arc::clone(&server.checkpoints);
+    let check = move || {
+        database.damage().map_or(Ok(()), DamageRecord::persist)?;
+        let Some(checkpoint) = checkpoints.current() else { return Ok(()) };
+        let files = files::children(&checkpoint.database())?;
+        checkpoints.require_space(files.iter().map(|file| Ok(file.metadata()?.len())).sum::<io::Result<_>>()?)
+    };
+
+    run_blocking(&server.leader_ops.env.tasks, check).await
+}
+
+/// The rebuild of a store that is not open.
+pub(crate) struct Rebuild<'a> {
+    pub node: u64,
+    pub dir: PathBuf,
+    pub newest_format: u8,
+    pub log: Log,
+    pub checkpoints: &'a Arc<Checkpoints>,
+    pub peers: &'a Peers,
+    pub env: &'a Env,
+}
+
+impl Rebuild<'_> {
+    /// Returns whether a copy was attempted and failed. The store is unchanged unless a copy has passed verification.
+    pub async fn run(mut self) -> io::Result<bool> {
+        let group = self.last_membership().await?;
+        let log_start = position(self.log.get_log_state().await?.last_purged_log_id.as_ref());
+        let mut sources = Vec::from_iter(fetch_peer_health(self.node, &group, self.peers).await);
+        sources.retain(|(_, source)| source.can_be_source(log_start));
+        sources.sort_by_key(|(_, source)| std::cmp::Reverse(source.applied));
+
+        for &(source, _) in &sources {
+            let Some(peer) = group.get_node(&source) else { continue };
+            tracing::warn!(source, "the index is damaged; copying it from another node");
+            match self.download(source, peer, log_start).await {
+                Ok(copy) => return self.install(copy).await.map(|()| false),
+                Err(error) => tracing::error!(source, %error, "cannot copy the index"),
+            }
+        }
+
+        tracing::error!("no other node has provided an intact index; continuing with the damaged one");
+        Ok(!sources.is_empty())
+    }
+
+    /// Finds the group's members without reading the state.
+    async fn last_membership(&mut self) -> io::Result<Membership> {
+        let checkpoint = self.checkpoints.current();
+        let from = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.position());
+        let mut group = checkpoint.map(|checkpoint| checkpoint.applied().membership.membership().clone());
+
+        let mut entries = pin!(self.log.entries_stream(from..).await);
+        while let Some(entry) = entries.try_next().await? {
+            if let EntryPayload::Membership(membership) = entry.payload {
+                group = Some(membership);
+            }
+        }
+
+        match group {
+            Some(group) => Ok(group),
+            None if self.dir.join(MEMBERS_FILE).try_exists()? => {
+                wire::decode(&fs::read(self.dir.join(MEMBERS_FILE))?).map_err(io::Error::other)
+            }
+            None => Ok(Membership::default()),
+        }
+    }
+
+    async fn download(&self, source: u64, peer: &Peer, log_start: u64) -> io::Result<Arc<StoredCheckpoint>> {
+        let body = self.peers.download_state(source, peer).await.map_err(io::Error::other)?;
+        let stream = StreamReader::new(body.map_err(io::Error::other).boxed_unsync().into_data_stream());
+        let (_, copy) = snapshot::receive(self.checkpoints, &self.env.tasks, stream).await?;
+        if copy.position() < log_start {
+            return Err(io::Error::other("the copy ends before this node's log begins"));
+        }
+
+        version::check_readable(copy.applied().version, self.newest_format).map_err(io::Error::other)?;
+        verify(copy.database(), VerifyPurpose::Installation, self.env).await.map_err(io::Error::other)?;
+        Ok(copy)
+    }
+
+    async fn install(self, copy: Arc<StoredCheckpoint>) -> io::Result<()> {
+        let checkpoints = Arc::clone(self.checkpoints);
+        let install = move || {
+            let members = wire::encode(copy.applied().membership.membership()).map_err(io::Error::other)?;
+            files::replace(&self.dir.join(MEMBERS_FILE), &members)?;
+            // The checkpoint shares the damaged files, and openraft would install it if it were ahead of the copy.
+            checkpoints.delete_current()?;
+            Store::replace_closed(&self.dir, &copy.database()).map_err(io::Error::other)
+        };
+
+        run_blocking(&self.env.tasks, install).await?;
+        tracing::warn!("the damaged index was rebuilt; check its disk");
+        metrics::counter!("bulkhead_replica_rebuilds_total").increment(1);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_node_restarts_only_if_a_majority_stays_and_a_source_exists() {
+        let intact = StateHealth { is_damaged: false, applied: 10 };
+        let damaged = StateHealth { is_damaged: true, ..intact };
+        let behind = StateHealth { applied: 4, ..intact };
+        for (node, peer_health, expected) in [
+            (2, &[(1, intact), (3, intact)][..], true),
+            (2, &[(1, intact)], false),
+            (2, &[(1, intact), (3, damaged)], true),
+            (3, &[(1, intact), (2, damaged)], false),
+            (1, &[(2, damaged), (3, damaged)], false),
+            (1, &[(2, behind), (3, damaged)], false),
+        ] {
+            let peer_health = peer_health.iter().copied().collect();
+            assert_eq!(may_restart(node, 5, &[[1, 2, 3].into()], &peer_health), expected, "{node} {peer_health:?}");
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Versioned binary values: one byte for the format, then postcard.
+//!
+//! A released format is frozen, and the golden tests of each state machine pin its bytes. A type may only gain fields
+//! at its end and variants after the existing ones, each with the next format, so every older format can be read with
+//! the current types. A value is written in the oldest format that can express it, so that members with older builds
+//! can read it too.
+
+use crate::machine::StoreError;
+use postcard::{Deserializer, de_flavors::Flavor, experimental::serialized_size};
+use serde::{Serialize, de::DeserializeOwned};
+
+/// The first format.
+pub const V1: u8 = 1;
+
+/// Why bytes do not decode.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FormatError {
+    #[error("{type_name} has no bytes, not even a format version")]
+    Empty { type_name: &'static str },
+    #[error("{type_name} has format version {found}; this build reads {newest_supported}")]
+    Version { type_name: &'static str, found: u8, newest_supported: u8 },
+    #[error("{type_name} does not decode: {error}")]
+    Body { type_name: &'static str, error: postcard::Error },
+    #[error("{type_name} has {bytes} unexpected trailing bytes")]
+    Trailing { type_name: &'static str, bytes: usize },
+}
+
+impl FormatError {
+    fn type_name(&self) -> &'static str {
+        match self {
+            Self::Empty { type_name }
+            | Self::Version { type_name, .. }
+            | Self::Body { type_name, .. }
+            | Self::Trailing { type_name, .. } => type_name,
+        }
+    }
+}
+
+impl From<FormatError> for StoreError {
+    fn from(error: FormatError) -> Self {
+        StoreError::Corrupt { subject: error.type_name(), reason: error.to_string() }
+    }
+}
+
+/// A type that is stored or sent through the log.
+pub trait Record: Serialize + DeserializeOwned {
+    /// The name of the type in error messages.
+    const TYPE_NAME: &'static str;
+    /// Whether more bytes may follow: true only for a type that is the prefix of a longer record.
+    const IS_PREFIX: bool = false;
+    /// The newest format of this type.
+    const NEWEST_FORMAT: u8 = V1;
+
+    /// The oldest format that can express this value.
+    fn version(&self) -> u8 {
+        V1
+    }
+
+    /// Returns the number of trailing bytes that `format` omits, because they belong to fields that were added in later
+    /// formats. See [`later_fields!`](crate::later_fields).
+    fn omitted_bytes(_format: u8) -> usize {
+        0
+    }
+
+    /// Appends the value in `format`, which must be able to express it.
+    fn write(&self, format: u8, bytes: Vec<u8>) -> Vec<u8> {
+        let mut bytes = append(self, bytes);
+        bytes.truncate(bytes.len() - Self::omitted_bytes(format));
+        bytes
+    }
+
+    /// Reads a value in `format`, and returns how many bytes follow it.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not a valid value of this type.
+    fn read(format: u8, body: &[u8]) -> postcard::Result<(Self, usize)> {
+        read_padded(None, body, Self::omitted_bytes(format))
+    }
+}
+
+/// Declares the fields that were added to a record after its first format, each with the format that introduced it.
+/// They must be the last fields of the record, in this order, and the default of each must be encoded as zero-valued
+/// bytes. An older format is then the same encoding without the trailing zeros.
+///
+/// The first argument is a function that returns the oldest format that can express the other fields.
+#[macro_export]
+macro_rules! later_fields {
+    ($others:expr; $($($field:ident).+: $format:expr),+ $(,)?) => {
+        fn version(&self) -> u8 {
+            let others: fn(&Self) -> u8 = $others;
+            let mut version = others(self);
+            $(if !$crate::record::is_default(&self.$($field).+) {
+                version = version.max($format);
+            })+
+            version
+        }
+
+        fn omitted_bytes(format: u8) -> usize {
+            let mut bytes = 0;
+            $(if format < $format {
+                bytes += $crate::record::size_of_default(|record: &Self| &record.$($field).+);
+            })+
+            bytes
+        }
+    };
+}
+
+/// Declares records, each with the format that introduced it and its name in error messages.
+#[macro_export]
+macro_rules! records {
+    ($($format:expr; $($record:ty => $what:literal),+ $(,)?;)+) => {$($(
+        impl $crate::record::Record for $record {
+            const TYPE_NAME: &'static str = $what;
+            const NEWEST_FORMAT: u8 = $format;
+
+            fn version(&self) -> u8 {
+                $format
+            }
+        }
+    )+)+};
+}
+
+#[doc(hidden)]
+pub fn is_default<T: Default + PartialEq>(field: &T) -> bool {
+    *field == T::default()
+}
+
+#[doc(hidden)]
+pub fn size_of_default<R, T: Default + Serialize>(_field: fn(&R) -> &T) -> usize {
+    serialized_size(&T::default()).expect("plain data always serializes")
+}
+
+/// The encoded form of `record`.
+pub fn encode<T: Record>(record: &T) -> Vec<u8> {
+    let version = record.version();
+    record.write(version, vec![version])
+}
+
+/// Decodes a record.
+///
+/// # Errors
+/// Returns a [`FormatError`] if the version is not known or the bytes are not exactly one record.
+pub fn decode<T: Record>(bytes: &[u8]) -> Result<T, FormatError> {
+    let (&version, body) = bytes.split_first().ok_or(FormatError::Empty { type_name: T::TYPE_NAME })?;
+    if !(V1..=T::NEWEST_FORMAT).contains(&version) {
+        return Err(FormatError::Version {
+            type_name: T::TYPE_NAME,
+            found: version,
+            newest_supported: T::NEWEST_FORMAT,
+        });
+    }
+
+    let (record, trailing_bytes) =
+        T::read(version, body).map_err(|error| FormatError::Body { type_name: T::TYPE_NAME, error })?;
+    if trailing_bytes > 0 && !T::IS_PREFIX {
+        return Err(FormatError::Trailing { type_name: T::TYPE_NAME, bytes: trailing_bytes });
+    }
+    Ok(record)
+}
+
+/// Appends the plain encoding of a value, without a version.
+pub fn append<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, bytes).expect("serializing plain data into a Vec cannot fail")
+}
+
+/// Reads the plain encoding of a value as if `zeros` zero bytes followed `body`, and returns how many bytes follow the
+/// value. If `variant` is given, it is used as the enum's variant number, which `body` then does not contain.
+///
+/// # Errors
+/// Fails if the bytes are not a valid value of this type.
+pub fn read_padded<T: DeserializeOwned>(
+    variant: Option<u8>,
+    body: &[u8],
+    zeros: usize,
+) -> postcard::Result<(T, usize)> {
+    let mut deserializer = Deserializer::from_flavor(ZeroPaddedSource { variant, body, zeros });
+    let value = T::deserialize(&mut deserializer)?;
+    Ok((value, deserializer.finalize()?))
+}
+
+/// The input of [`read_padded`]: an optional variant number, then `body`, then `zeros` zero bytes.
+struct ZeroPaddedSource<'b> {
+    variant: Option<u8>,
+    body: &'b [u8],
+    zeros: usize,
+}
+
+impl<'b> Flavor<'b> for ZeroPaddedSource<'b> {
+    type Remainder = usize;
+    type Source = &'b [u8];
+
+    fn pop(&mut self) -> postcard::Result<u8> {
+        if let Some(variant) = self.variant.take() {
+            return Ok(variant);
+        }
+        if let Some(byte) = self.body.split_off_first() {
+            return Ok(*byte);
+        }
+        self.zeros = self.zeros.checked_sub(1).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        Ok(0)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.body.len())
+    }
+
+    fn try_take_n(&mut self, count: usize) -> postcard::Result<&'b [u8]> {
+        self.body.split_off(..count).ok_or(postcard::Error::DeserializeUnexpectedEnd)
+    }
+
+    fn finalize(self) -> postcard::Result<usize> {
+        Ok(self.body.len() + self.zeros)
+    }
+}
+
+/// The empty value of an entry whose key holds all the information.
+impl Record for () {
+    const TYPE_NAME: &'static str = "an index entry";
+}
+
+/// The outcome of a command.
+impl<D: Record, R: Record> Record for Result<D, R> {
+    const TYPE_NAME: &'static str = "an outcome";
+    const NEWEST_FORMAT: u8 = if D::NEWEST_FORMAT > R::NEWEST_FORMAT { D::NEWEST_FORMAT } else { R::NEWEST_FORMAT };
+
+    fn version(&self) -> u8 {
+        match self {
+            Ok(value) => value.version(),
+            Err(rejection) => rejection.version(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde::Deserialize;
+
+    /// A record that gained one field in format 2 and another in format 3.
+    #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+    struct ExtendedRecord {
+        first: u64,
+        #[serde(rename = "more")]
+        added_in_v2: (Option<u64>, Vec<u8>),
+        #[serde(rename = "last")]
+        added_in_v3: String,
+    }
+
+    impl Record for ExtendedRecord {
+        const TYPE_NAME: &'static str = "a record";
+        const NEWEST_FORMAT: u8 = 3;
+
+        later_fields! { |_| V1; added_in_v2: 2, added_in_v3: 3 }
+    }
+
+    #[test]
+    fn record_is_written_in_oldest_format_that_can_express_it() {
+        let old = ExtendedRecord { first: 7, ..ExtendedRecord::default() };
+        let newer = ExtendedRecord { added_in_v2: (Some(5), vec![9]), ..old.clone() };
+        let newest = ExtendedRecord { added_in_v3: "x".into(), ..old.clone() };
+        for (record, bytes) in [(old, &[1, 7][..]), (newer, &[2, 7, 1, 5, 1, 9]), (newest, &[3, 7, 0, 0, 1, b'x'])] {
+            assert_eq!(encode(&record), bytes);
+            assert_eq!(decode::<ExtendedRecord>(bytes), Ok(record));
+        }
+    }
+
+    #[test]
+    fn truncated_or_overlong_bytes_are_rejected_in_every_format() {
+        for bytes in [&[1, 7, 0][..], &[1], &[2, 7], &[2, 7, 0], &[2, 7, 0, 0, 0], &[3, 7, 0, 0], &[4, 7, 0, 0, 0], &[]]
+        {
+            assert!(decode::<ExtendedRecord>(bytes).is_err(), "{bytes:?}");
+        }
+    }
+}

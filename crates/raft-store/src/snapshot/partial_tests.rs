@@ -1,0 +1,108 @@
+//! Tests of the receiver of a resumable checkpoint transfer, using files with equal names and different contents.
+
+use super::{
+    CallOutcome, CheckpointHeader, StoredCheckpoint,
+    frames::{TransferCall, TransferReply, new_hasher},
+    partial::PartialCheckpoint,
+};
+use crate::{store::AppliedState, types::Vote};
+use std::{fs, io, sync::Arc};
+use tempfile::TempDir;
+
+const FILE: &str = "000007.sst";
+
+/// A leader whose checkpoint has one file.
+struct Sender {
+    term: u64,
+    content: &'static str,
+}
+
+impl Sender {
+    fn call(&self, receiver: &mut PartialCheckpoint, call: TransferCall) -> io::Result<TransferReply> {
+        match receiver.handle(self.vote(), call, None)? {
+            CallOutcome::Reply(reply) => Ok(reply),
+            CallOutcome::Install(_) => panic!("no installation was requested"),
+        }
+    }
+
+    fn vote(&self) -> Vote {
+        Vote::new_committed(self.term, 1)
+    }
+
+    fn checksum(&self) -> u64 {
+        let mut hasher = new_hasher();
+        hasher.update(self.content.as_bytes());
+        hasher.finalize()
+    }
+
+    fn announce(&self, receiver: &mut PartialCheckpoint, name: &str, length: u64) -> io::Result<TransferReply> {
+        let header = CheckpointHeader {
+            vote: self.vote(),
+            applied: AppliedState::default(),
+            files: vec![(name.into(), length)],
+        };
+        self.call(receiver, TransferCall::Begin(header.into()))
+    }
+
+    fn begin(&self, receiver: &mut PartialCheckpoint) {
+        self.announce(receiver, FILE, self.content.len() as u64).expect("accepted");
+    }
+
+    fn append(&self, receiver: &mut PartialCheckpoint, start: usize, end: usize) -> TransferReply {
+        let call =
+            TransferCall::Append { name: FILE.into(), offset: start as u64, bytes: self.content[start..end].into() };
+        self.call(receiver, call).expect("accepted")
+    }
+
+    fn verify(&self, receiver: &mut PartialCheckpoint) -> TransferReply {
+        self.call(receiver, TransferCall::Verify { name: FILE.into(), checksum: self.checksum() }).expect("accepted")
+    }
+
+    fn install(&self, receiver: &mut PartialCheckpoint) -> Option<Arc<StoredCheckpoint>> {
+        let call = TransferCall::Install { position: 0, checksums: [(FILE.into(), self.checksum())].into() };
+        match receiver.handle(self.vote(), call, None).expect("accepted") {
+            CallOutcome::Install(checkpoint) => Some(checkpoint),
+            CallOutcome::Reply(_) => None,
+        }
+    }
+}
+
+#[test]
+fn files_with_same_name_and_different_content_are_never_mixed() {
+    let dir = TempDir::new().expect("a directory");
+    let receiver = &mut PartialCheckpoint::open(dir.path()).expect("an empty directory opens");
+    let [first, second, third, fourth] =
+        [(1, "aaaa"), (2, "bbbb"), (3, "cccc"), (4, "dddddd")].map(|(term, content)| Sender { term, content });
+    first.begin(receiver);
+    assert_eq!(first.append(receiver, 0, 2), TransferReply::Has(2));
+    assert_eq!(first.append(receiver, 0, 2), TransferReply::Has(2), "a retry adds nothing");
+
+    second.begin(receiver);
+    assert!(first.announce(receiver, FILE, 4).is_err(), "a newer leader has started a transfer");
+    assert_eq!(second.append(receiver, 2, 4), TransferReply::Has(4));
+    assert!(second.install(receiver).is_none());
+    assert_eq!(second.verify(receiver), TransferReply::Has(0));
+    second.append(receiver, 0, 4);
+    assert_eq!(second.verify(receiver), TransferReply::Ok);
+
+    third.begin(receiver);
+    assert!(third.install(receiver).is_none(), "the file was verified against another checksum");
+    assert_eq!(third.verify(receiver), TransferReply::Has(0));
+    third.append(receiver, 0, 4);
+    assert_eq!(third.verify(receiver), TransferReply::Ok);
+    let installed = third.install(receiver).expect("complete");
+
+    fourth.begin(receiver);
+    fourth.append(receiver, 4, 6);
+    assert_eq!(fs::read_to_string(installed.database().join(FILE)).expect("linked"), "cccc");
+}
+
+#[test]
+fn oversized_checkpoint_or_invalid_file_name_is_rejected() {
+    let dir = TempDir::new().expect("a directory");
+    let receiver = &mut PartialCheckpoint::open(dir.path()).expect("an empty directory opens");
+    let sender = Sender { term: 1, content: "aaaa" };
+    assert_eq!(sender.announce(receiver, FILE, u64::MAX).expect_err("too large").kind(), io::ErrorKind::StorageFull);
+    assert!(sender.announce(receiver, "../CURRENT", 4).is_err());
+    assert_eq!(sender.append(receiver, 0, 4), TransferReply::NotBegun);
+}

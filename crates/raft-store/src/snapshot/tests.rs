@@ -1,0 +1,188 @@
+//! Tests of taking, sending and receiving checkpoints, and of deleting unfinished ones.
+
+use super::*;
+use crate::{
+    limits::{CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
+    machine::{Family, Reader},
+    medium::StorageMedium,
+    network::{NetworkFactory, Peers},
+    store::{OpenMode, StallPolicy, Store},
+    transfers::Transfers,
+    types::{LogId, Peer, Vote},
+};
+use bulkhead_service::{
+    Env,
+    client::{Body, Client, ClientError, Transport},
+    env::Tasks,
+};
+use bytes::{Bytes, BytesMut};
+use futures::{FutureExt as _, TryStreamExt, future::BoxFuture};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use openraft::{
+    RaftNetworkFactory as _, RaftNetworkV2 as _, errors::StreamingError, impls::leader_id_adv::LeaderId,
+    network::RPCOption,
+};
+use tempfile::TempDir;
+
+const LARGE_VALUES_FAMILY: Family = Family { index: 0, name: "large", has_large_values: true };
+static FAMILIES: [Family; 1] = [LARGE_VALUES_FAMILY];
+
+fn log_id(index: u64) -> LogId {
+    LogId::new(LeaderId { term: 1, node_id: 1 }, index)
+}
+
+fn store_with_one_row(dir: &TempDir, index: u64) -> Store {
+    let store = Store::open(
+        dir.path().join("state"),
+        &FAMILIES,
+        1 << 20,
+        Default::default(),
+        StorageMedium::Files,
+        OpenMode::CreateIfMissing,
+    )
+    .expect("a state");
+
+    let database = store.database();
+    let mut batch = database.batch();
+    database.put(&mut batch, LARGE_VALUES_FAMILY, b"k", &vec![7; 300_000]).expect("a family");
+    database.commit(batch, &log_id(index), None, None, StallPolicy::Wait).expect("written");
+    drop(database);
+    store
+}
+
+fn file_names(dir: &Path) -> Vec<String> {
+    let paths = files::children(dir).expect("listable");
+    paths.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
+}
+
+async fn encode_checkpoint(checkpoint: &Arc<StoredCheckpoint>) -> Vec<u8> {
+    let checkpoint_header = header(Vote::new_committed(1, 1), checkpoint).expect("readable");
+    let encoded: BytesMut = body(&checkpoint_header, Arc::clone(checkpoint), Tasks::default())
+        .expect("the header encodes")
+        .try_collect::<Vec<Bytes>>()
+        .await
+        .expect("readable")
+        .concat()
+        .as_slice()
+        .into();
+
+    encoded.to_vec()
+}
+
+#[test]
+fn reopening_keeps_only_the_newest_complete_checkpoint() {
+    let dir = TempDir::new().expect("a directory");
+    let store = store_with_one_row(&dir, 5);
+    let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
+    let first = checkpoints.take(&store.database(), &FAMILIES).expect("taken");
+    let second = checkpoints.take(&store.database(), &FAMILIES).expect("taken");
+    assert!(first.database().exists(), "the first is still in use");
+    drop(first);
+    assert_eq!(file_names(&dir.path().join("checkpoints")), ["c-0000000002"]);
+    drop((second, checkpoints));
+
+    fs::create_dir_all(dir.path().join("checkpoints/c-0000000003.tmp/db")).expect("created an incomplete checkpoint");
+    fs::create_dir_all(dir.path().join("checkpoints/c-0000000004/db")).expect("without META");
+    fs::create_dir_all(dir.path().join("incoming/i-0000000009.tmp/db")).expect("half received");
+    fs::create_dir_all(dir.path().join("incoming/i-0000000010/db")).expect("received, never installed");
+    let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
+    assert_eq!(checkpoints.current().expect("a checkpoint exists").applied().last, Some(log_id(5)));
+    assert_eq!(file_names(&dir.path().join("checkpoints")), ["c-0000000002"]);
+    assert!(file_names(&dir.path().join("incoming")).is_empty());
+}
+
+#[tokio::test]
+async fn received_checkpoint_can_be_installed() {
+    let from = TempDir::new().expect("a directory");
+    let to = TempDir::new().expect("a directory");
+    let store = store_with_one_row(&from, 5);
+    let checkpoint =
+        Checkpoints::open(from.path()).expect("checkpoints").take(&store.database(), &FAMILIES).expect("taken");
+    let encoded = encode_checkpoint(&checkpoint).await;
+
+    let receiver_checkpoints = Checkpoints::open(to.path()).expect("checkpoints");
+    let (vote, received) =
+        receive(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.expect("received");
+    assert_eq!((vote, received.applied().last), (Vote::new_committed(1, 1), Some(log_id(5))));
+
+    let receiver_store = Store::open(
+        to.path().join("state"),
+        &FAMILIES,
+        1 << 20,
+        Default::default(),
+        StorageMedium::Files,
+        OpenMode::CreateIfMissing,
+    )
+    .expect("a state");
+
+    receiver_store.replace(&received.database(), Some(&log_id(5))).expect("installed");
+    drop(received);
+    assert!(file_names(&to.path().join("incoming")).is_empty(), "the received files are deleted after installation");
+
+    let value = receiver_store.view().get(LARGE_VALUES_FAMILY, b"k").expect("readable").expect("there");
+    assert_eq!(value, vec![7; 300_000]);
+}
+
+#[tokio::test]
+async fn damaged_or_truncated_checkpoint_is_rejected_and_deleted() {
+    let from = TempDir::new().expect("a directory");
+    let to = TempDir::new().expect("a directory");
+    let store = store_with_one_row(&from, 5);
+    let checkpoint =
+        Checkpoints::open(from.path()).expect("checkpoints").take(&store.database(), &FAMILIES).expect("taken");
+    let encoded = encode_checkpoint(&checkpoint).await;
+    let receiver_checkpoints = Checkpoints::open(to.path()).expect("checkpoints");
+    let mut flipped = encoded.clone();
+    let middle = flipped.len() / 2;
+    flipped[middle] ^= 1;
+    assert!(receive(&receiver_checkpoints, &Tasks::default(), flipped.as_slice()).await.is_err());
+    assert!(receive(&receiver_checkpoints, &Tasks::default(), &encoded[..encoded.len() - 4]).await.is_err());
+    assert!(receive(&receiver_checkpoints, &Tasks::default(), &encoded[..3]).await.is_err());
+    assert!(file_names(&to.path().join("incoming")).is_empty());
+    assert!(receive(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.is_ok());
+}
+
+/// A peer that reads the given number of body frames from each request, and then neither reads more nor responds.
+struct StallingPeer(usize);
+
+impl Transport for StallingPeer {
+    fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
+        let frame_count = self.0;
+        let mut body = request.into_body();
+        async move {
+            for _ in 0..frame_count {
+                if body.frame().await.is_none() {
+                    break;
+                }
+            }
+            std::future::pending().await
+        }
+        .boxed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_receiver_times_out_long_before_the_transfer_timeout() {
+    let dir = TempDir::new().expect("a directory");
+    let store = store_with_one_row(&dir, 5);
+    let checkpoint =
+        Checkpoints::open(dir.path()).expect("checkpoints").take(&store.database(), &FAMILIES).expect("taken");
+
+    // The receiver stops responding either in the middle of the checkpoint or after reading all of it.
+    for frame_count in [2, usize::MAX] {
+        let env = Env::for_tests(1);
+        let transfers = Arc::new(Transfers::new(env.clock.clone(), u64::MAX));
+        let peers = Peers::new(Client::with_transport(Arc::new(StallingPeer(frame_count)), None), Default::default());
+        let mut factory = NetworkFactory { node: 1, peers, tasks: env.tasks.clone(), transfers };
+        let mut client = factory.new_client(2, &Peer::default()).await;
+        let snapshot = openraft::Snapshot { meta: checkpoint.meta(), snapshot: Arc::clone(&checkpoint) };
+        let started_at = env.clock.now();
+        let option = RPCOption::new(CHECKPOINT_TRANSFER_TIMEOUT);
+        let result = client.full_snapshot(Vote::new_committed(1, 1), snapshot, std::future::pending(), option).await;
+        assert!(matches!(result, Err(StreamingError::Timeout(_))), "{result:?}");
+
+        let elapsed = started_at.elapsed();
+        assert!(elapsed < CHECKPOINT_SEND_STALL_TIMEOUT * 2, "{elapsed:?}");
+    }
+}

@@ -1,0 +1,155 @@
+//! An in-memory database for simulations. A simulated crash loses some of the unsynced writes.
+//!
+//! ```text
+//! dir/STATE   the full state, if the directory is a checkpoint or was created from one; immutable
+//! dir/LIVE    the number of the database on the simulated disk that holds all later writes
+//! ```
+
+use super::{
+    AppliedState, DamageRecord,
+    database::{APPLIED_KEY, INTERNAL_FAMILY_NAME, MEMBERSHIP_KEY, VERSION_KEY, decode, encode},
+    engine::OpenMode,
+    files::DeleteOnDrop,
+};
+use crate::{
+    machine::{Family, Mutation, Reader, StoreError},
+    memory::{MemoryDisk, MemoryStore},
+    types::{LogId, StoredMembership},
+    version::BASE_VERSION,
+};
+use parking_lot::RwLock;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+const STATE_FILE: &str = "STATE";
+const LIVE_FILE: &str = "LIVE";
+/// This crate's internal family, which comes after all families of a state machine.
+const INTERNAL_FAMILY: Family = Family { index: u8::MAX, name: INTERNAL_FAMILY_NAME, has_large_values: false };
+
+/// An open database in memory.
+pub(crate) struct MemoryDatabase {
+    live: RwLock<Arc<MemoryStore>>,
+    database_number: u64,
+    disk: MemoryDisk,
+    dir: DeleteOnDrop,
+    /// `None` unless damage was injected, so that other simulated nodes spend no time checking for damage.
+    pub damage: Option<DamageRecord>,
+}
+
+impl MemoryDatabase {
+    /// Opens the database in `dir` with the contents that `disk` has for it, or initializes it from the checkpoint in
+    /// `dir`. Creates a missing database if `open_mode` allows that.
+    pub fn open(dir: PathBuf, disk: &MemoryDisk, open_mode: OpenMode) -> Result<Self, StoreError> {
+        let stored_number = fs::read_to_string(dir.join(LIVE_FILE)).ok().and_then(|text| text.parse().ok());
+        let database_number = match stored_number {
+            Some(database_number) => database_number,
+            None if open_mode == OpenMode::MustExist && !Self::exists_in(&dir) => {
+                return Err(corrupt(format!("there is no database in {}", dir.display())));
+            }
+            None => {
+                fs::create_dir_all(&dir).map_err(|error| io_error(&dir, &error))?;
+                let base = if Self::exists_in(&dir) { load(&dir)? } else { MemoryStore::default() };
+                let database_number = disk.create_database(base);
+                fs::write(dir.join(LIVE_FILE), database_number.to_string()).map_err(|error| io_error(&dir, &error))?;
+                database_number
+            }
+        };
+
+        let live = disk
+            .read_database(database_number)
+            .ok_or_else(|| corrupt(format!("database {database_number} is not on the disk")))?;
+        let damage = live.verify().is_err().then(|| DamageRecord::load(&dir)).transpose()?;
+        Ok(Self {
+            live: RwLock::new(Arc::new(live)),
+            database_number,
+            disk: disk.clone(),
+            dir: DeleteOnDrop::new(dir),
+            damage,
+        })
+    }
+
+    /// Whether `dir` has a checkpoint of a database in memory.
+    pub fn exists_in(dir: &Path) -> bool {
+        dir.join(STATE_FILE).exists()
+    }
+
+    /// Returns the applied state of the checkpoint in `dir`.
+    pub fn read_applied_state(dir: &Path) -> Result<AppliedState, StoreError> {
+        read_applied(&load(dir)?)
+    }
+
+    /// Fails if the checkpoint in `dir` is damaged.
+    pub fn verify(dir: &Path) -> Result<(), StoreError> {
+        load(dir)?.verify()
+    }
+
+    /// Returns an immutable snapshot of the current state.
+    pub fn snapshot(&self) -> Arc<MemoryStore> {
+        Arc::clone(&self.live.read())
+    }
+
+    pub fn mark_for_deletion(&self) {
+        self.dir.mark_for_deletion();
+    }
+
+    pub fn applied(&self) -> Result<AppliedState, StoreError> {
+        read_applied(&self.live.read())
+    }
+
+    pub fn sync(&self) {
+        self.disk.sync_database(self.database_number);
+    }
+
+    pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
+        let state = postcard::to_stdvec(&*self.snapshot()).map_err(|error| corrupt(error.to_string()))?;
+        fs::create_dir(dir).and_then(|()| fs::write(dir.join(STATE_FILE), state)).map_err(|error| io_error(dir, &error))
+    }
+
+    pub fn commit(
+        &self,
+        mut batch: Vec<Mutation>,
+        last_applied: &LogId,
+        membership: Option<&StoredMembership>,
+        version: Option<u8>,
+    ) -> Result<(), StoreError> {
+        let put_internal = |key: &[u8], value| Mutation::Put { family: INTERNAL_FAMILY, key: key.to_vec(), value };
+        batch.push(put_internal(APPLIED_KEY, encode(last_applied)?));
+        if let Some(membership) = membership {
+            batch.push(put_internal(MEMBERSHIP_KEY, encode(membership)?));
+        }
+        if let Some(version) = version {
+            batch.push(put_internal(VERSION_KEY, encode(&version)?));
+        }
+
+        Arc::make_mut(&mut self.live.write()).write(batch.clone());
+        self.disk.write(self.database_number, batch);
+        Ok(())
+    }
+}
+
+fn load(dir: &Path) -> Result<MemoryStore, StoreError> {
+    let bytes = fs::read(dir.join(STATE_FILE)).map_err(|error| io_error(dir, &error))?;
+    postcard::from_bytes(&bytes).map_err(|error| corrupt(error.to_string()))
+}
+
+fn read_applied(store: &MemoryStore) -> Result<AppliedState, StoreError> {
+    let last_applied = store.get(INTERNAL_FAMILY, APPLIED_KEY)?;
+    let membership = store.get(INTERNAL_FAMILY, MEMBERSHIP_KEY)?;
+    let version = store.get(INTERNAL_FAMILY, VERSION_KEY)?;
+    Ok(AppliedState {
+        last: last_applied.map(|bytes| decode("the applied log id", &bytes)).transpose()?,
+        membership: membership.map(|bytes| decode("the membership", &bytes)).transpose()?.unwrap_or_default(),
+        version: version.map(|bytes| decode("the group's version", &bytes)).transpose()?.unwrap_or(BASE_VERSION),
+    })
+}
+
+fn corrupt(reason: String) -> StoreError {
+    StoreError::Corrupt { subject: "a database in memory", reason }
+}
+
+fn io_error(dir: &Path, error: &io::Error) -> StoreError {
+    StoreError::Store(format!("{}: {error}", dir.display()))
+}

@@ -1,0 +1,317 @@
+//! Stores the replicated state in RocksDB, and tracks the current database, its applied position and its durable
+//! position.
+//!
+//! ```text
+//! state/CURRENT        the name of the current generation; replaced by rename, then the directory is synced
+//! state/g-0000000001/  one RocksDB database; every installed checkpoint creates the next generation
+//! ```
+//!
+//! RocksDB's write-ahead log (WAL) is enabled but not synced, because the Raft log makes commands durable. Each apply
+//! batch, including all column families and the applied log id, is a single WAL record. A killed process therefore
+//! loses nothing, and a power failure loses only a suffix of complete batches, because recovery stops at the first
+//! incomplete record (`PointInTime`).
+//!
+//! No flushed family is ahead of the others after recovery. With more than one family, RocksDB syncs every closed WAL
+//! before it writes a flushed file, and a flushed memtable contains only data from closed WALs. If this ever fails to
+//! hold, opening reports corruption ("SST file is ahead of WALs") and the node stops instead of diverging.
+//!
+//! Lost batches are applied again from the Raft log, which is purged only up to the position that
+//! [`Store::make_durable`] or a checkpoint has put on stable storage: `purged <= durable applied <= applied <=
+//! committed`.
+//!
+//! The files of a replaced database are deleted when its last [`View`] is dropped. This module must not depend on
+//! consensus beyond log ids, or on the meaning of the stored data.
+
+mod damage;
+mod database;
+mod engine;
+pub(crate) mod files;
+mod garbage;
+mod memory;
+mod options;
+mod overlay;
+pub(crate) mod verify;
+mod view;
+
+pub(crate) use damage::DamageRecord;
+pub use engine::StoreMemory;
+pub(crate) use engine::{Database, OpenMode, StallPolicy};
+pub(crate) use overlay::{Overlay, OwnedOverlay};
+pub use view::{SharedState, View};
+
+use crate::{
+    machine::{Family, Observer, StoreError},
+    medium::StorageMedium,
+    resources::Resources,
+    types::{LogId, StoredMembership, position},
+    version,
+};
+use bulkhead_service::{directory, fail_point::FailPoint};
+use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, AtomicU64, Ordering},
+    },
+};
+use tokio::sync::watch;
+
+const CURRENT_FILE: &str = "CURRENT";
+
+/// The replicated state as stored on one node.
+pub(crate) struct Store {
+    dir: PathBuf,
+    families: &'static [Family],
+    cache_bytes: usize,
+    resources: Resources,
+    medium: StorageMedium,
+    current: RwLock<Arc<Database>>,
+    /// The position up to which the state survives a power failure.
+    durable_position: AtomicU64,
+    /// Held while `durable_position` changes.
+    durability_lock: Mutex<()>,
+    applied: watch::Sender<u64>,
+    /// The group's format version, as applied on this node.
+    version: AtomicU8,
+    pub digests: Mutex<crate::digests::Digests>,
+    pub observers: RwLock<Vec<Arc<dyn Observer>>>,
+}
+
+/// The last log id, the membership and the version that a database has applied.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct AppliedState {
+    pub last: Option<LogId>,
+    pub membership: StoredMembership,
+    /// See [`crate::version`].
+    pub version: u8,
+}
+
+impl Default for AppliedState {
+    fn default() -> Self {
+        Self { last: None, membership: StoredMembership::default(), version: version::BASE_VERSION }
+    }
+}
+
+impl Store {
+    /// Opens the current generation below `dir`. In an empty directory, creates the first generation if `open_mode`
+    /// allows it. Deletes all other generations, which were left by a crash during an installation.
+    pub fn open(
+        dir: PathBuf,
+        families: &'static [Family],
+        cache_bytes: usize,
+        resources: Resources,
+        medium: StorageMedium,
+        open_mode: OpenMode,
+    ) -> Result<Self, StoreError> {
+        directory::create_durably(&dir).map_err(|error| io_error("make", &dir, &error))?;
+        let name = current_generation_name(&dir)?;
+        for entry in files::children(&dir).map_err(|error| io_error("list", &dir, &error))? {
+            if entry.is_dir() && entry.file_name().is_some_and(|file_name| file_name != name.as_str()) {
+                fs::remove_dir_all(&entry).map_err(|error| io_error("delete", &entry, &error))?;
+            }
+        }
+
+        let database = Database::open(dir.join(&name), families, cache_bytes, resources, &medium, open_mode)?;
+        database.sync()?;
+        // RocksDB has created the directory of the first generation. Its directory entry must be durable too, or a
+        // power failure would lose all of its contents.
+        files::sync(&dir).map_err(|error| io_error("sync", &dir, &error))?;
+
+        let applied_state = database.applied()?;
+        let applied_position = position(applied_state.last.as_ref());
+        Ok(Self {
+            digests: Mutex::default(),
+            observers: RwLock::default(),
+            dir,
+            families,
+            cache_bytes,
+            resources,
+            medium,
+            current: RwLock::new(Arc::new(database)),
+            durable_position: AtomicU64::new(applied_position),
+            durability_lock: Mutex::new(()),
+            applied: watch::Sender::new(applied_position),
+            version: AtomicU8::new(applied_state.version),
+        })
+    }
+
+    /// The current database.
+    pub fn database(&self) -> Arc<Database> {
+        Arc::clone(&self.current.read())
+    }
+
+    /// Describes the damage that was found in the current database, if any.
+    pub fn damage(&self) -> Option<String> {
+        self.database().damage()?.reason().map(str::to_owned)
+    }
+
+    /// Whether the store in `dir`, which is not open, is known to be damaged.
+    pub fn is_damaged(dir: &Path) -> Result<bool, StoreError> {
+        Ok(DamageRecord::load(&dir.join(current_generation_name(dir)?))?.reason().is_some())
+    }
+
+    /// Makes a verified checkpoint the current generation of the store in `dir`, which is not open.
+    pub fn replace_closed(dir: &Path, checkpoint: &Path) -> Result<(), StoreError> {
+        let name = next_generation_name(&current_generation_name(dir)?)?;
+        files::link_or_copy(checkpoint, &dir.join(&name))
+            .and_then(|()| files::replace(&dir.join(CURRENT_FILE), name.as_bytes()))
+            .map_err(|error| io_error("install a checkpoint in", dir, &error))
+    }
+
+    /// Returns an immutable view of the current state.
+    pub fn view(&self) -> View {
+        View::new(&self.database())
+    }
+
+    /// The column families, in the order in which the state machine declares them.
+    pub fn families(&self) -> &'static [Family] {
+        self.families
+    }
+
+    /// Returns the group's format version as applied on this node. It may lag behind the group's actual version, but
+    /// never exceeds it.
+    pub fn version(&self) -> u8 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Records that the group's version was raised.
+    pub fn record_version(&self, to: u8) {
+        self.version.fetch_max(to, Ordering::AcqRel);
+    }
+
+    /// Subscribes to the applied position.
+    pub fn watch_applied(&self) -> watch::Receiver<u64> {
+        self.applied.subscribe()
+    }
+
+    /// Notifies readers that commands up to `last` are in the database.
+    pub fn publish_applied(&self, last: &LogId) {
+        self.applied.send_replace(position(Some(last)));
+    }
+
+    /// Ensures that everything up to `up_to` survives a power failure.
+    ///
+    /// # Errors
+    /// Fails if that entry has not been applied yet, or the sync fails.
+    pub fn make_durable(&self, up_to: &LogId) -> Result<(), StoreError> {
+        let required_position = position(Some(up_to));
+        let is_durable = || required_position <= self.durable_position.load(Ordering::Acquire);
+        // Checked before locking, because the lock may be held for the duration of a disk sync.
+        if is_durable() {
+            return Ok(());
+        }
+
+        let _guard = self.durability_lock.lock();
+        if is_durable() {
+            return Ok(());
+        }
+
+        let database = self.database();
+        let applied = position(database.applied()?.last.as_ref());
+        database.sync()?;
+        self.durable_position.fetch_max(applied, Ordering::AcqRel);
+        if is_durable() {
+            return Ok(());
+        }
+        Err(StoreError::Store(format!("entry {up_to} is to be purged, but only {applied} entries are applied")))
+    }
+
+    /// Installs a checkpoint: copies it to a new generation, checks that its last applied entry is `expected`, and
+    /// makes it the current generation. Returns the new database. The old one is deleted when its last reader is
+    /// dropped.
+    pub fn replace(&self, checkpoint: &Path, expected: Option<&LogId>) -> Result<Arc<Database>, StoreError> {
+        let name = next_generation_name(&current_generation_name(&self.dir)?)?;
+        let dir = self.dir.join(&name);
+        let database = files::link_or_copy(checkpoint, &dir)
+            .map_err(|error| io_error("copy a checkpoint to", &dir, &error))
+            .and_then(|()| {
+                Database::open(
+                    dir.clone(),
+                    self.families,
+                    self.cache_bytes,
+                    self.resources,
+                    &self.medium,
+                    OpenMode::MustExist,
+                )
+            })?;
+
+        let AppliedState { last: applied, version, .. } = database.applied()?;
+        if applied.as_ref() != expected {
+            database.mark_for_deletion();
+            return Err(StoreError::Corrupt {
+                subject: "a checkpoint",
+                reason: format!("it holds {applied:?}, not {expected:?} as announced"),
+            });
+        }
+
+        database.sync()?;
+        FailPoint::GenerationLinked.hit();
+        files::replace(&self.dir.join(CURRENT_FILE), name.as_bytes())
+            .map_err(|error| io_error("point to", &dir, &error))?;
+        FailPoint::GenerationSwitched.hit();
+
+        let database = Arc::new(database);
+        let old = std::mem::replace(&mut *self.current.write(), Arc::clone(&database));
+        old.mark_for_deletion();
+        self.observers.read().iter().for_each(|observer| observer.on_state_replaced());
+
+        let applied_position = position(expected);
+        let guard = self.durability_lock.lock();
+        self.durable_position.store(applied_position, Ordering::Release);
+        drop(guard);
+        self.record_version(version);
+        self.applied.send_replace(applied_position);
+        Ok(database)
+    }
+}
+
+/// Returns the name of the generation that `CURRENT_FILE` refers to. In an empty directory, `CURRENT_FILE` is written
+/// before the first generation is created, so a directory with generations but without `CURRENT_FILE` is damaged, not
+/// new.
+fn current_generation_name(dir: &Path) -> Result<String, StoreError> {
+    let path = dir.join(CURRENT_FILE);
+    match fs::read_to_string(&path) {
+        Ok(name) if generation_number(&name).is_some() => Ok(name),
+        Ok(name) => Err(StoreError::Corrupt {
+            subject: "the state's CURRENT",
+            reason: format!("{name:?} is not a generation name"),
+        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let children = files::children(dir).map_err(|error| io_error("list", dir, &error))?;
+            if children.iter().any(|path| path.is_dir()) {
+                let reason = format!("{} is missing, although state directories exist", path.display());
+                return Err(StoreError::Corrupt { subject: "the state's CURRENT", reason });
+            }
+            let name = generation_name(1);
+            files::replace(&path, name.as_bytes()).map_err(|error| io_error("write", &path, &error))?;
+            Ok(name)
+        }
+        Err(error) => Err(io_error("read", &path, &error)),
+    }
+}
+
+fn generation_name(number: u64) -> String {
+    format!("g-{number:010}")
+}
+
+fn generation_number(name: &str) -> Option<u64> {
+    name.strip_prefix("g-")?.parse().ok()
+}
+
+fn next_generation_name(name: &str) -> Result<String, StoreError> {
+    let number =
+        generation_number(name).ok_or_else(|| StoreError::Store(format!("{name:?} is not a generation name")))?;
+    Ok(generation_name(number + 1))
+}
+
+fn io_error(action: &str, path: &Path, error: &io::Error) -> StoreError {
+    StoreError::Store(format!("cannot {action} {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod golden;
+#[cfg(test)]
+mod tests;

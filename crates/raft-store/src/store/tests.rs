@@ -1,0 +1,419 @@
+//! Tests of generations, durability and replacement, on a real RocksDB.
+
+use super::*;
+use crate::{machine::Reader, unreplicated::BlocksRead};
+use openraft::impls::leader_id_adv::LeaderId;
+use rocksdb::{BlockBasedOptions, DB, Options};
+use tempfile::TempDir;
+
+const PLAIN_FAMILY: Family = Family { index: 0, name: "plain", has_large_values: false };
+const LARGE_VALUES_FAMILY: Family = Family { index: 1, name: "large", has_large_values: true };
+static FAMILIES: [Family; 2] = [PLAIN_FAMILY, LARGE_VALUES_FAMILY];
+
+fn open(dir: &TempDir) -> Store {
+    Store::open(
+        dir.path().join("state"),
+        &FAMILIES,
+        1 << 20,
+        Default::default(),
+        StorageMedium::Files,
+        OpenMode::CreateIfMissing,
+    )
+    .expect("a state")
+}
+
+fn log_id(index: u64) -> LogId {
+    LogId::new(LeaderId { term: 1, node_id: 1 }, index)
+}
+
+/// Applies one entry that sets `k` in both families.
+fn apply(store: &Store, index: u64, value: &[u8]) {
+    let database = store.database();
+    let mut batch = database.batch();
+    for family in FAMILIES {
+        database.put(&mut batch, family, b"k", value).expect("a family");
+    }
+    database.commit(batch, &log_id(index), None, None, StallPolicy::Wait).expect("written");
+    store.publish_applied(&log_id(index));
+}
+
+fn read_value(reader: &dyn Reader, family: Family) -> Option<Vec<u8>> {
+    reader.get(family, b"k").expect("readable").map(Vec::from)
+}
+
+fn checkpoint(store: &Store, dir: &TempDir) -> PathBuf {
+    let path = dir.path().join("copy");
+    store.database().checkpoint(&path).expect("a checkpoint");
+    path
+}
+
+#[test]
+fn applied_entries_survive_a_restart() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    apply(&store, 7, &[1; 5000]);
+    drop(store);
+    let store = open(&dir);
+    assert_eq!(read_value(&store.view(), LARGE_VALUES_FAMILY), Some(vec![1; 5000]));
+    assert_eq!(*store.watch_applied().borrow(), 8);
+}
+
+#[test]
+fn range_deletion_keeps_later_writes_and_cursor_stops_at_bound() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    apply(&store, 1, b"old");
+
+    let database = store.database();
+    let mut batch = database.batch();
+    database.delete_range(&mut batch, PLAIN_FAMILY, &(b"k".to_vec()..b"l".to_vec())).expect("a family");
+    database.put(&mut batch, PLAIN_FAMILY, b"k2", b"new").expect("a family");
+    database.commit(batch, &log_id(2), None, None, StallPolicy::Wait).expect("written");
+
+    let view = store.view();
+    assert_eq!(
+        (read_value(&view, PLAIN_FAMILY), read_value(&view, LARGE_VALUES_FAMILY)),
+        (None, Some(b"old".to_vec()))
+    );
+
+    for reader in [&view as &dyn Reader, &*database] {
+        for (end, expected_key) in [(b"k2", None), (b"k3", Some(&b"k2"[..]))] {
+            let mut cursor = reader.cursor_before(PLAIN_FAMILY, end);
+            cursor.seek(b"").expect("readable");
+            assert_eq!(cursor.entry().map(|(key, _)| key), expected_key);
+        }
+    }
+}
+
+/// Applies one entry that sets many keys, in one file of the lowest level. The values do not compress.
+fn apply_many(store: &Store, key_count: u64) {
+    let database = store.database();
+    let mut batch = database.batch();
+    let mut random = 1_u64;
+    for key in 0..key_count {
+        let value: Vec<u8> = (0..12)
+            .flat_map(|_| {
+                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                random.to_le_bytes()
+            })
+            .collect();
+        database.put(&mut batch, PLAIN_FAMILY, &key.to_be_bytes(), &value).expect("a family");
+    }
+
+    database.commit(batch, &log_id(0), None, None, StallPolicy::Wait).expect("written");
+    let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
+    rocks.db().compact_range_cf(
+        rocks.db().cf_handle(PLAIN_FAMILY.name).expect("a family"),
+        None::<&[u8]>,
+        None::<&[u8]>,
+    );
+}
+
+#[test]
+fn space_of_overwritten_large_values_is_freed_from_shared_files() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    let database = store.database();
+    let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
+    let rounds = 48_u64;
+    let overwritten_keys = 20_u64;
+
+    for round in 0..rounds {
+        let mut batch = database.batch();
+        // Each round overwrites the shared keys, and writes one new key that is never overwritten.
+        for key in (0..overwritten_keys).chain([overwritten_keys + round]) {
+            database.put(&mut batch, LARGE_VALUES_FAMILY, &key.to_be_bytes(), &[7; 4 << 10]).expect("a family");
+        }
+        database.commit(batch, &log_id(round), None, None, StallPolicy::Wait).expect("written");
+        database.checkpoint(&dir.path().join(format!("copy-{round}"))).expect("a checkpoint");
+        database.flush_and_compact().expect("flushed and compacted");
+    }
+
+    let family = rocks.db().cf_handle(LARGE_VALUES_FAMILY.name).expect("a family");
+    let used_bytes = rocks.db().property_int_value_cf(family, "rocksdb.live-blob-file-size").expect("a property");
+    // Each round left a file with one live value, so without garbage collection no file would be deleted.
+    let used_bytes = used_bytes.expect("a number");
+    let written_bytes = rounds * (overwritten_keys + 1) * (4 << 10);
+    assert!(used_bytes < written_bytes / 2, "{used_bytes} bytes are left of {written_bytes}");
+}
+
+/// Allows for one filter block, one index block and one data block, which vary a little in size.
+const LOOKUP_BYTES_MAX: u64 = 16 << 10;
+
+#[test]
+fn lookup_reads_and_memory_stay_small_with_many_keys() {
+    let dir = TempDir::new().expect("a directory");
+    let key_count = 200_000;
+    apply_many(&open(&dir), key_count);
+
+    // Reopen the store, so that its cache is empty.
+    let store = open(&dir);
+    let database = store.database();
+    let mut max_bytes_read = 0;
+    for key in (0..key_count).step_by(97) {
+        let before = BlocksRead::by_this_thread().bytes;
+        assert!(database.get(PLAIN_FAMILY, &key.to_be_bytes()).expect("readable").is_some());
+        max_bytes_read = max_bytes_read.max(BlocksRead::by_this_thread().bytes - before);
+    }
+
+    assert!((1..=LOOKUP_BYTES_MAX).contains(&max_bytes_read), "a lookup read {max_bytes_read} bytes");
+    let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
+    let pinned_bytes =
+        rocks.db().property_int_value("rocksdb.block-cache-pinned-usage").expect("a property").expect("an int");
+    let memory = database.memory_usage().expect("RocksDB reports its memory usage");
+    assert!(pinned_bytes + memory.files < key_count / 4, "{pinned_bytes} bytes are pinned, and {memory:?}");
+    assert!(memory.cache <= (1 << 20) + pinned_bytes, "{memory:?}");
+}
+
+#[test]
+fn files_with_unpartitioned_index_and_filter_stay_readable() {
+    let dir = TempDir::new().expect("a directory");
+    drop(open(&dir));
+    let mut table = BlockBasedOptions::default();
+    table.set_bloom_filter(10.0, false);
+
+    let mut options = Options::default();
+    options.set_block_based_table_factory(&table);
+    let names = ["default", "plain", "large", "_replica"];
+    let old_db = DB::open_cf_with_opts(
+        &options,
+        dir.path().join("state/g-0000000001"),
+        names.map(|name| (name, options.clone())),
+    );
+
+    let old_db = old_db.expect("a database");
+    let plain = old_db.cf_handle(PLAIN_FAMILY.name).expect("a family");
+    old_db.put_cf(plain, b"k", b"v").expect("written");
+    old_db.flush_cf(plain).expect("written");
+    drop(old_db);
+    assert_eq!(read_value(&open(&dir).view(), PLAIN_FAMILY), Some(b"v".to_vec()));
+}
+
+#[test]
+fn older_build_opens_a_store_with_an_unknown_family() {
+    let dir = TempDir::new().expect("a directory");
+    apply(&open(&dir), 7, b"v");
+    let old_store = Store::open(
+        dir.path().join("state"),
+        &FAMILIES[..1],
+        1 << 20,
+        Default::default(),
+        StorageMedium::Files,
+        OpenMode::CreateIfMissing,
+    );
+
+    assert_eq!(read_value(&old_store.expect("a state").view(), PLAIN_FAMILY), Some(b"v".to_vec()));
+    assert_eq!(read_value(&open(&dir).view(), LARGE_VALUES_FAMILY), Some(b"v".to_vec()), "nothing was lost meanwhile");
+}
+
+#[test]
+fn view_does_not_see_later_writes() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    apply(&store, 0, b"old");
+
+    let view = store.view();
+    apply(&store, 1, b"new");
+    assert_eq!(read_value(&view, PLAIN_FAMILY), Some(b"old".to_vec()));
+
+    let mut cursor = view.cursor(PLAIN_FAMILY);
+    cursor.seek(b"").expect("readable");
+    assert_eq!(cursor.entry(), Some((&b"k"[..], &b"old"[..])));
+    assert_eq!(read_value(&store.view(), PLAIN_FAMILY), Some(b"new".to_vec()));
+}
+
+#[test]
+fn replaced_state_stays_readable_until_its_last_view_is_dropped() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    apply(&store, 3, &[3; 5000]);
+
+    let checkpoint_dir = checkpoint(&store, &dir);
+    apply(&store, 4, b"later");
+    let old_generation_dir = dir.path().join("state/g-0000000001");
+    let view = store.view();
+    store.replace(&checkpoint_dir, Some(&log_id(3))).expect("replaced");
+    assert_eq!(*store.watch_applied().borrow(), 4);
+    assert_eq!(read_value(&store.view(), LARGE_VALUES_FAMILY), Some(vec![3; 5000]));
+    assert_eq!(read_value(&view, LARGE_VALUES_FAMILY), Some(b"later".to_vec()));
+    assert!(old_generation_dir.exists());
+    drop(view);
+    assert!(!old_generation_dir.exists());
+    drop(store);
+    assert_eq!(read_value(&open(&dir).view(), LARGE_VALUES_FAMILY), Some(vec![3; 5000]));
+}
+
+#[test]
+fn checkpoint_with_unexpected_log_id_changes_nothing() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    apply(&store, 3, b"three");
+
+    let checkpoint_dir = checkpoint(&store, &dir);
+    apply(&store, 4, b"four");
+    assert!(store.replace(&checkpoint_dir, Some(&log_id(9))).is_err());
+    assert_eq!(read_value(&store.view(), PLAIN_FAMILY), Some(b"four".to_vec()));
+    assert!(!dir.path().join("state/g-0000000002").exists());
+    drop(store);
+
+    assert_eq!(
+        read_value(&open(&dir).view(), PLAIN_FAMILY),
+        Some(b"four".to_vec()),
+        "the old state is still current after a restart"
+    );
+}
+
+#[test]
+fn unreferenced_generation_is_deleted_at_startup() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    apply(&store, 3, b"three");
+
+    let checkpoint_dir = checkpoint(&store, &dir);
+    drop(store);
+    // Simulate a crash after the checkpoint was copied to a new generation, but before `CURRENT` was switched to it.
+    files::link_or_copy(&checkpoint_dir, &dir.path().join("state/g-0000000002")).expect("linked");
+
+    let store = open(&dir);
+    assert!(!dir.path().join("state/g-0000000002").exists());
+    assert_eq!(read_value(&store.view(), PLAIN_FAMILY), Some(b"three".to_vec()));
+}
+
+#[test]
+fn missing_current_file_is_reported_as_corruption() {
+    let dir = TempDir::new().expect("a directory");
+    drop(open(&dir));
+    std::fs::remove_file(dir.path().join("state/CURRENT")).expect("removed");
+
+    let reopened = Store::open(
+        dir.path().join("state"),
+        &FAMILIES,
+        1 << 20,
+        Default::default(),
+        StorageMedium::Files,
+        OpenMode::CreateIfMissing,
+    );
+
+    assert!(matches!(reopened.map(drop), Err(StoreError::Corrupt { .. })));
+}
+
+#[test]
+fn missing_generation_is_an_error_for_an_existing_node() {
+    let dir = TempDir::new().expect("a directory");
+    drop(open(&dir));
+    fs::remove_dir_all(dir.path().join("state/g-0000000001")).expect("removed");
+
+    let reopened = Store::open(
+        dir.path().join("state"),
+        &FAMILIES,
+        1 << 20,
+        Default::default(),
+        StorageMedium::Files,
+        OpenMode::MustExist,
+    );
+
+    assert!(
+        matches!(reopened.map(drop), Err(StoreError::Store(_))),
+        "an existing node must not start with an empty state, because its log may be purged"
+    );
+}
+
+#[test]
+fn only_applied_entries_can_be_made_durable() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    apply(&store, 3, b"three");
+    store.make_durable(&log_id(3)).expect("applied");
+    assert!(store.make_durable(&log_id(4)).is_err());
+}
+
+/// A point at which the installation of a checkpoint can crash. It consists of a name, whether the new state is current
+/// at that point, and a function that creates the files that exist at that point from the checkpoint and state
+/// directories.
+type CrashPoint = (&'static str, bool, fn(&Path, &Path));
+
+#[test]
+fn crash_during_installation_leaves_old_or_new_state_intact() {
+    let crash_points: [CrashPoint; 7] = [
+        ("nothing yet", false, |_, _| {}),
+        ("an empty generation", false, |_, state| fs::create_dir(state.join("g-0000000002")).expect("made")),
+        ("half of the files", false, |checkpoint_dir, state| {
+            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
+            for file in files::children(&state.join("g-0000000002")).expect("listable").iter().step_by(2) {
+                fs::remove_file(file).expect("the file exists");
+            }
+        }),
+        ("all files", false, |checkpoint_dir, state| {
+            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked")
+        }),
+        ("opened", false, |checkpoint_dir, state| {
+            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
+            drop(
+                Database::open(
+                    state.join("g-0000000002"),
+                    &FAMILIES,
+                    1 << 20,
+                    Default::default(),
+                    &StorageMedium::Files,
+                    OpenMode::MustExist,
+                )
+                .expect("the copied database opens"),
+            );
+        }),
+        ("a pointer that is not in place", false, |checkpoint_dir, state| {
+            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
+            fs::write(state.join("CURRENT.tmp"), "g-0000000002").expect("written");
+        }),
+        ("the pointer, and the old generation still there", true, |checkpoint_dir, state| {
+            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
+            files::replace(&state.join("CURRENT"), b"g-0000000002").expect("CURRENT is replaced");
+        }),
+    ];
+
+    for (crash_point, is_new_state_current, simulate_crash) in crash_points {
+        let dir = TempDir::new().expect("a directory");
+        let store = open(&dir);
+        apply(&store, 3, b"three");
+
+        let checkpoint_dir = checkpoint(&store, &dir);
+        apply(&store, 4, b"four");
+        drop(store);
+        simulate_crash(&checkpoint_dir, &dir.path().join("state"));
+
+        let store = open(&dir);
+        let expected = if is_new_state_current { (b"three".to_vec(), 4) } else { (b"four".to_vec(), 5) };
+        let applied_position = *store.watch_applied().borrow();
+        assert_eq!(
+            (read_value(&store.view(), PLAIN_FAMILY), applied_position),
+            (Some(expected.0), expected.1),
+            "{crash_point}"
+        );
+
+        let generations = files::children(&dir.path().join("state")).expect("listable");
+        assert_eq!(generations.iter().filter(|path| path.is_dir()).count(), 1, "{crash_point}");
+        // The checkpoint can be installed again after the crash.
+        store.replace(&checkpoint_dir, Some(&log_id(3))).expect("installed");
+        assert_eq!(read_value(&store.view(), LARGE_VALUES_FAMILY), Some(b"three".to_vec()), "{crash_point}");
+    }
+}
+
+#[test]
+fn observers_learn_that_a_checkpoint_was_installed() {
+    struct ReplacementObserver(parking_lot::Mutex<bool>);
+
+    impl crate::Observer for ReplacementObserver {
+        fn on_rows_written(&self, _: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>) {}
+
+        fn on_state_replaced(&self) {
+            *self.0.lock() = true;
+        }
+    }
+
+    let dir = TempDir::new().expect("a directory");
+    let replacement_observer = Arc::new(ReplacementObserver(false.into()));
+    let store = open(&dir);
+    apply(&store, 3, b"three");
+    store.observers.write().push(Arc::<ReplacementObserver>::clone(&replacement_observer));
+    store.replace(&checkpoint(&store, &dir), Some(&log_id(3))).expect("replaced");
+    assert!(*replacement_observer.0.lock());
+}

@@ -1,0 +1,96 @@
+//! An immutable view of the replicated state, which keeps its database open.
+
+use super::{
+    Database,
+    database::{RocksCursor, RocksDatabase, family_handle, read_options_before},
+};
+use crate::{
+    machine::{Cursor, Family, Reader, StoreError},
+    memory::MemoryStore,
+};
+use bytes::Bytes;
+use rocksdb::{ReadOptions, Snapshot};
+use std::sync::Arc;
+
+use owned_snapshot::Owned;
+
+/// A snapshot together with the database that it belongs to.
+#[expect(clippy::disallowed_methods, clippy::mem_forget, reason = "the macro's own code")]
+mod owned_snapshot {
+    use super::{Arc, RocksDatabase, Snapshot};
+
+    self_cell::self_cell!(
+        pub(super) struct Owned {
+            owner: Arc<RocksDatabase>,
+            #[covariant]
+            dependent: Snapshot,
+        }
+    );
+}
+
+/// An immutable state at one applied index. Creating a view is cheap, but RocksDB cannot reclaim the data that it sees,
+/// so do not keep it for long.
+pub struct View(ViewSource);
+
+/// An immutable state that several views can share.
+pub type SharedState = Arc<dyn Reader + Send + Sync>;
+
+enum ViewSource {
+    Rocks(Owned),
+    Memory(Arc<MemoryStore>),
+    Shared(SharedState),
+}
+
+impl View {
+    pub(super) fn new(database: &Database) -> Self {
+        Self(match database {
+            Database::Rocks(rocks) => ViewSource::Rocks(Owned::new(Arc::clone(rocks), |rocks| rocks.db().snapshot())),
+            Database::Memory(memory) => ViewSource::Memory(memory.snapshot()),
+        })
+    }
+}
+
+impl From<SharedState> for View {
+    fn from(state: SharedState) -> Self {
+        Self(ViewSource::Shared(state))
+    }
+}
+
+impl Reader for View {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        match &self.0 {
+            ViewSource::Rocks(owned_snapshot) => {
+                let handle = family_handle(owned_snapshot.borrow_owner().db(), family.name)?;
+                let value = owned_snapshot.borrow_dependent().get_cf(handle, key);
+                Ok(value
+                    .map_err(|error| owned_snapshot.borrow_owner().damage.record_if_damage(error))?
+                    .map(Bytes::from))
+            }
+            ViewSource::Memory(memory) => memory.get(family, key),
+            ViewSource::Shared(state) => state.get(family, key),
+        }
+    }
+
+    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+        self.cursor_with(family, ReadOptions::default)
+    }
+
+    fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
+        self.cursor_with(family, || read_options_before(end))
+    }
+}
+
+impl View {
+    fn cursor_with(&self, family: Family, options: impl FnOnce() -> ReadOptions) -> Box<dyn Cursor + '_> {
+        match &self.0 {
+            ViewSource::Rocks(owned_snapshot) => {
+                let snapshot = owned_snapshot.borrow_dependent();
+                let iterator = family_handle(owned_snapshot.borrow_owner().db(), family.name)
+                    .map(|handle| snapshot.raw_iterator_cf_opt(handle, options()));
+                Box::new(RocksCursor { iterator, family, damage: &owned_snapshot.borrow_owner().damage })
+            }
+            ViewSource::Memory(memory) => memory.cursor(family),
+            ViewSource::Shared(state) => state.cursor(family),
+        }
+    }
+}

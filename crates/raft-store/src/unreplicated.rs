@@ -1,0 +1,125 @@
+//! The state store of one node without consensus, for benchmarks. The store, its options, batches and checkpoints are
+//! those of a real node, but there is no log and no other node. Commands do not advance the applied log position, so
+//! the store of a stopped node can be filled here and the node can then be started again.
+
+use crate::{
+    apply::apply_batch,
+    machine::{Machine, StoreError},
+    medium::StorageMedium,
+    resources::Resources,
+    snapshot::Checkpoints,
+    store::{OpenMode, StallPolicy, Store, View},
+    types::{Command, Entry, LogId},
+    version::RaiseVersion,
+};
+use bytes::Bytes;
+use openraft::{EntryPayload, impls::leader_id_adv::LeaderId};
+use rocksdb::{PerfContext, PerfMetric};
+use std::{path::Path, sync::Arc};
+
+pub use crate::store::StoreMemory;
+
+/// A state store that applies commands directly, without a log or peers.
+pub struct UnreplicatedStore {
+    store: Store,
+    machine: Arc<dyn Machine>,
+    checkpoints: Checkpoints,
+    checkpoint_log_bytes: u64,
+    /// Bytes of commands since the last checkpoint.
+    log_bytes: u64,
+}
+
+impl UnreplicatedStore {
+    /// Opens the state below `dir`, or creates it. The last three parameters are as in [`crate::ReplicaConfig`].
+    ///
+    /// # Errors
+    /// Fails if the state cannot be opened.
+    pub fn open(
+        dir: &Path,
+        machine: Arc<dyn Machine>,
+        cache_bytes: usize,
+        resources: Resources,
+        checkpoint_log_bytes: u64,
+    ) -> Result<Self, StoreError> {
+        let store = Store::open(
+            dir.join("state"),
+            machine.families(),
+            cache_bytes,
+            resources,
+            StorageMedium::Files,
+            OpenMode::CreateIfMissing,
+        )?;
+
+        Ok(Self { store, machine, checkpoints: Checkpoints::open(dir)?, checkpoint_log_bytes, log_bytes: 0 })
+    }
+
+    /// Applies commands as one batch, and returns their outcomes. Takes a checkpoint when one is due.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read or written.
+    pub fn apply(&mut self, commands: impl IntoIterator<Item = Bytes>) -> Result<Vec<Bytes>, StoreError> {
+        let log_id = self.store.database().applied()?.last.unwrap_or(LogId::new(LeaderId { term: 1, node_id: 1 }, 0));
+        let to_entry = |command: Bytes| {
+            self.log_bytes += command.len() as u64;
+            Entry { log_id, payload: EntryPayload::Normal(Command(command)) }
+        };
+
+        let batch: Vec<Entry> = commands.into_iter().map(to_entry).collect();
+        let outcomes = apply_batch(&self.store, &*self.machine, &batch, StallPolicy::Wait)?.unwrap_or_default();
+        if self.log_bytes >= self.checkpoint_log_bytes {
+            self.checkpoint()?;
+        }
+        Ok(outcomes.into_iter().map(|outcome| outcome.0).collect())
+    }
+
+    /// Returns the command that raises the format version of a state without members. The command has an empty result.
+    pub fn raise_version_command(to: u8) -> Bytes {
+        RaiseVersion { to, members: Default::default() }.encode().into()
+    }
+
+    /// Takes a checkpoint.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be written.
+    pub fn checkpoint(&mut self) -> Result<(), StoreError> {
+        self.log_bytes = 0;
+        self.checkpoints.take(&self.store.database(), self.store.families()).map(drop)
+    }
+
+    /// The current state.
+    pub fn view(&self) -> View {
+        self.store.view()
+    }
+
+    /// Writes the memtables to sorted files, and waits until no compaction is due.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written.
+    pub fn flush_and_compact(&self) -> Result<(), StoreError> {
+        self.store.database().flush_and_compact()
+    }
+
+    /// Returns the memory that the store uses.
+    ///
+    /// # Errors
+    /// Fails if RocksDB does not report its memory usage.
+    pub fn memory_usage(&self) -> Result<StoreMemory, StoreError> {
+        self.store.database().memory_usage()
+    }
+}
+
+/// Blocks that a thread has read from the files of state stores because they were not in the cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BlocksRead {
+    pub blocks: u64,
+    /// The size of the blocks as they are stored in the files, compressed.
+    pub bytes: u64,
+}
+
+impl BlocksRead {
+    /// Returns the totals since this thread started.
+    pub fn by_this_thread() -> Self {
+        let counters = PerfContext::default();
+        Self { blocks: counters.metric(PerfMetric::BlockReadCount), bytes: counters.metric(PerfMetric::BlockReadByte) }
+    }
+}

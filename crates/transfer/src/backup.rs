@@ -1,0 +1,176 @@
+//! The messages for exporting an account to a backup and for restoring objects. A backup page is an ordinary move page
+//! (an opaque batch of index rows), plus a catalogue of objects that can be read without knowing the index format.
+
+use crate::{
+    call::{AccountDigests, Blob, ExportedPage, Receipt, default_if_missing},
+    ticket::SealedKey,
+};
+use bulkhead_model::{ClaimId, Timestamp};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The prefix of the names under which backups consume an account's change feed.
+pub const FEED_CONSUMER_PREFIX: &str = "backup ";
+
+/// Returns the name under which a backup chain (a full backup and its incremental backups) consumes an account's change
+/// feed.
+pub fn feed_consumer_name(chain: &str) -> String {
+    format!("{FEED_CONSUMER_PREFIX}{chain}")
+}
+
+/// The key that encrypts the secrets in the pages of one backup chain. It is independent of the cell's keys, so that
+/// another fleet can restore the backup.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupKey(pub [u8; 32]);
+
+impl std::fmt::Debug for BackupKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("BackupKey(<redacted>)")
+    }
+}
+
+/// The next page of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupPage {
+    /// The exported page, without its inline bodies.
+    pub exported: ExportedPage,
+    /// The account's digests after this page. Present only if this is the last page and the digests are complete.
+    #[serde(rename = "proof")]
+    pub digests: Option<AccountDigests>,
+    /// The bodies of inline objects, each with the blob id under which it was encrypted.
+    pub bodies: Vec<(u128, Bytes)>,
+    /// All blobs that the page references.
+    pub blobs: Vec<Blob>,
+    pub catalogue: Catalogue,
+    /// The blobs that other pages may also reference. This must remain the last field, because older builds neither
+    /// send nor read it. If it is absent, the backup only takes more space.
+    #[serde(deserialize_with = "default_if_missing")]
+    #[serde(rename = "shared")]
+    pub shared_blobs: BTreeSet<u128>,
+}
+
+/// The buckets and current objects in a page. Stored in backups as JSON: the format is frozen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalogue {
+    pub buckets: Vec<CatalogueBucket>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogueBucket {
+    pub name: String,
+    /// Distinguishes the bucket from earlier buckets with the same name. `None` if it is deleted.
+    pub claim: Option<ClaimId>,
+    /// Each key with its current object, or `None` if the key has no current object.
+    pub objects: Vec<(String, Option<CatalogueObject>)>,
+}
+
+/// An object in the catalogue. Ids and bytes are hex-encoded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogueObject {
+    pub size: u64,
+    pub modified: Timestamp,
+    pub etag: String,
+    pub key: ObjectEncryptionKey,
+    /// If the object is stored inline, the blob id under which its body was encrypted.
+    pub body: Option<String>,
+    pub blobs: Vec<CatalogueBlob>,
+    /// The object's record from the cell's index, with its headers and tags.
+    pub record: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ObjectEncryptionKey {
+    /// The object was written before encryption at rest was introduced.
+    None,
+    /// The object's secret, from which its blob keys are derived, wrapped by the [`BackupKey`].
+    Wrapped(String),
+    /// The key is held only by the client, or was destroyed.
+    Unknown,
+    /// Like `Wrapped`, for an object that consists of `runs`. Each run has the index of a blob (`None` for zeros), an
+    /// offset in the blob's plaintext, and a length.
+    ///
+    /// The runs are stored with the key so that a reader that does not support them cannot decrypt the blobs and
+    /// wrongly return their concatenation.
+    Manifest { wrapped: String, runs: Vec<(Option<u32>, u64, u64)> },
+}
+
+/// A blob with the sizes that it has in the chunk store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogueBlob {
+    pub id: String,
+    /// The id under which it was encrypted.
+    pub origin: String,
+    pub len: u64,
+    pub chunk_bytes: u32,
+}
+
+/// Makes an object of a backup the current version of its key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreObject {
+    pub bucket: String,
+    pub key: String,
+    pub object: CatalogueObject,
+    pub body: Option<Bytes>,
+    /// The start of the restore. A key that was written or deleted since then is not changed.
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
+    /// The `next` value of the previous [`ObjectRestore::Intact`] response, or 0. Only cells interpret it.
+    #[serde(rename = "verified")]
+    pub verify_cursor: u64,
+    /// Decrypts [`CatalogueObject::key`] if the account has lost its own key. This must remain the last field, because
+    /// older builds neither send nor read it.
+    #[serde(deserialize_with = "default_if_missing")]
+    pub secrets: Option<SealedKey>,
+}
+
+/// Calls that restore objects with their retention periods and legal holds. They are separate calls because an older
+/// build would ignore an additional field in [`RestoreObject`] and silently drop the locks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LockCall {
+    /// Fails unless the cell can restore locks into this bucket.
+    Check { bucket: String },
+    /// Returns [`ObjectRestore`]. An existing object counts as intact only if its locks cover those in the backup.
+    Restore(Box<RestoreObject>),
+}
+
+/// The response to [`RestoreObject`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectRestore {
+    /// The object is being stored.
+    Storing(Receipt),
+    /// The cell has verified another `bytes` bytes of the object that it already has. If `next` is set, the caller
+    /// repeats the call with that value. Otherwise the current object is readable and has the same ETag, headers and
+    /// tags.
+    Intact { next: Option<u64>, bytes: u64 },
+    /// The object is not restored, for this reason.
+    Skipped(String),
+}
+
+/// Formats a blob id as it is stored in backups.
+pub fn hex_id(id: u128) -> String {
+    format!("{id:032x}")
+}
+
+pub fn parse_id(text: &str) -> Option<u128> {
+    u128::from_str_radix(text, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::call::{decode, encode};
+
+    #[test]
+    fn pages_with_and_without_shared_blobs_are_compatible() {
+        let exported = ExportedPage { page: None, position: Bytes::new(), is_last: true, is_busy: false };
+        let old =
+            (exported, None::<AccountDigests>, vec![(1_u128, Bytes::new())], Vec::<Blob>::new(), Catalogue::default());
+        let page: BackupPage = decode(&encode(&old)).expect("a page without the last field");
+        assert!(page.shared_blobs.is_empty());
+        let page = BackupPage { shared_blobs: [7].into(), ..page };
+        assert_eq!(decode(&encode(&page)), Ok(old));
+        assert_eq!(decode(&encode(&page)), Ok(page));
+    }
+}

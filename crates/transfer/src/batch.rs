@@ -1,0 +1,72 @@
+//! Calls that pipeline the transfer of an account between cells. Each carries several consecutive pages (opaque batches
+//! of index rows), and their chunks can be stored before the preceding pages are imported.
+
+use crate::call::{Blob, ExportedPage, Receipt};
+use bulkhead_model::Epoch;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// Returns the [`Batch`] after `position`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportPages {
+    #[serde(rename = "follower")]
+    pub feed_consumer: String,
+    pub position: Bytes,
+    /// The position that the copy has committed. The source retains its change feed from this position onwards.
+    #[serde(rename = "stored")]
+    pub committed_position: Bytes,
+    pub pages_max: u32,
+    /// No further page is added to the batch once its blobs reach this size.
+    pub blob_bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batch {
+    /// Never empty.
+    pub pages: Vec<ExportedPage>,
+    pub has_blobs: bool,
+}
+
+/// Requests the list of blobs that a node expects these pages to need, so that their chunks can be sent before the
+/// pages are imported. Returns [`StagedBlobs`], or `None` if there are no such blobs or the node has no space for them
+/// yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StagePages {
+    #[serde(rename = "began")]
+    pub start_epoch: Epoch,
+    pub pages: Vec<Bytes>,
+    /// The blobs that are staged for earlier pages.
+    #[serde(rename = "ahead")]
+    pub already_staged: Vec<Blob>,
+}
+
+/// Blobs whose chunks one node accepts through [`crate::call::Call::WriteChunk`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StagedBlobs {
+    #[serde(rename = "import")]
+    pub import_id: u64,
+    pub blobs: Vec<Blob>,
+}
+
+/// Imports pages in order, if the copy is at exactly this step (its counter of imported pages) and position. Returns
+/// [`ImportedPages`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportPages {
+    #[serde(rename = "began")]
+    pub start_epoch: Epoch,
+    pub step: u64,
+    pub position: Bytes,
+    pub pages: Vec<Bytes>,
+    /// The [`StagedBlobs::import_id`] under which chunks were sent in advance. The node requests any blob that was not
+    /// staged.
+    #[serde(rename = "staged")]
+    pub staged_import_id: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportedPages {
+    /// The number of pages that the node accepted, or 0 if the copy is at another position.
+    pub count: usize,
+    /// The last accepted page may still need chunks.
+    pub receipt: Receipt,
+}

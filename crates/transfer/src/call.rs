@@ -1,0 +1,571 @@
+//! The requests that the control plane and transfer workers send to a cell to copy or move an account, and their
+//! responses. They are encoded with postcard and sent to `POST /admin/v1/accounts/{account}/move`.
+//!
+//! An account is copied in *pages*, which are opaque batches of index rows. Each copy is a named consumer of the
+//! account's change feed, and has a *step*, a counter that increases with each imported page.
+//!
+//! Every call is safe to retry. Add new variants only at the end, because cells running other builds decode these
+//! types.
+
+use crate::{
+    Order, Presence,
+    backup::{BackupKey, CatalogueObject},
+    discard::DiscardProof,
+    limits::{CONCURRENT_CHUNK_BYTES, CONCURRENT_CHUNKS},
+};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::HeldAccount, error_text::UNDECODABLE,
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::collections::BTreeMap;
+
+/// The path of all calls about an account.
+pub fn path(account: AccountId) -> String {
+    format!("/admin/v1/accounts/{account}/move")
+}
+
+/// Returns the name under which the copy in `cell` consumes an account's change feed.
+pub fn feed_consumer_name(cell: &CellId) -> String {
+    format!("copy in {cell}")
+}
+
+/// Extracts the cell from a name created by [`feed_consumer_name`]. Returns `None` for other feed consumers.
+pub fn feed_consumer_cell(feed_consumer: &str) -> Option<CellId> {
+    feed_consumer.strip_prefix("copy in ")?.parse().ok()
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Call {
+    /// Returns [`Status`].
+    Status,
+    /// Changes the account's [`Presence`], its state in this cell. Returns [`Status`].
+    Order(Order, OrderParams),
+    /// Starts retaining the account's change feed for a consumer, unless it is already retained.
+    Follow {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+    },
+    Unfollow {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+    },
+    /// Adds more rows to the digests of the account's buckets. Returns whether all are complete.
+    #[serde(rename = "Sum")]
+    AdvanceDigests,
+    /// Returns [`ExportedPage`]: the next page for a copy at this position.
+    Export {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+        position: Bytes,
+    },
+    /// Returns [`Receipt`].
+    Import {
+        #[serde(rename = "began")]
+        start_epoch: Epoch,
+        step: u64,
+        page: Bytes,
+    },
+    /// Returns [`Chunk`].
+    ReadChunk {
+        blob: u128,
+        index: u32,
+        len: u32,
+    },
+    /// Stores a chunk of the blob at index `blob` in a [`Receipt::NeedsChunks`] that this node returned.
+    WriteChunk {
+        #[serde(rename = "import")]
+        import_id: u64,
+        blob: u32,
+        index: u32,
+        chunk: Chunk,
+    },
+    /// Imports the page whose chunks were written to this node. Returns [`Status`].
+    Commit {
+        #[serde(rename = "import")]
+        import_id: u64,
+    },
+    /// Returns a page with the account's record and keys, to check that the account could be moved back.
+    Sample,
+    /// Decrypts a page from `Sample` and compares it with the account, without storing anything.
+    #[serde(rename = "Try")]
+    VerifySample {
+        page: Bytes,
+    },
+    /// Briefly blocks new uploads on this node, and waits for the uploads in progress to finish.
+    AwaitUploads {
+        epoch: Epoch,
+    },
+    /// Returns [`AccountDigests`].
+    #[serde(rename = "Prove")]
+    GetDigests,
+    /// Reads the data of the next batch of objects and parts, to check that it is readable. Returns the next position
+    /// (`None` at the end) and the number of bytes read.
+    Inspect {
+        from: Option<Bytes>,
+    },
+    // The following calls require index format 13.
+    /// Like `Follow`, but the consumer never expires. A consumer named by [`crate::backup::feed_consumer_name`]
+    /// replaces those of earlier backups.
+    Pin {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+    },
+    /// Deletes the copy if it is at this step. A new copy may start at the same epoch. Returns [`Status`].
+    #[serde(rename = "Forget")]
+    ResetCopy {
+        step: u64,
+    },
+    /// Like `Export`, but also returns the digests if the page is the last: `(ExportedPage, Option<AccountDigests>)`.
+    #[serde(rename = "ExportProven")]
+    ExportWithDigests {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+        position: Bytes,
+    },
+    /// Returns [`Lag`].
+    Lag {
+        position: Bytes,
+    },
+    /// Tests that the cell accepts writes: stores a chunk that nothing references, and reads it back. Returns
+    /// [`Chunk`].
+    Canary(Chunk),
+    /// Returns [`Holdings`].
+    Holdings,
+    /// Deletes buckets and access keys from a copy. Returns [`Status`].
+    Drop {
+        buckets: Vec<String>,
+        keys: Vec<AccessKeyId>,
+    },
+    /// Returns [`UnsentChanges`]: the changes that a copy at this position is missing.
+    Unsent {
+        position: Bytes,
+    },
+    /// Returns [`crate::backup::BackupPage`]. The feed retains the entries after `committed_position`.
+    #[serde(rename = "Back")]
+    ExportBackup {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+        position: Bytes,
+        #[serde(rename = "stored")]
+        committed_position: Bytes,
+        key: BackupKey,
+    },
+    /// Like `Import`, for a page of a backup. Rows that reference one of `lost_blobs` are skipped.
+    Restore {
+        #[serde(rename = "began")]
+        start_epoch: Epoch,
+        step: u64,
+        page: Bytes,
+        bodies: Vec<(u128, Bytes)>,
+        #[serde(rename = "lost")]
+        lost_blobs: Vec<u128>,
+        key: BackupKey,
+    },
+    /// Makes an object from a backup the current version, unless its key was written at `restore_started_at` or later.
+    /// Returns [`Receipt`].
+    #[serde(rename = "PutBack")]
+    LegacyRestoreObject {
+        bucket: String,
+        key: String,
+        object: Box<CatalogueObject>,
+        body: Option<Bytes>,
+        #[serde(rename = "began")]
+        restore_started_at: Timestamp,
+    },
+    /// Pins the region in the ARNs of the account's KMS keys, so that a move does not change them. `Pin` also does
+    /// this.
+    KeepRegion,
+    /// Returns the account's non-empty [`crate::replication::Queue`]s. For [`AccountId::PROBE`], and in older builds,
+    /// returns those of all accounts.
+    Queues,
+    /// Returns the next versions in a queue, each as a [`crate::replication::QueuedVersion`].
+    #[serde(rename = "Queued")]
+    ReadQueue {
+        queue: crate::replication::Queue,
+        after: Bytes,
+    },
+    /// Stores a replica. Returns [`Receipt`].
+    Deliver {
+        replica: Bytes,
+    },
+    /// Records the replication outcomes of versions.
+    Settle {
+        bucket: u64,
+        versions: Vec<crate::replication::VersionOutcome>,
+    },
+    /// Transfers the account's undo log.
+    Undo(crate::undo::UndoCall),
+    Damage(crate::damage::DamageCall),
+    /// The `Activate` order for a copy that may be missing changes. See [`crate::CellClient::activate_outdated`].
+    /// Returns [`Status`].
+    ActivateOutdated {
+        #[serde(rename = "began")]
+        start_epoch: Epoch,
+        epoch: Epoch,
+        #[serde(rename = "terms")]
+        params: OrderParams,
+    },
+    /// Replaces `LegacyRestoreObject`. Returns [`crate::backup::ObjectRestore`].
+    RestoreObject(Box<crate::backup::RestoreObject>),
+    /// Like `Order`, with the proof that is required to delete a copy. From index format 14 on, `Order` and `ResetCopy`
+    /// delete only copies that are incomplete or were restored from a backup.
+    #[serde(rename = "ProvenOrder")]
+    OrderWithProof {
+        order: Order,
+        #[serde(rename = "terms")]
+        params: OrderParams,
+        proof: DiscardProof,
+    },
+    /// Like `ResetCopy`, with the proof required to delete a copy.
+    #[serde(rename = "ProvenForget")]
+    ResetCopyWithProof {
+        step: u64,
+        proof: DiscardProof,
+    },
+    /// Returns false if the cell has a copy that cannot be deleted with [`DiscardProof::Provisional`].
+    IsProvisional,
+    /// Stores, lists, merges or reads versions that were not sent to the standby before a failover.
+    Rescue(crate::unsent_writes::Call),
+    /// Replaces `ReadChunk` for a [flattened](Blob::FIRST_FLATTENED_ID) blob of a replica. Returns [`Chunk`].
+    ReadFlattened {
+        replica: Bytes,
+        blob: u128,
+        index: u32,
+    },
+    /// Like `AwaitUploads`, but only for uploads through cell endpoints. Returns whether any are still running.
+    AwaitEndpointUploads {
+        epoch: Epoch,
+    },
+    /// Like `ExportBackup`, with a key that the caller cannot decrypt.
+    BackSealed {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+        position: Bytes,
+        #[serde(rename = "stored")]
+        committed_position: Bytes,
+        key: crate::ticket::SealedKey,
+    },
+    /// Like `Restore`, with a key that the caller cannot decrypt.
+    RestoreSealed {
+        #[serde(rename = "began")]
+        start_epoch: Epoch,
+        step: u64,
+        page: Bytes,
+        bodies: Vec<(u128, Bytes)>,
+        #[serde(rename = "lost")]
+        lost_blobs: Vec<u128>,
+        key: crate::ticket::SealedKey,
+    },
+    ExportPages(crate::batch::ExportPages),
+    Stage(crate::batch::StagePages),
+    ImportPages(crate::batch::ImportPages),
+    /// Starts a new [series](crate::series) of steps if the cell has this copy, so that imports from earlier jobs are
+    /// rejected. Returns [`Status`].
+    BeginSeries {
+        #[serde(rename = "began")]
+        start_epoch: Epoch,
+    },
+    /// Returns the next [`crate::replication::Sources`] of the cell, or none at the end.
+    ReplicationSources {
+        after: Option<AccountId>,
+    },
+    /// Revokes the tickets of the account's replication jobs. Returns the number for the next job, a `u64`.
+    BeginReplication,
+    /// Makes a standby that is complete at this step follow the account's new cell. Returns the standby's `Status`.
+    ChangeSource {
+        step: u64,
+        #[serde(rename = "terms")]
+        params: OrderParams,
+    },
+    Locks(crate::backup::LockCall),
+}
+
+impl Call {
+    /// Whether every build that supports moves knows this call. The other calls were added with standbys and backups.
+    pub fn is_basic_move_call(&self) -> bool {
+        match self {
+            Self::Status
+            | Self::Order(..)
+            | Self::Follow { .. }
+            | Self::Unfollow { .. }
+            | Self::AdvanceDigests
+            | Self::Export { .. }
+            | Self::Import { .. }
+            | Self::ReadChunk { .. }
+            | Self::WriteChunk { .. }
+            | Self::Commit { .. }
+            | Self::ExportPages(_)
+            | Self::Stage(_)
+            | Self::ImportPages(_)
+            | Self::Sample
+            | Self::VerifySample { .. }
+            | Self::AwaitUploads { .. }
+            | Self::AwaitEndpointUploads { .. }
+            | Self::GetDigests
+            // `UndoCall::Status` reports whether the cell can transfer undo logs.
+            | Self::Undo(_)
+            | Self::OrderWithProof { .. }
+            | Self::ResetCopyWithProof { .. }
+            | Self::IsProvisional
+            | Self::BeginSeries { .. }
+            | Self::Damage(crate::damage::DamageCall::Inspect { .. })
+            | Self::Inspect { .. } => true,
+            Self::Pin { .. }
+            | Self::ResetCopy { .. }
+            | Self::ChangeSource { .. }
+| Self::ExportWithDigests { .. }
+            | Self::Lag { .. }
+            | Self::Canary(_)
+            | Self::Damage(_)
+            | Self::Holdings
+            | Self::Drop { .. }
+            | Self::Unsent { .. }
+            | Self::Rescue(_)
+            | Self::ExportBackup { .. }
+            | Self::Restore { .. }
+            | Self::BackSealed { .. }
+            | Self::RestoreSealed { .. }
+            | Self::LegacyRestoreObject { .. }
+            | Self::RestoreObject(_)
+            | Self::Locks(_)
+            | Self::KeepRegion
+            | Self::Queues
+            | Self::BeginReplication
+            | Self::ReplicationSources { .. }
+            | Self::ReadQueue { .. }
+            | Self::Deliver { .. }
+            | Self::ReadFlattened { .. }
+            | Self::ActivateOutdated { .. }
+            | Self::Settle { .. } => false,
+        }
+    }
+}
+
+/// How far a copy is behind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lag {
+    /// The number of feed entries that the copy is missing.
+    pub changes: u64,
+    /// The time of the oldest missing entry.
+    pub oldest: Option<Timestamp>,
+}
+
+/// The records of an account or copy that the control plane's directory also stores.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holdings {
+    pub account: HeldAccount,
+    pub buckets: Vec<(String, ClaimId)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsentChanges {
+    pub changes: Vec<bulkhead_model::api::control_plane::UnsentChange>,
+    /// Where to continue; `None` at the end.
+    pub next: Option<Bytes>,
+}
+
+/// The parameters of an [`Order`]. They are written to the Raft logs of cells, so the format is frozen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderParams {
+    /// For `Prepare`: the name under which the source cell will consume the target's change feed, to keep its copy up
+    /// to date after the move.
+    #[serde(rename = "follower")]
+    pub feed_consumer: String,
+    /// For `Activate`: claims (numbered reservations) of bucket names up to this id are invalid, because the source may
+    /// have released them.
+    #[serde(rename = "claims")]
+    pub last_claim_id: ClaimId,
+    /// For `Keep`: the first entry of the target's change feed that the copy left in the source cell needs.
+    #[serde(rename = "served_from")]
+    pub first_served_entry: u64,
+}
+
+/// The state of an account in one cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    pub presence: Presence,
+    /// The copy's import step, which increases with each imported page.
+    pub step: u64,
+    /// The copy's position. Opaque outside cells.
+    pub position: Bytes,
+    /// The next entry of the source's change feed that the copy needs. `None` before the copy's first page.
+    #[serde(rename = "read_to")]
+    pub next_feed_entry: Option<u64>,
+    /// The number that the next entry of the account's change feed in this cell will get, or 0 if there is no feed.
+    pub feed_end: u64,
+    /// The first entry of that feed that was written after this cell started serving the account.
+    #[serde(rename = "served_from")]
+    pub first_served_entry: u64,
+    pub objects: u64,
+    pub bytes: u64,
+    /// Whether this node is under heavy tenant load, or tenant requests are slow.
+    pub is_busy: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedPage {
+    /// `None` if the copy is up to date.
+    pub page: Option<Bytes>,
+    /// The position of the copy after the page.
+    pub position: Bytes,
+    /// Whether this page brings the copy up to date with the source as of the time of the request.
+    pub is_last: bool,
+    pub is_busy: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Receipt {
+    /// The page or object was stored, or another page was already imported for this step.
+    Imported(Status),
+    /// The node waits for the chunks of these blobs, and then for [`Call::Commit`].
+    #[serde(rename = "Needs")]
+    NeedsChunks {
+        #[serde(rename = "import")]
+        import_id: u64,
+        blobs: Vec<Blob>,
+    },
+}
+
+/// A blob of the source, with the sizes that it has in the chunk store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Blob {
+    pub id: u128,
+    pub len: u64,
+    pub chunk_bytes: u32,
+}
+
+impl Blob {
+    /// The lowest id of a flattened blob. Such a blob is not stored: the source assembles its chunks on demand from the
+    /// deduplicated blobs that one object shares with others.
+    pub const FIRST_FLATTENED_ID: u128 = u128::MAX << 64;
+
+    /// How many chunks of these blobs may be in transit concurrently.
+    pub fn chunk_concurrency(blobs: &[Self]) -> usize {
+        let largest_chunk = blobs.iter().map(|blob| blob.len.min(blob.chunk_bytes.into())).max().unwrap_or(0);
+        let chunks_in_budget = usize::try_from(CONCURRENT_CHUNK_BYTES / largest_chunk.max(1)).unwrap_or(usize::MAX);
+        chunks_in_budget.clamp(*CONCURRENT_CHUNKS.start(), *CONCURRENT_CHUNKS.end())
+    }
+
+    /// The index and the length of each chunk.
+    pub fn chunks(self) -> impl Iterator<Item = (u32, u32)> {
+        let chunk_bytes = self.chunk_bytes.max(1);
+        let chunk_len =
+            move |start: u64| u32::try_from(self.len - start).map_or(chunk_bytes, |rest| rest.min(chunk_bytes));
+        (0..).zip((0..self.len).step_by(chunk_bytes as usize).map(chunk_len))
+    }
+}
+
+/// A chunk as it is stored: encrypted, if its object is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chunk {
+    pub bytes: Bytes,
+    /// Detects corruption in transit.
+    pub checksum: u64,
+}
+
+impl Chunk {
+    pub fn new(bytes: Bytes) -> Self {
+        Self { checksum: xxhash_rust::xxh3::xxh3_64(&bytes), bytes }
+    }
+
+    pub fn is_intact(&self) -> bool {
+        self.checksum == xxhash_rust::xxh3::xxh3_64(&self.bytes)
+    }
+}
+
+/// Digests of all of an account's data in a cell, computed from one state of the index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountDigests {
+    /// Backups store this field under its old name, so the serialized name must not change.
+    #[serde(rename = "standing")]
+    pub presence: Presence,
+    /// The digest of everything but buckets.
+    pub account: Digest,
+    pub buckets: BTreeMap<String, Digest>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digest {
+    pub rows: u64,
+    pub sum: [u64; 4],
+}
+
+impl AccountDigests {
+    /// The buckets whose digests differ in the copy.
+    pub fn differing_buckets<'p>(&'p self, copy: &'p Self) -> std::collections::BTreeSet<&'p str> {
+        let names = self.buckets.keys().chain(copy.buckets.keys());
+        names.filter(|name| self.buckets.get(*name) != copy.buckets.get(*name)).map(String::as_str).collect()
+    }
+
+    /// The first difference between an account and its copy.
+    pub fn difference(&self, copy: &Self) -> Option<String> {
+        let rows = |digest: Option<&Digest>| digest.map_or(0, |digest| digest.rows);
+        let describe_difference = |subject: &str, original_digest, copy_digest| {
+            let original_rows = rows(original_digest);
+            let copy_rows = rows(copy_digest);
+            (original_digest != copy_digest).then(|| {
+                format!(
+                    "the checksums of {subject} differ (rows: {original_rows} in the original, {copy_rows} in the copy)"
+                )
+            })
+        };
+
+        describe_difference("the account's settings, users and keys", Some(&self.account), Some(&copy.account)).or_else(
+            || {
+                let mut names = self.buckets.keys().chain(copy.buckets.keys());
+                names.find_map(|name| {
+                    describe_difference(&format!("bucket {name}"), self.buckets.get(name), copy.buckets.get(name))
+                })
+            },
+        )
+    }
+}
+
+/// Why a call or a step of a move failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Failure {
+    /// A retry may succeed.
+    #[error("{0}")]
+    Transient(String),
+    /// Retrying will not help.
+    #[error("{0}")]
+    Permanent(String),
+}
+
+/// Text contained in the permanent failure of an import that is too large for an erasure-coded cell. The existing copy
+/// remains valid.
+pub const NO_RAW_SPACE: &str = "not enough raw space";
+
+impl Failure {
+    /// Prefixes the message with the cell in which the failure occurred.
+    pub fn in_cell(self, cell: &CellId) -> Self {
+        match self {
+            Self::Transient(reason) => Self::Transient(format!("cell {cell}: {reason}")),
+            Self::Permanent(reason) => Self::Permanent(format!("cell {cell}: {reason}")),
+        }
+    }
+}
+
+pub fn encode(message: &impl Serialize) -> Bytes {
+    // Use `to_stdvec`, because `to_extend` would copy a chunk byte by byte when an unoptimised crate calls this
+    // function.
+    postcard::to_stdvec(message).expect("serializing plain data into a vector cannot fail").into()
+}
+
+/// Decodes a trailing field that older builds do not send, or returns its default. Postcard reports a missing field as
+/// an error.
+pub(crate) fn default_if_missing<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    T::deserialize(deserializer).or_else(|_| Ok(T::default()))
+}
+
+/// Decodes a postcard message.
+///
+/// # Errors
+/// Fails if the bytes are not a valid message of this type, for example because they come from a newer build.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+    postcard::from_bytes(bytes)
+        .map_err(|error| Failure::Permanent(format!("{UNDECODABLE} because it is malformed: {error}")))
+}

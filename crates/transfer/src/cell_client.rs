@@ -1,0 +1,260 @@
+//! Sends calls about one account to the nodes of one cell.
+
+use crate::{
+    Order,
+    call::{self, Call, Chunk, Failure, OrderParams, Status},
+    damage::{LOST_CHUNKS_PATH, LostChunk},
+    limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
+    response::{self, CodedFailure},
+    ticket::{EXPELLED_HEADER, PEER_HEADER, PublicKey, Ticket},
+};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLog, error_text::ErrorCode};
+use bulkhead_service::{
+    client::{Client, Endpoints, full},
+    fail_point::FailPoint,
+};
+use futures::{TryFutureExt as _, future::join_all};
+use http::{HeaderValue, Method, StatusCode, header::AUTHORIZATION};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+/// A client for one account in one cell. It calls the same node until that node fails, and then moves to the next.
+/// Clones share the current node.
+#[derive(Clone)]
+pub struct CellClient {
+    pub cell: CellId,
+    pub account: AccountId,
+    client: Client,
+    nodes: Arc<[SocketAddr]>,
+    current_node: Arc<AtomicUsize>,
+    ticket: Option<Arc<Mutex<Ticket>>>,
+    peer_key: Option<PublicKey>,
+    expelled_node: Option<NodeId>,
+}
+
+impl CellClient {
+    /// `nodes` are the addresses of the cell's admin APIs, and `client` has their token.
+    pub fn new(cell: CellId, account: AccountId, client: Client, nodes: &[SocketAddr]) -> Self {
+        // Derive the first node from the account id, so that accounts that move at the same time use different nodes.
+        let first_node = usize::try_from(account.value() % 1_000).unwrap_or_default();
+        Self {
+            cell,
+            account,
+            client,
+            nodes: nodes.into(),
+            current_node: Arc::new(first_node.into()),
+            ticket: None,
+            peer_key: None,
+            expelled_node: None,
+        }
+    }
+
+    /// Creates a client for a transfer worker, which authenticates with a ticket. `client` must have no token.
+    pub fn with_ticket(cell: CellId, account: AccountId, client: Client, nodes: &[SocketAddr], ticket: Ticket) -> Self {
+        Self { ticket: Some(Arc::new(Mutex::new(ticket))), ..Self::new(cell, account, client, nodes) }
+    }
+
+    /// Replaces the ticket of this client and of its clones and forks. Has no effect on a client that uses the admin
+    /// token.
+    pub fn renew_ticket(&self, ticket: Ticket) {
+        if let Some(current) = &self.ticket {
+            *current.lock() = ticket;
+        }
+    }
+
+    /// Makes the cell encrypt exported secrets for `peer_key`. Applies only to calls with the admin token.
+    #[must_use]
+    pub fn with_peer_key(self, peer_key: PublicKey) -> Self {
+        Self { peer_key: Some(peer_key), ..self }
+    }
+
+    /// Makes calls with the admin token read the index of a node that a recovery has expelled from the cell. That node
+    /// must be the client's only node.
+    #[must_use]
+    pub fn with_expelled_node(self, node: NodeId) -> Self {
+        Self { expelled_node: Some(node), ..self }
+    }
+
+    pub fn expelled_node(&self) -> Option<NodeId> {
+        self.expelled_node
+    }
+
+    /// Returns a copy that selects its node independently, for use in concurrent calls.
+    pub fn fork(&self) -> Self {
+        Self { current_node: Arc::new(self.current_node.load(Ordering::Relaxed).into()), ..self.clone() }
+    }
+
+    /// Returns a fork that starts with the node at this index in the results of [`Self::call_all`].
+    pub(crate) fn fork_at(&self, node: usize) -> Self {
+        Self { current_node: Arc::new(node.into()), ..self.clone() }
+    }
+
+    /// Returns the name under which the copy in this cell consumes the account's change feed.
+    pub fn feed_consumer_name(&self) -> String {
+        call::feed_consumer_name(&self.cell)
+    }
+
+    /// Returns the account's status in the cell.
+    ///
+    /// # Errors
+    /// Returns the failure of the last node that was tried, as do the other calls.
+    pub async fn status(&self) -> Result<Status, Failure> {
+        Ok(self.call_any_node(&Call::Status, ORDER_TIMEOUT).await?)
+    }
+
+    pub async fn order(&self, order: Order, params: OrderParams) -> Result<Status, Failure> {
+        Ok(self.call_any_node(&Call::Order(order, params), ORDER_TIMEOUT).await?)
+    }
+
+    /// Activates a copy that may be missing changes, such as a restored backup or the standby of a lost cell. In the
+    /// same step, the cell pauses the account's lifecycle rules and restarts the waiting periods of its pending key
+    /// deletions. A cell with nodes of an older build only activates the copy.
+    pub async fn activate_outdated(
+        &self,
+        start_epoch: Epoch,
+        epoch: Epoch,
+        params: OrderParams,
+    ) -> Result<Status, Failure> {
+        let call = Call::ActivateOutdated { start_epoch, epoch, params: params.clone() };
+        match none_if_unsupported(self.call_any_node(&call, ORDER_TIMEOUT).await)? {
+            Some(status) => Ok(status),
+            None => self.order(Order::Activate { start_epoch, epoch }, params).await,
+        }
+    }
+
+    /// Sends [`Call::BeginReplication`]. Returns `None` if the node does not know the call, and so has revoked nothing.
+    pub async fn begin_replication(&self) -> Result<Option<u64>, Failure> {
+        none_if_unsupported(self.call_any_node(&Call::BeginReplication, ORDER_TIMEOUT).await)
+    }
+
+    /// Reads the chunk of a blob that has this index and length.
+    pub async fn read_chunk(&self, blob: u128, (index, len): (u32, u32)) -> Result<Chunk, Failure> {
+        self.call(&Call::ReadChunk { blob, index, len }).await
+    }
+
+    /// The account's undo log as reported by the admin API. `None` if the cell does not serve the account, or its build
+    /// has no undo logs.
+    pub(crate) async fn undo_log(&self) -> Result<Option<UndoLog>, Failure> {
+        let nodes = Endpoints::new(self.client.clone(), &self.nodes);
+        let path = format!("/admin/v1/accounts/{}/undo-log", self.account);
+        match nodes.json(Method::GET, &path, None::<&()>, ORDER_TIMEOUT).await {
+            Ok(log) => Ok(Some(log)),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
+            Err(error) => Err(Failure::Transient(error.to_string()).in_cell(&self.cell)),
+        }
+    }
+
+    /// Returns the account's lost chunks according to the node that responded last. Returns an empty list for builds
+    /// without this call, because they never skip chunks.
+    pub(crate) async fn lost_chunks(&self) -> Result<Vec<LostChunk>, Failure> {
+        let node = self.nodes[self.current_node.load(Ordering::Relaxed) % self.nodes.len()];
+        match self.client.json::<(), Vec<LostChunk>>(Method::GET, node, LOST_CHUNKS_PATH, None, CALL_TIMEOUT).await {
+            Ok(chunks) => Ok(chunks.into_iter().filter(|chunk| chunk.object.account_id == self.account).collect()),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Vec::new()),
+            Err(error) => Err(Failure::Transient(error.to_string()).in_cell(&self.cell)),
+        }
+    }
+
+    /// Tries the nodes in turn, each at most once, until one responds.
+    pub async fn call<A: DeserializeOwned>(&self, call: &Call) -> Result<A, Failure> {
+        Ok(self.call_with_code(call).await?)
+    }
+
+    /// Like [`Self::call`], for callers that act on the cause of a failure.
+    pub async fn call_with_code<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
+        self.call_any_node(call, CALL_TIMEOUT).await
+    }
+
+    /// Like [`Self::call`], but returns `None` if the node's build does not have the call.
+    pub async fn call_if_supported<A: DeserializeOwned>(&self, call: &Call) -> Result<Option<A>, Failure> {
+        none_if_unsupported(self.call_with_code(call).await)
+    }
+
+    /// Calls only the node that responded last.
+    pub async fn call_same_node<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
+        self.send(self.current_node.load(Ordering::Relaxed), call, CALL_TIMEOUT).await
+    }
+
+    /// Calls all nodes concurrently.
+    pub async fn call_all<A: DeserializeOwned>(&self, call: &Call, timeout: Duration) -> Vec<Result<A, Failure>> {
+        join_all((0..self.nodes.len()).map(|node| self.send(node, call, timeout).err_into())).await
+    }
+
+    async fn call_any_node<A: DeserializeOwned>(&self, call: &Call, timeout: Duration) -> Result<A, CodedFailure> {
+        let mut node = self.current_node.load(Ordering::Relaxed);
+        let mut remaining_nodes = self.nodes.len();
+        loop {
+            // Advance first, so that a hung node is skipped next time even if the caller cancels this call.
+            self.current_node.store(node.wrapping_add(1), Ordering::Relaxed);
+            match self.send(node, call, timeout).await {
+                Err(CodedFailure { failure: Failure::Transient(_), .. }) if remaining_nodes > 1 => {
+                    (node, remaining_nodes) = (node.wrapping_add(1), remaining_nodes - 1)
+                }
+                response => {
+                    self.current_node.store(node, Ordering::Relaxed);
+                    return response;
+                }
+            }
+        }
+    }
+
+    async fn send<A: DeserializeOwned>(&self, node: usize, call: &Call, timeout: Duration) -> Result<A, CodedFailure> {
+        let attempt = async {
+            let address = node.checked_rem(self.nodes.len()).map(|index| self.nodes[index]);
+            let address = address.ok_or_else(|| Failure::Permanent("the cell has no nodes".into()))?;
+            let request =
+                self.client.request(Method::POST, address, &call::path(self.account), full(call::encode(call)));
+            let mut request = request.map_err(|error| Failure::Permanent(error.to_string()))?;
+            if let Some(ticket) = &self.ticket {
+                request.headers_mut().insert(AUTHORIZATION, ticket.lock().header().map_err(Failure::from)?);
+            }
+
+            if let Some(PublicKey(peer_key)) = self.peer_key {
+                request
+                    .headers_mut()
+                    .insert(PEER_HEADER, HeaderValue::try_from(hex::encode(peer_key)).expect("hex digits"));
+            }
+
+            if let Some(NodeId(node_id)) = self.expelled_node {
+                request.headers_mut().insert(EXPELLED_HEADER, node_id.into());
+            }
+
+            let response = self.client.call(request, timeout, MESSAGE_BYTES_MAX).await;
+            let response = response.map_err(|error| Failure::Transient(error.to_string()))?;
+            if self.ticket.is_some() && !matches!(call, Call::Status) {
+                FailPoint::WorkerCall.hit();
+            }
+
+            match response.status() {
+                StatusCode::OK => response::decode(response.body()).unwrap_or_else(|error| {
+                    Err(Failure::Transient(format!("the answer of {address} cannot be decoded: {error}")).into())
+                }),
+                StatusCode::NOT_FOUND => {
+                    Err(Failure::Permanent("the cell's build does not support moves; upgrade its nodes".into()).into())
+                }
+                status => {
+                    Err(Failure::Transient(format!("{status}: {}", String::from_utf8_lossy(response.body()))).into())
+                }
+            }
+        };
+
+        attempt
+            .await
+            .map_err(|CodedFailure { code, failure }| CodedFailure { code, failure: failure.in_cell(&self.cell) })
+    }
+}
+
+fn none_if_unsupported<A>(response: Result<A, CodedFailure>) -> Result<Option<A>, Failure> {
+    match response {
+        Err(CodedFailure { code: ErrorCode::UnknownCall, .. }) => Ok(None),
+        response => Ok(Some(response?)),
+    }
+}

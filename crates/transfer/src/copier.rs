@@ -1,0 +1,215 @@
+//! The transfer worker's part of an account move. It copies the index rows and the undo log, waits until the source
+//! cell is fenced (stops serving the account), and then copies the last changes.
+//!
+//! The job is already running when the source is fenced, so its startup does not lengthen the pause. The
+//! [`crate::Mover`] verifies the result.
+
+use crate::{
+    CellClient, Presence, Throttle,
+    call::{Call, Failure, Status},
+    limits::{
+        CUTOVER_THRESHOLD_INITIAL, CUTOVER_THRESHOLD_MAX, FENCE_POLL_INTERVAL, FENCE_WAIT_TIMEOUT,
+        READY_ROUND_INTERVAL_MIN, ROUND_RETRY_PAUSE,
+    },
+    series::{self, Interruption, Series},
+    transfer::{self, RunOutcome},
+    undo::UndoCopier,
+};
+use bulkhead_model::Epoch;
+use bulkhead_service::fail_point::FailPoint;
+use futures::future::try_join;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The job for one cutover attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyAccount {
+    pub series: Series,
+    /// The epoch at which the source will be fenced.
+    pub epoch: Epoch,
+    /// Whether the initial copy of the rows is complete.
+    #[serde(rename = "has_rows")]
+    pub has_initial_copy: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub stage: Stage,
+    #[serde(rename = "has_rows")]
+    pub has_initial_copy: bool,
+    /// The duration of the last catch-up round.
+    #[serde(rename = "round")]
+    pub round_duration: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    #[default]
+    Copying,
+    /// The last round failed for this reason.
+    Stalled(String),
+    /// The digests are complete, and the worker is waiting for the fence.
+    Ready,
+    /// The copy is up to date with the fenced source.
+    Complete,
+}
+
+impl CopyAccount {
+    /// Runs the job until the copy is complete.
+    ///
+    /// # Errors
+    /// If the move cannot succeed, another job has taken over, or the cutover has failed or did not start.
+    pub async fn run(
+        self,
+        (source, target): (&CellClient, &CellClient),
+        throttle: &Throttle,
+        report: &(dyn Fn(Progress) + Send + Sync),
+    ) -> Result<Progress, Failure> {
+        let mut copier = Copier {
+            job: self,
+            source,
+            target,
+            throttle,
+            copy_status: None,
+            undo: UndoCopier::default(),
+            is_busy: false,
+            has_digests: false,
+            cutover_threshold: CUTOVER_THRESHOLD_INITIAL,
+            round_duration: None,
+        };
+
+        loop {
+            match copier.run_round().await {
+                Ok(true) => break,
+                Ok(false) => report(copier.progress(Stage::Copying)),
+                Err(Interruption::Retry(reason)) => {
+                    report(copier.progress(Stage::Stalled(reason)));
+                    copier.copy_status = None;
+                    tokio::time::sleep(ROUND_RETRY_PAUSE).await;
+                }
+                Err(Interruption::Stop(failure)) => return Err(failure),
+            }
+        }
+
+        report(copier.progress(Stage::Ready));
+        let timeout_error =
+            |_| Failure::Transient(format!("the cutover did not happen within {} s", FENCE_WAIT_TIMEOUT.as_secs()));
+        tokio::time::timeout(FENCE_WAIT_TIMEOUT, copier.cut_over()).await.map_err(timeout_error)??;
+        Ok(copier.progress(Stage::Complete))
+    }
+}
+
+struct Copier<'a> {
+    job: CopyAccount,
+    source: &'a CellClient,
+    target: &'a CellClient,
+    throttle: &'a Throttle,
+    /// The last known status of the copy. `None` initially and after a failure.
+    copy_status: Option<Status>,
+    undo: UndoCopier,
+    /// Whether either cell was busy with tenant requests during the last page.
+    is_busy: bool,
+    has_digests: bool,
+    /// The source can be fenced once a catch-up round takes no longer than this.
+    cutover_threshold: Duration,
+    round_duration: Option<Duration>,
+}
+
+impl Copier<'_> {
+    fn progress(&self, stage: Stage) -> Progress {
+        Progress { stage, has_initial_copy: self.job.has_initial_copy, round_duration: self.round_duration }
+    }
+
+    async fn copy_rows(&mut self, throttle: &Throttle) -> Result<RunOutcome, Interruption> {
+        let status = self.job.series.checked_status(self.target, self.copy_status.take()).await?;
+        let step = status.step;
+        let run_outcome =
+            transfer::copy_pages((self.source, self.target), self.job.series.start_epoch, status, throttle).await;
+        let run_outcome = series::confirm_failure(run_outcome, self.target, step).await?;
+        self.copy_status = Some(run_outcome.status.clone());
+        Ok(run_outcome)
+    }
+
+    /// Transfers some pages. Returns whether the source can be fenced.
+    async fn run_round(&mut self) -> Result<bool, Interruption> {
+        let source = self.source;
+        let target = self.target;
+        let throttle = self.throttle;
+        let CopyAccount { series, has_initial_copy, .. } = self.job;
+        if self.copy_status.is_none() {
+            // Find a responsive node first. Status calls have a short timeout, so they skip a hung node quickly.
+            source.status().await?;
+            self.copy_status = Some(series.checked_status(target, None).await?);
+            self.undo.prepare(source, target).await?;
+        }
+
+        // Pause for busy cells only during the initial copy. Afterwards, pauses could keep the copy from ever catching
+        // up again.
+        let feed_end = if self.is_busy && !has_initial_copy { Some(source.status().await?.feed_end) } else { None };
+        let started_at = throttle.clock.now();
+
+        // Send undo log records before the rows. They can share blobs with the copy's objects only until the next page
+        // replaces those objects.
+        let undo_caught_up = if has_initial_copy {
+            self.undo.copy_pages((source, target), series.start_epoch, throttle).await
+        } else {
+            Ok(false)
+        };
+
+        let run_outcome = self.copy_rows(throttle).await?;
+        let elapsed = throttle.clock.now() - started_at;
+        // Pause only if the copy has all recent changes. Otherwise it could fall permanently behind the account's
+        // writes.
+        let has_all_changes = feed_end.is_some() && run_outcome.status.next_feed_entry >= feed_end;
+        self.is_busy = run_outcome.is_busy;
+        self.job.has_initial_copy |= run_outcome.has_caught_up;
+
+        // The rows are copied even if the undo log fails, because they include any change to the account's undo
+        // retention.
+        if !(undo_caught_up? && run_outcome.has_caught_up) {
+            if run_outcome.is_busy && has_all_changes {
+                throttle.yield_to_tenants(elapsed).await;
+            }
+            return Ok(false);
+        }
+
+        self.round_duration = Some(elapsed);
+        if !self.has_digests {
+            self.has_digests =
+                try_join(source.call(&Call::AdvanceDigests), target.call(&Call::AdvanceDigests)).await? == (true, true);
+            return Ok(false);
+        }
+
+        let is_ready = elapsed <= self.cutover_threshold;
+        if !is_ready {
+            self.cutover_threshold = (self.cutover_threshold * 2).min(CUTOVER_THRESHOLD_MAX);
+        }
+        Ok(is_ready)
+    }
+
+    /// Keeps the copy up to date without a rate limit until the source is fenced, and then copies the remaining
+    /// changes.
+    async fn cut_over(&mut self) -> Result<(), Interruption> {
+        let throttle = self.throttle.urgent();
+        let fenced = Presence::Fenced { epoch: self.job.epoch };
+        let interval = (self.cutover_threshold * 4).clamp(READY_ROUND_INTERVAL_MIN, CUTOVER_THRESHOLD_MAX);
+        let mut next_round_at = throttle.clock.now() + interval;
+        while self.source.status().await?.presence != fenced {
+            if throttle.clock.now() < next_round_at {
+                tokio::time::sleep(FENCE_POLL_INTERVAL).await;
+            } else {
+                self.catch_up(&throttle).await?;
+                next_round_at = throttle.clock.now() + interval;
+            }
+        }
+
+        FailPoint::WorkerCutover.hit();
+        self.catch_up(&throttle).await
+    }
+
+    async fn catch_up(&mut self, throttle: &Throttle) -> Result<(), Interruption> {
+        while !self.undo.copy_page((self.source, self.target), self.job.series.start_epoch, throttle).await? {}
+        while !self.copy_rows(throttle).await?.has_caught_up {}
+        Ok(())
+    }
+}

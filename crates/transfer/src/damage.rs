@@ -1,0 +1,105 @@
+//! Chunks that are damaged on all nodes of a cell, and the calls that repair them from another cell or a backup.
+//!
+//! ```text
+//!  lost ─┬─► repaired         another cell or a backup has the chunk
+//!        └─► unrecoverable    all of them have reported that they do not have it
+//! ```
+//!
+//! A transfer waits while a chunk is lost, and skips the chunk only once it is unrecoverable. No transfer can therefore
+//! replace the last intact copy of a chunk, or allow its deletion. The target of a transfer stores the object without
+//! the skipped chunk, so the object is damaged there too and is reported in the same way.
+
+use crate::call::Chunk;
+use bulkhead_model::api::control_plane::DamagedObject;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The path at which a node lists its [`LostChunk`]s as JSON.
+pub const LOST_CHUNKS_PATH: &str = "/admin/v1/lost-chunks";
+
+/// The path at which a node lists the chunks that cannot be read until a disk or node comes back. These must never be
+/// declared unrecoverable.
+pub const UNAVAILABLE_CHUNKS_PATH: &str = "/admin/v1/unavailable-chunks";
+
+/// A chunk for which every node of a cell has reported that it has no intact copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostChunk {
+    /// The id of its blob in this cell, and its index in the blob.
+    pub id: (u128, u32),
+    pub object: DamagedObject,
+    /// The name by which the chunk can be found in another cell or a backup, or `None` if it has none.
+    pub name: Option<ChunkName>,
+}
+
+/// Identifies the stored bytes of a chunk in every cell and backup of its account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkName {
+    pub bucket: String,
+    pub key: String,
+    /// Distinguishes the blob from all other blobs that were stored under the object's key. Only cells interpret it.
+    pub blob: String,
+    pub index: u32,
+    pub len: u32,
+}
+
+impl ChunkName {
+    /// Whether another cell or a backup may store the chunk as an inline body, which is at most 64 KiB plus encryption
+    /// overhead.
+    pub fn may_be_inline(&self) -> bool {
+        self.index == 0 && self.len <= 65 << 10
+    }
+}
+
+/// The calls that find and repair lost chunks. Add new variants only at the end, because cells running other builds
+/// decode them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DamageCall {
+    /// Returns the chunk, or `None` if the cell certainly has no intact copy.
+    Read(ChunkName),
+    /// Returns, for each name, the id of its blob in this page (batch of metadata) of a backup, or `None`.
+    FindInPage { page: Bytes, names: Vec<ChunkName> },
+    /// Stores a lost chunk again under its old id.
+    Write { id: (u128, u32), name: ChunkName, chunk: Chunk },
+    /// Reports the result of a search for intact copies to one node, which keeps it in memory.
+    #[serde(rename = "Searched")]
+    ReportSearch { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
+    /// Returns for each name the id to look up among the inline bodies that a backup stores beside this page.
+    FindBodies { page: Bytes, names: Vec<ChunkName> },
+    /// Returns whether [`Self::Read`] would return the chunk.
+    Has(ChunkName),
+    /// Like [`Call::Inspect`](crate::call::Call::Inspect), but returns an [`Inspection`].
+    Inspect { from: Option<Bytes> },
+    /// Decrypts the next part of a copy and verifies its checksums. Returns the same as
+    /// [`Call::Inspect`](crate::call::Call::Inspect).
+    Verify { from: Option<Bytes> },
+    /// A blob's ancestors are the earlier blobs from which it was rewritten. For each ancestor of the lost chunk's
+    /// blob, returns the names of the chunks that contain the lost bytes.
+    Ancestors { id: (u128, u32) },
+    /// Extracts the bytes of the lost chunk `id` from a chunk of an ancestor. Returns them encrypted with the cell's
+    /// key.
+    Extract { id: (u128, u32), name: ChunkName, chunk: Chunk },
+    /// Rebuilds and stores a lost chunk from the results of [`Self::Extract`] for all chunks of one ancestor.
+    Reassemble { id: (u128, u32), extracts: Vec<Chunk> },
+}
+
+/// The result of reading a part of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inspection {
+    /// Where to continue; `None` at the end.
+    pub next: Option<Bytes>,
+    pub bytes: u64,
+    /// The unrecoverable chunks, each with its id and name as in [`LostChunk`].
+    pub skipped: Vec<((u128, u32), Option<ChunkName>)>,
+}
+
+impl Chunk {
+    /// A placeholder for an unrecoverable chunk. Its checksum is deliberately wrong, so that older builds reject it.
+    pub fn skipped() -> Self {
+        Self { bytes: Bytes::new(), checksum: 0 }
+    }
+
+    /// Whether this is the placeholder from [`Self::skipped`]. A real chunk is never empty.
+    pub fn is_skipped(&self) -> bool {
+        self.bytes.is_empty()
+    }
+}

@@ -1,0 +1,166 @@
+//! Obtains the [`DiscardProof`] that a cell requires before it deletes a copy of an account.
+//!
+//! Equal digests show that two cells have the same index rows, but not that their chunks are readable. The serving cell
+//! therefore reads all chunks before a complete copy is deleted.
+
+use crate::{
+    CellClient, Order, Presence, Throttle,
+    call::{Call, Failure, OrderParams, Status},
+    damage::{ChunkName, DamageCall},
+    kept_copy,
+    limits::ORDER_TIMEOUT,
+};
+use bulkhead_model::{CellId, Epoch};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The feed consumer name that marks a copy as restored from a backup, until the copy starts serving the account.
+pub const RESTORE_FEED_CONSUMER: &str = "restore";
+
+/// Evidence that a copy is not the last one, or is no longer needed. It is written to the Raft logs of cells, so the
+/// format is frozen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DiscardProof {
+    /// The copy never became complete, or was made from a backup. The cell checks this itself.
+    Provisional,
+    /// The account was deleted permanently at this epoch. Does not allow deleting a copy that was started later.
+    Tombstone { epoch: Epoch },
+    /// This cell serves the account at this epoch, and has read all of its bytes. Does not allow deleting a copy that
+    /// was started later.
+    Verified { cell: CellId, epoch: Epoch },
+    /// An administrator has explicitly released the copy.
+    Released,
+}
+
+/// The progress of verifying that the cell that serves an account can read all of its data.
+#[derive(Debug, Default)]
+pub struct Verification {
+    /// The cell and epoch in which `next_position` is valid.
+    serving_cell: Option<(CellId, Epoch)>,
+    next_position: Option<Bytes>,
+}
+
+impl Verification {
+    /// Reads the next part of the account in the `serving` cell. Once all of it is verified, returns the proof for
+    /// deleting `copy` and resets the progress.
+    ///
+    /// # Errors
+    /// [`Failure::Transient`] if that cell does not serve the account, or cannot read a chunk or decrypt the account's
+    /// key. The progress is kept.
+    pub async fn advance(
+        &mut self,
+        serving: &CellClient,
+        copy: &CellClient,
+        throttle: &Throttle,
+    ) -> Result<Option<DiscardProof>, Failure> {
+        let result = self.verify_next(serving, copy, throttle).await;
+        result.map_err(|reason| {
+            let copy = &copy.cell;
+            let serving = &serving.cell;
+            Failure::Transient(format!(
+                "the copy in cell {copy} is kept until cell {serving} has verified all of the account's data: {reason}"
+            ))
+        })
+    }
+
+    async fn verify_next(
+        &mut self,
+        serving: &CellClient,
+        copy: &CellClient,
+        throttle: &Throttle,
+    ) -> Result<Option<DiscardProof>, Failure> {
+        let epoch = served_epoch(serving).await?;
+        let serving_cell = Some((serving.cell.clone(), epoch));
+        if self.serving_cell != serving_cell {
+            // A cell that cannot respond to this call, such as one running an older build, is assumed to have a
+            // complete copy.
+            if copy.call(&Call::IsProvisional).await == Ok(true) {
+                return Ok(Some(DiscardProof::Provisional));
+            }
+            *self = Self { serving_cell, next_position: None };
+        }
+
+        let inspection = kept_copy::inspect(serving, self.next_position.clone(), throttle).await?;
+        for (id, name) in inspection.skipped {
+            ensure_copy_cannot_repair(serving, copy, id, name).await?;
+        }
+
+        if let Some(next) = inspection.next {
+            self.next_position = Some(next);
+            return Ok(None);
+        }
+
+        // Chunks are useless without the account's key, so check that it can be decrypted.
+        serving.clone().with_peer_key(crate::ticket::PublicKey::THROWAWAY).call::<Bytes>(&Call::Sample).await?;
+        if served_epoch(serving).await? != epoch {
+            return Ok(None);
+        }
+
+        *self = Self::default();
+        Ok(Some(DiscardProof::Verified { cell: serving.cell.clone(), epoch }))
+    }
+}
+
+/// Fails if `copy` may have a chunk that `serving` considers unrecoverable. A disk may have come back since the chunk
+/// was declared unrecoverable.
+async fn ensure_copy_cannot_repair(
+    serving: &CellClient,
+    copy: &CellClient,
+    id: (u128, u32),
+    name: Option<ChunkName>,
+) -> Result<(), Failure> {
+    let Some(name) = name else {
+        return Err(Failure::Transient("an unfinished upload is damaged, and the copy may have its data".into()));
+    };
+    if !copy.call::<bool>(&Call::Damage(DamageCall::Has(name))).await? {
+        return Ok(());
+    }
+
+    // Clear the chunk's unrecoverable state, which starts a new search for it. Nodes that miss this call receive it in
+    // the next attempt.
+    let reset_call = DamageCall::ReportSearch { repaired: vec![id], unrecoverable: Vec::new() };
+    serving.call_all::<()>(&Call::Damage(reset_call), ORDER_TIMEOUT).await;
+    Err(Failure::Transient("a damaged object is being repaired from the copy".into()))
+}
+
+/// The epoch at which a cell serves the account.
+///
+/// # Errors
+/// If the cell does not serve the account, or does not respond.
+pub async fn served_epoch(serving: &CellClient) -> Result<Epoch, Failure> {
+    match serving.status().await?.presence {
+        Presence::Serving { epoch } => Ok(epoch),
+        other @ (Presence::Absent { .. } | Presence::Fenced { .. } | Presence::Copy { .. }) => {
+            Err(Failure::Transient(other.to_string()).in_cell(&serving.cell))
+        }
+    }
+}
+
+/// Deletes the copy that was started at `start_epoch` or earlier. No copy can start at that epoch afterwards.
+///
+/// # Errors
+/// Fails if the cell rejects the proof, or does not confirm the deletion.
+pub async fn delete_up_to(copy: &CellClient, start_epoch: Epoch, proof: DiscardProof) -> Result<(), Failure> {
+    let order = Order::Discard { start_epoch };
+    let call_with_proof = Call::OrderWithProof { order, params: OrderParams::default(), proof };
+    send_with_fallback(copy, &call_with_proof, &Call::Order(order, OrderParams::default())).await.map(drop)
+}
+
+/// Deletes any copy that the cell has. A new copy can start at the same epoch.
+pub async fn reset_copy(copy: &CellClient, proof: DiscardProof) -> Result<(), Failure> {
+    let step = copy.status().await?.step;
+    match send_with_fallback(copy, &Call::ResetCopyWithProof { step, proof }, &Call::ResetCopy { step }).await?.presence
+    {
+        Presence::Copy { .. } => Err(Failure::Transient("the copy is still being written".into()).in_cell(&copy.cell)),
+        Presence::Absent { .. } | Presence::Serving { .. } | Presence::Fenced { .. } => Ok(()),
+    }
+}
+
+/// Sends `call_with_proof`, and falls back to `legacy_call` for cells before index format 14, which support only that.
+/// Newer cells treat `legacy_call` as [`DiscardProof::Provisional`], so the fallback cannot override their rejection.
+async fn send_with_fallback(copy: &CellClient, call_with_proof: &Call, legacy_call: &Call) -> Result<Status, Failure> {
+    match copy.call(call_with_proof).await {
+        Ok(status) => Ok(status),
+        Err(_) => copy.call(legacy_call).await,
+    }
+}

@@ -1,0 +1,39 @@
+//! The protocol for moving a live account between cells. Standbys, backups and bucket replication use it too.
+//!
+//! Cells never connect to each other, so a transfer worker relays all data ([`copier`]) while a [`Mover`] in the
+//! control plane makes the decisions. Neither has durable state: the control plane's directory stores the [`Move`],
+//! each cell stores the account's [`Presence`], and the target stores the copy's progress. A mover can therefore crash
+//! at any point, and two can safely run at once.
+//!
+//! Invariants: at most one cell serves an account, and this never depends on a clock. This crate must treat pages
+//! (batches of index rows) as opaque.
+
+pub mod backup;
+pub mod batch;
+pub mod call;
+mod cell_client;
+pub mod copier;
+pub mod damage;
+pub mod discard;
+pub mod kept_copy;
+pub mod limits;
+mod mover;
+pub mod presence;
+pub mod replication;
+pub mod response;
+pub mod series;
+pub mod standby;
+mod state;
+mod throttle;
+pub mod ticket;
+pub mod transfer;
+pub mod undo;
+pub mod unsent_writes;
+
+pub use cell_client::CellClient;
+pub use mover::{Directory, Mover, ProgressStream, Workers};
+pub use state::{Event, Move, Step};
+pub use throttle::{Throttle, Window};
+pub use transfer::complete_import;
+
+pub use presence::{Order, Presence};

@@ -1,0 +1,393 @@
+//! Performs the current step of an account's move between cells and records the result in the directory, the control
+//! plane's database. A transfer worker copies the data (see [`crate::copier`]). For the cutover, the source cell is
+//! *fenced*, which means that it stops serving the account.
+
+use crate::{
+    CellClient, Event, Move, Order, Presence, Step, Throttle,
+    call::{AccountDigests, Call, Failure, OrderParams},
+    copier::{CopyAccount, Progress, Stage},
+    discard::{self, Verification},
+    limits::{
+        CUTOVER_ATTEMPTS_MAX, CUTOVER_THRESHOLD_MAX, CUTOVER_TIMEOUT_MIN, CUTOVER_TIMEOUT_ROUNDS,
+        ENDPOINT_UPLOAD_DRAIN_TIMEOUT, UPLOAD_DRAIN_TIMEOUT,
+    },
+    series::Series,
+    undo::UndoCopier,
+};
+use bulkhead_model::{ClaimId, Epoch};
+use bulkhead_service::fail_point::FailPoint;
+use bytes::Bytes;
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, try_join, try_join3},
+    stream::BoxStream,
+};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Access to the directory's record of one account's move.
+pub trait Directory: Send + Sync {
+    /// Records an event if [`Move::after`] allows it, and returns the resulting state of the move. In the same step,
+    /// the account's cell and epoch are set from [`Move::route_to_publish`], and routers are notified.
+    fn record(&self, observed_epoch: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>>;
+}
+
+/// A stream of a job's progress reports, ending with its result. Dropping the stream stops the job, but not necessarily
+/// immediately.
+pub type ProgressStream = BoxStream<'static, Result<Progress, Failure>>;
+
+/// The transfer workers that copy the data of one account's move.
+pub trait Workers: Send + Sync {
+    /// Starts the job that copies the account.
+    ///
+    /// # Errors
+    /// Fails if `state` is no longer the current state of the move.
+    fn start(&self, state: &Move, job: CopyAccount) -> Result<ProgressStream, Failure>;
+
+    /// Returns clients for the source and the target. Each cell encrypts exported secrets for the other's key.
+    fn paired_clients<'a>(&'a self, state: &'a Move) -> BoxFuture<'a, Result<(CellClient, CellClient), Failure>>;
+
+    /// Hands the account's standbys over to the target. Called when the target already serves the account and the
+    /// source still has its change feed.
+    fn transfer_standbys<'a>(&'a self, _source: &'a CellClient, _target: &'a CellClient) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+}
+
+/// Drives one move to completion.
+pub struct Mover {
+    /// The clients for the source and the target. Each is `None` if its cell has been written off (declared lost).
+    source: Option<CellClient>,
+    target: Option<CellClient>,
+    throttle: Throttle,
+    workers: Box<dyn Workers>,
+    /// The running job and its epoch. `None` until this mover has prepared both cells, and after a failure.
+    job: Option<(Epoch, ProgressStream)>,
+    /// The last report of a job.
+    progress: Progress,
+    undo: UndoCopier,
+    /// Whether the check that the account could be moved back has passed.
+    is_move_back_checked: bool,
+    /// When this mover started to block the account's requests, beginning with uploads through cell endpoints.
+    blocked_since: Option<Instant>,
+    /// How long requests were paused. Set once the target serves the account.
+    pause_duration: Option<Duration>,
+    /// The progress of verifying the source's data before an earlier copy in the target is deleted.
+    verification: Verification,
+}
+
+impl Mover {
+    pub fn new(
+        source: Option<CellClient>,
+        target: Option<CellClient>,
+        throttle: Throttle,
+        workers: Box<dyn Workers>,
+    ) -> Self {
+        Self {
+            source,
+            target,
+            throttle,
+            workers,
+            job: None,
+            progress: Progress::default(),
+            undo: UndoCopier::default(),
+            is_move_back_checked: false,
+            blocked_since: None,
+            pause_duration: None,
+            verification: Verification::default(),
+        }
+    }
+
+    /// How long the account's requests would be paused if the source were fenced now. `None` until the copy has caught
+    /// up once.
+    pub fn expected_pause(&self) -> Option<Duration> {
+        // Estimate the time of one more catch-up round, and the same time again for the fence, the commit and the
+        // activation.
+        self.progress.round_duration.map(|round_duration| round_duration * 2)
+    }
+
+    /// Performs the next unit of work and returns the resulting state of the move. Called repeatedly until the move has
+    /// finished.
+    ///
+    /// # Errors
+    /// If the step should be retried. A permanent failure is recorded in the directory instead of being returned.
+    pub async fn advance(&mut self, state: &Move, directory: &dyn Directory) -> Result<Move, Failure> {
+        self.job.take_if(|(epoch, _)| *epoch != state.epoch);
+        let abort = |fatal_error| directory.record(state.epoch, Event::Abort { fatal_error });
+        let next_state = match &state.step {
+            Step::Copying => match self.copy(state).await {
+                Ok(false) => return Ok(state.clone()),
+                Ok(true) => directory.record(state.epoch, Event::Fence).await,
+                Err(Failure::Permanent(reason)) => abort(Some(reason)).await,
+                Err(transient) => Err(transient),
+            },
+            Step::Fencing => {
+                let timeout = cutover_timeout(self.progress.round_duration);
+                let timeout_error =
+                    || Failure::Transient(format!("the copy did not catch up within {} ms", timeout.as_millis()));
+                match tokio::time::timeout(timeout, self.fence(state)).await.unwrap_or_else(|_| Err(timeout_error())) {
+                    Ok(()) => directory.record(state.epoch, Event::Switch).await,
+                    Err(Failure::Permanent(reason)) => abort(Some(reason)).await,
+                    Err(Failure::Transient(reason)) => {
+                        tracing::warn!(from = %state.from, to = %state.to, why = reason, "cutover failed and will be \
+                            retried; the source cell resumes serving the account");
+                        let is_last_attempt = state.aborted_cutovers() + 1 >= CUTOVER_ATTEMPTS_MAX;
+                        abort(is_last_attempt.then(|| {
+                            format!("cutover failed after {CUTOVER_ATTEMPTS_MAX} attempts; last error: {reason}")
+                        }))
+                        .await
+                    }
+                }
+            }
+            Step::Switched { last_claim_id } => {
+                self.hand_over(state, *last_claim_id).await?;
+                let pause_ms = self.pause_duration.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
+                directory.record(state.epoch, Event::Finish { pause_ms }).await
+            }
+            Step::Resuming { .. } => {
+                self.blocked_since = None;
+                if let Some(source) = &self.source {
+                    source.order(Order::Resume { epoch: state.epoch }, OrderParams::default()).await?;
+                }
+                FailPoint::MoveStep.hit();
+                directory.record(state.epoch, Event::Resumed).await
+            }
+            Step::Done { .. } | Step::Failed { .. } => return Ok(state.clone()),
+        }?;
+
+        FailPoint::MoveStep.hit();
+        Ok(next_state)
+    }
+
+    fn clients(&self, state: &Move) -> Result<(CellClient, CellClient), Failure> {
+        let client = |client: &Option<CellClient>, cell| {
+            client.clone().ok_or_else(|| Failure::Permanent("the cell has been written off".into()).in_cell(cell))
+        };
+        Ok((client(&self.source, &state.from)?, client(&self.target, &state.to)?))
+    }
+
+    /// Performs one step of deleting an earlier copy in the target that this move cannot reuse. Returns true once no
+    /// such copy exists.
+    async fn clear_target(&mut self, source: &CellClient, target: &CellClient, state: &Move) -> Result<bool, Failure> {
+        let Presence::Copy { start_epoch } = target.status().await?.presence else { return Ok(true) };
+        if start_epoch >= state.start_epoch || state.kept_copy == Some(start_epoch) {
+            return Ok(true);
+        }
+        let Some(proof) = self.verification.advance(source, target, &self.throttle).await? else { return Ok(false) };
+        discard::delete_up_to(target, start_epoch, proof).await?;
+        Ok(true)
+    }
+
+    fn start_job(&mut self, state: &Move, series: Series) -> Result<ProgressStream, Failure> {
+        self.progress.stage = Stage::Copying;
+        self.workers
+            .start(state, CopyAccount { series, epoch: state.epoch, has_initial_copy: self.progress.has_initial_copy })
+    }
+
+    /// Whether the job is ready for the cutover. The copy may already be complete if the directory was restored to a
+    /// state before the fence.
+    fn is_ready(&self) -> bool {
+        matches!(self.progress.stage, Stage::Ready | Stage::Complete)
+    }
+
+    /// Waits for the job's next report. Cancel-safe.
+    async fn receive(&mut self, job: &mut ProgressStream) -> Result<(), Failure> {
+        let ended_error = || Err(Failure::Transient("the worker's job ended unexpectedly".into()));
+        let report = job.next().await.unwrap_or_else(ended_error)?;
+        self.progress = Progress { round_duration: report.round_duration.or(self.progress.round_duration), ..report };
+        match &self.progress.stage {
+            Stage::Stalled(reason) => Err(Failure::Transient(reason.clone())),
+            Stage::Copying | Stage::Ready | Stage::Complete => Ok(()),
+        }
+    }
+
+    /// Starts the job if necessary, and handles one report. Returns whether the source can be fenced.
+    async fn copy(&mut self, state: &Move) -> Result<bool, Failure> {
+        let (source, target) = self.clients(state)?;
+        let mut job = match self.job.take() {
+            Some((_, job)) => job,
+            None => {
+                if !self.clear_target(&source, &target, state).await? {
+                    return Ok(false);
+                }
+                let series = prepare(&source, &target, state).await?;
+                self.start_job(state, series)?
+            }
+        };
+
+        let mut can_fence = false;
+        if self.is_ready() {
+            if !self.is_move_back_checked {
+                check_move_back(self.workers.paired_clients(state).await?).await?;
+                self.is_move_back_checked = true;
+            }
+
+            // These clients were idle during the copy. Find responsive nodes now, because the cutover has no time to
+            // skip a hung node.
+            try_join(source.status(), target.status()).await?;
+            can_fence = self.drain_endpoints(&source, state.epoch).await;
+            if self.progress.stage == Stage::Ready {
+                self.receive(&mut job).now_or_never().transpose()?;
+            }
+        } else {
+            self.receive(&mut job).await?;
+        }
+
+        self.job = Some((state.epoch, job));
+        Ok(can_fence && self.is_ready())
+    }
+
+    /// Blocks new uploads through cell endpoints. Returns true once the uploads in progress have finished or the wait
+    /// has timed out.
+    async fn drain_endpoints(&mut self, source: &CellClient, epoch: Epoch) -> bool {
+        let since = *self.blocked_since.get_or_insert(self.throttle.clock.now());
+        let mut has_uploads = false;
+        for reply in source.call_all::<bool>(&Call::AwaitEndpointUploads { epoch }, UPLOAD_DRAIN_TIMEOUT * 4).await {
+            match reply {
+                Ok(is_uploading) => has_uploads |= is_uploading,
+                // The node is down or has an older build. Continue, because the fence is safe without this wait.
+                Err(error) => tracing::debug!(%error, "a node did not wait for uploads through its endpoint"),
+            }
+        }
+
+        !has_uploads || self.throttle.clock.now() >= since + ENDPOINT_UPLOAD_DRAIN_TIMEOUT
+    }
+
+    /// Fences the source, waits for the last changes, and verifies that the copy matches the account.
+    async fn fence(&mut self, state: &Move) -> Result<(), Failure> {
+        let (source, target) = self.clients(state)?;
+        let mut job = match self.job.take() {
+            Some((_, job)) => job,
+            None => {
+                let status = target.status().await?;
+                self.start_job(state, Series::from_status(state.start_epoch, &status))?
+            }
+        };
+
+        self.blocked_since.get_or_insert(self.throttle.clock.now());
+        for result in source.call_all::<()>(&Call::AwaitUploads { epoch: state.epoch }, UPLOAD_DRAIN_TIMEOUT * 2).await
+        {
+            // A failure is harmless: the fence aborts the uploads on that node, and their clients retry them.
+            if let Err(error) = result {
+                tracing::info!(%error, "a node did not wait for uploads in progress before the cutover");
+            }
+        }
+
+        source.order(Order::Fence { epoch: state.epoch }, OrderParams::default()).await?;
+        FailPoint::MoveFenced.hit();
+        while self.progress.stage != Stage::Complete {
+            self.receive(&mut job).await?;
+        }
+
+        // Use separate clients for the undo log check, because concurrent calls through one client would go to
+        // different nodes.
+        let forks = (source.fork(), target.fork());
+        let (source_digests, target_digests, ()): (AccountDigests, AccountDigests, ()) = try_join3(
+            source.call(&Call::GetDigests),
+            target.call(&Call::GetDigests),
+            self.undo.verify(&forks.0, &forks.1),
+        )
+        .await?;
+
+        if (source_digests.presence, target_digests.presence)
+            != (Presence::Fenced { epoch: state.epoch }, Presence::Copy { start_epoch: state.start_epoch })
+        {
+            return Err(Failure::Transient(format!(
+                "unexpected state during cutover (source: {}; target: {})",
+                source_digests.presence, target_digests.presence
+            )));
+        }
+
+        FailPoint::MoveStep.hit();
+        source_digests.difference(&target_digests).map_or(Ok(()), |difference| Err(Failure::Permanent(difference)))
+    }
+
+    /// Activates the target, and only then turns the source's data into a kept copy, which allows a move back.
+    async fn hand_over(&mut self, state: &Move, last_claim_id: ClaimId) -> Result<(), Failure> {
+        let mut first_served_entry = 0;
+        if let Some(target) = &self.target {
+            let activate = Order::Activate { start_epoch: state.start_epoch, epoch: state.current_owner().1 };
+            first_served_entry = target
+                .order(activate, OrderParams { last_claim_id, ..OrderParams::default() })
+                .await?
+                .first_served_entry;
+        }
+
+        self.pause_duration = self.pause_duration.or(self.blocked_since.map(|since| self.throttle.clock.now() - since));
+        FailPoint::MoveStep.hit();
+        if let Some((source, target)) = self.source.as_ref().zip(self.target.as_ref()) {
+            self.workers.transfer_standbys(source, target).await;
+        }
+
+        if let Some(source) = &self.source {
+            let keep = async {
+                self.undo.keep(source).await?;
+                source
+                    .order(
+                        Order::Keep { epoch: state.epoch },
+                        OrderParams { first_served_entry, ..OrderParams::default() },
+                    )
+                    .await
+            };
+
+            if let Err(failure) = keep.await {
+                if let Presence::Serving { .. } | Presence::Fenced { .. } = source.status().await?.presence {
+                    return Err(failure);
+                }
+                // The source no longer has the account, so the move can finish. This can happen if it was recovered
+                // from an older index.
+                tracing::warn!(account = %source.account, %failure, "the source of a move may have kept no copy");
+            }
+        }
+
+        FailPoint::MoveStep.hit();
+        Ok(())
+    }
+}
+
+/// The timeout of a cutover, given the duration of the last catch-up round. With a fixed timeout, an account could
+/// never leave a distant cell.
+fn cutover_timeout(round_duration: Option<Duration>) -> Duration {
+    let round_duration = round_duration.unwrap_or_default().min(CUTOVER_THRESHOLD_MAX);
+    CUTOVER_TIMEOUT_MIN.max(round_duration * CUTOVER_TIMEOUT_ROUNDS)
+}
+
+/// Creates the copy in the target, and enables the source's change feed before the first page is read.
+async fn prepare(source: &CellClient, target: &CellClient, state: &Move) -> Result<Series, Failure> {
+    let order = Order::Prepare { start_epoch: state.start_epoch, kept_copy: state.kept_copy };
+    let status = target
+        .order(order, OrderParams { feed_consumer: source.feed_consumer_name(), ..OrderParams::default() })
+        .await?;
+
+    // Register the feed consumer only before its first read. If it has expired since, registering it again would hide
+    // the missing entries.
+    if status.next_feed_entry.is_none() {
+        source.call::<()>(&Call::Follow { feed_consumer: target.feed_consumer_name() }).await?;
+    }
+
+    FailPoint::MoveStep.hit();
+    Series::begin(target, state.start_epoch).await
+}
+
+/// Checks that the account could be moved back.
+async fn check_move_back((source, target): (CellClient, CellClient)) -> Result<(), Failure> {
+    let page: Bytes = target.call(&Call::Sample).await?;
+    source.call(&Call::VerifySample { page }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::cutover_timeout;
+    use std::time::Duration;
+
+    #[test]
+    fn cutover_timeout_scales_with_round_duration_within_bounds() {
+        let timeout_ms = |round_ms| cutover_timeout(Some(Duration::from_millis(round_ms))).as_millis();
+
+        assert_eq!(cutover_timeout(None).as_millis(), 1_500);
+        assert_eq!(timeout_ms(50), 1_500);
+        // With a round trip of 200 ms, a round takes 400 ms and a cutover 1,600 ms.
+        assert_eq!(timeout_ms(400), 2_400);
+        assert_eq!(timeout_ms(60_000), 6_000);
+    }
+}

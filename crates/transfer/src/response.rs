@@ -1,0 +1,150 @@
+//! The responses to calls, and the error codes in them.
+//!
+//! A response is a `Result<_, Failure>` in postcard. A failure is followed by one byte with its [`ErrorCode`]. Older
+//! builds neither send nor read that byte.
+
+use crate::call::{self, Call, Failure};
+use bulkhead_model::error_text::{ErrorCode, UNKNOWN_CALL};
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+/// The leading bytes that identify a call: its variant, and the inner variant of calls such as [`Call::Damage`].
+const CALL_TAG_BYTES: usize = 2;
+
+/// A failure with its cause. [`Failure`] itself cannot hold the code, because its encoding is frozen.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{failure}")]
+pub struct CodedFailure {
+    pub code: ErrorCode,
+    pub failure: Failure,
+}
+
+impl CodedFailure {
+    pub fn unknown_call() -> Self {
+        Self { code: ErrorCode::UnknownCall, failure: Failure::Permanent(UNKNOWN_CALL.into()) }
+    }
+}
+
+impl From<Failure> for CodedFailure {
+    fn from(failure: Failure) -> Self {
+        Self { code: ErrorCode::Other, failure }
+    }
+}
+
+impl From<CodedFailure> for Failure {
+    fn from(coded: CodedFailure) -> Self {
+        coded.failure
+    }
+}
+
+/// Decodes the body of a request.
+///
+/// # Errors
+/// [`ErrorCode::UnknownCall`] only if this build lacks the call, and not if a known call is malformed.
+pub fn decode_call(body: &[u8]) -> Result<Call, CodedFailure> {
+    call::decode(body).map_err(|failure| {
+        // Decode only the tag. For a known call, that either succeeds or fails because the fields are missing.
+        let tag = &body[..body.len().min(CALL_TAG_BYTES)];
+        let is_unknown = postcard::from_bytes::<Call>(tag) == Err(postcard::Error::SerdeDeCustom);
+
+        if is_unknown { CodedFailure::unknown_call() } else { failure.into() }
+    })
+}
+
+pub fn encode<T: Serialize>(response: Result<T, CodedFailure>) -> Bytes {
+    match response {
+        Ok(value) => call::encode(&Ok::<T, Failure>(value)),
+        Err(CodedFailure { code, failure }) => call::encode(&(Err::<T, Failure>(failure), code)),
+    }
+}
+
+/// Decodes a response. The outer error means that the body is not a valid response to this call.
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> postcard::Result<Result<T, CodedFailure>> {
+    let (response, rest) = postcard::take_from_bytes::<Result<T, Failure>>(body)?;
+
+    Ok(response.map_err(|failure| {
+        let code = rest.first().map_or_else(|| ErrorCode::from_text(&failure.to_string()), |&number| number.into());
+        CodedFailure { code, failure }
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::damage::DamageCall;
+
+    /// A variant number that no enum has.
+    const UNKNOWN_TAG: u8 = 127;
+
+    fn code_in(body: &[u8]) -> ErrorCode {
+        decode::<()>(body).expect("a response").expect_err("a failure").code
+    }
+
+    /// The response of an older build to a request that it cannot decode.
+    fn older_response(request: &[u8]) -> Bytes {
+        let error = postcard::from_bytes::<Call>(request).expect_err("the request cannot be decoded");
+        call::encode(&Err::<(), _>(Failure::Permanent(format!("a message of the move cannot be read: {error}"))))
+    }
+
+    fn current_response(request: &[u8]) -> Bytes {
+        encode(decode_call(request).map(drop))
+    }
+
+    #[test]
+    fn unknown_calls_are_recognised_by_older_and_current_builds() {
+        let damage_tag = call::encode(&Call::Damage(DamageCall::Inspect { from: None }))[0];
+
+        for request in [&[UNKNOWN_TAG][..], &[UNKNOWN_TAG, 1, 2], &[0x80, 1], &[damage_tag, UNKNOWN_TAG, 1]] {
+            let older = older_response(request);
+            let current = current_response(request);
+
+            assert_eq!(code_in(&older), ErrorCode::UnknownCall, "{request:?}");
+            assert_eq!(code_in(&current), ErrorCode::UnknownCall, "{request:?}");
+            // An older caller must decode the same failure from both responses.
+            assert_eq!(call::decode::<Result<(), Failure>>(&current), call::decode(&older));
+        }
+    }
+
+    #[test]
+    fn truncated_call_is_not_an_unknown_call() {
+        let request = call::encode(&Call::Follow { feed_consumer: "copy in c1".into() });
+
+        for len in 0..request.len() {
+            assert_eq!(code_in(&older_response(&request[..len])), ErrorCode::Other, "{len} bytes");
+            assert_eq!(code_in(&current_response(&request[..len])), ErrorCode::Other, "{len} bytes");
+        }
+    }
+
+    #[test]
+    fn invalid_field_of_a_known_call_is_not_an_unknown_call() {
+        let drop_tag = call::encode(&Call::Drop { buckets: Vec::new(), keys: Vec::new() })[0];
+        let with_invalid_key = call::encode(&(drop_tag, Vec::<String>::new(), vec!["?"]));
+
+        assert_eq!(postcard::from_bytes::<Call>(&with_invalid_key), Err(postcard::Error::SerdeDeCustom));
+        assert_eq!(code_in(&current_response(&with_invalid_key)), ErrorCode::Other);
+    }
+
+    #[test]
+    fn undecodable_payload_is_not_an_unknown_call_even_without_its_code() {
+        let text = call::decode::<Failure>(&[UNKNOWN_TAG]).expect_err("no such variant").to_string();
+
+        assert_eq!(ErrorCode::from_text(&text), ErrorCode::Other);
+        assert!(text.starts_with("a message of the move cannot be read"), "older builds match this: {text}");
+    }
+
+    #[test]
+    fn code_takes_precedence_over_the_text() {
+        let reworded = CodedFailure { code: ErrorCode::Overtaken, failure: Failure::Transient("new wording".into()) };
+        let lookalike = CodedFailure::from(Failure::Permanent(UNKNOWN_CALL.into()));
+
+        for failure in [reworded, lookalike] {
+            assert_eq!(decode::<()>(&encode::<()>(Err(failure.clone()))), Ok(Err(failure)));
+        }
+    }
+
+    #[test]
+    fn success_has_no_code() {
+        assert_eq!(encode(Ok(7_u8)), [0, 7][..]);
+        assert_eq!(decode(&[0, 7]), Ok(Ok(7_u8)));
+    }
+}

@@ -1,0 +1,110 @@
+//! Rejects imports from a worker that is still running a cancelled job.
+//!
+//! A copy of an account imports only the page that has the next step number. The high bits of that number are its
+//! *series*. The control plane starts a new series before it starts a job and before a failover, so that pages in
+//! transit are rejected. A worker stops as soon as it sees a series other than its own.
+
+use crate::{
+    CellClient, Presence,
+    call::{Call, Failure, Status},
+    limits::SERIES_STEP_BITS,
+};
+use bulkhead_model::{Epoch, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// The range of step numbers that one job may import into one copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Series {
+    /// The epoch that identifies the copy. See [`Presence::Copy`].
+    #[serde(rename = "began")]
+    pub start_epoch: Epoch,
+    number: u64,
+}
+
+impl Series {
+    pub fn from_status(start_epoch: Epoch, status: &Status) -> Self {
+        Self { start_epoch, number: status.step >> SERIES_STEP_BITS }
+    }
+
+    /// Starts a new series for the copy that was started at `start_epoch`, which stops all earlier jobs. A cell before
+    /// index format 14 keeps its series. That is safe, because worker processes cannot call such a cell.
+    ///
+    /// # Errors
+    /// Fails if the cell does not confirm the call.
+    pub async fn begin(copy: &CellClient, start_epoch: Epoch) -> Result<Self, Failure> {
+        let status = match copy.call_if_supported(&Call::BeginSeries { start_epoch }).await? {
+            Some(status) => status,
+            None => copy.status().await?,
+        };
+        Ok(Self::from_status(start_epoch, &status))
+    }
+
+    /// The first step of a new series. Using the cell's time prevents a rebuilt copy from reusing a series. Cells call
+    /// this when they apply their Raft log, so its behaviour must never change.
+    pub fn first_step(step: u64, now: Timestamp) -> u64 {
+        ((step >> SERIES_STEP_BITS) + 1).max(now.0) << SERIES_STEP_BITS
+    }
+
+    /// Checks that the copy still exists and is still in this series.
+    ///
+    /// # Errors
+    /// Fails permanently if the copy no longer exists, and transiently if another series has started.
+    pub fn check(self, copy: &CellClient, status: &Status) -> Result<(), Failure> {
+        if status.presence != (Presence::Copy { start_epoch: self.start_epoch }) {
+            return Err(Failure::Permanent(status.presence.to_string()).in_cell(&copy.cell));
+        }
+        if Self::from_status(self.start_epoch, status) != self {
+            return Err(Failure::Transient("another job has taken over the copy".into()).in_cell(&copy.cell));
+        }
+        Ok(())
+    }
+
+    /// Checks the cached status of the copy, or else reads and checks the current one.
+    ///
+    /// # Errors
+    /// [`Interruption::Stop`] if this series is no longer current.
+    pub async fn checked_status(self, copy: &CellClient, cached: Option<Status>) -> Result<Status, Interruption> {
+        let status = match cached {
+            Some(status) => status,
+            None => copy.status().await?,
+        };
+        self.check(copy, &status).map_err(Interruption::Stop)?;
+        Ok(status)
+    }
+}
+
+/// Why a round of a job failed, and whether the worker may retry it without the control plane.
+#[derive(Debug)]
+pub enum Interruption {
+    Retry(String),
+    Stop(Failure),
+}
+
+impl From<Failure> for Interruption {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Transient(reason) => Self::Retry(reason),
+            Failure::Permanent(_) => Self::Stop(failure),
+        }
+    }
+}
+
+impl From<Interruption> for Failure {
+    fn from(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Retry(reason) => Self::Transient(reason),
+            Interruption::Stop(failure) => failure,
+        }
+    }
+}
+
+/// Downgrades a permanent failure to a transient one if the copy is no longer at `step`. In that case another worker
+/// has advanced the copy, which may have let the source trim the change feed entries that this worker requested.
+pub(crate) async fn confirm_failure<T>(
+    outcome: Result<T, Failure>,
+    copy: &CellClient,
+    step: u64,
+) -> Result<T, Failure> {
+    let Err(Failure::Permanent(reason)) = outcome else { return outcome };
+    Err(if copy.status().await?.step == step { Failure::Permanent(reason) } else { Failure::Transient(reason) })
+}

@@ -1,0 +1,136 @@
+//! Updates and verifies a standby, which is a permanent copy of an account in another region.
+
+use crate::{
+    CellClient, Order, Presence, Throttle,
+    call::{self, AccountDigests, Call, Chunk, ExportedPage, Failure, OrderParams, Status},
+    discard::{self, DiscardProof},
+    series, transfer,
+};
+use bulkhead_model::Epoch;
+use serde::{Deserialize, Serialize};
+
+/// Creates or resumes the copy that is identified by `start_epoch`. Both cells then keep their change feeds
+/// indefinitely.
+///
+/// # Errors
+/// Fails if a cell does not confirm a call.
+pub async fn prepare(primary: &CellClient, copy: &CellClient, start_epoch: Epoch) -> Result<Status, Failure> {
+    let kept_copy = match copy.status().await?.presence {
+        Presence::Copy { start_epoch: existing_epoch } => Some(existing_epoch),
+        Presence::Absent { .. } | Presence::Serving { .. } | Presence::Fenced { .. } => None,
+    };
+
+    let params = OrderParams { feed_consumer: primary.feed_consumer_name(), ..OrderParams::default() };
+    let status = copy.order(Order::Prepare { start_epoch, kept_copy }, params).await?;
+    // The copy needs its own change feed to maintain digests and to allow a failback.
+    copy.call::<()>(&Call::Pin { feed_consumer: primary.feed_consumer_name() }).await?;
+
+    // Register the feed consumer only before its first read. If it has expired since, registering it again would hide
+    // the missing entries.
+    if status.next_feed_entry.is_none() {
+        primary.call::<()>(&Call::Pin { feed_consumer: copy.feed_consumer_name() }).await?;
+    }
+    Ok(status)
+}
+
+/// Deletes a copy that is incomplete or was restored from a backup. Any other copy is kept.
+pub async fn delete_provisional_copy(copy: &CellClient) -> Result<(), Failure> {
+    if copy.call(&Call::IsProvisional).await == Ok(false) {
+        return Ok(());
+    }
+    discard::reset_copy(copy, DiscardProof::Provisional).await
+}
+
+/// The digests of an account and its standby at the same position. Each is hashed, so that the size does not depend on
+/// the number of buckets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digests {
+    #[serde(rename = "home")]
+    primary: [u8; 16],
+    copy: [u8; 16],
+    /// Describes the first difference to the operator.
+    detail: Option<String>,
+}
+
+impl Digests {
+    pub fn new(primary: &AccountDigests, copy: &AccountDigests) -> Self {
+        let hash = |account_digests: &AccountDigests| {
+            xxhash_rust::xxh3::xxh3_128(&call::encode(&(account_digests.account, &account_digests.buckets)))
+                .to_be_bytes()
+        };
+        Self { primary: hash(primary), copy: hash(copy), detail: primary.difference(copy) }
+    }
+
+    pub fn difference(&self) -> Option<&str> {
+        (self.primary != self.copy).then(|| self.detail.as_deref().unwrap_or("the checksums differ"))
+    }
+}
+
+/// The state of the standby after some pages were transferred.
+pub struct UpdateOutcome {
+    pub status: Status,
+    pub has_caught_up: bool,
+    pub digests: Option<Digests>,
+}
+
+/// Transfers some pages. If `should_verify` is set and the copy is then up to date, also reads the digests of both
+/// cells.
+///
+/// # Errors
+/// [`Failure::Permanent`] if the feed no longer has the entries that the copy needs.
+pub async fn update(
+    (primary, copy): (&CellClient, &CellClient),
+    start_epoch: Epoch,
+    status: Status,
+    should_verify: bool,
+    throttle: &Throttle,
+) -> Result<UpdateOutcome, Failure> {
+    let started_at = throttle.clock.now();
+    let position = status.position.clone();
+    let response = if should_verify {
+        primary.call(&Call::ExportWithDigests { feed_consumer: copy.feed_consumer_name(), position }).await
+    } else {
+        primary
+            .call(&Call::Export { feed_consumer: copy.feed_consumer_name(), position })
+            .await
+            .map(|exported: ExportedPage| (exported, None))
+    };
+
+    let (exported, account_digests): (ExportedPage, Option<AccountDigests>) =
+        series::confirm_failure(response, copy, status.step).await?;
+    // Treat import failures as transient, so that the standby is kept. A standby that accepts no more pages, for
+    // example in a full cell, is still better than none.
+    let run_outcome = transfer::copy_from_exported((primary, copy), start_epoch, status, exported, throttle).await;
+    let run_outcome = run_outcome.map_err(|failure| Failure::Transient(failure.to_string()))?;
+    let mut outcome =
+        UpdateOutcome { status: run_outcome.status, has_caught_up: run_outcome.has_caught_up, digests: None };
+
+    if !run_outcome.has_caught_up {
+        if run_outcome.is_busy && primary.status().await?.feed_end <= outcome.status.next_feed_entry.unwrap_or(0) {
+            throttle.yield_to_tenants(throttle.clock.now() - started_at).await;
+        }
+    } else if should_verify
+        && primary.call::<bool>(&Call::AdvanceDigests).await? & copy.call::<bool>(&Call::AdvanceDigests).await?
+    {
+        let Some(account_digests) = account_digests else { return Ok(outcome) };
+        let digests = Digests::new(&account_digests, &copy.call(&Call::GetDigests).await?);
+        // Discard the digests if another worker has imported a page in the meantime, because they would be from
+        // different positions.
+        let current_status = copy.status().await?;
+        outcome.digests = ((current_status.presence, current_status.step)
+            == (outcome.status.presence, outcome.status.step))
+            .then_some(digests);
+        outcome.status = current_status;
+    }
+
+    Ok(outcome)
+}
+
+/// Writes a test chunk and reads it back, to check that even an idle standby can accept writes.
+pub async fn check_canary_write(copy: &CellClient, test_chunk: Chunk) -> Result<(), Failure> {
+    if copy.call::<Chunk>(&Call::Canary(test_chunk.clone())).await? == test_chunk {
+        return Ok(());
+    }
+    Err(Failure::Transient("a test write to the standby was read back with different contents".into())
+        .in_cell(&copy.cell))
+}

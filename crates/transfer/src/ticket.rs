@@ -1,0 +1,339 @@
+//! Tickets, which let a transfer worker make a few calls about one account in one cell for a limited time.
+//!
+//! The control plane and the cell both derive the [`TicketKey`] from the cell's admin token, so issuing a ticket needs
+//! no call.
+//!
+//! Invariant: no grant allows a call that changes where an account is served, deletes a copy, changes the consumers of
+//! a change feed, or declares data lost.
+
+use crate::{
+    backup::{BackupKey, LockCall},
+    batch::{ExportPages, ImportPages, StagePages},
+    call::{self, Call, Failure},
+    damage::DamageCall,
+    undo::UndoCall,
+    unsent_writes,
+};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId, Timestamp};
+use bulkhead_service::{auth::Token, env::Rng};
+use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
+use ring::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hmac::{self, HMAC_SHA256},
+};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A `POST` to this path returns the cell's [`PublicKey`] as JSON, or `404` if the cell's format is older than tickets.
+pub const PUBLIC_KEY_PATH: &str = "/admin/v1/public-key";
+/// Carries the peer's [`PublicKey`], in hex, on a call with the admin token. Ignored on a call with a ticket.
+pub const PEER_HEADER: &str = "x-bulkhead-peer-key";
+/// Carries a node id on a call with the admin token, which then has only the rights of [`Grant::SendExpelled`].
+pub const EXPELLED_HEADER: &str = "x-bulkhead-expelled-node";
+const SCHEME: &str = "Ticket ";
+
+/// A cell's X25519 public key, with which other cells encrypt secrets for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PublicKey(pub [u8; 32]);
+
+impl PublicKey {
+    /// A special value that makes a cell encrypt secrets with a random key, which it then discards.
+    pub const THROWAWAY: Self = Self([0; 32]);
+}
+
+/// The permissions that one kind of job has in either its source or its target cell. Add new variants only at the end,
+/// because cells running other builds decode them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Grant {
+    Export {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+    },
+    Import {
+        #[serde(rename = "began")]
+        start_epoch: Epoch,
+    },
+    SendReplicas {
+        job: u64,
+    },
+    ReceiveReplicas,
+    Backup {
+        #[serde(rename = "follower")]
+        feed_consumer: String,
+    },
+    Restore {
+        #[serde(rename = "began")]
+        start_epoch: Epoch,
+    },
+    RestoreObjects {
+        bucket: String,
+    },
+    SendUnsent,
+    ReceiveUnsent,
+    ReadDamaged,
+    RepairDamaged,
+    RestoreLockedObjects {
+        bucket: String,
+    },
+    /// Like [`Self::SendUnsent`], but from the index of one node that a recovery has expelled.
+    SendExpelled {
+        node: NodeId,
+    },
+}
+
+impl Grant {
+    /// Whether the grant permits a call. The match has no wildcard arm, so that each new call needs an explicit
+    /// decision. The cell also checks that the ids in a call belong to the ticket's account.
+    pub fn allows(&self, call: &Call) -> bool {
+        let is_export = matches!(self, Self::Export { .. });
+        let is_import = matches!(self, Self::Import { .. });
+        let is_backup = matches!(self, Self::Backup { .. });
+        let is_restore = matches!(self, Self::Restore { .. });
+        let stores_objects = matches!(
+            self,
+            Self::ReceiveReplicas
+                | Self::RestoreObjects { .. }
+                | Self::RestoreLockedObjects { .. }
+                | Self::ReceiveUnsent
+        );
+
+        let sends_unsent = matches!(self, Self::SendUnsent | Self::SendExpelled { .. });
+        match call {
+            Call::Status => true,
+            Call::AdvanceDigests | Call::GetDigests => is_export || is_import || is_backup || is_restore,
+            Call::ReadChunk { .. } => {
+                is_export || is_backup || sends_unsent || matches!(self, Self::SendReplicas { .. })
+            }
+            Call::WriteChunk { .. } | Call::Commit { .. } => is_import || is_restore || stores_objects,
+            Call::Export { feed_consumer, .. }
+            | Call::ExportWithDigests { feed_consumer, .. }
+            | Call::ExportPages(ExportPages { feed_consumer, .. }) => {
+                matches!(self, Self::Export { feed_consumer: granted } if granted == feed_consumer)
+            }
+            Call::Import { start_epoch, .. }
+            | Call::Stage(StagePages { start_epoch, .. })
+            | Call::ImportPages(ImportPages { start_epoch, .. })
+            | Call::Undo(UndoCall::Import { start_epoch, .. }) => *self == Self::Import { start_epoch: *start_epoch },
+            Call::Lag { .. } | Call::Undo(UndoCall::Export { .. }) => is_export,
+            Call::Undo(UndoCall::Status) => is_export || is_import,
+            Call::Canary(_) => is_import,
+            Call::BackSealed { feed_consumer, .. } => {
+                matches!(self, Self::Backup { feed_consumer: granted } if granted == feed_consumer)
+            }
+            Call::RestoreSealed { start_epoch, .. } => *self == Self::Restore { start_epoch: *start_epoch },
+            Call::RestoreObject(object) => matches!(self, Self::RestoreObjects { bucket } if *bucket == object.bucket),
+            Call::Locks(call) => self.allows_lock_call(call),
+            Call::Queues | Call::ReadQueue { .. } | Call::Settle { .. } | Call::ReadFlattened { .. } => {
+                matches!(self, Self::SendReplicas { .. })
+            }
+            Call::Deliver { .. } => *self == Self::ReceiveReplicas,
+            Call::Rescue(
+                unsent_writes::Call::Candidates { .. }
+                | unsent_writes::Call::Read { .. }
+                | unsent_writes::Call::ReadFlattened { .. },
+            ) => sends_unsent,
+            Call::Rescue(unsent_writes::Call::Missing(_) | unsent_writes::Call::Store { .. }) => {
+                *self == Self::ReceiveUnsent
+            }
+            Call::Damage(call) => self.allows_damage_call(call),
+            // These calls take an unsealed key. A worker could pass a key of its own choice and then decrypt the
+            // account's secrets.
+            Call::ExportBackup { .. } | Call::Restore { .. } => false,
+            Call::Order(..)
+            | Call::OrderWithProof { .. }
+            | Call::ActivateOutdated { .. }
+            | Call::BeginSeries { .. }
+            | Call::ChangeSource { .. }
+            | Call::BeginReplication
+            | Call::Drop { .. }
+            | Call::ResetCopy { .. }
+            | Call::ResetCopyWithProof { .. }
+            | Call::Follow { .. }
+            | Call::Unfollow { .. }
+            | Call::Pin { .. }
+            | Call::KeepRegion
+            | Call::AwaitUploads { .. }
+            | Call::AwaitEndpointUploads { .. }
+            | Call::Sample
+            | Call::VerifySample { .. }
+            | Call::Inspect { .. }
+            | Call::Holdings
+            | Call::ReplicationSources { .. }
+            | Call::Unsent { .. }
+            | Call::IsProvisional
+            | Call::LegacyRestoreObject { .. }
+            | Call::Undo(UndoCall::Keep { .. } | UndoCall::IsComplete { .. })
+            | Call::Rescue(
+                unsent_writes::Call::List { .. }
+                | unsent_writes::Call::Merge { .. }
+                | unsent_writes::Call::Download { .. },
+            ) => false,
+        }
+    }
+
+    fn allows_lock_call(&self, call: &LockCall) -> bool {
+        match call {
+            LockCall::Restore(object) => {
+                matches!(self, Self::RestoreLockedObjects { bucket } if *bucket == object.bucket)
+            }
+            LockCall::Check { .. } => false,
+        }
+    }
+
+    fn allows_damage_call(&self, call: &DamageCall) -> bool {
+        match call {
+            DamageCall::Read(_) => *self == Self::ReadDamaged,
+            DamageCall::FindInPage { .. }
+            | DamageCall::FindBodies { .. }
+            | DamageCall::Write { .. }
+            | DamageCall::Ancestors { .. }
+            | DamageCall::Extract { .. }
+            | DamageCall::Reassemble { .. } => *self == Self::RepairDamaged,
+            DamageCall::ReportSearch { .. }
+            | DamageCall::Has(_)
+            | DamageCall::Inspect { .. }
+            | DamageCall::Verify { .. } => false,
+        }
+    }
+}
+
+/// The contents of a ticket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claims {
+    pub account: AccountId,
+    pub grant: Grant,
+    /// The public key of the other cell in the transfer, for which secrets are encrypted or from which they come.
+    #[serde(rename = "peer")]
+    pub peer_key: Option<PublicKey>,
+    #[serde(rename = "expires")]
+    pub expires_at: Timestamp,
+}
+
+/// [`Claims`] and their HMAC, in hex.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ticket(String);
+
+impl Ticket {
+    /// Extracts the ticket from a request's headers.
+    pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
+        Some(Self(headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix(SCHEME)?.into()))
+    }
+
+    /// The value of the `Authorization` header.
+    ///
+    /// # Errors
+    /// If the ticket contains characters that are invalid in a header.
+    pub fn header(&self) -> Result<HeaderValue, TicketError> {
+        let mut value = HeaderValue::try_from(format!("{SCHEME}{}", self.0)).map_err(|_| TicketError::Invalid)?;
+        value.set_sensitive(true);
+        Ok(value)
+    }
+}
+
+impl fmt::Debug for Ticket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Ticket(<redacted>)")
+    }
+}
+
+/// A [`BackupKey`] encrypted for one account in one cell. A worker can neither decrypt nor forge it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealedKey {
+    nonce: [u8; NONCE_LEN],
+    bytes: Vec<u8>,
+}
+
+/// The reason why a cell rejects a worker's call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum TicketError {
+    #[error("the ticket is not valid for this cell")]
+    Invalid,
+    #[error("the ticket has expired; check that the worker can reach the control plane, and that all clocks are right")]
+    Expired,
+    #[error("{}", bulkhead_model::error_text::TICKET_REVOKED)]
+    Revoked,
+    #[error("the ticket is for another account")]
+    OtherAccount,
+    #[error("the ticket does not allow this call")]
+    NotGranted,
+    #[error("the requested data was deleted, or does not belong to the ticket's account")]
+    NotOwned,
+    #[error("the data was altered in transit, or was not sealed for this cell and account")]
+    NotAuthentic,
+}
+
+/// A rejected ticket does not indicate a problem with the data, so it must not permanently fail a move, a standby or a
+/// replica.
+impl From<TicketError> for Failure {
+    fn from(error: TicketError) -> Self {
+        Self::Transient(error.to_string())
+    }
+}
+
+/// Issues and verifies the tickets of one cell.
+pub struct TicketKey {
+    signing_key: hmac::Key,
+    sealing_key: LessSafeKey,
+}
+
+impl TicketKey {
+    pub fn new(cell: &CellId, admin_token: &Token) -> Self {
+        let root = hmac::Key::new(HMAC_SHA256, admin_token.as_bytes());
+        let derive = |purpose: &str| hmac::sign(&root, format!("bulkhead {purpose} of cell {cell}").as_bytes());
+        let sealing_key = UnboundKey::new(&AES_256_GCM, derive("backup keys").as_ref()).expect("a key of 32 bytes");
+        Self {
+            signing_key: hmac::Key::new(HMAC_SHA256, derive("tickets").as_ref()),
+            sealing_key: LessSafeKey::new(sealing_key),
+        }
+    }
+
+    pub fn issue(&self, claims: &Claims) -> Ticket {
+        let claims = call::encode(claims);
+        Ticket(hex::encode(&claims) + &hex::encode(hmac::sign(&self.signing_key, &claims)))
+    }
+
+    /// Verifies a ticket and returns its claims.
+    ///
+    /// # Errors
+    /// Fails unless the ticket was issued with this key for this account, and has not expired.
+    pub fn verify(&self, ticket: &Ticket, account: AccountId, now: Timestamp) -> Result<Claims, TicketError> {
+        let bytes = hex::decode(&ticket.0).map_err(|_| TicketError::Invalid)?;
+        let (claims, tag) = bytes.split_last_chunk::<32>().ok_or(TicketError::Invalid)?;
+        hmac::verify(&self.signing_key, claims, tag).map_err(|_| TicketError::Invalid)?;
+
+        let claims: Claims = call::decode(claims).map_err(|_| TicketError::Invalid)?;
+        if claims.account != account {
+            return Err(TicketError::OtherAccount);
+        }
+        if now >= claims.expires_at {
+            return Err(TicketError::Expired);
+        }
+        Ok(claims)
+    }
+
+    /// Encrypts a backup key for an account. The cell's public key is not used, because a worker could then seal a key
+    /// of its own choice.
+    pub fn seal(&self, rng: &Rng, account: AccountId, key: &BackupKey) -> SealedKey {
+        let mut nonce = [0; NONCE_LEN];
+        let mut bytes = key.0.to_vec();
+        rng.fill(&mut nonce);
+        self.sealing_key
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), associated_data(account), &mut bytes)
+            .expect("a short message");
+        SealedKey { nonce, bytes }
+    }
+
+    /// Decrypts a sealed backup key.
+    ///
+    /// # Errors
+    /// Fails if the key was not sealed for this cell and account.
+    pub fn open(&self, account: AccountId, mut sealed: SealedKey) -> Result<BackupKey, TicketError> {
+        let nonce = Nonce::assume_unique_for_key(sealed.nonce);
+        let plaintext = self.sealing_key.open_in_place(nonce, associated_data(account), &mut sealed.bytes).ok();
+        plaintext.and_then(|key| <[u8; 32]>::try_from(&*key).ok()).map(BackupKey).ok_or(TicketError::NotAuthentic)
+    }
+}
+
+fn associated_data(account: AccountId) -> Aad<[u8; 8]> {
+    Aad::from(account.value().to_be_bytes())
+}

@@ -1,0 +1,71 @@
+//! Copies the chunks that a node of the target cell has requested, with as much concurrency as the job's window (its
+//! limit on bytes in flight) allows.
+
+use crate::{
+    CellClient, Throttle,
+    call::{Blob, Call, Chunk, Failure, Receipt, Status},
+    response::CodedFailure,
+};
+use bulkhead_model::CellId;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+/// Sends the chunks that the target's receipt requests, and then commits the import. `read` fetches a chunk by its
+/// index and length.
+///
+/// # Errors
+/// If a chunk cannot be read, or the target fails.
+pub async fn complete_import<F: Future<Output = Result<Chunk, Failure>>>(
+    receipt: Receipt,
+    target: &CellClient,
+    throttle: &Throttle,
+    read: impl Fn(Blob, (u32, u32)) -> F,
+) -> Result<Status, Failure> {
+    Ok(relay(receipt, (None, target), throttle, read).await?)
+}
+
+/// Like [`complete_import`], but counts the chunks against the budget of their source cell.
+pub(crate) async fn relay<F: Future<Output = Result<Chunk, Failure>>>(
+    receipt: Receipt,
+    (source, target): (Option<&CellId>, &CellClient),
+    throttle: &Throttle,
+    read: impl Fn(Blob, (u32, u32)) -> F,
+) -> Result<Status, CodedFailure> {
+    let (import_id, blobs) = match receipt {
+        Receipt::Imported(status) => return Ok(status),
+        Receipt::NeedsChunks { import_id, blobs } => (import_id, blobs),
+    };
+    send((import_id, blobs), (source, target), throttle, read).await?;
+    let status: Status = target.call_same_node(&Call::Commit { import_id }).await?;
+    throttle.window.set_busy(status.is_busy);
+    Ok(status)
+}
+
+/// Reads each chunk in order, once the window has capacity for it, and writes it to the target.
+pub(super) async fn send<F: Future<Output = Result<Chunk, Failure>>>(
+    (import_id, blobs): (u64, Vec<Blob>),
+    (source, target): (Option<&CellId>, &CellClient),
+    throttle: &Throttle,
+    mut read: impl FnMut(Blob, (u32, u32)) -> F,
+) -> Result<(), Failure> {
+    let route = &throttle.window.route(source, &target.cell);
+    let chunks =
+        (0..).zip(blobs).flat_map(|(blob_index, blob)| blob.chunks().map(move |chunk| (blob_index, blob, chunk)));
+    let admit = |(blob_index, blob, (index, len)): (u32, Blob, (u32, u32))| async move {
+        let permit = throttle.admit(route, len).await;
+        Ok::<_, Failure>((blob_index, blob, (index, len), permit))
+    };
+
+    let transfers =
+        stream::iter(chunks).then(admit).try_for_each_concurrent(None, |(blob_index, blob, (index, len), permit)| {
+            let chunk = read(blob, (index, len));
+            async move {
+                target
+                    .call_same_node::<()>(&Call::WriteChunk { import_id, blob: blob_index, index, chunk: chunk.await? })
+                    .await?;
+                permit.mark_stored();
+                Ok(())
+            }
+        });
+
+    transfers.await
+}

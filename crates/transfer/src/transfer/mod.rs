@@ -1,0 +1,73 @@
+//! Transfers pages (opaque batches of index rows) and their chunks from an account's cell to a copy in another cell.
+//!
+//! Each call performs one *run*, a pipeline in which several batches of pages are in different stages. No data that a
+//! run has read is kept after it returns.
+//!
+//! ```text
+//!  batch 1   export ─► stage ─► chunks ──────► import
+//!  batch 2                      export ─► stage ─► chunks ──────► import
+//! ```
+//!
+//! Invariants: pages are exported in order, and a page is imported only after the preceding page of the same run. The
+//! source is told only positions that the copy has committed, so it never trims feed entries that the copy needs.
+
+mod chunks;
+mod run;
+
+pub use chunks::complete_import;
+pub(crate) use chunks::relay;
+
+use crate::{
+    CellClient, Presence, Throttle,
+    call::{Call, ExportedPage, Failure, Status},
+};
+use bulkhead_model::Epoch;
+use futures::FutureExt as _;
+
+/// The result of one run.
+#[derive(Debug)]
+pub struct RunOutcome {
+    /// The status of the copy after the run.
+    pub status: Status,
+    /// Whether the copy is up to date with the source as of the start of the run.
+    pub has_caught_up: bool,
+    pub is_busy: bool,
+}
+
+/// Transfers the pages after `status` to the copy identified by `start_epoch`, until it has caught up, a cell is busy,
+/// or [`crate::limits::RUN_TIME`] has passed.
+///
+/// # Errors
+/// If a cell fails or rejects a call. The copy may have advanced nevertheless.
+pub async fn copy_pages(
+    (source, target): (&CellClient, &CellClient),
+    start_epoch: Epoch,
+    status: Status,
+    throttle: &Throttle,
+) -> Result<RunOutcome, Failure> {
+    ensure_is_copy(target, start_epoch, &status)?;
+    let export = Call::Export { feed_consumer: target.feed_consumer_name(), position: status.position.clone() };
+    copy_from_exported((source, target), start_epoch, status, source.call(&export).await?, throttle).await
+}
+
+fn ensure_is_copy(target: &CellClient, start_epoch: Epoch, status: &Status) -> Result<(), Failure> {
+    if status.presence == (Presence::Copy { start_epoch }) {
+        return Ok(());
+    }
+    Err(Failure::Permanent(status.presence.to_string()).in_cell(&target.cell))
+}
+
+/// Like [`copy_pages`], for a caller that has just exported the first page.
+pub(crate) async fn copy_from_exported(
+    (source, target): (&CellClient, &CellClient),
+    start_epoch: Epoch,
+    status: Status,
+    first_page: ExportedPage,
+    throttle: &Throttle,
+) -> Result<RunOutcome, Failure> {
+    ensure_is_copy(target, start_epoch, &status)?;
+    if first_page.page.is_none() {
+        return Ok(RunOutcome { status, has_caught_up: true, is_busy: first_page.is_busy });
+    }
+    run::Run::new((source, target), start_epoch, status, throttle).transfer(first_page).boxed().await
+}

@@ -1,0 +1,358 @@
+//! Implements one run: a pipeline that exports batches of pages (index rows) from the source cell, stages their chunks
+//! in the target cell and imports them in order. It spreads the calls over the nodes that respond.
+
+use super::{RunOutcome, chunks};
+use crate::{
+    CellClient, Presence, Throttle,
+    batch::{Batch, ExportPages, ImportPages, ImportedPages, StagePages, StagedBlobs},
+    call::{Blob, Call, Chunk, ExportedPage, Failure, Status},
+    limits::{BATCH_PAGES_MAX, BATCHES_PER_RUN, CALL_TIME_TARGET, NODE_POLL_INTERVAL, RUN_TIME},
+    response::CodedFailure,
+};
+use bulkhead_model::{Epoch, error_text::ErrorCode};
+use bytes::Bytes;
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, OptionFuture, join},
+    stream::FuturesOrdered,
+};
+use parking_lot::Mutex;
+use std::{collections::VecDeque, convert::Infallible, time::Duration};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit},
+    time::{Instant, sleep},
+};
+
+pub(super) struct Run<'r> {
+    source: &'r CellClient,
+    target: &'r CellClient,
+    start_epoch: Epoch,
+    throttle: &'r Throttle,
+    state: Mutex<State>,
+    /// Signals that the remaining chunks of the newest batch nearly fit in the window (the limit on bytes in flight),
+    /// so the next batch should be exported.
+    needs_batch: Notify,
+}
+
+struct State {
+    /// The status of the copy after the last import.
+    status: Status,
+    /// The staged blobs of each batch that has not been imported.
+    staged_blobs: VecDeque<Vec<Blob>>,
+    /// The number of pages for the next batch.
+    pages_max: u32,
+    sources: LiveNodes,
+    targets: LiveNodes,
+    is_busy: bool,
+    must_yield_to_tenants: bool,
+    is_legacy_target: bool,
+}
+
+/// The nodes of a cell that respond. Never empty.
+struct LiveNodes {
+    clients: Vec<CellClient>,
+    next_index: usize,
+}
+
+impl LiveNodes {
+    fn next_client(&mut self) -> CellClient {
+        let node = self.clients[self.next_index % self.clients.len()].fork();
+        self.next_index += 1;
+        node
+    }
+}
+
+/// A batch between its export and its import.
+struct PendingBatch {
+    /// Each page with the position after it.
+    pages: Vec<(Bytes, Bytes)>,
+    end_position: Bytes,
+    is_last: bool,
+    /// The node that stages the chunks, and the blobs that it expects.
+    staged: Option<(CellClient, StagedBlobs)>,
+    export_time: Duration,
+    _memory_permit: Option<OwnedSemaphorePermit>,
+}
+
+type ExportFuture<'a> = BoxFuture<'a, Result<Option<PendingBatch>, Failure>>;
+
+impl<'r> Run<'r> {
+    pub fn new(
+        (source, target): (&'r CellClient, &'r CellClient),
+        start_epoch: Epoch,
+        status: Status,
+        throttle: &'r Throttle,
+    ) -> Self {
+        let state = State {
+            status,
+            staged_blobs: VecDeque::new(),
+            pages_max: 1,
+            sources: LiveNodes { clients: vec![source.fork()], next_index: 0 },
+            targets: LiveNodes { clients: vec![target.fork()], next_index: 0 },
+            is_busy: false,
+            must_yield_to_tenants: false,
+            is_legacy_target: false,
+        };
+
+        Self { source, target, start_epoch, throttle, state: state.into(), needs_batch: Notify::new() }
+    }
+
+    pub async fn transfer(self, first_page: ExportedPage) -> Result<RunOutcome, Failure> {
+        let was_busy = self.state.lock().status.is_busy;
+        let is_single_page = self.record_busy(first_page.is_busy || was_busy) || first_page.is_last;
+        let has_caught_up = tokio::select! {
+            biased;
+            outcome = self.pipeline(first_page, is_single_page) => outcome?,
+            never = self.watch_nodes(is_single_page) => match never {},
+        };
+
+        let State { status, is_busy, .. } = self.state.into_inner();
+        let has_caught_up = has_caught_up && status.presence == Presence::Copy { start_epoch: self.start_epoch };
+        Ok(RunOutcome { status, has_caught_up, is_busy })
+    }
+
+    /// Returns whether the copy has caught up. A failure is returned only after all earlier batches are imported.
+    async fn pipeline(&self, first_page: ExportedPage, is_single_page: bool) -> Result<bool, Failure> {
+        let started_at = self.throttle.clock.now();
+        // Do not stage the chunks if the run has a single page, because that would only add a round trip.
+        let first_batch = self.stage(Batch { pages: vec![first_page], has_blobs: !is_single_page });
+        let mut pending_export: Option<ExportFuture<'_>> =
+            Some(first_batch.map(|first_batch| first_batch.map(Some)).boxed());
+        let mut pending_sends = FuturesOrdered::new();
+        let mut sent_batches: VecDeque<Result<PendingBatch, Failure>> = VecDeque::new();
+        let mut pending_import: Option<BoxFuture<'_, Result<Option<bool>, Failure>>> = None;
+
+        loop {
+            if pending_import.is_none()
+                && let Some(batch) = sent_batches.pop_front()
+            {
+                pending_import = Some(self.import(batch?).boxed());
+            }
+
+            let has_capacity =
+                pending_sends.len() + sent_batches.len() + usize::from(pending_import.is_some()) < BATCHES_PER_RUN;
+            tokio::select! {
+                biased;
+                Some(outcome) = OptionFuture::from(pending_import.as_mut()) => match outcome? {
+                    Some(has_caught_up) => return Ok(has_caught_up),
+                    None => pending_import = None,
+                },
+                Some(batch) = pending_sends.next() => sent_batches.push_back(batch),
+                Some(batch) = OptionFuture::from(pending_export.as_mut()), if has_capacity => {
+                    pending_export = match &batch {
+                        Ok(Some(batch)) if !batch.is_last => Some(self.export(batch.end_position.clone(), started_at).boxed()),
+                        Ok(_) | Err(_) => None,
+                    };
+                    if let Some(batch) = batch.transpose() {
+                        pending_sends.push_back(self.send_chunks(batch).boxed());
+                    }
+                }
+                else => return Ok(false),
+            }
+        }
+    }
+
+    /// Exports and stages the batch after `position`, or returns `None` to end the run.
+    async fn export(&self, position: Bytes, run_started_at: Instant) -> Result<Option<PendingBatch>, Failure> {
+        let throttle = self.throttle;
+        self.needs_batch.notified().await;
+        let (committed_position, desired_pages) = {
+            let state = self.state.lock();
+            if state.must_yield_to_tenants || self.elapsed(run_started_at) >= RUN_TIME {
+                return Ok(None);
+            }
+            (state.status.position.clone(), state.pages_max)
+        };
+
+        let memory_permit = throttle.window.try_reserve_batch();
+        let started_at = self.throttle.clock.now();
+        let pages_max = if memory_permit.is_some() { desired_pages } else { 1 };
+        let blob_bytes = throttle.window.limit();
+        let export = ExportPages {
+            feed_consumer: self.target.feed_consumer_name(),
+            position,
+            committed_position,
+            pages_max,
+            blob_bytes,
+        };
+
+        let batch: Batch = match self.source.call_if_supported(&Call::ExportPages(export)).await {
+            Ok(Some(batch)) => batch,
+            // The source runs an older build, so end the run. Its single-page export would trim the change feed up to a
+            // position that the copy has not committed yet.
+            Ok(None) => return Ok(None),
+            // Treat the failure as transient. Only an export from the copy's committed position can show that the copy
+            // is too far behind.
+            Err(failure) => return Err(Failure::Transient(failure.to_string())),
+        };
+
+        self.record_busy(batch.pages.iter().any(|page| page.is_busy));
+        let staged = self.stage(batch).await?;
+        Ok(Some(PendingBatch { export_time: self.elapsed(started_at), _memory_permit: memory_permit, ..staged }))
+    }
+
+    async fn stage(&self, Batch { pages, has_blobs }: Batch) -> Result<PendingBatch, Failure> {
+        let last =
+            pages.last().ok_or_else(|| Failure::Transient("an export was empty".into()).in_cell(&self.source.cell))?;
+        let end_position = last.position.clone();
+        let is_last = last.is_last || last.page.is_none();
+        let pages: Vec<_> =
+            pages.into_iter().filter_map(|exported| Some((exported.page?, exported.position))).collect();
+        self.throttle.wait_for_rate_limit(pages.iter().map(|(page, _)| page.len() as u64).sum()).await;
+
+        let mut staged = None;
+        if has_blobs && !self.state.lock().is_legacy_target {
+            let node = self.state.lock().targets.next_client();
+            let already_staged = self.state.lock().staged_blobs.iter().flatten().copied().collect();
+            let stage =
+                Call::Stage(StagePages { start_epoch: self.start_epoch, pages: page_contents(&pages), already_staged });
+            match node.call_if_supported::<Option<StagedBlobs>>(&stage).await? {
+                None => self.state.lock().is_legacy_target = true,
+                Some(response) => staged = response.map(|staged| (node, staged)),
+            }
+        }
+
+        self.state
+            .lock()
+            .staged_blobs
+            .push_back(staged.as_ref().map(|(_, staged)| staged.blobs.clone()).unwrap_or_default());
+        Ok(PendingBatch { pages, end_position, is_last, staged, export_time: Duration::ZERO, _memory_permit: None })
+    }
+
+    async fn send_chunks(&self, batch: Result<PendingBatch, Failure>) -> Result<PendingBatch, Failure> {
+        let batch = batch?;
+        let mut signal = Some(&self.needs_batch);
+        if let Some((node, StagedBlobs { import_id, blobs })) = &batch.staged {
+            let mut unread_bytes: u64 = blobs.iter().map(|blob| blob.len).sum();
+            let read = |blob: Blob, (index, len): (u32, u32)| {
+                unread_bytes -= u64::from(len);
+                if let Some(signal) = signal.take_if(|_| unread_bytes <= self.throttle.window.limit() * 2) {
+                    signal.notify_one();
+                }
+                self.read_chunk(blob, (index, len))
+            };
+
+            chunks::send((*import_id, blobs.clone()), (Some(&self.source.cell), node), self.throttle, read).await?;
+        }
+
+        if let Some(signal) = signal {
+            signal.notify_one();
+        }
+        Ok(batch)
+    }
+
+    fn read_chunk(&self, blob: Blob, chunk: (u32, u32)) -> impl Future<Output = Result<Chunk, Failure>> + use<> {
+        let node = self.state.lock().sources.next_client();
+        async move { node.read_chunk(blob.id, chunk).await }
+    }
+
+    /// Imports a batch. If the run ends with this batch, returns whether the copy has caught up. Otherwise returns
+    /// `None`.
+    async fn import(&self, batch: PendingBatch) -> Result<Option<bool>, Failure> {
+        let node = batch.staged.as_ref().map_or(self.target, |(node, _)| node);
+        let staged_import_id = batch.staged.as_ref().map(|(_, staged_import_id)| staged_import_id.import_id);
+        let started_at = self.throttle.clock.now();
+        let mut remaining_pages = &batch.pages[..];
+        while !remaining_pages.is_empty() {
+            let previous_status = self.state.lock().status.clone();
+            let ImportedPages { count, receipt } =
+                self.send_pages(node, &previous_status, page_contents(remaining_pages), staged_import_id).await?;
+            let read = |blob, chunk| self.read_chunk(blob, chunk);
+            let (count, status) =
+                match chunks::relay(receipt, (Some(&self.source.cell), node), self.throttle, read).await {
+                    Err(CodedFailure { code: ErrorCode::Overtaken, .. }) => (0, node.status().await?),
+                    status => (count, status?),
+                };
+
+            let expected_position =
+                count.checked_sub(1).and_then(|last| remaining_pages.get(last)).map(|(_, position)| position);
+            let is_own_import =
+                expected_position == Some(&status.position) && status.step == previous_status.step + count as u64;
+            let has_caught_up = batch.is_last && status.position == batch.end_position;
+            self.record_busy(status.is_busy);
+            self.state.lock().status = status;
+
+            // Stop if another worker has imported pages, because they may have newer rows than the remaining pages of
+            // this run.
+            if !is_own_import {
+                return Ok(Some(has_caught_up));
+            }
+            remaining_pages = &remaining_pages[count..];
+        }
+
+        let elapsed_ms = self.elapsed(started_at).max(batch.export_time).as_millis().max(1);
+        let pages_in_target_time = batch.pages.len() as u128 * CALL_TIME_TARGET.as_millis() / elapsed_ms;
+        let mut state = self.state.lock();
+        state.pages_max = u32::try_from(pages_in_target_time).unwrap_or(u32::MAX).clamp(1, BATCH_PAGES_MAX);
+        state.staged_blobs.pop_front();
+        Ok(batch.is_last.then_some(true))
+    }
+
+    /// Sends pages for import. A node of an older build accepts only the first page.
+    async fn send_pages(
+        &self,
+        node: &CellClient,
+        copy_status: &Status,
+        pages: Vec<Bytes>,
+        staged_import_id: Option<u64>,
+    ) -> Result<ImportedPages, Failure> {
+        let start_epoch = self.start_epoch;
+        let step = copy_status.step;
+        let page = pages[0].clone();
+        if staged_import_id.is_some() || !self.state.lock().is_legacy_target {
+            let import =
+                ImportPages { start_epoch, step, position: copy_status.position.clone(), pages, staged_import_id };
+            match node.call_if_supported(&Call::ImportPages(import)).await? {
+                None => self.state.lock().is_legacy_target = true,
+                Some(imported) => return Ok(imported),
+            }
+        }
+
+        Ok(ImportedPages { count: 1, receipt: node.call(&Call::Import { start_epoch, step: step + 1, page }).await? })
+    }
+
+    /// Periodically finds the nodes that respond, and detects a busy cell even in the middle of a large object.
+    async fn watch_nodes(&self, is_single_page: bool) -> Infallible {
+        if is_single_page {
+            sleep(NODE_POLL_INTERVAL).await;
+        }
+
+        loop {
+            let ((sources, is_source_busy), (targets, is_target_busy)) =
+                join(poll_nodes(self.source), poll_nodes(self.target)).await;
+            if !sources.is_empty() && !targets.is_empty() {
+                let state = &mut *self.state.lock();
+                state.sources.clients = sources;
+                state.targets.clients = targets;
+                state.is_busy = false;
+            }
+
+            self.record_busy(is_source_busy || is_target_busy);
+            sleep(NODE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Records whether a cell is busy with tenant requests. Returns whether the run must end early, so that its caller
+    /// can pause.
+    fn record_busy(&self, is_busy: bool) -> bool {
+        let state = &mut *self.state.lock();
+        state.is_busy |= is_busy;
+        state.must_yield_to_tenants = self.throttle.window.set_busy(state.is_busy);
+        state.must_yield_to_tenants
+    }
+
+    fn elapsed(&self, started_at: Instant) -> Duration {
+        self.throttle.clock.now() - started_at
+    }
+}
+
+/// The nodes of a cell that respond, and whether any of them is busy.
+async fn poll_nodes(cell: &CellClient) -> (Vec<CellClient>, bool) {
+    let responses = cell.call_all::<Status>(&Call::Status, NODE_POLL_INTERVAL).await;
+    let nodes = (0..responses.len()).filter(|node| responses[*node].is_ok()).map(|node| cell.fork_at(node));
+    (nodes.collect(), responses.iter().flatten().any(|status| status.is_busy))
+}
+
+fn page_contents(pages: &[(Bytes, Bytes)]) -> Vec<Bytes> {
+    pages.iter().map(|(page, _)| page.clone()).collect()
+}

@@ -1,0 +1,216 @@
+//! Preserves unsent writes after a failover: the writes that the previous (*deposed*) cell acknowledged but had not
+//! sent to the standby. They are copied to a hidden bucket in the account's new cell, where they are called *kept
+//! versions*. Queued messages use the same calls as versions, but go directly into their queues.
+//!
+//! Every call is safe to retry. Add new variants only at the end, because cells running other builds decode these
+//! types.
+
+use crate::{
+    CellClient, Throttle,
+    call::{self, Blob, Failure, default_if_missing},
+    limits::{CALL_TIMEOUT, CONCURRENT_UNSENT_COPIES},
+    transfer,
+};
+use bulkhead_model::{AccountId, Timestamp};
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A `GET` of this path on an expelled node returns [`ExpelledIndex`] as JSON.
+pub const EXPELLED_INDEX_PATH: &str = "/admin/v1/recovery/expelled";
+/// A `GET` of this path returns the [key](crate::ticket::PublicKey) that an expelled node uses until it restarts.
+pub const EXPELLED_KEY_PATH: &str = "/admin/v1/recovery/expelled/public-key";
+
+/// A summary of the index of a node that a recovery has removed from its cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpelledIndex {
+    /// The accounts that were served or fenced.
+    pub accounts: Vec<AccountId>,
+    pub last_change: Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Call {
+    /// Sent to the deposed cell, which lost the account in the failover. Returns [`Candidates`].
+    Candidates {
+        from: SearchCursor,
+        #[serde(rename = "failed_over")]
+        failed_over_at: Option<Timestamp>,
+    },
+    /// Sent to the serving cell. Returns the [`Candidate`]s that it does not have, or has with weaker locks.
+    #[serde(rename = "Lacking")]
+    Missing(Vec<Candidate>),
+    /// Sent to the deposed cell. Returns the input to [`Call::Store`] for the candidate with this summary.
+    Read { summary: Bytes },
+    /// Sent to the serving cell. Returns [`call::Receipt`].
+    Store { version: Bytes },
+    /// Returns the next kept versions as `(Vec<KeptVersion>, has_more)`, in the order of their ids.
+    List { after: String },
+    /// Moves a kept version into its bucket, and returns [`MergeResult`]. Fails permanently if that is not possible.
+    Merge { id: String, allow_sse_s3: bool },
+    /// Returns a [`call::Chunk`] with the decrypted bytes of a kept version that begin at `offset`.
+    Download {
+        id: String,
+        offset: u64,
+        #[serde(deserialize_with = "call::default_if_missing")]
+        allow_sse_s3: bool,
+    },
+    /// Sent to the deposed cell. Returns a [`call::Chunk`] of a [flattened](Blob::FIRST_FLATTENED_ID) blob of the
+    /// version that [`Call::Read`] returned.
+    ReadFlattened { summary: Bytes, version: Bytes, blob: u128, index: u32 },
+}
+
+impl From<Call> for call::Call {
+    fn from(call: Call) -> Self {
+        Self::Rescue(call)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeResult {
+    /// The version's public grants were removed, because its bucket had blocked them before it was written.
+    #[serde(deserialize_with = "default_if_missing")]
+    pub has_lost_grants: bool,
+}
+
+/// A position in the search for unsent versions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SearchCursor {
+    /// Searches the change feed for versions that changed after this position of the standby. If the feed no longer has
+    /// that position, the search continues with all versions.
+    Feed(Bytes),
+    /// Searches all versions, starting at the first bucket whose name is not less than `bucket`. `after` is the column
+    /// family and key of the last row that was read.
+    All { bucket: String, after: Option<(u8, Bytes)> },
+    /// Continues [`Self::Feed`] after it has encountered changes to the queues with these ids.
+    FeedWithQueues {
+        position: Bytes,
+        #[serde(rename = "changed")]
+        changed_queues: BTreeSet<u64>,
+    },
+    /// Searches all queued messages from this number on. This phase comes after [`Self::All`].
+    Messages { from: u64 },
+}
+
+impl SearchCursor {
+    pub const ALL: Self = Self::All { bucket: String::new(), after: None };
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidates {
+    #[serde(rename = "found")]
+    pub candidates: Vec<Candidate>,
+    /// `None` at the end.
+    pub next: Option<SearchCursor>,
+}
+
+/// A version or message that may not have been sent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidate {
+    /// Describes the candidate to the operator.
+    pub name: String,
+    pub is_locked: bool,
+    /// Identifies the candidate to the cells. It is opaque to other processes.
+    pub summary: Bytes,
+}
+
+/// One search for the unsent writes of an account that the deposed cell no longer serves.
+pub struct UnsentWriteSearch<'l> {
+    pub deposed: &'l CellClient,
+    pub serving: &'l CellClient,
+    /// The position of the search, or `None` once it is complete.
+    pub cursor: Option<SearchCursor>,
+    /// The time of the failover, if it is known.
+    pub failed_over_at: Option<Timestamp>,
+}
+
+impl UnsentWriteSearch<'_> {
+    /// Returns the next versions that only the deposed cell has, or `None` at the end.
+    ///
+    /// # Errors
+    /// If a cell does not respond.
+    pub async fn next_missing(&mut self) -> Result<Option<Vec<Candidate>>, Failure> {
+        let Some(from) = self.cursor.clone() else { return Ok(None) };
+        let request = Call::Candidates { from, failed_over_at: self.failed_over_at };
+        let Candidates { candidates, next } = self.deposed.call(&request.into()).await?;
+        let missing = if candidates.is_empty() {
+            candidates
+        } else {
+            self.serving.call(&Call::Missing(candidates).into()).await?
+        };
+
+        self.cursor = next;
+        Ok(Some(missing))
+    }
+
+    /// Returns the candidates that no node of the serving cell has received.
+    ///
+    /// # Errors
+    /// If the cell does not respond.
+    pub async fn unconfirmed(&self, candidates: Vec<Candidate>) -> Result<Vec<Candidate>, Failure> {
+        let mut missing: Vec<Candidate> = self.serving.call(&Call::Missing(candidates).into()).await?;
+        if missing.is_empty() {
+            return Ok(missing);
+        }
+
+        // Ask every node, because a message that has already been consumed is known only to the node that stored it.
+        let call = Call::Missing(missing.clone()).into();
+        for response in self.serving.call_all::<Vec<Candidate>>(&call, CALL_TIMEOUT).await {
+            match response {
+                Ok(missing_on_node) => missing.retain(|candidate| missing_on_node.contains(candidate)),
+                Err(error) => tracing::debug!(%error, "a node did not confirm unsent writes"),
+            }
+        }
+
+        Ok(missing)
+    }
+
+    /// Copies the next page of versions that only the deposed cell has. If any could not be copied, returns their
+    /// number and the first error.
+    ///
+    /// # Errors
+    /// If a cell does not respond.
+    pub async fn copy_page(mut self, throttle: &Throttle) -> Result<Option<(u64, String)>, Failure> {
+        let missing = self.next_missing().await?.unwrap_or_default();
+        let mut failures = None;
+        let clients = (self.deposed, self.serving);
+        let copies: Vec<_> = missing.into_iter().map(|candidate| copy(clients, candidate, throttle).boxed()).collect();
+        let outcomes: Vec<_> = stream::iter(copies).buffered(CONCURRENT_UNSENT_COPIES).collect().await;
+        for reason in outcomes.into_iter().filter_map(Result::err) {
+            failures.get_or_insert((0, reason)).0 += 1;
+        }
+        Ok(failures)
+    }
+}
+
+async fn copy(
+    (deposed, serving): (&CellClient, &CellClient),
+    candidate: Candidate,
+    throttle: &Throttle,
+) -> Result<(), String> {
+    let deposed = deposed.fork();
+    let serving = serving.fork();
+    let Candidate { name, summary, .. } = candidate;
+    let attempt = async {
+        let version: Bytes = deposed.call(&Call::Read { summary: summary.clone() }.into()).await?;
+        let receipt = serving.call(&Call::Store { version: version.clone() }.into()).await?;
+        let read = |blob: Blob, (index, len): (u32, u32)| {
+            let deposed = &deposed;
+            let summary = summary.clone();
+            let version = version.clone();
+            async move {
+                match blob.id {
+                    blob @ Blob::FIRST_FLATTENED_ID.. => {
+                        deposed.call(&Call::ReadFlattened { summary, version, blob, index }.into()).await
+                    }
+                    blob => deposed.read_chunk(blob, (index, len)).await,
+                }
+            }
+        };
+
+        transfer::relay(receipt, (Some(&deposed.cell), &serving), throttle, read).await
+    };
+
+    attempt.await.map(drop).map_err(|failure| format!("{name}: {failure}"))
+}

@@ -1,0 +1,401 @@
+//! Model-checks every interleaving of one move. The model has one account with two keys, two clients, two routers with
+//! stale tables, two cells, the control plane's directory, and two movers (the controllers that drive the move), which
+//! can crash. It uses the production state machines of the cells and the directory.
+//!
+//! Calls may be delayed or lost, and calls around the cutover may be duplicated. Each operation takes effect atomically
+//! between its request and response, so a history is linearizable if every read returns the latest write applied by any
+//! cell.
+
+use bulkhead_model::{ClaimId, Epoch};
+use bulkhead_transfer::{Event, Move, Order, Presence, Step};
+use stateright::{Checker as _, HasDiscoveries, Model, Property};
+use std::collections::BTreeSet;
+
+const SOURCE: usize = 0;
+const TARGET: usize = 1;
+const START_EPOCH: Epoch = Epoch(1);
+const KEYS: usize = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Bug {
+    EpochCheckedOnlyOnArrival,
+    FenceStopsOnlyWrites,
+    ActivationBeforeCommit,
+    TimerLiftsTheFence,
+    CopyOverwritesNewerRecords,
+    FeedStartsAfterCopy,
+}
+
+/// The value of each key.
+type Data = [u8; KEYS];
+/// A cell and an epoch.
+type Route = (usize, Epoch);
+
+/// The progress of a copy: the number of feed entries and of scanned keys that it has imported.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+struct Position {
+    feed: usize,
+    scan: usize,
+}
+
+/// Rows of the source, for the copy at position `from`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+struct Page {
+    from: Position,
+    to: Position,
+    rows: [Option<u8>; KEYS],
+}
+
+/// The call that a mover makes next, with the epoch at which it observed the move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+enum Call {
+    Prepare(Epoch),
+    Follow(Epoch),
+    RecordFence(Epoch),
+    Fence(Epoch),
+    DigestSource(Epoch),
+    DigestTarget(Epoch, Data),
+    Switch(Epoch),
+    Activate(Epoch),
+    Keep(Epoch),
+    Finish(Epoch),
+    Abort(Epoch),
+    Resume(Epoch),
+    Resumed(Epoch),
+}
+
+/// The state of a client's write. Client `n` writes key `n` once, through its router. It may read both keys at any
+/// time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum WriteState {
+    Unsent,
+    /// A cell has admitted the write, which is waiting for the Raft log. The router tries no other cell until this one
+    /// has responded with `Moved`.
+    Admitted(Route),
+    /// This cell has applied the write, and responds to every retry with that outcome.
+    Applied(usize),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct State {
+    directory: Move,
+    /// Every route that was published. A router may hold any of them.
+    routes: Vec<Route>,
+    writes: [WriteState; 2],
+    presences: [Presence; 2],
+    data: [Data; 2],
+    /// The keys that have changed in the source since its change feed was enabled.
+    feed: Option<Vec<usize>>,
+    position: Position,
+    /// The next call of each mover. `None` if the mover has crashed, or will read the directory next.
+    movers: [Option<Call>; 2],
+    sent_calls: BTreeSet<Call>,
+    /// A page in transit.
+    page: Option<Page>,
+    /// The expected values, given the writes that any cell has applied.
+    expected: Data,
+    has_digest_mismatch: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Action {
+    /// A mover reads the directory, or receives the response to its call.
+    Work(usize),
+    Crash(usize),
+    /// A delayed or duplicated call arrives, and its response is lost.
+    LateCall(Call),
+    /// A mover times out, or an operator cancels the move.
+    Abort,
+    Export,
+    /// The page in transit is imported. If `is_overtaken` is set, a page that was exported later is imported first.
+    Import {
+        is_overtaken: bool,
+    },
+    /// A client's router sends its write by this route.
+    Send(usize, Route),
+    Apply(usize),
+    Timer,
+}
+
+struct MoveModel(Option<Bug>);
+
+impl State {
+    fn order(&mut self, cell: usize, order: Order) -> Option<()> {
+        self.presences[cell] = self.presences[cell].after(order)?;
+        Some(())
+    }
+
+    fn record(&mut self, observed_epoch: Epoch, event: Event) -> Option<Call> {
+        self.directory = self.directory.after(observed_epoch, event, ClaimId(0))?;
+        if let Some((cell, epoch)) = self.directory.route_to_publish() {
+            let route = (usize::from(*cell == self.directory.to), epoch);
+            self.routes.extend(Some(route).filter(|route| self.routes.last() != Some(route)));
+        }
+        None
+    }
+
+    /// The first call of the step that is recorded in the directory.
+    fn first_call(&self) -> Option<Call> {
+        let epoch = self.directory.epoch;
+        match self.directory.step {
+            Step::Copying => Some(Call::Prepare(epoch)),
+            Step::Fencing => Some(Call::Fence(epoch)),
+            Step::Switched { .. } => Some(Call::Activate(epoch)),
+            Step::Resuming { .. } => Some(Call::Resume(epoch)),
+            Step::Done { .. } | Step::Failed { .. } => None,
+        }
+    }
+
+    fn serves(&self, (cell, epoch): Route) -> bool {
+        self.presences[cell] == Presence::Serving { epoch }
+    }
+
+    fn end_position(&self) -> Position {
+        Position { feed: self.feed.as_ref().map_or(0, Vec::len), scan: KEYS }
+    }
+
+    /// Exports the current values of the keys in the feed and of the next key in the scan.
+    fn export(&self) -> Option<Page> {
+        let from = self.position;
+        let mut rows = [None; KEYS];
+        let changed = self.feed.iter().flatten().skip(from.feed).copied();
+        changed.chain((from.scan..KEYS).take(1)).for_each(|key| rows[key] = Some(self.data[SOURCE][key]));
+        let to = Position { scan: KEYS.min(from.scan + 1), ..self.end_position() };
+        (to != from && !matches!(self.presences[SOURCE], Presence::Copy { .. })).then_some(Page { from, to, rows })
+    }
+}
+
+impl MoveModel {
+    fn has_bug(&self, bug: Bug) -> bool {
+        self.0 == Some(bug)
+    }
+
+    /// Executes a call, and returns the one that its mover makes next.
+    fn execute(&self, state: &mut State, call: Call) -> Option<Call> {
+        let activate = |epoch: Epoch| Order::Activate { start_epoch: START_EPOCH, epoch: Epoch(epoch.0 + 1) };
+        match call {
+            Call::Prepare(epoch) => state
+                .order(TARGET, Order::Prepare { start_epoch: START_EPOCH, kept_copy: None })
+                .map(|()| Call::Follow(epoch)),
+            Call::Follow(epoch) => {
+                state.feed.get_or_insert_default();
+                Some(Call::RecordFence(epoch))
+            }
+            Call::RecordFence(epoch) => state.record(epoch, Event::Fence),
+            Call::Fence(epoch) => state.order(SOURCE, Order::Fence { epoch }).map(|()| Call::DigestSource(epoch)),
+            Call::DigestSource(_) if state.position != state.end_position() => Some(call),
+            Call::DigestSource(epoch) => (state.presences[SOURCE] == Presence::Fenced { epoch })
+                .then_some(Call::DigestTarget(epoch, state.data[SOURCE])),
+            Call::DigestTarget(epoch, source_data) => {
+                if state.presences[TARGET] != (Presence::Copy { start_epoch: START_EPOCH })
+                    || state.data[TARGET] != source_data
+                {
+                    // Record the mismatch only if this mover is current. A stale mover may see any difference, and the
+                    // directory ignores it.
+                    state.has_digest_mismatch |=
+                        (state.directory.epoch, &state.directory.step) == (epoch, &Step::Fencing);
+                    return None;
+                }
+
+                if self.has_bug(Bug::ActivationBeforeCommit) {
+                    state.order(TARGET, activate(epoch))?;
+                }
+                Some(Call::Switch(epoch))
+            }
+            Call::Switch(epoch) => state.record(epoch, Event::Switch),
+            Call::Activate(epoch) => state.order(TARGET, activate(epoch)).map(|()| Call::Keep(epoch)),
+            Call::Keep(epoch) => state.order(SOURCE, Order::Keep { epoch }).map(|()| Call::Finish(epoch)),
+            Call::Finish(epoch) => state.record(epoch, Event::Finish { pause_ms: None }),
+            // The second abort fails the whole move.
+            Call::Abort(epoch) => {
+                state.record(epoch, Event::Abort { fatal_error: (epoch > START_EPOCH).then(String::new) })
+            }
+            Call::Resume(epoch) => state.order(SOURCE, Order::Resume { epoch }).map(|()| Call::Resumed(epoch)),
+            Call::Resumed(epoch) => state.record(epoch, Event::Resumed),
+        }
+    }
+
+    fn import(&self, state: &mut State, page: Page) {
+        let is_next = page.from == state.position;
+        if state.presences[TARGET] == (Presence::Copy { start_epoch: START_EPOCH })
+            && (is_next || self.has_bug(Bug::CopyOverwritesNewerRecords))
+        {
+            (0..KEYS).for_each(|key| state.data[TARGET][key] = page.rows[key].unwrap_or(state.data[TARGET][key]));
+            state.position = if is_next { page.to } else { state.position };
+        }
+    }
+
+    fn apply(&self, state: &mut State, client: usize) -> Option<()> {
+        let (WriteState::Admitted(route @ (cell, _)), key) = (state.writes[client], client) else { return None };
+        state.writes[client] = WriteState::Unsent;
+        if state.serves(route) || self.has_bug(Bug::EpochCheckedOnlyOnArrival) {
+            (state.data[cell][key], state.expected[key], state.writes[client]) = (1, 1, WriteState::Applied(cell));
+            state.feed.iter_mut().filter(|_| cell == SOURCE).for_each(|feed| feed.push(key));
+        }
+        Some(())
+    }
+
+    /// Whether a cell serves a read that arrives by this route.
+    fn serves_read(&self, state: &State, route @ (cell, epoch): Route) -> bool {
+        state.serves(route)
+            || self.has_bug(Bug::FenceStopsOnlyWrites) && state.presences[cell] == Presence::Fenced { epoch }
+    }
+
+    /// Runs one new mover to completion without faults.
+    fn run_without_faults(&self, mut state: State) -> State {
+        let mut call = None;
+        for _ in 0..30 {
+            let Some(next) = call.or_else(|| state.first_call()) else { break };
+            if let Some(page) = state.export().filter(|_| state.feed.is_some()) {
+                self.import(&mut state, page);
+            }
+            call = self.execute(&mut state, next);
+        }
+
+        state
+    }
+}
+
+impl Model for MoveModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let [from, to] = ["c1", "c2"].map(|name| name.parse().expect("a label"));
+        vec![State {
+            directory: Move::new(from, to, START_EPOCH, None),
+            routes: vec![(SOURCE, START_EPOCH)],
+            writes: [WriteState::Unsent; 2],
+            presences: [Presence::Serving { epoch: START_EPOCH }, Presence::Absent { after: Epoch(0) }],
+            data: [[0; KEYS]; 2],
+            feed: None,
+            position: Position::default(),
+            movers: [None; 2],
+            sent_calls: BTreeSet::new(),
+            page: None,
+            expected: [0; KEYS],
+            has_digest_mismatch: false,
+        }]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for n in 0..2 {
+            actions.extend([Action::Work(n), Action::Crash(n), Action::Apply(n)]);
+            let usable_routes =
+                state.routes.iter().filter(|route| state.writes[n] == WriteState::Unsent && state.serves(**route));
+            actions.extend(usable_routes.map(|route| Action::Send(n, *route)));
+        }
+
+        actions.extend(state.sent_calls.iter().copied().map(Action::LateCall));
+        actions.push(Action::Abort);
+        actions.extend([true, false].map(|is_overtaken| Action::Import { is_overtaken }));
+        actions.extend((state.feed.is_some() || self.has_bug(Bug::FeedStartsAfterCopy)).then_some(Action::Export));
+        actions.extend(self.has_bug(Bug::TimerLiftsTheFence).then_some(Action::Timer));
+    }
+
+    fn next_state(&self, before: &State, action: Action) -> Option<State> {
+        let mut state = before.clone();
+        match action {
+            Action::Work(mover) => {
+                let next = match state.movers[mover] {
+                    Some(call) => self.execute(&mut state, call),
+                    None => state.first_call(),
+                };
+
+                // Other calls can be delayed too, but only while a mover waits for them. This keeps the state space
+                // small.
+                let can_arrive_late = |call: &Call| {
+                    matches!(
+                        call,
+                        Call::Fence(_) | Call::Switch(_) | Call::Activate(_) | Call::Keep(_) | Call::Resume(_)
+                    )
+                };
+
+                state.sent_calls.extend(next.filter(can_arrive_late));
+                state.movers[mover] = next;
+            }
+            Action::Crash(mover) => state.movers[mover] = None,
+            Action::LateCall(call) => drop(self.execute(&mut state, call)),
+            Action::Abort => drop(self.execute(&mut state, Call::Abort(before.directory.epoch))),
+            Action::Export => state.page = state.export(),
+            Action::Import { is_overtaken } => {
+                if is_overtaken {
+                    self.import(&mut state, before.export()?);
+                }
+                self.import(&mut state, before.page?);
+                state.page = None;
+            }
+            Action::Send(client, route) => state.writes[client] = WriteState::Admitted(route),
+            Action::Apply(client) => self.apply(&mut state, client)?,
+            Action::Timer => {
+                let Presence::Fenced { epoch } = state.presences[SOURCE] else { return None };
+                state.presences[SOURCE] = Presence::Serving { epoch };
+            }
+        }
+
+        // The movers are interchangeable, so sort them to merge symmetric states.
+        state.movers.sort();
+        (state != *before).then_some(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let always = vec![
+            Property::<Self>::always("at most one cell takes writes", |_, state| {
+                !state.presences.iter().all(|presence| matches!(presence, Presence::Serving { .. }))
+            }),
+            Property::<Self>::always("every read returns the last write", |model, state| {
+                state
+                    .routes
+                    .iter()
+                    .all(|route| !model.serves_read(state, *route) || state.data[route.0] == state.expected)
+            }),
+            Property::<Self>::always("a copy that has caught up equals the account", |_, state| {
+                !state.has_digest_mismatch
+            }),
+            // It is enough to check states without a running mover. Movers may crash at any time, so every state leads
+            // to such a state.
+            Property::<Self>::always("when faults end, the move ends and one cell serves", |model, state| {
+                state.movers != [None; 2] || {
+                    let final_state = model.run_without_faults(state.clone());
+                    let is_served =
+                        |route: &Route| final_state.serves(*route) && final_state.data[route.0] == final_state.expected;
+                    final_state.directory.is_finished() && final_state.routes.last().is_some_and(is_served)
+                }
+            }),
+        ];
+
+        let sometimes = [
+            Property::<Self>::sometimes("the account moves after a retreat, with a write in each cell", |_, state| {
+                state.serves((TARGET, Epoch(4))) && state.writes == [SOURCE, TARGET].map(WriteState::Applied)
+            }),
+            Property::<Self>::sometimes("the move is given up", |_, state| {
+                matches!(state.directory.step, Step::Failed { .. })
+            }),
+        ];
+
+        always.into_iter().chain(sometimes).collect()
+    }
+}
+
+#[test]
+fn no_interleaving_loses_a_write_or_lets_two_cells_serve() {
+    let checker = MoveModel(None).checker().spawn_bfs().join();
+    println!("{} states", checker.unique_state_count());
+    assert!(checker.unique_state_count() > 10_000, "the model explored too few states");
+    checker.assert_properties();
+}
+
+#[test]
+fn every_injected_bug_violates_a_property() {
+    for (bug, property) in [
+        (Bug::EpochCheckedOnlyOnArrival, "every read returns the last write"),
+        (Bug::FenceStopsOnlyWrites, "every read returns the last write"),
+        (Bug::ActivationBeforeCommit, "at most one cell takes writes"),
+        (Bug::TimerLiftsTheFence, "at most one cell takes writes"),
+        (Bug::CopyOverwritesNewerRecords, "a copy that has caught up equals the account"),
+        (Bug::FeedStartsAfterCopy, "a copy that has caught up equals the account"),
+    ] {
+        let checker = MoveModel(Some(bug)).checker().finish_when(HasDiscoveries::AnyOf([property].into()));
+        assert!(checker.spawn_bfs().join().discovery(property).is_some(), "{bug:?} does not break: {property}");
+    }
+}

@@ -1,0 +1,223 @@
+//! Fake source and target cells of three nodes each, both 100 ms from the worker. Pages and positions are encoded as
+//! plain numbers.
+
+use bulkhead_model::{AccountId, Epoch};
+use bulkhead_service::{
+    client::{Body, Client, ClientError, Transport, collect_body, full},
+    env::Clock,
+};
+use bulkhead_transfer::{
+    CellClient, Presence, Throttle,
+    batch::{Batch, ImportedPages, StagedBlobs},
+    call::{self, Blob, Call, Chunk, ExportedPage, Failure, Receipt, Status},
+    response::{self, CodedFailure},
+    transfer::{self, RunOutcome},
+};
+use bytes::Bytes;
+use futures::future::{BoxFuture, pending};
+use http::{Request, Response};
+use parking_lot::Mutex;
+use serde::Serialize;
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep, sleep_until};
+
+pub const SOURCE_PORTS: [u16; 3] = [1, 2, 3];
+pub const TARGET_PORTS: [u16; 3] = [4, 5, 6];
+
+#[derive(Default)]
+pub struct State {
+    pub pages: u64,
+    /// The number of 1 MiB chunks in each page.
+    pub chunks_per_page: u64,
+    /// How long a chunk occupies the network link.
+    pub chunk_time: Duration,
+    pub link_free_at: Option<Instant>,
+    pub is_busy: bool,
+    pub old_nodes: Vec<u16>,
+    pub hung_nodes: Vec<u16>,
+    pub step: u64,
+    pub written_chunks: u64,
+    /// The nodes that have read or written a chunk.
+    pub used_nodes: BTreeSet<u16>,
+}
+
+#[derive(Clone)]
+pub struct FakeCells(pub Arc<Mutex<State>>);
+
+fn decode_number(bytes: &[u8]) -> u64 {
+    call::decode(bytes).expect("a number")
+}
+
+fn ok_response(response: impl Serialize) -> Bytes {
+    call::encode(&Ok::<_, Failure>(response))
+}
+
+impl State {
+    pub fn status(&self) -> Status {
+        Status {
+            presence: Presence::Copy { start_epoch: Epoch(1) },
+            step: self.step,
+            position: call::encode(&self.step),
+            next_feed_entry: None,
+            feed_end: 0,
+            first_served_entry: 0,
+            objects: 0,
+            bytes: 0,
+            is_busy: self.is_busy,
+        }
+    }
+
+    fn export(&self, from: u64, committed: u64) -> ExportedPage {
+        assert!(committed <= self.step, "the source would trim changes that the copy lacks");
+        let position = call::encode(&self.pages.min(from + 1));
+        let page = (from < self.pages).then(|| position.clone());
+        ExportedPage { page, position, is_last: from + 1 >= self.pages, is_busy: self.is_busy }
+    }
+
+    fn blobs(&self, pages: usize) -> Vec<Blob> {
+        vec![Blob { id: 0, len: self.chunks_per_page << 20, chunk_bytes: 1 << 20 }; pages]
+    }
+
+    fn import(&mut self, pages: &[Bytes], is_staged: bool) -> ImportedPages {
+        if self.chunks_per_page > 0 && !is_staged {
+            return ImportedPages {
+                count: 1,
+                receipt: Receipt::NeedsChunks { import_id: decode_number(&pages[0]), blobs: self.blobs(1) },
+            };
+        }
+        pages.iter().for_each(|page| self.commit(decode_number(page)));
+        ImportedPages { count: pages.len(), receipt: Receipt::Imported(self.status()) }
+    }
+
+    fn commit(&mut self, page: u64) {
+        self.step += 1;
+        assert!(
+            page == self.step && self.written_chunks >= page * self.chunks_per_page,
+            "page {page} at step {}",
+            self.step
+        );
+    }
+
+    fn handle(&mut self, node: u16, call: Call) -> Bytes {
+        match call {
+            Call::ExportPages(_) | Call::Stage(_) | Call::ImportPages(_) if self.old_nodes.contains(&node) => {
+                response::encode::<()>(Err(CodedFailure::unknown_call()))
+            }
+            Call::Status => ok_response(self.status()),
+            Call::Export { position, .. } => {
+                ok_response(self.export(decode_number(&position), decode_number(&position)))
+            }
+            Call::ExportPages(request) => {
+                let count =
+                    request.blob_bytes.div_ceil((self.chunks_per_page << 20).max(1)).min(request.pages_max.into());
+                let from = decode_number(&request.position);
+                let committed = decode_number(&request.committed_position);
+                let pages = (from..self.pages.min(from + count)).map(|from| self.export(from, committed)).collect();
+                ok_response(Batch { pages, has_blobs: self.chunks_per_page > 0 })
+            }
+            Call::Stage(stage) => ok_response(
+                (self.chunks_per_page > 0).then(|| StagedBlobs { import_id: 0, blobs: self.blobs(stage.pages.len()) }),
+            ),
+            Call::ImportPages(request) if request.step == self.step => {
+                ok_response(self.import(&request.pages, request.staged_import_id.is_some()))
+            }
+            Call::ImportPages(_) => ok_response(ImportedPages { count: 0, receipt: Receipt::Imported(self.status()) }),
+            Call::Import { page, .. } => ok_response(self.import(&[page], false).receipt),
+            Call::Commit { import_id: import } => {
+                self.commit(import);
+                ok_response(self.status())
+            }
+            Call::ReadChunk { .. } => {
+                self.used_nodes.insert(node);
+                ok_response(Chunk::new("chunk".into()))
+            }
+            Call::WriteChunk { .. } => {
+                self.used_nodes.insert(node);
+                self.written_chunks += 1;
+                ok_response(())
+            }
+            call => panic!("unexpected {call:?}"),
+        }
+    }
+}
+
+impl Transport for FakeCells {
+    fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
+        let state = Arc::clone(&self.0);
+        let node = request.uri().port_u16().expect("a port");
+        Box::pin(async move {
+            let call: Call = call::decode(&collect_body(request.into_body(), usize::MAX).await?).expect("a call");
+            if let Call::WriteChunk { .. } = call {
+                let free_at = {
+                    let mut state = state.lock();
+                    let now = Clock::system().now();
+                    let free_at = state.link_free_at.map_or(now, |free_at| free_at.max(now)) + state.chunk_time;
+                    *state.link_free_at.insert(free_at)
+                };
+                sleep_until(free_at).await;
+            }
+
+            sleep(Duration::from_millis(100)).await;
+            if state.lock().hung_nodes.contains(&node) {
+                pending::<()>().await;
+            }
+
+            let response = state.lock().handle(node, call);
+            Ok(Response::new(full(response)))
+        })
+    }
+}
+
+impl FakeCells {
+    pub fn new(pages: u64, chunks_per_page: u64) -> Self {
+        Self(Arc::new(State { pages, chunks_per_page, ..State::default() }.into()))
+    }
+
+    fn client(&self, cell: &str, nodes: [u16; 3]) -> CellClient {
+        let nodes = nodes.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        // This account id makes the client start with the first node.
+        let account: AccountId = "123456789000".parse().expect("an account");
+        CellClient::new(
+            cell.parse().expect("a cell"),
+            account,
+            Client::with_transport(Arc::new(self.clone()), None),
+            &nodes,
+        )
+    }
+
+    pub async fn run(
+        &self,
+        (source, target): (&str, &str),
+        status: Status,
+        throttle: &Throttle,
+    ) -> Result<RunOutcome, Failure> {
+        transfer::copy_pages(
+            (&self.client(source, SOURCE_PORTS), &self.client(target, TARGET_PORTS)),
+            Epoch(1),
+            status,
+            throttle,
+        )
+        .await
+    }
+
+    /// Copies all pages, expecting no failure. Returns the elapsed milliseconds.
+    pub async fn copy(&self, names: (&str, &str), throttle: Throttle) -> u128 {
+        let started_at = throttle.clock.now();
+        let mut status = self.0.lock().status();
+        loop {
+            let outcome = self.run(names, status, &throttle).await.expect("no call fails");
+            if outcome.has_caught_up {
+                assert_eq!(outcome.status.step, self.0.lock().pages);
+                return (throttle.clock.now() - started_at).as_millis();
+            }
+            status = outcome.status;
+        }
+    }
+
+    /// The MiB that are written during the next `seconds`.
+    pub async fn mib_written_in(&self, seconds: u64) -> u64 {
+        let before = self.0.lock().written_chunks;
+        sleep(Duration::from_secs(seconds)).await;
+        self.0.lock().written_chunks - before
+    }
+}

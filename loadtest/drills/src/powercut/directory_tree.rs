@@ -1,0 +1,278 @@
+//! The directory entries of a simulated power-cut volume: the state that processes see, the durable state, and the
+//! unsynced changes between the two. Does no I/O.
+
+use super::{Ino, Losses, ROOT};
+use rand::{RngExt as _, rngs::StdRng};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One directory's entries.
+pub type Entries = BTreeMap<String, Ino>;
+
+/// An unsynced change of directory entries.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Change {
+    Add { dir: Ino, name: String, ino: Ino },
+    Remove { dir: Ino, name: String },
+    Move { from: (Ino, String), to: (Ino, String), ino: Ino },
+}
+
+/// The directories of a volume.
+#[derive(Debug)]
+pub struct DirectoryTree {
+    visible: BTreeMap<Ino, Entries>,
+    durable: BTreeMap<Ino, Entries>,
+    pending: Vec<Change>,
+}
+
+impl Change {
+    fn dirs(&self) -> [Ino; 2] {
+        match self {
+            Self::Add { dir, .. } | Self::Remove { dir, .. } => [*dir, *dir],
+            Self::Move { from, to, .. } => [from.0, to.0],
+        }
+    }
+
+    fn apply(&self, dirs: &mut BTreeMap<Ino, Entries>) {
+        let mut insert = |dir: Ino, name: &str, ino: Ino| dirs.entry(dir).or_default().insert(name.to_owned(), ino);
+        match self {
+            Self::Add { dir, name, ino } => {
+                insert(*dir, name, *ino);
+            }
+            Self::Remove { dir, name } => {
+                dirs.entry(*dir).or_default().remove(name);
+            }
+            Self::Move { from, to, ino } => {
+                insert(to.0, &to.1, *ino);
+                dirs.entry(from.0).or_default().remove(&from.1);
+            }
+        }
+    }
+}
+
+impl DirectoryTree {
+    /// A volume with an empty root directory.
+    pub fn new() -> Self {
+        let root = BTreeMap::from([(ROOT, Entries::new())]);
+        Self { visible: root.clone(), durable: root, pending: Vec::new() }
+    }
+
+    /// The current entries of `dir`; `None` if it is not a directory.
+    pub fn entries(&self, dir: Ino) -> Option<&Entries> {
+        self.visible.get(&dir)
+    }
+
+    /// Returns the number of directory entries that refer to `ino`.
+    pub fn links(&self, ino: Ino) -> usize {
+        self.visible.values().flat_map(Entries::values).filter(|entry_ino| **entry_ino == ino).count()
+    }
+
+    /// Whether `ino` is a directory.
+    pub fn is_directory(&self, ino: Ino) -> bool {
+        self.visible.contains_key(&ino)
+    }
+
+    /// Creates a directory that no directory entry refers to yet.
+    pub fn make_directory(&mut self, ino: Ino) {
+        self.visible.insert(ino, Entries::new());
+        // The directory is unreachable until an entry that leads to it is durable.
+        self.durable.insert(ino, Entries::new());
+    }
+
+    /// Adds a directory entry for a file or directory.
+    pub fn add(&mut self, dir: Ino, name: &str, ino: Ino) {
+        self.record_change(Change::Add { dir, name: name.to_owned(), ino });
+    }
+
+    /// Removes a directory entry.
+    pub fn remove(&mut self, dir: Ino, name: &str) {
+        self.record_change(Change::Remove { dir, name: name.to_owned() });
+    }
+
+    /// Renames, replacing an existing target.
+    pub fn rename(&mut self, from: (Ino, &str), to: (Ino, &str), ino: Ino) {
+        self.record_change(Change::Move { from: (from.0, from.1.to_owned()), to: (to.0, to.1.to_owned()), ino });
+    }
+
+    fn record_change(&mut self, change: Change) {
+        change.apply(&mut self.visible);
+        self.pending.push(change);
+    }
+
+    /// Implements `fsync` of a directory: makes its changes durable. If they include a rename between two directories,
+    /// the earlier changes of the other directory become durable too.
+    pub fn sync(&mut self, dir: Ino) {
+        let mut dirs = BTreeSet::from([dir]);
+        let mut is_synced = vec![false; self.pending.len()];
+        for (index, change) in self.pending.iter().enumerate().rev() {
+            if change.dirs().iter().any(|changed_dir| dirs.contains(changed_dir)) {
+                dirs.extend(change.dirs());
+                is_synced[index] = true;
+            }
+        }
+
+        for (change, _) in self.pending.iter().zip(&is_synced).filter(|(_, is_change_synced)| **is_change_synced) {
+            change.apply(&mut self.durable);
+        }
+
+        let mut is_synced = is_synced.into_iter();
+        self.pending.retain(|_| !is_synced.next().unwrap_or(false));
+    }
+
+    /// Simulates a power cut: each directory keeps a prefix of its unsynced changes.
+    pub fn cut(&mut self, rng: &mut StdRng) -> Losses {
+        let survival_probability = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
+        let mut dirs_with_lost_change = BTreeSet::new();
+        let mut losses = Losses { unsynced_dir_changes: self.pending.len() as u64, ..Losses::default() };
+        for change in std::mem::take(&mut self.pending) {
+            let dirs = change.dirs();
+            if dirs.iter().any(|dir| dirs_with_lost_change.contains(dir)) || !rng.random_bool(survival_probability) {
+                dirs_with_lost_change.extend(dirs);
+                losses.lost_dir_changes += 1;
+            } else {
+                change.apply(&mut self.durable);
+            }
+        }
+
+        let reachable = reachable_from([ROOT].into_iter(), &[&self.durable]);
+        self.durable.retain(|dir, _| reachable.contains(dir));
+        self.visible = self.durable.clone();
+        losses
+    }
+
+    /// Returns all files and directories that a process can reach, or that may be reachable after a cut, through any
+    /// visible, durable or pending entry.
+    pub fn reachable_inodes(&self) -> BTreeSet<Ino> {
+        let pending_inodes = self.pending.iter().filter_map(|change| match change {
+            Change::Add { ino, .. } | Change::Move { ino, .. } => Some(*ino),
+            Change::Remove { .. } => None,
+        });
+        reachable_from(pending_inodes.chain([ROOT]), &[&self.visible, &self.durable])
+    }
+}
+
+/// Returns the inodes that are reachable from `roots` through the entries of any of the given states.
+fn reachable_from(roots: impl Iterator<Item = Ino>, states: &[&BTreeMap<Ino, Entries>]) -> BTreeSet<Ino> {
+    let mut stack: Vec<Ino> = roots.collect();
+    let mut reachable: BTreeSet<Ino> = stack.iter().copied().collect();
+    while let Some(dir) = stack.pop() {
+        for ino in states.iter().filter_map(|dirs| dirs.get(&dir)).flat_map(Entries::values) {
+            if reachable.insert(*ino) {
+                stack.push(*ino);
+            }
+        }
+    }
+
+    reachable
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::SeedableRng as _;
+
+    const DIR: Ino = 2;
+
+    /// A volume with a durable directory `DIR` in the root.
+    fn new_tree() -> DirectoryTree {
+        let mut tree = DirectoryTree::new();
+        tree.make_directory(DIR);
+        tree.add(ROOT, "dir", DIR);
+        tree.sync(ROOT);
+        tree
+    }
+
+    /// Possible contents of root and `DIR` after a cut, over many seeds.
+    fn outcomes(make_changes: impl Fn(&mut DirectoryTree)) -> BTreeSet<(Vec<String>, Vec<String>)> {
+        let outcome_for_seed = |seed| {
+            let mut tree = new_tree();
+            make_changes(&mut tree);
+            tree.cut(&mut StdRng::seed_from_u64(seed));
+            let entry_names =
+                |dir| tree.entries(dir).map(|entries| entries.keys().cloned().collect()).unwrap_or_default();
+            (entry_names(ROOT), entry_names(DIR))
+        };
+
+        (0..200).map(outcome_for_seed).collect()
+    }
+
+    fn strings<const N: usize>(names: [&str; N]) -> Vec<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn synced_entries_survive_and_unsynced_ones_survive_in_order() {
+        let results = outcomes(|tree| {
+            tree.add(DIR, "synced", 10);
+            tree.sync(DIR);
+            tree.add(DIR, "first", 11);
+            tree.add(DIR, "second", 12);
+        });
+
+        let root = || strings(["dir"]);
+        let expected = [strings(["synced"]), strings(["first", "synced"]), strings(["first", "second", "synced"])];
+        assert_eq!(results, expected.map(|dir| (root(), dir)).into());
+    }
+
+    #[test]
+    fn rename_between_directories_is_atomic() {
+        let results = outcomes(|tree| {
+            tree.add(DIR, "new", 10);
+            tree.sync(DIR);
+            tree.rename((DIR, "new"), (ROOT, "final"), 10);
+        });
+        let before = (strings(["dir"]), strings(["new"]));
+        let after = (strings(["dir", "final"]), strings([]));
+        assert_eq!(results, BTreeSet::from([before, after]));
+    }
+
+    #[test]
+    fn syncing_a_rename_target_persists_earlier_changes_of_the_source() {
+        let results = outcomes(|tree| {
+            tree.add(DIR, "earlier", 9);
+            tree.add(DIR, "new", 10);
+            tree.rename((DIR, "new"), (ROOT, "final"), 10);
+            tree.add(DIR, "later", 11);
+            tree.sync(ROOT);
+        });
+
+        let root = || strings(["dir", "final"]);
+        let expected = [strings(["earlier"]), strings(["earlier", "later"])];
+        assert_eq!(results, expected.map(|dir| (root(), dir)).into());
+    }
+
+    #[test]
+    fn directory_without_a_durable_entry_can_be_lost_with_its_contents() {
+        let mut tree = new_tree();
+        tree.make_directory(3);
+        tree.add(DIR, "sub", 3);
+        tree.add(3, "file", 10);
+        tree.sync(3);
+        assert!(tree.reachable_inodes().contains(&10));
+
+        let is_ever_lost = (0..50).any(|seed| {
+            let mut tree = DirectoryTree {
+                visible: tree.visible.clone(),
+                durable: tree.durable.clone(),
+                pending: tree.pending.clone(),
+            };
+            tree.cut(&mut StdRng::seed_from_u64(seed));
+            !tree.reachable_inodes().contains(&10) && tree.entries(3).is_none()
+        });
+
+        assert!(is_ever_lost);
+        tree.sync(DIR);
+        tree.cut(&mut StdRng::seed_from_u64(1));
+        assert_eq!(tree.entries(3).map(Entries::len), Some(1));
+    }
+
+    #[test]
+    fn durable_contents_of_an_unsynced_directory_stay_reachable() {
+        let mut tree = DirectoryTree::new();
+        tree.make_directory(3);
+        tree.add(ROOT, "dir", 3);
+        tree.add(3, "file", 10);
+        tree.sync(3);
+        tree.remove(3, "file");
+        assert!(tree.reachable_inodes().contains(&10), "a cut may keep the directory and undo the removal");
+    }
+}

@@ -1,0 +1,163 @@
+//! The faults of a chaos test and how they are applied.
+
+use crate::{faults::Victim, scenario::traffic::Traffic};
+use anyhow::Context;
+use bulkhead_loadtest::{
+    clock,
+    fleet::{Cluster, ProcessInfo, Role},
+    limits::RESTART_TIMEOUT,
+};
+use bulkhead_model::CellId;
+use std::{fmt, time::Duration};
+
+/// A fault of the chaos test.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChaosFault {
+    /// Kills a follower with `kill -9` and restarts it.
+    KillFollower,
+    /// Kills the cell's leader with `kill -9` and restarts it.
+    KillLeader,
+    /// Kills the router with `kill -9` and restarts it.
+    KillRouter,
+    /// Stops the control plane and leaves it stopped.
+    StopControlPlane,
+    /// Kills all nodes of the cell at once with `kill -9` and restarts them.
+    KillCell,
+    /// Starts the control plane again.
+    StartControlPlane,
+}
+
+/// The cluster and cell in which the faults are applied.
+#[derive(Debug)]
+pub struct FaultInjector {
+    pub cluster: Cluster,
+    pub cell: CellId,
+    /// How long processes stay down while clients continue.
+    pub downtime: Duration,
+}
+
+impl ChaosFault {
+    /// The faults of one round, in order. The leader, the whole cell and the router are also killed while the control
+    /// plane is stopped, because they must be able to restart without it.
+    pub const ROUND: [Self; 8] = [
+        Self::KillFollower,
+        Self::KillLeader,
+        Self::KillRouter,
+        Self::StopControlPlane,
+        Self::KillLeader,
+        Self::KillCell,
+        Self::KillRouter,
+        Self::StartControlPlane,
+    ];
+
+    /// Whether writes must continue without a long pause. This applies to faults that leave the router and a majority
+    /// of the nodes running.
+    pub fn requires_short_write_pause(&self) -> bool {
+        match self {
+            Self::KillFollower | Self::KillLeader | Self::StopControlPlane | Self::StartControlPlane => true,
+            Self::KillRouter | Self::KillCell => false,
+        }
+    }
+
+    /// Whether the fault kills only the leader.
+    pub fn kills_only_leader(&self) -> bool {
+        matches!(self, Self::KillLeader)
+    }
+}
+
+impl fmt::Display for ChaosFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::KillFollower => "kill -9 a follower",
+            Self::KillLeader => "kill -9 the leader",
+            Self::KillRouter => "kill -9 the router",
+            Self::StopControlPlane => "stop the control plane",
+            Self::KillCell => "kill -9 all nodes of the cell",
+            Self::StartControlPlane => "start the control plane",
+        })
+    }
+}
+
+impl FaultInjector {
+    /// Injects a fault and recovers from it. Returns the longest time without an acknowledged write since the fault.
+    pub async fn inject(&self, fault: ChaosFault, traffic: &Traffic) -> anyhow::Result<Duration> {
+        match fault {
+            ChaosFault::KillFollower => self.kill_and_restart(&[self.follower().await?], traffic).await,
+            ChaosFault::KillLeader => self.kill_and_restart(&[self.leader().await?], traffic).await,
+            ChaosFault::KillRouter => {
+                self.kill_and_restart(&self.running_processes(Role::Router, None).await?, traffic).await
+            }
+            ChaosFault::KillCell => {
+                self.kill_and_restart(&self.running_processes(Role::Cell, Some(&self.cell)).await?, traffic).await
+            }
+            ChaosFault::StopControlPlane => {
+                traffic.acks.reset(clock::now());
+                for process in self.running_processes(Role::ControlPlane, None).await? {
+                    self.cluster.stop(&process.name).await?;
+                }
+                tokio::time::sleep(self.downtime).await;
+                Ok(traffic.acks.longest_pause(clock::now()))
+            }
+            ChaosFault::StartControlPlane => {
+                traffic.acks.reset(clock::now());
+                for process in self.cluster.processes(Role::ControlPlane, None).await? {
+                    self.cluster.start(&process.name).await?;
+                }
+                self.cluster.expect_ready(RESTART_TIMEOUT, "not ready").await?;
+                Ok(traffic.acks.longest_pause(clock::now()))
+            }
+        }
+    }
+
+    async fn kill_and_restart(&self, processes: &[ProcessInfo], traffic: &Traffic) -> anyhow::Result<Duration> {
+        let victims = processes.iter().map(Victim::identify).collect::<Result<Vec<_>, _>>()?;
+        let names: Vec<&str> = victims.iter().map(|victim| victim.name.as_str()).collect();
+        traffic.acks.reset(clock::now());
+
+        // Uses `node kill` instead of a plain signal, because the control plane automatically restarts nodes that
+        // merely crashed.
+        self.cluster.kill(&names).await?;
+        for victim in &victims {
+            victim.wait_for_exit(RESTART_TIMEOUT).await?;
+        }
+
+        tokio::time::sleep(self.downtime).await;
+        for victim in &victims {
+            self.cluster.start(&victim.name).await?;
+        }
+
+        let is_ready = clock::wait_until(RESTART_TIMEOUT, async || self.all_ready(&victims).await).await;
+        anyhow::ensure!(is_ready, "not ready {RESTART_TIMEOUT:?} after the restart");
+        let have_writes_resumed =
+            clock::wait_until(RESTART_TIMEOUT, async || traffic.acks.count_since_reset() > 0).await;
+        anyhow::ensure!(have_writes_resumed, "no write was acknowledged {RESTART_TIMEOUT:?} after the restart");
+        Ok(traffic.acks.longest_pause(clock::now()))
+    }
+
+    async fn all_ready(&self, victims: &[Victim]) -> bool {
+        match self.cluster.unready_after(Duration::ZERO).await {
+            Ok(unready) => !victims.iter().any(|victim| unready.contains(&victim.name)),
+            Err(_) => false,
+        }
+    }
+
+    async fn leader(&self) -> anyhow::Result<ProcessInfo> {
+        self.cluster.wait_for_leader(&self.cell, RESTART_TIMEOUT).await
+    }
+
+    async fn follower(&self) -> anyhow::Result<ProcessInfo> {
+        let leader = self.leader().await?;
+        let nodes = self.cluster.processes(Role::Cell, Some(&self.cell)).await?;
+        nodes
+            .into_iter()
+            .find(|process| process.alive && process.name != leader.name)
+            .context("the cell has no follower")
+    }
+
+    async fn running_processes(&self, role: Role, cell: Option<&CellId>) -> anyhow::Result<Vec<ProcessInfo>> {
+        let mut processes = self.cluster.processes(role, cell).await?;
+        processes.retain(|process| process.alive);
+        anyhow::ensure!(!processes.is_empty(), "no {role:?} is running");
+        Ok(processes)
+    }
+}

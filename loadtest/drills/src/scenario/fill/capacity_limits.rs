@@ -1,0 +1,99 @@
+//! Checks that a cell accepts exactly the number of objects and bytes that its blueprint declares, even from concurrent
+//! clients.
+
+use super::{expect_rejected_as_full, write_until_full};
+use crate::{
+    faults::CapacityLimits,
+    scenario::{harness::Scenario, objects::Objects},
+};
+use bulkhead_loadtest::client::Rejection;
+
+const SMALL_BYTES: u64 = 1_000;
+/// Not a divisor of the byte limit, so that some capacity remains after the last large object.
+const LARGE_BYTES: u64 = (1 << 20) + 12_345;
+
+fn is_full_rejection(rejection: &Rejection) -> bool {
+    rejection.status == 507 && rejection.code == "InsufficientStorage"
+}
+
+pub async fn run(scenario: &mut Scenario, limits: CapacityLimits) -> anyhow::Result<()> {
+    test_object_limit(scenario, limits).await?;
+    test_byte_limit(scenario, limits).await?;
+    println!(
+        "fill passed: maxima of {} objects and {} bytes, each met exactly by concurrent clients",
+        limits.objects, limits.bytes
+    );
+    Ok(())
+}
+
+async fn test_object_limit(scenario: &mut Scenario, limits: CapacityLimits) -> anyhow::Result<()> {
+    let location = scenario.location();
+    let (mut objects, rejections) = write_until_full(location, "small", |_| SMALL_BYTES, is_full_rejection).await?;
+    println!("objects: {} acknowledged, then refused:{rejections}", objects.length_by_key.len());
+    anyhow::ensure!(
+        objects.length_by_key.len() as u64 == limits.objects,
+        "{} objects were accepted, the maximum is {}",
+        objects.length_by_key.len(),
+        limits.objects
+    );
+
+    // Existing objects can be overwritten and read.
+    let overwrite_lengths = vec![SMALL_BYTES; 3];
+    let first_keys: Vec<_> = objects.length_by_key.keys().take(overwrite_lengths.len()).cloned().collect();
+    anyhow::ensure!(
+        first_keys.iter().zip(0..).all(|(key, index)| *key == format!("small/{index:06}")),
+        "the first keys are taken"
+    );
+
+    objects.write(location, "small", &overwrite_lengths).await?;
+    objects.read(location).await?;
+    // Each deleted object frees capacity for a new one.
+    let keys_to_delete: Vec<_> =
+        objects.length_by_key.iter().skip(5).take(10).map(|(key, length)| (key.clone(), *length)).collect();
+    objects.delete(location, &keys_to_delete).await?;
+
+    let (new_objects, _) = write_until_full(location, "more", |_| SMALL_BYTES, is_full_rejection).await?;
+    anyhow::ensure!(
+        new_objects.length_by_key.len() == keys_to_delete.len(),
+        "{} objects were accepted after {} deletions",
+        new_objects.length_by_key.len(),
+        keys_to_delete.len()
+    );
+
+    objects.length_by_key.extend(new_objects.length_by_key);
+    objects.read(location).await?;
+    delete_all(scenario, &mut objects).await
+}
+
+async fn test_byte_limit(scenario: &mut Scenario, limits: CapacityLimits) -> anyhow::Result<()> {
+    let location = scenario.location();
+    let (mut objects, rejections) = write_until_full(location, "large", |_| LARGE_BYTES, is_full_rejection).await?;
+    let accepted_bytes: u64 = objects.length_by_key.values().sum();
+    println!("bytes: {accepted_bytes} of {} acknowledged, then refused:{rejections}", limits.bytes);
+
+    let remaining_bytes =
+        limits.bytes.checked_sub(accepted_bytes).filter(|remaining_bytes| *remaining_bytes < LARGE_BYTES);
+    let Some(remaining_bytes) = remaining_bytes else {
+        anyhow::bail!("{accepted_bytes} bytes were accepted, the maximum is {}", limits.bytes)
+    };
+
+    // The limit is exact to the byte.
+    expect_rejected_as_full(location, "one-too-many", remaining_bytes + 1, is_full_rejection).await?;
+    objects.write(location, "rest", &[remaining_bytes]).await?;
+    expect_rejected_as_full(location, "one-more", 1, is_full_rejection).await?;
+    objects.read(location).await?;
+
+    // The capacity of deleted objects is available immediately.
+    let keys_to_delete: Vec<_> =
+        objects.length_by_key.iter().take(2).map(|(key, length)| (key.clone(), *length)).collect();
+    objects.delete(location, &keys_to_delete).await?;
+    objects.write(location, "new", &[keys_to_delete[0].1, keys_to_delete[1].1]).await?;
+    expect_rejected_as_full(location, "one-more", 1, is_full_rejection).await?;
+    objects.read(location).await?;
+    delete_all(scenario, &mut objects).await
+}
+
+async fn delete_all(scenario: &Scenario, objects: &mut Objects) -> anyhow::Result<()> {
+    let keys: Vec<_> = objects.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
+    objects.delete(scenario.location(), &keys).await.map(|_| ())
+}

@@ -1,0 +1,249 @@
+//! The common setup of a test scenario: a private cluster with an account and a bucket. Can also wait until the cell
+//! has full redundancy.
+
+use super::objects::BucketLocation;
+use crate::{
+    faults::ClusterOptions,
+    limits::{FULL_REDUNDANCY_TIMEOUT, MACHINE_FREE_BYTES_MIN, STATUS_POLL_INTERVAL},
+    settings::{NewAccount, ServiceOptions, TestSite},
+};
+use anyhow::Context;
+use bulkhead_api::CellStorage;
+use bulkhead_loadtest::{
+    client::Target,
+    clock,
+    fleet::{Cluster, ProcessInfo, Role},
+    machine,
+};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStorage};
+use rand::{SeedableRng as _, rngs::StdRng};
+use std::{sync::Arc, time::Duration};
+
+/// A cluster and the account that the scenario uses.
+pub struct Scenario {
+    pub site: TestSite,
+    pub account: AccountId,
+    pub cluster: Cluster,
+    pub cell: CellId,
+    pub target: Arc<Target>,
+    pub bucket: String,
+    pub rng: StdRng,
+}
+
+/// The checks that every node must have finished since a given time.
+#[derive(Debug, Clone, Copy)]
+pub struct RequiredChecks {
+    /// Only checks that started at or after this time count.
+    pub since: Timestamp,
+    /// Whether every node must have compared all its chunks with the index.
+    pub census: bool,
+    /// Whether every node must have read all its chunks.
+    pub scrub: bool,
+}
+
+impl RequiredChecks {
+    /// Requires both checks to run from now on.
+    pub fn all_from_now() -> Self {
+        Self { since: Timestamp(clock::unix_millis()), census: true, scrub: true }
+    }
+}
+
+impl Scenario {
+    /// Starts the cluster.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not start, or less than `required_bytes` of disk space is free beyond the minimum.
+    pub async fn open(
+        service: &ServiceOptions,
+        cluster_options: ClusterOptions,
+        name: &str,
+        seed: u64,
+        required_bytes: u64,
+    ) -> anyhow::Result<Self> {
+        let site = service.open_private(cluster_options).await?;
+        let free_bytes = machine::free_bytes(site.cluster.data_dir()).context("the free disk space is unknown")?;
+        let needed_bytes = required_bytes.saturating_add(MACHINE_FREE_BYTES_MIN);
+        let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
+        anyhow::ensure!(
+            free_bytes >= needed_bytes,
+            "{:.1} GiB are free, {:.1} GiB are needed",
+            gib(free_bytes),
+            gib(needed_bytes)
+        );
+
+        let NewAccount { target, cell, id: account, .. } = site.create_account(name).await?;
+        let bucket = super::new_bucket(&target, name).await?;
+        println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
+
+        let cluster = site.cluster.clone();
+        Ok(Self { site, account, cluster, cell, target, bucket, rng: StdRng::seed_from_u64(seed) })
+    }
+
+    /// Runs `body`. If it fails, prints the cell's storage state and the logs.
+    ///
+    /// # Errors
+    /// Returns the error of `body`.
+    pub async fn run<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let result = body(self).await;
+        if result.is_err() {
+            match self.cluster.cell_details(&self.cell).await {
+                Ok(details) => eprintln!("{:#?}", details.storage),
+                Err(error) => eprintln!("the cell cannot be shown: {error:#}"),
+            }
+            eprintln!("{}", self.site.logs());
+        }
+
+        result
+    }
+
+    /// The bucket, reached through the router.
+    pub fn location(&self) -> BucketLocation<'_> {
+        BucketLocation { target: &self.target, bucket: &self.bucket }
+    }
+
+    /// Returns the processes of the cell.
+    ///
+    /// # Errors
+    /// Fails if they cannot be listed.
+    pub async fn nodes(&self) -> anyhow::Result<Vec<ProcessInfo>> {
+        self.cluster.processes(Role::Cell, Some(&self.cell)).await
+    }
+
+    /// Waits until every node has finished `checks` and reports no missing or damaged copy. `on_poll` is called with
+    /// each polled state. Returns the final state and the elapsed time.
+    ///
+    /// # Errors
+    /// Fails with the remaining problem after [`FULL_REDUNDANCY_TIMEOUT`].
+    pub async fn wait_for_full_redundancy(
+        &self,
+        checks: RequiredChecks,
+        mut on_poll: impl FnMut(&CellStorage),
+    ) -> anyhow::Result<(CellStorage, Duration)> {
+        let started_at = clock::now();
+        loop {
+            let pending_reason = match self.cluster.cell_details(&self.cell).await {
+                Ok(details) => {
+                    on_poll(&details.storage);
+                    match redundancy_problem(&details.storage, checks) {
+                        None => return Ok((details.storage, clock::now() - started_at)),
+                        Some(problem) => problem,
+                    }
+                }
+                Err(error) => format!("{error:#}"),
+            };
+
+            let waited = clock::now() - started_at;
+            anyhow::ensure!(
+                waited < FULL_REDUNDANCY_TIMEOUT,
+                "the cell is not whole after {waited:?}: {pending_reason}"
+            );
+            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the storage reports of all nodes that responded.
+pub fn node_reports(storage: &CellStorage) -> impl Iterator<Item = &NodeStorage> {
+    storage.nodes.iter().filter_map(|node| node.storage.as_ref())
+}
+
+/// The first problem that keeps the cell from full redundancy, if any.
+fn redundancy_problem(storage: &CellStorage, checks: RequiredChecks) -> Option<String> {
+    storage.nodes.iter().find_map(|node| match &node.storage {
+        None => Some(format!("node {} does not answer", node.node)),
+        Some(report) => node_problem(report, checks).map(|description| format!("node {}: {description}", node.node)),
+    })
+}
+
+fn node_problem(node: &NodeStorage, checks: RequiredChecks) -> Option<String> {
+    let counts = [
+        (node.missing, "copies are missing"),
+        (node.corrupt, "copies are damaged"),
+        (node.repair_backlog, "copies must still be made"),
+        (node.without_source, "chunks are on no node"),
+    ];
+
+    if let Some((count, description)) = counts.into_iter().find(|(count, _)| *count > 0) {
+        return Some(format!("{count} {description}"));
+    }
+
+    let census = &node.census;
+    let census_finished = census.started_at.is_some_and(|started_at| started_at >= checks.since)
+        && census.finished_at > census.started_at;
+    if checks.census && !census_finished {
+        return Some("it has not compared its chunks with the index since".into());
+    }
+
+    let scrub_finished = node.scrub.verified_since.is_some_and(|scrubbed_at| scrubbed_at >= checks.since);
+    (checks.scrub && !scrub_finished).then(|| "it has not read its chunks since".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::{
+        NodeId,
+        api::cell::{CensusStorage, DiskCondition, DiskLatency, DiskStorage, ScrubStorage, TrashStorage},
+    };
+
+    /// Builds a node report. `timestamps` holds the start and end of its census and the time of its scrub.
+    fn node(missing: u64, corrupt: u64, timestamps: [u64; 3]) -> NodeStorage {
+        let [started_at, finished_at, scrubbed_at] = timestamps.map(|timestamp| Some(Timestamp(timestamp)));
+        let disk = DiskStorage {
+            condition: DiskCondition::Healthy,
+            full: false,
+            free_bytes: None,
+            reserve_bytes: 0,
+            sync: DiskLatency::default(),
+            read: DiskLatency::default(),
+        };
+
+        NodeStorage {
+            node: NodeId(1),
+            az: "az-a".parse().expect("a label"),
+            now: Timestamp(9),
+            machine_clock: None,
+            disk,
+            disks: Vec::new(),
+            shard_disks: None,
+            redundancy: None,
+            coding: None,
+            chunks: 1,
+            extents: Vec::new(),
+            trash: TrashStorage::default(),
+            missing,
+            corrupt,
+            repair_backlog: 0,
+            without_source: 0,
+            repaired_copies: 0,
+            repaired_bytes: 0,
+            freed_chunks: 0,
+            freed_bytes: 0,
+            open_epochs: 1,
+            census: CensusStorage { started_at, finished_at, ..CensusStorage::default() },
+            scrub: ScrubStorage { verified_since: scrubbed_at, ..ScrubStorage::default() },
+        }
+    }
+
+    fn cell(storage: Option<NodeStorage>) -> CellStorage {
+        use bulkhead_api::CellNodeStorage;
+        CellStorage { nodes: vec![CellNodeStorage { node: NodeId(1), storage, unreachable: None, slow: Vec::new() }] }
+    }
+
+    #[test]
+    fn full_redundancy_requires_recent_checks_and_no_bad_copies() {
+        let checks = RequiredChecks { since: Timestamp(5), census: true, scrub: true };
+        let find_problem = |storage| redundancy_problem(&cell(storage), checks);
+        assert_eq!(find_problem(Some(node(0, 0, [5, 6, 5]))), None);
+        for (case, storage) in [
+            ("silent", None),
+            ("missing", Some(node(1, 0, [5, 6, 5]))),
+            ("corrupt", Some(node(0, 1, [5, 6, 5]))),
+            ("compared before", Some(node(0, 0, [4, 6, 5]))),
+            ("compared in part", Some(node(0, 0, [7, 6, 5]))),
+            ("read before", Some(node(0, 0, [5, 6, 4]))),
+        ] {
+            assert!(find_problem(storage).is_some(), "{case}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! A client that repeatedly overwrites one key, each time on the condition that the key holds the previous version. It
+//! alternates between PUTs and multipart uploads.
+//!
+//! No other client writes the key, so a condition fails only if a write was lost or applied twice.
+
+use super::BUCKET;
+use crate::{
+    limits::SCENARIO_REQUEST_TIMEOUT,
+    oracle::WriteId,
+    scenario::traffic::{Errors, Sizes, content_of},
+};
+use anyhow::{anyhow, bail};
+use bulkhead_loadtest::{
+    client::{Condition, Outcome, PayloadHash, Put, PutResponse, Session, Target},
+    limits::POLL_INTERVAL,
+};
+use std::sync::Arc;
+
+const KEY: &str = "chain";
+
+/// Runs until a response is wrong, and returns that error.
+pub async fn run(target: Arc<Target>, errors: Errors) -> anyhow::Error {
+    let session = Session::new(target, PayloadHash::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
+    let mut writer = ConditionalWriter { session, errors };
+    let mut condition = Condition::Absent;
+    for version in 1.. {
+        match writer.write_and_verify(version, &condition).await {
+            Ok(etag) => condition = Condition::Matches(etag),
+            Err(error) => return error.context(format!("version {version} of the conditional writes")),
+        }
+    }
+
+    anyhow!("there are more versions")
+}
+
+struct ConditionalWriter {
+    session: Session,
+    errors: Errors,
+}
+
+impl ConditionalWriter {
+    /// Writes a version, reads it back, and returns its ETag.
+    async fn write_and_verify(&mut self, version: u64, condition: &Condition) -> anyhow::Result<String> {
+        let mut may_be_written = false;
+        loop {
+            match self.write(version, condition).await {
+                Outcome::Ok(_) => break,
+                Outcome::Rejected(rejection) if rejection.status == 412 && may_be_written => break,
+                Outcome::Rejected(rejection) if rejection.status < 500 => {
+                    bail!("{rejection}")
+                }
+                failure => {
+                    may_be_written |= !matches!(&failure, Outcome::Rejected(rejection) if rejection.had_no_effect());
+                    self.record_failure_and_wait(&failure).await;
+                }
+            }
+        }
+
+        loop {
+            let read = self.session.get(BUCKET, KEY).await;
+            let read = read.and_then(async |download| {
+                let etag = download.etag.clone();
+                let result = download.verify(content_of(KEY, WriteId(version), Sizes::Small), 0).await;
+                result.map(|result| result.map(|_| etag))
+            });
+
+            match read.await {
+                Outcome::Ok(etag) => return Ok(etag?),
+                Outcome::Rejected(rejection) if rejection.status < 500 => bail!("reading it back: {rejection}"),
+                failure => self.record_failure_and_wait(&failure).await,
+            }
+        }
+    }
+
+    async fn write(&mut self, version: u64, condition: &Condition) -> Outcome<PutResponse> {
+        let content = content_of(KEY, WriteId(version), Sizes::Small);
+        let session = &mut self.session;
+        if version.is_multiple_of(2) {
+            return session
+                .put(&Put { bucket: BUCKET, key: KEY, version, content, condition: condition.clone() })
+                .await;
+        }
+
+        let create_outcome = session.create_upload(BUCKET, KEY, version).await;
+        let completion = create_outcome.and_then(async |upload| {
+            let part = session.upload_part(&upload, 1, content, 0..content.len()).await;
+            part.and_then(async |part| session.complete_upload(&upload, &[part], condition).await).await
+        });
+        completion.await
+    }
+
+    async fn record_failure_and_wait<T>(&self, failure: &Outcome<T>) {
+        self.errors.record(failure);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

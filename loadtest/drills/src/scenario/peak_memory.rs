@@ -1,0 +1,75 @@
+//! Tracks the peak memory use of the router and the cell nodes.
+
+use bulkhead_loadtest::{
+    fleet::{Cluster, Role},
+    limits::POLL_INTERVAL,
+    machine,
+};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc};
+use tokio::{task::JoinSet, time::sleep};
+
+/// Samples the processes' memory until dropped.
+pub struct PeakMemory {
+    peak_bytes_by_process: Arc<Mutex<BTreeMap<String, u64>>>,
+    _watcher: JoinSet<()>,
+}
+
+impl PeakMemory {
+    /// Starts sampling the router and the nodes.
+    ///
+    /// # Errors
+    /// Fails if none of them runs on this machine.
+    pub async fn watch(cluster: &Cluster) -> anyhow::Result<Self> {
+        let processes = cluster.list().await?.into_iter();
+        let servers: Vec<(String, u32)> = processes
+            .filter(|process| process.alive && matches!(process.role, Role::Router | Role::Cell))
+            .filter_map(|process| process.pid.map(|pid| (process.name, pid)))
+            .collect();
+
+        anyhow::ensure!(!servers.is_empty(), "no router and no node runs on this machine");
+        let bytes = Arc::<Mutex<BTreeMap<String, u64>>>::default();
+        let peaks = bytes.clone();
+        let mut watcher = JoinSet::new();
+        watcher.spawn(async move {
+            loop {
+                for (name, pid) in &servers {
+                    let current_bytes = machine::resident_bytes(*pid).unwrap_or(0);
+                    let mut peaks = peaks.lock();
+                    let peak = peaks.entry(name.clone()).or_default();
+                    *peak = current_bytes.max(*peak);
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        });
+
+        Ok(Self { peak_bytes_by_process: bytes, _watcher: watcher })
+    }
+
+    /// Returns the peaks by process in bytes, and resets them.
+    pub fn take(&self) -> BTreeMap<String, u64> {
+        std::mem::take(&mut *self.peak_bytes_by_process.lock())
+    }
+
+    /// The peaks as text.
+    pub fn text(&self) -> String {
+        let bytes = self.peak_bytes_by_process.lock();
+        bytes.iter().map(|(name, bytes)| format!("{name} {} MiB", bytes >> 20)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Checks that no peak exceeds `max_bytes`.
+    ///
+    /// # Errors
+    /// Reports the first process that exceeds the limit.
+    pub fn check(&self, max_bytes: u64) -> anyhow::Result<()> {
+        check(&self.peak_bytes_by_process.lock(), max_bytes)
+    }
+}
+
+/// Like [`PeakMemory::check`], but for the result of [`PeakMemory::take`].
+pub fn check(peaks: &BTreeMap<String, u64>, max_bytes: u64) -> anyhow::Result<()> {
+    for (name, bytes) in peaks {
+        anyhow::ensure!(*bytes <= max_bytes, "{name} held {} MiB; {} MiB are allowed", bytes >> 20, max_bytes >> 20);
+    }
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! Probe clients that read and write small objects at a steady rate and record every request. They measure how a fault
+//! affects other tenants.
+
+use super::objects::put;
+use crate::limits::PROBE_SAMPLES_MAX;
+use bulkhead_loadtest::{
+    client::{Outcome, PayloadHash, Session, Target},
+    driver::{StepResult, TimedResult, WRONG_BYTES, Worker, run_worker},
+    report::Summary,
+    workload::Content,
+};
+use parking_lot::Mutex;
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+use tokio::task::JoinSet;
+
+const OBJECT_BYTES: u64 = 4 << 10;
+const KEYS_PER_CLIENT: u64 = 8;
+/// The timeout of a client's request, which is longer than any timeout of a router.
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+/// A group of running clients.
+pub struct ProbeClients {
+    client_count: u64,
+    shared: Arc<Shared>,
+    tasks: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct Shared {
+    stop: AtomicBool,
+    results: Mutex<Vec<TimedResult>>,
+}
+
+impl Shared {
+    fn record(&self, result: TimedResult) {
+        let mut results = self.results.lock();
+        if results.len() < PROBE_SAMPLES_MAX {
+            results.push(result);
+        }
+    }
+}
+
+impl ProbeClients {
+    /// Starts `clients` clients on `bucket`. Each sends one request per `interval`, or as soon as its previous request
+    /// has finished if that takes longer.
+    pub fn start(target: &Arc<Target>, bucket: &str, clients: u64, interval: Duration) -> Self {
+        let shared = Arc::<Shared>::default();
+        let mut tasks = JoinSet::new();
+        for number in 0..clients {
+            let session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(TIMEOUT);
+            let client = Client { session, bucket: bucket.to_owned(), number, step_number: 0 };
+            let shared = shared.clone();
+            tasks.spawn(async move {
+                let is_stopped = |_| shared.stop.load(Ordering::Relaxed);
+                run_worker(client, Some(interval), is_stopped, |request| shared.record(request)).await;
+            });
+        }
+
+        Self { client_count: clients, shared, tasks }
+    }
+
+    /// Number of clients.
+    pub fn client_count(&self) -> u64 {
+        self.client_count
+    }
+
+    /// Returns the stats of the requests that finished between `from` and `to`.
+    pub fn stats_between(&self, from: Instant, to: Instant) -> Summary {
+        self.stats_within(std::slice::from_ref(&(from..to)))
+    }
+
+    /// Returns the stats of the requests that finished in any of these spans.
+    pub fn stats_within(&self, spans: &[Range<Instant>]) -> Summary {
+        let results = self.shared.results.lock();
+        let is_within = |result: &&TimedResult| spans.iter().any(|span| span.contains(&result.ended_at));
+        let matching: Vec<TimedResult> = results.iter().filter(is_within).cloned().collect();
+        drop(results);
+        Summary::new(matching.iter().map(|request| (&request.result, request.latency())))
+    }
+
+    /// Stops the clients.
+    ///
+    /// # Errors
+    /// Fails if a client panicked.
+    pub async fn stop(mut self) -> anyhow::Result<()> {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        while let Some(join_result) = self.tasks.join_next().await {
+            join_result?;
+        }
+        Ok(())
+    }
+}
+
+/// A client that alternately writes an object and reads it back.
+struct Client {
+    session: Session,
+    bucket: String,
+    number: u64,
+    step_number: u64,
+}
+
+impl Worker for Client {
+    async fn step(&mut self) -> StepResult {
+        let key = format!("pulse/{}/{}", self.number, self.step_number / 2 % KEYS_PER_CLIENT);
+        let error = if self.step_number.is_multiple_of(2) {
+            put(&mut self.session, &self.bucket, &key, OBJECT_BYTES).await.failure()
+        } else {
+            get(&mut self.session, &self.bucket, &key).await
+        };
+
+        // After a failed write there is nothing to read, so skip the next step.
+        self.step_number += if error.is_some() { 2 } else { 1 };
+        StepResult { bytes: OBJECT_BYTES, error }
+    }
+}
+
+async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
+    let expected = Content::new(key, 1, OBJECT_BYTES);
+    match session.get_verified(bucket, key, expected).await {
+        Outcome::Ok(Err(mismatch)) => Some(format!("{WRONG_BYTES}: {mismatch}")),
+        other => other.failure(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::{Defect, FakeStore};
+    use bulkhead_loadtest::clock;
+
+    #[tokio::test]
+    async fn correct_store_causes_no_probe_errors() {
+        let store = FakeStore::start(Defect::None).await;
+        let started_at = clock::now();
+        let probes = ProbeClients::start(&store.target, "b", 2, Duration::from_millis(1));
+        assert!(
+            clock::wait_until(TIMEOUT, async || probes.stats_between(started_at, clock::now()).requests > 20).await
+        );
+        assert_eq!(probes.stats_between(started_at, clock::now()).failed(), 0);
+        probes.stop().await.expect("no client panicked");
+    }
+}

@@ -1,0 +1,181 @@
+//! Pure functions that compute the stats of a certification phase and compare them with the blueprint's objectives.
+
+use crate::load::{GroupResult, Kind, KindResult, PhaseResult, Report};
+use bulkhead_api::certificate::{Criterion, Threshold};
+use bulkhead_model::{Blueprint, certification::Phase};
+use std::collections::BTreeMap;
+
+/// Measured values by name. The name ends in the unit.
+pub type Stats = BTreeMap<String, u64>;
+
+/// The kinds of requests that have objectives in a blueprint.
+const KINDS: [(Kind, &str); 3] = [(Kind::Put, "put"), (Kind::Get, "get"), (Kind::List, "list")];
+
+/// Returns the stats of one group, for all kinds of requests.
+pub fn stats(result: &PhaseResult, group: &str) -> Stats {
+    let Some(group_result) = result.groups.get(group) else { return Stats::new() };
+    let per_second = |count: u64| (count as f64 / result.seconds.max(f64::MIN_POSITIVE)).round() as u64;
+    let mut stats = Stats::from([
+        // Exclude requests that were never sent because the load generator had no suitable key for them.
+        ("offered_per_second".to_owned(), per_second(group_result.offered - group_result.total.without_key)),
+        ("done_per_second".to_owned(), per_second(group_result.total.done)),
+        ("bytes_per_second".to_owned(), per_second(group_result.total.bytes)),
+        ("refused".to_owned(), group_result.total.shed),
+        ("failed".to_owned(), group_result.total.failed()),
+    ]);
+
+    for (kind, name) in KINDS {
+        let Some(kind_result) = group_result.kinds.get(&kind).filter(|kind_result| kind_result.done > 0) else {
+            continue;
+        };
+        let latency = kind_result.latency;
+        for (quantile, millis) in
+            [("p50", latency.p50_ms), ("p99", latency.p99_ms), ("p999", latency.p999_ms), ("max", latency.max_ms)]
+        {
+            stats.insert(format!("{name}_{quantile}_us"), (millis * 1_000.0).round() as u64);
+        }
+    }
+
+    stats
+}
+
+/// Returns the criteria that the p99 latencies are within `percent` of the blueprint's objectives.
+pub fn objectives(blueprint: &Blueprint, phase: Phase, stats: &Stats, percent: u64) -> Vec<Criterion> {
+    let slo = &blueprint.slo;
+    let limits_ms = [("put", slo.put_p99_ms), ("get", slo.get_p99_ms), ("list", slo.list_p99_ms)];
+    let criteria = limits_ms.into_iter().filter_map(|(name, millis)| {
+        let stat = format!("{name}_p99_us");
+        let measured = *stats.get(&stat)?;
+        Some(Criterion::new(phase, stat, measured, Threshold::AtMost(millis * 1_000 * percent / 100)))
+    });
+    criteria.collect()
+}
+
+/// Whether the latencies are within `percent` of the objectives, no request failed, and at least [`SERVED_PERCENT_MIN`]
+/// were served.
+pub fn keeps_up(blueprint: &Blueprint, stats: &Stats, percent: u64) -> bool {
+    let stat = |name: &str| stats.get(name).copied().unwrap_or(0);
+    let objectives_met = objectives(blueprint, Phase::Ramp, stats, percent).iter().all(|criterion| criterion.passed);
+    objectives_met
+        && stat("failed") == 0
+        && stat("done_per_second") * 100 >= stat("offered_per_second") * SERVED_PERCENT_MIN
+}
+
+/// The percentage of the offered requests that must be served for the cell to count as keeping up with a load.
+const SERVED_PERCENT_MIN: u64 = 95;
+
+/// Returns the criterion that no request failed. `503 SlowDown` does not count as a failure.
+pub fn no_failures(phase: Phase, stats: &Stats) -> Criterion {
+    Criterion::new(phase, "failed", stats.get("failed").copied().unwrap_or(0), Threshold::AtMost(0))
+}
+
+/// Returns the criterion that no response was wrong, meaning impossible for a correct store.
+pub fn no_wrong_responses(phase: Phase, count: usize) -> Criterion {
+    Criterion::new(phase, "wrong_answers", count as u64, Threshold::AtMost(0))
+}
+
+/// Returns the milliseconds from the start of phase `phase_index` until the objectives were met for the rest of the
+/// phase, rounded up to whole ticks (sampling intervals). If they were never met, returns the phase's duration plus
+/// one.
+pub fn recovered_after_ms(blueprint: &Blueprint, report: &Report, phase_index: usize) -> u64 {
+    let slo = &blueprint.slo;
+    let max_p99_ms = slo.put_p99_ms.max(slo.get_p99_ms).max(slo.list_p99_ms) as f64;
+    let ticks: Vec<_> = report.ticks.iter().filter(|tick| tick.phase == phase_index).collect();
+    let Some(first_tick) = ticks.iter().map(|tick| tick.tick_number).min() else { return 1 };
+    let is_bad = |tick: &&&crate::load::TickResult| tick.p99_ms > max_p99_ms || tick.failed > 0 || tick.shed > 0;
+    let ticks_until_recovery =
+        ticks.iter().filter(is_bad).map(|tick| tick.tick_number - first_tick + 1).max().unwrap_or(0);
+    let recovery_ms = (f64::from(ticks_until_recovery) * report.tick_seconds * 1_000.0) as u64;
+    if ticks_until_recovery as usize >= ticks.len() && ticks_until_recovery > 0 { recovery_ms + 1 } else { recovery_ms }
+}
+
+/// Returns the number of wrong responses in a run.
+pub fn count_wrong_responses(report: &Report) -> usize {
+    report.wrong_responses.len()
+}
+
+/// The number of failed requests, over all groups.
+pub fn failed_requests(result: &PhaseResult) -> u64 {
+    result.groups.values().map(|group: &GroupResult| KindResult::failed(&group.total)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::{ClientStats, Quantiles, TickResult};
+
+    fn dev_blueprint() -> Blueprint {
+        Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid")
+    }
+
+    fn kind_result(done: u64, p99_ms: f64) -> KindResult {
+        KindResult {
+            done,
+            per_second: 0.0,
+            bytes: done * 4_096,
+            shed: 3,
+            unsent: 0,
+            without_key: 0,
+            failures: BTreeMap::new(),
+            latency: Quantiles { p99_ms, ..Quantiles::default() },
+        }
+    }
+
+    fn phase_result(put_p99_ms: f64, done: u64) -> PhaseResult {
+        let kinds =
+            BTreeMap::from([(Kind::Put, kind_result(done / 2, put_p99_ms)), (Kind::Get, kind_result(done / 2, 1.0))]);
+        let group = GroupResult { offered: 200, total: kind_result(done, put_p99_ms), kinds };
+        PhaseResult { name: "x".into(), seconds: 2.0, scale: 1.0, groups: BTreeMap::from([("g".into(), group)]) }
+    }
+
+    #[test]
+    fn group_stats_have_units_and_omit_unused_request_kinds() {
+        let group_stats = stats(&phase_result(12.5, 200), "g");
+        assert_eq!(
+            (group_stats["offered_per_second"], group_stats["done_per_second"], group_stats["refused"]),
+            (100, 100, 3)
+        );
+        assert_eq!((group_stats["put_p99_us"], group_stats.get("list_p99_us")), (12_500, None));
+        assert!(stats(&phase_result(1.0, 2), "none").is_empty());
+    }
+
+    #[test]
+    fn objectives_are_exact_and_scale_by_percent() {
+        let dev = dev_blueprint();
+        let max_p99_ms = dev.slo.put_p99_ms as f64;
+        let passes = |p99, percent| {
+            let stats = stats(&phase_result(p99, 200), "g");
+            objectives(&dev, Phase::Hold, &stats, percent).iter().all(|criterion| criterion.passed)
+        };
+
+        assert!(passes(max_p99_ms, 100) && !passes(max_p99_ms + 0.001, 100) && passes(max_p99_ms * 2.0, 200));
+        assert!(keeps_up(&dev, &stats(&phase_result(1.0, 190), "g"), 100));
+        assert!(!keeps_up(&dev, &stats(&phase_result(1.0, 188), "g"), 100), "too few requests were served");
+    }
+
+    #[test]
+    fn recovery_time_ends_at_last_bad_tick_or_exceeds_phase() {
+        let dev = dev_blueprint();
+        let report = |bad_ticks: u32| Report {
+            workload: String::new(),
+            seed: 1,
+            phases: Vec::new(),
+            tick_seconds: 0.25,
+            ticks: (0..8)
+                .map(|second| TickResult {
+                    tick_number: second,
+                    phase: usize::from(second >= 4),
+                    p99_ms: if second < 4 + bad_ticks { 9_000.0 } else { 1.0 },
+                    ..TickResult::default()
+                })
+                .collect(),
+            client: ClientStats::default(),
+            wrong_responses: Vec::new(),
+            uncertain_keys: 0,
+        };
+
+        assert_eq!(recovered_after_ms(&dev, &report(0), 1), 0);
+        assert_eq!(recovered_after_ms(&dev, &report(2), 1), 500);
+        assert_eq!(recovered_after_ms(&dev, &report(4), 1), 1_001);
+    }
+}

@@ -1,0 +1,243 @@
+//! Certification phases without faults: warm-up, ramp, hold, overload and recovery, and load during background jobs.
+
+use super::{
+    criteria,
+    run::{CertificationRun, prepare_engine, require_no_wrong_responses},
+    trace::{PhaseTrace, Step},
+    workloads,
+};
+use crate::{
+    clock,
+    limits::{COPIES_TIMEOUT, OVERLOAD_CONNECTIONS_MAX},
+    load::{Phase as LoadPhase, PhaseResult},
+};
+use anyhow::Context as _;
+use bulkhead_api::certificate::Threshold;
+use bulkhead_model::certification::{Phase, Profile};
+use std::{collections::BTreeMap, time::Duration};
+
+/// The load of the warm-up, as a share of the declared rate.
+const WARM_UP_SHARE: f64 = 0.5;
+/// The maximum number of steps in a ramp.
+const STEPS: u32 = 16;
+const STEPS_QUICK: u32 = 5;
+const STEP_FACTOR: f64 = 1.25;
+const STEP_FACTOR_QUICK: f64 = 2.0;
+/// The number of keys of the account that overwrites and deletes objects in the background phase.
+const CHURN_KEYS: u32 = 200;
+/// The highest allowed p99 of served requests during an overload, in microseconds. A node needs a second to detect that
+/// its queue does not drain, and keeps the queue short from then on.
+const OVERLOAD_P99_US_MAX: u64 = 2_000_000;
+/// The minimum number of connections for each account in an overload. Higher rates use 0.25 connections for each
+/// request per second, which is enough for requests that take a quarter of a second. With fewer, requests would wait in
+/// the load test and not in the cell.
+const OVERLOAD_CONNECTIONS_MIN: u16 = 128;
+const CONNECTIONS_PER_REQUEST_RATE: f64 = 0.25;
+/// The name of the workload group whose stats are evaluated.
+pub const TENANTS_GROUP: &str = "tenants";
+
+fn first_phase(phases: &[PhaseResult]) -> anyhow::Result<&PhaseResult> {
+    phases.first().context("a run has the stretches it was asked for")
+}
+
+/// Warms up connections and caches with a low load, and checks that the accounts were filled.
+pub async fn warm_up(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+    let report =
+        run.run_main_load(trace, run.declared_rate() * WARM_UP_SHARE, run.phase_duration(Phase::WarmUp)).await?;
+    trace.stats = criteria::stats(first_phase(&report.phases)?, TENANTS_GROUP);
+
+    let usage = run.tested_cell.call_any_node(async |admin| admin.status().await).await?.usage;
+    trace.stats.insert("objects".into(), usage.objects);
+    trace.stats.insert("bytes".into(), usage.bytes);
+
+    let expected_objects = run.main.key_count();
+    trace.require("objects", usage.objects, Threshold::AtLeast(expected_objects));
+    trace.criteria.push(criteria::no_failures(Phase::WarmUp, &trace.stats));
+    require_no_wrong_responses(trace, &report);
+    Ok(())
+}
+
+/// Raises the load step by step until the cell no longer keeps up. Records the highest load that the cell sustained as
+/// `knee_per_second`.
+pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+    let is_quick = run.profile == Profile::Quick;
+    let (steps, step_factor) = if is_quick { (STEPS_QUICK, STEP_FACTOR_QUICK) } else { (STEPS, STEP_FACTOR) };
+    let duration = run.phase_duration(Phase::Ramp) / steps;
+    let mut offered_rate = run.declared_rate();
+    let mut max_sustained_rate = 0.0_f64;
+    let mut wrong_responses = 0;
+
+    for _ in 0..steps {
+        let report = run.run_main_load(trace, offered_rate, duration).await?;
+        let step_stats = criteria::stats(first_phase(&report.phases)?, TENANTS_GROUP);
+        let kept_up = criteria::keeps_up(&run.tested_cell.blueprint, &step_stats, 100);
+        let stat = |name: &str| step_stats.get(name).copied().unwrap_or(0) as f64;
+        let p99 = ["put_p99_us", "get_p99_us", "list_p99_us"].map(stat).into_iter().fold(0.0, f64::max);
+
+        trace.steps.push(Step {
+            offered_per_second: offered_rate,
+            done_per_second: stat("done_per_second"),
+            p99_ms: p99 / 1_000.0,
+            kept_up,
+        });
+
+        wrong_responses += criteria::count_wrong_responses(&report);
+        if !kept_up {
+            break;
+        }
+
+        max_sustained_rate = offered_rate;
+        offered_rate *= step_factor;
+    }
+
+    run.max_sustained_rate = run.max_sustained_rate.max(max_sustained_rate);
+    let declared_rate = run.declared_rate() as u64;
+    trace.record("knee_per_second", max_sustained_rate.round() as u64, Threshold::AtLeast(declared_rate));
+    trace.criteria.push(criteria::no_wrong_responses(Phase::Ramp, wrong_responses));
+    Ok(())
+}
+
+/// Holds the declared load, and checks the objectives.
+pub async fn hold(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+    let report = run.run_main_load(trace, run.declared_rate(), run.phase_duration(Phase::Hold)).await?;
+    trace.stats = criteria::stats(first_phase(&report.phases)?, TENANTS_GROUP);
+    let client = &report.client;
+    trace.stats.insert("client_cpu_permille".into(), (client.cpu_share * 1_000.0) as u64);
+    trace.stats.insert("client_late_p99_us".into(), (client.late_p99_ms * 1_000.0) as u64);
+    run.require_objectives(trace, 100);
+
+    let rejected = trace.stats.get("refused").copied().unwrap_or(0);
+    trace.require("refused", rejected, Threshold::AtMost(0));
+    if run.profile == Profile::Full {
+        let was_client_bottleneck = u64::from(client.bottleneck().is_some());
+        trace.require("load_test_was_the_bottleneck", was_client_bottleneck, Threshold::AtMost(0));
+    }
+
+    let missing = copies_missing(run).await?;
+    trace.record("copies_missing", missing, Threshold::AtMost(0));
+    require_no_wrong_responses(trace, &report);
+    Ok(())
+}
+
+/// Returns the number of missing and damaged chunk copies, after waiting for the last copy of recent writes to arrive.
+/// Each AZ holds every chunk once, so an AZ with fewer chunks than the others has lost some, even if its nodes do not
+/// report them.
+async fn copies_missing(run: &CertificationRun<'_>) -> anyhow::Result<u64> {
+    let mut missing = 0;
+    clock::wait_until(COPIES_TIMEOUT, async || {
+        let Ok(nodes) = run.tested_cell.storage().await else { return false };
+        let mut chunks_by_az = BTreeMap::new();
+        for node in &nodes {
+            *chunks_by_az.entry(&node.az).or_insert(0) += run.tested_cell.chunks_received(node);
+        }
+
+        let max_chunks = chunks_by_az.values().copied().max().unwrap_or(0);
+        let az_deficit = chunks_by_az.values().map(|chunks| max_chunks - chunks).sum();
+        let reported_missing = nodes.iter().map(|node| node.missing + node.corrupt).sum();
+        missing = u64::max(az_deficit, reported_missing);
+        missing == 0
+    })
+    .await;
+
+    run.tested_cell.storage().await.map(|_| missing)
+}
+
+/// Overloads the cell by the blueprint's factor, then at once lowers the load below the declared one and measures the
+/// recovery.
+pub async fn overload(
+    run: &mut CertificationRun<'_>,
+    trace: &mut PhaseTrace,
+    recovery_trace: &mut PhaseTrace,
+) -> anyhow::Result<()> {
+    let certification = run.tested_cell.blueprint.certification;
+    let declared_rate = run.declared_rate();
+    let overload_duration = run.phase_duration(Phase::Overload);
+    let recovery_duration = run.phase_duration(Phase::Recovery);
+    let percent = |percent: u64| percent as f64 / 100.0;
+    let load_phase = |phase: Phase, duration: Duration, per_second: f64| {
+        LoadPhase::new(phase.name(), duration, run.scale(per_second))
+    };
+    let offered_rate = run.max_sustained_rate.max(declared_rate) * percent(certification.overload_percent);
+    let connections = (offered_rate * CONNECTIONS_PER_REQUEST_RATE / f64::from(workloads::ACCOUNTS)) as u16;
+    let load_phases = [
+        load_phase(Phase::Overload, overload_duration, offered_rate),
+        load_phase(Phase::Recovery, recovery_duration, declared_rate * percent(certification.recovery_percent)),
+    ];
+
+    let started_ms = run.elapsed_ms();
+    let report = run
+        .main
+        .run_with_connections(
+            connections.clamp(OVERLOAD_CONNECTIONS_MIN, OVERLOAD_CONNECTIONS_MAX),
+            &load_phases,
+            |progress| run.progress_display.tick(progress),
+        )
+        .await?;
+
+    let overload_ms = u64::try_from(overload_duration.as_millis()).unwrap_or(u64::MAX);
+    trace.add_report(&report, started_ms, |number| number == 0);
+    recovery_trace.add_report(&report, started_ms, |number| number == 1);
+    recovery_trace.started_ms = started_ms + overload_ms;
+    recovery_trace.duration_ms = u64::try_from(recovery_duration.as_millis()).unwrap_or(u64::MAX);
+
+    let [overload_result, recovery_result] = report.phases.as_slice() else {
+        anyhow::bail!("two stretches were asked for")
+    };
+
+    trace.stats = criteria::stats(overload_result, TENANTS_GROUP);
+    // Counts only responses that arrived during the overload.
+    let served_count: u64 = report.ticks.iter().filter(|tick| tick.phase == 0).map(|tick| tick.completed).sum();
+    let goodput = (served_count as f64 / overload_duration.as_secs_f64()) as u64;
+    let min_goodput = (declared_rate * percent(certification.goodput_percent)) as u64;
+    trace.record("answered_per_second", goodput, Threshold::AtLeast(min_goodput));
+    trace.criteria.push(criteria::no_failures(Phase::Overload, &trace.stats));
+
+    if run.profile == Profile::Full {
+        // Check latency only in the full profile. Some queueing is allowed, and a quick phase is too short to show
+        // whether the queue keeps growing.
+        for name in ["put_p99_us", "get_p99_us"] {
+            let measured = trace.stats.get(name).copied().unwrap_or(0);
+            trace.require(name, measured, Threshold::AtMost(OVERLOAD_P99_US_MAX));
+        }
+    }
+
+    require_no_wrong_responses(trace, &report);
+
+    recovery_trace.stats = criteria::stats(recovery_result, TENANTS_GROUP);
+    let measured = criteria::recovered_after_ms(&run.tested_cell.blueprint, &report, 1);
+    let max_recovery_ms = (certification.recovery_seconds * 1_000).min(recovery_trace.duration_ms);
+    recovery_trace.record("recovered_after_ms", measured, Threshold::AtMost(max_recovery_ms));
+    recovery_trace.criteria.push(criteria::no_failures(Phase::Recovery, &recovery_trace.stats));
+    Ok(())
+}
+
+/// Overwrites and deletes at the declared rate, so that garbage collection, compaction and scrub run during the load.
+pub async fn background(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+    let blueprint = &run.tested_cell.blueprint;
+    let (churn, _) =
+        prepare_engine(run.tested_cell, workloads::churn(blueprint, CHURN_KEYS), &run.timetable, 5).await?;
+    let load_phase = LoadPhase::new(trace.phase.name(), run.phase_duration(Phase::Background), 1.0);
+    let started_ms = run.elapsed_ms();
+    let report = churn.run(&[load_phase], |progress| run.progress_display.tick(progress)).await?;
+    trace.add_report(&report, started_ms, |_| true);
+    trace.stats = criteria::stats(first_phase(&report.phases)?, "churning");
+
+    let storage = run.tested_cell.storage().await?;
+    let sum = |field: fn(&bulkhead_model::api::cell::NodeStorage) -> u64| storage.iter().map(field).sum::<u64>();
+    let freed_chunks = sum(|node| node.freed_chunks);
+    let scrubbed_chunks = sum(|node| node.scrub.read);
+    trace.stats.insert("freed_chunks".into(), freed_chunks);
+    trace.stats.insert("scrubbed_chunks".into(), scrubbed_chunks);
+    trace.stats.insert("compacted_extents".into(), sum(|node| node.trash.removed_extents + node.trash.extents));
+    run.require_objectives(trace, run.tested_cell.blueprint.certification.degraded_percent);
+
+    if run.profile == Profile::Full {
+        // The quick profile skips this check, because its phase ends before the grace period for which deleted chunks
+        // are kept.
+        trace.require("freed_chunks", freed_chunks, Threshold::AtLeast(1));
+    }
+
+    require_no_wrong_responses(trace, &report);
+    run.other_loads.push(churn);
+    Ok(())
+}

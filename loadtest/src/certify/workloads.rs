@@ -1,0 +1,262 @@
+//! Pure functions that derive the workloads of a certification from the cell's blueprint.
+
+use crate::{
+    limits::OVERLOAD_CONNECTIONS_MAX,
+    load::{Arrivals, Group, Kind, Operation, Popularity, Size, Sizes, Workload},
+};
+use bulkhead_model::{
+    Blueprint,
+    certification::{Profile, Timetable},
+    erasure::Erasure,
+};
+
+/// The two object sizes: small objects are stored in the index, large ones as chunks. They are mixed so that the load
+/// transfers the declared bytes per second. The large size is only 64 KiB, because a node keeps the connection open
+/// after rejecting a request of that size. With a larger body, the client would see a closed connection instead of the
+/// error response.
+const SMALL_OBJECT_BYTES: u64 = 4 << 10;
+const LARGE_OBJECT_BYTES: u64 = 64 << 10;
+/// Accounts that share the declared capacity.
+pub const ACCOUNTS: u32 = 4;
+/// The number of connections for each account, which also limits its concurrent requests.
+const CONNECTIONS: u16 = 24;
+/// Connections of the noisy account.
+const NOISY_CONNECTIONS: u16 = 64;
+/// The share of the declared capacity that the quiet accounts use while a noisy account runs.
+const QUIET_SHARE: f64 = 0.4;
+/// The noisy account's limit, as a share of the declared PUTs. It sends [`NOISY_RATE_FACTOR`] times as many.
+const NOISY_SHARE: f64 = 0.25;
+const NOISY_RATE_FACTOR: f64 = 10.0;
+/// The number of objects that the quick profile writes to each disk before the disk loss test.
+const QUICK_SAMPLE_OBJECTS: u64 = 16;
+const SAMPLE_OBJECT_BYTES_MIN: u64 = 128 << 10;
+/// For the disk loss test, the full profile writes as much data to each disk as the disk transfers in this time, or
+/// `FULL_SAMPLE_BYTES` if its rate is not declared.
+const FULL_SAMPLE_SECONDS: u64 = 10;
+const FULL_SAMPLE_BYTES: u64 = 256 << 20;
+/// The control plane stops a certification after this time.
+const RUN_SECONDS_MAX: u64 = 6 * 60 * 60;
+
+/// Returns a workload with the request rates that the blueprint declares, spread over several accounts.
+pub fn declared(blueprint: &Blueprint, timetable: &Timetable) -> Workload {
+    let capacity = &blueprint.capacity;
+    let operations = vec![
+        operation(Kind::Put, capacity.puts_per_second),
+        operation(Kind::Get, capacity.gets_per_second),
+        operation(Kind::List, capacity.lists_per_second),
+    ];
+
+    let sizes = sizes(blueprint);
+    let keys = key_count(blueprint, timetable, mean_size(&sizes));
+    let rate = capacity.requests_per_second() as f64 / f64::from(ACCOUNTS);
+    Workload {
+        name: "declared capacity".into(),
+        groups: vec![Group {
+            name: "tenants".into(),
+            accounts: ACCOUNTS,
+            rate,
+            arrivals: Arrivals::Poisson,
+            connections: CONNECTIONS,
+            keys: keys.div_ceil(ACCOUNTS),
+            popularity: Popularity::Zipf(0.9),
+            sizes,
+            operations,
+        }],
+    }
+}
+
+/// Returns a workload of overwrites and deletions, which gives garbage collection work to do.
+pub fn churn(blueprint: &Blueprint, keys: u32) -> Workload {
+    let capacity = &blueprint.capacity;
+    let mut workload = declared(blueprint, &Timetable { fill_permille: 0, ..Timetable::QUICK });
+    let group = &mut workload.groups[0];
+    workload.name = "churn".into();
+    group.name = "churning".into();
+    group.accounts = 1;
+    group.keys = keys;
+    group.popularity = Popularity::Uniform;
+    group.rate = capacity.requests_per_second() as f64;
+    group.connections = CONNECTIONS * ACCOUNTS as u16;
+
+    group.operations = vec![
+        operation(Kind::Put, capacity.puts_per_second.div_ceil(2)),
+        operation(Kind::Delete, capacity.puts_per_second / 2 + 1),
+        operation(Kind::Get, capacity.gets_per_second),
+    ];
+
+    workload
+}
+
+/// Returns a workload of one account that puts enough chunks on every disk to measure its repair, but uses at most a
+/// twentieth of the cell's capacity.
+pub fn disk_loss_sample(blueprint: &Blueprint, profile: Profile) -> Workload {
+    let (size, objects_per_disk) = match profile {
+        Profile::Quick => (SAMPLE_OBJECT_BYTES_MIN, QUICK_SAMPLE_OBJECTS),
+        Profile::Full => {
+            // Keep the objects too small to be erasure-coded, because coding would change the number of chunks to
+            // repair.
+            let uncoded_bytes_max = coded_during_run(blueprint).map_or(u64::MAX, |erasure| erasure.blob_bytes_min / 2);
+            let size = SAMPLE_OBJECT_BYTES_MIN.max(uncoded_bytes_max.min(blueprint.sizes.chunk_bytes.into()));
+            let rate = blueprint.hardware.disks.map(|disks| disks.bytes_per_second);
+            (size, rate.map_or(FULL_SAMPLE_BYTES, |rate| rate * FULL_SAMPLE_SECONDS).div_ceil(size))
+        }
+    };
+
+    let target_objects = objects_per_disk * u64::from(blueprint.data_disks() * blueprint.topology.nodes_per_az);
+    let max_objects = (blueprint.capacity.bytes / size).min(blueprint.capacity.objects) / 20;
+    let mut workload = declared(blueprint, &Timetable::QUICK);
+    let group = &mut workload.groups[0];
+    group.accounts = 1;
+    group.keys = target_objects.min(max_objects).max(1) as u32;
+    group.sizes = Sizes::Fixed(Size(size));
+    workload
+}
+
+/// Returns the blueprint's erasure coding settings if their delay is so short that ordinary objects may be coded during
+/// a certification run.
+pub fn coded_during_run(blueprint: &Blueprint) -> Option<Erasure> {
+    blueprint.erasure().filter(|erasure| erasure.after_seconds < RUN_SECONDS_MAX)
+}
+
+/// Quiet accounts, and a noisy one that sends ten times its limit. Returns that limit too, in PUTs per second.
+pub fn neighbours(blueprint: &Blueprint) -> (Workload, u64) {
+    let capacity = &blueprint.capacity;
+    // Each node allows a burst of at least one request, however small its share of the limit. A limit below the number
+    // of nodes would therefore appear to be exceeded.
+    let limit = ((capacity.puts_per_second as f64 * NOISY_SHARE) as u64).max(blueprint.node_count().into());
+    let mut workload = declared(blueprint, &Timetable { fill_permille: 0, ..Timetable::QUICK });
+    workload.name = "neighbours".into();
+
+    let quiet = &mut workload.groups[0];
+    quiet.name = "quiet".into();
+    quiet.accounts = 2;
+    quiet.rate = capacity.requests_per_second() as f64 * QUIET_SHARE / 2.0;
+    quiet.keys = 25;
+
+    let noisy = Group {
+        name: "noisy".into(),
+        accounts: 1,
+        rate: limit as f64 * NOISY_RATE_FACTOR,
+        connections: NOISY_CONNECTIONS,
+        keys: 200,
+        popularity: Popularity::Uniform,
+        sizes: Sizes::Fixed(Size(SMALL_OBJECT_BYTES)),
+        operations: vec![operation(Kind::Put, 1)],
+        ..quiet.clone()
+    };
+
+    workload.groups.push(noisy);
+    (workload, limit)
+}
+
+/// Quiet accounts, and one without a limit that sends `per_second` requests, more than the cell can serve.
+pub fn with_unlimited_neighbour(blueprint: &Blueprint, per_second: f64) -> Workload {
+    let (mut workload, _) = neighbours(blueprint);
+    let quiet = workload.groups[0].clone();
+    let greedy = &mut workload.groups[1];
+    workload.name = "crowded".into();
+    greedy.name = "greedy".into();
+    greedy.rate = per_second;
+    greedy.connections = OVERLOAD_CONNECTIONS_MAX;
+    greedy.keys = OVERLOAD_CONNECTIONS_MAX.into();
+    greedy.sizes = quiet.sizes;
+    greedy.operations = quiet.operations;
+    workload
+}
+
+fn operation(kind: Kind, per_second: u64) -> Operation {
+    Operation { kind, weight: per_second as f64 }
+}
+
+/// Object sizes with which the declared PUTs and GETs transfer the declared bytes per second.
+fn sizes(blueprint: &Blueprint) -> Sizes {
+    let capacity = &blueprint.capacity;
+    let transfers_per_second = (capacity.puts_per_second + capacity.gets_per_second).max(1);
+    let mean_size = capacity.bytes_per_second as f64 / transfers_per_second as f64;
+    if mean_size <= SMALL_OBJECT_BYTES as f64 {
+        return Sizes::Fixed(Size((mean_size as u64).max(1)));
+    }
+    if mean_size >= LARGE_OBJECT_BYTES as f64 {
+        return Sizes::Fixed(Size(mean_size as u64));
+    }
+
+    let large_share = (mean_size - SMALL_OBJECT_BYTES as f64) / (LARGE_OBJECT_BYTES - SMALL_OBJECT_BYTES) as f64;
+    Sizes::Histogram(vec![
+        (Size(SMALL_OBJECT_BYTES), 1.0 - large_share),
+        (Size(LARGE_OBJECT_BYTES), large_share.max(1e-6)),
+    ])
+}
+
+fn mean_size(sizes: &Sizes) -> f64 {
+    match sizes {
+        Sizes::Fixed(size) => size.0 as f64,
+        Sizes::LogUniform(low, high) => (low.0 + high.0) as f64 / 2.0,
+        Sizes::Histogram(parts) => parts.iter().map(|(size, weight)| size.0 as f64 * weight).sum(),
+    }
+}
+
+/// Returns the number of keys that fills the cell to the level of `timetable`, capped at a third of its object
+/// capacity.
+fn key_count(blueprint: &Blueprint, timetable: &Timetable, mean_object_bytes: f64) -> u32 {
+    let capacity = &blueprint.capacity;
+    let target_keys = capacity.bytes as f64 * timetable.fill_permille as f64 / 1_000.0 / mean_object_bytes.max(1.0);
+    let max_keys = (capacity.objects / 3).max(1) as f64;
+    (target_keys.max(blueprint.certification.keys_min as f64).min(max_keys)) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rate(workload: &Workload) -> f64 {
+        workload.groups.iter().map(|group| group.rate * f64::from(group.accounts)).sum()
+    }
+
+    fn dev_blueprint() -> Blueprint {
+        Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid")
+    }
+
+    #[test]
+    fn workload_matches_declared_capacity() {
+        let dev = dev_blueprint();
+        let workload = declared(&dev_blueprint(), &Timetable::QUICK);
+        assert!((rate(&workload) - dev.capacity.requests_per_second() as f64).abs() < 1e-6);
+        let group = &workload.groups[0];
+        let weights: f64 = group.operations.iter().map(|operation| operation.weight).sum();
+        assert!((weights - dev.capacity.requests_per_second() as f64).abs() < 1e-6);
+
+        let bytes_per_second =
+            (dev.capacity.puts_per_second + dev.capacity.gets_per_second) as f64 * mean_size(&group.sizes);
+        assert!(
+            (bytes_per_second / dev.capacity.bytes_per_second as f64 - 1.0).abs() < 0.01,
+            "{bytes_per_second} bytes/s"
+        );
+        assert!(group.sizes.validation_error().is_none());
+    }
+
+    #[test]
+    fn key_count_grows_with_fill_level_up_to_object_limit() {
+        let dev = dev_blueprint();
+        let keys_at =
+            |permille| declared(&dev, &Timetable { fill_permille: permille, ..Timetable::QUICK }).groups[0].keys;
+        assert_eq!(u64::from(keys_at(0) * ACCOUNTS), dev.certification.keys_min);
+        assert!(keys_at(100) > keys_at(10));
+
+        let mut tiny = dev.clone();
+        tiny.capacity.objects = 90;
+        assert_eq!(
+            declared(&tiny, &Timetable { fill_permille: 900, ..Timetable::QUICK }).groups[0].keys * ACCOUNTS,
+            32
+        );
+    }
+
+    #[test]
+    fn noisy_account_sends_ten_times_its_limit() {
+        let (workload, limit) = neighbours(&dev_blueprint());
+        let noisy = &workload.groups[1];
+        assert!((noisy.rate - limit as f64 * 10.0).abs() < 1e-6);
+        assert!(workload.groups.iter().all(|group| group.accounts > 0 && group.sizes.validation_error().is_none()));
+        let overloaded = with_unlimited_neighbour(&dev_blueprint(), 900.0);
+        assert_eq!((overloaded.groups[0].clone(), overloaded.groups[1].rate), (workload.groups[0].clone(), 900.0));
+    }
+}

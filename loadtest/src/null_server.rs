@@ -1,0 +1,133 @@
+//! A stub server that does almost no work. It is used to find the load test's own limit, and to show how the load test
+//! reports a stalled server.
+//!
+//! It stores only the version and length of each object, and generates the bytes for reads. It can stall once.
+
+use crate::{client::Payload, clock, workload::Content};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::{net::TcpListener, task::JoinSet};
+
+const VERSION_HEADER: &str = "x-amz-meta-version";
+const EMPTY_LISTING: &[u8] = b"<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
+
+/// The period in which the server does not respond.
+#[derive(Debug, Clone, Copy)]
+pub struct Stall {
+    pub from: Instant,
+    pub duration: Duration,
+}
+
+struct Store {
+    version_and_length_by_path: Mutex<HashMap<String, (u64, u64)>>,
+    stall: Option<Stall>,
+}
+
+/// Serves `listener` until cancelled.
+pub fn serve(listener: TcpListener, stall: Option<Stall>) -> BoxFuture<'static, ()> {
+    let store = Arc::new(Store { version_and_length_by_path: Mutex::default(), stall });
+    Box::pin(accept(listener, move |request| handle(store.clone(), request)))
+}
+
+/// Rejects all requests on `listener` with `503 SlowDown` until cancelled.
+pub fn reject_all(listener: TcpListener) -> BoxFuture<'static, ()> {
+    let slow_down = |_| async {
+        let body = Bytes::from_static(b"<Error><Code>SlowDown</Code></Error>");
+        Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).body(Payload::Bytes(body))
+    };
+    Box::pin(accept(listener, slow_down))
+}
+
+async fn accept<A, E>(listener: TcpListener, handler: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static)
+where
+    A: Future<Output = Result<Response<Payload>, E>> + Send,
+    E: std::error::Error + Send + Sync + 'static,
+{
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        // Fails only on a connection that is already broken.
+        let _nodelay = stream.set_nodelay(true);
+        let service = service_fn(handler.clone());
+        // Errors of a connection do not matter here.
+        connections
+            .spawn(async move { drop(http1::Builder::new().serve_connection(TokioIo::new(stream), service).await) });
+        while connections.try_join_next().is_some() {}
+    }
+}
+
+/// Listens on a loopback port. Port 0 chooses a free one.
+///
+/// # Errors
+/// Fails if the port is in use.
+pub async fn listen(port: u16) -> std::io::Result<(TcpListener, SocketAddr)> {
+    let listener = TcpListener::bind(("127.0.0.1", port)).await?;
+    let address = listener.local_addr()?;
+    Ok((listener, address))
+}
+
+async fn handle(store: Arc<Store>, request: Request<Incoming>) -> Result<Response<Payload>, Infallible> {
+    let (head, mut body) = request.into_parts();
+    let mut length = 0;
+    while let Some(Ok(frame)) = body.frame().await {
+        length += frame.data_ref().map_or(0, Bytes::len) as u64;
+    }
+
+    if let Some(Stall { from, duration }) = store.stall {
+        let now = clock::now();
+        if now >= from && now < from + duration {
+            tokio::time::sleep_until((from + duration).into()).await;
+        }
+    }
+
+    Ok(store.respond(&head.method, head.uri.path(), &head.headers, length))
+}
+
+impl Store {
+    fn respond(&self, method: &Method, path: &str, headers: &HeaderMap, length: u64) -> Response<Payload> {
+        let response = Response::builder().header("etag", "\"0\"");
+        // The key, without the bucket's name.
+        let key = path.trim_start_matches('/').split_once('/').map(|(_, key)| key).unwrap_or_default();
+        let requires_absent = headers.contains_key("if-none-match");
+        let result = match *method {
+            _ if key.is_empty() => response.body(Payload::Bytes(Bytes::from_static(EMPTY_LISTING))),
+            Method::PUT if requires_absent && self.version_and_length_by_path.lock().contains_key(path) => {
+                response.status(StatusCode::PRECONDITION_FAILED).body(Payload::Empty)
+            }
+            Method::PUT => {
+                let version =
+                    headers.get(VERSION_HEADER).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(0);
+                self.version_and_length_by_path.lock().insert(path.to_owned(), (version, length));
+                response.body(Payload::Empty)
+            }
+            Method::DELETE => {
+                self.version_and_length_by_path.lock().remove(path);
+                response.status(StatusCode::NO_CONTENT).body(Payload::Empty)
+            }
+            _ => {
+                let object = self.version_and_length_by_path.lock().get(path).copied();
+                match object {
+                    None => response.status(StatusCode::NOT_FOUND).body(Payload::Empty),
+                    Some((version, length)) => {
+                        let response = response.header(VERSION_HEADER, version).header("content-length", length);
+                        let content = Payload::from_content(Content::new(key, version, length));
+                        response.body(if *method == Method::HEAD { Payload::Empty } else { content })
+                    }
+                }
+            }
+        };
+
+        result.expect("all headers are numbers and constants")
+    }
+}

@@ -1,0 +1,536 @@
+//! Makes the attempts of one request: retries after failures, and a hedged request when the first attempt's node is
+//! slow to respond.
+//!
+//! Every attempt after the first is charged to the cell's retry budget. There are at most [`limits::ATTEMPTS_MAX`], and
+//! none starts while the cell's circuit breaker is open. After [`limits::LOST_CONNECTIONS_MAX`] lost connections there
+//! is no further attempt, because the request may be crashing the nodes.
+
+use super::{
+    RequestCx,
+    forward::client_body_fault,
+    moved::{self, MoveWait},
+};
+use crate::{
+    Router,
+    endpoint::LocalCell,
+    error::Fault,
+    limits, relay,
+    upstream::{
+        Cell, Node,
+        attempt::{FailedAttempt, NodeResponse, Payload, RequestTemplate},
+        balance::Preference,
+        body::{Gate, StreamedBody},
+        breaker::TripReason,
+        comparison, header_filter,
+        node::InFlight,
+        retry::{self, BodyState, Failure},
+    },
+};
+use bulkhead_model::{
+    NodeId, headers,
+    settings::{COMPARE_NODES, HEDGED_REQUESTS, RETRY_PERCENT},
+};
+use futures::future::{Either, select};
+use http::{HeaderValue, Method, StatusCode};
+use std::{pin::pin, sync::Arc};
+use tokio::time::{Instant, timeout};
+
+/// The state of all attempts of one request.
+pub(super) struct RequestAttempts {
+    prefers_leader: bool,
+    /// A copy or a call of the archive protocol may keep a node busy for a long time before it responds.
+    is_long_running: bool,
+    /// Whether the node must read the body before it can execute the request. If so, an attempt whose body was never
+    /// requested cannot have been executed.
+    needs_body: bool,
+    is_read: bool,
+    /// Whether to choose nodes uniformly at random. This is done for long polls, and while the `COMPARE_NODES` setting
+    /// is on, so that every node gets a similar load.
+    picks_random_node: bool,
+    /// No attempt starts after this time.
+    deadline: Instant,
+    tried_nodes: Vec<NodeId>,
+    /// Set if an attempt that got no response may have been executed.
+    may_have_executed: bool,
+    /// The number of attempts that lost their connection.
+    lost_connections: u32,
+    /// Set once a cell has reported that it does not serve the account.
+    move_wait: Option<MoveWait>,
+    /// Whether the request has been retried in the old cell, to learn its outcome, since the routing table showed the
+    /// account in another cell.
+    has_rechecked_old_cell: bool,
+}
+
+type AttemptResult = Result<NodeResponse, FailedAttempt>;
+
+impl RequestAttempts {
+    pub(super) fn new(cx: &RequestCx, prefers_leader: bool, is_long_running: bool) -> Self {
+        let deadline = cx.started_at + limits::REQUEST_TIMEOUT;
+        let needs_body = matches!(cx.method, Method::PUT | Method::POST) && !is_long_running;
+        Self {
+            prefers_leader: prefers_leader && !cx.identity.is_long_poll(),
+            is_long_running,
+            needs_body,
+            is_read: cx.is_read(),
+            picks_random_node: cx.identity.is_long_poll(),
+            deadline,
+            tried_nodes: Vec::new(),
+            may_have_executed: cx.indeterminate_at().is_some(),
+            lost_connections: 0,
+            move_wait: None,
+            has_rechecked_old_cell: false,
+        }
+    }
+
+    /// Retries until there is a response.
+    ///
+    /// # Errors
+    /// Fails if no attempt produced a response. Returns [`Fault::OutcomeUnknown`] if the request may have been
+    /// executed.
+    pub(super) async fn run(
+        mut self,
+        router: &Router,
+        mut template: RequestTemplate,
+        cx: &mut RequestCx,
+    ) -> Result<NodeResponse, Fault> {
+        self.prepare(router, &mut template, cx);
+        loop {
+            let cell = Arc::clone(cx.cell.as_ref().ok_or(Fault::UnknownCell)?);
+            let mut outcome = match &template.payload {
+                Payload::Buffered(_) if cx.identity.is_long_poll() => {
+                    Box::pin(self.attempt_long_poll(router, &cell, &mut template, cx)).await?
+                }
+                Payload::Buffered(_) => self.attempt_buffered(router, &cell, &template, cx).await?,
+                Payload::Streamed(streamed_body) => {
+                    self.attempt_streamed(router, &cell, &template, streamed_body, cx).await?
+                }
+            };
+
+            if let Some(local_cell) = &router.endpoint
+                && self.must_relay(local_cell, &mut outcome, &template, cx).await
+            {
+                drop(outcome);
+                let indeterminate_at =
+                    cx.location.take().filter(|_| self.may_have_written(cx)).map(|location| location.placement);
+                return Box::pin(relay::send(router, &local_cell.routers, template, indeterminate_at, cx)).await;
+            }
+
+            let failed_attempt = match outcome {
+                Ok(response) => {
+                    cx.node = Some(response.guard.in_flight.route.node);
+                    // This attempt was rejected before execution, but an earlier one may have been executed, so the
+                    // client must not be told that nothing happened.
+                    return if is_rejected_before_execution(&response) && self.may_have_written(cx) {
+                        Err(Fault::OutcomeUnknown)
+                    } else {
+                        Ok(response)
+                    };
+                }
+                Err(failed_attempt) => failed_attempt,
+            };
+
+            let failure = failed_attempt.failure;
+            if !self.may_retry(router, &cell, cx, &failed_attempt) {
+                return self.give_up(failed_attempt, cx);
+            }
+
+            drop(failed_attempt);
+            if self.may_have_written(cx) {
+                template.headers.insert(headers::INDETERMINATE, HeaderValue::from_static("1"));
+            }
+
+            if failure != Failure::Moved {
+                tokio::time::sleep(router.env.rng.jitter(retry::backoff(cx.attempts))).await;
+            } else if let Err(fault) = self.follow_move(router, &mut template, cx).await {
+                return Err(if self.may_have_written(cx) { Fault::OutcomeUnknown } else { fault });
+            }
+        }
+    }
+
+    /// Applies the router's settings to this request, and adds the request's share to the cell's retry budget.
+    fn prepare(&mut self, router: &Router, template: &mut RequestTemplate, cx: &mut RequestCx) {
+        let Some(cell) = &cx.cell else { return };
+        cell.budget().earn(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
+        let account = cx.location.as_ref().map(|location| location.account);
+        cx.hedging_variant = router.settings.choice(&HEDGED_REQUESTS, Some(&cell.id), account);
+        if let Some(local_cell) = &router.endpoint {
+            self.tried_nodes.extend((!local_cell.locality.is_ready()).then_some(local_cell.node.node));
+        }
+
+        if !cx.identity.is_long_poll() {
+            self.picks_random_node = router.settings.is_on(&COMPARE_NODES, Some(&cell.id), None);
+            template.comparison_kind =
+                self.picks_random_node.then(|| comparison::request_kind(&template.method, cx.identity.call));
+        }
+    }
+
+    /// Whether a cell endpoint must relay the request to a router after this attempt, because an account that the
+    /// request involves is no longer served by this cell.
+    async fn must_relay(
+        &self,
+        local_cell: &LocalCell,
+        outcome: &mut AttemptResult,
+        template: &RequestTemplate,
+        cx: &RequestCx,
+    ) -> bool {
+        match outcome {
+            Ok(response) => {
+                let is_moving =
+                    is_rejected_before_execution(response) && response.response.headers().contains_key(headers::MOVING);
+                is_moving && response.guard.gate.take().is_none_or(Gate::abandon)
+            }
+            Err(failed_attempt) if !failed_attempt.body_state.can_resend() => false,
+            Err(failed_attempt) if failed_attempt.failure == Failure::Moved => true,
+            // If the request may have been executed, keep retrying locally, because only this cell can tell its
+            // outcome.
+            Err(_) => !self.may_have_written(cx) && local_cell.locate(&cx.identity, &template.headers).await.is_none(),
+        }
+    }
+
+    /// Makes one attempt of a request with a streamed body.
+    async fn attempt_streamed(
+        &mut self,
+        router: &Router,
+        cell: &Arc<Cell>,
+        template: &RequestTemplate,
+        streamed_body: &StreamedBody,
+        cx: &mut RequestCx,
+    ) -> Result<AttemptResult, Fault> {
+        let in_flight = self.start_attempt(router, cell, false, cx).ok_or(Fault::UnknownCell)?;
+        let node = Arc::clone(in_flight.node());
+        let outcome = template.attempt(&router.upstreams, cell, in_flight, limits::ATTEMPT_TIMEOUT).await;
+
+        // If the client's body fails, an attempt over the network loses its connection, but an in-process attempt gets
+        // an error response.
+        let is_success = outcome.as_ref().is_ok_and(|response| response.response.status().is_success());
+        if let Some(error) = streamed_body.take_failure().filter(|_| !is_success) {
+            return Err(client_body_fault(&error));
+        }
+        if let Err(failed_attempt) = &outcome {
+            self.record_failure(router, cell, &node, failed_attempt);
+        }
+        Ok(outcome)
+    }
+
+    /// Makes one attempt of a long poll. Its duration is not recorded as node latency. It is never hedged, because any
+    /// messages that the losing attempt received would not reach the client.
+    async fn attempt_long_poll(
+        &mut self,
+        router: &Router,
+        cell: &Arc<Cell>,
+        template: &mut RequestTemplate,
+        cx: &mut RequestCx,
+    ) -> Result<AttemptResult, Fault> {
+        let mut in_flight = self.start_attempt(router, cell, false, cx).ok_or(Fault::UnknownCell)?;
+        in_flight.park();
+        let node = Arc::clone(in_flight.node());
+        let attempt_timeout = limits::LONG_POLL_ATTEMPT_TIMEOUT;
+        let waited = router.env.clock.now().saturating_duration_since(cx.started_at);
+        template.headers.insert(headers::WAITED, u64::try_from(waited.as_millis()).unwrap_or(u64::MAX).into());
+
+        let outcome = tokio::select! {
+            biased;
+            outcome = template.attempt(&router.upstreams, cell, in_flight, attempt_timeout) => outcome,
+            _ = timeout(attempt_timeout, router.upstreams.until_unresponsive(cell, &node)) => Err(timed_out()),
+            () = wait_for_shutdown(router) => return Err(Fault::ShuttingDown),
+        };
+
+        Ok(outcome.inspect_err(|failed_attempt| self.record_failure(router, cell, &node, failed_attempt)))
+    }
+
+    /// Makes one attempt of a request with a buffered body, and hedges to another node if the first takes too long.
+    async fn attempt_buffered(
+        &mut self,
+        router: &Router,
+        cell: &Arc<Cell>,
+        template: &RequestTemplate,
+        cx: &mut RequestCx,
+    ) -> Result<AttemptResult, Fault> {
+        let in_flight = self.start_attempt(router, cell, !self.is_long_running, cx).ok_or(Fault::UnknownCell)?;
+        let node = Arc::clone(in_flight.node());
+        let started_at = router.env.clock.now();
+        let attempt_timeout = if self.is_long_running { limits::COPY_TIMEOUT } else { limits::ATTEMPT_TIMEOUT };
+        let hedge_delay = if self.is_long_running { attempt_timeout } else { node.latency.hedge_delay() };
+        let mut first_attempt = pin!(template.attempt(&router.upstreams, cell, in_flight, attempt_timeout));
+        if let Ok(outcome) = timeout(hedge_delay, first_attempt.as_mut()).await {
+            return Ok(self.record_outcome(router, cell, &node, started_at, template, outcome));
+        }
+
+        let hedge_timeout = attempt_timeout.saturating_sub(hedge_delay);
+        if hedge_timeout.is_zero() {
+            return Ok(self.record_outcome(router, cell, &node, started_at, template, Err(timed_out())));
+        }
+
+        router.upstreams.probe(cell, &node);
+        cell.forget_leader(node.route.node);
+        let Some(hedge) = self.start_hedge(router, cell, &node, cx) else {
+            let outcome = timeout(hedge_timeout, first_attempt).await.unwrap_or_else(|_| Err(timed_out()));
+            return Ok(self.record_outcome(router, cell, &node, started_at, template, outcome));
+        };
+
+        let hedge_node = Arc::clone(hedge.node());
+        let hedge_started_at = router.env.clock.now();
+        let hedged_attempt = Box::pin(template.attempt(&router.upstreams, cell, hedge, hedge_timeout));
+        let outcome = match timeout(hedge_timeout, select(first_attempt, hedged_attempt)).await {
+            Ok(Either::Left((outcome, hedged_attempt))) => match self
+                .record_outcome(router, cell, &node, started_at, template, outcome)
+            {
+                Ok(response) if !is_rejected_before_execution(&response) => {
+                    self.may_have_executed = true;
+                    Ok(response)
+                }
+                unusable_outcome => {
+                    // Releases this node's slot while the other attempt continues.
+                    drop(unusable_outcome);
+                    let remaining = hedge_timeout
+                        .saturating_sub(router.env.clock.now().saturating_duration_since(hedge_started_at));
+                    let final_outcome = timeout(remaining, hedged_attempt).await.unwrap_or_else(|_| Err(timed_out()));
+                    self.record_outcome(router, cell, &hedge_node, hedge_started_at, template, final_outcome)
+                }
+            },
+            Ok(Either::Right((outcome, first_attempt))) => {
+                match self.record_outcome(router, cell, &hedge_node, hedge_started_at, template, outcome) {
+                    Ok(response) if !is_rejected_before_execution(&response) => {
+                        // Record the time so far as the first node's latency. It is a lower bound, because that attempt
+                        // is being abandoned.
+                        self.record_latency(router, cell, &node, started_at, template);
+                        self.may_have_executed = true;
+                        Ok(response)
+                    }
+                    unusable_outcome => {
+                        drop(unusable_outcome);
+                        // The first node has already been slow to respond. Wait for only one more hedge delay and then
+                        // retry, instead of waiting for the full timeout.
+                        let final_outcome =
+                            timeout(hedge_delay, first_attempt).await.unwrap_or_else(|_| Err(timed_out()));
+                        self.record_outcome(router, cell, &node, started_at, template, final_outcome)
+                    }
+                }
+            }
+            Err(_) => {
+                drop(self.record_outcome(router, cell, &node, started_at, template, Err(timed_out())));
+                self.record_outcome(router, cell, &hedge_node, hedge_started_at, template, Err(timed_out()))
+            }
+        };
+
+        Ok(outcome)
+    }
+
+    /// Chooses a node and counts an attempt on it. If `allows_trial` is set, a read may serve as a trial request for a
+    /// node whose circuit breaker is half-open.
+    fn start_attempt(&self, router: &Router, cell: &Cell, allows_trial: bool, cx: &mut RequestCx) -> Option<InFlight> {
+        let is_read = self.is_read;
+        let preference = Preference {
+            prefers_local: !self.picks_random_node || cx.identity.is_long_poll(),
+            prefers_leader: self.prefers_leader,
+            prefers_affinity: is_read,
+            // Only reads serve as trials, because a write does not show whether the node's reads are fast again.
+            allows_trial: allows_trial && is_read,
+            explores: self.picks_random_node || (is_read && router.env.rng.below(limits::EXPLORE_ONE_IN) == 0),
+        };
+
+        let in_flight = router.upstreams.choose(cell, cx.location.as_ref()?.account, &self.tried_nodes, preference)?;
+        cx.attempts += 1;
+        cx.node = Some(in_flight.route.node);
+        Some(in_flight)
+    }
+
+    /// Starts a hedged request to another node while the first attempt has no response, if the budget allows it.
+    fn start_hedge(&self, router: &Router, cell: &Cell, first_node: &Node, cx: &mut RequestCx) -> Option<InFlight> {
+        let now = router.env.clock.now();
+        // Hedge only if the limit on lost connections would hold even if both attempts lost theirs.
+        let can_afford_two_losses = self.lost_connections + 2 <= limits::LOST_CONNECTIONS_MAX;
+        let is_possible =
+            cell.nodes.len() >= 2 && cx.attempts < limits::ATTEMPTS_MAX && can_afford_two_losses && cell.admits(now);
+        let account = cx.location.as_ref()?.account;
+        let is_read = self.is_read;
+        let variant = cx.hedging_variant;
+        let should_hedge = is_possible && retry::should_hedge(variant, is_read);
+        if !should_hedge || !cell.budget().spend_on_hedge(now) {
+            return None;
+        }
+
+        let mut tried_nodes = self.tried_nodes.clone();
+        tried_nodes.push(first_node.route.node);
+        let preference = Preference { prefers_leader: self.prefers_leader, ..Preference::default() };
+        let hedge = router.upstreams.choose(cell, account, &tried_nodes, preference)?;
+        cx.attempts += 1;
+        metrics::counter!("bulkhead_router_hedged_requests_total", "cell" => cell.id.as_str().to_owned(), "variant" => variant).increment(1);
+        Some(hedge)
+    }
+
+    /// Records the outcome of an attempt.
+    fn record_outcome(
+        &mut self,
+        router: &Router,
+        cell: &Arc<Cell>,
+        node: &Arc<Node>,
+        started_at: Instant,
+        template: &RequestTemplate,
+        outcome: AttemptResult,
+    ) -> AttemptResult {
+        match &outcome {
+            Ok(_) => self.record_latency(router, cell, node, started_at, template),
+            Err(failed_attempt) => {
+                if failed_attempt.failure == Failure::TimedOut {
+                    self.record_latency(router, cell, node, started_at, template);
+                }
+                self.record_failure(router, cell, node, failed_attempt);
+            }
+        }
+
+        outcome
+    }
+
+    /// Records how long a node took to respond. Long-running requests, such as copies, are excluded, because their
+    /// duration depends on their size.
+    fn record_latency(
+        &self,
+        router: &Router,
+        cell: &Cell,
+        node: &Node,
+        started_at: Instant,
+        template: &RequestTemplate,
+    ) {
+        if !self.is_long_running {
+            let elapsed = router.env.clock.now().saturating_duration_since(started_at);
+            router.upstreams.record_latency(cell, node, self.is_read && template.is_read(), elapsed);
+        }
+    }
+
+    /// Updates the node's health after a failed attempt.
+    fn record_failure(&mut self, router: &Router, cell: &Arc<Cell>, node: &Arc<Node>, failed_attempt: &FailedAttempt) {
+        let now = router.env.clock.now();
+        self.tried_nodes.push(node.route.node);
+        self.lost_connections += u32::from(failed_attempt.failure == Failure::ConnectionLost);
+
+        let is_body_untouched = failed_attempt.body_state == BodyState::Untouched;
+        self.may_have_executed |= failed_attempt.failure.may_have_executed() && !(is_body_untouched && self.needs_body);
+        match failed_attempt.failure {
+            // A failure to connect proves that the node is down, so open its breaker. The cell's breaker is derived
+            // from the state of all its nodes.
+            Failure::Unreachable => {
+                cell.trip(node, TripReason::Unreachable, now);
+                cell.forget_leader(node.route.node);
+            }
+            // The node did not request the body, but it may only be busy. Probe it instead of counting a failure.
+            Failure::TimedOut if is_body_untouched => {
+                router.upstreams.probe(cell, node);
+                cell.forget_leader(node.route.node);
+            }
+            Failure::ConnectionLost | Failure::TimedOut | Failure::Garbled => {
+                cell.record_failure(node, now);
+                cell.forget_leader(node.route.node);
+            }
+            Failure::Indeterminate | Failure::NotExecuted | Failure::NoQuorum => cell.forget_leader(node.route.node),
+            Failure::Moved => {}
+        }
+
+        let cell = cell.id.as_str().to_owned();
+        let reason = failed_attempt.failure.name();
+        metrics::counter!("bulkhead_router_failed_tries_total", "cell" => cell, "reason" => reason).increment(1);
+        tracing::debug!(node = %node.route.node, reason, detail = failed_attempt.detail, "a try failed");
+    }
+
+    /// Whether another attempt is allowed: the request can still be sent, time remains, few connections were lost, and
+    /// the budget has a retry.
+    fn may_retry(&self, router: &Router, cell: &Cell, cx: &RequestCx, failed_attempt: &FailedAttempt) -> bool {
+        if failed_attempt.failure == Failure::NoQuorum && !self.may_find_quorum(router, cell, cx) {
+            return false;
+        }
+
+        let now = router.env.clock.now();
+        let is_within_limits = now < self.deadline
+            && cx.attempts < limits::ATTEMPTS_MAX
+            && self.lost_connections < limits::LOST_CONNECTIONS_MAX;
+
+        // A retry after a move is not charged here, because `MoveWait::wait` charges it.
+        let is_charged_elsewhere = failed_attempt.is_retry_charged || failed_attempt.failure == Failure::Moved;
+        is_within_limits
+            && failed_attempt.body_state.can_resend()
+            && cell.admits(now)
+            && (is_charged_elsewhere || cx.spend_retry(cell, now))
+    }
+
+    /// Whether an untried node remains that may be able to reach a quorum. A loss of quorum can last much longer than
+    /// an election, so each node is tried only once.
+    fn may_find_quorum(&self, router: &Router, cell: &Cell, cx: &RequestCx) -> bool {
+        cx.location
+            .as_ref()
+            .is_some_and(|location| router.upstreams.has_untried_node(cell, location.account, &self.tried_nodes))
+    }
+
+    /// Waits until the account is served again, and directs the request there.
+    async fn follow_move(
+        &mut self,
+        router: &Router,
+        template: &mut RequestTemplate,
+        cx: &mut RequestCx,
+    ) -> Result<(), Fault> {
+        let move_wait = self.move_wait.get_or_insert_with(|| MoveWait::new(router.env.clock.now()));
+        self.tried_nodes.clear();
+        let Some(location) = move_wait.wait(router, cx).await? else { return Ok(()) };
+
+        // If the old cell may have executed the request, retry there once more before following the move, because only
+        // that cell knows the outcome. The account has left it by now, so another `Moved` response means that it will
+        // never execute the request.
+        if self.may_have_written(cx) && !std::mem::replace(&mut self.has_rechecked_old_cell, true) {
+            return Ok(());
+        }
+
+        self.has_rechecked_old_cell = false;
+        moved::redirect_to_new_cell(router, &template.headers, cx, location)?;
+        let location = cx.location.as_ref().ok_or(Fault::UnknownCell)?;
+        header_filter::add_cell_headers(&mut template.headers, cx.request_id, cx.client_info(), location);
+        Ok(())
+    }
+
+    /// Whether an attempt that got no response may have changed data.
+    fn may_have_written(&self, cx: &RequestCx) -> bool {
+        self.may_have_executed && cx.is_write()
+    }
+
+    /// Returns the final result when there is no further attempt. The cell's own response is used if it is valid for
+    /// the request as a whole.
+    fn give_up(&self, failed_attempt: FailedAttempt, cx: &RequestCx) -> Result<NodeResponse, Fault> {
+        if self.may_have_written(cx) {
+            return Err(Fault::OutcomeUnknown);
+        }
+
+        match (failed_attempt.failure, failed_attempt.response) {
+            (Failure::NotExecuted | Failure::NoQuorum, Some(response)) => Ok(*response),
+            (Failure::Moved, _) => Err(Fault::Moving),
+            (Failure::Garbled, _) => Err(Fault::InvalidResponse),
+            (
+                Failure::Unreachable
+                | Failure::ConnectionLost
+                | Failure::TimedOut
+                | Failure::Indeterminate
+                | Failure::NotExecuted
+                | Failure::NoQuorum,
+                _,
+            ) => Err(Fault::Unreachable),
+        }
+    }
+}
+
+/// Whether the cell executed nothing in this attempt. Other attempts of the request may still have been executed.
+pub(crate) fn is_rejected_before_execution(response: &NodeResponse) -> bool {
+    matches!(response.response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::FORBIDDEN)
+}
+
+/// Resolves when long polls must be ended because the process is shutting down.
+pub(crate) async fn wait_for_shutdown(router: &Router) {
+    router.env.tasks.draining().cancelled().await;
+    tokio::time::sleep(limits::LONG_POLL_STOP_GRACE).await;
+}
+
+fn timed_out() -> FailedAttempt {
+    FailedAttempt {
+        failure: Failure::TimedOut,
+        body_state: BodyState::Buffered,
+        response: None,
+        detail: None,
+        is_retry_charged: false,
+    }
+}

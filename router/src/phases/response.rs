@@ -1,0 +1,185 @@
+//! The response body for the client, and the resources that are held until it has finished.
+
+use super::RequestCx;
+use crate::{
+    Router,
+    limits::STREAM_STALL_TIMEOUT,
+    upstream::{attempt::AttemptGuard, body::BoxError, local::NodeBody},
+};
+use bulkhead_s3::Call;
+use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt as _, Shared};
+use http_body::{Body, Frame, SizeHint};
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// The last line that an event stream sends at shutdown. It is deliberately not JSON, so that clients report an error.
+/// If the stream simply ended, they would reconnect silently and miss events.
+const SHUTDOWN_LINE: &[u8] = b"The stream of events has ended. ServiceUnavailable: The server is shutting down.\n";
+
+/// The body of the response to the client.
+#[derive(Debug)]
+pub struct ResponseBody {
+    content: Content,
+    /// The request is recorded when this context is dropped, at the end of the response.
+    cx: Box<RequestCx>,
+    /// Resolves at shutdown. It is set only for an event stream, which would otherwise never end.
+    shutdown: Option<Shared<BoxFuture<'static, ()>>>,
+}
+
+#[derive(Debug)]
+enum Content {
+    Local(Option<Bytes>),
+    Forwarded {
+        incoming: NodeBody,
+        guard: AttemptGuard,
+        /// Whether the router is waiting for the cell, and not for the client.
+        awaits_cell: bool,
+        stall: StallTimer,
+    },
+}
+
+/// Detects that a node has stopped sending a response body. Without it, the response would hang for as long as the
+/// connection stays open.
+#[derive(Debug, Default)]
+struct StallTimer {
+    /// The timer is not reset for every frame. When it fires, it is rearmed if the node has sent something in the
+    /// meantime.
+    timer: Option<Pin<Box<Sleep>>>,
+    waiting_since: Option<Instant>,
+}
+
+impl StallTimer {
+    /// Whether the node has sent nothing for too long.
+    fn has_expired(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let deadline = *self.waiting_since.get_or_insert(now) + STREAM_STALL_TIMEOUT;
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        while timer.as_mut().poll(cx).is_ready() {
+            if timer.deadline() >= deadline {
+                return true;
+            }
+            timer.as_mut().reset(deadline);
+        }
+
+        false
+    }
+}
+
+impl ResponseBody {
+    /// Creates a body that the router generated itself.
+    pub fn local(bytes: Bytes, cx: RequestCx) -> Self {
+        let content = Content::Local((!bytes.is_empty()).then_some(bytes));
+        Self::new(content, cx)
+    }
+
+    /// Creates a body that streams the cell's response.
+    pub fn forwarded(incoming: NodeBody, guard: AttemptGuard, cx: RequestCx) -> Self {
+        Self::new(Content::Forwarded { incoming, guard, awaits_cell: false, stall: StallTimer::default() }, cx)
+    }
+
+    /// Makes the body end when the router shuts down, if it is an event stream.
+    #[must_use]
+    pub fn until_shutdown(self, router: &Router) -> Self {
+        let is_endless = self.cx.identity.call == Some(Call::ListenBucketNotification);
+        Self { shutdown: is_endless.then(|| router.env.tasks.draining().cancelled_owned().boxed().shared()), ..self }
+    }
+
+    fn new(content: Content, cx: RequestCx) -> Self {
+        let mut body = Self { content, cx: Box::new(cx), shutdown: None };
+        body.cx.result.is_complete = body.is_end_stream();
+        body
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let this = self.get_mut();
+        let (frame, was_awaiting_cell) = match &mut this.content {
+            Content::Local(bytes) => (bytes.take().map(|bytes| Ok(Frame::data(bytes))), false),
+            Content::Forwarded { incoming, awaits_cell, stall, .. } => {
+                let poll_result = Pin::new(incoming).poll_frame(cx);
+                let was_awaiting_cell = std::mem::replace(awaits_cell, poll_result.is_pending());
+                if poll_result.is_ready() {
+                    stall.waiting_since = None;
+                    (ready!(poll_result), was_awaiting_cell)
+                } else if this.shutdown.take_if(|shutdown| shutdown.poll_unpin(cx).is_ready()).is_some() {
+                    this.content = Content::Local(None);
+                    (Some(Ok(Frame::data(Bytes::from_static(SHUTDOWN_LINE)))), false)
+                } else if stall.has_expired(cx, this.cx.clock.now()) {
+                    (Some(Err("the node stopped sending".into())), true)
+                } else {
+                    return Poll::Pending;
+                }
+            }
+        };
+
+        let is_finished = frame.is_none() || this.is_end_stream();
+        let result = &mut this.cx.result;
+        result.is_complete |= is_finished;
+        match &frame {
+            Some(Ok(frame)) => result.bytes += frame.data_ref().map_or(0, |data| data.len() as u64),
+            Some(Err(_)) => {
+                result.broken_by_cell = true;
+                result.is_complete = false;
+                // A cell may disconnect a client that does not read. The error therefore counts as a node failure only
+                // if the router was waiting for the cell.
+                if let (true, Content::Forwarded { guard, .. }, Some(cell)) =
+                    (was_awaiting_cell, &this.content, &this.cx.cell)
+                {
+                    cell.record_failure(&guard.in_flight, this.cx.clock.now());
+                }
+            }
+            None => {}
+        }
+
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.content {
+            Content::Local(bytes) => bytes.is_none(),
+            Content::Forwarded { incoming, .. } => incoming.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.content {
+            Content::Local(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
+            Content::Forwarded { incoming, .. } => incoming.size_hint(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_service::env::Clock;
+    use std::{future::poll_fn, time::Duration};
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn stall_timer_expires_only_after_continuous_silence() {
+        const SECOND: Duration = Duration::from_secs(1);
+        let clock = Clock::system();
+        let mut stall = StallTimer::default();
+        for _ in 0..3 {
+            assert!(
+                !poll_fn(|cx| Poll::Ready(stall.has_expired(cx, clock.now()))).await,
+                "the wait has only just started"
+            );
+            advance(STREAM_STALL_TIMEOUT - SECOND).await;
+            stall.waiting_since = None;
+        }
+
+        let started_at = clock.now();
+        poll_fn(|cx| if stall.has_expired(cx, clock.now()) { Poll::Ready(()) } else { Poll::Pending }).await;
+        let elapsed = clock.now() - started_at;
+        assert!((STREAM_STALL_TIMEOUT..STREAM_STALL_TIMEOUT + SECOND).contains(&elapsed), "{elapsed:?}");
+    }
+}

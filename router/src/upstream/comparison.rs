@@ -1,0 +1,64 @@
+//! Records the latency and errors of the attempts at each node, so that the nodes of a cell can be compared with each
+//! other. This is active only while `router.compare-nodes` is on for the cell.
+
+use super::{Node, retry::Failure};
+use bulkhead_model::comparison::Kind;
+use bulkhead_s3::Call;
+use bulkhead_service::env::Clock;
+use http::{Method, StatusCode};
+use std::sync::Arc;
+use tokio::time::Instant;
+
+pub fn request_kind(method: &Method, call: Option<Call>) -> Kind {
+    match *method {
+        Method::PUT | Method::POST => Kind::Write,
+        Method::DELETE => Kind::Delete,
+        _ if call.is_some_and(|call| call.name().starts_with("List")) => Kind::List,
+        _ => Kind::Read,
+    }
+}
+
+/// Measures one attempt. An abandoned attempt is recorded with its duration so far, because otherwise the slowest
+/// attempts would be missing.
+pub struct ComparedAttempt<'a> {
+    node: Arc<Node>,
+    /// `None` once the attempt has ended in a way that makes its duration meaningless.
+    kind: Option<Kind>,
+    started_at: Instant,
+    clock: &'a Clock,
+}
+
+impl<'a> ComparedAttempt<'a> {
+    pub fn start(node: &Arc<Node>, kind: Kind, clock: &'a Clock) -> Self {
+        Self { node: Arc::clone(node), kind: Some(kind), started_at: clock.now(), clock }
+    }
+
+    /// Records the outcome. Rejections for overload and unimplemented calls do not count as errors.
+    pub fn finish(mut self, outcome: Result<StatusCode, Failure>) {
+        let has_failed = match outcome {
+            Ok(StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_IMPLEMENTED) => false,
+            Ok(status) if status.is_server_error() => true,
+            Ok(_) => return,
+            Err(Failure::Moved | Failure::NotExecuted) => false,
+            Err(
+                Failure::Unreachable
+                | Failure::ConnectionLost
+                | Failure::TimedOut
+                | Failure::Garbled
+                | Failure::Indeterminate
+                | Failure::NoQuorum,
+            ) => true,
+        };
+
+        self.kind = None;
+        self.node.comparison_stats.lock().errors += u64::from(has_failed);
+    }
+}
+
+impl Drop for ComparedAttempt<'_> {
+    fn drop(&mut self) {
+        if let Some(kind) = self.kind {
+            self.node.comparison_stats.lock().record(kind, self.clock.now().saturating_duration_since(self.started_at));
+        }
+    }
+}

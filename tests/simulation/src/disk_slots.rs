@@ -1,0 +1,148 @@
+//! The data disks of a simulated machine and the slots that hold them. The disks' contents and faults outlive the
+//! node's process.
+
+use crate::{entropy::splitmix64, host::CrashKind};
+use bulkhead_cell_chunks::{
+    Opener,
+    disk::{Disk as _, FaultyDisk, IoSimulator, SlowDisk},
+};
+use bulkhead_service::Env;
+use parking_lot::Mutex;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// The number of data disks that a new machine has. More can be added, up to `DISK_SLOT_COUNT`.
+pub const INSTALLED_DISKS: usize = 3;
+const DISK_SLOT_COUNT: usize = 5;
+pub const DISK_BYTES: u64 = 100 << 30;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Defect {
+    /// Every call returns an I/O error.
+    Failed,
+    Hung,
+    Unmounted,
+    /// The files are deleted.
+    Emptied,
+}
+
+struct DiskSlot {
+    disk: FaultyDisk,
+    defect: Option<Defect>,
+    /// Makes the disk's I/O fail or hang. Set while a process uses the disk.
+    io_simulator: Option<IoSimulator>,
+}
+
+impl DiskSlot {
+    fn apply_defect(&self) {
+        self.disk.set_mounted(self.defect != Some(Defect::Unmounted));
+        if let Some(io_simulator) = &self.io_simulator {
+            io_simulator.set_failed(self.defect == Some(Defect::Failed));
+            io_simulator.set_hung(self.defect == Some(Defect::Hung));
+        }
+    }
+}
+
+/// The disk slots of one machine, numbered from 0. Clones share the disks.
+#[derive(Clone)]
+pub struct DiskSlots {
+    seed: u64,
+    disk_slots: Arc<Mutex<Vec<DiskSlot>>>,
+}
+
+pub fn mount_point(disk_slot: usize) -> PathBuf {
+    format!("/simulated/disk-{disk_slot}").into()
+}
+
+/// Returns the slot of the disk that holds `directory`, or `None` if it is on the index disk.
+pub fn disk_slot_of(directory: &Path) -> Option<usize> {
+    (0..DISK_SLOT_COUNT).find(|disk_slot| directory.starts_with(mount_point(*disk_slot)))
+}
+
+impl DiskSlots {
+    pub fn new(seed: u64, count: usize) -> Self {
+        let disk_slots = Self { seed, disk_slots: Arc::default() };
+        disk_slots.disk_slots.lock().extend((0..count).map(|disk_slot| disk_slots.new_disk(disk_slot)));
+        disk_slots
+    }
+
+    fn new_disk(&self, disk_slot: usize) -> DiskSlot {
+        DiskSlot {
+            disk: FaultyDisk::new(splitmix64(self.seed) ^ disk_slot as u64, DISK_BYTES),
+            defect: None,
+            io_simulator: None,
+        }
+    }
+
+    pub fn count(&self) -> usize {
+        self.disk_slots.lock().len()
+    }
+
+    pub fn mount_points(&self) -> Vec<PathBuf> {
+        (0..self.count()).map(mount_point).collect()
+    }
+
+    pub fn disks(&self) -> Vec<FaultyDisk> {
+        self.disk_slots.lock().iter().map(|disk_slot| disk_slot.disk.clone()).collect()
+    }
+
+    pub fn defect(&self, disk_slot: usize) -> Option<Defect> {
+        self.disk_slots.lock()[disk_slot].defect
+    }
+
+    /// Whether the disk lacks the node's directory.
+    pub fn is_blank(&self, disk_slot: usize) -> bool {
+        self.disk_slots.lock()[disk_slot].disk.check().is_err()
+    }
+
+    /// Sets the defect of a disk, or clears it with `None`.
+    pub fn set_defect(&self, disk_slot: usize, defect: Option<Defect>) {
+        let disk_slot = &mut self.disk_slots.lock()[disk_slot];
+        if defect == Some(Defect::Emptied) {
+            disk_slot.disk.delete_directory();
+        }
+        disk_slot.defect = defect;
+        disk_slot.apply_defect();
+    }
+
+    /// Puts a new disk into a free slot and returns the slot, or `None` if all are in use.
+    pub fn insert(&self) -> Option<usize> {
+        let disk_slot = Some(self.count()).filter(|disk_slot| *disk_slot < DISK_SLOT_COUNT)?;
+        self.disk_slots.lock().push(self.new_disk(disk_slot));
+        Some(disk_slot)
+    }
+
+    /// Exchanges a defective disk for a blank one. The old disk then fails every call, even if it was hung.
+    pub fn exchange(&self, disk_slot: usize) {
+        self.set_defect(disk_slot, Some(Defect::Failed));
+        let blank_slot = self.new_disk(disk_slot);
+        blank_slot.disk.delete_directory();
+        self.disk_slots.lock()[disk_slot] = blank_slot;
+    }
+
+    /// Applies the effects of a crash to the disks.
+    pub fn crash(&self, crash_kind: CrashKind) {
+        for disk_slot in self.disk_slots.lock().iter_mut() {
+            disk_slot.disk =
+                if crash_kind == CrashKind::Power { disk_slot.disk.crash() } else { disk_slot.disk.kill() };
+            disk_slot.io_simulator = None;
+        }
+    }
+
+    /// Returns the function with which one process opens its directories, or `None` if the machine has only the index
+    /// disk.
+    pub fn opener(&self, index_disk: FaultyDisk, env: Env) -> Option<Opener> {
+        let disk_slots = Arc::clone(&self.disk_slots);
+        let opener: Opener = Arc::new(move |directory| {
+            let Some(disk_slot) = disk_slot_of(directory) else { return Arc::new(index_disk.clone()) };
+            let disk_slot = &mut disk_slots.lock()[disk_slot];
+            let io_simulator = disk_slot.io_simulator.get_or_insert_with(|| IoSimulator::new(&env)).clone();
+            disk_slot.apply_defect();
+            Arc::new(SlowDisk::new(Arc::new(disk_slot.disk.clone()), io_simulator))
+        });
+
+        (self.count() > 0).then_some(opener)
+    }
+}

@@ -1,0 +1,147 @@
+//! Checks the change feed of the simulated account across all faults. The feed must contain every change once and in
+//! order, and the bucket's digest must match its rows.
+
+use crate::{
+    client::{BUCKET, account},
+    host::NodeHandles,
+    world::World,
+};
+use bulkhead_cell_index::{
+    command::{Command, CommandResponse},
+    copy,
+    digest::{BucketDigest, HashSum},
+    feed::{self, FeedCommand, FeedPage, RowChange},
+    index::RequestOrigin,
+    keys::{FAMILIES, tags::RowOwner},
+    view::IndexView,
+};
+use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
+use bulkhead_cell_ops::OpError;
+use bulkhead_model::Timestamp;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+/// A page size that exceeds anything that a run creates.
+const PAGE_SIZE: usize = 1_000_000;
+
+type Rows = BTreeMap<(u8, Bytes), Bytes>;
+
+/// The state of the account when the simulation subscribed to its feed.
+#[derive(Clone)]
+pub struct FeedBaseline {
+    subscribed_at: Timestamp,
+    next_entry: u64,
+    rows: Rows,
+}
+
+impl World {
+    /// Subscribes to the account's feed, and makes the index maintain a digest of its bucket.
+    pub fn subscribe_to_feed(&mut self) -> Result<FeedBaseline, String> {
+        self.retry_on_any_node("following the account", |handles, deadline| {
+            subscribe_to_feed(handles, deadline).boxed()
+        })
+    }
+
+    /// Compares the account with its feed and its digest.
+    pub fn check_feed(&mut self, baseline: FeedBaseline) -> Result<(), String> {
+        let violations = self.retry_on_any_node("the check of the feed", |handles, deadline| {
+            check(handles, baseline.clone(), deadline).boxed()
+        })?;
+        violations.into_iter().for_each(|message| self.recorder.record_violation(message));
+        Ok(())
+    }
+}
+
+async fn subscribe_to_feed(handles: NodeHandles, deadline: Instant) -> Result<FeedBaseline, OpError> {
+    let index = &handles.cell.index;
+    let execute = async |command| {
+        let result = index.execute(RequestOrigin::default(), Command::Feed(command), deadline).await?;
+        result.map_err(OpError::Rejected)
+    };
+
+    execute(FeedCommand::AddConsumer { account: account(), consumer: "simulation".into() }).await?;
+    let bucket = index.read(deadline).await?.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
+    while execute(FeedCommand::ExtendDigest { bucket }).await?
+        != (CommandResponse::DigestProgress { is_complete: true })
+    {}
+
+    let view = index.read(deadline).await?;
+    let next_entry = feed::next_entry_number(view.reader(), account())?.ok_or_else(missing_bucket_error)?;
+    Ok(FeedBaseline { subscribed_at: view.time()?, next_entry, rows: rows(&view)? })
+}
+
+/// Replays the feed on the baseline, and returns the differences from the account's current rows and digest.
+async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) -> Result<Vec<String>, OpError> {
+    let view = handles.cell.index.read(deadline).await?;
+    let FeedBaseline { subscribed_at, mut next_entry, mut rows } = baseline;
+    let mut violations = Vec::new();
+    loop {
+        let entries = match feed::read(view.reader(), account(), next_entry, 1 << 20)? {
+            FeedPage::Entries(entries) if entries.is_empty() => break,
+            FeedPage::Entries(entries) => entries,
+            // In some runs the clocks jump by days, so the idle subscription legitimately expires.
+            FeedPage::Behind if view.time()? >= subscribed_at.plus(FEED_CONSUMER_IDLE_TIMEOUT) => {
+                return Ok(violations);
+            }
+            FeedPage::Behind => return Ok(vec![format!("entry {next_entry} of the feed is gone")]),
+        };
+
+        for (number, entry) in entries {
+            if number != next_entry {
+                violations.push(format!("entry {number} of the feed comes after {}", next_entry - 1));
+            }
+
+            next_entry = number + 1;
+            for RowChange { family, key, value } in entry.rows {
+                let previous = match &value {
+                    Some(value) => rows.insert((family, key.clone()), value.clone()),
+                    None => rows.remove(&(family, key.clone())),
+                };
+                if previous == value {
+                    violations.push(format!("entry {number} of the feed changes nothing in {}", key.escape_ascii()));
+                }
+            }
+        }
+    }
+
+    let actual_rows = self::rows(&view)?;
+    if actual_rows != rows {
+        let differing_key = actual_rows.iter().find(|(key, value)| rows.get(*key) != Some(value)).map(|(key, _)| key);
+        let differing_key = differing_key.or_else(|| rows.keys().find(|key| !actual_rows.contains_key(*key)));
+        violations.push(format!("the account is not what its feed says, in row {differing_key:?}"));
+    }
+
+    let bucket = view.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
+    let stored_digest = feed::digest(view.reader(), bucket)?;
+    let mut computed_digest = BucketDigest { sum: HashSum::default(), rows: 0, last_row: None };
+    let settings = copy::settings(view.reader(), bucket, BUCKET)?;
+    for RowChange { family, key, value } in settings.into_iter().chain(contents(&view, bucket)?) {
+        computed_digest.change(FAMILIES[usize::from(family)], &key, None, value.as_deref())?;
+    }
+    if stored_digest.as_ref() != Some(&computed_digest) {
+        violations.push(format!("the digest is {stored_digest:?}, and that of the rows is {computed_digest:?}"));
+    }
+    Ok(violations)
+}
+
+/// All index rows of the account.
+fn rows(view: &IndexView) -> Result<Rows, OpError> {
+    let mut changes = copy::account(view.reader(), account(), &[RowOwner::Tenant, RowOwner::Usage], &[], PAGE_SIZE)?;
+    changes.extend(copy::credentials(view.reader(), account())?);
+    for (name, bucket) in copy::buckets(view.reader(), account())? {
+        changes.extend(copy::settings(view.reader(), bucket.id, &name)?);
+        changes.extend(contents(view, bucket.id)?);
+    }
+    let row = |RowChange { family, key, value }| value.map(|value| ((family, key), value));
+    Ok(changes.into_iter().filter_map(row).collect())
+}
+
+fn contents(view: &IndexView, bucket: bulkhead_cell_index::record::BucketId) -> Result<Vec<RowChange>, OpError> {
+    Ok(copy::contents(view.reader(), bucket, None, PAGE_SIZE)?)
+}
+
+fn missing_bucket_error() -> OpError {
+    OpError::Internal("the bucket or its feed is gone".into())
+}

@@ -1,0 +1,200 @@
+//! Sets up the simulated cell before clients start: the Raft group, an account with its key and a bucket, and the
+//! routing table.
+
+use crate::{
+    client::{BUCKET, SECRET, access_key, account},
+    faults::{AZ_COUNT, PROFILE_CYCLE},
+    host::{CELLS, NodeHandles, cell_key},
+    sharing::{DEDUPLICATING_BUCKET, Sharing},
+    world::World,
+};
+use bulkhead_cell_index::{
+    command::{BucketChange, Command},
+    index::RequestOrigin,
+    record::Account,
+    undo::UndoCommand,
+};
+use bulkhead_cell_ops::OpError;
+use bulkhead_model::{ClaimId, Epoch, RequestId, RoutingTable};
+use bulkhead_service::env::Rng;
+use futures::{FutureExt as _, future::BoxFuture};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Timeout of one attempt on a node.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+const ATTEMPTS_MAX: usize = 100;
+/// The longest delay before a router gets a new table.
+const TABLE_DELAY_MAX_MS: u64 = 3_000;
+
+/// The versioning configuration of a run's bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BucketKind {
+    /// The bucket keeps only the last object of each key.
+    Plain,
+    /// The bucket keeps all versions.
+    Versioned,
+    /// The bucket keeps all versions, and has object lock enabled.
+    Locked,
+}
+
+impl BucketKind {
+    /// Half of the seeds have a plain bucket. Within 64 consecutive seeds, each entry of [`PROFILE_CYCLE`] is combined
+    /// with every kind.
+    pub fn for_seed(seed: u64) -> Self {
+        match (seed + seed / PROFILE_CYCLE.len() as u64) % 4 {
+            1 => Self::Versioned,
+            3 => Self::Locked,
+            _ => Self::Plain,
+        }
+    }
+
+    /// The changes that make a new bucket one of this kind.
+    fn changes(self) -> &'static [BucketChange] {
+        static CHANGES: [BucketChange; 2] =
+            [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }];
+        match self {
+            Self::Plain => &[],
+            Self::Versioned => &CHANGES[..1],
+            Self::Locked => &CHANGES,
+        }
+    }
+}
+
+impl World {
+    /// Forms the Raft group of each cell.
+    pub fn form_groups(&mut self) -> Result<(), String> {
+        self.run_until("the nodes do not open", |world| {
+            world.hosts.iter().all(|host| host.machine.as_ref().is_some_and(|machine| machine.handles.get().is_some()))
+        })?;
+
+        for (cell, name) in CELLS.iter().enumerate().take(self.profile.total_azs() / AZ_COUNT) {
+            let machine = self.hosts[cell * AZ_COUNT].machine.as_ref().ok_or("a first node is down")?;
+            let handles = machine.handles.get().cloned().ok_or("a first node is not open")?;
+            let members: Vec<_> = self.nodes_in_cell(name).into_iter().map(|id| self.hosts[id - 1].member()).collect();
+            let voters = self.hardware.voters;
+            let task = machine.runtime.spawn(async move {
+                match voters {
+                    Some(voters) => handles.replica.form_with_voters(&members, voters).await,
+                    None => handles.replica.form(&members).await,
+                }
+            });
+
+            self.wait(task, "the forming")?.map_err(|error| error.to_string())?;
+        }
+
+        Ok(())
+    }
+
+    /// Creates an account, its access key and its buckets.
+    pub fn create_account(&mut self) -> Result<(), String> {
+        let account = account();
+        let key = access_key();
+        let record = Account { display_name: "sim".into(), email: "sim@example.org".into(), epoch: Epoch(1) };
+        let credential = cell_key(0).seal(&Rng::from_seed(self.rng.u64()), account, &key, SECRET);
+        let create = |name: &&str| Command::CreateBucket {
+            name: (*name).into(),
+            owner: account,
+            claim: ClaimId(1),
+            location: None,
+            changes: Vec::new(),
+        };
+
+        let mut commands = vec![Command::PutAccount { account, record }, Command::PutCredential { key, credential }];
+        commands.extend([BUCKET].iter().chain(self.sharing.buckets()).map(create));
+        if self.sharing == Sharing::WithUndoLog {
+            commands.push(Command::Undo(UndoCommand::SetDays { account, days: Some(1) }));
+        }
+
+        for command in commands {
+            let origin = RequestOrigin { request: Some(RequestId(self.rng.u64().into())), routed_epoch: None };
+            let is_accepted = self.retry_on_any_node("an account, its key or a bucket", |handles, deadline| {
+                let command = command.clone();
+                async move { Ok(handles.cell.index.execute(origin, command, deadline).await?.is_ok()) }.boxed()
+            })?;
+            if !is_accepted {
+                return Err("an account, its key or a bucket is refused".into());
+            }
+        }
+
+        // Wait until the cell encrypts objects: this change has no effect, but is accepted only from then on.
+        self.change_bucket(BUCKET, &BucketChange::Encryption { default: None, allows_customer_keys: None })?;
+        if self.sharing != Sharing::Off {
+            self.change_bucket(DEDUPLICATING_BUCKET, &BucketChange::Deduplication { enabled: true })?;
+        }
+        self.bucket_kind.changes().iter().try_for_each(|change| self.change_bucket(BUCKET, change))
+    }
+
+    /// Changes a bucket. Nodes reject the change until all of them are known to read its format.
+    fn change_bucket(&mut self, name: &'static str, change: &'static BucketChange) -> Result<(), String> {
+        let result = self.retry_on_any_node("a change of the bucket", |handles, deadline| {
+            async move {
+                let bucket = handles.cell.index.read(deadline).await?.bucket(name)?;
+                let bucket = bucket.ok_or_else(|| OpError::Internal("the bucket is gone".into()))?.id;
+                let command = Command::ChangeBucket { bucket, change: change.clone() };
+                Ok(handles.cell.index.execute(RequestOrigin::default(), command, deadline).await?)
+            }
+            .boxed()
+        })?;
+
+        result.map(drop).map_err(|rejection| format!("{change:?} is refused: {rejection}"))
+    }
+
+    /// Tries the nodes of the account's cell one after the other until `work` succeeds.
+    pub fn retry_on_any_node<T: Send + 'static>(
+        &mut self,
+        description: &str,
+        work: impl Fn(NodeHandles, Instant) -> BoxFuture<'static, Result<T, OpError>>,
+    ) -> Result<T, String> {
+        for attempt in 0..ATTEMPTS_MAX {
+            let ids = self.nodes_in_cell(self.placement.cell.as_str());
+            let host = &self.hosts[ids[attempt % ids.len()] - 1];
+            if let (Some(machine), Some(handles)) = (&host.machine, host.handles()) {
+                let deadline = machine.runtime.block_on(async { machine.env.clock.now() }) + ATTEMPT_TIMEOUT;
+                let task = machine.runtime.spawn(work(handles.clone(), deadline));
+                // A node that stops in the meantime counts as a failed attempt.
+                if let Ok(Ok(value)) = self.wait(task, description) {
+                    return Ok(value);
+                }
+            }
+
+            for _ in 0..100 {
+                self.step();
+            }
+        }
+
+        Err(format!("{description}: no node has done it in {ATTEMPTS_MAX} tries"))
+    }
+
+    /// The current routing table.
+    pub fn routing_table(&self) -> RoutingTable {
+        let mut table = RoutingTable { version: self.table_version, ..RoutingTable::default() };
+        table.accounts.insert(account(), self.placement.clone());
+        for name in [BUCKET].iter().chain(self.sharing.buckets()) {
+            table.buckets.insert((*name).into(), account());
+        }
+
+        table.keys.insert(access_key(), account());
+        for host in self.hosts.iter().filter(|host| !host.is_retired) {
+            table.cells.entry(CELLS[host.cell()].parse().expect("a label")).or_default().push(host.route());
+        }
+        table
+    }
+
+    /// Sends the current nodes to all routers, each after its own delay.
+    pub fn publish_routing_table(&mut self) {
+        self.table_version += 1;
+        for router_index in 0..self.routers.len() {
+            self.send_routing_table(router_index);
+        }
+    }
+
+    /// Sends the current table to one router.
+    pub fn send_routing_table(&self, router_index: usize) {
+        self.routers[router_index].send_table(
+            self.routing_table(),
+            1 + self.rng.below(TABLE_DELAY_MAX_MS),
+            &self.network,
+        );
+    }
+}
